@@ -5,13 +5,12 @@ import (
 	"sync/atomic"
 )
 
-// Foreteller is a storage that can tell how a vote would end, without the commit lock: a server can answer
-// a client at once, and have the transaction vote when the client wants it to finish. Then nobody waits for
-// the network between the two.
+// Foreteller is a storage that can predict the result of a vote without taking the commit lock. A server
+// with early votes enabled answers a client from the prediction and runs the real vote at the finish.
 //
-// Who asks has to keep the word: until the transaction has ended nobody else may change an object that it
-// stores or checks. What can still go wrong is what can between any vote and its finish: too few copies are
-// left, or the record of them cannot be changed.
+// The caller must keep other transactions from changing the stored and checked objects until the
+// transaction ends. A prediction is not a binding vote: the real vote can still fail for a full or
+// read-only disk, a lost quorum or a pack.
 type Foreteller interface {
 	// Foretell tells whether a transaction with these plans would be accepted now, and whether there is
 	// room on the disk for size bytes: all that was foretold and is not committed yet. This room is kept for

@@ -136,6 +136,7 @@ func (b *builder) server(n *node) Server {
 	s.boolean("read-only-pack", &readOnlyPack)
 	v.RefuseReadOnlyPack = !readOnlyPack
 	s.boolean("allow-python2-data", &v.AllowPython2Data)
+	s.boolean("early-votes", &v.EarlyVotes)
 	s.ignore("monitor-address", "there is no monitor server any more, see <admin>", func(text string) error {
 		_, err := parseAddress(text, "")
 		return err

@@ -52,6 +52,7 @@ type Server struct {
 	ClientMemoryBytes  int64
 	RefuseReadOnlyPack bool
 	AllowPython2Data   bool
+	EarlyVotes         bool
 	TLS                *TLS // nil: plain
 }
 

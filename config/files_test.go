@@ -198,6 +198,7 @@ func TestEverySettingIsRead(t *testing.T) {
   client-memory 3GB
   read-only-pack off
   allow-python2-data on
+  early-votes on
 </Zeo>
 <raidstorage Main>
   write-quorum 2
@@ -255,7 +256,7 @@ func TestEverySettingIsRead(t *testing.T) {
 			ReadOnly:  true, InvalidationQueueSize: 1000, InvalidationAge: 1500e6,
 			TransactionTimeout: 20e9, Msgpack: true,
 			MaxMessageBytes: 2 << 30, MaxConnections: 50, ClientMemoryBytes: 3 << 30,
-			RefuseReadOnlyPack: true, AllowPython2Data: true,
+			RefuseReadOnlyPack: true, AllowPython2Data: true, EarlyVotes: true,
 		},
 		Storages: []config.Storage{
 			{Name: "main", Kind: &config.Mirror{

@@ -31,6 +31,12 @@ type Config struct {
 	TransactionTimeout time.Duration
 	// ClientConflictResolution has clients resolve the conflicts that the server cannot merge.
 	ClientConflictResolution bool
+	// EarlyVotes answers most votes from a [raidstorage.Foreteller]'s prediction and runs the
+	// real vote at the finish, which raises the throughput of concurrent commits. It breaks
+	// two-phase commit: a full disk, a lost quorum or a pack can then fail a finish after a
+	// successful vote, while the transaction's other participants commit. Enable it only if no
+	// transaction has a second participant, such as another database or outgoing mail.
+	EarlyVotes bool
 	// Msgpack prefers MessagePack. Clients choose, all the same.
 	Msgpack bool
 	// RefuseReadOnlyPack keeps clients that have connected read-only from packing, which

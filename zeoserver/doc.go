@@ -15,7 +15,7 @@
 //	order.go      the rule that keeps clients' caches right; recent.go how loads keep it
 //	tell.go       when clients hear of what others commit
 //	turn.go       who commits next
-//	promise.go    votes that are answered before they take place
+//	promise.go    early votes, see Config.EarlyVotes
 //	txn.go        a transaction before it votes; vote.go its vote, finish.go its end
 //	merge.go      what becomes of its conflicts; merge_undo.go of those of an undo
 //	refuse.go     a transaction that cannot be kept
@@ -45,8 +45,7 @@
 // vote fails with a StorageError. Clients can share the blob directory of a file
 // storage only: for others, mirrors above all, a transaction with storeBlobShared
 // fails with Unsupported. What cannot be kept until the vote, for want of room on a disk say,
-// fails its transaction, not its connection. Most votes are answered before they take place; one that
-// then fails, as a disk does in that moment, ends the connection of the client that finishes.
+// fails its transaction, not its connection.
 // The transaction timeout counts from the answer to the vote,
 // so that only the client's own time is limited. Deleted and restored objects are
 // invalidated, too. A vote that waits, and whose transaction is aborted, is answered,

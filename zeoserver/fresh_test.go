@@ -268,7 +268,7 @@ func TestAFinishThatFailsUnderTheNextLeaderEndsWithTheServer(t *testing.T) {
 	foretold, voted := &deposable{Storage: memstorage.New("mem")}, storagetest.Faulty(memstorage.New("mem"))
 	for _, s := range []raidstorage.Storage{foretold, voted} {
 		var l lead
-		srv := serve(t, zeoserver.Config{Fresh: l.fresh, HandshakeTimeout: time.Hour, Storages: map[string]raidstorage.Storage{"1": s}})
+		srv := serve(t, zeoserver.Config{EarlyVotes: true, Fresh: l.fresh, HandshakeTimeout: time.Hour, Storages: map[string]raidstorage.Storage{"1": s}})
 		c := srv.connect(t)
 		c.commit(write{1, 0, "x"})
 		c.stage(5, write{2, 0, "y"})

@@ -13,10 +13,10 @@ import (
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 )
 
-// A client that asks for a vote is answered at once, if the storage can foretell that the vote will
-// succeed. Its transaction votes when the client wants it to finish: so nobody waits while answers and calls
-// are on their way. Until the transaction has ended no other one gets the turn, and none gets a promise that
-// changes an object of it: so what was foretold stays true (rule A1).
+// With Config.EarlyVotes, a vote is answered immediately (a "promise") if the storage predicts that it will
+// succeed. The real vote runs at the finish, so the commit lock is not held across the client's round trip.
+// Until the transaction ends, no other transaction gets the exclusive commit lock or a promise to change
+// one of its objects, so no conflict can arise (rule A1). Storage faults can still fail the finish.
 
 const (
 	// maxPromised bounds the objects of a transaction with a promise: others wait while each is looked up.
@@ -44,13 +44,13 @@ type promises struct {
 	many    int                     // how many are finishing with too many objects to note
 }
 
-func newPromises(storage raidstorage.Storage, logger *slog.Logger) promises {
+func newPromises(storage raidstorage.Storage, cfg *Config) promises {
 	foretell, ok := storage.(raidstorage.Foreteller)
-	if !ok {
+	if !ok || !cfg.EarlyVotes {
 		return promises{}
 	}
 	return promises{
-		storage: storage, foretell: foretell, logger: logger, open: make(map[*conn]*place),
+		storage: storage, foretell: foretell, logger: cfg.Logger, open: make(map[*conn]*place),
 		checked: make(map[raidstorage.OID]int), changed: make(map[raidstorage.OID]int),
 	}
 }

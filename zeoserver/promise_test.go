@@ -38,6 +38,13 @@ func inMemory(t *testing.T) *raidstorage.Mirror {
 	return m
 }
 
+// servingEarly is serving with early votes.
+func servingEarly(s raidstorage.Storage) zeoserver.Config {
+	cfg := serving(s)
+	cfg.EarlyVotes = true
+	return cfg
+}
+
 // waits fails if a call was answered before the ping behind it.
 func (c *client) waits(call zeowire.ID) {
 	c.t.Helper()
@@ -52,7 +59,7 @@ func (c *client) waits(call zeowire.ID) {
 // stored or checked waits, and so does everybody behind him.
 func TestCommitsPassAClientThatTakesItsTime(t *testing.T) {
 	t.Parallel()
-	srv := serve(t, serving(inMemory(t)))
+	srv := serve(t, servingEarly(inMemory(t)))
 	slow, quick, late, behind := srv.connect(t), srv.connect(t), srv.connect(t), srv.connect(t)
 	first := slow.commit(write{1, 0, "one"}, write{2, 0, "two"}, write{3, 0, "three"}, write{4, 0, "four"})
 	for changes, name := range map[uint64]string{1: "stored", 2: "checked"} {
@@ -99,7 +106,7 @@ func TestPromisesAreKept(t *testing.T) {
 	const objects, clients, rounds = 12, 8, 150
 	seed := seeded.Seed(t)
 	mirror := inMemory(t)
-	srv := serve(t, serving(mirror))
+	srv := serve(t, servingEarly(mirror))
 	var all []write
 	for o := range uint64(objects) {
 		all = append(all, write{o + 1, 0, "0"})
@@ -167,7 +174,7 @@ func TestCommitsToTwoStoragesDoNotWaitForEachOther(t *testing.T) {
 	const objects, clients, rounds = 6, 6, 150
 	seed := seeded.Seed(t)
 	names := []string{"1", "2"}
-	srv := serve(t, zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": inMemory(t), "2": inMemory(t)}})
+	srv := serve(t, zeoserver.Config{EarlyVotes: true, Storages: map[string]raidstorage.Storage{"1": inMemory(t), "2": inMemory(t)}})
 	connect := func() (all [2]*client) {
 		for i, name := range names {
 			all[i] = srv.dial(t, zeowire.Pickle)
@@ -226,7 +233,7 @@ func TestAPackBetweenAVoteAndItsFinish(t *testing.T) {
 	t.Parallel()
 	db := memstorage.New("db")
 	db.References = func([]byte) ([]raidstorage.OID, error) { return nil, nil }
-	srv := serve(t, serving(db))
+	srv := serve(t, servingEarly(db))
 	c := srv.connect(t)
 	first := c.commit(write{0, 0, "root"}, write{1, 0, "garbage"}, write{2, 0, "x"})
 	c.stage(1, write{0, first, "root again"})
@@ -256,7 +263,7 @@ func TestNothingIsLinkedThatAPackHasRemoved(t *testing.T) {
 			for _, checks := range []bool{true, false} {
 				t.Run(fmt.Sprintf("%s, links %v, checks %v", name, links, checks), func(t *testing.T) {
 					s := open(t)
-					srv := serve(t, serving(s))
+					srv := serve(t, servingEarly(s))
 					c, other := srv.connect(t), srv.connect(t)
 					const missing = 99 // for years
 					first := c.commit(write{0, 0, storagetest.Pickled("root", 1, 2, missing)}, write{1, 0, storagetest.Pickled("x")}, write{2, 0, storagetest.Pickled("y")})
@@ -319,7 +326,7 @@ func (a audited) Foretell(voter raidstorage.Storage, plans []raidstorage.Plan, s
 func TestAStorageAroundAnotherKeepsItsSay(t *testing.T) {
 	t.Parallel()
 	for _, foretells := range []bool{false, true} {
-		srv := serve(t, serving(audited{memstorage.New("db"), foretells}))
+		srv := serve(t, servingEarly(audited{memstorage.New("db"), foretells}))
 		c, other := srv.connect(t), srv.connect(t)
 		first := other.commit(write{1, 0, "x"})
 		refused := func(c *client) bool {
@@ -346,7 +353,7 @@ func TestAStorageAroundAnotherKeepsItsSay(t *testing.T) {
 // TestAPromiseHasTheTimeoutOfATransaction, as others may wait for it.
 func TestAPromiseHasTheTimeoutOfATransaction(t *testing.T) {
 	t.Parallel()
-	cfg := serving(inMemory(t))
+	cfg := servingEarly(inMemory(t))
 	cfg.TransactionTimeout = time.Second
 	srv := serve(t, cfg)
 	holder, other := srv.connect(t), srv.connect(t)
@@ -369,7 +376,7 @@ func TestAPromiseHasTheTimeoutOfATransaction(t *testing.T) {
 // TestTransactionsThatWereSentAhead of the answers commit in their order, and others get their turn beside them.
 func TestTransactionsThatWereSentAhead(t *testing.T) {
 	t.Parallel()
-	srv := serve(t, serving(inMemory(t)))
+	srv := serve(t, servingEarly(inMemory(t)))
 	ahead, alone := srv.connect(t), srv.connect(t)
 	alone.commit(write{1, 0, "x"})
 	for round := range int64(30) {
@@ -399,7 +406,7 @@ func TestTransactionsThatWereSentAhead(t *testing.T) {
 // TestAPromiseIsGivenOnce: a second vote, which no client needs, must not get the storage's lock past others.
 func TestAPromiseIsGivenOnce(t *testing.T) {
 	t.Parallel()
-	srv := serve(t, serving(inMemory(t)))
+	srv := serve(t, servingEarly(inMemory(t)))
 	c, other := srv.connect(t), srv.connect(t)
 	c.commit(write{1, 0, "x"})
 	c.stage(1, write{2, 0, "x"})
@@ -413,7 +420,7 @@ func TestAPromiseIsGivenOnce(t *testing.T) {
 func TestShutdownDoesNotWaitForAPromise(t *testing.T) {
 	t.Parallel()
 	db := memstorage.New("db")
-	srv := serve(t, serving(db))
+	srv := serve(t, servingEarly(db))
 	c := srv.connect(t)
 	first := c.commit(write{1, 0, "x"})
 	c.stage(1, write{1, first, "y"})
@@ -446,7 +453,7 @@ func (mad) Foretell(raidstorage.Storage, []raidstorage.Plan, int64) bool { panic
 
 func TestAPanicWhileForetellingEndsNobody(t *testing.T) {
 	t.Parallel()
-	srv := serve(t, serving(mad{memstorage.New("db")}))
+	srv := serve(t, servingEarly(mad{memstorage.New("db")}))
 	c, other := srv.connect(t), srv.connect(t)
 	first := c.commit(write{1, 0, "x"})
 	c.commit(write{1, first, "y"})

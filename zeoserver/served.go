@@ -36,7 +36,7 @@ type stats struct {
 // serveStorage prepares s: it subscribes to its notifications before it looks where
 // the log ends, so that nothing is missed.
 func serveStorage(ctx context.Context, name string, s raidstorage.Storage, cfg *Config) (*served, error) {
-	st := &served{name: name, storage: s, order: newOrder(cfg.InvalidationQueueSize), turn: turn{clock: cfg.Clock, promises: newPromises(s, cfg.Logger)}, taking: make(chan struct{}, maxTaking)}
+	st := &served{name: name, storage: s, order: newOrder(cfg.InvalidationQueueSize), turn: turn{clock: cfg.Clock, promises: newPromises(s, cfg)}, taking: make(chan struct{}, maxTaking)}
 	st.starter, _ = raidstorage.Can[raidstorage.LoadStarter](s)
 	st.temp = tempDirs{append(slices.Clone(cfg.TempDirs[name]), cfg.TempDir), new(tempdir.Disks)}
 	logger := cfg.Logger.With("storage", name)
