@@ -12,6 +12,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -96,6 +98,21 @@ func (p *Port) Serve(l net.Listener) error {
 		}
 	}
 	return nil
+}
+
+// Shutdown refuses new votes, waits until the transactions that have voted on this host's backends
+// have ended, and then closes the Port. The leader may have passed those votes on to its clients,
+// and may need this host for its quorum. If ctx ends first, Shutdown aborts them and returns ctx's error.
+func (p *Port) Shutdown(ctx context.Context) error {
+	p.mu.Lock()
+	p.closed = true // no new connections
+	var servers errgroup.Group
+	for _, m := range p.uses {
+		m.view.draining.Store(true)
+		servers.Go(func() error { return m.server.Shutdown(ctx) })
+	}
+	p.mu.Unlock()
+	return errors.Join(servers.Wait(), p.Close())
 }
 
 // Close ends all connections, and waits until what they had begun to finish is over.

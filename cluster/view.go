@@ -32,6 +32,7 @@ type view struct {
 	stop     context.CancelCauseFunc
 	owner    *sync.WaitGroup
 	failed   atomic.Bool   // the member must be opened anew
+	draining atomic.Bool   // the host is shutting down: new votes are refused
 	renewed  atomic.Bool   // its leader asks for it again, which is no sign of a fault
 	settled  chan struct{} // closed when nothing can take effect any more, and all is durable
 	asking   atomic.Int32  // questions that are not answered yet, but loads from a local member

@@ -226,6 +226,9 @@ func (v *view) enlist(t *txn) error {
 	if err := v.refusal(); err != nil {
 		return err
 	}
+	if v.draining.Load() {
+		return raidstorage.ErrClosed
+	}
 	v.changed = true
 	v.begun.Add(1)
 	v.enlisted[t] = struct{}{}

@@ -122,7 +122,7 @@ func (h *host) takePart(ctx context.Context, port *cluster.Port, members, contro
 	if control != nil {
 		beside.Go(func() error { return h.inTime("operations of the control go on", h.control.Shutdown(ending)) })
 	}
-	return errors.Join(err, port.Close(), beside.Wait())
+	return errors.Join(err, h.inTime("transactions were aborted", port.Shutdown(ending)), beside.Wait())
 }
 
 // alive returns if the locks can be had that the host needs.
