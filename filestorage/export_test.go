@@ -5,7 +5,6 @@ import (
 	"io"
 	"iter"
 	"sync/atomic"
-	"time"
 
 	"github.com/zeoraid/raidstorage"
 )
@@ -209,6 +208,3 @@ func RoomLeft(s *Storage) int64 {
 	defer s.kept.mu.Unlock()
 	return s.kept.size
 }
-
-// LookAgain has the next vote look whether the file is as it was left, as after a second.
-func LookAgain(s *Storage) { s.looked = time.Time{} }

@@ -112,7 +112,6 @@ type Storage struct {
 	commit  chan struct{}
 	writer  *vector       // of the transaction that holds commit, reused
 	placed  *blobSurvey   // what removeOrphan goes by; of who holds commit, too
-	looked  time.Time     // when the file was last seen to have its name; likewise
 	copying bool          // whether the log is an unfinished copy, see copyingSuffix; likewise
 	packing chan struct{} // held by Pack: one slot
 	staged  *stagedPack   // guarded by packing, and by Close when no call is under way any more

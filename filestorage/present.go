@@ -9,7 +9,6 @@ import (
 	"io/fs"
 	"os"
 	"syscall"
-	"time"
 
 	"github.com/zeoraid/raidstorage"
 )
@@ -164,17 +163,9 @@ func (s *Storage) overwritten() error {
 	return err
 }
 
-// lookAfter is how long a vote relies on the name that the file had.
-const lookAfter = time.Second
-
-// mustBeNamed looks now and then whether what is committed would be found again. The caller
-// holds the commit lock, so no pack changes the name.
+// mustBeNamed fails a vote if the file was removed, replaced or overwritten, because the commit
+// would be lost. The caller holds the commit lock, so no pack changes the name.
 func (s *Storage) mustBeNamed() error {
-	now := time.Now()
-	if now.Sub(s.looked) < lookAfter {
-		return nil
-	}
-	s.looked = now
 	named, err := s.isNamed()
 	switch {
 	case err != nil:

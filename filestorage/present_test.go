@@ -81,8 +81,6 @@ func TestNothingIsWrittenToAFileThatWasOverwritten(t *testing.T) {
 					if err := s.Check(t.Context()); err == nil || !strings.Contains(err.Error(), path+" was emptied or overwritten") {
 						t.Errorf("Check: %v", err)
 					}
-				} else {
-					filestorage.LookAgain(s)
 				}
 				txn, err := s.Begin(t.Context(), raidstorage.Meta{})
 				if err == nil {
@@ -170,7 +168,6 @@ func TestAPackThatDropsTheLastTransactionIsNoLoss(t *testing.T) {
 	if err := s.Check(t.Context()); err != nil {
 		t.Error(err)
 	}
-	filestorage.LookAgain(s)
 	after := put(t, s, 6, "goes on")
 	// So it is where that end is cut off, and other transactions make the file as long again.
 	if err := s.TruncateAfter(t.Context(), 0, after); err != nil {
