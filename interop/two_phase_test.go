@@ -1,0 +1,269 @@
+//go:build interop
+
+package interop_test
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// These tests hold the two-phase commit contract of docs/guarantees.md: a fault that exists at the vote is
+// reported by the vote, and nothing that the server does afterwards fails the finish. One Python transaction
+// writes to two databases, so a late failure would commit only half of it.
+
+// participantTime is how long the transaction's last participant takes to vote, at most. An operation that
+// has to wait for the finish has started by then.
+const participantTime = 2 * time.Second
+
+// twoDatabases is the application testdata/two_databases.py.
+type twoDatabases struct {
+	t *testing.T
+	*process
+	lines *bufio.Scanner
+	n     int // of the last edit that was committed
+}
+
+func startTwoDatabases(ctx context.Context, t *testing.T, addresses string) *twoDatabases {
+	t.Helper()
+	p := startPython(ctx, t, filepath.Join("testdata", "two_databases.py"), addresses)
+	app := &twoDatabases{t: t, process: p, lines: bufio.NewScanner(p.stdout)}
+	app.expect("ready")
+	return app
+}
+
+func (a *twoDatabases) expect(want string) {
+	a.t.Helper()
+	if a.lines.Scan(); a.lines.Text() != want {
+		a.t.Fatalf("the application printed %q, want %q", a.lines.Text(), want)
+	}
+}
+
+// refused makes an edit of size bytes that must fail in the vote.
+func (a *twoDatabases) refused(size int) {
+	a.t.Helper()
+	fmt.Fprintln(a.stdin, "edit", a.n+1, size)
+	if a.lines.Scan(); a.lines.Text() == "voted" {
+		fmt.Fprintln(a.stdin)
+		a.lines.Scan()
+	}
+	if got := a.lines.Text(); got != "refused in the vote" {
+		a.t.Fatalf("the edit was not refused in the vote: %s", got)
+	}
+}
+
+// commits makes an edit that must commit although meanwhile starts between its vote and its finish.
+func (a *twoDatabases) commits(meanwhile func() error) {
+	a.t.Helper()
+	a.n++
+	fmt.Fprintln(a.stdin, "edit", a.n, 10)
+	a.expect("voted")
+	done := make(chan error, 1)
+	go func() { done <- meanwhile() }()
+	select {
+	case err := <-done:
+		done <- err
+	case <-time.After(participantTime):
+	}
+	fmt.Fprintln(a.stdin)
+	a.expect("committed")
+	if err := <-done; err != nil {
+		a.t.Fatal(err)
+	}
+}
+
+// reconnect waits until the application has a connection again.
+func (a *twoDatabases) reconnect() {
+	a.t.Helper()
+	fmt.Fprintln(a.stdin, "reconnect")
+	a.expect("connected")
+}
+
+// consistent checks that both databases hold the last committed edit.
+func (a *twoDatabases) consistent() {
+	a.t.Helper()
+	fmt.Fprintln(a.stdin, "read")
+	a.expect(fmt.Sprintf("catalog %d, main %d", a.n, a.n))
+}
+
+// later returns a function that runs a command of zeoraid against r.
+func (r *raid) later(ctx context.Context, command string, args ...string) func() error {
+	return func() error {
+		args := append([]string{command, "-admin", "http://" + r.admin}, args...)
+		if out, err := exec.CommandContext(ctx, r.program, args...).CombinedOutput(); err != nil {
+			return fmt.Errorf("zeoraid %s: %w: %s", command, err, out)
+		}
+		return nil
+	}
+}
+
+// terminate sends SIGTERM and waits for the exit.
+func (p *process) terminate() error {
+	if err := p.cmd.Process.Signal(syscall.SIGTERM); err != nil {
+		return err
+	}
+	<-p.ended
+	return p.err
+}
+
+// limitFileSize makes the writes of p fail beyond a file size, as on a full disk.
+func (p *process) limitFileSize(t *testing.T, bytes uint64) {
+	t.Helper()
+	if err := unix.Prlimit(p.cmd.Process.Pid, unix.RLIMIT_FSIZE, &unix.Rlimit{Cur: bytes, Max: unix.RLIM_INFINITY}, nil); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// twoMirrors serves the mirrors catalog and main, each of three files.
+type twoMirrors struct {
+	*raid
+	dir, conf string
+}
+
+func (s *twoMirrors) configure(t *testing.T, keys string) {
+	t.Helper()
+	text := fmt.Sprintf("<zeo>\n address %s\n</zeo>\n<admin>\n address %s\n</admin>\n", s.zeo, s.admin)
+	for _, mirror := range []string{"catalog", "main"} {
+		text += fmt.Sprintf("<raidstorage %s>\n state-dir %s/%[1]s-state\n", mirror, s.dir)
+		if mirror == "main" {
+			text += keys + "\n"
+		}
+		for _, backend := range []string{"a", "b", "c"} {
+			text += fmt.Sprintf(" <filestorage %s>\n  path %s/%s-%[1]s.fs\n </filestorage>\n", backend, s.dir, mirror)
+		}
+		text += "</raidstorage>\n"
+	}
+	if err := os.WriteFile(s.conf, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestVotesAreBindingOnOneServer(t *testing.T) {
+	t.Parallel()
+	program := build(t.Context(), t)
+	for name, run := range map[string]func(context.Context, *testing.T, *twoMirrors, *twoDatabases){
+		"file size limit at the vote": func(_ context.Context, t *testing.T, s *twoMirrors, app *twoDatabases) {
+			s.limitFileSize(t, uint64(size(t, filepath.Join(s.dir, "main-a.fs")))+10_000)
+			app.refused(30_000)
+			s.limitFileSize(t, unix.RLIM_INFINITY)
+		},
+		"quorum of files deleted before the vote": func(_ context.Context, t *testing.T, s *twoMirrors, app *twoDatabases) {
+			if err := errors.Join(os.Remove(filepath.Join(s.dir, "main-a.fs")), os.Remove(filepath.Join(s.dir, "main-b.fs"))); err != nil {
+				t.Fatal(err)
+			}
+			app.refused(10)
+		},
+		"maintenance after the vote": func(ctx context.Context, t *testing.T, s *twoMirrors, app *twoDatabases) {
+			app.commits(s.later(ctx, "pack", "-mirror", "main")) // first: this edit links garbage again
+			app.commits(s.later(ctx, "verify", "-mirror", "main"))
+			s.configure(t, "write-quorum 1")
+			app.commits(s.later(ctx, "reload"))
+			app.commits(s.later(ctx, "disable", "-mirror", "main", "a"))
+			app.commits(s.later(ctx, "recover", "-mirror", "main", "a"))
+		},
+		"shutdown after the vote": func(ctx context.Context, t *testing.T, s *twoMirrors, app *twoDatabases) {
+			app.commits(s.terminate)
+			serveProgram(ctx, t, program, "-config", s.conf)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+			defer cancel()
+			dir := t.TempDir()
+			s := &twoMirrors{raid: &raid{zeo: freeAddress(t), admin: freeAddress(t)}, dir: dir, conf: filepath.Join(dir, "zeo.conf")}
+			s.configure(t, "")
+			s.raid = serveProgram(ctx, t, program, "-config", s.conf)
+			app := startTwoDatabases(ctx, t, s.zeo)
+			run(ctx, t, s, app)
+			app.consistent()
+		})
+	}
+}
+
+// twoMirrorCluster starts three hosts that serve the mirrors catalog and main.
+func twoMirrorCluster(ctx context.Context, t *testing.T) *clusterRig {
+	t.Helper()
+	c := newCluster(ctx, t, "one", "two", "three")
+	head, mirror, _ := strings.Cut(string(read(t, c.conf)), "<raidstorage 1>")
+	for _, name := range []string{"catalog", "main"} {
+		own := strings.NewReplacer("$(STATE)", "$(STATE)-"+name, "/Data.fs", "/"+name+".fs", "/blobs", "/"+name+"-blobs")
+		head += "<raidstorage " + name + ">" + own.Replace(mirror)
+	}
+	if err := os.WriteFile(c.conf, []byte(head), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, h := range c.hosts {
+		h.start(ctx)
+	}
+	c.whole(ctx)
+	return c
+}
+
+func TestVotesAreBindingInACluster(t *testing.T) {
+	t.Parallel()
+	type roles struct {
+		*clusterRig
+		leader   *clusterHost
+		standbys []*clusterHost
+	}
+	admin := func(h *clusterHost) *raid { return &raid{process: h.raid, program: h.rig.program, admin: h.admin} }
+	for name, run := range map[string]func(context.Context, *testing.T, roles, *twoDatabases){
+		"faults at the vote": func(ctx context.Context, t *testing.T, c roles, app *twoDatabases) {
+			for _, h := range c.standbys {
+				h.raid.limitFileSize(t, uint64(size(t, filepath.Join(h.dir(), "main.fs")))+10_000)
+			}
+			app.refused(30_000)
+			for _, h := range c.standbys {
+				h.raid.limitFileSize(t, unix.RLIM_INFINITY)
+			}
+			c.whole(ctx)
+			for _, h := range c.standbys {
+				h.kill(ctx)
+			}
+			app.refused(10)
+			c.standbys[0].start(ctx)
+			c.standbys[1].start(ctx)
+			c.whole(ctx)
+		},
+		"maintenance after the vote": func(ctx context.Context, t *testing.T, c roles, app *twoDatabases) {
+			app.commits(admin(c.leader).later(ctx, "pack", "-mirror", "main"))
+			app.commits(admin(c.leader).later(ctx, "lead", c.standbys[0].name))
+			c.whole(ctx)
+			app.reconnect()
+			app.commits(c.clusterRig.leader(ctx).raid.terminate)
+		},
+		"hosts stop after the vote": func(ctx context.Context, t *testing.T, c roles, app *twoDatabases) {
+			app.commits(c.standbys[0].raid.cmd.Process.Kill)
+			app.commits(c.standbys[1].raid.terminate) // the quorum needs its backend
+			c.standbys[0].start(ctx)
+			c.standbys[1].start(ctx)
+			c.whole(ctx)
+		},
+		"etcd fails after the vote": func(ctx context.Context, t *testing.T, c roles, app *twoDatabases) {
+			app.commits(c.etcds[0].cmd.Process.Kill)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+			defer cancel()
+			c := twoMirrorCluster(ctx, t)
+			leader := c.leader(ctx)
+			app := startTwoDatabases(ctx, t, c.addresses())
+			run(ctx, t, roles{c, leader, slices.DeleteFunc(slices.Clone(c.hosts), func(h *clusterHost) bool { return h == leader })}, app)
+			app.consistent()
+		})
+	}
+}
