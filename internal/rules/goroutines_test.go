@@ -31,6 +31,7 @@ func starters() []string {
 		"cluster/fresh.go next",                     // lead waits
 		"cluster/fresh.go stands",                   // lead waits
 		"cluster/lend.go openLocked",                // Lender.Close waits
+		"cluster/port.go Shutdown",                  // waits itself
 		"cluster/port.go admit",                     // Port.Close waits
 		"cluster/port.go grant",                     // waits itself
 		"cluster/port.go listen",                    // stay waits
