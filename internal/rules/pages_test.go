@@ -1,6 +1,7 @@
 package rules
 
 import (
+	"cmp"
 	"go/ast"
 	"os"
 	"path/filepath"
@@ -70,9 +71,12 @@ func TestLinks(t *testing.T) {
 	for _, name := range pages(t) {
 		for _, part := range strings.Split(read(t, name), "](")[1:] {
 			target, _, _ := strings.Cut(part, ")")
-			target = filepath.Join(filepath.Dir(name), target)
+			file, anchor, _ := strings.Cut(target, "#")
+			target = filepath.Join(filepath.Dir(name), cmp.Or(file, filepath.Base(name)))
 			if _, err := os.Stat(filepath.Join(root, target)); err != nil {
 				t.Errorf("%s: %v", name, err)
+			} else if anchor != "" && !slices.Contains(anchors(read(t, target)), anchor) {
+				t.Errorf("%s: %s has no heading for #%s", name, target, anchor)
 			}
 			reached[target] = reached[target] || name == "README.md"
 		}
@@ -82,6 +86,15 @@ func TestLinks(t *testing.T) {
 			t.Errorf("the README does not point to %s", name)
 		}
 	}
+}
+
+// anchors returns the link fragments that GitHub generates for the headings of a page.
+func anchors(markdown string) (all []string) {
+	punctuation := regexp.MustCompile(`[^\w -]`)
+	for _, m := range regexp.MustCompile(`(?m)^#+ (.+)$`).FindAllStringSubmatch(markdown, -1) {
+		all = append(all, strings.ReplaceAll(punctuation.ReplaceAllString(strings.ToLower(m[1]), ""), " ", "-"))
+	}
+	return all
 }
 
 // TestConfigurationsOfThePages: an example that serves something is taken as it stands.
