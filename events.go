@@ -31,6 +31,8 @@ const (
 	// EventRoom tells that a backend has little room left on its disk, or enough again;
 	// Reason says how much.
 	EventRoom EventKind = "room"
+	// EventWarning reports that a [Warning] was raised or cleared.
+	EventWarning EventKind = "warning"
 )
 
 // Event is something that happened to a mirror. Events are the only source of the
@@ -50,6 +52,8 @@ type Event struct {
 	CatchUp   *CatchUpStatus    `json:"catch_up,omitempty"`
 	Scrub     *VerifyReport     `json:"scrub,omitempty"`
 	LowRoom   bool              `json:"low_room,omitempty"` // of an EventRoom: there is little left
+	Warning   *Warning          `json:"warning,omitempty"`
+	Cleared   bool              `json:"cleared,omitempty"` // Warning is no longer active
 	// Missed counts the events before this one that a slow watcher did not get.
 	Missed int `json:"missed,omitempty"`
 }
@@ -71,6 +75,11 @@ func (e Event) String() string {
 		return e.Reason
 	case EventRoom:
 		return fmt.Sprintf("backend %s: %s", e.Backend, e.Reason)
+	case EventWarning:
+		if e.Cleared {
+			return "warning cleared: " + e.Warning.String()
+		}
+		return "warning: " + e.Warning.String()
 	case EventScrub:
 		return fmt.Sprintf("backends %v were compared: %d findings", e.Scrub.Backends, e.Scrub.Findings)
 	}
@@ -95,6 +104,8 @@ func (e Event) log(l *slog.Logger) {
 		} else {
 			l.Info("a backend has enough room again", "backend", e.Backend, "reason", e.Reason)
 		}
+	case EventWarning:
+		e.Warning.log(l, e.Cleared)
 	case EventScrub:
 		logScrub(l, e.Scrub)
 	case EventState:

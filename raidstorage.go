@@ -55,6 +55,7 @@ type Mirror struct {
 	successors  successors
 	scrubbing   ScrubStatus // of the scrub, as far as it changes
 	subscribers map[*subscriber]bool
+	warnings    []Warning // active, oldest first
 }
 
 // view is what a read goes by: the visible tid and the backends that have applied

@@ -18,6 +18,9 @@ type Status struct {
 	Pack        *PackProgress   `json:"pack,omitempty"` // nil: none is going on
 	CatchUp     CatchUpStatus   `json:"catch_up"`
 	Scrub       *ScrubStatus    `json:"scrub,omitempty"` // nil: it is off, and none has begun
+	// Warnings are the active warnings, oldest first. A mirror with warnings needs
+	// attention even if its Condition is Optimal.
+	Warnings []Warning `json:"warnings,omitempty"`
 }
 
 // BackendStatus is the part of a Status about one backend.
@@ -75,6 +78,7 @@ func (m *Mirror) Status() Status {
 	}
 	s.Membership.Epoch = m.ledger.current().Epoch
 	s.Membership.Joining = m.ledger.current().Joining
+	s.Warnings = append(s.Warnings, m.warnings...)
 	s.Pack = packing
 	s.CatchUp = catchUp
 	s.Scrub = m.scrubStatusLocked()

@@ -1,0 +1,91 @@
+package raidstorage
+
+import (
+	"log/slog"
+	"slices"
+	"time"
+)
+
+// Warning is a problem that needs an operator's attention but does not by itself change the
+// mirror's [Condition]. Warnings are kept in memory only.
+type Warning struct {
+	// Kind is a short constant such as "blobs-missing". Alerts and scripts match on it.
+	Kind string `json:"kind"`
+	// Backend is the name of the affected backend, or empty for the mirror as a whole.
+	Backend string `json:"backend,omitempty"`
+	// Message describes the problem in one line.
+	Message string `json:"message"`
+	// Hint is optional advice for the operator.
+	Hint string `json:"hint,omitempty"`
+	// Since is when the problem began. [Mirror.SetWarning] defaults it to the current time.
+	Since time.Time `json:"since,omitzero"`
+}
+
+// String returns the message, prefixed with the backend if there is one.
+func (w Warning) String() string {
+	if w.Backend == "" {
+		return w.Message
+	}
+	return "backend " + w.Backend + ": " + w.Message
+}
+
+func (w Warning) log(l *slog.Logger, cleared bool) {
+	attrs := []any{"kind", w.Kind}
+	if w.Backend != "" {
+		attrs = append(attrs, "backend", w.Backend)
+	}
+	if cleared {
+		l.Info("warning cleared", attrs...)
+		return
+	}
+	attrs = append(attrs, "reason", w.Message)
+	if w.Hint != "" {
+		attrs = append(attrs, "hint", w.Hint)
+	}
+	l.Warn("warning raised", attrs...)
+}
+
+// SetWarning raises w: it is logged, sent to watchers as an [EventWarning], and listed in
+// [Status] until it is cleared. If a warning with the same Kind and Backend is already
+// active, only its Message and Hint are updated, without an event. SetWarning does not block.
+func (m *Mirror) SetWarning(w Warning) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.setWarningLocked(w)
+}
+
+func (m *Mirror) setWarningLocked(w Warning) {
+	if i := m.warningIndexLocked(w.Kind, w.Backend); i >= 0 {
+		m.warnings[i].Message, m.warnings[i].Hint = w.Message, w.Hint
+		return
+	}
+	if w.Since.IsZero() {
+		w.Since = m.now()
+	}
+	m.warnings = append(m.warnings, w)
+	m.publishWarningLocked(w, false)
+}
+
+// ClearWarning clears the warning with this kind and backend, if it is active.
+func (m *Mirror) ClearWarning(kind, backend string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.clearWarningLocked(kind, backend)
+}
+
+func (m *Mirror) clearWarningLocked(kind, backend string) {
+	if i := m.warningIndexLocked(kind, backend); i >= 0 {
+		w := m.warnings[i]
+		m.warnings = slices.Delete(m.warnings, i, i+1)
+		m.publishWarningLocked(w, true)
+	}
+}
+
+func (m *Mirror) warningIndexLocked(kind, backend string) int {
+	return slices.IndexFunc(m.warnings, func(w Warning) bool { return w.Kind == kind && w.Backend == backend })
+}
+
+func (m *Mirror) publishWarningLocked(w Warning, cleared bool) {
+	m.tell(Event{Kind: EventWarning, Time: m.now(), Condition: m.conditionLocked(),
+		Backend: w.Backend, Reason: w.Message, Warning: &w, Cleared: cleared})
+}

@@ -1,0 +1,36 @@
+package raidstorage_test
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+)
+
+func TestWarningsAreKeyedByKindAndBackend(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		idle(time.Minute)
+		events := m.Watch(t.Context())
+		m.SetWarning(raidstorage.Warning{Kind: "slow", Backend: "b1", Message: "slow"})
+		m.SetWarning(raidstorage.Warning{Kind: "slow", Backend: "b2", Message: "slow"})
+		since := m.Status().Warnings[0].Since
+		idle(time.Minute)
+		m.SetWarning(raidstorage.Warning{Kind: "slow", Backend: "b1", Message: "slower", Hint: "replace it"})
+		m.ClearWarning("slow", "b2")
+		m.ClearWarning("slow", "")
+
+		want := []raidstorage.Warning{{Kind: "slow", Backend: "b1", Message: "slower", Hint: "replace it", Since: since}}
+		if got := m.Status().Warnings; since.IsZero() || !slices.Equal(got, want) {
+			t.Errorf("warnings are %+v, want %+v", got, want)
+		}
+		var got []string
+		for len(events) > 0 {
+			got = append(got, (<-events).String())
+		}
+		if want := []string{"warning: backend b1: slow", "warning: backend b2: slow", "warning cleared: backend b2: slow"}; !slices.Equal(got, want) {
+			t.Errorf("events are %q, want %q", got, want)
+		}
+	})
+}
