@@ -180,11 +180,17 @@ func changes(b Backend) (all []news) {
 	return all
 }
 
+// awaitsComparison is the reason with which a backend that is enabled again passes through the state failed,
+// before its recovery starts. Nothing has gone wrong.
+const awaitsComparison = "to be compared"
+
 func change(name string, c Change) (tone, string) {
 	why := reason(name, c.Reason)
 	name = plain(name)
 	switch {
 	case c.From == c.To, c.To == recovering: // a repair, which was noted; a try, whose end tells more
+		return "", ""
+	case c.To == failed && c.Reason == awaitsComparison:
 		return "", ""
 	case c.To == inSync && c.From == recovering:
 		return toneWell, name + " is back: it holds every commit again"
