@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"context"
 	"fmt"
 	"net/http"
 	"slices"
@@ -197,6 +198,12 @@ func (s *Server) served() map[string]zeoserver.Status {
 
 // statusFor is Status for who has asked: it says why the host that leads does not answer itself.
 func (s *Server) statusFor(r *http.Request) Status {
+	const diskWait = 250 * time.Millisecond // after that the last known sizes are reported
+	ctx, cancel := context.WithTimeout(r.Context(), diskWait)
+	defer cancel()
+	for _, m := range s.cfg.Monitors {
+		m.Refresh(ctx)
+	}
 	st := s.Status()
 	if why, ok := r.Context().Value(whyKey{}).(string); ok && st.Cluster != nil && st.Cluster.Reason == "" {
 		st.Cluster.Reason = why

@@ -57,6 +57,8 @@ type Monitor struct {
 	changed chan struct{}  // one slot: there may be news
 	calling chan struct{}  // one slot, taken while the program runs
 
+	queryEnded sync.Cond // on mu; wakes Refresh
+
 	mu      sync.Mutex // guards the fields below
 	rooms   map[string]*room
 	program string
@@ -87,6 +89,7 @@ func newMonitor(cfg Config, call func(*Monitor, context.Context, string, News) e
 	fill(&cfg.Logger, slog.New(slog.DiscardHandler))
 	m := &Monitor{cfg: cfg, program: cfg.Program, least: cfg.LeastFree, rooms: make(map[string]*room), answer: make(chan struct{}, 1), changed: make(chan struct{}, 1),
 		calling: make(chan struct{}, 1)}
+	m.queryEnded.L = &m.mu
 	m.ctx, m.stop = context.WithCancel(context.Background())
 	m.last, m.cut = context.WithCancel(context.Background())
 	events := cfg.Mirror.Watch(m.ctx)

@@ -34,6 +34,8 @@ type room struct {
 	again    bool // the backend has changed since that was asked
 	countAt  time.Time
 	left     *int // how many questions to former storages hang
+
+	countsQuickly bool // the last count took less than quickCount
 }
 
 // maxLeft bounds room.left: each may keep a thread for as long as its disk hangs.
@@ -168,7 +170,7 @@ func (m *Monitor) count(name string, r *room) {
 	if !errors.Is(err, raidstorage.ErrClosed) { // else it was not open yet
 		r.countAt = time.Now().Add(max(m.cfg.BlobInterval, 10*time.Since(start)))
 	}
-	r.counting = false
+	r.counting, r.countsQuickly = false, err == nil && time.Since(start) < quickCount
 	m.endedLocked(name, r)
 	m.mu.Unlock()
 	m.answered()
@@ -218,6 +220,7 @@ func (m *Monitor) isLow(r raidstorage.Room, was bool) bool {
 }
 
 func (m *Monitor) answered() {
+	m.queryEnded.Broadcast()
 	select {
 	case m.answer <- struct{}{}:
 	default:
