@@ -27,6 +27,7 @@ type backend struct {
 	replaces *backend             // whose storage must be closed before this one is opened; may be nil
 
 	loads, loadErrors, commits, faults, repairs, latency atomic.Int64 // latency in ns
+	retryNow                                             atomic.Bool  // set by Mirror.Retry: the supervisor resets its backoff
 	storages                                             atomic.Int32 // that are open, are being opened, or could not be closed yet
 
 	// The fields below are guarded by Mirror.mu.

@@ -40,6 +40,9 @@ func (b *backend) supervise() {
 		case <-b.kick: // what it tells of is looked at now
 		default:
 		}
+		if b.retryNow.Swap(false) {
+			attempts.pause = min(attempts.pause, attempts.least)
+		}
 		if b.roleNow() != RoleAsync {
 			*f = follower{b: b} // what it knew is not kept: others write there now
 		}
@@ -81,6 +84,16 @@ func (b *backend) supervise() {
 			attempts.failed()
 		}
 		b.idle(f, max(attempts.pause, again), more && err == nil)
+	}
+}
+
+// Retry cancels the retry backoff of a failed backend, so that it is reopened and resynced now.
+// Call it when the cause of the failure is known to be gone. It does not wait, and it has no
+// effect on a backend that is unknown, in sync, disabled or waiting for an operator.
+func (m *Mirror) Retry(name string) {
+	if b := m.backendNamed(name); b != nil {
+		b.retryNow.Store(true)
+		b.wake()
 	}
 }
 
