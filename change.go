@@ -46,6 +46,7 @@ type Change struct {
 	// there is one of its name it is replaced.
 	Backends                 []Backend
 	WriteQuorum, StartQuorum int
+	CountStale               bool
 	ReadPolicy               ReadPolicy
 	// Timeouts hold for what begins afterwards.
 	Timeouts Timeouts
@@ -69,7 +70,7 @@ func (m *Mirror) Settings() Change {
 
 func (m *Mirror) settingsLocked() Change {
 	t := m.tuned()
-	c := Change{WriteQuorum: t.WriteQuorum, StartQuorum: t.StartQuorum, ReadPolicy: t.ReadPolicy, Timeouts: t.Timeouts}
+	c := Change{WriteQuorum: t.WriteQuorum, StartQuorum: t.StartQuorum, CountStale: t.CountStale, ReadPolicy: t.ReadPolicy, Timeouts: t.Timeouts}
 	for _, b := range m.backends {
 		c.Backends = append(c.Backends, Backend{Name: b.cfg.Name, Role: b.role.Configured, Bandwidth: b.bandwidth})
 	}

@@ -10,13 +10,14 @@ import (
 // tuning is the part of a Config, besides the backends, that Change changes.
 type tuning struct {
 	WriteQuorum, StartQuorum int
+	CountStale               bool
 	ReadPolicy               ReadPolicy
 	Timeouts                 Timeouts
 }
 
 // tuning returns that part of a configuration with all defaults.
 func (c Config) tuning() *tuning {
-	return &tuning{WriteQuorum: c.WriteQuorum, StartQuorum: c.StartQuorum, ReadPolicy: c.ReadPolicy, Timeouts: c.Timeouts}
+	return &tuning{WriteQuorum: c.WriteQuorum, StartQuorum: c.StartQuorum, CountStale: c.CountStale, ReadPolicy: c.ReadPolicy, Timeouts: c.Timeouts}
 }
 
 // tuned returns the tuning in force. It changes only while the commit slot is held.
@@ -125,7 +126,7 @@ func (m *Mirror) planLocked(c Change) (*changePlan, error) {
 	cfg := m.cfg
 	cfg.Backends = slices.Clone(c.Backends)
 	cfg.WriteQuorum, cfg.StartQuorum, cfg.ReadPolicy, cfg.Timeouts = c.WriteQuorum, c.StartQuorum, c.ReadPolicy, c.Timeouts
-	cfg.Force = nil
+	cfg.CountStale, cfg.Force = c.CountStale, nil
 	present := make(map[string]*backend)
 	for _, b := range m.backends {
 		present[b.cfg.Name] = b
@@ -240,6 +241,7 @@ func differences(from, to tuning) []SettingChange {
 	}
 	note("write quorum", from.WriteQuorum, to.WriteQuorum)
 	note("start quorum", from.StartQuorum, to.StartQuorum)
+	note("count stale backends", from.CountStale, to.CountStale)
 	note("read policy", from.ReadPolicy, to.ReadPolicy)
 	for _, t := range []struct {
 		name     string

@@ -31,6 +31,11 @@ type Config struct {
 	// reads over copies.
 	StartQuorum int
 
+	// CountStale makes stale backends that are reachable count toward StartQuorum. If
+	// one in-sync backend is left, the mirror then serves reads from it, resyncs the
+	// stale ones, and resumes commits when WriteQuorum backends are in sync.
+	CountStale bool
+
 	// ReadPolicy chooses the backend of each read.
 	ReadPolicy ReadPolicy
 

@@ -104,7 +104,7 @@ func (st *starting) elect(ctx context.Context, next *Membership) error {
 		st.leaves(next, c, fmt.Sprintf("%s: %s", c.s.storage.Name(), c.not))
 		out = append(out, c)
 	}
-	if need := m.floor(); len(next.InSync) < need || len(whole) == 0 {
+	if need := st.floor(next.InSync); len(next.InSync) < need || len(whole) == 0 {
 		return st.refuse(ctx, &UnavailableError{InSync: len(whole), Need: need})
 	}
 	keep := slices.MaxFunc(whole, func(a, b copyOf) int { return cmp.Compare(a.end(), b.end()) })

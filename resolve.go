@@ -106,6 +106,9 @@ func (d *doubts) compare(ctx context.Context) (done bool, err error) {
 	gone := slices.Concat(dead, failed, lacking)
 	floor := m.floor()
 	if len(tails) < floor {
+		floor = m.floorWith(len(lacking) + m.respondingStale(ctx))
+	}
+	if len(tails) < floor {
 		return true, &UnavailableError{InSync: len(tails), Need: floor, Err: m.reasons(gone)}
 	}
 	if err := d.holdsAll(tails); err != nil {

@@ -43,7 +43,7 @@ func (st *starting) run(ctx context.Context) error {
 	m.tids.term, m.oids.termed = termOf(m.ledger.register)
 	m.tids.ahead = marker{m: m, mark: from.TID}
 	m.oids.raise(from.OID)
-	left := st.open(ctx, func() []*backend { return st.awaited(m.floor()) })
+	left := st.open(ctx, func() []*backend { return st.awaited(st.floor(record.InSync)) })
 	if record.Epoch == 0 {
 		err = st.first(ctx)
 	} else {
@@ -110,7 +110,7 @@ func (st *starting) distrust(ctx context.Context, next *Membership) error {
 	m.cfg.Logger.Warn("backends have other storages than the record knows", "backends", strangers, "reason", next.Reason)
 	next.InSync = withoutNames(next.InSync, strangers...)
 	next.New = append(next.New, strangers...)
-	if need := m.floor(); len(next.InSync) < need {
+	if need := st.floor(next.InSync); len(next.InSync) < need {
 		return st.refuse(ctx, &UnavailableError{InSync: len(next.InSync), Need: need,
 			Err: fmt.Errorf("other storages than the record knows: %s", next.Reason)})
 	}

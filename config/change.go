@@ -14,7 +14,7 @@ func (m *Mirror) change(from *Mirror, name string, logger *slog.Logger) (raidsto
 		return raidstorage.Change{}, err
 	}
 	c := raidstorage.Change{Backends: cfg.Backends, WriteQuorum: cfg.WriteQuorum, StartQuorum: cfg.StartQuorum,
-		ReadPolicy: cfg.ReadPolicy, Timeouts: cfg.Timeouts, NoWait: true}
+		CountStale: m.countsStale(), ReadPolicy: cfg.ReadPolicy, Timeouts: cfg.Timeouts, NoWait: true}
 	// What is open until the members of both configurations have been replaced.
 	var used []string
 	for _, v := range from.Members {

@@ -197,7 +197,7 @@ func (c *Config) termConfig(o *Opened, k *Mirror, name string, term Term, lender
 	if err != nil {
 		return cfg, err
 	}
-	cfg.StateDir, cfg.Membership = "", term.Register(name)
+	cfg.StateDir, cfg.Membership, cfg.CountStale = "", term.Register(name), k.countsStale()
 	cfg.TempDir, cfg.TempDirs = usable(k.ownTempDirs()), c.TempDirs()[name]
 	if t, ok := term.(insistent); ok {
 		cfg.ForceAgain = t.ForcedAnew()
@@ -219,6 +219,12 @@ func (c *Config) termConfig(o *Opened, k *Mirror, name string, term Term, lender
 		}
 	}
 	return cfg, nil
+}
+
+// countsStale returns raidstorage.Config.CountStale: it is set in a cluster, unless start-quorum is given.
+// It is not part of Digest, because hosts that differ in it can take over from each other.
+func (m *Mirror) countsStale() bool {
+	return m.StartQuorum == 0 && slices.ContainsFunc(m.Members, func(v Storage) bool { return v.Host != "" })
 }
 
 // borrower returns what gets a member for a term from the host that has it. Each time it is asked whether the

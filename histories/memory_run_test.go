@@ -117,8 +117,9 @@ func newPropRun(seed uint64, lies propLies) *propRun {
 		r.cfg.AutoRecover = raidstorage.AutoRecoverOn
 	}
 	r.cfg.StartQuorum = 1 + rng.IntN(r.cfg.WriteQuorum)
-	r.note("%d backends, WriteQuorum %d, StartQuorum %d, ReadPolicy %d, AutoRecover off: %v", n,
-		r.cfg.WriteQuorum, r.cfg.StartQuorum, r.cfg.ReadPolicy, r.cfg.AutoRecover == raidstorage.AutoRecoverOff)
+	r.cfg.CountStale = r.seed%2 == 1
+	r.note("%d backends, WriteQuorum %d, StartQuorum %d, CountStale %v, ReadPolicy %d, AutoRecover off: %v", n,
+		r.cfg.WriteQuorum, r.cfg.StartQuorum, r.cfg.CountStale, r.cfg.ReadPolicy, r.cfg.AutoRecover == raidstorage.AutoRecoverOff)
 	return r
 }
 
@@ -136,7 +137,7 @@ func (r *propRun) start() bool {
 	if r.lies.logs {
 		cfg.Logger = r.logger()
 	}
-	reachable := 0
+	reachable, stale := 0, 0
 	for _, d := range r.disks {
 		cfg.Backends = append(cfg.Backends, r.backendOn(g, d))
 	}
@@ -145,18 +146,20 @@ func (r *propRun) start() bool {
 	for _, d := range r.disks {
 		if !d.down && (record.Epoch == 0 || slices.Contains(record.InSync, d.name) && r.known(record, d)) {
 			reachable++
+		} else if !d.down && cfg.CountStale {
+			stale++
 		}
 	}
 	if record.Epoch == 0 {
 		need = len(r.disks)
-	} else if r.lies.changes { // a lower one was in force, or one is not trusted
+	} else if r.lies.changes || cfg.CountStale { // a lower one was in force, or one is not trusted
 		need = max(1, min(need, len(record.InSync)))
 	}
 	r.gen, r.gens = g, append(r.gens, g)
 	m, err := raidstorage.Open(context.Background(), cfg)
 	r.note("open: %d of the needed %d reachable: %v", reachable, need, propShort(err))
 	switch {
-	case err == nil && settled && reachable < need:
+	case err == nil && settled && reachable < max(1, need-stale):
 		r.failf("the mirror starts with %d backends of the record %v, and needs %d", reachable, record.InSync, need)
 	case err != nil && clean && reachable >= need:
 		r.failf("the mirror does not start although %d backends of the record %v are there: %w", reachable, record.InSync, err)

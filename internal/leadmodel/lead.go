@@ -64,7 +64,7 @@ func (c *Config) looks(s state, f, b int, text string, next visitor) {
 		case !s.stands(f, b):
 			h.sessions[b] = noSession
 			text = "host %d finds that B%d is gone"
-		case h.phase == resolving:
+		case h.phase == resolving && has(h.inSync, b):
 			h.ends[b] = m.log
 		}
 	}
@@ -97,10 +97,13 @@ func (c *Config) loses(s state, f, b int, next visitor) {
 // transaction, or all are equal, and clients are served.
 func (c *Config) resolve(s state, f int, next visitor) {
 	h := &s.hosts[f]
-	var there uint8
+	var there, outdated uint8
 	var keep history
 	gone := false
 	for b := range c.Members {
+		if !has(h.inSync, b) && h.sessions[b] == usable && c.CountStale && !c.Broken.IgnoreStale {
+			outdated |= 1 << b // it may be gone by now: safety must not depend on it
+		}
 		if has(h.inSync, b) && h.sessions[b] == usable {
 			there |= 1 << b
 			gone = gone || !s.stands(f, b)
@@ -109,14 +112,18 @@ func (c *Config) resolve(s state, f int, next visitor) {
 			}
 		}
 	}
-	if there != h.inSync {
-		if bits.OnesCount8(there) >= c.Quorum && !gone { // M2
+	enough := there != 0 && bits.OnesCount8(there|outdated) >= c.Quorum && !gone // M2, S14
+	if there != h.inSync && !(enough && c.Broken.KeepAbsent) {
+		switch {
+		case enough:
 			c.changes(s, f, there, "host %d goes on without some", 0, nil, next)
+		case there == 0 && outdated != 0 && c.Broken.TrustStale:
+			c.changes(s, f, outdated, "host %d continues with stale members only", 0, nil, next)
 		}
 		return
 	}
 	for b := range c.Members {
-		if !has(h.inSync, b) || h.ends[b] == keep {
+		if !has(there, b) || h.ends[b] == keep {
 			continue
 		}
 		if !h.ends[b].begins(keep) { // S6

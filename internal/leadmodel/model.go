@@ -38,6 +38,9 @@ type Rules struct {
 	AskMost      bool // H9: all members but one are asked whether the term stands
 	KeepSeat     bool // H13: who reaches no member goes on to lead
 	KeepEpoch    bool // S1: a start does not write the record
+	IgnoreStale  bool // S14: reachable stale members do not count toward the quorum
+	TrustStale   bool // S14: they are enough even if no member of the record is reachable
+	KeepAbsent   bool // S14: clients are served while the record still names an unreachable member
 }
 
 // Config is one exploration.
@@ -51,7 +54,10 @@ type Config struct {
 	// Relayed: members are other servers, which hosts lend. What has been sent to one in a
 	// session may be read after that has ended, and holds the commit lock until then.
 	Relayed bool
-	Broken  Rules
+	// CountStale: reachable members outside the record count toward the quorum that a leader
+	// needs to drop unreachable ones (S14). Commits still need Quorum members in the record.
+	CountStale bool
+	Broken     Rules
 
 	// See End: the host that does nothing any more, the one that reaches no member, and the
 	// member that is gone, counted from 1; 0: none.

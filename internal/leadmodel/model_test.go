@@ -20,7 +20,11 @@ var sound = []Config{
 	{Members: 2, Hosts: 2, Quorum: 1, Txns: 2, Depth: 1, Lapses: 1, Cuts: 1, Relayed: true},
 	{Members: 2, Hosts: 3, Quorum: 1, Txns: 1, Depth: 1, Lapses: 2},
 	{Members: 3, Hosts: 2, Quorum: 1, Txns: 1, Depth: 1, Lapses: 1},
+	twoOfThree,
 }
+
+// twoOfThree is the default cluster: three members, of which a commit needs two.
+var twoOfThree = Config{Members: 3, Hosts: 2, Quorum: 2, Txns: 1, Depth: 1, Lapses: 1, CountStale: true}
 
 var large = []Config{
 	{Members: 2, Hosts: 2, Quorum: 1, Txns: 2, Depth: 1, Lapses: 2, Restarts: 1, Cuts: 1, Lost: 1},
@@ -29,6 +33,8 @@ var large = []Config{
 	{Members: 2, Hosts: 3, Quorum: 1, Txns: 2, Depth: 1, Lapses: 2, Restarts: 1},
 	{Members: 3, Hosts: 2, Quorum: 1, Txns: 2, Depth: 1, Lapses: 1, Restarts: 1},
 	{Members: 3, Hosts: 2, Quorum: 2, Txns: 2, Depth: 1, Lapses: 1, Restarts: 1, Cuts: 1},
+	{Members: 3, Hosts: 2, Quorum: 2, Txns: 2, Depth: 1, Lapses: 1, Restarts: 1, CountStale: true},
+	{Members: 3, Hosts: 2, Quorum: 2, Txns: 1, Depth: 1, Lapses: 1, Lost: 1, CountStale: true},
 }
 
 // TestNothingIsLost also looks whether service comes back when the faults end.
@@ -73,15 +79,17 @@ func TestEachRuleIsNeeded(t *testing.T) {
 		broken Rules
 		want   string
 	}{
-		"two leaders in one term":                      {common, Rules{SameTerm: true}, less},
-		"who was deposed changes the record":           {common, Rules{AnyTerm: true}, lacks},
-		"a member goes on serving who was deposed":     {common, Rules{KeepSessions: true}, less},
-		"a member answers before its disk":             {common, Rules{AnswerEarly: true}, lacks},
-		"the seat is not asked after the member":       {common, Rules{NoConfirm: true}, less},
-		"the seat is not asked after a reconnection":   {common, Rules{ConfirmOnce: true}, less},
-		"the seat is asked before the member":          {common, Rules{ConfirmFirst: true}, lacks},
-		"acknowledged while the record names a loser":  {common, Rules{AckAnyhow: true}, lacks},
-		"all members but one say that the term stands": {question, Rules{AskMost: true}, "an answer is older than its question"},
+		"two leaders in one term":                       {common, Rules{SameTerm: true}, less},
+		"who was deposed changes the record":            {common, Rules{AnyTerm: true}, lacks},
+		"a member goes on serving who was deposed":      {common, Rules{KeepSessions: true}, less},
+		"a member answers before its disk":              {common, Rules{AnswerEarly: true}, lacks},
+		"the seat is not asked after the member":        {common, Rules{NoConfirm: true}, less},
+		"the seat is not asked after a reconnection":    {common, Rules{ConfirmOnce: true}, less},
+		"the seat is asked before the member":           {common, Rules{ConfirmFirst: true}, lacks},
+		"acknowledged while the record names a loser":   {common, Rules{AckAnyhow: true}, lacks},
+		"stale members replace the record":              {twoOfThree, Rules{TrustStale: true}, lacks},
+		"reads while the record names an absent member": {twoOfThree, Rules{KeepAbsent: true}, lacks},
+		"all members but one say that the term stands":  {question, Rules{AskMost: true}, "an answer is older than its question"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cfg := c.cfg
@@ -102,14 +110,16 @@ func TestEachRuleIsNeeded(t *testing.T) {
 func TestWithoutTheseNobodyCommits(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
+		cfg    Config
 		broken Rules
 		end    End
 	}{
-		"who was deposed insists, and is missing when the leader is lost": {Rules{Insist: true}, End{Leader: true}},
-		"who reaches no member keeps the seat":                            {Rules{KeepSeat: true}, End{Apart: true}},
+		"who was deposed insists, and is missing when the leader is lost": {common, Rules{Insist: true}, End{Leader: true}},
+		"who reaches no member keeps the seat":                            {common, Rules{KeepSeat: true}, End{Apart: true}},
+		"one current and one stale member are not enough":                 {twoOfThree, Rules{IgnoreStale: true}, End{Leader: true, Member: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			cfg := common
+			cfg := c.cfg
 			cfg.Broken = c.broken
 			x := Explore(cfg)
 			if x.Violation != nil {

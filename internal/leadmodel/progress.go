@@ -39,7 +39,11 @@ func Stuck(x *statespace.Space[state], c Config, end End, every int, random *ran
 		if end.Member {
 			b := random.IntN(c.Members)
 			left := func(inSync uint8) int { return bits.OnesCount8(inSync &^ (1 << b)) }
-			if left(s.inSync) < c.Quorum || s.late.pending && left(s.late.inSync) < c.Quorum {
+			need := c.Quorum
+			if c.CountStale && c.Members > c.Quorum {
+				need = 1 // the other members are resynced from it
+			}
+			if left(s.inSync) < need || s.late.pending && left(s.late.inSync) < need {
 				continue // too few copies are left
 			}
 			c.gone = b + 1

@@ -121,7 +121,7 @@ func (c *Config) host(s state, f int, next visitor) {
 		if h.sessions[b] != noSession {
 			c.loses(s, f, b, next)
 		}
-		if h.phase == resolving && has(h.inSync, b) || h.phase == serving && !has(h.inSync, b) {
+		if h.phase == resolving && (has(h.inSync, b) || c.CountStale) || h.phase == serving && !has(h.inSync, b) {
 			c.opens(s, f, b, next)
 		}
 		if !s.opened {
