@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/netio"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -81,8 +82,10 @@ func (a Address) listen(ctx context.Context, lc net.ListenConfig) (net.Listener,
 		return nil, fmt.Errorf("%w; this machine has no such address, see: ip address", err)
 	case errors.Is(err, syscall.EACCES) && a.Path == "":
 		return nil, fmt.Errorf("%w; ports below 1024 are for root, and for whom it gives CAP_NET_BIND_SERVICE", err)
+	case err != nil:
+		return nil, err
 	}
-	return l, err
+	return netio.CloseFirst(l), nil
 }
 
 // Listen listens on Address. From the first moment a Unix socket is only for those whom Mode
