@@ -11,38 +11,41 @@ type Warner interface {
 	Warning(ctx context.Context) (string, error)
 }
 
-// warnEvery is how often a leader asks for a Warning.
-const warnEvery = time.Minute
+// warnEvery is the pause between two calls of [Warner.Warning].
+const warnEvery = 2 * time.Second
 
-// Warning returns what somebody should see to before the seat fails, "" for nothing. Who leads knows it.
+// Warning returns the current warning of the election service, such as a lost quorum, or "" if there is none.
+// Every host checks for itself, whatever its role.
 func (r *Runner) Warning() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.tenure == nil {
-		return ""
-	}
 	return r.warning
 }
 
-// heed looks for warnings of the seat while the host leads, until ctx ends.
+// heed polls the election service for warnings until ctx ends. A warning is raised only when two checks in a row
+// find a fault, so that an election within etcd does not alert anyone.
 func (r *Runner) heed(ctx context.Context) {
 	seat, ok := r.cfg.Seat.(Warner)
-	for ok && pause(ctx, warnEvery) {
-		if r.leading() == nil {
-			continue
-		}
+	for suspect := false; ok && pause(ctx, warnEvery); {
 		asking, cancel := context.WithTimeout(ctx, askTimeout)
 		text, err := seat.Warning(asking)
 		cancel()
 		if err != nil {
-			continue // the renewals of the lease tell of a seat that does not answer
+			continue // Status.Err reports failing requests
+		}
+		confirmed := suspect
+		if suspect = text != ""; suspect && !confirmed {
+			continue
 		}
 		r.mu.Lock()
-		news := text != r.warning
+		changed := text != r.warning
 		r.warning = text
 		r.mu.Unlock()
-		if news && text != "" {
-			r.cfg.Logger.Warn("the seat of the cluster needs somebody", "reason", text)
+		switch {
+		case changed && text != "":
+			r.cfg.Logger.Warn("election service needs attention", "reason", text)
+		case changed:
+			r.cfg.Logger.Info("election service is healthy again")
 		}
 	}
 }

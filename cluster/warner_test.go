@@ -16,10 +16,11 @@ import (
 type fullSeat struct {
 	cluster.Seat
 	full atomic.Bool
+	once atomic.Bool // the next check alone finds a fault
 }
 
 func (s *fullSeat) Warning(context.Context) (string, error) {
-	if s.full.Load() {
+	if s.full.Load() || s.once.Swap(false) {
 		return "it is nearly full", nil
 	}
 	return "", nil
@@ -44,6 +45,27 @@ func TestALeaderWarnsOnceOfASeatThatWillBeFull(t *testing.T) {
 		<-one.done
 		if n := strings.Count(log.String(), "it is nearly full"); n != 1 {
 			t.Errorf("it is logged %d times:\n%s", n, &log)
+		}
+	})
+}
+
+func TestStandbyReportsLastingWarningsOnly(t *testing.T) {
+	inTown(t, func(t *town) {
+		t.host("one")
+		t.passes(10 * time.Second)
+		seat := new(fullSeat)
+		two := t.host("two", func(c *cluster.Config) { seat.Seat, c.Seat = c.Seat, seat })
+		seat.once.Store(true)
+		for range 10 {
+			t.passes(time.Second)
+			if got := two.Warning(); got != "" {
+				t.Fatalf("a transient fault is reported: %q", got)
+			}
+		}
+		seat.full.Store(true)
+		t.passes(5 * time.Second)
+		if role, got := two.Status().Role, two.Warning(); role != cluster.StandsBy || got == "" {
+			t.Errorf("role %q, warning %q; want a standby with a warning", role, got)
 		}
 	})
 }

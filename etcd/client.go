@@ -9,10 +9,12 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/url"
 	"slices"
@@ -42,22 +44,29 @@ func newClient(o Options) *client {
 	// With HTTP/2 a request that was given up would leave its connection open, which may be dead.
 	var protocols http.Protocols
 	protocols.SetHTTP1(true)
+	// Without a proxy: leader election must not depend on one.
+	transport := &http.Transport{Protocols: &protocols, TLSClientConfig: o.TLS.Clone(), MaxIdleConnsPerHost: 8, IdleConnTimeout: time.Minute}
+	if o.GetTLS != nil {
+		transport.DialTLSContext = func(ctx context.Context, network, address string) (net.Conn, error) {
+			// The transport lets a dial outlive its request, so it needs a bound of its own.
+			dialer := tls.Dialer{NetDialer: &net.Dialer{Timeout: max(o.Lease, probeTimeout)}, Config: o.GetTLS()}
+			return dialer.DialContext(ctx, network, address)
+		}
+	}
 	return &client{opts: o, http: &http.Client{
-		// Without a proxy: who decides who leads must not depend on one.
-		Transport: &http.Transport{Protocols: &protocols, TLSClientConfig: o.TLS.Clone(),
-			MaxIdleConnsPerHost: 8, IdleConnTimeout: time.Minute},
+		Transport:     transport,
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}}
 }
 
-// codes of gRPC that etcd's errors have.
+// gRPC status codes of etcd's errors.
 const (
-	codeUnknown          = 2
 	codeInvalid          = 3
-	codeDeadline         = 4
 	codeNotFound         = 5
-	codeInternal         = 13
-	codeUnavailable      = 14
+	codeExists           = 6
+	codeDenied           = 7
+	codeExhausted        = 8
+	codeOutOfRange       = 11
 	codeNotAuthenticated = 16
 )
 
@@ -72,12 +81,19 @@ func (e *serverError) Error() string {
 	if e.Status == http.StatusNotFound && !strings.HasPrefix(e.Message, "etcdserver:") {
 		return fmt.Sprintf("%q: is it an etcd, 3.4 or later?", e.Message)
 	}
+	if strings.Contains(e.Message, "CommonName of client") {
+		return "client certificate has a Common Name, which etcd's JSON gateway rejects while authentication is enabled; use a certificate without one"
+	}
 	return e.Message
 }
 
-// final tells whether other servers would answer the same.
+// final reports whether the other members would give the same answer. Any other error is a state of one member,
+// which may be a learner, overloaded or shutting down.
 func (e *serverError) final() bool {
-	return e.Code != 0 && !slices.Contains([]int{codeUnknown, codeDeadline, codeInternal, codeUnavailable}, e.Code)
+	if e.Code == codeExhausted {
+		return strings.Contains(e.Message, "database space exceeded") || strings.Contains(e.Message, "larger than max")
+	}
+	return slices.Contains([]int{codeInvalid, codeNotFound, codeExists, codeDenied, codeOutOfRange, codeNotAuthenticated}, e.Code)
 }
 
 // loggedOut tells whether the request was refused for want of a valid token.
@@ -142,33 +158,37 @@ func (c *client) keepTo(at int) {
 	c.at = at
 }
 
-// ask asks one server, which gets a quarter of the lease if there are others, and logs in if
-// that is needed.
+// ask sends a request to one endpoint, which gets a quarter of the lease if there are others.
 func (c *client) ask(ctx context.Context, at int, path string, body []byte) ([]byte, error) {
 	if len(c.opts.Endpoints) > 1 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, c.opts.Lease/4)
 		defer cancel()
 	}
+	return c.exchange(ctx, c.opts.Endpoints[at], path, body)
+}
+
+// exchange sends a request to one endpoint, and logs in if that is needed.
+func (c *client) exchange(ctx context.Context, endpoint, path string, body []byte) ([]byte, error) {
 	_, token := c.now()
-	answer, err := c.read(ctx, at, path, token, body)
+	answer, err := c.read(ctx, endpoint, path, token, body)
 	refused, ok := errors.AsType[*serverError](err)
 	if !ok || c.opts.User == "" || !refused.loggedOut() {
 		return answer, err
 	}
-	if token, err = c.logIn(ctx, at); err != nil {
+	if token, err = c.logIn(ctx, endpoint); err != nil {
 		return nil, err
 	}
-	return c.read(ctx, at, path, token, body)
+	return c.read(ctx, endpoint, path, token, body)
 }
 
 // logIn gets a new token: there is none yet, or it has run out.
-func (c *client) logIn(ctx context.Context, at int) (string, error) {
+func (c *client) logIn(ctx context.Context, endpoint string) (string, error) {
 	body, err := json.Marshal(map[string]string{"name": c.opts.User, "password": c.opts.Password})
 	if err != nil {
 		return "", err
 	}
-	answer, err := c.read(ctx, at, "auth/authenticate", "", body)
+	answer, err := c.read(ctx, endpoint, "auth/authenticate", "", body)
 	if err != nil {
 		return "", fmt.Errorf("log in as %s: %w", c.opts.User, err)
 	}
@@ -184,8 +204,8 @@ func (c *client) logIn(ctx context.Context, at int) (string, error) {
 	return got.Token, nil
 }
 
-func (c *client) read(ctx context.Context, at int, path, token string, body []byte) ([]byte, error) {
-	answer, err := c.post(ctx, at, path, token, body)
+func (c *client) read(ctx context.Context, endpoint, path, token string, body []byte) ([]byte, error) {
+	answer, err := c.post(ctx, endpoint, path, token, body)
 	if err != nil {
 		return nil, err
 	}
@@ -209,8 +229,8 @@ func (c *client) read(ctx context.Context, at int, path, token string, body []by
 }
 
 // post sends one request, and returns the answer if that is no error. The caller closes it.
-func (c *client) post(ctx context.Context, at int, path, token string, body []byte) (io.ReadCloser, error) {
-	r, err := http.NewRequestWithContext(ctx, http.MethodPost, c.opts.Endpoints[at]+"/v3/"+path, bytes.NewReader(body))
+func (c *client) post(ctx context.Context, endpoint, path, token string, body []byte) (io.ReadCloser, error) {
+	r, err := http.NewRequestWithContext(ctx, http.MethodPost, endpoint+"/v3/"+path, bytes.NewReader(body))
 	if err != nil {
 		return nil, err
 	}
@@ -264,6 +284,9 @@ func plain(err error) error {
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
 		return errors.New("it does not answer")
+	}
+	if e, ok := errors.AsType[*net.OpError](err); ok && e.Op == "remote error" && strings.Contains(e.Error(), "certificate") {
+		return fmt.Errorf("client certificate is missing or was rejected: %w", e)
 	}
 	return err
 }

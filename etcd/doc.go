@@ -2,8 +2,8 @@
 // and the register of the membership records that all hosts share.
 //
 // It asks etcd's JSON gateway, which each of its servers has at /v3, with the standard library
-// alone: programs stay small, and need no module of etcd. Users log in with a password; the
-// gateway knows none by their certificates.
+// alone: programs stay small, and need no module of etcd. A client certificate admits the
+// connection, but users log in with a password: the gateway does not map certificates to users.
 //
 // What etcd holds, under /zeoraid/CLUSTER/:
 //

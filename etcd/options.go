@@ -26,6 +26,9 @@ type Options struct {
 	User, Password string
 	// TLS is for https URLs; nil: the system's certificates are trusted.
 	TLS *tls.Config
+	// GetTLS, if not nil, replaces TLS. It is called for each new connection, possibly concurrently, so that
+	// renewed certificates and CAs take effect without a restart.
+	GetTLS func() *tls.Config
 	// Lease is how long the seat stays taken after its leader has last renewed it: whole
 	// seconds, 0 for DefaultLease. By default etcd gives no less than 2 s. A call that etcd does
 	// not answer is given up after this time. Of several endpoints, one that hangs gets a

@@ -32,7 +32,8 @@ func TestAnEtcdThatWillBeFull(t *testing.T) {
 			server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				_, _ = io.Copy(io.Discard, r.Body)
 				if r.URL.Path != "/v3/maintenance/status" {
-					t.Errorf("%s was asked for", r.URL.Path)
+					fmt.Fprint(w, "{}")
+					return
 				}
 				quota := ""
 				if test.quota > 0 {

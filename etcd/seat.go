@@ -25,6 +25,7 @@ type Seat struct {
 	prefix string // of all keys
 	// attending has what this host tells of itself. It is one slot, held across requests.
 	attending chan attending
+	unlisted  unlistedMembers
 }
 
 // attending is a host that attends.
@@ -219,7 +220,7 @@ func (s *Seat) changes(ctx context.Context, from number) bool {
 		return false
 	}
 	at, token := s.client.now()
-	answer, err := s.client.post(ctx, at, "watch", token, body)
+	answer, err := s.client.post(ctx, s.client.opts.Endpoints[at], "watch", token, body)
 	if err != nil {
 		return false
 	}

@@ -1,0 +1,192 @@
+package etcd
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/zeoraid/raidstorage/cluster"
+)
+
+const (
+	// probeTimeout bounds the health check of one member. All members are checked concurrently.
+	probeTimeout = 3 * time.Second
+	// maxUnlisted bounds the members that are checked in addition to the configured endpoints.
+	maxUnlisted = 16
+)
+
+var _ cluster.Warner = (*Seat)(nil)
+
+// memberStatus is the response to maintenance/status.
+type memberStatus struct {
+	Header struct {
+		MemberID string `json:"member_id"`
+	} `json:"header"`
+	Used   number   `json:"dbSizeInUse"` // excludes free pages
+	Quota  number   `json:"dbSizeQuota"`
+	Errors []string `json:"errors"` // includes alarms
+}
+
+// member is an entry of cluster/member/list.
+type member struct {
+	ID         string   `json:"ID"`
+	ClientURLs []string `json:"clientURLs"`
+}
+
+// probe is the result of checking one endpoint.
+type probe struct {
+	responds bool
+	learner  bool  // it is not meant to serve requests
+	quorum   bool  // it served a linearizable read, which takes a quorum
+	refused  error // the read was refused for a reason other than availability, such as permissions
+	status   memberStatus
+	members  []member // nil if unknown
+}
+
+// Warning implements [cluster.Warner]. It reports that etcd has no quorum, that members are down, and that etcd is
+// running out of space.
+//
+// A member that is missing from Options.Endpoints is checked at its advertised client URL. That URL need not be
+// reachable from this host, so the member is reported only if an earlier call reached it.
+func (s *Seat) Warning(ctx context.Context) (string, error) {
+	endpoints := s.client.opts.Endpoints
+	bounded, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	probes := make([]probe, len(endpoints))
+	var group sync.WaitGroup
+	for i, endpoint := range endpoints {
+		group.Go(func() { probes[i] = s.probe(bounded, endpoint) })
+	}
+	down := s.unlisted.check(bounded, s.client)
+	group.Wait()
+	if err := ctx.Err(); err != nil {
+		return "", err
+	}
+	s.unlisted.update(endpoints, probes)
+
+	var quorum, responds bool
+	var refused error
+	var space string
+	for i, p := range probes {
+		quorum, responds = quorum || p.quorum, responds || p.responds
+		refused = errors.Join(refused, p.refused)
+		if !p.quorum && !p.learner && p.refused == nil {
+			down = append(down, endpoints[i])
+		}
+		if space == "" {
+			space = p.status.spaceWarning()
+		}
+	}
+	slices.Sort(down)
+	var warnings []string
+	switch {
+	case !quorum && refused != nil:
+		return "", refused
+	case !responds:
+		warnings = append(warnings, "etcd has no quorum or is unreachable, so failover is not possible: no endpoint responds")
+	case !quorum:
+		warnings = append(warnings, "etcd has no quorum, so failover is not possible")
+	case len(down) == 1:
+		warnings = append(warnings, "etcd member "+down[0]+" is down or unreachable")
+	case len(down) > 1:
+		warnings = append(warnings, "etcd members "+strings.Join(down, ", ")+" are down or unreachable")
+	}
+	if space != "" {
+		warnings = append(warnings, space)
+	}
+	return strings.Join(warnings, "; "), nil
+}
+
+// probe checks one endpoint without failing over to another.
+func (s *Seat) probe(ctx context.Context, endpoint string) (p probe) {
+	request := func(path string, in, out any) error {
+		body, err := json.Marshal(in)
+		if err == nil {
+			body, err = s.client.exchange(ctx, endpoint, path, body)
+		}
+		if err != nil {
+			return err
+		}
+		return json.Unmarshal(body, out)
+	}
+	// Some versions reserve the status for etcd's root user, so a refusal is not a failure.
+	if p.responds = responded(request("maintenance/status", struct{}{}, &p.status)); !p.responds {
+		return p
+	}
+	err := request("kv/range", keys{Key: []byte(s.termKey())}, new(found))
+	if refusal, ok := errors.AsType[*serverError](err); ok {
+		p.learner = strings.Contains(refusal.Message, "learner")
+		if refusal.final() {
+			p.refused = err
+		}
+	}
+	if p.quorum = err == nil; p.quorum {
+		var list struct {
+			Members []member `json:"members"`
+		}
+		if request("cluster/member/list", struct{}{}, &list) == nil {
+			p.members = list.Members
+		}
+	}
+	return p
+}
+
+// responded reports whether a request that returned err got a response from etcd, rather than from a proxy or none.
+func responded(err error) bool {
+	refusal, ok := errors.AsType[*serverError](err)
+	return err == nil || ok && (refusal.final() || strings.HasPrefix(refusal.Message, "etcdserver:"))
+}
+
+// unlistedMembers tracks the members of etcd that are not among the configured endpoints.
+type unlistedMembers struct {
+	mu      sync.Mutex      // guards reached
+	reached map[string]bool // by client URL: whether it has ever responded
+}
+
+// check returns the URLs that have responded before and do not respond now. It sends no token.
+func (u *unlistedMembers) check(ctx context.Context, c *client) (down []string) {
+	var group sync.WaitGroup
+	u.mu.Lock()
+	for address := range u.reached {
+		group.Go(func() {
+			_, err := c.read(ctx, address, "maintenance/status", "", []byte("{}"))
+			u.mu.Lock()
+			defer u.mu.Unlock()
+			if responded(err) {
+				u.reached[address] = true
+			} else if u.reached[address] {
+				down = append(down, address)
+			}
+		})
+	}
+	u.mu.Unlock()
+	group.Wait()
+	return down
+}
+
+// update adopts the member list that one of the probes has fetched, if any.
+func (u *unlistedMembers) update(endpoints []string, probes []probe) {
+	i := slices.IndexFunc(probes, func(p probe) bool { return p.members != nil })
+	if i < 0 {
+		return
+	}
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	reached := make(map[string]bool)
+	for _, m := range probes[i].members {
+		listed := slices.ContainsFunc(m.ClientURLs, func(address string) bool { return slices.Contains(endpoints, address) }) ||
+			slices.ContainsFunc(probes, func(p probe) bool { return p.status.Header.MemberID == m.ID })
+		if len(m.ClientURLs) == 0 || len(reached) == maxUnlisted {
+			continue
+		}
+		// Behind a load balancer, a member answers at a configured endpoint only some of the time.
+		if before := u.reached[m.ClientURLs[0]]; before || !listed {
+			reached[m.ClientURLs[0]] = before
+		}
+	}
+	u.reached = reached
+}
