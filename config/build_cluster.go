@@ -78,13 +78,33 @@ func (b *builder) etcd(s *section, v *Etcd) {
 	if info, err := os.Stat(v.PasswordFile); v.PasswordFile != "" && err == nil && info.Mode()&others != 0 {
 		b.warnings.add(passwordPos, fmt.Sprintf("etcd-password-file: every user can read it; type: chmod o= %s", v.PasswordFile), "")
 	}
+	etcdTLS(s, v)
+}
+
+// etcdTLS reads the keys for https endpoints and checks their files.
+func etcdTLS(s *section, v *Etcd) {
+	secure := slices.ContainsFunc(v.URLs, func(u string) bool { return strings.HasPrefix(u, "https:") })
 	if pos, ok := s.path("etcd-ca", &v.CA); ok {
 		if _, err := certificates(v.CA); err != nil {
 			s.fault(pos, "etcd-ca: %v", err)
 		}
-		if !slices.ContainsFunc(v.URLs, func(u string) bool { return strings.HasPrefix(u, "https:") }) {
+		if !secure {
 			s.fault(pos, "etcd-ca: no address in etcd begins with https://")
 		}
+	}
+	keyPos, key := s.path("etcd-key", &v.Key)
+	pos, certificate := s.path("etcd-certificate", &v.Certificate)
+	if !certificate {
+		if key {
+			s.fault(keyPos, "etcd-key: the key etcd-certificate is missing")
+		}
+		return
+	}
+	if _, err := loadCredentials(v.Certificate, v.Key, ""); err != nil {
+		s.fault(pos, "etcd-certificate: %v", err)
+	}
+	if !secure {
+		s.fault(pos, "etcd-certificate: no address in etcd begins with https://")
 	}
 }
 
@@ -127,6 +147,9 @@ func parseReached(text string) (Address, error) {
 	return a, nil
 }
 
+// interfaceAddrs lists the addresses of this machine. Tests replace it.
+var interfaceAddrs = net.InterfaceAddrs
+
 // self finds out which host this is: somebody says it, or an address does.
 func (b *builder) self(pos Pos, v *Cluster) string {
 	name, what := lower(b.l.host), "-host"
@@ -135,7 +158,7 @@ func (b *builder) self(pos Pos, v *Cluster) string {
 		name, what = lower(strings.TrimSpace(env)), "HOST in the environment"
 	}
 	if name == "" {
-		own, _ := net.InterfaceAddrs() // without them it is not known
+		own, _ := interfaceAddrs() // Cluster.This reports the error to the commands that need a host name
 		return v.onThisMachine(own)
 	}
 	if !slices.Contains(v.names(), name) {

@@ -36,6 +36,9 @@ type Etcd struct {
 	User         string   // empty: nobody logs in
 	PasswordFile string   // with the password of User, see ReadPassword
 	CA           string   // PEM file with those who may have signed its certificate; empty: the system's
+	// Certificate and Key are PEM files with a client certificate, for an etcd that requires one. Key is empty
+	// if the key is in Certificate.
+	Certificate, Key string
 }
 
 // Host is a <host> of a cluster.
@@ -53,6 +56,10 @@ func (c *Cluster) This() (Host, error) {
 		return c.Hosts[i], nil
 	}
 	names := c.names()
+	if _, err := interfaceAddrs(); err != nil {
+		return Host{}, fmt.Errorf("detect which host of the cluster this is: list network addresses: %w; add -host %s, or allow AF_NETLINK in RestrictAddressFamilies of the systemd unit",
+			err, names[0])
+	}
 	return Host{}, fmt.Errorf("which host of the cluster is this? Of %s none has an address that only this machine has; add -host %s, or set HOST in the environment",
 		strings.Join(names, ", "), names[0])
 }
@@ -96,13 +103,11 @@ func (c *Cluster) Seat() (cluster.Seat, error) {
 			return nil, fmt.Errorf("etcd-password-file: %w", err)
 		}
 	}
-	if c.Etcd.CA != "" {
-		pool, err := certificates(c.Etcd.CA)
-		if err != nil {
-			return nil, fmt.Errorf("etcd-ca: %w", err)
-		}
-		opts.TLS = &tls.Config{RootCAs: pool, MinVersion: tls.VersionTLS12}
+	files, err := loadCredentials(c.Etcd.Certificate, c.Etcd.Key, c.Etcd.CA)
+	if err != nil {
+		return nil, fmt.Errorf("load TLS files for etcd: %w", err)
 	}
+	opts.GetTLS = files.client
 	return etcd.New(opts)
 }
 

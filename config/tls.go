@@ -14,9 +14,11 @@ import (
 // ClientConfig makes what crypto/tls needs of a client's section. Without CheckHostname
 // all but the name of the server's certificate is verified; with it, and without
 // ServerHostname, the caller must set ServerName to the host it dials.
+//
+// The certificate is reloaded for each handshake. So are the CAs, unless CheckHostname is set.
 func (t *TLS) ClientConfig() (*tls.Config, error) { return t.config(false) }
 
-// Files are what is read whenever a server or a client begins, and of a server for each connection.
+// Files returns the files that are read at startup and again for each connection.
 func (t *TLS) Files() []string {
 	all := []string{t.Certificate}
 	for _, path := range []string{t.Key, t.Authenticate} {
@@ -32,38 +34,28 @@ func (t *TLS) Files() []string {
 
 // config makes what crypto/tls needs. Both sides must show certificates, as with ZEO.
 func (t *TLS) config(server bool) (*tls.Config, error) {
-	own, err := tls.LoadX509KeyPair(t.Certificate, or(t.Key, t.Certificate))
-	if err != nil {
+	files, err := t.load()
+	switch {
+	case err != nil:
 		return nil, err
+	case server && t.Authenticate == "":
+		return nil, errors.New("authenticate is missing: the system's certificates do not identify clients")
+	case server:
+		return files.server(), nil
 	}
-	c := &tls.Config{Certificates: []tls.Certificate{own}, MinVersion: tls.VersionTLS12}
-	var pool *x509.CertPool // nil: the system's
-	if t.Authenticate != "" {
-		if pool, err = certificates(t.Authenticate); err != nil {
-			return nil, err
-		}
+	c := files.chainClient()
+	if t.CheckHostname {
+		c = files.client()
 	}
-	if server {
-		if pool == nil {
-			return nil, errors.New("authenticate is missing: the system's certificates do not identify clients")
-		}
-		c.ClientCAs, c.ClientAuth = pool, tls.RequireAndVerifyClientCert
-		// The files are read for each connection: a server runs for longer than a certificate lasts.
-		c.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) {
-			if renewed, err := t.config(true); err == nil {
-				return renewed, nil
-			}
-			return nil, nil // c: somebody is writing them
-		}
-		return c, nil
-	}
-	c.RootCAs, c.ServerName = pool, t.ServerHostname
-	if !t.CheckHostname {
-		// All but the name is verified.
-		c.InsecureSkipVerify = true
-		c.VerifyConnection = func(s tls.ConnectionState) error { return verifyChain(s, pool) }
-	}
+	c.ServerName = t.ServerHostname
 	return c, nil
+}
+
+func (t *TLS) load() (*credentials, error) {
+	if t.Certificate == "" {
+		return nil, errors.New("certificate is missing")
+	}
+	return loadCredentials(t.Certificate, t.Key, t.Authenticate)
 }
 
 func verifyChain(s tls.ConnectionState, roots *x509.CertPool) error {

@@ -13,9 +13,14 @@ import (
 // Python's client, it takes a certificate that names its server as Common Name alone, as
 // those have that were made by hand for ZEO.
 func (z *ZEOClient) clientTLS() (*tls.Config, error) {
-	c, err := z.TLS.config(false)
-	if err != nil || !z.TLS.CheckHostname {
-		return c, err
+	files, err := z.TLS.load()
+	if err != nil {
+		return nil, err
+	}
+	c := files.chainClient()
+	c.ServerName = z.TLS.ServerHostname
+	if !z.TLS.CheckHostname {
+		return c, nil
 	}
 	var ips []string // a connection to one does not tell its name below
 	for _, a := range z.Servers {
@@ -26,10 +31,9 @@ func (z *ZEOClient) clientTLS() (*tls.Config, error) {
 	if z.TLS.ServerHostname != "" {
 		ips = []string{z.TLS.ServerHostname}
 	}
-	roots := c.RootCAs
-	c.InsecureSkipVerify = true // all is verified here
+	checkChain := c.VerifyConnection
 	c.VerifyConnection = func(s tls.ConnectionState) error {
-		if err := verifyChain(s, roots); err != nil {
+		if err := checkChain(s); err != nil {
 			return err
 		}
 		names := []string{s.ServerName}

@@ -301,7 +301,7 @@ func TestARenewedCertificateIsUsedAtOnce(t *testing.T) {
 	if err := os.WriteFile(server, nil, 0o600); err != nil { // it is being written
 		t.Fatal(err)
 	}
-	if err := connect(old, old.sign(t, dir, "third.example")); err != nil {
+	if err := connect(ca, ca.sign(t, dir, "third.example")); err != nil {
 		t.Errorf("while the new one is not whole: %v", err)
 	}
 }

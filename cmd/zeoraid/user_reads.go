@@ -26,7 +26,7 @@ func keeps(cfg *config.Config) []string {
 		if c.TLS != nil {
 			all = append(all, c.TLS.Files()...)
 		}
-		for _, path := range []string{c.Etcd.PasswordFile, c.Etcd.CA} {
+		for _, path := range []string{c.Etcd.PasswordFile, c.Etcd.CA, c.Etcd.Certificate, c.Etcd.Key} {
 			if path != "" {
 				all = append(all, path)
 			}
