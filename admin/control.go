@@ -35,7 +35,8 @@ type request struct {
 	mirror  *raidstorage.Mirror // nil for what is of the whole server
 	asked   Request
 	backend string
-	packed  *Pack // the latest progress of a pack
+	packed  *Pack  // the latest progress of a pack
+	hint    string // for the last message, if the operation succeeds
 }
 
 // control checks a POST and runs its operation.
@@ -170,8 +171,14 @@ func roleOf(m *raidstorage.Mirror, backend string) raidstorage.Role {
 }
 
 func (s *Server) pack(q *request) {
-	through := s.cfg.Clock().Add(-time.Duration(q.asked.Days) * 24 * time.Hour)
-	opts := raidstorage.PackOptions{Through: raidstorage.TIDFromTime(through), GC: !q.asked.NoGC, CompareBytesPerSecond: q.asked.BytesPerSecond}
+	last, now := q.mirror.Status().LastTID, s.cfg.Clock()
+	through, invalid := packTime(q.asked, last, now)
+	if invalid != nil {
+		refuse(q.w, http.StatusBadRequest, *invalid)
+		return
+	}
+	q.hint = futureHint(through, last, now)
+	opts := raidstorage.PackOptions{Through: through, GC: !q.asked.NoGC, CompareBytesPerSecond: q.asked.BytesPerSecond}
 	if q.asked.DryRun {
 		s.estimate(q, opts)
 		return
@@ -270,6 +277,8 @@ func (q *request) follow(j *job, events <-chan raidstorage.Event, enough <-chan 
 			}
 			if end.Failure != nil {
 				end.Text = end.Failure.Text
+			} else {
+				end.Hint = q.hint
 			}
 			q.send(end)
 			return

@@ -47,6 +47,8 @@ type Request struct {
 	DryRun         bool  `json:"dry_run,omitempty"` // reload, pack: tell what would change, and change nothing
 	// Host is who is to lead; empty: the best one.
 	Host string `json:"host,omitempty"`
+	// Through is the pack time, instead of Days: revisions that were current then or later are kept.
+	Through TID `json:"through,omitempty"`
 }
 
 // String returns the request as its body, for the log.
@@ -75,6 +77,8 @@ func (r Request) validate(op Op) string {
 		return "reason is for disable"
 	case op != OpPack && (r.Days != 0 || r.NoGC):
 		return "days and no_gc are for pack"
+	case r.Through != 0 && (op != OpPack || r.Days != 0):
+		return "through is for pack, instead of days"
 	case op != OpVerify && (r.Blobs || r.Repair || r.KeepAll):
 		return "blobs, repair and keep_all are for verify"
 	case op != OpVerify && op != OpPack && r.BytesPerSecond != 0:
@@ -130,6 +134,8 @@ type Message struct {
 	// a Failure too.
 	Difference []string  `json:"difference,omitempty"`
 	Estimate   *Estimate `json:"estimate,omitempty"` // end of a pack's dry run
+	// Hint is advice for the operator at the end of an operation that succeeded, such as why a pack freed nothing.
+	Hint string `json:"hint,omitempty"`
 }
 
 // Failure says why something was not done. It is an error.

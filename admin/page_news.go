@@ -146,6 +146,10 @@ func (s *Server) ended(j *job) {
 		r.packed = true
 		r.mu.Unlock()
 		r.note(at, toneWell, text)
+		last := s.cfg.Mirrors[j.key.mirror].Status().LastTID
+		if hint := futureHint(raidstorage.TID(j.asked.Through), last, at); hint != "" {
+			r.note(at, toneWarn, capital(hint))
+		}
 	case j.report != nil:
 		r.compared(at, "Verified", j.report)
 	}

@@ -67,11 +67,23 @@ func (s *Server) pack(st *served, through raidstorage.TID) error {
 		return err
 	}
 	s.cfg.Logger.Info("pack is done", "storage", st.name, "tid", through.String())
+	s.warnOfFutureTIDs(st, through)
 	info := sizeInfo(st.size(s.dead))
 	for _, c := range st.order.all() {
 		c.out.sendNews(func(w *zeowire.Writer) error { return w.Message(info) })
 	}
 	return nil
+}
+
+// warnOfFutureTIDs logs why a pack has kept all recent history, if the clock was once ahead. The ZEO protocol
+// cannot report that to the client.
+func (s *Server) warnOfFutureTIDs(st *served, through raidstorage.TID) {
+	const slack = 5 * time.Minute // tids are reserved in advance
+	last, err := st.storage.LastTID(s.dead)
+	if err == nil && last > max(through, raidstorage.TIDFromTime(time.Now().Add(slack))) {
+		s.cfg.Logger.Warn("pack kept transactions dated in the future", "storage", st.name, "last_tid", last.String(), "last_time", last.Time(),
+			"hint", "a clock was once ahead and transaction ids never go back; pack to last_time or later, with zeoraid pack -to or a negative zeopack -d")
+	}
 }
 
 // packLater packs in a goroutine that the end of the server waits for.

@@ -132,7 +132,7 @@ async function act() {
 	if (goesOn) return // the page shows how far it is, and what comes of it
 	const end = await answer
 	const text = end.pack && !end.failure ? 'old revisions are gone from the copies' : end.text
-	notice(end.failure ? 'bad' : '', [`${name}: ${text}.`, end.failure?.hint].filter(Boolean).join(' '))
+	notice(end.failure ? 'bad' : '', [`${name}: ${text}.`, end.failure?.hint ?? end.hint].filter(Boolean).join(' '))
 	look()
 }
 
@@ -151,7 +151,7 @@ async function estimate() {
 	if (end.status === 401) return askToken()
 	if (end.failure) return tell('bad', end.failure.text, end.failure.hint)
 	const { revisions, objects, bytes } = end.estimate
-	tell('well', `It would drop ${revisions.toLocaleString()} old revisions, and ${objects.toLocaleString()} objects that nothing refers to. Each copy would become ${size(bytes)} smaller.`)
+	tell('well', `It would drop ${revisions.toLocaleString()} old revisions, and ${objects.toLocaleString()} objects that nothing refers to. Each copy would become ${size(bytes)} smaller.`, end.hint)
 }
 
 function size(n) {

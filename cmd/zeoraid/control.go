@@ -27,6 +27,7 @@ type controlFlags struct {
 	token       string
 	tokenFile   string
 	json, quiet bool
+	yes         bool // skip the confirmation
 	timeout     time.Duration
 	controlDefaults
 }
@@ -125,6 +126,9 @@ func (e env) operate(ctx context.Context, f *controlFlags, op admin.Op, q admin.
 	if err != nil {
 		return e.unknown(f, string(op), err)
 	}
+	if loss := discards(op, q, m.Name); loss != "" && !e.confirm(ctx, f.yes, loss) {
+		return exitUnknown
+	}
 	p := e.progress(strings.TrimSpace(string(op)+" "+q.Backend), f.quiet || f.json)
 	end, err := client.Do(ctx, m.Name, op, q, func(msg admin.Message) {
 		if f.json {
@@ -174,6 +178,9 @@ func (e env) verdict(op admin.Op, end *admin.Message) {
 	}
 	if end.Failure == nil {
 		say(e.stdout, "%s: %s", op, end.Text)
+		if end.Hint != "" {
+			say(e.stderr, "hint: %s", end.Hint)
+		}
 		return
 	}
 	say(e.stderr, "zeoraid %s: %s", op, end.Failure.Text)
@@ -213,8 +220,11 @@ type failed struct {
 // line is sayJSON to the standard output.
 func (e env) line(v any) { sayJSON(e.stdout, v) }
 
-// barWidth is the width of the bar on a terminal.
-const barWidth = 30
+// The bar on a terminal shrinks between these widths to leave room for the text.
+const (
+	minBarWidth = 10
+	maxBarWidth = 30
+)
 
 // message shows a line of the server's.
 func (p *progress) message(m admin.Message) {
@@ -244,8 +254,9 @@ func (p *progress) describe(m admin.Message) string {
 		}
 	}
 	if done, known := p.share(m); known && p.terminal {
-		n := int(min(barWidth, max(0, done*barWidth)))
-		text = "[" + strings.Repeat("#", n) + strings.Repeat(".", barWidth-n) + "] " + text
+		width := min(max(p.width()-cells(p.name+": [] "+text), minBarWidth), maxBarWidth)
+		n := int(min(1, max(0, done)) * float64(width))
+		text = "[" + strings.Repeat("#", n) + strings.Repeat(".", width-n) + "] " + text
 	}
 	return text
 }

@@ -75,10 +75,10 @@ func counts(set *flag.FlagSet, args []string, least, most int) bool {
 	return false
 }
 
-// near says which of the known words may have been meant, if one is alike.
+// near returns the known word that is most similar to word, if it is similar enough and not risky.
 func near(word string, known []string) (string, bool) {
 	first := nearest.First(word, known)
-	if len(first) == 0 || nearest.Distance(word, first[0]) > max(1, len(word)/2) {
+	if len(first) == 0 || risky(first[0]) || nearest.Distance(word, first[0]) > max(1, len(word)/2) {
 		return "", false
 	}
 	return first[0], true

@@ -17,6 +17,7 @@ func (e env) lead(ctx context.Context, args []string) int {
 		"wrong usage.")
 	f.registerServer(set)
 	set.BoolVar(&force, "force", false, "lead here, and give up what only lost hosts hold")
+	registerYes(set, &f.yes)
 	rest, status, ok := e.parseMixed(set, args, 0, 1)
 	if !ok {
 		return status
@@ -32,6 +33,9 @@ func (e env) lead(ctx context.Context, args []string) int {
 	}
 	ask := f.client().Lead
 	if force {
+		if !e.confirm(ctx, f.yes, "This makes the host at "+f.client().URL+" the leader. Commits that are stored only on unreachable hosts are lost.") {
+			return exitUnknown
+		}
 		ask = f.client().ForceLead
 	}
 	end, err := ask(ctx, name, show)

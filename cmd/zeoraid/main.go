@@ -59,6 +59,9 @@ func main() {
 // run runs the command with the arguments args and returns its exit status.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	e := env{stdout: stdout, stderr: stderr, terminal: isTerminal(stderr), now: time.Now}
+	if columnsOf(stdout) > 0 && columnsOf(stderr) > 0 && inForeground(os.Stdin) {
+		e.keyboard = os.Stdin
+	}
 	return e.zeoraid(ctx, args)
 }
 
@@ -94,7 +97,8 @@ func (e env) zeoraid(ctx context.Context, args []string) int {
 // env is what a verb has of the world.
 type env struct {
 	stdout, stderr io.Writer
-	terminal       bool // stderr is one
+	terminal       bool      // stderr is one
+	keyboard       io.Reader // where confirmations are typed; nil unless the command is interactive
 	now            func() time.Time
 	shape          *shape // to be filled in instead of doing anything, if not nil
 }
@@ -130,6 +134,9 @@ func (e env) dispatch(ctx context.Context, command string, args []string, verbs 
 			meant = "; did you mean " + name + "?"
 		}
 		say(e.stderr, "%s: unknown verb %q%s", command, args[0], meant)
+		if args[0] == "backup" || args[0] == "restore" {
+			say(e.stderr, "hint: backups are made and restored with ZODB's repozo, as for runzeo; see \"Backup and restore\" in the documentation")
+		}
 		say(e.stderr, "usage: %s VERB ...", command)
 		say(e.stderr, "for all verbs type: %s help", command)
 		return exitUnknown

@@ -7,6 +7,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
@@ -15,20 +16,28 @@ func (e env) pack(ctx context.Context, args []string) int {
 	var f controlFlags
 	set := e.flags("zeoraid pack", "", "Has the server drop old revisions, and objects that cannot be reached, from all backends\n"+
 		"alike, and waits for it. The pack goes on also if this command is interrupted.\n"+
-		"With -dry-run it only tells what would go, by class.\n"+
+		"Without -days or -to all history is dropped. On a terminal it asks for confirmation first.\n"+
+		"With -dry-run it only reports what would be dropped, by class.\n"+
 		"Exit status: 0 packed, or told what would go, 2 that was refused or failed, 3 the server cannot be reached, wrong usage.")
 	f.register(set)
 	var q admin.Request
 	set.IntVar(&q.Days, "days", 0, "keep what was current during the last so many days")
+	set.Func("to", "keep what was current at `TIME` or later: 2026-03-31, \"2026-03-31 14:30\" (local time),\n"+
+		"2026-03-31T14:30:00Z, or a transaction id", func(text string) error {
+		tid, err := parsePoint(text, time.Local)
+		q.Through = admin.TID(tid)
+		return err
+	})
 	set.BoolVar(&q.NoGC, "no-gc", false, "keep objects that cannot be reached")
-	set.Int64Var(&q.BytesPerSecond, "rate", 0, "compare at most so many `BYTES` per second afterwards; 0: as configured")
+	set.Func("rate", "limit the comparison after the pack to `BYTES` per second, or give a unit, as in 20MB;\n0: as configured", rateFlag(&q.BytesPerSecond, 1))
 	set.BoolVar(&q.DryRun, "dry-run", false, "only tell what would go")
 	set.BoolVar(&f.quiet, "quiet", false, "show no progress")
+	registerYes(set, &f.yes)
 	if _, status, ok := e.parseMixed(set, args, 0, 0); !ok {
 		return status
 	}
-	if q.BytesPerSecond < 0 {
-		fmt.Fprintln(e.stderr, "zeoraid pack: -rate must be 0 or more, in bytes")
+	if q.Days != 0 && q.Through != 0 {
+		misused(set, "-days and -to cannot be combined")
 		return exitUnknown
 	}
 	return e.operate(ctx, &f, admin.OpPack, q)
@@ -38,6 +47,9 @@ func (e env) pack(ctx context.Context, args []string) int {
 // is still to be packed.
 func (f *controlFlags) packed(ctx context.Context, q admin.Request, end *admin.Message) string {
 	to := end.Time.Add(-end.Took - time.Duration(q.Days)*24*time.Hour)
+	if q.Through != 0 {
+		to = raidstorage.TID(q.Through).Time()
+	}
 	text := fmt.Sprintf(" (%s), in %v", moment(to), end.Took.Round(time.Millisecond))
 	if end.Freed != nil {
 		text += fmt.Sprintf("; a backend takes %s less", amount(*end.Freed))

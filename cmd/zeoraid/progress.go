@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"time"
 
@@ -39,7 +40,9 @@ func (p *progress) update(done, total int64) {
 		return
 	}
 	p.show(func() string {
-		return fmt.Sprintf("%s: %d%% of %d MiB, %.0f MiB/s", p.name, done*100/total, total>>20, mib(done)/p.now().Sub(p.start).Seconds())
+		const minName = 10
+		text := fmt.Sprintf(": %d%% of %d MiB, %.0f MiB/s", done*100/total, total>>20, mib(done)/p.now().Sub(p.start).Seconds())
+		return ending(p.name, max(p.width()-len(text), minName)) + text
 	})
 }
 
@@ -56,10 +59,40 @@ func (p *progress) show(line func() string) {
 	p.shown = now
 	if p.terminal {
 		p.drawn = true
-		fmt.Fprintf(p.stderr, "\r\x1b[K%s", plaintext.Line(line()))
+		fmt.Fprintf(p.stderr, "\r\x1b[K%s", clip(plaintext.Line(line()), p.width()))
 		return
 	}
 	say(p.stderr, "%s", line())
+}
+
+// width returns how many columns a progress line may use. A line that wraps cannot be overwritten, and some
+// terminals wrap when the last column is written. The window may be resized at any time.
+func (p *progress) width() int {
+	if columns := columnsOf(p.stderr); columns > 0 {
+		return columns - 1
+	}
+	return math.MaxInt
+}
+
+// cells returns an upper bound for the columns that s takes: characters from Hangul upwards may be double-width.
+func cells(s string) (n int) {
+	const firstWide = 0x1100
+	for _, r := range s {
+		if n++; r >= firstWide {
+			n++
+		}
+	}
+	return n
+}
+
+// clip cuts s off so that it fits into width columns.
+func clip(s string, width int) string {
+	for i, r := range s {
+		if width -= cells(string(r)); width < 0 {
+			return s[:i]
+		}
+	}
+	return s
 }
 
 // end clears the line on the terminal.

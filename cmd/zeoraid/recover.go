@@ -19,6 +19,7 @@ func (e env) recover(ctx context.Context, args []string) int {
 	set.BoolVar(&q.Rollback, "rollback", false, "cut off transactions that only this backend has; its storage keeps them beside it")
 	set.BoolVar(&q.Full, "full", false, "compare the whole history, not only its end")
 	set.BoolVar(&f.quiet, "quiet", false, "show no progress")
+	registerYes(set, &f.yes)
 	rest, status, ok := e.parseMixed(set, args, 1, 1)
 	if !ok {
 		return status

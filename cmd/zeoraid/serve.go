@@ -43,17 +43,11 @@ type serveFlags struct {
 	force                                string
 	grace                                time.Duration
 	host                                 string
-	adopt                                bool
+	adopt, yes                           bool
 	given                                []string // the flags that were there
 }
 
-func (e env) serve(ctx context.Context, args []string) int {
-	var f serveFlags
-	set := e.flags("zeoraid serve", "", "Serves a mirror to ZEO clients. Without -config it is a mirror of two file storages\n"+
-		"with blobs under -data, made if they are not there. SIGTERM ends it when the votes in\n"+
-		"flight have ended, and so does SIGHUP; SIGUSR2 opens the log files again.\n"+
-		"Exit status: 0 it was told to end, 1 it was told to end by SIGHUP and wants to be started\n"+
-		"again, 2 it could not start or failed, 3 wrong usage.")
+func (f *serveFlags) register(set *flag.FlagSet) {
 	set.StringVar(&f.config, "config", "", "a ZConfig `FILE`, as runzeo takes it, with <raidstorage> sections")
 	set.StringVar(&f.config, "C", "", "`FILE`: -config, as runzeo has it")
 	set.StringVar(&f.data, "data", "zeoraid-data", "the `DIR` of the databases, without -config")
@@ -70,6 +64,17 @@ func (e env) serve(ctx context.Context, args []string) int {
 	set.BoolVar(&f.adopt, "adopt", false, "have the <cluster> go on with the mirrors that this server has served alone: once, their\n"+
 		"records are moved to etcd")
 	set.DurationVar(&f.grace, "grace", defaultGrace, "how long votes in flight may take when it is told to end")
+	registerYes(set, &f.yes)
+}
+
+func (e env) serve(ctx context.Context, args []string) int {
+	var f serveFlags
+	set := e.flags("zeoraid serve", "", "Serves a mirror to ZEO clients. Without -config it is a mirror of two file storages\n"+
+		"with blobs under -data, made if they are not there. SIGTERM ends it when the votes in\n"+
+		"flight have ended, and so does SIGHUP; SIGUSR2 opens the log files again.\n"+
+		"Exit status: 0 it was told to end, 1 it was told to end by SIGHUP and wants to be started\n"+
+		"again, 2 it could not start or failed, 3 wrong usage.")
+	f.register(set)
 	if status, ok := e.parse(set, args, 0, len(args)); !ok {
 		return status
 	}
@@ -90,6 +95,9 @@ func (e env) serve(ctx context.Context, args []string) int {
 		if wrong, ok := errors.AsType[*config.Error](err); ok && wrong.Late {
 			return exitFindings // so that who has started it tries again
 		}
+		return exitUnknown
+	}
+	if f.force != "" && !e.confirm(ctx, f.yes, "This serves the data of backend "+f.force+". Transactions that only other backends have are rolled back.") {
 		return exitUnknown
 	}
 	given, err := become(cfg)

@@ -2,7 +2,10 @@
 
 package main
 
-import "io"
+import (
+	"io"
+	"os"
+)
 
 func columnsOf(w io.Writer) int {
 	if isTerminal(w) {
@@ -10,3 +13,5 @@ func columnsOf(w io.Writer) int {
 	}
 	return 0
 }
+
+func inForeground(f *os.File) bool { return isTerminal(f) }

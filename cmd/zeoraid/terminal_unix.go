@@ -24,3 +24,16 @@ func columnsOf(w io.Writer) int {
 	}
 	return int(size.Col)
 }
+
+// inForeground reports whether f is a terminal that this process can read. A background job would be stopped.
+func inForeground(f *os.File) bool {
+	if columnsOf(f) == 0 {
+		return false
+	}
+	foreground, err := unix.IoctlGetInt(int(f.Fd()), unix.TIOCGPGRP)
+	if err != nil { // not the controlling terminal, so job control does not apply
+		return true
+	}
+	own, err := unix.Getpgid(0)
+	return err == nil && own == foreground
+}

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"fmt"
 	"strings"
 
 	"github.com/zeoraid/raidstorage/admin"
@@ -27,15 +26,10 @@ func (e env) verify(ctx context.Context, args []string) int {
 	set.BoolVar(&q.Blobs, "blobs", false, "compare the contents of blobs too")
 	set.BoolVar(&q.Repair, "repair", false, "put right in place what is known to be wrong, in native file storages")
 	set.BoolVar(&q.KeepAll, "keep-all", false, "only tell: degrade and repair nobody")
-	rate := set.Int64("rate", 0, "compare at most so many `MIB` per second; 0 for no bound")
+	set.Func("rate", "limit the comparison to `MIB` per second, or give a unit, as in 500KB; 0: no limit", rateFlag(&q.BytesPerSecond, 1<<20))
 	set.BoolVar(&f.quiet, "quiet", false, "show no progress")
 	if _, status, ok := e.parseMixed(set, args, 0, 0); !ok {
 		return status
 	}
-	if *rate < 0 || *rate > 1<<40 {
-		fmt.Fprintln(e.stderr, "zeoraid verify: -rate must be 0 or more, in MiB")
-		return exitUnknown
-	}
-	q.BytesPerSecond = *rate << 20
 	return e.operate(ctx, &f, admin.OpVerify, q)
 }

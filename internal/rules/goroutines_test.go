@@ -83,6 +83,7 @@ func starters() []string {
 // disks, and programs on them.
 func bareStarters() []string {
 	return []string{
+		"cmd/zeoraid/confirm.go confirm", // it reads from the terminal
 		"monitor/program.go await",
 		"monitor/room.go ask",
 		"storagetest/close.go closeRules",
