@@ -264,16 +264,6 @@ type raid struct {
 	zeo, admin string // addresses
 }
 
-// build builds cmd/zeoraid.
-func build(ctx context.Context, t *testing.T) string {
-	t.Helper()
-	program := filepath.Join(t.TempDir(), "zeoraid")
-	if out, err := exec.CommandContext(ctx, "go", "build", "-o", program, "../cmd/zeoraid").CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, out)
-	}
-	return program
-}
-
 // run runs a verb and returns its exit code and output.
 func (r *raid) run(ctx context.Context, t *testing.T, verb string, args ...string) (int, string) {
 	t.Helper()
