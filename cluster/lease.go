@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -60,6 +61,7 @@ func (t *Tenure) keep() {
 			works = nil
 			err = t.renew()
 			t.yield()
+			t.stepDown(err == nil)
 		case <-time.After(t.lease.time() / 3):
 			// It hangs, and others may take over. When they have, it must learn of it.
 			if err = t.ask(t.term.Confirm); err == nil {
@@ -121,11 +123,12 @@ func (t *Tenure) yield() {
 		t.stuck = time.Now()
 	}
 	me := t.r.cfg.Host()
-	next, err := successor(me, t.r.Status().Hosts, "")
+	hosts := successors(me, t.r.Status().Hosts)
+	i := slices.IndexFunc(hosts, func(h Host) bool { return len(h.Reaches) > len(me.Reaches) })
 	patience := min(stuckFor<<min(t.r.yielded.Load(), 10), stuckMost)
-	if err == nil && len(next.Reaches) > len(me.Reaches) && time.Since(t.stuck) >= patience && t.ctx.Err() == nil {
+	if i >= 0 && time.Since(t.stuck) >= patience && t.ctx.Err() == nil {
 		t.r.yielded.Add(1)
-		t.end(&handOverError{next.Name})
+		t.end(&handOverError{hosts[i].Name})
 	}
 }
 
@@ -138,7 +141,11 @@ func (t *Tenure) renew() error {
 		}
 		t.lease.renewed(sent, length)
 		t.r.seatAnswers()
-		if me := t.r.Me(); me.Config != t.me.Config {
+		me := t.r.Me()
+		if !t.isServing() {
+			me.Failure = t.me.Failure
+		}
+		if me.Config != t.me.Config || me.Failure != t.me.Failure {
 			if err := t.term.Describe(ctx, me, ""); err != nil {
 				return err
 			}

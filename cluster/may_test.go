@@ -23,7 +23,7 @@ func TestWhoMayLeadAndWhen(t *testing.T) {
 		"who lends a member":                  {changed(func(*candidate) {}), 0, nil},
 		"the first of all":                    {candidate{me: me}, 0, nil},
 		"who lends none":                      {changed(func(c *candidate) { c.me.Lends = nil }), lendsNone, nil},
-		"another reaches more":                {changed(func(c *candidate) { c.others = []Host{{Name: "three", Config: "a", Reaches: []string{"x", "y"}}} }), reachesLess, nil},
+		"another reaches more":                {changed(func(c *candidate) { c.others = []Host{{Name: "three", Config: "a", Reaches: []string{"x", "y"}}} }), rankStep, nil},
 		"the dead leader reached more":        {changed(func(c *candidate) { c.others = []Host{{Name: "two", Config: "a", Reaches: []string{"x", "y"}}} }), 0, nil},
 		"who reaches more may not lead":       {changed(func(c *candidate) { c.others = []Host{{Name: "three", Config: "b", Reaches: []string{"x", "y"}}} }), 0, nil},
 		"it was chosen":                       {changed(func(c *candidate) { c.last.Next, c.me.Lends = "one", nil }), 0, nil},

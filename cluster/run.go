@@ -58,6 +58,10 @@ type Config struct {
 	// those of raidstorage.StillOpening with ctx, and what is read of the members' logs. 0 is a minute.
 	Patience time.Duration
 
+	// StartDelay is how long after its start the host stays out of elections, so that preferred hosts
+	// that are started at the same time can announce themselves.
+	StartDelay time.Duration
+
 	// StateDir is a directory of this host alone, made if it is missing. It must outlive
 	// restarts: what is there tells a seat that was restored from an old backup.
 	StateDir string
@@ -82,15 +86,18 @@ type Runner struct {
 	cfg   Config
 	since time.Time
 	seen  *seen
-	urged chan struct{} // has one when Force was called
+	urged chan struct{} // cuts the backoff short: Force was called, or a host has arrived
 	// yielded is how often the host has led since there were commits, and left it to another one.
-	yielded atomic.Int32
-	stalled atomic.Bool // the last time that it has taken over there was no progress
+	yielded   atomic.Int32
+	stalled   atomic.Bool // the last time that it has taken over there was no progress
+	hung      atomic.Bool // Config.Lead has not returned from a term that is over
+	stepDowns stepDowns
 
 	mu       sync.Mutex // guards the fields below; never held across a call of anybody else
 	status   Status
 	tenure   *Tenure // nil while it does not lead
 	idle     error   // why it does not lead though nobody does, if there is a reason
+	previous Leader  // the last leader, while there is none
 	force    force
 	failures int    // attempts to lead that failed, one after the other
 	warning  string // see Warner
@@ -162,7 +169,15 @@ func (r *Runner) Run(ctx context.Context) error {
 	return nil
 }
 
-// rest waits, unless an operator wants that the host leads.
+// urge ends the current or the next rest.
+func (r *Runner) urge() {
+	select {
+	case r.urged <- struct{}{}:
+	default:
+	}
+}
+
+// rest waits for d, or until urge is called.
 func (r *Runner) rest(ctx context.Context, d time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, d)
 	defer cancel()
@@ -176,6 +191,9 @@ func (r *Runner) rest(ctx context.Context, d time.Duration) {
 func (r *Runner) Me() Host {
 	h := r.cfg.Host()
 	h.Since = r.since
+	if h.Fault == "" && r.hung.Load() {
+		h.Fault = hungFault
+	}
 	if t := r.leading(); t != nil {
 		h.Epochs = t.epochs()
 	}
@@ -209,13 +227,19 @@ func (r *Runner) look(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	var previous Leader
+	if leader.Name == "" {
+		if previous, err = r.cfg.Seat.Last(ctx); err != nil {
+			return err
+		}
+	}
 	r.seen.term(leader.Term)
 	for _, h := range hosts {
 		if h.Name == leader.Name && h.Name != me.Name { // only who leads reads the records
 			r.seen.epochs(leader.Term, h.Epochs)
 		}
 	}
-	r.looked(leader, hosts)
+	r.looked(leader, previous, hosts)
 	r.outwaited(leader)
 	return nil
 }
@@ -241,14 +265,14 @@ func (r *Runner) standBy(ctx context.Context) {
 		me.stalled = r.stalled.Load()
 		wait, err := me.may()
 		if err != nil {
-			r.bars(err)
+			r.bars(last, err)
 			pause(ctx, minRetry)
 			continue
 		}
 		if free.IsZero() || last.Term != term {
 			free, term = time.Now(), last.Term
 		}
-		if left := wait - time.Since(free); left > 0 {
+		if left := max(wait-time.Since(free), r.cfg.StartDelay-time.Since(r.since)); left > 0 {
 			pause(ctx, min(left, lookAgain)) // others may have led meanwhile
 			continue
 		}
@@ -293,7 +317,7 @@ func (r *Runner) takeOver(ctx context.Context, last Leader) {
 	}
 	if err != nil {
 		if ctx.Err() == nil {
-			r.seatFailed("take the seat", err)
+			r.takeFailed(err)
 			pause(ctx, minRetry)
 		}
 		return
@@ -306,7 +330,9 @@ func (r *Runner) takeOver(ctx context.Context, last Leader) {
 func (r *Runner) take(ctx context.Context, last Leader) (Term, error) {
 	for {
 		seen := r.seen.newest()
-		term, err := r.cfg.Seat.Take(ctx, r.Me(), last.Term) // by which this host has decided that it may
+		me := r.Me()
+		me.Failure = last.Failure
+		term, err := r.cfg.Seat.Take(ctx, me, last.Term) // by which this host has decided that it may
 		if err != nil {
 			return nil, err
 		}

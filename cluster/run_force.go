@@ -67,21 +67,22 @@ func (r *Runner) recallForce() {
 
 // Force has the host lead once, as Config.Force does, unless another one goes on leading, or leads
 // before it. It does nothing if this one leads: nobody wants to be forced at some later time.
-func (r *Runner) Force() {
+func (r *Runner) Force() { r.ForceAfter(r.seen.newest()) }
+
+// ForceAfter is [Runner.Force] for a request that was made during the given term and has waited for
+// it to end. The request lapses if any host has served clients in a later term.
+func (r *Runner) ForceAfter(term uint64) {
 	r.mu.Lock()
-	leads := r.status.Role == Leads
-	if !leads {
-		f := &r.force
-		*f = force{on: true, since: time.Now(), known: r.seen.newest(), starts: f.starts, atStart: f.on && f.atStart && f.anew, anew: true}
-	}
-	r.mu.Unlock()
-	if leads {
+	defer r.mu.Unlock()
+	if r.status.Role == Leads || r.tenure != nil && r.tenure.previous.served() > term {
 		return
 	}
-	select {
-	case r.urged <- struct{}{}:
-	default:
+	if r.tenure != nil {
+		term = max(term, r.tenure.number)
 	}
+	f := &r.force
+	*f = force{on: true, since: time.Now(), known: term, starts: f.starts, atStart: f.on && f.atStart && f.anew, anew: true}
+	r.urge()
 }
 
 func (r *Runner) isForced() bool { return r.insists().on }

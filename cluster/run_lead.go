@@ -3,9 +3,7 @@ package cluster
 import (
 	"context"
 	"errors"
-	"fmt"
 	"maps"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -17,15 +15,18 @@ import (
 // Tenure is what a host has while it leads in a term. Its methods may be called from any
 // goroutine, also when the term is over.
 type Tenure struct {
-	r      *Runner
-	term   Term
-	number uint64
-	since  time.Time
-	idle   uint64 // how many terms before it served nobody, see Host.Idle
+	r        *Runner
+	term     Term
+	number   uint64
+	since    time.Time
+	previous Leader // of the term before
+	chosen   bool   // this host was forced or named to lead, other than as a stand-in for a faulty one
 
 	// The keeper's own.
-	me    Host      // as the seat has it
-	stuck time.Time // since when there are no commits; zero: there are
+	me          Host      // as the seat has it
+	stuck       time.Time // since when there are no commits; zero: there are
+	outranked   time.Time // since when a host of a better tier is available; zero: none is
+	steppedDown time.Time // when it began to hand over to that host
 
 	// life lasts from the taking of the seat until Lead has returned, or another host leads.
 	// ctx, which Lead has, ends with it, or earlier when the end is planned.
@@ -72,7 +73,10 @@ var errSeatLeft = errors.New("this host does not lead any more")
 
 // lead leads for a term, after that of last.
 func (r *Runner) lead(ctx context.Context, term Term, last Leader) {
-	t := &Tenure{r: r, term: term, number: term.Number(), since: time.Now(), idle: last.Idle, me: r.Me(), done: make(chan struct{}), loaded: make(map[string]uint64), sent: make(map[string]uint64)}
+	t := &Tenure{r: r, term: term, number: term.Number(), since: time.Now(), previous: last, me: r.Me(), done: make(chan struct{}), loaded: make(map[string]uint64), sent: make(map[string]uint64)}
+	r.overtaken(last) // an operator may have forced this host since it was checked
+	t.me.Failure = last.Failure
+	t.chosen = r.isForced() || last.Next == t.me.Name && last.Fault == ""
 	t.life, t.kill = context.WithCancelCause(context.WithoutCancel(ctx))
 	t.ctx, t.end = context.WithCancelCause(t.life)
 	stop := context.AfterFunc(ctx, func() { t.end(context.Cause(ctx)) })
@@ -92,6 +96,7 @@ func (r *Runner) lead(ctx context.Context, term Term, last Leader) {
 	t.asked.close()
 	t.group.Wait()
 	t.lease.over()
+	r.hung.Store(false)
 	if _, left := errors.AsType[*StalledError](context.Cause(t.life)); left {
 		return // it was told when the seat was given up
 	}
@@ -99,26 +104,36 @@ func (r *Runner) lead(ctx context.Context, term Term, last Leader) {
 		r.ended(t, deposed, nil) // what else failed then is its consequence
 		return
 	}
-	t.resign(cause)
+	t.resign(cause, err)
 	r.ended(t, cause, err)
 }
 
-// resign gives the seat up. If that fails it is free when the lease ends.
-func (t *Tenure) resign(cause error) {
+// maxFailure bounds Host.Failure, in bytes.
+const maxFailure = 2000
+
+// resign releases the leader lock. If that fails, the lock is free when the lease expires. cause is
+// the reason for a planned end, and failure the error of an unplanned one.
+func (t *Tenure) resign(cause, failure error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.life), askTimeout)
 	defer cancel()
-	t.mu.Lock()
-	served := t.service != nil
-	t.mu.Unlock()
+	served := t.isServing()
 	me, next := t.me, ""
+	me.Fault = t.r.cfg.Host().Fault
+	switch {
+	case cause == nil:
+		text := "host " + me.Name + " could not lead: " + failure.Error()
+		me.Failure = strings.ToValidUTF8(text[:min(len(text), maxFailure)], "")
+	case served:
+		me.Failure = ""
+	}
 	if to, ok := errors.AsType[*handOverError](cause); ok {
 		next = to.next
 	}
 	if !served {
-		me.Idle = t.idle + 1
+		me.Idle = t.previous.Idle + 1
 	}
 	var err error
-	if next != "" || !served {
+	if next != "" || !served || me.Failure != t.me.Failure {
 		err = t.term.Describe(ctx, me, next)
 	}
 	if err = errors.Join(err, t.term.Resign(ctx)); err != nil {
@@ -225,7 +240,7 @@ func (t *Tenure) loads(mirror string, epoch uint64) {
 }
 
 // HandOver has another host lead: this one ends as when it is told to end, and the others leave
-// the seat to next for a few seconds. If next is "" the one that reaches the most members is
+// the seat to next for a few seconds. If next is "" the host with the best rank is
 // taken. It returns when the seat is given up. A *TakenError says that this host does not lead,
 // and who does; an *raidstorage.InvalidError that next cannot.
 func (r *Runner) HandOver(ctx context.Context, next string) error {
@@ -249,34 +264,4 @@ func (r *Runner) HandOver(ctx context.Context, next string) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-}
-
-// successor chooses who leads after me: next, or the best one if that is "".
-func successor(me Host, hosts []Host, next string) (Host, error) {
-	var names []string
-	var best Host
-	for _, h := range hosts {
-		if h.Name == me.Name || h.Config != me.Config {
-			continue
-		}
-		names = append(names, h.Name)
-		if h.Name == next {
-			return h, nil
-		}
-		if len(h.Reaches) > len(best.Reaches) || best.Name == "" {
-			best = h
-		}
-	}
-	refuse := func(format string, args ...any) error {
-		return &raidstorage.InvalidError{Op: "hand over", Reason: fmt.Sprintf(format, args...)}
-	}
-	switch {
-	case len(names) == 0:
-		return Host{}, refuse("no other host with this configuration is there")
-	case next == "":
-		return best, nil
-	case slices.ContainsFunc(hosts, func(h Host) bool { return h.Name == next }):
-		return Host{}, refuse("host %s has another configuration; %s could lead", next, strings.Join(names, ", "))
-	}
-	return Host{}, refuse("host %q is not there; %s could lead", next, strings.Join(names, ", "))
 }

@@ -1,18 +1,24 @@
 package cluster
 
 import (
+	"errors"
 	"slices"
 	"time"
 )
 
 const (
-	// lendsNone is what a host waits that has no member open itself: those who have lead faster.
+	// lendsNone is the minimum wait of a faulty or fallback host, and of one without a backend.
 	lendsNone = 300 * time.Millisecond
-	// reachesLess is what a host waits while another one reaches more members.
-	reachesLess = time.Second
+	// rankStep is how long a host waits for each better host, up to maxRankSteps of them.
+	rankStep     = time.Second
+	maxRankSteps = 5
+	// tierStep is added if a better host is of a better tier: a wrong winner would have to hand over.
+	tierStep = 2 * time.Second
 	// precedence is what the others leave the host that an operator has named.
 	precedence = 3 * time.Second
 )
+
+var errNeverLeads = errors.New("this host is configured never to lead, and no other host has taken over")
 
 // candidate is what a host knows when nobody leads.
 type candidate struct {
@@ -28,6 +34,9 @@ type candidate struct {
 // may tells how long the host leaves it to others to lead, or why it must not.
 func (c candidate) may() (time.Duration, error) {
 	if !c.forced {
+		if c.me.NeverLeads {
+			return 0, errNeverLeads
+		}
 		if c.last.Term < c.seen {
 			return 0, &OlderError{Seen: c.seen, Have: c.last.Term}
 		}
@@ -38,27 +47,34 @@ func (c candidate) may() (time.Duration, error) {
 		}
 	}
 	// The last leader is lost, as a rule, and what it has told is out of date.
-	other := func(h Host) bool { return h.Name != c.me.Name && h.Name != c.last.Name && h.Config == c.me.Config }
-	if c.stalled && !c.forced && c.last.Next != c.me.Name && slices.ContainsFunc(c.others, other) {
-		return stalledWaits, nil
-	}
-	switch c.last.Next {
-	case "":
-	case c.me.Name:
-		return 0, nil
-	default:
-		return precedence, nil
-	}
-	more := slices.ContainsFunc(c.others, func(h Host) bool {
-		return other(h) && len(h.Reaches) > len(c.me.Reaches)
+	others := slices.DeleteFunc(successors(c.me, c.others), func(h Host) bool {
+		return h.Name == c.last.Name && h.Since.Equal(c.last.Since)
 	})
 	switch {
-	case more:
-		return reachesLess, nil
-	case len(c.me.Lends) == 0:
-		return lendsNone, nil
+	case c.last.Next == c.me.Name:
+		return 0, nil
+	case c.stalled && !c.forced && len(others) > 0:
+		return stalledWaits, nil
+	case c.last.Next != "":
+		return precedence + c.rankDelay(others), nil
 	}
-	return 0, nil
+	return c.rankDelay(others), nil
+}
+
+// rankDelay returns how long the host leaves the election to the better ones of others, which is sorted by rank.
+func (c candidate) rankDelay(others []Host) time.Duration {
+	better := 0
+	for better < min(len(others), maxRankSteps) && compareRank(others[better], c.me) < 0 {
+		better++
+	}
+	delay := time.Duration(better) * rankStep
+	if better > 0 && others[0].tier() < c.me.tier() {
+		delay += tierStep
+	}
+	if len(c.me.Lends) == 0 || c.me.tier() != tierRegular {
+		delay = max(delay, lendsNone)
+	}
+	return delay
 }
 
 // ConfigError says that a host does not lead, as its configuration is not that of the last leader.

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
@@ -20,10 +21,12 @@ const (
 	NoLeader   Role = "no leader"   // nobody serves clients, as far as this host knows; Reason says why
 )
 
+var errCouldNotLead = errors.New("this host could not lead")
+
 // Status tells how a host and its cluster are. What it holds is not to be changed.
 type Status struct {
 	Role   Role      `json:"role"`
-	Reason string    `json:"reason,omitempty"` // why nobody leads, or this host must not
+	Reason string    `json:"reason,omitempty"` // why no host serves clients; during a takeover, why the previous one failed
 	Since  time.Time `json:"since"`            // since when Role is what it is
 	// Leader is who leads as far as this host knows, the zero value if nobody does.
 	Leader Leader `json:"leader"`
@@ -61,41 +64,76 @@ func (r *Runner) becomesLocked(role Role, reason string) {
 	r.status.Role, r.status.Reason = role, reason
 }
 
-// looked notes who leads and who is there.
-func (r *Runner) looked(leader Leader, hosts []Host) {
+// looked records the result of a poll: the leader or, if there is none, the previous one, and the running hosts.
+func (r *Runner) looked(leader, previous Leader, hosts []Host) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	arrived := slices.ContainsFunc(hosts, func(h Host) bool {
+		return !h.Since.Equal(r.since) && !slices.ContainsFunc(r.status.Hosts, func(known Host) bool { return known.Name == h.Name && known.Since.Equal(h.Since) })
+	})
+	if arrived && (r.status.Role == TakingOver || r.status.Role == NoLeader && r.failures > 0) {
+		r.urge() // it may bring the backend that the last attempt lacked
+	}
 	r.status.Hosts = slices.Clip(hosts)
 	if r.tenure != nil {
 		return // it knows best
 	}
-	r.status.Leader = leader
+	r.status.Leader, r.previous = leader, previous
 	r.status.Err = ""
-	if leader.Name != "" {
-		r.idle = nil
-		r.force.hears(leader.Term)
-		r.becomesLocked(StandsBy, "")
+	if leader.Name == "" {
+		r.vacantLocked()
 		return
 	}
-	r.vacantLocked()
+	r.idle = nil
+	r.force.hears(leader.Term)
+	reason := ""
+	if leader.Failure != "" {
+		reason = "host " + leader.Name + " is taking over; before that, " + leader.Failure
+	}
+	r.becomesLocked(StandsBy, reason)
 }
 
+// vacantLocked records that there is no leader, and why.
 func (r *Runner) vacantLocked() {
-	reason := "nobody has taken over yet"
+	var reasons []string
 	if r.idle != nil {
-		reason = r.idle.Error()
+		reasons = append(reasons, r.idle.Error())
+	} else if r.hung.Load() {
+		reasons = append(reasons, "this host cannot lead: "+hungFault)
 	}
-	r.becomesLocked(NoLeader, reason)
+	switch last := r.previous; {
+	case errors.Is(r.idle, errCouldNotLead): // other hosts fail for the same reason, as a rule
+	case last.Failure != "":
+		reasons = append(reasons, last.Failure)
+	case len(reasons) > 0:
+	case last.Idle > 0: // older versions do not record the reason
+		reasons = append(reasons, "host "+last.Name+" did not complete its takeover; an election is in progress")
+	case last.Name != "":
+		reasons = append(reasons, "host "+last.Name+" has stopped leading; an election is in progress")
+	default:
+		reasons = append(reasons, "an election is in progress")
+	}
+	r.becomesLocked(NoLeader, strings.Join(reasons, "; "))
+}
+
+// takeFailed records that the leader lock could not be acquired. Polls may still succeed, as with a
+// full etcd, so the reason has to outlast them.
+func (r *Runner) takeFailed(err error) {
+	r.seatFailed("take the seat", err)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.idle = fmt.Errorf("this host cannot acquire the leader lock: %w", err)
+	r.vacantLocked()
 }
 
 // bars notes why the host must not lead, though nobody does.
-func (r *Runner) bars(err error) {
+func (r *Runner) bars(last Leader, err error) {
 	r.mu.Lock()
 	news := r.idle == nil || r.idle.Error() != err.Error()
-	r.idle = err
+	r.idle, r.previous = err, last
 	r.vacantLocked()
 	r.mu.Unlock()
-	if news {
+	if news && !errors.Is(err, errNeverLeads) { // which is normal during a failover
 		r.cfg.Logger.Error("nobody leads, and this host must not", "reason", err)
 	}
 }
@@ -119,10 +157,10 @@ func (r *Runner) seatFailed(op string, err error) {
 func (r *Runner) began(t *Tenure) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.tenure, r.idle = t, nil
+	r.tenure, r.idle, r.previous = t, nil, Leader{}
 	r.force.known = max(r.force.known, t.number)
 	r.status.Leader = Leader{Host: t.me, Term: t.number, Led: t.since}
-	r.becomesLocked(TakingOver, "")
+	r.becomesLocked(TakingOver, t.previous.Failure)
 }
 
 // described notes what the seat tells of the host that leads.
@@ -171,7 +209,7 @@ func (r *Runner) ended(t *Tenure, cause, err error) {
 		r.failures++
 	}
 	if cause == nil {
-		r.idle = fmt.Errorf("this host could not lead: %w", err)
+		r.idle = fmt.Errorf("%w: %w", errCouldNotLead, err)
 	}
 	r.vacantLocked()
 	r.mu.Unlock()

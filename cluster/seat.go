@@ -27,6 +27,19 @@ type Host struct {
 	// Idle is told by a leader that has served nobody, when it gives the seat up: how many terms
 	// have ended so, one after the other, its own included.
 	Idle uint64 `json:"idle,omitempty"`
+	// Failure is set by the Runner in the leader's record only. It explains why the latest attempt to
+	// lead failed, and is passed on from term to term until a leader serves clients.
+	Failure string `json:"failure,omitempty"`
+
+	// Priority orders hosts in an election: the highest wins. 0 counts as 1.
+	Priority int `json:"priority,omitempty"`
+	// Fallback marks a host that leads only while no regular host can.
+	Fallback bool `json:"fallback,omitempty"`
+	// NeverLeads keeps the host out of elections, unless an operator forces it to lead.
+	NeverLeads bool `json:"never_leads,omitempty"`
+	// Fault explains why the host cannot serve clients properly, for example a full disk. Such a
+	// host leads only while no other host can. The text must not change while the fault lasts.
+	Fault string `json:"fault,omitempty"`
 }
 
 // Leader is a host that leads, in its term. The zero value is nobody.

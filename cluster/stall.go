@@ -25,6 +25,9 @@ const (
 	stalledWaits = 10 * time.Second
 )
 
+// hungFault is Host.Fault of a host that cannot lead because Config.Lead has not returned.
+const hungFault = "its previous attempt to lead still hangs"
+
 // StalledError says that a take-over makes no progress.
 type StalledError struct{ Reason string }
 
@@ -41,6 +44,8 @@ func (t *Tenure) stalls() *StalledError {
 	defer t.mu.Unlock()
 	patience := t.r.cfg.Patience
 	switch {
+	case !t.steppedDown.IsZero() && time.Since(t.steppedDown) >= stepDownTimeout:
+		return &StalledError{"the server did not stop within " + stepDownTimeout.String()}
 	case t.service != nil:
 		return nil
 	case t.stalled == nil && time.Since(t.since)-time.Duration(t.moved.Load()) >= patience:
@@ -52,7 +57,7 @@ func (t *Tenure) stalls() *StalledError {
 // leave gives the seat up though Lead has not returned, unless clients are served by now.
 func (t *Tenure) leave(why *StalledError) {
 	t.mu.Lock()
-	serves := t.service != nil
+	serves := t.service != nil && t.steppedDown.IsZero()
 	if !serves {
 		t.kill(why)
 	}
@@ -61,7 +66,8 @@ func (t *Tenure) leave(why *StalledError) {
 		return
 	}
 	t.lease.over()
-	t.resign(nil)
+	t.resign(nil, why)
+	t.r.hung.Store(true)
 	t.r.stalled.Store(true)
 	t.r.ended(t, nil, why)
 }
