@@ -112,7 +112,7 @@ func (b *builder) server(n *node) Server {
 		b.warnings.add(pos, "invalidation-queue-size has no effect: 0 is none, and clients need one", "")
 	}
 	s.duration("invalidation-age", &v.InvalidationAge, parseAge, 0, maxDuration)
-	if pos, given := s.duration("transaction-timeout", &v.TransactionTimeout, parseWholeSeconds, 0, maxDuration); given && v.TransactionTimeout == 0 {
+	if pos, given := s.duration("transaction-timeout", &v.TransactionTimeout, parseInterval, 0, maxDuration); given && v.TransactionTimeout == 0 {
 		// ZEO takes it, and then closes the connection of whoever commits.
 		b.warnings.add(pos, "transaction-timeout has no effect: 0 would end each commit; it is none", "")
 	}

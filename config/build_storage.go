@@ -5,7 +5,6 @@ import (
 	"math"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
@@ -185,8 +184,8 @@ func (b *builder) claim(pos Pos, path, what string) {
 		return
 	}
 	b.relative = b.relative || !filepath.IsAbs(path)
-	if wrong := misread(path); wrong != "" && !b.elsewhere() {
-		text := fmt.Sprintf("%s is not there, and would be made with all of this as its name; %s", quote(path), wrong)
+	if advice := misread(path); advice != "" && !b.elsewhere() {
+		text := misreadMessage(path, advice)
 		if !b.known {
 			b.l.faults.add(pos, text, "")
 			return
@@ -203,24 +202,6 @@ func (b *builder) claim(pos Pos, path, what string) {
 		return
 	}
 	b.claims[place] = pos
-}
-
-// misread says why a path is not what was meant, as far as that can be seen: ZConfig knows neither comments behind a
-// value nor quotation marks. A new database would be begun, with an odd name. What is there goes on.
-func misread(path string) string {
-	if i := strings.Index(path, " #"); i >= 0 {
-		end := len(path)
-		if j := strings.IndexByte(path[i:], '/'); j >= 0 { // it may be the name of a directory
-			end = i + j
-		}
-		if !isThere(path[:end]) {
-			return "a comment needs a line of its own"
-		}
-	}
-	if quoted := len(path) > 1 && strings.ContainsRune(`"'`, rune(path[0])) && path[0] == path[len(path)-1]; quoted && !isThere(path) {
-		return "leave the quotation marks out"
-	}
-	return ""
 }
 
 // client reads a <zeoclient>, ZODB's, or <clientstorage>, ZEO's: the keys of both.
@@ -249,7 +230,7 @@ func (b *builder) client(n *node) *ZEOClient {
 	}
 	s.bytes("cache-size", &v.CacheBytes, 0, math.MaxInt64)
 	s.boolean("wait", &v.Wait)
-	s.duration("wait-timeout", &v.WaitTimeout, parseWholeSeconds, 0, maxDuration)
+	s.duration("wait-timeout", &v.WaitTimeout, parseInterval, 0, maxDuration)
 	s.boolean("read-only", &v.ReadOnly)
 	pos, _ := s.boolean("read-only-fallback", &v.ReadOnlyFallback)
 	if v.ReadOnly && v.ReadOnlyFallback {
@@ -291,14 +272,6 @@ func (b *builder) clientIgnored(s *section) {
 	}
 	s.ignore("drop-cache-rather-verify", "the cache is always verified", isBool)
 	s.ignore("server-sync", "invalidations are always waited for", isBool)
-}
-
-func parseWholeSeconds(text string) (time.Duration, error) {
-	n, err := parseInt(text)
-	if err != nil {
-		return 0, err
-	}
-	return seconds(n)
 }
 
 // parseReadPolicy reads the words that logs and the documentation use.

@@ -6,6 +6,7 @@ import (
 	"math"
 	"os"
 	"os/user"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -60,7 +61,7 @@ func parseSeconds(s string) (time.Duration, error) {
 	return time.Duration(f * float64(time.Second)), nil
 }
 
-// parseAge reads a float of any size: what is below 0 is never, what is beyond bounds always.
+// parseAge reads an interval, or seconds as a float of any size: what is below 0 is never, what is beyond bounds always.
 func parseAge(s string) (time.Duration, error) {
 	f, err := strconv.ParseFloat(strings.TrimSpace(s), 64)
 	switch {
@@ -68,6 +69,9 @@ func parseAge(s string) (time.Duration, error) {
 		return 0, nil
 	case err == nil && f > maxDuration.Seconds():
 		return maxDuration, nil
+	}
+	if d, err := parseInterval(s); err == nil {
+		return d, nil
 	}
 	return parseSeconds(s)
 }
@@ -111,13 +115,18 @@ func parseBytes(s string) (int64, error) {
 	return parseSuffixed(s, map[string]int64{"kb": 1 << 10, "mb": 1 << 20, "gb": 1 << 30})
 }
 
-// parseInterval is time-interval: seconds, or s, m, h, d.
+// parseInterval reads ZConfig's time-interval (seconds, or s, m, h, d), the same with the unit spelled out, and
+// Go's durations, such as 1h30m or 500ms.
 func parseInterval(s string) (time.Duration, error) {
-	n, err := parseSuffixed(s, map[string]int64{"s": 1, "m": 60, "h": 3600, "d": 86400})
-	if err != nil {
-		return 0, fmt.Errorf("%s is no duration; write whole seconds, or as 10s, 5m, 2h or 1d", quote(s))
+	spelled := regexp.MustCompile(`^([\d.]+)\s*(?:(s)ec(?:ond)?|(m)in(?:ute)?|(h)(?:ou)?r|(d)ay)s?$`)
+	short := spelled.ReplaceAllString(lower(s), "$1$2$3$4$5")
+	if n, err := parseSuffixed(short, map[string]int64{"s": 1, "m": 60, "h": 3600, "d": 86400}); err == nil {
+		return seconds(n)
 	}
-	return seconds(n)
+	if d, err := time.ParseDuration(short); err == nil && 0 <= d && d <= maxDuration {
+		return d, nil
+	}
+	return 0, fmt.Errorf("%s is no duration; write whole seconds, or as 10s, 5m, 2h or 1d", quote(s))
 }
 
 func seconds(n int64) (time.Duration, error) {
@@ -146,6 +155,9 @@ func (l *loader) parsePath(s string) (string, error) {
 type lateError struct{ path string }
 
 func (e lateError) Error() string {
+	if advice := misread(e.path); advice != "" {
+		return fmt.Sprintf("the directory of %s does not exist; %s", quote(e.path), advice)
+	}
 	return fmt.Sprintf("the directory of %s does not exist; make it, or mount its disk", quote(e.path))
 }
 

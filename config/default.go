@@ -9,9 +9,12 @@ import (
 // dataDir/1/blobs and likewise 2, its state in dataDir/state. listen is the address
 // for ZEO clients, admin that of the control, both as a file has them. Empty arguments
 // mean "zeoraid-data", "127.0.0.1:8100", "127.0.0.1:8180" and "1". An *Error says
-// which address is none.
+// which address is invalid, or why dataDir looks mistyped.
 func Default(dataDir, listen, admin, storageName string) (*Config, error) {
 	dataDir = or(dataDir, "zeoraid-data")
+	if advice := misread(dataDir); advice != "" {
+		return nil, &Error{Faults: []Fault{{Message: misreadMessage(dataDir, advice)}}}
+	}
 	storageName = or(storageName, "1")
 	zeo, err := ParseAddress(or(listen, "127.0.0.1:8100"))
 	if err != nil {

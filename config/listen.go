@@ -63,12 +63,15 @@ func (s Server) Listen(ctx context.Context) ([]net.Listener, error) {
 }
 
 // Listen listens on one address, without TLS. A Unix socket that a process left behind
-// is replaced.
+// is replaced. The host "localhost" means both 127.0.0.1 and ::1.
 func (a Address) Listen(ctx context.Context) (net.Listener, error) {
 	return a.listen(ctx, net.ListenConfig{})
 }
 
 func (a Address) listen(ctx context.Context, lc net.ListenConfig) (net.Listener, error) {
+	if a.Path == "" && a.Host == "localhost" {
+		return listenLocalhost(ctx, lc, a.Port)
+	}
 	if a.Path != "" {
 		if err := removeStale(ctx, a.Path); err != nil {
 			return nil, fmt.Errorf("listen on %s: %w", a.Path, err)

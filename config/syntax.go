@@ -36,32 +36,42 @@ const maxDepth = 32
 
 // parser reads one file into the section in which it is included.
 type parser struct {
-	loader *loader
-	file   string
-	line   int
-	outer  int      // how many sections the including files have open
-	chain  []string // the files that are being read, this one last: absolute paths
-	stack  []*node  // the open sections; the first was not opened by this file
-	stop   bool     // a fault after which going on makes no sense
+	loader  *loader
+	file    string
+	line    int
+	outer   int      // how many sections the including files have open
+	chain   []string // the files that are being read, this one last: absolute paths
+	stack   []*node  // the open sections; the first was not opened by this file
+	stop    bool     // a fault after which going on makes no sense
+	strayCR bool     // the current line has a carriage return inside it
 }
 
 func (p *parser) pos() Pos { return Pos{File: p.file, Line: p.line} }
 
 func (p *parser) fault(format string, args ...any) {
-	p.loader.faults.add(p.pos(), fmt.Sprintf(format, args...), "")
+	hint := ""
+	if p.strayCR {
+		hint = "the line contains a carriage return, which does not end it; save the file with LF or CRLF line ends"
+	}
+	p.loader.faults.add(p.pos(), fmt.Sprintf(format, args...), hint)
 }
 
 func (p *parser) top() *node { return p.stack[len(p.stack)-1] }
 
 // parse reads text, the contents of the file.
 func (p *parser) parse(text string) {
-	text = strings.TrimPrefix(text, "\ufeff") // the byte order mark of an editor
+	text = strings.TrimPrefix(text, "\ufeff")  // the byte order mark of an editor
+	if !strings.Contains(rstrip(text), "\n") { // carriage returns alone end the lines; ZConfig would see one line
+		text = strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text)
+	}
 	if p.stop = !p.check(text); p.stop {
 		return
 	}
 	for line := range strings.Lines(text) {
 		p.line++
-		p.parseLine(strip(line))
+		line = strip(line)
+		p.strayCR = strings.Contains(line, "\r")
+		p.parseLine(line)
 		if p.stop {
 			return
 		}
