@@ -222,7 +222,7 @@ func (c *checker) content(ctx context.Context, it *item, p *piece) error {
 	if err != nil {
 		return err
 	}
-	if !c.opts.Opaque {
+	if !c.opts.Opaque && !pickleref.Encoded(c.data) {
 		c.refs, err = c.pickles.References(c.refs[:0], c.data)
 		switch {
 		case err == nil && current:

@@ -178,11 +178,21 @@ func (s *Storage) load(ctx context.Context, size int64) error {
 	if err != nil {
 		return err
 	}
-	solid, torn, err := s.tornIn(ctx, sc.from, s.end)
+	solid, err := s.durableBefore(size)
 	if err != nil {
 		return err
 	}
-	if torn != nil { // it is in the index already, with what follows it
+	solid, torn, err := s.tornIn(ctx, max(sc.from, solid), s.end)
+	if err != nil {
+		return err
+	}
+	rewritten := false
+	if torn != nil {
+		if rewritten, err = s.judgeMismatches(ctx, sc.from, solid, torn); err != nil {
+			return err
+		}
+	}
+	if torn != nil && !rewritten { // it is in the index already, with what follows it
 		if sc, tear, err = s.readLog(ctx, torn.pos); err != nil {
 			return err
 		}
@@ -190,8 +200,11 @@ func (s *Storage) load(ctx context.Context, size int64) error {
 			tear = torn
 		}
 	}
-	indexed := s.saved != 0
+	indexed := s.saved != 0 && !rewritten // a later Open must not mistake rewritten transactions for a tear
 	if tear != nil {
+		if err := s.mustBeInFlight(sc, tear, size); err != nil {
+			return err
+		}
 		if err := s.repair(tear, size); err != nil {
 			return err
 		}

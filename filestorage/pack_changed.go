@@ -24,7 +24,8 @@ func (p *packer) changed(h txnHeader) (*flaw, error) {
 	if err != nil || !sealed || right {
 		return nil, p.s.check(nil, err)
 	}
-	return &flaw{pos: h.pos, tid: h.tid, reason: "the transaction is not as it was written, so that it cannot tell what is garbage"}, nil
+	return &flaw{pos: h.pos, tid: h.tid, reason: "the transaction is not as it was written, so that it cannot tell what is garbage. " +
+		`If the disk has damaged it, run "zeoraid verify -repair". ` + rechecksumHint(p.s.path)}, nil
 }
 
 // summing returns the window for the checksums of what is not read from front to back.

@@ -3,6 +3,7 @@ package filestorage
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"maps"
 	"math/bits"
 	"runtime"
@@ -283,6 +284,9 @@ func (v *marker) references(e entry, b []byte) error {
 	} else if data, err = v.read(source); err != nil {
 		return v.p.s.ioError("read", err)
 	}
+	if pickleref.Encoded(data) {
+		return &encodedError{raidstorage.CorruptError{Storage: v.p.s.path, Offset: e.pos, OID: rec.oid, TID: rec.tid, Reason: "the record is encrypted or encoded"}}
+	}
 	if v.refs, err = v.scan.References(v.refs[:0], data); err != nil {
 		return v.p.s.corrupt(&flaw{pos: e.pos, oid: rec.oid, tid: rec.tid, reason: "its references cannot be read: " + err.Error()})
 	}
@@ -291,6 +295,17 @@ func (v *marker) references(e entry, b []byte) error {
 	}
 	return nil
 }
+
+// encodedError reports a record that the client has encrypted. It wraps the error that
+// raidstorage.Packer specifies for unreadable references, without calling the storage damaged.
+type encodedError struct{ cause raidstorage.CorruptError }
+
+func (e *encodedError) Error() string {
+	return fmt.Sprintf("storage %s: cannot collect garbage: the client has encrypted or encoded the record of object %v; "+
+		"set pack-gc false to pack without garbage collection", e.cause.Storage, e.cause.OID)
+}
+
+func (e *encodedError) Unwrap() error { return &e.cause }
 
 // read reads the data of a record that is not in the stretch at hand. The result is
 // valid until the next call.

@@ -283,7 +283,7 @@ func (p *packer) keepOld() (kept bool, err error) {
 	case err != nil && s.dropOld:
 		return false, nil // a crash may leave blobs behind where the file system has no links
 	case err != nil:
-		return false, s.ioError("pack: keep the old file (Options.PackDropOld would not)", err)
+		return false, s.ioError("pack: keep the old file as a hard link (set pack-keep-old false to pack without it)", err)
 	case s.blobs == nil:
 		return true, nil
 	}
@@ -318,9 +318,34 @@ func removeIfThere(dir dirOps, path string) error {
 	return nil
 }
 
+// keepNewerPack renames Data.fs.pack if it holds transactions that the data file lacks. It is then
+// no leftover of this file, which was deleted or replaced since, and may be their only copy.
+func (s *Storage) keepNewerPack() error {
+	path := s.real + packSuffix
+	info, err := os.Lstat(path)
+	if err != nil || !info.Mode().IsRegular() || info.Size() <= magicLen {
+		return nil
+	}
+	if last, err := lastIn(path); s.end > magicLen && (err != nil || last <= s.f.greatestTID(s.last)) {
+		return nil
+	}
+	kept, err := newSibling(s.real, "pack")
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(kept.Close(), s.dir.Rename(path, kept.Name())); err != nil {
+		return err
+	}
+	s.log.Warn("kept the output of an interrupted pack: it is newer than the data file", "backend", s.path, "kept", kept.Name())
+	return nil
+}
+
 // clearPack removes what a pack left that a crash ended: files that nobody needs, and
 // a second name of Data.fs itself. It is called by Open, with the lock file locked.
 func (s *Storage) clearPack() error {
+	if err := s.keepNewerPack(); err != nil {
+		return err
+	}
 	for _, path := range []string{s.real + packSuffix, s.path + packIndexTemp} {
 		if err := removeIfThere(s.dir, path); err != nil {
 			return err

@@ -104,7 +104,7 @@ func TestTransactionsThatWereNotFinishedAreCut(t *testing.T) {
 		"garbage":                 func(b []byte) []byte { return append(b[:begin], bytes.Repeat([]byte("garbage "), 9)...) },
 		"followed by nothing":     func(b []byte) []byte { return b[:begin+23] },
 		"a transaction in it":     func(b []byte) []byte { return append(b[:begin+30], b[4:ends[1]]...) },
-		"a whole storage in it":   func(b []byte) []byte { return append(b[:begin+30], b[:begin]...) },
+		"a whole storage in it":   func(b []byte) []byte { b[begin+16] = 'c'; return append(b[:begin+30], b[:begin]...) },
 		"voted, the tid zero":     func(b []byte) []byte { b[begin+16] = 'c'; clear(b[begin : begin+8]); return b },
 		"the tid cut by a sector": func(b []byte) []byte { b[begin+16] = 'c'; clear(b[begin : begin+3]); return b },
 		"the status zero":         func(b []byte) []byte { clear(b[begin+16 : begin+23]); return b },

@@ -8,6 +8,7 @@ import (
 	"sort"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/pickleref"
 )
 
 // write appends b to the new file; the bufio.Writer keeps its error for Flush.
@@ -224,7 +225,7 @@ func (s *salvager) readable(rec recordHeader) (bool, error) {
 		s.data = make([]byte, rec.size)
 	}
 	s.data = s.data[:rec.size]
-	if err := s.w.read(s.data, rec.data()); err != nil || s.opts.Opaque {
+	if err := s.w.read(s.data, rec.data()); err != nil || s.opts.Opaque || pickleref.Encoded(s.data) {
 		return err == nil, err
 	}
 	var err error

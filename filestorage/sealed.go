@@ -154,11 +154,25 @@ func (w *window) proven(h txnHeader, found seal.Seal) (bool, error) {
 
 // provenWith is proven for the transaction as it would be with other data in a record.
 func (w *window) provenWith(h txnHeader, found seal.Seal, with *raidstorage.Record) (bool, error) {
-	sum, at := uint32(0), int64(-1)
+	sum, ok, err := w.sumOfRecords(h, with)
+	if !ok || err != nil {
+		return false, err
+	}
+	b, err := w.at(h.pos, int(h.headerLen()))
+	if err != nil {
+		return false, err
+	}
+	return sumOfHeader(sum, b) == found.Sum, nil
+}
+
+// sumOfRecords returns the checksum of all that follows the header of h. If with is not nil, its data
+// replace those of the object's record; ok is false if there is no such record of that length.
+func (w *window) sumOfRecords(h txnHeader, with *raidstorage.Record) (sum uint32, ok bool, err error) {
+	at := int64(-1)
 	for pos := h.records(); with != nil && pos < h.end(); {
 		rec, bad, err := w.record(pos, h)
 		if bad != nil || err != nil {
-			return false, err
+			return 0, false, err
 		}
 		if rec.oid == with.OID && rec.size == int64(len(with.Data)) {
 			at = rec.data()
@@ -166,12 +180,12 @@ func (w *window) provenWith(h txnHeader, found seal.Seal, with *raidstorage.Reco
 		pos = rec.next()
 	}
 	if with != nil && at < 0 {
-		return false, nil
+		return 0, false, nil
 	}
 	for pos := h.records(); pos < h.next(); {
 		b, err := w.at(pos, int(min(h.next()-pos, windowSize)))
 		if err != nil {
-			return false, err
+			return 0, false, err
 		}
 		if with != nil && at < pos+int64(len(b)) && pos < at+int64(len(with.Data)) {
 			b = slices.Clone(b)
@@ -180,9 +194,5 @@ func (w *window) provenWith(h txnHeader, found seal.Seal, with *raidstorage.Reco
 		sum = addSum(sum, b)
 		pos += int64(len(b))
 	}
-	b, err := w.at(h.pos, int(h.headerLen()))
-	if err != nil {
-		return false, err
-	}
-	return sumOfHeader(sum, b) == found.Sum, nil
+	return sum, true, nil
 }

@@ -2,6 +2,8 @@ package filestorage
 
 import (
 	"context"
+	"fmt"
+	"os"
 
 	"github.com/zeoraid/raidstorage"
 )
@@ -15,13 +17,14 @@ import (
 // transactions for it:
 //
 //   - the index file, which never covers more than what is durable;
-//   - a seal says up to where the file was durable when its transaction was written;
+//   - a seal says up to where the file was durable when its transaction was written. A disk writes
+//     a seal atomically, so this holds even if the rest of that transaction is torn;
 //   - a finished transaction without a seal, or with the status of a packed one, was synced
 //     before it was finished, with all that lies before it.
 //
 // What has changed on the disk in the last round of a file that was not closed looks torn, and is
 // cut off, too, with what follows it. What is cut off is kept beside the file, and other copies
-// have it.
+// have it. rewritten.go handles wrong checksums that no crash has caused.
 
 // mayBeTorn tells whether what is wrong at pos may be what a crash left of a transaction whose
 // status is written already. If something later proves that it was durable the caller finds that.
@@ -80,14 +83,89 @@ func (s *Storage) tornIn(ctx context.Context, from, end int64) (solid int64, tea
 		if err != nil {
 			return 0, nil, s.ioError("read", err)
 		}
-		if right {
-			from = max(from, min(found.Solid, h.pos))
-		} else if !s.isBeingMended(h) {
+		from = max(from, min(found.Solid, h.pos))
+		if !right && !s.isBeingMended(h) {
 			tear = &flaw{pos: h.pos, tid: h.tid, tear: true, reason: "not all of the transaction was written"}
 		}
 		pos = h.pos
 	}
 	return from, tear, nil
+}
+
+// durableBefore returns up to where the log is durable according to the seal of the incomplete
+// transaction at s.end, in a file of size bytes; 0 if that has no readable seal.
+func (s *Storage) durableBefore(size int64) (int64, error) {
+	if size-s.end < txnHeaderLen {
+		return 0, nil
+	}
+	w := window{r: s.f.file, end: size}
+	b, err := w.at(s.end, txnHeaderLen)
+	if err != nil {
+		return 0, s.ioError("read", err)
+	}
+	h, length := lenientHeader(b, s.end)
+	h.length = int64(length)
+	found, sealed, err := w.sealOf(h)
+	if !sealed || err != nil {
+		return 0, s.check(nil, err)
+	}
+	return min(found.Solid, s.end), nil
+}
+
+// mustBeInFlight returns an error if the bytes from s.end to size, which tear makes unusable, are
+// more than a crash can have left (rule G7).
+func (s *Storage) mustBeInFlight(sc *scanner, tear *flaw, size int64) error {
+	w := window{r: s.f.file, end: size}
+	h, bad, err := w.header(s.end)
+	if err != nil {
+		return s.ioError("read", err)
+	}
+	if h.status == statusCheckpoint {
+		return nil // never acknowledged; a copy of a live file may have it although its index is newer
+	}
+	grouped, err := sc.mayBeTorn(s.end)
+	if err != nil {
+		return s.ioError("read", err)
+	}
+	var why string
+	if bad == nil && !grouped && h.next() < size {
+		// Without group commit a transaction is durable before the next one is written.
+		why = "it was finished before the bytes that follow it were written"
+	} else if end := s.indexedEnd(size); end > s.end {
+		why = fmt.Sprintf("%s shows that the file was durable up to offset %d", s.path+indexSuffix, end)
+	} else {
+		return nil
+	}
+	refused := *tear
+	refused.reason += ", which a crash does not explain: " + why + `; the file was not changed, and "zeoraid fs recover" copies what is readable`
+	return s.corrupt(&refused)
+}
+
+// indexedEnd returns where the index file ends if Open has rejected it although it belongs to this
+// file of size bytes: it agrees with the log up to s.end. Otherwise it returns 0. The index that lies
+// beside a restored backup reaches beyond the file or disagrees with it.
+func (s *Storage) indexedEnd(size int64) int64 {
+	if info, err := os.Stat(s.path + indexSuffix); s.saved != 0 || err != nil || !info.Mode().IsRegular() {
+		return 0
+	}
+	x, end, err := readIndexFile(s.path)
+	if x == nil || err != nil || end > size {
+		return 0
+	}
+	agreed := false
+	x.sort()
+	for e := range x.from(0) {
+		if e.pos >= s.end {
+			continue
+		}
+		if agreed = s.index.get(e.oid) == e.pos; !agreed {
+			return 0
+		}
+	}
+	if !agreed {
+		return 0
+	}
+	return end
 }
 
 // isBeingMended tells whether a crash interrupted the mending of a record of h, see mend.go.

@@ -19,6 +19,7 @@ func (e env) fs(ctx context.Context, args []string) int {
 		{"check", "tell what is wrong with files", e.fsCheck},
 		{"dump", "show what is in files", e.fsDump},
 		{"recover", "copy what can be read of a damaged file", e.fsRecover},
+		{"rechecksum", "copy a file that another tool rewrote, with recomputed checksums", e.fsRechecksum},
 	})
 }
 

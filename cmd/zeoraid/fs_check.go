@@ -35,9 +35,12 @@ func (e env) fsCheck(ctx context.Context, args []string) int {
 			continue
 		}
 		p := e.progress(path, common.quiet)
-		cut := false
+		cut, checksums := false, 0
 		found := func(f filestorage.Finding) {
 			cut = cut || f.Kind == "truncated"
+			if f.Kind == "checksum" {
+				checksums++
+			}
 			r.found(f)
 		}
 		report, err := filestorage.Check(ctx, path, filestorage.InspectOptions{
@@ -45,6 +48,9 @@ func (e env) fsCheck(ctx context.Context, args []string) int {
 		})
 		p.end()
 		status = worse(status, r.end(report, err, checkVerdict))
+		if checksums > 1 && !common.json {
+			say(e.stderr, "hint: if another tool rewrote the file, as zodbconvert does, \"zeoraid fs rechecksum\" writes a copy with recomputed checksums")
+		}
 		if cut && !*live && !common.json {
 			say(e.stderr, "hint: if a server has the file open, its end may be a transaction that is being written: check with -live")
 		}

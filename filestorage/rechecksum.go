@@ -1,0 +1,124 @@
+package filestorage
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/seal"
+)
+
+// Rechecksum copies the FileStorage at path to fresh, which must not exist, and recomputes the
+// checksums that are wrong. It returns how many those were. It is for files that another tool has
+// rewritten, such as one that was converted to RelStorage and back. No other byte changes, so the copy
+// uses the same blob directory. The original is only read.
+//
+// The new checksums are marked as those of copied transactions: they detect later changes, but a
+// verification does not take them as proof of what was committed.
+//
+// Rechecksum first runs [Check]. If the transactions have anything else wrong than their checksums, it
+// passes that to opts.Found and returns a *raidstorage.InvalidError; use [Recover] for such a file. It
+// returns a *LockedError if a Storage has the file open for writing. After an error fresh does not exist.
+func Rechecksum(ctx context.Context, path, fresh string, opts InspectOptions) (recomputed int64, err error) {
+	for _, name := range []string{fresh, fresh + indexSuffix} {
+		if _, err := os.Lstat(name); !errors.Is(err, fs.ErrNotExist) {
+			return 0, errors.Join(&raidstorage.InvalidError{Op: "rechecksum", Reason: name + " exists already"}, err)
+		}
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return 0, err
+	}
+	defer func() { err = errors.Join(err, osFile{f}.Close()) }()
+	if err := lockData(f); err != nil { // the copy would lack later commits
+		return 0, err
+	}
+	wrong, size, err := wrongChecksums(ctx, path, opts)
+	if err != nil {
+		return 0, err
+	}
+	out, err := createLike(fresh, os.O_RDWR|os.O_EXCL, path)
+	if err != nil {
+		return 0, err
+	}
+	err = copyWithChecksums(ctx, out, f, size, wrong)
+	if err = errors.Join(err, out.Close()); err == nil {
+		err = syncDir(fresh)
+	}
+	if err != nil {
+		return 0, errors.Join(err, os.Remove(fresh))
+	}
+	return int64(len(wrong)), nil
+}
+
+// wrongChecksums returns the offsets of the transactions with a wrong checksum and the size of the
+// file, or an error if the file has other damage.
+func wrongChecksums(ctx context.Context, path string, opts InspectOptions) (offsets []int64, size int64, err error) {
+	damage := 0
+	found := func(f Finding) {
+		switch {
+		case f.Kind == kindChecksum:
+			offsets = append(offsets, f.Offset)
+		case f.Warning, f.Kind == kindIndex, f.Kind == kindDangling: // the log itself is well-formed
+		default:
+			if damage++; opts.Found != nil {
+				opts.Found(f)
+			}
+		}
+	}
+	// Live: an unfinished last transaction is copied as it is, and the next Open removes it.
+	report, err := Check(ctx, path, InspectOptions{Found: found, Progress: opts.Progress, Opaque: opts.Opaque, Live: true})
+	if err != nil {
+		return nil, 0, err
+	}
+	if damage > 0 {
+		return nil, 0, &raidstorage.InvalidError{Op: "rechecksum",
+			Reason: fmt.Sprintf(`%s has %d finding(s) besides wrong checksums; "zeoraid fs recover" copies what is readable`, path, damage)}
+	}
+	return offsets, report.Size, nil
+}
+
+// copyWithChecksums makes out a durable copy of in, with new checksums for the transactions at offsets.
+func copyWithChecksums(ctx context.Context, out, in *os.File, size int64, offsets []int64) error {
+	const piece = 16 << 20
+	for left := size; left > 0; left -= piece {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		if _, err := io.CopyN(out, in, min(left, piece)); err != nil {
+			return err
+		}
+	}
+	w := window{r: in, end: size}
+	for _, pos := range offsets {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		h, bad, err := w.header(pos)
+		if bad != nil {
+			return bad
+		}
+		if err != nil {
+			return err
+		}
+		header := make([]byte, h.headerLen())
+		if err := w.read(header, pos); err != nil {
+			return err
+		}
+		sum, _, err := w.sumOfRecords(h, nil)
+		if err != nil {
+			return err
+		}
+		found, _ := seal.Read(header)
+		found.Copied = true
+		closeSeal(header, found, sum)
+		if _, err := out.WriteAt(header, pos); err != nil {
+			return err
+		}
+	}
+	return out.Sync()
+}
