@@ -41,6 +41,10 @@ type blobDir struct {
 	id     string // what the file with that name says; "" if there is none, which a read-only one has not made
 	isNew  bool   // it was never used before it was opened
 	sync   bool
+	// session distinguishes the temporary files of this open from older ones; empty if read-only.
+	session string
+	// wrongMarker and mixed are what detectLayout found.
+	wrongMarker, mixed bool
 	// making is held by the one who makes directories: who finds one made may rely on
 	// its being durable.
 	making chan struct{}
@@ -64,14 +68,16 @@ func openBlobDir(path string, readOnly, sync bool) (*blobDir, error) {
 		}
 	}
 	d := &blobDir{path: path, layout: layout, isNew: isNew, sync: sync, making: make(chan struct{}, 1), syncFile: (*os.File).Sync}
+	d.wrongMarker = d.detectLayout() && marked
 	if d.id, err = d.readID(); err != nil || readOnly {
 		return d, err
 	}
+	d.session = rand.Text()[:8]
 	if err := d.makeDir(path, ownDir); err != nil {
 		return nil, err
 	}
-	if !marked { // before tmp, which would make an unmarked directory look like a lawn
-		if err := d.mark(blobdir.Marker, layout); err != nil {
+	if !marked || d.wrongMarker { // before tmp, which would make an unmarked directory look like a lawn
+		if err := d.mark(blobdir.Marker, d.layout); err != nil {
 			return nil, err
 		}
 	}
@@ -125,28 +131,11 @@ func (d *blobDir) isThere() bool {
 		id, err := d.readID()
 		return err == nil && id == d.id
 	}
-	_, err := os.Lstat(filepath.Join(d.path, blobdir.Marker))
-	return err == nil
+	unused, err := blobdir.IsNew(d.path)
+	return err == nil && !unused
 }
 
 func (d *blobDir) temp() string { return filepath.Join(d.path, blobTempDir) }
-
-// removeTemps removes our temporary files that a crash, or Close, left. The caller
-// holds the lock of the data file, so nobody writes to them. Python's stay: a client
-// that shares the directory may still work on one.
-func (d *blobDir) removeTemps() error {
-	entries, err := os.ReadDir(d.temp())
-	if err != nil {
-		return err
-	}
-	var errs []error
-	for _, e := range entries {
-		if strings.HasPrefix(e.Name(), blobTempPrefix) && strings.HasSuffix(e.Name(), blobTempSuffix) {
-			errs = append(errs, ignoreMissing(os.Remove(filepath.Join(d.temp(), e.Name()))))
-		}
-	}
-	return errors.Join(errs...)
-}
 
 // oidDir returns the path of the directory with oid's blobs, relative to the blob
 // directory.
@@ -180,7 +169,7 @@ type blobName struct {
 
 // all yields the blob files, in no certain order. Those that come or go meanwhile may
 // be left out. After an error it stops. What has another name than a blob is passed
-// over.
+// over; stale temporary files are removed. Symbolic links to directories are followed.
 func (d *blobDir) all() iter.Seq2[blobName, error] {
 	levels := 8
 	if d.isLawn() {
@@ -200,6 +189,7 @@ func (d *blobDir) walk(dir string, oid raidstorage.OID, levels int, yield func(b
 	for _, e := range entries {
 		name := e.Name()
 		if levels == 0 {
+			d.removeIfStale(dir, e)
 			short, blob := strings.CutSuffix(name, blobdir.Suffix)
 			if tid, ok := parseShortHex(short); ok && blob && !yield(blobName{oid, raidstorage.TID(tid)}, nil) {
 				return false
@@ -207,7 +197,7 @@ func (d *blobDir) walk(dir string, oid raidstorage.OID, levels int, yield func(b
 			continue
 		}
 		part, ok := parseShortHex(name)
-		if !ok || !e.IsDir() || !d.isLawn() && part > 0xff {
+		if !ok || !leadsToDir(dir, e) || !d.isLawn() && part > 0xff {
 			continue
 		}
 		if !d.walk(filepath.Join(dir, name), oid<<8|raidstorage.OID(part), levels-1, yield) {
@@ -215,6 +205,24 @@ func (d *blobDir) walk(dir string, oid raidstorage.OID, levels int, yield func(b
 		}
 	}
 	return true
+}
+
+// leadsToDir reports whether the entry of dir is a directory or a symbolic link to one.
+func leadsToDir(dir string, e fs.DirEntry) bool {
+	if e.Type() != fs.ModeSymlink {
+		return e.IsDir()
+	}
+	info, err := os.Stat(filepath.Join(dir, e.Name()))
+	return err == nil && info.IsDir()
+}
+
+// mode returns the permissions of the blob directory, which those that are made beside it get.
+func (d *blobDir) mode() fs.FileMode {
+	info, err := os.Stat(d.path)
+	if err != nil {
+		return ownDir
+	}
+	return info.Mode().Perm() | ownDir
 }
 
 // makeOIDDir makes the directory for oid's blobs, durably, and returns its path.

@@ -18,18 +18,20 @@ import (
 // BlobDir.old, where the others get a second name, as in Python, so that the old file
 // and that directory are what the database was.
 //
-// If it is interrupted the next Open goes on, see blob_sweep.go. It removes no others:
-// those that belong to neither file may be of another database.
+// If it is interrupted the next Open goes on, see blob_sweep.go. Of the blobs that belong to
+// neither file it removes only those of rolled-back transactions, see blob_rolled_back.go; it does
+// so even if the file had nothing to free.
 func (p *packer) removeBlobs() error {
 	s := p.s
-	if s.blobs == nil || p.out == nil || !p.out.adopted {
+	switched := p.out != nil && p.out.adopted
+	if s.blobs == nil || !switched && (!p.rollbacks || p.packPos <= magicLen || s.cuts.Load() != p.cuts) {
 		return nil
 	}
 	names, err := s.blobs.list(p.ctx)
 	if err != nil {
 		return s.ioError("pack: list the blobs", err)
 	}
-	if _, err := p.sweep(names, !s.dropOld); err != nil {
+	if _, err := p.sweep(names, switched, !s.dropOld); err != nil || !switched {
 		return err
 	}
 	if err := s.swept(); err != nil {
@@ -38,15 +40,17 @@ func (p *packer) removeBlobs() error {
 	return nil
 }
 
-// sweep removes those of the blobs that the file that was packed had and that the storage
-// has no more, and returns how many they were. keep has them kept in BlobDir.old, if that
-// can be.
-func (p *packer) sweep(names []blobName, keep bool) (n int, err error) {
+// sweep removes those of the blobs that the storage no longer needs, and returns how many they
+// were. switched says that p reads the file as it was before a pack, not the storage's own.
+// keep has them kept in BlobDir.old, if that can be.
+func (p *packer) sweep(names []blobName, switched, keep bool) (n int, err error) {
 	s := p.s
 	before, needed := make([]bool, len(names)), neededBlobs{names: names, marks: make([]bool, len(names)), pos: magicLen}
 	if len(names) > 0 { // else both files need not be read
-		if err := p.markBefore(names, before); err != nil {
-			return 0, err
+		if switched {
+			if err := p.markBefore(names, before); err != nil {
+				return 0, err
+			}
 		}
 		if needed.r, err = s.newLogReader(p.ctx); err != nil {
 			return 0, err
@@ -56,18 +60,25 @@ func (p *packer) sweep(names []blobName, keep bool) (n int, err error) {
 			return 0, err
 		}
 	}
-	if keep {
-		if keep, err = s.makeOldBlobs(); err != nil {
-			return 0, err
-		}
-	}
-	var gone, stay []int
+	var gone, stay, unknown []int
 	for i := range names {
 		switch {
 		case before[i] && needed.marks[i]:
 			stay = append(stay, i)
 		case before[i]:
 			gone = append(gone, i)
+		case !needed.marks[i]:
+			unknown = append(unknown, i)
+		}
+	}
+	rolledBack, err := p.rolledBack(names, unknown)
+	if err != nil {
+		return 0, err
+	}
+	gone = append(gone, rolledBack...)
+	if keep && (switched || len(gone) > 0) {
+		if keep, err = s.makeOldBlobs(switched); err != nil {
+			return 0, err
 		}
 	}
 	for some := range slices.Chunk(gone, removedAtOnce) {
@@ -83,8 +94,8 @@ func (p *packer) sweep(names []blobName, keep bool) (n int, err error) {
 }
 
 // makeOldBlobs makes BlobDir.old, and returns false if nothing can be kept there.
-func (s *Storage) makeOldBlobs() (bool, error) {
-	can, err := s.blobs.makeOld()
+func (s *Storage) makeOldBlobs(empty bool) (bool, error) {
+	can, err := s.blobs.makeOld(empty)
 	if err != nil {
 		return false, s.ioError("pack: keep the old blobs", err)
 	}
@@ -177,40 +188,43 @@ func (d *blobDir) old() *blobDir {
 	return &blobDir{path: d.path + oldSuffix, layout: d.layout, sync: d.sync, making: make(chan struct{}, 1), syncFile: d.syncFile}
 }
 
-// makeOld makes the directory for what a pack removes, without what is there of the
+// makeOld makes the directory for what a pack removes; empty removes what is there of the
 // pack before. It returns false if nothing can be moved there, as the blob directory is a
 // volume of its own: copies would take as much again of another disk, perhaps a small one.
-func (d *blobDir) makeOld() (bool, error) {
+func (d *blobDir) makeOld(empty bool) (bool, error) {
 	old := d.old()
-	err := os.RemoveAll(old.path)
-	if err == nil {
-		err = os.Mkdir(old.path, ownDir)
+	var err error
+	if empty {
+		err = os.RemoveAll(old.path)
 	}
-	if err == nil {
-		err = d.ownLike(old.path)
+	made := !isThere(old.path)
+	if err == nil && made {
+		if err = os.Mkdir(old.path, d.mode()); err == nil {
+			err = d.ownLike(old.path)
+		}
 	}
 	if isDenied(err) {
 		return false, nil
 	}
-	if err == nil {
+	if err == nil && made {
 		err = old.mark(blobdir.Marker, old.layout)
 	}
 	if err != nil {
 		return false, err
 	}
-	probe, err := os.CreateTemp(d.temp(), blobTempPrefix+"*"+blobTempSuffix)
-	if err != nil {
-		return false, err
+	probe := filepath.Join(old.path, blobTempPrefix+blobTempSuffix)
+	if err := os.Link(filepath.Join(d.path, blobIDFile), probe); !errors.Is(err, syscall.EXDEV) {
+		return true, ignoreMissing(os.Remove(probe))
 	}
-	err = errors.Join(probe.Close(), os.Rename(probe.Name(), filepath.Join(old.path, filepath.Base(probe.Name()))))
-	if errors.Is(err, syscall.EXDEV) {
-		return false, errors.Join(os.Remove(probe.Name()), os.RemoveAll(old.path))
+	if made {
+		err = os.RemoveAll(old.path)
 	}
-	return err == nil, errors.Join(err, ignoreMissing(os.Remove(filepath.Join(old.path, filepath.Base(probe.Name())))))
+	return false, err
 }
 
 // discard removes a blob that is not needed any more; keep has it moved to the old
-// directory, and one that is needed linked there.
+// directory, and one that is needed linked there. Blobs on another file system are not
+// kept, for the reason that makeOld gives.
 func (d *blobDir) discard(name blobName, needed, keep bool) error {
 	from := d.file(name.oid, name.tid)
 	if keep {
@@ -221,9 +235,12 @@ func (d *blobDir) discard(name blobName, needed, keep bool) error {
 			return err
 		}
 		if needed {
+			if err := os.Link(from, to); err == nil || errors.Is(err, syscall.EXDEV) {
+				return nil
+			}
 			return ignoreMissing(d.link(from, to))
 		}
-		if err := os.Rename(from, to); err != nil {
+		if err := os.Rename(from, to); err != nil && !errors.Is(err, syscall.EXDEV) {
 			return ignoreMissing(err)
 		}
 	}
@@ -240,7 +257,7 @@ func (d *blobDir) discard(name blobName, needed, keep bool) error {
 // keepBlobs makes blobs that are about to be removed a part of the blob directory at
 // path as well, which it makes.
 func (d *blobDir) keepBlobs(ctx context.Context, path string, names []blobName) error {
-	if err := d.makeDir(path, ownDir); err != nil { // by d, for its owner
+	if err := d.makeDir(path, d.mode()); err != nil { // by d, for its owner
 		return err
 	}
 	kept, err := openBlobDir(path, false, d.sync)

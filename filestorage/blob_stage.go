@@ -67,7 +67,7 @@ func (t *txn) stageBlob(ctx context.Context, op string, c change, data []byte, b
 	return nil
 }
 
-// copyIn makes a durable copy of a blob in tmp, and returns its path.
+// copyIn makes a durable temporary copy of a blob, and returns its path.
 func (t *txn) copyIn(ctx context.Context, op string, oid raidstorage.OID, blob io.Reader) (string, error) {
 	f, err := t.createBlob(ctx, oid)
 	if err != nil {
@@ -94,10 +94,7 @@ func (t *txn) createBlob(ctx context.Context, oid raidstorage.OID) (*os.File, er
 		return nil, err
 	}
 	defer t.s.calls.Done()
-	if _, err := t.s.blobs.makeOIDDir(oid); err != nil {
-		return nil, t.s.ioError("stage blob", err)
-	}
-	f, err := os.CreateTemp(t.s.blobs.temp(), blobTempPrefix+"*"+blobTempSuffix)
+	f, err := t.s.blobs.createTemp(oid)
 	if err != nil {
 		return nil, t.s.ioError("stage blob", err)
 	}
@@ -211,7 +208,7 @@ func (p *pending) installBlob(ctx context.Context, r *pendingRecord) error {
 	switch {
 	case r.blob != nil:
 		final = d.file(r.oid, p.tid)
-		place = func() error { return os.Rename(r.blob.temp, final) }
+		place = func() error { return d.move(r.blob.temp, final) }
 	case r.undone != 0 && r.back != 0:
 		from, err := p.earlierBlob(ctx, r)
 		if err != nil {
@@ -249,12 +246,14 @@ func (p *pending) installBlob(ctx context.Context, r *pendingRecord) error {
 	return nil
 }
 
+// placeAttempts bounds how often a directory is made again that a pack has just removed.
+const placeAttempts = 10
+
 // place calls f, which puts a file into oid's directory. A pack removes empty
 // directories at the same time.
 func (d *blobDir) place(oid raidstorage.OID, f func() error) error {
-	const attempts = 10
 	var err error
-	for range attempts {
+	for range placeAttempts {
 		if err = f(); !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
@@ -286,7 +285,7 @@ func (d *blobDir) copyFile(from, to string) error {
 	if err != nil {
 		return err
 	}
-	out, err := os.CreateTemp(d.temp(), blobTempPrefix+"*"+blobTempSuffix)
+	out, err := os.CreateTemp(filepath.Dir(to), d.tempPrefix()+"*"+blobTempSuffix) // tmp may be on another file system
 	if err != nil {
 		return errors.Join(err, in.Close())
 	}

@@ -147,5 +147,5 @@ func (s *Storage) sweepAfter(ctx context.Context, old string) (n int, err error)
 	if err != nil {
 		return 0, err
 	}
-	return p.sweep(names, false)
+	return p.sweep(names, true, false)
 }

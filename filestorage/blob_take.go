@@ -54,12 +54,13 @@ func (t *txn) takeFile(b raidstorage.NewBlob) (string, error) {
 	if b.Path == "" {
 		return "", fs.ErrNotExist
 	}
-	path, err := t.link(b.Path)
+	dir, err := t.s.blobs.stagingDir(b.OID)
 	if err != nil {
 		return "", err
 	}
-	if _, err := t.s.blobs.makeOIDDir(b.OID); err != nil { // it tells who may read the blob
-		return "", errors.Join(err, os.Remove(path))
+	path, err := t.link(b.Path, dir)
+	if err != nil {
+		return "", err
 	}
 	f, err := os.Open(path)
 	if err == nil {
@@ -71,13 +72,13 @@ func (t *txn) takeFile(b raidstorage.NewBlob) (string, error) {
 	return path, nil
 }
 
-// link gives a file another name in tmp.
-func (t *txn) link(from string) (string, error) {
+// link gives a file a temporary name in dir.
+func (t *txn) link(from, dir string) (string, error) {
 	if err := t.s.enter(); err != nil {
 		return "", err
 	}
 	defer t.s.calls.Done()
-	path := filepath.Join(t.s.blobs.temp(), blobTempPrefix+rand.Text()+blobTempSuffix)
+	path := filepath.Join(dir, t.s.blobs.tempPrefix()+rand.Text()+blobTempSuffix)
 	if err := os.Link(from, path); err != nil {
 		return "", err
 	}
@@ -124,6 +125,6 @@ func (t *txn) linkTaken(blob io.Reader) (path string, linked bool) {
 	if !ok || r.of.s != t.s {
 		return "", false
 	}
-	path, err := t.link(r.of.path)
+	path, err := t.link(r.of.path, filepath.Dir(r.of.path))
 	return path, err == nil
 }

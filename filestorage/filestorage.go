@@ -81,6 +81,10 @@ type Options struct {
 	// PackDropOld makes Pack remove the file as it was before; by default it is kept
 	// as Data.fs.old, over the one of the pack before, as Python does.
 	PackDropOld bool
+	// UseUmask creates a missing data file and blob directory with the permissions that the
+	// process's umask leaves, as Python does. By default only their owner has access. Other
+	// files get the permissions of these two.
+	UseUmask bool
 	// SaveIndexAfter is after how many bytes of transactions the index file is saved
 	// while the storage is used, so that Open after a crash needs to read no more than
 	// about that many. 0 means 64 MiB, or 10,000 transactions, but not before as much

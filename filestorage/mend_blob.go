@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/blobdir"
@@ -151,7 +152,7 @@ func (m *stagedMend) Place(ctx context.Context, damaged string) (kept string, er
 		}
 	}
 	s.placed.add(m.oid)
-	err = d.place(m.oid, func() error { return os.Rename(m.temp, final) })
+	err = d.place(m.oid, func() error { return d.move(m.temp, final) })
 	s.mended.Add(1)
 	if err == nil {
 		err = d.syncPath(filepath.Dir(final))
@@ -189,8 +190,11 @@ func (d *blobDir) keepDamaged(path string, oid raidstorage.OID, tid raidstorage.
 	for i := 0; len(entries) < maxKept; i++ {
 		kept := filepath.Join(dir, fmt.Sprintf("%v-%v.%d", oid, tid, i))
 		err := os.Link(path, kept)
-		if errors.Is(err, fs.ErrExist) && i < maxKept {
+		if isThere(kept) && err != nil && i < maxKept {
 			continue
+		}
+		if errors.Is(err, syscall.EXDEV) {
+			err = d.copyFile(path, kept)
 		}
 		if err != nil {
 			return "", err

@@ -36,6 +36,11 @@ func openWith(ctx context.Context, path string, opts Options, wrap func(file) fi
 	if err != nil && (opts.MustExist || opts.ReadOnly) {
 		return nil, err
 	}
+	if opts.UseUmask && !opts.ReadOnly {
+		if err := createByUmask(path, opts); err != nil {
+			return nil, err
+		}
+	}
 	s := newStorage(path, opts)
 	if !opts.ReadOnly {
 		if s.lock, err = lockFile(path+lockSuffix, path); err != nil {
@@ -53,6 +58,9 @@ func openWith(ctx context.Context, path string, opts Options, wrap func(file) fi
 		s.blobs, err = openBlobDir(opts.BlobDir, s.readOnly, s.sync)
 		s.placed = newBlobSurvey(s.blobs)
 		s.blobsMissed = err == nil && s.blobs.isNew && s.tail > magicLen
+		if err == nil {
+			err = s.settleLayout(ctx)
+		}
 	}
 	if err == nil {
 		if s.readOnly {
@@ -103,7 +111,11 @@ func (s *Storage) openFile(ctx context.Context, opts Options, wrap func(file) fi
 	if s.readOnly {
 		flags = os.O_RDONLY
 	}
-	f, err := os.OpenFile(s.path, flags, ownFile)
+	mode := fs.FileMode(ownFile)
+	if opts.UseUmask {
+		mode = 0o666
+	}
+	f, err := os.OpenFile(s.path, flags, mode)
 	if err != nil {
 		return err
 	}

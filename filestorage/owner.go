@@ -12,6 +12,25 @@ const (
 	ownDir  = 0o700
 )
 
+// createByUmask creates the lock file and the blob directory of a storage, if they are missing, with
+// the permissions that the umask leaves. See Options.UseUmask.
+func createByUmask(path string, opts Options) error {
+	if !isThere(path) { // else the lock file gets the permissions of the data file
+		f, err := os.OpenFile(path+lockSuffix, os.O_RDWR|os.O_CREATE, 0o666)
+		if err != nil {
+			return err
+		}
+		if err := f.Close(); err != nil {
+			return err
+		}
+	}
+	if opts.BlobDir == "" {
+		return nil
+	}
+	d := blobDir{path: filepath.Clean(opts.BlobDir), sync: opts.Durability == Sync, syncFile: (*os.File).Sync}
+	return d.makeDir(d.path, 0o777)
+}
+
 // createLike makes a file, with flags besides os.O_CREATE, that may be read and written by
 // whom the one at like may be, and belongs to its owner: what a pack or a tool run by root
 // leaves must not keep the server out. If there is none at like, it is for its owner alone.

@@ -25,6 +25,13 @@ func giveTo(path string, like fs.FileInfo) error {
 	return nil
 }
 
+// sameDevice reports whether two files are on one file system.
+func sameDevice(a, b fs.FileInfo) bool {
+	x, okX := a.Sys().(*syscall.Stat_t)
+	y, okY := b.Sys().(*syscall.Stat_t)
+	return !okX || !okY || x.Dev == y.Dev
+}
+
 // isDenied tells whether the file system knows no such permissions, or keeps root out.
 func isDenied(err error) bool {
 	return errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.ENOTSUP) || errors.Is(err, syscall.EROFS)

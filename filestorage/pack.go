@@ -22,7 +22,7 @@ import (
 //     first, and a crash then leaves none.
 //  6. Rename Data.fs.pack to Data.fs, sync the directory, go on with the new file,
 //     release the lock (pack_switch.go).
-//  7. Remove the blobs of the revisions that are gone (blob_pack.go).
+//  7. Remove the blobs of the revisions that are gone or were rolled back (blob_pack.go).
 //
 // Before the rename of step 6 the database is what it was, after it it is packed.
 // Data.fs.pack is of no use to anybody before that: the next open removes it.
@@ -66,6 +66,7 @@ func (s *Storage) Pack(ctx context.Context, opts raidstorage.PackOptions) error 
 		return err
 	}
 	defer s.unpin(p.src)
+	p.rollbacks = s.ownsBlobDir()
 	if err := p.pack(); err != nil {
 		return p.because(err)
 	}
@@ -141,6 +142,8 @@ type packer struct {
 	shifts   []shift // of what is after packPos
 	entries  []entry // of the transaction being copied
 	indexed  int64   // what the saved index of the new file covers
+
+	rollbacks bool // whether the blobs of rolled-back transactions are removed, too
 
 	outcome       string
 	before, after int64

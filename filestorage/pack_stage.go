@@ -26,6 +26,7 @@ type stagedPack struct {
 	found *packer // looks for garbage that is linked again; nil: there is no garbage
 	ready bool    // whether p has a new file, else there is nothing to pack
 	near  bool    // CatchUp was called
+	done  bool    // Switch has succeeded, perhaps with nothing to do
 	ended bool
 }
 
@@ -54,7 +55,7 @@ func (t *stagedPack) stage(ctx context.Context) error {
 	if p == nil || err != nil {
 		return err
 	}
-	t.p = p
+	t.p, p.rollbacks = p, t.s.ownsBlobDir()
 	nothing, err := p.read()
 	if err == nil && !nothing {
 		t.found = p.garbageFinder()
@@ -239,6 +240,7 @@ func (t *stagedPack) Switch(ctx context.Context) error {
 		t.s.log.Info("packed", "backend", t.s.path, "tid", t.opts.Through, "garbage", len(t.opts.Garbage), "outcome", p.outcome,
 			"bytes_before", p.before, "bytes", p.after, "duration", time.Since(t.start), "commits_waited", p.locked)
 	}
+	t.done = true
 	return nil
 }
 
@@ -252,7 +254,7 @@ func (t *stagedPack) End(ctx context.Context) error {
 		return nil
 	}
 	var err error
-	if t.ready && t.p.out.adopted {
+	if t.ready && t.p.out.adopted || t.done && t.p != nil {
 		t.p.ctx = ctx
 		err = t.p.removeBlobs()
 	}

@@ -17,6 +17,7 @@
 //	zeoraid fs check FILE...          tell what is wrong with FileStorages
 //	zeoraid fs dump FILE...           show what is in them
 //	zeoraid fs recover DAMAGED FRESH  copy what can be read to a new one
+//	zeoraid fs rechecksum FILE FRESH  copy a file with recomputed checksums
 //	zeoraid version                   tell which version this is
 //	zeoraid completion SHELL          have a shell complete verbs, flags and names
 //	zeoraid man                       write the manual page
