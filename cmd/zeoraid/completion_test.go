@@ -38,7 +38,7 @@ func TestCompletion(t *testing.T) {
 		{"re", "recover reload", false},
 		{"help re", "recover reload", false},
 		{"nonsense ", "", false},
-		{"fs ", "check dump recover", false},
+		{"fs ", "check dump recover rechecksum", false},
 		{"fs check ", "", true},
 		{"fs check one tw", "", true},
 		{"fs recover damaged fresh ", "", false},
