@@ -10,15 +10,20 @@ import (
 	"testing"
 )
 
-// program builds the command and returns a function that runs it.
-func program(t *testing.T) func(args ...string) (status int, stdout string) {
+// build builds the command and returns its path.
+func build(t *testing.T) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "zeoraid")
-	build := exec.CommandContext(t.Context(), "go", "build", "-o", path, "./cmd/zeoraid")
-	build.Dir = root
-	if out, err := build.CombinedOutput(); err != nil {
+	cmd := exec.CommandContext(t.Context(), "go", "build", "-o", path, "./cmd/zeoraid")
+	cmd.Dir = root
+	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("go build: %v\n%s", err, out)
 	}
+	return path
+}
+
+// program returns a function that runs the command at path.
+func program(t *testing.T, path string) func(args ...string) (status int, stdout string) {
 	return func(args ...string) (int, string) {
 		t.Helper()
 		var stdout bytes.Buffer
@@ -36,7 +41,7 @@ func program(t *testing.T) func(args ...string) (status int, stdout string) {
 // TestFlags: scripts that call the command go on working.
 func TestFlags(t *testing.T) {
 	t.Parallel()
-	run := program(t)
+	run := program(t, build(t))
 	var now []string
 	var list func(command ...string)
 	list = func(command ...string) {

@@ -22,7 +22,7 @@ import (
 func TestConfigurationFiles(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	vars := map[string]string{"DIR": dir, "CERT": certificate(t, dir)}
+	vars := map[string]string{"DIR": dir, "CERT": certificate(t, dir), "HOST": "one"}
 	files, err := filepath.Glob("testdata/*.conf")
 	if err != nil || len(files) < 2 {
 		t.Fatalf("%d files, %v", len(files), err)
@@ -35,6 +35,9 @@ func TestConfigurationFiles(t *testing.T) {
 		}
 		c.Warnings = nil // their words are free
 		flatten(filepath.Base(file), reflect.ValueOf(*c), func(line string) { now = append(now, strings.ReplaceAll(line, dir, "DIR")) })
+		if c.Cluster != nil { // a host takes over only from a leader with the same digest
+			now = append(now, filepath.Base(file)+" has the digest "+c.Digest())
+		}
 	}
 	c, err := config.Default("", "", "", "")
 	if err != nil {

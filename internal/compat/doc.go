@@ -1,17 +1,27 @@
-// Package compat is a test only: it keeps what is released. Whoever upgrades finds all
-// that the last release had: what its packages export, the command's verbs, flags and
-// exit statuses, the control's routes, keys and metrics, what a configuration file may
-// say and what it means, and the databases and records that it wrote.
+// Package compat contains only tests. They check that everything a release offered still
+// works: the Go API, commands, flags, exit statuses, the status line, admin routes, JSON,
+// metrics, on-event calls, configuration keys, stored files, the state of a cluster and
+// the protocol between its hosts.
 //
-// testdata has a listing of each, made from the release's sources. What is added since
-// is nobody's business here; a line of a listing that is not true any more fails a test.
-// Where something has to go, or to mean something else, the line goes to
-// testdata/withdrawn.txt with the reason above it, and the changelog tells it.
+// Each directory in testdata is named after a release and was produced by that release.
+// It holds listings, with one promise per line, and stored state. Additions always pass. A
+// line that no longer holds fails a test. To break a promise deliberately, copy its line to
+// testdata/withdrawn.txt below a comment that gives the reason, and mention it in the
+// changelog. Never edit a release's directory, or a testdata/*.conf file that it lists.
 //
-// A new release makes the listings anew, from its own sources, and empties
-// testdata/withdrawn.txt:
+// # Adding a release
 //
-//	RAIDSTORAGE_RELEASE=1 go test -count=1 ./internal/compat
+// First extend the tests with what the release introduced: a new testdata/*.conf file for
+// new keys, the tables of routes and exit statuses, and the scenarios for new state and
+// new calls between hosts. Then run them in the release's own source tree. From the module
+// root, with REV set to the release's commit or tag:
 //
-// New keys of configuration files are added to testdata/*.conf by hand before that.
+//	src=$(mktemp -d)
+//	git archive "$REV" | tar -x -C "$src" --exclude internal/compat
+//	cp -r internal/compat "$src/internal/"
+//	export RAIDSTORAGE_ETCD=$(.ci/etcd)
+//	RAIDSTORAGE_RELEASE=$REV go test -C "$src" -count=1 -tags interop ./internal/compat
+//	cp -r "$src/internal/compat/testdata/$REV" internal/compat/testdata/
+//
+// Check that the new directory is small and contains no path of the machine that made it.
 package compat

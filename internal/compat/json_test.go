@@ -3,6 +3,7 @@ package compat
 import (
 	"go/types"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -14,15 +15,22 @@ func TestJSON(t *testing.T) {
 	t.Parallel()
 	var now []string
 	for _, pkg := range checked(t) {
-		now = append(now, objects(pkg)...)
+		if short(pkg) != "etcd" { // its types mirror etcd's API; TestClusterState covers what it stores
+			now = append(now, objects(pkg)...)
+		}
 	}
-	for _, old := range listing(t, "testdata/json.txt") {
-		if slices.ContainsFunc(now, func(line string) bool { return extends(line, old) }) {
-			now = append(now, old)
+	for _, path := range released(t, "json.txt") {
+		for _, old := range listing(t, path) {
+			if slices.ContainsFunc(now, func(line string) bool { return extends(line, old) }) {
+				now = append(now, old)
+			}
 		}
 	}
 	keep(t, "json", now)
 }
+
+// unexportedType matches type names that are free to change.
+var unexportedType = regexp.MustCompile(`\b\w+\.[a-z]\w*`)
 
 // objects lists the unexported types of a package that have keys. Their names mean
 // nothing to anybody.
@@ -35,7 +43,7 @@ func objects(pkg *types.Package) (lines []string) {
 		var keys []string
 		for i := range u.NumFields() {
 			if tag := reflect.StructTag(u.Tag(i)).Get("json"); tag != "" {
-				keys = append(keys, tag+" "+word(u.Field(i).Type()))
+				keys = append(keys, tag+" "+unexportedType.ReplaceAllString(word(u.Field(i).Type()), "_"))
 			}
 		}
 		if len(keys) > 0 {

@@ -6,28 +6,63 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 )
 
-// release is the variable that makes the listings anew.
-const release = "RAIDSTORAGE_RELEASE"
+// recording returns the directory of the release that this run records, or "" in a normal
+// run. See the package comment.
+func recording() string {
+	if name := os.Getenv("RAIDSTORAGE_RELEASE"); name != "" {
+		return filepath.Join("testdata", name)
+	}
+	return ""
+}
 
-// keep compares what is there now with the listing name of the release.
+// released returns the paths of a file or directory in all releases that have it.
+func released(t *testing.T, name string) []string {
+	t.Helper()
+	paths, err := filepath.Glob(filepath.Join("testdata", "*", name))
+	if err != nil || len(paths) == 0 {
+		t.Fatalf("no release has %s (%v)", name, err)
+	}
+	return paths
+}
+
+// keep checks that now contains every line of the named listing of every release.
 func keep(t *testing.T, name string, now []string) {
 	t.Helper()
-	path := filepath.Join("testdata", name+".txt")
-	if os.Getenv(release) != "" {
-		now = slices.Compact(slices.Sorted(slices.Values(now)))
-		if err := os.WriteFile(path, []byte(strings.Join(now, "\n")+"\n"), 0o644); err != nil {
-			t.Fatal(err)
+	if dir := recording(); dir != "" {
+		writeListing(t, filepath.Join(dir, name+".txt"), slices.Compact(slices.Sorted(slices.Values(now))))
+	}
+	for _, path := range released(t, name+".txt") {
+		lines := listing(t, path)
+		if len(lines) == 0 {
+			t.Errorf("%s is empty", path)
 		}
-		return
+		for _, line := range gone(lines, now, listing(t, "testdata/withdrawn.txt")) {
+			t.Errorf("%s: no longer true: %s", path, line)
+		}
 	}
-	released := listing(t, path)
-	if len(released) == 0 {
-		t.Fatalf("%s is empty", path)
+}
+
+func writeListing(t *testing.T, path string, lines []string) {
+	t.Helper()
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+		t.Fatal(err)
 	}
-	for _, line := range gone(released, now, listing(t, "testdata/withdrawn.txt")) {
-		t.Errorf("released, and not so any more: %s", line)
+	if err := os.WriteFile(path, []byte(strings.Join(lines, "\n")+"\n"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// eventually polls until done returns true.
+func eventually(t *testing.T, what string, done func() bool) {
+	t.Helper()
+	deadline, tick := time.Now().Add(time.Minute), time.Tick(50*time.Millisecond)
+	for !done() {
+		if now := <-tick; now.After(deadline) {
+			t.Fatalf("timed out waiting for %s", what)
+		}
 	}
 }
 
@@ -63,20 +98,14 @@ func listing(t *testing.T, path string) (lines []string) {
 // TestWithdrawnLinesWereReleased: an exception that excepts nothing is a mistake.
 func TestWithdrawnLinesWereReleased(t *testing.T) {
 	t.Parallel()
-	files, err := filepath.Glob("testdata/*.txt")
-	if err != nil {
-		t.Fatal(err)
-	}
-	released := make(map[string]bool)
-	for _, file := range files {
-		if filepath.Base(file) != "withdrawn.txt" {
-			for _, line := range listing(t, file) {
-				released[line] = true
-			}
+	promised := make(map[string]bool)
+	for _, file := range released(t, "*.txt") {
+		for _, line := range listing(t, file) {
+			promised[line] = true
 		}
 	}
 	for _, line := range listing(t, "testdata/withdrawn.txt") {
-		if !released[line] {
+		if !promised[line] {
 			t.Errorf("withdrawn, and never released: %s", line)
 		}
 	}

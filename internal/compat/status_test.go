@@ -5,6 +5,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -16,7 +17,7 @@ import (
 // TestExitStatuses: monitoring plugins and scripts go on working.
 func TestExitStatuses(t *testing.T) {
 	t.Parallel()
-	run := program(t)
+	run := program(t, build(t))
 	dir := t.TempDir()
 	whole, damaged := filepath.Join(dir, "whole.fs"), filepath.Join(dir, "damaged.fs")
 	s, err := filestorage.Open(t.Context(), whole, filestorage.Options{})
@@ -68,9 +69,23 @@ func TestExitStatuses(t *testing.T) {
 		{"recover nobody -admin " + well, 3}, {"recover -admin " + well, 3},
 		{"disable a -admin " + well, 0}, {"disable b -admin " + well, 2}, {"recover a -wait -admin " + well, 0},
 		{"demote a -admin " + well, 0}, {"promote a -wait -admin " + well, 0},
+		{"version", 0}, {"man", 0}, {"completion bash", 0}, {"completion zsh", 0}, {"completion fish", 0}, {"completion no-such-shell", 3},
+		{"door -h", 0}, {"door", 3}, {"lead -admin " + gone.URL, 3},
 	} {
 		if got, out := run(strings.Fields(c.args)...); got != c.want {
 			t.Errorf("zeoraid %s: status %d, want %d\n%s", c.args, got, c.want, out)
+		}
+	}
+
+	// Monitoring parses the status line. More performance data may follow.
+	for url, want := range map[string]string{
+		url(newControlled(t)): `^optimal: mirror main: 2 of 2 backends in sync, c .* \| 'main_in_sync'=2;;;0;2 'main_c_lag'=(U|[\d.]+s)\s`,
+		bad:                   `^degraded: mirror main: 1 of 2 backends in sync, a disabled, c .* \| 'main_in_sync'=1;;;0;2 `,
+		soon:                  `^recovering: mirror main: 1 of 2 backends in sync, a recovering, c .* \| 'main_in_sync'=1;;;0;2 `,
+		gone.URL:              `^unknown: `,
+	} {
+		if _, out := run("status", "-admin", url); !regexp.MustCompile(want).MatchString(out) || strings.Count(out, "\n") != 1 {
+			t.Errorf("the status line is %q, want %s", out, want)
 		}
 	}
 }

@@ -20,17 +20,17 @@ import (
 // was made after it had been closed, one while it was open, as a power cut leaves it.
 func TestStored(t *testing.T) {
 	t.Parallel()
-	if os.Getenv(release) != "" {
-		makeStored(t)
+	if dir := recording(); dir != "" {
+		makeStored(t, filepath.Join(dir, "stored"))
 	}
-	for _, how := range []string{"closed", "killed"} {
-		t.Run(how, func(t *testing.T) {
+	for _, fixture := range slices.Concat(released(t, "stored/closed"), released(t, "stored/killed")) {
+		t.Run(strings.TrimPrefix(fixture, "testdata/"), func(t *testing.T) {
 			t.Parallel()
 			dir := t.TempDir()
-			if err := os.CopyFS(dir, os.DirFS(filepath.Join("testdata/stored", how))); err != nil {
+			if err := os.CopyFS(dir, os.DirFS(fixture)); err != nil {
 				t.Fatal(err)
 			}
-			want := listing(t, "testdata/stored/contents.txt")
+			want := listing(t, filepath.Join(filepath.Dir(fixture), "contents.txt"))
 			m := openStored(t, dir)
 			if got := states(m); got != "a in sync, b in sync, c disabled" {
 				t.Errorf("after the start: %s", got)
@@ -158,9 +158,9 @@ func blob(t *testing.T, r raidstorage.Record) string {
 }
 
 // makeStored has this version store what the next ones must open.
-func makeStored(t *testing.T) {
+func makeStored(t *testing.T, to string) {
 	t.Helper()
-	if err := os.RemoveAll("testdata/stored"); err != nil {
+	if err := os.RemoveAll(to); err != nil {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
@@ -170,9 +170,31 @@ func makeStored(t *testing.T) {
 		}
 	}
 	m := openStored(t, dir)
+	fill(t, m, func() {
+		if err := m.Disable(t.Context(), "c", "its disk makes noises"); err != nil {
+			t.Fatal(err)
+		}
+	})
+
+	lines := contents(t, m)
+	save := func(how string) {
+		t.Helper()
+		if err := os.CopyFS(filepath.Join(to, how), os.DirFS(dir)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	save("killed")
+	closeStored(t, m)
+	save("closed")
+	writeListing(t, filepath.Join(to, "contents.txt"), lines)
+}
+
+// fill commits objects, blobs, a pack and an undo, calls disable, and commits some more.
+func fill(t *testing.T, s raidstorage.Storage, disable func()) {
+	t.Helper()
 	commit := func(about string, do func(txn raidstorage.Txn) error) raidstorage.TID {
 		t.Helper()
-		txn, err := m.Begin(t.Context(), raidstorage.Meta{User: []byte("/acl_users jim"), Description: []byte(about)})
+		txn, err := s.Begin(t.Context(), raidstorage.Meta{User: []byte("/acl_users jim"), Description: []byte(about)})
 		if err == nil {
 			err = do(txn)
 		}
@@ -203,29 +225,13 @@ func makeStored(t *testing.T) {
 	commit("garbage", store(9, 0, "nobody refers to it"))
 	photo := commit("a blob", storeBlob(2, 0, "a photo"))
 	second := commit("the object again", store(1, first, "two"))
-	if err := m.Pack(t.Context(), raidstorage.PackOptions{Through: second, GC: true}); err != nil {
+	if err := s.(raidstorage.Packer).Pack(t.Context(), raidstorage.PackOptions{Through: second, GC: true}); err != nil {
 		t.Fatal(err)
 	}
 	third := commit("a mistake", store(1, second, "three"))
 	commit("undo of the mistake", func(txn raidstorage.Txn) error { return txn.(raidstorage.UndoTxn).Undo(t.Context(), third) })
-	if err := m.Disable(t.Context(), "c", "its disk makes noises"); err != nil {
-		t.Fatal(err)
-	}
+	disable()
 	commit("the blob again", storeBlob(2, photo, "a better photo"))
 	commit("the root again", store(0, root, "root", 1, 2, 3, 4))
 	commit("without c", store(4, 0, "four"))
-
-	lines := contents(t, m)
-	save := func(how string) {
-		t.Helper()
-		if err := os.CopyFS(filepath.Join("testdata/stored", how), os.DirFS(dir)); err != nil {
-			t.Fatal(err)
-		}
-	}
-	save("killed")
-	closeStored(t, m)
-	save("closed")
-	if err := os.WriteFile("testdata/stored/contents.txt", []byte(strings.Join(lines, "\n")+"\n"), 0o644); err != nil {
-		t.Fatal(err)
-	}
 }
