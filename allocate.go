@@ -8,9 +8,26 @@ import (
 )
 
 // tidStep is how far ahead of the clock tids are reserved: one write of the
-// register for the commits of ten seconds. After a restart the first tids may
-// therefore lie up to this far in the future, and half of it more.
+// register for the commits of ten seconds. After a restart or failover the first tids
+// may therefore lie up to this far in the future, and half of it more.
 const tidStep = TID(10 * (1 << 32) / 60)
+
+// minTIDStep is the smallest reservation: 100 ms, enough for 50,000 commits while tids are
+// ahead of the clock and only tidGap apart.
+const minTIDStep = tidStep / 100
+
+// stepAfter returns how many tids to reserve after tid at the time now. The distance by which
+// tid is already ahead is deducted. Every restart skips the reserved range, so full steps
+// would move tids another ten seconds into the future each time.
+func stepAfter(tid, now TID) TID {
+	return tidStep - min(tid-min(tid, now), tidStep-minTIDStep)
+}
+
+// runsOut reports whether the range that ends at mark should be extended: either the clock or
+// the tids that are ahead of it will reach the mark soon.
+func runsOut(mark, tid, now TID) bool {
+	return min(tid, now)+tidStep/2 > mark || tid+minTIDStep/2 > mark
+}
 
 // tidGap keeps the tids of a mirror apart: a ZEO server is told to pack by a time in
 // seconds, a float that is exact to a quarter of a microsecond, and must take no
@@ -38,29 +55,41 @@ type tidSource struct {
 // next returns a tid that is tidGap later than every one given and than last. The
 // caller holds the commit slot.
 func (t *tidSource) next(ctx context.Context, last TID) (TID, error) {
-	tid := NextTID(t.m.cfg.Clock(), max(last, TID(t.last.Load()))+tidGap-1)
+	clock := t.m.cfg.Clock()
+	tid := NextTID(clock, max(last, TID(t.last.Load()))+tidGap-1)
+	now := t.now(clock, last)
 	switch {
 	case t.term != nil:
 		tid = signed(tid, t.term.Term())
-		t.ahead.keep(ctx, tid)
+		t.ahead.keep(ctx, tid, now)
 	case tid > TID(t.mark.Load()):
-		from, err := t.reserve(ctx, tid)
+		step := stepAfter(tid, now)
+		from, err := t.reserve(ctx, tid, step)
 		if err != nil {
 			return 0, err
 		}
 		tid = max(tid, from.TID+tidGap)
-		t.mark.Store(uint64(from.TID + tidStep))
-	case tid+tidStep/2 > TID(t.mark.Load()) && time.Since(t.spared) > reserveAgain:
-		t.reserveEarly(ctx, tid)
+		t.mark.Store(uint64(from.TID + step))
+	case runsOut(TID(t.mark.Load()), tid, now) && time.Since(t.spared) > reserveAgain:
+		t.reserveEarly(ctx, tid, stepAfter(tid, now))
 	}
 	t.last.Store(uint64(tid))
 	return tid, nil
 }
 
+// now returns the time from which reservations count: the clock, or seen if that is a later
+// tid from another source. Such tids follow another clock and would outrun small steps.
+func (t *tidSource) now(clock time.Time, seen TID) TID {
+	if seen > TID(t.last.Load()) {
+		return max(TIDFromTime(clock), seen)
+	}
+	return TIDFromTime(clock)
+}
+
 // reserve reserves what a commit needs now. If that fails Status tells, until the register works again:
 // nobody may come to commit meanwhile.
-func (t *tidSource) reserve(ctx context.Context, floor TID) (Marks, error) {
-	from, err := t.m.reserve(ctx, Marks{TID: floor}, Marks{TID: tidStep})
+func (t *tidSource) reserve(ctx context.Context, floor, step TID) (Marks, error) {
+	from, err := t.m.reserve(ctx, Marks{TID: floor}, Marks{TID: step})
 	if err != nil && ctx.Err() != nil {
 		return from, err // the caller has given up
 	}
@@ -92,15 +121,15 @@ func (t *tidSource) awaitRegister() {
 }
 
 // reserveEarly reserves what comes after the mark, before a tid is needed from there: so votes can be foretold, see near.
-func (t *tidSource) reserveEarly(ctx context.Context, tid TID) {
+func (t *tidSource) reserveEarly(ctx context.Context, tid, step TID) {
 	ctx, cancel := context.WithTimeout(ctx, reservePatience)
 	defer cancel()
-	from, err := t.m.reserve(ctx, Marks{TID: tid}, Marks{TID: tidStep})
+	from, err := t.m.reserve(ctx, Marks{TID: tid}, Marks{TID: step})
 	if err != nil || uint64(from.TID) != t.mark.Load() {
 		t.spared = time.Now() // who needs it is told, or begins after what somebody else has reserved
 		return
 	}
-	t.mark.Store(uint64(from.TID + tidStep))
+	t.mark.Store(uint64(from.TID + step))
 }
 
 // near tells whether a tid can be given for some time to come, though the register may fail.
@@ -112,12 +141,12 @@ func (t *tidSource) near() bool {
 func (t *tidSource) claim(ctx context.Context, tid TID) error {
 	switch {
 	case t.term != nil:
-		t.ahead.keep(ctx, tid)
+		t.ahead.keep(ctx, tid, t.now(t.m.cfg.Clock(), tid))
 	case tid > TID(t.mark.Load()):
 		// Up to the clock's reading too, so that a load of old transactions does not
 		// write the register for each.
 		floor := max(tid, TIDFromTime(t.m.cfg.Clock()))
-		from, err := t.reserve(ctx, floor)
+		from, err := t.reserve(ctx, floor, tidStep)
 		if err != nil {
 			return err
 		}

@@ -58,11 +58,11 @@ type marker struct {
 
 // keep has tids be reserved beyond tid. It waits only if tid itself is not, and the register
 // answers as a rule.
-func (k *marker) keep(ctx context.Context, tid TID) {
+func (k *marker) keep(ctx context.Context, tid, now TID) {
 	k.mu.Lock()
-	if k.ended == nil && tid+tidStep/2 > k.mark && time.Since(k.failed) > reserveAgain {
+	if k.ended == nil && runsOut(k.mark, tid, now) && time.Since(k.failed) > reserveAgain {
 		ended := make(chan struct{})
-		if k.m.run(func() { k.reserve(tid, ended) }) {
+		if k.m.run(func() { k.reserve(tid, now, ended) }) {
 			k.ended = ended
 		}
 	}
@@ -81,11 +81,11 @@ func (k *marker) keep(ctx context.Context, tid TID) {
 	}
 }
 
-func (k *marker) reserve(tid TID, ended chan struct{}) {
+func (k *marker) reserve(tid, now TID, ended chan struct{}) {
 	defer close(ended)
 	// Up to the clock's reading too, so that a load of old transactions does not wait for each.
-	floor := max(tid, TIDFromTime(k.m.cfg.Clock()))
-	from, err := k.m.reserve(k.m.ctx, Marks{TID: floor}, Marks{TID: tidStep})
+	floor, step := max(tid, now), stepAfter(tid, now)
+	from, err := k.m.reserve(k.m.ctx, Marks{TID: floor}, Marks{TID: step})
 	if err != nil {
 		k.fails(ended, err)
 	}
@@ -93,7 +93,7 @@ func (k *marker) reserve(tid TID, ended chan struct{}) {
 	defer k.mu.Unlock()
 	k.ended = nil
 	if err == nil {
-		k.mark, k.failed = from.TID+tidStep, time.Time{}
+		k.mark, k.failed = from.TID+step, time.Time{}
 	}
 }
 

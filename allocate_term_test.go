@@ -149,3 +149,63 @@ func TestARegisterThatIsOutIsTold(t *testing.T) {
 		}
 	})
 }
+
+// Every failover or restart skips the tids that were reserved. The distance to the clock must
+// not add up, and every tid must still be reserved before it is used (C2, H15, V12).
+func TestTIDsStayNearTheClockAcrossFailovers(t *testing.T) {
+	for name, cluster := range map[string]bool{"cluster": true, "one server": false} {
+		t.Run(name, func(t *testing.T) {
+			scenario(t, 2, func(t *testing.T, w *world) {
+				var last raidstorage.TID
+				for i := range 30 {
+					if cluster {
+						w.Config.Membership = termRegister{Register: w.Register, term: uint64(i + 1), out: func() bool { return false }}
+					}
+					reserved := func() raidstorage.TID {
+						marks, err := w.Register.Reserve(t.Context(), raidstorage.Marks{}, raidstorage.Marks{})
+						if err != nil {
+							t.Fatal(err)
+						}
+						return marks.TID
+					}
+					last = max(last, reserved())
+					m := w.Start()
+					for range 1 + i%7*i%5*4 { // terms of half a second to eight seconds
+						tid := w.MustCommit(m, 1, "x")
+						if tid <= last || tid > reserved() {
+							t.Fatalf("start %d: tid %v is not between %v and the mark %v", i, tid, last, reserved())
+						}
+						if ahead := time.Until(tid.Time()); ahead > 15*time.Second {
+							t.Fatalf("start %d: the tid is %v ahead of the clock", i, ahead)
+						}
+						last = tid
+						<-time.After(time.Second / 2) // simulated
+					}
+					w.Crash(m)
+				}
+			})
+		})
+	}
+}
+
+// Tids that follow another clock, as under another mirror, are reserved in full steps.
+func TestTIDsOfAFasterClockRarelyWriteTheRegister(t *testing.T) {
+	scenario(t, 1, func(t *testing.T, w *world) {
+		var n atomic.Int64
+		w.Config.Membership = termRegister{Register: w.Register, term: 1, out: func() bool { return false }, n: &n}
+		m := w.Start()
+		for i := range raidstorage.OID(20) {
+			txn := begin(t, m, raidstorage.Meta{TID: raidstorage.TIDFromTime(time.Now().Add(time.Minute))}, i, 0)
+			if _, err := txn.Vote(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			if _, err := txn.Finish(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			<-time.After(time.Second / 2) // simulated
+		}
+		if n := n.Load(); n > 3 { // one is from the start
+			t.Errorf("ten seconds of commits reserved tids %d times", n)
+		}
+	})
+}
