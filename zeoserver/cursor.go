@@ -39,10 +39,12 @@ func (c *conn) recordIternext(k call, args *arguments) error {
 	if args.err != nil {
 		return args.err
 	}
-	return c.slow.add(k.method, func() { k.finish(c.nextCurrent(from, first)) })
+	return c.slow.add(k.method, func() {
+		k.replyLatest(func() (latest, error) { return c.nextCurrent(from, first) })
+	})
 }
 
-func (c *conn) nextCurrent(from raidstorage.OID, first bool) (zeowire.Value, error) {
+func (c *conn) nextCurrent(from raidstorage.OID, first bool) (latest, error) {
 	cur, err := c.takeCursor(from, first)
 	if cur == nil && err == nil {
 		if cur, err = c.newCursor(from); cur == nil && err == nil {
@@ -50,18 +52,18 @@ func (c *conn) nextCurrent(from raidstorage.OID, first bool) (zeowire.Value, err
 		}
 	}
 	if err != nil {
-		return zeowire.Value{}, err
+		return latest{}, err
 	}
 	rec := cur.next
 	next, err, ok := cur.pull()
 	if err != nil {
 		cur.close()
-		return zeowire.Value{}, err
+		return latest{}, err
 	}
 	if !ok {
 		cur.close()
 		if cur, err = c.newerCursor(cur.last, rec.OID); err != nil {
-			return zeowire.Value{}, err
+			return latest{}, err
 		}
 	} else {
 		cur.next = next
@@ -70,7 +72,7 @@ func (c *conn) nextCurrent(from raidstorage.OID, first bool) (zeowire.Value, err
 	if c.iterators.cursor = cur; cur != nil {
 		after = zeowire.OID(cur.next.OID)
 	}
-	return zeowire.Tuple(zeowire.OID(rec.OID), zeowire.TID(rec.TID), zeowire.Bytes(rec.Data), after), nil
+	return latest{zeowire.Tuple(zeowire.OID(rec.OID), zeowire.TID(rec.TID), zeowire.Bytes(rec.Data), after), rec.OID, rec.TID}, nil
 }
 
 // newerCursor returns one that goes on after an oid with what was committed since last, nil

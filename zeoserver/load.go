@@ -126,27 +126,29 @@ func (o *outbox) settleLocked(mark uint64, oid raidstorage.OID, before raidstora
 	return true
 }
 
-// loadFailed answers a load that found nothing, unless the object came to be
+// loadFailed answers a load that found nothing, unless the object was created
 // meanwhile: then it returns false.
 func (c *conn) loadFailed(k call, mark uint64, oid raidstorage.OID, before raidstorage.TID, err error, try int) bool {
-	missing, isMissing := errors.AsType[*raidstorage.NotFoundError](err)
-	isMissing = isMissing && raidstorage.Classify(err) == raidstorage.ClassAnswer
-	c.out.mu.Lock()
-	if isMissing {
-		tid, known := c.out.recent.changedLocked(mark, oid, 0)
-		if !known || (tid != 0 && tid < before && try < maxReloads) {
-			c.out.mu.Unlock()
-			return false
-		}
-	}
-	c.out.endLoadLocked()
-	c.out.mu.Unlock()
-	if isMissing && missing.Later && !k.current {
-		k.replyWhenRoom(zeowire.None()) // as ZEO answers, if the object is younger
-	} else {
+	missing, ok := notFound(err)
+	if !ok || k.async && !missing.Later {
+		c.out.endLoad()
 		k.fail(err)
+		return true
 	}
-	return true
+	reply := k.exception(exceptionOf(err))
+	if missing.Later && !k.current {
+		reply = zeowire.ValueReply(k.id, zeowire.None()) // as ZEO answers, if the object is younger
+	}
+	return k.sendUnlessStale(&reply, func(r *recent) bool {
+		tid, known := r.changedLocked(mark, oid, 0)
+		return !known || (tid != 0 && tid < before && try < maxReloads)
+	})
+}
+
+// notFound returns err if it means that an object does not exist, rather than a storage fault.
+func notFound(err error) (*raidstorage.NotFoundError, bool) {
+	missing, ok := errors.AsType[*raidstorage.NotFoundError](err)
+	return missing, ok && raidstorage.Classify(err) == raidstorage.ClassAnswer
 }
 
 // remark is the mark for another try of the same load, and the time for which to ask.
@@ -174,14 +176,21 @@ func (c *conn) loadSerial(k call, args *arguments) error {
 	})
 }
 
-// getTID tells the serial of the current revision.
+// getTID returns the serial of the current revision.
 func (c *conn) getTID(k call, args *arguments) error {
 	oid := args.oid(0)
 	if args.err != nil {
 		return args.err
 	}
-	return c.concurrently(k, func(ctx context.Context) (zeowire.Value, error) {
-		rev, err := c.store.storage.LoadBefore(ctx, oid, raidstorage.MaxTID)
-		return zeowire.TID(rev.Serial), err
+	if err := c.slot(); err != nil {
+		return err
+	}
+	c.spawn(k.method, func() {
+		defer func() { <-c.slots }()
+		k.replyLatest(func() (latest, error) {
+			rev, err := c.store.storage.LoadBefore(c.dead, oid, raidstorage.MaxTID)
+			return latest{zeowire.TID(rev.Serial), oid, rev.Serial}, err
+		})
 	})
+	return nil
 }

@@ -34,6 +34,7 @@ import (
 //     appended to the outbox under the outbox's lock, which publications take too.
 //     If one of those in between changed the object, then the revision gets that tid
 //     as its end, when the reply is about the time before, else it is loaded again.
+//     getTid, history and record_iternext are computed again, too (latest.go).
 //  4. A connection takes part before register is answered, with the last published
 //     tid, so that between that tid and its first invalidation there is no gap.
 //

@@ -74,6 +74,12 @@ func (o *outbox) beginLoad() (mark uint64) {
 	return o.recent.seq
 }
 
+func (o *outbox) endLoad() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.endLoadLocked()
+}
+
 func (o *outbox) endLoadLocked() {
 	r := &o.recent
 	r.loads--

@@ -91,24 +91,29 @@ func (c *conn) history(k call, args *arguments) error {
 		return args.err
 	}
 	return c.slow.add(k.method, func() {
-		h, err := raidstorage.Can[raidstorage.Historian](c.store.storage)
-		if err != nil {
-			k.fail(err)
-			return
-		}
-		infos, err := h.History(c.dead, oid, int(min(max(size, 0), maxHistory)))
-		items := make([]zeowire.Value, 0, len(infos))
-		for _, i := range infos {
-			items = append(items, c.describe(i.Meta, false,
-				zeowire.Entry("time", zeowire.Float(epoch(i.TID.Time()))),
-				zeowire.Entry("user_name", zeowire.Bytes(i.User)),
-				zeowire.Entry("description", zeowire.Bytes(i.Description)),
-				zeowire.Entry("tid", zeowire.TID(i.TID)),
-				zeowire.Entry("size", zeowire.Int(i.Size)),
-			))
-		}
-		k.finish(zeowire.List(items...), err)
+		k.replyLatest(func() (latest, error) { return c.listHistory(oid, int(min(max(size, 0), maxHistory))) })
 	})
+}
+
+func (c *conn) listHistory(oid raidstorage.OID, limit int) (latest, error) {
+	h, err := raidstorage.Can[raidstorage.Historian](c.store.storage)
+	if err != nil {
+		return latest{}, err
+	}
+	infos, err := h.History(c.dead, oid, limit)
+	items := make([]zeowire.Value, 0, len(infos))
+	var serial raidstorage.TID
+	for _, i := range infos {
+		serial = max(serial, i.TID)
+		items = append(items, c.describe(i.Meta, false,
+			zeowire.Entry("time", zeowire.Float(epoch(i.TID.Time()))),
+			zeowire.Entry("user_name", zeowire.Bytes(i.User)),
+			zeowire.Entry("description", zeowire.Bytes(i.Description)),
+			zeowire.Entry("tid", zeowire.TID(i.TID)),
+			zeowire.Entry("size", zeowire.Int(i.Size)),
+		))
+	}
+	return latest{zeowire.List(items...), oid, serial}, err
 }
 
 // maxSpec bounds the specification of an undo log, which is a dict of a few texts.
