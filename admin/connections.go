@@ -6,6 +6,8 @@ import (
 	"net"
 	"net/http"
 	"sync"
+
+	"github.com/zeoraid/raidstorage/internal/fdlimit"
 )
 
 // connections bounds how many there are. Who opens many, or sends half a request, keeps
@@ -34,7 +36,7 @@ type connectionKey struct{}
 func (c *connections) opened(ctx context.Context, conn net.Conn) context.Context {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(c.all) >= c.most {
+	if len(c.all) >= min(c.most, fdlimit.AdminConnections()) {
 		if longest := c.waiting.Front(); longest != nil {
 			c.closeLocked(longest.Value.(*connection))
 		} else {

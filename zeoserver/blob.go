@@ -8,6 +8,7 @@ import (
 	"os"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/fdlimit"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
@@ -155,6 +156,9 @@ func (c *conn) sendBlob(k call, args *arguments) error {
 func (c *conn) streamBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) error {
 	loader, err := raidstorage.Can[raidstorage.BlobLoader](c.store.storage)
 	if err != nil {
+		return err
+	}
+	if err := fdlimit.Check(fdlimit.ClientFile); err != nil {
 		return err
 	}
 	blob, err := loader.OpenBlob(ctx, oid, serial)

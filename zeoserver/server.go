@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/fdlimit"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
@@ -88,7 +89,7 @@ func (s *Server) Serve(l net.Listener) error {
 		nc, err := l.Accept()
 		if err == nil {
 			pause = 0
-			s.admit(nc)
+			s.admit(nc, fdlimit.Check(fdlimit.Connection))
 			continue
 		}
 		if s.isStopping() {
@@ -108,7 +109,7 @@ func (s *Server) Serve(l net.Listener) error {
 }
 
 // ServeConn serves one connection that somebody else has accepted, and returns when it has ended.
-func (s *Server) ServeConn(nc net.Conn) { <-s.admit(nc) }
+func (s *Server) ServeConn(nc net.Conn) { <-s.admit(nc, nil) }
 
 // pause waits; false means that the server stops.
 func (s *Server) pause(d time.Duration) bool {
@@ -148,16 +149,21 @@ func (s *Server) isStopping() bool {
 // tellFull is how many connections above the limit are told why they are refused, at a time.
 const tellFull = 16
 
-// admit starts a connection, or refuses it when there are too many: its registration fails
-// with the reason, so that the client's log has it. ended is closed when the connection has ended.
-func (s *Server) admit(nc net.Conn) (ended chan struct{}) {
+// admit starts a connection, or refuses it if there are too many or scarce reports a shortage of
+// file descriptors. Where possible the registration fails with the reason, so that the client
+// logs it. ended is closed when the connection has ended.
+func (s *Server) admit(nc net.Conn, scarce error) (ended chan struct{}) {
 	keepAlive(nc, s.cfg.WriteTimeout)
 	c := newConn(s, nc)
 	ended = make(chan struct{})
+	closeNow := scarce != nil && fdlimit.Check(fdlimit.Refusal) != nil
 	s.mu.Lock()
-	if n := len(s.conns); n >= s.cfg.MaxConnections {
+	if n := len(s.conns); n >= s.cfg.MaxConnections || scarce != nil {
 		c.refused = fmt.Errorf("%w: max-connections allows %d", errFull, s.cfg.MaxConnections)
-		if n >= s.cfg.MaxConnections+tellFull || s.stopping {
+		if scarce != nil {
+			c.refused = fmt.Errorf("%w: %w", errFull, scarce)
+		}
+		if closeNow || n-tellFull >= s.cfg.MaxConnections || s.stopping {
 			s.mu.Unlock()
 			c.close(c.refused)
 			c.logEnd(c.refused)

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 
+	"github.com/zeoraid/raidstorage/internal/fdlimit"
 	"github.com/zeoraid/raidstorage/internal/tempdir"
 )
 
@@ -15,6 +16,9 @@ type tempDirs struct {
 
 // create makes a file in the first directory where that works. The error is that of all.
 func (t tempDirs) create(pattern string) (*os.File, error) {
+	if err := fdlimit.Check(fdlimit.ClientFile); err != nil {
+		return nil, err
+	}
 	last := len(t.dirs) - 1
 	f, err := t.disks.Create(t.dirs[:last], pattern)
 	if f == nil {

@@ -1,0 +1,45 @@
+// Package fdlimit keeps clients from using up the file descriptors of the process, so that
+// the storages and the admin API can still open files and accept connections.
+//
+// The top quarter of the open-file limit (at least 32 descriptors, at most 1024) is a reserve.
+// The system always hands out the lowest free descriptor, so its number shows how many are in
+// use, whichever part of the process holds them. Each [Use] may go a fixed distance into the
+// reserve; the storages may use all of it.
+package fdlimit
+
+import (
+	"fmt"
+	"math"
+)
+
+// Use is a purpose for a descriptor. Its value is the part of the reserve that it may take,
+// in eighths.
+type Use int
+
+// The uses, in the order in which they are refused.
+const (
+	Connection Use = 0 // a client's connection
+	Refusal    Use = 1 // a connection that stays open only to be sent an error
+	ClientFile Use = 4 // a blob or spool file that stays open at a client's pace
+)
+
+func reserve(limit int) int { return min(max(limit/4, 32), limit/2, 1024) }
+
+// Check returns an error if one more descriptor for use would cut too far into the reserve.
+func Check(use Use) error {
+	limit, ok := openFileLimit()
+	if !ok || lowestFree() < limit-reserve(limit)*int(8-use)/8 {
+		return nil
+	}
+	return fmt.Errorf("the server is near its limit of %d open files (ulimit -n, LimitNOFILE)", limit)
+}
+
+// AdminConnections returns how many connections to the admin API fit into the reserve, next
+// to the files of clients and storages.
+func AdminConnections() int {
+	limit, ok := openFileLimit()
+	if !ok || limit >= 1<<14 {
+		return math.MaxInt
+	}
+	return max(reserve(limit)/4, 1)
+}
