@@ -13,3 +13,8 @@ func (s *Syncer) Close() { s.s.close() }
 
 // Beside tells whether the kernel syncs without one of our threads.
 func (s *Syncer) Beside() bool { return s.s.queue != 0 }
+
+// RefusesWrites is the read-only probe of Check, with a replacement for os.OpenFile.
+func RefusesWrites(path string, open func(string, int, os.FileMode) (*os.File, error)) bool {
+	return refusesWrites(path, open)
+}

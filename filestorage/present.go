@@ -8,9 +8,11 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"syscall"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/blobdir"
 )
 
 var (
@@ -64,6 +66,9 @@ func (s *Storage) Check(ctx context.Context) error {
 	}
 	if s.blobs != nil && !s.blobs.isThere() {
 		return fmt.Errorf("storage %s: the blob directory %s is gone, or its disk is not mounted", s.path, s.blobs.path)
+	}
+	if s.blobs != nil && !s.readOnly && onReadOnlyDisk(filepath.Join(s.blobs.path, blobdir.Marker)) {
+		return s.ioError("check", &fs.PathError{Op: "write", Path: s.blobs.path, Err: syscall.EROFS})
 	}
 	return nil
 }

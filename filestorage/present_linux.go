@@ -33,10 +33,21 @@ func readPastCache(path string) ([]byte, error) {
 	return append([]byte(nil), b[:magicLen]...), nil
 }
 
-// onReadOnlyDisk tells whether the system has made the disk read-only, as it does after
-// errors.
-func onReadOnlyDisk(path string) bool {
+// onReadOnlyDisk reports whether the file system of the file at path refuses writes, as it does
+// after an I/O error.
+func onReadOnlyDisk(path string) bool { return refusesWrites(path, os.OpenFile) }
+
+func refusesWrites(path string, open func(string, int, os.FileMode) (*os.File, error)) bool {
 	const readOnly = 1 // ST_RDONLY
 	var st syscall.Statfs_t
-	return syscall.Statfs(path, &st) == nil && st.Flags&readOnly != 0
+	if syscall.Statfs(path, &st) == nil && st.Flags&readOnly != 0 {
+		return true
+	}
+	// Since Linux 6.12, ext4 stops writing after an error without setting that flag. Opening for
+	// writing detects it, changes nothing, and does not block on a frozen file system.
+	f, err := open(path, os.O_WRONLY|syscall.O_NONBLOCK, 0)
+	if err == nil {
+		_ = f.Close() // nothing was written
+	}
+	return errors.Is(err, syscall.EROFS)
 }
