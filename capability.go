@@ -195,6 +195,11 @@ type Room struct {
 	Disk  int64 // that this disk has in all
 	// Path is where the storage is on this disk; empty if that is not known.
 	Path string
+	// FreeInodes and Inodes are the free and total inodes of the file system with the fewest
+	// free ones, and InodePath is the storage's path on it. Inodes is 0 if it is unknown or
+	// the file system has no fixed limit.
+	FreeInodes, Inodes int64
+	InodePath          string
 }
 
 // Checker is a storage that can tell whether it still is what was opened. A mirror asks

@@ -306,6 +306,7 @@ func (p *changePlan) apply() {
 	m := p.m
 	m.mu.Lock()
 	m.backends = p.backends
+	m.warnings = slices.DeleteFunc(m.warnings, m.orphanedLocked)
 	m.tuning.Store(p.tuning)
 	for _, b := range p.gone {
 		if b.session != nil {

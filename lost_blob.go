@@ -10,6 +10,7 @@ package raidstorage
 //	a comparison of logs takes a record whose blob is lost on one side for the same record
 //	(compare.go); a recovery that compares everything puts back what the target has lost
 //	a verification names those that nobody has, and corrects the record
+//	a background task copies blobs that turn up later, and warns until then (missing_blobs.go)
 
 import (
 	"cmp"
@@ -69,15 +70,18 @@ func (l *LostBlobs) and(o *LostBlobs) *LostBlobs {
 		return l
 	}
 	all := slices.Concat(l.First, o.First)
-	slices.SortStableFunc(all, func(a, b LostBlob) int {
-		return cmp.Or(cmp.Compare(a.TID, b.TID), cmp.Compare(a.OID, b.OID))
-	})
+	slices.SortStableFunc(all, compareLost)
 	all = slices.Compact(all)
 	both := &LostBlobs{Count: max(l.Count, o.Count, int64(len(all))), First: all[:min(len(all), maxLostListed)], Last: max(l.Last, o.Last)}
 	if l.Last < o.First[0].TID || o.Last < l.First[0].TID {
 		both.Count = l.Count + o.Count
 	}
 	return both
+}
+
+// compareLost orders blobs by transaction, then by object.
+func compareLost(a, b LostBlob) int {
+	return cmp.Or(cmp.Compare(a.TID, b.TID), cmp.Compare(a.OID, b.OID))
 }
 
 // anyBlob returns r, a record of s, with a blob that comes from another backend if s does not
@@ -92,6 +96,7 @@ func (s *session) anyBlob(r Record, lost func()) Record {
 		if !isA[*NotFoundError](err) {
 			return blob, err
 		}
+		s.m.suspectBlob(LostBlob{r.OID, r.TID})
 		blob, all, other := s.m.blobElsewhere(ctx, s.m.view.Load(), s, r.OID, r.TID)
 		switch {
 		case blob != nil:
@@ -135,6 +140,9 @@ func (r *recovery) putBackBlobs(ctx context.Context) error {
 	mender, err := Can[Mender](r.target.storage)
 	if len(lacks) == 0 || err != nil {
 		if len(lacks) > 0 {
+			for _, b := range lacks {
+				r.m.suspectBlob(b)
+			}
 			r.found.lacks = nil
 			r.m.cfg.Logger.Warn("the backend has lost blobs, and its storage cannot take them back: others may have them", "backend", r.b.cfg.Name, "count", len(lacks), "oid", lacks[0].OID, "tid", lacks[0].TID)
 		}
@@ -218,6 +226,7 @@ func (l *ledger) setLost(ctx context.Context, edit func(old *LostBlobs) *LostBlo
 	}
 	next := l.current().next(m.now(), reason)
 	next.LostBlobs = lost
+	defer m.updateBlobWarning()
 	return l.set(context.WithoutCancel(ctx), next)
 }
 
@@ -251,9 +260,15 @@ func (v *verification) askForBlob(ctx context.Context, sides []*side, sums []*di
 	}
 }
 
-// noteLost counts a blob that is nowhere, of which each backend has a finding.
+// noteLost counts a blob that is missing on every backend, each of which has a finding. One
+// that is missing on only some, and was not repaired, is left to retryMissingBlobs.
 func (v *verification) noteLost(f Finding) {
-	if f.Kind != FindingBlob || f.Detail != lostEverywhere {
+	if f.Kind != FindingBlob || f.Repaired {
+		return
+	}
+	if f.Detail != lostEverywhere {
+		v.blobsLeft = true
+		v.m.suspectBlob(LostBlob{f.OID, f.TID})
 		return
 	}
 	all, b := &v.report.LostBlobs, LostBlob{f.OID, f.TID}
@@ -306,5 +321,10 @@ func (v *verification) recordLost(ctx context.Context) error {
 	if !tells || len(v.alive()) == 0 {
 		return nil
 	}
+	if v.blobsLeft || len(v.report.LeftOut) > 0 || len(v.report.Unread) > 0 {
+		// A blob that has turned up is not on every backend yet, so it must stay on record.
+		return v.m.ledger.setLost(ctx, func(old *LostBlobs) *LostBlobs { return old.and(v.report.LostBlobs) })
+	}
+	v.m.setPartialBlobs(nil)
 	return v.m.ledger.setLost(ctx, func(*LostBlobs) *LostBlobs { return v.report.LostBlobs })
 }

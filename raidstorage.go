@@ -56,6 +56,7 @@ type Mirror struct {
 	scrubbing   ScrubStatus // of the scrub, as far as it changes
 	subscribers map[*subscriber]bool
 	warnings    []Warning // active, oldest first
+	missing     missingBlobs
 }
 
 // view is what a read goes by: the visible tid and the backends that have applied
@@ -117,6 +118,8 @@ func Open(ctx context.Context, cfg Config) (*Mirror, error) {
 		m.run(b.supervised(m))
 	}
 	m.run(m.scrub)
+	m.updateBlobWarning()
+	m.run(m.retryMissingBlobs)
 	if m.ledger.obeyedForce || m.endsBeforeGivenUp() {
 		m.passGivenUp()
 	}

@@ -197,6 +197,7 @@ func (m *Mirror) OpenBlob(ctx context.Context, oid OID, serial TID) (io.ReadClos
 	})
 	if isA[*NotFoundError](err) && len(v.sessions) > 1 { // one member may have lost it
 		if other, all, failed := m.blobElsewhere(ctx, v, nil, oid, serial); other != nil {
+			m.suspectBlob(LostBlob{oid, serial})
 			return other, nil
 		} else if !all {
 			return nil, failed

@@ -60,16 +60,24 @@ func (m *Mirror) Room(ctx context.Context, countBlobs bool) (Room, error) {
 		if one.Free >= 0 && (all.Free < 0 || one.Free < all.Free) {
 			all.Free, all.Disk, all.Path = one.Free, one.Disk, one.Path
 		}
+		if one.Inodes > 0 && (all.Inodes == 0 || one.FreeInodes < all.FreeInodes) {
+			all.FreeInodes, all.Inodes, all.InodePath = one.FreeInodes, one.Inodes, one.InodePath
+		}
 	}
 	return all, nil
 }
 
-// TellRoom is for who looks after the disks, as package monitor does: it has the log, the
-// watchers and the backend's history told that a backend has little room left, or enough
-// again.
+// TellRoom raises or clears the [WarningDiskLow] of a backend. Package monitor calls it. The
+// change is logged, added to the backend's history, and sent to watchers as an [EventRoom]
+// instead of an [EventWarning].
 func (m *Mirror) TellRoom(name string, low bool, reason string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	if low {
+		m.storeWarningLocked(Warning{Kind: WarningDiskLow, Backend: name, Message: reason})
+	} else if i := m.warningIndexLocked(WarningDiskLow, name); i >= 0 {
+		m.warnings = slices.Delete(m.warnings, i, i+1)
+	}
 	for _, b := range m.backends {
 		if b.cfg.Name == name {
 			e := Event{Kind: EventRoom, Time: m.cfg.Clock(), Backend: name, From: b.state, To: b.state,

@@ -172,10 +172,11 @@ type verification struct {
 	found  []Finding       // of the transaction or object at hand
 	broken []Finding       // of what could not be read, not settled yet
 	// lastLost is the last blob that was found to be lost everywhere.
-	lastLost LostBlob
-	began    time.Time
-	read     int64 // bytes read of all sides since then
-	told     time.Time
+	lastLost  LostBlob
+	blobsLeft bool // a blob is still missing on some of the backends
+	began     time.Time
+	read      int64 // bytes read of all sides since then
+	told      time.Time
 }
 
 // side is one backend being compared.

@@ -6,6 +6,14 @@ import (
 	"time"
 )
 
+// Kinds of the warnings that this package raises.
+const (
+	// WarningDiskLow: a backend is low on disk space. See [Mirror.TellRoom].
+	WarningDiskLow = "disk-low"
+	// WarningBlobsMissing: blob files are missing on some or all backends.
+	WarningBlobsMissing = "blobs-missing"
+)
+
 // Warning is a problem that needs an operator's attention but does not by itself change the
 // mirror's [Condition]. Warnings are kept in memory only.
 type Warning struct {
@@ -47,7 +55,8 @@ func (w Warning) log(l *slog.Logger, cleared bool) {
 
 // SetWarning raises w: it is logged, sent to watchers as an [EventWarning], and listed in
 // [Status] until it is cleared. If a warning with the same Kind and Backend is already
-// active, only its Message and Hint are updated, without an event. SetWarning does not block.
+// active, only its Message and Hint are updated, without an event. A warning about a backend
+// that the mirror does not have is ignored. SetWarning does not block.
 func (m *Mirror) SetWarning(w Warning) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -55,15 +64,30 @@ func (m *Mirror) SetWarning(w Warning) {
 }
 
 func (m *Mirror) setWarningLocked(w Warning) {
+	if m.storeWarningLocked(w) {
+		m.publishWarningLocked(m.warnings[len(m.warnings)-1], false)
+	}
+}
+
+// storeWarningLocked adds or updates w without an event, and reports whether it was added.
+func (m *Mirror) storeWarningLocked(w Warning) bool {
 	if i := m.warningIndexLocked(w.Kind, w.Backend); i >= 0 {
 		m.warnings[i].Message, m.warnings[i].Hint = w.Message, w.Hint
-		return
+		return false
+	}
+	if m.orphanedLocked(w) {
+		return false
 	}
 	if w.Since.IsZero() {
 		w.Since = m.now()
 	}
 	m.warnings = append(m.warnings, w)
-	m.publishWarningLocked(w, false)
+	return true
+}
+
+// orphanedLocked reports whether w is about a backend that the mirror does not have.
+func (m *Mirror) orphanedLocked(w Warning) bool {
+	return w.Backend != "" && !slices.ContainsFunc(m.backends, func(b *backend) bool { return b.cfg.Name == w.Backend })
 }
 
 // ClearWarning clears the warning with this kind and backend, if it is active.

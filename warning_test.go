@@ -34,3 +34,19 @@ func TestWarningsAreKeyedByKindAndBackend(t *testing.T) {
 		}
 	})
 }
+
+func TestWarningsLeaveWithTheirBackend(t *testing.T) {
+	scenario(t, 3, func(t *testing.T, w *world) {
+		m := w.Start()
+		m.SetWarning(raidstorage.Warning{Kind: "slow", Backend: "b3", Message: "slow"})
+		change := m.Settings()
+		change.Backends = change.Backends[:2]
+		if err := m.Change(t.Context(), change); err != nil {
+			t.Fatal(err)
+		}
+		m.SetWarning(raidstorage.Warning{Kind: "late", Backend: "b3", Message: "late"})
+		if got := m.Status().Warnings; len(got) > 0 {
+			t.Errorf("warnings are %v", got)
+		}
+	})
+}
