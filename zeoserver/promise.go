@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"runtime/debug"
 	"slices"
-	"time"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
@@ -142,14 +141,14 @@ func lower(counts map[raidstorage.OID]int, oid raidstorage.OID) {
 	}
 }
 
-// oldest returns since when there has been a promise, the zero time if there is none.
-func (s *promises) oldest() (since time.Time) {
+// oldest returns the longest-standing open early vote, or nil if there is none.
+func (s *promises) oldest() (first *place) {
 	for _, p := range s.open {
-		if since.IsZero() || p.since.Before(since) {
-			since = p.since
+		if first == nil || p.since.Before(first.since) {
+			first = p
 		}
 	}
-	return since
+	return first
 }
 
 // plan returns the place of a transaction that begins to vote, with what a promise needs to know of it. Old

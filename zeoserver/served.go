@@ -40,6 +40,7 @@ func serveStorage(ctx context.Context, name string, s raidstorage.Storage, cfg *
 	st.starter, _ = raidstorage.Can[raidstorage.LoadStarter](s)
 	st.temp = tempDirs{append(slices.Clone(cfg.TempDirs[name]), cfg.TempDir), new(tempdir.Disks)}
 	logger := cfg.Logger.With("storage", name)
+	st.turn.watch.start(&st.turn, s, logger)
 	st.order.onDisorder = func(tid, last raidstorage.TID) {
 		logger.Error("a transaction became known too late; all clients must verify their caches", "tid", tid.String(), "last", last.String())
 	}
@@ -98,6 +99,7 @@ func python2Refusal(name string) string {
 }
 
 func (st *served) stop() {
+	st.turn.watch.stop()
 	if st.cancel != nil {
 		st.cancel()
 	}
@@ -127,11 +129,13 @@ func abort(tx raidstorage.Txn) error {
 }
 
 func (st *served) status(s *Server) Status {
-	waiting, since := st.turn.state()
+	waiting, holder, since := st.turn.state()
+	mirror, isMirror := st.storage.(interface{ Status() raidstorage.Status })
 	return Status{
 		Connections: st.order.connections(), Loads: st.stats.loads.Load(), Stores: st.stats.stores.Load(),
 		Commits: st.stats.commits.Load(), Aborts: st.stats.aborts.Load(), ActiveTxns: st.stats.active.Load(),
 		Conflicts: st.stats.conflicts.Load(), ConflictsResolved: st.stats.resolved.Load(), Waiting: waiting,
 		LockedSince: since, Start: s.start, LastTID: st.order.lastTID(), Timeout: s.cfg.TransactionTimeout > 0,
+		LockHolder: holder.identity(), Failed: isMirror && mirror.Status().Condition == raidstorage.Failed,
 	}
 }

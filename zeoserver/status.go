@@ -23,6 +23,10 @@ type Status struct {
 	Start             time.Time // of the server
 	LastTID           raidstorage.TID
 	Timeout           bool // whether there is a transaction timeout
+	// LockHolder is the address and label of the client that holds the commit lock, if any.
+	LockHolder string
+	// Failed reports that the storage is a mirror that cannot commit.
+	Failed bool
 }
 
 // field is an entry of the dict that clients and monitoring get.
@@ -83,12 +87,20 @@ func (st Status) value() zeowire.Value {
 // ruok is the JSON object that answers the ruok handshake.
 func ruok(all map[string]Status) ([]byte, error) {
 	out := make(map[string]map[string]any, len(all))
-	for name, st := range all {
+	add := func(name string, st Status) {
 		m := make(map[string]any)
 		for _, f := range st.fields() {
 			m[f.name] = f.value
 		}
 		out[name] = m
+	}
+	for name, st := range all {
+		add(name, st)
+		if st.Failed {
+			// The only fault that zeo-nagios recognizes is a storage without transactions, whose
+			// name it prints. An extra entry keeps the figures of the real one true.
+			add(name+": MIRROR FAILED, see zeoraid status", Status{Start: st.Start})
+		}
 	}
 	return json.Marshal(out)
 }

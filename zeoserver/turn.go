@@ -24,6 +24,7 @@ import (
 // for those of its connection.
 type turn struct {
 	clock func() time.Time
+	watch lockWatch
 
 	mu       sync.Mutex // guards the fields below
 	holder   *place
@@ -64,6 +65,9 @@ func (q *turn) join(p *place) {
 	defer q.mu.Unlock()
 	q.waiting = append(q.waiting, p)
 	q.nextLocked()
+	if len(q.waiting) > 0 {
+		q.watch.arm()
+	}
 }
 
 // wait waits until p, which is ready, has the turn or a promise. An error is ctx's.
@@ -144,15 +148,17 @@ func (q *turn) nextLocked() {
 	}
 }
 
-// state returns how many wait, and since when somebody keeps them waiting.
-func (q *turn) state() (waiting int, since time.Time) {
+// state returns how many votes wait, and which connection has held the lock since when. An
+// early vote counts as holding it while others wait. holder is nil if the lock is free.
+func (q *turn) state() (waiting int, holder *conn, since time.Time) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.holder != nil {
-		return len(q.waiting), q.holder.since
+	p := q.holder
+	if p == nil && len(q.waiting) > 0 {
+		p = q.promises.oldest()
 	}
-	if len(q.waiting) > 0 {
-		since = q.promises.oldest()
+	if p == nil {
+		return len(q.waiting), nil, time.Time{}
 	}
-	return len(q.waiting), since
+	return len(q.waiting), p.conn, p.since
 }

@@ -1,0 +1,119 @@
+package zeoserver
+
+import (
+	"log/slog"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+)
+
+// WarningCommitLock is the kind of the warning that the server raises on a mirror when one
+// client has held the commit lock for 30 s and others wait. For other storages it is only logged.
+const WarningCommitLock = "commit-lock-held"
+
+const (
+	lockWarnAfter = 30 * time.Second
+	lockPoll      = time.Second
+)
+
+// warner is a storage that keeps warnings, such as a [raidstorage.Mirror].
+type warner interface {
+	SetWarning(raidstorage.Warning)
+	ClearWarning(kind, backend string)
+}
+
+// logWarner is the warner of a storage that keeps no warnings.
+type logWarner struct{ logger *slog.Logger }
+
+// SetWarning implements warner.
+func (l logWarner) SetWarning(w raidstorage.Warning) {
+	l.logger.Warn("warning raised", "kind", w.Kind, "reason", w.Message, "hint", w.Hint)
+}
+
+// ClearWarning implements warner.
+func (l logWarner) ClearWarning(kind, _ string) { l.logger.Info("warning cleared", "kind", kind) }
+
+// lockWatch raises and clears WarningCommitLock. Its timer runs only while votes wait.
+type lockWatch struct {
+	turn   *turn
+	warner warner
+	timer  *time.Timer
+	armed  atomic.Bool
+
+	mu      sync.Mutex // guards the fields below; taken before turn.mu
+	warned  time.Time  // when the reported client took the lock; zero without a warning
+	stopped bool
+}
+
+func (w *lockWatch) start(q *turn, s raidstorage.Storage, logger *slog.Logger) {
+	w.turn, w.warner = q, logWarner{logger}
+	if mirror, ok := s.(warner); ok {
+		w.warner = mirror
+	}
+	w.timer = time.AfterFunc(lockWarnAfter, w.check)
+	w.timer.Stop()
+}
+
+// arm schedules a check. It takes no lock.
+func (w *lockWatch) arm() {
+	if !w.armed.Load() && w.armed.CompareAndSwap(false, true) {
+		w.timer.Reset(lockPoll)
+	}
+}
+
+func (w *lockWatch) check() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.stopped {
+		return
+	}
+	w.armed.Store(false)
+	waiting, holder, since := w.turn.state()
+	if waiting > 0 {
+		w.arm()
+	}
+	if waiting == 0 || holder == nil || w.turn.clock().Sub(since) < lockWarnAfter {
+		w.clearLocked()
+		return
+	}
+	if since.Equal(w.warned) {
+		return
+	}
+	w.clearLocked() // it named another transaction
+	w.warned = since
+	w.warner.SetWarning(raidstorage.Warning{
+		Kind: WarningCommitLock, Since: since,
+		Message: "client " + holder.identity() + " has held the commit lock for more than " + lockWarnAfter.String() + " while others wait",
+		Hint:    "restart that client if it hangs; transaction-timeout in <zeo> aborts such transactions",
+	})
+}
+
+func (w *lockWatch) clearLocked() {
+	if !w.warned.IsZero() {
+		w.warned = time.Time{}
+		w.warner.ClearWarning(WarningCommitLock, "")
+	}
+}
+
+func (w *lockWatch) stop() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.stopped = true
+	w.timer.Stop()
+	w.clearLocked()
+}
+
+// identity returns the client's address and label, or "" for a nil conn.
+func (c *conn) identity() string {
+	if c == nil {
+		return ""
+	}
+	text := c.nc.RemoteAddr().String()
+	if label, _ := c.label.Load().(string); label != "" {
+		text += " (label " + strconv.Quote(label) + ")"
+	}
+	return text
+}
