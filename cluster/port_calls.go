@@ -19,6 +19,7 @@ func besideZEO() []reflect.Type {
 		reflect.TypeFor[raidstorage.GarbageFinder](), reflect.TypeFor[raidstorage.KeptFinder](),
 		reflect.TypeFor[raidstorage.StagedPacker](), reflect.TypeFor[raidstorage.PackEstimator](),
 		reflect.TypeFor[raidstorage.Mender](), reflect.TypeFor[raidstorage.Python2Holder](),
+		reflect.TypeFor[raidstorage.RoomTeller](),
 	}
 }
 
@@ -199,6 +200,9 @@ func (c *caller) call(a asked) (with any, lists [][]raidstorage.OID, err error) 
 		return nil, nil, c.truncate(a)
 	case sayMend, sayStamp, sayProve, sayStageBlob, sayPlace:
 		with, err = c.mend(a)
+		return with, nil, err
+	case sayUsage:
+		with, err = c.v.Room(a.ctx, false)
 		return with, nil, err
 	case sayRoom:
 		return c.v.foretells(nil, borrowedRoom), nil, nil

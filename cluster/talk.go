@@ -62,7 +62,8 @@ const (
 	sayStageBlob = "stage blob" // what follows is about the copy that it has made
 	sayPlace     = "place"
 
-	sayRoom = "keeps room"
+	sayRoom  = "keeps room"
+	sayUsage = "disk usage"
 )
 
 // maxMessage bounds the line of a message, maxListed the objects in its lists, maxBytes the bytes
