@@ -57,6 +57,7 @@ type collector struct {
 	condition *prometheus.Desc
 	state     *prometheus.Desc
 	role      *prometheus.Desc
+	warning   *prometheus.Desc
 	mirror    []metric[raidstorage.Status]
 	backend   []metric[raidstorage.BackendStatus]
 	room      []metric[monitor.Room]
@@ -75,6 +76,8 @@ func newCollector(s *Server) *collector {
 			"1 for the state that the backend is in, 0 for the others.", []string{"mirror", "backend", "state"}, nil),
 		role: prometheus.NewDesc("zeoraid_backend_role",
 			"1 for the role that the backend has, 0 for the others.", []string{"mirror", "backend", "role"}, nil),
+		warning: prometheus.NewDesc("zeoraid_warning",
+			"1 for each active warning. The backend is empty if it concerns the whole mirror.", []string{"mirror", "backend", "kind"}, nil),
 		mirror:   mirrorMetrics(),
 		backend:  backendMetrics(),
 		room:     roomMetrics(),
@@ -90,6 +93,7 @@ func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 	ch <- c.condition
 	ch <- c.state
 	ch <- c.role
+	ch <- c.warning
 	for _, m := range c.mirror {
 		ch <- m.desc
 	}
@@ -120,6 +124,9 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 			ch <- prometheus.MustNewConstMetric(c.condition, prometheus.GaugeValue, one(condition == st.Condition), name, condition.String())
 		}
 		collect(ch, c.mirror, st, name)
+		for _, w := range st.Warnings {
+			ch <- prometheus.MustNewConstMetric(c.warning, prometheus.GaugeValue, 1, name, labelValue(w.Backend), labelValue(w.Kind))
+		}
 		for _, b := range st.Backends {
 			room := rooms.Room(b.Name)
 			b.Name = labelValue(b.Name)
@@ -213,6 +220,7 @@ func mirrorMetrics() []metric[raidstorage.Status] {
 			}
 			return float64(n), true
 		}),
+		def("warnings", "Number of active warnings; zeoraid_warning lists them.", func(s raidstorage.Status) (float64, bool) { return float64(len(s.Warnings)), true }),
 		def("write_quorum", "Copies that a commit needs at least.", func(s raidstorage.Status) (float64, bool) { return float64(s.WriteQuorum), true }),
 		def("membership_epoch", "Changes of the membership record so far.", func(s raidstorage.Status) (float64, bool) { return float64(s.Membership.Epoch), true }),
 		def("membership_changed_timestamp_seconds", "When the membership record was changed, in Unix time.", func(s raidstorage.Status) (float64, bool) {
@@ -275,6 +283,12 @@ func roomMetrics() []metric[monitor.Room] {
 		def("size_bytes", "What the backend's records and blobs take; absent while not known.", monitor.Room.Size),
 		def("free_bytes", "What is free on the one of its disks that has least left; absent while not known.", func(r monitor.Room) int64 { return r.Free }),
 		def("low_room", "1 while less is free there than there should be.", func(r monitor.Room) int64 { return int64(one(r.Low != "")) }),
+		def("free_inodes", "Free inodes on the backend's file system that has the fewest; absent if unknown or unlimited.", func(r monitor.Room) int64 {
+			if r.Inodes == 0 {
+				return -1
+			}
+			return r.FreeInodes
+		}),
 		def("disk_bytes", "What that disk has in all; absent while not known.", func(r monitor.Room) int64 { return r.Disk }),
 	}
 }

@@ -255,11 +255,11 @@ func TestFilesOfThePage(t *testing.T) {
 func TestPageHidesNoLoss(t *testing.T) {
 	t.Parallel()
 	lost := mirrorWith("optimal", 1, "in sync", "in sync")
-	lost.Membership.LostBlobs = &admin.LostBlobs{Count: 1, Text: "a blob is lost: object 5"}
+	lost.Warnings = []raidstorage.Warning{{Kind: raidstorage.WarningBlobsMissing, Message: "a blob is lost: object 5", Hint: "a backup may have the files"}}
 	differ := mirrorWith("optimal", 1, "in sync", "in sync")
 	differ.Scrub = &admin.Scrub{Last: &admin.Report{Verify: admin.Verify{Findings: 2}, Backends: []string{"a", "b"}}}
 	for want, m := range map[string]admin.Mirror{
-		"All is well, but files of blobs are lost. A blob is lost: object 5. A backup may have the files.":                                                         lost,
+		"All is well, but there is 1 warning. A blob is lost: object 5. A backup may have the files.":                                                              lost,
 		"All is well, but the copies were found to differ. When the copies were compared: the backends differ: 2 findings. To see all of it type: zeoraid details": differ,
 		"All is well. ": mirrorWith("optimal", 1, "in sync", "in sync"),
 	} {

@@ -128,6 +128,12 @@ func (s *Server) view(r *http.Request) pageView {
 			view.Work = append(view.Work, running...)
 			view.Actions = slices.DeleteFunc(view.Actions, func(a action) bool { return a.Op == OpVerify }) // one at a time
 		}
+		if st.Cluster != nil && st.Cluster.EtcdWarning != "" {
+			view.Notes = append(view.Notes, capital(plain(st.Cluster.EtcdWarning))+".")
+			if view.Tone == toneWell {
+				view.Tone, view.Head = toneWarn, "All is well, but etcd needs attention"
+			}
+		}
 		if len(v.Mirrors) == 0 || badness(view.Tone) > badness(v.Tone) {
 			v.Tone, v.Title = view.Tone, view.Head
 		}
@@ -141,6 +147,9 @@ func (s *Server) view(r *http.Request) pageView {
 		v.Cluster = clusterOf(*st.Cluster, st.Time)
 		if len(v.Mirrors) == 0 {
 			v.Tone, v.Title = v.Cluster.Tone, v.Cluster.Head
+			if text := st.Cluster.EtcdWarning; text != "" {
+				v.Cluster.Notes = append(v.Cluster.Notes, capital(plain(text))+".")
+			}
 		}
 	}
 	return v
@@ -154,10 +163,8 @@ func clusterOf(c Cluster, now time.Time) *clusterView {
 		if !slices.ContainsFunc(c.Hosts, func(h ClusterHost) bool { return h.State == string(cluster.StandsBy) }) {
 			v.Notes = append(v.Notes, fmt.Sprintf("If host %s is lost, no other one takes over.", plain(c.Leader)))
 		}
-		for _, text := range []string{c.EtcdWarning, c.Error} {
-			if text != "" {
-				v.Notes = append(v.Notes, capital(plain(text))+".")
-			}
+		if c.Error != "" {
+			v.Notes = append(v.Notes, capital(plain(c.Error))+".")
 		}
 	case cluster.StandsBy:
 		v.Tone, v.Head, v.Lead = toneCalm, fmt.Sprintf("Host %s leads", plain(c.Leader)), "This page shows no more, as "+plain(c.Reason)+"."
@@ -192,8 +199,8 @@ func viewOf(m Mirror, by visit) mirrorView {
 	if len(crowded) > 0 {
 		but = append(but, fmt.Sprintf("the disk of %s is nearly full", named(crowded)))
 	}
-	if m.Membership.LostBlobs != nil {
-		but = append(but, "files of blobs are lost")
+	if n := len(pageWarnings(m)); n > 0 {
+		but = append(but, fmt.Sprintf("there %s %s", are(n), counted(int64(n), "warning", "warnings")))
 	}
 	if by.compared.differ() {
 		but = append(but, "the copies were found to differ")

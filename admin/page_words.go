@@ -109,8 +109,12 @@ func everywhere(whole []string) string {
 
 // notesOf tells what else an operator must know.
 func notesOf(m Mirror, by visit) (all []string) {
-	if l := m.Membership.LostBlobs; l != nil {
-		all = append(all, capital(plain(l.Text))+". A backup may have the files.")
+	for _, w := range pageWarnings(m) {
+		note := capital(plain(w.String())) + "."
+		if w.Hint != "" {
+			note += " " + capital(plain(w.Hint)) + "."
+		}
+		all = append(all, note)
 	}
 	background := m.Scrub != nil && m.Scrub.Last != nil
 	if by.compared.differ() {
@@ -137,6 +141,12 @@ func notesOf(m Mirror, by visit) (all []string) {
 		all = append(all, fmt.Sprintf("%s %s not packed like the others yet. The next pack does it.", plain(named(names)), are(len(names))))
 	}
 	return all
+}
+
+// pageWarnings returns the warnings to list at the top of the page. Low disk space is shown
+// with its backend instead.
+func pageWarnings(m Mirror) []raidstorage.Warning {
+	return slices.DeleteFunc(slices.Clone(m.Warnings), func(w raidstorage.Warning) bool { return w.Kind == raidstorage.WarningDiskLow })
 }
 
 // plain is text of others, for people.

@@ -64,6 +64,8 @@ type Mirror struct {
 	// CatchUp tells how commits are slowed so that recoveries catch up.
 	CatchUp raidstorage.CatchUpStatus `json:"catch_up"`
 	Scrub   *Scrub                    `json:"scrub,omitempty"` // nil: it is off, and none has begun
+	// Warnings need attention even if the condition is optimal. Oldest first.
+	Warnings []raidstorage.Warning `json:"warnings,omitempty"`
 }
 
 // Membership is a raidstorage.Membership.
@@ -167,6 +169,7 @@ type Served struct {
 	ConflictsResolved int64     `json:"conflicts_resolved"`
 	Waiting           int       `json:"waiting"`
 	LockedSince       time.Time `json:"locked_since,omitzero"`
+	LockHolder        string    `json:"lock_holder,omitempty"` // the client's address and label
 	Start             time.Time `json:"start"`
 	LastTID           TID       `json:"last_tid"`
 	Timeout           bool      `json:"timeout"`
@@ -182,7 +185,7 @@ func (s *Server) Status() Status {
 		st.Servers = append(st.Servers, Served{
 			Name: name, Connections: v.Connections, Loads: v.Loads, Stores: v.Stores, Commits: v.Commits,
 			Aborts: v.Aborts, ActiveTxns: v.ActiveTxns, Conflicts: v.Conflicts, ConflictsResolved: v.ConflictsResolved,
-			Waiting: v.Waiting, LockedSince: v.LockedSince, Start: v.Start, LastTID: TID(v.LastTID), Timeout: v.Timeout,
+			Waiting: v.Waiting, LockedSince: v.LockedSince, LockHolder: v.LockHolder, Start: v.Start, LastTID: TID(v.LastTID), Timeout: v.Timeout,
 		})
 	}
 	slices.SortFunc(st.Servers, func(a, b Served) int { return strings.Compare(a.Name, b.Name) })
@@ -241,6 +244,10 @@ func (s *Server) mirrorOf(name string, st raidstorage.Status) Mirror {
 			PackHorizon: TID(r.PackHorizon), Unpacked: r.Unpacked, Damaged: r.Damaged, Roles: r.Roles, Lock: r.Lock, LostBlobs: lostBlobsOf(r.LostBlobs), Reason: oneLine(r.Reason), Time: r.Time,
 		},
 		Pack: packOf(st.Pack), CatchUp: st.CatchUp, Scrub: scrubOf(st.Scrub),
+	}
+	for _, w := range st.Warnings {
+		w.Message, w.Hint = oneLine(w.Message), oneLine(w.Hint)
+		m.Warnings = append(m.Warnings, w)
 	}
 	for _, b := range st.Backends {
 		m.Backends = append(m.Backends, backendOf(b, s.cfg.Monitors[name].Room(b.Name)))

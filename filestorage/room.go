@@ -33,6 +33,7 @@ func (s *Storage) Room(ctx context.Context, countBlobs bool) (raidstorage.Room, 
 	if path, err := filepath.Abs(room.Path); err == nil && room.Path != "" {
 		room.Path = path // who reads it may be in another folder
 	}
+	fewestInodes(&room, paths, diskInodes)
 	if countBlobs && s.blobs != nil {
 		room.Blobs, err = s.blobs.bytes(ctx)
 	}
@@ -54,6 +55,18 @@ func leastRoom(room *raidstorage.Room, paths []string, ask func(path string) (fr
 		}
 	}
 	return nil
+}
+
+// fewestInodes fills in the inode counts of the file system that has the fewest free inodes.
+func fewestInodes(room *raidstorage.Room, paths []string, count func(path string) (free, total int64)) {
+	for _, path := range paths {
+		if free, total := count(path); total > 0 && (room.Inodes == 0 || free < room.FreeInodes) {
+			if abs, err := filepath.Abs(path); err == nil {
+				path = abs
+			}
+			room.FreeInodes, room.Inodes, room.InodePath = free, total, path
+		}
+	}
 }
 
 // Counting blobs looks at each file, which may be millions on a slow disk that serves others:

@@ -2,6 +2,7 @@ package monitor
 
 import (
 	"context"
+	"log/slog"
 
 	"github.com/zeoraid/raidstorage"
 )
@@ -29,3 +30,8 @@ func (m *Monitor) Await(ctx context.Context, call func() error) error { return m
 
 // ErrHangs is what a call returns that was not made.
 var ErrHangs = errHangs
+
+// WatchHostWith is WatchHost with a function in place of the program.
+func WatchHostWith(ctx context.Context, read func() HostState, call func(context.Context, News) error) {
+	watchHost(ctx, slog.New(slog.DiscardHandler), read, func(ctx context.Context, _ string, n News) error { return call(ctx, n) })
+}

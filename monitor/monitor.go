@@ -20,7 +20,7 @@ type Config struct {
 	Name string
 	// LeastFree is how many bytes must be free to each backend; with less the Monitor warns,
 	// once until there is a tenth more. Default: a tenth of the disk, at most 10 GB. Less than
-	// 0: it never warns.
+	// 0: it never warns, of inodes either (see WarningInodesLow).
 	LeastFree int64
 	// Interval is between two looks at the disks; default 30 s.
 	Interval time.Duration
@@ -31,7 +31,8 @@ type Config struct {
 	// Program is the path of an executable that is called for each of the News, one at a
 	// time, with the event, the mirror's name and the member's, if it is about one.
 	// Environment variables tell the same and more: ZEORAID_EVENT, ZEORAID_MIRROR,
-	// ZEORAID_MEMBER, ZEORAID_CONDITION of the mirror, ZEORAID_REASON, ZEORAID_TEXT with all
+	// ZEORAID_MEMBER, ZEORAID_CONDITION of the mirror, ZEORAID_REASON, ZEORAID_WARNING with
+	// the kind of a warning, ZEORAID_TEXT with all
 	// of it in a sentence, and ZEORAID_TIME. Each is one line of plain text. Empty: none is
 	// called. See SetProgram.
 	Program string
@@ -66,6 +67,8 @@ type Monitor struct {
 }
 
 const (
+	defaultProgramTimeout = 30 * time.Second
+	defaultSettle         = 10 * time.Second
 	// closeWait is how long Close waits for disks that answer late.
 	closeWait = time.Second
 	// lastWait is how long Close waits for the program. The storages are still to be closed
@@ -84,8 +87,8 @@ func newMonitor(cfg Config, call func(*Monitor, context.Context, string, News) e
 	fill(&cfg.Name, cfg.Mirror.Name())
 	fill(&cfg.Interval, 30*time.Second)
 	fill(&cfg.BlobInterval, time.Hour)
-	fill(&cfg.ProgramTimeout, 30*time.Second)
-	fill(&cfg.Settle, 10*time.Second)
+	fill(&cfg.ProgramTimeout, defaultProgramTimeout)
+	fill(&cfg.Settle, defaultSettle)
 	fill(&cfg.Logger, slog.New(slog.DiscardHandler))
 	m := &Monitor{cfg: cfg, program: cfg.Program, least: cfg.LeastFree, rooms: make(map[string]*room), answer: make(chan struct{}, 1), changed: make(chan struct{}, 1),
 		calling: make(chan struct{}, 1)}

@@ -14,6 +14,7 @@ type News struct {
 	Member    string // empty if it is about the mirror as a whole
 	Condition string // of the mirror now, also where the news is about a member
 	Reason    string // may be empty
+	Warning   string // the raidstorage.Warning's Kind, for WarningRaised and WarningCleared
 }
 
 // The events. What is temporary has two: one that says that it is over.
@@ -26,6 +27,8 @@ const (
 	DiskLow           = "disk-low"
 	DiskEnough        = "disk-enough"        // again
 	VerificationFound = "verification-found" // differences between members, or blobs that none has
+	WarningRaised     = "warning"            // any raidstorage.Warning except low disk space
+	WarningCleared    = "warning-cleared"
 )
 
 // String tells it in one sentence.
@@ -35,6 +38,7 @@ func (n News) String() string {
 		MemberFailed: "has failed", MemberDisabled: "was disabled", MemberWorks: "is complete again",
 		DiskLow: "has little room left", DiskEnough: "has enough room again",
 		VerificationFound: "was found to be damaged",
+		WarningRaised:     "has the warning " + n.Warning, WarningCleared: "no longer has the warning " + n.Warning,
 	}
 	who := "the mirror"
 	if n.Member != "" {
@@ -56,6 +60,7 @@ const (
 	aMember       = "member"
 	aDisk         = "disk"
 	aVerification = "verification"
+	aWarning      = "warning:" // followed by its kind
 )
 
 // state is a subject's: what news of it would be, and a value that differs where that is news.
@@ -128,5 +133,22 @@ func subjects(st raidstorage.Status, rooms func(backend string) Room) (order []s
 		}
 		add(aVerification, "", VerificationFound, value, reason)
 	}
+	for _, w := range st.Warnings {
+		if w.Kind != raidstorage.WarningDiskLow { // which has events of its own
+			s, v := raised(w, st.Condition.String())
+			order, states[s] = append(order, s), v
+		}
+	}
 	return order, states
+}
+
+// raised returns the subject and state of an active warning. A warning that was cleared and
+// raised again has a new value, and is reported again.
+func raised(w raidstorage.Warning, condition string) (subject, state) {
+	reason := w.Message
+	if w.Hint != "" {
+		reason += "; " + w.Hint
+	}
+	return subject{aWarning + w.Kind, w.Backend},
+		state{w.Since.Format(time.RFC3339Nano), News{Event: WarningRaised, Member: w.Backend, Condition: condition, Reason: reason, Warning: w.Kind}}
 }

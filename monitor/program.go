@@ -40,6 +40,9 @@ func (m *Monitor) run(ctx context.Context, program string, n News) error {
 		"ZEORAID_TEXT="+text(fmt.Sprintf("mirror %s is %s: %v", m.cfg.Name, n.Condition, n)),
 		"ZEORAID_TIME="+time.Now().Format(time.RFC3339),
 	)
+	if n.Warning != "" {
+		cmd.Env = append(cmd.Env, "ZEORAID_WARNING="+text(n.Warning))
+	}
 	return m.await(ctx, func() error { return finish(ctx, cmd, program) })
 }
 

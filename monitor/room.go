@@ -32,6 +32,7 @@ type room struct {
 	asking   bool // how much is free
 	counting bool // the blobs
 	again    bool // the backend has changed since that was asked
+	noInodes bool // WarningInodesLow is raised
 	countAt  time.Time
 	left     *int // how many questions to former storages hang
 
@@ -114,7 +115,7 @@ func (m *Monitor) leave(name string) {
 	if r.counting {
 		*r.left++
 	}
-	m.rooms[name] = &room{last: r.last, left: r.left}
+	m.rooms[name] = &room{last: r.last, noInodes: r.noInodes, left: r.left}
 }
 
 // endedLocked notes the end of a question, which may have been left. mu is held.
@@ -197,10 +198,15 @@ func (m *Monitor) keep(name string, r *room, now raidstorage.Room) {
 		text = "only " + text
 		r.last.Low = text
 	}
+	noInodes := m.inodesLowLocked(now, r.noInodes)
+	r.noInodes = noInodes
 	m.mu.Unlock()
 	if low != was {
 		m.cfg.Mirror.TellRoom(name, low, text)
+	} else if low { // keep the figure current
+		m.cfg.Mirror.SetWarning(raidstorage.Warning{Kind: raidstorage.WarningDiskLow, Backend: name, Message: text})
 	}
+	m.reportInodes(name, now, noInodes)
 }
 
 // mostLeast bounds the default of Config.LeastFree: a tenth of a large disk is much.

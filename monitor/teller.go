@@ -1,10 +1,12 @@
 package monitor
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -49,6 +51,7 @@ type teller struct {
 	program func() string // who is told now; empty: nobody
 	call    func(ctx context.Context, program string, n News) error
 	log     *slog.Logger
+	poll    <-chan time.Time // triggers a read where changes are not signaled; may be nil
 
 	telling string // program, as it was looked at last
 	known   map[subject]*memory
@@ -80,6 +83,7 @@ func (t *teller) next(now time.Time, last bool) (s subject, found state, due boo
 			delete(t.known, s) // it is no member any more
 		}
 	}
+	order = append(order, t.addCleared(states)...)
 	for _, s := range order {
 		v, m := states[s], t.known[s]
 		if m == nil {
@@ -108,6 +112,20 @@ func (t *teller) next(now time.Time, last bool) (s subject, found state, due boo
 		}
 	}
 	return subject{}, state{}, false, wake
+}
+
+// addCleared adds to states the known warnings that are no longer active, and returns them.
+func (t *teller) addCleared(states map[subject]state) (cleared []subject) {
+	condition := states[subject{what: aMirror}].news.Condition
+	for s := range t.known {
+		kind, isWarning := strings.CutPrefix(s.what, aWarning)
+		if _, active := states[s]; isWarning && !active {
+			states[s] = state{news: News{Event: WarningCleared, Member: s.member, Condition: condition, Warning: kind}}
+			cleared = append(cleared, s)
+		}
+	}
+	slices.SortFunc(cleared, func(a, b subject) int { return cmp.Or(cmp.Compare(a.what, b.what), cmp.Compare(a.member, b.member)) })
+	return cleared
 }
 
 // tell calls the program, and notes what it has told.
@@ -161,6 +179,7 @@ func (t *teller) run(ctx, last context.Context, changed <-chan struct{}) {
 		}
 		select {
 		case <-changed:
+		case <-t.poll:
 		case <-timer:
 		case <-ctx.Done():
 		}

@@ -76,6 +76,14 @@ groups:
           summary: "mirror {{ $labels.mirror }} has had fewer copies than configured for an hour"
           description: "One more failure may stop it. On {{ $labels.instance }} type: zeoraid status"
 
+      - alert: ZeoraidMirrorHasWarnings
+        expr: zeoraid_mirror_warnings > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "mirror {{ $labels.mirror }} needs attention"
+          description: "The metric zeoraid_warning lists the warnings. For details, run on {{ $labels.instance }}: zeoraid status"
+
       - alert: ZeoraidDiskLow
         expr: zeoraid_backend_low_room == 1
         for: 5m

@@ -236,3 +236,18 @@ tests:
             exp_annotations:
               summary: the hosts of the cluster have taken over from each other more than three times within an hour
               description: "Clients lose their connections each time. The logs of the hosts say why."
+
+  - name: a warning that lasts
+    interval: 1m
+    input_series:
+      - series: 'zeoraid_mirror_warnings{job="zeoraid", instance="db1", mirror="main"}'
+        values: '0x5 1x20'
+    alert_rule_test:
+      - {alertname: ZeoraidMirrorHasWarnings, eval_time: 10m}
+      - alertname: ZeoraidMirrorHasWarnings
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zeoraid, instance: db1, mirror: main}
+            exp_annotations:
+              summary: mirror main needs attention
+              description: "The metric zeoraid_warning lists the warnings. For details, run on db1: zeoraid status"

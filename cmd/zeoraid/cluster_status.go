@@ -69,7 +69,7 @@ func ledBy(c *admin.Cluster, now time.Time) string {
 		text += ", nobody could take over"
 	}
 	if c.EtcdWarning != "" {
-		text += "; " + c.EtcdWarning
+		text += "; warning: " + c.EtcdWarning
 	}
 	return text
 }

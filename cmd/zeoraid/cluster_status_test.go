@@ -36,7 +36,7 @@ func TestStatusWarnsOfEtcd(t *testing.T) {
 	server := httptest.NewServer(s.Handler())
 	t.Cleanup(server.Close)
 	for _, verb := range []string{"status", "details"} {
-		if status, out, _ := controlVerbs(t.Context(), verb, "-admin", server.URL); status != exitClean || !strings.Contains(out, "etcd is nearly full") {
+		if status, out, _ := controlVerbs(t.Context(), verb, "-admin", server.URL); status != exitRecovering || !strings.Contains(out, "etcd is nearly full") {
 			t.Errorf("%s: %d, %s", verb, status, out)
 		}
 	}

@@ -58,6 +58,10 @@ func (d details) fact(name, format string, args ...any) {
 func (d details) mirror(m admin.Mirror) {
 	d.head("mirror %s: %s", m.Name, m.Condition)
 	d.fact("why", "%s", m.Reason)
+	for _, w := range m.Warnings {
+		d.fact("warning", "%v (%s, since %s)", w, w.Kind, moment(w.Since))
+		d.fact("hint", "%s", w.Hint)
+	}
 	d.fact("last transaction", "%s", m.LastTID.Dated())
 	d.fact("write quorum", "%d of %s", m.WriteQuorum, counted(int64(len(fullOnes(m))), "backend", "backends"))
 	r := m.Membership
@@ -189,7 +193,11 @@ func (d details) lock(s admin.Served) string {
 	if s.LockedSince.IsZero() {
 		return "free"
 	}
-	return fmt.Sprintf("held for %v, %s", max(0, d.now.Sub(s.LockedSince)).Round(time.Millisecond), counted(int64(s.Waiting), "vote waits", "votes wait"))
+	text := fmt.Sprintf("held for %v, %s", max(0, d.now.Sub(s.LockedSince)).Round(time.Millisecond), counted(int64(s.Waiting), "vote waits", "votes wait"))
+	if s.LockHolder != "" {
+		text += "; the holder is client " + s.LockHolder
+	}
+	return text
 }
 
 func moment(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 MST") }

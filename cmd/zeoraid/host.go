@@ -108,6 +108,12 @@ func (h *host) takePart(ctx context.Context, port *cluster.Port, members, contro
 		h.keep(watching, h.runner.Me(), h.replaceable)
 		return nil
 	})
+	for _, s := range h.cfg.Load().Storages {
+		beside.Go(func() error {
+			h.reportWarnings(watching, s.Name)
+			return nil
+		})
+	}
 	fmt.Fprintln(h.stdout, said)
 	systemd{h.logger}.tell(daemon.SdNotifyReady + "\nSTATUS=Standing by")
 

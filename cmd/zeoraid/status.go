@@ -13,7 +13,7 @@ import (
 )
 
 // healthUsage is what status and details have in common.
-const healthUsage = "Exit status: 0 optimal, 1 recovering, 2 degraded or failed, 3 that cannot be told: the server\n" +
+const healthUsage = "Exit status: 0 optimal, 1 recovering or a warning, 2 degraded or failed, 3 unknown: the server\n" +
 	"cannot be reached or has no mirror, wrong usage."
 
 func (e env) status(ctx context.Context, args []string) int {
@@ -67,7 +67,32 @@ func (e env) health(ctx context.Context, set *flag.FlagSet, args []string, verb 
 	} else {
 		show(&f, st)
 	}
-	return conditionStatus(worst(st.Mirrors))
+	status := conditionStatus(worst(st.Mirrors))
+	if status == exitClean && needsAttention(st) {
+		return exitRecovering // which monitoring shows as WARNING
+	}
+	return status
+}
+
+// outageGrace is how long an asynchronous backend or a spare may be failed before it affects
+// the exit status. Each is briefly in that state at startup and after a change of its role.
+const outageGrace = 10 * time.Second
+
+// needsAttention reports whether there is a problem that the mirrors' conditions do not reflect.
+func needsAttention(st *admin.Status) bool {
+	for _, m := range st.Mirrors {
+		if len(m.Warnings) > 0 {
+			return true
+		}
+		for _, b := range m.Backends {
+			since, _ := outSince(b)
+			atRisk := b.State == raidstorage.StateInSync.String() && b.Reason != ""
+			if atRisk || b.State == raidstorage.StateFailed.String() && st.Time.Sub(since) >= outageGrace {
+				return true
+			}
+		}
+	}
+	return st.Cluster != nil && st.Cluster.EtcdWarning != ""
 }
 
 // severity orders the conditions; words that are not known are the worst.
@@ -125,6 +150,9 @@ func summaryLine(st *admin.Status) string {
 		}
 		if m.Reason != "" {
 			text += " (" + m.Reason + ")"
+		}
+		for _, w := range m.Warnings {
+			text += "; warning: " + w.String()
 		}
 		texts = append(texts, plain(text))
 		numbers = append(numbers, fmt.Sprintf("'%s_in_sync'=%d;;;0;%d", label(m.Name), inSync, len(full)))

@@ -46,8 +46,14 @@ func (o overview) mirror(m admin.Mirror) {
 	if !said && m.Reason != "" {
 		o.paragraph("\n", m.Reason)
 	}
-	if m.Membership.LostBlobs != nil {
-		o.paragraph("\n", m.Membership.LostBlobs.Text)
+	for _, w := range m.Warnings {
+		if w.Kind == raidstorage.WarningDiskLow { // shown with its backend
+			continue
+		}
+		o.paragraph("\n", "warning: "+w.String())
+		if w.Hint != "" {
+			o.paragraph("", w.Hint)
+		}
 	}
 }
 
@@ -134,18 +140,25 @@ func (o overview) trouble(m admin.Mirror, b admin.Backend) bool {
 // out tells for how long a member has not been well. What happened in between, such as attempts to
 // bring it back, does not count.
 func (o overview) out(b admin.Backend) string {
+	since, known := outSince(b)
+	if !known && len(b.History) > 0 {
+		return "at least " + lasting(o.now.Sub(since))
+	}
+	return lasting(o.now.Sub(since))
+}
+
+// outSince returns when a backend last stopped working. If its history does not reach back that
+// far, known is false and since is the oldest entry.
+func outSince(b admin.Backend) (since time.Time, known bool) {
 	well := []string{raidstorage.StateInSync.String(), raidstorage.StateFollowing.String(), raidstorage.StateStandby.String()}
-	since, known := b.Since, false
+	since = b.Since
 	for _, c := range slices.Backward(b.History) {
 		if known = slices.Contains(well, c.To); known {
 			break
 		}
 		since = c.Time
 	}
-	if !known && len(b.History) > 0 {
-		return "at least " + lasting(o.now.Sub(since))
-	}
-	return lasting(o.now.Sub(since))
+	return since, known
 }
 
 // paragraph writes text, with line breaks between words where the terminal ends. What goes on
