@@ -174,6 +174,7 @@ type common struct {
 	// shared is the last transaction that both have, 0 if none. Less than last where
 	// a pack of the source has dropped what the target has.
 	shared TID
+	end    TID  // the target's last transaction
 	empty  bool // the target has no transactions
 	// collected is set by onlyTarget if the target has dropped garbage that the source has.
 	collected bool
@@ -224,7 +225,7 @@ func lastCommonKnown(ctx context.Context, target, source Storage, through, known
 			from = end - span
 		}
 		found, err := c.compareFrom(ctx, from)
-		found.empty = end == 0
+		found.end, found.empty = end, end == 0
 		found.targetHorizon, found.sourceHorizon = c.targetHorizon, c.sourceHorizon
 		if err != nil || found.shared != 0 || from <= 1 {
 			return found, err

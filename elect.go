@@ -41,7 +41,7 @@ func (c copyOf) end() TID {
 
 // lookAt looks at those that can be read, and of those in sync whether they are whole.
 func (st *starting) lookAt(ctx context.Context, inSync []string) (in, out []copyOf) {
-	m := st.m
+	m, closedAt := st.m, st.m.ledger.closedAt
 	for _, b := range m.full() {
 		s := b.session
 		if s == nil || s.dead.Load() {
@@ -53,6 +53,9 @@ func (st *starting) lookAt(ctx context.Context, inSync []string) (in, out []copy
 			var err error
 			if c.last, err = lastOf(ctx, s); err == nil && counts {
 				c.not, err = m.ledger.current().lacks(ctx, s.timely, m.ledger.current().Last)
+			}
+			if err == nil && counts && c.not == "" {
+				c.not, err = m.ledger.current().endsEarly(ctx, c, closedAt)
 			}
 			return c, err
 		})
@@ -219,7 +222,7 @@ func (st *starting) writtenByOthers(ctx context.Context, c, keep copyOf, whole [
 	// served, and this one waits for a person.
 	if own, err = st.holdsMore(ctx, c, keep, st.made()); !own && err == nil {
 		m.ledger.doubtful[c.s.b] = c.end()
-		reason := fmt.Sprintf("it is an older state, up to %s, or has diverged: the others were packed since, so that nobody can tell; recover it with rollback", when(c.end()))
+		reason := fmt.Sprintf("it is an older state, up to %s, or has diverged: the others were packed since, so that nobody can tell; recover it with rollback to overwrite it, or restart with -force %s if it is a backup to go back to", when(c.end()), name)
 		m.cfg.Logger.Warn("a backend is not recovered by itself", "backend", name, "storage", c.s.storage.Name(), "reason", reason)
 		m.mu.Lock()
 		defer m.mu.Unlock()

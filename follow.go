@@ -100,8 +100,8 @@ func (f *follower) compare(ctx context.Context, s *session, opts RecoverOptions)
 	opts.Full = opts.Full || b.wholeNeededLocked(m.ledger.current())
 	fresh := opts.Full
 	horizon := m.ledger.current().PackHorizon
+	r := &recovery{m: m, b: b, target: s, opts: opts, differed: b.apart}
 	m.mu.Unlock()
-	r := &recovery{m: m, b: b, target: s, opts: opts}
 	err := r.findSources(ctx)
 	if err == nil {
 		err = r.compare(ctx)

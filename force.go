@@ -3,7 +3,7 @@ package raidstorage
 // Force: an operator says whose log is the log. It counts also where the start would not
 // have been refused, so that a backup that was restored in one copy can be made the truth.
 // What the others hold beyond it is given up: a recovery cuts it off, and keeps it beside
-// their storages.
+// their storages. Where that is not enough they get a full resync (recovery_rollback.go).
 //
 // It counts once: left in a unit file it must not bring back a copy that has been overtaken
 // since. So the record keeps the names (Membership.Forced and Obeyed), whatever others are forced
@@ -123,7 +123,7 @@ func (st *starting) byForce(ctx context.Context, force []string, cause error) er
 
 // forced returns the record that Force asks for, provided that those backends can be
 // reached and are of one log: what a forced start overwrites cannot be had back. Those in
-// sync that end with the same transaction stay in sync.
+// sync that end with the same transaction, and were packed as far, stay in sync.
 func (st *starting) forced(ctx context.Context, force []string) (Membership, error) {
 	m := st.m
 	next := m.ledger.current().next(m.now(), fmt.Sprintf("start, forced by the operator to trust %s; in sync before: %s",
@@ -146,6 +146,10 @@ func (st *starting) forced(ctx context.Context, force []string) (Membership, err
 			return next, st.parted(ctx, in)
 		}
 	}
+	horizon, err := st.adoptHistory(ctx, &next, in, keep)
+	if err != nil {
+		return next, err
+	}
 	st.noteForce(&next, force)
 	next.First, next.Last = nil, nil
 	next.Disabled = withoutNames(next.Disabled, force...)
@@ -162,6 +166,10 @@ func (st *starting) forced(ctx context.Context, force []string) (Membership, err
 		next.Overruled[c.name()], m.ledger.seen[c.s.b] = c.end(), c.end()
 		if slices.Contains(m.ledger.current().InSync, c.name()) && !c.s.b.exchanged() && !c.s.b.lacksBlobs(m.ledger.current()) && c.last != nil && keep.last != nil &&
 			c.last.TID == keep.last.TID && c.last.Digest == keep.last.Digest && st.sameSize(ctx, c.s, keep.s) {
+			if packed, err := st.packedTo(ctx, c); err != nil || packed != horizon {
+				continue // it is recovered
+			}
+			next.Unpacked = withoutNames(next.Unpacked, c.name())
 			next.InSync = append(next.InSync, c.name())
 			in = append(in, c)
 		}

@@ -65,6 +65,9 @@ type Membership struct {
 	// Tails tell of members that have left what they may hold more than the rest, and nobody
 	// acknowledged.
 	Tails map[string]Tail `json:"tails,omitempty"`
+	// Reached is, for each backend that has left, the last acknowledged transaction that it
+	// is known to have held. A log that ends before it was restored from a backup.
+	Reached map[string]TID `json:"reached,omitempty"`
 	// Forced is Config.Force of the last start, sorted, and Obeyed are those of starts before it:
 	// the same names count once.
 	Forced []string   `json:"forced,omitempty"`
@@ -120,7 +123,7 @@ func (m Membership) next(now time.Time, reason string) Membership {
 	m.Left = maps.Clone(m.Left)
 	m.Told = maps.Clone(m.Told)
 	m.Held = maps.Clone(m.Held)
-	m.Tails = maps.Clone(m.Tails)
+	m.Tails, m.Reached = maps.Clone(m.Tails), maps.Clone(m.Reached)
 	m.Forced, m.Obeyed = slices.Clone(m.Forced), slices.Clone(m.Obeyed)
 	m.Overruled = maps.Clone(m.Overruled)
 	m.Joining = ""
@@ -197,14 +200,14 @@ func (m Membership) renamed(backends []*backend) Membership {
 	m.Roles, m.Identities = renameKeys(m.Roles, names), renameKeys(m.Identities, names)
 	m.BlobPlaces = renameKeys(m.BlobPlaces, names)
 	m.Left, m.Told, m.Held, m.Overruled = renameKeys(m.Left, names), renameKeys(m.Told, names), renameKeys(m.Held, names), renameKeys(m.Overruled, names)
-	m.Tails = renameKeys(m.Tails, names)
+	m.Tails, m.Reached = renameKeys(m.Tails, names), renameKeys(m.Reached, names)
 	return m
 }
 
 // forget drops what the record knows of the logs of some members, whose storages are others now.
 func (m *Membership) forget(others func(name string) bool) {
 	m.Left, m.Told, m.Overruled = exceptFor(m.Left, others), exceptFor(m.Told, others), exceptFor(m.Overruled, others)
-	m.Held, m.Tails = exceptFor(m.Held, others), exceptFor(m.Tails, others)
+	m.Held, m.Tails, m.Reached = exceptFor(m.Held, others), exceptFor(m.Tails, others), exceptFor(m.Reached, others)
 }
 
 func exceptFor[V any](of map[string]V, others func(name string) bool) map[string]V {

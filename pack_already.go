@@ -144,7 +144,7 @@ func (p *packing) packedAlone(ctx context.Context, c *packComparison) map[*sessi
 			continue
 		}
 		alone[s] = true
-		lack.Hint = fmt.Sprintf("it was packed to %v, not by the mirror, and the mirror to %v now: pack the mirror again, to that time or later", horizon, p.through)
+		lack.Hint = fmt.Sprintf("it was packed to %v, not by the mirror, and the mirror to %v now: replace it by an empty one and recover, or, only if the history before that time may be lost on all backends, pack the mirror again, to that time or later", horizon, p.through)
 	}
 	return alone
 }

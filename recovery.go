@@ -4,7 +4,8 @@ package raidstorage
 // go on (docs/rules.md, V1 to V8 and F1):
 //
 //	compare  find the last transaction that the target has in common with the
-//	         backends in sync, by content; it may have none after that
+//	         backends in sync, by content; roll back or refuse what it has after that
+//	         (recovery_rollback.go)
 //	copy     append what is missing, each transaction as it is, on condition that
 //	         the target still ends at its predecessor; round after round, as the
 //	         log grows meanwhile
@@ -22,8 +23,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"reflect"
-	"slices"
 	"time"
 )
 
@@ -34,7 +33,8 @@ type RecoverOptions struct {
 	Full bool
 	// Rollback cuts off the transactions that only the target has, if its storage
 	// is a Truncater; it keeps them beside it. Without it such a target is refused
-	// with *DivergedError.
+	// with *DivergedError. If cutting is not enough, as when the target was packed further
+	// than the others, its whole log is set aside in the same way and copied again.
 	Rollback bool
 	// NoWait refuses with *BusyError while a pack is going on, instead of waiting.
 	NoWait bool
@@ -44,13 +44,15 @@ type RecoverOptions struct {
 // taken into the mirror. It returns when that is done, at once if the backend is in
 // sync. Errors: *DivergedError, *InvalidError for an unknown name, what the backends
 // say. If ctx ends the recovery stops; the next one goes on from there. A disabled
-// backend is not disabled any more as soon as it has answered.
+// backend is not disabled any more as soon as it has answered. Recover also clears the
+// warning that the backend was found with an older state and overwritten.
 func (m *Mirror) Recover(ctx context.Context, name string) error {
 	return m.RecoverWith(ctx, name, RecoverOptions{})
 }
 
 // RecoverWith is Recover with options.
 func (m *Mirror) RecoverWith(ctx context.Context, name string, opts RecoverOptions) error {
+	m.ClearWarning(warningOverwritten, name)
 	return m.ask(ctx, recoverRequest{op: "recover", opts: opts}, name)
 }
 
@@ -163,6 +165,10 @@ type recovery struct {
 
 	late bool // a join took too long
 
+	overruled bool // a forced start has given up the log that the target had
+	differed  bool // the target holds other objects than the sources, and copying cannot fix that
+	resynced  bool // the target's whole log was set aside
+
 	compared bool   // what the target holds, and it has not diverged
 	found    common // by compare
 	empty    bool   // the target had nothing
@@ -172,15 +178,20 @@ type recovery struct {
 }
 
 // run goes through the steps, again where the sources have changed: it ends, as each
-// time a source was lost.
+// time a source was lost. It starts over once more if a full resync turns out to be needed.
 func (r *recovery) run(ctx context.Context) error {
 	for {
 		err := r.runFrom(ctx)
 		r.m.throttle.stops(r.b.cfg.Name)
-		if !errors.Is(err, errPackedApart) {
+		switch {
+		case errors.Is(err, errPackedApart):
+			r.m.cfg.Logger.Warn("recovering from a backend that was packed at another time", "backend", r.b.cfg.Name, "tid", r.last)
+		case isA[*DifferenceError](err) && r.mayResync() && !r.differed && !r.resynced:
+			r.m.cfg.Logger.Warn("backend needs a full resync", "backend", r.b.cfg.Name, "err", err)
+			r.differed = true
+		default:
 			return err
 		}
-		r.m.cfg.Logger.Warn("recovering from a backend that was packed at another time", "backend", r.b.cfg.Name, "tid", r.last)
 		r.sources.chosen, r.uneven, r.aligned, r.unpacked = nil, false, false, false
 	}
 }
@@ -241,13 +252,11 @@ func (r *recovery) compare(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Where a pack of the others has left nothing in common, or they were chosen by Force,
-	// what only the target has is not taken for packed away.
-	if c.extra > 0 || c.shared == 0 && c.last != 0 || c.shared < c.last && r.yields() {
-		if c, err = r.rollback(ctx, c); err != nil {
-			return err
-		}
+	found := c
+	if c, err = r.rollback(ctx, c); err != nil {
+		return err
 	}
+	r.warnIfRewound(found)
 	r.last, r.found, r.empty, r.compared = c.last, c, c.empty, true
 	return nil
 }
@@ -284,80 +293,6 @@ func (m *Mirror) settleOpen(ctx context.Context) error {
 		return nil
 	}
 	return m.doubts.resolve(ctx)
-}
-
-// yields tells whether what only the target holds was given up, and can be cut off.
-func (r *recovery) yields() bool {
-	return r.record().Overruled[r.b.cfg.Name] > 0 && Supports(r.target.storage, reflect.TypeFor[Truncater]())
-}
-
-// record returns the record if it tells of the target: a storage that is to take the place of a member's
-// is another one.
-func (r *recovery) record() *Membership {
-	if r.as.place != nil {
-		return &Membership{}
-	}
-	return r.m.ledger.current()
-}
-
-// rollback cuts off what only the target has, if that was asked for, or all that it has, if
-// an operator has given that up and nothing is in common.
-func (r *recovery) rollback(ctx context.Context, c common) (common, error) {
-	end, err := r.target.timely.LastTID(ctx)
-	if err != nil {
-		return c, err
-	}
-	name, first := r.b.cfg.Name, c.first
-	if c.extra == 0 {
-		first = c.last
-	}
-	diverged := &DivergedError{Backend: name, Common: c.shared, First: first}
-	record := r.record()
-	overruled, held := end <= record.Overruled[name], record.Held[name]
-	// V12: a commit that was under way when it left, and that nobody was told of.
-	unacknowledged := c.shared > 0 && c.extra > 0 && c.extra <= pipelineDepth && c.first > record.Tails[name].After && end <= record.Tails[name].Through
-	ours := false // it was in sync once, and is the same copy
-	if c.shared == 0 && held != nil {
-		own, err := landmarkAt(ctx, r.target.timely, held.TID)
-		if err != nil {
-			return c, err
-		}
-		ours = own != nil && own.Digest == held.Digest
-	}
-	truncater, err := Can[Truncater](r.target.storage)
-	switch {
-	case c.shared == 0 && !ours && (!overruled || err != nil):
-		diverged.Hint = fmt.Sprintf("it has nothing in common with the others, and ends on %s: another database, or one that they have packed away; "+
-			"move its files elsewhere, as nothing else may hold what is in them, and recover again", when(end))
-		return c, diverged
-	case err != nil && ours && c.extra == 0:
-		diverged.Hint = fmt.Sprintf("all that it holds, up to %s, was in this mirror, and has been replaced or packed away since, so that nothing current is lost without it: move its files elsewhere, and recover again", when(end))
-		return c, diverged
-	case err != nil:
-		diverged.Hint = fmt.Sprintf("only it holds these %d transactions, since %s, and its storage cannot cut them off: move its files elsewhere, keep them as long as somebody may miss those, and recover again",
-			c.extra, when(first))
-		return c, diverged
-	case !r.opts.Rollback && !overruled && !unacknowledged && c.extra > 0 && slices.Contains(record.Damaged, name) && end <= record.Left[name]:
-		diverged.Damaged = true // all that it holds was on the others, too
-		diverged.Hint = fmt.Sprintf("a verification found damage there; recover it with rollback to copy these %d transactions anew from the others, and keep what it has beside its storage", c.extra)
-		return c, diverged
-	case !r.opts.Rollback && !overruled && !unacknowledged && c.extra > 0:
-		diverged.Hint = fmt.Sprintf("only it holds these %d transactions, since %s; recover it with rollback to cut them off, and keep them beside its storage",
-			c.extra, when(first))
-		return c, diverged
-	}
-	switch {
-	case c.shared == 0:
-		c = common{empty: true, sourceHorizon: c.sourceHorizon}
-	case overruled:
-		c.last, c.targetHorizon = c.shared, min(c.targetHorizon, c.shared)
-	}
-	r.m.cfg.Logger.Warn("cutting off transactions", "backend", name, "after", c.last, "first", first, "last", end, "count", c.extra)
-	// It copies what it cuts off, which may be as much as a pack writes.
-	_, err = leave(ctx, r.m, r.m.tuned().Timeouts.Pack, func(ctx context.Context) (struct{}, error) {
-		return struct{}{}, truncater.TruncateAfter(ctx, c.last, end)
-	})
-	return c, err
 }
 
 // countFor bounds the time spent on finding out how much there is to do.

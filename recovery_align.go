@@ -55,7 +55,7 @@ func (r *recovery) align(ctx context.Context) error {
 	r.progress(true, func(p *RecoveryProgress) { p.Phase = PhaseAlign })
 	garbage, gone, err := r.onlyTarget(ctx, source, horizon)
 	if d, ok := errors.AsType[*DifferenceError](err); ok && !even && d.Serial == 0 {
-		d.Hint = "the last pack has not succeeded on the others: pack again, then recover this one"
+		d.Hint = "the last pack has not succeeded on the others: pack again, then recover this one; use the same pack time, as a later one drops more history"
 	}
 	if err != nil {
 		r.doubtSource(ctx, source)
@@ -138,9 +138,9 @@ func (r *recovery) onlyTarget(ctx context.Context, source *session, horizon TID)
 
 // differs is the error for an object of which target and source have these revisions.
 func (r *recovery) differs(oid OID, serials []TID) *DifferenceError {
-	e := &DifferenceError{Backend: r.b.cfg.Name, OID: oid, Count: 1, Serial: serials[0], Others: serials[1], Hint: packedApart}
+	e := &DifferenceError{Backend: r.b.cfg.Name, OID: oid, Count: 1, Serial: serials[0], Others: serials[1], Hint: "it was packed at another time, or is damaged: " + r.resyncHint()}
 	if serials[0] == 0 && r.found.targetHorizon > r.found.sourceHorizon {
-		e.Hint = fmt.Sprintf("it was packed to %v, later than the others, and lacks what is in use, or may be: pack the mirror to that time and recover again; if that is refused, too, replace it by an empty one%s", r.found.targetHorizon, keepOld)
+		e.Hint = fmt.Sprintf("it was packed to %v, later than the others, and lacks what is in use, or may be: %s", r.found.targetHorizon, r.resyncHint())
 	}
 	return e
 }

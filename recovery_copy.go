@@ -67,7 +67,7 @@ func (r *recovery) copyThrough(ctx context.Context, through TID, each time.Durat
 
 // announce is announceHeld for who does not hold the commit slot.
 func (r *recovery) announce(ctx context.Context, through TID) error {
-	if last, blobs := r.unannounced(through); !last && !blobs {
+	if last, blobs := r.unannounced(through); !last && !blobs && !r.refills() {
 		return nil
 	}
 	if err := r.m.canChange(ctx); err != nil {
@@ -85,11 +85,14 @@ func (r *recovery) announce(ctx context.Context, through TID) error {
 // for what others wrote (V11), nor that place for the one with all its blobs (S12).
 func (r *recovery) announceHeld(ctx context.Context, through TID) error {
 	last, blobs := r.unannounced(through)
-	if !last && !blobs {
+	if !last && !blobs && !r.refills() {
 		return nil
 	}
 	name := r.b.cfg.Name
 	next := r.m.ledger.current().next(r.m.now(), name+" is given what it lacks")
+	if r.refills() {
+		delete(next.Reached, name)
+	}
 	if last {
 		next.Left[name] = through
 	}
@@ -115,6 +118,10 @@ func (r *recovery) unannounced(through TID) (last, blobs bool) {
 	place := record.BlobPlaces[name]
 	return known && max(left, r.last) < through, place != "" && place != partly && r.b.lacksBlobs(record)
 }
+
+// refills reports whether the record says that the target has held more than it does. That
+// must be erased before copying, or an interrupted recovery would look like a restored backup.
+func (r *recovery) refills() bool { return r.last < r.record().Reached[r.b.cfg.Name] }
 
 // knownLast returns up to which transaction b may have got the log of the mirror; MaxTID where
 // that is not known.

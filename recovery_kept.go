@@ -35,8 +35,8 @@ func (r *recovery) mayDrop(ctx context.Context, source *session, gone []OID, hor
 	}
 	e := r.differs(used[0], serials)
 	e.Count = int64(len(used))
-	e.Hint = fmt.Sprintf("%s has lost it, and it is in use, or may be, so this one has dropped nothing: to do without it, replace this one by an empty one%s",
-		source.b.cfg.Name, keepOld)
+	e.Hint = fmt.Sprintf("%s has lost it, and it is in use, or may be, so this one has dropped nothing: to do without it, %s",
+		source.b.cfg.Name, r.resyncHint())
 	return false, e
 }
 

@@ -117,7 +117,7 @@ func (st *starting) refuseFirst(ctx context.Context, why string, cause error) er
 	}
 	if len(copies) > 0 {
 		e.Hint = fmt.Sprintf("Start once with %s (Config.Force) to start from that copy.\nThe others lose nothing: "+
-			"one that holds something else stays as it is, and out of the mirror, until you decide about it", choices(copies))
+			"a replica follows that copy, and what only it holds is kept in a file beside it; another database stays as it is, and out of the mirror", choices(copies))
 	}
 	return e
 }

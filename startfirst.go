@@ -44,6 +44,9 @@ func (st *starting) first(ctx context.Context) error {
 			next.InSync = append(next.InSync, b.cfg.Name)
 		}
 	}
+	if err := st.overruleReplicas(ctx, &next, source); err != nil {
+		return err
+	}
 	log := copyOf{s: source}
 	if log.last, err = lastOf(ctx, source); err == nil {
 		next.Last = log.last // all in sync are equal to it

@@ -26,7 +26,7 @@ func (l *ledger) tails(next *Membership, given TID) map[string]Tail {
 		known, ok := next.Tails[name]
 		_, compared := l.seen[b] // what it holds more may be somebody else's
 		if !compared && slices.Contains(l.current().InSync, name) {
-			known, ok = Tail{After: l.m.view.Load().last, Through: given}, true
+			known, ok = Tail{After: l.acknowledged(next), Through: given}, true
 			if next.Last != nil {
 				known.After = max(known.After, next.Last.TID)
 			}

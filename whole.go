@@ -195,6 +195,7 @@ type mark struct {
 	before   TID // the transaction before it
 	ops      []op
 	landmark *Landmark // of tid; nil: not made yet
+	first    *Landmark // the first transaction of a log that was empty at the start
 	noted    time.Time
 	noting   bool
 }
@@ -211,6 +212,9 @@ func (l *ledger) keepMark(t *mirrorTxn) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.tid, k.before, k.ops, k.landmark = t.meta.TID, l.m.view.Load().last, log.ops, nil
+	if k.before == 0 {
+		k.first = k.latestLocked()
+	}
 	l.noteSoonLocked()
 }
 
@@ -248,6 +252,17 @@ func (l *ledger) servesLog() {
 func (k *mark) latest() *Landmark {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+	return k.latestLocked()
+}
+
+// oldest returns the first transaction of the log if this run has committed it, else nil.
+func (k *mark) oldest() *Landmark {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.first
+}
+
+func (k *mark) latestLocked() *Landmark {
 	if k.landmark != nil || k.tid == 0 {
 		return k.landmark
 	}
@@ -326,6 +341,9 @@ func (l *ledger) complete(next *Membership) {
 	if last := l.mark.latest(); last != nil && (next.Last == nil || last.TID > next.Last.TID) {
 		next.Last = last
 	}
+	if next.First == nil {
+		next.First = l.mark.oldest()
+	}
 	given := TID(m.tids.last.Load()) // it may have been in flight at one that leaves, see voteOnce
 	switch {
 	case !m.started && l.closedAt > 0:
@@ -333,7 +351,7 @@ func (l *ledger) complete(next *Membership) {
 	case m.started && given == m.tids.reserved: // none was given since the start
 		given = m.view.Load().last
 	}
-	next.Tails = l.tails(next, given)
+	next.Tails, next.Reached = l.tails(next, given), l.reached(next)
 	left, held := make(map[string]TID), make(map[string]*Landmark)
 	for _, b := range m.backends {
 		name := b.cfg.Name

@@ -1,0 +1,153 @@
+package raidstorage
+
+// A recovery removes transactions from its target in four cases only. The storage keeps
+// them in a file next to its own (see [Truncater]).
+//
+//	unacknowledged  commits that were in flight when the target left (V12)
+//	packed away     the whole log of a known replica, if a pack has replaced all of it
+//	overruled       a forced start has chosen another log
+//	rollback        an operator asks for it
+//
+// In the last two cases the target follows the sources at any cost. If truncating its tail
+// does not leave a prefix of their log, it gets a full resync: its whole log is set aside
+// and copied again (V13).
+
+import (
+	"context"
+	"fmt"
+	"reflect"
+	"slices"
+)
+
+// record returns the membership record, or an empty one if the target is the replacement of
+// a backend's storage: the record describes the old storage.
+func (r *recovery) record() *Membership {
+	if r.as.place != nil {
+		return &Membership{}
+	}
+	return r.m.ledger.current()
+}
+
+// mayResync reports whether an operator has given up the target's log and its storage can
+// set the log aside.
+func (r *recovery) mayResync() bool {
+	return (r.opts.Rollback || r.overruled) && Supports(r.target.storage, reflect.TypeFor[Truncater]())
+}
+
+// resyncHint advises an operator how to get a full resync of the target.
+func (r *recovery) resyncHint() string {
+	if Supports(r.target.storage, reflect.TypeFor[Truncater]()) {
+		return "recover it with rollback for a full resync, which keeps its old log beside its storage"
+	}
+	return "replace it by an empty one and recover" + keepOld
+}
+
+// rollback makes the target's log a prefix of the sources' log, or returns a *DivergedError
+// if that would remove more than is allowed. It returns what the logs have in common afterwards.
+func (r *recovery) rollback(ctx context.Context, c common) (common, error) {
+	if c.last == 0 && c.extra == 0 { // the target has no transactions
+		return c, nil
+	}
+	name := r.b.cfg.Name
+	overruled := c.end <= r.record().Overruled[name]
+	if err := r.checkRollback(ctx, c, overruled); err != nil {
+		return c, err
+	}
+	r.overruled = r.overruled || overruled
+	cut := c.extra > 0
+	if overruled && r.mayResync() && c.shared < c.last {
+		c.last, cut = c.shared, true // what the sources lack was given up, not packed away
+	}
+	// A pack has dropped revisions that the sources still have, or that a cut would make current.
+	// A damaged target holds the same transactions as the sources, and gets them back.
+	overpacked := c.targetHorizon > c.sourceHorizon || c.targetHorizon > c.last && !slices.Contains(r.record().Damaged, name)
+	switch {
+	case c.shared == 0, r.mayResync() && (overpacked || r.differed && !r.resynced):
+		r.m.cfg.Logger.Warn("full resync: setting the backend's log aside", "backend", name, "last", c.end)
+		r.resynced = true
+		return common{empty: true, sourceHorizon: c.sourceHorizon}, r.truncate(ctx, 0, c.end)
+	case cut:
+		r.m.cfg.Logger.Warn("cutting off transactions", "backend", name, "after", c.last, "first", c.first, "last", c.end, "count", c.extra)
+		c.targetHorizon = min(c.targetHorizon, c.last)
+		return c, r.truncate(ctx, c.last, c.end)
+	}
+	return c, nil
+}
+
+// truncate removes the target's transactions after tid, provided that its log still ends at end.
+func (r *recovery) truncate(ctx context.Context, tid, end TID) error {
+	truncater, err := Can[Truncater](r.target.storage)
+	if err != nil {
+		return err
+	}
+	// The storage copies what it removes, which may be as much as a pack writes.
+	_, err = leave(ctx, r.m, r.m.tuned().Timeouts.Pack, func(ctx context.Context) (struct{}, error) {
+		return struct{}{}, truncater.TruncateAfter(ctx, tid, end)
+	})
+	return err
+}
+
+// checkRollback returns a *DivergedError if the target holds transactions that the recovery
+// must not remove, or cannot.
+func (r *recovery) checkRollback(ctx context.Context, c common, overruled bool) error {
+	name, record, first := r.b.cfg.Name, r.record(), c.first
+	if c.extra == 0 {
+		first = c.last
+	}
+	diverged := &DivergedError{Backend: name, Common: c.shared, First: first}
+	ours, err := r.isReplica(ctx, c)
+	if err != nil {
+		return err
+	}
+	truncates := Supports(r.target.storage, reflect.TypeFor[Truncater]())
+	switch {
+	case !ours && (!overruled || !truncates):
+		diverged.Hint = fmt.Sprintf("it has nothing in common with the others, and ends on %s: another database, or one that they have packed away; "+
+			"move its files elsewhere, as nothing else may hold what is in them, and recover again", when(c.end))
+	case !truncates && c.extra > 0:
+		diverged.Hint = fmt.Sprintf("only it holds these %d transactions, since %s, and its storage cannot cut them off: move its files elsewhere, keep them as long as somebody may miss those, and recover again",
+			c.extra, when(first))
+	case !truncates && c.shared == 0:
+		diverged.Hint = fmt.Sprintf("all that it holds, up to %s, was in this mirror, and has been replaced or packed away since, so that nothing current is lost without it: move its files elsewhere, and recover again", when(c.end))
+	case !truncates && overruled && c.targetHorizon > c.sourceHorizon:
+		diverged.Hint = "it was packed further than the forced backend and needs a full resync, but its storage cannot set its log aside: move its files elsewhere, and recover again"
+	case c.extra == 0 || overruled || r.opts.Rollback || wasInFlight(c, record.Tails[name]):
+		return nil
+	case slices.Contains(record.Damaged, name) && c.end <= record.Left[name]:
+		diverged.Damaged = true // all that it holds was on the others, too
+		diverged.Hint = fmt.Sprintf("a verification found damage there; recover it with rollback to copy these %d transactions anew from the others, and keep what it has beside its storage", c.extra)
+	default:
+		diverged.Hint = fmt.Sprintf("only it holds these %d transactions, since %s; recover it with rollback to cut them off, and keep them beside its storage",
+			c.extra, when(first))
+	}
+	return diverged
+}
+
+// wasInFlight reports whether the target's extra transactions can all have been in flight
+// when it left (V12). A packed transaction is never cut automatically: the revisions that it
+// replaced are gone.
+func wasInFlight(c common, inFlight Tail) bool {
+	return c.shared > 0 && c.extra <= pipelineDepth && c.first > inFlight.After && c.end <= inFlight.Through && c.targetHorizon <= c.last
+}
+
+// isReplica reports whether the target holds a copy of this database, even if a pack of the
+// sources has left no transaction in common.
+func (r *recovery) isReplica(ctx context.Context, c common) (bool, error) {
+	if c.shared > 0 {
+		return true, nil
+	}
+	record := r.record()
+	if held := record.Held[r.b.cfg.Name]; held != nil {
+		own, err := landmarkAt(ctx, r.target.timely, held.TID)
+		if err != nil || own != nil && own.Digest == held.Digest {
+			return err == nil, err
+		}
+	}
+	// Nothing proves it for an old backup. An operator's word counts if the target lies
+	// entirely in the part of this database's history that was packed away.
+	if r.opts.Rollback && record.First != nil && c.end <= c.sourceHorizon {
+		reason, err := record.another(ctx, r.target.timely, c.end)
+		return reason == "", err
+	}
+	return false, nil
+}
