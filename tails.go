@@ -6,12 +6,17 @@ import (
 	"slices"
 )
 
+// OIDGap is how many oids a [Mirror] skips at each start, above the highest one stored. Clients
+// prefetch oids and keep them across a reconnection, and the server that had the database
+// before, such as runzeo, has left no record of those that it handed out.
+const OIDGap = 1 << 18
+
 // tail is the end of one backend's log, seen under its commit lock.
 type tail struct {
 	voter  voter
 	last   TID
 	digest digest
-	oid    OID // one that the backend would give out next
+	oid    OID // the next one that the backend would give out; at a start, OIDGap more
 }
 
 // tails returns what those that are not in next may hold more than the rest, given the last
@@ -59,7 +64,7 @@ func (m *Mirror) members() (live []*session, dead []*backend) {
 // lockAll takes the commit locks of sessions, one after the other in configured
 // order, so that two who do so cannot deadlock (M1), and reads their tails.
 func (m *Mirror) lockAll(ctx context.Context, sessions []*session) (tails []tail, failed []*backend) {
-	horizon := m.ledger.current().PackHorizon // the worker may be late, when the slot is another's
+	horizon, starting := m.ledger.current().PackHorizon, !m.started // the worker may be late, when the slot is another's
 	lock := func(ctx context.Context, _ int, s *session) (tail, error) {
 		txn, err := s.storage.Begin(ctx, Meta{})
 		if err != nil {
@@ -85,7 +90,9 @@ func (m *Mirror) lockAll(ctx context.Context, sessions []*session) (tails []tail
 			txn.Abort(context.WithoutCancel(ctx))
 			return t, err
 		}
-		t.oid = oids[0]
+		if t.oid = oids[0]; starting && t.last != 0 && t.oid < MaxGivenOID-2*OIDGap {
+			t.oid += OIDGap
+		}
 		return t, nil
 	}
 	late := func(t tail) { t.voter.txn.Abort(context.WithoutCancel(ctx)) }

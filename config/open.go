@@ -133,7 +133,13 @@ func (o *Opened) Close() error {
 func opener(v Storage, in *Mirror, logger *slog.Logger, temp []string) (func(context.Context) (raidstorage.Storage, error), error) {
 	switch k := v.Kind.(type) {
 	case *FileStorage:
-		return func(ctx context.Context) (raidstorage.Storage, error) { return k.open(ctx, logger) }, nil
+		return func(ctx context.Context) (raidstorage.Storage, error) {
+			s, err := k.open(ctx, logger)
+			if err == nil && in == nil && !k.ReadOnly {
+				skipPrefetchedOIDs(ctx, s)
+			}
+			return s, err
+		}, nil
 	case *MemStorage:
 		base := memstorage.New(v.Name) // the data outlives each handle
 		return func(context.Context) (raidstorage.Storage, error) { return base.Another(v.Name), nil }, nil
@@ -165,6 +171,14 @@ func opener(v Storage, in *Mirror, logger *slog.Logger, temp []string) (func(con
 		}, nil
 	}
 	return nil, &raidstorage.InvalidError{Op: "configuration", Reason: fmt.Sprintf("storage %s has no kind", v.Name)}
+}
+
+// skipPrefetchedOIDs does for a file outside a mirror what a mirror does at its start: see
+// [raidstorage.OIDGap]. Errors are left for the first client that needs an oid.
+func skipPrefetchedOIDs(ctx context.Context, s raidstorage.Storage) {
+	if last, err := s.LastTID(ctx); err == nil && last != 0 {
+		_, _ = s.NewOIDs(ctx, raidstorage.OIDGap)
+	}
 }
 
 func (f *FileStorage) open(ctx context.Context, logger *slog.Logger) (raidstorage.Storage, error) {
