@@ -13,7 +13,7 @@ import (
 // storageTypes are the section types that make a storage, or that say why they do not.
 func storageTypes() []string {
 	return []string{
-		"filestorage", "raidstorage", "zeoclient", "clientstorage", "mappingstorage", "blobstorage",
+		"filestorage", "raidstorage", "zeoclient", "clientstorage", "mappingstorage", "temporarystorage", "blobstorage",
 		"demostorage", "serverzlibstorage", "zlibstorage", "fullstorage", "minimalstorage",
 	}
 }
@@ -34,6 +34,8 @@ func (b *builder) storage(n *node, scope string) Storage {
 		s.ignore("name", "the section's name is used", nil)
 		s.end()
 		v.Kind = &MemStorage{}
+	case "temporarystorage":
+		v.Kind = b.temporaryStorage(n)
 	case "zeoclient", "clientstorage":
 		v.Kind = b.client(n)
 	case "raidstorage":
@@ -122,7 +124,7 @@ func (b *builder) blobStorage(n *node) Kind {
 		s.fault(n.pos, "%s needs a <filestorage> in it", s.title())
 	case base.typ == "filestorage":
 		return b.fileStorage(base, dir)
-	case base.typ == "mappingstorage": // which loses its objects, so that their blobs are of no use
+	case base.typ == "mappingstorage", base.typ == "temporarystorage": // which loses its objects, so that their blobs are of no use
 		b.warnings.add(n.pos, s.title()+" has no effect: the storage in it keeps blobs in memory, too", "")
 		return b.inner(base, "")
 	case base.typ == "raidstorage":

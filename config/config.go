@@ -81,7 +81,7 @@ type TLS struct {
 // Storage is one storage with its name: one that is served, or a member of a mirror.
 type Storage struct {
 	Name string
-	// Kind is a *FileStorage, *MemStorage, *ZEOClient or *Mirror.
+	// Kind is a *FileStorage, *MemStorage, *TemporaryStorage, *ZEOClient or *Mirror.
 	Kind Kind
 	Pos  Pos // of its section
 	// Role and Bandwidth are of a mirror's member, see raidstorage.Backend.

@@ -143,6 +143,8 @@ func opener(v Storage, in *Mirror, logger *slog.Logger, temp []string) (func(con
 	case *MemStorage:
 		base := memstorage.New(v.Name) // the data outlives each handle
 		return func(context.Context) (raidstorage.Storage, error) { return base.Another(v.Name), nil }, nil
+	case *TemporaryStorage:
+		return func(context.Context) (raidstorage.Storage, error) { return openTemporary(v.Name, logger), nil }, nil
 	case *ZEOClient:
 		return func(ctx context.Context) (raidstorage.Storage, error) {
 			return k.open(ctx, in.client(usable(temp), logger))

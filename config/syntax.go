@@ -254,7 +254,7 @@ func (p *parser) importPackage(arg string) {
 		return
 	}
 	known := []string{"gocept.zeoraid", "ZEO", "ZODB", "zdaemon", "ZConfig.components.logger", "zc.zlibstorage"}
-	if slices.Contains(known, name) {
+	if slices.Contains(known, name) || name == "tempstorage" { // never suggested: it does not keep data
 		return
 	}
 	p.loader.faults.unknown(p.pos(), fmt.Sprintf("%%import of the unknown package %s", quote(name)), name, known)

@@ -47,6 +47,7 @@ func starters() []string {
 		"door/relay.go hear",                        // ear.stop waits
 		"config/blobs_first.go firstBlobs",          // waits itself
 		"config/stands.go Stands",                   // waits itself
+		"config/temporary.go openTemporary",         // selfPacking.Close waits
 		"config/listen_localhost.go mergeListeners", // mergedListener.Close waits
 		"config/temp.go inTime",                     // it ends when the disk answers
 		"internal/tempdir/tempdir.go inTime",        // it ends when the disk answers
