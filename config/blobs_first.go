@@ -117,7 +117,7 @@ func hasBlob(dir string) bool {
 
 // beginBlobs makes the blob directory of a file that is there: opening it does.
 func beginBlobs(ctx context.Context, f *FileStorage) error {
-	s, err := filestorage.Open(ctx, f.Path, filestorage.Options{MustExist: true, BlobDir: f.BlobDir})
+	s, err := filestorage.Open(ctx, f.Path, filestorage.Options{MustExist: true, BlobDir: f.BlobDir, UseUmask: f.UseUmask})
 	if err != nil {
 		return err
 	}

@@ -7,6 +7,18 @@ import (
 	"strings"
 )
 
+// useUmask sets UseUmask for all file storages, including the backends of mirrors.
+func useUmask(storages []Storage) {
+	for _, v := range storages {
+		switch k := v.Kind.(type) {
+		case *FileStorage:
+			k.UseUmask = true
+		case *Mirror:
+			useUmask(k.Members)
+		}
+	}
+}
+
 // runner reads zdaemon's section. Only as whom the server runs has a meaning: a service
 // manager starts it. Paths are not looked at, for the programs need not be here.
 func (b *builder) runner(n *node) Runner {

@@ -50,7 +50,9 @@ func (b *builder) build(root *node) {
 		c.Log = b.log(n)
 	}
 	if n := s.only("runner"); n != nil {
-		c.Runner = b.runner(n)
+		if c.Runner = b.runner(n); c.Runner.Umask != nil {
+			useUmask(c.Storages)
+		}
 	}
 	if n := s.only("admin"); n != nil {
 		c.Admin = b.admin(n)

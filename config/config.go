@@ -105,6 +105,9 @@ type FileStorage struct {
 	PackKeepOld bool
 	// MakeDirs makes opening create the directories of Path and BlobDir.
 	MakeDirs bool
+	// UseUmask lets the process's umask decide the permissions of a new data file and blob
+	// directory. Load sets it if <runner> has a umask; otherwise only their owner has access.
+	UseUmask bool
 }
 
 // MemStorage is a <mappingstorage> section: a database in memory, lost at the end.

@@ -208,6 +208,7 @@ func resolved(k Kind) Kind {
 	}
 	v := *f
 	v.Path, v.BlobDir = leadsTo(f.Path), leadsTo(f.BlobDir)
+	v.UseUmask = false // reported as a change of <runner>
 	return &v
 }
 

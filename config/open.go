@@ -204,7 +204,7 @@ func (f *FileStorage) open(ctx context.Context, logger *slog.Logger) (raidstorag
 		return nil, fmt.Errorf("there is no directory %s; mount its disk or, if that is a new one, type: mkdir -p %s", dir, plaintext.Typed(dir))
 	}
 	s, err := filestorage.Open(ctx, f.Path, filestorage.Options{
-		ReadOnly: f.ReadOnly, MustExist: exists, BlobDir: f.BlobDir, PackDropOld: !f.PackKeepOld, Logger: logger,
+		ReadOnly: f.ReadOnly, MustExist: exists, BlobDir: f.BlobDir, PackDropOld: !f.PackKeepOld, UseUmask: f.UseUmask, Logger: logger,
 	})
 	if _, locked := errors.AsType[*filestorage.LockedError](err); locked {
 		return nil, fmt.Errorf("%w; %s", err, holder(f.Path))
