@@ -3,7 +3,6 @@ package admin
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net/http"
 	"slices"
 	"strings"
@@ -34,6 +33,8 @@ type Cluster struct {
 	Leader string    `json:"leader,omitempty"` // the name of the host that leads
 	Term   uint64    `json:"term,omitempty"`
 	Led    time.Time `json:"led,omitzero"` // since when it leads
+	// PreviousFailure is, during a takeover, why the one before it failed.
+	PreviousFailure string `json:"previous_failure,omitempty"`
 	// LeaseLeft is for how long no other host can take over, if the one that answered leads.
 	LeaseLeft time.Duration `json:"lease_left_ns"`
 	// TakeOvers counts how often the host that has answered began to lead since it runs, TookOver is how
@@ -51,17 +52,22 @@ type Cluster struct {
 // ClusterHost is a host of a cluster.
 type ClusterHost struct {
 	Name  string `json:"name"`
-	State string `json:"state"` // leads, taking over, stands by, other configuration, not there
+	State string `json:"state"` // leads, taking over, stands by, other configuration, never leads, not there
 	// ZEO and Admin are where others reach it; "": not at all.
 	ZEO     string    `json:"zeo,omitempty"`
 	Admin   string    `json:"admin,omitempty"`
 	Since   time.Time `json:"since,omitzero"`    // since when it runs
 	Reaches []string  `json:"reaches,omitempty"` // the members that it can use, as MIRROR/MEMBER
+	// Priority, Fallback and Fault rank the host in elections; see [cluster.Host].
+	Priority int    `json:"priority,omitempty"`
+	Fallback bool   `json:"fallback,omitempty"`
+	Fault    string `json:"fault,omitempty"`
 }
 
 // The states of a ClusterHost that are no cluster.Role.
 const (
 	otherConfiguration = "other configuration"
+	neverLeads         = "never leads"
 	notThere           = "not there"
 )
 
@@ -85,6 +91,9 @@ func (s *Server) cluster() *Cluster {
 		Leader: st.Leader.Name, Term: st.Leader.Term, Led: st.Leader.Led, LeaseLeft: st.LeaseLeft,
 		TakeOvers: st.TakeOvers, TookOver: st.TookOver, EtcdErrors: st.SeatErrors, Error: oneLine(st.Err), Hosts: []ClusterHost{},
 	}
+	if st.Role == cluster.TakingOver {
+		v.PreviousFailure = v.Reason
+	}
 	v.EtcdWarning = oneLine(s.etcdWarning())
 	seen := make(map[string]bool)
 	for _, h := range st.Hosts {
@@ -95,10 +104,13 @@ func (s *Server) cluster() *Cluster {
 			state = string(st.Role)
 		case h.Name == st.Leader.Name:
 			state = string(cluster.Leads)
+		case h.NeverLeads:
+			state = neverLeads
 		case st.Leader.Config != "" && h.Config != st.Leader.Config:
 			state = otherConfiguration
 		}
-		v.Hosts = append(v.Hosts, ClusterHost{Name: h.Name, State: state, ZEO: h.ZEO, Admin: h.Admin, Since: h.Since, Reaches: h.Reaches})
+		v.Hosts = append(v.Hosts, ClusterHost{Name: h.Name, State: state, ZEO: h.ZEO, Admin: h.Admin, Since: h.Since, Reaches: h.Reaches,
+			Priority: h.Priority, Fallback: h.Fallback, Fault: oneLine(h.Fault)})
 	}
 	for _, name := range s.cfg.Hosts {
 		if !seen[name] {
@@ -128,6 +140,9 @@ func (s *Server) unready() string {
 	case cluster.StandsBy:
 		return "this host stands by, and " + oneLine(st.Leader.Name) + " leads"
 	case cluster.TakingOver:
+		if st.Reason != "" {
+			return "this host is taking over; before that, " + oneLine(st.Reason)
+		}
 		return "this host is taking over"
 	default:
 		return "no leader: " + oneLine(st.Reason)
@@ -161,41 +176,11 @@ func (s *Server) lead(q *request) {
 		ctx, cancel := context.WithTimeout(ctx, handOverTime)
 		defer cancel()
 		if j.err = s.cfg.Cluster.HandOver(ctx, next); j.err == nil {
-			j.err = s.led(ctx, func(name string) bool { return name == next || next == "" && name != "" && name != s.cfg.Host })
+			j.err = s.led(ctx, func(name string) bool { return name == next || next == "" && name != "" && name != s.cfg.Host }, nil)
 		}
 	})
 	if ok {
 		q.follow(j, nil, nil, done)
-	}
-}
-
-// leadHere has this host lead, if nobody does.
-func (s *Server) leadHere(q *request) {
-	me := s.cfg.Cluster
-	if me == nil {
-		refuse(q.w, http.StatusNotImplemented, noCluster())
-		return
-	}
-	if q.asked.Host != "" && q.asked.Host != s.cfg.Host {
-		refuse(q.w, http.StatusBadRequest, Failure{Kind: KindInvalid, Text: fmt.Sprintf("this is host %s, and only the host that is asked can be forced to lead", s.cfg.Host),
-			Hint: "ask the control of host " + q.asked.Host})
-		return
-	}
-	switch st := me.Status(); {
-	case st.Role == cluster.NoLeader && st.Err != "":
-		// Who leads now is not known. What was asked for would count when etcd is back, and other hosts may be, too.
-		refuse(q.w, http.StatusServiceUnavailable, Failure{Kind: KindUnavailable, Text: s.unready(), Hint: "without etcd no host can lead: bring it back first, then ask again"})
-		return
-	case st.Leader.Name != "" && st.Role != cluster.TakingOver: // which may fail, and be tried again
-		refuse(q.w, http.StatusConflict, Failure{Kind: KindInvalid, Text: "host " + oneLine(st.Leader.Name) + " leads", Hint: "without -force it hands over, and nothing can be lost"})
-		return
-	}
-	j, ok := q.begin(s.ctx, func(ctx context.Context, j *job) {
-		me.Force()
-		j.err = s.led(ctx, func(name string) bool { return name == s.cfg.Host })
-	})
-	if ok {
-		q.follow(j, nil, nil, "this host leads now")
 	}
 }
 
@@ -204,8 +189,9 @@ func noCluster() Failure {
 }
 
 // led waits until a host leads that is the right one. This one may take over for long, as it has to read
-// a copy whole; the cluster gives up what makes no progress.
-func (s *Server) led(ctx context.Context, right func(name string) bool) error {
+// a copy whole; the cluster gives up what makes no progress. If settled, which may be nil, reports that a
+// wrong host is there to stay, led fails at once.
+func (s *Server) led(ctx context.Context, right func(name string) bool, settled func(context.Context, cluster.Leader) bool) error {
 	late := time.NewTimer(successTime)
 	defer late.Stop()
 	ticker := time.NewTicker(lookEvery)
@@ -219,6 +205,9 @@ func (s *Server) led(ctx context.Context, right func(name string) bool) error {
 		if right(st.Leader.Name) && st.Role == cluster.TakingOver {
 			late.Reset(successTime)
 		}
+		if settled != nil && settled(ctx, st.Leader) {
+			return errors.New("leadership transfer failed: host " + oneLine(st.Leader.Name) + " took over first, and serves clients")
+		}
 		select {
 		case <-ticker.C:
 			continue
@@ -226,7 +215,7 @@ func (s *Server) led(ctx context.Context, right func(name string) bool) error {
 		case <-ctx.Done():
 		}
 		if st.Leader.Name != "" {
-			return errors.New("host " + st.Leader.Name + " leads; why the other one does not its log says")
+			return errors.New("leadership transfer failed: host " + oneLine(st.Leader.Name) + " is the leader; see the log on the target host")
 		}
 		return errors.New("nobody leads yet: " + st.Reason)
 	}

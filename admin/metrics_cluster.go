@@ -29,7 +29,7 @@ func clusterMetrics() []metric[cluster.Status] {
 func standbys(s cluster.Status) float64 {
 	n := 0
 	for _, h := range s.Hosts {
-		if h.Name != s.Leader.Name && h.Config == s.Leader.Config {
+		if h.CanSucceed(s.Leader.Host) {
 			n++
 		}
 	}

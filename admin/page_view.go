@@ -170,6 +170,9 @@ func clusterOf(c Cluster, now time.Time) *clusterView {
 		v.Tone, v.Head, v.Lead = toneCalm, fmt.Sprintf("Host %s leads", plain(c.Leader)), "This page shows no more, as "+plain(c.Reason)+"."
 	case cluster.TakingOver:
 		v.Tone, v.Head, v.Lead = toneWork, fmt.Sprintf("Host %s is taking over", plain(c.Host)), "Clients wait until it has opened the copies."
+		if c.PreviousFailure != "" {
+			v.Lead += " Before that, " + plain(c.PreviousFailure) + "."
+		}
 	default:
 		v.Tone, v.Head, v.Lead = toneBad, "No host leads", "The site does not work: "+plain(c.Reason)+"."
 	}

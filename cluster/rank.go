@@ -39,6 +39,9 @@ func (h Host) CanSucceed(leader Host) bool {
 	return h.Name != leader.Name && h.Config == leader.Config && !h.NeverLeads
 }
 
+// Outranks reports whether h is a better leader than other.
+func (h Host) Outranks(other Host) bool { return compareRank(h, other) < 0 }
+
 // compareRank returns a negative number if a is the better leader, and 0 if neither is.
 func compareRank(a, b Host) int {
 	return cmp.Or(

@@ -19,6 +19,7 @@ const (
 	defaultLease = 3 * time.Second
 	maxEtcdURLs  = 16
 	maxName      = 64
+	maxPriority  = 1000
 
 	// clusterQueueSize is the default of invalidation-queue-size: clients that come to another host, some
 	// time after the first one was lost, should not drop their caches.
@@ -42,6 +43,9 @@ func (b *builder) cluster(n *node) *Cluster {
 	}
 	for _, h := range hosts {
 		v.Hosts = append(v.Hosts, b.host(h, v.Hosts))
+	}
+	if len(hosts) > 0 && !slices.ContainsFunc(v.Hosts, func(h Host) bool { return !h.NeverLead }) {
+		s.fault(n.pos, "%s: every host has never-lead, so no host could serve clients", s.title())
 	}
 	v.Self = b.self(n.pos, v)
 	return v
@@ -130,6 +134,10 @@ func (b *builder) host(n *node, before []Host) Host {
 	}
 	if _, ok := read(s, "admin", &admin, parseReached); ok {
 		v.Admin = &admin
+	}
+	s.integer("priority", &v.Priority, 1, maxPriority)
+	if pos, _ := s.boolean("never-lead", &v.NeverLead); v.NeverLead && v.Priority != 0 {
+		s.fault(pos, "never-lead: the host also has a priority; remove one of the two keys")
 	}
 	return v
 }

@@ -48,6 +48,10 @@ type Host struct {
 	// ZEO and Admin are where others reach what it serves; nil: as far as <zeo> and <admin>
 	// tell, at the host of Address.
 	ZEO, Admin *Address
+	// Priority orders hosts in an election: the highest wins. 0 is the default; see [Config.Candidate].
+	Priority int
+	// NeverLead keeps the host out of elections.
+	NeverLead bool
 }
 
 // This returns the host that this is. The error says what to type where that is not known.

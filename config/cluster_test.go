@@ -179,6 +179,9 @@ func TestFaultsOfAClusterSayWhatToWrite(t *testing.T) {
 		{"a short lease", []string{"%KEYS%", "lease 1s"}, "one", "lease: 1s is not between 2s and 1m0s"},
 		{"a user without password", []string{"%KEYS%", "etcd-user me"}, "one", "etcd-user: the key etcd-password-file is missing"},
 		{"an address that leads nowhere", []string{"10.99.0.1:8200", "0.0.0.0:8200"}, "one", `address: "0.0.0.0:8200" does not tell other hosts where to connect; write it as HOST:PORT`},
+		{"priority 0", []string{"<host one>", "<host one>\npriority 0"}, "one", "priority: 0 is not between 1 and 1000"},
+		{"a priority and never-lead", []string{"<host one>", "<host one>\npriority 2\nnever-lead true"}, "one", "never-lead: the host also has a priority"},
+		{"no host may lead", []string{"<host one>", "<host one>\nnever-lead true", "<host two>", "<host two>\nnever-lead true"}, "one", "every host has never-lead"},
 		{"an address twice", []string{"two.example:8200", "10.99.0.1:8200"}, "one", "address: host one has it, too"},
 		{"a name that is no word", []string{"<host one>", "<host o/ne>"}, "two", "the name of a <host> may have letters, digits"},
 	} {

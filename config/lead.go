@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -165,7 +166,7 @@ func (c *Config) OpenTerm(ctx context.Context, term Term, lenders map[string]*cl
 		Storages: make(map[string]raidstorage.Storage),
 		Mirrors:  make(map[string]*raidstorage.Mirror),
 		Monitors: make(map[string]*monitor.Monitor),
-		sessions: sessions{open: make(map[string]raidstorage.Storage)},
+		sessions: sessions{open: make(map[string]raidstorage.Storage), unreachable: make(map[string]net.Addr)},
 		term:     term,
 	}
 	for _, v := range c.Storages {
@@ -211,6 +212,9 @@ func (c *Config) termConfig(o *Opened, k *Mirror, name string, term Term, lender
 		cfg.Backends[i].Near = v.Host == c.Cluster.Self
 		cfg.Backends[i].Open = func(ctx context.Context) (raidstorage.Storage, error) {
 			s, err := open(ctx)
+			if v.Host != c.Cluster.Self {
+				o.sessions.noteOpen(member, err)
+			}
 			if err != nil {
 				return nil, term.Notice(err)
 			}

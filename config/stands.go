@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"sync"
 
 	"github.com/zeoraid/raidstorage"
@@ -11,8 +12,9 @@ import (
 
 // sessions are the members that the mirrors of a term have open, by the names MIRROR/MEMBER.
 type sessions struct {
-	mu   sync.Mutex // guards open
-	open map[string]raidstorage.Storage
+	mu          sync.Mutex // guards the fields below
+	open        map[string]raidstorage.Storage
+	unreachable map[string]net.Addr // backends whose host could not be dialled, with its address
 }
 
 func (s *sessions) set(name string, storage raidstorage.Storage) {

@@ -36,7 +36,11 @@ func unserved(c *admin.Cluster) string {
 	case string(cluster.StandsBy):
 		return c.Reason
 	case string(cluster.TakingOver):
-		return "taking over: host " + c.Host + " opens the mirrors"
+		text := "taking over: host " + c.Host + " opens the mirrors"
+		if c.PreviousFailure != "" {
+			text += "; before that, " + c.PreviousFailure
+		}
+		return text
 	}
 	return "no leader: " + c.Reason
 }
@@ -90,6 +94,15 @@ func (d details) cluster(c *admin.Cluster, members int) {
 			if !h.Since.IsZero() {
 				text += ", runs since " + moment(h.Since)
 			}
+		}
+		switch {
+		case h.Fallback && h.State != "never leads":
+			text += ", leads only if no host with a full backend can"
+		case h.Priority > 0:
+			text += fmt.Sprintf(", priority %d", h.Priority)
+		}
+		if h.Fault != "" {
+			text += ", cannot serve clients: " + h.Fault
 		}
 		d.fact("host "+plaintext.Line(h.Name), "%s", text)
 	}

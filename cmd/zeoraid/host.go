@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"time"
 
 	"github.com/coreos/go-systemd/v22/daemon"
 	"golang.org/x/sync/errgroup"
@@ -31,6 +32,7 @@ type host struct {
 	lends   []string                      // the names of lenders, in order
 	opened  atomic.Pointer[config.Opened] // what it serves; nil: it does not lead
 	works   atomic.Pointer[func()]        // returns if the locks of that can be had
+	fault   atomic.Value                  // a string: cluster.Host.Fault
 }
 
 // runHost takes part in the cluster until ctx ends.
@@ -57,7 +59,7 @@ func (p program) runHost(ctx context.Context) (err error) {
 	h.lends = slices.Sorted(maps.Keys(h.lenders))
 	h.runner, err = cluster.New(cluster.Config{
 		Seat: seat, Host: h.tells, Lead: h.lead, Patience: p.cfg.TakeOverPatience(), StateDir: p.cfg.HostStateDir(), Logger: p.logger,
-		Force: p.cfg.Trusts(), ForceName: strings.Join(p.cfg.Trusted(), " "),
+		StartDelay: p.cfg.StartDelay(self), Force: p.cfg.Trusts(), ForceName: strings.Join(p.cfg.Trusted(), " "),
 	})
 	if err != nil {
 		return err
@@ -96,6 +98,10 @@ func (h *host) takePart(ctx context.Context, port *cluster.Port, members, contro
 		until(func() error { return h.control.Serve(control) })
 	}
 	watching, unwatch := context.WithCancel(context.WithoutCancel(ctx))
+	beside.Go(func() error {
+		h.probeDisks(watching)
+		return nil
+	})
 	beside.Go(func() error {
 		h.follow(watching)
 		return nil
@@ -142,7 +148,8 @@ func (h *host) alive() {
 // replaceable is alive, and tells whether the host leads and another one could instead.
 func (h *host) replaceable() bool {
 	h.alive()
-	return h.works.Load() != nil && len(h.runner.Status().Hosts) > 1
+	st := h.runner.Status()
+	return h.works.Load() != nil && slices.ContainsFunc(st.Hosts, func(other cluster.Host) bool { return other.CanSucceed(st.Leader.Host) })
 }
 
 // listenControl makes the control that answers all the time.
@@ -180,6 +187,14 @@ func (h *host) HandOver(ctx context.Context, next string) error { return h.runne
 
 // Force implements admin.ClusterMember.
 func (h *host) Force() { h.runner.Force() }
+
+// ForceAfter implements admin.DelayedForcer.
+func (h *host) ForceAfter(term uint64) { h.runner.ForceAfter(term) }
+
+// Lease implements admin.DelayedForcer.
+func (h *host) Lease() time.Duration { return h.program.cfg.Cluster.Lease }
+
+var _ admin.DelayedForcer = (*host)(nil)
 
 func closeLenders(all map[string]*cluster.Lender) error {
 	var errs []error

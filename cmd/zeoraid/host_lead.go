@@ -93,6 +93,10 @@ func (h *host) serveTerm(ctx context.Context, server *zeoserver.Server, listener
 			return err
 		})
 	}
+	group.Go(func() error {
+		h.watchHosts(failed, opened)
+		return nil
+	})
 	fmt.Fprintf(h.stdout, "%s, storages %s\n", ready, strings.Join(names, " "))
 	systemd{h.logger}.tell("STATUS=Leading")
 	<-failed.Done()

@@ -14,8 +14,10 @@ import (
 func (h *host) tells() cluster.Host {
 	cfg := h.cfg.Load()
 	self, _ := cfg.Cluster.This() // it was known at the start
-	zeo, control := cfg.Reached(self)
-	return cluster.Host{Name: h.name, ZEO: zeo, Admin: control, Config: cfg.Digest(), Lends: h.lends, Reaches: h.reaches()}
+	me := cfg.Candidate(self)
+	me.ZEO, me.Admin = cfg.Reached(self)
+	me.Config, me.Lends, me.Reaches, me.Fault = cfg.Digest(), h.lends, h.reaches(), h.currentFault()
+	return me
 }
 
 // reaches are the members that this host can use. Who leads knows it. Another one takes it that it reaches all
@@ -60,16 +62,7 @@ const followEvery = 2 * time.Second
 
 // follow takes over what is put in force on the host that leads, until ctx ends.
 func (h *host) follow(ctx context.Context) {
-	ticker := time.NewTicker(followEvery)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ticker.C:
-			h.followOnce()
-		case <-ctx.Done():
-			return
-		}
-	}
+	poll(ctx, followEvery, h.followOnce)
 }
 
 // followOnce reads the file again if it may be the leader's now. As long as this host has another

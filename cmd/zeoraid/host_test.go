@@ -33,10 +33,11 @@ type site struct {
 
 // newSite makes one whose hosts have the address 127.44.0.n, where the system has such: the ports stay free
 // while a host is away, as nobody else gets one there by chance.
-func newSite(t *testing.T, n int) *site {
+func newSite(t *testing.T, n int, moreHosts ...string) *site {
 	t.Helper()
+	names := append([]string{"one", "two"}, moreHosts...)
 	s := &site{t: t, dir: t.TempDir(), seat: clustertest.New(2 * time.Second), ports: make(map[string]string)}
-	for _, name := range []string{"one", "two"} {
+	for _, name := range names {
 		for _, what := range []string{"zeo", "admin", "members"} {
 			l, err := net.Listen("tcp", fmt.Sprintf("127.44.0.%d:0", n))
 			if err != nil {
@@ -53,11 +54,11 @@ func newSite(t *testing.T, n int) *site {
 		}
 	}
 	text := "<cluster>\n  etcd http://127.0.0.1:1\n"
-	for _, name := range []string{"one", "two"} {
+	for _, name := range names {
 		text += fmt.Sprintf("  <host %s>\n    address %s\n  </host>\n", name, s.ports[name+" members"])
 	}
 	text += "</cluster>\n<zeo>\n  address $(ZEO)\n</zeo>\n<admin>\n  address $(ADMIN)\n</admin>\n<raidstorage 1>\n  state-dir $(STATE)\n"
-	for _, name := range []string{"one", "two"} {
+	for _, name := range names {
 		text += fmt.Sprintf("  <filestorage of-%s>\n    host %[1]s\n    path %s/Data.fs\n    blob-dir %[2]s/blobs\n  </filestorage>\n", name, filepath.Join(s.dir, name))
 	}
 	s.conf = filepath.Join(s.dir, "zeo.conf")

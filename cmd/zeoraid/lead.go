@@ -9,10 +9,11 @@ import (
 func (e env) lead(ctx context.Context, args []string) int {
 	var f controlFlags
 	var force bool
-	set := e.flags("zeoraid lead", "[HOST]", "Has another host of the cluster serve the mirrors: HOST, or the one that reaches\n"+
-		"the most members. Commits in flight end first, and clients connect again by themselves.\n"+
-		"With -force the host whose control is asked leads although it may lack commits that only\n"+
-		"hosts hold which are lost. Then no host must lead.\n"+
+	set := e.flags("zeoraid lead", "[HOST]", "Transfers the leadership to HOST, or to the host with the best rank. Commits in\n"+
+		"progress finish first, and clients reconnect automatically.\n"+
+		"With -force, the host at -admin becomes the leader, and commits stored only on\n"+
+		"unreachable hosts are lost. It waits for the lease of a dead leader to expire, and\n"+
+		"is refused if the leader is alive.\n"+
 		"Exit status: 0 it leads, 2 that was refused or failed, 3 the control cannot be reached,\n"+
 		"wrong usage.")
 	f.registerServer(set)

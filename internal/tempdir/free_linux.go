@@ -5,15 +5,15 @@ import (
 	"syscall"
 )
 
-// free is what the disk of a file has free. One that does not say it is not passed over.
-func free(f *os.File) uint64 {
+// space returns the free bytes and the size of a file's disk. A disk that does not report them counts as having enough.
+func space(f *os.File) (free, size uint64) {
 	var disk syscall.Statfs_t
 	if err := syscall.Fstatfs(int(f.Fd()), &disk); err != nil {
-		return enough
+		return enough, enough
 	}
 	block := disk.Frsize // some file systems have another size for transfers
 	if block <= 0 {
 		block = disk.Bsize
 	}
-	return disk.Bavail * uint64(block)
+	return disk.Bavail * uint64(block), disk.Blocks * uint64(block)
 }

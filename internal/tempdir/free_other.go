@@ -4,4 +4,4 @@ package tempdir
 
 import "os"
 
-func free(*os.File) uint64 { return enough }
+func space(*os.File) (free, size uint64) { return enough, enough }

@@ -23,14 +23,18 @@ type Disks struct {
 	owed map[string]int // files that were not waited for any longer, by their directories
 }
 
-// made is a new file, and how much its disk has free.
+// made is a new file, or the result of a probe, with the free space and the size of its disk.
 type made struct {
-	file *os.File
-	free uint64
+	file       *os.File // nil for a probe
+	fault      error    // why a probe could not write its file
+	free, size uint64
 }
 
 func (m made) discard() {
-	_ = m.file.Close() // nothing was written to it
+	if m.file == nil {
+		return
+	}
+	_ = m.file.Close() // its content is not needed
 	_ = os.Remove(m.file.Name())
 }
 
@@ -38,10 +42,11 @@ func (m made) discard() {
 // all others are. The last element of a directory is made if it is missing. A disk that does not answer is waited for for
 // some seconds, and from then on not at all until it has answered.
 func (d *Disks) Create(dirs []string, pattern string) (*os.File, error) {
-	return d.create(dirs, pattern, createIn)
+	m, err := d.create(dirs, pattern, createIn)
+	return m.file, err
 }
 
-func (d *Disks) create(dirs []string, pattern string, in func(dir, pattern string) (made, error)) (*os.File, error) {
+func (d *Disks) create(dirs []string, pattern string, in func(dir, pattern string) (made, error)) (made, error) {
 	var errs []error
 	var first *made
 	for _, dir := range dirs {
@@ -53,7 +58,7 @@ func (d *Disks) create(dirs []string, pattern string, in func(dir, pattern strin
 			if first != nil {
 				first.discard()
 			}
-			return m.file, nil
+			return m, nil
 		case first == nil:
 			first = &m
 		default:
@@ -61,9 +66,9 @@ func (d *Disks) create(dirs []string, pattern string, in func(dir, pattern strin
 		}
 	}
 	if first != nil {
-		return first.file, nil
+		return *first, nil
 	}
-	return nil, errors.Join(errs...)
+	return made{}, errors.Join(errs...)
 }
 
 func createIn(dir, pattern string) (made, error) {
@@ -74,7 +79,8 @@ func createIn(dir, pattern string) (made, error) {
 	if err != nil {
 		return made{}, err
 	}
-	return made{f, free(f)}, nil
+	free, size := space(f)
+	return made{file: f, free: free, size: size}, nil
 }
 
 // inTime returns what do makes in dir, if that does not take too long.

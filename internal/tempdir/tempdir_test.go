@@ -21,8 +21,8 @@ func TestADiskThatHangsIsWaitedForOnce(t *testing.T) {
 		}
 		began := time.Now()
 		for range 3 {
-			if f, err := disks.create([]string{dir}, "x-*", slow); err == nil {
-				t.Errorf("%s was made", f.Name())
+			if m, err := disks.create([]string{dir}, "x-*", slow); err == nil {
+				t.Errorf("%s was made", m.file.Name())
 			}
 		}
 		if took := time.Since(began); took != patience {
@@ -30,11 +30,11 @@ func TestADiskThatHangsIsWaitedForOnce(t *testing.T) {
 		}
 		close(answers)
 		synctest.Wait()
-		f, err := disks.create([]string{dir}, "x-*", slow)
+		m, err := disks.create([]string{dir}, "x-*", slow)
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer f.Close()
+		defer m.file.Close()
 		if files, err := os.ReadDir(dir); err != nil || len(files) != 1 {
 			t.Errorf("there are %v, %v", files, err)
 		}
@@ -59,7 +59,7 @@ func TestADiskThatIsFullIsPassedOver(t *testing.T) {
 			dir := filepath.Join(root, string(rune('0'+i)))
 			dirs, free[dir] = append(dirs, dir), n
 		}
-		f, err := new(Disks).create(dirs, "x-*", func(dir, pattern string) (made, error) {
+		m, err := new(Disks).create(dirs, "x-*", func(dir, pattern string) (made, error) {
 			m, err := createIn(dir, pattern)
 			m.free = free[dir]
 			return m, err
@@ -67,10 +67,10 @@ func TestADiskThatIsFullIsPassedOver(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := filepath.Base(filepath.Dir(f.Name())); got != test.want {
+		if got := filepath.Base(filepath.Dir(m.file.Name())); got != test.want {
 			t.Errorf("with %v free it is in %s, want %s", test.free, got, test.want)
 		}
-		made{file: f}.discard()
+		m.discard()
 	}
 	if left, err := filepath.Glob(filepath.Join(root, "*", "*")); err != nil || len(left) > 0 {
 		t.Errorf("there are %v, %v", left, err)

@@ -1,0 +1,114 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster"
+)
+
+const (
+	// vacancyMargin is how much longer than a lease a forced takeover waits for the leader's term to
+	// end. It covers polling, and another host's takeover that is about to fail.
+	vacancyMargin = 12 * time.Second
+	// readyTimeout bounds the check whether the leader is alive.
+	readyTimeout = time.Second
+)
+
+// DelayedForcer is an optional interface of a [ClusterMember]. With it, a forced takeover waits for
+// the lease of a leader that may be dead, instead of being refused.
+type DelayedForcer interface {
+	// Lease returns the duration of the leader's lease.
+	Lease() time.Duration
+	// ForceAfter is [cluster.Runner.ForceAfter].
+	ForceAfter(term uint64)
+}
+
+// leadHere forces this host to lead, unless another host is serving clients.
+func (s *Server) leadHere(q *request) {
+	me := s.cfg.Cluster
+	if me == nil {
+		refuse(q.w, http.StatusNotImplemented, noCluster())
+		return
+	}
+	if q.asked.Host != "" && q.asked.Host != s.cfg.Host {
+		refuse(q.w, http.StatusBadRequest, Failure{Kind: KindInvalid, Text: fmt.Sprintf("this is host %s, and only the host that is asked can be forced to lead", s.cfg.Host),
+			Hint: "ask the control of host " + q.asked.Host})
+		return
+	}
+	st := me.Status()
+	delayed, canWait := me.(DelayedForcer)
+	occupied := st.Leader.Name != "" && st.Role != cluster.TakingOver // this host's own takeover may fail, and be retried
+	switch {
+	case st.Role == cluster.NoLeader && st.Err != "":
+		// The leader is unknown. The request would take effect when etcd is back, and other hosts may be back by then too.
+		refuse(q.w, http.StatusServiceUnavailable, Failure{Kind: KindUnavailable, Text: s.unready(), Hint: "without etcd no host can lead: bring it back first, then ask again"})
+		return
+	case occupied && (!canWait || st.Role == cluster.Leads || s.isReady(q.ctx, st.Leader)):
+		refuse(q.w, http.StatusConflict, Failure{Kind: KindInvalid, Text: "host " + oneLine(st.Leader.Name) + " leads", Hint: "without -force it hands over, and nothing can be lost"})
+		return
+	}
+	j, ok := q.begin(s.ctx, func(ctx context.Context, j *job) {
+		if occupied {
+			waiting, cancel := context.WithCancel(ctx)
+			defer cancel()
+			defer context.AfterFunc(q.ctx, cancel)() // an operator who interrupts the wait withdraws the request
+			if j.err = s.awaitTermEnd(waiting, st.Leader, delayed.Lease()+vacancyMargin); j.err != nil {
+				return
+			}
+			delayed.ForceAfter(st.Leader.Term)
+		} else {
+			me.Force()
+		}
+		j.err = s.led(ctx, func(name string) bool { return name == s.cfg.Host }, s.isReady)
+	})
+	if ok {
+		q.follow(j, nil, nil, "this host leads now")
+	}
+}
+
+// awaitTermEnd waits until leader's term is over. It fails if the leader turns out to be alive.
+func (s *Server) awaitTermEnd(ctx context.Context, leader cluster.Leader, timeout time.Duration) error {
+	deadline := time.Now().Add(timeout)
+	ticker := time.NewTicker(lookEvery)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+		st := s.cfg.Cluster.Status()
+		switch late := time.Now().After(deadline); {
+		case st.Leader.Term != leader.Term && st.Err == "":
+			return nil
+		case late && st.Err != "":
+			return fmt.Errorf("forced takeover failed: etcd: %s", st.Err)
+		case late || s.isReady(ctx, leader):
+			return &raidstorage.InvalidError{Op: "forced takeover", Reason: "host " + oneLine(leader.Name) + " leads, and is alive"}
+		}
+	}
+}
+
+// isReady reports whether leader is another host whose admin API confirms that it serves clients.
+func (s *Server) isReady(ctx context.Context, leader cluster.Leader) bool {
+	at, err := parseTarget(leader.Admin)
+	if leader.Name == s.cfg.Host || leader.Admin == "" || err != nil || at.socket != "" {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
+	defer cancel()
+	r, err := http.NewRequestWithContext(ctx, http.MethodGet, at.url.JoinPath("readyz").String(), nil)
+	if err != nil {
+		return false
+	}
+	answer, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}}).Do(r)
+	if err != nil {
+		return false
+	}
+	defer answer.Body.Close()
+	return answer.StatusCode == http.StatusOK
+}
