@@ -18,3 +18,8 @@ func (s *Syncer) Beside() bool { return s.s.queue != 0 }
 func RefusesWrites(path string, open func(string, int, os.FileMode) (*os.File, error)) bool {
 	return refusesWrites(path, open)
 }
+
+// ExplainNoSpace is what I/O errors pass through, on a file system with so many free inodes.
+func ExplainNoSpace(err error, free int64) error {
+	return explainNoSpace(err, func(string) (int64, int64) { return free, 1000 })
+}

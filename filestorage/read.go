@@ -199,7 +199,7 @@ func shortRead(err error) error {
 
 // ioError says which storage an operation failed on.
 func (s *Storage) ioError(op string, err error) error {
-	return fmt.Errorf("storage %s: %s: %w", s.path, op, err)
+	return fmt.Errorf("storage %s: %s: %w", s.path, op, explainNoSpace(err, diskInodes))
 }
 
 // batch is how many objects CurrentRecords looks up at a time.

@@ -3,9 +3,11 @@ package filestorage
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
@@ -67,6 +69,20 @@ func fewestInodes(room *raidstorage.Room, paths []string, count func(path string
 			room.FreeInodes, room.Inodes, room.InodePath = free, total, path
 		}
 	}
+}
+
+// explainNoSpace adds the cause to an ENOSPC from a file system that has run out of inodes, where
+// df shows free space. It returns other errors unchanged.
+func explainNoSpace(err error, count func(path string) (free, total int64)) error {
+	failed, ok := errors.AsType[*fs.PathError](err)
+	if !ok || !errors.Is(err, syscall.ENOSPC) {
+		return err
+	}
+	const few = 16 // the failed operation may have released some
+	if free, total := count(filepath.Dir(failed.Path)); total > 0 && free < few {
+		return fmt.Errorf("%w (the file system is out of inodes)", err)
+	}
+	return err
 }
 
 // Counting blobs looks at each file, which may be millions on a slow disk that serves others:
