@@ -325,6 +325,9 @@ func (b *backend) setStateLocked(event healthEvent, reason string) bool {
 		Condition: m.conditionLocked()}
 	b.noteLocked(e)
 	m.tell(e)
+	if from == StateInSync && to == StateDisabled { // an operator has chosen between differing backends
+		m.clearWarningLocked(WarningDamage, "")
+	}
 	return true
 }
 

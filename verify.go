@@ -239,10 +239,13 @@ func (v *verification) run(ctx context.Context) error {
 	if err == nil {
 		err = v.recordLost(ctx)
 	}
-	if err != nil || v.opts.KeepAll {
-		return err
+	if err == nil && !v.opts.KeepAll {
+		err = v.degrade(ctx, v.wrong)
 	}
-	return v.degrade(ctx, v.wrong)
+	if err == nil {
+		m.updateDamageWarning(v.report)
+	}
+	return err
 }
 
 // notIn names the backends that do not serve v.

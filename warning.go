@@ -12,6 +12,9 @@ const (
 	WarningDiskLow = "disk-low"
 	// WarningBlobsMissing: blob files are missing on some or all backends.
 	WarningBlobsMissing = "blobs-missing"
+	// WarningDamage: the last verification found damage or differences on backends that are
+	// still in sync, and did not repair them.
+	WarningDamage = "damage-found"
 )
 
 // Warning is a problem that needs an operator's attention but does not by itself change the

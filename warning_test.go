@@ -50,3 +50,28 @@ func TestWarningsLeaveWithTheirBackend(t *testing.T) {
 		}
 	})
 }
+
+// With two backends there is no majority, so both stay in sync and the mirror is optimal.
+func TestBackendsThatDifferRaiseAWarning(t *testing.T) {
+	t.Parallel()
+	d := newDisks(t, 2)
+	m := d.fill()
+	d.settle()
+	check := func(want bool) {
+		t.Helper()
+		got := m.Status().Warnings
+		if raised := len(got) == 1 && got[0].Kind == raidstorage.WarningDamage; raised != want {
+			t.Errorf("warnings are %v, want a warning of damage: %v", got, want)
+		}
+	}
+	for _, step := range []struct {
+		content string
+		differs bool
+	}{{"something else", true}, {"what the blob holds", false}, {"something else", true}} {
+		d.rewriteBlob(1, step.content)
+		verify(t, m, raidstorage.VerifyOptions{Blobs: true})
+		check(step.differs)
+	}
+	d.disable("b2")
+	check(false)
+}

@@ -45,6 +45,12 @@ func (r *record) event(e raidstorage.Event) {
 			t, text = toneWarn, "%s has little room left: %s"
 		}
 		r.note(e.Time, t, fmt.Sprintf(text, e.Backend, e.Reason))
+	case raidstorage.EventWarning:
+		t := toneWarn
+		if e.Cleared {
+			t = toneWell
+		}
+		r.note(e.Time, t, capital(e.String()))
 	case raidstorage.EventRepair:
 		r.note(e.Time, toneWarn, "Repaired: "+e.Reason)
 	case raidstorage.EventScrub:

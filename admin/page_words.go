@@ -143,10 +143,12 @@ func notesOf(m Mirror, by visit) (all []string) {
 	return all
 }
 
-// pageWarnings returns the warnings to list at the top of the page. Low disk space is shown
-// with its backend instead.
+// pageWarnings returns the warnings to list at the top of the page. Low disk space and the
+// result of a verification have places of their own.
 func pageWarnings(m Mirror) []raidstorage.Warning {
-	return slices.DeleteFunc(slices.Clone(m.Warnings), func(w raidstorage.Warning) bool { return w.Kind == raidstorage.WarningDiskLow })
+	return slices.DeleteFunc(slices.Clone(m.Warnings), func(w raidstorage.Warning) bool {
+		return w.Kind == raidstorage.WarningDiskLow || w.Kind == raidstorage.WarningDamage
+	})
 }
 
 // plain is text of others, for people.
