@@ -40,6 +40,9 @@ type Config struct {
 	Cluster ClusterMember
 	Host    string
 	Hosts   []string
+	// FetchStatus returns [Server.StatusJSON] of another host. A standby uses it when the leader's admin API
+	// is local to that machine. If it is nil, such a standby reports only which host is the leader.
+	FetchStatus func(ctx context.Context, host string) ([]byte, error)
 	// Token, if not empty, is what each POST must bring in the header Authorization, after
 	// "Bearer ".
 	Token string

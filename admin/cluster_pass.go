@@ -60,6 +60,13 @@ func (s *Server) passOn(w http.ResponseWriter, r *http.Request, own http.Handler
 	case st.Leader.Admin == "":
 		why = Failure{Kind: KindUnavailable, Text: "host " + oneLine(st.Leader.Name) + " leads, and its control is for that machine alone",
 			Hint: "type the command there; or give the control an address that other hosts reach, with a token-file, in <admin>"}
+		if s.cfg.FetchStatus != nil && r.Method == http.MethodGet && r.URL.Path == "/status" {
+			err := s.relayStatus(w, r, st.Leader.Name)
+			if err == nil {
+				return
+			}
+			why.Text += "; fetch its status through the cluster port: " + oneLine(err.Error())
+		}
 	default:
 		if failed := s.passTo(w, r, st.Leader); failed == nil {
 			return

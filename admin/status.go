@@ -199,27 +199,38 @@ func (s *Server) served() map[string]zeoserver.Status {
 	return s.cfg.Server()
 }
 
-// statusFor is Status for who has asked: it says why the host that leads does not answer itself.
-func (s *Server) statusFor(r *http.Request) Status {
+// freshStatus is Status after the monitors have measured the disks again.
+func (s *Server) freshStatus(ctx context.Context) Status {
 	const diskWait = 250 * time.Millisecond // after that the last known sizes are reported
-	ctx, cancel := context.WithTimeout(r.Context(), diskWait)
+	ctx, cancel := context.WithTimeout(ctx, diskWait)
 	defer cancel()
 	for _, m := range s.cfg.Monitors {
 		m.Refresh(ctx)
 	}
-	st := s.Status()
+	return s.Status()
+}
+
+// statusFor returns the status for a request, with the reason why it was not forwarded to the leader.
+func (s *Server) statusFor(r *http.Request) Status {
+	st := s.freshStatus(r.Context())
 	if why, ok := r.Context().Value(whyKey{}).(string); ok && st.Cluster != nil && st.Cluster.Reason == "" {
 		st.Cluster.Reason = why
 	}
 	return st
 }
 
-func (s *Server) status(w http.ResponseWriter, r *http.Request) {
-	st := s.statusFor(r)
+func (s *Server) status(w http.ResponseWriter, r *http.Request) { s.writeStatus(w, r, s.statusFor(r)) }
+
+// writeStatus responds with st, reduced to one mirror if the request names one.
+func (s *Server) writeStatus(w http.ResponseWriter, r *http.Request, st Status) {
 	if name := r.URL.Query().Get("mirror"); name != "" {
+		var names []string
+		for _, m := range st.Mirrors {
+			names = append(names, m.Name)
+		}
 		st.Mirrors = slices.DeleteFunc(st.Mirrors, func(m Mirror) bool { return m.Name != name })
 		if len(st.Mirrors) == 0 {
-			refuse(w, http.StatusNotFound, Failure{Kind: KindInvalid, Text: s.noMirror(name)})
+			refuse(w, http.StatusNotFound, Failure{Kind: KindInvalid, Text: noMirrorAmong(name, names)})
 			return
 		}
 	}
@@ -227,8 +238,9 @@ func (s *Server) status(w http.ResponseWriter, r *http.Request) {
 	answer(w, st)
 }
 
-func (s *Server) noMirror(name string) string {
-	names := s.mirrorNames()
+func (s *Server) noMirror(name string) string { return noMirrorAmong(name, s.mirrorNames()) }
+
+func noMirrorAmong(name string, names []string) string {
 	if len(names) == 0 {
 		return fmt.Sprintf("there is no mirror %q: this server has none", name)
 	}

@@ -36,6 +36,8 @@ type PortConfig struct {
 	// Server says how members are served: how much memory and which directories they use, by the
 	// members' names, and what is logged. Its Storages are those that are lent.
 	Server zeoserver.Config
+	// Status returns the status of this host for [FetchStatus]. If it is nil, such requests are refused.
+	Status func() ([]byte, error)
 }
 
 // Port lends the members of a host to leaders on other hosts, who reach it by Borrow. Whoever
@@ -161,6 +163,9 @@ func (p *Port) serve(nc net.Conn) {
 	defer stop()
 	m, err := p.welcome(nc)
 	<-p.guests
+	if errors.Is(err, errStatusSent) {
+		return
+	}
 	if err != nil {
 		p.log.Info("no member was lent", "client", nc.RemoteAddr().String(), "reason", plaintext.Line(err.Error()))
 		return
@@ -203,6 +208,9 @@ func (p *Port) welcome(nc net.Conn) (*served, error) {
 	line, err := readLine(nc)
 	if err != nil {
 		return nil, err
+	}
+	if line == statusRequest && p.cfg.Status != nil {
+		return nil, p.sendStatus(nc)
 	}
 	m, err := p.grant(nc, line)
 	answer := "ok"

@@ -68,13 +68,16 @@ func (p program) runHost(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	port := cluster.NewPort(p.cfg.PortConfig(h.lenders, p.logger))
 	listener, err := h.listenControl(ctx)
 	if err != nil {
 		return errors.Join(err, members.Close())
 	}
+	port := p.cfg.PortConfig(h.lenders, p.logger)
+	if h.control != nil {
+		port.Status = h.control.StatusJSON
+	}
 	removePID = p.writePID()
-	return h.takePart(ctx, port, members, listener)
+	return h.takePart(ctx, cluster.NewPort(port), members, listener)
 }
 
 // takePart runs everything that a host does, until ctx ends or something fails.
@@ -170,6 +173,7 @@ func (h *host) listenControl(ctx context.Context) (net.Listener, error) {
 // controlled fills in what each of the host's controls knows.
 func (h *host) controlled(c admin.Config) admin.Config {
 	c.Cluster, c.Host, c.Token, c.Logger = h, h.name, h.token, h.logger
+	c.FetchStatus = h.program.cfg.Cluster.FetchStatus
 	for _, v := range h.program.cfg.Cluster.Hosts {
 		c.Hosts = append(c.Hosts, v.Name)
 	}
