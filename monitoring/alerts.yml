@@ -50,7 +50,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the etcd of the cluster needs care"
-          description: "When it is full no host takes over from {{ $labels.instance }}. To see what to do, type there: zeoraid status"
+          description: "etcd is filling up, or has lost a member or its quorum, which endangers failover from {{ $labels.instance }}. To see what to do, type there: zeoraid status"
 
       - alert: ZeoraidLeadersChangeOften
         expr: sum by (job, cluster) (increase(zeoraid_take_overs_total[1h])) > 3

@@ -218,7 +218,7 @@ tests:
           - exp_labels: {severity: warning, job: zeoraid, instance: db1}
             exp_annotations:
               summary: the etcd of the cluster needs care
-              description: "When it is full no host takes over from db1. To see what to do, type there: zeoraid status"
+              description: "etcd is filling up, or has lost a member or its quorum, which endangers failover from db1. To see what to do, type there: zeoraid status"
 
   - name: hosts that take over from each other
     interval: 1m
