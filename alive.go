@@ -7,6 +7,8 @@ import (
 	"reflect"
 	"slices"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/pausetimer"
 )
 
 // Signs of life. A member that is lost while nobody commits or reads would count as a
@@ -68,7 +70,7 @@ func inTime[T any](m *Mirror, s *session, op string, timeout time.Duration, pati
 		value T
 		err   error
 	}
-	ctx, cancel := context.WithTimeout(m.ctx, timeout)
+	ctx, cancel := pausetimer.WithTimeout(m.ctx, timeout)
 	defer cancel()
 	done := make(chan answer, 1)
 	if !m.run(func() {

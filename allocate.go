@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"sync/atomic"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/pausetimer"
 )
 
 // tidStep is how far ahead of the clock tids are reserved: one write of the
@@ -157,7 +159,7 @@ func (t *tidSource) claim(ctx context.Context, tid TID) error {
 }
 
 func (m *Mirror) reserve(ctx context.Context, floor, step Marks) (Marks, error) {
-	ctx, cancel := context.WithTimeout(ctx, m.tuned().Timeouts.Register)
+	ctx, cancel := pausetimer.WithTimeout(ctx, m.tuned().Timeouts.Register)
 	defer cancel()
 	return m.ledger.register.Reserve(ctx, floor, step)
 }

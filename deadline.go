@@ -7,6 +7,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/pausetimer"
 )
 
 // Each call to a member may hang, whatever the member promises. So there is one way for each
@@ -26,7 +28,8 @@ import (
 //	a sign of life       inTime (alive.go)    the same; nothing more is asked until it has returned
 //
 // Deadlines are for members that make no progress. What was asked for may take the longer
-// the larger it is, and a Remote that is busy says so. Pauses and rates are in pace.go.
+// the larger it is, and a Remote that is busy says so. Time in which this process did not run
+// counts against no backend, so deadlines use package pausetimer. Backoffs and rates are in pace.go.
 
 const (
 	// silence is how long a member may give no sign while the others have answered, see silenceOf.
@@ -57,7 +60,7 @@ type timely struct {
 
 // within makes one call with the deadline.
 func within[T any](ctx context.Context, timeout time.Duration, ask func(context.Context) (T, error)) (T, error) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	ctx, cancel := pausetimer.WithTimeout(ctx, timeout)
 	defer cancel()
 	return ask(ctx)
 }
@@ -116,7 +119,7 @@ type stepWatch struct {
 	all     *patience // of the call that this is a part of; may be nil
 
 	mu    sync.Mutex // guards the fields below
-	timer *time.Timer
+	timer *pausetimer.Timer
 	step  int // odd while the storage is at work
 }
 
@@ -125,7 +128,7 @@ func newStepWatch(ctx, inside context.Context, cancel func(), timeout time.Durat
 	w := &stepWatch{ctx: ctx, fired: inside, cancel: cancel, timeout: timeout, remote: remote, all: patienceOf(ctx), step: 1}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.timer = time.AfterFunc(timeout, w.expire)
+	w.timer = pausetimer.AfterFunc(timeout, w.expire)
 	return w
 }
 
@@ -242,6 +245,9 @@ func (p *patience) progress(work time.Duration) {
 	}
 }
 
+// excuse moves the deadline by a time in which the process did not run.
+func (p *patience) excuse(paused time.Duration) { p.moved.Add(int64(paused)) }
+
 // left is how long the call may still take without a step.
 func (p *patience) left() time.Duration {
 	return time.Duration(p.moved.Load()) + p.timeout - time.Since(p.began)
@@ -252,10 +258,11 @@ func patiently[T any](ctx context.Context, timeout time.Duration, ask func(conte
 	inside, cancel := context.WithCancel(ctx)
 	defer cancel()
 	inside, p := withPatience(inside, timeout)
-	var timer *time.Timer
+	var timer *pausetimer.Timer
 	set := make(chan struct{})
-	timer = time.AfterFunc(timeout, func() {
+	timer = pausetimer.AfterFunc(timeout, func() {
 		<-set
+		p.excuse(timer.Paused())
 		if left := p.left(); left > 0 {
 			timer.Reset(left)
 		} else {

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/pausetimer"
 )
 
 // writeBatch appends the batch to b's log.
@@ -29,7 +31,7 @@ func (f *follower) writeBatch(ctx context.Context, batch []*spooled) error {
 		f.last = one.meta.TID
 		weight += one.weight
 	}
-	flush, cancel := context.WithTimeout(ctx, m.tuned().Timeouts.Finish)
+	flush, cancel := pausetimer.WithTimeout(ctx, m.tuned().Timeouts.Finish)
 	defer cancel()
 	if err := flusher.Flush(flush); err != nil {
 		f.last = last
@@ -88,7 +90,7 @@ func (f *follower) confirmed(ctx context.Context, wait func(context.Context) err
 	if wait == nil {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, f.b.m.tuned().Timeouts.Finish)
+	ctx, cancel := pausetimer.WithTimeout(ctx, f.b.m.tuned().Timeouts.Finish)
 	defer cancel()
 	return wait(ctx)
 }
@@ -101,7 +103,7 @@ func (f *follower) write(ctx context.Context, one *spooled, last TID) (wait func
 	if f.pace.rate > 0 {
 		patience += max(0, time.Until(f.pace.due)) + seconds(one.weight, f.pace.rate)
 	}
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := pausetimer.WithTimeout(ctx, patience)
 	defer cancel()
 	txn := Transaction{Meta: one.meta, Records: one.records(ctx, &f.pace)}
 	return sendTransaction(ctx, f.session.storage, &txn, last)

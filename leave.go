@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"sync"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/pausetimer"
 )
 
 // A pack makes calls that take as long as a backend needs, and not all of them obey
@@ -36,7 +38,7 @@ func leaveAsking[T any](ctx context.Context, m *Mirror, timeout time.Duration, s
 		err   error
 	}
 	var none T
-	bounded, cancel := context.WithTimeout(ctx, timeout)
+	bounded, cancel := pausetimer.WithTimeout(ctx, timeout)
 	defer cancel()
 	done, asks := make(chan answer, 1), make(chan chan<- error)
 	ask := func(ctx context.Context) error {
@@ -57,7 +59,7 @@ func leaveAsking[T any](ctx context.Context, m *Mirror, timeout time.Duration, s
 		return none, ErrClosed
 	}
 	over := bounded.Done()
-	var grace <-chan time.Time
+	var grace <-chan struct{}
 	for {
 		select {
 		case a := <-done:
@@ -69,7 +71,7 @@ func leaveAsking[T any](ctx context.Context, m *Mirror, timeout time.Duration, s
 			served <- serve()
 		case <-over:
 			over = nil
-			timer := time.NewTimer(m.tuned().Timeouts.Read)
+			timer := pausetimer.NewTimer(m.tuned().Timeouts.Read)
 			defer timer.Stop()
 			grace = timer.C
 		case <-grace:
@@ -103,7 +105,7 @@ func (g *stepGuard) leave() bool { return g.enter(-1) }
 // await waits for the walk, or for a step that takes longer than the limit, and tells
 // whose that is; -1 for nobody's.
 func (g *stepGuard) await(done <-chan struct{}, limit time.Duration) int {
-	timer := time.NewTimer(limit)
+	timer := pausetimer.NewTimer(limit)
 	defer timer.Stop()
 	for {
 		select {
@@ -113,6 +115,7 @@ func (g *stepGuard) await(done <-chan struct{}, limit time.Duration) int {
 		}
 		g.mu.Lock()
 		rest := limit
+		g.since = g.since.Add(timer.Paused())
 		if g.side >= 0 {
 			if rest = limit - time.Since(g.since); rest <= 0 {
 				g.left = true

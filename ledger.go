@@ -8,6 +8,8 @@ import (
 	"maps"
 	"slices"
 	"sync/atomic"
+
+	"github.com/zeoraid/raidstorage/internal/pausetimer"
 )
 
 // ledger is the only owner of the membership record (membership.go): who wants to change it
@@ -87,7 +89,7 @@ func (l *ledger) moveEpoch(ctx context.Context, reason string) error {
 
 // load reads the record, within the register's deadline.
 func (l *ledger) load(ctx context.Context) (Membership, error) {
-	ctx, cancel := context.WithTimeout(ctx, l.m.tuned().Timeouts.Register)
+	ctx, cancel := pausetimer.WithTimeout(ctx, l.m.tuned().Timeouts.Register)
 	defer cancel()
 	record, err := l.register.Load(ctx)
 	if err != nil {
@@ -118,7 +120,7 @@ func (l *ledger) adopt(reason string) {
 // set stores next and relies on it only when that is certain.
 func (l *ledger) set(ctx context.Context, next Membership) error {
 	m := l.m
-	ctx, cancel := context.WithTimeout(ctx, m.tuned().Timeouts.Register)
+	ctx, cancel := pausetimer.WithTimeout(ctx, m.tuned().Timeouts.Register)
 	defer cancel()
 	l.complete(&next) // what a whole copy must hold
 	l.knowBlobs(&next)

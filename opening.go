@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/pausetimer"
 )
 
 // opening is the context of Backend.Open: it ends when the opener has given no sign for
@@ -13,7 +15,7 @@ type opening struct {
 	context.Context // the parent
 	timeout         time.Duration
 	done            chan struct{}
-	timer           *time.Timer
+	timer           *pausetimer.Timer
 	stop            func() bool // of looking at the parent
 
 	mu       sync.Mutex // guards the fields below
@@ -61,7 +63,7 @@ func newOpening(parent context.Context, timeout time.Duration) *opening {
 	o := &opening{Context: parent, timeout: timeout, done: make(chan struct{}), deadline: time.Now().Add(timeout)}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.timer = time.AfterFunc(timeout, o.expire)
+	o.timer = pausetimer.AfterFunc(timeout, o.expire)
 	o.stop = context.AfterFunc(parent, func() { o.end(parent.Err()) })
 	return o
 }
@@ -77,6 +79,7 @@ func (o *opening) extend() {
 // expire ends o, unless there was a sign since the timer was set.
 func (o *opening) expire() {
 	o.mu.Lock()
+	o.deadline = o.deadline.Add(o.timer.Paused())
 	left := time.Until(o.deadline)
 	if left > 0 && o.err == nil {
 		o.timer.Reset(left)

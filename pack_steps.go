@@ -27,6 +27,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-multierror"
+	"github.com/zeoraid/raidstorage/internal/pausetimer"
 )
 
 // maxPrepares bounds how often garbage that is linked again makes all prepare anew.
@@ -134,14 +135,14 @@ func (p *packing) findOnly(ctx context.Context, s *session) error {
 type restWatch struct {
 	parent, ctx context.Context
 	cancel      context.CancelFunc
-	timer       *time.Timer
+	timer       *pausetimer.Timer
 	limit       time.Duration
 }
 
 func (p *packing) watchRest(ctx context.Context) *restWatch {
 	w := &restWatch{parent: ctx, limit: p.m.tuned().Timeouts.Vote}
 	w.ctx, w.cancel = context.WithCancel(ctx)
-	w.timer = time.AfterFunc(w.limit, w.cancel)
+	w.timer = pausetimer.AfterFunc(w.limit, w.cancel)
 	w.timer.Stop() // until begin
 	return w
 }

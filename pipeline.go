@@ -332,7 +332,8 @@ func (p *pipeline) landToFinish(ctx context.Context, t *mirrorTxn) error {
 // land waits for the transaction in flight, and for those before it, and ends it.
 func (p *pipeline) land(ctx context.Context, f *flight, ended func(error)) error {
 	m := p.m
-	f.waits.wait(ctx, m, max(time.Until(f.deadline), 0))
+	// The deadline may have passed while the process was paused, before it began to wait.
+	f.waits.wait(ctx, m, max(time.Until(f.deadline), min(lookAgain, m.tuned().Timeouts.Finish)))
 	errs := make([]error, len(f.sessions))
 	for i, r := range f.waits.results("finish") {
 		errs[i] = r.err

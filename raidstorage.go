@@ -22,7 +22,7 @@ type Mirror struct {
 	ctx      context.Context // ends when the mirror closes
 	stop     context.CancelFunc
 	routines routines
-	timers   sync.Pool // of *time.Timer, for rounds
+	timers   sync.Pool // of *pausetimer.Timer, for rounds
 	events   eventQueue
 	// backends are in configured order. The slice is replaced, never changed, with the
 	// commit slot and mu held, so that either is enough to read it.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-multierror"
+	"github.com/zeoraid/raidstorage/internal/pausetimer"
 )
 
 // latencySample is how often a read is timed where the policy does not need it.
@@ -261,7 +262,7 @@ func (m *Mirror) UndoLog(ctx context.Context, skip, limit int, match func(TxnInf
 		// for the way from one transaction to the next.
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		timer := time.AfterFunc(m.tuned().Timeouts.Read, cancel)
+		timer := pausetimer.AfterFunc(m.tuned().Timeouts.Read, cancel)
 		defer timer.Stop()
 		return u.UndoLog(ctx, skip, limit, func(i TxnInfo) bool {
 			timer.Stop()

@@ -8,6 +8,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/pausetimer"
 )
 
 // A round is one call to several backends at the same time, each on its session's
@@ -186,11 +188,11 @@ func (r *roundOf[T]) wait(ctx context.Context, m *Mirror, timeout time.Duration)
 	if r.grace != 0 {
 		next = min(r.grace, timeout)
 	}
-	timer, ok := m.timers.Get().(*time.Timer)
+	timer, ok := m.timers.Get().(*pausetimer.Timer)
 	if ok {
 		timer.Reset(next)
 	} else {
-		timer = time.NewTimer(next)
+		timer = pausetimer.NewTimer(next)
 	}
 	for waits := true; waits; {
 		select {
@@ -201,6 +203,7 @@ func (r *roundOf[T]) wait(ctx context.Context, m *Mirror, timeout time.Duration)
 		case <-timer.C:
 			r.waited += next
 			if r.patience != nil {
+				r.patience.excuse(timer.Paused())
 				r.waited = timeout - r.patience.left()
 			}
 			r.hung = r.waited < timeout && r.hangs()
@@ -295,14 +298,16 @@ func (c *lazyContext) materialize() *realContext {
 	if r := c.real.Load(); r != nil {
 		return r
 	}
-	ctx, cancel := context.WithCancel(c.Context)
-	if c.timeout != 0 {
-		ctx, cancel = context.WithTimeout(c.Context, c.timeout)
+	r := new(realContext)
+	if c.timeout == 0 {
+		r.Context, r.cancel = context.WithCancel(c.Context)
+	} else {
+		r.Context, r.cancel = pausetimer.WithTimeout(c.Context, c.timeout)
 	}
-	if r := (&realContext{ctx, cancel}); c.real.CompareAndSwap(nil, r) {
+	if c.real.CompareAndSwap(nil, r) {
 		return r
 	}
-	cancel()
+	r.cancel()
 	return c.real.Load()
 }
 

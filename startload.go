@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"sync"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/pausetimer"
 )
 
 // Loads that a backend answers later: LoadBefore without a goroutine that waits. The
@@ -34,7 +36,7 @@ type startedLoads struct {
 	mu       sync.Mutex // guards the fields below, and the loads' places
 	first    *startedLoad
 	last     *startedLoad
-	watchdog *time.Timer // runs while there are loads
+	watchdog *pausetimer.Timer // runs while there are loads
 	running  bool
 	ended    bool // the session is closed
 }
@@ -81,7 +83,7 @@ func (m *Mirror) list(l *startedLoad) bool {
 	if !q.running {
 		q.running = true
 		if timeout := m.tuned().Timeouts.Read; q.watchdog == nil {
-			q.watchdog = time.AfterFunc(timeout, func() { l.s.watchLoads() })
+			q.watchdog = pausetimer.AfterFunc(timeout, func() { l.s.watchLoads() })
 		} else {
 			q.watchdog.Reset(timeout)
 		}
@@ -122,6 +124,10 @@ func (s *session) watchLoads() {
 	q := &s.started
 	var late []*startedLoad
 	q.mu.Lock()
+	paused := q.watchdog.Paused()
+	for l := q.first; l != nil; l = l.next {
+		l.since = l.since.Add(min(paused, time.Since(l.since)))
+	}
 	for q.first != nil && time.Since(q.first.since) >= timeout {
 		l := q.first
 		q.takeLocked(l)

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sync/atomic"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/pausetimer"
 )
 
 // A blob may be too long to be read with the commit slot held. So the votes are cast
@@ -298,7 +300,7 @@ type pulse struct {
 }
 
 func (p pulse) open(ctx context.Context, open func(context.Context) (io.ReadCloser, error)) (io.ReadCloser, error) {
-	defer time.AfterFunc(p.timeout, p.late).Stop()
+	defer pausetimer.AfterFunc(p.timeout, p.late).Stop()
 	return open(ctx)
 }
 
@@ -311,6 +313,6 @@ type pulseReader struct {
 
 // Read implements io.Reader.
 func (r pulseReader) Read(b []byte) (int, error) {
-	defer time.AfterFunc(r.timeout, r.late).Stop()
+	defer pausetimer.AfterFunc(r.timeout, r.late).Stop()
 	return r.r.Read(b)
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/pausetimer"
 )
 
 // Check implements raidstorage.Checker: it asks the server something, and tells when the
@@ -32,7 +33,7 @@ func (s *Storage) Check(ctx context.Context) error {
 	if deadline, ok := ctx.Deadline(); ok { // who asks must get an answer
 		patience = min(patience, time.Until(deadline)*4/5)
 	}
-	within, cancel := context.WithTimeout(ctx, patience)
+	within, cancel := pausetimer.WithTimeout(ctx, patience)
 	defer cancel()
 	_, err := s.lastTID(within, c)
 	switch {

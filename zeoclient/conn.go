@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/pausetimer"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
@@ -89,12 +90,12 @@ type conn struct {
 	mu        sync.Mutex // guards the fields below
 	calls     map[int64]*call
 	downloads map[blobKey]*download
-	output                  // see write.go
-	watchdog  *time.Timer   // of started loads; nil: there are none
-	idle      chan struct{} // closed when no call waits any more; nil: nobody wants to know
-	working   int           // calls with work under way, also those that were given up
-	busy      time.Time     // until when that may take, if there are any
-	err       error         // why it ended
+	output                      // see write.go
+	watchdog  *pausetimer.Timer // of started loads; nil: there are none
+	idle      chan struct{}     // closed when no call waits any more; nil: nobody wants to know
+	working   int               // calls with work under way, also those that were given up
+	busy      time.Time         // until when that may take, if there are any
+	err       error             // why it ended
 
 	wake chan struct{} // one slot: there is something for the writer
 	done chan struct{} // closed when err is set
@@ -121,7 +122,7 @@ const lookAgain = time.Second
 // answer.
 func (c *conn) wait(ctx context.Context, k *call) error {
 	sent, slow := c.queued.Load(), false
-	timer := time.NewTimer(c.timeout)
+	timer := pausetimer.NewTimer(c.timeout)
 	defer timer.Stop()
 	for late := false; !late; {
 		select {
@@ -230,7 +231,7 @@ func (c *conn) drain(closes, lost <-chan struct{}) {
 	idle := make(chan struct{})
 	c.idle = idle
 	c.mu.Unlock()
-	timer := time.NewTimer(c.timeout)
+	timer := pausetimer.NewTimer(c.timeout)
 	defer timer.Stop()
 	select {
 	case <-idle:

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/pausetimer"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
@@ -78,7 +79,7 @@ func (c *conn) startLoad(l *startedLoad) bool {
 	c.queued.Add(uint64(c.out.Len() - before))
 	c.calls[l.id] = &l.call
 	if c.watchdog == nil {
-		c.watchdog = time.AfterFunc(c.timeout, c.watchLoads)
+		c.watchdog = pausetimer.AfterFunc(c.timeout, c.watchLoads)
 	}
 	if c.out.Len() >= maxHeld {
 		c.pushLocked()
@@ -130,12 +131,13 @@ func (c *conn) watchLoads() {
 	}
 	var late []*startedLoad
 	silent := false
-	coming := c.arriving()
+	coming, paused := c.arriving(), c.watchdog.Paused()
 	next := time.Duration(-1)
 	for _, k := range c.calls {
 		if k.load == nil {
 			continue
 		}
+		k.load.since = k.load.since.Add(min(paused, time.Since(k.load.since)))
 		if coming { // the message may be one of the answers
 			k.load.since = time.Now()
 		}

@@ -2,9 +2,11 @@ package zeoclient
 
 import (
 	"context"
+	"os"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/netio"
+	"github.com/zeoraid/raidstorage/internal/pausetimer"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
@@ -187,14 +189,15 @@ func (c *conn) writeRest() error {
 }
 
 // flush writes each piece within the timeout: a server that does not read for so long, and is
-// not at work on what it was asked for, is dead. Then
-// there is no deadline any more, which pushLocked would run into.
+// not at work on what it was asked for, is dead.
 func (c *conn) flush(frames []byte) error {
 	for len(frames) > 0 {
-		if err := c.nc.SetWriteDeadline(time.Now().Add(c.timeout + max(c.busyFor(), 0))); err != nil {
-			return err
-		}
+		// A deadline on the socket would also expire while this process is paused.
+		timer := pausetimer.AfterFunc(c.timeout+max(c.busyFor(), 0), func() { _ = c.nc.SetWriteDeadline(time.Now()) })
 		n, err := c.nc.Write(frames[:min(len(frames), writeAtOnce)])
+		if !timer.Stop() && err == nil {
+			err = os.ErrDeadlineExceeded
+		}
 		c.passed.Add(uint64(n))
 		if err != nil {
 			return err
@@ -203,5 +206,5 @@ func (c *conn) flush(frames []byte) error {
 			c.taken.Add(1)
 		}
 	}
-	return c.nc.SetWriteDeadline(time.Time{})
+	return nil
 }
