@@ -22,10 +22,22 @@ func (m *Mirror) passGivenUp() {
 	if !m.renewRoot() {
 		m.run(func() {
 			attempts := m.retries()
-			for sleep(m.ctx, attempts.failed()) == nil && !m.renewRoot() {
+			for m.awaitWriteQuorum() && !m.renewRoot() && sleep(m.ctx, attempts.failed()) == nil {
 			}
 		})
 	}
+}
+
+// awaitWriteQuorum waits until enough backends are in sync for a commit, and returns false if
+// the mirror closes first. A backoff that grew during a long resync would lock clients out
+// for minutes after it.
+func (m *Mirror) awaitWriteQuorum() bool {
+	for len(m.view.Load().sessions) < m.tuned().WriteQuorum {
+		if sleep(m.ctx, lookAgain) != nil {
+			return false
+		}
+	}
+	return true
 }
 
 // renewRoot tells whether a later transaction is there now, or is not needed: an empty database has none.

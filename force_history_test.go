@@ -223,3 +223,23 @@ func TestForceForgetsLostBlobsOfDiscardedTransactions(t *testing.T) {
 		}
 	})
 }
+
+func TestClientsAreLetInAsSoonAsTheResyncRestoresTheQuorum(t *testing.T) {
+	scenario(t, 3, func(t *testing.T, w *world) {
+		m := w.Start()
+		w.tree(m)
+		backup := w.snapshot(0)
+		seen := w.MustCommit(m, 1, "known to clients")
+		m.Close()
+		w.Disks[0], w.Config.Force = backup, []string{"b1"}
+		m = w.Start()
+		idle(time.Hour + 30*time.Second)
+		if err := m.Recover(t.Context(), "b2"); err != nil {
+			t.Fatal(err)
+		}
+		idle(2 * time.Second)
+		if last := m.Status().LastTID; last <= seen {
+			t.Errorf("the mirror ends at %v: clients that have seen %v are locked out", last, seen)
+		}
+	})
+}
