@@ -155,7 +155,9 @@ func TestRollbackResyncsABackupThatWasPackedAway(t *testing.T) {
 		m.Close()
 		w.Disks[1] = backup
 		m = w.Start()
-		mirrortest.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b2"))
+		if d := mirrortest.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b2")); !strings.Contains(d.Hint, "-force b2") {
+			t.Errorf("the hint is %q", d.Hint)
+		}
 		if err := m.RecoverWith(t.Context(), "b2", raidstorage.RecoverOptions{Rollback: true}); err != nil {
 			t.Fatal(err)
 		}

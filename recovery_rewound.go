@@ -73,6 +73,9 @@ func (r *recovery) warnIfRewound(c common) {
 		return
 	}
 	restore := "stop the server, restore the backup again and start once with -force " + name
+	if _, cluster := termOf(r.m.ledger.register); cluster {
+		restore = "stop all hosts, restore the backup again and start its host first, once with -force " + name
+	}
 	if len(r.m.cfg.Force) > 0 && !r.m.ledger.obeyedForce {
 		restore = "restart the server without -force, which counts only once; then " + restore
 	}

@@ -120,6 +120,9 @@ func (r *recovery) checkRollback(ctx context.Context, c common, overruled bool) 
 		diverged.Hint = fmt.Sprintf("only it holds these %d transactions, since %s; recover it with rollback to cut them off, and keep them beside its storage",
 			c.extra, when(first))
 	}
+	if record.rewound(c.end, c.targetHorizon, record.Reached[name]) {
+		diverged.Hint += "; if it is a backup that is to replace the database, start once with -force " + name + " instead"
+	}
 	return diverged
 }
 

@@ -349,8 +349,7 @@ func (r *siteRun) bringBack(name string) {
 	err := r.m.RecoverWith(context.Background(), name, raidstorage.RecoverOptions{Rollback: true})
 	r.note("bring back %s: %v", name, propShort(err))
 	diverged, ok := errors.AsType[*raidstorage.DivergedError](err)
-	_, differs := errors.AsType[*raidstorage.DifferenceError](err) // it was packed alone
-	if ok && diverged.Common == 0 || differs {
+	if ok && diverged.Common == 0 { // a rollback fixes everything but another database
 		d := r.disk(name)
 		r.gen.cut(&d.propDisk, true)
 		d.mu.Lock()
