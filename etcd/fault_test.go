@@ -205,7 +205,7 @@ func TestOneNodeHangs(t *testing.T) {
 // Etcd forgets who has logged in when it starts again, and when rights change.
 func TestUserLogsIn(t *testing.T) {
 	t.Parallel()
-	nodes := startNodes(t, 1, "--auto-tls", "--auth-token", "simple")
+	nodes := startNodes(t, 1, "--auto-tls", "--auth-token", "simple", "--bcrypt-cost", "4")
 	client := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
 	token := ""
 	admin := func(path string, body map[string]any) {
