@@ -25,7 +25,7 @@ type Seat struct {
 	prefix string // of all keys
 	// attending has what this host tells of itself. It is one slot, held across requests.
 	attending chan attending
-	unlisted  unlistedMembers
+	unlisted  *unlistedMembers // a pointer, so that Seat stays comparable
 }
 
 // attending is a host that attends.
@@ -43,7 +43,7 @@ func New(o Options) (*Seat, error) {
 	if err := o.validate(); err != nil {
 		return nil, err
 	}
-	s := &Seat{client: newClient(o), prefix: "/zeoraid/" + url.PathEscape(o.Cluster) + "/", attending: make(chan attending, 1)}
+	s := &Seat{client: newClient(o), prefix: "/zeoraid/" + url.PathEscape(o.Cluster) + "/", attending: make(chan attending, 1), unlisted: new(unlistedMembers)}
 	s.attending <- attending{}
 	return s, nil
 }
