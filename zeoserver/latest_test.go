@@ -4,6 +4,7 @@ import (
 	"context"
 	"iter"
 	"testing"
+	"time"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
@@ -79,7 +80,11 @@ func TestRepliesAreNotOlderThanInvalidations(t *testing.T) {
 			g := arm()
 			id := reader.begin(c.method, oid(1))
 			for i := range c.commits {
-				<-g.arrived
+				select {
+				case <-g.arrived:
+				case <-time.After(patience):
+					t.Fatalf("there was no read number %d", i+1)
+				}
 				last = writer.commit(write{1, last, "next"})
 				reader.invalidated()
 				held := g
