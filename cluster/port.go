@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/fdlimit"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
@@ -59,7 +60,7 @@ type Port struct {
 
 // NewPort returns a Port. Close it before its Lenders.
 func NewPort(cfg PortConfig) *Port {
-	p := &Port{cfg: cfg, log: cfg.Server.Logger, guests: make(chan struct{}, maxGuests), listeners: make(map[net.Listener]struct{}), uses: make(map[string]*served)}
+	p := &Port{cfg: cfg, log: cfg.Server.Logger, guests: make(chan struct{}, min(maxGuests, fdlimit.PeerHandshakes())), listeners: make(map[net.Listener]struct{}), uses: make(map[string]*served)}
 	if p.log == nil {
 		p.log = slog.New(slog.DiscardHandler)
 	}

@@ -43,3 +43,7 @@ func AdminConnections() int {
 	}
 	return max(reserve(limit)/4, 1)
 }
+
+// PeerHandshakes is like [AdminConnections], for connections to the cluster port that have not
+// completed their handshake.
+func PeerHandshakes() int { return max(AdminConnections()/2, 8) }
