@@ -10,7 +10,7 @@ package raidstorage
 //
 // In the last two cases the target follows the sources at any cost. If truncating its tail
 // does not leave a prefix of their log, it gets a full resync: its whole log is set aside
-// and copied again.
+// and copied again (V13).
 
 import (
 	"context"
