@@ -1,0 +1,24 @@
+# Shortcuts for the checks in .ci/run; CONTRIBUTING.md describes them.
+.PHONY: build test lint check campaigns dist
+
+build:
+	go build -o zeoraid ./cmd/zeoraid
+
+test:
+	go test ./...
+
+lint:
+	.ci/run build lint
+
+# All checks, or some of them: make check STEPS="race soak"
+check:
+	.ci/run $(STEPS)
+
+# The randomized tests at full length, which takes hours.
+campaigns:
+	RAIDSTORAGE_HISTORIES=100000 RAIDSTORAGE_MIXED_HISTORIES=2000 RAIDSTORAGE_KILLS=1000 \
+	RAIDSTORAGE_CRASH_STATES=50000 RAIDSTORAGE_SOAK=1h RAIDSTORAGE_FUZZTIME=5m \
+	.ci/run -k unit histories kills soak fuzz
+
+dist:
+	go run ./packaging
