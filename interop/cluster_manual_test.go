@@ -227,7 +227,7 @@ func TestTheExampleCluster(t *testing.T) {
 	cmd.Env = append(os.Environ(), "DIR="+dir, "RAIDSTORAGE_ETCD="+etcdProgram(t))
 	p := start(t, cmd)
 	lines := bufio.NewScanner(p.stdout)
-	for lines.Scan() && lines.Text() != "Ctrl-C ends all." {
+	for lines.Scan() && lines.Text() != "Press Ctrl-C to stop the cluster." {
 	}
 	go io.Copy(io.Discard, p.stdout)
 	within(t, time.Minute, "three copies to be in sync", func() bool {

@@ -67,7 +67,7 @@ func TestOldClients(t *testing.T) {
 
 			// Texts of Python 2 are bytes to Python 3: it is told, and changes nothing.
 			_, errs, status := output(t, dir, python(t), "-c", connectOnce, server.zeo)
-			if status == 0 || !strings.Contains(errs, "is a database of Python 2") {
+			if status == 0 || !strings.Contains(errs, "is a Python 2 database") {
 				t.Errorf("a client of Python 3: status %d, %s", status, errs)
 			}
 			server.stop(ctx, t)
@@ -115,7 +115,7 @@ func TestOldClientsAreKeptFromDataOfPython3(t *testing.T) {
 	server := serveTwoFiles(ctx, t, dir)
 	must(t, dir, python(t), "-c", connectOnce, server.zeo)
 	_, errs, status := output(t, dir, oldPython(t, "zeo52"), "-c", connectOnce, server.zeo)
-	if status == 0 || !strings.Contains(errs, "is a database of Python 3") {
+	if status == 0 || !strings.Contains(errs, "is a Python 3 database") {
 		t.Errorf("status %d, %s", status, errs)
 	}
 }

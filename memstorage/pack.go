@@ -185,7 +185,7 @@ func (p *packer) follow(ctx context.Context, rec *record) ([]raidstorage.OID, er
 	refs, err := p.references(rec.data)
 	if err != nil {
 		return nil, &raidstorage.CorruptError{Storage: p.s.Name(), Offset: -1, OID: rec.oid, TID: rec.tid,
-			Reason: "its references cannot be read: " + err.Error()}
+			Reason: "cannot read object references: " + err.Error()}
 	}
 	return refs, nil
 }

@@ -22,7 +22,7 @@ type stagedPack struct {
 // opts.Decided is not set.
 func (s *Storage) StagePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.StagedPack, error) {
 	if !opts.Decided {
-		return nil, &raidstorage.InvalidError{Op: "stage a pack", Reason: "it is not decided what is garbage"}
+		return nil, &raidstorage.InvalidError{Op: "stage a pack", Reason: "PackOptions.Decided is not set"}
 	}
 	h := s.handle()
 	if err := h.take(ctx, h.db.packing); err != nil {
@@ -131,11 +131,11 @@ func (t *stagedPack) End(context.Context) error {
 
 func (t *stagedPack) alive() error {
 	if t.ended {
-		return &raidstorage.InvalidError{Op: "staged pack", Reason: "it has ended"}
+		return &raidstorage.InvalidError{Op: "staged pack", Reason: "already finished or aborted"}
 	}
 	return nil
 }
 
 func (t *stagedPack) rewritten() error {
-	return &raidstorage.InvalidError{Op: "staged pack", Reason: "the log was rewritten meanwhile"}
+	return &raidstorage.InvalidError{Op: "staged pack", Reason: "the log was rewritten after the pack was staged"}
 }

@@ -180,7 +180,7 @@ func (s *Storage) UndoLog(ctx context.Context, skip, limit int, match func(raids
 
 func checkLimit(op string, n int) error {
 	if n < 0 {
-		return &raidstorage.InvalidError{Op: op, Reason: fmt.Sprintf("a negative number: %d", n)}
+		return &raidstorage.InvalidError{Op: op, Reason: fmt.Sprintf("negative count: %d", n)}
 	}
 	return nil
 }

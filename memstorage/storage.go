@@ -247,7 +247,7 @@ func (h *handle) reserve(n int) (raidstorage.OID, error) {
 		return 0, raidstorage.ErrClosed
 	}
 	if n < 1 || uint64(n) > uint64(raidstorage.MaxGivenOID-h.db.lastOID) {
-		return 0, &raidstorage.InvalidError{Op: "new oids", Reason: fmt.Sprintf("%d oids after %v", n, h.db.lastOID)}
+		return 0, &raidstorage.InvalidError{Op: "new oids", Reason: fmt.Sprintf("cannot allocate %d oids after %v", n, h.db.lastOID)}
 	}
 	first := h.db.lastOID + 1
 	h.db.lastOID += raidstorage.OID(n)

@@ -84,18 +84,18 @@ func validate(meta *raidstorage.Meta) error {
 	reason := ""
 	switch {
 	case len(meta.User) > raidstorage.MaxMetaBytes:
-		reason = fmt.Sprintf("a user of %d bytes", len(meta.User))
+		reason = fmt.Sprintf("user is too long (%d bytes)", len(meta.User))
 	case len(meta.Description) > raidstorage.MaxMetaBytes:
-		reason = fmt.Sprintf("a description of %d bytes", len(meta.Description))
+		reason = fmt.Sprintf("description is too long (%d bytes)", len(meta.Description))
 	case len(meta.Extension) > raidstorage.MaxMetaBytes:
-		reason = fmt.Sprintf("an extension of %d bytes", len(meta.Extension))
+		reason = fmt.Sprintf("extension is too long (%d bytes)", len(meta.Extension))
 	}
 	switch meta.Status {
 	case 0:
 		meta.Status = raidstorage.StatusNormal
 	case raidstorage.StatusNormal, raidstorage.StatusPacked:
 	default:
-		reason = fmt.Sprintf("status %q", byte(meta.Status))
+		reason = fmt.Sprintf("unknown status %q", byte(meta.Status))
 	}
 	if reason != "" {
 		return &raidstorage.InvalidError{Op: "begin", Reason: reason}
@@ -184,7 +184,7 @@ func (t *txn) Restore(ctx context.Context, rec raidstorage.Record) error {
 	}
 	if rec.TID != t.TID || rec.TID == 0 {
 		return &raidstorage.InvalidError{Op: "restore",
-			Reason: fmt.Sprintf("a record of transaction %v in transaction %v", rec.TID, t.TID)}
+			Reason: fmt.Sprintf("record of transaction %v does not belong to transaction %v", rec.TID, t.TID)}
 	}
 	staged := record{oid: rec.OID, tid: rec.TID, data: rec.Data, dataTID: rec.DataTID, kind: kindRestore}
 	if rec.Data != nil && len(rec.Data) == 0 {

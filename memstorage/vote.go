@@ -169,11 +169,11 @@ func (t *txn) undo(tid raidstorage.TID, m *merged) error {
 	db := t.h.db
 	i, found := db.find(tid)
 	if !found {
-		return &raidstorage.UndoError{TID: tid, Reason: "there is no such transaction"}
+		return &raidstorage.UndoError{TID: tid, Reason: "no such transaction"}
 	}
 	target := db.log[i]
 	if target.Status != raidstorage.StatusNormal {
-		return &raidstorage.UndoError{TID: tid, Reason: "it is packed"}
+		return &raidstorage.UndoError{TID: tid, Reason: "the transaction has been packed"}
 	}
 	for i := range target.records {
 		rec := &target.records[i]

@@ -17,7 +17,7 @@ const blobRecord = "\x80\x03cZODB.blob\nBlob\n.\x80\x03N."
 
 func blobRules() []rule {
 	return subject("blobs", needs{has: BlobLoader},
-		rule{name: "a blob comes back with its revision", run: func(e *env) {
+		rule{name: "a blob is returned with its revision", run: func(e *env) {
 			for oid, content := range map[raidstorage.OID]string{
 				1: "hello", 2: "", 3: strings.Repeat("0123456789abcdef", 20000) + "end", 4: "\x00\xff\r\n",
 			} {
@@ -38,7 +38,7 @@ func blobRules() []rule {
 			e.wantBlob(1, first, "one")
 			e.wantNoBlob(1, second)
 		}},
-		rule{name: "what has no blob is not found", run: func(e *env) {
+		rule{name: "a missing blob is not found", run: func(e *env) {
 			plain := e.commit(objs(1, "plain"))
 			tid := e.storeBlob(2, "blob")
 			e.wantNoBlob(1, plain)
@@ -82,7 +82,7 @@ func blobRules() []rule {
 			e.abort(txn)
 			e.wantUntouched(0, 1)
 		}},
-		rule{name: "a blob of an old revision conflicts like any store", run: func(e *env) {
+		rule{name: "a blob stored over an old revision conflicts like any store", run: func(e *env) {
 			first := e.storeBlob(1, "one")
 			second := e.storeBlob(1, "two")
 			txn := e.begin(raidstorage.Meta{})
@@ -102,7 +102,7 @@ func blobRules() []rule {
 			e.s = target
 			e.wantBlob(1, second, strings.Repeat("two", 100000))
 		}},
-		rule{name: "a blob that came back is copied with the log", needs: needs{has: Undoer}, run: func(e *env) {
+		rule{name: "a blob restored by undo is copied with the log", needs: needs{has: Undoer}, run: func(e *env) {
 			first := e.storeBlob(1, "one")
 			deleted := e.transact(raidstorage.Meta{}, func(txn raidstorage.Txn) error { return txn.Delete(e.ctx, 1, first) })
 			back, _ := e.undo(deleted)
@@ -115,14 +115,14 @@ func blobRules() []rule {
 			e.wantBlob(1, back, "one")
 			e.wantBlob(2, again, "two")
 		}},
-		rule{name: "undoing brings the blob before back", needs: needs{has: Undoer}, run: func(e *env) {
+		rule{name: "undo restores the previous blob", needs: needs{has: Undoer}, run: func(e *env) {
 			e.storeBlob(1, "one")
 			second := e.storeBlob(1, "two")
 			undone, _ := e.undo(second)
 			e.wantBlob(1, undone, "one")
 			e.wantBlob(1, second, "two")
 		}},
-		rule{name: "blobs outlive a restart", needs: needs{reopen: true}, run: func(e *env) {
+		rule{name: "blobs survive a restart", needs: needs{reopen: true}, run: func(e *env) {
 			first := e.storeBlob(1, "one")
 			second := e.storeBlob(1, "two")
 			e.reopen()

@@ -88,7 +88,7 @@ func capabilityRules() []rule {
 				e.Fatalf("the storage has %v, the fixture declares %v", got, want)
 			}
 		}},
-		rule{name: "transactions undo and store blobs exactly if the storage can", run: func(e *env) {
+		rule{name: "transactions support undo and blobs exactly if the storage does", run: func(e *env) {
 			txn := e.begin(raidstorage.Meta{})
 			// They may have the methods: what a mirror can do is known when it is asked.
 			err := raidstorage.Undo(e.ctx, txn, testTID(1))

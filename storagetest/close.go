@@ -27,7 +27,7 @@ func closeRules() []rule {
 		rule{name: "closing again does nothing", run: func(e *env) {
 			e.must("Close", e.s.Close())
 			e.must("Close again", e.s.Close())
-			e.must("Close at the same time", together(4, func(int) error { return e.s.Close() }))
+			e.must("concurrent Close", together(4, func(int) error { return e.s.Close() }))
 		}},
 		rule{name: "open transactions end with the storage", run: func(e *env) {
 			staged := e.staged(objs(1, "a"))
@@ -55,7 +55,7 @@ func closeRules() []rule {
 				e.Fatalf("Vote still waits after Close")
 			}
 		}},
-		rule{name: "calls under way and Close get along", run: func(e *env) {
+		rule{name: "Close is safe during concurrent calls", run: func(e *env) {
 			e.commit(objs(1, "a"))
 			e.must("calls while closing", together(8, func(i int) error {
 				if i == 0 {
@@ -71,7 +71,7 @@ func closeRules() []rule {
 				}
 			}))
 		}},
-		rule{name: "an iteration under way ends when the storage is closed", run: func(e *env) {
+		rule{name: "an iteration in progress ends when the storage is closed", run: func(e *env) {
 			for range 3 {
 				e.commit(objs(1, "x"))
 			}
@@ -113,7 +113,7 @@ func overOr(err error) error {
 func reopenRules() []rule {
 	return slices.Concat(
 		subject("reopen", needs{reopen: true},
-			rule{name: "everything is as it was", run: func(e *env) {
+			rule{name: "the log is unchanged", run: func(e *env) {
 				e.restoreSample()
 				tid := e.commit(map[raidstorage.OID]string{1: "a6", 7: "g"})
 				want := e.log(e.s)
@@ -129,7 +129,7 @@ func reopenRules() []rule {
 					e.wantNotFound(4, raidstorage.MaxTID)
 				}
 			}},
-			rule{name: "commits go on with later tids and known serials", run: func(e *env) {
+			rule{name: "commits continue with later tids and known serials", run: func(e *env) {
 				first := e.commit(objs(1, "a"))
 				e.reopen()
 				txn := e.begin(raidstorage.Meta{})
@@ -146,7 +146,7 @@ func reopenRules() []rule {
 					e.Errorf("NewOIDs returned %v, though %v is stored", got, raidstorage.OID(1<<33))
 				}
 			}},
-			rule{name: "what was not finished is gone", run: func(e *env) {
+			rule{name: "unfinished transactions are gone", run: func(e *env) {
 				first := e.commit(objs(1, "a"))
 				e.staged(objs(2, "staged"))
 				e.voted(objs(3, "voted"))

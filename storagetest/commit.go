@@ -32,7 +32,7 @@ func commitRules() []rule {
 			e.wantLast(after)
 		}},
 		rule{name: "aborting at any step leaves no trace", run: abortAtEveryStep},
-		rule{name: "aborting after finish takes nothing back", run: func(e *env) {
+		rule{name: "aborting after finish has no effect", run: func(e *env) {
 			txn, _ := e.voted(objs(1, "a"))
 			tid := e.finish(txn)
 			e.abort(txn)
@@ -53,7 +53,7 @@ func commitRules() []rule {
 			e.wantCurrent(1, "a")
 			e.wantCurrent(2, "other")
 		}},
-		rule{name: "aborting with an ended context frees the lock all the same", run: func(e *env) {
+		rule{name: "aborting with a canceled context still releases the lock", run: func(e *env) {
 			txn, _ := e.voted(objs(1, "a"))
 			ended, cancel := context.WithCancel(e.ctx)
 			cancel()

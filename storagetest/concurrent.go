@@ -13,7 +13,7 @@ import (
 func concurrentRules() []rule {
 	return subject("concurrency", needs{},
 		rule{name: "no update is lost and readers see whole transactions", run: writersAndReaders},
-		rule{name: "of writers that race for one object exactly one wins each round", run: func(e *env) {
+		rule{name: "exactly one of several racing writers wins each round", run: func(e *env) {
 			serial := e.commit(objs(1, "start"))
 			for range 5 {
 				wins := make([]raidstorage.TID, 6)

@@ -22,7 +22,7 @@ func conflictRules() []rule {
 			e.must("Store", txn.Store(e.ctx, 1, 0, []byte("b")))
 			e.wantConflict(txn, 1, first, 0)
 		}},
-		rule{name: "storing over a revision of the future conflicts", run: func(e *env) {
+		rule{name: "storing over a future revision conflicts", run: func(e *env) {
 			first := e.commit(objs(1, "a"))
 			txn := e.begin(raidstorage.Meta{})
 			e.must("Store", txn.Store(e.ctx, 1, first+1, []byte("b")))
@@ -36,13 +36,13 @@ func conflictRules() []rule {
 			e.wantConflict(txn, 1, second, first)
 			e.wantLoad(1, raidstorage.MaxTID, "theirs", second, 0)
 		}},
-		rule{name: "an unknown oid is stored whatever the serial says", run: func(e *env) {
+		rule{name: "an unknown oid is stored regardless of the serial", run: func(e *env) {
 			tid := e.transact(raidstorage.Meta{}, func(txn raidstorage.Txn) error {
 				return txn.Store(e.ctx, 7, testTID(3), []byte("x"))
 			})
 			e.wantLoad(7, raidstorage.MaxTID, "x", tid, 0)
 		}},
-		rule{name: "of several changes of one oid the last counts", run: func(e *env) {
+		rule{name: "the last of several changes to one oid wins", run: func(e *env) {
 			first := e.commit(objs(1, "a"))
 			second := e.transact(raidstorage.Meta{}, func(txn raidstorage.Txn) error {
 				e.must("Store", txn.Store(e.ctx, 1, first, []byte("b")))
@@ -80,7 +80,7 @@ func conflictRules() []rule {
 			}
 			e.wantUntouched(second, 2)
 		}},
-		rule{name: "a dependency on no object is not found", run: func(e *env) {
+		rule{name: "a dependency on a missing object is not found", run: func(e *env) {
 			txn := e.begin(raidstorage.Meta{})
 			err := txn.CheckCurrent(e.ctx, 9, testTID(1))
 			if got := refused[*raidstorage.NotFoundError](e, txn, err); got.OID != 9 {
@@ -95,7 +95,7 @@ func conflictRules() []rule {
 			e.wantConflict(txn, 1, second, first)
 			e.wantCurrent(1, "b")
 		}},
-		rule{name: "what is deleted may be deleted again", run: func(e *env) {
+		rule{name: "a deleted object can be deleted again", run: func(e *env) {
 			first := e.commit(objs(1, "a"))
 			deleted := e.delete(1, first)
 			txn := e.begin(raidstorage.Meta{})
@@ -106,7 +106,7 @@ func conflictRules() []rule {
 			e.wantLoad(1, deleted, "a", first, deleted)
 			e.wantLast(again)
 		}},
-		rule{name: "deleting no object is not found", run: func(e *env) {
+		rule{name: "deleting a missing object is not found", run: func(e *env) {
 			txn := e.begin(raidstorage.Meta{})
 			err := txn.Delete(e.ctx, 9, testTID(1))
 			if got := refused[*raidstorage.NotFoundError](e, txn, err); got.OID != 9 {

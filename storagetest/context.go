@@ -9,7 +9,7 @@ import (
 
 func contextRules() []rule {
 	return subject("context", needs{},
-		rule{name: "no method starts under an ended context", run: func(e *env) {
+		rule{name: "no method starts with a canceled context", run: func(e *env) {
 			serial := e.commit(objs(1, "a"))
 			ctx, cancel := context.WithCancel(e.ctx)
 			cancel()
@@ -21,7 +21,7 @@ func contextRules() []rule {
 			e.wantLoad(1, raidstorage.MaxTID, "a", serial, 0)
 			e.wantUntouched(serial, 2)
 		}},
-		rule{name: "a vote under an ended context takes no lock", run: func(e *env) {
+		rule{name: "a vote with a canceled context takes no lock", run: func(e *env) {
 			ctx, cancel := context.WithCancel(e.ctx)
 			cancel()
 			txn := e.staged(objs(1, "a"))
@@ -32,7 +32,7 @@ func contextRules() []rule {
 			_, err := txn.Finish(e.ctx)
 			wantErr[*raidstorage.TxnStateError](e, "Finish", err)
 		}},
-		rule{name: "a finish under an ended context commits as a whole or not at all", run: func(e *env) {
+		rule{name: "a finish with a canceled context is atomic", run: func(e *env) {
 			ctx, cancel := context.WithCancel(e.ctx)
 			cancel()
 			txn, _ := e.voted(map[raidstorage.OID]string{1: "a", 2: "b"})
@@ -42,10 +42,10 @@ func contextRules() []rule {
 			_, errA := e.s.LoadBefore(e.ctx, 1, raidstorage.MaxTID)
 			_, errB := e.s.LoadBefore(e.ctx, 2, raidstorage.MaxTID)
 			if (errA == nil) != (errB == nil) {
-				e.Errorf("half of the transaction is there: %v, %v", errA, errB)
+				e.Errorf("only part of the transaction was committed: %v, %v", errA, errB)
 			}
 			if err == nil && errA != nil {
-				e.Errorf("Finish returned %v, but the transaction is not there: %v", tid, errA)
+				e.Errorf("Finish returned %v, but the transaction is missing: %v", tid, errA)
 			}
 		}},
 		rule{name: "an iteration stops when its context ends", run: func(e *env) {

@@ -15,7 +15,7 @@ import (
 // they are told to.
 func decidedRules() []rule {
 	return subject("decided garbage", needs{has: GarbageFinder},
-		rule{name: "it is found without being dropped, and dropped as told", run: func(e *env) {
+		rule{name: "FindGarbage drops nothing and Pack drops the given objects", run: func(e *env) {
 			through := e.commit(map[raidstorage.OID]string{
 				0: Pickled("root", 1), 1: Pickled("child"), 10: Pickled("garbage", 1), 20: Pickled("cycle", 21), 21: Pickled("cycle", 20),
 			})
@@ -43,7 +43,7 @@ func decidedRules() []rule {
 				e.Errorf("the garbage differs (-want +got):\n%s", diff)
 			}
 		}},
-		rule{name: "an object written again later is garbage, with what its old revision refers to", run: func(e *env) {
+		rule{name: "an object written again later is garbage, with the objects that its old revision references", run: func(e *env) {
 			through := e.commit(map[raidstorage.OID]string{
 				0: Pickled("root"), 1: Pickled("unlinked", 2), 2: Pickled("below it"), 3: Pickled("not below it"),
 			})
@@ -68,7 +68,7 @@ func decidedRules() []rule {
 			e.wantPresent(true, 0, 1, 3)
 			e.wantNotFound(1, again)
 		}},
-		rule{name: "exactly the given objects are dropped, whatever refers to them", run: func(e *env) {
+		rule{name: "exactly the given objects are dropped, even if referenced", run: func(e *env) {
 			through := e.commit(map[raidstorage.OID]string{
 				0: Pickled("root", 1, 2), 1: Pickled("told to go"), 2: Pickled("child"), 3: Pickled("garbage that was not told"),
 			})
@@ -79,7 +79,7 @@ func decidedRules() []rule {
 			e.wantRecordsOf(0, 2, 3)
 			e.wantLast(later)
 		}},
-		rule{name: "the last transaction stays, though all its records go", needs: needs{reopen: true}, run: func(e *env) {
+		rule{name: "the last transaction is kept even if all its records are dropped", needs: needs{reopen: true}, run: func(e *env) {
 			e.commit(objs(0, Pickled("root")))
 			last := e.commit(objs(1, Pickled("garbage")))
 			e.packDecided(last, 1)
@@ -96,7 +96,7 @@ func decidedRules() []rule {
 			}
 			e.commit(objs(1, Pickled("the oid is free")))
 		}},
-		rule{name: "what is packed already can lose more", run: func(e *env) {
+		rule{name: "an already packed storage can drop more", run: func(e *env) {
 			through := e.commit(map[raidstorage.OID]string{0: Pickled("root"), 1: Pickled("garbage"), 2: Pickled("garbage")})
 			e.commit(objs(0, Pickled("root again")))
 			e.packDecided(through, 1)
@@ -105,7 +105,7 @@ func decidedRules() []rule {
 			e.wantPresent(false, 1, 2)
 			e.wantPresent(true, 0)
 		}},
-		rule{name: "who has been packed to a later time has none", run: func(e *env) {
+		rule{name: "a storage packed to a later time has no garbage", run: func(e *env) {
 			tids := e.packedOver()
 			want := e.log(e.s)
 			for _, through := range tids {
@@ -118,13 +118,13 @@ func decidedRules() []rule {
 				}
 			}
 		}},
-		rule{name: "an empty storage has none", run: func(e *env) {
+		rule{name: "an empty storage has no garbage", run: func(e *env) {
 			if garbage := e.findGarbage(raidstorage.MaxTID, nil); len(garbage) != 0 {
 				e.Errorf("the garbage is %v", garbage)
 			}
 			e.packDecided(raidstorage.MaxTID)
 		}},
-		rule{name: "an error of decide ends it", run: func(e *env) {
+		rule{name: "an error from decide stops the search", run: func(e *env) {
 			through := e.commit(objs(0, Pickled("root")))
 			finder, err := raidstorage.Can[raidstorage.GarbageFinder](e.s)
 			e.must("Can", err)

@@ -80,7 +80,7 @@ func (e *env) voted(objects map[raidstorage.OID]string) (raidstorage.Txn, raidst
 func (e *env) expected(vote raidstorage.Vote, tid raidstorage.TID) {
 	e.Helper()
 	if vote.TID != 0 && vote.TID != tid {
-		e.Errorf("the vote said that the tid is %v, and Finish %v", vote.TID, tid)
+		e.Errorf("Vote announced tid %v, but Finish returned %v", vote.TID, tid)
 	}
 }
 

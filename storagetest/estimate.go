@@ -9,7 +9,7 @@ import (
 // estimateRules are about dry runs: what is told is what the pack then drops.
 func estimateRules() []rule {
 	return subject("pack estimate", needs{has: PackEstimator},
-		rule{name: "it is what the pack drops, and nothing changes", run: func(e *env) {
+		rule{name: "the estimate matches the pack and changes nothing", run: func(e *env) {
 			through := e.estimated()
 			opts := raidstorage.PackOptions{Through: through, GC: true}
 			estimate := e.estimate(opts)
@@ -21,7 +21,7 @@ func estimateRules() []rule {
 			e.wantPresent(false, 2, 10, 20, 21)
 			e.wantEstimate(e.estimate(opts), through, 0, 0)
 		}},
-		rule{name: "without collection garbage does not count", run: func(e *env) {
+		rule{name: "garbage is not counted without garbage collection", run: func(e *env) {
 			through := e.estimated()
 			opts := raidstorage.PackOptions{Through: through}
 			estimate := e.estimate(opts)
@@ -29,7 +29,7 @@ func estimateRules() []rule {
 			e.wantFreed(estimate, opts)
 			e.wantPresent(true, 0, 1, 10, 20, 21, 30)
 		}},
-		rule{name: "decided garbage counts, and no other", run: func(e *env) {
+		rule{name: "only decided garbage is counted", run: func(e *env) {
 			through := e.estimated()
 			opts := raidstorage.PackOptions{Through: through, Decided: true, Garbage: []raidstorage.OID{10, 99}}
 			estimate := e.estimate(opts)
@@ -38,7 +38,7 @@ func estimateRules() []rule {
 			e.wantPresent(false, 10)
 			e.wantPresent(true, 0, 1, 20, 21, 30)
 		}},
-		rule{name: "later transactions keep what they refer to", run: func(e *env) {
+		rule{name: "later transactions keep the objects that they reference", run: func(e *env) {
 			through := e.estimated()
 			e.commit(objs(0, Pickled("root again", 1, 30, 10)))
 			opts := raidstorage.PackOptions{Through: through, GC: true}

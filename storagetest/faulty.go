@@ -126,7 +126,7 @@ func (f *FaultyStorage) WaitIdle(ctx context.Context, call Call) error {
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return fmt.Errorf("a call of %q is under way: %w", call, ctx.Err())
+			return fmt.Errorf("a call of %q is in progress: %w", call, ctx.Err())
 		}
 	}
 }

@@ -3,7 +3,7 @@ package storagetest
 import "github.com/zeoraid/raidstorage"
 
 func foretellRules() []rule {
-	return subject("foretold votes", needs{}, rule{name: "what is foretold is accepted", run: func(e *env) {
+	return subject("pre-validated votes", needs{}, rule{name: "a pre-validated vote succeeds", run: func(e *env) {
 		f, ok := e.s.(raidstorage.Foreteller)
 		if !ok {
 			return // it may be left out
@@ -29,7 +29,7 @@ func foretellRules() []rule {
 						_, err = txn.Vote(e.ctx)
 					}
 					if err != nil {
-						e.Errorf("%+v was foretold, and refused: %v", p, err)
+						e.Errorf("%+v was pre-validated but rejected: %v", p, err)
 					}
 					e.abort(txn)
 				}
@@ -43,7 +43,7 @@ func foretellRules() []rule {
 			}
 		}
 		if f.Foretell(another{e.s}, nil, 0) {
-			e.Errorf("a vote of another storage was foretold")
+			e.Errorf("a vote on a different storage was pre-validated")
 		}
 	}})
 }

@@ -8,7 +8,7 @@ import (
 
 func garbageRules() []rule {
 	return subject("garbage collection", needs{has: Packer},
-		rule{name: "what the root reaches stays, what it does not goes", run: func(e *env) {
+		rule{name: "objects reachable from the root are kept and the rest are dropped", run: func(e *env) {
 			tid := e.commit(map[raidstorage.OID]string{
 				0: Pickled("root", 1, 2), 1: Pickled("child"), 2: Pickled("child", 3), 3: Pickled("grandchild", 0),
 				10: Pickled("garbage"), 11: Pickled("garbage refers to live", 3),
@@ -40,7 +40,7 @@ func garbageRules() []rule {
 			e.wantPresent(true, 0, 1, 2)
 			e.wantPresent(false, 3)
 		}},
-		rule{name: "references that were cut after the pack time keep objects until then", run: func(e *env) {
+		rule{name: "references removed after the pack time still keep objects", run: func(e *env) {
 			through := e.commit(map[raidstorage.OID]string{0: Pickled("root", 1), 1: Pickled("child")})
 			cut := e.commit(objs(0, Pickled("root")))
 			e.pack(through, true)
@@ -54,7 +54,7 @@ func garbageRules() []rule {
 			e.pack(through, true)
 			e.wantPresent(true, 10)
 		}},
-		rule{name: "deleted objects go, with all their revisions", run: func(e *env) {
+		rule{name: "deleted objects are dropped with all their revisions", run: func(e *env) {
 			first := e.commit(map[raidstorage.OID]string{0: Pickled("root", 1), 1: Pickled("child"), 2: Pickled("other")})
 			deleted := e.delete(2, first)
 			e.pack(deleted, true)
@@ -95,7 +95,7 @@ func (e *env) wantPresent(want bool, oids ...raidstorage.OID) {
 			wantErr[*raidstorage.NotFoundError](e, "LoadBefore", err)
 		}
 		if got := err == nil; got != want {
-			e.Errorf("object %v is there: %v, want %v", oid, got, want)
+			e.Errorf("object %v exists: %v, want %v", oid, got, want)
 		}
 	}
 }

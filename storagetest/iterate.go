@@ -66,7 +66,7 @@ func iterateRules() []rule {
 				}
 			}
 		}},
-		rule{name: "breaking off leaves the storage usable", run: func(e *env) {
+		rule{name: "stopping early leaves the storage usable", run: func(e *env) {
 			for i := range 5 {
 				e.commit(objs(1, fmt.Sprint(i)))
 			}
@@ -82,7 +82,7 @@ func iterateRules() []rule {
 				e.wantCurrent(1, "goes on")
 			}
 		}},
-		rule{name: "commits and reads go on while one iterates", run: iterateAndCommit},
+		rule{name: "commits and reads continue during iteration", run: iterateAndCommit},
 	)
 }
 

@@ -19,37 +19,37 @@ func keptRules() []rule {
 		})
 	}
 	return subject("kept by later transactions", needs{has: KeptFinder},
-		rule{name: "what is linked later, and what is below it", run: func(e *env) {
+		rule{name: "objects linked later are kept, with their descendants", run: func(e *env) {
 			through := tree(e)
 			e.findKept(through, nil)
 			e.commit(objs(0, Pickled("root", 1, 10)))
 			e.findKept(through, nil, 10, 11)
 			e.findKept(raidstorage.MaxTID, nil)
 		}},
-		rule{name: "also if that is garbage itself", run: func(e *env) {
+		rule{name: "also if the referrer is garbage itself", run: func(e *env) {
 			through := tree(e)
 			e.commit(objs(20, Pickled("written again", 11)))
 			e.findKept(through, nil, 11)
 		}},
-		rule{name: "also if it is written later", run: func(e *env) {
+		rule{name: "also if the object is written later", run: func(e *env) {
 			through := tree(e)
 			e.commit(objs(10, Pickled("written again")))
 			e.findKept(through, nil)
 			e.commit(objs(0, Pickled("root", 1, 10)))
 			e.findKept(through, nil, 10, 11)
 		}},
-		rule{name: "what is linked while it is decided", run: func(e *env) {
+		rule{name: "objects linked during decide are kept", run: func(e *env) {
 			through := tree(e)
 			e.findKept(through, func() { e.commit(objs(0, Pickled("root", 10))) }, 10, 11)
 		}},
-		rule{name: "not what could be reached at the pack time", run: func(e *env) {
+		rule{name: "objects reachable at the pack time are excluded", run: func(e *env) {
 			through := tree(e)
 			e.commit(objs(0, Pickled("root", 1)))
 			e.commit(objs(0, Pickled("root again")))
 			e.commit(objs(20, Pickled("written again", 1)))
 			e.findKept(through, nil)
 		}},
-		rule{name: "not what an undo links again, unless it is undone itself", needs: needs{has: Undoer}, run: func(e *env) {
+		rule{name: "objects relinked by an undo are excluded, unless it is undone itself", needs: needs{has: Undoer}, run: func(e *env) {
 			e.commit(map[raidstorage.OID]string{0: Pickled("root", 10), 10: Pickled("child", 11), 11: Pickled("below it")})
 			through := e.commit(objs(0, Pickled("root")))
 			e.undo(through)
@@ -59,13 +59,13 @@ func keptRules() []rule {
 			e.undo(again) // Python goes no further there
 			e.findKept(through, nil, 11)
 		}},
-		rule{name: "what is undone to another revision than that of the pack time", needs: needs{has: Undoer}, run: func(e *env) {
+		rule{name: "objects undone to a revision other than that of the pack time are kept", needs: needs{has: Undoer}, run: func(e *env) {
 			e.commit(map[raidstorage.OID]string{0: Pickled("root"), 10: Pickled("garbage")})
 			through := e.commit(objs(10, Pickled("garbage again")))
 			e.undo(through)
 			e.findKept(through, nil, 10)
 		}},
-		rule{name: "not what the second of two undos of an object refers to", needs: needs{has: Undoer}, run: func(e *env) {
+		rule{name: "objects referenced by the second of two undos of an object are excluded", needs: needs{has: Undoer}, run: func(e *env) {
 			e.commit(map[raidstorage.OID]string{0: Pickled("root"), 10: Pickled("garbage", 11), 11: Pickled("one"), 12: Pickled("other")})
 			through := e.commit(objs(10, Pickled("garbage again", 12)))
 			undone, _ := e.undo(through)
@@ -73,13 +73,13 @@ func keptRules() []rule {
 			e.undo(undone)
 			e.findKept(through, nil, 11)
 		}},
-		rule{name: "nothing by who has been packed to a later time", run: func(e *env) {
+		rule{name: "a storage packed to a later time reports nothing", run: func(e *env) {
 			for _, through := range e.packedOver() {
 				e.findKept(through, nil)
 			}
 		}},
-		rule{name: "nothing of an empty storage", run: func(e *env) { e.findKept(raidstorage.MaxTID, nil) }},
-		rule{name: "an error of decide ends it", run: func(e *env) {
+		rule{name: "an empty storage reports nothing", run: func(e *env) { e.findKept(raidstorage.MaxTID, nil) }},
+		rule{name: "an error from decide stops the search", run: func(e *env) {
 			through := tree(e)
 			finder, err := raidstorage.Can[raidstorage.KeptFinder](e.s)
 			e.must("Can", err)
@@ -111,7 +111,7 @@ func (e *env) findKept(through raidstorage.TID, meanwhile func(), want ...raidst
 		e.Errorf("FindKept called decide %d times", decided)
 	}
 	if !slices.Equal(kept, want) {
-		e.Errorf("kept by later transactions is %v, want %v", kept, want)
+		e.Errorf("objects kept by later transactions are %v, want %v", kept, want)
 	}
 	if meanwhile == nil {
 		if diff := cmp.Diff(before, e.log(e.s)); diff != "" {

@@ -96,7 +96,7 @@ func lockRules() []rule {
 			}
 			e.finish(txn)
 		}},
-		rule{name: "nobody starves while others commit without a pause", run: starvation},
+		rule{name: "no vote starves under continuous commits", run: starvation},
 		rule{name: "the last tid does not change while a vote holds the lock", run: lastTIDStable},
 	)
 }
@@ -159,7 +159,7 @@ func (e *env) waitInVain(want error, limited func() (context.Context, func())) {
 	tid := e.finish(holder)
 	e.wantUntouched(tid, 2)
 	_, err := waiting.Finish(e.ctx)
-	wantErr[*raidstorage.TxnStateError](e, "Finish of the transaction that gave up", err)
+	wantErr[*raidstorage.TxnStateError](e, "Finish of the canceled transaction", err)
 }
 
 // starvation wants no vote to wait while others vote again and again. One that is late to

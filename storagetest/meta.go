@@ -10,7 +10,7 @@ import (
 
 func metaRules() []rule {
 	return subject("metadata", needs{},
-		rule{name: "metadata comes back byte for byte", run: func(e *env) {
+		rule{name: "metadata is preserved byte for byte", run: func(e *env) {
 			var want []LogTransaction
 			for i, meta := range sampleMetas() {
 				oid := raidstorage.OID(i + 1)
@@ -34,7 +34,7 @@ func metaRules() []rule {
 			e.transact(long, func(txn raidstorage.Txn) error { return txn.Store(e.ctx, 1, 0, []byte("x")) })
 			got := e.logOf(1)[0]
 			if got.User != string(long.User) || got.Description != string(long.Description) || got.Extension != string(long.Extension) {
-				e.Errorf("%d+%d+%d bytes of metadata came back as other %d+%d+%d", len(long.User), len(long.Description),
+				e.Errorf("%d+%d+%d bytes of metadata were returned as different %d+%d+%d bytes", len(long.User), len(long.Description),
 					len(long.Extension), len(got.User), len(got.Description), len(got.Extension))
 			}
 		}},

@@ -239,7 +239,7 @@ func optionalDefects() []defect {
 		}, []string{"capabilities", "size"}},
 		{"votes are foretold that fail", func() *broken {
 			return &broken{foretell: func(raidstorage.Storage) bool { return true }}
-		}, []string{"foretold votes"}},
+		}, []string{"pre-validated votes"}},
 		{"Close does not close", func() *broken {
 			return &broken{close: func(*broken) error { return nil }}
 		}, []string{"close"}},

@@ -8,20 +8,20 @@ import (
 
 func notifyRules() []rule {
 	return subject("notify", needs{has: Notifier},
-		rule{name: "commits through another handle are told, in order, and are visible", run: func(e *env) {
+		rule{name: "commits through another handle are notified in order and are visible", run: func(e *env) {
 			got, _ := e.subscribe(e.s)
 			second := e.second()
 			want := e.foreignCommits(second)
 			for _, w := range want {
 				e.wantInvalidation(got, w)
 				if last := e.lastTID(); last < w.TID {
-					e.Errorf("transaction %v was told, but LastTID = %v", w.TID, last)
+					e.Errorf("transaction %v was notified, but LastTID = %v", w.TID, last)
 				}
 			}
 			e.wantCurrent(1, "a2")
 			e.wantNotFound(2, raidstorage.MaxTID)
 		}},
-		rule{name: "own commits are not told, aborted ones neither", run: func(e *env) {
+		rule{name: "own commits and aborted transactions are not notified", run: func(e *env) {
 			got, _ := e.subscribe(e.s)
 			second := e.second()
 			e.commit(objs(5, "own"))
@@ -34,7 +34,7 @@ func notifyRules() []rule {
 			tid := Commit(e.TB, second, objs(7, "foreign"))
 			e.wantInvalidation(got, raidstorage.Invalidation{TID: tid, OIDs: []raidstorage.OID{7}})
 		}},
-		rule{name: "every subscriber is told", run: func(e *env) {
+		rule{name: "every subscriber is notified", run: func(e *env) {
 			one, _ := e.subscribe(e.s)
 			two, _ := e.subscribe(e.s)
 			second := e.second()
@@ -46,7 +46,7 @@ func notifyRules() []rule {
 			own := e.commit(objs(2, "here"))
 			e.wantInvalidation(back, raidstorage.Invalidation{TID: own, OIDs: []raidstorage.OID{2}})
 		}},
-		rule{name: "nothing is told after cancel", run: func(e *env) {
+		rule{name: "no notification arrives after cancel", run: func(e *env) {
 			cancelled, cancel := e.subscribe(e.s)
 			staying, _ := e.subscribe(e.s)
 			second := e.second()
@@ -59,7 +59,7 @@ func notifyRules() []rule {
 			e.wantInvalidation(staying, raidstorage.Invalidation{TID: tid, OIDs: []raidstorage.OID{2}})
 			select {
 			case inv := <-cancelled:
-				e.Errorf("%v was told after cancel", inv)
+				e.Errorf("%v was notified after cancel", inv)
 			default:
 			}
 		}},
@@ -100,10 +100,10 @@ func (e *env) wantInvalidation(told <-chan raidstorage.Invalidation, want raidst
 	case got := <-told:
 		oids := slices.Sorted(slices.Values(got.OIDs))
 		if got.TID != want.TID || !slices.Equal(oids, want.OIDs) {
-			e.Fatalf("told of %v %v, want %v %v", got.TID, oids, want.TID, want.OIDs)
+			e.Fatalf("notified of %v %v, want %v %v", got.TID, oids, want.TID, want.OIDs)
 		}
 	case <-e.ctx.Done():
-		e.Fatalf("transaction %v was never told", want.TID)
+		e.Fatalf("transaction %v was never notified", want.TID)
 	}
 }
 

@@ -8,7 +8,7 @@ import (
 
 func oidRules() []rule {
 	return subject("oids", needs{},
-		rule{name: "new oids ascend, are never 0 and never come twice", run: func(e *env) {
+		rule{name: "new oids ascend, are never 0 and never repeat", run: func(e *env) {
 			var last raidstorage.OID
 			for _, n := range []int{1, 2, 1, 100, 1000, 1} {
 				oids := e.newOIDs(n)
@@ -46,7 +46,7 @@ func oidRules() []rule {
 				e.Errorf("NewOIDs returned %v after that", got)
 			}
 		}},
-		rule{name: "callers at the same time never get the same oid", run: concurrentOIDs},
+		rule{name: "concurrent callers never get the same oid", run: concurrentOIDs},
 	)
 }
 
@@ -81,10 +81,10 @@ func concurrentOIDs(e *env) {
 	}))
 	for oid, times := range taken {
 		if times > 1 || oid == 0 {
-			e.Errorf("oid %v was given out %d times", oid, times)
+			e.Errorf("oid %v was allocated %d times", oid, times)
 		}
 	}
 	if want := 8 * 210; len(taken) != want {
-		e.Errorf("%d oids were given out, want %d", len(taken), want)
+		e.Errorf("%d oids were allocated, want %d", len(taken), want)
 	}
 }

@@ -68,7 +68,7 @@ func packRules() []rule {
 				e.Errorf("the log differs (-want +got):\n%s", diff)
 			}
 		}},
-		rule{name: "commits and conflicts go on afterwards", run: func(e *env) {
+		rule{name: "commits and conflict detection work afterwards", run: func(e *env) {
 			tids := e.commitTree(3)
 			e.pack(tids[2], true)
 			next := e.commit(objs(1, Pickled("after the pack")))
@@ -77,7 +77,7 @@ func packRules() []rule {
 			e.must("Store", txn.Store(e.ctx, 1, tids[2], []byte("late")))
 			e.wantConflict(txn, 1, next, tids[2])
 		}},
-		rule{name: "commits and reads go on meanwhile", run: packMeanwhile},
+		rule{name: "commits and reads continue during a pack", run: packMeanwhile},
 		rule{name: "packed transactions cannot be undone, later ones can", needs: needs{has: Undoer}, run: func(e *env) {
 			tids := e.commitTree(4)
 			e.pack(tids[1], true)
@@ -87,7 +87,7 @@ func packRules() []rule {
 			e.undo(tids[2])
 			e.wantCurrent(1, Pickled("revision 1"))
 		}},
-		rule{name: "blobs go with their revisions", needs: needs{has: BlobLoader}, run: func(e *env) {
+		rule{name: "blobs are dropped with their revisions", needs: needs{has: BlobLoader}, run: func(e *env) {
 			e.commit(objs(0, Pickled("root", 1)))
 			first := e.storeBlob(1, "one")
 			second := e.storeBlob(1, "two")
@@ -121,7 +121,7 @@ func packRules() []rule {
 			tid := e.finish(txn)
 			e.wantLoad(1, raidstorage.MaxTID, Pickled("staged before the pack"), tid, 0)
 		}},
-		rule{name: "it is still so after a restart", needs: needs{reopen: true}, run: func(e *env) {
+		rule{name: "the result survives a restart", needs: needs{reopen: true}, run: func(e *env) {
 			tids := e.commitTree(4)
 			e.pack(tids[2], true)
 			want := e.log(e.s)

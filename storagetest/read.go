@@ -16,7 +16,7 @@ func readRules() []rule {
 			e.wantNotFound(0, raidstorage.MaxTID)
 		}},
 		rule{name: "before is exclusive and Next names the revision that follows", run: readRevisions},
-		rule{name: "an object that did not exist yet is told from an unknown one", run: func(e *env) {
+		rule{name: "an object that did not exist yet is distinguished from an unknown one", run: func(e *env) {
 			first := e.commit(objs(1, "one"))
 			second := e.commit(objs(2, "two"))
 			for _, before := range []raidstorage.TID{0, 1, first, second} {
@@ -50,7 +50,7 @@ func readRules() []rule {
 				e.wantLast(e.commit(objs(1, fmt.Sprint(i))))
 			}
 		}},
-		rule{name: "data of any bytes and length comes back as it was", run: readAnyBytes},
+		rule{name: "data of any content and length is preserved", run: readAnyBytes},
 		rule{name: "loaded data may be kept", run: func(e *env) {
 			e.commit(map[raidstorage.OID]string{1: "object 1", 2: "object 2"})
 			kept := map[raidstorage.OID][]byte{}
@@ -77,7 +77,7 @@ func readRules() []rule {
 				e.wantLoad(oid, raidstorage.MaxTID, data, tid, 0)
 			}
 		}},
-		rule{name: "LoadSerial loads exactly the revision asked for", run: func(e *env) {
+		rule{name: "LoadSerial loads exactly the requested revision", run: func(e *env) {
 			first := e.commit(objs(1, "one"))
 			other := e.commit(objs(2, "two"))
 			second := e.commit(objs(1, "one b"))

@@ -12,13 +12,13 @@ import (
 func recordRules() []rule {
 	return slices.Concat(
 		subject("current records", needs{has: RecordIterator},
-			rule{name: "each object comes once, in oid order, without the deleted", run: currentRecords},
+			rule{name: "each object is yielded once, in oid order, except deleted ones", run: currentRecords},
 			rule{name: "an empty storage has none", run: func(e *env) {
 				if got := e.currentRecords(0); len(got) != 0 {
 					e.Errorf("CurrentRecords yields %v", got)
 				}
 			}},
-			rule{name: "breaking off and committing meanwhile are fine", run: func(e *env) {
+			rule{name: "stopping early and committing during iteration are safe", run: func(e *env) {
 				for i := range 5 {
 					e.commit(objs(raidstorage.OID(i), "x"))
 				}

@@ -36,11 +36,11 @@ func RegisterCases(open func(t testing.TB) raidstorage.Register) []Case {
 		run  func(r *registerEnv)
 	}{
 		{"only the next epoch is stored", nextEpochIsStored},
-		{"a record comes back as it was", recordComesBack},
-		{"of concurrent changes one wins", oneChangeWins},
+		{"a record is preserved", recordComesBack},
+		{"exactly one concurrent change wins", oneChangeWins},
 		{"reserved ranges never overlap", rangesNeverOverlap},
 		{"a reservation counts from the greater of mark and floor", reservationCounts},
-		{"a note comes back, and one that was given up replaces no later one", noteComesBack},
+		{"a checkpoint is preserved, and an abandoned one never replaces a later one", noteComesBack},
 		{"a notebook keeps notes by name", notebookKeeps},
 		{"nothing is stored once the context has ended", registerObeysContext},
 	} {
@@ -84,7 +84,7 @@ func nextEpochIsStored(r *registerEnv) {
 			continue
 		}
 		if e, ok := errors.AsType[*raidstorage.EpochError](err); !ok || e.Have != have || e.Want != epoch-1 {
-			r.Errorf("epoch %d after %d: got %v, want an *EpochError that says so", epoch, have, err)
+			r.Errorf("epoch %d after %d: got %v, want a matching *EpochError", epoch, have, err)
 		}
 	}
 }
@@ -213,7 +213,7 @@ func notebookKeeps(r *registerEnv) {
 	want("two", `"2"`)
 	for _, name := range []string{"", "../one", "One", "a/b"} {
 		if _, ok := errors.AsType[*raidstorage.InvalidError](book.WriteNote(r.ctx, name, json.RawMessage("1"))); !ok {
-			r.Errorf("a note may be called %q", name)
+			r.Errorf("note name %q was accepted", name)
 		}
 	}
 }

@@ -56,12 +56,12 @@ func restoreRules() []rule {
 			e.wantLoad(1, tid, "a1", testTID(3), tid)
 			e.wantLoad(3, tid, "c4", testTID(4), tid)
 		}},
-		rule{name: "restore checks for no conflicts", run: func(e *env) {
+		rule{name: "restore does not check for conflicts", run: func(e *env) {
 			e.restore(testTID(1), raidstorage.Record{OID: 1, Data: []byte("a")})
 			e.restore(testTID(2), raidstorage.Record{OID: 1, Data: []byte("b")}, raidstorage.Record{OID: 2})
 			e.wantLoad(1, raidstorage.MaxTID, "b", testTID(2), 0)
 		}},
-		rule{name: "a data tid that does not fit is ignored", run: func(e *env) {
+		rule{name: "a mismatched data tid is ignored", run: func(e *env) {
 			e.restore(testTID(1), raidstorage.Record{OID: 1, Data: []byte("a")}, raidstorage.Record{OID: 2, Data: []byte("b")})
 			e.restore(testTID(3), raidstorage.Record{OID: 1, Data: []byte("other"), DataTID: testTID(1)}) // other data
 			e.restore(testTID(4), raidstorage.Record{OID: 2, Data: []byte("b"), DataTID: testTID(2)})     // no such transaction

@@ -18,7 +18,7 @@ func stagedRules() []rule {
 		})
 	}
 	return subject("staged packs", needs{has: StagedPacker},
-		rule{name: "nothing changes until it switches, and then it is packed, with all that was committed meanwhile", needs: needs{reopen: true}, run: func(e *env) {
+		rule{name: "nothing changes before Switch, and afterwards the log is packed and has all concurrent commits", needs: needs{reopen: true}, run: func(e *env) {
 			through := tree(e)
 			e.commit(objs(1, Pickled("child again")))
 			before := e.log(e.s)
@@ -46,7 +46,7 @@ func stagedRules() []rule {
 			e.reopen()
 			check()
 		}},
-		rule{name: "it becomes what Pack makes", run: func(e *env) {
+		rule{name: "the result equals that of Pack", run: func(e *env) {
 			through := tree(e)
 			tid := e.commit(objs(1, Pickled("child again")))
 			e.commit(objs(0, Pickled("root again", 1)))
@@ -60,7 +60,7 @@ func stagedRules() []rule {
 				e.Errorf("the log differs from that of a further pack (-want +got):\n%s", diff)
 			}
 		}},
-		rule{name: "garbage that is linked again is told, with what is below it", run: func(e *env) {
+		rule{name: "relinked garbage is reported, with its descendants", run: func(e *env) {
 			through := tree(e)
 			after := e.commit(objs(1, Pickled("child of the pack time", 99)))
 			garbage := e.findGarbage(through, nil)
@@ -76,7 +76,7 @@ func stagedRules() []rule {
 				e.Errorf("now the garbage is (-want +got):\n%s", diff)
 			}
 		}},
-		rule{name: "what is committed before decide returns counts, and is read once", run: func(e *env) {
+		rule{name: "commits made before decide returns are included and read once", run: func(e *env) {
 			through := tree(e)
 			staged := e.stage(through, 10, 11, 12, 20)
 			decided := 0
@@ -87,7 +87,7 @@ func stagedRules() []rule {
 			})
 			e.must("Relinked", err)
 			if diff := cmp.Diff([]raidstorage.OID{20}, linked); diff != "" || decided != 1 {
-				e.Errorf("decide was called %d times, and linked are (-want +got):\n%s", decided, diff)
+				e.Errorf("decide was called %d times, and the relinked objects differ (-want +got):\n%s", decided, diff)
 			}
 			e.must("End", staged.End(e.ctx))
 		}},
@@ -101,7 +101,7 @@ func stagedRules() []rule {
 			e.wantLoad(20, raidstorage.MaxTID, Pickled("written again"), again, 0)
 			e.wantNotFound(20, again)
 		}},
-		rule{name: "a revision that an undo repeats is told", needs: needs{has: Undoer}, run: func(e *env) {
+		rule{name: "a revision that an undo repeats is reported", needs: needs{has: Undoer}, run: func(e *env) {
 			through := tree(e)
 			again := e.commit(objs(20, Pickled("written again")))
 			garbage := e.findGarbage(through, nil)
@@ -111,7 +111,7 @@ func stagedRules() []rule {
 			e.wantRelinked(staged, again, false, 20)
 			e.must("End", staged.End(e.ctx))
 		}},
-		rule{name: "what has ended without a switch leaves no trace", needs: needs{reopen: true}, run: func(e *env) {
+		rule{name: "a pack that ends without a switch leaves no trace", needs: needs{reopen: true}, run: func(e *env) {
 			through := tree(e)
 			want := e.log(e.s)
 			e.must("End", e.stage(through, 10).End(e.ctx))
@@ -121,12 +121,12 @@ func stagedRules() []rule {
 			}
 			e.reopen()
 			if diff := cmp.Diff(want, e.log(e.s)); diff != "" {
-				e.Errorf("after a restart the log is another one (-want +got):\n%s", diff)
+				e.Errorf("after a restart the log differs (-want +got):\n%s", diff)
 			}
 			e.packDecided(through, 10, 11, 12, 20)
 			e.wantPresent(false, 10, 11, 12, 20)
 		}},
-		rule{name: "an ended one does nothing any more", run: func(e *env) {
+		rule{name: "an ended pack rejects further calls", run: func(e *env) {
 			through := tree(e)
 			staged := e.stage(through, 10, 11, 12, 20)
 			e.must("End", staged.End(e.ctx))
@@ -134,7 +134,7 @@ func stagedRules() []rule {
 			wantErr[*raidstorage.InvalidError](e, "CatchUp", staged.CatchUp(e.ctx))
 			e.wantPresent(true, 10, 20)
 		}},
-		rule{name: "an error of decide ends the search, and what is not decided is refused", run: func(e *env) {
+		rule{name: "an error from decide stops the search, and undecided garbage is refused", run: func(e *env) {
 			through := tree(e)
 			packer, err := raidstorage.Can[raidstorage.StagedPacker](e.s)
 			e.must("Can", err)
@@ -184,6 +184,6 @@ func (e *env) wantRelinked(staged raidstorage.StagedPack, after raidstorage.TID,
 	})
 	e.must("Relinked", err)
 	if !slices.Equal(linked, want) || decided != decides {
-		e.Errorf("linked are %v, want %v; decide was called: %v, want %v", linked, want, decided, decides)
+		e.Errorf("relinked objects are %v, want %v; decide was called: %v, want %v", linked, want, decided, decides)
 	}
 }

@@ -10,7 +10,7 @@ import (
 // transactions can do that; it may be left out.
 func startRules() []rule {
 	return subject("started finishes", needs{},
-		rule{name: "the next vote comes behind them, and they are there when they were waited for", run: func(e *env) {
+		rule{name: "the next vote is ordered after them, and they are visible once awaited", run: func(e *env) {
 			var waits []func(context.Context) error
 			var last raidstorage.TID
 			for n := range 3 {
@@ -33,7 +33,7 @@ func startRules() []rule {
 				e.Errorf("the log has %d transactions, want %d", n, len(waits))
 			}
 		}},
-		rule{name: "votes meet conflicts with them", run: func(e *env) {
+		rule{name: "votes detect conflicts with them", run: func(e *env) {
 			wait, _ := e.start(testTID(1), 1)
 			if wait == nil {
 				return
@@ -43,7 +43,7 @@ func startRules() []rule {
 			e.wantConflict(txn, 1, testTID(1), 0)
 			e.must("wait", wait(e.ctx))
 		}},
-		rule{name: "they are committed though nobody has the patience to wait", run: func(e *env) {
+		rule{name: "they are committed even if the caller stops waiting", run: func(e *env) {
 			wait, _ := e.start(testTID(1), 1)
 			if wait == nil {
 				return

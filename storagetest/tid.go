@@ -86,7 +86,7 @@ func tidRules() []rule {
 			e.wantUntouched(last, 2)
 			e.commit(objs(1, "y"))
 		}},
-		rule{name: "a chosen tid is about the time of the commit", run: func(e *env) {
+		rule{name: "a chosen tid is close to the time of the commit", run: func(e *env) {
 			before := time.Now().Add(-time.Minute)
 			at := e.commit(objs(1, "x")).Time()
 			if after := time.Now().Add(time.Minute); at.Before(before) || at.After(after) {

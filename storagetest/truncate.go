@@ -59,7 +59,7 @@ func truncateRules() []rule {
 				e.Errorf("the log has %d transactions, want none", n)
 			}
 		}},
-		rule{name: "commits go on after it, with the removed tids free again", run: func(e *env) {
+		rule{name: "commits continue afterwards, with the removed tids free again", run: func(e *env) {
 			tids := e.commitFive()
 			e.must("TruncateAfter", e.truncate(tids[2], tids[4]))
 			e.transact(raidstorage.Meta{TID: tids[3]}, func(txn raidstorage.Txn) error {
@@ -69,14 +69,14 @@ func truncateRules() []rule {
 			last := e.commit(objs(1, "another e"))
 			e.wantLoad(1, last, "another d", tids[3], last)
 		}},
-		rule{name: "a transaction that began before does not slip in afterwards", run: func(e *env) {
+		rule{name: "a transaction that began earlier is still checked afterwards", run: func(e *env) {
 			tids := e.commitFive()
 			txn := e.begin(raidstorage.Meta{})
 			e.must("Store", txn.Store(e.ctx, 1, tids[4], []byte("f")))
 			e.must("TruncateAfter", e.truncate(tids[2], tids[4]))
 			e.wantConflict(txn, 1, tids[2], tids[4])
 		}},
-		rule{name: "it is still so after a restart", needs: needs{reopen: true}, run: func(e *env) {
+		rule{name: "the result survives a restart", needs: needs{reopen: true}, run: func(e *env) {
 			tids := e.commitFive()
 			e.must("TruncateAfter", e.truncate(tids[2], tids[4]))
 			want := e.log(e.s)

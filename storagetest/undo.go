@@ -9,7 +9,7 @@ import (
 
 func undoRules() []rule {
 	return subject("undo", needs{has: Undoer},
-		rule{name: "undoing brings the state before back, as a new revision", run: func(e *env) {
+		rule{name: "undo restores the previous state as a new revision", run: func(e *env) {
 			first := e.commit(map[raidstorage.OID]string{1: "a", 2: "b"})
 			second := e.commit(map[raidstorage.OID]string{1: "a2", 2: "b2", 3: "c"})
 			undone, vote := e.undo(second)
@@ -77,7 +77,7 @@ func undoRules() []rule {
 			}
 			e.wantLoad(1, raidstorage.MaxTID, "a", undone, 0)
 		}},
-		rule{name: "what was changed since cannot be undone", run: func(e *env) {
+		rule{name: "an object changed since cannot be undone", run: func(e *env) {
 			e.commit(objs(1, "a"))
 			second := e.commit(map[raidstorage.OID]string{1: "b", 2: "x"})
 			third := e.commit(objs(1, "c"))
@@ -89,14 +89,14 @@ func undoRules() []rule {
 			e.wantCurrent(2, "x")
 			e.wantLast(third)
 		}},
-		rule{name: "what was deleted since cannot be undone", run: func(e *env) {
+		rule{name: "an object deleted since cannot be undone", run: func(e *env) {
 			e.commit(objs(1, "a"))
 			second := e.commit(objs(1, "b"))
 			e.delete(1, second)
 			e.refusedUndo(second)
 			e.wantNotFound(1, raidstorage.MaxTID)
 		}},
-		rule{name: "what was changed since, but back to the same data, can be undone", run: func(e *env) {
+		rule{name: "an object changed back to the same data can be undone", run: func(e *env) {
 			e.commit(objs(1, "a"))
 			second := e.commit(objs(1, "b"))
 			e.commit(objs(1, "c"))
@@ -104,7 +104,7 @@ func undoRules() []rule {
 			undone, _ := e.undo(second)
 			e.wantLoad(1, raidstorage.MaxTID, "a", undone, 0)
 		}},
-		rule{name: "what was undone can be undone again after a redo", run: func(e *env) {
+		rule{name: "a transaction can be undone again after a redo", run: func(e *env) {
 			e.commit(objs(1, "a"))
 			second := e.commit(objs(1, "b"))
 			undone, _ := e.undo(second)
@@ -112,7 +112,7 @@ func undoRules() []rule {
 			again, _ := e.undo(second)
 			e.wantLoad(1, raidstorage.MaxTID, "a", again, 0)
 		}},
-		rule{name: "no transaction, nothing to undo", run: func(e *env) {
+		rule{name: "an unknown transaction cannot be undone", run: func(e *env) {
 			tid := e.commit(objs(1, "a"))
 			for _, tid := range []raidstorage.TID{tid - 1, tid + 1, testTID(1)} {
 				if got := e.refusedUndo(tid); got.TID != tid {
@@ -120,7 +120,7 @@ func undoRules() []rule {
 				}
 			}
 		}},
-		rule{name: "undo and store go together", run: func(e *env) {
+		rule{name: "undo and store can be combined", run: func(e *env) {
 			first := e.commit(objs(1, "a"))
 			second := e.commit(objs(1, "b"))
 			tid := e.transact(raidstorage.Meta{}, func(txn raidstorage.Txn) error {

@@ -12,7 +12,7 @@ func undoLogRules() []rule {
 		rule{name: "it is empty when the storage is", run: func(e *env) {
 			e.wantUndoLog(0, 10, nil)
 		}},
-		rule{name: "newest come first, skip and limit cut a piece out", run: func(e *env) {
+		rule{name: "entries are newest first, and skip and limit select a range", run: func(e *env) {
 			tids := e.commitUsers(5)
 			slices.Reverse(tids)
 			e.wantUndoLog(0, 10, nil, tids...)
@@ -24,7 +24,7 @@ func undoLogRules() []rule {
 			e.wantUndoLog(99, 2, nil)
 			e.wantUndoLog(0, 0, nil)
 		}},
-		rule{name: "skip and limit count only what matches", run: func(e *env) {
+		rule{name: "skip and limit count only matching entries", run: func(e *env) {
 			tids := e.commitUsers(6)
 			odd := func(info raidstorage.TxnInfo) bool { return string(info.User) == "odd" }
 			e.wantUndoLog(0, 10, odd, tids[5], tids[3], tids[1])
@@ -32,7 +32,7 @@ func undoLogRules() []rule {
 			e.wantUndoLog(2, 9, odd, tids[1])
 			e.wantUndoLog(0, 9, func(raidstorage.TxnInfo) bool { return false })
 		}},
-		rule{name: "it tells the metadata of each transaction", run: func(e *env) {
+		rule{name: "it reports the metadata of each transaction", run: func(e *env) {
 			for i, meta := range sampleMetas()[:4] {
 				e.transact(meta, func(txn raidstorage.Txn) error {
 					return txn.Store(e.ctx, raidstorage.OID(i+1), 0, []byte("x"))
@@ -79,7 +79,7 @@ func undoLogRules() []rule {
 			}
 			e.wantUndoLog(0, 10, nil, want...)
 		}},
-		rule{name: "whatever it lists can be undone", run: func(e *env) {
+		rule{name: "every listed transaction can be undone", run: func(e *env) {
 			e.commitUsers(4)
 			infos, err := e.undoer().UndoLog(e.ctx, 0, 10, nil)
 			e.must("UndoLog", err)
@@ -128,7 +128,7 @@ func (e *env) wantUndoLog(skip, limit int, match func(raidstorage.TxnInfo) bool,
 
 func historyRules() []rule {
 	return subject("history", needs{has: Historian},
-		rule{name: "newest come first, limit counts, sizes are the data's", run: func(e *env) {
+		rule{name: "entries are newest first, limited, and have the size of the data", run: func(e *env) {
 			var tids []raidstorage.TID
 			for i := range 4 {
 				tids = append(tids, e.transact(raidstorage.Meta{User: fmt.Append(nil, "user ", i)}, func(txn raidstorage.Txn) error {

@@ -76,7 +76,7 @@ func (s *Storage) spool(ctx context.Context, blob io.Reader) (*os.File, error) {
 // noRoom is the error where this machine has no place for a blob on its way. It says nothing
 // against the server: a mirror must not give up its copies for it.
 func noRoom(err error) error {
-	return &raidstorage.UnavailableError{Err: fmt.Errorf("a blob on its way cannot be kept here: %w", err)}
+	return &raidstorage.UnavailableError{Err: fmt.Errorf("cannot write blob to a temporary file: %w", err)}
 }
 
 // contextReader stops reading when its context ends.
@@ -246,7 +246,7 @@ func (c *conn) downloaded(key blobKey, d *download, err error) {
 	case d.failed != nil:
 		err = noRoom(d.failed)
 	case !d.stopped:
-		err = &ProtocolError{Server: c.server, Reason: "a blob that does not end"}
+		err = &ProtocolError{Server: c.server, Reason: "incomplete blob transfer"}
 	}
 	d.end(err)
 }
@@ -266,18 +266,18 @@ func discard(file *os.File) error {
 // receiveBlob takes a part of a blob, in the reader.
 func (c *conn) receiveBlob(name string, args []zeowire.Value) error {
 	if len(args) < 2 {
-		return violation("a blob without a name")
+		return violation("blob message has no oid and serial")
 	}
 	oid, isOID := args[0].OID()
 	serial, isTID := args[1].TID()
 	if !isOID || !isTID {
-		return violation("a blob without a name")
+		return violation("blob message has no oid and serial")
 	}
 	c.mu.Lock()
 	d := c.downloads[blobKey{oid, serial}]
 	c.mu.Unlock()
 	if d == nil || d.stopped || d.started == (name == zeowire.ReceiveBlobStart) {
-		return violation(fmt.Sprintf("a %s that nobody waits for", name))
+		return violation(fmt.Sprintf("unexpected %s message", name))
 	}
 	switch name {
 	case zeowire.ReceiveBlobStart:
@@ -286,11 +286,11 @@ func (c *conn) receiveBlob(name string, args []zeowire.Value) error {
 		d.stopped = true
 	default:
 		if len(args) != 3 {
-			return violation("a blob's part of other form")
+			return violation("malformed blob chunk")
 		}
 		chunk, ok := args[2].Bytes()
 		if !ok {
-			return violation("a blob's part of other form")
+			return violation("malformed blob chunk")
 		}
 		if d.failed == nil {
 			_, d.failed = d.file.Write(chunk)

@@ -25,7 +25,7 @@ import (
 // with blobs has the server drop the one that is ahead.
 
 // errPutOut says that a vote needed the place of the blob.
-var errPutOut = errors.New("the server has no room for the blob now")
+var errPutOut = errors.New("server has no space for the blob")
 
 // maxChunks is how many pieces are on their way: others' calls come behind them.
 const maxChunks = 4

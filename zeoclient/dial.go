@@ -109,7 +109,7 @@ func (o *Options) shakeHands(ctx context.Context, nc net.Conn, in *bufio.Reader)
 	}
 	encoding, err := zeowire.ParseAnnouncement(body)
 	if err != nil {
-		return nil, 0, &ProtocolError{Server: nc.RemoteAddr().String(), Reason: "no ZEO server", Err: err}
+		return nil, 0, &ProtocolError{Server: nc.RemoteAddr().String(), Reason: "not a ZEO server", Err: err}
 	}
 	answer := &zeowire.Writer{}
 	if err := answer.Raw(encoding.Handshake()); err != nil {
@@ -132,7 +132,7 @@ func (c *conn) register(ctx context.Context, o *Options, frames *zeowire.FrameRe
 		if !v.IsNone() {
 			var ok bool
 			if last, ok = v.TID(); !ok {
-				return violation("no tid")
+				return violation("expected a tid")
 			}
 		}
 		frames.SetLimit(o.MaxFrameBytes) // this runs in the reader, as it must
@@ -167,7 +167,7 @@ func (o *Options) refused(server string, err error) error {
 	exc, ok := errors.AsType[*exceptionError](err)
 	switch {
 	case ok && exc.exc.Class == zeowire.ClassReadOnly:
-		return &raidstorage.ReadOnlyError{Storage: o.Name, Reason: "the server is"}
+		return &raidstorage.ReadOnlyError{Storage: o.Name, Reason: "the server is read-only"}
 	case ok && exc.exc.Class == zeowire.ClassValueError:
 		return &raidstorage.InvalidError{Op: "register at " + server, Reason: exc.exc.State().String()}
 	case ok:
@@ -179,7 +179,7 @@ func (o *Options) refused(server string, err error) error {
 func (c *conn) getInfo(ctx context.Context) (serverInfo, error) {
 	return request(ctx, c, zeowire.GetInfo, func(v zeowire.Value) (info serverInfo, err error) {
 		if v.Kind() != zeowire.KindDict {
-			return info, violation("no dict")
+			return info, violation("expected a dict")
 		}
 		number := func(key string) int64 {
 			item, _ := v.Get(key)

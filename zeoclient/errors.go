@@ -41,9 +41,9 @@ type ProtocolError struct {
 
 func (e *ProtocolError) Error() string {
 	if e.Err == nil {
-		return fmt.Sprintf("zeo server %s: protocol violated: %s", e.Server, e.Reason)
+		return fmt.Sprintf("zeo server %s: protocol violation: %s", e.Server, e.Reason)
 	}
-	return fmt.Sprintf("zeo server %s: protocol violated: %s: %v", e.Server, e.Reason, e.Err)
+	return fmt.Sprintf("zeo server %s: protocol violation: %s: %v", e.Server, e.Reason, e.Err)
 }
 
 // Unwrap returns the error of decoding.
@@ -57,7 +57,7 @@ type TimeoutError struct {
 }
 
 func (e *TimeoutError) Error() string {
-	return fmt.Sprintf("zeo server %s: no answer to %s after %v", e.Server, e.Call, e.After)
+	return fmt.Sprintf("zeo server %s: no reply to %s after %v", e.Server, e.Call, e.After)
 }
 
 // Timeout tells that it is one, as net.Error does.
@@ -86,7 +86,7 @@ type BehindError struct {
 }
 
 func (e *BehindError) Error() string {
-	return fmt.Sprintf("zeo server %s is behind: its last transaction is %v, but %v was there already",
+	return fmt.Sprintf("zeo server %s is behind: its last transaction is %v, but %v was seen earlier",
 		e.Server, e.Last, e.Seen)
 }
 

@@ -53,7 +53,7 @@ func (t *txn) finishCall(tid *raidstorage.TID) *call {
 	k := c.newCall(zeowire.TPCFinish, func(v zeowire.Value) error {
 		var ok bool
 		if *tid, ok = v.TID(); !ok {
-			return violation("no tid: the transaction was not finished")
+			return violation("expected a tid: the transaction was not finished")
 		}
 		if given != 0 && *tid != given {
 			return violation(fmt.Sprintf("tid %v instead of %v", *tid, given))

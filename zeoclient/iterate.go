@@ -206,7 +206,7 @@ func (it *iteration) first(ctx context.Context) (*pending, error) {
 			return nil, err
 		}
 		if p.next.value == nil || p.next.value.TID != p.meta.TID {
-			return nil, &ProtocolError{Server: it.c.server, Reason: "the log changed while it was iterated over"}
+			return nil, &ProtocolError{Server: it.c.server, Reason: "the log changed during iteration"}
 		}
 		return p, nil
 	}
@@ -252,7 +252,7 @@ func (it *iteration) again(ctx context.Context, tid raidstorage.TID, yield func(
 func (it *iteration) record(ctx context.Context, p *pending, i int) (*raidstorage.Record, error) {
 	for {
 		if i < p.base {
-			return nil, &raidstorage.InvalidError{Op: "iterate", Reason: "records are ranged over twice at the same time"}
+			return nil, &raidstorage.InvalidError{Op: "iterate", Reason: "concurrent iteration over the same records"}
 		}
 		if at := i - p.base; at < len(p.records) {
 			r := p.records[at]
@@ -353,7 +353,7 @@ func (it *iteration) harvest(p *pending) error {
 	}
 	r := *f.value
 	if r.TID != p.meta.TID {
-		return &ProtocolError{Server: it.c.server, Reason: "a record of another transaction"}
+		return &ProtocolError{Server: it.c.server, Reason: "record belongs to a different transaction"}
 	}
 	r.OpenBlob = it.s.blobOf(r)
 	size := int64(len(r.Data))

@@ -11,7 +11,7 @@ import (
 func takeIterator(v zeowire.Value) (int64, error) {
 	id, ok := v.Int()
 	if !ok {
-		return 0, violation("no iterator")
+		return 0, violation("expected an iterator id")
 	}
 	return id, nil
 }
@@ -23,7 +23,7 @@ func takeHead(v zeowire.Value) (head, error) {
 	}
 	items, _ := v.Items()
 	if len(items) != 5 {
-		return nil, violation("no transaction")
+		return nil, violation("expected a transaction")
 	}
 	m := &raidstorage.Meta{}
 	var isTID, isUser, isDescription bool
@@ -32,7 +32,7 @@ func takeHead(v zeowire.Value) (head, error) {
 	m.User, isUser = text(items[2])
 	m.Description, isDescription = text(items[3])
 	if !isTID || !isStatus || len(status) != 1 || !isUser || !isDescription {
-		return nil, violation("a transaction of other types")
+		return nil, violation("transaction has fields of the wrong type")
 	}
 	m.Status = raidstorage.TxnStatus(status[0])
 	var err error
@@ -48,7 +48,7 @@ func (it *iteration) takeRecord(v zeowire.Value) (*raidstorage.Record, error) {
 	}
 	items, _ := v.Items()
 	if len(items) != 4 {
-		return nil, violation("no record")
+		return nil, violation("expected a record")
 	}
 	r := &raidstorage.Record{}
 	var isOID, isTID, isFrom bool
@@ -57,7 +57,7 @@ func (it *iteration) takeRecord(v zeowire.Value) (*raidstorage.Record, error) {
 	data, isData := items[2].Bytes()
 	r.DataTID, isFrom = items[3].TID()
 	if !isOID || !isTID || !isData && !items[2].IsNone() || !isFrom && !items[3].IsNone() {
-		return nil, violation("a record of other types")
+		return nil, violation("record has fields of the wrong type")
 	}
 	if isData && len(data) > 0 {
 		r.Data = it.c.own(data)

@@ -54,7 +54,7 @@ func (s *Storage) loaded(c *conn, oid raidstorage.OID, before raidstorage.TID, v
 		return found, false, err
 	}
 	if r.Serial >= before || r.Next != 0 && r.Next < before {
-		return found, false, violation("a revision of another time")
+		return found, false, violation("revision is outside the requested tid range")
 	}
 	s.show(max(r.Serial, r.Next))
 	s.cache.loaded(c.epoch, oid, r)
@@ -76,14 +76,14 @@ func (s *Storage) answer(c *conn, oid raidstorage.OID, found raidstorage.Revisio
 func (c *conn) revision(v zeowire.Value) (r raidstorage.Revision, err error) {
 	items, _ := v.Items()
 	if len(items) != 3 {
-		return r, violation("no triple")
+		return r, violation("expected a 3-tuple")
 	}
 	data, isData := items[0].Bytes()
 	var isSerial, isEnd bool
 	r.Serial, isSerial = items[1].TID()
 	r.Next, isEnd = items[2].TID()
 	if !isData || !isSerial || !isEnd && !items[2].IsNone() {
-		return r, violation("other types")
+		return r, violation("fields have the wrong type")
 	}
 	r.Data = c.own(data)
 	return r, nil

@@ -22,7 +22,7 @@ func wireExtension(pickled []byte) (zeowire.Value, error) {
 		return zeowire.Bytes(pickled), nil
 	}
 	if v.Kind() != zeowire.KindDict {
-		return v, &raidstorage.InvalidError{Op: "begin", Reason: "the extension is no dict"}
+		return v, &raidstorage.InvalidError{Op: "begin", Reason: "extension is not a dict"}
 	}
 	return v.Clone(), nil
 }
@@ -37,7 +37,7 @@ func storedExtension(v zeowire.Value) ([]byte, error) {
 	}
 	pairs, ok := v.Pairs()
 	if !ok {
-		return nil, violation("an extension that is no dict")
+		return nil, violation("extension is not a dict")
 	}
 	whole, _ := v.Get(zeowire.WholeExtension) // of our server, whose Python clients cannot read some values, or as we have sent it
 	if pickled, ok := whole.Bytes(); ok {
@@ -48,7 +48,7 @@ func storedExtension(v zeowire.Value) ([]byte, error) {
 	}
 	pickled, err := zeowire.AppendPickle(nil, v)
 	if err != nil {
-		return nil, violation("an extension that cannot be pickled")
+		return nil, violation("extension cannot be pickled")
 	}
 	return pickled, nil
 }
@@ -69,7 +69,7 @@ func info(v zeowire.Value, tidKey string, tid func(zeowire.Value) (raidstorage.T
 	var t raidstorage.TxnInfo
 	pairs, ok := v.Pairs()
 	if !ok {
-		return t, violation("an entry that is no dict")
+		return t, violation("entry is not a dict")
 	}
 	var rest []zeowire.Pair
 	found := false
@@ -91,7 +91,7 @@ func info(v zeowire.Value, tidKey string, tid func(zeowire.Value) (raidstorage.T
 		}
 	}
 	if !found {
-		return t, violation("an entry without a tid")
+		return t, violation("entry has no tid")
 	}
 	t.Status = raidstorage.StatusNormal
 	var err error

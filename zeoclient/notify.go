@@ -184,7 +184,7 @@ func (s *Storage) tellFromLog(ctx context.Context, next note) {
 		if err == nil {
 			return
 		}
-		s.opts.Logger.Debug("transactions of others are not read yet", "server", s.opts.Name, "tid", next.tid, "err", err)
+		s.opts.Logger.Debug("cannot read other clients' transactions yet", "server", s.opts.Name, "tid", next.tid, "err", err)
 		timer := time.NewTimer(backoff)
 		select {
 		case <-ctx.Done():

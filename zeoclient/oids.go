@@ -61,7 +61,7 @@ func (a *allocator) put(oids []raidstorage.OID) {
 // those that are left are kept for the next call. n may be up to 1<<20.
 func (s *Storage) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error) {
 	if n < 1 || n > maxOIDs {
-		return nil, &raidstorage.InvalidError{Op: "new oids", Reason: "their number must be from 1 to 1<<20"}
+		return nil, &raidstorage.InvalidError{Op: "new oids", Reason: "count must be between 1 and 1<<20"}
 	}
 	leave, c, err := s.enter(ctx)
 	if err != nil {
@@ -86,7 +86,7 @@ func (s *Storage) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error)
 		if got = s.fresh.take(got, n); len(got) > before {
 			useless = 0
 		} else if useless++; useless == maxUselessBatches {
-			return nil, &ProtocolError{Server: c.server, Reason: "new oids are ever the same"}
+			return nil, &ProtocolError{Server: c.server, Reason: "new_oids keeps returning the same oids"}
 		}
 	}
 	return got, nil
@@ -128,12 +128,12 @@ func (s *Storage) askOIDs(ctx context.Context, c *conn, batches int) error {
 func takeOIDs(v zeowire.Value) ([]raidstorage.OID, error) {
 	items, ok := v.Items()
 	if !ok || len(items) == 0 {
-		return nil, violation("no list of oids")
+		return nil, violation("expected a list of oids")
 	}
 	oids := make([]raidstorage.OID, len(items))
 	for i, item := range items {
 		if oids[i], ok = item.OID(); !ok {
-			return nil, violation("no oid")
+			return nil, violation("expected an oid")
 		}
 	}
 	return oids, nil

@@ -89,17 +89,17 @@ func (o Options) Validate() error {
 	}
 	for _, address := range o.Addresses {
 		if address == "" {
-			wrong("an empty address")
+			wrong("empty address")
 		}
 	}
 	if o.DialTimeout < 0 || o.CallTimeout < 0 || o.SilenceTimeout < 0 {
-		wrong("a negative timeout")
+		wrong("negative timeout")
 	}
 	if o.CacheBytes < 0 || o.MaxFrameBytes < 0 {
-		wrong("a negative size")
+		wrong("negative size")
 	}
 	if o.ReadOnly && o.ReadOnlyFallback {
-		wrong("both ReadOnly and ReadOnlyFallback")
+		wrong("ReadOnly and ReadOnlyFallback are mutually exclusive")
 	}
 	return errors.Join(errs...)
 }

@@ -41,7 +41,7 @@ func (s *Storage) Pack(ctx context.Context, opts raidstorage.PackOptions) error 
 	}
 	err = c.mapped(k.name, c.waitLong(ctx, k))
 	if e, ok := errors.AsType[*ServerError](err); ok && strings.Contains(e.State, "Already packing") {
-		return &raidstorage.BusyError{Op: "pack", Holder: "pack that was not begun here, such as by zeopack,", Since: time.Now()}
+		return &raidstorage.BusyError{Op: "pack", Holder: "pack started by another client (such as zeopack)", Since: time.Now()}
 	}
 	return err
 }

@@ -32,7 +32,7 @@ func (s *Storage) checkClaim(ctx context.Context, c *conn) error {
 	defer cancel()
 	end, err := c.lastOf(ctx, last)
 	if tornTail(err) && !c.readOnly {
-		s.opts.Logger.Warn("the ZEO server has the rest of a transaction for which there was no room", "server", c.server, "err", err)
+		s.opts.Logger.Warn("ZEO server's log ends in a partial transaction left by a full disk", "server", c.server, "err", err)
 		if err := c.mendTail(ctx); err != nil {
 			return err
 		}
@@ -44,7 +44,7 @@ func (s *Storage) checkClaim(ctx context.Context, c *conn) error {
 	if err != nil || end >= last {
 		return c.mapped(zeowire.IteratorNext, err)
 	}
-	s.opts.Logger.Warn("the ZEO server tells of a transaction that its log does not have", "server", c.server, "tid", last, "end", end)
+	s.opts.Logger.Warn("ZEO server reports a last transaction that is missing from its log", "server", c.server, "tid", last, "end", end)
 	s.mu.Lock()
 	before := c.before
 	if s.seen == last {
@@ -75,7 +75,7 @@ func (s *Storage) checkSame(ctx context.Context, c *conn) error {
 	if s.seen == c.claimed {
 		s.seen = c.before
 	}
-	return &DisconnectedError{Server: c.server, Err: fmt.Errorf("it has another database now, which lacks transaction %v", c.before)}
+	return &DisconnectedError{Server: c.server, Err: fmt.Errorf("the server now has a different database, which lacks transaction %v", c.before)}
 }
 
 // lastOf returns the tid of the last transaction in the log of a server that says that

@@ -90,7 +90,7 @@ func (t *txn) askSerial(ctx context.Context, oid raidstorage.OID, serial *raidst
 	k := t.c.newCall(zeowire.GetTID, func(v zeowire.Value) error {
 		var ok bool
 		if tid, ok = v.TID(); !ok {
-			return violation("no tid")
+			return violation("expected a tid")
 		}
 		return nil
 	})
@@ -134,7 +134,7 @@ func (t *txn) askData(ctx context.Context, o *op) (func() error, error) {
 		}
 		items, _ := v.Items()
 		if len(items) != 3 {
-			return violation("no triple")
+			return violation("expected a 3-tuple")
 		}
 		data, _ := items[0].Bytes()
 		serial, _ := items[1].TID()

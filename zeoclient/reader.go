@@ -47,7 +47,7 @@ func (c *conn) read(frames *zeowire.FrameReader, most int64) {
 		begun = false
 		message, err := decoder.Message(body)
 		if err != nil {
-			c.fail(&ProtocolError{Server: c.server, Reason: "a message that cannot be read", Err: err})
+			c.fail(&ProtocolError{Server: c.server, Reason: "cannot decode message", Err: err})
 			return
 		}
 		c.kept = len(body) >= ownFrame && message.IsReply()
@@ -73,7 +73,7 @@ const maxItems = 4 << 20
 func (c *conn) reply(m zeowire.Message) error {
 	id, ok := m.ID.Int()
 	if !ok || id > c.ids.Load() {
-		return violation(fmt.Sprintf("a reply to %v, which was never called", m.ID))
+		return violation(fmt.Sprintf("reply to unknown request %v", m.ID))
 	}
 	c.mu.Lock()
 	k := c.calls[id]
@@ -86,7 +86,7 @@ func (c *conn) reply(m zeowire.Message) error {
 	if m.Flag == zeowire.Error {
 		exc, ok := m.Exception()
 		if !ok {
-			violated = violation("an error reply without an exception")
+			violated = violation("error reply has no exception")
 			exc = &zeowire.Exception{}
 		}
 		k.err = &exceptionError{exc: &zeowire.Exception{Class: exc.Class, Args: exc.Args.Clone(), Attrs: exc.Attrs.Clone()}}
@@ -96,7 +96,7 @@ func (c *conn) reply(m zeowire.Message) error {
 		violated = k.take(m.Args)
 	}
 	if v, ok := errors.AsType[violation](violated); ok {
-		violated = &ProtocolError{Server: c.server, Reason: "the reply to " + k.name + ": " + string(v)}
+		violated = &ProtocolError{Server: c.server, Reason: "reply to " + k.name + ": " + string(v)}
 	}
 	if violated != nil {
 		k.err = violated
@@ -118,7 +118,7 @@ func (c *conn) reply(m zeowire.Message) error {
 func (c *conn) called(m zeowire.Message) error {
 	args, ok := m.Args.Items()
 	if !ok || m.Flag != zeowire.Async {
-		return violation("a call of " + m.Name + " that wants an answer")
+		return violation("server call " + m.Name + " expects a reply")
 	}
 	switch m.Name {
 	case zeowire.InvalidateTransaction:
@@ -134,28 +134,28 @@ func (c *conn) called(m zeowire.Message) error {
 	case zeowire.ReceiveBlobStart, zeowire.ReceiveBlobChunk, zeowire.ReceiveBlobStop:
 		return c.receiveBlob(m.Name, args)
 	}
-	return violation(fmt.Sprintf("a call of the unknown method %.100q", m.Name))
+	return violation(fmt.Sprintf("call of unknown method %.100q", m.Name))
 }
 
 func (c *conn) invalidate(args []zeowire.Value) error {
 	if len(args) != 2 {
-		return violation("an invalidation of other form")
+		return violation("malformed invalidation")
 	}
 	tid, ok := args[0].TID()
 	items, isList := args[1].Items()
 	if !ok || !isList {
-		return violation("an invalidation of other form")
+		return violation("malformed invalidation")
 	}
 	oids := make([]raidstorage.OID, 0, len(items))
 	for _, item := range items {
 		oid, ok := item.OID()
 		if !ok {
-			return violation("an invalidation of other form")
+			return violation("malformed invalidation")
 		}
 		oids = append(oids, oid)
 	}
 	if seen := raidstorage.TID(c.seen.Load()); tid < seen {
-		return violation(fmt.Sprintf("transaction %v comes after %v", tid, seen))
+		return violation(fmt.Sprintf("transaction %v arrived out of order, after %v", tid, seen))
 	}
 	if !c.registered {
 		c.early = max(c.early, tid)

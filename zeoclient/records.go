@@ -164,7 +164,7 @@ func (it *records) take(ctx context.Context) (more bool, _ error) {
 		first, next = deleted, deleted+1
 	}
 	if first < it.known || next <= first && (isDeleted || it.step.value.more) {
-		return false, &ProtocolError{Server: it.c.server, Reason: "record_iternext goes round in a circle"}
+		return false, &ProtocolError{Server: it.c.server, Reason: "record_iternext does not advance"}
 	}
 	if !isDeleted && first >= it.want {
 		it.add(it.step.value.Record)
@@ -315,7 +315,7 @@ func missing(err error) (raidstorage.OID, bool) {
 func (c *conn) takeCurrent(v zeowire.Value) (r currentRecord, err error) {
 	items, _ := v.Items()
 	if len(items) != 4 {
-		return r, violation("no quadruple")
+		return r, violation("expected a 4-tuple")
 	}
 	var isOID, isTID bool
 	r.OID, isOID = items[0].OID()
@@ -323,7 +323,7 @@ func (c *conn) takeCurrent(v zeowire.Value) (r currentRecord, err error) {
 	data, isData := items[2].Bytes()
 	r.next, r.more = items[3].OID()
 	if !isOID || !isTID || !isData && !items[2].IsNone() || !r.more && !items[3].IsNone() {
-		return r, violation("other types")
+		return r, violation("fields have the wrong type")
 	}
 	if isData {
 		r.Data = c.own(data)

@@ -62,7 +62,7 @@ func openShared(path string) (*sharedDir, error) {
 	path = filepath.Clean(path)
 	layout, marked, err := blobdir.LayoutOf(path)
 	if err == nil && !marked {
-		return nil, &BlobDirError{Dir: path, Reason: "it has no file " + blobdir.Marker + ", so it is none that a server has made"}
+		return nil, &BlobDirError{Dir: path, Reason: "not a server's blob directory: missing file " + blobdir.Marker}
 	}
 	if err != nil {
 		return nil, &BlobDirError{Dir: path, Err: err}
@@ -118,7 +118,7 @@ func (d *sharedDir) open(oid raidstorage.OID, serial raidstorage.TID) (*os.File,
 		return nil, err
 	}
 	if err == nil && !info.Mode().IsRegular() { // a pipe would block
-		return nil, &BlobDirError{Dir: d.path, Reason: path + " is no file"}
+		return nil, &BlobDirError{Dir: d.path, Reason: path + " is not a regular file"}
 	}
 	var file *os.File
 	if err == nil {

@@ -21,7 +21,7 @@ func (c *conn) listen(timeout time.Duration) {
 			last, silent = now, 0
 		}
 		if silent == looks {
-			c.fail(&TimeoutError{Server: c.server, Call: "a sign of life", After: timeout})
+			c.fail(&TimeoutError{Server: c.server, Call: "heartbeat", After: timeout})
 			return
 		}
 		ping := c.newCall(zeowire.Ping, nil)

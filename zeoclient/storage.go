@@ -132,7 +132,7 @@ func (s *Storage) takeLast(v zeowire.Value) (raidstorage.TID, error) {
 	}
 	tid, ok := v.TID()
 	if !ok {
-		return 0, violation("no tid")
+		return 0, violation("expected a tid")
 	}
 	if uint64(tid) != s.phantom.Load() { // that may be taken back
 		s.show(tid)
@@ -264,7 +264,7 @@ func (c *conn) mapped(name string, err error) error {
 		return err
 	}
 	if e.exc.Class == zeowire.ClassReadOnly {
-		return &raidstorage.ReadOnlyError{Storage: c.server, Reason: "the server refuses changes"}
+		return &raidstorage.ReadOnlyError{Storage: c.server, Reason: "the server rejects writes"}
 	}
 	return &ServerError{Server: c.server, Call: name, Class: e.exc.Class, State: e.exc.State().String()}
 }

@@ -89,7 +89,7 @@ func (s *Storage) watch(ctx context.Context, c *conn) {
 			}
 			s.publish(better)
 			c.drain(ctx.Done(), better.done)
-			c.close(errors.New("replaced by a connection to a server that may be written to"))
+			c.close(errors.New("replaced by a connection to a writable server"))
 		}
 		return
 	}
@@ -119,7 +119,7 @@ func (s *Storage) publish(c *conn) {
 }
 
 func (s *Storage) attemptFailed(err error) {
-	s.opts.Logger.Debug("no connection to ZEO server", "server", s.opts.Name, "err", err)
+	s.opts.Logger.Debug("cannot connect to ZEO server", "server", s.opts.Name, "err", err)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.lastErr, s.lastTried = err, time.Now()
@@ -138,7 +138,7 @@ func (s *Storage) connection(ctx context.Context) (*conn, error) {
 		}
 		if waited || lastErr != nil && time.Since(tried) < failFast {
 			if lastErr == nil {
-				lastErr = errors.New("the connection was lost at once")
+				lastErr = errors.New("connection lost immediately after connecting")
 			}
 			return nil, &DisconnectedError{Server: s.opts.Name, Err: lastErr}
 		}

@@ -131,7 +131,7 @@ func (s *Storage) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage
 func checkMeta(meta raidstorage.Meta) error {
 	for name, field := range map[string][]byte{"user": meta.User, "description": meta.Description, "extension": meta.Extension} {
 		if len(field) > raidstorage.MaxMetaBytes {
-			return &raidstorage.InvalidError{Op: "begin", Reason: fmt.Sprintf("%s of %d bytes", name, len(field))}
+			return &raidstorage.InvalidError{Op: "begin", Reason: fmt.Sprintf("%s is too long (%d bytes)", name, len(field))}
 		}
 	}
 	switch meta.Status {
@@ -246,7 +246,7 @@ func (t *txn) Restore(ctx context.Context, record raidstorage.Record) error {
 		return err
 	}
 	if record.TID != t.meta.TID || record.TID == 0 {
-		return &raidstorage.InvalidError{Op: "restore", Reason: fmt.Sprintf("a record of transaction %v in transaction %v", record.TID, t.meta.TID)}
+		return &raidstorage.InvalidError{Op: "restore", Reason: fmt.Sprintf("record of transaction %v does not belong to transaction %v", record.TID, t.meta.TID)}
 	}
 	o := op{kind: opRestore, oid: record.OID, tid: record.TID, data: record.Data, dataTID: record.DataTID}
 	if record.OpenBlob != nil && record.Data != nil {

@@ -24,7 +24,7 @@ func (s *Storage) UndoLog(ctx context.Context, skip, limit int, match func(raids
 	}
 	defer leave()
 	if skip < 0 || limit < 0 {
-		return nil, &raidstorage.InvalidError{Op: "undo log", Reason: "a negative number"}
+		return nil, &raidstorage.InvalidError{Op: "undo log", Reason: "skip and limit must not be negative"}
 	}
 	if limit == 0 {
 		return nil, nil
@@ -73,7 +73,7 @@ func (c *conn) undoLog(ctx context.Context, first, limit int) ([]raidstorage.Txn
 func takeInfos(v zeowire.Value, tidKey string, tid func(zeowire.Value) (raidstorage.TID, bool)) ([]raidstorage.TxnInfo, error) {
 	items, ok := v.Items()
 	if !ok {
-		return nil, violation("no list")
+		return nil, violation("expected a list")
 	}
 	infos := make([]raidstorage.TxnInfo, len(items))
 	for i, item := range items {

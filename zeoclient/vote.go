@@ -197,7 +197,7 @@ func takeVote(v zeowire.Value) (changed, conflicts []raidstorage.OID, read []rai
 	}
 	items, ok := v.Items()
 	if !ok {
-		return nil, nil, nil, violation("no list")
+		return nil, nil, nil, violation("expected a list")
 	}
 	for _, item := range items {
 		if oid, ok := item.OID(); ok {
@@ -209,7 +209,7 @@ func takeVote(v zeowire.Value) (changed, conflicts []raidstorage.OID, read []rai
 		member, _ = item.Get("serials")
 		serials, _ := member.Items()
 		if !ok || len(serials) != 2 {
-			return nil, nil, nil, violation("neither an oid nor a conflict")
+			return nil, nil, nil, violation("expected an oid or a conflict")
 		}
 		tid, _ := serials[1].TID()
 		conflicts, read = append(conflicts, oid), append(read, tid)
@@ -373,7 +373,7 @@ func (t *txn) refusal(err error) error {
 		return &raidstorage.ConflictError{OID: c.OID, Committed: c.Committed, Read: c.Read}
 	}
 	if failures, ok := exc.UndoFailures(); ok {
-		refused := &raidstorage.UndoError{TID: t.firstUndo(), Reason: "the server refuses"}
+		refused := &raidstorage.UndoError{TID: t.firstUndo(), Reason: "rejected by the server"}
 		if len(failures) > 0 {
 			refused.OID, refused.Reason = failures[0].OID, failures[0].Reason
 		}
@@ -382,7 +382,7 @@ func (t *txn) refusal(err error) error {
 	switch exc.Class {
 	case zeowire.ClassPOSKey, zeowire.ClassKeyError:
 		if t.undid {
-			return &raidstorage.UndoError{TID: t.firstUndo(), Reason: fmt.Sprintf("the server has no %v", exc.State())}
+			return &raidstorage.UndoError{TID: t.firstUndo(), Reason: fmt.Sprintf("not found on the server: %v", exc.State())}
 		}
 		if items, _ := exc.Args.Items(); len(items) > 0 {
 			if oid, ok := items[0].OID(); ok {

@@ -101,7 +101,7 @@ func (a *arguments) text(i int) string {
 	if b, ok := v.Bytes(); ok {
 		return string(b)
 	}
-	a.wrong(i, "a text")
+	a.wrong(i, "a string")
 	return ""
 }
 

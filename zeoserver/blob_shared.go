@@ -36,7 +36,7 @@ func (c *conn) storeBlobShared(k call, args *arguments) error {
 	sharer, ok := c.store.storage.(blobSharer)
 	if !ok {
 		return t.refuseCall(k, zeowire.NewException(zeowire.ClassUnsupported,
-			zeowire.Text("this server shares no blob directory: set shared-blob-dir to off in the client's <zeoclient>")))
+			zeowire.Text("this server does not share a blob directory; set shared-blob-dir to off in the client's <zeoclient> section")))
 	}
 	if !temporaryName(name) { // it would be moved: it must not be another's blob
 		return zeowire.ValueError(name)
@@ -47,7 +47,7 @@ func (c *conn) storeBlobShared(k call, args *arguments) error {
 	}
 	path := filepath.Join(folder, name)
 	if err := isOwnFile(path); err != nil {
-		return t.refuseCall(k, fmt.Errorf("%w; do client and server share the blob directory, shared-blob-dir?", err))
+		return t.refuseCall(k, fmt.Errorf("%w; check that client and server use the same blob directory (shared-blob-dir)", err))
 	}
 	if err := t.log.addBlob(o, data, path); err != nil {
 		return t.refuseCall(k, keepError(err))
@@ -61,11 +61,11 @@ func (c *conn) storeBlobShared(k call, args *arguments) error {
 func isOwnFile(path string) error {
 	info, err := os.Lstat(path)
 	if err == nil && !info.Mode().IsRegular() {
-		err = fmt.Errorf("%q is no regular file", path)
+		err = fmt.Errorf("%q is not a regular file", path)
 	}
 	for dir := filepath.Dir(path); err == nil && strings.HasPrefix(filepath.Base(dir), "0x"); dir = filepath.Dir(dir) {
 		if info, err = os.Lstat(dir); err == nil && !info.IsDir() {
-			err = fmt.Errorf("%s is no directory", dir)
+			err = fmt.Errorf("%s is not a directory", dir)
 		}
 	}
 	return err

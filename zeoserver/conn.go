@@ -22,12 +22,12 @@ import (
 // Reasons why a connection ends.
 var (
 	errServerClosed = errors.New("the server is closing")
-	errDisorder     = errors.New("invalidations came out of order; the client must verify its cache")
+	errDisorder     = errors.New("invalidations arrived out of order; the client must verify its cache")
 	errTimeout      = errors.New("transaction timeout")
 	errFull         = errors.New("too many connections")
-	errTooLong      = errors.New("a message is too long")
+	errTooLong      = errors.New("message is too long")
 	errMethod       = errors.New("no such method")
-	errAsync        = errors.New("a call without reply failed")
+	errAsync        = errors.New("asynchronous call failed")
 )
 
 // maxUnregistered is the longest message of a client that has not registered.
@@ -209,7 +209,7 @@ func (c *conn) spawn(method string, f func()) {
 // guard turns a panic, a bug, into the end of this connection only.
 func (c *conn) guard(method string) {
 	if p := recover(); p != nil {
-		c.logger().Error("bug: a method panicked", "method", method, "reason", fmt.Sprint(p), "stack", string(debug.Stack()))
+		c.logger().Error("bug: method panicked", "method", method, "reason", fmt.Sprint(p), "stack", string(debug.Stack()))
 		c.close(fmt.Errorf("%s failed", method))
 	}
 }

@@ -87,7 +87,7 @@ func (k call) fail(err error) {
 
 func (k call) failNow(err error) {
 	if !expected(err) {
-		k.c.logger().Error("a call failed", "method", k.method, "storage", k.c.storageName(), "err", err)
+		k.c.logger().Error("call failed", "method", k.method, "storage", k.c.storageName(), "err", err)
 	}
 	if k.async {
 		k.c.close(fmt.Errorf("%w: %s", errAsync, k.method))
@@ -111,7 +111,7 @@ func (k call) send(m zeowire.Message, send func(func(*zeowire.Writer) error) (bo
 		return
 	}
 	// The value cannot be said in the client's encoding: metadata with surrogates, say.
-	k.c.logger().Error("a reply cannot be encoded", "method", k.method, "err", err)
+	k.c.logger().Error("cannot encode reply", "method", k.method, "err", err)
 	m = k.exception(zeowire.ValueError("Couldn't pickle response"))
 	if _, err := k.c.out.send(func(w *zeowire.Writer) error { return w.Message(m) }); err != nil {
 		k.c.close(err)

@@ -24,7 +24,7 @@ func exceptionOf(err error) *zeowire.Exception {
 	case errors.Is(err, errors.ErrUnsupported):
 		return zeowire.NewException(zeowire.ClassUnsupported, zeowire.Text(err.Error()))
 	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
-		return zeowire.NewException(zeowire.ClassStorage, zeowire.Text("the storage did not answer: "+err.Error()))
+		return zeowire.NewException(zeowire.ClassStorage, zeowire.Text("the storage did not respond: "+err.Error()))
 	}
 	if e, ok := errors.AsType[*zeowire.Exception](err); ok {
 		return e

@@ -81,7 +81,7 @@ func (t *txn) finish(k call) {
 	ctx := context.WithoutCancel(c.dead)
 	tid, err := t.tx.Finish(ctx)
 	if err != nil {
-		c.logger().Error("the outcome of a finish is unknown", "storage", st.name, "err", err)
+		c.logger().Error("commit outcome is unknown", "storage", st.name, "err", err)
 		t.lostFinish(ctx)
 		c.loseOutcome(err)
 		t.release()
@@ -182,7 +182,7 @@ func (t *txn) release() {
 	c, st := t.c, t.c.store
 	if t.tx != nil && state != finishing {
 		if err := abort(t.tx); err != nil {
-			c.logger().Warn("a transaction could not be aborted", "storage", st.name, "err", err)
+			c.logger().Warn("cannot abort transaction", "storage", st.name, "err", err)
 		}
 	}
 	if t.ticket != nil {

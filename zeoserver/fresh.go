@@ -20,7 +20,7 @@ import (
 // such a client is kept waiting, without a greeting. Meanwhile it tries the other addresses;
 // once it was greeted it would not, as it registers with one server at a time.
 
-var errNotFresh = errors.New("another server may have taken over")
+var errNotFresh = errors.New("this server may no longer be the leader")
 
 // greetAgain is the pause between two questions for a client that waits for its greeting.
 const greetAgain = 200 * time.Millisecond

@@ -88,7 +88,7 @@ func TestNothingNewIsToldByAServerThatMayHaveASuccessor(t *testing.T) {
 				t.Errorf("%s is answered with %v", question, m)
 			}
 		}
-		srv.logged(t, "another server may have taken over: two leads")
+		srv.logged(t, "this server may no longer be the leader: two leads")
 		l.set(nil, nil)
 		other.must(question, args...)
 	}
@@ -273,9 +273,9 @@ func TestAFinishThatFailsUnderTheNextLeaderEndsWithTheServer(t *testing.T) {
 		c.commit(write{1, 0, "x"})
 		c.stage(5, write{2, 0, "y"})
 		c.must("vote", number(5))
-		says := "a vote failed that was foretold"
+		says := "vote failed after a successful early vote"
 		if s == raidstorage.Storage(voted) {
-			says = "the outcome of a finish is unknown"
+			says = "commit outcome is unknown"
 			voted.Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.Fail, Err: &raidstorage.DeposedError{Term: 1, Newest: 2}})
 		}
 		foretold.gone.Store(true)

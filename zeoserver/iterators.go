@@ -50,7 +50,7 @@ func (it *iterators) drop(id int64) {
 
 func (it *iterators) add(i *iterator) (int64, error) {
 	if !it.memory.try(iteratorCost) {
-		return 0, storageError(fmt.Errorf("%d open iterators, and no memory for more: client-memory allows %d bytes", len(it.all), it.memory.limit))
+		return 0, storageError(fmt.Errorf("cannot open more than %d iterators: client-memory allows %d bytes", len(it.all), it.memory.limit))
 	}
 	id := it.next
 	it.next++
@@ -130,7 +130,7 @@ func (c *conn) nextTransaction(id int64) (zeowire.Value, error) {
 		return zeowire.Value{}, zeowire.KeyError(zeowire.Int(id))
 	}
 	if it.records {
-		return zeowire.Value{}, zeowire.NewException(zeowire.ClassAttributeError, zeowire.Text("not an iterator of transactions"))
+		return zeowire.Value{}, zeowire.NewException(zeowire.ClassAttributeError, zeowire.Text("not a transaction iterator"))
 	}
 	if it.any && it.last == raidstorage.MaxTID {
 		c.iterators.drop(id)

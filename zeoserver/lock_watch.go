@@ -86,8 +86,8 @@ func (w *lockWatch) check() {
 	w.warned = since
 	w.warner.SetWarning(raidstorage.Warning{
 		Kind: WarningCommitLock, Since: since,
-		Message: "client " + holder.identity() + " has held the commit lock for more than " + lockWarnAfter.String() + " while others wait",
-		Hint:    "restart that client if it hangs; transaction-timeout in <zeo> aborts such transactions",
+		Message: "client " + holder.identity() + " has held the commit lock for more than " + lockWarnAfter.String() + " while other clients are waiting",
+		Hint:    "restart that client if it is hung; set transaction-timeout in <zeo> to abort such transactions automatically",
 	})
 }
 

@@ -113,7 +113,7 @@ func (t *txn) merge(ctx context.Context, o *op, current raidstorage.Revision) (b
 	}
 	data, err := btrees.Merge(old, current.Data, o.data)
 	if err != nil {
-		t.c.logger().Debug("a conflict is not merged", "storage", t.c.store.name, "oid", o.oid.String(), "reason", err)
+		t.c.logger().Debug("cannot merge conflict", "storage", t.c.store.name, "oid", o.oid.String(), "reason", err)
 		return false, nil
 	}
 	if err := t.log.add(op{kind: opStore, oid: o.oid, serial: current.Serial}, data); err != nil {

@@ -39,7 +39,7 @@ func (t *txn) mergeUndo(ctx context.Context, refused *raidstorage.UndoError) (bo
 		return false, err
 	}
 	no := func(oid raidstorage.OID, reason error) (bool, error) {
-		t.c.logger().Debug("an undo is not merged", "storage", st.name, "tid", refused.TID.String(), "oid", oid.String(), "reason", reason)
+		t.c.logger().Debug("cannot merge undo", "storage", st.name, "tid", refused.TID.String(), "oid", oid.String(), "reason", reason)
 		return false, nil
 	}
 	if len(undone) == 1 { // first the one in the way: the others are not looked at in vain
@@ -123,7 +123,7 @@ func (st *served) changesOf(ctx context.Context, undone []raidstorage.TID) ([]ch
 					return nil, err
 				}
 				if rec.Data == nil || rec.OpenBlob != nil {
-					return nil, fmt.Errorf("transaction %v has a deletion or a blob, object %v", tid, rec.OID)
+					return nil, fmt.Errorf("transaction %v contains a deletion or a blob (object %v)", tid, rec.OID)
 				}
 				if n++; n > maxUndone && len(undone) > 1 {
 					return nil, fmt.Errorf("more than %d changes", maxUndone)
@@ -143,7 +143,7 @@ func (st *served) changesOf(ctx context.Context, undone []raidstorage.TID) ([]ch
 		}
 	}
 	if n == 0 {
-		return nil, errors.New("nothing was changed")
+		return nil, errors.New("the transaction changed no objects")
 	}
 	return objects, nil
 }
@@ -157,7 +157,7 @@ func (st *served) without(ctx context.Context, c changes) (op, error) {
 	o := op{kind: opStore, oid: c.oid, serial: current.Serial, data: current.Data}
 	for _, tid := range c.by {
 		if o.kind == opDelete {
-			return op{}, errors.New("its creation is undone before other changes")
+			return op{}, errors.New("the object's creation is undone before its other changes")
 		}
 		changed, err := raidstorage.LoadSerial(ctx, st.storage, c.oid, tid)
 		if err != nil {

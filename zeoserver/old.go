@@ -84,7 +84,7 @@ func (c *conn) fromOld(m *zeowire.Message) (done, current bool, err error) {
 	}
 	if at := versionArgument(m.Name); c.hasVersions() && at < len(args) && at > 0 {
 		if version, ok := args[at].Text(); !args[at].IsNone() && (!ok || version != "") {
-			k.fail(zeowire.NewException(zeowire.ClassStorage, zeowire.Text("there are no versions")))
+			k.fail(zeowire.NewException(zeowire.ClassStorage, zeowire.Text("versions are not supported")))
 			return true, false, nil
 		}
 		m.Args = zeowire.Tuple(slices.Delete(slices.Clone(args), at, at+1)...)

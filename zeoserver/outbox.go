@@ -13,7 +13,7 @@ import (
 )
 
 // errSlow drops a client that does not read what is sent to it.
-var errSlow = errors.New("the client does not read what is sent to it")
+var errSlow = errors.New("the client is not reading from its connection")
 
 // writeStep is how many bytes a client must take within the write timeout.
 const writeStep = 256 << 10

@@ -62,11 +62,11 @@ func (s *Server) pack(st *served, through raidstorage.TID) error {
 	if err != nil {
 		return err
 	}
-	s.cfg.Logger.Info("pack begins", "storage", st.name, "tid", through.String())
+	s.cfg.Logger.Info("pack started", "storage", st.name, "tid", through.String())
 	if err := p.Pack(s.dead, raidstorage.PackOptions{Through: through, GC: true}); err != nil {
 		return err
 	}
-	s.cfg.Logger.Info("pack is done", "storage", st.name, "tid", through.String())
+	s.cfg.Logger.Info("pack finished", "storage", st.name, "tid", through.String())
 	s.warnOfFutureTIDs(st, through)
 	info := sizeInfo(st.size(s.dead))
 	for _, c := range st.order.all() {
@@ -82,7 +82,7 @@ func (s *Server) warnOfFutureTIDs(st *served, through raidstorage.TID) {
 	last, err := st.storage.LastTID(s.dead)
 	if err == nil && last > max(through, raidstorage.TIDFromTime(time.Now().Add(slack))) {
 		s.cfg.Logger.Warn("pack kept transactions dated in the future", "storage", st.name, "last_tid", last.String(), "last_time", last.Time(),
-			"hint", "a clock was once ahead and transaction ids never go back; pack to last_time or later, with zeoraid pack -to or a negative zeopack -d")
+			"hint", "a clock was ahead in the past, and transaction ids never decrease; pack to last_time or later with zeoraid pack -to or a negative zeopack -d")
 	}
 }
 

@@ -86,7 +86,7 @@ func (s *promises) give(p *place) bool {
 func (s *promises) ask(p *place) (yes bool) {
 	defer func() {
 		if r := recover(); r != nil {
-			s.logger.Error("bug: Foretell panicked, and is not called again", "reason", fmt.Sprint(r), "stack", string(debug.Stack()))
+			s.logger.Error("bug: Foretell panicked; early votes are disabled", "reason", fmt.Sprint(r), "stack", string(debug.Stack()))
 			s.foretell, yes = nil, false
 		}
 	}()
@@ -234,7 +234,7 @@ func (t *txn) refersToWhatIsThere(ctx context.Context) error {
 	}
 	for _, oid := range refs {
 		if !slices.Contains(before, oid) {
-			return fmt.Errorf("object %v cannot be read, which a client links: a pack may have removed it meanwhile", oid)
+			return fmt.Errorf("the transaction references object %v, which cannot be loaded; a concurrent pack may have removed it", oid)
 		}
 	}
 	return nil
@@ -245,7 +245,7 @@ func (t *txn) refersToWhatIsThere(ctx context.Context) error {
 func (t *txn) breakPromise(err error) {
 	if t.c.srv.waits.Err() == nil { // else the server ends
 		t.c.store.turn.distrust()
-		t.c.logger().Error("a vote failed that was foretold", "storage", t.c.store.name, "err", err)
+		t.c.logger().Error("vote failed after a successful early vote", "storage", t.c.store.name, "err", err)
 	}
 	t.c.loseOutcome(err)
 }

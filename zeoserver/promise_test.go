@@ -162,7 +162,7 @@ func TestPromisesAreKept(t *testing.T) {
 			t.Errorf("object %d is %d, %v after %d increments", o, got, err, counted[o].Load())
 		}
 	}
-	if strings.Contains(srv.log.String(), "was foretold") {
+	if strings.Contains(srv.log.String(), "after a successful early vote") {
 		t.Error(srv.log)
 	}
 }
@@ -341,7 +341,7 @@ func TestAStorageAroundAnotherKeepsItsSay(t *testing.T) {
 		if foretells {
 			c.begin("tpc_finish", number(1))
 			c.closed()
-			srv.logged(t, "a vote failed that was foretold")
+			srv.logged(t, "vote failed after a successful early vote")
 		}
 		if !refused(srv.connect(t)) {
 			t.Error("the next one is not told either")

@@ -124,8 +124,8 @@ func (c *conn) handOver() {
 func (c *conn) readCalls() (err error) {
 	defer func() {
 		if p := recover(); p != nil {
-			c.logger().Error("bug: a method panicked", "reason", fmt.Sprint(p), "stack", string(debug.Stack()))
-			err = errors.New("a method failed")
+			c.logger().Error("bug: method panicked", "reason", fmt.Sprint(p), "stack", string(debug.Stack()))
+			err = errors.New("method failed")
 		}
 		if !errors.Is(err, errHandedOver) {
 			if c.r.registered {

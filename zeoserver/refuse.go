@@ -20,7 +20,7 @@ func (t *txn) refuse(err error) {
 	}
 	t.refusal = err
 	t.log.close()
-	t.c.logger().Warn("a transaction is refused", "storage", t.c.store.name, "err", err)
+	t.c.logger().Warn("transaction rejected", "storage", t.c.store.name, "err", err)
 }
 
 // refuseCall answers a call of t that failed: t is refused, and a call that wants an answer
@@ -50,7 +50,7 @@ func (t *txn) voteRefused(k call) error {
 // refuseLong reads over a message that is too long. If a transaction is being written, it is
 // its record.
 func (c *conn) refuseLong(e *zeowire.FrameError) error {
-	err := fmt.Errorf("a message of %d bytes: max-message-size allows %d", e.Length, e.Limit)
+	err := fmt.Errorf("message of %d bytes is too large: max-message-size allows %d", e.Length, e.Limit)
 	t := c.current()
 	if t == nil || !t.takes() {
 		return errors.Join(errTooLong, err)

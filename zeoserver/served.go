@@ -42,7 +42,7 @@ func serveStorage(ctx context.Context, name string, s raidstorage.Storage, cfg *
 	logger := cfg.Logger.With("storage", name)
 	st.turn.watch.start(&st.turn, s, logger)
 	st.order.onDisorder = func(tid, last raidstorage.TID) {
-		logger.Error("a transaction became known too late; all clients must verify their caches", "tid", tid.String(), "last", last.String())
+		logger.Error("late invalidation; all clients must verify their caches", "tid", tid.String(), "last", last.String())
 	}
 	early := &ticket{} // holds back what is notified meanwhile
 	st.order.pending = append(st.order.pending, early)
@@ -63,15 +63,15 @@ func serveStorage(ctx context.Context, name string, s raidstorage.Storage, cfg *
 	soon, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	if err := queue.refill(soon, s, last); err != nil {
-		logger.Warn("the last transactions cannot be read; clients may have to drop their caches", "err", err)
+		logger.Warn("cannot read recent transactions; clients may have to drop their caches", "err", err)
 	}
 	st.order.started(early, last, queue)
 	switch {
 	case !st.holdsPython2():
 	case cfg.AllowPython2:
-		logger.Warn("a database of Python 2 is served: clients of Python 3 take its texts for something else")
+		logger.Warn("serving a Python 2 database; Python 3 clients will misread its strings")
 	default:
-		logger.Warn("a database of Python 2 is served to clients of Python 2 only")
+		logger.Warn("serving a Python 2 database to Python 2 clients only")
 	}
 	return st, nil
 }
@@ -94,7 +94,7 @@ func (st *served) tellsPython() bool {
 }
 
 func python2Refusal(name string) string {
-	return fmt.Sprintf("storage %s is a database of Python 2, which this client, of Python 3, misreads and damages: "+
+	return fmt.Sprintf("storage %s is a Python 2 database, which this Python 3 client would misread and damage; "+
 		"convert it with zodbupdate --convert-py3, or set allow-python2-data", name)
 }
 

@@ -15,7 +15,7 @@ import (
 // maxPacks is how many packs may run that no client waits for.
 const maxPacks = 4
 
-var errBusy = errors.New("too many packs are under way")
+var errBusy = errors.New("too many packs in progress")
 
 // Server serves the storages of a Config. Its methods may be called from any
 // goroutine.

@@ -70,7 +70,7 @@ func (c *conn) foreignData(st *served) string {
 	case !python2 && st.holdsPython2() && st.order.lastTID() != 0 && !c.srv.cfg.AllowPython2:
 		return python2Refusal(st.name)
 	case python2 && st.holdsPython3():
-		return fmt.Sprintf("storage %s is a database of Python 3, which clients of Python 2 cannot read", st.name)
+		return fmt.Sprintf("storage %s is a Python 3 database, which Python 2 clients cannot read", st.name)
 	}
 	return ""
 }

@@ -301,7 +301,7 @@ func TestAClientThatDoesNotReadIsDroppedAndDelaysNobody(t *testing.T) {
 		}
 	}
 	srv.until(t, "one connection, and why", func(st zeoserver.Status) bool {
-		return st.Connections == 1 && strings.Contains(srv.log.String(), "does not read")
+		return st.Connections == 1 && strings.Contains(srv.log.String(), "is not reading")
 	})
 	stuck.closed()
 }

@@ -137,7 +137,7 @@ func TestANotificationThatComesTooLateHasClientsVerify(t *testing.T) {
 	last := c.commit(write{1, 0, "x"})
 	s.notify(raidstorage.Invalidation{TID: last - 5, OIDs: []raidstorage.OID{9}})
 	c.closed()
-	if !strings.Contains(srv.log.String(), "too late") {
+	if !strings.Contains(srv.log.String(), "late invalidation") {
 		t.Errorf("log: %s", srv.log)
 	}
 	c = srv.connect(t)

@@ -105,7 +105,7 @@ func (c *conn) tpcBegin(k call, args *arguments) error {
 		return nil
 	}
 	if pickled, err := zeowire.AppendPickle(nil, id); err != nil || len(pickled) > maxTxnID {
-		return zeowire.ValueError("the id of a transaction is too long")
+		return zeowire.ValueError("transaction id is too long")
 	}
 	if err := c.foreignData(c.store); err != "" { // somebody else was the first to write
 		return zeowire.NewException(zeowire.ClassStorage, zeowire.Text(err))
@@ -126,7 +126,7 @@ func (c *conn) tpcBegin(k call, args *arguments) error {
 
 // keepError is the error of a transaction that cannot be kept until its vote.
 func keepError(err error) error {
-	return fmt.Errorf("the server cannot keep the transaction until its vote: %w", err)
+	return fmt.Errorf("the server cannot buffer the transaction until its vote: %w", err)
 }
 
 const (
@@ -140,7 +140,7 @@ const (
 // status.
 func metaOf(args *arguments, enc zeowire.Encoding) (raidstorage.Meta, error) {
 	if n := max(len(args.bytes(1)), len(args.bytes(2))); n > maxMeta {
-		return raidstorage.Meta{}, fmt.Errorf("a user or description of %d bytes: at most %d are allowed", n, maxMeta)
+		return raidstorage.Meta{}, fmt.Errorf("user or description of %d bytes is too long: at most %d are allowed", n, maxMeta)
 	}
 	meta := raidstorage.Meta{
 		User:        bytes.Clone(args.bytes(1)),
@@ -176,7 +176,7 @@ func metaOf(args *arguments, enc zeowire.Encoding) (raidstorage.Meta, error) {
 		meta.Extension = ext
 	}
 	if n := len(meta.Extension); n > maxMeta {
-		return raidstorage.Meta{}, fmt.Errorf("an extension of %d bytes: at most %d are allowed", n, maxMeta)
+		return raidstorage.Meta{}, fmt.Errorf("extension of %d bytes is too long: at most %d are allowed", n, maxMeta)
 	}
 	return meta, nil
 }
@@ -244,7 +244,7 @@ func (c *conn) undoA(k call, args *arguments) error {
 		return args.err
 	}
 	if !ok {
-		return zeowire.ValueError("not the id of a transaction")
+		return zeowire.ValueError("invalid transaction id")
 	}
 	return c.stage(k, args.at(1), op{kind: opUndo, prev: tid}, nil)
 }

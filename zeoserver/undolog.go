@@ -18,7 +18,7 @@ func (c *conn) extension(meta raidstorage.Meta) zeowire.Value {
 	}
 	v, err := (&zeowire.Decoder{Encoding: zeowire.Pickle2}).Value(meta.Extension) // by whichever Python
 	if err != nil || v.Kind() != zeowire.KindDict {
-		c.logger().Warn("a transaction's extension cannot be read", "storage", c.store.name, "tid", meta.TID.String(), "err", err)
+		c.logger().Warn("cannot decode transaction extension", "storage", c.store.name, "tid", meta.TID.String(), "err", err)
 		return zeowire.Dict()
 	}
 	return v
@@ -143,7 +143,7 @@ func (c *conn) undoInfo(k call, args *arguments) error {
 		return err
 	}
 	if len(spec) > maxSpec {
-		return zeowire.ValueError(fmt.Sprintf("a specification of %d bytes, at most %d are allowed", len(spec), maxSpec))
+		return zeowire.ValueError(fmt.Sprintf("specification of %d bytes is too long: at most %d are allowed", len(spec), maxSpec))
 	}
 	limit := last - first
 	if last < 0 {

@@ -29,7 +29,7 @@ func (c *conn) vote(k call, args *arguments) error {
 		return err
 	}
 	if u := c.upload; u != nil && u.from == t && t.refusal == nil && t.takes() {
-		t.refusal = keepError(errors.New("a blob has not ended"))
+		t.refusal = keepError(errors.New("incomplete blob upload"))
 	}
 	if t.refusal != nil && t.takes() {
 		return t.voteRefused(k)
@@ -184,7 +184,7 @@ func (t *txn) voteOnce(ctx context.Context) error {
 		return nil
 	}
 	if abortErr := abort(tx); abortErr != nil && expected(err) {
-		t.c.logger().Warn("a refused transaction could not be aborted", "storage", st.name, "err", abortErr)
+		t.c.logger().Warn("cannot abort rejected transaction", "storage", st.name, "err", abortErr)
 	}
 	return err
 }

@@ -7,7 +7,7 @@ import (
 )
 
 // ErrNoAnswer is what a call gets whose answer was lost, or that was not done.
-var ErrNoAnswer = errors.New("the seat does not answer")
+var ErrNoAnswer = errors.New("the leader lock service is not responding")
 
 // Fault is what happens to a call. The zero value is nothing.
 type Fault struct {

@@ -201,7 +201,7 @@ type term struct {
 }
 
 // errResigned is what a term gets that has been given back.
-var errResigned = errors.New("the seat was given back")
+var errResigned = errors.New("the leader lock was released")
 
 // call has do done if the term is the last one.
 func (t *term) call(ctx context.Context, name string, do func() error) error {

@@ -35,18 +35,18 @@ func Run(t *testing.T, f Fixture) {
 		name string
 		test func(e *env)
 	}{
-		{"a new seat is free", (*env).free},
-		{"of hosts that take at once one wins", (*env).oneWins},
-		{"the lease's end frees the seat and not before", (*env).leaseEnds},
-		{"a renewed lease does not end", (*env).renewed},
-		{"a lease that ran out is taken again in the same term", (*env).takenAgain},
-		{"who gives the seat up frees it at once", (*env).resigns},
-		{"the seat of a host that has died can be freed", (*env).died},
-		{"nothing obeys a term that is over", (*env).deposed},
-		{"who led last is known when nobody leads", (*env).last},
+		{"a new lock is free", (*env).free},
+		{"exactly one of several concurrent hosts acquires the lock", (*env).oneWins},
+		{"the lock is released when the lease expires and not before", (*env).leaseEnds},
+		{"a renewed lease does not expire", (*env).renewed},
+		{"an expired lease is reacquired in the same term", (*env).takenAgain},
+		{"resigning releases the lock immediately", (*env).resigns},
+		{"the lock of a dead host can be released", (*env).died},
+		{"an ended term is fenced", (*env).deposed},
+		{"the last leader is known while there is no leader", (*env).last},
 		{"a term's register has what earlier terms stored", (*env).successor},
-		{"hosts that attend are known for a while", (*env).attend},
-		{"calls obey their contexts", (*env).contexts},
+		{"hosts that send heartbeats are listed for a while", (*env).attend},
+		{"calls respect their contexts", (*env).contexts},
 	}
 	for _, rule := range rules {
 		t.Run(rule.name, func(t *testing.T) {
@@ -78,7 +78,7 @@ func (e *env) take(s cluster.Seat, name string) cluster.Term {
 	e.Helper()
 	term, err := s.Take(e.ctx, cluster.Host{Name: name}, cluster.AnyTerm)
 	if err != nil {
-		e.Fatalf("%s takes the seat: %v", name, err)
+		e.Fatalf("%s acquires the lock: %v", name, err)
 	}
 	return term
 }
@@ -87,7 +87,7 @@ func (e *env) wait(s cluster.Seat) {
 	e.Helper()
 	for { // it may return too early
 		if err := s.Wait(e.ctx); err != nil {
-			e.Fatalf("the seat does not get free: %v", err)
+			e.Fatalf("the lock was not released: %v", err)
 		}
 		if l := e.leader(s); l.Term == 0 {
 			return
@@ -99,7 +99,7 @@ func (e *env) leader(s cluster.Seat) cluster.Leader {
 	e.Helper()
 	l, err := s.Leader(e.ctx)
 	if err != nil {
-		e.Fatalf("who leads: %v", err)
+		e.Fatalf("Leader: %v", err)
 	}
 	return l
 }
@@ -108,7 +108,7 @@ func (e *env) wantTaken(s cluster.Seat, by string) {
 	e.Helper()
 	_, err := s.Take(e.ctx, cluster.Host{Name: "late"}, cluster.AnyTerm)
 	if taken, ok := errors.AsType[*cluster.TakenError](err); !ok || taken.Leader.Name != by {
-		e.Errorf("taking a seat that %s has: got %v, want a *TakenError that names it", by, err)
+		e.Errorf("acquiring a lock that %s holds: got %v, want a *TakenError that names the holder", by, err)
 	}
 }
 
@@ -119,7 +119,7 @@ func (e *env) free() {
 	}
 	e.wait(s)
 	if hosts, err := s.Hosts(e.ctx); len(hosts) > 0 || err != nil {
-		e.Errorf("hosts %v attend (%v)", hosts, err)
+		e.Errorf("registered hosts are %v (%v)", hosts, err)
 	}
 	host := cluster.Host{Name: "one", ZEO: "one:8100", Admin: "one:8180", Config: "abc", Reaches: []string{"main/a", "main/b"},
 		Since: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)}
@@ -133,14 +133,14 @@ func (e *env) free() {
 		e.Errorf("the leader is %+v, want %+v with term %d", l, host, term.Number())
 	}
 	if l.Led.Before(before.Add(-time.Second)) || l.Led.After(time.Now().Add(time.Second)) {
-		e.Errorf("it leads since %v", l.Led)
+		e.Errorf("leader since %v", l.Led)
 	}
 }
 
 func (e *env) last() {
 	seats := e.open(2)
 	if l, err := seats[0].Last(e.ctx); !reflect.DeepEqual(l, cluster.Leader{}) || err != nil {
-		e.Errorf("%+v led a new seat (%v)", l, err)
+		e.Errorf("a new lock has the last leader %+v (%v)", l, err)
 	}
 	term := e.take(seats[0], "one")
 	host := cluster.Host{Name: "one", Config: "new", Epochs: map[string]uint64{"main": 7}}
@@ -168,14 +168,14 @@ func (e *env) last() {
 	}
 	check("described later")
 	if now := e.leader(seats[1]); now.Term != 0 {
-		e.Errorf("%+v leads, which gave the seat up", now)
+		e.Errorf("%+v is still the leader after resigning", now)
 	}
 	_, err := seats[1].Take(e.ctx, cluster.Host{Name: "late"}, term.Number()-1)
 	if _, ok := errors.AsType[*cluster.TakenError](err); !ok {
-		e.Errorf("taken by who knows an earlier term: got %v, want a *TakenError", err)
+		e.Errorf("Take with an earlier term: got %v, want a *TakenError", err)
 	}
 	if _, err := seats[1].Take(e.ctx, cluster.Host{Name: "two"}, term.Number()); err != nil {
-		e.Errorf("taken by who knows the last term: %v", err)
+		e.Errorf("Take with the last term: %v", err)
 	}
 }
 
@@ -199,7 +199,7 @@ func (e *env) oneWins() {
 		wg.Wait()
 		won := slices.DeleteFunc(terms, func(t cluster.Term) bool { return t == nil })
 		if len(won) != 1 {
-			e.Fatalf("%d hosts have taken the seat", len(won))
+			e.Fatalf("%d hosts acquired the lock", len(won))
 		}
 		if n := won[0].Number(); n <= last {
 			e.Errorf("term %d comes after term %d", n, last)
@@ -222,7 +222,7 @@ func (e *env) leaseEnds() {
 	e.wantTaken(seats[1], "one")
 	e.wait(seats[1])
 	if took := time.Since(from); took < lease {
-		e.Errorf("a lease of %v has ended after %v", lease, took)
+		e.Errorf("a lease of %v expired after %v", lease, took)
 	}
 	if next := e.take(seats[1], "two"); next.Number() <= term.Number() {
 		e.Errorf("term %d comes after term %d", next.Number(), term.Number())
@@ -264,7 +264,7 @@ func (e *env) takenAgain() {
 	}
 	e.wantTaken(seats[1], "one")
 	if l := e.leader(seats[1]); l.Term != term.Number() {
-		e.Errorf("term %d goes on as term %d", term.Number(), l.Term)
+		e.Errorf("term %d continued as term %d", term.Number(), l.Term)
 	}
 	if err := term.Confirm(e.ctx); err != nil {
 		e.Error(err)
@@ -291,14 +291,14 @@ func (e *env) resigns() {
 	}
 	next := e.take(seats[1], "two")
 	if took := time.Since(from); took >= lease {
-		e.Errorf("the seat was free after %v, a whole lease", took)
+		e.Errorf("the lock was released only after %v, a full lease", took)
 	}
 	// What is late, or said twice, does not free what another has.
 	if err := term.Resign(e.ctx); err != nil && !isDeposed(err) {
-		e.Errorf("giving up for the second time: %v", err)
+		e.Errorf("resigning a second time: %v", err)
 	}
 	if _, err := term.Renew(e.ctx); err == nil {
-		e.Error("a seat that was given up was renewed")
+		e.Error("a released lock was renewed")
 	}
 	if l := e.leader(seats[2]); l.Term != next.Number() {
 		e.Errorf("term %d leads, want %d", l.Term, next.Number())
@@ -326,7 +326,7 @@ func (e *env) died() {
 		}
 		for _, other := range []cluster.Host{host("one", run-1), host("one", run+1), host("two", run)} {
 			if free(other); e.leader(seats[1]).Term != term.Number() {
-				e.Errorf("the end of %s, run %d, has freed the seat of one, run %d", other.Name, other.Since.Sub(began), run)
+				e.Errorf("the exit of %s, run %d, released the lock of host one, run %d", other.Name, other.Since.Sub(began), run)
 			}
 		}
 		free(host("one", run))

@@ -50,7 +50,7 @@ func (e *env) deposed() {
 	for name, call := range calls(old, r, late) {
 		err := call(e.ctx)
 		if d, ok := errors.AsType[*raidstorage.DeposedError](err); !ok || d.Term != old.Number() || d.Newest != next.Number() {
-			e.Errorf("%s in a term that is over: got %v, want a *DeposedError with terms %d and %d", name, err, old.Number(), next.Number())
+			e.Errorf("%s in an ended term: got %v, want a *DeposedError with terms %d and %d", name, err, old.Number(), next.Number())
 		}
 	}
 	if got, err := next.Register("main").Load(e.ctx); got.Reason != "first" || err != nil {
@@ -112,7 +112,7 @@ func (e *env) attend() {
 	}
 	got, err := seats[0].Hosts(e.ctx)
 	if !reflect.DeepEqual(got, hosts) || err != nil {
-		e.Fatalf("there are %+v (%v), want %+v", got, err, hosts)
+		e.Fatalf("hosts are %+v (%v), want %+v", got, err, hosts)
 	}
 	hosts[0].Reaches = nil
 	for from := time.Now(); len(got) != 1; { // the first goes on, and tells something new
@@ -123,7 +123,7 @@ func (e *env) attend() {
 			e.Fatalf("after %v: %v", time.Since(from), err)
 		}
 		if i := slices.IndexFunc(got, func(h cluster.Host) bool { return reflect.DeepEqual(h, hosts[0]) }); i != 0 {
-			e.Fatalf("there are %+v, want %+v among them", got, hosts[0])
+			e.Fatalf("hosts are %+v, want %+v among them", got, hosts[0])
 		}
 		select {
 		case <-time.After(500 * time.Millisecond):
@@ -149,7 +149,7 @@ func (e *env) contexts() {
 	}
 	for name, call := range all {
 		if err := call(ended); !errors.Is(err, context.Canceled) {
-			e.Errorf("%s with a context that has ended: %v", name, err)
+			e.Errorf("%s with a canceled context: %v", name, err)
 		}
 	}
 	if m, err := term.Register("main").Load(e.ctx); m.Epoch != 0 || err != nil {

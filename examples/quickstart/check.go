@@ -29,20 +29,20 @@ func (d *demo) check(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		d.screen.say("%s and %s hold the same %d transactions, with the same records.", d.disks[0].name, d.disks[i+1].name, n)
+		d.screen.say("%s and %s contain the same %d transactions, with identical records.", d.disks[0].name, d.disks[i+1].name, n)
 	}
 	if d.db != "" {
 		n, err := compare(ctx, d.db, paths[0], true)
 		if err != nil {
 			return err
 		}
-		d.screen.say("The %d transactions of %s are all there.", n, d.db)
+		d.screen.say("All %d transactions of %s are present.", n, d.db)
 	}
 	acked, unknown, conflicts := d.clients.results()
 	if err := checkCounters(ctx, paths[0], acked, unknown); err != nil {
 		return err
 	}
-	d.screen.say("All %d acknowledged commits are there (%d conflicts were tried again), and the counters add up.",
+	d.screen.say("All %d acknowledged commits are present (%d conflicts were retried), and the counters add up.",
 		len(acked), conflicts)
 	return nil
 }
@@ -88,9 +88,9 @@ func compare(ctx context.Context, a, b string, prefix bool) (n int, err error) {
 		case !okX && (!okY || prefix):
 			return n, nil
 		case !okX:
-			return n, &DifferenceError{a, b, y.TID, "only the second one has it"}
+			return n, &DifferenceError{a, b, y.TID, "present only in the second file"}
 		case !okY:
-			return n, &DifferenceError{a, b, x.TID, "only the first one has it"}
+			return n, &DifferenceError{a, b, x.TID, "present only in the first file"}
 		}
 		what, err := difference(x, y)
 		if err != nil {
@@ -106,7 +106,7 @@ func compare(ctx context.Context, a, b string, prefix bool) (n int, err error) {
 func difference(x, y *raidstorage.Transaction) (string, error) {
 	switch {
 	case x.TID != y.TID:
-		return fmt.Sprintf("the other one has %v there", y.TID), nil
+		return fmt.Sprintf("the second file has %v at that position", y.TID), nil
 	case x.Status != y.Status:
 		return "status", nil
 	case !bytes.Equal(x.User, y.User), !bytes.Equal(x.Description, y.Description), !bytes.Equal(x.Extension, y.Extension):
@@ -126,9 +126,9 @@ func difference(x, y *raidstorage.Transaction) (string, error) {
 		case !okX && !okY:
 			return "", nil
 		case okX != okY:
-			return "the number of records", nil
+			return "different number of records", nil
 		case r.OID != s.OID, r.TID != s.TID, (r.Data == nil) != (s.Data == nil), !bytes.Equal(r.Data, s.Data):
-			return fmt.Sprintf("the record of object %v", r.OID), nil
+			return fmt.Sprintf("different record for object %v", r.OID), nil
 		}
 	}
 }
@@ -139,7 +139,7 @@ type LostError struct {
 }
 
 func (e *LostError) Error() string {
-	return fmt.Sprintf("%d acknowledged transactions are lost, the first one is %v", len(e.TIDs), e.TIDs[0])
+	return fmt.Sprintf("%d acknowledged transactions are missing, starting with %v", len(e.TIDs), e.TIDs[0])
 }
 
 // checkCounters looks for every acknowledged commit in a file, and compares the
@@ -197,5 +197,5 @@ func checkStep(txn *raidstorage.Transaction, want step) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("transaction %v was acknowledged with counter %v at %d, which it does not contain", txn.TID, want.counter, want.value)
+	return fmt.Errorf("transaction %v does not contain the acknowledged update of counter %v to %d", txn.TID, want.counter, want.value)
 }

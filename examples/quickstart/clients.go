@@ -186,7 +186,7 @@ func encode(value uint32) []byte {
 
 func decode(record []byte) (uint32, error) {
 	if len(record) != len(head)+4+len(tail) || string(record[:len(head)]) != head {
-		return 0, fmt.Errorf("not the record of a counter: %q", record)
+		return 0, fmt.Errorf("not a counter record: %q", record)
 	}
 	return binary.LittleEndian.Uint32(record[len(head):]), nil
 }

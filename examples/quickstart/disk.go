@@ -30,7 +30,7 @@ func (d *disk) open(ctx context.Context) (raidstorage.Storage, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if !d.present {
-		return nil, fmt.Errorf("disk %s is gone", d.name)
+		return nil, fmt.Errorf("disk %s has failed", d.name)
 	}
 	s, err := filestorage.Open(ctx, d.path(), filestorage.Options{})
 	if err != nil {
@@ -48,7 +48,7 @@ func (d *disk) insertEmpty() error {
 		return err
 	}
 	if _, err := os.Stat(d.path()); err == nil {
-		return fmt.Errorf("%s exists already", d.path())
+		return fmt.Errorf("%s already exists", d.path())
 	}
 	d.present = true
 	return nil

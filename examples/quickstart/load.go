@@ -32,7 +32,7 @@ func (d *demo) load(ctx context.Context) (err error) {
 		// The number of transactions is not known, but how far the file was read is.
 		d.screen.progress("load", n, n*max(size-done, 0)/max(done, 1))
 	}
-	d.screen.say("%d transactions of %s were loaded.", n, d.db)
+	d.screen.say("Loaded %d transactions from %s.", n, d.db)
 	return nil
 }
 

@@ -54,14 +54,14 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 	flags := flag.NewFlagSet("quickstart", flag.ContinueOnError)
 	flags.SetOutput(out)
 	d := &demo{screen: newScreen(out)}
-	flags.StringVar(&d.db, "db", "", "a `Data.fs` to start with; it is only read")
-	flags.StringVar(&d.dir, "dir", "", "a `folder` for the files, kept afterwards (default: a temporary one)")
-	seconds := flags.Float64("seconds", 4, "how long the clients work, besides the recoveries")
+	flags.StringVar(&d.db, "db", "", "load this `Data.fs` first; it is not modified")
+	flags.StringVar(&d.dir, "dir", "", "keep the database files in this `directory` (default: a temporary directory)")
+	seconds := flags.Float64("seconds", 4, "how long the clients run, excluding recovery time")
 	if err := flags.Parse(args); err != nil {
 		return err
 	}
 	if flags.NArg() > 0 {
-		return fmt.Errorf("there are no arguments but flags: %q", flags.Args())
+		return fmt.Errorf("unexpected arguments: %q", flags.Args())
 	}
 	d.phase = time.Duration(*seconds * float64(time.Second) / phases)
 	return d.run(ctx)
@@ -87,7 +87,7 @@ func (d *demo) run(ctx context.Context) error {
 		d.screen.say("VERDICT: FAILED. %v", err)
 		return err
 	}
-	d.screen.say("VERDICT: OK. Nothing was lost, and all three files are the same.")
+	d.screen.say("VERDICT: OK. No commit was lost, and all three files have the same contents.")
 	return nil
 }
 
@@ -117,7 +117,7 @@ func (d *demo) story(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, d.mirror.Close()) }()
-	d.screen.say("A mirror of three files in %s", d.dir)
+	d.screen.say("Creating a mirror of three files in %s", d.dir)
 	if d.db != "" {
 		if err := d.load(ctx); err != nil {
 			return fmt.Errorf("load %s: %w", d.db, err)
@@ -129,7 +129,7 @@ func (d *demo) story(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, d.clients.stop()) }()
-	d.screen.say("%d clients commit all the time, each one adding 1 to a random one of %d counters.", clientCount, counterCount)
+	d.screen.say("%d clients commit continuously; each commit increments one of %d counters at random.", clientCount, counterCount)
 	if err := d.work(ctx, "with three backends"); err != nil {
 		return err
 	}
@@ -138,7 +138,7 @@ func (d *demo) story(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	d.screen.say("The clients stop.")
+	d.screen.say("Stopping the clients.")
 	return nil
 }
 
@@ -146,7 +146,7 @@ func (d *demo) story(ctx context.Context) (err error) {
 // back an empty one.
 func (d *demo) loseAndRecover(ctx context.Context, disk *disk) error {
 	d.screen.say("")
-	d.screen.say("Now disk %s dies, in the middle of whatever it is doing.", disk.name)
+	d.screen.say("Simulating a failure of disk %s under load.", disk.name)
 	if err := disk.kill(); err != nil {
 		return err
 	}
@@ -158,7 +158,7 @@ func (d *demo) loseAndRecover(ctx context.Context, disk *disk) error {
 	if err := d.work(ctx, "without "+disk.name); err != nil {
 		return err
 	}
-	d.screen.say("%s is replaced by an empty disk and recovered. The clients go on.", disk.name)
+	d.screen.say("Replacing %s with an empty disk and resyncing it while the clients keep committing.", disk.name)
 	if err := disk.insertEmpty(); err != nil {
 		return err
 	}
@@ -185,14 +185,14 @@ func (d *demo) work(ctx context.Context, when string) error {
 		select {
 		case <-ticker.C:
 		case <-d.clients.failed:
-			return errors.New("a client met an error that it should not have seen")
+			return errors.New("a client received an unexpected error")
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 		if n = d.clients.acknowledged() - before; n == 0 && time.Since(start) > atMost {
-			return fmt.Errorf("nothing was committed %s", when)
+			return fmt.Errorf("no commits %s", when)
 		}
 	}
-	d.screen.say("%d commits %s, %.0f a second.", n, when, float64(n)/time.Since(start).Seconds())
+	d.screen.say("%d commits %s (%.0f per second).", n, when, float64(n)/time.Since(start).Seconds())
 	return nil
 }

@@ -42,7 +42,7 @@ func TestAnExistingFileIsLoaded(t *testing.T) {
 	if err := run(t.Context(), []string{"-db", db, "-dir", dir, "-seconds", seconds}, &out); err != nil {
 		t.Fatalf("%v\n%s", err, &out)
 	}
-	if want := fmt.Sprintf("The 30 transactions of %s are all there.", db); !strings.Contains(out.String(), want) {
+	if want := fmt.Sprintf("All 30 transactions of %s are present.", db); !strings.Contains(out.String(), want) {
 		t.Errorf("the output lacks %q:\n%s", want, &out)
 	}
 	if !strings.Contains(out.String(), "VERDICT: OK.") {

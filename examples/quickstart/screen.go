@@ -90,7 +90,7 @@ func (d *demo) watch(ctx context.Context) *watcher {
 	watching.Go(func() {
 		for e := range events { // until ctx ends or the mirror closes
 			if e.Kind == raidstorage.EventRecovery {
-				d.screen.progress("recovery of "+e.Backend, e.Recovery.Transactions, e.Recovery.TransactionsToDo)
+				d.screen.progress("resync of "+e.Backend, e.Recovery.Transactions, e.Recovery.TransactionsToDo)
 			} else {
 				d.screen.say("  %v", e)
 			}
@@ -126,7 +126,7 @@ func (w *watcher) waitFor(ctx context.Context, name string, state raidstorage.St
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return fmt.Errorf("backend %s is %v and not %v: %w", name, now, state, ctx.Err())
+			return fmt.Errorf("backend %s is %v, want %v: %w", name, now, state, ctx.Err())
 		}
 	}
 }

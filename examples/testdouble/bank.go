@@ -43,7 +43,7 @@ func Transfer(ctx context.Context, s raidstorage.Storage, from, to raidstorage.O
 			return err
 		}
 	}
-	return fmt.Errorf("%d attempts: %w", attempts, err)
+	return fmt.Errorf("transfer failed after %d attempts: %w", attempts, err)
 }
 
 func transferOnce(ctx context.Context, s raidstorage.Storage, from, to raidstorage.OID, amount uint64) error {
@@ -75,7 +75,7 @@ func change(ctx context.Context, s raidstorage.Storage, txn raidstorage.Txn, acc
 		return err
 	}
 	if balance < take {
-		return fmt.Errorf("account %v has %d, not %d", account, balance, take)
+		return fmt.Errorf("account %v has a balance of %d, needs %d", account, balance, take)
 	}
 	return txn.Store(ctx, account, rev.Serial, encode(balance-take+give))
 }
@@ -93,7 +93,7 @@ func resolve(ctx context.Context, s raidstorage.Storage, account raidstorage.OID
 	}
 	_, err = raidstorage.LoadSerial(ctx, s, account, unknown.TID)
 	if _, ok := errors.AsType[*raidstorage.NotFoundError](err); ok {
-		return fmt.Errorf("the transfer did not happen: %w", unknown.Err)
+		return fmt.Errorf("the transfer was not committed: %w", unknown.Err)
 	}
 	return err
 }
@@ -102,7 +102,7 @@ func encode(balance uint64) []byte { return binary.BigEndian.AppendUint64(nil, b
 
 func decode(record []byte) (uint64, error) {
 	if len(record) != 8 {
-		return 0, fmt.Errorf("%d bytes are no account", len(record))
+		return 0, fmt.Errorf("invalid account record of %d bytes", len(record))
 	}
 	return binary.BigEndian.Uint64(record), nil
 }

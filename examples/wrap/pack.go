@@ -23,7 +23,7 @@ func (c *Compressed) pack(data []byte) ([]byte, error) {
 		return data, nil
 	}
 	if len(data) > maxRecord {
-		return nil, &raidstorage.InvalidError{Op: "store", Reason: fmt.Sprintf("a record of %d bytes", len(data))}
+		return nil, &raidstorage.InvalidError{Op: "store", Reason: fmt.Sprintf("record is too large (%d bytes)", len(data))}
 	}
 	var out bytes.Buffer
 	out.Write(binary.AppendUvarint(nil, uint64(len(data))))
@@ -50,14 +50,14 @@ func (c *Compressed) unpack(oid raidstorage.OID, tid raidstorage.TID, packed []b
 	}
 	length, n := binary.Uvarint(packed)
 	if n <= 0 || length == 0 || length > maxRecord {
-		return nil, corrupt("the length of the record is wrong")
+		return nil, corrupt("invalid record length")
 	}
 	r := flate.NewReader(bytes.NewReader(packed[n:]))
 	var data bytes.Buffer // grows with what there is, not with what the length promises
 	if m, err := io.Copy(&data, io.LimitReader(r, int64(length)+1)); err != nil {
-		return nil, corrupt("the record cannot be decompressed: " + err.Error())
+		return nil, corrupt("cannot decompress record: " + err.Error())
 	} else if m != int64(length) {
-		return nil, corrupt("the record has another length than it says")
+		return nil, corrupt("decompressed length does not match the header")
 	}
 	return data.Bytes(), nil
 }

@@ -42,12 +42,12 @@ const (
 )
 
 var conflictNames = [numberOfConflicts]string{
-	conflictNext: "the next bucket is another one", conflictValues: "both changed a value",
-	conflictDelChange: "a value was changed, and its key deleted", conflictChangeDel: "a key was deleted, and its value changed",
-	conflictInserts: "both inserted or deleted a key", conflictDeletes: "both deleted a key", conflictAppends: "both inserted a key",
-	conflictNewCut: "the last keys were changed, and deleted", conflictCommitCut: "the last keys were deleted, and changed",
-	conflictCuts: "both deleted the last keys", conflictTree: "the tree has several buckets",
-	conflictEmptied: "one of them is empty", conflictFirstGone: "the first key was deleted",
+	conflictNext: "the next-bucket pointers differ", conflictValues: "both transactions changed the same value",
+	conflictDelChange: "one transaction changed a value and the other deleted its key", conflictChangeDel: "one transaction deleted a key and the other changed its value",
+	conflictInserts: "both transactions inserted or deleted the same key", conflictDeletes: "both transactions deleted the same key", conflictAppends: "both transactions inserted the same key",
+	conflictNewCut: "one transaction changed the last keys and the other deleted them", conflictCommitCut: "one transaction deleted the last keys and the other changed them",
+	conflictCuts: "both transactions deleted the last keys", conflictTree: "the tree has several buckets",
+	conflictEmptied: "one transaction emptied the bucket", conflictFirstGone: "the first key was deleted",
 }
 
 func (c Conflict) Error() string {
@@ -55,11 +55,11 @@ func (c Conflict) Error() string {
 	if c >= 0 && int(c) < len(conflictNames) && conflictNames[c] != "" {
 		name = conflictNames[c]
 	}
-	return fmt.Sprintf("the changes cannot be merged: %s (reason %d of BTrees)", name, int(c))
+	return fmt.Sprintf("cannot merge changes: %s (BTrees reason %d)", name, int(c))
 }
 
 // errUnlike is for values whose order or equality is not certain, whatever Python makes of them.
-var errUnlike = errors.New("values that do not compare for certain")
+var errUnlike = errors.New("values cannot be compared reliably")
 
 // Merge returns the record of an object that a transaction has read as old and wants to
 // write as updated, while committed was stored by another one. An error says why there is
@@ -117,7 +117,7 @@ func mergeStates(class class, old, committed, updated *value) (*value, error) {
 func mergeLengths(old, committed, updated *value) (*value, error) {
 	for _, v := range [3]*value{old, committed, updated} {
 		if v.kind != kindInt {
-			return nil, errors.New("a length that is no number")
+			return nil, errors.New("length is not a number")
 		}
 	}
 	sum := new(big.Int).Add(committed.number(), updated.number())
@@ -135,7 +135,7 @@ func onlyBucket(state *value) (*value, error) {
 	}
 	for range 2 {
 		if state.kind != kindTuple || len(state.items) != 1 {
-			return nil, errors.New("not the state of a tree")
+			return nil, errors.New("invalid tree state")
 		}
 		state = state.items[0]
 	}

@@ -36,17 +36,17 @@ func TestMerges(t *testing.T) {
 		{"a length beyond 64 bits", lengths, "K\x00.", "\x8a\x08\xff\xff\xff\xff\xff\xff\xff\x7f.", "K\x01.", "L9223372036854775808L\n."},
 		{"a neighbour stays", sets, "K\x05\x85" + next + "\x86.", "K\x05K\x06\x86" + next + "\x86.", "K\x04K\x05\x86" + next + "\x86.",
 			"K\x04K\x05K\x06\x87C\x08\x00\x00\x00\x00\x00\x00\x00\x09q\x01Q\x86."},
-		{"another neighbour", sets, "K\x05\x85" + next + "\x86.", "K\x05K\x06\x86" + other + "\x86.", "K\x05\x85" + next + "\x86.", "(reason 0 of BTrees)"},
+		{"another neighbour", sets, "K\x05\x85" + next + "\x86.", "K\x05K\x06\x86" + other + "\x86.", "K\x05\x85" + next + "\x86.", "(BTrees reason 0)"},
 		{"a tree was empty", trees, "N.", "K\x01K\x01\x86\x85\x85\x85.", "K\x02K\x01\x86\x85\x85\x85.", "(K\x01K\x01K\x02K\x01t\x85\x85\x85."},
-		{"a tree was emptied", trees, "K\x01K\x01\x86\x85\x85\x85.", "N.", "K\x02K\x01\x86\x85\x85\x85.", "(reason 12 of BTrees)"},
-		{"a tree has grown", trees, "N.", next + "\x85" + next + "\x86.", "N.", "(reason 11 of BTrees)"},
+		{"a tree was emptied", trees, "K\x01K\x01\x86\x85\x85\x85.", "N.", "K\x02K\x01\x86\x85\x85\x85.", "(BTrees reason 12)"},
+		{"a tree has grown", trees, "N.", next + "\x85" + next + "\x86.", "N.", "(BTrees reason 11)"},
 		{"one list twice", buckets, "K\x01N\x86\x85.", "(K\x01NK\x02]q\x01(K\x07eK\x03h\x01t\x85.", "K\x01N\x86\x85.",
 			"(K\x01NK\x02]q\x01(K\x07eK\x03h\x01t\x85."},
 		{"an instance", buckets, "K\x01N\x86\x85.", "(K\x01NK\x02cdatetime\ndate\nC\x04\x07\xd0\x01\x01\x85Rt\x85.", "K\x01N\x86\x85.", "not plain data: opcode 0x52"},
-		{"an object was exchanged", buckets, "K\x01" + next + "\x86\x85.", "K\x01" + other + "\x86\x85.", "K\x01" + next + "\x86\x85.", "do not compare for certain"},
-		{"a text is no number", sets, "K\x05\x85\x85.", "K\x05K\x06\x86\x85.", "K\x05X\x01\x00\x00\x00a\x86\x85.", "another type than its bucket's"},
+		{"an object was exchanged", buckets, "K\x01" + next + "\x86\x85.", "K\x01" + other + "\x86\x85.", "K\x01" + next + "\x86\x85.", "cannot be compared reliably"},
+		{"a text is no number", sets, "K\x05\x85\x85.", "K\x05K\x06\x86\x85.", "K\x05X\x01\x00\x00\x00a\x86\x85.", "type does not match the bucket"},
 		{"a list in itself", buckets, "K\x01N\x86\x85.", "(K\x01NK\x02]q\x01(h\x01et\x85.", "K\x01N\x86\x85.", "no list to append to"},
-		{"keys out of order", sets, "K\x05K\x04\x86\x85.", "K\x05K\x04\x86\x85.", "K\x05K\x04\x86\x85.", "not in order"},
+		{"keys out of order", sets, "K\x05K\x04\x86\x85.", "K\x05K\x04\x86\x85.", "K\x05K\x04\x86\x85.", "out of order"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
@@ -71,7 +71,7 @@ func TestOtherClassesAreLeftAlone(t *testing.T) {
 		"BTrees.Length\nlength", "my.BTrees.IOBTree\nIOBTree", "BTrees. OBTree\n OBTree", "BTrees.O BTree\nO BTree",
 	} {
 		record := []byte("\x80\x03c" + class + "\n.\x80\x03N.")
-		if got, err := btrees.Merge(record, record, record); err == nil || !strings.Contains(err.Error(), "another class") {
+		if got, err := btrees.Merge(record, record, record); err == nil || !strings.Contains(err.Error(), "not of a BTrees class") {
 			t.Errorf("%q: %q %v", class, got, err)
 		}
 	}

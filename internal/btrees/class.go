@@ -79,7 +79,7 @@ func (c class) bucketOf(state *value) (*bucket, error) {
 		return b, nil
 	}
 	if state.kind != kindTuple || len(state.items) < 1 || len(state.items) > 2 || state.items[0].kind != kindTuple {
-		return nil, errors.New("not the state of a bucket")
+		return nil, errors.New("invalid bucket state")
 	}
 	if len(state.items) == 2 {
 		if b.next = state.items[1]; !b.next.isStrongReference() {
@@ -91,7 +91,7 @@ func (c class) bucketOf(state *value) (*bucket, error) {
 		b.keys = items
 	} else {
 		if len(items)%2 != 0 {
-			return nil, errors.New("a key without a value")
+			return nil, errors.New("key has no value")
 		}
 		for i := 0; i < len(items); i += 2 {
 			b.keys, b.values = append(b.keys, items[i]), append(b.values, items[i+1])
@@ -99,12 +99,12 @@ func (c class) bucketOf(state *value) (*bucket, error) {
 	}
 	for _, k := range b.keys {
 		if !isOfType(c.key, k) {
-			return nil, errors.New("a key of another type than its bucket's")
+			return nil, errors.New("key type does not match the bucket")
 		}
 	}
 	for _, v := range b.values {
 		if !isOfType(c.value, v) {
-			return nil, errors.New("a value of another type than its bucket's")
+			return nil, errors.New("value type does not match the bucket")
 		}
 	}
 	return b, nil

@@ -211,11 +211,11 @@ func (m *merger) check() error {
 		step = 1
 	}
 	if len(m.out) == 0 {
-		return errors.New("nothing is left")
+		return errors.New("the merged bucket is empty")
 	}
 	for i := step; i < len(m.out); i += step {
 		if order, err := compare(m.out[i-step], m.out[i]); err != nil || order >= 0 {
-			return errors.New("keys that are not in order")
+			return errors.New("keys are out of order")
 		}
 	}
 	return nil

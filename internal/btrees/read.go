@@ -55,7 +55,7 @@ const (
 	maxInt    = 1 << 10 // bytes of an int
 )
 
-var errCut = errors.New("the record ends too early")
+var errCut = errors.New("the record is truncated")
 
 // record is an object's record: two pickles with one memo.
 type record struct {
@@ -95,7 +95,7 @@ func read(data []byte) (*record, error) {
 		return nil, err
 	}
 	if second != r.protocol || len(m.data) > 0 {
-		return nil, errors.New("the record is not two pickles of one protocol")
+		return nil, errors.New("the record is not two pickles of the same protocol")
 	}
 	r.state = state
 	return r, nil
@@ -118,7 +118,7 @@ func classOfMeta(meta *value) (class, error) {
 	}
 	c, ok := classOf(string(module), string(name))
 	if !ok {
-		return class{}, errors.New("the object is of another class than those of BTrees")
+		return class{}, errors.New("the object is not of a BTrees class")
 	}
 	return c, nil
 }
@@ -127,7 +127,7 @@ func classOfMeta(meta *value) (class, error) {
 func (m *reader) pickle() (protocol int, v *value, err error) {
 	if len(m.data) >= 2 && m.data[0] == opProto {
 		if protocol = int(m.data[1]); protocol != 2 && protocol != 3 {
-			return 0, nil, fmt.Errorf("a pickle of protocol %d", protocol)
+			return 0, nil, fmt.Errorf("unsupported pickle protocol %d", protocol)
 		}
 		m.data = m.data[2:]
 	}
@@ -146,7 +146,7 @@ func (m *reader) pickle() (protocol int, v *value, err error) {
 	}
 	m.data = m.data[1:]
 	if len(m.stack) != 1 || len(m.marks) > 0 {
-		return 0, nil, errors.New("a pickle without one value")
+		return 0, nil, errors.New("pickle does not contain exactly one value")
 	}
 	return protocol, m.stack[0], nil
 }
@@ -193,7 +193,7 @@ func (m *reader) pop(n int) ([]*value, error) {
 	at := len(m.stack) - n
 	if n < 0 {
 		if len(m.marks) == 0 {
-			return nil, errors.New("no mark")
+			return nil, errors.New("no mark on the stack")
 		}
 		at = floor
 		m.marks = m.marks[:len(m.marks)-1]
@@ -255,7 +255,7 @@ func (v *value) extend(items []*value) error {
 		v.size += item.size + len(item.raw) + 1
 		v.depth = max(v.depth, item.depth+1)
 		if v.size > maxBytes || v.depth > maxDepth {
-			return errors.New("the record is too large, or too deep")
+			return errors.New("the record is too large or too deeply nested")
 		}
 	}
 	v.items = append(v.items, items...)
@@ -278,7 +278,7 @@ func (m *reader) memoize(op byte) error {
 	if op == opBinGet || op == opLongBinGet {
 		v, ok := m.memo[index]
 		if !ok {
-			return errors.New("an unknown memo index")
+			return errors.New("unknown memo index")
 		}
 		v.closed = true
 		return m.push(v)

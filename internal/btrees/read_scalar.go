@@ -81,7 +81,7 @@ func (m *reader) scalar(op byte) (*value, error) {
 		v.kind = kindGlobal
 		v.text, err = m.lines(2)
 	default:
-		return nil, fmt.Errorf("a value that is not plain data: opcode %#x", op)
+		return nil, fmt.Errorf("value is not plain data: opcode %#x", op)
 	}
 	if err != nil {
 		return nil, err
@@ -92,7 +92,7 @@ func (m *reader) scalar(op byte) (*value, error) {
 	case opBinUnicode:
 		v.kind = kindText
 		if !utf8.Valid(v.text) {
-			return nil, errors.New("a text that is not UTF-8")
+			return nil, errors.New("string is not valid UTF-8")
 		}
 	}
 	v.raw = start[:len(start)-len(m.data)]
@@ -129,7 +129,7 @@ func (m *reader) integer(op byte, v *value) (err error) {
 		return err
 	}
 	if len(b) > maxInt {
-		return errors.New("a number that is too long")
+		return errors.New("number is too long")
 	}
 	n := new(big.Int)
 	if op == opLong1 || op == opLong4 {

@@ -135,7 +135,7 @@ func (c *conn) at(target Target, err error) error {
 // SilentError is returned if a server takes a connection, and does not answer.
 type SilentError struct{ For time.Duration }
 
-func (e *SilentError) Error() string { return fmt.Sprintf("no answer within %v", e.For) }
+func (e *SilentError) Error() string { return fmt.Sprintf("no reply within %v", e.For) }
 
 // flush sends what was written.
 func (c *conn) flush() error {
@@ -210,7 +210,7 @@ func (c *conn) room() ([]byte, error) {
 	c.from = 0
 	if c.to == len(c.in) {
 		if len(c.in) >= maxBuffer {
-			return nil, fmt.Errorf("a message of more than %d bytes", maxBuffer)
+			return nil, fmt.Errorf("message exceeds %d bytes", maxBuffer)
 		}
 		c.in = append(c.in, make([]byte, len(c.in))...)
 	}

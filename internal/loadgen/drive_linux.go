@@ -152,7 +152,7 @@ func (l *loop) flush(i int) error {
 func takeFile(nc io.Closer) (int, error) {
 	s, ok := nc.(syscall.Conn)
 	if !ok {
-		return 0, fmt.Errorf("%T has no file", nc)
+		return 0, fmt.Errorf("%T has no file descriptor", nc)
 	}
 	raw, err := s.SyscallConn()
 	if err != nil {

@@ -40,7 +40,7 @@ func Listen(ctx context.Context, target Target, n int) (*Idle, context.Context, 
 					if errors.Is(err, net.ErrClosed) {
 						return nil // Close
 					}
-					return fmt.Errorf("%s: an idle client has lost its connection: %w", target.Address, err)
+					return fmt.Errorf("%s: idle client lost its connection: %w", target.Address, err)
 				}
 			}
 		})

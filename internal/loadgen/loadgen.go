@@ -91,7 +91,7 @@ func Populate(ctx context.Context, target Target, n, recordBytes int) (*Objects,
 // duration, but for a server that needs seconds for an operation.
 func Run(ctx context.Context, target Target, objects *Objects, work Work) (Result, error) {
 	if work.Connections < 1 || work.InFlight < 1 || work.Duration <= 0 || work.Writes < 0 || work.Loads < 0 || work.RecordBytes < 0 {
-		return Result{}, &raidstorage.InvalidError{Reason: fmt.Sprintf("work that cannot be done: %+v", work)}
+		return Result{}, &raidstorage.InvalidError{Reason: fmt.Sprintf("invalid workload: %+v", work)}
 	}
 	if (work.Writes == 0 || work.Loads > 0) && (objects == nil || len(objects.oids) == 0) {
 		return Result{}, &raidstorage.InvalidError{Reason: "no objects to load"}

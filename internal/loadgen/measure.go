@@ -41,7 +41,7 @@ func measure(ctx context.Context, target Target, clients []client, d time.Durati
 		return r, err
 	}
 	if r.ServerCPU = used - server; r.ServerCPU == 0 && target.PID != 0 {
-		return r, fmt.Errorf("%s: process %d has done nothing meanwhile, so it is not the server", target.Address, target.PID)
+		return r, fmt.Errorf("%s: process %d used no CPU time during the run, so it is not the server", target.Address, target.PID)
 	}
 	return r, nil
 }
@@ -61,7 +61,7 @@ func summary(clients []client, start, end, now time.Time, patience time.Duration
 		}
 	}
 	if silent := now.Sub(last); silent >= patience && last.Before(end) || r.Operations == 0 {
-		return r, fmt.Errorf("none of %d clients got an answer for %v", len(clients), silent.Round(time.Second))
+		return r, fmt.Errorf("none of %d clients received a reply for %v", len(clients), silent.Round(time.Second))
 	}
 	slices.Sort(all)
 	r.P50, r.P99 = all[len(all)/2], all[len(all)*99/100]

@@ -83,7 +83,7 @@ func TestSlowAndSilentServers(t *testing.T) {
 		r, err := loadgen.Run(t.Context(), target, objects, loadgen.Work{Connections: 2, InFlight: 1, Duration: time.Millisecond})
 		switch {
 		case takes > patience:
-			if err == nil || !strings.Contains(err.Error(), address+": none of 2 clients got an answer for 3s") {
+			if err == nil || !strings.Contains(err.Error(), address+": none of 2 clients received a reply for 3s") {
 				t.Errorf("a server that hangs: %+v, %v", r, err)
 			}
 		case err != nil || r.Operations != 1 || r.P99 < patience:

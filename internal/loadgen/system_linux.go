@@ -18,7 +18,7 @@ func ProcessorTime(pid int) (time.Duration, error) {
 	const scheduled, maxPID = 2, 1 << 22
 	var used unix.Timespec
 	if pid < 0 || pid > maxPID || unix.ClockGettime(int32(^pid<<3|scheduled), &used) != nil {
-		return 0, fmt.Errorf("there is no process %d here", pid)
+		return 0, fmt.Errorf("no process %d on this host", pid)
 	}
 	return time.Duration(used.Nano()), nil
 }

@@ -13,7 +13,7 @@ func ProcessorTime(pid int) (time.Duration, error) {
 	if pid == 0 {
 		return 0, nil
 	}
-	return 0, errors.New("the processor time of a process can be told on Linux only")
+	return 0, errors.New("measuring the CPU time of a process is supported only on Linux")
 }
 
 // readSeldom saves time, where it can be had.

@@ -98,7 +98,7 @@ func (l *loader) load(place int, now time.Time) error {
 func (l *loader) answer(id zeowire.ID, _ zeowire.Value, now time.Time, more bool) error {
 	n, ok := id.Int()
 	if !ok || n < 1 || n > int64(len(l.begun)) {
-		return fmt.Errorf("reply with the id %v", id)
+		return fmt.Errorf("unexpected reply id %v", id)
 	}
 	place := int(n) - 1
 	l.end(place, now)

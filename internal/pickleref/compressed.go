@@ -23,14 +23,14 @@ func plain(record []byte, cut bool) ([]byte, error) {
 	}
 	in, err := zlib.NewReader(bytes.NewReader(record[len(compressed):]))
 	if err != nil {
-		return nil, &Error{Reason: "the record is compressed, and damaged: " + err.Error()}
+		return nil, &Error{Reason: "compressed record is damaged: " + err.Error()}
 	}
 	out, err := io.ReadAll(io.LimitReader(in, maxRecord+1))
 	switch {
 	case err != nil && !(cut && errors.Is(err, io.ErrUnexpectedEOF)):
-		return nil, &Error{Reason: "the record is compressed, and damaged: " + err.Error()}
+		return nil, &Error{Reason: "compressed record is damaged: " + err.Error()}
 	case len(out) > maxRecord:
-		return nil, &Error{Reason: "the record is compressed, and too long"}
+		return nil, &Error{Reason: "compressed record is too long"}
 	}
 	return out, nil
 }

@@ -118,7 +118,7 @@ func (m *machine) run() (value, error) {
 		if op == opStop {
 			v, ok := m.pop()
 			if !ok {
-				return value{}, m.fail("a pickle without a value")
+				return value{}, m.fail("pickle has no value")
 			}
 			return v, nil
 		}
@@ -180,7 +180,7 @@ func (m *machine) counted(width int) (span, error) {
 	}
 	n := m.number(s)
 	if n > maxRecord {
-		return span{}, m.fail("a length beyond all bounds")
+		return span{}, m.fail("length is out of range")
 	}
 	return m.take(int(n))
 }
@@ -262,7 +262,7 @@ func (m *machine) put(index uint64) error {
 	// Picklers number the memo from 0 or 1, and each entry takes a byte or more, so
 	// greater indexes are not theirs.
 	if index > uint64(len(m.record)) {
-		return m.fail("a memo index beyond all bounds")
+		return m.fail("memo index is out of range")
 	}
 	for uint64(len(m.memo)) <= index {
 		m.memo = append(m.memo, value{})
@@ -277,7 +277,7 @@ func (m *machine) put(index uint64) error {
 
 func (m *machine) get(index uint64) error {
 	if index >= uint64(len(m.memo)) || !m.memo[index].set {
-		return m.fail("an unknown memo index")
+		return m.fail("unknown memo index")
 	}
 	return m.push(m.memo[index])
 }

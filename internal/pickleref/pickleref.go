@@ -82,7 +82,7 @@ func Class(record []byte) (module, name string, err error) {
 			return string(m.text(n.first)), string(m.text(n.second)), nil
 		}
 	}
-	return "", "", &Error{Offset: 0, Reason: "the class is not given by its name"}
+	return "", "", &Error{Offset: 0, Reason: "the class is not specified by name"}
 }
 
 // Limits of ClassName.

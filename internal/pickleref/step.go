@@ -17,7 +17,7 @@ func (m *machine) step(op byte, arg span) error {
 	switch op {
 	case opProto:
 		if m.record[arg.start] > maxProtocol {
-			return m.fail("an unknown pickle protocol")
+			return m.fail("unknown pickle protocol")
 		}
 	case opFrame, opReadOnlyBuffer:
 	case opMark:
@@ -76,7 +76,7 @@ func (m *machine) step(op byte, arg span) error {
 	case opGet, opPut, opBinGet, opBinPut, opLongBinGet, opLongBinPut, opMemoize:
 		return m.memoStep(op, arg)
 	case opNextBuffer:
-		return m.fail("an out-of-band buffer")
+		return m.fail("out-of-band buffers are not supported")
 	}
 	return nil
 }
@@ -129,7 +129,7 @@ func (m *machine) collect(op byte) error {
 		return m.push(value{kind: kindList})
 	case opObj:
 		if len(items) == 0 {
-			return m.fail("an object without a class")
+			return m.fail("object has no class")
 		}
 	}
 	return m.push(value{})
@@ -141,7 +141,7 @@ func (m *machine) memoStep(op byte, arg span) error {
 	case opGet, opPut:
 		var err error
 		if index, err = strconv.ParseUint(string(m.record[arg.start:arg.end]), 10, 32); err != nil {
-			return m.fail("a memo index that is no number")
+			return m.fail("memo index is not a number")
 		}
 	case opMemoize:
 	default:
@@ -227,19 +227,19 @@ func (m *machine) persistent(op byte, arg span) error {
 		id = m.nodes[id.start].first
 	}
 	if !id.isText() {
-		return m.fail("a persistent id of an unknown form")
+		return m.fail("persistent id has an unknown format")
 	}
 	oid := m.text(id)
 	if id.kind == kindText || id.kind == kindScratchText {
 		var buf [8]byte
 		latin, ok := appendLatin1(buf[:0], oid[:min(len(oid), 17)])
 		if !ok {
-			return m.fail("a persistent id that is no bytes")
+			return m.fail("persistent id is not a byte string")
 		}
 		oid = latin
 	}
 	if len(oid) != 8 {
-		return m.fail("an oid that has not 8 bytes")
+		return m.fail("oid is not 8 bytes long")
 	}
 	m.refs = append(m.refs, raidstorage.OID(binary.BigEndian.Uint64(oid)))
 	return m.push(value{})

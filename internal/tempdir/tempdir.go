@@ -85,7 +85,7 @@ func createIn(dir, pattern string) (made, error) {
 
 // inTime returns what do makes in dir, if that does not take too long.
 func (d *Disks) inTime(dir string, do func() (made, error)) (made, error) {
-	silent := fmt.Errorf("the disk of %s does not answer", dir)
+	silent := fmt.Errorf("the disk of %s is not responding", dir)
 	if d.owes(dir, 0) {
 		return made{}, silent
 	}

@@ -10,7 +10,7 @@ type FrameError struct {
 }
 
 func (e *FrameError) Error() string {
-	return fmt.Sprintf("zeowire: a frame of %d bytes, at most %d are allowed", e.Length, e.Limit)
+	return fmt.Sprintf("zeowire: frame of %d bytes exceeds the limit of %d", e.Length, e.Limit)
 }
 
 // HandshakeError says that the peer's first frame is none of this protocol.
@@ -19,7 +19,7 @@ type HandshakeError struct {
 }
 
 func (e *HandshakeError) Error() string {
-	return fmt.Sprintf("zeowire: %q is no handshake of protocol 5", e.Received)
+	return fmt.Sprintf("zeowire: %q is not a protocol 5 handshake", e.Received)
 }
 
 // DecodeError says that a frame holds no message that we understand.

@@ -254,7 +254,7 @@ func (e *Exception) Raised() Value {
 		}
 	case ClassReadOnly, ClassStorageTxn, ClassValueError:
 	case ClassUndo, ClassMultipleUndo:
-		class, args = ClassUndo, Tuple(Text("it cannot be undone"))
+		class, args = ClassUndo, Tuple(Text("the transaction cannot be undone"))
 		if failures, ok := e.UndoFailures(); ok && len(failures) > 0 {
 			args = Tuple(Text(failures[0].Reason), OID(failures[0].OID))
 		}

@@ -24,7 +24,7 @@ func (e Encoding) String() string {
 	case Msgpack:
 		return "msgpack"
 	case Pickle2:
-		return "pickle of Python 2"
+		return "Python 2 pickle"
 	}
 	return "unknown"
 }

@@ -154,23 +154,23 @@ func (m Message) Exception() (*Exception, bool) {
 // messageOf makes a Message of the decoded 4-tuple. The text says what is wrong.
 func messageOf(items []Value) (Message, string) {
 	if len(items) != 4 {
-		return Message{}, "a message is a tuple of 4"
+		return Message{}, "message is not a 4-tuple"
 	}
 	id, ok := idOf(items[0])
 	if !ok {
-		return Message{}, "an id that cannot be one"
+		return Message{}, "invalid message id"
 	}
 	flag, ok := items[1].Int()
 	if !ok || flag < int64(Sync) || flag > int64(Error) {
-		return Message{}, "a flag that is neither of False, True and 2"
+		return Message{}, "flag is not False, True or 2"
 	}
 	if items[2].kind != KindText || len(items[2].data) > maxName {
-		return Message{}, "the name is no short text"
+		return Message{}, "method name is not a short string"
 	}
 	m := Message{ID: id, Flag: Flag(flag), Name: methodName(items[2].data), Args: items[3], python2: items[2].num == isStr}
 	if !m.IsReply() {
 		if _, ok := m.Args.Items(); !ok {
-			return Message{}, "the arguments are no tuple"
+			return Message{}, "arguments are not a tuple"
 		}
 	}
 	return m, ""
@@ -210,7 +210,7 @@ func (d *Decoder) Message(body []byte) (Message, error) {
 	}
 	items, ok := v.Items()
 	if !ok {
-		return Message{}, d.fail(0, "a message is a tuple of 4")
+		return Message{}, d.fail(0, "message is not a 4-tuple")
 	}
 	m, reason := messageOf(items)
 	if reason != "" {
@@ -229,7 +229,7 @@ func (d *Decoder) Value(body []byte) (Value, error) {
 	case Msgpack:
 		return d.unpackAll(body)
 	}
-	return Value{}, d.fail(0, "no such encoding")
+	return Value{}, d.fail(0, "unknown encoding")
 }
 
 // clear makes room for the next message.

@@ -24,7 +24,7 @@ func (d *Decoder) unpackAll(body []byte) (Value, error) {
 	}
 	v, err := u.value(0)
 	if err == nil && u.pos != len(body) {
-		err = d.fail(u.pos, "bytes after the value")
+		err = d.fail(u.pos, "trailing bytes after the value")
 	}
 	return v, err
 }
@@ -72,7 +72,7 @@ func (u *unpacker) coded(code byte, start, depth int) (Value, error) {
 	case mpUint64, mpInt64, mpFloat64:
 		size = 8
 	default: // extension types among them: ZEO has none
-		return Value{}, u.d.fail(start, "a type that messages do not have")
+		return Value{}, u.d.fail(start, "unsupported type")
 	}
 	b, err := u.take(size)
 	if err != nil {
@@ -115,13 +115,13 @@ func (u *unpacker) container(kind Kind, count uint32, start, depth int) (Value, 
 	// Every value has at least a byte. So what all containers under way promise costs
 	// no more memory than the message is worth, however they are nested.
 	if n+int64(u.promised) > int64(len(u.body)-u.pos) {
-		return Value{}, u.d.fail(start, "more values than bytes")
+		return Value{}, u.d.fail(start, "item count exceeds the remaining bytes")
 	}
 	if n+int64(u.promised) > int64(u.left) {
 		return Value{}, u.d.fail(start, "too many values")
 	}
 	if depth >= u.maxDepth {
-		return Value{}, u.d.fail(start, "nested too deep")
+		return Value{}, u.d.fail(start, "nested too deeply")
 	}
 	u.promised += int(n)
 	items := u.d.room(int(n))
@@ -132,7 +132,7 @@ func (u *unpacker) container(kind Kind, count uint32, start, depth int) (Value, 
 			return Value{}, err
 		}
 		if kind == KindDict && i%2 == 0 && !v.hashable() {
-			return Value{}, u.d.fail(at, "a key of a dict that cannot be one")
+			return Value{}, u.d.fail(at, "invalid dict key")
 		}
 		items[i] = v
 	}
@@ -149,14 +149,14 @@ func (u *unpacker) data(kind Kind, n uint32, start int) (Value, error) {
 	}
 	u.leftData -= len(b)
 	if kind == KindText && !validText(b, false) {
-		return Value{}, u.d.fail(start, "a text that is not UTF-8")
+		return Value{}, u.d.fail(start, "string is not valid UTF-8")
 	}
 	return Value{kind: kind, data: b}, nil
 }
 
 func (u *unpacker) take(n int) ([]byte, error) {
 	if n > len(u.body)-u.pos {
-		return nil, u.d.fail(u.pos, "the message is cut off")
+		return nil, u.d.fail(u.pos, "truncated message")
 	}
 	b := u.body[u.pos : u.pos+n : u.pos+n]
 	u.pos += n

@@ -88,11 +88,11 @@ func (e *msgpackEncoder) id(id ID) {
 
 func (e *msgpackEncoder) value(v Value, depth int) {
 	if depth > maximumDepth {
-		e.reason = "nested too deep"
+		e.reason = "nested too deeply"
 		return
 	}
 	if len(v.data) > math.MaxUint32 || len(v.items)/2 > math.MaxUint32 {
-		e.reason = "a value of 4 GiB or more"
+		e.reason = "value is 4 GiB or larger"
 		return
 	}
 	switch v.kind {
@@ -105,7 +105,7 @@ func (e *msgpackEncoder) value(v Value, depth int) {
 	case KindBig:
 		n, ok := v.uint64()
 		if !ok {
-			e.reason = "an int of more than 64 bits"
+			e.reason = "integer exceeds 64 bits"
 			return
 		}
 		e.dst = appendMsgpackUint(e.dst, n)
@@ -117,7 +117,7 @@ func (e *msgpackEncoder) value(v Value, depth int) {
 			return
 		}
 		if !validText(v.data, false) {
-			e.reason = "a text that is not UTF-8"
+			e.reason = "string is not valid UTF-8"
 			return
 		}
 		e.dst = append(appendMsgpackTextHeader(e.dst, len(v.data)), v.data...)
@@ -137,7 +137,7 @@ func (e *msgpackEncoder) value(v Value, depth int) {
 		e.dst = appendMsgpackText(append(e.dst, mpFixArray|2), string(v.data))
 		e.value(state, depth+1)
 	default:
-		e.reason = "a value that MessagePack cannot hold"
+		e.reason = "value cannot be represented in MessagePack"
 	}
 }
 

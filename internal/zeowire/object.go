@@ -45,7 +45,7 @@ func (v Value) changeable() bool {
 // pushData pushes an object, to which a state may be added yet.
 func (m *pickleMachine) pushData(class []byte, args entry, newObj bool) error {
 	if args.v.hasGlobal() {
-		return m.fail("a class where a value should be")
+		return m.fail("expected a value, found a class")
 	}
 	c := cost{depth: 1, items: 1, bytes: len(class)}
 	if err := m.add(&c, args.cost); err != nil {

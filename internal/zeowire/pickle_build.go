@@ -39,9 +39,9 @@ func (m *pickleMachine) add(c *cost, item cost) error {
 	m.work += item.items + item.bytes/64
 	switch {
 	case m.work > max(maxWork, len(m.body)/16)+m.maxItems:
-		return m.fail("too much to do")
+		return m.fail("decoding work limit exceeded")
 	case c.depth > m.maxDepth:
-		return m.fail("nested too deep")
+		return m.fail("nested too deeply")
 	case c.items > m.maxItems:
 		return m.fail("too many values")
 	case c.bytes > m.maxBytes:
@@ -69,7 +69,7 @@ func (m *pickleMachine) collect(n int, c *cost, classes bool) ([]Value, error) {
 		}
 		if (e.v.kind == kindGlobal || e.v.kind == KindTuple) && e.v.hasGlobal() &&
 			(!classes || e.v.kind == KindTuple) {
-			return nil, m.fail("a class where a value should be")
+			return nil, m.fail("expected a value, found a class")
 		}
 		if err := m.add(c, e.cost); err != nil {
 			return nil, err
@@ -144,11 +144,11 @@ func (m *pickleMachine) open(kind Kind) (*object, error) {
 		return nil, err
 	}
 	if e.object == 0 || m.objects[e.object-1].v.kind != kind {
-		return nil, m.fail("the opcode does not fit what it is for")
+		return nil, m.fail("opcode does not match its operand")
 	}
 	o := &m.objects[e.object-1]
 	if o.closed {
-		return nil, m.fail("something is changed after it was used")
+		return nil, m.fail("value is modified after use")
 	}
 	return o, nil
 }
@@ -181,19 +181,19 @@ func (m *pickleMachine) extend(op byte) error {
 
 func (m *pickleMachine) extendObject(o *object, n int) error {
 	if o.v.kind == KindDict && n%2 != 0 {
-		return m.fail("a key without a value")
+		return m.fail("key has no value")
 	}
 	items, err := m.collect(n, &o.cost, false)
 	if err != nil {
 		return err
 	}
 	if o.closed {
-		return m.fail("something contains itself")
+		return m.fail("value contains itself")
 	}
 	if o.v.kind == KindDict {
 		for i := 0; i < n; i += 2 {
 			if !items[i].hashable() {
-				return m.fail("a key of a dict that cannot be one")
+				return m.fail("invalid dict key")
 			}
 		}
 	}

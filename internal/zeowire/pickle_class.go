@@ -51,7 +51,7 @@ func (m *pickleMachine) class(op byte) error {
 			return err
 		}
 		if name.v.kind != KindText || module.v.kind != KindText {
-			return m.fail("the name of a class that is no text")
+			return m.fail("class name is not a string")
 		}
 		return m.global(module.v.data, name.v.data)
 	case opBuild:
@@ -66,7 +66,7 @@ func (m *pickleMachine) class(op byte) error {
 		return err
 	}
 	if class.v.kind != kindGlobal || args.v.kind != KindTuple || args.object != 0 {
-		return m.fail("a call of something that is no class")
+		return m.fail("called value is not a class")
 	}
 	return m.construct(class.v, args, op == opNewObj)
 }
@@ -74,7 +74,7 @@ func (m *pickleMachine) class(op byte) error {
 // global pushes a class, if it is one that messages may name.
 func (m *pickleMachine) global(module, name []byte) error {
 	if len(module)+len(name) > maxClass || !isPath(module) || !isPath(name) {
-		return m.fail("a name of a class that cannot be one")
+		return m.fail("invalid class name")
 	}
 	path := string(module) + "." + string(name)
 	if data, ok := dataClass(path); ok {
@@ -125,7 +125,7 @@ func (m *pickleMachine) construct(class Value, args entry, newObj bool) error {
 	switch what := class.num; {
 	case what == globalException:
 		if args.v.hasGlobal() {
-			return m.fail("a class where a value should be")
+			return m.fail("expected a value, found a class")
 		}
 		return m.pushException(class.data, args, entry{v: Dict(), cost: cost{depth: 1, items: 1}})
 	case what == globalRecon && !newObj && len(items) == 2 && isGlobal(items[0], globalException) &&
@@ -145,7 +145,7 @@ func (m *pickleMachine) construct(class Value, args entry, newObj bool) error {
 	case what == globalData:
 		return m.pushData(class.data, args, newObj)
 	}
-	return m.fail("a call of a class that is not allowed")
+	return m.fail("class may not be called")
 }
 
 // callDict does what dict() does, and dict(pairs). As the pairs are copied, a pickle
@@ -157,10 +157,10 @@ func (m *pickleMachine) callDict(args entry) error {
 	}
 	pairs := args.v.items[0]
 	if len(args.v.items) > 1 || pairs.kind != KindList && pairs.kind != KindTuple {
-		return m.fail("a dict of something that is no pairs")
+		return m.fail("dict argument is not a sequence of pairs")
 	}
 	if m.called += len(pairs.items); m.called > len(m.body) {
-		return m.fail("too much to do")
+		return m.fail("decoding work limit exceeded")
 	}
 	// The arguments, the pairs, and what is in a pair: a dict is two levels less.
 	inside := args.cost
@@ -172,10 +172,10 @@ func (m *pickleMachine) callDict(args entry) error {
 	items := make([]Value, 0, 2*len(pairs.items))
 	for _, pair := range pairs.items {
 		if pair.kind != KindTuple && pair.kind != KindList || len(pair.items) != 2 {
-			return m.fail("a dict of something that is no pairs")
+			return m.fail("dict argument is not a sequence of pairs")
 		}
 		if !pair.items[0].hashable() {
-			return m.fail("a key of a dict that cannot be one")
+			return m.fail("invalid dict key")
 		}
 		items = append(items, pair.items...)
 	}
@@ -222,18 +222,18 @@ func (m *pickleMachine) setState() error {
 		return err
 	}
 	if state.v.kind != KindDict {
-		return m.fail("a state that is no dict")
+		return m.fail("state is not a dict")
 	}
 	e, err := m.top()
 	if err != nil {
 		return err
 	}
 	if e.object == 0 {
-		return m.fail("a state for something that has none")
+		return m.fail("value does not accept a state")
 	}
 	o := &m.objects[e.object-1]
 	if o.closed {
-		return m.fail("something is changed after it was used")
+		return m.fail("value is modified after use")
 	}
 	switch o.v.kind {
 	case KindPrefix:
@@ -243,14 +243,14 @@ func (m *pickleMachine) setState() error {
 		}
 		path, ok := prefixState(state.v)
 		if !ok {
-			return m.fail("a prefix that is none")
+			return m.fail("invalid Prefix state")
 		}
 		o.v.data = path
 		o.cost.bytes = len(path)
 		return nil
 	case KindObject:
 		if len(o.v.items) > 1 {
-			return m.fail("a second state")
+			return m.fail("state is set twice")
 		}
 		o.v.items = append(o.v.items[:1:1], state.v)
 		return m.add(&o.cost, state.cost)
@@ -262,7 +262,7 @@ func (m *pickleMachine) setState() error {
 		o.v.items[1].items = append(o.v.items[1].items, state.v.items...)
 		return nil
 	}
-	return m.fail("a state for something that has none")
+	return m.fail("value does not accept a state")
 }
 
 // prefixState returns the path of which a Prefix keeps the parts.

@@ -56,7 +56,7 @@ func (d *Decoder) unpickle(body []byte) (Value, error) {
 	v, err := m.run()
 	m.release()
 	if err == nil && m.pos != len(body) {
-		err = d.fail(m.pos, "bytes after the pickle")
+		err = d.fail(m.pos, "trailing bytes after the pickle")
 	}
 	if err != nil {
 		return Value{}, err
@@ -108,7 +108,7 @@ func (m *pickleMachine) run() (Value, error) {
 	}
 	e, err = m.use(e)
 	if err == nil && e.v.hasGlobal() {
-		err = m.fail("a class where a value should be")
+		err = m.fail("expected a value, found a class")
 	}
 	return e.v, err
 }
@@ -153,7 +153,7 @@ func (m *pickleMachine) step(op byte) error {
 	case opProto, opFrame, opPop, opDup:
 		return m.administer(op)
 	}
-	return m.fail("an opcode that messages do not have")
+	return m.fail("unsupported opcode")
 }
 
 // sizeOfCount returns how many bytes the count of a text or bytes opcode has.
@@ -170,7 +170,7 @@ func sizeOfCount(op byte) int {
 // take returns the next n bytes of the pickle.
 func (m *pickleMachine) take(n int) ([]byte, error) {
 	if n > len(m.body)-m.pos {
-		return nil, m.fail("the pickle is cut off")
+		return nil, m.fail("truncated pickle")
 	}
 	b := m.body[m.pos : m.pos+n : m.pos+n]
 	m.pos += n
@@ -185,7 +185,7 @@ func (m *pickleMachine) takeCounted(size int) ([]byte, error) {
 	}
 	n := littleEndian(b)
 	if n > uint64(len(m.body)-m.pos) {
-		return nil, m.fail("the pickle is cut off")
+		return nil, m.fail("truncated pickle")
 	}
 	return m.take(int(n))
 }
@@ -196,7 +196,7 @@ func (m *pickleMachine) counted(kind Kind, size int) error {
 		return err
 	}
 	if kind == KindText && !validText(b, true) {
-		return m.fail("a text that is not UTF-8")
+		return m.fail("string is not valid UTF-8")
 	}
 	return m.push(Value{kind: kind, data: b})
 }
@@ -253,13 +253,13 @@ func (m *pickleMachine) administer(op byte) error {
 	case opProto:
 		b, err := m.take(1)
 		if err == nil && b[0] > maxProtocol {
-			err = m.fail("a later protocol than 4")
+			err = m.fail("pickle protocol is newer than 4")
 		}
 		return err
 	case opFrame:
 		b, err := m.take(8)
 		if err == nil && littleEndian(b) > uint64(len(m.body)-m.pos) {
-			err = m.fail("the pickle is cut off")
+			err = m.fail("truncated pickle")
 		}
 		return err
 	case opPop:
@@ -319,7 +319,7 @@ func (m *pickleMachine) pop() (entry, error) {
 func (m *pickleMachine) popMark() (int, error) {
 	n := len(m.marks)
 	if n == 0 {
-		return 0, m.fail("there is no mark")
+		return 0, m.fail("no mark on the stack")
 	}
 	height := m.marks[n-1]
 	m.marks = m.marks[:n-1]
@@ -339,7 +339,7 @@ func (m *pickleMachine) remember(op byte) error {
 		}
 		n, ok := decimal(line)
 		if !ok || n < 0 || n > math.MaxUint32 {
-			return m.fail("a number of the memo that is none")
+			return m.fail("invalid memo index")
 		}
 		key = uint64(n)
 	default:
@@ -356,7 +356,7 @@ func (m *pickleMachine) remember(op byte) error {
 	if op == opGet || op == opBinGet || op == opLongBinGet {
 		e, ok := m.memo[key]
 		if !ok {
-			return m.fail("the memo has no such number")
+			return m.fail("unknown memo index")
 		}
 		return m.pushEntry(e)
 	}

@@ -73,7 +73,7 @@ func (e *pickleEncoder) id(id ID) {
 
 func (e *pickleEncoder) value(v Value, depth int) {
 	if depth > maximumDepth {
-		e.reason = "nested too deep"
+		e.reason = "nested too deeply"
 		return
 	}
 	switch v.kind {
@@ -115,16 +115,16 @@ func (e *pickleEncoder) value(v Value, depth int) {
 	case KindObject:
 		e.object(v, depth)
 	default:
-		e.reason = "a value that cannot be sent"
+		e.reason = "value cannot be encoded"
 	}
 }
 
 func (e *pickleEncoder) counted(v Value) {
 	switch {
 	case len(v.data) > math.MaxUint32:
-		e.reason = "a text or bytes of 4 GiB or more"
+		e.reason = "string or bytes value is 4 GiB or larger"
 	case e.python2 && len(v.data) > math.MaxInt32:
-		e.reason = "a text or bytes of 2 GiB or more, which Python 2 cannot read"
+		e.reason = "string or bytes value is 2 GiB or larger, which Python 2 cannot read"
 	case e.python2 && !(v.kind == KindText && v.num != isStr && !ascii(v.data)): // else it is its unicode
 		e.dst = append(appendPickleStrHeader(e.dst, len(v.data)), v.data...)
 	case v.kind == KindText && !(v.num == isStr && !validText(v.data, true)):
@@ -179,7 +179,7 @@ func (e *pickleEncoder) exception(v Value, depth int) {
 	class, args, attrs := string(v.data), v.items[0], v.items[1]
 	module, name, ok := cutClass(class)
 	if !ok || strings.ContainsAny(class, "\n\r") {
-		e.reason = "an exception class without a module"
+		e.reason = "exception class has no module"
 		return
 	}
 	if module == posModule {

@@ -14,7 +14,7 @@ import (
 func (m *pickleMachine) line() ([]byte, error) {
 	n := bytes.IndexByte(m.body[m.pos:], '\n')
 	if n < 0 {
-		return nil, m.fail("the pickle is cut off")
+		return nil, m.fail("truncated pickle")
 	}
 	b := m.body[m.pos : m.pos+n : m.pos+n]
 	m.pos += n + 1
@@ -45,19 +45,19 @@ func (m *pickleMachine) old(op byte) error {
 	case opFloat:
 		f, err := strconv.ParseFloat(string(line), 64)
 		if err != nil {
-			return m.fail("a float that is none")
+			return m.fail("invalid float")
 		}
 		return m.push(Float(f))
 	case opUnicode:
 		text, ok := unescapeUnicode(line)
 		if !ok {
-			return m.fail("a text that is none")
+			return m.fail("invalid Unicode string")
 		}
 		return m.push(Value{kind: KindText, data: text})
 	}
 	text, ok := unquote(line)
 	if !ok {
-		return m.fail("a string that is none")
+		return m.fail("invalid string")
 	}
 	return m.ascii(text)
 }
@@ -69,7 +69,7 @@ func (m *pickleMachine) ascii(b []byte) error {
 		return m.push(Value{kind: KindText, num: isStr, data: b})
 	}
 	if !ascii(b) {
-		return m.fail("a Python 2 string that is not ASCII")
+		return m.fail("Python 2 string is not ASCII")
 	}
 	return m.push(Value{kind: KindText, data: b})
 }
@@ -84,7 +84,7 @@ func (m *pickleMachine) decimal(line []byte) error {
 	}
 	v, ok := bigDecimal(line)
 	if !ok {
-		return m.fail("an int that is none, or is too long")
+		return m.fail("integer is invalid or too long")
 	}
 	return m.push(v)
 }

@@ -53,7 +53,7 @@ func (w *Writer) Message(m Message) error {
 	case Msgpack:
 		return w.frame(appendMsgpackMessage(dst, m))
 	}
-	return &EncodeError{Encoding: w.Encoding, Reason: "no such encoding"}
+	return &EncodeError{Encoding: w.Encoding, Reason: "unknown encoding"}
 }
 
 // frame keeps dst, which has a new frame at the end of buf, unless err says otherwise.
@@ -157,7 +157,7 @@ func (w *Writer) begin(n int) appender {
 		p.dst = append(p.dst, opProto, 2)
 	case Msgpack:
 	default:
-		p.err = &EncodeError{Encoding: w.Encoding, Reason: "no such encoding"}
+		p.err = &EncodeError{Encoding: w.Encoding, Reason: "unknown encoding"}
 	}
 	p.tuple(n)
 	return p
@@ -258,7 +258,7 @@ func (p *appender) text(s string) {
 func (p *appender) bytes(b []byte) {
 	switch {
 	case p.python2 && len(b) > math.MaxInt32:
-		p.err = &EncodeError{Encoding: Pickle2, Reason: "a record of 2 GiB or more, which Python 2 cannot read"}
+		p.err = &EncodeError{Encoding: Pickle2, Reason: "record is 2 GiB or larger, which Python 2 cannot read"}
 		return
 	case p.python2:
 		p.dst = appendPickleStrHeader(p.dst, len(b))
