@@ -157,7 +157,7 @@ func byZEO(t testing.TB, db *memstorage.Storage) opener {
 func beyondProtocol(rule string, has storagetest.Capability) bool {
 	packs := strings.HasPrefix(rule, "pack/") || strings.HasPrefix(rule, "garbage collection/")
 	return packs && !has.Has(storagetest.GarbageFinder) || rule == "restore/a copied log is identical" ||
-		rule == "truncate/a transaction that began before does not slip in afterwards"
+		rule == "truncate/a transaction that began earlier is still checked afterwards"
 }
 
 // TestALaterTermTakesABorrowedMember: whatever the leader before still sends, and however often
