@@ -155,9 +155,6 @@ func parseReached(text string) (Address, error) {
 	return a, nil
 }
 
-// interfaceAddrs lists the addresses of this machine. Tests replace it.
-var interfaceAddrs = net.InterfaceAddrs
-
 // self finds out which host this is: somebody says it, or an address does.
 func (b *builder) self(pos Pos, v *Cluster) string {
 	name, what := lower(b.l.host), "-host"
@@ -166,7 +163,7 @@ func (b *builder) self(pos Pos, v *Cluster) string {
 		name, what = lower(strings.TrimSpace(env)), "HOST in the environment"
 	}
 	if name == "" {
-		own, _ := interfaceAddrs() // Cluster.This reports the error to the commands that need a host name
+		own, _ := net.InterfaceAddrs() // Cluster.This reports the error to the commands that need a host name
 		return v.onThisMachine(own)
 	}
 	if !slices.Contains(v.names(), name) {

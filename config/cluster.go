@@ -60,7 +60,7 @@ func (c *Cluster) This() (Host, error) {
 		return c.Hosts[i], nil
 	}
 	names := c.names()
-	if _, err := interfaceAddrs(); err != nil {
+	if _, err := net.InterfaceAddrs(); err != nil {
 		return Host{}, fmt.Errorf("detect which host of the cluster this is: list network addresses: %w; add -host %s, or allow AF_NETLINK in RestrictAddressFamilies of the systemd unit",
 			err, names[0])
 	}

@@ -1,10 +1,6 @@
 package config
 
-import (
-	"net"
-	"testing"
-	"time"
-)
+import "time"
 
 // PlaceOf is what the status says of where a member is.
 func PlaceOf(v Storage) string { return place(v) }
@@ -20,12 +16,6 @@ func InTime(do func()) (ended bool) {
 
 // NotOurs is the error of a storage that could not be opened.
 func NotOurs(f *FileStorage, err error) error { return f.notOurs(err) }
-
-// FailInterfaceAddrs makes listing the network addresses fail during a test, which must not be parallel.
-func FailInterfaceAddrs(t *testing.T, err error) {
-	interfaceAddrs = func() ([]net.Addr, error) { return nil, err }
-	t.Cleanup(func() { interfaceAddrs = net.InterfaceAddrs })
-}
 
 // The TLS configurations with which a leader and a ZEO client backend connect.
 var (

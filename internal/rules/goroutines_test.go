@@ -39,6 +39,8 @@ func starters() []string {
 		"cluster/foretell.go Foretell",              // borrowed.Close waits
 		"cluster/port_calls.go answer",              // waits itself
 		"cluster/view.go end",                       // Lender.Close waits
+		"etcd/health.go Warning",                    // waits itself
+		"etcd/health.go check",                      // waits itself
 		"door/door.go Serve",                        // waits itself
 		"door/door.go accept",                       // Serve waits
 		"door/watch.go find",                        // waits itself

@@ -7,17 +7,26 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-
-	"github.com/zeoraid/raidstorage/config"
 )
 
+// The test is not parallel: it briefly denies the process all new sockets, as RestrictAddressFamilies denies netlink.
 func TestHostDetectionReportsWhyItFailed(t *testing.T) {
-	config.FailInterfaceAddrs(t, os.NewSyscallError("netlinkrib", syscall.EAFNOSUPPORT))
 	c, err := loadHost(t, clusterText(), "")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.Cluster.This(); !errors.Is(err, syscall.EAFNOSUPPORT) || !strings.Contains(err.Error(), "AF_NETLINK") {
+	var limit syscall.Rlimit
+	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
+		t.Fatal(err)
+	}
+	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Max: limit.Max}); err != nil {
+		t.Fatal(err)
+	}
+	_, err = c.Cluster.This()
+	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
+		t.Fatal(err)
+	}
+	if !errors.Is(err, syscall.EMFILE) || !strings.Contains(err.Error(), "AF_NETLINK") {
 		t.Errorf("got %v, want the cause and a remedy", err)
 	}
 }
