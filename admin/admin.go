@@ -105,7 +105,7 @@ func New(cfg Config) (*Server, error) {
 	cfg.Mirrors, cfg.Monitors = maps.Clone(cfg.Mirrors), maps.Clone(cfg.Monitors)
 	for name, m := range cfg.Mirrors {
 		if name == "" || m == nil {
-			return nil, &raidstorage.InvalidError{Op: "admin", Reason: fmt.Sprintf("mirror %q has no name, or is nil", name)}
+			return nil, &raidstorage.InvalidError{Op: "admin", Reason: fmt.Sprintf("mirror %q is nil or has an empty name", name)}
 		}
 	}
 	if cfg.WriteTimeout < 0 || cfg.MaxRequests < 0 || cfg.MaxConnections < 0 {
@@ -175,7 +175,8 @@ func (s *Server) Handler() http.Handler { return s.handler }
 // reach.
 func (s *Server) Serve(l net.Listener) error {
 	if tcp, ok := l.Addr().(*net.TCPAddr); ok && !tcp.IP.IsLoopback() && s.cfg.Token == "" {
-		s.cfg.Logger.Warn("control: other machines reach it, and there is no log-in: whoever does can disable backends; give it 127.0.0.1, a Unix socket or a token-file, or see that only operators get there", "address", l.Addr().String())
+		s.cfg.Logger.Warn("admin API is reachable from other machines without authentication", "address", l.Addr().String(),
+			"hint", "any client can disable backends: listen on 127.0.0.1 or a Unix socket, set token-file, or restrict network access to operators")
 	}
 	s.record()
 	if err := s.http.Serve(l); !errors.Is(err, http.ErrServerClosed) {
@@ -200,7 +201,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 		select {
 		case <-j.done:
 		case <-ctx.Done():
-			return errors.Join(err, fmt.Errorf("admin: %s of mirror %s goes on: %w", j.key.op, j.key.mirror, ctx.Err()))
+			return errors.Join(err, fmt.Errorf("admin: %s of mirror %s is still running: %w", j.key.op, j.key.mirror, ctx.Err()))
 		}
 	}
 	s.running.Wait() // their goroutines are at their last line
@@ -235,7 +236,7 @@ func (s *Server) ready(w http.ResponseWriter, r *http.Request) {
 	closing := s.closing
 	s.mu.Unlock()
 	if closing {
-		http.Error(w, "the server is ending", http.StatusServiceUnavailable)
+		http.Error(w, "the server is shutting down", http.StatusServiceUnavailable)
 		return
 	}
 	if why := s.unready(); why != "" {

@@ -40,7 +40,7 @@ type UnreachableError struct {
 	Hint string // what can be done, "" if that is not known
 }
 
-func (e *UnreachableError) Error() string { return fmt.Sprintf("control at %s: %v", e.URL, e.Err) }
+func (e *UnreachableError) Error() string { return fmt.Sprintf("admin API at %s: %v", e.URL, e.Err) }
 
 func (e *UnreachableError) Unwrap() error { return e.Err }
 
@@ -113,7 +113,7 @@ func (c Client) do(ctx context.Context, path string, q Request, progress func(Me
 		case lines.Err() != nil:
 			return lines.Err()
 		case last == nil:
-			return fmt.Errorf("the answer has no end: %w", io.ErrUnexpectedEOF)
+			return fmt.Errorf("incomplete response: %w", io.ErrUnexpectedEOF)
 		}
 		return nil
 	})
@@ -124,7 +124,7 @@ func (c Client) do(ctx context.Context, path string, q Request, progress func(Me
 }
 
 // errSilence ends a request whose server says nothing any more.
-var errSilence = errors.New("no answer in time")
+var errSilence = errors.New("timed out waiting for a response")
 
 // ask makes a request and has read the answer; alive tells that the server lives.
 func (c Client) ask(ctx context.Context, method, path string, body []byte, read func(r *http.Response, alive func()) error) error {

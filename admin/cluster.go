@@ -138,10 +138,10 @@ func (s *Server) unready() string {
 	case cluster.Leads:
 		return ""
 	case cluster.StandsBy:
-		return "this host stands by, and " + oneLine(st.Leader.Name) + " leads"
+		return "this host is a standby; the leader is " + oneLine(st.Leader.Name)
 	case cluster.TakingOver:
 		if st.Reason != "" {
-			return "this host is taking over; before that, " + oneLine(st.Reason)
+			return "this host is taking over; previous attempt: " + oneLine(st.Reason)
 		}
 		return "this host is taking over"
 	default:
@@ -168,9 +168,9 @@ func (s *Server) lead(q *request) {
 		refuse(q.w, http.StatusNotImplemented, noCluster())
 		return
 	}
-	next, done := q.asked.Host, "another host leads now"
+	next, done := q.asked.Host, "another host is now the leader"
 	if next != "" {
-		done = "host " + next + " leads now"
+		done = "host " + next + " is now the leader"
 	}
 	j, ok := q.begin(s.ctx, func(ctx context.Context, j *job) {
 		ctx, cancel := context.WithTimeout(ctx, handOverTime)
@@ -185,7 +185,7 @@ func (s *Server) lead(q *request) {
 }
 
 func noCluster() Failure {
-	return Failure{Kind: KindUnsupported, Text: "this server is in no cluster"}
+	return Failure{Kind: KindUnsupported, Text: "this server is not part of a cluster"}
 }
 
 // led waits until a host leads that is the right one. This one may take over for long, as it has to read
@@ -206,7 +206,7 @@ func (s *Server) led(ctx context.Context, right func(name string) bool, settled 
 			late.Reset(successTime)
 		}
 		if settled != nil && settled(ctx, st.Leader) {
-			return errors.New("leadership transfer failed: host " + oneLine(st.Leader.Name) + " took over first, and serves clients")
+			return errors.New("leadership transfer failed: host " + oneLine(st.Leader.Name) + " took over first and is serving clients")
 		}
 		select {
 		case <-ticker.C:
@@ -217,6 +217,6 @@ func (s *Server) led(ctx context.Context, right func(name string) bool, settled 
 		if st.Leader.Name != "" {
 			return errors.New("leadership transfer failed: host " + oneLine(st.Leader.Name) + " is the leader; see the log on the target host")
 		}
-		return errors.New("nobody leads yet: " + st.Reason)
+		return errors.New("no leader has been elected yet: " + st.Reason)
 	}
 }

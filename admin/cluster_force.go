@@ -35,8 +35,8 @@ func (s *Server) leadHere(q *request) {
 		return
 	}
 	if q.asked.Host != "" && q.asked.Host != s.cfg.Host {
-		refuse(q.w, http.StatusBadRequest, Failure{Kind: KindInvalid, Text: fmt.Sprintf("this is host %s, and only the host that is asked can be forced to lead", s.cfg.Host),
-			Hint: "ask the control of host " + q.asked.Host})
+		refuse(q.w, http.StatusBadRequest, Failure{Kind: KindInvalid, Text: fmt.Sprintf("this is host %s; a forced takeover must be requested on the host that is to become the leader", s.cfg.Host),
+			Hint: "use the admin address of host " + q.asked.Host})
 		return
 	}
 	st := me.Status()
@@ -45,10 +45,10 @@ func (s *Server) leadHere(q *request) {
 	switch {
 	case st.Role == cluster.NoLeader && st.Err != "":
 		// The leader is unknown. The request would take effect when etcd is back, and other hosts may be back by then too.
-		refuse(q.w, http.StatusServiceUnavailable, Failure{Kind: KindUnavailable, Text: s.unready(), Hint: "without etcd no host can lead: bring it back first, then ask again"})
+		refuse(q.w, http.StatusServiceUnavailable, Failure{Kind: KindUnavailable, Text: s.unready(), Hint: "leader election requires etcd: restore it, then retry"})
 		return
 	case occupied && (!canWait || st.Role == cluster.Leads || s.isReady(q.ctx, st.Leader)):
-		refuse(q.w, http.StatusConflict, Failure{Kind: KindInvalid, Text: "host " + oneLine(st.Leader.Name) + " leads", Hint: "without -force it hands over, and nothing can be lost"})
+		refuse(q.w, http.StatusConflict, Failure{Kind: KindInvalid, Text: "host " + oneLine(st.Leader.Name) + " is the leader", Hint: "omit -force to transfer leadership without risk of data loss"})
 		return
 	}
 	j, ok := q.begin(s.ctx, func(ctx context.Context, j *job) {
@@ -66,7 +66,7 @@ func (s *Server) leadHere(q *request) {
 		j.err = s.led(ctx, func(name string) bool { return name == s.cfg.Host }, s.isReady)
 	})
 	if ok {
-		q.follow(j, nil, nil, "this host leads now")
+		q.follow(j, nil, nil, "this host is now the leader")
 	}
 }
 
@@ -88,7 +88,7 @@ func (s *Server) awaitTermEnd(ctx context.Context, leader cluster.Leader, timeou
 		case late && st.Err != "":
 			return fmt.Errorf("forced takeover failed: etcd: %s", st.Err)
 		case late || s.isReady(ctx, leader):
-			return &raidstorage.InvalidError{Op: "forced takeover", Reason: "host " + oneLine(leader.Name) + " leads, and is alive"}
+			return &raidstorage.InvalidError{Op: "forced takeover", Reason: "host " + oneLine(leader.Name) + " is the leader and is still alive"}
 		}
 	}
 }

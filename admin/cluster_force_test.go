@@ -46,8 +46,8 @@ func TestForceWaitsForTheLeaseOfADeadLeader(t *testing.T) {
 		want                 string
 		forcedAfter          uint64
 	}{
-		"the lease expires":       {30 * time.Second, time.Hour, "this host leads now", 7},
-		"the lease is renewed":    {5 * time.Minute, time.Hour, "host two leads, and is alive", 0},
+		"the lease expires":       {30 * time.Second, time.Hour, "this host is now the leader", 7},
+		"the lease is renewed":    {5 * time.Minute, time.Hour, "host two is the leader and is still alive", 0},
 		"the operator interrupts": {30 * time.Second, 5 * time.Second, "", 0},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -73,7 +73,7 @@ func TestForceIsRefusedWithoutWaitingWhileTheLeaderServes(t *testing.T) {
 	h.leads("two", h.at["two"])
 	s, answer := forceLead(t.Context(), t, &delayedMember{member: h.members["one"]})
 	defer s.Shutdown(t.Context())
-	if !strings.Contains(answer, "without -force it hands over") {
+	if !strings.Contains(answer, "omit -force to transfer leadership") {
 		t.Errorf("the answer is %s", answer)
 	}
 }

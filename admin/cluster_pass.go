@@ -50,16 +50,16 @@ func (s *Server) passOn(w http.ResponseWriter, r *http.Request, own http.Handler
 	var why Failure
 	switch by := r.Header.Get(passedBy); {
 	case by != "":
-		why = Failure{Kind: KindUnavailable, Text: fmt.Sprintf("host %s does not lead, though host %s has thought so", s.cfg.Host, by), Hint: "ask again in a moment"}
+		why = Failure{Kind: KindUnavailable, Text: fmt.Sprintf("host %s is not the leader, but host %s forwarded the request to it", s.cfg.Host, by), Hint: "retry in a moment"}
 	case st.Role == cluster.Leads: // and has nothing to answer with any more
-		why = Failure{Kind: KindUnavailable, Text: "host " + s.cfg.Host + " is giving up the lead", Hint: "zeoraid status tells when another host leads"}
+		why = Failure{Kind: KindUnavailable, Text: "host " + s.cfg.Host + " is stepping down as leader", Hint: "retry when zeoraid status shows a new leader"}
 	case st.Role != cluster.StandsBy:
-		why = Failure{Kind: KindUnavailable, Text: s.unready(), Hint: "zeoraid status tells when a host leads"}
+		why = Failure{Kind: KindUnavailable, Text: s.unready(), Hint: "retry when zeoraid status shows a leader"}
 	case st.Leader.Name == s.cfg.Host: // by the seat, for the time of the lease
-		why = Failure{Kind: KindUnavailable, Text: "the term of this host is over, and nobody has taken over yet", Hint: "zeoraid status tells when a host leads"}
+		why = Failure{Kind: KindUnavailable, Text: "this host's term has ended, and no other host has taken over yet", Hint: "retry when zeoraid status shows a leader"}
 	case st.Leader.Admin == "":
-		why = Failure{Kind: KindUnavailable, Text: "host " + oneLine(st.Leader.Name) + " leads, and its control is for that machine alone",
-			Hint: "type the command there; or give the control an address that other hosts reach, with a token-file, in <admin>"}
+		why = Failure{Kind: KindUnavailable, Text: "host " + oneLine(st.Leader.Name) + " leads, but its admin API is not reachable from other hosts",
+			Hint: "run the command on the leader, or configure <admin> with a token-file and an address that other hosts can reach"}
 		if s.cfg.FetchStatus != nil && r.Method == http.MethodGet && r.URL.Path == "/status" {
 			err := s.relayStatus(w, r, st.Leader.Name)
 			if err == nil {
@@ -71,7 +71,7 @@ func (s *Server) passOn(w http.ResponseWriter, r *http.Request, own http.Handler
 		if failed := s.passTo(w, r, st.Leader); failed == nil {
 			return
 		} else {
-			why = Failure{Kind: KindUnavailable, Text: "host " + oneLine(st.Leader.Name) + " leads, and its control does not answer: " + oneLine(failed.Error()), Hint: "type the command there, or ask again in a moment"}
+			why = Failure{Kind: KindUnavailable, Text: "host " + oneLine(st.Leader.Name) + " leads, but its admin API is not responding: " + oneLine(failed.Error()), Hint: "run the command on the leader, or retry in a moment"}
 		}
 	}
 	if r.Method == http.MethodPost {
@@ -88,7 +88,7 @@ type whyKey struct{}
 func (s *Server) passTo(w http.ResponseWriter, r *http.Request, leader cluster.Leader) (failed error) {
 	at, err := parseTarget(leader.Admin)
 	if err != nil || at.socket != "" {
-		return errors.Join(err, errors.New("it has no address for other hosts"))
+		return errors.Join(err, errors.New("the leader has no admin address that other hosts can reach"))
 	}
 	if r.Method == http.MethodPost { // its body has come, and the answer may take long
 		http.NewResponseController(w).SetReadDeadline(time.Time{}) // recorders of tests have none

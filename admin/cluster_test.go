@@ -181,7 +181,7 @@ func TestAHostThatStandsByPassesOn(t *testing.T) {
 		if err != nil || end.Failure == nil || end.Failure.Kind != admin.KindUnavailable || end.Mirror != "main" {
 			t.Errorf("host %s: %+v, %v", name, end, err)
 		}
-		if status, page := h.get(name, "/"); status != http.StatusOK || !strings.Contains(page, "<h1>All is well</h1>") || !strings.Contains(page, "not there") || !strings.Contains(page, "If host one is lost, no other one takes over.") {
+		if status, page := h.get(name, "/"); status != http.StatusOK || !strings.Contains(page, "<h1>Healthy</h1>") || !strings.Contains(page, "not there") || !strings.Contains(page, "No standby can take over if host one fails.") {
 			t.Errorf("the page at %s: %d\n%s", name, status, page)
 		}
 	}
@@ -199,10 +199,10 @@ func TestOnlyTheLeaderIsReady(t *testing.T) {
 	}
 	check("one", "/readyz", http.StatusServiceUnavailable, "no leader: nobody has taken over yet")
 	check("one", "/healthz", http.StatusOK, "ok")
-	check("one", "/", http.StatusOK, "No host leads")
+	check("one", "/", http.StatusOK, "<h1>No leader</h1>")
 	h.leads("one", h.at["one"])
 	check("one", "/readyz", http.StatusOK, "ok")
-	check("two", "/readyz", http.StatusServiceUnavailable, "this host stands by, and one leads")
+	check("two", "/readyz", http.StatusServiceUnavailable, "this host is a standby; the leader is one")
 	check("two", "/healthz", http.StatusOK, "ok")
 	check("one", "/metrics", http.StatusOK, "\nzeoraid_leading 1\n")
 	check("one", "/metrics", http.StatusOK, `zeoraid_mirror_write_quorum{mirror="main"} 1`)
@@ -219,8 +219,8 @@ func TestALeaderWhoseControlCannotBeAskedIsNamed(t *testing.T) {
 	}
 	closed.Close()
 	for address, want := range map[string]string{
-		"":                     "host one leads, and its control is for that machine alone",
-		closed.Addr().String(): "host one leads, and its control does not answer: ",
+		"":                     "host one leads, but its admin API is not reachable from other hosts",
+		closed.Addr().String(): "host one leads, but its admin API is not responding: ",
 	} {
 		h := newHosts(t)
 		h.leads("one", address)
@@ -232,7 +232,7 @@ func TestALeaderWhoseControlCannotBeAskedIsNamed(t *testing.T) {
 		if err != nil || end.Failure == nil || !strings.HasPrefix(end.Failure.Text, want) || end.Failure.Hint == "" {
 			t.Errorf("%+v, %v, want %s", end, err, want)
 		}
-		if _, page := h.get("two", "/"); !strings.Contains(page, "This page shows no more, as "+want) {
+		if _, page := h.get("two", "/"); !strings.Contains(page, "Mirror status is unavailable here: "+want) {
 			t.Errorf("the page does not say why it shows nothing, want %s:\n%s", want, page)
 		}
 	}
@@ -246,7 +246,7 @@ func TestWhatWasPassedOnGoesNoFurther(t *testing.T) {
 		h.members[name].becomes(cluster.Status{Role: cluster.StandsBy, Leader: cluster.Leader{Host: cluster.Host{Name: other, Admin: h.at[other]}}})
 	}
 	end, err := h.client("one").Do(t.Context(), "main", admin.OpPack, admin.Request{}, nil)
-	if err != nil || end.Failure == nil || end.Failure.Text != "host two does not lead, though host one has thought so" {
+	if err != nil || end.Failure == nil || end.Failure.Text != "host two is not the leader, but host one forwarded the request to it" {
 		t.Errorf("%+v, %v", end, err)
 	}
 }
@@ -262,13 +262,13 @@ func TestAnOperatorHasAnotherHostLead(t *testing.T) {
 		h.members["one"].becomes(cluster.Status{Role: cluster.StandsBy, Leader: cluster.Leader{Host: cluster.Host{Name: "two"}}})
 		return nil
 	}
-	if end, err := h.client("two").ForceLead(t.Context(), "two", nil); err != nil || end.Failure == nil || end.Failure.Text != "host one leads" {
+	if end, err := h.client("two").ForceLead(t.Context(), "two", nil); err != nil || end.Failure == nil || end.Failure.Text != "host one is the leader" {
 		t.Errorf("%+v, %v", end, err)
 	}
 	if end, err := h.client("two").Lead(t.Context(), "four", nil); err != nil || end.Failure == nil || end.Failure.Kind != admin.KindInvalid {
 		t.Errorf("%+v, %v", end, err)
 	}
-	if end, err := h.client("two").Lead(t.Context(), "two", nil); err != nil || end.Failure != nil || end.Text != "host two leads now" {
+	if end, err := h.client("two").Lead(t.Context(), "two", nil); err != nil || end.Failure != nil || end.Text != "host two is now the leader" {
 		t.Errorf("%+v, %v", end, err)
 	}
 }
@@ -284,7 +284,7 @@ func TestAHostIsForcedToLead(t *testing.T) {
 			// The seat names it for a while although another term has ended its own.
 			leader := cluster.Leader{Host: cluster.Host{Name: "one", Admin: h.at["one"]}}
 			h.members["one"].becomes(cluster.Status{Role: cluster.StandsBy, Leader: leader})
-			if st, err := h.client("one").Status(t.Context()); err != nil || st.Cluster.Reason != "the term of this host is over, and nobody has taken over yet" {
+			if st, err := h.client("one").Status(t.Context()); err != nil || st.Cluster.Reason != "this host's term has ended, and no other host has taken over yet" {
 				t.Errorf("%+v, %v", st, err)
 			}
 			h.members["one"].becomes(cluster.Status{Role: cluster.Leads, Leader: cluster.Leader{Host: cluster.Host{Name: "one"}}})
@@ -313,7 +313,7 @@ func TestAForcedTakeOverMayTakeLong(t *testing.T) {
 		q := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "http://localhost/lead/here", strings.NewReader("{}"))
 		q.Header.Set("Content-Type", "application/json")
 		s.Handler().ServeHTTP(w, q)
-		if text := w.Body.String(); !strings.Contains(text, "this host leads now") {
+		if text := w.Body.String(); !strings.Contains(text, "this host is now the leader") {
 			t.Errorf("the operator is told %s", text)
 		}
 	})
@@ -359,7 +359,7 @@ func TestNobodyIsForcedToLeadWhileEtcdIsOut(t *testing.T) {
 		out.Leader.Name = known
 		h.members["one"].becomes(out)
 		end, err := h.client("one").ForceLead(t.Context(), "", nil)
-		if err != nil || end.Failure == nil || end.Failure.Text != "no leader: "+out.Reason || !strings.Contains(end.Failure.Hint, "bring it back first") {
+		if err != nil || end.Failure == nil || end.Failure.Text != "no leader: "+out.Reason || !strings.Contains(end.Failure.Hint, "requires etcd: restore it") {
 			t.Errorf("%+v, %v", end, err)
 		}
 	}

@@ -62,13 +62,13 @@ func (s *Server) control(w http.ResponseWriter, r *http.Request, op Op, run func
 	if q.backend = q.asked.Backend; q.backend != "" {
 		if names := backendNames(q.mirror); !slices.Contains(names, q.backend) {
 			refuse(w, http.StatusNotFound, Failure{Kind: KindInvalid,
-				Text: fmt.Sprintf("mirror %s has no backend %q, but %s", q.name, q.backend, strings.Join(nearest.First(q.backend, names), ", "))})
+				Text: fmt.Sprintf("mirror %s has no backend %q (available: %s)", q.name, q.backend, strings.Join(nearest.First(q.backend, names), ", "))})
 			return
 		}
 	}
 	// From here on the answer may take long: what limits reading a request would end it.
 	rc.SetReadDeadline(time.Time{})
-	s.cfg.Logger.Info("control: asked", "op", string(op), "mirror", q.name, "request", q.asked.String(), "from", r.RemoteAddr)
+	s.cfg.Logger.Info("admin operation requested", "op", string(op), "mirror", q.name, "request", q.asked.String(), "from", r.RemoteAddr)
 	run(q)
 }
 
@@ -82,7 +82,7 @@ func decode(r *http.Request, into *Request) error {
 			return nil
 		}
 		if err == nil {
-			err = errors.New("more than one object")
+			err = errors.New("more than one JSON object")
 		}
 	}
 	return fmt.Errorf("body: %w", err)
@@ -111,7 +111,7 @@ func (s *Server) recover(q *request) {
 }
 
 func (s *Server) promote(q *request) {
-	s.comesBack(q, q.backend+" is full, and in sync", func(ctx context.Context) error { return q.mirror.Promote(ctx, q.backend) })
+	s.comesBack(q, q.backend+" is now a full backend and in sync", func(ctx context.Context) error { return q.mirror.Promote(ctx, q.backend) })
 }
 
 // comesBack follows what recovers a backend.
@@ -128,7 +128,7 @@ func (s *Server) comesBack(q *request, done string, run func(context.Context) er
 		enough = timer.C
 	}
 	if role := roleOf(q.mirror, q.backend); q.op == OpRecover && role != raidstorage.RoleFull {
-		done = fmt.Sprintf("%s is ready, as %v", q.backend, role)
+		done = fmt.Sprintf("%s is ready (role: %v)", q.backend, role)
 	}
 	q.follow(j, events, enough, done)
 }
@@ -157,7 +157,7 @@ func (s *Server) demote(q *request) {
 		j.err = q.mirror.Demote(ctx, q.backend)
 	})
 	if ok {
-		q.follow(j, events, nil, q.backend+" does not count any more")
+		q.follow(j, events, nil, q.backend+" is demoted and no longer counts toward the write quorum")
 	}
 }
 
@@ -216,7 +216,7 @@ func (q *request) begin(ctx context.Context, run func(context.Context, *job)) (*
 	// A verification or dry run ends with its client, and a reload has read the file already, which
 	// may have been edited since.
 	if joined && (same != q.asked || q.op == OpVerify || q.op == OpReload || q.asked.DryRun) {
-		refuse(q.w, http.StatusConflict, Failure{Kind: KindBusy, Text: fmt.Sprintf("another %s is under way", op), Hint: "ask again when it has ended"})
+		refuse(q.w, http.StatusConflict, Failure{Kind: KindBusy, Text: fmt.Sprintf("another %s is in progress", op), Hint: "retry when it has finished"})
 		return nil, false
 	}
 	q.w.Header().Set("Content-Type", "application/x-ndjson")
@@ -263,17 +263,17 @@ func (q *request) follow(j *job, events <-chan raidstorage.Event, enough <-chan 
 				end.Text = j.estimate.String()
 			}
 			if q.op == OpReload && len(j.difference) == 0 {
-				end.Text = "nothing changes"
+				end.Text = "no changes"
 			}
 			if end.Failure == nil && j.report != nil {
 				end.Failure = j.report.differences()
 				end.Text = j.report.verdict()
 			}
 			if f := end.Failure; f != nil && f.Kind == KindFailed && f.Hint == "" && (q.op == OpRecover || q.op == OpPromote) {
-				f.Hint = "see that the server or the disk of " + q.backend + " is there, and ask again"
+				f.Hint = "check that the server or disk of " + q.backend + " is available, then retry"
 			}
 			if errors.Is(j.err, context.Canceled) && q.s.ctx.Err() == nil && q.backend != "" {
-				end.Failure.Hint = "somebody has disabled it, or changed the mirror, meanwhile: zeoraid details"
+				end.Failure.Hint = "the backend was disabled or the mirror was reconfigured during the operation; see zeoraid details"
 			}
 			if end.Failure != nil {
 				end.Text = end.Failure.Text
@@ -283,13 +283,13 @@ func (q *request) follow(j *job, events <-chan raidstorage.Event, enough <-chan 
 			q.send(end)
 			return
 		case <-enough:
-			q.send(Message{Type: TypeEnd, Text: "it goes on", GoesOn: true})
+			q.send(Message{Type: TypeEnd, Text: "continuing in the background", GoesOn: true})
 			return
 		case <-q.ctx.Done():
 			return
 		}
 	}
-	q.s.cfg.Logger.Info("control: a client does not read", "op", string(q.op), "mirror", q.name, "err", err)
+	q.s.cfg.Logger.Info("admin client stopped reading progress", "op", string(q.op), "mirror", q.name, "err", err)
 }
 
 // rest sends the progress that was there before the end.

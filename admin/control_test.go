@@ -48,7 +48,7 @@ func demoteAndPromote(t *testing.T) {
 	r := newRig(t, nil)
 	r.commit(r.mirror, "one")
 	lines := r.must(admin.OpDemote, admin.Request{Backend: "b"})
-	if end := lines[len(lines)-1]; end.Text != "b does not count any more" {
+	if end := lines[len(lines)-1]; end.Text != "b is demoted and no longer counts toward the write quorum" {
 		t.Errorf("the end is %+v", end)
 	}
 	last := r.commit(r.mirror, "two")
@@ -71,11 +71,11 @@ func demoteAndPromote(t *testing.T) {
 		t.Errorf("demoting the last one: %+v", f)
 	}
 	lines = r.must(admin.OpRecover, admin.Request{Backend: "b", Wait: true})
-	if end := lines[len(lines)-1]; end.Text != "b is ready, as async" {
+	if end := lines[len(lines)-1]; end.Text != "b is ready (role: async)" {
 		t.Errorf("the end is %+v", end)
 	}
 	lines = r.must(admin.OpPromote, admin.Request{Backend: "b", Wait: true})
-	if end := lines[len(lines)-1]; end.Text != "b is full, and in sync" || r.state("b") != raidstorage.StateInSync {
+	if end := lines[len(lines)-1]; end.Text != "b is now a full backend and in sync" || r.state("b") != raidstorage.StateInSync {
 		t.Errorf("the end is %+v", end)
 	}
 }
@@ -319,7 +319,7 @@ func TestVerificationTellsOfLostBlobs(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	lost := &admin.LostBlobs{Count: 1, Text: "a blob is lost: object 5"}
-	for findings, want := range map[int64]string{2: "the backends hold the same, but a blob is lost: object 5", 3: "the backends differ: 3 findings"} {
+	for findings, want := range map[int64]string{2: "the backends are identical, but a blob is lost: object 5", 3: "the backends differ: 3 findings"} {
 		r.server.SetVerifier(func(context.Context, *raidstorage.Mirror, admin.Request, func(admin.Verify)) (*admin.Report, error) {
 			return &admin.Report{Verify: admin.Verify{Findings: findings}, Backends: []string{"a", "b"}, LostBlobs: lost}, nil
 		})
@@ -360,7 +360,7 @@ func TestVerificationsEndWithTheirClients(t *testing.T) {
 		if !errors.Is(err, context.Canceled) || !errors.Is(ended, context.Canceled) {
 			t.Errorf("the client got %v, the verification %v", err, ended)
 		}
-		if _, page := r.ask("GET", "/", ""); !strings.Contains(page, "The verification was not finished") {
+		if _, page := r.ask("GET", "/", ""); !strings.Contains(page, "Verification canceled") {
 			t.Errorf("the page does not tell what became of it:\n%s", page)
 		}
 	})
@@ -432,7 +432,7 @@ func TestWhoIsInterruptedHearsByWhat(t *testing.T) {
 		synctest.Wait()
 		r.must(admin.OpDisable, admin.Request{Backend: "a"})
 		f.Release()
-		if m := <-end; m.Failure == nil || strings.Contains(m.Failure.Hint, "the server is ending") {
+		if m := <-end; m.Failure == nil || strings.Contains(m.Failure.Hint, "the server is shutting down") {
 			t.Errorf("who waits for the recovery is told %+v", m.Failure)
 		}
 	})

@@ -103,7 +103,9 @@ func (c *heardConn) Read(b []byte) (int, error) {
 // strangerError says that somebody answered who is no Server.
 type strangerError struct{ who string }
 
-func (e *strangerError) Error() string { return e.who + " answers there, no control of a zeoraid" }
+func (e *strangerError) Error() string {
+	return "the address belongs to " + e.who + ", not to a zeoraid admin API"
+}
 
 // webServer says what is known of a web server that is no Server.
 func webServer(r *http.Response) string {
@@ -116,8 +118,8 @@ func webServer(r *http.Response) string {
 
 // Hints of an UnreachableError.
 const (
-	hintNobody = "see whether zeoraid serve runs; its line \"ready\" tells the control's address, for -admin"
-	hintOther  = "the control has an address of its own: the line \"ready\" of zeoraid serve tells it, for -admin"
+	hintNobody = "check that zeoraid serve is running; pass the admin address from its \"ready\" line to -admin"
+	hintOther  = "the admin API has a separate address; pass the admin address from the \"ready\" line of zeoraid serve to -admin"
 )
 
 // explain says why a Client got no answer, and what can be done.
@@ -134,17 +136,17 @@ func (e *ear) explain(ctx context.Context, base string, at target, err error) er
 	case isZEO(first):
 		u.Err, u.Hint = &strangerError{"a ZEO server"}, hintOther
 	case bytes.HasPrefix(first, []byte{0x15, 3}): // an alert
-		u.Err, u.Hint = &strangerError{"a server that speaks TLS"}, hintOther
+		u.Err, u.Hint = &strangerError{"a TLS server"}, hintOther
 	case isA[*strangerError](err):
 		u.Hint = hintOther
 	case len(first) > 0 && !bytes.HasPrefix(first, []byte("HTTP/")):
-		u.Err, u.Hint = &strangerError{"a server that does not speak HTTP"}, hintOther
+		u.Err, u.Hint = &strangerError{"a non-HTTP server"}, hintOther
 	case at.socket != "" && errors.Is(err, fs.ErrNotExist):
-		u.Hint = "there is no such socket: " + hintNobody
+		u.Hint = "the socket does not exist: " + hintNobody
 	case at.socket != "" && errors.Is(err, fs.ErrPermission):
-		u.Hint = "the socket is for the user who runs the server: run this command as that user"
+		u.Hint = "the socket is accessible only to the user who runs the server: run this command as that user"
 	case isA[*net.DNSError](err):
-		u.Hint = "no machine of that name is known; " + targetHint
+		u.Hint = "the host name cannot be resolved; " + targetHint
 	default:
 		u.Hint = hintNobody
 	}

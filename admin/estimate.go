@@ -29,7 +29,7 @@ type EstimateClass struct {
 
 // String tells the sums in one line.
 func (e *Estimate) String() string {
-	return fmt.Sprintf("a pack to %v would drop %d garbage objects and %d revisions; a backend would become %d bytes smaller; nothing was changed",
+	return fmt.Sprintf("a pack to %v would drop %d garbage objects and %d revisions; each backend would shrink by %d bytes; nothing was changed",
 		e.Through.Dated(), e.Objects, e.Revisions, e.Bytes)
 }
 
@@ -52,7 +52,7 @@ func (s *Server) estimate(q *request, opts raidstorage.PackOptions) {
 		if err == nil {
 			j.estimate = estimateOf(p)
 		} else if errors.Is(err, errors.ErrUnsupported) {
-			err = fmt.Errorf("what a pack drops only the backends themselves know here, as ZEO servers do; a mirror with a file storage in sync can tell: %w", err)
+			err = fmt.Errorf("cannot estimate the pack: a dry run requires an in-sync file storage backend, because ZEO servers do not report what they would drop: %w", err)
 		}
 		j.err = err
 	})

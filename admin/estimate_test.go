@@ -69,7 +69,7 @@ func TestDryRunWhereNobodyCanTell(t *testing.T) {
 	server := httptest.NewServer(s.Handler())
 	defer server.Close()
 	end, err := admin.Client{URL: server.URL}.Do(t.Context(), "m", admin.OpPack, admin.Request{DryRun: true}, nil)
-	if err != nil || end.Failure == nil || end.Failure.Kind != admin.KindUnsupported || !strings.HasPrefix(end.Failure.Text, "what a pack drops only the backends themselves know here") {
+	if err != nil || end.Failure == nil || end.Failure.Kind != admin.KindUnsupported || !strings.HasPrefix(end.Failure.Text, "cannot estimate the pack: a dry run requires an in-sync file storage backend") {
 		t.Errorf("%+v, %v", end, err)
 	}
 }

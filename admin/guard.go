@@ -53,7 +53,7 @@ func (s *Server) guard(mux http.Handler) http.Handler {
 		case slots <- struct{}{}:
 			defer func() { <-slots }()
 		default:
-			refuse(w, http.StatusServiceUnavailable, Failure{Kind: KindBusy, Text: "too many requests at the same time", Hint: "ask again in a moment"})
+			refuse(w, http.StatusServiceUnavailable, Failure{Kind: KindBusy, Text: "too many concurrent requests", Hint: "retry in a moment"})
 			return
 		}
 		// A client that does not read must not keep its slot.
@@ -70,20 +70,20 @@ func (s *Server) guard(mux http.Handler) http.Handler {
 // the machine's own name, is nobody's to point elsewhere.
 func stranger(r *http.Request, forms *http.CrossOriginProtection, known bool) *Failure {
 	if !direct(r.Host) && strings.Contains(r.Host, ".") && (onLoopback(r) || onSocket(r)) && !monitors(r) {
-		return &Failure{Kind: KindForbidden, Text: fmt.Sprintf("the control does not go by the name %q", r.Host),
-			Hint: "use http://localhost or http://127.0.0.1 with its port; a proxy must send one of them as Host"}
+		return &Failure{Kind: KindForbidden, Text: fmt.Sprintf("the admin API does not accept the host name %q", r.Host),
+			Hint: "use http://localhost or http://127.0.0.1 with the admin port; a reverse proxy must send one of these names in the Host header"}
 	}
 	if known {
 		return nil
 	}
-	const hint = "if that is the control's own page behind a proxy, give the control a token-file in its <admin>"
+	const hint = "to use the status page behind a reverse proxy, set token-file in <admin>"
 	if origin := r.Header.Get("Origin"); origin != "" && r.Method == http.MethodPost {
 		if u, err := url.Parse(origin); err != nil || !direct(u.Host) || u.Host == "" {
-			return &Failure{Kind: KindForbidden, Text: fmt.Sprintf("pages at %q control nothing here", origin), Hint: hint}
+			return &Failure{Kind: KindForbidden, Text: fmt.Sprintf("requests from origin %q are not allowed", origin), Hint: hint}
 		}
 	}
 	if err := forms.Check(r); err != nil {
-		return &Failure{Kind: KindForbidden, Text: "pages of other sites control nothing here: " + err.Error(), Hint: hint}
+		return &Failure{Kind: KindForbidden, Text: "cross-site requests are not allowed: " + err.Error(), Hint: hint}
 	}
 	return nil
 }
@@ -102,9 +102,9 @@ func (s *Server) knows(r *http.Request) bool {
 }
 
 func tokenFailure(r *http.Request) Failure {
-	f := Failure{Kind: KindForbidden, Text: "this control needs its token", Hint: "give the file that token-file in its <admin> names: zeoraid VERB -token-file FILE"}
+	f := Failure{Kind: KindForbidden, Text: "the admin API requires a token", Hint: "pass the file named by token-file in <admin>: zeoraid COMMAND -token-file FILE"}
 	if r.Header.Get("Authorization") != "" {
-		f.Text = "that is not the token of this control"
+		f.Text = "invalid admin token"
 	}
 	return f
 }
@@ -142,7 +142,7 @@ func (s *Server) whole(w http.ResponseWriter, r *http.Request) bool {
 	case isA[*http.MaxBytesError](err):
 		refuse(w, http.StatusRequestEntityTooLarge, Failure{Kind: KindInvalid, Text: err.Error()})
 	case err != nil:
-		refuse(w, http.StatusBadRequest, Failure{Kind: KindInvalid, Text: "the body has not come whole: " + oneLine(err.Error())})
+		refuse(w, http.StatusBadRequest, Failure{Kind: KindInvalid, Text: "incomplete request body: " + oneLine(err.Error())})
 	}
 	r.Body = io.NopCloser(bytes.NewReader(body))
 	return err == nil

@@ -52,7 +52,7 @@ func TestNamesThatLeadHere(t *testing.T) {
 			if err = errors.Join(err, r.Body.Close()); err != nil || r.StatusCode != want {
 				t.Errorf("%s %s as %s: %s, want %d: %v", c.method, c.path, host, r.Status, want, err)
 			}
-			if want == 403 && !strings.Contains(string(text), "a proxy must send") {
+			if want == 403 && !strings.Contains(string(text), "a reverse proxy must send") {
 				t.Errorf("it does not say what to do: %s", text)
 			}
 		}

@@ -107,8 +107,8 @@ func (s *Server) logEnd(j *job) {
 		l = l.With("backend", j.key.backend)
 	}
 	if j.err != nil {
-		l.Warn("control: not done", "err", j.err)
+		l.Warn("admin operation failed", "err", j.err)
 		return
 	}
-	l.Info("control: done")
+	l.Info("admin operation completed")
 }

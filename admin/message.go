@@ -67,34 +67,36 @@ const (
 func (r Request) validate(op Op) string {
 	backend := op == OpRecover || op == OpDisable || op == OpPromote || op == OpDemote
 	switch {
-	case backend != (r.Backend != ""):
-		return fmt.Sprintf("%s of backend %q", op, r.Backend)
+	case backend && r.Backend == "":
+		return fmt.Sprintf("%s requires a backend", op)
+	case !backend && r.Backend != "":
+		return fmt.Sprintf("%s does not take a backend, got %q", op, r.Backend)
 	case op != OpRecover && op != OpPromote && r.Wait:
-		return "wait is for recover and promote"
+		return "wait applies only to recover and promote"
 	case op != OpRecover && (r.Rollback || r.Full):
-		return "rollback and full are for recover"
+		return "rollback and full apply only to recover"
 	case op != OpDisable && r.Reason != "":
-		return "reason is for disable"
+		return "reason applies only to disable"
 	case op != OpPack && (r.Days != 0 || r.NoGC):
-		return "days and no_gc are for pack"
+		return "days and no_gc apply only to pack"
 	case r.Through != 0 && (op != OpPack || r.Days != 0):
-		return "through is for pack, instead of days"
+		return "through applies only to pack and cannot be combined with days"
 	case op != OpVerify && (r.Blobs || r.Repair || r.KeepAll):
-		return "blobs, repair and keep_all are for verify"
+		return "blobs, repair and keep_all apply only to verify"
 	case op != OpVerify && op != OpPack && r.BytesPerSecond != 0:
-		return "bytes_per_second is for verify and pack"
+		return "bytes_per_second applies only to verify and pack"
 	case op != OpReload && op != OpPack && r.DryRun:
-		return "dry_run is for reload and pack"
+		return "dry_run applies only to reload and pack"
 	case op != OpLead && r.Host != "":
-		return "host is for lead"
+		return "host applies only to lead"
 	case op == OpPack && r.DryRun && r.BytesPerSecond != 0:
-		return "bytes_per_second is not for a dry run"
+		return "bytes_per_second does not apply to a dry run"
 	case r.BytesPerSecond < 0:
 		return "bytes_per_second must not be negative"
 	case r.Days < 0 || r.Days > maxDays:
 		return fmt.Sprintf("days must be 0 to %d, not %d", maxDays, r.Days)
 	case len(r.Reason) > maxReason:
-		return fmt.Sprintf("the reason has more than %d bytes", maxReason)
+		return fmt.Sprintf("reason is longer than %d bytes", maxReason)
 	}
 	return ""
 }
@@ -173,18 +175,18 @@ func failureOf(err error) *Failure {
 	case isA[*raidstorage.DivergedError](err):
 		f.Kind, f.Hint = KindDiverged, divergedHint(err)
 	case isA[*raidstorage.BusyError](err):
-		f.Kind, f.Hint = KindBusy, "ask again when that has ended"
+		f.Kind, f.Hint = KindBusy, "retry when the other operation has finished"
 	case isA[*raidstorage.UnavailableError](err):
 		f.Kind = KindUnavailable
 		if u, _ := errors.AsType[*raidstorage.UnavailableError](err); u.Need > 0 {
-			f.Hint = "bring another backend back first: zeoraid recover"
+			f.Hint = "recover another backend first: zeoraid recover"
 		}
 	case isA[*raidstorage.InvalidError](err):
 		f.Kind = KindInvalid
 	case errors.Is(err, errors.ErrUnsupported):
 		f.Kind = KindUnsupported
 	case errors.Is(err, raidstorage.ErrClosed), errors.Is(err, context.Canceled):
-		f.Kind, f.Hint = KindClosed, "the server is ending; ask again when it runs"
+		f.Kind, f.Hint = KindClosed, "the server is shutting down; retry after it has restarted"
 	}
 	return f
 }
@@ -192,14 +194,14 @@ func failureOf(err error) *Failure {
 func divergedHint(err error) string {
 	d, _ := errors.AsType[*raidstorage.DivergedError](err)
 	if d.Damaged {
-		return "when its disk is sound: zeoraid recover " + plaintext.Typed(d.Backend) + " -rollback -wait"
+		return "check or replace its disk, then run: zeoraid recover " + plaintext.Typed(d.Backend) + " -rollback -wait"
 	}
 	if d.Common == 0 {
-		return "nothing that it holds is in this mirror now: move its files elsewhere, and keep them until it is clear that nobody misses anything in them; then zeoraid recover " +
-			plaintext.Typed(d.Backend) + " -wait gives it all that the others hold"
+		return "the backend has no transactions in common with this mirror: move its files away and keep them until you are sure that they are not needed; then run zeoraid recover " +
+			plaintext.Typed(d.Backend) + " -wait to resync it from the other backends"
 	}
-	return fmt.Sprintf("only it holds what it has from transaction %s on, which would be lost here: look at that first, and keep a copy if somebody may miss it. "+
-		"Then zeoraid recover %s -rollback cuts it off, if its storage can, and leaves it in a file beside it; else give the backend a new, empty place", TID(d.First).Dated(), plaintext.Typed(d.Backend))
+	return fmt.Sprintf("the transactions from %s onward exist only on this backend, and a rollback discards them: inspect them first, and keep a copy if they may be needed. "+
+		"Then run zeoraid recover %s -rollback, which moves them to a file next to the data file. If the storage does not support rollback, give the backend a new, empty location", TID(d.First).Dated(), plaintext.Typed(d.Backend))
 }
 
 func isA[E error](err error) bool {

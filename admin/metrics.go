@@ -71,20 +71,20 @@ func newCollector(s *Server) *collector {
 	return &collector{
 		s: s,
 		condition: prometheus.NewDesc("zeoraid_mirror_condition",
-			"1 for the condition that the mirror is in, 0 for the others.", []string{"mirror", "condition"}, nil),
+			"1 for the current condition of the mirror, 0 for the others.", []string{"mirror", "condition"}, nil),
 		state: prometheus.NewDesc("zeoraid_backend_state",
-			"1 for the state that the backend is in, 0 for the others.", []string{"mirror", "backend", "state"}, nil),
+			"1 for the current state of the backend, 0 for the others.", []string{"mirror", "backend", "state"}, nil),
 		role: prometheus.NewDesc("zeoraid_backend_role",
-			"1 for the role that the backend has, 0 for the others.", []string{"mirror", "backend", "role"}, nil),
+			"1 for the current role of the backend, 0 for the others.", []string{"mirror", "backend", "role"}, nil),
 		warning: prometheus.NewDesc("zeoraid_warning",
-			"1 for each active warning. The backend is empty if it concerns the whole mirror.", []string{"mirror", "backend", "kind"}, nil),
+			"1 for each active warning. The backend label is empty if the warning concerns the whole mirror.", []string{"mirror", "backend", "kind"}, nil),
 		mirror:   mirrorMetrics(),
 		backend:  backendMetrics(),
 		room:     roomMetrics(),
 		recovery: recoveryMetrics(),
 		served:   servedMetrics(s.cfg.Clock),
 		cluster:  clusterMetrics(),
-		etcd:     prometheus.NewDesc("zeoraid_etcd_warning", "1 while the host that leads finds something in etcd that must be seen to, such as its size; zeoraid status says what.", nil, nil),
+		etcd:     prometheus.NewDesc("zeoraid_etcd_warning", "1 if the leader has detected an etcd problem, such as a nearly full database; zeoraid status shows the details.", nil, nil),
 	}
 }
 
@@ -191,18 +191,18 @@ func mirrorMetrics() []metric[raidstorage.Status] {
 		})
 	}
 	return []metric[raidstorage.Status]{
-		scrub(prometheus.GaugeValue, "running", "1 while the backends are compared in the background.", func(s *raidstorage.ScrubStatus) float64 { return one(s.Running != nil) }),
-		scrub(prometheus.CounterValue, "runs_total", "Verifications in the background that ended.", func(s *raidstorage.ScrubStatus) float64 { return float64(s.Runs) }),
-		scrub(prometheus.CounterValue, "bytes_total", "Bytes of one backend that they read.", func(s *raidstorage.ScrubStatus) float64 { return float64(s.Bytes) }),
-		scrub(prometheus.CounterValue, "findings_total", "Differences that they found.", func(s *raidstorage.ScrubStatus) float64 { return float64(s.Findings) }),
-		scrub(prometheus.CounterValue, "repaired_total", "Differences that they repaired.", func(s *raidstorage.ScrubStatus) float64 { return float64(s.Repaired) }),
-		typed(prometheus.GaugeValue, "scrub_last_end_timestamp_seconds", "When the last one ended, in Unix time.", func(s raidstorage.Status) (float64, bool) {
+		scrub(prometheus.GaugeValue, "running", "1 while a scrub (background verification) is running.", func(s *raidstorage.ScrubStatus) float64 { return one(s.Running != nil) }),
+		scrub(prometheus.CounterValue, "runs_total", "Completed scrubs.", func(s *raidstorage.ScrubStatus) float64 { return float64(s.Runs) }),
+		scrub(prometheus.CounterValue, "bytes_total", "Bytes read by scrubs, counted for one backend.", func(s *raidstorage.ScrubStatus) float64 { return float64(s.Bytes) }),
+		scrub(prometheus.CounterValue, "findings_total", "Differences found by scrubs.", func(s *raidstorage.ScrubStatus) float64 { return float64(s.Findings) }),
+		scrub(prometheus.CounterValue, "repaired_total", "Differences repaired by scrubs.", func(s *raidstorage.ScrubStatus) float64 { return float64(s.Repaired) }),
+		typed(prometheus.GaugeValue, "scrub_last_end_timestamp_seconds", "Unix time at which the last scrub ended.", func(s raidstorage.Status) (float64, bool) {
 			if s.Scrub == nil || s.Scrub.Last == nil {
 				return 0, false
 			}
 			return seconds(s.Scrub.Last.Ended), true
 		}),
-		def("backends", "Backends, but asynchronous ones and spares.", func(s raidstorage.Status) (float64, bool) {
+		def("backends", "Number of backends, excluding asynchronous backends and spares.", func(s raidstorage.Status) (float64, bool) {
 			n := 0
 			for _, b := range s.Backends {
 				if b.Role == raidstorage.RoleFull {
@@ -211,7 +211,7 @@ func mirrorMetrics() []metric[raidstorage.Status] {
 			}
 			return float64(n), true
 		}),
-		def("backends_in_sync", "Backends that hold every acknowledged transaction.", func(s raidstorage.Status) (float64, bool) {
+		def("backends_in_sync", "Number of in-sync backends, which hold every acknowledged transaction.", func(s raidstorage.Status) (float64, bool) {
 			n := 0
 			for _, b := range s.Backends {
 				if b.State == raidstorage.StateInSync {
@@ -221,19 +221,19 @@ func mirrorMetrics() []metric[raidstorage.Status] {
 			return float64(n), true
 		}),
 		def("warnings", "Number of active warnings; zeoraid_warning lists them.", func(s raidstorage.Status) (float64, bool) { return float64(len(s.Warnings)), true }),
-		def("write_quorum", "Copies that a commit needs at least.", func(s raidstorage.Status) (float64, bool) { return float64(s.WriteQuorum), true }),
-		def("membership_epoch", "Changes of the membership record so far.", func(s raidstorage.Status) (float64, bool) { return float64(s.Membership.Epoch), true }),
-		def("membership_changed_timestamp_seconds", "When the membership record was changed, in Unix time.", func(s raidstorage.Status) (float64, bool) {
+		def("write_quorum", "Minimum number of backends that must store a commit.", func(s raidstorage.Status) (float64, bool) { return float64(s.WriteQuorum), true }),
+		def("membership_epoch", "Number of changes to the membership record.", func(s raidstorage.Status) (float64, bool) { return float64(s.Membership.Epoch), true }),
+		def("membership_changed_timestamp_seconds", "Unix time of the last change to the membership record.", func(s raidstorage.Status) (float64, bool) {
 			return seconds(s.Membership.Time), !s.Membership.Time.IsZero()
 		}),
-		def("last_transaction_timestamp_seconds", "The time of the last acknowledged transaction's tid, in Unix time.", func(s raidstorage.Status) (float64, bool) {
+		def("last_transaction_timestamp_seconds", "Unix time encoded in the tid of the last acknowledged transaction.", func(s raidstorage.Status) (float64, bool) {
 			return seconds(s.LastTID.Time()), s.LastTID != 0
 		}),
-		def("packing", "1 while a pack is going on or waits.", func(s raidstorage.Status) (float64, bool) { return one(s.Pack != nil), true }),
-		def("catch_up_waiting", "Commits that wait now, so that a recovery catches up.", func(s raidstorage.Status) (float64, bool) { return float64(s.CatchUp.Waiting), true }),
-		catchUp("delayed_total", "Commits that had to wait so that a recovery catches up.", func(c raidstorage.CatchUpStatus) float64 { return float64(c.Delayed) }),
-		catchUp("expired_total", "Those of them that waited for the longest time allowed.", func(c raidstorage.CatchUpStatus) float64 { return float64(c.Expired) }),
-		catchUp("delay_seconds_total", "The time that they waited in all.", func(c raidstorage.CatchUpStatus) float64 { return c.Delay.Seconds() }),
+		def("packing", "1 while a pack is running or waiting to start.", func(s raidstorage.Status) (float64, bool) { return one(s.Pack != nil), true }),
+		def("catch_up_waiting", "Commits currently delayed to let a resync catch up.", func(s raidstorage.Status) (float64, bool) { return float64(s.CatchUp.Waiting), true }),
+		catchUp("delayed_total", "Commits that were delayed to let a resync catch up.", func(c raidstorage.CatchUpStatus) float64 { return float64(c.Delayed) }),
+		catchUp("expired_total", "Commits that were delayed for the maximum time to let a resync catch up.", func(c raidstorage.CatchUpStatus) float64 { return float64(c.Expired) }),
+		catchUp("delay_seconds_total", "Total time for which commits were delayed to let a resync catch up.", func(c raidstorage.CatchUpStatus) float64 { return c.Delay.Seconds() }),
 	}
 }
 
@@ -245,32 +245,32 @@ func backendMetrics() []metric[raidstorage.BackendStatus] {
 		return def(prometheus.CounterValue, name, help, func(b raidstorage.BackendStatus) (float64, bool) { return float64(value(b.Counters)), true })
 	}
 	return []metric[raidstorage.BackendStatus]{
-		def(prometheus.GaugeValue, "state_since_timestamp_seconds", "Since when the backend is in its state, in Unix time.", func(b raidstorage.BackendStatus) (float64, bool) {
+		def(prometheus.GaugeValue, "state_since_timestamp_seconds", "Unix time at which the backend entered its current state.", func(b raidstorage.BackendStatus) (float64, bool) {
 			return seconds(b.Since), !b.Since.IsZero()
 		}),
-		def(prometheus.GaugeValue, "may_be_lost", "1 while something is wrong with the last copy, which is kept as there is no better one.", func(b raidstorage.BackendStatus) (float64, bool) {
+		def(prometheus.GaugeValue, "may_be_lost", "1 if the backend has a fault but stays in service because it is the last in-sync backend.", func(b raidstorage.BackendStatus) (float64, bool) {
 			return one(b.MayBeLost()), true
 		}),
-		def(prometheus.GaugeValue, "last_transaction_timestamp_seconds", "The time of the last transaction that the backend is known to hold, in Unix time.", func(b raidstorage.BackendStatus) (float64, bool) {
+		def(prometheus.GaugeValue, "last_transaction_timestamp_seconds", "Unix time of the last transaction that the backend is known to hold.", func(b raidstorage.BackendStatus) (float64, bool) {
 			return seconds(b.LastTID.Time()), b.LastTID != 0
 		}),
-		def(prometheus.GaugeValue, "lag_transactions", "Commits since the backend dropped out, what is left to copy to one that recovers, or what one that follows lacks; absent while not known.", func(b raidstorage.BackendStatus) (float64, bool) {
+		def(prometheus.GaugeValue, "lag_transactions", "Transactions by which a failed, resyncing or asynchronous backend is behind the mirror; absent if unknown.", func(b raidstorage.BackendStatus) (float64, bool) {
 			return float64(b.LagTransactions), b.LagTransactions >= 0
 		}),
-		def(prometheus.GaugeValue, "lag_bytes", "About how many bytes a backend that follows lacks; absent while not known.", func(b raidstorage.BackendStatus) (float64, bool) {
+		def(prometheus.GaugeValue, "lag_bytes", "Approximate number of bytes by which an asynchronous backend is behind the mirror; absent if unknown.", func(b raidstorage.BackendStatus) (float64, bool) {
 			return float64(b.LagBytes), b.LagBytes >= 0
 		}),
-		def(prometheus.GaugeValue, "lag_seconds", "Between the backend's last transaction and the mirror's; absent while not known.", func(b raidstorage.BackendStatus) (float64, bool) {
+		def(prometheus.GaugeValue, "lag_seconds", "Time between the last transaction of the backend and that of the mirror; absent if unknown.", func(b raidstorage.BackendStatus) (float64, bool) {
 			return b.Lag.Seconds(), b.LastTID != 0 || b.LagTransactions == 0
 		}),
-		def(prometheus.GaugeValue, "latency_seconds", "Of recent reads, smoothed; absent while not known.", func(b raidstorage.BackendStatus) (float64, bool) {
+		def(prometheus.GaugeValue, "latency_seconds", "Smoothed latency of recent reads; absent if unknown.", func(b raidstorage.BackendStatus) (float64, bool) {
 			return b.Latency.Seconds(), b.Latency > 0
 		}),
 		counter("loads_total", "Reads that the backend served.", func(c raidstorage.Counters) int64 { return c.Loads }),
 		counter("load_errors_total", "Reads that failed.", func(c raidstorage.Counters) int64 { return c.LoadErrors }),
 		counter("commits_total", "Transactions that the backend finished.", func(c raidstorage.Counters) int64 { return c.Commits }),
 		counter("repairs_total", "Records and blobs that were repaired.", func(c raidstorage.Counters) int64 { return c.Repairs }),
-		counter("faults_total", "Faults for which the backend was suspected.", func(c raidstorage.Counters) int64 { return c.Faults }),
+		counter("faults_total", "Faults that marked the backend as suspect.", func(c raidstorage.Counters) int64 { return c.Faults }),
 	}
 }
 
@@ -280,16 +280,16 @@ func roomMetrics() []metric[monitor.Room] {
 			func(r monitor.Room) (float64, bool) { n := value(r); return float64(n), n >= 0 }}
 	}
 	return []metric[monitor.Room]{
-		def("size_bytes", "What the backend's records and blobs take; absent while not known.", monitor.Room.Size),
-		def("free_bytes", "What is free on the one of its disks that has least left; absent while not known.", func(r monitor.Room) int64 { return r.Free }),
-		def("low_room", "1 while less is free there than there should be.", func(r monitor.Room) int64 { return int64(one(r.Low != "")) }),
+		def("size_bytes", "Size of the backend's records and blobs; absent if unknown.", monitor.Room.Size),
+		def("free_bytes", "Free space on the backend's disk that has the least; absent if unknown.", func(r monitor.Room) int64 { return r.Free }),
+		def("low_room", "1 while the backend's free disk space is below the warning threshold.", func(r monitor.Room) int64 { return int64(one(r.Low != "")) }),
 		def("free_inodes", "Free inodes on the backend's file system that has the fewest; absent if unknown or unlimited.", func(r monitor.Room) int64 {
 			if r.Inodes == 0 {
 				return -1
 			}
 			return r.FreeInodes
 		}),
-		def("disk_bytes", "What that disk has in all; absent while not known.", func(r monitor.Room) int64 { return r.Disk }),
+		def("disk_bytes", "Capacity of the backend's disk that has the least free space; absent if unknown.", func(r monitor.Room) int64 { return r.Disk }),
 	}
 }
 
@@ -299,15 +299,15 @@ func recoveryMetrics() []metric[*raidstorage.RecoveryProgress] {
 		return metric[progress]{prometheus.NewDesc("zeoraid_recovery_"+name, help, []string{"mirror", "backend"}, nil), prometheus.GaugeValue, value}
 	}
 	return []metric[progress]{
-		def("started_timestamp_seconds", "When the recovery under way began, in Unix time.", func(p progress) (float64, bool) { return seconds(p.Started), true }),
-		def("transactions", "Transactions copied so far.", func(p progress) (float64, bool) { return float64(p.Transactions), true }),
-		def("transactions_to_do", "Transactions to copy; absent while not known.", func(p progress) (float64, bool) {
+		def("started_timestamp_seconds", "Unix time at which the current resync started.", func(p progress) (float64, bool) { return seconds(p.Started), true }),
+		def("transactions", "Transactions copied by the current resync.", func(p progress) (float64, bool) { return float64(p.Transactions), true }),
+		def("transactions_to_do", "Transactions that the current resync still has to copy; absent if unknown.", func(p progress) (float64, bool) {
 			return float64(p.TransactionsToDo), p.TransactionsToDo >= 0
 		}),
-		def("bytes", "Bytes copied so far.", func(p progress) (float64, bool) { return float64(p.Bytes), true }),
-		def("bytes_to_do", "Bytes to copy; absent while not known.", func(p progress) (float64, bool) { return float64(p.BytesToDo), p.BytesToDo >= 0 }),
-		def("bytes_per_second", "The recovery's speed so far.", func(p progress) (float64, bool) { return p.Rate, true }),
-		def("left_seconds", "Estimated time left; absent while not known.", func(p progress) (float64, bool) { return p.Left.Seconds(), p.Left > 0 }),
+		def("bytes", "Bytes copied by the current resync.", func(p progress) (float64, bool) { return float64(p.Bytes), true }),
+		def("bytes_to_do", "Bytes that the current resync still has to copy; absent if unknown.", func(p progress) (float64, bool) { return float64(p.BytesToDo), p.BytesToDo >= 0 }),
+		def("bytes_per_second", "Average throughput of the current resync.", func(p progress) (float64, bool) { return p.Rate, true }),
+		def("left_seconds", "Estimated time until the current resync completes; absent if unknown.", func(p progress) (float64, bool) { return p.Left.Seconds(), p.Left > 0 }),
 	}
 }
 
@@ -318,21 +318,21 @@ func servedMetrics(clock func() time.Time) []metric[zeoserver.Status] {
 	}
 	gauge, counter := prometheus.GaugeValue, prometheus.CounterValue
 	return []metric[zeoserver.Status]{
-		def(gauge, "connections", "Clients that are connected.", func(s zeoserver.Status) float64 { return float64(s.Connections) }),
+		def(gauge, "connections", "Connected clients.", func(s zeoserver.Status) float64 { return float64(s.Connections) }),
 		def(counter, "loads_total", "Loads by clients.", func(s zeoserver.Status) float64 { return float64(s.Loads) }),
 		def(counter, "stores_total", "Stores by clients.", func(s zeoserver.Status) float64 { return float64(s.Stores) }),
 		def(counter, "commits_total", "Transactions finished.", func(s zeoserver.Status) float64 { return float64(s.Commits) }),
 		def(counter, "aborts_total", "Transactions aborted.", func(s zeoserver.Status) float64 { return float64(s.Aborts) }),
-		def(counter, "conflicts_total", "Conflicts that clients were told of.", func(s zeoserver.Status) float64 { return float64(s.Conflicts) }),
+		def(counter, "conflicts_total", "Conflicts reported to clients.", func(s zeoserver.Status) float64 { return float64(s.Conflicts) }),
 		def(counter, "conflicts_resolved_total", "Conflicts that were resolved.", func(s zeoserver.Status) float64 { return float64(s.ConflictsResolved) }),
-		def(gauge, "active_transactions", "Transactions that were begun and have not ended.", func(s zeoserver.Status) float64 { return float64(s.ActiveTxns) }),
-		def(gauge, "waiting", "Votes that wait for the commit lock.", func(s zeoserver.Status) float64 { return float64(s.Waiting) }),
-		def(gauge, "lock_time_seconds", "How long the commit lock is held now, 0 while it is free.", func(s zeoserver.Status) float64 {
+		def(gauge, "active_transactions", "Transactions in progress.", func(s zeoserver.Status) float64 { return float64(s.ActiveTxns) }),
+		def(gauge, "waiting", "Votes waiting for the commit lock.", func(s zeoserver.Status) float64 { return float64(s.Waiting) }),
+		def(gauge, "lock_time_seconds", "Time for which the current holder has held the commit lock; 0 if the lock is free.", func(s zeoserver.Status) float64 {
 			if s.LockedSince.IsZero() {
 				return 0
 			}
 			return max(0, clock().Sub(s.LockedSince).Seconds())
 		}),
-		def(gauge, "start_timestamp_seconds", "When the ZEO server started, in Unix time.", func(s zeoserver.Status) float64 { return seconds(s.Start) }),
+		def(gauge, "start_timestamp_seconds", "Unix time at which the ZEO server started.", func(s zeoserver.Status) float64 { return seconds(s.Start) }),
 	}
 }

@@ -14,15 +14,15 @@ func clusterMetrics() []metric[cluster.Status] {
 	}
 	gauge, counter := prometheus.GaugeValue, prometheus.CounterValue
 	return []metric[cluster.Status]{
-		def(gauge, "leading", "1 while this host of the cluster serves the mirrors.", func(s cluster.Status) float64 { return one(s.Role == cluster.Leads) }),
-		def(gauge, "leader_known", "1 while this host knows of one that leads, which may be itself.", func(s cluster.Status) float64 { return one(s.Leader.Name != "") }),
-		def(gauge, "term", "The number of the leader's term; 0 while nobody leads.", func(s cluster.Status) float64 { return float64(s.Leader.Term) }),
-		def(gauge, "lease_left_seconds", "For how long no other host can take over from this one.", func(s cluster.Status) float64 { return s.LeaseLeft.Seconds() }),
-		def(gauge, "cluster_hosts", "Hosts of the cluster that are there.", func(s cluster.Status) float64 { return float64(len(s.Hosts)) }),
-		def(gauge, "cluster_standbys", "Hosts that could take over from the one that leads: they are there, with its configuration.", standbys),
-		def(counter, "take_overs_total", "How often this host began to lead.", func(s cluster.Status) float64 { return float64(s.TakeOvers) }),
-		def(gauge, "take_over_seconds", "How long that took the last time, until clients were served.", func(s cluster.Status) float64 { return s.TookOver.Seconds() }),
-		def(counter, "etcd_errors_total", "Questions of this host to etcd that failed.", func(s cluster.Status) float64 { return float64(s.SeatErrors) }),
+		def(gauge, "leading", "1 while this host is the leader and serves the mirrors.", func(s cluster.Status) float64 { return one(s.Role == cluster.Leads) }),
+		def(gauge, "leader_known", "1 while this host knows of a leader, which may be this host.", func(s cluster.Status) float64 { return one(s.Leader.Name != "") }),
+		def(gauge, "term", "Term number of the current leader; 0 if there is no leader.", func(s cluster.Status) float64 { return float64(s.Leader.Term) }),
+		def(gauge, "lease_left_seconds", "Time left on this host's leader lease, during which no other host can take over.", func(s cluster.Status) float64 { return s.LeaseLeft.Seconds() }),
+		def(gauge, "cluster_hosts", "Cluster hosts that are online.", func(s cluster.Status) float64 { return float64(len(s.Hosts)) }),
+		def(gauge, "cluster_standbys", "Hosts eligible for failover: they are online and have the leader's configuration.", standbys),
+		def(counter, "take_overs_total", "Number of times that this host became the leader.", func(s cluster.Status) float64 { return float64(s.TakeOvers) }),
+		def(gauge, "take_over_seconds", "Duration of this host's last takeover, until it served clients.", func(s cluster.Status) float64 { return s.TookOver.Seconds() }),
+		def(counter, "etcd_errors_total", "Failed etcd requests from this host.", func(s cluster.Status) float64 { return float64(s.SeatErrors) }),
 	}
 }
 

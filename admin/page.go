@@ -52,8 +52,8 @@ func (s *Server) page(w http.ResponseWriter, r *http.Request) {
 	s.record() // for who has no Serve
 	var b bytes.Buffer
 	if err := s.assets.page.Execute(&b, s.view(r)); err != nil {
-		s.cfg.Logger.Error("control: page", "err", err)
-		http.Error(w, "the page could not be made; /status has the facts", http.StatusInternalServerError)
+		s.cfg.Logger.Error("rendering the status page failed", "err", err)
+		http.Error(w, "cannot render the status page; /status returns the same information as JSON", http.StatusInternalServerError)
 		return
 	}
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")

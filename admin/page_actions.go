@@ -35,21 +35,21 @@ func copyActions(m Mirror, b Backend) (all []action) {
 	full := b.Role == raidstorage.RoleFull.String()
 	if b.State == failed || b.State == disabled {
 		add(action{Op: OpRecover, Label: "Recover", Ask: fmt.Sprintf("Recover %s?", name), Says: []string{
-			"It is opened, compared with the others, and given what it lacks. It counts again when it holds everything.",
-			"The site works meanwhile; commits may wait a moment.",
+			"The backend is opened, compared with the others and resynced. It rejoins the in-sync set once it has caught up.",
+			"The database stays available; commits may be delayed briefly.",
 		}})
 	}
 	if !full && b.State != disabled {
-		add(action{Op: OpPromote, Label: "Promote", Ask: fmt.Sprintf("Make %s a full copy?", name), Says: []string{
-			"It is given what it lacks. From then on every commit waits for it, and reads go to it too.",
+		add(action{Op: OpPromote, Label: "Promote", Ask: fmt.Sprintf("Make %s a full backend?", name), Says: []string{
+			"The backend is resynced. After that, every commit waits for it, and it serves reads.",
 		}})
 	}
 	if full && b.Configured != b.Role && !contradictory(m) && spareable(m, b, true) {
 		add(action{Op: OpDemote, Label: "Demote", Ask: fmt.Sprintf("Make %s %s again?", name, kind(b.Configured)), Grave: true,
-			Says: append([]string{"No commit waits for it any more, and it does not count as a copy."}, without(m, b)...)})
+			Says: append([]string{"Commits no longer wait for this backend, and it does not count toward the write quorum."}, without(m, b)...)})
 	}
 	if b.State != disabled && spareable(m, b, false) {
-		says := []string{fmt.Sprintf("Nothing is written to %s any more, also after a restart, until you bring it back with Recover.", name)}
+		says := []string{fmt.Sprintf("%s receives no writes, even after a restart, until you recover it.", name)}
 		add(action{Op: OpDisable, Label: "Disable", Ask: fmt.Sprintf("Disable %s?", name), Says: append(says, without(m, b)...), Fields: "reason", Grave: true})
 	}
 	return all
@@ -62,16 +62,16 @@ func mirrorActions(m Mirror) (all []action) {
 		return nil
 	}
 	if len(m.Membership.InSync) > 1 {
-		all = append(all, action{Op: OpVerify, Mirror: url.PathEscape(m.Name), Label: "Verify", Whole: "Verify " + plain(m.Name), For: "compares what the copies hold", Ask: "Verify the copies?", Fields: "blobs", Says: []string{
-			fmt.Sprintf("Everything that %s hold is read and compared. Large databases take hours, and the disks are busy meanwhile.", plain(named(m.Membership.InSync))),
-			"A copy that is found to be wrong is taken out, so that nobody reads from it.",
-			"It ends when this page is closed.",
+		all = append(all, action{Op: OpVerify, Mirror: url.PathEscape(m.Name), Label: "Verify", Whole: "Verify " + plain(m.Name), For: "Compare the contents of the backends", Ask: "Verify the backends?", Fields: "blobs", Says: []string{
+			fmt.Sprintf("All data on %s is read and compared. On a large database this takes hours and keeps the disks busy.", plain(named(m.Membership.InSync))),
+			"A backend with incorrect data is removed from the in-sync set and serves no more reads.",
+			"Closing this page cancels the verification.",
 		}})
 	}
 	if m.Pack == nil && !stopped {
-		all = append(all, action{Op: OpPack, Mirror: url.PathEscape(m.Name), Label: "Pack", Whole: "Pack " + plain(m.Name), For: "drops old revisions, to save space", Ask: "Pack the copies?", Fields: "days", Grave: true, Says: []string{
-			"All copies lose the revisions from before the time that you choose, and the objects that nothing refers to. That makes them smaller.",
-			"What is dropped cannot be undone or looked at any more. The site works meanwhile.",
+		all = append(all, action{Op: OpPack, Mirror: url.PathEscape(m.Name), Label: "Pack", Whole: "Pack " + plain(m.Name), For: "Remove old revisions to free disk space", Ask: "Pack the database?", Fields: "days", Grave: true, Says: []string{
+			"Packing frees disk space on all backends. It removes unreferenced objects, and old revisions from before the period that you choose.",
+			"Removed revisions can no longer be viewed or used for undo. The database stays available during the pack.",
 		}})
 	}
 	return all
@@ -109,11 +109,11 @@ func without(m Mirror, b Backend) []string {
 	case b.State != inSync:
 		return nil
 	case len(left) < m.WriteQuorum:
-		return []string{fmt.Sprintf("A commit needs %d copies: nothing can be saved until you bring one back.", m.WriteQuorum)}
+		return []string{fmt.Sprintf("The write quorum is %d: commits will fail until you recover a backend.", m.WriteQuorum)}
 	case len(left) == 1:
-		return []string{fmt.Sprintf("Then %s is the only copy. If its disk fails before another one is back, data is lost.", left[0])}
+		return []string{fmt.Sprintf("%s will be the only in-sync backend. If its disk fails before another backend is recovered, data is lost.", left[0])}
 	case len(left) == m.WriteQuorum:
-		return []string{fmt.Sprintf("%s keep every commit. If one of them fails too, nothing can be saved.", capital(named(left)))}
+		return []string{fmt.Sprintf("%s remain in sync. If one of them also fails, commits will fail.", capital(named(left)))}
 	}
-	return []string{fmt.Sprintf("%s keep every commit.", capital(named(left)))}
+	return []string{fmt.Sprintf("%s remain in sync.", capital(named(left)))}
 }

@@ -243,13 +243,13 @@ func pageMends(t *testing.T, b *browser) {
 	s := newSite(t, admin.Config{}, "disk1", "disk2")
 	b.open(s.address)
 	s.work(300)
-	b.says("h1", "All is well")
+	b.says("h1", "Healthy")
 	b.await("document.querySelectorAll('.plot > svg').length === 4")
 	b.seen("well")
 
 	s.lose("disk2", "read /disk2/Data.fs: input/output error")
 	s.work(100)
-	b.says("h1", "disk2 is missing")
+	b.says("h1", "disk2 is down")
 	b.says(".copy.bad", "read /disk2/Data.fs: input/output error")
 	b.seen("missing")
 
@@ -264,19 +264,19 @@ func pageMends(t *testing.T, b *browser) {
 	b.click("button", "Recover")
 	b.seen("question")
 	b.click("dialog button", "Recover")
-	b.says("h1", "disk2 is coming back")
+	b.says("h1", "disk2 is resyncing")
 	b.await("document.querySelector('.copy progress').position > .3 && !document.querySelector('dialog').open")
 	b.seen("recovering")
 	s.release("disk2")
-	b.says(".news", "disk2 is back")
-	b.says("h1", "All is well")
+	b.says(".news", "disk2 has recovered")
+	b.says("h1", "Healthy")
 
 	s.lose("disk1", "no such device")
 	s.lose("disk2", "no such device")
 	if _, err := s.mirror.LoadBefore(t.Context(), 0, raidstorage.MaxTID); err == nil {
 		t.Error("a mirror without disks can be read")
 	}
-	b.says("h1", "Nothing can be saved")
+	b.says("h1", "Commits are failing")
 	b.seen("stopped")
 	b.wantQuiet(s.address)
 }
@@ -288,10 +288,10 @@ func pagePacks(t *testing.T, b *browser) {
 	held := s.opened["disk2"]
 	b.open(s.address)
 	b.click("button", "Pack")
-	b.says("dialog", "Pack the copies?")
+	b.says("dialog", "Pack the database?")
 	b.run(nil, "document.querySelector('[name=days]').select()")
 	b.keys("0")
-	b.click("dialog button", "What would go?")
+	b.click("dialog button", "Estimate")
 	b.says("dialog .answer.well", "old revisions")
 	b.seen("estimate")
 	held.Inject(storagetest.Fault{Call: storagetest.CallStagePack, Kind: storagetest.Hang, Times: 1})
@@ -300,16 +300,16 @@ func pagePacks(t *testing.T, b *browser) {
 	b.await("!document.querySelector('dialog').open")
 	b.seen("packing")
 	held.Release()
-	b.says(".news", "Packed: each copy takes")
+	b.says(".news", "Packed: freed")
 
 	held.Inject(storagetest.Fault{Call: storagetest.CallNext, Kind: storagetest.Hang, After: 1, Times: 1})
 	b.click("button", "Verify")
 	b.click("dialog button", "Verify")
-	b.says(".task", "Comparing the copies")
+	b.says(".task", "Verifying")
 	b.await("!document.querySelector('dialog').open")
 	b.seen("verifying")
 	held.Release()
-	b.says("#told", "the backends hold the same")
+	b.says("#told", "the backends are identical")
 	b.says(".news", "Verified: ")
 	b.wantQuiet(s.address)
 }
@@ -331,7 +331,7 @@ func pageByKeyboard(t *testing.T, b *browser) {
 	b.seen("focus")
 	b.keys(enter)
 	b.says("dialog", "Disable disk1?")
-	b.says("dialog", "disk2 is the only copy")
+	b.says("dialog", "disk2 will be the only in-sync backend")
 	b.seen("disable")
 	b.keys(escape)
 	b.await("!document.querySelector('dialog').open && document.activeElement.innerText === 'Disable'")
@@ -351,11 +351,11 @@ func pageLosesServer(t *testing.T, b *browser) {
 	b.await("document.querySelector('.script main')")
 	b.run(nil, "window.same = true")
 	s.end()
-	b.says("#lost", "The server does not answer")
+	b.says("#lost", "The server is not responding")
 	b.seen("lost")
 	s.serve(strings.TrimPrefix(s.address, "http://"))
 	b.await("document.querySelector('#lost').hidden && window.same")
-	b.says("h1", "All is well")
+	b.says("h1", "Healthy")
 }
 
 // pageWithoutScript: the facts are there, and renewed, and no button that does nothing.
@@ -368,7 +368,7 @@ func pageWithoutScript(t *testing.T, b *browser) {
 	b.open(s.address)
 	var seen struct{ Text, Refresh string }
 	b.run(&seen, `return {text: document.body.innerText, refresh: document.querySelector('meta[http-equiv=refresh]').content}`)
-	for _, want := range []string{"disk2 is missing", "no such device", "Commits a second", "What happened", "The buttons need JavaScript"} {
+	for _, want := range []string{"disk2 is down", "no such device", "Commits per second", "Recent events", "The buttons need JavaScript"} {
 		if !strings.Contains(seen.Text, want) {
 			t.Errorf("the page lacks %q", want)
 		}
@@ -387,7 +387,7 @@ func pageAsksForToken(t *testing.T, b *browser) {
 	b.await("document.querySelector('[name=token]').checkVisibility()")
 	b.run(nil, "document.querySelector('[name=token]').focus()")
 	b.keys("wrong\ue007")
-	b.says("dialog", "That is not the token of this control.")
+	b.says("dialog", "Invalid admin token.")
 	b.seen("token")
 	b.keys("correct horse battery\ue007")
 	b.says("h1", `it's "<b>1</b>" & 100% is disabled`)
@@ -395,5 +395,5 @@ func pageAsksForToken(t *testing.T, b *browser) {
 	b.click("button", "Recover")
 	b.await("!document.querySelector('[name=token]').checkVisibility()")
 	b.click("dialog button", "Recover")
-	b.says("h1", "All is well")
+	b.says("h1", "Healthy")
 }

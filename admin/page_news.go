@@ -38,11 +38,11 @@ func (r *record) note(at time.Time, t tone, text string) {
 func (r *record) event(e raidstorage.Event) {
 	switch e.Kind {
 	case raidstorage.EventChange:
-		r.note(e.Time, toneCalm, "The configuration was changed: "+e.Reason)
+		r.note(e.Time, toneCalm, "Configuration changed: "+e.Reason)
 	case raidstorage.EventRoom:
-		t, text := toneWell, "%s has enough room again: %s"
+		t, text := toneWell, "%s has enough disk space again: %s"
 		if e.LowRoom {
-			t, text = toneWarn, "%s has little room left: %s"
+			t, text = toneWarn, "%s is low on disk space: %s"
 		}
 		r.note(e.Time, t, fmt.Sprintf(text, e.Backend, e.Reason))
 	case raidstorage.EventWarning:
@@ -54,7 +54,7 @@ func (r *record) event(e raidstorage.Event) {
 	case raidstorage.EventRepair:
 		r.note(e.Time, toneWarn, "Repaired: "+e.Reason)
 	case raidstorage.EventScrub:
-		r.compared(e.Time, "Compared in the background", reportOf(*e.Scrub))
+		r.compared(e.Time, "Scrub finished", reportOf(*e.Scrub))
 	}
 }
 
@@ -115,7 +115,7 @@ func (r *record) packedElsewhere(before, now raidstorage.Status, at time.Time) {
 	r.packed = false
 	r.mu.Unlock()
 	if !told && before.Membership.PackHorizon != now.Membership.PackHorizon {
-		r.note(at, toneCalm, "Packed by a client: old revisions are gone from the copies")
+		r.note(at, toneCalm, "Packed by a client: old revisions were removed")
 	}
 }
 
@@ -137,16 +137,16 @@ func (s *Server) ended(j *job) {
 	switch f := failureOf(j.err); {
 	case f != nil && f.Kind == KindClosed:
 		if j.key.op == OpVerify && s.ctx.Err() == nil {
-			r.note(at, toneCalm, "The verification was not finished: who had asked for it has gone")
+			r.note(at, toneCalm, "Verification canceled: the client that requested it disconnected")
 		}
 	case f != nil && j.key.backend != "":
-		r.note(at, toneWarn, fmt.Sprintf("%s %s did not work: %s", capital(string(j.key.op)), j.key.backend, reason(j.key.backend, f.Text)))
+		r.note(at, toneWarn, fmt.Sprintf("%s %s failed: %s", capital(string(j.key.op)), j.key.backend, reason(j.key.backend, f.Text)))
 	case f != nil:
-		r.note(at, toneWarn, fmt.Sprintf("%s did not work: %s", capital(string(j.key.op)), f.Text))
+		r.note(at, toneWarn, fmt.Sprintf("%s failed: %s", capital(string(j.key.op)), f.Text))
 	case j.key.op == OpPack:
-		text := "Packed: old revisions are gone from the copies"
+		text := "Packed: old revisions were removed"
 		if j.freed != nil {
-			text = fmt.Sprintf("Packed: each copy takes %s less", plaintext.Size(*j.freed))
+			text = fmt.Sprintf("Packed: freed %s on each backend", plaintext.Size(*j.freed))
 		}
 		r.mu.Lock()
 		r.packed = true
@@ -203,20 +203,20 @@ func change(name string, c Change) (tone, string) {
 	case c.To == failed && c.Reason == awaitsComparison:
 		return "", ""
 	case c.To == inSync && c.From == recovering:
-		return toneWell, name + " is back: it holds every commit again"
+		return toneWell, name + " has recovered and is in sync"
 	case c.To == inSync:
 		return toneWell, name + " is in sync"
 	case c.To == suspect:
-		return toneWarn, fmt.Sprintf("A call to %s failed: %s", name, why)
+		return toneWarn, fmt.Sprintf("A request to %s failed: %s", name, why)
 	case c.To == failed && c.From == recovering:
-		return toneBad, fmt.Sprintf("%s could not be brought back: %s", name, why)
+		return toneBad, fmt.Sprintf("%s could not be recovered: %s", name, why)
 	case c.To == failed:
-		return toneBad, fmt.Sprintf("%s dropped out: %s", name, why)
+		return toneBad, fmt.Sprintf("%s failed: %s", name, why)
 	case c.To == disabled:
-		return toneWarn, fmt.Sprintf("%s was taken out: %s", name, why)
+		return toneWarn, fmt.Sprintf("%s was disabled: %s", name, why)
 	}
 	if c.To == standby {
-		return toneCalm, name + " stands by as a spare"
+		return toneCalm, name + " is ready as a spare"
 	}
-	return toneCalm, name + " follows the others"
+	return toneCalm, name + " is replicating asynchronously"
 }

@@ -17,7 +17,7 @@ func pageTakesOrdersBack(t *testing.T, b *browser) {
 	s.work(20)
 	s.back("disk2", storagetest.Fault{Call: storagetest.CallRestore, Kind: storagetest.Hang, Times: 1})
 	b.open(s.address)
-	b.says("h1", "disk2 is missing")
+	b.says("h1", "disk2 is down")
 	b.run(nil, `
 		const follow = () => fetch('mirrors/main/recover', {
 			method: 'POST', headers: { 'Content-Type': 'application/json' }, body: JSON.stringify({ backend: 'disk2', wait: true }),
@@ -25,10 +25,10 @@ func pageTakesOrdersBack(t *testing.T, b *browser) {
 		return Promise.all([1, 2, 3, 4, 5, 6].map(follow)).then(() => null)`)
 	b.click("button", "Pack")
 	b.click("dialog button", "Pack")
-	b.says("dialog .answer.bad", "the order was taken back")
+	b.says("dialog .answer.bad", "the request was canceled")
 	s.release("disk2")
 	b.keys("\ue007") // Close has the focus
-	b.says("h1", "All is well")
+	b.says("h1", "Healthy")
 	if horizon := s.mirror.Status().Membership.PackHorizon; horizon != 0 {
 		t.Errorf("it was packed all the same, to %v", horizon)
 	}

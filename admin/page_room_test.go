@@ -45,7 +45,7 @@ func TestPageWarnsBeforeADiskIsFull(t *testing.T) {
 	defer server.Shutdown(t.Context())
 	w := httptest.NewRecorder()
 	server.Handler().ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), "GET", "http://127.0.0.1:8180/", nil))
-	for _, want := range []string{"<h1>All is well, but the disk of a is nearly full</h1>", ">Only ", " are free at ", "Remove what is not needed on that disk"} {
+	for _, want := range []string{"<h1>Operational, but the disk of a is nearly full</h1>", ">Only ", " are free at ", "Delete unneeded files"} {
 		if !strings.Contains(w.Body.String(), want) {
 			t.Errorf("the page lacks %q:\n%s", want, w.Body)
 		}

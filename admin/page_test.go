@@ -45,17 +45,17 @@ func TestHeadlines(t *testing.T) {
 		m                admin.Mirror
 		tone, head, lead string
 	}{
-		{mirrorWith("optimal", 1, "in sync", "in sync"), "well", "All is well", "Both copies hold every commit."},
-		{mirrorWith("optimal", 2, "in sync", "in sync", "in sync"), "well", "All is well", "All 3 copies hold every commit."},
-		{mirrorWith("optimal", 1, "in sync"), "well", "All is well", "There is one copy. With a second one no failed disk could lose anything."},
-		{mirrorWith("degraded", 1, "in sync", "failed"), "warn", "b is missing", "The site works, but a is the only whole copy now."},
-		{mirrorWith("degraded", 1, "disabled", "in sync", "in sync", "suspect"), "warn", "d is missing, a is disabled", "The site works, and every commit is on b and c."},
-		{mirrorWith("recovering", 1, "in sync", "recovering", "failed"), "work", "c is missing, b is coming back", "The site works, but a is the only whole copy now."},
-		{mirrorWith("failed", 2, "in sync", "failed"), "bad", "Nothing can be saved: b is missing", "A commit needs 2 copies, and only a is whole. Reading works."},
-		{mirrorWith("failed", 1, "failed", "failed"), "bad", "Nothing can be saved: a and b are missing", "No copy is whole: the site does not work."},
-		{stopped, "bad", "Nothing can be saved", "Backends contradict each other. Compare the copies, then disable the wrong one."},
-		{blocked, "bad", "Nothing can be saved", "Register: no space left on device. Reading works, and saving as soon as that is mended."},
-		{follower, "warn", "All is well, but c is missing", "Both copies hold every commit."},
+		{mirrorWith("optimal", 1, "in sync", "in sync"), "well", "Healthy", "Both backends hold every commit."},
+		{mirrorWith("optimal", 2, "in sync", "in sync", "in sync"), "well", "Healthy", "All 3 backends hold every commit."},
+		{mirrorWith("optimal", 1, "in sync"), "well", "Healthy", "There is only one backend. Add a second one to protect against disk failure."},
+		{mirrorWith("degraded", 1, "in sync", "failed"), "warn", "b is down", "The database is available, but a is the only in-sync backend."},
+		{mirrorWith("degraded", 1, "disabled", "in sync", "in sync", "suspect"), "warn", "d is down, a is disabled", "The database is available, and every commit is stored on b and c."},
+		{mirrorWith("recovering", 1, "in sync", "recovering", "failed"), "work", "c is down, b is resyncing", "The database is available, but a is the only in-sync backend."},
+		{mirrorWith("failed", 2, "in sync", "failed"), "bad", "Commits are failing: b is down", "The write quorum is 2, but only a is in sync. Reads still work."},
+		{mirrorWith("failed", 1, "failed", "failed"), "bad", "Commits are failing: a and b are down", "No backend is in sync: the database is unavailable."},
+		{stopped, "bad", "Commits are failing", "Backends contradict each other. Verify the backends, then disable the faulty one."},
+		{blocked, "bad", "Commits are failing", "Register: no space left on device. Reads still work. Commits resume as soon as this is fixed."},
+		{follower, "warn", "Operational, but c is down", "Both backends hold every commit."},
 	} {
 		if tone, head, lead := admin.Headline(c.m); tone != c.tone || head != c.head || lead != c.lead {
 			t.Errorf("%s, got\n%s: %s. %s want\n%s: %s. %s", c.m.Condition, tone, head, lead, c.tone, c.head, c.lead)
@@ -70,7 +70,7 @@ func TestButtonsAreThoseThatWork(t *testing.T) {
 	r := newRig(t, nil)
 	r.commit(r.mirror, "one")
 	status := func() admin.Mirror { return r.server.Status().Mirrors[0] }
-	if says := admin.Buttons(status(), "a")[admin.OpDisable]; !strings.Contains(says, "Then b is the only copy.") {
+	if says := admin.Buttons(status(), "a")[admin.OpDisable]; !strings.Contains(says, "b will be the only in-sync backend.") {
 		t.Errorf("of the second-last copy: %q", says)
 	}
 	if _, ok := admin.Buttons(status(), "")[admin.OpVerify]; !ok {
@@ -90,7 +90,7 @@ func TestButtonsAreThoseThatWork(t *testing.T) {
 	r.must(admin.OpRecover, admin.Request{Backend: "a", Wait: true})
 
 	// Of three with a quorum of two, the second to go says what its going means.
-	if says := admin.Buttons(mirrorWith("optimal", 2, "in sync", "in sync", "in sync"), "c")[admin.OpDisable]; !strings.Contains(says, "If one of them fails too, nothing can be saved.") {
+	if says := admin.Buttons(mirrorWith("optimal", 2, "in sync", "in sync", "in sync"), "c")[admin.OpDisable]; !strings.Contains(says, "If one of them also fails, commits will fail.") {
 		t.Errorf("down to the quorum: %q", says)
 	}
 	promoted := mirrorWith("optimal", 1, "in sync", "in sync")
@@ -123,10 +123,10 @@ func TestNewsTellNothingTwice(t *testing.T) {
 	add("in sync", "disabled", "by \x1b[2J")
 	want := []string{
 		"1 b is in sync",
-		"1 b dropped out: load: no such disk",
-		"3 b could not be brought back: no such disk",
-		"1 b is back: it holds every commit again",
-		`1 b was taken out: by \x1b[2J`,
+		"1 b failed: load: no such disk",
+		"3 b could not be recovered: no such disk",
+		"1 b has recovered and is in sync",
+		`1 b was disabled: by \x1b[2J`,
 	}
 	if diff := cmp.Diff(admin.News(b), want); diff != "" {
 		t.Errorf("(got, want):\n%s", diff)
@@ -186,7 +186,7 @@ func TestCommandsOnThePageReachTheMirror(t *testing.T) {
 		if end := r.do(admin.OpRecover, admin.Request{Backend: "a"}); end[len(end)-1].Failure == nil {
 			t.Error("one that has diverged was recovered")
 		}
-		if want, got := "<code>zeoraid recover a -rollback -wait"+flags+"</code>", page(r, elsewhere); !strings.Contains(got, want) || !strings.Contains(got, "It cuts that off") {
+		if want, got := "<code>zeoraid recover a -rollback -wait"+flags+"</code>", page(r, elsewhere); !strings.Contains(got, want) || !strings.Contains(got, "this command moves them to a file") {
 			t.Errorf("it lacks %s:\n%s", want, got)
 		}
 		home := &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 8180}
@@ -229,7 +229,7 @@ func TestTheLastHourIsKept(t *testing.T) {
 		if commits, loads := slices.Max(m.Commits), slices.Max(m.Loads); commits != 5 || loads < 5 {
 			t.Errorf("%v commits and %v loads a second, want 5", commits, loads)
 		}
-		if _, page := r.ask("GET", "/", ""); !strings.Contains(page, "Commits a second <b>5</b>") {
+		if _, page := r.ask("GET", "/", ""); !strings.Contains(page, "Commits per second <b>5</b>") {
 			t.Errorf("the page has no numbers:\n%s", page)
 		}
 	})
@@ -259,9 +259,9 @@ func TestPageHidesNoLoss(t *testing.T) {
 	differ := mirrorWith("optimal", 1, "in sync", "in sync")
 	differ.Scrub = &admin.Scrub{Last: &admin.Report{Verify: admin.Verify{Findings: 2}, Backends: []string{"a", "b"}}}
 	for want, m := range map[string]admin.Mirror{
-		"All is well, but there is 1 warning. A blob is lost: object 5. A backup may have the files.":                                                              lost,
-		"All is well, but the copies were found to differ. When the copies were compared: the backends differ: 2 findings. To see all of it type: zeoraid details": differ,
-		"All is well. ": mirrorWith("optimal", 1, "in sync", "in sync"),
+		"Operational, but there is 1 warning. A blob is lost: object 5. A backup may have the files.":                                 lost,
+		"Operational, but the backends differ. Last verification: the backends differ: 2 findings. For details, run: zeoraid details": differ,
+		"Healthy. ": mirrorWith("optimal", 1, "in sync", "in sync"),
 	} {
 		if head, notes := admin.Top(m); head+". "+strings.Join(notes, " ") != want {
 			t.Errorf("%s. %s, want\n%s", head, strings.Join(notes, " "), want)
@@ -288,7 +288,7 @@ func TestContradictionCanBeSettledOnThePage(t *testing.T) {
 		t.Fatalf("the vote: %v", err)
 	}
 	m := r.server.Status().Mirrors[0]
-	if _, _, lead := admin.Headline(m); !strings.Contains(lead, "Compare the copies, then disable the wrong one.") {
+	if _, _, lead := admin.Headline(m); !strings.Contains(lead, "Verify the backends, then disable the faulty one.") {
 		t.Errorf("it says %q", lead)
 	}
 	all := admin.Buttons(m, "")
@@ -307,7 +307,7 @@ func TestContradictionCanBeSettledOnThePage(t *testing.T) {
 
 	// Where each commit needs both, one of them can be taken out all the same.
 	m.WriteQuorum = 2
-	if says := admin.Buttons(m, "b")[admin.OpDisable]; !strings.Contains(says, "nothing can be saved until you bring one back") {
+	if says := admin.Buttons(m, "b")[admin.OpDisable]; !strings.Contains(says, "commits will fail until you recover a backend") {
 		t.Errorf("where both are needed: %q", says)
 	}
 }
@@ -323,19 +323,19 @@ func TestFoundDifferencesAreNotForgotten(t *testing.T) {
 	mended := raidstorage.VerifyReport{Backends: both, VerifyProgress: raidstorage.VerifyProgress{Transactions: 5, Findings: 2, Repaired: 2}}
 	alone := raidstorage.VerifyReport{Backends: []string{"a"}, VerifyProgress: some}
 	unread := raidstorage.VerifyReport{Backends: both, VerifyProgress: some, Unread: map[string]string{"b": "no such disk"}}
-	const well, wrong = "All is well", "All is well, but the copies were found to differ"
+	const well, wrong = "Healthy", "Operational, but the backends differ"
 	for _, c := range []struct {
 		reports    []raidstorage.VerifyReport
 		head, last string
 	}{
-		{[]raidstorage.VerifyReport{same}, well, "well: Compared in the background: the backends hold the same: a, b"},
-		{[]raidstorage.VerifyReport{alone}, well, "calm: Compared in the background: only a is in sync and could be read: there was nothing to compare it with"},
-		{[]raidstorage.VerifyReport{unread}, well, "warn: Compared in the background: not all backends could be compared; b: no such disk"},
-		{[]raidstorage.VerifyReport{differ}, wrong, "bad: Compared in the background: the backends differ: 2 findings"},
-		{[]raidstorage.VerifyReport{differ, alone}, wrong, "calm: Compared in the background: only a is in sync and could be read: there was nothing to compare it with"},
-		{[]raidstorage.VerifyReport{differ, unread}, wrong, "warn: Compared in the background: not all backends could be compared; b: no such disk"},
-		{[]raidstorage.VerifyReport{differ, same}, well, "well: Compared in the background: the backends hold the same: a, b"},
-		{[]raidstorage.VerifyReport{differ, mended}, well, "well: Compared in the background: the backends hold the same: a, b; 2 findings were repaired: look at the disks"},
+		{[]raidstorage.VerifyReport{same}, well, "well: Scrub finished: the backends are identical: a, b"},
+		{[]raidstorage.VerifyReport{alone}, well, "calm: Scrub finished: only a is in sync and readable: nothing to compare it with"},
+		{[]raidstorage.VerifyReport{unread}, well, "warn: Scrub finished: not all backends could be compared; b: no such disk"},
+		{[]raidstorage.VerifyReport{differ}, wrong, "bad: Scrub finished: the backends differ: 2 findings"},
+		{[]raidstorage.VerifyReport{differ, alone}, wrong, "calm: Scrub finished: only a is in sync and readable: nothing to compare it with"},
+		{[]raidstorage.VerifyReport{differ, unread}, wrong, "warn: Scrub finished: not all backends could be compared; b: no such disk"},
+		{[]raidstorage.VerifyReport{differ, same}, well, "well: Scrub finished: the backends are identical: a, b"},
+		{[]raidstorage.VerifyReport{differ, mended}, well, "well: Scrub finished: the backends are identical: a, b; 2 findings were repaired: check the disks"},
 	} {
 		if head, last := admin.AfterScrubs(mirrorWith("optimal", 1, "in sync", "in sync"), c.reports...); head != c.head || last != c.last {
 			t.Errorf("after %d: %s; %s, want\n%s; %s", len(c.reports), head, last, c.head, c.last)
@@ -365,12 +365,12 @@ func TestTheLastCopyThatMayBeLostIsNamed(t *testing.T) {
 	t.Parallel()
 	const reason = "it is kept, as there is no better copy: the file was removed"
 	for head, m := range map[string]admin.Mirror{
-		"All is well, but a may be lost": mirrorWith("optimal", 1, "in sync"),
-		"b is missing":                   mirrorWith("degraded", 1, "in sync", "failed"),
+		"Operational, but a may be lost": mirrorWith("optimal", 1, "in sync"),
+		"b is down":                      mirrorWith("degraded", 1, "in sync", "failed"),
 	} {
 		m.Backends[0].Reason = reason
 		got, notes := admin.Top(m)
-		if all := strings.Join(notes, " "); got != head || !strings.Contains(all, "the file was removed") || !strings.Contains(all, "before the server is ended") {
+		if all := strings.Join(notes, " "); got != head || !strings.Contains(all, "the file was removed") || !strings.Contains(all, "before you stop the server") {
 			t.Errorf("%s. %s, want %s", got, all, head)
 		}
 	}

@@ -131,7 +131,7 @@ func (s *Server) view(r *http.Request) pageView {
 		if st.Cluster != nil && st.Cluster.EtcdWarning != "" {
 			view.Notes = append(view.Notes, capital(plain(st.Cluster.EtcdWarning))+".")
 			if view.Tone == toneWell {
-				view.Tone, view.Head = toneWarn, "All is well, but etcd needs attention"
+				view.Tone, view.Head = toneWarn, "Operational, but etcd needs attention"
 			}
 		}
 		if len(v.Mirrors) == 0 || badness(view.Tone) > badness(v.Tone) {
@@ -159,22 +159,22 @@ func clusterOf(c Cluster, now time.Time) *clusterView {
 	v := &clusterView{Tone: toneWell, Hosts: c.Hosts}
 	switch cluster.Role(c.Role) {
 	case cluster.Leads:
-		v.Head = fmt.Sprintf("Host %s leads for %s", plain(c.Leader), lasting(now.Sub(c.Led)))
+		v.Head = fmt.Sprintf("Host %s has been the leader for %s", plain(c.Leader), lasting(now.Sub(c.Led)))
 		if !slices.ContainsFunc(c.Hosts, func(h ClusterHost) bool { return h.State == string(cluster.StandsBy) }) {
-			v.Notes = append(v.Notes, fmt.Sprintf("If host %s is lost, no other one takes over.", plain(c.Leader)))
+			v.Notes = append(v.Notes, fmt.Sprintf("No standby can take over if host %s fails.", plain(c.Leader)))
 		}
 		if c.Error != "" {
 			v.Notes = append(v.Notes, capital(plain(c.Error))+".")
 		}
 	case cluster.StandsBy:
-		v.Tone, v.Head, v.Lead = toneCalm, fmt.Sprintf("Host %s leads", plain(c.Leader)), "This page shows no more, as "+plain(c.Reason)+"."
+		v.Tone, v.Head, v.Lead = toneCalm, fmt.Sprintf("Host %s is the leader", plain(c.Leader)), "Mirror status is unavailable here: "+plain(c.Reason)+"."
 	case cluster.TakingOver:
-		v.Tone, v.Head, v.Lead = toneWork, fmt.Sprintf("Host %s is taking over", plain(c.Host)), "Clients wait until it has opened the copies."
+		v.Tone, v.Head, v.Lead = toneWork, fmt.Sprintf("Host %s is taking over", plain(c.Host)), "Clients wait until it has opened the backends."
 		if c.PreviousFailure != "" {
-			v.Lead += " Before that, " + plain(c.PreviousFailure) + "."
+			v.Lead += " Previous attempt: " + plain(c.PreviousFailure) + "."
 		}
 	default:
-		v.Tone, v.Head, v.Lead = toneBad, "No host leads", "The site does not work: "+plain(c.Reason)+"."
+		v.Tone, v.Head, v.Lead = toneBad, "No leader", "The database is unavailable: "+plain(c.Reason)+"."
 	}
 	return v
 }
@@ -206,18 +206,18 @@ func viewOf(m Mirror, by visit) mirrorView {
 		but = append(but, fmt.Sprintf("there %s %s", are(n), counted(int64(n), "warning", "warnings")))
 	}
 	if by.compared.differ() {
-		but = append(but, "the copies were found to differ")
+		but = append(but, "the backends differ")
 	}
 	if len(but) > 0 && v.Tone == toneWell {
-		v.Tone, v.Head = toneWarn, "All is well, but "+named(but)
+		v.Tone, v.Head = toneWarn, "Operational, but "+named(but)
 	}
 	if m.Pack != nil {
 		v.Work = append(v.Work, packWork(m))
 	}
 	if m.Scrub != nil && m.Scrub.Running != nil {
-		w := verifyWork("Comparing the copies, in the background", *m.Scrub.Running, 0, m.Scrub.Started)
+		w := verifyWork("Scrubbing", *m.Scrub.Running, 0, m.Scrub.Started)
 		if m.Scrub.Waits != "" {
-			w.Text = "waits for a " + plain(m.Scrub.Waits)
+			w.Text = "waiting for a " + plain(m.Scrub.Waits)
 		}
 		v.Work = append(v.Work, w)
 	}
@@ -247,7 +247,7 @@ func copyOf(m Mirror, b Backend, by visit) copyView {
 	command := "zeoraid recover " + plain(plaintext.Typed(b.Name))
 	switch {
 	case b.State == failed && by.diverged[b.Name] != 0:
-		v.Next = "If nobody misses what only it has, type this. It cuts that off, if its storage can, and leaves it in a file beside it:"
+		v.Next = "If the transactions that exist only on this backend are not needed, roll them back. If the storage supports rollback, this command moves them to a file next to the data file:"
 		v.Command = command + " -rollback -wait" + by.flags
 	case by.acts == actsNever && (b.State == failed || b.State == disabled):
 		v.Command = command + " -wait" + by.flags
@@ -256,7 +256,7 @@ func copyOf(m Mirror, b Backend, by visit) copyView {
 		v.Tone, v.Why, v.Next = toneWarn, capital(plain(b.RoomWarning))+".", capital(hintRoom)+"."
 	}
 	if b.Successor != "" {
-		v.Why = "It is needed until its new storage is in sync: " + plain(b.Successor)
+		v.Why = "This backend is needed until its replacement is in sync: " + plain(b.Successor)
 	}
 	if b.Recovery != nil {
 		w := recoveryWork(*b.Recovery)
@@ -275,7 +275,7 @@ func mayBeLost(b Backend) bool { return b.State == inSync && b.Reason != "" }
 func kind(role string) string {
 	switch role {
 	case raidstorage.RoleAsync.String():
-		return "an asynchronous copy"
+		return "an asynchronous backend"
 	case raidstorage.RoleSpare.String():
 		return "a spare"
 	}
@@ -300,11 +300,11 @@ func toneOf(b Backend) tone {
 func behind(b Backend) string {
 	switch {
 	case b.State == inSync, b.LagTransactions == 0 && b.State != standby:
-		return "nothing"
+		return "none"
 	case b.State == standby:
 		return ""
 	case b.LagTransactions < 0 && b.Lag <= 0:
-		return "not known"
+		return "unknown"
 	case b.LagTransactions < 0:
 		return lasting(b.Lag)
 	case b.Lag < time.Second:
@@ -315,28 +315,28 @@ func behind(b Backend) string {
 
 // next says what a person can do about a backend, "" for nothing.
 func next(b Backend, acts acting) string {
-	then := "press Recover."
+	then := "click Recover."
 	if acts == actsNever {
-		then = "type:" // the command follows
+		then = "run:" // the command follows
 	}
-	look := "Look at its disk and its server"
+	look := "Check its disk and its server"
 	switch {
 	case filepath.IsAbs(b.Place):
-		look = "Look at its disk"
+		look = "Check its disk"
 	case b.Place != "":
-		look = "Look at its server"
+		look = "Check its server"
 	}
 	switch {
 	case mayBeLost(b):
 		return capital(hintLast) + "."
 	case b.State == failed && b.RoomWarning != "":
-		return "Make room on its disk, mend what else is named above, and " + then
+		return "Free space on its disk, fix any other error shown above, then " + then
 	case b.State == failed:
-		return look + ", mend what is named above, and " + then
+		return look + ", fix the error shown above, then " + then
 	case b.State == disabled:
-		return "When it may come back, " + then
+		return "To return it to service, " + then
 	case b.State == suspect:
-		return look + ". If it is whole, it is taken back by itself."
+		return look + ". If its data is intact, it returns to service automatically."
 	}
 	return ""
 }
@@ -350,7 +350,7 @@ func nowOf(samples []sample) *nowView {
 	for _, c := range last.copies {
 		latency, lag = max(latency, c.latency), max(lag, c.lag)
 	}
-	v := &nowView{Commits: rate(last.commits), Loads: rate(last.loads), Latency: "not known", Lag: "none"}
+	v := &nowView{Commits: rate(last.commits), Loads: rate(last.loads), Latency: "unknown", Lag: "none"}
 	switch {
 	case latency >= time.Millisecond:
 		v.Latency = fmt.Sprintf("%.1f ms", latency.Seconds()*1000)

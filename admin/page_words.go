@@ -25,17 +25,17 @@ func headline(m Mirror) (t tone, head, lead string) {
 			whole = append(whole, plain(b.Name))
 		}
 	}
-	safe := fmt.Sprintf("The site works, and every commit is on %s.", named(whole))
+	safe := fmt.Sprintf("The database is available, and every commit is stored on %s.", named(whole))
 	if len(whole) == 1 {
-		safe = fmt.Sprintf("The site works, but %s is the only whole copy now.", whole[0])
+		safe = fmt.Sprintf("The database is available, but %s is the only in-sync backend.", whole[0])
 	}
 	trouble := troubles(full)
 	switch m.Condition {
 	case raidstorage.Optimal.String():
 		if trouble := troubles(others); trouble != "" {
-			return toneWarn, "All is well, but " + trouble, everywhere(whole)
+			return toneWarn, "Operational, but " + trouble, everywhere(whole)
 		}
-		return toneWell, "All is well", everywhere(whole)
+		return toneWell, "Healthy", everywhere(whole)
 	case raidstorage.Recovering.String():
 		return toneWork, trouble, safe
 	case raidstorage.Degraded.String():
@@ -43,18 +43,18 @@ func headline(m Mirror) (t tone, head, lead string) {
 	}
 	switch {
 	case len(whole) == 0:
-		lead = "No copy is whole: the site does not work."
+		lead = "No backend is in sync: the database is unavailable."
 	case m.Blocked != "":
-		lead = capital(plain(m.Blocked)) + ". Reading works, and saving as soon as that is mended."
+		lead = capital(plain(m.Blocked)) + ". Reads still work. Commits resume as soon as this is fixed."
 	case len(whole) < m.WriteQuorum:
-		lead = fmt.Sprintf("A commit needs %d copies, and only %s %s whole. Reading works.", m.WriteQuorum, named(whole), are(len(whole)))
+		lead = fmt.Sprintf("The write quorum is %d, but only %s %s in sync. Reads still work.", m.WriteQuorum, named(whole), are(len(whole)))
 	default:
 		lead = capital(plain(m.Reason)) + ". " + settling(m)
 	}
 	if trouble != "" {
-		return toneBad, "Nothing can be saved: " + trouble, lead
+		return toneBad, "Commits are failing: " + trouble, lead
 	}
-	return toneBad, "Nothing can be saved", lead
+	return toneBad, "Commits are failing", lead
 }
 
 // contradictory tells whether commits have stopped although enough copies are in sync: they gave
@@ -72,9 +72,9 @@ func contradictory(m Mirror) bool {
 // settling says what ends a contradiction.
 func settling(m Mirror) string {
 	if len(m.Membership.InSync) > 1 {
-		return "Compare the copies, then disable the wrong one."
+		return "Verify the backends, then disable the faulty one."
 	}
-	return "Disable the wrong one, then recover it." // a verification has found it
+	return "Disable the faulty backend, then recover it." // a verification has found it
 }
 
 // troubles says which backends do not do what they are for, the worst first.
@@ -83,7 +83,7 @@ func troubles(all []Backend) string {
 	for _, v := range [...]struct {
 		what   string
 		states []string
-	}{{"missing", []string{failed, suspect}}, {"coming back", []string{recovering}}, {"disabled", []string{disabled}}} {
+	}{{"down", []string{failed, suspect}}, {"resyncing", []string{recovering}}, {"disabled", []string{disabled}}} {
 		var names []string
 		for _, b := range all {
 			if slices.Contains(v.states, b.State) {
@@ -100,11 +100,11 @@ func troubles(all []Backend) string {
 func everywhere(whole []string) string {
 	switch len(whole) {
 	case 1:
-		return "There is one copy. With a second one no failed disk could lose anything."
+		return "There is only one backend. Add a second one to protect against disk failure."
 	case 2:
-		return "Both copies hold every commit."
+		return "Both backends hold every commit."
 	}
-	return fmt.Sprintf("All %d copies hold every commit.", len(whole))
+	return fmt.Sprintf("All %d backends hold every commit.", len(whole))
 }
 
 // notesOf tells what else an operator must know.
@@ -122,11 +122,11 @@ func notesOf(m Mirror, by visit) (all []string) {
 		if background && m.Scrub.Last.Ended.Equal(by.compared.Ended) {
 			more = "zeoraid details"
 		}
-		all = append(all, fmt.Sprintf("When the copies were compared: %s. To see all of it type: %s%s", plain(by.compared.differences().Text), more, by.flags))
+		all = append(all, fmt.Sprintf("Last verification: %s. For details, run: %s%s", plain(by.compared.differences().Text), more, by.flags))
 	}
 	if background && len(m.Scrub.Last.Unread) > 0 {
 		if f := m.Scrub.Last.differences(); f.Kind == KindFailed {
-			all = append(all, fmt.Sprintf("The last comparison in the background: %s. To see all of it type: zeoraid details%s", plain(f.Text), by.flags))
+			all = append(all, fmt.Sprintf("Last scrub: %s. For details, run: zeoraid details%s", plain(f.Text), by.flags))
 		}
 	}
 	for _, b := range m.Backends {
@@ -135,10 +135,10 @@ func notesOf(m Mirror, by visit) (all []string) {
 		}
 	}
 	if c := m.CatchUp; c.Backend != "" {
-		all = append(all, fmt.Sprintf("Commits may wait a moment, so that %s catches up.", plain(c.Backend)))
+		all = append(all, fmt.Sprintf("Commits may be delayed briefly to let %s catch up.", plain(c.Backend)))
 	}
 	if names := m.Membership.Unpacked; len(names) > 0 && m.Pack == nil {
-		all = append(all, fmt.Sprintf("%s %s not packed like the others yet. The next pack does it.", plain(named(names)), are(len(names))))
+		all = append(all, fmt.Sprintf("%s %s not yet packed to the same point as the other backends. The next pack corrects this.", plain(named(names)), are(len(names))))
 	}
 	return all
 }

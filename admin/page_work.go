@@ -11,16 +11,16 @@ import (
 // recoveryWork tells how far a recovery is. Bytes tell more than transactions, which are of all
 // sizes; storages that do not know sizes count as 0 bytes.
 func recoveryWork(r Recovery) workView {
-	w := workView{Title: "Being brought back", Since: r.Started, Part: -1}
+	w := workView{Title: "Resyncing", Since: r.Started, Part: -1}
 	switch raidstorage.RecoveryPhase(r.Phase) {
 	case raidstorage.PhaseCompare:
-		w.Text = "comparing what it has with the others"
+		w.Text = "comparing with the other backends"
 		return w
 	case raidstorage.PhaseJoin:
-		w.Text = "it is whole, and about to join"
+		w.Text = "caught up, joining the in-sync set"
 		return w
 	case raidstorage.PhaseAlign:
-		w.Text = "packing it like the others"
+		w.Text = "packing to match the other backends"
 		return w
 	}
 	w.Text = fmt.Sprintf("%s copied", counted(r.Transactions, "transaction", "transactions"))
@@ -46,21 +46,21 @@ func packWork(m Mirror) workView {
 	w := workView{Title: "Packing", Since: p.Started, Part: -1}
 	switch raidstorage.PackPhase(p.Phase) {
 	case raidstorage.PackWaiting:
-		w.Text = "waits for " + plain(p.Reason)
+		w.Text = "waiting for " + plain(p.Reason)
 		if p.Reason == "" {
-			w.Text = "about to begin"
+			w.Text = "starting"
 		}
 	case raidstorage.PackFinding:
-		w.Text = "finding what nothing refers to"
+		w.Text = "finding unreferenced objects"
 	case raidstorage.PackPreparing:
-		w.Text = "making the packed copies"
+		w.Text = "writing the packed files"
 	case raidstorage.PackPacking:
-		w.Text = fmt.Sprintf("%d of %d copies packed", len(p.Packed), len(m.Membership.InSync))
+		w.Text = fmt.Sprintf("%d of %d backends packed", len(p.Packed), len(m.Membership.InSync))
 	case raidstorage.PackComparing:
-		w.Text = fmt.Sprintf("comparing the packed copies: %s so far", counted(p.Compared, "object", "objects"))
+		w.Text = fmt.Sprintf("comparing the packed backends: %s so far", counted(p.Compared, "object", "objects"))
 	}
 	if len(p.Failed) > 0 {
-		w.Text += "; it failed on " + plain(named(p.Failed))
+		w.Text += "; failed on " + plain(named(p.Failed))
 	}
 	return w
 }
@@ -71,9 +71,9 @@ func packWork(m Mirror) workView {
 func verifyWork(title string, v Verify, first TID, since time.Time) workView {
 	w := workView{Title: title, Since: since, Part: -1}
 	if v.Phase == string(raidstorage.VerifyObjects) {
-		w.Text = fmt.Sprintf("second step of two: %s compared", counted(v.Objects, "object", "objects"))
+		w.Text = fmt.Sprintf("step 2 of 2: %s compared", counted(v.Objects, "object", "objects"))
 	} else {
-		w.Text = fmt.Sprintf("first step of two: %s compared", counted(v.Transactions, "transaction", "transactions"))
+		w.Text = fmt.Sprintf("step 1 of 2: %s compared", counted(v.Transactions, "transaction", "transactions"))
 		if first != 0 && v.Through > first && v.TID >= first {
 			w.Part = float64(v.TID-first) / float64(v.Through-first)
 		}
@@ -90,7 +90,7 @@ func (s *Server) verifications(m Mirror) (all []workView) {
 		if j.key.op != OpVerify || j.key.mirror != m.Name {
 			continue
 		}
-		w := workView{Title: "Comparing the copies", Text: "about to begin", Part: -1, Since: j.started}
+		w := workView{Title: "Verifying", Text: "starting", Part: -1, Since: j.started}
 		if latest, first := j.verifying(); latest != nil {
 			w = verifyWork(w.Title, *latest, first, j.started)
 		}

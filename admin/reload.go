@@ -21,9 +21,9 @@ func (s *Server) reload(q *request) {
 		defer cancel()
 		j.difference, j.err = s.cfg.Reload(ctx, q.asked.DryRun)
 	})
-	done := "the new configuration is in force"
+	done := "the new configuration has been applied"
 	if q.asked.DryRun {
-		done = "this would change"
+		done = "a reload would make these changes"
 	}
 	if ok {
 		q.follow(j, nil, nil, done)

@@ -46,7 +46,7 @@ func TestReloadTellsTheDifferenceAndTheReason(t *testing.T) {
 		t.Errorf("it says %+v", end)
 	}
 	difference, refusal = nil, nil
-	if end := r.reload(false); end.Failure != nil || end.Text != "nothing changes" {
+	if end := r.reload(false); end.Failure != nil || end.Text != "no changes" {
 		t.Errorf("it says %+v", end)
 	}
 	if !slices.Equal(asked, []bool{true, false, false, false}) {

@@ -242,9 +242,9 @@ func (s *Server) noMirror(name string) string { return noMirrorAmong(name, s.mir
 
 func noMirrorAmong(name string, names []string) string {
 	if len(names) == 0 {
-		return fmt.Sprintf("there is no mirror %q: this server has none", name)
+		return fmt.Sprintf("unknown mirror %q: this server has no mirrors", name)
 	}
-	return fmt.Sprintf("there is no mirror %q, but %s", name, strings.Join(nearest.First(name, names), ", "))
+	return fmt.Sprintf("unknown mirror %q (available: %s)", name, strings.Join(nearest.First(name, names), ", "))
 }
 
 func (s *Server) mirrorOf(name string, st raidstorage.Status) Mirror {
@@ -274,7 +274,7 @@ func backendOf(b raidstorage.BackendStatus, room monitor.Room) Backend {
 	case hint == "":
 		hint = hintRoom
 	case b.State == raidstorage.StateFailed:
-		hint = "make room on its disk, and mend what else the reason names; then: zeoraid recover " + plaintext.Typed(b.Name) + " -wait"
+		hint = "free space on its disk and fix any other reported error, then run: zeoraid recover " + plaintext.Typed(b.Name) + " -wait"
 	}
 	v := Backend{
 		Name: b.Name, Place: b.Place, Role: b.Role.String(), Configured: b.Configured.String(), State: b.State.String(), Reason: oneLine(b.Reason), Successor: oneLine(b.Successor), Hint: hint, Since: b.Since, LastTID: TID(b.LastTID),
@@ -288,15 +288,15 @@ func backendOf(b raidstorage.BackendStatus, room monitor.Room) Backend {
 }
 
 // hintRoom is what to do while a disk is not full yet.
-const hintRoom = "remove what is not needed on that disk, such as a Data.fs.old of an earlier pack, or give it a larger one: when it is full the mirror goes on without this copy, and when all copies are out of room nothing can be saved"
+const hintRoom = "delete unneeded files, such as a Data.fs.old from an earlier pack, or enlarge the disk; if it fills up, the mirror continues without this backend, and if all disks fill up, commits fail"
 
 // hintLast is what to do about a last copy that may be lost.
-const hintLast = "bring another copy back, or add one, before the server is ended: what this one holds may be gone then"
+const hintLast = "recover or add another backend before you stop the server: stopping it may lose the data on this backend"
 
 // hintFor says what an operator can do about a backend, "" if nothing.
 func hintFor(b raidstorage.BackendStatus) string {
 	if b.Role != raidstorage.RoleFull && b.State == raidstorage.StateFailed {
-		return "it is tried again by itself; see that its server or disk is there, then: zeoraid recover " + plaintext.Typed(b.Name)
+		return "the mirror retries automatically; check that its server or disk is available, then run: zeoraid recover " + plaintext.Typed(b.Name)
 	}
 	switch b.State {
 	case raidstorage.StateInSync:
@@ -304,13 +304,13 @@ func hintFor(b raidstorage.BackendStatus) string {
 			return hintLast
 		}
 	case raidstorage.StateSuspect:
-		return "a call to it failed; the mirror is about to drop it or to find it complete: look at its server or disk"
+		return "a request to the backend failed, and the mirror will either drop it or confirm that it is in sync; check its server or disk"
 	case raidstorage.StateFailed:
-		return "see that its server or disk is there again, and mend what else the reason names; then: zeoraid recover " + plaintext.Typed(b.Name) + " -wait"
+		return "check that its server or disk is available and fix the reported error, then run: zeoraid recover " + plaintext.Typed(b.Name) + " -wait"
 	case raidstorage.StateDisabled:
-		return "when it may come back: zeoraid recover " + plaintext.Typed(b.Name) + " -wait"
+		return "to return it to service, run: zeoraid recover " + plaintext.Typed(b.Name) + " -wait"
 	case raidstorage.StateRecovering:
-		return "it catches up by itself; to look on: zeoraid recover " + plaintext.Typed(b.Name) + " -wait"
+		return "the resync needs no action; to follow its progress, run: zeoraid recover " + plaintext.Typed(b.Name) + " -wait"
 	}
 	return ""
 }

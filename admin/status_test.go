@@ -106,7 +106,7 @@ func sameKeys(t *testing.T, ours admin.Mirror, theirs raidstorage.Status) bool {
 				if path == "/backends/history" && (k == "kind" || k == "condition" || k == "backend") {
 					continue // which a history does not need
 				}
-				if path == "/membership" && slices.Contains([]string{"first", "last", "left", "held", "forced", "obeyed", "overruled", "tails"}, k) {
+				if path == "/membership" && slices.Contains([]string{"first", "last", "left", "held", "forced", "obeyed", "overruled", "tails", "reached"}, k) {
 					continue // which the next start needs, and nobody else
 				}
 				if _, ok := got[k]; !ok {
@@ -216,7 +216,7 @@ func TestPageOfARecovery(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, nil)
 		f := r.hang()
-		if _, text := r.ask("GET", "/", ""); !strings.Contains(text, "comparing what it has with the others") || !strings.Contains(text, "</html>") {
+		if _, text := r.ask("GET", "/", ""); !strings.Contains(text, "comparing with the other backends") || !strings.Contains(text, "</html>") {
 			t.Errorf("the page:\n%s", text)
 		}
 		f.Release()
@@ -279,7 +279,7 @@ func TestClientOfOtherServers(t *testing.T) {
 		"a page":                {func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "<html></html>") }, ""},
 		"a stream without end":  {func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, `{"type":"begin"}`+"\n") }, ""},
 		"a line without bounds": {func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, strings.Repeat("x", 2<<20)) }, ""},
-		"silence":               {func(_ http.ResponseWriter, r *http.Request) { io.Copy(io.Discard, r.Body); <-r.Context().Done() }, "no answer in time"},
+		"silence":               {func(_ http.ResponseWriter, r *http.Request) { io.Copy(io.Discard, r.Body); <-r.Context().Done() }, "timed out waiting for a response"},
 		"nothing":               {func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }, "EOF"},
 	} {
 		t.Run(name, func(t *testing.T) {

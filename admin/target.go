@@ -16,7 +16,7 @@ type target struct {
 }
 
 // targetHint says what a Client takes.
-const targetHint = "give the control's address as HOST:PORT, as PORT for one of this machine, or as the path of its Unix socket"
+const targetHint = "specify the admin address as HOST:PORT, as PORT for this machine, or as the path of a Unix socket"
 
 // parseTarget reads a Client's URL.
 func parseTarget(s string) (target, error) {
@@ -26,7 +26,7 @@ func parseTarget(s string) (target, error) {
 	if strings.Contains(s, "://") {
 		u, err := url.Parse(s)
 		if err == nil && (u.Scheme != "http" && u.Scheme != "https" || u.Host == "") {
-			err = errors.New("it must be http://HOST:PORT")
+			err = errors.New("the URL must have the form http://HOST:PORT")
 		}
 		return target{url: u}, err
 	}
@@ -42,7 +42,7 @@ func parseTarget(s string) (target, error) {
 		}
 	}
 	if _, err := strconv.ParseUint(port, 10, 16); err != nil {
-		return target{}, fmt.Errorf("%q is no port", port)
+		return target{}, fmt.Errorf("invalid port %q", port)
 	}
 	if host == "" {
 		host = "127.0.0.1"
@@ -52,7 +52,7 @@ func parseTarget(s string) (target, error) {
 
 func socketTarget(path string) (target, error) {
 	if path == "" {
-		return target{}, errors.New("the path of the socket is missing")
+		return target{}, errors.New("the socket path is missing")
 	}
 	return target{url: &url.URL{Scheme: "http", Host: "localhost"}, socket: path}, nil
 }

@@ -34,8 +34,8 @@ func TestClientTakesWhatPeopleType(t *testing.T) {
 		}
 	}
 	for url, cause := range map[string]string{
-		"127.0.0.1": `"127.0.0.1" has no port`, "localhost:http0": `"http0" is no port`, "99999": `"99999" is no port`,
-		"unix:": "the path of the socket is missing", "ftp://127.0.0.1:1": "it must be http://HOST:PORT", "http://%zz": "invalid URL",
+		"127.0.0.1": `"127.0.0.1" has no port`, "localhost:http0": `invalid port "http0"`, "99999": `invalid port "99999"`,
+		"unix:": "the socket path is missing", "ftp://127.0.0.1:1": "must have the form http://HOST:PORT", "http://%zz": "invalid URL",
 	} {
 		_, err := admin.Client{URL: url}.Status(t.Context())
 		if u, ok := errors.AsType[*admin.UnreachableError](err); !ok || !strings.Contains(u.Error(), cause) || !strings.Contains(u.Hint, "HOST:PORT") {
@@ -67,7 +67,7 @@ func TestClientOverAUnixSocket(t *testing.T) {
 		}
 	}
 	_, err = admin.Client{URL: path + "2"}.Status(t.Context())
-	if u, ok := errors.AsType[*admin.UnreachableError](err); !ok || !strings.Contains(u.Hint, "no such socket") {
+	if u, ok := errors.AsType[*admin.UnreachableError](err); !ok || !strings.Contains(u.Hint, "the socket does not exist") {
 		t.Errorf("no socket: %v", err)
 	}
 }
@@ -107,11 +107,11 @@ func TestClientSaysWhoAnswers(t *testing.T) {
 	}
 	gone.Close()
 	for name, c := range map[string]struct{ url, cause, hint string }{
-		"a ZEO server":      {l.Addr().String(), "a ZEO server answers there", `line "ready"`},
-		"a web server":      {web.URL, "another web server (Zope/5, 200 OK) answers there", `line "ready"`},
-		"another API":       {other.URL, "another web server (", `line "ready"`},
-		"a server with TLS": {secure.Listener.Addr().String(), "another web server (", `line "ready"`},
-		"nobody":            {gone.Addr().String(), "connection refused", "whether zeoraid serve runs"},
+		"a ZEO server":      {l.Addr().String(), "the address belongs to a ZEO server", `"ready" line`},
+		"a web server":      {web.URL, "the address belongs to another web server (Zope/5, 200 OK)", `"ready" line`},
+		"another API":       {other.URL, "another web server (", `"ready" line`},
+		"a server with TLS": {secure.Listener.Addr().String(), "another web server (", `"ready" line`},
+		"nobody":            {gone.Addr().String(), "connection refused", "that zeoraid serve is running"},
 	} {
 		client := admin.Client{URL: c.url}
 		_, asked := client.Status(t.Context())

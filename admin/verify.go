@@ -125,18 +125,18 @@ func (r *Report) Alone() bool { return len(r.Backends) < 2 }
 
 // verdict says what a verification without differences means.
 func (r *Report) verdict() string {
-	text := "the backends hold the same: " + strings.Join(r.Backends, ", ")
+	text := "the backends are identical: " + strings.Join(r.Backends, ", ")
 	switch {
 	case r.Alone():
-		text = fmt.Sprintf("only %s is in sync and could be read: there was nothing to compare it with", strings.Join(r.Backends, ", "))
+		text = fmt.Sprintf("only %s is in sync and readable: nothing to compare it with", strings.Join(r.Backends, ", "))
 	case r.Transactions == 0 && r.Objects == 0:
-		text = "the backends hold nothing yet: " + strings.Join(r.Backends, ", ")
+		text = "the backends are empty: " + strings.Join(r.Backends, ", ")
 	}
 	if len(r.LeftOut) > 0 {
-		text += "; left out: " + strings.Join(r.LeftOut, ", ")
+		text += "; skipped: " + strings.Join(r.LeftOut, ", ")
 	}
 	if r.Repaired > 0 {
-		text += fmt.Sprintf("; %d findings were repaired: look at the disks", r.Repaired)
+		text += fmt.Sprintf("; %d findings were repaired: check the disks", r.Repaired)
 	}
 	return text
 }
@@ -159,7 +159,7 @@ func (r *Report) differences() *Failure {
 		return nil
 	}
 	if r.onlyLost() {
-		return &Failure{Kind: KindDifferent, Text: "the backends hold the same, but " + r.LostBlobs.Text, Hint: "a backup may have the files: copy them to their places in the blob directories of all backends, and verify again"}
+		return &Failure{Kind: KindDifferent, Text: "the backends are identical, but " + r.LostBlobs.Text, Hint: "a backup may have the files: copy them to the same paths in the blob directory of every backend, then verify again"}
 	}
 	f := &Failure{Kind: KindDifferent, Text: fmt.Sprintf("the backends differ: %d findings", r.Findings)}
 	if r.Repaired > 0 {
@@ -167,10 +167,10 @@ func (r *Report) differences() *Failure {
 	}
 	if len(r.Degraded) > 0 {
 		f.Text += fmt.Sprintf(", degraded %v", r.Degraded)
-		f.Hint = "when its disk is sound: zeoraid recover " + plaintext.Typed(r.Degraded[0]) + " -rollback -wait"
+		f.Hint = "check or replace its disk, then run: zeoraid recover " + plaintext.Typed(r.Degraded[0]) + " -rollback -wait"
 	}
 	if r.Kept != "" {
-		f.Text += ", and who is wrong was kept: " + r.Kept
+		f.Text += "; the faulty backends were not degraded: " + r.Kept
 	}
 	return f
 }

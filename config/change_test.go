@@ -72,7 +72,7 @@ func TestReloadOfTheProgramThatIsTold(t *testing.T) {
 		t.Fatal(err)
 	}
 	for lines := bufio.NewScanner(r); lines.Scan(); {
-		if strings.Contains(lines.Text(), "the program failed") {
+		if strings.Contains(lines.Text(), "on-event program failed") {
 			if !strings.Contains(lines.Text(), "event=member-disabled backend=b") {
 				t.Error(lines.Text())
 			}

@@ -30,6 +30,6 @@ func (m *Monitor) reportInodes(backend string, r raidstorage.Room, low bool) {
 	m.cfg.Mirror.SetWarning(raidstorage.Warning{
 		Kind: WarningInodesLow, Backend: backend,
 		Message: fmt.Sprintf("only %d of %d inodes are free at %s", r.FreeInodes, r.Inodes, r.InodePath),
-		Hint:    "remove files or enlarge the file system: without free inodes no blob can be stored, whatever space is free",
+		Hint:    "remove files or enlarge the file system: blobs cannot be stored without free inodes, even if there is free space",
 	})
 }

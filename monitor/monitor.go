@@ -82,7 +82,7 @@ func New(cfg Config) (*Monitor, error) { return newMonitor(cfg, (*Monitor).run) 
 // newMonitor is New with another way to call the program.
 func newMonitor(cfg Config, call func(*Monitor, context.Context, string, News) error) (*Monitor, error) {
 	if cfg.Mirror == nil || min(cfg.Interval, cfg.BlobInterval, cfg.ProgramTimeout, cfg.Settle) < 0 {
-		return nil, &raidstorage.InvalidError{Op: "monitor", Reason: "there is no Mirror, or a time is negative"}
+		return nil, &raidstorage.InvalidError{Op: "monitor", Reason: "Mirror must be set, and durations must not be negative"}
 	}
 	fill(&cfg.Name, cfg.Mirror.Name())
 	fill(&cfg.Interval, 30*time.Second)

@@ -34,15 +34,15 @@ const (
 // String tells it in one sentence.
 func (n News) String() string {
 	texts := map[string]string{
-		MirrorFailed: "takes no commits", MirrorWorks: "takes commits again",
-		MemberFailed: "has failed", MemberDisabled: "was disabled", MemberWorks: "is complete again",
-		DiskLow: "has little room left", DiskEnough: "has enough room again",
-		VerificationFound: "was found to be damaged",
+		MirrorFailed: "is not accepting commits", MirrorWorks: "is accepting commits again",
+		MemberFailed: "has failed", MemberDisabled: "was disabled", MemberWorks: "has recovered",
+		DiskLow: "is low on disk space", DiskEnough: "has enough disk space again",
+		VerificationFound: "failed verification",
 		WarningRaised:     "has the warning " + n.Warning, WarningCleared: "no longer has the warning " + n.Warning,
 	}
 	who := "the mirror"
 	if n.Member != "" {
-		who = "member " + n.Member
+		who = "backend " + n.Member
 	}
 	text := who + " " + texts[n.Event]
 	if n.Reason != "" {
@@ -114,7 +114,7 @@ func subjects(st raidstorage.Status, rooms func(backend string) Room) (order []s
 			add(aMember, b.Name, MemberDisabled, MemberDisabled, b.Reason)
 		case raidstorage.StateRecovering:
 			if missed(st, b) {
-				add(aMember, b.Name, MemberFailed, MemberFailed, "it is being brought back")
+				add(aMember, b.Name, MemberFailed, MemberFailed, "a resync is in progress")
 			}
 		}
 	}
@@ -127,7 +127,7 @@ func subjects(st raidstorage.Status, rooms func(backend string) Room) (order []s
 	}
 	if st.Scrub != nil && st.Scrub.Last != nil && st.Scrub.Last.Findings > 0 {
 		last := st.Scrub.Last
-		value, reason := last.Ended.Format(time.RFC3339Nano), fmt.Sprintf("members differ: %d findings, %d of them repaired", last.Findings, last.Repaired)
+		value, reason := last.Ended.Format(time.RFC3339Nano), fmt.Sprintf("backends differ: %d findings, %d repaired", last.Findings, last.Repaired)
 		if lost := last.LostBlobs; lost != nil && lost.Count*int64(len(last.Backends)) >= last.Findings {
 			value, reason = lost.String(), lost.String() // the members hold the same, and there may be nothing to do: once is enough
 		}

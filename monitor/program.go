@@ -47,7 +47,7 @@ func (m *Monitor) run(ctx context.Context, program string, n News) error {
 }
 
 // errHangs says that the program was not called.
-var errHangs = errors.New("the last call of the program cannot be killed: it waits for a disk")
+var errHangs = errors.New("the previous run of the program is blocked on disk I/O and cannot be killed")
 
 // await returns what call returns, or gives up killWait after the end of ctx. As long as a call goes
 // on that was given up there is no other one.
@@ -74,7 +74,7 @@ func (m *Monitor) await(ctx context.Context, call func() error) error {
 	case err := <-ended:
 		return err
 	case <-late.C:
-		return errors.New("it took too long, and cannot be killed: it waits for a disk")
+		return errors.New("the program timed out and cannot be killed: it is blocked on disk I/O")
 	}
 }
 
@@ -89,7 +89,7 @@ func finish(ctx context.Context, cmd *exec.Cmd, program string) error {
 	case err == nil, errors.Is(err, exec.ErrWaitDelay) && ctx.Err() == nil:
 		return nil
 	case ctx.Err() != nil:
-		err = fmt.Errorf("it took too long, and was killed: %w", err)
+		err = fmt.Errorf("the program timed out and was killed: %w", err)
 	default:
 		if missing := missing(err, program); missing != nil {
 			return missing

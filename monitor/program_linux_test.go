@@ -42,7 +42,7 @@ func TestAProgramOnADiskThatHangsStopsNobodyElse(t *testing.T) {
 		longest = max(longest, time.Since(start))
 		return log != ""
 	})
-	if longest > 2*time.Second || !strings.Contains(log, "it took too long, and was killed") {
+	if longest > 2*time.Second || !strings.Contains(log, "timed out and was killed") {
 		t.Errorf("all stood still for %v; the log has %q", longest, log)
 	}
 }

@@ -123,7 +123,7 @@ func TestTheProgramIsTold(t *testing.T) {
 	want := []string{
 		"member-disabled", "writes " + path, "b",
 		"ZEORAID_CONDITION=" + raidstorage.Degraded.String(), "ZEORAID_EVENT=member-disabled", "ZEORAID_MEMBER=b", "ZEORAID_MIRROR=writes " + path,
-		"ZEORAID_REASON=" + reason, "ZEORAID_TEXT=mirror writes " + path + " is degraded: member b was disabled: " + reason,
+		"ZEORAID_REASON=" + reason, "ZEORAID_TEXT=mirror writes " + path + " is degraded: backend b was disabled: " + reason,
 	}
 	if diff := cmp.Diff(got, want); diff != "" {
 		t.Errorf("(got, want):\n%s", diff)
@@ -156,7 +156,7 @@ func TestAProgramThatHangsIsKilledWithItsChildren(t *testing.T) {
 	if err != nil || string(said) != "begun" {
 		t.Errorf("it said %q, and its child: %v", said, err)
 	}
-	if !strings.Contains(log, "it took too long, and was killed") {
+	if !strings.Contains(log, "timed out and was killed") {
 		t.Errorf("the log has %q", log)
 	}
 }

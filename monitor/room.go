@@ -162,7 +162,7 @@ func (m *Monitor) count(name string, r *room) {
 	start := time.Now()
 	now, err := m.cfg.Mirror.AskRoom(m.ctx, name, true)
 	if err != nil && !errors.Is(err, raidstorage.ErrClosed) && m.ctx.Err() == nil {
-		m.cfg.Logger.Warn("the blobs of a backend cannot be counted", "backend", name, "err", err)
+		m.cfg.Logger.Warn("measuring blob size failed", "backend", name, "err", err)
 	}
 	m.mu.Lock()
 	if err == nil {
@@ -192,7 +192,7 @@ func (m *Monitor) keep(name string, r *room, now raidstorage.Room) {
 	low := m.isLow(now, was)
 	text := fmt.Sprintf("%s of %s are free at %s", plaintext.Size(now.Free), plaintext.Size(now.Disk), now.Path)
 	if now.Free < 0 {
-		text = "it is not known any more how much is free"
+		text = "free space is no longer known"
 	}
 	if low {
 		text = "only " + text

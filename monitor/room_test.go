@@ -182,7 +182,7 @@ func TestItWarnsOnceBeforeADiskIsFull(t *testing.T) {
 			{gb / 2, []string{"true backend b: only 500 MB of 10 GB are free at /b"}},
 			{12 * gb, []string{"false backend a: 12 GB of 1.0 TB are free at /a", "false backend b: 12 GB of 10 GB are free at /b"}},
 			{9 * gb, []string{"true backend a: only 9.0 GB of 1.0 TB are free at /a"}},
-			{-1, []string{"false backend a: it is not known any more how much is free"}},
+			{-1, []string{"false backend a: free space is no longer known"}},
 			{9 * gb, []string{"true backend a: only 9.0 GB of 1.0 TB are free at /a"}},
 		} {
 			step(s.free)

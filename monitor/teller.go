@@ -143,13 +143,13 @@ func (t *teller) tell(ctx context.Context, s subject, v state) {
 	m.at = now
 	if errors.Is(err, errHangs) { // it was not tried: the news is never given up for that
 		m.failures = max(m.failures, 1) // and is not tried again and again when the mirror closes
-		t.log.Warn("on-event: the program was not called", "event", v.news.Event, "backend", v.news.Member, "err", err)
+		t.log.Warn("on-event program not started", "event", v.news.Event, "backend", v.news.Member, "err", err)
 		return
 	}
 	if err != nil {
 		m.failures++
 		left := attempts - m.failures
-		t.log.Warn("on-event: the program failed", "event", v.news.Event, "backend", v.news.Member, "err", err, "attempts_left", left)
+		t.log.Warn("on-event program failed", "event", v.news.Event, "backend", v.news.Member, "err", err, "attempts_left", left)
 		if left > 0 {
 			return
 		}

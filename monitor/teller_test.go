@@ -271,7 +271,7 @@ func TestAMemberThatTakesLongToComeBackIsTold(t *testing.T) {
 func TestTheLastCopyThatMayBeLostIsTold(t *testing.T) {
 	t.Parallel()
 	last := raidstorage.BackendStatus{Name: "a", State: raidstorage.StateInSync, Reason: "the file was removed"}
-	if text := monitor.Member(raidstorage.Status{Backends: []raidstorage.BackendStatus{last}}, "a"); text != "member a has failed: the file was removed" {
+	if text := monitor.Member(raidstorage.Status{Backends: []raidstorage.BackendStatus{last}}, "a"); text != "backend a has failed: the file was removed" {
 		t.Errorf("it is told: %s", text)
 	}
 }

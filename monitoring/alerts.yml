@@ -1,5 +1,5 @@
-# Alert rules for Prometheus: name this file under rule_files, and scrape the control of
-# zeoraid with the job name zeoraid. alerts_test.yml has the tests: promtool test rules.
+# Prometheus alert rules. List this file under rule_files, and scrape the admin API with the
+# job name zeoraid. To test the rules, run: promtool test rules alerts_test.yml
 groups:
   - name: zeoraid
     rules:
@@ -8,73 +8,73 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "zeoraid on {{ $labels.instance }} does not answer"
-          description: "Clients may be without their database. See whether the service runs, and its log."
+          summary: "zeoraid on {{ $labels.instance }} is not responding"
+          description: "The database may be unavailable to clients. Check that the service is running, and read its log."
 
       - alert: ZeoraidMirrorFailed
         expr: zeoraid_mirror_condition{condition="failed"} == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "mirror {{ $labels.mirror }} takes no commits"
-          description: "To see why, type on {{ $labels.instance }}: zeoraid status"
+          summary: "mirror {{ $labels.mirror }} is not accepting commits"
+          description: "For the cause, run on {{ $labels.instance }}: zeoraid status"
 
       - alert: ZeoraidLastCopyMayBeLost
         expr: zeoraid_backend_may_be_lost == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "member {{ $labels.backend }} is the last copy of mirror {{ $labels.mirror }}, and may be lost"
-          description: "Its file may have been removed, or its disk hangs. Do not stop the server. On {{ $labels.instance }} type: zeoraid status"
+          summary: "backend {{ $labels.backend }} is the last in-sync backend of mirror {{ $labels.mirror }} and may be lost"
+          description: "Its file may have been removed, or its disk may be hung. Do not stop the server. On {{ $labels.instance }}, run: zeoraid status"
 
-      # Of a cluster. Where there are several, the targets of each have a label cluster.
+      # Cluster alerts. To monitor several clusters, give the targets of each a distinct "cluster" label.
       - alert: ZeoraidNoLeader
         expr: max by (job, cluster) (zeoraid_leading) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "no host of the cluster serves clients"
-          description: "On one of them type: zeoraid status"
+          summary: "the cluster has no leader"
+          description: "No host is serving clients. On any host, run: zeoraid status"
 
       - alert: ZeoraidNobodyCouldTakeOver
         expr: zeoraid_leading == 1 and (zeoraid_cluster_standbys == 0 or zeoraid_lease_left_seconds == 0)
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "if {{ $labels.instance }} is lost, no other host of the cluster takes over"
-          description: "The other hosts are down or have another configuration, or etcd cannot be reached. On {{ $labels.instance }} type: zeoraid details"
+          summary: "if {{ $labels.instance }} fails, no standby can take over"
+          description: "The other hosts are down or have a different configuration, or etcd is unreachable. On {{ $labels.instance }}, run: zeoraid details"
 
       - alert: ZeoraidEtcdNeedsCare
         expr: zeoraid_etcd_warning == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "the etcd of the cluster needs care"
-          description: "etcd is filling up, or has lost a member or its quorum, which endangers failover from {{ $labels.instance }}. To see what to do, type there: zeoraid status"
+          summary: "etcd needs attention"
+          description: "etcd is filling up, or has lost a member or its quorum, which endangers failover from {{ $labels.instance }}. For advice, run on that host: zeoraid status"
 
       - alert: ZeoraidLeadersChangeOften
         expr: sum by (job, cluster) (increase(zeoraid_take_overs_total[1h])) > 3
         labels: {severity: warning}
         annotations:
-          summary: "the hosts of the cluster have taken over from each other more than three times within an hour"
-          description: "Clients lose their connections each time. The logs of the hosts say why."
+          summary: "the cluster leader changed more than three times in the last hour"
+          description: "Each failover disconnects the clients. See the logs of the hosts for the cause."
 
       - alert: ZeoraidMemberFailed
         expr: max without (state) (zeoraid_backend_state{state=~"failed|suspect"}) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "member {{ $labels.backend }} of mirror {{ $labels.mirror }} has failed"
-          description: "The mirror goes on without this copy. On {{ $labels.instance }} type: zeoraid status"
+          summary: "backend {{ $labels.backend }} of mirror {{ $labels.mirror }} has failed"
+          description: "The mirror continues without this backend. On {{ $labels.instance }}, run: zeoraid status"
 
-      # Also where a member is disabled and forgotten, or fails again and again.
+      # Also fires if a backend is left disabled or fails repeatedly.
       - alert: ZeoraidMirrorNotOptimal
         expr: zeoraid_mirror_condition{condition="optimal"} == 0
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "mirror {{ $labels.mirror }} has had fewer copies than configured for an hour"
-          description: "One more failure may stop it. On {{ $labels.instance }} type: zeoraid status"
+          summary: "mirror {{ $labels.mirror }} has had fewer in-sync backends than configured for an hour"
+          description: "Another failure may stop commits. On {{ $labels.instance }}, run: zeoraid status"
 
       - alert: ZeoraidMirrorHasWarnings
         expr: zeoraid_mirror_warnings > 0
@@ -89,37 +89,37 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "the disk of member {{ $labels.backend }} of mirror {{ $labels.mirror }} is nearly full"
-          description: "When it is full the mirror goes on without this copy. When all disks are full nothing can be saved. On {{ $labels.instance }} type: zeoraid status"
+          summary: "the disk of backend {{ $labels.backend }} of mirror {{ $labels.mirror }} is nearly full"
+          description: "If the disk fills up, the mirror continues without this backend. If all disks fill up, commits fail. On {{ $labels.instance }}, run: zeoraid status"
 
       - alert: ZeoraidDiskFullWithinADay
         expr: predict_linear(zeoraid_backend_free_bytes[6h], 24 * 3600) < 0 and zeoraid_backend_free_bytes < 0.4 * zeoraid_backend_disk_bytes
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "the disk of member {{ $labels.backend }} of mirror {{ $labels.mirror }} will be full within a day"
-          description: "If it goes on filling as in the last six hours. On {{ $labels.instance }} type: zeoraid details"
+          summary: "the disk of backend {{ $labels.backend }} of mirror {{ $labels.mirror }} will be full within a day"
+          description: "The forecast is based on the last six hours. On {{ $labels.instance }}, run: zeoraid details"
 
       - alert: ZeoraidCopyFarBehind
         expr: zeoraid_backend_lag_seconds > 900 and on (job, instance, mirror, backend) zeoraid_backend_role{role="async"} == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "the asynchronous member {{ $labels.backend }} of mirror {{ $labels.mirror }} is {{ $value | humanizeDuration }} behind"
-          description: "It does not keep up, or cannot be reached. On {{ $labels.instance }} type: zeoraid details"
+          summary: "asynchronous backend {{ $labels.backend }} of mirror {{ $labels.mirror }} is {{ $value | humanizeDuration }} behind"
+          description: "The backend is too slow or unreachable. On {{ $labels.instance }}, run: zeoraid details"
 
       - alert: ZeoraidMembersDiffer
-        # Also what was found before Prometheus first looked.
+        # Also fires for findings that predate the first scrape.
         expr: increase(zeoraid_mirror_scrub_findings_total[1h]) > 0 or (zeoraid_mirror_scrub_findings_total > 0 unless zeoraid_mirror_scrub_findings_total offset 1h)
         labels: {severity: warning}
         annotations:
-          summary: "members of mirror {{ $labels.mirror }} differ"
-          description: "A verification in the background has found differences. On {{ $labels.instance }} type: zeoraid details"
+          summary: "the backends of mirror {{ $labels.mirror }} differ"
+          description: "A scrub (background verification) found differences. On {{ $labels.instance }}, run: zeoraid details"
 
       - alert: ZeoraidCommitLockHeld
         expr: zeoraid_zeo_lock_time_seconds > 60
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "nobody can commit to storage {{ $labels.storage }}"
-          description: "One client has held the commit lock for {{ $value | humanizeDuration }}. transaction-timeout in <zeo> ends such transactions."
+          summary: "commits are blocked on storage {{ $labels.storage }}"
+          description: "One client has held the commit lock for {{ $value | humanizeDuration }}. Set transaction-timeout in <zeo> to abort such transactions."

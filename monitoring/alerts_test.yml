@@ -2,7 +2,7 @@
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 tests:
-  - name: a server that does not answer
+  - name: a server that is down
     interval: 1m
     input_series:
       - series: 'up{job="zeoraid", instance="db1"}'
@@ -16,10 +16,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: zeoraid, instance: db1}
             exp_annotations:
-              summary: zeoraid on db1 does not answer
-              description: Clients may be without their database. See whether the service runs, and its log.
+              summary: zeoraid on db1 is not responding
+              description: The database may be unavailable to clients. Check that the service is running, and read its log.
 
-  - name: a member fails, then the other one
+  - name: a backend fails, then the other one
     interval: 1m
     input_series:
       - series: 'zeoraid_backend_state{instance="db1", mirror="main", backend="a", state="failed"}'
@@ -39,24 +39,24 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: db1, mirror: main, backend: b}
             exp_annotations:
-              summary: member b of mirror main has failed
-              description: "The mirror goes on without this copy. On db1 type: zeoraid status"
+              summary: backend b of mirror main has failed
+              description: "The mirror continues without this backend. On db1, run: zeoraid status"
       - {alertname: ZeoraidMirrorNotOptimal, eval_time: 65m}
       - alertname: ZeoraidMirrorNotOptimal
         eval_time: 66m
         exp_alerts:
           - exp_labels: {severity: warning, instance: db1, mirror: main, condition: optimal}
             exp_annotations:
-              summary: mirror main has had fewer copies than configured for an hour
-              description: "One more failure may stop it. On db1 type: zeoraid status"
+              summary: mirror main has had fewer in-sync backends than configured for an hour
+              description: "Another failure may stop commits. On db1, run: zeoraid status"
       - {alertname: ZeoraidMirrorFailed, eval_time: 71m}
       - alertname: ZeoraidMirrorFailed
         eval_time: 72m
         exp_alerts:
           - exp_labels: {severity: critical, instance: db1, mirror: main, condition: failed}
             exp_annotations:
-              summary: mirror main takes no commits
-              description: "To see why, type on db1: zeoraid status"
+              summary: mirror main is not accepting commits
+              description: "For the cause, run on db1: zeoraid status"
 
   - name: a last copy whose file was removed
     interval: 1m
@@ -70,8 +70,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: db1, mirror: main, backend: a}
             exp_annotations:
-              summary: member a is the last copy of mirror main, and may be lost
-              description: "Its file may have been removed, or its disk hangs. Do not stop the server. On db1 type: zeoraid status"
+              summary: backend a is the last in-sync backend of mirror main and may be lost
+              description: "Its file may have been removed, or its disk may be hung. Do not stop the server. On db1, run: zeoraid status"
 
   - name: a disk that fills up, and one that does not
     interval: 1m
@@ -95,18 +95,18 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: db1, mirror: main, backend: a}
             exp_annotations:
-              summary: the disk of member a of mirror main will be full within a day
-              description: "If it goes on filling as in the last six hours. On db1 type: zeoraid details"
+              summary: the disk of backend a of mirror main will be full within a day
+              description: "The forecast is based on the last six hours. On db1, run: zeoraid details"
       - {alertname: ZeoraidDiskLow, eval_time: 7h}
       - alertname: ZeoraidDiskLow
         eval_time: 7h30m
         exp_alerts:
           - exp_labels: {severity: warning, instance: db1, mirror: main, backend: a}
             exp_annotations:
-              summary: the disk of member a of mirror main is nearly full
-              description: "When it is full the mirror goes on without this copy. When all disks are full nothing can be saved. On db1 type: zeoraid status"
+              summary: the disk of backend a of mirror main is nearly full
+              description: "If the disk fills up, the mirror continues without this backend. If all disks fill up, commits fail. On db1, run: zeoraid status"
 
-  - name: a copy far away that does not keep up
+  - name: a lagging asynchronous backend
     interval: 1m
     input_series:
       - series: 'zeoraid_backend_lag_seconds{instance="db1", mirror="main", backend="far"}'
@@ -124,8 +124,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: db1, mirror: main, backend: far}
             exp_annotations:
-              summary: the asynchronous member far of mirror main is 31m 0s behind
-              description: "It does not keep up, or cannot be reached. On db1 type: zeoraid details"
+              summary: asynchronous backend far of mirror main is 31m 0s behind
+              description: "The backend is too slow or unreachable. On db1, run: zeoraid details"
 
   - name: a verification that finds something
     interval: 1m
@@ -139,11 +139,11 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: db1, mirror: main}
             exp_annotations:
-              summary: members of mirror main differ
-              description: "A verification in the background has found differences. On db1 type: zeoraid details"
+              summary: the backends of mirror main differ
+              description: "A scrub (background verification) found differences. On db1, run: zeoraid details"
       - {alertname: ZeoraidMembersDiffer, eval_time: 80m}
 
-  - name: copies that the first comparison finds to differ, before anybody has looked
+  - name: findings that predate the first scrape
     interval: 1m
     input_series:
       - series: 'zeoraid_mirror_scrub_findings_total{instance="db1", mirror="main"}'
@@ -155,8 +155,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: db1, mirror: main}
             exp_annotations:
-              summary: members of mirror main differ
-              description: "A verification in the background has found differences. On db1 type: zeoraid details"
+              summary: the backends of mirror main differ
+              description: "A scrub (background verification) found differences. On db1, run: zeoraid details"
       - {alertname: ZeoraidMembersDiffer, eval_time: 80m}
 
   - name: a client that holds the commit lock
@@ -171,8 +171,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: db1, storage: main}
             exp_annotations:
-              summary: nobody can commit to storage main
-              description: "One client has held the commit lock for 3m 0s. transaction-timeout in <zeo> ends such transactions."
+              summary: commits are blocked on storage main
+              description: "One client has held the commit lock for 3m 0s. Set transaction-timeout in <zeo> to abort such transactions."
 
   - name: a cluster that loses one host, and then the other
     interval: 1m
@@ -194,16 +194,16 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: zeoraid, instance: db2}
             exp_annotations:
-              summary: if db2 is lost, no other host of the cluster takes over
-              description: "The other hosts are down or have another configuration, or etcd cannot be reached. On db2 type: zeoraid details"
+              summary: if db2 fails, no standby can take over
+              description: "The other hosts are down or have a different configuration, or etcd is unreachable. On db2, run: zeoraid details"
       - {alertname: ZeoraidNoLeader, eval_time: 20m}
       - alertname: ZeoraidNoLeader
         eval_time: 24m
         exp_alerts:
           - exp_labels: {severity: critical, job: zeoraid}
             exp_annotations:
-              summary: no host of the cluster serves clients
-              description: "On one of them type: zeoraid status"
+              summary: the cluster has no leader
+              description: "No host is serving clients. On any host, run: zeoraid status"
 
   - name: an etcd that fills up
     interval: 1m
@@ -217,8 +217,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: zeoraid, instance: db1}
             exp_annotations:
-              summary: the etcd of the cluster needs care
-              description: "etcd is filling up, or has lost a member or its quorum, which endangers failover from db1. To see what to do, type there: zeoraid status"
+              summary: etcd needs attention
+              description: "etcd is filling up, or has lost a member or its quorum, which endangers failover from db1. For advice, run on that host: zeoraid status"
 
   - name: hosts that take over from each other
     interval: 1m
@@ -234,8 +234,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: zeoraid}
             exp_annotations:
-              summary: the hosts of the cluster have taken over from each other more than three times within an hour
-              description: "Clients lose their connections each time. The logs of the hosts say why."
+              summary: the cluster leader changed more than three times in the last hour
+              description: "Each failover disconnects the clients. See the logs of the hosts for the cause."
 
   - name: a warning that lasts
     interval: 1m

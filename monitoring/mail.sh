@@ -1,8 +1,8 @@
 #!/bin/sh
-# Mails what has happened to a mirror: put "on-event /path/of/mail.sh" into its <raidstorage>.
-# It needs a sendmail command; where the service has NoNewPrivileges, one that speaks SMTP, such as
-# that of msmtp-mta. The mail goes to root, or to the address in the server's environment variable
-# ZEORAID_MAILTO. Its lines are folded, as servers refuse longer ones.
+# Sends mirror events by mail. To use it, add "on-event /path/to/mail.sh" to <raidstorage>.
+# It requires a sendmail command. If the service runs with NoNewPrivileges, use a sendmail that
+# submits over SMTP, such as msmtp-mta. Mail goes to the address in the server's ZEORAID_MAILTO
+# environment variable, or to root. Long lines are folded because mail servers reject them.
 PATH=$PATH:/usr/sbin:/usr/lib
 sendmail -i "${ZEORAID_MAILTO:-root}" <<END
 To: ${ZEORAID_MAILTO:-root}
@@ -13,5 +13,5 @@ Content-Transfer-Encoding: 8bit
 
 $(printf '%s\n' "$ZEORAID_TEXT" | fold -b -s -w 900)
 
-$ZEORAID_TIME on $(uname -n). To see more, type there: zeoraid status
+$ZEORAID_TIME on $(uname -n). For details, run on that host: zeoraid status
 END

@@ -41,7 +41,7 @@ export function renewQuestion() {
 		button = now
 		says(now)
 	} else {
-		tell('bad', 'This is not possible any more: see the page.')
+		tell('bad', 'This action is no longer available. Close this dialog to see the current status.')
 	}
 }
 
@@ -107,7 +107,7 @@ async function act() {
 	const asked = question
 	asking = false
 	part('.do').disabled = part('.estimate').disabled = true
-	tell('', 'Asking the server.')
+	tell('', 'Sending the request…')
 	const order = new AbortController()
 	let answer
 	await new Promise(taken => {
@@ -131,7 +131,7 @@ async function act() {
 	if (open) dialog.close()
 	if (goesOn) return // the page shows how far it is, and what comes of it
 	const end = await answer
-	const text = end.pack && !end.failure ? 'old revisions are gone from the copies' : end.text
+	const text = end.pack && !end.failure ? 'old revisions were removed' : end.text
 	notice(end.failure ? 'bad' : '', [`${name}: ${text}.`, end.failure?.hint ?? end.hint].filter(Boolean).join(' '))
 	look()
 }
@@ -143,7 +143,7 @@ async function estimate() {
 	if (!input.token.disabled) keepToken(input.token.value.trim())
 	const mine = counting = new AbortController()
 	part('.do').disabled = part('.estimate').disabled = true
-	tell('', 'Counting, which may take minutes. Nothing is changed.')
+	tell('', 'Estimating. This may take several minutes and changes no data.')
 	const end = await ask(`mirrors/${button.dataset.mirror}/pack`, { days: input.days.valueAsNumber, dry_run: true }, mine)
 	if (counting === mine) counting = null
 	if (mine.signal.aborted && mine.signal.reason !== late) return
@@ -151,7 +151,7 @@ async function estimate() {
 	if (end.status === 401) return askToken()
 	if (end.failure) return tell('bad', end.failure.text, end.failure.hint)
 	const { revisions, objects, bytes } = end.estimate
-	tell('well', `It would drop ${revisions.toLocaleString()} old revisions, and ${objects.toLocaleString()} objects that nothing refers to. Each copy would become ${size(bytes)} smaller.`, end.hint)
+	tell('well', `Packing would remove ${revisions.toLocaleString()} old revisions and ${objects.toLocaleString()} unreferenced objects, and free ${size(bytes)} on each backend.`, end.hint)
 }
 
 function size(n) {
@@ -169,7 +169,7 @@ function askToken() {
 	field.querySelector('input').focus()
 	asking = true
 	part('.do').disabled = part('.estimate').disabled = false
-	tell('bad', 'That is not the token of this control.')
+	tell('bad', 'Invalid admin token.')
 }
 
 // ask sends an order and returns the last line of the answer; taken is called when the first one is
@@ -185,11 +185,11 @@ async function ask(path, body, order, taken) {
 	} catch {
 		clearTimeout(timer)
 		if (order.signal.reason === late) {
-			const text = `the server has not answered in ${longest / 1000} seconds, and the order was taken back`
-			return { text, failure: { text, hint: 'If it got there all the same, this page shows what became of it. Close other tabs with this page before you try again.' } }
+			const text = `the server did not respond within ${longest / 1000} seconds, so the request was canceled`
+			return { text, failure: { text, hint: 'If the server did receive the request, this page will show the result. Close other tabs that show this page before you retry.' } }
 		}
-		const text = 'the server has not answered to the end'
-		return { text, failure: { text, hint: 'What became of it shows here when the server is back.' } }
+		const text = 'the response from the server was incomplete'
+		return { text, failure: { text, hint: 'This page will show the result when the server is reachable again.' } }
 	}
 }
 

@@ -46,7 +46,7 @@ function plot(figure, times, lines) {
 		svg.append(node('path', { class: 'line l' + i % 4, d }))
 	})
 	const said = j => lines.filter(l => l.values[j] !== null)
-		.map(l => (lines.length > 1 ? l.name + ' ' : '') + write(l.values[j])).join(', ') || 'not known'
+		.map(l => (lines.length > 1 ? l.name + ' ' : '') + write(l.values[j])).join(', ') || 'unknown'
 	svg.setAttribute('aria-label', `${clock(first)} to ${clock(last)}; highest ${write(highest)}; now ${said(times.length - 1)}`)
 	point(svg, times, x, width, said)
 }

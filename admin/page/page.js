@@ -27,7 +27,7 @@ async function look() {
 		const page = new DOMParser().parseFromString(await answer.text(), 'text/html')
 		if (mine !== asked) return // somebody has asked again meanwhile
 		const main = page.querySelector('main[data-build]')
-		if (!main) throw new Error('Something else answers in its place.')
+		if (!main) throw new Error('Another service is responding at this address.')
 		if (main.dataset.build !== $('main').dataset.build && !$('dialog').open) return location.reload()
 		localize(main)
 		const place = document.activeElement.closest('main [tabindex]')
@@ -52,7 +52,7 @@ async function look() {
 
 async function get(path) {
 	const answer = await fetch(path, { cache: 'no-store', signal: AbortSignal.timeout(patience) })
-	if (!answer.ok) throw new Error(`It answers: ${answer.status} ${answer.statusText}.`)
+	if (!answer.ok) throw new Error(`HTTP status: ${answer.status} ${answer.statusText}.`)
 	return answer
 }
 
@@ -64,11 +64,11 @@ function found() {
 
 function lose(err) {
 	const why = err.name === 'Error' ? err.message : ''
-	const text = `What you see below is from ${clock(heard, true)}. This page goes on asking, and comes back by itself. ${why}`
+	const text = `The status below is from ${clock(heard, true)}. This page reconnects automatically. ${why}`
 	if ($('#lost .lead').textContent !== text) $('#lost .lead').textContent = text
 	$('#lost').hidden = false
 	document.documentElement.classList.add('lost')
-	document.title = 'No answer · ' + $('main').dataset.title
+	document.title = 'Not responding · ' + $('main').dataset.title
 }
 
 function clock(t, exact) { return t.toLocaleTimeString([], { timeStyle: exact ? 'medium' : 'short' }) }

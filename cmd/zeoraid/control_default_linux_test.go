@@ -47,7 +47,7 @@ func TestOnlyPeopleAreToldOfTheService(t *testing.T) {
 	if status := e.operate(t.Context(), f, admin.OpDisable, admin.Request{Backend: "1"}); status != exitUnknown {
 		t.Errorf("disable: exit status %d", status)
 	}
-	if !strings.Contains(errs.String(), "control at "+standard) || !strings.Contains(errs.String(), "add -admin "+service+"\n") {
+	if !strings.Contains(errs.String(), "admin API at "+standard) || !strings.Contains(errs.String(), "add -admin "+service+"\n") {
 		t.Errorf("disable says %q", &errs)
 	}
 	errs.Reset()

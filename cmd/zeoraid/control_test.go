@@ -255,25 +255,25 @@ func TestVerbsAndTheirExitStatus(t *testing.T) {
 		before   func()
 	}{
 		{args: "recover a -wait", want: 0, out: "recover: a is in sync\n"},
-		{args: "recover z", want: 3, err: `mirror main has no backend "z", but a, b`},
-		{args: "demote b", want: 0, out: "demote: b does not count any more\n"},
+		{args: "recover z", want: 3, err: `mirror main has no backend "z" (available: a, b)`},
+		{args: "demote b", want: 0, out: "demote: b is demoted and no longer counts toward the write quorum\n"},
 		{args: "demote a", want: 2, err: "0 backends in sync, 1 needed"},
-		{args: "promote b -wait", want: 0, out: "promote: b is full, and in sync\n"},
-		{args: "promote -wait z", want: 3, err: `mirror main has no backend "z", but a, b`},
+		{args: "promote b -wait", want: 0, out: "promote: b is now a full backend and in sync\n"},
+		{args: "promote -wait z", want: 3, err: `mirror main has no backend "z" (available: a, b)`},
 		{args: "demote", want: 3, err: "usage: zeoraid demote"},
-		{args: "disable z", want: 3, err: `mirror main has no backend "z", but a, b`},
-		{args: "disable ab", want: 3, err: `mirror main has no backend "ab", but a, b`},
-		{args: "disable bb", want: 3, err: `mirror main has no backend "bb", but b, a`},
-		{args: "pack -mirror mian", want: 3, err: `no mirror "mian", but main`},
+		{args: "disable z", want: 3, err: `mirror main has no backend "z" (available: a, b)`},
+		{args: "disable ab", want: 3, err: `mirror main has no backend "ab" (available: a, b)`},
+		{args: "disable bb", want: 3, err: `mirror main has no backend "bb" (available: b, a)`},
+		{args: "pack -mirror mian", want: 3, err: `unknown mirror "mian" (available: main)`},
 		{args: "disable a -reason maintenance", want: 0, out: "disable: a is disabled\n"},
 		{args: "disable b", want: 2, err: "hint: "},
 		{args: "recover -wait a", want: 0, out: "recover: a is in sync\n"},
 		{args: "disable -reason x -- a", want: 0, out: "disable: a is disabled\n"},
-		{args: "recover a -wait", want: 2, err: "which would be lost here: look at that first", before: func() {
+		{args: "recover a -wait", want: 2, err: "a rollback discards them: inspect them first", before: func() {
 			storagetest.Commit(t, c.stores["a"], map[raidstorage.OID]string{1: storagetest.Pickled("astray")})
 		}},
 		{args: "recover a -rollback -wait -full", want: 0, out: "recover: a is in sync\n"},
-		{args: "verify", want: 0, out: "1 transaction and 1 object of 2 backends compared\nverify: the backends hold the same: a, b\n"},
+		{args: "verify", want: 0, out: "1 transaction and 1 object of 2 backends compared\nverify: the backends are identical: a, b\n"},
 		{args: "pack -days 3", want: 0, out: "pack: packed to "},
 		{args: "pack -no-gc -quiet", want: 0, out: "pack: packed to "},
 		{args: "verify -keep-all -rate 100", want: 2, out: " UTC)", err: "the backends differ", before: func() {
@@ -283,11 +283,11 @@ func TestVerbsAndTheirExitStatus(t *testing.T) {
 			c.backend("a").Clear()
 			c.backend("b").Inject(storagetest.Fault{Call: storagetest.CallStagePack})
 		}},
-		{args: "pack -mirror other", want: 3, err: `no mirror "other", but main`},
+		{args: "pack -mirror other", want: 3, err: `unknown mirror "other" (available: main)`},
 		{args: "disable a", want: 0, out: "a is disabled"},
-		{args: "verify", want: 3, out: "only b is in sync and could be read: there was nothing to compare it with; left out: a\n"},
+		{args: "verify", want: 3, out: "only b is in sync and readable: nothing to compare it with; skipped: a\n"},
 		{args: "verify -json", want: 3, out: `"backends":["b"]`},
-		{args: "recover a -wait", want: 2, err: "hint: see that the server or the disk of a is there", before: func() {
+		{args: "recover a -wait", want: 2, err: "hint: check that the server or disk of a is available", before: func() {
 			c.opens(func(*storagetest.FaultyStorage) error { return errors.New("connection refused") })
 		}},
 	} {
@@ -344,7 +344,7 @@ func TestRecoverWaitsIfAsked(t *testing.T) {
 	url := control(t, map[string]*raidstorage.Mirror{"main": c.mirror})
 	f := c.startRecovery() // not by the control: as automatic ones
 	status, out, errs := controlVerbs(t.Context(), "recover", "-admin", url, "a")
-	want(t, status, out, errs, "FILE", 0, "recover: it goes on\n", "")
+	want(t, status, out, errs, "FILE", 0, "recover: continuing in the background\n", "")
 	if status, out, _ := controlVerbs(t.Context(), "status", "-admin", url); status != 1 || !strings.HasPrefix(out, "recovering: ") {
 		t.Errorf("meanwhile: status %d, %s", status, out)
 	}

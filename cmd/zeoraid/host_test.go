@@ -215,7 +215,7 @@ func TestHostsServeByTurns(t *testing.T) {
 		}
 		s.tells(next, ", standing by: "+next+" | ")
 		status, out, _ := controlVerbs(t.Context(), "lead", next, "-admin", s.ports[next+" admin"])
-		if status != exitClean || out != "lead: host "+next+" leads now\n" {
+		if status != exitClean || out != "lead: host "+next+" is now the leader\n" {
 			t.Fatalf("lead: %d, %s", status, out)
 		}
 		hosts[next].says("zeoraid: ready: zeo " + s.ports[next+" zeo"])
@@ -308,7 +308,7 @@ func testALoss(t *testing.T, s *site, atStart bool) {
 		if status != exitUnknown || !strings.HasPrefix(said, "zeoraid recover: no leader: ") && !strings.HasPrefix(said, "zeoraid recover: taking over: ") {
 			t.Errorf("recover: %d, %s", status, said)
 		}
-		if status, out, errors := controlVerbs(t.Context(), "lead", "-force", "-admin", s.ports["one admin"]); status != exitClean || out != "lead: this host leads now\n" {
+		if status, out, errors := controlVerbs(t.Context(), "lead", "-force", "-admin", s.ports["one admin"]); status != exitClean || out != "lead: this host is now the leader\n" {
 			t.Fatalf("lead -force: %d, %s%s", status, out, errors)
 		}
 	}

@@ -44,7 +44,7 @@ func TestAMailTellsWhatHappened(t *testing.T) {
 	}
 	for _, want := range []string{
 		"-i operators@example.org\nTo: operators@example.org\nSubject: zeoraid: member-disabled main b\n",
-		"\n\nmirror main is degraded: member b was disabled: a new disk Bcc: everybody@example.org\n",
+		"\n\nmirror main is degraded: backend b was disabled: a new disk Bcc: everybody@example.org\n",
 	} {
 		if !strings.Contains(told(), want) {
 			t.Errorf("the mail is without %q:\n%s", want, told())

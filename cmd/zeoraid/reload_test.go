@@ -50,18 +50,18 @@ func TestReloadShowsTheDifferenceAndAppliesIt(t *testing.T) {
 			t.Errorf("members are %s, want %s", got, want)
 		}
 	}
-	reload(exitClean, "nothing changes")
+	reload(exitClean, "no changes")
 	write("", "", "a", "b", "c")
 	reload(exitClean, "mirror 1: add member c", "-dry-run")
 	members("a b")
-	reload(exitClean, "in force")
+	reload(exitClean, "has been applied")
 	members("a b c")
 	if status, _, errs := controlVerbs(t.Context(), "recover", "-wait", "c", "-admin", s.control); status != exitClean {
 		t.Fatalf("recover: %d: %s", status, errs)
 	}
 	write("", "write-quorum 1\n", "c", "b")
 	var last admin.Message
-	for line := range strings.Lines(reload(exitClean, `"in force`[1:], "-json")) {
+	for line := range strings.Lines(reload(exitClean, "has been applied", "-json")) {
 		if err := json.Unmarshal([]byte(line), &last); err != nil {
 			t.Errorf("%q: %v", line, err)
 		}

@@ -62,7 +62,7 @@ func TestStatusOnATerminal(t *testing.T) {
 		"\nMEMBER  PLACE  ROLE  STATE     LAG ",
 		"\na              full  in sync   none",
 		"\nb              full  disabled  none",
-		"b: disabled for 0 s: a new disk\nwhen it may come back:\n  zeoraid recover b -wait -admin " + url + "\n",
+		"b: disabled for 0 s: a new disk\nto return it to service, run:\n  zeoraid recover b -wait -admin " + url + "\n",
 	} {
 		if !strings.Contains(text, want) {
 			t.Errorf("status %d, without %q:\n%s", status, want, text)

@@ -27,7 +27,7 @@ func TestVerbsSendTheToken(t *testing.T) {
 	}{
 		{"status", exitClean, "optimal"},
 		{"disable b", exitFindings, "-token-file FILE"},
-		{"disable b -token-file " + other, exitFindings, "not the token"},
+		{"disable b -token-file " + other, exitFindings, "invalid admin token"},
 		{"disable b -token-file " + dir + "/none", exitUnknown, "to make a token type"},
 		{"disable b -token-file " + token, exitClean, "b is disabled"},
 	} {

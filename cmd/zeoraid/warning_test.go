@@ -26,7 +26,7 @@ func TestAWarningReachesEveryOutput(t *testing.T) {
 		}
 	}
 	for _, page := range [][2]string{
-		{"/", "<h1>All is well, but there is 1 warning</h1>"},
+		{"/", "<h1>Operational, but there is 1 warning</h1>"},
 		{"/", "Backend a: slow | &lt;b&gt;disk. Replace it."},
 		{"/metrics", `zeoraid_warning{backend="a",kind="slow",mirror="main"} 1`},
 		{"/metrics", `zeoraid_mirror_warnings{mirror="main"} 1`},
