@@ -2,7 +2,7 @@ package memstorage
 
 import "github.com/zeoraid/raidstorage"
 
-// Foretell implements raidstorage.Foreteller.
+// Foretell implements [raidstorage.Foreteller].
 func (s *Storage) Foretell(voter raidstorage.Storage, plans []raidstorage.Plan, _ int64) bool {
 	h := s.handle()
 	if voter != raidstorage.Storage(s) || h.closed.Load() {
@@ -22,7 +22,7 @@ func (s *Storage) Foretell(voter raidstorage.Storage, plans []raidstorage.Plan, 
 	return true
 }
 
-// Packs implements raidstorage.Foreteller.
+// Packs implements [raidstorage.Foreteller].
 func (s *Storage) Packs() uint64 {
 	db := s.handle().db
 	db.mu.RLock()

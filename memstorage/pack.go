@@ -9,16 +9,19 @@ import (
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 )
 
-// Pack implements raidstorage.Packer.
+// Pack implements [raidstorage.Packer].
 //
-// The references of what is there at the beginning are read without a lock, as the
-// log's entries never change; those of the transactions that come meanwhile, and the
-// dropping itself, under the commit lock. So a transaction that finishes after Pack
-// began counts as later than opts.Through, whatever its tid. An object that was
-// garbage at opts.Through and was written again later keeps the later revisions only,
-// as in Python's FileStorage, unless one of those repeats an earlier one. The last
-// transaction stays even if it has lost all its records, so that LastTID does not go
-// back. There is no garbage for who has been packed to a later time already.
+// Log entries are immutable, so Pack reads the references of existing
+// transactions without a lock. It holds the commit lock only to read the
+// transactions committed in the meantime and to drop records. A transaction
+// that finishes after Pack has started therefore counts as later than
+// opts.Through, whatever its tid.
+//
+// An object that was garbage at opts.Through and was written again later keeps
+// only its later revisions, as in Python's FileStorage, unless one of them
+// repeats an earlier revision. The last transaction is kept even if it loses
+// all its records, so that LastTID never decreases. A storage that has already
+// been packed to a later time has no garbage.
 func (s *Storage) Pack(ctx context.Context, opts raidstorage.PackOptions) error {
 	h := s.handle()
 	db := h.db
@@ -46,7 +49,7 @@ func (s *Storage) Pack(ctx context.Context, opts raidstorage.PackOptions) error 
 	return w.install()
 }
 
-// FindGarbage implements raidstorage.GarbageFinder.
+// FindGarbage implements [raidstorage.GarbageFinder].
 func (s *Storage) FindGarbage(ctx context.Context, through raidstorage.TID, decide func(context.Context) error) ([]raidstorage.OID, error) {
 	garbage, _, err := s.FindKept(ctx, through, decide)
 	return garbage, err

@@ -9,8 +9,8 @@ import (
 
 var _ raidstorage.PackEstimator = (*Storage)(nil)
 
-// EstimatePack implements raidstorage.PackEstimator: it makes what Pack would put in place,
-// and forgets it.
+// EstimatePack implements [raidstorage.PackEstimator]. It builds the packed log
+// as Pack would, and then discards it.
 func (s *Storage) EstimatePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.PackEstimate, error) {
 	none := raidstorage.PackEstimate{Through: opts.Through}
 	h := s.handle()

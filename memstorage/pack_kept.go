@@ -10,10 +10,11 @@ import (
 
 var _ raidstorage.KeptFinder = (*Storage)(nil)
 
-// FindKept implements raidstorage.KeptFinder. A record that repeats data knows where they
-// were first, and not of which revision it was made, and a deletion not whether it repeats
-// one: where that matters for what Python would do, the object is taken as kept by later
-// transactions alone.
+// FindKept implements [raidstorage.KeptFinder]. A record that repeats earlier
+// data identifies only the first record with that data, not the revision that
+// it was copied from, and a deletion does not record whether it repeats an
+// earlier one. Where Python's behavior would depend on that information, the
+// object is reported as kept only by later transactions.
 func (s *Storage) FindKept(ctx context.Context, through raidstorage.TID, decide func(context.Context) error) (garbage, kept []raidstorage.OID, err error) {
 	h := s.handle()
 	if err := h.take(ctx, h.db.packing); err != nil {

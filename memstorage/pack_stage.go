@@ -18,8 +18,8 @@ type stagedPack struct {
 	ended    bool
 }
 
-// StagePack implements raidstorage.StagedPacker. *raidstorage.InvalidError if
-// opts.Decided is not set.
+// StagePack implements [raidstorage.StagedPacker]. It returns a
+// [*raidstorage.InvalidError] if opts.Decided is not set.
 func (s *Storage) StagePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.StagedPack, error) {
 	if !opts.Decided {
 		return nil, &raidstorage.InvalidError{Op: "stage a pack", Reason: "PackOptions.Decided is not set"}

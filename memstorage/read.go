@@ -10,7 +10,8 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// Iterate implements raidstorage.Storage. It holds no lock between transactions.
+// Iterate implements [raidstorage.Storage]. It holds no lock between
+// transactions.
 func (s *Storage) Iterate(ctx context.Context, from, through raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
 	return func(yield func(*raidstorage.Transaction, error) bool) {
 		h := s.handle()
@@ -65,8 +66,8 @@ func (rec *record) export() raidstorage.Record {
 	return out
 }
 
-// CurrentRecords implements raidstorage.RecordIterator. It holds no lock between
-// records, but a list of all oids.
+// CurrentRecords implements [raidstorage.RecordIterator]. It keeps a list of
+// all oids in memory and holds no lock between records.
 func (s *Storage) CurrentRecords(ctx context.Context, from raidstorage.OID) iter.Seq2[raidstorage.Record, error] {
 	return func(yield func(raidstorage.Record, error) bool) {
 		h := s.handle()
@@ -99,7 +100,7 @@ func (s *Storage) CurrentRecords(ctx context.Context, from raidstorage.OID) iter
 	}
 }
 
-// OpenBlob implements raidstorage.BlobLoader.
+// OpenBlob implements [raidstorage.BlobLoader].
 func (s *Storage) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) (io.ReadCloser, error) {
 	h := s.handle()
 	if err := h.rlock(ctx); err != nil {
@@ -113,7 +114,7 @@ func (s *Storage) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raid
 	return openBlob(rec.blob), nil
 }
 
-// History implements raidstorage.Historian.
+// History implements [raidstorage.Historian].
 func (s *Storage) History(ctx context.Context, oid raidstorage.OID, limit int) ([]raidstorage.TxnInfo, error) {
 	h := s.handle()
 	if err := checkLimit("history", limit); err != nil {
@@ -143,7 +144,8 @@ func (s *Storage) History(ctx context.Context, oid raidstorage.OID, limit int) (
 	return infos, nil
 }
 
-// UndoLog implements raidstorage.Undoer. match is called without any lock held.
+// UndoLog implements [raidstorage.Undoer]. match is called without any lock
+// held.
 func (s *Storage) UndoLog(ctx context.Context, skip, limit int, match func(raidstorage.TxnInfo) bool) ([]raidstorage.TxnInfo, error) {
 	h := s.handle()
 	if err := checkLimit("undo log", min(skip, limit)); err != nil {
@@ -185,8 +187,8 @@ func checkLimit(op string, n int) error {
 	return nil
 }
 
-// Size implements raidstorage.Sizer. The bytes are those that a FileStorage of the
-// same log would take, without blobs.
+// Size implements [raidstorage.Sizer]. The size is that of a FileStorage with
+// the same log, excluding blobs.
 func (s *Storage) Size(ctx context.Context) (objects, size int64, err error) {
 	h := s.handle()
 	if err := h.rlock(ctx); err != nil {
@@ -202,8 +204,9 @@ type subscription struct {
 	notify func(raidstorage.Invalidation)
 }
 
-// Subscribe implements raidstorage.Notifier: it tells of transactions finished
-// through other handles, before their Finish returns. notify must not call cancel.
+// Subscribe implements [raidstorage.Notifier]. It reports each transaction
+// committed through another handle before that transaction's Finish returns.
+// notify must not call cancel.
 func (s *Storage) Subscribe(notify func(raidstorage.Invalidation)) (cancel func()) {
 	h := s.handle()
 	sub := &subscription{h: h, notify: notify}

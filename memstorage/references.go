@@ -7,7 +7,7 @@ import (
 
 var _ raidstorage.Referrer = (*Storage)(nil)
 
-// RefersTo implements raidstorage.Referrer.
+// RefersTo implements [raidstorage.Referrer].
 func (s *Storage) RefersTo(data []byte) ([]raidstorage.OID, error) {
 	if s.References != nil {
 		return s.References(data)

@@ -22,7 +22,8 @@ func (h *handle) lockLog(ctx context.Context) (unlock func(), err error) {
 	}, nil
 }
 
-// TruncateAfter implements raidstorage.Truncater. What it removes is lost.
+// TruncateAfter implements [raidstorage.Truncater]. It keeps no copy of the
+// removed transactions.
 func (s *Storage) TruncateAfter(ctx context.Context, tid, last raidstorage.TID) error {
 	h := s.handle()
 	unlock, err := h.lockLog(ctx)

@@ -1,11 +1,12 @@
-// Package memstorage keeps an object database in memory: for tests, examples and
-// scratch mirrors. It has every optional interface of a raidstorage.Storage that adds answers, and
-// none of those that are about disks, servers and speed.
+// Package memstorage implements an in-memory object database for tests,
+// examples and scratch mirrors. It implements every optional interface of
+// [raidstorage.Storage] that adds functionality, but none of those that concern
+// disks, servers or performance.
 //
-// The data is shared by all handles on it: New opens a new database, Another opens
-// a second handle on the same one, also after the first was closed. So a test
-// "restarts" a storage, or loses it and gets it back, and sees what several clients
-// of one server would see.
+// Several handles can share one database. [New] creates a database, and
+// [Storage.Another] opens another handle on it, even after the first handle was
+// closed. A test can use this to simulate a restart, a temporary outage, or
+// several clients of one server.
 package memstorage
 
 import (
@@ -18,17 +19,18 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// Storage is a handle on an in-memory database. The zero value is a usable, empty
-// one. It must not be copied, and its fields must not be changed after the first
-// call of a method.
+// Storage is a handle on an in-memory database. The zero value is an empty
+// database that is ready to use. A Storage must not be copied, and its fields
+// must not be changed after the first method call.
 //
-// It makes use of the contract's permission to keep data slices for ever: what
-// Store, StoreBlob and Restore were given is what LoadBefore and Iterate return.
+// As the storage contract permits, it retains data slices indefinitely:
+// LoadBefore and Iterate return the slices that were passed to Store, StoreBlob
+// and Restore.
 type Storage struct {
-	// Clock is asked for the time of each transaction; nil means time.Now.
+	// Clock returns the time of each transaction. The default is [time.Now].
 	Clock func() time.Time
-	// References returns the oids that a record refers to, for Pack with GC; nil
-	// means the references of ZODB's pickles.
+	// References returns the oids that a record references, for garbage
+	// collection in Pack. By default, records are parsed as ZODB pickles.
 	References func(record []byte) ([]raidstorage.OID, error)
 
 	name   string
@@ -95,12 +97,13 @@ type transaction struct {
 	bytes   int64 // what size returned when it was put into the log
 }
 
-// New returns an empty database. The name is what Name returns.
+// New returns an empty database with the given name.
 func New(name string) *Storage { return &Storage{name: name} }
 
 // Another returns a new open handle on the same data, with the same Clock and
-// References. s may be closed. A transaction that one handle finishes is seen at
-// once by the others, whose subscribers are notified.
+// References. It works even if s is closed. A transaction committed through one
+// handle is immediately visible through the others, and their subscribers are
+// notified.
 func (s *Storage) Another(name string) *Storage {
 	other := &Storage{Clock: s.Clock, References: s.References, name: name}
 	other.opened.Store(newHandle(s.handle().db, s.Clock))
@@ -159,7 +162,8 @@ func (h *handle) take(ctx context.Context, slot chan struct{}) error {
 	}
 }
 
-// Name returns the name that New or Another was given, "memory" for a zero Storage.
+// Name returns the name passed to [New] or [Storage.Another], or "memory" for a
+// zero Storage.
 func (s *Storage) Name() string {
 	if s.name == "" {
 		return "memory"
@@ -167,7 +171,7 @@ func (s *Storage) Name() string {
 	return s.name
 }
 
-// LoadBefore implements raidstorage.Storage. It does not allocate.
+// LoadBefore implements [raidstorage.Storage]. It does not allocate.
 func (s *Storage) LoadBefore(ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
 	h := s.handle()
 	if err := h.rlock(ctx); err != nil {
@@ -211,7 +215,7 @@ func (o *object) search(before raidstorage.TID) int {
 	return lo
 }
 
-// LastTID implements raidstorage.Storage.
+// LastTID implements [raidstorage.Storage].
 func (s *Storage) LastTID(ctx context.Context) (raidstorage.TID, error) {
 	h := s.handle()
 	if err := h.rlock(ctx); err != nil {
@@ -221,8 +225,9 @@ func (s *Storage) LastTID(ctx context.Context) (raidstorage.TID, error) {
 	return h.db.last, nil
 }
 
-// NewOIDs implements raidstorage.Storage. The oids are new for all handles.
-// *raidstorage.InvalidError if n < 1 or the oids are used up.
+// NewOIDs implements [raidstorage.Storage]. The oids are unique across all
+// handles. It returns a [*raidstorage.InvalidError] if n < 1 or the oid space
+// is exhausted.
 func (s *Storage) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
@@ -254,8 +259,8 @@ func (h *handle) reserve(n int) (raidstorage.OID, error) {
 	return first, nil
 }
 
-// Close implements raidstorage.Storage. The data stays for other handles. It must
-// not be called by a subscriber.
+// Close implements [raidstorage.Storage]. The data remains available to other
+// handles. Close must not be called from a subscriber's callback.
 func (s *Storage) Close() error {
 	h := s.handle()
 	db := h.db

@@ -50,9 +50,10 @@ type check struct {
 	serial raidstorage.TID
 }
 
-// Begin implements raidstorage.Storage. It copies meta's slices. Its transactions
-// implement raidstorage.UndoTxn and raidstorage.BlobTxn; they keep the data slices
-// that they are given for ever, see Storage.
+// Begin implements [raidstorage.Storage]. It copies the slices in meta. The
+// returned transaction implements [raidstorage.UndoTxn] and
+// [raidstorage.BlobTxn], and retains the data slices passed to it; see
+// [Storage].
 func (s *Storage) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err

@@ -26,14 +26,14 @@ const (
 	PackEstimator
 	KeptFinder
 
-	// All is every optional interface.
+	// All is the set of all optional interfaces.
 	All = Undoer | Historian | Packer | BlobLoader | Notifier | Truncater | Sizer | RecordIterator | GarbageFinder | StagedPacker | PackEstimator | KeptFinder
 )
 
-// Has tells whether all of other are in the set.
+// Has reports whether the set contains every capability in other.
 func (c Capability) Has(other Capability) bool { return c&other == other }
 
-// String lists the set's interfaces, "none" for an empty set.
+// String lists the interfaces in the set, or returns "none" for an empty set.
 func (c Capability) String() string {
 	var names []string
 	for _, i := range interfaces() {
@@ -47,8 +47,9 @@ func (c Capability) String() string {
 	return strings.Join(names, "|")
 }
 
-// CapabilitiesOf returns the optional interfaces that s serves now, for a test of
-// a wrapper that must offer what the storage below it does.
+// CapabilitiesOf returns the optional interfaces that s currently supports. Use
+// it to test a wrapper that must offer the same interfaces as the storage it
+// wraps.
 func CapabilitiesOf(s raidstorage.Storage) Capability {
 	var c Capability
 	for _, i := range interfaces() {

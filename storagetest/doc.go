@@ -1,7 +1,7 @@
-// Package storagetest tests storages, and lets storages fail in tests.
+// Package storagetest provides a conformance suite and fault injection for
+// implementations of [raidstorage.Storage].
 //
-// Run is the conformance suite for everybody who writes a raidstorage.Storage: a
-// backend, a wrapper, a mirror. One call runs it:
+// [Run] tests a backend, wrapper or mirror against the storage contract:
 //
 //	func TestConformance(t *testing.T) {
 //		storagetest.Run(t, storagetest.Fixture{
@@ -10,11 +10,12 @@
 //		})
 //	}
 //
-// What the storage can do beyond raidstorage.Storage is declared in the fixture.
-// A declared capability that is missing fails, and so does one that is there and
-// was not declared: nothing is skipped in silence.
+// The [Fixture] declares the storage's optional interfaces. The suite fails if
+// a declared capability is missing or an undeclared one is present, so no test
+// is skipped silently.
 //
-// Faulty wraps any storage in one that fails, waits, lies or loses replies when a
-// test says so. Log takes a snapshot of a storage's whole log for comparison, and
-// Commit writes a transaction in one line.
+// [Faulty] wraps a storage so that a test can make its calls fail, block,
+// return corrupt results or lose their replies. [Log] takes a snapshot of a
+// storage's entire log for comparison, and [Commit] writes a transaction in one
+// line.
 package storagetest

@@ -10,16 +10,16 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// ErrInjected is what all errors of a FaultyStorage match that were not given
-// otherwise in the Fault.
+// ErrInjected matches every error that a [FaultyStorage] injects, unless
+// [Fault.Err] specifies a different error.
 var ErrInjected = errors.New("injected fault")
 
 // Call names a method of a storage or a transaction, or a step of an iteration.
 type Call string
 
-// The calls that a FaultyStorage sees.
+// The calls that a [FaultyStorage] intercepts.
 const (
-	CallAny Call = "" // every call but CallNotify, CallCheck and CallRoom
+	CallAny Call = "" // every call except CallNotify, CallCheck and CallRoom
 
 	CallLoad    Call = "load"
 	CallLastTID Call = "lasttid"
@@ -36,8 +36,8 @@ const (
 	CallUndo         Call = "undo"
 	CallStoreBlob    Call = "storeblob"
 	CallVote         Call = "vote"
-	CallFinish       Call = "finish" // StartFinish, too
-	CallAwait        Call = "await"  // of a finish that was started
+	CallFinish       Call = "finish" // also StartFinish
+	CallAwait        Call = "await"  // waiting for a started finish
 	CallAbort        Call = "abort"
 
 	CallUndoLog        Call = "undolog"
@@ -46,58 +46,61 @@ const (
 	CallFindGarbage    Call = "findgarbage"
 	CallEstimatePack   Call = "estimatepack"
 	CallStagePack      Call = "stagepack"
-	CallRelinked       Call = "relinked" // this and the next three are of a staged pack
+	CallRelinked       Call = "relinked" // this and the next three are steps of a staged pack
 	CallCatchUp        Call = "catchup"
 	CallSwitch         Call = "switch"
-	CallEndPack        Call = "endpack" // does reach the storage, as Abort
+	CallEndPack        Call = "endpack" // always reaches the storage, like Abort
 	CallOpenBlob       Call = "openblob"
 	CallTruncate       Call = "truncate"
 	CallSize           Call = "size"
 	CallCurrentRecords Call = "currentrecords"
-	CallMend           Call = "mend" // of a record, or the last step of a blob's
+	CallMend           Call = "mend" // a record repair, or the last step of a blob repair
 	CallStageBlob      Call = "stageblob"
 	CallTakeBlobs      Call = "takeblobs"
 
-	// CallNotify is one invalidation on its way to one subscriber. It comes at its
-	// own time, so that CallAny does not count it. Fail loses it; other kinds only
-	// run the hook.
+	// CallNotify is the delivery of one invalidation to one subscriber. It
+	// happens asynchronously, so CallAny does not match it. Fail drops the
+	// invalidation; other kinds only run the hook.
 	CallNotify Call = "notify"
-	// CallCheck is a Check, which a mirror makes at its own time, too.
+	// CallCheck is a call of Check, which a mirror also makes asynchronously.
 	CallCheck Call = "check"
-	// CallRoom is a Room, which who looks after the disks makes at its own time, too.
+	// CallRoom is a call of Room, which disk space monitoring also makes
+	// asynchronously.
 	CallRoom Call = "room"
 )
 
 // ownTime tells whether the call comes at a time that no test decides.
 func (c Call) ownTime() bool { return c == CallNotify || c == CallCheck || c == CallRoom }
 
-// Kind says what a Fault does to the call that it hits.
+// Kind selects the effect of a [Fault] on the calls that it hits.
 type Kind int
 
 const (
-	// Fail returns the error; the call does not reach the storage. A vote or finish
-	// that fails ends its transaction, and its lock is freed. Close and Abort do
-	// reach the storage, for nothing else would ever free what they free.
+	// Fail returns the error without calling the wrapped storage. A failed vote
+	// or finish ends its transaction and releases its lock. Close and Abort
+	// still reach the storage, because nothing else would release their
+	// resources.
 	Fail Kind = iota
 	// Observe only runs the hook and waits for the delay.
 	Observe
-	// Hang waits until Release or until the context ends, and then goes on, or
-	// returns the context's error.
+	// Hang blocks until [FaultyStorage.Release] and then continues. If the
+	// context is done first, the call returns the context's error.
 	Hang
-	// HangHard waits until Release, whatever the context says, like a system call
-	// on a dead disk.
+	// HangHard blocks until [FaultyStorage.Release] and ignores the context,
+	// like a system call on a dead disk.
 	HangHard
 	// LoseReply lets the call take effect and then returns the error.
 	LoseReply
-	// Corrupt lies about the result: a bit of the data is flipped (load, openblob,
-	// iterate, next, currentrecords), the tid is 1 higher (lasttid, vote's Last,
-	// finish). For other calls it is Fail.
+	// Corrupt falsifies the result. It flips a bit of the data (load, openblob,
+	// iterate, next, currentrecords) or adds 1 to the tid (lasttid, finish, and
+	// the Last of a vote). For other calls it acts like Fail.
 	Corrupt
-	// Disconnect is CutOff at this call, which does not reach the storage.
+	// Disconnect triggers [FaultyStorage.CutOff] at this call, which does not
+	// reach the storage.
 	Disconnect
 )
 
-// String returns the kind in lower case.
+// String returns the name of the kind in lower case.
 func (k Kind) String() string {
 	names := [...]string{"fail", "observe", "hang", "hang hard", "lose reply", "corrupt", "disconnect"}
 	if k < 0 || int(k) >= len(names) {
@@ -106,34 +109,38 @@ func (k Kind) String() string {
 	return names[k]
 }
 
-// Fault is one thing that goes wrong. The zero value fails every call.
+// Fault describes a failure to inject. The zero value fails every call.
 type Fault struct {
-	Call Call // which calls it may hit; CallAny: all
+	Call Call // the calls to match; CallAny matches all
 	Kind Kind
-	// After is how many such calls are let pass first, counted from Inject on, so
-	// that 0 hits the next one. Calls in different goroutines have no order that a
-	// test may rely on.
+	// After is the number of matching calls to let through first, counted from
+	// [FaultyStorage.Inject]. With 0, the next call is hit. A test must not rely
+	// on the order of calls from different goroutines.
 	After int
-	// Times is how many calls are hit at most; 0 means every one.
+	// Times is the maximum number of calls to hit. 0 means no limit.
 	Times int
-	// Chance is the probability, up to 1, that a call is hit that the fields above
-	// admit; 0 means 1. Whether the nth one is hit depends on Seed and n alone.
+	// Chance is the probability, up to 1, of hitting a call that the fields
+	// above select. 0 means 1. Whether the nth call is hit depends only on Seed
+	// and n.
 	Chance float64
 	Seed   uint64
-	// Err is the error to return instead of one that matches ErrInjected.
+	// Err, if set, is returned instead of an error that matches [ErrInjected].
 	Err error
-	// Delay is how long the call waits first, unless its context ends before.
+	// Delay is how long the call waits first. The wait ends early if the call's
+	// context is done.
 	Delay time.Duration
-	// Hook is run in the goroutine of the call, before it reaches the storage, or
-	// with LoseReply after. It may use the FaultyStorage.
+	// Hook runs in the calling goroutine before the call reaches the storage, or
+	// afterwards with LoseReply. It may use the [FaultyStorage].
 	Hook func()
 }
 
-// FailCall returns the fault that fails call n, from 0, of all calls of a storage.
-// To fail each call of a workload in turn, count n up until Fired returns 0.
+// FailCall returns a fault that fails call number n, counting all calls of a
+// storage from 0. To fail each call of a workload in turn, increment n until
+// [FaultyStorage.Fired] returns 0.
 func FailCall(n int) Fault { return Fault{After: n, Times: 1} }
 
-// String describes the fault in a line, such as "fail vote, after 2, 1 times".
+// String describes the fault in one line, such as "fail vote, after 2, 1
+// times".
 func (f Fault) String() string {
 	call := string(f.Call)
 	if f.Call == CallAny {
@@ -193,18 +200,18 @@ func (i *injected) hit(call Call) bool {
 	return true
 }
 
-// CallRecord is a call that a FaultyStorage saw.
+// CallRecord describes a call that a [FaultyStorage] intercepted.
 type CallRecord struct {
-	N     int // the number among all calls of the storage but CallNotify, CallCheck and CallRoom, from 0
+	N     int // sequence number from 0, not counting CallNotify, CallCheck and CallRoom
 	Call  Call
-	OID   raidstorage.OID // what the call is about, 0 if no oid
-	TID   raidstorage.TID // serial, before, from, ..., or the tid that finish returned
-	Fault string          // the fault that hit it, empty for none
-	Done  bool            // it has returned
-	Err   error           // what it returned
+	OID   raidstorage.OID // the call's oid, or 0 if it has none
+	TID   raidstorage.TID // the tid argument (serial, before, from, ...), or the tid that finish returned
+	Fault string          // the fault that hit the call, if any
+	Done  bool            // whether the call has returned
+	Err   error           // the error that the call returned
 }
 
-// String returns the record in a line.
+// String formats the record as one line.
 func (r CallRecord) String() string {
 	s := fmt.Sprintf("%d %s oid %v tid %v", r.N, r.Call, r.OID, r.TID)
 	if r.Fault != "" {

@@ -14,11 +14,11 @@ import (
 // maxCalls bounds what Calls remembers: the older half is forgotten beyond it.
 const maxCalls = 1 << 16
 
-// FaultyStorage is a storage that does to another one's calls what a test tells it
-// to: see Fault. Without faults it behaves like the other one and has the same
-// optional interfaces, but for Flusher, Foreteller, LoadStarter and Remote. All
-// methods may be called from any goroutine. It waits in
-// channels and on timers only, so that it works in a testing/synctest bubble.
+// FaultyStorage wraps a storage and injects a [Fault] into selected calls.
+// Without faults it behaves like the wrapped storage and has the same optional
+// interfaces, except Flusher, Foreteller, LoadStarter and Remote. It is safe
+// for concurrent use. It blocks only on channels and timers, so it works in a
+// testing/synctest bubble.
 type FaultyStorage struct {
 	inner raidstorage.Storage
 
@@ -37,7 +37,8 @@ type FaultyStorage struct {
 
 var _ raidstorage.Wrapper = (*FaultyStorage)(nil)
 
-// Faulty returns a FaultyStorage over s, with no faults yet. Closing it closes s.
+// Faulty returns a [FaultyStorage] that wraps s and has no faults yet. Closing
+// it closes s.
 func Faulty(s raidstorage.Storage) *FaultyStorage {
 	f := &FaultyStorage{
 		inner:   s,
@@ -50,7 +51,7 @@ func Faulty(s raidstorage.Storage) *FaultyStorage {
 	return f
 }
 
-// Inject adds faults. A call is hit by the first one that admits it.
+// Inject adds faults. Each call is hit by the first fault that selects it.
 func (f *FaultyStorage) Inject(faults ...Fault) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -59,22 +60,23 @@ func (f *FaultyStorage) Inject(faults ...Fault) {
 	}
 }
 
-// Clear removes all faults. Calls that hang go on hanging until Release.
+// Clear removes all faults. Calls that are hanging stay blocked until
+// [FaultyStorage.Release].
 func (f *FaultyStorage) Clear() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.faults = nil
 }
 
-// Fired returns how many calls were hit by faults so far.
+// Fired returns the number of calls that faults have hit so far.
 func (f *FaultyStorage) Fired() int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.fired
 }
 
-// Calls returns the calls that were seen so far, in the order in which they came.
-// When there are very many the oldest are forgotten.
+// Calls returns the calls intercepted so far, in order of arrival. The history
+// is bounded; the oldest calls are discarded first.
 func (f *FaultyStorage) Calls() []CallRecord {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -85,7 +87,7 @@ func (f *FaultyStorage) Calls() []CallRecord {
 	return calls
 }
 
-// Release lets all calls go on that hang now.
+// Release unblocks all calls that are currently hanging.
 func (f *FaultyStorage) Release() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -93,9 +95,9 @@ func (f *FaultyStorage) Release() {
 	f.release = make(chan struct{})
 }
 
-// WaitFor waits until n calls of a kind (CallAny: of all kinds) have been entered
-// since Faulty. A call that is entered can be released. It returns ctx's error if
-// ctx ends first.
+// WaitFor waits until n calls of the given kind, or of any kind for CallAny,
+// have started since [Faulty] was called. A call that has started can be
+// released. WaitFor returns the context's error if ctx is done first.
 func (f *FaultyStorage) WaitFor(ctx context.Context, call Call, n int) error {
 	for {
 		f.mu.Lock()
@@ -112,8 +114,8 @@ func (f *FaultyStorage) WaitFor(ctx context.Context, call Call, n int) error {
 	}
 }
 
-// WaitIdle waits until no call of a kind is under way. It returns ctx's error if ctx ends
-// first.
+// WaitIdle waits until no call of the given kind is in progress. It returns the
+// context's error if ctx is done first.
 func (f *FaultyStorage) WaitIdle(ctx context.Context, call Call) error {
 	for {
 		f.mu.Lock()
@@ -131,10 +133,10 @@ func (f *FaultyStorage) WaitIdle(ctx context.Context, call Call) error {
 	}
 }
 
-// CutOff does what the loss of the connection to a server does: every call from
-// now on fails with an error that matches ErrInjected, calls under way are
-// interrupted, and open transactions, voted ones too, are aborted in the storage.
-// Invalidations are lost. Only Close still works.
+// CutOff simulates a lost server connection. Calls in progress are interrupted,
+// and later calls fail with an error that matches [ErrInjected]. Open
+// transactions, including voted ones, are aborted in the wrapped storage, and
+// invalidations are dropped. Only Close still works.
 func (f *FaultyStorage) CutOff() {
 	f.mu.Lock()
 	f.cutOff(fmt.Errorf("%w: the connection is cut", ErrInjected))
@@ -148,7 +150,7 @@ func (f *FaultyStorage) CutOff() {
 	}
 }
 
-// Reconnect ends what CutOff began, for new calls and new transactions.
+// Reconnect reverses [FaultyStorage.CutOff] for new calls and new transactions.
 func (f *FaultyStorage) Reconnect() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -158,7 +160,7 @@ func (f *FaultyStorage) Reconnect() {
 	f.cut, f.cutOff = context.WithCancelCause(context.Background())
 }
 
-// Supports tells whether the wrapped storage has the optional interface.
+// Supports reports whether the wrapped storage has the optional interface.
 func (f *FaultyStorage) Supports(capability reflect.Type) bool {
 	return raidstorage.Supports(f.inner, capability)
 }

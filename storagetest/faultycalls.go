@@ -13,7 +13,7 @@ import (
 // Name returns the wrapped storage's name.
 func (f *FaultyStorage) Name() string { return f.inner.Name() }
 
-// LoadBefore is CallLoad.
+// LoadBefore calls the wrapped storage, subject to faults for [CallLoad].
 func (f *FaultyStorage) LoadBefore(ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
 	return do(ctx, f.enter(CallLoad, oid, before, nil), func(ctx context.Context) (raidstorage.Revision, error) {
 		return f.inner.LoadBefore(ctx, oid, before)
@@ -23,20 +23,21 @@ func (f *FaultyStorage) LoadBefore(ctx context.Context, oid raidstorage.OID, bef
 	})
 }
 
-// LastTID is CallLastTID.
+// LastTID calls the wrapped storage, subject to faults for [CallLastTID].
 func (f *FaultyStorage) LastTID(ctx context.Context) (raidstorage.TID, error) {
 	return do(ctx, f.enter(CallLastTID, 0, 0, nil), f.inner.LastTID, nextTID)
 }
 
-// NewOIDs is CallNewOIDs.
+// NewOIDs calls the wrapped storage, subject to faults for [CallNewOIDs].
 func (f *FaultyStorage) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error) {
 	return do(ctx, f.enter(CallNewOIDs, 0, 0, nil), func(ctx context.Context) ([]raidstorage.OID, error) {
 		return f.inner.NewOIDs(ctx, n)
 	}, nil)
 }
 
-// Iterate is CallIterate, and CallNext before each transaction. A fault of
-// CallNext ends the iteration, unless it only corrupts or delays.
+// Iterate calls the wrapped storage, subject to faults for [CallIterate] and,
+// before each transaction, [CallNext]. A CallNext fault ends the iteration
+// unless it only corrupts or delays.
 func (f *FaultyStorage) Iterate(ctx context.Context, from, through raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
 	return func(yield func(*raidstorage.Transaction, error) bool) {
 		c := f.enter(CallIterate, 0, from, nil)
@@ -49,7 +50,8 @@ func (f *FaultyStorage) Iterate(ctx context.Context, from, through raidstorage.T
 	}
 }
 
-// CurrentRecords is CallCurrentRecords, and CallNext before each record.
+// CurrentRecords calls the wrapped storage, subject to faults for
+// [CallCurrentRecords] and, before each record, [CallNext].
 func (f *FaultyStorage) CurrentRecords(ctx context.Context, from raidstorage.OID) iter.Seq2[raidstorage.Record, error] {
 	return func(yield func(raidstorage.Record, error) bool) {
 		c := f.enter(CallCurrentRecords, from, 0, nil)
@@ -113,8 +115,8 @@ func sequence[T any](ctx context.Context, c *call, inner func(context.Context) i
 	}
 }
 
-// Close is CallClose. It always closes the wrapped storage, also when a fault
-// makes it return an error.
+// Close closes the wrapped storage, even if a fault for [CallClose] makes it
+// return an error.
 func (f *FaultyStorage) Close() error {
 	c := f.enter(CallClose, 0, 0, context.Background())
 	err := c.before(context.Background(), false)
@@ -126,21 +128,21 @@ func (f *FaultyStorage) Close() error {
 	return err
 }
 
-// UndoLog is CallUndoLog.
+// UndoLog calls the wrapped storage, subject to faults for [CallUndoLog].
 func (f *FaultyStorage) UndoLog(ctx context.Context, skip, limit int, match func(raidstorage.TxnInfo) bool) ([]raidstorage.TxnInfo, error) {
 	return capable(ctx, f, f.enter(CallUndoLog, 0, 0, nil), func(ctx context.Context, u raidstorage.Undoer) ([]raidstorage.TxnInfo, error) {
 		return u.UndoLog(ctx, skip, limit, match)
 	})
 }
 
-// History is CallHistory.
+// History calls the wrapped storage, subject to faults for [CallHistory].
 func (f *FaultyStorage) History(ctx context.Context, oid raidstorage.OID, limit int) ([]raidstorage.TxnInfo, error) {
 	return capable(ctx, f, f.enter(CallHistory, oid, 0, nil), func(ctx context.Context, h raidstorage.Historian) ([]raidstorage.TxnInfo, error) {
 		return h.History(ctx, oid, limit)
 	})
 }
 
-// Pack is CallPack.
+// Pack calls the wrapped storage, subject to faults for [CallPack].
 func (f *FaultyStorage) Pack(ctx context.Context, opts raidstorage.PackOptions) error {
 	_, err := capable(ctx, f, f.enter(CallPack, 0, opts.Through, nil), func(ctx context.Context, p raidstorage.Packer) (struct{}, error) {
 		return struct{}{}, p.Pack(ctx, opts)
@@ -148,14 +150,15 @@ func (f *FaultyStorage) Pack(ctx context.Context, opts raidstorage.PackOptions) 
 	return err
 }
 
-// FindGarbage is CallFindGarbage.
+// FindGarbage calls the wrapped storage, subject to faults for
+// [CallFindGarbage].
 func (f *FaultyStorage) FindGarbage(ctx context.Context, through raidstorage.TID, decide func(context.Context) error) ([]raidstorage.OID, error) {
 	return capable(ctx, f, f.enter(CallFindGarbage, 0, through, nil), func(ctx context.Context, g raidstorage.GarbageFinder) ([]raidstorage.OID, error) {
 		return g.FindGarbage(ctx, through, decide)
 	})
 }
 
-// FindKept is CallFindGarbage.
+// FindKept calls the wrapped storage, subject to faults for [CallFindGarbage].
 func (f *FaultyStorage) FindKept(ctx context.Context, through raidstorage.TID, decide func(context.Context) error) (garbage, kept []raidstorage.OID, err error) {
 	found, err := capable(ctx, f, f.enter(CallFindGarbage, 0, through, nil), func(ctx context.Context, k raidstorage.KeptFinder) (found [2][]raidstorage.OID, err error) {
 		found[0], found[1], err = k.FindKept(ctx, through, decide)
@@ -164,14 +167,16 @@ func (f *FaultyStorage) FindKept(ctx context.Context, through raidstorage.TID, d
 	return found[0], found[1], err
 }
 
-// EstimatePack is CallEstimatePack.
+// EstimatePack calls the wrapped storage, subject to faults for
+// [CallEstimatePack].
 func (f *FaultyStorage) EstimatePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.PackEstimate, error) {
 	return capable(ctx, f, f.enter(CallEstimatePack, 0, opts.Through, nil), func(ctx context.Context, p raidstorage.PackEstimator) (raidstorage.PackEstimate, error) {
 		return p.EstimatePack(ctx, opts)
 	})
 }
 
-// TruncateAfter is CallTruncate.
+// TruncateAfter calls the wrapped storage, subject to faults for
+// [CallTruncate].
 func (f *FaultyStorage) TruncateAfter(ctx context.Context, tid, last raidstorage.TID) error {
 	_, err := capable(ctx, f, f.enter(CallTruncate, 0, tid, nil), func(ctx context.Context, t raidstorage.Truncater) (struct{}, error) {
 		return struct{}{}, t.TruncateAfter(ctx, tid, last)
@@ -179,7 +184,7 @@ func (f *FaultyStorage) TruncateAfter(ctx context.Context, tid, last raidstorage
 	return err
 }
 
-// Size is CallSize.
+// Size calls the wrapped storage, subject to faults for [CallSize].
 func (f *FaultyStorage) Size(ctx context.Context) (objects, bytes int64, err error) {
 	size, err := capable(ctx, f, f.enter(CallSize, 0, 0, nil), func(ctx context.Context, s raidstorage.Sizer) ([2]int64, error) {
 		objects, bytes, err := s.Size(ctx)
@@ -188,14 +193,14 @@ func (f *FaultyStorage) Size(ctx context.Context) (objects, bytes int64, err err
 	return size[0], size[1], err
 }
 
-// Room is CallRoom.
+// Room calls the wrapped storage, subject to faults for [CallRoom].
 func (f *FaultyStorage) Room(ctx context.Context, countBlobs bool) (raidstorage.Room, error) {
 	return capable(ctx, f, f.enter(CallRoom, 0, 0, nil), func(ctx context.Context, t raidstorage.RoomTeller) (raidstorage.Room, error) {
 		return t.Room(ctx, countBlobs)
 	})
 }
 
-// RefersTo asks the wrapped storage.
+// RefersTo delegates to the wrapped storage.
 func (f *FaultyStorage) RefersTo(data []byte) ([]raidstorage.OID, error) {
 	r, err := raidstorage.Can[raidstorage.Referrer](f.inner)
 	if err != nil {
@@ -204,7 +209,8 @@ func (f *FaultyStorage) RefersTo(data []byte) ([]raidstorage.OID, error) {
 	return r.RefersTo(data)
 }
 
-// CheckRecord asks the wrapped storage. One that is no Mender says that it cannot tell.
+// CheckRecord delegates to the wrapped storage. If that is not a
+// [raidstorage.Mender], CheckRecord reports that it cannot check the record.
 func (f *FaultyStorage) CheckRecord(data []byte) (bool, error) {
 	m, err := raidstorage.Can[raidstorage.Mender](f.inner)
 	if err != nil {
@@ -213,14 +219,15 @@ func (f *FaultyStorage) CheckRecord(data []byte) (bool, error) {
 	return m.CheckRecord(data)
 }
 
-// MendRecord is CallMend.
+// MendRecord calls the wrapped storage, subject to faults for [CallMend].
 func (f *FaultyStorage) MendRecord(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID, damaged, good []byte) (string, error) {
 	return capable(ctx, f, f.enter(CallMend, oid, tid, nil), func(ctx context.Context, m raidstorage.Mender) (string, error) {
 		return m.MendRecord(ctx, oid, tid, damaged, good)
 	})
 }
 
-// Prove asks the wrapped storage. One that is no Prover has no checksums.
+// Prove delegates checksum verification to the wrapped storage. If that is not
+// a [raidstorage.Prover], Prove reports that there is no checksum.
 func (f *FaultyStorage) Prove(ctx context.Context, tid raidstorage.TID, with *raidstorage.Record) (raidstorage.Proof, error) {
 	p, err := raidstorage.Can[raidstorage.Prover](f.inner)
 	if err != nil {
@@ -229,7 +236,7 @@ func (f *FaultyStorage) Prove(ctx context.Context, tid raidstorage.TID, with *ra
 	return p.Prove(ctx, tid, with)
 }
 
-// BlobStamp asks the wrapped storage.
+// BlobStamp delegates to the wrapped storage.
 func (f *FaultyStorage) BlobStamp(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID) (string, error) {
 	m, err := raidstorage.Can[raidstorage.Mender](f.inner)
 	if err != nil {
@@ -238,7 +245,7 @@ func (f *FaultyStorage) BlobStamp(ctx context.Context, oid raidstorage.OID, tid 
 	return m.BlobStamp(ctx, oid, tid)
 }
 
-// StageBlob is CallStageBlob.
+// StageBlob calls the wrapped storage, subject to faults for [CallStageBlob].
 func (f *FaultyStorage) StageBlob(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID, good raidstorage.BlobSum, blob io.Reader) (raidstorage.BlobMend, error) {
 	staged, err := capable(ctx, f, f.enter(CallStageBlob, oid, tid, nil), func(ctx context.Context, m raidstorage.Mender) (raidstorage.BlobMend, error) {
 		return m.StageBlob(ctx, oid, tid, good, blob)
@@ -264,7 +271,7 @@ func (m faultyMend) Place(ctx context.Context, damaged string) (string, error) {
 	}, nil)
 }
 
-// TakeBlobs is CallTakeBlobs.
+// TakeBlobs calls the wrapped storage, subject to faults for [CallTakeBlobs].
 func (f *FaultyStorage) TakeBlobs(ctx context.Context, blobs []raidstorage.NewBlob) ([]raidstorage.TakenBlob, error) {
 	return capable(ctx, f, f.enter(CallTakeBlobs, 0, 0, nil), func(ctx context.Context, t raidstorage.BlobTaker) ([]raidstorage.TakenBlob, error) {
 		return t.TakeBlobs(ctx, blobs)
@@ -283,7 +290,8 @@ func capable[C, T any](ctx context.Context, f *FaultyStorage, c *call, inner fun
 	}, nil)
 }
 
-// OpenBlob is CallOpenBlob. A corrupted blob is one whose first byte is flipped.
+// OpenBlob calls the wrapped storage, subject to faults for [CallOpenBlob].
+// Corrupt flips the first byte of the blob.
 func (f *FaultyStorage) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) (io.ReadCloser, error) {
 	c := f.enter(CallOpenBlob, oid, serial, nil)
 	// Not do: the blob is read under the context after the call has returned.
@@ -333,10 +341,10 @@ func (b *faultyBlob) Close() error {
 	return b.ReadCloser.Close()
 }
 
-// Python2 asks the wrapped storage.
+// Python2 delegates to the wrapped storage.
 func (f *FaultyStorage) Python2() bool { return raidstorage.HoldsPython2(f.inner) }
 
-// BlobPlace asks the wrapped storage.
+// BlobPlace delegates to the wrapped storage.
 func (f *FaultyStorage) BlobPlace() (p raidstorage.BlobPlace) {
 	if s, err := raidstorage.Can[raidstorage.BlobsBeside](f.inner); err == nil {
 		p = s.BlobPlace()
@@ -344,7 +352,7 @@ func (f *FaultyStorage) BlobPlace() (p raidstorage.BlobPlace) {
 	return p
 }
 
-// Check is CallCheck.
+// Check calls the wrapped storage, subject to faults for [CallCheck].
 func (f *FaultyStorage) Check(ctx context.Context) error {
 	_, err := capable(ctx, f, f.enter(CallCheck, 0, 0, nil), func(ctx context.Context, c raidstorage.Checker) (struct{}, error) {
 		return struct{}{}, c.Check(ctx)
@@ -352,8 +360,9 @@ func (f *FaultyStorage) Check(ctx context.Context) error {
 	return err
 }
 
-// Subscribe passes on invalidations, each a CallNotify, while the connection is
-// not cut. Where the wrapped storage has none, notify is never called.
+// Subscribe forwards invalidations, subject to faults for [CallNotify], unless
+// the connection is cut off. If the wrapped storage is not a
+// [raidstorage.Notifier], notify is never called.
 func (f *FaultyStorage) Subscribe(notify func(raidstorage.Invalidation)) (cancel func()) {
 	inner, err := raidstorage.Can[raidstorage.Notifier](f.inner)
 	if err != nil {

@@ -6,7 +6,8 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// StagePack is CallStagePack. If it fails nothing is left staged.
+// StagePack calls the wrapped storage, subject to faults for [CallStagePack].
+// If it fails, nothing remains staged.
 func (f *FaultyStorage) StagePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.StagedPack, error) {
 	var staged raidstorage.StagedPack
 	_, err := capable(ctx, f, f.enter(CallStagePack, 0, opts.Through, nil), func(ctx context.Context, p raidstorage.StagedPacker) (_ struct{}, err error) {

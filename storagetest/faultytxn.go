@@ -51,7 +51,7 @@ var (
 	_ raidstorage.FinishSender = sendUndoBlobTxn{}
 )
 
-// Begin is CallBegin.
+// Begin calls the wrapped storage, subject to faults for [CallBegin].
 func (f *FaultyStorage) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
 	c := f.enter(CallBegin, 0, meta.TID, nil)
 	inner, err := answer(ctx, c, func(ctx context.Context) (raidstorage.Txn, error) {

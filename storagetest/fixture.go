@@ -9,29 +9,30 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// Fixture says how to make the storages under test and what they can do. Its
-// functions fail the test that they are given when something goes wrong; they are
-// called from many tests at the same time.
+// Fixture describes how to create the storages under test and what they
+// support. Its functions report errors by failing the test that they are given.
+// They are called concurrently from many tests.
 type Fixture struct {
 	// Open opens a new, empty, writable storage. The suite closes it.
 	Open func(t testing.TB) raidstorage.Storage
 
-	// Reopen closes s and opens the same data again. nil if nothing outlives Close.
+	// Reopen closes s and opens the same data again. Leave it nil if the data
+	// does not survive Close.
 	Reopen func(t testing.TB, s raidstorage.Storage) raidstorage.Storage
 
-	// Second opens another handle on the data of s, which stays open. Required if
-	// Notifier is among the capabilities.
+	// Second opens another handle on the data of s, which stays open. It is
+	// required if Capabilities includes Notifier.
 	Second func(t testing.TB, s raidstorage.Storage) raidstorage.Storage
 
-	// ReadOnly closes s and opens the same data read-only. nil if the storage has
-	// no such mode.
+	// ReadOnly closes s and opens the same data read-only. Leave it nil if the
+	// storage has no read-only mode.
 	ReadOnly func(t testing.TB, s raidstorage.Storage) raidstorage.Storage
 
 	// Capabilities is the set of optional interfaces that the storage has.
 	Capabilities Capability
 
-	// Timeout is how long a case waits for what must happen before it fails. 0
-	// means one minute.
+	// Timeout is how long a case waits for an expected event before it fails.
+	// The default is one minute.
 	Timeout time.Duration
 }
 
@@ -50,16 +51,16 @@ func (f Fixture) validate() error {
 	return errors.Join(errs...)
 }
 
-// Case is one rule of the contract and the test that proves it.
+// Case is one rule of the storage contract, with the test that checks it.
 type Case struct {
 	Subject string // the part of the contract: "read", "commit", "undo", ...
-	Name    string // the rule, a sentence
-	// Run opens storages with the fixture that the case came from and tests them.
+	Name    string // the rule, as a sentence
+	// Run opens storages with the case's fixture and tests them.
 	Run func(t testing.TB)
 }
 
-// Run tests the storages of a fixture against the whole contract, each case in a
-// parallel subtest that is named Subject/Name.
+// Run tests the fixture's storages against the entire contract. Each case runs
+// as a parallel subtest named Subject/Name.
 func Run(t *testing.T, f Fixture) {
 	t.Helper()
 	if err := f.validate(); err != nil {
@@ -86,8 +87,8 @@ func Run(t *testing.T, f Fixture) {
 	}
 }
 
-// Cases returns the cases that apply to the fixture's storages, for callers that
-// run them in another way than Run, for instance to see a broken storage fail.
+// Cases returns the cases that apply to the fixture's storages. Use it to run
+// them without [Run], for example to check that a broken storage fails.
 func (f Fixture) Cases() []Case {
 	var cases []Case
 	for _, r := range rules() {

@@ -13,8 +13,8 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// LogTransaction is a transaction as Log saw it. All fields are plain values, so
-// that cmp.Diff and reflect.DeepEqual compare two logs.
+// LogTransaction is a transaction in a snapshot taken by [Log]. All fields are
+// plain values, so logs can be compared with cmp.Diff or reflect.DeepEqual.
 type LogTransaction struct {
 	TID         raidstorage.TID
 	Status      string // " " or "p"
@@ -24,7 +24,7 @@ type LogTransaction struct {
 	Records     []LogRecord // in log order
 }
 
-// LogRecord is a record as Log saw it.
+// LogRecord is a record in a snapshot taken by [Log].
 type LogRecord struct {
 	OID     raidstorage.OID
 	TID     raidstorage.TID
@@ -35,7 +35,7 @@ type LogRecord struct {
 	Blob    string
 }
 
-// String returns the record in one line.
+// String formats the record as one line.
 func (r LogRecord) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%v %q", r.OID, r.Data)
@@ -51,14 +51,15 @@ func (r LogRecord) String() string {
 	return b.String()
 }
 
-// Log returns the whole log of s, with all data and blobs in memory: it is for the
-// small storages of tests. Errors are those of Storage.Iterate and of reading the
-// blobs.
+// Log returns the entire log of s. It loads all data and blobs into memory, so
+// it suits only small test storages. It returns any error from Iterate or from
+// reading a blob.
 func Log(ctx context.Context, s raidstorage.Storage) ([]LogTransaction, error) {
 	return LogRange(ctx, s, 0, raidstorage.MaxTID)
 }
 
-// LogRange is Log of the transactions with from ≤ tid ≤ through, both inclusive.
+// LogRange is like [Log] but returns only the transactions with from ≤ tid ≤
+// through.
 func LogRange(ctx context.Context, s raidstorage.Storage, from, through raidstorage.TID) ([]LogTransaction, error) {
 	var log []LogTransaction
 	for txn, err := range s.Iterate(ctx, from, through) {
@@ -109,8 +110,8 @@ func readBlob(r io.ReadCloser, err error) ([]byte, error) {
 	return data, errors.Join(err, r.Close())
 }
 
-// Dump returns the whole log of s as text, one line for each transaction and each
-// record, for failure messages and golden files.
+// Dump returns the entire log of s as text, with one line per transaction and
+// per record, for failure messages and golden files.
 func Dump(s raidstorage.Storage) (string, error) {
 	log, err := Log(context.Background(), s)
 	if err != nil {
@@ -127,9 +128,9 @@ func Dump(s raidstorage.Storage) (string, error) {
 	return b.String(), nil
 }
 
-// Commit stores objects, by oid, over their current revisions in one transaction
-// and returns its tid. It fails the test on any error, a conflict with another
-// writer included, and must be called from the test's goroutine.
+// Commit stores the objects over their current revisions in one transaction and
+// returns its tid. It fails the test on any error, including a conflict with
+// another writer, and must be called from the test's goroutine.
 func Commit(t testing.TB, s raidstorage.Storage, objects map[raidstorage.OID]string) raidstorage.TID {
 	t.Helper()
 	return Transact(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
@@ -137,9 +138,9 @@ func Commit(t testing.TB, s raidstorage.Storage, objects map[raidstorage.OID]str
 	})
 }
 
-// Transact commits what fill stages, as one transaction with the given metadata,
-// and returns its tid. It fails the test on any error and must be called from the
-// test's goroutine.
+// Transact commits one transaction with the given metadata and the changes that
+// fill stages, and returns its tid. It fails the test on any error and must be
+// called from the test's goroutine.
 func Transact(t testing.TB, s raidstorage.Storage, meta raidstorage.Meta, fill func(raidstorage.Txn) error) raidstorage.TID {
 	t.Helper()
 	tid, err := transact(t.Context(), s, meta, fill)

@@ -6,9 +6,9 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// Pickled returns the record of a persistent mapping as ZODB writes it: the pickle
-// of its class and the pickle of its state, which holds text and refers to the
-// objects refs, in that order. Packing finds the references there.
+// Pickled returns the record of a persistent mapping in ZODB's format: a class
+// pickle followed by a state pickle. The state contains text and references the
+// objects in refs, in order, so that a pack finds those references.
 func Pickled(text string, refs ...raidstorage.OID) string {
 	const class = "cpersistent.mapping\nPersistentMapping\n"
 	var b strings.Builder

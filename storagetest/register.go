@@ -15,9 +15,10 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// RunRegister tests a register against the contract of raidstorage.Register and, if it has
-// them, of Noter and Notebook. open returns a new, empty one; it is called from many tests at
-// the same time, and closes in a cleanup what is to be closed.
+// RunRegister tests a membership store against the contract of
+// [raidstorage.Register], and of [raidstorage.Noter] and [raidstorage.Notebook]
+// if it implements them. open must return a new, empty store and release its
+// resources in a test cleanup. It is called concurrently from many tests.
 func RunRegister(t *testing.T, open func(t testing.TB) raidstorage.Register) {
 	t.Helper()
 	for _, c := range RegisterCases(open) {
@@ -28,7 +29,8 @@ func RunRegister(t *testing.T, open func(t testing.TB) raidstorage.Register) {
 	}
 }
 
-// RegisterCases returns the cases of RunRegister, for callers that run them in another way.
+// RegisterCases returns the cases of [RunRegister], for callers that run them
+// differently.
 func RegisterCases(open func(t testing.TB) raidstorage.Register) []Case {
 	var cases []Case
 	for _, rule := range []struct {

@@ -144,8 +144,9 @@ func (t *txn) uploadChunks(ctx context.Context, o *op) error {
 	}
 }
 
-// OpenBlob implements raidstorage.BlobLoader: it opens the file that the server has, if
-// they share the directory, else it fetches the blob, whole, into a temporary file. Calls for the same one at the same time share the download.
+// OpenBlob implements [raidstorage.BlobLoader]. With a shared blob directory it
+// opens the server's file. Otherwise it downloads the entire blob to a
+// temporary file. Concurrent calls for the same blob share one download.
 func (s *Storage) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) (io.ReadCloser, error) {
 	leave, c, err := s.enter(ctx)
 	if err != nil {

@@ -45,7 +45,7 @@ type takenBlob struct {
 	whole bool // it has all; likewise
 }
 
-// TakeBlobs implements raidstorage.BlobTaker.
+// TakeBlobs implements [raidstorage.BlobTaker].
 func (s *Storage) TakeBlobs(ctx context.Context, blobs []raidstorage.NewBlob) ([]raidstorage.TakenBlob, error) {
 	all := make([]raidstorage.TakenBlob, len(blobs))
 	if len(blobs) == 0 {

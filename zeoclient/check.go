@@ -10,9 +10,10 @@ import (
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
 )
 
-// Check implements raidstorage.Checker: it asks the server something, and tells when the
-// connection was lost since Open, even if there is another one by now: what is at its other
-// end may have been replaced meanwhile.
+// Check implements [raidstorage.Checker] by sending a request to the server. It
+// also returns an error if a connection has been lost since [Open], even after
+// a successful reconnect, because the server's database may have been replaced
+// in the meantime.
 func (s *Storage) Check(ctx context.Context) error {
 	if err := s.begin(ctx); err != nil {
 		return err
@@ -42,21 +43,22 @@ func (s *Storage) Check(ctx context.Context) error {
 	case c.heard.Load() != heard || c.busyFor() > 0:
 		return nil
 	}
-	return &TimeoutError{Server: c.server, Call: "a sign of life", After: patience}
+	return &TimeoutError{Server: c.server, Call: "heartbeat", After: patience}
 }
 
 // noteLostLocked keeps why the first connection ended. The caller holds mu.
 func (s *Storage) noteLostLocked(c *conn) {
 	if s.lost == nil {
 		s.lost = &DisconnectedError{Server: c.server,
-			Err: fmt.Errorf("the connection was lost at %s, and the server may have another state since: %w", time.Now().UTC().Format("2006-01-02 15:04:05 UTC"), c.failure())}
+			Err: fmt.Errorf("connection lost at %s; the server's state may have changed since: %w", time.Now().UTC().Format("2006-01-02 15:04:05 UTC"), c.failure())}
 	}
 }
 
-// Server implements raidstorage.Remote: it returns the addresses.
+// Server implements [raidstorage.Remote]. It returns the configured addresses.
 func (s *Storage) Server() string { return strings.Join(s.opts.Addresses, ",") }
 
-// Heard implements raidstorage.Remote.
+// Heard implements [raidstorage.Remote]. It returns the time of the last
+// contact with the server, or the zero time while disconnected.
 func (s *Storage) Heard() time.Time {
 	s.mu.Lock()
 	c := s.conn

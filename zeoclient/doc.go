@@ -1,26 +1,33 @@
-// Package zeoclient makes a raidstorage.Storage of one remote ZEO server: unmodified
-// Python ones (ZEO 5 and 6), and package zeoserver's.
+// Package zeoclient implements [raidstorage.Storage] on top of a remote ZEO
+// server. It works with unmodified Python servers (ZEO 5 and 6) and with
+// package zeoserver.
 //
-// Many calls share a connection and are under way at the same time; a transaction is
-// collected here and leaves in one write when it votes. The protocol is ZEO's version
-// 5 in the encoding that the server prefers, see internal/zeowire.
+// Concurrent calls share one connection. A transaction is buffered in the
+// client and sent in a single write when it votes. The client speaks version 5
+// of the ZEO protocol, in the encoding that the server prefers.
 //
-// Calls have deadlines, their context's and Options.CallTimeout, and a call whose
-// context ends returns at once. A server that cannot be understood, that violates the
-// protocol, or that is lost, fails all calls under way with errors of this package,
-// which raidstorage.Classify takes for failures of the storage. Then connections are
-// tried again in the background; what a transaction had voted for is gone. A server
-// that comes back with an older last tid than it had before is not used.
+// Every call is bounded by its context and by [Options.CallTimeout], and
+// returns immediately when its context is done. If the server sends an
+// undecodable message, violates the protocol or disconnects, all calls in
+// progress fail with errors of this package, which [raidstorage.Classify]
+// treats as storage failures. Transactions that had voted are lost, and the
+// client reconnects in the background. It rejects a server that comes back with
+// an older last tid than before.
 //
-// # What the protocol cannot say
+// # Protocol limitations
 //
-// An Extension must be a pickled dict of plain values; it comes back pickled anew, and
-// an empty one as none. Pack always collects garbage, or never, as the server is
-// configured. Records with blobs are restored by storing them. Python's server does
-// not name deleted and restored objects when it tells of others' transactions, so that
-// those which name none are looked up in its log; objects that were deleted in a
-// transaction that also stored some are missed, by Subscribe and by the cache.
-// Its file storage packs by other rules than the contract's where an object is only
-// referred to by later records (raidstorage.KeptFinder), and does not tell which record is
-// damaged.
+//   - A transaction's Extension must be a pickled dict of plain values. It is
+//     pickled again when read back, and an empty dict is returned as no
+//     extension.
+//   - Pack collects garbage always or never, depending on the server's
+//     configuration.
+//   - Records with blobs are restored by storing them.
+//   - The Python server omits deleted and restored objects from invalidations.
+//     The client looks up a transaction in the server's log if its
+//     invalidation names no objects. Subscribe and the cache therefore miss
+//     objects that were deleted by a transaction that also stored others.
+//   - Python's FileStorage packs by different rules than the storage contract
+//     when an object is referenced only by later records (see
+//     [raidstorage.KeptFinder]), and it does not report which record is
+//     damaged.
 package zeoclient

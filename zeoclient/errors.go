@@ -11,19 +11,20 @@ import (
 // The errors of this file are failures in the sense of raidstorage.Classify: a mirror
 // degrades the backend that returns one.
 
-// DisconnectedError says that there is no connection to the server, or that it was
-// lost during the call.
+// DisconnectedError reports that there is no connection to the server, or that
+// the connection was lost during the call.
 type DisconnectedError struct {
-	Server string // its address; all of them if none could be connected to
-	Err    error  // why
+	Server string // the server's address, or all addresses if none was reachable
+	Err    error  // the cause
 }
 
 func (e *DisconnectedError) Error() string {
 	return fmt.Sprintf("zeo server %s: not connected: %v", e.Server, e.Err)
 }
 
-// Unwrap returns the reason, unless that is no failure by itself: that a server which
-// comes back is read-only, say, is a failure of a storage that was opened for writing.
+// Unwrap returns the cause, unless the cause on its own would not be classified
+// as a storage failure. For example, a server that comes back read-only counts
+// as a failure of a storage that was opened for writing.
 func (e *DisconnectedError) Unwrap() error {
 	if e.Err == nil || raidstorage.Classify(e.Err) != raidstorage.ClassFailure {
 		return nil
@@ -31,12 +32,12 @@ func (e *DisconnectedError) Unwrap() error {
 	return e.Err
 }
 
-// ProtocolError says that a server sent what it must not send. The connection is
-// closed then.
+// ProtocolError reports that the server violated the protocol. The client
+// closes the connection.
 type ProtocolError struct {
 	Server string
 	Reason string
-	Err    error // of decoding, may be nil
+	Err    error // the decoding error, if any
 }
 
 func (e *ProtocolError) Error() string {
@@ -46,10 +47,10 @@ func (e *ProtocolError) Error() string {
 	return fmt.Sprintf("zeo server %s: protocol violation: %s: %v", e.Server, e.Reason, e.Err)
 }
 
-// Unwrap returns the error of decoding.
+// Unwrap returns the decoding error, if any.
 func (e *ProtocolError) Unwrap() error { return e.Err }
 
-// TimeoutError says that a server did not answer a call in time.
+// TimeoutError reports that the server did not reply to a call in time.
 type TimeoutError struct {
 	Server string
 	Call   string
@@ -60,29 +61,29 @@ func (e *TimeoutError) Error() string {
 	return fmt.Sprintf("zeo server %s: no reply to %s after %v", e.Server, e.Call, e.After)
 }
 
-// Timeout tells that it is one, as net.Error does.
+// Timeout returns true, following the convention of net.Error.
 func (e *TimeoutError) Timeout() bool { return true }
 
-// ServerError is an exception of the server that says nothing about the data: the
-// server itself failed.
+// ServerError is a server exception that indicates a failure of the server
+// itself rather than a condition of the data.
 type ServerError struct {
 	Server string
 	Call   string
-	Class  string // the exception's, as a dotted path
-	State  string // what it says, in about Python's notation
+	Class  string // the exception's class, as a dotted path
+	State  string // the exception's state, in Python-like notation
 }
 
 func (e *ServerError) Error() string {
 	return fmt.Sprintf("zeo server %s: %s raised %s%s", e.Server, e.Call, e.Class, e.State)
 }
 
-// BehindError says that a server's last transaction is older than one that it, or
-// another server of the same storage, has told before: it lost transactions, or is
-// another database.
+// BehindError reports that a server's last transaction is older than one
+// reported earlier by this server or by another server of the same storage. The
+// server has lost transactions or serves a different database.
 type BehindError struct {
 	Server string
-	Last   raidstorage.TID // what it says now
-	Seen   raidstorage.TID // what was told before
+	Last   raidstorage.TID // the last tid that the server reports now
+	Seen   raidstorage.TID // the last tid that was reported earlier
 }
 
 func (e *BehindError) Error() string {

@@ -12,7 +12,8 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// A client commits to a server and reads it back. The server may as well be Python's.
+// This example commits an object to a server and reads it back. It works the
+// same way with a Python ZEO server.
 func ExampleOpen() {
 	ctx := context.Background()
 	server, err := zeoserver.New(zeoserver.Config{

@@ -101,9 +101,10 @@ func (f *future[T]) ready() bool {
 	}
 }
 
-// Iterate implements raidstorage.Storage. Up to 32 transactions are fetched at the
-// same time, each record by record, and about 8 MiB of records kept; the server's iterators are released when the caller
-// stops early. Transaction.Size is 0.
+// Iterate implements [raidstorage.Storage]. It fetches up to 32 transactions
+// concurrently, record by record, and buffers about 8 MiB of records. The
+// server's iterators are released if the caller stops early. Transaction.Size
+// is always 0.
 func (s *Storage) Iterate(ctx context.Context, from, through raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
 	return func(yield func(*raidstorage.Transaction, error) bool) {
 		leave, c, err := s.enter(ctx)

@@ -7,7 +7,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
-// LoadBefore implements raidstorage.Storage.
+// LoadBefore implements [raidstorage.Storage].
 func (s *Storage) LoadBefore(ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
 	before = min(before, raidstorage.MaxTID)
 	leave, c, err := s.enter(ctx)

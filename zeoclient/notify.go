@@ -78,11 +78,14 @@ func (n *notifier) push(next note) {
 	}
 }
 
-// Subscribe implements raidstorage.Notifier. After a reconnection the transactions
-// that were missed are told too, from the server's log. A transaction of ours of
-// which Finish did not learn that it was committed is told as one of others. A server
-// that names some of the oids of a transaction is taken to name all: Python's leaves
-// out those that were deleted in the same transaction.
+// Subscribe implements [raidstorage.Notifier]. After a reconnect, it also
+// reports the missed transactions, which it reads from the server's log. A
+// transaction of this client whose commit Finish could not confirm is reported
+// like another client's.
+//
+// If the server lists any oids for a transaction, the list is assumed to be
+// complete, although the Python server omits objects that the transaction
+// deleted.
 func (s *Storage) Subscribe(notify func(raidstorage.Invalidation)) (cancel func()) {
 	sub := &subscriber{notify: notify}
 	s.notes.mu.Lock()

@@ -57,8 +57,9 @@ func (a *allocator) put(oids []raidstorage.OID) {
 	a.unused = append(a.unused, oids...)
 }
 
-// NewOIDs implements raidstorage.Storage. The server is asked for 100 at a time;
-// those that are left are kept for the next call. n may be up to 1<<20.
+// NewOIDs implements [raidstorage.Storage]. It requests 100 oids at a time from
+// the server and keeps the unused ones for the next call. n must not exceed
+// 1<<20.
 func (s *Storage) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error) {
 	if n < 1 || n > maxOIDs {
 		return nil, &raidstorage.InvalidError{Op: "new oids", Reason: "count must be between 1 and 1<<20"}

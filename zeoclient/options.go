@@ -14,54 +14,63 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// Options says which server's storage Open opens, and how. Zero fields stand for
-// the defaults.
+// Options selects the storage that [Open] connects to and configures the
+// client. A zero field selects its default.
 type Options struct {
-	// Addresses of the server, at least one: "host:port", or the path of a Unix
-	// socket, which has a slash in it. They are tried in turn.
+	// Addresses lists the server's addresses, which are tried in order. At least
+	// one is required. An address is "host:port" or the path of a Unix socket,
+	// which must contain a slash.
 	Addresses []string
-	// Storage is the name of the storage at the server; "1" if empty.
+	// Storage is the name of the storage on the server. The default is "1".
 	Storage string
-	// ReadOnly opens the storage for reading only. ReadOnlyFallback does so only
-	// where, and as long as, no server lets us write.
+	// ReadOnly opens the storage read-only. ReadOnlyFallback opens it read-only
+	// only while no server accepts writes. At most one of them may be set.
 	ReadOnly, ReadOnlyFallback bool
-	// TLS is the configuration for encrypted connections; nil: plain. Without a
-	// ServerName the host of the address is verified.
+	// TLS configures encryption. If it is nil, connections are not encrypted. If
+	// its ServerName is empty, the certificate is verified against the host of
+	// the address.
 	TLS *tls.Config
-	// Dial makes the connections, under TLS if that is set; nil: a net.Dialer.
+	// Dial opens the underlying connections; TLS, if configured, runs on top of
+	// them. The default is a [net.Dialer].
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
-	// DialTimeout bounds the setting up of a connection, handshake and registration
-	// included: 10 s.
+	// DialTimeout limits connection setup, including the handshake and
+	// registration. The default is 10 s.
 	DialTimeout time.Duration
-	// CallTimeout bounds every call: 30 s, beyond the time that a long message takes over a
-	// slow line. A vote counts as one call with its wait for the server's commit lock; Pack may take as long as its context lets it, while
-	// the server answers pings.
+	// CallTimeout limits each call, not counting the time that a long message
+	// takes on a slow link. The default is 30 s. For a vote it includes the wait
+	// for the server's commit lock. Pack is limited only by its context, as long
+	// as the server answers pings.
 	CallTimeout time.Duration
-	// SilenceTimeout ends a connection on which the server gives no sign for so long, with all
-	// calls. The server is asked for signs all the time, so it must answer pings while it works,
-	// which Python's does not. 0: silence ends a connection after CallTimeout.
+	// SilenceTimeout closes a connection, and fails its calls, when nothing
+	// arrives from the server for this long. The client sends heartbeats
+	// continuously, so the server must answer pings while it is busy, which the
+	// Python server does not. If it is 0, a silent connection is closed after
+	// CallTimeout.
 	SilenceTimeout time.Duration
-	// CacheBytes bounds the cache of revisions in memory; 0: none.
+	// CacheBytes limits the in-memory cache of revisions. 0 disables the cache.
 	CacheBytes int64
-	// MaxFrameBytes bounds a message of the server, and so the records: 4 GiB, all that the
-	// protocol can say, as for a server. Who stores a longer record cannot read it again.
+	// MaxFrameBytes limits the size of a message from the server, and thus of a
+	// record. The default is the protocol's maximum of 4 GiB, as in the server.
+	// A client that stores a longer record cannot read it back.
 	MaxFrameBytes int64
-	// TempDir is where blobs are kept on their way; os.TempDir() if empty.
+	// TempDir holds blobs in transit. The default is [os.TempDir].
 	TempDir string
-	// SharedBlobDir is the server's own blob directory, as this machine sees it: blobs are
-	// read and put there instead of being sent, as with shared-blob-dir of ZEO's client.
-	// Server and client need the right to write there, and the right to read what the
-	// other one writes. Empty: they are sent.
+	// SharedBlobDir is the server's blob directory as mounted on this machine.
+	// If it is set, blobs are read and written there instead of being sent over
+	// the connection, as with shared-blob-dir in the Python client. Server and
+	// client both need permission to write there and to read each other's files.
 	SharedBlobDir string
-	// Overlap makes transactions raidstorage.FinishStarters. The server must refuse a vote that
-	// does not follow the finish which came before it on the connection: so do the hosts of a
-	// cluster where they lend a file. ZEO's server does not.
+	// Overlap makes transactions implement [raidstorage.FinishStarter]. It
+	// requires a server that rejects a vote unless the vote follows the
+	// preceding finish on the same connection. Cluster hosts do so for the files
+	// that they export; the Python ZEO server does not.
 	Overlap bool
-	// Label is shown in the server's log, where it is not empty.
+	// Label, if set, identifies the client in the server's log.
 	Label string
-	// Name is what Storage.Name returns; the address and the storage's name if empty.
+	// Name is returned by [Storage.Name]. The default consists of the addresses
+	// and the storage's name.
 	Name string
-	// Logger is told of connections made and lost; nil: nobody.
+	// Logger records connects and disconnects. If it is nil, nothing is logged.
 	Logger *slog.Logger
 
 	writableAgain time.Duration // how often a read-only fallback looks for a writable server
@@ -78,7 +87,8 @@ const (
 	signWithin         = 8 * time.Second // or most of a sixth of CallTimeout: a mirror gives its members as long
 )
 
-// Validate returns all that is wrong with the options, as *raidstorage.InvalidErrors.
+// Validate checks the options and returns a [*raidstorage.InvalidError] for
+// each problem, joined.
 func (o Options) Validate() error {
 	var errs []error
 	wrong := func(reason string) {

@@ -11,16 +11,18 @@ import (
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
-// Pack implements raidstorage.Packer, by the server's own pack. Whether it collects
-// garbage is the server's setting and nothing that a client can ask for: without GC
-// Pack is a *raidstorage.UnsupportedError, as the server would collect all the same;
-// and so it is with opts.Decided.
+// Pack implements [raidstorage.Packer] by running the server's own pack.
+// Garbage collection is a server setting that a client cannot control. Pack
+// therefore returns a [*raidstorage.UnsupportedError] if opts.GC is false,
+// because the server would collect garbage anyway, and also if opts.Decided is
+// set.
 //
-// The server is given a time, which is a little less exact than a tid: transactions
-// within half a microsecond after opts.Through may be taken as before it.
+// The server takes a time, which is slightly less precise than a tid.
+// Transactions up to half a microsecond after opts.Through may be treated as
+// preceding it.
 //
-// It takes as long as the server does, and ends early only with ctx, which does not
-// stop the server.
+// Pack blocks until the server has finished or ctx is done. Canceling ctx does
+// not stop the pack on the server.
 func (s *Storage) Pack(ctx context.Context, opts raidstorage.PackOptions) error {
 	leave, c, err := s.enter(ctx)
 	if err != nil {

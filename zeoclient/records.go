@@ -59,7 +59,7 @@ type records struct {
 	found   []raidstorage.Record
 }
 
-// CurrentRecords implements raidstorage.RecordIterator.
+// CurrentRecords implements [raidstorage.RecordIterator].
 func (s *Storage) CurrentRecords(ctx context.Context, from raidstorage.OID) iter.Seq2[raidstorage.Record, error] {
 	return func(yield func(raidstorage.Record, error) bool) {
 		leave, c, err := s.enter(ctx)
@@ -331,7 +331,7 @@ func (c *conn) takeCurrent(v zeowire.Value) (r currentRecord, err error) {
 	return r, nil
 }
 
-// RefersTo implements raidstorage.Referrer. It asks nobody.
+// RefersTo implements [raidstorage.Referrer]. It does not contact the server.
 func (s *Storage) RefersTo(data []byte) ([]raidstorage.OID, error) {
 	return pickleref.References(nil, data)
 }

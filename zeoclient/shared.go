@@ -24,8 +24,8 @@ import (
 // What is not in the directory, or of a transaction that the server has not told of, is
 // asked for at the server: only it knows whether there is such a blob.
 
-// BlobDirError says that the blob directory which is to be shared with the server cannot
-// be used. It is a failure in the sense of raidstorage.Classify.
+// BlobDirError reports that the shared blob directory is unusable.
+// [raidstorage.Classify] treats it as a storage failure.
 type BlobDirError struct {
 	Dir    string
 	Reason string // may be empty
@@ -43,7 +43,8 @@ func (e *BlobDirError) Error() string {
 	return text
 }
 
-// Unwrap returns the reason, unless that is no failure by itself.
+// Unwrap returns the cause, unless the cause on its own would not be classified
+// as a storage failure.
 func (e *BlobDirError) Unwrap() error {
 	if e.Err == nil || raidstorage.Classify(e.Err) != raidstorage.ClassFailure {
 		return nil

@@ -33,9 +33,9 @@ type startedLoad struct {
 
 var _ raidstorage.LoadStarter = (*Storage)(nil)
 
-// StartLoad implements raidstorage.LoadStarter. It begins nothing while there is no
-// connection, while much waits to be sent, and for what is in the cache. The answer
-// comes within CallTimeout.
+// StartLoad implements [raidstorage.LoadStarter]. It declines to start a load
+// while the client is disconnected, while the send queue is long, or if the
+// revision is cached. The result is delivered within [Options.CallTimeout].
 func (s *Storage) StartLoad(oid raidstorage.OID, before raidstorage.TID, to raidstorage.LoadAnswer) (raidstorage.LoadSender, bool) {
 	before = min(before, raidstorage.MaxTID)
 	s.mu.Lock()

@@ -12,12 +12,13 @@ import (
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
-// Storage is a storage of a ZEO server. All methods may be called from any
-// goroutine.
+// Storage is a client for one storage on a ZEO server. It is safe for
+// concurrent use.
 //
-// While there is no connection, calls wait for one attempt to connect and then fail
-// with a *DisconnectedError, at once if one has just failed: a mirror goes on without
-// this backend then, and must not be held up. Attempts go on in the background.
+// While the client is disconnected, a call waits for one connection attempt and
+// then fails with a [*DisconnectedError]. If an attempt has just failed, the
+// call fails immediately, so that a mirror can continue without this backend.
+// The client keeps reconnecting in the background.
 type Storage struct {
 	opts    Options
 	cache   *cache     // nil: none
@@ -65,10 +66,11 @@ var (
 	_ raidstorage.Wrapper        = (*Storage)(nil)
 )
 
-// Open connects to the first server that answers; it does not go on trying. Errors:
-// *raidstorage.InvalidError for wrong options and for a storage that the server does
-// not have, *raidstorage.ReadOnlyError where it may not be written to, and the
-// failures of this package. With several addresses they are joined.
+// Open connects to the first server that responds. It does not retry.
+//
+// It returns a [*raidstorage.InvalidError] for invalid options or an unknown
+// storage, a [*raidstorage.ReadOnlyError] if the storage is not writable, or
+// one of this package's errors. With several addresses, the errors are joined.
 func Open(ctx context.Context, opts Options) (*Storage, error) {
 	if err := opts.Validate(); err != nil {
 		return nil, err
@@ -99,11 +101,12 @@ func Open(ctx context.Context, opts Options) (*Storage, error) {
 	return s, nil
 }
 
-// Name returns Options.Name, or the addresses and the storage's name.
+// Name returns [Options.Name], or by default the addresses and the storage's
+// name.
 func (s *Storage) Name() string { return s.opts.Name }
 
-// LastTID asks the server. It is a *BehindError when the server has told of a later
-// one before.
+// LastTID queries the server for its last tid. It returns a [*BehindError] if
+// the server has reported a later tid before.
 func (s *Storage) LastTID(ctx context.Context) (raidstorage.TID, error) {
 	leave, c, err := s.enter(ctx)
 	if err != nil {
@@ -151,7 +154,8 @@ func (s *Storage) show(tid raidstorage.TID) {
 	}
 }
 
-// Size asks the server for the number of objects, and the bytes of its file.
+// Size queries the server for the number of objects and the size of its file in
+// bytes.
 func (s *Storage) Size(ctx context.Context) (objects, bytes int64, err error) {
 	leave, c, err := s.enter(ctx)
 	if err != nil {
@@ -165,8 +169,9 @@ func (s *Storage) Size(ctx context.Context) (objects, bytes int64, err error) {
 	return info.objects, info.bytes, nil
 }
 
-// Supports implements raidstorage.Wrapper: what the server's storage can do, as it
-// told when the last connection was made. There is no Truncater.
+// Supports implements [raidstorage.Wrapper]. It reports the capabilities that
+// the server announced on the most recent connection. [raidstorage.Truncater]
+// is never supported.
 func (s *Storage) Supports(capability reflect.Type) bool {
 	info := s.capabilities()
 	switch capability {
@@ -180,16 +185,17 @@ func (s *Storage) Supports(capability reflect.Type) bool {
 	return reflect.TypeFor[*Storage]().Implements(capability)
 }
 
-// ReadOnly tells whether the storage can be written to now: with ReadOnlyFallback
-// that changes.
+// ReadOnly reports whether the storage is currently read-only. With
+// [Options.ReadOnlyFallback], the result can change over time.
 func (s *Storage) ReadOnly() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.opts.ReadOnly || s.conn != nil && s.conn.readOnly
 }
 
-// Close ends the connection, and with it all calls and transactions, and waits for
-// them; and first for the finishes that were started. It is idempotent.
+// Close waits for finishes that have been started, then closes the connection,
+// which ends all calls and transactions, and waits for them to return. It is
+// idempotent.
 func (s *Storage) Close() error {
 	s.mu.Lock()
 	s.isClosed = true
@@ -242,8 +248,8 @@ func (s *Storage) invalidated(c *conn, tid raidstorage.TID, oids []raidstorage.O
 	s.notes.push(note{tid: tid, oids: oids, search: len(oids) == 0})
 }
 
-// Packed tells the storage that the server's was packed, and not by Pack: what was read before may
-// be gone.
+// Packed clears the cache. Call it when the server's storage was packed other
+// than through [Storage.Pack], because cached revisions may no longer exist.
 func (s *Storage) Packed() { s.cache.clear() }
 
 // packed implements sink.

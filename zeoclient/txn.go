@@ -89,10 +89,13 @@ var (
 	_ raidstorage.FinishSender = (*txn)(nil)
 )
 
-// Begin implements raidstorage.Storage. Nothing is sent before the vote. An Extension
-// that is not a pickled dict of plain values is a *raidstorage.InvalidError: the
-// protocol has no place for it. A server whose storage cannot be given tids, such as a
-// mappingstorage or a demostorage, is an *raidstorage.UnsupportedError for meta.TID.
+// Begin implements [raidstorage.Storage]. Nothing is sent to the server before
+// the vote.
+//
+// Begin returns a [*raidstorage.InvalidError] if the Extension is not a pickled
+// dict of plain values, which is all that the protocol can carry. It returns a
+// [*raidstorage.UnsupportedError] if meta.TID is set and the server's storage
+// does not accept explicit tids, as with a mappingstorage or demostorage.
 func (s *Storage) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
 	if err := s.begin(ctx); err != nil {
 		return nil, err

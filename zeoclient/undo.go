@@ -16,7 +16,7 @@ const (
 	maxUndoBatch = 20_000
 )
 
-// UndoLog implements raidstorage.Undoer.
+// UndoLog implements [raidstorage.Undoer].
 func (s *Storage) UndoLog(ctx context.Context, skip, limit int, match func(raidstorage.TxnInfo) bool) ([]raidstorage.TxnInfo, error) {
 	leave, c, err := s.enter(ctx)
 	if err != nil {
@@ -94,7 +94,7 @@ func takeUndoID(v zeowire.Value) (raidstorage.TID, bool) {
 	return tid, true
 }
 
-// History implements raidstorage.Historian.
+// History implements [raidstorage.Historian].
 func (s *Storage) History(ctx context.Context, oid raidstorage.OID, limit int) ([]raidstorage.TxnInfo, error) {
 	leave, c, err := s.enter(ctx)
 	if err != nil {

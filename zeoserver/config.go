@@ -12,24 +12,27 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// Config says what a Server serves. A zero field stands for its default.
+// Config configures a [Server]. A zero field selects its default.
 type Config struct {
-	// Storages are what clients name when they register, at least one. The caller
-	// closes them, after the Server.
+	// Storages maps the names that clients register for to storages. At least
+	// one is required. The caller must close the storages after closing the
+	// server.
 	Storages map[string]raidstorage.Storage
-	// ReadOnly refuses connections that want to write.
+	// ReadOnly rejects connections that request write access.
 	ReadOnly bool
-	// InvalidationQueueSize is how many of the last transactions are remembered, so
-	// that clients that come back learn what changed. Default 100.
+	// InvalidationQueueSize is the number of recent transactions that the server
+	// remembers, so that reconnecting clients can learn which objects changed.
+	// The default is 100.
 	InvalidationQueueSize int
-	// InvalidationAge is how old the last transaction that a client has seen may be,
-	// if the queue does not reach so far back, to look up in the storage what
-	// changed. 0: it is not looked up.
+	// InvalidationAge applies when a client's last transaction is no longer in
+	// the invalidation queue. If that transaction is at most this old, the
+	// server reads the changes from the storage. 0 disables the lookup.
 	InvalidationAge time.Duration
 	// TransactionTimeout is how long a client may hold the commit lock after its
-	// vote; then its connection is closed. 0: no limit.
+	// vote before the server closes its connection. 0 means no limit.
 	TransactionTimeout time.Duration
-	// ClientConflictResolution has clients resolve the conflicts that the server cannot merge.
+	// ClientConflictResolution lets clients resolve the conflicts that the
+	// server cannot merge.
 	ClientConflictResolution bool
 	// EarlyVotes answers most votes from a [raidstorage.Foreteller]'s prediction and runs the
 	// real vote at the finish, which raises the throughput of concurrent commits. It breaks
@@ -37,59 +40,72 @@ type Config struct {
 	// successful vote, while the transaction's other participants commit. Enable it only if no
 	// transaction has a second participant, such as another database or outgoing mail.
 	EarlyVotes bool
-	// Msgpack prefers MessagePack. Clients choose, all the same.
+	// Msgpack makes MessagePack the preferred encoding. The client still makes
+	// the final choice.
 	Msgpack bool
-	// RefuseReadOnlyPack keeps clients that have connected read-only from packing, which
-	// ZEO's own server lets them.
+	// RefuseReadOnlyPack rejects packs from read-only clients, which the Python
+	// ZEO server allows.
 	RefuseReadOnlyPack bool
-	// AllowPython2 serves databases that Python 2 has written to clients of Python 3, too, which
-	// take the texts of such records for something else.
+	// AllowPython2 lets Python 3 clients open databases written by Python 2,
+	// although they misread the strings in such records.
 	AllowPython2 bool
-	// Fresh is for servers of which another one may take the place, without this one knowing
-	// it yet. It returns nil if this one was still the right one at some moment after the
-	// call began; then what it knows is the newest state. It is asked before clients
-	// are told of that; upon an error they are dropped, and look for the other server. New ones
-	// are greeted when it returns nil. If its context has ended already it must not wait, and
-	// still returns nil if it is certain. Nil: there is no other server.
+	// Fresh guards against stale reads when another server can take over without
+	// this one noticing. It must return nil only if this server was still the
+	// leader at some moment after the call began, which proves that its state is
+	// current. Leave it nil if there is no other server.
+	//
+	// The server calls Fresh before it reports its latest state to clients. On
+	// an error it disconnects them, so that they look for the other server. New
+	// clients receive the handshake only once Fresh returns nil. If the context
+	// is already done, Fresh must not block, but should still return nil if
+	// leadership is certain.
 	Fresh func(context.Context) error
 
-	// MaxFrameBytes is the longest message taken of a registered client, and so bounds
-	// its records. A longer one is an error in its transaction. Default 4 GiB - 1, which is
-	// all that the protocol can say.
+	// MaxFrameBytes limits the size of a message from a registered client, and
+	// thus of a record. A longer message fails its transaction. The default is
+	// the protocol's maximum, 4 GiB - 1.
 	MaxFrameBytes int64
-	// MaxConnections is the number of connections above which new ones are closed at
-	// once. Default 4096.
+	// MaxConnections limits the number of connections. Further connections are
+	// closed immediately. The default is 4096.
 	MaxConnections int
-	// MaxInFlight is how many loads of one connection run at a time. Default 64.
+	// MaxInFlight limits the number of concurrent loads per connection. The
+	// default is 64.
 	MaxInFlight int
-	// SendBufferBytes is how much may wait to be sent to one client. One that reads
-	// so slowly that invalidations exceed it is dropped. Default 16 MiB.
+	// SendBufferBytes limits the data queued for one client. A client that reads
+	// so slowly that its invalidations exceed the limit is disconnected. The
+	// default is 16 MiB.
 	SendBufferBytes int
-	// StageMemoryBytes is how much of a transaction's data waits in memory for the
-	// vote; what is more goes to a temporary file. Default 8 MiB.
+	// StageMemoryBytes limits how much of a transaction's data is buffered in
+	// memory until the vote. The rest spills to a temporary file. The default is
+	// 8 MiB.
 	StageMemoryBytes int64
-	// HandshakeTimeout is the time from connecting to registering. Default 30 s.
+	// HandshakeTimeout limits the time from connecting to registering. The
+	// default is 30 s.
 	HandshakeTimeout time.Duration
-	// WriteTimeout is how long a client may take no byte of what is sent to it before
-	// it is dropped. Default 2 minutes.
+	// WriteTimeout is how long a write to a client may make no progress before
+	// the client is disconnected. The default is 2 minutes.
 	WriteTimeout time.Duration
-	// MemoryBytes is what all clients together may hold in memory: messages that have
-	// arrived in part, transactions that wait for their vote, answers that are not read
-	// yet. Above it they wait for each other, use files, or are dropped if they read
-	// nothing; a single message may exceed it. Default 1 GiB.
+	// MemoryBytes limits the memory used by all clients together for partially
+	// received messages, transactions that have not voted yet, and unread
+	// replies. Above the limit, clients wait for each other or spill to files,
+	// and those that read nothing are disconnected. A single message may exceed
+	// the limit. The default is 1 GiB.
 	MemoryBytes int64
-	// TempDir is for large transactions and blobs. Default os.TempDir.
+	// TempDir holds large transactions and uploaded blobs. The default is
+	// [os.TempDir].
 	TempDir string
-	// TempDirs are used instead, by the names of storages: the first directory in which a
-	// file can be made, else TempDir; one with less than 1 GiB free is used only if no other has
-	// more. A blob is best uploaded to the disk on which it will
-	// be. The last element of a path is made if it is missing; its parents are not, as a
+	// TempDirs overrides TempDir per storage name. The server uses the first
+	// directory in which it can create a file, and falls back to TempDir. A
+	// directory with less than 1 GiB free is used only if no other has more.
+	// Prefer directories on the disk that will store the blobs. The last element
+	// of a path is created if it is missing. Its parents are not, because the
 	// disk may not be mounted.
 	TempDirs map[string][]string
 
-	// Logger is for what happens; nil: nothing is logged.
+	// Logger receives the server's log. If it is nil, nothing is logged.
 	Logger *slog.Logger
-	// Clock tells the time, for status, log and invalidation age. Default time.Now.
+	// Clock returns the current time for the status, the log and the
+	// invalidation age. The default is [time.Now].
 	Clock func() time.Time
 }
 
@@ -105,8 +121,8 @@ const (
 	defaultWriteTimeout     = 2 * time.Minute
 )
 
-// Validate returns all that is wrong with the configuration, as joined
-// *raidstorage.InvalidErrors.
+// Validate checks the configuration and returns a [*raidstorage.InvalidError]
+// for each problem, joined.
 func (c *Config) Validate() error {
 	var errs []error
 	wrong := func(format string, args ...any) {

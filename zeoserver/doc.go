@@ -1,56 +1,66 @@
-// Package zeoserver serves storages to ZEO clients: a Python application opens its
-// database with ZEO's ClientStorage, versions 5 and 6, and notices nothing.
+// Package zeoserver serves storages to ZEO clients. A Python application
+// connects with the unmodified ClientStorage of ZEO 5 or 6.
 //
-// A Server has any number of named storages. Each connection registers for one of
-// them. Protocol 5 is spoken in both encodings, Z5 (pickle) and M5 (MessagePack);
-// the client chooses. All methods that such clients call are there, with the results
-// and exceptions of ZEO's own server; where that one leaves a lock or a connection
-// behind, this one does not.
-//
-// # Where to read
-//
-//	server.go     listeners, connections, shutdown
-//	conn.go       one connection: its reader, its writer, its end
-//	dispatch.go   the table of methods
-//	order.go      the rule that keeps clients' caches right; recent.go how loads keep it
-//	tell.go       when clients hear of what others commit
-//	turn.go       who commits next
-//	promise.go    early votes, see Config.EarlyVotes
-//	txn.go        a transaction before it votes; vote.go its vote, finish.go its end
-//	merge.go      what becomes of its conflicts; merge_undo.go of those of an undo
-//	refuse.go     a transaction that cannot be kept
-//	backlog.go    clients that read slowly
-//	fresh.go      answers that must be the newest, where several servers take turns
-//	exceptions.go which error becomes which Python exception
+// A [Server] has any number of named storages, and each connection registers
+// for one of them. The server speaks protocol 5 in both encodings, Z5 (pickle)
+// and M5 (MessagePack); the client chooses. It implements every method that
+// these clients call, with the same results and exceptions as the Python ZEO
+// server, but does not leak locks or connections where that server does.
 //
 // # Conflicts
 //
-// Conflicts over the objects of Python's package BTrees are merged here, by its rules. To
-// resolve others needs the application's classes, which this server does not have. Either
-// such a conflict is an error for the client, as it is for clients of a Python server
-// without the classes; or, with Config.ClientConflictResolution, the clients resolve
-// it themselves.
+// The server merges conflicting changes to objects of Python's BTrees package,
+// following that package's rules. Resolving other conflicts requires the
+// application's classes, which the server does not have. By default the client
+// gets a conflict error, as it would from a Python server without those
+// classes. With [Config.ClientConflictResolution], clients resolve such
+// conflicts themselves.
 //
 // # Other writers
 //
-// What a storage's other users commit is sent to clients if the storage is a
-// raidstorage.Notifier. A program that serves a storage must not commit to the same
-// value directly, beside the server: Notifiers tell nothing of that. A commit is
-// acknowledged when what was committed before it has been notified of, or after three
-// seconds. A notification that comes later still ends all connections.
+// If a storage is a [raidstorage.Notifier], the server sends its clients
+// invalidations for the commits of the storage's other users. A program must
+// not commit directly to the same Storage value that it serves, because a
+// Notifier does not report those commits.
 //
-// # What differs from ZEO's server
+// The server acknowledges a commit once it has been notified of all earlier
+// commits, or after three seconds. A notification that arrives later than that
+// closes all connections.
 //
-// The tid that a copying client gives must be later than the storage's last one: the
-// vote fails with a StorageError. Clients can share the blob directory of a file
-// storage only: for others, mirrors above all, a transaction with storeBlobShared
-// fails with Unsupported. What cannot be kept until the vote, for want of room on a disk say,
-// fails its transaction, not its connection.
-// The transaction timeout counts from the answer to the vote,
-// so that only the client's own time is limited. Deleted and restored objects are
-// invalidated, too. A vote that waits, and whose transaction is aborted, is answered,
-// with a StorageTransactionError. While conflicts are resolved by a client, it keeps
-// its turn. A client that does not read what is sent to it is dropped.
+// # Differences from the Python ZEO server
 //
-// A killed server leaves the files zeoserver-* of uploads under way in Config.TempDirs.
+//   - A tid supplied by a client that copies transactions must be later than
+//     the storage's last tid. Otherwise the vote fails with a StorageError.
+//   - Clients can share the blob directory only of a file storage. On other
+//     storages, notably mirrors, a transaction that uses storeBlobShared fails
+//     with Unsupported.
+//   - If data cannot be buffered until the vote, for example because a disk is
+//     full, the transaction fails but the connection stays open.
+//   - The transaction timeout starts at the reply to the vote, so it limits
+//     only the client's own time.
+//   - Deleted and restored objects are also invalidated.
+//   - If a transaction is aborted while its vote is waiting, the vote is
+//     answered with a StorageTransactionError.
+//   - A client keeps its turn to commit while it resolves conflicts.
+//   - A client that does not read from its connection is disconnected.
+//
+// A server that is killed leaves the zeoserver-* files of incomplete uploads in
+// [Config.TempDirs].
+//
+// # Source layout
+//
+//	server.go     listeners, connections and shutdown
+//	conn.go       a connection's reader, writer and teardown
+//	dispatch.go   the method table
+//	order.go      the message ordering that keeps client caches consistent
+//	recent.go     how loads preserve that ordering
+//	tell.go       when invalidations are sent
+//	turn.go       the commit queue
+//	promise.go    early votes; see Config.EarlyVotes
+//	txn.go        staging a transaction; continued in vote.go and finish.go
+//	merge.go      conflict resolution; merge_undo.go for undo
+//	refuse.go     transactions that cannot be buffered
+//	backlog.go    slow clients
+//	fresh.go      protection against stale reads after a failover
+//	exceptions.go the mapping from errors to Python exceptions
 package zeoserver

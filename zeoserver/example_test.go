@@ -11,7 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// A server of one storage, for clients like
+// This example serves one storage to clients such as
 //
 //	ZODB.DB(ZEO.ClientStorage.ClientStorage(('127.0.0.1', port)))
 func Example() {

@@ -17,8 +17,8 @@ const maxPacks = 4
 
 var errBusy = errors.New("too many packs in progress")
 
-// Server serves the storages of a Config. Its methods may be called from any
-// goroutine.
+// Server serves the storages of a [Config] to ZEO clients. It is safe for
+// concurrent use.
 type Server struct {
 	cfg    Config             // immutable
 	served map[string]*served // immutable
@@ -38,9 +38,10 @@ type Server struct {
 	group     sync.WaitGroup
 }
 
-// New returns a server that serves nothing yet. It reads the last transactions of
-// each storage. *raidstorage.InvalidErrors, joined, for what is wrong with cfg; else
-// errors of a storage. Close it, also if it has never served.
+// New creates a server and reads the most recent transactions of each storage.
+// The server accepts no connections until [Server.Serve] is called, and must be
+// closed even if it never serves. New returns the errors of [Config.Validate]
+// or an error from a storage.
 func New(cfg Config) (*Server, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -75,9 +76,10 @@ func (s *Server) unsubscribe() {
 	}
 }
 
-// Serve accepts connections on l until Shutdown or Close, which close l; then it
-// returns nil. It may run for several listeners. For TLS l is one of tls.NewListener.
-// Other errors are those of l.
+// Serve accepts connections on l until [Server.Shutdown] or [Server.Close]
+// closes l, and then returns nil. Any error that it returns comes from l. Serve
+// may run concurrently on several listeners. For TLS, wrap l with
+// tls.NewListener.
 func (s *Server) Serve(l net.Listener) error {
 	if !s.addListener(l) {
 		l.Close()
@@ -108,7 +110,8 @@ func (s *Server) Serve(l net.Listener) error {
 	}
 }
 
-// ServeConn serves one connection that somebody else has accepted, and returns when it has ended.
+// ServeConn serves a connection that the caller has accepted. It returns when
+// the connection is closed.
 func (s *Server) ServeConn(nc net.Conn) { <-s.admit(nc, nil) }
 
 // pause waits; false means that the server stops.
@@ -208,9 +211,10 @@ func (s *Server) announcement() zeowire.Encoding {
 	return zeowire.Pickle
 }
 
-// Shutdown stops accepting, lets transactions that have voted or are voting end, as
-// long as ctx lasts, closes all connections and waits until nothing is left running.
-// ctx's error says that some were aborted.
+// Shutdown stops the server gracefully. It stops accepting connections and
+// waits, until ctx is done, for transactions that have voted or are voting. It
+// then closes all connections and waits for the server's goroutines to exit. It
+// returns the context's error if transactions had to be aborted.
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.stop(true)
 	done := make(chan struct{})
@@ -231,8 +235,9 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	return err
 }
 
-// Close closes listeners and connections at once, and waits until nothing is left
-// running. Transactions that have not begun to finish are aborted.
+// Close immediately closes all listeners and connections, and waits for the
+// server's goroutines to exit. Transactions that have not started to finish are
+// aborted.
 func (s *Server) Close() error {
 	s.stop(false)
 	s.group.Wait()

@@ -8,7 +8,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
-// Status is what server_status and ruok tell of one storage.
+// Status is the state of one storage, as reported by the server_status and ruok
+// requests.
 type Status struct {
 	Connections       int
 	Loads             int64
@@ -18,11 +19,11 @@ type Status struct {
 	ActiveTxns        int64
 	Conflicts         int64
 	ConflictsResolved int64
-	Waiting           int       // votes that wait for the commit lock
-	LockedSince       time.Time // zero while nobody holds the commit lock, or keeps others from it
-	Start             time.Time // of the server
+	Waiting           int       // votes waiting for the commit lock
+	LockedSince       time.Time // zero unless a client holds the commit lock or blocks others from acquiring it
+	Start             time.Time // when the server started
 	LastTID           raidstorage.TID
-	Timeout           bool // whether there is a transaction timeout
+	Timeout           bool // whether a transaction timeout is configured
 	// LockHolder is the address and label of the client that holds the commit lock, if any.
 	LockHolder string
 	// Failed reports that the storage is a mirror that cannot commit.

@@ -1,12 +1,14 @@
-// Package clustertest has a cluster.Seat in memory, for tests of what leads or stands by, and
-// a test suite for any Seat.
+// Package clustertest provides an in-memory leader lock ([cluster.Seat]) for
+// testing leaders and standbys, and a conformance suite for any implementation
+// of that interface.
 //
-// All that share a seat in a test get it from one, and each can be cut off by itself:
+// Each simulated host has its own handle on the shared lock and can be
+// partitioned from it independently:
 //
 //	one := clustertest.New(3 * time.Second)
 //	two := one.Another()
 //	one.On(clustertest.Always(clustertest.Fault{Fails: true})) // one is cut off, two is not
 //
-// It uses the time and timers of package time alone: in a bubble of testing/synctest a lease
-// ends without anybody waiting for it.
+// The lock uses only the clock and timers of package time, so in a
+// testing/synctest bubble a lease expires without any real waiting.
 package clustertest

@@ -6,32 +6,38 @@ import (
 	"time"
 )
 
-// ErrNoAnswer is what a call gets whose answer was lost, or that was not done.
+// ErrNoAnswer is returned by a call that was not executed or whose reply was
+// lost.
 var ErrNoAnswer = errors.New("the leader lock service is not responding")
 
-// Fault is what happens to a call. The zero value is nothing.
+// Fault describes a failure to inject into a call. The zero value injects
+// nothing.
 type Fault struct {
-	Delay time.Duration // passes before anything is done
-	// Fails: it is not done. Lost: it is done, and the caller does not learn it. Late: it is not
-	// done until Deliver is called. In all three the caller gets ErrNoAnswer, or, if Hangs,
-	// nothing until its context ends or a lease's time has passed.
+	Delay time.Duration // how long the call waits before anything else happens
+	// Fails drops the call. Lost executes the call and drops its reply. Late
+	// defers the call until [Seat.Deliver]. In all three cases the caller gets
+	// [ErrNoAnswer]. If Hangs is also set, the call first blocks until its
+	// context is done or a lease period has passed.
 	Fails, Lost, Late bool
 	Hangs             bool
 }
 
-// Always returns what On takes to have the same happen to all calls.
+// Always returns a function for [Seat.On] that injects f into every call.
 func Always(f Fault) func(call string) Fault { return func(string) Fault { return f } }
 
-// On sets what happens to calls from now on; nil is nothing. call is the name of the method, of
-// cluster.Seat, cluster.Term or the register, such as "Renew" or "CompareAndSet". fault is
-// called from all goroutines that use the seat, one at a time, and must not use it.
+// On sets the function that chooses a fault for each later call; nil disables
+// fault injection. call is the name of a method of [cluster.Seat],
+// [cluster.Term] or the membership store, such as "Renew" or "CompareAndSet".
+// fault is called from the goroutines that use the seat, one at a time, and
+// must not use the seat itself.
 func (s *Seat) On(fault func(call string) Fault) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.fault = fault
 }
 
-// Deliver does what was Late, in order, and returns what each would have got for it.
+// Deliver executes the calls that were deferred by [Fault.Late], in order, and
+// returns the error that each would have returned.
 func (s *Seat) Deliver() (errs []error) {
 	s.mu.Lock()
 	late := s.late

@@ -16,8 +16,9 @@ import (
 // attends is how long a host is told of after it has last attended.
 const attends = 5 * time.Second
 
-// Seat is a cluster.Seat in memory, as one host reaches it. New makes one, Another the same one
-// for the next host.
+// Seat is one host's handle on an in-memory leader lock. It implements
+// [cluster.Seat]. [New] creates a lock, and [Seat.Another] returns a handle for
+// another host.
 type Seat struct {
 	place *place
 
@@ -48,7 +49,7 @@ var (
 	_ cluster.Term = (*term)(nil)
 )
 
-// New returns a new seat, which nobody has taken. Who takes it has it for the time of lease.
+// New returns a handle on a new, free leader lock with the given lease period.
 func New(lease time.Duration) *Seat {
 	return &Seat{place: &place{
 		lease: lease, changed: make(chan struct{}),
@@ -56,7 +57,8 @@ func New(lease time.Duration) *Seat {
 	}}
 }
 
-// Another returns the same seat for another host, without the faults of this one.
+// Another returns a handle on the same lock for another host. The handle does
+// not inherit the faults of s.
 func (s *Seat) Another() *Seat { return &Seat{place: s.place} }
 
 func (p *place) locked(do func() error) error {
@@ -80,12 +82,12 @@ func (p *place) leaderLocked() cluster.Leader {
 	return p.last
 }
 
-// Leader implements cluster.Seat.
+// Leader implements [cluster.Seat].
 func (s *Seat) Leader(ctx context.Context) (cluster.Leader, error) {
 	return s.who(ctx, "Leader", s.place.leaderLocked)
 }
 
-// Last implements cluster.Seat.
+// Last implements [cluster.Seat].
 func (s *Seat) Last(ctx context.Context) (cluster.Leader, error) {
 	return s.who(ctx, "Last", func() cluster.Leader { return s.place.last })
 }
@@ -103,7 +105,7 @@ func (s *Seat) who(ctx context.Context, name string, find func() cluster.Leader)
 	return l, nil
 }
 
-// Wait implements cluster.Seat.
+// Wait implements [cluster.Seat].
 func (s *Seat) Wait(ctx context.Context) error {
 	for {
 		var taken bool
@@ -125,7 +127,7 @@ func (s *Seat) Wait(ctx context.Context) error {
 	}
 }
 
-// Take implements cluster.Seat.
+// Take implements [cluster.Seat].
 func (s *Seat) Take(ctx context.Context, host cluster.Host, after uint64) (cluster.Term, error) {
 	t := &term{seat: s}
 	host = copied(host)
@@ -148,7 +150,7 @@ func (s *Seat) Take(ctx context.Context, host cluster.Host, after uint64) (clust
 	return t, nil
 }
 
-// Free implements cluster.Seat.
+// Free implements [cluster.Seat].
 func (s *Seat) Free(ctx context.Context, died cluster.Host) error {
 	return s.call(ctx, "Free", func() error {
 		if l := s.place.leaderLocked(); l.Term > 0 && l.Name == died.Name && l.Since.Equal(died.Since) {
@@ -158,7 +160,7 @@ func (s *Seat) Free(ctx context.Context, died cluster.Host) error {
 	})
 }
 
-// Attend implements cluster.Seat.
+// Attend implements [cluster.Seat].
 func (s *Seat) Attend(ctx context.Context, host cluster.Host) error {
 	host = copied(host)
 	return s.call(ctx, "Attend", func() error {
@@ -167,7 +169,7 @@ func (s *Seat) Attend(ctx context.Context, host cluster.Host) error {
 	})
 }
 
-// Hosts implements cluster.Seat.
+// Hosts implements [cluster.Seat].
 func (s *Seat) Hosts(ctx context.Context) ([]cluster.Host, error) {
 	var hosts []cluster.Host
 	err := s.call(ctx, "Hosts", func() error {

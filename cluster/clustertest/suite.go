@@ -13,20 +13,24 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 )
 
-// Fixture says how to make the seats under test.
+// Fixture describes how to create the leader locks under test.
 type Fixture struct {
-	// Open returns a new seat that nobody has taken, as n hosts reach it.
+	// Open creates a new, free leader lock and returns a handle on it for each
+	// of n hosts.
 	Open func(t testing.TB, n int) []cluster.Seat
-	// Around runs a test; nil: as it is, beside others. A seat that uses nothing but package
-	// time can have synctest.Test here, and its tests take no time.
+	// Around wraps each test. If it is nil, tests run directly and in parallel.
+	// For an implementation that depends only on package time, set it to
+	// synctest.Test so that the tests need no real waiting.
 	Around func(t *testing.T, test func(t *testing.T))
-	// Timeout is how long a test waits for what must happen before it fails. 0 is one minute.
+	// Timeout is how long a test waits for an expected event before it fails.
+	// The default is one minute.
 	Timeout time.Duration
 }
 
-// Run tests that a seat keeps what cluster.Seat and cluster.Term promise. Tests wait for leases
-// to end, so the lease should be short. The registers of terms are tested only for what is
-// special about them; for the rest there is storagetest.RunRegister.
+// Run tests a leader lock against the contracts of [cluster.Seat] and
+// [cluster.Term]. The tests wait for leases to expire, so the lease should be
+// short. They cover only the term-specific behavior of a term's membership
+// store; use storagetest.RunRegister for the rest.
 func Run(t *testing.T, f Fixture) {
 	if f.Timeout == 0 {
 		f.Timeout = time.Minute

@@ -1,4 +1,5 @@
-// First is the first program of the README: a mirror of two files, one commit.
+// First is the example program of the README. It commits one object to a mirror
+// of two files.
 package main
 
 import (

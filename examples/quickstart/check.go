@@ -13,8 +13,8 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 )
 
-// check judges: the mirror is closed, and the files are opened one by one, as any
-// other program would.
+// check verifies the result after the mirror is closed. It opens each file on
+// its own, as any other program would.
 func (d *demo) check(ctx context.Context) error {
 	var paths []string
 	for _, disk := range d.disks {
@@ -47,7 +47,7 @@ func (d *demo) check(ctx context.Context) error {
 	return nil
 }
 
-// DifferenceError says where two files part.
+// DifferenceError reports the first difference between two files.
 type DifferenceError struct {
 	A, B string
 	TID  raidstorage.TID
@@ -58,8 +58,9 @@ func (e *DifferenceError) Error() string {
 	return fmt.Sprintf("%s and %s differ in transaction %v: %s", e.A, e.B, e.TID, e.What)
 }
 
-// compare compares two files transaction by transaction, and returns how many of a
-// are in b. With prefix b may go on where a ends.
+// compare compares two files transaction by transaction and returns how many
+// transactions of a are in b. If prefix is set, b may have more transactions
+// than a.
 func compare(ctx context.Context, a, b string, prefix bool) (n int, err error) {
 	open := func(path string) (*filestorage.Storage, error) {
 		return filestorage.Open(ctx, path, filestorage.Options{ReadOnly: true})
@@ -102,7 +103,8 @@ func compare(ctx context.Context, a, b string, prefix bool) (n int, err error) {
 	}
 }
 
-// difference says how two transactions differ, nothing if they do not.
+// difference describes how two transactions differ, or returns "" if they are
+// equal.
 func difference(x, y *raidstorage.Transaction) (string, error) {
 	switch {
 	case x.TID != y.TID:
@@ -133,7 +135,7 @@ func difference(x, y *raidstorage.Transaction) (string, error) {
 	}
 }
 
-// LostError names the acknowledged transactions that are not there.
+// LostError lists the acknowledged transactions that are missing.
 type LostError struct {
 	TIDs []raidstorage.TID // ascending
 }
@@ -187,7 +189,7 @@ func checkCounters(ctx context.Context, path string, acked map[raidstorage.TID]s
 	return nil
 }
 
-// checkStep looks whether a transaction is the commit that was acknowledged.
+// checkStep verifies that a transaction contains the acknowledged update.
 func checkStep(txn *raidstorage.Transaction, want step) error {
 	for rec, err := range txn.Records {
 		if err != nil {

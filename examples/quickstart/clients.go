@@ -16,7 +16,7 @@ import (
 const (
 	clientCount  = 4
 	counterCount = 8
-	// think is the pause of a client between two commits, as if it had a user.
+	// think is a client's think time between two commits.
 	think = 10 * time.Millisecond
 )
 
@@ -26,24 +26,24 @@ type step struct {
 	value   uint32
 }
 
-// clients add to counters in a storage and write down what was acknowledged.
+// clients increment counters in a storage and record the acknowledged commits.
 type clients struct {
 	storage  raidstorage.Storage
 	counters []raidstorage.OID
-	ended    chan struct{} // closed to stop them
-	failed   chan struct{} // closed when one met an error that it should not have
+	ended    chan struct{} // closed to stop the clients
+	failed   chan struct{} // closed on the first unexpected error
 	stopping sync.Once
 	running  sync.WaitGroup
 
 	mu        sync.Mutex // guards the fields below
 	acked     map[raidstorage.TID]step
-	unknown   map[raidstorage.OID]int // commits by counter whose outcome nobody told
+	unknown   map[raidstorage.OID]int // commits with an unknown outcome, by counter
 	conflicts int
-	err       error // the first unexpected one
+	err       error // the first unexpected error
 }
 
-// startClients creates the counters, with value 0, and starts the clients. stop ends
-// them.
+// startClients creates the counters with value 0 and starts the clients. Call
+// stop to end them.
 func startClients(ctx context.Context, s raidstorage.Storage) (*clients, error) {
 	c := &clients{
 		storage: s, ended: make(chan struct{}), failed: make(chan struct{}),
@@ -70,15 +70,15 @@ func startClients(ctx context.Context, s raidstorage.Storage) (*clients, error) 
 	return c, nil
 }
 
-// stop ends the clients after their present commits. It returns the error that ended
-// one of them before, if any.
+// stop ends the clients after their current commits. It returns the first
+// unexpected error, if any.
 func (c *clients) stop() error {
 	c.stopping.Do(func() { close(c.ended) })
 	c.running.Wait()
 	return c.err
 }
 
-// work is one client.
+// work runs one client.
 func (c *clients) work(ctx context.Context) {
 	timer := time.NewTicker(think)
 	defer timer.Stop()
@@ -102,8 +102,8 @@ func (c *clients) work(ctx context.Context) {
 	}
 }
 
-// increment adds 1 to a counter. A conflict means that another client was faster:
-// it is tried again with the new value.
+// increment adds 1 to a counter. A conflict means that another client committed
+// first, so increment retries with the new value.
 func (c *clients) increment(ctx context.Context, counter raidstorage.OID) error {
 	for {
 		old, err := c.storage.LoadBefore(ctx, counter, raidstorage.MaxTID)
@@ -124,7 +124,7 @@ func (c *clients) increment(ctx context.Context, counter raidstorage.OID) error 
 	}
 }
 
-// note writes down how a commit ended, and tells whether to try again.
+// note records the outcome of a commit and reports whether to retry.
 func (c *clients) note(s step, tid raidstorage.TID, err error) (again bool, _ error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -137,7 +137,7 @@ func (c *clients) note(s step, tid raidstorage.TID, err error) (again bool, _ er
 		return true, nil
 	}
 	if _, ok := errors.AsType[*raidstorage.OutcomeUnknownError](err); ok {
-		c.unknown[s.counter]++ // it may be there or not; the check allows for both
+		c.unknown[s.counter]++ // may or may not be committed; the check accepts both
 		return false, nil
 	}
 	return false, err
@@ -149,14 +149,14 @@ func (c *clients) acknowledged() int {
 	return len(c.acked)
 }
 
-// results returns what is to be found in the files. The clients must have stopped.
+// results returns what the files must contain. The clients must have stopped.
 func (c *clients) results() (acked map[raidstorage.TID]step, unknown map[raidstorage.OID]int, conflicts int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return maps.Clone(c.acked), maps.Clone(c.unknown), c.conflicts
 }
 
-// commit is one transaction of a storage, whatever kind of storage it is.
+// commit runs one transaction on any storage.
 func commit(ctx context.Context, s raidstorage.Storage, description string,
 	change func(raidstorage.Txn) error) (raidstorage.TID, error) {
 	txn, err := s.Begin(ctx, raidstorage.Meta{User: []byte("quickstart"), Description: []byte(description)})

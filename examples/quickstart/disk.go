@@ -12,20 +12,21 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 )
 
-// disk is a place for one Data.fs. It can die, and be replaced by an empty one.
+// disk simulates a disk with one Data.fs. It can fail and be replaced with an
+// empty disk.
 type disk struct {
 	name string
 	dir  string
 
 	mu      sync.Mutex // guards the fields below
 	present bool
-	current *filestorage.Storage // what was opened last
+	current *filestorage.Storage // the most recently opened storage
 }
 
 func (d *disk) path() string { return filepath.Join(d.dir, "Data.fs") }
 
-// open is the Backend.Open of this disk. The mirror calls it at the start, and
-// again when the backend is to be recovered.
+// open is the Backend.Open of this disk. The mirror calls it at startup and
+// again before a resync.
 func (d *disk) open(ctx context.Context) (raidstorage.Storage, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -40,7 +41,7 @@ func (d *disk) open(ctx context.Context) (raidstorage.Storage, error) {
 	return s, nil
 }
 
-// insertEmpty puts an empty disk in.
+// insertEmpty installs an empty disk.
 func (d *disk) insertEmpty() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -54,9 +55,8 @@ func (d *disk) insertEmpty() error {
 	return nil
 }
 
-// kill closes the storage under the mirror, whatever it is doing: from now on each
-// of its calls fails, also the ones of a transaction that has voted. The data is
-// gone too.
+// kill closes the storage without the mirror's knowledge and deletes its data.
+// All later calls fail, including those of a transaction that has voted.
 func (d *disk) kill() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()

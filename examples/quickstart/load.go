@@ -8,8 +8,8 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 )
 
-// load copies a Data.fs, whoever wrote it, into the mirror: every transaction with
-// its tid, metadata and records as they are.
+// load copies any Data.fs into the mirror, preserving the tid, metadata and
+// records of each transaction.
 func (d *demo) load(ctx context.Context) (err error) {
 	source, err := filestorage.Open(ctx, d.db, filestorage.Options{ReadOnly: true})
 	if err != nil {
@@ -29,14 +29,15 @@ func (d *demo) load(ctx context.Context) (err error) {
 		}
 		n++
 		done += txn.Size
-		// The number of transactions is not known, but how far the file was read is.
+		// The number of transactions is unknown, so progress is the position in
+		// the file.
 		d.screen.progress("load", n, n*max(size-done, 0)/max(done, 1))
 	}
 	d.screen.say("Loaded %d transactions from %s.", n, d.db)
 	return nil
 }
 
-// restore appends txn to a storage as it is.
+// restore appends txn to a storage unchanged.
 func restore(ctx context.Context, to raidstorage.Storage, txn *raidstorage.Transaction) error {
 	t, err := to.Begin(ctx, txn.Meta)
 	if err != nil {

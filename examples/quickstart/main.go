@@ -1,7 +1,8 @@
-// Quickstart loses two of three disks, one after the other, under a database that
-// is written to all the time, and looks whether anything was lost.
+// Quickstart demonstrates a three-way mirror under continuous writes. It fails
+// and replaces two of the disks, one after the other, and then verifies that no
+// commit was lost.
 //
-//	go run ./examples/quickstart [-db Data.fs] [-dir folder] [-seconds 6]
+//	go run ./examples/quickstart [-db Data.fs] [-dir directory] [-seconds 6]
 package main
 
 import (
@@ -29,13 +30,13 @@ func main() {
 	}
 }
 
-// phases is how often the demonstration only lets the clients work.
+// phases is the number of periods in which the clients run undisturbed.
 const phases = 5
 
-// demo is the demonstration.
+// demo holds the state of the demonstration.
 type demo struct {
 	db    string        // a Data.fs to start with, empty for none
-	dir   string        // where the disks are
+	dir   string        // the directory of the simulated disks
 	phase time.Duration // how long each phase takes
 
 	screen  *screen
@@ -44,12 +45,12 @@ type demo struct {
 	clients *clients
 	watcher *watcher
 
-	// beforeCheck lets a test do harm to the files before they are compared.
+	// beforeCheck lets a test damage the files before they are compared.
 	beforeCheck func(paths []string)
 }
 
-// run is main with everything handed in. Its error says that the demonstration could
-// not be carried out, or what was lost.
+// run is main with explicit arguments and output. It returns an error if the
+// demonstration cannot run or data was lost.
 func run(ctx context.Context, args []string, out io.Writer) error {
 	flags := flag.NewFlagSet("quickstart", flag.ContinueOnError)
 	flags.SetOutput(out)
@@ -67,7 +68,7 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 	return d.run(ctx)
 }
 
-// run prepares the folder, tells the story and judges it.
+// run prepares the directory, runs the scenario and verifies the result.
 func (d *demo) run(ctx context.Context) error {
 	if d.dir == "" {
 		dir, err := os.MkdirTemp("", "quickstart")
@@ -91,12 +92,13 @@ func (d *demo) run(ctx context.Context) error {
 	return nil
 }
 
-// config is all that makes three files a mirror.
+// config returns the complete configuration of a mirror of three files.
 func (d *demo) config() raidstorage.Config {
 	cfg := raidstorage.Config{
-		StateDir: filepath.Join(d.dir, "state"), // remembers which backends are whole
-		// By default the mirror opens and recovers a failed backend by itself. Here
-		// it waits for Recover, so that everything happens in its turn.
+		StateDir: filepath.Join(d.dir, "state"), // stores the in-sync set
+		// By default the mirror reopens and resyncs a failed backend
+		// automatically. Here it waits for Recover, so that the steps happen in a
+		// fixed order.
 		AutoRecover: raidstorage.AutoRecoverOff,
 	}
 	for _, disk := range d.disks {
@@ -105,7 +107,7 @@ func (d *demo) config() raidstorage.Config {
 	return cfg
 }
 
-// story is everything up to the moment when all is stopped.
+// story runs the scenario until the clients and the mirror have stopped.
 func (d *demo) story(ctx context.Context) (err error) {
 	for _, disk := range d.disks {
 		if err := disk.insertEmpty(); err != nil {
@@ -142,8 +144,8 @@ func (d *demo) story(ctx context.Context) (err error) {
 	return nil
 }
 
-// loseAndRecover takes a disk away while transactions are under way, and brings
-// back an empty one.
+// loseAndRecover fails a disk while transactions are in progress and replaces
+// it with an empty one.
 func (d *demo) loseAndRecover(ctx context.Context, disk *disk) error {
 	d.screen.say("")
 	d.screen.say("Simulating a failure of disk %s under load.", disk.name)
@@ -173,8 +175,8 @@ func (d *demo) loseAndRecover(ctx context.Context, disk *disk) error {
 	return d.work(ctx, "with "+disk.name+" again")
 }
 
-// work lets the clients work for a while, at least for one commit, and tells what they
-// achieved.
+// work lets the clients run for one phase, and for at least one commit, and
+// prints their throughput.
 func (d *demo) work(ctx context.Context, when string) error {
 	const atMost, look = 30 * time.Second, 10 * time.Millisecond
 	before, n := d.clients.acknowledged(), 0

@@ -12,13 +12,13 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// screen writes lines with the time since the start, and below them a progress bar
-// if it is a terminal. It may be used from several goroutines.
+// screen prints lines with the elapsed time and, on a terminal, a progress bar
+// below them. It is safe for concurrent use.
 type screen struct {
 	start    time.Time
 	terminal bool
 
-	mu  sync.Mutex // guards the fields below; held while a line is written, so that lines stay whole
+	mu  sync.Mutex // guards the fields below; held while writing, so that lines do not interleave
 	out io.Writer
 	bar bool      // the last line is a bar
 	bat time.Time // when the last bar was shown
@@ -33,7 +33,7 @@ func newScreen(out io.Writer) *screen {
 	return s
 }
 
-// say writes a line; an empty one has no time.
+// say prints a line. An empty line has no timestamp.
 func (s *screen) say(format string, args ...any) {
 	line := fmt.Sprintf(format, args...)
 	if line != "" {
@@ -48,10 +48,11 @@ func (s *screen) say(format string, args ...any) {
 	fmt.Fprintln(s.out, line)
 }
 
-// plainEvery is the shortest time between two progress lines on what is no terminal.
+// plainEvery is the minimum interval between progress lines when the output is
+// not a terminal.
 const plainEvery = time.Second / 2
 
-// progress shows how far a recovery or a load is.
+// progress shows the progress of a resync or a load.
 func (s *screen) progress(what string, done, todo int64) {
 	const width = 24
 	full := 0
@@ -72,10 +73,10 @@ func (s *screen) progress(what string, done, todo int64) {
 	}
 }
 
-// watcher shows a mirror's events, and knows the states that it has shown, so that
-// the story goes on when its reader has seen why.
+// watcher prints a mirror's events and tracks the states that it has printed,
+// so that the scenario continues only after the user has seen each change.
 type watcher struct {
-	stop func() // ends the watching and waits for its end
+	stop func() // stops the watcher and waits for it
 
 	mu      sync.Mutex // guards the fields below
 	states  map[string]raidstorage.State
@@ -110,7 +111,8 @@ func (d *demo) watch(ctx context.Context) *watcher {
 	return w
 }
 
-// waitFor waits until it was shown that a backend is in a state.
+// waitFor waits until the watcher has printed that a backend is in the given
+// state.
 func (w *watcher) waitFor(ctx context.Context, name string, state raidstorage.State) error {
 	const atMost = 30 * time.Second
 	ctx, cancel := context.WithTimeout(ctx, atMost)

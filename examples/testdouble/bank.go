@@ -1,7 +1,7 @@
-// Package testdouble shows how to test code that uses a storage, without a disk and
-// with every fault that a real one could have. The code under test is this file: it
-// moves money between accounts, and must not do it twice or by half. The test gives
-// it a mirror of in-memory storages that fail on demand.
+// Package testdouble shows how to test code that uses a storage, without a disk
+// but with the faults of a real storage. This file is the code under test: it
+// transfers money between accounts, atomically and at most once. The test runs
+// it against a mirror of in-memory storages with injected faults.
 package testdouble
 
 import (
@@ -13,10 +13,11 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// attempts bounds how often a transfer is tried again after a conflict.
+// attempts limits how often a transfer is retried after a conflict.
 const attempts = 10
 
-// Balance returns what is on an account. *raidstorage.NotFoundError if there is none.
+// Balance returns the balance of an account, or a [*raidstorage.NotFoundError]
+// if the account does not exist.
 func Balance(ctx context.Context, s raidstorage.Storage, account raidstorage.OID) (uint64, error) {
 	rev, err := s.LoadBefore(ctx, account, raidstorage.MaxTID)
 	if err != nil {
@@ -25,11 +26,11 @@ func Balance(ctx context.Context, s raidstorage.Storage, account raidstorage.OID
 	return decode(rev.Data)
 }
 
-// Transfer moves an amount from one account to another, both of which must exist,
-// and does so once or not at all. An error that is an *raidstorage.OutcomeUnknownError
-// says that this could not be found out.
+// Transfer moves an amount between two existing accounts, either exactly once
+// or not at all. It returns a [*raidstorage.OutcomeUnknownError] if it cannot
+// determine which happened.
 func Transfer(ctx context.Context, s raidstorage.Storage, from, to raidstorage.OID, amount uint64) error {
-	if from == to { // the second change of one account would be all that counts
+	if from == to { // the second store would overwrite the first
 		_, err := Balance(ctx, s, from)
 		return err
 	}
@@ -80,8 +81,9 @@ func change(ctx context.Context, s raidstorage.Storage, txn raidstorage.Txn, acc
 	return txn.Store(ctx, account, rev.Serial, encode(balance-take+give))
 }
 
-// resolve finds out whether a transfer happened. A mirror settles what is unknown before
-// an empty transaction has voted, so one does first; then the revision is there or not.
+// resolve determines whether a transfer was committed. A mirror settles
+// in-doubt transactions before the next vote, so resolve votes an empty
+// transaction and then looks for the revision.
 func resolve(ctx context.Context, s raidstorage.Storage, account raidstorage.OID, unknown *raidstorage.OutcomeUnknownError) error {
 	txn, err := s.Begin(ctx, raidstorage.Meta{})
 	if err != nil {

@@ -7,10 +7,10 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// The methods of optional interfaces ask Can, so that a call that was made without
-// asking Supports is refused in the usual way.
+// The methods of optional interfaces call Can, so that a caller that skipped
+// Supports gets the usual error.
 
-// UndoLog implements raidstorage.Undoer.
+// UndoLog implements [raidstorage.Undoer].
 func (c *Compressed) UndoLog(ctx context.Context, skip, limit int,
 	match func(raidstorage.TxnInfo) bool) ([]raidstorage.TxnInfo, error) {
 	inner, err := raidstorage.Can[raidstorage.Undoer](c.inner)
@@ -20,7 +20,7 @@ func (c *Compressed) UndoLog(ctx context.Context, skip, limit int,
 	return inner.UndoLog(ctx, skip, limit, match)
 }
 
-// History implements raidstorage.Historian. The inner storage knows only the
+// History implements [raidstorage.Historian]. The inner storage knows only the
 // compressed sizes, so each revision is loaded.
 func (c *Compressed) History(ctx context.Context, oid raidstorage.OID, limit int) ([]raidstorage.TxnInfo, error) {
 	inner, err := raidstorage.Can[raidstorage.Historian](c.inner)
@@ -41,8 +41,8 @@ func (c *Compressed) History(ctx context.Context, oid raidstorage.OID, limit int
 	return infos, nil
 }
 
-// Subscribe implements raidstorage.Notifier. A storage that does not notify has
-// nothing to tell.
+// Subscribe implements [raidstorage.Notifier]. If the inner storage is not a
+// Notifier, notify is never called.
 func (c *Compressed) Subscribe(notify func(raidstorage.Invalidation)) (cancel func()) {
 	inner, err := raidstorage.Can[raidstorage.Notifier](c.inner)
 	if err != nil {
@@ -51,7 +51,7 @@ func (c *Compressed) Subscribe(notify func(raidstorage.Invalidation)) (cancel fu
 	return inner.Subscribe(notify)
 }
 
-// TruncateAfter implements raidstorage.Truncater.
+// TruncateAfter implements [raidstorage.Truncater].
 func (c *Compressed) TruncateAfter(ctx context.Context, tid, last raidstorage.TID) error {
 	inner, err := raidstorage.Can[raidstorage.Truncater](c.inner)
 	if err != nil {
@@ -60,8 +60,8 @@ func (c *Compressed) TruncateAfter(ctx context.Context, tid, last raidstorage.TI
 	return inner.TruncateAfter(ctx, tid, last)
 }
 
-// Check implements raidstorage.Checker. Without it a mirror would not notice that the disk below is
-// gone before somebody needs the copy.
+// Check implements [raidstorage.Checker]. Without it, a mirror would not notice
+// a failed disk until it next used this backend.
 func (c *Compressed) Check(ctx context.Context) error {
 	inner, err := raidstorage.Can[raidstorage.Checker](c.inner)
 	if err != nil {

@@ -10,14 +10,15 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// A compressed record is its length before, as a varint, and a deflate stream. Equal
-// records give equal bytes, so that undo, which compares records, works as ever.
+// A compressed record is its original length, as a varint, followed by a
+// deflate stream. Compression is deterministic, so undo, which compares
+// records, still works.
 
-// maxRecord bounds the memory that a damaged length can take, in bytes.
+// maxRecord limits the memory that a corrupt length can allocate, in bytes.
 const maxRecord = 1 << 28
 
-// pack compresses data. Nil, a deletion, stays nil, and empty data stays as it is:
-// the inner storage refuses it.
+// pack compresses data. Nil, which marks a deletion, stays nil. Empty data is
+// passed on unchanged for the inner storage to reject.
 func (c *Compressed) pack(data []byte) ([]byte, error) {
 	if len(data) == 0 {
 		return data, nil
@@ -39,8 +40,9 @@ func (c *Compressed) pack(data []byte) ([]byte, error) {
 	return out.Bytes(), nil
 }
 
-// unpack is the reverse of pack. What cannot be unpacked is a *CorruptError: a
-// failure of the backend, on which a mirror takes it out and reads another one.
+// unpack reverses pack. It returns a *CorruptError for invalid input. That
+// counts as a backend failure, so a mirror degrades the backend and reads from
+// another.
 func (c *Compressed) unpack(oid raidstorage.OID, tid raidstorage.TID, packed []byte) ([]byte, error) {
 	if len(packed) == 0 {
 		return packed, nil
@@ -53,7 +55,7 @@ func (c *Compressed) unpack(oid raidstorage.OID, tid raidstorage.TID, packed []b
 		return nil, corrupt("invalid record length")
 	}
 	r := flate.NewReader(bytes.NewReader(packed[n:]))
-	var data bytes.Buffer // grows with what there is, not with what the length promises
+	var data bytes.Buffer // grows with the actual data, not with the declared length
 	if m, err := io.Copy(&data, io.LimitReader(r, int64(length)+1)); err != nil {
 		return nil, corrupt("cannot decompress record: " + err.Error())
 	} else if m != int64(length) {

@@ -1,9 +1,10 @@
-// Package wrap shows how to put something of your own between a mirror and a
-// backend: here a storage that compresses the records of any other storage.
+// Package wrap shows how to insert your own layer between a mirror and a
+// backend. The example is a storage that compresses the records of any other
+// storage.
 //
-// What to watch for is in this file: which optional interfaces the wrapper can pass
-// on, and how it says so. That the result is still a storage as the contract wants
-// it is proved in the test, with storagetest.Run.
+// This file shows which optional interfaces a wrapper can forward and how it
+// declares them. The test uses storagetest.Run to check that the wrapper
+// satisfies the storage contract.
 package wrap
 
 import (
@@ -17,21 +18,22 @@ import (
 )
 
 // Compressed is a storage that keeps its records compressed in another storage.
-// All methods may be called from any goroutine.
+// It is safe for concurrent use.
 //
-// The inner storage is a named field and not embedded: embedding would pass on
-// the data of methods that were forgotten here as it is.
+// The inner storage is a named field rather than embedded. With embedding, any
+// method that the wrapper forgot to override would pass data through
+// unconverted.
 type Compressed struct {
 	inner raidstorage.Storage
 
 	mu    sync.Mutex    // guards flate
-	flate *flate.Writer // used again and again: a new one costs more than a record
+	flate *flate.Writer // reused, because creating a writer costs more than compressing a record
 }
 
-// Not passed on: Packer, since garbage collection in the inner storage cannot find
-// references in compressed records; BlobLoader, since blobs would have to be
-// compressed too; Sizer and RecordIterator, to keep the example short. Compressed has
-// no methods for them, so that Can refuses them.
+// Some interfaces are not forwarded: Packer, because the inner storage cannot
+// find references in compressed records; BlobLoader, because blobs would have
+// to be compressed too; and Sizer and RecordIterator, to keep the example
+// short. Compressed lacks their methods, so Can rejects them.
 var (
 	_ raidstorage.Storage   = (*Compressed)(nil)
 	_ raidstorage.Wrapper   = (*Compressed)(nil)
@@ -45,12 +47,12 @@ var (
 // Compress returns a storage that keeps its records compressed in inner, which must
 // be empty or have been filled by a Compressed. Closing it closes inner.
 func Compress(inner raidstorage.Storage) *Compressed {
-	w, _ := flate.NewWriter(nil, flate.BestSpeed) // an error would say that the level is unknown
+	w, _ := flate.NewWriter(nil, flate.BestSpeed) // fails only for an invalid level
 	return &Compressed{inner: inner, flate: w}
 }
 
-// Supports implements raidstorage.Wrapper: of the optional interfaces that
-// Compressed has methods for, it serves those that the inner storage has.
+// Supports implements [raidstorage.Wrapper]. Compressed supports an optional
+// interface if it has the methods and the inner storage supports it too.
 func (c *Compressed) Supports(capability reflect.Type) bool {
 	if capability == reflect.TypeFor[raidstorage.Wrapper]() {
 		return true
@@ -58,23 +60,23 @@ func (c *Compressed) Supports(capability reflect.Type) bool {
 	return raidstorage.Supports(c.inner, capability)
 }
 
-// Name implements raidstorage.Storage.
+// Name implements [raidstorage.Storage].
 func (c *Compressed) Name() string { return c.inner.Name() + " (compressed)" }
 
-// LastTID implements raidstorage.Storage.
+// LastTID implements [raidstorage.Storage].
 func (c *Compressed) LastTID(ctx context.Context) (raidstorage.TID, error) {
 	return c.inner.LastTID(ctx)
 }
 
-// NewOIDs implements raidstorage.Storage.
+// NewOIDs implements [raidstorage.Storage].
 func (c *Compressed) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error) {
 	return c.inner.NewOIDs(ctx, n)
 }
 
-// Close implements raidstorage.Storage.
+// Close implements [raidstorage.Storage].
 func (c *Compressed) Close() error { return c.inner.Close() }
 
-// LoadBefore implements raidstorage.Storage.
+// LoadBefore implements [raidstorage.Storage].
 func (c *Compressed) LoadBefore(ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
 	rev, err := c.inner.LoadBefore(ctx, oid, before)
 	if err != nil {
@@ -84,8 +86,8 @@ func (c *Compressed) LoadBefore(ctx context.Context, oid raidstorage.OID, before
 	return rev, err
 }
 
-// Iterate implements raidstorage.Storage. Recovery and comparison read the log, so
-// they see the same records as in a backend that is not compressed.
+// Iterate implements [raidstorage.Storage]. It yields decompressed records, so
+// resync and verification see the same log as on an uncompressed backend.
 func (c *Compressed) Iterate(ctx context.Context, from, through raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
 	return func(yield func(*raidstorage.Transaction, error) bool) {
 		for txn, err := range c.inner.Iterate(ctx, from, through) {
@@ -99,7 +101,7 @@ func (c *Compressed) Iterate(ctx context.Context, from, through raidstorage.TID)
 	}
 }
 
-// transaction returns txn with its records as they were before they were compressed.
+// transaction returns txn with its records decompressed.
 func (c *Compressed) transaction(txn *raidstorage.Transaction) *raidstorage.Transaction {
 	plain := *txn
 	plain.Records = func(yield func(raidstorage.Record, error) bool) {
@@ -115,8 +117,9 @@ func (c *Compressed) transaction(txn *raidstorage.Transaction) *raidstorage.Tran
 	return &plain
 }
 
-// Begin implements raidstorage.Storage. The transaction can undo exactly if the
-// inner one can: callers find out by its type.
+// Begin implements [raidstorage.Storage]. The transaction implements
+// [raidstorage.UndoTxn] only if the inner one does, because callers detect undo
+// support by type assertion.
 func (c *Compressed) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
 	inner, err := c.inner.Begin(ctx, meta)
 	if err != nil {
@@ -129,14 +132,14 @@ func (c *Compressed) Begin(ctx context.Context, meta raidstorage.Meta) (raidstor
 	return t, nil
 }
 
-// txn is a transaction that does not know undo. Here embedding is right: the methods
-// that are passed on have no record, and the interface is closed.
+// txn is a transaction without undo. Embedding is safe here: the promoted
+// methods carry no record data, and the interface is fixed.
 type txn struct {
 	raidstorage.Txn
 	c *Compressed
 }
 
-// Store implements raidstorage.Txn.
+// Store implements [raidstorage.Txn].
 func (t txn) Store(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID, data []byte) error {
 	packed, err := t.c.pack(data)
 	if err != nil {
@@ -145,7 +148,7 @@ func (t txn) Store(ctx context.Context, oid raidstorage.OID, serial raidstorage.
 	return t.Txn.Store(ctx, oid, serial, packed)
 }
 
-// Restore implements raidstorage.Txn.
+// Restore implements [raidstorage.Txn].
 func (t txn) Restore(ctx context.Context, record raidstorage.Record) (err error) {
 	if record.OpenBlob != nil {
 		return &raidstorage.UnsupportedError{Capability: "BlobLoader"}
@@ -156,11 +159,11 @@ func (t txn) Restore(ctx context.Context, record raidstorage.Record) (err error)
 	return t.Txn.Restore(ctx, record)
 }
 
-// undoTxn is a transaction that does. What it undoes is the same, compressed or not.
+// undoTxn is a transaction with undo, which compression does not affect.
 type undoTxn struct {
 	txn
 	undoer raidstorage.UndoTxn
 }
 
-// Undo implements raidstorage.UndoTxn.
+// Undo implements [raidstorage.UndoTxn].
 func (t undoTxn) Undo(ctx context.Context, tid raidstorage.TID) error { return t.undoer.Undo(ctx, tid) }
