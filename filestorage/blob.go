@@ -164,7 +164,7 @@ func (s *Storage) attachBlob(rec *raidstorage.Record, known *blobSurvey) error {
 			if errors.Is(err, fs.ErrNotExist) {
 				return nil
 			}
-			return s.ioError("look for blob", err)
+			return s.ioError("stat blob", err)
 		}
 	}
 	rec.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) {

@@ -48,13 +48,13 @@ func (d *blobDir) detectLayout() bool {
 func (s *Storage) settleLayout(ctx context.Context) error {
 	d := s.blobs
 	if d.wrongMarker {
-		s.log.Warn("the blob layout marker does not match the files; using the layout of the files", "backend", s.path, "directory", d.path, "layout", d.layout)
+		s.log.Warn("blob layout marker does not match the files; using the layout of the files", "backend", s.path, "directory", d.path, "layout", d.layout)
 	}
 	if !d.mixed {
 		return nil
 	}
 	if s.readOnly {
-		s.log.Warn("the blob directory has files in both layouts; only one is served until it is opened for writing", "backend", s.path, "directory", d.path, "layout", d.layout)
+		s.log.Warn("blob directory has files in both layouts; serving only one layout until it is opened for writing", "backend", s.path, "directory", d.path, "layout", d.layout)
 		return nil
 	}
 	other, moved := d.otherLayout(), 0
@@ -69,7 +69,7 @@ func (s *Storage) settleLayout(ctx context.Context) error {
 		}
 	}
 	if moved > 0 {
-		s.log.Warn("the blob directory had files in both layouts; moved them to one", "backend", s.path, "directory", d.path, "layout", d.layout, "blobs", moved)
+		s.log.Warn("blob directory had files in both layouts; moved them to one layout", "backend", s.path, "directory", d.path, "layout", d.layout, "blobs", moved)
 	}
 	return nil
 }

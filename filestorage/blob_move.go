@@ -27,7 +27,7 @@ func (t blobTxn) MoveBlob(ctx context.Context, oid raidstorage.OID, serial raids
 		return &raidstorage.TxnStateError{Op: "move blob", State: t.state.String()}
 	}
 	if len(data) == 0 {
-		return &raidstorage.InvalidError{Op: "move blob", Reason: "there is no data"}
+		return &raidstorage.InvalidError{Op: "move blob", Reason: "record data is empty"}
 	}
 	if err := raidstorage.CheckStoredOID(oid, serial); err != nil {
 		return err
@@ -80,7 +80,7 @@ func (t blobTxn) copyAndRemove(ctx context.Context, oid raidstorage.OID, serial 
 		return err
 	}
 	if err := os.Remove(path); err != nil {
-		t.s.log.Warn("a blob that was copied could not be removed", "backend", t.s.path, "oid", oid, "err", err)
+		t.s.log.Warn("failed to remove the source file of a copied blob", "backend", t.s.path, "oid", oid, "err", err)
 	}
 	return nil
 }

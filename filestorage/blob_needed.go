@@ -58,7 +58,7 @@ func (b *neededBlobs) remove(places []int, keep bool) (n int, err error) {
 	}
 	for _, i := range places {
 		if err := s.blobs.discard(b.names[i], b.marks[i], keep); err != nil {
-			return n, s.ioError("pack: remove a blob", err)
+			return n, s.ioError("pack: remove blob", err)
 		}
 		if !b.marks[i] {
 			n++

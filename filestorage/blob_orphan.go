@@ -27,7 +27,7 @@ func (p *pending) removeOrphan(ctx context.Context, r *pendingRecord) error {
 		err = s.blobs.syncPath(filepath.Dir(path))
 	}
 	if err != nil {
-		return s.ioError("vote: remove a blob that belongs to no transaction", err)
+		return s.ioError("vote: remove orphaned blob", err)
 	}
 	return nil
 }

@@ -29,7 +29,7 @@ func (p *packer) removeBlobs() error {
 	}
 	names, err := s.blobs.list(p.ctx)
 	if err != nil {
-		return s.ioError("pack: list the blobs", err)
+		return s.ioError("pack: list blobs", err)
 	}
 	if _, err := p.sweep(names, switched, !s.dropOld); err != nil || !switched {
 		return err
@@ -100,7 +100,7 @@ func (s *Storage) makeOldBlobs(empty bool) (bool, error) {
 		return false, s.ioError("pack: keep the old blobs", err)
 	}
 	if !can {
-		s.log.Warn("the blobs that a pack removes are not kept: their directory is a volume of its own", "backend", s.path, "directory", s.blobs.path)
+		s.log.Warn("not keeping blobs removed by pack: the blob directory is a separate volume", "backend", s.path, "directory", s.blobs.path)
 	}
 	return can, nil
 }
@@ -288,7 +288,7 @@ func (d *blobDir) keepBlobs(ctx context.Context, path string, names []blobName) 
 func (s *Storage) dropBlobs(names []blobName) {
 	for _, name := range names {
 		if err := s.blobs.discard(name, false, false); err != nil {
-			s.log.Warn("the blob of a transaction that was cut off was not removed", "backend", s.path, "oid", name.oid, "tid", name.tid, "err", err)
+			s.log.Warn("failed to remove the blob of a truncated transaction", "backend", s.path, "oid", name.oid, "tid", name.tid, "err", err)
 		}
 	}
 }

@@ -51,8 +51,8 @@ func (p *packer) rolledBack(names []blobName, unknown []int) ([]int, error) {
 		return nil, err
 	}
 	if len(unknown) == len(names) || len(borders) >= maxRollbacks {
-		p.s.log.Warn("blobs without a transaction are kept: they may belong to another database", "backend", p.s.path,
-			"directory", p.s.blobs.path, "blobs", len(unknown), "hint", "zeoraid fs check -live -blob-dir lists them")
+		p.s.log.Warn("keeping orphaned blobs: they may belong to another database", "backend", p.s.path,
+			"directory", p.s.blobs.path, "blobs", len(unknown), "hint", "list them with zeoraid fs check -live -blob-dir")
 		return nil, nil
 	}
 	gone := slices.DeleteFunc(unknown, func(i int) bool {

@@ -27,7 +27,7 @@ type stagedBlob struct {
 // If it cannot be read, or does not fit on the disk, nothing is staged.
 func (t blobTxn) StoreBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID, data []byte, blob io.Reader) error {
 	if len(data) == 0 {
-		return &raidstorage.InvalidError{Op: "store blob", Reason: "there is no data"}
+		return &raidstorage.InvalidError{Op: "store blob", Reason: "record data is empty"}
 	}
 	if err := raidstorage.CheckStoredOID(oid, serial); err != nil {
 		return err
@@ -38,7 +38,7 @@ func (t blobTxn) StoreBlob(ctx context.Context, oid raidstorage.OID, serial raid
 // restoreBlob stages a restored record with a blob.
 func (t *txn) restoreBlob(ctx context.Context, c change, record *raidstorage.Record) error {
 	if record.Data == nil {
-		return &raidstorage.InvalidError{Op: "restore", Reason: "a record without data has no blob"}
+		return &raidstorage.InvalidError{Op: "restore", Reason: "a record without data cannot have a blob"}
 	}
 	blob, err := record.OpenBlob(ctx)
 	if err != nil {
@@ -178,7 +178,7 @@ func (t *txn) dropBlobs() {
 			continue
 		}
 		if err := ignoreMissing(os.Remove(b.temp)); err != nil {
-			t.s.log.Warn("a temporary blob was not removed", "backend", t.s.path, "err", err)
+			t.s.log.Warn("failed to remove temporary blob file", "backend", t.s.path, "err", err)
 		}
 	}
 	t.blobs = nil
@@ -230,16 +230,16 @@ func (p *pending) installBlob(ctx context.Context, r *pendingRecord) error {
 	}
 	s.placed.add(r.oid)
 	if err := d.place(r.oid, place); err != nil {
-		return s.ioError("vote: put the blob in place", err)
+		return s.ioError("vote: move blob into place", err)
 	}
 	if r.blob != nil {
 		r.blob.installed = true
 	}
 	p.installed = append(p.installed, blobName{r.oid, p.tid})
 	if err := d.syncPath(filepath.Dir(final)); err != nil {
-		err = s.ioError("vote: put the blob in place", err)
+		err = s.ioError("vote: move blob into place", err)
 		if !isFull(err) { // the next sync may say that all is well, and it is not
-			s.fail("making a blob durable failed", err)
+			s.fail("blob fsync failed", err)
 		}
 		return err
 	}
@@ -324,7 +324,7 @@ func (p *pending) earlierBlob(ctx context.Context, r *pendingRecord) (string, er
 			return path, nil
 		}
 		if !errors.Is(err, fs.ErrNotExist) {
-			return "", s.ioError("vote: look for the earlier blob", err)
+			return "", s.ioError("vote: look up the earlier blob", err)
 		}
 		if state.back == 0 {
 			return "", p.mustBeNoBlob(r.undone, state)
@@ -344,7 +344,7 @@ func (p *pending) mustBeNoBlob(undone raidstorage.TID, state objectState) error 
 	v := p.t.s.committerView(p.pos)
 	data, err := v.bytesAt(state.recordHeader)
 	if err == nil && pickleref.IsBlob(data) {
-		return &raidstorage.UndoError{TID: undone, OID: state.oid, Reason: "the blob to bring back is missing"}
+		return &raidstorage.UndoError{TID: undone, OID: state.oid, Reason: "the blob to restore is missing"}
 	}
 	return err
 }
@@ -355,7 +355,7 @@ func (p *pending) removeInstalled() {
 	d := p.t.s.blobs
 	for _, b := range p.installed {
 		if err := ignoreMissing(os.Remove(d.file(b.oid, b.tid))); err != nil {
-			p.t.s.log.Warn("the blob of an aborted transaction was not removed", "backend", p.t.s.path, "oid", b.oid, "tid", b.tid, "err", err)
+			p.t.s.log.Warn("failed to remove the blob of an aborted transaction", "backend", p.t.s.path, "oid", b.oid, "tid", b.tid, "err", err)
 		}
 	}
 	p.installed = nil

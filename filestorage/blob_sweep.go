@@ -80,7 +80,7 @@ func (s *Storage) mustHavePacked(ctx context.Context) error {
 	defer r.close()
 	pos, err := r.exact(last)
 	if err == nil && pos == 0 {
-		err = fmt.Errorf("the data file is not the one that was packed, or not whole yet: it lacks transaction %v", last)
+		err = fmt.Errorf("the data file lacks transaction %v: it is incomplete or is not the file that was packed", last)
 	}
 	return err
 }
@@ -121,10 +121,10 @@ func (s *Storage) sweepRest(ctx context.Context) {
 		err = s.swept()
 	}
 	if err != nil {
-		s.log.Warn("blobs that a pack was to remove are still there", "backend", s.path, "err", err)
+		s.log.Warn("failed to remove blobs left by a pack", "backend", s.path, "err", err)
 		return
 	}
-	s.log.Info("removed the blobs that an interrupted pack had left", "backend", s.path, "blobs", n)
+	s.log.Info("removed blobs left by an interrupted pack", "backend", s.path, "blobs", n)
 }
 
 // sweepAfter removes the blobs that only the file at old has, and returns how many they were.

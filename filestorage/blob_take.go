@@ -84,7 +84,7 @@ func (t *txn) link(from, dir string) (string, error) {
 	}
 	info, err := os.Lstat(path)
 	if err == nil && !info.Mode().IsRegular() { // where clients share the directory it may be anything
-		err = fmt.Errorf("%q is no regular file", from)
+		err = fmt.Errorf("%q is not a regular file", from)
 	}
 	if err != nil {
 		return "", errors.Join(err, os.Remove(path))
@@ -96,7 +96,7 @@ func (t *txn) link(from, dir string) (string, error) {
 func (b *takenBlob) Open(context.Context) (io.ReadCloser, error) {
 	f, err := os.Open(b.path)
 	if err != nil {
-		return nil, b.s.ioError("open a blob that was taken", err)
+		return nil, b.s.ioError("open staged blob", err)
 	}
 	return &takenReader{f, b}, nil
 }
@@ -108,7 +108,7 @@ func (b *takenBlob) Release() {
 	}
 	defer b.s.calls.Done()
 	if err := ignoreMissing(os.Remove(b.path)); err != nil {
-		b.s.log.Warn("a temporary blob was not removed", "backend", b.s.path, "err", err)
+		b.s.log.Warn("failed to remove temporary blob file", "backend", b.s.path, "err", err)
 	}
 }
 

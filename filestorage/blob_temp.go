@@ -30,7 +30,7 @@ func (d *blobDir) stagingDir(oid raidstorage.OID) (string, error) {
 	temp, err := os.Stat(d.temp())
 	if isMissing(err) {
 		if !d.isThere() {
-			return "", fmt.Errorf("the blob directory is gone, or its disk is not mounted: %w", err)
+			return "", fmt.Errorf("the blob directory is missing or its disk is not mounted: %w", err)
 		}
 		if err = d.makeDir(d.temp(), 0o777); err == nil {
 			temp, err = os.Stat(d.temp())

@@ -151,7 +151,7 @@ func Check(ctx context.Context, path string, opts InspectOptions) (report *Repor
 	}
 	switch {
 	case errors.Is(indexErr, errOldIndex):
-		c.warn(Finding{Kind: kindIndex, Offset: -1, Text: "the index file is of no use, so that the next open reads the whole file: " + indexErr.Error()})
+		c.warn(Finding{Kind: kindIndex, Offset: -1, Text: "the index file is unusable, so the next open scans the whole data file: " + indexErr.Error()})
 	case indexErr != nil:
 		c.found(Finding{Kind: kindIndex, Offset: -1, Text: "the index file cannot be read: " + indexErr.Error()})
 	}
@@ -235,7 +235,7 @@ func (in *inspection) changed(p *piece, findings int64) (bool, error) {
 	if !sealed || right || err != nil {
 		return false, err
 	}
-	in.found(Finding{Kind: kindChecksum, Offset: p.pos, Length: p.next - p.pos, TID: p.tid, Text: "the transaction is not as it was written"})
+	in.found(Finding{Kind: kindChecksum, Offset: p.pos, Length: p.next - p.pos, TID: p.tid, Text: "transaction checksum mismatch"})
 	return true, nil
 }
 
@@ -251,7 +251,7 @@ func (in *inspection) magic() (bool, error) {
 	case len(b) == 0:
 		in.found(Finding{Kind: kindMagic, Text: "the file is empty"})
 	default:
-		in.found(Finding{Kind: kindMagic, Length: magicLen, Text: "the file does not begin as a FileStorage"})
+		in.found(Finding{Kind: kindMagic, Length: magicLen, Text: "the file does not start with a FileStorage header"})
 	}
 	return false, nil
 }

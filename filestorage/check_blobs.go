@@ -86,15 +86,15 @@ func (b *blobCheck) use(rec recordHeader) {
 // the last transaction.
 func (c *checker) leftovers(ctx context.Context, last raidstorage.TID) error {
 	for _, path := range c.temps {
-		c.warn(Finding{Kind: kindTemporary, Offset: -1, Text: "a temporary file that is left: " + path})
+		c.warn(Finding{Kind: kindTemporary, Offset: -1, Text: "leftover temporary file: " + path})
 	}
 	b := c.blobs
 	if b == nil {
 		return nil
 	}
-	reason := "no record has data of this object and transaction"
+	reason := "no record with data exists for this oid and tid"
 	if c.report.LostBytes > 0 {
-		reason += "; the damaged part of the file may"
+		reason += "; the record may be in the damaged part of the file"
 	}
 	for i, name := range b.names {
 		if b.used[i] || c.opts.Live && name.tid > last {
@@ -108,7 +108,7 @@ func (c *checker) leftovers(ctx context.Context, last raidstorage.TID) error {
 			continue // its transaction was aborted meanwhile, or a pack removed it
 		}
 		c.warn(Finding{Kind: kindOrphan, Offset: -1, OID: name.oid, Object: true, TID: name.tid,
-			Text: fmt.Sprintf("a blob file that belongs to nothing, %s: %s", path, reason)})
+			Text: fmt.Sprintf("orphaned blob file %s: %s", path, reason)})
 	}
 	return nil
 }

@@ -42,7 +42,7 @@ func (c *checker) compareIndex(pos int64) {
 		c.found(Finding{Kind: kindIndex, Offset: at, OID: oid, Object: true, Text: text})
 	}
 	if pos != c.savedEnd {
-		c.found(Finding{Kind: kindIndex, Offset: c.savedEnd, Text: fmt.Sprintf("the index file ends at %d, where no transaction ends", c.savedEnd)})
+		c.found(Finding{Kind: kindIndex, Offset: c.savedEnd, Text: fmt.Sprintf("the index file ends at offset %d, which is not a transaction boundary", c.savedEnd)})
 		if pos < c.savedEnd {
 			c.saved = nil
 			return // it is that of a longer file
@@ -53,7 +53,7 @@ func (c *checker) compareIndex(pos int64) {
 	for e := range c.saved.from(0) {
 		if at := c.index.get(e.oid); at != e.pos {
 			if n++; n <= maxIndexFindings {
-				found(e.oid, at, fmt.Sprintf("the index file has the object at %d, its current record is at %d", e.pos, at))
+				found(e.oid, at, fmt.Sprintf("the index file has the object at offset %d, but its current record is at offset %d", e.pos, at))
 			}
 		}
 	}
@@ -61,7 +61,7 @@ func (c *checker) compareIndex(pos int64) {
 	for e := range c.index.from(0) {
 		if c.saved.get(e.oid) == 0 {
 			if n++; n <= maxIndexFindings {
-				found(e.oid, e.pos, "the index file lacks the object")
+				found(e.oid, e.pos, "the object is missing from the index file")
 			}
 		}
 	}

@@ -32,7 +32,7 @@ func (w *walker) firstItem(ctx context.Context, p *piece) (int64, error) {
 		return p.records(), err
 	}
 	p.damaged, p.badMeta = true, true
-	w.found(Finding{Kind: kindLength, Offset: p.pos, TID: p.tid, Text: "the lengths of user, description and extension are wrong"})
+	w.found(Finding{Kind: kindLength, Offset: p.pos, TID: p.tid, Text: "invalid user, description or extension length"})
 	if pos < 0 {
 		return p.end(), nil
 	}
@@ -68,7 +68,7 @@ func (w *walker) item(ctx context.Context, pos int64, p *piece) (item, error) {
 	if !ok {
 		it.garbage = true
 		it.next, err = w.nextOrEnd(ctx, pos+1, p)
-		w.itemFinding(&it, p, kindRecord, "bytes that are no record of their transaction")
+		w.itemFinding(&it, p, kindRecord, "bytes in the transaction do not form a valid record")
 		return it, err
 	}
 	n := int(min(maxRecordHeaderLen, p.end()-pos))
@@ -86,9 +86,9 @@ func (w *walker) item(ctx context.Context, pos int64, p *piece) (item, error) {
 	}
 	switch {
 	case it.txn != p.pos:
-		w.itemFinding(&it, p, kindRecord, fmt.Sprintf("record points to a transaction at %d, and is in the one at %d", it.txn, p.pos))
+		w.itemFinding(&it, p, kindRecord, fmt.Sprintf("record points to a transaction at offset %d, but is in the transaction at offset %d", it.txn, p.pos))
 	case it.tid != p.tid:
-		w.itemFinding(&it, p, kindTID, fmt.Sprintf("record has tid %v, its transaction %v", it.tid, p.tid))
+		w.itemFinding(&it, p, kindTID, fmt.Sprintf("record has tid %v, but its transaction has tid %v", it.tid, p.tid))
 	}
 	if it.size == 0 {
 		if pointsBack(back, pos) {
@@ -110,10 +110,10 @@ func (w *walker) fields(it *item, b []byte) (back uint64, wrong []Finding) {
 		it.prev = int64(prev)
 	} else {
 		it.badPrev = true
-		wrong = append(wrong, Finding{Kind: kindPrevious, Text: "pointer to the previous record does not point to an earlier record"})
+		wrong = append(wrong, Finding{Kind: kindPrevious, Text: "previous-record pointer does not point to an earlier record"})
 	}
 	if binary.BigEndian.Uint16(b[32:]) != 0 {
-		wrong = append(wrong, Finding{Kind: kindRecord, Text: "record belongs to a version, which ZODB has not had since 3.9"})
+		wrong = append(wrong, Finding{Kind: kindRecord, Text: "record belongs to a version; ZODB 3.9 removed support for versions"})
 	}
 	if len(b) == maxRecordHeaderLen {
 		back = binary.BigEndian.Uint64(b[recordHeaderLen:])
@@ -150,7 +150,7 @@ func (w *walker) extentOf(ctx context.Context, it *item, p *piece, size, back ui
 		}
 	}
 	it.resized, it.next, it.size = true, next, next-it.data()
-	w.itemFinding(it, p, kindLength, "the length of the record's data is wrong")
+	w.itemFinding(it, p, kindLength, "invalid record data length")
 	return nil
 }
 
@@ -194,9 +194,9 @@ func (w *walker) headerAt(pos int64, oid raidstorage.OID, tid raidstorage.TID) (
 	rec, bad := parseRecordHeader(b, pos, w.end-trailerLen)
 	switch {
 	case bad != nil:
-		return rec, "there is no record: " + bad.reason, nil
+		return rec, "the target is not a record: " + bad.reason, nil
 	case rec.oid != oid:
-		return rec, fmt.Sprintf("the record there is of object %v", rec.oid), nil
+		return rec, fmt.Sprintf("the target record belongs to object %v", rec.oid), nil
 	}
 	var head [txnHeaderLen]byte
 	if err := readFull(w.w.r, head[:], rec.txn); err != nil {
@@ -206,9 +206,9 @@ func (w *walker) headerAt(pos int64, oid raidstorage.OID, tid raidstorage.TID) (
 	h, length := lenientHeader(head[:], rec.txn)
 	switch {
 	case rec.tid > tid && h.tid != rec.tid: // else the tids step back, see steps.go
-		return rec, "the record there is later", nil
+		return rec, "the target record has a later tid", nil
 	case h.tid != rec.tid && uint64(rec.next()-rec.txn) > length:
-		return rec, "the record there is not in the transaction that it points to", nil
+		return rec, "the target record is not in the transaction that it points to", nil
 	}
 	return rec, "", nil
 }

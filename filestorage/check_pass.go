@@ -104,7 +104,7 @@ func (c *checker) pointersOf(it *item, p *piece) error {
 			return err
 		}
 		if !ok {
-			c.itemFinding(it, p, kindPrevious, fmt.Sprintf("pointer to the previous record is %d, and should be %d",
+			c.itemFinding(it, p, kindPrevious, fmt.Sprintf("previous-record pointer is %d, expected %d",
 				it.prev, c.index.get(it.oid)))
 		}
 	}
@@ -234,7 +234,7 @@ func (c *checker) content(ctx context.Context, it *item, p *piece) error {
 	if c.opts.BlobFile != nil && pickleref.IsBlob(c.data) {
 		if path := c.opts.BlobFile(it.oid, it.tid); path != "" {
 			if _, err := os.Stat(path); err != nil {
-				c.itemFinding(it, p, kindBlob, "the blob's file is missing: "+err.Error())
+				c.itemFinding(it, p, kindBlob, "blob file is missing: "+err.Error())
 			}
 		}
 	}
@@ -263,7 +263,7 @@ func (c *checker) dangling(it *item, p *piece) {
 		case c.index.get(ref) == 0:
 			text = "does not exist"
 		case c.unloadable.get(ref) == reasonUndone:
-			text = "was deleted, or its creation undone"
+			text = "was deleted or had its creation undone"
 		case c.unloadable.get(ref) == reasonBroken:
 			text = "cannot be loaded"
 		default:

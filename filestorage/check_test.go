@@ -242,8 +242,8 @@ func TestDumpShowsTransactionsRecordsAndDamage(t *testing.T) {
 		{false, []string{
 			"transaction 03fb7b0200000000 at 166: 2024-09-22T16:34:00Z, 682 bytes, status ' ', user \"/ jim\", description \"a and b\", extension of 17 bytes\n",
 			"  object 0000000000000002 at 378: 203 bytes, persistent.mapping.PersistentMapping\n",
-			"  object 0000000000000001 at 1279: the data at 623\n",
-			"  object 0000000000000004 at 2277: deleted, or its creation undone\n",
+			"  object 0000000000000001 at 1279: reuses the data at 623\n",
+			"  object 0000000000000004 at 2277: deleted or creation undone\n",
 			"! status at 1799: transaction status is 'x'\n",
 		}},
 		{true, []string{

@@ -79,10 +79,10 @@ func (w *walker) next(ctx context.Context, pos int64) (piece, error) {
 // lose makes p lost bytes up to next, or, as tail, up to the end.
 func (w *walker) lose(p *piece, next int64, tail bool) {
 	p.next, p.tail, p.damaged = next, tail, true
-	f := Finding{Kind: kindLength, Offset: p.pos, TID: p.tid, Text: "no whole transaction up to the next one"}
+	f := Finding{Kind: kindLength, Offset: p.pos, TID: p.tid, Text: "no complete transaction between this offset and the next transaction"}
 	if tail {
 		p.next = w.end
-		f.Kind, f.Text = kindTruncated, "the file ends in bytes that are no whole transaction"
+		f.Kind, f.Text = kindTruncated, "the file ends with bytes that do not form a complete transaction"
 	}
 	f.Length = p.next - p.pos
 	if !tail || !w.live {
@@ -124,7 +124,7 @@ func (w *walker) extent(ctx context.Context, p *piece, length uint64) (bool, err
 	}
 	if q > p.records() {
 		if fits && q == p.pos+p.length {
-			wrong("the length at the end of the transaction is wrong")
+			wrong("wrong length in the transaction trailer")
 			return true, nil
 		}
 		same, err := w.trailerIs(q, uint64(q-p.pos))
@@ -133,14 +133,14 @@ func (w *walker) extent(ctx context.Context, p *piece, length uint64) (bool, err
 		}
 		if same {
 			p.length = q - p.pos
-			wrong("the length in the transaction's header is wrong")
+			wrong("wrong length in the transaction header")
 			return true, nil
 		}
 	}
 	if fits && p.headerLen() <= p.length && p.txnHeader.next() < w.end {
 		follows, err := w.verify(p.txnHeader.next())
 		if follows {
-			wrong("the length at the end of the transaction is wrong")
+			wrong("wrong length in the transaction trailer")
 		}
 		return follows, err
 	}
@@ -214,16 +214,16 @@ func (w *walker) judge(ctx context.Context, p *piece) error {
 			}
 			return nil
 		}
-		flaw(kindStatus, "the transaction was not finished, and others follow")
+		flaw(kindStatus, "unfinished transaction is followed by other transactions")
 	default:
 		flaw(kindStatus, fmt.Sprintf("transaction status is %q", byte(p.status)))
 	}
 	switch {
 	case p.tid == 0 || p.tid > raidstorage.MaxTID:
-		flaw(kindTID, "transaction id is not one")
+		flaw(kindTID, "invalid transaction id")
 		return nil
 	case p.tid > raidstorage.MaxGivenTID:
-		flaw(kindTID, "transaction id leaves no later ones; a recovered copy gives it another one")
+		flaw(kindTID, `transaction id is too large to allow later commits; "zeoraid fs recover" assigns a new id in its copy`)
 		return nil
 	}
 	genuine, err := w.recordsAgree(p)
@@ -233,13 +233,13 @@ func (w *walker) judge(ctx context.Context, p *piece) error {
 	if genuine {
 		if p.tid <= w.last {
 			w.found(Finding{Kind: kindTID, Offset: p.pos, Length: p.next - p.pos, TID: p.tid, Warning: true,
-				Text: fmt.Sprintf("transaction id is not later than %v before: a clock was wrong, or it was copied", w.last)})
+				Text: fmt.Sprintf("transaction id is not later than the preceding id %v: a clock was wrong, or the transaction was copied", w.last)})
 		}
 		p.inOrder, w.last = true, p.tid
 		return nil
 	}
 	if p.tid <= w.last {
-		flaw(kindTID, fmt.Sprintf("transaction id is not later than %v before", w.last))
+		flaw(kindTID, fmt.Sprintf("transaction id is not later than the preceding id %v", w.last))
 		return nil
 	}
 	outlier, err := w.outlier(p.txnHeader)
@@ -247,7 +247,7 @@ func (w *walker) judge(ctx context.Context, p *piece) error {
 		return err
 	}
 	if outlier {
-		flaw(kindTID, "transaction id is later than those that follow")
+		flaw(kindTID, "transaction id is later than the ids of the following transactions")
 		return nil
 	}
 	p.inOrder, w.last = true, p.tid

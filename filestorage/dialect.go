@@ -15,7 +15,7 @@ func (s *Storage) readDialect(op string) error {
 		return s.ioError(op, err)
 	}
 	if string(m[:]) != magic && string(m[:]) != magicPython2 {
-		return s.corrupt(&flaw{reason: "it is not a FileStorage"})
+		return s.corrupt(&flaw{reason: "not a FileStorage file"})
 	}
 	s.python2.Store(string(m[:]) == magicPython2)
 	return nil

@@ -161,9 +161,9 @@ func (d *dumper) record(it *item) error {
 		fmt.Fprintf(w, "  object %v at %d: ", it.oid, it.pos)
 		switch {
 		case gone:
-			fmt.Fprint(w, "deleted, or its creation undone")
+			fmt.Fprint(w, "deleted or creation undone")
 		case it.size == 0:
-			fmt.Fprintf(w, "the data at %d", it.back)
+			fmt.Fprintf(w, "reuses the data at %d", it.back)
 		default:
 			fmt.Fprintf(w, "%d bytes", it.size)
 		}

@@ -70,7 +70,7 @@ func newSibling(path, suffix string) (*os.File, error) {
 			return f, err
 		}
 	}
-	return nil, &raidstorage.InvalidError{Op: "keep " + suffix, Reason: "too many such files"}
+	return nil, &raidstorage.InvalidError{Op: "keep " + suffix, Reason: "too many files with this suffix exist"}
 }
 
 // window reads a part of a file through a buffer that it moves along. It is for
@@ -178,8 +178,7 @@ func clip(b []byte) []byte {
 }
 
 // anotherTID names the way out of what is no damage, see renumbered.
-const anotherTID = "record has another tid than its transaction, as in a file that ZODB copied from one whose tids step back; " +
-	"\"zeoraid fs recover\" writes a copy in which they agree"
+const anotherTID = `record tid differs from its transaction's tid, as in a ZODB copy of a file with out-of-order tids; run "zeoraid fs recover" to write a copy with matching tids`
 
 // record reads the header of the record at pos in the transaction with header h.
 func (w *window) record(pos int64, h txnHeader) (recordHeader, *flaw, error) {
@@ -208,7 +207,7 @@ func (w *window) trailer(h txnHeader) (*flaw, error) {
 		return nil, err
 	}
 	if binary.BigEndian.Uint64(b) != uint64(h.length) {
-		return &flaw{pos: h.pos, tid: h.tid, tear: true, reason: "the two lengths of the transaction differ"}, nil
+		return &flaw{pos: h.pos, tid: h.tid, tear: true, reason: "transaction header and trailer lengths differ"}, nil
 	}
 	return nil, nil
 }
@@ -242,11 +241,11 @@ func (w *window) before(pos int64) (txnHeader, *flaw, error) {
 	}
 	length := binary.BigEndian.Uint64(b)
 	if length > uint64(pos-magicLen-trailerLen) {
-		return txnHeader{}, &flaw{pos: pos - trailerLen, reason: "trailing length of a transaction exceeds the file"}, nil
+		return txnHeader{}, &flaw{pos: pos - trailerLen, reason: "transaction trailer length exceeds the file size"}, nil
 	}
 	h, bad, err := w.header(pos - trailerLen - int64(length))
 	if bad == nil && err == nil && uint64(h.length) != length {
-		bad = &flaw{pos: h.pos, tid: h.tid, reason: "the two lengths of the transaction differ"}
+		bad = &flaw{pos: h.pos, tid: h.tid, reason: "transaction header and trailer lengths differ"}
 	}
 	return h, bad, err
 }

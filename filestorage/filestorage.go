@@ -236,7 +236,7 @@ func (s *Storage) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error)
 		return nil, err
 	}
 	if n < 1 || n > maxOIDs {
-		return nil, &raidstorage.InvalidError{Op: "new oids", Reason: "the number is not between 1 and 1048576"}
+		return nil, &raidstorage.InvalidError{Op: "new oids", Reason: "the count must be between 1 and 1048576"}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -244,7 +244,7 @@ func (s *Storage) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error)
 		return nil, err
 	}
 	if raidstorage.OID(n) > raidstorage.MaxGivenOID-s.oids {
-		return nil, &raidstorage.InvalidError{Op: "new oids", Reason: "there are no more"}
+		return nil, &raidstorage.InvalidError{Op: "new oids", Reason: "the oid space is exhausted"}
 	}
 	oids := make([]raidstorage.OID, n)
 	for i := range oids {
@@ -371,7 +371,7 @@ func (s *Storage) fail(reason string, err error) {
 	s.mu.Lock()
 	first := s.broken == ""
 	if first {
-		s.broken = reason + ": " + err.Error() + "; open it again when the cause is gone"
+		s.broken = reason + ": " + err.Error() + "; fix the cause, then reopen the storage"
 	}
 	s.mu.Unlock()
 	if first {

@@ -24,7 +24,7 @@ func (s *Storage) Follow(ctx context.Context) error {
 		return err
 	}
 	if !s.readOnly {
-		return &raidstorage.InvalidError{Op: "follow", Reason: "the storage is not read-only: nobody else can commit to it"}
+		return &raidstorage.InvalidError{Op: "follow", Reason: "the storage is open for writing, so no other process can commit to it"}
 	}
 	if err := s.enter(); err != nil {
 		return err
@@ -128,7 +128,7 @@ func (s *Storage) reload(ctx context.Context, cut bool) error {
 		}
 		return err
 	}
-	s.log.Info("the file was replaced or cut, and is read anew", "backend", s.path, "tid", next.last)
+	s.log.Info("data file was replaced or truncated; reloading it", "backend", s.path, "tid", next.last)
 	s.replace(next.f, func() {
 		s.index, s.end, s.last, s.oids = next.index, next.end, next.last, next.index.highestGiven()
 		if cut {

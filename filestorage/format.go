@@ -97,7 +97,7 @@ func parseTxnHeader(b []byte, pos, fileEnd int64) (txnHeader, *flaw) {
 	}
 	h.length = int64(length)
 	if h.tid == 0 || h.tid > raidstorage.MaxTID {
-		return h, &flaw{pos: pos, tid: h.tid, reason: "transaction id is not one"}
+		return h, &flaw{pos: pos, tid: h.tid, reason: "invalid transaction id"}
 	}
 	switch h.status {
 	case raidstorage.StatusNormal, raidstorage.StatusPacked, statusUndone, statusCheckpoint:
@@ -149,7 +149,7 @@ const maxRecordHeaderLen = recordHeaderLen + pointerLen
 // which also makes every chain of them end.
 func parseRecordHeader(b []byte, pos, end int64) (recordHeader, *flaw) {
 	if len(b) < recordHeaderLen || pos+recordHeaderLen+1 > end {
-		return recordHeader{pos: pos}, &flaw{pos: pos, reason: "record header exceeds its transaction"}
+		return recordHeader{pos: pos}, &flaw{pos: pos, reason: "record header extends beyond its transaction"}
 	}
 	h := recordHeader{
 		pos: pos,
@@ -163,20 +163,20 @@ func parseRecordHeader(b []byte, pos, end int64) (recordHeader, *flaw) {
 	}
 	switch {
 	case version != 0:
-		return bad("record belongs to a version, which ZODB has not had since 3.9")
+		return bad("record belongs to a version; ZODB 3.9 removed support for versions")
 	case !pointsBack(prev, pos):
-		return bad("pointer to the previous record does not point to an earlier record")
+		return bad("previous-record pointer does not point to an earlier record")
 	case txn < magicLen || txn > uint64(pos)-txnHeaderLen:
 		return bad("record does not point to its transaction")
 	case size > uint64(end-pos-recordHeaderLen):
-		return bad("record exceeds its transaction")
+		return bad("record extends beyond its transaction")
 	}
 	h.prev, h.txn, h.size = int64(prev), int64(txn), int64(size)
 	if size != 0 {
 		return h, nil
 	}
 	if len(b) < maxRecordHeaderLen || pos+maxRecordHeaderLen > end {
-		return bad("record exceeds its transaction")
+		return bad("record extends beyond its transaction")
 	}
 	back := binary.BigEndian.Uint64(b[recordHeaderLen:])
 	if !pointsBack(back, pos) {

@@ -205,7 +205,7 @@ func (s *Storage) settle(batch []*pending) error {
 		sync = s.f.syncBeside
 	}
 	if err := sync(); err != nil {
-		return s.ioError("finish: sync", err)
+		return s.ioError("finish: fsync", err)
 	}
 	return nil
 }
@@ -216,7 +216,7 @@ func (s *Storage) settle(batch []*pending) error {
 // to cut the failed transactions off: their outcome is unknown, and if the cut
 // reaches the disk, the next open finds none of them.
 func (s *Storage) failQueue(err error) {
-	s.fail("making transactions durable failed", err) // first, so that none is added
+	s.fail("transaction fsync failed", err) // first, so that none is added
 	s.mu.Lock()
 	failed := s.queue
 	s.queue, s.synced = nil, 0
@@ -225,7 +225,7 @@ func (s *Storage) failQueue(err error) {
 	end := s.end
 	s.mu.Unlock()
 	if cut := s.f.Truncate(end); cut != nil {
-		s.log.Warn("transactions that failed were not cut off", "backend", s.path, "offset", end, "err", cut)
+		s.log.Warn("failed to truncate failed transactions", "backend", s.path, "offset", end, "err", cut)
 	}
 	for _, p := range failed {
 		p.err = err
@@ -266,7 +266,7 @@ func (s *Storage) Flush(ctx context.Context) error {
 	}
 	if err := s.f.Sync(); err != nil {
 		err = s.ioError("flush", err)
-		s.fail("making transactions durable failed", err)
+		s.fail("transaction fsync failed", err)
 		return err
 	}
 	return nil
@@ -277,7 +277,7 @@ func (s *Storage) Flush(ctx context.Context) error {
 func (s *Storage) commitNow(p *pending) error {
 	if _, err := s.f.WriteAt([]byte{byte(p.status)}, p.pos+statusOffset); err != nil {
 		err = s.ioError("finish", err)
-		s.fail("finishing a transaction failed", err)
+		s.fail("transaction finish failed", err)
 		return err
 	}
 	s.f.extend(p.next)

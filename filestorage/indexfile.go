@@ -48,10 +48,10 @@ const (
 )
 
 // errIndex says that an index file is not usable; it is rebuilt then.
-var errIndex = errors.New("not an index of this file")
+var errIndex = errors.New("the index is not valid for this data file")
 
 // errOldIndex says that the index file is one dictionary, as ZODB before 3.10 wrote it.
-var errOldIndex = errors.New("ZODB before 3.10 wrote it")
+var errOldIndex = errors.New("the index was written by ZODB older than 3.10")
 
 // writeIndex writes the entries, in the order of oids, of an index that is complete up
 // to position end. Of a file of Python 2 its strings are those of Python 2: where ZODB 4 and 5.1 have read
@@ -174,7 +174,7 @@ func (p *indexReader) checkSum() error {
 		return err
 	}
 	if rest = rest[len(sumMark):]; addSum(p.sum, rest[4:]) != binary.BigEndian.Uint32(rest) {
-		return fmt.Errorf("%w any more: a part of it has changed", errIndex)
+		return fmt.Errorf("%w: index checksum mismatch", errIndex)
 	}
 	return nil
 }
@@ -279,7 +279,7 @@ func (p *indexReader) decimal() (v uint64, err error) {
 			return 0, fmt.Errorf("%w: %q in a number", errIndex, b)
 		}
 	}
-	return 0, fmt.Errorf("%w: a number that is too long", errIndex)
+	return 0, fmt.Errorf("%w: number is too long", errIndex)
 }
 
 // afterMemo returns the next opcode, but for those that only remember what was read.

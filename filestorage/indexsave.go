@@ -50,7 +50,7 @@ const (
 )
 
 // errStale says that what was to be saved is of no use any more.
-var errStale = errors.New("transactions were cut off or packed, or too many objects changed, meanwhile")
+var errStale = errors.New("transactions were truncated or packed, or too many objects changed, while the index was being saved")
 
 // changes is where the objects were that have changed since it was made, so that the
 // index as it was then can be read while it changes. The storage's mu guards it.
@@ -121,9 +121,9 @@ func (s *Storage) saveIndexes() {
 		}
 		end, err := s.saveWhileUsed()
 		if err == nil {
-			s.log.Debug("the index was saved", "backend", s.path, "offset", end)
+			s.log.Debug("saved the index", "backend", s.path, "offset", end)
 		} else if !errors.Is(err, raidstorage.ErrClosed) {
-			s.log.Warn("the index was not saved", "backend", s.path, "err", err)
+			s.log.Warn("failed to save the index", "backend", s.path, "err", err)
 		}
 	}
 }

@@ -42,9 +42,9 @@ func savingStorage(t *testing.T, after int64, saved func(path string, end int64)
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	log := slog.New(onSave{slog.DiscardHandler, func(message string, attrs map[string]slog.Value) {
 		switch message {
-		case "the index was saved":
+		case "saved the index":
 			saved(path, attrs["offset"].Int64())
-		case "the index was not saved":
+		case "failed to save the index":
 			t.Errorf("the index was not saved: %v", attrs["err"])
 		}
 	}})

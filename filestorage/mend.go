@@ -56,7 +56,7 @@ func (s *Storage) CheckRecord(record []byte) (whole bool, err error) {
 // MendRecord implements raidstorage.Mender.
 func (s *Storage) MendRecord(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID, damaged, good []byte) (string, error) {
 	if len(good) == 0 || len(damaged) != len(good) || bytes.Equal(damaged, good) {
-		return "", &raidstorage.InvalidError{Op: "mend record", Reason: "the data must differ, and have one length"}
+		return "", &raidstorage.InvalidError{Op: "repair record", Reason: "the damaged and the correct data must differ and have the same length"}
 	}
 	end, err := s.beginMending(ctx)
 	if err != nil {
@@ -73,15 +73,15 @@ func (s *Storage) MendRecord(ctx context.Context, oid raidstorage.OID, tid raids
 	now := make([]byte, len(damaged))
 	switch {
 	case rec.size == 0:
-		return "", &raidstorage.InvalidError{Op: "mend record", Reason: "the record has no data of its own"}
+		return "", &raidstorage.InvalidError{Op: "repair record", Reason: "the record has no data of its own"}
 	case rec.size != int64(len(damaged)):
-		return "", &raidstorage.InvalidError{Op: "mend record", Reason: "its length is another one"}
+		return "", &raidstorage.InvalidError{Op: "repair record", Reason: "the stored record has a different length"}
 	}
 	if err := readFull(s.f.file, now, rec.data()); err != nil {
-		return "", s.ioError("mend record: read", err)
+		return "", s.ioError("repair record: read", err)
 	}
 	if !bytes.Equal(now, damaged) {
-		return "", &raidstorage.InvalidError{Op: "mend record", Reason: "the record is not what it was"}
+		return "", &raidstorage.InvalidError{Op: "repair record", Reason: "the record has changed since it was read"}
 	}
 	kept, err := s.freeName()
 	if err != nil {
@@ -92,17 +92,17 @@ func (s *Storage) MendRecord(ctx context.Context, oid raidstorage.OID, tid raids
 	}
 	n := mendNote{oid: oid, tid: tid, offset: rec.pos, damaged: damaged, good: good}
 	if err := s.writeNote(&n); err != nil {
-		return "", s.ioError("mend record: note", err)
+		return "", s.ioError("repair record: write the repair journal", err)
 	}
 	err = s.patch(&n)
 	if err == nil {
 		err = s.keepNote(kept)
 	}
 	if err != nil { // the note tells the next open what to do
-		s.fail("mending a record failed", err)
-		return "", s.ioError("mend record", err)
+		s.fail("record repair failed", err)
+		return "", s.ioError("repair record", err)
 	}
-	s.log.Warn("a damaged record was mended", "backend", s.path, "oid", oid, "tid", tid, "offset", rec.data(), "kept", kept)
+	s.log.Warn("repaired a damaged record", "backend", s.path, "oid", oid, "tid", tid, "offset", rec.data(), "kept", kept)
 	return kept, nil
 }
 
@@ -116,7 +116,7 @@ func (s *Storage) beginMending(ctx context.Context) (end func(), err error) {
 	case s.packing <- struct{}{}:
 	default:
 		s.calls.Done()
-		return nil, &raidstorage.BusyError{Op: "mend", Holder: "pack", Since: time.Now()}
+		return nil, &raidstorage.BusyError{Op: "repair", Holder: "pack", Since: time.Now()}
 	}
 	if err := s.lockCommit(ctx); err != nil {
 		<-s.packing
@@ -196,7 +196,7 @@ func (s *Storage) patch(n *mendNote) error {
 		return fmt.Errorf("read back: %w", err)
 	}
 	if !bytes.Equal(got, n.good) {
-		return errors.New("what was read back is not what was written")
+		return errors.New("the data read back differs from the data written")
 	}
 	return nil
 }
@@ -259,7 +259,7 @@ func (s *Storage) noteWaits() error {
 	if err != nil {
 		return nil // writeNote tells, if it is not that there is none
 	}
-	return &raidstorage.BusyError{Op: "mend record", Holder: "repair", Since: info.ModTime(), Reason: "the next open of the storage tries again what " + path + " tells of"}
+	return &raidstorage.BusyError{Op: "repair record", Holder: "repair", Since: info.ModTime(), Reason: "reopen the storage to retry the unfinished repair recorded in " + path}
 }
 
 // freeName returns where the next note is to be kept.
@@ -269,14 +269,14 @@ func (s *Storage) freeName() (string, error) {
 		if _, err := os.Lstat(kept); errors.Is(err, fs.ErrNotExist) {
 			return kept, nil
 		} else if err != nil {
-			return "", s.ioError("mend record: look for a name", err)
+			return "", s.ioError("repair record: choose a backup file name", err)
 		}
 	}
 	return "", tooManyKept(s.path + damagedSuffix + "0")
 }
 
 func tooManyKept(path string) error {
-	return &raidstorage.InvalidError{Op: "mend", Reason: fmt.Sprintf("there are %d files such as %s, so this disk seems to fail: look at it first. They hold what was damaged, as it was before it was mended, and no data that is in use: move them away, or remove them", maxKept, path)}
+	return &raidstorage.InvalidError{Op: "repair", Reason: fmt.Sprintf("%d backups of damaged data exist, such as %s, so the disk may be failing; check the disk first, then move or delete the backups, which hold only the damaged data from before each repair and nothing that is in use", maxKept, path)}
 }
 
 // keepNote does step 3.
@@ -297,9 +297,9 @@ func (s *Storage) finishMending() {
 	outcome, kept, again := "", s.path+mendingSuffix, false
 	switch {
 	case err != nil:
-		outcome = "the note cannot be used, so the record stays as it is: " + err.Error()
+		outcome = "record left unchanged: the repair journal is unusable: " + err.Error()
 	case s.readOnly:
-		outcome = "the next open for writing puts it right"
+		outcome = "the next open for writing completes the repair"
 	default:
 		outcome, again = s.endMending(n)
 	}
@@ -311,10 +311,10 @@ func (s *Storage) finishMending() {
 		if err == nil {
 			kept = free
 		} else {
-			outcome += fmt.Sprintf("; the note stays where it is (%v)", err)
+			outcome += fmt.Sprintf("; the repair journal was left in place (%v)", err)
 		}
 	}
-	s.log.Warn("a crash interrupted the mending of a record", "backend", s.path, "oid", n.oid, "tid", n.tid, "kept", kept, "outcome", outcome)
+	s.log.Warn("found a record repair interrupted by a crash", "backend", s.path, "oid", n.oid, "tid", n.tid, "kept", kept, "outcome", outcome)
 }
 
 // endMending writes a record again of which a part may be written, and tells what came
@@ -326,11 +326,11 @@ func (s *Storage) endMending(n *mendNote) (outcome string, again bool) {
 	}
 	switch {
 	case err != nil:
-		return "the record cannot be put right, and the next open tries again: " + err.Error(), true
+		return "repair failed and will be retried at the next open: " + err.Error(), true
 	case state == mendOther:
-		return "the record has been changed since, and stays as it is", false
+		return "record left unchanged: it was modified after the repair began", false
 	}
-	return "it was put right", false
+	return "repair completed", false
 }
 
 // readNote reads the note that a crash left. It never returns nil.
@@ -341,7 +341,7 @@ func (s *Storage) readNote() (*mendNote, error) {
 		return none, err
 	}
 	if !info.Mode().IsRegular() { // to open a pipe would wait for somebody
-		return none, errors.New("it is no regular file")
+		return none, errors.New("not a regular file")
 	}
 	f, err := os.Open(s.path + mendingSuffix)
 	if err != nil {
@@ -349,7 +349,7 @@ func (s *Storage) readNote() (*mendNote, error) {
 	}
 	defer f.Close()
 	if info.Size() > noteHeadMax+2*s.end {
-		return none, errors.New("it is longer than the file")
+		return none, errors.New("the journal is longer than the data file")
 	}
 	b, err := io.ReadAll(io.LimitReader(f, info.Size()))
 	if err != nil {
@@ -358,7 +358,7 @@ func (s *Storage) readNote() (*mendNote, error) {
 	if n, ok := parseNote(b); ok {
 		return n, nil
 	}
-	return none, errors.New("it is incomplete, so that nothing had been written")
+	return none, errors.New("the journal is incomplete, so the repair had not written anything")
 }
 
 // How much of a note is done.

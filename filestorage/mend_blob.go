@@ -36,7 +36,7 @@ func (d *blobDir) stamp(path string) (string, error) {
 	info, err := os.Lstat(path)
 	switch {
 	case err == nil && !info.Mode().IsRegular():
-		return "", &raidstorage.InvalidError{Op: "look at a blob", Reason: path + " is no regular file"}
+		return "", &raidstorage.InvalidError{Op: "stat blob", Reason: path + " is not a regular file"}
 	case err == nil:
 		return stampOf(info), nil
 	case !errors.Is(err, fs.ErrNotExist):
@@ -44,7 +44,7 @@ func (d *blobDir) stamp(path string) (string, error) {
 	}
 	// A directory that is not mounted lacks all of them.
 	if _, err := os.Stat(filepath.Join(d.path, blobdir.Marker)); err != nil {
-		return "", fmt.Errorf("the blob directory is not there: %w", err)
+		return "", fmt.Errorf("the blob directory is missing: %w", err)
 	}
 	return "", nil
 }
@@ -63,7 +63,7 @@ func (s *Storage) BlobStamp(ctx context.Context, oid raidstorage.OID, tid raidst
 	}
 	stamp, err := s.blobs.stamp(s.blobs.file(oid, tid))
 	if err != nil {
-		return "", s.ioError("look at a blob", err)
+		return "", s.ioError("stat blob", err)
 	}
 	return stamp, nil
 }
@@ -105,19 +105,19 @@ func (s *Storage) StageBlob(ctx context.Context, oid raidstorage.OID, tid raidst
 func (m *stagedMend) check(ctx context.Context, good raidstorage.BlobSum) error {
 	f, err := os.Open(m.temp)
 	if err != nil {
-		return m.s.ioError("mend blob", err)
+		return m.s.ioError("repair blob", err)
 	}
 	defer f.Close()
 	got, err := raidstorage.SumBlob(ctx, f)
 	if err != nil {
-		return m.s.ioError("mend blob: read what was staged", err)
+		return m.s.ioError("repair blob: read the staged copy", err)
 	}
 	if got != good {
-		return &raidstorage.InvalidError{Op: "mend blob", Reason: "what was copied is not what it is to be"}
+		return &raidstorage.InvalidError{Op: "repair blob", Reason: "the staged copy does not match the expected size and checksum"}
 	}
 	info, err := f.Stat()
 	if err != nil {
-		return m.s.ioError("mend blob", err)
+		return m.s.ioError("repair blob", err)
 	}
 	m.stamp = stampOf(info)
 	return nil
@@ -138,9 +138,9 @@ func (m *stagedMend) Place(ctx context.Context, damaged string) (kept string, er
 	for path, want := range map[string]string{final: damaged, m.temp: m.stamp} {
 		switch now, err := d.stamp(path); {
 		case err != nil:
-			return "", s.ioError("mend blob", err)
+			return "", s.ioError("repair blob", err)
 		case now != want:
-			return "", &raidstorage.InvalidError{Op: "mend blob", Reason: path + " is not what it was"}
+			return "", &raidstorage.InvalidError{Op: "repair blob", Reason: path + " changed during the repair"}
 		}
 	}
 	if err := ctx.Err(); err != nil {
@@ -148,7 +148,7 @@ func (m *stagedMend) Place(ctx context.Context, damaged string) (kept string, er
 	}
 	if damaged != "" {
 		if kept, err = d.keepDamaged(final, m.oid, m.tid); err != nil {
-			return "", s.ioError("mend blob: keep what was there", err)
+			return "", s.ioError("repair blob: back up the damaged file", err)
 		}
 	}
 	s.placed.add(m.oid)
@@ -158,11 +158,11 @@ func (m *stagedMend) Place(ctx context.Context, damaged string) (kept string, er
 		err = d.syncPath(filepath.Dir(final))
 	}
 	if err != nil {
-		err = s.ioError("mend blob", err)
-		s.fail("mending a blob failed", err)
+		err = s.ioError("repair blob", err)
+		s.fail("blob repair failed", err)
 		return kept, err
 	}
-	s.log.Warn("a damaged blob was mended", "backend", s.path, "oid", m.oid, "tid", m.tid, "kept", kept)
+	s.log.Warn("repaired a damaged blob", "backend", s.path, "oid", m.oid, "tid", m.tid, "kept", kept)
 	return kept, nil
 }
 
@@ -173,7 +173,7 @@ func (m *stagedMend) Discard() {
 	}
 	defer m.s.calls.Done()
 	if err := ignoreMissing(os.Remove(m.temp)); err != nil {
-		m.s.log.Warn("a temporary blob was not removed", "backend", m.s.path, "err", err)
+		m.s.log.Warn("failed to remove temporary blob file", "backend", m.s.path, "err", err)
 	}
 }
 

@@ -124,7 +124,7 @@ func TestMendingEndsWhenTooMuchIsKept(t *testing.T) {
 	before := read(t, r.path)
 	s := openFor(t, r.path, filestorage.Options{})
 	_, err := r.mend(s)
-	if wantErr[*raidstorage.InvalidError](t, err); !strings.Contains(err.Error(), "remove them") {
+	if wantErr[*raidstorage.InvalidError](t, err); !strings.Contains(err.Error(), "move or delete the backups") {
 		t.Error(err)
 	}
 	r.wantFile(before)

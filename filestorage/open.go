@@ -31,7 +31,7 @@ func openWith(ctx context.Context, path string, opts Options, wrap func(file) fi
 	// Before the lock, so that nothing is left beside a mistyped path.
 	_, err := os.Stat(path)
 	if isMissing(err) && isThere(path+oldSuffix) && isThere(path+packSuffix) {
-		return nil, fmt.Errorf("%w, as Python was killed when it ended a pack; the database is %s: rename it to %s, or move it away if a new one is wanted", err, path+oldSuffix, path)
+		return nil, fmt.Errorf("%w: a Python process was killed while finishing a pack, and the database is in %s; rename that file to %s, or move it away to create a new database", err, path+oldSuffix, path)
 	}
 	if err != nil && (opts.MustExist || opts.ReadOnly) {
 		return nil, err
@@ -154,7 +154,7 @@ func (s *Storage) begin(size int64) error {
 	}
 	for i, c := range b {
 		if c != 0 && c != magic[i] {
-			return s.corrupt(&flaw{reason: "it is not a FileStorage"})
+			return s.corrupt(&flaw{reason: "not a FileStorage file"})
 		}
 	}
 	if s.readOnly {
@@ -228,14 +228,14 @@ func (s *Storage) load(ctx context.Context, size int64) error {
 	s.f.keepSteps(sc.steps)
 	s.f.extend(s.end)
 	if s.last > raidstorage.MaxGivenTID {
-		s.log.Error("the last transaction leaves no later ids: nothing can be committed; \"zeoraid fs recover\" writes a copy that goes on", "backend", s.path, "tid", s.last)
+		s.log.Error("commits are impossible: the last transaction id is too large", "hint", `run "zeoraid fs recover" to write a copy that accepts commits`, "backend", s.path, "tid", s.last)
 	} else if now := raidstorage.TIDFromTime(s.clock()); s.last > now {
-		s.log.Warn("the last transaction is in the future", "backend", s.path, "tid", s.last)
+		s.log.Warn("last transaction id is in the future", "backend", s.path, "tid", s.last)
 	}
 	if !indexed && !s.readOnly && s.end > magicLen {
 		if err := s.saveIndex(); err != nil {
 			// It would only make the next open slow.
-			s.log.Warn("the index was not saved", "backend", s.path, "err", err)
+			s.log.Warn("failed to save the index", "backend", s.path, "err", err)
 		}
 	}
 	return nil
@@ -299,7 +299,7 @@ func (s *Storage) settleEnd(finished []txnHeader, solid int64) error {
 		}
 	}
 	if err := s.f.Sync(); err != nil {
-		return s.ioError("open: sync", err)
+		return s.ioError("open: fsync", err)
 	}
 	s.seals.solid = s.end
 	return nil
@@ -317,7 +317,7 @@ func (s *Storage) loadIndex(ctx context.Context, size int64) {
 		_ = f.Close() // it was only read
 	}
 	if err != nil {
-		s.log.Warn("the index is ignored and the whole file read", "backend", s.path, "reason", err)
+		s.log.Warn("ignoring the index and scanning the whole data file", "backend", s.path, "reason", err)
 	}
 }
 
@@ -331,7 +331,7 @@ func (s *Storage) useIndex(ctx context.Context, f *os.File, size int64) error {
 		return err
 	}
 	if end > size {
-		return fmt.Errorf("%w: it ends at %d, the file at %d", errIndex, end, size)
+		return fmt.Errorf("%w: the index ends at offset %d, the data file at %d", errIndex, end, size)
 	}
 	known, err := s.learnSteps(ctx, f, info.Size(), end)
 	if err != nil {
@@ -389,7 +389,7 @@ func (s *Storage) sane(x *index, end int64) (raidstorage.TID, error) {
 		}
 	}
 	if len(seen) == 0 && x.count > 0 {
-		return 0, fmt.Errorf("%w: it has objects, the file has not", errIndex)
+		return 0, fmt.Errorf("%w: the index has objects, but the data file has none", errIndex)
 	}
 	return last, s.saneSample(x, end, last)
 }

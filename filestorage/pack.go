@@ -213,7 +213,7 @@ func (p *packer) pack() error {
 			return err
 		}
 	}
-	return &raidstorage.InvalidError{Op: "pack", Reason: "garbage is linked again and again while the pack goes on; pack to an earlier time"}
+	return &raidstorage.InvalidError{Op: "pack", Reason: "unreachable objects keep being referenced again during the pack; pack to an earlier time"}
 }
 
 // read reads the log as far as it is known, and tells whether there is nothing to pack.
@@ -222,7 +222,7 @@ func (p *packer) read() (nothing bool, err error) {
 		return false, err
 	}
 	if p.packPos == magicLen {
-		p.finish("nothing is as old")
+		p.finish("no transactions before the pack time")
 		return true, nil
 	}
 	redundant, err := p.redundant()
@@ -341,7 +341,7 @@ func (p *packer) dataSource(rec recordHeader) (recordHeader, error) {
 			return rec, err
 		}
 		if next.oid != rec.oid {
-			return rec, p.s.corrupt(&flaw{pos: rec.back, oid: rec.oid, tid: next.tid, reason: "a record of another object is where one of this object must be"})
+			return rec, p.s.corrupt(&flaw{pos: rec.back, oid: rec.oid, tid: next.tid, reason: "expected a record of this object, found a record of another object"})
 		}
 		rec = next
 	}

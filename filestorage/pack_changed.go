@@ -24,7 +24,7 @@ func (p *packer) changed(h txnHeader) (*flaw, error) {
 	if err != nil || !sealed || right {
 		return nil, p.s.check(nil, err)
 	}
-	return &flaw{pos: h.pos, tid: h.tid, reason: "the transaction is not as it was written, so that it cannot tell what is garbage. " +
+	return &flaw{pos: h.pos, tid: h.tid, reason: "transaction checksum mismatch, so garbage cannot be identified safely. " +
 		`If the disk has damaged it, run "zeoraid verify -repair". ` + rechecksumHint(p.s.path)}, nil
 }
 

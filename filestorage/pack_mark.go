@@ -269,7 +269,7 @@ func (v *marker) follow(batch []entry) error {
 func (v *marker) references(e entry, b []byte) error {
 	rec, bad := parseRecordHeader(b, e.pos, v.p.end)
 	if bad == nil && rec.oid != e.oid {
-		bad = &flaw{pos: e.pos, oid: e.oid, tid: rec.tid, reason: "a record of another object is where one of this object must be"}
+		bad = &flaw{pos: e.pos, oid: e.oid, tid: rec.tid, reason: "expected a record of this object, found a record of another object"}
 	}
 	if bad != nil {
 		return v.p.s.corrupt(bad)
@@ -288,7 +288,7 @@ func (v *marker) references(e entry, b []byte) error {
 		return &encodedError{raidstorage.CorruptError{Storage: v.p.s.path, Offset: e.pos, OID: rec.oid, TID: rec.tid, Reason: "the record is encrypted or encoded"}}
 	}
 	if v.refs, err = v.scan.References(v.refs[:0], data); err != nil {
-		return v.p.s.corrupt(&flaw{pos: e.pos, oid: rec.oid, tid: rec.tid, reason: "its references cannot be read: " + err.Error()})
+		return v.p.s.corrupt(&flaw{pos: e.pos, oid: rec.oid, tid: rec.tid, reason: "cannot read the record's references: " + err.Error()})
 	}
 	for _, oid := range v.refs {
 		v.mark(oid)

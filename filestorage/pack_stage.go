@@ -34,7 +34,7 @@ type stagedPack struct {
 // opts.Decided is not set.
 func (s *Storage) StagePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.StagedPack, error) {
 	if !opts.Decided {
-		return nil, &raidstorage.InvalidError{Op: "stage a pack", Reason: "it is not decided what is garbage"}
+		return nil, &raidstorage.InvalidError{Op: "stage pack", Reason: "the garbage set has not been decided (PackOptions.Decided)"}
 	}
 	if _, err := s.enterPack(ctx); err != nil {
 		return nil, err
@@ -102,7 +102,7 @@ func (t *stagedPack) enter(ctx context.Context) (p *packer, leave func(), err er
 	}
 	if t.ended {
 		t.s.calls.Done()
-		return nil, nil, &raidstorage.InvalidError{Op: "staged pack", Reason: "it has ended"}
+		return nil, nil, &raidstorage.InvalidError{Op: "staged pack", Reason: "the pack has already ended"}
 	}
 	if t.ready {
 		p = t.p

@@ -170,7 +170,7 @@ func (p *packer) switchOver() (again bool, err error) {
 }
 
 // errCut never leaves Pack: see packer.because.
-var errCut = errors.New("transactions were cut off")
+var errCut = errors.New("transactions were truncated")
 
 // copyRest copies the transactions from p.end on to end.
 func (p *packer) copyRest(end int64) (again bool, err error) {
@@ -252,7 +252,7 @@ func (p *packer) switchFiles() error {
 	err = s.dir.SyncDir(s.real)
 	if err != nil {
 		err = s.ioError("pack: switch", err)
-		s.fail("the packed file may not have its name for good", err)
+		s.fail("the rename of the packed file may not be durable", err)
 	}
 	end := p.out.pos()
 	p.index.sort()
@@ -288,7 +288,7 @@ func (p *packer) keepOld() (kept bool, err error) {
 		return true, nil
 	}
 	if err = s.noteUnswept(); err != nil {
-		return true, s.ioError("pack: note the blobs to remove", errors.Join(err, p.removeReal(oldSuffix)))
+		return true, s.ioError("pack: record the blobs to remove", errors.Join(err, p.removeReal(oldSuffix)))
 	}
 	return true, nil
 }
@@ -297,7 +297,7 @@ func (p *packer) keepOld() (kept bool, err error) {
 func (p *packer) placeIndex() {
 	s := p.s
 	if err := s.dir.Rename(s.path+packIndexTemp, s.path+indexSuffix); err != nil {
-		s.log.Warn("the index was not saved", "backend", s.path, "err", err)
+		s.log.Warn("failed to save the index", "backend", s.path, "err", err)
 		return
 	}
 	s.mu.Lock()

@@ -65,7 +65,7 @@ func (s *Storage) Check(ctx context.Context) error {
 		return s.ioError("check", err)
 	}
 	if s.blobs != nil && !s.blobs.isThere() {
-		return fmt.Errorf("storage %s: the blob directory %s is gone, or its disk is not mounted", s.path, s.blobs.path)
+		return fmt.Errorf("storage %s: the blob directory %s is missing or its disk is not mounted", s.path, s.blobs.path)
 	}
 	if s.blobs != nil && !s.readOnly && onReadOnlyDisk(filepath.Join(s.blobs.path, blobdir.Marker)) {
 		return s.ioError("check", &fs.PathError{Op: "write", Path: s.blobs.path, Err: syscall.EROFS})
@@ -96,9 +96,9 @@ func (s *Storage) isNamed() (bool, error) {
 
 // lostName makes the storage read-only and returns why.
 func (s *Storage) lostName() error {
-	err := fmt.Errorf("%s was renamed, removed or replaced while it was open: this server still has the old file, to which nothing is written any more", s.path)
+	err := fmt.Errorf("%s was renamed, removed or replaced while it was open: this server still has the old file open and no longer writes to it", s.path)
 	if !s.readOnly {
-		s.fail("the file has lost its name", err)
+		s.fail("the path no longer refers to the open data file", err)
 	}
 	return err
 }
@@ -161,9 +161,9 @@ func tidBefore(f io.ReaderAt, end int64) (raidstorage.TID, error) {
 
 // overwritten makes the storage read-only and returns why.
 func (s *Storage) overwritten() error {
-	err := fmt.Errorf("%s was emptied or overwritten while it was open: nothing is written to it any more", s.path)
+	err := fmt.Errorf("%s was emptied or overwritten while it was open: this server no longer writes to it", s.path)
 	if !s.readOnly {
-		s.fail("the file does not end with the last transaction any more", err)
+		s.fail("the data file no longer ends with the last transaction", err)
 	}
 	return err
 }
@@ -216,7 +216,7 @@ func (s *Storage) reachesDisk() error {
 		return err
 	}
 	if m := string(b); m != magic && m != magicPython2 {
-		return fmt.Errorf("the file begins with %q now: it is no FileStorage any more", b)
+		return fmt.Errorf("the file is no longer a FileStorage file: it starts with %q", b)
 	}
 	if !s.readOnly && onReadOnlyDisk(s.path) {
 		return &fs.PathError{Op: "check", Path: s.path, Err: syscall.EROFS}

@@ -114,7 +114,7 @@ func (v *view) bufferOf(sc *scratch) []byte {
 // fits into buf; that part of buf is returned.
 func (v *view) recordAt(pos, end int64, oid raidstorage.OID, buf []byte) (recordHeader, []byte, error) {
 	if pos+recordHeaderLen > end {
-		return recordHeader{}, nil, v.s.corrupt(&flaw{pos: pos, oid: oid, reason: "pointer to a record beyond the end"})
+		return recordHeader{}, nil, v.s.corrupt(&flaw{pos: pos, oid: oid, reason: "record pointer is beyond the end of the file"})
 	}
 	b := buf[:min(int64(len(buf)), end-pos)]
 	n, certain, err := v.src.peek(b, pos)
@@ -127,7 +127,7 @@ func (v *view) recordAt(pos, end int64, oid raidstorage.OID, buf []byte) (record
 	}
 	h, bad := parseRecordHeader(b[:n], pos, end)
 	if bad == nil && h.oid != oid {
-		bad = &flaw{pos: pos, oid: oid, tid: h.tid, reason: fmt.Sprintf("a record of object %v is where one of this object must be", h.oid)}
+		bad = &flaw{pos: pos, oid: oid, tid: h.tid, reason: fmt.Sprintf("expected a record of this object, found a record of object %v", h.oid)}
 	}
 	if bad != nil {
 		return recordHeader{}, nil, v.s.corrupt(bad)

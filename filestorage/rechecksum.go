@@ -26,7 +26,7 @@ import (
 func Rechecksum(ctx context.Context, path, fresh string, opts InspectOptions) (recomputed int64, err error) {
 	for _, name := range []string{fresh, fresh + indexSuffix} {
 		if _, err := os.Lstat(name); !errors.Is(err, fs.ErrNotExist) {
-			return 0, errors.Join(&raidstorage.InvalidError{Op: "rechecksum", Reason: name + " exists already"}, err)
+			return 0, errors.Join(&raidstorage.InvalidError{Op: "rechecksum", Reason: name + " already exists"}, err)
 		}
 	}
 	f, err := os.Open(path)
@@ -77,7 +77,7 @@ func wrongChecksums(ctx context.Context, path string, opts InspectOptions) (offs
 	}
 	if damage > 0 {
 		return nil, 0, &raidstorage.InvalidError{Op: "rechecksum",
-			Reason: fmt.Sprintf(`%s has %d finding(s) besides wrong checksums; "zeoraid fs recover" copies what is readable`, path, damage)}
+			Reason: fmt.Sprintf(`%s has %d finding(s) other than checksum mismatches; run "zeoraid fs recover" to copy the readable data`, path, damage)}
 	}
 	return offsets, report.Size, nil
 }

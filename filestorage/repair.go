@@ -102,7 +102,7 @@ func (sc *scanner) scan(ctx context.Context, pos int64) (int64, *flaw, error) {
 			return 0, nil, err
 		}
 		if follows {
-			bad.reason += ", and whole transactions follow"
+			bad.reason += ", and complete transactions follow"
 			return 0, nil, sc.s.corrupt(bad)
 		}
 		return pos, bad, nil
@@ -272,17 +272,17 @@ func (s *Storage) repair(tear *flaw, size int64) error {
 			}
 		}
 		if err != nil {
-			return s.ioError("keep the torn end", err)
+			return s.ioError("back up the torn tail", err)
 		}
 		if err := s.f.Truncate(s.end); err != nil {
-			return s.ioError("cut the torn end", err)
+			return s.ioError("truncate the torn tail", err)
 		}
 		if err := s.f.Sync(); err != nil {
-			return s.ioError("cut the torn end", err)
+			return s.ioError("truncate the torn tail", err)
 		}
 	}
 	s.repaired = r
-	s.log.Warn("the file ends with an unfinished transaction", "backend", s.path, "offset", r.Offset,
+	s.log.Warn("data file ends with an unfinished transaction", "backend", s.path, "offset", r.Offset,
 		"bytes", r.Bytes, "kept", r.Kept, "reason", r.Reason)
 	return nil
 }

@@ -101,7 +101,7 @@ func (s *Storage) judgeMismatches(ctx context.Context, from, solid int64, torn *
 
 // rechecksumHint is the advice for a file with wrong checksums that may be intact.
 func rechecksumHint(path string) string {
-	return fmt.Sprintf("If another tool rewrote the file, as zodbconvert does, stop the server and replace the file with the copy that this writes: zeoraid fs rechecksum %s %s",
+	return fmt.Sprintf("If a tool such as zodbconvert rewrote the file, stop the server and replace the file with the copy written by: zeoraid fs rechecksum %s %s",
 		plaintext.Typed(path), plaintext.Typed(path+".new"))
 }
 

@@ -54,7 +54,7 @@ func Recover(ctx context.Context, damaged, fresh string, opts InspectOptions) (r
 	defer func() { err = errors.Join(err, in.f.Close()) }()
 	for _, path := range []string{fresh, fresh + indexSuffix} {
 		if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
-			return nil, errors.Join(&raidstorage.InvalidError{Op: "recover", Reason: path + " exists already"}, err)
+			return nil, errors.Join(&raidstorage.InvalidError{Op: "recover", Reason: path + " already exists"}, err)
 		}
 	}
 	lock, err := lockFile(fresh+lockSuffix, damaged)
@@ -114,7 +114,7 @@ type salvager struct {
 	data    []byte
 }
 
-const outOfOrder = "a transaction whose id is out of order"
+const outOfOrder = "a transaction with an out-of-order id"
 
 // moved is a range of the old file whose records have gone to where they were plus
 // delta.
@@ -145,7 +145,7 @@ func (s *salvager) run(ctx context.Context) error {
 		s.progress(0, pos)
 	}
 	if !ok && s.report.Transactions == 0 {
-		return &raidstorage.InvalidError{Op: "recover", Reason: s.f.Name() + " holds no transaction"}
+		return &raidstorage.InvalidError{Op: "recover", Reason: s.f.Name() + " contains no transactions"}
 	}
 	return s.b.Flush()
 }
@@ -174,7 +174,7 @@ func (s *salvager) piece(ctx context.Context, p *piece) error {
 	if tid > raidstorage.MaxGivenTID {
 		tid = s.greatest + 1
 		s.found(Finding{Kind: kindTID, Offset: p.pos, Length: p.next - p.pos, TID: p.tid,
-			Text: fmt.Sprintf("transaction id leaves no later ones; in the copy it is %v", tid)})
+			Text: fmt.Sprintf("transaction id is too large to allow later commits; its id in the copy is %v", tid)})
 	}
 	return s.transaction(ctx, p, start, tid)
 }
@@ -246,7 +246,7 @@ func (s *salvager) leave(ctx context.Context, p *piece, what string) error {
 		var it item
 		if it, err = s.item(ctx, pos, p); err == nil && !it.garbage {
 			s.found = tell
-			s.loseObject(it.recordHeader, "a change of the object, in "+what)
+			s.loseObject(it.recordHeader, "a revision of the object, in "+what)
 			s.found = func(Finding) {}
 		}
 		pos = it.next
@@ -340,7 +340,7 @@ func (s *salvager) ruins(ctx context.Context, p *piece) error {
 				}
 			}
 			if p.tail || s.opts.WholeOnly || rec.tid <= s.wrote || rec.tid >= limit {
-				s.loseObject(rec, "a change of the object")
+				s.loseObject(rec, "a revision of the object")
 				return true, nil
 			}
 			m := raidstorage.Meta{TID: rec.tid}
@@ -353,7 +353,7 @@ func (s *salvager) ruins(ctx context.Context, p *piece) error {
 			open = true
 		}
 		if rec.tid != s.txn.tid {
-			s.loseObject(rec, "a change of the object")
+			s.loseObject(rec, "a revision of the object")
 			return true, nil
 		}
 		before := s.kept
@@ -371,9 +371,9 @@ func (s *salvager) ruins(ctx context.Context, p *piece) error {
 			return err
 		}
 	}
-	text := fmt.Sprintf("%d bytes that are no whole transaction", p.next-p.pos)
+	text := fmt.Sprintf("%d bytes that do not form a complete transaction", p.next-p.pos)
 	if copied > 0 {
-		text += fmt.Sprintf("; %d bytes of records in them were copied", copied)
+		text += fmt.Sprintf("; %d bytes of records were copied from them", copied)
 	}
 	s.report.LostBytes = lost - copied // single records in it may have been counted
 	s.lose(Finding{Offset: p.pos, Length: p.next - p.pos, TID: meta.TID, Text: text})

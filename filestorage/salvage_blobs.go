@@ -35,7 +35,7 @@ func newBlobSalvage(opts *InspectOptions) (*blobSalvage, error) {
 	}
 	invalid := func(reason string) error { return &raidstorage.InvalidError{Op: "recover", Reason: reason} }
 	if opts.FreshBlobDir == "" {
-		return nil, invalid("there is no directory for the blobs of the new file")
+		return nil, invalid("no blob directory was given for the new file")
 	}
 	b := &blobSalvage{file: opts.BlobFile}
 	lawn := false
@@ -47,11 +47,11 @@ func newBlobSalvage(opts *InspectOptions) (*blobSalvage, error) {
 		b.file, b.survey, lawn = old.file, newBlobSurvey(old), old.isLawn()
 	}
 	if b.file == nil {
-		return nil, invalid("there is no directory to take blobs from")
+		return nil, invalid("no source blob directory was given")
 	}
 	if err := os.Mkdir(opts.FreshBlobDir, ownDir); err != nil {
 		if errors.Is(err, fs.ErrExist) {
-			err = errors.Join(invalid(opts.FreshBlobDir+" exists already"), err)
+			err = errors.Join(invalid(opts.FreshBlobDir+" already exists"), err)
 		}
 		return nil, err
 	}
@@ -112,7 +112,7 @@ func (s *salvager) blobOf(ctx context.Context, it *item) error {
 	if is {
 		b.pending = append(b.pending, salvagedBlob{blobName: name, missing: Finding{
 			Kind: kindBlob, Offset: it.pos, TID: s.txn.tid, OID: it.oid, Object: true,
-			Text: "the blob's file is missing; the record was copied without it",
+			Text: "blob file is missing; the record was copied without it",
 		}})
 	}
 	return err

@@ -121,7 +121,7 @@ func (s *salvager) takeBack() error {
 		s.lose(Finding{Offset: s.oldPos, Length: s.txn.length + trailerLen, TID: s.txn.tid, Text: "a damaged transaction"})
 	}
 	for _, e := range slices.Backward(s.undo) {
-		s.loseObject(recordHeader{pos: s.oldPos, oid: e.oid, tid: s.txn.tid}, "a change of the object, in a damaged transaction")
+		s.loseObject(recordHeader{pos: s.oldPos, oid: e.oid, tid: s.txn.tid}, "a revision of the object, in a damaged transaction")
 		if e.pos == 0 {
 			s.index.remove(e.oid)
 		} else {
@@ -141,7 +141,7 @@ func (s *salvager) record(ctx context.Context, it *item) error {
 	}
 	if to := s.movedTo(it.prev); to != 0 && to != rec.prev && rec.prev < s.txn.pos {
 		s.found(Finding{Kind: kindPrevious, Offset: it.pos, Length: it.length(), TID: it.tid, OID: it.oid, Object: true,
-			Text: "pointer to the previous record is wrong; or the record is that of another object"})
+			Text: "previous-record pointer is wrong, or the record belongs to another object"})
 	}
 	source := it.recordHeader
 	switch {
@@ -153,7 +153,7 @@ func (s *salvager) record(ctx context.Context, it *item) error {
 		if !ok {
 			s.dropped++
 			s.report.LostBytes += it.length()
-			s.loseObject(it.recordHeader, "a revision of the object: its data are no pickles")
+			s.loseObject(it.recordHeader, "a revision of the object: its data is not a valid pair of pickles")
 			return nil
 		}
 	case it.back != 0 || it.badBack:
@@ -162,7 +162,7 @@ func (s *salvager) record(ctx context.Context, it *item) error {
 			return err
 		}
 		if rec.size = source.size; rec.back == 0 && rec.size == 0 && source.pos == 0 {
-			s.loseObject(it.recordHeader, "the data of the object, which the record repeats: it does not exist any more")
+			s.loseObject(it.recordHeader, "the object's data, which this record reuses from a lost record: the object no longer exists")
 		}
 	}
 	s.write(appendRecordHeader(nil, &rec))

@@ -187,7 +187,7 @@ func (s *Storage) replace(next *source, take func()) {
 	if unused {
 		old.wait()
 		if err := old.close(); err != nil {
-			s.log.Warn("a replaced file was not closed", "backend", s.path, "err", err)
+			s.log.Warn("failed to close the replaced data file", "backend", s.path, "err", err)
 		}
 	}
 }

@@ -133,7 +133,7 @@ func (s *Storage) learnSteps(ctx context.Context, f *os.File, size, end int64) (
 		return false, err
 	}
 	if !known && end > defaultSaveAfter {
-		s.log.Info("reading the ids of all transactions, as the index does not tell whether they rise", "backend", s.path, "bytes", end)
+		s.log.Info("scanning all transaction ids: the index does not record whether they are in order", "backend", s.path, "bytes", end)
 	}
 	w, pace := window{r: s.f.file, end: end}, progress{ctx: ctx}
 	for pos := int64(magicLen); !known && pos < end; {
@@ -264,7 +264,7 @@ func (s *Storage) coverSteps(ctx context.Context) error {
 		s.copying = true
 		return err
 	}
-	s.log.Warn("the tids of the file step back; an empty transaction that is later than all is appended", "backend", s.path,
+	s.log.Warn("transaction ids are out of order; appending an empty transaction with a later id", "backend", s.path,
 		"last", s.last, "greatest", st.greatest)
 	txn, err := s.Begin(ctx, raidstorage.Meta{TID: st.greatest + 1,
 		Description: fmt.Appendf(nil, "the ids of transactions step back before this one, which follows %v and is later than all", s.last)})

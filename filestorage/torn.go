@@ -85,7 +85,7 @@ func (s *Storage) tornIn(ctx context.Context, from, end int64) (solid int64, tea
 		}
 		from = max(from, min(found.Solid, h.pos))
 		if !right && !s.isBeingMended(h) {
-			tear = &flaw{pos: h.pos, tid: h.tid, tear: true, reason: "not all of the transaction was written"}
+			tear = &flaw{pos: h.pos, tid: h.tid, tear: true, reason: "transaction was only partially written"}
 		}
 		pos = h.pos
 	}
@@ -137,7 +137,7 @@ func (s *Storage) mustBeInFlight(sc *scanner, tear *flaw, size int64) error {
 		return nil
 	}
 	refused := *tear
-	refused.reason += ", which a crash does not explain: " + why + `; the file was not changed, and "zeoraid fs recover" copies what is readable`
+	refused.reason += ", which a crash does not explain: " + why + `; the file was not changed; run "zeoraid fs recover" to copy the readable data`
 	return s.corrupt(&refused)
 }
 

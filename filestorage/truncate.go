@@ -47,7 +47,7 @@ func (s *Storage) TruncateAfter(ctx context.Context, tid, last raidstorage.TID) 
 	if err != nil {
 		return err
 	}
-	s.log.Warn("transactions are cut off", "backend", s.path, "tid", tid, "last", last, "kept", kept)
+	s.log.Warn("truncating transactions", "backend", s.path, "tid", tid, "last", last, "kept", kept)
 	if err := s.cut(r, pos); err != nil {
 		return err
 	}
@@ -94,12 +94,12 @@ func (s *Storage) cut(r *logReader, pos int64) error {
 	release()
 	if err := s.f.Truncate(pos); err != nil {
 		err = s.ioError("truncate", err)
-		s.fail("cutting transactions off failed", err)
+		s.fail("transaction truncation failed", err)
 		return err
 	}
 	if err := s.f.Sync(); err != nil {
-		err = s.ioError("truncate: sync", err)
-		s.fail("cutting transactions off failed", err)
+		err = s.ioError("truncate: fsync", err)
+		s.fail("transaction truncation failed", err)
 		return err
 	}
 	return nil
@@ -166,7 +166,7 @@ const keptBlobsSuffix = ".blobs"
 func (s *Storage) keepTransactions(ctx context.Context, from raidstorage.TID) (string, []blobName, error) {
 	f, err := newSibling(s.path, "tr")
 	if err != nil {
-		return "", nil, s.ioError("keep transactions", err)
+		return "", nil, s.ioError("back up the truncated transactions", err)
 	}
 	out := newStorage(f.Name(), Options{Durability: NoSync, Clock: s.clock})
 	out.attach(osFile{f})
@@ -185,7 +185,7 @@ func (s *Storage) keepTransactions(ctx context.Context, from raidstorage.TID) (s
 		err = syncDir(s.path)
 	}
 	if err != nil {
-		return "", nil, s.ioError("keep transactions", errors.Join(err, os.Remove(f.Name())))
+		return "", nil, s.ioError("back up the truncated transactions", errors.Join(err, os.Remove(f.Name())))
 	}
 	return f.Name(), blobs, nil
 }

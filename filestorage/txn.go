@@ -116,7 +116,7 @@ func metaFault(meta *raidstorage.Meta) string {
 // Store implements raidstorage.Txn.
 func (t *txn) Store(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID, data []byte) error {
 	if len(data) == 0 {
-		return &raidstorage.InvalidError{Op: "store", Reason: "there is no data"}
+		return &raidstorage.InvalidError{Op: "store", Reason: "record data is empty"}
 	}
 	if err := raidstorage.CheckStoredOID(oid, serial); err != nil {
 		return err
@@ -147,9 +147,9 @@ func (t *txn) Restore(ctx context.Context, record raidstorage.Record) error {
 	case record.OpenBlob != nil && t.s.blobs == nil:
 		return &raidstorage.UnsupportedError{Storage: t.s.path, Capability: "BlobTxn"}
 	case !t.chosen || record.TID != t.meta.TID:
-		return &raidstorage.InvalidError{Op: "restore", Reason: "the record is not of the transaction that was begun"}
+		return &raidstorage.InvalidError{Op: "restore", Reason: "the record's tid does not match the transaction"}
 	case record.Data != nil && len(record.Data) == 0:
-		return &raidstorage.InvalidError{Op: "restore", Reason: "there is no data"}
+		return &raidstorage.InvalidError{Op: "restore", Reason: "record data is empty"}
 	}
 	c := change{kind: kindRestore, oid: record.OID, tid: record.DataTID}
 	if record.OpenBlob != nil {

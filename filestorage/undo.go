@@ -236,7 +236,7 @@ func (r *logReader) undoable(tid raidstorage.TID) (int64, error) {
 // those before it are packed too.
 func (s *Storage) UndoLog(ctx context.Context, skip, limit int, match func(raidstorage.TxnInfo) bool) ([]raidstorage.TxnInfo, error) {
 	if skip < 0 || limit < 0 {
-		return nil, &raidstorage.InvalidError{Op: "undo log", Reason: "a number is negative"}
+		return nil, &raidstorage.InvalidError{Op: "undo log", Reason: "skip and limit must not be negative"}
 	}
 	r, err := s.newLogReader(ctx)
 	if err != nil {

@@ -55,7 +55,7 @@ func TestCheckShowsWarnings(t *testing.T) {
 	file, dir := blobs(t)
 	status, out, err := command(t, "fs", "check", "-blob-dir", dir, file)
 	orphan := filepath.Join(dir, strings.Repeat("0x00/", 8)+"0x05.blob")
-	text := "a blob file that belongs to nothing, " + orphan + ": no record has data of this object and transaction"
+	text := "orphaned blob file " + orphan + ": no record with data exists for this oid and tid"
 	want(t, status, out, err, "\x00", 0, file+": orphan, a warning, oid 0000000000000000, tid 0000000000000005: "+text+"\n"+
 		file+": 1 transaction, 1 record, 1 object, 102 bytes: clean, 1 warning\n", "")
 	status, out, _ = command(t, "fs", "check", "-json", "-blob-dir", dir, file)
@@ -74,7 +74,7 @@ func TestRecoverTakesBlobs(t *testing.T) {
 	if status, out, _ := command(t, "fs", "check", "-blob-dir", fresh+".blobs", fresh); status != 0 || strings.Contains(out, "warning") {
 		t.Errorf("the copy: status %d: %s", status, out)
 	}
-	if status, _, err := command(t, "fs", "recover", "-blob-dir", dir, file, fresh+"2"); status != 3 || !strings.Contains(err, "no directory for the blobs") {
+	if status, _, err := command(t, "fs", "recover", "-blob-dir", dir, file, fresh+"2"); status != 3 || !strings.Contains(err, "no blob directory was given for the new file") {
 		t.Errorf("without a new directory: status %d: %s", status, err)
 	}
 }
