@@ -34,8 +34,8 @@ var (
 	_ raidstorage.UndoTxn    = blobTxn{}
 )
 
-// OpenBlob implements raidstorage.BlobLoader. The blob may be read on when the storage
-// is closed or packed.
+// OpenBlob opens the blob of a revision for reading. It implements [raidstorage.BlobLoader].
+// The returned reader stays valid after the storage is closed or packed.
 func (s *Storage) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) (io.ReadCloser, error) {
 	path, err := s.BlobPath(ctx, oid, serial)
 	if err != nil {
@@ -44,10 +44,10 @@ func (s *Storage) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raid
 	return s.openBlobFile(path, oid, serial)
 }
 
-// BlobFolder returns the directory in which the blobs of oid are, or would be. Programs
-// that share the blob directory put files into it that are to be blobs: see BlobMover.
-// *raidstorage.UnsupportedError if the storage has no blobs. (ZODB:
-// FilesystemHelper.getPathForOID.)
+// BlobFolder returns the directory for the blobs of oid, whether or not it exists. Programs
+// that share the blob directory place new blob files there; see [BlobMover]. It returns a
+// [*raidstorage.UnsupportedError] if the storage has no blob directory. It corresponds to
+// ZODB's FilesystemHelper.getPathForOID.
 func (s *Storage) BlobFolder(oid raidstorage.OID) (string, error) {
 	if s.blobs == nil {
 		return "", &raidstorage.UnsupportedError{Storage: s.path, Capability: "BlobLoader"}
@@ -55,9 +55,9 @@ func (s *Storage) BlobFolder(oid raidstorage.OID) (string, error) {
 	return filepath.Dir(s.blobs.file(oid, 1)), nil
 }
 
-// BlobPath returns the path of the file with the blob of the revision of oid that
-// transaction serial wrote. The file must not be changed; a pack may remove it.
-// *raidstorage.NotFoundError if there is none. (ZODB: loadBlob.)
+// BlobPath returns the path of the blob file for the revision of oid that transaction serial
+// wrote. The caller must not modify the file, and a pack may remove it. BlobPath returns a
+// [*raidstorage.NotFoundError] if there is no such blob. It corresponds to ZODB's loadBlob.
 func (s *Storage) BlobPath(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) (string, error) {
 	if err := ctx.Err(); err != nil {
 		return "", err

@@ -8,14 +8,17 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// BlobMover is what the transactions of a Storage with a BlobDir are besides.
+// BlobMover stores a blob by moving an existing file. The transactions of a [Storage] that has
+// a blob directory implement it.
 type BlobMover interface {
 	raidstorage.BlobTxn
-	// MoveBlob is StoreBlob with the file at path, which is moved, not copied, where it
-	// is on the file system of the blob directory. Once MoveBlob has returned nil, the
-	// file belongs to the transaction, and is gone if that aborts; nobody may write to
-	// it any more. After an error it is where it was. *raidstorage.InvalidError if it
-	// is not a regular file. (ZODB: storeBlob.)
+	// MoveBlob is like StoreBlob, but takes the blob from the file at path. The file is moved
+	// instead of copied if it is on the same file system as the blob directory. It corresponds to
+	// ZODB's storeBlob.
+	//
+	// After a successful call the transaction owns the file: the file must not be written again,
+	// and it is removed if the transaction aborts. After an error the file is still at path.
+	// MoveBlob returns a [*raidstorage.InvalidError] if path is not a regular file.
 	MoveBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID, data []byte, path string) error
 }
 

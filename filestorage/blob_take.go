@@ -22,7 +22,8 @@ type takenBlob struct {
 	path string
 }
 
-// TakeBlobs implements raidstorage.BlobTaker.
+// TakeBlobs stages blobs ahead of the transaction that stores them. It implements
+// [raidstorage.BlobTaker].
 func (s *Storage) TakeBlobs(ctx context.Context, blobs []raidstorage.NewBlob) ([]raidstorage.TakenBlob, error) {
 	txn, err := s.Begin(ctx, raidstorage.Meta{}) // it takes no lock
 	if err != nil {

@@ -29,97 +29,99 @@ const (
 	kindLost       = "lost"
 )
 
-// Finding is something wrong with a file.
+// Finding describes a problem found in a FileStorage.
 type Finding struct {
-	// Kind is one of a fixed set of words, for programs:
+	// Kind classifies the finding for programs. It is one of:
 	//
-	//	magic       the file is no FileStorage
-	//	truncated   the file ends within a transaction, or in bytes that are none
+	//	magic       the file is not a FileStorage
+	//	truncated   the file ends inside a transaction, or with bytes that do not form one
 	//	unfinished  the last transaction was voted but not finished
-	//	length      two lengths contradict each other, or what they enclose
-	//	status      a transaction's status is not one
-	//	tid         a transaction's or record's tid is out of order or not one (a warning
-	//	            if it was written so: such a file works)
-	//	record      bytes within a transaction that are no record of it
-	//	checksum    a transaction is not as it was written, though nothing else seems wrong with it
+	//	length      two lengths disagree with each other or with the data they enclose
+	//	status      a transaction has an invalid status
+	//	tid         the tid of a transaction or record is out of order or invalid (a warning
+	//	            if it was written that way, because such a file is usable)
+	//	record      bytes in a transaction do not form one of its records
+	//	checksum    a transaction fails its checksum but shows no other damage
 	//	previous    a pointer to the object's previous record is wrong
-	//	back        a pointer to the record with the data is wrong
-	//	index       the index file is not that of this file (a warning if ZODB before 3.10 wrote it)
-	//	pickle      a record's data are not two pickles
+	//	back        a pointer to the record that holds the data is wrong
+	//	index       the index file does not match the data file (a warning if ZODB older
+	//	            than 3.10 wrote it)
+	//	pickle      a record's data is not two pickles
 	//	dangling    a current record refers to an object that cannot be loaded
-	//	blob        a blob's file is missing
-	//	orphan      a blob's file belongs to no revision (a warning)
-	//	temporary   a temporary file was left (a warning)
-	//	lost        Recover did not copy this
+	//	blob        a blob file is missing
+	//	orphan      a blob file belongs to no revision (a warning)
+	//	temporary   a temporary file was left behind (a warning)
+	//	lost        Recover did not copy this data
 	Kind   string
-	Offset int64 // in the file, in bytes; -1 if it is about no place in it
-	Length int64 // of the bytes concerned, 0 if that makes no sense
+	Offset int64 // byte offset in the file; -1 if the finding has no position
+	Length int64 // number of affected bytes; 0 if not applicable
 	TID    raidstorage.TID
-	OID    raidstorage.OID // of the object concerned, if Object is true
+	OID    raidstorage.OID // affected object; valid only if Object is true
 	Object bool
-	// Warning says that nothing is wrong with the database: a crash may leave such
-	// things, and they are in nobody's way.
+	// Warning is true if the finding is harmless and the database is intact, as with files left
+	// behind by a crash.
 	Warning bool
-	Text    string // for people
+	Text    string // human-readable description
 }
 
-// InspectOptions are the options of Check, Dump and Recover. The zero value is
-// ready. The functions are called one at a time, by the goroutine that called.
+// InspectOptions configures [Check], [Dump] and [Recover]. The zero value is ready to use. The
+// callbacks run one at a time on the calling goroutine.
 type InspectOptions struct {
-	// Found is called with each finding, in the order in which they are made. What
-	// it keeps is its own. nil: they are only counted.
+	// Found is called with each finding in the order of discovery, and may retain it. If Found is
+	// nil, findings are only counted.
 	Found func(Finding)
-	// Progress is called now and then with the bytes that were read and those that
-	// will have been in the end. nil: never.
+	// Progress, if not nil, is called periodically with the number of bytes read so far and the
+	// total number to read.
 	Progress func(done, total int64)
-	// Opaque says that the data of records are not pickles: nothing is looked for
-	// in them.
+	// Opaque declares that record data is not pickled, so its contents are not inspected.
 	Opaque bool
-	// Live says that another process may be writing the file, so that an unfinished
-	// transaction at its end is no finding.
+	// Live declares that another process may be writing the file. An unfinished transaction at the
+	// end of the file is then not reported.
 	Live bool
-	// BlobDir is the directory of the blobs, as in Options. Empty: blobs are not
-	// looked for, unless BlobFile is set. Check also lists it, for files that belong
-	// to nothing, in memory of 24 bytes for each blob.
+	// BlobDir is the blob directory, as in [Options]. If both BlobDir and BlobFile are unset,
+	// blobs are not checked. [Check] also lists the directory to find orphaned files, which takes
+	// 24 bytes of memory per blob.
 	BlobDir string
-	// BlobFile, where blobs are elsewhere, returns the path of the file that a blob's
-	// revision should have.
+	// BlobFile returns the expected path of a revision's blob file. Set it if the blobs are stored
+	// outside a standard blob directory.
 	BlobFile func(raidstorage.OID, raidstorage.TID) string
-	// FreshBlobDir is the directory, not there yet, where Recover puts the blobs that
-	// it takes over from BlobDir or BlobFile.
+	// FreshBlobDir is the directory in which [Recover] places the blobs from BlobDir or BlobFile.
+	// It must not exist yet.
 	FreshBlobDir string
-	// WholeOnly makes Recover leave out damaged transactions, of which it copies the
-	// readable records otherwise.
+	// WholeOnly restricts [Recover] to intact transactions. By default Recover also copies the
+	// readable records of damaged transactions.
 	WholeOnly bool
-	// JSON makes Dump write one JSON object for each line.
+	// JSON makes [Dump] write one JSON object per line.
 	JSON bool
 }
 
-// Report says how much Check, Dump or Recover went through.
+// Report summarizes a run of [Check], [Dump] or [Recover].
 type Report struct {
-	Size         int64 // of the file, in bytes
-	Transactions int64 // whole ones; for Recover, those that it wrote
-	Records      int64 // likewise
-	Objects      int64 // with a record
-	Findings     int64 // without the warnings
+	Size         int64 // file size in bytes
+	Transactions int64 // complete transactions; for Recover, transactions written
+	Records      int64 // records in those transactions
+	Objects      int64 // objects that have a record
+	Findings     int64 // number of findings, excluding warnings
 	Warnings     int64
-	Blobs        int64 // that Recover took over
-	// LostBytes were not understood as any part of a transaction, or, for Recover,
-	// not copied.
+	Blobs        int64 // blobs that Recover linked or copied
+	// LostBytes is the number of bytes that could not be parsed as part of a transaction or, for
+	// [Recover], that were not copied.
 	LostBytes int64
 }
 
-// Check reads the FileStorage at path and tells what is wrong with it: all that
-// Python's fstest and fsrefs tell, and the index file, previous and back pointers of
-// all records, pickles of all revisions, and blobs; and, as warnings, blob files that
-// belong to nothing and temporary files that a crash has left, unless opts.Live says
-// that they may be in use. It changes nothing, takes no
-// lock, and goes on after damage, so that one place does not hide another. It reads
-// the file twice, as far as it was when Check began; memory is that of an index,
-// some bytes for each object, and the largest record.
+// Check verifies the FileStorage at path and reports each problem to opts.Found. It covers
+// everything that Python's fstest and fsrefs check, and also the index file, the
+// previous-record and back pointers of all records, the pickles of all revisions, and blobs.
+// Orphaned blob files and temporary files left by a crash are reported as warnings, unless
+// opts.Live indicates that they may be in use.
 //
-// An error says that Check could not tell: the file could not be read, or ctx ended.
-// The report is that far. A file that is no FileStorage at all is a finding.
+// Check modifies nothing and takes no lock. It continues past damage, so one problem does not
+// hide another. It reads the file twice, up to the size that the file had at the start. It
+// needs memory for an index, a few bytes per object, and the largest record.
+//
+// Check returns an error only if it could not complete, because the file could not be read or
+// ctx was done. The report then covers the part that was checked. A file that is not a
+// FileStorage produces a finding, not an error.
 func Check(ctx context.Context, path string, opts InspectOptions) (report *Report, err error) {
 	// The index comes before the size: one that is saved meanwhile would reach
 	// beyond it.

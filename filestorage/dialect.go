@@ -4,8 +4,8 @@ import "github.com/zeoraid/raidstorage"
 
 var _ raidstorage.Python2Holder = (*Storage)(nil)
 
-// Python2 implements raidstorage.Python2Holder: whether Python 2 wrote the file, so that
-// Python 3's FileStorage refuses it.
+// Python2 reports whether Python 2 wrote the file, in which case Python 3's FileStorage
+// refuses to open it. It implements [raidstorage.Python2Holder].
 func (s *Storage) Python2() bool { return s.python2.Load() }
 
 // readDialect reads which Python can open the file, for op.

@@ -14,9 +14,9 @@ import (
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
-// Dump writes what is in the FileStorage at path to out: a line for each transaction
-// and for each record, in the order of the file, and one for each damaged place. It
-// takes no lock and goes on after damage. What lines say, in JSON:
+// Dump writes the contents of the FileStorage at path to out in file order, with one line for
+// each transaction, record and damaged region. It takes no lock and continues past damage.
+// With opts.JSON, the lines have these forms:
 //
 //	{"type":"transaction","offset":4,"tid":"…","time":"…","length":…,"status":" ",
 //	 "user":"…","description":"…","extension":"base64"}
@@ -24,8 +24,8 @@ import (
 //	 "previous":…,"back":…,"deleted":true}
 //	{"type":"damage","kind":"…","offset":…,"length":…,"tid":"…","oid":"…","text":"…"}
 //
-// with fields left out that are empty or 0; previous and back are offsets, length
-// and size bytes. A finding is also given to opts.Found, before its line is written.
+// Empty and zero fields are omitted. The fields previous and back are offsets; length and size
+// are byte counts. Each finding is passed to opts.Found before its line is written.
 func Dump(ctx context.Context, path string, out io.Writer, opts InspectOptions) (report *Report, err error) {
 	in, err := inspect(path, opts)
 	if err != nil {

@@ -1,27 +1,26 @@
-// Package filestorage keeps a database in one file, in the format of ZODB's
-// FileStorage: Python and Go can open the same Data.fs, one after the other.
+// Package filestorage stores a database in a single file in ZODB's FileStorage format. Python
+// and Go can open the same Data.fs, one at a time.
 //
-// Beside Data.fs are Data.fs.lock, the lock that Python takes too, and
-// Data.fs.index, which spares reading the whole file at open and is rebuilt if it
-// is lost. What an open or a TruncateAfter cuts off is kept as Data.fs.torn0,
+// Data.fs.lock is the lock file, which Python also uses. Data.fs.index avoids a full scan when
+// the file is opened, and is rebuilt if it is lost. Data that [Open] or
+// [Storage.TruncateAfter] removes from the end of the file is saved as Data.fs.torn0,
 // Data.fs.tr0 and so on.
 //
-// # How a commit survives a crash
+// # Crash safety
 //
-//  1. Vote writes the transaction behind the last one, with status 'c' and a checksum, of
-//     which ZODB takes no notice.
-//  2. Finish overwrites the status, one byte, and waits for a sync. Then, and only then, the
-//     transaction becomes visible and Finish returns. Transactions that are finished at the
-//     same time share a sync. Where there can be no checksum, the status waits for a sync of its own.
+//  1. Vote appends the transaction with status 'c' and a checksum, which ZODB ignores.
+//  2. Finish overwrites the status byte and waits for an fsync. Only then does the
+//     transaction become visible and Finish return. Transactions that finish concurrently
+//     share one fsync (group commit). If a transaction cannot carry a checksum, its data
+//     is made durable by a separate fsync before the status is written.
 //
-// A crash leaves at the end what is incomplete, has status 'c' or another checksum: the next open
-// cuts it off. Python's FileStorage knows no checksum, and trusts that the disk does not write
-// the status before the data.
+// After a crash, the file may end with transactions that are incomplete, have status 'c' or
+// fail their checksum. The next [Open] truncates them. Python's FileStorage has no checksums
+// and relies on the disk not writing the status before the data.
 //
-// When the disk is full, the transaction that does not fit fails, and others may
-// follow. When a sync fails, or a write for another reason, the storage becomes
-// read-only until it is opened again: what the system holds in memory and what is on
-// the disk may differ then.
+// When the disk is full, the transaction that does not fit fails and later transactions can
+// still succeed. When an fsync fails, or a write fails for any other reason, the storage
+// becomes read-only until it is reopened, because the page cache and the disk may then differ.
 package filestorage
 
 import (
@@ -49,57 +48,58 @@ var (
 	_ raidstorage.Notifier       = (*Storage)(nil) // if it is read-only
 )
 
-// Durability says what Finish waits for.
+// Durability selects what Finish waits for.
 type Durability int
 
 const (
-	// Sync makes Finish return when the transaction is on the disk.
+	// Sync makes Finish return only after the transaction is durable on disk.
 	Sync Durability = iota
-	// NoSync makes Finish return when the system has the transaction: it survives
-	// the end of the process, but a crash of the machine may lose the last ones, or
-	// leave a file that must be repaired by hand. For tests and conversions.
+	// NoSync makes Finish return once the transaction has been written to the operating system,
+	// without an fsync. The transaction survives a process crash, but a machine crash may lose the
+	// most recent transactions or leave a file that needs manual repair. Use it for tests and
+	// conversions.
 	NoSync
 )
 
-// Options of Open. The zero value is a writable, durable storage that is created
-// when it is missing.
+// Options configures [Open]. The zero value opens a writable, durable storage and creates it
+// if it does not exist.
 type Options struct {
-	// ReadOnly opens the file as it is now, takes no lock and changes nothing.
-	// Transactions that another process commits later are seen after Follow.
+	// ReadOnly opens the file in its current state, without locking or modifying it. Transactions
+	// that another process commits later become visible after [Storage.Follow].
 	ReadOnly bool
-	// MustExist makes Open fail with fs.ErrNotExist when the file is missing,
-	// instead of creating it. A ReadOnly storage must always exist.
+	// MustExist makes [Open] fail with [fs.ErrNotExist] instead of creating a missing file.
+	// ReadOnly implies MustExist.
 	MustExist bool
-	// Durability is Sync by default.
+	// Durability selects what Finish waits for. The default is [Sync].
 	Durability Durability
-	// SyncEarly has no effect: a Finish waits for one sync in any case.
+	// SyncEarly has no effect: Finish always waits for one fsync.
 	SyncEarly bool
-	// BlobDir is the directory of the blobs, Python's blob_dir. It is made when it is
-	// missing, unless ReadOnly. Empty means that the storage has no blobs. No two
-	// storages may share one. What a pack removes of it is kept in BlobDir.old.
+	// BlobDir is the blob directory (Python's blob_dir). It is created if it is missing, unless
+	// ReadOnly is set. If BlobDir is empty, the storage does not support blobs. Two storages must
+	// not share a blob directory. Blobs that a pack removes are kept in BlobDir.old.
 	BlobDir string
-	// PackDropOld makes Pack remove the file as it was before; by default it is kept
-	// as Data.fs.old, over the one of the pack before, as Python does.
+	// PackDropOld makes [Storage.Pack] delete the pre-pack file. By default that file is kept as
+	// Data.fs.old and replaces the file from the previous pack, as in Python.
 	PackDropOld bool
 	// UseUmask creates a missing data file and blob directory with the permissions that the
-	// process's umask leaves, as Python does. By default only their owner has access. Other
-	// files get the permissions of these two.
+	// process's umask allows, as Python does. By default only the owner has access. Other files
+	// inherit their permissions from these two.
 	UseUmask bool
-	// SaveIndexAfter is after how many bytes of transactions the index file is saved
-	// while the storage is used, so that Open after a crash needs to read no more than
-	// about that many. 0 means 64 MiB, or 10,000 transactions, but not before as much
-	// was committed as the index file itself takes, 8 bytes for an object. Less than 0
-	// means that it is saved by Close only.
+	// SaveIndexAfter is the number of committed bytes after which the index file is saved while
+	// the storage is open. After a crash, [Open] needs to scan at most about that many bytes. Zero
+	// means 64 MiB or 10,000 transactions, but never less than the size of the index file itself
+	// (8 bytes per object). If the value is negative, only Close saves the index.
 	SaveIndexAfter int64
-	// Clock is the time that new tids come from; nil means time.Now.
+	// Clock supplies the time for new tids. If it is nil, [time.Now] is used.
 	Clock func() time.Time
-	// Logger gets a warning for each repair; nil means none.
+	// Logger receives the storage's log messages, including a warning for each repair. If it is
+	// nil, nothing is logged.
 	Logger *slog.Logger
 }
 
-// Storage is an open Data.fs.
+// Storage is an open Data.fs. It implements [raidstorage.Storage].
 //
-// Locks are taken in the order commit, syncing, naming, mu.
+// Its internal locks are acquired in the order commit, syncing, naming, mu.
 type Storage struct {
 	path     string
 	real     string // of the data file, if path is a symbolic link, which stays one
@@ -187,15 +187,17 @@ type Storage struct {
 	done     chan struct{} // closed when Close is through
 }
 
-// Name returns the path that Open was given.
+// Name returns the path that was passed to [Open].
 func (s *Storage) Name() string { return s.path }
 
-// Repaired tells what Open cut off the end of the file, nil if nothing.
+// Repaired describes the torn tail that [Open] truncated from the file. It returns nil if
+// there was none.
 func (s *Storage) Repaired() *Repair { return s.repaired }
 
-// LastTID implements raidstorage.Storage. While a voted transaction holds the commit
-// lock it waits for those before it, so that it returns that one's Vote.Last; see rule
-// G5 of group.go.
+// LastTID returns the id of the last committed transaction. It implements
+// [raidstorage.Storage]. While a voted transaction holds the commit lock, LastTID waits for
+// the earlier transactions to become durable, so the result always equals that transaction's
+// Vote.Last.
 func (s *Storage) LastTID(ctx context.Context) (raidstorage.TID, error) {
 	if err := ctx.Err(); err != nil {
 		return 0, err
@@ -229,7 +231,7 @@ func (s *Storage) lastTID() (last raidstorage.TID, before *pending, err error) {
 	return s.last, before, nil
 }
 
-// NewOIDs implements raidstorage.Storage.
+// NewOIDs allocates n unused oids. It implements [raidstorage.Storage].
 func (s *Storage) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error) {
 	const maxOIDs = 1 << 20 // bounds the answer
 	if err := ctx.Err(); err != nil {
@@ -254,8 +256,8 @@ func (s *Storage) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error)
 	return oids, nil
 }
 
-// Size implements raidstorage.Sizer. Objects are counted as ZODB's __len__ does:
-// deleted ones stay until a pack.
+// Size returns the number of objects and the size in bytes. It implements [raidstorage.Sizer].
+// As with ZODB's __len__, deleted objects are counted until a pack removes them.
 func (s *Storage) Size(ctx context.Context) (objects, bytes int64, err error) {
 	if err := ctx.Err(); err != nil {
 		return 0, 0, err
@@ -268,7 +270,7 @@ func (s *Storage) Size(ctx context.Context) (objects, bytes int64, err error) {
 	return int64(s.index.count), s.end, nil
 }
 
-// Close implements raidstorage.Storage. It saves the index.
+// Close saves the index and closes the storage. It implements [raidstorage.Storage].
 func (s *Storage) Close() error {
 	s.mu.Lock()
 	if s.closed {

@@ -10,15 +10,16 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// Follow makes a read-only storage show what another process, ours or Python's, has
-// committed since Open or the last Follow, and calls the subscribers for it. It takes
-// time for the new transactions only. If the file was replaced, by a pack, or cut, the
-// storage is read anew, as Open does; readers and iterators that are at the old file
-// finish there. A transaction that is not complete, or has not finished, is left for
-// the next call.
+// Follow updates a read-only storage with the transactions that another process, Go or Python,
+// has committed since [Open] or the previous Follow, and notifies subscribers of them. It
+// reads only the new transactions. An incomplete or unfinished transaction is left for the
+// next call.
 //
-// *raidstorage.InvalidError if the storage is not read-only. A *raidstorage.CorruptError
-// leaves the storage as it was.
+// If a pack has replaced the file, or the file was truncated, Follow reloads the storage as
+// Open does. Readers and iterators that are using the old file finish on that file.
+//
+// Follow returns a [*raidstorage.InvalidError] if the storage is not read-only. After a
+// [*raidstorage.CorruptError] the storage is unchanged.
 func (s *Storage) Follow(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -172,14 +173,16 @@ func (s *Storage) tell(ctx context.Context, after raidstorage.TID) error {
 	return err
 }
 
-// Subscribe implements raidstorage.Notifier for a read-only storage: Follow calls
-// notify. Others change no storage that is open for writing.
+// Subscribe registers notify, which [Storage.Follow] calls for commits by other processes. It
+// implements [raidstorage.Notifier] for a read-only storage. No other process can change a
+// storage that is open for writing.
 func (s *Storage) Subscribe(notify func(raidstorage.Invalidation)) (cancel func()) {
 	return s.subscribers.add(notify)
 }
 
-// Supports implements raidstorage.Wrapper: only a read-only storage is a Notifier, and
-// only one with a BlobDir a BlobLoader.
+// Supports reports whether the storage provides an optional interface. It implements
+// [raidstorage.Wrapper]. Only a read-only storage is a [raidstorage.Notifier], and only a
+// storage with a BlobDir is a [raidstorage.BlobLoader].
 func (s *Storage) Supports(capability reflect.Type) bool {
 	switch capability {
 	case reflect.TypeFor[raidstorage.Notifier]():

@@ -15,7 +15,8 @@ import (
 
 var _ raidstorage.Foreteller = (*Storage)(nil)
 
-// Foretell implements raidstorage.Foreteller. What it says yes to, Vote accepts: see pending.apply.
+// Foretell pre-validates a vote. It implements [raidstorage.Foreteller]. If it returns true,
+// Vote accepts the transaction.
 func (s *Storage) Foretell(voter raidstorage.Storage, plans []raidstorage.Plan, size int64) bool {
 	if voter != raidstorage.Storage(s) || s.readOnly || size > maxForetold || !s.kept.isThere(s) {
 		return false
@@ -42,7 +43,7 @@ func (s *Storage) Foretell(voter raidstorage.Storage, plans []raidstorage.Plan, 
 	return s.writableLocked() == nil
 }
 
-// Packs implements raidstorage.Foreteller.
+// Packs returns a value that changes after every pack. It implements [raidstorage.Foreteller].
 func (s *Storage) Packs() uint64 { return s.packs.Load() + 1 }
 
 // headerAtOnce reads the header of a record, if that needs no disk.

@@ -248,7 +248,8 @@ func (s *Storage) drain(ctx context.Context) error {
 	return s.await(ctx, last)
 }
 
-// Flush implements raidstorage.Flusher.
+// Flush waits until the finished transactions are durable. It implements
+// [raidstorage.Flusher].
 func (s *Storage) Flush(ctx context.Context) error {
 	if err := s.enter(); err != nil {
 		return err

@@ -6,7 +6,8 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// History implements raidstorage.Historian.
+// History returns the transactions that changed oid, newest first. It implements
+// [raidstorage.Historian].
 func (s *Storage) History(ctx context.Context, oid raidstorage.OID, limit int) ([]raidstorage.TxnInfo, error) {
 	if limit < 0 {
 		return nil, &raidstorage.InvalidError{Op: "history", Reason: "limit is negative"}

@@ -10,8 +10,10 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// Iterate implements raidstorage.Storage: it reads the file from front to back. If TruncateAfter cuts transactions off meanwhile, it
-// ends with a *TIDOrderError: what was yielded may not be in the file any more.
+// Iterate yields transactions in file order. It implements [raidstorage.Storage]. If
+// [Storage.TruncateAfter] removes transactions concurrently, the iteration ends with a
+// [*raidstorage.TIDOrderError], because transactions already yielded may no longer be in the
+// file.
 func (s *Storage) Iterate(ctx context.Context, from, through raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
 	return func(yield func(*raidstorage.Transaction, error) bool) {
 		r, err := s.newLogReader(ctx)

@@ -11,11 +11,11 @@ import (
 // lockSuffix is that of the lock file beside a data file.
 const lockSuffix = ".lock"
 
-// LockedError says that another process, Python or Go, or another Storage of this
-// one has the file open for writing.
+// LockedError indicates that the file is already open for writing, either in another process
+// (Python or Go) or by another [Storage] in this process.
 type LockedError struct {
-	Path string // of the lock file, or of the data file if that is locked itself
-	Err  error  // what the system said
+	Path string // the lock file, or the data file if that file itself is locked
+	Err  error  // underlying system error
 }
 
 func (e *LockedError) Error() string {

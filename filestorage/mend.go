@@ -47,13 +47,15 @@ const (
 	maxKept = 100
 )
 
-// CheckRecord implements raidstorage.Mender: a record is two pickles.
+// CheckRecord reports whether record is well formed, that is, consists of two pickles. It
+// implements [raidstorage.Mender].
 func (s *Storage) CheckRecord(record []byte) (whole bool, err error) {
 	rest, err := pickleref.Check(record)
 	return err == nil && rest == 0, err
 }
 
-// MendRecord implements raidstorage.Mender.
+// MendRecord repairs a damaged record in place and returns the path of a backup of the damaged
+// data. It implements [raidstorage.Mender].
 func (s *Storage) MendRecord(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID, damaged, good []byte) (string, error) {
 	if len(good) == 0 || len(damaged) != len(good) || bytes.Equal(damaged, good) {
 		return "", &raidstorage.InvalidError{Op: "repair record", Reason: "the damaged and the correct data must differ and have the same length"}

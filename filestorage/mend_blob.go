@@ -49,7 +49,8 @@ func (d *blobDir) stamp(path string) (string, error) {
 	return "", nil
 }
 
-// BlobStamp implements raidstorage.Mender.
+// BlobStamp returns a string that identifies the current state of a blob file, so that a
+// repair can detect concurrent changes. It implements [raidstorage.Mender].
 func (s *Storage) BlobStamp(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID) (string, error) {
 	if err := ctx.Err(); err != nil {
 		return "", err
@@ -77,7 +78,8 @@ type stagedMend struct {
 	stamp string // of temp, when it was read
 }
 
-// StageBlob implements raidstorage.Mender.
+// StageBlob copies the replacement for a damaged blob to a temporary file. It implements
+// [raidstorage.Mender].
 func (s *Storage) StageBlob(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID, good raidstorage.BlobSum, blob io.Reader) (raidstorage.BlobMend, error) {
 	if s.blobs == nil {
 		return nil, &raidstorage.UnsupportedError{Storage: s.path, Capability: "BlobLoader"}

@@ -13,12 +13,12 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// Open opens the FileStorage at path, or creates it. It repairs the end of a file
-// whose last write never ended, see Storage.Repaired. *LockedError if another
-// process has it open for writing, *raidstorage.CorruptError if something is wrong
-// with it that a torn write does not explain.
+// Open opens or creates the FileStorage at path. If the last write was interrupted, Open
+// truncates the torn tail; see [Storage.Repaired]. Without a usable index file it scans the
+// whole file, which ctx can cancel.
 //
-// Without a usable index file the whole file is read, which ctx may end.
+// Open returns a [*LockedError] if another process has the file open for writing, and a
+// [*raidstorage.CorruptError] for damage that a torn write does not explain.
 func Open(ctx context.Context, path string, opts Options) (*Storage, error) {
 	return openWith(ctx, path, opts, func(f file) file { return f })
 }

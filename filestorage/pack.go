@@ -29,30 +29,34 @@ import (
 // No commit may be acknowledged between the rename and the sync that makes it
 // durable, else a crash could bring the old file back without that commit.
 
-// Pack implements raidstorage.Packer, by the rules of Python's FileStorage: the same
-// log packed to the same time becomes the same file, byte for byte but for checksums. So a pack that
-// would not free anything leaves all as it is, the transactions' status too; and so
-// does, as redundant, one of a log that was packed to that time or a later one, or
-// has not grown since: both are logged, and no error. Where Python's pack fails or loses data this one does not:
+// Pack removes old revisions and, with opts.GC, unreachable objects. It implements
+// [raidstorage.Packer] and follows the rules of Python's FileStorage: packing the same log to
+// the same time produces the same file, byte for byte, apart from checksums.
 //
-//   - An object that is garbage at the pack time but linked again by a record that was
-//     written later, even while the pack goes on, stays.
-//   - A reference to an object that does not exist does not stop it.
-//   - A record after the pack time that repeats data of a revision that is dropped
-//     gets the data itself.
+// A pack that would free nothing leaves the file unchanged, including the status of its
+// transactions. So does a redundant pack, that is, a pack of a log that was already packed to
+// the same or a later time or has not grown since. Both cases are logged and are not errors.
 //
-// The revision that such a record repeats is kept if GC is set, as Python keeps it.
+// Pack handles these cases, in which Python's pack fails or loses data:
 //
-// If it is decided what is garbage (raidstorage.PackOptions), that is dropped even where
-// Python would call the pack redundant, and the last transaction up to the pack time
-// stays, with no records perhaps.
+//   - An object that is unreachable at the pack time is kept if a later record refers to
+//     it, even a record committed during the pack.
+//   - A reference to a nonexistent object does not stop the pack.
+//   - A record after the pack time that reuses the data of a dropped revision receives its
+//     own copy of the data. With opts.GC the reused revision is kept, as in Python.
 //
-// With GC and objects but no root object Pack returns *raidstorage.InvalidError: all
-// would be garbage. Nor does it find any in a file with a wrong checksum: it returns
-// *raidstorage.CorruptError. *raidstorage.TIDOrderError says that TruncateAfter cut
-// transactions off meanwhile. A second Pack waits until the first one is through.
-// Commits wait for the switch to the new file only; how long is logged. Memory is
-// about 7 bytes for each object besides what the storage takes, and few MiB.
+// If the caller has decided the garbage set (see [raidstorage.PackOptions]), those objects are
+// dropped even if Python would consider the pack redundant. The last transaction up to the
+// pack time is then kept, even if it has no records left.
+//
+// With opts.GC, Pack returns a [*raidstorage.InvalidError] if there are objects but no root
+// object, because all of them would be garbage, and a [*raidstorage.CorruptError] if a
+// transaction fails its checksum. It returns a [*raidstorage.TIDOrderError] if
+// [Storage.TruncateAfter] removes transactions concurrently.
+//
+// A second Pack waits for the first to complete. Commits wait only during the switch to the
+// new file, and the length of that pause is logged. Pack needs about 7 bytes of additional
+// memory per object, plus a few MiB.
 func (s *Storage) Pack(ctx context.Context, opts raidstorage.PackOptions) error {
 	leave, err := s.enterPack(ctx)
 	if err != nil {

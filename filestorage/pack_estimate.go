@@ -11,10 +11,12 @@ import (
 
 var _ raidstorage.PackEstimator = (*Storage)(nil)
 
-// EstimatePack implements raidstorage.PackEstimator: steps 1 and 2 of Pack, and step 3
-// without writing anything. PackEstimate.Bytes is what Data.fs would lose. All is 0 where
-// Pack would leave the file as it is. Records that no reader sees, of transactions with
-// status 'u', count in Bytes only. Memory as of Pack.
+// EstimatePack computes what [Storage.Pack] would remove, without writing anything. It
+// implements [raidstorage.PackEstimator] and needs as much memory as Pack.
+//
+// The Bytes field of the result is the amount by which Data.fs would shrink. Records of
+// transactions with status 'u', which are invisible to readers, count only toward Bytes. All
+// fields are zero if Pack would leave the file unchanged.
 func (s *Storage) EstimatePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.PackEstimate, error) {
 	none := raidstorage.PackEstimate{Through: opts.Through}
 	leave, err := s.enterPack(ctx)

@@ -7,10 +7,10 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// FindGarbage implements raidstorage.GarbageFinder: by the rules of Pack, whose steps
-// 1 and 2 it is. What is committed meanwhile is read in rounds, until little is left
-// for the time after decide. *raidstorage.TIDOrderError if transactions were cut off
-// meanwhile.
+// FindGarbage returns the objects that are garbage under the rules of [Storage.Pack]. It
+// implements [raidstorage.GarbageFinder]. It reads concurrent commits in rounds, so that
+// little remains to be read after decide is called. It returns a [*raidstorage.TIDOrderError]
+// if transactions are truncated concurrently.
 func (s *Storage) FindGarbage(ctx context.Context, through raidstorage.TID, decide func(context.Context) error) ([]raidstorage.OID, error) {
 	garbage, _, err := s.findGarbage(ctx, through, decide, nil)
 	return garbage, err

@@ -18,8 +18,10 @@ import (
 
 var _ raidstorage.KeptFinder = (*Storage)(nil)
 
-// FindKept implements raidstorage.KeptFinder. It reads the log once, as FindGarbage does,
-// and needs 6 bits for each object more.
+// FindKept is like [Storage.FindGarbage], but also returns the objects that are kept only
+// because later records need them, and that Python would drop. It implements
+// [raidstorage.KeptFinder]. It reads the log once and needs 6 more bits of memory per object
+// than FindGarbage.
 func (s *Storage) FindKept(ctx context.Context, through raidstorage.TID, decide func(context.Context) error) (garbage, kept []raidstorage.OID, err error) {
 	return s.findGarbage(ctx, through, decide, new(keptLater))
 }

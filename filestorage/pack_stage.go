@@ -30,8 +30,9 @@ type stagedPack struct {
 	ended bool
 }
 
-// StagePack implements raidstorage.StagedPacker. *raidstorage.InvalidError if
-// opts.Decided is not set.
+// StagePack prepares a pack without switching to the packed file. It implements
+// [raidstorage.StagedPacker]. It returns a [*raidstorage.InvalidError] if opts.Decided is not
+// set.
 func (s *Storage) StagePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.StagedPack, error) {
 	if !opts.Decided {
 		return nil, &raidstorage.InvalidError{Op: "stage pack", Reason: "the garbage set has not been decided (PackOptions.Decided)"}

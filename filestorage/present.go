@@ -20,7 +20,8 @@ var (
 	_ raidstorage.BlobsBeside = (*Storage)(nil)
 )
 
-// BlobPlace implements raidstorage.BlobsBeside.
+// BlobPlace returns the location of the blob directory. It implements
+// [raidstorage.BlobsBeside].
 func (s *Storage) BlobPlace() (p raidstorage.BlobPlace) {
 	if s.blobs != nil {
 		p = raidstorage.BlobPlace{ID: s.blobs.id, Used: !s.blobs.isNew, Missed: s.blobsMissed}
@@ -28,9 +29,10 @@ func (s *Storage) BlobPlace() (p raidstorage.BlobPlace) {
 	return p
 }
 
-// Check implements raidstorage.Checker: whether the path still names the open file, and
-// whether that file, its end, its disk and the blob directory are still there. If another file has the
-// name, or none has it, or the file has another end, nothing is written any more: it would be lost.
+// Check verifies that the path still refers to the open file, that the file still ends as
+// expected, and that its disk and the blob directory are still present. It implements
+// [raidstorage.Checker]. If the file was renamed, removed or replaced, or its end has changed,
+// the storage refuses further writes, because they would be lost.
 func (s *Storage) Check(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return err

@@ -26,7 +26,8 @@ type view struct {
 	cuts uint64
 }
 
-// LoadBefore implements raidstorage.Storage. No lock is held while it reads.
+// LoadBefore returns the last revision of oid written before the given tid. It implements
+// [raidstorage.Storage] and holds no lock while it reads.
 func (s *Storage) LoadBefore(ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
 	if err := ctx.Err(); err != nil {
 		return raidstorage.Revision{}, err
@@ -205,7 +206,8 @@ func (s *Storage) ioError(op string, err error) error {
 // batch is how many objects CurrentRecords looks up at a time.
 const batch = 256
 
-// CurrentRecords implements raidstorage.RecordIterator.
+// CurrentRecords yields the current record of each object, starting at oid from. It implements
+// [raidstorage.RecordIterator].
 func (s *Storage) CurrentRecords(ctx context.Context, from raidstorage.OID) iter.Seq2[raidstorage.Record, error] {
 	return func(yield func(raidstorage.Record, error) bool) {
 		oids := make([]raidstorage.OID, 0, batch)

@@ -12,17 +12,18 @@ import (
 	"github.com/zeoraid/raidstorage/internal/seal"
 )
 
-// Rechecksum copies the FileStorage at path to fresh, which must not exist, and recomputes the
-// checksums that are wrong. It returns how many those were. It is for files that another tool has
-// rewritten, such as one that was converted to RelStorage and back. No other byte changes, so the copy
-// uses the same blob directory. The original is only read.
+// Rechecksum copies the FileStorage at path to fresh, which must not exist, recomputes the
+// checksums that do not match, and returns their number. Use it for files that another tool
+// has rewritten, such as a file converted to RelStorage and back. No other byte changes, so
+// the copy uses the same blob directory. The original is not modified.
 //
-// The new checksums are marked as those of copied transactions: they detect later changes, but a
-// verification does not take them as proof of what was committed.
+// The new checksums are marked as belonging to copied transactions: they detect later changes,
+// but verification does not accept them as evidence of what was committed.
 //
-// Rechecksum first runs [Check]. If the transactions have anything else wrong than their checksums, it
-// passes that to opts.Found and returns a *raidstorage.InvalidError; use [Recover] for such a file. It
-// returns a *LockedError if a Storage has the file open for writing. After an error fresh does not exist.
+// Rechecksum first runs [Check]. If the transactions have problems other than checksum
+// mismatches, it passes them to opts.Found and returns a [*raidstorage.InvalidError]; use
+// [Recover] for such a file. It returns a [*LockedError] if a [Storage] has the file open for
+// writing. After an error, fresh does not exist.
 func Rechecksum(ctx context.Context, path, fresh string, opts InspectOptions) (recomputed int64, err error) {
 	for _, name := range []string{fresh, fresh + indexSuffix} {
 		if _, err := os.Lstat(name); !errors.Is(err, fs.ErrNotExist) {

@@ -19,13 +19,13 @@ import (
 // lose all that follows. Here the file is cut only if nothing that follows shows that what is
 // wrong was durable before, see torn.go, and what is cut is kept.
 
-// Repair tells what Open cut off the end of the file, or, if the storage is
-// read-only, what it passes over.
+// Repair describes the torn tail that [Open] truncated from the file or, for a read-only
+// storage, ignored.
 type Repair struct {
-	Offset int64  // where the file was cut: the end of the last transaction that stays
-	Bytes  int64  // how many were cut off
-	Kept   string // path of the file with the bytes; empty if the storage is read-only, or if the disk is full and they were never committed
-	Reason string // what was wrong with them
+	Offset int64  // truncation point: the end of the last retained transaction
+	Bytes  int64  // number of bytes removed
+	Kept   string // path of the backup of those bytes; empty if the storage is read-only, or if the disk is full and they were never committed
+	Reason string // why the bytes were invalid
 }
 
 // scanner reads transactions and puts their records into an index.

@@ -15,8 +15,8 @@ import (
 
 var _ raidstorage.RoomTeller = (*Storage)(nil)
 
-// Room implements raidstorage.RoomTeller. Close does not wait for it: a disk that hangs
-// would hold it up.
+// Room returns the disk usage and free space. It implements [raidstorage.RoomTeller]. Close
+// does not wait for a call to Room, so that a hung disk cannot block it.
 func (s *Storage) Room(ctx context.Context, countBlobs bool) (raidstorage.Room, error) {
 	_, data, err := s.Size(ctx)
 	if err != nil {

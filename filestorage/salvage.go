@@ -12,40 +12,41 @@ import (
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 )
 
-// Recover copies what can be read of the FileStorage at damaged to a new one at fresh,
-// which must not exist. Transactions keep their ids, metadata and order. opts.Found is
-// called with what is wrong, as by Check, and with a finding of kind "lost" for all
-// that was not copied: ranges of bytes, transactions, and objects that they are known
-// to have changed. The rules:
+// Recover copies the readable contents of the FileStorage at damaged to a new FileStorage at
+// fresh, which must not exist. Transactions keep their ids, metadata and order. Recover
+// reports problems to opts.Found as [Check] does. It also reports a finding of kind "lost" for
+// everything that it does not copy: byte ranges, transactions, and the objects that they are
+// known to have changed. These rules apply:
 //
-//   - Of a damaged transaction the readable records are copied (see
-//     InspectOptions.WholeOnly), also where its header is gone, but not from bytes at
-//     the end of the file that no whole transaction follows: that one was never
-//     finished.
-//   - A transaction of which only the checksum tells that it has changed is damaged, too, and its records can
-//     all be read. The copy has no checksums, so this is the last time that it is told.
-//   - A record whose data are no pickles is lost, unless opts.Opaque is true. Its
-//     object is then what it was before.
-//   - Where a record's data stood in a record that is lost, the object does not exist
-//     from then on.
-//   - A transaction keeps its id if its records agree with it, in order or not. Else, if
-//     it is out of order, the transaction is lost, unless the records agree on one that is
-//     in order. For one without records the order of the copy decides.
-//   - A transaction whose id leaves no later ones (raidstorage.MaxGivenTID) gets the next one
-//     after those before it, with a finding of kind "tid".
-//   - Pointers, lengths and status are set right.
-//   - With opts.FreshBlobDir, the blobs of the records that are copied go there, as hard
-//     links if the file system has them: blob files are never changed. A record whose
-//     blob is missing is copied without it, with a finding of kind "blob": its oid keeps
-//     its class, so that what refers to it can be loaded, and opening the blob tells
-//     that it is missing. Without opts.FreshBlobDir, blobs are not looked at.
+//   - The readable records of a damaged transaction are copied, even if its header is
+//     lost (but see [InspectOptions.WholeOnly]). Bytes at the end of the file that no
+//     complete transaction follows are not copied, because that transaction never finished.
+//   - A transaction whose only fault is a checksum mismatch also counts as damaged, with
+//     all records readable. The copy has no checksums, so the mismatch is not reported again.
+//   - A record whose data is not valid pickles is lost, unless opts.Opaque is true. The
+//     object reverts to its previous revision.
+//   - If a record reuses the data of a lost record, the object does not exist from that
+//     revision on.
+//   - A transaction keeps its id, in order or not, if its records have the same id.
+//     Otherwise a transaction with an out-of-order id is lost, unless its records agree on
+//     an id that is in order. For a transaction without records, the order of the copy decides.
+//   - A transaction whose id is too large to allow later commits (see
+//     [raidstorage.MaxGivenTID]) receives the next id after the preceding transactions, with
+//     a finding of kind "tid".
+//   - Pointers, lengths and statuses are corrected.
+//   - With opts.FreshBlobDir, the blobs of the copied records are placed in that directory.
+//     They are hard-linked where possible, since blob files never change. A record whose
+//     blob is missing is copied without it, with a finding of kind "blob". The object keeps
+//     its class, so objects that refer to it still load, and opening the blob reports that
+//     it is missing. Without opts.FreshBlobDir, blobs are ignored.
 //
-// Check finds nothing in the result, but for missing blobs, references to objects that
-// are lost, and those that dangled before. damaged and its blobs are only read. On an
-// error nothing is left at fresh and opts.FreshBlobDir; *raidstorage.InvalidError if one
-// of them exists already, if only one of the two blob directories is given, or if
-// damaged holds no transaction and does not begin as a FileStorage; *LockedError if
-// another process is writing fresh.
+// In the result, Check finds only missing blobs, references to lost objects, and references
+// that were already dangling. The damaged file and its blobs are not modified.
+//
+// After an error, Recover leaves nothing at fresh or opts.FreshBlobDir. It returns a
+// [*raidstorage.InvalidError] if either already exists, if only one of the two blob
+// directories is given, or if damaged has neither a transaction nor a FileStorage header. It
+// returns a [*LockedError] if another process is writing fresh.
 func Recover(ctx context.Context, damaged, fresh string, opts InspectOptions) (report *Report, err error) {
 	in, err := inspect(damaged, opts)
 	if err != nil {

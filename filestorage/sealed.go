@@ -89,7 +89,9 @@ func sumOfHeader(sum uint32, header []byte) uint32 {
 
 var _ raidstorage.Prover = (*Storage)(nil)
 
-// Prove implements raidstorage.Prover.
+// Prove verifies the checksum of transaction tid. If with is not nil, its data stands in for
+// that of the last record of the same object in the transaction. Prove implements
+// [raidstorage.Prover].
 func (s *Storage) Prove(ctx context.Context, tid raidstorage.TID, with *raidstorage.Record) (raidstorage.Proof, error) {
 	r, err := s.newLogReader(ctx)
 	if err != nil {

@@ -9,11 +9,11 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// TruncateAfter implements raidstorage.Truncater. What is cut off is kept as a
-// FileStorage of its own, Data.fs.tr0 or the next free number, which can be opened,
-// iterated and restored from. Records in it that repeat data of transactions that
-// stay have the data itself. Their blobs are moved to a blob directory beside it,
-// Data.fs.tr0.blobs.
+// TruncateAfter removes the transactions after tid. It implements [raidstorage.Truncater]. The
+// removed transactions are saved in a separate FileStorage, Data.fs.tr0 or the next free
+// number, which can be opened, iterated and restored from. Saved records that reuse data of
+// retained transactions receive their own copy of the data. The blobs of the removed
+// transactions are moved to a blob directory next to that file, such as Data.fs.tr0.blobs.
 func (s *Storage) TruncateAfter(ctx context.Context, tid, last raidstorage.TID) error {
 	if err := s.enter(); err != nil {
 		return err

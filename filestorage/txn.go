@@ -72,7 +72,7 @@ type payload struct {
 	at   int64 // in the spill file, if data is nil and size is not 0
 }
 
-// Begin implements raidstorage.Storage.
+// Begin starts a transaction. It implements [raidstorage.Storage].
 func (s *Storage) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err

@@ -232,8 +232,9 @@ func (r *logReader) undoable(tid raidstorage.TID) (int64, error) {
 	return 0, &raidstorage.UndoError{TID: tid, Reason: "there is no such transaction"}
 }
 
-// UndoLog implements raidstorage.Undoer. It ends at the first packed transaction:
-// those before it are packed too.
+// UndoLog lists the transactions that can be undone, newest first. It implements
+// [raidstorage.Undoer]. The list stops at the first packed transaction, because all earlier
+// transactions are packed too.
 func (s *Storage) UndoLog(ctx context.Context, skip, limit int, match func(raidstorage.TxnInfo) bool) ([]raidstorage.TxnInfo, error) {
 	if skip < 0 || limit < 0 {
 		return nil, &raidstorage.InvalidError{Op: "undo log", Reason: "skip and limit must not be negative"}
