@@ -21,44 +21,43 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// Config says what a Server shows and controls. Zero fields are defaults.
+// Config configures a [Server]. Zero values select the defaults.
 type Config struct {
-	// Mirrors by the name under which they are served. The caller closes them, after
-	// the Server's Shutdown.
+	// Mirrors maps the names under which mirrors are served to the mirrors. The caller closes them after
+	// [Server.Shutdown].
 	Mirrors map[string]*raidstorage.Mirror
-	// Monitors look after those of the Mirrors that they are named after, and know how much
-	// room the backends have. The caller closes them, too.
+	// Monitors maps mirror names to their monitors, which supply the disk usage of the backends. The
+	// caller closes them too.
 	Monitors map[string]*monitor.Monitor
-	// Server returns what the ZEO server tells of each storage; nil: there is none.
+	// Server returns the ZEO server's status for each storage. It is nil if there is no ZEO server.
 	Server func() map[string]zeoserver.Status
-	// Reload puts a configuration that was edited in force, or only tells what that would
-	// change, one thing a line, where that is known with an error too. It is called for one
-	// request at a time, with a deadline. nil: there is nothing to reload.
+	// Reload applies an edited configuration or, if dryRun is set, only computes the changes. It returns
+	// one line per change, also with an error if the changes are known. It is called for one request at
+	// a time, with a deadline. If it is nil, reloading is not supported.
 	Reload func(ctx context.Context, dryRun bool) (difference []string, err error)
-	// Cluster is this host in its cluster, Host its name there, and Hosts those of all that the
-	// configuration has; nil: there is no cluster. See Server.Lead.
+	// Cluster is this host's view of its cluster, or nil if there is no cluster. Host is the name of
+	// this host, and Hosts lists all configured hosts. See [Server.Lead].
 	Cluster ClusterMember
 	Host    string
 	Hosts   []string
 	// FetchStatus returns [Server.StatusJSON] of another host. A standby uses it when the leader's admin API
 	// is local to that machine. If it is nil, such a standby reports only which host is the leader.
 	FetchStatus func(ctx context.Context, host string) ([]byte, error)
-	// Token, if not empty, is what each POST must bring in the header Authorization, after
-	// "Bearer ".
+	// Token, if not empty, is the bearer token that every POST must send in the Authorization header.
 	Token string
-	// Logger gets who asked for what; nil discards.
+	// Logger records each operation and the client that requested it. If it is nil, nothing is logged.
 	Logger *slog.Logger
-	// WriteTimeout is how long a client may take to read one line of progress before
-	// it is given up; default 10 s.
+	// WriteTimeout is how long a client may take to read one line of progress before it is disconnected.
+	// The default is 10 s.
 	WriteTimeout time.Duration
-	// MaxRequests is how many requests that control something are served at the same
-	// time, and how many others; what is more is refused. Default 64.
+	// MaxRequests limits concurrent POST requests and, separately, all other concurrent requests.
+	// Requests beyond the limit are rejected. The default is 64.
 	MaxRequests int
-	// MaxConnections is how many connections there may be, but for those of a server of
-	// the caller's own. Where there are more, the one that has asked for nothing for the
-	// longest time is closed. Default 4 * MaxRequests.
+	// MaxConnections limits the connections that [Server.Serve] keeps open; it does not apply to
+	// [Server.Handler]. At the limit, the connection that has been idle longest is closed. The default
+	// is 4 * MaxRequests.
 	MaxConnections int
-	// Clock tells the time; default time.Now.
+	// Clock returns the current time. The default is [time.Now].
 	Clock func() time.Time
 }
 
@@ -71,7 +70,7 @@ const (
 	idleTimeout   = 2 * time.Minute
 )
 
-// Server serves status and control. Its methods may be called from any goroutine.
+// Server serves the admin API. Its methods are safe for concurrent use.
 type Server struct {
 	cfg      Config // immutable after New
 	handler  http.Handler
@@ -99,8 +98,8 @@ type Server struct {
 	running   sync.WaitGroup // of the jobs; added to with mu held and closing false
 }
 
-// New returns a Server. It starts nothing; Serve, or the Handler, does. Errors:
-// *raidstorage.InvalidError.
+// New returns a Server that is not serving yet; call [Server.Serve] or use [Server.Handler]. It
+// returns a [*raidstorage.InvalidError] if cfg is invalid.
 func New(cfg Config) (*Server, error) {
 	cfg.Mirrors, cfg.Monitors = maps.Clone(cfg.Mirrors), maps.Clone(cfg.Monitors)
 	for name, m := range cfg.Mirrors {
@@ -166,13 +165,13 @@ func New(cfg Config) (*Server, error) {
 	return s, nil
 }
 
-// Handler serves all that the package documents, for servers of the caller's own. It
-// refuses what changes something after Shutdown.
+// Handler returns a handler for all routes, for use in the caller's own HTTP server. After
+// [Server.Shutdown] the handler rejects requests that would change anything.
 func (s *Server) Handler() http.Handler { return s.handler }
 
-// Serve serves on l until Shutdown, when it returns nil, and closes l. Several
-// listeners may be served at the same time. The log warns of one that other machines
-// reach.
+// Serve accepts connections on l until [Server.Shutdown], then closes l and returns nil. It may be
+// called concurrently for several listeners. It logs a warning if l is reachable from other machines
+// and no token is set.
 func (s *Server) Serve(l net.Listener) error {
 	if tcp, ok := l.Addr().(*net.TCPAddr); ok && !tcp.IP.IsLoopback() && s.cfg.Token == "" {
 		s.cfg.Logger.Warn("admin API is reachable from other machines without authentication", "address", l.Addr().String(),
@@ -185,9 +184,9 @@ func (s *Server) Serve(l net.Listener) error {
 	return nil
 }
 
-// Shutdown ends the recoveries, packs and verifications that the Server has begun,
-// closes the listeners, and waits for the requests. If ctx ends first it closes the
-// connections and returns ctx's error.
+// Shutdown cancels the resyncs, packs and verifications that the Server started, closes the
+// listeners, and waits for active requests. If ctx is done first, it closes the connections and
+// returns ctx's error.
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.mu.Lock()
 	s.closing = true

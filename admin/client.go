@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// DefaultURL is where zeoraid serve has its control if nothing else is said.
+// DefaultURL is the default admin address of zeoraid serve.
 const DefaultURL = "http://127.0.0.1:8180"
 
 // Limits of answers.
@@ -23,28 +23,32 @@ const (
 	patience  = 60 * time.Second // without a line: the server sends one every few seconds
 )
 
-// Client asks a Server. It may be copied and used from any goroutine.
+// Client calls the admin API of a [Server]. It may be copied, and is safe for concurrent use.
 type Client struct {
-	// URL is where the Server listens: http://HOST:PORT, HOST:PORT, PORT for one of this
-	// machine, or the path of a Unix socket, also as unix:PATH. Empty means DefaultURL.
-	URL      string
-	HTTP     *http.Client  // nil: one of its own, for each request; not for Unix sockets
-	Patience time.Duration // the longest time without an answer or a line; 0 means 60 s
-	Token    string        // Config.Token of the Server, for what changes something
+	// URL is the admin address: http://HOST:PORT, HOST:PORT, PORT for the local machine, or the path of
+	// a Unix socket, optionally written as unix:PATH. The default is [DefaultURL].
+	URL string
+	// HTTP sends the requests. If it is nil, or URL is a Unix socket, each request uses a new client.
+	HTTP *http.Client
+	// Patience is the timeout for the response and for each further line of it. The default is 60 s.
+	Patience time.Duration
+	// Token is the Server's [Config.Token]. It is sent with POST requests.
+	Token string
 }
 
-// UnreachableError says that no server answered as this package's does.
+// UnreachableError reports that the admin API could not be reached, or that the response did not
+// come from a [Server].
 type UnreachableError struct {
 	URL  string
 	Err  error
-	Hint string // what can be done, "" if that is not known
+	Hint string // advice for the operator; may be empty
 }
 
 func (e *UnreachableError) Error() string { return fmt.Sprintf("admin API at %s: %v", e.URL, e.Err) }
 
 func (e *UnreachableError) Unwrap() error { return e.Err }
 
-// Status asks for the status. Errors: *UnreachableError.
+// Status fetches the server's status. It returns an [*UnreachableError] if the request fails.
 func (c Client) Status(ctx context.Context) (*Status, error) {
 	var st Status
 	err := c.ask(ctx, http.MethodGet, "/status", nil, func(r *http.Response, _ func()) error {
@@ -63,26 +67,29 @@ func (c Client) Status(ctx context.Context) (*Status, error) {
 	return &st, nil
 }
 
-// Do asks for an operation of a mirror, calls progress for each line of the answer, the
-// last one included, and returns that one. A mirror's refusal or failure is no error
-// but in the message. Errors: *UnreachableError, ctx's.
+// Do runs an operation on a mirror. It calls progress, if not nil, for each message of the response
+// including the last, and returns the last message. If the server rejects the operation or the
+// operation fails, the error is nil and [Message.Failure] is set. The error is an
+// [*UnreachableError] or ctx's error.
 func (c Client) Do(ctx context.Context, mirror string, op Op, q Request, progress func(Message)) (*Message, error) {
 	return c.do(ctx, "/mirrors/"+url.PathEscape(mirror)+"/"+string(op), q, progress)
 }
 
-// Reload has the server put its edited configuration in force, or with dryRun tell what
-// that would change. It is like Do.
+// Reload makes the server apply its edited configuration or, if dryRun is set, report what would
+// change. Progress and results are as for [Client.Do].
 func (c Client) Reload(ctx context.Context, dryRun bool, progress func(Message)) (*Message, error) {
 	return c.do(ctx, "/reload", Request{DryRun: dryRun}, progress)
 }
 
-// Lead has the host next of a cluster lead, or the best one if next is empty. It is like Do.
+// Lead transfers leadership to the host named next, or to the best candidate if next is empty.
+// Progress and results are as for [Client.Do].
 func (c Client) Lead(ctx context.Context, next string, progress func(Message)) (*Message, error) {
 	return c.do(ctx, leadPath, Request{Host: next}, progress)
 }
 
-// ForceLead has the host that is asked lead, although what others hold may be lost, if nobody leads. A
-// name that is not empty must be its own. It is like Do.
+// ForceLead forces the host at c.URL to become the leader, unless another host is serving clients.
+// Commits that only other hosts hold may be lost. If host is not empty, it must be the name of the
+// host at c.URL. Progress and results are as for [Client.Do].
 func (c Client) ForceLead(ctx context.Context, host string, progress func(Message)) (*Message, error) {
 	return c.do(ctx, leadHere, Request{Host: host}, progress)
 }

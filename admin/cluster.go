@@ -15,49 +15,51 @@ import (
 // it leads another one with those of the term, which Lead has answer. While another host leads, what
 // is asked is passed on to that one (cluster_pass.go).
 
-// ClusterMember is the host of a Server in its cluster: a *cluster.Runner.
+// ClusterMember is the cluster host on which a [Server] runs. [*cluster.Runner] implements it.
 type ClusterMember interface {
+	// Status returns the host's view of the cluster.
 	Status() cluster.Status
-	// HandOver has the host next lead, or the best one if that is empty.
+	// HandOver transfers leadership to the host named next, or to the best candidate if next is empty.
 	HandOver(ctx context.Context, next string) error
-	// Force has this host lead once, though what others hold may be lost.
+	// Force makes this host take over once, even if commits that only other hosts hold may be lost.
 	Force()
 }
 
-// Cluster tells how a cluster is, as far as the host knows that has answered.
+// Cluster is the status of a cluster as seen by the responding host.
 type Cluster struct {
-	Host   string    `json:"host"`             // which has answered
-	Role   string    `json:"role"`             // what it does: leads, taking over, stands by, no leader
-	Reason string    `json:"reason,omitempty"` // why nobody leads
-	Since  time.Time `json:"since"`            // since when its role is that
-	Leader string    `json:"leader,omitempty"` // the name of the host that leads
+	Host   string    `json:"host"`             // the responding host
+	Role   string    `json:"role"`             // its role: leads, taking over, stands by, no leader
+	Reason string    `json:"reason,omitempty"` // why there is no leader, or why the leader's status is unavailable
+	Since  time.Time `json:"since"`            // when the host entered its role
+	Leader string    `json:"leader,omitempty"` // the name of the leader
 	Term   uint64    `json:"term,omitempty"`
-	Led    time.Time `json:"led,omitzero"` // since when it leads
-	// PreviousFailure is, during a takeover, why the one before it failed.
+	Led    time.Time `json:"led,omitzero"` // when the leader was elected
+	// PreviousFailure is, during a takeover, the reason why the previous attempt failed.
 	PreviousFailure string `json:"previous_failure,omitempty"`
-	// LeaseLeft is for how long no other host can take over, if the one that answered leads.
+	// LeaseLeft is the time left on the lease if the responding host is the leader. No other host can
+	// take over during that time.
 	LeaseLeft time.Duration `json:"lease_left_ns"`
-	// TakeOvers counts how often the host that has answered began to lead since it runs, TookOver is how
-	// long that took the last time.
+	// TakeOvers counts how often the responding host has become the leader since it started. TookOver is
+	// the duration of its last takeover.
 	TakeOvers int           `json:"take_overs"`
 	TookOver  time.Duration `json:"took_over_ns"`
-	// EtcdErrors counts questions to etcd that failed, and Error is what fails now.
+	// EtcdErrors counts failed etcd requests. Error is the current error, if any.
 	EtcdErrors int    `json:"etcd_errors"`
 	Error      string `json:"error,omitempty"`
-	// EtcdWarning says what to see to before etcd fails, if the host that has answered leads.
+	// EtcdWarning describes a problem that must be fixed before etcd fails. Only the leader sets it.
 	EtcdWarning string        `json:"etcd_warning,omitempty"`
-	Hosts       []ClusterHost `json:"hosts"` // by name
+	Hosts       []ClusterHost `json:"hosts"` // sorted by name
 }
 
-// ClusterHost is a host of a cluster.
+// ClusterHost is the status of one host of a cluster.
 type ClusterHost struct {
 	Name  string `json:"name"`
 	State string `json:"state"` // leads, taking over, stands by, other configuration, never leads, not there
-	// ZEO and Admin are where others reach it; "": not at all.
+	// ZEO and Admin are the addresses at which other machines reach the host, or empty if they cannot.
 	ZEO     string    `json:"zeo,omitempty"`
 	Admin   string    `json:"admin,omitempty"`
-	Since   time.Time `json:"since,omitzero"`    // since when it runs
-	Reaches []string  `json:"reaches,omitempty"` // the members that it can use, as MIRROR/MEMBER
+	Since   time.Time `json:"since,omitzero"`    // when the host started
+	Reaches []string  `json:"reaches,omitempty"` // the backends that it can use, as MIRROR/BACKEND
 	// Priority, Fallback and Fault rank the host in elections; see [cluster.Host].
 	Priority int    `json:"priority,omitempty"`
 	Fallback bool   `json:"fallback,omitempty"`
@@ -71,8 +73,8 @@ const (
 	notThere           = "not there"
 )
 
-// Lead has other answer instead of s, until Lead is called with nil: it has the mirrors that this host
-// serves now.
+// Lead delegates the requests of s to other, until Lead is called with nil. A host calls it when it
+// becomes the leader, with a Server that has the mirrors of the new term.
 func (s *Server) Lead(other *Server) {
 	if other != nil {
 		other.record()

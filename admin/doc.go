@@ -1,26 +1,34 @@
-// Package admin shows and controls the mirrors of a running process over HTTP.
+// Package admin implements the admin API, which reports on and controls the mirrors of a running
+// process over HTTP. [Server] serves the API, and [Client] calls it.
 //
-//	GET  /            a page for people, with buttons for what can be done
-//	GET  /page/...    what belongs to the page, and may be others in each version
-//	GET  /status      the status as JSON: Status
-//	GET  /healthz     200 while the process serves
-//	GET  /readyz      200 while every mirror takes commits, else 503 and why
-//	GET  /metrics     the same numbers for Prometheus
+//	GET  /            the status page, with buttons for the available operations
+//	GET  /page/...    assets of the page; these paths may change in any version
+//	GET  /status      the status as JSON (see Status)
+//	GET  /healthz     200 while the process is serving
+//	GET  /readyz      200 while every mirror accepts commits, otherwise 503 with the reason
+//	GET  /metrics     Prometheus metrics
 //	POST /mirrors/NAME/recover, disable, promote, demote, pack, verify
-//	POST /reload      put an edited configuration in force, or tell the difference
+//	POST /reload      apply an edited configuration, or preview the changes
+//	POST /lead        transfer the leadership of a cluster
+//	POST /lead/here   force this host to become the leader
 //
-// The body of a POST is one JSON object, Request, and so is each line of the answer,
-// Message: progress while it is made, then the end. A request that is refused before
-// anything has begun gets a 4xx or 5xx status and a body of one Message.
+// The body of a POST is one JSON object, a [Request]. The response has one JSON [Message] per line:
+// progress while the operation runs, then the result. A request that is rejected before the
+// operation starts gets a 4xx or 5xx status and a single Message.
 //
-// Recoveries, promotions and packs belong to the Server, not to the request: they go on if the
-// client goes away, and end with Shutdown. A client that asks for one that is under way
-// already is told of that one. Verifications end with their request.
+// Resyncs, promotions and packs belong to the Server, not to the request: they continue if the
+// client disconnects, and [Server.Shutdown] cancels them. A client that requests an operation that
+// is already running receives the progress of that operation. A verification is canceled when its
+// request ends.
 //
-// Without Config.Token there is no log-in: whoever reaches the address may do everything. It is
-// meant for a Unix socket that only operators may open, for the loopback interface where all
-// users of the machine may do that, or for a proxy that asks who it is. With a token, whoever
-// reaches the address may look, and a POST needs the header "Authorization: Bearer TOKEN". Pages of other sites that a
-// browser on the same machine shows cannot reach the control: on the loopback interface it
-// goes by no other names than IP addresses and localhost, which the proxy must send as Host.
+// # Authentication
+//
+// Without [Config.Token] there is no authentication, and any client that can connect can run every
+// operation. Use that only on a Unix socket that is restricted to operators, on the loopback
+// interface if all local users are trusted, or behind an authenticating proxy. With a token, GET
+// requests are still open, and a POST requires the header "Authorization: Bearer TOKEN".
+//
+// Pages of other sites cannot reach the API through a browser on the same machine: on the loopback
+// interface, the API rejects domain names in the Host header. A reverse proxy must send an IP
+// address or localhost.
 package admin

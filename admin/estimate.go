@@ -8,18 +8,18 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// Estimate is a raidstorage.PackEstimate: what a pack would drop.
+// Estimate is the JSON form of [raidstorage.PackEstimate]. It describes what a pack would remove.
 type Estimate struct {
 	Through       TID             `json:"through"`
 	Objects       int64           `json:"objects"`
 	ObjectBytes   int64           `json:"object_bytes"`
 	Revisions     int64           `json:"revisions"`
 	RevisionBytes int64           `json:"revision_bytes"`
-	Bytes         int64           `json:"bytes"`   // by which a backend would become smaller
-	Classes       []EstimateClass `json:"classes"` // those with the most bytes first
+	Bytes         int64           `json:"bytes"`   // how much each backend would shrink
+	Classes       []EstimateClass `json:"classes"` // sorted by bytes, largest first
 }
 
-// EstimateClass is a raidstorage.PackClass.
+// EstimateClass is the JSON form of [raidstorage.PackClass].
 type EstimateClass struct {
 	Class     string `json:"class"`
 	Objects   int64  `json:"objects"`
@@ -27,7 +27,7 @@ type EstimateClass struct {
 	Bytes     int64  `json:"bytes"`
 }
 
-// String tells the sums in one line.
+// String returns the totals on one line.
 func (e *Estimate) String() string {
 	return fmt.Sprintf("a pack to %v would drop %d garbage objects and %d revisions; each backend would shrink by %d bytes; nothing was changed",
 		e.Through.Dated(), e.Objects, e.Revisions, e.Bytes)

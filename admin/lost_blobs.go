@@ -2,15 +2,15 @@ package admin
 
 import "github.com/zeoraid/raidstorage"
 
-// LostBlobs is a raidstorage.LostBlobs: blobs whose records are there, and whose files no
-// backend has.
+// LostBlobs is the JSON form of [raidstorage.LostBlobs]. It describes blobs whose records exist but
+// whose files are missing on every backend.
 type LostBlobs struct {
 	Count int64      `json:"count"`
 	First []LostBlob `json:"first"`
-	Text  string     `json:"text"` // for people, one line
+	Text  string     `json:"text"` // a one-line, human-readable summary
 }
 
-// LostBlob is one of them.
+// LostBlob identifies one lost blob.
 type LostBlob struct {
 	OID OID `json:"oid"`
 	TID TID `json:"tid"`

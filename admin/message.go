@@ -11,47 +11,47 @@ import (
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
-// Op is what a client asks for.
+// Op is an operation of the admin API.
 type Op string
 
 // The operations.
 const (
-	OpRecover Op = "recover" // a backend
-	OpDisable Op = "disable" // a backend
-	OpPromote Op = "promote" // a backend, to a full one
-	OpDemote  Op = "demote"  // a backend
+	OpRecover Op = "recover" // resync a backend
+	OpDisable Op = "disable" // take a backend out of service
+	OpPromote Op = "promote" // make a backend a full backend
+	OpDemote  Op = "demote"  // remove a backend from the full backends
 	OpPack    Op = "pack"
 	OpVerify  Op = "verify"
-	OpReload  Op = "reload" // of the whole server: no mirror is named
-	OpLead    Op = "lead"   // of a cluster, likewise
+	OpReload  Op = "reload" // reload the configuration; takes no mirror
+	OpLead    Op = "lead"   // transfer leadership; takes no mirror
 )
 
-// Request is the body of a POST. Fields that mean nothing to the operation are refused
-// if they are set.
+// Request is the body of a POST. The server rejects a request that sets a field that does not apply
+// to the operation.
 type Request struct {
 	Backend string `json:"backend,omitempty"` // recover, disable, promote, demote
-	// Wait makes recover and promote answer when the backend is in sync or has failed, instead of
-	// as soon as the recovery goes on by itself.
+	// Wait makes recover and promote respond only when the backend is in sync or has failed. Otherwise
+	// they respond once the resync is running in the background.
 	Wait     bool   `json:"wait,omitempty"`
-	Rollback bool   `json:"rollback,omitempty"` // recover: raidstorage.RecoverOptions
-	Full     bool   `json:"full,omitempty"`     // recover: raidstorage.RecoverOptions
-	Reason   string `json:"reason,omitempty"`   // disable: for the record
-	Days     int    `json:"days,omitempty"`     // pack: what was current in the last days stays
-	NoGC     bool   `json:"no_gc,omitempty"`    // pack: keep what cannot be reached
-	Blobs    bool   `json:"blobs,omitempty"`    // verify: raidstorage.VerifyOptions, as the next two
+	Rollback bool   `json:"rollback,omitempty"` // recover: see [raidstorage.RecoverOptions]
+	Full     bool   `json:"full,omitempty"`     // recover: see [raidstorage.RecoverOptions]
+	Reason   string `json:"reason,omitempty"`   // disable: stored in the membership record
+	Days     int    `json:"days,omitempty"`     // pack: days of history to keep
+	NoGC     bool   `json:"no_gc,omitempty"`    // pack: keep unreachable objects
+	Blobs    bool   `json:"blobs,omitempty"`    // verify, like Repair and KeepAll: see [raidstorage.VerifyOptions]
 	Repair   bool   `json:"repair,omitempty"`
 	KeepAll  bool   `json:"keep_all,omitempty"`
-	// BytesPerSecond bounds how fast records are compared, by verify or after a pack; 0
-	// for no bound, or the configured one of packs.
+	// BytesPerSecond limits the rate at which records are compared, by verify or after a pack. Zero
+	// means no limit for verify, and the configured limit for pack.
 	BytesPerSecond int64 `json:"bytes_per_second,omitempty"`
-	DryRun         bool  `json:"dry_run,omitempty"` // reload, pack: tell what would change, and change nothing
-	// Host is who is to lead; empty: the best one.
+	DryRun         bool  `json:"dry_run,omitempty"` // reload, pack: only report what would change
+	// Host names the next leader. If it is empty, the best candidate is chosen.
 	Host string `json:"host,omitempty"`
 	// Through is the pack time, instead of Days: revisions that were current then or later are kept.
 	Through TID `json:"through,omitempty"`
 }
 
-// String returns the request as its body, for the log.
+// String returns the request as JSON, for logging.
 func (r Request) String() string {
 	b, _ := json.Marshal(r) // strings and numbers: it can
 	return string(b)
@@ -101,68 +101,69 @@ func (r Request) validate(op Op) string {
 	return ""
 }
 
-// MessageType says what a Message tells.
+// MessageType is the type of a [Message].
 type MessageType string
 
-// The types of messages: begin is the first line, end the last one.
+// The message types. A response starts with TypeBegin and finishes with TypeEnd.
 const (
 	TypeBegin    MessageType = "begin"
 	TypeProgress MessageType = "progress"
 	TypeEnd      MessageType = "end"
 )
 
-// Message is one line of the answer to a POST.
+// Message is one line of the response to a POST.
 type Message struct {
 	Type     MessageType `json:"type"`
 	Op       Op          `json:"op"`
 	Mirror   string      `json:"mirror"`
 	Backend  string      `json:"backend,omitempty"`
 	Time     time.Time   `json:"time"`
-	Text     string      `json:"text"`             // for people, one line
-	Joined   bool        `json:"joined,omitempty"` // begin: somebody else had begun it
-	Missed   int         `json:"missed,omitempty"` // progress that the client was too slow for
+	Text     string      `json:"text"`             // a one-line, human-readable description
+	Joined   bool        `json:"joined,omitempty"` // begin: another client had already started the operation
+	Missed   int         `json:"missed,omitempty"` // progress events dropped because the client was too slow
 	Recovery *Recovery   `json:"recovery,omitempty"`
-	Pack     *Pack       `json:"pack,omitempty"` // also at the end
+	Pack     *Pack       `json:"pack,omitempty"` // also set in the last message
 	Verify   *Verify     `json:"verify,omitempty"`
-	GoesOn   bool        `json:"goes_on,omitempty"` // end: of the answer, not of the recovery
-	// Took is, at the end, how long it took, since whoever began it first.
+	GoesOn   bool        `json:"goes_on,omitempty"` // end: the resync continues in the background
+	// Took is set in the last message. It is the time since the operation started, even if another
+	// client started it.
 	Took time.Duration `json:"took_ns,omitempty"`
-	// Freed is, at the end of a pack, by how many bytes a backend has become smaller, blobs
-	// not counted; nil where that is not known.
+	// Freed is set in the last message of a pack. It is the number of bytes by which each backend
+	// shrank, excluding blobs, or nil if that is unknown.
 	Freed   *int64   `json:"freed_bytes,omitempty"`
-	Failure *Failure `json:"failure,omitempty"` // end: nil if it was done
-	Report  *Report  `json:"report,omitempty"`  // end of a verification that came to its end
-	// Difference is what a reload changes, or would, one thing a line: at its end, with
-	// a Failure too.
+	Failure *Failure `json:"failure,omitempty"` // end: nil on success
+	Report  *Report  `json:"report,omitempty"`  // end: the result of a completed verification
+	// Difference lists the changes that a reload made or would make, one per line. It is set in the last
+	// message, even if Failure is set too.
 	Difference []string  `json:"difference,omitempty"`
-	Estimate   *Estimate `json:"estimate,omitempty"` // end of a pack's dry run
+	Estimate   *Estimate `json:"estimate,omitempty"` // end: the result of a pack's dry run
 	// Hint is advice for the operator at the end of an operation that succeeded, such as why a pack freed nothing.
 	Hint string `json:"hint,omitempty"`
 }
 
-// Failure says why something was not done. It is an error.
+// Failure describes why an operation was rejected or failed. It implements error.
 type Failure struct {
 	Kind Kind   `json:"kind"`
 	Text string `json:"text"`
-	Hint string `json:"hint,omitempty"` // what an operator can do
+	Hint string `json:"hint,omitempty"` // advice for the operator
 }
 
 func (f *Failure) Error() string { return f.Text }
 
-// Kind is the reason of a Failure, for programs.
+// Kind is the machine-readable cause of a [Failure].
 type Kind string
 
 // The kinds of failures.
 const (
-	KindInvalid     Kind = "invalid"     // the request makes no sense, or names what is not there
-	KindForbidden   Kind = "forbidden"   // it comes from elsewhere
-	KindBusy        Kind = "busy"        // something else must end first
-	KindDiverged    Kind = "diverged"    // the backend holds what the mirror does not
-	KindUnavailable Kind = "unavailable" // too few backends are in sync
-	KindUnsupported Kind = "unsupported" // the backends cannot do it
-	KindClosed      Kind = "closed"      // the server is ending
+	KindInvalid     Kind = "invalid"     // the request is invalid or names something that does not exist
+	KindForbidden   Kind = "forbidden"   // the request lacks the token or comes from another site
+	KindBusy        Kind = "busy"        // another operation must finish first
+	KindDiverged    Kind = "diverged"    // the backend has transactions that the mirror does not have
+	KindUnavailable Kind = "unavailable" // too few backends are in sync, or no leader is reachable
+	KindUnsupported Kind = "unsupported" // the backends or the server do not support the operation
+	KindClosed      Kind = "closed"      // the server is shutting down
 	KindDifferent   Kind = "different"   // a verification found that backends differ
-	KindFailed      Kind = "failed"      // anything else
+	KindFailed      Kind = "failed"      // any other failure
 )
 
 // failureOf returns what is told of err, nil for nil.

@@ -18,13 +18,13 @@ import (
 // The types here are those of raidstorage as the control's JSON has them: with tids as
 // the 16 hex digits that logs show, which no reader rounds, and able to be read again.
 
-// TID is a transaction's id, in JSON 16 hex digits.
+// TID is a transaction id that is encoded in JSON as 16 hex digits.
 type TID raidstorage.TID
 
 // String returns the 16 hex digits.
 func (t TID) String() string { return raidstorage.TID(t).String() }
 
-// Dated returns the digits and the moment that they encode, for people; "none" for 0.
+// Dated returns the hex digits followed by the time that they encode, or "none" if t is 0.
 func (t TID) Dated() string {
 	if t == 0 {
 		return "none"
@@ -32,43 +32,44 @@ func (t TID) Dated() string {
 	return t.String() + " (" + raidstorage.TID(t).Time().UTC().Format("2006-01-02 15:04:05 MST") + ")"
 }
 
-// MarshalText makes JSON show the digits.
+// MarshalText encodes t as 16 hex digits.
 func (t TID) MarshalText() ([]byte, error) { return []byte(t.String()), nil }
 
-// UnmarshalText reads what MarshalText wrote. Errors: *raidstorage.InvalidError.
+// UnmarshalText decodes the output of [TID.MarshalText]. It returns a [*raidstorage.InvalidError]
+// for invalid input.
 func (t *TID) UnmarshalText(b []byte) error {
 	v, err := raidstorage.ParseTID(string(b))
 	*t = TID(v)
 	return err
 }
 
-// Status is the answer to GET /status.
+// Status is the response to GET /status.
 type Status struct {
 	Time    time.Time `json:"time"`
-	Mirrors []Mirror  `json:"mirrors"` // by name
-	Servers []Served  `json:"servers"` // by name: what the ZEO server tells of each storage
+	Mirrors []Mirror  `json:"mirrors"` // sorted by name
+	Servers []Served  `json:"servers"` // the ZEO server's status for each storage, sorted by name
 	Cluster *Cluster  `json:"cluster,omitempty"`
 }
 
-// Mirror is a raidstorage.Status.
+// Mirror is the JSON form of [raidstorage.Status].
 type Mirror struct {
-	Name        string     `json:"name"`      // under which it is served
+	Name        string     `json:"name"`      // the name under which the mirror is served
 	Condition   string     `json:"condition"` // optimal, recovering, degraded, failed
 	Reason      string     `json:"reason,omitempty"`
-	Blocked     string     `json:"blocked,omitempty"` // why no commit succeeds though enough backends are in sync, until that is over
+	Blocked     string     `json:"blocked,omitempty"` // why commits currently fail although enough backends are in sync
 	LastTID     TID        `json:"last_tid"`
 	WriteQuorum int        `json:"write_quorum"`
 	Membership  Membership `json:"membership"`
 	Backends    []Backend  `json:"backends"`
 	Pack        *Pack      `json:"pack,omitempty"`
-	// CatchUp tells how commits are slowed so that recoveries catch up.
+	// CatchUp reports how commits are delayed to let resyncs catch up.
 	CatchUp raidstorage.CatchUpStatus `json:"catch_up"`
-	Scrub   *Scrub                    `json:"scrub,omitempty"` // nil: it is off, and none has begun
+	Scrub   *Scrub                    `json:"scrub,omitempty"` // nil if scrubbing is off and no scrub has started
 	// Warnings need attention even if the condition is optimal. Oldest first.
 	Warnings []raidstorage.Warning `json:"warnings,omitempty"`
 }
 
-// Membership is a raidstorage.Membership.
+// Membership is the JSON form of [raidstorage.Membership].
 type Membership struct {
 	Epoch       uint64   `json:"epoch"`
 	Mirror      string   `json:"mirror"`
@@ -79,56 +80,56 @@ type Membership struct {
 	PackHorizon TID      `json:"pack_horizon"`
 	Unpacked    []string `json:"unpacked,omitempty"`
 	Damaged     []string `json:"damaged,omitempty"`
-	// Roles are those of the members that are, or are configured as, something else than full.
+	// Roles has an entry for each backend whose current or configured role is not full.
 	Roles map[string]raidstorage.MemberRole `json:"roles,omitempty"`
 	Lock  *raidstorage.RecordLock           `json:"lock,omitempty"`
-	// LostBlobs are those that no backend has.
+	// LostBlobs describes the blobs whose files are missing on every backend.
 	LostBlobs *LostBlobs `json:"lost_blobs,omitempty"`
 	Reason    string     `json:"reason"`
 	Time      time.Time  `json:"time"`
 }
 
-// Backend is a raidstorage.BackendStatus, with a hint.
+// Backend is the JSON form of [raidstorage.BackendStatus], with disk usage and a hint.
 type Backend struct {
 	Name            string               `json:"name"`
-	Place           string               `json:"place,omitempty"` // for people: the path of its file, the address of its server
+	Place           string               `json:"place,omitempty"` // file path or server address, for display
 	Role            string               `json:"role"`            // full, async, spare
-	Configured      string               `json:"configured_role"` // the same
+	Configured      string               `json:"configured_role"` // same values as Role
 	State           string               `json:"state"`           // in sync, suspect, failed, recovering, disabled, following, standby
 	Reason          string               `json:"reason,omitempty"`
-	Hint            string               `json:"hint,omitempty"` // what an operator can do
+	Hint            string               `json:"hint,omitempty"` // advice for the operator
 	Since           time.Time            `json:"since"`
 	LastTID         TID                  `json:"last_tid"`
-	LagTransactions int64                `json:"lag_transactions"` // -1: not known
-	LagBytes        int64                `json:"lag_bytes"`        // -1: not known
+	LagTransactions int64                `json:"lag_transactions"` // -1 if unknown
+	LagBytes        int64                `json:"lag_bytes"`        // -1 if unknown
 	Lag             time.Duration        `json:"lag_ns"`
 	Counters        raidstorage.Counters `json:"counters"`
 	Latency         time.Duration        `json:"latency_ns"`
-	// SizeBytes is what its records and blobs take, FreeBytes what is free on the disk that
-	// has least left of those where they are, and DiskBytes what that has in all. They are as
-	// the disks said last, which may be half a minute ago, or as long as one hangs; -1: not
-	// known. The blobs of a ZEO server do not count.
+	// SizeBytes is the size of the backend's records and blobs, excluding the blobs of a ZEO server.
+	// FreeBytes and DiskBytes are the free space and capacity of the backend's disk that has the least
+	// free space. Each is -1 if unknown. The values come from the last measurement, which may be 30 s
+	// old, or older while a disk hangs.
 	SizeBytes int64 `json:"size_bytes"`
 	FreeBytes int64 `json:"free_bytes"`
 	DiskBytes int64 `json:"disk_bytes"`
-	// RoomWarning says that little room is left there, if that is so.
+	// RoomWarning is the low disk space warning, or empty if there is enough space.
 	RoomWarning string    `json:"room_warning,omitempty"`
 	Recovery    *Recovery `json:"recovery,omitempty"`
 	Successor   string    `json:"successor,omitempty"`
 	History     []Change  `json:"history"` // oldest first
 }
 
-// Change is a change of a backend's state, or something else that its history tells of: then
-// From and To are the same.
+// Change is an entry in a backend's history. For an entry that is not a state change, From equals
+// To.
 type Change struct {
-	Kind   string    `json:"kind"` // a raidstorage.EventKind: state, repair or room
+	Kind   string    `json:"kind"` // a [raidstorage.EventKind]: state, repair or room
 	Time   time.Time `json:"time"`
 	From   string    `json:"from"`
 	To     string    `json:"to"`
 	Reason string    `json:"reason,omitempty"`
 }
 
-// Recovery is a raidstorage.RecoveryProgress.
+// Recovery is the progress of a resync, the JSON form of [raidstorage.RecoveryProgress].
 type Recovery struct {
 	Backend          string        `json:"backend"`
 	Phase            string        `json:"phase"`
@@ -137,26 +138,26 @@ type Recovery struct {
 	Target           TID           `json:"target"`
 	Transactions     int64         `json:"transactions"`
 	Bytes            int64         `json:"bytes"`
-	TransactionsToDo int64         `json:"transactions_to_do"` // -1: not known
-	BytesToDo        int64         `json:"bytes_to_do"`        // -1: not known
+	TransactionsToDo int64         `json:"transactions_to_do"` // -1 if unknown
+	BytesToDo        int64         `json:"bytes_to_do"`        // -1 if unknown
 	Rate             float64       `json:"rate"`
 	Left             time.Duration `json:"left_ns"`
 }
 
-// Pack is a raidstorage.PackProgress.
+// Pack is the JSON form of [raidstorage.PackProgress].
 type Pack struct {
 	Phase    string    `json:"phase"`
 	Started  time.Time `json:"started"`
 	Reason   string    `json:"reason,omitempty"`
 	Through  TID       `json:"through"`
 	Cut      TID       `json:"cut"`
-	Garbage  int64     `json:"garbage"` // -1: not known
+	Garbage  int64     `json:"garbage"` // -1 if unknown
 	Packed   []string  `json:"packed"`
 	Failed   []string  `json:"failed"`
 	Compared int64     `json:"compared"`
 }
 
-// Served is a zeoserver.Status.
+// Served is the JSON form of [zeoserver.Status].
 type Served struct {
 	Name              string    `json:"name"`
 	Connections       int       `json:"connections"`
@@ -175,7 +176,7 @@ type Served struct {
 	Timeout           bool      `json:"timeout"`
 }
 
-// Status returns what GET /status answers.
+// Status returns the status that GET /status serves.
 func (s *Server) Status() Status {
 	st := Status{Time: s.cfg.Clock().UTC(), Mirrors: []Mirror{}, Servers: []Served{}, Cluster: s.cluster()}
 	for _, name := range s.mirrorNames() {

@@ -12,7 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
-// Verify tells how far a verification is: a raidstorage.VerifyProgress.
+// Verify is the progress of a verification, the JSON form of [raidstorage.VerifyProgress].
 type Verify struct {
 	Phase        string `json:"phase"`
 	TID          TID    `json:"tid"`
@@ -25,25 +25,26 @@ type Verify struct {
 	Repaired     int64  `json:"repaired"`
 }
 
-// Report is what a verification found: a raidstorage.VerifyReport.
+// Report is the result of a verification, the JSON form of [raidstorage.VerifyReport].
 type Report struct {
 	Verify
 	Started  time.Time        `json:"started"`
 	Ended    time.Time        `json:"ended"`
 	Backends []string         `json:"backends"`
-	LeftOut  []string         `json:"left_out,omitempty"` // not in sync, or asynchronous
-	Listed   []Finding        `json:"listed"`             // the first ones
+	LeftOut  []string         `json:"left_out,omitempty"` // backends skipped because they are asynchronous or not in sync
+	Listed   []Finding        `json:"listed"`             // the first findings; Findings counts all
 	Wrong    map[string]int64 `json:"wrong,omitempty"`
 	Degraded []string         `json:"degraded,omitempty"`
-	// LostBlobs are those that no backend has: each has a finding for it.
+	// LostBlobs describes the blobs whose files are missing on every backend. Each such blob counts as
+	// one finding per backend.
 	LostBlobs *LostBlobs `json:"lost_blobs,omitempty"`
-	// Kept says why those that are wrong were not degraded, Unread which backends could
-	// not be compared to the end.
+	// Kept is the reason why faulty backends were not degraded. Unread maps each backend that could not
+	// be compared completely to the cause.
 	Kept   string            `json:"kept,omitempty"`
 	Unread map[string]string `json:"unread,omitempty"`
 }
 
-// Finding is something that a backend holds differently: a raidstorage.Finding.
+// Finding is one difference found on a backend, the JSON form of [raidstorage.Finding].
 type Finding struct {
 	Backend  string `json:"backend"`
 	Kind     string `json:"kind"`
@@ -52,19 +53,20 @@ type Finding struct {
 	Detail   string `json:"detail,omitempty"`
 	Wrong    bool   `json:"wrong"`
 	Repaired bool   `json:"repaired,omitempty"`
-	Text     string `json:"text"` // all of it, for people
+	Text     string `json:"text"` // a human-readable description of the finding
 }
 
-// OID is an object's id, in JSON 16 hex digits.
+// OID is an object id that is encoded in JSON as 16 hex digits.
 type OID raidstorage.OID
 
 // String returns the 16 hex digits.
 func (o OID) String() string { return raidstorage.OID(o).String() }
 
-// MarshalText makes JSON show the digits.
+// MarshalText encodes o as 16 hex digits.
 func (o OID) MarshalText() ([]byte, error) { return []byte(o.String()), nil }
 
-// UnmarshalText reads what MarshalText wrote. Errors: *raidstorage.InvalidError.
+// UnmarshalText decodes the output of [OID.MarshalText]. It returns a [*raidstorage.InvalidError]
+// for invalid input.
 func (o *OID) UnmarshalText(b []byte) error {
 	v, err := raidstorage.ParseOID(string(b))
 	*o = OID(v)
@@ -86,16 +88,16 @@ func (s *Server) verify(q *request) {
 	}
 }
 
-// Scrub is a raidstorage.ScrubStatus.
+// Scrub is the JSON form of [raidstorage.ScrubStatus].
 type Scrub struct {
 	Interval       time.Duration `json:"interval_ns"`
 	BytesPerSecond int64         `json:"bytes_per_second"`
 	Repair         bool          `json:"repair"`
-	Running        *Verify       `json:"running,omitempty"` // nil between two runs
+	Running        *Verify       `json:"running,omitempty"` // nil between runs
 	Started        time.Time     `json:"started,omitzero"`
-	Waits          string        `json:"waits,omitempty"` // for what it waits now
+	Waits          string        `json:"waits,omitempty"` // what the scrub is waiting for, if anything
 	Next           time.Time     `json:"next,omitzero"`
-	Last           *Report       `json:"last,omitempty"` // of the last run that came to its end
+	Last           *Report       `json:"last,omitempty"` // the result of the last completed run
 	Runs           int64         `json:"runs"`
 	Bytes          int64         `json:"bytes"`
 	Findings       int64         `json:"findings"`
@@ -120,7 +122,8 @@ func scrubOf(st *raidstorage.ScrubStatus) *Scrub {
 	return s
 }
 
-// Alone tells whether there was nothing to compare: nothing is known of the backends then.
+// Alone reports whether fewer than two backends were compared. Such a report does not show that any
+// backend is correct.
 func (r *Report) Alone() bool { return len(r.Backends) < 2 }
 
 // verdict says what a verification without differences means.

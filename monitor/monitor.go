@@ -1,6 +1,5 @@
-// Package monitor looks after a mirror while nobody does: it asks the backends in the
-// background how much room they have on their disks, warns before one is full, and calls a
-// program when something needs a person.
+// Package monitor watches a mirror in the background. It measures the disk usage of the backends,
+// warns before a disk fills up, and runs a program when an operator needs to be alerted.
 package monitor
 
 import (
@@ -12,41 +11,42 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// Config says what a Monitor looks after. Zero fields are defaults.
+// Config configures a [Monitor]. Zero values select the defaults.
 type Config struct {
-	// Mirror is what it looks after. The caller closes it, after the Monitor.
+	// Mirror is the mirror to watch. The caller closes it after closing the Monitor.
 	Mirror *raidstorage.Mirror
-	// Name is what people call it; default the Mirror's own name.
+	// Name identifies the mirror in alerts. The default is the mirror's own name.
 	Name string
-	// LeastFree is how many bytes must be free to each backend; with less the Monitor warns,
-	// once until there is a tenth more. Default: a tenth of the disk, at most 10 GB. Less than
-	// 0: it never warns, of inodes either (see WarningInodesLow).
+	// LeastFree is the free space in bytes below which the Monitor warns about a backend. The warning is
+	// raised once, and cleared when free space is 10% above the threshold. The default is a tenth of the
+	// disk, at most 10 GB. A negative value disables this warning and [WarningInodesLow].
 	LeastFree int64
-	// Interval is between two looks at the disks; default 30 s.
+	// Interval is the time between measurements of disk usage. The default is 30 s.
 	Interval time.Duration
-	// BlobInterval is between two counts of the blobs, each of which looks at every one of
-	// their files; default 1 h, and at least ten times as long as the last one took.
+	// BlobInterval is the time between measurements of the blobs' size, each of which visits every blob
+	// file. The default is 1 h. The Monitor waits at least ten times as long as the last measurement
+	// took.
 	BlobInterval time.Duration
 
-	// Program is the path of an executable that is called for each of the News, one at a
-	// time, with the event, the mirror's name and the member's, if it is about one.
-	// Environment variables tell the same and more: ZEORAID_EVENT, ZEORAID_MIRROR,
-	// ZEORAID_MEMBER, ZEORAID_CONDITION of the mirror, ZEORAID_REASON, ZEORAID_WARNING with
-	// the kind of a warning, ZEORAID_TEXT with all
-	// of it in a sentence, and ZEORAID_TIME. Each is one line of plain text. Empty: none is
-	// called. See SetProgram.
+	// Program is the path of an executable that is run for each alert ([News]), one at a time. If it is
+	// empty, no program is run. See also [Monitor.SetProgram].
+	//
+	// The arguments are the event, the mirror's name and, if the event concerns a backend, the backend's
+	// name. The environment has ZEORAID_EVENT, ZEORAID_MIRROR, ZEORAID_MEMBER (the backend),
+	// ZEORAID_CONDITION (of the mirror), ZEORAID_REASON, ZEORAID_WARNING (the kind of a warning),
+	// ZEORAID_TEXT (a one-sentence summary) and ZEORAID_TIME. Each value is one line of plain text.
 	Program string
-	// ProgramTimeout is how long it may take; then it is killed, with the processes that it
-	// has started; default 30 s. If it fails it is called again a few times.
+	// ProgramTimeout is how long the program may run before it is killed together with its child
+	// processes. The default is 30 s. A failed run is retried a few times.
 	ProgramTimeout time.Duration
-	// Settle is how long something must be so before it is told; default 10 s.
+	// Settle is how long a state must persist before it is reported. The default is 10 s.
 	Settle time.Duration
-	// Logger gets the failures of the program; nil discards.
+	// Logger records failures of the program. If it is nil, nothing is logged.
 	Logger *slog.Logger
 }
 
-// Monitor looks after a mirror, from New to Close. Its methods may be called from any
-// goroutine.
+// Monitor watches a mirror from [New] until [Monitor.Close]. Its methods are safe for concurrent
+// use.
 type Monitor struct {
 	cfg     Config // immutable after New
 	ctx     context.Context
@@ -76,7 +76,7 @@ const (
 	lastWait = 5 * time.Second
 )
 
-// New returns a Monitor that has begun to look. Errors: *raidstorage.InvalidError.
+// New starts a Monitor. It returns a [*raidstorage.InvalidError] if cfg is invalid.
 func New(cfg Config) (*Monitor, error) { return newMonitor(cfg, (*Monitor).run) }
 
 // newMonitor is New with another way to call the program.
@@ -121,7 +121,7 @@ func (m *Monitor) newTeller(call func(context.Context, string, News) error) *tel
 	}
 }
 
-// SetProgram changes Config.Program. Another one is told of all that is wrong already.
+// SetProgram changes [Config.Program]. A new program is notified of all current problems.
 func (m *Monitor) SetProgram(path string) {
 	m.mu.Lock()
 	m.program = path
@@ -129,7 +129,7 @@ func (m *Monitor) SetProgram(path string) {
 	m.wake()
 }
 
-// SetLeastFree changes Config.LeastFree.
+// SetLeastFree changes [Config.LeastFree].
 func (m *Monitor) SetLeastFree(bytes int64) {
 	m.mu.Lock()
 	m.least = bytes
@@ -145,8 +145,8 @@ func (m *Monitor) wake() {
 	}
 }
 
-// Close ends it, when the program has been told what is to be told, or after 5 s. What hangs
-// with a disk is left to itself after a second.
+// Close stops the Monitor. It waits up to 5 s for the program to deliver pending alerts, and up to 1
+// s for disk queries; a query that hangs for longer is abandoned.
 func (m *Monitor) Close() error {
 	m.stop()
 	defer time.AfterFunc(lastWait, m.cut).Stop()

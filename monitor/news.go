@@ -8,30 +8,30 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// News is what a program is told of: that something is not as it was when it was told last.
+// News is an alert for the event program. It reports a change of state since the previous alert.
 type News struct {
-	Event     string // one of the constants
-	Member    string // empty if it is about the mirror as a whole
-	Condition string // of the mirror now, also where the news is about a member
+	Event     string // one of the event constants
+	Member    string // the backend; empty if the alert concerns the whole mirror
+	Condition string // the mirror's current condition, even if the alert concerns a backend
 	Reason    string // may be empty
-	Warning   string // the raidstorage.Warning's Kind, for WarningRaised and WarningCleared
+	Warning   string // the Kind of the [raidstorage.Warning], for WarningRaised and WarningCleared
 }
 
-// The events. What is temporary has two: one that says that it is over.
+// The events. Each temporary problem has a second event that reports its end.
 const (
-	MirrorFailed      = "mirror-failed" // it takes no commits
-	MirrorWorks       = "mirror-works"  // again
-	MemberFailed      = "member-failed"
-	MemberDisabled    = "member-disabled" // by an operator
-	MemberWorks       = "member-works"    // again: it has all that it lacked
-	DiskLow           = "disk-low"
-	DiskEnough        = "disk-enough"        // again
-	VerificationFound = "verification-found" // differences between members, or blobs that none has
-	WarningRaised     = "warning"            // any raidstorage.Warning except low disk space
-	WarningCleared    = "warning-cleared"
+	MirrorFailed      = "mirror-failed"      // the mirror does not accept commits
+	MirrorWorks       = "mirror-works"       // the mirror accepts commits again
+	MemberFailed      = "member-failed"      // a backend has failed
+	MemberDisabled    = "member-disabled"    // an operator has disabled a backend
+	MemberWorks       = "member-works"       // a backend has recovered and caught up
+	DiskLow           = "disk-low"           // a backend is low on disk space
+	DiskEnough        = "disk-enough"        // a backend has enough disk space again
+	VerificationFound = "verification-found" // a scrub found differences, or blobs that are missing on every backend
+	WarningRaised     = "warning"            // any [raidstorage.Warning] except low disk space
+	WarningCleared    = "warning-cleared"    // such a warning has ended
 )
 
-// String tells it in one sentence.
+// String describes the alert in one sentence.
 func (n News) String() string {
 	texts := map[string]string{
 		MirrorFailed: "is not accepting commits", MirrorWorks: "is accepting commits again",

@@ -9,15 +9,15 @@ import (
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
-// Room is how much room a backend has, as it was when its storage answered last.
+// Room is the disk usage of a backend, as last reported by its storage.
 type Room struct {
 	raidstorage.Room
-	// Low says how little is free, if that is too little; else it is empty.
+	// Low is the low disk space warning, or empty if there is enough space.
 	Low string
 }
 
-// Size is what the records take, and the blobs as far as they are counted; -1 while it is not
-// known.
+// Size returns the size of the records plus that of the blobs, if they have been measured. It
+// returns -1 if the size of the records is unknown.
 func (r Room) Size() int64 {
 	if r.Data < 0 {
 		return -1
@@ -42,8 +42,8 @@ type room struct {
 // maxLeft bounds room.left: each may keep a thread for as long as its disk hangs.
 const maxLeft = 8
 
-// Room returns what is known of a backend's room. It does not wait. A nil Monitor knows
-// nothing.
+// Room returns the last known disk usage of a backend. It does not block. A nil Monitor reports all
+// sizes as unknown.
 func (m *Monitor) Room(backend string) Room {
 	if m == nil {
 		return unknown()
