@@ -264,7 +264,7 @@ func TestVerbsAndTheirExitStatus(t *testing.T) {
 		{args: "disable z", want: 3, err: `mirror main has no backend "z" (available: a, b)`},
 		{args: "disable ab", want: 3, err: `mirror main has no backend "ab" (available: a, b)`},
 		{args: "disable bb", want: 3, err: `mirror main has no backend "bb" (available: b, a)`},
-		{args: "pack -mirror mian", want: 3, err: `unknown mirror "mian" (available: main)`},
+		{args: "pack -mirror mian", want: 3, err: `no mirror "mian", but main`},
 		{args: "disable a -reason maintenance", want: 0, out: "disable: a is disabled\n"},
 		{args: "disable b", want: 2, err: "hint: "},
 		{args: "recover -wait a", want: 0, out: "recover: a is in sync\n"},
@@ -283,7 +283,7 @@ func TestVerbsAndTheirExitStatus(t *testing.T) {
 			c.backend("a").Clear()
 			c.backend("b").Inject(storagetest.Fault{Call: storagetest.CallStagePack})
 		}},
-		{args: "pack -mirror other", want: 3, err: `unknown mirror "other" (available: main)`},
+		{args: "pack -mirror other", want: 3, err: `no mirror "other", but main`},
 		{args: "disable a", want: 0, out: "a is disabled"},
 		{args: "verify", want: 3, out: "only b is in sync and readable: nothing to compare it with; skipped: a\n"},
 		{args: "verify -json", want: 3, out: `"backends":["b"]`},
