@@ -81,7 +81,7 @@ func inTime[T any](m *Mirror, s *session, op string, timeout time.Duration, pati
 	}
 	wrap := func(err error) error {
 		if errors.Is(err, context.DeadlineExceeded) {
-			err = fmt.Errorf("no sign of life for %v: %w", timeout, err)
+			err = fmt.Errorf("no heartbeat for %v: %w", timeout, err)
 		}
 		return &BackendError{Backend: s.b.cfg.Name, Op: op, Err: err}
 	}
@@ -130,7 +130,7 @@ func (s *session) checkEnd() error {
 		return err
 	case last < seen:
 		return &BackendError{Backend: s.b.cfg.Name, Op: "last tid",
-			Err: fmt.Errorf("its log ends at %v, before the last acknowledged transaction %v: it lost transactions, or is another database", last, seen)}
+			Err: fmt.Errorf("log ends at %v, before the last acknowledged transaction %v: the backend lost transactions or holds a different database", last, seen)}
 	case len(m.pipeline.slot) > 0 || m.pipeline.youngest() != nil || m.doubts.open.Load():
 		return nil // one of ours may be under way
 	case last > m.view.Load().last: // read last: now it has all that were under way when s answered
@@ -158,7 +158,7 @@ func (s *session) found(err error) {
 			s.faultLocked(err)
 			return
 		}
-		reason = "it is kept, as there is no better copy: " + err.Error()
+		reason = "kept in sync because no better copy exists: " + err.Error()
 	}
 	if reason == s.b.reason {
 		return

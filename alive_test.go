@@ -69,7 +69,7 @@ func TestAForeignCommitIsNoticedInIdleTime(t *testing.T) {
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallNotify})
 		w.MustCommit(w.Disks[1].Another("an old client"), 1, "foreign")
 		idle(noticed)
-		w.wantOut(m, "b2", "its last transaction")
+		w.wantOut(m, "b2", "last transaction")
 		mirrortest.WantData(t, m, 1, "x")
 	})
 }
@@ -87,7 +87,7 @@ func TestTheLastCopyIsNotDroppedForASlowAnswer(t *testing.T) {
 		for _, b := range m.Status().Backends {
 			if b.State == raidstorage.StateInSync {
 				left += b.Name
-				if !strings.Contains(b.Reason, "no sign of life") {
+				if !strings.Contains(b.Reason, "no heartbeat") {
 					t.Errorf("the reason is %q", b.Reason)
 				}
 			}

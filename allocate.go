@@ -96,7 +96,7 @@ func (t *tidSource) reserve(ctx context.Context, floor, step TID) (Marks, error)
 		return from, err // the caller has given up
 	}
 	if t.fails(err) {
-		t.m.cfg.Logger.Error("no commit succeeds: the register does not work", "err", err)
+		t.m.cfg.Logger.Error("membership store failed; commits are blocked", "err", err)
 		t.m.run(t.awaitRegister)
 	}
 	return from, err
@@ -227,7 +227,7 @@ func (o *oidSource) take(ctx context.Context, n int) ([]OID, error) {
 				return nil, err
 			}
 			if from.OID > MaxGivenOID-step {
-				return nil, &InvalidError{Op: "new oids", Reason: fmt.Sprintf("they are used up to %v", from.OID)}
+				return nil, &InvalidError{Op: "new oids", Reason: fmt.Sprintf("oid space exhausted at %v", from.OID)}
 			}
 			o.next, o.mark = from.OID+1, from.OID+step
 			continue // the floor may have risen meanwhile
@@ -242,7 +242,7 @@ func (o *oidSource) take(ctx context.Context, n int) ([]OID, error) {
 // come and go.
 func (m *Mirror) NewOIDs(ctx context.Context, n int) ([]OID, error) {
 	if n < 1 {
-		return nil, &InvalidError{Op: "new oids", Reason: "fewer than one asked for"}
+		return nil, &InvalidError{Op: "new oids", Reason: "count must be at least 1"}
 	}
 	if err := ctx.Err(); err != nil {
 		return nil, err

@@ -76,7 +76,7 @@ func (k *marker) keep(ctx context.Context, tid, now TID) {
 	select {
 	case <-ended:
 	case <-patience.C:
-		k.fails(ended, fmt.Errorf("there is no answer after %v", reservePatience)) // the next commit does not wait
+		k.fails(ended, fmt.Errorf("no answer after %v", reservePatience)) // the next commit does not wait
 	case <-ctx.Done():
 	}
 }
@@ -108,7 +108,7 @@ func (k *marker) fails(ended chan struct{}, err error) {
 	}
 	k.mu.Unlock()
 	if news && !isA[*DeposedError](err) && !k.m.closing() {
-		k.m.cfg.Logger.Warn("the register does not answer; commits go on without it", "err", err)
+		k.m.cfg.Logger.Warn("membership store is not responding; commits continue", "err", err)
 	}
 }
 

@@ -144,7 +144,7 @@ func TestARegisterThatIsOutIsTold(t *testing.T) {
 			<-time.After(time.Minute) // simulated
 		}
 		w.Crash(m)
-		if n := strings.Count(log.String(), "the register does not answer; commits go on without it"); n != 1 {
+		if n := strings.Count(log.String(), "membership store is not responding; commits continue"); n != 1 {
 			t.Errorf("it was told %d times:\n%s", n, &log)
 		}
 	})

@@ -222,7 +222,7 @@ func (b *ballot) contradiction(ctx context.Context, asked int) ([]voter, error) 
 		if b.answer != nil {
 			return b.voters, b.answer
 		}
-		return b.voters, &UnavailableError{Err: errors.New("backends differ while a pack is going on, or since one has not succeeded on all")}
+		return b.voters, &UnavailableError{Err: errors.New("backends differ because a pack is in progress or did not complete on all backends")}
 	}
 	const refused = "refused"
 	groups := maps.Clone(b.voted)
@@ -320,7 +320,7 @@ func (b *ballot) adjudicate(ctx context.Context, sessions []*session, err *Contr
 			continue
 		}
 		for _, s := range damaged {
-			s.fault(fmt.Errorf("object %v: its records do not agree with the log: %w", oid, err))
+			s.fault(fmt.Errorf("object %v: records are inconsistent with the log: %w", oid, err))
 		}
 		m.doubts.unresolved = err
 		return err

@@ -164,7 +164,7 @@ func (s *session) answer(c job) {
 // panicked is the error of a call that has.
 func (b *backend) panicked(p any) error {
 	b.m.cfg.Logger.Error("bug: a backend panicked", "backend", b.cfg.Name, "reason", fmt.Sprint(p), "stack", string(debug.Stack()))
-	return fmt.Errorf("it panicked: %v", p)
+	return fmt.Errorf("backend panicked: %v", p)
 }
 
 // drain answers what waits for a worker that ends: the storage is closed.
@@ -188,7 +188,7 @@ const maxStorages = 8
 func (b *backend) open(parent context.Context) (*session, error) {
 	m := b.m
 	if n := b.storages.Load(); n >= maxStorages {
-		return nil, &BackendError{Backend: b.cfg.Name, Op: "open", Err: fmt.Errorf("%d attempts before this one still hang: %w", n, context.DeadlineExceeded)}
+		return nil, &BackendError{Backend: b.cfg.Name, Op: "open", Err: fmt.Errorf("%d earlier attempts are still hanging: %w", n, context.DeadlineExceeded)}
 	}
 	ctx := newOpening(parent, m.tuned().Timeouts.Open)
 	defer ctx.end(context.Canceled)
@@ -246,7 +246,7 @@ func (b *backend) openStorage(ctx context.Context) (s Storage, err error) {
 		}
 	}()
 	if s, err = b.cfg.Open(ctx); err == nil && s == nil {
-		err = errors.New("Open has returned no storage")
+		err = errors.New("Open returned no storage")
 	}
 	return s, err
 }
@@ -263,8 +263,8 @@ func (m *Mirror) canMirror(ctx context.Context, s Storage) error {
 	if !errors.Is(err, errors.ErrUnsupported) {
 		return nil // it says so again when it matters
 	}
-	return fmt.Errorf("it cannot be a member of a mirror, which gives all its members the same transactions; "+
-		"a file storage can, a mapping or demo storage behind a ZEO server cannot: %w", err)
+	return fmt.Errorf("storage cannot be a mirror backend because it cannot store transactions with given tids (a file storage can; "+
+		"a mapping or demo storage behind a ZEO server cannot): %w", err)
 }
 
 // close closes the session's storage, bounded by Timeouts.Open: a storage that

@@ -18,7 +18,7 @@ func placeOf(s Storage) (p BlobPlace) {
 }
 
 // otherBlobs is why a backend with a whole log is not whole.
-const otherBlobs = "the directory of its blobs is another one, or a new one: is their disk mounted?"
+const otherBlobs = "blob directory is new or was replaced; check that its disk is mounted"
 
 // partly is the place of a backend that is in sync although it lacks blobs: as an operator, or
 // the lack of a better one, wanted it. No directory has this id, so it gets the blobs back when
@@ -119,12 +119,12 @@ func (m *Mirror) blobsAreBack(compared []string, lacked map[string]string) {
 		return
 	}
 	defer m.pipeline.unlock()
-	next := m.ledger.current().next(m.now(), "all blobs are there again")
+	next := m.ledger.current().next(m.now(), "missing blobs restored")
 	changes := false
 	for name, place := range m.lackBlobsOfOthers() {
 		if lacked[name] == place && slices.Contains(compared, name) {
 			next.setBlobPlace(name, place)
-			next.Reason += ", on " + name
+			next.Reason += " on " + name
 			changes = true
 		}
 	}

@@ -111,7 +111,7 @@ func (m *Mirror) Change(ctx context.Context, c Change) error {
 func (m *Mirror) Add(ctx context.Context, b Backend) error {
 	return m.change(ctx, false, func(c Change) (Change, error) {
 		if slices.ContainsFunc(c.Backends, func(o Backend) bool { return o.Name == b.Name }) {
-			return c, &InvalidError{Op: "add", Reason: fmt.Sprintf("there is a backend %q", b.Name)}
+			return c, &InvalidError{Op: "add", Reason: fmt.Sprintf("backend %q already exists", b.Name)}
 		}
 		c.Backends = append(c.Backends, b)
 		return c, nil
@@ -138,7 +138,7 @@ func (m *Mirror) Replace(ctx context.Context, name string, b Backend) error {
 	return m.change(ctx, false, func(c Change) (Change, error) {
 		i, err := c.find("replace", name)
 		if err == nil && b.Open == nil {
-			err = &InvalidError{Op: "replace", Reason: fmt.Sprintf("backend %q has no Open", b.Name)}
+			err = &InvalidError{Op: "replace", Reason: fmt.Sprintf("backend %q has no Open function", b.Name)}
 		}
 		if err == nil {
 			c.Backends[i] = b
@@ -167,7 +167,7 @@ func (m *Mirror) SetReadPolicy(ctx context.Context, policy ReadPolicy) error {
 func (c Change) find(op, name string) (int, error) {
 	i := slices.IndexFunc(c.Backends, func(b Backend) bool { return b.Name == name })
 	if i < 0 {
-		return 0, &InvalidError{Op: op, Reason: fmt.Sprintf("there is no backend %q", name)}
+		return 0, &InvalidError{Op: op, Reason: fmt.Sprintf("unknown backend %q", name)}
 	}
 	return i, nil
 }
@@ -195,7 +195,7 @@ func (m *Mirror) change(ctx context.Context, noWait bool, edit func(Change) (Cha
 	case m.closing():
 		return ErrClosed
 	case err != nil:
-		m.cfg.Logger.Warn("the configuration was not changed", "difference", first.diff.String(), "err", err)
+		m.cfg.Logger.Warn("configuration change failed", "difference", first.diff.String(), "err", err)
 		return err
 	}
 	return m.awaitLeft(ctx, gone)
@@ -312,14 +312,14 @@ func (p *changePlan) apply() {
 		if b.session != nil {
 			b.session.dead.Store(true) // its supervisor closes it
 		}
-		b.setStateLocked(eventDisabled, "it was taken out of the mirror")
+		b.setStateLocked(eventDisabled, "removed from the mirror")
 		if b.cancelRecovery != nil {
 			b.cancelRecovery()
 		}
 		close(b.left)
 	}
 	for b, role := range p.roles {
-		b.setRoleLocked(role, fmt.Sprintf("its role is %v now", role.Actual))
+		b.setRoleLocked(role, fmt.Sprintf("role changed to %v", role.Actual))
 	}
 	for b, rate := range p.rates {
 		b.bandwidth = rate
@@ -358,7 +358,7 @@ func (m *Mirror) awaitLeft(ctx context.Context, gone []*backend) error {
 		case <-timer.C:
 		case <-ctx.Done():
 		}
-		m.cfg.Logger.Warn("the storage of a backend that was taken out is not closed yet", "backend", b.cfg.Name)
+		m.cfg.Logger.Warn("storage of removed backend is not closed yet", "backend", b.cfg.Name)
 		return nil
 	}
 	return nil

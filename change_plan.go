@@ -75,7 +75,7 @@ func (d Difference) Lines() []string {
 				line += ", which is in sync"
 			}
 			if slices.Contains(d.Staying, name) {
-				line += ", whose present storage stays in sync until the new one is"
+				line += ", whose current storage stays in sync until the new one has caught up"
 			}
 			lines = append(lines, line)
 		}
@@ -147,7 +147,7 @@ func (m *Mirror) planLocked(c Change) (*changePlan, error) {
 			p.stays(old, b)
 			continue
 		}
-		fresh := newBackend(m, b, "it was added and holds nothing that counts until it is recovered")
+		fresh := newBackend(m, b, "newly added; needs a resync")
 		if old != nil && succeedsLocked(old, b, c.InPlace) {
 			p.diff.Replaced, p.diff.Staying = append(p.diff.Replaced, b.Name), append(p.diff.Staying, b.Name)
 			p.successors = append(p.successors, &successor{old: old, fresh: fresh, turn: make(chan struct{}, 1), done: make(chan struct{})})
@@ -160,7 +160,7 @@ func (m *Mirror) planLocked(c Change) (*changePlan, error) {
 			p.diff.Replaced = append(p.diff.Replaced, b.Name)
 			p.gone = append(p.gone, old)
 			fresh.replaces = old
-			fresh.reason = "its storage was replaced, and the new one holds nothing that counts until it is recovered"
+			fresh.reason = "storage replaced; the new storage needs a resync"
 		}
 		p.backends, p.fresh = append(p.backends, fresh), append(p.fresh, fresh)
 	}
@@ -290,7 +290,7 @@ func (p *changePlan) checkLocked() error {
 }
 
 func tooFew(p *changePlan, n, need int, err error) error {
-	reason := fmt.Errorf("refused: after the change (%v) too few would be in sync", p.diff)
+	reason := fmt.Errorf("change refused (%v): too few backends would remain in sync", p.diff)
 	if err != nil {
 		reason = fmt.Errorf("%w: %w", reason, err)
 	}

@@ -57,7 +57,7 @@ func TestAChangeThatWouldLeaveTooFewIsRefusedWhole(t *testing.T) {
 				_, err := m.Plan(c)
 				mirrortest.WantErr[*raidstorage.UnavailableError](t, "Plan", err)
 				e := mirrortest.WantErr[*raidstorage.UnavailableError](t, "Change", m.Change(t.Context(), c))
-				if !strings.Contains(e.Error(), "too few would be in sync") {
+				if !strings.Contains(e.Error(), "too few backends would remain in sync") {
 					t.Errorf("the reason is %q", e)
 				}
 				if diff := cmp.Diff(before, m.Settings()); diff != "" {

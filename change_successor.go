@@ -59,16 +59,16 @@ func (p *changePlan) succeedLocked() {
 	x := &m.successors
 	for _, s := range x.all {
 		if slices.Contains(p.gone, s.old) || slices.ContainsFunc(p.successors, func(n *successor) bool { return n.old == s.old }) {
-			x.giveUpLocked(s, &InvalidError{Op: "replace", Reason: fmt.Sprintf("backend %s was changed again", s.old.cfg.Name)})
+			x.giveUpLocked(s, &InvalidError{Op: "replace", Reason: fmt.Sprintf("backend %s was reconfigured during the operation", s.old.cfg.Name)})
 		}
 	}
 	for _, s := range p.successors {
 		x.all = append(slices.Clone(x.all), s)
 		if m.cfg.AutoRecover == AutoRecoverOn {
-			s.reason = "it is being filled"
+			s.reason = "resync in progress"
 			m.run(func() { s.run() })
 		} else {
-			s.reason = "it waits for an operator to recover it"
+			s.reason = "waiting for an operator to run recover"
 		}
 	}
 }
@@ -119,7 +119,7 @@ func (s *successor) run() {
 			return
 		default:
 		}
-		m.cfg.Logger.Warn("the new storage of a backend is not in sync yet; the present one goes on", "backend", s.old.cfg.Name, "err", err)
+		m.cfg.Logger.Warn("replacement storage is not in sync yet; keeping the current storage", "backend", s.old.cfg.Name, "err", err)
 		if isA[*DivergedError](err) || isA[*DifferenceError](err) {
 			return // Recover tries again
 		}
@@ -233,12 +233,12 @@ func (s *successor) takePlace(ctx context.Context, r *recovery, last TID) error 
 	m.mu.Unlock()
 	switch {
 	case i < 0 || disabled:
-		return &InvalidError{Op: "replace", Reason: fmt.Sprintf("backend %s was disabled, or taken out, meanwhile", name)}
+		return &InvalidError{Op: "replace", Reason: fmt.Sprintf("backend %s was disabled or removed during the operation", name)}
 	case r.target.dead.Load():
-		return fmt.Errorf("the new storage failed meanwhile")
+		return fmt.Errorf("replacement storage failed during the resync")
 	}
 	backends[i] = s.fresh
-	next := m.ledger.current().next(m.now(), "the new storage of "+name+" is in sync and has taken its place")
+	next := m.ledger.current().next(m.now(), "replacement storage of "+name+" is in sync and active")
 	for _, list := range []*[]string{&next.Unpacked, &next.Damaged, &next.New} {
 		*list = slices.DeleteFunc(*list, func(n string) bool { return n == name })
 	}
@@ -267,7 +267,7 @@ func (s *successor) takePlace(ctx context.Context, r *recovery, last TID) error 
 		s.old.cancelRecovery()
 	}
 	close(s.old.left)
-	s.fresh.setStateLocked(eventConfirmed, "it has taken the place of the storage before")
+	s.fresh.setStateLocked(eventConfirmed, "replaced the previous storage")
 	m.publishLocked(last)
 	m.successors.giveUpLocked(s, nil)
 	m.mu.Unlock()
@@ -304,10 +304,10 @@ func (s *successor) lockedByOld(err error) bool {
 // makeWay closes the present storage for the new one, as Change.InPlace does. It ends s.
 func (s *successor) makeWay(ctx context.Context, noWait bool) error {
 	name := s.old.cfg.Name
-	s.fresh.m.cfg.Logger.Info("the present storage of a backend makes way for its new one", "backend", name)
+	s.fresh.m.cfg.Logger.Info("closing backend storage to replace it in place", "backend", name)
 	return s.fresh.m.change(ctx, noWait, func(c Change) (Change, error) {
 		if s.fresh.m.successors.of(name) != s {
-			return c, &InvalidError{Op: "replace", Reason: fmt.Sprintf("backend %s was changed again", name)}
+			return c, &InvalidError{Op: "replace", Reason: fmt.Sprintf("backend %s was reconfigured during the operation", name)}
 		}
 		i, err := c.find("replace", name)
 		if err == nil {

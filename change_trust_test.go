@@ -66,7 +66,7 @@ func TestWhoTurnsOutToBeTheOnlyOneInSyncDoesNotLeave(t *testing.T) {
 		w.MustCommit(m, 1, "y")
 		w.Register.On(func(next raidstorage.Membership) mirrortest.RegisterFault {
 			switch next.Reason {
-			case "b2 is not disabled any more", "b2 is given what it lacks":
+			case "b2 re-enabled", "copying missing data to b2":
 				return mirrortest.RegisterWorks
 			case "b2 recovered":
 				w.SetDown(true, "b2") // not opened again for now
@@ -132,7 +132,7 @@ func TestTheNameOfTheOnlyOneInSyncIsNotEnough(t *testing.T) {
 					t.Cleanup(func() { m.Close() })
 				}
 				e := mirrortest.WantErr[*raidstorage.StartError](t, "Open", err)
-				if !strings.Contains(err.Error(), "and was disk") {
+				if !strings.Contains(err.Error(), "recorded as in sync with storage disk") {
 					t.Errorf("it does not tell why: %v; %v", err, e)
 				}
 				w.Config.Backends = good

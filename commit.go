@@ -128,7 +128,7 @@ func (t *mirrorTxn) voteOnce(ctx context.Context, before *flight) (v Vote, again
 		}
 		after = before.tid // L7
 	} else if !m.covers(view) { // a read has found out meanwhile that one of them fails
-		m.doubts.unresolved = errors.New("a backend in sync does not take part")
+		m.doubts.unresolved = errors.New("an in-sync backend is not participating in the commit")
 		return Vote{}, true, m.doubts.unresolved
 	}
 	if len(view.sessions) < m.tuned().WriteQuorum {
@@ -178,9 +178,9 @@ func (t *mirrorTxn) undoable() error {
 		switch {
 		case o.kind != opUndo:
 		case o.serial <= t.m.ledger.current().PackHorizon:
-			return &UndoError{TID: o.serial, Reason: fmt.Sprintf("it is not later than the pack time %v", t.m.ledger.current().PackHorizon)}
+			return &UndoError{TID: o.serial, Reason: fmt.Sprintf("transaction is not later than the pack time %v", t.m.ledger.current().PackHorizon)}
 		case t.m.ledger.current().uneven(), t.m.pipeline.noUndo.Load():
-			return &UndoError{TID: o.serial, Reason: "a pack is going on, or has not succeeded on all backends"}
+			return &UndoError{TID: o.serial, Reason: "a pack is in progress or did not complete on all backends"}
 		}
 	}
 	return nil
@@ -211,7 +211,7 @@ func unavailable(err error) error {
 	if err == nil {
 		return nil
 	}
-	return &UnavailableError{Err: fmt.Errorf("register: %w", err)}
+	return &UnavailableError{Err: fmt.Errorf("membership store: %w", err)}
 }
 
 // voteAt runs the whole transaction up to its vote at one backend, on its worker.

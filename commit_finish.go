@@ -136,14 +136,14 @@ func (m *Mirror) conclude(ctx context.Context, t *mirrorTxn, errs []error) error
 	}
 	if m.doubts.unresolved != nil { // L3
 		m.doubts.tids[tid] = true
-		return &OutcomeUnknownError{TID: tid, Err: fmt.Errorf("so is that of an earlier transaction: %v", m.doubts.unresolved)}
+		return &OutcomeUnknownError{TID: tid, Err: fmt.Errorf("the outcome of an earlier transaction is also unknown: %v", m.doubts.unresolved)}
 	}
 	// C8: fewer than W copies, or a record that does not say who has them, is no
 	// acknowledgement, even though the transaction may turn out to be committed.
 	if len(finished) < m.tuned().WriteQuorum {
 		err := reasons.ErrorOrNil()
 		if err == nil {
-			err = errors.New("too few backends are left in sync")
+			err = errors.New("too few backends remain in sync")
 		}
 		m.doubts.add(tid, err)
 		return &OutcomeUnknownError{TID: tid, Err: err}

@@ -328,13 +328,13 @@ func pull(ctx context.Context, s Storage, from, through TID) (next func() (ident
 // A clock that was wrong once leaves logs whose tids step back. File storages take them, see
 // Meta.StepsBack. ZEO servers serve them, but find transactions by their tids: of such a log
 // they can neither give nor take a whole copy. So that is told, and what can be done.
-const stepsBackHint = "ids of transactions that step back, as a clock that was wrong once leaves them, can only be mirrored between files: " +
-	"make the Data.fs itself the backend (filestorage), not its ZEO server (zeoclient)"
+const stepsBackHint = "out-of-order transaction ids, typically left by a wrong clock, can only be mirrored between files: " +
+	"use the Data.fs itself as the backend (filestorage), not its ZEO server (zeoclient)"
 
 // noEnd is what is wrong with s if its last transaction is not found by its tid.
 func noEnd(s Storage, last TID) error {
 	if _, err := Can[Remote](s); err == nil {
-		return fmt.Errorf("the last transaction of %s, %v, is not found by its id; %s", s.Name(), last, stepsBackHint)
+		return fmt.Errorf("storage %s: last transaction %v cannot be found by its id; %s", s.Name(), last, stepsBackHint)
 	}
 	return &CorruptError{Storage: s.Name(), Offset: -1, TID: last, Reason: "the last transaction is not in the log"}
 }

@@ -77,7 +77,7 @@ func (m *Mirror) linked(ctx context.Context, s *session, referrer Referrer, oids
 	if oids[0] == 0 {
 		return oids, nil
 	}
-	unread := errors.New("the links of a record cannot be read")
+	unread := errors.New("cannot parse the references of a record")
 	found := make(map[OID]bool)
 	err := walkCurrent(ctx, m, []*session{s}, func(_ OID, records []*Record) error {
 		refs, err := referrer.RefersTo(records[0].Data)

@@ -23,7 +23,7 @@ func serialsAt(ctx context.Context, m *Mirror, sessions []*session, oid OID, bef
 }
 
 // errLeft ends a walk that was left to itself.
-var errLeft = errors.New("left to itself")
+var errLeft = errors.New("call abandoned")
 
 // walkCurrent walks the current records of all sessions side by side, in oid order.
 // visit gets one record of each, nil for who has none of that oid; they are valid

@@ -207,10 +207,10 @@ func (c Config) Validate() error {
 			fault("two backends are named %q", b.Name)
 		}
 		if b.Open == nil {
-			fault("backend %q has no Open", b.Name)
+			fault("backend %q has no Open function", b.Name)
 		}
 		if b.Role < RoleFull || b.Role > RoleSpare {
-			fault("backend %q has the unknown %v", b.Name, b.Role)
+			fault("backend %q has unknown %v", b.Name, b.Role)
 		}
 		if b.Bandwidth < 0 {
 			fault("backend %q has a negative Bandwidth", b.Name)
@@ -225,7 +225,7 @@ func (c Config) Validate() error {
 	}
 	for what, n := range map[string]int{"WriteQuorum": c.WriteQuorum, "StartQuorum": c.StartQuorum} {
 		if n < 0 || n > max(full, 1) {
-			fault("%s %d with %d backends", what, n, full)
+			fault("%s %d is out of range for %d backends", what, n, full)
 		}
 	}
 	if c.ReadPolicy < RoundRobin || c.ReadPolicy > PrimaryFirst {
@@ -242,7 +242,7 @@ func (c Config) Validate() error {
 	t := c.Timeouts
 	if min(t.Open, t.Vote, t.Finish, t.Read, t.Register, t.PackSettle, t.Pack, c.SpareAfter, c.RetryMin, c.RetryMax, c.Scrub.Interval) < 0 ||
 		min(c.SpoolBytes, c.CompareBytesPerSecond, c.Scrub.BytesPerSecond) < 0 {
-		fault("a negative duration or size")
+		fault("durations and sizes must not be negative")
 	}
 	if f := c.CatchUp.fault(); f != "" {
 		fault("%s", f)

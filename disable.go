@@ -15,7 +15,7 @@ import (
 func (m *Mirror) Disable(ctx context.Context, name, reason string) error {
 	b := m.backendNamed(name)
 	if b == nil {
-		return &InvalidError{Op: "disable", Reason: fmt.Sprintf("there is no backend %q", name)}
+		return &InvalidError{Op: "disable", Reason: fmt.Sprintf("unknown backend %q", name)}
 	}
 	if err := m.disable(ctx, b, reason); err != nil {
 		return err
@@ -31,7 +31,7 @@ func (m *Mirror) disable(ctx context.Context, b *backend, reason string) error {
 	}
 	defer m.pipeline.unlock()
 	if b.hasLeft() {
-		return &InvalidError{Op: "disable", Reason: fmt.Sprintf("backend %q was taken out", name)}
+		return &InvalidError{Op: "disable", Reason: fmt.Sprintf("backend %q was removed", name)}
 	}
 	m.mu.Lock()
 	stopped := m.doubts.stopped

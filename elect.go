@@ -48,7 +48,7 @@ func (st *starting) lookAt(ctx context.Context, inSync []string) (in, out []copy
 			continue
 		}
 		counts := slices.Contains(inSync, b.cfg.Name)
-		c, err := onWorker(ctx, m, "look at", s, func(ctx context.Context) (copyOf, error) {
+		c, err := onWorker(ctx, m, "inspect", s, func(ctx context.Context) (copyOf, error) {
 			c := copyOf{s: s}
 			var err error
 			if c.last, err = lastOf(ctx, s); err == nil && counts {
@@ -103,7 +103,7 @@ func (st *starting) elect(ctx context.Context, next *Membership) error {
 		if c.not == "" {
 			continue
 		}
-		m.cfg.Logger.Warn("a backend is in sync by the record, and is not whole", "backend", c.name(), "storage", c.s.storage.Name(), "reason", c.not)
+		m.cfg.Logger.Warn("in-sync backend failed startup validation", "backend", c.name(), "storage", c.s.storage.Name(), "reason", c.not)
 		st.leaves(next, c, fmt.Sprintf("%s: %s", c.s.storage.Name(), c.not))
 		out = append(out, c)
 	}
@@ -188,7 +188,7 @@ func (st *starting) writtenByOthers(ctx context.Context, c, keep copyOf, whole [
 	}
 	another := ok && known == 0 // nobody knows what it had: see the end
 	if held := m.ledger.current().Held[name]; held != nil && c.end() <= known && c.end() > 0 {
-		lacks, err := onWorker(ctx, m, "look at", c.s, func(ctx context.Context) (string, error) {
+		lacks, err := onWorker(ctx, m, "inspect", c.s, func(ctx context.Context) (string, error) {
 			return m.ledger.current().lacks(ctx, c.s.timely, held)
 		})
 		if err != nil {
@@ -222,8 +222,10 @@ func (st *starting) writtenByOthers(ctx context.Context, c, keep copyOf, whole [
 	// served, and this one waits for a person.
 	if own, err = st.holdsMore(ctx, c, keep, st.made()); !own && err == nil {
 		m.ledger.doubtful[c.s.b] = c.end()
-		reason := fmt.Sprintf("it is an older state, up to %s, or has diverged: the others were packed since, so that nobody can tell; recover it with rollback to overwrite it, or restart with -force %s if it is a backup to go back to", when(c.end()), name)
-		m.cfg.Logger.Warn("a backend is not recovered by itself", "backend", name, "storage", c.s.storage.Name(), "reason", reason)
+		reason := fmt.Sprintf("backend ends at %s and is either outdated or diverged, "+
+			"which cannot be determined because the other backends were packed since; recover it with rollback to overwrite it, "+
+			"or restart with -force %s if it is a backup that you want to restore", when(c.end()), name)
+		m.cfg.Logger.Warn("backend will not be resynced automatically", "backend", name, "storage", c.s.storage.Name(), "reason", reason)
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		c.s.b.reason = reason
@@ -244,7 +246,7 @@ func (st *starting) continues(ctx context.Context, c, keep copyOf) (bool, error)
 	if m.ledger.current().Last == nil || c.end() <= m.ledger.current().Last.TID {
 		return false, nil
 	}
-	own, err := onWorker(ctx, m, "look at", c.s, func(ctx context.Context) (*Landmark, error) {
+	own, err := onWorker(ctx, m, "inspect", c.s, func(ctx context.Context) (*Landmark, error) {
 		return landmarkAt(ctx, c.s.timely, m.ledger.current().Last.TID)
 	})
 	if err != nil || own == nil || own.Digest != m.ledger.current().Last.Digest {
@@ -260,14 +262,14 @@ func (st *starting) meant(ctx context.Context, c, keep copyOf) (bool, error) {
 	if c.last == nil || keep.last == nil {
 		return c.last != nil, nil
 	}
-	first, err := onWorker(ctx, st.m, "look at", keep.s, func(ctx context.Context) (TID, error) {
+	first, err := onWorker(ctx, st.m, "inspect", keep.s, func(ctx context.Context) (TID, error) {
 		tid, _, err := firstFrom(ctx, keep.s.timely, 1, keep.end())
 		return tid, err
 	})
 	if err != nil || first != keep.end() {
 		return false, err
 	}
-	return onWorker(ctx, st.m, "look at", c.s, func(ctx context.Context) (bool, error) {
+	return onWorker(ctx, st.m, "inspect", c.s, func(ctx context.Context) (bool, error) {
 		same, err := landmarkAt(ctx, c.s.timely, keep.end())
 		return same == nil, err
 	})
@@ -300,12 +302,12 @@ func (st *starting) takeOver(ctx context.Context, next *Membership, whole []copy
 			}
 			next.Held[c.name()] = l
 		}
-		st.leaves(next, c, fmt.Sprintf("it lacks what %s got while the mirror was down, and is recovered", keep.name()))
+		st.leaves(next, c, fmt.Sprintf("needs a resync: missing transactions written to %s while the mirror was down", keep.name()))
 	}
 	if len(behind) > 0 || uint64(keep.end()) > st.m.tids.mark.Load() {
-		st.m.cfg.Logger.Warn("a backend holds transactions that this mirror did not make: its log is the log now",
+		st.m.cfg.Logger.Warn("backend has transactions written outside the mirror; adopting its log",
 			"backend", keep.name(), "storage", keep.s.storage.Name(), "last", when(keep.end()), "behind", behind)
-		next.Reason += fmt.Sprintf("; %s was written by others, up to %s, and is taken as it is", keep.name(), when(keep.end()))
+		next.Reason += fmt.Sprintf("; adopted transactions written to %s outside the mirror, up to %s", keep.name(), when(keep.end()))
 	}
 	if next.GivenUp != nil && next.GivenUp.After != keep.end() {
 		next.GivenUp = nil
@@ -341,14 +343,14 @@ func (st *starting) landmarks(ctx context.Context, next *Membership, whole []cop
 	if keep.last == nil {
 		return nil
 	}
-	first, err := onWorker(ctx, m, "look at", keep.s, func(ctx context.Context) (TID, error) {
+	first, err := onWorker(ctx, m, "inspect", keep.s, func(ctx context.Context) (TID, error) {
 		tid, _, err := firstFrom(ctx, keep.s.timely, 1, keep.end())
 		return tid, err
 	})
 	if err != nil || next.First != nil && next.First.TID <= first {
 		return err
 	}
-	next.First, err = onWorker(ctx, m, "look at", keep.s, func(ctx context.Context) (*Landmark, error) {
+	next.First, err = onWorker(ctx, m, "inspect", keep.s, func(ctx context.Context) (*Landmark, error) {
 		return landmarkAt(ctx, keep.s.timely, first)
 	})
 	return err

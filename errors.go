@@ -168,7 +168,7 @@ type TIDOrderError struct {
 }
 
 func (e *TIDOrderError) Error() string {
-	return fmt.Sprintf("tid %v does not fit a log that ends at %v", e.TID, e.Last)
+	return fmt.Sprintf("tid %v is not valid for a log that ends at %v", e.TID, e.Last)
 }
 
 // UnavailableError says that too few backends are in sync to go on, that the register
@@ -239,7 +239,7 @@ type BusyError struct {
 }
 
 func (e *BusyError) Error() string {
-	msg := fmt.Sprintf("%s: a %s is going on since %s", e.Op, e.Holder, e.Since.Format(time.RFC3339))
+	msg := fmt.Sprintf("%s: a %s has been in progress since %s", e.Op, e.Holder, e.Since.Format(time.RFC3339))
 	if e.Reason != "" {
 		msg += ": " + e.Reason
 	}
@@ -253,7 +253,7 @@ type EpochError struct {
 }
 
 func (e *EpochError) Error() string {
-	return fmt.Sprintf("membership record has epoch %d, not %d", e.Have, e.Want)
+	return fmt.Sprintf("membership record has epoch %d, expected %d", e.Have, e.Want)
 }
 
 // DeposedError says that another front-end leads the mirror now, in a later term: nothing was
@@ -266,9 +266,9 @@ type DeposedError struct {
 
 func (e *DeposedError) Error() string {
 	if e.Newest < e.Term {
-		return fmt.Sprintf("term %d is over: the last one is %d now; was an old backup of the seat restored?", e.Term, e.Newest)
+		return fmt.Sprintf("term %d has ended: the latest term is now %d; check whether the election state was restored from an old backup", e.Term, e.Newest)
 	}
-	return fmt.Sprintf("term %d is over: another host leads in term %d", e.Term, e.Newest)
+	return fmt.Sprintf("term %d has ended: another host is the leader in term %d", e.Term, e.Newest)
 }
 
 // Failures: what is broken.
@@ -314,11 +314,11 @@ type DivergedError struct {
 }
 
 func (e *DivergedError) Error() string {
-	common := "there is none before it that both have"
+	common := "there is no common transaction before it"
 	if e.Common != 0 {
-		common = fmt.Sprintf("the last common one is that of %s (%v)", when(e.Common), e.Common)
+		common = fmt.Sprintf("the last common transaction is from %s (%v)", when(e.Common), e.Common)
 	}
-	msg := fmt.Sprintf("backend %s has diverged: it differs from the transaction of %s (%v) on, and %s",
+	msg := fmt.Sprintf("backend %s has diverged: the first differing transaction is from %s (%v), and %s",
 		e.Backend, when(e.First), e.First, common)
 	if e.Hint != "" {
 		msg += "; " + e.Hint
@@ -343,7 +343,7 @@ func (e *DifferenceError) Error() string {
 		}
 		return t.String()
 	}
-	msg := fmt.Sprintf("backend %s holds other objects than the rest: of object %v it has revision %s, they have %s",
+	msg := fmt.Sprintf("backend %s holds different objects than the other backends: object %v has revision %s on this backend and %s on the others",
 		e.Backend, e.OID, has(e.Serial), has(e.Others))
 	if e.Count > 1 {
 		msg += fmt.Sprintf("; %d objects differ", e.Count)
@@ -362,7 +362,7 @@ type ContradictionError struct {
 }
 
 func (e *ContradictionError) Error() string {
-	return fmt.Sprintf("backends contradict each other at %s: %v", e.Op, e.Answers)
+	return fmt.Sprintf("backends returned contradictory results for %s: %v", e.Op, e.Answers)
 }
 
 // Unknown outcomes.

@@ -97,12 +97,12 @@ func (e Event) log(l *slog.Logger) {
 	case EventCatchUp:
 		l.Info("catching up", "backend", e.Backend, "reason", e.CatchUp.String())
 	case EventRepair:
-		l.Warn("a backend was repaired", "backend", e.Backend, "reason", e.Reason)
+		l.Warn("backend repaired", "backend", e.Backend, "reason", e.Reason)
 	case EventRoom:
 		if e.LowRoom {
-			l.Warn("a backend has little room left", "backend", e.Backend, "reason", e.Reason)
+			l.Warn("backend is low on disk space", "backend", e.Backend, "reason", e.Reason)
 		} else {
-			l.Info("a backend has enough room again", "backend", e.Backend, "reason", e.Reason)
+			l.Info("backend has enough disk space again", "backend", e.Backend, "reason", e.Reason)
 		}
 	case EventWarning:
 		e.Warning.log(l, e.Cleared)

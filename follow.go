@@ -127,7 +127,7 @@ func (f *follower) compare(ctx context.Context, s *session, opts RecoverOptions)
 	b.lastTID = r.last
 	b.caughtUpLocked()
 	if b.state == StateFailed && b.role.Actual == RoleAsync { // else it was disabled, follows already, or is to be recovered
-		b.setStateLocked(eventFollows, "follows from "+r.last.String())
+		b.setStateLocked(eventFollows, "following from "+r.last.String())
 	}
 	return nil
 }
@@ -143,7 +143,7 @@ func (f *follower) again(ctx context.Context, r *recoverRequest) error {
 	}
 	ctx, cancel := f.following(ctx)
 	if ctx == nil {
-		return &InvalidError{Op: r.op, Reason: fmt.Sprintf("backend %s does not follow any more", b.cfg.Name)}
+		return &InvalidError{Op: r.op, Reason: fmt.Sprintf("backend %s is no longer following", b.cfg.Name)}
 	}
 	defer cancel()
 	b.m.mu.Lock()
@@ -287,7 +287,7 @@ func (f *follower) failed(ctx context.Context, s *session, err error) error {
 	b.parked, b.apart = refused, isA[*DifferenceError](err)
 	b.m.mu.Unlock()
 	if refused {
-		b.m.cfg.Logger.Error("a backend cannot follow", "backend", b.cfg.Name, "err", err)
+		b.m.cfg.Logger.Error("async replication failed", "backend", b.cfg.Name, "err", err)
 	}
 	b.close()
 	return err

@@ -74,7 +74,7 @@ func (f *follower) pack(ctx context.Context, s *session, p *packAt) {
 		err = f.notePacked(ctx)
 	}
 	if err != nil {
-		m.cfg.Logger.Warn("a backend that follows was not packed", "backend", b.cfg.Name, "tid", p.opts.Through, "err", err)
+		m.cfg.Logger.Warn("async backend was not packed", "backend", b.cfg.Name, "tid", p.opts.Through, "err", err)
 	}
 }
 
@@ -87,7 +87,8 @@ func (p *packAt) pack(ctx context.Context, m *Mirror, s *session) (done bool, er
 	case exact && p.decided:
 		opts.Decided = true
 	case !exact && p.apart:
-		return false, &InvalidError{Op: "pack", Reason: "it would drop objects that the others keep, as they were linked again after the pack time"}
+		return false, &InvalidError{Op: "pack", Reason: "packing would remove objects that the other backends keep because they were " +
+			"referenced again after the pack time"}
 	case !exact: // it must not drop the last transaction
 		opts.Through, opts.Garbage = min(opts.Through, p.cut-min(p.cut, packMargin)), nil
 	}
@@ -98,7 +99,7 @@ func (p *packAt) pack(ctx context.Context, m *Mirror, s *session) (done bool, er
 }
 
 func (f *follower) notePacked(ctx context.Context) error {
-	return f.amend(ctx, f.b.cfg.Name+" packed, as the others were", func(next *Membership, is func(string) bool) {
+	return f.amend(ctx, f.b.cfg.Name+" packed to match the other backends", func(next *Membership, is func(string) bool) {
 		next.Unpacked = slices.DeleteFunc(next.Unpacked, is)
 	})
 }
@@ -127,7 +128,7 @@ func (f *follower) align(ctx context.Context, s *session) (more bool, err error)
 		if isA[*BusyError](err) {
 			return true, nil
 		}
-		return false, f.failed(ctx, s, fmt.Errorf("compared after a pack: %w", err))
+		return false, f.failed(ctx, s, fmt.Errorf("compare after pack: %w", err))
 	}
 	f.aligned = horizon
 	if err := f.notePacked(ctx); err != nil {

@@ -27,8 +27,8 @@ func (st *starting) again(ctx context.Context) error {
 	again := st.wasObeyed(force)
 	switch {
 	case again:
-		m.cfg.Logger.Warn("Force names the same backends as at an earlier start, and does not count again: leave it out", "force", force,
-			"hint", "if it is to count again start once without it first, and then restore the backup again")
+		m.cfg.Logger.Warn("ignoring Force: already applied at an earlier start; remove it", "force", force,
+			"hint", "to apply it again, start once without it, then restore the backup again")
 	case st.forgetsForce(): // also if this start is refused: then it may be needed again
 		next := m.ledger.current().next(m.now(), "start without Force")
 		st.noteForce(&next, nil)
@@ -40,7 +40,8 @@ func (st *starting) again(ctx context.Context) error {
 	}
 	err := st.byRecord(ctx, force)
 	if refused, ok := errors.AsType[*StartError](err); ok && again {
-		refused.Hint += fmt.Sprintf("\nForce names %s as at an earlier start, when it was obeyed: start once without it if it is to count again", strings.Join(force, ", "))
+		refused.Hint += fmt.Sprintf("\nForce was ignored because it was already applied to %s at an earlier start: to apply it again, "+
+			"first start once without it", strings.Join(force, ", "))
 	}
 	if !isA[*StartError](err) || len(force) == 0 || again {
 		return err
@@ -115,7 +116,7 @@ func (st *starting) byForce(ctx context.Context, force []string, cause error) er
 	if err != nil {
 		return err
 	}
-	st.m.cfg.Logger.Warn("start is forced", "trusted", force, "in_sync", st.m.ledger.current().InSync, "epoch", next.Epoch, "err", cause)
+	st.m.cfg.Logger.Warn("forced start", "trusted", force, "in_sync", st.m.ledger.current().InSync, "epoch", next.Epoch, "err", cause)
 	err = st.restartFrom(ctx, next)
 	st.m.ledger.obeyedForce = err == nil
 	return err
@@ -126,17 +127,17 @@ func (st *starting) byForce(ctx context.Context, force []string, cause error) er
 // sync that end with the same transaction, and were packed as far, stay in sync.
 func (st *starting) forced(ctx context.Context, force []string) (Membership, error) {
 	m := st.m
-	next := m.ledger.current().next(m.now(), fmt.Sprintf("start, forced by the operator to trust %s; in sync before: %s",
+	next := m.ledger.current().next(m.now(), fmt.Sprintf("start, forced by the operator to trust %s; previously in sync: %s",
 		strings.Join(force, ", "), strings.Join(m.ledger.current().InSync, ", ")))
 	for _, b := range m.backends {
 		if slices.Contains(force, b.cfg.Name) && (b.session == nil || b.session.dead.Load()) {
-			return next, st.refuse(ctx, fmt.Errorf("%s, which Force names, cannot be opened", b.cfg.Name))
+			return next, st.refuse(ctx, fmt.Errorf("cannot open forced backend %s", b.cfg.Name))
 		}
 	}
 	st.promoteForced()
 	in, out := st.lookAt(ctx, force)
 	if len(in) < len(force) {
-		return next, st.refuse(ctx, fmt.Errorf("not all of %s can be read", strings.Join(force, ", ")))
+		return next, st.refuse(ctx, fmt.Errorf("cannot read all forced backends (%s)", strings.Join(force, ", ")))
 	}
 	keep := slices.MaxFunc(in, func(a, b copyOf) int { return cmp.Compare(a.end(), b.end()) })
 	for _, c := range in {
@@ -187,7 +188,7 @@ func (m Membership) givenUp(ctx context.Context, s Storage, l *Landmark) (reason
 	if tid == 0 || err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("it lacks the transaction of %s, and has that of %s, which a forced start has given up", when(l.TID), when(tid)), nil
+	return fmt.Sprintf("backend is missing the transaction from %s and holds the transaction from %s, which a forced start discarded", when(l.TID), when(tid)), nil
 }
 
 // promoteForced makes those that Force names full: an asynchronous copy may be all that

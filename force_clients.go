@@ -47,7 +47,7 @@ func (m *Mirror) renewRoot() bool {
 	}
 	_, err := m.writeRootAgain(m.ctx, forcedDescription)
 	if err != nil && !isA[*NotFoundError](err) && !m.closing() {
-		m.cfg.Logger.Warn("clients that know transactions which were given up cannot connect until the next commit", "err", err)
+		m.cfg.Logger.Warn("clients that saw discarded transactions cannot connect until the next commit", "err", err)
 		return false
 	}
 	return true

@@ -11,7 +11,7 @@ import (
 
 // packedTo returns the last packed transaction of c.
 func (st *starting) packedTo(ctx context.Context, c copyOf) (TID, error) {
-	return onWorker(ctx, st.m, "look at", c.s, func(ctx context.Context) (TID, error) { return packHorizon(ctx, c.s.timely) })
+	return onWorker(ctx, st.m, "inspect", c.s, func(ctx context.Context) (TID, error) { return packHorizon(ctx, c.s.timely) })
 }
 
 // adoptHistory makes next describe the forced copies, of which keep is the longest, and

@@ -39,8 +39,8 @@ func CheckGivenTID(tid TID) error {
 	if tid <= MaxGivenTID {
 		return nil
 	}
-	return &InvalidError{Op: "begin", Reason: fmt.Sprintf("tid %v is too far in the future: it would leave no later ones; "+
-		"for a file that ends with such a one already, \"zeoraid fs recover\" writes a copy that goes on", tid)}
+	return &InvalidError{Op: "begin", Reason: fmt.Sprintf("tid %v is too far in the future to leave room for later tids; "+
+		"if a file already ends with such a tid, \"zeoraid fs recover\" writes a usable copy", tid)}
 }
 
 // CheckStoredOID returns an *InvalidError if a Store with serial would make an object
@@ -50,7 +50,7 @@ func CheckStoredOID(oid OID, serial TID) error {
 	if oid <= MaxGivenOID || serial != 0 {
 		return nil
 	}
-	return &InvalidError{Op: "store", Reason: fmt.Sprintf("oid %v is too great for a new object: it would leave no greater ones", oid)}
+	return &InvalidError{Op: "store", Reason: fmt.Sprintf("oid %v is too large for a new object: no higher oids would remain", oid)}
 }
 
 // String returns the 16 hex digits that all logs and tools show.

@@ -17,7 +17,7 @@ import (
 type leftError struct{ after time.Duration }
 
 func (e *leftError) Error() string {
-	return fmt.Sprintf("no answer for %v, nor when that was over: the call is left to itself", e.after)
+	return fmt.Sprintf("no answer for %v and no response to cancellation: call abandoned", e.after)
 }
 
 // Unwrap makes it a context.DeadlineExceeded.
@@ -64,7 +64,7 @@ func leaveAsking[T any](ctx context.Context, m *Mirror, timeout time.Duration, s
 		select {
 		case a := <-done:
 			if a.err != nil && bounded.Err() != nil && ctx.Err() == nil {
-				a.err = fmt.Errorf("not done in %v: %w", timeout, a.err)
+				a.err = fmt.Errorf("timed out after %v: %w", timeout, a.err)
 			}
 			return a.value, a.err
 		case served := <-asks:

@@ -191,7 +191,7 @@ func (l *ledger) takeBack(ctx context.Context, next Membership) error {
 	if err != nil {
 		return err
 	}
-	back := l.current().next(m.now(), "taken back, as it was not confirmed: "+next.Reason)
+	back := l.current().next(m.now(), "reverted unconfirmed update: "+next.Reason)
 	if stored.Epoch != l.current().Epoch {
 		if stored.Epoch != next.Epoch || stored.Reason != next.Reason || !stored.Time.Equal(next.Time) {
 			return &EpochError{Want: next.Epoch, Have: stored.Epoch}
@@ -205,7 +205,7 @@ func (l *ledger) takeBack(ctx context.Context, next Membership) error {
 // commit slot is held, and enough others stay.
 func (l *ledger) dropDamaged(ctx context.Context, backends []*backend, reason func(name string) string) error {
 	m := l.m
-	next := l.current().next(m.now(), "a verification found damage")
+	next := l.current().next(m.now(), "verification found damage")
 	for _, b := range backends {
 		name := b.cfg.Name
 		next.Reason += "; " + name + ": " + reason(name)

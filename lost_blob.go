@@ -38,10 +38,10 @@ const maxLostListed = 100
 
 // String tells them in one line.
 func (l *LostBlobs) String() string {
-	s := fmt.Sprintf("%d blobs are lost: their records are there, and no backend has their files: object %v, transaction %v",
+	s := fmt.Sprintf("%d blobs are lost: their records exist, but no backend has their files: object %v, transaction %v",
 		l.Count, l.First[0].OID, l.First[0].TID)
 	if l.Count == 1 {
-		return fmt.Sprintf("a blob is lost: its record is there, and no backend has its file: object %v, transaction %v", l.First[0].OID, l.First[0].TID)
+		return fmt.Sprintf("a blob is lost: its record exists, but no backend has its file: object %v, transaction %v", l.First[0].OID, l.First[0].TID)
 	}
 	for _, b := range l.First[1:min(len(l.First), 3)] {
 		s += fmt.Sprintf("; object %v, transaction %v", b.OID, b.TID)
@@ -144,7 +144,7 @@ func (r *recovery) putBackBlobs(ctx context.Context) error {
 				r.m.suspectBlob(b)
 			}
 			r.found.lacks = nil
-			r.m.cfg.Logger.Warn("the backend has lost blobs, and its storage cannot take them back: others may have them", "backend", r.b.cfg.Name, "count", len(lacks), "oid", lacks[0].OID, "tid", lacks[0].TID)
+			r.m.cfg.Logger.Warn("backend is missing blobs and its storage cannot restore them; other backends may have them", "backend", r.b.cfg.Name, "count", len(lacks), "oid", lacks[0].OID, "tid", lacks[0].TID)
 		}
 		return nil
 	}
@@ -152,14 +152,14 @@ func (r *recovery) putBackBlobs(ctx context.Context) error {
 	for _, b := range lacks {
 		done, err := r.putBack(ctx, mender, b)
 		if err != nil {
-			return fmt.Errorf("put back the blob of object %v, transaction %v: %w", b.OID, b.TID, err)
+			return fmt.Errorf("restore blob of object %v, transaction %v: %w", b.OID, b.TID, err)
 		}
 		if done {
 			count++
 		}
 	}
 	r.found.lacks = nil
-	r.m.cfg.Logger.Info("blobs that the backend had lost were put back", "backend", r.b.cfg.Name, "count", count, "lost_everywhere", len(lacks)-count)
+	r.m.cfg.Logger.Info("restored missing blobs", "backend", r.b.cfg.Name, "count", count, "lost_everywhere", len(lacks)-count)
 	return nil
 }
 
@@ -204,7 +204,7 @@ func (l *ledger) addLost(lost *LostBlobs) {
 	m.cfg.Logger.Warn("blobs are lost", "count", lost.Count, "reason", lost.String())
 	m.run(func() {
 		if err := l.setLost(m.ctx, func(old *LostBlobs) *LostBlobs { return old.and(lost) }); err != nil {
-			m.cfg.Logger.Warn("the lost blobs are not in the membership record", "err", err)
+			m.cfg.Logger.Warn("cannot save lost blobs in the membership record", "err", err)
 		}
 	})
 }
@@ -220,7 +220,7 @@ func (l *ledger) setLost(ctx context.Context, edit func(old *LostBlobs) *LostBlo
 	if sameLost(lost, l.current().LostBlobs) {
 		return nil
 	}
-	reason := "no blob is lost any more"
+	reason := "all lost blobs restored"
 	if lost != nil {
 		reason = lost.String()
 	}
@@ -242,7 +242,7 @@ func sameLost(a, b *LostBlobs) bool {
 // only when another one has lost it.
 
 // lostEverywhere is what a finding says about a blob that is nowhere.
-const lostEverywhere = "no backend in sync has it: it is lost, unless a backup has it"
+const lostEverywhere = "no in-sync backend has the blob: it can only be restored from a backup"
 
 // askForBlob asks those who were not yet for a blob that another one has lost.
 func (v *verification) askForBlob(ctx context.Context, sides []*side, sums []*digest, kinds map[*side]FindingKind, b LostBlob) {

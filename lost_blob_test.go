@@ -110,7 +110,7 @@ func TestV9ARecoveryCopiesRecordsWhoseBlobsAreLost(t *testing.T) {
 		t.Errorf("the report is %+v", report)
 	}
 	for _, f := range report.Listed {
-		if f.Kind != raidstorage.FindingBlob || strings.Contains(f.String(), "which one is right") {
+		if f.Kind != raidstorage.FindingBlob || strings.Contains(f.String(), "correct copy unknown") {
 			t.Errorf("finding: %v", f)
 		}
 	}
@@ -211,7 +211,7 @@ func TestACopyMadeByHandGetsTheBlobsThatItLacks(t *testing.T) {
 	m.Close()
 	close(log)
 	for line := range log {
-		if strings.Contains(line, "compared") {
+		if strings.Contains(line, "compare") {
 			t.Errorf("at the second start: %s", line)
 		}
 	}

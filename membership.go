@@ -278,7 +278,7 @@ type Notebook interface {
 // CheckNoteName returns an *InvalidError if a Notebook must not take name.
 func CheckNoteName(name string) error {
 	if name == "" || strings.Trim(name, "abcdefghijklmnopqrstuvwxyz") != "" {
-		return &InvalidError{Op: fmt.Sprintf("note %q", name), Reason: "its name must be of lower-case letters"}
+		return &InvalidError{Op: fmt.Sprintf("note %q", name), Reason: "name must consist of lower-case letters"}
 	}
 	return nil
 }

@@ -93,7 +93,7 @@ func TestTwoEqualCopiesWhoseTIDsStepBackStayEqual(t *testing.T) {
 // does not find the last one; and what is no file storage takes no such copy.
 func TestWhoCannotMirrorSteppingTIDsIsTold(t *testing.T) {
 	t.Parallel()
-	path, want := steppingFile(t), "make the Data.fs itself the backend"
+	path, want := steppingFile(t), "use the Data.fs itself as the backend"
 	memory := raidstorage.Backend{Name: "memory", Open: func(context.Context) (raidstorage.Storage, error) { return memstorage.New("memory"), nil }}
 	m, err := raidstorage.Open(t.Context(), raidstorage.Config{Membership: &raidstorage.MemoryRegister{}, AutoRecover: raidstorage.AutoRecoverOff,
 		Backends: []raidstorage.Backend{{Name: "file", Open: fileOpener(path)}, memory}})

@@ -231,7 +231,8 @@ func (m *Mirror) findAt(ctx context.Context, finders []*session, find func(conte
 		err := find(ctx, s)
 		if err == nil || isA[*apartError](err) {
 			if errs != nil { // nobody else tells the operator: it may be damage
-				m.cfg.Logger.Warn("not all backends could tell what is garbage, so another one was asked; verify them", "backend", s.b.cfg.Name, "err", errs)
+				m.cfg.Logger.Warn("garbage detection failed on some backends; used another backend", "backend", s.b.cfg.Name, "err", errs,
+					"hint", "run zeoraid verify")
 			}
 			return err
 		}
@@ -304,7 +305,7 @@ func (p *packing) decideAt(ctx context.Context, s *session) (err error) {
 		return err
 	}
 	if s.dead.Load() {
-		return fmt.Errorf("the backend failed meanwhile")
+		return fmt.Errorf("backend failed during the operation")
 	}
 	if err := p.takes(found); err != nil {
 		return err

@@ -90,17 +90,17 @@ func (p *packing) packedAlready(ctx context.Context, v *view, natives []*session
 			p.able = natives
 			return false, nil
 		case p.through < min(p.opts.Through, v.last): // for the margin only
-			return false, &UnavailableError{Err: fmt.Errorf("backend %s was not packed as far as others were; pack again after the next transaction", s.b.cfg.Name)}
+			return false, &UnavailableError{Err: fmt.Errorf("backend %s is not packed as far as the other backends; pack again after the next transaction", s.b.cfg.Name)}
 		default:
 			return false, &apartError{refusal: &InvalidError{Op: "pack", Reason: fmt.Sprintf(
-				"all backends that could tell what backend %s would drop were packed to a later time than %v; pack to a later one", s.b.cfg.Name, p.through)}}
+				"cannot determine the garbage of backend %s: all backends that could do so are packed to a time later than %v; pack to a later time", s.b.cfg.Name, p.through)}}
 		}
 	}
 	if len(others) == 0 && (p.m.unfinished() != nil || p.m.ledger.current().uneven()) {
 		p.able = natives // nothing is dropped, but they are compared
 		return false, nil
 	}
-	p.m.cfg.Logger.Info("nothing to pack: the backends were packed to a later time already", "tid", p.through)
+	p.m.cfg.Logger.Info("nothing to pack: backends are already packed to a later time", "tid", p.through)
 	return true, nil
 }
 
@@ -122,7 +122,7 @@ func (s *session) packWhenFree(ctx context.Context, opts PackOptions) error {
 		if !isA[*BusyError](err) || s.dead.Load() || time.Now().After(until) {
 			return err
 		}
-		m.cfg.Logger.Info("the pack of a backend waits", "backend", s.b.cfg.Name, "reason", err.Error())
+		m.cfg.Logger.Info("backend pack postponed", "backend", s.b.cfg.Name, "reason", err.Error())
 		if sleep(ctx, attempts.failed()) != nil {
 			return err
 		}
@@ -144,7 +144,9 @@ func (p *packing) packedAlone(ctx context.Context, c *packComparison) map[*sessi
 			continue
 		}
 		alone[s] = true
-		lack.Hint = fmt.Sprintf("it was packed to %v, not by the mirror, and the mirror to %v now: replace it by an empty one and recover, or, only if the history before that time may be lost on all backends, pack the mirror again, to that time or later", horizon, p.through)
+		lack.Hint = fmt.Sprintf("backend was packed to %v outside the mirror, and the mirror is now packed to %v: "+
+			"replace it with an empty storage and recover it, or, only if all backends may lose the history before that time, "+
+			"pack the mirror again to that time or later", horizon, p.through)
 	}
 	return alone
 }

@@ -37,7 +37,7 @@ func TestPackOfBothKindsToBeforeTheLastOne(t *testing.T) {
 // that nothing has happened.
 func (w *world) wantUntold(err error, before raidstorage.Membership) {
 	w.T.Helper()
-	if invalid := mirrortest.WantErr[*raidstorage.InvalidError](w.T, "Pack", err); !strings.Contains(invalid.Reason, "what backend b2 would drop") {
+	if invalid := mirrortest.WantErr[*raidstorage.InvalidError](w.T, "Pack", err); !strings.Contains(invalid.Reason, "the garbage of backend b2") {
 		w.T.Errorf("the refusal does not tell of b2: %v", err)
 	}
 	synctest.Wait()

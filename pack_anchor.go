@@ -66,11 +66,11 @@ func (p *packing) anchor(ctx context.Context) (*view, TID) {
 	}
 	if err != nil {
 		if ctx.Err() == nil {
-			m.cfg.Logger.Warn("the pack leaves what the last transaction has dropped", "err", err)
+			m.cfg.Logger.Warn("pack keeps objects unlinked by the last transaction", "err", err)
 		}
 		return v, through
 	}
-	m.cfg.Logger.Info("the root object was written again, unchanged, so that the pack drops what the last transaction has dropped", "tid", anchor)
+	m.cfg.Logger.Info("rewrote the root object unchanged so that the pack removes objects unlinked by the last transaction", "tid", anchor)
 	return m.view.Load(), min(p.opts.Through, v.last)
 }
 

@@ -17,10 +17,10 @@ type packComparison struct {
 }
 
 // keepOld goes with each advice to replace a storage: it says what would be lost.
-const keepOld = "; keep the old one: what only it has, old revisions too, is nowhere else"
+const keepOld = "; keep the old storage, which may hold the only copy of some data, including old revisions"
 
 // packedApart tells an operator what to do about a backend that lacks objects.
-const packedApart = "it was packed at another time, or is damaged: replace it by an empty one and recover" + keepOld
+const packedApart = "backend was packed at a different time or is damaged: replace it with an empty storage and recover it" + keepOld
 
 // compare compares what the backends hold as of the cut. Only memory for a few
 // records is needed: they are walked side by side.
@@ -30,7 +30,7 @@ func (p *packing) compare(ctx context.Context) *packComparison {
 	var sessions []*session
 	for _, s := range p.sessions {
 		if _, err := Can[RecordIterator](s.storage); err != nil {
-			m.cfg.Logger.Warn("the backend cannot be compared after the pack", "backend", s.b.cfg.Name, "err", err)
+			m.cfg.Logger.Warn("cannot compare backend after pack", "backend", s.b.cfg.Name, "err", err)
 		} else if !s.dead.Load() {
 			sessions = append(sessions, s)
 		}
@@ -150,7 +150,8 @@ func (p *packing) onlyUnpackedHave(sessions []*session, serials []TID) bool {
 
 // leftOverHint is about an object that an earlier pack has dropped elsewhere and that is
 // no garbage here.
-const leftOverHint = "it was linked again before that pack had dropped it here; replace the others, one after the other, by empty ones and recover" + keepOld
+const leftOverHint = "the object was referenced again before an earlier pack removed it from this backend; " +
+	"replace the other backends with empty storages and recover them, one at a time" + keepOld
 
 // leftOver tells whether only those have an object, from before an earlier pack time,
 // whose pack failed then. A pack to an earlier time, or without garbage collection,

@@ -43,11 +43,11 @@ func (p *packing) writeCut(ctx context.Context) error {
 	// One may have come back since the pack time and the garbage were decided.
 	for _, s := range v.sessions {
 		if native(s) != p.natives && !p.mixed {
-			return &UnavailableError{Err: fmt.Errorf("backend %s has come back meanwhile; pack again", s.b.cfg.Name)}
+			return &UnavailableError{Err: fmt.Errorf("backend %s rejoined during the pack; pack again", s.b.cfg.Name)}
 		}
 	}
 	p.before, p.lastHorizon = m.ledger.current().Unpacked, m.ledger.current().PackHorizon
-	next := m.ledger.current().next(m.now(), fmt.Sprintf("pack to %v begins, decided at %v", p.through, v.last))
+	next := m.ledger.current().next(m.now(), fmt.Sprintf("pack to %v started, decided at %v", p.through, v.last))
 	next.PackHorizon = max(next.PackHorizon, p.through)
 	next.Lock = &RecordLock{Holder: m.cfg.Name, Reason: "pack to " + p.through.String(), Since: next.Time}
 	next.Unpacked = m.names()
@@ -117,7 +117,7 @@ func (p *packing) packAt(ctx context.Context, s *session, opts PackOptions) {
 // packed notes how the pack of one backend has ended.
 func (p *packing) packed(s *session, err error) {
 	if err == nil && s.dead.Load() {
-		err = fmt.Errorf("the backend failed meanwhile")
+		err = fmt.Errorf("backend failed during the operation")
 	}
 	name := s.b.cfg.Name
 	p.mu.Lock()
@@ -149,7 +149,7 @@ func (s *session) pack(ctx context.Context, opts PackOptions) error {
 		return err
 	}
 	if !s.packs.CompareAndSwap(false, true) {
-		return fmt.Errorf("an earlier pack of it has not ended")
+		return fmt.Errorf("an earlier pack of this backend is still running")
 	}
 	_, err = leave(ctx, s.m, s.m.tuned().Timeouts.Pack, func(ctx context.Context) (struct{}, error) {
 		defer s.packs.Store(false)
@@ -190,7 +190,7 @@ func (p *packing) end(ctx context.Context, c *packComparison) error {
 		return gather(errs, err)
 	}
 	m.ledger.packHasCut = false // if this is not confirmed, who moves the epoch takes the lock out
-	next := m.ledger.current().next(m.now(), fmt.Sprintf("pack to %v ends", p.through))
+	next := m.ledger.current().next(m.now(), fmt.Sprintf("pack to %v ended", p.through))
 	next.Lock, next.Unfinished = nil, nil
 	next.Unpacked = slices.DeleteFunc(next.Unpacked, func(name string) bool {
 		return whole[name] && slices.Contains(next.InSync, name)

@@ -72,7 +72,7 @@ func TestPackEndsAtItsDeadline(t *testing.T) {
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallPack, Kind: storagetest.Hang, Times: 1})
 		begun := time.Now()
 		err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})
-		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "not done in 1m") {
+		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "timed out after 1m") {
 			t.Errorf("Pack: got %v", err)
 		}
 		if took := time.Since(begun); took != time.Minute {

@@ -31,17 +31,18 @@ func (m *Mirror) finishPack() {
 		case m.closing():
 			return
 		case m.unfinished() == nil:
-			m.cfg.Logger.Info("the interrupted pack was made again", "tid", u.Through, "err", err)
+			m.cfg.Logger.Info("interrupted pack was rerun", "tid", u.Through, "err", err)
 			return
 		case err == nil, isA[*apartError](err), errors.Is(err, errors.ErrUnsupported):
-			m.cfg.Logger.Warn("the interrupted pack cannot be made again; pack yourself", "tid", u.Through, "err", err)
+			m.cfg.Logger.Warn("cannot rerun interrupted pack; run pack manually", "tid", u.Through, "err", err)
 			return
 		}
 		pause, level := m.packPause(&attempts, err), slog.LevelInfo
 		if !warned && pause >= longPause {
 			warned, level = true, slog.LevelWarn
 		}
-		m.cfg.Logger.Log(m.ctx, level, "the interrupted pack cannot be made again yet; pack yourself when the reason is gone, or wait", "tid", u.Through, "next_attempt", pause, "err", err)
+		m.cfg.Logger.Log(m.ctx, level, "cannot rerun interrupted pack yet; will retry", "tid", u.Through, "next_attempt", pause, "err", err,
+			"hint", "wait, or fix the cause and run pack manually")
 		if sleep(m.ctx, pause) != nil {
 			return
 		}

@@ -67,7 +67,7 @@ func TestAnInterruptedPackIsNotTriedAllDay(t *testing.T) {
 				if n := attempts.Load(); n < 3 || n > c.most {
 					t.Errorf("in ten hours it was tried %d times", n)
 				}
-				if n := strings.Count(log.String(), "the interrupted pack cannot"); n != 1 {
+				if n := strings.Count(log.String(), "cannot rerun interrupted pack"); n != 1 {
 					t.Errorf("%d warnings:\n%s", n, log.String())
 				}
 				for _, name := range []string{"b1", "b2"} {

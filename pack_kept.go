@@ -73,7 +73,7 @@ func (p *packing) decide(ctx context.Context) error {
 			}
 			return apart
 		}
-		p.m.cfg.Logger.Info("the pack begins anew", "tid", p.through, "err", err)
+		p.m.cfg.Logger.Info("restarting pack", "tid", p.through, "err", err)
 		if undone = undone || apart.anew; undone && attempt == maxPrepares-1 {
 			if err := p.m.pipeline.lock(ctx); err != nil { // what votes from here on is refused
 				return err
@@ -138,7 +138,8 @@ func (p *packing) keptByLater(oids []OID) error {
 		objects += fmt.Sprintf(" and %d more", n)
 	}
 	return &apartError{kept: oids, refusal: &InvalidError{Op: "pack", Reason: fmt.Sprintf(
-		"%s could not be reached at %v, and what was written later leads to it or repeats it: backends that find the garbage themselves, as ZEO servers do, would drop it; pack to a later time, when it could be reached again, or to an earlier one",
+		"%s: unreachable at %v, but referenced or rewritten by a later transaction; backends that collect garbage themselves, "+
+			"such as ZEO servers, would remove it; pack to a later time, at which it was reachable again, or to an earlier time",
 		objects, p.through)}}
 }
 
@@ -172,7 +173,7 @@ func (p *packing) faultLacking(ctx context.Context, kept []OID) error {
 	}
 	var errs *multierror.Error
 	for s, lack := range lacks {
-		errs = gather(errs, &BackendError{Backend: s.b.cfg.Name, Op: "compare after a pack that was interrupted", Err: lack})
+		errs = gather(errs, &BackendError{Backend: s.b.cfg.Name, Op: "compare after interrupted pack", Err: lack})
 		s.fault(lack)
 	}
 	return errs.ErrorOrNil()
@@ -188,7 +189,7 @@ func (p *packing) undoneSince() error {
 	if !p.mixed {
 		return nil
 	}
-	return &apartError{anew: true, refusal: &InvalidError{Op: "pack", Reason: "transactions are undone again and again while the pack goes on; pack again"}}
+	return &apartError{anew: true, refusal: &InvalidError{Op: "pack", Reason: "transactions were repeatedly undone during the pack; pack again"}}
 }
 
 // linkedAgain takes what was linked since the garbage was found out of it, or refuses the

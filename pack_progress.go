@@ -38,7 +38,7 @@ func (p *PackProgress) String() string {
 		s += " for " + p.Reason
 	}
 	if p.Cut != 0 && p.Garbage >= 0 {
-		s += fmt.Sprintf(", %d objects to drop", p.Garbage)
+		s += fmt.Sprintf(", %d objects to remove", p.Garbage)
 	}
 	if len(p.Packed) > 0 {
 		s += fmt.Sprintf(", packed %v", p.Packed)

@@ -57,7 +57,7 @@ func (p *packing) inTwoSteps(ctx context.Context, natives []*session) error {
 		linked, err := p.cutAndSwitch(ctx)
 		if p.cut == 0 && p.finds() && p.staged[p.finder] == nil && ctx.Err() == nil {
 			p.endStaged(ctx)
-			p.m.cfg.Logger.Info("the backend that found the garbage has failed, it is found anew", "backend", p.finder.b.cfg.Name, "tid", p.through)
+			p.m.cfg.Logger.Info("backend that detected the garbage failed; repeating garbage detection", "backend", p.finder.b.cfg.Name, "tid", p.through)
 			p.finder = nil
 			continue
 		}
@@ -72,12 +72,12 @@ func (p *packing) inTwoSteps(ctx context.Context, natives []*session) error {
 		if err := p.linkedAgain(linked); err != nil {
 			return err
 		}
-		p.m.cfg.Logger.Info("garbage was linked again, the backends prepare the pack anew", "tid", p.through, "objects", len(linked))
+		p.m.cfg.Logger.Info("garbage was referenced again; repeating pack preparation", "tid", p.through, "objects", len(linked))
 	}
 	if p.finds() && p.finder == nil {
 		return p.failures()
 	}
-	return &InvalidError{Op: "pack", Reason: "garbage is linked again and again while the pack goes on; pack to an earlier time"}
+	return &InvalidError{Op: "pack", Reason: "garbage was repeatedly referenced again during the pack; pack to an earlier time"}
 }
 
 // finds tells whether a backend has to find the garbage.
@@ -121,7 +121,7 @@ func (p *packing) findOnly(ctx context.Context, s *session) error {
 	})
 	err = w.because(err)
 	if err == nil && s.dead.Load() {
-		err = fmt.Errorf("the backend failed meanwhile")
+		err = fmt.Errorf("backend failed during the operation")
 	}
 	if err == nil {
 		p.found, p.finder = last, s
@@ -157,7 +157,7 @@ func (w *restWatch) end() {
 // because returns the error of what was watched.
 func (w *restWatch) because(err error) error {
 	if w.ctx.Err() != nil && w.parent.Err() == nil {
-		return fmt.Errorf("the rest was not read in %v: %w", w.limit, context.DeadlineExceeded)
+		return fmt.Errorf("remaining transactions were not read within %v: %w", w.limit, context.DeadlineExceeded)
 	}
 	if err == nil {
 		err = w.ctx.Err()
@@ -228,10 +228,10 @@ func (p *packing) endOne(ctx context.Context, s *session) {
 	staged := p.staged[s]
 	delete(p.staged, s)
 	if staged.busy() { // it would keep everything that waits for packs waiting
-		p.m.cfg.Logger.Warn("a call of a pack that was given up has not come back yet", "backend", s.b.cfg.Name)
+		p.m.cfg.Logger.Warn("call from a cancelled pack has not returned yet", "backend", s.b.cfg.Name)
 		p.m.run(func() {
 			if err := staged.End(context.WithoutCancel(ctx)); err != nil {
-				p.m.cfg.Logger.Warn("what was prepared for a pack was not removed", "backend", s.b.cfg.Name, "err", err)
+				p.m.cfg.Logger.Warn("cannot discard prepared pack", "backend", s.b.cfg.Name, "err", err)
 			}
 		})
 		return
@@ -242,7 +242,7 @@ func (p *packing) endOne(ctx context.Context, s *session) {
 	if err != nil && p.cut != 0 && p.failure(s) == nil {
 		p.packed(s, err)
 	} else if err != nil {
-		p.m.cfg.Logger.Warn("what was prepared for a pack was not removed", "backend", s.b.cfg.Name, "err", err)
+		p.m.cfg.Logger.Warn("cannot discard prepared pack", "backend", s.b.cfg.Name, "err", err)
 	}
 }
 
@@ -322,7 +322,7 @@ func (p *packing) cutBy(ctx context.Context, s *session) (linked []OID, refused 
 		return linked, refused, err
 	}
 	if !locked {
-		return nil, false, fmt.Errorf("it has not asked to decide")
+		return nil, false, fmt.Errorf("backend checked for new references without requesting the commit lock")
 	}
 	err = p.switchAll(ctx)
 	return nil, err != nil, err
@@ -341,7 +341,7 @@ func (p *packing) switchAll(ctx context.Context) error {
 		switch {
 		case !native(s) || p.failure(s) != nil:
 		case staged == nil:
-			p.packed(s, fmt.Errorf("it has come back meanwhile, and was not prepared"))
+			p.packed(s, fmt.Errorf("backend rejoined during the pack and was not prepared"))
 		default:
 			wg.Go(func() { p.switchOne(ctx, s, staged) })
 		}
@@ -369,5 +369,5 @@ func mayDecide(v *view, s *session) error {
 	if slices.Contains(v.sessions, s) {
 		return nil
 	}
-	return errors.New("the backend is not in sync any more")
+	return errors.New("backend is no longer in sync")
 }

@@ -129,7 +129,7 @@ func TestPackEndsWhenGarbageIsLinkedAgainAndAgain(t *testing.T) {
 		}})
 		epoch := w.Record().Epoch
 		err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})
-		if i := mirrortest.WantErr[*raidstorage.InvalidError](t, "Pack", err); !strings.Contains(i.Reason, "again and again") {
+		if i := mirrortest.WantErr[*raidstorage.InvalidError](t, "Pack", err); !strings.Contains(i.Reason, "repeatedly") {
 			t.Errorf("it says %v", err)
 		}
 		if r := w.Record(); r.Epoch != epoch {

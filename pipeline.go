@@ -218,7 +218,7 @@ func (p *pipeline) inFrontOf(ctx context.Context, t *mirrorTxn) (*flight, error)
 
 // errVoteAgain says that the vote must be repeated: what was in flight before it does
 // not end well.
-var errVoteAgain = errors.New("an earlier transaction has failed meanwhile")
+var errVoteAgain = errors.New("an earlier transaction failed")
 
 // landBeforeJudging waits until what was in flight before a vote that is not unanimous
 // has ended (L7). An error frees the votes' locks.
@@ -321,7 +321,7 @@ func (p *pipeline) board(f *flight) bool {
 func (p *pipeline) landToFinish(ctx context.Context, t *mirrorTxn) error {
 	err := p.landed(ctx)
 	if err == nil && p.m.doubts.unresolved != nil {
-		err = &UnavailableError{Err: fmt.Errorf("aborted, as the outcome of an earlier transaction is unknown: %v", p.m.doubts.unresolved)}
+		err = &UnavailableError{Err: fmt.Errorf("aborted because the outcome of an earlier transaction is unknown: %v", p.m.doubts.unresolved)}
 	}
 	if err != nil {
 		p.m.abortAll(ctx, t.voters)

@@ -167,7 +167,7 @@ func (m *Mirror) Close() error {
 	}
 	wg.Wait()
 	if !m.routines.wait(m.tuned().Timeouts.Open) {
-		errs = gather(errs, fmt.Errorf("a call to a backend hangs: %w", context.DeadlineExceeded))
+		errs = gather(errs, fmt.Errorf("a backend call is hanging: %w", context.DeadlineExceeded))
 	}
 	m.events.watchers.close()
 	if err := m.ledger.close(); err != nil {

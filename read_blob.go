@@ -40,7 +40,7 @@ func (b *sharedBlob) Read(p []byte) (int, error) {
 		return n, err
 	}
 	b.from.b.loadErrors.Add(1)
-	b.from.m.cfg.Logger.Warn("a blob cannot be read on", "backend", b.from.b.cfg.Name, "oid", b.oid, "tid", b.tid, "err", err)
+	b.from.m.cfg.Logger.Warn("blob read failed midway", "backend", b.from.b.cfg.Name, "oid", b.oid, "tid", b.tid, "err", err)
 	switch {
 	case !b.next():
 		return n, err

@@ -60,7 +60,7 @@ func (m *Mirror) RecoverWith(ctx context.Context, name string, opts RecoverOptio
 func (m *Mirror) ask(ctx context.Context, r recoverRequest, name string) error {
 	b := m.backendNamed(name)
 	if b == nil {
-		return &InvalidError{Op: r.op, Reason: fmt.Sprintf("there is no backend %q", name)}
+		return &InvalidError{Op: r.op, Reason: fmt.Sprintf("unknown backend %q", name)}
 	}
 	m.mu.Lock()
 	r.disabled = b.disabled
@@ -103,7 +103,7 @@ func (b *backend) recover(ctx context.Context, opts RecoverOptions, as entry) (e
 	m := b.m
 	ctx, cancel := b.wanted(ctx, func() bool { return b.state != StateDisabled })
 	if ctx == nil {
-		return &InvalidError{Op: "recover", Reason: fmt.Sprintf("backend %s was disabled, or taken out, meanwhile", b.cfg.Name)}
+		return &InvalidError{Op: "recover", Reason: fmt.Sprintf("backend %s was disabled or removed during the operation", b.cfg.Name)}
 	}
 	defer cancel()
 	s, err := b.ensureOpen(ctx)
@@ -119,7 +119,7 @@ func (b *backend) recover(ctx context.Context, opts RecoverOptions, as entry) (e
 	if !as.promotes && b.role.Actual != RoleFull || as.instead != nil && b.role.Actual != RoleSpare { // it has another role since its storage was opened
 		role := b.role.Actual
 		m.mu.Unlock()
-		return &InvalidError{Op: "recover", Reason: fmt.Sprintf("backend %s is %v now", b.cfg.Name, role)}
+		return &InvalidError{Op: "recover", Reason: fmt.Sprintf("backend %s is now %v", b.cfg.Name, role)}
 	}
 	if b.hasLeft() || b.state == StateDisabled || !b.setStateLocked(eventRecoveryStarted, "recovery") {
 		state := b.state
@@ -185,7 +185,7 @@ func (r *recovery) run(ctx context.Context) error {
 		r.m.throttle.stops(r.b.cfg.Name)
 		switch {
 		case errors.Is(err, errPackedApart):
-			r.m.cfg.Logger.Warn("recovering from a backend that was packed at another time", "backend", r.b.cfg.Name, "tid", r.last)
+			r.m.cfg.Logger.Warn("resyncing from a backend that was packed at a different time", "backend", r.b.cfg.Name, "tid", r.last)
 		case isA[*DifferenceError](err) && r.mayResync() && !r.differed && !r.resynced:
 			r.m.cfg.Logger.Warn("backend needs a full resync", "backend", r.b.cfg.Name, "err", err)
 			r.differed = true

@@ -55,7 +55,8 @@ func (r *recovery) align(ctx context.Context) error {
 	r.progress(true, func(p *RecoveryProgress) { p.Phase = PhaseAlign })
 	garbage, gone, err := r.onlyTarget(ctx, source, horizon)
 	if d, ok := errors.AsType[*DifferenceError](err); ok && !even && d.Serial == 0 {
-		d.Hint = "the last pack has not succeeded on the others: pack again, then recover this one; use the same pack time, as a later one drops more history"
+		d.Hint = "the last pack did not complete on the other backends: pack again, then recover this backend; use the same pack time, " +
+			"because a later time removes more history"
 	}
 	if err != nil {
 		r.doubtSource(ctx, source)
@@ -88,13 +89,13 @@ func (r *recovery) align(ctx context.Context) error {
 func (r *recovery) packTarget(ctx context.Context, exact bool, horizon TID, garbage []OID) error {
 	packer, err := Can[Packer](r.target.storage)
 	if err != nil {
-		return fmt.Errorf("the others were packed to %v, and this backend cannot be: %w", horizon, err)
+		return fmt.Errorf("cannot pack this backend to %v to match the other backends: %w", horizon, err)
 	}
 	opts := PackOptions{Through: horizon}
 	if exact {
 		opts.Decided, opts.Garbage = true, garbage
 	}
-	r.m.cfg.Logger.Info("packing a backend as the others were", "backend", r.b.cfg.Name, "tid", horizon, "garbage", len(garbage))
+	r.m.cfg.Logger.Info("packing backend to match the other backends", "backend", r.b.cfg.Name, "tid", horizon, "garbage", len(garbage))
 	if err := packer.Pack(ctx, opts); err != nil {
 		return fmt.Errorf("pack to %v: %w", horizon, err)
 	}
@@ -138,9 +139,9 @@ func (r *recovery) onlyTarget(ctx context.Context, source *session, horizon TID)
 
 // differs is the error for an object of which target and source have these revisions.
 func (r *recovery) differs(oid OID, serials []TID) *DifferenceError {
-	e := &DifferenceError{Backend: r.b.cfg.Name, OID: oid, Count: 1, Serial: serials[0], Others: serials[1], Hint: "it was packed at another time, or is damaged: " + r.resyncHint()}
+	e := &DifferenceError{Backend: r.b.cfg.Name, OID: oid, Count: 1, Serial: serials[0], Others: serials[1], Hint: "backend was packed at a different time or is damaged: " + r.resyncHint()}
 	if serials[0] == 0 && r.found.targetHorizon > r.found.sourceHorizon {
-		e.Hint = fmt.Sprintf("it was packed to %v, later than the others, and lacks what is in use, or may be: %s", r.found.targetHorizon, r.resyncHint())
+		e.Hint = fmt.Sprintf("backend was packed to %v, later than the other backends, and is missing objects that may be in use: %s", r.found.targetHorizon, r.resyncHint())
 	}
 	return e
 }
@@ -178,7 +179,8 @@ func (r *recovery) cameBack(ctx context.Context, sessions []*session, current *R
 	}
 	if !native(r.target) {
 		return false, &DifferenceError{Backend: r.b.cfg.Name, OID: current.OID, Count: 1, Serial: serials[0],
-			Hint: "the others dropped it by a pack, and have it again since then: replace this backend by an empty one and recover" + keepOld}
+			Hint: "the other backends removed the object in a pack and have stored it again since: " +
+				"replace this backend with an empty storage and recover it" + keepOld}
 	}
 	return true, nil
 }

@@ -89,7 +89,7 @@ func (r *recovery) announceHeld(ctx context.Context, through TID) error {
 		return nil
 	}
 	name := r.b.cfg.Name
-	next := r.m.ledger.current().next(r.m.now(), name+" is given what it lacks")
+	next := r.m.ledger.current().next(r.m.now(), "copying missing data to "+name)
 	if r.refills() {
 		delete(next.Reached, name)
 	}
@@ -106,7 +106,7 @@ func (r *recovery) announceHeld(ctx context.Context, through TID) error {
 // it answers, and where front-ends take turns they can do without it for long. An oid that nobody gets tells.
 func (m *Mirror) canChange(ctx context.Context) error {
 	if _, err := m.reserve(ctx, Marks{}, Marks{OID: 1}); err != nil {
-		return fmt.Errorf("register: %w", err)
+		return fmt.Errorf("membership store: %w", err)
 	}
 	return nil
 }
@@ -282,7 +282,8 @@ func voteCopy(ctx context.Context, target Storage, txn *Transaction, last TID) (
 			err = t.Restore(ctx, rec)
 		}
 		if rec.OpenBlob != nil && isA[*UnsupportedError](err) {
-			err = fmt.Errorf("object %v has a blob, and this storage keeps none: give it a blob directory (blob-dir), as the others have: %w", rec.OID, err)
+			err = fmt.Errorf("object %v has a blob, but this storage does not support blobs: configure a blob directory (blob-dir), "+
+				"as on the other backends: %w", rec.OID, err)
 		}
 		if err != nil {
 			return undo(err)
@@ -294,7 +295,7 @@ func voteCopy(ctx context.Context, target Storage, txn *Transaction, last TID) (
 	}
 	done.progress(0, 0)
 	if vote.Last != last {
-		return undo(fmt.Errorf("the target ends at %v, not at %v: someone else writes to it", vote.Last, last))
+		return undo(fmt.Errorf("resync target ends at %v, expected %v: another process is writing to it", vote.Last, last))
 	}
 	return t, nil
 }

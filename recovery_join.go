@@ -93,14 +93,14 @@ func (r *recovery) sameEnd(ctx context.Context, source *session, last TID) error
 	}
 	tails, _ := r.m.lockAll(ctx, []*session{r.target})
 	if len(tails) == 0 {
-		return fmt.Errorf("the target does not answer")
+		return fmt.Errorf("resync target is not responding")
 	}
 	defer r.m.abortAll(ctx, []voter{tails[0].voter})
 	if last <= max(r.found.targetHorizon, r.found.sourceHorizon, r.m.ledger.current().PackHorizon) {
 		want = tails[0].digest // a pack may have dropped records of it; it was compared above
 	}
 	if tails[0].last != last || tails[0].digest != want {
-		return fmt.Errorf("the target ends at %v, which is not the others' %v", tails[0].last, last)
+		return fmt.Errorf("resync target ends at %v, but the other backends end at %v", tails[0].last, last)
 	}
 	r.m.oids.raise(tails[0].oid) // C9
 	return nil
@@ -133,7 +133,7 @@ func (r *recovery) enter(ctx context.Context, last TID) error {
 	}
 	m, name := r.m, r.b.cfg.Name
 	if !r.opts.Full && slices.Contains(m.ledger.current().Damaged, name) {
-		return fmt.Errorf("a verification found damage meanwhile: the whole is to be compared")
+		return fmt.Errorf("verification found damage during the resync: a full comparison is required")
 	}
 	next := m.ledger.current().next(m.now(), name+" recovered")
 	next.Disabled = withoutNames(next.Disabled, name)
@@ -155,11 +155,11 @@ func (r *recovery) enter(ctx context.Context, last TID) error {
 		return err
 	}
 	if !r.as.promotes && r.b.role.Actual != RoleFull { // it was demoted since: only full ones count
-		return fmt.Errorf("%s is %v now: %w", name, r.b.role.Actual, context.Canceled)
+		return fmt.Errorf("%s is now %v: %w", name, r.b.role.Actual, context.Canceled)
 	}
 	roles := r.roles()
 	if o := r.as.instead; o != nil {
-		next.Reason = fmt.Sprintf("%s takes the place of %s", name, o.cfg.Name)
+		next.Reason = fmt.Sprintf("%s replaces %s", name, o.cfg.Name)
 	}
 	next.Roles = rolesOf(m.backends, roles)
 	m.mu.Lock()
@@ -169,7 +169,7 @@ func (r *recovery) enter(ctx context.Context, last TID) error {
 		return fmt.Errorf("the backend is %v", state) // an operator disabled it meanwhile
 	}
 	if r.target.dead.Load() {
-		return fmt.Errorf("the backend failed meanwhile") // as it freed its commit lock
+		return fmt.Errorf("backend failed during the operation") // as it freed its commit lock
 	}
 	write := m.ledger.set
 	if len(roles) > 0 {
@@ -184,11 +184,11 @@ func (r *recovery) enter(ctx context.Context, last TID) error {
 		r.b.role, r.b.pack = role, nil
 	}
 	if o := r.as.instead; o != nil {
-		o.setRoleLocked(roles[o], fmt.Sprintf("%s has taken its place: %s", name, o.reason))
+		o.setRoleLocked(roles[o], fmt.Sprintf("replaced by %s: %s", name, o.reason))
 	}
 	r.b.setStateLocked(eventConfirmed, "recovered")
 	if r.target.dead.Load() { // while the record was written
-		r.b.setStateLocked(eventFault, "the backend failed as it joined")
+		r.b.setStateLocked(eventFault, "backend failed while joining the in-sync set")
 		r.b.wake()
 	}
 	m.publishLocked(last)

@@ -19,7 +19,8 @@ func (r *recovery) mayDrop(ctx context.Context, source *session, gone []OID, hor
 	}
 	garbage, err := r.m.garbageBy(ctx, []*session{r.target}, max(horizon, r.found.targetHorizon))
 	if isA[*CorruptError](err) {
-		r.m.cfg.Logger.Warn("a backend cannot tell what is garbage, and drops nothing; verify it", "backend", r.b.cfg.Name, "err", err)
+		r.m.cfg.Logger.Warn("garbage detection failed on backend; no objects removed", "backend", r.b.cfg.Name, "err", err,
+			"hint", "run zeoraid verify")
 		return true, nil
 	}
 	if err != nil {
@@ -35,7 +36,7 @@ func (r *recovery) mayDrop(ctx context.Context, source *session, gone []OID, hor
 	}
 	e := r.differs(used[0], serials)
 	e.Count = int64(len(used))
-	e.Hint = fmt.Sprintf("%s has lost it, and it is in use, or may be, so this one has dropped nothing: to do without it, %s",
+	e.Hint = fmt.Sprintf("%s has lost the object, which may be in use, so nothing was removed from this backend; to continue without the object, %s",
 		source.b.cfg.Name, r.resyncHint())
 	return false, e
 }
@@ -50,6 +51,7 @@ func (r *recovery) refuseSource(source *session, err error) error {
 	if !slices.ContainsFunc(r.m.view.Load().sessions, r.sources.usable) {
 		return err
 	}
-	r.m.cfg.Logger.Error("a backend has lost an object in use: another one is recovered from the rest; verify them", "backend", source.b.cfg.Name, "err", err)
+	r.m.cfg.Logger.Error("resync source is missing a live object; switching source", "backend", source.b.cfg.Name, "err", err,
+		"hint", "run zeoraid verify")
 	return errPackedApart
 }

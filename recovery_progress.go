@@ -37,7 +37,7 @@ type RecoveryProgress struct {
 func (p *RecoveryProgress) String() string {
 	s := fmt.Sprintf("%s: %d transactions, %d bytes copied up to %v", p.Phase, p.Transactions, p.Bytes, p.TID)
 	if p.TransactionsToDo >= 0 {
-		s += fmt.Sprintf(", %d to do", p.TransactionsToDo)
+		s += fmt.Sprintf(", %d remaining", p.TransactionsToDo)
 	}
 	if p.Left > 0 {
 		s += fmt.Sprintf(", %v left", p.Left.Round(time.Second))

@@ -22,7 +22,7 @@ func (b *backend) requestRecovery(ctx context.Context, r recoverRequest) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-b.left:
-		return &InvalidError{Op: r.op, Reason: fmt.Sprintf("backend %q was taken out", b.cfg.Name)}
+		return &InvalidError{Op: r.op, Reason: fmt.Sprintf("backend %q was removed", b.cfg.Name)}
 	case <-b.m.ctx.Done():
 		return ErrClosed
 	}
@@ -91,10 +91,10 @@ func (b *backend) confirm(ctx context.Context) error {
 	if s == nil || s.dead.Load() {
 		return m.doubts.resolve(ctx)
 	}
-	reason, err := onWorker(ctx, m, "look at", s, func(ctx context.Context) (string, error) {
+	reason, err := onWorker(ctx, m, "inspect", s, func(ctx context.Context) (string, error) {
 		end, err := s.timely.LastTID(ctx)
 		if err == nil && end != last {
-			return fmt.Sprintf("%s ends at %v, and not at %v", s.storage.Name(), end, last), nil
+			return fmt.Sprintf("%s ends at %v, expected %v", s.storage.Name(), end, last), nil
 		}
 		if err != nil {
 			return "", err
@@ -135,7 +135,7 @@ func (b *backend) overtaken(r *recoverRequest) error {
 	if b.disabled == r.disabled && !b.hasLeft() {
 		return nil
 	}
-	return &InvalidError{Op: r.op, Reason: fmt.Sprintf("backend %s was disabled, or taken out, meanwhile", b.cfg.Name)}
+	return &InvalidError{Op: r.op, Reason: fmt.Sprintf("backend %s was disabled or removed during the operation", b.cfg.Name)}
 }
 
 // enable takes out of the record that b is disabled, and gives it another state before
@@ -153,7 +153,7 @@ func (b *backend) enable(ctx context.Context, r *recoverRequest, stateLocked fun
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	next := m.ledger.current().next(m.now(), b.cfg.Name+" is not disabled any more")
+	next := m.ledger.current().next(m.now(), b.cfg.Name+" re-enabled")
 	next.Disabled = withoutNames(next.Disabled, b.cfg.Name)
 	if err := m.ledger.set(context.WithoutCancel(ctx), next); err != nil {
 		return err
@@ -166,6 +166,6 @@ func (b *backend) enable(ctx context.Context, r *recoverRequest, stateLocked fun
 
 // toBeComparedLocked has a backend that was disabled wait for a recovery, or to follow.
 func (b *backend) toBeComparedLocked() {
-	b.setStateLocked(eventRecoveryStarted, "by an operator")
-	b.setStateLocked(eventRecoveryEnded, "to be compared")
+	b.setStateLocked(eventRecoveryStarted, "requested by an operator")
+	b.setStateLocked(eventRecoveryEnded, "re-enabled by an operator; resync pending")
 }

@@ -33,7 +33,7 @@ func (m Membership) endsEarly(ctx context.Context, c copyOf, closedAt TID) (reas
 	if err != nil || !m.rewound(c.end(), horizon, closedAt) {
 		return "", err
 	}
-	return fmt.Sprintf("it lacks the transaction of %s, and ends with that of %s", when(closedAt), when(c.end())), nil
+	return fmt.Sprintf("backend is missing the transaction from %s and ends with the transaction from %s", when(closedAt), when(c.end())), nil
 }
 
 // reached returns Membership.Reached for next, a record that is about to be written.
@@ -77,11 +77,11 @@ func (r *recovery) warnIfRewound(c common) {
 		restore = "stop all hosts, restore the backup again and start its host first, once with -force " + name
 	}
 	if len(r.m.cfg.Force) > 0 && !r.m.ledger.obeyedForce {
-		restore = "restart the server without -force, which counts only once; then " + restore
+		restore = "restart the server without -force, which applies only once; then " + restore
 	}
 	r.m.SetWarning(Warning{
 		Kind: warningOverwritten, Backend: name,
-		Message: fmt.Sprintf("found with an older state, ending on %s, as after restoring a backup; it is overwritten with the current database", when(c.end)),
+		Message: fmt.Sprintf("found with an older state that ends on %s, as after restoring a backup; it is overwritten with the current database", when(c.end)),
 		Hint:    fmt.Sprintf("to go back to that backup: %s. To keep the current database and clear this warning: zeoraid recover %s", restore, name),
 	})
 }

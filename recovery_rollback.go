@@ -37,9 +37,9 @@ func (r *recovery) mayResync() bool {
 // resyncHint advises an operator how to get a full resync of the target.
 func (r *recovery) resyncHint() string {
 	if Supports(r.target.storage, reflect.TypeFor[Truncater]()) {
-		return "recover it with rollback for a full resync, which keeps its old log beside its storage"
+		return "recover it with rollback for a full resync, which saves its old log next to its storage"
 	}
-	return "replace it by an empty one and recover" + keepOld
+	return "replace it with an empty storage and recover it" + keepOld
 }
 
 // rollback makes the target's log a prefix of the sources' log, or returns a *DivergedError
@@ -67,7 +67,7 @@ func (r *recovery) rollback(ctx context.Context, c common) (common, error) {
 		r.resynced = true
 		return common{empty: true, sourceHorizon: c.sourceHorizon}, r.truncate(ctx, 0, c.end)
 	case cut:
-		r.m.cfg.Logger.Warn("cutting off transactions", "backend", name, "after", c.last, "first", c.first, "last", c.end, "count", c.extra)
+		r.m.cfg.Logger.Warn("rolling back transactions", "backend", name, "after", c.last, "first", c.first, "last", c.end, "count", c.extra)
 		c.targetHorizon = min(c.targetHorizon, c.last)
 		return c, r.truncate(ctx, c.last, c.end)
 	}
@@ -102,26 +102,32 @@ func (r *recovery) checkRollback(ctx context.Context, c common, overruled bool) 
 	truncates := Supports(r.target.storage, reflect.TypeFor[Truncater]())
 	switch {
 	case !ours && (!overruled || !truncates):
-		diverged.Hint = fmt.Sprintf("it has nothing in common with the others, and ends on %s: another database, or one that they have packed away; "+
-			"move its files elsewhere, as nothing else may hold what is in them, and recover again", when(c.end))
+		diverged.Hint = fmt.Sprintf("backend ends on %s and has no transaction in common with the other backends: "+
+			"it holds a different database, or the common history was packed away; move its files elsewhere and keep them, "+
+			"because they may be the only copy, then recover again", when(c.end))
 	case !truncates && c.extra > 0:
-		diverged.Hint = fmt.Sprintf("only it holds these %d transactions, since %s, and its storage cannot cut them off: move its files elsewhere, keep them as long as somebody may miss those, and recover again",
+		diverged.Hint = fmt.Sprintf("only this backend holds these %d transactions, starting %s, and its storage cannot roll them back: "+
+			"move its files elsewhere, keep them while the transactions may be needed, then recover again",
 			c.extra, when(first))
 	case !truncates && c.shared == 0:
-		diverged.Hint = fmt.Sprintf("all that it holds, up to %s, was in this mirror, and has been replaced or packed away since, so that nothing current is lost without it: move its files elsewhere, and recover again", when(c.end))
+		diverged.Hint = fmt.Sprintf("all data on this backend, up to %s, came from this mirror and has since been replaced or packed "+
+			"away, so no current data depends on it: move its files elsewhere, then recover again", when(c.end))
 	case !truncates && overruled && c.targetHorizon > c.sourceHorizon:
-		diverged.Hint = "it was packed further than the forced backend and needs a full resync, but its storage cannot set its log aside: move its files elsewhere, and recover again"
+		diverged.Hint = "backend was packed further than the forced backend and needs a full resync, " +
+			"but its storage cannot set its log aside: move its files elsewhere, then recover again"
 	case c.extra == 0 || overruled || r.opts.Rollback || wasInFlight(c, record.Tails[name]):
 		return nil
 	case slices.Contains(record.Damaged, name) && c.end <= record.Left[name]:
 		diverged.Damaged = true // all that it holds was on the others, too
-		diverged.Hint = fmt.Sprintf("a verification found damage there; recover it with rollback to copy these %d transactions anew from the others, and keep what it has beside its storage", c.extra)
+		diverged.Hint = fmt.Sprintf("verification found damage at that point; recover it with rollback to copy these %d transactions "+
+			"again from the other backends and save the old ones next to its storage", c.extra)
 	default:
-		diverged.Hint = fmt.Sprintf("only it holds these %d transactions, since %s; recover it with rollback to cut them off, and keep them beside its storage",
+		diverged.Hint = fmt.Sprintf("only this backend holds these %d transactions, starting %s; "+
+			"recover it with rollback to remove them and save them next to its storage",
 			c.extra, when(first))
 	}
 	if record.rewound(c.end, c.targetHorizon, record.Reached[name]) {
-		diverged.Hint += "; if it is a backup that is to replace the database, start once with -force " + name + " instead"
+		diverged.Hint += "; if it is a backup that should replace the database, start once with -force " + name + " instead"
 	}
 	return diverged
 }

@@ -15,7 +15,7 @@ import (
 
 // errPackedApart tells that no source is left that was packed as those read so far. The
 // target has a part of their history: it is to be compared with another one.
-var errPackedApart = errors.New("the backends that are left were packed apart from those read so far")
+var errPackedApart = errors.New("the remaining backends were packed differently from the previous resync source")
 
 // packedAs is what sources must have in common.
 type packedAs struct {
@@ -131,7 +131,7 @@ func (r *recovery) source() (*session, error) {
 	case unknown && from.chosen != nil:
 		return nil, errPackedApart
 	case other == nil:
-		return nil, &UnavailableError{InSync: len(all), Need: 1, Err: errors.New("none of the backends in sync could be read")}
+		return nil, &UnavailableError{InSync: len(all), Need: 1, Err: errors.New("no in-sync backend could be read")}
 	case from.chosen != nil:
 		return nil, errPackedApart
 	}

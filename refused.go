@@ -18,8 +18,8 @@ const (
 	// describeFor bounds the time spent on finding out what only one copy holds.
 	describeFor = 10 * time.Second
 	// keptBeside says what becomes of the transactions that an operator gives up.
-	keptBeside = "What only others hold is cut off as they are recovered, and kept in a file beside theirs; " +
-		"behind a ZEO server it stays where it is, and that copy out of the mirror"
+	keptBeside = "Transactions that only other backends hold are rolled back when those backends are recovered, " +
+		"and saved in a file next to their storage; a backend behind a ZEO server keeps them and stays out of the mirror"
 )
 
 // refuse refuses a start for which too little is there: it says of each backend what it
@@ -34,7 +34,7 @@ func (st *starting) refuse(ctx context.Context, cause error) error {
 		e.why = (&UnavailableError{InSync: few.InSync, Need: few.Need}).Error()
 	}
 	for _, name := range m.ledger.current().InSync {
-		e.Backends[name] = "in sync by the record, but not configured"
+		e.Backends[name] = "recorded as in sync, but not configured"
 	}
 	held, copies := st.describeAll(ctx)
 	for _, b := range m.backends {
@@ -44,16 +44,16 @@ func (st *starting) refuse(ctx context.Context, cause error) error {
 			e.Backends[name] += "; " + held[name]
 		}
 	}
-	e.Hint = "Bring back a backend that is in sync: is its disk mounted, does its server run?"
+	e.Hint = "Bring back an in-sync backend: check that its disk is mounted and its server is running."
 	if l := m.ledger.current().Last; l != nil {
-		e.Hint += fmt.Sprintf(" Clients have seen transactions up to that of %s at least.", when(l.TID))
+		e.Hint += fmt.Sprintf(" Clients have seen transactions up to at least %s.", when(l.TID))
 	}
 	if len(copies) > 0 {
 		best := slices.MaxFunc(copies, func(a, b copyOf) int {
 			return cmp.Or(cmp.Compare(a.end(), b.end()), cmp.Compare(st.trust(a), st.trust(b)))
 		})
-		e.Hint += fmt.Sprintf("\nOnly to go on without it start once with -force %s (Config.Force), which ends last of those that are there: "+
-			"clients lose what that copy lacks.\n%s", best.name(), keptBeside)
+		e.Hint += fmt.Sprintf("\nTo continue without it, start once with -force %s (Config.Force), the most recent available backend: "+
+			"clients lose all transactions that it is missing.\n%s", best.name(), keptBeside)
 	}
 	return e
 }
@@ -78,33 +78,33 @@ func (b *backend) standing() string {
 	inSync := slices.Contains(m.ledger.current().InSync, b.cfg.Name)
 	switch {
 	case b.role.Actual != RoleFull && inSync:
-		return fmt.Sprintf("in sync by the record, and now configured as %v", b.role.Actual)
+		return fmt.Sprintf("recorded as in sync, but now configured as %v", b.role.Actual)
 	case b.role.Actual != RoleFull:
-		return fmt.Sprintf("%v, so that it is not in sync and may lack acknowledged transactions", b.role.Actual)
+		return fmt.Sprintf("%v, so not in sync and possibly missing acknowledged transactions", b.role.Actual)
 	case inSync && b.exchanged():
-		return fmt.Sprintf("in sync by the record, and was %s then; now it is %s", m.ledger.current().Identities[b.cfg.Name], b.cfg.Identity)
+		return fmt.Sprintf("recorded as in sync with storage %s, but now configured with %s", m.ledger.current().Identities[b.cfg.Name], b.cfg.Identity)
 	case inSync && (s == nil || s.dead.Load()):
-		return fmt.Sprintf("in sync by the record, but failed (%s): %s", b.place(), reason)
+		return fmt.Sprintf("recorded as in sync, but failed (%s): %s", b.place(), reason)
 	case inSync && reason != notOpened:
-		return "in sync by the record, but not whole: " + reason
+		return "recorded as in sync, but incomplete: " + reason
 	case inSync:
-		return "in sync by the record, and reachable"
+		return "recorded as in sync, and reachable"
 	case s == nil:
 		return fmt.Sprintf("not in sync since before epoch %d, and failed: %s", m.ledger.current().Epoch, reason)
 	}
-	return fmt.Sprintf("reachable, but not in sync, so that it may lack acknowledged transactions (record: %s)", m.ledger.current().Reason)
+	return fmt.Sprintf("reachable, but not in sync and possibly missing acknowledged transactions (membership record: %s)", m.ledger.current().Reason)
 }
 
 // parted refuses a start because each of several copies has something of its own.
 func (st *starting) parted(ctx context.Context, copies []copyOf) error {
 	e := &StartError{Membership: *st.m.ledger.current(), Backends: make(map[string]string),
-		why: "each of these copies holds transactions that another one lacks, and a person must choose"}
+		why: "each backend holds transactions that another is missing; an operator must choose one"}
 	ctx, cancel := context.WithTimeout(ctx, describeFor)
 	defer cancel()
 	for _, c := range copies {
 		e.Backends[c.name()] = st.describe(ctx, c, copies)
 	}
-	e.Hint = fmt.Sprintf("No copy was changed. Start once with %s (Config.Force) to go on with that log.\n%s", choices(copies), keptBeside)
+	e.Hint = fmt.Sprintf("No backend was changed. Start once with %s (Config.Force) to continue with that backend's log.\n%s", choices(copies), keptBeside)
 	return e
 }
 
@@ -116,8 +116,9 @@ func (st *starting) refuseFirst(ctx context.Context, why string, cause error) er
 		e.Backends[b.cfg.Name] = cmp.Or(held[b.cfg.Name], "failed: "+b.reasonNow())
 	}
 	if len(copies) > 0 {
-		e.Hint = fmt.Sprintf("Start once with %s (Config.Force) to start from that copy.\nThe others lose nothing: "+
-			"a replica follows that copy, and what only it holds is kept in a file beside it; another database stays as it is, and out of the mirror", choices(copies))
+		e.Hint = fmt.Sprintf("Start once with %s (Config.Force) to start from that backend.\nThe other backends lose nothing: "+
+			"a copy of the same database is resynced, and transactions that only it holds are saved in a file next to it; "+
+			"a different database is left unchanged and stays out of the mirror", choices(copies))
 	}
 	return e
 }
@@ -158,7 +159,7 @@ func (st *starting) describe(ctx context.Context, c copyOf, all []copyOf) string
 	if c.last == nil {
 		return text + " is empty"
 	}
-	text += fmt.Sprintf(" holds %s, the last of %s (%v)", countQuickly(ctx, c.s), when(c.end()), c.end())
+	text += fmt.Sprintf(" holds %s, the last from %s (%v)", countQuickly(ctx, c.s), when(c.end()), c.end())
 	for _, o := range all {
 		if o.s == c.s || o.last == nil {
 			continue
@@ -166,13 +167,13 @@ func (st *starting) describe(ctx context.Context, c copyOf, all []copyOf) string
 		found, err := lastCommon(ctx, c.s.timely, o.s.timely, MaxTID, false)
 		switch {
 		case err != nil:
-			text += fmt.Sprintf("; it could not be compared with %s in time", o.name())
+			text += fmt.Sprintf("; comparison with %s timed out", o.name())
 		case found.shared == 0:
 			text += fmt.Sprintf("; it has nothing in common with %s", o.name())
 		case found.extra == 0:
 			text += fmt.Sprintf("; %s holds all of it", o.name())
 		default:
-			text += fmt.Sprintf("; %d of them, since %s, are not on %s", found.extra, when(found.first), o.name())
+			text += fmt.Sprintf("; %d of them, starting %s, are not on %s", found.extra, when(found.first), o.name())
 		}
 	}
 	return text

@@ -52,7 +52,7 @@ func OpenFileRegister(dir string) (*FileRegister, error) {
 		holder := holderOf(lock)
 		lock.Close()
 		if errors.Is(err, syscall.EWOULDBLOCK) {
-			return nil, &InvalidError{Op: "open state directory " + dir, Reason: "another mirror has it open" + holder}
+			return nil, &InvalidError{Op: "open state directory " + dir, Reason: "already in use by another mirror" + holder}
 		}
 		return nil, fmt.Errorf("lock state directory %s: %w", dir, err)
 	}
@@ -71,7 +71,7 @@ func holderOf(lock *os.File) string {
 	if err != nil {
 		return ""
 	}
-	return fmt.Sprintf(": it is process %d; end that server, or give this one directories of its own; to see it type: ps -fp %[1]d", pid)
+	return fmt.Sprintf(": held by process %d; stop that server or give this one its own directories; to identify the process, run: ps -fp %[1]d", pid)
 }
 
 // makeDir makes dir, and those above it that are missing, durably: a state directory that
@@ -187,7 +187,7 @@ func notebookFile(name string) (string, error) {
 		return "", err
 	}
 	if slices.Contains([]string{membershipFile, marksFile, noteFile}, file) {
-		return "", &InvalidError{Op: "note " + name, Reason: "the state directory has another file of that name"}
+		return "", &InvalidError{Op: "note " + name, Reason: "name is reserved for another file in the state directory"}
 	}
 	return file, nil
 }
@@ -239,7 +239,7 @@ func (r *FileRegister) read(name string, into any) error {
 		return &CorruptError{Storage: path, Offset: -1, Reason: err.Error()}
 	}
 	if seal(record.Bytes()) != s.SHA256 {
-		return &CorruptError{Storage: path, Offset: -1, Reason: "the checksum is wrong"}
+		return &CorruptError{Storage: path, Offset: -1, Reason: "checksum mismatch"}
 	}
 	if err := json.Unmarshal(record.Bytes(), into); err != nil {
 		return &CorruptError{Storage: path, Offset: -1, Reason: err.Error()}

@@ -154,7 +154,7 @@ func (d *doubts) stillWhole(ctx context.Context, tails []tail) (whole []tail, la
 			whole = append(whole, t)
 			continue
 		}
-		reason, err := onWorker(ctx, m, "look at", s, func(ctx context.Context) (string, error) {
+		reason, err := onWorker(ctx, m, "inspect", s, func(ctx context.Context) (string, error) {
 			return m.ledger.current().lacks(ctx, s.timely, must)
 		})
 		if err == nil && reason == "" && s.b.lacksBlobsOf(tails) {
@@ -165,7 +165,7 @@ func (d *doubts) stillWhole(ctx context.Context, tails []tail) (whole []tail, la
 			continue
 		}
 		if err == nil {
-			err = fmt.Errorf("%s is not whole any more: %s", s.storage.Name(), reason)
+			err = fmt.Errorf("%s is no longer complete: %s", s.storage.Name(), reason)
 		}
 		m.ledger.seen[s.b] = t.last
 		s.fault(err)
@@ -187,7 +187,7 @@ func (d *doubts) holdsAll(tails []tail) error {
 	if slices.ContainsFunc(tails, func(t tail) bool { return t.last >= seen }) {
 		return nil
 	}
-	return fmt.Errorf("all backends that answer end before the last acknowledged transaction %v", seen)
+	return fmt.Errorf("all reachable backends end before the last acknowledged transaction %v", seen)
 }
 
 // rollForward copies the trailing transactions to those that lack them, in order (L5).
@@ -323,7 +323,7 @@ func (d *doubts) settle() error {
 	}
 	defer m.pipeline.unlock()
 	if d.foreign.Swap(false) && d.unresolved == nil {
-		d.unresolved = errors.New("a backend has a transaction that this mirror did not make")
+		d.unresolved = errors.New("a backend has a transaction that was written outside this mirror")
 		d.open.Store(true)
 	}
 	if d.unresolved == nil {
@@ -331,7 +331,7 @@ func (d *doubts) settle() error {
 	}
 	err := d.resolve(m.ctx)
 	if err != nil && !m.closing() {
-		m.cfg.Logger.Warn("the backends cannot be compared yet", "err", err)
+		m.cfg.Logger.Warn("cannot compare backends yet", "err", err)
 	}
 	return err
 }

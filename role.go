@@ -45,7 +45,7 @@ func (r Role) MarshalText() ([]byte, error) { return []byte(r.String()), nil }
 func (r *Role) UnmarshalText(text []byte) error {
 	i := slices.Index(roleNames[:], string(text))
 	if i < 0 {
-		return &InvalidError{Op: "role", Reason: fmt.Sprintf("%.40q is none; roles are full, async and spare", text)}
+		return &InvalidError{Op: "role", Reason: fmt.Sprintf("unknown role %.40q; valid roles are full, async and spare", text)}
 	}
 	*r = Role(i)
 	return nil
@@ -125,7 +125,7 @@ func (m *Mirror) Promote(ctx context.Context, name string) error {
 func (m *Mirror) Demote(ctx context.Context, name string) error {
 	b := m.backendNamed(name)
 	if b == nil {
-		return &InvalidError{Op: "demote", Reason: fmt.Sprintf("there is no backend %q", name)}
+		return &InvalidError{Op: "demote", Reason: fmt.Sprintf("unknown backend %q", name)}
 	}
 	if err := m.pipeline.lock(ctx); err != nil {
 		return err
@@ -136,7 +136,7 @@ func (m *Mirror) Demote(ctx context.Context, name string) error {
 	m.mu.Unlock()
 	switch {
 	case b.hasLeft():
-		return &InvalidError{Op: "demote", Reason: fmt.Sprintf("backend %q was taken out", name)}
+		return &InvalidError{Op: "demote", Reason: fmt.Sprintf("backend %q was removed", name)}
 	case b.role.Actual != RoleFull:
 		return nil
 	case stopped != nil:
@@ -149,7 +149,7 @@ func (m *Mirror) Demote(ctx context.Context, name string) error {
 	}
 	quorum := max(1, m.tuned().WriteQuorum)
 	if n := len(m.full()) - 1; n < quorum {
-		return &UnavailableError{InSync: n, Need: quorum, Err: fmt.Errorf("without %s there are %d full backends", name, n)}
+		return &UnavailableError{InSync: n, Need: quorum, Err: fmt.Errorf("without %s, %d full backends would remain", name, n)}
 	}
 	if err := m.checkStaying(ctx, []*backend{b}, quorum); err != nil {
 		return err
@@ -165,7 +165,7 @@ func (m *Mirror) Demote(ctx context.Context, name string) error {
 	if err := m.setRoles(context.WithoutCancel(ctx), next, role); err != nil {
 		return err
 	}
-	m.cfg.Logger.Info("a backend has another role", "backend", name, "role", to.String())
+	m.cfg.Logger.Info("backend role changed", "backend", name, "role", to.String())
 	return nil
 }
 
@@ -178,7 +178,7 @@ func (m *Mirror) setRoles(ctx context.Context, next Membership, roles map[*backe
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for b, role := range roles {
-		b.setRoleLocked(role, fmt.Sprintf("its role is %v now", role.Actual))
+		b.setRoleLocked(role, fmt.Sprintf("role changed to %v", role.Actual))
 	}
 	m.publishLocked(m.view.Load().last)
 	return nil

@@ -19,7 +19,7 @@ func (m *Mirror) AskRoom(ctx context.Context, name string, countBlobs bool) (Roo
 	}
 	m.mu.Unlock()
 	if i < 0 {
-		return Room{}, &InvalidError{Op: "room", Reason: fmt.Sprintf("there is no backend %q", name)}
+		return Room{}, &InvalidError{Op: "room", Reason: fmt.Sprintf("unknown backend %q", name)}
 	}
 	err := ErrClosed
 	if s != nil {

@@ -272,11 +272,11 @@ func (r *roundOf[T]) results(op string) []result[T] {
 func hintFor(op string, others bool) string {
 	switch {
 	case others:
-		return "the others have answered"
+		return "the other backends have answered"
 	case op == "vote":
-		return "it may take vote-timeout, and more if it is large"
+		return "the limit is vote-timeout, extended for large transactions"
 	case op == "finish", op == "abort":
-		return "it may take finish-timeout, and more if it is large"
+		return "the limit is finish-timeout, extended for large transactions"
 	}
 	return ""
 }

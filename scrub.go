@@ -95,7 +95,7 @@ func (m *Mirror) scrub() {
 		s.state.Run = nil // it was switched off
 	}
 	if m.ledger.madeByHand && m.cfg.AutoRecover == AutoRecoverOn {
-		m.cfg.Logger.Info("the backends are alike at their ends; they are compared as a whole in the background")
+		m.cfg.Logger.Info("backend logs end identically; scrub will compare them in full")
 		s.state.Run, s.state.Once = nil, true
 		s.save()
 	}
@@ -107,7 +107,7 @@ func (m *Mirror) scrub() {
 			s.state.Run, s.state.Lacking = &VerifyReport{Started: m.now()}, m.lackBlobsOfOthers()
 		}
 		if err := s.run(); err != nil && !m.closing() {
-			m.cfg.Logger.Info("the verification in the background cannot go on yet", "err", err)
+			m.cfg.Logger.Info("scrub cannot continue yet", "err", err)
 			sleep(m.ctx, m.cfg.RetryMax)
 		}
 	}
@@ -250,7 +250,7 @@ func (s *scrubber) load() {
 		err = json.Unmarshal(note, &s.state)
 	}
 	if err != nil {
-		s.m.cfg.Logger.Warn("it is not known how far the verification in the background was; it begins anew", "err", err)
+		s.m.cfg.Logger.Warn("cannot load scrub progress; restarting scrub", "err", err)
 		s.state = scrubState{}
 	}
 }
@@ -271,7 +271,7 @@ func (s *scrubber) write(state scrubState) {
 		err = book.WriteNote(ctx, scrubNote, note)
 	}
 	if err != nil {
-		s.m.cfg.Logger.Warn("how far the verification in the background is was not saved", "err", err)
+		s.m.cfg.Logger.Warn("cannot save scrub progress", "err", err)
 	}
 }
 

@@ -111,7 +111,7 @@ func TestScrubDegradesTheMinorityAtOnce(t *testing.T) {
 			t.Errorf("afterwards: %+v", s)
 		}
 		m.Close()
-		for _, want := range []string{"a backend differs", "backend=b2", "tid=" + forged.String(), "findings=1"} {
+		for _, want := range []string{"backend differs", "backend=b2", "tid=" + forged.String(), "findings=1"} {
 			if !strings.Contains(log.String(), want) {
 				t.Errorf("no %q in the log:\n%s", want, &log)
 			}

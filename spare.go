@@ -21,7 +21,7 @@ import (
 )
 
 // errNotNeeded ends the recovery of a spare whose full one is back.
-var errNotNeeded = errors.New("it is not needed any more")
+var errNotNeeded = errors.New("spare is no longer needed")
 
 // spare makes one step for b. again is when to look next, 0 if something has to happen
 // first.
@@ -33,15 +33,15 @@ func (b *backend) spare() (again time.Duration, err error) {
 		return again, b.close()
 	}
 	defer func() { b.unclaim(err) }()
-	m.cfg.Logger.Warn("a spare is brought in", "backend", b.cfg.Name, "instead", out.cfg.Name)
+	m.cfg.Logger.Warn("activating spare", "backend", b.cfg.Name, "instead", out.cfg.Name)
 	err = b.recover(m.ctx, RecoverOptions{}, entry{promotes: true, instead: out})
 	if errors.Is(err, errNotNeeded) {
-		m.cfg.Logger.Info("the spare is not needed any more", "backend", b.cfg.Name, "instead", out.cfg.Name)
+		m.cfg.Logger.Info("spare is no longer needed", "backend", b.cfg.Name, "instead", out.cfg.Name)
 		b.restSpare()
 		return 0, nil
 	}
 	if err != nil && !m.closing() {
-		m.cfg.Logger.Warn("the spare could not be brought in", "backend", b.cfg.Name, "instead", out.cfg.Name, "err", err)
+		m.cfg.Logger.Warn("cannot activate spare", "backend", b.cfg.Name, "instead", out.cfg.Name, "err", err)
 	}
 	return 0, err
 }
@@ -51,7 +51,7 @@ func (b *backend) restSpare() {
 	b.m.mu.Lock()
 	defer b.m.mu.Unlock()
 	if b.role.Actual == RoleSpare && b.state == StateFailed && !b.parked && time.Until(b.notBefore) <= 0 {
-		b.setStateLocked(eventStandsBy, "it is not needed")
+		b.setStateLocked(eventStandsBy, "spare is not needed")
 	}
 }
 
@@ -135,7 +135,7 @@ func (r *recovery) stillNeeded() error {
 	r.m.mu.Lock()
 	defer r.m.mu.Unlock()
 	if r.b.role.Actual != RoleSpare { // since it was claimed
-		return fmt.Errorf("%s is %v now: %w", r.b.cfg.Name, r.b.role.Actual, errNotNeeded)
+		return fmt.Errorf("%s is now %v: %w", r.b.cfg.Name, r.b.role.Actual, errNotNeeded)
 	}
 	if o.hasLeft() || o.role.Actual != RoleFull || o.state != StateFailed && o.state != StateRecovering {
 		return fmt.Errorf("%s is %v: %w", o.cfg.Name, o.state, errNotNeeded)
@@ -151,7 +151,7 @@ func (b *backend) standBy(ctx context.Context, r *recoverRequest) error {
 			return
 		}
 		b.parked = false
-		b.setStateLocked(eventStandsBy, "by an operator")
+		b.setStateLocked(eventStandsBy, "requested by an operator")
 	}
 	if state, _ := b.stateNow(); state == StateDisabled {
 		return b.enable(ctx, r, ready)

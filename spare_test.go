@@ -74,7 +74,7 @@ func TestASpareTakesThePlaceOfABackendThatStaysOut(t *testing.T) {
 		if s.Condition != raidstorage.Optimal {
 			t.Errorf("the mirror is %v", s.Condition)
 		}
-		if b := status(t, m, "b1"); b.State != raidstorage.StateStandby || !strings.Contains(b.Reason, "b3 has taken its place") || !strings.Contains(b.Reason, "connection refused") {
+		if b := status(t, m, "b1"); b.State != raidstorage.StateStandby || !strings.Contains(b.Reason, "replaced by b3") || !strings.Contains(b.Reason, "connection refused") {
 			t.Errorf("b1 is %v: %s", b.State, b.Reason)
 		}
 		// It comes back, and is a spare; the roles stay over a restart.

@@ -17,7 +17,7 @@ import (
 func (m *Mirror) Stale(name string) (Storage, error) {
 	b := m.backendNamed(name)
 	if b == nil {
-		return nil, &InvalidError{Op: "stale reads", Reason: fmt.Sprintf("there is no backend %q", name)}
+		return nil, &InvalidError{Op: "stale reads", Reason: fmt.Sprintf("unknown backend %q", name)}
 	}
 	return &staleStorage{m: m, b: b}, nil
 }
@@ -125,7 +125,7 @@ func (s *staleStorage) NewOIDs(context.Context, int) ([]OID, error) { return nil
 func (s *staleStorage) Begin(context.Context, Meta) (Txn, error) { return nil, s.readOnly() }
 
 func (s *staleStorage) readOnly() error {
-	return &ReadOnlyError{Storage: s.Name(), Reason: "it is an old state"}
+	return &ReadOnlyError{Storage: s.Name(), Reason: "stale reads use a past state of the database"}
 }
 
 // Supports implements Wrapper.

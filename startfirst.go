@@ -18,7 +18,7 @@ func (st *starting) first(ctx context.Context) error {
 		return err
 	}
 	if away || source == nil {
-		return st.refuseFirst(ctx, "at the first start all backends must be reachable: is each disk mounted, does each server run?", nil)
+		return st.refuseFirst(ctx, "all backends must be reachable at the first start: check that each disk is mounted and each server is running", nil)
 	}
 	next := Membership{Mirror: newMirrorID()}.next(m.now(), "first start")
 	next.Members = m.names() // none of them is new: they are compared here
@@ -35,7 +35,7 @@ func (st *starting) first(ctx context.Context) error {
 		}
 	}
 	if err := group.Wait(); isA[*DivergedError](err) {
-		return st.refuseFirst(ctx, "these copies are not of one log, and a person must choose", err)
+		return st.refuseFirst(ctx, "the backends do not share one transaction log; an operator must choose one", err)
 	} else if err != nil {
 		return err
 	}

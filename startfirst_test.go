@@ -107,7 +107,7 @@ func TestFirstStartWithCopiesThatAreNotOfOneLog(t *testing.T) {
 					})
 					w.packAside(0, raidstorage.PackOptions{Through: 4 << 32})
 				}
-				w.wantLines("first start", "a person must choose", "it has nothing in common with b2", "b2 holds 3 transactions", "-force b1 or -force b2", "The others lose nothing")
+				w.wantLines("first start", "an operator must choose", "it has nothing in common with b2", "b2 holds 3 transactions", "-force b1 or -force b2", "The other backends lose nothing")
 				w.Config.Force = []string{"b1"}
 				m := w.Start()
 				w.WantInSync("b1")

@@ -18,7 +18,7 @@ import (
 const openPause = 500 * time.Millisecond
 
 // takesLong is the reason of those that the start did not wait for.
-const takesLong = "it takes long to open, and the start did not wait for it"
+const takesLong = "backend is slow to open; startup did not wait for it"
 
 // openers are the attempts to open backends that are under way.
 type openers struct {
@@ -92,7 +92,7 @@ func (o *openers) await(ctx context.Context, needed func() []*backend) {
 		}
 		if again == nil && slices.ContainsFunc(away, func(b *backend) bool { return !o.underWay[b] }) {
 			if !told {
-				o.m.cfg.Logger.Warn("waiting for backends that the start needs", "for", timeout, "err", o.m.reasons(away))
+				o.m.cfg.Logger.Warn("waiting for backends required for startup", "for", timeout, "err", o.m.reasons(away))
 			}
 			told, again = true, time.After(openPause)
 		}

@@ -101,18 +101,18 @@ func (st *starting) distrust(ctx context.Context, next *Membership) error {
 	for _, b := range m.backends {
 		if name := b.cfg.Name; slices.Contains(next.InSync, name) && b.exchanged() {
 			strangers = append(strangers, name)
-			next.Reason += fmt.Sprintf("; %s is %s, and was %s", name, b.cfg.Identity, m.ledger.current().Identities[name])
+			next.Reason += fmt.Sprintf("; %s is now %s, previously %s", name, b.cfg.Identity, m.ledger.current().Identities[name])
 		}
 	}
 	if len(strangers) == 0 {
 		return nil
 	}
-	m.cfg.Logger.Warn("backends have other storages than the record knows", "backends", strangers, "reason", next.Reason)
+	m.cfg.Logger.Warn("backend storages differ from the membership record", "backends", strangers, "reason", next.Reason)
 	next.InSync = withoutNames(next.InSync, strangers...)
 	next.New = append(next.New, strangers...)
 	if need := st.floor(next.InSync); len(next.InSync) < need {
 		return st.refuse(ctx, &UnavailableError{InSync: len(next.InSync), Need: need,
-			Err: fmt.Errorf("other storages than the record knows: %s", next.Reason)})
+			Err: fmt.Errorf("storages differ from the membership record: %s", next.Reason)})
 	}
 	return nil
 }
@@ -140,13 +140,13 @@ func (st *starting) failRest() {
 	defer m.mu.Unlock()
 	for _, b := range m.backends {
 		if slices.Contains(m.ledger.current().Disabled, b.cfg.Name) {
-			b.state, b.reason = StateDisabled, "disabled by an operator before the start"
+			b.state, b.reason = StateDisabled, "disabled by an operator before startup"
 		} else if b.role.Actual == RoleSpare {
 			b.state, b.reason = StateStandby, ""
 		} else if b.role.Actual == RoleAsync {
 			b.reason = "not reached yet"
 		} else if b.state == StateFailed && b.session != nil && b.reason == notOpened {
-			b.reason = "not in sync: it lacks transactions, or the record does not name it"
+			b.reason = "not in sync: missing transactions or not listed in the membership record"
 		}
 		b.since = m.now()
 	}

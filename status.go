@@ -86,7 +86,7 @@ func (m *Mirror) Status() Status {
 		s.Reason = m.doubts.stopped.Error()
 	} else if blocked := m.blockedLocked(); blocked != nil {
 		s.Blocked = blocked.Error()
-		s.Reason = "no commit succeeds: " + s.Blocked
+		s.Reason = "commits are blocked: " + s.Blocked
 	}
 	for _, b := range m.backends {
 		bs := b.statusLocked(last)

@@ -146,9 +146,9 @@ func (d *doubts) compareTails(ctx context.Context, tails []tail) (behind, bad []
 		case err != nil:
 			return nil, nil, err
 		case t.last < seen:
-			reason = fmt.Errorf("its log ends at %v, before the last acknowledged transaction %v", t.last, seen)
+			reason = fmt.Errorf("log ends at %v, before the last acknowledged transaction %v", t.last, seen)
 		case reason == nil && missing > pipelineDepth:
-			reason = fmt.Errorf("its log ends at %v, more than %d transactions before the others", t.last, pipelineDepth)
+			reason = fmt.Errorf("log ends at %v, more than %d transactions behind the other backends", t.last, pipelineDepth)
 		case reason == nil:
 			behind = append(behind, t)
 			continue
@@ -202,7 +202,7 @@ func count(tails []tail, t tail) (n int) {
 // cannot be asked.
 func (d *doubts) missing(ctx context.Context, short, keep tail) (n int, reason, err error) {
 	if short.last >= keep.last {
-		return 0, fmt.Errorf("its last transaction is %v, that of the others %v", short.last, keep.last), nil
+		return 0, fmt.Errorf("last transaction is %v, but %v on the other backends", short.last, keep.last), nil
 	}
 	source, horizon := keep.voter.session, d.m.ledger.current().PackHorizon
 	n, err = onWorker(ctx, d.m, "compare", source, func(ctx context.Context) (n int, err error) {
@@ -221,7 +221,7 @@ func (d *doubts) missing(ctx context.Context, short, keep tail) (n int, reason, 
 		return n, nil
 	})
 	if n < 0 {
-		reason = fmt.Errorf("its last transaction %v differs from the others' log", short.last)
+		reason = fmt.Errorf("last transaction %v differs from the log of the other backends", short.last)
 	}
 	return n, reason, err
 }

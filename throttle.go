@@ -40,9 +40,9 @@ const (
 func (c CatchUp) fault() string {
 	switch {
 	case c.Ratio != 0 && !(c.Ratio > 1 && c.Ratio <= math.MaxFloat32):
-		return fmt.Sprintf("CatchUp.Ratio %v, which must be more than 1", c.Ratio)
+		return fmt.Sprintf("CatchUp.Ratio is %v, but must be greater than 1", c.Ratio)
 	case c.MaxDelay < 0:
-		return "a negative CatchUp.MaxDelay"
+		return "CatchUp.MaxDelay must not be negative"
 	}
 	return ""
 }
@@ -66,9 +66,9 @@ type CatchUpStatus struct {
 // String tells it in one line.
 func (s *CatchUpStatus) String() string {
 	if s.Backend == "" {
-		return fmt.Sprintf("commits do not wait; %d had to, %v in all", s.Delayed, s.Delay)
+		return fmt.Sprintf("commits are not throttled; %d were delayed, %v in total", s.Delayed, s.Delay)
 	}
-	return fmt.Sprintf("commits wait for the recovery of %s: %d now, %d so far, %v in all", s.Backend, s.Waiting, s.Delayed, s.Delay)
+	return fmt.Sprintf("commits are throttled for the resync of %s: %d waiting, %d delayed so far, %v in total", s.Backend, s.Waiting, s.Delayed, s.Delay)
 }
 
 // throttle carries out what the controller decides.

@@ -132,7 +132,7 @@ func (t *mirrorTxn) Restore(ctx context.Context, r Record) error {
 		return err
 	}
 	if r.TID != t.meta.TID || !t.explicit {
-		return &InvalidError{Op: "restore", Reason: "the record's tid is not the transaction's"}
+		return &InvalidError{Op: "restore", Reason: "record tid does not match the transaction tid"}
 	}
 	o := op{kind: opRestore, oid: r.OID, serial: r.TID, dataTID: r.DataTID, data: r.Data}
 	if r.OpenBlob == nil {
@@ -186,7 +186,7 @@ func (t *mirrorTxn) MoveBlob(ctx context.Context, oid OID, serial TID, data []by
 		return err
 	}
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		t.m.cfg.Logger.Warn("the file of a blob was not removed", "path", path, "err", err)
+		t.m.cfg.Logger.Warn("cannot remove blob file", "path", path, "err", err)
 	}
 	return nil
 }

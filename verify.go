@@ -101,7 +101,7 @@ func (f Finding) String() string {
 		s += " (repaired)"
 	}
 	if !f.Wrong && f.Kind != FindingBlob && f.Detail != provenWrong {
-		s += " (which one is right cannot be told)"
+		s += " (correct copy unknown)"
 	}
 	return s
 }
@@ -289,7 +289,7 @@ func (v *verification) settleFindings(ctx context.Context) error {
 		if len(v.report.Listed) < v.opts.MaxFindings {
 			v.report.Listed = append(v.report.Listed, f)
 			if v.atOnce && !f.Repaired { // its event tells that
-				v.m.cfg.Logger.Warn("a backend differs", "backend", f.Backend, "oid", f.OID, "tid", f.TID, "reason", f.String())
+				v.m.cfg.Logger.Warn("backend differs", "backend", f.Backend, "oid", f.OID, "tid", f.TID, "reason", f.String())
 			}
 		}
 	}
@@ -366,10 +366,10 @@ func (v *verification) degrade(ctx context.Context, names map[string]bool) error
 
 // reason says why a backend is degraded.
 func (v *verification) reason(name string) string {
-	reason := fmt.Sprintf("a verification found %d differences", v.report.Wrong[name])
+	reason := fmt.Sprintf("verification found %d differences", v.report.Wrong[name])
 	i := slices.IndexFunc(v.report.Listed, func(f Finding) bool { return f.Backend == name && f.Wrong && !f.Repaired })
 	if i >= 0 {
-		reason += ", the first one: " + v.report.Listed[i].String()
+		reason += ", first: " + v.report.Listed[i].String()
 	}
 	return reason
 }

@@ -132,7 +132,7 @@ func (v *verification) compareRecord(ctx context.Context, all []*side, has func(
 			if x.uneven && tid <= x.horizon {
 				switch alive, known := v.alivePacked(ctx, oid, tid); {
 				case !known:
-					v.note(Finding{Backend: x.b.cfg.Name, Kind: kinds[x], OID: oid, TID: tid, Detail: "a pack has left this backend out, and nobody who was packed can be asked"})
+					v.note(Finding{Backend: x.b.cfg.Name, Kind: kinds[x], OID: oid, TID: tid, Detail: "the backend was skipped by a pack, and no packed backend is available for comparison"})
 					continue
 				case !alive:
 					continue

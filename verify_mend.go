@@ -91,7 +91,7 @@ func (v *verification) mendRecord(ctx context.Context, oid OID, tid TID, found [
 		return v.mendBlobs(ctx, oid, tid, found)
 	}
 	if v.vain >= maxVain {
-		return because(found, fmt.Sprintf("%d others were not repaired, so no more is tried", maxVain)), nil
+		return because(found, fmt.Sprintf("repair not attempted after %d failed repairs", maxVain)), nil
 	}
 	decided, blob, err := v.mendData(ctx, oid, tid, found)
 	if err == nil && blob {
@@ -126,10 +126,10 @@ func (v *verification) mendData(ctx context.Context, oid OID, tid TID, found []F
 	}
 	known := slices.DeleteFunc(slices.Clone(held), func(h heldRecord) bool { return h.err != nil })
 	if len(known) == 0 {
-		return because(found, "no backend could be asked again"), false, nil
+		return because(found, "no backend could be reread"), false, nil
 	}
 	if !slices.ContainsFunc(known, func(h heldRecord) bool { return !h.same(known[0]) }) {
-		const not = "not all in sync could be asked again"
+		const not = "not all in-sync backends could be reread"
 		switch blob = slices.ContainsFunc(known, func(h heldRecord) bool { return h.blob }); {
 		case blob && len(known) == len(m.ledger.current().InSync):
 			return nil, true, nil
@@ -138,7 +138,7 @@ func (v *verification) mendData(ctx context.Context, oid OID, tid TID, found []F
 		}
 		return without(found, known, not), false, nil
 	}
-	right, reason := m.proven(ctx, known, oid, tid), "checksums tell that another copy is right"
+	right, reason := m.proven(ctx, known, oid, tid), "checksums show that another copy is correct"
 	if right == nil {
 		right, reason = v.decide(known)
 	}
@@ -147,7 +147,7 @@ func (v *verification) mendData(ctx context.Context, oid OID, tid TID, found []F
 	}
 	check := checker(known)
 	if check(right.data) == pickleNone && slices.ContainsFunc(known, func(h heldRecord) bool { return check(h.data) == pickleWhole }) {
-		found = because(found, "most hold something else, but that cannot be a record, and this one can")
+		found = because(found, "the majority holds different data, but that data is not a valid record and this copy is")
 		for i := range found {
 			found[i].Wrong = false
 		}
@@ -167,12 +167,12 @@ func (v *verification) mendData(ctx context.Context, oid OID, tid TID, found []F
 	}
 	if slices.ContainsFunc(decided, func(f Finding) bool { return !f.Repaired }) {
 		blobs := slices.DeleteFunc(slices.Clone(found), func(f Finding) bool { return f.Kind != FindingBlob })
-		decided = append(decided, because(blobs, "the data of the record differ, too")...)
+		decided = append(decided, because(blobs, "the record data also differs")...)
 	} else if slices.ContainsFunc(known, func(h heldRecord) bool { return h.blob }) {
 		blob = true
 		found = slices.DeleteFunc(slices.Clone(found), func(f Finding) bool { return f.Kind == FindingBlob }) // they follow
 	}
-	return append(decided, without(found, known, "it could not be asked again")...), blob, nil
+	return append(decided, without(found, known, "backend could not be reread")...), blob, nil
 }
 
 // because says in findings why nothing was repaired.
@@ -224,7 +224,7 @@ func (h heldRecord) same(other heldRecord) bool {
 // decide returns a copy that is right, nil if none is known to be, and why. The commit
 // slot is held.
 func (v *verification) decide(known []heldRecord) (right *heldRecord, reason string) {
-	const none = "no copy has a majority of those in sync"
+	const none = "no copy has a majority among the in-sync backends"
 	for i := range known {
 		votes, compared := 0, 0
 		for _, h := range known {
@@ -241,7 +241,7 @@ func (v *verification) decide(known []heldRecord) (right *heldRecord, reason str
 		}
 	}
 	if right != nil {
-		return right, "most others hold something else"
+		return right, "the majority holds different data"
 	}
 	check := checker(known)
 	if len(known) != 2 || v.electorate() != 2 || v.m.fullMembers() != 2 || len(known[0].data) != len(known[1].data) {
@@ -253,9 +253,9 @@ func (v *verification) decide(known []heldRecord) (right *heldRecord, reason str
 	case a == pickleWhole && b == pickleNone:
 		right = &known[0]
 	default:
-		return nil, none + ", and their pickles do not tell"
+		return nil, none + ", and checking the pickles was inconclusive"
 	}
-	return right, "its data cannot be a record's, and those of the other one are"
+	return right, "its data is not a valid record, but the other copy is"
 }
 
 // electorate is what a majority is more than half of. The commit slot is held.
@@ -307,7 +307,7 @@ func (m *Mirror) mendOne(ctx context.Context, h heldRecord, good []byte, oid OID
 		return "", err
 	}
 	if len(h.data) != len(good) {
-		return "", &InvalidError{Op: "mend record", Reason: "the lengths differ"}
+		return "", &InvalidError{Op: "repair record", Reason: "record lengths differ"}
 	}
 	return mending(ctx, m, h.s, func(ctx context.Context) (string, error) {
 		kept, err := mender.MendRecord(ctx, oid, tid, h.data, good)
@@ -316,7 +316,7 @@ func (m *Mirror) mendOne(ctx context.Context, h heldRecord, good []byte, oid OID
 		}
 		now, err := recordAt(ctx, h.s, oid, tid)
 		if err == nil && !bytes.Equal(now.Data, good) {
-			err = &CorruptError{Storage: h.s.storage.Name(), Offset: -1, OID: oid, TID: tid, Reason: "it was mended in vain"}
+			err = &CorruptError{Storage: h.s.storage.Name(), Offset: -1, OID: oid, TID: tid, Reason: "record still differs after repair"}
 		}
 		return kept, err
 	})
@@ -331,14 +331,14 @@ func mending(ctx context.Context, m *Mirror, s *session, call func(context.Conte
 }
 
 // unmendable tells an operator what to do about what was not put right.
-const unmendable = "look at its disk, then recover it, or replace it by an empty one" + keepOld
+const unmendable = "check its disk, then recover it, or replace it with an empty storage" + keepOld
 
 // mended notes how mending ended. If it failed the record gets its mark at once, which
 // stays whatever happens to the backend. The commit slot is held.
 func (v *verification) mended(ctx context.Context, f *Finding, kept string, err error) error {
 	m, name := v.m, f.Backend
 	if err != nil {
-		f.Detail += fmt.Sprintf("; it was not repaired (%v): %s", err, unmendable)
+		f.Detail += fmt.Sprintf("; repair failed (%v): %s", err, unmendable)
 		// Nothing was tried: it is as if nothing were to be repaired.
 		if isA[*BusyError](err) || errors.Is(err, errors.ErrUnsupported) {
 			return nil
@@ -347,13 +347,13 @@ func (v *verification) mended(ctx context.Context, f *Finding, kept string, err 
 		if slices.Contains(m.ledger.current().Damaged, name) {
 			return nil
 		}
-		next := m.ledger.current().next(m.now(), "a verification found damage; "+f.String())
+		next := m.ledger.current().next(m.now(), "verification found damage; "+f.String())
 		next.Damaged = append(next.Damaged, name)
 		return m.ledger.set(context.WithoutCancel(ctx), next)
 	}
 	f.Repaired = true
 	if kept != "" {
-		f.Detail += "; what was there is kept in " + kept
+		f.Detail += "; previous content saved in " + kept
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -43,7 +43,7 @@ func (v *verification) mendBlobs(ctx context.Context, oid OID, tid TID, found []
 			return nil, ctx.Err()
 		}
 		if err != nil {
-			return because(found, fmt.Sprintf("not all could be read again (%v)", err)), nil
+			return because(found, fmt.Sprintf("not all copies could be reread (%v)", err)), nil
 		}
 		held = append(held, h)
 	}
@@ -59,7 +59,7 @@ func (v *verification) mendBlobs(ctx context.Context, oid OID, tid TID, found []
 		voters = allWhoHave(held)
 	}
 	if len(voters) == 0 {
-		const none = "no copy of the blob has a majority of those in sync"
+		const none = "no copy of the blob has a majority among the in-sync backends"
 		if len(found) == 0 && slices.ContainsFunc(held, func(h heldBlob) bool { return h.sum == nil || held[0].sum == nil || *h.sum != *held[0].sum }) {
 			for _, h := range held { // found when the data had been put right
 				found = append(found, Finding{Backend: h.x.b.cfg.Name, Kind: FindingRecord, OID: oid, TID: tid})
@@ -73,16 +73,16 @@ func (v *verification) mendBlobs(ctx context.Context, oid OID, tid TID, found []
 	right := *voters[0].sum
 	decided := because(slices.DeleteFunc(slices.Clone(found), func(f Finding) bool {
 		return slices.ContainsFunc(held, func(h heldBlob) bool { return h.x.b.cfg.Name == f.Backend })
-	}), "it could not be read again")
+	}), "blob could not be reread")
 	for _, h := range held {
 		if h.sum != nil && *h.sum == right {
 			continue
 		}
 		f := Finding{Backend: h.x.b.cfg.Name, Kind: FindingRecord, OID: oid, TID: tid, Wrong: true}
 		if h.sum == nil {
-			f.Kind, f.Detail = FindingBlob, fmt.Sprintf("most others have it, SHA-256 %x", right.SHA256)
+			f.Kind, f.Detail = FindingBlob, fmt.Sprintf("the majority has the blob, SHA-256 %x", right.SHA256)
 		} else {
-			f.Detail = fmt.Sprintf("its blob: most others hold something else; %d bytes, SHA-256 %x, instead of %d bytes, SHA-256 %x",
+			f.Detail = fmt.Sprintf("blob differs from the majority; %d bytes, SHA-256 %x, instead of %d bytes, SHA-256 %x",
 				h.sum.Size, h.sum.SHA256, right.Size, right.SHA256)
 		}
 		if v.mends() || h.sum == nil {
@@ -162,7 +162,7 @@ func readHeldBlob(ctx context.Context, x *side, oid OID, tid TID, steps pulse) (
 	if h.mender != nil {
 		now, err := h.mender.BlobStamp(ctx, oid, tid)
 		if err == nil && now != h.stamp {
-			err = &InvalidError{Op: "read a blob", Reason: "its file was changed meanwhile"}
+			err = &InvalidError{Op: "read blob", Reason: "blob file changed while it was being read"}
 		}
 		return h, err
 	}
@@ -196,7 +196,7 @@ func (v *verification) mendBlob(ctx context.Context, f *Finding, h heldBlob, vot
 		kept, err = v.placeBlob(ctx, f, h, voters, staged)
 	}
 	if isA[*votesError](err) { // as if nothing had been decided
-		f.Wrong, f.Detail = false, f.Detail+"; nothing is changed: "+err.Error()
+		f.Wrong, f.Detail = false, f.Detail+"; nothing was changed: "+err.Error()
 		return nil
 	}
 	return v.mended(ctx, f, kept, err)
@@ -235,7 +235,7 @@ func (v *verification) placeBlob(ctx context.Context, f *Finding, h heldBlob, vo
 	}()
 	live, _ := m.members()
 	if !slices.Contains(live, h.x.session) {
-		return "", &votesError{"it is not in sync any more"}
+		return "", &votesError{"backend is no longer in sync"}
 	}
 	var asked []*session
 	votes := 0
@@ -260,12 +260,12 @@ func (v *verification) placeBlob(ctx context.Context, f *Finding, h heldBlob, vo
 		if a.err == nil && a.value == voters[i].stamp && !a.session.dead.Load() {
 			votes++
 		} else if i == 0 {
-			return "", &votesError{"the copy was made of one that is not in sync or not the same any more"}
+			return "", &votesError{"the source of the copy has changed or is no longer in sync"}
 		}
 	}
 	enough := 2*votes > v.electorate() || h.sum == nil && votes == len(voters) && len(live) == len(v.sides) && len(live) == m.fullMembers()
 	if !slices.Contains(live, voters[0].x.session) || !enough {
-		return "", &votesError{fmt.Sprintf("of %d that are or were in sync, %d hold now what most held before", v.electorate(), votes)}
+		return "", &votesError{fmt.Sprintf("of %d current or former in-sync backends, only %d still hold the majority's blob", v.electorate(), votes)}
 	}
 	return mending(ctx, m, h.x.session, func(ctx context.Context) (string, error) {
 		if !taken.CompareAndSwap(false, true) {

@@ -65,7 +65,7 @@ func TestChecksumsTellWhoOnlyLooks(t *testing.T) {
 				}
 				report := verify(t, d.m, raidstorage.VerifyOptions{})
 				for _, f := range report.Listed {
-					if !slices.Contains(damaged, f.Backend) || !strings.Contains(f.String(), "another copy is right") || strings.Contains(f.String(), "cannot be told") {
+					if !slices.Contains(damaged, f.Backend) || !strings.Contains(f.String(), "another copy is correct") || strings.Contains(f.String(), "correct copy unknown") {
 						t.Errorf("found: %v", f)
 					}
 				}

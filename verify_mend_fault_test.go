@@ -30,7 +30,7 @@ func TestRepairWritesOverNothingElse(t *testing.T) {
 		d.rot(1, "ano#h", 5, string(rune('0'+n)))
 	}})
 	report := d.repair()
-	if report.Repaired != 0 || !slices.Equal(report.Degraded, []string{"b2"}) || !strings.Contains(report.Listed[0].Detail, "it was not repaired") {
+	if report.Repaired != 0 || !slices.Equal(report.Degraded, []string{"b2"}) || !strings.Contains(report.Listed[0].Detail, "repair failed") {
 		t.Errorf("the report is %+v", report)
 	}
 	if !bytes.Contains(d.all(1)[d.file(1)], []byte(fmt.Sprintf("ano#h%dr object", n))) {
@@ -96,7 +96,7 @@ func TestRepairOfOtherStoragesDegrades(t *testing.T) {
 			t.Errorf("the report is %+v", report)
 		}
 		w.WaitState(m, "b2", raidstorage.StateFailed)
-		if _, reason := mirrortest.State(m, "b2"); !strings.Contains(reason, "it was not repaired") || !strings.Contains(reason, "replace it by an empty one") {
+		if _, reason := mirrortest.State(m, "b2"); !strings.Contains(reason, "repair failed") || !strings.Contains(reason, "replace it with an empty storage") {
 			t.Errorf("the reason is %s", reason)
 		}
 		w.WantInSync("b1", "b3")

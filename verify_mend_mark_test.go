@@ -69,7 +69,7 @@ func TestFailedRepairsLeaveTheirMark(t *testing.T) {
 				d.faulty("b2").Inject(fault)
 				report := d.repair()
 				if report.Repaired != 0 || !slices.Equal(report.Degraded, []string{"b2"}) || len(report.Listed) == 0 || report.Listed[0].Repaired ||
-					!strings.Contains(report.Listed[0].Detail, "it was not repaired") {
+					!strings.Contains(report.Listed[0].Detail, "repair failed") {
 					t.Errorf("the report is %+v", report)
 				}
 				d.wantDamaged("b2")

@@ -88,7 +88,7 @@ func TestRepairNeedsTheMajorityAtThatMoment(t *testing.T) {
 			d.hurtBy(func() { d.rewriteBlob(1, "what the blob hXlds") })
 			d.faulty("b2").Inject(storagetest.Fault{Call: storagetest.CallStageBlob, Kind: storagetest.Observe, Hook: func() { d.disable(gone) }})
 			report := d.repair()
-			if report.Repaired != 0 || report.Findings != 1 || len(report.Degraded) > 0 || !strings.Contains(report.Listed[0].Detail, "nothing is changed") {
+			if report.Repaired != 0 || report.Findings != 1 || len(report.Degraded) > 0 || !strings.Contains(report.Listed[0].Detail, "nothing was changed") {
 				t.Errorf("the report is %+v", report)
 			}
 			d.wantUnchanged()
@@ -263,7 +263,7 @@ func TestRepairWithAZEOMember(t *testing.T) {
 					d.fill()
 					d.hurtBy(func() { hurt(d, members-1) })
 					report := d.repair()
-					if report.Repaired != 0 || !slices.Equal(report.Degraded, []string{mirrortest.Name(members - 1)}) || !strings.Contains(report.Listed[0].Detail, "replace it by an empty one") {
+					if report.Repaired != 0 || !slices.Equal(report.Degraded, []string{mirrortest.Name(members - 1)}) || !strings.Contains(report.Listed[0].Detail, "replace it with an empty storage") {
 						t.Errorf("the report is %+v", report)
 					}
 					d.wantUnchanged()

@@ -158,7 +158,8 @@ func (v *verification) mendObject(ctx context.Context, oid OID, serial TID) erro
 }
 
 // rebuildIndex tells an operator what to do about an index.
-const rebuildIndex = "disable the backend, have its index made anew (of a file storage: remove the .index file, which holds nothing that the log does not), and recover it"
+const rebuildIndex = "disable the backend, rebuild its index (for a file storage, remove the .index file, " +
+	"which is rebuilt from the log), and recover it"
 
 // blameIndex looks whether those that show an older revision of an object than others do
 // have the later one in their logs: then it is not their data that are wrong, but an index
@@ -184,7 +185,7 @@ func (v *verification) blameIndex(ctx context.Context, judged []*side, serials [
 	for i, x := range judged {
 		if serials[i] < latest {
 			v.note(Finding{Backend: x.b.cfg.Name, Kind: FindingObject, OID: oid, TID: v.report.Through, Wrong: true, Detail: fmt.Sprintf(
-				"it shows transaction %v, and the later %v is in its log: its index, or a pointer, is wrong; %s", serials[i], latest, rebuildIndex)})
+				"backend returns transaction %v, but its log holds the later transaction %v: its index or a record pointer is wrong; %s", serials[i], latest, rebuildIndex)})
 		}
 	}
 	return nil

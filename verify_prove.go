@@ -9,7 +9,7 @@ import (
 )
 
 // provenWrong says of a copy that checksums tell to be wrong, and that was not to be mended.
-const provenWrong = "checksums tell that another copy is right: verify with repair to put this one right"
+const provenWrong = "checksums show that another copy is correct: run verify with repair to fix this copy"
 
 // prove has checksums tell which copies of records of a transaction are wrong, where nothing is to be mended.
 func (v *verification) prove(ctx context.Context, tid TID) error {

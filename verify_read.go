@@ -46,7 +46,7 @@ func (v *verification) lost(ctx context.Context, x *side, err error) {
 	if c, ok := errors.AsType[*CorruptError](err); ok {
 		f := Finding{Backend: name, Kind: FindingUnreadable, OID: c.OID, TID: c.TID, Detail: err.Error(), Wrong: true}
 		if v.report.Phase == VerifyObjects { // its log was read
-			f.Detail += "; it may be its index alone: " + rebuildIndex
+			f.Detail += "; only the index may be damaged: " + rebuildIndex
 		}
 		v.broken = append(v.broken, f)
 		return

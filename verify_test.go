@@ -107,7 +107,7 @@ func TestVerifyDegradesTheMinority(t *testing.T) {
 				<-time.After(time.Hour) // simulated
 				w.WantInSync("b1", "b3")
 				refused := mirrortest.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b2"))
-				if !refused.Damaged || strings.Contains(refused.Error(), "only it holds") {
+				if !refused.Damaged || strings.Contains(refused.Error(), "only this backend holds") {
 					t.Errorf("a damaged copy passes for one that has something of its own: %v", refused)
 				}
 				w.Disks[1] = memstorage.New("b2")

@@ -107,7 +107,7 @@ func (m Membership) lacks(ctx context.Context, s Storage, l *Landmark) (reason s
 		return "", err
 	}
 	if end == 0 {
-		return "it is empty", nil
+		return "storage is empty", nil
 	}
 	own, err := landmarkAt(ctx, s, l.TID)
 	if err != nil || own != nil && (own.Digest == l.Digest || l.TID <= m.PackHorizon) {
@@ -121,7 +121,7 @@ func (m Membership) lacks(ctx context.Context, s Storage, l *Landmark) (reason s
 	case own != nil && l.TID <= horizon:
 		return "", nil // it may have lost records
 	case own != nil:
-		return fmt.Sprintf("its transaction %v of %s is another one", l.TID, when(l.TID)), nil
+		return fmt.Sprintf("transaction %v from %s differs from the recorded transaction", l.TID, when(l.TID)), nil
 	case l.TID <= horizon:
 		if reason, err := m.another(ctx, s, end); reason != "" || err != nil {
 			return reason, err
@@ -133,12 +133,12 @@ func (m Membership) lacks(ctx context.Context, s Storage, l *Landmark) (reason s
 		if !older || err != nil {
 			return "", err
 		}
-		return fmt.Sprintf("it was packed, and lacks what the transaction of %s wrote", when(l.TID)), nil
+		return fmt.Sprintf("backend was packed and is missing data written by the transaction from %s", when(l.TID)), nil
 	}
 	if dropped, err := m.droppedAsGarbage(ctx, s, l, horizon); dropped || err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("it lacks the transaction of %s, and ends with that of %s", when(l.TID), when(end)), nil
+	return fmt.Sprintf("backend is missing the transaction from %s and ends with the transaction from %s", when(l.TID), when(end)), nil
 }
 
 // holdsOlder tells whether an object that l wrote is there as it was before: a pack keeps
@@ -161,7 +161,7 @@ func holdsOlder(ctx context.Context, s Storage, l *Landmark) (bool, error) {
 func (m Membership) another(ctx context.Context, s Storage, end TID) (reason string, err error) {
 	first, _, err := firstFrom(ctx, s, 1, end)
 	if err == nil && m.First != nil && first < m.First.TID {
-		return fmt.Sprintf("it is another database, which begins on %s", when(first)), nil
+		return fmt.Sprintf("storage holds a different database, which begins on %s", when(first)), nil
 	}
 	return "", err
 }
@@ -288,7 +288,7 @@ func (l *ledger) note(ctx context.Context, noter Noter, end TID) {
 		n.Last = *last
 		_, err := within(ctx, m.tuned().Timeouts.Register, func(ctx context.Context) (struct{}, error) { return struct{}{}, noter.Note(ctx, n) })
 		if err != nil && !m.closing() {
-			m.cfg.Logger.Warn("the last transaction was not noted", "tid", last.TID, "err", err)
+			m.cfg.Logger.Warn("cannot checkpoint the last transaction", "tid", last.TID, "err", err)
 		}
 	}
 	l.mark.mu.Lock()
@@ -311,7 +311,7 @@ func (l *ledger) noteAtLast() {
 	} else if l.current().Last == nil || l.current().Last.TID < last.TID {
 		next := l.current().next(m.now(), "the mirror was closed")
 		if err := l.set(context.Background(), next); err != nil {
-			m.cfg.Logger.Warn("the last transaction was not noted", "tid", last.TID, "err", err)
+			m.cfg.Logger.Warn("cannot checkpoint the last transaction", "tid", last.TID, "err", err)
 		}
 	}
 }

@@ -192,7 +192,7 @@ func changes(b Backend) (all []news) {
 
 // awaitsComparison is the reason with which a backend that is enabled again passes through the state failed,
 // before its recovery starts. Nothing has gone wrong.
-const awaitsComparison = "to be compared"
+const awaitsComparison = "re-enabled by an operator; resync pending"
 
 func change(name string, c Change) (tone, string) {
 	why := reason(name, c.Reason)

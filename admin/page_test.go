@@ -363,7 +363,7 @@ func TestFoundDifferencesAreNotForgotten(t *testing.T) {
 // TestTheLastCopyThatMayBeLostIsNamed: somebody has removed its file, which lives as long as the server has it open.
 func TestTheLastCopyThatMayBeLostIsNamed(t *testing.T) {
 	t.Parallel()
-	const reason = "it is kept, as there is no better copy: the file was removed"
+	const reason = "kept in sync because no better copy exists: the file was removed"
 	for head, m := range map[string]admin.Mirror{
 		"Operational, but a may be lost": mirrorWith("optimal", 1, "in sync"),
 		"b is down":                      mirrorWith("degraded", 1, "in sync", "failed"),

@@ -192,7 +192,7 @@ func TestALaterTermTakesABorrowedMember(t *testing.T) {
 		if err == nil {
 			t.Fatal("a late read was answered")
 		}
-		if strings.Contains(err.Error(), "term 1 is over: another host leads in term 2") {
+		if strings.Contains(err.Error(), "term 1 has ended: another host is the leader in term 2") {
 			break
 		}
 	}

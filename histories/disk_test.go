@@ -347,7 +347,7 @@ func (l propLink) Load(ctx context.Context) (m raidstorage.Membership, err error
 
 // CompareAndSet implements raidstorage.Register.
 func (l propLink) CompareAndSet(ctx context.Context, next raidstorage.Membership) error {
-	if spare, full, ok := strings.Cut(next.Reason, " takes the place of "); ok {
+	if spare, full, ok := strings.Cut(next.Reason, " replaces "); ok {
 		l.g.swapped.Store(spare, true)
 		l.g.swapped.Store(full, true)
 	}

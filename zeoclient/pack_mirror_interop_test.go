@@ -89,7 +89,7 @@ func TestPackOfMirrorOverPythonServersAndAFile(t *testing.T) {
 		}
 		epoch := mirror.Status().Membership.Epoch
 		err := pack(through)
-		if i, ok := errors.AsType[*raidstorage.InvalidError](err); ok && through == raidstorage.MaxTID && strings.Contains(i.Reason, "could not be reached") {
+		if i, ok := errors.AsType[*raidstorage.InvalidError](err); ok && through == raidstorage.MaxTID && strings.Contains(i.Reason, "unreachable at") {
 			refused++
 			t.Logf("pack %d: %v", n, err)
 			if status := mirror.Status(); status.Condition != raidstorage.Optimal || status.Membership.Epoch != epoch || status.Membership.Lock != nil {

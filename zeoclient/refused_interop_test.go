@@ -33,7 +33,7 @@ main()`)
 		if err == nil {
 			t.Errorf("a mirror with a %sstorage has started", storage)
 			_ = m.Close()
-		} else if !strings.Contains(err.Error(), "member "+storage) || !strings.Contains(err.Error(), "cannot be a member") {
+		} else if !strings.Contains(err.Error(), "member "+storage) || !strings.Contains(err.Error(), "cannot be a mirror backend") {
 			t.Errorf("the error is %v", err)
 		}
 	}

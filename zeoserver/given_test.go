@@ -20,7 +20,7 @@ func TestIDsThatLeaveNoRoom(t *testing.T) {
 		t.Errorf("the client is told %s", got)
 	}
 	c.stage(2, write{1<<64 - 1, 0, "x"})
-	if got := c.refused(zeowire.ClassStorage, 2); !strings.Contains(got, "too great") {
+	if got := c.refused(zeowire.ClassStorage, 2); !strings.Contains(got, "too large") {
 		t.Errorf("the client is told %s", got)
 	}
 	c.must("new_oids", number(100))

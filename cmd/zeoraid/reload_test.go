@@ -72,10 +72,10 @@ func TestReloadShowsTheDifferenceAndAppliesIt(t *testing.T) {
 	members("c b")
 	wantOne(t, s.zeo, 1, tid)
 	for what, edit := range map[string]func(){
-		"at a restart only":            func() { write("transaction-timeout 77\n", "write-quorum 1\n", "c", "b", "d") },
-		"too few would be in sync":     func() { write("", "write-quorum 1\n", "d", "e") },
-		"zeo.conf:6":                   func() { write("", "write-quorum one\n", "c", "b") },
-		"3 needed: refused: after the": func() { write("", "write-quorum 3\n", "c", "b", "d") },
+		"at a restart only":                     func() { write("transaction-timeout 77\n", "write-quorum 1\n", "c", "b", "d") },
+		"too few backends would remain in sync": func() { write("", "write-quorum 1\n", "d", "e") },
+		"zeo.conf:6":                            func() { write("", "write-quorum one\n", "c", "b") },
+		"3 needed: change refused (":            func() { write("", "write-quorum 3\n", "c", "b", "d") },
 	} {
 		edit()
 		reload(exitFindings, what)

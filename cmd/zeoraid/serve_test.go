@@ -273,7 +273,7 @@ func TestServeRefusesToStartOnAStaleCopy(t *testing.T) {
 		t.Fatal(err)
 	}
 	status, _, errs := controlVerbs(t.Context(), flagsOn(dir)...)
-	if status != exitFindings || !strings.Contains(errs, "\n  1: in sync by the record, but failed") || !strings.Contains(errs, "\nBring back a backend") {
+	if status != exitFindings || !strings.Contains(errs, "\n  1: recorded as in sync, but failed") || !strings.Contains(errs, "\nBring back an in-sync backend") {
 		t.Fatalf("exit status %d:\n%s", status, errs)
 	}
 	forced, end := serveHere(t, append(flagsOn(dir), "-force", "2")...)
