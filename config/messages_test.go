@@ -24,7 +24,7 @@ func TestAnotherServersFileIsNamedWithItsProcess(t *testing.T) {
 	t.Parallel()
 	text := "<zeo>\naddress 1\n</zeo>\n<filestorage 1>\npath " + t.TempDir() + "/Data.fs\n</filestorage>\n"
 	open(t, load(t, text, nil))
-	want := fmt.Sprintf("to identify the process, run: ps -fp %d", os.Getpid())
+	want := fmt.Sprintf("to see it type: ps -fp %d", os.Getpid())
 	if says := openFails(t, load(t, text, nil)); !strings.Contains(says, want) {
 		t.Errorf("%s, want %q", says, want)
 	}
