@@ -33,7 +33,7 @@ const (
 type mismatch struct {
 	records int
 	sorted  bool // the records are in oid order
-	damaged bool // a record is malformed or, unless it is durable, contains a sector of zeros
+	damaged bool // a record is malformed or, unless it is durable, it contains a sector of zeros
 	encoded bool // a record is encrypted, so that its data cannot be validated
 }
 
@@ -111,6 +111,13 @@ func (w *window) describeMismatch(h txnHeader, durable bool) (mismatch, error) {
 	var previous recordHeader
 	var data []byte
 	var zeros [sectorSize]byte
+	if !durable { // a long description or extension can be torn, too
+		data = make([]byte, h.headerLen())
+		if err := w.read(data, h.pos); err != nil {
+			return m, err
+		}
+		m.damaged = bytes.Contains(data, zeros[:])
+	}
 	for pos := h.records(); pos < h.end(); m.records++ {
 		rec, bad, err := w.record(pos, h)
 		if bad != nil || err != nil {

@@ -140,6 +140,25 @@ func TestATornTransactionWithSortedRecordsIsCut(t *testing.T) {
 	}
 }
 
+// A power failure may lose a sector of a long description and leave all records intact.
+func TestATransactionWithATornDescriptionIsCut(t *testing.T) {
+	t.Parallel()
+	s := unindexed(t)
+	put(t, s, 0, storagetest.Pickled("root"))
+	durable := len(read(t, s.Name()))
+	commit(t, s, raidstorage.Meta{Description: bytes.Repeat([]byte("/plone/page\n"), 200)}, func(txn raidstorage.Txn) (err error) {
+		for oid := range raidstorage.OID(20) {
+			err = errors.Join(err, txn.Store(t.Context(), oid+1, 0, []byte(storagetest.Pickled("new"))))
+		}
+		return err
+	})
+	content := read(t, s.Name())
+	clear(content[1024:1536])
+	if r := repairedAs(t, content); r == nil || r.Offset != int64(durable) {
+		t.Errorf("cut off %+v, want all from %d on", r, durable)
+	}
+}
+
 func TestAPackOfAReorderedFileNamesTheRemedy(t *testing.T) {
 	t.Parallel()
 	path := fileWith(t, roundTripped(t, "", 3, 3))
