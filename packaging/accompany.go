@@ -52,7 +52,7 @@ func (b *build) accompany() error {
 	}
 	cmd := exec.CommandContext(b.ctx, "go", "run", markdownTool)
 	cmd.Dir, cmd.Stderr = b.root, os.Stderr
-	cmd.Stdin = strings.NewReader(manual(string(page), b.version))
+	cmd.Stdin = strings.NewReader(manual(string(page), b.version.String()))
 	text, err := cmd.Output()
 	if err != nil {
 		return fmt.Errorf("%s: %w", markdownTool, err)
@@ -154,7 +154,7 @@ func (b *build) licences() ([]byte, error) {
 			}
 		}
 		if found == 0 {
-			return nil, fmt.Errorf("%s has no licence", dep.Path)
+			return nil, fmt.Errorf("module %s has no licence file", dep.Path)
 		}
 	}
 	return all.Bytes(), nil

@@ -19,7 +19,7 @@ func (b *build) archive(arch string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	name := "zeoraid-" + b.version + "-linux-" + arch
+	name := "zeoraid-" + archiveVersion(b.version) + "-linux-" + arch
 	files := []file{{"zeoraid", program, 0o755}, {"LICENSE", licence, 0o644}}
 	names := map[string]string{bashPath: "completion/zeoraid.bash", zshPath: "completion/_zeoraid", fishPath: "completion/zeoraid.fish",
 		documentPath + licencesOfDeps: licencesOfDeps}

@@ -21,6 +21,6 @@ func (b *build) container() (string, error) {
 			files = append(files, file{"bin/" + arch + "/" + program, data, 0o755})
 		}
 	}
-	name := "zeoraid-" + b.version + "-container.tar.gz"
+	name := "zeoraid-" + archiveVersion(b.version) + "-container.tar.gz"
 	return name, b.tar(name, files)
 }

@@ -24,19 +24,18 @@ Suggests: python3-zodb
 Section: database
 Priority: optional
 Homepage: https://github.com/zeoraid/raidstorage
-Description: RAID-1 for object databases of Zope and Plone
- A server that keeps full copies of a ZODB database on several disks or ZEO
- servers. It goes on when one of them fails, and brings it back while the
- applications work. They use it as any ZEO server.
+Description: replicated ZEO server for ZODB, Zope and Plone
+ A drop-in ZEO server that mirrors a ZODB database on several disks or ZEO
+ servers, like RAID-1. It keeps serving when a backend fails, and resyncs
+ the backend while applications keep running.
  .
- The service is started when its operator says so, see
- /etc/zeoraid/zeoraid.conf.
+ The service does not start automatically. See /etc/zeoraid/zeoraid.conf.
 `
 
 // debian makes the Debian package.
 func (b *build) debian(arch string) (string, error) {
 	if _, err := exec.LookPath("dpkg-deb"); err != nil {
-		return "", fmt.Errorf("a Debian package needs dpkg-deb; type: apt install dpkg, or brew install dpkg: %w", err)
+		return "", fmt.Errorf("building a Debian package requires dpkg-deb (apt install dpkg, or brew install dpkg): %w", err)
 	}
 	files, err := b.debianFiles(arch)
 	if err != nil {
@@ -92,7 +91,7 @@ func (b *build) debianFiles(arch string) ([]file, error) {
 		err = errors.Join(err, missing)
 		files = append(files, file{path, data, 0o644})
 	}
-	changes := fmt.Sprintf("zeoraid (%s-1) unstable; urgency=medium\n\n  * What changed is in changelog.gz beside this file.\n\n -- %s  %s\n",
+	changes := fmt.Sprintf("zeoraid (%s-1) unstable; urgency=medium\n\n  * See changelog.gz in this directory for the changes.\n\n -- %s  %s\n",
 		debianVersion(b.version), maintainer, b.time.Format(time.RFC1123Z))
 	text := append([]file{{documentPath + "changelog.Debian", []byte(changes), 0o644}}, b.text...)
 	for _, f := range text {

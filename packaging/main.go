@@ -1,14 +1,13 @@
-// Command packaging builds what a release consists of, from a checkout:
+// Command packaging builds the release artifacts from a git checkout:
 //
 //	go run ./packaging
 //
-// For Linux on amd64 and arm64 it makes the programs, Debian packages, wheels for pip, and the
-// context from which a container is built, with their checksums, in dist.
+// It writes binary archives, Debian packages and wheels for Linux on amd64 and arm64, a container
+// build context, and their checksums to dist. Uncommitted changes are left out.
 //
-// What is not committed is left out. The same commit gives the same bytes, wherever it is built, with the same versions of Go and
-// dpkg-deb: all times are the commit's, and paths of the machine are left out. It needs git, and for
-// the Debian packages dpkg-deb, the tool of those who define their format; everybody who can install
-// such a package has it. What else is run, go fetches by its version.
+// The build is reproducible: with the same versions of Go and dpkg-deb, a commit yields the same
+// bytes on every machine, because all timestamps are the commit time and local paths are omitted.
+// It requires git and dpkg-deb. The go command fetches other tools at pinned versions.
 package main
 
 import (
@@ -29,12 +28,14 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/release"
 )
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	out := flag.String("o", "dist", "the `DIR` for what is built; files there are replaced")
+	out := flag.String("o", "dist", "output `DIR`; existing files are replaced")
 	flag.Parse()
 	if err := run(ctx, *out); err != nil {
 		fmt.Fprintln(os.Stderr, "packaging:", err)
@@ -52,7 +53,7 @@ type build struct {
 	out     string // for what is released
 	work    string // for what it is made of; removed at the end
 	time    time.Time
-	version string // as Go has it
+	version release.Version
 	text    []file // what accompanies the program
 }
 
@@ -73,7 +74,7 @@ func run(ctx context.Context, out string) (err error) {
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(b.work)) }()
 	if err := b.clone(); err != nil {
-		return fmt.Errorf("a release is built from a git checkout: %w", err)
+		return fmt.Errorf("cannot clone the git checkout: %w", err)
 	}
 	seconds, err := b.output(b.root, "git", "log", "-1", "--format=%ct")
 	if err != nil {
@@ -123,7 +124,7 @@ func (b *build) clone() error {
 		return err
 	}
 	if changes != "" {
-		fmt.Fprintf(os.Stderr, "packaging: left out, as it is not committed:\n%s", changes)
+		fmt.Fprintf(os.Stderr, "packaging: leaving out uncommitted changes:\n%s", changes)
 	}
 	b.root = filepath.Join(b.work, "checkout")
 	_, err = b.output("", "git", "clone", "--quiet", top, b.root)
@@ -167,10 +168,10 @@ func (b *build) programs() error {
 	if err != nil {
 		return err
 	}
-	b.version = info.Main.Version
-	if !strings.HasPrefix(b.version, "v") {
-		return fmt.Errorf("go knows no version of this checkout: %q", b.version)
+	if !strings.HasPrefix(info.Main.Version, "v") {
+		return fmt.Errorf("go recorded no version for this checkout: %q", info.Main.Version)
 	}
+	b.version = release.Parse(info.Main.Version)
 	return nil
 }
 

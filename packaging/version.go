@@ -1,32 +1,44 @@
 package main
 
 import (
-	"regexp"
 	"strings"
+
+	"github.com/zeoraid/raidstorage/internal/release"
 )
 
-// Go's versions are v1.2.3, v1.2.3-rc.1, or for a commit without a tag v1.2.4-0.TIME-COMMIT after
-// v1.2.3, v1.2.3-rc.1.0.TIME-COMMIT, and v0.0.0-TIME-COMMIT where there is no tag before it.
-
-// debianVersion is the version in Debian's order: "~" comes before the end.
-func debianVersion(version string) string {
-	number, before, early := strings.Cut(strings.TrimPrefix(version, "v"), "-")
-	if early {
-		number += "~" + strings.ReplaceAll(before, "-", ".")
+// archiveVersion returns the version for the names of archives, which includes the commit of an
+// untagged build.
+func archiveVersion(v release.Version) string {
+	if v.Dev {
+		return v.String() + "-" + v.Commit
 	}
-	return number
+	return v.String()
 }
 
-// pythonVersion is the version as Python's rules (PEP 440) have it.
-func pythonVersion(version string) string {
-	number, before, _ := strings.Cut(strings.TrimPrefix(version, "v"), "-")
-	development := ""
-	if m := regexp.MustCompile(`^(.*?)\.?(?:0\.)?(\d{14})-([0-9a-f]{12})$`).FindStringSubmatch(before); m != nil {
-		before, development = m[1], ".dev"+m[2]+"+"+m[3]
-		if before != "" {
-			development = ".post" + m[2] + "+" + m[3] // .dev would come before it
-		}
+// debianVersion returns the version in dpkg's format. "~" sorts before the release, "dev" before
+// "rc", and untagged builds sort by commit time.
+func debianVersion(v release.Version) string {
+	var parts []string
+	if v.Prerelease != "" {
+		parts = append(parts, strings.ReplaceAll(v.Prerelease, "-", "."))
 	}
-	number += strings.ReplaceAll(before, ".", "") + development // "rc.1" is "rc1"
-	return number
+	if v.Dev {
+		parts = append(parts, "dev"+v.Time, v.Commit)
+	}
+	if len(parts) == 0 {
+		return v.Number
+	}
+	return v.Number + "~" + strings.Join(parts, ".")
+}
+
+// pythonVersion returns the version in the format of PEP 440.
+func pythonVersion(v release.Version) string {
+	number := v.Number + strings.ReplaceAll(v.Prerelease, ".", "") // "rc.1" becomes "rc1"
+	switch {
+	case !v.Dev:
+		return number
+	case v.Prerelease != "":
+		return number + ".post" + v.Time + "+" + v.Commit // ".dev" would sort before the release candidate
+	}
+	return number + ".dev" + v.Time + "+" + v.Commit
 }

@@ -1,18 +1,25 @@
 package main
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/release"
+)
 
 func TestVersions(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct{ version, debian, python string }{ // in their order
-		{"v0.0.0-20261223185857-d24385170000", "0.0.0~20261223185857.d24385170000", "0.0.0.dev20261223185857+d24385170000"},
-		{"v1.2.3-rc.1", "1.2.3~rc.1", "1.2.3rc1"},
-		{"v1.2.3", "1.2.3", "1.2.3"},
-		{"v1.2.4-0.20261223185857-d24385170000", "1.2.4~0.20261223185857.d24385170000", "1.2.4.dev20261223185857+d24385170000"},
-		{"v1.2.4-rc.1.0.20261225185857-d24385170000", "1.2.4~rc.1.0.20261225185857.d24385170000", "1.2.4rc1.post20261225185857+d24385170000"},
+	const next = release.Next
+	for _, c := range []struct{ module, archive, debian, python string }{ // in ascending order
+		{"v0.0.0-20261223185857-d24385170000", next + "-dev-d24385170000", next + "~dev20261223185857.d24385170000", next + ".dev20261223185857+d24385170000"},
+		{"v9.2.3-rc.1", "9.2.3-rc.1", "9.2.3~rc.1", "9.2.3rc1"},
+		{"v9.2.3", "9.2.3", "9.2.3", "9.2.3"},
+		{"v9.2.4-0.20261223185857-d24385170000", "9.2.4-dev-d24385170000", "9.2.4~dev20261223185857.d24385170000", "9.2.4.dev20261223185857+d24385170000"},
+		{"v9.2.4-rc.1.0.20261225185857-d24385170000", "9.2.4-rc.1-dev-d24385170000", "9.2.4~rc.1.dev20261225185857.d24385170000", "9.2.4rc1.post20261225185857+d24385170000"},
 	} {
-		if debian, python := debianVersion(c.version), pythonVersion(c.version); debian != c.debian || python != c.python {
-			t.Errorf("%s: %q and %q, want %q and %q", c.version, debian, python, c.debian, c.python)
+		v := release.Parse(c.module)
+		got := [...]string{archiveVersion(v), debianVersion(v), pythonVersion(v)}
+		if want := [...]string{c.archive, c.debian, c.python}; got != want {
+			t.Errorf("%s: %q, want %q", c.module, got, want)
 		}
 	}
 }

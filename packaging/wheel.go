@@ -14,7 +14,7 @@ import (
 const wheelMetadata = `Metadata-Version: 2.4
 Name: zeoraid
 Version: %s
-Summary: RAID-1 for object databases of Zope and Plone: a ZEO server with several copies
+Summary: RAID-1 for ZODB: a replicated drop-in ZEO server for Zope and Plone
 License-Expression: Apache-2.0
 License-File: LICENSE
 License-File: ` + licencesOfDeps + `

@@ -29,19 +29,19 @@ type benchFlags struct {
 
 func newBenchFlags(set *flag.FlagSet) benchFlags {
 	return benchFlags{
-		storage: set.String("storage", "1", "the storage's name"),
-		objects: set.Int("objects", 2500, "how many objects to load from"),
-		bytes:   set.Int("bytes", 200, "length of a record, up to 300"),
-		time:    set.Duration("time", 2*time.Second, "how long each kind of work takes, on each server and round"),
-		rounds:  set.Int("rounds", 3, "how often each is done; the middle one counts"),
-		idle:    set.Int("idle", 0, "how many more clients are connected, and ask for nothing, as most of a site's do"),
-		clients: set.String("clients", "", "numbers of clients, such as 1,8,100,1000: measures each kind of -work with each of them"),
-		work:    set.String("work", "", "with -clients: load, commit (of one object) and mix (20 loads, then a commit), or some of them (default load,commit,mix)"),
+		storage: set.String("storage", "1", "name of the storage"),
+		objects: set.Int("objects", 2500, "number of objects to load from"),
+		bytes:   set.Int("bytes", 200, "record size in bytes, up to 300"),
+		time:    set.Duration("time", 2*time.Second, "duration of each workload, per server and round"),
+		rounds:  set.Int("rounds", 3, "number of rounds per workload; the median is reported"),
+		idle:    set.Int("idle", 0, "number of additional clients that stay connected but idle"),
+		clients: set.String("clients", "", "client counts, such as 1,8,100,1000; each workload of -work runs with each count"),
+		work:    set.String("work", "", "workloads for -clients: load, commit (one object), mix (20 loads, then a commit) (default load,commit,mix)"),
 		pids: [2]*int{
-			set.Int("pid", 0, "process of the server, if it is on this machine: shows the processor time that it takes for each operation"),
-			set.Int("peer-pid", 0, "the same of PEER"),
+			set.Int("pid", 0, "process id of a local server; reports its CPU time per operation"),
+			set.Int("peer-pid", 0, "like -pid, for PEER"),
 		},
-		json: set.Bool("json", false, "print one JSON object a line"),
+		json: set.Bool("json", false, "print one JSON object per line"),
 	}
 }
 
@@ -77,7 +77,7 @@ func (f benchFlags) works() ([]loadgen.Work, error) {
 	for word := range strings.SplitSeq(*f.clients, ",") {
 		n, err := strconv.Atoi(strings.TrimSpace(word))
 		if err != nil || n < 1 || n > maxClients {
-			return nil, fmt.Errorf("-clients %s: it takes numbers from 1 to %d, such as 1,8,100", *f.clients, maxClients)
+			return nil, fmt.Errorf("-clients %s: expected numbers from 1 to %d, such as 1,8,100", *f.clients, maxClients)
 		}
 		clients = append(clients, n)
 	}
@@ -95,7 +95,7 @@ func (f benchFlags) works() ([]loadgen.Work, error) {
 		case benchMix:
 			work.Writes, work.Loads = 1, loadsPerCommit
 		default:
-			return nil, fmt.Errorf("-work %s: it takes %s, %s and %s", *f.work, benchLoad, benchCommit, benchMix)
+			return nil, fmt.Errorf("-work %s: expected %s, %s or %s", *f.work, benchLoad, benchCommit, benchMix)
 		}
 		for _, work.Connections = range clients {
 			works = append(works, work)
@@ -121,11 +121,12 @@ func benchWorks(bytes int, d time.Duration) []loadgen.Work {
 }
 
 func (e env) bench(ctx context.Context, args []string) int {
-	set := e.flags("zeoraid bench", "ADDRESS [PEER]", "Measures the ZEO server at ADDRESS from outside, without a cache: loads and commits.\n"+
-		"With PEER, another server, it does the same there, by turns, and prints the ratios.\n\n"+
-		"It changes nothing that is in the database. It adds objects that nothing refers to, up to some\n"+
-		"100 MB: a pack with garbage collection removes them. Do not run it on a server that others need\n"+
-		"now: they wait for it, and if it has as many clients as the server takes, they are turned away.")
+	set := e.flags("zeoraid bench", "ADDRESS [PEER]", "Measures load and commit performance of the ZEO server at ADDRESS, without a client\n"+
+		"cache. With PEER, it alternates between the two servers and prints the ratios.\n\n"+
+		"Existing objects are not modified. The benchmark adds up to about 100 MB of unreferenced\n"+
+		"objects, which a pack with garbage collection removes. Do not run it against a\n"+
+		"production server: it slows other clients down, and can use up the server's connection\n"+
+		"limit.")
 	flags := newBenchFlags(set)
 	addresses, status, ok := e.parseMixed(set, args, 1, 2)
 	if !ok {
@@ -153,7 +154,7 @@ func (e env) bench(ctx context.Context, args []string) int {
 		loaded, err := loadgen.Populate(ctx, t, *flags.objects, *flags.bytes)
 		if err != nil {
 			say(e.stderr, "zeoraid bench: %v", err)
-			say(e.stderr, "hint: ADDRESS is where ZEO clients go, HOST:PORT, such as 127.0.0.1:8100, and -storage the name that they give the storage")
+			say(e.stderr, "hint: ADDRESS is the server's ZEO address as HOST:PORT, such as 127.0.0.1:8100; -storage is the storage name that clients use")
 			return exitUnknown
 		}
 		targets = append(targets, benchTarget{t, loaded})
@@ -163,9 +164,9 @@ func (e env) bench(ctx context.Context, args []string) int {
 		var silent *loadgen.SilentError
 		switch {
 		case errors.Is(err, syscall.EMFILE):
-			say(e.stderr, "hint: each client needs an open file, and this shell allows too few; as root type: ulimit -n %d", 2*maxClients)
+			say(e.stderr, "hint: each client needs a file descriptor; raise this shell's limit as root: ulimit -n %d", 2*maxClients)
 		case errors.As(err, &silent):
-			say(e.stderr, "hint: each client needs an open file of the server, too; before you start it type: ulimit -n %d", 2*maxClients)
+			say(e.stderr, "hint: the server needs a file descriptor for each client; raise its limit before starting it: ulimit -n %d", 2*maxClients)
 		}
 		return exitUnknown
 	}

@@ -110,7 +110,7 @@ func TestBenchSaysWhatIsWrong(t *testing.T) {
 	}
 	for _, address := range []string{port, "localhost:" + port} { // flags may follow
 		status, _, errs := controlVerbs(t.Context(), "bench", address, "-time", "10ms")
-		if status != exitUnknown || !strings.Contains(errs, ":"+port+": ") || !strings.Contains(errs, "hint: ADDRESS is where ZEO clients go") {
+		if status != exitUnknown || !strings.Contains(errs, ":"+port+": ") || !strings.Contains(errs, "hint: ADDRESS is the server's ZEO address") {
 			t.Errorf("%s: exit status %d: %s", address, status, errs)
 		}
 	}

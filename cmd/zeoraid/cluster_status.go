@@ -84,15 +84,15 @@ func (d details) cluster(c *admin.Cluster, members int) {
 		return
 	}
 	d.head("cluster: %s", ledBy(c, d.now))
-	d.fact("lease", "%v left, before another host may take over", c.LeaseLeft.Round(100*time.Millisecond))
-	d.fact("taken over", "%s by this host since it was started, the last time in %v", counted(int64(c.TakeOvers), "time", "times"), c.TookOver.Round(time.Millisecond))
+	d.fact("lease", "%v left before a failover is possible", c.LeaseLeft.Round(100*time.Millisecond))
+	d.fact("takeovers", "%d on this host since it started; the last one took %v", c.TakeOvers, c.TookOver.Round(time.Millisecond))
 	d.fact("etcd", "%s", c.Error)
 	for _, h := range c.Hosts {
 		text := h.State
 		if h.State != "not there" {
-			text += fmt.Sprintf(", reaches %d of %s, for clients at %s", len(h.Reaches), counted(int64(members), "member", "members"), h.ZEO)
+			text += fmt.Sprintf(", reaches %d of %s, ZEO address %s", len(h.Reaches), counted(int64(members), "backend", "backends"), h.ZEO)
 			if !h.Since.IsZero() {
-				text += ", runs since " + moment(h.Since)
+				text += ", running since " + moment(h.Since)
 			}
 		}
 		switch {

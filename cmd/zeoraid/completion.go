@@ -26,9 +26,10 @@ func (e env) completion(ctx context.Context, args []string) int {
 		e.candidates(ctx, args[1:])
 		return exitClean
 	}
-	set := e.flags("zeoraid completion", "SHELL", "Writes what has SHELL complete verbs, flags, files and the names of a running server's\n"+
-		"backends. SHELL is bash, zsh or fish. Packages install it; else put one of these lines into\n"+
-		"~/.bashrc, ~/.zshrc (after compinit) or ~/.config/fish/config.fish:\n\n"+
+	set := e.flags("zeoraid completion", "SHELL", "Prints a script that completes commands, flags, files and the backend names of a running\n"+
+		"server. SHELL is bash, zsh or fish. The packages install these scripts. To install one\n"+
+		"manually, add the matching line to ~/.bashrc, ~/.zshrc (after compinit) or\n"+
+		"~/.config/fish/config.fish:\n\n"+
 		"  source <(zeoraid completion bash)\n"+
 		"  source <(zeoraid completion zsh)\n"+
 		"  zeoraid completion fish | source")
@@ -44,7 +45,7 @@ func (e env) completion(ctx context.Context, args []string) int {
 	case "fish":
 		script = fishCompletion
 	default:
-		misused(set, "there is no completion for %q, but for bash, zsh and fish", set.Arg(0))
+		misused(set, "unsupported shell %q: the supported shells are bash, zsh and fish", set.Arg(0))
 		return exitUnknown
 	}
 	if _, err := io.WriteString(e.stdout, script); err != nil {
@@ -95,7 +96,9 @@ func (c *completer) line(words []string) {
 	for s.set == nil {
 		if depth == len(words) {
 			for _, v := range s.verbs {
-				c.add(v.name, v.summary)
+				if !v.isAlias() {
+					c.add(v.name, v.summary)
+				}
 			}
 			return
 		}

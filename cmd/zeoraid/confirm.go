@@ -15,7 +15,7 @@ import (
 // risky reports whether a command or flag discards data, reduces redundancy, disconnects clients or skips a
 // confirmation. Such a name is never offered as the correction of a typo.
 func risky(name string) bool {
-	return slices.Contains([]string{"pack", "disable", "demote", "lead", "force", "rollback", "repair", "adopt", "yes"}, name)
+	return slices.Contains([]string{"pack", "disable", "demote", "switchover", "lead", "force", "rollback", "repair", "adopt", "yes"}, name)
 }
 
 // registerYes adds the flag -yes to a command that can discard data.

@@ -55,6 +55,7 @@ func TestForcingAndRollingBackAskOnATerminal(t *testing.T) {
 	data := filepath.Join(t.TempDir(), "data")
 	for _, args := range [][]string{
 		{"recover", "a", "-rollback", "-admin", url},
+		{"switchover", "-force", "-admin", url},
 		{"lead", "-force", "-admin", url},
 		{"serve", "-force", "1", "-data", data, "-listen", "127.0.0.1:0", "-admin", "none"},
 	} {

@@ -18,7 +18,7 @@ import (
 // exitRecovering says that a mirror is neither optimal nor degraded for long.
 const exitRecovering = 1
 
-// patience is the default of how long the server may say nothing.
+// patience is the default of maximum time without a response from the server.
 const patience = 10 * time.Second
 
 // controlFlags are the flags of the verbs that talk to a running server.
@@ -34,23 +34,23 @@ type controlFlags struct {
 
 func (f *controlFlags) register(set *flag.FlagSet) {
 	f.registerServer(set)
-	set.StringVar(&f.mirror, "mirror", "", "the mirror's `NAME`, if the server has several")
+	set.StringVar(&f.mirror, "mirror", "", "`NAME` of the mirror, if the server has several")
 }
 
 // registerServer registers what tells where the server is, for verbs that are about no
 // mirror.
 func (f *controlFlags) registerServer(set *flag.FlagSet) {
 	f.controlDefaults = controlDefaults{set: set, standard: admin.DefaultURL, service: serviceControl}
-	set.StringVar(&f.url, "admin", admin.DefaultURL, "the `ADDRESS` of the server's control: HOST:PORT, PORT on this machine,\n"+
-		"or the path of its Unix socket. Without it that in $"+controlVariable+" is asked, or the default. If nobody\n"+
-		"listens there, status and details on a terminal ask "+serviceControl+", where a service has it")
-	set.Func("token-file", "the `FILE` with the control's token, if it has one: token-file in its <admin>", func(path string) (err error) {
+	set.StringVar(&f.url, "admin", admin.DefaultURL, "`ADDRESS` of the admin API: HOST:PORT, a local PORT or a Unix socket path.\n"+
+		"$"+controlVariable+" overrides the default. If the default address refuses the connection,\n"+
+		"status and details on a terminal try the service's socket, "+serviceControl)
+	set.Func("token-file", "`FILE` with the admin API token, if the server's <admin> section sets token-file", func(path string) (err error) {
 		f.tokenFile = path
 		f.token, err = config.ReadToken(path)
 		return err
 	})
-	set.BoolVar(&f.json, "json", false, "write JSON, one object a line")
-	set.DurationVar(&f.timeout, "timeout", patience, "how long the server may say nothing")
+	set.BoolVar(&f.json, "json", false, "print one JSON object per line")
+	set.DurationVar(&f.timeout, "timeout", patience, "maximum time without a response from the server")
 }
 
 func (f *controlFlags) client() admin.Client {
@@ -111,7 +111,7 @@ func (f *controlFlags) choose(st *admin.Status) (*admin.Mirror, error) {
 	case f.mirror == "":
 		return nil, fmt.Errorf("the server has several mirrors, choose one with -mirror: %s", strings.Join(names, ", "))
 	}
-	return nil, fmt.Errorf("the server has no mirror %q, but %s", f.mirror, strings.Join(nearest.First(f.mirror, names), ", "))
+	return nil, fmt.Errorf("the server has no mirror %q; available mirrors: %s", f.mirror, strings.Join(nearest.First(f.mirror, names), ", "))
 }
 
 // operate has the server do something and shows how far it is. It returns the exit
@@ -140,7 +140,7 @@ func (e env) operate(ctx context.Context, f *controlFlags, op admin.Op, q admin.
 	p.end()
 	if err != nil {
 		if ctx.Err() != nil && op != admin.OpVerify {
-			err = fmt.Errorf("interrupted; what was begun goes on: %w", err)
+			err = fmt.Errorf("interrupted; an operation that has started continues on the server: %w", err)
 		}
 		return e.unknown(f, string(op), err)
 	}
@@ -168,7 +168,7 @@ func (e env) verdict(op admin.Op, end *admin.Message) {
 			say(e.stdout, "%s", findingText(finding))
 		}
 		if more := r.Findings - int64(len(r.Listed)); more > 0 {
-			say(e.stdout, "and %s", counted(more, "finding more", "findings more"))
+			say(e.stdout, "and %s", counted(more, "more finding", "more findings"))
 		}
 		say(e.stdout, "%s and %s of %s compared", counted(r.Transactions, "transaction", "transactions"),
 			counted(r.Objects, "object", "objects"), counted(int64(len(r.Backends)), "backend", "backends"))
@@ -196,10 +196,10 @@ func (e env) unknown(f *controlFlags, verb string, err error) int {
 		hint = u.Hint
 	}
 	if unnamed := f.unnamed(); unnamed != nil {
-		err, hint = unnamed, "give the address of its server's control with -admin"
+		err, hint = unnamed, "specify the server's admin address with -admin"
 	}
 	if f.isService(err) {
-		hint = "if you mean the service of this machine, add -admin " + plaintext.Typed(f.service)
+		hint = "to reach the local service, add -admin " + plaintext.Typed(f.service)
 	}
 	if f.json {
 		e.line(failed{Failure: admin.Failure{Kind: "unknown", Text: err.Error(), Hint: hint}})
@@ -230,7 +230,7 @@ const (
 func (p *progress) message(m admin.Message) {
 	switch {
 	case m.Type == admin.TypeBegin && m.Joined:
-		say(p.stderr, "%s: it was begun already", p.name)
+		say(p.stderr, "%s: already in progress", p.name)
 	case m.Type == admin.TypeProgress:
 		p.show(func() string { return p.name + ": " + p.describe(m) })
 	}

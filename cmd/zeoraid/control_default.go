@@ -51,7 +51,7 @@ func (f *controlFlags) address() (address string, named bool) {
 // unnamed is the error of who asks a site that names no control, else nil.
 func (f *controlFlags) unnamed() error {
 	if address, _ := f.address(); address == noControl {
-		return errors.New("this site names no control")
+		return errors.New("no admin address is configured for this site")
 	}
 	return nil
 }
@@ -76,7 +76,7 @@ func (e env) ask(ctx context.Context, f *controlFlags) (*admin.Status, error) {
 	if f.json || columnsOf(e.stdout) == 0 || !f.isService(err) {
 		return st, err
 	}
-	say(e.stderr, "nobody listens at %s; this is the service at %s:", f.standard, f.service)
+	say(e.stderr, "no server at %s; showing the service at %s:", f.standard, f.service)
 	f.url, f.set = f.service, nil // also for the commands that are shown
 	return f.client().Status(ctx)
 }

@@ -264,7 +264,7 @@ func TestVerbsAndTheirExitStatus(t *testing.T) {
 		{args: "disable z", want: 3, err: `mirror main has no backend "z" (available: a, b)`},
 		{args: "disable ab", want: 3, err: `mirror main has no backend "ab" (available: a, b)`},
 		{args: "disable bb", want: 3, err: `mirror main has no backend "bb" (available: b, a)`},
-		{args: "pack -mirror mian", want: 3, err: `no mirror "mian", but main`},
+		{args: "pack -mirror mian", want: 3, err: `no mirror "mian"; available mirrors: main`},
 		{args: "disable a -reason maintenance", want: 0, out: "disable: a is disabled\n"},
 		{args: "disable b", want: 2, err: "hint: "},
 		{args: "recover -wait a", want: 0, out: "recover: a is in sync\n"},
@@ -283,7 +283,7 @@ func TestVerbsAndTheirExitStatus(t *testing.T) {
 			c.backend("a").Clear()
 			c.backend("b").Inject(storagetest.Fault{Call: storagetest.CallStagePack})
 		}},
-		{args: "pack -mirror other", want: 3, err: `no mirror "other", but main`},
+		{args: "pack -mirror other", want: 3, err: `no mirror "other"; available mirrors: main`},
 		{args: "disable a", want: 0, out: "a is disabled"},
 		{args: "verify", want: 3, out: "only b is in sync and readable: nothing to compare it with; skipped: a\n"},
 		{args: "verify -json", want: 3, out: `"backends":["b"]`},
@@ -349,12 +349,12 @@ func TestRecoverWaitsIfAsked(t *testing.T) {
 		t.Errorf("meanwhile: status %d, %s", status, out)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	watched := &watchedWriter{text: "it was begun already", seen: cancel}
+	watched := &watchedWriter{text: "already in progress", seen: cancel}
 	e := env{stdout: new(bytes.Buffer), stderr: watched, now: time.Now}
-	if status := e.recover(ctx, []string{"a", "-wait", "-admin", url}); status != 3 || !strings.Contains(watched.String(), "interrupted; what was begun goes on") {
+	if status := e.recover(ctx, []string{"a", "-wait", "-admin", url}); status != 3 || !strings.Contains(watched.String(), "interrupted; an operation that has started continues") {
 		t.Errorf("interrupted: status %d: %s", status, watched)
 	}
-	watched = &watchedWriter{text: "it was begun already", seen: f.Release}
+	watched = &watchedWriter{text: "already in progress", seen: f.Release}
 	e = env{stdout: new(bytes.Buffer), stderr: watched, now: time.Now}
 	if status := e.recover(t.Context(), []string{"-wait", "a", "-admin", url}); status != 0 {
 		t.Errorf("waiting: status %d: %s", status, watched)
@@ -470,7 +470,7 @@ func TestProgressOfRecovery(t *testing.T) {
 		{true, admin.Message{Type: admin.TypeProgress, Text: "comparing", Verify: &admin.Verify{Phase: "objects"}}, "\r\x1b[Krecover a: [###############...............] comparing\r\x1b[K"},
 		{false, message(0, 0), "recover a: copying\n"},
 		{false, admin.Message{Type: admin.TypeEnd, Text: "done"}, ""},
-		{false, admin.Message{Type: admin.TypeBegin, Joined: true}, "recover a: it was begun already\n"},
+		{false, admin.Message{Type: admin.TypeBegin, Joined: true}, "recover a: already in progress\n"},
 	} {
 		var out bytes.Buffer
 		now := time.Unix(0, 0)

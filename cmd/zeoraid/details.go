@@ -18,7 +18,8 @@ import (
 const historyShown = 8
 
 func (e env) details(ctx context.Context, args []string) int {
-	set := e.flags("zeoraid details", "", "Tells all about the mirrors of a running server: how each backend is, since when, why, and\nwhat can be done.\n"+healthUsage)
+	set := e.flags("zeoraid details", "", "Shows the mirrors of a running server in detail: the state of each backend, when and why\n"+
+		"it changed, and the suggested action.\n"+healthUsage)
 	return e.health(ctx, set, args, "details", func(_ *controlFlags, st *admin.Status) {
 		d := details{w: tabwriter.NewWriter(e.stdout, 0, 8, 2, ' ', 0), now: st.Time}
 		for _, m := range st.Mirrors {
@@ -57,7 +58,7 @@ func (d details) fact(name, format string, args ...any) {
 
 func (d details) mirror(m admin.Mirror) {
 	d.head("mirror %s: %s", m.Name, m.Condition)
-	d.fact("why", "%s", m.Reason)
+	d.fact("reason", "%s", m.Reason)
 	for _, w := range m.Warnings {
 		d.fact("warning", "%v (%s, since %s)", w, w.Kind, moment(w.Since))
 		d.fact("hint", "%s", w.Hint)
@@ -68,7 +69,7 @@ func (d details) mirror(m admin.Mirror) {
 	d.fact("membership", "epoch %d since %s: %s", r.Epoch, moment(r.Time), r.Reason)
 	d.fact("in sync", "%s", strings.Join(r.InSync, ", "))
 	d.fact("disabled", "%s", strings.Join(r.Disabled, ", "))
-	d.fact("to be packed", "%s", strings.Join(r.Unpacked, ", "))
+	d.fact("pack pending", "%s", strings.Join(r.Unpacked, ", "))
 	d.fact("damaged", "%s", strings.Join(r.Damaged, ", "))
 	if r.LostBlobs != nil {
 		d.fact("lost blobs", "%s", r.LostBlobs.Text)
@@ -96,14 +97,14 @@ func (d details) scrub(s *admin.Scrub) {
 	switch r := s.Running; {
 	case r == nil && s.Next.IsZero(): // it was the only one
 	case r == nil:
-		d.fact("verification", "the next one at %s", moment(s.Next))
+		d.fact("verification", "next run at %s", moment(s.Next))
 	case s.Waits != "":
-		d.fact("verification", "%s, waits for a %s", compared(r), s.Waits)
+		d.fact("verification", "%s, waiting for a %s", compared(r), s.Waits)
 	default:
 		d.fact("verification", "%s, since %s", compared(r), moment(s.Started))
 	}
 	if r := s.Last; r != nil {
-		d.fact("last one", "%s, ended %s", compared(&r.Verify), moment(r.Ended))
+		d.fact("last run", "%s, ended %s", compared(&r.Verify), moment(r.Ended))
 		d.fact("degraded", "%s", strings.Join(r.Degraded, ", "))
 		d.fact("kept", "%s", r.Kept)
 		for _, name := range slices.Sorted(maps.Keys(r.Unread)) {
@@ -133,7 +134,7 @@ func (d details) backend(b admin.Backend) {
 	} else if b.Role != raidstorage.RoleFull.String() {
 		d.fact("role", "%s", b.Role)
 	}
-	d.fact("place", "%s", b.Place)
+	d.fact("location", "%s", b.Place)
 	if b.SizeBytes > 0 {
 		d.fact("size", "%s", plaintext.Size(b.SizeBytes))
 	}
@@ -141,10 +142,10 @@ func (d details) backend(b admin.Backend) {
 		d.fact("free", "%s of %s", plaintext.Size(b.FreeBytes), plaintext.Size(b.DiskBytes))
 	}
 	d.fact("since", "%s (%v)", moment(b.Since), max(0, d.now.Sub(b.Since)).Round(time.Second))
-	d.fact("why", "%s", b.Reason)
-	d.fact("room", "%s", b.RoomWarning)
+	d.fact("reason", "%s", b.Reason)
+	d.fact("disk space", "%s", b.RoomWarning)
 	if b.Successor != "" {
-		d.fact("its new storage", "not in sync yet, so that the present one is needed: %s", b.Successor)
+		d.fact("replacement", "not in sync yet; the current storage is still needed: %s", b.Successor)
 	}
 	d.fact("hint", "%s", b.Hint)
 	d.fact("last transaction", "%s", b.LastTID.Dated())
@@ -154,7 +155,7 @@ func (d details) backend(b admin.Backend) {
 	d.fact("counters", "%s (%d failed), %s, %s", counted(b.Counters.Loads, "load", "loads"), b.Counters.LoadErrors,
 		counted(b.Counters.Commits, "commit", "commits"), counted(b.Counters.Faults, "fault", "faults"))
 	if n := b.Counters.Repairs; n > 0 {
-		d.fact("repairs", "%d; what was there is kept, see the history", n)
+		d.fact("repairs", "%d; the replaced data is preserved, see the history", n)
 	}
 	if b.Latency > 0 {
 		d.fact("latency", "%v", b.Latency)
@@ -172,7 +173,7 @@ func (d details) backend(b admin.Backend) {
 func recoveryText(r *admin.Recovery) string {
 	text := fmt.Sprintf("%s, since %s, %s, %d bytes copied", r.Phase, moment(r.Started), counted(r.Transactions, "transaction", "transactions"), r.Bytes)
 	if r.TransactionsToDo >= 0 {
-		text += fmt.Sprintf(", %d transactions to do", r.TransactionsToDo)
+		text += fmt.Sprintf(", %d transactions remaining", r.TransactionsToDo)
 	}
 	if r.Left > 0 {
 		text += fmt.Sprintf(", %v left", r.Left.Round(time.Second))
@@ -193,7 +194,7 @@ func (d details) lock(s admin.Served) string {
 	if s.LockedSince.IsZero() {
 		return "free"
 	}
-	text := fmt.Sprintf("held for %v, %s", max(0, d.now.Sub(s.LockedSince)).Round(time.Millisecond), counted(int64(s.Waiting), "vote waits", "votes wait"))
+	text := fmt.Sprintf("held for %v, %s", max(0, d.now.Sub(s.LockedSince)).Round(time.Millisecond), counted(int64(s.Waiting), "vote waiting", "votes waiting"))
 	if s.LockHolder != "" {
 		text += "; the holder is client " + s.LockHolder
 	}

@@ -26,19 +26,20 @@ type doorFlags struct {
 
 func (e env) door(ctx context.Context, args []string) int {
 	var f doorFlags
-	set := e.flags("zeoraid door", "LISTEN SERVER...", "Runs on an application's host, whose ZEO clients connect to LISTEN. It passes them on to the\n"+
-		"SERVER that leads, has them wait while none does, and closes their connections when that\n"+
-		"server gives no answer for 3 s, which they do not notice by themselves: they come back at\n"+
-		"once and get the next one. Addresses are HOST:PORT, a PORT of this machine, or the path of a\n"+
-		"Unix socket:\n\n"+
-		"  zeoraid door 127.0.0.1:8100 one:8100 two:8100 three:8100\n\n"+
-		"With TLS clients and servers see each other's certificates as without a door. It has to ask\n"+
-		"the servers, too, and needs -ssl-certificate and -ssl-authenticate for that.\n"+
-		"Exit status: 0 it was told to end, 2 it cannot listen or failed, 3 wrong usage.")
-	set.StringVar(&f.tls.Certificate, "ssl-certificate", "", "PEM `FILE` with a certificate that the servers take for a client's, if they have <ssl>")
-	set.StringVar(&f.tls.Key, "ssl-key", "", "PEM `FILE` with its key, if that is not in the same file")
-	set.StringVar(&f.tls.Authenticate, "ssl-authenticate", "", "PEM `FILE` with what signs the servers' certificates; without it the system's")
-	set.TextVar(&f.logLevel, "log-level", slog.LevelInfo, "debug, info, warn or error")
+	set := e.flags("zeoraid proxy", "LISTEN SERVER...", "Runs a failover proxy on an application host. ZEO clients connect to LISTEN, and the\n"+
+		"proxy forwards them to the SERVER that is the leader, or holds them while there is none.\n"+
+		"If the leader does not respond for 3 s, which ZEO clients cannot detect, the proxy\n"+
+		"closes their connections so that they reconnect to the next leader. An address is\n"+
+		"HOST:PORT, a local PORT or a Unix socket path:\n\n"+
+		"  zeoraid proxy 127.0.0.1:8100 one:8100 two:8100 three:8100\n\n"+
+		"TLS passes through: clients and servers verify each other's certificates. The proxy\n"+
+		"needs -ssl-certificate and -ssl-authenticate for its own health checks.\n"+
+		"\"zeoraid door\" is an alias of this command.\n"+
+		"Exit status: 0 stopped by a signal, 2 cannot listen or failed, 3 usage error.")
+	set.StringVar(&f.tls.Certificate, "ssl-certificate", "", "PEM `FILE` with the proxy's client certificate, for servers that use <ssl>")
+	set.StringVar(&f.tls.Key, "ssl-key", "", "PEM `FILE` with the private key, if the certificate file does not contain it")
+	set.StringVar(&f.tls.Authenticate, "ssl-authenticate", "", "PEM `FILE` with the CA of the servers' certificates; by default the system's CAs")
+	set.TextVar(&f.logLevel, "log-level", slog.LevelInfo, "log level: debug, info, warn or error")
 	set.BoolVar(&f.logJSON, "log-json", false, "log as JSON")
 	addresses, status, ok := e.parseMixed(set, args, 2, len(args))
 	if !ok {
@@ -52,20 +53,20 @@ func (e env) door(ctx context.Context, args []string) int {
 	log := config.Log{Level: f.logLevel, Files: []config.LogFile{{Path: "STDERR", Level: f.logLevel, JSON: f.logJSON}}}
 	logger, output, err := log.Logger(e.stdout, e.stderr)
 	if err != nil {
-		say(e.stderr, "zeoraid door: %v", err)
+		say(e.stderr, "zeoraid proxy: %v", err)
 		return exitFindings
 	}
 	defer output.Close()
 	o.Logger = logger
 	l, err := listen.Listen(ctx)
 	if err != nil {
-		say(e.stderr, "zeoraid door: %v", err)
+		say(e.stderr, "zeoraid proxy: %v", err)
 		return exitFindings
 	}
 	say(e.stdout, "zeoraid: ready: door %s, servers %s", l.Addr(), strings.Join(o.Servers, " "))
 	systemd{logger}.tell(daemon.SdNotifyReady)
 	if err := door.Serve(ctx, l, o); err != nil {
-		say(e.stderr, "zeoraid door: %v", err)
+		say(e.stderr, "zeoraid proxy: %v", err)
 		return exitFindings
 	}
 	return exitClean
@@ -82,11 +83,11 @@ func (f doorFlags) options(addresses []string) (listen config.Address, o door.Op
 		case err != nil:
 			return listen, o, err
 		case a.Path == "" && a.Port == 0:
-			return listen, o, fmt.Errorf("%s has no port; write %s", text, config.Address{Host: a.Host, Port: 8100})
+			return listen, o, fmt.Errorf("%s has no port; expected an address such as %s", text, config.Address{Host: a.Host, Port: 8100})
 		case a == listen:
-			return listen, o, fmt.Errorf("%s is the door itself, and cannot be a server behind it", text)
+			return listen, o, fmt.Errorf("server %s is the proxy's own listen address", text)
 		case slices.Contains(o.Servers, a.String()):
-			return listen, o, fmt.Errorf("the server %s is there twice", text)
+			return listen, o, fmt.Errorf("server %s is listed twice", text)
 		}
 		o.Servers = append(o.Servers, a.String())
 	}
@@ -94,10 +95,10 @@ func (f doorFlags) options(addresses []string) (listen config.Address, o door.Op
 	case f.tls == config.TLS{}:
 		return listen, o, nil
 	case f.tls.Certificate == "":
-		return listen, o, errors.New("-ssl-certificate is missing: servers with TLS ask for one")
+		return listen, o, errors.New("-ssl-certificate is missing: servers that use TLS require a client certificate")
 	}
 	if o.TLS, err = f.tls.ClientConfig(); err != nil {
-		return listen, o, fmt.Errorf("the door's TLS: %w", err)
+		return listen, o, fmt.Errorf("load TLS configuration: %w", err)
 	}
 	return listen, o, nil
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
-// doorHere runs `zeoraid door` in this process until the test ends, and returns its address.
+// doorHere runs `zeoraid proxy` in this process until the test ends, and returns its address.
 func doorHere(t *testing.T, args ...string) string {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -27,7 +27,7 @@ func doorHere(t *testing.T, args ...string) string {
 	status := make(chan int, 1)
 	go func() {
 		defer w.Close()
-		status <- run(ctx, append([]string{"door"}, args...), w, &log)
+		status <- run(ctx, append([]string{"proxy"}, args...), w, &log)
 	}()
 	t.Cleanup(func() {
 		cancel()
@@ -109,14 +109,14 @@ func TestDoorSaysWhatIsWrong(t *testing.T) {
 	t.Parallel()
 	for args, want := range map[string]string{
 		"8100":                         "SERVER is missing",
-		"8100 one":                     "write one:8100",
+		"8100 one":                     "such as one:8100",
 		"8100 one:x":                   `the port "x"`,
-		"8100 8100":                    "is the door itself",
-		"8100 one:8100 one:8100":       "there twice",
+		"8100 8100":                    "is the proxy's own listen address",
+		"8100 one:8100 one:8100":       "listed twice",
 		"-ssl-key k 8100 one:8100":     "-ssl-certificate is missing",
 		"-ssl-certificate k 8100 one:": "one: has no port",
 	} {
-		if status, _, err := command(t, append([]string{"door"}, strings.Fields(args)...)...); status != exitUnknown || !strings.Contains(err, want) {
+		if status, _, err := command(t, append([]string{"proxy"}, strings.Fields(args)...)...); status != exitUnknown || !strings.Contains(err, want) {
 			t.Errorf("%s: exit status %d, %s", args, status, err)
 		}
 	}

@@ -34,7 +34,7 @@ func rateFlag(into *int64, bare int64) func(string) error {
 		rate := n * float64(unit)
 		// A fraction of a byte must not be rounded to 0, which removes the limit.
 		if err != nil || unit == 0 || !(rate == 0 || 1 <= rate && rate < maxRate) {
-			return errors.New("a rate is 0 or more, with a unit such as 500KB, 20MB or 1GB")
+			return errors.New("expected a rate of 0 or more, with a unit such as 500KB, 20MB or 1GB")
 		}
 		*into = int64(rate)
 		return nil
@@ -59,5 +59,5 @@ func parsePoint(text string, local *time.Location) (raidstorage.TID, error) {
 			}
 		}
 	}
-	return 0, errors.New(`a point in time is written as 2026-03-31, "2026-03-31 14:30", 2026-03-31T14:30:00Z, or as a transaction id`)
+	return 0, errors.New(`expected a time such as 2026-03-31, "2026-03-31 14:30" or 2026-03-31T14:30:00Z, or a transaction id`)
 }

@@ -45,7 +45,7 @@ func misused(set *flag.FlagSet, format string, args ...any) {
 	if line := usageLine(set); line != "" {
 		say(set.Output(), "%s", line)
 	}
-	say(set.Output(), "for all flags type: %s -h", set.Name())
+	say(set.Output(), `run "%s -h" to list all flags`, set.Name())
 }
 
 func usageLine(set *flag.FlagSet) string {
@@ -68,7 +68,7 @@ func counts(set *flag.FlagSet, args []string, least, most int) bool {
 		}
 		misused(set, "%s is missing", what)
 	case len(args) > most:
-		misused(set, "%q is too much", args[most])
+		misused(set, "unexpected argument %q", args[most])
 	default:
 		return true
 	}
@@ -120,11 +120,11 @@ func (v explained) Set(s string) error {
 	}
 	switch getter.Get().(type) {
 	case time.Duration:
-		return errors.New("a time is a number with its unit, such as 10s, 5m or 1h30m")
+		return errors.New("expected a duration with a unit, such as 10s, 5m or 1h30m")
 	case int, int64:
-		return errors.New("it must be a whole number, such as 10")
+		return errors.New("expected an integer, such as 10")
 	case bool:
-		return errors.New("it must be true or false")
+		return errors.New("expected true or false")
 	}
 	return err
 }

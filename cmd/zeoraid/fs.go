@@ -16,9 +16,9 @@ import (
 // fs is the verb for FileStorages.
 func (e env) fs(ctx context.Context, args []string) int {
 	return e.dispatch(ctx, "zeoraid fs", args, []verb{
-		{"check", "tell what is wrong with files", e.fsCheck},
-		{"dump", "show what is in files", e.fsDump},
-		{"recover", "copy what can be read of a damaged file", e.fsRecover},
+		{"check", "check FileStorage files for corruption", e.fsCheck},
+		{"dump", "print the transactions and records of FileStorage files", e.fsDump},
+		{"recover", "copy the readable data of a damaged file to a new file", e.fsRecover},
 		{"rechecksum", "copy a file that another tool rewrote, with recomputed checksums", e.fsRechecksum},
 	})
 }
@@ -29,9 +29,9 @@ type fsFlags struct {
 }
 
 func (f *fsFlags) register(set *flag.FlagSet) {
-	set.BoolVar(&f.json, "json", false, "write one JSON object a line")
+	set.BoolVar(&f.json, "json", false, "print one JSON object per line")
 	set.BoolVar(&f.quiet, "quiet", false, "show no progress")
-	set.BoolVar(&f.opaque, "opaque", false, "the data of records are not pickles: do not look into them")
+	set.BoolVar(&f.opaque, "opaque", false, "record data are not pickles: do not parse them")
 }
 
 // finding is a line of JSON: a filestorage.Finding, with the file's name.
@@ -90,7 +90,7 @@ func (r *results) found(f filestorage.Finding) {
 	}
 	text := r.file + ": " + f.Kind
 	if f.Warning {
-		text += ", a warning"
+		text += " (warning)"
 	}
 	if f.Offset >= 0 {
 		text += fmt.Sprintf(" at %d", f.Offset)
@@ -154,10 +154,10 @@ func worse(a, b int) int {
 	return max(a, b)
 }
 
-// pathError says what is wrong with a path that somebody typed.
-type pathError struct{ text, hint string }
+// hintedError is an error with advice that is printed on a separate line.
+type hintedError struct{ text, hint string }
 
-func (e *pathError) Error() string { return e.text }
+func (e *hintedError) Error() string { return e.text }
 
 // regular says why there is no file to look into at path, nil if there is one: to open a
 // pipe would take as long as nobody writes to it.
@@ -167,9 +167,9 @@ func regular(path string) error {
 	case err != nil:
 		return nil // who opens it tells
 	case info.IsDir():
-		return &pathError{"it is a directory", "name the file in it, as a rule " + filepath.Join(path, "Data.fs")}
+		return &hintedError{"is a directory", "specify the data file, usually " + filepath.Join(path, "Data.fs")}
 	case !info.Mode().IsRegular():
-		return &pathError{"it is no regular file", "name a Data.fs"}
+		return &hintedError{"not a regular file", "specify a Data.fs file"}
 	}
 	return nil
 }
@@ -183,24 +183,24 @@ func vacant(path string) error {
 	case err != nil:
 		return err
 	}
-	return &pathError{path + " exists already", "nothing is ever overwritten: name a file that is not there yet"}
+	return &hintedError{path + " already exists", "existing files are never overwritten: specify a new path"}
 }
 
 // hint returns what an operator can do about err, "" if that is not known.
 func hint(err error) string {
 	_, locked := errors.AsType[*filestorage.LockedError](err)
-	typed, wrong := errors.AsType[*pathError](err)
+	typed, wrong := errors.AsType[*hintedError](err)
 	switch {
 	case wrong:
 		return typed.hint
 	case locked:
-		return "end the process that has the file open, and try again"
+		return "stop the process that has the file open, and try again"
 	case errors.Is(err, fs.ErrNotExist):
-		return "look whether the path is right"
+		return "check the path"
 	case errors.Is(err, fs.ErrPermission):
-		return "run it as the user who owns the file"
+		return "run the command as the user who owns the file"
 	case errors.Is(err, context.Canceled):
-		return "it was interrupted; nothing was changed"
+		return "interrupted; nothing was changed"
 	}
 	return ""
 }

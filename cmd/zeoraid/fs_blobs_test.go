@@ -56,7 +56,7 @@ func TestCheckShowsWarnings(t *testing.T) {
 	status, out, err := command(t, "fs", "check", "-blob-dir", dir, file)
 	orphan := filepath.Join(dir, strings.Repeat("0x00/", 8)+"0x05.blob")
 	text := "orphaned blob file " + orphan + ": no record with data exists for this oid and tid"
-	want(t, status, out, err, "\x00", 0, file+": orphan, a warning, oid 0000000000000000, tid 0000000000000005: "+text+"\n"+
+	want(t, status, out, err, "\x00", 0, file+": orphan (warning), oid 0000000000000000, tid 0000000000000005: "+text+"\n"+
 		file+": 1 transaction, 1 record, 1 object, 102 bytes: clean, 1 warning\n", "")
 	status, out, _ = command(t, "fs", "check", "-json", "-blob-dir", dir, file)
 	if status != 0 || !strings.Contains(out, `"kind":"orphan","offset":-1,`) || !strings.Contains(out, `"warning":true`) ||

@@ -10,18 +10,19 @@ import (
 
 func (e env) fsCheck(ctx context.Context, args []string) int {
 	var common fsFlags
-	set := e.flags("zeoraid fs check", "FILE...", "Tells what is wrong with FileStorages: structure, pointers, index files, pickles,\n"+
-		"references to objects that are not there; and, as warnings, blob files that belong to\n"+
-		"nothing and temporary files that were left. Files are only read, and may be in use.\n"+
-		"Exit status: 0 nothing is wrong, warnings aside, 2 something is, 3 that could not be told.")
+	set := e.flags("zeoraid fs check", "FILE...", "Checks FileStorage files: structure, pointers, index files, pickles and references to\n"+
+		"missing objects. Orphaned blob files and leftover temporary files are reported as\n"+
+		"warnings. The files are only read and may be in use.\n"+
+		"Exit status: 0 no errors (warnings are possible), 2 errors found, 3 the check could not\n"+
+		"be completed.")
 	common.register(set)
-	live := set.Bool("live", false, "the file may be in use: an unfinished transaction at its end is no finding, nor are temporary files")
-	blobs := set.String("blob-dir", "", "the directory of the blobs of the one FILE; without it they are not looked for")
+	live := set.Bool("live", false, "the file may be in use: ignore an unfinished last transaction and temporary files")
+	blobs := set.String("blob-dir", "", "blob directory of FILE (one FILE only); without it, blobs are not checked")
 	if status, ok := e.parse(set, args, 1, math.MaxInt); !ok {
 		return status
 	}
 	if *blobs != "" && set.NArg() > 1 { // the blobs of one would belong to nothing in the others
-		misused(set, "-blob-dir is the directory of one FILE: check them one by one")
+		misused(set, "-blob-dir applies to a single FILE; check the files one by one")
 		return exitUnknown
 	}
 	status := exitClean
@@ -52,7 +53,7 @@ func (e env) fsCheck(ctx context.Context, args []string) int {
 			say(e.stderr, "hint: if another tool rewrote the file, as zodbconvert does, \"zeoraid fs rechecksum\" writes a copy with recomputed checksums")
 		}
 		if cut && !*live && !common.json {
-			say(e.stderr, "hint: if a server has the file open, its end may be a transaction that is being written: check with -live")
+			say(e.stderr, "hint: if a server has the file open, the last transaction may still be in progress; check with -live")
 		}
 	}
 	return status

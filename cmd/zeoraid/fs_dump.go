@@ -9,8 +9,8 @@ import (
 
 func (e env) fsDump(ctx context.Context, args []string) int {
 	var common fsFlags
-	set := e.flags("zeoraid fs dump", "FILE...", "Shows the transactions and records of FileStorages, and damage where there is some.\n"+
-		"Exit status: 0 nothing is damaged, 2 something is, 3 a file could not be read.")
+	set := e.flags("zeoraid fs dump", "FILE...", "Prints the transactions and records of FileStorage files, and any damage.\n"+
+		"Exit status: 0 no damage, 2 damage found, 3 a file could not be read.")
 	common.register(set)
 	if status, ok := e.parse(set, args, 1, math.MaxInt); !ok {
 		return status

@@ -51,7 +51,7 @@ func TestRechecksumWritesACleanCopy(t *testing.T) {
 	if status, out, errs := command(t, "fs", "check", fresh); status != 0 {
 		t.Errorf("check of the copy: status %d\n%s%s", status, out, errs)
 	}
-	if status, out, errs := command(t, "fs", "rechecksum", file, fresh); status != 3 || !strings.Contains(errs, "nothing is ever overwritten") {
+	if status, out, errs := command(t, "fs", "rechecksum", file, fresh); status != 3 || !strings.Contains(errs, "never overwritten") {
 		t.Errorf("rechecksum again: status %d\n%s%s", status, out, errs)
 	}
 }

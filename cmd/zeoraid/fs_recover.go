@@ -9,14 +9,14 @@ import (
 
 func (e env) fsRecover(ctx context.Context, args []string) int {
 	var common fsFlags
-	set := e.flags("zeoraid fs recover", "DAMAGED FRESH", "Copies what can be read of the FileStorage DAMAGED to a new one, FRESH, and tells what\n"+
-		"is wrong and what was lost. DAMAGED is only read. A record whose blob is missing is\n"+
-		"copied without it.\n"+
-		"Exit status: 0 nothing was lost or wrong, 2 something was, 3 it could not be done.")
+	set := e.flags("zeoraid fs recover", "DAMAGED FRESH", "Copies the readable data of the FileStorage DAMAGED to a new file, FRESH, and reports\n"+
+		"the damage and the data lost. DAMAGED is only read. A record whose blob is missing is\n"+
+		"copied without the blob.\n"+
+		"Exit status: 0 no damage or loss, 2 damage or loss found, 3 the copy failed.")
 	common.register(set)
-	whole := set.Bool("whole", false, "leave damaged transactions out, instead of copying their readable records")
-	blobs := set.String("blob-dir", "", "the directory of the blobs of DAMAGED; without it they are not looked for")
-	freshBlobs := set.String("fresh-blob-dir", "", "the directory, not there yet, for the blobs of FRESH; with -blob-dir")
+	whole := set.Bool("whole", false, "skip damaged transactions instead of copying their readable records")
+	blobs := set.String("blob-dir", "", "blob directory of DAMAGED; without it, blobs are ignored")
+	freshBlobs := set.String("fresh-blob-dir", "", "blob directory to create for FRESH; use with -blob-dir")
 	if status, ok := e.parse(set, args, 2, 2); !ok {
 		return status
 	}

@@ -19,7 +19,7 @@ func TestWhatIsNoFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	fresh := filepath.Join(dir, "fresh")
-	for _, c := range []struct{ path, text, hint string }{{pipe, "no regular file", "name a Data.fs"}, {dir, "a directory", filepath.Join(dir, "Data.fs")}} {
+	for _, c := range []struct{ path, text, hint string }{{pipe, "not a regular file", "specify a Data.fs"}, {dir, "a directory", filepath.Join(dir, "Data.fs")}} {
 		for _, args := range [][]string{{"fs", "check", c.path}, {"fs", "dump", c.path}, {"fs", "recover", c.path, fresh}} {
 			status, out, errs := command(t, args...)
 			if status != 3 || out != "" || !strings.Contains(errs, c.text) || !strings.Contains(errs, "hint: ") || !strings.Contains(errs, c.hint) {
@@ -64,7 +64,7 @@ func TestRecoverOverwritesNothing(t *testing.T) {
 		}
 	}
 	for _, fresh := range []string{other, link, dangling, file} {
-		if status, out, errs := command(t, "fs", "recover", file, fresh); status != 3 || !strings.Contains(errs, "nothing is ever overwritten") {
+		if status, out, errs := command(t, "fs", "recover", file, fresh); status != 3 || !strings.Contains(errs, "never overwritten") {
 			t.Errorf("status %d\n%s%s", status, out, errs)
 		}
 	}

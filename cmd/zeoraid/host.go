@@ -128,16 +128,18 @@ func (h *host) takePart(ctx context.Context, port *cluster.Port, members, contro
 
 	err := h.runner.Run(ctx)
 	if err == nil && context.Cause(ctx) != nil {
-		h.logger.Info("ending", "reason", context.Cause(ctx))
+		h.logger.Info("shutting down", "reason", context.Cause(ctx))
 	}
-	systemd{h.logger}.tell(daemon.SdNotifyStopping + "\nSTATUS=Ending")
+	systemd{h.logger}.tell(daemon.SdNotifyStopping + "\nSTATUS=Stopping")
 	unwatch()
 	ending, done := context.WithTimeout(context.WithoutCancel(ctx), h.grace)
 	defer done()
 	if control != nil {
-		beside.Go(func() error { return h.inTime("operations of the control go on", h.control.Shutdown(ending)) })
+		beside.Go(func() error {
+			return h.inTime("admin operations still running after the grace period", h.control.Shutdown(ending))
+		})
 	}
-	return errors.Join(err, h.inTime("transactions were aborted", port.Shutdown(ending)), beside.Wait())
+	return errors.Join(err, h.inTime("transactions were aborted after the grace period", port.Shutdown(ending)), beside.Wait())
 }
 
 // alive returns if the locks can be had that the host needs.

@@ -42,7 +42,7 @@ func (p program) adoptRecords(ctx context.Context, seat cluster.Seat, self strin
 			errs = append(errs, fmt.Errorf("-adopt: mirror %s: %w", v.Name, err))
 			continue
 		}
-		p.logger.Info("the cluster goes on with the record that this server had", "storage", v.Name)
+		p.logger.Info("cluster adopted the membership record of this server", "storage", v.Name)
 	}
 	return errors.Join(append(errs, term.Resign(ctx))...)
 }
@@ -57,7 +57,7 @@ func takeSeat(ctx context.Context, seat cluster.Seat, host cluster.Host) (cluste
 			return term, nil
 		}
 		if taken, ok := errors.AsType[*cluster.TakenError](err); ok {
-			err = fmt.Errorf("%w; stop it, and start this host first", taken)
+			err = fmt.Errorf("%w; stop the leader and start this host first", taken)
 		}
 		select {
 		case <-again.C:

@@ -28,7 +28,7 @@ func testForceLeft(t *testing.T, s *site, lost, again bool) {
 	two := s.start("two", nil)
 	s.tells("one", "2 of 2 backends in sync")
 	s.tells("two", "standing by")
-	if status, out, errors := controlVerbs(t.Context(), "lead", "two", "-admin", s.ports["two admin"]); status != exitClean {
+	if status, out, errors := controlVerbs(t.Context(), "switchover", "two", "-admin", s.ports["two admin"]); status != exitClean {
 		t.Fatalf("lead: %d, %s%s", status, out, errors)
 	}
 	s.tells("two", "led by two")

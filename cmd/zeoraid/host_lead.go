@@ -72,7 +72,7 @@ func (h *host) answerFor(opened *config.Opened, server *zeoserver.Server) (done 
 	h.control.Lead(control)
 	return func(ending context.Context) error {
 		h.control.Lead(nil)
-		return h.inTime("operations of the control go on", control.Shutdown(ending))
+		return h.inTime("admin operations still running after the grace period", control.Shutdown(ending))
 	}, nil
 }
 
@@ -110,7 +110,7 @@ func (h *host) serveTerm(ctx context.Context, server *zeoserver.Server, listener
 	for _, m := range opened.Monitors { // what is still to be told needs time, too
 		group.Go(m.Close)
 	}
-	return errors.Join(h.inTime("transactions were aborted", server.Shutdown(ending)), group.Wait())
+	return errors.Join(h.inTime("transactions were aborted after the grace period", server.Shutdown(ending)), group.Wait())
 }
 
 // openTerm opens the mirrors. What an operator has accepted to lose is given up only if they do not open
@@ -123,7 +123,7 @@ func (h *host) openTerm(ctx context.Context, t *cluster.Tenure) (*config.Opened,
 	opened, err := cfg.OpenTerm(ctx, t, h.lenders, h.logger)
 	_, refused := errors.AsType[*raidstorage.StartError](err)
 	if refused && t.ForcedAnew() {
-		h.logger.Warn("the mirrors do not open, and this host was forced to lead: what only other hosts hold is given up", "err", err)
+		h.logger.Warn("forced takeover: mirrors failed to open; discarding commits stored only on other hosts", "err", err)
 		cfg = cfg.Trusting(func(m *config.Mirror) []string {
 			var own []string
 			for _, v := range m.Members {

@@ -78,6 +78,6 @@ func (h *host) followOnce() {
 		return
 	}
 	if h.cfg.CompareAndSwap(have, cfg) {
-		h.logger.Info("the configuration of the leader is in force here, too", "leader", st.Leader.Name)
+		h.logger.Info("applied the leader's configuration", "leader", st.Leader.Name)
 	}
 }

@@ -53,7 +53,7 @@ func (e env) keeper(lease string) int {
 
 func (w will) execute() error {
 	if w.Cluster == nil {
-		return errors.New("the server has not told what to do after its death")
+		return errors.New("cannot release the leader lock: the server sent no cluster configuration")
 	}
 	seat, err := w.Cluster.Seat()
 	if err != nil {
@@ -62,7 +62,7 @@ func (w will) execute() error {
 	ctx, cancel := context.WithTimeout(context.Background(), freeTime)
 	defer cancel()
 	if err := seat.Free(ctx, cluster.Host{Name: w.Host, Since: w.Since}); err != nil {
-		return fmt.Errorf("the server has died, and others wait for the end of its lease: %w", err)
+		return fmt.Errorf("cannot release the leader lock of the dead server; failover waits for its lease to expire: %w", err)
 	}
 	return nil
 }
@@ -87,7 +87,7 @@ const keeperPause, keeperPauseMost = time.Second, 10 * time.Minute
 
 // keepOn calls keep again and again until ctx ends: a keeper dies when somebody kills it, or memory is short.
 func (p program) keepOn(ctx context.Context, keep func() error) {
-	const unwatched = "clients that are connected here will not notice if this host hangs"
+	const unwatched = "connected clients will not notice if this host hangs"
 	for wait := keeperPause; ; wait = min(2*wait, keeperPauseMost) {
 		began := time.Now()
 		err := keep()
@@ -95,12 +95,12 @@ func (p program) keepOn(ctx context.Context, keep func() error) {
 		case err == nil || ctx.Err() != nil:
 			return
 		case errors.Is(err, errors.ErrUnsupported):
-			p.logger.Warn(unwatched, "err", err)
+			p.logger.Warn("watchdog process is not supported; "+unwatched, "err", err)
 			return
 		case time.Since(began) > keeperPauseMost:
 			wait = keeperPause
 		}
-		p.logger.Warn(unwatched+", until it has a keeper again", "err", err, "next_attempt_in", wait)
+		p.logger.Warn("watchdog process is not running; "+unwatched, "err", err, "next_attempt_in", wait)
 		select {
 		case <-time.After(wait):
 		case <-ctx.Done():

@@ -70,7 +70,7 @@ func TestAKeeperThatDiesIsStartedAgain(t *testing.T) {
 	if next := keeperOf(t, patience); next == first {
 		t.Errorf("the keeper is still process %d", next)
 	}
-	if n := strings.Count(log.String(), "until it has a keeper again"); n != 1 {
+	if n := strings.Count(log.String(), "watchdog process is not running"); n != 1 {
 		t.Errorf("%d warnings: %s", n, log)
 	}
 }

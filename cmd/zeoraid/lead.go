@@ -6,18 +6,28 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 )
 
+func (e env) switchover(ctx context.Context, args []string) int {
+	return e.transferLeadership(ctx, "switchover", args)
+}
+
 func (e env) lead(ctx context.Context, args []string) int {
+	return e.transferLeadership(ctx, "lead", args)
+}
+
+// transferLeadership prefixes its result with command, so that the output of the alias stays as released.
+func (e env) transferLeadership(ctx context.Context, command string, args []string) int {
 	var f controlFlags
 	var force bool
-	set := e.flags("zeoraid lead", "[HOST]", "Transfers the leadership to HOST, or to the host with the best rank. Commits in\n"+
-		"progress finish first, and clients reconnect automatically.\n"+
+	set := e.flags("zeoraid switchover", "[HOST]", "Transfers the leadership of a cluster to HOST, or to the host with the best rank.\n"+
+		"Commits in progress finish first, and clients reconnect automatically.\n"+
 		"With -force, the host at -admin becomes the leader, and commits stored only on\n"+
-		"unreachable hosts are lost. It waits for the lease of a dead leader to expire, and\n"+
-		"is refused if the leader is alive.\n"+
-		"Exit status: 0 it leads, 2 that was refused or failed, 3 the control cannot be reached,\n"+
-		"wrong usage.")
+		"unreachable hosts are lost. The command waits for the lease of a dead leader to expire,\n"+
+		"and is refused if the leader is alive.\n"+
+		"\"zeoraid lead\" is an alias of this command.\n"+
+		"Exit status: 0 the new leader is serving, 2 refused or failed, 3 server unreachable or\n"+
+		"usage error.")
 	f.registerServer(set)
-	set.BoolVar(&force, "force", false, "lead here, and give up what only lost hosts hold")
+	set.BoolVar(&force, "force", false, "make the host at -admin the leader; commits stored only on unreachable hosts are lost")
 	registerYes(set, &f.yes)
 	rest, status, ok := e.parseMixed(set, args, 0, 1)
 	if !ok {
@@ -41,10 +51,10 @@ func (e env) lead(ctx context.Context, args []string) int {
 	}
 	end, err := ask(ctx, name, show)
 	if err != nil {
-		return e.unknown(&f, "lead", err)
+		return e.unknown(&f, command, err)
 	}
 	if !f.json {
-		e.verdict(admin.OpLead, end)
+		e.verdict(admin.Op(command), end)
 	}
 	if end.Failure != nil {
 		return exitFindings

@@ -1,32 +1,34 @@
-// Command zeoraid serves mirrors to ZEO clients, controls them, and looks after
-// storages.
+// Command zeoraid serves mirrors to ZEO clients, administers running servers, and
+// checks FileStorage files.
 //
-//	zeoraid serve                     serve a mirror
-//	zeoraid status                    tell in one line how it is
-//	zeoraid details                   tell all about it, and why it is degraded
-//	zeoraid recover NAME              bring a backend back
-//	zeoraid disable NAME              take a backend out
-//	zeoraid promote NAME              make an asynchronous or spare backend a full one
-//	zeoraid demote NAME               make a full backend an asynchronous one
-//	zeoraid pack                      drop what is not needed any more
-//	zeoraid verify                    compare the backends
-//	zeoraid reload                    put an edited configuration in force
-//	zeoraid lead [HOST]               have another host of a cluster serve
-//	zeoraid door LISTEN SERVER...     bring clients to the server that leads
-//	zeoraid bench ADDRESS [PEER]      measure a ZEO server
-//	zeoraid fs check FILE...          tell what is wrong with FileStorages
-//	zeoraid fs dump FILE...           show what is in them
-//	zeoraid fs recover DAMAGED FRESH  copy what can be read to a new one
+//	zeoraid serve                     serve a mirror to ZEO clients
+//	zeoraid status                    show mirror health
+//	zeoraid details                   show the state of each backend in detail
+//	zeoraid recover NAME              resync a backend and return it to service
+//	zeoraid disable NAME              take a backend out of service
+//	zeoraid promote NAME              make an asynchronous or spare backend a full backend
+//	zeoraid demote NAME               make a full backend asynchronous
+//	zeoraid pack                      remove old revisions and unreachable objects
+//	zeoraid verify                    compare the backends of a mirror
+//	zeoraid reload                    apply changes to the configuration file
+//	zeoraid switchover [HOST]         transfer cluster leadership to another host
+//	zeoraid proxy LISTEN SERVER...    run a local failover proxy for ZEO clients
+//	zeoraid bench ADDRESS [PEER]      benchmark a ZEO server
+//	zeoraid fs check FILE...          check FileStorage files for corruption
+//	zeoraid fs dump FILE...           print their transactions and records
+//	zeoraid fs recover DAMAGED FRESH  copy the readable data to a new file
 //	zeoraid fs rechecksum FILE FRESH  copy a file with recomputed checksums
-//	zeoraid version                   tell which version this is
-//	zeoraid completion SHELL          have a shell complete verbs, flags and names
-//	zeoraid man                       write the manual page
+//	zeoraid version                   print the version
+//	zeoraid completion SHELL          print a shell completion script
+//	zeoraid man                       print the manual page
 //
-// Results go to the standard output, as text or, with -json, one JSON object a line;
-// progress and errors to the standard error. The exit status is what monitoring
-// plugins use: 0 all is well, 1 a mirror is recovering, 2 something is wrong, 3 that
-// could not be told: wrong usage, a file that cannot be read, a server that cannot be
-// reached, an interruption.
+// The commands lead and door are aliases of switchover and proxy.
+//
+// Results go to standard output, as text or, with -json, as one JSON object per line.
+// Progress and errors go to standard error. Exit statuses follow the convention of
+// monitoring plugins: 0 for success, 1 for a recovering mirror or a warning, 2 for a
+// failure, and 3 for an unknown result, such as after a usage error, an unreadable file,
+// an unreachable server or an interruption.
 package main
 
 import (
@@ -38,6 +40,7 @@ import (
 	"os"
 	"os/signal"
 	"slices"
+	"strings"
 	"syscall"
 	"time"
 )
@@ -76,22 +79,24 @@ func (e env) zeoraid(ctx context.Context, args []string) int {
 	}
 	return e.dispatch(ctx, "zeoraid", args, []verb{
 		{"serve", "serve a mirror to ZEO clients", e.serve},
-		{"status", "tell in one line how a mirror is", e.status},
-		{"details", "tell all about a mirror, and why it is degraded", e.details},
-		{"recover", "bring a backend back", e.recover},
-		{"disable", "take a backend out", e.disable},
-		{"promote", "make an asynchronous or spare backend a full one", e.promote},
-		{"demote", "make a full backend an asynchronous one", e.demote},
-		{"pack", "drop what is not needed any more", e.pack},
+		{"status", "show mirror health", e.status},
+		{"details", "show the state of each backend in detail", e.details},
+		{"recover", "resync a backend and return it to service", e.recover},
+		{"disable", "take a backend out of service", e.disable},
+		{"promote", "make an asynchronous or spare backend a full backend", e.promote},
+		{"demote", "make a full backend asynchronous", e.demote},
+		{"pack", "remove old revisions and unreachable objects", e.pack},
 		{"verify", "compare the backends of a mirror", e.verify},
-		{"reload", "put an edited configuration in force", e.reload},
-		{"lead", "have another host of a cluster serve", e.lead},
-		{"door", "on an application's host: bring clients to the server that leads", e.door},
-		{"bench", "measure a ZEO server", e.bench},
-		{"fs", "look into FileStorages", e.fs},
-		{"version", "tell which version this is", e.version},
-		{"completion", "have a shell complete verbs, flags and names", e.completion},
-		{"man", "write the manual page", e.man},
+		{"reload", "apply changes to the configuration file", e.reload},
+		{"switchover", "transfer cluster leadership to another host", e.switchover},
+		{"proxy", "run a local failover proxy for ZEO clients", e.door},
+		{"bench", "benchmark a ZEO server", e.bench},
+		{"fs", "check, dump and recover FileStorage files", e.fs},
+		{"version", "print the version", e.version},
+		{"completion", "print a shell completion script", e.completion},
+		{"man", "print the manual page", e.man},
+		{"lead", aliasOf + "switchover", e.lead},
+		{"door", aliasOf + "proxy", e.door},
 	})
 }
 
@@ -109,6 +114,12 @@ type verb struct {
 	name, summary string
 	run           func(ctx context.Context, args []string) int
 }
+
+// aliasOf starts the summary of a command name that is kept for compatibility.
+const aliasOf = "alias of "
+
+// isAlias reports whether v is such a name. Completion and the manual page do not list aliases.
+func (v verb) isAlias() bool { return strings.HasPrefix(v.summary, aliasOf) }
 
 // dispatch runs the verb that args begin with.
 func (e env) dispatch(ctx context.Context, command string, args []string, verbs []verb) int {
@@ -134,23 +145,23 @@ func (e env) dispatch(ctx context.Context, command string, args []string, verbs 
 		if name, ok := near(args[0], names); ok {
 			meant = "; did you mean " + name + "?"
 		}
-		say(e.stderr, "%s: unknown verb %q%s", command, args[0], meant)
+		say(e.stderr, "%s: unknown command %q%s", command, args[0], meant)
 		if args[0] == "backup" || args[0] == "restore" {
-			say(e.stderr, "hint: backups are made and restored with ZODB's repozo, as for runzeo; see \"Backup and restore\" in the documentation")
+			say(e.stderr, "hint: use ZODB's repozo to make and restore backups, as with runzeo; see \"Backup and restore\" in the documentation")
 		}
-		say(e.stderr, "usage: %s VERB ...", command)
-		say(e.stderr, "for all verbs type: %s help", command)
+		say(e.stderr, "usage: %s COMMAND ...", command)
+		say(e.stderr, `run "%s help" to list all commands`, command)
 		return exitUnknown
 	}
 	out, status := e.stdout, exitClean
 	if len(args) == 0 {
 		out, status = e.stderr, exitUnknown
 	}
-	fmt.Fprintf(out, "usage: %s VERB ...\n", command)
+	fmt.Fprintf(out, "usage: %s COMMAND ...\n", command)
 	for _, v := range verbs {
 		fmt.Fprintf(out, "  %-10s %s\n", v.name, v.summary)
 	}
-	fmt.Fprintf(out, "for more on one of them type: %s help VERB\n", command)
+	fmt.Fprintf(out, "run \"%s help COMMAND\" for the details of a command\n", command)
 	return status
 }
 

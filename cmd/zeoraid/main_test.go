@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -143,7 +144,7 @@ func TestErrorsHaveHints(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "missing")
 	status, out, err := command(t, "fs", "check", file)
-	want(t, status, out, err, file, 3, "", "FILE: open FILE: no such file or directory\nhint: look whether the path is right\n")
+	want(t, status, out, err, file, 3, "", "FILE: open FILE: no such file or directory\nhint: check the path\n")
 	status, out, _ = command(t, "fs", "check", "-json", file)
 	var s summary
 	if err := json.Unmarshal([]byte(out), &s); err != nil || status != 3 || s.Error == "" || s.Hint == "" {
@@ -160,7 +161,7 @@ func TestErrorsHaveHints(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if status, _, err := command(t, "fs", "recover", sound(t), fresh); status != 3 || !strings.Contains(err, "hint: end the process") {
+	if status, _, err := command(t, "fs", "recover", sound(t), fresh); status != 3 || !strings.Contains(err, "hint: stop the process") {
 		t.Errorf("a locked file: status %d, %s", status, err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -210,7 +211,7 @@ func TestRecover(t *testing.T) {
 	if status, out, _ := command(t, "fs", "check", fresh); status != 0 {
 		t.Errorf("the new file: status %d: %s", status, out)
 	}
-	if status, _, err := command(t, "fs", "recover", file, fresh); status != 3 || !strings.Contains(err, "exists already") {
+	if status, _, err := command(t, "fs", "recover", file, fresh); status != 3 || !strings.Contains(err, "already exists") {
 		t.Errorf("again: status %d: %s", status, err)
 	}
 }
@@ -238,13 +239,34 @@ func TestWrongUsageSaysWhatIsWrong(t *testing.T) {
 	t.Parallel()
 	for args, want := range map[string]string{
 		"recover": "zeoraid recover: NAME is missing", "fs recover a": "zeoraid fs recover: FRESH is missing", "fs dump": "zeoraid fs dump: FILE is missing",
-		"status main": `zeoraid status: "main" is too much`, "recover a -wait b": `zeoraid recover: "b" is too much`,
+		"status main": `zeoraid status: unexpected argument "main"`, "recover a -wait b": `zeoraid recover: unexpected argument "b"`,
 		"pack -day 3": "zeoraid pack: flag provided but not defined: -day; did you mean -days?",
-		"statsu":      `zeoraid: unknown verb "statsu"; did you mean status?`, "xyzzy": `zeoraid: unknown verb "xyzzy"`,
+		"statsu":      `zeoraid: unknown command "statsu"; did you mean status?`, "xyzzy": `zeoraid: unknown command "xyzzy"`,
 	} {
 		status, _, err := command(t, strings.Fields(args)...)
 		if first, _, _ := strings.Cut(err, "\n"); status != 3 || first != want || strings.Count(err, "\n") > 15 {
 			t.Errorf("%s: status %d\n%s", args, status, err)
+		}
+	}
+}
+
+// The released names work like the standard ones, but the manual page and completion do not list them.
+func TestAliases(t *testing.T) {
+	t.Parallel()
+	_, page, _ := command(t, "man")
+	for alias, name := range map[string]string{"door": "proxy", "lead": "switchover"} {
+		_, help, _ := command(t, name, "-h")
+		if status, out, _ := command(t, alias, "-h"); status != 0 || out != help || !strings.HasPrefix(out, "usage: zeoraid "+name+" ") {
+			t.Errorf("%s -h: status %d\n%s", alias, status, out)
+		}
+		if !strings.Contains(page, `.SS "zeoraid `+name) || strings.Contains(page, `.SS "zeoraid `+alias) {
+			t.Errorf("the manual page must have a section for %s and none for %s", name, alias)
+		}
+		if found, _ := offered(t, ""); !slices.Contains(found, name) || slices.Contains(found, alias) {
+			t.Errorf("completion offers %q, want %s without %s", found, name, alias)
+		}
+		if found, _ := offered(t, alias, "-"); len(found) == 0 {
+			t.Errorf("the flags of %s are not completed", alias)
 		}
 	}
 }

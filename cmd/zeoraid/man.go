@@ -5,24 +5,22 @@ import (
 	"context"
 	"flag"
 	"fmt"
-	"runtime/debug"
 	"strings"
+
+	"github.com/zeoraid/raidstorage/internal/release"
 )
 
 // manAbout is what all verbs have in common.
-const manAbout = "Results go to the standard output, as text or, with -json, one JSON object a line; progress and errors to the\n" +
-	"standard error. Flags may be written with one dash or two, and their values after a space or \"=\"."
+const manAbout = "Results go to standard output, as text or, with -json, as one JSON object per line. Progress and errors go to\n" +
+	"standard error. Flags take one dash or two, and a value follows a space or \"=\"."
 
 func (e env) man(_ context.Context, args []string) int {
-	set := e.flags("zeoraid man", "", "Writes the manual page, which has the help of all verbs. To read it type:\n\n  zeoraid man | man -l -")
+	set := e.flags("zeoraid man", "", "Prints the manual page, which contains the help of all commands. To read it, run:\n\n"+
+		"  zeoraid man | man -l -")
 	if status, ok := e.parse(set, args, 0, 0); !ok {
 		return status
 	}
-	version := ""
-	if info, ok := debug.ReadBuildInfo(); ok {
-		version = info.Main.Version
-	}
-	if _, err := e.stdout.Write(manPage(version)); err != nil {
+	if _, err := e.stdout.Write(manPage(release.Parse(buildInfo().Main.Version).String())); err != nil {
 		return exitUnknown
 	}
 	return exitClean
@@ -33,13 +31,13 @@ func manPage(version string) []byte {
 	p := &page{}
 	p.request("TH", "ZEORAID", "1", "", "zeoraid "+version, "User Commands")
 	p.request("SH", "NAME")
-	p.text("zeoraid - serve, control and check mirrors of object databases (ZODB)")
+	p.text("zeoraid - serve, administer and check replicated ZODB databases")
 	p.request("SH", "SYNOPSIS")
 	p.request("B", "zeoraid")
-	p.text("VERB [flags] ...")
+	p.text("COMMAND [flags] ...")
 	p.request("SH", "DESCRIPTION")
 	p.text(manAbout)
-	p.request("SH", "VERBS")
+	p.request("SH", "COMMANDS")
 	p.verbs(shapeOf().verbs)
 	p.request("SH", "SEE ALSO")
 	p.text("zeoraid.conf(5)")
@@ -87,6 +85,9 @@ func escaped(s string) string {
 // verbs writes the help of verbs and of those below them.
 func (p *page) verbs(verbs []verb, before ...string) {
 	for _, v := range verbs {
+		if v.isAlias() {
+			continue
+		}
 		words := append(before[:len(before):len(before)], v.name)
 		s := shapeOf(words...)
 		if s.set == nil {

@@ -14,23 +14,24 @@ import (
 
 func (e env) pack(ctx context.Context, args []string) int {
 	var f controlFlags
-	set := e.flags("zeoraid pack", "", "Has the server drop old revisions, and objects that cannot be reached, from all backends\n"+
-		"alike, and waits for it. The pack goes on also if this command is interrupted.\n"+
-		"Without -days or -to all history is dropped. On a terminal it asks for confirmation first.\n"+
-		"With -dry-run it only reports what would be dropped, by class.\n"+
-		"Exit status: 0 packed, or told what would go, 2 that was refused or failed, 3 the server cannot be reached, wrong usage.")
+	set := e.flags("zeoraid pack", "", "Removes old revisions and unreachable objects from all backends, and waits for the\n"+
+		"result. The pack continues on the server if this command is interrupted.\n"+
+		"Without -days or -to, all history is removed. On a terminal, the command asks for\n"+
+		"confirmation first. With -dry-run, it only reports what would be removed, by class.\n"+
+		"Exit status: 0 packed or dry run completed, 2 refused or failed, 3 server unreachable or\n"+
+		"usage error.")
 	f.register(set)
 	var q admin.Request
-	set.IntVar(&q.Days, "days", 0, "keep what was current during the last so many days")
-	set.Func("to", "keep what was current at `TIME` or later: 2026-03-31, \"2026-03-31 14:30\" (local time),\n"+
+	set.IntVar(&q.Days, "days", 0, "keep the history of this many days")
+	set.Func("to", "keep the revisions that were current at `TIME` or later: 2026-03-31, \"2026-03-31 14:30\" (local time),\n"+
 		"2026-03-31T14:30:00Z, or a transaction id", func(text string) error {
 		tid, err := parsePoint(text, time.Local)
 		q.Through = admin.TID(tid)
 		return err
 	})
-	set.BoolVar(&q.NoGC, "no-gc", false, "keep objects that cannot be reached")
+	set.BoolVar(&q.NoGC, "no-gc", false, "keep unreachable objects (no garbage collection)")
 	set.Func("rate", "limit the comparison after the pack to `BYTES` per second, or give a unit, as in 20MB;\n0: as configured", rateFlag(&q.BytesPerSecond, 1))
-	set.BoolVar(&q.DryRun, "dry-run", false, "only tell what would go")
+	set.BoolVar(&q.DryRun, "dry-run", false, "report what would be removed, without packing")
 	set.BoolVar(&f.quiet, "quiet", false, "show no progress")
 	registerYes(set, &f.yes)
 	if _, status, ok := e.parseMixed(set, args, 0, 0); !ok {
@@ -52,7 +53,7 @@ func (f *controlFlags) packed(ctx context.Context, q admin.Request, end *admin.M
 	}
 	text := fmt.Sprintf(" (%s), in %v", moment(to), end.Took.Round(time.Millisecond))
 	if end.Freed != nil {
-		text += fmt.Sprintf("; a backend takes %s less", amount(*end.Freed))
+		text += fmt.Sprintf("; freed %s per backend", amount(*end.Freed))
 	}
 	if st, err := f.client().Status(ctx); err == nil { // what was done is done
 		if m, err := f.choose(st); err == nil && len(m.Membership.Unpacked) > 0 {

@@ -8,16 +8,16 @@ import (
 
 func (e env) recover(ctx context.Context, args []string) int {
 	var f controlFlags
-	set := e.flags("zeoraid recover", "NAME", "Has the server bring the backend NAME back: it gets what it lacks and takes part again.\n"+
-		"Without -wait it ends when the recovery goes on by itself; the recovery goes on also if\n"+
-		"this command is interrupted.\n"+
-		"Exit status: 0 the recovery has begun, with -wait the backend is in sync; 2 it was refused\n"+
-		"or failed; 3 the server cannot be reached, wrong usage.")
+	set := e.flags("zeoraid recover", "NAME", "Resyncs backend NAME and returns it to service. Without -wait, the command returns once\n"+
+		"the resync is running. The resync continues on the server if this command is\n"+
+		"interrupted.\n"+
+		"Exit status: 0 resync started (with -wait: backend in sync), 2 refused or failed, 3\n"+
+		"server unreachable or usage error.")
 	f.register(set)
 	var q admin.Request
 	set.BoolVar(&q.Wait, "wait", false, "wait until the backend is in sync or has failed")
-	set.BoolVar(&q.Rollback, "rollback", false, "cut off transactions that only this backend has; its storage keeps them beside it")
-	set.BoolVar(&q.Full, "full", false, "compare the whole history, not only its end")
+	set.BoolVar(&q.Rollback, "rollback", false, "roll back transactions that only this backend has; they are saved next to its data file")
+	set.BoolVar(&q.Full, "full", false, "compare the entire history, not only the latest transactions")
 	set.BoolVar(&f.quiet, "quiet", false, "show no progress")
 	registerYes(set, &f.yes)
 	rest, status, ok := e.parseMixed(set, args, 1, 1)

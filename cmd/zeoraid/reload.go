@@ -15,14 +15,14 @@ import (
 func (e env) reload(ctx context.Context, args []string) int {
 	var f controlFlags
 	var dryRun bool
-	set := e.flags("zeoraid reload", "", "Has the server read its configuration file again, shows what changes, and puts that in\n"+
-		"force: members, quorums, read policy and timeouts of a mirror. A new or replaced member\n"+
-		"counts when it has been recovered. What would leave too few members in sync, or cannot\n"+
-		"change while the server runs, is refused as a whole.\n"+
-		"Exit status: 0 it is in force, or would be, 2 it was refused, 3 the server cannot be\n"+
-		"reached, wrong usage.")
+	set := e.flags("zeoraid reload", "", "Makes the server reread its configuration file, prints the changes and applies them. A\n"+
+		"reload can change the backends, quorums, read policy and timeouts of a mirror. A new or\n"+
+		"replaced backend counts toward the quorum once it is resynced. The entire reload is\n"+
+		"refused if it would leave too few backends in sync, or if a change requires a restart.\n"+
+		"Exit status: 0 applied (with -dry-run: acceptable), 2 refused, 3 server unreachable or\n"+
+		"usage error.")
 	f.registerServer(set)
-	set.BoolVar(&dryRun, "dry-run", false, "only show what would change")
+	set.BoolVar(&dryRun, "dry-run", false, "print the changes without applying them")
 	if _, status, ok := e.parseMixed(set, args, 0, 0); !ok {
 		return status
 	}
@@ -87,7 +87,7 @@ func (r *reloader) reload(ctx context.Context, dryRun bool) ([]string, error) {
 	if !dryRun {
 		defer systemd{r.logger}.reloading()()
 		for _, w := range cfg.Warnings {
-			r.logger.Warn("configuration", "fault", w.String())
+			r.logger.Warn("configuration warning", "fault", w.String())
 		}
 	}
 	d, err := r.opened.Reload(ctx, r.cfg, cfg, r.logger, dryRun)

@@ -8,14 +8,14 @@ import (
 
 func (e env) promote(ctx context.Context, args []string) int {
 	var f controlFlags
-	set := e.flags("zeoraid promote", "NAME", "Has the server make the asynchronous or spare backend NAME a full one, also over restarts:\n"+
-		"it is recovered, and from then on commits wait for it and it counts.\n"+
-		"Without -wait it ends when the recovery goes on by itself.\n"+
-		"Exit status: 0 the recovery has begun, with -wait the backend is full; 2 it was refused or\n"+
-		"failed; 3 the server cannot be reached, wrong usage.")
+	set := e.flags("zeoraid promote", "NAME", "Makes the asynchronous or spare backend NAME a full backend. It is resynced first; after\n"+
+		"that, commits wait for it and it counts toward the quorum. The role persists across\n"+
+		"restarts. Without -wait, the command returns once the resync is running.\n"+
+		"Exit status: 0 resync started (with -wait: backend promoted), 2 refused or failed, 3\n"+
+		"server unreachable or usage error.")
 	f.register(set)
 	var q admin.Request
-	set.BoolVar(&q.Wait, "wait", false, "wait until the backend is full or that has failed")
+	set.BoolVar(&q.Wait, "wait", false, "wait until the promotion has completed or failed")
 	set.BoolVar(&f.quiet, "quiet", false, "show no progress")
 	rest, status, ok := e.parseMixed(set, args, 1, 1)
 	if !ok {
@@ -27,10 +27,10 @@ func (e env) promote(ctx context.Context, args []string) int {
 
 func (e env) demote(ctx context.Context, args []string) int {
 	var f controlFlags
-	set := e.flags("zeoraid demote", "NAME", "Has the server make the full backend NAME an asynchronous one, or a spare if it is\n"+
-		"configured as that, also over restarts: commits wait for it no more, and it counts for\n"+
-		"nothing.\n"+
-		"Exit status: 0 it is done, 2 that was refused, 3 the server cannot be reached, wrong usage.")
+	set := e.flags("zeoraid demote", "NAME", "Makes the full backend NAME asynchronous, or a spare if it is configured as one. Commits\n"+
+		"no longer wait for it, and it does not count toward the quorum. The role persists across\n"+
+		"restarts.\n"+
+		"Exit status: 0 demoted, 2 refused, 3 server unreachable or usage error.")
 	f.register(set)
 	rest, status, ok := e.parseMixed(set, args, 1, 1)
 	if !ok {

@@ -108,7 +108,7 @@ func TestFileNamesAreOnlyText(t *testing.T) {
 func TestFlagErrorsSayWhatToType(t *testing.T) {
 	t.Parallel()
 	for args, want := range map[string]string{
-		"-timeout 10sec": "such as 10s, 5m or 1h30m", "-days 3d": "a whole number, such as 10", "-wait=ja": "true or false",
+		"-timeout 10sec": "such as 10s, 5m or 1h30m", "-days 3d": "an integer, such as 10", "-wait=ja": "true or false",
 		"-wiat": "did you mean -wait?", "-day=3": "did you mean -days?", "-timeout": "needs an argument", "-something": "not defined: -something\n",
 	} {
 		set := flag.NewFlagSet("zeoraid x", flag.ContinueOnError)
@@ -116,7 +116,7 @@ func TestFlagErrorsSayWhatToType(t *testing.T) {
 		set.SetOutput(&out)
 		set.Usage = func() { io.WriteString(set.Output(), "usage: x\n") }
 		wait, days, timeout := set.Bool("wait", false, ""), set.Int("days", 0, ""), set.Duration("timeout", 0, "")
-		if err := parseFlags(set, strings.Fields(args)); err == nil || !strings.Contains(out.String(), want) || !strings.HasSuffix(out.String(), "usage: x\nfor all flags type: zeoraid x -h\n") {
+		if err := parseFlags(set, strings.Fields(args)); err == nil || !strings.Contains(out.String(), want) || !strings.HasSuffix(out.String(), "usage: x\nrun \"zeoraid x -h\" to list all flags\n") {
 			t.Errorf("%s: %v\n%s", args, err, &out)
 		}
 		out.Reset()

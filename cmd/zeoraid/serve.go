@@ -48,32 +48,33 @@ type serveFlags struct {
 }
 
 func (f *serveFlags) register(set *flag.FlagSet) {
-	set.StringVar(&f.config, "config", "", "a ZConfig `FILE`, as runzeo takes it, with <raidstorage> sections")
-	set.StringVar(&f.config, "C", "", "`FILE`: -config, as runzeo has it")
-	set.StringVar(&f.data, "data", "zeoraid-data", "the `DIR` of the databases, without -config")
-	set.StringVar(&f.listen, "listen", "127.0.0.1:8100", "the `ADDRESS` for ZEO clients, without -config")
-	set.StringVar(&f.storage, "storage", "1", "the storage's `NAME`, without -config")
-	set.StringVar(&f.admin, "admin", defaultControl, "the `ADDRESS` of the control, if the file names none; \""+noControl+"\" for no control")
-	set.TextVar(&f.logLevel, "log-level", slog.LevelInfo, "debug, info, warn or error; without <eventlog>")
-	set.BoolVar(&f.logJSON, "log-json", false, "log as JSON; without <eventlog>")
-	set.StringVar(&f.force, "force", "", "`NAMES` of backends, separated by commas, whose log is to be the log: what only the\n"+
-		"others hold is cut off when they are recovered, and kept beside their files. The same\n"+
-		"names count again only after a start without them")
-	set.StringVar(&f.host, "host", "", "the `NAME` of this host, if the file has a <cluster>; by default $HOST, or the one with an\n"+
+	set.StringVar(&f.config, "config", "", "configuration `FILE` in runzeo's ZConfig format, with <raidstorage> sections")
+	set.StringVar(&f.config, "C", "", "configuration `FILE`; same as -config, for compatibility with runzeo")
+	set.StringVar(&f.data, "data", "zeoraid-data", "`DIR` for the databases; only without -config")
+	set.StringVar(&f.listen, "listen", "127.0.0.1:8100", "`ADDRESS` for ZEO clients; only without -config")
+	set.StringVar(&f.storage, "storage", "1", "`NAME` of the storage; only without -config")
+	set.StringVar(&f.admin, "admin", defaultControl, "`ADDRESS` of the admin API, or \""+noControl+"\" to disable it; overrides the configuration file")
+	set.TextVar(&f.logLevel, "log-level", slog.LevelInfo, "log level: debug, info, warn or error; only without <eventlog>")
+	set.BoolVar(&f.logJSON, "log-json", false, "log as JSON; only without <eventlog>")
+	set.StringVar(&f.force, "force", "", "comma-separated `NAMES` of the backends whose data is authoritative. Transactions that\n"+
+		"only other backends have are rolled back at their resync and saved next to their files.\n"+
+		"The same names take effect again only after a start without them")
+	set.StringVar(&f.host, "host", "", "`NAME` of this host in the <cluster>; by default $HOST, or the host that has an\n"+
 		"address of this machine")
-	set.BoolVar(&f.adopt, "adopt", false, "have the <cluster> go on with the mirrors that this server has served alone: once, their\n"+
-		"records are moved to etcd")
-	set.DurationVar(&f.grace, "grace", defaultGrace, "how long votes in flight may take when it is told to end")
+	set.BoolVar(&f.adopt, "adopt", false, "move the membership records of this standalone server to etcd, so that the <cluster>\n"+
+		"takes over its mirrors; needed only once")
+	set.DurationVar(&f.grace, "grace", defaultGrace, "time allowed at shutdown for voted transactions to finish")
 	registerYes(set, &f.yes)
 }
 
 func (e env) serve(ctx context.Context, args []string) int {
 	var f serveFlags
-	set := e.flags("zeoraid serve", "", "Serves a mirror to ZEO clients. Without -config it is a mirror of two file storages\n"+
-		"with blobs under -data, made if they are not there. SIGTERM ends it when the votes in\n"+
-		"flight have ended, and so does SIGHUP; SIGUSR2 opens the log files again.\n"+
-		"Exit status: 0 it was told to end, 1 it was told to end by SIGHUP and wants to be started\n"+
-		"again, 2 it could not start or failed, 3 wrong usage.")
+	set := e.flags("zeoraid serve", "", "Serves a mirror to ZEO clients. Without -config, the mirror consists of two file\n"+
+		"storages with blobs under -data, which are created if necessary.\n"+
+		"SIGTERM and SIGHUP stop the server after voted transactions have finished. SIGUSR2\n"+
+		"reopens the log files.\n"+
+		"Exit status: 0 stopped by a signal, 1 stopped by SIGHUP and should be restarted, 2\n"+
+		"failed to start or failed while running, 3 usage or configuration error.")
 	f.register(set)
 	if status, ok := e.parse(set, args, 0, len(args)); !ok {
 		return status
@@ -83,7 +84,8 @@ func (e env) serve(ctx context.Context, args []string) int {
 		if _, err := os.Stat(set.Arg(0)); err == nil {
 			file = set.Arg(0)
 		}
-		say(e.stderr, "zeoraid serve: %q is no flag; for a configuration file type: zeoraid serve -config %s", set.Arg(0), file)
+		say(e.stderr, "zeoraid serve: unexpected argument %q", set.Arg(0))
+		say(e.stderr, "hint: to use a configuration file, run: zeoraid serve -config %s", file)
 		return exitUnknown
 	}
 	set.Visit(func(g *flag.Flag) { f.given = append(f.given, g.Name) })
@@ -103,6 +105,9 @@ func (e env) serve(ctx context.Context, args []string) int {
 	given, err := become(cfg)
 	if err != nil {
 		say(e.stderr, "zeoraid serve: %v", err)
+		if hinted, ok := errors.AsType[*hintedError](err); ok {
+			say(e.stderr, "hint: %s", hinted.hint)
+		}
 		return exitUnknown
 	}
 	logger, output, err := e.openLog(cfg)
@@ -112,14 +117,14 @@ func (e env) serve(ctx context.Context, args []string) int {
 	}
 	defer output.Close()
 	for _, w := range cfg.Warnings {
-		logger.Warn("configuration", "fault", w.String())
+		logger.Warn("configuration warning", "fault", w.String())
 	}
 	if given > 0 {
-		logger.Warn("handed over what a server that ran as root had made", "user", cfg.Runner.User, "files", given)
+		logger.Warn("changed the owner of files created by root", "user", cfg.Runner.User, "files", given)
 	}
 	if path, owner := foreignOwner(cfg.Here()); os.Geteuid() == 0 && path != "" {
-		logger.Warn("root runs the server, and the database is another user's, whose runzeo may not open what it makes",
-			"path", path, "owner", owner, "hint", "put into <runner>: user "+owner)
+		logger.Warn("running as root on another user's database; that user may be unable to open new files",
+			"path", path, "owner", owner, "hint", "add to <runner>: user "+owner)
 	}
 	p := program{env: e, cfg: cfg, logger: logger, grace: f.grace, adopt: f.adopt, seat: (*config.Cluster).Seat}
 	f.force = "" // it is for one start
@@ -143,7 +148,7 @@ func (e env) openLog(cfg *config.Config) (*slog.Logger, *config.LogOutput, error
 	if err == nil || !mirrored || errors.Is(err, fs.ErrPermission) {
 		return logger, output, err
 	}
-	say(e.stderr, "zeoraid serve: %v; the log comes here until the next start", err)
+	say(e.stderr, "zeoraid serve: %v; logging to standard error until the next start", err)
 	return config.Log{Level: cfg.Log.Level}.Logger(e.stdout, e.stderr)
 }
 
@@ -157,7 +162,7 @@ func (e env) ended(logger *slog.Logger, err error) {
 		lines[0] = before + lines[0]
 		lines[len(lines)-1] += after
 	}
-	logger.Error("server ended", "err", lines[0])
+	logger.Error("server failed", "err", lines[0])
 	for _, line := range lines[1:] {
 		logger.Error(strings.TrimSpace(line))
 	}
@@ -184,7 +189,7 @@ func (f serveFlags) load() (*config.Config, error) {
 	} else {
 		for _, name := range []string{"data", "listen", "storage"} {
 			if slices.Contains(f.given, name) {
-				return nil, fmt.Errorf("-%s has no meaning with -config: the file says it", name)
+				return nil, fmt.Errorf("-%s cannot be combined with -config", name)
 			}
 		}
 		if cfg, err = config.Load(f.config, config.Options{Host: f.host}); err != nil {
@@ -204,7 +209,7 @@ func (f serveFlags) load() (*config.Config, error) {
 		cfg.Admin.Optional = !named
 	}
 	if cfg.Cluster == nil && (f.host != "" || f.adopt) {
-		return nil, errors.New("-host and -adopt are for a configuration file with a <cluster>")
+		return nil, errors.New("-host and -adopt require a configuration file with a <cluster> section")
 	}
 	return cfg, f.trust(cfg)
 }
@@ -269,7 +274,7 @@ func (p program) run(ctx context.Context) (err error) {
 	ready()
 	switch {
 	case err != nil && ctx.Err() != nil:
-		p.logger.Info("ended before it was ready", "reason", context.Cause(ctx), "err", err)
+		p.logger.Info("stopped during startup", "reason", context.Cause(ctx), "err", err)
 		return nil
 	case err != nil:
 		return err
@@ -320,7 +325,7 @@ func (p program) writePID() (remove func()) {
 		return func() {}
 	}
 	if err := os.WriteFile(path, []byte(strconv.Itoa(os.Getpid())+"\n"), 0o644); err != nil {
-		p.logger.Error("no pid file", "err", err) // as runzeo does: no reason not to serve
+		p.logger.Error("cannot write pid file", "err", err) // as runzeo does: no reason not to serve
 	}
 	return func() { os.Remove(path) }
 }
@@ -353,7 +358,7 @@ func (p program) readToken() (string, error) {
 	}
 	token, err := config.ReadToken(p.cfg.Admin.TokenFile)
 	if err != nil {
-		return "", fmt.Errorf("control: token-file: %w", err)
+		return "", fmt.Errorf("admin API: token-file: %w", err)
 	}
 	return token, nil
 }
@@ -363,11 +368,11 @@ func (p program) listenControl(ctx context.Context) (net.Listener, error) {
 	l, err := p.cfg.Admin.Listen(ctx)
 	switch {
 	case err != nil && p.cfg.Admin.Optional:
-		p.logger.Warn("there is no control: its default address cannot be had, and belongs to another server of this machine perhaps, which status and the other commands reach there",
-			"err", err, "hint", "give this server an address of its own in <admin>, or with -admin")
+		p.logger.Warn("admin API disabled: cannot listen on the default address",
+			"err", err, "hint", "zeoraid commands may reach another server at that address; give this server its own address in <admin> or with -admin")
 		return nil, nil
 	case err != nil:
-		return nil, fmt.Errorf("control: %w", err)
+		return nil, fmt.Errorf("admin API: %w", err)
 	}
 	return l, nil
 }
@@ -413,17 +418,19 @@ func (p program) serveAll(ctx context.Context, server *zeoserver.Server, listene
 	// What is in flight may end, though ctx has ended.
 	ending, done := context.WithTimeout(context.WithoutCancel(ctx), p.grace)
 	defer done()
-	systemd{p.logger}.tell(daemon.SdNotifyStopping + "\nSTATUS=Ending")
-	p.logger.Info("ending", "reason", context.Cause(failed), "grace", p.grace)
+	systemd{p.logger}.tell(daemon.SdNotifyStopping + "\nSTATUS=Stopping")
+	p.logger.Info("shutting down", "reason", context.Cause(failed), "grace", p.grace)
 	if control != nil {
 		// At the same time: a pack or a recovery must not use up what votes have, nor a
 		// vote that never ends what they need to end in order.
-		group.Go(func() error { return p.inTime("operations of the control go on", control.Shutdown(ending)) })
+		group.Go(func() error {
+			return p.inTime("admin operations still running after the grace period", control.Shutdown(ending))
+		})
 	}
 	for _, m := range opened.Monitors { // what is still to be told needs time, too
 		group.Go(m.Close)
 	}
-	err := p.inTime("transactions were aborted", server.Shutdown(ending))
+	err := p.inTime("transactions were aborted after the grace period", server.Shutdown(ending))
 	return errors.Join(err, group.Wait())
 }
 

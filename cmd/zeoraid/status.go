@@ -13,12 +13,13 @@ import (
 )
 
 // healthUsage is what status and details have in common.
-const healthUsage = "Exit status: 0 optimal, 1 recovering or a warning, 2 degraded or failed, 3 unknown: the server\n" +
-	"cannot be reached or has no mirror, wrong usage."
+const healthUsage = "Exit status: 0 optimal, 1 recovering or a warning, 2 degraded or failed, 3 unknown (server\n" +
+	"unreachable, no mirror, or usage error)."
 
 func (e env) status(ctx context.Context, args []string) int {
-	set := e.flags("zeoraid status", "", "Tells how the mirrors of a running server are: in one line for monitoring, or, on a terminal,\n"+
-		"with a table of the members, what is wrong, and what to type.\n"+healthUsage)
+	set := e.flags("zeoraid status", "", "Shows the health of the mirrors of a running server. On a terminal, it prints a table of\n"+
+		"the backends, any problems and the commands that fix them. Otherwise it prints one line\n"+
+		"for monitoring systems.\n"+healthUsage)
 	return e.health(ctx, set, args, "status", func(f *controlFlags, st *admin.Status) {
 		width := columnsOf(e.stdout)
 		if width == 0 {

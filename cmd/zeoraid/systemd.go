@@ -23,7 +23,7 @@ type systemd struct{ logger *slog.Logger }
 // tell sends a message of one or more lines.
 func (s systemd) tell(message string) {
 	if _, err := daemon.SdNotify(false, message); err != nil {
-		s.logger.Warn("systemd is not told how the server is", "message", message, "err", err)
+		s.logger.Warn("cannot notify systemd", "message", message, "err", err)
 	}
 }
 
@@ -58,7 +58,7 @@ func (s systemd) starting() (ready func()) {
 func (s systemd) watch(ctx context.Context, check func()) {
 	interval, err := daemon.SdWatchdogEnabled(false)
 	if err != nil {
-		s.logger.Warn("there is no watchdog", "err", err)
+		s.logger.Warn("systemd watchdog disabled", "err", err)
 	}
 	if interval <= 0 {
 		return

@@ -32,7 +32,7 @@ const leastPlace = 16
 func (o overview) mirror(m admin.Mirror) {
 	full := fullOnes(m)
 	inSync := slices.DeleteFunc(slices.Clone(full), func(b admin.Backend) bool { return b.State != raidstorage.StateInSync.String() })
-	o.paragraph("", fmt.Sprintf("mirror %s is %s: %d of %s in sync", m.Name, m.Condition, len(inSync), counted(int64(len(full)), "member", "members")))
+	o.paragraph("", fmt.Sprintf("mirror %s is %s: %d of %s in sync", m.Name, m.Condition, len(inSync), counted(int64(len(full)), "backend", "backends")))
 	fmt.Fprintln(o.w)
 	o.table(m)
 	said := false
@@ -61,7 +61,7 @@ func (o overview) mirror(m admin.Mirror) {
 // for each fact.
 func (o overview) table(m admin.Mirror) {
 	const place = 1
-	rows := [][]string{{"MEMBER", "PLACE", "ROLE", "STATE", "LAG", "SIZE", "FREE"}}
+	rows := [][]string{{"BACKEND", "LOCATION", "ROLE", "STATE", "LAG", "SIZE", "FREE"}}
 	for _, b := range m.Backends {
 		rows = append(rows, []string{plaintext.Line(b.Name), plaintext.Line(b.Place), plaintext.Line(b.Role), stateOf(b), lagOf(b), sizeOf(b.SizeBytes, b.SizeBytes > 0), sizeOf(b.FreeBytes, b.DiskBytes > 0)})
 	}
@@ -100,7 +100,7 @@ func (o overview) list(rows [][]string) {
 		fmt.Fprintln(o.w, row[0])
 		for j, cell := range row[1:] {
 			if cell != "" {
-				fmt.Fprintf(o.w, "  %-5s  %s\n", strings.ToLower(rows[0][j+1]), cell)
+				fmt.Fprintf(o.w, "  %-8s  %s\n", strings.ToLower(rows[0][j+1]), cell)
 			}
 		}
 	}

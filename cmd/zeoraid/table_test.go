@@ -35,12 +35,12 @@ func drawn(width int, m admin.Mirror, now time.Time) string {
 func TestTableOfMembers(t *testing.T) {
 	t.Parallel()
 	now := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
-	want := `mirror main is degraded: 1 of 2 members in sync
+	want := `mirror main is degraded: 1 of 2 backends in sync
 
-MEMBER  PLACE                           ROLE   STATE      LAG         SIZE   FREE
-left    /srv/a/var/filestorage/Data.fs  full   in sync    none        13 GB  52 GB
-right   /srv/b/var/filestorage/Data.fs  full   failed     12 commits  13 GB  0 bytes
-far     db2.example:8100                async  following  3 s         13 GB  ?
+BACKEND  LOCATION                        ROLE   STATE      LAG         SIZE   FREE
+left     /srv/a/var/filestorage/Data.fs  full   in sync    none        13 GB  52 GB
+right    /srv/b/var/filestorage/Data.fs  full   failed     12 commits  13 GB  0 bytes
+far      db2.example:8100                async  following  3 s         13 GB  ?
 
 right: failed for 13 min: write /srv/b/var/filestorage/Data.fs: no space left on device; only 0
   bytes of 100 GB are free at /srv/b/var/filestorage/Data.fs
@@ -51,7 +51,7 @@ make room on its disk; then:
 		t.Errorf("on a wide terminal (got, want):\n%s", diff)
 	}
 	narrow := drawn(70, degraded(now), now)
-	if !strings.Contains(narrow, "left    ...orage/Data.fs  full   in sync") {
+	if !strings.Contains(narrow, "left     ...rage/Data.fs  full   in sync") {
 		t.Errorf("a long place is not shortened:\n%s", narrow)
 	}
 	for line := range strings.Lines(narrow) {
@@ -68,23 +68,23 @@ func TestListOfMembers(t *testing.T) {
 		{Name: strings.Repeat("long", 20), Place: "/a", Role: "full", State: "in sync", SizeBytes: 4, FreeBytes: 1, DiskBytes: 2},
 		{Name: "b", Role: "full", State: "in sync"},
 	}}
-	want := `mirror main is optimal: 2 of 2 members
+	want := `mirror main is optimal: 2 of 2 backends
   in sync
 
 ` + strings.Repeat("long", 20) + `
-  place  /a
-  role   full
-  state  in sync
-  lag    none
-  size   4 bytes
-  free   1 bytes
+  location  /a
+  role      full
+  state     in sync
+  lag       none
+  size      4 bytes
+  free      1 bytes
 
 b
-  role   full
-  state  in sync
-  lag    none
-  size   ?
-  free   ?
+  role      full
+  state     in sync
+  lag       none
+  size      ?
+  free      ?
 `
 	if diff := cmp.Diff(drawn(40, m, time.Time{}), want); diff != "" {
 		t.Errorf("on a narrow terminal (got, want):\n%s", diff)

@@ -58,10 +58,10 @@ func TestStatusOnATerminal(t *testing.T) {
 	fmt.Fprintln(tty, "end")
 	text := <-shown
 	for _, want := range []string{
-		"mirror main is degraded: 1 of 2 members in sync\n",
-		"\nMEMBER  PLACE  ROLE  STATE     LAG ",
-		"\na              full  in sync   none",
-		"\nb              full  disabled  none",
+		"mirror main is degraded: 1 of 2 backends in sync\n",
+		"\nBACKEND  LOCATION  ROLE  STATE     LAG ",
+		"\na                  full  in sync   none",
+		"\nb                  full  disabled  none",
 		"b: disabled for 0 s: a new disk\nto return it to service, run:\n  zeoraid recover b -wait -admin " + url + "\n",
 	} {
 		if !strings.Contains(text, want) {

@@ -30,11 +30,12 @@ func become(cfg *config.Config) (given int, err error) {
 	}
 	a, err := accountOf(name)
 	if err != nil {
-		return 0, fmt.Errorf("<runner> user: %w; make that user, name the one who owns the database, or remove the key", err)
+		return 0, &hintedError{"<runner> user: " + err.Error(), "create that user, specify the owner of the database, or remove the key"}
 	}
 	if now := os.Geteuid(); now != 0 || a.uid == 0 {
 		if now != a.uid {
-			return 0, fmt.Errorf("<runner> user: only root can change to %s, and this is user %d; start it as root or as %s, or remove the key", name, now, name)
+			return 0, &hintedError{fmt.Sprintf("<runner> user: only root can change to %s, but the server runs as user %d", name, now),
+				"start the server as root or as " + name + ", or remove the key"}
 		}
 		return 0, nil
 	}
@@ -43,19 +44,19 @@ func become(cfg *config.Config) (given int, err error) {
 		return 0, fmt.Errorf("<runner> user: cannot change to %s: %w", name, err)
 	}
 	if len(commands) > 0 {
-		return 0, fmt.Errorf("<runner> user: %s cannot read all files that the server needs, and nothing was changed; type: %s",
-			name, strings.Join(commands, " && "))
+		return 0, &hintedError{"<runner> user: " + name + " cannot read all files that the server needs; nothing was changed",
+			"run: " + strings.Join(commands, " && ")}
 	}
 	h := &handover{uid: a.uid, gid: a.gid}
 	if err := h.all(cfg); err != nil {
-		return 0, fmt.Errorf("<runner> user: cannot hand the database over to %s: %w", name, err)
+		return 0, fmt.Errorf("<runner> user: cannot change the owner of the database to %s: %w", name, err)
 	}
 	if err := a.become(); err != nil {
 		return 0, fmt.Errorf("<runner> user: cannot change to %s: %w", name, err)
 	}
 	if denied := append(inaccessible(cfg, h.away), h.kept...); len(denied) > 0 {
-		return 0, fmt.Errorf("<runner> user: %s may not write to all of the database; to hand it over type: chown -R %s: %s",
-			name, name, strings.Join(denied, " "))
+		return 0, &hintedError{"<runner> user: " + name + " cannot write to all database files",
+			"run: chown -R " + name + ": " + strings.Join(denied, " ")}
 	}
 	return h.given, nil
 }

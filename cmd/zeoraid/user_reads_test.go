@@ -95,7 +95,7 @@ func TestServeAsAUserWhoMustReadFilesOfRoot(t *testing.T) {
 	for _, want := range []string{"chmod o+x " + private, "chown -R nobody " + key} {
 		cmd, _, log := start(t, program, "serve", "-config", path, "-admin", "none")
 		cmd.Wait()
-		_, command, _ := strings.Cut(strings.TrimSpace(log.String()), "type: ")
+		_, command, _ := strings.Cut(strings.TrimSpace(log.String()), "hint: run: ")
 		if cmd.ProcessState.ExitCode() != exitUnknown || command != want {
 			t.Fatalf("%v, want exit status %d and %q:\n%s", cmd.ProcessState, exitUnknown, want, log)
 		}

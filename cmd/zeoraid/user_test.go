@@ -79,7 +79,7 @@ func TestServeObeysTheUserOfTheRunner(t *testing.T) {
 		t.Fatal(err)
 	}
 	runnerFile(t, dir, "user nobody\numask 027")
-	if log := serve(1); !strings.Contains(log, "handed over") {
+	if log := serve(1); !strings.Contains(log, "changed the owner of files") {
 		t.Errorf("the log does not tell that files were handed over:\n%s", log)
 	}
 	files := 0

@@ -17,15 +17,15 @@ func findingText(f admin.Finding) string {
 
 func (e env) verify(ctx context.Context, args []string) int {
 	var f controlFlags
-	set := e.flags("zeoraid verify", "", "Has the server compare what the backends in sync hold, and waits for it. Those that the\n"+
-		"others tell to be wrong are degraded.\n"+
-		"Exit status: 0 they hold the same, now, 2 they do not or it failed, 3 there is only\n"+
-		"one, the server cannot be reached, wrong usage.")
+	set := e.flags("zeoraid verify", "", "Compares the contents of the in-sync backends and waits for the result. A backend that\n"+
+		"the comparison shows to be wrong is removed from the in-sync set.\n"+
+		"Exit status: 0 the backends match (after any repairs), 2 they differ or the verification\n"+
+		"failed, 3 only one backend to compare, server unreachable or usage error.")
 	f.register(set)
 	var q admin.Request
-	set.BoolVar(&q.Blobs, "blobs", false, "compare the contents of blobs too")
-	set.BoolVar(&q.Repair, "repair", false, "put right in place what is known to be wrong, in native file storages")
-	set.BoolVar(&q.KeepAll, "keep-all", false, "only tell: degrade and repair nobody")
+	set.BoolVar(&q.Blobs, "blobs", false, "also compare the contents of blobs")
+	set.BoolVar(&q.Repair, "repair", false, "repair corrupt data in place, in native file storages")
+	set.BoolVar(&q.KeepAll, "keep-all", false, "report differences only; do not degrade or repair any backend")
 	set.Func("rate", "limit the comparison to `MIB` per second, or give a unit, as in 500KB; 0: no limit", rateFlag(&q.BytesPerSecond, 1<<20))
 	set.BoolVar(&f.quiet, "quiet", false, "show no progress")
 	if _, status, ok := e.parseMixed(set, args, 0, 0); !ok {

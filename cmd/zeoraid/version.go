@@ -6,34 +6,42 @@ import (
 	"runtime"
 	"runtime/debug"
 	"strings"
+
+	"github.com/zeoraid/raidstorage/internal/release"
 )
 
 func (e env) version(_ context.Context, args []string) int {
-	set := e.flags("zeoraid version", "", "Tells which version this is, with the commit, the version of Go and the platform.")
+	set := e.flags("zeoraid version", "", "Prints the version, the commit, the Go version and the platform.")
 	if status, ok := e.parse(set, args, 0, 0); !ok {
 		return status
 	}
-	info, ok := debug.ReadBuildInfo()
-	if !ok {
-		info = &debug.BuildInfo{}
-	}
-	say(e.stdout, "%s", versionLine(info))
+	say(e.stdout, "%s", versionLine(buildInfo()))
 	return exitClean
 }
 
-// versionLine says what the build knows of itself. Go makes the version from the tag or the
-// commit, both for `go install` and in a checkout, if it is not told to leave that out.
-func versionLine(info *debug.BuildInfo) string {
-	version := info.Main.Version
-	if version == "" || version == "(devel)" {
-		version = "of an unknown version"
+func buildInfo() *debug.BuildInfo {
+	if info, ok := debug.ReadBuildInfo(); ok {
+		return info
 	}
-	var facts []string
+	return &debug.BuildInfo{}
+}
+
+// versionLine describes a build. It prefers the commit in the module version, because go install
+// records no VCS settings and must print the same line as a packaged build.
+func versionLine(info *debug.BuildInfo) string {
+	v := release.Parse(info.Main.Version)
 	for _, s := range info.Settings {
-		if s.Key == "vcs.revision" && len(s.Value) >= 12 && !strings.Contains(version, s.Value[:12]) {
-			facts = append(facts, "commit "+s.Value)
+		if s.Key == "vcs.revision" && v.Commit == "" {
+			v.Commit = s.Value
 		}
 	}
+	var facts []string
+	if v.Commit != "" {
+		facts = append(facts, "commit "+v.Commit)
+	}
+	if v.Modified {
+		facts = append(facts, "modified")
+	}
 	facts = append(facts, runtime.Version(), runtime.GOOS+"/"+runtime.GOARCH)
-	return fmt.Sprintf("zeoraid %s (%s)", version, strings.Join(facts, ", "))
+	return fmt.Sprintf("zeoraid %s (%s)", v, strings.Join(facts, ", "))
 }

@@ -4,6 +4,8 @@ import (
 	"runtime"
 	"runtime/debug"
 	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/release"
 )
 
 func TestVersion(t *testing.T) {
@@ -16,11 +18,12 @@ func TestVersion(t *testing.T) {
 		settings []debug.BuildSetting
 		want     string
 	}{
-		{"v1.2.3", nil, "zeoraid v1.2.3 ("}, // go install ...@v1.2.3
-		{"v1.2.3", settings, "zeoraid v1.2.3 (commit " + commit + ", "},
-		{"v0.0.0-20261223185857-d24385170000+dirty", settings, "zeoraid v0.0.0-20261223185857-d24385170000+dirty ("},
-		{"(devel)", nil, "zeoraid of an unknown version ("},
-		{"", nil, "zeoraid of an unknown version ("},
+		{"v1.2.3", nil, "zeoraid 1.2.3 ("}, // go install ...@v1.2.3
+		{"v1.2.3", settings, "zeoraid 1.2.3 (commit " + commit + ", "},
+		{"v0.0.0-20261223185857-d24385170000+dirty", settings, "zeoraid " + release.Next + "-dev (commit d24385170000, modified, "},
+		{"v0.0.0-20261223185857-d24385170000", nil, "zeoraid " + release.Next + "-dev (commit d24385170000, "}, // go install ...@COMMIT
+		{"(devel)", nil, "zeoraid " + release.Next + "-dev ("},
+		{"", nil, "zeoraid " + release.Next + "-dev ("},
 	} {
 		if got := versionLine(&debug.BuildInfo{Main: debug.Module{Version: c.version}, Settings: c.settings}); got != c.want+where {
 			t.Errorf("%s: %q, want %q", c.version, got, c.want+where)

@@ -48,7 +48,7 @@ func TestFlags(t *testing.T) {
 		_, usage := run(append(command, "-h")...)
 		found := false
 		for _, m := range regexp.MustCompile(`(?m)^  (\w\S*) +\S.*$`).FindAllStringSubmatch(usage, -1) {
-			if strings.HasPrefix(usage, "usage: "+strings.Join(append([]string{"zeoraid"}, command...), " ")+" VERB") {
+			if strings.HasPrefix(usage, "usage: "+strings.Join(append([]string{"zeoraid"}, command...), " ")+" COMMAND") {
 				found = true
 				list(append(command[:len(command):len(command)], m[1])...)
 			}

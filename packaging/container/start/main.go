@@ -1,7 +1,7 @@
-// Command start is what the container runs, which has no shell. It makes the directories of the
-// databases, as a volume may be empty, gives the variables of the plone-zeo image their defaults, and
-// becomes `zeoraid serve`, with the flags that it has got. With -healthy it tells by its exit status whether
-// that takes commits.
+// Command start is the entry point of the container, which has no shell. It creates the database
+// directories in empty volumes, sets defaults for the variables of the plone-zeo image, and executes
+// "zeoraid serve" with its own arguments. With -healthy, its exit status reports whether the server
+// accepts commits.
 package main
 
 import (
@@ -54,7 +54,7 @@ func prepare(root string) error {
 		err := os.MkdirAll(filepath.Join(root, dir), 0o700)
 		if errors.Is(err, fs.ErrPermission) {
 			volume, _, _ := strings.Cut(dir, "/")
-			err = fmt.Errorf("%w; the volume /%s must belong to user %d: chown -R %[3]d:%d it where it is", err, volume, os.Getuid(), os.Getgid())
+			err = fmt.Errorf("%w; the volume /%s must belong to user %d: run chown -R %[3]d:%d on its directory on the host", err, volume, os.Getuid(), os.Getgid())
 		}
 		switch {
 		case err != nil && hasRecord(os.Getenv(stateVariable)): // the mirror knows whether it can do without that disk
@@ -91,11 +91,11 @@ func stateDir(root string, volume bool) (string, error) {
 	case here && there && readable(apart) && !readable(beside): // the disk of the first copy is gone
 		return apart, nil
 	case here && there:
-		return "", fmt.Errorf("there are two records of which copy is whole, in /%s and in /%s: name the right one, "+
-			"as a rule that with the newer membership.json, with the variable %s", beside, apart, stateVariable)
+		return "", fmt.Errorf("found two membership records, in /%s and in /%s; select the current one, "+
+			"usually the one with the newer membership.json, with the variable %s", beside, apart, stateVariable)
 	case here && volume:
-		fmt.Fprintf(os.Stderr, "start: the record of which copy is whole stays in /%s. To have it in /%s: when all copies are in sync, "+
-			"stop the container, delete the old folder, and start it again\n", beside, apart)
+		fmt.Fprintf(os.Stderr, "start: the membership record stays in /%s. To move it to /%s, wait until all backends are in sync, "+
+			"stop the container, delete the old directory, and start the container again\n", beside, apart)
 	case there || !here && volume:
 		return apart, nil
 	}
@@ -137,7 +137,7 @@ func healthy(control string) error {
 	}
 	answer := bufio.NewScanner(conn)
 	if !answer.Scan() {
-		return fmt.Errorf("no answer: %w", answer.Err())
+		return fmt.Errorf("no response from the admin API: %w", answer.Err())
 	}
 	if fields := strings.Fields(answer.Text()); len(fields) < 2 || fields[1] != "200" {
 		for answer.Scan() && answer.Text() != "" { // its head

@@ -21,5 +21,5 @@ def program():
             return path
     path = shutil.which("zeoraid")
     if path is None:
-        raise FileNotFoundError("the program zeoraid is missing; type: pip install --force-reinstall zeoraid-*.whl")
+        raise FileNotFoundError("the zeoraid binary is missing; run: pip install --force-reinstall zeoraid-*.whl")
     return path

@@ -30,8 +30,8 @@ exec "{program}" serve -C "{conf}" ${{1+"$@"}}
 
 ZEORAID = """\
 #!/bin/sh
-# Asks this site's server if no -admin says otherwise, whatever the environment has for another one.
-# With "none" a verb asks for -admin.
+# Commands go to this site's server unless -admin is given, regardless of the environment.
+# With "none", commands require -admin.
 ZEORAID_ADMIN="{control}"
 export ZEORAID_ADMIN
 exec "{program}" ${{1+"$@"}}
@@ -114,14 +114,14 @@ class Recipe(ZeoServer):
         found = re.findall(r"^<filestorage (\S+)>\n(.*?)^</filestorage>", conf, re.M | re.S)
         if len(found) != 1:
             raise zc.buildout.UserError(
-                f"[{self.name}] second-copy needs one <filestorage> in zeo.conf, which has {len(found)}: "
-                "write the server's configuration yourself and name it with zeoraid-conf"
+                f"[{self.name}] second-copy requires exactly one <filestorage> in zeo.conf, found {len(found)}; "
+                "write the server's configuration yourself and set zeoraid-conf to its path"
             )
         name, keys = found[0]
         copy = os.path.join(self.buildout["buildout"]["directory"], self.options["second-copy"])
         if not os.path.isdir(copy):
             raise zc.buildout.UserError(
-                f"[{self.name}] second-copy: there is no folder {copy}; mount the disk, or make the folder"
+                f"[{self.name}] second-copy: directory {copy} does not exist; mount the disk or create the directory"
             )
         second = re.sub(r"^(\s*path\s).*", lambda m: m[1] + os.path.join(copy, "Data.fs"), keys, flags=re.M)
         second = re.sub(r"^(\s*blob-dir\s).*", lambda m: m[1] + os.path.join(copy, "blobstorage"), second, flags=re.M)
@@ -156,14 +156,14 @@ class Recipe(ZeoServer):
         found = [folder for folder in (lasting, os.path.join(database, "zeoraid-state")) if has_record(folder)]
         if len(found) > 1:
             raise zc.buildout.UserError(
-                f"[{self.name}] there are two records of which copy is whole, in {found[0]} and in {found[1]}: say which is "
-                "the right one, as a rule that with the newer membership.json, with state-dir"
+                f"[{self.name}] found two membership records, in {found[0]} and in {found[1]}; set state-dir to "
+                "the current one, usually the one with the newer membership.json"
             )
         place = wanted or lasting
         if found and found[0] != place:
             logging.getLogger(self.name).warning(
-                "The record of which copy is whole stays in %s. To have it in %s: when all copies are in sync, stop the server, "
-                "delete the old folder, and run buildout again.",
+                "The membership record stays in %s. To move it to %s, wait until all backends are in sync, stop the server, "
+                "delete the old directory, and run buildout again.",
                 found[0],
                 place,
             )
@@ -190,7 +190,7 @@ class Recipe(ZeoServer):
         text = text.replace("import plone.recipe.zeoserver.ctl", f"import os\nimport zeoraid.ctl\n\nos.environ['ZEORAID_PART'] = {location!r}")
         text = text.replace("plone.recipe.zeoserver.ctl.main(", "zeoraid.ctl.main(")
         if text.count("zeoraid.ctl") != 2:
-            raise zc.buildout.UserError(f"[{self.name}] this version of plone.recipe.zeoserver is not known: {control}")
+            raise zc.buildout.UserError(f"[{self.name}] unsupported version of plone.recipe.zeoserver: cannot patch {control}")
         with open(control, "w") as f:
             f.write(text)
 
