@@ -230,15 +230,15 @@ func TestServeSaysWhyItDoesNotStart(t *testing.T) {
 		says   string
 	}{
 		"ZEO's address is taken":      {[]string{"-data", filepath.Join(dir, "a"), "-listen", taken.Addr().String(), "-admin", "none"}, exitFindings, "address already in use"},
-		"the control's is taken":      {[]string{"-data", filepath.Join(dir, "b"), "-listen", "127.0.0.1:0", "-admin", taken.Addr().String()}, exitFindings, "control: "},
+		"the control's is taken":      {[]string{"-data", filepath.Join(dir, "b"), "-listen", "127.0.0.1:0", "-admin", taken.Addr().String()}, exitFindings, "admin API: "},
 		"an unknown key":              {[]string{"-config", bad}, exitUnknown, "bad.conf:3: "},
 		"its nearest known name":      {[]string{"-config", bad}, exitUnknown, "read-only"},
 		"no such file":                {[]string{"-config", filepath.Join(dir, "none")}, exitUnknown, "no such file"},
-		"-data beside -config":        {[]string{"-config", bad, "-data", dir}, exitUnknown, "-data has no meaning with -config"},
+		"-data beside -config":        {[]string{"-config", bad, "-data", dir}, exitUnknown, "-data cannot be combined with -config"},
 		"an address that is none":     {[]string{"-listen", "127.0.0.1:x"}, exitUnknown, "not an integer"},
 		"-force of nobody":            {[]string{"-data", filepath.Join(dir, "c"), "-force", "9"}, exitUnknown, `no mirror has a backend "9"`},
-		"an argument that is no flag": {[]string{"now"}, exitUnknown, "type: zeoraid serve -config FILE"},
-		"a file without -config":      {[]string{bad}, exitUnknown, "type: zeoraid serve -config " + bad},
+		"an argument that is no flag": {[]string{"now"}, exitUnknown, "run: zeoraid serve -config FILE"},
+		"a file without -config":      {[]string{bad}, exitUnknown, "run: zeoraid serve -config " + bad},
 		"who has the address":         {[]string{"-data", filepath.Join(dir, "d"), "-listen", taken.Addr().String(), "-admin", "none"}, exitFindings, "type: ss -ltnp sport = :"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -51,7 +51,7 @@ make room on its disk; then:
 		t.Errorf("on a wide terminal (got, want):\n%s", diff)
 	}
 	narrow := drawn(70, degraded(now), now)
-	if !strings.Contains(narrow, "left     ...rage/Data.fs  full   in sync") {
+	if !strings.Contains(narrow, "left     ...orage/Data.fs  full   in sync") {
 		t.Errorf("a long place is not shortened:\n%s", narrow)
 	}
 	for line := range strings.Lines(narrow) {

@@ -48,7 +48,7 @@ Status page:      http://127.0.0.11:8180
 Show the leader:  $DIR/zeoraid status -admin 127.0.0.11:8180
 Kill a host:      kill -9 \$(cat $DIR/one/zeoraid.pid)
 Restart it:       DIR=$DIR $here/start.sh one
-Switch over:      $DIR/zeoraid lead two -admin 127.0.0.12:8180
+Switch over:      $DIR/zeoraid switchover two -admin 127.0.0.12:8180
 Press Ctrl-C to stop the cluster.
 END
 wait
