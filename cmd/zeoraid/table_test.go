@@ -50,12 +50,12 @@ make room on its disk; then:
 	if diff := cmp.Diff(drawn(100, degraded(now), now), want); diff != "" {
 		t.Errorf("on a wide terminal (got, want):\n%s", diff)
 	}
-	narrow := drawn(70, degraded(now), now)
+	narrow := drawn(71, degraded(now), now)
 	if !strings.Contains(narrow, "left     ...orage/Data.fs  full   in sync") {
 		t.Errorf("a long place is not shortened:\n%s", narrow)
 	}
 	for line := range strings.Lines(narrow) {
-		if n := utf8.RuneCountInString(strings.TrimSpace(line)); n > 70 {
+		if n := utf8.RuneCountInString(strings.TrimSpace(line)); n > 71 {
 			t.Errorf("a line has %d characters: %s", n, line)
 		}
 	}
