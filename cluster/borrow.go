@@ -45,22 +45,22 @@ type BorrowOptions struct {
 func (o *BorrowOptions) validate() error {
 	var errs []error
 	wrong := func(reason string) {
-		errs = append(errs, &raidstorage.InvalidError{Op: "borrow", Reason: reason})
+		errs = append(errs, &raidstorage.InvalidError{Op: "open remote backend", Reason: reason})
 	}
 	if _, _, err := net.SplitHostPort(o.Address); err != nil {
-		wrong(fmt.Sprintf("the address %q is not like host:port", o.Address))
+		wrong(fmt.Sprintf("address %q is not of the form host:port", o.Address))
 	}
 	if o.Member == "" || o.Host == "" {
-		wrong("the member and the leading host need names")
+		wrong("Member and Host are required")
 	}
 	if o.Term == 0 {
-		wrong("terms count from 1")
+		wrong("term must be at least 1")
 	}
 	if o.Confirm == nil {
-		wrong("without Confirm nobody knows whether the term is the last one")
+		wrong("Confirm is required to check that the term is current")
 	}
 	if o.Silence < 0 {
-		wrong("a negative timeout")
+		wrong("Silence must not be negative")
 	}
 	return errors.Join(errs...)
 }
@@ -108,7 +108,7 @@ func (b *borrowed) open(ctx context.Context, exists bool) (*zeoclient.Storage, e
 		}
 		nc, err := b.ask(ctx, true)
 		if err == nil && client.Overlap && !b.use.Load().offers(overlapWord) {
-			return nil, errors.Join(errors.New("the host has another version now: the member must be borrowed again"), closeNow(nc))
+			return nil, errors.Join(errors.New("the host now runs a different version: the backend must be reopened"), closeNow(nc))
 		}
 		return nc, err
 	}
@@ -182,7 +182,7 @@ func (o *BorrowOptions) await(ctx context.Context, nc net.Conn, w wish) (offer s
 		}
 		line, err := readLine(nc)
 		if err != nil {
-			return "", fmt.Errorf("host at %s does not lend %s: %w", o.Address, o.Member, err)
+			return "", fmt.Errorf("host at %s did not answer the request for backend %s: %w", o.Address, o.Member, err)
 		}
 		word, rest, _ := strings.Cut(line, " ")
 		switch word {
@@ -198,9 +198,9 @@ func (o *BorrowOptions) await(ctx context.Context, nc net.Conn, w wish) (offer s
 			}
 			fallthrough
 		case "failed":
-			return "", fmt.Errorf("host at %s cannot lend %s: %s", o.Address, o.Member, plaintext.Line(rest))
+			return "", fmt.Errorf("host at %s cannot export backend %s: %s", o.Address, o.Member, plaintext.Line(rest))
 		default:
-			return "", fmt.Errorf("%s is no member port of a cluster: it says %q", o.Address, line)
+			return "", fmt.Errorf("%s is not a cluster port: unexpected response %q", o.Address, line)
 		}
 	}
 }

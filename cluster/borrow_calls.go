@@ -74,7 +74,7 @@ func part(decide func(context.Context) error) leaderPart {
 // unansweredError says that nobody knows what a call has done.
 type unansweredError struct{ err error }
 
-func (e *unansweredError) Error() string { return "the host has not answered: " + e.err.Error() }
+func (e *unansweredError) Error() string { return "no response from the host: " + e.err.Error() }
 
 func (e *unansweredError) Unwrap() error { return e.err }
 

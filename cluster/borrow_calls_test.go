@@ -249,7 +249,7 @@ func TestCallsThatAPortRefuses(t *testing.T) {
 	if len(words) < 3 || words[0] != "ok" || !slices.Contains(words[2:], "Truncater") {
 		t.Fatalf("the port offers %q", offer)
 	}
-	const over = "failed this use of the member has ended"
+	const over = "failed the backend session has been closed"
 	for line, want := range map[string]string{
 		"term 1 one main/a use=another":     over,
 		"term 2 one main/a use=" + words[1]: over, // that term has not borrowed it
@@ -260,9 +260,9 @@ func TestCallsThatAPortRefuses(t *testing.T) {
 		}
 	}
 	for said, want := range map[string]string{
-		`{"say":"dance"}`: `{"say":"done","error":{"text":"this host does not know the call \"dance\": the hosts have different versions"}}`,
-		`{"say":"truncate","with":"all"}`: `{"say":"done","error":{"type":"InvalidError","text":"truncate: what comes with it cannot be read: the hosts have different versions",` +
-			`"with":{"Op":"truncate","Reason":"what comes with it cannot be read: the hosts have different versions"}}}`,
+		`{"say":"dance"}`: `{"say":"done","error":{"text":"unknown call \"dance\": the hosts have different versions"}}`,
+		`{"say":"truncate","with":"all"}`: `{"say":"done","error":{"type":"InvalidError","text":"truncate: cannot decode the payload: the hosts have different versions",` +
+			`"with":{"Op":"truncate","Reason":"cannot decode the payload: the hosts have different versions"}}}`,
 		"GET / HTTP/1.1":             "",
 		strings.Repeat("x", 100_000): "",
 	} {

@@ -26,7 +26,7 @@ func (b *borrowed) CheckRecord(record []byte) (whole bool, err error) {
 // MendRecord implements raidstorage.Mender.
 func (b *borrowed) MendRecord(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID, damaged, good []byte) (kept string, err error) {
 	if len(damaged) != len(good) {
-		return "", &raidstorage.InvalidError{Op: "mend record", Reason: "the data must have one length"}
+		return "", &raidstorage.InvalidError{Op: "repair record", Reason: "the damaged and the good data differ in length"}
 	}
 	m, err := words(sayMend, revision{OID: oid, TID: tid})
 	if err != nil {

@@ -120,7 +120,7 @@ type stagedElsewhere struct{ *stagedTalk }
 func (s *stagedTalk) step(ctx context.Context, say string, with any, back leaderPart) (message, error) {
 	m, err := words(say, with)
 	if s.ended {
-		err = &raidstorage.InvalidError{Op: say, Reason: "it has ended"}
+		err = &raidstorage.InvalidError{Op: say, Reason: "the staged operation has already finished"}
 	}
 	if err != nil {
 		return m, err

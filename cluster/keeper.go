@@ -30,7 +30,7 @@ type HungError struct {
 }
 
 func (e *HungError) Error() string {
-	return "the server gave no sign for " + e.Silent.String() + ", and was ended so that its clients go to another one"
+	return "the server was unresponsive for " + e.Silent.String() + " and was killed so that its clients fail over"
 }
 
 var errNoKeeper = errors.New("this process was not started by Keep")

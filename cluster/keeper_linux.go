@@ -50,7 +50,7 @@ func Keep(ctx context.Context, keeper *exec.Cmd, patience time.Duration, works f
 			if err == nil {
 				return nil
 			}
-			return fmt.Errorf("the keeper has ended: %w", errors.Join(err, ended))
+			return fmt.Errorf("watchdog exited: %w", errors.Join(err, ended))
 		}
 	}
 }
@@ -124,7 +124,7 @@ func end(patience time.Duration) error {
 		}
 	}
 	if err != nil && !errors.Is(err, unix.ESRCH) {
-		return fmt.Errorf("the server gives no sign, and cannot be ended: %w", err)
+		return fmt.Errorf("kill unresponsive server: %w", err)
 	}
 	return &HungError{patience}
 }

@@ -82,7 +82,7 @@ func TestAServerThatHangsIsEnded(t *testing.T) {
 	s.signal(s.cmd.Process.Pid, syscall.SIGSTOP)
 	io.Copy(io.Discard, s.lines)
 	err := s.cmd.Wait()
-	if status := s.cmd.ProcessState.Sys().(syscall.WaitStatus); !status.Signaled() || !strings.Contains(s.says.String(), "no sign for 2s") {
+	if status := s.cmd.ProcessState.Sys().(syscall.WaitStatus); !status.Signaled() || !strings.Contains(s.says.String(), "unresponsive for 2s") {
 		t.Errorf("%v: %s", err, &s.says)
 	}
 }

@@ -87,7 +87,7 @@ func (l *Lender) next(ctx context.Context, leader string, term uint64) (*view, f
 	case l.closed:
 		return nil, nil, raidstorage.ErrClosed
 	case term == 0:
-		return nil, nil, &raidstorage.InvalidError{Op: "lend", Reason: "terms count from 1"}
+		return nil, nil, &raidstorage.InvalidError{Op: "export backend", Reason: "term must be at least 1"}
 	case term < l.term:
 		return nil, nil, &raidstorage.DeposedError{Term: term, Newest: l.term}
 	}
@@ -135,7 +135,7 @@ func (l *Lender) refusal(term uint64) error {
 type TwoLeadersError struct{ Term uint64 }
 
 func (e *TwoLeadersError) Error() string {
-	return fmt.Sprintf("another host leads in term %d, too: the hosts ask different etcds, which were not started as one", e.Term)
+	return fmt.Sprintf("two leaders in term %d: the hosts use separate etcd clusters", e.Term)
 }
 
 // Close ends all that was lent, and closes the member.

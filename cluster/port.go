@@ -94,7 +94,7 @@ func (p *Port) Serve(l net.Listener) error {
 		if !errors.As(err, &temporary) || !temporary.Temporary() {
 			return err
 		}
-		p.log.Warn("cannot accept a connection of a leader", "err", err)
+		p.log.Warn("cannot accept connection on cluster port", "err", err)
 		select {
 		case <-time.After(acceptAgain):
 		case <-p.ctx.Done():
@@ -138,7 +138,7 @@ func (p *Port) admit(nc net.Conn) {
 	select {
 	case p.guests <- struct{}{}:
 	default:
-		p.log.Warn("a connection is refused, as too many have not said which member they want", "client", nc.RemoteAddr().String())
+		p.log.Warn("cluster port connection refused: too many pending handshakes", "client", nc.RemoteAddr().String())
 		_ = closeNow(nc)
 		return
 	}
@@ -168,7 +168,7 @@ func (p *Port) serve(nc net.Conn) {
 		return
 	}
 	if err != nil {
-		p.log.Info("no member was lent", "client", nc.RemoteAddr().String(), "reason", plaintext.Line(err.Error()))
+		p.log.Info("backend request failed", "client", nc.RemoteAddr().String(), "reason", plaintext.Line(err.Error()))
 		return
 	}
 	defer m.end()
@@ -176,7 +176,7 @@ func (p *Port) serve(nc net.Conn) {
 		p.assist(nc, m.view)
 		return
 	}
-	p.log.Info("member lent", "member", m.member, "host", m.host, "term", m.term)
+	p.log.Info("backend exported", "member", m.member, "host", m.host, "term", m.term)
 	over := context.AfterFunc(m.view.ctx, func() { _ = m.server.Close() }) // a later term ends the connection, too
 	defer over()
 	m.server.ServeConn(nc)
@@ -253,7 +253,7 @@ func (p *Port) grant(nc net.Conn, line string) (*served, error) {
 	}
 	l := p.cfg.Lender(w.member)
 	if l == nil {
-		return nil, fmt.Errorf("this host has no member %s: the hosts have different configurations", w.member)
+		return nil, fmt.Errorf("this host has no backend %s: the hosts have different configurations", w.member)
 	}
 	if w.use != "" {
 		return p.join(l, w)

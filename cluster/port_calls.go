@@ -66,9 +66,9 @@ func (p *Port) join(l *Lender, w wish) (*served, error) {
 		if err := l.refusal(w.term); err != nil {
 			return nil, err
 		}
-		return nil, errors.New("this use of the member has ended")
+		return nil, errors.New("the backend session has been closed")
 	case m.callers == maxCallers:
-		return nil, fmt.Errorf("%d calls to the member are under way", maxCallers)
+		return nil, fmt.Errorf("too many concurrent calls to the backend (limit %d)", maxCallers)
 	}
 	m.callers++
 	return &served{wish: w, view: m.view, leave: func() {

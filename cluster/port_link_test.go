@@ -276,7 +276,7 @@ func TestALeaderThatGivesUp(t *testing.T) {
 	if err := <-gone; err != context.Canceled {
 		t.Errorf("who gave up got %v", err)
 	}
-	if line := <-log; !strings.Contains(line, "no member was lent") {
+	if line := <-log; !strings.Contains(line, "backend request failed") {
 		t.Errorf("the port says %q", line)
 	}
 	close(open)

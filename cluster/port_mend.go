@@ -38,7 +38,7 @@ func (c *caller) mend(a asked) (with any, err error) {
 		return c.v.MendRecord(a.ctx, r.OID, r.TID, a.bytes[:half], a.bytes[half:])
 	}
 	if c.blob != nil {
-		return nil, &raidstorage.InvalidError{Op: a.Say, Reason: "another one was staged on this connection"}
+		return nil, &raidstorage.InvalidError{Op: a.Say, Reason: "a blob is already staged on this connection"}
 	}
 	staged, err := c.v.StageBlob(a.ctx, r.OID, r.TID, r.Good, &pieces{c: c, ctx: a.ctx})
 	if err == nil {

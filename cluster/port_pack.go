@@ -25,12 +25,12 @@ func (c *caller) pack(a asked) (with any, lists [][]raidstorage.OID, err error) 
 	switch a.Say {
 	case sayRelinked, sayCatchUp, saySwitch, sayEnd:
 		if c.staged == nil {
-			return nil, nil, &raidstorage.InvalidError{Op: a.Say, Reason: "no pack was made ready on this connection"}
+			return nil, nil, &raidstorage.InvalidError{Op: a.Say, Reason: "no pack was staged on this connection"}
 		}
 		return c.goOn(a)
 	case sayPack, sayFind, sayKept, sayEstimate, sayStage:
 	default:
-		return nil, nil, fmt.Errorf("this host does not know the call %q: the hosts have different versions", a.Say)
+		return nil, nil, fmt.Errorf("unknown call %q: the hosts have different versions", a.Say)
 	}
 	opts, err := a.packOptions()
 	if err != nil {
@@ -48,7 +48,7 @@ func (c *caller) pack(a asked) (with any, lists [][]raidstorage.OID, err error) 
 		with, err = c.v.EstimatePack(a.ctx, opts)
 	case sayStage:
 		if c.staged != nil {
-			return nil, nil, &raidstorage.InvalidError{Op: a.Say, Reason: "another one was made ready on this connection"}
+			return nil, nil, &raidstorage.InvalidError{Op: a.Say, Reason: "a pack is already staged on this connection"}
 		}
 		var staged raidstorage.StagedPack
 		if staged, err = c.v.StagePack(a.ctx, opts); err == nil {

@@ -68,14 +68,14 @@ func (w wish) String() string {
 func parseWish(line string) (w wish, err error) {
 	words := strings.Split(line, " ")
 	if len(words) < 4 || words[0] != "term" {
-		return w, errors.New("this is the port by which hosts of a cluster lend each other their members; clients connect to the ZEO address")
+		return w, errors.New("this is the cluster port, which is for replication between hosts; clients must connect to the ZEO address")
 	}
 	if w.term, err = strconv.ParseUint(words[1], 10, 64); err != nil || w.term == 0 {
-		return w, fmt.Errorf("%q is no term", words[1])
+		return w, fmt.Errorf("invalid term %q", words[1])
 	}
 	for i, name := range []*string{&w.host, &w.member} {
 		if *name, err = url.PathUnescape(words[2+i]); err != nil || *name == "" {
-			return w, fmt.Errorf("%q is no name", words[2+i])
+			return w, fmt.Errorf("invalid name %q", words[2+i])
 		}
 	}
 	for _, word := range words[4:] {
@@ -88,7 +88,7 @@ func parseWish(line string) (w wish, err error) {
 		case word == "python2":
 			w.python2 = true
 		default:
-			return w, fmt.Errorf("this host does not know the word %q: the hosts have different versions", word)
+			return w, fmt.Errorf("unknown request option %q: the hosts have different versions", word)
 		}
 	}
 	return w, nil
@@ -106,5 +106,5 @@ func readLine(r io.Reader) (string, error) {
 		}
 		line = append(line, one[0])
 	}
-	return "", &raidstorage.InvalidError{Op: "member port", Reason: "a line is too long"}
+	return "", &raidstorage.InvalidError{Op: "cluster port", Reason: "line too long"}
 }

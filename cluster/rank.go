@@ -74,7 +74,7 @@ func successor(me Host, hosts []Host, next string) (Host, error) {
 		switch {
 		case h.Name == me.Name || next != "" && h.Name != next:
 		case h.Config != me.Config:
-			reasons = append(reasons, "host "+h.Name+" has another configuration")
+			reasons = append(reasons, "host "+h.Name+" has a different configuration")
 		case h.NeverLeads:
 			reasons = append(reasons, "host "+h.Name+" is configured never to lead")
 		default:
@@ -86,10 +86,10 @@ func successor(me Host, hosts []Host, next string) (Host, error) {
 	case next == "":
 		reasons = append(reasons, "no other host is running")
 	default:
-		reasons = append(reasons, fmt.Sprintf("host %q is not there", next))
+		reasons = append(reasons, fmt.Sprintf("host %q is not running", next))
 	}
 	if len(names) > 0 {
-		reasons = append(reasons, strings.Join(names, ", ")+" could lead")
+		reasons = append(reasons, strings.Join(names, ", ")+" can take over")
 	}
-	return Host{}, &raidstorage.InvalidError{Op: "hand over", Reason: strings.Join(reasons, "; ")}
+	return Host{}, &raidstorage.InvalidError{Op: "switchover", Reason: strings.Join(reasons, "; ")}
 }

@@ -130,7 +130,7 @@ func New(cfg Config) (*Runner, error) {
 		cfg.Patience = defaultPatience
 	}
 	now := time.Now()
-	return &Runner{cfg: cfg, since: now, force: force{on: cfg.Force, atStart: cfg.Force, since: now, starts: true}, urged: make(chan struct{}, 1), seen: newSeen(), status: Status{Role: NoLeader, Reason: "this host has not looked yet", Since: now}}, nil
+	return &Runner{cfg: cfg, since: now, force: force{on: cfg.Force, atStart: cfg.Force, since: now, starts: true}, urged: make(chan struct{}, 1), seen: newSeen(), status: Status{Role: NoLeader, Reason: "this host has not checked for a leader yet", Since: now}}, nil
 }
 
 // Run has a host take part until ctx ends. See Runner for who wants to watch it, too.
@@ -204,7 +204,7 @@ func (r *Runner) Me() Host {
 func (r *Runner) attend(ctx context.Context) {
 	for {
 		if err := r.look(ctx); err != nil && ctx.Err() == nil {
-			r.seatFailed("attend", err)
+			r.seatFailed("send heartbeat", err)
 		}
 		if !pause(ctx, attendEvery) {
 			return
@@ -255,7 +255,7 @@ func (r *Runner) standBy(ctx context.Context) {
 		seen := r.seen.newest() // first: the seat goes on
 		last, err := r.last(ctx)
 		if err != nil {
-			r.seatFailed("ask who led last", err)
+			r.seatFailed("read the last leader", err)
 			pause(ctx, minRetry)
 			return
 		}
@@ -292,7 +292,7 @@ func (r *Runner) vacant(ctx context.Context) bool {
 		case err == nil:
 			return ctx.Err() == nil
 		case !late:
-			r.seatFailed("wait for the seat", err)
+			r.seatFailed("wait for the leader lock", err)
 			pause(ctx, minRetry)
 		}
 	}
@@ -311,7 +311,7 @@ func (r *Runner) takeOver(ctx context.Context, last Leader) {
 	term, err := r.take(asking, last)
 	cancel()
 	if taken, ok := errors.AsType[*TakenError](err); ok {
-		r.cfg.Logger.Debug("another host was quicker", "leader", taken.Leader.Name)
+		r.cfg.Logger.Debug("election won by another host", "leader", taken.Leader.Name)
 		pause(ctx, lookAgain) // the seat may go on to say that nobody leads
 		return
 	}
@@ -379,5 +379,5 @@ func (e *OlderError) Error() string {
 	if e.Mirror != "" {
 		what = "the membership record of mirror " + e.Mirror + " has epoch"
 	}
-	return fmt.Sprintf("%s %d, and this host has seen %d: was an old backup of the seat restored?", what, e.Have, e.Seen)
+	return fmt.Sprintf("%s %d, but this host has seen %d: the election service may have been restored from an old backup", what, e.Have, e.Seen)
 }

@@ -60,8 +60,8 @@ func (r *Runner) recallForce() {
 	}
 	r.mu.Unlock()
 	if again {
-		r.cfg.Logger.Warn("this host is forced as at an earlier start, and that does not count again: leave it out", "force", r.cfg.ForceName,
-			"hint", "if it is to count again start this host once without it")
+		r.cfg.Logger.Warn("force option ignored: already used at an earlier start", "force", r.cfg.ForceName,
+			"hint", "remove the option; to use it again, first start this host once without it")
 	}
 }
 
@@ -110,7 +110,7 @@ func (r *Runner) outwaited(leader Leader) {
 	}
 	r.mu.Unlock()
 	if over {
-		r.cfg.Logger.Warn("this host is not forced to lead any more, as another one leads", "leader", leader.Name)
+		r.cfg.Logger.Warn("forced takeover cancelled: another host is the leader", "leader", leader.Name)
 	}
 }
 
@@ -125,7 +125,7 @@ func (r *Runner) overtaken(last Leader) {
 	known := r.force.known
 	r.mu.Unlock()
 	if over {
-		r.cfg.Logger.Warn("this host is not forced to lead any more, as another one has led since that was asked for",
-			"leader", last.Name, "term", last.served(), "known", known, "hint", "if what was acknowledged there is to be given up, too: zeoraid lead -force")
+		r.cfg.Logger.Warn("forced takeover cancelled: another host has led since the request",
+			"leader", last.Name, "term", last.served(), "known", known, "hint", "to discard the commits acknowledged in that term as well, run: zeoraid switchover -force")
 	}
 }

@@ -51,7 +51,7 @@ func TestForceEndsWhenAnotherHostLeadsFirst(t *testing.T) {
 				})
 				one.end()
 				<-one.done
-				if want := "another one has led since"; !strings.Contains(log.String(), want) {
+				if want := "another host has led since"; !strings.Contains(log.String(), want) {
 					t.Errorf("the log does not say %q:\n%s", want, log)
 				}
 			})

@@ -66,10 +66,10 @@ type Service struct {
 // handOverError ends a term by an operator's will.
 type handOverError struct{ next string }
 
-func (e *handOverError) Error() string { return "host " + e.next + " is to lead" }
+func (e *handOverError) Error() string { return "switchover to host " + e.next }
 
 // errSeatLeft ends what belongs to a term when its end was a planned one.
-var errSeatLeft = errors.New("this host does not lead any more")
+var errSeatLeft = errors.New("this host is no longer the leader")
 
 // lead leads for a term, after that of last.
 func (r *Runner) lead(ctx context.Context, term Term, last Leader) {
@@ -84,13 +84,13 @@ func (r *Runner) lead(ctx context.Context, term Term, last Leader) {
 	defer close(t.done)
 	r.seen.term(t.number)
 	r.began(t)
-	r.cfg.Logger.Info("this host takes over", "term", t.number)
+	r.cfg.Logger.Info("takeover started", "term", t.number)
 	t.group.Go(t.keep)
 
 	err := r.cfg.Lead(t.watched(), t)
 	cause := context.Cause(t.ctx)
 	if cause == nil && err == nil {
-		err = errors.New("the server ended by itself")
+		err = errors.New("the server stopped unexpectedly")
 	}
 	t.kill(errSeatLeft)
 	t.asked.close()
@@ -137,7 +137,7 @@ func (t *Tenure) resign(cause, failure error) {
 		err = t.term.Describe(ctx, me, next)
 	}
 	if err = errors.Join(err, t.term.Resign(ctx)); err != nil {
-		t.r.seatFailed("give the seat up", err)
+		t.r.seatFailed("release the leader lock", err)
 	}
 }
 

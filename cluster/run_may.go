@@ -83,5 +83,5 @@ type ConfigError struct {
 }
 
 func (e *ConfigError) Error() string {
-	return "the configuration of host " + e.Host + " is not that of host " + e.Leader + ", which led last"
+	return "the configuration of host " + e.Host + " differs from that of the last leader, host " + e.Leader
 }

@@ -119,7 +119,7 @@ func (r *Runner) vacantLocked() {
 // takeFailed records that the leader lock could not be acquired. Polls may still succeed, as with a
 // full etcd, so the reason has to outlast them.
 func (r *Runner) takeFailed(err error) {
-	r.seatFailed("take the seat", err)
+	r.seatFailed("acquire the leader lock", err)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.idle = fmt.Errorf("this host cannot acquire the leader lock: %w", err)
@@ -134,7 +134,7 @@ func (r *Runner) bars(last Leader, err error) {
 	r.vacantLocked()
 	r.mu.Unlock()
 	if news && !errors.Is(err, errNeverLeads) { // which is normal during a failover
-		r.cfg.Logger.Error("nobody leads, and this host must not", "reason", err)
+		r.cfg.Logger.Error("no leader, and this host is not eligible", "reason", err)
 	}
 }
 
@@ -145,11 +145,11 @@ func (r *Runner) seatFailed(op string, err error) {
 	r.status.SeatErrors++
 	r.status.Err = op + ": " + err.Error()
 	if r.tenure == nil {
-		r.becomesLocked(NoLeader, "it is not known who leads: "+err.Error())
+		r.becomesLocked(NoLeader, "leader unknown: "+err.Error())
 	}
 	r.mu.Unlock()
 	if news {
-		r.cfg.Logger.Warn("the seat of the cluster cannot be reached", "op", op, "err", err)
+		r.cfg.Logger.Warn("election service request failed", "op", op, "err", err)
 	}
 }
 
@@ -181,7 +181,7 @@ func (r *Runner) serves(t *Tenure) {
 	r.status.Err = ""
 	r.becomesLocked(Leads, "")
 	r.mu.Unlock()
-	r.cfg.Logger.Info("this host leads", "term", t.number, "after", time.Since(t.since).Round(time.Millisecond))
+	r.cfg.Logger.Info("this host is now the leader", "term", t.number, "after", time.Since(t.since).Round(time.Millisecond))
 }
 
 // seatAnswers notes that a leader has renewed its lease.
@@ -216,13 +216,13 @@ func (r *Runner) ended(t *Tenure, cause, err error) {
 	log := r.cfg.Logger.With("term", t.number)
 	switch {
 	case cause == nil:
-		log.Error("this host gives the seat up", "err", err)
+		log.Error("leader lock released after a failure", "err", err)
 	case deposed:
-		log.Warn("another host leads, and this one stands by", "reason", cause)
+		log.Warn("leadership lost; this host is now a standby", "reason", cause)
 	case err != nil:
-		log.Error("this host has given the seat up, and not in order", "reason", cause, "err", err)
+		log.Error("leader lock released after an unclean shutdown", "reason", cause, "err", err)
 	default:
-		log.Info("this host has given the seat up", "reason", cause)
+		log.Info("leader lock released", "reason", cause)
 	}
 }
 

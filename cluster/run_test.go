@@ -306,7 +306,7 @@ func TestConfigurations(t *testing.T) {
 		t.passes(time.Second)
 		one.dies()
 		t.passes(time.Minute)
-		if s := two.Status(); s.Role != cluster.NoLeader || s.Reason != "the configuration of host two is not that of host one, which led last" {
+		if s := two.Status(); s.Role != cluster.NoLeader || s.Reason != "the configuration of host two differs from that of the last leader, host one" {
 			t.Errorf("two %+v", s)
 		}
 		one = t.host("one", configured("b")) // its operator has changed it, too

@@ -118,7 +118,7 @@ type TakenError struct {
 
 func (e *TakenError) Error() string {
 	if e.Leader.Name == "" {
-		return "another host leads"
+		return "another host is the leader"
 	}
-	return "host " + e.Leader.Name + " leads"
+	return "host " + e.Leader.Name + " is the leader"
 }

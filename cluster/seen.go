@@ -52,7 +52,7 @@ func (s *seen) load(ctx context.Context, book raidstorage.Notebook) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err := json.Unmarshal(note, &s.have); err != nil {
-		return fmt.Errorf("what this host has seen of the cluster: %w", err)
+		return fmt.Errorf("read saved cluster state: %w", err)
 	}
 	if s.have.Records == nil {
 		s.have.Records = make(map[string]sighting)
@@ -80,8 +80,8 @@ func (s *seen) keep(ctx context.Context, book raidstorage.Notebook, logger *slog
 			err = book.WriteNote(context.WithoutCancel(ctx), seenNote, note)
 		}
 		if err != nil {
-			logger.Warn("what was seen of the cluster cannot be written down", "err", err,
-				"hint", "without it this host may not notice that an old backup of the seat was restored")
+			logger.Warn("cannot save cluster state", "err", err,
+				"hint", "without it, this host may not detect that the election service was restored from an old backup")
 		}
 	}
 }

@@ -26,7 +26,7 @@ func TestAnOldBackupOfTheSeat(t *testing.T) {
 		one := t.host("one", here)
 		t.passes(time.Minute)
 		s := one.Status()
-		if want := "the last term is 0, and this host has seen 3: was an old backup of the seat restored?"; s.Role != cluster.NoLeader || s.Reason != want {
+		if want := "the last term is 0, but this host has seen 3: the election service may have been restored from an old backup"; s.Role != cluster.NoLeader || s.Reason != want {
 			t.Errorf("one %+v", s)
 		}
 		one.end()
@@ -48,7 +48,7 @@ func TestAnOldBackupOfTheSeat(t *testing.T) {
 			c.Host = func() cluster.Host { return about }
 		})
 		t.passes(time.Minute)
-		if want := "this host could not lead: the membership record of mirror main has epoch 0, and this host has seen 3: was an old backup of the seat restored?"; one.Status().Reason != want {
+		if want := "this host could not lead: the membership record of mirror main has epoch 0, but this host has seen 3: the election service may have been restored from an old backup"; one.Status().Reason != want {
 			t.Errorf("one %+v", one.Status())
 		}
 		one.Force()
@@ -88,7 +88,7 @@ func TestAnOldBackupOfTheSameTerm(t *testing.T) {
 		}
 		two = t.host("two", here)
 		t.passes(time.Minute)
-		if want := "this host could not lead: the membership record of mirror main has epoch 1, and this host has seen 6: was an old backup of the seat restored?"; two.Status().Reason != want {
+		if want := "this host could not lead: the membership record of mirror main has epoch 1, but this host has seen 6: the election service may have been restored from an old backup"; two.Status().Reason != want {
 			t.Errorf("two %+v", two.Status())
 		}
 		two.Force()

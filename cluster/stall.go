@@ -31,7 +31,7 @@ const hungFault = "its previous attempt to lead still hangs"
 // StalledError says that a take-over makes no progress.
 type StalledError struct{ Reason string }
 
-func (e *StalledError) Error() string { return "the take-over makes no progress: " + e.Reason }
+func (e *StalledError) Error() string { return "takeover stalled: " + e.Reason }
 
 // watched is the context of Config.Lead, which hears signs of progress.
 func (t *Tenure) watched() context.Context {
@@ -49,7 +49,7 @@ func (t *Tenure) stalls() *StalledError {
 	case t.service != nil:
 		return nil
 	case t.stalled == nil && time.Since(t.since)-time.Duration(t.moved.Load()) >= patience:
-		t.stalled = &StalledError{"there was no sign of it for " + patience.String()}
+		t.stalled = &StalledError{"no progress for " + patience.String()}
 	}
 	return t.stalled
 }

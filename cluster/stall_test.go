@@ -145,7 +145,7 @@ func TestWhoHasStalledLeavesTheSeatToOthers(t *testing.T) {
 		two := t.host("two")
 		two.seat.On(func(call string) clustertest.Fault { return clustertest.Fault{Fails: call == "Last"} })
 		t.passes(patience)
-		if s := one.Status(); s.Role != cluster.NoLeader || !strings.Contains(s.Reason, "makes no progress: there was no sign of it for 1m0s") {
+		if s := one.Status(); s.Role != cluster.NoLeader || !strings.Contains(s.Reason, "stalled: no progress for 1m0s") {
 			t.Errorf("one %+v", s)
 		}
 		two.seat.On(nil) // it takes some seconds to look again

@@ -109,7 +109,7 @@ func (m message) list(i int) []raidstorage.OID {
 // read reads the arguments, or the answer.
 func (m message) read(with any) error {
 	if json.Unmarshal(m.With, with) != nil {
-		return &raidstorage.InvalidError{Op: m.Say, Reason: "what comes with it cannot be read: the hosts have different versions"}
+		return &raidstorage.InvalidError{Op: m.Say, Reason: "cannot decode the payload: the hosts have different versions"}
 	}
 	return nil
 }
@@ -186,7 +186,7 @@ func (t *talk) receive() (m message, err error) {
 			return m, err
 		}
 		if line = append(line, part...); len(line) > maxMessage {
-			return m, &raidstorage.InvalidError{Op: "member port", Reason: "a message is too long"}
+			return m, &raidstorage.InvalidError{Op: "cluster port", Reason: "message too long"}
 		}
 	}
 	if err := json.Unmarshal(line, &m); err != nil {
@@ -196,7 +196,7 @@ func (t *talk) receive() (m message, err error) {
 		return m, err
 	}
 	if m.Size < 0 || m.Size > maxBytes {
-		return m, &raidstorage.InvalidError{Op: "member port", Reason: fmt.Sprintf("more than %d bytes come with a message", maxBytes)}
+		return m, &raidstorage.InvalidError{Op: "cluster port", Reason: fmt.Sprintf("message payload exceeds %d bytes", maxBytes)}
 	}
 	var body bytes.Buffer // it grows as they come
 	_, err = io.CopyN(&body, t.in, int64(m.Size))
@@ -209,7 +209,7 @@ func (t *talk) receiveLists(m *message) error {
 	left := maxListed
 	for _, n := range m.Listed {
 		if left -= n; n < 0 || left < 0 {
-			return &raidstorage.InvalidError{Op: "member port", Reason: fmt.Sprintf("a list of more than %d objects", maxListed)}
+			return &raidstorage.InvalidError{Op: "cluster port", Reason: fmt.Sprintf("message lists more than %d objects", maxListed)}
 		}
 		list := make([]raidstorage.OID, 0, min(n, 1<<16)) // it grows as they come
 		oid := raidstorage.OID(0)

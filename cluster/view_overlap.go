@@ -46,7 +46,7 @@ func (v *view) finishing(t *txn) {
 // follows returns why a vote is refused, nil if it is not.
 func (v *view) follows(vote raidstorage.Vote) error {
 	if before := raidstorage.TID(v.finished.Load()); v.overlaps && before != 0 && vote.Last != before {
-		return fmt.Errorf("the last transaction is %v, not %v, which was to finish before", vote.Last, before)
+		return fmt.Errorf("vote refused: the last transaction is %v, but the preceding finish was for %v", vote.Last, before)
 	}
 	return nil
 }

@@ -21,22 +21,22 @@ func acceptedCases() map[string]struct {
 		warnings     []string
 	}{
 		"no queue": {"invalidation-queue-size 0", "<mappingstorage/>",
-			[]string{"zeo.conf:3: invalidation-queue-size has no effect: 0 is none, and clients need one"}},
+			[]string{"zeo.conf:3: invalidation-queue-size has no effect: 0 would disable the queue, which clients need; the default is used"}},
 		"no timeout": {"transaction-timeout 0", "<mappingstorage/>",
-			[]string{"zeo.conf:3: transaction-timeout has no effect: 0 would end each commit; it is none"}},
+			[]string{"zeo.conf:3: transaction-timeout has no effect: 0 would abort every commit; no timeout is used"}},
 		"no port": {"address localhost", "<mappingstorage/>",
-			[]string{`zeo.conf:3: address: "localhost" has no port, and each start takes another one; write it as HOST:PORT`}},
+			[]string{`zeo.conf:3: address: "localhost" has no port, so the port changes at each start; write it as HOST:PORT`}},
 		"any port": {"address localhost:0", "<mappingstorage/>", nil},
 		"any age":  {"invalidation-age inf", "<mappingstorage/>", nil},
 		"no age":   {"invalidation-age -1", "<mappingstorage/>", nil},
 		"blobs in memory": {"", "<blobstorage>\nblob-dir b\n<mappingstorage/>\n</blobstorage>",
 			[]string{"zeo.conf:5: <blobstorage> has no effect: the storage in it keeps blobs in memory, too"}},
 		"demo of nothing":  {"", "<demostorage>\nname x\n</demostorage>", []string{"zeo.conf:6: name has no effect: the section's name is used"}},
-		"compressed":       {"", "%import zc.zlibstorage\n<serverzlibstorage>\ncompress true\n<filestorage>\npath DIR/Data.fs\n</filestorage>\n</serverzlibstorage>", []string{"zeo.conf:7: compress has no effect: the clients compress"}},
+		"compressed":       {"", "%import zc.zlibstorage\n<serverzlibstorage>\ncompress true\n<filestorage>\npath DIR/Data.fs\n</filestorage>\n</serverzlibstorage>", []string{"zeo.conf:7: compress has no effect: compression is done by the clients"}},
 		"demo with a file": {"", "<demostorage>\n<mappingstorage/>\n<filestorage changes>\npath DIR/Data.fs\n</filestorage>\n</demostorage>", nil},
 		"logger of runner": {"", "<mappingstorage/>\n<runner>\nprogram x\n<logger>\nname a.b\n</logger>\n</runner>", []string{
-			"zeo.conf:6: <runner> has no effect but for user and umask: a service manager starts the server",
-			"zeo.conf:9: name has no effect: there is one log",
+			"zeo.conf:6: <runner> has no effect except for user and umask: a service manager starts the server",
+			"zeo.conf:9: name has no effect: there is only one log",
 		}},
 	}
 }

@@ -28,7 +28,7 @@ const adopted = ".adopted"
 type RecordHereError struct{ Mirror, Dir string }
 
 func (e *RecordHereError) Error() string {
-	return fmt.Sprintf("mirror %s: %s has the record of who is in sync, from when this server was alone; to have the cluster go on from it type once: zeoraid serve -adopt, with the same -config",
+	return fmt.Sprintf("mirror %s: %s contains the membership record of a standalone server; to import it into the cluster, run once: zeoraid serve -adopt, with the same -config",
 		e.Mirror, plaintext.Line(e.Dir))
 }
 
@@ -55,7 +55,7 @@ func (c *Config) WasAdopted() error {
 			dirs = append(dirs, plaintext.Line(absolute(m.StateDir)))
 		}
 	}
-	return &raidstorage.InvalidError{Op: "adopt", Reason: fmt.Sprintf("there is no record of a server that was alone in %s: write into <raidstorage> the state-dir that it had; on a host that is new leave -adopt away", strings.Join(dirs, ", "))}
+	return &raidstorage.InvalidError{Op: "adopt", Reason: fmt.Sprintf("no membership record of a standalone server in %s; set state-dir in <raidstorage> to the directory that server used, or omit -adopt on a new host", strings.Join(dirs, ", "))}
 }
 
 // wasHost tells whether the state directory is of a host of a cluster.
@@ -73,7 +73,7 @@ func (c *Config) Adopt(ctx context.Context, mirror string, to raidstorage.Regist
 	}
 	m, ok := c.Storages[i].Kind.(*Mirror)
 	if !ok {
-		return &raidstorage.InvalidError{Op: "adopt", Reason: mirror + " is no mirror"}
+		return &raidstorage.InvalidError{Op: "adopt", Reason: mirror + " is not a mirror"}
 	}
 	alone := m.alone(c.Cluster.Self)
 	if err := alone.firstBlobs(ctx, logger); err != nil {
@@ -94,7 +94,7 @@ func (c *Config) Adopt(ctx context.Context, mirror string, to raidstorage.Regist
 	}
 	switch {
 	case there.Epoch > 0 && there.Mirror != record.Mirror:
-		return &raidstorage.InvalidError{Op: "adopt", Reason: fmt.Sprintf("the cluster has another mirror %s already: if the record in %s is out of use, move that directory elsewhere; if the cluster's is, give <cluster> another name, as in <cluster new>, and move the state directories of its other hosts elsewhere", mirror, plaintext.Line(m.StateDir))}
+		return &raidstorage.InvalidError{Op: "adopt", Reason: fmt.Sprintf("the cluster already has a different mirror named %s; if the membership record in %s is obsolete, move that directory away; if the cluster's record is obsolete, rename the cluster, as in <cluster new>, and move the state directories of its other hosts away", mirror, plaintext.Line(m.StateDir))}
 	case there.Epoch == 0 || strings.HasPrefix(there.Reason, movedReason):
 		// Who leads changes the record first. So nobody has led by one that was moved, and this server may
 		// have gone on alone since then.
@@ -169,9 +169,9 @@ func (m *Mirror) recognize(record *raidstorage.Membership, host string) error {
 		return nil
 	}
 	if len(others) == 0 {
-		others = []string{"there were " + strings.Join(record.InSync, ", ")}
+		others = []string{"the in-sync backends were " + strings.Join(record.InSync, ", ")}
 	}
-	return &raidstorage.InvalidError{Op: "adopt", Reason: fmt.Sprintf("no member of this host is a whole copy by the record in %s: %s; give one of them the name and the paths that it had there",
+	return &raidstorage.InvalidError{Op: "adopt", Reason: fmt.Sprintf("no backend of this host is in sync according to the membership record in %s: %s; configure one of them with its previous name and paths",
 		plaintext.Line(m.StateDir), strings.Join(others, "; "))}
 }
 
@@ -198,5 +198,5 @@ func (m *Mirror) checkAlone() error {
 		return nil
 	}
 	dir := plaintext.Line(absolute(m.StateDir))
-	return &raidstorage.InvalidError{Op: "serve alone", Reason: fmt.Sprintf("%[1]s is of a host of a cluster, which may serve this mirror now: start it with the file that has the <cluster>; to leave that for good, end all its hosts, and type here: mv %[1]s %[1]s.cluster", dir)}
+	return &raidstorage.InvalidError{Op: "start standalone server", Reason: fmt.Sprintf("%[1]s belongs to a host of a cluster that may be serving this mirror; use the configuration file with the <cluster> section, or, to leave the cluster permanently, stop all its hosts and run here: mv %[1]s %[1]s.cluster", dir)}
 }

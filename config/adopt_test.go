@@ -70,7 +70,7 @@ func TestNothingIsAdoptedWhereTheWholeCopyIsElsewhere(t *testing.T) {
 	serveAlone(t, before)
 	to := new(raidstorage.MemoryRegister)
 	err := adopt(t, hosted(t, dir, file(dir+"/new", "a", "host one\n")), to)
-	const want = "a was file ../a.fs, and is file ../new/a.fs now; give one of them the name and the paths that it had there"
+	const want = "a was file ../a.fs, and is file ../new/a.fs now; configure one of them with its previous name and paths"
 	if err == nil || !strings.Contains(err.Error(), want) {
 		t.Errorf("%v, want %q", err, want)
 	}
@@ -142,11 +142,11 @@ func TestAHostOfAClusterIsNotServedAlone(t *testing.T) {
 	if err := after.WasAdopted(); err != nil {
 		t.Error(err)
 	}
-	if err := hosted(t, t.TempDir(), file(dir, "a", "host one\n")).WasAdopted(); err == nil || !strings.Contains(err.Error(), "there is no record of a server that was alone in ") {
+	if err := hosted(t, t.TempDir(), file(dir, "a", "host one\n")).WasAdopted(); err == nil || !strings.Contains(err.Error(), "no membership record of a standalone server in ") {
 		t.Errorf("with another state directory: %v", err)
 	}
 	state := filepath.Join(dir, "state")
-	if says, want := openFails(t, before), fmt.Sprintf("type here: mv %s %[1]s.cluster", state); !strings.HasSuffix(says, want) {
+	if says, want := openFails(t, before), fmt.Sprintf("run here: mv %s %[1]s.cluster", state); !strings.HasSuffix(says, want) {
 		t.Errorf("%s, want %q", says, want)
 	}
 	if err := os.Rename(state, state+".cluster"); err != nil {

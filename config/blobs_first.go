@@ -40,7 +40,7 @@ func (m *Mirror) firstBlobs(ctx context.Context, logger *slog.Logger) (err error
 		wg.Go(func() {
 			err := beginBlobs(ctx, v.Kind.(*FileStorage))
 			if begun[i] = err == nil; err != nil { // the others can do without it
-				logger.Warn("the blob directory of a member was not made", "backend", v.Name, "err", err)
+				logger.Warn("cannot create blob directory", "backend", v.Name, "err", err)
 			}
 		})
 	}
@@ -48,7 +48,7 @@ func (m *Mirror) firstBlobs(ctx context.Context, logger *slog.Logger) (err error
 	if !slices.Contains(begun, true) {
 		return nil
 	}
-	record.Reason = "there were no blobs yet, and these got a directory for them:"
+	record.Reason = "blob directory added before the first blob:"
 	for i, v := range got {
 		if begun[i] {
 			record.Identities[v.Name] = identity(v, m.StateDir)

@@ -54,7 +54,7 @@ func TestTheNamedBlobDirsAreAllThatIsMissing(t *testing.T) {
 		o.Close()
 		t.Fatal("a mirror without a place for its blobs was opened")
 	}
-	named := regexp.MustCompile(`member (\S+) has no blob-dir, .*?add the line "(.*?)"`).FindAllStringSubmatch(err.Error(), -1)
+	named := regexp.MustCompile(`backend (\S+) has no blob-dir, .*?add the line "(.*?)"`).FindAllStringSubmatch(err.Error(), -1)
 	if len(named) != 2 {
 		t.Fatalf("the error names %q: %v", named, err)
 	}

@@ -39,7 +39,7 @@ func (b *builder) cluster(n *node) *Cluster {
 	}
 	hosts := s.sections("host")
 	if len(hosts) == 0 {
-		s.fault(n.pos, "%s has no hosts; put a section such as <host one> into it for each machine, with its address", s.title())
+		s.fault(n.pos, "%s has no hosts; add a section such as <host one> with an address for each machine", s.title())
 	}
 	for _, h := range hosts {
 		v.Hosts = append(v.Hosts, b.host(h, v.Hosts))
@@ -58,7 +58,7 @@ func (b *builder) etcd(s *section, v *Etcd) {
 			u, err := url.Parse(text)
 			switch {
 			case err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || u.User != nil || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.Fragment != "":
-				s.fault(e.pos, "etcd: %s is no address of an etcd; write it as http://HOST:2379, and several with spaces between them", quote(text))
+				s.fault(e.pos, "etcd: %s is not a valid etcd URL; write it as http://HOST:2379, and separate several URLs with spaces", quote(text))
 			case len(v.URLs) == maxEtcdURLs:
 				s.fault(e.pos, "etcd: there are more than %d addresses", maxEtcdURLs)
 				return
@@ -67,20 +67,20 @@ func (b *builder) etcd(s *section, v *Etcd) {
 			}
 		}
 		if !e.bad && strings.TrimSpace(e.value) == "" {
-			s.fault(e.pos, "etcd: it is empty")
+			s.fault(e.pos, "etcd: the value is empty")
 		}
 	}
 	userPos, user := s.text("etcd-user", &v.User)
 	passwordPos, password := s.path("etcd-password-file", &v.PasswordFile)
 	switch {
 	case user && !password:
-		s.fault(userPos, "etcd-user: the key etcd-password-file is missing, with the path of the file that has the password")
+		s.fault(userPos, "etcd-user: the key etcd-password-file is missing; set it to the path of a file that contains the password")
 	case password && !user:
 		s.fault(passwordPos, "etcd-password-file: the key etcd-user is missing")
 	}
 	const others = 0o004
 	if info, err := os.Stat(v.PasswordFile); v.PasswordFile != "" && err == nil && info.Mode()&others != 0 {
-		b.warnings.add(passwordPos, fmt.Sprintf("etcd-password-file: every user can read it; type: chmod o= %s", v.PasswordFile), "")
+		b.warnings.add(passwordPos, fmt.Sprintf("etcd-password-file: the file is world-readable; run: chmod o= %s", v.PasswordFile), "")
 	}
 	etcdTLS(s, v)
 }
@@ -125,7 +125,7 @@ func (b *builder) host(n *node, before []Host) Host {
 	s.require("address")
 	if pos, ok := read(s, "address", &v.Address, parseReached); ok {
 		if i := slices.IndexFunc(before, func(h Host) bool { return h.Address == v.Address }); i >= 0 {
-			s.fault(pos, "address: host %s has it, too", before[i].Name)
+			s.fault(pos, "address: already used by host %s", before[i].Name)
 		}
 	}
 	var zeo, admin Address
@@ -150,7 +150,7 @@ func parseReached(text string) (Address, error) {
 	}
 	ip, ipErr := netip.ParseAddr(a.Host)
 	if a.Path != "" || a.Port == 0 || a.Host == "" || ipErr == nil && ip.IsUnspecified() {
-		return a, fmt.Errorf("%s does not tell other hosts where to connect; write it as HOST:PORT", quote(text))
+		return a, fmt.Errorf("%s is not an address that other hosts can connect to; write it as HOST:PORT", quote(text))
 	}
 	return a, nil
 }
@@ -179,7 +179,7 @@ func (b *builder) wordy(pos Pos, what, name string) {
 		return !('a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || strings.ContainsRune("-_.", r))
 	}
 	if strings.ContainsFunc(name, odd) || len(name) > maxName || strings.Trim(name, ".") == "" {
-		b.l.faults.add(pos, fmt.Sprintf("%s may have letters, digits, and the characters - _ . only, at most %d, and is %s", what, maxName, quote(name)), "")
+		b.l.faults.add(pos, fmt.Sprintf("%s must consist of at most %d letters, digits and the characters - _ . but is %s", what, maxName, quote(name)), "")
 	}
 }
 
@@ -189,7 +189,7 @@ func (b *builder) onHost(s *section) {
 	if b.config.Cluster == nil {
 		for _, e := range s.keys {
 			if e.key == "host" {
-				s.fault(e.pos, "host: it is for a <cluster>, and there is none")
+				s.fault(e.pos, "host: this key requires a <cluster> section")
 				s.known = append(s.known, "host")
 			}
 		}
@@ -199,7 +199,7 @@ func (b *builder) onHost(s *section) {
 	pos, given := read(s, "host", &v.Host, func(text string) (string, error) { return lower(text), nil })
 	switch {
 	case !given:
-		s.fault(s.pos, "%s needs the key host, with the name of the host that has it; %s", s.title(), suggest("", names))
+		s.fault(s.pos, "%s needs the key host, which names the host of this backend; %s", s.title(), suggest("", names))
 	case !slices.Contains(names, v.Host):
 		b.l.faults.unknown(pos, fmt.Sprintf("host: there is no host %s in <cluster>", quote(v.Host)), v.Host, names)
 	}
@@ -218,7 +218,7 @@ func (b *builder) sameEverywhere(s *section, key string) {
 	}
 	for _, e := range s.keys {
 		if e.key == key && !e.bad && e.value != "" && !filepath.IsAbs(e.value) {
-			s.fault(e.pos, "%s: %s must begin with /, as each host of the cluster must read the same", key, quote(e.value))
+			s.fault(e.pos, "%s: %s must be an absolute path, so that it means the same on every host of the cluster", key, quote(e.value))
 		}
 	}
 }
@@ -229,7 +229,7 @@ func (b *builder) lendable(n *node) bool {
 	if b.config.Cluster == nil || slices.Contains(kinds, n.typ) {
 		return true
 	}
-	b.l.faults.add(n.pos, fmt.Sprintf("<%s> cannot be a member in a <cluster>; use a <filestorage> with path and blob-dir, or a <zeoclient>", n.typ), "")
+	b.l.faults.add(n.pos, fmt.Sprintf("<%s> cannot be a backend in a <cluster>; use a <filestorage> with path and blob-dir, or a <zeoclient>", n.typ), "")
 	return false
 }
 
@@ -242,16 +242,16 @@ func (b *builder) checkCluster(n *node) {
 	for _, v := range b.config.Storages {
 		m, ok := v.Kind.(*Mirror)
 		if !ok {
-			b.l.faults.add(v.Pos, fmt.Sprintf("storage %s: only a <raidstorage> can be served by a <cluster>; give others a server of their own", quote(v.Name)), "")
+			b.l.faults.add(v.Pos, fmt.Sprintf("storage %s: only a <raidstorage> can be served by a <cluster>; use a separate server for other storages", quote(v.Name)), "")
 			continue
 		}
 		mirrors++
 		b.wordy(v.Pos, "the name of a <raidstorage> in a cluster", v.Name)
 		for _, member := range m.Members {
-			b.wordy(member.Pos, "the name of a member in a cluster", member.Name)
+			b.wordy(member.Pos, "the name of a backend in a cluster", member.Name)
 		}
 	}
 	if mirrors == 0 && len(b.config.Storages) == 0 {
-		b.l.faults.add(n.pos, "<cluster> has nothing to serve; put a <raidstorage> beside it, whose members name its hosts", "")
+		b.l.faults.add(n.pos, "<cluster> has nothing to serve; add a top-level <raidstorage> whose backends name the cluster's hosts", "")
 	}
 }

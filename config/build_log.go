@@ -13,8 +13,8 @@ func (b *builder) log(n *node) Log {
 	s := b.section(n)
 	defer s.end()
 	if n.typ == "logger" { // of a <runner>
-		s.ignore("name", "there is one log", nil)
-		s.ignore("propagate", "there is one log", isBool)
+		s.ignore("name", "there is only one log", nil)
+		s.ignore("propagate", "there is only one log", isBool)
 	}
 	var v Log
 	read(s, "level", &v.Level, parseLevel)
@@ -25,7 +25,7 @@ func (b *builder) log(n *node) Log {
 		v.Syslogs = append(v.Syslogs, b.syslog(n))
 	}
 	for _, n := range s.sections("win32-eventlog", "http-logger", "email-notifier") {
-		s.fault(n.pos, "<%s> is not supported: log to a <logfile> or <syslog>, or to STDERR and let the service manager pass it on", n.typ)
+		s.fault(n.pos, "<%s> is not supported: log to a <logfile> or <syslog>, or to STDERR and let the service manager forward it", n.typ)
 	}
 	return v
 }
@@ -44,12 +44,12 @@ func (b *builder) logFile(n *node) LogFile {
 			v.JSON = true
 		case "text":
 		default:
-			b.warnings.add(pos, "format has no effect: it is text or json", "")
+			b.warnings.add(pos, "format has no effect: only text and json are supported", "")
 		}
 	}
 	b.ignoredFormat(s)
 	s.ignore("encoding", "times are in RFC 3339, text is in UTF-8", nil)
-	s.ignore("delay", "the file is opened at the start", isBool)
+	s.ignore("delay", "the file is opened at startup", isBool)
 	b.rotation(s, &v)
 	return v
 }
@@ -68,12 +68,12 @@ func (b *builder) syslog(n *node) SyslogTarget {
 	read(s, "facility", &v.Facility, func(text string) (string, error) {
 		known := facilities()
 		if _, ok := known[lower(text)]; !ok {
-			return "", fmt.Errorf("%s is no facility; %s", quote(text), suggest(text, slices.Sorted(maps.Keys(known))))
+			return "", fmt.Errorf("%s is not a syslog facility; %s", quote(text), suggest(text, slices.Sorted(maps.Keys(known))))
 		}
 		return lower(text), nil
 	})
 	read(s, "level", &v.Level, parseLevel)
-	s.ignore("format", "it is text", nil)
+	s.ignore("format", "syslog messages are always text", nil)
 	b.ignoredFormat(s)
 	return v
 }
@@ -125,7 +125,7 @@ func parseLevel(text string) (slog.Level, error) {
 		var err error
 		if n, err = parseInt(text); err != nil {
 			words := []string{"critical", "error", "warning", "info", "blather", "debug", "trace", "all"}
-			return 0, fmt.Errorf("%s is no level; %s", quote(text), suggest(text, words))
+			return 0, fmt.Errorf("%s is not a log level; %s", quote(text), suggest(text, words))
 		}
 		if err := within(n, 0, 50); err != nil {
 			return 0, err

@@ -39,7 +39,7 @@ func (b *builder) mirror(n *node, scope string) *Mirror {
 	defer func() { b.mirrors, b.known = b.mirrors-1, known }()
 	for _, m := range members {
 		if m.name == "" {
-			s.fault(m.pos, "a member of a <raidstorage> must have a name, as in <%s 1>", m.typ)
+			s.fault(m.pos, "a backend of a <raidstorage> must have a name, as in <%s 1>", m.typ)
 		}
 		if !b.lendable(m) {
 			continue
@@ -54,10 +54,10 @@ func (b *builder) mirror(n *node, scope string) *Mirror {
 	}
 	b.checkMembers(v)
 	if len(members) == 0 {
-		s.fault(n.pos, "%s has no members; put sections such as <filestorage 1> into it", s.title())
+		s.fault(n.pos, "%s has no backends; add sections such as <filestorage 1>", s.title())
 	}
 	if len(v.Members) > 0 && full == 0 {
-		s.fault(n.pos, "%s has no member with the role full", s.title())
+		s.fault(n.pos, "%s has no backend with the role full", s.title())
 	}
 	high := int64(max(full, 1))
 	s.integer("write-quorum", &v.WriteQuorum, 1, high)
@@ -75,10 +75,10 @@ func (b *builder) mirror(n *node, scope string) *Mirror {
 	if pos, _ := s.boolean("read-only", &readOnly); readOnly {
 		s.fault(pos, "read-only: a mirror is always writable; put read-only into <zeo>")
 	}
-	s.ignore("cluster-mode", "one server runs a mirror", nil)
-	s.ignore("fail-mode", "start-quorum and write-quorum say when a mirror stops", nil)
-	s.ignore("blob-dir", "the members have blobs of their own", nil)
-	s.ignore("shared-blob-dir", "the members have blobs of their own", isBool)
+	s.ignore("cluster-mode", "only one server runs a mirror at a time", nil)
+	s.ignore("fail-mode", "start-quorum and write-quorum determine when a mirror stops", nil)
+	s.ignore("blob-dir", "each backend stores its own blobs", nil)
+	s.ignore("shared-blob-dir", "each backend stores its own blobs", isBool)
 	return v
 }
 
@@ -86,7 +86,7 @@ func (b *builder) mirror(n *node, scope string) *Mirror {
 func (b *builder) told(s *section, v *Mirror) {
 	if b.mirrors > 1 {
 		for _, key := range []string{"free-space-warning", "on-event"} {
-			s.ignore(key, "it is for the outer mirror to say", nil)
+			s.ignore(key, "it applies only to the outermost mirror", nil)
 		}
 		return
 	}
@@ -121,11 +121,11 @@ func (l *loader) parseProgram(text string) (string, error) {
 	path, err := exec.LookPath(l.expandHome(text))
 	switch {
 	case errors.Is(err, fs.ErrPermission):
-		return "", fmt.Errorf("%s cannot be run; type: chmod +x %s", quote(text), plaintext.Typed(l.expandHome(text)))
+		return "", fmt.Errorf("%s is not executable; run: chmod +x %s", quote(text), plaintext.Typed(l.expandHome(text)))
 	case err != nil && strings.ContainsAny(text, " \t"):
-		return "", fmt.Errorf("there is no program %s; it takes no arguments: put the command into a script", quote(text))
+		return "", fmt.Errorf("program %s not found; arguments are not supported, so put the command into a script", quote(text))
 	case err != nil && !errors.Is(err, exec.ErrDot):
-		return "", fmt.Errorf("there is no program %s; give its path", quote(text))
+		return "", fmt.Errorf("program %s not found; specify its path", quote(text))
 	}
 	return filepath.Abs(path)
 }
@@ -139,13 +139,13 @@ func (b *builder) roles(s *section) {
 	b.onHost(s)
 	read(s, "role", &v.Role, func(text string) (role raidstorage.Role, err error) {
 		if err = role.UnmarshalText([]byte(lower(text))); err != nil {
-			err = fmt.Errorf("%s is no role; %s", quote(text), suggest(text, []string{"full", "async", "spare"}))
+			err = fmt.Errorf("%s is not a role; %s", quote(text), suggest(text, []string{"full", "async", "spare"}))
 		}
 		return role, err
 	})
 	s.bytes("bandwidth", &v.Bandwidth, 0, math.MaxInt64)
 	if v.Bandwidth > 0 && v.Role != raidstorage.RoleAsync {
-		s.fault(s.pos, "bandwidth: it is for members with role async")
+		s.fault(s.pos, "bandwidth: applies only to backends with role async")
 	}
 }
 
@@ -193,7 +193,7 @@ func scrub(s *section, v *raidstorage.Scrub) {
 		}
 		d, err := parseInterval(text)
 		if err == nil && d < minScrubInterval {
-			err = fmt.Errorf("%v is neither at least %v nor off", d, minScrubInterval)
+			err = fmt.Errorf("%v is too short; use at least %v, or off", d, minScrubInterval)
 		}
 		return d, err
 	}, 0, maxScrubInterval)
@@ -228,12 +228,12 @@ func (b *builder) checkMembers(v *Mirror) {
 		switch k := m.Kind.(type) {
 		case *FileStorage:
 			if k.ReadOnly {
-				fault("member %s: read-only is on, so that it could not follow the others", quote(m.Name))
+				fault("backend %s: read-only is on, but a backend must be writable", quote(m.Name))
 			}
 			gc = k.PackGC
 		case *ZEOClient:
 			if k.ReadOnly || k.ReadOnlyFallback {
-				fault("member %s: read-only or read-only-fallback is on, so that it might not follow the others", quote(m.Name))
+				fault("backend %s: read-only or read-only-fallback is on, but a backend must be writable", quote(m.Name))
 			}
 			continue // what its server does is not known
 		}
@@ -244,7 +244,7 @@ func (b *builder) checkMembers(v *Mirror) {
 		}
 		// A mirror decides once for all members what is garbage.
 		if keep != "" && drop != "" {
-			fault("member %s: pack-gc is off for %s and on for %s; it must be the same for all", quote(m.Name), quote(keep), quote(drop))
+			fault("backend %s: pack-gc is off for %s and on for %s; it must be the same for all", quote(m.Name), quote(keep), quote(drop))
 			return
 		}
 	}

@@ -28,13 +28,13 @@ func (b *builder) runner(n *node) Runner {
 	s.text("user", &v.User)
 	if e, ok := s.one("umask"); ok {
 		if mode, err := parseOctal(e.value); err != nil || mode > 0o777 {
-			b.warnings.add(e.pos, "umask has no effect: "+quote(e.value)+" is no octal number up to 777", "")
+			b.warnings.add(e.pos, "umask has no effect: "+quote(e.value)+" is not an octal number up to 777", "")
 		} else {
 			v.Umask = &mode
 		}
 	}
 	if e, ok := s.one("directory"); ok && b.relative {
-		b.warnings.add(e.pos, "directory has no effect: relative paths of this file begin where the server is started", "")
+		b.warnings.add(e.pos, "directory has no effect: relative paths are resolved against the server's working directory", "")
 	}
 	for _, key := range strings.Fields("program python zdrun socket-name exit-codes start-test-program logfile transcript prompt") {
 		s.one(key)
@@ -50,7 +50,7 @@ func (b *builder) runner(n *node) Runner {
 	if log := s.only("eventlog", "logger"); log != nil {
 		b.log(log)
 	}
-	b.warnings.add(n.pos, "<runner> has no effect but for user and umask: a service manager starts the server", "")
+	b.warnings.add(n.pos, "<runner> has no effect except for user and umask: a service manager starts the server", "")
 	return v
 }
 

@@ -30,7 +30,7 @@ func (b *builder) build(root *node) {
 	if zeo != nil {
 		c.Server = b.server(zeo)
 	} else {
-		s.fault(root.pos, "there is no section <zeo>, which says where to listen")
+		s.fault(root.pos, "the <zeo> section is missing; add one with the address to listen on")
 	}
 	cluster := s.only("cluster")
 	if cluster != nil {
@@ -60,7 +60,7 @@ func (b *builder) build(root *node) {
 	// An unknown section may have been meant as one; that is reported by end.
 	unknown := slices.ContainsFunc(root.subs, func(n *node) bool { return !s.taken[n] })
 	if len(storages) == 0 && !unknown {
-		s.fault(root.pos, "there is no storage to serve; put one into a section such as <filestorage> or <raidstorage>")
+		s.fault(root.pos, "there is no storage to serve; add a section such as <filestorage> or <raidstorage>")
 	}
 	s.end()
 }
@@ -75,7 +75,7 @@ func (b *builder) nameUnnamed() {
 		all[i].Name = "1"
 		for j := range all {
 			if j != i && all[j].Name == "1" {
-				b.l.faults.add(all[i].Pos, "a storage without a name is named 1, as another one is", "")
+				b.l.faults.add(all[i].Pos, "a storage without a name is named 1, but another storage already has that name", "")
 				return
 			}
 		}
@@ -103,7 +103,7 @@ func (b *builder) server(n *node) Server {
 			continue
 		}
 		if a.Path == "" && a.Port == 0 && !namesPort(e.value) {
-			b.warnings.add(e.pos, fmt.Sprintf("address: %s has no port, and each start takes another one; write it as HOST:PORT", quote(e.value)), "")
+			b.warnings.add(e.pos, fmt.Sprintf("address: %s has no port, so the port changes at each start; write it as HOST:PORT", quote(e.value)), "")
 		}
 		v.Addresses = append(v.Addresses, a)
 	}
@@ -111,12 +111,12 @@ func (b *builder) server(n *node) Server {
 	if pos := s.integer(queueKey, &v.InvalidationQueueSize, 0, 10_000_000); v.InvalidationQueueSize == 0 {
 		// ZEO takes it, and then its server fails at the first commit.
 		v.InvalidationQueueSize = defaultQueueSize
-		b.warnings.add(pos, "invalidation-queue-size has no effect: 0 is none, and clients need one", "")
+		b.warnings.add(pos, "invalidation-queue-size has no effect: 0 would disable the queue, which clients need; the default is used", "")
 	}
 	s.duration("invalidation-age", &v.InvalidationAge, parseAge, 0, maxDuration)
 	if pos, given := s.duration("transaction-timeout", &v.TransactionTimeout, parseInterval, 0, maxDuration); given && v.TransactionTimeout == 0 {
 		// ZEO takes it, and then closes the connection of whoever commits.
-		b.warnings.add(pos, "transaction-timeout has no effect: 0 would end each commit; it is none", "")
+		b.warnings.add(pos, "transaction-timeout has no effect: 0 would abort every commit; no timeout is used", "")
 	}
 	// ZEO's default is off, as its server resolves conflicts with the classes that it
 	// has. Ours has none: without the clients no counter of a BTree could be changed twice.
@@ -139,12 +139,12 @@ func (b *builder) server(n *node) Server {
 	v.RefuseReadOnlyPack = !readOnlyPack
 	s.boolean("allow-python2-data", &v.AllowPython2Data)
 	s.boolean("early-votes", &v.EarlyVotes)
-	s.ignore("monitor-address", "there is no monitor server any more, see <admin>", func(text string) error {
+	s.ignore("monitor-address", "the monitor server no longer exists; use <admin>", func(text string) error {
 		_, err := parseAddress(text, "")
 		return err
 	})
 	for _, key := range []string{"authentication-protocol", "authentication-database", "authentication-realm"} {
-		s.refuse(key, "ZEO 5 and later have no authentication by password; use <ssl>")
+		s.refuse(key, "ZEO 5 and later have no password authentication; use <ssl>")
 	}
 	if n := s.only("ssl"); n != nil {
 		v.TLS = b.tls(n, true)
@@ -160,7 +160,7 @@ func (b *builder) tls(n *node, server bool) *TLS {
 	s.require("certificate")
 	s.path("certificate", &v.Certificate)
 	s.path("key", &v.Key)
-	s.refuse("password-function", "it names a function in Python; store the key without a password")
+	s.refuse("password-function", "Python functions are not supported; store the key without a password")
 	if server {
 		s.require("authenticate")
 	} else {
@@ -193,7 +193,7 @@ func (b *builder) checkKey(s *section, v *TLS) {
 	const others = 0o004
 	path := or(v.Key, v.Certificate)
 	if info, err := os.Stat(path); err == nil && info.Mode()&others != 0 {
-		b.warnings.add(s.pos, fmt.Sprintf("%s: every user can read the private key; type: chmod o= %s", s.title(), path), "")
+		b.warnings.add(s.pos, fmt.Sprintf("%s: the private key is world-readable; run: chmod o= %s", s.title(), path), "")
 	}
 }
 
@@ -209,14 +209,14 @@ func (b *builder) admin(n *node) Admin {
 	read(s, "mode", &v.Mode, func(text string) (fs.FileMode, error) {
 		mode, err := parseOctal(text)
 		if err != nil || mode > 0o777 || mode&0o600 != 0o600 {
-			return 0, fmt.Errorf("%s is no octal number from 600 to 777 with which the owner can use it", quote(text))
+			return 0, fmt.Errorf("%s is not an octal mode from 600 to 777 that lets the owner read and write", quote(text))
 		}
 		return mode, nil
 	})
 	s.path("token-file", &v.TokenFile)
 	const others = 0o004
 	if info, err := os.Stat(v.TokenFile); v.TokenFile != "" && err == nil && info.Mode()&others != 0 {
-		b.warnings.add(s.pos, fmt.Sprintf("%s: every user can read the token; type: chmod o= %s", s.title(), v.TokenFile), "")
+		b.warnings.add(s.pos, fmt.Sprintf("%s: the token file is world-readable; run: chmod o= %s", s.title(), v.TokenFile), "")
 	}
 	return v
 }

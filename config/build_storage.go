@@ -45,10 +45,10 @@ func (b *builder) storage(n *node, scope string) Storage {
 	case "serverzlibstorage":
 		v.Kind = b.compressed(n, scope)
 	case "zlibstorage":
-		b.l.faults.add(n.pos, "<zlibstorage> is for the clients: put it around their <zeoclient>, so that they can read what this server "+
-			"has compressed until now, and <serverzlibstorage> here", "")
+		b.l.faults.add(n.pos, "<zlibstorage> belongs in the client configuration; wrap each client's <zeoclient> in it, so that clients can read the records this server "+
+			"has compressed so far, and use <serverzlibstorage> here", "")
 	default:
-		b.l.faults.add(n.pos, fmt.Sprintf("<%s> is not supported: Berkeley DB storages are long gone", n.typ), "")
+		b.l.faults.add(n.pos, fmt.Sprintf("<%s> is not supported: Berkeley DB storages are obsolete", n.typ), "")
 	}
 	return v
 }
@@ -62,25 +62,25 @@ func (b *builder) fileStorage(n *node, blobDir string) *FileStorage {
 	s.require("path")
 	if pos, ok := b.storagePath(s, "path", &v.Path); ok {
 		if v.Path == "" {
-			s.fault(pos, "path: it is empty")
+			s.fault(pos, "path: the value is empty")
 		}
 		b.sameEverywhere(s, "path")
 		b.claim(pos, v.Path, "the file")
 	}
 	if pos, ok := b.storagePath(s, "blob-dir", &v.BlobDir); ok {
 		if blobDir != "" {
-			s.fault(pos, "blob-dir: the <blobstorage> around has one, too")
+			s.fault(pos, "blob-dir: the enclosing <blobstorage> already sets it")
 		}
 		b.sameEverywhere(s, "blob-dir")
 		b.claim(pos, v.BlobDir, "the blob directory")
 	}
 	var create bool
 	if pos, _ := s.boolean("create", &create); create {
-		s.fault(pos, "create: true would delete the database at each start; leave it out, a missing file is made")
+		s.fault(pos, "create: true would delete the database at each start; remove the key: a missing file is created automatically")
 	}
 	s.boolean("read-only", &v.ReadOnly)
-	s.refuse("quota", "a limit of the file's size is not supported")
-	s.ignore("packer", "packing is always our own", nil)
+	s.refuse("quota", "file size limits are not supported")
+	s.ignore("packer", "the built-in packer is always used", nil)
 	s.boolean("pack-gc", &v.PackGC)
 	s.boolean("pack-keep-old", &v.PackKeepOld)
 	return v
@@ -114,7 +114,7 @@ func (b *builder) blobStorage(n *node) Kind {
 	s.require("blob-dir")
 	if pos, ok := read(s, "blob-dir", &dir, b.l.parsePlainPath); ok {
 		if dir == "" {
-			s.fault(pos, "blob-dir: it is empty")
+			s.fault(pos, "blob-dir: the value is empty")
 		}
 		b.claim(pos, dir, "the blob directory")
 	}
@@ -128,7 +128,7 @@ func (b *builder) blobStorage(n *node) Kind {
 		b.warnings.add(n.pos, s.title()+" has no effect: the storage in it keeps blobs in memory, too", "")
 		return b.inner(base, "")
 	case base.typ == "raidstorage":
-		s.fault(base.pos, "%s cannot be around a <raidstorage>: give each member a blob-dir", s.title())
+		s.fault(base.pos, "%s cannot wrap a <raidstorage>; give each backend a blob-dir", s.title())
 	default:
 		s.fault(base.pos, "only a <filestorage> can be in %s, not <%s>", s.title(), base.typ)
 	}
@@ -162,7 +162,7 @@ func (b *builder) demoStorage(n *node, scope string) Kind {
 func (b *builder) compressed(n *node, scope string) Kind {
 	s := b.section(n)
 	defer s.end()
-	s.ignore("compress", "the clients compress", nil)
+	s.ignore("compress", "compression is done by the clients", nil)
 	base := s.only(storageTypes()...)
 	if base == nil {
 		s.fault(n.pos, "%s needs a storage in it", s.title())
@@ -200,7 +200,7 @@ func (b *builder) claim(pos Pos, path, what string) {
 		place = b.member.Host + ":" + path // each host has disks of its own
 	}
 	if first, ok := b.claims[place]; ok {
-		b.l.faults.add(pos, fmt.Sprintf("%s %s is used in line %d already", what, quote(path), first.Line), "")
+		b.l.faults.add(pos, fmt.Sprintf("%s %s is already used in line %d", what, quote(path), first.Line), "")
 		return
 	}
 	b.claims[place] = pos
@@ -219,7 +219,7 @@ func (b *builder) client(n *node) *ZEOClient {
 		}
 		a, err := parseAddress(e.value, "127.0.0.1")
 		if err == nil && a.Path == "" && a.Port == 0 {
-			err = fmt.Errorf("%s has no port; write it as HOST:PORT, with the port that is the server's address", quote(e.value))
+			err = fmt.Errorf("%s has no port; write it as HOST:PORT, with the port that the server listens on", quote(e.value))
 		}
 		if err != nil {
 			s.fault(e.pos, "server: %v", err)
@@ -228,7 +228,7 @@ func (b *builder) client(n *node) *ZEOClient {
 		v.Servers = append(v.Servers, a)
 	}
 	if pos, ok := s.text("storage", &v.Storage); ok && v.Storage == "" {
-		s.fault(pos, "storage: it is empty")
+		s.fault(pos, "storage: the value is empty")
 	}
 	s.bytes("cache-size", &v.CacheBytes, 0, math.MaxInt64)
 	s.boolean("wait", &v.Wait)
@@ -236,13 +236,13 @@ func (b *builder) client(n *node) *ZEOClient {
 	s.boolean("read-only", &v.ReadOnly)
 	pos, _ := s.boolean("read-only-fallback", &v.ReadOnlyFallback)
 	if v.ReadOnly && v.ReadOnlyFallback {
-		s.fault(pos, "read-only-fallback: read-only is on, too; choose one")
+		s.fault(pos, "read-only-fallback: read-only is also on; choose one")
 	}
 	s.text("client-label", &v.Label)
 	var shared bool
 	if pos, _ := s.boolean("shared-blob-dir", &shared); shared {
 		if _, ok := b.storagePath(s, "blob-dir", &v.SharedBlobDir); !ok || v.SharedBlobDir == "" {
-			s.fault(pos, "shared-blob-dir: blob-dir is missing, which is the server's directory then")
+			s.fault(pos, "shared-blob-dir: blob-dir is missing; set it to the server's blob directory")
 		}
 	} else {
 		s.ignore("blob-dir", "blobs are not cached on disk", nil)
@@ -252,7 +252,7 @@ func (b *builder) client(n *node) *ZEOClient {
 		v.TLS = b.tls(n, false)
 		unix := slices.ContainsFunc(v.Servers, func(a Address) bool { return a.Path != "" })
 		if unix && v.TLS.CheckHostname && v.TLS.ServerHostname == "" {
-			s.fault(n.pos, "<ssl> needs the key server-hostname, for a Unix socket has no host name")
+			s.fault(n.pos, "<ssl> needs the key server-hostname, because a Unix socket has no host name")
 		}
 	}
 	return v
@@ -267,10 +267,10 @@ func (b *builder) clientIgnored(s *section) {
 	s.ignore("blob-cache-size", "blobs are not cached", isBytes)
 	s.ignore("blob-cache-size-check", "blobs are not cached", isInt)
 	for _, key := range []string{"min-disconnect-poll", "max-disconnect-poll"} {
-		s.ignore(key, "the pauses between attempts are fixed", isInt)
+		s.ignore(key, "the reconnect intervals are fixed", isInt)
 	}
 	for _, key := range []string{"username", "password", "realm"} {
-		s.ignore(key, "ZEO 5 and later have no authentication by password; use <ssl>", nil)
+		s.ignore(key, "ZEO 5 and later have no password authentication; use <ssl>", nil)
 	}
 	s.ignore("drop-cache-rather-verify", "the cache is always verified", isBool)
 	s.ignore("server-sync", "invalidations are always waited for", isBool)
@@ -287,5 +287,5 @@ func parseReadPolicy(text string) (raidstorage.ReadPolicy, error) {
 		return p, nil
 	}
 	words := []string{"round-robin", "least-latency", "primary-first"}
-	return 0, fmt.Errorf("%s is no read policy; %s", quote(text), suggest(text, words))
+	return 0, fmt.Errorf("%s is not a read policy; %s", quote(text), suggest(text, words))
 }

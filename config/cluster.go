@@ -64,7 +64,7 @@ func (c *Cluster) This() (Host, error) {
 		return Host{}, fmt.Errorf("detect which host of the cluster this is: list network addresses: %w; add -host %s, or allow AF_NETLINK in RestrictAddressFamilies of the systemd unit",
 			err, names[0])
 	}
-	return Host{}, fmt.Errorf("which host of the cluster is this? Of %s none has an address that only this machine has; add -host %s, or set HOST in the environment",
+	return Host{}, fmt.Errorf("cannot detect which host of the cluster this is: none of %s has an address unique to this machine; add -host %s, or set HOST in the environment",
 		strings.Join(names, ", "), names[0])
 }
 
@@ -85,12 +85,12 @@ func (c *Cluster) Listen(ctx context.Context) (net.Listener, error) {
 	var secure *tls.Config
 	if c.TLS != nil {
 		if secure, err = c.TLS.config(true); err != nil {
-			return nil, fmt.Errorf("ssl of the cluster: %w", err)
+			return nil, fmt.Errorf("<ssl> in <cluster>: %w", err)
 		}
 	}
 	l, err := h.Address.Listen(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("member port of host %s: %w", h.Name, err)
+		return nil, fmt.Errorf("cluster port of host %s: %w", h.Name, err)
 	}
 	if secure != nil {
 		l = tls.NewListener(l, secure)
@@ -122,7 +122,7 @@ func (c *Cluster) clientTLS() (*tls.Config, error) {
 	}
 	secure, err := c.TLS.config(false)
 	if err != nil {
-		return nil, fmt.Errorf("ssl of the cluster: %w", err)
+		return nil, fmt.Errorf("<ssl> in <cluster>: %w", err)
 	}
 	return secure, nil
 }
@@ -197,7 +197,7 @@ func ReadPassword(path string) (string, error) {
 	password, _, _ := strings.Cut(string(text), "\n")
 	password = strings.TrimSuffix(password, "\r")
 	if password == "" {
-		return "", fmt.Errorf("%s: its first line, which is the password, is empty", path)
+		return "", fmt.Errorf("%s: the first line is empty; it must contain the password", path)
 	}
 	return password, nil
 }

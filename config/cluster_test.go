@@ -169,21 +169,21 @@ func TestFaultsOfAClusterSayWhatToWrite(t *testing.T) {
 	}{
 		{"an unknown host", nil, "tow", `-host: there is no host "tow" in <cluster>; did you mean two?`},
 		{"an unknown host of a member", []string{"host Two", "host tow"}, "one", `host: there is no host "tow" in <cluster>; did you mean two?`},
-		{"a member without host", []string{"    host Two\n", ""}, "one", "<filestorage b> needs the key host, with the name of the host that has it; known are one, two"},
-		{"a relative path", []string{"host one\n    path /srv/zeo/Data.fs", "host one\n    path Data.fs"}, "one", `path: "Data.fs" must begin with /, as each host of the cluster must read the same`},
+		{"a member without host", []string{"    host Two\n", ""}, "one", "<filestorage b> needs the key host, which names the host of this backend; valid choices: one, two"},
+		{"a relative path", []string{"host one\n    path /srv/zeo/Data.fs", "host one\n    path Data.fs"}, "one", `path: "Data.fs" must be an absolute path, so that it means the same on every host of the cluster`},
 		{"no mirror", []string{"raidstorage main", "filestorage main", "</raidstorage", "</filestorage"}, "one", "only a <raidstorage> can be served by a <cluster>"},
-		{"another storage", []string{"%BESIDE%", "<mappingstorage other/>"}, "one", `storage "other": only a <raidstorage> can be served by a <cluster>; give others a server of their own`},
-		{"a mirror in a mirror", []string{"%MEMBER%", "<raidstorage c>\n</raidstorage>"}, "one", "<raidstorage> cannot be a member in a <cluster>"},
+		{"another storage", []string{"%BESIDE%", "<mappingstorage other/>"}, "one", `storage "other": only a <raidstorage> can be served by a <cluster>; use a separate server for other storages`},
+		{"a mirror in a mirror", []string{"%MEMBER%", "<raidstorage c>\n</raidstorage>"}, "one", "<raidstorage> cannot be a backend in a <cluster>"},
 		{"no etcd", []string{"etcd http", "lease 3s\n#"}, "one", "<cluster main> needs the key etcd"},
-		{"an etcd without scheme", []string{"http://10.0.0.2:2379", "10.0.0.2:2379"}, "one", `etcd: "10.0.0.2:2379" is no address of an etcd; write it as http://HOST:2379`},
+		{"an etcd without scheme", []string{"http://10.0.0.2:2379", "10.0.0.2:2379"}, "one", `etcd: "10.0.0.2:2379" is not a valid etcd URL; write it as http://HOST:2379`},
 		{"a short lease", []string{"%KEYS%", "lease 1s"}, "one", "lease: 1s is not between 2s and 1m0s"},
 		{"a user without password", []string{"%KEYS%", "etcd-user me"}, "one", "etcd-user: the key etcd-password-file is missing"},
-		{"an address that leads nowhere", []string{"10.99.0.1:8200", "0.0.0.0:8200"}, "one", `address: "0.0.0.0:8200" does not tell other hosts where to connect; write it as HOST:PORT`},
+		{"an address that leads nowhere", []string{"10.99.0.1:8200", "0.0.0.0:8200"}, "one", `address: "0.0.0.0:8200" is not an address that other hosts can connect to; write it as HOST:PORT`},
 		{"priority 0", []string{"<host one>", "<host one>\npriority 0"}, "one", "priority: 0 is not between 1 and 1000"},
 		{"a priority and never-lead", []string{"<host one>", "<host one>\npriority 2\nnever-lead true"}, "one", "never-lead: the host also has a priority"},
 		{"no host may lead", []string{"<host one>", "<host one>\nnever-lead true", "<host two>", "<host two>\nnever-lead true"}, "one", "every host has never-lead"},
-		{"an address twice", []string{"two.example:8200", "10.99.0.1:8200"}, "one", "address: host one has it, too"},
-		{"a name that is no word", []string{"<host one>", "<host o/ne>"}, "two", "the name of a <host> may have letters, digits"},
+		{"an address twice", []string{"two.example:8200", "10.99.0.1:8200"}, "one", "address: already used by host one"},
+		{"a name that is no word", []string{"<host one>", "<host o/ne>"}, "two", "the name of a <host> must consist of at most 64 letters, digits"},
 	} {
 		_, err := loadHost(t, clusterText(c.replace...), c.host)
 		if err == nil || strings.Count(err.Error(), c.want) != 1 {
@@ -195,7 +195,7 @@ func TestFaultsOfAClusterSayWhatToWrite(t *testing.T) {
 func TestAHostNeedsACluster(t *testing.T) {
 	t.Parallel()
 	_, err := loadHost(t, "<zeo>\naddress 1\n</zeo>\n<raidstorage>\n<mappingstorage a>\nhost one\n</mappingstorage>\n</raidstorage>\n", "")
-	if err == nil || !strings.HasSuffix(err.Error(), "zeo.conf:6: host: it is for a <cluster>, and there is none") {
+	if err == nil || !strings.HasSuffix(err.Error(), "zeo.conf:6: host: this key requires a <cluster> section") {
 		t.Error(err)
 	}
 }
@@ -207,7 +207,7 @@ func TestAClusterIsNotServedByAServerAlone(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	const want = "opened by the host that leads it"
+	const want = "only the leader can open the mirrors"
 	if says := openFails(t, c); !strings.Contains(says, want) {
 		t.Errorf("%s, want %q", says, want)
 	}

@@ -88,7 +88,7 @@ func parseBool(s string) (bool, error) {
 	case "no", "false", "off":
 		return false, nil
 	}
-	return false, fmt.Errorf("%s is neither yes, true, on nor no, false, off", quote(s))
+	return false, fmt.Errorf("%s is not a boolean; use yes, true, on, no, false or off", quote(s))
 }
 
 // parseSuffixed reads an integer with an optional suffix that multiplies it.
@@ -126,7 +126,7 @@ func parseInterval(s string) (time.Duration, error) {
 	if d, err := time.ParseDuration(short); err == nil && 0 <= d && d <= maxDuration {
 		return d, nil
 	}
-	return 0, fmt.Errorf("%s is no duration; write whole seconds, or as 10s, 5m, 2h or 1d", quote(s))
+	return 0, fmt.Errorf("%s is not a duration; write whole seconds, or a value such as 10s, 5m, 2h or 1d", quote(s))
 }
 
 func seconds(n int64) (time.Duration, error) {
@@ -158,7 +158,7 @@ func (e lateError) Error() string {
 	if advice := misread(e.path); advice != "" {
 		return fmt.Sprintf("the directory of %s does not exist; %s", quote(e.path), advice)
 	}
-	return fmt.Sprintf("the directory of %s does not exist; make it, or mount its disk", quote(e.path))
+	return fmt.Sprintf("the directory of %s does not exist; create it, or mount its disk", quote(e.path))
 }
 
 // expandHome replaces "~" and "~name" at the beginning, if there is such a user.

@@ -38,15 +38,15 @@ func Diff(old, new *Config) Difference {
 			d.Fixed = append(d.Fixed, what+": "+why)
 		}
 	}
-	restart := "it changes at a restart only"
-	fixed("zeo", old.Server, new.Server, "addresses, TLS and the other settings of the server change at a restart only")
+	restart := "changes require a restart"
+	fixed("zeo", old.Server, new.Server, "changes to addresses, TLS and other server settings require a restart")
 	fixed("eventlog", old.Log, new.Log, restart)
 	fixed("admin", old.Admin, new.Admin, restart)
 	fixed("runner", old.Runner, new.Runner, restart)
 	fixed("cluster", old.Cluster, new.Cluster, restart)
 	for _, v := range old.Storages {
 		if i := named(new.Storages, v.Name); i < 0 {
-			d.Fixed = append(d.Fixed, fmt.Sprintf("storage %s is removed: what is served changes at a restart only", v.Name))
+			d.Fixed = append(d.Fixed, fmt.Sprintf("storage %s: removing a storage requires a restart", v.Name))
 		} else {
 			d.storage(v, new.Storages[i])
 			d.lent(v, new.Storages[i])
@@ -54,7 +54,7 @@ func Diff(old, new *Config) Difference {
 	}
 	for _, v := range new.Storages {
 		if named(old.Storages, v.Name) < 0 {
-			d.Fixed = append(d.Fixed, fmt.Sprintf("storage %s is added: what is served changes at a restart only", v.Name))
+			d.Fixed = append(d.Fixed, fmt.Sprintf("storage %s: adding a storage requires a restart", v.Name))
 		}
 	}
 	return d
@@ -69,7 +69,7 @@ func (d *Difference) lent(old, new Storage) {
 	}
 	for _, v := range to.Members {
 		if i := named(from.Members, v.Name); v.Host != "" && (i < 0 || !same(from.Members[i], v)) {
-			d.Fixed = append(d.Fixed, fmt.Sprintf("member %s is new, or another one: in a cluster that needs a restart of all hosts, the one that leads last", v.Name))
+			d.Fixed = append(d.Fixed, fmt.Sprintf("backend %s: adding or replacing a backend in a cluster requires a restart of all hosts, the leader last", v.Name))
 		}
 	}
 }
@@ -92,7 +92,7 @@ func (d *Difference) storage(old, new Storage) {
 	before := len(d.Fixed)
 	fixed := func(key string, differs bool) {
 		if differs {
-			d.Fixed = append(d.Fixed, fmt.Sprintf("storage %s: %s changes at a restart only", new.Name, key))
+			d.Fixed = append(d.Fixed, fmt.Sprintf("storage %s: changing %s requires a restart", new.Name, key))
 		}
 	}
 	fixed("state-dir", leadsTo(from.StateDir) != leadsTo(to.StateDir))
@@ -107,7 +107,7 @@ func (d *Difference) storage(old, new Storage) {
 	fixed("pack-compare-rate", from.CompareBytesPerSecond != to.CompareBytesPerSecond)
 	changes := mirrorChanges(from, to)
 	if len(changes) == 0 && len(d.Fixed) == before {
-		changes = []string{"order of members"}
+		changes = []string{"order of backends"}
 	}
 	switch {
 	case len(changes) == 0:
@@ -126,23 +126,23 @@ func mirrorChanges(from, to *Mirror) []string {
 		i := named(from.Members, v.Name)
 		switch {
 		case i < 0:
-			tell("add member %s: %s", v.Name, describe(v))
+			tell("add backend %s: %s", v.Name, describe(v))
 		case !same(from.Members[i], v):
-			tell("replace member %s: %s instead of %s", v.Name, describe(v), describe(from.Members[i]))
+			tell("replace backend %s: %s instead of %s", v.Name, describe(v), describe(from.Members[i]))
 		}
 		if i < 0 {
 			continue
 		}
 		if was := from.Members[i]; was.Role != v.Role {
-			tell("role of member %s: %v instead of %v", v.Name, v.Role, was.Role)
+			tell("role of backend %s: %v instead of %v", v.Name, v.Role, was.Role)
 		}
 		if was := from.Members[i]; was.Bandwidth != v.Bandwidth {
-			tell("bandwidth of member %s: %d instead of %d bytes a second, 0 for no bound", v.Name, v.Bandwidth, was.Bandwidth)
+			tell("bandwidth of backend %s: %d instead of %d bytes per second (0 is unlimited)", v.Name, v.Bandwidth, was.Bandwidth)
 		}
 	}
 	for _, v := range from.Members {
 		if named(to.Members, v.Name) < 0 {
-			tell("remove member %s: %s", v.Name, describe(v))
+			tell("remove backend %s: %s", v.Name, describe(v))
 		}
 	}
 	setting := func(key, from, to string) {

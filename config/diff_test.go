@@ -39,28 +39,28 @@ func TestDiffTellsWhatChangesAndWhatCannot(t *testing.T) {
 		fixed        string
 	}{
 		"nothing":            {mirror: old},
-		"added":              {mirror: old + "; file 3 c", changes: []string{"add member 3: file DIR/c.fs"}},
-		"removed":            {mirror: "file 2 b", changes: []string{"remove member 1: file DIR/a.fs"}},
-		"replaced":           {mirror: "file 1 c; file 2 b", changes: []string{"replace member 1: file DIR/c.fs instead of file DIR/a.fs"}},
-		"order":              {mirror: "file 2 b; file 1 a", changes: []string{"order of members"}},
+		"added":              {mirror: old + "; file 3 c", changes: []string{"add backend 3: file DIR/c.fs"}},
+		"removed":            {mirror: "file 2 b", changes: []string{"remove backend 1: file DIR/a.fs"}},
+		"replaced":           {mirror: "file 1 c; file 2 b", changes: []string{"replace backend 1: file DIR/c.fs instead of file DIR/a.fs"}},
+		"order":              {mirror: "file 2 b; file 1 a", changes: []string{"order of backends"}},
 		"quorum":             {mirror: old + "; write-quorum 2", changes: []string{"write-quorum: 2 instead of the default"}},
 		"policy":             {mirror: old + "; read-policy primary-first", changes: []string{"read-policy: primary first instead of round robin"}},
 		"timeouts":           {mirror: old + "; timeout 5s", changes: []string{"timeouts: open 5s, vote 5s, finish 5s, read 5s; 0s is the default"}},
 		"pack-timeout":       {mirror: old + "; pack-timeout 2h", changes: []string{"pack-timeout: 2h0m0s instead of the default"}},
-		"pack-compare-rate":  {mirror: old + "; pack-compare-rate 1MB", fixed: "storage main: pack-compare-rate changes at a restart only"},
-		"role":               {mirror: "file 1 a; role 2 async", changes: []string{"role of member 2: async instead of full"}},
-		"bandwidth":          {mirror: "file 1 a; role 2 async bandwidth 10KB", changes: []string{"role of member 2: async instead of full", "bandwidth of member 2: 10240 instead of 0 bytes a second, 0 for no bound"}},
-		"auto-recover":       {mirror: old + "; auto-recover false", fixed: "storage main: auto-recover changes at a restart only"},
-		"catch-up-ratio":     {mirror: old + "; catch-up-ratio off", fixed: "storage main: catch-up-ratio changes at a restart only"},
-		"scrub-interval":     {mirror: old + "; scrub-interval 1d", fixed: "storage main: scrub-interval changes at a restart only"},
-		"scrub-repair":       {mirror: old + "; scrub-repair on", fixed: "storage main: scrub-repair changes at a restart only"},
-		"scrub-rate":         {mirror: old + "; scrub-rate 1MB", fixed: "storage main: scrub-rate changes at a restart only"},
+		"pack-compare-rate":  {mirror: old + "; pack-compare-rate 1MB", fixed: "storage main: changing pack-compare-rate requires a restart"},
+		"role":               {mirror: "file 1 a; role 2 async", changes: []string{"role of backend 2: async instead of full"}},
+		"bandwidth":          {mirror: "file 1 a; role 2 async bandwidth 10KB", changes: []string{"role of backend 2: async instead of full", "bandwidth of backend 2: 10240 instead of 0 bytes per second (0 is unlimited)"}},
+		"auto-recover":       {mirror: old + "; auto-recover false", fixed: "storage main: changing auto-recover requires a restart"},
+		"catch-up-ratio":     {mirror: old + "; catch-up-ratio off", fixed: "storage main: changing catch-up-ratio requires a restart"},
+		"scrub-interval":     {mirror: old + "; scrub-interval 1d", fixed: "storage main: changing scrub-interval requires a restart"},
+		"scrub-repair":       {mirror: old + "; scrub-repair on", fixed: "storage main: changing scrub-repair requires a restart"},
+		"scrub-rate":         {mirror: old + "; scrub-rate 1MB", fixed: "storage main: changing scrub-rate requires a restart"},
 		"on-event":           {mirror: old + "; on-event /bin/sh", changes: []string{"on-event: /bin/sh instead of none"}},
 		"free-space-warning": {mirror: old + "; free-space-warning off", changes: []string{"free-space-warning: off instead of the default"}},
-		"spare-after":        {mirror: old + "; spare-after 1h", fixed: "storage main: spare-after changes at a restart only"},
-		"catch-up-max-delay": {mirror: old + "; catch-up-max-delay 1", fixed: "storage main: catch-up-max-delay changes at a restart only"},
-		"storage":            {mirror: old, more: "<mappingstorage other/>\n", fixed: "storage other is added: what is served changes at a restart only"},
-		"log":                {mirror: old, more: "<eventlog>\n level debug\n</eventlog>\n", fixed: "eventlog: it changes at a restart only"},
+		"spare-after":        {mirror: old + "; spare-after 1h", fixed: "storage main: changing spare-after requires a restart"},
+		"catch-up-max-delay": {mirror: old + "; catch-up-max-delay 1", fixed: "storage main: changing catch-up-max-delay requires a restart"},
+		"storage":            {mirror: old, more: "<mappingstorage other/>\n", fixed: "storage other: adding a storage requires a restart"},
+		"log":                {mirror: old, more: "<eventlog>\n level debug\n</eventlog>\n", fixed: "eventlog: changes require a restart"},
 	} {
 		t.Run(what, func(t *testing.T) {
 			t.Parallel()
@@ -176,7 +176,7 @@ func TestDiffOfTwoMirrorsChangesOneAtATime(t *testing.T) {
 	old := both("file 1 a; file 2 b", "file 1 d; file 2 e")
 	for _, second := range []string{"file 2 e; file 1 d", "file 1 d; file 2 e; write-quorum 2"} {
 		d := config.Diff(old, both("file 1 a; file 2 b; file 3 c", second))
-		if d.Mirror != "main" || len(d.Changes) != 1 || !strings.Contains(d.Changes[0], "add member 3") || len(d.Fixed) != 1 {
+		if d.Mirror != "main" || len(d.Changes) != 1 || !strings.Contains(d.Changes[0], "add backend 3") || len(d.Fixed) != 1 {
 			t.Errorf("%s: it tells of %q %q, fixed %q", second, d.Mirror, d.Changes, d.Fixed)
 		}
 	}

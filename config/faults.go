@@ -43,7 +43,7 @@ func conceal(message string) string {
 		return "*** is "
 	})
 	if hidden != message {
-		hidden += " (*** has a value of the environment in it)"
+		hidden += " (*** hides a value from the environment)"
 	}
 	return hidden
 }
@@ -78,7 +78,7 @@ func (fs *faults) sorted() []Fault {
 		return cmp.Or(cmp.Compare(fs.order[a.File], fs.order[b.File]), cmp.Compare(a.Line, b.Line))
 	})
 	if fs.more > 0 {
-		all = append(all, Fault{Message: strconv.Itoa(fs.more) + " more faults"})
+		all = append(all, Fault{Message: strconv.Itoa(fs.more) + " more errors"})
 	}
 	return all
 }
@@ -123,5 +123,5 @@ func suggest(unknown string, known []string) string {
 	if len(known) == 0 {
 		return ""
 	}
-	return "known are " + strings.Join(known, ", ")
+	return "valid choices: " + strings.Join(known, ", ")
 }

@@ -129,8 +129,8 @@ func TestTheFileOfPlonesRecipeLoads(t *testing.T) {
 		t.Error(d)
 	}
 	if d := cmp.Diff(messages(c.Warnings), []string{
-		"recipe.conf:23: format has no effect: it is text or json",
-		"recipe.conf:29: <runner> has no effect but for user and umask: a service manager starts the server",
+		"recipe.conf:23: format has no effect: only text and json are supported",
+		"recipe.conf:29: <runner> has no effect except for user and umask: a service manager starts the server",
 	}); d != "" {
 		t.Error(d)
 	}
@@ -173,7 +173,7 @@ func TestTheContainersFileLoadsWithItsEnvironment(t *testing.T) {
 	}
 	delete(changed, "ZEO_PORT")
 	_, err = config.Load("testdata/container.conf", env(changed))
-	if err == nil || !strings.Contains(err.Error(), "container.conf:5: address: $(ZEO_PORT): the environment has no such variable") {
+	if err == nil || !strings.Contains(err.Error(), "container.conf:5: address: $(ZEO_PORT): the environment variable is not set") {
 		t.Errorf("without ZEO_PORT: %v", err)
 	}
 }

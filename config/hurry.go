@@ -18,7 +18,7 @@ const hungAfter = 5 * time.Second
 // attempt to lead, would cost a thread each time.
 func hurry(term Term, dirs []string) (done func() bool) {
 	return time.AfterFunc(hungAfter, func() {
-		_ = term.Notice(&cluster.StalledError{Reason: "the disk does not answer that has " + strings.Join(dirs, ", or that with ")})
+		_ = term.Notice(&cluster.StalledError{Reason: "no response from the disk that holds " + strings.Join(dirs, " or ")})
 	}).Stop
 }
 

@@ -47,7 +47,7 @@ func (p *parser) include(arg string) {
 		return
 	}
 	if len(p.chain) > maxIncludes {
-		p.fault("%%include: more than %d files include each other", maxIncludes)
+		p.fault("%%include: nested more than %d files deep", maxIncludes)
 		return
 	}
 	abs := absolute(name)
@@ -78,7 +78,7 @@ func includedPath(base, name string) (string, error) {
 	case isURL && lower(scheme) == "file":
 		_, path, ok := strings.Cut(rest, "/")
 		if !ok {
-			return "", fmt.Errorf("%s names no file", quote(name))
+			return "", fmt.Errorf("%s does not name a file", quote(name))
 		}
 		name = "/" + path
 	case isURL:
@@ -86,7 +86,7 @@ func includedPath(base, name string) (string, error) {
 	}
 	name, fragment, _ := strings.Cut(name, "#")
 	if fragment != "" {
-		return "", fmt.Errorf("%s: a path must not have a \"#\" in it", quote(name+"#"+fragment))
+		return "", fmt.Errorf("%s: a path must not contain \"#\"", quote(name+"#"+fragment))
 	}
 	// ZConfig goes by way of URLs, from which Python removes these.
 	name = strings.NewReplacer("\t", "", "\r", "", "\n", "").Replace(name)
@@ -94,7 +94,7 @@ func includedPath(base, name string) (string, error) {
 		name = plain
 	}
 	if strings.ContainsRune(name, 0) || strings.HasSuffix(name, "/") {
-		return "", fmt.Errorf("%s is no path", quote(name))
+		return "", fmt.Errorf("%s is not a valid file path", quote(name))
 	}
 	if filepath.IsAbs(name) {
 		return filepath.Clean(name), nil
@@ -122,7 +122,7 @@ func (l *loader) read(path string) (string, error) {
 		return "", err
 	}
 	if !info.Mode().IsRegular() {
-		return "", fmt.Errorf("%s is no file", quote(path))
+		return "", fmt.Errorf("%s is not a regular file", quote(path))
 	}
 	f, err := os.Open(path)
 	if err != nil {

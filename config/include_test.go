@@ -61,13 +61,13 @@ func TestFaultsOfIncludesNameBothFiles(t *testing.T) {
 		`DIR/a.conf:5: unknown key "adress" in <zeo>; did you mean address?`,
 		`DIR/a.conf:7: </zeo> closes no section`,
 		`DIR/a.conf:8: section <raidstorage> is not closed`,
-		`DIR/a.conf:8: <raidstorage> has no members; put sections such as <filestorage 1> into it`,
+		`DIR/a.conf:8: <raidstorage> has no backends; add sections such as <filestorage 1>`,
 		`DIR/zeo.conf:2: %include: "http://example.org/zeo.conf": only files can be included`,
 		`DIR/zeo.conf:3: %include: $x is not defined`,
-		`DIR/zeo.conf:4: %include: "b#c": a path must not have a "#" in it`,
-		`DIR/zeo.conf:5: %include: "DIR/dir" is no file`,
-		`DIR/zeo.conf:6: %include: "file://a" names no file`,
-		`DIR/zeo.conf:7: %include: "a.conf/" is no path`,
+		`DIR/zeo.conf:4: %include: "b#c": a path must not contain "#"`,
+		`DIR/zeo.conf:5: %include: "DIR/dir" is not a regular file`,
+		`DIR/zeo.conf:6: %include: "file://a" does not name a file`,
+		`DIR/zeo.conf:7: %include: "a.conf/" is not a valid file path`,
 	}); d != "" {
 		t.Error(d)
 	}
@@ -88,11 +88,11 @@ func TestReadingIsBounded(t *testing.T) {
 		files map[string]string
 		want  string
 	}{
-		"doubling":   {map[string]string{"zeo.conf": doubling}, "the value gets longer than 65536 bytes"},
-		"many times": {map[string]string{"zeo.conf": wide}, "all values together get longer than 16777216 bytes"},
+		"doubling":   {map[string]string{"zeo.conf": doubling}, "the expanded value is longer than 65536 bytes"},
+		"many times": {map[string]string{"zeo.conf": wide}, "the expanded values are together longer than 16777216 bytes"},
 		"long":       {map[string]string{"zeo.conf": strings.Repeat("#", 1<<20+1)}, "longer than 1048576 bytes"},
 		"long twice": {map[string]string{"zeo.conf": strings.Repeat("%include a\n", 3), "a": strings.Repeat("#", 1<<19)}, "longer than 1048576 bytes"},
-		"chain":      {chain, "more than 16 files include each other"},
+		"chain":      {chain, "nested more than 16 files deep"},
 		"many files": {map[string]string{"zeo.conf": strings.Repeat("%include a\n", 300), "a": ""}, "more than 256 files"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -112,7 +112,7 @@ func TestALinkThatIncludesItselfEnds(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err := config.Load(path, env(nil))
-	if err == nil || !strings.Contains(err.Error(), "more than 16 files include each other") {
+	if err == nil || !strings.Contains(err.Error(), "nested more than 16 files deep") {
 		t.Errorf("Load: %v", err)
 	}
 }

@@ -289,7 +289,7 @@ func TestZEOAgreesOnRandomFiles(t *testing.T) {
 // the file describes.
 func stricter(err error) bool {
 	all, ok := errors.AsType[*config.Error](err)
-	ours := regexp.MustCompile("has no port|not a valid host name|is not between|around has one|is used in line|read-only is on|with all of this as its name|is empty|is this server itself|is a member already")
+	ours := regexp.MustCompile("has no port|not a valid host name|is not between|<blobstorage> already sets it|is already used in line|read-only is (also )?on|with exactly this name|is empty|is this server's own address|is already a backend")
 	return ok && !slices.ContainsFunc(all.Faults, func(f config.Fault) bool { return !ours.MatchString(f.Message) })
 }
 

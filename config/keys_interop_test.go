@@ -19,8 +19,8 @@ import (
 var refusedKeys = map[string]string{
 	"filestorage create":        "would delete the database",
 	"filestorage quota":         "is not supported",
-	"fullstorage *":             "long gone", // ZODB cannot open it either
-	"minimalstorage *":          "long gone",
+	"fullstorage *":             "are obsolete", // ZODB cannot open it either
+	"minimalstorage *":          "are obsolete",
 	"ssl password-function":     "store the key without a password",
 	"email-notifier *":          "is not supported",
 	"http-logger *":             "is not supported",

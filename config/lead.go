@@ -139,7 +139,7 @@ func cleaning(open func(context.Context) (raidstorage.Storage, error), dirs []st
 		if err == nil {
 			once.Do(func() {
 				if err := removeAll(left); err != nil {
-					logger.Warn("a file of a server that was killed stays", "err", err)
+					logger.Warn("cannot remove leftover temporary file", "err", err)
 				}
 			})
 		}
@@ -172,7 +172,7 @@ func (c *Config) OpenTerm(ctx context.Context, term Term, lenders map[string]*cl
 	for _, v := range c.Storages {
 		k, ok := v.Kind.(*Mirror)
 		if !ok {
-			return nil, errors.Join(&raidstorage.InvalidError{Op: "configuration", Reason: "storage " + v.Name + " is no mirror"}, o.Close())
+			return nil, errors.Join(&raidstorage.InvalidError{Op: "configuration", Reason: "storage " + v.Name + " is not a mirror"}, o.Close())
 		}
 		cfg, err := c.termConfig(o, k, v.Name, term, lenders, logger.With("storage", v.Name))
 		if err != nil {
@@ -237,7 +237,7 @@ func (c *Config) borrower(name, host string, term Term, lenders map[string]*clus
 	if host == c.Cluster.Self {
 		lender := lenders[name]
 		if lender == nil {
-			return nil, &raidstorage.InvalidError{Op: "configuration", Reason: "nobody lends " + name}
+			return nil, &raidstorage.InvalidError{Op: "configuration", Reason: "backend " + name + " is not exported by this host"}
 		}
 		return func(ctx context.Context) (raidstorage.Storage, error) {
 			s, err := lender.Lend(ctx, term.Number())

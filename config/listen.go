@@ -80,11 +80,11 @@ func (a Address) listen(ctx context.Context, lc net.ListenConfig) (net.Listener,
 	l, err := lc.Listen(ctx, a.Network(), a.String())
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
-		return nil, fmt.Errorf("%w; to see which process has it type: ss -ltnp sport = :%d", err, a.Port)
+		return nil, fmt.Errorf("%w; to find the process that uses it, run: ss -ltnp sport = :%d", err, a.Port)
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
-		return nil, fmt.Errorf("%w; this machine has no such address, see: ip address", err)
+		return nil, fmt.Errorf("%w; this machine has no such address; to list its addresses, run: ip address", err)
 	case errors.Is(err, syscall.EACCES) && a.Path == "":
-		return nil, fmt.Errorf("%w; ports below 1024 are for root, and for whom it gives CAP_NET_BIND_SERVICE", err)
+		return nil, fmt.Errorf("%w; ports below 1024 require root or CAP_NET_BIND_SERVICE", err)
 	case err != nil:
 		return nil, err
 	}
@@ -124,7 +124,7 @@ func removeStale(ctx context.Context, path string) error {
 	case err != nil:
 		return err
 	case info.Mode().Type() != fs.ModeSocket:
-		return errors.New("there is a file of that name, which is no socket")
+		return errors.New("the file exists and is not a socket")
 	}
 	d := net.Dialer{Timeout: 5 * time.Second}
 	conn, err := d.DialContext(ctx, "unix", path)

@@ -36,8 +36,8 @@ address 8100
 </raidstorage>
 `, nil)
 	if d := diff(messages(c.Warnings), []string{
-		`zeo.conf:9: path: the directory of "/no/such/dir/Data.fs" does not exist; make it, or mount its disk`,
-		`zeo.conf:10: blob-dir: the directory of "/no/such/dir/blobs" does not exist; make it, or mount its disk`,
+		`zeo.conf:9: path: the directory of "/no/such/dir/Data.fs" does not exist; create it, or mount its disk`,
+		`zeo.conf:10: blob-dir: the directory of "/no/such/dir/blobs" does not exist; create it, or mount its disk`,
 	}); d != "" {
 		t.Error(d)
 	}
@@ -77,12 +77,12 @@ address 8100
 	refused, _ := errors.AsType[*raidstorage.StartError](err)
 	lines := refused.Lines()
 	i := slices.IndexFunc(lines, func(line string) bool {
-		return strings.Contains(line, "the blob directory "+blobs+" is missing or empty: mount its disk")
+		return strings.Contains(line, "the blob directory "+blobs+" is missing or empty; mount its disk")
 	})
 	if i < 0 {
 		t.Fatalf("the error is %v", err)
 	}
-	_, command, _ := strings.Cut(lines[i], "type: ")
+	_, command, _ := strings.Cut(lines[i], "run: ")
 	if out, err := exec.CommandContext(t.Context(), "sh", "-c", command).CombinedOutput(); err != nil {
 		t.Fatalf("%s: %v: %s", command, err, out)
 	}
@@ -121,7 +121,7 @@ func TestANewBlobDirectoryOfAnOldDatabaseIsToldOf(t *testing.T) {
 		if err := o.Close(); err != nil {
 			t.Fatal(err)
 		}
-		if got := strings.Contains(log.String(), "mount its disk"); got != want {
+		if got := strings.Contains(log.String(), "mount the disk that holds them"); got != want {
 			t.Errorf("start %d: it is told: %v, want %v\n%s", i+1, got, want, &log)
 		}
 	}
@@ -158,7 +158,7 @@ address 8100
 		if err == nil {
 			t.Fatalf("%s is rubbish, and the mirror starts", name)
 		}
-		_, command, _ := strings.Cut(err.Error(), "type: ")
+		_, command, _ := strings.Cut(err.Error(), "run: ")
 		if out, err := exec.CommandContext(t.Context(), "sh", "-c", command).CombinedOutput(); err != nil {
 			t.Fatalf("%s: %v: %s", command, err, out)
 		}
@@ -178,8 +178,8 @@ func TestAMemberOfAnotherUser(t *testing.T) {
 	denied := &fs.PathError{Op: "open", Path: f.Path + ".lock", Err: syscall.EACCES}
 	quoted := "'" + regexp.QuoteMeta(dir)
 	for _, want := range []string{
-		`mount its disk\..* as root type: chown \S+ ` + quoted + `'$`,
-		`as root type: chown (\S+) ` + quoted + `'; chown -R \S+ ` + quoted + `/Data\.fs'\* /mnt/blobs$`,
+		`mount its disk\..* as root, run: chown \S+ ` + quoted + `'$`,
+		`as root, run: chown (\S+) ` + quoted + `'; chown -R \S+ ` + quoted + `/Data\.fs'\* /mnt/blobs$`,
 	} {
 		err := config.NotOurs(f, denied)
 		if !errors.Is(err, denied) || !regexp.MustCompile(want).MatchString(err.Error()) {

@@ -46,7 +46,7 @@ func (c *Config) Open(ctx context.Context, logger *slog.Logger) (*Opened, error)
 		logger = slog.New(slog.DiscardHandler)
 	}
 	if c.Cluster != nil {
-		return nil, &raidstorage.InvalidError{Op: "configuration", Reason: "the mirrors of a cluster are opened by the host that leads it"}
+		return nil, &raidstorage.InvalidError{Op: "configuration", Reason: "only the leader can open the mirrors of a cluster"}
 	}
 	o := &Opened{
 		Storages: make(map[string]raidstorage.Storage),
@@ -106,14 +106,15 @@ func (o *Opened) open(ctx context.Context, v Storage, logger *slog.Logger) (raid
 	}
 	err, ended := inTime(func() error { return removeAll(left.files) })
 	if !ended {
-		err = errors.New("its disk does not answer")
+		err = errors.New("its disk does not respond")
 	}
 	if err != nil {
-		logger.Warn("a file of a server that was killed stays", "err", err)
+		logger.Warn("cannot remove leftover temporary file", "err", err)
 	}
 	if f, ok := v.Kind.(*FileStorage); ok {
 		if blobs, err := raidstorage.Can[raidstorage.BlobsBeside](s); err == nil && blobs.BlobPlace().Missed {
-			logger.Warn("the blob directory was missing or empty, and is begun anew: if this database has blobs, end the server at once and mount its disk", "path", f.BlobDir)
+			logger.Warn("blob directory was missing or empty; initialized a new one", "path", f.BlobDir,
+				"hint", "if this database has blobs, stop the server immediately and mount the disk that holds them")
 		}
 	}
 	return s, nil
@@ -201,7 +202,7 @@ func (f *FileStorage) open(ctx context.Context, logger *slog.Logger) (raidstorag
 		}
 	}
 	if dir := filepath.Dir(f.Path); !isThere(dir) { // else the error is about a lock file
-		return nil, fmt.Errorf("there is no directory %s; mount its disk or, if that is a new one, type: mkdir -p %s", dir, plaintext.Typed(dir))
+		return nil, fmt.Errorf("directory %s does not exist; mount its disk or, if the disk is new, run: mkdir -p %s", dir, plaintext.Typed(dir))
 	}
 	s, err := filestorage.Open(ctx, f.Path, filestorage.Options{
 		ReadOnly: f.ReadOnly, MustExist: exists, BlobDir: f.BlobDir, PackDropOld: !f.PackKeepOld, UseUmask: f.UseUmask, Logger: logger,
@@ -230,13 +231,13 @@ func (f *FileStorage) notOurs(err error) error {
 	}
 	dir := plaintext.Typed(filepath.Dir(f.Path))
 	if !isThere(f.Path) { // what is beneath a mount point is to stay root's
-		return fmt.Errorf("%w; mount its disk. If it is a new one, and is mounted, its directory must belong to the server's user: as root type: chown %s %s", err, owner, dir)
+		return fmt.Errorf("%w; mount its disk. If the disk is new and already mounted, the directory must belong to the server's user; as root, run: chown %s %s", err, owner, dir)
 	}
 	files := plaintext.Typed(f.Path) + "*"
 	if f.BlobDir != "" {
 		files += " " + plaintext.Typed(f.BlobDir)
 	}
-	return fmt.Errorf("%w; the files must belong to the server's user: as root type: chown %s %s; chown -R %[2]s %[4]s", err, owner, dir, files)
+	return fmt.Errorf("%w; the files must belong to the server's user; as root, run: chown %s %s; chown -R %[2]s %[4]s", err, owner, dir, files)
 }
 
 // hasBlobs says what to do if the directory of the blobs is not the one that it was: a disk
@@ -249,7 +250,7 @@ func (f *FileStorage) hasBlobs() error {
 	if err != nil || !missing {
 		return err
 	}
-	return fmt.Errorf("the blob directory %s is missing or empty: mount its disk; only if its blobs are gone for good type: mkdir -p %s && printf bushy > %s",
+	return fmt.Errorf("the blob directory %s is missing or empty; mount its disk or, only if its blobs are permanently lost, run: mkdir -p %s && printf bushy > %s",
 		f.BlobDir, plaintext.Typed(f.BlobDir), plaintext.Typed(filepath.Join(f.BlobDir, blobdir.Marker)))
 }
 
@@ -263,9 +264,9 @@ func isThere(path string) bool {
 func holder(path string) string {
 	text, err := os.ReadFile(path + ".lock")
 	if pid, convErr := strconv.Atoi(strings.TrimSpace(string(text))); err == nil && convErr == nil {
-		return fmt.Sprintf("it is process %d: end that server, or give this one another file; to see it type: ps -fp %[1]d", pid)
+		return fmt.Sprintf("process %d holds the lock: stop that server, or configure a different file; to identify it, run: ps -fp %[1]d", pid)
 	}
-	return "end the other server, or give this one another file"
+	return "stop the other server, or configure a different file"
 }
 
 // keepGarbage is a file storage with pack-gc false: whoever packs it, what cannot be
@@ -348,7 +349,7 @@ func (z *ZEOClient) open(ctx context.Context, opts zeoclient.Options) (raidstora
 	}
 	s, err := zeoclient.Open(ctx, opts)
 	if _, refused := errors.AsType[*raidstorage.InvalidError](err); refused {
-		return nil, fmt.Errorf("%w; the key storage must be the name of a storage's section on that server, and is %q", err, z.Storage)
+		return nil, fmt.Errorf("%w; the key storage is %q, but must name a storage section on that server", err, z.Storage)
 	}
 	if err != nil {
 		return nil, err
@@ -409,7 +410,7 @@ func (m *Mirror) checkBlobs() error {
 			if v.Pos.Line > 0 {
 				place = fmt.Sprintf(" in the section of %s:%d", v.Pos.File, v.Pos.Line)
 			}
-			missing = append(missing, fmt.Sprintf("member %s has no blob-dir, and member %s has one; add the line \"blob-dir %s\"%s",
+			missing = append(missing, fmt.Sprintf("backend %s has no blob-dir, but backend %s has one; add the line \"blob-dir %s\"%s",
 				v.Name, with, filepath.Join(filepath.Dir(f.Path), "blobs-"+v.Name), place))
 		}
 	}

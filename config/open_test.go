@@ -331,7 +331,7 @@ func TestAMemberWithoutBlobsIsRefused(t *testing.T) {
 	if err == nil {
 		o.Close()
 	}
-	says := `member 2 has no blob-dir, and member 1 has one; add the line "blob-dir ` + filepath.Dir(file.Path) + `/blobs-2" in the section of zeo.conf:12`
+	says := `backend 2 has no blob-dir, but backend 1 has one; add the line "blob-dir ` + filepath.Dir(file.Path) + `/blobs-2" in the section of zeo.conf:12`
 	if !isInvalid(err) || !strings.Contains(err.Error(), says) {
 		t.Errorf("Open says %v, want %s", err, says)
 	}

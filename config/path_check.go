@@ -16,13 +16,13 @@ import (
 var pathHabits = [...]struct{ pattern, advice string }{
 	{`^(=|:|\+=|->)`, `write only a space between the key and the path, without "=" or ":"`},
 	{`[\s\pZ](#|;|//|/\*|--\s|<!--)|\.fs[#;]`, "a comment needs a line of its own"},
-	{"(^|/)['`\\p{Pi}\\p{Pf}‚]|['`\\p{Pi}\\p{Pf}]$|[\"“”„]", "leave the quotation marks out"},
+	{"(^|/)['`\\p{Pi}\\p{Pf}‚]|['`\\p{Pi}\\p{Pf}]$|[\"“”„]", "remove the quotation marks"},
 	{`\{.*\}|<.*>|\[\[.*\]\]|%\(|%\w+%|@\w+@|(^|/)__[A-Z_]+__|(^|/)\$\w|\$\(|\$[A-Z_]{2}`,
 		"a template placeholder or variable was not expanded; for an environment variable write $(NAME)"},
 	{`\\|^[A-Za-z]:/`, `write a Unix path, with "/" between directories and without backslashes`},
 	{`^(?i:file):|^\w+://`, "write a path, not a URL"},
 	{`^~([^/]*/|$)`, `"~" was not expanded to a home directory`},
-	{`[,;]$|^\[.*\]$`, "leave the punctuation around the path out"},
+	{`[,;]$|^\[.*\]$`, "remove the punctuation around the path"},
 	{`\*`, "wildcards are not expanded"},
 }
 
@@ -70,5 +70,5 @@ func splitMissing(path string) (dir, missing string) {
 
 // misreadMessage describes a path for which misread has returned advice.
 func misreadMessage(path, advice string) string {
-	return fmt.Sprintf("%s is not there, and would be made with all of this as its name; %s", quote(path), advice)
+	return fmt.Sprintf("%s does not exist and would be created with exactly this name; %s", quote(path), advice)
 }

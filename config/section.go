@@ -56,7 +56,7 @@ func (s *section) one(key string) (entry, bool) {
 		return entry{}, false
 	}
 	for _, e := range found[1:] {
-		s.fault(e.pos, "%s stands in %s twice, first in line %d", key, s.title(), found[0].pos.Line)
+		s.fault(e.pos, "%s appears in %s twice, first in line %d", key, s.title(), found[0].pos.Line)
 	}
 	return found[0], !found[0].bad
 }
@@ -208,7 +208,7 @@ func (s *section) end() {
 			continue
 		}
 		if slices.Contains(s.known, n.name) {
-			s.fault(n.pos, "a section must not be named like the key %s", n.name)
+			s.fault(n.pos, "a section must not have the same name as the key %s", n.name)
 		}
 		if first := names[n.name]; first != nil {
 			s.fault(n.pos, "two sections are named %s, the first in line %d", quote(n.name), first.pos.Line)

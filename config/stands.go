@@ -38,10 +38,10 @@ func (o *Opened) Stands(ctx context.Context) error {
 	for name, m := range o.Mirrors {
 		record := m.Status().Membership
 		if len(record.InSync) == 0 {
-			return fmt.Errorf("mirror %s has no member in sync", name)
+			return fmt.Errorf("mirror %s has no in-sync backend", name)
 		}
 		if o.term.Sent(name) > record.Epoch {
-			return fmt.Errorf("the record of mirror %s is being changed", name)
+			return fmt.Errorf("the membership record of mirror %s is being changed", name)
 		}
 		for _, member := range record.InSync {
 			asked = append(asked, MemberName(name, member))
@@ -53,7 +53,7 @@ func (o *Opened) Stands(ctx context.Context) error {
 		wg.Go(func() {
 			s := o.sessions.get(name)
 			if s == nil {
-				errs[i] = fmt.Errorf("member %s is not open", name)
+				errs[i] = fmt.Errorf("backend %s is not open", name)
 				return
 			}
 			_, errs[i] = s.LastTID(ctx) // which a host that has lent the member again does not answer

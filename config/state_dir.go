@@ -20,12 +20,12 @@ func (b *builder) stateDir(s *section, v *Mirror, scope string) {
 	pos, given := read(s, "state-dir", &v.StateDir, b.l.parsePlainPath)
 	switch {
 	case given && v.StateDir == "":
-		s.fault(pos, "state-dir: it is empty")
+		s.fault(pos, "state-dir: the value is empty")
 	case !given:
 		pos = s.pos
 		name := or(s.name, "1")
 		if strings.ContainsAny(name, `/\`) || strings.HasPrefix(name, ".") {
-			s.fault(pos, "%s needs the key state-dir: its name is no name for a directory", s.title())
+			s.fault(pos, "%s needs the key state-dir: its name is not a valid directory name", s.title())
 			return
 		}
 		v.StateDir = b.defaultStateDir(s, scope, name)
@@ -47,11 +47,11 @@ func (b *builder) defaultStateDir(s *section, scope, name string) string {
 	lasting := filepath.Join(root, "var", part+"-"+name+"-state")
 	switch here, there := hasRecord(beside), hasRecord(lasting); {
 	case here && there:
-		s.fault(s.pos, "%s has two records of who is in sync, in %s and in %s: say which is the right one, as a rule that with the newer membership.json, with the key state-dir",
+		s.fault(s.pos, "%s has two membership records, in %s and in %s; set state-dir to the correct one, usually the one with the newer membership.json",
 			s.title(), quote(beside), quote(lasting))
 		return beside
 	case here:
-		b.warnings.add(s.pos, fmt.Sprintf("state-dir: the record of who is in sync is in %s, which buildout deletes; when all members are in sync, stop the server, delete that folder and start again: a new record is made in %s",
+		b.warnings.add(s.pos, fmt.Sprintf("state-dir: the membership record is in %s, which buildout deletes; when all backends are in sync, stop the server, delete that directory and restart: a new record is then created in %s",
 			quote(beside), quote(lasting)), "")
 		return beside
 	case there || isThere(filepath.Join(root, ".installed.cfg")): // which buildout keeps there
@@ -121,6 +121,6 @@ func (m *Mirror) damagedRecord(err error) error {
 		return err
 	}
 	file := absolute(damage.Storage) // and nothing else: the databases may be beside it
-	return fmt.Errorf("%w; without a record the next start compares all copies, and goes on with the log that ends last: see that all disks are mounted and all servers run, then type: mv %s %s",
+	return fmt.Errorf("%w; without a membership record, the next start compares all backends and uses the log with the latest transaction; check that all disks are mounted and all servers are running, then run: mv %s %s",
 		err, plaintext.Typed(file), plaintext.Typed(file+".damaged"))
 }

@@ -35,12 +35,12 @@ func (l *loader) substitute(s string) (string, error) {
 		out.WriteString(value)
 		s = rest
 		if out.Len()+len(s) > maxValue {
-			return "", fmt.Errorf("the value gets longer than %d bytes", maxValue)
+			return "", fmt.Errorf("the expanded value is longer than %d bytes", maxValue)
 		}
 	}
 	l.expanded += out.Len()
 	if l.expanded > maxExpanded {
-		return "", fmt.Errorf("all values together get longer than %d bytes", maxExpanded)
+		return "", fmt.Errorf("the expanded values are together longer than %d bytes", maxExpanded)
 	}
 	return out.String(), nil
 }
@@ -73,7 +73,7 @@ func (l *loader) reference(s string) (value, rest string, err error) {
 	if open == "(" {
 		value, ok := l.getenv(name)
 		if !ok {
-			return "", "", fmt.Errorf("$(%s): the environment has no such variable", quoteName(name))
+			return "", "", fmt.Errorf("$(%s): the environment variable is not set", quoteName(name))
 		}
 		l.secret = true
 		return value, rest, nil

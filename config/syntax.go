@@ -133,11 +133,11 @@ func (p *parser) startSection(header string) {
 	typ, rest := cutName(rstrip(header))
 	name, tail := cutName(lstrip(rest))
 	if typ == "" || tail != "" || rest != "" && lstrip(rest) == rest {
-		p.fault("malformed section header; it is <type> or <type name>")
+		p.fault("malformed section header; expected <type> or <type name>")
 		typ = "" // whatever it is, its end will come
 	}
 	if p.outer+len(p.stack) > maxDepth {
-		p.fault("more than %d sections in each other", maxDepth)
+		p.fault("sections are nested more than %d deep", maxDepth)
 		p.stop = true
 		return
 	}
@@ -177,7 +177,7 @@ func (p *parser) keyValue(line string) {
 		return
 	}
 	if !isBasicKey(key) {
-		p.fault("%s is no key: a key is made of letters, digits, '-', '.' and '_'", quote(key))
+		p.fault("%s is not a valid key: a key consists of letters, digits, '-', '.' and '_'", quote(key))
 		return
 	}
 	value, err := p.loader.substitute(lstrip(rest))
@@ -227,14 +227,14 @@ func (p *parser) define(arg string) {
 	// ZConfig compares the text of the second definition with the value of the first.
 	if old, ok := defines[name]; ok && old != raw {
 		if p.loader.secrets[name] {
-			p.fault("%s is defined already, from the environment", quote(name))
+			p.fault("%s is already defined, from the environment", quote(name))
 			return
 		}
-		p.fault("%s is defined already, as %s", quote(name), quote(old))
+		p.fault("%s is already defined, as %s", quote(name), quote(old))
 		return
 	}
 	if n := nameLength(name); n == 0 || n != len(name) {
-		p.fault("%%define: %s is no name: a name is made of letters, digits and '_'", quote(name))
+		p.fault("%%define: %s is not a valid name: a name consists of letters, digits and '_'", quote(name))
 		return
 	}
 	value, err := p.loader.substitute(raw)

@@ -130,7 +130,7 @@ func addCertificates(pool *x509.CertPool, file string) error {
 		}
 	}
 	if !found {
-		return errors.New("there is no certificate in it")
+		return errors.New("the file contains no certificate")
 	}
 	return nil
 }

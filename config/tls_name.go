@@ -64,8 +64,8 @@ func verifyName(cert *x509.Certificate, names []string) error {
 		valid = append(valid, ip.String())
 	}
 	if len(names) == 0 {
-		return errors.New("there is no host name that the server's certificate could be for; give one with server-hostname")
+		return errors.New("no host name to verify the server's certificate against; set server-hostname")
 	}
-	return fmt.Errorf("the server's certificate is for %s, not for %s; if it is the right one write into <ssl>: server-hostname %s",
+	return fmt.Errorf("the server's certificate is for %s, not for %s; if the certificate is correct, add to <ssl>: server-hostname %s",
 		quoteName(strings.Join(valid, ", ")), strings.Join(names, ", "), quoteName(valid[0]))
 }

@@ -44,7 +44,7 @@ func TestAServerMayBeNamedByItsCommonName(t *testing.T) {
 		"its address":            {"127.0.0.1:" + common, "", "server-hostname localhost"},
 		"another name":           {"localhost:" + common, "server-hostname db.example", "for localhost, not for db.example"},
 		"a name that it has":     {"127.0.0.1:" + alternative, "server-hostname db.example", ""},
-		"a name that it has not": {"localhost:" + alternative, "", "write into <ssl>: server-hostname db.example"},
+		"a name that it has not": {"localhost:" + alternative, "", "add to <ssl>: server-hostname db.example"},
 		"whoever signed it":      {"localhost:" + alternative, "check-hostname off", ""},
 	} {
 		c := load(t, "<zeo>\naddress 1\n</zeo>\n<zeoclient 1>\nserver "+test.server+"\nwait off\n<ssl>\n"+client+"\n"+test.more+"\n</ssl>\n</zeoclient>\n", nil)

@@ -229,7 +229,7 @@ func TestCertificatesAreCheckedWhenTheFileIsRead(t *testing.T) {
 		"no such file":                 "certificate " + own + "\nauthenticate " + dir + "/none",
 		"hashed names":                 "certificate " + own + "\nauthenticate " + dir + "/empty",
 		"malformed certificate":        "certificate " + own + "\nauthenticate " + dir + "/bad",
-		"there is no certificate":      "certificate " + own + "\nauthenticate " + dir + "/nothing",
+		"contains no certificate":      "certificate " + own + "\nauthenticate " + dir + "/nothing",
 		"revocation lists":             "certificate " + own + "\nauthenticate " + revoking,
 		`failed to find "CERTIFICATE"`: "certificate " + dir + "/nothing\nauthenticate " + own,
 		"rather than a key":            "certificate " + ca.file + "\nauthenticate " + own,

@@ -24,7 +24,7 @@ func ReadToken(path string) (string, error) {
 	f, err := os.Open(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return "", fmt.Errorf("%w; to make a token type: (umask 077; head -c 24 /dev/urandom | base64 > %s)", err, path)
+		return "", fmt.Errorf("%w; to create a token, run: (umask 077; head -c 24 /dev/urandom | base64 > %s)", err, path)
 	case err != nil:
 		return "", err
 	}
@@ -36,9 +36,9 @@ func ReadToken(path string) (string, error) {
 	token := strings.TrimSpace(strings.TrimPrefix(string(text), "\ufeff"))
 	switch {
 	case strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' || r > '~' }):
-		return "", fmt.Errorf("%s: a token is one word of ASCII characters", path)
+		return "", fmt.Errorf("%s: the token must be a single word of ASCII characters", path)
 	case len(token) < minToken || len(token) > maxToken:
-		return "", fmt.Errorf("%s: a token has %d to %d characters, this one %d", path, minToken, maxToken, len(token))
+		return "", fmt.Errorf("%s: the token must have %d to %d characters, but has %d", path, minToken, maxToken, len(token))
 	}
 	return token, nil
 }

@@ -16,11 +16,11 @@ func TestTokenFiles(t *testing.T) {
 	for name, c := range map[string]struct{ text, want, fault string }{
 		"as openssl and base64 write it": {long + "\n", long, ""},
 		"from Windows":                   {"\ufeff" + long + "\r\n", long, ""},
-		"empty":                          {"\n", "", "has 16 to 1024 characters, this one 0"},
-		"short":                          {"secret", "", "has 16 to 1024 characters, this one 6"},
-		"two words":                      {long + " " + long, "", "one word"},
-		"another file":                   {strings.Repeat("a", 5000), "", "has 16 to 1024 characters"},
-		"no text":                        {long + "\x00", "", "one word"},
+		"empty":                          {"\n", "", "must have 16 to 1024 characters, but has 0"},
+		"short":                          {"secret", "", "must have 16 to 1024 characters, but has 6"},
+		"two words":                      {long + " " + long, "", "a single word"},
+		"another file":                   {strings.Repeat("a", 5000), "", "must have 16 to 1024 characters"},
+		"no text":                        {long + "\x00", "", "a single word"},
 	} {
 		path := filepath.Join(dir, name)
 		if err := os.WriteFile(path, []byte(c.text), 0o600); err != nil {
@@ -31,7 +31,7 @@ func TestTokenFiles(t *testing.T) {
 			t.Errorf("%s: %q, %v", name, got, err)
 		}
 	}
-	if _, err := config.ReadToken(filepath.Join(dir, "none")); err == nil || !strings.Contains(err.Error(), "to make a token type: ") {
+	if _, err := config.ReadToken(filepath.Join(dir, "none")); err == nil || !strings.Contains(err.Error(), "to create a token, run: ") {
 		t.Errorf("without a file: %v", err)
 	}
 }

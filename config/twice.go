@@ -38,7 +38,7 @@ func (b *builder) checkEndpoints(storages []Storage, members map[endpoint]Pos) {
 		}
 		for _, a := range client.Servers {
 			if b.isOwn(a) {
-				b.l.faults.add(v.Pos, fmt.Sprintf("server: %s is this server itself, by <zeo>; name the server that has the storage", quote(a.String())), "")
+				b.l.faults.add(v.Pos, fmt.Sprintf("server: %s is this server's own address in <zeo>; specify the server that has the storage", quote(a.String())), "")
 			}
 		}
 		if members == nil || len(client.Servers) != 1 { // several may be those of one that moves
@@ -47,7 +47,7 @@ func (b *builder) checkEndpoints(storages []Storage, members map[endpoint]Pos) {
 		e := endpointOf(client.Servers[0], client.Storage)
 		e.host = v.Host // which reaches it, and may call it localhost
 		if first, twice := members[e]; twice {
-			b.l.faults.add(v.Pos, fmt.Sprintf("storage %s of the server %s is a member already, in line %d: one copy is no mirror; name another server or storage",
+			b.l.faults.add(v.Pos, fmt.Sprintf("storage %s of the server %s is already a backend, in line %d; each backend must use a different server or storage",
 				quote(e.storage), quote(e.server), first.Line), "")
 			continue
 		}

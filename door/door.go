@@ -49,16 +49,16 @@ const defaultMaxClients = 1000
 func (o Options) Validate() error {
 	var errs []error
 	wrong := func(reason string) {
-		errs = append(errs, &raidstorage.InvalidError{Op: "door options", Reason: reason})
+		errs = append(errs, &raidstorage.InvalidError{Op: "proxy options", Reason: reason})
 	}
 	if len(o.Servers) == 0 {
-		wrong("no server")
+		wrong("at least one server is required")
 	}
 	if slices.Contains(o.Servers, "") {
-		wrong("an empty address of a server")
+		wrong("a server address is empty")
 	}
 	if o.MaxClients < 0 {
-		wrong("a negative number of clients")
+		wrong("the client limit must not be negative")
 	}
 	return errors.Join(errs...)
 }
@@ -117,7 +117,7 @@ func (d *door) accept(ctx context.Context, l net.Listener, running *sync.WaitGro
 		select {
 		case places <- struct{}{}:
 		default:
-			d.Logger.Warn("no more clients are let in until others go", "limit", d.MaxClients)
+			d.Logger.Warn("client limit reached; new clients wait", "limit", d.MaxClients)
 			select {
 			case places <- struct{}{}:
 			case <-ctx.Done():

@@ -27,8 +27,8 @@ const (
 )
 
 var (
-	errMute    = errors.New("it accepts connections and says nothing: it waits until it may lead, hangs, or wants TLS")
-	errRefused = errors.New("the server refuses the door's own connection")
+	errMute    = errors.New("connected, but no ZEO handshake: the server is waiting to become the leader, is hung, or requires TLS")
+	errRefused = errors.New("the server refused the proxy's health check connection")
 )
 
 // link is a connection of the door's own, to a server that has greeted.
@@ -124,7 +124,7 @@ func (l *link) storage() (string, error) {
 		return "", err
 	}
 	if len(storages) == 0 {
-		return "", fmt.Errorf("%w: it has no storage", errRefused)
+		return "", fmt.Errorf("%w: it serves no storage", errRefused)
 	}
 	return slices.Min(slices.Collect(maps.Keys(storages))), nil
 }

@@ -21,7 +21,7 @@ const (
 	again = 250 * time.Millisecond
 )
 
-var errSilent = errors.New("the server gives no answer")
+var errSilent = errors.New("the server does not respond")
 
 // watch looks for the server that leads, again and again, until ctx ends.
 func (d *door) watch(ctx context.Context) {
@@ -32,7 +32,7 @@ func (d *door) watch(ctx context.Context) {
 			return
 		}
 		if last != nil && last.server != server {
-			last.lose(fmt.Errorf("%s leads now", server))
+			last.lose(fmt.Errorf("%s is now the leader", server))
 			last = nil
 		}
 		if last == nil {
@@ -40,7 +40,7 @@ func (d *door) watch(ctx context.Context) {
 			last.lost, last.lose = context.WithCancelCause(ctx)
 		}
 		d.lead(last)
-		d.Logger.Info("a server leads", "server", server)
+		d.Logger.Info("leader found", "server", server)
 		err := d.stay(ctx, server)
 		d.lead(nil)
 		if ctx.Err() != nil {
@@ -49,11 +49,11 @@ func (d *door) watch(ctx context.Context) {
 		}
 		if endedInOrder(err) {
 			// It ends its clients' connections by itself, when their commits have ended.
-			d.Logger.Info("the server has ended the connection", "server", server, "reason", err)
+			d.Logger.Info("server closed the connection", "server", server, "reason", err)
 			pause(ctx, again)
 			continue
 		}
-		d.Logger.Warn("the server is lost, and its clients are sent elsewhere", "server", server, "reason", err)
+		d.Logger.Warn("leader lost; disconnecting its clients", "server", server, "reason", err)
 		last.lose(err)
 		last = nil
 	}
@@ -110,7 +110,7 @@ func (d *door) find(ctx context.Context) string {
 			for _, server := range d.Servers {
 				all = append(all, server+": "+why[server])
 			}
-			d.Logger.Warn("no server leads, and clients wait", "reasons", strings.Join(all, "; "))
+			d.Logger.Warn("no leader; clients are waiting", "reasons", strings.Join(all, "; "))
 		case <-ctx.Done():
 			return ""
 		}
@@ -124,7 +124,7 @@ func (d *door) stay(ctx context.Context, server string) error {
 		return errSilent
 	}
 	if err != nil {
-		d.Logger.Debug("the server is asked by new connections", "server", server, "reason", err)
+		d.Logger.Debug("cannot register with the server; probing it with new connections", "server", server, "reason", err)
 		return d.greetings(ctx, server)
 	}
 	answers, ended := make(chan struct{}, 1), make(chan error, 1)

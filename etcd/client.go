@@ -79,7 +79,7 @@ type serverError struct {
 
 func (e *serverError) Error() string {
 	if e.Status == http.StatusNotFound && !strings.HasPrefix(e.Message, "etcdserver:") {
-		return fmt.Sprintf("%q: is it an etcd, 3.4 or later?", e.Message)
+		return fmt.Sprintf("unexpected response %q; check that the endpoint is etcd 3.4 or later", e.Message)
 	}
 	if strings.Contains(e.Message, "CommonName of client") {
 		return "client certificate has a Common Name, which etcd's JSON gateway rejects while authentication is enabled; use a certificate without one"
@@ -196,7 +196,7 @@ func (c *client) logIn(ctx context.Context, endpoint string) (string, error) {
 		Token string `json:"token"`
 	}
 	if err := json.Unmarshal(answer, &got); err != nil || got.Token == "" {
-		return "", fmt.Errorf("log in as %s: there is no token in the answer", c.opts.User)
+		return "", fmt.Errorf("log in as %s: the response has no token", c.opts.User)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -215,10 +215,10 @@ func (c *client) read(ctx context.Context, endpoint, path, token string, body []
 		return nil, plain(err)
 	}
 	if len(text) > maxAnswer {
-		return nil, fmt.Errorf("its answer has more than %d bytes", maxAnswer)
+		return nil, fmt.Errorf("response exceeds %d bytes", maxAnswer)
 	}
 	if !json.Valid(text) { // another endpoint may be an etcd
-		return nil, errors.New("its answer makes no sense")
+		return nil, errors.New("response is not valid JSON")
 	}
 	if bytes.HasPrefix(text, []byte(`{"error"`)) {
 		if refused := refusal(text); refused != nil {
@@ -283,7 +283,7 @@ func plain(err error) error {
 		err = e.Err
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
-		return errors.New("it does not answer")
+		return errors.New("request timed out")
 	}
 	if e, ok := errors.AsType[*net.OpError](err); ok && e.Op == "remote error" && strings.Contains(e.Error(), "certificate") {
 		return fmt.Errorf("client certificate is missing or was rejected: %w", e)

@@ -144,7 +144,7 @@ func TestAFullEtcdIsToldOf(t *testing.T) {
 			break
 		}
 	}
-	if text, err := s.Warning(t.Context()); !strings.Contains(text, "no host could take over") || err != nil {
+	if text, err := s.Warning(t.Context()); !strings.Contains(text, "rejects writes, so failover is not possible") || err != nil {
 		t.Errorf("after %d notes: %q, %v", n, text, err)
 	}
 }

@@ -43,16 +43,16 @@ func (o *Options) validate() error {
 		errs = append(errs, &raidstorage.InvalidError{Op: "etcd", Reason: fmt.Sprintf(format, args...)})
 	}
 	if len(o.Endpoints) == 0 {
-		wrong("there is no endpoint; give at least one, as http://HOST:2379")
+		wrong("no endpoint; specify at least one, as http://HOST:2379")
 	}
 	o.Endpoints = slices.Clone(o.Endpoints)
 	for i, endpoint := range o.Endpoints {
 		u, err := url.Parse(endpoint)
 		switch {
 		case err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || u.RawQuery != "" || u.Fragment != "":
-			wrong("endpoint %d is no address of an etcd; write it as http://HOST:2379", i+1) // its text may have a password
+			wrong("endpoint %d is not a valid etcd URL; write it as http://HOST:2379", i+1) // its text may have a password
 		case u.User != nil:
-			wrong("endpoint %s has a user in it; give User and Password instead", u.Host)
+			wrong("endpoint %s contains a user name; set User and Password instead", u.Host)
 		default:
 			o.Endpoints[i] = strings.TrimRight(endpoint, "/")
 		}
@@ -61,13 +61,13 @@ func (o *Options) validate() error {
 		wrong("the name of the cluster is missing")
 	}
 	if o.User == "" && o.Password != "" {
-		wrong("there is a password and no user")
+		wrong("a password is set without a user")
 	}
 	if o.Lease == 0 {
 		o.Lease = DefaultLease
 	}
 	if o.Lease < time.Second || o.Lease%time.Second != 0 {
-		wrong("a lease of %v is not possible; it must be of whole seconds", o.Lease)
+		wrong("invalid lease %v: it must be a positive whole number of seconds", o.Lease)
 	}
 	return errors.Join(errs...)
 }

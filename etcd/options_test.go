@@ -22,14 +22,14 @@ func TestWrongOptionsAreToldAtOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	for want, change := range map[string]func(*etcd.Options){
-		"there is no endpoint":           func(o *etcd.Options) { o.Endpoints = nil },
-		"write it as http://HOST:2379":   func(o *etcd.Options) { o.Endpoints = []string{"127.0.0.1:2379"} },
-		"endpoint 2 is no address":       func(o *etcd.Options) { o.Endpoints = []string{"http://a:2379", "http://:secret@"} },
-		"give User and Password instead": func(o *etcd.Options) { o.Endpoints = []string{"http://u:secret@a:2379"} },
-		"name of the cluster is missing": func(o *etcd.Options) { o.Cluster = "" },
-		"a password and no user":         func(o *etcd.Options) { o.User, o.Password = "", "secret" },
-		"a lease of 1.5s":                func(o *etcd.Options) { o.Lease = 1500 * time.Millisecond },
-		"a lease of -1s":                 func(o *etcd.Options) { o.Lease = -time.Second },
+		"no endpoint;":                       func(o *etcd.Options) { o.Endpoints = nil },
+		"write it as http://HOST:2379":       func(o *etcd.Options) { o.Endpoints = []string{"127.0.0.1:2379"} },
+		"endpoint 2 is not a valid etcd URL": func(o *etcd.Options) { o.Endpoints = []string{"http://a:2379", "http://:secret@"} },
+		"set User and Password instead":      func(o *etcd.Options) { o.Endpoints = []string{"http://u:secret@a:2379"} },
+		"name of the cluster is missing":     func(o *etcd.Options) { o.Cluster = "" },
+		"a password is set without a user":   func(o *etcd.Options) { o.User, o.Password = "", "secret" },
+		"invalid lease 1.5s":                 func(o *etcd.Options) { o.Lease = 1500 * time.Millisecond },
+		"invalid lease -1s":                  func(o *etcd.Options) { o.Lease = -time.Second },
 	} {
 		o := good
 		change(&o)
@@ -53,7 +53,7 @@ func TestErrorsNameTheEndpoint(t *testing.T) {
 		answer func(w http.ResponseWriter, r *http.Request)
 		want   string
 	}{
-		"no etcd": {func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "<html>\x1b", http.StatusNotFound) }, "is it an etcd, 3.4 or later?"},
+		"no etcd": {func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "<html>\x1b", http.StatusNotFound) }, "check that the endpoint is etcd 3.4 or later"},
 		"no right": {func(w http.ResponseWriter, _ *http.Request) {
 			http.Error(w, `{"code":7,"message":"etcdserver: permission denied"}`, http.StatusForbidden)
 		}, "etcdserver: permission denied"},
@@ -64,11 +64,11 @@ func TestErrorsNameTheEndpoint(t *testing.T) {
 			}
 			http.Error(w, `{"code":16,"message":"etcdserver: invalid auth token"}`, http.StatusUnauthorized)
 		}, "log in as me: etcdserver: authentication failed"},
-		"no JSON":  {func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte("hello")) }, "makes no sense"},
-		"no end":   {func(w http.ResponseWriter, _ *http.Request) { w.Write(make([]byte, 5<<20)) }, "more than 4194304 bytes"},
+		"no JSON":  {func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte("hello")) }, "not valid JSON"},
+		"no end":   {func(w http.ResponseWriter, _ *http.Request) { w.Write(make([]byte, 5<<20)) }, "exceeds 4194304 bytes"},
 		"nobody":   {func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }, "EOF"},
 		"redirect": {func(w http.ResponseWriter, r *http.Request) { http.Redirect(w, r, "/", http.StatusTemporaryRedirect) }, "307"},
-		"silence":  {func(_ http.ResponseWriter, r *http.Request) { silent(r) }, "does not answer"},
+		"silence":  {func(_ http.ResponseWriter, r *http.Request) { silent(r) }, "request timed out"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -59,7 +59,7 @@ func (r *register) Load(ctx context.Context) (raidstorage.Membership, error) {
 }
 
 // errUnknown is what a change gets that may have been stored before the next ones.
-var errUnknown = errors.New("etcd: it is not known whether the record was changed: the answer was lost, and others have changed it since")
+var errUnknown = errors.New("etcd: outcome of the membership record update is unknown: the response was lost, and the record has changed since")
 
 // CompareAndSet implements raidstorage.Register.
 func (r *register) CompareAndSet(ctx context.Context, next raidstorage.Membership) error {

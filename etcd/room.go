@@ -16,12 +16,12 @@ const defaultQuota = 2 << 30
 // applications may need the earlier values.
 func (m memberStatus) spaceWarning() string {
 	if strings.Contains(strings.Join(m.Errors, " "), "NOSPACE") {
-		return "etcd is full and takes no changes, so that no host could take over: compact it, defragment it, and disarm its alarm"
+		return "etcd is full and rejects writes, so failover is not possible; compact it, defragment it, and disarm its alarm"
 	}
 	quota := cmp.Or(m.Quota, defaultQuota)
 	if m.Used <= quota/2 || m.Used > quota { // it has another quota than the default
 		return ""
 	}
-	return fmt.Sprintf("etcd has used up more than half of its %s, and when it is full no host can take over: compact it, and start it with --auto-compaction-retention=1h",
+	return fmt.Sprintf("etcd has used more than half of its %s quota, and failover is not possible once it is full; compact it, and start it with --auto-compaction-retention=1h",
 		plaintext.Size(int64(quota)))
 }

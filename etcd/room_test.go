@@ -24,7 +24,7 @@ func TestAnEtcdThatWillBeFull(t *testing.T) {
 		"it has another quota":             {used: 3 * gb, want: ""},
 		"it tells that there is room":      {used: 3 * gb, quota: 8 * gb, want: ""},
 		"it tells that there is not much":  {used: 5 * gb, quota: 8 * gb, want: "more than half of its 8.6 GB"},
-		"full":                             {used: 1, errors: `"memberID:4585334391872979488 alarm:NOSPACE "`, want: "takes no changes"},
+		"full":                             {used: 1, errors: `"memberID:4585334391872979488 alarm:NOSPACE "`, want: "rejects writes"},
 		"a member of it has other trouble": {used: 1, errors: `"etcdserver: no leader"`, want: ""},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -90,7 +90,7 @@ func decimal(key string, p pair) (uint64, error) {
 	}
 	n, err := strconv.ParseUint(string(p.Value), 10, 64)
 	if err != nil {
-		return 0, fmt.Errorf("etcd's key %s: %w", key, err)
+		return 0, fmt.Errorf("decode etcd key %s: %w", key, err)
 	}
 	return n, nil
 }
@@ -101,7 +101,7 @@ func decode(key string, p pair, into any) error {
 		return nil
 	}
 	if err := json.Unmarshal(p.Value, into); err != nil {
-		return fmt.Errorf("etcd's key %s: %w", key, err)
+		return fmt.Errorf("decode etcd key %s: %w", key, err)
 	}
 	return nil
 }

@@ -18,7 +18,7 @@ import (
 const freeing = 50 * time.Millisecond
 
 // errResigned is what Renew returns when the seat was given up.
-var errResigned = errors.New("the seat was given up")
+var errResigned = errors.New("the leader lock was released")
 
 // term implements cluster.Term.
 type term struct {

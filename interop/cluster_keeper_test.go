@@ -35,7 +35,7 @@ func TestClusterEndsALeaderThatHangs(t *testing.T) {
 	case <-ctx.Done():
 		t.Fatal("nobody ends it")
 	}
-	if said := stopped.raid.output(); !strings.Contains(said, "gave no sign for 3s") {
+	if said := stopped.raid.output(); !strings.Contains(said, "was unresponsive for 3s") {
 		t.Errorf("why it ended is not told: %s", said)
 	}
 	stopped.raid = nil

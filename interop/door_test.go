@@ -88,7 +88,7 @@ func (d *doored) lead(ctx context.Context, t *testing.T, n int) *raid {
 }
 
 // nobody is how often the door has said that nobody leads.
-func (d *doored) nobody() int { return strings.Count(d.door.output(), "clients wait") }
+func (d *doored) nobody() int { return strings.Count(d.door.output(), "clients are waiting") }
 
 // awaitNobody waits until it has said so for the nth time.
 func (d *doored) awaitNobody(ctx context.Context, t *testing.T, n int) {

@@ -252,7 +252,7 @@ func TestAServerThatWasAloneIsAdopted(t *testing.T) {
 
 	refused := s.start("one", nil)
 	var here *config.RecordHereError
-	if err := <-refused.ended; !errors.As(err, &here) || !strings.Contains(err.Error(), "type once: zeoraid serve -adopt") {
+	if err := <-refused.ended; !errors.As(err, &here) || !strings.Contains(err.Error(), "run once: zeoraid serve -adopt") {
 		t.Fatalf("without -adopt: %v", err)
 	}
 	adopt := func(p *program) { p.adopt = true }
@@ -285,7 +285,7 @@ func testALoss(t *testing.T, s *site, atStart bool) {
 	one, two := s.start("one", nil), s.start("two", nil)
 	s.tells("one", "2 of 2 backends in sync")
 	s.tells("two", "standing by") // each knows of the other one
-	if status, out, errors := controlVerbs(t.Context(), "lead", "two", "-admin", s.ports["two admin"]); status != exitClean && !strings.Contains(errors, "leads") {
+	if status, out, errors := controlVerbs(t.Context(), "lead", "two", "-admin", s.ports["two admin"]); status != exitClean && !strings.Contains(errors, "leader") {
 		t.Fatalf("lead: %d, %s%s", status, out, errors)
 	}
 	s.tells("two", "led by two")

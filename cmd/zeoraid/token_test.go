@@ -28,7 +28,7 @@ func TestVerbsSendTheToken(t *testing.T) {
 		{"status", exitClean, "optimal"},
 		{"disable b", exitFindings, "-token-file FILE"},
 		{"disable b -token-file " + other, exitFindings, "invalid admin token"},
-		{"disable b -token-file " + dir + "/none", exitUnknown, "to make a token type"},
+		{"disable b -token-file " + dir + "/none", exitUnknown, "to create a token, run"},
 		{"disable b -token-file " + token, exitClean, "b is disabled"},
 	} {
 		status, out, errs := controlVerbs(t.Context(), append(strings.Fields(c.verb), "-admin", s.control)...)
@@ -47,7 +47,7 @@ func TestServeNeedsTheTokenThatItsFileNames(t *testing.T) {
 		t.Fatal(err)
 	}
 	status, _, errs := command(t, "serve", "-config", path, "-admin", "127.0.0.1:0")
-	if status != exitFindings || !strings.Contains(errs, "token-file: open "+dir+"/token: no such file") || !strings.Contains(errs, "to make a token type") {
+	if status != exitFindings || !strings.Contains(errs, "token-file: open "+dir+"/token: no such file") || !strings.Contains(errs, "to create a token, run") {
 		t.Errorf("exit status %d: %s", status, errs)
 	}
 }
