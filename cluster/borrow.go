@@ -18,26 +18,25 @@ import (
 // silence is how long another host may give no sign.
 const silence = 3 * time.Second
 
-// BorrowOptions say which member of another host Borrow opens.
+// BorrowOptions specifies the remote backend that [Borrow] connects to.
 type BorrowOptions struct {
-	Address string // host:port of the other host's Port
-	Member  string // MIRROR/MEMBER
-	Host    string // the name of this host, which leads
-	Term    uint64 // in which it does
+	Address string // host:port of the remote host's [Port]
+	Member  string // the backend, as MIRROR/BACKEND
+	Host    string // the name of this host, the leader
+	Term    uint64 // the leader's term
 
-	// Confirm asks whether the term is still the last one, as Term.Confirm does. It is called
-	// for each connection, when the other host has ended all that earlier leaders had there: a
-	// host that was restarted does not know what terms there were.
+	// Confirm checks that the term is still current, like [Term.Confirm]. It is called for each connection,
+	// after the remote host has fenced all earlier leaders, because a host that has restarted does not
+	// remember earlier terms.
 	Confirm func(context.Context) error
 
-	// TLS is the configuration for encrypted connections; nil: plain. Without a ServerName the
-	// host of the address is verified.
+	// TLS configures encrypted connections. Nil means plain TCP. If ServerName is empty, the host of
+	// Address is verified.
 	TLS *tls.Config
-	// Silence is how long the other host may give no sign, before the member counts as lost:
-	// 3 s.
+	// Silence is how long the remote host may be unresponsive before the backend is considered lost. The
+	// default is 3 s.
 	Silence time.Duration
-	// Client has what else is to be said about the connection: sizes, directories, a logger, and who
-	// makes it.
+	// Client holds the remaining connection settings: sizes, directories, the logger and the dialer.
 	Client zeoclient.Options
 }
 
@@ -65,9 +64,12 @@ func (o *BorrowOptions) validate() error {
 	return errors.Join(errs...)
 }
 
-// Borrow opens a member of another host for the leader of a term. It can do what a ZEO server
-// can, and what else Can finds: that is up to the member, and to the version of its host. ctx is that of a raidstorage.Backend.Open. A *raidstorage.DeposedError says that there is
-// a later term.
+// Borrow connects the leader of a term to a backend on another host. The storage supports everything that a
+// ZEO server does. Further capabilities depend on the backend and on the version of its host; test for them
+// with [raidstorage.Can].
+//
+// ctx is the context passed to [raidstorage.Backend.Open]. Borrow returns a [*raidstorage.DeposedError] if
+// a later term has begun.
 func Borrow(ctx context.Context, o BorrowOptions) (raidstorage.Storage, error) {
 	if err := o.validate(); err != nil {
 		return nil, err

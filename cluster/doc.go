@@ -1,9 +1,9 @@
-// Package cluster has several hosts serve the same mirrors, one at a time: if the one that
-// leads is lost, another goes on, and no acknowledged transaction is lost.
+// Package cluster provides automatic failover among several hosts that serve the same mirrors. One host is
+// the leader at a time. If it is lost, a standby takes over, and no acknowledged transaction is lost.
 //
-// Who leads is decided at a Seat, such as that of package etcd. Each time another host takes
-// it a new term begins, and terms are numbered. What keeps data safe is that nobody obeys a
-// leader of an earlier term: the register of the membership record refuses it (a
-// *raidstorage.DeposedError), and so does each host that lends it a member. Clocks and leases
-// only decide how soon the next one may begin.
+// Hosts elect the leader through a [Seat], a leader lock such as the one in package etcd. Each election
+// starts a term with a higher number. The term is a fencing token: the membership store (with a
+// [*raidstorage.DeposedError]) and every host that exports a backend reject requests from an older term.
+// Data safety therefore does not depend on clocks or leases, which only determine how soon the next leader
+// may start.
 package cluster // import "github.com/zeoraid/raidstorage/cluster"

@@ -6,12 +6,12 @@ import (
 	"sync"
 )
 
-// Fresh returns nil if this host was the leader at some moment after the call began. What it
-// knows then is the newest state: nobody else has acknowledged anything before. As long as the
-// lease is renewed nobody needs to be asked. An error says that another host may lead.
+// Fresh returns nil if this host was the leader at some moment after the call began. Its state was current
+// at that moment, because no other host can have acknowledged a commit. While the lease is valid, Fresh
+// sends no request. An error means that another host may be the leader.
 //
-// Answers about the newest state, such as the last transaction, need it: a host that was cut off
-// may not have heard of its successor. It is for zeoserver.Config.Fresh.
+// Call Fresh before answering a question about the latest state, such as the last tid: a partitioned leader
+// may not know that it has a successor. It is intended for [zeoserver.Config.Fresh].
 func (t *Tenure) Fresh(ctx context.Context) error {
 	if err := context.Cause(t.life); err != nil {
 		return err

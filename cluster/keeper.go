@@ -24,9 +24,9 @@ const (
 	keeperServer = 4 // a pidfd: whatever the keeper ends is that process, and none that got its number
 )
 
-// HungError says that a keeper has ended its server.
+// HungError reports that the watchdog has killed an unresponsive server.
 type HungError struct {
-	Silent time.Duration // for how long there was no sign
+	Silent time.Duration // how long the server sent no heartbeat
 }
 
 func (e *HungError) Error() string {

@@ -14,12 +14,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Keep has a second process end this one if it hangs, until ctx ends. keeper is the command that
-// starts it; that program has to call Keeper with the same patience.
+// Keep starts a watchdog process that kills this process if it hangs, and sends it heartbeats until ctx is
+// done. keeper is the command that starts the watchdog. That program must call [Keeper] with the same
+// timeout, patience.
 //
-// works is called several times in that time, and returns if this process works: then with whether
-// it is to be ended if it does not any more. It is to be so while it leads, and others could. An
-// error says that there is no keeper, or none any more.
+// Keep calls works several times per timeout. works must return only if the process is responsive. Its
+// result reports whether the watchdog should kill the process if it hangs from now on, which should be true
+// while this host is the leader and another host could take over. Keep returns an error if the watchdog
+// cannot be started or has exited.
 func Keep(ctx context.Context, keeper *exec.Cmd, patience time.Duration, works func() (watched bool)) error {
 	signs, ours, err := os.Pipe()
 	if err != nil {
@@ -70,8 +72,8 @@ func give(signs *os.File, sign byte) error {
 	return errors.Join(err, failed)
 }
 
-// Keeper is what the process does that Keep has started. It returns nil when the server has ended, and
-// a *HungError when it has ended the server itself.
+// Keeper runs the watchdog in the process started by [Keep]. It returns nil when the server has exited, and
+// a [*HungError] when it has killed the server.
 func Keeper(patience time.Duration) error {
 	// These are for the server, and reach all processes of a terminal, or of a service.
 	signal.Ignore(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGABRT)

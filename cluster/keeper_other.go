@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// Keep is for Linux alone. Elsewhere it returns an error that matches errors.ErrUnsupported.
+// Keep starts a watchdog process on Linux. On other systems it returns [errors.ErrUnsupported].
 func Keep(context.Context, *exec.Cmd, time.Duration, func() bool) error { return errors.ErrUnsupported }
 
-// Keeper is for Linux alone.
+// Keeper runs the watchdog on Linux. On other systems it returns [errors.ErrUnsupported].
 func Keeper(time.Duration) error { return errors.ErrUnsupported }

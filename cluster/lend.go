@@ -9,11 +9,11 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// Lender has one member of this host, and lends it to whoever leads: to the newest term only.
-// The member stays open from term to term, as it takes long to open a large file.
+// Lender exports one local backend to the leader of the latest term, and fences all earlier leaders. The
+// backend stays open across terms, because opening a large file is slow.
 //
-// What makes a take-over safe is that Lend returns when nothing of an earlier leader can take
-// effect any more, however late it comes.
+// Failover is safe because [Lender.Lend] returns only when no request of an earlier leader can take effect
+// any more, however late it arrives.
 type Lender struct {
 	open func(context.Context) (raidstorage.Storage, error)
 	ctx  context.Context // ends with Close
@@ -28,25 +28,28 @@ type Lender struct {
 	member *member // nil: it is not open
 }
 
-// NewLender returns a Lender for the storage that open opens, as raidstorage.Backend.Open does.
-// It is opened when a leader first asks for it. Close the Lender.
+// NewLender returns a Lender for the storage that open returns. open follows the contract of
+// [raidstorage.Backend.Open], and is first called when a leader requests the backend. The caller must close
+// the Lender.
 func NewLender(open func(context.Context) (raidstorage.Storage, error)) *Lender {
 	l := &Lender{open: open}
 	l.ctx, l.stop = context.WithCancel(context.Background())
 	return l
 }
 
-// Lend returns the member for the leader of a term, on this host; Borrow is for those elsewhere.
-// A term that is lower than one before is refused with a *raidstorage.DeposedError. Else all
-// that was lent before ends: votes are aborted, and Lend waits until what had begun to finish
-// is durable or has failed. ctx is that of a Backend.Open.
+// Lend returns the backend for the leader of term, which runs on this host. Leaders on other hosts use
+// [Borrow]. ctx is the context passed to [raidstorage.Backend.Open].
 //
-// Before it uses the member the leader must ask whether its term is still the last one
-// (Term.Confirm), as a host that was restarted does not know what terms there were.
+// Lend returns a [*raidstorage.DeposedError] if it has seen a higher term. Otherwise it revokes all earlier
+// sessions: it aborts voted transactions, and waits until those that had begun to finish are durable or
+// have failed.
 //
-// The storage that is returned can do all that the member can. To close it ends this use of the
-// member, which stays open. But if the same term asks again after it has changed something, then its
-// mirror has given the storage up after a fault, so the member is closed and opened anew.
+// Before it uses the backend, the leader must check with [Term.Confirm] that its term is still current,
+// because a host that has restarted does not remember earlier terms.
+//
+// The returned storage has all capabilities of the backend. Closing it ends the session and leaves the
+// backend open. If the same term calls Lend again after it has modified the backend, its mirror has
+// abandoned the storage after a fault, so the backend is closed and reopened.
 func (l *Lender) Lend(ctx context.Context, term uint64) (raidstorage.Storage, error) {
 	v, err := l.lend(ctx, "", term)
 	if err != nil {
@@ -130,15 +133,15 @@ func (l *Lender) refusal(term uint64) error {
 	return nil
 }
 
-// TwoLeadersError says that two hosts lead in the same term. One seat gives each term to one
-// host, so the hosts do not ask the same one.
+// TwoLeadersError reports that two hosts claim to lead in the same term. A [Seat] grants each term to only
+// one host, so the hosts must be using different election services.
 type TwoLeadersError struct{ Term uint64 }
 
 func (e *TwoLeadersError) Error() string {
 	return fmt.Sprintf("two leaders in term %d: the hosts use separate etcd clusters", e.Term)
 }
 
-// Close ends all that was lent, and closes the member.
+// Close revokes the current session and closes the backend.
 func (l *Lender) Close() error {
 	l.mu.Lock()
 	l.closed = true

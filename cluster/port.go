@@ -29,21 +29,21 @@ const (
 	acceptAgain = 100 * time.Millisecond
 )
 
-// PortConfig says what a Port lends.
+// PortConfig configures a [Port].
 type PortConfig struct {
-	// Lender returns who has a member, which is named MIRROR/MEMBER; nil if nobody on this host
-	// does. It is asked for each connection, so its answers may change.
+	// Lender returns the exporter of the backend named MIRROR/BACKEND, or nil if this host has no such
+	// backend. It is called for each connection, so its results may change.
 	Lender func(member string) *Lender
-	// Server says how members are served: how much memory and which directories they use, by the
-	// members' names, and what is logged. Its Storages are those that are lent.
+	// Server configures how backends are served: the memory limits, the temporary directories by backend
+	// name, and the logger. Its Storages field is replaced by the exported backend.
 	Server zeoserver.Config
 	// Status returns the status of this host for [FetchStatus]. If it is nil, such requests are refused.
 	Status func() ([]byte, error)
 }
 
-// Port lends the members of a host to leaders on other hosts, who reach it by Borrow. Whoever
-// reaches it may write: its listener should be one of a network of the hosts' own, or of TLS that
-// asks for certificates.
+// Port is the cluster port of a host. It exports the host's backends to leaders on other hosts, which
+// connect with [Borrow]. Any peer that can connect can write to the backends, so listen on a private
+// network, or use TLS with client certificates.
 type Port struct {
 	cfg    PortConfig
 	log    *slog.Logger
@@ -58,7 +58,7 @@ type Port struct {
 	wg        sync.WaitGroup     // of connections, added to with mu held
 }
 
-// NewPort returns a Port. Close it before its Lenders.
+// NewPort returns a new Port. The caller must close it before closing its Lenders.
 func NewPort(cfg PortConfig) *Port {
 	p := &Port{cfg: cfg, log: cfg.Server.Logger, guests: make(chan struct{}, min(maxGuests, fdlimit.PeerHandshakes())), listeners: make(map[net.Listener]struct{}), uses: make(map[string]*served)}
 	if p.log == nil {
@@ -68,8 +68,8 @@ func NewPort(cfg PortConfig) *Port {
 	return p
 }
 
-// Serve accepts connections on l until Close, which closes l; then it returns nil. For TLS l is
-// one of tls.NewListener. Other errors are those of l.
+// Serve accepts connections on l until [Port.Close] is called, which closes l and makes Serve return nil.
+// Otherwise it returns the error from l. For TLS, pass a listener from [crypto/tls.NewListener].
 func (p *Port) Serve(l net.Listener) error {
 	defer l.Close()
 	p.mu.Lock()
@@ -118,7 +118,7 @@ func (p *Port) Shutdown(ctx context.Context) error {
 	return errors.Join(servers.Wait(), p.Close())
 }
 
-// Close ends all connections, and waits until what they had begun to finish is over.
+// Close closes all connections and waits for the transactions that had begun to finish.
 func (p *Port) Close() error {
 	p.mu.Lock()
 	p.closed = true

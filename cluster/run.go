@@ -35,53 +35,58 @@ const (
 	minRetry, maxRetry = time.Second, 30 * time.Second
 )
 
-// Config says how a host takes part in its cluster. Fields without a default must be there.
+// Config configures a host of a cluster. Fields without a default are required.
 type Config struct {
 	Seat Seat
 
-	// Host returns what the host tells of itself, as of now. It is called each second, and
-	// must not wait. Since and Epochs are filled in.
+	// Host returns the current description that this host announces to the others. It is called every
+	// second and must not block. The Runner fills in Since and Epochs.
 	Host func() Host
 
-	// Lead leads for a term: it opens the mirrors with the registers of t, calls t.Serving
-	// when clients may come, serves them until ctx ends, and returns when everything is
-	// closed. While it runs the seat is kept, unless there is no sign of progress before Serving for
-	// as long as Patience: ctx ends then, with a *StalledError, and another host may lead already.
-	// Lead is not called again before it has returned.
+	// Lead acts as the leader for one term. It opens the mirrors with the membership stores of t, calls
+	// [Tenure.Serving] when it accepts clients, serves them until ctx is done, and returns after closing
+	// everything. Lead is not called again until it has returned.
 	//
-	// If context.Cause(ctx) is a *raidstorage.DeposedError another host leads already, and
-	// nothing that is still under way can succeed: the clients' connections are to be closed
-	// at once, and then the mirrors. Otherwise the end is a planned one, and votes may end.
+	// The host holds the leader lock while Lead runs, unless Lead makes no progress for Patience before it
+	// calls Serving. In that case ctx is cancelled with a [*StalledError], and another host may already be
+	// the leader.
+	//
+	// If context.Cause(ctx) is a [*raidstorage.DeposedError], another host is already the leader and no
+	// operation in progress can succeed: Lead must close the client connections immediately, and then the
+	// mirrors. Otherwise the shutdown is planned, and voted transactions may finish.
 	Lead func(ctx context.Context, t *Tenure) error
 
-	// Patience is how long Lead may give no sign of progress before it calls Serving. Signs are
-	// those of raidstorage.StillOpening with ctx, and what is read of the members' logs. 0 is a minute.
+	// Patience is the takeover timeout: how long Lead may go without progress before it calls Serving.
+	// Calls of [raidstorage.StillOpening] with ctx and reads from the backends' logs count as progress. The
+	// default is one minute.
 	Patience time.Duration
 
 	// StartDelay is how long after its start the host stays out of elections, so that preferred hosts
 	// that are started at the same time can announce themselves.
 	StartDelay time.Duration
 
-	// StateDir is a directory of this host alone, made if it is missing. It must outlive
-	// restarts: what is there tells a seat that was restored from an old backup.
+	// StateDir is a directory for the exclusive use of this host. It is created if it is missing, and must
+	// persist across restarts: its contents let the host detect an election service that was restored from
+	// an old backup.
 	StateDir string
 
-	// Force has the host lead once, when nobody does, though its configuration is not that of
-	// the last leader, or the seat is older than what it has seen.
+	// Force makes the host take over once when there is no leader, even if its configuration differs from
+	// the last leader's, or the election service is older than the state this host has seen.
 	Force bool
-	// ForceName tells one Force from another. The same one counts once, until the host was
-	// started without Force: left in a unit file it does nothing. "": it counts at each start.
+	// ForceName identifies a use of Force. Each name takes effect only once, until the host is started
+	// without Force, so an option left in a unit file is harmless. If it is empty, Force takes effect at
+	// every start.
 	ForceName string
 
-	// Logger is for what happens; nil: nothing is logged.
+	// Logger receives the host's log. Nil disables logging.
 	Logger *slog.Logger
 
-	// Clock returns the time since any moment. It must go on while the machine sleeps. Nil is
-	// the system's; others are for tests.
+	// Clock returns the time since an arbitrary fixed moment. It must keep running while the machine is
+	// suspended. Nil means the system clock; other values are for tests.
 	Clock func() time.Duration
 }
 
-// Runner is a host of a cluster. Its methods may be called from any goroutine.
+// Runner runs one host of a cluster. It is safe for concurrent use.
 type Runner struct {
 	cfg   Config
 	since time.Time
@@ -103,8 +108,8 @@ type Runner struct {
 	warning  string // see Warner
 }
 
-// New returns a host that takes no part yet. *raidstorage.InvalidErrors, joined, say what is
-// wrong with cfg.
+// New returns a host that joins the cluster when [Runner.Run] is called. If cfg is invalid, New returns a
+// [*raidstorage.InvalidError] for each problem, joined.
 func New(cfg Config) (*Runner, error) {
 	var errs []error
 	need := func(there bool, field string) {
@@ -133,7 +138,7 @@ func New(cfg Config) (*Runner, error) {
 	return &Runner{cfg: cfg, since: now, force: force{on: cfg.Force, atStart: cfg.Force, since: now, starts: true}, urged: make(chan struct{}, 1), seen: newSeen(), status: Status{Role: NoLeader, Reason: "this host has not checked for a leader yet", Since: now}}, nil
 }
 
-// Run has a host take part until ctx ends. See Runner for who wants to watch it, too.
+// Run runs a host until ctx is done. To observe or control the host as well, use [New] and [Runner.Run].
 func Run(ctx context.Context, cfg Config) error {
 	r, err := New(cfg)
 	if err != nil {
@@ -142,9 +147,11 @@ func Run(ctx context.Context, cfg Config) error {
 	return r.Run(ctx)
 }
 
-// Run takes part until ctx ends, and returns when the seat is given up and nothing is left
-// running. It is called once. An error says that StateDir cannot be used; whatever else fails is
-// logged, told by Status, and tried again.
+// Run takes part in the cluster until ctx is done. It returns after it has released the leader lock and
+// stopped all its goroutines. It must be called only once.
+//
+// Run returns an error only if [Config.StateDir] is unusable. Other failures are logged, reported by
+// [Runner.Status], and retried.
 func (r *Runner) Run(ctx context.Context) error {
 	state, err := raidstorage.OpenFileRegister(r.cfg.StateDir) // it keeps a second process out
 	if err != nil {
@@ -187,7 +194,7 @@ func (r *Runner) rest(ctx context.Context, d time.Duration) {
 	}
 }
 
-// Me is what the host tells of itself now.
+// Me returns the description that the host currently announces to the others.
 func (r *Runner) Me() Host {
 	h := r.cfg.Host()
 	h.Since = r.since
@@ -367,10 +374,10 @@ func pause(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// OlderError says that the seat was restored from a backup, or is another one: this host has seen
-// more. Who led by it would take members for whole that are not.
+// OlderError reports that the election service holds older state than this host has seen, because it was
+// restored from a backup or replaced. A leader that relied on it could treat stale backends as in sync.
 type OlderError struct {
-	Mirror     string // whose membership record is older; "": the number of the term is
+	Mirror     string // the mirror whose membership record is older; empty if the term is older
 	Seen, Have uint64
 }
 

@@ -65,8 +65,9 @@ func (r *Runner) recallForce() {
 	}
 }
 
-// Force has the host lead once, as Config.Force does, unless another one goes on leading, or leads
-// before it. It does nothing if this one leads: nobody wants to be forced at some later time.
+// Force makes the host take over once, like [Config.Force]. The request lapses if another host remains the
+// leader or becomes the leader first. If this host is already the leader, Force does nothing, so that the
+// request cannot take effect unexpectedly later.
 func (r *Runner) Force() { r.ForceAfter(r.seen.newest()) }
 
 // ForceAfter is [Runner.Force] for a request that was made during the given term and has waited for

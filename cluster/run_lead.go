@@ -12,8 +12,8 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// Tenure is what a host has while it leads in a term. Its methods may be called from any
-// goroutine, also when the term is over.
+// Tenure represents this host's leadership during one term. It is safe for concurrent use, even after the
+// term has ended.
 type Tenure struct {
 	r        *Runner
 	term     Term
@@ -49,17 +49,17 @@ type Tenure struct {
 	stalled *StalledError     // why the seat is to be left to others; nil: it is not
 }
 
-// Service is what a Tenure wants to know of the server that leads. Nil functions are not asked.
+// Service holds the health checks that a [Tenure] runs on the leader's server. Nil functions are skipped.
 type Service struct {
-	// Works returns if the locks of the server and its mirrors can be had. While it does not
-	// return the lease is not renewed, so that another host takes over. It must not wait for
-	// storages: a disk that hangs is no reason for that.
+	// Works is a liveness check that returns once it has acquired the locks of the server and its mirrors.
+	// While it blocks, the lease is not renewed, so that another host takes over. It must not wait for
+	// storages, because a hung disk is no reason for a failover.
 	Works func()
-	// Stands returns nil if the term is still the last one, by what the members of all mirrors
-	// say. It is asked when the seat cannot be.
+	// Stands returns nil if the backends of all mirrors confirm that the term is still current. It is used
+	// when the election service is unreachable.
 	Stands func(ctx context.Context) error
-	// Commits tells whether the mirrors take commits. If they do not for some seconds, and
-	// another host reaches more members, then that one is to lead. It must not wait either.
+	// Commits reports whether the mirrors accept commits. If they do not for several seconds, and another
+	// host reaches more backends, the leader hands over to that host. It must not block.
 	Commits func() bool
 }
 
@@ -141,27 +141,28 @@ func (t *Tenure) resign(cause, failure error) {
 	}
 }
 
-// Number is that of the term, see Term.
+// Number returns the number of the term. See [Term].
 func (t *Tenure) Number() uint64 { return t.number }
 
-// Forced tells whether an operator insists on it that this host leads now, see Config.Force. It is
-// over when clients are served.
+// Forced reports whether an operator has forced this takeover. See [Config.Force]. It returns false once
+// clients are served.
 func (t *Tenure) Forced() bool { return t.r.isForced() }
 
-// ForcedAtStart tells whether Config.Force is what the operator insists by, and not Runner.Force.
+// ForcedAtStart reports whether the takeover was forced by [Config.Force] rather than by [Runner.Force].
 func (t *Tenure) ForcedAtStart() bool {
 	f := t.r.insists()
 	return f.on && f.atStart
 }
 
-// ForcedAnew tells whether it is certain that this was never obeyed before. Where a host has lost its
-// StateDir, Config.Force may have been left from long ago.
+// ForcedAnew reports whether the takeover is forced by a request that has certainly not taken effect
+// before. If a host has lost its StateDir, [Config.Force] may be left over from an earlier start.
 func (t *Tenure) ForcedAnew() bool {
 	f := t.r.insists()
 	return f.on && f.anew
 }
 
-// Serving tells that clients are served from now on. It does nothing when the term is over.
+// Serving marks the takeover as complete: the host serves clients from now on. It does nothing if the term
+// has ended.
 func (t *Tenure) Serving(s Service) {
 	t.mu.Lock()
 	if t.life.Err() != nil {
@@ -180,13 +181,13 @@ func (t *Tenure) Serving(s Service) {
 	}
 }
 
-// Confirm asks whether the term is still the last one, as is to be done after a member was
-// opened and before it is used.
+// Confirm checks that the term is still current. Call it after opening a backend and before using it.
 func (t *Tenure) Confirm(ctx context.Context) error { return t.Notice(t.term.Confirm(ctx)) }
 
-// Notice returns err. If it says that another host leads, whoever has found it out, then the
-// term ends, and the context of Lead with it. So it does within a second or two for a *StalledError,
-// unless clients are served: the seat is left to others, though Lead may not return for long.
+// Notice inspects err and returns it unchanged. If err is a [*raidstorage.DeposedError] from any source,
+// the term ends and the context of [Config.Lead] is cancelled. A [*StalledError] has the same effect within
+// a second or two, unless clients are already served: the leader lock is released, even though Lead may not
+// return for a long time.
 func (t *Tenure) Notice(err error) error {
 	if stalled, ok := errors.AsType[*StalledError](err); ok {
 		t.mu.Lock()
@@ -207,8 +208,8 @@ func (t *Tenure) epochs() map[string]uint64 {
 	return maps.Clone(t.loaded)
 }
 
-// Sent returns the epoch of the last change of a mirror's record that was sent to its register in this
-// term, whether or not it was stored; 0: none was.
+// Sent returns the epoch of the last membership update that was sent to the mirror's membership store in
+// this term, whether or not it was stored. It returns 0 if none was sent.
 func (t *Tenure) Sent(mirror string) uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -239,10 +240,12 @@ func (t *Tenure) loads(mirror string, epoch uint64) {
 	t.r.seen.epochs(t.number, t.loaded)
 }
 
-// HandOver has another host lead: this one ends as when it is told to end, and the others leave
-// the seat to next for a few seconds. If next is "" the host with the best rank is
-// taken. It returns when the seat is given up. A *TakenError says that this host does not lead,
-// and who does; an *raidstorage.InvalidError that next cannot.
+// HandOver performs a switchover. This host stops serving as in a graceful shutdown, and the other hosts
+// leave the leader lock to next for a few seconds. If next is empty, the best-ranked host is chosen.
+// HandOver returns when the lock has been released.
+//
+// It returns a [*TakenError] that names the leader if this host is not the leader, and a
+// [*raidstorage.InvalidError] if next cannot take over.
 func (r *Runner) HandOver(ctx context.Context, next string) error {
 	status := r.Status()
 	t := r.leading()

@@ -77,7 +77,7 @@ func (c candidate) rankDelay(others []Host) time.Duration {
 	return delay
 }
 
-// ConfigError says that a host does not lead, as its configuration is not that of the last leader.
+// ConfigError reports that a host is not eligible because its configuration differs from the last leader's.
 type ConfigError struct {
 	Host, Leader string
 }

@@ -10,42 +10,42 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// Role is what a host does in its cluster.
+// Role is the role of a host in its cluster.
 type Role string
 
-// The roles.
+// The roles of a host.
 const (
-	StandsBy   Role = "stands by"   // another host leads
-	TakingOver Role = "taking over" // this one has the seat, and opens the mirrors
-	Leads      Role = "leads"       // and serves clients
-	NoLeader   Role = "no leader"   // nobody serves clients, as far as this host knows; Reason says why
+	StandsBy   Role = "stands by"   // standby: another host is the leader
+	TakingOver Role = "taking over" // this host holds the leader lock and is opening the mirrors
+	Leads      Role = "leads"       // this host is the leader and serves clients
+	NoLeader   Role = "no leader"   // no host is known to serve clients; see Status.Reason
 )
 
 var errCouldNotLead = errors.New("this host could not lead")
 
-// Status tells how a host and its cluster are. What it holds is not to be changed.
+// Status describes a host and its view of the cluster. Callers must not modify the slices and maps in it.
 type Status struct {
 	Role   Role      `json:"role"`
 	Reason string    `json:"reason,omitempty"` // why no host serves clients; during a takeover, why the previous one failed
-	Since  time.Time `json:"since"`            // since when Role is what it is
-	// Leader is who leads as far as this host knows, the zero value if nobody does.
+	Since  time.Time `json:"since"`            // when the host entered Role
+	// Leader is the leader known to this host, or the zero value if there is none.
 	Leader Leader `json:"leader"`
-	// LeaseLeft is, of a leader, for how long nobody else can take the seat. It is 0 while the
-	// seat cannot be reached.
+	// LeaseLeft is, on the leader, how long no other host can acquire the leader lock. It falls to 0 while
+	// the election service is unreachable.
 	LeaseLeft time.Duration `json:"lease_left,omitempty"`
-	// Hosts are those that attend.
+	// Hosts lists the hosts that are sending heartbeats.
 	Hosts []Host `json:"hosts"`
-	// TakeOvers counts how often this host began to lead since it runs, TookOver is how long that took,
-	// the last time, from the taking of the seat to the first client.
+	// TakeOvers counts how often this host has become the leader since it started. TookOver is the duration
+	// of the latest takeover, from acquiring the leader lock to serving clients.
 	TakeOvers int           `json:"take_overs"`
 	TookOver  time.Duration `json:"took_over,omitempty"`
-	// SeatErrors counts questions to the seat that failed. Err is what failed last, "" once
-	// everything works again.
+	// SeatErrors counts failed requests to the election service. Err is the latest failure, or empty once
+	// requests succeed again.
 	SeatErrors int    `json:"seat_errors"`
 	Err        string `json:"error,omitempty"`
 }
 
-// Status returns how it is now. It does not wait.
+// Status returns the current status. It does not block.
 func (r *Runner) Status() Status {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -7,25 +7,25 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// Host is what a host tells of itself to the others.
+// Host is the description that a host announces to the others.
 type Host struct {
 	Name string `json:"name"`
-	// ZEO and Admin are its addresses for clients and for operators, as others reach them.
+	// ZEO and Admin are the host's advertised addresses for ZEO clients and for the admin API.
 	ZEO   string `json:"zeo,omitempty"`
 	Admin string `json:"admin,omitempty"`
-	// Config is a digest of the configuration: hosts whose digests differ would not agree on
-	// what a mirror is.
+	// Config is a digest of the configuration. Hosts with different digests disagree about the definition
+	// of a mirror.
 	Config string `json:"config,omitempty"`
-	// Lends are the members that it has open itself, as MIRROR/MEMBER. Reaches are all that it
-	// can use now, its own and those of others.
+	// Lends lists the local backends that the host exports, as MIRROR/BACKEND. Reaches lists all backends
+	// that it can currently use, local and remote.
 	Lends   []string  `json:"lends,omitempty"`
 	Reaches []string  `json:"reaches,omitempty"`
-	Since   time.Time `json:"since"` // since when it runs
-	// Epochs are, of a leader, those of the mirrors' membership records. Who has seen them
-	// notices later that the seat was restored from a backup.
+	Since   time.Time `json:"since"` // when the host started
+	// Epochs holds, for a leader, the epoch of each mirror's membership record. Other hosts remember them
+	// to detect an election service that was restored from a backup.
 	Epochs map[string]uint64 `json:"epochs,omitempty"`
-	// Idle is told by a leader that has served nobody, when it gives the seat up: how many terms
-	// have ended so, one after the other, its own included.
+	// Idle is set by a leader that releases the leader lock without having served clients. It counts the
+	// consecutive terms that ended this way, including the leader's own.
 	Idle uint64 `json:"idle,omitempty"`
 	// Failure is set by the Runner in the leader's record only. It explains why the latest attempt to
 	// lead failed, and is passed on from term to term until a leader serves clients.
@@ -42,78 +42,78 @@ type Host struct {
 	Fault string `json:"fault,omitempty"`
 }
 
-// Leader is a host that leads, in its term. The zero value is nobody.
+// Leader describes the leader of a term. The zero value means that there is no leader.
 type Leader struct {
 	Host
 	Term uint64    `json:"term"`
-	Led  time.Time `json:"led"` // since when
-	// Next is the host that is to lead after it, if an operator has named one.
+	Led  time.Time `json:"led"` // when the term began
+	// Next is the designated successor in a switchover, or empty.
 	Next string `json:"next,omitempty"`
 }
 
 // served returns the last term in which clients may have been served.
 func (l Leader) served() uint64 { return l.Term - min(l.Idle, l.Term) }
 
-// AnyTerm has Seat.Take go on whoever led last.
+// AnyTerm makes [Seat.Take] acquire the lock regardless of the last term.
 const AnyTerm = ^uint64(0)
 
-// Seat is the place of the leader. It must be linearizable, and durable when it answers. All
-// methods obey their context, and may be called from several goroutines.
+// Seat is a leader lock, provided by an election service. It must be linearizable, and changes must be
+// durable when a method returns. All methods honor their context and are safe for concurrent use.
 type Seat interface {
-	// Leader returns who leads now.
+	// Leader returns the current leader, or the zero value if there is none.
 	Leader(ctx context.Context) (Leader, error)
 
-	// Last returns who leads now or, if nobody does, who was the last one: the leader of the
-	// last term. It stays known as long as the seat is.
+	// Last returns the leader of the latest term, whether or not it still holds the lock. The result
+	// remains available for as long as the election service keeps its data.
 	Last(ctx context.Context) (Leader, error)
 
-	// Wait returns when nobody leads. It may do so too early.
+	// Wait blocks until there is no leader. It may return early.
 	Wait(ctx context.Context) error
 
-	// Take makes host the leader of a new term, which is greater than all before, if nobody
-	// leads, and the last term is still after, or after is AnyTerm; else it returns a *TakenError.
-	// After any other error it may have been taken: it is free again after the time of the lease.
+	// Take acquires the lock for host and starts a term with a higher number than all earlier terms. It
+	// returns a [*TakenError] if there is a leader, or if after is neither the last term nor [AnyTerm].
+	// After any other error the lock may have been acquired; it is then released when the lease expires.
 	Take(ctx context.Context, host Host, after uint64) (Term, error)
 
-	// Free frees the seat if died leads, which is a host in one run of its: Since tells runs apart. It
-	// is for who knows that this run is over, so that nobody waits for the end of the lease.
+	// Free releases the lock if the process described by died holds it. [Host.Since] distinguishes the runs
+	// of a host. Call it only if that process is known to have exited, so that the other hosts need not
+	// wait for its lease to expire.
 	Free(ctx context.Context, died Host) error
 
-	// Attend tells the others of a host, for a few seconds. It is to be called each second.
+	// Attend sends a heartbeat that announces host to the others for a few seconds. Call it every second.
 	Attend(ctx context.Context, host Host) error
 
-	// Hosts returns those that attend, by name in order.
+	// Hosts returns the hosts that are sending heartbeats, sorted by name.
 	Hosts(ctx context.Context) ([]Host, error)
 }
 
-// Term is the time of one leader. A *raidstorage.DeposedError of any method says that it is
-// over for good, as another host has begun one.
+// Term is one leader's hold on the leader lock. A [*raidstorage.DeposedError] from any method means that
+// the term has ended permanently, because another host has started a later one.
 type Term interface {
-	// Number tells terms apart; later ones are greater.
+	// Number returns the number of the term. Later terms have higher numbers.
 	Number() uint64
 
-	// Renew keeps the seat for another time of the lease, and returns that time. It counts
-	// from the moment of the call. If the lease had run out, and nobody has taken the seat,
-	// it is taken again in the same term.
+	// Renew extends the lease and returns its duration, measured from the start of the call. If the lease
+	// has expired and no other host has acquired the lock, Renew reacquires it in the same term.
 	Renew(ctx context.Context) (time.Duration, error)
 
-	// Describe replaces what the seat tells of the leader: its configuration has changed, or
-	// next, a host's name, is to lead after it.
+	// Describe replaces the stored description of the leader, for example after its configuration has
+	// changed. If next is not empty, it names the designated successor.
 	Describe(ctx context.Context, host Host, next string) error
 
-	// Confirm asks whether the term is still the last one.
+	// Confirm checks that the term is still the latest one.
 	Confirm(ctx context.Context) error
 
-	// Register returns the register of a mirror, which is good for this term only.
+	// Register returns the membership store of a mirror. The store is valid for this term only.
 	Register(mirror string) raidstorage.Register
 
-	// Resign frees the seat for others at once.
+	// Resign releases the lock immediately.
 	Resign(ctx context.Context) error
 }
 
-// TakenError says that another host leads.
+// TakenError reports that another host is the leader.
 type TakenError struct {
-	Leader Leader // the zero value if it is not known any more
+	Leader Leader // the zero value if the leader is no longer known
 }
 
 func (e *TakenError) Error() string {

@@ -28,7 +28,7 @@ const (
 // hungFault is Host.Fault of a host that cannot lead because Config.Lead has not returned.
 const hungFault = "its previous attempt to lead still hangs"
 
-// StalledError says that a take-over makes no progress.
+// StalledError reports that a takeover is making no progress.
 type StalledError struct{ Reason string }
 
 func (e *StalledError) Error() string { return "takeover stalled: " + e.Reason }

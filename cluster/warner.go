@@ -5,9 +5,10 @@ import (
 	"time"
 )
 
-// Warner is a Seat that may know early what will have it fail.
+// Warner is an optional interface for a [Seat] that can report problems before they cause a failure.
 type Warner interface {
-	// Warning says what somebody should see to, "" for nothing. The same fault has the same text.
+	// Warning describes a problem that needs an operator's attention, or returns "" if there is none. The
+	// text must not change while the problem lasts.
 	Warning(ctx context.Context) (string, error)
 }
 

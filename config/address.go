@@ -7,9 +7,9 @@ import (
 	"strings"
 )
 
-// ParseAddress reads an address to listen on as ZConfig's socket-binding-address does:
-// "host:port", ":port", "port", "[IPv6]:port", an IPv6 address or a host without port,
-// or the path of a Unix socket, with a slash. An *Error says why it is none.
+// ParseAddress parses a listen address like ZConfig's socket-binding-address: "host:port", ":port", "port",
+// "[IPv6]:port", an IPv6 address or host name without a port, or the path of a Unix socket, which must
+// contain a slash. It returns an [*Error] if s is invalid.
 func ParseAddress(s string) (Address, error) {
 	a, err := parseAddress(strip(s), "")
 	if err != nil {
@@ -18,9 +18,9 @@ func ParseAddress(s string) (Address, error) {
 	return a, nil
 }
 
-// ParseAdminAddress reads the address of a control: as ParseAddress, but without a host it
-// is for this machine alone. A Unix socket may also be "unix:PATH", and a port "http://HOST:PORT",
-// which is how clients of the control have them.
+// ParseAdminAddress parses the address of the admin API. It works like [ParseAddress], except that the
+// default host is 127.0.0.1. It also accepts the forms that admin clients use: "unix:PATH" and
+// "http://HOST:PORT".
 func ParseAdminAddress(s string) (Address, error) {
 	a, err := parseAdminAddress(strip(s))
 	if err != nil {

@@ -23,8 +23,8 @@ import (
 // adopted is what the names of the files end with that were moved to etcd.
 const adopted = ".adopted"
 
-// RecordHereError says that there is the record of a server that was alone. A cluster that did not go by it
-// could take a copy for whole that is not.
+// RecordHereError reports that a state directory contains the membership record of a standalone server. A
+// cluster that ignored the record could treat a stale backend as in sync.
 type RecordHereError struct{ Mirror, Dir string }
 
 func (e *RecordHereError) Error() string {
@@ -32,7 +32,7 @@ func (e *RecordHereError) Error() string {
 		e.Mirror, plaintext.Line(e.Dir))
 }
 
-// Alone returns the mirrors that have a record of a server that was alone on this machine.
+// Alone returns the mirrors for which this machine has the membership record of a standalone server.
 func (c *Config) Alone() (all []Storage) {
 	for _, v := range c.Storages {
 		if m, ok := v.Kind.(*Mirror); ok && hasRecord(m.StateDir) {
@@ -42,8 +42,9 @@ func (c *Config) Alone() (all []Storage) {
 	return all
 }
 
-// WasAdopted returns nil if this machine is a host of the cluster already, so that there is no record left to
-// adopt. Else somebody wants it to go on from one, and the file leads elsewhere.
+// WasAdopted returns nil if this machine is already a host of the cluster, which explains why there is no
+// membership record to adopt. Otherwise it returns an error: adoption was requested, but the configured
+// state directories are not those of the standalone server.
 func (c *Config) WasAdopted() error {
 	var dirs []string
 	for _, v := range c.Storages {
@@ -63,9 +64,9 @@ func (m *Mirror) wasHost() bool {
 	return isThere(filepath.Join(m.StateDir, "seen.json")) || isThere(filepath.Join(m.StateDir, "membership.json"+adopted))
 }
 
-// Adopt moves the record of a mirror from its state directory to a register of the cluster, which must have
-// none of another mirror. What was moved already is only renamed. Nothing is moved if the cluster could not
-// start from it.
+// Adopt moves a mirror's membership record from its state directory to the cluster's membership store,
+// which must not hold the record of a different mirror. If the record has already been moved, Adopt only
+// renames the local files. It moves nothing if the cluster could not start from the record.
 func (c *Config) Adopt(ctx context.Context, mirror string, to raidstorage.Register, logger *slog.Logger) (err error) {
 	i := named(c.Storages, mirror)
 	if i < 0 {

@@ -16,26 +16,27 @@ import (
 	"github.com/zeoraid/raidstorage/etcd"
 )
 
-// Cluster is the <cluster> section: the hosts that serve the same mirrors, one at a time.
+// Cluster is the <cluster> section. It lists the hosts that serve the same mirrors, with one leader at a
+// time.
 type Cluster struct {
-	Name string // of its keys in etcd
+	Name string // part of the key prefix in etcd
 	Etcd Etcd
-	// Lease is how long a host that says nothing goes on to lead for the others.
+	// Lease is how long the other hosts wait for an unresponsive leader before they take over.
 	Lease time.Duration
-	// TLS is of the member ports, on both sides; nil: plain. There the names of certificates do
-	// not count, only who has signed them.
+	// TLS configures both ends of connections to the cluster ports. Nil means plain TCP. Only the issuer of
+	// a certificate is verified, not its name.
 	TLS   *TLS
-	Hosts []Host // at least one, each with another name and address
-	// Self is the name of the host that this is, empty while it is not known.
+	Hosts []Host // at least one; names and addresses are unique
+	// Self is the name of this host, or empty if it is unknown.
 	Self string
 }
 
-// Etcd says where an etcd is, and as whom it is asked.
+// Etcd holds the endpoints and credentials of etcd.
 type Etcd struct {
 	URLs         []string // at least one
-	User         string   // empty: nobody logs in
-	PasswordFile string   // with the password of User, see ReadPassword
-	CA           string   // PEM file with those who may have signed its certificate; empty: the system's
+	User         string   // empty means no authentication
+	PasswordFile string   // contains the password of User; see [ReadPassword]
+	CA           string   // PEM file with the CAs that verify etcd; empty means the system's CAs
 	// Certificate and Key are PEM files with a client certificate, for an etcd that requires one. Key is empty
 	// if the key is in Certificate.
 	Certificate, Key string
@@ -44,9 +45,9 @@ type Etcd struct {
 // Host is a <host> of a cluster.
 type Host struct {
 	Name    string
-	Address Address // its member port, where others reach its members
-	// ZEO and Admin are where others reach what it serves; nil: as far as <zeo> and <admin>
-	// tell, at the host of Address.
+	Address Address // the cluster port, at which other hosts reach its backends
+	// ZEO and Admin are the advertised addresses. If one is nil, it is derived from <zeo> or <admin> and
+	// the host part of Address.
 	ZEO, Admin *Address
 	// Priority orders hosts in an election: the highest wins. 0 is the default; see [Config.Candidate].
 	Priority int
@@ -54,7 +55,7 @@ type Host struct {
 	NeverLead bool
 }
 
-// This returns the host that this is. The error says what to type where that is not known.
+// This returns the local host. If it is unknown, the error explains how to specify it.
 func (c *Cluster) This() (Host, error) {
 	if i := slices.IndexFunc(c.Hosts, func(h Host) bool { return h.Name == c.Self }); i >= 0 {
 		return c.Hosts[i], nil
@@ -76,7 +77,7 @@ func (c *Cluster) names() []string {
 	return all
 }
 
-// Listen listens on the member port of the host that this is.
+// Listen listens on the cluster port of the local host.
 func (c *Cluster) Listen(ctx context.Context) (net.Listener, error) {
 	h, err := c.This()
 	if err != nil {
@@ -98,7 +99,7 @@ func (c *Cluster) Listen(ctx context.Context) (net.Listener, error) {
 	return l, nil
 }
 
-// Seat is the etcd that says who leads. It is not asked yet.
+// Seat returns the leader lock in the configured etcd, without contacting etcd.
 func (c *Cluster) Seat() (cluster.Seat, error) {
 	opts := etcd.Options{Endpoints: c.Etcd.URLs, Cluster: c.Name, User: c.Etcd.User, Lease: c.Lease}
 	if c.Etcd.PasswordFile != "" {
@@ -127,8 +128,8 @@ func (c *Cluster) clientTLS() (*tls.Config, error) {
 	return secure, nil
 }
 
-// Reached returns where others reach what h serves: ZEO clients, and who asks the control. They
-// are empty where only h itself gets there.
+// Reached returns the addresses that h advertises to ZEO clients and to clients of the admin API. An
+// address is empty if it is reachable only from h itself.
 func (c *Config) Reached(h Host) (zeo, admin string) {
 	from := func(said *Address, listens Address) string {
 		if said != nil {
@@ -183,7 +184,7 @@ func (c *Cluster) onThisMachine(own []net.Addr) string {
 	return found
 }
 
-// ReadPassword reads the file that holds a password: its first line.
+// ReadPassword returns the first line of the file at path, which must not be empty.
 func ReadPassword(path string) (string, error) {
 	f, err := os.Open(path)
 	if err != nil {

@@ -8,95 +8,94 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// Config is what a file, or Default, says. It may be changed before Open.
+// Config is a server configuration, as returned by [Load] or [Default]. The caller may modify it before
+// calling [Config.Open].
 type Config struct {
-	// Path is the file that was read, as Load was given it; empty for Default.
+	// Path is the path that was passed to [Load]. It is empty for [Default].
 	Path     string
 	Server   Server
-	Storages []Storage // what is served, in the file's order; each has another name
-	// Cluster has several hosts serve the Storages, which are all mirrors then, by turns; nil:
-	// this server alone does.
+	Storages []Storage // the served storages, in file order; names are unique
+	// Cluster configures failover among several hosts. If it is set, all Storages are mirrors. Nil means a
+	// standalone server.
 	Cluster *Cluster
 	Log     Log
 	Admin   Admin
 	Runner  Runner
-	// Warnings name what the file says and what has no effect here, and directories of
-	// mirrors' members that are missing.
+	// Warnings lists problems that do not prevent a start, such as settings without effect and missing
+	// backend directories.
 	Warnings []Fault
 }
 
-// Pos is a place in a file. The zero value is no place.
+// Pos is a position in a file. The zero value means no position.
 type Pos struct {
 	File string
-	Line int // from 1
+	Line int // starts at 1
 }
 
 // Server is the <zeo> section.
 type Server struct {
 	Addresses []Address // at least one
 	ReadOnly  bool
-	// InvalidationQueueSize counts transactions; default 100.
+	// InvalidationQueueSize is a number of transactions. The default is 100.
 	InvalidationQueueSize int
 	// InvalidationAge is 0 when it is not used.
 	InvalidationAge time.Duration
-	// TransactionTimeout is 0 for none.
+	// TransactionTimeout is 0 for no timeout.
 	TransactionTimeout time.Duration
-	// ClientConflictResolution has clients resolve conflicts; default true, unlike ZEO,
-	// whose server can resolve some itself.
+	// ClientConflictResolution lets clients resolve conflicts. It defaults to true, unlike in ZEO, whose
+	// server can resolve some conflicts itself.
 	ClientConflictResolution bool
 	Msgpack                  bool
 	PIDFile                  string // empty: none is written
-	// These are zeoserver.Config's, of which 0 means the default.
+	// These fields are passed to [zeoserver.Config]. Zero values select the defaults.
 	MaxMessageBytes    int64
 	MaxConnections     int
 	ClientMemoryBytes  int64
 	RefuseReadOnlyPack bool
 	AllowPython2Data   bool
 	EarlyVotes         bool
-	TLS                *TLS // nil: plain
+	TLS                *TLS // nil means no encryption
 }
 
-// Address is where to listen or to connect: a TCP host and port, or the path of a
-// Unix socket.
+// Address is an address to listen on or connect to: a TCP host and port, or the path of a Unix socket.
 type Address struct {
-	Host string // of TCP; empty to listen on all
-	Port int    // of TCP
-	Path string // of a Unix socket; else empty
+	Host string // TCP host; empty to listen on all interfaces
+	Port int    // TCP port
+	Path string // path of a Unix socket; empty for TCP
 }
 
 // TLS is an <ssl> section of a server or of a client.
 type TLS struct {
 	Certificate string // PEM file; for a client empty if it has none
-	Key         string // PEM file; empty if it is in Certificate
-	// Authenticate is a PEM file, or a directory of them, with the certificates that
-	// sign those of the other side, or are them. Required for a server; empty for a
-	// client means the system's.
+	Key         string // PEM file; empty if the key is in Certificate
+	// Authenticate is a PEM file, or a directory of PEM files, with the peers' certificates or the CAs that
+	// sign them. It is required for a server. For a client, empty means the system's CAs.
 	Authenticate string
-	// CheckHostname and ServerHostname are a client's: whether the server's
-	// certificate must be for this name, by default the host of the address.
+	// CheckHostname and ServerHostname apply to clients. If CheckHostname is set, the server's certificate
+	// must be valid for ServerHostname, which defaults to the host of the address.
 	CheckHostname  bool
 	ServerHostname string
 }
 
-// Storage is one storage with its name: one that is served, or a member of a mirror.
+// Storage is a named storage: either a served storage or a backend of a mirror.
 type Storage struct {
 	Name string
 	// Kind is a *FileStorage, *MemStorage, *TemporaryStorage, *ZEOClient or *Mirror.
 	Kind Kind
-	Pos  Pos // of its section
-	// Role and Bandwidth are of a mirror's member, see raidstorage.Backend.
+	Pos  Pos // position of its section
+	// Role and Bandwidth apply to the backends of a mirror. See [raidstorage.Backend].
 	Role      raidstorage.Role
 	Bandwidth int64
-	// Host is the name of the host that has a member, in a Cluster; else empty.
+	// Host names the host on which a backend is located. It is empty outside a [Cluster].
 	Host string
 }
 
-// Kind is what a Storage is; this package alone implements it.
+// Kind holds the type-specific settings of a [Storage]. Only types in this package implement it.
 type Kind interface {
 	kind()
 }
 
-// FileStorage is a <filestorage> section, with what a <blobstorage> around it says.
+// FileStorage is a <filestorage> section, including the settings of an enclosing <blobstorage>.
 type FileStorage struct {
 	Path        string
 	BlobDir     string // empty: no blobs
@@ -110,7 +109,7 @@ type FileStorage struct {
 	UseUmask bool
 }
 
-// MemStorage is a <mappingstorage> section: a database in memory, lost at the end.
+// MemStorage is a <mappingstorage> section: an in-memory database that is lost when the server stops.
 type MemStorage struct{}
 
 // ZEOClient is a <zeoclient> or <clientstorage> section.
@@ -119,42 +118,43 @@ type ZEOClient struct {
 	Storage          string    // default "1"
 	ReadOnly         bool
 	ReadOnlyFallback bool
-	// Wait tells whether opening waits for a server, at most WaitTimeout.
+	// Wait makes opening wait for a server, for at most WaitTimeout.
 	Wait        bool
 	WaitTimeout time.Duration // default 30 s
 	CacheBytes  int64         // default 20 MiB
 	Label       string
-	// SharedBlobDir is the server's blob directory; empty: blobs are sent.
+	// SharedBlobDir is the server's blob directory. If it is empty, blobs are sent over the connection.
 	SharedBlobDir string
-	TLS           *TLS // nil: plain
+	TLS           *TLS // nil means no encryption
 }
 
-// Mirror is a <raidstorage> section. Zero numbers and durations mean the defaults of
-// raidstorage.Config.
+// Mirror is a <raidstorage> section. Zero numbers and durations select the defaults of
+// [raidstorage.Config].
 type Mirror struct {
-	Members []Storage // at least one, each with another name
-	// StateDir has the record of who is in sync; in a Cluster that is in etcd.
+	Members []Storage // the backends: at least one, with unique names
+	// StateDir holds the membership record. In a [Cluster], the record is in etcd instead.
 	StateDir string
-	// TempDir is where large transactions and blobs wait, before the members' own disks;
-	// empty: there.
+	// TempDir is the preferred directory for spooling large transactions and blobs. If it is empty, the
+	// backends' own disks are used.
 	TempDir     string
 	WriteQuorum int
 	StartQuorum int
 	ReadPolicy  raidstorage.ReadPolicy
 	AutoRecover bool
-	// SpareAfter is raidstorage.Config's; 0 means the default.
+	// SpareAfter sets [raidstorage.Config.SpareAfter]. Zero selects the default.
 	SpareAfter time.Duration
 	CatchUp    raidstorage.CatchUp
 	Scrub      raidstorage.Scrub
 	Timeouts   raidstorage.Timeouts
-	// CompareBytesPerSecond is raidstorage.Config's.
+	// CompareBytesPerSecond sets [raidstorage.Config.CompareBytesPerSecond].
 	CompareBytesPerSecond int64
-	// LeastFree is monitor.Config's; 0 means the default.
+	// LeastFree is the free space threshold of the mirror's monitor (monitor.Config.LeastFree). Zero
+	// selects the default.
 	LeastFree int64
-	// OnEvent is the path of a program, monitor.Config's; empty: none.
+	// OnEvent is the path of the program that the monitor runs for each event, or empty for none.
 	OnEvent string
-	// Force names members to trust although others may hold more, see
-	// raidstorage.Config. No file says it: it is for one start.
+	// Force names backends to trust even though others may hold later commits. See
+	// [raidstorage.Config.Force]. It applies to a single start and cannot be set in a file.
 	Force []string
 }
 
@@ -163,7 +163,7 @@ type Mirror struct {
 type Log struct {
 	Level slog.Level
 	Files []LogFile
-	// Syslogs get it, too, or alone.
+	// Syslogs lists syslog destinations, which are used in addition to any Files.
 	Syslogs []SyslogTarget
 }
 
@@ -171,36 +171,36 @@ type Log struct {
 type LogFile struct {
 	Path  string // a file, or STDOUT or STDERR
 	Level slog.Level
-	JSON  bool // else text
-	// MaxBytes is after how many bytes a file becomes Path.1, and Path.1 Path.2, up to
-	// OldFiles of them; 0: never.
+	JSON  bool // JSON instead of text
+	// MaxBytes is the size at which the file is rotated: Path becomes Path.1, Path.1 becomes Path.2, and so
+	// on, keeping up to OldFiles files. Zero disables rotation.
 	MaxBytes int64
 	OldFiles int
 }
 
-// Standard tells whether the log goes to one of the standard streams.
+// Standard reports whether the log goes to standard output or standard error.
 func (f LogFile) Standard() bool { return f.Path == "STDOUT" || f.Path == "STDERR" }
 
-// Runner is what a <runner> section says of the process. Open does not look at it: it is
-// for who starts the process.
+// Runner holds the process settings of a <runner> section. [Config.Open] ignores them; the program that
+// starts the server applies them.
 type Runner struct {
-	// User is the name or the number of the user who the process is to be when root starts
-	// it; empty: whoever started it. Else it must have been started by that user.
+	// User is the name or uid of the user to switch to when root starts the process. Otherwise that user
+	// must start the process. If User is empty, the user is not changed.
 	User string
-	// Umask takes permissions from new files; nil leaves the process's as it is.
+	// Umask is the umask for new files. Nil leaves the umask of the process unchanged.
 	Umask *fs.FileMode
 }
 
 // Admin is the <admin> section.
 type Admin struct {
-	// Address is where status and control are served over HTTP; nil: not at all.
+	// Address is where the admin API is served over HTTP. Nil disables it.
 	Address *Address
-	// Optional has a server go on without the control where Address is taken.
+	// Optional lets the server start without the admin API if Address is in use.
 	Optional bool
-	// Mode has the permissions of a Unix socket; 0 means 0600.
+	// Mode sets the permissions of a Unix socket. The default is 0600.
 	Mode fs.FileMode
-	// TokenFile holds the token that whoever changes something must have; "": none is needed.
-	// ReadToken reads it.
+	// TokenFile contains the token that requests need in order to change anything. If it is empty, no token
+	// is required. See [ReadToken].
 	TokenFile string
 }
 

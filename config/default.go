@@ -4,12 +4,13 @@ import (
 	"path/filepath"
 )
 
-// Default is the configuration of a server that was given none: a mirror named
-// storageName over two native file storages with blobs, dataDir/1/Data.fs with
-// dataDir/1/blobs and likewise 2, its state in dataDir/state. listen is the address
-// for ZEO clients, admin that of the control, both as a file has them. Empty arguments
-// mean "zeoraid-data", "127.0.0.1:8100", "127.0.0.1:8180" and "1". An *Error says
-// which address is invalid, or why dataDir looks mistyped.
+// Default returns the configuration of a server without a configuration file: a mirror named storageName
+// with two file storages, dataDir/N/Data.fs with blobs in dataDir/N/blobs for N = 1 and 2, and its state in
+// dataDir/state. listen is the address for ZEO clients and admin is the address of the admin API, both in
+// configuration file syntax.
+//
+// Empty arguments default to "zeoraid-data", "127.0.0.1:8100", "127.0.0.1:8180" and "1". Default returns an
+// [*Error] if an address is invalid or dataDir looks mistyped.
 func Default(dataDir, listen, admin, storageName string) (*Config, error) {
 	dataDir = or(dataDir, "zeoraid-data")
 	if advice := misread(dataDir); advice != "" {

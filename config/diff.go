@@ -14,23 +14,23 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// Difference is what another configuration would change of a server that runs, in
-// words, one thing a line.
+// Difference describes how a new configuration would change a running server, with one line of text per
+// change.
 type Difference struct {
 	// Mirror is the name of the mirror that changes, empty if none does.
 	Mirror string
-	// Changes are what can be changed while the server runs: of the mirror's members,
+	// Changes lists the changes that can be applied while the server runs: those to the mirror's backends,
 	// quorums, read policy and timeouts.
 	Changes []string
-	// Fixed are what cannot, each with the reason.
+	// Fixed lists the changes that cannot be applied while the server runs, each with the reason.
 	Fixed []string
 }
 
-// Empty tells whether nothing changes.
+// Empty reports whether there are no changes.
 func (d Difference) Empty() bool { return len(d.Changes)+len(d.Fixed) == 0 }
 
-// Diff compares two configurations. A member whose section differs in any way is
-// replaced: it is opened anew and recovered.
+// Diff compares two configurations. A backend whose storage settings differ is replaced: it is reopened and
+// resynced.
 func Diff(old, new *Config) Difference {
 	var d Difference
 	fixed := func(what string, from, to any, why string) {
@@ -291,11 +291,13 @@ func describeFrom(v Storage, show func(path string) string) string {
 	return "in memory"
 }
 
-// Reload makes the mirrors of o what new says, where old is what they were opened with,
-// or changed to last. It is all or nothing: *raidstorage.InvalidError names what cannot
-// change while they run; else errors are those of raidstorage.Mirror.Change, which does
-// not wait for a pack, a recovery or a verification. With dryRun it only tells. What
-// would change is returned in each case.
+// Reload applies the configuration new to the mirrors of o. old is the configuration that they currently
+// use. Either all changes are applied or none is. If dryRun is set, Reload only checks them. It always
+// returns the difference.
+//
+// Reload returns a [*raidstorage.InvalidError] that lists the changes that cannot be applied to a running
+// server. Other errors come from [raidstorage.Mirror.Change], which does not wait for a running pack,
+// resync or verification.
 func (o *Opened) Reload(ctx context.Context, old, new *Config, logger *slog.Logger, dryRun bool) (Difference, error) {
 	if logger == nil {
 		logger = slog.New(slog.DiscardHandler)

@@ -1,9 +1,9 @@
-// Package config reads ZConfig files as ZEO servers have them, and opens what they
-// describe: storages, mirrors, listeners, the log.
+// Package config reads the ZConfig files that ZEO servers use, and opens the storages, mirrors,
+// listeners and log that they describe.
 //
-// A file that runs a ZEO server runs ours: the line syntax, %define, %include,
-// $(ENVIRONMENT) and the datatypes are those of ZConfig 4.3, the sections those of
-// ZEO 6.2 and ZODB 6.4. New are <raidstorage> and <admin>:
+// An existing ZEO server's file can be used as it is. The line syntax, %define, %include,
+// $(ENVIRONMENT) and the datatypes follow ZConfig 4.3, and the sections follow ZEO 6.2 and ZODB 6.4.
+// The sections <raidstorage>, <admin> and <cluster> are additions:
 //
 //	%import gocept.zeoraid
 //	<zeo>
@@ -23,6 +23,6 @@
 //	  address 127.0.0.1:8180
 //	</admin>
 //
-// Their keys, those of <zeo> that ZEO has not, and what of ZEO's schema is refused are listed in
-// docs/configuration.md. What is accepted without effect is named in Config.Warnings.
+// docs/configuration.md lists their keys, the keys added to <zeo>, and the parts of ZEO's schema that
+// are rejected. Settings that are accepted but have no effect are reported in [Config.Warnings].
 package config

@@ -5,15 +5,15 @@ import (
 	"strings"
 )
 
-// Fault is one thing that is wrong in a file.
+// Fault is a single problem in a configuration file.
 type Fault struct {
 	Pos
 	Message string
-	// Hint says what was probably meant, empty if nothing comes to mind.
+	// Hint suggests a correction. It may be empty.
 	Hint string
 }
 
-// String tells the fault in one line, as "file:line: message; hint".
+// String formats the fault as "file:line: message; hint".
 func (f Fault) String() string {
 	s := f.Message
 	if f.Line > 0 {
@@ -27,16 +27,16 @@ func (f Fault) String() string {
 	return s
 }
 
-// Error is all that is wrong with a configuration, in the order of the file.
+// Error lists all problems of a configuration, in file order.
 type Error struct {
 	Faults []Fault // at least one
-	// Err is the cause, where a file could not be read.
+	// Err is the underlying error if the file could not be read.
 	Err error
-	// Late tells that nothing is wrong but that directories are missing: their disks may come later.
+	// Late reports whether missing directories are the only problem. Their disks may be mounted later.
 	Late bool
 }
 
-// Error has one line for each fault.
+// Error returns one line for each fault.
 func (e *Error) Error() string {
 	lines := make([]string, len(e.Faults))
 	for i, f := range e.Faults {

@@ -22,9 +22,9 @@ func hurry(term Term, dirs []string) (done func() bool) {
 	}).Stop
 }
 
-// TakeOverPatience is how long a host may take over without a sign of progress, for cluster.Config: a start
-// may wait twice for members that are not there yet, and each time for one that hangs before. Who has set long
-// timeouts knows of members that are as slow.
+// TakeOverPatience returns the takeover timeout for [cluster.Config.Patience]. A start may wait twice for
+// absent backends, and each time first for a hung one, so the timeout grows with the longest configured
+// backend timeout.
 func (c *Config) TakeOverPatience() time.Duration {
 	longest := usualTimeout
 	for _, v := range c.Storages {

@@ -27,8 +27,8 @@ const leaderOpenTimeout = 2 * time.Second
 // memberCacheBytes is as for any ZEO server that is a member.
 const memberCacheBytes = 20 << 20
 
-// Here are the Storages as far as they are on this machine: in a Cluster the mirrors have only the
-// members of the host that this is.
+// Here returns the storages on this machine. In a [Cluster], each returned mirror contains only the
+// backends of the local host.
 func (c *Config) Here() []Storage {
 	if c.Cluster == nil {
 		return c.Storages
@@ -44,7 +44,8 @@ func (c *Config) Here() []Storage {
 	return all
 }
 
-// Trusting returns a copy of c whose mirrors trust the members that names returns, see Mirror.Force.
+// Trusting returns a copy of c in which [Mirror.Force] of each mirror is set to the backends that names
+// returns.
 func (c *Config) Trusting(names func(*Mirror) []string) *Config {
 	other := *c
 	other.Storages = slices.Clone(c.Storages)
@@ -58,10 +59,11 @@ func (c *Config) Trusting(names func(*Mirror) []string) *Config {
 	return &other
 }
 
-// Trusts tells whether a mirror is to trust some of its members, see Mirror.Force.
+// Trusts reports whether [Mirror.Force] is set for any mirror.
 func (c *Config) Trusts() bool { return len(c.Trusted()) > 0 }
 
-// Trusted returns the members that mirrors are to trust, as MemberName calls them, sorted and each once.
+// Trusted returns the backends in [Mirror.Force] of all mirrors, named as by [MemberName], sorted and
+// without duplicates.
 func (c *Config) Trusted() []string {
 	var names []string
 	for _, v := range c.Storages {
@@ -75,11 +77,11 @@ func (c *Config) Trusted() []string {
 	return slices.Compact(names)
 }
 
-// MemberName is how hosts call a member when they talk to each other.
+// MemberName returns the name by which hosts refer to a backend: MIRROR/BACKEND.
 func MemberName(mirror, member string) string { return mirror + "/" + member }
 
-// Digest tells configurations apart that do not agree on what the mirrors are. Who leads makes his the
-// mirrors': so another host takes over only if it has the same.
+// Digest returns a hash of the mirror definitions. The leader imposes its configuration on the mirrors, so
+// another host takes over only if it has the same digest.
 func (c *Config) Digest() string {
 	sum := sha256.New()
 	for _, v := range c.Storages {
@@ -98,8 +100,8 @@ func (c *Config) Digest() string {
 	return hex.EncodeToString(sum.Sum(nil)[:8])
 }
 
-// Lend makes a lender for each member of the host that this is, by the names MIRROR/MEMBER. They open
-// nothing before somebody leads. The caller closes them.
+// Lend returns an exporter for each backend of the local host, keyed by MIRROR/BACKEND. No backend is
+// opened until a leader requests it. The caller must close the exporters.
 func (c *Config) Lend(logger *slog.Logger) (map[string]*cluster.Lender, error) {
 	all := make(map[string]*cluster.Lender)
 	for _, v := range c.Here() {
@@ -147,7 +149,8 @@ func cleaning(open func(context.Context) (raidstorage.Storage, error), dirs []st
 	}
 }
 
-// Term is what the mirrors of a cluster are opened for: a *cluster.Tenure.
+// Term is the leadership term for which the mirrors of a cluster are opened. [*cluster.Tenure] implements
+// it.
 type Term interface {
 	Number() uint64
 	Register(mirror string) raidstorage.Register
@@ -159,8 +162,9 @@ type Term interface {
 // insistent is a Term that knows whether Mirror.Force is asked for anew: raidstorage.Config.ForceAgain.
 type insistent interface{ ForcedAnew() bool }
 
-// OpenTerm opens the mirrors for the host that leads, as Open does for a server that is alone. Its own
-// members come from lenders, which Lend has made, those of others from their member ports.
+// OpenTerm opens the mirrors on the leader, as [Config.Open] does on a standalone server. It gets local
+// backends from lenders, the result of [Config.Lend], and remote backends from the cluster ports of their
+// hosts.
 func (c *Config) OpenTerm(ctx context.Context, term Term, lenders map[string]*cluster.Lender, logger *slog.Logger) (*Opened, error) {
 	o := &Opened{
 		Storages: make(map[string]raidstorage.Storage),
@@ -265,7 +269,7 @@ func (c *Config) borrower(name, host string, term Term, lenders map[string]*clus
 	return func(ctx context.Context) (raidstorage.Storage, error) { return cluster.Borrow(ctx, opts) }, nil
 }
 
-// PortConfig says how the members of this host are lent to others.
+// PortConfig returns the configuration of the cluster port that exports this host's backends.
 func (c *Config) PortConfig(lenders map[string]*cluster.Lender, logger *slog.Logger) cluster.PortConfig {
 	dirs := make(map[string][]string)
 	for _, v := range c.Here() {
@@ -281,7 +285,7 @@ func (c *Config) PortConfig(lenders map[string]*cluster.Lender, logger *slog.Log
 	}
 }
 
-// HostStateDir is where a host of a Cluster keeps what it remembers of that.
+// HostStateDir returns the directory in which a host keeps its persistent cluster state.
 func (c *Config) HostStateDir() string {
 	for _, v := range c.Storages {
 		if m, ok := v.Kind.(*Mirror); ok {

@@ -34,9 +34,9 @@ func (s Server) ZEO() zeoserver.Config {
 	}
 }
 
-// Listen opens a listener for each of Addresses, with TLS if there is an <ssl>
-// section, or none. The caller closes them. A Unix socket that a process left behind
-// is replaced; one that somebody listens on is an error.
+// Listen opens a listener for each of Addresses, with TLS if there is an <ssl> section. On error, no
+// listener is left open. The caller must close the listeners. A stale Unix socket is replaced; a socket
+// that is in use is an error.
 func (s Server) Listen(ctx context.Context) ([]net.Listener, error) {
 	var secure *tls.Config
 	if s.TLS != nil {
@@ -91,8 +91,8 @@ func (a Address) listen(ctx context.Context, lc net.ListenConfig) (net.Listener,
 	return netio.CloseFirst(l), nil
 }
 
-// Listen listens on Address. From the first moment a Unix socket is only for those whom Mode
-// lets in: whoever reaches the control can disable members.
+// Listen listens on Address. A Unix socket is restricted to Mode from its creation, because anyone who can
+// reach the admin API can disable backends.
 func (a Admin) Listen(ctx context.Context) (net.Listener, error) {
 	if a.Address.Path == "" {
 		return a.Address.Listen(ctx)

@@ -5,21 +5,21 @@ import (
 	"os"
 )
 
-// Options of Load.
+// Options configures [Load].
 type Options struct {
-	// Getenv looks a variable of $(NAME) up; nil means os.LookupEnv. HOME, for "~", and
-	// ZEO_MSGPACK are asked for, too.
+	// Getenv looks up the variables of $(NAME) references, as well as HOME (for "~") and ZEO_MSGPACK. Nil
+	// means [os.LookupEnv].
 	Getenv func(name string) (value string, ok bool)
-	// Host is the name of the host of a <cluster> that this is. If it is empty the variable
-	// HOST says it, or the addresses of this machine.
+	// Host is the name of the local host in <cluster>. If it is empty, the host is taken from the variable
+	// HOST, or detected from this machine's addresses.
 	Host string
 }
 
-// Load reads the file at path, and those that it includes: at most 256 files and 1 MiB
-// together. It reads certificates, to check them, but opens no storage. Relative paths
-// in the file are relative to the working directory, as in ZEO; only those of %include
-// and the default of state-dir are relative to the file. An *Error tells everything
-// that is wrong; where the file cannot be read it wraps the cause.
+// Load reads the configuration file at path and the files it includes, up to 256 files and 1 MiB in total.
+// It reads certificates to check them, but opens no storage. As in ZEO, relative paths are relative to the
+// working directory; only %include paths and the default state-dir are relative to the file.
+//
+// Load returns an [*Error] that lists all problems. If the file cannot be read, the error wraps the cause.
 func Load(path string, opts Options) (*Config, error) {
 	l := &loader{getenv: opts.Getenv, host: opts.Host, defines: make(map[string]string), secrets: make(map[string]bool)}
 	l.faults.secret = make(map[Pos]bool)

@@ -6,14 +6,14 @@ import (
 	"log/slog"
 )
 
-// LogOutput are the open files of a log.
+// LogOutput holds the open destinations of a log.
 type LogOutput struct {
 	files   []*rotatingFile
 	syslogs []*syslogConn
 }
 
-// Logger opens the destinations of the log. The caller closes them when nothing is
-// logged any more. stdout and stderr are what STDOUT and STDERR mean.
+// Logger opens the destinations of the log. stdout and stderr are the writers for the paths STDOUT and
+// STDERR. The caller must close the [LogOutput] when it has finished logging.
 func (l Log) Logger(stdout, stderr io.Writer) (*slog.Logger, *LogOutput, error) {
 	files := l.Files
 	if len(files)+len(l.Syslogs) == 0 {
@@ -52,7 +52,7 @@ func (l Log) Logger(stdout, stderr io.Writer) (*slog.Logger, *LogOutput, error) 
 	return slog.New(slog.NewMultiHandler(handlers...)), out, nil
 }
 
-// Reopen opens the files again, after somebody has renamed them.
+// Reopen reopens the log files. Call it after they have been renamed, for example by logrotate.
 func (o *LogOutput) Reopen() error {
 	var errs []error
 	for _, f := range o.files {
@@ -61,7 +61,7 @@ func (o *LogOutput) Reopen() error {
 	return errors.Join(errs...)
 }
 
-// Close closes the files; what is logged later is lost.
+// Close closes the destinations. Later messages to log files are lost.
 func (o *LogOutput) Close() error {
 	var errs []error
 	for _, f := range o.files {

@@ -23,13 +23,13 @@ import (
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
-// Opened is what Config.Open opened.
+// Opened holds the storages opened by [Config.Open] or [Config.OpenTerm].
 type Opened struct {
-	// Storages are what to serve, by name, mirrors included.
+	// Storages holds the storages to serve, including mirrors, by name.
 	Storages map[string]raidstorage.Storage
-	// Mirrors are those of Storages that are mirrors, by name.
+	// Mirrors holds the mirrors among Storages, by name.
 	Mirrors map[string]*raidstorage.Mirror
-	// Monitors look after the Mirrors, by name.
+	// Monitors holds the monitor of each mirror, by name.
 	Monitors map[string]*monitor.Monitor
 
 	order []io.Closer
@@ -38,9 +38,11 @@ type Opened struct {
 	term     Term
 }
 
-// Open opens all storages, or none. ctx bounds the opening. logger, nil for none, gets
-// the state changes. Errors: those of the storages, and *raidstorage.InvalidError for a
-// Config that Load would not make.
+// Open opens all storages. On error, none is left open. ctx limits only the opening. logger receives state
+// changes and may be nil.
+//
+// Open returns the errors of the storages, or a [*raidstorage.InvalidError] for a Config that [Load] would
+// not produce or that has a [Cluster].
 func (c *Config) Open(ctx context.Context, logger *slog.Logger) (*Opened, error) {
 	if logger == nil {
 		logger = slog.New(slog.DiscardHandler)
@@ -120,7 +122,7 @@ func (o *Opened) open(ctx context.Context, v Storage, logger *slog.Logger) (raid
 	return s, nil
 }
 
-// Close closes all storages and monitors, the last one first, and returns all errors.
+// Close closes all storages and monitors in reverse order of opening, and returns their errors, joined.
 func (o *Opened) Close() error {
 	var errs []error
 	for i := len(o.order) - 1; i >= 0; i-- {

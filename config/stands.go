@@ -29,10 +29,12 @@ func (s *sessions) get(name string) raidstorage.Storage {
 	return s.open[name]
 }
 
-// Stands returns nil if no later term than that of OpenTerm had begun when it was called: all members that are
-// in sync say so. Who leads next gets each of them first that it goes on with, and the others are asked no more.
-// While a change of the record is in doubt nobody can say who is in sync: who leads next may go on with one
-// that this host does not count.
+// Stands returns nil if all in-sync backends confirm that no later term than the one passed to
+// [Config.OpenTerm] had begun when it was called. This is sufficient because a new leader first fences
+// every backend that it continues with, and stops using the others.
+//
+// Stands fails while a membership update is in doubt: the in-sync set is then unknown, and a new leader may
+// continue with a backend that this host does not count.
 func (o *Opened) Stands(ctx context.Context) error {
 	var asked []string
 	for name, m := range o.Mirrors {

@@ -70,8 +70,8 @@ func buildoutPart(path string) (root, part string) {
 	return "", ""
 }
 
-// Away returns the files of members that were there when the mirror ran last and are missing now: their disks may not
-// be mounted. Only a server that is alone knows it.
+// Away returns the backend files that existed when the mirror last ran and are now missing, possibly
+// because their disks are not mounted. It works only on a standalone server.
 func (m *Mirror) Away() (paths []string) {
 	if !hasRecord(m.StateDir) {
 		return nil

@@ -10,7 +10,7 @@ import (
 
 // SyslogTarget is one <syslog> of the <eventlog>.
 type SyslogTarget struct {
-	Address  Address // of UDP, or the path of a Unix socket such as /dev/log
+	Address  Address // a UDP address, or the path of a Unix socket such as /dev/log
 	Facility string  // in lower case, as "daemon"
 	Level    slog.Level
 }

@@ -11,7 +11,8 @@ import (
 	"time"
 )
 
-// TempDirs are where large transactions and blobs of each storage wait, for zeoserver.Config.
+// TempDirs returns the directories for spooling large transactions and blobs, by storage name, for the ZEO
+// server's configuration.
 func (c *Config) TempDirs() map[string][]string {
 	all := make(map[string][]string)
 	for _, v := range c.Here() {

@@ -11,9 +11,9 @@ import (
 	"regexp"
 )
 
-// ClientConfig makes what crypto/tls needs of a client's section. Without CheckHostname
-// all but the name of the server's certificate is verified; with it, and without
-// ServerHostname, the caller must set ServerName to the host it dials.
+// ClientConfig returns the [tls.Config] for a client's <ssl> section. Without CheckHostname, the server's
+// certificate is verified except for its name. With CheckHostname and no ServerHostname, the caller must
+// set ServerName to the host that it dials.
 //
 // The certificate is reloaded for each handshake. So are the CAs, unless CheckHostname is set.
 func (t *TLS) ClientConfig() (*tls.Config, error) { return t.config(false) }

@@ -15,11 +15,10 @@ const (
 	maxToken = 1024
 )
 
-// ReadToken reads the file that holds the control's token: one word, such as
+// ReadToken reads the admin API token from the file at path. The token is a single word. To create one,
+// run:
 //
 //	(umask 077; head -c 24 /dev/urandom | base64 > FILE)
-//
-// makes it.
 func ReadToken(path string) (string, error) {
 	f, err := os.Open(path)
 	switch {

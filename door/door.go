@@ -1,16 +1,16 @@
-// Package door is a relay for ZEO clients, on the host of an application. It passes bytes between
-// them and whichever of several servers leads, and sees to it that they notice when that one is
-// lost.
+// Package door is a failover proxy for ZEO clients that runs on the application's host. It relays bytes
+// between the clients and the current leader among several servers, and disconnects the clients when that
+// leader is lost.
 //
-// ZEO's client does not notice by itself: it has no timeout for answers, so that a call to a
-// server that hangs, or is cut off from the network, returns when the operating system gives up,
-// after a quarter of an hour or never. So the door holds a connection of its own and asks the
-// server something all the time. When there is no answer it closes the clients' connections;
-// they come back at once, through the door, to the next server.
+// The ZEO client cannot detect this itself, because it has no response timeout: a call to a hung or
+// partitioned server returns only when the operating system gives up, after about 15 minutes or never. The
+// proxy therefore pings the leader continuously on a connection of its own. When the leader stops
+// responding, the proxy closes the client connections. The clients reconnect immediately and reach the next
+// leader.
 //
-// While nobody leads, clients wait without a greeting. ZEO's client is patient then, and goes on
-// as soon as it is greeted; an address that refuses it, or accepts it and closes, it would leave
-// alone for a while.
+// While there is no leader, the proxy accepts connections and delays the handshake. The ZEO client waits
+// for the handshake and proceeds as soon as it arrives, whereas it would back off from an address that
+// refuses or closes connections.
 package door
 
 import (
@@ -27,17 +27,18 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// Options says where the servers are. Zero fields stand for the defaults.
+// Options configures the proxy. Zero values select the defaults.
 type Options struct {
-	// Servers are the addresses of all that may lead, at least one: "host:port", or the path of a
-	// Unix socket, which has a slash in it. Only one of them is expected to greet at a time.
+	// Servers lists the addresses of all servers that can become the leader. At least one is required. An
+	// address is "host:port" or, if it contains a slash, the path of a Unix socket. Only one server at a
+	// time is expected to send a ZEO handshake.
 	Servers []string
-	// TLS is for the door's own connection, if the servers want TLS; nil: plain. What clients and
-	// servers say to each other passes as it is.
+	// TLS configures the proxy's health check connection to servers that require TLS. Nil means no
+	// encryption. Traffic between clients and servers is relayed unchanged.
 	TLS *tls.Config
-	// MaxClients is how many clients are connected at a time: 1000. Further ones wait.
+	// MaxClients limits the number of concurrent clients. Further clients wait. The default is 1000.
 	MaxClients int
-	// Logger is told who leads, and when nobody does; nil: nobody.
+	// Logger receives messages when a leader is found or lost. Nil disables logging.
 	Logger *slog.Logger
 
 	dial func(ctx context.Context, network, address string) (net.Conn, error)
@@ -45,7 +46,7 @@ type Options struct {
 
 const defaultMaxClients = 1000
 
-// Validate returns all that is wrong with the options, as *raidstorage.InvalidErrors.
+// Validate checks the options and returns a [*raidstorage.InvalidError] for each problem, joined.
 func (o Options) Validate() error {
 	var errs []error
 	wrong := func(reason string) {
@@ -79,8 +80,9 @@ type leader struct {
 	lose   context.CancelCauseFunc
 }
 
-// Serve lets clients in that come to l, until ctx ends. Then it closes l and all connections,
-// waits for their end and returns nil. Other errors are those of l, and of the options.
+// Serve accepts clients on l and relays them to the leader until ctx is done. It then closes l and all
+// connections, waits for them to finish, and returns nil. It returns an error if the options are invalid or
+// l fails.
 func Serve(ctx context.Context, l net.Listener, o Options) error {
 	if err := o.Validate(); err != nil {
 		return errors.Join(err, l.Close())

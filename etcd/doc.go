@@ -1,23 +1,23 @@
-// Package etcd has the leader of a cluster decided by etcd, 3.4 or later: it is a cluster.Seat,
-// and the register of the membership records that all hosts share.
+// Package etcd implements leader election with etcd 3.4 or later. It provides a [cluster.Seat] and the
+// membership store that all hosts share.
 //
-// It asks etcd's JSON gateway, which each of its servers has at /v3, with the standard library
-// alone: programs stay small, and need no module of etcd. A client certificate admits the
-// connection, but users log in with a password: the gateway does not map certificates to users.
+// The package uses only the standard library and etcd's JSON gateway, which every etcd server offers at
+// /v3, so programs stay small and need no etcd module. A client certificate admits the connection, but
+// users log in with a password, because the gateway does not map certificates to users.
 //
-// What etcd holds, under /zeoraid/CLUSTER/:
+// The keys under /zeoraid/CLUSTER/ are:
 //
-//	leader                 the name of the host that leads, with its lease: it goes when that ends
-//	last                   the leader of the last term, a cluster.Leader
-//	term                   the number of the last term
-//	hosts/NAME             a cluster.Host that attends, with a lease
-//	mirrors/NAME/epoch     the epoch of the mirror's membership record, to compare it
-//	mirrors/NAME/record    that record
-//	mirrors/NAME/marks     what was reserved, raidstorage.Marks
-//	mirrors/NAME/acknowledged, mirrors/NAME/notes/NOTE    notes
+//	leader                 the leader's name; deleted when its lease expires
+//	last                   the leader of the latest term, a cluster.Leader
+//	term                   the number of the latest term
+//	hosts/NAME             a cluster.Host that is sending heartbeats, with a lease
+//	mirrors/NAME/epoch     the epoch of the mirror's membership record, for compare-and-swap
+//	mirrors/NAME/record    the membership record
+//	mirrors/NAME/marks     the reserved high-water marks, a raidstorage.Marks
+//	mirrors/NAME/acknowledged, mirrors/NAME/notes/NOTE    the checkpoint and auxiliary metadata
 //
-// Numbers are decimal, all else is JSON. In names of others odd characters are written as in
-// URLs. Each change of a mirror's keys, and of last, compares term in the same transaction: a
-// leader that was succeeded changes nothing any more. A user needs the right to read and write
-// all that begins with /zeoraid/CLUSTER/.
+// Numbers are decimal, and structured values are JSON. Special characters in names are escaped as in URL
+// paths. Every update of last or of a mirror's keys compares term in the same transaction, so a deposed
+// leader cannot change anything. The etcd user needs read and write permission on the prefix
+// /zeoraid/CLUSTER/.
 package etcd // import "github.com/zeoraid/raidstorage/etcd"

@@ -12,27 +12,26 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// DefaultLease is Options.Lease where that is 0.
+// DefaultLease is the default of [Options.Lease].
 const DefaultLease = 3 * time.Second
 
-// Options say how to reach an etcd, and what to look for there.
+// Options specifies how to connect to etcd and which cluster's keys to use.
 type Options struct {
-	// Endpoints are the URLs of its servers for clients, such as http://10.0.0.1:2379. If one
-	// does not answer the next one is asked, and kept to.
+	// Endpoints lists the client URLs of the etcd servers, such as http://10.0.0.1:2379. If an endpoint
+	// does not respond, the client switches to the next one and keeps using it.
 	Endpoints []string
-	// Cluster is the name that tells this cluster from others in the same etcd.
+	// Cluster is the name that distinguishes this cluster from others in the same etcd.
 	Cluster string
-	// User and Password log in. Empty: nobody does.
+	// User and Password are the etcd credentials. If they are empty, the client does not log in.
 	User, Password string
-	// TLS is for https URLs; nil: the system's certificates are trusted.
+	// TLS configures connections to https URLs. If it is nil, the system's CAs are trusted.
 	TLS *tls.Config
 	// GetTLS, if not nil, replaces TLS. It is called for each new connection, possibly concurrently, so that
 	// renewed certificates and CAs take effect without a restart.
 	GetTLS func() *tls.Config
-	// Lease is how long the seat stays taken after its leader has last renewed it: whole
-	// seconds, 0 for DefaultLease. By default etcd gives no less than 2 s. A call that etcd does
-	// not answer is given up after this time. Of several endpoints, one that hangs gets a
-	// quarter of it.
+	// Lease is how long the leader lock remains held after its last renewal. It must be a whole number of
+	// seconds; 0 means [DefaultLease]. By default, etcd grants no lease shorter than 2 s. Lease is also the
+	// timeout of a request. If there are several endpoints, each attempt gets a quarter of it.
 	Lease time.Duration
 }
 

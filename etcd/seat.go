@@ -19,7 +19,7 @@ import (
 // attends is how long a host is told of after it has last attended.
 const attends = 5 * time.Second
 
-// Seat is a cluster.Seat that etcd keeps. New makes one.
+// Seat is a leader lock stored in etcd. It implements [cluster.Seat]. Use [New] to create one.
 type Seat struct {
 	client *client
 	prefix string // of all keys
@@ -37,8 +37,8 @@ type attending struct {
 
 var _ cluster.Seat = (*Seat)(nil)
 
-// New returns the seat that Options describe. It does not ask etcd yet. If options are wrong it
-// returns an *raidstorage.InvalidError for each.
+// New returns the leader lock that o describes, without contacting etcd. It returns a
+// [*raidstorage.InvalidError] for each invalid option, joined.
 func New(o Options) (*Seat, error) {
 	if err := o.validate(); err != nil {
 		return nil, err
@@ -106,7 +106,7 @@ func decode(key string, p pair, into any) error {
 	return nil
 }
 
-// Leader implements cluster.Seat.
+// Leader implements [cluster.Seat].
 func (s *Seat) Leader(ctx context.Context) (cluster.Leader, error) {
 	st, err := s.state(ctx)
 	if err != nil || st.leader.ModRevision == 0 {
@@ -115,13 +115,14 @@ func (s *Seat) Leader(ctx context.Context) (cluster.Leader, error) {
 	return st.last, nil
 }
 
-// Last implements cluster.Seat.
+// Last implements [cluster.Seat].
 func (s *Seat) Last(ctx context.Context) (cluster.Leader, error) {
 	st, err := s.state(ctx)
 	return st.last, err
 }
 
-// Take implements cluster.Seat. The lease tells whose doing it was when the answer was lost.
+// Take implements [cluster.Seat]. If a response is lost, the lease ID shows whether this call acquired the
+// lock.
 func (s *Seat) Take(ctx context.Context, host cluster.Host, after uint64) (cluster.Term, error) {
 	st, err := s.state(ctx)
 	if err != nil {
@@ -176,7 +177,7 @@ func (s *Seat) Take(ctx context.Context, host cluster.Host, after uint64) (clust
 	}
 }
 
-// Free implements cluster.Seat. Another term than the one that was found is left alone.
+// Free implements [cluster.Seat]. It has no effect if a new term begins during the call.
 func (s *Seat) Free(ctx context.Context, died cluster.Host) error {
 	l, err := s.Leader(ctx)
 	if err != nil || l.Name != died.Name || !l.Since.Equal(died.Since) {
@@ -189,8 +190,8 @@ func (s *Seat) Free(ctx context.Context, died cluster.Host) error {
 	return err
 }
 
-// Wait implements cluster.Seat. Etcd tells at once, and is asked each third of a lease: the one
-// that was to tell may be cut off.
+// Wait implements [cluster.Seat]. It watches the leader's key, and also polls three times per lease period,
+// because the etcd server that it watches may be partitioned.
 func (s *Seat) Wait(ctx context.Context) error {
 	for early := false; ; {
 		st, err := s.state(ctx)
@@ -242,8 +243,8 @@ func (s *Seat) changes(ctx context.Context, from number) bool {
 	}
 }
 
-// Attend implements cluster.Seat. As long as a host has nothing new to tell, only its lease is
-// renewed, which etcd does not write down.
+// Attend implements [cluster.Seat]. While host is unchanged, Attend only renews its lease, which causes no
+// write in etcd.
 func (s *Seat) Attend(ctx context.Context, host cluster.Host) error {
 	value, err := json.Marshal(host)
 	if err != nil {
@@ -276,7 +277,7 @@ func (s *Seat) Attend(ctx context.Context, host cluster.Host) error {
 	return nil
 }
 
-// Hosts implements cluster.Seat.
+// Hosts implements [cluster.Seat].
 func (s *Seat) Hosts(ctx context.Context) ([]cluster.Host, error) {
 	var f found
 	from := s.hostsKey()
