@@ -282,11 +282,11 @@ func TestWhatAPortRefuses(t *testing.T) {
 	})
 	address := port(t, nil, map[string]*cluster.Lender{"main/a": lender(t, inMemory(memstorage.New("a"))), "broken": broken})
 	for said, want := range map[string]string{
-		"term 1 one main/b":         "failed this host has no member main/b: the hosts have different configurations",
+		"term 1 one main/b":         "failed this host has no backend main/b: the hosts have different configurations",
 		"term 1 one broken":         "failed the disk is gone ok",
-		"term 0 one main/a":         `failed "0" is no term`,
-		"term 1 one main/a quickly": `failed this host does not know the word "quickly": the hosts have different versions`,
-		"GET / HTTP/1.1":            "failed this is the port by which hosts of a cluster lend each other their members; clients connect to the ZEO address",
+		"term 0 one main/a":         `failed invalid term "0"`,
+		"term 1 one main/a quickly": `failed unknown request option "quickly": the hosts have different versions`,
+		"GET / HTTP/1.1":            "failed this is the cluster port, which is for replication between hosts; clients must connect to the ZEO address",
 		strings.Repeat("x", 5000):   "",
 	} {
 		nc, err := net.Dial("tcp", address)
@@ -351,7 +351,7 @@ func TestAMemberObeysOneLeaderOfATerm(t *testing.T) {
 	address := port(t, nil, map[string]*cluster.Lender{"main/a": l})
 	own := lend(t, l, 1)
 	_, err := cluster.Borrow(t.Context(), borrowing(t, address, 1))
-	if err == nil || !strings.Contains(err.Error(), "different etcds") {
+	if err == nil || !strings.Contains(err.Error(), "separate etcd clusters") {
 		t.Errorf("lent to another host: %v", err)
 	}
 	if _, err := own.LastTID(t.Context()); err != nil {

@@ -52,7 +52,7 @@ func TestReloadShowsTheDifferenceAndAppliesIt(t *testing.T) {
 	}
 	reload(exitClean, "no changes")
 	write("", "", "a", "b", "c")
-	reload(exitClean, "mirror 1: add member c", "-dry-run")
+	reload(exitClean, "mirror 1: add backend c", "-dry-run")
 	members("a b")
 	reload(exitClean, "has been applied")
 	members("a b c")
@@ -72,7 +72,7 @@ func TestReloadShowsTheDifferenceAndAppliesIt(t *testing.T) {
 	members("c b")
 	wantOne(t, s.zeo, 1, tid)
 	for what, edit := range map[string]func(){
-		"at a restart only":                     func() { write("transaction-timeout 77\n", "write-quorum 1\n", "c", "b", "d") },
+		"require a restart":                     func() { write("transaction-timeout 77\n", "write-quorum 1\n", "c", "b", "d") },
 		"too few backends would remain in sync": func() { write("", "write-quorum 1\n", "d", "e") },
 		"zeo.conf:6":                            func() { write("", "write-quorum one\n", "c", "b") },
 		"3 needed: change refused (":            func() { write("", "write-quorum 3\n", "c", "b", "d") },

@@ -239,7 +239,7 @@ func TestServeSaysWhyItDoesNotStart(t *testing.T) {
 		"-force of nobody":            {[]string{"-data", filepath.Join(dir, "c"), "-force", "9"}, exitUnknown, `no mirror has a backend "9"`},
 		"an argument that is no flag": {[]string{"now"}, exitUnknown, "run: zeoraid serve -config FILE"},
 		"a file without -config":      {[]string{bad}, exitUnknown, "run: zeoraid serve -config " + bad},
-		"who has the address":         {[]string{"-data", filepath.Join(dir, "d"), "-listen", taken.Addr().String(), "-admin", "none"}, exitFindings, "type: ss -ltnp sport = :"},
+		"who has the address":         {[]string{"-data", filepath.Join(dir, "d"), "-listen", taken.Addr().String(), "-admin", "none"}, exitFindings, "run: ss -ltnp sport = :"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
