@@ -238,8 +238,8 @@ func (o *oidSource) take(ctx context.Context, n int) ([]OID, error) {
 	return oids, nil
 }
 
-// NewOIDs implements Storage. An oid is never given out twice, whichever backends
-// come and go.
+// NewOIDs implements [Storage]. It never allocates an oid twice, regardless of which
+// backends join or leave.
 func (m *Mirror) NewOIDs(ctx context.Context, n int) ([]OID, error) {
 	if n < 1 {
 		return nil, &InvalidError{Op: "new oids", Reason: "count must be at least 1"}

@@ -16,9 +16,10 @@ import (
 	"time"
 )
 
-// Termed is a Register that is good for one term of a mirror with several front-ends.
+// Termed is a fenced membership store: a [Register] that is valid for one leadership term of
+// a mirror with several servers.
 type Termed interface {
-	// Term tells terms apart; later ones are greater.
+	// Term returns the number of the term. Later terms have higher numbers.
 	Term() uint64
 }
 

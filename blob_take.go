@@ -142,7 +142,7 @@ func giveBackAll(blobs []TakenBlob) {
 	}
 }
 
-// TakeBlobs implements BlobTaker: all backends in sync take what they can.
+// TakeBlobs implements [BlobTaker]. Every in-sync backend stages the blobs that it can.
 func (m *Mirror) TakeBlobs(ctx context.Context, blobs []NewBlob) ([]TakenBlob, error) {
 	if err := supports[BlobLoader](m); err != nil {
 		return nil, err

@@ -8,46 +8,48 @@ import (
 	"time"
 )
 
-// Undoer is a storage that can undo. Its transactions implement UndoTxn.
+// Undoer is a storage that can undo transactions. Its transactions implement [UndoTxn].
 type Undoer interface {
-	// UndoLog returns the undoable transactions for which match is true (nil: all),
-	// newest first, without the first skip and at most limit of them. Packed
-	// transactions are not undoable. (ZODB: undoLog, undoInfo.)
+	// UndoLog returns the undoable transactions for which match returns true, newest first.
+	// It skips the first skip matches and returns at most limit. A nil match selects all
+	// transactions. Packed transactions are not undoable. (ZODB: undoLog, undoInfo.)
 	UndoLog(ctx context.Context, skip, limit int, match func(TxnInfo) bool) ([]TxnInfo, error)
 }
 
-// UndoTxn is a Txn of an Undoer.
+// UndoTxn is a transaction of an [Undoer].
 type UndoTxn interface {
 	Txn
-	// Undo stages the state before transaction tid, blobs included, of all objects
-	// that it changed. Several transactions are undone in one by calls for the newest
-	// first.
-	// Vote returns *UndoError if one of them was changed since, to something else,
-	// or if tid is not undoable. (ZODB: undo.)
+	// Undo stages, for every object that transaction tid changed, the state before that
+	// transaction, including blobs. To undo several transactions at once, call Undo for
+	// each, newest first.
+	//
+	// Vote returns an [*UndoError] if one of the objects has since been changed to a
+	// different state, or if tid is not undoable. (ZODB: undo.)
 	Undo(ctx context.Context, tid TID) error
 }
 
-// BlobTxn is a Txn of a BlobLoader.
+// BlobTxn is a transaction of a [BlobLoader].
 type BlobTxn interface {
 	Txn
-	// StoreBlob is Store with a file attached to the revision: all that blob
-	// yields until io.EOF, read before StoreBlob returns. (ZODB: storeBlob.)
+	// StoreBlob is like [Txn.Store], but attaches a file to the revision. It reads blob
+	// until io.EOF before it returns. (ZODB: storeBlob.)
 	StoreBlob(ctx context.Context, oid OID, serial TID, data []byte, blob io.Reader) error
 }
 
-// BlobLoader is a storage that keeps blobs. Its transactions implement BlobTxn.
+// BlobLoader is a storage that stores blobs. Its transactions implement [BlobTxn].
 type BlobLoader interface {
-	// OpenBlob opens the blob of the revision of oid that transaction serial wrote.
-	// *NotFoundError if there is none. (ZODB: loadBlob.)
+	// OpenBlob opens the blob of the revision of oid that transaction serial wrote. It
+	// returns a [*NotFoundError] if there is no such blob. (ZODB: loadBlob.)
 	OpenBlob(ctx context.Context, oid OID, serial TID) (io.ReadCloser, error)
 }
 
-// BlobTaker is a BlobLoader that takes blobs before the transactions which store them vote: so
-// nobody else waits for the copy of a large one, with a commit lock held.
+// BlobTaker is a [BlobLoader] that can stage blobs before their transaction votes. A large
+// blob is then copied without the commit lock, and does not block other transactions.
 type BlobTaker interface {
-	// TakeBlobs copies the blobs that a transaction is going to store, in this order. It takes
-	// no commit lock for long. The answer has one for each, nil where the storage cannot take it
-	// before the vote. Until they are released nobody changes what there is to read.
+	// TakeBlobs copies the blobs that a transaction is going to store, in the given order.
+	// It holds commit locks only briefly, if at all. The result has one element per blob,
+	// which is nil if the storage cannot stage that blob before the vote. The contents of
+	// the blobs must not change until they are released.
 	TakeBlobs(ctx context.Context, blobs []NewBlob) ([]TakenBlob, error)
 }
 
@@ -55,145 +57,157 @@ type BlobTaker interface {
 type NewBlob struct {
 	OID   OID
 	Bytes *io.SectionReader
-	// Path is that of a file with the bytes, empty if it has no name. The storage may give the
-	// file another name instead of copying it, and change its permissions and its owner. So no two
-	// storages that are to be copies of each other may be given it.
+	// Path is the path of a file that holds the bytes, or empty if the file has no name. The
+	// storage may link the file instead of copying it, and may change its permissions and
+	// owner. The same path must therefore not be passed to two storages that are replicas of
+	// each other.
 	Path string
 }
 
-// Reader reads the blob from its beginning. If the bytes end too early that is an error.
+// Reader returns a reader of the blob from its start. The reader returns an error if the
+// data ends prematurely.
 func (b NewBlob) Reader() io.Reader {
 	return &spoolReader{spool: &blobSpool{bytes: b.Bytes}}
 }
 
-// TakenBlob is a blob that a storage has taken. Its methods may be called from any goroutine.
+// TakenBlob is a blob that a [BlobTaker] has staged. Its methods may be called from any
+// goroutine.
 type TakenBlob interface {
-	// Open returns the blob for StoreBlob, or for a Record to restore. A transaction of the
-	// storage that has taken it does not copy it again; to others it is a blob as any.
+	// Open returns a reader of the blob, for [BlobTxn.StoreBlob] or for a [Record] to
+	// restore. A transaction of the storage that staged the blob does not copy it again.
+	// Other storages treat it as an ordinary blob.
 	Open(ctx context.Context) (io.ReadCloser, error)
-	// Release removes what belongs to no transaction. It is called when those that store the
-	// blob have voted. What a crash leaves is removed when the storage is opened again.
+	// Release removes the staged data that belongs to no transaction. Call it after the
+	// transactions that store the blob have voted. Data left by a crash is removed when the
+	// storage is next opened.
 	Release()
 }
 
-// BlobsBeside is a storage that keeps its blobs in another place than its log, which may be
-// a disk of its own.
+// BlobsBeside is a storage that keeps its blobs in a location separate from its log,
+// possibly on another disk.
 type BlobsBeside interface {
-	// BlobPlace describes that place; the zero value if the storage has none.
+	// BlobPlace describes the blob location. It returns the zero value if the storage has
+	// none.
 	BlobPlace() BlobPlace
 }
 
-// BlobPlace is where a storage keeps its blobs, as it was found when the storage was opened.
+// BlobPlace describes a storage's blob location, as found when the storage was opened.
 type BlobPlace struct {
-	ID   string // tells it from all others
-	Used bool   // it had been used before
-	// Missed says that it had not, although the log has transactions: the disk is another one,
-	// or is not mounted. Or there never were blobs.
+	ID   string // uniquely identifies the location
+	Used bool   // the location had been used before
+	// Missed reports that the location was unused although the log has transactions. Either
+	// the disk was replaced or is not mounted, or the database never had blobs.
 	Missed bool
 }
 
 // Historian is a storage that lists an object's revisions.
 type Historian interface {
-	// History returns the transactions that wrote oid, newest first, at most limit.
-	// *NotFoundError for an unknown oid. (ZODB: history.)
+	// History returns at most limit transactions that wrote oid, newest first. It returns a
+	// [*NotFoundError] for an unknown oid. (ZODB: history.)
 	History(ctx context.Context, oid OID, limit int) ([]TxnInfo, error)
 }
 
 // RecordIterator is a storage that lists its current records.
 type RecordIterator interface {
-	// CurrentRecords yields the current record of each object with oid ≥ from, in
-	// oid order, deleted ones left out. Objects changed while it runs are yielded in
-	// one of their states. (ZODB: record_iternext.)
+	// CurrentRecords yields the current record of each object with oid ≥ from, in oid order,
+	// and omits deleted objects. An object that changes during the iteration is yielded in
+	// one of its states. (ZODB: record_iternext.)
 	CurrentRecords(ctx context.Context, from OID) iter.Seq2[Record, error]
 }
 
-// Referrer is a storage that knows how records refer to objects.
+// Referrer is a storage that can extract the object references from a record.
 type Referrer interface {
-	// RefersTo returns the oids to which a record with this data refers, as a pack follows
-	// them. It looks at nothing else, and nothing needs to be open. (ZODB: referencesf.)
+	// RefersTo returns the oids that a record with this data references, which are the
+	// references that a pack follows. It examines only data, and does not require the
+	// storage to be open. (ZODB: referencesf.)
 	RefersTo(data []byte) ([]OID, error)
 }
 
-// LoadStarter is a storage that can begin a load and answer it later, so that nobody
-// waits for the answer: a server with many loads under way saves a goroutine for each,
-// and the waking of it.
+// LoadStarter is a storage that supports asynchronous loads. A server with many concurrent
+// loads uses it to avoid blocking and waking a goroutine for each load.
 type LoadStarter interface {
-	// StartLoad begins what LoadBefore does, without waiting, and tells to the answer
-	// later, within a time that the storage bounds. If it returns a LoadSender, the load
-	// may be held back until that is called: loads that begin together leave together.
-	// False: nothing was begun and to is not called, as the storage would have to wait or
-	// has the answer at hand; then LoadBefore will do.
+	// StartLoad starts the equivalent of [Storage.LoadBefore] without blocking. The storage
+	// delivers the result to the [LoadAnswer] later, within a time limit that it enforces.
+	// If held is not nil, the load may be delayed until held.SendLoads is called, so that
+	// loads can be sent in batches.
+	//
+	// If the storage would have to block, or already has the result, begun is false: no load
+	// was started, the LoadAnswer is not called, and the caller should use LoadBefore.
 	StartLoad(oid OID, before TID, to LoadAnswer) (held LoadSender, begun bool)
 }
 
-// LoadSender sends the loads that StartLoad has begun and held back. Its values can be
-// compared: one call is enough for all loads with an equal one.
+// LoadSender sends the loads that [LoadStarter.StartLoad] has delayed. LoadSender values are
+// comparable, and one call covers all loads that returned an equal value.
 type LoadSender interface {
-	// SendLoads does not wait. It may be called at any time, by any goroutine.
+	// SendLoads sends the delayed loads without blocking. It may be called at any time, from
+	// any goroutine.
 	SendLoads()
 }
 
-// LoadAnswer takes the answer of a load that was started. The storage calls it from a
-// goroutine that does other work, too: its methods must not wait, nor call the storage.
+// LoadAnswer receives the result of an asynchronous load. The storage calls it from a
+// goroutine that also does other work, so its methods must not block or call the storage.
 type LoadAnswer interface {
-	// Loaded is called once, perhaps before StartLoad has returned. What it is given is
-	// what LoadBefore returns.
+	// Loaded receives what [Storage.LoadBefore] would return. It is called once, possibly
+	// before StartLoad returns.
 	Loaded(rev Revision, err error)
-	// Flush is called once or more often after Loaded, perhaps after other answers, when
-	// the storage has no more of them at hand: then all are to be passed on.
+	// Flush signals that the storage has no more results ready, and that all buffered
+	// results should be passed on. It is called at least once after Loaded, possibly after
+	// other results have been delivered.
 	Flush()
 }
 
-// Notifier is a storage that others may commit to: through another handle, or
+// Notifier is a storage that reports commits by other writers, such as another handle or
 // another client of the same server.
 type Notifier interface {
-	// Subscribe calls notify, one call at a time and in tid order, for each
-	// transaction that becomes visible here and was not finished by a Txn of this
-	// value, until cancel is called. notify must not wait, nor call the storage or cancel;
-	// once cancel has returned it is not called any more. (ZODB: invalidate.)
+	// Subscribe calls notify for each transaction that becomes visible in this storage and
+	// was not finished by one of this value's own transactions. Calls are made one at a
+	// time, in tid order. notify must not block, call the storage or call cancel. After
+	// cancel returns, notify is not called again. (ZODB: invalidate.)
 	Subscribe(notify func(Invalidation)) (cancel func())
 }
 
-// Truncater is a storage whose last transactions can be cut off.
+// Truncater is a storage whose log can be truncated.
 type Truncater interface {
-	// TruncateAfter removes the transactions after tid, provided that the last one
-	// is still last (compare-and-truncate, rule M5); else *TIDOrderError. It keeps
-	// them where an operator can find them, if the storage is durable.
+	// TruncateAfter removes the transactions after tid, provided that the log still ends at
+	// last. Otherwise it returns a [*TIDOrderError], so that a delayed truncation cannot
+	// remove newer transactions. A durable storage saves the removed transactions where an
+	// operator can find them.
 	TruncateAfter(ctx context.Context, tid, last TID) error
 }
 
-// Flusher is a storage that takes many transactions in a row faster if they need
-// not be durable one by one, as in a recovery: those with Meta.Deferred.
+// Flusher is a storage that can defer fsync for transactions that set [Meta.Deferred]. This
+// speeds up bulk writes, such as a resync, in which transactions need not be durable one by
+// one.
 type Flusher interface {
-	// Flush makes every finished transaction durable. Until then, and until the next
-	// transaction that is not deferred has finished, a crash may take back the
-	// deferred ones, from some point on: what is left is a beginning of the log.
+	// Flush makes every finished transaction durable. Until Flush is called or a transaction
+	// that is not deferred finishes, a crash may lose deferred transactions. What remains is
+	// always a prefix of the log.
 	Flush(ctx context.Context) error
 }
 
-// Sizer is a storage that knows how large it is.
+// Sizer is a storage that reports its size.
 type Sizer interface {
-	// Size returns the number of objects and the bytes that the storage takes.
+	// Size returns the number of objects and the size of the storage in bytes.
 	// (ZODB: __len__, getSize.)
 	Size(ctx context.Context) (objects, bytes int64, err error)
 }
 
-// RoomTeller is a storage that knows the disks on which it is.
+// RoomTeller is a storage that reports its disk usage and free space.
 type RoomTeller interface {
-	// Room tells how much room the storage takes and has. It asks the disks, and answers
-	// as late as they do, whatever ctx says: who must not wait has it asked in the
-	// background, as package monitor does. Blobs are counted if countBlobs is true, one by
-	// one, until ctx ends.
+	// Room returns the storage's disk usage and free space. It queries the disks and blocks
+	// until they respond, regardless of ctx. A caller that must not block should call it in
+	// the background, as package monitor does. If countBlobs is true, Room adds up the blob
+	// files one by one, and stops when ctx is done.
 	Room(ctx context.Context, countBlobs bool) (Room, error)
 }
 
-// Room is how much room a storage takes and has, in bytes; -1 for what is not known.
+// Room is a storage's disk usage and free space, in bytes. Unknown values are -1.
 type Room struct {
-	Data  int64 // that the records take
-	Blobs int64 // that the blobs take
-	Free  int64 // that are free to the storage, on the one of its disks that has least left
-	Disk  int64 // that this disk has in all
-	// Path is where the storage is on this disk; empty if that is not known.
+	Data  int64 // space used by records
+	Blobs int64 // space used by blobs
+	Free  int64 // space available to the storage on its disk with the least free space
+	Disk  int64 // total size of that disk
+	// Path is the storage's path on that disk, or empty if it is unknown.
 	Path string
 	// FreeInodes and Inodes are the free and total inodes of the file system with the fewest
 	// free ones, and InodePath is the storage's path on it. Inodes is 0 if it is unknown or
@@ -202,52 +216,56 @@ type Room struct {
 	InodePath          string
 }
 
-// Checker is a storage that can tell whether it still is what was opened. A mirror asks
-// each member every few seconds, so that a loss is noticed before anybody needs the copy.
+// Checker is a storage with a health check. A mirror checks each backend every few seconds,
+// so that it detects a lost replica before the replica is needed.
 type Checker interface {
-	// Check returns an error if the data can no longer be reached as they were when the
-	// storage was opened: the file has another name or none, its disk is gone, the
-	// connection was lost, also where there is a new one by now. It really looks, past all
-	// caches, and costs next to nothing. It takes no lock that a transaction holds, and
-	// returns within a few seconds: work that the storage was asked for and that keeps it
-	// from answering is no error. After an error the storage is closed and opened anew.
+	// Check returns an error if the data is no longer reachable as it was when the storage
+	// was opened: the file was renamed or removed, its disk is gone, or the connection was
+	// lost, even if it has since been reestablished. After an error, the mirror closes and
+	// reopens the storage.
+	//
+	// Check must bypass all caches, be very cheap, take no lock that a transaction holds,
+	// and return within a few seconds. It is not an error if the storage cannot respond
+	// because it is busy with work that was requested from it.
 	Check(ctx context.Context) error
 }
 
-// Remote is a storage whose data another process holds. To close it loses nothing; and
-// that process has others to serve, and answers nothing while it works at one call. So a
-// call that takes long is waited for as long as Check says that there is a reason.
+// Remote is a storage whose data is held by another process. Closing it loses no data. The
+// process also serves other clients, and does not respond while it works on a call, so a
+// mirror keeps waiting for a slow call as long as Check indicates that the delay is
+// justified.
 type Remote interface {
 	Checker
-	// Server returns where that process is, for people.
+	// Server returns the address of the process, for display.
 	Server() string
-	// Heard returns when that process last gave a sign of life, which is now while it is at
-	// work at what was asked of it through this storage. It must not wait.
+	// Heard returns the time of the last contact with the process. While the process works
+	// on a request made through this storage, that is the current time. Heard must not
+	// block.
 	Heard() time.Time
 }
 
-// Python2Holder is a storage that can tell which Python wrote its records. Python 3 takes
-// the texts in those of Python 2 for something else, so such a database is to be converted,
-// or served to Python 2 only.
+// Python2Holder is a storage that can report which Python version wrote its records. Python
+// 3 misinterprets the strings in Python 2 records, so such a database must be converted, or
+// served only to Python 2 clients.
 type Python2Holder interface {
-	// Python2 tells whether the records are of Python 2.
+	// Python2 reports whether the records were written by Python 2.
 	Python2() bool
 }
 
-// HoldsPython2 tells whether s is known to hold a database of Python 2.
+// HoldsPython2 reports whether s is known to hold a Python 2 database.
 func HoldsPython2(s Storage) bool {
 	h, ok := s.(Python2Holder)
 	return ok && h.Python2()
 }
 
-// Wrapper is a storage that forwards optional interfaces to others and so has the
-// methods of more of them than it can serve. Can and Supports ask it.
+// Wrapper is a storage that forwards optional interfaces to other storages, and so may have
+// the methods of interfaces that it cannot serve. [Can] and [Supports] consult it.
 type Wrapper interface {
-	// Supports tells whether the optional interface can be served now.
+	// Supports reports whether the storage can currently serve the given optional interface.
 	Supports(capability reflect.Type) bool
 }
 
-// Supports tells whether s has the optional interface capability.
+// Supports reports whether s supports the optional interface capability.
 func Supports(s Storage, capability reflect.Type) bool {
 	if w, ok := s.(Wrapper); ok && !w.Supports(capability) {
 		return false
@@ -264,8 +282,8 @@ func implements(s Storage, capability reflect.Type) bool {
 	return reflect.TypeOf(s).Implements(capability)
 }
 
-// Can returns s as the optional interface C (Undoer, Packer, ...), or an
-// *UnsupportedError, which matches errors.ErrUnsupported.
+// Can returns s as the optional interface C, such as [Undoer] or [Packer]. If s does not
+// support C, Can returns an [*UnsupportedError], which matches [errors.ErrUnsupported].
 func Can[C any](s Storage) (C, error) {
 	capability := reflect.TypeFor[C]()
 	if c, ok := s.(C); ok { // so a wrapper alone can say no
@@ -277,8 +295,8 @@ func Can[C any](s Storage) (C, error) {
 	return none, &UnsupportedError{Storage: s.Name(), Capability: capability.Name()}
 }
 
-// LoadSerial returns the data of the revision of oid that transaction serial
-// wrote, *NotFoundError if there is none. (ZODB: loadSerial.)
+// LoadSerial returns the data of the revision of oid that transaction serial wrote. It
+// returns a [*NotFoundError] if there is no such revision. (ZODB: loadSerial.)
 func LoadSerial(ctx context.Context, s Storage, oid OID, serial TID) ([]byte, error) {
 	rev, err := s.LoadBefore(ctx, oid, serial+1)
 	if err != nil {
@@ -290,8 +308,8 @@ func LoadSerial(ctx context.Context, s Storage, oid OID, serial TID) ([]byte, er
 	return rev.Data, nil
 }
 
-// Undo stages the undoing of transaction tid, see UndoTxn; *UnsupportedError if
-// txn's storage cannot undo.
+// Undo stages an undo of transaction tid in txn; see [UndoTxn]. It returns an
+// [*UnsupportedError] if txn's storage does not support undo.
 func Undo(ctx context.Context, txn Txn, tid TID) error {
 	u, ok := txn.(UndoTxn)
 	if !ok {
@@ -300,8 +318,8 @@ func Undo(ctx context.Context, txn Txn, tid TID) error {
 	return u.Undo(ctx, tid)
 }
 
-// StoreBlob stages a record with a blob, see BlobTxn; *UnsupportedError if txn's
-// storage has no blobs.
+// StoreBlob stages a record with a blob in txn; see [BlobTxn]. It returns an
+// [*UnsupportedError] if txn's storage does not support blobs.
 func StoreBlob(ctx context.Context, txn Txn, oid OID, serial TID, data []byte, blob io.Reader) error {
 	b, ok := txn.(BlobTxn)
 	if !ok {

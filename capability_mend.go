@@ -6,54 +6,62 @@ import (
 	"io"
 )
 
-// Mender is a storage in which what has changed on its disk can be put right in place,
-// from a copy that is known to be good. It looks again at what it is to replace, under
-// its commit lock: what is not what the caller says it is stays as it is
-// (*InvalidError), and *BusyError refuses while a pack is going on. Nothing else is
-// changed, and what was there is kept in a file, durable before anything is replaced. A
-// crash leaves the old bytes or the new ones, at least from the next Open on. No method
-// keeps a slice.
+// Mender is a storage that can repair corrupted data in place, from a replica that is known
+// to be good.
+//
+// Before it replaces anything, the storage rereads the data under its commit lock. If the
+// data is not what the caller described, it changes nothing and returns an [*InvalidError].
+// During a pack it returns a [*BusyError].
+//
+// A repair changes no other data. The old contents are first saved durably in a file. After
+// a crash, the storage holds either the old bytes or the new bytes, at the latest when it is
+// next opened. No method retains a slice that is passed to it.
 type Mender interface {
-	// CheckRecord looks at the data of a record and at nothing else: an error says that
-	// it cannot be a record's. whole is false if it can, but has something left over.
+	// CheckRecord validates the format of a record's data, without reading the storage. It
+	// returns an error if data cannot be a record. whole is false if data is a valid record
+	// followed by extra bytes.
 	CheckRecord(data []byte) (whole bool, err error)
-	// MendRecord replaces the data of oid's last record in transaction tid, which is
-	// damaged now, by good, of the same length. It returns where damaged is kept.
-	// *InvalidError also if the record has no data of its own, but repeats an earlier one.
-	// ctx counts until the first byte is replaced.
+	// MendRecord repairs the last record of oid in transaction tid. The record must
+	// currently hold damaged, which is replaced by good; both must have the same length.
+	// MendRecord returns the location of the saved damaged data. It also returns an
+	// [*InvalidError] if the record has no data of its own and points to an earlier record.
+	// ctx applies only until the first byte is replaced.
 	MendRecord(ctx context.Context, oid OID, tid TID, damaged, good []byte) (kept string, err error)
-	// BlobStamp identifies the file of a blob: it is another one after each change that
-	// was made through the system. "": it is not there.
+	// BlobStamp returns a value that identifies the current version of a blob file. The
+	// value changes whenever the file is modified through the operating system. It is empty
+	// if the file does not exist.
 	BlobStamp(ctx context.Context, oid OID, tid TID) (string, error)
-	// StageBlob copies a blob that is to take the place of a damaged one, and makes sure
-	// that the copy is what good says. It holds no lock.
+	// StageBlob copies the replacement for a damaged blob, and verifies that the copy
+	// matches good. It holds no lock.
 	StageBlob(ctx context.Context, oid OID, tid TID, good BlobSum, blob io.Reader) (BlobMend, error)
 }
 
-// Prover is a storage whose transactions have checksums, so that it can tell from its own copy alone
-// whether one of them is as it was committed.
+// Prover is a storage with transaction checksums. It can verify that a transaction is
+// unchanged since its commit without consulting another replica.
 type Prover interface {
-	// Prove reads transaction tid from the disk. With a record it tells what the proof would be if
-	// the last one of that object in the transaction had this data.
+	// Prove reads transaction tid from disk and verifies its checksum. If with is not nil,
+	// Prove returns the result that it would get if the transaction's last record of that
+	// object held with.Data.
 	Prove(ctx context.Context, tid TID, with *Record) (Proof, error)
 }
 
-// Proof is what the checksum of a transaction says about it.
+// Proof is the result of verifying a transaction's checksum.
 type Proof int
 
-// The proofs there are.
+// Results of a checksum verification.
 const (
-	ProofNone  Proof = iota // nothing: it has none, or it was copied from elsewhere with what may have been damaged there
-	ProofRight              // it is as it was committed
-	ProofWrong              // it has changed since it was written
+	ProofNone  Proof = iota // inconclusive: no checksum, or copied from a source where it may already have been damaged
+	ProofRight              // the transaction is unchanged since it was committed
+	ProofWrong              // the transaction has changed since it was written
 )
 
-// BlobMend is a copy of a blob that waits to be put in place. It is for one goroutine.
+// BlobMend is a staged replacement for a damaged blob. It is not safe for concurrent use.
 type BlobMend interface {
-	// Place puts the copy in the place of the file with a stamp, "" for none. It returns
-	// where that is kept. How long it takes does not depend on the blob's length.
+	// Place installs the replacement. damaged is the [Mender.BlobStamp] of the file to
+	// replace, or empty if the file is missing. Place returns the location of the saved old
+	// file. Its duration does not depend on the size of the blob.
 	Place(ctx context.Context, damaged string) (kept string, err error)
-	// Discard removes the copy unless it is in its place.
+	// Discard removes the replacement, unless it has been installed.
 	Discard()
 }
 
@@ -63,7 +71,7 @@ type BlobSum struct {
 	SHA256 [sha256.Size]byte
 }
 
-// SumBlob reads a blob to its end.
+// SumBlob reads blob to its end and returns its size and SHA-256 digest.
 func SumBlob(ctx context.Context, blob io.Reader) (BlobSum, error) {
 	h := sha256.New()
 	n, err := io.Copy(h, contextReader{ctx, blob})

@@ -2,130 +2,138 @@ package raidstorage
 
 import "context"
 
-// Packer is a storage that can drop what is not needed any more.
+// Packer is a storage that can remove old revisions and unreachable objects.
 type Packer interface {
-	// Pack drops the revisions that were not current at opts.Through and, with GC,
-	// the objects that were not reachable then from the root object nor from a
-	// record written later. Transactions up to opts.Through become StatusPacked.
-	// Reads and commits go on. A record whose references cannot be read stops the
-	// pack with a *CorruptError that names it, and nothing is dropped. What was packed
-	// to a later time already stays as it is: which objects could be reached cannot be
-	// told any more. (ZODB: pack.)
+	// Pack removes the revisions that were already superseded at opts.Through. With opts.GC,
+	// it also removes the objects that were reachable neither from the root object at that
+	// time nor from a record written later. Transactions up to opts.Through become
+	// [StatusPacked]. Reads and commits continue during the pack.
+	//
+	// If the references of a record cannot be read, Pack removes nothing and returns a
+	// [*CorruptError] that names the record. A storage that was already packed to a later
+	// time is left unchanged, because reachability at the earlier time can no longer be
+	// determined. (ZODB: pack.)
 	Pack(ctx context.Context, opts PackOptions) error
 }
 
-// PackOptions says what Packer.Pack drops.
+// PackOptions specifies what [Packer.Pack] removes.
 type PackOptions struct {
-	Through TID  // the pack time, inclusive: revisions current at it are kept
-	GC      bool // whether to collect objects that cannot be reached
+	Through TID  // the pack time, inclusive; revisions current at that time are kept
+	GC      bool // whether to remove unreachable objects
 
-	// Decided makes Pack of a GarbageFinder drop exactly the objects in Garbage, as
-	// they were at Through, instead of finding out itself: nothing that was written
-	// since spares one. GC is ignored. The last transaction up to Through stays, even
-	// if it loses all its records, so that LastTID does not go back, here or after a
-	// restart. Storages with equal logs then have equal current records. Others than
-	// a GarbageFinder refuse it, or take no notice.
+	// Decided makes a [GarbageFinder] remove exactly the objects in Garbage, as of Through,
+	// instead of determining the garbage itself. Later writes do not preserve any of these
+	// objects, and GC is ignored. Storages with equal logs therefore end up with equal
+	// current records.
+	//
+	// The last transaction up to Through is kept even if it loses all its records, so that
+	// LastTID does not decrease, even after a restart. A storage that is not a GarbageFinder
+	// rejects or ignores Decided.
 	Decided bool
-	Garbage []OID // in ascending order; only read, until Pack returns
+	Garbage []OID // in ascending order; not modified, and not used after Pack returns
 
-	// CompareBytesPerSecond is Config.CompareBytesPerSecond for this pack of a Mirror, 0
-	// for that. Other storages take no notice.
+	// CompareBytesPerSecond overrides [Config.CompareBytesPerSecond] for this pack of a
+	// [Mirror], unless it is 0. Other storages ignore it.
 	CompareBytesPerSecond int64
 
-	// NoWait makes a Mirror refuse with *BusyError instead of waiting for a recovery
-	// or another pack to end. Other storages take no notice.
+	// NoWait makes a [Mirror] return a [*BusyError] instead of waiting for a resync or
+	// another pack to complete. Other storages ignore it.
 	NoWait bool
 }
 
-// GarbageFinder is a Packer that tells what is garbage without dropping it, and
-// that packs by what another one has told: see PackOptions.Decided. With it a mirror
-// decides once for all backends (rule K2).
+// GarbageFinder is a [Packer] that can list garbage without removing it, and can pack using
+// another storage's list; see [PackOptions.Decided]. A mirror uses it to determine the
+// garbage once, so that all backends remove the same objects.
 type GarbageFinder interface {
 	Packer
-	// FindGarbage returns the objects, in ascending order, that Pack with GC would
-	// drop: those which were there at through and could be reached neither then from
-	// the root object, nor from a record written later. When it has read nearly
-	// everything it calls decide, once, and from there on it reads only what was
-	// finished until decide returned: if transactions are kept from finishing until
-	// FindGarbage has returned, its answer holds for that moment. An error of decide
-	// ends it. Errors as of Pack.
+	// FindGarbage returns, in ascending order, the objects that Pack with GC would remove:
+	// objects that existed at through and were reachable neither from the root object at
+	// that time nor from a record written later.
+	//
+	// When it has read nearly the whole log, FindGarbage calls decide once. It then reads
+	// only the transactions that finished before decide returned. If the caller blocks
+	// commits from then until FindGarbage returns, the result is exact for that moment. An
+	// error from decide stops the search. Other errors are the same as for [Packer.Pack].
 	FindGarbage(ctx context.Context, through TID, decide func(context.Context) error) ([]OID, error)
 }
 
-// KeptFinder is a GarbageFinder that knows the rule of Python's FileStorage, too. A mirror
-// that has others than GarbageFinders besides is packed with garbage collection only if
-// one of its GarbageFinders is one.
+// KeptFinder is a [GarbageFinder] that can also apply the garbage collection rule of
+// Python's FileStorage. A mirror that mixes GarbageFinders with other backends can be packed
+// with garbage collection only if one of its GarbageFinders is a KeptFinder.
 type KeptFinder interface {
 	GarbageFinder
-	// FindKept is FindGarbage, and returns besides, in ascending order, the objects whose
-	// revision of through is kept for the sake of later records only, and would be dropped
-	// by Python's FileStorage with the same log. Errors as of FindGarbage.
+	// FindKept is like [GarbageFinder.FindGarbage], and returns the same errors. It also
+	// returns, in ascending order, the objects whose revision at through is kept only
+	// because of later records, and which Python's FileStorage would remove from the same
+	// log.
 	FindKept(ctx context.Context, through TID, decide func(context.Context) error) (garbage, kept []OID, err error)
 }
 
-// StagedPacker is a GarbageFinder whose pack has two steps: one that takes as long as it
-// takes and changes nothing, and one that is over in a moment. So several storages can be
-// packed at one position of the commit order (rule K2).
+// StagedPacker is a [GarbageFinder] that packs in two steps: a long preparation that changes
+// nothing, and a brief switch. This lets several storages be packed at the same position in
+// the commit order.
 type StagedPacker interface {
 	GarbageFinder
-	// StagePack makes ready, beside what is there, what Pack with opts would leave;
-	// opts.Decided must be set. Reads and commits go on, and nothing that they see
-	// changes. Other packs of the storage may wait until the StagedPack has ended; a
-	// process that dies leaves nothing of it behind. ctx bounds this call only. Errors as
-	// of Pack.
+	// StagePack prepares the result of Pack with opts next to the live data. opts.Decided
+	// must be set. Reads and commits continue and see no change. Other packs of the storage
+	// may block until [StagedPack.End] is called. A crash leaves nothing of the staged pack
+	// behind. ctx applies only to this call. Errors are the same as for [Packer.Pack].
 	StagePack(ctx context.Context, opts PackOptions) (StagedPack, error)
 }
 
-// StagedPack is a pack that is ready to be put in place. It belongs to one caller, is not
-// safe for concurrent use, and must be ended. Closing the storage ends it too.
+// StagedPack is a prepared pack that is ready to replace the live data. It belongs to one
+// caller and is not safe for concurrent use. The caller must call End. Closing the storage
+// also ends the staged pack.
 type StagedPack interface {
-	// Relinked returns, in ascending order, those of opts.Garbage that are no garbage any
-	// more, because a transaction later than after refers to them, or to what leads to
-	// them: FindGarbage would not return them now. If there are any before decide it
-	// returns them at once; else it calls decide as FindGarbage does. Errors as of
-	// FindGarbage.
+	// Relinked returns, in ascending order, the objects in [PackOptions.Garbage] that are no
+	// longer garbage, because a transaction later than after references them directly or
+	// indirectly. FindGarbage would no longer return these objects. If Relinked finds any
+	// before it would call decide, it returns them immediately. Otherwise it calls decide as
+	// [GarbageFinder.FindGarbage] does. Errors are the same as for FindGarbage.
 	Relinked(ctx context.Context, after TID, decide func(context.Context) error) ([]OID, error)
-	// CatchUp takes in what was committed meanwhile, so that little is left to Switch.
+	// CatchUp copies the transactions that were committed in the meantime, so that Switch
+	// has little left to copy.
 	CatchUp(ctx context.Context) error
-	// Switch puts the packed storage in the place of the other one, in one step, with all
-	// that was committed by then. It waits for the storage's commit lock and holds it
-	// while it takes in what CatchUp has not. After an error the storage is as it was, or
-	// refuses all that comes. A process that dies in it leaves the storage packed, or as
-	// it was.
+	// Switch atomically replaces the live data with the packed data, including every
+	// transaction committed so far. It acquires the storage's commit lock and holds it while
+	// it copies what CatchUp has not. After an error, the storage is either unchanged or
+	// rejects all further calls. A crash during Switch leaves the storage either packed or
+	// unchanged.
 	Switch(ctx context.Context) error
-	// End removes what is not needed any more: what was made ready, or, after Switch, what
-	// the pack has dropped, which may take its time. Only its first call has an effect.
+	// End removes the data that is no longer needed: the prepared data or, after Switch, the
+	// data that the pack dropped. This can be slow. Only the first call has an effect.
 	End(ctx context.Context) error
 }
 
-// PackEstimator is a Packer that tells what a pack would drop, without dropping it.
+// PackEstimator is a [Packer] that supports a dry run.
 type PackEstimator interface {
 	Packer
-	// EstimatePack returns what Pack with opts would drop if it began now and nothing was
-	// written until it ends. Nothing changes; reads and commits go on, and what they write
-	// meanwhile may be left out. Another pack of the storage may wait for it, and it for
-	// one. ctx bounds it. Errors as of Pack.
+	// EstimatePack returns what Pack with opts would remove if it started now and nothing
+	// were written until it completed. It changes nothing. Reads and commits continue, and
+	// the estimate may omit concurrent commits. EstimatePack and a pack of the same storage
+	// may wait for each other. It stops when ctx is done. Errors are the same as for
+	// [Packer.Pack].
 	EstimatePack(ctx context.Context, opts PackOptions) (PackEstimate, error)
 }
 
-// PackEstimate is what a pack would drop. Every record that would go counts once, in
-// Objects or in Revisions.
+// PackEstimate describes what a pack would remove. Each removed record is counted once, in
+// either Objects or Revisions.
 type PackEstimate struct {
 	Through TID // the pack time
-	// Objects counts the garbage: objects that were there at Through and of which no
-	// record up to it would stay. ObjectBytes is the size of their data as of then.
+	// Objects counts the garbage: objects that existed at Through and would lose all their
+	// records up to that time. ObjectBytes is the size of their data as of Through.
 	Objects, ObjectBytes int64
-	// Revisions counts all other records that would go: old revisions, those of garbage
-	// among them, deletions, and undone creations. RevisionBytes is the size of their data.
-	// Data that a record only repeats from an earlier one, by an undo, has no bytes of its
-	// own.
+	// Revisions counts all other records that would be removed: old revisions (including
+	// those of garbage), deletions and undone creations. RevisionBytes is the size of their
+	// data. An undo record that only points to earlier data counts as 0 bytes.
 	Revisions, RevisionBytes int64
-	// Bytes is by how much the storage would become smaller (Sizer). That is more than the
-	// data: the headers of records and transactions go too. It is less, or even negative,
-	// where later records repeat data that goes, and get it themselves. Blobs do not
-	// count.
+	// Bytes is the amount by which the storage would shrink, as reported by [Sizer],
+	// excluding blobs. It normally exceeds the size of the data, because record and
+	// transaction headers are removed too. It can be smaller, or even negative, if later
+	// records point to removed data and need their own copy.
 	Bytes int64
-	// Classes tells the same by the class of the objects, those with the most bytes
-	// first: at most MaxPackClasses, and then the sum of the others as PackClassOther.
+	// Classes breaks the estimate down by object class, in descending order of bytes. It
+	// lists at most [MaxPackClasses] classes, followed by the sum of the rest as
+	// [PackClassOther].
 	Classes []PackClass
 }

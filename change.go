@@ -37,31 +37,35 @@ import (
 	"time"
 )
 
-// Change is a configuration for Mirror.Change: everything that may be changed while a
-// mirror runs, as in Config, with the same defaults. Mirror.Settings is the present one.
+// Change is the argument of [Mirror.Change]. It holds the settings that can be changed at
+// run time, with the same meanings and defaults as in [Config]. [Mirror.Settings] returns
+// the current values.
 type Change struct {
-	// Backends are all members afterwards, in order. One whose Open is nil stays, with
-	// this Bandwidth, and with the role that it has if this Role is the one that it is
-	// configured as; another Role is what it is from then on. One with an Open is new; if
-	// there is one of its name it is replaced.
+	// Backends lists all backends after the change, in order.
+	//
+	// An entry with a nil Open keeps the existing backend and sets its Bandwidth. If the
+	// entry's Role equals the backend's configured role, the backend keeps its actual role;
+	// otherwise it takes the new Role. An entry with an Open adds a backend, or replaces the
+	// backend of the same name.
 	Backends                 []Backend
 	WriteQuorum, StartQuorum int
 	CountStale               bool
 	ReadPolicy               ReadPolicy
-	// Timeouts hold for what begins afterwards.
+	// Timeouts apply to operations that start after the change.
 	Timeouts Timeouts
-	// InPlace names the backends whose new storage cannot be open beside the present one,
-	// such as the same file with other options: the present one is closed first. Those
-	// whose Identity does not tell the two apart are taken for such, and those whose file
-	// turns out to be locked by the present one.
+	// InPlace names the backends whose new storage cannot be open at the same time as the
+	// current storage, such as the same file with different options. The current storage is
+	// closed first. A backend is also replaced in place if Identity does not distinguish the
+	// two storages, or if the new storage's file turns out to be locked by the current
+	// storage.
 	InPlace []string
-	// NoWait refuses with *BusyError instead of waiting for a pack, a recovery of a
-	// backend that stays, a verification or another change to end.
+	// NoWait makes the change fail with a [*BusyError] instead of waiting for a pack, a
+	// verification, another change, or the resync of a backend that remains.
 	NoWait bool
 }
 
-// Settings returns what is in force, with all defaults filled in, as a Change that
-// changes nothing.
+// Settings returns the current settings, with all defaults filled in. Applying the result
+// with [Mirror.Change] changes nothing.
 func (m *Mirror) Settings() Change {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -77,8 +81,8 @@ func (m *Mirror) settingsLocked() Change {
 	return c
 }
 
-// Plan tells what Change would change, and whether it would be refused now: errors as
-// of Change. It does nothing.
+// Plan is a dry run of [Mirror.Change]. It returns what c would change, and the error with
+// which Change would currently reject c.
 func (m *Mirror) Plan(c Change) (Difference, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -92,22 +96,26 @@ func (m *Mirror) Plan(c Change) (Difference, error) {
 	return p.diff, p.checkLocked()
 }
 
-// Change puts c in force, as a whole or not at all: after an error the configuration is
-// the old one. It waits for packs, recoveries and verifications to end, and they for it,
-// unless c.NoWait is set; a recovery of a backend that leaves is cancelled. A new
-// backend, or one whose storage is replaced, counts only when it has been recovered,
-// which AutoRecover sees to, or Recover. Until then the present storage of one that is in
-// sync stays so, if both can be open (Change.InPlace). *InvalidError says what is wrong with c,
-// *UnavailableError that fewer backends would stay in sync than the new quorums ask for
-// - a change that takes none out and raises no quorum is not refused for that - or that
-// the register does not answer; *BusyError, *ContradictionError while commits are
-// stopped.
+// Change applies c atomically: after an error, the old configuration remains in effect. A
+// change is mutually exclusive with packs, resyncs and verifications, and waits for them
+// unless c.NoWait is set. The resync of a backend that c removes is canceled.
+//
+// A new or replaced backend counts toward the quorums only after it has been resynced,
+// either automatically (see [Config.AutoRecover]) or by [Mirror.Recover]. Until then, the
+// old storage of an in-sync backend stays in sync, provided that both storages can be open
+// at once; see [Change.InPlace].
+//
+// Change returns an [*InvalidError] if c is invalid, a [*BusyError] as described for
+// [Change.NoWait], and a [*ContradictionError] while commits are stopped. It returns an
+// [*UnavailableError] if the membership store does not respond, or if fewer backends would
+// stay in sync than the new quorums require. The quorum check does not apply to a change
+// that removes no backend from the in-sync set and raises no quorum.
 func (m *Mirror) Change(ctx context.Context, c Change) error {
 	return m.change(ctx, c.NoWait, func(Change) (Change, error) { return c, nil })
 }
 
-// Add adds a backend, as the last one, and leaves the quorums as they are. Errors as of
-// Change.
+// Add appends a backend to the mirror and leaves the quorums unchanged. Errors are the same
+// as for [Mirror.Change].
 func (m *Mirror) Add(ctx context.Context, b Backend) error {
 	return m.change(ctx, false, func(c Change) (Change, error) {
 		if slices.ContainsFunc(c.Backends, func(o Backend) bool { return o.Name == b.Name }) {
@@ -118,8 +126,8 @@ func (m *Mirror) Add(ctx context.Context, b Backend) error {
 	})
 }
 
-// Remove takes a backend out and closes its storage. It leaves the quorums as they are.
-// Errors as of Change.
+// Remove removes a backend from the mirror and closes its storage. It leaves the quorums
+// unchanged. Errors are the same as for [Mirror.Change].
 func (m *Mirror) Remove(ctx context.Context, name string) error {
 	return m.change(ctx, false, func(c Change) (Change, error) {
 		i, err := c.find("remove", name)
@@ -130,9 +138,10 @@ func (m *Mirror) Remove(ctx context.Context, name string) error {
 	})
 }
 
-// Replace takes a backend out, closes its storage, and puts b in its place, whose name
-// may be the same; an empty one means that. One of the same name that is in sync stays so
-// until b is, if their Identity tells them apart: see Change. Errors as of Change.
+// Replace replaces the named backend with b and closes the old storage. b may have the same
+// name, which is the default if b.Name is empty. If the name is the same and Identity
+// distinguishes the two storages, an in-sync old storage stays in sync until b is in sync.
+// See [Mirror.Change] for details and errors.
 func (m *Mirror) Replace(ctx context.Context, name string, b Backend) error {
 	fill(&b.Name, name)
 	return m.change(ctx, false, func(c Change) (Change, error) {
@@ -147,7 +156,8 @@ func (m *Mirror) Replace(ctx context.Context, name string, b Backend) error {
 	})
 }
 
-// SetQuorum changes the quorums; 0 means the default. Errors as of Change.
+// SetQuorum changes the write quorum and the start quorum. A value of 0 selects the default.
+// Errors are the same as for [Mirror.Change].
 func (m *Mirror) SetQuorum(ctx context.Context, write, start int) error {
 	return m.change(ctx, false, func(c Change) (Change, error) {
 		c.WriteQuorum, c.StartQuorum = write, start
@@ -155,7 +165,8 @@ func (m *Mirror) SetQuorum(ctx context.Context, write, start int) error {
 	})
 }
 
-// SetReadPolicy changes which backend reads are served from. Errors as of Change.
+// SetReadPolicy changes how the mirror chooses the backend for a read. Errors are the same
+// as for [Mirror.Change].
 func (m *Mirror) SetReadPolicy(ctx context.Context, policy ReadPolicy) error {
 	return m.change(ctx, false, func(c Change) (Change, error) {
 		c.ReadPolicy = policy

@@ -25,7 +25,7 @@ func (m *Mirror) tuned() *tuning { return m.tuning.Load() }
 
 var readPolicyNames = [...]string{"round robin", "least latency", "primary first"}
 
-// String returns the words that tools show.
+// String returns the name of the policy, as shown by tools.
 func (p ReadPolicy) String() string {
 	if p < 0 || int(p) >= len(readPolicyNames) {
 		return fmt.Sprintf("ReadPolicy(%d)", int(p))
@@ -33,31 +33,34 @@ func (p ReadPolicy) String() string {
 	return readPolicyNames[p]
 }
 
-// Difference is what a Change changes. Names of backends are in the wanted order.
+// Difference describes the effect of a [Change]. Backend names are listed in the requested
+// order.
 type Difference struct {
 	Added    []string `json:"added,omitempty"`
 	Removed  []string `json:"removed,omitempty"`
-	Replaced []string `json:"replaced,omitempty"` // the same name with another storage
-	// Staying names those of the replaced that stay in sync until the new storage is.
+	Replaced []string `json:"replaced,omitempty"` // same name, different storage
+	// Staying names the replaced backends whose old storage stays in sync until the new
+	// storage is in sync.
 	Staying []string `json:"staying,omitempty"`
-	// Order is the new order of all backends, if those that stay are in another one.
+	// Order is the new order of all backends. It is set only if the relative order of the
+	// remaining backends changes.
 	Order    []string        `json:"order,omitempty"`
 	Settings []SettingChange `json:"settings,omitempty"`
-	// Roles are the changes of what backends that stay are configured as.
+	// Roles lists changes to the configured roles of the remaining backends.
 	Roles []SettingChange `json:"roles,omitempty"`
-	// Leaving names the backends that are in sync and leave it, or cease to be full: copies
-	// that are there now and will not count.
+	// Leaving names the in-sync backends that leave the in-sync set or cease to be full
+	// backends, and so no longer count as replicas.
 	Leaving []string `json:"leaving,omitempty"`
 }
 
-// SettingChange is one setting that changes, in words.
+// SettingChange describes the change of one setting, formatted for display.
 type SettingChange struct {
 	Name string `json:"name"`
 	From string `json:"from"`
 	To   string `json:"to"`
 }
 
-// Empty tells whether nothing changes.
+// Empty reports whether nothing changes.
 func (d Difference) Empty() bool { return len(d.Lines()) == 0 }
 
 // members tells whether backends come or go.
@@ -65,7 +68,7 @@ func (d Difference) members() bool {
 	return len(d.Added)+len(d.Removed)+len(d.Replaced)+len(d.Roles) > 0
 }
 
-// Lines tells the difference, one thing a line.
+// Lines describes the difference, one item per line.
 func (d Difference) Lines() []string {
 	var lines []string
 	tell := func(what string, names []string) {
@@ -99,7 +102,7 @@ func (d Difference) Lines() []string {
 	return lines
 }
 
-// String tells the difference in one line.
+// String describes the difference in one line.
 func (d Difference) String() string {
 	if d.Empty() {
 		return "no difference"

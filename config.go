@@ -11,24 +11,25 @@ import (
 	"github.com/zeoraid/raidstorage/internal/tempdir"
 )
 
-// Config says what a mirror is made of. The zero value of each field but Backends
-// is its default.
+// Config configures a mirror. Backends is required, as is one of StateDir and Membership.
+// The zero value of every other field selects its default.
 type Config struct {
-	// Name names the mirror for people; default "mirror".
+	// Name is the display name of the mirror. The default is "mirror".
 	Name string
 
-	// Backends are the members, at least one, each with a unique name.
+	// Backends lists the replicas. There must be at least one, and their names must be
+	// unique.
 	Backends []Backend
 
-	// WriteQuorum is the smallest number of durable copies that a commit may be
-	// acknowledged with. Default: 1 for one or two backends whose Role is RoleFull, else a
-	// majority of those.
+	// WriteQuorum is the minimum number of durable replicas required to acknowledge a
+	// commit. The default is 1 if one or two backends have [RoleFull], and otherwise a
+	// majority of the full backends.
 	WriteQuorum int
 
-	// StartQuorum is the smallest number of in-sync backends to go on with when the
-	// others fail outside a commit: at start-up, on reads, after an unknown outcome.
-	// With fewer nothing is served. Default: WriteQuorum. 1 chooses availability of
-	// reads over copies.
+	// StartQuorum is the minimum number of in-sync backends with which the mirror continues
+	// when others fail outside a commit: at startup, during reads, or after an unknown
+	// outcome. With fewer, the mirror serves nothing. The default is WriteQuorum. A value of
+	// 1 favors read availability over redundancy.
 	StartQuorum int
 
 	// CountStale makes stale backends that are reachable count toward StartQuorum. If
@@ -36,105 +37,112 @@ type Config struct {
 	// stale ones, and resumes commits when WriteQuorum backends are in sync.
 	CountStale bool
 
-	// ReadPolicy chooses the backend of each read.
+	// ReadPolicy selects the backend for each read.
 	ReadPolicy ReadPolicy
 
-	// StateDir is the directory of the membership record and the marks, for a
-	// FileRegister. Membership is another Register instead of it; the caller closes
-	// that. One of the two must be set: without a record a restart could not tell
-	// which backends are whole.
+	// StateDir is the directory in which a [FileRegister] keeps the membership record and
+	// the high-water marks. Alternatively, Membership supplies another membership store,
+	// which the caller must close. One of the two must be set, because a restart needs the
+	// record to determine which backends are up to date.
 	StateDir   string
 	Membership Register
 
-	// Force names the backends to trust: they become the in-sync set, as they are, also
-	// where Open would not refuse, so that a backup that was restored in one of them can be
-	// made the truth. Transactions that only others hold are given up: these are rolled back
-	// when they are recovered. It is logged and written into the record, and counts once: the
-	// same names change nothing more until an Open had none. Where several hosts lead by turns
-	// (Termed) that does not tell what each of them was started with: there they count again
-	// only with ForceAgain.
+	// Force names the backends to trust. They become the in-sync set with their current
+	// contents, even if [Open] would otherwise have succeeded, so a backup restored to one
+	// of them can be made authoritative. Transactions that only other backends hold are
+	// discarded: they are rolled back when those backends are resynced.
+	//
+	// A forced start is logged and stored in the membership record, and applies only once.
+	// The same names have no further effect until the mirror has been opened without Force.
+	// In a cluster (see [Termed]), the record does not show how each host was started, so
+	// the same names apply again only with ForceAgain.
 	Force []string
-	// ForceAgain says that an operator asks for Force anew, whatever was obeyed before.
+	// ForceAgain marks Force as a new request by an operator, so that it applies even if the
+	// same names were forced before.
 	ForceAgain bool
 
+	// Timeouts limits how long the mirror waits for backends and for the membership store.
 	Timeouts Timeouts
 
-	// AutoRecover tells whether backends that failed are opened again, and
-	// recovered, without being asked.
+	// AutoRecover controls whether failed backends are reopened and resynced automatically.
 	AutoRecover AutoRecover
-	// RetryMin and RetryMax bound the exponentially growing pause between attempts
-	// to open or recover a failed backend; defaults 1 s and 2 min.
+	// RetryMin and RetryMax bound the exponential backoff between attempts to open or resync
+	// a failed backend. The defaults are 1 s and 2 min.
 	RetryMin, RetryMax time.Duration
 
-	// SpareAfter is how long a full backend may be out of sync before a spare takes its
-	// place, if AutoRecover is on; default 10 min. The two exchange their roles in the
-	// record: the spare counts when it is recovered, and the other one is a spare until
-	// it is promoted. One that an operator has disabled is not replaced.
+	// SpareAfter is how long a full backend may be out of sync before a spare replaces it,
+	// if AutoRecover is on. The default is 10 min. The two backends swap roles in the
+	// membership record: the former spare counts toward the quorums once it is resynced, and
+	// the failed backend is a spare until it is promoted. A backend that an operator has
+	// disabled is not replaced.
 	SpareAfter time.Duration
 
-	// CatchUp slows commits while a backend is recovered, as far as that is needed.
+	// CatchUp throttles commits as much as a resync needs to complete.
 	CatchUp CatchUp
 
-	// Scrub has the backends compared in the background.
+	// Scrub configures background verification of the backends.
 	Scrub Scrub
 
-	// CompareBytesPerSecond bounds how much record data the comparison after a pack
-	// reads, counted once for all backends; 0: as fast as it goes.
+	// CompareBytesPerSecond limits the rate at which the comparison after a pack reads
+	// record data, counted once for all backends. A value of 0 means no limit.
 	CompareBytesPerSecond int64
 
-	// SpoolBytes is how much of one transaction's data is kept in memory until it
-	// votes; the rest waits in a temporary file. Default 32 MiB.
+	// SpoolBytes is how much of a transaction's data is buffered in memory until its vote.
+	// The rest is spooled to a temporary file. The default is 32 MiB.
 	SpoolBytes int64
-	// TempDir is where spooled data and blobs wait; default os.TempDir().
+	// TempDir is the directory for spooled data and blobs. The default is [os.TempDir].
 	TempDir string
 
-	// TempDirs are used instead of TempDir: the first that this process can write to when a
-	// transaction begins, else TempDir; one with less than 1 GiB free is used only if no other has
-	// more. They are best on the disks of the backends' blobs.
-	// The last element of a path is made when it is missing.
+	// TempDirs lists directories to use in preference to TempDir, ideally on the disks that
+	// hold the backends' blobs. Each transaction uses the first directory that is writable
+	// when it begins, and falls back to TempDir. A directory with less than 1 GiB free is
+	// used only if no other has more. The last element of a path is created if it is
+	// missing.
 	TempDirs []string
 	disks    *tempdir.Disks // of TempDirs
 
-	// Clock is where tids and timestamps come from; default time.Now. Deadlines
-	// use the time package.
+	// Clock is the source of tids and timestamps. The default is [time.Now]. Deadlines
+	// always use package time.
 	Clock func() time.Time
-	// Logger gets each state change; nil discards.
+	// Logger receives every state change. If it is nil, nothing is logged.
 	Logger *slog.Logger
 }
 
-// Backend is one member of a mirror, as configured.
+// Backend configures one replica of a mirror.
 type Backend struct {
-	// Name is the backend's identity in the membership record.
+	// Name identifies the backend in the membership record.
 	Name string
-	// Open opens the storage. It is called at start-up and after each failure, when
-	// the earlier storage has been closed, with a context that ends when it has returned, and a
-	// deadline, which StillOpening puts off.
+	// Open opens the storage. The mirror calls it at startup, and after each failure once
+	// the previous storage has been closed. The context is canceled when Open returns, and
+	// has a deadline that [StillOpening] extends.
 	Open func(context.Context) (Storage, error)
-	// Identity, if it is not empty, tells this storage from another one of the same
-	// name: a path, an address. At a start a backend whose identity is not the one that
-	// the record has is not trusted, and recovered. A database that has moved as a whole
-	// is opened with Force.
+	// Identity optionally distinguishes this storage from another with the same Name, for
+	// example by path or address. At startup, a backend whose identity differs from the one
+	// in the membership record is not trusted, and is resynced. To open a database whose
+	// backends have all moved, use [Config.Force].
 	Identity string
-	// Place, if it is not empty, tells people where the storage is: the path of its file, or
+	// Place is the optional location of the storage, for display: the path of its file or
 	// the address of its server. It may change at any time.
 	Place string
-	// Near tells that the storage is in this process or beside it, and others are not. Who reads
-	// the log reads it there as long as that is in sync: each step takes others a round trip.
+	// Near marks a storage that is local to this process while others are remote. The log is
+	// read from this backend as long as it is in sync, because each step costs a round trip
+	// on the others.
 	Near bool
-	// Role is what the backend is to the mirror; default RoleFull. At least one must be
-	// that. A role that Promote, Demote or a spare's swap gave it stays over restarts,
-	// until another Role is configured than before.
+	// Role is the backend's role. The default is [RoleFull], which at least one backend must
+	// have. A role assigned by [Mirror.Promote], [Mirror.Demote] or a swap with a spare
+	// persists across restarts, until the configured Role changes.
 	Role Role
-	// Bandwidth bounds how fast a RoleAsync backend is written to, in bytes a second; 0
-	// for no bound.
+	// Bandwidth limits the write rate of a [RoleAsync] backend, in bytes per second. A value
+	// of 0 means no limit.
 	Bandwidth int64
 }
 
 type mustExistKey struct{}
 
-// MustExist tells a Backend.Open whether the storage is one that is there: the record calls
-// the backend in sync. Then the opener must not make an empty one. Where a disk is not
-// mounted its folder is empty, and an empty database there would pass for the real one.
+// MustExist reports, given the context passed to [Backend.Open], whether the storage must
+// already exist because the membership record lists the backend as in sync. In that case
+// Open must not create an empty storage: the mount point of an unmounted disk is an empty
+// directory, and a new database there would be mistaken for the real one.
 func MustExist(ctx context.Context) bool {
 	exists, _ := ctx.Value(mustExistKey{}).(bool)
 	return exists
@@ -148,49 +156,49 @@ func (m Membership) expecting(ctx context.Context, b *backend) context.Context {
 	return context.WithValue(ctx, mustExistKey{}, true)
 }
 
-// Timeouts bound what a mirror waits for. A backend that exceeds one is dropped.
-// 0 means the default.
+// Timeouts limits how long a mirror waits. A backend that exceeds a timeout is removed from
+// the in-sync set, except where noted. A value of 0 selects the default.
 type Timeouts struct {
-	Open     time.Duration // opening a backend, without a sign of progress, and closing it; default 30 s
+	Open     time.Duration // opening a backend without reported progress, or closing it; default 30 s
 	Vote     time.Duration // begin, stores and vote; default 30 s
 	Finish   time.Duration // finish or abort; default 30 s
 	Read     time.Duration // one read; default 10 s
-	Register time.Duration // one operation of the Register; default 10 s
-	// PackSettle is how long commits wait when backends that decide themselves what is
-	// garbage, such as ZEO servers, were told to pack: they must have begun by then
-	// (rule K3). Default 1 s. It drops nobody.
+	Register time.Duration // one operation of the membership store; default 10 s
+	// PackSettle is how long commits are blocked after a pack was requested from backends
+	// that determine their own garbage, such as ZEO servers. All of them must have started
+	// packing by then, so that they find the same garbage. The default is 1 s. This timeout
+	// never degrades a backend.
 	PackSettle time.Duration
-	// Pack is for one backend's part of a pack: finding the garbage, or packing. A
-	// backend that takes longer stays unpacked, and is reported. Default 24 h. It drops
-	// nobody.
+	// Pack limits one backend's part of a pack: finding the garbage, or packing. A backend
+	// that takes longer is reported and stays unpacked, but is not degraded. The default is
+	// 24 h.
 	Pack time.Duration
 }
 
-// ReadPolicy chooses the backend of each read among those that are in sync.
+// ReadPolicy selects the in-sync backend that serves each read.
 type ReadPolicy int
 
 const (
-	// RoundRobin takes the backends in turn.
+	// RoundRobin uses the backends in rotation.
 	RoundRobin ReadPolicy = iota
-	// LeastLatency takes the backend that answered fastest lately, and now and then
-	// another, so as to know.
+	// LeastLatency uses the backend with the lowest recent latency, and occasionally another
+	// to measure it.
 	LeastLatency
-	// PrimaryFirst takes the first in Config.Backends that is in sync.
+	// PrimaryFirst uses the first in-sync backend in [Config.Backends].
 	PrimaryFirst
 )
 
-// AutoRecover is a choice with a default.
+// AutoRecover controls whether failed backends are resynced automatically.
 type AutoRecover int
 
 const (
-	// AutoRecoverOn is the default.
+	// AutoRecoverOn reopens and resyncs failed backends automatically. It is the default.
 	AutoRecoverOn AutoRecover = iota
-	// AutoRecoverOff leaves failed backends alone until Recover is called.
+	// AutoRecoverOff leaves failed backends alone until [Mirror.Recover] is called.
 	AutoRecoverOff
 )
 
-// Validate reports everything that is wrong with the configuration, as
-// *InvalidError.
+// Validate checks the configuration, and reports every problem as an [*InvalidError].
 func (c Config) Validate() error {
 	var wrong []string
 	fault := func(format string, args ...any) { wrong = append(wrong, fmt.Sprintf(format, args...)) }

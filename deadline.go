@@ -278,11 +278,11 @@ func patiently[T any](ctx context.Context, timeout time.Duration, ask func(conte
 	return value, err
 }
 
-// LateError says that a backend gave no answer in time. It matches
-// context.DeadlineExceeded.
+// LateError reports that a backend did not respond in time. It matches
+// [context.DeadlineExceeded].
 type LateError struct {
 	After time.Duration
-	// Hint says what was waited for, or what to do.
+	// Hint describes what was awaited, or gives advice.
 	Hint string
 }
 
@@ -297,5 +297,5 @@ func (e *LateError) Error() string {
 // Unwrap returns context.DeadlineExceeded.
 func (e *LateError) Unwrap() error { return context.DeadlineExceeded }
 
-// Timeout tells that it is one, as net.Error does.
+// Timeout returns true, following the convention of net.Error.
 func (e *LateError) Timeout() bool { return true }

@@ -6,12 +6,14 @@ import (
 	"slices"
 )
 
-// Disable takes a backend out of the mirror until Recover is called for it, also
-// over restarts: no call is made to it any more, and its storage is closed. It waits
-// for that, while commits go on, for at most Timeouts.Open or until ctx ends.
-// *UnavailableError if fewer than WriteQuorum backends would stay in sync, or none,
-// where commits have stopped because this backend contradicts another;
-// *InvalidError for an unknown name.
+// Disable takes a backend out of service until [Mirror.Recover] is called for it, even
+// across restarts. The mirror makes no further calls to the backend and closes its storage.
+// Disable waits for the close for at most [Timeouts.Open], or until ctx is done. Commits
+// continue meanwhile.
+//
+// Disable returns an [*InvalidError] for an unknown name, and an [*UnavailableError] if
+// fewer than WriteQuorum backends would stay in sync. If commits have stopped because this
+// backend contradicts another, one remaining in-sync backend is enough.
 func (m *Mirror) Disable(ctx context.Context, name, reason string) error {
 	b := m.backendNamed(name)
 	if b == nil {

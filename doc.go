@@ -1,6 +1,7 @@
-// Package raidstorage is RAID-1 for object databases: it composes storages of
-// ZODB's kind - Data.fs files, storages in memory, other mirrors - into one, which
-// keeps a full copy on each and survives the loss of all but the last.
+// Package raidstorage implements RAID-1 for ZODB object databases. A [Mirror]
+// replicates synchronously to several backends, such as Data.fs files, in-memory
+// storages or other mirrors. Each backend holds a full replica, so the data survives
+// the loss of all backends but one.
 //
 //	m, err := raidstorage.Open(ctx, raidstorage.Config{
 //		StateDir: "/var/lib/app/state",
@@ -14,37 +15,43 @@
 //		},
 //	})
 //
-// A Mirror is a Storage: an application that works on one backend works on a mirror.
+// A Mirror implements [Storage], so an application that works with a single backend
+// also works with a mirror.
 //
-// # What is promised
+// # Guarantees
 //
 //   - An acknowledged transaction is on every backend that the membership record
-//     calls in sync, and on at least Config.WriteQuorum of them. It is lost only if
-//     all those lose their disks.
-//   - What a client has seen is never taken back: the last tid does not go down,
-//     over restarts either.
-//   - All backends in sync hold the same transactions in the same order, tids rise
-//     strictly and none is given twice, conflicting transactions never both commit.
-//   - A backend that fails, hangs longer than Config.Timeouts, or contradicts the
-//     others costs one commit one deadline. It leaves the record before that commit
-//     is acknowledged, and it comes back through a recovery only, which copies what
-//     it lacks while commits go on.
-//   - A commit whose outcome cannot be known says so (*OutcomeUnknownError) and is
-//     settled, one way for all, before anything else is committed.
+//     lists as in sync, and on at least [Config.WriteQuorum] backends. It is lost only
+//     if all of those backends lose their disks.
+//   - A transaction that a client has seen is never rolled back. The last tid never
+//     decreases, even across restarts.
+//   - All in-sync backends hold the same transactions in the same order. Tids increase
+//     strictly and are never reused. Of two conflicting transactions, at most one
+//     commits.
+//   - A backend that fails, exceeds [Config.Timeouts] or contradicts the other backends
+//     delays one commit by at most one timeout. It is removed from the in-sync set before
+//     that commit is acknowledged. It rejoins only through a resync, which copies the
+//     missing transactions while commits continue.
+//   - A commit whose outcome cannot be determined returns an [*OutcomeUnknownError]. The
+//     outcome is resolved, identically on all backends, before anything else commits.
 //
-// The membership record is the tie-break between backends, so the loss of StateDir
-// (or of the Register) with backends that differ needs an operator's Config.Force.
+// The membership record decides which backends are authoritative. If [Config.StateDir]
+// or the [Register] is lost while the backends differ, an operator must choose among
+// them with [Config.Force].
 //
-// # Words
+// # Terminology
 //
-//	oid            identifies an object: OID, 8 bytes
-//	tid, serial    identifies a transaction, and the object revision it wrote: TID
-//	record         an object's data in a transaction: bytes that are not looked into
-//	backend        a member of a mirror
-//	in sync        said of backends that hold every acknowledged transaction
-//	optimal, degraded, recovering, failed    what a mirror is as a whole
+//	oid                the 8-byte identifier of an object (OID)
+//	tid, serial        the identifier of a transaction, and of the revisions it wrote (TID)
+//	record             an object's data in one transaction, treated as opaque bytes
+//	backend            one replica of a mirror
+//	in-sync set        the backends that hold every acknowledged transaction
+//	membership record  the durable list of backends and of the in-sync set (Membership)
+//	membership store   where the membership record is kept (Register)
+//	resync             bringing a backend back in sync; "recovery" in identifiers
+//	condition          a mirror's overall health: optimal, degraded, recovering or failed
 //
-// # For readers of ZODB
+// # ZODB equivalents
 //
 //	Storage.LoadBefore     loadBefore; with MaxTID: load
 //	LoadSerial             loadSerial
@@ -69,24 +76,27 @@
 //	Notifier.Subscribe     registerDB, invalidate
 //	Sizer.Size             __len__, getSize
 //
-// Unlike ZODB, nothing is locked before Vote, and conflicts are never resolved by a
-// storage.
+// Unlike in ZODB, no lock is taken before [Txn.Vote], and a storage never resolves
+// conflicts.
 //
 // # Writing a backend
 //
-// Implement Storage and Txn, and the optional interfaces that fit, and run
-// storagetest.Run on it: the suite holds every rule of these two, and of the optional
-// interfaces that storagetest has a Capability for. A wrapper
-// around another storage forwards optional interfaces through Can, and implements
-// Wrapper, so that what is missing below is missing above.
+// Implement [Storage], [Txn] and any optional interfaces that apply, and test the result
+// with storagetest.Run. That suite checks the full contract of Storage and Txn, and of
+// each optional interface for which storagetest defines a Capability.
+//
+// A storage that wraps another should forward optional interfaces through [Can], and
+// implement [Wrapper] so that it does not advertise interfaces that the wrapped storage
+// lacks.
 //
 // # Testing with a mirror
 //
-// Package memstorage makes a backend in a line, MemoryRegister is a register, and
-// storagetest.Faulty is a backend that fails on demand. See examples/testdouble.
+// Package memstorage provides an in-memory backend, [MemoryRegister] is an in-memory
+// membership store, and storagetest.Faulty is a backend that fails on demand. See
+// examples/testdouble.
 //
 // # Reading the code
 //
-// docs/internals.md says which file has what, and docs/rules.md what C4 or K1 in a
-// comment means.
+// docs/internals.md describes the source files. docs/rules.md defines the safety rules
+// that comments cite by names such as C4 or K1.
 package raidstorage

@@ -14,26 +14,28 @@ import (
 // ErrClosed is returned by every method of a closed storage or mirror.
 var ErrClosed = errors.New("raidstorage: storage is closed")
 
-// Class says what a caller does about an error.
+// Class is a category of errors that determines how a caller handles them. See [Classify].
 type Class int
 
 const (
-	// ClassFailure is a fault of the storage: an I/O error, a lost connection, a
-	// deadline, a malformed reply. A mirror degrades the backend.
+	// ClassFailure is a fault of the storage, such as an I/O error, a lost connection, a
+	// timeout or a malformed reply. A mirror degrades the backend.
 	ClassFailure Class = iota
-	// ClassAnswer is a valid answer about the data: not found, conflict, undo
-	// refused. It is passed on and says nothing against the backend.
+	// ClassAnswer is a valid result about the data, such as a missing object, a conflict or
+	// a rejected undo. A mirror returns it to the caller and does not count it against the
+	// backend.
 	ClassAnswer
-	// ClassRefusal is a request that is not served, now or ever: read-only,
-	// unsupported, invalid arguments, wrong transaction state, too few backends.
-	// Nothing was done; it may be asked again when the reason is gone.
+	// ClassRefusal is a request that was rejected, temporarily or permanently: the storage
+	// is read-only, the operation is unsupported, the arguments are invalid, the transaction
+	// is in the wrong state, or too few backends are available. The request had no effect,
+	// and may be retried when the cause is gone.
 	ClassRefusal
-	// ClassUnknown is a commit whose outcome is not known. It must not be retried
-	// blindly.
+	// ClassUnknown is a commit whose outcome is unknown. It must not be retried without
+	// checking whether it took effect.
 	ClassUnknown
 )
 
-// Classify returns the class of a non-nil error of a storage method.
+// Classify returns the class of a non-nil error returned by a storage method.
 func Classify(err error) Class {
 	switch {
 	case isA[*OutcomeUnknownError](err):
@@ -56,12 +58,12 @@ func isA[E error](err error) bool {
 
 // Answers: what the data says.
 
-// NotFoundError says that an object has no such revision. (ZODB: POSKeyError.)
+// NotFoundError reports that an object or revision does not exist. (ZODB: POSKeyError.)
 type NotFoundError struct {
 	OID    OID
-	Serial TID // the exact revision that was asked for, 0 if any before a tid would do
-	// Later is true when the object does exist, but all its revisions are later
-	// than what was asked for: ZODB's loadBefore returns None then.
+	Serial TID // the exact revision requested, or 0 if the request was for the latest before a tid
+	// Later is true if the object exists, but all its revisions are later than requested.
+	// ZODB's loadBefore returns None in this case.
 	Later bool
 }
 
@@ -75,7 +77,7 @@ func (e *NotFoundError) Error() string {
 	return fmt.Sprintf("object %v does not exist", e.OID)
 }
 
-// ConflictError says that an object was changed since the caller read it.
+// ConflictError reports that an object has changed since the caller read it.
 type ConflictError struct {
 	OID       OID
 	Committed TID // the current serial
@@ -86,8 +88,8 @@ func (e *ConflictError) Error() string {
 	return fmt.Sprintf("object %v was changed by %v since %v was read", e.OID, e.Committed, e.Read)
 }
 
-// ReadConflictError says that an object that was only read, but that the
-// transaction depends on, was changed since.
+// ReadConflictError reports that an object on which the transaction depends, but which it
+// only read, has changed since it was read.
 type ReadConflictError struct {
 	OID       OID
 	Committed TID
@@ -98,10 +100,10 @@ func (e *ReadConflictError) Error() string {
 	return fmt.Sprintf("object %v, read at %v, was changed by %v", e.OID, e.Read, e.Committed)
 }
 
-// UndoError says that a transaction cannot be undone.
+// UndoError reports that a transaction cannot be undone.
 type UndoError struct {
 	TID    TID
-	OID    OID // the object that stands in the way, where there is one
+	OID    OID // the object that prevents the undo, if any
 	Reason string
 }
 
@@ -111,10 +113,10 @@ func (e *UndoError) Error() string {
 
 // Refusals: what is not done.
 
-// ReadOnlyError refuses a change.
+// ReadOnlyError reports an attempt to modify a read-only storage.
 type ReadOnlyError struct {
 	Storage string
-	Reason  string // why a writable storage became read-only, else empty
+	Reason  string // why a writable storage became read-only; otherwise empty
 }
 
 func (e *ReadOnlyError) Error() string {
@@ -124,8 +126,8 @@ func (e *ReadOnlyError) Error() string {
 	return fmt.Sprintf("storage %s is read-only: %s", e.Storage, e.Reason)
 }
 
-// UnsupportedError says that a storage lacks an optional interface. It matches
-// errors.ErrUnsupported.
+// UnsupportedError reports that a storage lacks an optional interface. It matches
+// [errors.ErrUnsupported].
 type UnsupportedError struct {
 	Storage    string // may be empty
 	Capability string
@@ -138,10 +140,10 @@ func (e *UnsupportedError) Error() string {
 	return fmt.Sprintf("%s is not supported by storage %s", e.Capability, e.Storage)
 }
 
-// Is makes the error match errors.ErrUnsupported.
+// Is reports whether target is [errors.ErrUnsupported].
 func (e *UnsupportedError) Is(target error) bool { return target == errors.ErrUnsupported }
 
-// InvalidError says that the caller's arguments, or its configuration, are wrong.
+// InvalidError reports invalid arguments or an invalid configuration.
 type InvalidError struct {
 	Op     string
 	Reason string
@@ -149,8 +151,8 @@ type InvalidError struct {
 
 func (e *InvalidError) Error() string { return e.Op + ": " + e.Reason }
 
-// TxnStateError says that a transaction is not in a state for the call: it has
-// ended, or it has not voted.
+// TxnStateError reports that a transaction is in the wrong state for a call, for example
+// because it has ended or has not voted.
 type TxnStateError struct {
 	Op    string // the method
 	State string // "ended", "voted", "not voted"
@@ -160,8 +162,8 @@ func (e *TxnStateError) Error() string {
 	return fmt.Sprintf("%s: the transaction is %s", e.Op, e.State)
 }
 
-// TIDOrderError says that a storage's last tid is not what the call needs: later
-// than the tid of a new transaction, or not the one that a truncation expects.
+// TIDOrderError reports that a storage's last tid does not allow the call: it is not earlier
+// than the tid of a new transaction, or is not the tid that a truncation expects.
 type TIDOrderError struct {
 	TID  TID // the tid that was given
 	Last TID // the storage's last tid
@@ -171,12 +173,12 @@ func (e *TIDOrderError) Error() string {
 	return fmt.Sprintf("tid %v is not valid for a log that ends at %v", e.TID, e.Last)
 }
 
-// UnavailableError says that too few backends are in sync to go on, that the register
-// does not answer, or that there is no room for a blob on its way. Nothing was committed.
+// UnavailableError reports that too few backends are in sync, that the membership store does
+// not respond, or that there is no space to spool a blob. Nothing was committed.
 type UnavailableError struct {
-	InSync int   // how many can take part
-	Need   int   // 0 if it is not for their number
-	Err    error // what the others said, may be nil
+	InSync int   // the number of backends that can take part
+	Need   int   // the number required, or 0 if the error has another cause
+	Err    error // the errors of the other backends, or another cause; may be nil
 }
 
 func (e *UnavailableError) Error() string {
@@ -192,17 +194,18 @@ func (e *UnavailableError) Error() string {
 
 func (e *UnavailableError) Unwrap() error { return e.Err }
 
-// StartError says why a mirror refuses to start. It wraps what was found, if that has a type.
+// StartError reports why a mirror refuses to start. It wraps the cause, if the cause has an
+// error type.
 type StartError struct {
-	Membership Membership        // the record
-	Backends   map[string]string // by backend: what it holds, or what keeps it from being used
-	Hint       string            // what to do, in lines
+	Membership Membership        // the membership record
+	Backends   map[string]string // by backend name: what it holds, or why it cannot be used
+	Hint       string            // advice for the operator; may have several lines
 
 	why   string
 	cause error
 }
 
-// Error returns Lines in one line.
+// Error returns the text of [StartError.Lines] on one line.
 func (e *StartError) Error() string {
 	lines := e.Lines()
 	for i, line := range lines {
@@ -211,7 +214,8 @@ func (e *StartError) Error() string {
 	return strings.Join(lines, "; ")
 }
 
-// Lines returns the text for people: the reason, a line for each backend, and the hint.
+// Lines returns the error formatted for display: the reason, one line per backend, and the
+// hint.
 func (e *StartError) Lines() []string {
 	lines := []string{"the mirror cannot start"}
 	if e.why != "" {
@@ -226,15 +230,15 @@ func (e *StartError) Lines() []string {
 	return lines
 }
 
-// Unwrap returns what was found.
+// Unwrap returns the cause.
 func (e *StartError) Unwrap() error { return e.cause }
 
-// BusyError says that a pack, a recovery, a verification or a change of the
-// configuration is going on, with which another one must not run (rule V6).
+// BusyError reports that an operation cannot run concurrently with a pack, resync,
+// verification or configuration change that is in progress.
 type BusyError struct {
-	Op     string // what was refused
-	Holder string // what is going on: "pack", "change", or like "recovery of b1"
-	Reason string // how far it is, where that is known
+	Op     string // the rejected operation
+	Holder string // the operation in progress, such as "pack", "change" or "recovery of b1"
+	Reason string // its progress, if known
 	Since  time.Time
 }
 
@@ -246,8 +250,8 @@ func (e *BusyError) Error() string {
 	return msg
 }
 
-// EpochError says that a membership record was changed by someone else: nothing
-// was stored.
+// EpochError reports that a compare-and-swap failed because another writer changed the
+// membership record. Nothing was stored.
 type EpochError struct {
 	Want, Have uint64
 }
@@ -256,12 +260,12 @@ func (e *EpochError) Error() string {
 	return fmt.Sprintf("membership record has epoch %d, expected %d", e.Have, e.Want)
 }
 
-// DeposedError says that another front-end leads the mirror now, in a later term: nothing was
-// stored, and nothing ever will be for who gets it. A Register that several front-ends use
-// returns it.
+// DeposedError reports that the caller has been fenced: another server leads the mirror in a
+// later term. Nothing was stored, and all further writes by the caller will fail too. It is
+// returned by a [Register] that several servers share.
 type DeposedError struct {
-	Term   uint64 // that of who was refused
-	Newest uint64 // the last one that is known
+	Term   uint64 // the term of the rejected caller
+	Newest uint64 // the latest known term
 }
 
 func (e *DeposedError) Error() string {
@@ -273,7 +277,7 @@ func (e *DeposedError) Error() string {
 
 // Failures: what is broken.
 
-// BackendError says which backend of a mirror failed at what.
+// BackendError reports that an operation failed on one backend of a mirror.
 type BackendError struct {
 	Backend string
 	Op      string
@@ -286,10 +290,10 @@ func (e *BackendError) Error() string {
 
 func (e *BackendError) Unwrap() error { return e.Err }
 
-// CorruptError says that stored bytes are not what they must be.
+// CorruptError reports that stored data is corrupted.
 type CorruptError struct {
 	Storage string
-	Offset  int64 // in the file, -1 where that makes no sense
+	Offset  int64 // offset in the file, or -1 if not applicable
 	OID     OID
 	TID     TID
 	Reason  string
@@ -303,12 +307,13 @@ func (e *CorruptError) Error() string {
 	return fmt.Sprintf("storage %s is damaged%s (oid %v, tid %v): %s", e.Storage, at, e.OID, e.TID, e.Reason)
 }
 
-// DivergedError says that a backend's log is not a beginning of the mirror's.
+// DivergedError reports that a backend's log is not a prefix of the mirror's log.
 type DivergedError struct {
 	Backend string
-	Common  TID // the last transaction that both have, 0 if none: another database
-	First   TID // the first one in which they differ
-	// Damaged is true if a verification found that, and the others hold the same transactions otherwise.
+	Common  TID // the last common transaction, or 0 if the backend holds a different database
+	First   TID // the first transaction that differs
+	// Damaged is true if a verification found the difference, and the other backends
+	// otherwise hold the same transactions.
 	Damaged bool
 	Hint    string
 }
@@ -326,13 +331,14 @@ func (e *DivergedError) Error() string {
 	return msg
 }
 
-// DifferenceError says that a backend does not hold the same objects as others.
+// DifferenceError reports that a backend does not hold the same objects as the other
+// backends.
 type DifferenceError struct {
 	Backend string
 	OID     OID   // the first object that differs
-	Count   int64 // how many do
-	Serial  TID   // of the backend's revision, 0 if it has none
-	Others  TID   // of the others' revision, 0 if they have none
+	Count   int64 // the number of objects that differ
+	Serial  TID   // serial of the backend's revision, or 0 if it has none
+	Others  TID   // serial of the other backends' revision, or 0 if they have none
 	Hint    string
 }
 
@@ -354,11 +360,11 @@ func (e *DifferenceError) Error() string {
 	return msg
 }
 
-// ContradictionError says that backends gave different valid answers and that
-// nothing tells which is right.
+// ContradictionError reports that backends returned different valid results, and that the
+// mirror cannot determine which is correct.
 type ContradictionError struct {
 	Op      string
-	Answers map[string]string // by backend
+	Answers map[string]string // by backend name
 }
 
 func (e *ContradictionError) Error() string {
@@ -367,10 +373,10 @@ func (e *ContradictionError) Error() string {
 
 // Unknown outcomes.
 
-// OutcomeUnknownError says that transaction TID may or may not have been
-// committed. The mirror settles it before the next commit, and before an empty transaction has
-// voted; until then neither is shown. It must not be retried without looking, see
-// examples/testdouble.
+// OutcomeUnknownError reports that transaction TID may or may not have been committed. The
+// mirror resolves the outcome before the next commit, and before the vote of an empty
+// transaction returns. Until then, neither outcome is visible. The caller must check the
+// outcome before it retries; see examples/testdouble.
 type OutcomeUnknownError struct {
 	TID TID
 	Err error

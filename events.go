@@ -8,39 +8,42 @@ import (
 	"time"
 )
 
-// EventKind says what an Event tells of.
+// EventKind is the type of an [Event].
 type EventKind string
 
 const (
-	// EventState is a backend's change of state.
+	// EventState reports a change of a backend's state.
 	EventState EventKind = "state"
-	// EventMembership is a change of the membership record.
+	// EventMembership reports a change of the membership record.
 	EventMembership EventKind = "membership"
-	// EventRecovery is the progress of a recovery.
+	// EventRecovery reports the progress of a resync.
 	EventRecovery EventKind = "recovery"
-	// EventPack is the progress of a pack.
+	// EventPack reports the progress of a pack.
 	EventPack EventKind = "pack"
-	// EventChange is a change of the configuration, by Change; Reason is the difference.
+	// EventChange reports a configuration change by [Mirror.Change]. Reason describes the
+	// difference.
 	EventChange EventKind = "change"
-	// EventCatchUp tells that commits begin to wait for a recovery, or cease to.
+	// EventCatchUp reports that the throttling of commits for a resync has started or
+	// stopped.
 	EventCatchUp EventKind = "catch_up"
-	// EventScrub is the end of a verification in the background.
+	// EventScrub reports the completion of a background verification.
 	EventScrub EventKind = "scrub"
-	// EventRepair tells that a verification put right what a backend held; Reason is what.
+	// EventRepair reports that a verification repaired data on a backend. Reason describes
+	// the repair.
 	EventRepair EventKind = "repair"
-	// EventRoom tells that a backend has little room left on its disk, or enough again;
-	// Reason says how much.
+	// EventRoom reports that a backend is low on disk space, or has enough again. Reason
+	// gives the amount.
 	EventRoom EventKind = "room"
 	// EventWarning reports that a [Warning] was raised or cleared.
 	EventWarning EventKind = "warning"
 )
 
-// Event is something that happened to a mirror. Events are the only source of the
-// log, of Watch and of the histories in Status.
+// Event describes a change in a mirror. The log, [Mirror.Watch] and the histories in
+// [Status] are all derived from events.
 type Event struct {
 	Kind      EventKind         `json:"kind"`
 	Time      time.Time         `json:"time"`
-	Condition Condition         `json:"condition"` // of the mirror afterwards
+	Condition Condition         `json:"condition"` // the mirror's condition after the event
 	Backend   string            `json:"backend,omitempty"`
 	From      State             `json:"from"`
 	To        State             `json:"to"`
@@ -51,14 +54,15 @@ type Event struct {
 	Pack      *PackProgress     `json:"pack,omitempty"`
 	CatchUp   *CatchUpStatus    `json:"catch_up,omitempty"`
 	Scrub     *VerifyReport     `json:"scrub,omitempty"`
-	LowRoom   bool              `json:"low_room,omitempty"` // of an EventRoom: there is little left
+	LowRoom   bool              `json:"low_room,omitempty"` // for EventRoom: disk space is low
 	Warning   *Warning          `json:"warning,omitempty"`
 	Cleared   bool              `json:"cleared,omitempty"` // Warning is no longer active
-	// Missed counts the events before this one that a slow watcher did not get.
+	// Missed is the number of preceding events that were dropped because the watcher was too
+	// slow.
 	Missed int `json:"missed,omitempty"`
 }
 
-// String tells the event in one line.
+// String describes the event in one line.
 func (e Event) String() string {
 	switch e.Kind {
 	case EventMembership:
@@ -177,9 +181,9 @@ func (w *watchers) close() {
 	w.all = nil
 }
 
-// Watch returns a channel of all events from now on. It is closed when ctx ends or
-// the mirror closes. A watcher that is more than a few hundred events behind
-// misses some, and is told how many.
+// Watch returns a channel that receives all subsequent events. The channel is closed when
+// ctx is done or the mirror is closed. A watcher that falls more than a few hundred events
+// behind loses events; [Event.Missed] reports how many.
 func (m *Mirror) Watch(ctx context.Context) <-chan Event { return m.events.watchers.add(ctx) }
 
 // eventQueue gives events to the watchers, and logs them, in order. A log may hang with its disk, which
@@ -236,9 +240,9 @@ type subscriber struct {
 	notify func(Invalidation)
 }
 
-// Subscribe implements Notifier: notify is called for the transactions that become
-// visible and were not finished, with success, by a Txn of this mirror: those
-// whose outcome was unknown, and those of other clients of the backends.
+// Subscribe implements [Notifier]. It calls notify for each transaction that becomes visible
+// without a successful [Txn.Finish] on this mirror: transactions whose outcome was unknown,
+// and transactions of other clients of the backends.
 func (m *Mirror) Subscribe(notify func(Invalidation)) (cancel func()) {
 	s := &subscriber{notify: notify}
 	m.mu.Lock()

@@ -12,28 +12,34 @@ import (
 // transaction ends. A prediction is not a binding vote: the real vote can still fail for a full or
 // read-only disk, a lost quorum or a pack.
 type Foreteller interface {
-	// Foretell tells whether a transaction with these plans would be accepted now, and whether there is
-	// room on the disk for size bytes: all that was foretold and is not committed yet. This room is kept for
-	// transactions whose Meta says Foretold. It does not wait for a disk, and says no if it does not know
-	// at once. voter is the storage that is going to vote. If that is not this one but has it inside it may
-	// refuse what this one accepts, and the answer is no (rule A4).
+	// Foretell pre-validates a vote. It reports whether a transaction with these plans would
+	// be accepted now, and whether the disk has space for size bytes, the total of all
+	// pre-validated transactions that are not yet committed. That space is reserved for
+	// transactions that set [Meta.Foretold]. Foretell does not wait for disk I/O, and
+	// returns false if it cannot decide immediately.
+	//
+	// voter is the storage that will run the real vote. If voter wraps this storage,
+	// Foretell returns false, because the wrapper might reject a transaction that this
+	// storage accepts.
 	Foretell(voter Storage, plans []Plan, size int64) bool
 
-	// Packs is another number after each pack, and 0 while one may be removing objects. What a transaction with
-	// garbage collection finds unreferenced may be referred to by one that was foretold before: who has it vote
-	// afterwards looks whether what it refers to is there (rule A5).
+	// Packs returns a value that changes after every pack, or 0 while a pack may be removing
+	// objects. A pack with garbage collection can remove an object that a pre-validated
+	// transaction references. If the value has changed since pre-validation, the caller must
+	// check at the real vote that the referenced objects still exist.
 	Packs() uint64
 }
 
-// Plan is an object that a transaction is going to store, or to check.
+// Plan is a transaction's intent to store or check one object. See [Foreteller].
 type Plan struct {
 	OID    OID
-	Serial TID  // as Store and CheckCurrent get it
-	Check  bool // by CheckCurrent
+	Serial TID  // the serial passed to Store or CheckCurrent
+	Check  bool // true for CheckCurrent, false for Store
 }
 
-// Foretell implements Foreteller, if all backends do. They have the same log, so that one is enough that knows the
-// objects at once.
+// Foretell implements [Foreteller]. It returns false unless all in-sync backends are
+// Foretellers and have the space. Because their logs are equal, only one backend needs to
+// validate the plans.
 func (m *Mirror) Foretell(voter Storage, plans []Plan, size int64) bool {
 	v := m.view.Load()
 	if voter != Storage(m) || len(v.sessions) < m.tuned().WriteQuorum || m.doubts.open.Load() || !m.tids.near() || m.stopped() {
@@ -56,7 +62,7 @@ func (m *Mirror) Foretell(voter Storage, plans []Plan, size int64) bool {
 	return len(plans) == 0
 }
 
-// Packs implements Foreteller.
+// Packs implements [Foreteller].
 func (m *Mirror) Packs() uint64 {
 	if n := m.packs.Load(); n%2 == 0 {
 		return n + 2

@@ -2,36 +2,41 @@ package raidstorage
 
 import "fmt"
 
-// State is the health of one backend. What is known in each, and how one leaves:
+// State is the health of one backend. Each constant describes what is known in that state,
+// and how a backend leaves it.
 type State int
 
 const (
-	// StateFailed: the record names other backends only; this one may lack
-	// acknowledged transactions. Left by a recovery, or by an operator's Disable.
+	// StateFailed means that the backend is not in the in-sync set, and may lack
+	// acknowledged transactions. It leaves this state through a resync or [Mirror.Disable].
 	StateFailed State = iota
-	// StateInSync: it holds every acknowledged transaction, takes part in each
-	// commit and serves reads. Left by a fault or by Disable.
+	// StateInSync means that the backend holds every acknowledged transaction, takes part in
+	// every commit and serves reads. It leaves this state through a fault or
+	// [Mirror.Disable].
 	StateInSync
-	// StateSuspect: the record still names it, but a call failed, so that nothing is
-	// asked of it. Left when the record is changed, or when it was opened again and
-	// found complete.
+	// StateSuspect means that the membership record still lists the backend as in sync, but
+	// a call failed, so it receives no requests. It leaves this state when the record is
+	// updated, or when it has been reopened and found complete.
 	StateSuspect
-	// StateRecovering: a recovery copies to it what it lacks. Left by joining the
-	// record, a failure, or Disable.
+	// StateRecovering means that a resync is copying missing transactions to the backend. It
+	// leaves this state by joining the in-sync set, or through a failure or
+	// [Mirror.Disable].
 	StateRecovering
-	// StateDisabled: an operator took it out; only Recover brings it back.
+	// StateDisabled means that an operator took the backend out of service. Only
+	// [Mirror.Recover] brings it back.
 	StateDisabled
-	// StateFollowing: an asynchronous backend that holds a beginning of the log, and is
-	// given the rest. Left by a fault, a recovery that promotes it, or Disable.
+	// StateFollowing means that an asynchronous backend holds a prefix of the log and is
+	// receiving the rest. It leaves this state through a fault, a resync that promotes it,
+	// or [Mirror.Disable].
 	StateFollowing
-	// StateStandby: a spare that is not needed. Left by a recovery that puts it in
-	// another one's place, or Disable.
+	// StateStandby means that the backend is an idle spare. It leaves this state through a
+	// resync in which it replaces another backend, or through [Mirror.Disable].
 	StateStandby
 )
 
 var stateNames = [...]string{"failed", "in sync", "suspect", "recovering", "disabled", "following", "standby"}
 
-// String returns the word that logs and tools show.
+// String returns the name of the state, as shown in logs and by tools.
 func (s State) String() string {
 	if s < 0 || int(s) >= len(stateNames) {
 		return fmt.Sprintf("State(%d)", int(s))
@@ -39,7 +44,7 @@ func (s State) String() string {
 	return stateNames[s]
 }
 
-// MarshalText makes JSON show the word.
+// MarshalText encodes the state as its name.
 func (s State) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 
 // healthEvent is something that happened to a backend.
@@ -100,23 +105,24 @@ func (s State) on(event healthEvent) (State, bool) {
 	return s, false
 }
 
-// Condition is the state of a mirror as a whole, in RAID's words.
+// Condition is the health of a mirror as a whole, in RAID terms.
 type Condition int
 
 const (
-	// Optimal: every full backend is in sync.
+	// Optimal means that every full backend is in sync.
 	Optimal Condition = iota
-	// Recovering: commits go on, and a recovery is under way.
+	// Recovering means that commits continue and a resync is in progress.
 	Recovering
-	// Degraded: commits go on with fewer copies than configured.
+	// Degraded means that commits continue with fewer replicas than configured.
 	Degraded
-	// Failed: fewer than WriteQuorum backends are in sync, or commits had to stop.
+	// Failed means that fewer than WriteQuorum backends are in sync, or that commits had to
+	// be stopped.
 	Failed
 )
 
 var conditionNames = [...]string{"optimal", "recovering", "degraded", "failed"}
 
-// String returns the word that logs and tools show.
+// String returns the name of the condition, as shown in logs and by tools.
 func (c Condition) String() string {
 	if c < 0 || int(c) >= len(conditionNames) {
 		return fmt.Sprintf("Condition(%d)", int(c))
@@ -124,7 +130,7 @@ func (c Condition) String() string {
 	return conditionNames[c]
 }
 
-// MarshalText makes JSON show the word.
+// MarshalText encodes the condition as its name.
 func (c Condition) MarshalText() ([]byte, error) { return []byte(c.String()), nil }
 
 // condition counts the states of the full backends against the quorum.

@@ -12,29 +12,30 @@ import (
 // root object of a database is 0.
 type OID uint64
 
-// TID identifies a transaction and, as the serial of an object revision, the
-// transaction that wrote it. It is a UTC time: the high 4 bytes count minutes
-// since 1900 (with months of 31 days and years of 12 such months), the low 4
-// bytes the fraction of the minute in units of 60/2^32 s, as persistent.TimeStamp
-// has it. 0 is before every transaction.
+// TID identifies a transaction. The serial of an object revision is the TID of the
+// transaction that wrote it. The zero TID precedes every transaction.
+//
+// A TID encodes a UTC time in the format of persistent.TimeStamp. The high 4 bytes count
+// minutes since 1900, with 31 days in every month and 12 such months in a year. The low 4
+// bytes hold the fraction of the minute in units of 60/2^32 s.
 type TID uint64
 
 // MaxTID is later than every transaction; LoadBefore(oid, MaxTID) loads the
 // current revision, as ZODB's maxtid does.
 const MaxTID TID = 1<<63 - 1
 
-// The greatest ids that a transaction or a new object may be given. Every later one has
-// to be greater, so an id at the end of its range, which one mistaken copy script is
-// enough for, would leave none. Room is left for more than anybody can use up.
+// The highest ids that may be assigned to a transaction or a new object. Ids must increase,
+// so a single id at the end of its range, written for example by a faulty copy script, would
+// exhaust them. These limits leave more ids than can ever be used.
 const (
-	// MaxGivenTID is in the year 5000. Tids that are merely ahead of the clock, as
-	// clocks differ, are in order.
+	// MaxGivenTID is in the year 5000, so tids that are ahead of the clock because of clock
+	// skew remain valid.
 	MaxGivenTID TID = (5000 - 1900) * 12 * 31 * 24 * 60 << 32
 	MaxGivenOID OID = 1<<64 - 1<<56 - 1
 )
 
-// CheckGivenTID returns an *InvalidError unless a transaction may be given tid, or 0 to
-// have one chosen. Begin of every storage asks it.
+// CheckGivenTID returns an [*InvalidError] unless tid may be assigned to a transaction or is
+// 0, which lets the storage choose. Every implementation of [Storage.Begin] calls it.
 func CheckGivenTID(tid TID) error {
 	if tid <= MaxGivenTID {
 		return nil
@@ -43,9 +44,10 @@ func CheckGivenTID(tid TID) error {
 		"if a file already ends with such a tid, \"zeoraid fs recover\" writes a usable copy", tid)}
 }
 
-// CheckStoredOID returns an *InvalidError if a Store with serial would make an object
-// whose oid leaves no greater ones. Objects that are there already, which have a serial,
-// and restored ones are in order: no storage counts their oids when it gives out new ones.
+// CheckStoredOID returns an [*InvalidError] if [Txn.Store] with this oid and serial would
+// create an object with an oid above [MaxGivenOID]. Existing objects, which have a nonzero
+// serial, and restored objects may have such oids, because storages ignore them when
+// allocating new oids.
 func CheckStoredOID(oid OID, serial TID) error {
 	if oid <= MaxGivenOID || serial != 0 {
 		return nil
@@ -53,39 +55,39 @@ func CheckStoredOID(oid OID, serial TID) error {
 	return &InvalidError{Op: "store", Reason: fmt.Sprintf("oid %v is too large for a new object: no higher oids would remain", oid)}
 }
 
-// String returns the 16 hex digits that all logs and tools show.
+// String returns the oid as 16 hex digits, as shown in all logs and by all tools.
 func (o OID) String() string { return hex16(uint64(o)) }
 
-// Bytes returns the big-endian form, as files and the wire have it.
+// Bytes returns the big-endian encoding that is used in files and on the wire.
 func (o OID) Bytes() [8]byte { return bigEndian(uint64(o)) }
 
-// OIDFromBytes returns the oid whose big-endian form is b. A wrong length is an
-// *InvalidError.
+// OIDFromBytes decodes a big-endian oid. It returns an [*InvalidError] if b is not 8 bytes
+// long.
 func OIDFromBytes(b []byte) (OID, error) {
 	v, err := fromBigEndian("oid", b)
 	return OID(v), err
 }
 
-// ParseOID reads what OID.String wrote, with or without leading zeros.
+// ParseOID parses the format of [OID.String], with or without leading zeros.
 func ParseOID(s string) (OID, error) {
 	v, err := parseHex("oid", s)
 	return OID(v), err
 }
 
-// String returns the 16 hex digits that all logs and tools show.
+// String returns the tid as 16 hex digits, as shown in all logs and by all tools.
 func (t TID) String() string { return hex16(uint64(t)) }
 
-// Bytes returns the big-endian form, as files and the wire have it.
+// Bytes returns the big-endian encoding that is used in files and on the wire.
 func (t TID) Bytes() [8]byte { return bigEndian(uint64(t)) }
 
-// TIDFromBytes returns the tid whose big-endian form is b. A wrong length is an
-// *InvalidError.
+// TIDFromBytes decodes a big-endian tid. It returns an [*InvalidError] if b is not 8 bytes
+// long.
 func TIDFromBytes(b []byte) (TID, error) {
 	v, err := fromBigEndian("tid", b)
 	return TID(v), err
 }
 
-// ParseTID reads what TID.String wrote, with or without leading zeros.
+// ParseTID parses the format of [TID.String], with or without leading zeros.
 func ParseTID(s string) (TID, error) {
 	v, err := parseHex("tid", s)
 	return TID(v), err
@@ -93,8 +95,8 @@ func ParseTID(s string) (TID, error) {
 
 const minute = uint64(time.Minute)
 
-// TIDFromTime returns the tid of t's moment, rounded down to 60/2^32 s (14 ns).
-// Times before 1900 give 0, times after the year 5000 or so MaxTID.
+// TIDFromTime returns the tid for time t, rounded down to a multiple of 60/2^32 s (14 ns).
+// It returns 0 for times before 1900, and [MaxTID] for times after about the year 5000.
 func TIDFromTime(t time.Time) TID {
 	t = t.UTC()
 	year := t.Year() - 1900
@@ -126,8 +128,8 @@ func (t TID) Time() time.Time {
 	return time.Date(year, time.Month(month), day, m/60, m%60, 0, int(nanos), time.UTC)
 }
 
-// NextTID returns a tid for a transaction that starts at now: later than last,
-// whatever the clock says, as ZODB's newTid does.
+// NextTID returns a tid for a transaction that starts at now. Like ZODB's newTid, it returns
+// a tid later than last even if the clock is behind.
 func NextTID(now time.Time, last TID) TID {
 	return max(TIDFromTime(now), last+1)
 }

@@ -7,8 +7,8 @@ import (
 	"slices"
 )
 
-// Iterate implements Storage: up to the last acknowledged transaction. When a
-// backend fails on the way, another one goes on where it stopped.
+// Iterate implements [Storage]. It yields transactions up to the last acknowledged one. If a
+// backend fails during the iteration, another backend continues from the same position.
 func (m *Mirror) Iterate(ctx context.Context, from, through TID) iter.Seq2[*Transaction, error] {
 	return func(yield func(*Transaction, error) bool) { m.iterateFrom(ctx, m.view.Load(), from, through)(yield) }
 }
@@ -151,8 +151,8 @@ func (m *Mirror) restOfRecords(ctx context.Context, v *view, tid TID, done []OID
 	}
 }
 
-// CurrentRecords implements RecordIterator, as of the last acknowledged
-// transaction when it began.
+// CurrentRecords implements [RecordIterator]. It yields the records as of the last
+// transaction that was acknowledged when the iteration started.
 func (m *Mirror) CurrentRecords(ctx context.Context, from OID) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
 		v := m.view.Load()

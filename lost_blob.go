@@ -20,14 +20,15 @@ import (
 	"slices"
 )
 
-// LostBlobs are blobs that no backend in sync has, though their records are there.
+// LostBlobs lists blobs whose records exist, but whose files are missing on every in-sync
+// backend.
 type LostBlobs struct {
 	Count int64      `json:"count"`
-	First []LostBlob `json:"first"` // at most 100, in the order of the log
-	Last  TID        `json:"last"`  // the latest transaction that has one
+	First []LostBlob `json:"first"` // the first 100 at most, in log order
+	Last  TID        `json:"last"`  // the latest transaction with a lost blob
 }
 
-// LostBlob is one of them.
+// LostBlob identifies one lost blob.
 type LostBlob struct {
 	OID OID `json:"oid"`
 	TID TID `json:"tid"`
@@ -36,7 +37,7 @@ type LostBlob struct {
 // maxLostListed bounds LostBlobs.First.
 const maxLostListed = 100
 
-// String tells them in one line.
+// String describes the lost blobs in one line.
 func (l *LostBlobs) String() string {
 	s := fmt.Sprintf("%d blobs are lost: their records exist, but no backend has their files: object %v, transaction %v",
 		l.Count, l.First[0].OID, l.First[0].TID)

@@ -21,88 +21,97 @@ import (
 	"time"
 )
 
-// Membership is the record of which backends are in sync. Names are those of
-// Config.Backends.
+// Membership is the membership record, which lists the backends that are in sync. It refers
+// to backends by their names in [Config.Backends].
 type Membership struct {
-	Epoch       uint64   `json:"epoch"`  // 0: there is no record yet
-	Mirror      string   `json:"mirror"` // identifies the mirror, chosen at its first start
+	Epoch       uint64   `json:"epoch"`  // incremented by each update; 0 if there is no record yet
+	Mirror      string   `json:"mirror"` // identifies the mirror; chosen at its first start
 	Members     []string `json:"members"`
 	InSync      []string `json:"in_sync"`
-	Disabled    []string `json:"disabled,omitempty"`     // taken out by an operator
-	Joining     string   `json:"joining,omitempty"`      // rule M3, for several front-ends
-	PackHorizon TID      `json:"pack_horizon,omitempty"` // the greatest pack time: no undo at or before it, rules K2, K5
-	// Unpacked names the backends that may hold other old revisions and garbage than
-	// the rest: they were not there at the last pack, or it failed or was interrupted.
+	Disabled    []string `json:"disabled,omitempty"`     // disabled by an operator
+	Joining     string   `json:"joining,omitempty"`      // reserved for mirrors with several servers; currently never set
+	PackHorizon TID      `json:"pack_horizon,omitempty"` // the latest pack time; transactions at or before it cannot be undone
+	// Unpacked names the backends whose old revisions and garbage may differ from the rest,
+	// because they missed the last pack, or because it failed or was interrupted.
 	Unpacked []string `json:"unpacked,omitempty"`
-	// Damaged names the backends that a verification found to be wrong: they are
-	// compared as a whole before they are taken back.
+	// Damaged names the backends on which a verification found damage. They are compared in
+	// full before they rejoin the in-sync set.
 	Damaged []string `json:"damaged,omitempty"`
-	// New names the members that no recovery has compared yet: they are compared as a
-	// whole, too.
+	// New names the backends that no resync has compared yet. They are also compared in
+	// full.
 	New []string `json:"new,omitempty"`
-	// Roles are those of the members that are, or are configured as, something else than
-	// RoleFull. InSync holds full ones only.
+	// Roles holds the roles of the backends whose actual or configured role is not
+	// [RoleFull]. InSync contains only full backends.
 	Roles map[string]MemberRole `json:"roles,omitempty"`
-	// Identities are Backend.Identity of the members that have one.
+	// Identities holds the [Backend.Identity] of each backend that has one.
 	Identities map[string]string `json:"identities,omitempty"`
-	// BlobPlaces are those in which members had all their blobs, of storages that tell
-	// (BlobsBeside). Never changed in place.
+	// BlobPlaces holds, for each backend that implements [BlobsBeside], the location in
+	// which it had all its blobs. The map is never modified in place.
 	BlobPlaces map[string]string `json:"blob_places,omitempty"`
-	// First and Last are what a whole copy holds: the first transaction of the log, and the
-	// last acknowledged one as far as it was noted. A record of an earlier version has
-	// neither; the next start adds them. Never changed in place.
+	// First and Last are fingerprints of transactions that every complete replica holds: the
+	// first transaction of the log, and the last acknowledged transaction that was
+	// checkpointed. A record written by an earlier version has neither, and the next start
+	// adds them. They are never modified in place.
 	First *Landmark `json:"first,omitempty"`
 	Last  *Landmark `json:"last,omitempty"`
-	// Left tells of members that are not in sync up to which tid their logs are known. What
-	// they hold beyond it, and the others do not, somebody else wrote. It tells nothing of those that follow.
+	// Left holds, for each backend outside the in-sync set, the tid up to which its log is
+	// known. Later transactions that only this backend holds came from another writer. Left
+	// does not apply to backends that follow asynchronously.
 	Left map[string]TID `json:"left,omitempty"`
-	// Told tells of members that have diverged up to which tid that was told: no start is
-	// refused for it.
+	// Told holds, for each diverged backend, the tid up to which the divergence has been
+	// reported. A reported divergence does not prevent a start.
 	Told map[string]TID `json:"told,omitempty"`
-	// Held are, of members that were whole when they left, the last acknowledged transaction
-	// that was noted by then: who holds it is a copy of this database.
+	// Held holds, for each backend that was complete when it left the in-sync set, the last
+	// acknowledged transaction that was checkpointed by then. A storage that holds this
+	// transaction is a replica of this database.
 	Held map[string]*Landmark `json:"held,omitempty"`
-	// Tails tell of members that have left what they may hold more than the rest, and nobody
-	// acknowledged.
+	// Tails holds, for each backend that left the in-sync set, the range of unacknowledged
+	// transactions that only this backend may hold.
 	Tails map[string]Tail `json:"tails,omitempty"`
 	// Reached is, for each backend that has left, the last acknowledged transaction that it
 	// is known to have held. A log that ends before it was restored from a backup.
 	Reached map[string]TID `json:"reached,omitempty"`
-	// Forced is Config.Force of the last start, sorted, and Obeyed are those of starts before it:
-	// the same names count once.
+	// Forced is the sorted [Config.Force] of the last start, and Obeyed holds the values of
+	// earlier starts. They ensure that the same names apply only once.
 	Forced []string   `json:"forced,omitempty"`
 	Obeyed [][]string `json:"obeyed,omitempty"`
-	// Overruled tells of members up to which tid a recovery may cut off what only they hold,
-	// which it keeps beside the storage: an operator has given it up by Force.
+	// Overruled holds, for each backend, the tid up to which an operator has discarded its
+	// transactions with [Config.Force]. Up to that tid, a resync may truncate the
+	// transactions that only this backend holds. It saves them next to the storage.
 	Overruled map[string]TID `json:"overruled,omitempty"`
-	// GivenUp are the tids from the end of the log that Force has chosen until then: a copy that has one
-	// of them is of another log (S13). It is kept while the log ends there. Never changed in place.
-	GivenUp *Tail       `json:"given_up,omitempty"`
-	Lock    *RecordLock `json:"lock,omitempty"` // rule V6; never changed in place
-	// Unfinished is a pack that has made its cut and has not come to its end: the next
-	// start makes it again. Never changed in place.
+	// GivenUp is the range of tids that a forced start discarded: from the end of the chosen
+	// log to the time of that start. A replica with a tid in this range holds a different
+	// log. GivenUp is kept as long as the chosen log ends at the start of the range, and is
+	// never modified in place.
+	GivenUp *Tail `json:"given_up,omitempty"`
+	// Lock is set during a pack, which excludes resyncs, verifications and configuration
+	// changes. It is never modified in place.
+	Lock *RecordLock `json:"lock,omitempty"`
+	// Unfinished describes a pack that determined its garbage but did not complete. The next
+	// start repeats the pack. It is never modified in place.
 	Unfinished *UnfinishedPack `json:"unfinished_pack,omitempty"`
-	// LostBlobs are those that no backend has, nil for none. Never changed in place.
+	// LostBlobs lists the blobs that no backend has, or is nil if there are none. It is
+	// never modified in place.
 	LostBlobs *LostBlobs `json:"lost_blobs,omitempty"`
 	Reason    string     `json:"reason"`
 	Time      time.Time  `json:"time"`
 }
 
-// Tail is a range of tids that were given to transactions of this mirror: the end of what was
-// acknowledged, and the last one that was given.
+// Tail is a range of tids that this mirror allocated to transactions. After is the last
+// acknowledged tid, and Through is the last allocated tid.
 type Tail struct {
 	After   TID `json:"after"`
 	Through TID `json:"through"`
 }
 
-// UnfinishedPack says how to make a pack again.
+// UnfinishedPack holds the options needed to repeat an interrupted pack.
 type UnfinishedPack struct {
 	Through TID  `json:"through"`
 	GC      bool `json:"gc"`
 }
 
-// RecordLock says who is packing. A front-end that is alone removes what its dead
-// predecessor left.
+// RecordLock identifies the server that is packing. A mirror's only server removes a lock
+// left by a crashed predecessor.
 type RecordLock struct {
 	Holder string    `json:"holder"`
 	Reason string    `json:"reason"`
@@ -240,42 +249,49 @@ func (m Membership) uneven() bool {
 	return m.Lock != nil || slices.ContainsFunc(m.InSync, func(name string) bool { return slices.Contains(m.Unpacked, name) })
 }
 
-// Marks are what a mirror has handed out, or may have: no tid and no oid up to
-// them is ever given again.
+// Marks are the high-water marks of the ids that a mirror may have allocated. No tid or oid
+// up to a mark is ever allocated again.
 type Marks struct {
 	TID TID `json:"tid"`
 	OID OID `json:"oid"`
 }
 
-// Register keeps a Membership and Marks with compare-and-set: in a file for a
-// mirror with one front-end, in a service such as etcd for several. It must be
-// linearizable, and durable when it answers. All methods obey their context; a
-// mirror adds a deadline. It may be used from several goroutines.
+// Register is a membership store: it holds the [Membership] record, which is updated by
+// compare-and-swap, and the high-water [Marks]. A mirror with one server keeps them in
+// files, and a mirror with several servers uses a service such as etcd.
+//
+// An implementation must be linearizable and safe for concurrent use, and must make each
+// write durable before it returns. All methods must honor their context, to which the mirror
+// adds a deadline.
 type Register interface {
-	// Load returns the stored record, the zero Membership when there is none.
+	// Load returns the stored record, or the zero Membership if there is none.
 	Load(ctx context.Context) (Membership, error)
 
-	// CompareAndSet stores next if the stored record's epoch is next.Epoch-1, else
-	// it returns *EpochError and stores nothing. After any other error next may
-	// have been stored, or be stored later; the mirror then moves the epoch on.
+	// CompareAndSet stores next if the epoch of the stored record is next.Epoch-1. Otherwise
+	// it stores nothing and returns an [*EpochError]. After any other error, next may have
+	// been stored or may still be stored later, so the mirror raises the epoch before it
+	// continues.
 	CompareAndSet(ctx context.Context, next Membership) error
 
-	// Reserve raises each mark by step, counted from the greater of the stored mark
-	// and floor, and returns what it counted from: what lies above it, up to and
-	// including the raised mark, now belongs to the caller alone.
+	// Reserve reserves a range of ids. For each mark, it takes the greater of the stored
+	// mark and floor, returns that value in from, and stores the value plus step. The ids
+	// above from, up to and including the new mark, belong exclusively to the caller.
 	Reserve(ctx context.Context, floor, step Marks) (from Marks, err error)
 }
 
-// Notebook is a Register that also keeps notes by name, each a JSON value: what a mirror can
-// do without, such as how far the verification in the background was.
+// Notebook is a [Register] that also stores auxiliary metadata as named JSON values, called
+// notes. A mirror uses notes for nonessential state, such as the progress of a background
+// verification.
 type Notebook interface {
-	// WriteNote stores note in place of the one of that name, which is of lower-case letters.
+	// WriteNote stores note under name, replacing any previous value. The name must consist
+	// of lowercase letters.
 	WriteNote(ctx context.Context, name string, note json.RawMessage) error
-	// ReadNote returns what was stored last, nil if there is nothing.
+	// ReadNote returns the value last stored under name, or nil if there is none.
 	ReadNote(ctx context.Context, name string) (json.RawMessage, error)
 }
 
-// CheckNoteName returns an *InvalidError if a Notebook must not take name.
+// CheckNoteName returns an [*InvalidError] if name is not a valid name for a note in a
+// [Notebook].
 func CheckNoteName(name string) error {
 	if name == "" || strings.Trim(name, "abcdefghijklmnopqrstuvwxyz") != "" {
 		return &InvalidError{Op: fmt.Sprintf("note %q", name), Reason: "name must consist of lower-case letters"}
@@ -283,8 +299,8 @@ func CheckNoteName(name string) error {
 	return nil
 }
 
-// Reserve is the arithmetic of Register.Reserve: it returns what that returns, and the marks
-// to be stored in place of m.
+// Reserve does the arithmetic for implementations of [Register.Reserve]. It returns that
+// method's result, and the marks to store in place of m.
 func (m Marks) Reserve(floor, step Marks) (from, raised Marks) {
 	if m.TID > MaxGivenTID { // raised by a tid that is refused today: floor is later than all there are
 		m.TID = 0
@@ -296,8 +312,8 @@ func (m Marks) Reserve(floor, step Marks) (from, raised Marks) {
 	return from, Marks{TID: from.TID + step.TID, OID: from.OID + step.OID}
 }
 
-// MemoryRegister is a Register that lives as long as the process, for tests and
-// scratch mirrors. The zero value is ready to use.
+// MemoryRegister is an in-memory [Register] for tests and temporary mirrors. The zero value
+// is ready to use.
 type MemoryRegister struct {
 	mu     sync.Mutex // guards the fields below
 	record Membership
@@ -312,7 +328,7 @@ var (
 	_ Notebook = (*MemoryRegister)(nil)
 )
 
-// WriteNote implements Notebook.
+// WriteNote implements [Notebook].
 func (r *MemoryRegister) WriteNote(ctx context.Context, name string, note json.RawMessage) error {
 	if err := cmp.Or(CheckNoteName(name), ctx.Err()); err != nil {
 		return err
@@ -326,14 +342,14 @@ func (r *MemoryRegister) WriteNote(ctx context.Context, name string, note json.R
 	return nil
 }
 
-// ReadNote implements Notebook.
+// ReadNote implements [Notebook].
 func (r *MemoryRegister) ReadNote(ctx context.Context, name string) (json.RawMessage, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return slices.Clone(r.notes[name]), ctx.Err()
 }
 
-// Note implements Noter.
+// Note implements [Noter].
 func (r *MemoryRegister) Note(ctx context.Context, n Note) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -344,21 +360,21 @@ func (r *MemoryRegister) Note(ctx context.Context, n Note) error {
 	return nil
 }
 
-// Noted implements Noter.
+// Noted implements [Noter].
 func (r *MemoryRegister) Noted(ctx context.Context) (Note, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.note, ctx.Err()
 }
 
-// Load implements Register.
+// Load implements [Register].
 func (r *MemoryRegister) Load(ctx context.Context) (Membership, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.record, ctx.Err()
 }
 
-// CompareAndSet implements Register.
+// CompareAndSet implements [Register].
 func (r *MemoryRegister) CompareAndSet(ctx context.Context, next Membership) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -372,7 +388,7 @@ func (r *MemoryRegister) CompareAndSet(ctx context.Context, next Membership) err
 	return nil
 }
 
-// Reserve implements Register.
+// Reserve implements [Register].
 func (r *MemoryRegister) Reserve(ctx context.Context, floor, step Marks) (Marks, error) {
 	if err := ctx.Err(); err != nil {
 		return Marks{}, err

@@ -25,8 +25,9 @@ type opening struct {
 
 type openingKey struct{}
 
-// StillOpening tells whoever has called a Backend.Open with ctx, or one derived from it, that
-// it makes progress, so that Timeouts.Open begins anew. It does nothing if nobody wants to know.
+// StillOpening reports progress from within [Backend.Open], which restarts the
+// [Timeouts.Open] timer. ctx must be the context passed to Open, or be derived from it.
+// StillOpening does nothing if the caller of Open does not track progress.
 func StillOpening(ctx context.Context) {
 	switch o := ctx.Value(openingKey{}).(type) {
 	case *opening:
@@ -44,9 +45,9 @@ type watchedOpening struct {
 	progress        func()
 }
 
-// ForOpening returns a context for who calls a Backend.Open in a mirror's place, such as a host
-// that opens a member for a mirror on another one: there MustExist returns exists, and
-// StillOpening calls progress, which must not wait.
+// ForOpening returns a context for calling [Backend.Open] on behalf of a mirror, as a host
+// does when it opens a backend for a mirror on another host. With this context, [MustExist]
+// returns exists, and [StillOpening] calls progress, which must not block.
 func ForOpening(ctx context.Context, exists bool, progress func()) context.Context {
 	return context.WithValue(&watchedOpening{ctx, progress}, mustExistKey{}, exists)
 }

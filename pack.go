@@ -47,8 +47,8 @@ import (
 
 var _ GarbageFinder = (*Mirror)(nil)
 
-// FindGarbage implements GarbageFinder, for a mirror that is a backend of another one:
-// one of the backends tells.
+// FindGarbage implements [GarbageFinder] by delegating to one backend. It allows a mirror to
+// be a backend of another mirror.
 func (m *Mirror) FindGarbage(ctx context.Context, through TID, decide func(context.Context) error) (garbage []OID, err error) {
 	if err := supports[GarbageFinder](m); err != nil {
 		return nil, err
@@ -96,19 +96,27 @@ func (m *Mirror) findAtOne(ctx context.Context, through TID, decide func(context
 	})
 }
 
-// Pack implements Packer: all backends in sync drop the same, see above. It waits
-// for recoveries to end, and they for it, unless opts.NoWait is set. A backend whose
-// pack fails stays in sync and is named in the error, which may hold several; one
-// that lacks an object which the others have afterwards is degraded. Reads and
-// commits go on, but no undo. The pack time is at most the last transaction's. Backends
-// that only have a garbage collection of their own must not drop that one as a whole: where
-// it has not the root object Pack may commit that again, unchanged (K6). If all backends in sync were packed to a later time
-// already, nothing is done. Progress is in Status and in events.
+// Pack implements [Packer]. All in-sync backends remove the same data. A pack and a resync
+// are mutually exclusive, and Pack waits for running resyncs unless opts.NoWait is set.
+// Reads and commits continue during the pack, but undo is rejected. Progress is reported in
+// [Status] and in events.
 //
-// Beside GarbageFinders those others may drop more: objects that could not be reached at
-// the pack time and that a later transaction has linked again (KeptFinder). If there are
-// any Pack is refused with *InvalidError, which names the first one, and nothing has
-// changed; but as far as opts.Through allows a later pack time it tries some of those first.
+// The pack time is capped at the last transaction. If all in-sync backends were already
+// packed to a later time, Pack does nothing.
+//
+// A backend whose pack fails stays in sync and is named in the returned error, which may
+// combine several errors. A backend that afterwards lacks an object that the others have is
+// degraded.
+//
+// Backends that determine their own garbage, such as ZEO servers, must not remove the last
+// transaction entirely. If that transaction does not contain the root object, Pack may
+// therefore commit the root object again, unchanged.
+//
+// Such backends may also remove more than a [GarbageFinder] does: objects that were
+// unreachable at the pack time and that a later transaction references again (see
+// [KeptFinder]). If a mirror has both kinds of backend and such objects exist, Pack first
+// tries some later pack times, as far as opts.Through allows. If that does not help, it
+// changes nothing and returns an [*InvalidError] that names the first such object.
 func (m *Mirror) Pack(ctx context.Context, opts PackOptions) error {
 	if m.view.Load().closed {
 		return ErrClosed

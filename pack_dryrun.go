@@ -8,32 +8,34 @@ import (
 	"github.com/hashicorp/go-multierror"
 )
 
-// PackClass is what a pack would drop of the objects of one class.
+// PackClass is the part of a [PackEstimate] for the objects of one class.
 type PackClass struct {
-	Class     string // module and name, of the record itself, or one of those below
-	Objects   int64  // as PackEstimate.Objects
+	Class     string // module and class name in the record itself, or a placeholder such as PackClassOther
+	Objects   int64  // as in PackEstimate.Objects
 	Revisions int64
-	Bytes     int64 // ObjectBytes and RevisionBytes
+	Bytes     int64 // the sum of ObjectBytes and RevisionBytes
 }
 
-// MaxPackClasses is how many classes a PackEstimate names.
+// MaxPackClasses is the maximum number of classes that a [PackEstimate] lists by name.
 const MaxPackClasses = 100
 
-// Classes of what has none. No class of Python's has such a name.
+// Placeholder values of [PackClass.Class]. They cannot collide with the name of a Python
+// class.
 const (
-	PackClassOther    = "(other)"    // the sum of the classes that are not named
-	PackClassUnknown  = "(unknown)"  // the record's pickle does not tell
+	PackClassOther    = "(other)"    // the sum of the classes that are not listed
+	PackClassUnknown  = "(unknown)"  // the class cannot be determined from the record's pickle
 	PackClassDeletion = "(deletion)" // a deletion or an undone creation has no class
 )
 
 var _ PackEstimator = (*Mirror)(nil)
 
-// EstimatePack implements PackEstimator. One backend in sync that packs by what is decided
-// for all tells what the mirror's pack would drop there; *UnsupportedError if there is none.
-// What other backends, such as ZEO servers, drop they alone know. It waits for no
-// recovery, and holds up neither commits nor recoveries, but a pack perhaps. Each backend
-// has Timeouts.Pack; if one fails the next is asked. Failures are *BackendErrors, and
-// degrade nobody.
+// EstimatePack implements [PackEstimator]. It returns what the mirror's pack would remove
+// from one in-sync backend that supports [PackOptions.Decided], or an [*UnsupportedError] if
+// there is no such backend. The estimate does not cover other backends, such as ZEO servers.
+//
+// EstimatePack does not wait for resyncs and delays neither commits nor resyncs, but it may
+// delay a pack. Each backend is allowed [Timeouts.Pack]. If one fails, the next is tried. A
+// failure is reported as a [*BackendError] and does not degrade the backend.
 func (m *Mirror) EstimatePack(ctx context.Context, opts PackOptions) (PackEstimate, error) {
 	if err := ctx.Err(); err != nil {
 		return PackEstimate{}, err

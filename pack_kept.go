@@ -27,7 +27,7 @@ import (
 
 var _ KeptFinder = (*Mirror)(nil)
 
-// FindKept implements KeptFinder, as FindGarbage does.
+// FindKept implements [KeptFinder] by delegating to one backend, like [Mirror.FindGarbage].
 func (m *Mirror) FindKept(ctx context.Context, through TID, decide func(context.Context) error) (garbage, kept []OID, err error) {
 	if err := supports[KeptFinder](m); err != nil {
 		return nil, nil, err

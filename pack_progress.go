@@ -5,33 +5,33 @@ import (
 	"time"
 )
 
-// PackPhase is what a pack of a mirror is doing.
+// PackPhase is a phase of a mirror's pack.
 type PackPhase string
 
 // The phases of a pack, in order.
 const (
-	PackWaiting   PackPhase = "wait"    // for a recovery or another pack
-	PackFinding   PackPhase = "find"    // what is garbage
-	PackPreparing PackPhase = "prepare" // the backends, which changes nothing yet
-	PackPacking   PackPhase = "pack"    // the backends
-	PackComparing PackPhase = "compare" // what they hold
+	PackWaiting   PackPhase = "wait"    // waiting for a resync or another pack
+	PackFinding   PackPhase = "find"    // determining the garbage
+	PackPreparing PackPhase = "prepare" // preparing the backends; nothing has changed yet
+	PackPacking   PackPhase = "pack"    // packing the backends
+	PackComparing PackPhase = "compare" // comparing the contents of the backends
 )
 
-// PackProgress tells how far a pack of a mirror is.
+// PackProgress describes the progress of a mirror's pack.
 type PackProgress struct {
 	Phase   PackPhase `json:"phase"`
 	Started time.Time `json:"started"`
-	Reason  string    `json:"reason,omitempty"` // what it waits for
+	Reason  string    `json:"reason,omitempty"` // what the pack is waiting for
 	Through TID       `json:"through"`          // the pack time
-	Cut     TID       `json:"cut"`              // the last transaction when it was decided, 0 before
-	Garbage int64     `json:"garbage"`          // objects to drop, -1 where only the backends know
-	Packed  []string  `json:"packed"`           // the backends that are through
-	Failed  []string  `json:"failed"`           // those whose pack failed
+	Cut     TID       `json:"cut"`              // the last transaction when the garbage was determined; 0 until then
+	Garbage int64     `json:"garbage"`          // number of objects to remove, or -1 if only the backends know it
+	Packed  []string  `json:"packed"`           // the backends that have completed the pack
+	Failed  []string  `json:"failed"`           // the backends whose pack failed
 	// Compared counts the objects that were compared.
 	Compared int64 `json:"compared"`
 }
 
-// String tells the progress in one line.
+// String describes the progress in one line.
 func (p *PackProgress) String() string {
 	s := fmt.Sprintf("pack to %v: %s", p.Through, p.Phase)
 	if p.Reason != "" {

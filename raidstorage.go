@@ -13,10 +13,12 @@ import (
 	"github.com/hashicorp/go-multierror"
 )
 
-// Mirror is a Storage that keeps full copies on several backends. See Open.
+// Mirror is a [Storage] that keeps a full replica on each of several backends. Use [Open] to
+// create one.
 //
-// Lock order: the commit slot, the locks of exclusion and throttle, then mu. No backend,
-// register, logger or callback is called with one of the last three held.
+// Internally, locks are acquired in this order: the commit slot, the locks of exclusion and
+// throttle, then mu. The mirror never calls a backend, membership store, logger or callback
+// while it holds one of the last three.
 type Mirror struct {
 	cfg      Config          // immutable after Open, with all defaults; see tuned for what Change changes
 	ctx      context.Context // ends when the mirror closes
@@ -78,13 +80,17 @@ var (
 	_ Wrapper        = (*Mirror)(nil)
 )
 
-// Open starts a mirror over the backends of cfg. At the first start, when there is
-// no membership record, all backends must be reachable; the ones that are behind
-// the newest, or empty, are recovered from it, and databases that are not the same
-// are refused. Later the record says which backends are whole: Open returns
-// *StartError if fewer than StartQuorum of those can be reached. ctx bounds the
-// start; Close ends the mirror. Errors: *InvalidError, *StartError, *DivergedError,
-// what the Register says.
+// Open starts a mirror of the backends in cfg. ctx applies only to startup; call
+// [Mirror.Close] to stop the mirror.
+//
+// At the first start, when there is no membership record, all backends must be reachable.
+// Backends that are empty or behind are resynced from the most recent one, and backends with
+// different databases are rejected. At later starts, the record determines which backends
+// are up to date, and Open returns a [*StartError] if fewer than [Config.StartQuorum] of
+// them are reachable.
+//
+// The error is an [*InvalidError], a [*StartError], a [*DivergedError], or an error from the
+// [Register].
 func Open(ctx context.Context, cfg Config) (*Mirror, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -129,9 +135,9 @@ func Open(ctx context.Context, cfg Config) (*Mirror, error) {
 	return m, nil
 }
 
-// Close ends the mirror: it waits for a transaction that is being finished, at
-// most as long as the timeouts say, aborts the others, and closes the backends. Who calls it
-// again waits until that is done.
+// Close stops the mirror. It waits, within the configured timeouts, for any transaction that
+// is finishing, aborts the other transactions, and closes the backends. Further calls block
+// until the first has completed.
 func (m *Mirror) Close() error {
 	m.mu.Lock()
 	already := m.closed
@@ -195,11 +201,11 @@ func (m *Mirror) publishLocked(last TID) {
 	m.wakeFollowersLocked()
 }
 
-// Name returns Config.Name.
+// Name returns [Config.Name].
 func (m *Mirror) Name() string { return m.cfg.Name }
 
-// Supports implements Wrapper: a mirror can do what all of its backends in sync can; to
-// be a PackEstimator, or a Python2Holder, one of them is enough.
+// Supports implements [Wrapper]. A mirror supports an optional interface if all its in-sync
+// backends do. For [PackEstimator] and [Python2Holder], one in-sync backend is enough.
 func (m *Mirror) Supports(capability reflect.Type) bool {
 	switch capability {
 	case reflect.TypeFor[Notifier](), reflect.TypeFor[Wrapper](), reflect.TypeFor[LoadStarter](): // StartLoad says no for itself
@@ -237,9 +243,9 @@ func supports[C any](m *Mirror) error {
 	return &UnsupportedError{Storage: m.cfg.Name, Capability: capability.Name()}
 }
 
-// LastTID returns the tid of the last acknowledged transaction. While a voted one
-// waits for its Finish, that is what it has seen as the last: LastTID waits until all
-// before it have ended.
+// LastTID returns the tid of the last acknowledged transaction. While a voted transaction
+// awaits its Finish, the result is that transaction's [Vote.Last], so LastTID waits until
+// all earlier transactions have completed.
 func (m *Mirror) LastTID(ctx context.Context) (TID, error) {
 	if f := m.pipeline.beforeVoted(); f != nil {
 		select {

@@ -41,9 +41,9 @@ func (m *Mirror) first(v *view) int {
 	return int(m.turn.Add(1) % uint64(n))
 }
 
-// LoadBefore implements Storage. It asks a backend in sync; when that one fails, it
-// is dropped and another one asked. A revision counts as current if it is current
-// as of the last acknowledged transaction (rule R1).
+// LoadBefore implements [Storage]. It reads from an in-sync backend. If that backend fails,
+// the mirror degrades it and tries another. A revision is reported as current if it is
+// current as of the last acknowledged transaction.
 func (m *Mirror) LoadBefore(ctx context.Context, oid OID, before TID) (Revision, error) {
 	v := m.view.Load()
 	before = min(before, v.last+1)
@@ -182,7 +182,7 @@ func (b *backend) timed(d time.Duration) {
 	b.latency.Store(max(took, 1))
 }
 
-// OpenBlob implements BlobLoader.
+// OpenBlob implements [BlobLoader].
 func (m *Mirror) OpenBlob(ctx context.Context, oid OID, serial TID) (io.ReadCloser, error) {
 	v := m.view.Load()
 	if serial > v.last {
@@ -211,7 +211,7 @@ func (m *Mirror) OpenBlob(ctx context.Context, oid OID, serial TID) (io.ReadClos
 	return &sharedBlob{blob: blob, ctx: ctx, from: from, others: others, oid: oid, tid: serial}, nil
 }
 
-// History implements Historian.
+// History implements [Historian].
 func (m *Mirror) History(ctx context.Context, oid OID, limit int) ([]TxnInfo, error) {
 	if err := supports[Historian](m); err != nil {
 		return nil, err
@@ -247,7 +247,7 @@ func historyThrough(ctx context.Context, h Historian, oid OID, limit int, last T
 	}
 }
 
-// UndoLog implements Undoer.
+// UndoLog implements [Undoer].
 func (m *Mirror) UndoLog(ctx context.Context, skip, limit int, match func(TxnInfo) bool) ([]TxnInfo, error) {
 	if err := supports[Undoer](m); err != nil {
 		return nil, err
@@ -272,7 +272,7 @@ func (m *Mirror) UndoLog(ctx context.Context, skip, limit int, match func(TxnInf
 	})
 }
 
-// Size implements Sizer: that of one backend.
+// Size implements [Sizer]. It returns the size of one backend.
 func (m *Mirror) Size(ctx context.Context) (objects, bytes int64, err error) {
 	if err := supports[Sizer](m); err != nil {
 		return 0, 0, err
@@ -287,7 +287,8 @@ func (m *Mirror) Size(ctx context.Context) (objects, bytes int64, err error) {
 	return size[0], size[1], err
 }
 
-// Python2 implements Python2Holder: one backend in sync that says so is enough.
+// Python2 implements [Python2Holder]. It reports whether any in-sync backend holds a Python
+// 2 database.
 func (m *Mirror) Python2() bool {
 	return slices.ContainsFunc(m.view.Load().sessions, func(s *session) bool { return HoldsPython2(s.storage) })
 }

@@ -26,31 +26,36 @@ import (
 	"time"
 )
 
-// RecoverOptions says how to recover a backend.
+// RecoverOptions configures the resync of a backend by [Mirror.RecoverWith].
 type RecoverOptions struct {
-	// Full compares the whole history instead of looking for the last common
-	// transaction from the end.
+	// Full compares the entire history, instead of searching backward for the last common
+	// transaction.
 	Full bool
-	// Rollback cuts off the transactions that only the target has, if its storage
-	// is a Truncater; it keeps them beside it. Without it such a target is refused
-	// with *DivergedError. If cutting is not enough, as when the target was packed further
-	// than the others, its whole log is set aside in the same way and copied again.
+	// Rollback truncates the transactions that only the target backend holds, and saves them
+	// next to its storage, which must be a [Truncater]. Without Rollback, the resync of such
+	// a backend fails with a [*DivergedError]. If truncation is not enough, for example
+	// because the target was packed further than the other backends, its entire log is saved
+	// in the same way and copied again.
 	Rollback bool
-	// NoWait refuses with *BusyError while a pack is going on, instead of waiting.
+	// NoWait makes the resync fail with a [*BusyError] instead of waiting for a pack.
 	NoWait bool
 }
 
-// Recover brings a backend back: it is opened, compared, given what it lacks, and
-// taken into the mirror. It returns when that is done, at once if the backend is in
-// sync. Errors: *DivergedError, *InvalidError for an unknown name, what the backends
-// say. If ctx ends the recovery stops; the next one goes on from there. A disabled
-// backend is not disabled any more as soon as it has answered. Recover also clears the
-// warning that the backend was found with an older state and overwritten.
+// Recover resyncs a backend: it opens the backend, compares its log, copies the missing
+// transactions and adds it to the in-sync set. It returns when the resync is complete, or
+// immediately if the backend is already in sync. If ctx is done, the resync stops, and the
+// next resync resumes from that point.
+//
+// A disabled backend is re-enabled as soon as it responds. Recover also clears the warning
+// that the backend was found with an older state and overwritten.
+//
+// Recover returns a [*DivergedError] if the backend's log has diverged, an [*InvalidError]
+// for an unknown name, or an error from a backend.
 func (m *Mirror) Recover(ctx context.Context, name string) error {
 	return m.RecoverWith(ctx, name, RecoverOptions{})
 }
 
-// RecoverWith is Recover with options.
+// RecoverWith is like [Mirror.Recover], but takes options.
 func (m *Mirror) RecoverWith(ctx context.Context, name string, opts RecoverOptions) error {
 	m.ClearWarning(warningOverwritten, name)
 	return m.ask(ctx, recoverRequest{op: "recover", opts: opts}, name)
@@ -86,7 +91,7 @@ func (m *Mirror) ask(ctx context.Context, r recoverRequest, name string) error {
 	}
 }
 
-// Recoveries returns the progress of the recoveries under way.
+// Recoveries returns the progress of all running resyncs.
 func (m *Mirror) Recoveries() []RecoveryProgress {
 	var all []RecoveryProgress
 	for _, b := range m.Status().Backends {

@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// RecoveryPhase is what a recovery is doing.
+// RecoveryPhase is a phase of a resync.
 type RecoveryPhase string
 
-// The phases of a recovery, in order.
+// The phases of a resync, in order.
 const (
 	PhaseCompare RecoveryPhase = "compare"
 	PhaseCopy    RecoveryPhase = "copy"
@@ -16,24 +16,26 @@ const (
 	PhaseJoin    RecoveryPhase = "join"
 )
 
-// RecoveryProgress tells how far a recovery is.
+// RecoveryProgress describes the progress of a resync.
 type RecoveryProgress struct {
 	Backend string        `json:"backend"`
 	Phase   RecoveryPhase `json:"phase"`
 	Started time.Time     `json:"started"`
 	TID     TID           `json:"tid"`    // the last transaction copied
-	Target  TID           `json:"target"` // the last one to copy, for now
-	// Done and to do. The latter is -1 until it is known.
+	Target  TID           `json:"target"` // the last transaction to copy, as currently known
+	// Transactions and Bytes count the work done. TransactionsToDo and BytesToDo count the
+	// remaining work, and are -1 until it is known.
 	Transactions     int64 `json:"transactions"`
 	Bytes            int64 `json:"bytes"`
 	TransactionsToDo int64 `json:"transactions_to_do"`
 	BytesToDo        int64 `json:"bytes_to_do"`
-	// Rate is in bytes per second, Left the estimated time, 0 while not known.
+	// Rate is the copy rate in bytes per second, and Left is the estimated remaining time.
+	// They are 0 while unknown.
 	Rate float64       `json:"rate"`
 	Left time.Duration `json:"left_ns"`
 }
 
-// String tells the progress in one line.
+// String describes the progress in one line.
 func (p *RecoveryProgress) String() string {
 	s := fmt.Sprintf("%s: %d transactions, %d bytes copied up to %v", p.Phase, p.Transactions, p.Bytes, p.TID)
 	if p.TransactionsToDo >= 0 {

@@ -19,11 +19,11 @@ import (
 	"syscall"
 )
 
-// FileRegister is a Register in a directory: membership.json, marks.json and
-// acknowledged.json, each replaced as a whole and fsynced with the directory, readable
-// for people and with a checksum. A lock file keeps other processes out, so it serves a
-// mirror with one front-end. What it makes is for its owner alone; what is there keeps
-// its mode.
+// FileRegister is a [Register] that keeps membership.json, marks.json and acknowledged.json
+// in a directory. Each file is human-readable, has a checksum, and is replaced atomically,
+// with an fsync of the file and the directory. A lock file excludes other processes, so a
+// FileRegister serves a mirror with one server. New files and directories are accessible
+// only to their owner, and existing ones keep their mode.
 type FileRegister struct {
 	dir   string
 	lock  *os.File
@@ -38,8 +38,8 @@ var (
 	_ Notebook = (*FileRegister)(nil)
 )
 
-// OpenFileRegister opens the register in dir, which it creates if missing. An
-// *InvalidError says that another process has it open.
+// OpenFileRegister opens the membership store in dir, and creates dir if it is missing. It
+// returns an [*InvalidError] if another process has the store open.
 func OpenFileRegister(dir string) (*FileRegister, error) {
 	if err := makeDir(dir); err != nil {
 		return nil, fmt.Errorf("state directory: %w", err)
@@ -98,7 +98,7 @@ func makeDir(dir string) error {
 	return nil
 }
 
-// Close frees the directory for others. It is not to be used afterwards.
+// Close releases the lock on the directory. The FileRegister must not be used afterwards.
 func (r *FileRegister) Close() error {
 	var err error
 	r.once.Do(func() {
@@ -117,13 +117,13 @@ const (
 	noteFile       = "acknowledged.json"
 )
 
-// Load implements Register.
+// Load implements [Register].
 func (r *FileRegister) Load(ctx context.Context) (m Membership, err error) {
 	err = r.locked(ctx, func() error { return r.read(membershipFile, &m) })
 	return m, err
 }
 
-// CompareAndSet implements Register.
+// CompareAndSet implements [Register].
 func (r *FileRegister) CompareAndSet(ctx context.Context, next Membership) error {
 	return r.locked(ctx, func() error {
 		var have Membership
@@ -137,7 +137,7 @@ func (r *FileRegister) CompareAndSet(ctx context.Context, next Membership) error
 	})
 }
 
-// Reserve implements Register.
+// Reserve implements [Register].
 func (r *FileRegister) Reserve(ctx context.Context, floor, step Marks) (from Marks, err error) {
 	err = r.locked(ctx, func() error {
 		var have, raised Marks
@@ -150,18 +150,18 @@ func (r *FileRegister) Reserve(ctx context.Context, floor, step Marks) (from Mar
 	return from, err
 }
 
-// Note implements Noter.
+// Note implements [Noter].
 func (r *FileRegister) Note(ctx context.Context, n Note) error {
 	return locked(ctx, r.notes, func() error { return r.write(noteFile, n) })
 }
 
-// Noted implements Noter.
+// Noted implements [Noter].
 func (r *FileRegister) Noted(ctx context.Context) (n Note, err error) {
 	err = locked(ctx, r.notes, func() error { return r.read(noteFile, &n) })
 	return n, err
 }
 
-// WriteNote implements Notebook: the note is in a file of its own, NAME.json.
+// WriteNote implements [Notebook]. Each note is stored in its own file, NAME.json.
 func (r *FileRegister) WriteNote(ctx context.Context, name string, note json.RawMessage) error {
 	file, err := notebookFile(name)
 	if err != nil {
@@ -170,7 +170,7 @@ func (r *FileRegister) WriteNote(ctx context.Context, name string, note json.Raw
 	return r.locked(ctx, func() error { return r.write(file, note) })
 }
 
-// ReadNote implements Notebook.
+// ReadNote implements [Notebook].
 func (r *FileRegister) ReadNote(ctx context.Context, name string) (note json.RawMessage, err error) {
 	file, err := notebookFile(name)
 	if err != nil {

@@ -12,25 +12,27 @@ import (
 	"time"
 )
 
-// Role is what a backend is to its mirror.
+// Role determines how a mirror uses a backend.
 type Role int
 
 const (
-	// RoleFull takes part in every commit while it is in sync, serves reads and counts
-	// for the quorums.
+	// RoleFull is a synchronous replica. While it is in sync, it takes part in every commit,
+	// serves reads and counts toward the quorums.
 	RoleFull Role = iota
-	// RoleAsync follows the log of the others. It is never waited for and never counts:
-	// a copy that is far away, or slow. Reads ask for it by name, see Mirror.Stale.
+	// RoleAsync is an asynchronous replica, suitable for a distant or slow storage. It
+	// follows the log of the other backends. Commits never wait for it, and it never counts
+	// toward the quorums. It serves reads only through [Mirror.Stale].
 	RoleAsync
-	// RoleSpare does nothing until it takes the place of a full one that is out, see
-	// Config.SpareAfter, or is promoted. Its storage is closed, and what it holds does not
-	// count.
+	// RoleSpare is a backend that is idle until it is promoted or replaces a failed full
+	// backend; see [Config.SpareAfter]. Its storage is closed, and its contents do not count
+	// as a replica.
 	RoleSpare
 )
 
 var roleNames = [...]string{"full", "async", "spare"}
 
-// String returns the word that configurations, records and tools have.
+// String returns the name of the role, as used in configurations, membership records and
+// tools.
 func (r Role) String() string {
 	if r < 0 || int(r) >= len(roleNames) {
 		return fmt.Sprintf("Role(%d)", int(r))
@@ -38,10 +40,11 @@ func (r Role) String() string {
 	return roleNames[r]
 }
 
-// MarshalText makes JSON show the word.
+// MarshalText encodes the role as its name.
 func (r Role) MarshalText() ([]byte, error) { return []byte(r.String()), nil }
 
-// UnmarshalText reads what MarshalText wrote. Errors: *InvalidError.
+// UnmarshalText decodes the name of a role. It returns an [*InvalidError] for an unknown
+// name.
 func (r *Role) UnmarshalText(text []byte) error {
 	i := slices.Index(roleNames[:], string(text))
 	if i < 0 {
@@ -51,7 +54,7 @@ func (r *Role) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// MemberRole is a member's role as configured, and as it is.
+// MemberRole holds a backend's configured role and its actual role.
 type MemberRole struct {
 	Configured Role `json:"configured"`
 	Actual     Role `json:"actual"`
@@ -109,19 +112,25 @@ func (b *backend) roleNow() Role {
 // record, too. Where that change is not confirmed the record is written again as it was,
 // so that a role never changes by halves.
 
-// Promote makes an asynchronous or spare backend a full one: it is recovered, and from
-// then on it takes part in commits and reads, also over restarts. It returns when that is
-// done, at once if the backend is full and in sync. After an error it is what it was.
-// Errors as of Recover; the quorums stay as they are.
+// Promote turns an asynchronous or spare backend into a full backend. The backend is
+// resynced, and then takes part in commits and reads. The new role persists across restarts,
+// and the quorums are unchanged.
+//
+// Promote returns when the backend is in sync, or immediately if it is already full and in
+// sync. After an error, the backend keeps its previous role. Errors are the same as for
+// [Mirror.Recover].
 func (m *Mirror) Promote(ctx context.Context, name string) error {
 	return m.ask(ctx, recoverRequest{op: "promote", promote: true}, name)
 }
 
-// Demote makes a full backend an asynchronous one, or, if it is configured as a spare, a
-// spare again: nobody waits for it any more, and it does not count, also over restarts. A
-// backend that is not full stays what it is. *UnavailableError if fewer than WriteQuorum
-// backends would stay in sync, or none, or if there would be fewer full ones than that;
-// *InvalidError for an unknown name.
+// Demote turns a full backend into an asynchronous backend, or back into a spare if it is
+// configured as one. Commits no longer wait for it, and it no longer counts toward the
+// quorums. The new role persists across restarts. Demote has no effect on a backend that is
+// not full.
+//
+// Demote returns an [*InvalidError] for an unknown name. It returns an [*UnavailableError]
+// if no backend would stay in sync, or if fewer than WriteQuorum backends would stay in sync
+// or remain full.
 func (m *Mirror) Demote(ctx context.Context, name string) error {
 	b := m.backendNamed(name)
 	if b == nil {

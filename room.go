@@ -6,10 +6,12 @@ import (
 	"slices"
 )
 
-// AskRoom has a backend's storage tell its room, as RoomTeller does, or as far as a Sizer
-// can. It may hang as long as the disk does, and nothing else with it. Errors:
-// *InvalidError for an unknown backend; *BackendError, with ErrClosed while its storage is
-// not open.
+// AskRoom returns the disk usage of the named backend. It uses [RoomTeller], and falls back
+// to the partial information from [Sizer]. It may block for as long as the disk hangs, but
+// does not block other operations.
+//
+// AskRoom returns an [*InvalidError] for an unknown name. Other errors are a
+// [*BackendError], which wraps [ErrClosed] while the backend's storage is not open.
 func (m *Mirror) AskRoom(ctx context.Context, name string, countBlobs bool) (Room, error) {
 	m.mu.Lock()
 	i := slices.IndexFunc(m.backends, func(b *backend) bool { return b.cfg.Name == name })
@@ -44,8 +46,8 @@ func roomOf(ctx context.Context, s Storage, countBlobs bool) (Room, error) {
 	return room, err
 }
 
-// Room implements RoomTeller: the most that one of the backends in sync takes, and the least
-// that one has left.
+// Room implements [RoomTeller]. It returns the highest usage and the lowest free space among
+// the in-sync backends.
 func (m *Mirror) Room(ctx context.Context, countBlobs bool) (Room, error) {
 	if err := supports[RoomTeller](m); err != nil {
 		return Room{}, err

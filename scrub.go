@@ -20,16 +20,18 @@ import (
 	"time"
 )
 
-// Scrub has all backends in sync compared in the background. The zero value is off.
+// Scrub configures periodic background verification of all in-sync backends. The zero value
+// disables it.
 type Scrub struct {
-	// Interval is the pause between the end of one verification and the beginning of
-	// the next. 0: there is none.
+	// Interval is the time between the end of one verification and the start of the next. A
+	// value of 0 disables the scrub.
 	Interval time.Duration
-	// BytesPerSecond bounds how much is read of each backend, on an average. Default 10 MiB.
+	// BytesPerSecond limits the average read rate on each backend. The default is 10 MiB per
+	// second.
 	BytesPerSecond int64
-	// Repair has it repair, as Verify with VerifyOptions.Repair. By default it reports and
-	// degrades only: copies that a recovery made of a damaged one are a majority, too, and a
-	// person may know better.
+	// Repair enables repairs, like [VerifyOptions.Repair]. By default, the scrub only
+	// reports differences and degrades backends. Replicas that were resynced from a damaged
+	// backend can form a majority, so an operator may be a better judge of which is correct.
 	Repair bool
 }
 
@@ -44,20 +46,20 @@ const (
 	scrubSaves = time.Minute
 )
 
-// ScrubStatus tells what the scrub does.
+// ScrubStatus describes the state of the background verification.
 type ScrubStatus struct {
 	Interval       time.Duration `json:"interval_ns"`
 	BytesPerSecond int64         `json:"bytes_per_second"`
 	Repair         bool          `json:"repair"` // Scrub.Repair
-	// Running is the run under way, nil between two.
+	// Running is the progress of the current run, or nil between runs.
 	Running *VerifyProgress `json:"running,omitempty"`
-	Started time.Time       `json:"started,omitzero"` // of that run
-	// Waits is for what it waits, such as "pack", "" if for nothing.
+	Started time.Time       `json:"started,omitzero"` // start time of the current run
+	// Waits names the operation that the scrub is waiting for, such as "pack", or is empty.
 	Waits string        `json:"waits,omitempty"`
-	Next  time.Time     `json:"next,omitzero"`  // when the next run begins, between two
-	Last  *VerifyReport `json:"last,omitempty"` // of the last run that came to its end
-	// Since the mirror was opened: the runs that ended, the bytes read of one backend,
-	// the findings, and those of them that were repaired.
+	Next  time.Time     `json:"next,omitzero"`  // start time of the next run; set only between runs
+	Last  *VerifyReport `json:"last,omitempty"` // report of the last completed run
+	// Totals since the mirror was opened: completed runs, bytes read per backend, findings,
+	// and repaired findings.
 	Runs     int64 `json:"runs"`
 	Bytes    int64 `json:"bytes"`
 	Findings int64 `json:"findings"`

@@ -8,12 +8,14 @@ import (
 	"reflect"
 )
 
-// Stale returns a read-only Storage over one asynchronous backend, for who can do with an
-// old state: reports, or a site whose line to the others is cut. It shows what that
-// backend holds, which is the mirror as it was at one of its transactions; LastTID tells
-// which, and never goes down, but when an operator has it rolled back. Calls return
-// *UnavailableError while the backend is not open or is asynchronous no more; a failure
-// is the caller's only. Closing it does nothing. *InvalidError for an unknown name.
+// Stale returns a read-only [Storage] that reads from one asynchronous backend. It suits
+// callers that tolerate stale data, such as reports or a site that is cut off from the
+// others. It returns an [*InvalidError] for an unknown name.
+//
+// The storage shows the mirror's state as of the transaction that its LastTID returns. That
+// tid never decreases, unless an operator rolls the backend back. Calls return an
+// [*UnavailableError] while the backend is not open, or if it is no longer asynchronous. A
+// failed call affects only the caller. Closing the storage has no effect.
 func (m *Mirror) Stale(name string) (Storage, error) {
 	b := m.backendNamed(name)
 	if b == nil {

@@ -43,8 +43,9 @@ type startedLoads struct {
 
 var _ LoadStarter = (*Mirror)(nil)
 
-// StartLoad implements LoadStarter, where the backend that is to be asked does. The
-// answer comes within Timeouts.Read for each backend.
+// StartLoad implements [LoadStarter]. It starts a load only if the backend selected for the
+// read is a LoadStarter. The result arrives within [Timeouts.Read] for each backend that is
+// tried.
 func (m *Mirror) StartLoad(oid OID, before TID, to LoadAnswer) (held LoadSender, begun bool) {
 	v := m.view.Load()
 	if len(v.sessions) == 0 {

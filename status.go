@@ -5,62 +5,64 @@ import (
 	"time"
 )
 
-// Status is what an operator wants to know of a mirror, at one moment.
+// Status is a snapshot of a mirror's state, for operators and monitoring.
 type Status struct {
 	Name        string          `json:"name"`
 	Condition   Condition       `json:"condition"`
-	Reason      string          `json:"reason,omitempty"`  // why not optimal
-	Blocked     string          `json:"blocked,omitempty"` // why no commit succeeds though enough backends are in sync, until that is over
+	Reason      string          `json:"reason,omitempty"`  // why the mirror is not optimal
+	Blocked     string          `json:"blocked,omitempty"` // why commits currently fail although enough backends are in sync
 	LastTID     TID             `json:"last_tid"`          // the last acknowledged transaction
 	WriteQuorum int             `json:"write_quorum"`
 	Membership  Membership      `json:"membership"`
 	Backends    []BackendStatus `json:"backends"`       // in configured order
-	Pack        *PackProgress   `json:"pack,omitempty"` // nil: none is going on
+	Pack        *PackProgress   `json:"pack,omitempty"` // nil if no pack is running
 	CatchUp     CatchUpStatus   `json:"catch_up"`
-	Scrub       *ScrubStatus    `json:"scrub,omitempty"` // nil: it is off, and none has begun
+	Scrub       *ScrubStatus    `json:"scrub,omitempty"` // nil if the scrub is disabled and no run has started
 	// Warnings are the active warnings, oldest first. A mirror with warnings needs
 	// attention even if its Condition is Optimal.
 	Warnings []Warning `json:"warnings,omitempty"`
 }
 
-// BackendStatus is the part of a Status about one backend.
+// BackendStatus is the part of a [Status] that describes one backend.
 type BackendStatus struct {
 	Name  string `json:"name"`
 	Place string `json:"place,omitempty"` // Backend.Place
-	// Role is what it is, Configured what it was configured as.
+	// Role is the backend's actual role, and Configured is its configured role.
 	Role       Role      `json:"role"`
 	Configured Role      `json:"configured_role"`
 	State      State     `json:"state"`
-	Reason     string    `json:"reason,omitempty"` // why it is not in sync, or may be lost
+	Reason     string    `json:"reason,omitempty"` // why the backend is not in sync, or may be lost
 	Since      time.Time `json:"since"`
 	LastTID    TID       `json:"last_tid"` // the last transaction that it is known to hold
-	// LagTransactions counts the transactions that it lacks, and LagBytes about how many bytes
-	// those are; -1 where that is not known. While a recovery copies it is what is left to copy;
-	// before that, the commits since it dropped out, in this process. Lag is the time between its last transaction
-	// and the mirror's.
+	// LagTransactions is the number of transactions that the backend lacks, and LagBytes is
+	// their approximate size. Each is -1 if unknown. While a resync is copying, they count
+	// what is left to copy. Before that, they count this process's commits since the backend
+	// left the in-sync set. Lag is the time between the backend's last transaction and the
+	// mirror's.
 	LagTransactions int64             `json:"lag_transactions"`
 	LagBytes        int64             `json:"lag_bytes"`
 	Lag             time.Duration     `json:"lag_ns"`
 	Counters        Counters          `json:"counters"`
-	Latency         time.Duration     `json:"latency_ns"` // of recent reads, smoothed; 0 when not known
+	Latency         time.Duration     `json:"latency_ns"` // smoothed latency of recent reads; 0 if unknown
 	Recovery        *RecoveryProgress `json:"recovery,omitempty"`
-	// Successor says why the new storage of a backend that was replaced has not taken its place
-	// yet. The present one is needed until this is empty.
+	// Successor explains why the new storage of a replaced backend has not yet taken over.
+	// The old storage is needed until Successor is empty.
 	Successor string  `json:"successor,omitempty"`
-	History   []Event `json:"history"` // its latest state changes, repairs and lacks of room, oldest first
+	History   []Event `json:"history"` // recent state changes, repairs and disk space events, oldest first
 }
 
-// MayBeLost tells whether something is wrong with a backend that is kept in sync all the same, as there is no
-// better copy: Reason says what. Its file may have been removed, which lives as long as it is open.
+// MayBeLost reports whether the backend has a fault but is kept in sync because there is no
+// better replica. Reason describes the fault. For example, its file may have been deleted,
+// and then exists only as long as it stays open.
 func (b BackendStatus) MayBeLost() bool { return b.State == StateInSync && b.Reason != "" }
 
-// Counters count what a backend did since the mirror was opened.
+// Counters holds a backend's operation counts since the mirror was opened.
 type Counters struct {
 	Loads      int64 `json:"loads"`
 	LoadErrors int64 `json:"load_errors"`
 	Commits    int64 `json:"commits"`
 	Faults     int64 `json:"faults"`
-	Repairs    int64 `json:"repairs"` // of records and blobs, by verifications
+	Repairs    int64 `json:"repairs"` // records and blobs repaired by verifications
 }
 
 // Status returns the state of the mirror and its backends.

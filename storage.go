@@ -6,161 +6,179 @@ import (
 	"iter"
 )
 
-// Storage is what every backend is, and every Mirror too: a transactional,
-// multi-version store of object records, ZODB's IStorage. What only some
-// storages can do is an optional interface (Undoer, Historian, Packer, GarbageFinder,
-// StagedPacker, KeptFinder, PackEstimator, BlobLoader, BlobTaker, Notifier, Truncater, Sizer,
-// RoomTeller, RecordIterator, Referrer, LoadStarter, Checker), found with Can.
+// Storage is a transactional, multi-version store of object records, the equivalent of
+// ZODB's IStorage. Every backend and every [Mirror] implements it. Use [Can] to obtain an
+// optional interface: [Undoer], [Historian], [Packer], [GarbageFinder], [StagedPacker],
+// [KeptFinder], [PackEstimator], [BlobLoader], [BlobTaker], [Notifier], [Truncater],
+// [Sizer], [RoomTeller], [RecordIterator], [Referrer], [LoadStarter] or [Checker].
 //
-// All methods may be called from any goroutine. A method whose context has ended
-// returns the context's error, soon, and leaves no lock held and no goroutine
-// behind; only Abort frees its lock all the same, and Finish is all or nothing. A
-// context is for one call: a transaction outlives those that it was begun, staged and
-// voted with. After Close every method returns ErrClosed. A read-only
-// storage returns *ReadOnlyError from NewOIDs and Begin. Any error that is not
-// one of the types that a method names (see Classify) is a failure of the storage
-// itself, such as an I/O error.
+// All methods are safe for concurrent use. When its context is done, a method promptly
+// returns the context's error, and leaves no lock held and no goroutine running. There are
+// two special cases: [Txn.Abort] releases its lock regardless, and [Txn.Finish] remains
+// atomic. A context applies to one call, so a transaction outlives the contexts that were
+// used to begin it, stage its changes and vote.
+//
+// After Close, every method returns [ErrClosed]. A read-only storage returns a
+// [*ReadOnlyError] from NewOIDs and Begin. Any error of a type that the method does not
+// document is a failure of the storage itself, such as an I/O error; see [Classify].
 type Storage interface {
-	// Name names the storage for people: a file's path, a server's address.
+	// Name returns the display name of the storage, such as the path of a file or the
+	// address of a server.
 	Name() string
 
-	// LoadBefore returns the latest revision of oid whose serial is less than
-	// before (exclusive; MaxTID: the current revision). Revision.Data is the
-	// caller's to keep but not to change. *NotFoundError when there is none, or
-	// when that revision deletes the object or undoes its creation. Only whole,
-	// finished transactions are seen. (ZODB: loadBefore, load.)
+	// LoadBefore returns the latest revision of oid whose serial is strictly less than
+	// before. Pass [MaxTID] to load the current revision. Only complete, finished
+	// transactions are visible. The caller may retain [Revision.Data], but must not modify
+	// it.
+	//
+	// LoadBefore returns a [*NotFoundError] if there is no such revision, or if that
+	// revision deletes the object or undoes its creation. (ZODB: loadBefore, load.)
 	LoadBefore(ctx context.Context, oid OID, before TID) (Revision, error)
 
-	// LastTID returns the tid of the last finished transaction, 0 when there is
-	// none. It does not change while a voted Txn holds the commit lock. (ZODB:
-	// lastTransaction.)
+	// LastTID returns the tid of the last finished transaction, or 0 if there is none. The
+	// result does not change while a voted [Txn] holds the commit lock.
+	// (ZODB: lastTransaction.)
 	LastTID(ctx context.Context) (TID, error)
 
-	// NewOIDs returns n ≥ 1 oids in ascending order, never 0, never given out
-	// before by this opened storage, and greater than every oid stored in it, but for
-	// those above MaxGivenOID, which it never reaches. (ZODB: new_oid.)
+	// NewOIDs allocates n ≥ 1 oids and returns them in ascending order. Each is nonzero and
+	// has not been returned before since the storage was opened. Each is also greater than
+	// every stored oid, except for stored oids above [MaxGivenOID], which allocation never
+	// reaches. (ZODB: new_oid.)
 	NewOIDs(ctx context.Context, n int) ([]OID, error)
 
-	// Begin starts a transaction. It takes no lock and may be followed by Begin of
-	// others. meta.TID 0 lets the storage choose the tid when it votes, later than
-	// its last; another value is used as it is, which must be later than the
-	// storage's last tid when it votes (*TIDOrderError from Vote). *InvalidError
-	// when User, Description or Extension exceed MaxMetaBytes, the status is unknown,
-	// or the tid leaves no later ones (CheckGivenTID). The storage keeps meta's slices until the transaction ends. (ZODB: tpc_begin.)
+	// Begin starts a transaction. It takes no lock, so other transactions may begin while
+	// this one is open. The storage retains the slices in meta until the transaction ends.
+	//
+	// If meta.TID is 0, the storage chooses a tid later than its last tid at the vote. Any
+	// other value is used unchanged, and must be later than the storage's last tid at the
+	// vote; otherwise Vote returns a [*TIDOrderError].
+	//
+	// Begin returns an [*InvalidError] if User, Description or Extension exceeds
+	// [MaxMetaBytes], if the status is unknown, or if [CheckGivenTID] rejects the tid.
+	// (ZODB: tpc_begin.)
 	Begin(ctx context.Context, meta Meta) (Txn, error)
 
-	// Iterate yields the finished transactions with from ≤ tid ≤ through (both
-	// inclusive), in tid order. Those that finish while it runs may be left out.
-	// After an error it stops. A Transaction and what it yields are valid only
-	// until the next one is yielded, but the Data slices may be kept. (ZODB:
-	// iterator.)
+	// Iterate yields the finished transactions with from ≤ tid ≤ through, in tid order.
+	// Transactions that finish during the iteration may be omitted. The iteration stops
+	// after an error. A [Transaction] and the records that it yields are valid only until
+	// the next transaction is yielded, but the Data slices may be retained.
+	// (ZODB: iterator.)
 	Iterate(ctx context.Context, from, through TID) iter.Seq2[*Transaction, error]
 
-	// Close releases the storage: it ends its open transactions (a voted one
-	// aborts), waits for calls under way and is idempotent. It returns the first
-	// error of what had to be written.
+	// Close releases the storage. It ends all open transactions, aborting any that has
+	// voted, and waits for calls in progress. It returns the first error from its final
+	// writes. Close is idempotent.
 	Close() error
 }
 
-// Txn is one transaction, owned by one caller: it is not safe for concurrent use.
-// Changes are collected; Vote checks them all under the storage's commit lock, in
-// the order in which they were staged. What is wrong whatever the storage holds
-// (*InvalidError), and what can be told at once, may be said by the staging method
-// already. For an oid that is changed more than once the last change counts.
-// The storage may keep the data slices for ever; the caller must not change them
-// any more. Undo and StoreBlob add what only some can do.
+// Txn is a transaction. It belongs to one caller and is not safe for concurrent use.
 //
-// Whatever happens, Abort is safe to call, more than once too and after Finish,
-// where it has no effect. After the transaction has ended the other methods return
-// *TxnStateError.
+// Changes are staged first. Vote then checks them under the storage's commit lock, in the
+// order in which they were staged. A staging method may already return an error that does
+// not depend on the storage's contents (an [*InvalidError]), or that it can detect
+// immediately. If an oid is changed more than once, the last change wins. The storage may
+// retain data slices indefinitely, so the caller must not modify them afterwards. The
+// functions [Undo] and [StoreBlob] stage changes that only some storages support.
+//
+// Abort is always safe to call, even repeatedly or after Finish, when it has no effect.
+// After the transaction has ended, the other methods return a [*TxnStateError].
 type Txn interface {
-	// Store stages a new revision of oid. serial is the revision that the caller
-	// read, 0 for a new object. If the object's current serial differs when the
-	// transaction votes, Vote returns *ConflictError; the serial of a deleted object
-	// is that of its deletion. An oid unknown to the storage is stored whatever
-	// serial says. *InvalidError for data of length 0, and for a new object whose oid
-	// leaves no greater ones (CheckStoredOID).
+	// Store stages a new revision of oid. serial is the revision that the caller read, or 0
+	// for a new object. If the object's current serial differs at the vote, Vote returns a
+	// [*ConflictError]. The serial of a deleted object is the tid of its deletion. An oid
+	// that the storage does not know is stored regardless of serial.
+	//
+	// Empty data, or a new object whose oid [CheckStoredOID] rejects, causes an
+	// [*InvalidError].
 	Store(ctx context.Context, oid OID, serial TID, data []byte) error
 
-	// Delete stages the deletion of oid (external garbage collection; older
-	// revisions stay loadable). Vote returns *ConflictError if serial is not
-	// current, *NotFoundError if there never was such an object; one that is deleted may
-	// be deleted again. (ZODB: deleteObject.)
+	// Delete stages the deletion of oid, for external garbage collection. Older revisions
+	// remain loadable. Vote returns a [*ConflictError] if serial is not current, and a
+	// [*NotFoundError] if the object never existed. A deleted object may be deleted again.
+	// (ZODB: deleteObject.)
 	Delete(ctx context.Context, oid OID, serial TID) error
 
-	// CheckCurrent asks Vote to return *ReadConflictError unless serial is the
-	// current serial of oid, *NotFoundError if there is no such object. (ZODB:
-	// checkCurrentSerialInTransaction.)
+	// CheckCurrent stages a check that serial is the current serial of oid. Vote returns a
+	// [*ReadConflictError] if it is not, and a [*NotFoundError] if the object does not
+	// exist. (ZODB: checkCurrentSerialInTransaction.)
 	CheckCurrent(ctx context.Context, oid OID, serial TID) error
 
-	// Restore stages a record exactly as Iterate of another storage yielded it,
-	// without conflict checks: recovery and conversion use it. record.TID must be
-	// the tid that Begin was given. Nil Data is a deletion or an undone creation.
-	// DataTID is kept, as a pointer to the earlier record, if that transaction is
-	// here and has the same data; else it is ignored and the data stored again. A record with a blob brings it along. *InvalidError when the tids
-	// differ, *UnsupportedError for a blob where the storage has no blobs.
+	// Restore stages a record exactly as another storage's Iterate yielded it, including its
+	// blob, without conflict checks. It is used for resync and conversion. Nil Data is a
+	// deletion or an undone creation. DataTID is kept as a back pointer if this storage has
+	// that transaction with the same data. Otherwise DataTID is ignored and the data is
+	// stored again.
+	//
+	// If record.TID is not the tid that was passed to Begin, the error is an
+	// [*InvalidError]. A blob in a storage without blob support causes an
+	// [*UnsupportedError].
 	Restore(ctx context.Context, record Record) error
 
-	// Vote takes the storage's commit lock, waiting for its turn, and checks and
-	// stages everything, so that Finish cannot fail but for a broken disk or a lost
-	// connection. The lock is held until Finish or Abort. An error ends the
-	// transaction and frees the lock. Besides the errors that the staging methods
-	// name: *UndoError, *TIDOrderError.
+	// Vote waits for the storage's commit lock, and then checks and prepares all staged
+	// changes, so that Finish can fail only because of a disk failure or a lost connection.
+	// The lock is held until Finish or Abort.
+	//
+	// An error ends the transaction and releases the lock. In addition to the errors
+	// documented for the staging methods, Vote may return an [*UndoError] or a
+	// [*TIDOrderError].
 	Vote(ctx context.Context) (Vote, error)
 
-	// Finish makes the voted transaction durable and visible, in one step, and
-	// returns its tid. When it returns an error the outcome is unknown: after a
-	// restart the transaction is there as a whole or not at all. *TxnStateError
-	// without a successful Vote.
+	// Finish atomically makes the voted transaction durable and visible, and returns its
+	// tid. It returns a [*TxnStateError] if there was no successful Vote. After any other
+	// error the outcome is unknown: after a restart, the transaction is either complete or
+	// absent.
 	Finish(ctx context.Context) (TID, error)
 
-	// Abort ends the transaction without effect and frees the lock.
+	// Abort discards the transaction and releases the commit lock.
 	Abort(ctx context.Context) error
 }
 
-// FinishStarter is a Txn whose Finish can be made in two steps, so that others vote
-// while it is on its way to the disk. A mirror of storages whose transactions can do so
-// lets its commits overlap.
+// FinishStarter is a [Txn] that can finish in two steps, so that other transactions can vote
+// while it is being written to disk. A mirror pipelines its commits if the transactions of
+// its backends implement FinishStarter.
 type FinishStarter interface {
 	Txn
-	// StartFinish, in place of Finish, decides that the voted transaction is the next
-	// one of the log, frees the commit lock, and returns; it does not wait for the
-	// disk. From then on votes take the transaction for committed: Vote.Last may be its
-	// tid. An error is as one of Finish.
+	// StartFinish is called instead of Finish. It makes the voted transaction the next one
+	// in the log, releases the commit lock, and returns without waiting for the disk. Later
+	// votes treat the transaction as committed, so [Vote.Last] may be its tid. An error has
+	// the same meaning as an error from [Txn.Finish].
 	//
-	// wait, which is called once, from any goroutine, returns when the transaction is
-	// durable, and visible as a whole, at the latest then. If it fails the outcome is
-	// unknown, and all that were started later fail as well. ctx ends only the waiting.
-	// Whatever happens, a crash included, a transaction is in the log only if all
-	// that were started before it are. Close waits for those that were started.
+	// The caller must call wait once, from any goroutine. wait returns when the transaction
+	// is durable; the transaction becomes visible atomically, no later than that. If wait
+	// fails, the outcome is unknown, and all finishes that were started later fail too.
+	// Canceling ctx only stops the waiting.
+	//
+	// Even after a crash, a transaction is in the log only if all transactions whose finish
+	// started earlier are. [Storage.Close] waits for started finishes.
 	StartFinish(ctx context.Context) (wait func(ctx context.Context) error, err error)
 }
 
-// FinishSender is a Txn of a storage far away, whose Finish need not be waited for before
-// the next transaction votes: so a copy of a log costs one round trip for each
-// transaction instead of two. It does not make commits overlap, as a FinishStarter does.
+// FinishSender is a [Txn] of a remote storage that lets the next transaction vote without
+// waiting for the reply to Finish. Copying a log then costs one round trip per transaction
+// instead of two. Unlike [FinishStarter], it does not make commits overlap.
 type FinishSender interface {
 	Txn
-	// SendFinish, in place of Finish, sends the finish and returns: the next transaction of
-	// the storage may vote. Its Vote fails if this one was refused or its outcome is
-	// unknown; else Vote.Last is this one's tid. An error is as one of Finish.
+	// SendFinish is called instead of Finish. It sends the finish request and returns, after
+	// which the storage's next transaction may vote. That vote fails if this transaction was
+	// rejected or its outcome is unknown. Otherwise its [Vote.Last] is this transaction's
+	// tid. An error has the same meaning as an error from [Txn.Finish].
 	//
-	// wait, which is called once, from any goroutine, returns when the transaction has
-	// finished, or why not, as Finish does.
+	// The caller must call wait once, from any goroutine. wait returns when the transaction
+	// has finished, or returns the error that Finish would have returned.
 	SendFinish(ctx context.Context) (wait func(ctx context.Context) error, err error)
 }
 
-// MaxMetaBytes is the longest User, Description and Extension, in bytes: their
-// lengths are 16-bit fields in a FileStorage transaction header.
+// MaxMetaBytes is the maximum length in bytes of each of the User, Description and Extension
+// fields of [Meta]. A FileStorage transaction header stores these lengths in 16 bits.
 const MaxMetaBytes = 1<<16 - 1
 
-// Status of a transaction in the log.
+// TxnStatus is the status of a transaction in the log.
 type TxnStatus byte
 
 const (
 	// StatusNormal is a transaction that may be undone.
 	StatusNormal TxnStatus = ' '
-	// StatusPacked is a transaction that a pack went over: it cannot be undone.
+	// StatusPacked is a transaction that a pack has processed. It cannot be undone.
 	StatusPacked TxnStatus = 'p'
 )
 
@@ -170,32 +188,34 @@ type Meta struct {
 	Status      TxnStatus // 0 means StatusNormal
 	User        []byte
 	Description []byte
-	// Extension is the pickled dictionary of further metadata, empty for none.
+	// Extension is a pickled dictionary of additional metadata, or empty if there is none.
 	Extension []byte
-	// Deferred lets Finish of a Flusher return before the transaction is durable.
-	// Other storages take no notice, and are not asked for it. It is not part of the log.
+	// Deferred allows Finish on a [Flusher] to return before the transaction is durable.
+	// Other storages ignore it, and callers should not set it for them. It is not stored in
+	// the log.
 	Deferred bool
-	// StepsBack says that the transaction is from a log in which later tids may stand
-	// before it, as a clock that was wrong leaves them. Iterate sets it. A storage that
-	// can keep such a log then takes a tid that is not later than its last; others return
-	// *TIDOrderError as ever. It is not part of the log.
+	// StepsBack indicates that the transaction comes from a log in which it may follow later
+	// tids, which happens after a clock error. Iterate sets it. A storage that can hold such
+	// a log then accepts a tid that is not later than its last tid. Other storages return a
+	// [*TIDOrderError] as usual. It is not stored in the log.
 	StepsBack bool
-	// Python2 says that the transaction is from a database of Python 2, see Python2Holder.
-	// Iterate sets it, and the first transaction of a storage that can tell decides what it
-	// holds. It is not part of the log.
+	// Python2 indicates that the transaction comes from a Python 2 database. Iterate sets
+	// it. The first transaction of a [Python2Holder] determines which kind of database the
+	// storage holds. It is not stored in the log.
 	Python2 bool
-	// Foretold says that Foreteller.Foretell has accepted the transaction. It is not part of the log.
+	// Foretold indicates that [Foreteller.Foretell] has pre-validated the transaction. It is
+	// not stored in the log.
 	Foretold bool
 }
 
-// Vote is the answer of a successful Txn.Vote.
+// Vote is the result of a successful [Txn.Vote].
 type Vote struct {
-	// Changed lists, in ascending order, the oids whose data the storage made
-	// itself: undone ones.
+	// Changed lists, in ascending order, the oids whose data the storage generated itself,
+	// that is, the objects changed by an undo.
 	Changed []OID
 	// Last is the storage's last tid, read under the commit lock.
 	Last TID
-	// TID is what Finish will return, 0 if the storage does not know yet.
+	// TID is the tid that Finish will return, or 0 if the storage does not know it yet.
 	TID TID
 }
 
@@ -206,10 +226,10 @@ type Revision struct {
 	Next   TID // the transaction that replaced it, 0 if it is current
 }
 
-// Transaction is a committed unit, as the log holds it.
+// Transaction is a committed transaction, as stored in the log.
 type Transaction struct {
 	Meta
-	Size int64 // bytes that it takes in the log, 0 where that is not known
+	Size int64 // size in the log in bytes, or 0 if unknown
 	// Records yields the transaction's records in log order. It may be ranged over
 	// more than once while the Transaction is valid.
 	Records iter.Seq2[Record, error]
@@ -219,28 +239,29 @@ type Transaction struct {
 type Record struct {
 	OID OID
 	TID TID
-	// Data is nil for a deletion or an undone creation. Else it is the full data,
-	// also where the storage holds only a pointer to an earlier record.
+	// Data is nil for a deletion or an undone creation. Otherwise it is the full data, even
+	// if the storage holds only a back pointer to an earlier record.
 	Data []byte
-	// DataTID is the earlier transaction whose data an undo or copy repeats, 0 if
-	// the record has data of its own.
+	// DataTID is the earlier transaction whose data an undo or copy reuses, or 0 if the
+	// record has its own data.
 	DataTID TID
-	// OpenBlob opens the blob of the record; nil if it has none.
+	// OpenBlob opens the record's blob. It is nil if the record has no blob.
 	OpenBlob func(context.Context) (io.ReadCloser, error)
 }
 
-// Invalidation tells that a transaction became visible and which objects it
-// changed, each once.
+// Invalidation reports that a transaction became visible. OIDs lists each object that it
+// changed once.
 type Invalidation struct {
 	TID  TID
 	OIDs []OID
 }
 
-// TxnInfo describes a transaction for people: in undo logs and histories.
+// TxnInfo describes a transaction in an undo log or an object's history.
 type TxnInfo struct {
 	Meta
-	// Size is in bytes: in an undo log that of the transaction in the file, without the 8 at
-	// its end; in a history that of the object's data there, 0 for a deletion and for an undo
-	// that repeats earlier data. (ZODB: size.)
+	// Size is a size in bytes. In an undo log, it is the size of the transaction in the
+	// file, without the 8 trailing bytes. In a history, it is the size of the object's data
+	// in that transaction, or 0 for a deletion or for an undo that points to earlier data.
+	// (ZODB: size.)
 	Size int64
 }

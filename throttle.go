@@ -13,20 +13,24 @@ import (
 	"github.com/zeoraid/raidstorage/internal/catchup"
 )
 
-// CatchUp makes sure that a recovery ends while applications write (rule V5): commits
-// wait, when they come faster than the backend catches up, for just as long as is
-// needed. With L bytes to copy at the start and r bytes copied per second it ends
-// within L / (r·(1 - 1/Ratio)) and the time for a last few transactions, provided that
-// MaxDelay does not cut waiting short: that many bytes as wait to be committed at one
-// time, times Ratio, must be copied within MaxDelay. The zero value is the default.
+// CatchUp configures the commit throttling that lets a resync complete while applications
+// write. When commits arrive faster than the backend catches up, they are delayed just as
+// much as necessary. The zero value selects the defaults.
+//
+// With L bytes to copy at the start and a copy rate of r bytes per second, a resync
+// completes within L / (r·(1 - 1/Ratio)), plus the time for the last few transactions. This
+// bound holds only if MaxDelay does not cut the delays short: the resync must be able to
+// copy, within MaxDelay, Ratio times the bytes that are waiting to be committed at any one
+// time.
 type CatchUp struct {
-	// Ratio is how many bytes must be recovered for each byte committed; more than 1.
-	// Default 2: a recovery takes at most twice as long as without commits.
+	// Ratio is the number of bytes that must be resynced for each byte committed. It must be
+	// greater than 1. With the default of 2, a resync takes at most twice as long as it
+	// would without commits.
 	Ratio float64
-	// MaxDelay is the longest that one commit waits for a recovery, but for its last step, when
-	// it may be 1 s. Default 2 s.
+	// MaxDelay is the longest time that a resync delays one commit, except in its last step,
+	// when the delay may be 1 s. The default is 2 s.
 	MaxDelay time.Duration
-	// Off lets commits go on as fast as they can. A recovery may then never end.
+	// Off disables throttling. A resync may then never complete.
 	Off bool
 }
 
@@ -47,23 +51,23 @@ func (c CatchUp) fault() string {
 	return ""
 }
 
-// CatchUpStatus tells how commits are slowed so that recoveries catch up.
+// CatchUpStatus describes how commits are throttled for resyncs.
 type CatchUpStatus struct {
-	Ratio    float64       `json:"ratio"`        // 0: it is off
-	MaxDelay time.Duration `json:"max_delay_ns"` // of one commit
-	// Backend is the one on whose recovery commits depend now, the slowest; "" if on
-	// none, so that none has to wait.
+	Ratio    float64       `json:"ratio"`        // 0 if throttling is disabled
+	MaxDelay time.Duration `json:"max_delay_ns"` // per commit
+	// Backend names the backend with the slowest resync, which currently limits the commit
+	// rate. It is empty if no resync delays commits.
 	Backend string `json:"backend,omitempty"`
-	Waiting int    `json:"waiting"` // commits that wait now
-	// Since the mirror was opened: the commits that had to wait, those of them that
-	// waited for MaxDelay in vain, and the time that they waited in all.
+	Waiting int    `json:"waiting"` // number of commits currently delayed
+	// Totals since the mirror was opened: the commits that were delayed, the delayed commits
+	// that reached MaxDelay, and the sum of their delays.
 	Delayed int64         `json:"delayed"`
 	Expired int64         `json:"expired"`
 	Delay   time.Duration `json:"delay_ns"`
-	Latest  time.Duration `json:"latest_ns"` // how long the latest of them waited
+	Latest  time.Duration `json:"latest_ns"` // delay of the most recently delayed commit
 }
 
-// String tells it in one line.
+// String describes the status in one line.
 func (s *CatchUpStatus) String() string {
 	if s.Backend == "" {
 		return fmt.Sprintf("commits are not throttled; %d were delayed, %v in total", s.Delayed, s.Delay)

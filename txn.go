@@ -53,7 +53,7 @@ var (
 	_ BlobTxn = (*mirrorTxn)(nil)
 )
 
-// Begin implements Storage.
+// Begin implements [Storage].
 func (m *Mirror) Begin(ctx context.Context, meta Meta) (Txn, error) {
 	if m.view.Load().closed {
 		return nil, ErrClosed

@@ -21,27 +21,30 @@ import (
 	"time"
 )
 
-// VerifyOptions says how to verify.
+// VerifyOptions configures [Mirror.Verify].
 type VerifyOptions struct {
-	// Blobs compares the contents of blobs too.
+	// Blobs also compares the contents of blobs.
 	Blobs bool
-	// BytesPerSecond bounds how much data is read of each backend, blobs too, on an
-	// average; 0: as fast as it goes.
+	// BytesPerSecond limits the average read rate on each backend, including blobs. A value
+	// of 0 means no limit.
 	BytesPerSecond int64
-	// Repair has the storages that can (Mender) put right in place what is known to be
-	// wrong with them; see verify_mend.go. What was there is kept.
+	// Repair repairs data that is known to be wrong in place, on backends that implement
+	// [Mender]. The old contents are saved. The correct replica is determined by transaction
+	// checksums, by majority or, with two full backends, by which record is a valid pickle.
+	// If none of these decides, nothing is changed.
 	Repair bool
-	// KeepAll degrades and repairs nobody: the report alone tells.
+	// KeepAll only reports differences. No backend is degraded or repaired.
 	KeepAll bool
-	// MaxFindings is how many findings the report lists; default 1000. All are counted.
+	// MaxFindings is the maximum number of findings that the report lists. The default is
+	// 1000. All findings are counted.
 	MaxFindings int
-	// NoWait refuses with *BusyError while a pack is going on, instead of waiting.
+	// NoWait makes the verification fail with a [*BusyError] instead of waiting for a pack.
 	NoWait bool
-	// Progress, if not nil, is called now and then, by the goroutine that verifies.
+	// Progress, if not nil, is called periodically from the verifying goroutine.
 	Progress func(VerifyProgress)
 }
 
-// VerifyPhase is what a verification is doing.
+// VerifyPhase is a phase of a verification.
 type VerifyPhase string
 
 // The phases of a verification, in order.
@@ -50,48 +53,49 @@ const (
 	VerifyObjects VerifyPhase = "objects"
 )
 
-// VerifyProgress tells how far a verification is.
+// VerifyProgress describes the progress of a verification.
 type VerifyProgress struct {
 	Phase        VerifyPhase `json:"phase"`
 	TID          TID         `json:"tid"`     // the last transaction compared
-	Through      TID         `json:"through"` // the last one to compare
+	Through      TID         `json:"through"` // the last transaction to compare
 	OID          OID         `json:"oid"`     // the last object compared
 	Transactions int64       `json:"transactions"`
 	Objects      int64       `json:"objects"`
 	Bytes        int64       `json:"bytes"`
 	Findings     int64       `json:"findings"`
-	Repaired     int64       `json:"repaired"` // of those
+	Repaired     int64       `json:"repaired"` // findings that were repaired
 }
 
-// FindingKind says how a backend differs.
+// FindingKind describes how a backend differs.
 type FindingKind string
 
 // The kinds of findings.
 const (
-	FindingTransaction FindingKind = "transaction missing" // the whole of it
-	FindingMetadata    FindingKind = "metadata differs"    // user or description
-	FindingMissing     FindingKind = "record missing"      // of a transaction that is there
-	FindingRecord      FindingKind = "record differs"      // its data or blob
-	FindingBlob        FindingKind = "blob missing"        // its record is there
-	FindingObject      FindingKind = "object differs"      // its current revision
-	FindingUnreadable  FindingKind = "cannot be read"      // damaged; the comparison went on without it
+	FindingTransaction FindingKind = "transaction missing" // the entire transaction is missing
+	FindingMetadata    FindingKind = "metadata differs"    // the user or description differs
+	FindingMissing     FindingKind = "record missing"      // the transaction exists, but lacks the record
+	FindingRecord      FindingKind = "record differs"      // the record's data or blob differs
+	FindingBlob        FindingKind = "blob missing"        // the record exists, but its blob file is missing
+	FindingObject      FindingKind = "object differs"      // the object's current revision differs
+	FindingUnreadable  FindingKind = "cannot be read"      // the backend is damaged; the comparison continued without it
 )
 
-// Finding is one difference, of one backend.
+// Finding is one difference found on one backend.
 type Finding struct {
 	Backend string      `json:"backend"`
 	Kind    FindingKind `json:"kind"`
-	OID     OID         `json:"oid"` // of the record, where it is about one
+	OID     OID         `json:"oid"` // set if the finding concerns a record
 	TID     TID         `json:"tid"`
 	Detail  string      `json:"detail,omitempty"`
-	// Wrong is true if the others tell that it is this backend that is wrong; false
-	// if nobody can tell: then each of those that differ has a finding.
+	// Wrong is true if the other backends show that this backend is wrong. It is false if
+	// the correct replica cannot be determined; each differing backend then has its own
+	// finding.
 	Wrong bool `json:"wrong"`
-	// Repaired is true if it was put right.
+	// Repaired is true if the difference was repaired.
 	Repaired bool `json:"repaired,omitempty"`
 }
 
-// String tells the finding in one line.
+// String describes the finding in one line.
 func (f Finding) String() string {
 	s := fmt.Sprintf("backend %s: %s: object %v, transaction %v", f.Backend, f.Kind, f.OID, f.TID)
 	if f.Detail != "" {
@@ -111,26 +115,34 @@ type VerifyReport struct {
 	VerifyProgress
 	Started  time.Time `json:"started"`
 	Ended    time.Time `json:"ended"`
-	Backends []string  `json:"backends"` // those that were compared
-	// LeftOut are those that were not: those that are not in sync, and not full.
+	Backends []string  `json:"backends"` // the backends that were compared
+	// LeftOut names the backends that were not compared, because they are not in sync or are
+	// not full backends.
 	LeftOut []string `json:"left_out,omitempty"`
-	// Listed are the first findings; VerifyProgress.Findings counts all.
+	// Listed holds the first findings. [VerifyProgress.Findings] counts all of them.
 	Listed []Finding `json:"listed"`
-	// Wrong counts, by backend, the findings that say that it is wrong.
+	// Wrong counts, for each backend, the findings that show it to be wrong.
 	Wrong    map[string]int64 `json:"wrong,omitempty"`
 	Degraded []string         `json:"degraded,omitempty"`
-	// Kept says why those that are wrong were not degraded: too few would have stayed.
+	// Kept explains why wrong backends were not degraded: too few would have stayed in sync.
 	Kept string `json:"kept,omitempty"`
-	// Unread says, by backend, why it was not compared to the end: reads failed,
-	// several times, which says nothing about what it holds.
+	// Unread explains, for each backend that was not compared completely, why its reads
+	// failed repeatedly. Such failures do not imply that its data is wrong.
 	Unread map[string]string `json:"unread,omitempty"`
-	// LostBlobs are those that no backend in sync has; each has a finding, too.
+	// LostBlobs lists the blobs that no in-sync backend has. Each also has a finding.
 	LostBlobs *LostBlobs `json:"lost_blobs,omitempty"`
 }
 
-// Verify compares all backends in sync and reports what differs; see above. Memory is
-// for one transaction of each. The error says why it did not come to its end: the
-// report tells how far it got. What differs is no error.
+// Verify compares the logs and current objects of all in-sync backends, and reports the
+// differences. Reads and commits continue meanwhile. Verify holds one transaction per
+// backend in memory.
+//
+// Where backends differ, the majority is taken to be correct. Without a majority, a backend
+// that lacks data that others have is wrong. Wrong backends are degraded, provided that
+// enough backends stay in sync; see [VerifyOptions] for alternatives.
+//
+// Differences are not errors. An error means that the verification did not complete, and the
+// report then shows how far it got.
 func (m *Mirror) Verify(ctx context.Context, opts VerifyOptions) (VerifyReport, error) {
 	report := VerifyReport{Started: m.now()}
 	if m.view.Load().closed {

@@ -8,12 +8,12 @@ import (
 
 // Kinds of the warnings that this package raises.
 const (
-	// WarningDiskLow: a backend is low on disk space. See [Mirror.TellRoom].
+	// WarningDiskLow means that a backend is low on disk space. See [Mirror.TellRoom].
 	WarningDiskLow = "disk-low"
-	// WarningBlobsMissing: blob files are missing on some or all backends.
+	// WarningBlobsMissing means that blob files are missing on some or all backends.
 	WarningBlobsMissing = "blobs-missing"
-	// WarningDamage: the last verification found damage or differences on backends that are
-	// still in sync, and did not repair them.
+	// WarningDamage means that the last verification found damage or differences on backends
+	// that are still in sync, and did not repair them.
 	WarningDamage = "damage-found"
 )
 

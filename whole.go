@@ -23,34 +23,34 @@ import (
 	"time"
 )
 
-// Landmark is a transaction that every whole copy holds.
+// Landmark is the fingerprint of a transaction that every complete replica holds.
 type Landmark struct {
 	TID TID `json:"tid"`
-	// Digest is of its records: the oids and the data, without blobs.
+	// Digest is a digest of the oids and data of the transaction's records, excluding blobs.
 	Digest string `json:"digest"`
-	// OIDs are some of the objects that it wrote, the lowest.
+	// OIDs lists the lowest few oids that the transaction wrote.
 	OIDs []OID `json:"oids,omitempty"`
-	// Before is the transaction before it in the log, 0 if that is not known.
+	// Before is the preceding transaction in the log, or 0 if it is unknown.
 	Before TID `json:"before,omitempty"`
 }
 
-// Note is a Landmark that was noted between two changes of the record. It counts while
-// the record has this epoch.
+// Note is a checkpoint: a [Landmark] saved between two updates of the membership record. It
+// is valid only while the record's epoch equals Epoch.
 type Note struct {
 	Epoch uint64   `json:"epoch"`
 	Last  Landmark `json:"last"`
-	// End is the last transaction of the log, if the mirror was closed in order: nothing was
-	// in flight.
+	// End is the last transaction of the log. It is set only after a clean shutdown, with no
+	// transaction in flight.
 	End TID `json:"end,omitempty"`
 }
 
-// Noter is a Register that can keep a Note beside the record, without a change of it.
-// Both methods may be used beside each other and beside those of Register.
+// Noter is a [Register] that can store a checkpoint without updating the membership record.
+// Its methods may be called concurrently with each other and with the methods of Register.
 type Noter interface {
-	// Note stores n in place of the one before, unless ctx has ended: then a later one may
-	// be there already.
+	// Note replaces the stored checkpoint with n. It must not store n once ctx is done,
+	// because a later checkpoint may already have been stored.
 	Note(ctx context.Context, n Note) error
-	// Noted returns what was stored last, the zero Note if there is none.
+	// Noted returns the last stored checkpoint, or the zero Note if there is none.
 	Noted(ctx context.Context) (Note, error)
 }
 
