@@ -304,7 +304,7 @@ func TestWhatAPortRefuses(t *testing.T) {
 	}
 	o := borrowing(t, address, 1)
 	o.Member = "broken"
-	if _, err := cluster.Borrow(t.Context(), o); err == nil || !strings.HasSuffix(err.Error(), "cannot lend broken: the disk is gone ok") {
+	if _, err := cluster.Borrow(t.Context(), o); err == nil || !strings.HasSuffix(err.Error(), "cannot export backend broken: the disk is gone ok") {
 		t.Errorf("a broken member was lent: %v", err)
 	}
 	_, err := cluster.Borrow(t.Context(), cluster.BorrowOptions{})
