@@ -26,7 +26,7 @@ import (
 type controlled struct {
 	mirror *raidstorage.Mirror
 	server *admin.Server
-	opened func(*storagetest.FaultyStorage) // sees each new connection; set between two
+	opened func(*storagetest.FaultyStorage) // sees each new connection to backend a; set between two
 }
 
 // newControlled opens everything until the test ends; each new connection to a backend
@@ -44,7 +44,7 @@ func newControlled(t *testing.T, faults ...storagetest.Fault) *controlled {
 		backend := raidstorage.Backend{Name: name, Open: func(context.Context) (raidstorage.Storage, error) {
 			f := storagetest.Faulty(store.Another(name))
 			f.Inject(faults...)
-			if c.opened != nil {
+			if name == "a" && c.opened != nil { // the asynchronous backend may be opening at the same time
 				c.opened(f)
 			}
 			return f, nil
