@@ -48,10 +48,10 @@ func newDoored(ctx context.Context, t *testing.T) *doored {
 	return d
 }
 
-// startDoor starts `zeoraid door` and returns its address.
+// startDoor starts `zeoraid proxy` and returns its address.
 func startDoor(ctx context.Context, t *testing.T, program string, servers []string) (door *process, address string) {
 	t.Helper()
-	door = start(t, exec.CommandContext(ctx, program, append([]string{"door", "127.0.0.1:0"}, servers...)...))
+	door = start(t, exec.CommandContext(ctx, program, append([]string{"proxy", "127.0.0.1:0"}, servers...)...))
 	lines := bufio.NewReader(door.stdout)
 	line, err := lines.ReadString('\n')
 	if n, _ := fmt.Sscanf(line, "zeoraid: ready: door %s servers", &address); n != 1 {
