@@ -18,7 +18,7 @@ import (
 // what we say. A "*" stands for every key of a section.
 var refusedKeys = map[string]string{
 	"filestorage create":        "would delete the database",
-	"filestorage quota":         "is not supported",
+	"filestorage quota":         "are not supported",
 	"fullstorage *":             "are obsolete", // ZODB cannot open it either
 	"minimalstorage *":          "are obsolete",
 	"ssl password-function":     "store the key without a password",
