@@ -125,6 +125,10 @@ func (b *borrowed) Close() error {
 
 // Supports implements raidstorage.Wrapper.
 func (b *borrowed) Supports(capability reflect.Type) bool {
+	if capability == reflect.TypeFor[raidstorage.Prover]() {
+		// Hosts do not announce it, but answer it over a Mender's connection.
+		capability = reflect.TypeFor[raidstorage.Mender]()
+	}
 	if slices.Contains(besideZEO(), capability) {
 		return b.use.Load().offers(capability.Name())
 	}

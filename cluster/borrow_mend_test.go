@@ -3,6 +3,7 @@ package cluster_test
 import (
 	"bytes"
 	"context"
+	"errors"
 	"io"
 	"io/fs"
 	"os"
@@ -65,6 +66,50 @@ func TestAVerificationRepairsAnotherHostsFile(t *testing.T) {
 	defer r.Close()
 	if got, err := io.ReadAll(r); err != nil || string(got) != blob {
 		t.Errorf("the blob has %d bytes, want %d: %v", len(got), len(blob), err)
+	}
+}
+
+// With two copies that differ, only the checksums on the other host show that the leader's is wrong:
+// its own transaction has a second damaged record.
+func TestAVerificationUsesAnotherHostsChecksums(t *testing.T) {
+	t.Parallel()
+	p := newPair(t)
+	m := p.leads("one", nil)
+	txn, err := m.Begin(t.Context(), raidstorage.Meta{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for oid := range raidstorage.OID(2) {
+		if err := txn.Store(t.Context(), oid+1, 0, []byte(storagetest.Pickled("intact"))); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, err := txn.Vote(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := txn.Finish(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	path := filepath.Join(p.dirs[0], "Data.fs")
+	intact, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, err = f.Write(bytes.ReplaceAll(intact, []byte("intact"), []byte("broken")))
+	if err := errors.Join(err, f.Close()); err != nil {
+		t.Fatal(err)
+	}
+
+	report, err := m.Verify(t.Context(), raidstorage.VerifyOptions{Repair: true})
+	if err != nil || report.Repaired != 2 {
+		t.Errorf("repaired %d records, want 2: %v, %v", report.Repaired, report.Listed, err)
+	}
+	if got, err := os.ReadFile(path); err != nil || bytes.Count(got, []byte("intact")) != 2 {
+		t.Errorf("the leader's file is still damaged: %v", err)
 	}
 }
 
