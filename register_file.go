@@ -22,8 +22,8 @@ import (
 // FileRegister is a [Register] that keeps membership.json, marks.json and acknowledged.json
 // in a directory. Each file is human-readable, has a checksum, and is replaced atomically,
 // with an fsync of the file and the directory. A lock file excludes other processes, so a
-// FileRegister serves a mirror with one server. New files and directories are accessible
-// only to their owner, and existing ones keep their mode.
+// FileRegister serves a mirror with one server. A new directory and lock file are accessible
+// only to their owner. Other new files get the mode of the lock file, and existing ones keep theirs.
 type FileRegister struct {
 	dir   string
 	lock  *os.File
@@ -260,7 +260,7 @@ func (r *FileRegister) write(name string, value any) error {
 		return fmt.Errorf("write %s: %w", name, err)
 	}
 	path := filepath.Join(r.dir, name)
-	if err := writeSynced(path+".new", path, append(data, '\n')); err != nil {
+	if err := writeSynced(path+".new", r.modeOf(path), append(data, '\n')); err != nil {
 		return fmt.Errorf("write %s: %w", name, err)
 	}
 	if err := os.Rename(path+".new", path); err != nil {
@@ -269,13 +269,19 @@ func (r *FileRegister) write(name string, value any) error {
 	return syncDir(r.dir)
 }
 
-// writeSynced writes data to a new file at path, which gets the mode of the one that it is
-// to replace.
-func writeSynced(path, replaces string, data []byte) error {
-	mode := fs.FileMode(0o600)
-	if info, err := os.Stat(replaces); err == nil {
-		mode = info.Mode().Perm()
+// modeOf returns the permissions of the file at path or, if it is new, those of the lock file.
+func (r *FileRegister) modeOf(path string) fs.FileMode {
+	info, err := os.Stat(path)
+	if err != nil {
+		if info, err = r.lock.Stat(); err != nil {
+			return 0o600
+		}
 	}
+	return info.Mode().Perm()
+}
+
+// writeSynced writes data to a new file at path, and fsyncs it.
+func writeSynced(path string, mode fs.FileMode, data []byte) error {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, mode)
 	if err != nil {
 		return err

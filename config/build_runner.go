@@ -7,13 +7,14 @@ import (
 	"strings"
 )
 
-// useUmask sets UseUmask for all file storages, including the backends of mirrors.
+// useUmask sets UseUmask for all mirrors and file storages, including backends.
 func useUmask(storages []Storage) {
 	for _, v := range storages {
 		switch k := v.Kind.(type) {
 		case *FileStorage:
 			k.UseUmask = true
 		case *Mirror:
+			k.UseUmask = true
 			useUmask(k.Members)
 		}
 	}

@@ -134,6 +134,9 @@ type Mirror struct {
 	Members []Storage // the backends: at least one, with unique names
 	// StateDir holds the membership record. In a [Cluster], the record is in etcd instead.
 	StateDir string
+	// UseUmask lets the process's umask decide the permissions of a new StateDir and its files.
+	// Load sets it if <runner> has a umask; otherwise only their owner has access.
+	UseUmask bool
 	// TempDir is the preferred directory for spooling large transactions and blobs. If it is empty, the
 	// backends' own disks are used.
 	TempDir     string

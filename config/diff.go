@@ -194,6 +194,7 @@ func same(a, b Storage) bool {
 	}
 	p, q := *x, *y
 	p.StateDir, q.StateDir, p.TempDir, q.TempDir = leadsTo(x.StateDir), leadsTo(y.StateDir), leadsTo(x.TempDir), leadsTo(y.TempDir)
+	p.UseUmask = q.UseUmask // reported as a change of <runner>
 	p.Force, q.Force, p.Members, q.Members = nil, nil, nil, nil
 	return a.Name == b.Name && reflect.DeepEqual(p, q) && slices.EqualFunc(x.Members, y.Members, func(a, b Storage) bool {
 		return same(a, b) && a.Role == b.Role && a.Bandwidth == b.Bandwidth

@@ -112,7 +112,7 @@ func (c *Config) Lend(logger *slog.Logger) (map[string]*cluster.Lender, error) {
 		if err := m.checkBlobs(); err != nil {
 			return nil, err
 		}
-		if err := makeDir(m.StateDir); err != nil {
+		if err := m.makeStateDir(); err != nil {
 			return nil, fmt.Errorf("state-dir: %w", err)
 		}
 		for i, b := range m.Members {

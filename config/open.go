@@ -158,7 +158,7 @@ func opener(v Storage, in *Mirror, logger *slog.Logger, temp []string) (func(con
 			return nil, err
 		}
 		return func(ctx context.Context) (raidstorage.Storage, error) {
-			if err := makeDir(k.StateDir); err != nil {
+			if err := k.makeStateDir(); err != nil {
 				return nil, fmt.Errorf("state-dir: %w", err)
 			}
 			if err := k.checkAlone(); err != nil {
@@ -194,11 +194,11 @@ func (f *FileStorage) open(ctx context.Context, logger *slog.Logger) (raidstorag
 		}
 	}
 	if f.MakeDirs && !exists {
-		if err := makeDir(filepath.Dir(f.Path)); err != nil {
+		if err := makeDir(filepath.Dir(f.Path), 0o700); err != nil {
 			return nil, err
 		}
 		if f.BlobDir != "" {
-			if err := makeDir(filepath.Dir(f.BlobDir)); err != nil {
+			if err := makeDir(filepath.Dir(f.BlobDir), 0o700); err != nil {
 				return nil, err
 			}
 		}

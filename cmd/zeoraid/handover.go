@@ -51,7 +51,11 @@ func (h *handover) all(cfg *config.Config) error {
 			case *config.Mirror:
 				h.away = append(h.away, k.Away()...)
 				storages(k.Members)
-				_ = os.Mkdir(k.StateDir, 0o700) // root may do it where the user may not
+				mode := fs.FileMode(0o700)
+				if k.UseUmask {
+					mode = 0o777
+				}
+				_ = os.Mkdir(k.StateDir, mode) // root may do it where the user may not
 				do(k.StateDir, false)
 			}
 		}

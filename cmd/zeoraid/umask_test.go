@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"io/fs"
 	"path/filepath"
 	"syscall"
@@ -17,9 +18,9 @@ func TestServeCreatesDatabasesByTheConfiguredUmask(t *testing.T) {
 	if state := signaled(t, cmd, syscall.SIGTERM); state.ExitCode() != exitClean {
 		t.Fatalf("%v\n%s", state, log)
 	}
-	top, seen := filepath.Join(dir, "1"), 0
-	err := filepath.WalkDir(top, func(path string, d fs.DirEntry, err error) error {
-		if err != nil || path == top {
+	top, state, seen := filepath.Join(dir, "1"), filepath.Join(dir, "state"), 0
+	check := func(path string, d fs.DirEntry, err error) error {
+		if err != nil || path == top || path == filepath.Join(state, "tmp") {
 			return err
 		}
 		want := fs.FileMode(0o640)
@@ -33,8 +34,8 @@ func TestServeCreatesDatabasesByTheConfiguredUmask(t *testing.T) {
 			t.Errorf("%s has mode %o, want %o", path, info.Mode().Perm(), want)
 		}
 		return err
-	})
-	if err != nil || seen < 5 {
+	}
+	if err := errors.Join(filepath.WalkDir(top, check), filepath.WalkDir(state, check)); err != nil || seen < 9 {
 		t.Errorf("%d files, %v", seen, err)
 	}
 }
