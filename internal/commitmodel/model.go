@@ -136,10 +136,10 @@ func (c *Config) breaks(s *state) string {
 			before = s.history[i-1]
 		}
 		if s.base[t] != before {
-			return "what was shown is not what the vote was based on"
+			return "a visible transaction voted on a different state"
 		}
 		if s.txn[t] == refused {
-			return "a refused transaction was shown"
+			return "a refused transaction became visible"
 		}
 	}
 	for i := range c.Members {
@@ -149,7 +149,7 @@ func (c *Config) breaks(s *state) string {
 		}
 		for k := range s.history.len() {
 			if k >= m.durable || m.log[k] != s.history[k] {
-				return "P1: a member of the record lacks what was shown"
+				return "P1: an in-sync backend lacks a visible transaction"
 			}
 		}
 		for j := range i { // P3
@@ -159,7 +159,7 @@ func (c *Config) breaks(s *state) string {
 			}
 			for k := range min(m.log.len(), o.log.len()) {
 				if m.log[k] != o.log[k] {
-					return "P3: the logs of members part"
+					return "P3: the logs of in-sync backends diverge"
 				}
 			}
 		}

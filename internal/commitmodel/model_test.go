@@ -53,16 +53,16 @@ func TestEachRuleIsNeeded(t *testing.T) {
 		broken Rules
 		want   string
 	}{
-		"acknowledged at W, one pending":          {two, Rules{AckAtQuorum: true}, "P1: a member of the record lacks what was shown"},
-		"acknowledged before an earlier one":      {two, Rules{AckAnyOrder: true}, "what was shown is not what the vote was based on"},
-		"commits go on after an unknown outcome":  {two, Rules{StartInDoubt: true}, "P3: the logs of members part"},
-		"dropped for one, counted for the next":   {three, Rules{CountDropped: true}, "acknowledged with fewer than W in the record"},
-		"one trailing transaction assumed":        {two, Rules{RollLastOnly: true}, "P3: the logs of members part"},
-		"resolved while members still work":       {three, Rules{ResolveEarly: true}, "P1: a member of the record lacks what was shown"},
-		"a member joins while some are in flight": {two, Rules{JoinUndrained: true}, "P3: the logs of members part"},
-		"a later one durable without the earlier": {two, Rules{DurableAnyhow: true}, "P3: the logs of members part"},
-		"shown when one member has it":            {two, Rules{ShowEarly: true}, "P1: a member of the record lacks what was shown"},
-		"checked against what is acknowledged":    {two, Rules{VoteBesideTail: true}, "what was shown is not what the vote was based on"},
+		"acknowledged at W, one pending":          {two, Rules{AckAtQuorum: true}, "P1: an in-sync backend lacks a visible transaction"},
+		"acknowledged before an earlier one":      {two, Rules{AckAnyOrder: true}, "a visible transaction voted on a different state"},
+		"commits go on after an unknown outcome":  {two, Rules{StartInDoubt: true}, "P3: the logs of in-sync backends diverge"},
+		"dropped for one, counted for the next":   {three, Rules{CountDropped: true}, "acknowledged with fewer than W backends in sync"},
+		"one trailing transaction assumed":        {two, Rules{RollLastOnly: true}, "P3: the logs of in-sync backends diverge"},
+		"resolved while members still work":       {three, Rules{ResolveEarly: true}, "P1: an in-sync backend lacks a visible transaction"},
+		"a member joins while some are in flight": {two, Rules{JoinUndrained: true}, "P3: the logs of in-sync backends diverge"},
+		"a later one durable without the earlier": {two, Rules{DurableAnyhow: true}, "P3: the logs of in-sync backends diverge"},
+		"shown when one member has it":            {two, Rules{ShowEarly: true}, "P1: an in-sync backend lacks a visible transaction"},
+		"checked against what is acknowledged":    {two, Rules{VoteBesideTail: true}, "a visible transaction voted on a different state"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -58,8 +58,8 @@ func (e *explorer) even(s, n state, reached uint8) {
 	if reached != n.believed {
 		e.change(s, n, reached, func(n state, how string) {
 			n.doubt = true
-			e.To(n, "resolve without some"+how)
-		}, func(n state, how string) { e.To(n, "resolve: register "+how) })
+			e.To(n, "resolve without the failed backends"+how)
+		}, func(n state, how string) { e.To(n, "resolve: membership store "+how) })
 		return
 	}
 	for i := range e.cfg.Members {
@@ -70,7 +70,7 @@ func (e *explorer) even(s, n state, reached uint8) {
 		n := n
 		n.doubt = true
 		if int(keep.len()-have) > e.cfg.Depth {
-			e.Fail("L5: a member lacks more than the depth", fmt.Sprintf("roll forward to B%d", i))
+			e.Fail("L5: a backend lags by more than the pipeline depth", fmt.Sprintf("roll forward to B%d", i))
 			return
 		}
 		next := keep[have]
@@ -103,6 +103,6 @@ func (e *explorer) joins(s state) {
 		n.m[i] = member{log: s.history, durable: s.history.len()}
 		e.change(s, n, s.believed|1<<i, func(n state, how string) {
 			e.To(n, fmt.Sprintf("B%d joins%s", i, how))
-		}, func(n state, how string) { e.To(n, fmt.Sprintf("B%d joins not: register %s", i, how)) })
+		}, func(n state, how string) { e.To(n, fmt.Sprintf("B%d fails to join: membership store %s", i, how)) })
 	}
 }

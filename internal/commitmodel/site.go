@@ -83,7 +83,7 @@ func (e *siteExplorer) runs(s site) {
 	}
 	n := s
 	n.up = false
-	e.To(n, "the mirror ends")
+	e.To(n, "the mirror stops")
 }
 
 // rests are what others do meanwhile.
@@ -99,14 +99,14 @@ func (e *siteExplorer) rests(s site) {
 			n.log[i] = logOf{}
 			e.To(n, fmt.Sprintf("B%d is emptied", i))
 			n.log[i] = s.log[i].cut(s.log[i].len() - 1)
-			e.To(n, fmt.Sprintf("B%d is an older state", i))
+			e.To(n, fmt.Sprintf("B%d is reset to an older state", i))
 		}
 		if s.next <= maxTxns {
 			n := s2
 			n.log[i][n.log[i].len()] = s.next
 			n.foreign |= 1 << (s.next - 1)
 			n.next++
-			e.To(n, fmt.Sprintf("B%d alone gets T%d", i, s.next))
+			e.To(n, fmt.Sprintf("B%d receives T%d outside the mirror", i, s.next))
 		}
 	}
 }
@@ -154,13 +154,13 @@ func (e *siteExplorer) starts(s site) {
 	what := ""
 	for _, t := range s.served[:s.served.len()] {
 		if log.index(t) < 0 {
-			what = "what was acknowledged is not served"
+			what = "an acknowledged transaction is not served"
 		}
 	}
 	for i := range e.cfg.Members {
 		for _, t := range s.log[i][:s.log[i].len()] {
 			if what == "" && log.index(t) < 0 {
-				what = "what a copy holds is hidden"
+				what = "a transaction on one backend is hidden"
 			}
 		}
 	}

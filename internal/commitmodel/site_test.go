@@ -22,10 +22,10 @@ func TestEachRuleOfAStartIsNeeded(t *testing.T) {
 		broken SiteRules
 		want   string
 	}{
-		"whoever the record names is whole":    {SiteRules{TrustNames: true}, "what was acknowledged is not served"},
-		"what others wrote does not count":     {SiteRules{OwnOnly: true}, "what a copy holds is hidden"},
-		"the longest log is taken in any case": {SiteRules{LongestWins: true}, "what a copy holds is hidden"},
-		"nobody looks at copies that are out":  {SiteRules{ForgetOthers: true}, "what a copy holds is hidden"},
+		"whoever the record names is whole":    {SiteRules{TrustNames: true}, "an acknowledged transaction is not served"},
+		"what others wrote does not count":     {SiteRules{OwnOnly: true}, "a transaction on one backend is hidden"},
+		"the longest log is taken in any case": {SiteRules{LongestWins: true}, "a transaction on one backend is hidden"},
+		"nobody looks at copies that are out":  {SiteRules{ForgetOthers: true}, "a transaction on one backend is hidden"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -16,7 +16,7 @@ func (e *explorer) steps(s state) {
 	if s.pending { // F3: a change of the register that was given up on
 		n := s
 		n.reg, n.pending, n.late = s.late, false, 0
-		e.To(n, "late change of the register")
+		e.To(n, "a delayed update reaches the membership store")
 	}
 }
 
@@ -156,14 +156,14 @@ func (e *explorer) complete(s state, q int) {
 	}
 	e.change(s, n, left, func(n state, how string) { e.acknowledge(n, t, how) }, func(n state, how string) {
 		n.txn[t] = unknown
-		e.To(n, fmt.Sprintf("T%d unknown: register %s", t, how))
+		e.To(n, fmt.Sprintf("T%d unknown: membership store %s", t, how))
 	})
 }
 
 func (e *explorer) acknowledge(n state, t uint8, how string) {
 	step := fmt.Sprintf("ack T%d%s", t, how)
 	if bits.OnesCount8(n.believed) < e.cfg.Quorum {
-		e.Fail("acknowledged with fewer than W in the record", step)
+		e.Fail("acknowledged with fewer than W backends in sync", step)
 		return
 	}
 	n.txn[t] = acked
@@ -186,7 +186,7 @@ func (e *explorer) change(s, n state, mask uint8, done, failed func(state, strin
 	failed(n, "refuses")
 	stored := n
 	stored.reg = mask
-	failed(stored, "stores in silence")
+	failed(stored, "applies the update without replying")
 	later := n
 	later.late, later.pending = mask, true
 	failed(later, "is slow")
@@ -205,7 +205,7 @@ func (e *explorer) disks(s state) {
 			n := s
 			n.m[i].dead = true
 			n.faults++
-			e.To(n, fmt.Sprintf("B%d is given up", i))
+			e.To(n, fmt.Sprintf("B%d is abandoned", i))
 		}
 	}
 }
@@ -253,5 +253,5 @@ func (e *explorer) crashes(s state) {
 	for i := range e.cfg.Members {
 		n.m[i].dead = true
 	}
-	e.To(n, "the front-end crashes")
+	e.To(n, "the server crashes")
 }

@@ -41,12 +41,12 @@ func (c *Config) fences(s state, f, b int, next visitor) {
 // leads.
 func (c *Config) confirms(s state, f, b int, next visitor) {
 	h := &s.hosts[f]
-	text := "host %d hears that its term stands, as it is to use B%d"
+	text := "host %d confirms its term before it uses B%d"
 	if h.term != s.term {
 		if !c.Broken.NoConfirm && !has(h.used, b) {
 			return
 		}
-		text = "host %d does not ask whether its term stands, and uses B%d"
+		text = "host %d uses B%d without confirming its term"
 	}
 	if c.Broken.ConfirmOnce {
 		h.used |= 1 << b
@@ -82,7 +82,7 @@ func (c *Config) loses(s state, f, b int, next visitor) {
 			return
 		}
 		n.cuts--
-		text = "host %d gives its connection with B%d up"
+		text = "host %d closes its connection to B%d"
 	}
 	h.sessions[b], h.ends[b] = noSession, 0
 	for q, txn := range h.queue {
@@ -116,9 +116,9 @@ func (c *Config) resolve(s state, f int, next visitor) {
 	if there != h.inSync && !(enough && c.Broken.KeepAbsent) {
 		switch {
 		case enough:
-			c.changes(s, f, there, "host %d goes on without some", 0, nil, next)
+			c.changes(s, f, there, "host %d continues without the unreachable backends", 0, nil, next)
 		case there == 0 && outdated != 0 && c.Broken.TrustStale:
-			c.changes(s, f, outdated, "host %d continues with stale members only", 0, nil, next)
+			c.changes(s, f, outdated, "host %d continues with stale backends only", 0, nil, next)
 		}
 		return
 	}
@@ -127,7 +127,7 @@ func (c *Config) resolve(s state, f int, next visitor) {
 			continue
 		}
 		if !h.ends[b].begins(keep) { // S6
-			c.changes(s, f, there&^(1<<b), "host %d drops B%d, whose end differs", uint8(b+1), nil, next)
+			c.changes(s, f, there&^(1<<b), "host %d drops B%d, whose tail differs", uint8(b+1), nil, next)
 			return
 		}
 		n := s
@@ -183,7 +183,7 @@ func (c *Config) hears(s state, f int, next visitor) {
 			if txn != 0 && has(h.inSync, b) && h.told[q][b] == waiting && s.stands(f, b) && onDisk.has(txn) {
 				n := s
 				n.hosts[f].told[q][b] = durable
-				next(n, "host %d hears that B%d has T%d", uint8(f+1), uint8(b+1), txn)
+				next(n, "host %d learns that B%d has T%d", uint8(f+1), uint8(b+1), txn)
 			}
 		}
 	}
@@ -215,12 +215,12 @@ func (c *Config) conclude(s state, f int, next visitor) {
 	switch {
 	case bits.OnesCount8(have) < c.Quorum:
 		n.doubts(f)
-		next(n, "host %d does not know what became of T%d", uint8(f+1), txn)
+		next(n, "host %d does not know the outcome of T%d", uint8(f+1), txn)
 	case have == h.inSync || c.Broken.AckAnyhow:
 		acknowledge(&n)
 		next(n, "host %d acknowledges T%d", uint8(f+1), txn)
 	default:
-		c.changes(s, f, have, "host %d drops who has failed, and acknowledges T%d", txn, acknowledge, next)
+		c.changes(s, f, have, "host %d drops the failed backends and acknowledges T%d", txn, acknowledge, next)
 	}
 }
 
@@ -235,10 +235,10 @@ func (c *Config) recover(s state, f int, next visitor) {
 		if m.log != h.shows {
 			n := s
 			n.members[b].log, n.members[b].soft = h.shows, 0
-			next(n, "host %d makes B%d equal", uint8(f+1), uint8(b+1))
+			next(n, "host %d resyncs B%d", uint8(f+1), uint8(b+1))
 			continue
 		}
-		c.changes(s, f, h.inSync|1<<b, "host %d takes B%d back", uint8(b+1), nil, next)
+		c.changes(s, f, h.inSync|1<<b, "host %d returns B%d to the in-sync set", uint8(b+1), nil, next)
 	}
 }
 
@@ -252,7 +252,7 @@ func (c *Config) question(s state, f int, next visitor) {
 		if s.questions > 0 {
 			n.questions--
 			to.asked, to.least = true, uint8(s.history.len())
-			next(n, "host %d is asked for the newest state", uint8(f+1))
+			next(n, "host %d receives a request for the latest state", uint8(f+1))
 		}
 		return
 	}
@@ -272,7 +272,7 @@ func (c *Config) question(s state, f int, next visitor) {
 		if has(h.inSync, b) && !has(h.stands, b) && s.stands(f, b) {
 			n := s
 			n.hosts[f].stands |= 1 << b
-			next(n, "B%[2]d tells host %[1]d that its term stands", uint8(f+1), uint8(b+1))
+			next(n, "B%[2]d confirms the term of host %[1]d", uint8(f+1), uint8(b+1))
 		}
 	}
 }

@@ -189,20 +189,20 @@ func Explore(c Config) *statespace.Space[state] {
 func (c *Config) breaks(s *state) string {
 	switch s.broken {
 	case forked:
-		return "what is shown contradicts what was"
+		return "the visible history contradicts an earlier one"
 	case stale:
-		return "an answer is older than its question"
+		return "a reply is older than its request"
 	}
 	for b := range c.Members {
 		m := &s.members[b]
 		if has(s.inSync, b) && (!s.history.begins(m.log) || m.log.len()-int(m.soft) < s.history.len()) {
-			return "a member of the record lacks what was shown"
+			return "an in-sync backend lacks a visible transaction"
 		}
 	}
 	for f := range c.Hosts {
 		h := &s.hosts[f]
 		if h.phase == serving && h.term == s.term && h.shows.len() < s.history.len() {
-			return "the leader of the last term shows less than was shown"
+			return "the latest leader lacks a visible transaction"
 		}
 	}
 	return ""

@@ -70,8 +70,8 @@ var common = Config{Members: 2, Hosts: 2, Quorum: 1, Txns: 2, Depth: 1, Lapses: 
 func TestEachRuleIsNeeded(t *testing.T) {
 	t.Parallel()
 	const (
-		lacks = "a member of the record lacks what was shown"
-		less  = "the leader of the last term shows less than was shown"
+		lacks = "an in-sync backend lacks a visible transaction"
+		less  = "the latest leader lacks a visible transaction"
 	)
 	question := Config{Members: 2, Hosts: 2, Quorum: 1, Txns: 1, Depth: 1, Lapses: 1, Questions: 1}
 	for name, c := range map[string]struct {
@@ -89,7 +89,7 @@ func TestEachRuleIsNeeded(t *testing.T) {
 		"acknowledged while the record names a loser":   {common, Rules{AckAnyhow: true}, lacks},
 		"stale members replace the record":              {twoOfThree, Rules{TrustStale: true}, lacks},
 		"reads while the record names an absent member": {twoOfThree, Rules{KeepAbsent: true}, lacks},
-		"all members but one say that the term stands":  {question, Rules{AskMost: true}, "an answer is older than its question"},
+		"all members but one say that the term stands":  {question, Rules{AskMost: true}, "a reply is older than its request"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cfg := c.cfg

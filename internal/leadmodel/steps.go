@@ -23,7 +23,7 @@ func (c *Config) seat(s state, next visitor) {
 		if !dead {
 			n.lapses--
 		}
-		next(n, "the lease of host %d lapses", s.leader)
+		next(n, "the lease of host %d expires", s.leader)
 	}
 	if s.late.pending {
 		n := s
@@ -31,7 +31,7 @@ func (c *Config) seat(s state, next visitor) {
 		if s.late.current && (s.late.term == s.term || c.Broken.AnyTerm) {
 			n.record(s.late.inSync)
 		}
-		next(n, "a change of the record arrives late")
+		next(n, "a delayed update reaches the membership store")
 	}
 }
 
@@ -58,7 +58,7 @@ func (c *Config) member(s state, b int, next visitor) {
 	if m.coming != 0 && c.Relayed && !s.awaited(b) {
 		n := s
 		n.members[b].coming = 0
-		next(n, "B%d sees the end of the connection that had T%d", name, m.coming)
+		next(n, "B%d detects the loss of the connection that sent T%d", name, m.coming)
 	}
 	if m.soft > 0 {
 		n := s
@@ -98,7 +98,7 @@ func (c *Config) host(s state, f int, next visitor) {
 		next(n, text, name)
 	}
 	if h.term != s.term && !(c.Broken.Insist && h.phase == resolving) {
-		ends(s, "host %d sees that another one leads")
+		ends(s, "host %d detects that another host leads")
 	}
 	if s.crashes > 0 {
 		n := s
@@ -110,12 +110,12 @@ func (c *Config) host(s state, f int, next visitor) {
 		if s.leader == name {
 			n.leader = 0
 		}
-		ends(n, "host %d gives the seat up, as it reaches no member")
+		ends(n, "host %d releases the leader lock because it reaches no backend")
 	}
 	if h.term == s.term && s.leader == 0 {
 		n := s
 		n.leader = name
-		next(n, "host %d has its seat again", name)
+		next(n, "host %d reacquires the leader lock", name)
 	}
 	for b := range c.Members {
 		if h.sessions[b] != noSession {
@@ -148,7 +148,7 @@ func (c *Config) serves(s state, f int, next visitor) {
 	case h.doubt && !h.waits(), idle && h.lacks():
 		n := s
 		n.compares(f)
-		next(n, "host %d is to compare the members anew", uint8(f+1))
+		next(n, "host %d must compare the backends again", uint8(f+1))
 	case h.doubt:
 	case idle:
 		c.commit(s, f, next)
@@ -201,7 +201,7 @@ func (c *Config) reads(s state, f int, next visitor) {
 	n := s
 	n.record(s.inSync)
 	n.hosts[f].inSync, n.hosts[f].current = s.inSync, true
-	next(n, "host %d reads the record and moves its epoch", uint8(f+1))
+	next(n, "host %d reads the record and raises its epoch", uint8(f+1))
 }
 
 // changes is a change of the record to inSync, with all that may become of it. Why has the number
@@ -232,7 +232,7 @@ func (c *Config) changes(s state, f int, inSync uint8, why string, name uint8, t
 	s.lost--
 	if n = s; ok {
 		n.record(inSync)
-		doubts(n, why+": stored, and the answer is lost")
+		doubts(n, why+": stored, but the reply is lost")
 	}
 	if n = s; !s.late.pending {
 		n.late = change{pending: true, current: h.current, term: h.term, inSync: inSync}
