@@ -41,7 +41,7 @@ func (f *controlFlags) register(set *flag.FlagSet) {
 // mirror.
 func (f *controlFlags) registerServer(set *flag.FlagSet) {
 	f.controlDefaults = controlDefaults{set: set, standard: admin.DefaultURL, service: serviceControl}
-	set.StringVar(&f.url, "admin", admin.DefaultURL, "`ADDRESS` of the admin API: HOST:PORT, a local PORT or a Unix socket path.\n"+
+	set.StringVar(&f.url, "admin", admin.DefaultURL, "`ADDRESS` of the admin API: HOST:PORT, a local PORT, a Unix socket path or a URL.\n"+
 		"$"+controlVariable+" overrides the default. If the default address refuses the connection,\n"+
 		"status and details on a terminal try the service's socket, "+serviceControl)
 	set.Func("token-file", "`FILE` with the admin API token, if the server's <admin> section sets token-file", func(path string) (err error) {

@@ -6,8 +6,8 @@
 //	zeoraid details                   show the state of each backend in detail
 //	zeoraid recover NAME              resync a backend and return it to service
 //	zeoraid disable NAME              take a backend out of service
-//	zeoraid promote NAME              make an asynchronous or spare backend a full backend
-//	zeoraid demote NAME               make a full backend asynchronous
+//	zeoraid promote NAME              make an asynchronous or spare backend synchronous
+//	zeoraid demote NAME               make a synchronous backend asynchronous
 //	zeoraid pack                      remove old revisions and unreachable objects
 //	zeoraid verify                    compare the backends of a mirror
 //	zeoraid reload                    apply changes to the configuration file
@@ -83,8 +83,8 @@ func (e env) zeoraid(ctx context.Context, args []string) int {
 		{"details", "show the state of each backend in detail", e.details},
 		{"recover", "resync a backend and return it to service", e.recover},
 		{"disable", "take a backend out of service", e.disable},
-		{"promote", "make an asynchronous or spare backend a full backend", e.promote},
-		{"demote", "make a full backend asynchronous", e.demote},
+		{"promote", "make an asynchronous or spare backend synchronous", e.promote},
+		{"demote", "make a synchronous backend asynchronous", e.demote},
 		{"pack", "remove old revisions and unreachable objects", e.pack},
 		{"verify", "compare the backends of a mirror", e.verify},
 		{"reload", "apply changes to the configuration file", e.reload},
@@ -147,7 +147,7 @@ func (e env) dispatch(ctx context.Context, command string, args []string, verbs 
 		}
 		say(e.stderr, "%s: unknown command %q%s", command, args[0], meant)
 		if args[0] == "backup" || args[0] == "restore" {
-			say(e.stderr, "hint: use ZODB's repozo to make and restore backups, as with runzeo; see \"Backup and restore\" in the documentation")
+			say(e.stderr, "hint: use ZODB's repozo to make and restore backups, as with runzeo; see \"Back up and restore\" in docs/moving.md")
 		}
 		say(e.stderr, "usage: %s COMMAND ...", command)
 		say(e.stderr, `run "%s help" to list all commands`, command)

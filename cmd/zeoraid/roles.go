@@ -8,9 +8,9 @@ import (
 
 func (e env) promote(ctx context.Context, args []string) int {
 	var f controlFlags
-	set := e.flags("zeoraid promote", "NAME", "Makes the asynchronous or spare backend NAME a full backend. It is resynced first; after\n"+
-		"that, commits wait for it and it counts toward the quorum. The role persists across\n"+
-		"restarts. Without -wait, the command returns once the resync is running.\n"+
+	set := e.flags("zeoraid promote", "NAME", "Makes the asynchronous or spare backend NAME synchronous (role full). It is resynced\n"+
+		"first; after that, commits wait for it and it counts toward the quorum. The role persists\n"+
+		"across restarts. Without -wait, the command returns once the resync is running.\n"+
 		"Exit status: 0 resync started (with -wait: backend promoted), 2 refused or failed, 3\n"+
 		"server unreachable or usage error.")
 	f.register(set)
@@ -27,9 +27,9 @@ func (e env) promote(ctx context.Context, args []string) int {
 
 func (e env) demote(ctx context.Context, args []string) int {
 	var f controlFlags
-	set := e.flags("zeoraid demote", "NAME", "Makes the full backend NAME asynchronous, or a spare if it is configured as one. Commits\n"+
-		"no longer wait for it, and it does not count toward the quorum. The role persists across\n"+
-		"restarts.\n"+
+	set := e.flags("zeoraid demote", "NAME", "Makes the synchronous backend NAME asynchronous, or a spare if it is configured as one.\n"+
+		"Commits no longer wait for it, and it does not count toward the quorum. The role persists\n"+
+		"across restarts.\n"+
 		"Exit status: 0 demoted, 2 refused, 3 server unreachable or usage error.")
 	f.register(set)
 	rest, status, ok := e.parseMixed(set, args, 1, 1)

@@ -24,7 +24,7 @@ func (e env) verify(ctx context.Context, args []string) int {
 	f.register(set)
 	var q admin.Request
 	set.BoolVar(&q.Blobs, "blobs", false, "also compare the contents of blobs")
-	set.BoolVar(&q.Repair, "repair", false, "repair corrupt data in place, in native file storages")
+	set.BoolVar(&q.Repair, "repair", false, "repair corrupt data in place (file backends only)")
 	set.BoolVar(&q.KeepAll, "keep-all", false, "report differences only; do not degrade or repair any backend")
 	set.Func("rate", "limit the comparison to `MIB` per second, or give a unit, as in 500KB; 0: no limit", rateFlag(&q.BytesPerSecond, 1<<20))
 	set.BoolVar(&f.quiet, "quiet", false, "show no progress")
