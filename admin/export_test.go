@@ -6,6 +6,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/zeoraid/raidstorage"
 )
 
@@ -66,3 +68,6 @@ func AfterScrubs(m Mirror, reports ...raidstorage.VerifyReport) (head, last stri
 
 // HintOf is what somebody is told to do about err.
 func HintOf(err error) string { return failureOf(err).Hint }
+
+// Collector returns the collector of the server's own metrics, without a server behind it.
+func Collector() prometheus.Collector { return newCollector(new(Server)) }
