@@ -116,7 +116,7 @@ func TestAMirrorThatTakesNoCommitsSaysSo(t *testing.T) {
 	works := func(t *testing.T, w *world, m *raidstorage.Mirror, want raidstorage.Condition) {
 		t.Helper()
 		idle(10 * time.Minute)
-		if s := m.Status(); s.Condition != want || strings.Contains(s.Reason, "membership store") || strings.Contains(s.Reason, "membership store") {
+		if s := m.Status(); s.Condition != want || strings.Contains(s.Reason, "membership store") {
 			t.Errorf("afterwards the mirror is %v (%s), want %v", s.Condition, s.Reason, want)
 		}
 		w.MustCommit(m, 1, "three")

@@ -11,7 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/memstorage"
 )
 
-var errPlatter = errors.New("the disk does not work")
+var errPlatter = errors.New("injected disk failure")
 
 // Platter is a disk whose transactions are durable some time after their finish was
 // started: a sync serves all that were started before it. What is not durable may be

@@ -32,7 +32,7 @@ const (
 )
 
 // ErrRegister is what callers get.
-var ErrRegister = errors.New("the register does not answer")
+var ErrRegister = errors.New("the membership store is not responding")
 
 // On sets what happens to each CompareAndSet from now on; nil: nothing.
 func (r *Register) On(fault func(next raidstorage.Membership) RegisterFault) {

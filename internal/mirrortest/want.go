@@ -31,7 +31,7 @@ func (w *World) WantInSync(names ...string) {
 	record := w.Record()
 	got := slices.Sorted(slices.Values(record.InSync))
 	if !slices.Equal(got, names) {
-		w.T.Errorf("in sync are %v, want %v (epoch %d, %s)", got, names, record.Epoch, record.Reason)
+		w.T.Errorf("in-sync backends are %v, want %v (epoch %d, %s)", got, names, record.Epoch, record.Reason)
 	}
 }
 
