@@ -55,7 +55,7 @@ func (e env) confirm(ctx context.Context, yes bool, consequence string) bool {
 func discards(op admin.Op, q admin.Request, mirror string) string {
 	switch {
 	case op == admin.OpRecover && q.Rollback:
-		return fmt.Sprintf("This removes from backend %s of mirror %s the transactions that no other backend has.", q.Backend, mirror)
+		return fmt.Sprintf("This removes from backend %s of mirror %s the transactions that no other backend has. If that is not enough, its whole log is set aside and copied again.", q.Backend, mirror)
 	case op != admin.OpPack || q.DryRun:
 		return ""
 	}

@@ -16,7 +16,7 @@ func (e env) recover(ctx context.Context, args []string) int {
 	f.register(set)
 	var q admin.Request
 	set.BoolVar(&q.Wait, "wait", false, "wait until the backend is in sync or has failed")
-	set.BoolVar(&q.Rollback, "rollback", false, "roll back transactions that only this backend has; they are saved next to its data file")
+	set.BoolVar(&q.Rollback, "rollback", false, "roll back transactions that only this backend has; if necessary, resync it in full;\nwhat is removed is saved next to its data file")
 	set.BoolVar(&q.Full, "full", false, "compare the entire history, not only the latest transactions")
 	set.BoolVar(&f.quiet, "quiet", false, "show no progress")
 	registerYes(set, &f.yes)
