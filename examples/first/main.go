@@ -1,9 +1,9 @@
-// First is the example program of the README. It commits one object to a mirror
-// of two files.
+// First commits one object to a mirror of two files. The README quotes from it.
 package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log"
 	"os"
@@ -19,14 +19,14 @@ func main() {
 	}
 }
 
-// run keeps everything in dir. In real life each backend is on a disk of its own.
+// run keeps everything in dir. In production, each backend has its own disk.
 func run(ctx context.Context, dir string) error {
+	if err := errors.Join(os.MkdirAll(filepath.Join(dir, "left"), 0o755), os.MkdirAll(filepath.Join(dir, "right"), 0o755)); err != nil {
+		return err
+	}
 	cfg := raidstorage.Config{StateDir: filepath.Join(dir, "state")}
 	for _, name := range []string{"left", "right"} {
 		path := filepath.Join(dir, name, "Data.fs")
-		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-			return err
-		}
 		cfg.Backends = append(cfg.Backends, raidstorage.Backend{
 			Name: name,
 			Open: func(ctx context.Context) (raidstorage.Storage, error) {

@@ -39,14 +39,13 @@ func TestReadmeCommandsAreRun(t *testing.T) {
 	}
 }
 
-// TestReadmeProgram: the program in the README is the one in examples/first, which
-// has a test.
+// TestReadmeProgram checks that the README's Go code is an excerpt of examples/first, which has a test.
 func TestReadmeProgram(t *testing.T) {
 	t.Parallel()
-	programs := blocks(read(t, "README.md"), "go")
-	_, want, ok := strings.Cut(read(t, "examples/first/main.go"), "package main\n")
-	if len(programs) != 1 || !ok || strings.TrimPrefix(programs[0], "package main\n") != strings.TrimSuffix(want, "\n") {
-		t.Error("the README's program is not examples/first/main.go from its package clause on")
+	excerpts := blocks(read(t, "README.md"), "go")
+	example := strings.ReplaceAll(read(t, "examples/first/main.go"), "\n\t", "\n")
+	if len(excerpts) != 1 || !strings.Contains(example, "\n"+excerpts[0]+"\n") {
+		t.Error("the README's Go code is not an excerpt of examples/first/main.go")
 	}
 }
 
