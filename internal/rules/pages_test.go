@@ -122,19 +122,25 @@ func TestConfigurationsOfThePages(t *testing.T) {
 	}
 }
 
-// TestKeysOfThePages: configuration.md has the keys of a mirror, and those that ZEO has not.
+// TestKeysOfThePages checks that the reference names every server, storage and cluster key that has an effect.
 func TestKeysOfThePages(t *testing.T) {
 	t.Parallel()
-	page := read(t, "docs/configuration.md")
-	key := regexp.MustCompile(`(?m)^\t?\t?s\.\w+\("([a-z-]+)"`)
-	keys := key.FindAllStringSubmatch(read(t, "config/build_mirror.go"), -1)
-	if len(keys) < 8 {
-		t.Errorf("%d keys are found only", len(keys))
-	}
-	for _, m := range append(keys, []string{"", "max-message-size"}, []string{"", "max-connections"}, []string{"", "client-memory"}) {
-		if !strings.Contains(page, "`"+m[1]+"`") {
-			t.Errorf("docs/configuration.md does not name the key %s", m[1])
+	reference := read(t, "docs/configuration.md") + read(t, "docs/cluster.md")
+	key := regexp.MustCompile(`\b(\w+)\((?:s, )?"([a-z][a-z0-9-]+)"`)
+	readers := []string{"boolean", "bytes", "duration", "integer", "latePath", "path", "read", "storagePath", "text"}
+	n := 0
+	for _, section := range []string{"server", "storage", "mirror", "cluster"} {
+		for _, m := range key.FindAllStringSubmatch(read(t, "config/build_"+section+".go"), -1) {
+			if !slices.Contains(readers, m[1]) {
+				continue
+			}
+			if n++; !regexp.MustCompile("`" + m[2] + "[` ]").MatchString(reference) {
+				t.Errorf("the manual does not name the key %s", m[2])
+			}
 		}
+	}
+	if n < 50 {
+		t.Errorf("only %d keys were found", n)
 	}
 }
 
