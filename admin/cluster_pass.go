@@ -54,13 +54,16 @@ func (s *Server) passOn(w http.ResponseWriter, r *http.Request, own http.Handler
 	case st.Role == cluster.Leads: // and has nothing to answer with any more
 		why = Failure{Kind: KindUnavailable, Text: "host " + s.cfg.Host + " is stepping down as leader", Hint: "retry when zeoraid status shows a new leader"}
 	case st.Role != cluster.StandsBy:
+		if s.relayDuringOutage(w, r, st) {
+			return
+		}
 		why = Failure{Kind: KindUnavailable, Text: s.unready(), Hint: "retry when zeoraid status shows a leader"}
 	case st.Leader.Name == s.cfg.Host: // by the seat, for the time of the lease
 		why = Failure{Kind: KindUnavailable, Text: "this host's term has ended, and no other host has taken over yet", Hint: "retry when zeoraid status shows a leader"}
 	case st.Leader.Admin == "":
 		why = Failure{Kind: KindUnavailable, Text: "host " + oneLine(st.Leader.Name) + " leads, but its admin API is not reachable from other hosts",
 			Hint: "run the command on the leader, or configure <admin> with a token-file and an address that other hosts can reach"}
-		if s.cfg.FetchStatus != nil && r.Method == http.MethodGet && r.URL.Path == "/status" {
+		if s.canRelay(r) {
 			err := s.relayStatus(w, r, st.Leader.Name)
 			if err == nil {
 				return

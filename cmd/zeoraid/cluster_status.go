@@ -42,6 +42,9 @@ func unserved(c *admin.Cluster) string {
 		}
 		return text
 	}
+	if c.EtcdWarning != "" {
+		return "no leader: " + c.Reason + "; warning: " + c.EtcdWarning
+	}
 	return "no leader: " + c.Reason
 }
 

@@ -41,3 +41,11 @@ func TestStatusWarnsOfEtcd(t *testing.T) {
 		}
 	}
 }
+
+func TestStatusWithoutALeaderIncludesTheEtcdWarning(t *testing.T) {
+	t.Parallel()
+	got := unserved(&admin.Cluster{Role: string(cluster.NoLeader), Reason: "leader unknown: timeout", EtcdWarning: "etcd has no quorum"})
+	if want := "no leader: leader unknown: timeout; warning: etcd has no quorum"; got != want {
+		t.Errorf("status is %q, want %q", got, want)
+	}
+}
