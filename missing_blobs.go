@@ -34,6 +34,8 @@ const (
 type missingBlobs struct {
 	suspect *LostBlobs // reported since the last pass began, not yet checked
 	partial *LostBlobs // present on some backends and missing on others
+
+	watched []watchedBlob // used only by retryMissingBlobs, without the lock
 }
 
 // suspectBlob has the next pass check a blob that a backend did not find.
@@ -74,7 +76,7 @@ func (m *Mirror) updateBlobWarning() {
 func (m *Mirror) retryMissingBlobs() {
 	for {
 		began := time.Now()
-		if err := m.runBlobPass(); err != nil && !m.closing() {
+		if err := errors.Join(m.checkWatchedBlobs(), m.runBlobPass()); err != nil && !m.closing() {
 			m.cfg.Logger.Info("check of missing blobs failed; will retry", "err", err)
 		}
 		if sleep(m.ctx, max(blobRetryInterval, blobRetryFactor*time.Since(began))) != nil {
@@ -256,11 +258,12 @@ func (p *blobPass) check(ctx context.Context, blobs []LostBlob) (checked []locat
 // copyTo copies a blob to target, and reports whether it succeeded.
 func (p *blobPass) copyTo(ctx context.Context, c locatedBlob, target *session) bool {
 	_, err := steadily(ctx, p.m, func(ctx context.Context, steps pulse) (struct{}, error) {
-		return struct{}{}, copyBlob(ctx, steps, c.LostBlob, c.holders, target)
+		return struct{}{}, copyBlob(ctx, steps, c.LostBlob, c.holders, blobHolder{session: target})
 	})
 	switch {
 	case err == nil:
 		p.copied++
+		p.m.watchBlob(c.LostBlob, c.holders[0], target)
 		target.b.repairs.Add(1)
 	case !errors.Is(err, errors.ErrUnsupported):
 		p.failure = fmt.Errorf("copy blob of object %v, transaction %v to backend %s: %w", c.OID, c.TID, target.b.cfg.Name, err)

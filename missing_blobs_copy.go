@@ -20,6 +20,19 @@ type blobHolder struct {
 	stamp string
 }
 
+func (h blobHolder) open(ctx context.Context, steps pulse, b LostBlob) (io.ReadCloser, error) {
+	return steps.open(ctx, func(ctx context.Context) (io.ReadCloser, error) { return openBlob(ctx, h.session, b.OID, b.TID) })
+}
+
+func (h blobHolder) sum(ctx context.Context, steps pulse, b LostBlob) (BlobSum, error) {
+	blob, err := h.open(ctx, steps, b)
+	if err != nil {
+		return BlobSum{}, err
+	}
+	sum, err := SumBlob(ctx, steps.reader(blob))
+	return sum, errors.Join(err, blob.Close())
+}
+
 // copyable reports whether the blob has a source and a target that can store it.
 func (c locatedBlob) copyable() bool {
 	return len(c.holders) > 0 && slices.ContainsFunc(c.lacking, func(s *session) bool {
@@ -59,24 +72,17 @@ func blobStamp(ctx context.Context, s *session, b LostBlob) (string, error) {
 	return "exists", nil
 }
 
-// copyBlob gives target a blob that it lacks, provided that all holders have the same contents
-// and their files have not changed since they were located. It never replaces a file.
-func copyBlob(ctx context.Context, steps pulse, b LostBlob, holders []blobHolder, target *session) error {
+// copyBlob copies a blob to target, provided that all holders have the same contents and their
+// files have not changed since they were located. It replaces a file only if target has its stamp.
+func copyBlob(ctx context.Context, steps pulse, b LostBlob, holders []blobHolder, target blobHolder) error {
 	mender, err := Can[Mender](target.storage)
 	if err != nil {
 		return err
 	}
-	open := func(h blobHolder) (io.ReadCloser, error) {
-		return steps.open(ctx, func(ctx context.Context) (io.ReadCloser, error) { return openBlob(ctx, h.session, b.OID, b.TID) })
-	}
 	var sum BlobSum
 	for i, h := range holders {
-		blob, err := open(h)
+		own, err := h.sum(ctx, steps, b)
 		if err != nil {
-			return err
-		}
-		own, err := SumBlob(ctx, steps.reader(blob))
-		if err = errors.Join(err, blob.Close()); err != nil {
 			return err
 		}
 		if i > 0 && own != sum {
@@ -84,7 +90,7 @@ func copyBlob(ctx context.Context, steps pulse, b LostBlob, holders []blobHolder
 		}
 		sum = own
 	}
-	blob, err := open(holders[0])
+	blob, err := holders[0].open(ctx, steps, b)
 	if err != nil {
 		return err
 	}
@@ -100,6 +106,6 @@ func copyBlob(ctx context.Context, steps pulse, b LostBlob, holders []blobHolder
 	case stamp != holders[0].stamp:
 		return errors.New("the source file is still being written")
 	}
-	_, err = staged.Place(ctx, "")
+	_, err = staged.Place(ctx, target.stamp)
 	return err
 }

@@ -148,6 +148,25 @@ func TestABlobThatIsStillArrivingIsNotCopied(t *testing.T) {
 	})
 }
 
+func TestACopyOfAStalledBlobIsCompletedButNotDamaged(t *testing.T) {
+	t.Parallel()
+	withLateBlobs(t, 1, twoFull(), func(t *testing.T, l *lateBlobs) {
+		write := func(contents string) {
+			if err := os.WriteFile(l.files[0], []byte(contents), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			idle(2 * time.Minute)
+		}
+		whole := "blob " + l.oids[0].String()
+		write("")
+		write(whole[:3])
+		for _, contents := range []string{whole, whole[:4], "damaged " + whole} {
+			write(contents)
+			wantBlob(t, l.storage("b2"), l.oids[0], l.tids[0])
+		}
+	})
+}
+
 func TestAPackClearsTheWarningOfBlobsThatItRemoves(t *testing.T) {
 	t.Parallel()
 	withLateBlobs(t, 1, twoFull(), func(t *testing.T, l *lateBlobs) {
