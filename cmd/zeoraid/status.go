@@ -61,6 +61,9 @@ func (e env) health(ctx context.Context, set *flag.FlagSet, args []string, verb 
 		if !f.json && columnsOf(e.stdout) == 0 { // monitoring shows the first line of the output
 			say(e.stdout, "unknown: %s", plain(err.Error()))
 		}
+		if verb == "details" && !f.json && f.mirror == "" && st != nil {
+			show(&f, st) // a server without a mirror still has clients and commit locks
+		}
 		return e.unknown(&f, verb, err)
 	}
 	if f.json {
