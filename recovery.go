@@ -136,7 +136,9 @@ func (b *backend) recover(ctx context.Context, opts RecoverOptions, as entry) (e
 	m.mu.Unlock()
 	m.exclusion.giveWay()
 	r := &recovery{m: m, b: b, target: s, opts: opts, as: as}
-	err = r.run(ctx)
+	if err = r.run(ctx); r.confirmed() {
+		err = nil
+	}
 	if diverged := isA[*DivergedError](err); diverged || err != nil && r.compared {
 		s.told(ctx, diverged)
 	}
@@ -201,6 +203,13 @@ func (r *recovery) run(ctx context.Context) error {
 	}
 }
 
+// confirmed reports whether the target is in sync already. If the reply to an earlier join was
+// lost, the membership record may name it, and then resolving that doubt confirms it (M4).
+func (r *recovery) confirmed() bool {
+	state, _ := r.b.stateNow()
+	return r.as.place == nil && state == StateInSync
+}
+
 // runFrom goes through the steps with sources that were packed alike.
 func (r *recovery) runFrom(ctx context.Context) error {
 	if err := r.findSources(ctx); err != nil {
@@ -256,6 +265,9 @@ func (r *recovery) compare(ctx context.Context) error {
 	}
 	if err != nil {
 		return err
+	}
+	if r.confirmed() { // it takes commits now, which must not be rolled back
+		return fmt.Errorf("backend %s is in sync", r.b.cfg.Name)
 	}
 	found := c
 	if c, err = r.rollback(ctx, c); err != nil {
