@@ -113,8 +113,8 @@ func (t *tidSource) fails(err error) (news bool) {
 
 // awaitRegister asks the register, which writes then, until it works.
 func (t *tidSource) awaitRegister() {
-	attempts := t.m.retries()
-	for sleep(t.m.ctx, attempts.failed()) == nil {
+	attempts := t.m.newBackoff()
+	for attempts.Wait(t.m.ctx) == nil {
 		if _, err := t.m.reserve(t.m.ctx, Marks{}, Marks{}); err == nil {
 			t.fails(nil)
 			return

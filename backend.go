@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/sync/semaphore"
+
+	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
 // historyLength is how many of a backend's state changes and repairs Status shows.
@@ -52,7 +54,7 @@ type backend struct {
 	outSince       time.Time // since when it is not in sync, by the time package; zero: it is
 	standsFor      *backend  // whose place it is about to take, as a spare; nil: nobody's
 	notBefore      time.Time // when it may be tried again, as a spare
-	spareRetries   retries
+	spareRetries   backoff.Backoff
 	pack           *packAt // what it waits for that follows; nil: nothing
 	lag            lag
 	history        []Event
@@ -63,7 +65,7 @@ func newBackend(m *Mirror, cfg Backend, reason string) *backend {
 		m: m, cfg: cfg, since: m.now(), droppedAt: -1, reason: reason,
 		role: MemberRole{Configured: cfg.Role, Actual: cfg.Role}, bandwidth: cfg.Bandwidth, outSince: time.Now(),
 		kick: make(chan struct{}, 1), requests: make(chan *recoverRequest),
-		spareRetries: m.retries(), left: make(chan struct{}), ended: make(chan struct{}),
+		spareRetries: m.newBackoff(), left: make(chan struct{}), ended: make(chan struct{}),
 	}
 }
 

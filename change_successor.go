@@ -94,7 +94,7 @@ func (x *successors) of(name string) *successor {
 // run goes on until s is in sync, or an operator is needed.
 func (s *successor) run() {
 	m := s.fresh.m
-	attempts := m.retries()
+	attempts := m.newBackoff()
 	for {
 		m.mu.Lock()
 		serves, disabled := s.old.countsLocked(), s.old.state == StateDisabled
@@ -123,7 +123,7 @@ func (s *successor) run() {
 		if isA[*DivergedError](err) || isA[*DifferenceError](err) {
 			return // Recover tries again
 		}
-		timer := time.NewTimer(attempts.failed())
+		timer := time.NewTimer(attempts.Next())
 		select {
 		case <-timer.C:
 		case <-s.done:

@@ -29,7 +29,7 @@ import (
 //
 // Deadlines are for members that make no progress. What was asked for may take the longer
 // the larger it is, and a Remote that is busy says so. Time in which this process did not run
-// counts against no backend, so deadlines use package pausetimer. Backoffs and rates are in pace.go.
+// counts against no backend, so deadlines use package pausetimer. Rates are in pace.go.
 
 const (
 	// silence is how long a member may give no sign while the others have answered, see silenceOf.

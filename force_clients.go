@@ -1,5 +1,7 @@
 package raidstorage
 
+import "github.com/zeoraid/raidstorage/internal/backoff"
+
 // Clients keep caches, and some of them know transactions that Force has given up. ZEO's client refuses a
 // server that ends before what it has seen: it would be locked out until somebody else commits, and if all are
 // like that then nobody can. So a start that obeys Force makes a transaction that is later than all there ever
@@ -21,8 +23,8 @@ func (m *Mirror) endsBeforeGivenUp() bool {
 func (m *Mirror) passGivenUp() {
 	if !m.renewRoot() {
 		m.run(func() {
-			attempts := m.retries()
-			for m.awaitWriteQuorum() && !m.renewRoot() && sleep(m.ctx, attempts.failed()) == nil {
+			attempts := m.newBackoff()
+			for m.awaitWriteQuorum() && !m.renewRoot() && attempts.Wait(m.ctx) == nil {
 			}
 		})
 	}
@@ -33,7 +35,7 @@ func (m *Mirror) passGivenUp() {
 // for minutes after it.
 func (m *Mirror) awaitWriteQuorum() bool {
 	for len(m.view.Load().sessions) < m.tuned().WriteQuorum {
-		if sleep(m.ctx, lookAgain) != nil {
+		if backoff.Sleep(m.ctx, lookAgain) != nil {
 			return false
 		}
 	}

@@ -13,6 +13,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
 const (
@@ -79,7 +81,7 @@ func (m *Mirror) retryMissingBlobs() {
 		if err := errors.Join(m.checkWatchedBlobs(), m.runBlobPass()); err != nil && !m.closing() {
 			m.cfg.Logger.Info("check of missing blobs failed; will retry", "err", err)
 		}
-		if sleep(m.ctx, max(blobRetryInterval, blobRetryFactor*time.Since(began))) != nil {
+		if backoff.Sleep(m.ctx, max(blobRetryInterval, blobRetryFactor*time.Since(began))) != nil {
 			return
 		}
 	}
@@ -212,7 +214,7 @@ func (p *blobPass) candidates(ctx context.Context) (blobs []LostBlob, through TI
 		}
 	}
 	slices.SortFunc(blobs, compareLost)
-	return slices.Compact(blobs), through, sleep(ctx, time.Since(began)) // leave the disk to clients half of the time
+	return slices.Compact(blobs), through, backoff.Sleep(ctx, time.Since(began)) // leave the disk to clients half of the time
 }
 
 // check locates blobs, copies them where possible, and returns those that are still in the log.
@@ -244,7 +246,7 @@ func (p *blobPass) check(ctx context.Context, blobs []LostBlob) (checked []locat
 	if m.cfg.AutoRecover != AutoRecoverOn || len(view.sessions) < m.fullMembers() || !slices.ContainsFunc(checked, locatedBlob.copyable) {
 		return checked, nil
 	}
-	if err := sleep(ctx, blobSettleTime); err != nil {
+	if err := backoff.Sleep(ctx, blobSettleTime); err != nil {
 		return nil, err
 	}
 	for i := range checked {

@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
 // pacer spreads work over the time that a rate wants. It belongs to one goroutine.
@@ -33,36 +35,12 @@ func (p *pacer) wait(ctx context.Context, bytes int64) error {
 	if early < paceStep {
 		return nil
 	}
-	return sleep(ctx, early)
+	return backoff.Sleep(ctx, early)
 }
 
-// sleep waits; an error says that ctx has ended.
-func sleep(ctx context.Context, wait time.Duration) error {
-	if wait <= 0 {
-		return ctx.Err()
-	}
-	timer := time.NewTimer(wait)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
-// retries are the pauses between attempts, which grow.
-type retries struct {
-	least, most time.Duration
-	pause       time.Duration // after the last attempt; 0 after a success
-}
-
-func (m *Mirror) retries() retries { return retries{least: m.cfg.RetryMin, most: m.cfg.RetryMax} }
-
-// failed returns how long to wait before the next attempt.
-func (r *retries) failed() time.Duration {
-	r.pause = min(max(2*r.pause, r.least), r.most)
-	return r.pause
+// newBackoff returns the configured backoff between attempts.
+func (m *Mirror) newBackoff() backoff.Backoff {
+	return backoff.Backoff{Min: m.cfg.RetryMin, Max: m.cfg.RetryMax}
 }
 
 // routines counts goroutines. Unlike a WaitGroup it may be asked to start one while,

@@ -116,14 +116,14 @@ func (p *packing) packedAlready(ctx context.Context, v *view, natives []*session
 // packWhenFree has a backend pack, after a pack that somebody else has begun there.
 func (s *session) packWhenFree(ctx context.Context, opts PackOptions) error {
 	m := s.m
-	attempts, until := m.retries(), time.Now().Add(m.tuned().Timeouts.Pack)
+	attempts, until := m.newBackoff(), time.Now().Add(m.tuned().Timeouts.Pack)
 	for {
 		err := s.pack(ctx, opts)
 		if !isA[*BusyError](err) || s.dead.Load() || time.Now().After(until) {
 			return err
 		}
 		m.cfg.Logger.Info("backend pack postponed", "backend", s.b.cfg.Name, "reason", err.Error())
-		if sleep(ctx, attempts.failed()) != nil {
+		if attempts.Wait(ctx) != nil {
 			return err
 		}
 	}

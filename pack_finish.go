@@ -5,6 +5,8 @@ import (
 	"log/slog"
 	"syscall"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
 // An attempt to make a pack again may remove the old file that the last pack has kept, and fills the
@@ -20,7 +22,7 @@ const (
 // those that are recovered can be packed as the others. It ends when a pack has come to
 // its end, or the mirror closes.
 func (m *Mirror) finishPack() {
-	attempts, warned := m.retries(), false
+	attempts, warned := m.newBackoff(), false
 	for m.ctx.Err() == nil {
 		u := m.unfinished()
 		if u == nil {
@@ -43,22 +45,22 @@ func (m *Mirror) finishPack() {
 		}
 		m.cfg.Logger.Log(m.ctx, level, "cannot rerun interrupted pack yet; will retry", "tid", u.Through, "next_attempt", pause, "err", err,
 			"hint", "wait, or fix the cause and run pack manually")
-		if sleep(m.ctx, pause) != nil {
+		if backoff.Sleep(m.ctx, pause) != nil {
 			return
 		}
 	}
 }
 
 // packPause returns how long to wait after a pack that failed with err.
-func (m *Mirror) packPause(attempts *retries, err error) time.Duration {
-	attempts.least, attempts.most = m.cfg.RetryMin, max(m.cfg.RetryMax, longestPause)
+func (m *Mirror) packPause(attempts *backoff.Backoff, err error) time.Duration {
+	attempts.Min, attempts.Max = m.cfg.RetryMin, max(m.cfg.RetryMax, longestPause)
 	switch {
 	case isFull(err), isA[*CorruptError](err):
-		attempts.least = longPause
+		attempts.Min = longPause
 	case isA[*UnavailableError](err), isA[*BusyError](err): // nothing was tried
-		attempts.most = m.cfg.RetryMax
+		attempts.Max = m.cfg.RetryMax
 	}
-	return attempts.failed()
+	return attempts.Next()
 }
 
 // isFull tells whether a backend had no room.

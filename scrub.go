@@ -18,6 +18,8 @@ import (
 	"log/slog"
 	"slices"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
 // Scrub configures periodic background verification of all in-sync backends. The zero value
@@ -110,7 +112,7 @@ func (m *Mirror) scrub() {
 		}
 		if err := s.run(); err != nil && !m.closing() {
 			m.cfg.Logger.Info("scrub cannot continue yet", "err", err)
-			sleep(m.ctx, m.cfg.RetryMax)
+			backoff.Sleep(m.ctx, m.cfg.RetryMax)
 		}
 	}
 }

@@ -96,9 +96,9 @@ func (b *backend) unclaim(err error) {
 	defer m.mu.Unlock()
 	b.standsFor = nil
 	if err == nil {
-		b.spareRetries.pause = 0
+		b.spareRetries.Reset()
 	} else {
-		b.notBefore = time.Now().Add(b.spareRetries.failed())
+		b.notBefore = time.Now().Add(b.spareRetries.Next())
 	}
 	m.wakeSparesLocked() // another one may do better
 }

@@ -33,7 +33,7 @@ func (b *backend) supervised(m *Mirror) func() {
 //	in sync     settle what is in doubt, if anything is
 func (b *backend) supervise() {
 	m := b.m
-	attempts := m.retries()
+	attempts := m.newBackoff()
 	f := &follower{b: b}
 	for m.ctx.Err() == nil && !b.hasLeft() {
 		select {
@@ -41,7 +41,7 @@ func (b *backend) supervise() {
 		default:
 		}
 		if b.retryNow.Swap(false) {
-			attempts.pause = min(attempts.pause, attempts.least)
+			attempts.Shorten()
 		}
 		if b.roleNow() != RoleAsync {
 			*f = follower{b: b} // what it knew is not kept: others write there now
@@ -57,7 +57,7 @@ func (b *backend) supervise() {
 		case state != StateDisabled && b.roleNow() == RoleSpare:
 			again, err = b.spare()
 		case state == StateSuspect:
-			err = b.settleSuspect(attempts.pause > 0)
+			err = b.settleSuspect(attempts.Current() > 0)
 		case state == StateFailed && m.cfg.AutoRecover == AutoRecoverOn && !parked:
 			if err = b.recover(m.ctx, RecoverOptions{}, entry{}); err != nil && !m.closing() {
 				m.cfg.Logger.Info("recovery failed", "backend", b.cfg.Name, "err", err)
@@ -67,7 +67,7 @@ func (b *backend) supervise() {
 			m.mu.Lock()
 			b.releaseLocked()
 			m.mu.Unlock()
-			attempts.pause = 0
+			attempts.Reset()
 		case state == StateFailed:
 			err = b.closeIfDead()
 		case state == StateInSync:
@@ -75,15 +75,15 @@ func (b *backend) supervise() {
 		}
 		if state, parked := b.stateNow(); err == nil && b.roleNow() == RoleFull && (state == StateSuspect ||
 			state == StateFailed && m.cfg.AutoRecover == AutoRecoverOn && !parked) {
-			attempts.pause = 0
+			attempts.Reset()
 			continue // it moved on to a state in which there is something to do
 		}
 		if err == nil {
-			attempts.pause = 0
+			attempts.Reset()
 		} else {
-			attempts.failed()
+			attempts.Next()
 		}
-		b.idle(f, max(attempts.pause, again), more && err == nil)
+		b.idle(f, max(attempts.Current(), again), more && err == nil)
 	}
 }
 

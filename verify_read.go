@@ -10,8 +10,11 @@ import (
 	"errors"
 	"io"
 	"iter"
+	"math"
 	"strings"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
 // readAttempts is how often a read is made before it counts as failed.
@@ -23,7 +26,7 @@ func (v *verification) again(ctx context.Context, x *side, failures int, err err
 	if failures >= readAttempts || x.dead.Load() || ctx.Err() != nil || Classify(err) != ClassFailure {
 		return false
 	}
-	return sleep(ctx, v.m.cfg.RetryMin<<(failures-1)) == nil
+	return backoff.Sleep(ctx, backoff.Delay(v.m.cfg.RetryMin, math.MaxInt64, failures)) == nil
 }
 
 // patient makes a read of x, again if it fails.
@@ -122,7 +125,7 @@ func (v *verification) pace(ctx context.Context) error {
 	}
 	each := float64(v.read) / float64(len(v.sides))
 	due := v.began.Add(time.Duration(each / float64(v.opts.BytesPerSecond) * float64(time.Second)))
-	return sleep(ctx, time.Until(due))
+	return backoff.Sleep(ctx, time.Until(due))
 }
 
 // readLog is the log of a side, of which it counts what is read. It hides blobs unless

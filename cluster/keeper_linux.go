@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
 // Keep starts a watchdog process that kills this process if it hangs, and sends it heartbeats until ctx is
@@ -46,7 +48,7 @@ func Keep(ctx context.Context, keeper *exec.Cmd, patience time.Duration, works f
 			sign = signWatched
 		}
 		err := give(ours, sign)
-		if err != nil || !pause(ctx, patience/keeperParts) {
+		if err != nil || backoff.Sleep(ctx, patience/keeperParts) != nil {
 			keeper.Process.Kill()
 			ended := keeper.Wait()
 			if err == nil {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
 // firstLease is what a lease is taken for until the first renewal has told how long it is.
@@ -78,7 +79,7 @@ func (t *Tenure) keep() {
 			t.r.seatFailed("renew the lease", err)
 			every /= 3
 		}
-		if !pause(t.life, every) {
+		if backoff.Sleep(t.life, every) != nil {
 			return
 		}
 	}
@@ -125,7 +126,7 @@ func (t *Tenure) yield() {
 	me := t.r.cfg.Host()
 	hosts := successors(me, t.r.Status().Hosts)
 	i := slices.IndexFunc(hosts, func(h Host) bool { return len(h.Reaches) > len(me.Reaches) })
-	patience := min(stuckFor<<min(t.r.yielded.Load(), 10), stuckMost)
+	patience := backoff.Delay(stuckFor, stuckMost, int(t.r.yielded.Load())+1)
 	if i >= 0 && time.Since(t.stuck) >= patience && t.ctx.Err() == nil {
 		t.r.yielded.Add(1)
 		t.end(&handOverError{hosts[i].Name})

@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
 const (
@@ -213,7 +214,7 @@ func (r *Runner) attend(ctx context.Context) {
 		if err := r.look(ctx); err != nil && ctx.Err() == nil {
 			r.seatFailed("send heartbeat", err)
 		}
-		if !pause(ctx, attendEvery) {
+		if backoff.Sleep(ctx, attendEvery) != nil {
 			return
 		}
 	}
@@ -263,7 +264,7 @@ func (r *Runner) standBy(ctx context.Context) {
 		last, err := r.last(ctx)
 		if err != nil {
 			r.seatFailed("read the last leader", err)
-			pause(ctx, minRetry)
+			backoff.Sleep(ctx, minRetry)
 			return
 		}
 		r.seen.term(last.Term)
@@ -273,14 +274,14 @@ func (r *Runner) standBy(ctx context.Context) {
 		wait, err := me.may()
 		if err != nil {
 			r.bars(last, err)
-			pause(ctx, minRetry)
+			backoff.Sleep(ctx, minRetry)
 			continue
 		}
 		if free.IsZero() || last.Term != term {
 			free, term = time.Now(), last.Term
 		}
 		if left := max(wait-time.Since(free), r.cfg.StartDelay-time.Since(r.since)); left > 0 {
-			pause(ctx, min(left, lookAgain)) // others may have led meanwhile
+			backoff.Sleep(ctx, min(left, lookAgain)) // others may have led meanwhile
 			continue
 		}
 		r.takeOver(ctx, last)
@@ -300,7 +301,7 @@ func (r *Runner) vacant(ctx context.Context) bool {
 			return ctx.Err() == nil
 		case !late:
 			r.seatFailed("wait for the leader lock", err)
-			pause(ctx, minRetry)
+			backoff.Sleep(ctx, minRetry)
 		}
 	}
 	return false
@@ -319,13 +320,13 @@ func (r *Runner) takeOver(ctx context.Context, last Leader) {
 	cancel()
 	if taken, ok := errors.AsType[*TakenError](err); ok {
 		r.cfg.Logger.Debug("election won by another host", "leader", taken.Leader.Name)
-		pause(ctx, lookAgain) // the seat may go on to say that nobody leads
+		backoff.Sleep(ctx, lookAgain) // the seat may go on to say that nobody leads
 		return
 	}
 	if err != nil {
 		if ctx.Err() == nil {
 			r.takeFailed(err)
-			pause(ctx, minRetry)
+			backoff.Sleep(ctx, minRetry)
 		}
 		return
 	}
@@ -358,20 +359,8 @@ func (r *Runner) take(ctx context.Context, last Leader) (Term, error) {
 
 // retryAfter is the pause after n failed attempts. Two hosts do not wait equally long.
 func retryAfter(n int) time.Duration {
-	d := min(minRetry<<min(n-1, 10), maxRetry)
+	d := backoff.Delay(minRetry, maxRetry, n)
 	return d - rand.N(d/4)
-}
-
-// pause waits. False: ctx has ended.
-func pause(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }
 
 // OlderError reports that the election service holds older state than this host has seen, because it was

@@ -3,6 +3,8 @@ package cluster
 import (
 	"slices"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
 const (
@@ -27,7 +29,7 @@ func (s *stepDowns) delay() time.Duration {
 	if time.Since(s.last) > stepDownMemory {
 		s.count = 0
 	}
-	return min(stepDownAfter<<min(s.count, 10), stepDownMax)
+	return backoff.Delay(stepDownAfter, stepDownMax, s.count+1)
 }
 
 // stepDown hands over if this host is faulty or a fallback, and a better host is available.

@@ -3,6 +3,8 @@ package cluster
 import (
 	"context"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
 // Warner is an optional interface for a [Seat] that can report problems before they cause a failure.
@@ -27,7 +29,7 @@ func (r *Runner) Warning() string {
 // find a fault, so that an election within etcd does not alert anyone.
 func (r *Runner) heed(ctx context.Context) {
 	seat, ok := r.cfg.Seat.(Warner)
-	for suspect := false; ok && pause(ctx, warnEvery); {
+	for suspect := false; ok && backoff.Sleep(ctx, warnEvery) == nil; {
 		asking, cancel := context.WithTimeout(ctx, askTimeout)
 		text, err := seat.Warning(asking)
 		cancel()

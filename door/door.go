@@ -25,6 +25,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
 // Options configures the proxy. Zero values select the defaults.
@@ -143,21 +144,9 @@ func (d *door) accept(ctx context.Context, l net.Listener, running *sync.WaitGro
 			return err
 		}
 		d.Logger.Warn("cannot accept a client", "err", err) // out of file descriptors, mostly
-		if !pause(ctx, time.Second) {
+		if backoff.Sleep(ctx, time.Second) != nil {
 			return nil
 		}
-	}
-}
-
-// pause waits; false means that ctx has ended.
-func pause(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
 	}
 }
 

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
 const (
@@ -50,7 +52,7 @@ func (d *door) watch(ctx context.Context) {
 		if endedInOrder(err) {
 			// It ends its clients' connections by itself, when their commits have ended.
 			d.Logger.Info("server closed the connection", "server", server, "reason", err)
-			pause(ctx, again)
+			backoff.Sleep(ctx, again)
 			continue
 		}
 		d.Logger.Warn("leader lost; disconnecting its clients", "server", server, "reason", err)
@@ -91,7 +93,7 @@ func (d *door) find(ctx context.Context) string {
 				case reasons <- [2]string{server, err.Error()}:
 				case <-ctx.Done():
 				}
-				if !pause(ctx, again) {
+				if backoff.Sleep(ctx, again) != nil {
 					return
 				}
 			}
@@ -166,7 +168,7 @@ func (d *door) stay(ctx context.Context, server string) error {
 // greetings is stay for a server that does not let the door register, as it is full, or has a
 // database of Python 2. A greeting proves as much as a ping.
 func (d *door) greetings(ctx context.Context, server string) error {
-	for pause(ctx, between) {
+	for backoff.Sleep(ctx, between) == nil {
 		l, err := d.greet(ctx, server, time.Now().Add(patience))
 		if err != nil {
 			return err

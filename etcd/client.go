@@ -21,6 +21,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
 const (
@@ -130,7 +132,7 @@ func (c *client) call(ctx context.Context, path string, in, out any) (again bool
 			c.keepTo((at + 1) % len(c.opts.Endpoints))
 		}
 		if at = (at + 1) % len(c.opts.Endpoints); tries%len(c.opts.Endpoints) == 0 {
-			sleep(bounded, pause)
+			backoff.Sleep(bounded, pause)
 		}
 		if bounded.Err() == nil {
 			told = err
@@ -289,14 +291,4 @@ func plain(err error) error {
 		return fmt.Errorf("client certificate is missing or was rejected: %w", e)
 	}
 	return err
-}
-
-// sleep returns when d has passed or ctx has ended.
-func sleep(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
-	}
 }

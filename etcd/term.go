@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
 // freeing is the pause before it is asked again whether a lease that has ended has freed the
@@ -138,7 +139,7 @@ func (t *term) Renew(ctx context.Context) (time.Duration, error) {
 		case st.leader.Lease == lease && left > 0:
 			return left, nil
 		case st.leader.Lease == lease: // it has ended, and etcd is about to free the seat
-			sleep(ctx, freeing)
+			backoff.Sleep(ctx, freeing)
 			continue
 		case st.leader.ModRevision != 0: // taken again, and the answer was lost
 			lease = st.leader.Lease

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
 // The teller goes by what is, and not by each event: it compares how everything is with what
@@ -39,7 +41,7 @@ type memory struct {
 	told     string    // the value that was told last
 	differs  time.Time // since when it has another one; zero: it has not
 	at       time.Time // of the last news
-	pause    time.Duration
+	pause    backoff.Backoff
 	failures int       // of the program, since then
 	vain     time.Time // when it was given up to tell told; zero: it was not
 }
@@ -101,7 +103,7 @@ func (t *teller) next(now time.Time, last bool) (s subject, found state, due boo
 			m.differs = now
 		}
 		at := m.differs.Add(t.settle)
-		if again := m.at.Add(m.pause); again.After(at) {
+		if again := m.at.Add(m.pause.Current()); again.After(at) {
 			at = again
 		}
 		if last && m.failures == 0 && now.Sub(m.differs) >= min(t.settle, lastSettle) || !at.After(now) {
@@ -133,13 +135,13 @@ func (t *teller) tell(ctx context.Context, s subject, v state) {
 	err := t.call(ctx, t.telling, v.news)
 	m, now := t.known[s], time.Now()
 	if now.Sub(m.at) > 2*longestPause {
-		m.pause = 0
+		m.pause.Reset()
 	}
-	longest := longestPause
+	m.pause.Min, m.pause.Max = firstPause, longestPause
 	if s.what == aMirror {
-		longest = longestMirrorPause
+		m.pause.Max = longestMirrorPause
 	}
-	m.pause = min(max(firstPause, 2*m.pause), longest)
+	m.pause.Next()
 	m.at = now
 	if errors.Is(err, errHangs) { // it was not tried: the news is never given up for that
 		m.failures = max(m.failures, 1) // and is not tried again and again when the mirror closes

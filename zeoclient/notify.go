@@ -3,9 +3,9 @@ package zeoclient
 import (
 	"context"
 	"sync"
-	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
 // Transactions of others are told by a goroutine, in tid order. Most are told as the
@@ -182,18 +182,15 @@ func (s *Storage) tellFromLog(ctx context.Context, next note) {
 		s.notes.tell(raidstorage.Invalidation{TID: next.tid}) // nobody can say more
 		return
 	}
-	for backoff := firstBackoff; ; backoff = min(2*backoff, lastBackoff) {
+	retry := backoff.Backoff{Min: firstBackoff, Max: lastBackoff}
+	for {
 		err := s.tellRange(ctx, next.tid)
 		if err == nil {
 			return
 		}
 		s.opts.Logger.Debug("cannot read other clients' transactions yet", "server", s.opts.Name, "tid", next.tid, "err", err)
-		timer := time.NewTimer(backoff)
-		select {
-		case <-ctx.Done():
-			timer.Stop()
+		if retry.Wait(ctx) != nil {
 			return
-		case <-timer.C:
 		}
 	}
 }

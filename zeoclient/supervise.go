@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
 const (
@@ -23,7 +24,7 @@ func (s *Storage) supervise(ctx context.Context) {
 			c.close(raidstorage.ErrClosed)
 		}
 	}()
-	backoff := firstBackoff
+	retry := backoff.Backoff{Min: firstBackoff, Max: lastBackoff}
 	for {
 		if c := s.current(); c != nil {
 			since := time.Now()
@@ -34,9 +35,9 @@ func (s *Storage) supervise(ctx context.Context) {
 			case s.current() != nil:
 				continue // watch found a better connection
 			case time.Since(since) >= lastBackoff:
-				backoff = firstBackoff
+				retry.Reset()
 			default: // the next one may end as soon
-				backoff = s.pause(ctx, backoff)
+				s.pause(ctx, retry.Next())
 			}
 		}
 		if ctx.Err() != nil {
@@ -48,20 +49,19 @@ func (s *Storage) supervise(ctx context.Context) {
 			continue
 		}
 		s.attemptFailed(err)
-		backoff = s.pause(ctx, backoff)
+		s.pause(ctx, retry.Next())
 	}
 }
 
-// pause waits, unless somebody wants a connection, and returns how long to wait the next time.
-func (s *Storage) pause(ctx context.Context, backoff time.Duration) time.Duration {
-	timer := time.NewTimer(backoff)
+// pause waits for d, or until a caller needs a connection.
+func (s *Storage) pause(ctx context.Context, d time.Duration) {
+	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {
 	case <-ctx.Done():
 	case <-timer.C:
 	case <-s.kick:
 	}
-	return min(2*backoff, lastBackoff)
 }
 
 // watch returns when the connection has ended, or was replaced by a writable one.

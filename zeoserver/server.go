@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/fdlimit"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
@@ -86,11 +87,11 @@ func (s *Server) Serve(l net.Listener) error {
 		return nil
 	}
 	defer s.removeListener(l)
-	var pause time.Duration
+	retry := backoff.Backoff{Min: 5 * time.Millisecond, Max: time.Second}
 	for {
 		nc, err := l.Accept()
 		if err == nil {
-			pause = 0
+			retry.Reset()
 			s.admit(nc, fdlimit.Check(fdlimit.Connection))
 			continue
 		}
@@ -102,9 +103,8 @@ func (s *Server) Serve(l net.Listener) error {
 			return err
 		}
 		// Out of file descriptors, mostly: others will be closed.
-		pause = min(max(2*pause, 5*time.Millisecond), time.Second)
 		s.cfg.Logger.Warn("cannot accept a connection", "err", err)
-		if !s.pause(pause) {
+		if retry.Wait(s.dead) != nil {
 			return nil
 		}
 	}
@@ -113,18 +113,6 @@ func (s *Server) Serve(l net.Listener) error {
 // ServeConn serves a connection that the caller has accepted. It returns when
 // the connection is closed.
 func (s *Server) ServeConn(nc net.Conn) { <-s.admit(nc, nil) }
-
-// pause waits; false means that the server stops.
-func (s *Server) pause(d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-s.dead.Done():
-		return false
-	}
-}
 
 func (s *Server) addListener(l net.Listener) bool {
 	s.mu.Lock()

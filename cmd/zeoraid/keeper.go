@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
 // keeperWord is what a host's keeper is started with, instead of a verb. It is for nobody else.
@@ -88,7 +89,8 @@ const keeperPause, keeperPauseMost = time.Second, 10 * time.Minute
 // keepOn calls keep again and again until ctx ends: a keeper dies when somebody kills it, or memory is short.
 func (p program) keepOn(ctx context.Context, keep func() error) {
 	const unwatched = "connected clients will not notice if this host hangs"
-	for wait := keeperPause; ; wait = min(2*wait, keeperPauseMost) {
+	retry := backoff.Backoff{Min: keeperPause, Max: keeperPauseMost}
+	for {
 		began := time.Now()
 		err := keep()
 		switch {
@@ -98,12 +100,11 @@ func (p program) keepOn(ctx context.Context, keep func() error) {
 			p.logger.Warn("watchdog process is not supported; "+unwatched, "err", err)
 			return
 		case time.Since(began) > keeperPauseMost:
-			wait = keeperPause
+			retry.Reset()
 		}
+		wait := retry.Next()
 		p.logger.Warn("watchdog process is not running; "+unwatched, "err", err, "next_attempt_in", wait)
-		select {
-		case <-time.After(wait):
-		case <-ctx.Done():
+		if backoff.Sleep(ctx, wait) != nil {
 			return
 		}
 	}

@@ -24,8 +24,8 @@ func mayImport(from, to string) bool {
 	case in(from, "internal/mirrortest"):
 		return slices.Contains([]string{"", "memstorage", "storagetest"}, to)
 	case from == "": // the contract and the mirror know no implementation
-		return to == "internal/catchup" || to == "internal/tempdir" || to == "internal/pausetimer"
-	case from == "internal/catchup", from == "internal/tempdir", from == "internal/pausetimer": // or the root could not import them
+		return to == "internal/backoff" || to == "internal/catchup" || to == "internal/tempdir" || to == "internal/pausetimer"
+	case from == "internal/backoff", from == "internal/catchup", from == "internal/tempdir", from == "internal/pausetimer": // or the root could not import them
 		return false
 	case in(from, "internal"):
 		return to == "" || in(to, "internal")
