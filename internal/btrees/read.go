@@ -5,46 +5,13 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
+	"math/big"
 	"slices"
+	"unicode/utf8"
 
+	"github.com/zeoraid/raidstorage/internal/pickle"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
-)
-
-// The opcodes that picklers write for plain data, with the names of Python's pickletools.
-const (
-	opMark           = '('
-	opStop           = '.'
-	opBinBytes       = 'B'
-	opShortBinBytes  = 'C'
-	opBinFloat       = 'G'
-	opInt            = 'I'
-	opBinInt         = 'J'
-	opBinInt1        = 'K'
-	opLong           = 'L'
-	opBinInt2        = 'M'
-	opNone           = 'N'
-	opBinPersID      = 'Q'
-	opBinString      = 'T'
-	opShortBinString = 'U'
-	opBinUnicode     = 'X'
-	opAppend         = 'a'
-	opGlobal         = 'c'
-	opAppends        = 'e'
-	opBinGet         = 'h'
-	opLongBinGet     = 'j'
-	opBinPut         = 'q'
-	opLongBinPut     = 'r'
-	opTuple          = 't'
-	opEmptyTuple     = ')'
-	opEmptyList      = ']'
-	opProto          = 0x80
-	opTuple1         = 0x85
-	opTuple2         = 0x86
-	opTuple3         = 0x87
-	opNewTrue        = 0x88
-	opNewFalse       = 0x89
-	opLong1          = 0x8a
-	opLong4          = 0x8b
 )
 
 // Buckets have some hundred items. Records beyond these bounds go the slow way.
@@ -54,8 +21,6 @@ const (
 	maxDepth  = 50
 	maxInt    = 1 << 10 // bytes of an int
 )
-
-var errCut = errors.New("the record is truncated")
 
 // record is an object's record: two pickles with one memo.
 type record struct {
@@ -84,13 +49,13 @@ func read(data []byte) (*record, error) {
 	}
 	m := &reader{data: data, memo: make(map[uint32]*value)}
 	r := &record{}
-	if r.protocol, r.meta, err = m.pickle(); err != nil {
+	if r.protocol, r.meta, err = m.run(); err != nil {
 		return nil, err
 	}
 	if r.class, err = classOfMeta(r.meta); err != nil { // most conflicts of other classes end here
 		return nil, err
 	}
-	second, state, err := m.pickle()
+	second, state, err := m.run()
 	if err != nil {
 		return nil, err
 	}
@@ -123,9 +88,9 @@ func classOfMeta(meta *value) (class, error) {
 	return c, nil
 }
 
-// pickle runs one pickle.
-func (m *reader) pickle() (protocol int, v *value, err error) {
-	if len(m.data) >= 2 && m.data[0] == opProto {
+// run executes one pickle.
+func (m *reader) run() (protocol int, v *value, err error) {
+	if len(m.data) >= 2 && m.data[0] == pickle.Proto {
 		if protocol = int(m.data[1]); protocol != 2 && protocol != 3 {
 			return 0, nil, fmt.Errorf("unsupported pickle protocol %d", protocol)
 		}
@@ -133,43 +98,43 @@ func (m *reader) pickle() (protocol int, v *value, err error) {
 	}
 	m.stack, m.marks = m.stack[:0], m.marks[:0]
 	for {
-		if len(m.data) == 0 {
-			return 0, nil, errCut
+		in, err := pickle.Scan(m.data, 0)
+		if errors.Is(err, pickle.ErrUnknownOpcode) {
+			return 0, nil, notPlain(m.data[0])
+		} else if err != nil {
+			return 0, nil, errors.New("the record is truncated")
 		}
-		op := m.data[0]
-		if op == opStop {
+		raw := m.data[:in.Next]
+		m.data = m.data[in.Next:]
+		if in.Op == pickle.Stop {
 			break
 		}
-		if err := m.step(op); err != nil {
+		if err := m.step(in.Op, in.Arg(raw), raw); err != nil {
 			return 0, nil, err
 		}
 	}
-	m.data = m.data[1:]
 	if len(m.stack) != 1 || len(m.marks) > 0 {
 		return 0, nil, errors.New("pickle does not contain exactly one value")
 	}
 	return protocol, m.stack[0], nil
 }
 
-func (m *reader) step(op byte) error {
+// step executes one instruction, whose whole encoding is raw.
+func (m *reader) step(op byte, arg, raw []byte) error {
 	switch op {
-	case opMark:
-		m.data = m.data[1:]
+	case pickle.Mark:
 		m.marks = append(m.marks, len(m.stack))
 		return nil
-	case opBinPut, opLongBinPut, opBinGet, opLongBinGet:
-		return m.memoize(op)
-	case opEmptyTuple:
-		m.data = m.data[1:]
+	case pickle.BinPut, pickle.LongBinPut, pickle.BinGet, pickle.LongBinGet:
+		return m.memoize(op, uint32(pickle.Uint(arg)))
+	case pickle.EmptyTuple:
 		return m.push(&value{kind: kindTuple})
-	case opEmptyList:
-		m.data = m.data[1:]
+	case pickle.EmptyList:
 		return m.push(&value{kind: kindList})
-	case opTuple, opTuple1, opTuple2, opTuple3, opBinPersID, opAppend, opAppends:
-		m.data = m.data[1:]
+	case pickle.Tuple, pickle.Tuple1, pickle.Tuple2, pickle.Tuple3, pickle.BinPersID, pickle.Append, pickle.Appends:
 		return m.gather(op)
 	}
-	v, err := m.scalar(op)
+	v, err := scalar(op, arg, raw)
 	if err != nil {
 		return err
 	}
@@ -210,9 +175,9 @@ func (m *reader) pop(n int) ([]*value, error) {
 func (m *reader) gather(op byte) error {
 	n := -1
 	switch op {
-	case opTuple1, opTuple2, opTuple3:
-		n = int(op) - opTuple1 + 1
-	case opBinPersID, opAppend:
+	case pickle.Tuple1, pickle.Tuple2, pickle.Tuple3:
+		n = int(op) - pickle.Tuple1 + 1
+	case pickle.BinPersID, pickle.Append:
 		n = 1
 	}
 	items, err := m.pop(n)
@@ -220,13 +185,13 @@ func (m *reader) gather(op byte) error {
 		return err
 	}
 	switch op {
-	case opBinPersID:
+	case pickle.BinPersID:
 		v := &value{kind: kindReference}
 		if err := v.extend(items); err != nil {
 			return err
 		}
 		return m.push(v)
-	case opAppend, opAppends:
+	case pickle.Append, pickle.Appends:
 		list, err := m.pop(1)
 		if err != nil {
 			return err
@@ -262,20 +227,8 @@ func (v *value) extend(items []*value) error {
 	return nil
 }
 
-func (m *reader) memoize(op byte) error {
-	width := 1
-	if op == opLongBinPut || op == opLongBinGet {
-		width = 4
-	}
-	arg, err := m.take(1, width)
-	if err != nil {
-		return err
-	}
-	index := uint32(arg[0])
-	if width == 4 {
-		index = binary.LittleEndian.Uint32(arg)
-	}
-	if op == opBinGet || op == opLongBinGet {
+func (m *reader) memoize(op byte, index uint32) error {
+	if op == pickle.BinGet || op == pickle.LongBinGet {
 		v, ok := m.memo[index]
 		if !ok {
 			return errors.New("unknown memo index")
@@ -290,4 +243,77 @@ func (m *reader) memoize(op byte) error {
 	m.stack = append(m.stack, top[0])
 	m.memo[index] = top[0]
 	return nil
+}
+
+func notPlain(op byte) error { return fmt.Errorf("value is not plain data: opcode %#x", op) }
+
+// scalar decodes a value that contains no others. The value keeps its encoding, raw, so that it is
+// written back unchanged.
+func scalar(op byte, arg, raw []byte) (*value, error) {
+	v := &value{raw: raw}
+	switch op {
+	case pickle.None:
+	case pickle.NewFalse:
+		v.kind = kindBool
+	case pickle.NewTrue:
+		v.kind, v.int = kindBool, 1
+	case pickle.BinInt:
+		v.kind, v.int = kindInt, int64(int32(pickle.Uint(arg)))
+	case pickle.BinInt1, pickle.BinInt2:
+		v.kind, v.int = kindInt, int64(pickle.Uint(arg))
+	case pickle.Int, pickle.Long, pickle.Long1, pickle.Long4:
+		return v, v.setInteger(op, arg)
+	case pickle.BinFloat:
+		v.kind, v.text, v.float = kindFloat, arg, math.Float64frombits(binary.BigEndian.Uint64(arg))
+	case pickle.ShortBinBytes, pickle.BinBytes:
+		v.kind, v.text = kindBytes, arg
+	case pickle.ShortBinString, pickle.BinString:
+		v.kind, v.text = kindString, arg
+	case pickle.BinUnicode:
+		if !utf8.Valid(arg) {
+			return nil, errors.New("string is not valid UTF-8")
+		}
+		v.kind, v.text = kindText, arg
+	case pickle.Global:
+		v.kind, v.text = kindGlobal, arg
+	default:
+		return nil, notPlain(op)
+	}
+	return v, nil
+}
+
+// setInteger decodes an integer of variable length.
+func (v *value) setInteger(op byte, arg []byte) (err error) {
+	var n *big.Int
+	switch {
+	case len(arg) > maxInt:
+		return errors.New("number is too long")
+	case op == pickle.Long1 || op == pickle.Long4:
+		n = pickle.BigInt(arg)
+	case op == pickle.Long:
+		n, err = decimal(bytes.TrimSuffix(arg, []byte("L")))
+	case string(arg) == "00" || string(arg) == "01": // False and True in protocols 0 and 1
+		v.kind, v.int = kindBool, int64(arg[1]-'0')
+		return nil
+	default:
+		n, err = decimal(arg)
+	}
+	if err != nil {
+		return err
+	}
+	if v.kind = kindInt; n.IsInt64() {
+		v.int = n.Int64()
+	} else {
+		v.big = n
+	}
+	return nil
+}
+
+func decimal(b []byte) (*big.Int, error) {
+	digits := bytes.TrimPrefix(b, []byte("-"))
+	if len(digits) == 0 || bytes.ContainsFunc(digits, func(r rune) bool { return r < '0' || r > '9' }) {
+		return nil, errors.New("not a number")
+	}
+	n, _ := new(big.Int).SetString(string(b), 10)
+	return n, nil
 }

@@ -8,6 +8,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/pickle"
 )
 
 // kind is what a value is in Python.
@@ -49,15 +50,15 @@ func intOf(n *big.Int) *value {
 	v := &value{kind: kindInt}
 	if !n.IsInt64() {
 		v.big = n
-		v.raw = append(append([]byte{opLong}, n.String()...), "L\n"...)
+		v.raw = append(append([]byte{pickle.Long}, n.String()...), "L\n"...)
 		return v
 	}
 	v.int = n.Int64()
 	if int64(int32(v.int)) == v.int {
 		u := uint32(v.int)
-		v.raw = []byte{opBinInt, byte(u), byte(u >> 8), byte(u >> 16), byte(u >> 24)}
+		v.raw = []byte{pickle.BinInt, byte(u), byte(u >> 8), byte(u >> 16), byte(u >> 24)}
 	} else {
-		v.raw = append(strconv.AppendInt([]byte{opInt}, v.int, 10), '\n')
+		v.raw = append(strconv.AppendInt([]byte{pickle.Int}, v.int, 10), '\n')
 	}
 	return v
 }

@@ -1,6 +1,10 @@
 package btrees
 
-import "encoding/binary"
+import (
+	"encoding/binary"
+
+	"github.com/zeoraid/raidstorage/internal/pickle"
+)
 
 // writer makes a record as ZODB does: the class and the state, with one memo.
 type writer struct {
@@ -15,10 +19,10 @@ func write(protocol int, meta, state *value) []byte {
 	w := &writer{protocol: protocol, texts: make(map[string]uint32), lists: make(map[*value]uint32)}
 	for _, v := range [2]*value{meta, state} {
 		if protocol > 0 {
-			w.out = append(w.out, opProto, byte(protocol))
+			w.out = append(w.out, pickle.Proto, byte(protocol))
 		}
 		w.value(v)
-		w.out = append(w.out, opStop)
+		w.out = append(w.out, pickle.Stop)
 	}
 	return w.out
 }
@@ -29,18 +33,18 @@ func (w *writer) value(v *value) {
 		w.tuple(v.items)
 	case kindReference:
 		w.value(v.items[0])
-		w.out = append(w.out, opBinPersID)
+		w.out = append(w.out, pickle.BinPersID)
 	case kindList:
 		if index, again := w.lists[v]; again {
 			w.get(index)
 			return
 		}
-		w.out = append(w.out, opEmptyList)
+		w.out = append(w.out, pickle.EmptyList)
 		w.lists[v] = w.put()
 		if len(v.items) > 0 {
-			w.out = append(w.out, opMark)
+			w.out = append(w.out, pickle.Mark)
 			w.values(v.items)
-			w.out = append(w.out, opAppends)
+			w.out = append(w.out, pickle.Appends)
 		}
 	case kindText, kindBytes, kindString, kindGlobal:
 		if index, again := w.texts[string(v.raw)]; again {
@@ -65,14 +69,14 @@ func (w *writer) values(items []*value) {
 func (w *writer) tuple(items []*value) {
 	switch n := len(items); {
 	case n == 0:
-		w.out = append(w.out, opEmptyTuple)
+		w.out = append(w.out, pickle.EmptyTuple)
 	case n <= 3 && w.protocol >= 2:
 		w.values(items)
-		w.out = append(w.out, opTuple1+byte(n)-1)
+		w.out = append(w.out, pickle.Tuple1+byte(n)-1)
 	default:
-		w.out = append(w.out, opMark)
+		w.out = append(w.out, pickle.Mark)
 		w.values(items)
-		w.out = append(w.out, opTuple)
+		w.out = append(w.out, pickle.Tuple)
 	}
 }
 
@@ -80,11 +84,11 @@ func (w *writer) tuple(items []*value) {
 func (w *writer) put() uint32 {
 	index := w.memoized
 	w.memoized++
-	w.indexed(opBinPut, opLongBinPut, index)
+	w.indexed(pickle.BinPut, pickle.LongBinPut, index)
 	return index
 }
 
-func (w *writer) get(index uint32) { w.indexed(opBinGet, opLongBinGet, index) }
+func (w *writer) get(index uint32) { w.indexed(pickle.BinGet, pickle.LongBinGet, index) }
 
 func (w *writer) indexed(short, long byte, index uint32) {
 	if index < 256 {

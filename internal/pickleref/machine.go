@@ -1,11 +1,11 @@
 package pickleref
 
 import (
-	"bytes"
-	"encoding/binary"
+	"errors"
 	"strconv"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/pickle"
 )
 
 // kind is what the machine knows about a value.
@@ -45,6 +45,9 @@ const (
 	// maxScratch is the longest string that is decoded into scratch. Oids and names
 	// of classes are shorter; longer ones are opaque.
 	maxScratch = 1 << 10
+	// maxKept bounds the capacity that a machine keeps from one record to the next, so that one
+	// hostile record does not pin memory forever.
+	maxKept = 1 << 14
 )
 
 // machine runs pickles. It is used for one record.
@@ -68,6 +71,7 @@ type machine struct {
 	nodes0 [24]node
 }
 
+// init prepares the machine for a record. It reuses the memory of an earlier run.
 func (m *machine) init(record []byte) error {
 	record, err := Plain(record)
 	if err != nil {
@@ -76,22 +80,10 @@ func (m *machine) init(record []byte) error {
 	if len(record) > maxRecord {
 		return &Error{Reason: "the record is too long"}
 	}
-	m.record = record
-	m.stack, m.marks = m.stack0[:0], m.marks0[:0]
-	m.memo, m.nodes = m.memo0[:0], m.nodes0[:0]
-	return nil
-}
-
-// reuse is init for a machine that has run before: it keeps its memory.
-func (m *machine) reuse(record []byte) error {
-	record, err := Plain(record)
-	if err != nil {
-		return err
+	m.record, m.pos, m.memoLen = record, 0, 0
+	if m.stack == nil || max(cap(m.stack), cap(m.marks), cap(m.memo), cap(m.nodes), cap(m.scratch)) > maxKept {
+		m.stack, m.marks, m.memo, m.nodes, m.scratch = m.stack0[:], m.marks0[:], m.memo0[:], m.nodes0[:], nil
 	}
-	if len(record) > maxRecord {
-		return &Error{Reason: "the record is too long"}
-	}
-	m.record = record
 	m.stack, m.marks, m.memo = m.stack[:0], m.marks[:0], m.memo[:0]
 	m.nodes, m.scratch = m.nodes[:0], m.scratch[:0]
 	return nil
@@ -109,97 +101,24 @@ func (m *machine) run() (value, error) {
 		if m.pos >= len(m.record) {
 			return value{}, m.fail("the record ends within a pickle")
 		}
-		op := m.record[m.pos]
-		m.pos++
-		arg, err := m.argument(op)
-		if err != nil {
-			return value{}, err
+		in, err := pickle.Scan(m.record, m.pos)
+		if errors.Is(err, pickle.ErrUnknownOpcode) {
+			return value{}, m.fail("unknown opcode " + strconv.Quote(string(rune(m.record[m.pos]))))
+		} else if err != nil {
+			return value{}, m.fail("the record ends within an argument")
 		}
-		if op == opStop {
+		m.pos = in.Next
+		if in.Op == pickle.Stop {
 			v, ok := m.pop()
 			if !ok {
 				return value{}, m.fail("pickle has no value")
 			}
 			return v, nil
 		}
-		if err := m.step(op, arg); err != nil {
+		if err := m.step(in); err != nil {
 			return value{}, err
 		}
 	}
-}
-
-// span is a part of the record.
-type span struct{ start, end int }
-
-// argument reads what follows the opcode: for counted arguments their content, for
-// others their bytes, for GLOBAL and INST both lines with the newline between.
-func (m *machine) argument(op byte) (span, error) {
-	switch layoutOf(op) {
-	case layoutNone:
-		return span{}, nil
-	case layoutFixed1:
-		return m.take(1)
-	case layoutFixed2:
-		return m.take(2)
-	case layoutFixed4:
-		return m.take(4)
-	case layoutFixed8:
-		return m.take(8)
-	case layoutCounted1:
-		return m.counted(1)
-	case layoutCounted4:
-		return m.counted(4)
-	case layoutCounted8:
-		return m.counted(8)
-	case layoutLine:
-		return m.line()
-	case layoutTwoLines:
-		first, err := m.line()
-		if err != nil {
-			return span{}, err
-		}
-		second, err := m.line()
-		return span{first.start, second.end}, err
-	}
-	return span{}, m.fail("unknown opcode " + strconv.Quote(string(rune(op))))
-}
-
-func (m *machine) take(n int) (span, error) {
-	if n > len(m.record)-m.pos {
-		return span{}, m.fail("the record ends within an argument")
-	}
-	s := span{m.pos, m.pos + n}
-	m.pos = s.end
-	return s, nil
-}
-
-func (m *machine) counted(width int) (span, error) {
-	s, err := m.take(width)
-	if err != nil {
-		return span{}, err
-	}
-	n := m.number(s)
-	if n > maxRecord {
-		return span{}, m.fail("length is out of range")
-	}
-	return m.take(int(n))
-}
-
-// number reads a little-endian number of up to 8 bytes.
-func (m *machine) number(s span) uint64 {
-	var b [8]byte
-	copy(b[:], m.record[s.start:s.end])
-	return binary.LittleEndian.Uint64(b[:])
-}
-
-func (m *machine) line() (span, error) {
-	n := bytes.IndexByte(m.record[m.pos:], '\n')
-	if n < 0 {
-		return span{}, m.fail("the record ends within a line")
-	}
-	s := span{m.pos, m.pos + n}
-	m.pos = s.end + 1
-	return s, nil
 }
 
 // push pushes a value.

@@ -46,11 +46,22 @@ func (e *Error) Error() string {
 // an *Error the slice is as far as it came. Memory is bounded by a small multiple
 // of the record's length. What follows the second pickle is ignored, as ZODB does.
 func References(dst []raidstorage.OID, record []byte) ([]raidstorage.OID, error) {
-	var m machine
+	var s Scanner
+	return s.References(dst, record)
+}
+
+// Scanner finds the references of many records and reuses its memory between them. The zero value
+// is ready to use. A Scanner must not be copied after first use and is not safe for concurrent use.
+type Scanner struct{ m machine }
+
+// References is like the function [References].
+func (s *Scanner) References(dst []raidstorage.OID, record []byte) ([]raidstorage.OID, error) {
+	m := &s.m
 	if err := m.init(record); err != nil {
 		return dst, err
 	}
 	m.refs = dst
+	defer func() { m.record, m.refs = nil, nil }()
 	for range 2 { // class and state
 		if _, err := m.run(); err != nil {
 			return m.refs, err

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/pickle"
 )
 
 // sprint runs the opcodes that nearly all of a record consists of, as step does, but
@@ -15,9 +16,9 @@ func (m *machine) sprint() {
 	for pos < len(rec) {
 		n, length := len(stack), 1
 		switch op := rec[pos]; op {
-		case opBinPut, opMemoize:
+		case pickle.BinPut, pickle.Memoize:
 			index := int(m.memoLen)
-			if op == opBinPut {
+			if op == pickle.BinPut {
 				if length = 2; len(rec)-pos < length {
 					return
 				}
@@ -26,36 +27,36 @@ func (m *machine) sprint() {
 			if n <= floor || !m.quickPut(index, stack[n-1]) {
 				return
 			}
-		case opBinGet:
+		case pickle.BinGet:
 			length = 2
 			if len(rec)-pos < length || int(rec[pos+1]) >= len(m.memo) || !m.memo[rec[pos+1]].set || n == cap(stack) {
 				return
 			}
 			stack = append(stack, m.memo[rec[pos+1]])
 			stack[n].set = false
-		case opMark:
+		case pickle.Mark:
 			if len(m.marks) == cap(m.marks) || len(m.marks) >= maxStack {
 				return
 			}
 			floor = n
 			m.marks = append(m.marks, uint32(n))
-		case opTuple2:
+		case pickle.Tuple2:
 			if n-2 < floor {
 				return
 			}
 			stack[n-2] = m.tuple(stack[n-2:])
 			stack = stack[:n-1]
-		case opBinPersID:
+		case pickle.BinPersID:
 			if n-1 < floor || !m.quickReference(stack[n-1]) {
 				return
 			}
 			stack[n-1] = value{}
-		case opAppend, opBuild:
+		case pickle.Append, pickle.Build:
 			if n-1 <= floor {
 				return
 			}
 			stack = stack[:n-1]
-		case opSetItem:
+		case pickle.SetItem:
 			if n-2 <= floor {
 				return
 			}
@@ -105,28 +106,28 @@ func (m *machine) quickReference(id value) bool {
 func literal(rec []byte, pos int) (v value, length int) {
 	left := len(rec) - pos
 	switch op := rec[pos]; op {
-	case opNone, opNewTrue, opNewFalse, opEmptyDict, opEmptySet, opEmptyTuple:
+	case pickle.None, pickle.NewTrue, pickle.NewFalse, pickle.EmptyDict, pickle.EmptySet, pickle.EmptyTuple:
 		length = 1
-	case opEmptyList:
+	case pickle.EmptyList:
 		v.kind, length = kindList, 1
-	case opBinInt1:
+	case pickle.BinInt1:
 		length = 2
-	case opBinInt2:
+	case pickle.BinInt2:
 		length = 3
-	case opBinInt:
+	case pickle.BinInt:
 		length = 5
-	case opBinFloat:
+	case pickle.BinFloat:
 		length = 9
-	case opShortBinBytes, opShortBinString, opShortBinUnicode:
+	case pickle.ShortBinBytes, pickle.ShortBinString, pickle.ShortBinUnicode:
 		if left < 2 {
 			return v, 0
 		}
 		length = 2 + int(rec[pos+1])
 		v = value{kind: kindBytes, start: uint32(pos + 2), end: uint32(pos + length)}
-		if op == opShortBinUnicode {
+		if op == pickle.ShortBinUnicode {
 			v.kind = kindText
 		}
-	case opBinBytes, opBinString, opBinUnicode:
+	case pickle.BinBytes, pickle.BinString, pickle.BinUnicode:
 		if left < 5 {
 			return v, 0
 		}
@@ -136,7 +137,7 @@ func literal(rec []byte, pos int) (v value, length int) {
 		}
 		length = 5 + int(n)
 		v = value{kind: kindBytes, start: uint32(pos + 5), end: uint32(pos + length)}
-		if op == opBinUnicode {
+		if op == pickle.BinUnicode {
 			v.kind = kindText
 		}
 	}

@@ -7,75 +7,76 @@ import (
 	"unicode/utf8"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/pickle"
 )
 
 // maxProtocol is the highest pickle protocol there is.
 const maxProtocol = 5
 
 // step does what an opcode other than STOP does.
-func (m *machine) step(op byte, arg span) error {
-	switch op {
-	case opProto:
-		if m.record[arg.start] > maxProtocol {
+func (m *machine) step(in pickle.Instruction) error {
+	switch op := in.Op; op {
+	case pickle.Proto:
+		if m.record[in.Start] > maxProtocol {
 			return m.fail("unknown pickle protocol")
 		}
-	case opFrame, opReadOnlyBuffer:
-	case opMark:
+	case pickle.Frame, pickle.ReadOnlyBuffer:
+	case pickle.Mark:
 		if len(m.marks) >= maxStack {
 			return m.fail("too many marks on the stack")
 		}
 		m.marks = append(m.marks, uint32(len(m.stack)))
 
-	case opNone, opNewTrue, opNewFalse, opInt, opLong, opFloat, opBinInt, opBinInt1, opBinInt2, opBinFloat,
-		opLong1, opLong4, opExt1, opExt2, opExt4, opEmptyDict, opEmptySet, opEmptyTuple, opByteArray8:
+	case pickle.None, pickle.NewTrue, pickle.NewFalse, pickle.Int, pickle.Long, pickle.Float, pickle.BinInt, pickle.BinInt1, pickle.BinInt2, pickle.BinFloat,
+		pickle.Long1, pickle.Long4, pickle.Ext1, pickle.Ext2, pickle.Ext4, pickle.EmptyDict, pickle.EmptySet, pickle.EmptyTuple, pickle.ByteArray8:
 		return m.push(value{})
-	case opBinBytes, opShortBinBytes, opBinBytes8, opBinString, opShortBinString:
-		return m.push(value{kind: kindBytes, start: uint32(arg.start), end: uint32(arg.end)})
-	case opBinUnicode, opShortBinUnicode, opBinUnicode8:
-		return m.push(value{kind: kindText, start: uint32(arg.start), end: uint32(arg.end)})
-	case opString:
-		return m.push(m.unquote(m.record[arg.start:arg.end]))
-	case opUnicode:
-		return m.push(m.unescapeUnicode(m.record[arg.start:arg.end]))
-	case opEmptyList:
+	case pickle.BinBytes, pickle.ShortBinBytes, pickle.BinBytes8, pickle.BinString, pickle.ShortBinString:
+		return m.push(value{kind: kindBytes, start: uint32(in.Start), end: uint32(in.End)})
+	case pickle.BinUnicode, pickle.ShortBinUnicode, pickle.BinUnicode8:
+		return m.push(value{kind: kindText, start: uint32(in.Start), end: uint32(in.End)})
+	case pickle.String:
+		return m.push(m.decode(kindScratchBytes, pickle.Unquote, in))
+	case pickle.Unicode:
+		return m.push(m.decode(kindScratchText, pickle.UnescapeUnicode, in))
+	case pickle.EmptyList:
 		return m.push(value{kind: kindList})
 
-	case opPop:
+	case pickle.Pop:
 		return m.popOrMark()
-	case opDup:
+	case pickle.Dup:
 		return m.replace(1, func(top []value) value { return top[0] }, true)
-	case opAppend, opBuild:
+	case pickle.Append, pickle.Build:
 		return m.shrink(1)
-	case opSetItem:
+	case pickle.SetItem:
 		return m.shrink(2)
-	case opAppends, opSetItems, opAddItems: // onto what is below the mark
+	case pickle.Appends, pickle.SetItems, pickle.AddItems: // onto what is below the mark
 		if _, err := m.popMark(); err != nil {
 			return err
 		}
 		return m.shrink(0)
-	case opPopMark:
+	case pickle.PopMark:
 		_, err := m.popMark()
 		return err
-	case opNewObj:
+	case pickle.NewObj:
 		return m.replace(2, opaque, false)
-	case opNewObjEx:
+	case pickle.NewObjEx:
 		return m.replace(3, opaque, false)
-	case opTuple1, opTuple2, opTuple3:
-		return m.replace(int(op-opTuple1)+1, m.tuple, false)
-	case opReduce:
+	case pickle.Tuple1, pickle.Tuple2, pickle.Tuple3:
+		return m.replace(int(op-pickle.Tuple1)+1, m.tuple, false)
+	case pickle.Reduce:
 		return m.replace(2, m.call, false)
-	case opStackGlobal:
+	case pickle.StackGlobal:
 		return m.replace(2, m.stackGlobal, false)
-	case opTuple, opList, opDict, opFrozenSet, opObj, opInst:
+	case pickle.Tuple, pickle.List, pickle.Dict, pickle.FrozenSet, pickle.Obj, pickle.Inst:
 		return m.collect(op)
-	case opGlobal:
-		return m.push(m.global(arg))
+	case pickle.Global:
+		return m.push(m.global(in))
 
-	case opPersID, opBinPersID:
-		return m.persistent(op, arg)
-	case opGet, opPut, opBinGet, opBinPut, opLongBinGet, opLongBinPut, opMemoize:
-		return m.memoStep(op, arg)
-	case opNextBuffer:
+	case pickle.PersID, pickle.BinPersID:
+		return m.persistent(in)
+	case pickle.Get, pickle.Put, pickle.BinGet, pickle.BinPut, pickle.LongBinGet, pickle.LongBinPut, pickle.Memoize:
+		return m.memoStep(in)
+	case pickle.NextBuffer:
 		return m.fail("out-of-band buffers are not supported")
 	}
 	return nil
@@ -123,11 +124,11 @@ func (m *machine) collect(op byte) error {
 		return err
 	}
 	switch op {
-	case opTuple:
+	case pickle.Tuple:
 		return m.push(m.tuple(items))
-	case opList:
+	case pickle.List:
 		return m.push(value{kind: kindList})
-	case opObj:
+	case pickle.Obj:
 		if len(items) == 0 {
 			return m.fail("object has no class")
 		}
@@ -135,31 +136,31 @@ func (m *machine) collect(op byte) error {
 	return m.push(value{})
 }
 
-func (m *machine) memoStep(op byte, arg span) error {
+func (m *machine) memoStep(in pickle.Instruction) error {
 	index := uint64(m.memoLen) // for MEMOIZE
-	switch op {
-	case opGet, opPut:
+	switch in.Op {
+	case pickle.Get, pickle.Put:
 		var err error
-		if index, err = strconv.ParseUint(string(m.record[arg.start:arg.end]), 10, 32); err != nil {
+		if index, err = strconv.ParseUint(string(in.Arg(m.record)), 10, 32); err != nil {
 			return m.fail("memo index is not a number")
 		}
-	case opMemoize:
+	case pickle.Memoize:
 	default:
-		index = m.number(arg)
+		index = pickle.Uint(in.Arg(m.record))
 	}
-	switch op {
-	case opGet, opBinGet, opLongBinGet:
+	switch in.Op {
+	case pickle.Get, pickle.BinGet, pickle.LongBinGet:
 		return m.get(index)
 	}
 	return m.put(index)
 }
 
 // global returns the global whose two lines are arg.
-func (m *machine) global(arg span) value {
-	lf := arg.start + bytes.IndexByte(m.record[arg.start:arg.end], '\n')
+func (m *machine) global(in pickle.Instruction) value {
+	lf := in.Start + bytes.IndexByte(in.Arg(m.record), '\n')
 	return m.node(kindGlobal, node{
-		first:  value{kind: kindText, start: uint32(arg.start), end: uint32(lf)},
-		second: value{kind: kindText, start: uint32(lf + 1), end: uint32(arg.end)},
+		first:  value{kind: kindText, start: uint32(in.Start), end: uint32(lf)},
+		second: value{kind: kindText, start: uint32(lf + 1), end: uint32(in.End)},
 	})
 }
 
@@ -191,6 +192,19 @@ func (m *machine) call(items []value) value {
 	return m.keep(kindScratchBytes, latin)
 }
 
+// decode decodes an escaped string of protocol 0 into scratch. A string that is malformed, or too
+// long to matter, is opaque.
+func (m *machine) decode(k kind, unescape func([]byte) ([]byte, bool), in pickle.Instruction) value {
+	if in.End-in.Start > 4*maxScratch {
+		return value{}
+	}
+	content, ok := unescape(in.Arg(m.record))
+	if !ok {
+		return value{}
+	}
+	return m.keep(k, content)
+}
+
 // keep puts a decoded string into scratch.
 func (m *machine) keep(k kind, content []byte) value {
 	start := len(m.scratch)
@@ -212,9 +226,9 @@ func appendLatin1(dst, text []byte) ([]byte, bool) {
 
 // persistent takes a persistent id, notes it if it is a strong reference of this
 // database, and pushes the object that it stands for.
-func (m *machine) persistent(op byte, arg span) error {
-	id := value{kind: kindBytes, start: uint32(arg.start), end: uint32(arg.end)} // PERSID's line
-	if op == opBinPersID {
+func (m *machine) persistent(in pickle.Instruction) error {
+	id := value{kind: kindBytes, start: uint32(in.Start), end: uint32(in.End)} // PERSID's line
+	if in.Op == pickle.BinPersID {
 		var ok bool
 		if id, ok = m.pop(); !ok {
 			return m.fail("too few values on the stack")

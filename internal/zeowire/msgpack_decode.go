@@ -100,7 +100,7 @@ func (u *unpacker) coded(code byte, start, depth int) (Value, error) {
 		return Int(int64(int32(n))), nil
 	case mpUint64:
 		if n > math.MaxInt64 {
-			return bigInt(append(binary.LittleEndian.AppendUint64(nil, n), 0)), nil
+			return signedInt(append(binary.LittleEndian.AppendUint64(nil, n), 0)), nil
 		}
 	}
 	return Int(int64(n)), nil

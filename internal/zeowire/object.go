@@ -1,13 +1,14 @@
 package zeowire
 
 import (
-	"bytes"
 	"encoding/binary"
 	"fmt"
 	"math/big"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/pickle"
 )
 
 // The metadata of transactions may have in it what Python's server takes besides plain
@@ -63,36 +64,36 @@ func (e *pickleEncoder) object(v Value, depth int) {
 	e.global(module, name)
 	e.value(v.items[0], depth+1)
 	if v.num == 1 {
-		e.dst = append(e.dst, opNewObj)
+		e.dst = append(e.dst, pickle.NewObj)
 	} else {
-		e.dst = append(e.dst, opReduce)
+		e.dst = append(e.dst, pickle.Reduce)
 	}
 	if len(v.items) > 1 {
 		e.value(v.items[1], depth+1)
-		e.dst = append(e.dst, opBuild)
+		e.dst = append(e.dst, pickle.Build)
 	}
 }
 
 func (e *pickleEncoder) big(data []byte) {
 	if len(data) < 256 {
-		e.dst = append(e.dst, opLong1, byte(len(data)))
+		e.dst = append(e.dst, pickle.Long1, byte(len(data)))
 	} else {
-		e.dst = binary.LittleEndian.AppendUint32(append(e.dst, opLong4), uint32(len(data)))
+		e.dst = binary.LittleEndian.AppendUint32(append(e.dst, pickle.Long4), uint32(len(data)))
 	}
 	e.dst = append(e.dst, data...)
 }
 
-// bigInt makes an int of little-endian two's complement, which it shares if more than 64
-// bits are needed.
-func bigInt(b []byte) Value {
-	for len(b) > 1 && (b[len(b)-1] == 0 && b[len(b)-2] < 0x80 || b[len(b)-1] == 0xff && b[len(b)-2] >= 0x80) {
+// signedInt decodes a little-endian two's complement integer. A result that needs more than 64
+// bits aliases b.
+func signedInt(b []byte) Value {
+	for len(b) > 8 && (b[len(b)-1] == 0 && b[len(b)-2] < 0x80 || b[len(b)-1] == 0xff && b[len(b)-2] >= 0x80) {
 		b = b[:len(b)-1]
 	}
 	if len(b) > 8 {
 		return Value{kind: KindBig, data: b}
 	}
 	shift := 64 - 8*len(b)
-	return Int(int64(littleEndian(b)<<shift) >> shift)
+	return Int(int64(pickle.Uint(b)<<shift) >> shift)
 }
 
 // maxDigits bounds an int in decimal, as Python does: what it takes to read one grows with
@@ -113,7 +114,7 @@ func bigDecimal(line []byte) (Value, bool) {
 	}
 	b := n.FillBytes(make([]byte, size))
 	slices.Reverse(b)
-	return bigInt(b), true
+	return signedInt(b), true
 }
 
 // uint64 returns a big int that needs no sign, and 64 bits.
@@ -128,13 +129,7 @@ func (v Value) bigText() string {
 	if len(v.data) > maxDigits/3 {
 		return fmt.Sprintf("an int of %d bits", 8*len(v.data))
 	}
-	b := bytes.Clone(v.data)
-	slices.Reverse(b)
-	n := new(big.Int).SetBytes(b)
-	if b[0] >= 0x80 {
-		n.Sub(n, new(big.Int).Lsh(big.NewInt(1), uint(8*len(b))))
-	}
-	return n.String()
+	return pickle.BigInt(v.data).String()
 }
 
 // writeObject writes dates as people do, sets and others as a call.

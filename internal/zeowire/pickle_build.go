@@ -1,5 +1,7 @@
 package zeowire
 
+import "github.com/zeoraid/raidstorage/internal/pickle"
+
 // This file has the opcodes that make values of other values.
 
 // maxWork is how many values, or 64 bytes of them, may be put into others, on all
@@ -107,14 +109,14 @@ func (m *pickleMachine) fromMark(op byte) error {
 	}
 	n := len(m.stack) - height
 	switch op {
-	case opPopMark:
+	case pickle.PopMark:
 		m.stack = m.stack[:height]
 		return nil
-	case opTuple:
+	case pickle.Tuple:
 		return m.tuple(n)
 	}
 	v := Value{kind: KindList}
-	if op == opDict {
+	if op == pickle.Dict {
 		v.kind = KindDict
 	}
 	o := object{v: v, cost: cost{depth: 1, items: 1}}
@@ -156,10 +158,10 @@ func (m *pickleMachine) open(kind Kind) (*object, error) {
 // extend adds items to a list, or keys and values to a dict.
 func (m *pickleMachine) extend(op byte) error {
 	kind, height := KindList, len(m.stack)-1
-	if op == opSetItem || op == opSetItems {
+	if op == pickle.SetItem || op == pickle.SetItems {
 		kind, height = KindDict, len(m.stack)-2
 	}
-	if op == opAppends || op == opSetItems {
+	if op == pickle.Appends || op == pickle.SetItems {
 		var err error
 		if height, err = m.popMark(); err != nil {
 			return err

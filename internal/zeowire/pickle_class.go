@@ -1,8 +1,11 @@
 package zeowire
 
 import (
+	"bytes"
 	"slices"
 	"strings"
+
+	"github.com/zeoraid/raidstorage/internal/pickle"
 )
 
 // This file has the opcodes that name classes. A class is never looked up, nothing is
@@ -29,19 +32,12 @@ const (
 )
 
 // class does what concerns classes.
-func (m *pickleMachine) class(op byte) error {
+func (m *pickleMachine) class(op byte, arg []byte) error {
 	switch op {
-	case opGlobal:
-		module, err := m.line()
-		if err != nil {
-			return err
-		}
-		name, err := m.line()
-		if err != nil {
-			return err
-		}
+	case pickle.Global:
+		module, name, _ := bytes.Cut(arg, []byte("\n"))
 		return m.global(module, name)
-	case opStackGlobal:
+	case pickle.StackGlobal:
 		name, err := m.pop()
 		if err != nil {
 			return err
@@ -54,7 +50,7 @@ func (m *pickleMachine) class(op byte) error {
 			return m.fail("class name is not a string")
 		}
 		return m.global(module.v.data, name.v.data)
-	case opBuild:
+	case pickle.Build:
 		return m.setState()
 	}
 	args, err := m.pop()
@@ -68,7 +64,7 @@ func (m *pickleMachine) class(op byte) error {
 	if class.v.kind != kindGlobal || args.v.kind != KindTuple || args.object != 0 {
 		return m.fail("called value is not a class")
 	}
-	return m.construct(class.v, args, op == opNewObj)
+	return m.construct(class.v, args, op == pickle.NewObj)
 }
 
 // global pushes a class, if it is one that messages may name.

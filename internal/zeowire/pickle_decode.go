@@ -1,8 +1,15 @@
 package zeowire
 
 import (
+	"bytes"
 	"encoding/binary"
+	"errors"
 	"math"
+	"slices"
+	"strconv"
+	"unicode/utf8"
+
+	"github.com/zeoraid/raidstorage/internal/pickle"
 )
 
 // The decoder is a stack machine, as pickles want it. Lists, dicts and exceptions are
@@ -91,14 +98,18 @@ func (m *pickleMachine) fail(reason string) error { return m.d.fail(m.op, reason
 func (m *pickleMachine) run() (Value, error) {
 	for {
 		m.op = m.pos
-		b, err := m.take(1)
+		in, err := pickle.Scan(m.body, m.pos)
 		if err != nil {
-			return Value{}, err
+			if errors.Is(err, pickle.ErrUnknownOpcode) {
+				return Value{}, m.fail("unsupported opcode")
+			}
+			return Value{}, m.fail("truncated pickle")
 		}
-		if b[0] == opStop {
+		m.pos = in.Next
+		if in.Op == pickle.Stop {
 			break
 		}
-		if err := m.step(b[0]); err != nil {
+		if err := m.step(in.Op, in.Arg(m.body)); err != nil {
 			return Value{}, err
 		}
 	}
@@ -114,155 +125,72 @@ func (m *pickleMachine) run() (Value, error) {
 }
 
 // step does one opcode; the groups are in the order of how frequent they are.
-func (m *pickleMachine) step(op byte) error {
+func (m *pickleMachine) step(op byte, arg []byte) error {
 	switch op {
-	case opShortBinBytes, opBinBytes, opBinBytes8:
-		return m.counted(KindBytes, sizeOfCount(op))
-	case opBinUnicode, opShortBinUnicode, opBinUnicode8:
-		return m.counted(KindText, sizeOfCount(op))
-	case opMark:
+	case pickle.ShortBinBytes, pickle.BinBytes, pickle.BinBytes8:
+		return m.push(Value{kind: KindBytes, data: arg})
+	case pickle.BinUnicode, pickle.ShortBinUnicode, pickle.BinUnicode8:
+		if !validText(arg, true) {
+			return m.fail("string is not valid UTF-8")
+		}
+		return m.push(Value{kind: KindText, data: arg})
+	case pickle.Mark:
 		if len(m.marks) >= m.maxItems {
 			return m.fail("too many marks")
 		}
 		m.marks = append(m.marks, len(m.stack))
 		return nil
-	case opEmptyTuple:
+	case pickle.EmptyTuple:
 		return m.tuple(0)
-	case opTuple1, opTuple2, opTuple3:
-		return m.tuple(int(op-opTuple1) + 1)
-	case opNone:
+	case pickle.Tuple1, pickle.Tuple2, pickle.Tuple3:
+		return m.tuple(int(op-pickle.Tuple1) + 1)
+	case pickle.None:
 		return m.push(None())
-	case opNewTrue, opNewFalse:
-		return m.push(Bool(op == opNewTrue))
-	case opBinInt, opBinInt1, opBinInt2, opLong1, opLong4, opBinFloat:
-		return m.number(op)
-	case opTuple, opList, opDict, opPopMark:
+	case pickle.NewTrue, pickle.NewFalse:
+		return m.push(Bool(op == pickle.NewTrue))
+	case pickle.BinInt1, pickle.BinInt2:
+		return m.push(Int(int64(pickle.Uint(arg))))
+	case pickle.BinInt, pickle.Long1, pickle.Long4:
+		return m.push(signedInt(arg))
+	case pickle.BinFloat:
+		return m.push(Value{kind: KindFloat, num: binary.BigEndian.Uint64(arg)})
+	case pickle.Tuple, pickle.List, pickle.Dict, pickle.PopMark:
 		return m.fromMark(op)
-	case opEmptyList:
+	case pickle.EmptyList:
 		return m.build(Value{kind: KindList})
-	case opEmptyDict:
+	case pickle.EmptyDict:
 		return m.build(Value{kind: KindDict})
-	case opAppend, opAppends, opSetItem, opSetItems:
+	case pickle.Append, pickle.Appends, pickle.SetItem, pickle.SetItems:
 		return m.extend(op)
-	case opGet, opBinGet, opLongBinGet, opPut, opBinPut, opLongBinPut, opMemoize:
-		return m.remember(op)
-	case opGlobal, opStackGlobal, opReduce, opNewObj, opBuild:
-		return m.class(op)
-	case opInt, opLong, opFloat, opString, opUnicode, opBinString, opShortBinString:
-		return m.old(op)
-	case opProto, opFrame, opPop, opDup:
-		return m.administer(op)
+	case pickle.Get, pickle.BinGet, pickle.LongBinGet, pickle.Put, pickle.BinPut, pickle.LongBinPut, pickle.Memoize:
+		return m.remember(op, arg)
+	case pickle.Global, pickle.StackGlobal, pickle.Reduce, pickle.NewObj, pickle.Build:
+		return m.class(op, arg)
+	case pickle.Int, pickle.Long, pickle.Float, pickle.String, pickle.Unicode, pickle.BinString, pickle.ShortBinString:
+		return m.old(op, arg)
+	case pickle.Proto, pickle.Frame, pickle.Pop, pickle.Dup:
+		return m.administer(op, arg)
 	}
 	return m.fail("unsupported opcode")
 }
 
-// sizeOfCount returns how many bytes the count of a text or bytes opcode has.
-func sizeOfCount(op byte) int {
+// maxProtocol is the highest pickle protocol that a message may use.
+const maxProtocol = 4
+
+// administer executes the opcodes that create no value.
+func (m *pickleMachine) administer(op byte, arg []byte) error {
 	switch op {
-	case opShortBinBytes, opShortBinUnicode, opShortBinString:
-		return 1
-	case opBinBytes8, opBinUnicode8:
-		return 8
-	}
-	return 4
-}
-
-// take returns the next n bytes of the pickle.
-func (m *pickleMachine) take(n int) ([]byte, error) {
-	if n > len(m.body)-m.pos {
-		return nil, m.fail("truncated pickle")
-	}
-	b := m.body[m.pos : m.pos+n : m.pos+n]
-	m.pos += n
-	return b, nil
-}
-
-// takeCounted returns as many bytes as the count before them says.
-func (m *pickleMachine) takeCounted(size int) ([]byte, error) {
-	b, err := m.take(size)
-	if err != nil {
-		return nil, err
-	}
-	n := littleEndian(b)
-	if n > uint64(len(m.body)-m.pos) {
-		return nil, m.fail("truncated pickle")
-	}
-	return m.take(int(n))
-}
-
-func (m *pickleMachine) counted(kind Kind, size int) error {
-	b, err := m.takeCounted(size)
-	if err != nil {
-		return err
-	}
-	if kind == KindText && !validText(b, true) {
-		return m.fail("string is not valid UTF-8")
-	}
-	return m.push(Value{kind: kind, data: b})
-}
-
-func (m *pickleMachine) number(op byte) error {
-	size := 1
-	switch op {
-	case opBinInt2:
-		size = 2
-	case opBinInt:
-		size = 4
-	case opBinFloat:
-		size = 8
-	case opLong1:
-		return m.long(1)
-	case opLong4:
-		return m.long(4)
-	}
-	b, err := m.take(size)
-	if err != nil {
-		return err
-	}
-	switch op {
-	case opBinInt:
-		return m.push(Int(int64(int32(littleEndian(b)))))
-	case opBinFloat:
-		return m.push(Value{kind: KindFloat, num: binary.BigEndian.Uint64(b)})
-	}
-	return m.push(Int(int64(littleEndian(b))))
-}
-
-// long reads an int in two's complement.
-func (m *pickleMachine) long(size int) error {
-	b, err := m.takeCounted(size)
-	if err != nil {
-		return err
-	}
-	if len(b) > 8 {
-		return m.push(bigInt(b))
-	}
-	shift := 64 - 8*len(b)
-	return m.push(Int(int64(littleEndian(b)<<shift) >> shift))
-}
-
-func littleEndian(b []byte) (n uint64) {
-	for i, x := range b {
-		n |= uint64(x) << (8 * i)
-	}
-	return n
-}
-
-func (m *pickleMachine) administer(op byte) error {
-	switch op {
-	case opProto:
-		b, err := m.take(1)
-		if err == nil && b[0] > maxProtocol {
-			err = m.fail("pickle protocol is newer than 4")
+	case pickle.Proto:
+		if arg[0] > maxProtocol {
+			return m.fail("pickle protocol is newer than 4")
 		}
-		return err
-	case opFrame:
-		b, err := m.take(8)
-		if err == nil && littleEndian(b) > uint64(len(m.body)-m.pos) {
-			err = m.fail("truncated pickle")
+		return nil
+	case pickle.Frame:
+		if pickle.Uint(arg) > uint64(len(m.body)-m.pos) {
+			return m.fail("truncated pickle")
 		}
-		return err
-	case opPop:
+		return nil
+	case pickle.Pop:
 		if n := len(m.marks); n > 0 && m.marks[n-1] == len(m.stack) {
 			m.marks = m.marks[:n-1]
 			return nil
@@ -327,33 +255,21 @@ func (m *pickleMachine) popMark() (int, error) {
 }
 
 // remember does what concerns the memo.
-func (m *pickleMachine) remember(op byte) error {
+func (m *pickleMachine) remember(op byte, arg []byte) error {
 	var key uint64
 	switch op {
-	case opMemoize:
+	case pickle.Memoize:
 		key = uint64(len(m.memo))
-	case opGet, opPut:
-		line, err := m.line()
-		if err != nil {
-			return err
-		}
-		n, ok := decimal(line)
+	case pickle.Get, pickle.Put:
+		n, ok := decimal(arg)
 		if !ok || n < 0 || n > math.MaxUint32 {
 			return m.fail("invalid memo index")
 		}
 		key = uint64(n)
 	default:
-		size := 1
-		if op == opLongBinGet || op == opLongBinPut {
-			size = 4
-		}
-		b, err := m.take(size)
-		if err != nil {
-			return err
-		}
-		key = littleEndian(b)
+		key = pickle.Uint(arg)
 	}
-	if op == opGet || op == opBinGet || op == opLongBinGet {
+	if op == pickle.Get || op == pickle.BinGet || op == pickle.LongBinGet {
 		e, ok := m.memo[key]
 		if !ok {
 			return m.fail("unknown memo index")
@@ -372,4 +288,68 @@ func (m *pickleMachine) remember(op byte) error {
 	}
 	m.memo[key] = *e
 	return nil
+}
+
+// old does the opcodes that newer protocols have others for.
+func (m *pickleMachine) old(op byte, arg []byte) error {
+	switch op {
+	case pickle.BinString, pickle.ShortBinString:
+		return m.ascii(arg)
+	case pickle.Int:
+		if s := string(arg); s == "00" || s == "01" {
+			return m.push(Bool(s == "01"))
+		}
+		return m.decimal(arg)
+	case pickle.Long:
+		return m.decimal(bytes.TrimSuffix(arg, []byte("L")))
+	case pickle.Float:
+		f, err := strconv.ParseFloat(string(arg), 64)
+		if err != nil {
+			return m.fail("invalid float")
+		}
+		return m.push(Float(f))
+	case pickle.Unicode:
+		text, ok := pickle.UnescapeUnicode(arg)
+		if !ok {
+			return m.fail("invalid Unicode string")
+		}
+		return m.push(Value{kind: KindText, data: text})
+	}
+	text, ok := pickle.Unquote(arg)
+	if !ok {
+		return m.fail("invalid string")
+	}
+	return m.ascii(text)
+}
+
+// ascii pushes a Python 2 string. It may be text or bytes; ZEO takes it for text, and
+// closes the connection if it is not ASCII. For Pickle2 it stays what it is.
+func (m *pickleMachine) ascii(b []byte) error {
+	if m.d.Encoding == Pickle2 {
+		return m.push(Value{kind: KindText, num: isStr, data: b})
+	}
+	if !ascii(b) {
+		return m.fail("Python 2 string is not ASCII")
+	}
+	return m.push(Value{kind: KindText, data: b})
+}
+
+func ascii(b []byte) bool {
+	return !slices.ContainsFunc(b, func(c byte) bool { return c >= utf8.RuneSelf })
+}
+
+func (m *pickleMachine) decimal(arg []byte) error {
+	if n, ok := decimal(arg); ok {
+		return m.push(Int(n))
+	}
+	v, ok := bigDecimal(arg)
+	if !ok {
+		return m.fail("integer is invalid or too long")
+	}
+	return m.push(v)
+}
+
+func decimal(arg []byte) (int64, bool) {
+	n, err := strconv.ParseInt(string(arg), 10, 64)
+	return n, err == nil
 }

@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"math"
 	"strings"
+
+	"github.com/zeoraid/raidstorage/internal/pickle"
 )
 
 // batch is how many items of a list or dict Python writes at a time.
@@ -21,34 +23,34 @@ func AppendPickleAs(enc Encoding, dst []byte, v Value) ([]byte, error) {
 	if e.reason != "" {
 		return dst, &EncodeError{Encoding: enc, Reason: e.reason}
 	}
-	return append(e.dst, opStop), nil
+	return append(e.dst, pickle.Stop), nil
 }
 
 func beginPickle(enc Encoding, dst []byte) pickleEncoder {
 	if enc == Pickle2 {
-		return pickleEncoder{dst: append(dst, opProto, 2), python2: true}
+		return pickleEncoder{dst: append(dst, pickle.Proto, 2), python2: true}
 	}
-	return pickleEncoder{dst: append(dst, opProto, 3)}
+	return pickleEncoder{dst: append(dst, pickle.Proto, 3)}
 }
 
 func appendPickleMessage(enc Encoding, dst []byte, m Message) ([]byte, error) {
 	e := beginPickle(enc, dst)
-	e.dst = append(e.dst, opMark)
+	e.dst = append(e.dst, pickle.Mark)
 	e.id(m.ID)
 	switch {
 	case m.IsReply():
-		e.dst = append(e.dst, opBinInt1, byte(m.Flag))
+		e.dst = append(e.dst, pickle.BinInt1, byte(m.Flag))
 	case m.Flag == Sync:
-		e.dst = append(e.dst, opNewFalse)
+		e.dst = append(e.dst, pickle.NewFalse)
 	default:
-		e.dst = append(e.dst, opNewTrue)
+		e.dst = append(e.dst, pickle.NewTrue)
 	}
 	e.value(Text(m.Name), 1)
 	e.value(m.Args, 1)
 	if e.reason != "" {
 		return dst, &EncodeError{Encoding: enc, Reason: e.reason}
 	}
-	return append(e.dst, opTuple, opStop), nil
+	return append(e.dst, pickle.Tuple, pickle.Stop), nil
 }
 
 // pickleEncoder appends values to dst, until there is a reason to give up.
@@ -65,7 +67,7 @@ func (e *pickleEncoder) id(id ID) {
 	case idPair:
 		e.eight(id.n)
 		e.eight(id.m)
-		e.dst = append(e.dst, opTuple2)
+		e.dst = append(e.dst, pickle.Tuple2)
 	default:
 		e.value(id.value(), 1)
 	}
@@ -78,23 +80,23 @@ func (e *pickleEncoder) value(v Value, depth int) {
 	}
 	switch v.kind {
 	case KindNone:
-		e.dst = append(e.dst, opNone)
+		e.dst = append(e.dst, pickle.None)
 	case KindBool:
-		e.dst = append(e.dst, opNewFalse-byte(v.num&1))
+		e.dst = append(e.dst, pickle.NewFalse-byte(v.num&1))
 	case KindInt:
 		e.dst = appendPickleInt(e.dst, int64(v.num))
 	case KindFloat:
-		e.dst = binary.BigEndian.AppendUint64(append(e.dst, opBinFloat), v.num)
+		e.dst = binary.BigEndian.AppendUint64(append(e.dst, pickle.BinFloat), v.num)
 	case KindText, KindBytes:
 		e.counted(v)
 	case KindTuple:
 		e.tuple(v.items, depth)
 	case KindList:
-		e.dst = append(e.dst, opEmptyList)
-		e.batches(v.items, 1, opAppend, opAppends, depth)
+		e.dst = append(e.dst, pickle.EmptyList)
+		e.batches(v.items, 1, pickle.Append, pickle.Appends, depth)
 	case KindDict:
-		e.dst = append(e.dst, opEmptyDict)
-		e.batches(v.items, 2, opSetItem, opSetItems, depth)
+		e.dst = append(e.dst, pickle.EmptyDict)
+		e.batches(v.items, 2, pickle.SetItem, pickle.SetItems, depth)
 	case KindException:
 		e.exception(v, depth)
 	case KindRaised:
@@ -104,9 +106,9 @@ func (e *pickleEncoder) value(v Value, depth int) {
 		}
 		e.global(module, name)
 		e.value(v.items[0], depth+1)
-		e.dst = append(e.dst, opReduce)
+		e.dst = append(e.dst, pickle.Reduce)
 		if v.num != instanceOnly {
-			e.dst = append(e.dst, opTuple2)
+			e.dst = append(e.dst, pickle.Tuple2)
 		}
 	case KindPrefix:
 		e.prefix(string(v.data), depth)
@@ -136,20 +138,20 @@ func (e *pickleEncoder) counted(v Value) {
 
 func (e *pickleEncoder) tuple(items []Value, depth int) {
 	if len(items) == 0 {
-		e.dst = append(e.dst, opEmptyTuple)
+		e.dst = append(e.dst, pickle.EmptyTuple)
 		return
 	}
 	if len(items) > 3 {
-		e.dst = append(e.dst, opMark)
+		e.dst = append(e.dst, pickle.Mark)
 	}
 	for _, item := range items {
 		e.value(item, depth+1)
 	}
 	if len(items) > 3 {
-		e.dst = append(e.dst, opTuple)
+		e.dst = append(e.dst, pickle.Tuple)
 		return
 	}
-	e.dst = append(e.dst, opTuple1-1+byte(len(items)))
+	e.dst = append(e.dst, pickle.Tuple1-1+byte(len(items)))
 }
 
 // batches writes the items of a list, or the keys and values of a dict, as Python
@@ -164,7 +166,7 @@ func (e *pickleEncoder) batches(items []Value, per int, one, many byte, depth in
 	}
 	for len(items) > 0 {
 		n := min(len(items), batch*per)
-		e.dst = append(e.dst, opMark)
+		e.dst = append(e.dst, pickle.Mark)
 		for _, item := range items[:n] {
 			e.value(item, depth+1)
 		}
@@ -187,15 +189,15 @@ func (e *pickleEncoder) exception(v Value, depth int) {
 		e.global(posModule, "_recon")
 		e.global(module, name)
 		e.value(Value{kind: KindDict, items: state}, depth+1)
-		e.dst = append(e.dst, opTuple2, opReduce)
+		e.dst = append(e.dst, pickle.Tuple2, pickle.Reduce)
 		return
 	}
 	e.global(module, name)
 	e.value(args, depth+1)
-	e.dst = append(e.dst, opReduce)
+	e.dst = append(e.dst, pickle.Reduce)
 	if len(attrs.items) > 0 {
 		e.value(attrs, depth+1)
-		e.dst = append(e.dst, opBuild)
+		e.dst = append(e.dst, pickle.Build)
 	}
 }
 
@@ -205,16 +207,16 @@ func (e *pickleEncoder) prefix(path string, depth int) {
 		parts = append(parts, Text(part))
 	}
 	e.global(prefixModule, prefixName)
-	e.dst = append(e.dst, opEmptyTuple, opNewObj)
+	e.dst = append(e.dst, pickle.EmptyTuple, pickle.NewObj)
 	e.value(Dict(Entry("length", Int(int64(len(parts)))), Entry("path", List(parts...))), depth+1)
-	e.dst = append(e.dst, opBuild)
+	e.dst = append(e.dst, pickle.Build)
 }
 
 func (e *pickleEncoder) global(module, name string) {
 	if e.python2 {
 		module, name = nameInPython2(module, name)
 	}
-	e.dst = append(e.dst, opGlobal)
+	e.dst = append(e.dst, pickle.Global)
 	e.dst = append(append(e.dst, module...), '\n')
 	e.dst = append(append(e.dst, name...), '\n')
 }
@@ -245,17 +247,17 @@ func cutClass(path string) (module, name string, ok bool) {
 func appendPickleInt(dst []byte, n int64) []byte {
 	switch {
 	case n >= 0 && n <= math.MaxUint8:
-		return append(dst, opBinInt1, byte(n))
+		return append(dst, pickle.BinInt1, byte(n))
 	case n >= 0 && n <= math.MaxUint16:
-		return binary.LittleEndian.AppendUint16(append(dst, opBinInt2), uint16(n))
+		return binary.LittleEndian.AppendUint16(append(dst, pickle.BinInt2), uint16(n))
 	case n >= math.MinInt32 && n <= math.MaxInt32:
-		return binary.LittleEndian.AppendUint32(append(dst, opBinInt), uint32(n))
+		return binary.LittleEndian.AppendUint32(append(dst, pickle.BinInt), uint32(n))
 	}
 	size := 8 // as few bytes of two's complement as hold it
 	for size > 1 && n == n<<(72-8*size)>>(72-8*size) {
 		size--
 	}
-	dst = append(dst, opLong1, byte(size))
+	dst = append(dst, pickle.Long1, byte(size))
 	for i := range size {
 		dst = append(dst, byte(n>>(8*i)))
 	}
@@ -263,7 +265,7 @@ func appendPickleInt(dst []byte, n int64) []byte {
 }
 
 func appendPickleTextHeader(dst []byte, n int) []byte {
-	return binary.LittleEndian.AppendUint32(append(dst, opBinUnicode), uint32(n))
+	return binary.LittleEndian.AppendUint32(append(dst, pickle.BinUnicode), uint32(n))
 }
 
 func appendPickleText(dst []byte, s string) []byte {
@@ -273,23 +275,23 @@ func appendPickleText(dst []byte, s string) []byte {
 // appendPickleStrHeader begins a str of Python 2.
 func appendPickleStrHeader(dst []byte, n int) []byte {
 	if n <= math.MaxUint8 {
-		return append(dst, opShortBinString, byte(n))
+		return append(dst, pickle.ShortBinString, byte(n))
 	}
-	return binary.LittleEndian.AppendUint32(append(dst, opBinString), uint32(n))
+	return binary.LittleEndian.AppendUint32(append(dst, pickle.BinString), uint32(n))
 }
 
 func appendPickleBytesHeader(dst []byte, n int) []byte {
 	if n <= math.MaxUint8 {
-		return append(dst, opShortBinBytes, byte(n))
+		return append(dst, pickle.ShortBinBytes, byte(n))
 	}
-	return binary.LittleEndian.AppendUint32(append(dst, opBinBytes), uint32(n))
+	return binary.LittleEndian.AppendUint32(append(dst, pickle.BinBytes), uint32(n))
 }
 
 // eight writes an oid or a tid.
 func (e *pickleEncoder) eight(v uint64) {
-	op := byte(opShortBinBytes)
+	op := byte(pickle.ShortBinBytes)
 	if e.python2 {
-		op = opShortBinString
+		op = pickle.ShortBinString
 	}
 	e.dst = oidBytes(append(e.dst, op, 8), v)
 }

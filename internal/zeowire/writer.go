@@ -5,6 +5,7 @@ import (
 	"math"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/pickle"
 )
 
 // Writer builds frames, any number of them one after the other, in a buffer that is
@@ -152,9 +153,9 @@ func (w *Writer) begin(n int) appender {
 	p := appender{dst: BeginFrame(w.buf), pickle: w.Encoding != Msgpack, python2: w.Encoding == Pickle2}
 	switch w.Encoding {
 	case Pickle:
-		p.dst = append(p.dst, opProto, 3)
+		p.dst = append(p.dst, pickle.Proto, 3)
 	case Pickle2:
-		p.dst = append(p.dst, opProto, 2)
+		p.dst = append(p.dst, pickle.Proto, 2)
 	case Msgpack:
 	default:
 		p.err = &EncodeError{Encoding: w.Encoding, Reason: "unknown encoding"}
@@ -166,7 +167,7 @@ func (w *Writer) begin(n int) appender {
 func (w *Writer) end(p *appender) error {
 	p.endTuple(4)
 	if p.pickle {
-		p.dst = append(p.dst, opStop)
+		p.dst = append(p.dst, pickle.Stop)
 	}
 	return w.frame(p.dst, p.err)
 }
@@ -174,7 +175,7 @@ func (w *Writer) end(p *appender) error {
 func (p *appender) tuple(n int) {
 	if p.pickle {
 		if n > 3 {
-			p.dst = append(p.dst, opMark)
+			p.dst = append(p.dst, pickle.Mark)
 		}
 		return
 	}
@@ -185,9 +186,9 @@ func (p *appender) endTuple(n int) {
 	switch {
 	case !p.pickle:
 	case n > 3:
-		p.dst = append(p.dst, opTuple)
+		p.dst = append(p.dst, pickle.Tuple)
 	default: // never empty here
-		p.dst = append(p.dst, opTuple1-1+byte(n))
+		p.dst = append(p.dst, pickle.Tuple1-1+byte(n))
 	}
 }
 
@@ -208,7 +209,7 @@ func (p *appender) id(id ID) {
 
 func (p *appender) none() {
 	if p.pickle {
-		p.dst = append(p.dst, opNone)
+		p.dst = append(p.dst, pickle.None)
 		return
 	}
 	p.dst = append(p.dst, mpNil)
@@ -217,9 +218,9 @@ func (p *appender) none() {
 func (p *appender) bool(b bool) {
 	switch {
 	case p.pickle && b:
-		p.dst = append(p.dst, opNewTrue)
+		p.dst = append(p.dst, pickle.NewTrue)
 	case p.pickle:
-		p.dst = append(p.dst, opNewFalse)
+		p.dst = append(p.dst, pickle.NewFalse)
 	case b:
 		p.dst = append(p.dst, mpTrue)
 	default:
@@ -230,7 +231,7 @@ func (p *appender) bool(b bool) {
 // small appends an int below 128.
 func (p *appender) small(n byte) {
 	if p.pickle {
-		p.dst = append(p.dst, opBinInt1)
+		p.dst = append(p.dst, pickle.BinInt1)
 	}
 	p.dst = append(p.dst, n)
 }
@@ -274,9 +275,9 @@ func (p *appender) bytes(b []byte) {
 func (p *appender) eight(v uint64) {
 	switch {
 	case p.python2:
-		p.dst = append(p.dst, opShortBinString, 8)
+		p.dst = append(p.dst, pickle.ShortBinString, 8)
 	case p.pickle:
-		p.dst = append(p.dst, opShortBinBytes, 8)
+		p.dst = append(p.dst, pickle.ShortBinBytes, 8)
 	default:
 		p.dst = append(p.dst, mpBin8, 8)
 	}
@@ -292,19 +293,19 @@ func (p *appender) oids(oids []raidstorage.OID) {
 		}
 		return
 	}
-	p.dst = append(p.dst, opEmptyList)
+	p.dst = append(p.dst, pickle.EmptyList)
 	if len(oids) == 1 {
 		p.eight(uint64(oids[0]))
-		p.dst = append(p.dst, opAppend)
+		p.dst = append(p.dst, pickle.Append)
 		return
 	}
 	for len(oids) > 0 {
 		n := min(len(oids), batch)
-		p.dst = append(p.dst, opMark)
+		p.dst = append(p.dst, pickle.Mark)
 		for _, oid := range oids[:n] {
 			p.eight(uint64(oid))
 		}
-		p.dst = append(p.dst, opAppends)
+		p.dst = append(p.dst, pickle.Appends)
 		oids = oids[n:]
 	}
 }
