@@ -19,8 +19,14 @@ func mayImport(from, to string) bool {
 		return in(from, "cmd") && in(to, "cmd") // programs are nobody's library
 	}
 	switch {
-	case in(to, "internal/mirrortest"), in(to, "histories"): // they are for tests
+	case in(to, "internal/mirrortest"), in(to, "internal/lineartest"), in(to, "histories"): // they are for tests
 		return false
+	case from == "internal/lineartest":
+		return slices.Contains([]string{"", "storage", "cluster", "internal/seeded"}, to)
+	case from == "cluster/internal/remote": // it serves and dials storages, and knows no mirror
+		return slices.Contains([]string{"storage", "zeoclient", "zeoserver"}, to) || in(to, "internal")
+	case to == "cluster/internal/remote":
+		return from == "cluster"
 	case in(from, "internal/mirrortest"):
 		return slices.Contains([]string{"", "memstorage", "storagetest"}, to)
 	case from == "": // the contract and the mirror know no implementation
