@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"strings"
 
 	"github.com/zeoraid/raidstorage"
@@ -84,4 +85,13 @@ func (w *World) Serial(m raidstorage.Storage, oid raidstorage.OID) raidstorage.T
 		return 0
 	}
 	return rev.Serial
+}
+
+// ReadBlob reads what OpenBlob has returned.
+func ReadBlob(blob io.ReadCloser, err error) (string, error) {
+	if err != nil {
+		return "", err
+	}
+	data, err := io.ReadAll(blob)
+	return string(data), errors.Join(err, blob.Close())
 }

@@ -90,8 +90,8 @@ func bareStarters() []string {
 		"cmd/zeoraid/confirm.go confirm", // it reads from the terminal
 		"monitor/program.go await",
 		"monitor/room.go ask",
-		"storagetest/close.go closeRules",
-		"storagetest/lock.go voteLater",
+		"storagetest/suite_lifecycle.go closeRules",
+		"storagetest/suite_concurrency.go voteLater",
 	}
 }
 

@@ -6,7 +6,14 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/pickleref"
 )
+
+// FindGarbage implements [raidstorage.GarbageFinder].
+func (s *Storage) FindGarbage(ctx context.Context, through raidstorage.TID, decide func(context.Context) error) ([]raidstorage.OID, error) {
+	garbage, _, err := s.FindKept(ctx, through, decide)
+	return garbage, err
+}
 
 var _ raidstorage.KeptFinder = (*Storage)(nil)
 
@@ -98,4 +105,14 @@ func (p *packer) withoutPythons(ctx context.Context, kept []raidstorage.OID) ([]
 		}
 		return python.keep[oid]
 	}), nil
+}
+
+var _ raidstorage.Referrer = (*Storage)(nil)
+
+// RefersTo implements [raidstorage.Referrer].
+func (s *Storage) RefersTo(data []byte) ([]raidstorage.OID, error) {
+	if s.References != nil {
+		return s.References(data)
+	}
+	return pickleref.References(nil, data)
 }
