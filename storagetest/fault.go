@@ -69,8 +69,8 @@ const (
 	CallRoom Call = "room"
 )
 
-// ownTime tells whether the call comes at a time that no test decides.
-func (c Call) ownTime() bool { return c == CallNotify || c == CallCheck || c == CallRoom }
+// asynchronous tells whether the call comes at a time that no test decides.
+func (c Call) asynchronous() bool { return c == CallNotify || c == CallCheck || c == CallRoom }
 
 // Kind selects the effect of a [Fault] on the calls that it hits.
 type Kind int
@@ -176,15 +176,15 @@ func (f Fault) err(rec CallRecord) error {
 	return fmt.Errorf("%w: %v at call %d, %s", ErrInjected, f.Kind, rec.N, rec.Call)
 }
 
-// injected is a Fault at work. Its owner's mutex guards it.
-type injected struct {
+// activeFault is a Fault at work. Its owner's mutex guards it.
+type activeFault struct {
 	Fault
 	seen, fired int
 }
 
 // hit counts a call and tells whether the fault hits it.
-func (i *injected) hit(call Call) bool {
-	if i.Call != call && (i.Call != CallAny || call.ownTime()) {
+func (i *activeFault) hit(call Call) bool {
+	if i.Call != call && (i.Call != CallAny || call.asynchronous()) {
 		return false
 	}
 	n := i.seen - i.After

@@ -23,9 +23,9 @@ type FaultyStorage struct {
 	inner raidstorage.Storage
 
 	mu       sync.Mutex // guards the fields below; never held across a call of inner, a hook or a wait
-	faults   []*injected
+	faults   []*activeFault
 	fired    int
-	numbered int // calls so far but notifications: the next CallRecord.N
+	nextCall int // calls so far but notifications: the next CallRecord.N
 	calls    []*CallRecord
 	entered  map[Call]int
 	changed  chan struct{}   // closed and replaced when a call is entered, or returns
@@ -56,7 +56,7 @@ func (f *FaultyStorage) Inject(faults ...Fault) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, fault := range faults {
-		f.faults = append(f.faults, &injected{Fault: fault})
+		f.faults = append(f.faults, &activeFault{Fault: fault})
 	}
 }
 
@@ -183,10 +183,10 @@ func (f *FaultyStorage) enter(what Call, oid raidstorage.OID, tid raidstorage.TI
 	if cut == nil {
 		cut = f.cut
 	}
-	c := &call{f: f, record: &CallRecord{N: f.numbered, Call: what, OID: oid, TID: tid}, release: f.release, cut: cut}
+	c := &call{f: f, record: &CallRecord{N: f.nextCall, Call: what, OID: oid, TID: tid}, release: f.release, cut: cut}
 	f.entered[what]++
-	if !what.ownTime() {
-		f.numbered++
+	if !what.asynchronous() {
+		f.nextCall++
 		f.entered[CallAny]++
 	}
 	for _, i := range f.faults {
@@ -202,12 +202,12 @@ func (f *FaultyStorage) enter(what Call, oid raidstorage.OID, tid raidstorage.TI
 		f.calls = append([]*CallRecord(nil), f.calls[maxCalls/2:]...)
 	}
 	f.calls = append(f.calls, c.record)
-	f.changes()
+	f.broadcastLocked()
 	return c
 }
 
-// changes wakes those who wait for calls. The caller holds mu.
-func (f *FaultyStorage) changes() {
+// broadcastLocked wakes those who wait for calls. The caller holds mu.
+func (f *FaultyStorage) broadcastLocked() {
 	close(f.changed)
 	f.changed = make(chan struct{})
 }
@@ -220,7 +220,7 @@ func (c *call) leave(tid raidstorage.TID, err error) {
 		c.record.TID = tid
 	}
 	c.record.Done, c.record.Err = true, err
-	c.f.changes()
+	c.f.broadcastLocked()
 }
 
 // kind returns what the fault does, Observe when there is none.
@@ -316,12 +316,12 @@ func (c *call) bounded(ctx context.Context) (context.Context, func()) {
 // do is a whole call of the wrapped storage with a result. corrupt, if not nil,
 // makes the lie that Corrupt tells.
 func do[T any](ctx context.Context, c *call, inner func(context.Context) (T, error), corrupt func(T) T) (T, error) {
-	result, err := answer(ctx, c, inner, corrupt)
+	result, err := invoke(ctx, c, inner, corrupt)
 	c.leave(0, err)
 	return result, err
 }
 
-func answer[T any](ctx context.Context, c *call, inner func(context.Context) (T, error), corrupt func(T) T) (T, error) {
+func invoke[T any](ctx context.Context, c *call, inner func(context.Context) (T, error), corrupt func(T) T) (T, error) {
 	var none T
 	if err := c.before(ctx, corrupt != nil); err != nil {
 		return none, err

@@ -93,7 +93,7 @@ func sequence[T any](ctx context.Context, c *call, inner func(context.Context) i
 		}
 		oid, tid := s.id(item)
 		next := c.f.enter(CallNext, oid, tid, c.cut)
-		item, err = answer(ctx, next, func(context.Context) (T, error) { return item, nil }, s.corrupt)
+		item, err = invoke(ctx, next, func(context.Context) (T, error) { return item, nil }, s.corrupt)
 		next.leave(0, err)
 		if err == nil && c.kind() == Corrupt {
 			item = s.corrupt(item)
@@ -130,21 +130,21 @@ func (f *FaultyStorage) Close() error {
 
 // UndoLog calls the wrapped storage, subject to faults for [CallUndoLog].
 func (f *FaultyStorage) UndoLog(ctx context.Context, skip, limit int, match func(raidstorage.TxnInfo) bool) ([]raidstorage.TxnInfo, error) {
-	return capable(ctx, f, f.enter(CallUndoLog, 0, 0, nil), func(ctx context.Context, u raidstorage.Undoer) ([]raidstorage.TxnInfo, error) {
+	return doOptional(ctx, f, f.enter(CallUndoLog, 0, 0, nil), func(ctx context.Context, u raidstorage.Undoer) ([]raidstorage.TxnInfo, error) {
 		return u.UndoLog(ctx, skip, limit, match)
 	})
 }
 
 // History calls the wrapped storage, subject to faults for [CallHistory].
 func (f *FaultyStorage) History(ctx context.Context, oid raidstorage.OID, limit int) ([]raidstorage.TxnInfo, error) {
-	return capable(ctx, f, f.enter(CallHistory, oid, 0, nil), func(ctx context.Context, h raidstorage.Historian) ([]raidstorage.TxnInfo, error) {
+	return doOptional(ctx, f, f.enter(CallHistory, oid, 0, nil), func(ctx context.Context, h raidstorage.Historian) ([]raidstorage.TxnInfo, error) {
 		return h.History(ctx, oid, limit)
 	})
 }
 
 // Pack calls the wrapped storage, subject to faults for [CallPack].
 func (f *FaultyStorage) Pack(ctx context.Context, opts raidstorage.PackOptions) error {
-	_, err := capable(ctx, f, f.enter(CallPack, 0, opts.Through, nil), func(ctx context.Context, p raidstorage.Packer) (struct{}, error) {
+	_, err := doOptional(ctx, f, f.enter(CallPack, 0, opts.Through, nil), func(ctx context.Context, p raidstorage.Packer) (struct{}, error) {
 		return struct{}{}, p.Pack(ctx, opts)
 	})
 	return err
@@ -153,14 +153,14 @@ func (f *FaultyStorage) Pack(ctx context.Context, opts raidstorage.PackOptions) 
 // FindGarbage calls the wrapped storage, subject to faults for
 // [CallFindGarbage].
 func (f *FaultyStorage) FindGarbage(ctx context.Context, through raidstorage.TID, decide func(context.Context) error) ([]raidstorage.OID, error) {
-	return capable(ctx, f, f.enter(CallFindGarbage, 0, through, nil), func(ctx context.Context, g raidstorage.GarbageFinder) ([]raidstorage.OID, error) {
+	return doOptional(ctx, f, f.enter(CallFindGarbage, 0, through, nil), func(ctx context.Context, g raidstorage.GarbageFinder) ([]raidstorage.OID, error) {
 		return g.FindGarbage(ctx, through, decide)
 	})
 }
 
 // FindKept calls the wrapped storage, subject to faults for [CallFindGarbage].
 func (f *FaultyStorage) FindKept(ctx context.Context, through raidstorage.TID, decide func(context.Context) error) (garbage, kept []raidstorage.OID, err error) {
-	found, err := capable(ctx, f, f.enter(CallFindGarbage, 0, through, nil), func(ctx context.Context, k raidstorage.KeptFinder) (found [2][]raidstorage.OID, err error) {
+	found, err := doOptional(ctx, f, f.enter(CallFindGarbage, 0, through, nil), func(ctx context.Context, k raidstorage.KeptFinder) (found [2][]raidstorage.OID, err error) {
 		found[0], found[1], err = k.FindKept(ctx, through, decide)
 		return found, err
 	})
@@ -170,7 +170,7 @@ func (f *FaultyStorage) FindKept(ctx context.Context, through raidstorage.TID, d
 // EstimatePack calls the wrapped storage, subject to faults for
 // [CallEstimatePack].
 func (f *FaultyStorage) EstimatePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.PackEstimate, error) {
-	return capable(ctx, f, f.enter(CallEstimatePack, 0, opts.Through, nil), func(ctx context.Context, p raidstorage.PackEstimator) (raidstorage.PackEstimate, error) {
+	return doOptional(ctx, f, f.enter(CallEstimatePack, 0, opts.Through, nil), func(ctx context.Context, p raidstorage.PackEstimator) (raidstorage.PackEstimate, error) {
 		return p.EstimatePack(ctx, opts)
 	})
 }
@@ -178,7 +178,7 @@ func (f *FaultyStorage) EstimatePack(ctx context.Context, opts raidstorage.PackO
 // TruncateAfter calls the wrapped storage, subject to faults for
 // [CallTruncate].
 func (f *FaultyStorage) TruncateAfter(ctx context.Context, tid, last raidstorage.TID) error {
-	_, err := capable(ctx, f, f.enter(CallTruncate, 0, tid, nil), func(ctx context.Context, t raidstorage.Truncater) (struct{}, error) {
+	_, err := doOptional(ctx, f, f.enter(CallTruncate, 0, tid, nil), func(ctx context.Context, t raidstorage.Truncater) (struct{}, error) {
 		return struct{}{}, t.TruncateAfter(ctx, tid, last)
 	})
 	return err
@@ -186,7 +186,7 @@ func (f *FaultyStorage) TruncateAfter(ctx context.Context, tid, last raidstorage
 
 // Size calls the wrapped storage, subject to faults for [CallSize].
 func (f *FaultyStorage) Size(ctx context.Context) (objects, bytes int64, err error) {
-	size, err := capable(ctx, f, f.enter(CallSize, 0, 0, nil), func(ctx context.Context, s raidstorage.Sizer) ([2]int64, error) {
+	size, err := doOptional(ctx, f, f.enter(CallSize, 0, 0, nil), func(ctx context.Context, s raidstorage.Sizer) ([2]int64, error) {
 		objects, bytes, err := s.Size(ctx)
 		return [2]int64{objects, bytes}, err
 	})
@@ -195,7 +195,7 @@ func (f *FaultyStorage) Size(ctx context.Context) (objects, bytes int64, err err
 
 // Room calls the wrapped storage, subject to faults for [CallRoom].
 func (f *FaultyStorage) Room(ctx context.Context, countBlobs bool) (raidstorage.Room, error) {
-	return capable(ctx, f, f.enter(CallRoom, 0, 0, nil), func(ctx context.Context, t raidstorage.RoomTeller) (raidstorage.Room, error) {
+	return doOptional(ctx, f, f.enter(CallRoom, 0, 0, nil), func(ctx context.Context, t raidstorage.RoomTeller) (raidstorage.Room, error) {
 		return t.Room(ctx, countBlobs)
 	})
 }
@@ -221,7 +221,7 @@ func (f *FaultyStorage) CheckRecord(data []byte) (bool, error) {
 
 // MendRecord calls the wrapped storage, subject to faults for [CallMend].
 func (f *FaultyStorage) MendRecord(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID, damaged, good []byte) (string, error) {
-	return capable(ctx, f, f.enter(CallMend, oid, tid, nil), func(ctx context.Context, m raidstorage.Mender) (string, error) {
+	return doOptional(ctx, f, f.enter(CallMend, oid, tid, nil), func(ctx context.Context, m raidstorage.Mender) (string, error) {
 		return m.MendRecord(ctx, oid, tid, damaged, good)
 	})
 }
@@ -247,17 +247,17 @@ func (f *FaultyStorage) BlobStamp(ctx context.Context, oid raidstorage.OID, tid 
 
 // StageBlob calls the wrapped storage, subject to faults for [CallStageBlob].
 func (f *FaultyStorage) StageBlob(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID, good raidstorage.BlobSum, blob io.Reader) (raidstorage.BlobMend, error) {
-	staged, err := capable(ctx, f, f.enter(CallStageBlob, oid, tid, nil), func(ctx context.Context, m raidstorage.Mender) (raidstorage.BlobMend, error) {
+	staged, err := doOptional(ctx, f, f.enter(CallStageBlob, oid, tid, nil), func(ctx context.Context, m raidstorage.Mender) (raidstorage.BlobMend, error) {
 		return m.StageBlob(ctx, oid, tid, good, blob)
 	})
 	if err != nil {
 		return nil, err
 	}
-	return faultyMend{staged, f, oid, tid}, nil
+	return faultyRepair{staged, f, oid, tid}, nil
 }
 
-// faultyMend makes Place a CallMend.
-type faultyMend struct {
+// faultyRepair makes Place a CallMend.
+type faultyRepair struct {
 	raidstorage.BlobMend
 	f   *FaultyStorage
 	oid raidstorage.OID
@@ -265,7 +265,7 @@ type faultyMend struct {
 }
 
 // Place implements raidstorage.BlobMend.
-func (m faultyMend) Place(ctx context.Context, damaged string) (string, error) {
+func (m faultyRepair) Place(ctx context.Context, damaged string) (string, error) {
 	return do(ctx, m.f.enter(CallMend, m.oid, m.tid, nil), func(ctx context.Context) (string, error) {
 		return m.BlobMend.Place(ctx, damaged)
 	}, nil)
@@ -273,13 +273,13 @@ func (m faultyMend) Place(ctx context.Context, damaged string) (string, error) {
 
 // TakeBlobs calls the wrapped storage, subject to faults for [CallTakeBlobs].
 func (f *FaultyStorage) TakeBlobs(ctx context.Context, blobs []raidstorage.NewBlob) ([]raidstorage.TakenBlob, error) {
-	return capable(ctx, f, f.enter(CallTakeBlobs, 0, 0, nil), func(ctx context.Context, t raidstorage.BlobTaker) ([]raidstorage.TakenBlob, error) {
+	return doOptional(ctx, f, f.enter(CallTakeBlobs, 0, 0, nil), func(ctx context.Context, t raidstorage.BlobTaker) ([]raidstorage.TakenBlob, error) {
 		return t.TakeBlobs(ctx, blobs)
 	})
 }
 
-// capable is a call of an optional interface of the wrapped storage.
-func capable[C, T any](ctx context.Context, f *FaultyStorage, c *call, inner func(context.Context, C) (T, error)) (T, error) {
+// doOptional is a call of an optional interface of the wrapped storage.
+func doOptional[C, T any](ctx context.Context, f *FaultyStorage, c *call, inner func(context.Context, C) (T, error)) (T, error) {
 	return do(ctx, c, func(ctx context.Context) (T, error) {
 		capability, err := raidstorage.Can[C](f.inner)
 		if err != nil {
@@ -354,7 +354,7 @@ func (f *FaultyStorage) BlobPlace() (p raidstorage.BlobPlace) {
 
 // Check calls the wrapped storage, subject to faults for [CallCheck].
 func (f *FaultyStorage) Check(ctx context.Context) error {
-	_, err := capable(ctx, f, f.enter(CallCheck, 0, 0, nil), func(ctx context.Context, c raidstorage.Checker) (struct{}, error) {
+	_, err := doOptional(ctx, f, f.enter(CallCheck, 0, 0, nil), func(ctx context.Context, c raidstorage.Checker) (struct{}, error) {
 		return struct{}{}, c.Check(ctx)
 	})
 	return err
@@ -403,22 +403,22 @@ func corruptRecord(rec raidstorage.Record) raidstorage.Record {
 
 // corruptTransaction returns a transaction with a bit flipped in each record.
 func corruptTransaction(t *raidstorage.Transaction) *raidstorage.Transaction {
-	lie := *t
-	lie.Records = func(yield func(raidstorage.Record, error) bool) {
+	corrupted := *t
+	corrupted.Records = func(yield func(raidstorage.Record, error) bool) {
 		for rec, err := range t.Records {
 			if !yield(corruptRecord(rec), err) {
 				return
 			}
 		}
 	}
-	return &lie
+	return &corrupted
 }
 
 // StagePack calls the wrapped storage, subject to faults for [CallStagePack].
 // If it fails, nothing remains staged.
 func (f *FaultyStorage) StagePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.StagedPack, error) {
 	var staged raidstorage.StagedPack
-	_, err := capable(ctx, f, f.enter(CallStagePack, 0, opts.Through, nil), func(ctx context.Context, p raidstorage.StagedPacker) (_ struct{}, err error) {
+	_, err := doOptional(ctx, f, f.enter(CallStagePack, 0, opts.Through, nil), func(ctx context.Context, p raidstorage.StagedPacker) (_ struct{}, err error) {
 		staged, err = p.StagePack(ctx, opts)
 		return struct{}{}, err
 	})

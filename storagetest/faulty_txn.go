@@ -54,7 +54,7 @@ var (
 // Begin calls the wrapped storage, subject to faults for [CallBegin].
 func (f *FaultyStorage) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
 	c := f.enter(CallBegin, 0, meta.TID, nil)
-	inner, err := answer(ctx, c, func(ctx context.Context) (raidstorage.Txn, error) {
+	inner, err := invoke(ctx, c, func(ctx context.Context) (raidstorage.Txn, error) {
 		inner, err := f.inner.Begin(ctx, meta)
 		if err == nil && c.kind() == LoseReply {
 			err = inner.Abort(context.WithoutCancel(ctx)) // nobody will ever know of it
@@ -134,9 +134,9 @@ func (t *faultyTxn) forget() {
 	delete(t.f.open, t)
 }
 
-// alone runs a call of the inner transaction with the slot held. The slot is never
+// exclusively runs a call of the inner transaction with the slot held. The slot is never
 // held for long by others: CutOff only aborts.
-func (t *faultyTxn) alone(c *call, inner func() error) error {
+func (t *faultyTxn) exclusively(c *call, inner func() error) error {
 	t.slot <- struct{}{}
 	err := c.cutErr()
 	if err == nil {
@@ -158,7 +158,7 @@ func (t *faultyTxn) end() {
 func (t *faultyTxn) stage(ctx context.Context, what Call, oid raidstorage.OID, tid raidstorage.TID, inner func(context.Context) error) error {
 	c := t.f.enter(what, oid, tid, t.cut)
 	_, err := do(ctx, c, func(ctx context.Context) (struct{}, error) {
-		return struct{}{}, t.alone(c, func() error { return inner(ctx) })
+		return struct{}{}, t.exclusively(c, func() error { return inner(ctx) })
 	}, nil)
 	return err
 }
@@ -215,14 +215,14 @@ func (t undoBlobTxn) StoreBlob(ctx context.Context, oid raidstorage.OID, serial 
 // successful one is lost.
 func (t *faultyTxn) Vote(ctx context.Context) (raidstorage.Vote, error) {
 	c := t.f.enter(CallVote, 0, 0, t.cut)
-	vote, err := answer(ctx, c, func(ctx context.Context) (vote raidstorage.Vote, err error) {
-		err = t.alone(c, func() error { vote, err = t.inner.Vote(ctx); return err })
+	vote, err := invoke(ctx, c, func(ctx context.Context) (vote raidstorage.Vote, err error) {
+		err = t.exclusively(c, func() error { vote, err = t.inner.Vote(ctx); return err })
 		return vote, err
 	}, func(vote raidstorage.Vote) raidstorage.Vote {
 		vote.Last++
 		return vote
 	})
-	if err != nil && !isState(err) {
+	if err != nil && !isTxnStateError(err) {
 		t.end()
 	}
 	c.leave(0, err)
@@ -234,11 +234,11 @@ func (t *faultyTxn) Vote(ctx context.Context) (raidstorage.Vote, error) {
 // happened. With LoseReply it is that the transaction is there.
 func (t *faultyTxn) Finish(ctx context.Context) (raidstorage.TID, error) {
 	c := t.f.enter(CallFinish, 0, 0, t.cut)
-	tid, err := answer(ctx, c, func(ctx context.Context) (tid raidstorage.TID, err error) {
-		err = t.alone(c, func() error { tid, err = t.inner.Finish(ctx); return err })
+	tid, err := invoke(ctx, c, func(ctx context.Context) (tid raidstorage.TID, err error) {
+		err = t.exclusively(c, func() error { tid, err = t.inner.Finish(ctx); return err })
 		return tid, err
 	}, nextTID)
-	if !isState(err) {
+	if !isTxnStateError(err) {
 		t.end() // without effect if the inner one is finished
 	}
 	c.leave(tid, err)
@@ -306,13 +306,13 @@ func (t *faultyTxn) sendFinish(ctx context.Context) (func(context.Context) error
 func (t *faultyTxn) finishLater(ctx context.Context, begin func(context.Context) (func(context.Context) error, error)) (func(context.Context) error, error) {
 	c := t.f.enter(CallFinish, 0, 0, t.cut)
 	wait, err := do(ctx, c, func(ctx context.Context) (wait func(context.Context) error, err error) {
-		err = t.alone(c, func() error {
+		err = t.exclusively(c, func() error {
 			wait, err = begin(ctx)
 			return err
 		})
 		return wait, err
 	}, nil)
-	if !isState(err) {
+	if !isTxnStateError(err) {
 		t.end() // without effect if the inner one was started
 	}
 	if err != nil {
@@ -342,8 +342,8 @@ func (t *faultyTxn) Abort(ctx context.Context) error {
 	return err
 }
 
-// isState tells whether err is a refusal that ends no transaction.
-func isState(err error) bool {
+// isTxnStateError tells whether err is a refusal that ends no transaction.
+func isTxnStateError(err error) bool {
 	_, ok := errors.AsType[*raidstorage.TxnStateError](err)
 	return ok
 }

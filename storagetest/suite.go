@@ -133,9 +133,9 @@ func (r rule) applies(f Fixture) bool {
 func rules() []rule {
 	var all []rule
 	for _, subject := range [][]rule{
-		capabilityRules(), readRules(), oidRules(), conflictRules(), commitRules(), stateRules(), lockRules(), startRules(), foretellRules(),
+		capabilityRules(), readRules(), oidRules(), conflictRules(), commitRules(), stateRules(), lockRules(), startFinishRules(), prevalidationRules(),
 		tidRules(), metaRules(), iterateRules(), restoreRules(), undoRules(), undoLogRules(), historyRules(),
-		blobRules(), recordRules(), truncateRules(), notifyRules(), packRules(), garbageRules(), decidedRules(), keptRules(), stagedRules(), estimateRules(),
+		blobRules(), recordRules(), truncateRules(), notifyRules(), packRules(), garbageRules(), decidedPackRules(), keptRules(), stagedRules(), estimateRules(),
 		concurrentRules(), contextRules(), closeRules(), reopenRules(),
 	} {
 		all = append(all, subject...)

@@ -79,7 +79,7 @@ func commitRules() []rule {
 		rule{name: "data of length 0 is invalid", run: func(e *env) {
 			for _, data := range [][]byte{nil, {}} {
 				txn := e.begin(raidstorage.Meta{})
-				refused[*raidstorage.InvalidError](e, txn, txn.Store(e.ctx, 1, 0, data))
+				wantRejected[*raidstorage.InvalidError](e, txn, txn.Store(e.ctx, 1, 0, data))
 			}
 			e.wantUntouched(0, 1)
 		}},
@@ -211,7 +211,7 @@ func conflictRules() []rule {
 		rule{name: "a dependency on a missing object is not found", run: func(e *env) {
 			txn := e.begin(raidstorage.Meta{})
 			err := txn.CheckCurrent(e.ctx, 9, testTID(1))
-			if got := refused[*raidstorage.NotFoundError](e, txn, err); got.OID != 9 {
+			if got := wantRejected[*raidstorage.NotFoundError](e, txn, err); got.OID != 9 {
 				e.Errorf("the error is about %v, want 9", got.OID)
 			}
 		}},
@@ -237,7 +237,7 @@ func conflictRules() []rule {
 		rule{name: "deleting a missing object is not found", run: func(e *env) {
 			txn := e.begin(raidstorage.Meta{})
 			err := txn.Delete(e.ctx, 9, testTID(1))
-			if got := refused[*raidstorage.NotFoundError](e, txn, err); got.OID != 9 {
+			if got := wantRejected[*raidstorage.NotFoundError](e, txn, err); got.OID != 9 {
 				e.Errorf("the error is about %v, want 9", got.OID)
 			}
 			e.wantUntouched(0, 9)
@@ -359,16 +359,16 @@ func (e *env) wantEnded(make func() raidstorage.Txn) {
 	}
 }
 
-// startRules are about finishes that are started and waited for later. They concern storages whose
+// startFinishRules are about finishes that are started and waited for later. They concern storages whose
 // transactions can do that; it may be left out.
-func startRules() []rule {
+func startFinishRules() []rule {
 	return subject("started finishes", needs{},
 		rule{name: "the next vote is ordered after them, and they are visible once awaited", run: func(e *env) {
 			var waits []func(context.Context) error
 			var last raidstorage.TID
 			for n := range 3 {
 				tid := testTID(n + 1)
-				wait, vote := e.start(tid, raidstorage.OID(n+1))
+				wait, vote := e.startFinish(tid, raidstorage.OID(n+1))
 				if wait == nil {
 					return
 				}
@@ -387,7 +387,7 @@ func startRules() []rule {
 			}
 		}},
 		rule{name: "votes detect conflicts with them", run: func(e *env) {
-			wait, _ := e.start(testTID(1), 1)
+			wait, _ := e.startFinish(testTID(1), 1)
 			if wait == nil {
 				return
 			}
@@ -397,7 +397,7 @@ func startRules() []rule {
 			e.must("wait", wait(e.ctx))
 		}},
 		rule{name: "they are committed even if the caller stops waiting", run: func(e *env) {
-			wait, _ := e.start(testTID(1), 1)
+			wait, _ := e.startFinish(testTID(1), 1)
 			if wait == nil {
 				return
 			}
@@ -408,7 +408,7 @@ func startRules() []rule {
 			e.wantLoad(1, raidstorage.MaxTID, "x", testTID(1), 0)
 		}},
 		rule{name: "Close waits for them", needs: needs{reopen: true}, run: func(e *env) {
-			if wait, _ := e.start(testTID(1), 1); wait == nil {
+			if wait, _ := e.startFinish(testTID(1), 1); wait == nil {
 				return
 			}
 			e.reopen()
@@ -418,9 +418,9 @@ func startRules() []rule {
 	)
 }
 
-// start commits a new object, and returns what waits for that; nil if the storage has no such
+// startFinish commits a new object, and returns what waits for that; nil if the storage has no such
 // transactions.
-func (e *env) start(tid raidstorage.TID, oid raidstorage.OID) (func(context.Context) error, raidstorage.Vote) {
+func (e *env) startFinish(tid raidstorage.TID, oid raidstorage.OID) (func(context.Context) error, raidstorage.Vote) {
 	e.Helper()
 	txn := e.begin(raidstorage.Meta{TID: tid})
 	starter, ok := txn.(raidstorage.FinishStarter)
@@ -437,7 +437,7 @@ func (e *env) start(tid raidstorage.TID, oid raidstorage.OID) (func(context.Cont
 	return wait, vote
 }
 
-func foretellRules() []rule {
+func prevalidationRules() []rule {
 	return subject("pre-validated votes", needs{}, rule{name: "a pre-validated vote succeeds", run: func(e *env) {
 		f, ok := e.s.(raidstorage.Foreteller)
 		if !ok {
@@ -477,11 +477,11 @@ func foretellRules() []rule {
 				e.Errorf("Packs was %d before a pack, and is %d after it", before, after)
 			}
 		}
-		if f.Foretell(another{e.s}, nil, 0) {
+		if f.Foretell(opaqueWrapper{e.s}, nil, 0) {
 			e.Errorf("a vote on a different storage was pre-validated")
 		}
 	}})
 }
 
-// another is a storage that has one inside.
-type another struct{ raidstorage.Storage }
+// opaqueWrapper is a storage that has one inside.
+type opaqueWrapper struct{ raidstorage.Storage }

@@ -73,13 +73,13 @@ func lockRules() []rule {
 			e.wantLockFree()
 		}},
 		rule{name: "a waiting vote ends when its context is cancelled", run: func(e *env) {
-			e.waitInVain(context.Canceled, func() (context.Context, func()) {
+			e.wantVoteCanceled(context.Canceled, func() (context.Context, func()) {
 				ctx, cancel := context.WithCancel(e.ctx)
 				return ctx, cancel
 			})
 		}},
 		rule{name: "a waiting vote ends at its deadline", run: func(e *env) {
-			e.waitInVain(context.DeadlineExceeded, func() (context.Context, func()) {
+			e.wantVoteCanceled(context.DeadlineExceeded, func() (context.Context, func()) {
 				ctx, cancel := context.WithTimeout(e.ctx, 100*time.Millisecond)
 				return ctx, func() { <-ctx.Done(); cancel() }
 			})
@@ -133,9 +133,9 @@ func (e *env) voteLater(begin func() context.Context, txn raidstorage.Txn) <-cha
 	return result
 }
 
-// waitInVain lets a vote wait for a lock that nobody frees until its context ends.
+// wantVoteCanceled lets a vote wait for a lock that nobody frees until its context ends.
 // limited makes the context, and a function that returns when it has ended.
-func (e *env) waitInVain(want error, limited func() (context.Context, func())) {
+func (e *env) wantVoteCanceled(want error, limited func() (context.Context, func())) {
 	e.Helper()
 	holder, _ := e.voted(objs(1, "a"))
 	waiting := e.staged(objs(2, "b"))
@@ -220,7 +220,7 @@ func voteAndAbort(ctx context.Context, s raidstorage.Storage) bool {
 }
 
 func lastTIDStable(e *env) {
-	e.must("committing from several goroutines", together(4, func(i int) error {
+	e.must("committing from several goroutines", inParallel(4, func(i int) error {
 		for range 5 {
 			txn, err := e.s.Begin(e.ctx, raidstorage.Meta{})
 			if err != nil {
@@ -240,7 +240,7 @@ func lastTIDStable(e *env) {
 				}
 			}
 			tid, err := txn.Finish(e.ctx)
-			e.expected(vote, tid)
+			e.wantVotedTID(vote, tid)
 			if err != nil {
 				return err
 			} else if tid <= vote.Last {
@@ -258,7 +258,7 @@ func concurrentRules() []rule {
 			serial := e.commit(objs(1, "start"))
 			for range 5 {
 				wins := make([]raidstorage.TID, 6)
-				e.must("racing", together(len(wins), func(i int) error {
+				e.must("racing", inParallel(len(wins), func(i int) error {
 					tid, err := transact(e.ctx, e.s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
 						return txn.Store(e.ctx, 1, serial, fmt.Append(nil, "writer ", i))
 					})
@@ -313,7 +313,7 @@ func writersAndReaders(e *env) {
 	for i := range readers {
 		reading.Go(func() { readErr[i] = readSnapshots(e.ctx, done, e.s) })
 	}
-	err := together(writers, func(w int) error {
+	err := inParallel(writers, func(w int) error {
 		for n := range incrementsPer {
 			if err := increment(e.ctx, e.s, raidstorage.OID((w+n)%counters), fmt.Sprint(w, "-", n)); err != nil {
 				return fmt.Errorf("writer %d: %w", w, err)

@@ -25,16 +25,16 @@ type env struct {
 // open opens one more empty storage and closes it at the end.
 func (e *env) open() raidstorage.Storage {
 	e.Helper()
-	return e.closing(e.f.Open(e.TB))
+	return e.closeAtCleanup(e.f.Open(e.TB))
 }
 
 // reopen closes e.s and opens its data again.
 func (e *env) reopen() {
 	e.Helper()
-	e.s = e.closing(e.f.Reopen(e.TB, e.s))
+	e.s = e.closeAtCleanup(e.f.Reopen(e.TB, e.s))
 }
 
-func (e *env) closing(s raidstorage.Storage) raidstorage.Storage {
+func (e *env) closeAtCleanup(s raidstorage.Storage) raidstorage.Storage {
 	e.Cleanup(func() {
 		if err := s.Close(); err != nil && !e.Failed() {
 			e.Errorf("Close: %v", err)
@@ -76,8 +76,8 @@ func (e *env) voted(objects map[raidstorage.OID]string) (raidstorage.Txn, raidst
 	return txn, vote
 }
 
-// expected checks that a vote has told what Finish returned, if it told.
-func (e *env) expected(vote raidstorage.Vote, tid raidstorage.TID) {
+// wantVotedTID checks that a vote has told what Finish returned, if it told.
+func (e *env) wantVotedTID(vote raidstorage.Vote, tid raidstorage.TID) {
 	e.Helper()
 	if vote.TID != 0 && vote.TID != tid {
 		e.Errorf("Vote announced tid %v, but Finish returned %v", vote.TID, tid)
@@ -202,9 +202,9 @@ func failedVote[E error](e *env, txn raidstorage.Txn) E {
 	return got
 }
 
-// refused expects an error of type E from a staging call, which returned stageErr,
+// wantRejected expects an error of type E from a staging call, which returned stageErr,
 // or else from the vote: the contract leaves it to the storage when to look.
-func refused[E error](e *env, txn raidstorage.Txn, stageErr error) E {
+func wantRejected[E error](e *env, txn raidstorage.Txn, stageErr error) E {
 	e.Helper()
 	err := stageErr
 	if err == nil {
@@ -226,8 +226,8 @@ func wantErr[E error](t testing.TB, what string, err error) E {
 	return got
 }
 
-// together runs n goroutines and returns all their errors when all have ended.
-func together(n int, run func(i int) error) error {
+// inParallel runs n goroutines and returns all their errors when all have ended.
+func inParallel(n int, run func(i int) error) error {
 	errs := make([]error, n)
 	var wg sync.WaitGroup
 	for i := range n {

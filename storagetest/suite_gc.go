@@ -126,10 +126,10 @@ func (e *env) wantRecordsOf(want ...raidstorage.OID) {
 	}
 }
 
-// decidedRules are about packs whose garbage was found before, perhaps by another
+// decidedPackRules are about packs whose garbage was found before, perhaps by another
 // storage: all storages with the same log must find the same, and drop exactly what
 // they are told to.
-func decidedRules() []rule {
+func decidedPackRules() []rule {
 	return subject("decided garbage", needs{has: GarbageFinder},
 		rule{name: "FindGarbage drops nothing and Pack drops the given objects", run: func(e *env) {
 			through := e.commit(map[raidstorage.OID]string{
@@ -222,7 +222,7 @@ func decidedRules() []rule {
 			e.wantPresent(true, 0)
 		}},
 		rule{name: "a storage packed to a later time has no garbage", run: func(e *env) {
-			tids := e.packedOver()
+			tids := e.packPastRewrites()
 			want := e.log(e.s)
 			for _, through := range tids {
 				if garbage := e.findGarbage(through, nil); len(garbage) != 0 {
@@ -253,9 +253,9 @@ func decidedRules() []rule {
 	)
 }
 
-// packedOver packs to a time when the objects that led to another one at the times which it
+// packPastRewrites packs to a time when the objects that led to another one at the times which it
 // returns had been written again.
-func (e *env) packedOver() (earlier []raidstorage.TID) {
+func (e *env) packPastRewrites() (earlier []raidstorage.TID) {
 	e.Helper()
 	earlier = []raidstorage.TID{
 		e.commit(map[raidstorage.OID]string{0: Pickled("root", 1), 1: Pickled("child", 2), 2: Pickled("below it"), 3: Pickled("garbage")}),
@@ -360,7 +360,7 @@ func keptRules() []rule {
 			e.findKept(through, nil, 11)
 		}},
 		rule{name: "a storage packed to a later time reports nothing", run: func(e *env) {
-			for _, through := range e.packedOver() {
+			for _, through := range e.packPastRewrites() {
 				e.findKept(through, nil)
 			}
 		}},

@@ -44,7 +44,7 @@ func oidRules() []rule {
 		rule{name: "an oid that leaves no greater ones is refused for a new object", run: func(e *env) {
 			last := e.commit(objs(1, "x"))
 			txn := e.begin(raidstorage.Meta{})
-			refused[*raidstorage.InvalidError](e, txn, txn.Store(e.ctx, 1<<64-1, 0, []byte("y")))
+			wantRejected[*raidstorage.InvalidError](e, txn, txn.Store(e.ctx, 1<<64-1, 0, []byte("y")))
 			e.wantUntouched(last, 1<<64-1)
 			if got := e.newOIDs(1)[0]; got > raidstorage.MaxGivenOID {
 				e.Errorf("NewOIDs returned %v after that", got)
@@ -69,7 +69,7 @@ func concurrentOIDs(e *env) {
 		mu    sync.Mutex
 		taken = map[raidstorage.OID]int{}
 	)
-	e.must("NewOIDs", together(8, func(int) error {
+	e.must("NewOIDs", inParallel(8, func(int) error {
 		for n := range 20 {
 			oids, err := e.s.NewOIDs(e.ctx, n+1)
 			if err != nil {

@@ -149,7 +149,7 @@ func closeRules() []rule {
 		rule{name: "closing again does nothing", run: func(e *env) {
 			e.must("Close", e.s.Close())
 			e.must("Close again", e.s.Close())
-			e.must("concurrent Close", together(4, func(int) error { return e.s.Close() }))
+			e.must("concurrent Close", inParallel(4, func(int) error { return e.s.Close() }))
 		}},
 		rule{name: "open transactions end with the storage", run: func(e *env) {
 			staged := e.staged(objs(1, "a"))
@@ -157,12 +157,12 @@ func closeRules() []rule {
 			e.must("Close", e.s.Close())
 			for name, txn := range map[string]raidstorage.Txn{"staged": staged, "voted": voted} {
 				_, err := txn.Vote(e.ctx)
-				e.wantOver(name+": Vote", err)
+				e.wantClosed(name+": Vote", err)
 				_, err = txn.Finish(e.ctx)
-				e.wantOver(name+": Finish", err)
-				e.wantOver(name+": Store", txn.Store(e.ctx, 3, 0, []byte("c")))
+				e.wantClosed(name+": Finish", err)
+				e.wantClosed(name+": Store", txn.Store(e.ctx, 3, 0, []byte("c")))
 				if err := txn.Abort(e.ctx); err != nil {
-					e.wantOver(name+": Abort", err)
+					e.wantClosed(name+": Abort", err)
 				}
 			}
 		}},
@@ -172,14 +172,14 @@ func closeRules() []rule {
 			e.must("Close", e.s.Close())
 			select {
 			case got := <-votes:
-				e.wantOver("Vote", got.err)
+				e.wantClosed("Vote", got.err)
 			case <-e.ctx.Done():
 				e.Fatalf("Vote still waits after Close")
 			}
 		}},
 		rule{name: "Close is safe during concurrent calls", run: func(e *env) {
 			e.commit(objs(1, "a"))
-			e.must("calls while closing", together(8, func(i int) error {
+			e.must("calls while closing", inParallel(8, func(i int) error {
 				if i == 0 {
 					return e.s.Close()
 				}
@@ -188,7 +188,7 @@ func closeRules() []rule {
 						_, err := e.s.LoadBefore(e.ctx, 1, raidstorage.MaxTID)
 						return err
 					}); err != nil {
-						return overOr(err)
+						return ignoreClosed(err)
 					}
 				}
 			}))
@@ -216,16 +216,16 @@ func closeRules() []rule {
 	)
 }
 
-// wantOver checks the error of a call on a transaction that Close has ended.
-func (e *env) wantOver(what string, err error) {
+// wantClosed checks the error of a call on a transaction that Close has ended.
+func (e *env) wantClosed(what string, err error) {
 	e.Helper()
-	if err == nil || overOr(err) != nil {
+	if err == nil || ignoreClosed(err) != nil {
 		e.Errorf("%s after Close returned %v, want ErrClosed or *TxnStateError", what, err)
 	}
 }
 
-// overOr returns nil for the errors of a closed storage, others as they are.
-func overOr(err error) error {
+// ignoreClosed returns nil for the errors of a closed storage, others as they are.
+func ignoreClosed(err error) error {
 	if _, ended := errors.AsType[*raidstorage.TxnStateError](err); ended || errors.Is(err, raidstorage.ErrClosed) {
 		return nil
 	}
@@ -283,7 +283,7 @@ func reopenRules() []rule {
 		subject("read-only", needs{readOnly: true},
 			rule{name: "reads work and changes are refused", run: func(e *env) {
 				tid := e.commit(objs(1, "a"))
-				e.s = e.closing(e.f.ReadOnly(e.TB, e.s))
+				e.s = e.closeAtCleanup(e.f.ReadOnly(e.TB, e.s))
 				e.wantLoad(1, raidstorage.MaxTID, "a", tid, 0)
 				e.wantLast(tid)
 				if n := len(e.log(e.s)); n != 1 {

@@ -80,7 +80,7 @@ func packRules() []rule {
 			e.must("Store", txn.Store(e.ctx, 1, tids[2], []byte("late")))
 			e.wantConflict(txn, 1, next, tids[2])
 		}},
-		rule{name: "commits and reads continue during a pack", run: packMeanwhile},
+		rule{name: "commits and reads continue during a pack", run: packConcurrently},
 		rule{name: "packed transactions cannot be undone, later ones can", needs: needs{has: Undoer}, run: func(e *env) {
 			tids := e.commitTree(4)
 			e.pack(tids[1], true)
@@ -183,8 +183,8 @@ func packRevisions(e *env) {
 	}
 }
 
-// packMeanwhile commits and reads while the storage is packed again and again.
-func packMeanwhile(e *env) {
+// packConcurrently commits and reads while the storage is packed again and again.
+func packConcurrently(e *env) {
 	const commits = 30
 	e.commitTree(3)
 	stop := make(chan struct{})
@@ -409,7 +409,7 @@ func (e *env) wantRelinked(staged raidstorage.StagedPack, after raidstorage.TID,
 func estimateRules() []rule {
 	return subject("pack estimate", needs{has: PackEstimator},
 		rule{name: "the estimate matches the pack and changes nothing", run: func(e *env) {
-			through := e.estimated()
+			through := e.commitEstimateHistory()
 			opts := raidstorage.PackOptions{Through: through, GC: true}
 			estimate := e.estimate(opts)
 			// The garbage is 10 and, of a cycle, 20 and 21; what else goes are two revisions
@@ -421,7 +421,7 @@ func estimateRules() []rule {
 			e.wantEstimate(e.estimate(opts), through, 0, 0)
 		}},
 		rule{name: "garbage is not counted without garbage collection", run: func(e *env) {
-			through := e.estimated()
+			through := e.commitEstimateHistory()
 			opts := raidstorage.PackOptions{Through: through}
 			estimate := e.estimate(opts)
 			e.wantEstimate(estimate, through, 0, 5)
@@ -429,7 +429,7 @@ func estimateRules() []rule {
 			e.wantPresent(true, 0, 1, 10, 20, 21, 30)
 		}},
 		rule{name: "only decided garbage is counted", run: func(e *env) {
-			through := e.estimated()
+			through := e.commitEstimateHistory()
 			opts := raidstorage.PackOptions{Through: through, Decided: true, Garbage: []raidstorage.OID{10, 99}}
 			estimate := e.estimate(opts)
 			e.wantEstimate(estimate, through, 1, 5)
@@ -438,7 +438,7 @@ func estimateRules() []rule {
 			e.wantPresent(true, 0, 1, 20, 21, 30)
 		}},
 		rule{name: "later transactions keep the objects that they reference", run: func(e *env) {
-			through := e.estimated()
+			through := e.commitEstimateHistory()
 			e.commit(objs(0, Pickled("root again", 1, 30, 10)))
 			opts := raidstorage.PackOptions{Through: through, GC: true}
 			estimate := e.estimate(opts)
@@ -454,9 +454,9 @@ func estimateRules() []rule {
 	)
 }
 
-// estimated commits a history with garbage, old revisions and a deletion, and something
+// commitEstimateHistory commits a history with garbage, old revisions and a deletion, and something
 // after it, and returns its last tid.
-func (e *env) estimated() (through raidstorage.TID) {
+func (e *env) commitEstimateHistory() (through raidstorage.TID) {
 	e.Helper()
 	first := e.commit(map[raidstorage.OID]string{
 		0: Pickled("root", 1, 2, 10, 20), 1: Pickled("child"), 2: Pickled("to be deleted"),

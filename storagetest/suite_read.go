@@ -468,7 +468,7 @@ func notifyRules() []rule {
 
 func (e *env) second() raidstorage.Storage {
 	e.Helper()
-	return e.closing(e.f.Second(e.TB, e.s))
+	return e.closeAtCleanup(e.f.Second(e.TB, e.s))
 }
 
 // subscribe returns a channel with room for all that a case commits: notify must

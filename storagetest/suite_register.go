@@ -38,12 +38,12 @@ func RegisterCases(open func(t testing.TB) raidstorage.Register) []Case {
 		run  func(r *registerEnv)
 	}{
 		{"only the next epoch is stored", nextEpochIsStored},
-		{"a record is preserved", recordComesBack},
+		{"a record is preserved", recordRoundTrip},
 		{"exactly one concurrent change wins", oneChangeWins},
 		{"reserved ranges never overlap", rangesNeverOverlap},
 		{"a reservation counts from the greater of mark and floor", reservationCounts},
-		{"a checkpoint is preserved, and an abandoned one never replaces a later one", noteComesBack},
-		{"a notebook keeps notes by name", notebookKeeps},
+		{"a checkpoint is preserved, and an abandoned one never replaces a later one", checkpointRoundTrip},
+		{"a notebook keeps notes by name", metadataRoundTrip},
 		{"nothing is stored once the context has ended", registerObeysContext},
 	} {
 		cases = append(cases, Case{Subject: "register", Name: rule.name, Run: func(t testing.TB) {
@@ -91,7 +91,7 @@ func nextEpochIsStored(r *registerEnv) {
 	}
 }
 
-func recordComesBack(r *registerEnv) {
+func recordRoundTrip(r *registerEnv) {
 	at := time.Date(2026, 1, 2, 3, 4, 5, 678, time.UTC)
 	mark := &raidstorage.Landmark{TID: raidstorage.MaxTID - 1, Digest: "00ff", OIDs: []raidstorage.OID{0, raidstorage.MaxGivenOID}, Before: 7}
 	m := raidstorage.Membership{
@@ -111,7 +111,7 @@ func recordComesBack(r *registerEnv) {
 func oneChangeWins(r *registerEnv) {
 	for epoch := uint64(1); epoch <= 5; epoch++ {
 		var wins atomic.Int32
-		err := together(8, func(i int) error {
+		err := inParallel(8, func(i int) error {
 			err := r.CompareAndSet(r.ctx, raidstorage.Membership{Epoch: epoch, Reason: fmt.Sprint(i)})
 			if err == nil {
 				wins.Add(1)
@@ -130,7 +130,7 @@ func oneChangeWins(r *registerEnv) {
 func rangesNeverOverlap(r *registerEnv) {
 	var mu sync.Mutex
 	oids, tids := map[raidstorage.OID]bool{}, map[raidstorage.TID]bool{}
-	err := together(8, func(int) error {
+	err := inParallel(8, func(int) error {
 		from, err := r.Reserve(r.ctx, raidstorage.Marks{OID: 100, TID: 200}, raidstorage.Marks{OID: 3, TID: 2})
 		mu.Lock()
 		defer mu.Unlock()
@@ -169,7 +169,7 @@ func reservationCounts(r *registerEnv) {
 	}
 }
 
-func noteComesBack(r *registerEnv) {
+func checkpointRoundTrip(r *registerEnv) {
 	noter, ok := r.Register.(raidstorage.Noter)
 	if !ok {
 		return
@@ -194,7 +194,7 @@ func noteComesBack(r *registerEnv) {
 	}
 }
 
-func notebookKeeps(r *registerEnv) {
+func metadataRoundTrip(r *registerEnv) {
 	book, ok := r.Register.(raidstorage.Notebook)
 	if !ok {
 		return

@@ -79,7 +79,7 @@ func restoreRules() []rule {
 			for _, tid := range []raidstorage.TID{0, testTID(1), testTID(3)} {
 				txn := e.begin(raidstorage.Meta{TID: testTID(2)})
 				err := txn.Restore(e.ctx, raidstorage.Record{OID: 1, TID: tid, Data: []byte("x")})
-				refused[*raidstorage.InvalidError](e, txn, err)
+				wantRejected[*raidstorage.InvalidError](e, txn, err)
 			}
 			e.wantUntouched(0, 1)
 		}},
@@ -91,7 +91,7 @@ func restoreRules() []rule {
 					return io.NopCloser(bytes.NewReader([]byte("blob"))), nil
 				},
 			})
-			refused[*raidstorage.UnsupportedError](e, txn, err)
+			wantRejected[*raidstorage.UnsupportedError](e, txn, err)
 		}},
 	)
 }

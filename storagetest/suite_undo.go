@@ -168,7 +168,7 @@ func (e *env) undo(tids ...raidstorage.TID) (raidstorage.TID, raidstorage.Vote) 
 func (e *env) refusedUndo(tid raidstorage.TID) *raidstorage.UndoError {
 	e.Helper()
 	txn := e.begin(raidstorage.Meta{})
-	return refused[*raidstorage.UndoError](e, txn, raidstorage.Undo(e.ctx, txn, tid))
+	return wantRejected[*raidstorage.UndoError](e, txn, raidstorage.Undo(e.ctx, txn, tid))
 }
 
 func undoLogRules() []rule {

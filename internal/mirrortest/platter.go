@@ -20,16 +20,16 @@ var errPlatter = errors.New("injected disk failure")
 type Platter struct {
 	Name string
 
-	mu      sync.Mutex // guards the fields below; never held while time passes
-	rng     *rand.Rand
-	store   *memstorage.Storage
-	handle  *memstorage.Storage
-	open    int // counts the openings
-	down    bool
-	durable raidstorage.TID // all up to it are
-	syncing chan struct{}   // closed when the sync under way ends; nil if there is none
-	shared  int             // the most transactions that one sync made durable
-	trouble PlatterTrouble
+	mu       sync.Mutex // guards the fields below; never held while time passes
+	rng      *rand.Rand
+	store    *memstorage.Storage
+	handle   *memstorage.Storage
+	open     int // counts the openings
+	down     bool
+	durable  raidstorage.TID // all up to it are
+	syncing  chan struct{}   // closed when the sync under way ends; nil if there is none
+	maxBatch int             // the most transactions that one sync made durable
+	faults   PlatterTrouble
 }
 
 // PlatterTrouble is what is to happen next to a platter, once each.
@@ -44,7 +44,7 @@ type PlatterTrouble struct {
 func (p *Platter) Hurt(change func(*PlatterTrouble)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	change(&p.trouble)
+	change(&p.faults)
 }
 
 // Counts returns how often the disk was opened, and the most transactions that one sync
@@ -52,7 +52,7 @@ func (p *Platter) Hurt(change func(*PlatterTrouble)) {
 func (p *Platter) Counts() (opened, shared int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.open, p.shared
+	return p.open, p.maxBatch
 }
 
 // NewPlatter returns an empty disk. The seed chooses what it loses.
@@ -81,7 +81,7 @@ func (p *Platter) Open(context.Context) (raidstorage.Storage, error) {
 	if p.handle != nil {
 		p.handle.Close()
 	}
-	kept, stop := p.durable, p.trouble.KeepNothing
+	kept, stop := p.durable, p.faults.KeepNothing
 	var last raidstorage.TID
 	for _, tid := range p.TIDs() {
 		if last = tid; tid > p.durable && !stop {
@@ -96,7 +96,7 @@ func (p *Platter) Open(context.Context) (raidstorage.Storage, error) {
 		}
 	}
 	p.open++
-	p.durable, p.trouble.Broken, p.syncing, p.trouble.KeepNothing = kept, false, nil, false
+	p.durable, p.faults.Broken, p.syncing, p.faults.KeepNothing = kept, false, nil, false
 	p.handle = p.store.Another(p.Name)
 	return platterStorage{p.handle, p, p.open}, nil
 }
@@ -106,7 +106,7 @@ func (p *Platter) Open(context.Context) (raidstorage.Storage, error) {
 func (p *Platter) Fail(down bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.down, p.trouble.Broken = down, true
+	p.down, p.faults.Broken = down, true
 	if p.handle != nil {
 		p.handle.Close()
 	}
@@ -157,13 +157,13 @@ func (t *platterTxn) StartFinish(ctx context.Context) (func(context.Context) err
 func (t *platterTxn) start(ctx context.Context) (raidstorage.TID, error) {
 	p := t.s.p
 	p.mu.Lock()
-	slow, fail, lose := p.trouble.SlowStart, p.trouble.FailStart, p.trouble.LoseStart
-	p.trouble.SlowStart, p.trouble.FailStart, p.trouble.LoseStart = 0, false, false
+	slow, fail, lose := p.faults.SlowStart, p.faults.FailStart, p.faults.LoseStart
+	p.faults.SlowStart, p.faults.FailStart, p.faults.LoseStart = 0, false, false
 	p.mu.Unlock()
 	time.Sleep(slow) // whatever the context says
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if fail || p.trouble.Broken || p.open != t.s.open {
+	if fail || p.faults.Broken || p.open != t.s.open {
 		return 0, errors.Join(errPlatter, t.Abort(ctx))
 	}
 	tid, err := t.Txn.Finish(ctx)
@@ -178,7 +178,7 @@ func (p *Platter) await(ctx context.Context, open int, tid raidstorage.TID) erro
 	for {
 		p.mu.Lock()
 		switch {
-		case p.open != open || p.trouble.Broken:
+		case p.open != open || p.faults.Broken:
 			p.mu.Unlock()
 			return errPlatter
 		case p.durable >= tid:
@@ -197,17 +197,17 @@ func (p *Platter) await(ctx context.Context, open int, tid raidstorage.TID) erro
 		done := make(chan struct{})
 		p.syncing = done
 		all := p.TIDs()
-		slow := p.trouble.SlowSync + time.Duration(1+p.rng.IntN(5))*time.Millisecond
-		p.trouble.SlowSync = 0
+		slow := p.faults.SlowSync + time.Duration(1+p.rng.IntN(5))*time.Millisecond
+		p.faults.SlowSync = 0
 		p.mu.Unlock()
 		time.Sleep(slow)
 		p.mu.Lock()
 		if p.open == open {
 			p.syncing = nil
-			if p.trouble.FailSync {
-				p.trouble.FailSync, p.trouble.Broken = false, true
+			if p.faults.FailSync {
+				p.faults.FailSync, p.faults.Broken = false, true
 			}
-			if !p.trouble.Broken {
+			if !p.faults.Broken {
 				n := 0
 				for _, t := range all {
 					if t > p.durable {
@@ -215,7 +215,7 @@ func (p *Platter) await(ctx context.Context, open int, tid raidstorage.TID) erro
 						n++
 					}
 				}
-				p.shared = max(p.shared, n)
+				p.maxBatch = max(p.maxBatch, n)
 			}
 		}
 		p.mu.Unlock()
