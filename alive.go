@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
 )
 
@@ -176,7 +177,7 @@ func (s *session) found(err error) {
 // is late is the load of this machine, or the network.
 func (s *session) othersLive() bool {
 	return slices.ContainsFunc(s.m.view.Load().sessions, func(o *session) bool {
-		return o != s && (o.remote == nil || time.Since(o.remote.Heard()) < silence)
+		return o != s && (o.remote == nil || time.Since(o.remote.Heard()) < limits.Silence)
 	})
 }
 

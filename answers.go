@@ -9,6 +9,8 @@ import (
 	"slices"
 
 	"github.com/hashicorp/go-multierror"
+
+	"github.com/zeoraid/raidstorage/internal/spoolio"
 )
 
 // The answers to a vote (docs/rules.md, C3 and C4). Valid ones - voted, conflict,
@@ -72,13 +74,6 @@ func bare(err error) error {
 	return err
 }
 
-// spoolError says that the mirror could not read back what it had spooled: no fault
-// of any backend.
-type spoolError struct{ err error }
-
-func (e *spoolError) Error() string { return "spool: " + e.err.Error() }
-func (e *spoolError) Unwrap() error { return e.err }
-
 // blameless returns an error if what went wrong says nothing about the backends:
 // the caller gave up, or the mirror's own spool failed.
 func blameless(ctx context.Context, results []result[voter]) error {
@@ -86,7 +81,7 @@ func blameless(ctx context.Context, results []result[voter]) error {
 		return err
 	}
 	for _, r := range results {
-		if spool, ok := errors.AsType[*spoolError](r.err); ok {
+		if spool, ok := errors.AsType[*spoolio.Error](r.err); ok {
 			return spool
 		}
 	}

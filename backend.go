@@ -11,6 +11,8 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/limits"
+	"github.com/zeoraid/raidstorage/internal/opening"
 )
 
 // historyLength is how many of a backend's state changes and repairs Status shows.
@@ -109,7 +111,7 @@ const callBuffer = 1024
 
 // waitBuffer is how many finishes may be waited for: those in flight, and as many that
 // were given up.
-const waitBuffer = 2 * pipelineDepth
+const waitBuffer = 2 * limits.PipelineDepth
 
 func (b *backend) newSession(storage Storage) *session {
 	m := b.m
@@ -192,8 +194,8 @@ func (b *backend) open(parent context.Context) (*session, error) {
 	if n := b.storages.Load(); n >= maxStorages {
 		return nil, &BackendError{Backend: b.cfg.Name, Op: "open", Err: fmt.Errorf("%d earlier attempts are still hanging: %w", n, context.DeadlineExceeded)}
 	}
-	ctx := newOpening(parent, m.tuned().Timeouts.Open)
-	defer ctx.end(context.Canceled)
+	ctx, cancel := opening.WithIdleTimeout(parent, m.tuned().Timeouts.Open)
+	defer cancel()
 	type opened struct {
 		storage Storage
 		err     error

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"io"
 	"os"
+
+	"github.com/zeoraid/raidstorage/internal/spoolio"
 )
 
 // blobSpool holds a blob in a temporary file, to be read several times at once.
@@ -73,29 +75,5 @@ func (b *blobSpool) openFor(ctx context.Context, s *session) (io.ReadCloser, err
 			return blob, nil
 		}
 	}
-	return io.NopCloser(&spoolReader{spool: b}), nil
-}
-
-// spoolReader reads a spooled blob. An end before its size is an error: a blob that
-// was cut short must not be committed.
-type spoolReader struct {
-	spool  *blobSpool
-	offset int64
-}
-
-// Read implements io.Reader.
-func (r *spoolReader) Read(p []byte) (int, error) {
-	left := r.spool.bytes.Size() - r.offset
-	if left == 0 {
-		return 0, io.EOF
-	}
-	n, err := r.spool.bytes.ReadAt(p[:min(int64(len(p)), left)], r.offset)
-	r.offset += int64(n)
-	if err != nil && n < len(p) && r.offset < r.spool.bytes.Size() {
-		if err == io.EOF { // it would be taken for the end
-			err = io.ErrUnexpectedEOF
-		}
-		return n, &spoolError{err}
-	}
-	return n, nil
+	return io.NopCloser(&spoolio.Reader{Bytes: b.bytes}), nil
 }

@@ -1,5 +1,14 @@
 package raidstorage
 
+import (
+	"context"
+	"io"
+	"math"
+	"reflect"
+
+	"github.com/zeoraid/raidstorage/internal/spoolio"
+)
+
 // Blobs are on the backends before the transaction that stores them takes the commit slot:
 // the copy of a large one would hold up everybody else's commits (C1). What is copied so belongs
 // to no transaction yet. In the vote each backend gives it its name, which takes a file no longer for
@@ -7,13 +16,6 @@ package raidstorage
 //
 // Nothing depends on that. Who is no BlobTaker, comes into sync meanwhile, fails or is late gets
 // the bytes with the vote, as all others did, and is judged by that.
-
-import (
-	"context"
-	"io"
-	"math"
-	"reflect"
-)
 
 var _ BlobTaker = (*Mirror)(nil)
 
@@ -168,7 +170,7 @@ type takenBlob struct {
 
 // Open implements TakenBlob.
 func (b *takenBlob) Open(context.Context) (io.ReadCloser, error) {
-	return &takenReader{spoolReader{spool: b.spool}, b}, nil
+	return &takenReader{spoolio.Reader{Bytes: b.spool.bytes}, b}, nil
 }
 
 // Release implements TakenBlob.
@@ -176,7 +178,7 @@ func (b *takenBlob) Release() { b.spool.copies.release() }
 
 // takenReader reads it, unless a transaction of the mirror takes it as it is.
 type takenReader struct {
-	spoolReader
+	spoolio.Reader
 	taken *takenBlob
 }
 

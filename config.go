@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/opening"
 	"github.com/zeoraid/raidstorage/internal/tempdir"
 )
 
@@ -108,52 +109,12 @@ type Config struct {
 	Logger *slog.Logger
 }
 
-// Backend configures one replica of a mirror.
-type Backend struct {
-	// Name identifies the backend in the membership record.
-	Name string
-	// Open opens the storage. The mirror calls it at startup, and after each failure once
-	// the previous storage has been closed. The context is canceled when Open returns, and
-	// has a deadline that [StillOpening] extends.
-	Open func(context.Context) (Storage, error)
-	// Identity optionally distinguishes this storage from another with the same Name, for
-	// example by path or address. At startup, a backend whose identity differs from the one
-	// in the membership record is not trusted, and is resynced. To open a database whose
-	// backends have all moved, use [Config.Force].
-	Identity string
-	// Place is the optional location of the storage, for display: the path of its file or
-	// the address of its server. It may change at any time.
-	Place string
-	// Near marks a storage that is local to this process while others are remote. The log is
-	// read from this backend as long as it is in sync, because each step costs a round trip
-	// on the others.
-	Near bool
-	// Role is the backend's role. The default is [RoleFull], which at least one backend must
-	// have. A role assigned by [Mirror.Promote], [Mirror.Demote] or a swap with a spare
-	// persists across restarts, until the configured Role changes.
-	Role Role
-	// Bandwidth limits the write rate of a [RoleAsync] backend, in bytes per second. A value
-	// of 0 means no limit.
-	Bandwidth int64
-}
-
-type mustExistKey struct{}
-
-// MustExist reports, given the context passed to [Backend.Open], whether the storage must
-// already exist because the membership record lists the backend as in sync. In that case
-// Open must not create an empty storage: the mount point of an unmounted disk is an empty
-// directory, and a new database there would be mistaken for the real one.
-func MustExist(ctx context.Context) bool {
-	exists, _ := ctx.Value(mustExistKey{}).(bool)
-	return exists
-}
-
 // expecting is the context for opening b.
 func (m Membership) expecting(ctx context.Context, b *backend) context.Context {
 	if !slices.Contains(m.InSync, b.cfg.Name) || m.exchanged(b) {
 		return ctx
 	}
-	return context.WithValue(ctx, mustExistKey{}, true)
+	return opening.WithMustExist(ctx, true)
 }
 
 // Timeouts limits how long a mirror waits. A backend that exceeds a timeout is removed from

@@ -2,12 +2,13 @@ package raidstorage
 
 import (
 	"context"
-	"fmt"
 	"iter"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/limits"
+	"github.com/zeoraid/raidstorage/internal/opening"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
 )
 
@@ -32,8 +33,6 @@ import (
 // counts against no backend, so deadlines use package pausetimer. Rates are in pace.go.
 
 const (
-	// silence is how long a member may give no sign while the others have answered, see silenceOf.
-	silence = 5 * time.Second
 	// perRecord and bytesPerSecond are what the slowest server needs that is not broken.
 	perRecord      = time.Millisecond
 	bytesPerSecond = 4 << 20
@@ -41,7 +40,7 @@ const (
 
 // silenceOf is silence for a call with this timeout: who sets a longer one than the default
 // knows of disks that stall.
-func silenceOf(timeout time.Duration) time.Duration { return max(silence, timeout/6) }
+func silenceOf(timeout time.Duration) time.Duration { return max(limits.Silence, timeout/6) }
 
 // workFor is how much longer an answer may take for so much data.
 func workFor(records int, bytes int64) time.Duration {
@@ -227,7 +226,7 @@ func patienceOf(ctx context.Context) *patience {
 // withPatience lets the time run.
 func withPatience(ctx context.Context, timeout time.Duration) (context.Context, *patience) {
 	p := &patience{timeout: timeout, began: time.Now(), outer: patienceOf(ctx)}
-	if ctx.Value(openingKey{}) != nil { // somebody waits for a start, too
+	if opening.Observed(ctx) { // somebody waits for a start, too
 		p.told = func() { StillOpening(ctx) }
 	}
 	return context.WithValue(ctx, patienceKey{}, p), p
@@ -277,25 +276,3 @@ func patiently[T any](ctx context.Context, timeout time.Duration, ask func(conte
 	}
 	return value, err
 }
-
-// LateError reports that a backend did not respond in time. It matches
-// [context.DeadlineExceeded].
-type LateError struct {
-	After time.Duration
-	// Hint describes what was awaited, or gives advice.
-	Hint string
-}
-
-func (e *LateError) Error() string {
-	s := fmt.Sprintf("no answer for %v", e.After.Round(time.Millisecond))
-	if e.Hint != "" {
-		s += " (" + e.Hint + ")"
-	}
-	return s
-}
-
-// Unwrap returns context.DeadlineExceeded.
-func (e *LateError) Unwrap() error { return context.DeadlineExceeded }
-
-// Timeout returns true, following the convention of net.Error.
-func (e *LateError) Timeout() bool { return true }

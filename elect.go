@@ -1,5 +1,14 @@
 package raidstorage
 
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/limits"
+)
+
 // Whose log is the log. A start goes by the record, but other hands may have been at the
 // storages since it was written: a disk is not mounted, a copy was restored, one was served
 // by its own server for a while. Before anything is written or served (rules S8 to S11):
@@ -15,13 +24,6 @@ package raidstorage
 //	         left, and the log that is to be served lacks that
 //
 // Nothing is changed where a start is refused.
-
-import (
-	"cmp"
-	"context"
-	"fmt"
-	"slices"
-)
 
 // copyOf is what one backend holds at a start.
 type copyOf struct {
@@ -368,7 +370,7 @@ func (st *starting) inFlight(ctx context.Context, c, keep copyOf) (bool, error) 
 		}
 		n := 0
 		for _, err := range keep.s.timely.Iterate(ctx, c.end()+1, MaxTID) {
-			if n++; err != nil || n > pipelineDepth {
+			if n++; err != nil || n > limits.PipelineDepth {
 				return false, err
 			}
 		}

@@ -1,5 +1,14 @@
 package raidstorage
 
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/spoolio"
+)
+
 // An asynchronous backend follows the log (its supervisor does, one step after another):
 //
 //	open     with the deadline; failures are tried again with growing pauses
@@ -15,13 +24,6 @@ package raidstorage
 // it, and it counts for nothing: a commit only wakes it, and nothing of the backlog is
 // kept, as the log is the backlog. Crash points: it holds a beginning of the log at
 // each moment; whatever was lost, the next comparison tells where to go on.
-
-import (
-	"context"
-	"errors"
-	"fmt"
-	"slices"
-)
 
 // Bounds of a batch. One transaction may be larger; it waits in a temporary file.
 const (
@@ -257,7 +259,7 @@ func (f *follower) read(ctx context.Context, through TID, write func([]*spooled)
 // sourceFailed drops a source that failed, as a read does. The follower goes on with
 // another one.
 func (f *follower) sourceFailed(ctx context.Context, v *view, source *session, err error) error {
-	if spool, ok := errors.AsType[*spoolError](err); ok || ctx.Err() != nil {
+	if spool, ok := errors.AsType[*spoolio.Error](err); ok || ctx.Err() != nil {
 		return errors.Join(spool, ctx.Err())
 	}
 	f.from.sources.fails(source)

@@ -4,6 +4,8 @@ import (
 	"context"
 	"io"
 	"iter"
+
+	"github.com/zeoraid/raidstorage/internal/spoolio"
 )
 
 // spooled is a transaction on its way to a backend that follows: it was read as a whole,
@@ -38,14 +40,14 @@ func (one *spooled) add(ctx context.Context, rec Record) error {
 	o := op{kind: opRestore, oid: rec.OID, serial: rec.TID, dataTID: rec.DataTID, data: rec.Data}
 	if rec.OpenBlob == nil {
 		if err := one.log.add(o); err != nil {
-			return &spoolError{err}
+			return &spoolio.Error{Err: err}
 		}
 		return nil
 	}
 	blob, err := rec.OpenBlob(ctx)
 	if isA[*NotFoundError](err) { // nobody has it: the record is copied without
 		if err := one.log.add(o); err != nil {
-			return &spoolError{err}
+			return &spoolio.Error{Err: err}
 		}
 		return nil
 	}
@@ -58,7 +60,7 @@ func (one *spooled) add(ctx context.Context, rec Record) error {
 		if source.err != nil {
 			return source.err
 		}
-		return &spoolError{err} // says nothing against the source
+		return &spoolio.Error{Err: err} // says nothing against the source
 	}
 	one.weight += one.log.ops[len(one.log.ops)-1].blob.bytes.Size()
 	return nil

@@ -1,9 +1,7 @@
-package raidstorage_test
+package raidstorage
 
 import (
 	"testing"
-
-	"github.com/zeoraid/raidstorage"
 )
 
 // TestHealthMachine walks every state and event; what is not listed must leave the
@@ -11,15 +9,20 @@ import (
 func TestHealthMachine(t *testing.T) {
 	t.Parallel()
 	const (
-		failed     = raidstorage.StateFailed
-		inSync     = raidstorage.StateInSync
-		suspect    = raidstorage.StateSuspect
-		recovering = raidstorage.StateRecovering
-		disabled   = raidstorage.StateDisabled
-		following  = raidstorage.StateFollowing
-		standby    = raidstorage.StateStandby
+		failed     = StateFailed
+		inSync     = StateInSync
+		suspect    = StateSuspect
+		recovering = StateRecovering
+		disabled   = StateDisabled
+		following  = StateFollowing
+		standby    = StateStandby
 	)
-	want := map[raidstorage.State]map[string]raidstorage.State{
+	events := map[string]healthEvent{
+		"fault": eventFault, "dropped": eventDropped, "confirmed": eventConfirmed,
+		"recovery started": eventRecoveryStarted, "recovery ended": eventRecoveryEnded, "disabled": eventDisabled,
+		"follows": eventFollows, "stands by": eventStandsBy,
+	}
+	want := map[State]map[string]State{
 		failed:     {"confirmed": inSync, "recovery started": recovering, "disabled": disabled, "follows": following, "stands by": standby},
 		inSync:     {"fault": suspect, "dropped": failed, "disabled": disabled, "follows": following, "stands by": standby},
 		suspect:    {"dropped": failed, "confirmed": inSync, "disabled": disabled, "follows": following, "stands by": standby},
@@ -29,12 +32,12 @@ func TestHealthMachine(t *testing.T) {
 		standby:    {"dropped": failed, "confirmed": inSync, "recovery started": recovering, "disabled": disabled, "follows": following},
 	}
 	for from := failed; from <= standby; from++ {
-		for event, e := range raidstorage.HealthEvents {
+		for event, e := range events {
 			to, changes := want[from][event]
 			if !changes {
 				to = from
 			}
-			if got, ok := raidstorage.On(from, e); got != to || ok != changes {
+			if got, ok := from.on(e); got != to || ok != changes {
 				t.Errorf("%v, %s: got %v, %v, want %v, %v", from, event, got, ok, to, changes)
 			}
 		}
@@ -44,28 +47,28 @@ func TestHealthMachine(t *testing.T) {
 func TestCondition(t *testing.T) {
 	t.Parallel()
 	const (
-		failed     = raidstorage.StateFailed
-		inSync     = raidstorage.StateInSync
-		suspect    = raidstorage.StateSuspect
-		recovering = raidstorage.StateRecovering
-		disabled   = raidstorage.StateDisabled
+		failed     = StateFailed
+		inSync     = StateInSync
+		suspect    = StateSuspect
+		recovering = StateRecovering
+		disabled   = StateDisabled
 	)
 	for _, c := range []struct {
-		states  []raidstorage.State
+		states  []State
 		quorum  int
 		stopped bool
-		want    raidstorage.Condition
+		want    Condition
 	}{
-		{[]raidstorage.State{inSync, inSync}, 1, false, raidstorage.Optimal},
-		{[]raidstorage.State{inSync, failed}, 1, false, raidstorage.Degraded},
-		{[]raidstorage.State{inSync, suspect}, 1, false, raidstorage.Degraded},
-		{[]raidstorage.State{inSync, disabled}, 1, false, raidstorage.Degraded},
-		{[]raidstorage.State{inSync, recovering}, 1, false, raidstorage.Recovering},
-		{[]raidstorage.State{inSync, recovering}, 2, false, raidstorage.Failed},
-		{[]raidstorage.State{failed, recovering}, 1, false, raidstorage.Failed},
-		{[]raidstorage.State{inSync, inSync}, 1, true, raidstorage.Failed},
+		{[]State{inSync, inSync}, 1, false, Optimal},
+		{[]State{inSync, failed}, 1, false, Degraded},
+		{[]State{inSync, suspect}, 1, false, Degraded},
+		{[]State{inSync, disabled}, 1, false, Degraded},
+		{[]State{inSync, recovering}, 1, false, Recovering},
+		{[]State{inSync, recovering}, 2, false, Failed},
+		{[]State{failed, recovering}, 1, false, Failed},
+		{[]State{inSync, inSync}, 1, true, Failed},
 	} {
-		if got := raidstorage.ConditionOf(c.states, c.quorum, c.stopped); got != c.want {
+		if got := condition(c.states, c.quorum, c.stopped); got != c.want {
 			t.Errorf("condition of %v with quorum %d, stopped %v: got %v, want %v", c.states, c.quorum, c.stopped, got, c.want)
 		}
 	}

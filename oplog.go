@@ -8,6 +8,8 @@ import (
 	"os"
 	"path/filepath"
 	"sync/atomic"
+
+	"github.com/zeoraid/raidstorage/internal/spoolio"
 )
 
 // opKind is one of Txn's staging methods.
@@ -145,7 +147,7 @@ func (l *opLog) read(o *op) ([]byte, error) {
 	}
 	data := make([]byte, o.size)
 	if _, err := l.file.ReadAt(data, o.offset); err != nil {
-		return nil, &spoolError{err}
+		return nil, &spoolio.Error{Err: err}
 	}
 	return data, nil
 }

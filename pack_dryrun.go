@@ -8,25 +8,6 @@ import (
 	"github.com/hashicorp/go-multierror"
 )
 
-// PackClass is the part of a [PackEstimate] for the objects of one class.
-type PackClass struct {
-	Class     string // module and class name in the record itself, or a placeholder such as PackClassOther
-	Objects   int64  // as in PackEstimate.Objects
-	Revisions int64
-	Bytes     int64 // the sum of ObjectBytes and RevisionBytes
-}
-
-// MaxPackClasses is the maximum number of classes that a [PackEstimate] lists by name.
-const MaxPackClasses = 100
-
-// Placeholder values of [PackClass.Class]. They cannot collide with the name of a Python
-// class.
-const (
-	PackClassOther    = "(other)"    // the sum of the classes that are not listed
-	PackClassUnknown  = "(unknown)"  // the class cannot be determined from the record's pickle
-	PackClassDeletion = "(deletion)" // a deletion or an undone creation has no class
-)
-
 var _ PackEstimator = (*Mirror)(nil)
 
 // EstimatePack implements [PackEstimator]. It returns what the mirror's pack would remove

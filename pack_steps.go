@@ -27,6 +27,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-multierror"
+
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
 )
 

@@ -1,5 +1,16 @@
 package raidstorage
 
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/limits"
+)
+
 // How commits overlap.
 //
 // A commit on files spends nearly all of its time waiting for disks. If all backends
@@ -31,7 +42,7 @@ package raidstorage
 //   - L4 A member that was dropped for one transaction counts for none that ends later,
 //     whatever it says. (Three members, W=2: B2 dropped for T1, T2 on B1 and B2, B3
 //     fails: T2 acknowledged with one copy in the record.)
-//   - L5 Members of the record differ by at most pipelineDepth trailing transactions;
+//   - L5 Members of the record differ by at most limits.PipelineDepth trailing transactions;
 //     a resolve rolls all of them forward, in order. (Only the last one: the logs part.)
 //   - L6 Whatever else needs the commit slot - resolve, the last step of a recovery, a
 //     pack's cut, Change, Disable, Close - also waits until nothing is in flight, and
@@ -59,19 +70,6 @@ package raidstorage
 //	2 1 3 3   2 2 2 2   761,238
 //	3 1 3 3   1 1 1 1   252,847
 //	3 2 3 3   1 1 2 1   855,096
-
-import (
-	"context"
-	"errors"
-	"fmt"
-	"slices"
-	"sync/atomic"
-	"time"
-)
-
-// pipelineDepth bounds the transactions in flight: more do not make a sync cheaper, and
-// a resolve copies them one by one.
-const pipelineDepth = 16
 
 // pipeline is the order of commits.
 type pipeline struct {
@@ -201,7 +199,7 @@ func (p *pipeline) inFrontOf(ctx context.Context, t *mirrorTxn) (*flight, error)
 	}
 	m.mu.Lock()
 	var oldest *flight
-	if len(p.flights) >= pipelineDepth { // L5
+	if len(p.flights) >= limits.PipelineDepth { // L5
 		oldest = p.flights[0]
 	}
 	m.mu.Unlock()

@@ -213,7 +213,8 @@ func (m *Mirror) Supports(capability reflect.Type) bool {
 	case reflect.TypeFor[BlobTaker](): // backends that are none get blobs with the vote
 		capability = reflect.TypeFor[BlobLoader]()
 	}
-	if !implements(m, capability) {
+	// A server asks for Sizer at each commit, and Implements compares the names of all methods.
+	if capability != reflect.TypeFor[Sizer]() && !reflect.TypeOf(m).Implements(capability) {
 		return false
 	}
 	if capability == reflect.TypeFor[Python2Holder]() { // none in sync cannot tell

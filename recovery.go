@@ -1,5 +1,14 @@
 package raidstorage
 
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/limits"
+)
+
 // A recovery brings one backend, the target, to the end of the log, while commits
 // go on (docs/rules.md, V1 to V8 and F1):
 //
@@ -18,13 +27,6 @@ package raidstorage
 // counts on the target. Crash points: during the copy the target is a beginning of
 // the log, and the next recovery goes on from there; after the record was written it
 // holds every acknowledged transaction.
-
-import (
-	"context"
-	"errors"
-	"fmt"
-	"time"
-)
 
 // RecoverOptions configures the resync of a backend by [Mirror.RecoverWith].
 type RecoverOptions struct {
@@ -236,14 +238,14 @@ func (r *recovery) runFrom(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if n <= joinLag && r.mustAlign() {
+		if n <= limits.JoinLag && r.mustAlign() {
 			r.m.throttle.stops(r.b.cfg.Name) // commits do not wait for a pack
 			if err := r.align(ctx); err != nil {
 				return err
 			}
 			continue
 		}
-		if n <= joinLag {
+		if n <= limits.JoinLag {
 			joined, err := r.join(ctx)
 			if joined || err != nil {
 				return err

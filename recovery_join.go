@@ -6,10 +6,9 @@ import (
 	"slices"
 	"sync"
 	"time"
-)
 
-// joinLag is how many transactions may be left to copy under the commit slot.
-const joinLag = 4
+	"github.com/zeoraid/raidstorage/internal/limits"
+)
 
 // join takes the target into the mirror, with the commit slot held: no commit of
 // this front-end is under way. joined is false if too much had to be copied first.
@@ -30,13 +29,13 @@ func (r *recovery) join(ctx context.Context) (joined bool, err error) {
 	}
 	left, err := onWorker(ctx, m, "count", source, func(ctx context.Context) (left int, err error) {
 		for _, err := range source.timely.Iterate(ctx, r.last+1, last) {
-			if left++; err != nil || left > joinLag {
+			if left++; err != nil || left > limits.JoinLag {
 				return left, err
 			}
 		}
 		return left, nil
 	})
-	if err != nil || left > joinLag {
+	if err != nil || left > limits.JoinLag {
 		return false, err
 	}
 	r.progress(true, func(p *RecoveryProgress) { p.Phase, p.Target = PhaseJoin, last })

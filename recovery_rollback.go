@@ -1,5 +1,14 @@
 package raidstorage
 
+import (
+	"context"
+	"fmt"
+	"reflect"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/limits"
+)
+
 // A recovery removes transactions from its target in four cases only. The storage keeps
 // them in a file next to its own (see [Truncater]).
 //
@@ -11,13 +20,6 @@ package raidstorage
 // In the last two cases the target follows the sources at any cost. If truncating its tail
 // does not leave a prefix of their log, it gets a full resync: its whole log is set aside
 // and copied again (V13).
-
-import (
-	"context"
-	"fmt"
-	"reflect"
-	"slices"
-)
 
 // record returns the membership record, or an empty one if the target is the replacement of
 // a backend's storage: the record describes the old storage.
@@ -136,7 +138,7 @@ func (r *recovery) checkRollback(ctx context.Context, c common, overruled bool) 
 // when it left (V12). A packed transaction is never cut automatically: the revisions that it
 // replaced are gone.
 func wasInFlight(c common, inFlight Tail) bool {
-	return c.shared > 0 && c.extra <= pipelineDepth && c.first > inFlight.After && c.end <= inFlight.Through && c.targetHorizon <= c.last
+	return c.shared > 0 && c.extra <= limits.PipelineDepth && c.first > inFlight.After && c.end <= inFlight.Through && c.targetHorizon <= c.last
 }
 
 // isReplica reports whether the target holds a copy of this database, even if a pack of the

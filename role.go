@@ -1,10 +1,5 @@
 package raidstorage
 
-// What a backend is to its mirror. The role that counts is the one in the membership
-// record, beside the configured one: Promote, Demote and spares change it, and it stays
-// over restarts. A configuration that says another role than when the record was
-// written wins, at a start and in a Change: then the operator has decided anew.
-
 import (
 	"context"
 	"fmt"
@@ -12,47 +7,10 @@ import (
 	"time"
 )
 
-// Role determines how a mirror uses a backend.
-type Role int
-
-const (
-	// RoleFull is a synchronous replica. While it is in sync, it takes part in every commit,
-	// serves reads and counts toward the quorums.
-	RoleFull Role = iota
-	// RoleAsync is an asynchronous replica, suitable for a distant or slow storage. It
-	// follows the log of the other backends. Commits never wait for it, and it never counts
-	// toward the quorums. It serves reads only through [Mirror.Stale].
-	RoleAsync
-	// RoleSpare is a backend that is idle until it is promoted or replaces a failed full
-	// backend; see [Config.SpareAfter]. Its storage is closed, and its contents do not count
-	// as a replica.
-	RoleSpare
-)
-
-var roleNames = [...]string{"full", "async", "spare"}
-
-// String returns the name of the role, as used in configurations, membership records and
-// tools.
-func (r Role) String() string {
-	if r < 0 || int(r) >= len(roleNames) {
-		return fmt.Sprintf("Role(%d)", int(r))
-	}
-	return roleNames[r]
-}
-
-// MarshalText encodes the role as its name.
-func (r Role) MarshalText() ([]byte, error) { return []byte(r.String()), nil }
-
-// UnmarshalText decodes the name of a role. It returns an [*InvalidError] for an unknown
-// name.
-func (r *Role) UnmarshalText(text []byte) error {
-	i := slices.Index(roleNames[:], string(text))
-	if i < 0 {
-		return &InvalidError{Op: "role", Reason: fmt.Sprintf("unknown role %.40q; valid roles are full, async and spare", text)}
-	}
-	*r = Role(i)
-	return nil
-}
+// What a backend is to its mirror. The role that counts is the one in the membership
+// record, beside the configured one: Promote, Demote and spares change it, and it stays
+// over restarts. A configuration that says another role than when the record was
+// written wins, at a start and in a Change: then the operator has decided anew.
 
 // MemberRole holds a backend's configured role and its actual role.
 type MemberRole struct {

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
 )
 
@@ -143,7 +144,7 @@ func (r *roundOf[T]) sendAs(call answerer, i int, worker chan job) {
 	case worker <- job{call, i}:
 	default: // others may have given up soon and left their calls: it hangs if that lasts
 		now := time.Now()
-		if s.stalled.CompareAndSwap(nil, &now); now.Sub(*cmp.Or(s.stalled.Load(), &now)) >= silence {
+		if s.stalled.CompareAndSwap(nil, &now); now.Sub(*cmp.Or(s.stalled.Load(), &now)) >= limits.Silence {
 			r.answer(i, none, fmt.Errorf("%d calls are waiting: %w", cap(worker), context.DeadlineExceeded))
 		}
 	}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/limits"
 )
 
 // OIDGap is how many oids a [Mirror] skips at each start, above the highest one stored. Clients
@@ -147,8 +149,8 @@ func (d *doubts) compareTails(ctx context.Context, tails []tail) (behind, bad []
 			return nil, nil, err
 		case t.last < seen:
 			reason = fmt.Errorf("log ends at %v, before the last acknowledged transaction %v", t.last, seen)
-		case reason == nil && missing > pipelineDepth:
-			reason = fmt.Errorf("log ends at %v, more than %d transactions behind the other backends", t.last, pipelineDepth)
+		case reason == nil && missing > limits.PipelineDepth:
+			reason = fmt.Errorf("log ends at %v, more than %d transactions behind the other backends", t.last, limits.PipelineDepth)
 		case reason == nil:
 			behind = append(behind, t)
 			continue
@@ -197,7 +199,7 @@ func count(tails []tail, t tail) (n int) {
 	return n
 }
 
-// missing counts the transactions, up to pipelineDepth+1, that keep has after short's end. A
+// missing counts the transactions, up to limits.PipelineDepth+1, that keep has after short's end. A
 // reason says that short's log is not a beginning of keep's, an error that keep
 // cannot be asked.
 func (d *doubts) missing(ctx context.Context, short, keep tail) (n int, reason, err error) {
@@ -214,7 +216,7 @@ func (d *doubts) missing(ctx context.Context, short, keep tail) (n int, reason, 
 			return -1, err
 		}
 		for _, err := range source.timely.Iterate(ctx, short.last+1, keep.last) {
-			if n++; err != nil || n > pipelineDepth {
+			if n++; err != nil || n > limits.PipelineDepth {
 				return n, err
 			}
 		}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/catchup"
+	"github.com/zeoraid/raidstorage/internal/limits"
 )
 
 // CatchUp configures the commit throttling that lets a resync complete while applications
@@ -88,7 +89,7 @@ type throttle struct {
 
 func (th *throttle) init(m *Mirror) {
 	th.m = m
-	th.controller = catchup.Controller{Ratio: m.cfg.CatchUp.Ratio, Near: joinLag}
+	th.controller = catchup.Controller{Ratio: m.cfg.CatchUp.Ratio, Near: limits.JoinLag}
 }
 
 // await waits until t may be committed: before it takes the commit slot, so

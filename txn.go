@@ -61,7 +61,7 @@ func (m *Mirror) Begin(ctx context.Context, meta Meta) (Txn, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	if err := meta.check(); err != nil {
+	if err := checkMeta(meta); err != nil {
 		return nil, err
 	}
 	if meta.Status == 0 {
@@ -74,8 +74,8 @@ func (m *Mirror) Begin(ctx context.Context, meta Meta) (Txn, error) {
 	return t, nil
 }
 
-// check returns an *InvalidError for metadata that no storage could keep.
-func (m Meta) check() error {
+// checkMeta returns an [*InvalidError] for metadata that no storage could keep.
+func checkMeta(m Meta) error {
 	if len(m.User) > MaxMetaBytes || len(m.Description) > MaxMetaBytes || len(m.Extension) > MaxMetaBytes {
 		return &InvalidError{Op: "begin", Reason: "user, description or extension is too long"}
 	}

@@ -44,8 +44,8 @@ func TestAViewHasAllThatAMemberMayHave(t *testing.T) {
 		starting
 		sending
 	}
-	others := []string{"Register", "Termed", "Notebook", "Noter", "LoadSender", "LoadAnswer", "StagedPack", "BlobMend", "TakenBlob"} // what no storage is
-	for _, name := range interfacesOf(t, "..") {
+	others := []string{"LoadSender", "LoadAnswer", "StagedPack", "BlobMend", "TakenBlob"} // what no storage is
+	for _, name := range interfacesOf(t, "../storage") {
 		if typ := storages[name]; typ != nil {
 			if !reflect.TypeFor[*startingView]().Implements(typ) {
 				t.Errorf("a view is no %s", name)

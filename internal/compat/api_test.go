@@ -57,11 +57,12 @@ func short(pkg *types.Package) string {
 }
 
 func describe(o *types.TypeName, add func(format string, args ...any)) {
-	if o.IsAlias() {
+	named, _ := types.Unalias(o.Type()).(*types.Named)
+	// An alias of a type of the same name in this module is that type, moved to another package.
+	if o.IsAlias() && (named == nil || named.Obj().Name() != o.Name() || !ours(named.Obj().Pkg())) {
 		add("type %s = %s", o.Name(), word(types.Unalias(o.Type())))
 		return
 	}
-	named := o.Type().(*types.Named)
 	head := o.Name() + parameters(named.TypeParams())
 	switch u := named.Underlying().(type) {
 	case *types.Interface:
@@ -120,12 +121,17 @@ func parameters(list *types.TypeParamList) string {
 // word writes a type. Names of parameters may change, so they are left out.
 func word(t types.Type) string {
 	return types.TypeString(nameless(t), func(p *types.Package) string {
-		if strings.HasPrefix(p.Path(), modulePath) {
+		switch {
+		case p.Path() == modulePath+"/storage": // released as part of the root, which has aliases
+			return "raidstorage"
+		case ours(p):
 			return p.Name()
 		}
 		return p.Path()
 	})
 }
+
+func ours(p *types.Package) bool { return p != nil && strings.HasPrefix(p.Path(), modulePath) }
 
 func nameless(t types.Type) types.Type {
 	switch t := t.(type) {

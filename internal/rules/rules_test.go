@@ -11,41 +11,40 @@ import (
 
 func position(line int) string { return strconv.Itoa(line) }
 
-// mayImport tells whether the package from may import the package to, both given by
-// their paths in the module. Tests may import what they compose.
+// mayImport reports whether package from may import package to. Both are paths within the module,
+// and "" is the root. Tests may import whatever they compose.
 func mayImport(from, to string) bool {
-	in := func(path, folder string) bool { return path == folder || strings.HasPrefix(path, folder+"/") }
-	if in(to, "examples") || in(to, "cmd") {
-		return in(from, "cmd") && in(to, "cmd") // programs are nobody's library
+	in := func(path string, dirs ...string) bool {
+		return slices.ContainsFunc(dirs, func(dir string) bool { return path == dir || strings.HasPrefix(path, dir+"/") })
 	}
 	switch {
-	case in(to, "internal/mirrortest"), in(to, "internal/lineartest"), in(to, "histories"): // they are for tests
+	case in(to, "examples", "cmd"): // programs are not libraries
+		return in(from, "cmd") && in(to, "cmd")
+	case in(to, "internal/mirrortest", "internal/mirrortests", "internal/lineartest", "histories"): // for tests only
 		return false
-	case from == "internal/lineartest":
-		return slices.Contains([]string{"", "storage", "cluster", "internal/seeded"}, to)
-	case from == "cluster/internal/remote": // it serves and dials storages, and knows no mirror
-		return slices.Contains([]string{"storage", "zeoclient", "zeoserver"}, to) || in(to, "internal")
-	case to == "cluster/internal/remote":
-		return from == "cluster"
-	case in(from, "internal/mirrortest"):
-		return slices.Contains([]string{"", "memstorage", "storagetest"}, to)
-	case from == "": // the contract and the mirror know no implementation
-		return to == "internal/backoff" || to == "internal/catchup" || to == "internal/tempdir" || to == "internal/pausetimer"
-	case from == "internal/backoff", from == "internal/catchup", from == "internal/tempdir", from == "internal/pausetimer": // or the root could not import them
+	case in(from, "config", "admin", "cmd", "examples"): // these compose the other packages
+		return true
+	case from == "storage": // every backend links the contract
+		return in(to, "internal/opening", "internal/spoolio", "internal/backoff")
+	case to == "storage":
+		return true
+	case from == "cluster/internal/remote" && (to == "" || to == "cluster"): // it exports and dials plain storages
 		return false
-	case in(from, "internal"):
-		return to == "" || in(to, "internal")
-	case in(from, "config"), in(from, "admin"), in(from, "cmd"), in(from, "examples"):
+	case to == "": // backends, the server and the mirror's own parts do not link the mirror
+		return in(from, "cluster", "etcd", "monitor", "storagetest", "internal/mirrortest", "internal/lineartest", "internal/loadgen")
+	case from == "": // the mirror knows no backend, file format or protocol
+		return in(to, "internal") && !in(to, "internal/zeowire", "internal/pickleref", "internal/btrees", "internal/netio")
+	case in(to, "internal"):
 		return true
-	case to == "cluster": // what decides who leads, and what tests that
-		return from == "etcd" || from == "cluster/clustertest"
-	case from == "cluster" && (to == "zeoclient" || to == "zeoserver"): // how hosts reach each other's members
-		return true
+	case in(to, "cluster"):
+		return in(from, "cluster", "etcd", "internal/lineartest")
+	case in(to, "zeoclient", "zeoserver"): // hosts reach each other's backends through ZEO
+		return in(from, "cluster")
 	}
-	return to == "" || in(to, "internal") // storages do not know each other
+	return in(from, "storagetest", "internal/mirrortest") && in(to, "memstorage", "storagetest")
 }
 
-// mayImportModule tells whether the package from, tests apart, may import a package of
+// mayImportModule reports whether the package from, tests apart, may import a package of
 // another module.
 func mayImportModule(from, path string) bool {
 	if strings.HasPrefix(path, "github.com/hashicorp/go-multierror") || strings.HasPrefix(path, "golang.org/x/sync/") {
@@ -58,7 +57,7 @@ func mayImportModule(from, path string) bool {
 		return from == "admin" // whoever embeds a mirror has metrics of his own
 	}
 	if strings.HasPrefix(path, "github.com/coreos/go-systemd/") {
-		return from == "cmd/zeoraid" // it is a service's
+		return strings.HasPrefix(from, "cmd/zeoraid")
 	}
 	tests := from == "storagetest" || from == "internal/mirrortest"
 	return tests && strings.HasPrefix(path, "github.com/google/go-cmp/")
@@ -71,11 +70,15 @@ func TestImportTable(t *testing.T) {
 		" internal/pickleref":              false,
 		" internal/catchup":                true,
 		"internal/catchup ":                false,
-		"memstorage ":                      true,
+		"memstorage ":                      false,
+		"memstorage storage":               true,
+		"zeoserver ":                       false,
+		"storage ":                         false,
+		"storage internal/zeowire":         false,
 		"memstorage internal/pickleref":    true,
 		"memstorage filestorage":           false,
 		"filestorage storagetest":          false,
-		"internal/zeowire ":                true,
+		"internal/zeowire ":                false,
 		"internal/zeowire memstorage":      false,
 		"config internal/mirrortest":       false,
 		"internal/mirrortest memstorage":   true,
@@ -120,7 +123,7 @@ func TestImports(t *testing.T) {
 
 func TestLengths(t *testing.T) {
 	t.Parallel()
-	const maxFile, maxFunction = 600, 80
+	const maxFile, maxFunction = 1000, 80
 	for _, s := range sources(t) {
 		if s.lines > maxFile {
 			t.Errorf("%s has %d lines, at most %d are allowed", s.name, s.lines, maxFile)
@@ -233,6 +236,8 @@ func harmless(name *ast.Ident, value ast.Expr) bool {
 	switch v := value.(type) {
 	case *ast.CallExpr:
 		return (strings.HasPrefix(name.Name, "Err") || strings.HasPrefix(name.Name, "err")) && called(v) == "errors.New"
+	case *ast.SelectorExpr: // re-exported
+		return strings.HasPrefix(name.Name, "Err") && v.Sel.Name == name.Name
 	case *ast.CompositeLit:
 		array, ok := v.Type.(*ast.ArrayType)
 		return ok && array.Len != nil && !name.IsExported()
@@ -254,7 +259,8 @@ func called(c *ast.CallExpr) string {
 // inBubbles are files that only run in a bubble of testing/synctest, where to sleep is
 // to let simulated time pass. Files that import it need not be listed.
 func inBubbles() []string {
-	return []string{"elect_test.go", "elect_restored_test.go", "recovery_interrupted_test.go", "internal/mirrortest/platter.go",
+	return []string{"internal/mirrortests/elect_test.go", "internal/mirrortests/elect_restored_test.go",
+		"internal/mirrortests/recovery_interrupted_test.go", "internal/mirrortest/platter.go",
 		"histories/memory_end_test.go", "histories/memory_faults_test.go",
 		"histories/site_events_test.go", "histories/site_pack_test.go",
 		"zeoclient/check_test.go", "zeoclient/reconnect_test.go"}

@@ -1,0 +1,15 @@
+// Package limits holds the fixed limits of the mirror that its black-box tests depend on.
+package limits
+
+import "time"
+
+const (
+	// PipelineDepth is the maximum number of transactions in flight. More would not make a group
+	// commit cheaper, and in-doubt resolution copies them one by one.
+	PipelineDepth = 16
+	// JoinLag is the number of transactions that a resync may leave to be copied under the commit
+	// lock.
+	JoinLag = 4
+	// Silence is how long a backend may show no progress after the others have responded.
+	Silence = 5 * time.Second
+)

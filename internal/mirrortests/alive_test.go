@@ -1,0 +1,204 @@
+package mirrortests
+
+import (
+	"context"
+	"errors"
+	"reflect"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// noticed is within how long a loss must be noticed while nobody works.
+const noticed = 10 * time.Second
+
+// idle lets time pass in which nobody asks anything of the mirror.
+func idle(d time.Duration) {
+	time.Sleep(d)
+	synctest.Wait()
+}
+
+// wantOut checks that a backend is not in sync any more, for a reason that has text.
+func (w *world) wantOut(m *raidstorage.Mirror, name, text string) {
+	w.T.Helper()
+	got, reason := mirrortest.State(m, name)
+	if got == raidstorage.StateInSync || !strings.Contains(reason, text) {
+		w.T.Errorf("%s is %v (%s), want it out with %q", name, got, reason, text)
+	}
+	if c := m.Status().Condition; c != raidstorage.Degraded {
+		w.T.Errorf("the mirror is %v", c)
+	}
+}
+
+func TestALostMemberIsNoticedInIdleTime(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		w.MustCommit(m, 1, "x")
+		w.Backend("b2").CutOff()
+		idle(noticed)
+		w.wantOut(m, "b2", "the connection is cut")
+		w.WantInSync("b1")
+	})
+}
+
+func TestAMemberThatLostTransactionsIsNoticedInIdleTime(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		first := w.MustCommit(m, 1, "x")
+		last := w.MustCommit(m, 1, "y")
+		if err := w.Disks[1].Another("by hand").TruncateAfter(t.Context(), first, last); err != nil {
+			t.Fatal(err)
+		}
+		idle(noticed)
+		w.wantOut(m, "b2", "before the last acknowledged transaction")
+		w.WantInSync("b1")
+	})
+}
+
+// The storage tells of nothing, as one whose notifications were lost.
+func TestAForeignCommitIsNoticedInIdleTime(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		w.MustCommit(m, 1, "x")
+		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallNotify})
+		w.MustCommit(w.Disks[1].Another("an old client"), 1, "foreign")
+		idle(noticed)
+		w.wantOut(m, "b2", "last transaction")
+		mirrortest.WantData(t, m, 1, "x")
+	})
+}
+
+// All copies hang at the same time, as on one disk: the last one is kept, and told of.
+func TestTheLastCopyIsNotDroppedForASlowAnswer(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		w.MustCommit(m, 1, "x")
+		for _, b := range []string{"b1", "b2"} {
+			w.Backend(b).Inject(storagetest.Fault{Call: storagetest.CallLastTID, Kind: storagetest.HangHard})
+		}
+		idle(time.Minute)
+		left := ""
+		for _, b := range m.Status().Backends {
+			if b.State == raidstorage.StateInSync {
+				left += b.Name
+				if !strings.Contains(b.Reason, "no heartbeat") {
+					t.Errorf("the reason is %q", b.Reason)
+				}
+			}
+		}
+		if len(left) != 2 {
+			t.Fatalf("in sync are %q, want one", left)
+		}
+		mirrortest.WantData(t, m, 1, "x")
+		for _, b := range []string{"b1", "b2"} {
+			w.Backend(b).Clear()
+			w.Backend(b).Release()
+		}
+		idle(noticed)
+		if got, reason := mirrortest.State(m, left); got != raidstorage.StateInSync || reason != "" {
+			t.Errorf("%s answers again, and is %v (%s)", left, got, reason)
+		}
+	})
+}
+
+func TestNobodyIsAskedThatHasJustCommitted(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		asked := func() (n int) {
+			for _, c := range w.Backend("b1").Calls() {
+				if c.Call == storagetest.CallLastTID {
+					n++
+				}
+			}
+			return n
+		}
+		before := asked()
+		for range 100 {
+			w.MustCommit(m, 1, "x")
+			idle(time.Second)
+		}
+		if asked() != before {
+			t.Error("the last tid was asked for, which each commit tells")
+		}
+		idle(noticed)
+		if asked() == before {
+			t.Error("nobody looks at an idle member")
+		}
+	})
+}
+
+// checked is a file, say: nobody else can reach what it holds, and it can tell whether it
+// is still there.
+type checked struct {
+	*storagetest.FaultyStorage
+	lost  atomic.Bool
+	stall atomic.Int64 // how long a Check takes
+}
+
+var errReplaced = errors.New("the file was replaced")
+
+func (c *checked) Check(ctx context.Context) error {
+	select {
+	case <-time.After(time.Duration(c.stall.Load())):
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if c.lost.Load() {
+		return errReplaced
+	}
+	return nil
+}
+
+func (c *checked) Supports(capability reflect.Type) bool {
+	return capability == reflect.TypeFor[raidstorage.Checker]() || c.FaultyStorage.Supports(capability)
+}
+
+// checkable has each backend opened as a checked one, and returns those.
+func (w *world) checkable() map[string]*checked {
+	files := make(map[string]*checked)
+	for i, b := range w.Config.Backends {
+		files[b.Name] = &checked{}
+		w.Config.Backends[i].Open = func(ctx context.Context) (raidstorage.Storage, error) {
+			s, err := b.Open(ctx)
+			if err != nil {
+				return nil, err
+			}
+			files[b.Name].FaultyStorage = s.(*storagetest.FaultyStorage)
+			return files[b.Name], nil
+		}
+	}
+	return files
+}
+
+func TestAReplacedFileIsNoticed(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		files := w.checkable()
+		m := w.Start()
+		w.MustCommit(m, 1, "x")
+		files["b2"].lost.Store(true)
+		for range 5 { // commits do not prove it
+			w.MustCommit(m, 1, "y")
+			idle(time.Second)
+		}
+		w.wantOut(m, "b2", errReplaced.Error())
+
+		// What was opened is all that is left of the last copy: it is kept.
+		files["b1"].lost.Store(true)
+		idle(noticed)
+		if got, reason := mirrortest.State(m, "b1"); got != raidstorage.StateInSync || !strings.Contains(reason, errReplaced.Error()) {
+			t.Errorf("the last copy is %v (%s)", got, reason)
+		}
+		w.MustCommit(m, 1, "z")
+		for _, c := range w.Backend("b1").Calls() {
+			if c.Call == storagetest.CallClose {
+				t.Error("the last copy was closed")
+			}
+		}
+	})
+}

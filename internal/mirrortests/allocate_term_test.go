@@ -1,0 +1,211 @@
+package mirrortests
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"log/slog"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/mirrortest"
+)
+
+// termRegister is one that front-ends use by turns, and that can be out.
+type termRegister struct {
+	*mirrortest.Register
+	term uint64
+	out  func() bool
+	n    *atomic.Int64 // if there, counts ranges of tids
+}
+
+func (r termRegister) Term() uint64 { return r.term }
+
+func (r termRegister) Reserve(ctx context.Context, floor, step raidstorage.Marks) (raidstorage.Marks, error) {
+	if r.n != nil && step.TID > 0 {
+		r.n.Add(1)
+	}
+	if r.out() {
+		<-ctx.Done()
+		return raidstorage.Marks{}, errors.New("no answer")
+	}
+	return r.Register.Reserve(ctx, floor, step)
+}
+
+// H15: the service that keeps the register is out for ten minutes, under load. Commits and new
+// objects go on, and the next front-end gives none of their ids again, though it has a clock that
+// is behind.
+func TestH15CommitsGoOnWithoutTheRegister(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		var out atomic.Bool
+		late := time.Duration(0)
+		w.Config.Clock = func() time.Time { return time.Now().Add(-late) }
+		tids, oids := make(map[raidstorage.TID]bool), make(map[raidstorage.OID]bool)
+		work := func(m *raidstorage.Mirror, patience time.Duration) {
+			t.Helper()
+			began := time.Now()
+			tid := w.MustCommit(m, 1, "x")
+			if tids[tid] {
+				t.Fatalf("tid %v was given twice", tid)
+			}
+			tids[tid] = true
+			got, err := m.NewOIDs(t.Context(), 10)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, oid := range got {
+				if oids[oid] {
+					t.Fatalf("oid %v was given twice", oid)
+				}
+				oids[oid] = true
+			}
+			if took := time.Since(began); took > patience {
+				t.Errorf("a commit and new oids took %v", took)
+			}
+		}
+		for term := range uint64(3) {
+			w.Config.Membership = termRegister{Register: w.Register, term: term, out: out.Load}
+			m := w.Start()
+			for range 100 {
+				work(m, 0)
+				<-time.After(time.Second) // simulated
+			}
+			out.Store(true)
+			for i := range 200 {
+				work(m, 2*time.Second)
+				if i > 15 { // it is known to be out
+					work(m, 0)
+				}
+				<-time.After(3 * time.Second)
+			}
+			w.Crash(m)
+			out.Store(false)
+			late += time.Hour
+		}
+	})
+}
+
+// A front-end takes over, and the service goes out before anybody has asked for new objects.
+func TestH15OIDsBeforeTheRegisterGoesOut(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		var out atomic.Bool
+		w.Config.Membership = termRegister{Register: w.Register, term: 1, out: out.Load}
+		m := w.Start()
+		<-time.After(time.Second) // simulated
+		out.Store(true)
+		if _, err := m.NewOIDs(t.Context(), 1000); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+// A site that moves in brings its transactions with it: their tids are those of years.
+func TestALoadOfOldTransactionsDoesNotWaitForTheRegister(t *testing.T) {
+	scenario(t, 1, func(t *testing.T, w *world) {
+		var n atomic.Int64
+		w.Config.Membership = termRegister{Register: w.Register, term: 1, out: func() bool { return false }, n: &n}
+		m := w.Start()
+		at, last := time.Now().Add(-10_000*time.Hour), raidstorage.TID(0)
+		for range 100 {
+			at = at.Add(time.Hour)
+			txn, err := m.Begin(t.Context(), raidstorage.Meta{TID: raidstorage.TIDFromTime(at)})
+			if err == nil {
+				err = txn.Store(t.Context(), 1, last, []byte("x"))
+			}
+			if err == nil {
+				_, err = txn.Vote(t.Context())
+			}
+			if err == nil {
+				last, err = txn.Finish(t.Context())
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		if n := n.Load(); n > 2 {
+			t.Errorf("100 transactions have reserved tids %d times", n)
+		}
+	})
+}
+
+func TestARegisterThatIsOutIsTold(t *testing.T) {
+	scenario(t, 1, func(t *testing.T, w *world) {
+		var log bytes.Buffer
+		var out atomic.Bool
+		w.Config.Logger = slog.New(slog.NewTextHandler(&log, nil))
+		w.Config.Membership = termRegister{Register: w.Register, term: 1, out: out.Load}
+		m := w.Start()
+		out.Store(true)
+		for range 10 {
+			w.MustCommit(m, 1, "x")
+			<-time.After(time.Minute) // simulated
+		}
+		w.Crash(m)
+		if n := strings.Count(log.String(), "membership store is not responding; commits continue"); n != 1 {
+			t.Errorf("it was told %d times:\n%s", n, &log)
+		}
+	})
+}
+
+// Every failover or restart skips the tids that were reserved. The distance to the clock must
+// not add up, and every tid must still be reserved before it is used (C2, H15, V12).
+func TestTIDsStayNearTheClockAcrossFailovers(t *testing.T) {
+	for name, cluster := range map[string]bool{"cluster": true, "one server": false} {
+		t.Run(name, func(t *testing.T) {
+			scenario(t, 2, func(t *testing.T, w *world) {
+				var last raidstorage.TID
+				for i := range 30 {
+					if cluster {
+						w.Config.Membership = termRegister{Register: w.Register, term: uint64(i + 1), out: func() bool { return false }}
+					}
+					reserved := func() raidstorage.TID {
+						marks, err := w.Register.Reserve(t.Context(), raidstorage.Marks{}, raidstorage.Marks{})
+						if err != nil {
+							t.Fatal(err)
+						}
+						return marks.TID
+					}
+					last = max(last, reserved())
+					m := w.Start()
+					for range 1 + i%7*i%5*4 { // terms of half a second to eight seconds
+						tid := w.MustCommit(m, 1, "x")
+						if tid <= last || tid > reserved() {
+							t.Fatalf("start %d: tid %v is not between %v and the mark %v", i, tid, last, reserved())
+						}
+						if ahead := time.Until(tid.Time()); ahead > 15*time.Second {
+							t.Fatalf("start %d: the tid is %v ahead of the clock", i, ahead)
+						}
+						last = tid
+						<-time.After(time.Second / 2) // simulated
+					}
+					w.Crash(m)
+				}
+			})
+		})
+	}
+}
+
+// Tids that follow another clock, as under another mirror, are reserved in full steps.
+func TestTIDsOfAFasterClockRarelyWriteTheRegister(t *testing.T) {
+	scenario(t, 1, func(t *testing.T, w *world) {
+		var n atomic.Int64
+		w.Config.Membership = termRegister{Register: w.Register, term: 1, out: func() bool { return false }, n: &n}
+		m := w.Start()
+		for i := range raidstorage.OID(20) {
+			txn := begin(t, m, raidstorage.Meta{TID: raidstorage.TIDFromTime(time.Now().Add(time.Minute))}, i, 0)
+			if _, err := txn.Vote(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			if _, err := txn.Finish(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			<-time.After(time.Second / 2) // simulated
+		}
+		if n := n.Load(); n > 3 { // one is from the start
+			t.Errorf("ten seconds of commits reserved tids %d times", n)
+		}
+	})
+}

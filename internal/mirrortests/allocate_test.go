@@ -1,0 +1,133 @@
+package mirrortests
+
+import (
+	"math"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// C9: no oid twice, whichever backends come and go.
+func TestOIDsAreNeverHandedOutTwice(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		seen := map[raidstorage.OID]bool{}
+		take := func(m raidstorage.Storage) {
+			oids, err := m.NewOIDs(t.Context(), 50)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, oid := range oids {
+				if seen[oid] || oid == 0 {
+					t.Errorf("oid %v was handed out twice", oid)
+				}
+				seen[oid] = true
+			}
+		}
+		m := w.Start()
+		take(m)
+		w.MustCommit(m, 100_000, "a client's own oid")
+		take(m)
+		w.Backend("b1").CutOff()
+		w.MustCommit(m, 1, "x")
+		take(m)
+		w.Crash(m)
+		m = w.Start()
+		take(m)
+		if err := m.Recover(t.Context(), "b1"); err != nil {
+			t.Fatal(err)
+		}
+		take(m)
+		for oid := range seen {
+			if oid > 60 && oid <= 100_000 {
+				t.Errorf("oid %v was handed out after 100000 was stored", oid)
+				break
+			}
+		}
+	})
+}
+
+// C2's counterexample itself: a transaction of unknown outcome survives on a backend
+// that is away, and the mirror goes on without it; the next tid must be another
+// one, though the clock stands still and no log that is left has it.
+func TestTidOfALostAttemptIsNotGivenAgain(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		at := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
+		w.Config.Clock = func() time.Time { return at }
+		m := w.Start()
+		w.MustCommit(m, 1, "before")
+		w.finishOnlyAt(m, "b1", "doubtful")
+		lost := w.Log("b1")
+		w.SetDown(true, "b1")
+		m = w.Start()
+		if tid := w.MustCommit(m, 1, "after"); tid == lost[len(lost)-1].TID {
+			t.Errorf("tid %v was given to two transactions", tid)
+		}
+		w.SetDown(false, "b1")
+		if err := m.Recover(t.Context(), "b1"); err != nil {
+			t.Error(err)
+		}
+		w.WantEqual("b1", "b2") // it was not taken for equal with another last transaction
+	})
+}
+
+// C2, V8: tids are never given twice, whatever the clock does and
+// however an attempt ended, and ends with equal tids are compared by content.
+func TestTidsAreNeverGivenTwice(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		w.Config.AutoRecover = raidstorage.AutoRecoverOn
+		at := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
+		w.Config.Clock = func() time.Time { return at }
+		seen := make(map[raidstorage.TID]string)
+		note := func(tid raidstorage.TID, what string) {
+			if before, ok := seen[tid]; ok {
+				t.Errorf("tid %v was given to %s and to %s", tid, before, what)
+			}
+			seen[tid] = what
+		}
+		m := w.Start()
+		note(w.MustCommit(m, 1, "a"), "a commit")
+		w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.Disconnect, Times: 1})
+		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.Disconnect, Times: 1})
+		note(w.WantUnknown(m, 1, "b"), "an unknown outcome")
+		w.WaitState(m, "b1", raidstorage.StateInSync)
+		note(w.MustCommit(m, 1, "c"), "a commit after it")
+		w.Crash(m)
+		at = at.Add(-time.Hour)
+		m = w.Start()
+		note(w.MustCommit(m, 1, "d"), "a commit after a restart")
+		for range 2 {
+			w.Crash(m)
+			m = w.Start()
+			note(w.MustCommit(m, 1, "e"), "a commit after another restart")
+		}
+	})
+}
+
+// Ids at the end of their ranges are refused, and stop nothing.
+func TestGreatestIDsAreRefused(t *testing.T) {
+	scenario(t, 1, func(t *testing.T, w *world) {
+		m := w.Start()
+		first := w.MustCommit(m, 1, "x")
+		_, err := m.Begin(t.Context(), raidstorage.Meta{TID: raidstorage.MaxTID})
+		mirrortest.WantErr[*raidstorage.InvalidError](t, "Begin with MaxTID", err)
+		_, err = begin(t, m, raidstorage.Meta{TID: raidstorage.MaxGivenTID}, 1, first+1).Vote(t.Context())
+		mirrortest.WantErr[*raidstorage.ConflictError](t, "Vote for the last tid", err)
+		w.MustCommit(m, 2, "a refused transaction does not use up the tids")
+
+		txn, err := m.Begin(t.Context(), raidstorage.Meta{})
+		if err == nil {
+			err = txn.Store(t.Context(), math.MaxUint64, 0, []byte("the last oid"))
+		}
+		if err == nil {
+			_, err = txn.Vote(t.Context())
+		}
+		mirrortest.WantErr[*raidstorage.InvalidError](t, "storing the last oid", err)
+		if oids, err := m.NewOIDs(t.Context(), 3); err != nil || oids[2] > raidstorage.MaxGivenOID {
+			t.Errorf("NewOIDs after that: %v (%v)", oids, err)
+		}
+		w.MustCommit(m, 2, "goes on")
+	})
+}

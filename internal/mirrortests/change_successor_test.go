@@ -1,0 +1,164 @@
+package mirrortests
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// succeeding is a mirror of two whose storages can be told apart, and a third storage for the
+// place of b2.
+func succeeding(t *testing.T, auto raidstorage.AutoRecover, f func(t *testing.T, w *world, m *raidstorage.Mirror, next raidstorage.Backend)) {
+	t.Helper()
+	scenarioIn(t, 3, func(t *testing.T, w *world) {
+		all := w.Config.Backends
+		for i := range all {
+			all[i].Identity = "disk of " + all[i].Name
+		}
+		w.Config.Backends, w.Config.AutoRecover = all[:2:2], auto
+		m := w.Start()
+		w.Fill(m, 20)
+		f(t, w, m, raidstorage.Backend{Name: "b2", Identity: all[2].Identity, Open: all[2].Open})
+	})
+}
+
+func (w *world) wantLogs(names ...string) {
+	w.T.Helper()
+	for _, name := range names[1:] {
+		if diff := cmp.Diff(w.Log(names[0]), w.Log(name)); diff != "" {
+			w.T.Errorf("%s and %s differ:\n%s", names[0], name, diff)
+		}
+	}
+}
+
+// V10: a healthy backend that is replaced stays in sync until the new storage is: at no moment
+// is there one copy only.
+func TestV10AHealthyBackendServesUntilTheNewStorageDoes(t *testing.T) {
+	t.Parallel()
+	for _, auto := range []raidstorage.AutoRecover{raidstorage.AutoRecoverOn, raidstorage.AutoRecoverOff} {
+		succeeding(t, auto, func(t *testing.T, w *world, m *raidstorage.Mirror, next raidstorage.Backend) {
+			copied := 0
+			w.OnOpen(func(name string, s *storagetest.FaultyStorage) {
+				w.OnOpen(nil)
+				s.Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.Observe, Hook: func() {
+					copied++
+					w.WantInSync("b1", "b2")
+					if copied == 10 {
+						w.MustCommit(m, 1, "while the new storage is filled")
+						w.wantLogs("b1", "b2")
+					}
+				}})
+			})
+			if err := m.Replace(t.Context(), "b2", next); err != nil {
+				t.Fatal(err)
+			}
+			w.WantInSync("b1", "b2")
+			if err := m.Recover(t.Context(), "b2"); err != nil {
+				t.Fatal(err)
+			}
+			if copied < 20 {
+				t.Errorf("%d transactions were copied", copied)
+			}
+			w.WantInSync("b1", "b2")
+			if r := w.Record(); r.Identities["b2"] != next.Identity || len(r.New) > 0 {
+				t.Errorf("the record is %+v", r)
+			}
+			old := len(w.Log("b2"))
+			w.MustCommit(m, 1, "on the new storage")
+			synctest.Wait()
+			w.wantLogs("b1", "b3") // b3 is the disk that b2 has now
+			if got := len(w.Log("b2")); got != old {
+				t.Errorf("the storage that was replaced has %d transactions, and had %d", got, old)
+			}
+			if got := m.Status().Condition; got != raidstorage.Optimal {
+				t.Errorf("the mirror is %v", got)
+			}
+		})
+	}
+}
+
+// A pack, another change and a new storage that fails interrupt the copy, and the present
+// storage goes on.
+func TestV10WhatComesBetweenAReplacement(t *testing.T) {
+	t.Parallel()
+	for what, between := range map[string]func(t *testing.T, w *world, m *raidstorage.Mirror){
+		"a pack": func(t *testing.T, w *world, m *raidstorage.Mirror) { mustPack(t, m, raidstorage.MaxTID) },
+		"a change": func(t *testing.T, w *world, m *raidstorage.Mirror) {
+			if err := m.SetReadPolicy(t.Context(), raidstorage.PrimaryFirst); err != nil {
+				t.Error(err)
+			}
+		},
+		"a fault": func(t *testing.T, w *world, m *raidstorage.Mirror) {
+			w.Backend("b3").Inject(storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.Disconnect, Times: 1})
+		},
+	} {
+		t.Run(what, func(t *testing.T) {
+			succeeding(t, raidstorage.AutoRecoverOn, func(t *testing.T, w *world, m *raidstorage.Mirror, next raidstorage.Backend) {
+				w.MustCommit(m, 0, storagetest.Pickled("root", 1))
+				w.MustCommit(m, 1, storagetest.Pickled("child"))
+				ended := make(chan struct{})
+				w.OnOpen(func(name string, s *storagetest.FaultyStorage) {
+					w.OnOpen(nil)
+					s.Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.Observe, Times: 1, Hook: func() {
+						go func() {
+							defer close(ended)
+							between(t, w, m)
+						}()
+						<-time.After(time.Second) // simulated: it has begun
+					}})
+				})
+				if err := m.Replace(t.Context(), "b2", next); err != nil {
+					t.Fatal(err)
+				}
+				<-ended
+				w.WantInSync("b1", "b2")
+				<-time.After(time.Minute) // simulated
+				if r := w.Record(); r.Identities["b2"] != next.Identity {
+					t.Errorf("the record is %+v", r)
+				}
+				w.MustCommit(m, 1, storagetest.Pickled("on the new storage"))
+				w.wantLogs("b1", "b3")
+			})
+		})
+	}
+}
+
+// A mirror that ends in the middle starts with the new configuration from the other backend, and
+// with the old one from both.
+func TestV10AReplacementThatWasInterruptedByARestart(t *testing.T) {
+	t.Parallel()
+	for _, back := range []bool{false, true} {
+		succeeding(t, raidstorage.AutoRecoverOn, func(t *testing.T, w *world, m *raidstorage.Mirror, next raidstorage.Backend) {
+			ctx, ends := context.WithCancel(t.Context())
+			w.OnOpen(func(name string, s *storagetest.FaultyStorage) {
+				w.OnOpen(nil)
+				s.Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.Observe, Times: 1, Hook: ends})
+			})
+			if err := m.Replace(t.Context(), "b2", next); err != nil {
+				t.Fatal(err)
+			}
+			<-ctx.Done()
+			w.Crash(m)
+			if !back {
+				w.Config.Backends[1] = next
+			}
+			m = w.Start()
+			if err := m.Recover(t.Context(), "b2"); err != nil {
+				t.Fatal(err)
+			}
+			w.WantInSync("b1", "b2")
+			w.MustCommit(m, 1, "after the restart")
+			if back {
+				w.wantLogs("b1", "b2")
+			} else {
+				w.wantLogs("b1", "b3")
+			}
+		})
+	}
+}

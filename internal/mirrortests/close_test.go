@@ -1,0 +1,165 @@
+package mirrortests
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// A vote that ends when Close has already looked for voted transactions.
+func TestCloseDuringAVoteAbortsIt(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		b1 := w.Backend("b1")
+		votes := count(b1, storagetest.CallVote)
+		b1.Inject(storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.Observe, Delay: time.Second, Times: 1})
+		txn := begin(t, m, raidstorage.Meta{}, 1, 0)
+		voted := make(chan error, 1)
+		go func() { _, err := txn.Vote(t.Context()); voted <- err }()
+		if err := b1.WaitFor(t.Context(), storagetest.CallVote, votes+1); err != nil {
+			t.Fatal(err)
+		}
+		closed := make(chan error, 1)
+		go func() { closed <- m.Close() }()
+		if err := <-voted; !errors.Is(err, raidstorage.ErrClosed) {
+			t.Errorf("Vote: got %v, want ErrClosed", err)
+		}
+		select {
+		case err := <-closed:
+			if err != nil {
+				t.Errorf("Close: %v", err)
+			}
+		case <-time.After(time.Hour): // simulated
+			t.Error("Close waits for a transaction that nobody will end")
+			txn.Abort(t.Context())
+			<-closed
+		}
+		for i := range 2 {
+			w.MustCommit(w.Disks[i].Another("after"), 2, "the commit lock is free")
+		}
+	})
+}
+
+// A dead network mount: the context means nothing to the opener.
+func TestCloseDoesNotWaitForAnOpenerThatHangs(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		const openTimeout = 12 * time.Second
+		w.Config.Timeouts.Open = openTimeout
+		m := w.Start()
+		w.MustCommit(m, 1, "x")
+		if err := m.Close(); err != nil {
+			t.Fatal(err)
+		}
+		goOn := make(chan struct{})
+		w.Config.Backends[1].Open = func(context.Context) (raidstorage.Storage, error) {
+			<-goOn
+			return nil, mirrortest.ErrDown
+		}
+		start := time.Now()
+		m = w.Start()
+		if took := time.Since(start); took > openTimeout {
+			t.Errorf("Open took %v, more than one deadline", took)
+		}
+		mirrortest.WantData(t, m, 1, "x")
+		closed := make(chan error, 1)
+		start = time.Now()
+		go func() { closed <- m.Close() }()
+		select {
+		case err := <-closed:
+			if !errors.Is(err, context.DeadlineExceeded) {
+				t.Errorf("Close: got %v, want an error that says that something hangs", err)
+			}
+			if took := time.Since(start); took > 2*openTimeout {
+				t.Errorf("Close took %v, more than two deadlines", took)
+			}
+			close(goOn)
+		case <-time.After(time.Hour): // simulated
+			t.Error("Close waits for the opener")
+			close(goOn)
+			<-closed
+		}
+	})
+}
+
+// wantCloseSaysThatABackendHangs closes m, whose backend f hangs, and then lets f go on.
+func wantCloseSaysThatABackendHangs(t *testing.T, m *raidstorage.Mirror, f *storagetest.FaultyStorage, limit time.Duration) {
+	t.Helper()
+	start := time.Now()
+	closed := make(chan error, 1)
+	go func() { closed <- m.Close() }()
+	select {
+	case err := <-closed:
+		if !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("Close: got %v, want an error that says that a backend hangs", err)
+		}
+		if took := time.Since(start); took > limit {
+			t.Errorf("Close took %v, more than %v", took, limit)
+		}
+		f.Release()
+	case <-time.After(time.Hour): // simulated
+		t.Error("Close waits for a backend that hangs")
+		f.Release()
+		<-closed
+	}
+}
+
+// A mirror that closes while a change writes its record closes the storages that leave,
+// although their supervisors have ended.
+func TestCloseDuringAChangeClosesWhatLeaves(t *testing.T) {
+	changing(t, 3, 1, func(t *testing.T, w *world, m *raidstorage.Mirror) {
+		removed, replaced := w.Backend("b2"), w.Backend("b3")
+		closed := make(chan error, 1)
+		w.Register.On(func(next raidstorage.Membership) mirrortest.RegisterFault {
+			if strings.HasPrefix(next.Reason, "change: ") {
+				go func() { closed <- m.Close() }()
+				<-time.After(time.Second) // simulated: Close waits for the commit slot
+			}
+			return mirrortest.RegisterWorks
+		})
+		c := w.Only(m, "b1", "b3")
+		c.Backends[1].Open = w.All[3].Open
+		c.WriteQuorum, c.StartQuorum = 1, 1
+		if err := m.Change(t.Context(), c); !errors.Is(err, raidstorage.ErrClosed) {
+			t.Errorf("Change: %v", err)
+		}
+		if err := <-closed; err != nil {
+			t.Error(err)
+		}
+		for _, s := range []*storagetest.FaultyStorage{removed, replaced} {
+			if _, err := s.LastTID(t.Context()); !errors.Is(err, raidstorage.ErrClosed) {
+				t.Errorf("a storage was left open: %v", err)
+			}
+		}
+	})
+}
+
+// Who closes a mirror that somebody else closes already may open it again next, or end the
+// process.
+func TestASecondCloseWaitsForTheFirst(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		b2 := w.Backend("b2")
+		b2.Inject(storagetest.Fault{Call: storagetest.CallClose, Kind: storagetest.HangHard})
+		closed := make(chan error, 2)
+		go func() { closed <- m.Close() }()
+		synctest.Wait()
+		go func() { closed <- m.Close() }()
+		synctest.Wait()
+		if n := len(closed); n > 0 {
+			t.Errorf("%d calls of Close have returned while a storage is being closed", n)
+		}
+		b2.Release()
+		for range 2 {
+			if err := <-closed; err != nil {
+				t.Error(err)
+			}
+		}
+	})
+}

@@ -1,0 +1,408 @@
+package mirrortests
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// begin stages one object in a transaction that has not voted.
+func begin(t *testing.T, m raidstorage.Storage, meta raidstorage.Meta, oid raidstorage.OID, serial raidstorage.TID) raidstorage.Txn {
+	t.Helper()
+	txn, err := m.Begin(t.Context(), meta)
+	if err == nil {
+		err = txn.Store(t.Context(), oid, serial, []byte("x"))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return txn
+}
+
+// C5, C7: W=1, N=2, one backend finishes and the other hangs.
+func TestNoAcknowledgementBeforeTheHangingBackendLeftTheRecord(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.HangHard})
+		var inSyncAtAck []string
+		done := make(chan error)
+		start := time.Now()
+		go func() {
+			_, err := mirrortest.Commit(m, 1, "x")
+			record, _ := w.Register.Stored.Load(t.Context())
+			inSyncAtAck = record.InSync
+			done <- err
+		}()
+		w.Backend("b2").WaitFor(t.Context(), storagetest.CallFinish, 1)
+		synctest.Wait()
+		mirrortest.WantData(t, m, 1, "") // b1 has finished, but nobody may see it yet
+		select {
+		case err := <-done:
+			t.Fatalf("acknowledged (%v) while b2 is pending and in sync", err)
+		default:
+		}
+		if err := <-done; err != nil {
+			t.Fatalf("commit: %v", err)
+		}
+		if !slices.Equal(inSyncAtAck, []string{"b1"}) {
+			t.Errorf("acknowledged with in sync = %v, want [b1]", inSyncAtAck)
+		}
+		if took := time.Since(start); took > mirrortest.FinishTimeout+time.Second {
+			t.Errorf("the commit took %v, more than one deadline", took)
+		}
+		start = time.Now()
+		w.MustCommit(m, 1, "y")
+		if took := time.Since(start); took != 0 {
+			t.Errorf("the next commit took %v because of a backend that is out already", took)
+		}
+		w.Backend("b2").Release()
+	})
+}
+
+// C8: the record cannot be changed, in each way that it cannot.
+func TestNoAcknowledgementWithoutTheRecord(t *testing.T) {
+	t.Parallel()
+	for what, fault := range map[string]mirrortest.RegisterFault{
+		"refuses": mirrortest.RegisterFails, "loses the reply": mirrortest.RegisterLosesReply, "is late": mirrortest.RegisterIsLate,
+	} {
+		t.Run("the register "+what, func(t *testing.T) {
+			scenario(t, 2, func(t *testing.T, w *world) {
+				m := w.Start()
+				w.MustCommit(m, 1, "before")
+				w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.LoseReply})
+				w.Register.On(func(raidstorage.Membership) mirrortest.RegisterFault { return fault })
+				w.WantUnknown(m, 1, "doubtful")
+				mirrortest.WantData(t, m, 1, "before")
+				if _, err := mirrortest.Commit(m, 2, "next"); err == nil {
+					t.Error("the next commit went on with the outcome in doubt and the register away")
+				}
+				w.Register.On(nil)
+				w.MustCommit(m, 2, "next") // resolve comes first, and finds the transaction on both
+				mirrortest.WantData(t, m, 1, "doubtful")
+				for _, err := range w.Register.Deliver() {
+					if _, ok := errors.AsType[*raidstorage.EpochError](err); !ok {
+						t.Errorf("a change of the record that was late had effect: %v", err)
+					}
+				}
+				w.MustCommit(m, 3, "after")
+				m.Close()
+				record, _ := w.Register.Stored.Load(t.Context())
+				w.WantEqual(record.InSync...)
+			})
+		})
+	}
+}
+
+// C4, M3: backends leave the record, but never below W, and never all.
+func TestACommitNeverShrinksTheRecordBelowTheQuorum(t *testing.T) {
+	scenario(t, 3, func(t *testing.T, w *world) {
+		w.Config.AutoRecover = raidstorage.AutoRecoverOn
+		m := w.Start()
+		w.MustCommit(m, 1, "before")
+		w.SetDown(true, "b2", "b3")
+		w.Backend("b2").CutOff()
+		w.Backend("b3").CutOff()
+		_, err := mirrortest.Commit(m, 1, "after")
+		if !isUnavailable(err) {
+			t.Fatalf("commit with one of three: got %v, want *UnavailableError", err)
+		}
+		record, _ := w.Register.Stored.Load(t.Context())
+		if len(record.InSync) < 2 {
+			t.Errorf("in sync are %v, fewer than W", record.InSync)
+		}
+		mirrortest.WantData(t, m, 1, "before")
+		w.SetDown(false, "b2", "b3")
+		w.WaitState(m, "b2", raidstorage.StateInSync)
+		w.MustCommit(m, 1, "after")
+	})
+}
+
+// C4: a vote fails where every copy is needed.
+func TestAFailedVoteThatLeavesTooFewAbortsAndChangesNothing(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		w.Config.WriteQuorum = 2
+		m := w.Start()
+		w.MustCommit(m, 1, "before")
+		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallVote, Times: 1})
+		if _, err := mirrortest.Commit(m, 1, "after"); !isUnavailable(err) {
+			t.Fatalf("got %v, want *UnavailableError", err)
+		}
+		w.WantInSync("b1", "b2")
+		mirrortest.WantData(t, m, 1, "before")
+		w.WaitState(m, "b2", raidstorage.StateInSync)
+		w.MustCommit(m, 1, "after")
+		w.WantEqual("b1", "b2")
+	})
+}
+
+func TestHangingBackendCostsOneDeadlineOnce(t *testing.T) {
+	t.Parallel()
+	for _, kind := range []storagetest.Kind{storagetest.Hang, storagetest.HangHard} {
+		for _, call := range []storagetest.Call{storagetest.CallBegin, storagetest.CallStore, storagetest.CallVote, storagetest.CallFinish} {
+			t.Run(fmt.Sprint(kind, " ", call), func(t *testing.T) {
+				scenario(t, 3, func(t *testing.T, w *world) {
+					m := w.Start()
+					w.Backend("b2").Inject(storagetest.Fault{Call: call, Kind: kind})
+					start := time.Now()
+					w.MustCommit(m, 1, "x")
+					if took, limit := time.Since(start), max(mirrortest.VoteTimeout, mirrortest.FinishTimeout); took > limit {
+						t.Errorf("the commit took %v, more than %v", took, limit)
+					}
+					start = time.Now()
+					for i := range 10 {
+						w.MustCommit(m, raidstorage.OID(i), "y")
+						mirrortest.WantData(t, m, raidstorage.OID(i), "y")
+					}
+					if took := time.Since(start); took != 0 {
+						t.Errorf("afterwards ten commits took %v", took)
+					}
+					got, reason := mirrortest.State(m, "b2")
+					if got != raidstorage.StateFailed || !strings.Contains(reason, "b2") {
+						t.Errorf("b2 is %v (%s)", got, reason)
+					}
+					w.Backend("b2").Release()
+				})
+			})
+		}
+	}
+}
+
+// A transaction that takes all of them too long is too large, and no fault of any.
+func TestVoteThatNobodyAnswersInTimeDropsNobody(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		w.MustCommit(m, 1, "x")
+		for _, b := range []string{"b1", "b2"} {
+			w.Backend(b).Inject(storagetest.Fault{Call: storagetest.CallStore, Kind: storagetest.Hang, Times: 1})
+		}
+		_, err := mirrortest.Commit(m, 2, "huge")
+		mirrortest.WantErr[*raidstorage.UnavailableError](t, "commit", err)
+		mirrortest.WantData(t, m, 1, "x")
+		synctest.Wait()
+		w.WantInSync("b1", "b2")
+		w.MustCommit(m, 2, "small")
+		w.WantEqual("b1", "b2")
+	})
+}
+
+// A site whose disks are full can be read, also while clients go on trying, and commits what fits.
+func TestFullDisksCanBeRead(t *testing.T) {
+	t.Parallel()
+	for members, all := range map[int][]string{1: {"b1"}, 2: {"b1", "b2"}} {
+		t.Run(fmt.Sprint(members), func(t *testing.T) {
+			scenario(t, members, func(t *testing.T, w *world) {
+				m := w.Start()
+				w.MustCommit(m, 1, "before")
+				for _, b := range all {
+					w.Backend(b).Inject(storagetest.Fault{Call: storagetest.CallVote, Err: &fs.PathError{Op: "write", Path: b, Err: syscall.ENOSPC}, Times: 1})
+				}
+				if _, err := mirrortest.Commit(m, 2, "too much"); !errors.Is(err, syscall.ENOSPC) || strings.Contains(err.Error(), "in sync") {
+					t.Errorf("the client is told %v", err)
+				}
+				mirrortest.WantData(t, m, 1, "before")
+				w.MustCommit(m, 2, "that fits")
+				w.WantInSync(all...)
+			})
+		})
+	}
+}
+
+// A caller that gives up is let go at once, wherever it waits, and what it leaves
+// behind is in order.
+func TestCancelledCallsReturnAtOnce(t *testing.T) {
+	t.Parallel()
+	hang := func(call storagetest.Call) storagetest.Fault {
+		return storagetest.Fault{Call: call, Kind: storagetest.HangHard, Times: 1}
+	}
+	begin := func(ctx context.Context, m *raidstorage.Mirror) raidstorage.Txn {
+		txn, err := m.Begin(ctx, raidstorage.Meta{})
+		if err == nil {
+			err = txn.Store(ctx, 1, 0, []byte("x"))
+		}
+		if err != nil {
+			panic(err)
+		}
+		return txn
+	}
+	cases := map[string]struct {
+		fault storagetest.Fault
+		call  func(ctx context.Context, w *world, m *raidstorage.Mirror) error
+	}{
+		"a vote that waits for another transaction": {storagetest.Fault{Kind: storagetest.Observe}, func(ctx context.Context, w *world, m *raidstorage.Mirror) error {
+			other := begin(context.Background(), m)
+			if _, err := other.Vote(context.Background()); err != nil {
+				return err
+			}
+			defer other.Abort(context.Background())
+			_, err := begin(ctx, m).Vote(ctx)
+			return err
+		}},
+		"a vote that a backend does not answer": {hang(storagetest.CallVote), func(ctx context.Context, w *world, m *raidstorage.Mirror) error {
+			_, err := begin(ctx, m).Vote(ctx)
+			return err
+		}},
+		"a finish that a backend does not answer": {hang(storagetest.CallFinish), func(ctx context.Context, w *world, m *raidstorage.Mirror) error {
+			txn := begin(ctx, m)
+			if _, err := txn.Vote(ctx); err != nil {
+				return err
+			}
+			_, err := txn.Finish(ctx)
+			return err
+		}},
+		"a recovery": {storagetest.Fault{Kind: storagetest.Observe}, func(ctx context.Context, w *world, m *raidstorage.Mirror) error {
+			if err := m.Disable(context.Background(), "b2", "test"); err != nil {
+				return err
+			}
+			w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallIterate, Kind: storagetest.Hang, Times: 1})
+			return m.Recover(ctx, "b2")
+		}},
+	}
+	for what, c := range cases {
+		t.Run(what, func(t *testing.T) {
+			scenario(t, 2, func(t *testing.T, w *world) {
+				m := w.Start()
+				w.Backend("b2").Inject(c.fault)
+				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+				defer cancel()
+				start := time.Now()
+				err := c.call(ctx, w, m)
+				if !errors.Is(err, context.DeadlineExceeded) {
+					t.Errorf("got %v, want the context's error", err)
+				}
+				if took := time.Since(start) - time.Second; took > 100*time.Millisecond {
+					t.Errorf("returned %v after its context ended", took)
+				}
+				w.Backend("b2").Release()
+				w.MustCommit(m, 5, "the next commit works")
+			})
+		})
+	}
+}
+
+func TestCallerThatGivesUpHurtsNoBackend(t *testing.T) {
+	t.Parallel()
+	t.Run("while the tails are compared before its vote", func(t *testing.T) {
+		scenario(t, 2, func(t *testing.T, w *world) {
+			m := w.Start()
+			w.MustCommit(m, 1, "before")
+			w.inLockStep(7, "both")
+			ctx, cancel := context.WithCancel(t.Context())
+			w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallNewOIDs, Kind: storagetest.Observe, Times: 1, Hook: cancel})
+			_, err := begin(t, m, raidstorage.Meta{}, 9, 0).Vote(ctx)
+			if !errors.Is(err, context.Canceled) {
+				t.Errorf("Vote: got %v, want the context's error", err)
+			}
+			synctest.Wait()
+			w.WantInSync("b1", "b2")
+			w.MustCommit(m, 9, "the next one")
+			mirrortest.WantData(t, m, 7, "both")
+			w.WantInSync("b1", "b2")
+		})
+	})
+	t.Run("while a missing object is looked for", func(t *testing.T) {
+		scenario(t, 3, func(t *testing.T, w *world) {
+			w.Config.ReadPolicy = raidstorage.PrimaryFirst
+			m := w.Start()
+			w.MustCommit(m, 1, "x")
+			ctx, cancel := context.WithCancel(t.Context())
+			w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallLoad, Err: &raidstorage.NotFoundError{OID: 1}})
+			w.Backend("b3").Inject(storagetest.Fault{Call: storagetest.CallIterate, Kind: storagetest.Observe, Times: 1, Hook: cancel})
+			_, _ = m.LoadBefore(ctx, 1, raidstorage.MaxTID) // whatever it says, to whoever gave up
+			synctest.Wait()
+			for _, b := range []string{"b2", "b3"} {
+				if got, reason := mirrortest.State(m, b); got != raidstorage.StateInSync {
+					t.Errorf("%s, which has the object, is %v (%s)", b, got, reason)
+				}
+			}
+			mirrortest.WantData(t, m, 1, "x")
+		})
+	})
+}
+
+// A disk that stalls for a moment is not out because many callers gave up meanwhile.
+func TestManyCallersThatGiveUpHurtNoBackend(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		w.MustCommit(m, 1, "before")
+		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.HangHard, Times: 1})
+		for range 20 {
+			ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+			txn := begin(t, m, raidstorage.Meta{}, 9, 0)
+			_, err := txn.Vote(ctx)
+			cancel()
+			if !errors.Is(err, context.DeadlineExceeded) {
+				t.Errorf("Vote: got %v, want the context's error", err)
+				txn.Abort(t.Context())
+			}
+		}
+		w.Backend("b2").Release()
+		synctest.Wait()
+		w.WantInSync("b1", "b2")
+		w.MustCommit(m, 9, "the next one")
+		w.WantEqual("b1", "b2")
+	})
+}
+
+// A backend with a bug is out, as any other that fails. Nobody could recover from a panic in a
+// goroutine of the mirror.
+func TestABackendThatPanicsIsOut(t *testing.T) {
+	t.Parallel()
+	for _, call := range []storagetest.Call{storagetest.CallBegin, storagetest.CallStore, storagetest.CallVote, storagetest.CallFinish, storagetest.CallAwait} {
+		t.Run(string(call), func(t *testing.T) {
+			scenario(t, 2, func(t *testing.T, w *world) {
+				m := w.Start()
+				w.MustCommit(m, 1, "x")
+				w.Backend("b2").Inject(storagetest.Fault{Call: call, Kind: storagetest.Observe, Times: 1, Hook: func() { panic("a bug") }})
+				start := time.Now()
+				w.MustCommit(m, 2, "y")
+				if took := time.Since(start); took > 0 {
+					t.Errorf("the commit took %v", took)
+				}
+				w.WantInSync("b1")
+				if _, reason := mirrortest.State(m, "b2"); !strings.Contains(reason, "a bug") {
+					t.Errorf("the reason is %q", reason)
+				}
+				mirrortest.WantData(t, m, 2, "y")
+				if err := m.Recover(t.Context(), "b2"); err != nil {
+					t.Error(err)
+				}
+				w.WantEqual("b1", "b2")
+			})
+		})
+	}
+}
+
+// The next commit comes while the disk stalls still, and waits for no longer than that.
+func TestACommitBehindManyThatWereGivenUp(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		w.MustCommit(m, 1, "before")
+		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.HangHard, Times: 1})
+		for range 20 {
+			ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+			txn := begin(t, m, raidstorage.Meta{}, 9, 0)
+			if _, err := txn.Vote(ctx); !errors.Is(err, context.DeadlineExceeded) {
+				t.Errorf("Vote: got %v, want the context's error", err)
+			}
+			cancel()
+		}
+		start := time.Now()
+		time.AfterFunc(100*time.Millisecond, w.Backend("b2").Release)
+		w.MustCommit(m, 9, "the next one")
+		if took := time.Since(start); took > time.Second {
+			t.Errorf("it took %v", took)
+		}
+		w.WantInSync("b1", "b2")
+	})
+}

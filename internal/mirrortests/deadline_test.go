@@ -1,0 +1,211 @@
+package mirrortests
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// aWhile is what a member that hangs may cost.
+const aWhile = 6 * time.Second
+
+// TestAMemberThatHangsIsOutAfterAFewSeconds: whatever the timeouts, which are for members
+// that others keep waiting.
+func TestAMemberThatHangsIsOutAfterAFewSeconds(t *testing.T) {
+	t.Parallel()
+	for _, call := range []storagetest.Call{storagetest.CallBegin, storagetest.CallStore, storagetest.CallVote, storagetest.CallFinish} {
+		for _, kind := range []storagetest.Kind{storagetest.Hang, storagetest.HangHard} {
+			t.Run(fmt.Sprint(call, " ", kind), func(t *testing.T) {
+				scenario(t, 2, func(t *testing.T, w *world) {
+					w.Config.Timeouts = raidstorage.Timeouts{} // the defaults
+					m := w.Start()
+					w.Backend("b2").Inject(storagetest.Fault{Call: call, Kind: kind})
+					start := time.Now()
+					w.MustCommit(m, 1, "x")
+					if took := time.Since(start); took > aWhile {
+						t.Errorf("the commit took %v", took)
+					}
+					w.WantInSync("b1")
+					w.Backend("b2").Release()
+				})
+			})
+		}
+	}
+}
+
+// TestASlowDiskOfAllDropsNobody: a few seconds are too little if nobody is faster.
+func TestASlowDiskOfAllDropsNobody(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		w.Config.Timeouts = raidstorage.Timeouts{}
+		m := w.Start()
+		for _, b := range []string{"b1", "b2"} {
+			w.Backend(b).Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.Observe, Delay: 20 * time.Second})
+		}
+		w.MustCommit(m, 1, "x")
+		w.WantInSync("b1", "b2")
+	})
+}
+
+// TestALargeTransactionMayTakeLonger: one member needs much longer for it than the other one.
+func TestALargeTransactionMayTakeLonger(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		w.Config.Timeouts = raidstorage.Timeouts{}
+		m := w.Start()
+		for _, call := range []storagetest.Call{storagetest.CallVote, storagetest.CallFinish} {
+			w.Backend("b2").Inject(storagetest.Fault{Call: call, Kind: storagetest.Observe, Delay: time.Minute})
+		}
+		storagetest.Transact(t, m, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+			for oid := range raidstorage.OID(70_000) {
+				if err := txn.Store(t.Context(), oid, 0, []byte("x")); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+		w.WantInSync("b1", "b2")
+	})
+}
+
+// TestALongerTimeoutMakesMoreOfAStall: who knows of a disk that stalls sets longer ones.
+func TestALongerTimeoutMakesMoreOfAStall(t *testing.T) {
+	t.Parallel()
+	const timeout = 10 * time.Minute
+	for _, call := range []storagetest.Call{storagetest.CallVote, storagetest.CallFinish, storagetest.CallAbort} {
+		t.Run(string(call), func(t *testing.T) {
+			scenario(t, 2, func(t *testing.T, w *world) {
+				w.Config.Timeouts = raidstorage.Timeouts{Vote: timeout, Finish: timeout}
+				m := w.Start()
+				w.Backend("b2").Inject(storagetest.Fault{Call: call, Kind: storagetest.Observe, Delay: timeout / 7, Times: 1})
+				if call == storagetest.CallAbort {
+					txn := begin(t, m, raidstorage.Meta{}, 1, 0)
+					if _, err := txn.Vote(t.Context()); err != nil {
+						t.Fatal(err)
+					}
+					if err := txn.Abort(t.Context()); err != nil {
+						t.Fatal(err)
+					}
+				}
+				w.MustCommit(m, 1, "x")
+				w.WantInSync("b1", "b2")
+				if got, reason := mirrortest.State(m, "b2"); got != raidstorage.StateInSync {
+					t.Errorf("b2 is %v (%s)", got, reason)
+				}
+			})
+		})
+	}
+}
+
+// TestALongerTimeoutMakesMoreOfAStalledCheck: nobody is out for a look that a commit would
+// have waited for.
+func TestALongerTimeoutMakesMoreOfAStalledCheck(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		const timeout = 10 * time.Minute
+		w.Config.Timeouts = raidstorage.Timeouts{Finish: timeout}
+		files := w.checkable()
+		m := w.Start()
+		w.MustCommit(m, 1, "x")
+		files["b2"].stall.Store(int64(timeout / 7))
+		idle(timeout)
+		if got, reason := mirrortest.State(m, "b2"); got != raidstorage.StateInSync {
+			t.Errorf("b2 is %v (%s)", got, reason)
+		}
+	})
+}
+
+// TestAServerThatGaveNoSignDuringAReadIsNotWaitedForAgain: one that was busy is.
+func TestAServerThatGaveNoSignDuringAReadIsNotWaitedForAgain(t *testing.T) {
+	t.Parallel()
+	for name, silent := range map[string]bool{"hangs": true, "busy": false} {
+		t.Run(name, func(t *testing.T) {
+			scenario(t, 2, func(t *testing.T, w *world) {
+				w.Config.ReadPolicy = raidstorage.PrimaryFirst
+				hangs := false
+				for i, b := range w.Config.Backends {
+					w.Config.Backends[i].Open = func(ctx context.Context) (raidstorage.Storage, error) {
+						s, err := b.Open(ctx)
+						return server{s, func() bool { return hangs && silent && b.Name == "b1" }}, err
+					}
+				}
+				m := w.Start()
+				w.MustCommit(m, 1, "x")
+				hangs = true
+				w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallLoad, Kind: storagetest.Hang, Times: 1})
+				mirrortest.WantData(t, m, 1, "x")
+				if got, reason := mirrortest.State(m, "b1"); (got == raidstorage.StateInSync) == silent {
+					t.Errorf("b1 is %v (%s)", got, reason)
+				}
+			})
+		})
+	}
+}
+
+// server is a member in another process, which gives no sign while it is silent.
+type server struct {
+	raidstorage.Storage
+	silent func() bool
+}
+
+func (server) Check(context.Context) error { return nil }
+func (server) Server() string              { return "server" }
+
+func (s server) Heard() time.Time {
+	if s.silent() {
+		return time.Time{}
+	}
+	return time.Now()
+}
+
+// P6: a target that does not obey its context holds up commits for one deadline at
+// most, and Close not for ever.
+func TestRecoveringTargetThatHangsCostsOneDeadline(t *testing.T) {
+	t.Parallel()
+	for _, call := range []storagetest.Call{storagetest.CallLastTID, storagetest.CallIterate, storagetest.CallNext, storagetest.CallBegin,
+		storagetest.CallRestore, storagetest.CallVote, storagetest.CallFinish, storagetest.CallNewOIDs, storagetest.CallAbort} {
+		t.Run(fmt.Sprint("in ", call), func(t *testing.T) {
+			scenario(t, 2, func(t *testing.T, w *world) {
+				const openTimeout = 12 * time.Second
+				w.Config.Timeouts.Open = openTimeout
+				m := w.Start()
+				w.MustCommit(m, 1, "one")
+				w.Backend("b2").CutOff()
+				w.MustCommit(m, 1, "two")
+				w.OnOpen(func(_ string, f *storagetest.FaultyStorage) {
+					f.Inject(storagetest.Fault{Call: call, Kind: storagetest.HangHard})
+				})
+				recovered := make(chan error, 1)
+				go func() { recovered <- m.Recover(t.Context(), "b2") }()
+				synctest.Wait()
+				b2 := w.Backend("b2")
+				if b2.Fired() == 0 {
+					t.Error("the recovery does not hang")
+				}
+				start := time.Now()
+				done := make(chan error, 1)
+				go func() { _, err := mirrortest.Commit(m, 2, "three"); done <- err }()
+				select {
+				case err := <-done:
+					if took := time.Since(start); err != nil || took > max(mirrortest.VoteTimeout, mirrortest.FinishTimeout) {
+						t.Errorf("the commit took %v, error %v", took, err)
+					}
+				case <-time.After(time.Hour): // simulated
+					t.Error("the commit waits for a backend that is not in sync")
+					b2.Release()
+				}
+				<-time.After(time.Minute)
+				start = time.Now()
+				w.MustCommit(m, 2, "four")
+				if took := time.Since(start); took != 0 {
+					t.Errorf("the next commit took %v", took)
+				}
+				wantCloseSaysThatABackendHangs(t, m, b2, 3*openTimeout)
+				<-recovered
+			})
+		})
+	}
+}

@@ -1,0 +1,71 @@
+package mirrortests
+
+import (
+	"testing"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// emptied has the last transaction change the root object, and another one that nothing refers to any more,
+// as the deletion of the last item of a BTree's bucket does, and closes the mirror.
+func (w *world) emptied() (last raidstorage.TID) {
+	w.T.Helper()
+	m := w.Start()
+	bucket := w.MustCommit(m, 1, storagetest.Pickled("bucket"))
+	root := w.MustCommit(m, 0, storagetest.Pickled("root", 1))
+	last = storagetest.Transact(w.T, m, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+		if err := txn.Store(w.T.Context(), 1, bucket, []byte(storagetest.Pickled("empty bucket"))); err != nil {
+			return err
+		}
+		return txn.Store(w.T.Context(), 0, root, []byte(storagetest.Pickled("root without it")))
+	})
+	m.Close()
+	return last
+}
+
+// K7: while the mirror was down one copy was packed alone, and has dropped a part of its last transaction. No copy
+// lacks anything: the mirror starts with all of them.
+func TestK7StartWithACopyThatDroppedAPartOfTheLastTransaction(t *testing.T) {
+	t.Parallel()
+	for packed := range 2 {
+		t.Run(mirrortest.Name(packed), func(t *testing.T) {
+			scenario(t, 2, func(t *testing.T, w *world) {
+				last := w.emptied()
+				w.packAside(packed, raidstorage.PackOptions{Through: last, GC: true})
+				for range 2 { // the record that the first start has written is good for the next one
+					m := w.Start()
+					w.WantInSync("b1", "b2")
+					m.Close()
+				}
+				m := w.Start()
+				w.MustCommit(m, 0, storagetest.Pickled("root goes on"))
+				if report := verify(t, m, raidstorage.VerifyOptions{}); report.Findings != 0 {
+					t.Errorf("the verification says %+v", report.Listed)
+				}
+				mustPack(t, m, raidstorage.MaxTID)
+				w.wantPacked(w.Record().PackHorizon)
+				w.WantInSync("b1", "b2")
+				w.WantEqual("b1", "b2")
+			})
+		})
+	}
+}
+
+// A copy that was packed alone, and holds something else in its last transaction than the other one, is
+// another log: a person chooses.
+func TestStartWithAPackedCopyWhoseLastTransactionIsAnotherOne(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		last := w.emptied()
+		w.forge(1, 2, func(txn *storagetest.LogTransaction) {
+			for i := range txn.Records {
+				if txn.Records[i].OID == 0 {
+					txn.Records[i].Data = storagetest.Pickled("another root")
+				}
+			}
+		})
+		w.packAside(1, raidstorage.PackOptions{Through: last, GC: true})
+		w.refused("a start with two different ends")
+	})
+}

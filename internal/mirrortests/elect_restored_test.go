@@ -1,0 +1,166 @@
+package mirrortests
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// TestACopyRestoredFromBeforeAPackKeepsNobodyWaiting: the others have packed away with what the backup ends. So nobody can
+// tell whether others have written to it, and an operator says that it can be cut off. The rest is served.
+func TestACopyRestoredFromBeforeAPackKeepsNobodyWaiting(t *testing.T) {
+	t.Parallel()
+	for _, disabled := range []bool{false, true} {
+		t.Run(fmt.Sprintf("disabled %v", disabled), func(t *testing.T) {
+			t.Parallel()
+			scenarioIn(t, 2, func(t *testing.T, w *world) {
+				m := w.Start()
+				w.tree(m)
+				backup := w.snapshot(1)
+				time.Sleep(time.Hour)
+				for i := range 3 {
+					w.MustCommit(m, 1, storagetest.Pickled(fmt.Sprint("later ", i)))
+				}
+				if disabled {
+					if err := m.Disable(t.Context(), "b2", "its disk is broken"); err != nil {
+						t.Fatal(err)
+					}
+				}
+				mustPack(t, m, raidstorage.MaxTID)
+				w.MustCommit(m, 1, storagetest.Pickled("the last"))
+				m.Close()
+				w.Disks[1] = backup
+				for range 2 {
+					m = w.Start()
+					wantStates(t, m, "b1")
+					for range 2 {
+						mirrortest.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b2"))
+					}
+					m.Close()
+				}
+				m = w.Start()
+				if err := m.RecoverWith(t.Context(), "b2", raidstorage.RecoverOptions{Rollback: true}); err != nil {
+					t.Fatal(err)
+				}
+				wantStates(t, m, "b1", "b2")
+			})
+		})
+	}
+}
+
+// TestWhatOthersWroteToARestoredCopyIsNotHiddenByAPack: the others show that they never had it.
+func TestWhatOthersWroteToARestoredCopyIsNotHiddenByAPack(t *testing.T) {
+	t.Parallel()
+	scenarioIn(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		w.tree(m)
+		backup := w.snapshot(1)
+		if err := m.Disable(t.Context(), "b2", "its disk is broken"); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Hour)
+		working := w.Disks[1]
+		w.Disks[1] = backup
+		w.alone(1, 3)
+		w.Disks[1] = working
+		time.Sleep(time.Hour)
+		w.MustCommit(m, 0, storagetest.Pickled("root again", 1))
+		mustPack(t, m, raidstorage.MaxTID)
+		m.Close()
+		w.Disks[1] = backup
+		w.refused("a copy with transactions of others")
+	})
+}
+
+// TestTheRightDiskReturnsAfterAnOlderOne: a disk is not mounted, and the folder below has an older state. When it is there again
+// the others were packed once more, and cannot show what it ends with. Nobody has to wait for that.
+func TestTheRightDiskReturnsAfterAnOlderOne(t *testing.T) {
+	t.Parallel()
+	scenarioIn(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		w.tree(m)
+		below := w.snapshot(1)
+		time.Sleep(time.Hour)
+		w.MustCommit(m, 1, storagetest.Pickled("later"))
+		mustPack(t, m, raidstorage.MaxTID)
+		w.MustCommit(m, 1, storagetest.Pickled("the last of the disk"))
+		m.Close()
+		disk := w.Disks[1]
+		w.Disks[1] = below
+		m = w.Start()
+		wantStates(t, m, "b1")
+		w.MustCommit(m, 1, storagetest.Pickled("while it was away"))
+		mustPack(t, m, raidstorage.MaxTID)
+		m.Close()
+		w.Disks[1] = disk
+		m = w.Start()
+		wantStates(t, m, "b1")
+		if err := m.RecoverWith(t.Context(), "b2", raidstorage.RecoverOptions{Rollback: true}); err != nil {
+			t.Error(err)
+		}
+		wantStates(t, m, "b1", "b2")
+	})
+}
+
+// forceWhileUnmounted has b1 served alone, and b2 go on and be packed. Then the disk of b2 is not
+// mounted, b1 is forced, and the folder below is filled from it. The mirror ends before it has had the
+// quorum for a commit. It returns what mounts the disk.
+func (w *world) forceWhileUnmounted() (mount func()) {
+	w.T.Helper()
+	ctx := w.T.Context()
+	m := w.Start()
+	w.tree(m)
+	if err := m.Disable(ctx, "b1", "it is served alone"); err != nil {
+		w.T.Fatal(err)
+	}
+	time.Sleep(time.Hour)
+	w.MustCommit(w.Disks[0].Another("alone"), 1, storagetest.Pickled("chosen"))
+	time.Sleep(time.Hour)
+	w.MustCommit(m, 1, storagetest.Pickled("given up"))
+	if err := m.Pack(ctx, raidstorage.PackOptions{Through: raidstorage.MaxTID}); err != nil {
+		w.T.Fatal(err)
+	}
+	m.Close()
+	mount = w.empties(1)
+	w.Config.Force, w.Config.WriteQuorum, w.Config.StartQuorum = []string{"b1"}, 2, 1
+	m = w.Start()
+	if err := m.Recover(ctx, "b2"); err != nil {
+		w.T.Fatal(err)
+	}
+	m.Close()
+	w.Config.Force, w.Config.WriteQuorum = nil, 1
+	time.Sleep(time.Hour)
+	return mount
+}
+
+func TestAPackedLogThatWasGivenUpDoesNotReplaceTheChosenOne(t *testing.T) {
+	t.Parallel()
+	scenarioIn(t, 2, func(t *testing.T, w *world) {
+		mount := w.forceWhileUnmounted()
+		w.Start().Close() // a start in between forgets nothing
+		mount()
+		w.SetDown(true, "b1")
+		w.refused("only the log that was given up is there")
+		w.SetDown(false, "b1")
+		w.refused("both logs are there")
+		w.Config.Force = []string{"b1"}
+		mirrortest.WantData(t, w.Start(), 1, storagetest.Pickled("chosen"))
+	})
+}
+
+func TestAChosenLogMayBeServedAndPackedAlone(t *testing.T) {
+	t.Parallel()
+	scenarioIn(t, 2, func(t *testing.T, w *world) {
+		w.forceWhileUnmounted()
+		alone := w.Disks[1].Another("alone")
+		last := w.MustCommit(alone, 1, storagetest.Pickled("later"))
+		if err := alone.Pack(t.Context(), raidstorage.PackOptions{Through: last}); err != nil {
+			t.Fatal(err)
+		}
+		mirrortest.WantData(t, w.Start(), 1, storagetest.Pickled("later"))
+	})
+}

@@ -1,0 +1,256 @@
+package mirrortests
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// K1 for one that follows: whatever it was given when the others were packed, and
+// whatever is linked again after the cut, it ends with the same objects.
+func TestAFollowerIsPackedAtTheCut(t *testing.T) {
+	t.Parallel()
+	const (
+		inTime  = "it has everything"
+		behind  = "it is behind the pack time"
+		away    = "it cannot be reached"
+		dies    = "the process dies before it is packed"
+		twice   = "two packs while it is away"
+		changed = "garbage is linked again after the cut"
+	)
+	for _, own := range []bool{false, true} {
+		for _, what := range []string{inTime, behind, away, dies, twice, changed} {
+			t.Run(map[bool]string{false: "by the same set, ", true: "by its own decision, "}[own]+what, func(t *testing.T) {
+				following(t, 2, func(t *testing.T, w *world, async string) {
+					if own {
+						w.MakeSelfish(async)
+					}
+					m := w.Start()
+					w.MustCommit(m, 0, storagetest.Pickled("root", 1))
+					w.MustCommit(m, 40, storagetest.Pickled("what all have in common")) // and no pack takes
+					synctest.Wait()
+					away := func(is bool) {
+						w.SetDown(is, async)
+						if is {
+							w.Backend(async).CutOff()
+							time.Sleep(20 * time.Second) // it is noticed
+						}
+					}
+					if what == behind {
+						w.Backend(async).Inject(storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.Hang})
+					}
+					if what != inTime && what != changed && what != behind {
+						away(true)
+					}
+					w.tree(m)
+					w.MustCommit(m, 20, storagetest.Pickled("garbage, too"))
+					through := w.MustCommit(m, 0, storagetest.Pickled("root", 1, 40))
+					time.Sleep(time.Second)
+					w.MustCommit(m, 30, storagetest.Pickled("later"))
+					if what == changed { // after the cut, and before any is packed
+						w.observe("b1", storagetest.CallPack, func() { w.MustCommit(m, 0, storagetest.Pickled("root", 1, 40, 10)) })
+					}
+					mustPack(t, m, through)
+					if what == twice {
+						w.MustCommit(m, 1, storagetest.Pickled("child again"))
+						through = w.MustCommit(m, 0, storagetest.Pickled("root", 40))
+						time.Sleep(time.Second)
+						w.MustCommit(m, 31, storagetest.Pickled("later still"))
+						mustPack(t, m, through)
+					}
+					w.MustCommit(m, 32, storagetest.Pickled("after the pack"))
+					switch what {
+					case dies:
+						w.Crash(m)
+						w.SetDown(false, async)
+						m = w.Start()
+					case behind:
+						w.Backend(async).Clear()
+						w.Backend(async).Release()
+					default:
+						away(false)
+					}
+					time.Sleep(time.Minute)
+					if n := status(t, m, async).LagTransactions; n != 0 {
+						t.Fatalf("it is %d transactions behind: %s", n, status(t, m, async).Reason)
+					}
+					if own && what != inTime && what != changed { // it may hold more, never less, and visibly
+						if r := w.Record(); !slices.Equal(r.Unpacked, []string{async}) {
+							t.Errorf("unpacked are %v", r.Unpacked)
+						}
+						mustPack(t, m, through)
+						time.Sleep(time.Minute)
+					}
+					w.wantPacked(w.Record().PackHorizon)
+					w.wantObjectsAlike("b1", "b2", async)
+				})
+			})
+		}
+	}
+}
+
+// wantObjectsAlike checks that the disks hold the same current records.
+func (w *world) wantObjectsAlike(names ...string) {
+	w.T.Helper()
+	var first map[raidstorage.OID]raidstorage.TID
+	for i := range w.Disks {
+		if !slices.Contains(names, mirrortest.Name(i)) {
+			continue
+		}
+		serials := make(map[raidstorage.OID]raidstorage.TID)
+		for rec, err := range w.Disks[i].Another("objects").CurrentRecords(context.Background(), 0) {
+			if err != nil {
+				w.T.Fatal(err)
+			}
+			serials[rec.OID] = rec.TID
+		}
+		if first == nil {
+			first = serials
+			continue
+		}
+		for oid, serial := range serials {
+			if first[oid] != serial {
+				w.T.Errorf("%s has object %v of %v, %s has %v", mirrortest.Name(i), oid, serial, names[0], first[oid])
+			}
+		}
+		if len(first) != len(serials) {
+			w.T.Errorf("%s has %d objects, %s has %d", mirrortest.Name(i), len(serials), names[0], len(first))
+		}
+	}
+}
+
+// Nothing after the cut is written to it before it is packed: what is linked again later
+// would be no garbage to its own collection.
+func TestAFollowerIsHeldAtTheCut(t *testing.T) {
+	following(t, 2, func(t *testing.T, w *world, async string) {
+		w.MakeSelfish(async)
+		m := w.Start()
+		through := w.tree(m)[2]
+		time.Sleep(time.Second)
+		w.Backend(async).Inject(storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.Hang, Times: 1},
+			storagetest.Fault{Call: storagetest.CallPack, Kind: storagetest.Hang, Times: 1})
+		w.MustCommit(m, 30, storagetest.Pickled("later"))
+		mustPack(t, m, through)
+		w.MustCommit(m, 0, storagetest.Pickled("root", 1, 10)) // dangles on all alike
+		synctest.Wait()
+		w.Backend(async).Release() // the vote: it comes to the cut, and has more to do
+		synctest.Wait()
+		cut := w.Log(async)
+		if last := cut[len(cut)-1]; len(last.Records) != 1 || last.Records[0].OID != 30 {
+			t.Errorf("before it was packed it had transaction %v", last.TID)
+		}
+		w.Backend(async).Release()
+		synctest.Wait()
+		w.wantObjectsAlike("b1", "b2", async)
+		w.wantPacked(w.Record().PackHorizon)
+	})
+}
+
+// A pack that fails is told, and made up for: by comparing, or by the next pack.
+func TestAFollowerWhosePackFails(t *testing.T) {
+	following(t, 2, func(t *testing.T, w *world, async string) {
+		m := w.Start()
+		through := w.tree(m)[2]
+		w.MustCommit(m, 30, storagetest.Pickled("later"))
+		synctest.Wait()
+		w.Backend(async).Inject(storagetest.Fault{Call: storagetest.CallPack, Times: 1})
+		mustPack(t, m, through)
+		synctest.Wait()
+		w.wantObjectsAlike("b1", "b2", async)
+		w.wantPacked(through)
+	})
+}
+
+// An object that the others have is not to be had by comparing: such a backend is
+// refused, and what it lacks is told.
+func TestAFollowerThatLacksAnObjectIsRefused(t *testing.T) {
+	following(t, 2, func(t *testing.T, w *world, async string) {
+		m := w.Start()
+		through := w.tree(m)[2]
+		w.MustCommit(m, 30, storagetest.Pickled("later"))
+		synctest.Wait()
+		w.SetDown(true, async)
+		w.Backend(async).CutOff()
+		time.Sleep(20 * time.Second)
+		w.packAside(2, raidstorage.PackOptions{Through: through, Decided: true, Garbage: []raidstorage.OID{1}})
+		mustPack(t, m, through)
+		m.Close()
+		w.SetDown(false, async)
+		m = w.Start()
+		time.Sleep(time.Minute)
+		b := status(t, m, async)
+		if b.State != raidstorage.StateFailed {
+			t.Errorf("it is %v: %s", b.State, b.Reason)
+		}
+		mirrortest.WantErr[*raidstorage.DifferenceError](t, "Promote", m.Promote(t.Context(), async))
+		w.WantInSync("b1", "b2")
+	})
+}
+
+// One that is promoted before it was packed is packed by that.
+func TestAPromotionPacks(t *testing.T) {
+	following(t, 2, func(t *testing.T, w *world, async string) {
+		m := w.Start()
+		through := w.tree(m)[2]
+		w.MustCommit(m, 30, storagetest.Pickled("later"))
+		synctest.Wait()
+		w.Backend(async).Inject(storagetest.Fault{Call: storagetest.CallPack, Kind: storagetest.Hang, Times: 1})
+		mustPack(t, m, through)
+		synctest.Wait()
+		if err := m.Promote(t.Context(), async); err != nil {
+			t.Fatal(err)
+		}
+		w.WantInSync("b1", "b2", "b3")
+		w.wantObjectsAlike("b1", "b2", async)
+		w.wantPacked(through)
+	})
+}
+
+// A member follows for a while, and is away while the others are packed. After a start it follows again,
+// or becomes a full one, as the configuration says.
+func TestAFollowerThatMissesAPackIsNotTakenForAnother(t *testing.T) {
+	t.Parallel()
+	for _, role := range []raidstorage.Role{raidstorage.RoleAsync, raidstorage.RoleFull} {
+		t.Run(role.String(), func(t *testing.T) {
+			t.Parallel()
+			scenarioIn(t, 2, func(t *testing.T, w *world) {
+				w.Config.AutoRecover = raidstorage.AutoRecoverOn
+				if role == raidstorage.RoleFull {
+					w.Config.Backends[1].Role = raidstorage.RoleAsync
+				}
+				m := w.Start()
+				w.tree(m)
+				if err := m.Demote(t.Context(), "b2"); err != nil {
+					t.Fatal(err)
+				}
+				for i := range 6 {
+					w.MustCommit(m, 1, storagetest.Pickled(fmt.Sprint("revision ", i)))
+					time.Sleep(time.Minute) // simulated
+				}
+				m.Close()
+				w.SetDown(true, "b2")
+				m = w.Start()
+				w.MustCommit(m, 1, storagetest.Pickled("the last"))
+				mustPack(t, m, raidstorage.MaxTID)
+				m.Close()
+				w.SetDown(false, "b2")
+				want := raidstorage.StateFollowing
+				if role == raidstorage.RoleFull {
+					w.Config.Backends[1].Role, want = raidstorage.RoleFull, raidstorage.StateInSync
+				}
+				m = w.Start()
+				time.Sleep(10 * time.Minute) // simulated
+				if b := m.Status().Backends[1]; b.State != want {
+					t.Errorf("it is %v: %s", b.State, b.Reason)
+				}
+			})
+		})
+	}
+}

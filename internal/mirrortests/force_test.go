@@ -1,0 +1,333 @@
+package mirrortests
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// A backup that was restored in one copy is made the truth, though nothing is refused; the
+// others are rolled back to it. Left in a unit file the flag does nothing more.
+func TestForceMakesARestoredBackupTheTruth(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		w.Config.AutoRecover = raidstorage.AutoRecoverOn
+		m := w.Start()
+		w.MustCommit(m, 0, "root")
+		w.MustCommit(m, 1, "good")
+		backup := w.snapshot(0)
+		w.MustCommit(m, 1, "bad")
+		m.Close()
+		given := w.Log("b2")
+		w.Disks[0] = backup
+		w.Config.Force = []string{"b1"}
+		m = w.Start()
+		mirrortest.WantData(t, m, 1, "good")
+		if last := m.Status().LastTID; last <= given[len(given)-1].TID {
+			t.Errorf("the mirror ends at %v: clients that know more are locked out", last)
+		}
+		w.WaitState(m, "b2", raidstorage.StateInSync)
+		w.WantEqual("b1", "b2")
+		w.SetDown(true, "b1")
+		w.Backend("b1").CutOff()
+		w.MustCommit(m, 1, "later")
+		m.Close()
+		w.SetDown(false, "b1")
+		mirrortest.WantData(t, w.Start(), 1, "later")
+	})
+}
+
+// Force is for a start that is refused without it: left in a configuration it must
+// not bring back a backend that has been overtaken.
+func TestForceThatIsNotNeededChangesNothing(t *testing.T) {
+	t.Parallel()
+	for what, force := range map[string][]string{"one": {"b1"}, "the same one twice": {"b1", "b1"}} {
+		t.Run("it names "+what, func(t *testing.T) {
+			scenario(t, 2, func(t *testing.T, w *world) {
+				m := w.Start()
+				w.MustCommit(m, 1, "one")
+				m.Close()
+				w.Config.Force = force
+				m = w.Start()
+				w.WantInSync("b1", "b2")
+				w.SetDown(true, "b1")
+				w.Backend("b1").CutOff()
+				w.MustCommit(m, 1, "acknowledged by b2")
+				w.WantInSync("b2")
+				m.Close()
+				w.SetDown(false, "b1")
+				m = w.Start()
+				w.WantInSync("b2")
+				mirrortest.WantData(t, m, 1, "acknowledged by b2")
+			})
+		})
+	}
+}
+
+// An operator forces another one by hand meanwhile. What is in the unit file was obeyed all the same.
+func TestForceCountsOnceThoughOthersAreForcedMeanwhile(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		w.MustCommit(m, 1, "one")
+		m.Close()
+		w.Config.Force = []string{"b1"}
+		w.Start().Close()
+		w.Config.Force = []string{"b2"}
+		m = w.Start()
+		w.SetDown(true, "b1")
+		w.Backend("b1").CutOff()
+		w.MustCommit(m, 1, "acknowledged by b2")
+		m.Close()
+		w.SetDown(false, "b1")
+		w.Config.Force = []string{"b1"}
+		mirrortest.WantData(t, w.Start(), 1, "acknowledged by b2")
+	})
+}
+
+// Hosts lead by turns, and only one has Force in its unit file. The starts of the others do not make it
+// count anew, under other names of the members either; only an operator does.
+func TestForceCountsOnceThoughOtherHostsLead(t *testing.T) {
+	t.Parallel()
+	for what, b1 := range map[string]string{"same names": "b1", "a member is renamed": "z1"} {
+		t.Run(what, func(t *testing.T) {
+			scenario(t, 3, func(t *testing.T, w *world) {
+				w.Config.WriteQuorum, w.Config.StartQuorum, w.Config.AutoRecover = 1, 1, raidstorage.AutoRecoverOn
+				for i := range w.Config.Backends {
+					w.Config.Backends[i].Identity = "disk " + mirrortest.Name(i)
+				}
+				term := uint64(0)
+				next := func(force ...string) {
+					term++
+					w.Config.Membership = termRegister{Register: w.Register, term: term, out: func() bool { return false }}
+					w.Config.Force = force
+				}
+				next("b1", "b2")
+				m := w.Start()
+				w.MustCommit(m, 1, "one")
+				w.WaitState(m, "b3", raidstorage.StateInSync)
+				m.Close()
+				next()
+				m = w.Start()
+				w.SetDown(true, "b1", "b2")
+				w.Backend("b1").CutOff()
+				w.Backend("b2").CutOff()
+				w.MustCommit(m, 1, "acknowledged by b3")
+				m.Close()
+				w.SetDown(false, "b1", "b2")
+				w.SetDown(true, "b3")
+				w.Config.Backends[0].Name = b1
+				next("b2", b1)
+				_, err := raidstorage.Open(t.Context(), w.Config)
+				refused := mirrortest.WantErr[*raidstorage.StartError](t, "a start with the same Force", err)
+				if want := "start once without it"; !strings.Contains(refused.Hint, want) {
+					t.Errorf("the hint does not say %q: %s", want, refused.Hint)
+				}
+				w.Config.ForceAgain = true
+				mirrortest.WantData(t, w.Start(), 1, "one")
+			})
+		})
+	}
+}
+
+// Force gives up what the others hold at that moment, not what they get later.
+func TestForceGivesUpNothingThatComesLater(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		w.Config.AutoRecover = raidstorage.AutoRecoverOn
+		m := w.Start()
+		w.MustCommit(m, 1, "one")
+		m.Close()
+		w.SetDown(true, "b1")
+		w.Config.Force = []string{"b2"}
+		w.Start().Close()
+		w.Config.Force = nil
+		w.SetDown(false, "b1")
+		time.Sleep(time.Minute) // simulated
+		w.alone(0, 3)
+		w.refused("b1 was written after it had been given up")
+		if n := len(w.Log("b1")); n != 4 {
+			t.Errorf("b1 holds %d transactions", n)
+		}
+	})
+}
+
+// S2: Force is the way out that the refusal names, so it may trust fewer than
+// StartQuorum, and what it makes can be started again.
+func TestForcedStartServesFewerThanTheQuorum(t *testing.T) {
+	t.Parallel()
+	for what, force := range map[string][]string{"one": {"b1"}, "the same one twice": {"b1", "b1"}} {
+		t.Run("it names "+what, func(t *testing.T) {
+			scenario(t, 3, func(t *testing.T, w *world) {
+				m := w.Start()
+				w.MustCommit(m, 1, "one")
+				m.Close()
+				w.SetDown(true, "b2", "b3")
+				_, err := raidstorage.Open(t.Context(), w.Config)
+				mirrortest.WantErr[*raidstorage.StartError](t, "start without Force", err)
+				w.Config.Force = force
+				m = w.Start()
+				if got := w.Record().InSync; !slices.Equal(got, []string{"b1"}) {
+					t.Errorf("in sync are %v, want b1 alone and once", got)
+				}
+				mirrortest.WantData(t, m, 1, "one")
+				_, err = mirrortest.Commit(m, 1, "two")
+				mirrortest.WantErr[*raidstorage.UnavailableError](t, "commit with one copy of two", err)
+				m.Close()
+				w.SetDown(false, "b2", "b3")
+				w.Config.Force = nil
+				m = w.Start()
+				for _, b := range []string{"b2", "b3"} {
+					if err := m.Recover(t.Context(), b); err != nil {
+						t.Errorf("Recover %s: %v", b, err)
+					}
+				}
+				w.MustCommit(m, 1, "two")
+				w.WantEqual("b1", "b2", "b3")
+			})
+		})
+	}
+}
+
+// A forced start that fails must not have given up what the others hold.
+func TestForceOfABackendThatIsAwayLeavesTheRecord(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		w.MustCommit(m, 1, "one")
+		w.Backend("b1").CutOff()
+		w.MustCommit(m, 1, "two")
+		m.Close()
+		w.SetDown(true, "b1", "b2")
+		w.Config.Force = []string{"b1"}
+		_, err := raidstorage.Open(t.Context(), w.Config)
+		mirrortest.WantErr[*raidstorage.StartError](t, "start with both away", err)
+		w.WantInSync("b2")
+		w.SetDown(false, "b1", "b2")
+		w.Config.Force = nil
+		mirrortest.WantData(t, w.Start(), 1, "two")
+	})
+}
+
+func TestForceOfADisabledBackendEndsThat(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		w.MustCommit(m, 1, "one")
+		if err := m.Disable(t.Context(), "b2", "maintenance"); err != nil {
+			t.Fatal(err)
+		}
+		m.Close()
+		w.SetDown(true, "b1")
+		w.Config.Force = []string{"b2"}
+		m = w.Start()
+		synctest.Wait()
+		if got, reason := mirrortest.State(m, "b2"); got != raidstorage.StateInSync {
+			t.Errorf("b2, which is forced, is %v (%s)", got, reason)
+		}
+		if record := w.Record(); len(record.Disabled) > 0 {
+			t.Errorf("the record calls %v disabled and %v in sync", record.Disabled, record.InSync)
+		}
+		mirrortest.WantData(t, m, 1, "one")
+		w.MustCommit(m, 1, "two")
+	})
+}
+
+// What was given up is what that storage held, and not what another one holds that gets its name.
+func TestForceGivesUpNothingOfAnotherStorage(t *testing.T) {
+	t.Parallel()
+	for _, running := range []bool{false, true} {
+		t.Run(fmt.Sprint("exchanged while it runs=", running), func(t *testing.T) {
+			t.Parallel()
+			scenarioIn(t, 2, func(t *testing.T, w *world) {
+				other := memstorage.New("other")
+				for i := range 5 {
+					w.MustCommit(other.Another("its owner"), 1, fmt.Sprint("precious ", i))
+				}
+				w.Config.Backends[0].Identity, w.Config.Backends[1].Identity = "one", "two"
+				m := w.Start()
+				w.tree(m)
+				m.Close()
+				time.Sleep(time.Hour) // simulated
+				w.SetDown(true, "b2")
+				w.Config.Force = []string{"b1"}
+				m = w.Start()
+				w.MustCommit(m, 1, "goes on")
+				if !running {
+					m.Close()
+				}
+				w.SetDown(false, "b2")
+				w.Disks[1] = other
+				w.Config.Force, w.Config.Backends[1].Identity = nil, "three"
+				var err error
+				if running {
+					err = m.Replace(t.Context(), "b2", w.Config.Backends[1])
+				} else {
+					m = w.Start()
+				}
+				if err == nil {
+					err = m.Recover(t.Context(), "b2")
+				}
+				mirrortest.WantErr[*raidstorage.DivergedError](t, "the recovery", err)
+				if n := len(w.Log("b2")); n != 5 {
+					t.Errorf("%d transactions are left of another database", n)
+				}
+			})
+		})
+	}
+}
+
+// What is given up is copied first, which takes as long as it takes.
+func TestMuchThatWasGivenUpIsCutOff(t *testing.T) {
+	t.Parallel()
+	scenarioIn(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		w.tree(m)
+		m.Close()
+		time.Sleep(time.Minute) // simulated
+		w.alone(1, 3)
+		w.OnOpen(func(name string, s *storagetest.FaultyStorage) {
+			if name == "b2" {
+				s.Inject(storagetest.Fault{Call: storagetest.CallTruncate, Kind: storagetest.Observe, Delay: 20 * time.Minute})
+			}
+		})
+		w.Config.Force = []string{"b1"}
+		m = w.Start()
+		if err := m.Recover(t.Context(), "b2"); err != nil {
+			t.Error(err)
+		}
+		w.WantEqual("b1", "b2")
+	})
+}
+
+// A forced start with too few copies for a commit cannot pass what was given up. The next one does.
+func TestClientsAreLetInAfterTheStartThatFollowsAForcedOne(t *testing.T) {
+	scenario(t, 3, func(t *testing.T, w *world) {
+		w.Config.AutoRecover = raidstorage.AutoRecoverOn
+		w.Config.WriteQuorum, w.Config.StartQuorum = 2, 1
+		m := w.Start()
+		w.MustCommit(m, 0, "root")
+		w.MustCommit(m, 1, "good")
+		backup := w.snapshot(0)
+		w.MustCommit(m, 1, "bad")
+		m.Close()
+		given := w.Log("b2")
+		w.Disks[0] = backup
+		w.SetDown(true, "b2", "b3")
+		w.Config.Force = []string{"b1"}
+		m = w.Start()
+		<-time.After(time.Minute)
+		m.Close()
+		w.Config.Force = nil
+		w.SetDown(false, "b2", "b3")
+		m = w.Start()
+		<-time.After(time.Hour)
+		w.WantInSync("b1", "b2", "b3")
+		if last := m.Status().LastTID; last <= given[len(given)-1].TID {
+			t.Errorf("an hour later the mirror ends at %v, before %v: clients that know more are locked out", last, given[len(given)-1].TID)
+		}
+	})
+}

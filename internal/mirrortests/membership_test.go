@@ -1,0 +1,94 @@
+package mirrortests
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// S, W=1: after a crash the only backend that is left serves, since every backend
+// in sync has every acknowledged transaction (P1), and a stale one does not.
+func TestOnlyBackendsOfTheRecordServe(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		w.MustCommit(m, 1, "before")
+		w.Backend("b1").CutOff()
+		w.MustCommit(m, 1, "after")
+		w.WantInSync("b2")
+		w.Crash(m)
+		w.SetDown(true, "b2")
+		_, err := raidstorage.Open(t.Context(), w.Config)
+		start, ok := errors.AsType[*raidstorage.StartError](err)
+		if !ok || !strings.Contains(start.Backends["b1"], "not in sync") || !strings.Contains(start.Backends["b2"], mirrortest.ErrDown.Error()) {
+			t.Fatalf("start with the stale one alone: got %v, want a *StartError that says so", err)
+		}
+		w.Config.Force = []string{"b1"} // the operator gives up what only b2 holds
+		m = w.Start()
+		mirrortest.WantData(t, m, 1, "before")
+		record, _ := w.Register.Stored.Load(t.Context())
+		if !strings.Contains(record.Reason, "forced") {
+			t.Errorf("the record's reason is %q, want one that says that the start was forced", record.Reason)
+		}
+	})
+}
+
+// F3, M4: the process dies with the change under way that adds a
+// recovered backend; it arrives after the restart.
+func TestLateChangeOfADeadProcessHasNoEffect(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		w.Backend("b2").CutOff()
+		w.MustCommit(m, 1, "a")
+		w.WantInSync("b1")
+		w.Register.On(func(raidstorage.Membership) mirrortest.RegisterFault { return mirrortest.RegisterIsLate })
+		if err := m.Recover(t.Context(), "b2"); err == nil {
+			t.Fatal("recovered although the record did not say so")
+		}
+		w.Crash(m)
+		m = w.Start()
+		w.Backend("b2").Inject(storagetest.Fault{Kind: storagetest.Fail}) // so that it gets nothing more
+		for _, err := range w.Register.Deliver() {
+			if _, ok := errors.AsType[*raidstorage.EpochError](err); !ok {
+				t.Fatalf("the late change: got %v, want *EpochError", err)
+			}
+		}
+		w.WantInSync("b1")
+		w.MustCommit(m, 1, "b")
+		w.Crash(m)
+		w.SetDown(true, "b1")
+		if _, err := raidstorage.Open(t.Context(), w.Config); err == nil {
+			t.Error("a backend serves that lacks an acknowledged transaction")
+		}
+	})
+}
+
+// The same within one process (M4): the change that adds b2 is late, and a commit
+// goes on without it.
+func TestLateChangeOfALiveProcessHasNoEffect(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		w.Backend("b2").CutOff()
+		w.MustCommit(m, 1, "a")
+		w.Register.On(func(next raidstorage.Membership) mirrortest.RegisterFault {
+			if len(next.InSync) == 2 {
+				return mirrortest.RegisterIsLate
+			}
+			return mirrortest.RegisterWorks
+		})
+		if err := m.Recover(t.Context(), "b2"); err == nil {
+			t.Fatal("recovered although the record did not say so")
+		}
+		w.MustCommit(m, 1, "b")
+		w.Register.On(nil)
+		for _, err := range w.Register.Deliver() {
+			if _, ok := errors.AsType[*raidstorage.EpochError](err); !ok {
+				t.Fatalf("the late change: got %v, want *EpochError", err)
+			}
+		}
+		w.WantInSync("b1")
+	})
+}

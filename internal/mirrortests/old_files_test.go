@@ -1,0 +1,228 @@
+package mirrortests
+
+import (
+	"bytes"
+	"context"
+	"iter"
+	"os"
+	"path/filepath"
+	"reflect"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// TestSecondCopyOfAFileWhoseTIDsStepBack: a clock was wrong once, years ago perhaps. The
+// second copy becomes the same file, and the mirror works on as any other.
+func TestSecondCopyOfAFileWhoseTIDsStepBack(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	a, b := steppingFile(t), filepath.Join(t.TempDir(), "Data.fs")
+	var register raidstorage.MemoryRegister
+	for again := range 2 {
+		m, err := raidstorage.Open(ctx, raidstorage.Config{Membership: &register, Backends: []raidstorage.Backend{
+			{Name: "a", Open: fileOpener(a)}, {Name: "b", Open: fileOpener(b)}}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := m.Recover(ctx, "b"); err != nil {
+			t.Fatal(err)
+		}
+		storagetest.Commit(t, m, map[raidstorage.OID]string{1: storagetest.Pickled("new")})
+		if again == 1 {
+			if err := m.Pack(ctx, raidstorage.PackOptions{Through: raidstorage.TIDFromTime(time.Now()), GC: true}); err != nil {
+				t.Error(err)
+			}
+			storagetest.Commit(t, m, map[raidstorage.OID]string{2: storagetest.Pickled("newer")})
+		}
+		report, err := m.Verify(ctx, raidstorage.VerifyOptions{})
+		if err != nil || report.Findings != 0 {
+			t.Errorf("Verify: %+v (%v)", report, err)
+		}
+		for _, backend := range m.Status().Backends {
+			if backend.State != raidstorage.StateInSync {
+				t.Errorf("%s is %v: %s", backend.Name, backend.State, backend.Reason)
+			}
+		}
+		if err := m.Close(); err != nil {
+			t.Fatal(err)
+		}
+		wantSameFile(t, a, b)
+	}
+}
+
+// TestTwoEqualCopiesWhoseTIDsStepBackStayEqual: an operator copied the file to both disks.
+// Each is covered by itself when it is opened, and they are in sync at this start and at all later ones.
+func TestTwoEqualCopiesWhoseTIDsStepBackStayEqual(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	path := steppingFile(t)
+	data, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	copied := filepath.Join(t.TempDir(), "Data.fs")
+	if err := os.WriteFile(copied, data, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	register := &raidstorage.MemoryRegister{}
+	for range 3 {
+		m, err := raidstorage.Open(ctx, raidstorage.Config{Membership: register, AutoRecover: raidstorage.AutoRecoverOff,
+			Backends: []raidstorage.Backend{{Name: "a", Open: fileOpener(path)}, {Name: "b", Open: fileOpener(copied)}}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, backend := range m.Status().Backends {
+			if backend.State != raidstorage.StateInSync {
+				t.Errorf("%s is %v: %s", backend.Name, backend.State, backend.Reason)
+			}
+		}
+		if err := m.Close(); err != nil {
+			t.Fatal(err)
+		}
+		wantSameFile(t, path, copied)
+	}
+}
+
+// TestWhoCannotMirrorSteppingTIDsIsTold: a ZEO server finds transactions by their tids, so it
+// does not find the last one; and what is no file storage takes no such copy.
+func TestWhoCannotMirrorSteppingTIDsIsTold(t *testing.T) {
+	t.Parallel()
+	path, want := steppingFile(t), "use the Data.fs itself as the backend"
+	memory := raidstorage.Backend{Name: "memory", Open: func(context.Context) (raidstorage.Storage, error) { return memstorage.New("memory"), nil }}
+	m, err := raidstorage.Open(t.Context(), raidstorage.Config{Membership: &raidstorage.MemoryRegister{}, AutoRecover: raidstorage.AutoRecoverOff,
+		Backends: []raidstorage.Backend{{Name: "file", Open: fileOpener(path)}, memory}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := m.Recover(t.Context(), "memory"); err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("the copy: %v", err)
+	}
+	if err := m.Close(); err != nil {
+		t.Fatal(err)
+	}
+	server := raidstorage.Backend{Name: "server", Open: func(ctx context.Context) (raidstorage.Storage, error) {
+		s, err := fileOpener(path)(ctx)
+		return steppingServer{s}, err
+	}}
+	_, err = raidstorage.Open(t.Context(), raidstorage.Config{Membership: &raidstorage.MemoryRegister{}, Backends: []raidstorage.Backend{server}})
+	if err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("the start: %v", err)
+	}
+}
+
+// steppingServer is a ZEO server with such a file.
+type steppingServer struct{ raidstorage.Storage }
+
+func (steppingServer) Server() string              { return "server" }
+func (steppingServer) Heard() time.Time            { return time.Now() }
+func (steppingServer) Check(context.Context) error { return nil }
+
+func (steppingServer) Iterate(context.Context, raidstorage.TID, raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
+	return func(func(*raidstorage.Transaction, error) bool) {}
+}
+
+func fileOpener(path string) func(context.Context) (raidstorage.Storage, error) {
+	return func(ctx context.Context) (raidstorage.Storage, error) {
+		return filestorage.Open(ctx, path, filestorage.Options{Durability: filestorage.NoSync})
+	}
+}
+
+func wantSameFile(t *testing.T, a, b string) {
+	t.Helper()
+	var all [2][]byte
+	for i, path := range []string{a, b} {
+		var err error
+		if all[i], err = os.ReadFile(path); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if !bytes.Equal(all[0], all[1]) {
+		t.Error("the copies differ")
+	}
+}
+
+// steppingFile writes a file in which a clock was two hours ahead for one transaction.
+func steppingFile(t *testing.T) string {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "Data.fs")
+	s, err := fileOpener(path)(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	now := time.Now().Add(-time.Hour)
+	for i, ahead := range []time.Duration{0, 0, 2 * time.Hour, 0, 0, 0} {
+		tid := raidstorage.TIDFromTime(now.Add(time.Duration(i)*time.Minute + ahead))
+		storagetest.Transact(t, s, raidstorage.Meta{TID: tid, StepsBack: true}, func(txn raidstorage.Txn) error {
+			for _, oid := range []raidstorage.OID{0, raidstorage.OID(i + 1)} {
+				rec := raidstorage.Record{OID: oid, TID: tid, Data: []byte(storagetest.Pickled("x", 1, 2, 3, 4, 5, 6))}
+				if err := txn.Restore(t.Context(), rec); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+	}
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Remove(path + ".copying"); err != nil { // it is no copy
+		t.Fatal(err)
+	}
+	return path
+}
+
+// TestMirrorOfAPython2Database: a server over it can tell, and the second copy is one, too.
+func TestMirrorOfAPython2Database(t *testing.T) {
+	t.Parallel()
+	data, err := os.ReadFile(filepath.Join("..", "..", "filestorage", "testdata", "python2.fs"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	a, b := filepath.Join(t.TempDir(), "Data.fs"), filepath.Join(t.TempDir(), "Data.fs")
+	if err := os.WriteFile(a, data, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	m, err := raidstorage.Open(t.Context(), raidstorage.Config{Membership: &raidstorage.MemoryRegister{},
+		Backends: []raidstorage.Backend{{Name: "a", Open: fileOpener(a)}, {Name: "b", Open: fileOpener(b)}}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !raidstorage.HoldsPython2(m) || raidstorage.HoldsPython2(memstorage.New("another")) {
+		t.Error("the mirror does not tell that its database is of Python 2, or another storage does")
+	}
+	if err := m.Recover(t.Context(), "b"); err != nil {
+		t.Fatal(err)
+	}
+	if err := m.Close(); err != nil {
+		t.Fatal(err)
+	}
+	wantSameFile(t, a, b)
+}
+
+// One member that can tell which Python wrote the database is enough: a ZEO server cannot.
+func TestOneMemberTellsWhichPythonItIs(t *testing.T) {
+	t.Parallel()
+	capability := reflect.TypeFor[raidstorage.Python2Holder]()
+	memory := func(context.Context) (raidstorage.Storage, error) { return memstorage.New("cannot tell"), nil }
+	for want, other := range map[bool]func(context.Context) (raidstorage.Storage, error){
+		true: fileOpener(filepath.Join(t.TempDir(), "Data.fs")), false: memory,
+	} {
+		m, err := raidstorage.Open(t.Context(), raidstorage.Config{Membership: &raidstorage.MemoryRegister{},
+			Backends: []raidstorage.Backend{{Name: "a", Open: memory}, {Name: "b", Open: other}}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := raidstorage.Supports(m, capability); got != want {
+			t.Errorf("the mirror can tell: %v, want %v", got, want)
+		}
+		if err := m.Close(); err != nil {
+			t.Error(err)
+		}
+	}
+}

@@ -1,0 +1,84 @@
+package mirrortests
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// A backend with a record that cannot be read blocks no pack, nor a dry run, as long as another one
+// can tell what is garbage.
+func TestDamageOfOneBackendBlocksNoPack(t *testing.T) {
+	damage := &raidstorage.CorruptError{Storage: "disk", Offset: 4, OID: 1, Reason: "its references cannot be read"}
+	for _, nested := range []bool{false, true} {
+		for _, damaged := range [][]string{{"b1"}, {"b2"}, {"b1", "b2"}} {
+			scenarioIn(t, 2, func(t *testing.T, w *world) {
+				outer := w
+				if nested {
+					w, _ = w.nest()
+				}
+				m := outer.Start()
+				through := outer.tree(m)[2]
+				for _, name := range damaged {
+					w.Backend(name).Inject(storagetest.Fault{Call: storagetest.CallFindGarbage, Err: damage})
+				}
+				if nested {
+					outer.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallFindGarbage, Err: damage})
+				}
+				opts := raidstorage.PackOptions{Through: through, GC: true}
+				_, estimateErr := m.EstimatePack(t.Context(), opts)
+				err := m.Pack(t.Context(), opts)
+				if len(damaged) < 2 {
+					if err := errors.Join(estimateErr, err); err != nil {
+						t.Fatalf("nested %v, %v damaged: %v", nested, damaged, err)
+					}
+					outer.wantPacked(through)
+					mirrortest.WantData(t, m, 10, "")
+					return
+				}
+				mirrortest.WantErr[*raidstorage.CorruptError](t, "EstimatePack", estimateErr)
+				mirrortest.WantErr[*raidstorage.CorruptError](t, "Pack", err)
+				mirrortest.WantData(t, m, 10, storagetest.Pickled("garbage", 11))
+			})
+		}
+	}
+}
+
+// One bit of a reference has rotted on one disk. Neither this pack drops what the sound copies refer to, nor the next
+// one, for which the damaged one was packed, too.
+func TestARottenReferenceDropsNothing(t *testing.T) {
+	t.Parallel()
+	for _, n := range []int{2, 3} {
+		d := newDisks(t, n)
+		d.durability = filestorage.Sync // with checksums
+		m := mirrortest.Open(t, d.cfg)
+		commit := func(oid raidstorage.OID, data string) {
+			if _, err := mirrortest.Commit(m, oid, data); err != nil {
+				t.Fatal(err)
+			}
+		}
+		root := storagetest.Pickled("root", 7)
+		commit(7, storagetest.Pickled("in use"))
+		commit(9, storagetest.Pickled("garbage"))
+		commit(0, root)
+		d.rot(0, root, strings.Index(root, "\x00\x00\x07")+2, "\x47")
+		for k := range 2 {
+			commit(8, storagetest.Pickled(fmt.Sprint("garbage ", k)))
+			mustPack(t, m, raidstorage.MaxTID)
+			for i := range n {
+				mirrortest.WantData(t, d.storage(mirrortest.Name(i)), 7, storagetest.Pickled("in use"))
+				mirrortest.WantData(t, d.storage(mirrortest.Name(i)), 9, "")
+			}
+		}
+		if r := verify(t, m, raidstorage.VerifyOptions{Repair: true}); r.Repaired != 1 || r.Findings != 1 {
+			t.Errorf("the verification says %+v", r)
+		}
+		mirrortest.WantData(t, d.storage("b1"), 0, root)
+	}
+}

@@ -1,0 +1,127 @@
+package mirrortests
+
+import (
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// A backend whose pack fails is reported and stays in sync; the next pack makes up
+// for it.
+func TestFailedPackIsReportedAndTheBackendStaysInSync(t *testing.T) {
+	scenario(t, 3, func(t *testing.T, w *world) {
+		m := w.Start()
+		tids := w.tree(m)
+		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallSwitch, Times: 1})
+		err := m.Pack(t.Context(), raidstorage.PackOptions{Through: tids[2], GC: true})
+		if b := mirrortest.WantErr[*raidstorage.BackendError](t, "Pack", err); b.Backend != "b2" || b.Op != "pack" {
+			t.Errorf("the error is %v", err)
+		}
+		w.WantInSync("b1", "b2", "b3")
+		if r := w.Record(); !slices.Equal(r.Unpacked, []string{"b2"}) || r.Lock != nil {
+			t.Errorf("unpacked are %v, lock %v", r.Unpacked, r.Lock)
+		}
+		w.unevenIsNoFault(m, tids[0])
+		mustPack(t, m, tids[2])
+		w.wantPacked(tids[2])
+		w.WantEqual("b1", "b2", "b3")
+	})
+}
+
+// K4: what a backend whose pack failed has kept is nothing that the others lack, also
+// if only they know what they dropped.
+func TestK4FailedPackOfOwnCollectorsDegradesNobody(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		w.MakeSelfish("b1", "b2")
+		m := w.Start()
+		through := w.tree(m)[2]
+		<-time.After(time.Second) // simulated
+		w.MustCommit(m, 1, storagetest.Pickled("the last one"))
+		w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallPack, Times: 1})
+		err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})
+		if b := mirrortest.WantErr[*raidstorage.BackendError](t, "Pack", err); b.Backend != "b1" || b.Op != "pack" {
+			t.Errorf("the error is %v", err)
+		}
+		mirrortest.WantData(t, w.Disks[1], 10, "")
+		synctest.Wait()
+		w.WantInSync("b1", "b2")
+		mustPack(t, m, through)
+		w.WantEqual("b1", "b2")
+	})
+}
+
+// A pack to an earlier time does not make up for a failed one.
+func TestEarlierPackDoesNotMakeUpForAFailedOne(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		tids := w.tree(m)
+		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallSwitch, Times: 1})
+		if err := m.Pack(t.Context(), raidstorage.PackOptions{Through: tids[2]}); err == nil {
+			t.Error("the pack of b2 did not fail")
+		}
+		if err := m.Pack(t.Context(), raidstorage.PackOptions{Through: tids[0]}); err != nil {
+			t.Fatal(err)
+		}
+		if r := w.Record(); !slices.Equal(r.Unpacked, []string{"b2"}) {
+			t.Errorf("unpacked are %v", r.Unpacked)
+		}
+		mustPack(t, m, tids[2])
+		w.wantPacked(tids[2])
+	})
+}
+
+// A backend with a collector of its own that comes back after the pack time was chosen
+// could drop the last transaction: the pack is refused.
+func TestOwnCollectorComesBackWhileGarbageIsFound(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		w.Config.StartQuorum, w.Config.WriteQuorum = 2, 2
+		w.Config.RetryMin, w.Config.RetryMax = time.Second, time.Second
+		w.MakeSelfish("b2")
+		m := w.Start()
+		w.tree(m)
+		w.SetDown(true, "b2")
+		w.Backend("b2").CutOff()
+		if _, err := mirrortest.Commit(m, 1, storagetest.Pickled("fails")); err == nil {
+			t.Fatal("a commit without b2")
+		}
+		w.observe("b1", storagetest.CallFindGarbage, func() {
+			w.SetDown(false, "b2")
+			w.WaitState(m, "b2", raidstorage.StateInSync)
+		})
+		err := m.Pack(t.Context(), raidstorage.PackOptions{Through: raidstorage.MaxTID, GC: true})
+		mirrortest.WantErr[*raidstorage.UnavailableError](t, "Pack", err)
+		if r := w.Record(); r.Lock != nil || r.PackHorizon != 0 {
+			t.Errorf("the record is %+v", r)
+		}
+		mustPack(t, m, raidstorage.MaxTID)
+	})
+}
+
+// A pack without garbage collection leaves what a failed one should have dropped: who
+// has dropped it lacks nothing.
+func TestPackWithoutCollectionLeavesWhatAFailedOneLeft(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		tids := w.tree(m)
+		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallSwitch, Times: 1})
+		if err := m.Pack(t.Context(), raidstorage.PackOptions{Through: tids[1], GC: true}); err == nil {
+			t.Error("the pack of b2 did not fail")
+		}
+		if err := m.Pack(t.Context(), raidstorage.PackOptions{Through: tids[2]}); err != nil {
+			t.Fatal(err)
+		}
+		synctest.Wait()
+		w.WantInSync("b1", "b2")
+		if r := w.Record(); !slices.Equal(r.Unpacked, []string{"b2"}) {
+			t.Errorf("unpacked are %v", r.Unpacked)
+		}
+		mustPack(t, m, tids[2])
+		w.wantPacked(tids[2])
+		w.WantEqual("b1", "b2")
+	})
+}

@@ -1,0 +1,288 @@
+package mirrortests
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// Death at each step: the next start opens, says so, and a further pack makes all
+// equal.
+func TestPackSurvivesDeathAtEachStep(t *testing.T) {
+	t.Parallel()
+	type step struct {
+		backend string
+		call    storagetest.Call
+	}
+	steps := []step{
+		{"b1", storagetest.CallFindGarbage}, {"b1", storagetest.CallPack}, {"b2", storagetest.CallPack},
+		{"b3", storagetest.CallPack}, {"b3", storagetest.CallCurrentRecords}, {"b1", storagetest.CallRelinked},
+	}
+	for _, call := range []storagetest.Call{storagetest.CallStagePack, storagetest.CallCatchUp, storagetest.CallSwitch, storagetest.CallEndPack} {
+		steps = append(steps, step{"b1", call}, step{"b2", call}, step{"b3", call})
+	}
+	for _, at := range steps {
+		for _, kind := range []storagetest.Kind{storagetest.Observe, storagetest.LoseReply} {
+			t.Run(fmt.Sprintf("%s %s %v", at.backend, at.call, kind), func(t *testing.T) {
+				scenario(t, 3, func(t *testing.T, w *world) {
+					if at.call == storagetest.CallPack {
+						w.packsInOneStep()
+					}
+					m := w.Start()
+					w.tree(m)
+					through := w.MustCommit(m, 20, storagetest.Pickled("garbage at the end"))
+					w.Backend(at.backend).Inject(storagetest.Fault{Call: at.call, Kind: kind, Times: 1, Hook: func() {
+						w.Register.Cut()
+						for _, b := range []string{"b1", "b2", "b3"} {
+							w.Backend(b).CutOff()
+						}
+					}})
+					if err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true}); err == nil {
+						t.Error("the pack of a dead process succeeded")
+					}
+					w.Crash(m)
+					m = w.Start()
+					if r := w.Record(); r.Lock != nil {
+						t.Errorf("the lock is still there: %v", r.Lock)
+					}
+					w.unevenOrNot(m)
+					w.MustCommit(m, 1, storagetest.Pickled("goes on"))
+					mustPack(t, m, through)
+					w.wantPacked(through)
+					w.WantInSync("b1", "b2", "b3")
+					w.WantEqual("b1", "b2", "b3")
+				})
+			})
+		}
+	}
+}
+
+// unevenOrNot reads garbage, which may be gone on some backends.
+func (w *world) unevenOrNot(m *raidstorage.Mirror) {
+	w.T.Helper()
+	for range 4 {
+		if _, err := m.LoadBefore(w.T.Context(), 10, raidstorage.MaxTID); err != nil {
+			mirrortest.WantErr[*raidstorage.NotFoundError](w.T, "LoadBefore", err)
+		}
+	}
+	synctest.Wait()
+	w.WantInSync("b1", "b2", "b3")
+}
+
+// The register fails when the cut, or the end, is to be written.
+func TestPackWithAFailingRegister(t *testing.T) {
+	t.Parallel()
+	for nth := range 2 {
+		for _, fault := range []mirrortest.RegisterFault{mirrortest.RegisterFails, mirrortest.RegisterLosesReply} {
+			t.Run(fmt.Sprintf("change %d, %d", nth, fault), func(t *testing.T) {
+				scenario(t, 2, func(t *testing.T, w *world) {
+					m := w.Start()
+					tids := w.tree(m)
+					n := 0
+					w.Register.On(func(raidstorage.Membership) mirrortest.RegisterFault {
+						if n++; n == nth+1 {
+							return fault
+						}
+						return mirrortest.RegisterWorks
+					})
+					err := m.Pack(t.Context(), raidstorage.PackOptions{Through: tids[2], GC: true})
+					if !errors.Is(err, mirrortest.ErrRegister) {
+						t.Errorf("Pack: got %v, want the register's error", err)
+					}
+					w.MustCommit(m, 1, storagetest.Pickled("goes on"))
+					if r := w.Record(); r.Lock != nil || r.Unfinished != nil {
+						t.Errorf("a pack that did not begin, or has ended, has left its lock: %v, %v", r.Lock, r.Unfinished)
+					}
+					mustPack(t, m, tids[2])
+					w.wantPacked(tids[2])
+					w.WantInSync("b1", "b2")
+					w.WantEqual("b1", "b2")
+				})
+			})
+		}
+	}
+}
+
+// After an interrupted pack nobody knows who holds what is alive: a backend that is
+// recovered drops nothing that only some of the others have dropped.
+func TestV1RecoveryAfterAnInterruptedPackDropsNothing(t *testing.T) {
+	scenario(t, 3, func(t *testing.T, w *world) {
+		w.packsInOneStep()
+		m := w.Start()
+		through := w.tree(m)[2]
+		if err := m.Disable(t.Context(), "b3", "test"); err != nil {
+			t.Fatal(err)
+		}
+		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallPack, Times: 1, Hook: func() {
+			w.Register.Cut()
+			for _, b := range []string{"b1", "b2"} {
+				w.Backend(b).CutOff()
+			}
+		}})
+		if err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true}); err == nil {
+			t.Fatal("the pack of a dead process succeeded")
+		}
+		w.Crash(m)
+		mirrortest.WantData(t, w.Disks[0], 10, "") // b1 was packed
+		m = w.Start()
+		w.MustCommit(m, 0, storagetest.Pickled("root", 1, 10)) // b2 still serves it
+		if err := m.Recover(t.Context(), "b3"); err != nil {
+			t.Fatal(err)
+		}
+		for _, s := range w.Disks[1:] {
+			mirrortest.WantData(t, s, 10, storagetest.Pickled("garbage", 11))
+			mirrortest.WantData(t, s, 11, storagetest.Pickled("below garbage"))
+		}
+		for range 4 {
+			mirrortest.WantData(t, m, 10, storagetest.Pickled("garbage", 11))
+		}
+		w.WantInSync("b1", "b2", "b3")
+		// K4: now it is known that it is alive, and who lacks it.
+		err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})
+		if d := mirrortest.WantErr[*raidstorage.DifferenceError](t, "Pack", err); d.Backend != "b1" || d.OID != 10 || d.Serial != 0 {
+			t.Errorf("the next pack says %v", err)
+		}
+		w.WaitState(m, "b1", raidstorage.StateFailed)
+		mirrortest.WantData(t, m, 10, storagetest.Pickled("garbage", 11))
+	})
+}
+
+// The tail that is packed proves nothing against a backend that lacks the transaction
+// after it.
+func TestRollForwardAfterAPackedTail(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		w.Config.WriteQuorum = 2
+		m := w.Start()
+		w.tree(m)
+		w.MustCommit(m, 20, storagetest.Pickled("garbage at the end"))
+		mustPack(t, m, raidstorage.MaxTID)
+		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallFinish, Times: 1})
+		_, err := mirrortest.Commit(m, 1, storagetest.Pickled("on b1 only"))
+		mirrortest.WantErr[*raidstorage.OutcomeUnknownError](t, "commit", err)
+		<-time.After(time.Minute) // simulated
+		w.WantInSync("b1", "b2")
+		w.MustCommit(m, 1, storagetest.Pickled("goes on"))
+		w.WantEqual("b1", "b2")
+	})
+}
+
+// A change of the record that is not confirmed while a pack runs leaves its lock there.
+func TestLockStaysWhileThePackRuns(t *testing.T) {
+	scenario(t, 3, func(t *testing.T, w *world) {
+		w.packsInOneStep()
+		m := w.Start()
+		through := w.tree(m)[2]
+		w.observe("b2", storagetest.CallPack, func() {
+			n := 0
+			w.Register.On(func(raidstorage.Membership) mirrortest.RegisterFault {
+				if n++; n == 1 {
+					return mirrortest.RegisterLosesReply
+				}
+				return mirrortest.RegisterWorks
+			})
+			if err := m.Disable(t.Context(), "b3", "test"); err == nil {
+				t.Error("the reply was not lost")
+			}
+			epoch := w.Record().Epoch
+			w.MustCommit(m, 1, storagetest.Pickled("moves the epoch"))
+			if r := w.Record(); r.Epoch == epoch || r.Lock == nil {
+				t.Errorf("at epoch %d the lock is %v", r.Epoch, r.Lock)
+			}
+		})
+		err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})
+		t.Logf("the pack without b3: %v", err)
+		if r := w.Record(); r.Lock != nil {
+			t.Errorf("after the pack the lock is %v", r.Lock)
+		}
+		w.WantInSync("b1", "b2")
+	})
+}
+
+// A pack whose process died before the backends were compared is made again by the next
+// start, which then finds the difference.
+func TestPackIsComparedAfterTheProcessDied(t *testing.T) {
+	scenario(t, 3, func(t *testing.T, w *world) {
+		w.Config.AutoRecover = raidstorage.AutoRecoverOn
+		m := w.Start()
+		through := w.tree(m)[2]
+		w.packAside(2, raidstorage.PackOptions{Through: through, Decided: true, Garbage: []raidstorage.OID{0}})
+		w.observe("b1", storagetest.CallCurrentRecords, func() {
+			w.Register.Cut()
+			for _, b := range []string{"b1", "b2", "b3"} {
+				w.Backend(b).CutOff()
+			}
+		})
+		if err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true}); err == nil {
+			t.Fatal("the pack of a dead process succeeded")
+		}
+		w.Crash(m)
+		if u := w.Record().Unfinished; u == nil || u.Through != through || !u.GC {
+			t.Fatalf("the record says of the pack: %+v", u)
+		}
+		m = w.Start()
+		w.WaitState(m, "b3", raidstorage.StateFailed)
+		w.waitRecord(m, func(r raidstorage.Membership) bool { return r.Unfinished == nil && r.Lock == nil })
+		w.WantInSync("b1", "b2")
+		if r := w.Record(); slices.Contains(r.Unpacked, "b1") || slices.Contains(r.Unpacked, "b2") {
+			t.Errorf("unpacked are %v", r.Unpacked)
+		}
+		mirrortest.WantData(t, m, 0, storagetest.Pickled("root", 1))
+	})
+}
+
+// P6: a backend that has packed on its own when the process died, and missed something
+// since, comes back without an operator.
+func TestBackendThatPackedWhenTheProcessDiedComesBack(t *testing.T) {
+	scenario(t, 3, func(t *testing.T, w *world) {
+		w.Config.AutoRecover = raidstorage.AutoRecoverOn
+		w.MakeSelfish("b3")
+		m := w.Start()
+		w.tree(m)
+		<-time.After(time.Second) // simulated
+		w.MustCommit(m, 1, storagetest.Pickled("the last one"))
+		w.Backend("b3").Inject(storagetest.Fault{Call: storagetest.CallPack, Kind: storagetest.LoseReply, Times: 1, Hook: func() {
+			w.Register.Cut()
+			for _, b := range []string{"b1", "b2", "b3"} {
+				w.Backend(b).CutOff()
+			}
+		}})
+		if err := m.Pack(t.Context(), raidstorage.PackOptions{Through: raidstorage.MaxTID, GC: true}); err == nil {
+			t.Fatal("the pack of a dead process succeeded")
+		}
+		w.Crash(m)
+		mirrortest.WantData(t, w.Disks[2], 10, "") // b3 has packed
+		w.SetDown(true, "b3")
+		m = w.Start()
+		w.MustCommit(m, 1, storagetest.Pickled("missed by b3"))
+		w.SetDown(false, "b3")
+		w.WaitState(m, "b3", raidstorage.StateInSync)
+		w.waitRecord(m, func(r raidstorage.Membership) bool { return r.Unfinished == nil && r.Lock == nil })
+		w.WantInSync("b1", "b2", "b3")
+		for i, s := range w.Disks {
+			if i < 2 {
+				mirrortest.WantData(t, s, 10, "")
+			}
+		}
+	})
+}
+
+// waitRecord waits until the record is as wanted.
+func (w *world) waitRecord(m *raidstorage.Mirror, want func(raidstorage.Membership) bool) {
+	w.T.Helper()
+	ctx, cancel := context.WithTimeout(w.T.Context(), 24*time.Hour) // simulated
+	defer cancel()
+	events := m.Watch(ctx)
+	for !want(w.Record()) {
+		if _, ok := <-events; !ok {
+			w.T.Fatalf("the record stays %+v", w.Record())
+		}
+	}
+}

@@ -1,0 +1,390 @@
+package mirrortests
+
+import (
+	"context"
+	"fmt"
+	"reflect"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// mixed runs f with a native backend, b1, and one with a collection of its own, b2, once
+// with packs in two steps and once with packs in one. None of the two can be degraded.
+func mixed(t *testing.T, f func(t *testing.T, w *world)) {
+	t.Helper()
+	for _, one := range []bool{false, true} {
+		t.Run(map[bool]string{false: "two steps", true: "one step"}[one], func(t *testing.T) {
+			scenario(t, 2, func(t *testing.T, w *world) {
+				if one {
+					w.packsInOneStep()
+					w.makeOneStepSelfish("b2")
+				} else {
+					w.MakeSelfish("b2")
+				}
+				w.Config.WriteQuorum, w.Config.StartQuorum = 2, 2
+				f(t, w)
+			})
+		})
+	}
+}
+
+// makeOneStepSelfish is makeSelfish for backends that pack in one step.
+func (w *world) makeOneStepSelfish(names ...string) {
+	for i := range w.Config.Backends {
+		for _, n := range names {
+			if b := &w.Config.Backends[i]; b.Name == n {
+				open := b.Open
+				b.Open = func(ctx context.Context) (raidstorage.Storage, error) {
+					s, err := open(ctx)
+					if err != nil {
+						return nil, err
+					}
+					return mirrortest.Selfish{FaultyStorage: s.(oneStep).FaultyStorage}, nil
+				}
+			}
+		}
+	}
+}
+
+// wantRefused checks that a pack was refused for the sake of an object, and that nothing
+// has happened.
+func (w *world) wantRefused(m *raidstorage.Mirror, err error, oid raidstorage.OID, epoch uint64) {
+	w.T.Helper()
+	if invalid := mirrortest.WantErr[*raidstorage.InvalidError](w.T, "Pack", err); !strings.Contains(invalid.Reason, "object "+oid.String()) {
+		w.T.Errorf("the refusal does not name %v: %v", oid, err)
+	}
+	synctest.Wait()
+	if r := w.Record(); r.Epoch != epoch || r.Lock != nil || r.Unfinished != nil {
+		w.T.Errorf("the record is %+v, the epoch was %d", r, epoch)
+	}
+	if s := m.Status(); s.Condition != raidstorage.Optimal {
+		w.T.Errorf("the mirror is %v: %s", s.Condition, s.Reason)
+	}
+	w.WantEqual("b1", "b2")
+}
+
+// wait lets time go by and commits, so that the pack time of a mirror with ZEO servers is
+// later than all before.
+func (w *world) wait(m *raidstorage.Mirror) raidstorage.TID {
+	w.T.Helper()
+	<-time.After(time.Second) // simulated
+	return w.MustCommit(m, 30, storagetest.Pickled(fmt.Sprint("at ", time.Now())))
+}
+
+// What could not be reached at the pack time and is linked later a ZEO server would drop,
+// and the others would not: the pack is refused, and one to another time is not.
+func TestAPackThatOthersDecideOtherwiseIsRefused(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		what  string
+		later func(w *world, m *raidstorage.Mirror)
+		oid   raidstorage.OID // the first that is named
+		count int
+	}{
+		{"linked again", func(w *world, m *raidstorage.Mirror) {
+			w.MustCommit(m, 0, storagetest.Pickled("root", 1, 10))
+		}, 10, 2},
+		{"linked by what is garbage itself", func(w *world, m *raidstorage.Mirror) {
+			w.MustCommit(m, 12, storagetest.Pickled("written again", 11))
+		}, 11, 1},
+		// Undoing the last change brings back what is there in one and not in the other.
+		{"linked again and written again", func(w *world, m *raidstorage.Mirror) {
+			w.MustCommit(m, 0, storagetest.Pickled("root", 1, 11))
+			w.MustCommit(m, 11, storagetest.Pickled("written again"))
+		}, 11, 1},
+	} {
+		t.Run(c.what, func(t *testing.T) {
+			mixed(t, func(t *testing.T, w *world) {
+				m := w.Start()
+				w.MustCommit(m, 0, storagetest.Pickled("root", 10))
+				linked := w.MustCommit(m, 12, storagetest.Pickled("garbage"))
+				<-time.After(time.Second) // simulated
+				through := w.tree(m)[2]
+				w.wait(m)
+				c.later(w, m)
+				w.wait(m)
+				epoch := w.Record().Epoch
+				err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})
+				w.wantRefused(m, err, c.oid, epoch)
+				if more := fmt.Sprintf("and %d more", c.count-1); strings.Contains(err.Error(), more) != (c.count > 1) {
+					t.Errorf("it should name %d objects: %v", c.count, err)
+				}
+				mustPack(t, m, linked) // nothing is as old and was dropped
+				mustPack(t, m, raidstorage.MaxTID)
+				w.WantEqual("b1", "b2")
+				w.WantInSync("b1", "b2")
+				w.wantPacked(w.Record().PackHorizon)
+			})
+		})
+	}
+}
+
+// What is linked again while the pack goes on: one to "now" is made to a later time, one
+// to a fixed time is refused.
+func TestGarbageLinkedAgainWhileBothKindsArePacked(t *testing.T) {
+	t.Parallel()
+	for _, call := range []storagetest.Call{storagetest.CallFindGarbage, storagetest.CallStagePack, storagetest.CallCatchUp, storagetest.CallRelinked} {
+		for _, now := range []bool{false, true} {
+			t.Run(fmt.Sprintf("%s, to now: %v", call, now), func(t *testing.T) {
+				scenario(t, 2, func(t *testing.T, w *world) {
+					w.MakeSelfish("b2")
+					w.Config.WriteQuorum, w.Config.StartQuorum = 2, 2
+					m := w.Start()
+					through := w.tree(m)[2]
+					w.MustCommit(m, 40, storagetest.Pickled("garbage for good"))
+					w.wait(m)
+					w.observe("b1", call, func() {
+						w.MustCommit(m, 0, storagetest.Pickled("root", 1, 10))
+						w.wait(m)
+					})
+					epoch := w.Record().Epoch
+					if !now {
+						w.wantRefused(m, m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true}), 10, epoch)
+					} else {
+						mustPack(t, m, raidstorage.MaxTID)
+						w.wantPacked(w.Record().PackHorizon)
+						w.wantObjectsAlike("b1", "b2")
+						mirrortest.WantData(t, w.Disks[1], 40, "")
+					}
+					for _, s := range w.Disks {
+						mirrortest.WantData(t, s, 10, storagetest.Pickled("garbage", 11))
+						mirrortest.WantData(t, s, 11, storagetest.Pickled("below garbage"))
+					}
+				})
+			})
+		}
+	}
+}
+
+// Garbage that is linked again at every attempt ends the pack, with nothing changed.
+func TestAPackOfBothKindsEndsWhenGarbageIsLinkedAgainAndAgain(t *testing.T) {
+	t.Parallel()
+	mixed(t, func(t *testing.T, w *world) {
+		m := w.Start()
+		w.tree(m)
+		for oid := raidstorage.OID(50); oid < 60; oid++ {
+			w.MustCommit(m, oid, storagetest.Pickled("garbage"))
+		}
+		w.wait(m)
+		attempts := 0
+		w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallFindGarbage, Kind: storagetest.Observe, Hook: func() {
+			w.MustCommit(m, 0, storagetest.Pickled("root", 1, raidstorage.OID(50+attempts)))
+			w.wait(m)
+			attempts++
+		}})
+		epoch := w.Record().Epoch
+		err := m.Pack(t.Context(), raidstorage.PackOptions{Through: raidstorage.MaxTID, GC: true})
+		w.wantRefused(m, err, raidstorage.OID(50+attempts-1), epoch)
+		if attempts != 4 {
+			t.Errorf("there were %d attempts", attempts)
+		}
+		w.Backend("b1").Clear()
+		mustPack(t, m, raidstorage.MaxTID)
+		w.wantObjectsAlike("b1", "b2")
+	})
+}
+
+// withoutKept is a native backend that does not know what others would drop.
+type withoutKept struct{ *storagetest.FaultyStorage }
+
+func (s withoutKept) Supports(capability reflect.Type) bool {
+	return capability != reflect.TypeFor[raidstorage.KeptFinder]() && s.FaultyStorage.Supports(capability)
+}
+
+// If no native backend can tell what the others would drop nothing is packed.
+func TestAPackOfBothKindsNeedsOneThatCanTell(t *testing.T) {
+	scenario(t, 3, func(t *testing.T, w *world) {
+		w.MakeSelfish("b3")
+		open := w.Config.Backends[1].Open
+		for i := range w.Config.Backends[:2] {
+			open := w.Config.Backends[i].Open
+			w.Config.Backends[i].Open = func(ctx context.Context) (raidstorage.Storage, error) {
+				s, err := open(ctx)
+				if err != nil {
+					return nil, err
+				}
+				return withoutKept{s.(*storagetest.FaultyStorage)}, nil
+			}
+		}
+		m := w.Start()
+		through := w.tree(m)[2]
+		w.wait(m)
+		epoch := w.Record().Epoch
+		err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})
+		if u := mirrortest.WantErr[*raidstorage.UnsupportedError](t, "Pack", err); u.Capability != "KeptFinder" || w.Record().Epoch != epoch {
+			t.Errorf("Pack: %v, at epoch %d, which was %d", err, w.Record().Epoch, epoch)
+		}
+		m.Close()
+		w.Config.Backends[1].Open = open
+		m = w.Start()
+		mustPack(t, m, through)
+		w.WantEqual("b1", "b2", "b3")
+	})
+}
+
+// One that follows and decides itself is not packed when it would drop what the others
+// keep; the next pack makes up for it.
+func TestAFollowerThatWouldDropMoreIsNotPacked(t *testing.T) {
+	t.Parallel()
+	for _, call := range []storagetest.Call{"", storagetest.CallStagePack} {
+		t.Run(string(call), func(t *testing.T) {
+			following(t, 2, func(t *testing.T, w *world, async string) {
+				w.MakeSelfish(async)
+				m := w.Start()
+				through := w.tree(m)[2]
+				w.MustCommit(m, 40, storagetest.Pickled("garbage, too"))
+				w.wait(m)
+				link := func() { w.MustCommit(m, 0, storagetest.Pickled("root", 1, 10)) }
+				if call == "" {
+					link()
+				} else {
+					w.observe("b1", call, link)
+				}
+				<-time.After(time.Second) // simulated
+				mustPack(t, m, through)
+				<-time.After(time.Minute)
+				mirrortest.WantData(t, w.Disks[2], 10, storagetest.Pickled("garbage", 11))
+				mirrortest.WantData(t, w.Disks[2], 11, storagetest.Pickled("below garbage"))
+				if r := w.Record(); len(r.Unpacked) != 1 || r.Unpacked[0] != async {
+					t.Errorf("unpacked are %v", r.Unpacked)
+				}
+				w.wait(m)
+				<-time.After(time.Second) // it has got that, too
+				mustPack(t, m, raidstorage.MaxTID)
+				<-time.After(time.Minute)
+				w.wantPacked(w.Record().PackHorizon)
+				w.wantObjectsAlike("b1", "b2", async)
+			})
+		})
+	}
+}
+
+// An interrupted pack that has become one which others decide otherwise is not tried for
+// ever: an operator's pack to a later time ends it.
+func TestAnInterruptedPackThatIsRefusedIsLeftToTheOperator(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		w.MakeSelfish("b2")
+		w.Config.WriteQuorum, w.Config.StartQuorum = 2, 2
+		m := w.Start()
+		through := w.tree(m)[2]
+		w.wait(m)
+		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallPack, Times: 1})
+		w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallSwitch, Times: 1, Hook: func() {
+			w.Register.Cut()
+			for _, b := range []string{"b1", "b2"} {
+				w.Backend(b).CutOff()
+			}
+		}})
+		if err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true}); err == nil {
+			t.Fatal("the pack of a dead process succeeded")
+		}
+		w.Crash(m)
+		m = w.Start()
+		w.MustCommit(m, 0, storagetest.Pickled("root", 1, 10)) // neither was packed
+		<-time.After(time.Minute)                              // the tids of a new process begin later than the clock
+		w.wait(m)
+		m.Close()
+		w.Config.AutoRecover = raidstorage.AutoRecoverOn
+		m = w.Start()
+		<-time.After(10 * time.Hour) // simulated
+		if n := count(w.Backend("b1"), storagetest.CallFindGarbage); n != 1 {
+			t.Errorf("the pack was tried %d times", n)
+		}
+		if r := w.Record(); r.Unfinished == nil || len(r.Unpacked) != 2 || r.Lock != nil {
+			t.Errorf("the record is %+v", r)
+		}
+		mustPack(t, m, raidstorage.MaxTID)
+		w.WantEqual("b1", "b2")
+		w.wantPacked(w.Record().PackHorizon)
+		if r := w.Record(); r.Unfinished != nil {
+			t.Errorf("unfinished is still %+v", r.Unfinished)
+		}
+		mirrortest.WantData(t, m, 11, storagetest.Pickled("below garbage"))
+	})
+}
+
+// slowToTell takes its time, after it was asked to decide, to find what others would drop.
+type slowToTell struct{ *storagetest.FaultyStorage }
+
+func (s slowToTell) FindKept(ctx context.Context, through raidstorage.TID, decide func(context.Context) error) (garbage, kept []raidstorage.OID, err error) {
+	garbage, kept, err = s.FaultyStorage.FindKept(ctx, through, decide)
+	select {
+	case <-time.After(time.Hour): // simulated
+	case <-ctx.Done():
+		return nil, nil, ctx.Err()
+	}
+	return garbage, kept, err
+}
+
+// What a ZEO server would drop may take long to find, as much was linked again by an undo:
+// while the garbage is found nobody waits for it.
+func TestAPackOfBothKindsWaitsForOneThatIsSlowToTell(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		w.MakeSelfish("b2")
+		open := w.Config.Backends[0].Open
+		w.Config.Backends[0].Open = func(ctx context.Context) (raidstorage.Storage, error) {
+			s, err := open(ctx)
+			if err != nil {
+				return nil, err
+			}
+			return slowToTell{s.(*storagetest.FaultyStorage)}, nil
+		}
+		m := w.Start()
+		through := w.tree(m)[2]
+		w.wait(m)
+		mustPack(t, m, through)
+		w.WantEqual("b1", "b2")
+		w.wantPacked(through)
+	})
+}
+
+// After a pack that was interrupted one may have packed and the others not: if what it has
+// dropped is linked again then it is not in sync any more, and the pack is made again
+// without it.
+func TestAnInterruptedPackThatOneHasMadeAndIsRefused(t *testing.T) {
+	scenario(t, 3, func(t *testing.T, w *world) {
+		w.MakeSelfish("b3")
+		w.Config.WriteQuorum, w.Config.StartQuorum = 2, 2
+		m := w.Start()
+		through := w.tree(m)[2]
+		w.wait(m)
+		for _, b := range []string{"b1", "b2"} {
+			w.Backend(b).Inject(storagetest.Fault{Call: storagetest.CallSwitch, Times: 1, Hook: func() {
+				<-time.After(time.Millisecond) // simulated; b3 has packed
+				w.Register.Cut()
+				for _, b := range []string{"b1", "b2", "b3"} {
+					w.Backend(b).CutOff()
+				}
+			}})
+		}
+		if err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true}); err == nil {
+			t.Fatal("the pack of a dead process succeeded")
+		}
+		w.Crash(m)
+		mirrortest.WantData(t, w.Disks[0], 11, storagetest.Pickled("below garbage"))
+		mirrortest.WantData(t, w.Disks[2], 11, "")
+		m = w.Start()
+		w.MustCommit(m, 0, storagetest.Pickled("root", 1, 10))
+		<-time.After(time.Minute) // the tids of a new process begin later than the clock
+		w.wait(m)
+		m.Close()
+		w.Config.AutoRecover = raidstorage.AutoRecoverOn
+		m = w.Start()
+		<-time.After(time.Hour) // simulated
+		if s := status(t, m, "b3"); s.State == raidstorage.StateInSync {
+			t.Error("b3 is in sync and lacks what can be reached")
+		}
+		w.WantInSync("b1", "b2")
+		if r := w.Record(); r.Unfinished != nil || len(r.Unpacked) != 1 || r.Lock != nil {
+			t.Errorf("the record is %+v", r)
+		}
+		mirrortest.WantData(t, m, 11, storagetest.Pickled("below garbage"))
+		w.WantEqual("b1", "b2")
+	})
+}

@@ -1,0 +1,206 @@
+package mirrortests
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/limits"
+	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// L3, C6: what is behind an unknown outcome is unknown if its finish was started, and
+// aborted if not.
+func TestWhatIsBehindAnUnknownOutcome(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		w.Config.WriteQuorum, w.Config.StartQuorum = 1, 1
+		m := w.Start()
+		var news []raidstorage.TID
+		m.Subscribe(func(inv raidstorage.Invalidation) { news = append(news, inv.TID) })
+		w.Backend("b2").Inject(once(storagetest.Fault{Call: storagetest.CallAwait, Delay: time.Second}))
+		w.Register.On(func(raidstorage.Membership) mirrortest.RegisterFault { return mirrortest.RegisterFails })
+		t1, t2 := fly(t, m, 1, "a"), fly(t, m, 2, "b")
+		txn3, vote3 := voteFor(t, m, 3, 0, "c")
+		<-t1.done
+		w.Register.On(nil)
+		<-t2.done
+		if !isUnknown(t1.err) || !isUnknown(t2.err) {
+			t.Errorf("got %v and %v, want unknown outcomes", t1.err, t2.err)
+		}
+		mirrortest.WantData(t, m, 1, "")
+		mirrortest.WantData(t, m, 2, "")
+		t3 := finishing(txn3, vote3)
+		<-t3.done
+		if _, ok := errors.AsType[*raidstorage.UnavailableError](t3.err); !ok || isUnknown(t3.err) {
+			t.Errorf("got %v, want *UnavailableError: it was not started", t3.err)
+		}
+		w.MustCommit(m, 4, "d")
+		mirrortest.WantData(t, m, 1, "a")
+		mirrortest.WantData(t, m, 2, "b")
+		mirrortest.WantData(t, m, 3, "")
+		if len(news) != 2 || news[0] >= news[1] {
+			t.Errorf("told of %v, want the two of unknown outcome", news)
+		}
+	})
+}
+
+// L4: a member that was dropped for one transaction does not count for the next.
+func TestADroppedBackendDoesNotCountForTheNextOne(t *testing.T) {
+	scenario(t, 3, func(t *testing.T, w *world) {
+		w.Config.WriteQuorum = 2
+		m := w.Start()
+		fail := storagetest.Fault{Call: storagetest.CallAwait, Delay: time.Second, Times: 1} // both are in flight by then
+		w.Backend("b2").Inject(fail)
+		fail.After = 1
+		w.Backend("b3").Inject(fail)
+		one, two := fly(t, m, 1, "a"), fly(t, m, 2, "b")
+		<-one.done
+		<-two.done
+		if one.err != nil {
+			t.Errorf("the first one: %v", one.err)
+		}
+		if !isUnknown(two.err) {
+			t.Errorf("the second one got %v: b1 alone has it, b3 failed, b2 is out of the record", two.err)
+		}
+	})
+}
+
+// L4: who leaves while a later transaction votes gets nothing of that, and the record knows of
+// no other tids that it may have.
+func TestAVoteDuringWhichABackendLeavesIsRepeated(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		w.MustCommit(m, 1, "a")
+		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallAwait, Delay: time.Second, Times: 1})
+		t1 := fly(t, m, 2, "b")
+		slow := storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.Observe, Delay: 2 * time.Second, Times: 1}
+		w.Backend("b1").Inject(slow)
+		w.Backend("b2").Inject(slow)
+		last := w.MustCommit(m, 3, "c")
+		if <-t1.done; t1.err != nil {
+			t.Error(t1.err)
+		}
+		w.WantInSync("b1")
+		record, err := w.Register.Stored.Load(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		if log := w.Log("b2"); log[len(log)-1].TID > record.Left["b2"] || record.Left["b2"] >= last {
+			t.Errorf("b2 has %v, and may have transactions up to %v; the one that it got no more is %v", log[len(log)-1].TID, record.Left["b2"], last)
+		}
+	})
+}
+
+// L4: a backend that a read has found to fail leaves the record before a transaction is
+// acknowledged without it, also one that votes behind others in flight.
+func TestAVoteBehindOthersIsNotWithoutABackendOfTheRecord(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		first := w.MustCommit(m, 1, "a")
+		w.Backend("b1").Inject(once(hang(storagetest.CallAwait)))
+		t1 := finishing(voteFor(t, m, 1, first, "b"))
+		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallLoad})
+		for range 2 { // by turns: the second one at the latest asks b2
+			mirrortest.WantData(t, m, 1, "a")
+		}
+		var inSync []string
+		var logged int
+		acknowledged := make(chan error)
+		go func() {
+			_, err := mirrortest.Commit(m, 2, "c")
+			record, _ := w.Register.Stored.Load(context.Background())
+			inSync, logged = record.InSync, len(w.Log("b2"))
+			acknowledged <- err
+		}()
+		synctest.Wait()
+		w.Backend("b1").Release()
+		if err := <-acknowledged; err != nil {
+			t.Fatal(err)
+		}
+		if slices.Contains(inSync, "b2") && logged < 3 {
+			t.Errorf("acknowledged with in sync = %v, and b2 has %d transactions", inSync, logged)
+		}
+		if <-t1.done; t1.err != nil {
+			t.Error(t1.err)
+		}
+	})
+}
+
+// L5: a resolve rolls forward all that was in flight, in order.
+func TestAllThatWasInFlightIsRolledForward(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		cfg := raidstorage.Config{Membership: &mirrortest.Register{}, WriteQuorum: 2, StartQuorum: 2, RetryMin: time.Second}
+		disks := []*mirrortest.Platter{mirrortest.NewPlatter("b1", 1), mirrortest.NewPlatter("b2", 2)}
+		for _, d := range disks {
+			cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: d.Name, Open: d.Open})
+		}
+		m := mirrortest.Open(t, cfg)
+		var news []raidstorage.TID
+		m.Subscribe(func(inv raidstorage.Invalidation) { news = append(news, inv.TID) })
+		if _, err := mirrortest.Commit(m, 9, "x"); err != nil {
+			t.Fatal(err)
+		}
+		disks[1].Hurt(func(next *mirrortest.PlatterTrouble) {
+			next.SlowSync, next.FailSync, next.KeepNothing = time.Second, true, true
+		})
+		flights := []*flying{fly(t, m, 1, "a"), fly(t, m, 2, "b"), fly(t, m, 3, "c")}
+		for _, f := range flights {
+			if <-f.done; !isUnknown(f.err) {
+				t.Errorf("got %v, want an unknown outcome: b2 has lost it", f.err)
+			}
+		}
+		time.Sleep(time.Minute) // simulated: b2 is opened again
+		if _, err := mirrortest.Commit(m, 4, "d"); err != nil {
+			t.Fatal(err)
+		}
+		for i, want := range []string{"a", "b", "c", "d"} {
+			mirrortest.WantData(t, m, raidstorage.OID(1+i), want)
+		}
+		first, second := disks[0].TIDs(), disks[1].TIDs()
+		if len(first) != 5 || !slices.Equal(first, second) {
+			t.Errorf("the logs are %v and %v", first, second)
+		}
+		if !slices.Equal(news, first[1:4]) {
+			t.Errorf("told of %v, want %v", news, first[1:4])
+		}
+		if opened, _ := disks[1].Counts(); opened != 2 {
+			t.Errorf("b2 was opened %d times", opened)
+		}
+	})
+}
+
+// C5: a backend that hangs costs all that are in flight one deadline, and one that has
+// voted behind them does not hold them up.
+func TestTransactionsInFlightShareTheDeadline(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		b2 := w.Backend("b2")
+		b2.Inject(storagetest.Fault{Call: storagetest.CallAwait, Kind: storagetest.HangHard})
+		t1, t2, t3 := fly(t, m, 1, "a"), fly(t, m, 2, "b"), fly(t, m, 3, "c")
+		txn4, vote4 := voteFor(t, m, 4, 0, "d")
+		for _, f := range []*flying{t1, t2, t3} {
+			if <-f.done; f.err != nil || f.took.Round(time.Second) != limits.Silence {
+				t.Errorf("%v after %v, want an acknowledgement after %v", f.err, f.took, limits.Silence)
+			}
+		}
+		w.WantInSync("b1")
+		b2.Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.HangHard})
+		t4 := finishing(txn4, vote4)
+		start := time.Now()
+		w.MustCommit(m, 5, "e") // does not wait for the start at b2
+		if took := time.Since(start); took > mirrortest.FinishTimeout {
+			t.Errorf("a commit took %v because of a backend that is out already", took)
+		}
+		if <-t4.done; t4.err != nil {
+			t.Errorf("the one that had voted: %v", t4.err)
+		}
+		b2.Clear()
+		b2.Release()
+	})
+}

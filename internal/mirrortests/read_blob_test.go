@@ -1,0 +1,74 @@
+package mirrortests
+
+import (
+	"context"
+	"errors"
+	"io"
+	"strings"
+	"testing"
+	"testing/iotest"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+var errBadSpot = errors.New("a bad spot on the disk")
+
+// badSpot is a backend whose blobs can be read up to their fourth byte.
+type badSpot struct{ *storagetest.FaultyStorage }
+
+func (s badSpot) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) (io.ReadCloser, error) {
+	blob, err := s.FaultyStorage.OpenBlob(ctx, oid, serial)
+	if err != nil {
+		return nil, err
+	}
+	return struct {
+		io.Reader
+		io.Closer
+	}{io.MultiReader(io.LimitReader(blob, 4), iotest.ErrReader(errBadSpot)), blob}, nil
+}
+
+// A blob that one backend reads in part is read on from another one: a ZEO client that has got the beginning cannot
+// be told to begin again.
+func TestABlobWithABadSpotIsReadFromTheNextBackend(t *testing.T) {
+	scenario(t, 3, func(t *testing.T, w *world) {
+		w.Config.ReadPolicy = raidstorage.PrimaryFirst
+		for i := range 2 {
+			open := w.Config.Backends[i].Open
+			w.Config.Backends[i].Open = func(ctx context.Context) (raidstorage.Storage, error) {
+				s, err := open(ctx)
+				if err != nil {
+					return nil, err
+				}
+				return badSpot{s.(*storagetest.FaultyStorage)}, nil
+			}
+		}
+		m := w.Start()
+		store := func(oid raidstorage.OID, content string) raidstorage.TID {
+			return storagetest.Transact(t, m, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+				return txn.(raidstorage.BlobTxn).StoreBlob(t.Context(), oid, 0, []byte("record"), strings.NewReader(content))
+			})
+		}
+		const content = "0123456789"
+		tid := store(1, content)
+		if got, err := mirrortest.ReadBlob(m.OpenBlob(t.Context(), 1, tid)); err != nil || got != content {
+			t.Errorf("read %q, %v", got, err)
+		}
+		closed, err := m.OpenBlob(t.Context(), 1, tid)
+		if err == nil {
+			_, err = io.CopyN(io.Discard, closed, 4)
+		}
+		if err = errors.Join(err, closed.Close()); err != nil {
+			t.Fatal(err)
+		}
+		if n, err := closed.Read(make([]byte, 4)); n > 0 || err == nil {
+			t.Errorf("%d bytes were read after Close, error %v", n, err)
+		}
+		w.WantInSync("b1", "b2", "b3")
+		w.Backend("b3").Inject(storagetest.Fault{Call: storagetest.CallOpenBlob, Kind: storagetest.Fail, Err: errors.New("it is gone")})
+		if got, err := mirrortest.ReadBlob(m.OpenBlob(t.Context(), 1, tid)); !errors.Is(err, errBadSpot) || got != content[:4] {
+			t.Errorf("read %q, %v, where nobody can read all", got, err)
+		}
+	})
+}

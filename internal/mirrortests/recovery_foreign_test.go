@@ -1,0 +1,142 @@
+package mirrortests
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// What stands between a recovery and somebody else who writes to its target: without the
+// mirror, at the worst moment, and with an id that fits in.
+
+// V11: what others wrote to a backend while the mirror was down is not taken for something that
+// a pack of the rest has dropped, though the rest has later revisions of the same objects. Only
+// an operator has it cut off.
+func TestV11APackDoesNotMakeForeignTransactionsVanish(t *testing.T) {
+	for _, interrupted := range []bool{false, true} {
+		scenarioIn(t, 3, func(t *testing.T, w *world) {
+			m := w.Start()
+			w.tree(m)
+			m.Close()
+			<-time.After(time.Minute) // simulated: later than any tid that the mirror may have given out
+			others := w.Disks[2].Another("others")
+			for _, text := range []string{"theirs", "theirs, too"} {
+				if !interrupted {
+					w.MustCommit(others, 1, storagetest.Pickled(text))
+				}
+			}
+			w.SetDown(true, "b3")
+			m = w.Start()
+			for _, text := range []string{"ours", "ours, too", "ours at last"} {
+				w.MustCommit(m, 1, storagetest.Pickled(text))
+			}
+			if interrupted { // it gets a part of the log, and then the rest is packed
+				w.SetDown(false, "b3")
+				w.OnOpen(func(_ string, s *storagetest.FaultyStorage) {
+					w.OnOpen(nil)
+					s.Inject(storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.Disconnect, After: 1, Times: 1})
+				})
+				if err := m.Recover(t.Context(), "b3"); err == nil {
+					t.Fatal("the recovery was not interrupted")
+				}
+			}
+			mustPack(t, m, raidstorage.MaxTID)
+			w.SetDown(false, "b3")
+			before := w.Log("b3")
+			err := m.Recover(t.Context(), "b3")
+			if interrupted {
+				if err != nil {
+					t.Errorf("after an interrupted recovery: %v", err)
+				}
+				return
+			}
+			mirrortest.WantErr[*raidstorage.DivergedError](t, "Recover", err)
+			if got := w.Log("b3"); len(got) != len(before) {
+				t.Errorf("of %d transactions there are %d", len(before), len(got))
+			}
+			if err := m.RecoverWith(t.Context(), "b3", raidstorage.RecoverOptions{Rollback: true}); err != nil {
+				t.Errorf("with rollback: %v", err)
+			}
+		})
+	}
+}
+
+// V7: a transaction gets in between the comparison and the first copy.
+func TestNothingIsCopiedBehindAForeignTransaction(t *testing.T) {
+	recoverBesideAnother(t, 2)
+}
+
+// V8: the target has everything, and gets one more before its commit lock is taken.
+func TestATargetThatEndsElsewhereDoesNotJoin(t *testing.T) {
+	recoverBesideAnother(t, 0)
+}
+
+// recoverBesideAnother recovers b2, which lacks some commits, while another one commits there.
+func recoverBesideAnother(t *testing.T, lacks int) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		w.Fill(m, 3)
+		if err := m.Disable(t.Context(), "b2", "test"); err != nil {
+			t.Fatal(err)
+		}
+		end := w.Disks[1].Another("witness")
+		last, err := end.LastTID(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		for range lacks {
+			w.MustCommit(m, 1, "while it is out")
+		}
+		foreign := last + 1
+		w.OnOpen(func(_ string, s *storagetest.FaultyStorage) {
+			w.OnOpen(nil)
+			s.Inject(storagetest.Fault{Call: storagetest.CallBegin, Kind: storagetest.Observe, Times: 1, Hook: func() {
+				storagetest.Transact(t, w.Disks[1].Another("others"), raidstorage.Meta{TID: foreign}, func(txn raidstorage.Txn) error {
+					return txn.Restore(context.Background(), raidstorage.Record{OID: 1, TID: foreign, Data: []byte("theirs")})
+				})
+			}})
+		})
+		if err := m.Recover(t.Context(), "b2"); err == nil {
+			t.Errorf("b2 is %v with the log %v", m.Status().Backends[1].State, w.Log("b2"))
+		}
+		if log := w.Log("b2"); log[len(log)-1].TID != foreign {
+			t.Errorf("after the foreign transaction %v the log goes on: %v", foreign, log)
+		}
+		if slices.Contains(m.Status().Membership.InSync, "b2") {
+			t.Error("b2 is in sync")
+		}
+		err = m.Recover(t.Context(), "b2")
+		mirrortest.WantErr[*raidstorage.DivergedError](t, "the next recovery", err)
+	})
+}
+
+// V11: a disabled member was served alone. Its first recovery fails before anything was compared, and then a pack of the rest
+// goes over what the member got: that is still nobody's but its own.
+func TestARecoveryThatHasComparedNothingKnowsNothing(t *testing.T) {
+	scenarioIn(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		w.tree(m)
+		if err := m.Disable(t.Context(), "b2", "test"); err != nil {
+			t.Fatal(err)
+		}
+		<-time.After(time.Minute) // simulated
+		w.alone(1, 2)
+		<-time.After(time.Minute) // simulated
+		w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallNext, Kind: storagetest.Fail, Times: 1})
+		if err := m.Recover(t.Context(), "b2"); err == nil || errors.As(err, new(*raidstorage.DivergedError)) {
+			t.Fatalf("the comparison did not fail: %v", err)
+		}
+		for i := range 2 {
+			w.MustCommit(m, 1, storagetest.Pickled(fmt.Sprint("later ", i)))
+		}
+		mustPack(t, m, raidstorage.MaxTID)
+		mirrortest.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b2"))
+	})
+}

@@ -1,0 +1,119 @@
+package mirrortests
+
+import (
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// losesInUse starts a mirror of which b2 was packed alone, and has lost object 2, which is in use.
+func (w *world) losesInUse() *raidstorage.Mirror {
+	w.T.Helper()
+	w.Config.AutoRecover = raidstorage.AutoRecoverOn
+	m := w.Start()
+	w.tree(m)
+	w.MustCommit(m, 2, storagetest.Pickled("grandchild"))
+	w.MustCommit(m, 1, storagetest.Pickled("child", 2))
+	through := w.MustCommit(m, 0, storagetest.Pickled("root again", 1))
+	m.Close()
+	w.packAside(1, raidstorage.PackOptions{Through: through, Decided: true, Garbage: []raidstorage.OID{2, 10, 11}})
+	return w.Start()
+}
+
+// K9: one copy has lost an object in use. Another one that comes back does not drop it, too, so that a
+// verification finds who is wrong.
+func TestARecoveryDoesNotSpreadALoss(t *testing.T) {
+	scenario(t, 3, func(t *testing.T, w *world) {
+		m := w.losesInUse()
+		w.Backend("b3").Inject(storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.Fail, Times: 1})
+		w.MustCommit(m, 1, storagetest.Pickled("missed by b3", 2))
+		w.WantInSync("b1", "b2")
+		<-time.After(time.Hour) // simulated
+		w.WantInSync("b1", "b2", "b3")
+		for _, i := range []int{0, 2} {
+			mirrortest.WantData(t, w.Disks[i], 2, storagetest.Pickled("grandchild"))
+		}
+		verify(t, m, raidstorage.VerifyOptions{})
+		w.WantInSync("b1", "b3")
+		<-time.After(time.Hour) // simulated
+		mirrortest.WantData(t, m, 2, storagetest.Pickled("grandchild"))
+	})
+}
+
+// K9: only the copy that has lost the object is in sync: the other one keeps it, and waits for a person.
+func TestARecoveryKeepsTheLastCopyOfAnObject(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		w.Config.WriteQuorum, w.Config.StartQuorum = 1, 1
+		m := w.losesInUse()
+		w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.Fail, Times: 1})
+		w.MustCommit(m, 1, storagetest.Pickled("missed by b1", 2))
+		<-time.After(time.Hour) // simulated
+		w.WantInSync("b2")
+		d := mirrortest.WantErr[*raidstorage.DifferenceError](t, "Recover", m.Recover(t.Context(), "b1"))
+		if d != nil && (d.OID != 2 || d.Count != 1 || d.Serial == 0 || d.Others != 0) {
+			t.Errorf("the difference is %+v", d)
+		}
+		mirrortest.WantData(t, w.Disks[0], 2, storagetest.Pickled("grandchild"))
+	})
+}
+
+// K9: an asynchronous copy missed a pack, after which the others have lost an object in use: it keeps that.
+func TestAFollowerKeepsTheLastCopyOfAnObject(t *testing.T) {
+	following(t, 2, func(t *testing.T, w *world, async string) {
+		m := w.Start()
+		w.tree(m)
+		w.MustCommit(m, 2, storagetest.Pickled("grandchild"))
+		w.MustCommit(m, 1, storagetest.Pickled("child", 2))
+		through := w.MustCommit(m, 0, storagetest.Pickled("root again", 1))
+		synctest.Wait()
+		w.SetDown(true, async)
+		w.Backend(async).CutOff()
+		mustPack(t, m, through)
+		m.Close()
+		for i := range 2 {
+			w.packAside(i, raidstorage.PackOptions{Through: through, Decided: true, Garbage: []raidstorage.OID{2}})
+		}
+		w.SetDown(false, async)
+		m = w.Start()
+		<-time.After(time.Minute) // simulated
+		if b := status(t, m, async); b.State != raidstorage.StateFailed {
+			t.Errorf("it is %v: %s", b.State, b.Reason)
+		}
+		mirrortest.WantData(t, w.Disks[2], 2, storagetest.Pickled("grandchild"))
+	})
+}
+
+// K9: one that was away over a pack, and on whose disk something has changed, cannot tell what is garbage. It comes back
+// with all that it has, and no other one is blamed.
+func TestADamagedOneComesBackWithItsGarbage(t *testing.T) {
+	t.Parallel()
+	d := newDisks(t, 2)
+	d.durability = filestorage.Sync // with checksums
+	m := mirrortest.Open(t, d.cfg)
+	commit := func(oid raidstorage.OID, data string) {
+		t.Helper()
+		if _, err := mirrortest.Commit(m, oid, data); err != nil {
+			t.Fatal(err)
+		}
+	}
+	commit(0, storagetest.Pickled("root", 7))
+	commit(7, storagetest.Pickled("in use"))
+	commit(9, storagetest.Pickled("garbage"))
+	if err := m.Disable(t.Context(), "b2", "test"); err != nil {
+		t.Fatal(err)
+	}
+	d.rot(1, storagetest.Pickled("garbage"), strings.Index(storagetest.Pickled("garbage"), "garbage"), "G")
+	mustPack(t, m, raidstorage.MaxTID)
+	commit(7, storagetest.Pickled("in use again"))
+	if err := m.Recover(t.Context(), "b2"); err != nil {
+		t.Fatal(err)
+	}
+	mirrortest.WantData(t, d.storage("b2"), 7, storagetest.Pickled("in use again"))
+	commit(8, storagetest.Pickled("goes on"))
+}

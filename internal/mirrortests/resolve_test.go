@@ -1,0 +1,331 @@
+package mirrortests
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+func isUnavailable(err error) bool {
+	_, ok := errors.AsType[*raidstorage.UnavailableError](err)
+	return ok
+}
+
+// finishOnlyAt commits so that only the named backend finishes, and the mirror dies.
+func (w *world) finishOnlyAt(m *raidstorage.Mirror, only string, data string) {
+	w.T.Helper()
+	for _, b := range w.Config.Backends {
+		if b.Name != only {
+			w.Backend(b.Name).Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.Disconnect})
+		}
+	}
+	w.Register.On(func(raidstorage.Membership) mirrortest.RegisterFault { return mirrortest.RegisterFails })
+	w.WantUnknown(m, 1, data)
+	w.Crash(m)
+}
+
+// C6, S5: N=W=2, the transaction reaches one backend only.
+func TestUnknownOutcomeIsRolledForwardBeforeItIsShown(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		w.Config.WriteQuorum = 2
+		m := w.Start()
+		w.MustCommit(m, 1, "before")
+		told := make(chan raidstorage.Invalidation, 10)
+		m.Subscribe(func(inv raidstorage.Invalidation) { told <- inv })
+		w.SetDown(true, "b2")
+		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.Disconnect})
+		tid := w.WantUnknown(m, 1, "doubtful")
+		mirrortest.WantData(t, m, 1, "before")
+		if _, err := mirrortest.Commit(m, 2, "x"); !isUnavailable(err) {
+			t.Errorf("commit with one backend of two and W=2: got %v, want *UnavailableError", err)
+		}
+		w.SetDown(false, "b2")
+		w.WaitState(m, "b2", raidstorage.StateInSync) // without any commit
+		mirrortest.WantData(t, m, 1, "doubtful")
+		if inv := <-told; inv.TID != tid || !slices.Equal(inv.OIDs, []raidstorage.OID{1}) {
+			t.Errorf("told of %v, want %v with object 1", inv, tid)
+		}
+		w.WantEqual("b1", "b2")
+		w.MustCommit(m, 2, "x")
+	})
+}
+
+func TestUnknownOutcomeOfACancelledFinishIsSettled(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallFinish, Delay: time.Second, Kind: storagetest.Observe})
+		ctx, cancel := context.WithCancel(t.Context())
+		txn, err := m.Begin(ctx, raidstorage.Meta{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := txn.Store(ctx, 1, 0, []byte("x")); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := txn.Vote(ctx); err != nil {
+			t.Fatal(err)
+		}
+		go func() {
+			w.Backend("b2").WaitFor(t.Context(), storagetest.CallFinish, 1)
+			cancel()
+		}()
+		_, err = txn.Finish(ctx)
+		if raidstorage.Classify(err) != raidstorage.ClassUnknown {
+			t.Fatalf("Finish: got %v, want *OutcomeUnknownError", err)
+		}
+		w.MustCommit(m, 2, "y") // waits for the first
+		mirrortest.WantData(t, m, 1, "x")
+		w.WantInSync("b1", "b2")
+	})
+}
+
+// S2, and the old start-up rule's counterexample: floor W.
+func TestRestartWithHalfOfAQuorumServesNothing(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		w.Config.WriteQuorum = 2
+		m := w.Start()
+		w.MustCommit(m, 1, "before")
+		w.finishOnlyAt(m, "b1", "doubtful")
+		for _, away := range []string{"b1", "b2"} {
+			w.SetDown(true, away)
+			_, err := raidstorage.Open(t.Context(), w.Config)
+			start, ok := errors.AsType[*raidstorage.StartError](err)
+			if !ok {
+				t.Fatalf("start without %s: got %v, want *StartError", away, err)
+			}
+			if !strings.Contains(start.Backends[away], mirrortest.ErrDown.Error()) {
+				t.Errorf("the error says of %s: %q", away, start.Backends[away])
+			}
+			w.SetDown(false, away)
+		}
+		m = w.Start()
+		mirrortest.WantData(t, m, 1, "doubtful")
+		w.WantEqual("b1", "b2")
+	})
+}
+
+// S4, V12: floor 1, restart with the backend that lacks the transaction; the
+// other one comes back with it and must not be trusted.
+func TestReturningBackendWithAnUnacknowledgedTransactionIsRolledBack(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		w.MustCommit(m, 1, "before")
+		w.finishOnlyAt(m, "b1", "doubtful")
+		w.SetDown(true, "b1")
+		w.Config.AutoRecover = raidstorage.AutoRecoverOn
+		m = w.Start()
+		w.WantInSync("b2")
+		mirrortest.WantData(t, m, 1, "before")
+		w.MustCommit(m, 1, "after")
+		w.SetDown(false, "b1")
+		w.WaitState(m, "b1", raidstorage.StateInSync)
+		w.WantEqual("b1", "b2")
+		mirrortest.WantData(t, m, 1, "after")
+	})
+}
+
+// V12: what somebody wrote behind it meanwhile is for a person to decide.
+func TestReturningBackendWithAForeignTransactionIsNotRolledBack(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		w.MustCommit(m, 1, "before")
+		w.finishOnlyAt(m, "b1", "doubtful")
+		<-time.After(time.Minute) // simulated: later than any tid that the mirror may have given out
+		w.MustCommit(w.Disks[0].Another("others"), 1, "theirs")
+		w.SetDown(true, "b1")
+		m = w.Start()
+		w.MustCommit(m, 1, "after")
+		w.SetDown(false, "b1")
+		before := len(w.Log("b1"))
+		diverged, ok := errors.AsType[*raidstorage.DivergedError](m.Recover(t.Context(), "b1"))
+		if !ok || diverged.Backend != "b1" || diverged.First == 0 || diverged.Common == 0 || len(w.Log("b1")) != before {
+			t.Fatalf("recover: got %v, want *DivergedError with the facts; of %d transactions there are %d", diverged, before, len(w.Log("b1")))
+		}
+		if err := m.RecoverWith(t.Context(), "b1", raidstorage.RecoverOptions{Rollback: true}); err != nil {
+			t.Fatalf("recover with rollback: %v", err)
+		}
+		w.WantInSync("b1", "b2")
+		w.WantEqual("b1", "b2")
+		mirrortest.WantData(t, m, 1, "after")
+	})
+}
+
+// C3, S5: a backend's log ends elsewhere when it votes, because someone
+// writes to it directly: a divergence of that backend.
+func TestUnequalLastTidsAtTheVoteAreResolvedFirst(t *testing.T) {
+	t.Parallel()
+	for what, later := range map[string]bool{"an earlier tid than the next": false, "a later tid than the next": true} {
+		t.Run("with "+what, func(t *testing.T) {
+			scenario(t, 3, func(t *testing.T, w *world) {
+				m := w.Start()
+				meta := raidstorage.Meta{TID: w.MustCommit(m, 1, "before") + 1}
+				if later {
+					meta.TID += 1 << 32
+				}
+				<-time.After(time.Second)
+				// Its own handle, and nobody is told: the vote has to find out.
+				w.Backend("b3").Inject(storagetest.Fault{Call: storagetest.CallNotify})
+				storagetest.Transact(t, w.Disks[2].Another("intruder"), meta, func(txn raidstorage.Txn) error {
+					return txn.Store(t.Context(), 7, 0, []byte("intruder"))
+				})
+				w.MustCommit(m, 1, "after")
+				w.WantInSync("b1", "b2")
+				mirrortest.WantData(t, m, 7, "")
+				w.WantEqual("b1", "b2")
+			})
+		})
+	}
+}
+
+// C2's counterexample: two logs end with the same tid and different content.
+func TestEqualTidsWithDifferentContentAreNotEqual(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		tid := raidstorage.TID(1 << 40)
+		storagetest.Transact(t, w.Disks[0].Another("x"), raidstorage.Meta{TID: tid}, func(txn raidstorage.Txn) error {
+			return txn.Store(t.Context(), 1, 0, []byte("one"))
+		})
+		storagetest.Transact(t, w.Disks[1].Another("y"), raidstorage.Meta{TID: tid}, func(txn raidstorage.Txn) error {
+			return txn.Store(t.Context(), 1, 0, []byte("two"))
+		})
+		_, err := raidstorage.Open(t.Context(), w.Config)
+		if _, ok := errors.AsType[*raidstorage.DivergedError](err); !ok {
+			t.Fatalf("Open: got %v, want *DivergedError", err)
+		}
+		w.Config.Force = []string{"b2"}
+		m := w.Start()
+		w.WantInSync("b2")
+		mirrortest.WantData(t, m, 1, "two")
+		diverged, ok := errors.AsType[*raidstorage.DivergedError](m.RecoverWith(t.Context(), "b1", raidstorage.RecoverOptions{Rollback: true}))
+		if !ok || diverged.First != tid || diverged.Common != 0 {
+			t.Errorf("recover a backend of another database: got %v, want *DivergedError from %v on", diverged, tid)
+		}
+	})
+}
+
+// inLockStep commits to all disks alike, as another front-end does, and nobody is
+// told: the next vote has to find out.
+func (w *world) inLockStep(oid raidstorage.OID, data string) {
+	w.T.Helper()
+	for _, b := range w.Config.Backends {
+		w.Backend(b.Name).Inject(storagetest.Fault{Call: storagetest.CallNotify})
+	}
+	storagetest.Transact(w.T, (&mirrortest.Memories{Stores: w.Disks}).Another(), raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+		return txn.Store(w.T.Context(), oid, 0, []byte(data))
+	})
+}
+
+// wantOnRecord checks that all whom the record calls in sync hold transaction tid.
+func (w *world) wantOnRecord(tid raidstorage.TID) {
+	w.T.Helper()
+	for _, name := range w.Record().InSync {
+		log := w.Log(name)
+		if len(log) == 0 || log[len(log)-1].TID != tid {
+			w.T.Errorf("the record calls %s in sync, which lacks the acknowledged transaction %v", name, tid)
+		}
+	}
+}
+
+// P1, C4: a read finds out that a backend fails while the tails are being compared.
+func TestBackendThatFailsDuringAComparisonIsNotCountedAsACopy(t *testing.T) {
+	t.Parallel()
+	for cause, unsettle := range map[string]func(t *testing.T, w *world, m *raidstorage.Mirror){
+		"after a commit of another front-end": func(_ *testing.T, w *world, _ *raidstorage.Mirror) {
+			w.inLockStep(7, "both")
+		},
+		"after a change of the record that was not confirmed": func(t *testing.T, w *world, m *raidstorage.Mirror) {
+			w.Register.On(func(raidstorage.Membership) mirrortest.RegisterFault { return mirrortest.RegisterFails })
+			if err := m.Disable(t.Context(), "b1", "maintenance"); !errors.Is(err, mirrortest.ErrRegister) {
+				t.Errorf("Disable: got %v, want the register's error", err)
+			}
+			w.Register.On(nil)
+		},
+	} {
+		t.Run(cause, func(t *testing.T) {
+			scenario(t, 2, func(t *testing.T, w *world) {
+				m := w.Start()
+				w.MustCommit(m, 1, "before")
+				w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallNewOIDs, Kind: storagetest.Observe, Times: 1, Hook: func() {
+					w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallLoad, Times: 1})
+					for range 2 { // one of them asks b2
+						mirrortest.WantData(t, m, 1, "before")
+					}
+				}})
+				unsettle(t, w, m)
+				w.wantOnRecord(w.MustCommit(m, 1, "acknowledged"))
+				w.Crash(m)
+				w.SetDown(true, "b1")
+				m, err := raidstorage.Open(t.Context(), w.Config)
+				if err == nil {
+					defer m.Close()
+					mirrortest.WantData(t, m, 1, "acknowledged")
+				} else {
+					mirrortest.WantErr[*raidstorage.StartError](t, "start without b1", err)
+				}
+			})
+		})
+	}
+}
+
+// The same as a race of goroutines, in real time.
+func TestReadsThatFailBesideCommitsLeaveNobodyInTheRecordThatLacksOne(t *testing.T) {
+	t.Parallel()
+	for round := range 300 {
+		w := newWorld(t, 2)
+		m := w.Start()
+		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallLoad})
+		start, done := make(chan struct{}), make(chan struct{})
+		go func() {
+			defer close(done)
+			<-start
+			for range 3 {
+				_, _ = m.LoadBefore(context.Background(), 1, raidstorage.MaxTID)
+			}
+		}()
+		close(start)
+		for i := range 3 {
+			txn := begin(t, m, raidstorage.Meta{}, raidstorage.OID(i+1), 0)
+			if _, err := txn.Vote(t.Context()); err != nil {
+				continue // refused is fine, acknowledged and lost is not
+			}
+			if tid, err := txn.Finish(t.Context()); err == nil {
+				w.wantOnRecord(tid)
+			}
+		}
+		<-done
+		m.Close()
+		if t.Failed() {
+			t.Fatalf("in round %d", round)
+		}
+	}
+}
+
+// P2: b2's disk forgets what it had finished, and before anybody notices b1, which
+// has it, goes away.
+func TestLastHolderOfATransactionStaysInTheRecord(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		first := w.MustCommit(m, 1, "one")
+		second := w.MustCommit(m, 1, "two")
+		if err := w.Disks[1].Another("a snapshot").TruncateAfter(t.Context(), first, second); err != nil {
+			t.Fatal(err)
+		}
+		w.SetDown(true, "b1")
+		w.Backend("b1").CutOff()
+		if tid, err := mirrortest.Commit(m, 1, "three"); err == nil {
+			t.Errorf("transaction %v was committed after one that is not there", tid)
+		}
+		if got := w.Record().InSync; !slices.Contains(got, "b1") {
+			t.Errorf("in sync are %v, without the only holder of %v", got, second)
+		}
+		m.Close()
+		w.SetDown(false, "b1")
+		mirrortest.WantData(t, w.Start(), 1, "two")
+	})
+}

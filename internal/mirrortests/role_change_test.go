@@ -1,0 +1,371 @@
+package mirrortests
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// setRole is a Change of one backend's configured role.
+func (w *world) setRole(m *raidstorage.Mirror, name string, role raidstorage.Role) {
+	w.T.Helper()
+	c := m.Settings()
+	for i := range c.Backends {
+		if c.Backends[i].Name == name {
+			c.Backends[i].Role = role
+		}
+	}
+	if err := m.Change(context.Background(), c); err != nil {
+		w.T.Errorf("Change of %s to %v: %v", name, role, err)
+	}
+}
+
+func TestPromote(t *testing.T) {
+	following(t, 2, func(t *testing.T, w *world, name string) {
+		m := w.Start()
+		w.Fill(m, 20)
+		synctest.Wait()
+		if err := m.Promote(t.Context(), name); err != nil {
+			t.Fatal(err)
+		}
+		w.WantInSync("b1", "b2", "b3")
+		w.wantRole(m, name, async, full)
+		w.MustCommit(m, 1, "on three")
+		w.WantEqual("b1", "b2", "b3")
+		if err := m.Promote(t.Context(), name); err != nil {
+			t.Errorf("once more: %v", err)
+		}
+		// It is all that is left, and what is acknowledged then is not lost.
+		w.SetDown(true, "b1", "b2")
+		w.Backend("b1").CutOff()
+		w.Backend("b2").CutOff()
+		w.MustCommit(m, 1, "on the promoted one alone")
+		w.WantInSync("b3")
+		w.Crash(m)
+		m = w.Start()
+		mirrortest.WantData(t, m, 1, "on the promoted one alone")
+		w.SetDown(false, "b1", "b2")
+		for _, name := range []string{"b1", "b2"} {
+			if err := m.Recover(t.Context(), name); err != nil {
+				t.Fatal(err)
+			}
+		}
+		w.WantEqual("b1", "b2", "b3")
+		if err := m.Demote(t.Context(), name); err != nil {
+			t.Fatal(err)
+		}
+		w.wantRole(m, name, async, async)
+		w.MustCommit(m, 1, "on two")
+		synctest.Wait()
+		w.WantEqual("b1", "b2", "b3")
+		w.WantInSync("b1", "b2")
+	})
+}
+
+// A member that is promoted counts from the change of the record on, and not before.
+func TestAPromotionIsOneChangeOfTheRecord(t *testing.T) {
+	following(t, 2, func(t *testing.T, w *world, name string) {
+		m := w.Start()
+		w.Fill(m, 20)
+		synctest.Wait()
+		w.Register.On(func(next raidstorage.Membership) mirrortest.RegisterFault {
+			if (next.Roles[name].Actual == full) != slices.Contains(next.InSync, name) {
+				t.Errorf("a record in between: roles %v, in sync %v", next.Roles, next.InSync)
+			}
+			return mirrortest.RegisterWorks
+		})
+		if err := m.Promote(t.Context(), name); err != nil {
+			t.Fatal(err)
+		}
+		if err := m.Demote(t.Context(), name); err != nil {
+			t.Fatal(err)
+		}
+	})
+}
+
+// A change of role that is not confirmed leaves everything as it was, however the
+// register failed, and whatever comes late.
+func TestAChangeOfRoleThatIsNotConfirmed(t *testing.T) {
+	t.Parallel()
+	for _, fault := range []mirrortest.RegisterFault{mirrortest.RegisterFails, mirrortest.RegisterLosesReply, mirrortest.RegisterIsLate} {
+		for _, promote := range []bool{true, false} {
+			scenarioIn(t, 3, func(t *testing.T, w *world) {
+				w.Config.Backends[2].Role = async
+				m := w.Start()
+				w.Fill(m, 20)
+				synctest.Wait()
+				change, from, inSync := m.Promote, async, []string{"b1", "b2"}
+				if !promote {
+					if err := m.Promote(t.Context(), "b3"); err != nil {
+						t.Fatal(err)
+					}
+					change, from, inSync = m.Demote, full, []string{"b1", "b2", "b3"}
+				}
+				hit := false
+				w.Register.On(func(next raidstorage.Membership) mirrortest.RegisterFault {
+					if !hit && (next.Roles["b3"].Actual == full) == promote {
+						hit = true
+						return fault
+					}
+					return mirrortest.RegisterWorks
+				})
+				mirrortest.WantErr[*raidstorage.UnavailableError](t, "the change", change(t.Context(), "b3"))
+				if !hit {
+					t.Fatal("the register was not asked")
+				}
+				w.Register.Deliver()
+				w.WantInSync(inSync...)
+				w.wantRole(m, "b3", async, from)
+				w.MustCommit(m, 1, "afterwards")
+				time.Sleep(time.Minute)
+				w.WantEqual("b1", "b2", "b3")
+				w.WantInSync(inSync...)
+				if r := m.Status().Condition; r != raidstorage.Optimal {
+					t.Errorf("the mirror is %v", r)
+				}
+				if err := change(t.Context(), "b3"); err != nil {
+					t.Errorf("the next time: %v", err)
+				}
+				w.wantRole(m, "b3", async, map[bool]raidstorage.Role{true: full, false: async}[promote])
+				m.Close()
+			})
+		}
+	}
+}
+
+// Where the process dies over the change, or the record cannot be written back, either
+// role is whole.
+func TestAProcessThatDiesOverAChangeOfRole(t *testing.T) {
+	t.Parallel()
+	for _, promote := range []bool{true, false} {
+		scenarioIn(t, 3, func(t *testing.T, w *world) {
+			w.Config.Backends[2].Role = async
+			m := w.Start()
+			w.Fill(m, 20)
+			synctest.Wait()
+			change, to := m.Promote, full
+			if !promote {
+				if err := m.Promote(t.Context(), "b3"); err != nil {
+					t.Fatal(err)
+				}
+				change, to = m.Demote, async
+			}
+			w.Register.On(func(next raidstorage.Membership) mirrortest.RegisterFault {
+				if (next.Roles["b3"].Actual == full) == promote {
+					return mirrortest.RegisterDies
+				}
+				return mirrortest.RegisterWorks
+			})
+			if err := change(t.Context(), "b3"); err == nil {
+				t.Error("it is told to be done")
+			}
+			if _, err := mirrortest.Commit(m, 1, "while the register is dead"); err == nil {
+				t.Error("a commit went on before the record was settled")
+			}
+			w.Crash(m)
+			m = w.Start()
+			w.wantRole(m, "b3", async, to)
+			w.MustCommit(m, 1, "afterwards")
+			time.Sleep(time.Minute)
+			w.WantEqual("b1", "b2", "b3")
+			m.Close()
+		})
+	}
+}
+
+// Promoting a backend that hangs ends with the caller's patience, and changes nothing.
+func TestPromotionOfABackendThatHangs(t *testing.T) {
+	following(t, 2, func(t *testing.T, w *world, name string) {
+		m := w.Start()
+		w.Fill(m, 5)
+		synctest.Wait()
+		w.Backend(name).Inject(storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.Hang})
+		began := time.Now()
+		err := m.Promote(t.Context(), name)
+		if took := time.Since(began); err == nil || took > time.Minute {
+			t.Errorf("Promote: %v after %v", err, took)
+		}
+		w.wantRole(m, name, async, async)
+		w.MustCommit(m, 1, "without it")
+		w.WantInSync("b1", "b2")
+		w.WaitState(m, name, raidstorage.StateFollowing)
+		synctest.Wait()
+		w.WantEqual("b1", name)
+	})
+}
+
+// One that is made full while it is compared as a follower is recovered: it does not go
+// on following, which nobody would ever end.
+func TestAComparisonEndsAfterTheRoleHasChanged(t *testing.T) {
+	scenario(t, 3, func(t *testing.T, w *world) {
+		w.Config.AutoRecover = raidstorage.AutoRecoverOn
+		w.Config.RetryMin, w.Config.RetryMax = time.Second, 10*time.Second
+		w.Config.Backends[2].Role = raidstorage.RoleAsync
+		m := w.Start()
+		w.Fill(m, 5)
+		w.WaitState(m, "b3", raidstorage.StateFollowing)
+		var once sync.Once
+		w.Backend("b3").Inject(storagetest.Fault{Call: storagetest.CallNext, Kind: storagetest.Observe, Hook: func() {
+			once.Do(func() { w.setRole(m, "b3", full) })
+		}})
+		if err := m.RecoverWith(t.Context(), "b3", raidstorage.RecoverOptions{Full: true}); err == nil {
+			t.Error("it follows, and is full")
+		}
+		w.WaitState(m, "b3", raidstorage.StateInSync)
+		w.WantInSync("b1", "b2", "b3")
+		w.MustCommit(m, 1, "on three")
+		w.WantEqual("b1", "b2", "b3")
+	})
+}
+
+func TestDemoteIsRefusedThatWouldLeaveTooFew(t *testing.T) {
+	scenario(t, 3, func(t *testing.T, w *world) {
+		w.Config.WriteQuorum = 2
+		m := w.Start()
+		w.Fill(m, 10)
+		if err := m.Demote(t.Context(), "b3"); err != nil {
+			t.Fatal(err)
+		}
+		e := mirrortest.WantErr[*raidstorage.UnavailableError](t, "Demote", m.Demote(t.Context(), "b2"))
+		if e.Need != 2 {
+			t.Errorf("%v", e)
+		}
+		if err := m.SetQuorum(t.Context(), 1, 1); err != nil {
+			t.Fatal(err)
+		}
+		// b1 has died, and nobody has noticed: b2 would be all.
+		w.SetDown(true, "b1")
+		w.Backend("b1").CutOff()
+		e = mirrortest.WantErr[*raidstorage.UnavailableError](t, "Demote of the last one", m.Demote(t.Context(), "b2"))
+		if e.InSync != 0 {
+			t.Errorf("%v", e)
+		}
+		w.wantRole(m, "b2", full, full)
+		w.MustCommit(m, 1, "on b2")
+		w.WantInSync("b2")
+		w.SetDown(false, "b1")
+		if err := m.Recover(t.Context(), "b1"); err != nil {
+			t.Fatal(err)
+		}
+		if err := m.Demote(t.Context(), "b2"); err != nil {
+			t.Fatal(err)
+		}
+		e = mirrortest.WantErr[*raidstorage.UnavailableError](t, "Demote of the only full one", m.Demote(t.Context(), "b1"))
+		if e.Need != 1 {
+			t.Errorf("%v", e)
+		}
+		w.MustCommit(m, 1, "on b1")
+		synctest.Wait()
+		w.WantEqual("b1", "b2", "b3")
+		mirrortest.WantErr[*raidstorage.InvalidError](t, "Demote of nobody", m.Demote(t.Context(), "b9"))
+		mirrortest.WantErr[*raidstorage.InvalidError](t, "Promote of nobody", m.Promote(t.Context(), "b9"))
+	})
+}
+
+// What a follower remembers ends with its role, although its storage stays open: demoted
+// again it begins with a comparison.
+func TestAFollowerForgetsWhatOthersHaveOvertaken(t *testing.T) {
+	scenario(t, 3, func(t *testing.T, w *world) {
+		w.Config.AutoRecover = raidstorage.AutoRecoverOn
+		w.Config.RetryMin, w.Config.RetryMax = time.Second, 10*time.Second
+		w.Config.Backends[2].Role = raidstorage.RoleAsync
+		m := w.Start()
+		w.Fill(m, 5)
+		w.WaitState(m, "b3", raidstorage.StateFollowing)
+		w.setRole(m, "b3", full)
+		w.WaitState(m, "b3", raidstorage.StateInSync)
+		w.Fill(m, 5)
+		if err := m.Demote(t.Context(), "b3"); err != nil {
+			t.Fatal(err)
+		}
+		w.MustCommit(m, 1, "it follows")
+		synctest.Wait()
+		w.WantEqual("b1", "b2", "b3")
+		for _, b := range m.Status().Backends {
+			if b.Counters.Faults != 0 {
+				t.Errorf("%s has %d faults: %s", b.Name, b.Counters.Faults, b.Reason)
+			}
+		}
+	})
+}
+
+// K1, K2: what is garbage is decided by a backend that has all that was committed. One
+// that is demoted while it is asked does not, and what links garbage again may come
+// meanwhile.
+func TestK2WhoIsDemotedMeanwhileDoesNotDecideWhatIsGarbage(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct {
+		call    storagetest.Call
+		oneStep bool
+	}{{storagetest.CallStagePack, false}, {storagetest.CallRelinked, false}, {storagetest.CallFindGarbage, false}, {storagetest.CallFindGarbage, true}} {
+		t.Run(fmt.Sprint(test.call, " in one step: ", test.oneStep), func(t *testing.T) {
+			scenario(t, 3, func(t *testing.T, w *world) {
+				if test.oneStep {
+					w.packsInOneStep()
+				}
+				m := w.Start()
+				through := w.tree(m)[2]
+				done := false
+				w.observe("b1", test.call, func() {
+					if done {
+						return
+					}
+					done = true
+					if err := m.Demote(t.Context(), "b1"); err != nil {
+						t.Error(err)
+					}
+					w.Backend("b1").Inject(hang(storagetest.CallVote)) // it follows slowly
+					w.MustCommit(m, 0, storagetest.Pickled("root", 1, 10))
+				})
+				mustPack(t, m, through)
+				if !done {
+					t.Fatal("it was not demoted")
+				}
+				for _, s := range w.Disks[1:] {
+					mirrortest.WantData(t, s, 10, storagetest.Pickled("garbage", 11))
+					mirrortest.WantData(t, s, 11, storagetest.Pickled("below garbage"))
+				}
+				w.WantInSync("b2", "b3")
+				w.WantEqual("b2", "b3")
+				w.Backend("b1").Clear()
+				w.Backend("b1").Release()
+			})
+		})
+	}
+}
+
+// A backend that is demoted when its recovery is about to begin follows: the recovery must
+// not bring it into the record as one of those in sync, which it would count for.
+func TestADemotionBeatsARecoveryThatBegins(t *testing.T) {
+	scenario(t, 3, func(t *testing.T, w *world) {
+		w.Config.AutoRecover = raidstorage.AutoRecoverOn
+		w.Config.RetryMin, w.Config.RetryMax = time.Second, 10*time.Second
+		m := w.Start()
+		w.Fill(m, 5)
+		w.lose(m, "b3")
+		var once sync.Once
+		w.OnOpen(func(name string, _ *storagetest.FaultyStorage) {
+			once.Do(func() {
+				if err := m.Demote(t.Context(), name); err != nil {
+					t.Errorf("Demote: %v", err)
+				}
+			})
+		})
+		w.SetDown(false, "b3")
+		w.WaitState(m, "b3", raidstorage.StateFollowing)
+		w.WantInSync("b1", "b2")
+		w.wantRole(m, "b3", full, raidstorage.RoleAsync)
+		w.MustCommit(m, 1, "it follows")
+		synctest.Wait()
+		w.WantInSync("b1", "b2")
+		w.WantEqual("b1", "b2", "b3")
+	})
+}

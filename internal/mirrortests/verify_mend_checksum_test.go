@@ -1,0 +1,189 @@
+package mirrortests
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// A mirror of two knows by the checksums which copy is right, and so does one of three of
+// which two have changed.
+func TestChecksumsTellWhichCopyIsRight(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		hurt
+		members int
+		repairs int64
+	}{
+		{hurt{"an old revision", func(d *disks) { d.rot(1, "first revision", 3, "#") }}, 2, 1},
+		{hurt{"a current revision", func(d *disks) { d.rot(0, "another object", 3, "#") }}, 2, 1},
+		{hurt{"each of two, at different places", func(d *disks) {
+			d.rot(0, "another object", 3, "#")
+			d.rot(1, "first revision", 3, "#")
+		}}, 2, 2},
+		{hurt{"two of three, in the same way", func(d *disks) {
+			d.rot(0, "another object", 3, "#")
+			d.rot(1, "another object", 3, "#")
+		}}, 3, 2},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			d := newDisks(t, c.members)
+			d.durability = filestorage.Sync
+			d.fill()
+			c.do(d)
+			if report := d.repair(); report.Repaired != c.repairs || report.Findings != c.repairs || len(report.Degraded) > 0 {
+				t.Fatalf("the report is %+v", report)
+			}
+			d.wantAsBefore()
+		})
+	}
+}
+
+// Who only looks is told which copy is damaged, too: else he keeps that one. Nor is the good one dropped because others
+// hold the same damage.
+func TestChecksumsTellWhoOnlyLooks(t *testing.T) {
+	t.Parallel()
+	for _, revision := range []string{"first revision", "another object"} { // an old one, and a current one
+		for _, members := range []int{2, 3} {
+			t.Run(fmt.Sprintf("%s, %d members", revision, members), func(t *testing.T) {
+				t.Parallel()
+				d := newDisks(t, members)
+				d.durability = filestorage.Sync
+				d.fill()
+				damaged, all := []string{"b2", "b3"}[:members-1], []string{"b1", "b2", "b3"}[:members]
+				for i := range damaged {
+					d.rot(i+1, revision, 3, "#")
+				}
+				report := verify(t, d.m, raidstorage.VerifyOptions{})
+				for _, f := range report.Listed {
+					if !slices.Contains(damaged, f.Backend) || !strings.Contains(f.String(), "another copy is correct") || strings.Contains(f.String(), "correct copy unknown") {
+						t.Errorf("found: %v", f)
+					}
+				}
+				if len(report.Listed) < len(damaged) || len(report.Degraded) > 0 {
+					t.Errorf("the report is %+v", report)
+				}
+				d.wantInSync(all...)
+				if report := d.repair(); report.Repaired != int64(len(damaged)) {
+					t.Errorf("the report is %+v", report)
+				}
+				d.wantAsBefore()
+			})
+		}
+	}
+}
+
+// Where both have changed in one transaction nobody can tell.
+func TestChecksumsThatDoNotTell(t *testing.T) {
+	t.Parallel()
+	d := newDisks(t, 2)
+	d.durability = filestorage.Sync
+	d.fill()
+	d.hurtBy(func() {
+		d.rot(0, "another object", 3, "#")
+		d.rot(1, "another object", 4, "#")
+	})
+	if report := d.repair(); report.Repaired != 0 || report.Findings == 0 || !strings.Contains(report.Listed[0].Detail, "no copy has a majority") {
+		t.Errorf("the report is %+v", report)
+	}
+	d.wantUnchanged()
+	s := d.storage("b1")
+	for tid, want := range map[raidstorage.TID]raidstorage.Proof{d.tids[0]: raidstorage.ProofRight, 1: raidstorage.ProofNone} {
+		if proof, err := s.Prove(t.Context(), tid, nil); err != nil || proof != want {
+			t.Errorf("the proof of %v is %v (%v), want %v", tid, proof, err, want)
+		}
+	}
+}
+
+// A member that was recovered from a damaged one holds the same damage, and both do not outvote
+// the one that has what was committed.
+func TestCopiesOfDamageOutvoteNobody(t *testing.T) {
+	t.Parallel()
+	d := newDisks(t, 3)
+	d.durability, d.cfg.WriteQuorum = filestorage.Sync, 1
+	d.fill()
+	d.disable("b1")
+	d.disable("b3")
+	d.rot(1, "another object", 3, "#")
+	if err := errors.Join(os.RemoveAll(d.file(2)), os.RemoveAll(d.file(2)+".index")); err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{"b3", "b1"} {
+		if err := d.m.Recover(t.Context(), name); err != nil {
+			t.Fatal(err)
+		}
+	}
+	d.wantInSync("b1", "b2", "b3")
+	if report := d.repair(); report.Repaired != 2 || report.Findings != 2 || report.Listed[0].Backend == "b1" || report.Listed[1].Backend == "b1" {
+		t.Errorf("the report is %+v", report)
+	}
+	if report := d.repair(); report.Findings != 0 {
+		t.Errorf("then the report is %+v", report)
+	}
+}
+
+// A pack copies the data that an undo repeats into the undo's transaction. If they have rotted where
+// they were, the new checksum must not make them right.
+func TestAPackDoesNotProveWhatHasRotted(t *testing.T) {
+	t.Parallel()
+	d := newDisks(t, 3)
+	d.durability, d.cfg.WriteQuorum = filestorage.Sync, 1
+	d.fill()
+	tid := storagetest.Transact(t, d.m, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+		return txn.Store(t.Context(), 2, d.tids[3], []byte(storagetest.Pickled("a mistake")))
+	})
+	storagetest.Transact(t, d.m, raidstorage.Meta{}, func(txn raidstorage.Txn) error { return raidstorage.Undo(t.Context(), txn, tid) })
+	last := storagetest.Transact(t, d.m, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+		return txn.Store(t.Context(), 77, 0, []byte(storagetest.Pickled("more")))
+	})
+	for i, name := range []string{"b2", "b3"} {
+		d.disable(name)
+		if err := errors.Join(os.RemoveAll(d.file(i+1)), os.RemoveAll(d.file(i+1)+".index")); err != nil {
+			t.Fatal(err)
+		}
+		if err := errors.Join(d.m.Recover(t.Context(), name), d.storage(name).Flush(t.Context())); err != nil {
+			t.Fatal(err)
+		}
+	}
+	d.rot(0, "another object", 3, "#")
+	if err := d.m.Pack(t.Context(), raidstorage.PackOptions{Through: last, GC: true}); err != nil {
+		t.Fatal(err)
+	}
+	d.wantInSync("b1", "b2", "b3")
+	d.repair()
+	for i := range d.dirs {
+		if b, err := os.ReadFile(d.file(i)); err != nil || !bytes.Contains(b, []byte("another object")) {
+			t.Errorf("b%d has lost what was right (%v)", i+1, err)
+		}
+	}
+}
+
+// Two records of one transaction have rotted, one on each disk, and b2 has no checksums. What is right in b1
+// stays, and its checksum tells that what b2 has of the other one is right.
+func TestAChecksumIsAboutAllRecordsOfATransaction(t *testing.T) {
+	t.Parallel()
+	d := newDisks(t, 2)
+	d.durability = filestorage.Sync
+	d.served(1)
+	d.fill()
+	storagetest.Transact(t, d.m, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+		return errors.Join(txn.Store(t.Context(), 70, 0, []byte(storagetest.Pickled("seventy"))),
+			txn.Store(t.Context(), 71, 0, []byte(storagetest.Pickled("one more"))))
+	})
+	d.rot(1, "seventy", 3, "#")
+	d.rot(0, "one more", 3, "#")
+	d.repair()
+	b, err := os.ReadFile(d.file(0))
+	if err != nil || !bytes.Contains(b, []byte("seventy")) || !bytes.Contains(b, []byte("one more")) {
+		t.Errorf("b1 has not both records (%v)", err)
+	}
+}
