@@ -15,9 +15,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
-// exitRecovering says that a mirror is neither optimal nor degraded for long.
-const exitRecovering = 1
-
 // patience is the default of maximum time without a response from the server.
 const patience = 10 * time.Second
 
@@ -178,15 +175,11 @@ func (e env) verdict(op admin.Op, end *admin.Message) {
 	}
 	if end.Failure == nil {
 		say(e.stdout, "%s: %s", op, end.Text)
-		if end.Hint != "" {
-			say(e.stderr, "hint: %s", end.Hint)
-		}
+		e.hint(end.Hint)
 		return
 	}
 	say(e.stderr, "zeoraid %s: %s", op, end.Failure.Text)
-	if end.Failure.Hint != "" {
-		say(e.stderr, "hint: %s", end.Failure.Hint)
-	}
+	e.hint(end.Failure.Hint)
 }
 
 // unknown tells that nothing can be told, and returns the exit status for that.
@@ -206,9 +199,7 @@ func (e env) unknown(f *controlFlags, verb string, err error) int {
 		return exitUnknown
 	}
 	say(e.stderr, "zeoraid %s: %v", verb, err)
-	if hint != "" {
-		say(e.stderr, "hint: %s", hint)
-	}
+	e.hint(hint)
 	return exitUnknown
 }
 

@@ -8,8 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/coreos/go-systemd/v22/daemon"
-
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/door"
 )
@@ -64,7 +63,7 @@ func (e env) door(ctx context.Context, args []string) int {
 		return exitFindings
 	}
 	say(e.stdout, "zeoraid: ready: door %s, servers %s", l.Addr(), strings.Join(o.Servers, " "))
-	systemd{logger}.tell(daemon.SdNotifyReady)
+	daemon.NotifyReady(logger)
 	if err := door.Serve(ctx, l, o); err != nil {
 		say(e.stderr, "zeoraid proxy: %v", err)
 		return exitFindings

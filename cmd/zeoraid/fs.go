@@ -132,9 +132,7 @@ func (r *results) end(report *filestorage.Report, err error, verdict func(*files
 	err = errors.Join(err, r.out.Flush())
 	if err != nil {
 		say(r.stderr, "%s: %v", r.file, err)
-		if h := hint(err); h != "" {
-			say(r.stderr, "hint: %s", h)
-		}
+		r.hint(hint(err))
 	}
 	switch {
 	case report.Findings > 0: // whatever else may be

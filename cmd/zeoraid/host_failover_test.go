@@ -1,39 +1,29 @@
 package main
 
 import (
-	"context"
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
-	"testing/synctest"
-	"time"
-
-	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/cluster"
-	"github.com/zeoraid/raidstorage/cluster/clustertest"
-	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
 )
 
-// addKey adds a line to the section of the configuration that begins with header.
-func (s *site) addKey(header, line string) {
-	s.t.Helper()
-	text, err := os.ReadFile(s.conf)
+// addKey adds a line to the section that begins with header in a configuration file.
+func addKey(t *testing.T, path, header, line string) {
+	t.Helper()
+	text, err := os.ReadFile(path)
 	if err == nil {
-		err = os.WriteFile(s.conf, []byte(strings.Replace(string(text), header, header+"\n"+line, 1)), 0o600)
+		err = os.WriteFile(path, []byte(strings.Replace(string(text), header, header+"\n"+line, 1)), 0o600)
 	}
 	if err != nil {
-		s.t.Fatal(err)
+		t.Fatal(err)
 	}
 }
 
 func TestFailoverWithOneCurrentAndOneStaleHost(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 40, "three")
-	s.addKey("<host two>", "never-lead true")
-	s.addKey("<host three>", "never-lead true")
+	addKey(t, s.conf, "<host two>", "never-lead true")
+	addKey(t, s.conf, "<host three>", "never-lead true")
 	one, two, three := s.start("one", nil), s.start("two", nil), s.start("three", nil)
 	s.tells("one", "3 of 3 backends in sync; led by one")
 	s.tells("one", ", never leads: three two, nobody could take over")
@@ -56,7 +46,7 @@ func TestFailoverWithOneCurrentAndOneStaleHost(t *testing.T) {
 func TestLeadershipFollowsRolesAndDisks(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 41)
-	s.addKey("<filestorage of-two>", "role async")
+	addKey(t, s.conf, "<filestorage of-two>", "role async")
 	s.start("two", nil).says("zeoraid: host two")
 	s.start("one", nil)
 	s.tells("one", "led by one")
@@ -74,57 +64,4 @@ func TestLeadershipFollowsRolesAndDisks(t *testing.T) {
 		t.Errorf("the exit status is %d", status)
 	}
 	wantOne(t, s.ports["two zeo"], 1, tid)
-}
-
-func TestReturningHostIsResyncedWithoutBackoff(t *testing.T) {
-	t.Parallel()
-	returned := cluster.Host{Name: "two", Lends: []string{"1/b2"}, Since: time.Unix(2, 0), NeverLeads: true}
-	restarted, faulty := returned, returned
-	restarted.Since, faulty.Fault = time.Unix(1, 0), "disk full"
-	for name, before := range map[string]cluster.Host{"it was away": {Name: "other"}, "it was restarted": restarted, "its fault is gone": faulty} {
-		t.Run(name, func(t *testing.T) {
-			dir := t.TempDir()
-			synctest.Test(t, func(t *testing.T) {
-				w := mirrortest.NewWorld(t, 2)
-				w.Config.AutoRecover, w.Config.RetryMin = raidstorage.AutoRecoverOn, time.Hour
-				m := w.Start()
-				w.SetDown(true, "b2")
-				w.Backend("b2").CutOff()
-				w.MustCommit(m, 1, "x")
-
-				seat := clustertest.New(time.Minute)
-				runner, err := cluster.New(cluster.Config{Seat: seat, StateDir: dir,
-					Host: func() cluster.Host { return cluster.Host{Name: "one"} },
-					Lead: func(ctx context.Context, _ *cluster.Tenure) error { <-ctx.Done(); return nil }})
-				if err != nil {
-					t.Fatal(err)
-				}
-				var group sync.WaitGroup
-				defer group.Wait()
-				ctx, cancel := context.WithCancel(t.Context())
-				defer cancel()
-				group.Go(func() { runner.Run(ctx) })
-				group.Go(func() {
-					(&host{runner: runner}).watchHosts(ctx, &config.Opened{Mirrors: map[string]*raidstorage.Mirror{"1": m}})
-				})
-				attend := func(h cluster.Host) {
-					for range 5 {
-						if err := seat.Attend(ctx, h); err != nil {
-							t.Fatal(err)
-						}
-						time.Sleep(time.Second)
-					}
-				}
-				attend(before)
-				w.SetDown(false, "b2")
-				attend(before)
-				w.WantInSync("b1")
-				attend(returned)
-				w.WantInSync("b1", "b2")
-				if warnings := m.Status().Warnings; len(warnings) > 0 {
-					t.Errorf("warnings remain: %v", warnings)
-				}
-			})
-		})
-	}
 }

@@ -3,8 +3,6 @@ package main
 import (
 	"os"
 	"testing"
-
-	"github.com/zeoraid/raidstorage/config"
 )
 
 // A host was once started with -force, and the flag stayed. Others lead, and commit, while it is away: that
@@ -20,10 +18,7 @@ func TestForceLeftInAUnitFile(t *testing.T) {
 }
 
 func testForceLeft(t *testing.T, s *site, lost, again bool) {
-	unit := func(p *program) {
-		p.cfg = p.cfg.Trusting(func(*config.Mirror) []string { return []string{"of-one"} })
-	}
-	one := s.start("one", unit)
+	one := s.start("one", forceOne)
 	s.tells("one", "led by one")
 	two := s.start("two", nil)
 	s.tells("one", "2 of 2 backends in sync")
@@ -47,12 +42,12 @@ func testForceLeft(t *testing.T, s *site, lost, again bool) {
 		one = s.start("one", nil)
 		s.tells("one", "no leader: this host could not lead: ")
 		one.stop()
-		one = s.start("one", unit)
+		one = s.start("one", forceOne)
 		one.says("zeoraid: ready: zeo")
 		wantOne(t, s.ports["one zeo"], 1, kept)
 		return
 	}
-	one = s.start("one", unit)
+	one = s.start("one", forceOne)
 	s.tells("one", "no leader: this host could not lead: ")
 	s.start("two", nil)
 	s.tells("one", "2 of 2 backends in sync")

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
@@ -19,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cluster/clustertest"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 	"github.com/zeoraid/raidstorage/config"
 )
 
@@ -103,7 +103,7 @@ func (l *hostLog) String() string {
 	return l.text.String()
 }
 
-func (s *site) start(name string, edit func(*program)) *running {
+func (s *site) start(name string, edit func(*daemon.Options)) *running {
 	s.t.Helper()
 	cfg, err := s.load(name)
 	if err != nil {
@@ -112,17 +112,18 @@ func (s *site) start(name string, edit func(*program)) *running {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	r, w := io.Pipe()
 	h := &running{t: s.t, name: name, lines: make(chan string, 100), log: new(hostLog), end: cancel, ended: make(chan error, 1)}
-	p := program{env: env{stdout: w, stderr: h.log, now: time.Now}, cfg: cfg, logger: slog.New(slog.NewTextHandler(h.log, nil)), grace: time.Second,
-		load: func() (*config.Config, error) { return s.load(name) },
-		seat: func(*config.Cluster) (cluster.Seat, error) { return s.seat.Another(), nil },
+	opts := daemon.Options{
+		Config: cfg, Grace: time.Second, Stdout: w, Stderr: h.log,
+		Load:     func() (*config.Config, error) { return s.load(name) },
+		Election: func(*config.Cluster) (cluster.Seat, error) { return s.seat.Another(), nil },
 	}
 	if edit != nil {
-		edit(&p)
+		edit(&opts)
 	}
 	over := make(chan struct{})
 	go func() {
 		defer close(over)
-		h.ended <- p.run(ctx)
+		h.ended <- daemon.Run(ctx, opts)
 		w.Close()
 	}()
 	go func() {
@@ -139,6 +140,11 @@ func (s *site) start(name string, edit func(*program)) *running {
 		}
 	})
 	return h
+}
+
+// forceOne has the effect of the flag -force of-one.
+func forceOne(o *daemon.Options) {
+	o.Config = o.Config.Trusting(func(*config.Mirror) []string { return []string{"of-one"} })
 }
 
 // says waits until the host says something that begins so.
@@ -255,7 +261,7 @@ func TestAServerThatWasAloneIsAdopted(t *testing.T) {
 	if err := <-refused.ended; !errors.As(err, &here) || !strings.Contains(err.Error(), "run once: zeoraid serve -adopt") {
 		t.Fatalf("without -adopt: %v", err)
 	}
-	adopt := func(p *program) { p.adopt = true }
+	adopt := func(o *daemon.Options) { o.Adopt = true }
 	one := s.start("one", adopt)
 	one.says("zeoraid: host one")
 	s.start("two", nil)
@@ -296,9 +302,7 @@ func testALoss(t *testing.T, s *site, atStart bool) {
 	two.stop()
 
 	if atStart {
-		one = s.start("one", func(p *program) {
-			p.cfg = p.cfg.Trusting(func(*config.Mirror) []string { return []string{"of-one"} })
-		})
+		one = s.start("one", forceOne)
 	} else {
 		one = s.start("one", nil)
 		if status := s.tells("one", "no leader: this host could not lead: "); status != exitFindings {

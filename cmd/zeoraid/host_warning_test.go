@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 	"github.com/zeoraid/raidstorage/config"
 )
 
@@ -18,7 +19,6 @@ type troubledSeat struct{ cluster.Seat }
 func (troubledSeat) Warning(context.Context) (string, error) { return "an etcd member is down", nil }
 
 func TestEveryHostReportsAnEtcdWarning(t *testing.T) {
-	t.Parallel()
 	s := newSite(t, 61)
 	calls := filepath.Join(s.dir, "calls")
 	script := "#!/bin/sh\necho \"$* $ZEORAID_WARNING $ZEORAID_REASON\" >>'" + calls + "'\n"
@@ -33,10 +33,11 @@ func TestEveryHostReportsAnEtcdWarning(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"one", "two"} {
-		s.start(name, func(p *program) {
-			p.seat = func(*config.Cluster) (cluster.Seat, error) { return troubledSeat{s.seat.Another()}, nil }
+		s.start(name, func(o *daemon.Options) {
+			o.Election = func(*config.Cluster) (cluster.Seat, error) { return troubledSeat{s.seat.Another()}, nil }
 		}).says("zeoraid: host " + name + ": members ")
 	}
+	t.Parallel() // only now, so that the 15 s until the alert overlap with the sequential tests
 	for start := time.Now(); ; <-time.After(100 * time.Millisecond) {
 		text, _ := os.ReadFile(calls)
 		if strings.Count(string(text), "warning 1 etcd an etcd member is down\n") == 2 {

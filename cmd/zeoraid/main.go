@@ -43,13 +43,17 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 )
 
 // Exit statuses.
 const (
-	exitClean    = 0
-	exitFindings = 2
-	exitUnknown  = 3
+	exitClean      = 0
+	exitRecovering = 1 // a mirror is recovering or has a warning
+	exitRestart    = 1 // serve has stopped at SIGHUP; as with runzeo, this makes zdaemon restart it
+	exitFindings   = 2
+	exitUnknown    = 3
 )
 
 func main() {
@@ -74,8 +78,8 @@ func (e env) zeoraid(ctx context.Context, args []string) int {
 	if len(args) > 0 && (args[0] == "--version" || args[0] == "-version") {
 		args = append([]string{"version"}, args[1:]...)
 	}
-	if len(args) == 2 && args[0] == keeperWord && e.shape == nil {
-		return e.keeper(args[1])
+	if len(args) == 2 && args[0] == daemon.WatchdogCommand && e.shape == nil {
+		return e.watchdog(args[1])
 	}
 	return e.dispatch(ctx, "zeoraid", args, []verb{
 		{"serve", "serve a mirror to ZEO clients", e.serve},

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"flag"
 	"os"
 	"path/filepath"
 	"slices"
@@ -14,6 +15,20 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 )
+
+// TestMain makes the test binary the zeoraid command when it is started with a subcommand. Tests
+// that need a process, and hosts that start a watchdog, use that instead of linking another binary.
+func TestMain(m *testing.M) {
+	if len(os.Args) > 1 && !strings.HasPrefix(os.Args[1], "-") {
+		main()
+	}
+	// Most tests here wait for leases and timers, so more of them can run than there are cores.
+	// An explicit -parallel overrides this.
+	if err := flag.Set("test.parallel", "8"); err != nil {
+		panic(err)
+	}
+	os.Exit(m.Run())
+}
 
 // database makes a FileStorage of two transactions, and returns its path.
 func database(t testing.TB, data ...string) string {

@@ -12,7 +12,7 @@ import (
 
 // TestAMailTellsWhatHappened: the example of the manual works, with a server as people run it.
 func TestAMailTellsWhatHappened(t *testing.T) {
-	program := build(t)
+	program := executable(t)
 	dir := t.TempDir()
 	script, err := filepath.Abs("../../monitoring/mail.sh")
 	if err != nil {
@@ -35,6 +35,7 @@ func TestAMailTellsWhatHappened(t *testing.T) {
 	if status, _, errs := command(t, "disable", "b", "-reason", "a new disk\nBcc: everybody@example.org", "-admin", s.control); status != exitClean {
 		t.Fatalf("disable: %d, %s", status, errs)
 	}
+	t.Parallel() // the alert is sent when the state has persisted for 10 s
 	told := func() string {
 		text, _ := os.ReadFile(mail)
 		return string(text)

@@ -2,14 +2,9 @@ package main
 
 import (
 	"context"
-	"log/slog"
 	"slices"
-	"strings"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
 func (e env) reload(ctx context.Context, args []string) int {
@@ -61,48 +56,4 @@ func (e env) reload(ctx context.Context, args []string) int {
 		}
 	}
 	return exitClean
-}
-
-// reloader puts edited configurations in force.
-type reloader struct {
-	slot   chan struct{} // one slot, which guards cfg
-	cfg    *config.Config
-	load   func() (*config.Config, error)
-	opened *config.Opened
-	logger *slog.Logger
-	loaded func(*config.Config) // is told of what is in force, if it is not nil
-}
-
-func (r *reloader) reload(ctx context.Context, dryRun bool) ([]string, error) {
-	select {
-	case r.slot <- struct{}{}:
-		defer func() { <-r.slot }()
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
-	cfg, err := r.load()
-	if err != nil {
-		return nil, &raidstorage.InvalidError{Op: "reload", Reason: plaintext.Line(err.Error())}
-	}
-	if !dryRun {
-		defer systemd{r.logger}.reloading()()
-		for _, w := range cfg.Warnings {
-			r.logger.Warn("configuration warning", "fault", w.String())
-		}
-	}
-	d, err := r.opened.Reload(ctx, r.cfg, cfg, r.logger, dryRun)
-	if err != nil {
-		r.logger.Warn("reload refused", "dry_run", dryRun, "difference", strings.Join(d.Changes, "; "), "err", err)
-	}
-	if err == nil && !dryRun {
-		r.cfg = cfg
-		if r.loaded != nil {
-			r.loaded(cfg)
-		}
-	}
-	var lines []string
-	for _, change := range d.Changes {
-		lines = append(lines, "mirror "+d.Mirror+": "+change)
-	}
-	return lines, err
 }

@@ -22,3 +22,10 @@ func sayJSON(w io.Writer, v any) {
 	}
 	w.Write(append(plaintext.JSON(b), '\n')) // the same
 }
+
+// hint prints advice for the operator, unless text is empty.
+func (e env) hint(text string) {
+	if text != "" {
+		say(e.stderr, "hint: %s", text)
+	}
+}

@@ -160,7 +160,7 @@ func TestServeMakesADatabaseAndFindsItAgain(t *testing.T) {
 
 // A server of its own process is killed, starts again, and is told to end.
 func TestServeSurvivesKillsAndEndsWhenTold(t *testing.T) {
-	program, dir := build(t), t.TempDir()
+	program, dir := executable(t), t.TempDir()
 	tids := make(map[raidstorage.OID]raidstorage.TID)
 	for oid, signal := range []syscall.Signal{syscall.SIGKILL, syscall.SIGKILL, syscall.SIGTERM, syscall.SIGINT} {
 		cmd, out, log := start(t, program, flagsOn(dir)...)
@@ -272,7 +272,9 @@ func TestServeRefusesToStartOnAStaleCopy(t *testing.T) {
 	if err := os.Mkdir(whole, 0o777); err != nil { // so that nobody makes a new one
 		t.Fatal(err)
 	}
-	status, _, errs := controlVerbs(t.Context(), flagsOn(dir)...)
+	conf := runnerFile(t, dir, "") // the same layout as with -data
+	addKey(t, conf, "<raidstorage 1>", "open-timeout 1")
+	status, _, errs := controlVerbs(t.Context(), "serve", "-config", conf, "-admin", "127.0.0.1:0")
 	if status != exitFindings || !strings.Contains(errs, "\n  1: recorded as in sync, but failed") || !strings.Contains(errs, "\nBring back an in-sync backend") {
 		t.Fatalf("exit status %d:\n%s", status, errs)
 	}
@@ -288,7 +290,7 @@ func TestServeRefusesToStartOnAStaleCopy(t *testing.T) {
 
 // The directory for temporary files may be too small for a blob, or not there at all.
 func TestServeTakesBlobsWithoutATemporaryDirectory(t *testing.T) {
-	program, dir := build(t), t.TempDir()
+	program, dir := executable(t), t.TempDir()
 	cmd, out, log := start(t, "/usr/bin/env", append([]string{"TMPDIR=" + dir + "/none", program}, flagsOn(dir)...)...)
 	s := &server{log: log, exit: make(chan int, 1)}
 	s.await(t, out)

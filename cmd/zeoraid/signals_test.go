@@ -9,24 +9,28 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 )
 
 // containerPatience is how long those who run containers wait after SIGTERM by default.
 const containerPatience = 10 * time.Second
 
-// build makes the program, for tests that need a process of its own. Such tests are not
-// parallel to others: between fork and exec a child holds the file locks of this process,
-// and keeps others from opening again what they have closed.
-func build(t *testing.T) string {
+// executable returns the path of the zeoraid command; see TestMain.
+//
+// Tests must start it before they call t.Parallel. Between fork and exec, a child holds the file
+// locks of this process, and keeps other tests from reopening what they have closed.
+func executable(t *testing.T) string {
 	t.Helper()
-	program := filepath.Join(t.TempDir(), "zeoraid")
-	if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", program, ".").CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, out)
+	path, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
 	}
-	return program
+	return path
 }
 
 // start starts the program; its log is read when it has ended.
@@ -34,6 +38,7 @@ func start(t *testing.T, program string, args ...string) (cmd *exec.Cmd, out io.
 	t.Helper()
 	cmd, log = exec.CommandContext(t.Context(), program, args...), new(bytes.Buffer)
 	cmd.Stderr = log
+	cmd.Env = append(os.Environ(), "GORACE=atexit_sleep_ms=0 "+os.Getenv("GORACE"))
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -60,7 +65,7 @@ func signaled(t *testing.T, cmd *exec.Cmd, signal syscall.Signal) *os.ProcessSta
 
 // A client that has voted and does not go on must not keep a server from ending in order.
 func TestServeEndsAtSignalsAsRunzeoDoes(t *testing.T) {
-	program := build(t)
+	program := executable(t)
 	// Where these tests run under nohup, the server would inherit that the signal is ignored.
 	hangups := make(chan os.Signal, 1)
 	signal.Notify(hangups, syscall.SIGHUP)
@@ -74,24 +79,28 @@ func TestServeEndsAtSignalsAsRunzeoDoes(t *testing.T) {
 		{syscall.SIGINT, exitClean, []string{"-grace", "100ms"}},
 		{syscall.SIGHUP, exitRestart, []string{"-grace", "100ms"}},
 	} {
-		dir, signal, want := t.TempDir(), test.signal, test.want
-		cmd, out, log := start(t, program, append(flagsOn(dir), test.flags...)...)
-		s := &server{log: log, exit: make(chan int, 1)}
-		s.await(t, out)
-		voted(t, s.zeo)
-		if state := signaled(t, cmd, signal); state.ExitCode() != want {
-			t.Errorf("%v: %v, want exit status %d\n%s", signal, state, want, log)
-		}
-		wantSound(t, dir)
-		if _, err := os.Stat(filepath.Join(dir, "1", "Data.fs.index")); err != nil {
-			t.Errorf("%v: the storages were not closed: %v", signal, err)
-		}
+		t.Run(test.signal.String(), func(t *testing.T) {
+			dir := t.TempDir()
+			cmd, out, log := start(t, program, append(flagsOn(dir), test.flags...)...)
+			s := &server{log: log, exit: make(chan int, 1)}
+			s.await(t, out)
+			voted(t, s.zeo)
+			t.Parallel()
+			if state := signaled(t, cmd, test.signal); state.ExitCode() != test.want {
+				t.Errorf("%v, want exit status %d\n%s", state, test.want, log)
+			}
+			wantSound(t, dir)
+			if _, err := os.Stat(filepath.Join(dir, "1", "Data.fs.index")); err != nil {
+				t.Errorf("the storages were not closed: %v", err)
+			}
+		})
 	}
+	t.Parallel() // all processes have been started
 }
 
 // Logs are rotated when it is time, also while a server that is needed is not there yet.
 func TestServeHeedsSignalsWhileItStarts(t *testing.T) {
-	program, dir := build(t), t.TempDir()
+	program, dir := executable(t), t.TempDir()
 	absent, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -130,5 +139,12 @@ func TestServeHeedsSignalsWhileItStarts(t *testing.T) {
 	defer reopened.Close()
 	if state := signaled(t, cmd, syscall.SIGTERM); state.ExitCode() != exitClean {
 		t.Errorf("%v\n%s", state, stderr)
+	}
+}
+
+func TestWatchdogRefusesToRunWithoutAServer(t *testing.T) {
+	out, err := exec.CommandContext(t.Context(), executable(t), daemon.WatchdogCommand, "2s").CombinedOutput()
+	if err == nil || !strings.Contains(string(out), "was not started by") {
+		t.Errorf("%v: %s", err, out)
 	}
 }

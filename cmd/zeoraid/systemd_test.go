@@ -1,14 +1,10 @@
 package main
 
 import (
-	"context"
-	"errors"
-	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -54,7 +50,7 @@ func (l told) next(skip string) string {
 // A server that systemd has started says when clients can come, that it lives, when it reads its
 // configuration again, and when it ends.
 func TestServeTellsSystemd(t *testing.T) {
-	program, manager := build(t), listen(t)
+	program, manager := executable(t), listen(t)
 	path := filepath.Join(t.TempDir(), "zeo.conf")
 	conf := "<zeo>\naddress 127.0.0.1:0\n</zeo>\n<raidstorage main>\n<mappingstorage a/>\n<mappingstorage b/>\n</raidstorage>\n"
 	if err := os.WriteFile(path, []byte(conf), 0o600); err != nil {
@@ -91,39 +87,4 @@ func TestServeTellsSystemd(t *testing.T) {
 	if end := manager.next("WATCHDOG"); end != "STOPPING=1" {
 		t.Errorf("at the end: %q", end)
 	}
-}
-
-// A server whose locks cannot be had gives no sign, so that it is started again.
-func TestNoSignOfAServerThatHangs(t *testing.T) {
-	manager := listen(t)
-	t.Setenv("NOTIFY_SOCKET", manager.path)
-	t.Setenv("WATCHDOG_USEC", "30000")
-	ctx, end := context.WithCancel(t.Context())
-	hangs, goOn := make(chan struct{}), make(chan struct{})
-	checks := 0
-	var watching sync.WaitGroup
-	watching.Go(func() {
-		systemd{slog.New(slog.DiscardHandler)}.watch(ctx, func() {
-			if checks++; checks == 2 {
-				close(hangs)
-				<-goOn
-			}
-		})
-	})
-	if sign := manager.next(""); sign != "WATCHDOG=1" {
-		t.Errorf("while it works: %q", sign)
-	}
-	<-hangs
-	if err := manager.conn.SetReadDeadline(time.Now().Add(300 * time.Millisecond)); err != nil {
-		t.Fatal(err)
-	}
-	if n, err := manager.conn.Read(make([]byte, 4096)); !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("while it hangs: a message of %d bytes (%v)", n, err)
-	}
-	close(goOn)
-	if sign := manager.next(""); sign != "WATCHDOG=1" {
-		t.Errorf("when it goes on: %q", sign)
-	}
-	end()
-	watching.Wait()
 }

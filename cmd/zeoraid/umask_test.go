@@ -11,7 +11,7 @@ import (
 // A backup job in the server's group must be able to read what the server creates.
 func TestServeCreatesDatabasesByTheConfiguredUmask(t *testing.T) {
 	dir := t.TempDir()
-	cmd, out, log := start(t, build(t), "serve", "-config", runnerFile(t, dir, "umask 027"), "-admin", "127.0.0.1:0")
+	cmd, out, log := start(t, executable(t), "serve", "-config", runnerFile(t, dir, "umask 027"), "-admin", "127.0.0.1:0")
 	s := &server{log: log, exit: make(chan int, 1)}
 	s.await(t, out)
 	commitOne(t, s.zeo, 0)

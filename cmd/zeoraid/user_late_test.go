@@ -4,7 +4,6 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"testing"
 )
@@ -15,7 +14,7 @@ func TestServeGivesNoMountPointAway(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can start a server as another user")
 	}
-	program, dir := build(t), t.TempDir()
+	program, dir := executable(t), t.TempDir()
 	if err := os.Chmod(filepath.Dir(dir), 0o755); err != nil { // of all temporary directories of this test
 		t.Fatal(err)
 	}
@@ -23,13 +22,7 @@ func TestServeGivesNoMountPointAway(t *testing.T) {
 		t.Fatal(err)
 	}
 	path := runnerFile(t, dir, "user nobody")
-	text, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(path, []byte(strings.Replace(string(text), "<raidstorage 1>\n", "<raidstorage 1>\nopen-timeout 1\n", 1)), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	addKey(t, path, "<raidstorage 1>", "open-timeout 1")
 	serve := func(do func(*server)) {
 		t.Helper()
 		cmd, out, log := start(t, program, "serve", "-config", path, "-admin", "127.0.0.1:0")

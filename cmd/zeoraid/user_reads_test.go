@@ -49,7 +49,7 @@ func TestServeAsAUserWhoMustReadFilesOfRoot(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can start a server as another user")
 	}
-	program, dir := build(t), t.TempDir()
+	program, dir := executable(t), t.TempDir()
 	if err := os.Chmod(filepath.Dir(dir), 0o755); err != nil { // of all temporary directories of this test
 		t.Fatal(err)
 	}

@@ -53,7 +53,7 @@ func TestServeObeysTheUserOfTheRunner(t *testing.T) {
 	if err := os.Chmod(filepath.Dir(dir), 0o755); err != nil { // of all temporary directories of this test
 		t.Fatal(err)
 	}
-	program := build(t)
+	program := executable(t)
 	serve := func(oid raidstorage.OID) string {
 		t.Helper()
 		cmd, out, log := start(t, program, "serve", "-config", path, "-admin", "127.0.0.1:0")
@@ -121,3 +121,8 @@ func TestServeObeysTheUserOfTheRunner(t *testing.T) {
 }
 
 func owner(info fs.FileInfo) int { return int(info.Sys().(*syscall.Stat_t).Uid) }
+
+func rootOwns(path string) bool {
+	info, err := os.Lstat(path)
+	return err == nil && owner(info) == 0
+}

@@ -17,68 +17,70 @@ func starters() []string {
 		"startopen.go begin",      // open waits
 		"startfirst.go first",     // waits itself
 
-		"admin/jobs.go start",                       // Server.Shutdown waits
-		"admin/page_hour.go record",                 // Server.Shutdown waits
-		"cmd/zeoraid/keeper.go keeper",              // the process ends
-		"cmd/zeoraid/signals.go heed",               // done waits
-		"cmd/zeoraid/serve.go serveAll",             // waits itself
-		"cmd/zeoraid/host.go takePart",              // waits itself
-		"cmd/zeoraid/host_lead.go serveTerm",        // waits itself
-		"cmd/zeoraid/systemd.go starting",           // ready waits
-		"cluster/run.go Run",                        // waits itself
-		"cluster/run_lead.go lead",                  // waits itself
-		"cluster/lease.go askWorks",                 // lead waits
-		"cluster/fresh.go next",                     // lead waits
-		"cluster/fresh.go stands",                   // lead waits
-		"cluster/lend.go openLocked",                // Lender.Close waits
-		"cluster/port.go Shutdown",                  // waits itself
-		"cluster/port.go admit",                     // Port.Close waits
-		"cluster/port.go grant",                     // waits itself
-		"cluster/port.go listen",                    // stay waits
-		"cluster/port_calls.go assist",              // Port.Close waits
-		"cluster/foretell.go Foretell",              // borrowed.Close waits
-		"cluster/port_calls.go answer",              // waits itself
-		"cluster/view.go end",                       // Lender.Close waits
-		"etcd/health.go Warning",                    // waits itself
-		"etcd/health.go check",                      // waits itself
-		"door/door.go Serve",                        // waits itself
-		"door/door.go accept",                       // Serve waits
-		"door/watch.go find",                        // waits itself
-		"door/watch.go stay",                        // waits itself
-		"door/relay.go bring",                       // waits itself
-		"door/relay.go hear",                        // ear.stop waits
-		"config/blobs_first.go firstBlobs",          // waits itself
-		"config/stands.go Stands",                   // waits itself
-		"config/temporary.go openTemporary",         // selfPacking.Close waits
-		"config/listen_localhost.go mergeListeners", // mergedListener.Close waits
-		"config/temp.go inTime",                     // it ends when the disk answers
-		"internal/tempdir/tempdir.go inTime",        // it ends when the disk answers
-		"monitor/monitor.go newMonitor",             // Monitor.Close waits
-		"internal/loadgen/drive_linux.go drive",     // waits itself
-		"internal/loadgen/drive_other.go drive",     // waits itself
-		"internal/loadgen/conn.go connect",          // waits itself
-		"internal/loadgen/idle.go Listen",           // Idle.Close waits
-		"zeoclient/end.go endLocked",                // conn.close waits
-		"zeoclient/end.go spawn",                    // conn.close waits
-		"zeoclient/startload.go watchLoads",         // conn.close waits
-		"zeoclient/dial.go connect",                 // conn.close waits
-		"zeoclient/storage.go Open",                 // Storage.Close waits
-		"zeoserver/conn.go serve",                   // waits itself
-		"zeoserver/conn.go spawn",                   // conn.serve waits
-		"zeoserver/lane.go add",                     // conn.serve waits
-		"zeoserver/load.go loadBeside",              // conn.serve waits
-		"zeoserver/pack.go packLater",               // Server.Close waits
-		"zeoserver/reader.go handOver",              // conn.serve waits
-		"zeoserver/server.go admit",                 // Server.Close waits
-		"zeoserver/startload.go Loaded",             // conn.serve waits
-		"zeoserver/server.go Shutdown",              // waits itself
-		"zeoserver/tell.go tellLocked",              // Server.Close waits
-		"filestorage/blob_sweep.go startSweeping",   // Storage.Close waits
-		"filestorage/foretell.go isThere",           // Storage.Close waits
-		"filestorage/indexsave.go askForSaveLocked", // Storage.Close waits
-		"filestorage/pack_mark.go follow",           // waits itself
-		"filestorage/settle.go settleLocked",        // Storage.Close waits
-		"filestorage/pack_out.go newPackOut",        // packOut.stop waits; Pack always calls it
+		"admin/jobs.go start",                                       // Server.Shutdown waits
+		"admin/page_hour.go record",                                 // Server.Shutdown waits
+		"cmd/zeoraid/internal/daemon/watchdog.go RunWatchdog",       // the process ends
+		"cmd/zeoraid/internal/daemon/signals.go handleSignals",      // stop waits
+		"cmd/zeoraid/internal/daemon/standalone.go serveStandalone", // waits itself
+		"cmd/zeoraid/internal/daemon/service.go goServe",            // the owner of the group waits
+		"cmd/zeoraid/internal/daemon/service.go shutdown",           // waits itself
+		"cmd/zeoraid/internal/daemon/host.go serve",                 // waits itself
+		"cmd/zeoraid/internal/daemon/leader.go serveTerm",           // waits itself
+		"cmd/zeoraid/internal/daemon/systemd.go extendStartup",      // done waits
+		"cluster/run.go Run",                                        // waits itself
+		"cluster/run_lead.go lead",                                  // waits itself
+		"cluster/lease.go askWorks",                                 // lead waits
+		"cluster/fresh.go next",                                     // lead waits
+		"cluster/fresh.go stands",                                   // lead waits
+		"cluster/lend.go openLocked",                                // Lender.Close waits
+		"cluster/port.go Shutdown",                                  // waits itself
+		"cluster/port.go admit",                                     // Port.Close waits
+		"cluster/port.go grant",                                     // waits itself
+		"cluster/port.go listen",                                    // stay waits
+		"cluster/port_calls.go assist",                              // Port.Close waits
+		"cluster/foretell.go Foretell",                              // borrowed.Close waits
+		"cluster/port_calls.go answer",                              // waits itself
+		"cluster/view.go end",                                       // Lender.Close waits
+		"etcd/health.go Warning",                                    // waits itself
+		"etcd/health.go check",                                      // waits itself
+		"door/door.go Serve",                                        // waits itself
+		"door/door.go accept",                                       // Serve waits
+		"door/watch.go find",                                        // waits itself
+		"door/watch.go stay",                                        // waits itself
+		"door/relay.go bring",                                       // waits itself
+		"door/relay.go hear",                                        // ear.stop waits
+		"config/blobs_first.go firstBlobs",                          // waits itself
+		"config/stands.go Stands",                                   // waits itself
+		"config/temporary.go openTemporary",                         // selfPacking.Close waits
+		"config/listen_localhost.go mergeListeners",                 // mergedListener.Close waits
+		"config/temp.go inTime",                                     // it ends when the disk answers
+		"internal/tempdir/tempdir.go inTime",                        // it ends when the disk answers
+		"monitor/monitor.go newMonitor",                             // Monitor.Close waits
+		"internal/loadgen/drive_linux.go drive",                     // waits itself
+		"internal/loadgen/drive_other.go drive",                     // waits itself
+		"internal/loadgen/conn.go connect",                          // waits itself
+		"internal/loadgen/idle.go Listen",                           // Idle.Close waits
+		"zeoclient/end.go endLocked",                                // conn.close waits
+		"zeoclient/end.go spawn",                                    // conn.close waits
+		"zeoclient/startload.go watchLoads",                         // conn.close waits
+		"zeoclient/dial.go connect",                                 // conn.close waits
+		"zeoclient/storage.go Open",                                 // Storage.Close waits
+		"zeoserver/conn.go serve",                                   // waits itself
+		"zeoserver/conn.go spawn",                                   // conn.serve waits
+		"zeoserver/lane.go add",                                     // conn.serve waits
+		"zeoserver/load.go loadBeside",                              // conn.serve waits
+		"zeoserver/pack.go packLater",                               // Server.Close waits
+		"zeoserver/reader.go handOver",                              // conn.serve waits
+		"zeoserver/server.go admit",                                 // Server.Close waits
+		"zeoserver/startload.go Loaded",                             // conn.serve waits
+		"zeoserver/server.go Shutdown",                              // waits itself
+		"zeoserver/tell.go tellLocked",                              // Server.Close waits
+		"filestorage/blob_sweep.go startSweeping",                   // Storage.Close waits
+		"filestorage/foretell.go isThere",                           // Storage.Close waits
+		"filestorage/indexsave.go askForSaveLocked",                 // Storage.Close waits
+		"filestorage/pack_mark.go follow",                           // waits itself
+		"filestorage/settle.go settleLocked",                        // Storage.Close waits
+		"filestorage/pack_out.go newPackOut",                        // packOut.stop waits; Pack always calls it
 	}
 }
 

@@ -1,0 +1,180 @@
+// Package daemon is the server process behind "zeoraid serve". It changes to the configured user,
+// opens the log, handles signals and reports to systemd. It then serves the storages, either
+// standalone (standalone.go) or as a host of a cluster (host.go).
+package daemon
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/plaintext"
+)
+
+// Options configures [Run].
+type Options struct {
+	// Config is the configuration at startup.
+	Config *config.Config
+	// Load reads the configuration again, for a reload.
+	Load func() (*config.Config, error)
+	// Grace is the time allowed at shutdown for voted transactions and admin operations.
+	Grace time.Duration
+	// Adopt moves the membership records of a standalone server into the cluster.
+	Adopt bool
+	// Election returns the leader lock. It is called only if Config has a cluster.
+	Election func(*config.Cluster) (cluster.Seat, error)
+	// Stdout receives the lines that announce readiness. Stderr receives the log, unless Config
+	// sends it elsewhere.
+	Stdout, Stderr io.Writer
+}
+
+// daemon is a running server process.
+type daemon struct {
+	Options
+	logger *slog.Logger
+}
+
+// Run serves until ctx is done, and returns nil after a clean shutdown. It returns [ErrHangup] if
+// SIGHUP caused that shutdown, and a [*UserError] if it cannot run as the configured user.
+func Run(ctx context.Context, opts Options) error {
+	cfg := opts.Config
+	chowned, err := applyRunner(cfg)
+	if err != nil {
+		return err
+	}
+	logger, output, err := opts.openLog()
+	if err != nil {
+		return err
+	}
+	defer output.Close()
+	logWarnings(logger, cfg)
+	if chowned > 0 {
+		logger.Warn("changed the owner of files created by root", "user", cfg.Runner.User, "files", chowned)
+	}
+	if path, owner := foreignOwner(cfg); os.Geteuid() == 0 && path != "" {
+		logger.Warn("running as root on another user's database; that user may be unable to open new files",
+			"path", path, "owner", owner, "hint", "add to <runner>: user "+owner)
+	}
+	ctx, stop := handleSignals(ctx, func() {
+		if err := output.Reopen(); err != nil {
+			opts.printError(err.Error())
+		}
+	})
+	defer stop()
+
+	d := &daemon{opts, logger}
+	run := d.runStandalone
+	if cfg.Cluster != nil {
+		run = d.runHost
+	}
+	if err := run(ctx); err != nil {
+		lines := ErrorLines(err)
+		logger.Error("server failed", "err", lines[0])
+		for _, line := range lines[1:] {
+			logger.Error(strings.TrimSpace(line))
+		}
+		return err
+	}
+	if context.Cause(ctx) == ErrHangup {
+		return ErrHangup
+	}
+	return nil
+}
+
+// ErrorLines formats an error of [Run] as one or more lines. The reasons why a mirror refuses to
+// start are too long for one line.
+func ErrorLines(err error) []string {
+	refused, ok := errors.AsType[*raidstorage.StartError](err)
+	if !ok {
+		return []string{err.Error()}
+	}
+	before, after, _ := strings.Cut(err.Error(), refused.Error())
+	lines := refused.Lines()
+	lines[0] = before + lines[0]
+	lines[len(lines)-1] += after
+	return lines
+}
+
+// openLog opens the configured log. A server with a mirror falls back to standard error, because
+// the log file may be on the disk of a backend that the mirror can start without.
+func (o Options) openLog() (*slog.Logger, *config.LogOutput, error) {
+	logger, output, err := o.Config.Log.Logger(o.Stdout, o.Stderr)
+	mirrored := slices.ContainsFunc(o.Config.Storages, func(s config.Storage) bool {
+		_, ok := s.Kind.(*config.Mirror)
+		return ok
+	})
+	if err == nil || !mirrored || errors.Is(err, fs.ErrPermission) {
+		return logger, output, err
+	}
+	o.printError(err.Error() + "; logging to standard error until the next start")
+	return config.Log{Level: o.Config.Log.Level}.Logger(o.Stdout, o.Stderr)
+}
+
+// printError reports a problem of the log itself.
+func (o Options) printError(text string) {
+	fmt.Fprintln(o.Stderr, plaintext.Line("zeoraid serve: "+text))
+}
+
+func logWarnings(logger *slog.Logger, cfg *config.Config) {
+	for _, w := range cfg.Warnings {
+		logger.Warn("configuration warning", "fault", w.String())
+	}
+}
+
+// writePID writes the pid file, if one is configured, and returns a function that removes it. Call
+// that function last: scripts take the removal as the signal that the database is free.
+func (d *daemon) writePID() (remove func()) {
+	path := d.Config.Server.PIDFile
+	if path == "" {
+		return func() {}
+	}
+	if err := os.WriteFile(path, []byte(strconv.Itoa(os.Getpid())+"\n"), 0o644); err != nil {
+		d.logger.Error("cannot write pid file", "err", err) // runzeo also keeps serving
+	}
+	return func() { os.Remove(path) }
+}
+
+// gracePeriod returns the context for a shutdown, which outlives ctx by the grace period.
+func (d *daemon) gracePeriod(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(context.WithoutCancel(ctx), d.Grace)
+}
+
+// Log messages for work that outlasts the grace period.
+const (
+	lateTransactions = "transactions were aborted after the grace period"
+	lateOperations   = "admin operations still running after the grace period"
+)
+
+// ignoreTimeout takes the result of a shutdown. An expired grace period is logged as message and is
+// not a failure, because its purpose is to cut work short.
+func (d *daemon) ignoreTimeout(message string, err error) error {
+	if errors.Is(err, context.DeadlineExceeded) {
+		d.logger.Warn(message, "err", err)
+		return nil
+	}
+	return err
+}
+
+// poll calls f now and then at every interval, until ctx is done.
+func poll(ctx context.Context, interval time.Duration, f func()) {
+	ticker := time.NewTicker(interval)
+	defer ticker.Stop()
+	for ctx.Err() == nil {
+		f()
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+		}
+	}
+}

@@ -1,0 +1,185 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/config"
+)
+
+// host is a server in a cluster. It exports its backends and serves the admin API for its whole
+// lifetime. While it is the leader, it also opens the mirrors and serves ZEO clients (leader.go).
+type host struct {
+	*daemon
+	name      string
+	exporters map[string]*cluster.Lender // by MIRROR/BACKEND
+	exports   []string                   // the sorted keys of exporters
+	runner    *cluster.Runner
+	api       *admin.Server // nil if the admin API is disabled
+	token     string        // of the admin API
+
+	cfg     atomic.Pointer[config.Config] // in effect now; Config is the one from startup
+	service atomic.Pointer[service]       // nil unless this host leads
+	fault   atomic.Value                  // a string; see cluster.Host.Fault
+}
+
+var _ admin.DelayedForcer = (*host)(nil)
+
+// runHost takes part in the cluster until ctx is done.
+func (d *daemon) runHost(ctx context.Context) (err error) {
+	cfg := d.Config
+	self, err := cfg.Cluster.This()
+	if err != nil {
+		return err
+	}
+	election, err := d.Election(cfg.Cluster)
+	if err != nil {
+		return err
+	}
+	if err := d.adoptRecords(ctx, election, self.Name); err != nil {
+		return err
+	}
+	removePID := func() {}
+	defer func() { removePID() }()
+	h := &host{daemon: d, name: self.Name}
+	h.cfg.Store(cfg)
+	if h.exporters, err = cfg.Lend(d.logger); err != nil {
+		return err
+	}
+	defer func() {
+		for _, e := range h.exporters {
+			err = errors.Join(err, e.Close())
+		}
+	}()
+	h.exports = slices.Sorted(maps.Keys(h.exporters))
+	h.runner, err = cluster.New(cluster.Config{
+		Seat: election, Host: h.announcement, Lead: h.lead, Logger: d.logger,
+		Patience: cfg.TakeOverPatience(), StateDir: cfg.HostStateDir(), StartDelay: cfg.StartDelay(self),
+		Force: cfg.Trusts(), ForceName: strings.Join(cfg.Trusted(), " "),
+	})
+	if err != nil {
+		return err
+	}
+	portListener, err := cfg.Cluster.Listen(ctx)
+	if err != nil {
+		return err
+	}
+	adminListener, err := h.openAdmin(ctx)
+	if err != nil {
+		return errors.Join(err, portListener.Close())
+	}
+	port := cfg.PortConfig(h.exporters, d.logger)
+	if h.api != nil {
+		port.Status = h.api.StatusJSON
+	}
+	removePID = d.writePID()
+	return h.serve(ctx, cluster.NewPort(port), portListener, adminListener)
+}
+
+// serve runs the election, the listeners and the background tasks until ctx is done or one of them
+// fails. The listeners and tasks stop only after the host has released the leader lock.
+func (h *host) serve(ctx context.Context, port *cluster.Port, portListener, adminListener net.Listener) error {
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	var servers errgroup.Group
+	goServe(&servers, fail, func() error { return port.Serve(portListener) })
+	if adminListener != nil {
+		goServe(&servers, fail, func() error { return h.api.Serve(adminListener) })
+	}
+	var tasks sync.WaitGroup
+	defer tasks.Wait()
+	background, stopTasks := context.WithCancel(context.WithoutCancel(ctx))
+	tasks.Go(func() { h.probeDisks(background) })
+	tasks.Go(func() { poll(background, configPollInterval, h.followLeaderConfig) })
+	tasks.Go(func() { systemd{h.logger}.feedWatchdog(background, h.checkLocks) })
+	tasks.Go(func() { h.superviseWatchdog(background, h.runner.Me(), h.replaceable) })
+	for _, s := range h.cfg.Load().Storages {
+		tasks.Go(func() { h.reportWarnings(background, s.Name) })
+	}
+	fmt.Fprintf(h.Stdout, "zeoraid: host %s: members %s%s\n", h.name, portListener.Addr(), adminClause(adminListener))
+	systemd{h.logger}.ready(statusStandby)
+
+	err := h.runner.Run(ctx)
+	if err == nil && context.Cause(ctx) != nil {
+		h.logger.Info("shutting down", "reason", context.Cause(ctx))
+	}
+	systemd{h.logger}.stopping()
+	stopTasks()
+	grace, cancel := h.gracePeriod(ctx)
+	defer cancel()
+	if adminListener != nil {
+		servers.Go(func() error { return h.ignoreTimeout(lateOperations, h.api.Shutdown(grace)) })
+	}
+	return errors.Join(err, h.ignoreTimeout(lateTransactions, port.Shutdown(grace)), servers.Wait())
+}
+
+// checkLocks is the liveness check. It blocks if the runner or the service is deadlocked.
+func (h *host) checkLocks() {
+	h.runner.Status()
+	if s := h.service.Load(); s != nil {
+		s.checkLocks()
+	}
+}
+
+// replaceable runs the liveness check, and reports whether this host is the leader and another
+// host could take over.
+func (h *host) replaceable() bool {
+	h.checkLocks()
+	st := h.runner.Status()
+	return h.service.Load() != nil && slices.ContainsFunc(st.Hosts, func(other cluster.Host) bool { return other.CanSucceed(st.Leader.Host) })
+}
+
+// openAdmin creates the admin API that a host serves in every role, and returns its listener. The
+// listener is nil if the API is disabled.
+func (h *host) openAdmin(ctx context.Context) (_ net.Listener, err error) {
+	if h.Config.Admin.Address == nil {
+		return nil, nil
+	}
+	if h.token, err = h.adminToken(); err != nil {
+		return nil, err
+	}
+	if h.api, err = h.newAdmin(admin.Config{}); err != nil {
+		return nil, err
+	}
+	return h.listenAdmin(ctx)
+}
+
+// newAdmin adds the settings of the host to c, and creates an admin server.
+func (h *host) newAdmin(c admin.Config) (*admin.Server, error) {
+	c.Cluster, c.Host, c.Token, c.Logger = h, h.name, h.token, h.logger
+	c.FetchStatus = h.Config.Cluster.FetchStatus
+	for _, v := range h.Config.Cluster.Hosts {
+		c.Hosts = append(c.Hosts, v.Name)
+	}
+	return admin.New(c)
+}
+
+// Status implements [admin.ClusterMember].
+func (h *host) Status() cluster.Status { return h.runner.Status() }
+
+// Warning returns the current problem of etcd, if any, for the admin API.
+func (h *host) Warning() string { return h.runner.Warning() }
+
+// HandOver implements [admin.ClusterMember].
+func (h *host) HandOver(ctx context.Context, next string) error { return h.runner.HandOver(ctx, next) }
+
+// Force implements [admin.ClusterMember].
+func (h *host) Force() { h.runner.Force() }
+
+// ForceAfter implements [admin.DelayedForcer].
+func (h *host) ForceAfter(term uint64) { h.runner.ForceAfter(term) }
+
+// Lease implements [admin.DelayedForcer].
+func (h *host) Lease() time.Duration { return h.Config.Cluster.Lease }

@@ -1,0 +1,161 @@
+package daemon
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/monitor"
+)
+
+// Intervals of a host's background tasks.
+const (
+	configPollInterval = 2 * time.Second
+	diskProbeInterval  = 2 * time.Second
+	hostPollInterval   = 500 * time.Millisecond
+)
+
+// Kinds of the warnings that a host raises.
+const (
+	warningEtcd      = "etcd"       // the cluster's warning, as on-event receives it
+	warningHostFault = "host-fault" // some hosts cannot serve clients
+)
+
+// announcement returns what this host publishes to the other hosts.
+func (h *host) announcement() cluster.Host {
+	cfg := h.cfg.Load()
+	self, _ := cfg.Cluster.This() // it succeeded at startup
+	me := cfg.Candidate(self)
+	me.ZEO, me.Admin = cfg.Reached(self)
+	me.Config, me.Lends, me.Reaches, me.Fault = cfg.Digest(), h.exports, h.reachableBackends(), h.currentFault()
+	return me
+}
+
+// reachableBackends returns the backends that this host can use. The leader knows them from its
+// mirrors. A standby assumes that it reaches every live host.
+func (h *host) reachableBackends() []string {
+	var all []string
+	if s := h.service.Load(); s != nil {
+		for name, m := range s.opened.Mirrors {
+			for _, b := range m.Status().Backends {
+				if b.State != raidstorage.StateFailed && b.State != raidstorage.StateSuspect {
+					all = append(all, config.MemberName(name, b.Name))
+				}
+			}
+		}
+	} else {
+		all = slices.Clone(h.exports)
+		if h.runner != nil { // cluster.New requests an announcement before it returns
+			for _, other := range h.runner.Status().Hosts {
+				if other.Name != h.name {
+					all = append(all, other.Lends...)
+				}
+			}
+		}
+	}
+	slices.Sort(all)
+	return all
+}
+
+// followLeaderConfig rereads the configuration file if the leader's digest differs from this
+// host's, and applies the file if it matches the leader's. Until it does, this host must not take
+// over, and the status names it.
+func (h *host) followLeaderConfig() {
+	st := h.runner.Status()
+	have := h.cfg.Load()
+	if st.Leader.Name == "" || st.Leader.Name == h.name || st.Leader.Config == have.Digest() {
+		return
+	}
+	cfg, err := h.Load()
+	if err != nil || cfg.Cluster == nil || cfg.Digest() != st.Leader.Config || len(config.Diff(have, cfg).Fixed) > 0 {
+		return
+	}
+	if h.cfg.CompareAndSwap(have, cfg) {
+		h.logger.Info("applied the leader's configuration", "leader", st.Leader.Name)
+	}
+}
+
+// probeDisks keeps the host's fault up to date until ctx is done. Standbys probe too, so that a
+// host with a full or read-only disk is not elected.
+func (h *host) probeDisks(ctx context.Context) {
+	probe := h.cfg.Load().DiskProbe()
+	poll(ctx, diskProbeInterval, func() {
+		fault := ""
+		if err := probe(); err != nil {
+			fault = strings.ReplaceAll(err.Error(), "\n", "; ")
+		}
+		switch before := h.currentFault(); {
+		case fault == before:
+		case fault == "":
+			h.logger.Info("host can serve clients again")
+		default:
+			h.logger.Warn("host cannot serve clients", "reason", fault)
+		}
+		h.fault.Store(fault)
+	})
+}
+
+func (h *host) currentFault() string {
+	fault, _ := h.fault.Load().(string)
+	return fault
+}
+
+// watchHosts runs on the leader until ctx is done. It starts the resync of a host's backends as soon
+// as the host returns or its fault is gone, and warns about hosts with a fault.
+func (h *host) watchHosts(ctx context.Context, opened *config.Opened) {
+	var before map[string]cluster.Host
+	poll(ctx, hostPollInterval, func() {
+		now := make(map[string]cluster.Host)
+		var faults []string
+		for _, v := range h.runner.Status().Hosts {
+			now[v.Name] = v
+			if v.Fault != "" {
+				faults = append(faults, "host "+v.Name+" cannot serve clients: "+v.Fault)
+			}
+			was := before[v.Name]
+			if before != nil && (!was.Since.Equal(v.Since) || was.Fault != "" && v.Fault == "") {
+				for _, backend := range v.Lends {
+					opened.Retry(backend)
+				}
+			}
+		}
+		before = now
+		for _, m := range opened.Mirrors {
+			if len(faults) == 0 {
+				m.ClearWarning(warningHostFault, "")
+				continue
+			}
+			m.SetWarning(raidstorage.Warning{Kind: warningHostFault, Message: strings.Join(faults, "; "),
+				Hint: "free space on the disk or repair it; until then the host leads only if no other host can"})
+		}
+		opened.RetryReachable(ctx) // the network between two hosts may fail while both reach etcd
+	})
+}
+
+// reportWarnings passes the cluster's warning to the on-event program of the named mirror
+// until ctx is done. It runs on every host: a host that has lost etcd may never lead.
+func (h *host) reportWarnings(ctx context.Context, mirror string) {
+	warning := raidstorage.Warning{Kind: warningEtcd}
+	monitor.WatchHost(ctx, mirror, h.logger.With("storage", mirror), func() monitor.HostState {
+		state := monitor.HostState{Condition: "unknown"}
+		for _, s := range h.cfg.Load().Storages {
+			if m, ok := s.Kind.(*config.Mirror); ok && s.Name == mirror {
+				state.Program = m.OnEvent
+			}
+		}
+		if s := h.service.Load(); state.Program != "" && s != nil && s.opened.Mirrors[mirror] != nil {
+			state.Condition = s.opened.Mirrors[mirror].Status().Condition.String()
+		}
+		if text := h.Warning(); text != warning.Message { // a different problem is reported again
+			warning.Message, warning.Since = text, time.Now()
+		}
+		if warning.Message != "" {
+			state.Warnings = []raidstorage.Warning{warning}
+		}
+		return state
+	})
+}

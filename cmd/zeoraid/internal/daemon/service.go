@@ -1,0 +1,180 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/zeoserver"
+)
+
+// service is a ZEO server with its open storages. A standalone server has one service for its
+// lifetime, and a cluster host has one for each term in which it leads.
+type service struct {
+	*daemon
+	opened *config.Opened
+	server *zeoserver.Server
+}
+
+// newService creates the ZEO server for opened. The caller must close it.
+func (d *daemon) newService(cfg *config.Config, opened *config.Opened, settings zeoserver.Config) (*service, error) {
+	settings.Storages, settings.TempDirs, settings.Logger = opened.Storages, cfg.TempDirs(), d.logger
+	server, err := zeoserver.New(settings)
+	if err != nil {
+		return nil, err
+	}
+	return &service{d, opened, server}, nil
+}
+
+// checkLocks is the liveness check. It blocks if the server or a mirror is deadlocked.
+func (s *service) checkLocks() {
+	s.server.Status()
+	for _, m := range s.opened.Mirrors {
+		m.Status()
+	}
+}
+
+func (s *service) storageNames() []string { return slices.Sorted(maps.Keys(s.opened.Storages)) }
+
+// accept serves ZEO clients on all listeners, and calls fail if a listener fails.
+func (s *service) accept(group *errgroup.Group, listeners []net.Listener, fail context.CancelCauseFunc) {
+	for _, l := range listeners {
+		goServe(group, fail, func() error { return s.server.Serve(l) })
+	}
+}
+
+// printReady prints the line that scripts wait for. adminListener may be nil.
+func (s *service) printReady(listeners []net.Listener, adminListener net.Listener) {
+	line := "zeoraid: ready: zeo"
+	for _, l := range listeners {
+		line += " " + l.Addr().String()
+	}
+	fmt.Fprintf(s.Stdout, "%s%s, storages %s\n", line, adminClause(adminListener), strings.Join(s.storageNames(), " "))
+}
+
+// shutdown lets voted transactions finish until ctx is done, and then waits for group. The monitors
+// deliver their pending alerts concurrently.
+func (s *service) shutdown(ctx context.Context, group *errgroup.Group) error {
+	for _, m := range s.opened.Monitors {
+		group.Go(m.Close)
+	}
+	err := s.ignoreTimeout(lateTransactions, s.server.Shutdown(ctx))
+	return errors.Join(err, group.Wait())
+}
+
+// adminConfig returns the part of the admin API's configuration that refers to the service. cfg is
+// the configuration in effect, and applied is called with each configuration that replaces it.
+func (s *service) adminConfig(cfg *config.Config, applied func(*config.Config)) admin.Config {
+	r := &reloader{load: s.Load, opened: s.opened, logger: s.logger, applied: applied, slot: make(chan struct{}, 1), cfg: cfg}
+	return admin.Config{Mirrors: s.opened.Mirrors, Monitors: s.opened.Monitors, Server: s.server.Status, Reload: r.reload, Logger: s.logger}
+}
+
+// goServe runs serve in group, and passes its error to fail at once.
+func goServe(group *errgroup.Group, fail context.CancelCauseFunc, serve func() error) {
+	group.Go(func() error {
+		err := serve()
+		if err != nil {
+			fail(err)
+		}
+		return err
+	})
+}
+
+func closeListeners(listeners []net.Listener) (err error) {
+	for _, l := range listeners {
+		err = errors.Join(err, l.Close())
+	}
+	return err
+}
+
+// adminToken reads the token of the admin API. It returns "" if none is configured.
+func (d *daemon) adminToken() (string, error) {
+	if d.Config.Admin.TokenFile == "" {
+		return "", nil
+	}
+	token, err := config.ReadToken(d.Config.Admin.TokenFile)
+	if err != nil {
+		return "", fmt.Errorf("admin API: token-file: %w", err)
+	}
+	return token, nil
+}
+
+// listenAdmin listens on the admin address. It returns nil, nil if that fails and the address is
+// optional.
+func (d *daemon) listenAdmin(ctx context.Context) (net.Listener, error) {
+	l, err := d.Config.Admin.Listen(ctx)
+	switch {
+	case err != nil && d.Config.Admin.Optional:
+		d.logger.Warn("admin API disabled: cannot listen on the default address",
+			"err", err, "hint", "zeoraid commands may reach another server at that address; give this server its own address in <admin> or with -admin")
+		return nil, nil
+	case err != nil:
+		return nil, fmt.Errorf("admin API: %w", err)
+	}
+	return l, nil
+}
+
+// adminClause returns the part of a startup line that gives the admin address, in the form that the
+// flag -admin takes. It is empty if l is nil.
+func adminClause(l net.Listener) string {
+	switch {
+	case l == nil:
+		return ""
+	case l.Addr().Network() == "unix":
+		return ", control unix:" + l.Addr().String()
+	}
+	return ", control http://" + l.Addr().String()
+}
+
+// reloader applies an edited configuration file to the open mirrors.
+type reloader struct {
+	load    func() (*config.Config, error)
+	opened  *config.Opened
+	logger  *slog.Logger
+	applied func(*config.Config)
+
+	slot chan struct{} // one slot, held for a whole reload; guards cfg
+	cfg  *config.Config
+}
+
+// reload implements [admin.Config.Reload].
+func (r *reloader) reload(ctx context.Context, dryRun bool) ([]string, error) {
+	select {
+	case r.slot <- struct{}{}:
+		defer func() { <-r.slot }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	cfg, err := r.load()
+	if err != nil {
+		return nil, &raidstorage.InvalidError{Op: "reload", Reason: plaintext.Line(err.Error())}
+	}
+	if !dryRun {
+		defer systemd{r.logger}.reloading()()
+		logWarnings(r.logger, cfg)
+	}
+	d, err := r.opened.Reload(ctx, r.cfg, cfg, r.logger, dryRun)
+	switch {
+	case err != nil:
+		r.logger.Warn("reload refused", "dry_run", dryRun, "difference", strings.Join(d.Changes, "; "), "err", err)
+	case !dryRun:
+		r.cfg = cfg
+		r.applied(cfg)
+	}
+	var lines []string
+	for _, change := range d.Changes {
+		lines = append(lines, "mirror "+d.Mirror+": "+change)
+	}
+	return lines, err
+}

@@ -1,0 +1,104 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"net"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/config"
+)
+
+// runStandalone opens the storages, serves them until ctx is done, and closes everything in
+// reverse order.
+func (d *daemon) runStandalone(ctx context.Context) (err error) {
+	if err := d.checkAddressesFree(ctx); err != nil {
+		return err
+	}
+	removePID := func() {}
+	defer func() { removePID() }()
+	started := systemd{d.logger}.extendStartup()
+	opened, err := d.Config.Open(ctx, d.logger)
+	started()
+	switch {
+	case err != nil && ctx.Err() != nil:
+		d.logger.Info("stopped during startup", "reason", context.Cause(ctx), "err", err)
+		return nil
+	case err != nil:
+		return err
+	}
+	defer func() { err = errors.Join(err, opened.Close()) }()
+	s, err := d.newService(d.Config, opened, d.Config.Server.ZEO())
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, s.server.Close()) }()
+	listeners, err := d.Config.Server.Listen(ctx)
+	if err != nil {
+		return err
+	}
+	api, adminListener, err := s.standaloneAdmin(ctx)
+	if err != nil {
+		return errors.Join(err, closeListeners(listeners))
+	}
+	removePID = d.writePID()
+	return s.serveStandalone(ctx, listeners, api, adminListener)
+}
+
+// checkAddressesFree fails early if the server could not listen. A process that holds the address,
+// such as a site's old server, often has a backend's file open too. Opening the mirror first would
+// degrade that backend while it is still being written, only to exit afterwards.
+func (d *daemon) checkAddressesFree(ctx context.Context) error {
+	listeners, err := d.Config.Server.Listen(ctx)
+	return errors.Join(err, closeListeners(listeners)) // clients must not queue during startup
+}
+
+// standaloneAdmin creates the admin API and its listener. Both are nil if the API is disabled.
+func (s *service) standaloneAdmin(ctx context.Context) (api *admin.Server, l net.Listener, err error) {
+	if s.Config.Admin.Address == nil {
+		return nil, nil, nil
+	}
+	cfg := s.adminConfig(s.Config, func(*config.Config) {})
+	if cfg.Token, err = s.adminToken(); err != nil {
+		return nil, nil, err
+	}
+	if api, err = admin.New(cfg); err != nil {
+		return nil, nil, err
+	}
+	if l, err = s.listenAdmin(ctx); l == nil {
+		return nil, nil, err
+	}
+	return api, l, nil
+}
+
+// serveStandalone serves until ctx is done or a ZEO listener fails.
+func (s *service) serveStandalone(ctx context.Context, listeners []net.Listener, api *admin.Server, adminListener net.Listener) error {
+	serving, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	var group errgroup.Group
+	s.accept(&group, listeners, fail)
+	if api != nil {
+		group.Go(func() error { return api.Serve(adminListener) })
+	}
+	s.printReady(listeners, adminListener)
+	s.logger.Info("ready", "listeners", len(listeners), "storages", s.storageNames())
+	systemd{s.logger}.ready("Serving")
+	group.Go(func() error {
+		systemd{s.logger}.feedWatchdog(serving, s.checkLocks)
+		return nil
+	})
+	<-serving.Done()
+
+	grace, cancel := s.gracePeriod(ctx)
+	defer cancel()
+	systemd{s.logger}.stopping()
+	s.logger.Info("shutting down", "reason", context.Cause(serving), "grace", s.Grace)
+	if api != nil {
+		// Both shutdowns run concurrently, so that neither a pack nor a vote that never finishes
+		// uses up the other's grace period.
+		group.Go(func() error { return s.ignoreTimeout(lateOperations, api.Shutdown(grace)) })
+	}
+	return s.shutdown(grace, &group)
+}

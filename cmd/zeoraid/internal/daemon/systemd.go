@@ -1,0 +1,86 @@
+package daemon
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"sync"
+	"time"
+
+	sd "github.com/coreos/go-systemd/v22/daemon"
+)
+
+// During startup, the server asks for startupExtension more time at every startupHeartbeat.
+const (
+	startupExtension = time.Minute
+	startupHeartbeat = 10 * time.Second
+)
+
+// statusStandby is what systemctl shows for a host that is not the leader.
+const statusStandby = "Standing by"
+
+// systemd reports the state of the process to its service manager, if it has one. See sd_notify(3).
+type systemd struct{ logger *slog.Logger }
+
+// NotifyReady reports readiness to systemd, for a service that does not use [Run].
+func NotifyReady(logger *slog.Logger) { systemd{logger}.notify(sd.SdNotifyReady) }
+
+func (s systemd) notify(message string) {
+	if _, err := sd.SdNotify(false, message); err != nil {
+		s.logger.Warn("cannot notify systemd", "message", message, "err", err)
+	}
+}
+
+func (s systemd) ready(status string) { s.notify(sd.SdNotifyReady + "\nSTATUS=" + status) }
+
+func (s systemd) status(status string) { s.notify("STATUS=" + status) }
+
+func (s systemd) stopping() { s.notify(sd.SdNotifyStopping + "\nSTATUS=Stopping") }
+
+// reloading reports that a reload is in progress until done is called.
+func (s systemd) reloading() (done func()) {
+	s.notify(sd.SdNotifyReloading)
+	return func() { s.notify(sd.SdNotifyReady) }
+}
+
+// extendStartup keeps extending the start timeout until done is called, because a large file without
+// an index must be read in full. A start that makes no progress is bounded by open-timeout.
+func (s systemd) extendStartup() (done func()) {
+	message := fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d\nSTATUS=Opening the storages", startupExtension.Microseconds())
+	s.notify(message)
+	stop := make(chan struct{})
+	var running sync.WaitGroup
+	running.Go(func() {
+		ticker := time.NewTicker(startupHeartbeat)
+		defer ticker.Stop()
+		for {
+			select {
+			case <-ticker.C:
+				s.notify(message)
+			case <-stop:
+				return
+			}
+		}
+	})
+	return func() {
+		close(stop)
+		running.Wait()
+	}
+}
+
+// feedWatchdog sends heartbeats to systemd's watchdog, if it is enabled, until ctx is done. If check
+// blocks, the heartbeats stop and systemd restarts the server. check must not call a storage: a hung
+// disk is no reason for a restart.
+func (s systemd) feedWatchdog(ctx context.Context, check func()) {
+	timeout, err := sd.SdWatchdogEnabled(false)
+	if err != nil {
+		s.logger.Warn("systemd watchdog disabled", "err", err)
+	}
+	if timeout <= 0 {
+		return
+	}
+	poll(ctx, timeout/3, func() {
+		check()
+		s.notify(sd.SdNotifyWatchdog)
+	})
+}

@@ -1,0 +1,99 @@
+package daemon
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/config"
+)
+
+// TestMain makes the test binary a watchdog process when a test starts it as one.
+func TestMain(m *testing.M) {
+	if len(os.Args) != 3 || os.Args[1] != WatchdogCommand {
+		os.Exit(m.Run())
+	}
+	if err := RunWatchdog(os.Args[2]); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+}
+
+// withLease returns a cluster host that logs to log, as does its watchdog.
+func withLease(lease time.Duration, log io.Writer) *daemon {
+	cfg := &config.Config{Cluster: &config.Cluster{Lease: lease}}
+	return &daemon{Options{Config: cfg, Stderr: log}, slog.New(slog.NewTextHandler(log, nil))}
+}
+
+// syncBuffer is a log that several goroutines can write.
+type syncBuffer struct {
+	mu   sync.Mutex // guards text
+	text bytes.Buffer
+}
+
+func (b *syncBuffer) Write(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.text.Write(p)
+}
+
+func (b *syncBuffer) String() string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.text.String()
+}
+
+// The watchdog runs for longer than its timeout, and exits with the server.
+func TestWatchdogSparesAResponsiveServer(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	log := new(syncBuffer)
+	heartbeats := 0
+	withLease(2*time.Second, log).superviseWatchdog(ctx, cluster.Host{}, func() bool {
+		if heartbeats++; heartbeats == 15 {
+			cancel()
+		}
+		return true
+	})
+	if heartbeats != 15 || log.String() != "" {
+		t.Errorf("%d heartbeats: %s", heartbeats, log)
+	}
+}
+
+// A watchdog that cannot start must not flood the log, and one that dies rarely is soon restarted.
+func TestWatchdogRestartsBackOff(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		attempts, last, longest := 0, time.Now(), time.Duration(0)
+		withLease(0, io.Discard).restartWatchdog(ctx, func() error {
+			attempts++
+			longest = max(longest, time.Since(last))
+			if attempts == 30 {
+				time.Sleep(24 * time.Hour) // this one works
+			}
+			if attempts == 31 {
+				if away := time.Since(last); away > 2*time.Second {
+					t.Errorf("a watchdog that ran for a day is back after %v", away)
+				}
+				cancel()
+			}
+			last = time.Now()
+			return errors.New("no memory")
+		})
+		if attempts != 31 || longest != maxRestartDelay {
+			t.Errorf("%d attempts, at most %v apart", attempts, longest)
+		}
+	})
+}
