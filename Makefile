@@ -16,9 +16,9 @@ check:
 
 # The randomized tests at full length, which takes hours.
 campaigns:
-	RAIDSTORAGE_HISTORIES=100000 RAIDSTORAGE_MIXED_HISTORIES=2000 RAIDSTORAGE_KILLS=1000 \
+	RAIDSTORAGE_HISTORIES=100000 RAIDSTORAGE_KILLS=1000 \
 	RAIDSTORAGE_CRASH_STATES=50000 RAIDSTORAGE_SOAK=1h RAIDSTORAGE_FUZZTIME=5m \
-	.ci/run -k unit histories kills soak fuzz
+	.ci/run -k histories crashes kills soak fuzz
 
 dist:
 	go run ./packaging

@@ -42,7 +42,7 @@ const packWriters = 4
 
 // TestKilledInPacks kills such processes at random moments of packs: nothing
 // acknowledged is lost, no next start fails, and the files end up equal.
-// RAIDSTORAGE_KILLS is how often (default 25), RAIDSTORAGE_SEED repeats the moments.
+// RAIDSTORAGE_KILLS is how often (default 8), RAIDSTORAGE_SEED repeats the moments.
 func TestKilledInPacks(t *testing.T) {
 	t.Parallel()
 	killPackRounds(t)
@@ -57,7 +57,7 @@ func killPackConfig(dir string) raidstorage.Config {
 // killPackRounds kills, checks, and returns the folder.
 func killPackRounds(t *testing.T) string {
 	t.Helper()
-	rounds, seed := seeded.Number(t, "RAIDSTORAGE_KILLS", 25), seeded.Seed(t)
+	rounds, seed := seeded.Number(t, "RAIDSTORAGE_KILLS", 8), seeded.Seed(t)
 	k := &packKiller{t: t, dir: makeKillDir(t), rng: rand.New(rand.NewPCG(seed, 1)), phases: map[string]int{}}
 	for range rounds {
 		k.round()

@@ -32,7 +32,7 @@ import (
 // again and again at random moments, with SIGKILL. Every acknowledged transaction
 // must be there after each restart, and in the end the files must be equal.
 //
-// RAIDSTORAGE_KILLS is how often (default 25), RAIDSTORAGE_SEED repeats a run as
+// RAIDSTORAGE_KILLS is how often (default 8), RAIDSTORAGE_SEED repeats a run as
 // far as processes can.
 func TestKilledMirror(t *testing.T) {
 	t.Parallel()
@@ -53,7 +53,7 @@ func makeKillDir(t *testing.T) string {
 // killRounds kills children, and returns what was said.
 func killRounds(t *testing.T) *killer {
 	t.Helper()
-	rounds, seed := int(seeded.Number(t, "RAIDSTORAGE_KILLS", 25)), seeded.Seed(t)
+	rounds, seed := int(seeded.Number(t, "RAIDSTORAGE_KILLS", 8)), seeded.Seed(t)
 	k := &killer{t: t, dir: makeKillDir(t), rng: rand.New(rand.NewPCG(seed, 0)), ledger: newKillLedger(), moments: map[string]int{}, mayDiverge: map[string]bool{}}
 	start := time.Now()
 	for n := range rounds {

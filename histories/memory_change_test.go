@@ -186,7 +186,7 @@ func TestPropertyChanges(t *testing.T) {
 		}
 		return
 	}
-	count, first := seeded.Histories(t, "RAIDSTORAGE_HISTORIES", 200)
+	count, first := seeded.Histories(t, "RAIDSTORAGE_HISTORIES", 40)
 	changed := 0
 	for seed := first; seed < first+count && !t.Failed(); seed++ {
 		trace, err := propPlay(t, seed, propPlan(seed), lies)

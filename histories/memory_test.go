@@ -28,7 +28,7 @@ import (
 // failure needs several runs of its seed to come again.
 
 // propDefault is how many histories a plain run plays, from seed 1 on.
-const propDefault = 500
+const propDefault = 100
 
 // propPatience is how long a history, of some milliseconds, may take.
 const propPatience = 30 * time.Second

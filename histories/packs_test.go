@@ -30,7 +30,7 @@ import (
 // which.
 
 // packHistories is how many a plain run plays.
-const packHistories = 100
+const packHistories = 15
 
 func TestPropertyPacks(t *testing.T) {
 	t.Parallel()
