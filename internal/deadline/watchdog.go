@@ -1,0 +1,115 @@
+package deadline
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/pausetimer"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Watchdog cancels a context when one step of an operation takes too long. A step lasts from Arm
+// to Disarm; the time between steps does not count. A Watchdog is safe for concurrent use.
+type Watchdog struct {
+	policy Policy
+	parent context.Context
+	ctx    context.Context // canceled on expiry and by Stop
+	cancel context.CancelFunc
+	outer  *Progress // of the enclosing call, to which each step is progress; may be nil
+	own    *Progress // nil unless policy.SinceProgress is set
+
+	mu      sync.Mutex        // guards the fields below
+	timer   *pausetimer.Timer // nil until the first Arm
+	step    int               // odd while armed
+	expired bool
+}
+
+// NewWatchdog returns a disarmed watchdog and the context that it cancels. The caller must call
+// Stop.
+func NewWatchdog(ctx context.Context, timeout time.Duration) (context.Context, *Watchdog) {
+	return watch(ctx, Policy{Timeout: timeout})
+}
+
+func watch(parent context.Context, p Policy) (context.Context, *Watchdog) {
+	w := &Watchdog{policy: p, parent: parent, outer: ProgressOf(parent)}
+	w.ctx, w.cancel = context.WithCancel(parent)
+	if p.SinceProgress {
+		w.ctx, w.own = WithProgress(w.ctx, p.Timeout)
+	}
+	return w.ctx, w
+}
+
+// Arm begins a step, or restarts the timeout of the current one.
+func (w *Watchdog) Arm() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.step |= 1
+	if w.timer == nil {
+		w.timer = pausetimer.AfterFunc(w.policy.Timeout, w.timedOut)
+	} else {
+		w.timer.Reset(w.policy.Timeout)
+	}
+}
+
+// Disarm ends a step. The watchdog cannot expire until it is armed again.
+func (w *Watchdog) Disarm() {
+	w.outer.Report(0)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.step = (w.step | 1) + 1
+	if w.timer != nil {
+		w.timer.Stop()
+	}
+}
+
+// Stop disarms the watchdog and cancels its context.
+func (w *Watchdog) Stop() {
+	w.Disarm()
+	w.cancel()
+}
+
+// Expired reports whether the watchdog has canceled its context because a step took too long.
+// It returns false once the parent context is done, whose error then explains a failure.
+func (w *Watchdog) Expired() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.expired && w.parent.Err() == nil
+}
+
+// timedOut cancels the context, unless the policy grants the step more time.
+func (w *Watchdog) timedOut() {
+	w.mu.Lock()
+	step := w.step
+	w.mu.Unlock()
+	if step%2 == 0 {
+		return
+	}
+	busy := w.policy.Remote != nil && w.policy.Remote.Check(w.ctx) == nil
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.step != step { // the step ended during the check
+		return
+	}
+	var more time.Duration
+	if busy {
+		w.outer.Report(0)
+		more = w.policy.Timeout
+	} else if w.own != nil {
+		more = w.own.Remaining(w.timer.Paused())
+	}
+	if more > 0 {
+		w.timer.Reset(more)
+		return
+	}
+	w.expired = true
+	w.cancel()
+}
+
+// explain replaces an error that the expiry caused, which would only say "context canceled".
+func (w *Watchdog) explain(err error) error {
+	if err != nil && w.Expired() {
+		return &storage.LateError{After: w.policy.Timeout, Hint: w.policy.Hint}
+	}
+	return err
+}
