@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/limits"
-	"github.com/zeoraid/raidstorage/internal/pausetimer"
 )
 
 // Signs of life. A member that is lost while nobody commits or reads would count as a
@@ -62,48 +62,33 @@ func (s *session) lookAfter() {
 // serves tells whether s is that of a member in sync.
 func (s *session) serves() bool { return slices.Contains(s.m.view.Load().sessions, s) }
 
-// inTime makes a call to s that may not obey its context. If that is late, found is told,
-// unless a late answer says nothing; and nothing more is asked until the call has returned,
-// or the session is closed.
-func inTime[T any](m *Mirror, s *session, op string, timeout time.Duration, patient bool, ask func(context.Context) (T, error)) (T, error) {
-	var none T
-	type answer struct {
-		value T
-		err   error
-	}
-	ctx, cancel := pausetimer.WithTimeout(m.ctx, timeout)
-	defer cancel()
-	done := make(chan answer, 1)
-	if !m.run(func() {
-		value, err := ask(ctx)
-		done <- answer{value, err}
-	}) {
-		return none, ErrClosed
-	}
+// probe makes a health check call to s, which may ignore its context. Unless patient is set, a
+// timeout is reported to found at once, but nothing more is asked until the call has returned.
+func probe[T any](s *session, op string, timeout time.Duration, patient bool, fn func(context.Context) (T, error)) (T, error) {
 	wrap := func(err error) error {
 		if errors.Is(err, context.DeadlineExceeded) {
 			err = fmt.Errorf("no heartbeat for %v: %w", timeout, err)
 		}
 		return &BackendError{Backend: s.b.cfg.Name, Op: op, Err: err}
 	}
-	select {
-	case a := <-done:
-		if a.err != nil {
-			return none, wrap(a.err)
+	return deadline.Call(s.m.ctx, deadline.Policy{Timeout: timeout}, func(ctx context.Context) (T, error) {
+		reported := make(chan struct{})
+		stop := context.AfterFunc(ctx, func() {
+			defer close(reported)
+			if !patient {
+				s.found(wrap(ctx.Err()))
+			}
+		})
+		value, err := fn(ctx)
+		if !stop() {
+			<-reported
+			err = ctx.Err()
 		}
-		return a.value, nil
-	case <-ctx.Done():
-	}
-	err := wrap(ctx.Err())
-	if !patient {
-		s.found(err)
-	}
-	select {
-	case <-done:
-	case <-s.quit:
-	case <-m.ctx.Done():
-	}
-	return none, err
+		if err != nil {
+			err = wrap(err)
+		}
+		return value, err
+	})
 }
 
 // checkUp asks s whether it still is what was opened, if it can tell.
@@ -114,7 +99,7 @@ func (s *session) checkUp() error {
 	}
 	timeouts := s.m.tuned().Timeouts
 	within := max(checkWithin, silenceOf(max(timeouts.Vote, timeouts.Finish)))
-	_, err = inTime(s.m, s, "check", within, false, func(ctx context.Context) (struct{}, error) { return struct{}{}, c.Check(ctx) })
+	_, err = probe(s, "check", within, false, func(ctx context.Context) (struct{}, error) { return struct{}{}, c.Check(ctx) })
 	return err
 }
 
@@ -123,7 +108,7 @@ func (s *session) checkEnd() error {
 	m := s.m
 	seen := m.view.Load().last
 	patient := Supports(s.storage, reflect.TypeFor[Checker]()) // it has just said that it lives
-	last, err := inTime(m, s, "last tid", m.tuned().Timeouts.Read, patient, s.storage.LastTID)
+	last, err := probe(s, "last tid", m.tuned().Timeouts.Read, patient, s.storage.LastTID)
 	switch {
 	case patient && late(err):
 		return nil

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/opening"
 )
@@ -88,7 +89,7 @@ type session struct {
 	m       *Mirror
 	b       *backend
 	storage Storage
-	timely  timely      // the same with a deadline for each step, for what is not a client's read
+	timely  Storage     // storage with a deadline per step, for all reads but client loads
 	starter LoadStarter // the storage, if it is one; else nil
 	remote  Remote      // likewise
 	started startedLoads
@@ -116,7 +117,7 @@ const waitBuffer = 2 * limits.PipelineDepth
 func (b *backend) newSession(storage Storage) *session {
 	m := b.m
 	s := &session{
-		m: m, b: b, storage: storage, timely: timely{Storage: storage, timeout: func() time.Duration { return m.tuned().Timeouts.Read }},
+		m: m, b: b, storage: storage, timely: deadline.Wrap(storage, m.readTimeout),
 		calls:  make(chan job, callBuffer),
 		waits:  make(chan job, waitBuffer),
 		quit:   make(chan struct{}),
@@ -126,7 +127,6 @@ func (b *backend) newSession(storage Storage) *session {
 	s.releases = semaphore.NewWeighted(allReleases)
 	s.starter, _ = Can[LoadStarter](storage)
 	s.remote, _ = Can[Remote](storage)
-	s.timely.remote = s.remote
 	if !m.run(func() { s.work(s.calls, s.idle) }) { // the mirror has closed; so will this session
 		close(s.idle)
 	}

@@ -6,6 +6,7 @@ import (
 	"math"
 	"reflect"
 
+	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/spoolio"
 )
 
@@ -98,7 +99,7 @@ func (m *Mirror) takeBlobs(ctx context.Context, blobs []NewBlob, spools []*blobS
 		return
 	}
 	bound := m.tuned().Timeouts.Vote
-	work := workFor(len(blobs), m.taking.Add(bytes)) // a server may take one after the other
+	work := deadline.Allowance(len(blobs), m.taking.Add(bytes)) // a server may take one after the other
 	defer m.taking.Add(-bytes)
 	r := newRound(ctx, takers, bound+work, func(ctx context.Context, _ int, s *session) ([]TakenBlob, error) {
 		return s.takeBlobs(ctx, blobs, s == takers[0])

@@ -13,6 +13,8 @@ import (
 	"context"
 	"errors"
 	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/deadline"
 )
 
 // inUse returns those of oids, in ascending order, that are not certain to be garbage. s was packed to
@@ -63,7 +65,7 @@ func (m *Mirror) garbageBy(ctx context.Context, finders []*session, horizon TID)
 		if err != nil {
 			return err
 		}
-		garbage, err = leave(ctx, m, m.tuned().Timeouts.Pack, func(ctx context.Context) ([]OID, error) {
+		garbage, err = deadline.Call(ctx, m.detached(m.tuned().Timeouts.Pack), func(ctx context.Context) ([]OID, error) {
 			return finder.FindGarbage(ctx, horizon, func(context.Context) error { return nil })
 		})
 		return err

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"iter"
+
+	"github.com/zeoraid/raidstorage/internal/deadline"
 )
 
 // serialsAt returns the serial of each session's revision of oid before a tid, 0
@@ -11,7 +13,7 @@ import (
 func serialsAt(ctx context.Context, m *Mirror, sessions []*session, oid OID, before TID) ([]TID, error) {
 	serials := make([]TID, len(sessions))
 	for i, s := range sessions {
-		rev, err := leave(ctx, m, m.tuned().Timeouts.Read, func(ctx context.Context) (Revision, error) {
+		rev, err := deadline.Call(ctx, m.detached(m.readTimeout()), func(ctx context.Context) (Revision, error) {
 			return s.storage.LoadBefore(ctx, oid, before)
 		})
 		if err != nil && !isA[*NotFoundError](err) {
@@ -35,33 +37,46 @@ func walkCurrent(ctx context.Context, m *Mirror, sessions []*session, visit func
 
 // walkCurrentFrom is walkCurrent, from an oid on.
 func walkCurrentFrom(ctx context.Context, m *Mirror, sessions []*session, from OID, visit func(oid OID, records []*Record) error) error {
-	w := &currentWalk{m: m, sessions: sessions, guard: stepGuard{side: -1}}
-	done := make(chan struct{})
-	var err error
+	// Backends that obey their context fail at the first read timeout.
+	limit := 2 * m.readTimeout()
+	hung, watchdog := deadline.NewWatchdog(context.WithoutCancel(ctx), limit)
+	defer watchdog.Stop()
+	w := &currentWalk{m: m, sessions: sessions, watchdog: watchdog}
+	done := make(chan error, 1)
 	if !m.run(func() {
-		walked := w.walk(ctx, from, visit)
-		if w.guard.leave() {
-			err = walked
-			close(done)
+		if err := w.walk(ctx, from, visit); !watchdog.Expired() {
+			done <- err
 		}
 	}) {
 		return ErrClosed
 	}
-	timeout := m.tuned().Timeouts.Read
-	// Those that obey their context end at the first deadline.
-	if side := w.guard.await(done, 2*timeout); side >= 0 {
-		return &BackendError{Backend: sessions[side].b.cfg.Name, Op: "compare", Err: &leftError{2 * timeout}}
+	select {
+	case err := <-done:
+		return err
+	case <-hung.Done():
+		return &BackendError{Backend: sessions[w.stepping].b.cfg.Name, Op: "compare", Err: &deadline.AbandonedError{After: limit}}
 	}
-	return err
 }
 
-// currentWalk is one run of walkCurrent. It belongs to a goroutine of its own, which
-// may be left to itself while it waits for a backend.
+// currentWalk is one run of walkCurrent. It belongs to a goroutine of its own, which is abandoned
+// if a backend hangs.
 type currentWalk struct {
 	m        *Mirror
 	sessions []*session
-	guard    stepGuard
 	sides    []currentSide
+	watchdog *deadline.Watchdog
+	stepping int // the side of the latest step; constant once the watchdog has expired
+}
+
+// step runs f, a call to side i, and reports whether the walk is still awaited.
+func (w *currentWalk) step(i int, f func()) bool {
+	if !w.watchdog.Expired() {
+		w.stepping = i
+		w.watchdog.Arm()
+	}
+	f()
+	w.watchdog.Disarm()
+	return !w.watchdog.Expired()
 }
 
 // currentSide is one backend of a walk.
@@ -73,17 +88,14 @@ type currentSide struct {
 
 // advance goes to the next record of a side.
 func (w *currentWalk) advance(i int) error {
-	if !w.guard.enter(i) {
+	s := &w.sides[i]
+	var err error
+	if !w.step(i, func() { s.rec, err, s.more = s.next() }) {
 		return errLeft
 	}
-	rec, err, ok := w.sides[i].next()
-	if !w.guard.leave() {
-		return errLeft
-	}
-	if ok && err != nil {
+	if s.more && err != nil {
 		return &BackendError{Backend: w.sessions[i].b.cfg.Name, Op: "compare", Err: err}
 	}
-	w.sides[i].rec, w.sides[i].more = rec, ok
 	return nil
 }
 
@@ -94,14 +106,10 @@ func (w *currentWalk) walk(ctx context.Context, from OID, visit func(oid OID, re
 		if err != nil {
 			return err
 		}
-		next, stop := iter.Pull2(stepwise(ctx, w.m.tuned().Timeouts.Read, nil, func(ctx context.Context, _ *stepWatch) iter.Seq2[Record, error] {
+		next, stop := iter.Pull2(deadline.Iterate(ctx, deadline.ReadPolicy(w.m.readTimeout(), nil), func(ctx context.Context) iter.Seq2[Record, error] {
 			return ri.CurrentRecords(ctx, from)
 		}))
-		defer func() {
-			w.guard.enter(i)
-			stop()
-			w.guard.leave()
-		}()
+		defer w.step(i, stop)
 		w.sides[i].next = next
 		if err := w.advance(i); err != nil {
 			return err

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/spoolio"
 )
 
@@ -41,7 +42,7 @@ type follower struct {
 	session *session // that was compared; another one has to be compared anew
 	last    TID      // the end of its log
 	aligned TID      // the pack time of the others when it was last compared with them
-	pace    pacer
+	pace    deadline.Limiter
 	from    *recovery // that compared it: what it may be read from
 }
 

@@ -5,6 +5,8 @@ import (
 	"io"
 	"iter"
 
+	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/logcopy"
 	"github.com/zeoraid/raidstorage/internal/spoolio"
 )
 
@@ -22,7 +24,7 @@ func (s *session) spool(ctx context.Context, txn *Transaction, room int64) (*spo
 	one := &spooled{meta: txn.Meta}
 	one.log.cfg, one.log.limit = &s.m.cfg, min(room, s.m.cfg.SpoolBytes)
 	one.log.users.Store(1)
-	one.weight = metaWeight(txn.Meta)
+	one.weight = logcopy.MetaWeight(txn.Meta)
 	for rec, err := range txn.Records {
 		if err == nil {
 			err = one.add(ctx, s.anyBlob(rec, nil))
@@ -36,7 +38,7 @@ func (s *session) spool(ctx context.Context, txn *Transaction, room int64) (*spo
 }
 
 func (one *spooled) add(ctx context.Context, rec Record) error {
-	one.weight += recordWeight(len(rec.Data), rec.DataTID)
+	one.weight += logcopy.RecordWeight(len(rec.Data), rec.DataTID)
 	o := op{kind: opRestore, oid: rec.OID, serial: rec.TID, dataTID: rec.DataTID, data: rec.Data}
 	if rec.OpenBlob == nil {
 		if err := one.log.add(o); err != nil {
@@ -82,12 +84,12 @@ func (r *noting) Read(p []byte) (int, error) {
 }
 
 // records yields what was spooled, at a pace. Whoever reads a blob reads it at that pace.
-func (one *spooled) records(ctx context.Context, p *pacer) iter.Seq2[Record, error] {
+func (one *spooled) records(ctx context.Context, p *deadline.Limiter) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
 		for i := range one.log.ops {
 			o := &one.log.ops[i]
 			rec := Record{OID: o.oid, TID: one.meta.TID, DataTID: o.dataTID}
-			err := p.wait(ctx, recordWeight(o.size, o.dataTID))
+			err := p.Wait(ctx, logcopy.RecordWeight(o.size, o.dataTID))
 			if err == nil {
 				rec.Data, err = one.log.read(o)
 			}
@@ -117,13 +119,13 @@ func releaseAll(batch []*spooled) {
 type slowBlob struct {
 	io.ReadCloser
 	ctx context.Context // of whoever opened it
-	p   *pacer
+	p   *deadline.Limiter
 }
 
 // Read implements io.Reader.
 func (b *slowBlob) Read(buf []byte) (int, error) {
 	n, err := b.ReadCloser.Read(buf)
-	if paced := b.p.wait(b.ctx, int64(n)); paced != nil {
+	if paced := b.p.Wait(b.ctx, int64(n)); paced != nil {
 		return n, paced
 	}
 	return n, err

@@ -2,128 +2,73 @@ package raidstorage
 
 import (
 	"context"
-	"fmt"
 	"slices"
-	"time"
 
-	"github.com/zeoraid/raidstorage/internal/pausetimer"
+	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/logcopy"
 )
 
-// writeBatch appends the batch to b's log.
+// writeBatch appends the batch to the backend's log. A transaction counts as written only once it
+// is durable there.
 func (f *follower) writeBatch(ctx context.Context, batch []*spooled) error {
 	m := f.b.m
-	flusher, err := Can[Flusher](f.session.storage)
-	deferred := err == nil && len(batch) > 1
 	m.mu.Lock()
-	f.pace.rate = f.b.bandwidth
+	f.pace.Rate = f.b.bandwidth
 	m.mu.Unlock()
-	if !deferred {
-		return f.writeEach(ctx, batch)
-	}
-	last, weight := f.last, int64(0)
-	for _, one := range batch {
-		one.meta.Deferred = true
-		if wait, err := f.write(ctx, one, f.last); err != nil {
-			return err
-		} else if err := f.confirmed(ctx, wait); err != nil {
+	w := logcopy.NewWriter(f.session.storage, len(batch) > 1)
+	defer func() {
+		if w.Pending() > 0 {
+			f.session = nil // the end of its log is unknown, so it must be compared again
+		}
+	}()
+	end, written := f.last, 0
+	for i, one := range batch {
+		if err := f.write(ctx, w, one, end); err != nil {
 			return err
 		}
-		f.last = one.meta.TID
-		weight += one.weight
+		durable := i + 1 - w.Pending()
+		f.wrote(batch[written:durable])
+		end, written = one.meta.TID, durable
 	}
-	flush, cancel := pausetimer.WithTimeout(ctx, m.tuned().Timeouts.Finish)
-	defer cancel()
-	if err := flusher.Flush(flush); err != nil {
-		f.last = last
-		return fmt.Errorf("flush: %w", err)
+	finish := deadline.Policy{Timeout: m.tuned().Timeouts.Finish}
+	if err := deadline.Do(ctx, finish, w.Wait); err != nil {
+		return err
 	}
-	f.wrote(f.last, int64(len(batch)), weight)
+	if err := deadline.Do(ctx, finish, w.Flush); err != nil {
+		return err
+	}
+	f.wrote(batch[written:])
 	return nil
 }
 
-// writeEach appends transactions that are durable one by one. One whose finish was sent
-// counts when the backend has said that it is there; the next one's vote, behind it, has
-// it wait no longer.
-func (f *follower) writeEach(ctx context.Context, batch []*spooled) error {
-	var sent *spooled
-	var wait func(context.Context) error
-	confirm := func() error {
-		if err := f.confirmed(ctx, wait); err != nil {
-			return err
-		}
-		f.last = sent.meta.TID
-		f.wrote(f.last, 1, sent.weight)
-		sent = nil
-		return nil
-	}
-	end := f.last
-	for _, one := range batch {
-		next, err := f.write(ctx, one, end)
-		if err == nil && sent != nil {
-			err = confirm()
-		}
-		if err != nil {
-			if sent != nil {
-				f.session = nil // it may be there, or not: to be compared anew
-			}
-			return err
-		}
-		sent, wait, end = one, next, one.meta.TID
-		if wait == nil {
-			if err := confirm(); err != nil {
-				return err
-			}
-		}
-	}
-	if sent == nil {
-		return nil
-	}
-	err := confirm()
-	if err != nil {
-		f.session = nil
-	}
-	return err
-}
-
-// confirmed waits until a transaction has finished whose finish was sent.
-func (f *follower) confirmed(ctx context.Context, wait func(context.Context) error) error {
-	if wait == nil {
-		return nil
-	}
-	ctx, cancel := pausetimer.WithTimeout(ctx, f.b.m.tuned().Timeouts.Finish)
-	defer cancel()
-	return wait(ctx)
-}
-
-// write appends one transaction behind last, within a deadline that its size and the
-// bandwidth allow for. wait, if it is not nil, waits for its end.
-func (f *follower) write(ctx context.Context, one *spooled, last TID) (wait func(context.Context) error, err error) {
+// write appends one transaction after last, with a deadline that allows for its size and for the
+// bandwidth limit.
+func (f *follower) write(ctx context.Context, w *logcopy.Writer, one *spooled, last TID) error {
 	t := f.b.m.tuned().Timeouts
-	patience := t.Vote + t.Finish + seconds(one.weight, slowest)
-	if f.pace.rate > 0 {
-		patience += max(0, time.Until(f.pace.due)) + seconds(one.weight, f.pace.rate)
-	}
-	ctx, cancel := pausetimer.WithTimeout(ctx, patience)
-	defer cancel()
-	txn := Transaction{Meta: one.meta, Records: one.records(ctx, &f.pace)}
-	return sendTransaction(ctx, f.session.storage, &txn, last)
+	timeout := t.Vote + t.Finish + deadline.TransferTime(one.weight, slowest) + f.pace.Delay(one.weight)
+	return deadline.Do(ctx, deadline.Policy{Timeout: timeout}, func(ctx context.Context) error {
+		_, err := w.Append(ctx, &Transaction{Meta: one.meta, Records: one.records(ctx, &f.pace)}, last)
+		return err
+	})
 }
 
-// wrote notes what b holds now.
-func (f *follower) wrote(last TID, transactions, weight int64) {
-	b := f.b
+// wrote records that these transactions are durable on the backend.
+func (f *follower) wrote(durable []*spooled) {
+	if len(durable) == 0 {
+		return
+	}
+	b, transactions, weight := f.b, int64(len(durable)), int64(0)
+	for _, one := range durable {
+		weight += one.weight
+	}
+	f.last = durable[len(durable)-1].meta.TID
 	b.commits.Add(transactions)
 	b.m.mu.Lock()
 	defer b.m.mu.Unlock()
-	b.lastTID, b.reason = last, ""
+	b.lastTID, b.reason = f.last, ""
 	b.lag.transactions -= transactions
 	b.lag.bytes -= weight
 	b.caughtUpLocked()
-}
-
-// seconds is the time that bytes take at a rate in bytes a second.
-func seconds(bytes, rate int64) time.Duration {
-	return time.Duration(float64(bytes) / float64(rate) * float64(time.Second))
 }
 
 // lag is how far a backend that follows is behind, counted from what was committed since

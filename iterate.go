@@ -5,6 +5,8 @@ import (
 	"errors"
 	"iter"
 	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/deadline"
 )
 
 // Iterate implements [Storage]. It yields transactions up to the last acknowledged one. If a
@@ -207,7 +209,7 @@ func (m *Mirror) currentFromOne(ctx context.Context, v *view, from OID, yield fu
 		}
 		return true, nil
 	}
-	for r, err := range stepwise(ctx, m.tuned().Timeouts.Read, s.remote, func(ctx context.Context, _ *stepWatch) iter.Seq2[Record, error] {
+	for r, err := range deadline.Iterate(ctx, deadline.ReadPolicy(m.readTimeout(), s.remote), func(ctx context.Context) iter.Seq2[Record, error] {
 		return ri.CurrentRecords(ctx, from)
 	}) {
 		if err != nil {

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/deadline"
 )
 
 const (
@@ -259,8 +260,8 @@ func (p *blobPass) check(ctx context.Context, blobs []LostBlob) (checked []locat
 
 // copyTo copies a blob to target, and reports whether it succeeded.
 func (p *blobPass) copyTo(ctx context.Context, c locatedBlob, target *session) bool {
-	_, err := steadily(ctx, p.m, func(ctx context.Context, steps pulse) (struct{}, error) {
-		return struct{}{}, copyBlob(ctx, steps, c.LostBlob, c.holders, blobHolder{session: target})
+	err := deadline.Do(ctx, p.m.blobPolicy(), func(ctx context.Context) error {
+		return copyBlob(ctx, c.LostBlob, c.holders, blobHolder{session: target})
 	})
 	switch {
 	case err == nil:

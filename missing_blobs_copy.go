@@ -5,6 +5,8 @@ import (
 	"errors"
 	"io"
 	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/deadline"
 )
 
 // locatedBlob lists the backends that have and that lack the file of one blob.
@@ -20,16 +22,16 @@ type blobHolder struct {
 	stamp string
 }
 
-func (h blobHolder) open(ctx context.Context, steps pulse, b LostBlob) (io.ReadCloser, error) {
-	return steps.open(ctx, func(ctx context.Context) (io.ReadCloser, error) { return openBlob(ctx, h.session, b.OID, b.TID) })
+func (h blobHolder) open(ctx context.Context, b LostBlob) (io.ReadCloser, error) {
+	return deadline.Step(ctx, func(ctx context.Context) (io.ReadCloser, error) { return openBlob(ctx, h.session, b.OID, b.TID) })
 }
 
-func (h blobHolder) sum(ctx context.Context, steps pulse, b LostBlob) (BlobSum, error) {
-	blob, err := h.open(ctx, steps, b)
+func (h blobHolder) sum(ctx context.Context, b LostBlob) (BlobSum, error) {
+	blob, err := h.open(ctx, b)
 	if err != nil {
 		return BlobSum{}, err
 	}
-	sum, err := SumBlob(ctx, steps.reader(blob))
+	sum, err := SumBlob(ctx, deadline.Reader(ctx, blob))
 	return sum, errors.Join(err, blob.Close())
 }
 
@@ -45,7 +47,7 @@ func (c locatedBlob) copyable() bool {
 func (m *Mirror) locateBlob(ctx context.Context, sessions []*session, b LostBlob) (locatedBlob, error) {
 	c := locatedBlob{LostBlob: b}
 	for _, s := range sessions {
-		stamp, err := leave(ctx, m, m.tuned().Timeouts.Read, func(ctx context.Context) (string, error) { return blobStamp(ctx, s, b) })
+		stamp, err := deadline.Call(ctx, m.detached(m.readTimeout()), func(ctx context.Context) (string, error) { return blobStamp(ctx, s, b) })
 		switch {
 		case err != nil:
 			return c, &BackendError{Backend: s.b.cfg.Name, Op: "locate blob", Err: err}
@@ -74,14 +76,14 @@ func blobStamp(ctx context.Context, s *session, b LostBlob) (string, error) {
 
 // copyBlob copies a blob to target, provided that all holders have the same contents and their
 // files have not changed since they were located. It replaces a file only if target has its stamp.
-func copyBlob(ctx context.Context, steps pulse, b LostBlob, holders []blobHolder, target blobHolder) error {
+func copyBlob(ctx context.Context, b LostBlob, holders []blobHolder, target blobHolder) error {
 	mender, err := Can[Mender](target.storage)
 	if err != nil {
 		return err
 	}
 	var sum BlobSum
 	for i, h := range holders {
-		own, err := h.sum(ctx, steps, b)
+		own, err := h.sum(ctx, b)
 		if err != nil {
 			return err
 		}
@@ -90,12 +92,12 @@ func copyBlob(ctx context.Context, steps pulse, b LostBlob, holders []blobHolder
 		}
 		sum = own
 	}
-	blob, err := holders[0].open(ctx, steps, b)
+	blob, err := holders[0].open(ctx, b)
 	if err != nil {
 		return err
 	}
 	defer blob.Close()
-	staged, err := mender.StageBlob(ctx, b.OID, b.TID, sum, steps.reader(blob))
+	staged, err := mender.StageBlob(ctx, b.OID, b.TID, sum, deadline.Reader(ctx, blob))
 	if err != nil {
 		return err
 	}

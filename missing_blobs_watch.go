@@ -11,6 +11,8 @@ import (
 	"io"
 	"slices"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/deadline"
 )
 
 const (
@@ -69,8 +71,8 @@ func (m *Mirror) checkWatchedBlob(ctx context.Context, w *watchedBlob) error {
 	}
 	b, source, target := w.LostBlob, c.holders[0], c.holders[1]
 	w.changed = time.Now()
-	_, err = steadily(ctx, m, func(ctx context.Context, steps pulse) (struct{}, error) {
-		return struct{}{}, m.completeBlob(ctx, steps, b, source, target)
+	err = deadline.Do(ctx, m.blobPolicy(), func(ctx context.Context) error {
+		return m.completeBlob(ctx, b, source, target)
 	})
 	if err == nil {
 		w.stamp = source.stamp
@@ -79,17 +81,17 @@ func (m *Mirror) checkWatchedBlob(ctx context.Context, w *watchedBlob) error {
 }
 
 // completeBlob replaces target's file if it is a proper prefix of source's.
-func (m *Mirror) completeBlob(ctx context.Context, steps pulse, b LostBlob, source, target blobHolder) error {
-	copied, err := target.sum(ctx, steps, b)
+func (m *Mirror) completeBlob(ctx context.Context, b LostBlob, source, target blobHolder) error {
+	copied, err := target.sum(ctx, b)
 	if err != nil {
 		return err
 	}
-	blob, err := source.open(ctx, steps, b)
+	blob, err := source.open(ctx, b)
 	if err != nil {
 		return err
 	}
 	defer blob.Close()
-	prefix, err := SumBlob(ctx, io.LimitReader(steps.reader(blob), copied.Size))
+	prefix, err := SumBlob(ctx, io.LimitReader(deadline.Reader(ctx, blob), copied.Size))
 	if err != nil {
 		return err
 	}
@@ -98,11 +100,11 @@ func (m *Mirror) completeBlob(ctx context.Context, steps pulse, b LostBlob, sour
 			"source", source.b.cfg.Name, "backend", target.b.cfg.Name, "hint", "run zeoraid verify -blobs")
 		return nil
 	}
-	switch _, err := io.ReadFull(steps.reader(blob), make([]byte, 1)); {
+	switch _, err := io.ReadFull(deadline.Reader(ctx, blob), make([]byte, 1)); {
 	case errors.Is(err, io.EOF):
 		return nil
 	case err != nil:
 		return err
 	}
-	return copyBlob(ctx, steps, b, []blobHolder{source}, target)
+	return copyBlob(ctx, b, []blobHolder{source}, target)
 }

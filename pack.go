@@ -43,6 +43,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-multierror"
+
+	"github.com/zeoraid/raidstorage/internal/deadline"
 )
 
 var _ GarbageFinder = (*Mirror)(nil)
@@ -270,7 +272,7 @@ func (m *Mirror) mostFirst(ctx context.Context, finders []*session) []*session {
 	count := make(map[*session]int64)
 	for _, s := range finders {
 		if sizer, err := Can[Sizer](s.storage); err == nil {
-			if n, err := leave(ctx, m, m.tuned().Timeouts.Read, func(ctx context.Context) (int64, error) {
+			if n, err := deadline.Call(ctx, m.detached(m.readTimeout()), func(ctx context.Context) (int64, error) {
 				n, _, err := sizer.Size(ctx)
 				return n, err
 			}); err == nil {
@@ -293,7 +295,7 @@ func (p *packing) decideAt(ctx context.Context, s *session) (err error) {
 		}
 	}()
 	w := p.watchRest(ctx)
-	defer w.end()
+	defer w.Stop()
 	decide := func() error {
 		if err := m.pipeline.lock(w.ctx); err != nil {
 			return err
@@ -302,10 +304,10 @@ func (p *packing) decideAt(ctx context.Context, s *session) (err error) {
 		if err := p.settle(w.ctx); err != nil {
 			return err
 		}
-		w.begin() // commits wait now
+		w.Arm() // commits wait now
 		return mayDecide(m.view.Load(), s)
 	}
-	found, err := leaveAsking(w.ctx, m, m.tuned().Timeouts.Pack, decide,
+	found, err := deadline.CallWithCallback(w.ctx, m.detached(m.tuned().Timeouts.Pack), decide,
 		func(ctx context.Context, ask func(context.Context) error) (finding, error) {
 			return p.find(ctx, s, ask)
 		})

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-multierror"
+
+	"github.com/zeoraid/raidstorage/internal/deadline"
 )
 
 // packedLater returns those of the backends that were packed to a later time than through,
@@ -24,7 +26,7 @@ func (m *Mirror) packedLater(ctx context.Context, v *view, sessions []*session, 
 	}
 	for _, s := range sessions {
 		// It may have to look for the place in all of a log, as a pack does.
-		packed, err := leave(ctx, m, m.tuned().Timeouts.Pack, func(ctx context.Context) (bool, error) {
+		packed, err := deadline.Call(ctx, m.detached(m.tuned().Timeouts.Pack), func(ctx context.Context) (bool, error) {
 			_, packed, err := firstFrom(ctx, s.storage, through+1, v.last)
 			return packed, err
 		})
@@ -137,7 +139,7 @@ func (p *packing) packedAlone(ctx context.Context, c *packComparison) map[*sessi
 		if native(s) { // nobody else can open it
 			continue
 		}
-		horizon, err := leave(ctx, p.m, p.m.tuned().Timeouts.Pack, func(ctx context.Context) (TID, error) {
+		horizon, err := deadline.Call(ctx, p.m.detached(p.m.tuned().Timeouts.Pack), func(ctx context.Context) (TID, error) {
 			return packHorizon(ctx, s.storage)
 		})
 		if err != nil || horizon <= p.through {

@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/deadline"
 )
 
 // packComparison is what a comparison after a pack found (K4), by backend.
@@ -61,10 +63,10 @@ func isOf(err error, s *session) bool {
 }
 
 func (p *packing) compareOnce(ctx context.Context, c *packComparison, sessions []*session) error {
-	compared, pace := int64(0), newPacer(p.compareRate())
+	compared, pace := int64(0), deadline.Limiter{Rate: p.compareRate()}
 	defer func() { p.progress(true, func(pp *PackProgress) { pp.Compared = compared }) }()
 	return walkCurrent(ctx, p.m, sessions, func(oid OID, records []*Record) error {
-		if err := pace.wait(ctx, mostBytes(records)); err != nil {
+		if err := pace.Wait(ctx, mostBytes(records)); err != nil {
 			return err
 		}
 		if compared++; compared%1024 == 0 {

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-multierror"
+
+	"github.com/zeoraid/raidstorage/internal/deadline"
 )
 
 // settle makes sure that the backends are equal. The commit slot is held.
@@ -151,11 +153,10 @@ func (s *session) pack(ctx context.Context, opts PackOptions) error {
 	if !s.packs.CompareAndSwap(false, true) {
 		return fmt.Errorf("an earlier pack of this backend is still running")
 	}
-	_, err = leave(ctx, s.m, s.m.tuned().Timeouts.Pack, func(ctx context.Context) (struct{}, error) {
+	return deadline.Do(ctx, s.m.detached(s.m.tuned().Timeouts.Pack), func(ctx context.Context) error {
 		defer s.packs.Store(false)
-		return struct{}{}, packer.Pack(ctx, opts)
+		return packer.Pack(ctx, opts)
 	})
-	return err
 }
 
 // end writes the record and degrades those that lack something.

@@ -6,6 +6,8 @@ import (
 	"slices"
 
 	"github.com/hashicorp/go-multierror"
+
+	"github.com/zeoraid/raidstorage/internal/deadline"
 )
 
 var _ PackEstimator = (*Mirror)(nil)
@@ -41,7 +43,7 @@ func (m *Mirror) EstimatePack(ctx context.Context, opts PackOptions) (PackEstima
 	}
 	var errs *multierror.Error
 	for _, s := range m.mostFirst(ctx, able) {
-		estimate, err := leave(ctx, m, m.tuned().Timeouts.Pack, func(ctx context.Context) (PackEstimate, error) {
+		estimate, err := deadline.Call(ctx, m.detached(m.tuned().Timeouts.Pack), func(ctx context.Context) (PackEstimate, error) {
 			return estimateAt(ctx, s.storage, opts)
 		})
 		if m.closing() {

@@ -28,7 +28,7 @@ import (
 
 	"github.com/hashicorp/go-multierror"
 
-	"github.com/zeoraid/raidstorage/internal/pausetimer"
+	"github.com/zeoraid/raidstorage/internal/deadline"
 )
 
 // maxPrepares bounds how often garbage that is linked again makes all prepare anew.
@@ -108,13 +108,13 @@ func (p *packing) failures() error {
 // findOnly finds the garbage at one backend, and decides nothing yet.
 func (p *packing) findOnly(ctx context.Context, s *session) error {
 	w := p.watchRest(ctx)
-	defer w.end()
+	defer w.Stop()
 	last := TID(0)
-	found, err := leaveAsking(w.ctx, p.m, p.m.tuned().Timeouts.Pack, func() error {
+	found, err := deadline.CallWithCallback(w.ctx, p.m.detached(p.m.tuned().Timeouts.Pack), func() error {
 		v := p.m.view.Load()
 		last = v.last // the backend has all of that, and may have read more
 		if !p.tells { // what others would drop it works out now, which may be as much as before
-			w.begin()
+			w.Arm()
 		}
 		return mayDecide(v, s)
 	}, func(ctx context.Context, ask func(context.Context) error) (finding, error) {
@@ -134,30 +134,20 @@ func (p *packing) findOnly(ctx context.Context, s *session) error {
 // restWatch bounds the time in which a backend reads the rest, after it was told to
 // decide: it is little.
 type restWatch struct {
-	parent, ctx context.Context
-	cancel      context.CancelFunc
-	timer       *pausetimer.Timer
-	limit       time.Duration
+	*deadline.Watchdog
+	ctx   context.Context
+	limit time.Duration
 }
 
 func (p *packing) watchRest(ctx context.Context) *restWatch {
-	w := &restWatch{parent: ctx, limit: p.m.tuned().Timeouts.Vote}
-	w.ctx, w.cancel = context.WithCancel(ctx)
-	w.timer = pausetimer.AfterFunc(w.limit, w.cancel)
-	w.timer.Stop() // until begin
+	w := &restWatch{limit: p.m.tuned().Timeouts.Vote}
+	w.ctx, w.Watchdog = deadline.NewWatchdog(ctx, w.limit)
 	return w
-}
-
-func (w *restWatch) begin() { w.timer.Reset(w.limit) }
-
-func (w *restWatch) end() {
-	w.timer.Stop()
-	w.cancel()
 }
 
 // because returns the error of what was watched.
 func (w *restWatch) because(err error) error {
-	if w.ctx.Err() != nil && w.parent.Err() == nil {
+	if w.Expired() {
 		return fmt.Errorf("remaining transactions were not read within %v: %w", w.limit, context.DeadlineExceeded)
 	}
 	if err == nil {
@@ -176,7 +166,7 @@ func (p *packing) prepare(ctx context.Context, natives []*session) error {
 		if s.dead.Load() || p.failed[s] != nil {
 			continue
 		}
-		staged, err := leave(ctx, p.m, p.m.tuned().Timeouts.Pack, func(ctx context.Context) (StagedPack, error) {
+		staged, err := deadline.Call(ctx, p.m.detached(p.m.tuned().Timeouts.Pack), func(ctx context.Context) (StagedPack, error) {
 			return stage(ctx, s, opts)
 		})
 		if err != nil {
@@ -237,8 +227,8 @@ func (p *packing) endOne(ctx context.Context, s *session) {
 		})
 		return
 	}
-	_, err := leave(context.WithoutCancel(ctx), p.m, p.m.tuned().Timeouts.Pack, func(ctx context.Context) (struct{}, error) {
-		return struct{}{}, staged.End(ctx)
+	err := deadline.Do(context.WithoutCancel(ctx), p.m.detached(p.m.tuned().Timeouts.Pack), func(ctx context.Context) error {
+		return staged.End(ctx)
 	})
 	if err != nil && p.cut != 0 && p.failure(s) == nil {
 		p.packed(s, err)
@@ -252,8 +242,8 @@ func (p *packing) endOne(ctx context.Context, s *session) {
 func (p *packing) cutAndSwitch(ctx context.Context) (linked []OID, err error) {
 	for _, s := range p.preparedOnes() {
 		staged := p.staged[s]
-		_, err := leave(ctx, p.m, p.m.tuned().Timeouts.Pack, func(ctx context.Context) (struct{}, error) {
-			return struct{}{}, staged.CatchUp(ctx)
+		err := deadline.Do(ctx, p.m.detached(p.m.tuned().Timeouts.Pack), func(ctx context.Context) error {
+			return staged.CatchUp(ctx)
 		})
 		if err != nil {
 			p.drop(ctx, s, err)
@@ -291,7 +281,7 @@ func (p *packing) cutBy(ctx context.Context, s *session) (linked []OID, refused 
 		}
 	}()
 	w := p.watchRest(ctx)
-	defer w.end()
+	defer w.Stop()
 	decide := func() error {
 		err := m.pipeline.lock(w.ctx)
 		if err == nil {
@@ -304,14 +294,14 @@ func (p *packing) cutBy(ctx context.Context, s *session) (linked []OID, refused 
 		if refused = err != nil; !refused {
 			err = mayDecide(m.view.Load(), s)
 		}
-		w.begin() // commits wait now
+		w.Arm() // commits wait now
 		return err
 	}
 	if !p.opts.GC || p.opts.Decided {
 		err = decide()
 	} else {
 		staged := p.staged[s]
-		linked, err = leaveAsking(w.ctx, m, m.tuned().Timeouts.Pack, decide,
+		linked, err = deadline.CallWithCallback(w.ctx, m.detached(m.tuned().Timeouts.Pack), decide,
 			func(ctx context.Context, ask func(context.Context) error) ([]OID, error) {
 				return staged.Relinked(ctx, p.found, ask)
 			})
@@ -355,10 +345,10 @@ func (p *packing) switchAll(ctx context.Context) error {
 // switchOne has one backend switch. One that does not answer is dropped, like one that
 // does not answer to a finish: nobody knows what it is now.
 func (p *packing) switchOne(ctx context.Context, s *session, staged *oneCall) {
-	_, err := leave(context.WithoutCancel(ctx), p.m, p.m.tuned().Timeouts.Finish, func(ctx context.Context) (struct{}, error) {
-		return struct{}{}, staged.Switch(ctx)
+	err := deadline.Do(context.WithoutCancel(ctx), p.m.detached(p.m.tuned().Timeouts.Finish), func(ctx context.Context) error {
+		return staged.Switch(ctx)
 	})
-	if isA[*leftError](err) {
+	if isA[*deadline.AbandonedError](err) {
 		s.fault(fmt.Errorf("switch to the packed storage: %w", err))
 	}
 	p.packed(s, err)

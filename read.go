@@ -10,7 +10,7 @@ import (
 
 	"github.com/hashicorp/go-multierror"
 
-	"github.com/zeoraid/raidstorage/internal/pausetimer"
+	"github.com/zeoraid/raidstorage/internal/deadline"
 )
 
 // latencySample is how often a read is timed where the policy does not need it.
@@ -159,17 +159,17 @@ func (m *Mirror) closing() bool { return m.ctx.Err() != nil }
 // call makes one call with the read deadline, and counts it. It is timed if the
 // policy wants to know, else now and then.
 func call[T any](ctx context.Context, m *Mirror, s *session, ask func(context.Context, *session) (T, error)) (T, error) {
-	rc := lazyContext{Context: ctx, timeout: m.tuned().Timeouts.Read}
+	rc := deadline.LazyContext{Context: ctx, Timeout: m.tuned().Timeouts.Read}
 	n := s.b.loads.Add(1)
 	if m.tuned().ReadPolicy != LeastLatency && n%latencySample != 0 {
 		value, err := ask(&rc, s)
-		rc.end()
+		rc.Release()
 		return value, err
 	}
 	start := time.Now()
 	value, err := ask(&rc, s)
 	took := time.Since(start)
-	rc.end()
+	rc.Release()
 	s.b.timed(took)
 	return value, err
 }
@@ -261,13 +261,12 @@ func (m *Mirror) UndoLog(ctx context.Context, skip, limit int, match func(TxnInf
 		}
 		// A long log is no fault, and match takes the time it takes: the deadline is
 		// for the way from one transaction to the next.
-		ctx, cancel := context.WithCancel(ctx)
-		defer cancel()
-		timer := pausetimer.AfterFunc(m.tuned().Timeouts.Read, cancel)
-		defer timer.Stop()
+		ctx, watchdog := deadline.NewWatchdog(ctx, m.readTimeout())
+		defer watchdog.Stop()
+		watchdog.Arm()
 		return u.UndoLog(ctx, skip, limit, func(i TxnInfo) bool {
-			timer.Stop()
-			defer timer.Reset(m.tuned().Timeouts.Read)
+			watchdog.Disarm()
+			defer watchdog.Arm()
 			return i.TID <= v.last && i.TID > m.ledger.current().PackHorizon && (match == nil || match(i))
 		})
 	})

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/limits"
+	"github.com/zeoraid/raidstorage/internal/logcopy"
 )
 
 // A recovery brings one backend, the target, to the end of the log, while commits
@@ -170,7 +171,7 @@ type recovery struct {
 	told    time.Time
 	sources sources
 	as      entry
-	sent    func(context.Context) error // waits for the last transaction copied; nil: it has finished
+	writer  *logcopy.Writer // nil until the first copy
 
 	late bool // a join took too long
 

@@ -1,12 +1,15 @@
 package raidstorage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"reflect"
 	"slices"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/logcopy"
 )
 
 // A chunk is how much of the log is read from one source before another one's turn. A
@@ -23,6 +26,9 @@ const (
 func (r *recovery) copyThrough(ctx context.Context, through TID, each time.Duration) (n int, err error) {
 	if err := r.putBackBlobs(ctx); err != nil {
 		return n, err
+	}
+	if r.writer == nil {
+		r.writer = logcopy.NewWriter(r.target.storage, true)
 	}
 	lost := new(LostBlobs)
 	defer func() {
@@ -51,18 +57,15 @@ func (r *recovery) copyThrough(ctx context.Context, through TID, each time.Durat
 			return n, fmt.Errorf("the log of %s ends before %v", source.b.cfg.Name, through)
 		}
 	}
-	if _, err := patiently(ctx, each, r.confirm); err != nil {
+	if err := deadline.Do(ctx, copyPolicy(each), r.writer.Wait); err != nil {
 		return n, err
 	}
-	f, err := Can[Flusher](r.target.storage)
-	if err != nil {
-		return n, nil // each transaction is durable
-	}
-	_, err = within(ctx, each, func(ctx context.Context) (struct{}, error) { return struct{}{}, f.Flush(ctx) })
-	if err != nil {
-		return n, fmt.Errorf("flush: %w", err)
-	}
-	return n, nil
+	return n, deadline.Do(ctx, deadline.Policy{Timeout: each}, r.writer.Flush)
+}
+
+// copyPolicy returns the policy for copying one transaction, whose size is not known in advance.
+func copyPolicy(timeout time.Duration) deadline.Policy {
+	return deadline.Policy{Timeout: timeout, SinceProgress: true, Hint: "vote-timeout, without progress"}
 }
 
 // announce is announceHeld for who does not hold the commit slot.
@@ -163,51 +166,35 @@ func (r *recovery) copyChunk(ctx context.Context, source *session, through TID, 
 	return nil
 }
 
-// confirm waits for the transaction whose finish was sent, if there is one.
-func (r *recovery) confirm(ctx context.Context) (none struct{}, err error) {
-	if wait := r.sent; wait != nil {
-		r.sent = nil
-		err = wait(ctx)
-	}
-	return none, err
-}
-
 // copyOne copies txn with a deadline of its own: a target that hangs ends the recovery. Its
 // finish may be waited for by the next one, whose vote comes behind it.
 func (r *recovery) copyOne(ctx context.Context, source *session, txn *Transaction, each time.Duration, bytes *int64, lost *LostBlobs) error {
 	var size int64
-	var weight weighed
+	var sourceErr error
 	counted := *txn
-	// copyThrough flushes a Flusher. A wrapper without Flush may pass this on to one that would wait for it.
-	counted.Deferred = Supports(r.target.storage, reflect.TypeFor[Flusher]())
 	counted.Records = func(yield func(Record, error) bool) {
 		for rec, err := range txn.Records {
 			if err != nil {
-				err = &iterationError{source, err}
+				sourceErr = &iterationError{source, err}
 			}
 			size += int64(len(rec.Data))
-			rec = source.anyBlob(rec, func() { lost.add(LostBlob{rec.OID, rec.TID}) })
-			if !yield(weight.record(rec), err) {
+			if !yield(source.anyBlob(rec, func() { lost.add(LostBlob{rec.OID, rec.TID}) }), err) {
 				return
 			}
 		}
 	}
-	sent, err := patiently(ctx, each, func(ctx context.Context) (func(context.Context) error, error) {
-		next, err := sendTransaction(ctx, r.target.storage, &counted, r.last)
-		if err == nil {
-			_, err = r.confirm(ctx)
-		}
-		return next, err
+	weight, err := deadline.Call(ctx, copyPolicy(each), func(ctx context.Context) (int64, error) {
+		return r.writer.Append(ctx, &counted, r.last)
 	})
 	if err != nil {
-		return err
+		return cmp.Or(sourceErr, err) // a source that hangs also uses up the target's deadline
 	}
-	r.last, r.sent = txn.TID, sent
+	r.last = txn.TID
 	if txn.Size > 0 {
 		size = txn.Size
 	}
 	*bytes += size
-	r.m.throttle.copied(r.b.cfg.Name, metaWeight(txn.Meta)+weight.bytes.Load())
+	r.m.throttle.copied(r.b.cfg.Name, weight)
 	r.progress(false, func(p *RecoveryProgress) {
 		p.TID = txn.TID
 		p.Transactions++
@@ -220,82 +207,4 @@ func (r *recovery) copyOne(ctx context.Context, source *session, txn *Transactio
 		}
 	})
 	return nil
-}
-
-// copyTransaction appends txn to target as it is, provided that target's log ends
-// at last (V7).
-func copyTransaction(ctx context.Context, target Storage, txn *Transaction, last TID) error {
-	t, err := voteCopy(ctx, target, txn, last)
-	if err != nil {
-		return err
-	}
-	if _, err := t.Finish(ctx); err != nil {
-		return fmt.Errorf("copy %v: %w", txn.TID, err)
-	}
-	return nil
-}
-
-// sendTransaction is copyTransaction that need not wait for the end: wait does, which is
-// nil where the transaction has finished already.
-func sendTransaction(ctx context.Context, target Storage, txn *Transaction, last TID) (wait func(context.Context) error, err error) {
-	t, err := voteCopy(ctx, target, txn, last)
-	if err != nil {
-		return nil, err
-	}
-	tid := txn.TID
-	if s, ok := t.(FinishSender); ok {
-		var sent func(context.Context) error
-		if sent, err = s.SendFinish(ctx); err == nil {
-			return func(ctx context.Context) error {
-				if err := sent(ctx); err != nil {
-					return fmt.Errorf("copy %v: %w", tid, err)
-				}
-				return nil
-			}, nil
-		}
-	} else {
-		_, err = t.Finish(ctx)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("copy %v: %w", tid, err)
-	}
-	return nil, nil
-}
-
-// voteCopy stages a copy of txn and votes, on condition that the target's log ends at last.
-func voteCopy(ctx context.Context, target Storage, txn *Transaction, last TID) (Txn, error) {
-	t, err := target.Begin(ctx, txn.Meta)
-	if err != nil {
-		return nil, fmt.Errorf("copy %v: %w", txn.TID, err)
-	}
-	undo := func(err error) (Txn, error) {
-		return nil, errors.Join(fmt.Errorf("copy %v: %w", txn.TID, err), t.Abort(context.WithoutCancel(ctx)))
-	}
-	done := weighed{told: patienceOf(ctx)}
-	for rec, err := range txn.Records {
-		rec = done.record(rec)
-		if err == nil {
-			err = t.Restore(ctx, rec)
-		}
-		if rec.OpenBlob != nil && isA[*NotFoundError](err) { // its blob is lost: the record is as it is there (V9)
-			rec.OpenBlob = nil
-			err = t.Restore(ctx, rec)
-		}
-		if rec.OpenBlob != nil && isA[*UnsupportedError](err) {
-			err = fmt.Errorf("object %v has a blob, but this storage does not support blobs: configure a blob directory (blob-dir), "+
-				"as on the other backends: %w", rec.OID, err)
-		}
-		if err != nil {
-			return undo(err)
-		}
-	}
-	vote, err := t.Vote(ctx)
-	if err != nil {
-		return nil, notCopied(txn.TID, err)
-	}
-	done.progress(0, 0)
-	if vote.Last != last {
-		return undo(fmt.Errorf("resync target ends at %v, expected %v: another process is writing to it", vote.Last, last))
-	}
-	return t, nil
 }

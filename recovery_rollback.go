@@ -6,6 +6,7 @@ import (
 	"reflect"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/limits"
 )
 
@@ -83,8 +84,8 @@ func (r *recovery) truncate(ctx context.Context, tid, end TID) error {
 		return err
 	}
 	// The storage copies what it removes, which may be as much as a pack writes.
-	_, err = leave(ctx, r.m, r.m.tuned().Timeouts.Pack, func(ctx context.Context) (struct{}, error) {
-		return struct{}{}, truncater.TruncateAfter(ctx, tid, end)
+	err = deadline.Do(ctx, r.m.detached(r.m.tuned().Timeouts.Pack), func(ctx context.Context) error {
+		return truncater.TruncateAfter(ctx, tid, end)
 	})
 	return err
 }

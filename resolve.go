@@ -31,6 +31,8 @@ import (
 	"sync/atomic"
 
 	"github.com/hashicorp/go-multierror"
+
+	"github.com/zeoraid/raidstorage/internal/logcopy"
 )
 
 // resolveAttempts bounds how often resolve starts over. Each turn either ends,
@@ -196,12 +198,15 @@ func (d *doubts) rollForward(ctx context.Context, tails, behind []tail) error {
 	source := keep.voter.session
 	for _, t := range behind {
 		_, err := onWorker(ctx, d.m, "roll forward", t.voter.session, func(ctx context.Context) (struct{}, error) {
-			last := t.last
+			last, w := t.last, logcopy.NewWriter(t.voter.session.storage, false)
 			for txn, err := range source.timely.Iterate(ctx, last+1, keep.last) {
 				if err != nil {
 					return struct{}{}, &iterationError{source, err}
 				}
-				if err := copyTransaction(ctx, t.voter.session.storage, txn, last); err != nil {
+				if _, err = w.Append(ctx, txn, last); err == nil {
+					err = w.Flush(ctx) // no finish may be in flight if the source fails next
+				}
+				if err != nil {
 					return struct{}{}, err
 				}
 				last = txn.TID

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
 )
@@ -50,7 +51,7 @@ type slot[T any] struct {
 }
 
 type roundOf[T any] struct {
-	ctx      lazyContext
+	ctx      deadline.LazyContext
 	sessions []*session
 	fn       func(context.Context, int, *session) (T, error)
 	late     func(T)
@@ -64,8 +65,8 @@ type roundOf[T any] struct {
 	grace  time.Duration
 	need   int
 	waited time.Duration // the deadline that has passed, if one has
-	// patience, if it is not nil, says how much of the deadline is left.
-	patience *patience
+	// progress, if it is not nil, moves the deadline.
+	progress *deadline.Progress
 	hung     bool // the others did not wait any longer
 }
 
@@ -92,9 +93,9 @@ func commitRound[T any](ctx context.Context, t *mirrorTxn, op string, sessions [
 // progress it may go on. A failure is a fault of s, unless the caller gave up.
 func onWorker[T any](ctx context.Context, m *Mirror, op string, s *session, fn func(context.Context) (T, error)) (T, error) {
 	timeout := m.tuned().Timeouts.Vote
-	inside, p := withPatience(ctx, timeout)
+	inside, p := deadline.WithProgress(ctx, timeout)
 	one := newRound(inside, []*session{s}, 0, func(ctx context.Context, _ int, _ *session) (T, error) { return fn(ctx) }, nil)
-	one.patience = p
+	one.progress = p
 	one.send(0, s.calls)
 	one.wait(ctx, m, timeout)
 	r := one.results(op)[0]
@@ -109,7 +110,7 @@ func (r *roundOf[T]) run(ctx context.Context, m *Mirror, op string) []result[T] 
 	for i, s := range r.sessions {
 		r.send(i, s.calls)
 	}
-	r.wait(ctx, m, r.ctx.timeout)
+	r.wait(ctx, m, r.ctx.Timeout)
 	return r.results(op)
 }
 
@@ -117,7 +118,7 @@ func (r *roundOf[T]) run(ctx context.Context, m *Mirror, op string) []result[T] 
 func newRound[T any](ctx context.Context, sessions []*session, timeout time.Duration,
 	fn func(context.Context, int, *session) (T, error), late func(T)) *roundOf[T] {
 	r := &roundOf[T]{sessions: sessions, fn: fn, late: late, done: make(chan struct{})}
-	r.ctx.Context, r.ctx.timeout = ctx, timeout
+	r.ctx.Context, r.ctx.Timeout = ctx, timeout
 	r.slots = r.few[:0]
 	if len(sessions) > len(r.few) {
 		r.slots = make([]slot[T], 0, len(sessions))
@@ -203,16 +204,15 @@ func (r *roundOf[T]) wait(ctx context.Context, m *Mirror, timeout time.Duration)
 			waits = false
 		case <-timer.C:
 			r.waited += next
-			if r.patience != nil {
-				r.patience.excuse(timer.Paused())
-				r.waited = timeout - r.patience.left()
+			if r.progress != nil {
+				r.waited = timeout - r.progress.Remaining(timer.Paused())
 			}
 			r.hung = r.waited < timeout && r.hangs()
 			if waits = r.waited < timeout && !r.hung; waits {
 				next = min(lookAgain, timeout-r.waited)
 				timer.Reset(next)
 			} else {
-				r.ctx.expire()
+				r.ctx.Expire()
 			}
 		}
 	}
@@ -265,7 +265,7 @@ func (r *roundOf[T]) results(op string) []result[T] {
 			results[i].err = &BackendError{Backend: r.sessions[i].b.cfg.Name, Op: op, Err: err}
 		}
 	}
-	r.ctx.end()
+	r.ctx.Release()
 	return results
 }
 
@@ -280,60 +280,4 @@ func hintFor(op string, others bool) string {
 		return "the limit is finish-timeout, extended for large transactions"
 	}
 	return ""
-}
-
-// lazyContext is a context with a deadline that costs nothing unless someone waits
-// on it, which storages in memory and on disk never do.
-type lazyContext struct {
-	context.Context               // the parent
-	timeout         time.Duration // 0: until it is made to expire
-	real            atomic.Pointer[realContext]
-}
-
-type realContext struct {
-	context.Context
-	cancel context.CancelFunc
-}
-
-func (c *lazyContext) materialize() *realContext {
-	if r := c.real.Load(); r != nil {
-		return r
-	}
-	r := new(realContext)
-	if c.timeout == 0 {
-		r.Context, r.cancel = context.WithCancel(c.Context)
-	} else {
-		r.Context, r.cancel = pausetimer.WithTimeout(c.Context, c.timeout)
-	}
-	if c.real.CompareAndSwap(nil, r) {
-		return r
-	}
-	r.cancel()
-	return c.real.Load()
-}
-
-// Deadline implements context.Context.
-func (c *lazyContext) Deadline() (time.Time, bool) { return c.materialize().Deadline() }
-
-// Done implements context.Context.
-func (c *lazyContext) Done() <-chan struct{} { return c.materialize().Done() }
-
-// Err implements context.Context.
-func (c *lazyContext) Err() error {
-	if r := c.real.Load(); r != nil {
-		return r.Err()
-	}
-	return c.Context.Err()
-}
-
-// expire ends the context at its deadline, whether someone waits on it yet or not.
-func (c *lazyContext) expire() {
-	c.materialize().cancel()
-}
-
-// end frees what the context holds; it is over for whoever still waits on it.
-func (c *lazyContext) end() {
-	if r := c.real.Load(); r != nil {
-		r.cancel()
-	}
 }

@@ -5,6 +5,8 @@ import (
 	"slices"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/zeoraid/raidstorage/internal/deadline"
 )
 
 // first makes the first record (S3): all full backends are there, and those that
@@ -127,7 +129,7 @@ func (st *starting) sameSize(ctx context.Context, sessions ...*session) bool {
 	var counts []int64
 	for _, s := range sessions {
 		if sizer, err := Can[Sizer](s.storage); err == nil {
-			if n, err := within(ctx, st.m.tuned().Timeouts.Read, func(ctx context.Context) (int64, error) {
+			if n, err := deadline.Call(ctx, deadline.Policy{Timeout: st.m.readTimeout()}, func(ctx context.Context) (int64, error) {
 				n, _, err := sizer.Size(ctx)
 				return n, err
 			}); err == nil {

@@ -3,7 +3,6 @@ package raidstorage
 import (
 	"context"
 	"fmt"
-	"io"
 	"math"
 	"slices"
 	"sync"
@@ -11,7 +10,9 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/catchup"
+	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/limits"
+	"github.com/zeoraid/raidstorage/internal/logcopy"
 )
 
 // CatchUp configures the commit throttling that lets a resync complete while applications
@@ -169,7 +170,7 @@ func (th *throttle) undoes(t *mirrorTxn, changed []OID) {
 	}
 	th.mu.Lock()
 	defer th.mu.Unlock()
-	th.controller.Grows(t.admission, int64(len(changed)-t.log.undos())*undoneRecord)
+	th.controller.Grows(t.admission, undoneWeight(len(changed)-t.log.undos()))
 }
 
 // copies tells the controller that the recovery of a backend copies, with left transactions
@@ -239,26 +240,21 @@ func (th *throttle) statusLocked() CatchUpStatus {
 	return s
 }
 
-// What a FileStorage needs besides data and blobs, in bytes.
-const (
-	transactionHeader = 23 + 8 // with the length at the end
-	recordHeader      = 42
-	backPointer       = 8 // instead of data
-	undoneRecord      = recordHeader + backPointer
-)
+// undoneWeight returns the weight of n records that an undo writes; they hold no data.
+func undoneWeight(n int) int64 { return int64(n) * logcopy.RecordWeight(0, 0) }
 
 // weight is what the transaction weighs for the controller, as far as it is known
 // before the vote.
 func (t *mirrorTxn) weight() int64 {
-	n := metaWeight(t.meta)
+	n := logcopy.MetaWeight(t.meta)
 	for i := range t.log.ops {
 		o := &t.log.ops[i]
 		switch o.kind {
 		case opCheck:
 		case opUndo:
-			n += undoneRecord // at least
+			n += undoneWeight(1) // at least
 		default:
-			n += recordWeight(o.size, o.dataTID)
+			n += logcopy.RecordWeight(o.size, o.dataTID)
 			if o.blob != nil {
 				n += o.blob.bytes.Size()
 			}
@@ -268,7 +264,7 @@ func (t *mirrorTxn) weight() int64 {
 }
 
 // work is how much longer than a small transaction this one may take.
-func (t *mirrorTxn) work() time.Duration { return workFor(len(t.log.ops), t.weight()) }
+func (t *mirrorTxn) work() time.Duration { return deadline.Allowance(len(t.log.ops), t.weight()) }
 
 // grace is how long a backend may give no sign while others have answered; 0: as long as
 // the timeout says, as nobody knows how large an undo is.
@@ -292,55 +288,4 @@ func (l *opLog) undos() (n int) {
 // repeats tells whether a record of the transaction may repeat the data of an earlier one.
 func (l *opLog) repeats() bool {
 	return slices.ContainsFunc(l.ops, func(o op) bool { return o.kind == opUndo || o.dataTID != 0 })
-}
-
-func metaWeight(m Meta) int64 {
-	return transactionHeader + int64(len(m.User)+len(m.Description)+len(m.Extension))
-}
-
-func recordWeight(size int, dataTID TID) int64 {
-	if dataTID != 0 || size == 0 {
-		size = backPointer
-	}
-	return recordHeader + int64(size)
-}
-
-// weighed is a transaction's records on their way to the target.
-type weighed struct {
-	bytes   atomic.Int64 // a target may read blobs in another goroutine
-	records atomic.Int64
-	told    *patience // of the call that copies them; may be nil
-}
-
-// progress tells that there is more, for which the target may take longer.
-func (w *weighed) progress(records int64, bytes int64) {
-	n, size := w.records.Add(records), w.bytes.Add(bytes)
-	w.told.progress(workFor(int(n), size))
-}
-
-// record weighs rec, and its blob as it is read.
-func (w *weighed) record(rec Record) Record {
-	w.progress(1, recordWeight(len(rec.Data), rec.DataTID))
-	if open := rec.OpenBlob; open != nil {
-		rec.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) {
-			blob, err := open(ctx)
-			if err != nil {
-				return nil, err
-			}
-			return &weighedBlob{blob, w}, nil
-		}
-	}
-	return rec
-}
-
-type weighedBlob struct {
-	io.ReadCloser
-	w *weighed
-}
-
-// Read implements io.Reader.
-func (b *weighedBlob) Read(p []byte) (int, error) {
-	n, err := b.ReadCloser.Read(p)
-	b.w.progress(0, int64(n))
-	return n, err
 }

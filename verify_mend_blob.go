@@ -6,9 +6,8 @@ import (
 	"io"
 	"slices"
 	"sync/atomic"
-	"time"
 
-	"github.com/zeoraid/raidstorage/internal/pausetimer"
+	"github.com/zeoraid/raidstorage/internal/deadline"
 )
 
 // A blob may be too long to be read with the commit slot held. So the votes are cast
@@ -118,8 +117,8 @@ func witnesses(same []heldBlob) (each []heldBlob) {
 // holdBlob reads a blob, in its own time: pauses come between the reads of two backends.
 func (v *verification) holdBlob(ctx context.Context, x *side, oid OID, tid TID) (h heldBlob, err error) {
 	x.awaitReleases(ctx)
-	h, err = steadily(ctx, v.m, func(ctx context.Context, steps pulse) (heldBlob, error) {
-		return readHeldBlob(ctx, x, oid, tid, steps)
+	h, err = deadline.Call(ctx, v.m.blobPolicy(), func(ctx context.Context) (heldBlob, error) {
+		return readHeldBlob(ctx, x, oid, tid)
 	})
 	if err != nil || h.sum == nil {
 		return h, err
@@ -128,7 +127,7 @@ func (v *verification) holdBlob(ctx context.Context, x *side, oid OID, tid TID) 
 	return h, v.pace(ctx)
 }
 
-func readHeldBlob(ctx context.Context, x *side, oid OID, tid TID, steps pulse) (h heldBlob, err error) {
+func readHeldBlob(ctx context.Context, x *side, oid OID, tid TID) (h heldBlob, err error) {
 	h = heldBlob{x: x}
 	h.mender, _ = Can[Mender](x.storage) // nil if it is none
 	if h.mender != nil {
@@ -146,7 +145,7 @@ func readHeldBlob(ctx context.Context, x *side, oid OID, tid TID, steps pulse) (
 	if h.open = r.OpenBlob; h.open == nil {
 		return h, nil
 	}
-	blob, err := steps.open(ctx, h.open)
+	blob, err := deadline.Step(ctx, h.open)
 	if isA[*NotFoundError](err) {
 		return h, nil
 	}
@@ -154,7 +153,7 @@ func readHeldBlob(ctx context.Context, x *side, oid OID, tid TID, steps pulse) (
 		return h, err
 	}
 	defer blob.Close()
-	sum, err := SumBlob(ctx, steps.reader(blob))
+	sum, err := SumBlob(ctx, deadline.Reader(ctx, blob))
 	if err != nil {
 		return h, err
 	}
@@ -204,13 +203,13 @@ func (v *verification) mendBlob(ctx context.Context, f *Finding, h heldBlob, vot
 
 // stageBlob copies a good blob.
 func (v *verification) stageBlob(ctx context.Context, f *Finding, h, source heldBlob) (BlobMend, error) {
-	return steadily(ctx, v.m, func(ctx context.Context, steps pulse) (BlobMend, error) {
-		blob, err := steps.open(ctx, source.open)
+	return deadline.Call(ctx, v.m.blobPolicy(), func(ctx context.Context) (BlobMend, error) {
+		blob, err := deadline.Step(ctx, source.open)
 		if err != nil {
 			return nil, err
 		}
 		defer blob.Close()
-		staged, err := h.mender.StageBlob(ctx, f.OID, f.TID, *source.sum, steps.reader(blob))
+		staged, err := h.mender.StageBlob(ctx, f.OID, f.TID, *source.sum, deadline.Reader(ctx, blob))
 		if err == nil && ctx.Err() != nil { // nobody may be waiting for it any more
 			staged.Discard()
 			return nil, ctx.Err()
@@ -274,45 +273,4 @@ func (v *verification) placeBlob(ctx context.Context, f *Finding, h heldBlob, vo
 		defer staged.Discard()
 		return staged.Place(ctx, h.stamp)
 	})
-}
-
-// steadily makes a call that reads a blob, in a goroutine of its own: it may take as long
-// as a backend's part of a pack, but each single step only as long as a read.
-func steadily[T any](ctx context.Context, m *Mirror, call func(ctx context.Context, steps pulse) (T, error)) (T, error) {
-	timeouts := m.tuned().Timeouts
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	value, err := leave(ctx, m, timeouts.Pack, func(inner context.Context) (T, error) {
-		return call(inner, pulse{timeouts.Read, func() {
-			cancel(fmt.Errorf("no answer for %v: %w", timeouts.Read, context.DeadlineExceeded))
-		}})
-	})
-	if err != nil && ctx.Err() != nil {
-		err = context.Cause(ctx)
-	}
-	return value, err
-}
-
-// pulse calls late if a single step takes longer than timeout.
-type pulse struct {
-	timeout time.Duration
-	late    func()
-}
-
-func (p pulse) open(ctx context.Context, open func(context.Context) (io.ReadCloser, error)) (io.ReadCloser, error) {
-	defer pausetimer.AfterFunc(p.timeout, p.late).Stop()
-	return open(ctx)
-}
-
-func (p pulse) reader(r io.Reader) io.Reader { return pulseReader{p, r} }
-
-type pulseReader struct {
-	pulse
-	r io.Reader
-}
-
-// Read implements io.Reader.
-func (r pulseReader) Read(b []byte) (int, error) {
-	defer pausetimer.AfterFunc(r.timeout, r.late).Stop()
-	return r.r.Read(b)
 }

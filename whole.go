@@ -21,6 +21,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/deadline"
 )
 
 // Landmark is the fingerprint of a transaction that every complete replica holds.
@@ -286,7 +288,7 @@ func (l *ledger) note(ctx context.Context, noter Noter, end TID) {
 	m.mu.Unlock()
 	if last := l.mark.latest(); last != nil {
 		n.Last = *last
-		_, err := within(ctx, m.tuned().Timeouts.Register, func(ctx context.Context) (struct{}, error) { return struct{}{}, noter.Note(ctx, n) })
+		err := deadline.Do(ctx, deadline.Policy{Timeout: m.tuned().Timeouts.Register}, func(ctx context.Context) error { return noter.Note(ctx, n) })
 		if err != nil && !m.closing() {
 			m.cfg.Logger.Warn("cannot checkpoint the last transaction", "tid", last.TID, "err", err)
 		}
@@ -322,7 +324,7 @@ func (l *ledger) noted(ctx context.Context, record Membership) (Membership, erro
 	if !ok {
 		return record, nil
 	}
-	n, err := within(ctx, l.m.tuned().Timeouts.Register, noter.Noted)
+	n, err := deadline.Call(ctx, deadline.Policy{Timeout: l.m.tuned().Timeouts.Register}, noter.Noted)
 	if err != nil {
 		return record, fmt.Errorf("membership record: %w", err)
 	}
