@@ -102,7 +102,7 @@ func (t *txn) upload(ctx context.Context, o *op) error {
 	if t.s.shared != nil {
 		return t.nameBlob(ctx, o)
 	}
-	if err := t.c.send(ctx, func(w *zeowire.Writer) error { return w.Message(zeowire.AsyncCall(zeowire.StoreBlobStart)) }); err != nil {
+	if err := t.c.send(ctx, message(zeowire.StoreBlobStart)); err != nil {
 		return err
 	}
 	broken := t.uploadChunks(ctx, o)
@@ -170,7 +170,7 @@ func (s *Storage) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raid
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	if _, none := raised(d.err, zeowire.ClassPOSKey, zeowire.ClassKeyError); none {
+	if isNotFound(d.err) {
 		return nil, &raidstorage.NotFoundError{OID: oid, Serial: serial}
 	}
 	if d.err != nil {

@@ -141,7 +141,7 @@ func (b *takenBlob) send(ctx context.Context) error {
 		}
 		k := b.c.newCall(zeowire.StoreBlobChunk, nil)
 		if err := b.post(func(w *zeowire.Writer) error {
-			return w.Message(zeowire.Call(zeowire.IntID(k.id), k.name, zeowire.Bytes(chunk[:n])))
+			return k.encode(w, zeowire.Bytes(chunk[:n]))
 		}, k); err != nil {
 			return err
 		}

@@ -113,6 +113,11 @@ func (c *conn) newCall(name string, take func(zeowire.Value) error) *call {
 	return &call{id: c.ids.Add(1), name: name, take: take, heard: c.heard.Load(), done: make(chan struct{})}
 }
 
+// encode appends the request to w.
+func (k *call) encode(w *zeowire.Writer, args ...zeowire.Value) error {
+	return w.Message(zeowire.Call(zeowire.IntID(k.id), k.name, args...))
+}
+
 // lookAgain is how often a call that is late looks whether all that was sent before it, or a long
 // message of the server, is on its way still.
 const lookAgain = time.Second
@@ -167,7 +172,7 @@ func (c *conn) waitLong(ctx context.Context, k *call) error {
 			return ctx.Err()
 		case <-ticker.C:
 		}
-		if _, err := request(ctx, c, zeowire.Ping, func(zeowire.Value) (struct{}, error) { return struct{}{}, nil }); err != nil {
+		if _, err := request(ctx, c, zeowire.Ping, ignoreReply); err != nil {
 			c.forget(k)
 			return err
 		}
@@ -258,10 +263,12 @@ func request[T any](ctx context.Context, c *conn, name string, take func(zeowire
 	return reply, nil
 }
 
+func ignoreReply(zeowire.Value) (struct{}, error) { return struct{}{}, nil }
+
 // start sends a single call.
 func (c *conn) start(ctx context.Context, k *call, args ...zeowire.Value) error {
 	return c.send(ctx, func(w *zeowire.Writer) error {
-		return w.Message(zeowire.Call(zeowire.IntID(k.id), k.name, args...))
+		return k.encode(w, args...)
 	}, k)
 }
 

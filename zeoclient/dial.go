@@ -157,9 +157,7 @@ func (c *conn) register(ctx context.Context, o *Options, frames *zeowire.FrameRe
 	if o.Label == "" {
 		return nil
 	}
-	return c.send(ctx, func(w *zeowire.Writer) error {
-		return w.Message(zeowire.AsyncCall(zeowire.SetClientLabel, zeowire.Text(o.Label)))
-	})
+	return c.send(ctx, message(zeowire.SetClientLabel, zeowire.Text(o.Label)))
 }
 
 // refused says why a server would not let us register.

@@ -86,10 +86,10 @@ func (t *txn) SendFinish(ctx context.Context) (func(context.Context) error, erro
 	k := t.finishCall(tid)
 	abort := c.newCall(zeowire.TPCAbort, nil)
 	err := c.send(ctx, func(w *zeowire.Writer) error {
-		if err := w.Message(zeowire.Call(zeowire.IntID(k.id), k.name, zeowire.Int(id))); err != nil {
+		if err := k.encode(w, zeowire.Int(id)); err != nil {
 			return err
 		}
-		return w.Message(zeowire.Call(zeowire.IntID(abort.id), abort.name, zeowire.Int(id)))
+		return abort.encode(w, zeowire.Int(id))
 	}, k, abort)
 	t.end()
 	if err != nil {

@@ -395,7 +395,7 @@ func (it *iteration) flush(ctx context.Context) error {
 	}
 	err := it.c.send(ctx, func(w *zeowire.Writer) error {
 		for _, r := range it.out {
-			if err := w.Message(zeowire.Call(zeowire.IntID(r.call.id), r.call.name, r.args...)); err != nil {
+			if err := r.call.encode(w, r.args...); err != nil {
 				return err
 			}
 		}

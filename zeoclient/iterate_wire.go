@@ -108,23 +108,17 @@ func (it *iteration) finish() {
 	main := zeowire.Int(it.startMain.value)
 	next := it.c.newCall(zeowire.IteratorNext, nil)
 	_ = it.c.post(func(w *zeowire.Writer) error {
-		if err := w.Message(zeowire.Call(zeowire.IntID(next.id), next.name, main)); err != nil {
+		if err := next.encode(w, main); err != nil {
 			return err
 		}
 		return w.Message(zeowire.AsyncCall(zeowire.IteratorGC, zeowire.List(main)))
 	})
 }
 
-// free releases iterators of the server.
-func (it *iteration) free(ids ...int64) {
-	list := make([]zeowire.Value, len(ids))
-	for i, id := range ids {
-		list[i] = zeowire.Int(id)
-	}
-	// An error means that the connection is over, and the iterators with it.
-	_ = it.c.post(func(w *zeowire.Writer) error {
-		return w.Message(zeowire.AsyncCall(zeowire.IteratorGC, zeowire.List(list...)))
-	})
+// free releases an iterator on the server.
+func (it *iteration) free(id int64) {
+	// An error means that the connection is closed, which releases its iterators.
+	_ = it.c.post(message(zeowire.IteratorGC, zeowire.List(zeowire.Int(id))))
 }
 
 // freeLater releases an iterator as soon as its id is known.

@@ -63,7 +63,7 @@ func (s *Storage) loaded(c *conn, oid raidstorage.OID, before raidstorage.TID, v
 
 // answer is what a load returns after its reply, or an error.
 func (s *Storage) answer(c *conn, oid raidstorage.OID, found raidstorage.Revision, later bool, err error) (raidstorage.Revision, error) {
-	if _, none := raised(err, zeowire.ClassPOSKey, zeowire.ClassKeyError); none || err == nil && later {
+	if isNotFound(err) || err == nil && later {
 		return raidstorage.Revision{}, &raidstorage.NotFoundError{OID: oid, Later: later}
 	}
 	if err != nil {

@@ -105,7 +105,7 @@ func (s *Storage) askOIDs(ctx context.Context, c *conn, batches int) error {
 	}
 	err := c.send(ctx, func(w *zeowire.Writer) error {
 		for _, k := range calls {
-			if err := w.Message(zeowire.Call(zeowire.IntID(k.id), k.name, zeowire.Int(oidsPerCall))); err != nil {
+			if err := k.encode(w, zeowire.Int(oidsPerCall)); err != nil {
 				return err
 			}
 		}

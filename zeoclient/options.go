@@ -1,6 +1,7 @@
 package zeoclient
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -117,27 +118,13 @@ func (o Options) Validate() error {
 // withDefaults returns a copy with the defaults filled in.
 func (o Options) withDefaults() Options {
 	o.Addresses = slices.Clone(o.Addresses)
-	if o.Storage == "" {
-		o.Storage = "1"
-	}
-	if o.DialTimeout == 0 {
-		o.DialTimeout = defaultDialTimeout
-	}
-	if o.CallTimeout == 0 {
-		o.CallTimeout = defaultCallTimeout
-	}
-	if o.MaxFrameBytes == 0 {
-		o.MaxFrameBytes = defaultMaxFrame
-	}
-	if o.writableAgain == 0 {
-		o.writableAgain = writableAgain
-	}
-	if o.parting == 0 {
-		o.parting = parting
-	}
-	if o.signWithin == 0 {
-		o.signWithin = max(signWithin, o.CallTimeout/6*4/5)
-	}
+	o.Storage = cmp.Or(o.Storage, "1")
+	o.DialTimeout = cmp.Or(o.DialTimeout, defaultDialTimeout)
+	o.CallTimeout = cmp.Or(o.CallTimeout, defaultCallTimeout)
+	o.MaxFrameBytes = cmp.Or(o.MaxFrameBytes, defaultMaxFrame)
+	o.writableAgain = cmp.Or(o.writableAgain, writableAgain)
+	o.parting = cmp.Or(o.parting, parting)
+	o.signWithin = cmp.Or(o.signWithin, max(signWithin, o.CallTimeout/6*4/5))
 	if o.Dial == nil {
 		o.Dial = (&net.Dialer{}).DialContext
 	}

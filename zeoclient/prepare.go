@@ -99,7 +99,7 @@ func (t *txn) askSerial(ctx context.Context, oid raidstorage.OID, serial *raidst
 	}
 	return func() error {
 		err := t.c.wait(ctx, k)
-		if _, none := raised(err, zeowire.ClassPOSKey, zeowire.ClassKeyError); none {
+		if isNotFound(err) {
 			*serial, err = t.lastChange(ctx, oid)
 			return err
 		}
@@ -146,7 +146,7 @@ func (t *txn) askData(ctx context.Context, o *op) (func() error, error) {
 	}
 	return func() error {
 		err := t.c.wait(ctx, k)
-		if _, none := raised(err, zeowire.ClassPOSKey, zeowire.ClassKeyError); err != nil && !none {
+		if err != nil && !isNotFound(err) {
 			return t.c.mapped(k.name, err)
 		}
 		if !same {

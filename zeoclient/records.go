@@ -115,7 +115,7 @@ func (it *records) ask(ctx context.Context) error {
 		calls = append(calls, g.call)
 	}
 	return it.c.send(ctx, func(w *zeowire.Writer) error {
-		if err := w.Message(zeowire.Call(zeowire.IntID(it.step.call.id), zeowire.RecordIternext, zeowire.OID(it.known))); err != nil {
+		if err := it.step.call.encode(w, zeowire.OID(it.known)); err != nil {
 			return err
 		}
 		return writeGuesses(w, it.guesses)
@@ -206,7 +206,7 @@ func (it *records) takeGuesses(ctx context.Context, guesses []guess, from raidst
 	for _, g := range guesses {
 		err := it.await(ctx, g.call)
 		covered = g.oid
-		if _, none := raised(err, zeowire.ClassPOSKey, zeowire.ClassKeyError); none {
+		if isNotFound(err) {
 			continue
 		}
 		if err != nil {

@@ -26,7 +26,7 @@ func (c *conn) listen(timeout time.Duration) {
 		}
 		ping := c.newCall(zeowire.Ping, nil)
 		err := c.post(func(w *zeowire.Writer) error {
-			return w.Message(zeowire.Call(zeowire.IntID(ping.id), ping.name))
+			return ping.encode(w)
 		}, ping)
 		if err != nil {
 			return // it has ended

@@ -56,9 +56,7 @@ func (s starter) StartFinish(ctx context.Context) (func(context.Context) error, 
 			c.fail(err)
 		}
 	}
-	err := c.send(ctx, func(w *zeowire.Writer) error {
-		return w.Message(zeowire.Call(zeowire.IntID(b.k.id), b.k.name, zeowire.Int(id)))
-	}, b.k)
+	err := c.start(ctx, b.k, zeowire.Int(id))
 	t.end()
 	if err != nil {
 		c.fail(err) // only that frees the server's lock

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"reflect"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -277,14 +278,14 @@ func (c *conn) mapped(name string, err error) error {
 
 // raised returns the exception that err is, of one of the classes.
 func raised(err error, classes ...string) (*zeowire.Exception, bool) {
-	e, ok := errors.AsType[*exceptionError](err)
-	if !ok {
-		return nil, false
-	}
-	for _, class := range classes {
-		if e.exc.Class == class {
-			return e.exc, true
-		}
+	if e, ok := errors.AsType[*exceptionError](err); ok && slices.Contains(classes, e.exc.Class) {
+		return e.exc, true
 	}
 	return nil, false
+}
+
+// isNotFound reports whether err is the server's exception for a missing object or revision.
+func isNotFound(err error) bool {
+	_, ok := raised(err, zeowire.ClassPOSKey, zeowire.ClassKeyError)
+	return ok
 }

@@ -30,20 +30,19 @@ func tornTail(err error) bool {
 // fails, too.
 func (c *conn) mendTail(ctx context.Context) error {
 	id := c.ids.Add(1)
-	voted := c.newCall(zeowire.Vote, func(zeowire.Value) error { return nil })
+	voted := c.newCall(zeowire.Vote, nil)
 	voted.queues = true
 	err := c.send(ctx, func(w *zeowire.Writer) error {
-		none := zeowire.Bytes(nil)
-		if err := w.Message(zeowire.AsyncCall(zeowire.TPCBegin, zeowire.Int(id), none, none, zeowire.Dict(), zeowire.None(), zeowire.Text(" "))); err != nil {
+		if err := emptyBegin(id)(w); err != nil {
 			return err
 		}
-		return w.Message(zeowire.Call(zeowire.IntID(voted.id), voted.name, zeowire.Int(id)))
+		return voted.encode(w, zeowire.Int(id))
 	}, voted)
 	if err == nil {
 		err = c.wait(ctx, voted)
 	}
 	// If ctx has ended the caller closes the connection, which aborts.
-	if _, abortErr := request(ctx, c, zeowire.TPCAbort, func(zeowire.Value) (struct{}, error) { return struct{}{}, nil }, zeowire.Int(id)); err == nil {
+	if _, abortErr := request(ctx, c, zeowire.TPCAbort, ignoreReply, zeowire.Int(id)); err == nil {
 		err = abortErr
 	}
 	return c.mapped(zeowire.Vote, err)

@@ -2,7 +2,6 @@ package zeoclient
 
 import (
 	"context"
-	"encoding/base64"
 	"fmt"
 	"io"
 	"os"
@@ -283,12 +282,6 @@ func (t *txn) Undo(ctx context.Context, tid raidstorage.TID) error {
 	t.undid = true
 	t.ops = append(t.ops, op{kind: opUndo, tid: tid})
 	return nil
-}
-
-// undoID is how the protocol names a transaction to undo.
-func undoID(tid raidstorage.TID) []byte {
-	b := tid.Bytes()
-	return base64.StdEncoding.AppendEncode(nil, b[:])
 }
 
 // hasBlob tells whether a blob comes with the record.

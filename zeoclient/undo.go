@@ -2,8 +2,6 @@ package zeoclient
 
 import (
 	"context"
-	"encoding/base64"
-	"strings"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
@@ -89,8 +87,7 @@ func takeInfos(v zeowire.Value, tidKey string, tid func(zeowire.Value) (raidstor
 // place: nobody can undo that one.
 func takeUndoID(v zeowire.Value) (raidstorage.TID, bool) {
 	id, _ := text(v)
-	b, _ := base64.StdEncoding.DecodeString(strings.TrimSpace(string(id)))
-	tid, _ := raidstorage.TIDFromBytes(b)
+	tid, _ := zeowire.ParseUndoID(id)
 	return tid, true
 }
 
@@ -109,7 +106,7 @@ func (c *conn) history(ctx context.Context, oid raidstorage.OID, limit int) ([]r
 	infos, err := request(ctx, c, zeowire.History, func(v zeowire.Value) ([]raidstorage.TxnInfo, error) {
 		return takeInfos(v, "tid", zeowire.Value.TID)
 	}, zeowire.OID(oid), zeowire.Int(int64(limit)))
-	if _, none := raised(err, zeowire.ClassPOSKey, zeowire.ClassKeyError); none {
+	if isNotFound(err) {
 		return nil, &raidstorage.NotFoundError{OID: oid}
 	}
 	if err != nil {

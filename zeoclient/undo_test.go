@@ -19,7 +19,7 @@ func TestMetadataMayHaveTheNamesOfTheUndoLog(t *testing.T) {
 		return zeowire.Dict(zeowire.Entry("id", id), zeowire.Entry("time", zeowire.Text("late")), zeowire.Entry("user_name", user),
 			zeowire.Entry("description", description), zeowire.Entry("size", size))
 	}
-	id, text := zeowire.Bytes(undoID(7)), zeowire.Text("text")
+	id, text := zeowire.UndoID(7), zeowire.Text("text")
 	f.setHook(func(c *fakeConn, m zeowire.Message) bool {
 		if m.Name == zeowire.UndoLog {
 			c.reply(m, zeowire.List(entry(id, zeowire.Int(1), zeowire.Int(2), text), entry(text, text, text, zeowire.Int(3)), entry(id, text, text, zeowire.Int(3))))
@@ -64,7 +64,7 @@ func TestASearchInALongUndoLogEnds(t *testing.T) {
 		seen += end
 		var entries []zeowire.Value
 		for n := first; n < end; n++ {
-			entries = append(entries, zeowire.Dict(zeowire.Entry("id", zeowire.Bytes(undoID(raidstorage.TID(all-n))))))
+			entries = append(entries, zeowire.Dict(zeowire.Entry("id", zeowire.UndoID(raidstorage.TID(all-n)))))
 		}
 		c.reply(m, zeowire.List(entries...))
 		return true

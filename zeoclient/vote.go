@@ -91,7 +91,7 @@ func (t *txn) rollback() {
 	c, id := t.c, t.id
 	k := c.newCall(zeowire.TPCAbort, nil)
 	if c.post(func(w *zeowire.Writer) error {
-		return w.Message(zeowire.Call(zeowire.IntID(k.id), k.name, zeowire.Int(id)))
+		return k.encode(w, zeowire.Int(id))
 	}, k) == nil {
 		// If the abort is not answered the connection is given up, for only that frees
 		// the server's lock then.
@@ -254,10 +254,10 @@ func (t *txn) sendAll(ctx context.Context, voted *call, last *lastQuestion) erro
 		if next < len(t.ops) || len(blobs) > 0 {
 			return nil
 		}
-		if err := w.Message(zeowire.Call(zeowire.IntID(voted.id), voted.name, zeowire.Int(t.id))); err != nil || last == nil {
+		if err := voted.encode(w, zeowire.Int(t.id)); err != nil || last == nil {
 			return err
 		}
-		return w.Message(zeowire.Call(zeowire.IntID(last.id), last.name))
+		return last.encode(w)
 	}
 	place, err := t.claim(blobs)
 	if err != nil {
@@ -347,7 +347,7 @@ func (t *txn) writeOp(w *zeowire.Writer, o *op) error {
 	case opCheck:
 		return w.Message(zeowire.AsyncCall(zeowire.CheckCurrentSerial, oid, serial, id))
 	case opUndo:
-		return w.Message(zeowire.AsyncCall(zeowire.UndoA, zeowire.Bytes(undoID(o.tid)), id))
+		return w.Message(zeowire.AsyncCall(zeowire.UndoA, zeowire.UndoID(o.tid), id))
 	}
 	data, from := zeowire.None(), zeowire.None()
 	if o.data != nil {

@@ -32,28 +32,21 @@ func (a *arguments) at(i int) zeowire.Value {
 
 func (a *arguments) has(i int) bool { return !a.at(i).IsNone() }
 
-func (a *arguments) oid(i int) raidstorage.OID {
+func (a *arguments) oid(i int) raidstorage.OID { return raidstorage.OID(a.id(i, "an oid")) }
+
+func (a *arguments) tid(i int) raidstorage.TID { return raidstorage.TID(a.id(i, "a tid")) }
+
+// id reads an oid or a tid, which are encoded alike.
+func (a *arguments) id(i int, want string) uint64 {
 	v := a.at(i)
 	if oid, ok := v.OID(); ok {
-		return oid
+		return uint64(oid)
 	}
 	n, ok := eightChars(v)
 	if !ok {
-		a.wrong(i, "an oid")
+		a.wrong(i, want)
 	}
-	return raidstorage.OID(n)
-}
-
-func (a *arguments) tid(i int) raidstorage.TID {
-	v := a.at(i)
-	if tid, ok := v.TID(); ok {
-		return tid
-	}
-	n, ok := eightChars(v)
-	if !ok {
-		a.wrong(i, "a tid")
-	}
-	return raidstorage.TID(n)
+	return n
 }
 
 // eightChars reads an oid or tid that is a text of 8 characters, each a byte: code

@@ -1,6 +1,7 @@
 package zeoserver
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -153,16 +154,16 @@ func (c *Config) Validate() error {
 // withDefaults returns a copy with nothing left to choose.
 func (c Config) withDefaults() Config {
 	c.Storages = maps.Clone(c.Storages)
-	c.InvalidationQueueSize = orDefault(c.InvalidationQueueSize, defaultQueueSize)
-	c.MaxFrameBytes = orDefault(c.MaxFrameBytes, defaultMaxFrame)
-	c.MaxConnections = orDefault(c.MaxConnections, defaultMaxConnections)
-	c.MaxInFlight = orDefault(c.MaxInFlight, defaultMaxInFlight)
-	c.SendBufferBytes = orDefault(c.SendBufferBytes, defaultSendBuffer)
-	c.StageMemoryBytes = orDefault(c.StageMemoryBytes, defaultStageMemory)
-	c.MemoryBytes = orDefault(c.MemoryBytes, defaultMemory)
-	c.HandshakeTimeout = orDefault(c.HandshakeTimeout, defaultHandshakeTimeout)
-	c.WriteTimeout = orDefault(c.WriteTimeout, defaultWriteTimeout)
-	c.TempDir = orDefault(c.TempDir, os.TempDir())
+	c.InvalidationQueueSize = cmp.Or(c.InvalidationQueueSize, defaultQueueSize)
+	c.MaxFrameBytes = cmp.Or(c.MaxFrameBytes, defaultMaxFrame)
+	c.MaxConnections = cmp.Or(c.MaxConnections, defaultMaxConnections)
+	c.MaxInFlight = cmp.Or(c.MaxInFlight, defaultMaxInFlight)
+	c.SendBufferBytes = cmp.Or(c.SendBufferBytes, defaultSendBuffer)
+	c.StageMemoryBytes = cmp.Or(c.StageMemoryBytes, defaultStageMemory)
+	c.MemoryBytes = cmp.Or(c.MemoryBytes, defaultMemory)
+	c.HandshakeTimeout = cmp.Or(c.HandshakeTimeout, defaultHandshakeTimeout)
+	c.WriteTimeout = cmp.Or(c.WriteTimeout, defaultWriteTimeout)
+	c.TempDir = cmp.Or(c.TempDir, os.TempDir())
 	c.TempDirs = maps.Clone(c.TempDirs)
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
@@ -171,12 +172,4 @@ func (c Config) withDefaults() Config {
 		c.Clock = time.Now
 	}
 	return c
-}
-
-func orDefault[T comparable](v, def T) T {
-	var zero T
-	if v == zero {
-		return def
-	}
-	return v
 }

@@ -128,12 +128,23 @@ func (c *conn) sent() {
 
 // cut closes the connection at once: the close of a TLS connection may wait to say
 // goodbye, so it closes what is below it.
-func (c *conn) cut() {
-	if t, ok := c.nc.(interface{ NetConn() net.Conn }); ok {
-		t.NetConn().Close()
-		return
+func (c *conn) cut() { withoutTLS(c.nc).Close() }
+
+func withoutTLS(nc net.Conn) net.Conn {
+	if t, ok := nc.(interface{ NetConn() net.Conn }); ok {
+		return t.NetConn()
 	}
-	c.nc.Close()
+	return nc
+}
+
+// acquire takes a slot of a semaphore. It fails if the connection closes first.
+func (c *conn) acquire(semaphore chan<- struct{}) error {
+	select {
+	case semaphore <- struct{}{}:
+		return nil
+	case <-c.dead.Done():
+		return context.Cause(c.dead)
+	}
 }
 
 // serve is the connection's life.

@@ -182,7 +182,7 @@ func lookupRead(name string) (method, bool) {
 	case zeowire.History:
 		return method{1, 2, (*conn).history}, true
 	case zeowire.UndoLog:
-		return method{2, 2, (*conn).undoLog}, true
+		return method{2, 2, (*conn).undoInfo}, true
 	case zeowire.UndoInfo:
 		return method{2, 3, (*conn).undoInfo}, true
 	case zeowire.RecordIternext:

@@ -25,7 +25,7 @@ func (c *conn) tpcFinish(k call, args *arguments) error {
 	case staging, resolving:
 		return assertionError("finished called wo lock")
 	}
-	if err := c.ending(); err != nil {
+	if err := c.acquire(c.ends); err != nil {
 		return err
 	}
 	c.txn = nil // the next one may begin
@@ -59,18 +59,6 @@ func (c *conn) tpcFinish(k call, args *arguments) error {
 		}
 	})
 	return nil
-}
-
-// ending waits until one more transaction may be ending. A client that sends one after
-// the other and waits for no answer would fill the memory else, while somebody else
-// holds the commit lock.
-func (c *conn) ending() error {
-	select {
-	case c.ends <- struct{}{}:
-		return nil
-	case <-c.dead.Done():
-		return context.Cause(c.dead)
-	}
 }
 
 // finish commits. From here on neither a disconnect nor a shutdown stops it.
@@ -143,7 +131,7 @@ func (c *conn) tpcAbort(k call, args *arguments) error {
 		k.reply(zeowire.None())
 		return nil
 	}
-	if err := c.ending(); err != nil {
+	if err := c.acquire(c.ends); err != nil {
 		return err
 	}
 	c.store.stats.aborts.Add(1)

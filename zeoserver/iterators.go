@@ -1,7 +1,7 @@
 package zeoserver
 
 import (
-	"context"
+	"cmp"
 	"fmt"
 	"iter"
 	"slices"
@@ -144,13 +144,9 @@ func (c *conn) nextTransaction(id int64) (zeowire.Value, error) {
 	}
 	it.last, it.any = txn.TID, true
 	return zeowire.Tuple(
-		zeowire.TID(txn.TID), zeowire.Text(string(rune(statusOf(txn.Meta)))),
+		zeowire.TID(txn.TID), zeowire.Text(string(rune(cmp.Or(txn.Status, raidstorage.StatusNormal)))),
 		zeowire.Bytes(txn.User), zeowire.Bytes(txn.Description), c.iterated(txn.Meta),
 	), nil
-}
-
-func statusOf(meta raidstorage.Meta) raidstorage.TxnStatus {
-	return orDefault(meta.Status, raidstorage.StatusNormal)
 }
 
 func (c *conn) iteratorRecordStart(k call, args *arguments) error {
@@ -240,10 +236,8 @@ func (c *conn) iteratorGC(k call, args *arguments) error {
 		}
 	}
 	// The list may be long: there is one in memory.
-	select {
-	case c.gc <- struct{}{}:
-	case <-c.dead.Done():
-		return context.Cause(c.dead)
+	if err := c.acquire(c.gc); err != nil {
+		return err
 	}
 	return c.slow.add(k.method, func() {
 		defer func() { <-c.gc }()

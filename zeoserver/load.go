@@ -17,12 +17,7 @@ func (c *conn) slot() error {
 	}
 	c.out.wake() // the reader may have left replies unsent
 	c.r.sendHeld()
-	select {
-	case c.slots <- struct{}{}:
-		return nil
-	case <-c.dead.Done():
-		return context.Cause(c.dead)
-	}
+	return c.acquire(c.slots)
 }
 
 // concurrently runs f beside the reader and answers with what it returns.

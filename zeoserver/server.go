@@ -182,10 +182,7 @@ func (s *Server) admit(nc net.Conn, scarce error) (ended chan struct{}) {
 
 // keepAlive has the system find out that a client is gone, also while something is on its way to it.
 func keepAlive(nc net.Conn, limit time.Duration) {
-	if t, ok := nc.(interface{ NetConn() net.Conn }); ok {
-		nc = t.NetConn()
-	}
-	if t, ok := nc.(*net.TCPConn); ok {
+	if t, ok := withoutTLS(nc).(*net.TCPConn); ok {
 		t.SetKeepAlive(true)
 		loseAfter(t, limit)
 		t.SetNoDelay(true)

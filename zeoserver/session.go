@@ -154,7 +154,7 @@ func (c *conn) lastTransaction(k call, _ *arguments) error {
 	if t == nil || !t.await() {
 		return c.newest(k, answer)
 	}
-	if err := c.ending(); err != nil { // many transactions may be given up meanwhile
+	if err := c.acquire(c.ends); err != nil { // many transactions may be given up meanwhile
 		return err
 	}
 	c.spawn(k.method, func() {

@@ -28,9 +28,7 @@ func (c *conn) startLoad(k call, oid raidstorage.OID, before raidstorage.TID) (h
 	if begun {
 		return held, true
 	}
-	c.out.mu.Lock()
-	c.out.endLoadLocked()
-	c.out.mu.Unlock()
+	c.out.endLoad()
 	return nil, false
 }
 

@@ -3,7 +3,6 @@ package zeoserver
 import (
 	"bytes"
 	"context"
-	"encoding/base64"
 	"fmt"
 	"sync"
 	"time"
@@ -239,7 +238,7 @@ func (c *conn) restoreA(k call, args *arguments) error {
 
 // undoA names the transaction to undo as undoLog does.
 func (c *conn) undoA(k call, args *arguments) error {
-	tid, ok := parseUndoID(args.bytes(0))
+	tid, ok := zeowire.ParseUndoID(args.bytes(0))
 	if args.err != nil {
 		return args.err
 	}
@@ -247,19 +246,4 @@ func (c *conn) undoA(k call, args *arguments) error {
 		return zeowire.ValueError("invalid transaction id")
 	}
 	return c.stage(k, args.at(1), op{kind: opUndo, prev: tid}, nil)
-}
-
-// undoID is the id of a transaction in undo logs: its tid in base64.
-func undoID(tid raidstorage.TID) []byte {
-	b := tid.Bytes()
-	return base64.StdEncoding.AppendEncode(nil, b[:])
-}
-
-func parseUndoID(id []byte) (raidstorage.TID, bool) {
-	b, err := base64.StdEncoding.AppendDecode(nil, bytes.TrimSpace(id))
-	if err != nil {
-		return 0, false
-	}
-	tid, err := raidstorage.TIDFromBytes(b)
-	return tid, err == nil
 }

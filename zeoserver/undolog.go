@@ -122,10 +122,6 @@ const maxSpec = 16 << 10
 // maxHistory bounds the length of a history and of an undo log.
 const maxHistory = 1 << 16
 
-func (c *conn) undoLog(k call, args *arguments) error {
-	return c.undoInfo(k, args)
-}
-
 // undoInfo lists the transactions from first on: up to last, an index, or at most
 // -last of them.
 func (c *conn) undoInfo(k call, args *arguments) error {
@@ -186,7 +182,7 @@ func (c *conn) listUndo(ctx context.Context, u raidstorage.Undoer, skip, limit i
 
 func (c *conn) undoEntry(i raidstorage.TxnInfo) zeowire.Value {
 	return c.describe(i.Meta, true,
-		zeowire.Entry("id", zeowire.Bytes(undoID(i.TID))),
+		zeowire.Entry("id", zeowire.UndoID(i.TID)),
 		zeowire.Entry("time", zeowire.Float(epoch(i.TID.Time()))),
 		zeowire.Entry("user_name", zeowire.Bytes(i.User)),
 		zeowire.Entry("size", zeowire.Int(i.Size)),

@@ -2,6 +2,7 @@ package zeowire
 
 import (
 	"bytes"
+	"encoding/base64"
 	"fmt"
 	"math"
 	"strconv"
@@ -310,4 +311,20 @@ func writeItems(b *strings.Builder, open, end string, items []Value, colons int)
 		}
 	}
 	b.WriteString(end)
+}
+
+// UndoID returns the id of a transaction in undo logs: its tid in base64.
+func UndoID(tid raidstorage.TID) Value {
+	b := tid.Bytes()
+	return Bytes(base64.StdEncoding.AppendEncode(nil, b[:]))
+}
+
+// ParseUndoID is the inverse of [UndoID]. It ignores white space around the id.
+func ParseUndoID(id []byte) (raidstorage.TID, bool) {
+	b, err := base64.StdEncoding.AppendDecode(nil, bytes.TrimSpace(id))
+	if err != nil {
+		return 0, false
+	}
+	tid, err := raidstorage.TIDFromBytes(b)
+	return tid, err == nil
 }
