@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 
+	"github.com/zeoraid/raidstorage/internal/portablefs"
 	"github.com/zeoraid/raidstorage/internal/spoolio"
 )
 
@@ -49,7 +50,7 @@ func openBlobSpool(path string) (*blobSpool, error) {
 	if !info.Mode().IsRegular() { // to open another may wait
 		return nil, &InvalidError{Op: "move blob", Reason: path + " is not a regular file"}
 	}
-	f, err := os.Open(path)
+	f, err := portablefs.Open(path)
 	if err != nil {
 		return nil, err
 	}

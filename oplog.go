@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"sync/atomic"
 
+	"github.com/zeoraid/raidstorage/internal/portablefs"
 	"github.com/zeoraid/raidstorage/internal/spoolio"
 )
 
@@ -189,7 +190,7 @@ func (l *opLog) release() {
 
 // tempFile makes a file without a name, so that nothing is left of it after a crash.
 func tempFile(dir string) (*os.File, error) {
-	f, err := os.CreateTemp(dir, "raidstorage-*")
+	f, err := portablefs.CreateTemp(dir, "raidstorage-*")
 	if err != nil {
 		return nil, fmt.Errorf("spool: %w", err)
 	}

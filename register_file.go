@@ -16,7 +16,8 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"syscall"
+
+	"github.com/zeoraid/raidstorage/internal/portablefs"
 )
 
 // FileRegister is a [Register] that keeps membership.json, marks.json and acknowledged.json
@@ -48,10 +49,10 @@ func OpenFileRegister(dir string) (*FileRegister, error) {
 	if err != nil {
 		return nil, fmt.Errorf("state directory: %w", err)
 	}
-	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
+	if err := portablefs.TryLock(lock); err != nil {
 		holder := holderOf(lock)
 		lock.Close()
-		if errors.Is(err, syscall.EWOULDBLOCK) {
+		if errors.Is(err, portablefs.ErrLocked) {
 			return nil, &InvalidError{Op: "open state directory " + dir, Reason: "already in use by another mirror" + holder}
 		}
 		return nil, fmt.Errorf("lock state directory %s: %w", dir, err)
@@ -92,7 +93,7 @@ func makeDir(dir string) error {
 	case err != nil:
 		return err
 	}
-	if err := syncDir(parent); err != nil && !errors.Is(err, fs.ErrPermission) { // some may be written to, and not read
+	if err := portablefs.SyncDir(parent); err != nil && !errors.Is(err, fs.ErrPermission) { // some may be written to, and not read
 		return err
 	}
 	return nil
@@ -106,7 +107,7 @@ func (r *FileRegister) Close() error {
 		r.notes <- struct{}{}
 		// Closing the file alone would leave it locked while a process that this one is
 		// just starting still has a copy of the descriptor.
-		err = errors.Join(syscall.Flock(int(r.lock.Fd()), syscall.LOCK_UN), r.lock.Close())
+		err = errors.Join(portablefs.Unlock(r.lock), r.lock.Close())
 	})
 	return err
 }
@@ -266,7 +267,7 @@ func (r *FileRegister) write(name string, value any) error {
 	if err := os.Rename(path+".new", path); err != nil {
 		return fmt.Errorf("write %s: %w", name, err)
 	}
-	return syncDir(r.dir)
+	return portablefs.SyncDir(r.dir)
 }
 
 // modeOf returns the permissions of the file at path or, if it is new, those of the lock file.
@@ -293,12 +294,4 @@ func writeSynced(path string, mode fs.FileMode, data []byte) error {
 		err = f.Sync()
 	}
 	return errors.Join(err, f.Close())
-}
-
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
 }

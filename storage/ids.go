@@ -103,7 +103,8 @@ func TIDFromTime(t time.Time) TID {
 	if year < 0 {
 		return 0
 	}
-	minutes := uint64((((year*12+int(t.Month())-1)*31+t.Day()-1)*24+t.Hour())*60 + t.Minute())
+	days := (uint64(year)*12+uint64(t.Month())-1)*31 + uint64(t.Day()) - 1
+	minutes := days*24*60 + uint64(t.Hour()*60+t.Minute())
 	if minutes >= 1<<31 {
 		return MaxTID
 	}
@@ -116,8 +117,8 @@ func TIDFromTime(t time.Time) TID {
 // Time returns the moment that t encodes, in UTC, to the nearest nanosecond
 // that converts back to the same tid.
 func (t TID) Time() time.Time {
-	m := int(t >> 32)
-	year, m := m/(12*31*24*60)+1900, m%(12*31*24*60)
+	const minutesPerYear = 12 * 31 * 24 * 60
+	year, m := int(t>>32/minutesPerYear)+1900, int(t>>32%minutesPerYear)
 	month, m := m/(31*24*60)+1, m%(31*24*60)
 	day, m := m/(24*60)+1, m%(24*60)
 	hi, lo := bits.Mul64(uint64(t&0xffffffff), minute)

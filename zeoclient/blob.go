@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/portablefs"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
@@ -54,7 +55,7 @@ func (d *download) release() {
 
 // spool copies a blob to a temporary file without a name.
 func (s *Storage) spool(ctx context.Context, blob io.Reader) (*os.File, error) {
-	file, err := os.CreateTemp(s.opts.TempDir, "zeoclient-*.blob")
+	file, err := portablefs.CreateTemp(s.opts.TempDir, "zeoclient-*.blob")
 	if err != nil {
 		return nil, noRoom(err)
 	}
@@ -176,7 +177,7 @@ func (s *Storage) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raid
 	if d.err != nil {
 		return nil, c.mapped(zeowire.SendBlob, d.err)
 	}
-	file, err := os.Open(d.file.Name())
+	file, err := portablefs.Open(d.file.Name())
 	if err != nil {
 		return nil, noRoom(err)
 	}
@@ -185,7 +186,7 @@ func (s *Storage) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raid
 
 // join takes part in a download, and begins it if nobody did yet.
 func (s *Storage) join(ctx context.Context, c *conn, key blobKey) (*download, error) {
-	file, err := os.CreateTemp(s.opts.TempDir, "zeoclient-*.blob")
+	file, err := portablefs.CreateTemp(s.opts.TempDir, "zeoclient-*.blob")
 	if err != nil {
 		return nil, noRoom(err)
 	}

@@ -12,7 +12,7 @@ import (
 
 // read is the reader's goroutine; it ends with the connection. A message has most bytes at most.
 func (c *conn) read(frames *zeowire.FrameReader, most int64) {
-	decoder := &zeowire.Decoder{Encoding: c.encoding, MaxItems: maxItems, MaxBytes: int(most)}
+	decoder := &zeowire.Decoder{Encoding: c.encoding, MaxItems: maxItems, MaxBytes: most}
 	defer c.flushAnswers()
 	begun, part := false, false // of a long message, which is a part of a blob
 	frames.OnLarge(func(int64) error {

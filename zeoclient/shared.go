@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/blobdir"
+	"github.com/zeoraid/raidstorage/internal/portablefs"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
@@ -102,7 +103,7 @@ func (d *sharedDir) createFile(folder string) (file *os.File, err error) {
 			return nil, err
 		}
 		name := filepath.Join(folder, fmt.Sprintf("raidstorage-%016x.tmp", rand.Uint64()))
-		file, err = os.OpenFile(name, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o666)
+		file, err = portablefs.OpenFile(name, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o666)
 		if err == nil || !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fs.ErrExist) {
 			break
 		}
@@ -123,7 +124,7 @@ func (d *sharedDir) open(oid raidstorage.OID, serial raidstorage.TID) (*os.File,
 	}
 	var file *os.File
 	if err == nil {
-		file, err = os.Open(path)
+		file, err = portablefs.Open(path)
 	}
 	if err != nil {
 		return nil, &BlobDirError{Dir: d.path, Err: err}

@@ -92,7 +92,7 @@ func (o *outbox) newsLocked(encode func(w *zeowire.Writer) error) (bool, error) 
 	}
 	b, most := &o.backlogs, o.most()
 	largest := max(b.queued.largest, b.writing.largest)
-	if b.unseen-largest > most || b.queued.news+b.writing.news-largest > patientLimits*most {
+	if b.unseen-largest > most || int64(b.queued.news+b.writing.news-largest) > patientLimits*int64(most) {
 		o.slow = true
 		o.endLocked()
 		o.cut() // the writer may be waiting for the client

@@ -190,7 +190,7 @@ func (c *conn) readCalls() (err error) {
 			}
 			c.r.frames.SetLimit(c.srv.cfg.MaxFrameBytes)
 			c.r.frames.OnLarge(c.receiveLarge)
-			c.r.decoder = zeowire.Decoder{Encoding: c.encoding, MaxBytes: int(c.srv.cfg.MaxFrameBytes)}
+			c.r.decoder = zeowire.Decoder{Encoding: c.encoding, MaxBytes: c.srv.cfg.MaxFrameBytes}
 			if err := c.nc.SetReadDeadline(time.Time{}); err != nil {
 				return err
 			}

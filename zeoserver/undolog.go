@@ -3,6 +3,7 @@ package zeoserver
 import (
 	"context"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 
@@ -157,7 +158,7 @@ func (c *conn) undoInfo(k call, args *arguments) error {
 			return
 		}
 		pairs, _ := v.Pairs()
-		k.finish(c.listUndo(c.dead, u, int(min(first, 1<<31)), int(min(max(limit, 0), maxHistory)), pairs))
+		k.finish(c.listUndo(c.dead, u, int(min(first, math.MaxInt32)), int(min(max(limit, 0), maxHistory)), pairs))
 	})
 }
 

@@ -8,6 +8,8 @@ import (
 	"os"
 	"sync"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/portablefs"
 )
 
 const (
@@ -72,9 +74,9 @@ func (d *Disks) create(dirs []string, pattern string, in func(dir, pattern strin
 }
 
 func createIn(dir, pattern string) (made, error) {
-	f, err := os.CreateTemp(dir, pattern)
+	f, err := portablefs.CreateTemp(dir, pattern)
 	if errors.Is(err, os.ErrNotExist) && os.Mkdir(dir, 0o700) == nil {
-		f, err = os.CreateTemp(dir, pattern)
+		f, err = portablefs.CreateTemp(dir, pattern)
 	}
 	if err != nil {
 		return made{}, err

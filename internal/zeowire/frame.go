@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"io"
+	"math"
 )
 
 const (
@@ -45,7 +46,7 @@ func (f *FrameReader) SetLimit(limit int64) {
 	if limit <= 0 || limit > maxFrameLength {
 		limit = maxFrameLength
 	}
-	f.limit = limit
+	f.limit = min(limit, math.MaxInt) // a longer frame does not fit in a slice on 32-bit platforms
 }
 
 // OnLarge has f called before a buffer of more than 64 KiB is made, with its size, and then

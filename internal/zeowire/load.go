@@ -28,7 +28,7 @@ func loadFormOf(e Encoding) (loadForm, bool) {
 func (d *Decoder) loadCall(body []byte) (Message, bool) {
 	f, ok := loadFormOf(d.Encoding)
 	if !ok || len(body) != len(f.head)+2*len(f.next)+len(f.name)+len(f.end)+4*8 || d.MaxDepth != 0 || d.MaxItems != 0 ||
-		d.MaxBytes != 0 && d.MaxBytes < len(body) {
+		d.MaxBytes != 0 && d.MaxBytes < int64(len(body)) {
 		return Message{}, false
 	}
 	rest, same := body, true

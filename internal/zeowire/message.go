@@ -181,9 +181,9 @@ func messageOf(items []Value) (Message, string) {
 type Decoder struct {
 	Encoding Encoding
 	// Limits of a message: 0 stands for the default.
-	MaxDepth int // of containers in each other; 64, at most 1000
-	MaxItems int // values in all, those that a memo repeats counted each time; 1<<20
-	MaxBytes int // of texts and bytes in all, likewise; 1<<30
+	MaxDepth int   // of containers in each other; 64, at most 1000
+	MaxItems int   // values in all, those that a memo repeats counted each time; 1<<20
+	MaxBytes int64 // of texts and bytes in all, likewise; 1<<30
 
 	arena  []Value // where items of the last message are
 	pickle pickleMachine
@@ -270,7 +270,7 @@ func (d *Decoder) room(n int) []Value {
 	return d.arena[start : start+n : start+n]
 }
 
-func orDefault(n, def int) int {
+func orDefault[T int | int64](n, def T) T {
 	if n <= 0 {
 		return def
 	}

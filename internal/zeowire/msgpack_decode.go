@@ -12,9 +12,9 @@ type unpacker struct {
 	body     []byte
 	pos      int
 	maxDepth int
-	left     int // values that may still come
-	promised int // values that the containers under way still need
-	leftData int // bytes of text and bytes that may still come
+	left     int   // values that may still come
+	promised int   // values that the containers under way still need
+	leftData int64 // bytes of text and bytes that may still come
 }
 
 func (d *Decoder) unpackAll(body []byte) (Value, error) {
@@ -140,14 +140,14 @@ func (u *unpacker) container(kind Kind, count uint32, start, depth int) (Value, 
 }
 
 func (u *unpacker) data(kind Kind, n uint32, start int) (Value, error) {
-	if int64(n) > int64(u.leftData) {
+	if int64(n) > u.leftData {
 		return Value{}, u.d.fail(start, "too many bytes")
 	}
 	b, err := u.take(int(n))
 	if err != nil {
 		return Value{}, err
 	}
-	u.leftData -= len(b)
+	u.leftData -= int64(n)
 	if kind == KindText && !validText(b, false) {
 		return Value{}, u.d.fail(start, "string is not valid UTF-8")
 	}
@@ -155,7 +155,7 @@ func (u *unpacker) data(kind Kind, n uint32, start int) (Value, error) {
 }
 
 func (u *unpacker) take(n int) ([]byte, error) {
-	if n > len(u.body)-u.pos {
+	if uint(n) > uint(len(u.body)-u.pos) { // a length of 2 GiB or more is negative in 32 bits
 		return nil, u.d.fail(u.pos, "truncated message")
 	}
 	b := u.body[u.pos : u.pos+n : u.pos+n]

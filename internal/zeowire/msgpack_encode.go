@@ -91,7 +91,7 @@ func (e *msgpackEncoder) value(v Value, depth int) {
 		e.reason = "nested too deeply"
 		return
 	}
-	if len(v.data) > math.MaxUint32 || len(v.items)/2 > math.MaxUint32 {
+	if int64(len(v.data)) > math.MaxUint32 || int64(len(v.items)/2) > math.MaxUint32 {
 		e.reason = "value is 4 GiB or larger"
 		return
 	}

@@ -48,7 +48,7 @@ func (m *pickleMachine) pushData(class []byte, args entry, newObj bool) error {
 	if args.v.hasGlobal() {
 		return m.fail("expected a value, found a class")
 	}
-	c := cost{depth: 1, items: 1, bytes: len(class)}
+	c := cost{depth: 1, items: 1, bytes: int64(len(class))}
 	if err := m.add(&c, args.cost); err != nil {
 		return err
 	}

@@ -38,7 +38,7 @@ func (m *pickleMachine) add(c *cost, item cost) error {
 	c.depth = max(c.depth, item.depth+1)
 	c.items += item.items
 	c.bytes += item.bytes
-	m.work += item.items + item.bytes/64
+	m.work += item.items + int(item.bytes/64)
 	switch {
 	case m.work > max(maxWork, len(m.body)/16)+m.maxItems:
 		return m.fail("decoding work limit exceeded")

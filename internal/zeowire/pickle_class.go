@@ -183,7 +183,7 @@ func isGlobal(v Value, what uint64) bool { return v.kind == kindGlobal && v.num 
 
 // pushException pushes an exception, to which attributes may be added yet.
 func (m *pickleMachine) pushException(class []byte, args, attrs entry) error {
-	c := cost{depth: 1, items: 1, bytes: len(class)}
+	c := cost{depth: 1, items: 1, bytes: int64(len(class))}
 	if err := m.add(&c, args.cost); err != nil {
 		return err
 	}
@@ -242,7 +242,7 @@ func (m *pickleMachine) setState() error {
 			return m.fail("invalid Prefix state")
 		}
 		o.v.data = path
-		o.cost.bytes = len(path)
+		o.cost.bytes = int64(len(path))
 		return nil
 	case KindObject:
 		if len(o.v.items) > 1 {

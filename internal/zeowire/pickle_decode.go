@@ -26,7 +26,7 @@ type pickleMachine struct {
 	op       int // offset of the current opcode
 	maxDepth int
 	maxItems int
-	maxBytes int
+	maxBytes int64
 	work     int // what was moved about, see add
 	called   int // pairs of which dicts were made, see callDict
 	stack    []entry
@@ -44,7 +44,8 @@ type entry struct {
 
 // cost is how large a value is, written out in full.
 type cost struct {
-	depth, items, bytes int
+	depth, items int
+	bytes        int64 // sums of two values near the limit overflow 32 bits
 }
 
 // object is a list, dict, exception or prefix that is being built.
@@ -207,7 +208,7 @@ func (m *pickleMachine) administer(op byte, arg []byte) error {
 
 // push puts a value on the stack that contains no other.
 func (m *pickleMachine) push(v Value) error {
-	return m.pushEntry(entry{v: v, cost: cost{items: 1, bytes: len(v.data)}})
+	return m.pushEntry(entry{v: v, cost: cost{items: 1, bytes: int64(len(v.data))}})
 }
 
 func (m *pickleMachine) pushEntry(e entry) error {

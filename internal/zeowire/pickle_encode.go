@@ -123,7 +123,7 @@ func (e *pickleEncoder) value(v Value, depth int) {
 
 func (e *pickleEncoder) counted(v Value) {
 	switch {
-	case len(v.data) > math.MaxUint32:
+	case int64(len(v.data)) > math.MaxUint32:
 		e.reason = "string or bytes value is 4 GiB or larger"
 	case e.python2 && len(v.data) > math.MaxInt32:
 		e.reason = "string or bytes value is 2 GiB or larger, which Python 2 cannot read"
