@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 
 	"github.com/hashicorp/go-multierror"
+
+	"github.com/zeoraid/raidstorage/internal/health"
 )
 
 // Mirror is a [Storage] that keeps a full replica on each of several backends. Use [Open] to
@@ -20,6 +22,8 @@ import (
 // throttle, then mu. The mirror never calls a backend, membership store, logger or callback
 // while it holds one of the last three.
 type Mirror struct {
+	healthLink // for package zeoserver
+
 	cfg      Config          // immutable after Open, with all defaults; see tuned for what Change changes
 	ctx      context.Context // ends when the mirror closes
 	stop     context.CancelFunc
@@ -101,6 +105,7 @@ func Open(ctx context.Context, cfg Config) (*Mirror, error) {
 		joined:      make(chan struct{}, 1),
 		ended:       make(chan struct{}),
 	}
+	m.healthLink = health.LinkTo(healthMonitor{m})
 	m.ctx, m.stop = context.WithCancel(context.Background())
 	m.view.Store(&view{})
 	m.tuning.Store(m.cfg.tuning())

@@ -4,6 +4,8 @@ import (
 	"log/slog"
 	"slices"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/health"
 )
 
 // Kinds of the warnings that this package raises.
@@ -116,3 +118,17 @@ func (m *Mirror) publishWarningLocked(w Warning, cleared bool) {
 	m.tell(Event{Kind: EventWarning, Time: m.now(), Condition: m.conditionLocked(),
 		Backend: w.Backend, Reason: w.Message, Warning: &w, Cleared: cleared})
 }
+
+// healthLink is embedded under this name to keep the field unexported.
+type healthLink = health.Link
+
+// healthMonitor implements [health.Monitor].
+type healthMonitor struct{ m *Mirror }
+
+func (h healthMonitor) Failed() bool { return h.m.Status().Condition == Failed }
+
+func (h healthMonitor) Warn(kind, message, hint string, since time.Time) {
+	h.m.SetWarning(Warning{Kind: kind, Message: message, Hint: hint, Since: since})
+}
+
+func (h healthMonitor) Clear(kind string) { h.m.ClearWarning(kind, "") }

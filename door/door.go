@@ -24,8 +24,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Options configures the proxy. Zero values select the defaults.
@@ -47,11 +47,11 @@ type Options struct {
 
 const defaultMaxClients = 1000
 
-// Validate checks the options and returns a [*raidstorage.InvalidError] for each problem, joined.
+// Validate checks the options and returns a [*storage.InvalidError] for each problem, joined.
 func (o Options) Validate() error {
 	var errs []error
 	wrong := func(reason string) {
-		errs = append(errs, &raidstorage.InvalidError{Op: "proxy options", Reason: reason})
+		errs = append(errs, &storage.InvalidError{Op: "proxy options", Reason: reason})
 	}
 	if len(o.Servers) == 0 {
 		wrong("at least one server is required")

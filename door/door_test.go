@@ -12,7 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -280,7 +280,7 @@ func TestOptionsThatCannotWork(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, invalid := errors.AsType[*raidstorage.InvalidError](Serve(t.Context(), l, o)); !invalid {
+		if _, invalid := errors.AsType[*storage.InvalidError](Serve(t.Context(), l, o)); !invalid {
 			t.Errorf("%+v is taken", o)
 		}
 		if l.Close() == nil {

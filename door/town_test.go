@@ -10,8 +10,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -120,7 +120,7 @@ func (s *sleeper) Write(b []byte) (int, error) {
 func (w *town) serve(address string, cfg zeoserver.Config) (h *house, end func()) {
 	w.t.Helper()
 	if cfg.Storages == nil {
-		cfg.Storages = map[string]raidstorage.Storage{"main": &memstorage.Storage{}}
+		cfg.Storages = map[string]storage.Storage{"main": &memstorage.Storage{}}
 	}
 	cfg.HandshakeTimeout = 24 * time.Hour // the tests' clients do not register
 	server, err := zeoserver.New(cfg)

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -28,8 +28,8 @@ func benchmarkLoads(b *testing.B, opts zeoclient.Options) {
 				opts.CacheBytes = cache
 				s := open(b, opts)
 				defer s.Close()
-				data := make(map[raidstorage.OID]string, objects)
-				for oid := range raidstorage.OID(objects) {
+				data := make(map[storage.OID]string, objects)
+				for oid := range storage.OID(objects) {
 					data[oid] = string(make([]byte, 1000))
 				}
 				storagetest.Commit(b, s, data)
@@ -39,7 +39,7 @@ func benchmarkLoads(b *testing.B, opts zeoclient.Options) {
 				for worker := range inFlight {
 					wg.Go(func() {
 						for n := worker; n < b.N; n += inFlight {
-							if _, err := s.LoadBefore(b.Context(), raidstorage.OID(n%objects), raidstorage.MaxTID); err != nil {
+							if _, err := s.LoadBefore(b.Context(), storage.OID(n%objects), storage.MaxTID); err != nil {
 								b.Error(err)
 								return
 							}
@@ -58,24 +58,24 @@ func benchmarkCommits(b *testing.B, opts zeoclient.Options) {
 	s := open(b, opts)
 	defer s.Close()
 	data := make([]byte, 1000)
-	serials := map[raidstorage.OID]raidstorage.TID{}
-	for oid := range raidstorage.OID(5) {
-		if rev, err := s.LoadBefore(b.Context(), oid, raidstorage.MaxTID); err == nil {
+	serials := map[storage.OID]storage.TID{}
+	for oid := range storage.OID(5) {
+		if rev, err := s.LoadBefore(b.Context(), oid, storage.MaxTID); err == nil {
 			serials[oid] = rev.Serial
 		}
 	}
 	b.ReportAllocs()
 	b.ResetTimer()
 	for range b.N {
-		tid := storagetest.Transact(b, s, raidstorage.Meta{User: []byte("u")}, func(txn raidstorage.Txn) error {
-			for oid := range raidstorage.OID(5) {
+		tid := storagetest.Transact(b, s, storage.Meta{User: []byte("u")}, func(txn storage.Txn) error {
+			for oid := range storage.OID(5) {
 				if err := txn.Store(b.Context(), oid, serials[oid], data); err != nil {
 					return err
 				}
 			}
 			return nil
 		})
-		for oid := range raidstorage.OID(5) {
+		for oid := range storage.OID(5) {
 			serials[oid] = tid
 		}
 	}

@@ -8,9 +8,9 @@ import (
 	"os"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/portablefs"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Blobs are never whole in memory: on their way they are in temporary files, whose
@@ -22,8 +22,8 @@ const blobChunk = 59000
 
 // blobKey names a blob.
 type blobKey struct {
-	oid    raidstorage.OID
-	serial raidstorage.TID
+	oid    storage.OID
+	serial storage.TID
 }
 
 // download is a blob on its way here. All who want the same one share it. The reader
@@ -77,7 +77,7 @@ func (s *Storage) spool(ctx context.Context, blob io.Reader) (*os.File, error) {
 // noRoom is the error where this machine has no place for a blob on its way. It says nothing
 // against the server: a mirror must not give up its copies for it.
 func noRoom(err error) error {
-	return &raidstorage.UnavailableError{Err: fmt.Errorf("cannot write blob to a temporary file: %w", err)}
+	return &storage.UnavailableError{Err: fmt.Errorf("cannot write blob to a temporary file: %w", err)}
 }
 
 // contextReader stops reading when its context ends.
@@ -145,10 +145,10 @@ func (t *txn) uploadChunks(ctx context.Context, o *op) error {
 	}
 }
 
-// OpenBlob implements [raidstorage.BlobLoader]. With a shared blob directory it
+// OpenBlob implements [storage.BlobLoader]. With a shared blob directory it
 // opens the server's file. Otherwise it downloads the entire blob to a
 // temporary file. Concurrent calls for the same blob share one download.
-func (s *Storage) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) (io.ReadCloser, error) {
+func (s *Storage) OpenBlob(ctx context.Context, oid storage.OID, serial storage.TID) (io.ReadCloser, error) {
 	leave, c, err := s.enter(ctx)
 	if err != nil {
 		return nil, err
@@ -172,7 +172,7 @@ func (s *Storage) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raid
 		return nil, ctx.Err()
 	}
 	if isNotFound(d.err) {
-		return nil, &raidstorage.NotFoundError{OID: oid, Serial: serial}
+		return nil, &storage.NotFoundError{OID: oid, Serial: serial}
 	}
 	if d.err != nil {
 		return nil, c.mapped(zeowire.SendBlob, d.err)

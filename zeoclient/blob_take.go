@@ -6,8 +6,8 @@ import (
 	"io"
 	"sync"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // The bytes of a blob need no transaction in ZEO's protocol: only storeBlobEnd, which follows
@@ -40,14 +40,14 @@ type early struct {
 type takenBlob struct {
 	s     *Storage
 	c     *conn
-	blob  raidstorage.NewBlob
+	blob  storage.NewBlob
 	begun bool // the server has something of it; guarded by early.mu
 	whole bool // it has all; likewise
 }
 
-// TakeBlobs implements [raidstorage.BlobTaker].
-func (s *Storage) TakeBlobs(ctx context.Context, blobs []raidstorage.NewBlob) ([]raidstorage.TakenBlob, error) {
-	all := make([]raidstorage.TakenBlob, len(blobs))
+// TakeBlobs implements [storage.BlobTaker].
+func (s *Storage) TakeBlobs(ctx context.Context, blobs []storage.NewBlob) ([]storage.TakenBlob, error) {
+	all := make([]storage.TakenBlob, len(blobs))
 	if len(blobs) == 0 {
 		return all, nil
 	}
@@ -165,7 +165,7 @@ func readFull(r io.Reader, p []byte) (n int, err error) {
 	return n, err
 }
 
-// Open implements raidstorage.TakenBlob.
+// Open implements storage.TakenBlob.
 func (b *takenBlob) Open(context.Context) (io.ReadCloser, error) {
 	return &takenReader{b.blob.Reader(), b}, nil
 }
@@ -179,7 +179,7 @@ type takenReader struct {
 // Close implements io.Closer.
 func (*takenReader) Close() error { return nil }
 
-// Release implements raidstorage.TakenBlob. If no transaction has got the blob the server drops
+// Release implements storage.TakenBlob. If no transaction has got the blob the server drops
 // it.
 func (b *takenBlob) Release() {
 	e := &b.s.early

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // forgetsBlobs is how the server of the first released version takes blobs: it forgets one when a
@@ -37,7 +37,7 @@ func TestAServerThatDropsBlobsWithoutATransaction(t *testing.T) {
 	s := connectTo(t, f, nil)
 	for range 2 {
 		blob := io.NewSectionReader(strings.NewReader("content"), 0, 7)
-		taken, err := s.TakeBlobs(t.Context(), []raidstorage.NewBlob{{OID: 1, Bytes: blob}})
+		taken, err := s.TakeBlobs(t.Context(), []storage.NewBlob{{OID: 1, Bytes: blob}})
 		if err != nil || len(taken) != 1 || taken[0] != nil {
 			t.Fatalf("the server has taken a blob, or the client has failed: %v, %v", taken, err)
 		}
@@ -81,7 +81,7 @@ func TestOthersBesideTheFirstBlobToAnOldServer(t *testing.T) {
 			})
 			return strings.NewReader("content").ReadAt(p, off)
 		})
-		taken, err := s.TakeBlobs(t.Context(), []raidstorage.NewBlob{{OID: 1, Bytes: io.NewSectionReader(blob, 0, 7)}})
+		taken, err := s.TakeBlobs(t.Context(), []storage.NewBlob{{OID: 1, Bytes: io.NewSectionReader(blob, 0, 7)}})
 		if len(taken) > 0 && taken[0] != nil || givesUp && err == nil {
 			t.Errorf("the server has taken the blob, or nobody noticed that it ends early: %v, %v", taken, err)
 		}

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -33,11 +33,11 @@ type blobClient struct {
 	s *zeoclient.Storage
 }
 
-func (c blobClient) take(blobs ...string) []raidstorage.TakenBlob {
+func (c blobClient) take(blobs ...string) []storage.TakenBlob {
 	c.Helper()
-	all := make([]raidstorage.NewBlob, len(blobs))
+	all := make([]storage.NewBlob, len(blobs))
 	for i, content := range blobs {
-		all[i] = raidstorage.NewBlob{OID: raidstorage.OID(100 + i), Bytes: io.NewSectionReader(strings.NewReader(content), 0, int64(len(content)))}
+		all[i] = storage.NewBlob{OID: storage.OID(100 + i), Bytes: io.NewSectionReader(strings.NewReader(content), 0, int64(len(content)))}
 	}
 	taken, err := c.s.TakeBlobs(c.Context(), all)
 	if err != nil {
@@ -47,10 +47,10 @@ func (c blobClient) take(blobs ...string) []raidstorage.TakenBlob {
 }
 
 // commit stores blobs, those that were taken, or else of this content, and looks at them.
-func (c blobClient) commit(from raidstorage.OID, contents []string, taken []raidstorage.TakenBlob) {
+func (c blobClient) commit(from storage.OID, contents []string, taken []storage.TakenBlob) {
 	c.Helper()
 	const record = "\x80\x03cZODB.blob\nBlob\n.\x80\x03N."
-	tid := storagetest.Transact(c, c.s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+	tid := storagetest.Transact(c, c.s, storage.Meta{}, func(txn storage.Txn) error {
 		for i, content := range contents {
 			var blob io.Reader = strings.NewReader(content)
 			if taken[i] != nil {
@@ -61,14 +61,14 @@ func (c blobClient) commit(from raidstorage.OID, contents []string, taken []raid
 				defer opened.Close()
 				blob = opened
 			}
-			if err := raidstorage.StoreBlob(c.Context(), txn, from+raidstorage.OID(i), 0, []byte(record), blob); err != nil {
+			if err := storage.StoreBlob(c.Context(), txn, from+storage.OID(i), 0, []byte(record), blob); err != nil {
 				return err
 			}
 		}
 		return nil
 	})
 	for i, content := range contents {
-		blob, err := c.s.OpenBlob(c.Context(), from+raidstorage.OID(i), tid)
+		blob, err := c.s.OpenBlob(c.Context(), from+storage.OID(i), tid)
 		if err != nil {
 			c.Fatal(err)
 		}
@@ -85,21 +85,21 @@ func testBlobsBeforeVotes(t *testing.T, s *zeoclient.Storage) {
 	t.Helper()
 	c := blobClient{t, s}
 	large := strings.Repeat("0123456789", 50_000)
-	none := make([]raidstorage.TakenBlob, 2)
+	none := make([]storage.TakenBlob, 2)
 
 	// Others commit while it is on its way.
 	reached := make(chan struct{})
 	held := &heldBack{content: large, reached: sync.OnceFunc(func() { close(reached) }), goOn: make(chan struct{})}
-	answer := make(chan []raidstorage.TakenBlob)
+	answer := make(chan []storage.TakenBlob)
 	go func() {
-		taken, err := s.TakeBlobs(context.Background(), []raidstorage.NewBlob{{OID: 1, Bytes: io.NewSectionReader(held, 0, int64(len(large)))}})
+		taken, err := s.TakeBlobs(context.Background(), []storage.NewBlob{{OID: 1, Bytes: io.NewSectionReader(held, 0, int64(len(large)))}})
 		if err != nil {
 			t.Error(err)
 		}
 		answer <- taken
 	}()
 	<-reached
-	storagetest.Commit(t, s, map[raidstorage.OID]string{7: storagetest.Pickled("small")})
+	storagetest.Commit(t, s, map[storage.OID]string{7: storagetest.Pickled("small")})
 	close(held.goOn)
 	taken := <-answer
 	if len(taken) != 1 || taken[0] == nil {
@@ -123,7 +123,7 @@ func testBlobsBeforeVotes(t *testing.T, s *zeoclient.Storage) {
 	held = &heldBack{content: large, reached: sync.OnceFunc(func() { close(reached) }), goOn: make(chan struct{})}
 	refused := make(chan error)
 	go func() {
-		_, err := s.TakeBlobs(context.Background(), []raidstorage.NewBlob{{OID: 1, Bytes: io.NewSectionReader(held, 0, int64(len(large)))}})
+		_, err := s.TakeBlobs(context.Background(), []storage.NewBlob{{OID: 1, Bytes: io.NewSectionReader(held, 0, int64(len(large)))}})
 		refused <- err
 	}()
 	<-reached

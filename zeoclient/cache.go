@@ -4,7 +4,7 @@ import (
 	"container/list"
 	"sync"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // cache keeps revisions in memory, the last used ones, up to a number of bytes. All
@@ -21,17 +21,17 @@ type cache struct {
 	mu      sync.Mutex // guards the fields below
 	bytes   int64
 	used    *list.List // of *revision; the last used one is in front
-	objects map[raidstorage.OID][]*list.Element
-	loads   map[raidstorage.OID]*loading
-	seen    raidstorage.TID
-	latest  raidstorage.TID // the greatest tid of any reply
-	epoch   uint64          // counts connections
+	objects map[storage.OID][]*list.Element
+	loads   map[storage.OID]*loading
+	seen    storage.TID
+	latest  storage.TID // the greatest tid of any reply
+	epoch   uint64      // counts connections
 }
 
 // revision is an object's revision in the cache.
 type revision struct {
-	oid raidstorage.OID
-	raidstorage.Revision
+	oid storage.OID
+	storage.Revision
 }
 
 // revisionOverhead is about what a revision takes besides its data.
@@ -46,14 +46,14 @@ type loading struct {
 func newCache(limit int64) *cache {
 	return &cache{
 		limit: limit, used: list.New(),
-		objects: map[raidstorage.OID][]*list.Element{}, loads: map[raidstorage.OID]*loading{},
+		objects: map[storage.OID][]*list.Element{}, loads: map[storage.OID]*loading{},
 	}
 }
 
 // get returns the revision that a load would return, if it is known for certain.
-func (k *cache) get(oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, bool) {
+func (k *cache) get(oid storage.OID, before storage.TID) (storage.Revision, bool) {
 	if k == nil {
-		return raidstorage.Revision{}, false
+		return storage.Revision{}, false
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -65,17 +65,17 @@ func (k *cache) get(oid raidstorage.OID, before raidstorage.TID) (raidstorage.Re
 		if r.Next == 0 && k.seen < k.latest && before > k.seen+1 {
 			continue // something has happened that we were not told of yet
 		}
-		if r.Next == 0 && before != raidstorage.MaxTID && before > k.seen+1 {
+		if r.Next == 0 && before != storage.MaxTID && before > k.seen+1 {
 			continue // who asks knows more than we do
 		}
 		k.used.MoveToFront(e)
 		return r.Revision, true
 	}
-	return raidstorage.Revision{}, false
+	return storage.Revision{}, false
 }
 
 // begin notes that a load of oid is under way.
-func (k *cache) begin(oid raidstorage.OID) {
+func (k *cache) begin(oid storage.OID) {
 	if k == nil {
 		return
 	}
@@ -90,7 +90,7 @@ func (k *cache) begin(oid raidstorage.OID) {
 }
 
 // end notes that a load is over.
-func (k *cache) end(oid raidstorage.OID) {
+func (k *cache) end(oid storage.OID) {
 	if k == nil {
 		return
 	}
@@ -105,7 +105,7 @@ func (k *cache) end(oid raidstorage.OID) {
 // loaded adds what a load returned, unless the object was changed, or the storage
 // packed, while the load was under way. A revision that was current is added only if
 // its connection is still the one that tells of changes.
-func (k *cache) loaded(epoch uint64, oid raidstorage.OID, r raidstorage.Revision) {
+func (k *cache) loaded(epoch uint64, oid storage.OID, r storage.Revision) {
 	if k == nil {
 		return
 	}
@@ -120,7 +120,7 @@ func (k *cache) loaded(epoch uint64, oid raidstorage.OID, r raidstorage.Revision
 
 // committed notes a commit of ours: data of the objects that are current now, nil for
 // those that are only known to have changed.
-func (k *cache) committed(tid raidstorage.TID, data map[raidstorage.OID][]byte) {
+func (k *cache) committed(tid storage.TID, data map[storage.OID][]byte) {
 	if k == nil {
 		return
 	}
@@ -130,14 +130,14 @@ func (k *cache) committed(tid raidstorage.TID, data map[raidstorage.OID][]byte) 
 	for oid, d := range data {
 		k.endLocked(oid, tid)
 		if d != nil {
-			k.addLocked(oid, raidstorage.Revision{Data: d, Serial: tid})
+			k.addLocked(oid, storage.Revision{Data: d, Serial: tid})
 		}
 	}
 }
 
 // invalidate ends the current revisions of oids. A transaction that names none may
 // have changed any object.
-func (k *cache) invalidate(tid raidstorage.TID, oids []raidstorage.OID) {
+func (k *cache) invalidate(tid storage.TID, oids []storage.OID) {
 	if k == nil {
 		return
 	}
@@ -153,7 +153,7 @@ func (k *cache) invalidate(tid raidstorage.TID, oids []raidstorage.OID) {
 }
 
 // shown notes a tid that a reply has told.
-func (k *cache) shown(tid raidstorage.TID) {
+func (k *cache) shown(tid storage.TID) {
 	if k == nil {
 		return
 	}
@@ -165,7 +165,7 @@ func (k *cache) shown(tid raidstorage.TID) {
 // adopt begins with a new connection, whose server is at last. Unless nothing has
 // happened in between, no revision is known to be current any more. It returns the
 // connection's epoch.
-func (k *cache) adopt(last raidstorage.TID, same bool) uint64 {
+func (k *cache) adopt(last storage.TID, same bool) uint64 {
 	if k == nil {
 		return 0
 	}
@@ -208,19 +208,19 @@ func (k *cache) dropCurrentLocked() {
 }
 
 // endLocked says that tid changed oid.
-func (k *cache) endLocked(oid raidstorage.OID, tid raidstorage.TID) {
+func (k *cache) endLocked(oid storage.OID, tid storage.TID) {
 	if l := k.loads[oid]; l != nil {
 		l.stale = true
 	}
 	for _, e := range k.objects[oid] {
 		if r := e.Value.(*revision); r.Next == 0 && r.Serial < tid {
 			// Others may hold the old value.
-			e.Value = &revision{oid: oid, Revision: raidstorage.Revision{Data: r.Data, Serial: r.Serial, Next: tid}}
+			e.Value = &revision{oid: oid, Revision: storage.Revision{Data: r.Data, Serial: r.Serial, Next: tid}}
 		}
 	}
 }
 
-func (k *cache) addLocked(oid raidstorage.OID, r raidstorage.Revision) {
+func (k *cache) addLocked(oid storage.OID, r storage.Revision) {
 	for _, e := range k.objects[oid] {
 		if e.Value.(*revision).Serial == r.Serial {
 			return

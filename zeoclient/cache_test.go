@@ -3,8 +3,8 @@ package zeoclient
 import (
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // cached opens a client with a cache over a server with one object.
@@ -15,7 +15,7 @@ func cached(t testing.TB) (*fake, *Storage) {
 	return f, connectTo(t, f, func(o *Options) { o.CacheBytes = 1 << 20 })
 }
 
-func wantData(t testing.TB, s *Storage, oid raidstorage.OID, before raidstorage.TID, data string, next raidstorage.TID) {
+func wantData(t testing.TB, s *Storage, oid storage.OID, before storage.TID, data string, next storage.TID) {
 	t.Helper()
 	r, err := s.LoadBefore(bounded(t), oid, before)
 	if err != nil || string(r.Data) != data || r.Next != next {
@@ -27,14 +27,14 @@ func TestCacheSparesTheServer(t *testing.T) {
 	t.Parallel()
 	f, s := cached(t)
 	for range 5 {
-		wantData(t, s, 1, raidstorage.MaxTID, "one", 0)
+		wantData(t, s, 1, storage.MaxTID, "one", 0)
 		wantData(t, s, 1, 11, "one", 0)
 	}
 	if n := f.count(zeowire.LoadBefore); n != 1 {
 		t.Errorf("the server was asked %d times", n)
 	}
-	told := make(chan raidstorage.Invalidation, 10)
-	defer s.Subscribe(func(inv raidstorage.Invalidation) { told <- inv })()
+	told := make(chan storage.Invalidation, 10)
+	defer s.Subscribe(func(inv storage.Invalidation) { told <- inv })()
 	f.commit(20, fakeRecord{1, []byte("new")})
 	<-told
 	wantData(t, s, 1, 20, "one", 20)
@@ -42,14 +42,14 @@ func TestCacheSparesTheServer(t *testing.T) {
 	if n := f.count(zeowire.LoadBefore); n != 1 {
 		t.Errorf("the server was asked %d times", n)
 	}
-	wantData(t, s, 1, raidstorage.MaxTID, "new", 0)
+	wantData(t, s, 1, storage.MaxTID, "new", 0)
 	wantData(t, s, 1, 21, "new", 0)
 	if n := f.count(zeowire.LoadBefore); n != 2 {
 		t.Errorf("the server was asked %d times", n)
 	}
 	f.commit(30, fakeRecord{2, nil}) // names no oid: any may have changed
 	<-told
-	wantData(t, s, 1, raidstorage.MaxTID, "new", 0)
+	wantData(t, s, 1, storage.MaxTID, "new", 0)
 	if n := f.count(zeowire.LoadBefore); n != 3 {
 		t.Errorf("the server was asked %d times", n)
 	}
@@ -58,8 +58,8 @@ func TestCacheSparesTheServer(t *testing.T) {
 func TestCacheKnowsOwnCommits(t *testing.T) {
 	t.Parallel()
 	f, s := cached(t)
-	wantData(t, s, 1, raidstorage.MaxTID, "one", 0)
-	txn, err := s.Begin(bounded(t), raidstorage.Meta{})
+	wantData(t, s, 1, storage.MaxTID, "one", 0)
+	txn, err := s.Begin(bounded(t), storage.Meta{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -69,12 +69,12 @@ func TestCacheKnowsOwnCommits(t *testing.T) {
 	if _, err := txn.Vote(bounded(t)); err != nil {
 		t.Fatal(err)
 	}
-	wantData(t, s, 1, raidstorage.MaxTID, "one", 0)
+	wantData(t, s, 1, storage.MaxTID, "one", 0)
 	tid, err := txn.Finish(bounded(t))
 	if err != nil {
 		t.Fatal(err)
 	}
-	wantData(t, s, 1, raidstorage.MaxTID, "mine", 0)
+	wantData(t, s, 1, storage.MaxTID, "mine", 0)
 	wantData(t, s, 1, tid, "one", tid)
 	if n := f.count(zeowire.LoadBefore); n != 1 {
 		t.Errorf("the server was asked %d times", n)
@@ -101,8 +101,8 @@ func TestInvalidationDuringALoad(t *testing.T) {
 		c.flushLocked()
 		return true
 	})
-	wantData(t, s, 1, raidstorage.MaxTID, "one", 0)
-	wantData(t, s, 1, raidstorage.MaxTID, "new", 0)
+	wantData(t, s, 1, storage.MaxTID, "one", 0)
+	wantData(t, s, 1, storage.MaxTID, "new", 0)
 }
 
 // TestReplyThatKnowsMore: Python's server may show a transaction in a reply before it
@@ -110,7 +110,7 @@ func TestInvalidationDuringALoad(t *testing.T) {
 func TestReplyThatKnowsMore(t *testing.T) {
 	t.Parallel()
 	f, s := cached(t)
-	wantData(t, s, 1, raidstorage.MaxTID, "one", 0)
+	wantData(t, s, 1, storage.MaxTID, "one", 0)
 	f.mu.Lock()
 	f.log = append(f.log, fakeTxn{20, []fakeRecord{{1, []byte("new")}}}) // not told
 	f.mu.Unlock()
@@ -118,14 +118,14 @@ func TestReplyThatKnowsMore(t *testing.T) {
 		t.Fatalf("LastTID = %v, %v", last, err)
 	}
 	wantData(t, s, 1, 21, "new", 0)
-	wantData(t, s, 1, raidstorage.MaxTID, "new", 0)
+	wantData(t, s, 1, storage.MaxTID, "new", 0)
 	wantData(t, s, 1, 11, "one", 0) // it was so at 10
 }
 
 func TestCacheIsDroppedWhenTransactionsWereMissed(t *testing.T) {
 	t.Parallel()
 	f, s := cached(t)
-	wantData(t, s, 1, raidstorage.MaxTID, "one", 0)
+	wantData(t, s, 1, storage.MaxTID, "one", 0)
 	reconnected := func() {
 		t.Helper()
 		before := f.count(zeowire.GetInfo)
@@ -133,7 +133,7 @@ func TestCacheIsDroppedWhenTransactionsWereMissed(t *testing.T) {
 		until(t, "reconnection", func() bool { _, err := s.LastTID(bounded(t)); return err == nil && f.count(zeowire.GetInfo) > before })
 	}
 	reconnected()
-	wantData(t, s, 1, raidstorage.MaxTID, "one", 0)
+	wantData(t, s, 1, storage.MaxTID, "one", 0)
 	if n := f.count(zeowire.LoadBefore); n != 1 {
 		t.Errorf("the server was asked %d times, though nothing had happened", n)
 	}
@@ -141,7 +141,7 @@ func TestCacheIsDroppedWhenTransactionsWereMissed(t *testing.T) {
 	f.log = append(f.log, fakeTxn{20, []fakeRecord{{1, []byte("new")}}})
 	f.mu.Unlock()
 	reconnected()
-	wantData(t, s, 1, raidstorage.MaxTID, "new", 0)
+	wantData(t, s, 1, storage.MaxTID, "new", 0)
 }
 
 func TestCacheIsDroppedByPacks(t *testing.T) {
@@ -150,13 +150,13 @@ func TestCacheIsDroppedByPacks(t *testing.T) {
 	loads := 0
 	wantLoads := func(more int) {
 		t.Helper()
-		wantData(t, s, 1, raidstorage.MaxTID, "one", 0)
+		wantData(t, s, 1, storage.MaxTID, "one", 0)
 		if loads += more; f.count(zeowire.LoadBefore) != loads {
 			t.Errorf("the server was asked %d times, want %d", f.count(zeowire.LoadBefore), loads)
 		}
 	}
 	wantLoads(1)
-	if err := s.Pack(bounded(t), raidstorage.PackOptions{Through: 10, GC: true}); err != nil {
+	if err := s.Pack(bounded(t), storage.PackOptions{Through: 10, GC: true}); err != nil {
 		t.Fatal(err)
 	}
 	wantLoads(1)
@@ -179,7 +179,7 @@ func TestCacheIsDroppedByPacks(t *testing.T) {
 		}
 		return false
 	})
-	txn, err := s.Begin(bounded(t), raidstorage.Meta{})
+	txn, err := s.Begin(bounded(t), storage.Meta{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -197,18 +197,18 @@ func TestCacheIsBounded(t *testing.T) {
 	const limit = 10_000
 	k := newCache(limit)
 	k.adopt(1000, true)
-	for oid := range raidstorage.OID(100) {
+	for oid := range storage.OID(100) {
 		k.begin(oid)
-		k.loaded(1, oid, raidstorage.Revision{Data: make([]byte, 100*oid), Serial: raidstorage.TID(oid) + 1})
+		k.loaded(1, oid, storage.Revision{Data: make([]byte, 100*oid), Serial: storage.TID(oid) + 1})
 		k.end(oid)
 		if k.bytes > limit {
 			t.Fatalf("%d bytes are kept", k.bytes)
 		}
-		if _, ok := k.get(oid, raidstorage.MaxTID); ok != (100*int64(oid)+revisionOverhead <= limit) {
+		if _, ok := k.get(oid, storage.MaxTID); ok != (100*int64(oid)+revisionOverhead <= limit) {
 			t.Errorf("object %v is kept: %v", oid, ok)
 		}
 	}
-	if _, ok := k.get(1, raidstorage.MaxTID); ok {
+	if _, ok := k.get(1, storage.MaxTID); ok {
 		t.Error("the first object is kept")
 	}
 	for e := range k.objects {

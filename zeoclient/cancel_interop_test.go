@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -24,11 +24,11 @@ func TestCancelledVotesLeaveTheConnectionUsable(t *testing.T) {
 	blob := strings.Repeat("0123456789", 1<<20)
 	cancelled := 0
 	for n := range 40 {
-		txn, err := s.Begin(t.Context(), raidstorage.Meta{})
+		txn, err := s.Begin(t.Context(), storage.Meta{})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := raidstorage.StoreBlob(t.Context(), txn, raidstorage.OID(100+n), 0, []byte(blobRecord), strings.NewReader(blob)); err != nil {
+		if err := storage.StoreBlob(t.Context(), txn, storage.OID(100+n), 0, []byte(blobRecord), strings.NewReader(blob)); err != nil {
 			t.Fatal(err)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Duration(n)*2*time.Millisecond)
@@ -43,7 +43,7 @@ func TestCancelledVotesLeaveTheConnectionUsable(t *testing.T) {
 		if err := txn.Abort(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		storagetest.Commit(t, s, map[raidstorage.OID]string{1: "x"})
+		storagetest.Commit(t, s, map[storage.OID]string{1: "x"})
 	}
 	if cancelled < 2 {
 		t.Errorf("%d votes were cancelled", cancelled)

@@ -6,11 +6,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Check implements [raidstorage.Checker] by sending a request to the server. It
+// Check implements [storage.Checker] by sending a request to the server. It
 // also returns an error if a connection has been lost since [Open], even after
 // a successful reconnect, because the server's database may have been replaced
 // in the meantime.
@@ -54,10 +54,10 @@ func (s *Storage) noteLostLocked(c *conn) {
 	}
 }
 
-// Server implements [raidstorage.Remote]. It returns the configured addresses.
+// Server implements [storage.Remote]. It returns the configured addresses.
 func (s *Storage) Server() string { return strings.Join(s.opts.Addresses, ",") }
 
-// Heard implements [raidstorage.Remote]. It returns the time of the last
+// Heard implements [storage.Remote]. It returns the time of the last
 // contact with the server, or the zero time while disconnected.
 func (s *Storage) Heard() time.Time {
 	s.mu.Lock()
@@ -72,4 +72,4 @@ func (s *Storage) Heard() time.Time {
 	return time.Unix(0, c.sign.Load())
 }
 
-var _ raidstorage.Remote = (*Storage)(nil)
+var _ storage.Remote = (*Storage)(nil)

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // TestCheckTellsOfALostConnection: a new one does not make up for it, as the server may have
@@ -59,7 +59,7 @@ func TestASilentServerLosesItsConnection(t *testing.T) {
 		t.Errorf("a server that answers pings: %v", err)
 	}
 	silent.Store(true)
-	_, err := s.LoadBefore(bounded(t), 1, raidstorage.MaxTID)
+	_, err := s.LoadBefore(bounded(t), 1, storage.MaxTID)
 	wantError[*TimeoutError](t, "a load", err)
 }
 

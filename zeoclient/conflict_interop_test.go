@@ -6,7 +6,7 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -29,9 +29,9 @@ func TestConflictsThatTheServerWouldResolve(t *testing.T) {
 			s := open(t, server.options(t))
 			defer s.Close()
 			for _, record := range []func(byte) string{length, func(n byte) string { return storagetest.Pickled(string(rune(n))) }} {
-				first := storagetest.Commit(t, s, map[raidstorage.OID]string{1: record(5)})
-				second := storagetest.Commit(t, s, map[raidstorage.OID]string{1: record(6)})
-				txn, err := s.Begin(t.Context(), raidstorage.Meta{})
+				first := storagetest.Commit(t, s, map[storage.OID]string{1: record(5)})
+				second := storagetest.Commit(t, s, map[storage.OID]string{1: record(6)})
+				txn, err := s.Begin(t.Context(), storage.Meta{})
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -39,12 +39,12 @@ func TestConflictsThatTheServerWouldResolve(t *testing.T) {
 					t.Fatal(err)
 				}
 				_, err = txn.Vote(t.Context())
-				want := raidstorage.ConflictError{OID: 1, Committed: second, Read: first}
-				if got, ok := errors.AsType[*raidstorage.ConflictError](err); !ok || *got != want {
+				want := storage.ConflictError{OID: 1, Committed: second, Read: first}
+				if got, ok := errors.AsType[*storage.ConflictError](err); !ok || *got != want {
 					t.Errorf("Vote returned %v, want %v", err, &want)
 				}
-				storagetest.Commit(t, s, map[raidstorage.OID]string{2: record(1)})
-				if rev, err := s.LoadBefore(t.Context(), 1, raidstorage.MaxTID); err != nil || string(rev.Data) != record(6) || rev.Serial != second {
+				storagetest.Commit(t, s, map[storage.OID]string{2: record(1)})
+				if rev, err := s.LoadBefore(t.Context(), 1, storage.MaxTID); err != nil || string(rev.Data) != record(6) || rev.Serial != second {
 					t.Errorf("LoadBefore = %q of %v, %v", rev.Data, rev.Serial, err)
 				}
 			}

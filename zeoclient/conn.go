@@ -9,9 +9,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // A connection has two goroutines. The writer writes what callers cannot write at once
@@ -62,10 +62,10 @@ type conn struct {
 	readOnly bool          // registered so; immutable once connected
 	info     serverInfo    // likewise
 
-	claimed raidstorage.TID // what the server answered to register; immutable once connected
-	before  raidstorage.TID // what earlier connections had told of; likewise
-	phantom atomic.Uint64   // a last tid of the server that its log does not have, 0: none
-	end     atomic.Uint64   // where the log ends then; set before phantom
+	claimed storage.TID   // what the server answered to register; immutable once connected
+	before  storage.TID   // what earlier connections had told of; likewise
+	phantom atomic.Uint64 // a last tid of the server that its log does not have, 0: none
+	end     atomic.Uint64 // where the log ends then; set before phantom
 
 	ids        atomic.Int64
 	heard      atomic.Uint64 // frames, and pieces of long ones, received
@@ -82,10 +82,10 @@ type conn struct {
 	epoch      uint64        // of the cache, when the connection was made; the reader's
 	// early is the last transaction that the server told of before it answered register;
 	// the reader's, as is registered.
-	early      raidstorage.TID
+	early      storage.TID
 	registered bool
-	in         *bufio.Reader            // what the reader reads
-	unflushed  []raidstorage.LoadAnswer // answered, see startload.go; the reader's
+	in         *bufio.Reader        // what the reader reads
+	unflushed  []storage.LoadAnswer // answered, see startload.go; the reader's
 
 	mu        sync.Mutex // guards the fields below
 	calls     map[int64]*call
@@ -104,7 +104,7 @@ type conn struct {
 
 // sink is told what a connection's reader sees, in its order.
 type sink interface {
-	invalidated(c *conn, tid raidstorage.TID, oids []raidstorage.OID)
+	invalidated(c *conn, tid storage.TID, oids []storage.OID)
 	packed() // perhaps
 }
 

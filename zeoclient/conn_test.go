@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // bounded ends when what must happen did not.
@@ -71,7 +71,7 @@ func workload(ctx context.Context, s *Storage) error {
 	if err != nil {
 		return fmt.Errorf("new oids: %w", err)
 	}
-	txn, err := s.Begin(ctx, raidstorage.Meta{})
+	txn, err := s.Begin(ctx, storage.Meta{})
 	if err != nil {
 		return err
 	}
@@ -81,7 +81,7 @@ func workload(ctx context.Context, s *Storage) error {
 	}
 	const blobRecord = "\x80\x03cZODB.blob\nBlob\n.\x80\x03N."
 	content := strings.Repeat("blob", 40000)
-	if err := raidstorage.StoreBlob(ctx, txn, oids[1], 0, []byte(blobRecord), strings.NewReader(content)); err != nil {
+	if err := storage.StoreBlob(ctx, txn, oids[1], 0, []byte(blobRecord), strings.NewReader(content)); err != nil {
 		return err
 	}
 	if _, err := txn.Vote(ctx); err != nil {
@@ -91,7 +91,7 @@ func workload(ctx context.Context, s *Storage) error {
 	if err != nil {
 		return fmt.Errorf("finish: %w", err)
 	}
-	r, err := s.LoadBefore(ctx, oids[0], raidstorage.MaxTID)
+	r, err := s.LoadBefore(ctx, oids[0], storage.MaxTID)
 	if err != nil {
 		return fmt.Errorf("load: %w", err)
 	}
@@ -175,7 +175,7 @@ func TestConnectionLostAtEveryMessage(t *testing.T) {
 					}
 					break
 				}
-				if err != nil && raidstorage.Classify(err) != raidstorage.ClassFailure {
+				if err != nil && storage.Classify(err) != storage.ClassFailure {
 					t.Errorf("message %d: %v is no failure", n, err)
 				}
 				until(t, "reconnection", func() bool { return workload(bounded(t), s) == nil })
@@ -219,8 +219,8 @@ func TestHostileReplies(t *testing.T) {
 				}
 				// What is right for some call is no error; nothing may hang or panic.
 				err := workload(bounded(t), s)
-				if _, answer := errors.AsType[*raidstorage.NotFoundError](err); err != nil && !answer &&
-					raidstorage.Classify(err) != raidstorage.ClassFailure && raidstorage.Classify(err) != raidstorage.ClassRefusal {
+				if _, answer := errors.AsType[*storage.NotFoundError](err); err != nil && !answer &&
+					storage.Classify(err) != storage.ClassFailure && storage.Classify(err) != storage.ClassRefusal {
 					t.Errorf("%v: %v", v, err)
 				}
 				f.setHook(nil)
@@ -264,7 +264,7 @@ func TestHostileMessages(t *testing.T) {
 				}
 				return false
 			})
-			_, err := s.LoadBefore(bounded(t), 1, raidstorage.MaxTID)
+			_, err := s.LoadBefore(bounded(t), 1, storage.MaxTID)
 			wantError[*ProtocolError](t, "LoadBefore", err)
 			f.setHook(nil)
 			until(t, "a good connection", func() bool { return workload(bounded(t), s) == nil })
@@ -283,15 +283,15 @@ func TestHandshakesThatFail(t *testing.T) {
 		return false
 	})
 	_, err := Open(bounded(t), Options{Addresses: []string{f.address}, Storage: "2"})
-	wantError[*raidstorage.InvalidError](t, "Open of an unknown storage", err)
+	wantError[*storage.InvalidError](t, "Open of an unknown storage", err)
 	f.setHook(func(*fakeConn, zeowire.Message) bool { return true })
 	_, err = Open(bounded(t), Options{Addresses: []string{f.address}, DialTimeout: 50 * time.Millisecond})
-	if err == nil || raidstorage.Classify(err) != raidstorage.ClassFailure {
+	if err == nil || storage.Classify(err) != storage.ClassFailure {
 		t.Errorf("Open at a silent server returned %v", err)
 	}
 	f.stop()
 	_, err = Open(bounded(t), Options{Addresses: []string{f.address}})
-	if err == nil || raidstorage.Classify(err) != raidstorage.ClassFailure {
+	if err == nil || storage.Classify(err) != storage.ClassFailure {
 		t.Errorf("Open without a server returned %v", err)
 	}
 	f.speak('X')
@@ -299,7 +299,7 @@ func TestHandshakesThatFail(t *testing.T) {
 	_, err = Open(bounded(t), Options{Addresses: []string{f.address}})
 	wantError[*ProtocolError](t, "Open of something else", err)
 	_, err = Open(bounded(t), Options{CacheBytes: -1, ReadOnly: true, ReadOnlyFallback: true})
-	wantError[*raidstorage.InvalidError](t, "Open with wrong options", err)
+	wantError[*storage.InvalidError](t, "Open with wrong options", err)
 }
 
 func TestTimeouts(t *testing.T) {
@@ -340,7 +340,7 @@ func TestLateRepliesAreDropped(t *testing.T) {
 	ctx, cancel := context.WithCancel(bounded(t))
 	failed := make(chan error, 1)
 	go func() {
-		_, err := s.LoadBefore(ctx, 1, raidstorage.MaxTID)
+		_, err := s.LoadBefore(ctx, 1, storage.MaxTID)
 		failed <- err
 	}()
 	late := <-came
@@ -350,7 +350,7 @@ func TestLateRepliesAreDropped(t *testing.T) {
 	}
 	held.reply(late, zeowire.Text("not even a revision"))
 	f.setHook(nil)
-	if r, err := s.LoadBefore(bounded(t), 1, raidstorage.MaxTID); err != nil || string(r.Data) != "x" {
+	if r, err := s.LoadBefore(bounded(t), 1, storage.MaxTID); err != nil || string(r.Data) != "x" {
 		t.Errorf("LoadBefore = %q, %v", r.Data, err)
 	}
 	if n := f.count(zeowire.Register); n != 1 {
@@ -365,11 +365,11 @@ func TestWholeTransactionIsOneWrite(t *testing.T) {
 	if _, err := s.LastTID(bounded(t)); err != nil {
 		t.Fatal(err)
 	}
-	txn, err := s.Begin(bounded(t), raidstorage.Meta{})
+	txn, err := s.Begin(bounded(t), storage.Meta{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	for oid := range raidstorage.OID(100) {
+	for oid := range storage.OID(100) {
 		if err := txn.Store(bounded(t), oid, 0, []byte("data")); err != nil {
 			t.Fatal(err)
 		}
@@ -403,7 +403,7 @@ func TestWhatCouldBeStoredCanBeRead(t *testing.T) {
 		}
 		return m.Name == zeowire.LoadBefore
 	})
-	_, err := s.LoadBefore(bounded(t), 1, raidstorage.MaxTID)
+	_, err := s.LoadBefore(bounded(t), 1, storage.MaxTID)
 	if !errors.Is(err, io.ErrUnexpectedEOF) {
 		t.Errorf("instead of a message that breaks off there is %v", err)
 	}

@@ -9,9 +9,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/netio"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // unregisteredFrame bounds a server's messages before it has answered register.
@@ -28,7 +28,7 @@ type serverInfo struct {
 // connect makes a connection to one server, registered and ready. readOnly is how to
 // register. adopt is called in the reader when the server has answered with its last
 // tid; an error of it is the connection's end.
-func (o *Options) connect(ctx context.Context, address string, readOnly bool, events sink, adopt func(*conn, raidstorage.TID) error) (*conn, error) {
+func (o *Options) connect(ctx context.Context, address string, readOnly bool, events sink, adopt func(*conn, storage.TID) error) (*conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, o.DialTimeout)
 	defer cancel()
 	nc, err := o.dial(ctx, address)
@@ -126,9 +126,9 @@ func (o *Options) shakeHands(ctx context.Context, nc net.Conn, in *bufio.Reader)
 }
 
 // register selects the storage, and asks what it is like, in one write.
-func (c *conn) register(ctx context.Context, o *Options, frames *zeowire.FrameReader, adopt func(*conn, raidstorage.TID) error) error {
+func (c *conn) register(ctx context.Context, o *Options, frames *zeowire.FrameReader, adopt func(*conn, storage.TID) error) error {
 	register := c.newCall(zeowire.Register, func(v zeowire.Value) error {
-		last := raidstorage.TID(0)
+		last := storage.TID(0)
 		if !v.IsNone() {
 			var ok bool
 			if last, ok = v.TID(); !ok {
@@ -165,9 +165,9 @@ func (o *Options) refused(server string, err error) error {
 	exc, ok := errors.AsType[*exceptionError](err)
 	switch {
 	case ok && exc.exc.Class == zeowire.ClassReadOnly:
-		return &raidstorage.ReadOnlyError{Storage: o.Name, Reason: "the server is read-only"}
+		return &storage.ReadOnlyError{Storage: o.Name, Reason: "the server is read-only"}
 	case ok && exc.exc.Class == zeowire.ClassValueError:
-		return &raidstorage.InvalidError{Op: "register at " + server, Reason: exc.exc.State().String()}
+		return &storage.InvalidError{Op: "register at " + server, Reason: exc.exc.State().String()}
 	case ok:
 		return &ServerError{Server: server, Call: zeowire.Register, Class: exc.exc.Class, State: exc.exc.State().String()}
 	}

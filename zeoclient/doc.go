@@ -1,4 +1,4 @@
-// Package zeoclient implements [raidstorage.Storage] on top of a remote ZEO
+// Package zeoclient implements [storage.Storage] on top of a remote ZEO
 // server. It works with unmodified Python servers (ZEO 5 and 6) and with
 // package zeoserver.
 //
@@ -9,7 +9,7 @@
 // Every call is bounded by its context and by [Options.CallTimeout], and
 // returns immediately when its context is done. If the server sends an
 // undecodable message, violates the protocol or disconnects, all calls in
-// progress fail with errors of this package, which [raidstorage.Classify]
+// progress fail with errors of this package, which [storage.Classify]
 // treats as storage failures. Transactions that had voted are lost, and the
 // client reconnects in the background. It rejects a server that comes back with
 // an older last tid than before.
@@ -28,6 +28,6 @@
 //     objects that were deleted by a transaction that also stored others.
 //   - Python's FileStorage packs by different rules than the storage contract
 //     when an object is referenced only by later records (see
-//     [raidstorage.KeptFinder]), and it does not report which record is
+//     [storage.KeptFinder]), and it does not report which record is
 //     damaged.
 package zeoclient

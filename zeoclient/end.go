@@ -5,7 +5,7 @@ import (
 	"io"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // A connection that has failed is closed at once. One that is not needed any more ends
@@ -42,7 +42,7 @@ func (c *conn) endLocked(err error) bool {
 	if v, ok := errors.AsType[violation](err); ok {
 		err = &ProtocolError{Server: c.server, Reason: string(v)}
 	}
-	if _, typed := errors.AsType[*ProtocolError](err); !typed && !errors.Is(err, raidstorage.ErrClosed) {
+	if _, typed := errors.AsType[*ProtocolError](err); !typed && !errors.Is(err, storage.ErrClosed) {
 		err = &DisconnectedError{Server: c.server, Err: err}
 	}
 	c.err = err

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // TestCloseHearsTheServerOut closes a storage while the server has much to send: the
@@ -24,7 +24,7 @@ func TestCloseHearsTheServerOut(t *testing.T) {
 	chunk := string(make([]byte, 64<<10))
 	f.atEnd = func(c *fakeConn, err error) {
 		p := parting{read: err, write: <-callEnded}
-		if errors.Is(p.write, raidstorage.ErrClosed) {
+		if errors.Is(p.write, storage.ErrClosed) {
 			p.write = nil
 		}
 		for range 100 { // more than the system takes without somebody who reads

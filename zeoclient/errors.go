@@ -4,11 +4,11 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
-// The errors of this file are failures in the sense of raidstorage.Classify: a mirror
+// The errors of this file are failures in the sense of storage.Classify: a mirror
 // degrades the backend that returns one.
 
 // DisconnectedError reports that there is no connection to the server, or that
@@ -26,7 +26,7 @@ func (e *DisconnectedError) Error() string {
 // as a storage failure. For example, a server that comes back read-only counts
 // as a failure of a storage that was opened for writing.
 func (e *DisconnectedError) Unwrap() error {
-	if e.Err == nil || raidstorage.Classify(e.Err) != raidstorage.ClassFailure {
+	if e.Err == nil || storage.Classify(e.Err) != storage.ClassFailure {
 		return nil
 	}
 	return e.Err
@@ -82,8 +82,8 @@ func (e *ServerError) Error() string {
 // server has lost transactions or serves a different database.
 type BehindError struct {
 	Server string
-	Last   raidstorage.TID // the last tid that the server reports now
-	Seen   raidstorage.TID // the last tid that was reported earlier
+	Last   storage.TID // the last tid that the server reports now
+	Seen   storage.TID // the last tid that was reported earlier
 }
 
 func (e *BehindError) Error() string {

@@ -11,8 +11,8 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // fake is a ZEO server that does what a test tells it: a small storage, and a hook
@@ -25,7 +25,7 @@ type fake struct {
 	listener net.Listener
 	conns    map[*fakeConn]bool
 	log      []fakeTxn
-	nextOID  raidstorage.OID
+	nextOID  storage.OID
 	readOnly bool
 	blobs    map[blobKey]string
 	// hook sees a message first; true: it is done with. It is called by the
@@ -44,12 +44,12 @@ type fake struct {
 }
 
 type fakeTxn struct {
-	tid     raidstorage.TID
+	tid     storage.TID
 	records []fakeRecord
 }
 
 type fakeRecord struct {
-	oid  raidstorage.OID
+	oid  storage.OID
 	data []byte // nil: deleted
 }
 
@@ -70,7 +70,7 @@ type fakeConn struct {
 type fakeIterator struct {
 	txns    []fakeTxn
 	records []fakeRecord
-	tid     raidstorage.TID // the transaction given last, or that of the records
+	tid     storage.TID // the transaction given last, or that of the records
 	isTxn   bool
 	// Records are read from the file of the iterator over the transactions, which a
 	// FileStorage closes at the end.
@@ -163,7 +163,7 @@ func (f *fake) count(name string) int {
 }
 
 // commit adds a transaction, as another client would, and tells all connections.
-func (f *fake) commit(tid raidstorage.TID, records ...fakeRecord) {
+func (f *fake) commit(tid storage.TID, records ...fakeRecord) {
 	f.mu.Lock()
 	f.log = append(f.log, fakeTxn{tid, records})
 	conns := make([]*fakeConn, 0, len(f.conns))
@@ -176,8 +176,8 @@ func (f *fake) commit(tid raidstorage.TID, records ...fakeRecord) {
 	}
 }
 
-func (c *fakeConn) invalidate(tid raidstorage.TID, records []fakeRecord) {
-	var oids []raidstorage.OID
+func (c *fakeConn) invalidate(tid storage.TID, records []fakeRecord) {
+	var oids []storage.OID
 	for _, r := range records {
 		if r.data != nil { // as Python's server does
 			oids = append(oids, r.oid)
@@ -211,13 +211,13 @@ func (c *fakeConn) raw(body string) { _, _ = c.nc.Write([]byte(body)) }
 func (c *fakeConn) async(name string, args ...zeowire.Value) {
 	c.send(zeowire.AsyncCall(name, args...))
 }
-func (f *fake) last() raidstorage.TID {
+func (f *fake) last() storage.TID {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.lastLocked()
 }
 
-func (f *fake) lastLocked() raidstorage.TID {
+func (f *fake) lastLocked() storage.TID {
 	if len(f.log) == 0 {
 		return 0
 	}
@@ -343,7 +343,7 @@ func (c *fakeConn) loadBefore(m zeowire.Message, args []zeowire.Value) {
 	before, _ := args[1].TID()
 	c.f.mu.Lock()
 	var data []byte
-	var serial, end raidstorage.TID
+	var serial, end storage.TID
 	known := false
 	for _, txn := range c.f.log {
 		for _, r := range txn.records {
@@ -375,8 +375,8 @@ func (c *fakeConn) loadBefore(m zeowire.Message, args []zeowire.Value) {
 func (c *fakeConn) recordIternext(m zeowire.Message, args []zeowire.Value) {
 	from, _ := args[0].OID()
 	c.f.mu.Lock()
-	current := map[raidstorage.OID]fakeRecord{}
-	tids := map[raidstorage.OID]raidstorage.TID{}
+	current := map[storage.OID]fakeRecord{}
+	tids := map[storage.OID]storage.TID{}
 	for _, txn := range c.f.log {
 		for _, r := range txn.records {
 			current[r.oid], tids[r.oid] = r, txn.tid
@@ -562,7 +562,7 @@ func (c *fakeConn) commit(m zeowire.Message, args []zeowire.Value) bool {
 		oid, _ := args[0].OID()
 		c.raise(m, zeowire.POSKeyError(oid))
 	case zeowire.UndoLog:
-		id := raidstorage.TID(7).Bytes()
+		id := storage.TID(7).Bytes()
 		c.reply(m, zeowire.List(zeowire.Dict(zeowire.Entry("id", zeowire.Bytes([]byte(base64.StdEncoding.EncodeToString(id[:])))),
 			zeowire.Entry("time", zeowire.Float(1)), zeowire.Entry("user_name", zeowire.Bytes([]byte("u"))),
 			zeowire.Entry("description", zeowire.Text("d")), zeowire.Entry("size", zeowire.Int(3)))))

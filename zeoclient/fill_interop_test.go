@@ -9,12 +9,12 @@ import (
 	"net"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // fillStep lies between the transactions.
-const fillStep = raidstorage.TID(1 << 32)
+const fillStep = storage.TID(1 << 32)
 
 // BenchmarkPythonFill copies transactions of one object to Python's server, as a recovery does, and
 // compares that with programs that only send them.
@@ -25,19 +25,19 @@ func BenchmarkPythonFill(b *testing.B) {
 		s := open(b, startRunzeo(b, shortDir(b), 1, "").options(b))
 		defer s.Close()
 		var wait func(context.Context) error
-		tid := raidstorage.TID(0)
+		tid := storage.TID(0)
 		for b.Loop() {
 			tid += fillStep
-			txn, err := s.Begin(b.Context(), raidstorage.Meta{TID: tid})
+			txn, err := s.Begin(b.Context(), storage.Meta{TID: tid})
 			if err == nil {
-				err = txn.Restore(b.Context(), raidstorage.Record{OID: raidstorage.OID(tid / fillStep), TID: tid, Data: record})
+				err = txn.Restore(b.Context(), storage.Record{OID: storage.OID(tid / fillStep), TID: tid, Data: record})
 			}
 			if err == nil {
 				_, err = txn.Vote(b.Context())
 			}
 			before := wait
 			if err == nil {
-				wait, err = txn.(raidstorage.FinishSender).SendFinish(b.Context())
+				wait, err = txn.(storage.FinishSender).SendFinish(b.Context())
 			}
 			if err == nil && before != nil {
 				err = before(b.Context())
@@ -110,10 +110,10 @@ func sendOnly(b *testing.B, record []byte, votes bool) {
 		go func() { ended <- until(2*n + 1) }()
 	}
 	for i := range n {
-		id, tid := zeowire.Int(i), zeowire.TID(fillStep*raidstorage.TID(i+1))
+		id, tid := zeowire.Int(i), zeowire.TID(fillStep*storage.TID(i+1))
 		err := errors.Join(
 			w.Message(zeowire.AsyncCall(zeowire.TPCBegin, id, zeowire.Bytes(nil), zeowire.Bytes(nil), zeowire.Dict(), tid, zeowire.Text(" "))),
-			w.Message(zeowire.AsyncCall(zeowire.RestoreA, zeowire.OID(raidstorage.OID(i+1)), tid, zeowire.Bytes(record), zeowire.None(), id)),
+			w.Message(zeowire.AsyncCall(zeowire.RestoreA, zeowire.OID(storage.OID(i+1)), tid, zeowire.Bytes(record), zeowire.None(), id)),
 			w.Message(zeowire.Call(zeowire.IntID(2*i+2), zeowire.Vote, id)))
 		if err == nil && votes {
 			if err = flush(); err == nil {

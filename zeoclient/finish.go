@@ -5,18 +5,18 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Finish implements raidstorage.Txn. When ctx ends after the call was sent, the server
+// Finish implements storage.Txn. When ctx ends after the call was sent, the server
 // goes on; the commit slot stays taken until it has answered.
-func (t *txn) Finish(ctx context.Context) (raidstorage.TID, error) {
+func (t *txn) Finish(ctx context.Context) (storage.TID, error) {
 	if err := t.mayFinish(ctx); err != nil {
 		return 0, err
 	}
 	defer t.s.calls.Done()
-	var tid raidstorage.TID
+	var tid storage.TID
 	k := t.finishCall(&tid)
 	t.s.behind = nil // the next one comes behind this one, and not before its end
 	err := t.c.start(ctx, k, zeowire.Int(t.id))
@@ -36,9 +36,9 @@ func (t *txn) Finish(ctx context.Context) (raidstorage.TID, error) {
 func (t *txn) mayFinish(ctx context.Context) error {
 	switch t.state {
 	case stateOpen:
-		return &raidstorage.TxnStateError{Op: "finish", State: "not voted"}
+		return &storage.TxnStateError{Op: "finish", State: "not voted"}
 	case stateEnded:
-		return &raidstorage.TxnStateError{Op: "finish", State: "ended"}
+		return &storage.TxnStateError{Op: "finish", State: "ended"}
 	}
 	err := t.s.begin(ctx)
 	if err != nil {
@@ -48,7 +48,7 @@ func (t *txn) mayFinish(ctx context.Context) error {
 }
 
 // finishCall makes the call of a finish; tid is set before it is done.
-func (t *txn) finishCall(tid *raidstorage.TID) *call {
+func (t *txn) finishCall(tid *storage.TID) *call {
 	visible, given, c := t.visible(), t.meta.TID, t.c
 	k := c.newCall(zeowire.TPCFinish, func(v zeowire.Value) error {
 		var ok bool
@@ -72,7 +72,7 @@ func (t *txn) finishCall(tid *raidstorage.TID) *call {
 	return k
 }
 
-// SendFinish implements raidstorage.FinishSender. The server takes the calls of a connection
+// SendFinish implements storage.FinishSender. The server takes the calls of a connection
 // in their order, so what the next transaction sends comes behind the finish. An abort
 // goes with it: it has no effect on what has finished, but where the finish failed it
 // ends the transaction, which is in the way of the next one: Python's server would close
@@ -82,7 +82,7 @@ func (t *txn) SendFinish(ctx context.Context) (func(context.Context) error, erro
 		return nil, err
 	}
 	defer t.s.calls.Done()
-	c, id, tid := t.c, t.id, new(raidstorage.TID)
+	c, id, tid := t.c, t.id, new(storage.TID)
 	k := t.finishCall(tid)
 	abort := c.newCall(zeowire.TPCAbort, nil)
 	err := c.send(ctx, func(w *zeowire.Writer) error {
@@ -110,7 +110,7 @@ type sentFinish struct {
 	// started says that it is one of StartFinish, and tid the transaction, 0 if the server has
 	// chosen its tid.
 	started bool
-	tid     raidstorage.TID
+	tid     storage.TID
 }
 
 // confirmed waits for the finish before this vote, which fails if that did. Until a vote
@@ -150,10 +150,10 @@ func (b *sentFinish) finished(ctx context.Context) error {
 
 // visible returns what must happen in the reader when the transaction has got its
 // tid. It must not look at t any more, which may have ended.
-func (t *txn) visible() func(raidstorage.TID) {
+func (t *txn) visible() func(storage.TID) {
 	s, c := t.s, t.c
-	data := make(map[raidstorage.OID][]byte, len(t.changes))
-	oids := make([]raidstorage.OID, 0, len(t.changes))
+	data := make(map[storage.OID][]byte, len(t.changes))
+	oids := make([]storage.OID, 0, len(t.changes))
 	for oid, i := range t.changes {
 		data[oid] = nil
 		if !t.undid { // else who knows which of them is the last
@@ -164,7 +164,7 @@ func (t *txn) visible() func(raidstorage.TID) {
 	for _, oid := range t.also {
 		data[oid] = nil
 	}
-	return func(tid raidstorage.TID) {
+	return func(tid storage.TID) {
 		c.see(tid)
 		s.saw(tid)
 		s.cache.committed(tid, data)
@@ -190,7 +190,7 @@ func (s *Storage) unlockAfter(c *conn, k *call, err error) {
 	}
 }
 
-// Abort implements raidstorage.Txn. It does not wait for the server, so that ctx does
+// Abort implements storage.Txn. It does not wait for the server, so that ctx does
 // not matter.
 func (t *txn) Abort(context.Context) error {
 	switch t.state {

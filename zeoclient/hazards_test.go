@@ -8,8 +8,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // TestSendersDoNotOutliveTheConnection loses a connection while a transaction waits
@@ -26,11 +26,11 @@ func TestSendersDoNotOutliveTheConnection(t *testing.T) {
 		}
 		return false
 	})
-	txn, err := s.Begin(bounded(t), raidstorage.Meta{})
+	txn, err := s.Begin(bounded(t), storage.Meta{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	for oid := range raidstorage.OID(20) {
+	for oid := range storage.OID(20) {
 		if err := txn.Store(bounded(t), oid, 0, make([]byte, 1<<20)); err != nil {
 			t.Fatal(err)
 		}
@@ -57,9 +57,9 @@ func TestInvalidationBeforeTheAnswerToRegister(t *testing.T) {
 	f, s := cached(t)
 	f.commit(10, fakeRecord{1, []byte("old")}, fakeRecord{2, []byte("other")})
 	until(t, "transaction 10", func() bool { return s.notes.settled() == 10 })
-	wantData(t, s, 1, raidstorage.MaxTID, "old", 0)
-	told := make(chan raidstorage.Invalidation, 10)
-	defer s.Subscribe(func(inv raidstorage.Invalidation) { told <- inv })()
+	wantData(t, s, 1, storage.MaxTID, "old", 0)
+	told := make(chan storage.Invalidation, 10)
+	defer s.Subscribe(func(inv storage.Invalidation) { told <- inv })()
 	f.stop()
 	f.mu.Lock()
 	f.log = append(f.log, fakeTxn{20, []fakeRecord{{1, []byte("new")}}}, fakeTxn{30, []fakeRecord{{2, []byte("newer")}}})
@@ -72,8 +72,8 @@ func TestInvalidationBeforeTheAnswerToRegister(t *testing.T) {
 	})
 	f.listen(t)
 	until(t, "reconnection", func() bool { _, err := s.LastTID(bounded(t)); return err == nil })
-	wantData(t, s, 1, raidstorage.MaxTID, "new", 0)
-	var got []raidstorage.Invalidation
+	wantData(t, s, 1, storage.MaxTID, "new", 0)
+	var got []storage.Invalidation
 	for range 2 {
 		select {
 		case inv := <-told:
@@ -82,7 +82,7 @@ func TestInvalidationBeforeTheAnswerToRegister(t *testing.T) {
 			t.Fatalf("only %v is told", got)
 		}
 	}
-	want := []raidstorage.Invalidation{{TID: 20, OIDs: []raidstorage.OID{1}}, {TID: 30, OIDs: []raidstorage.OID{2}}}
+	want := []storage.Invalidation{{TID: 20, OIDs: []storage.OID{1}}, {TID: 30, OIDs: []storage.OID{2}}}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("other transactions are told (-want +got):\n%s", diff)
 	}
@@ -128,7 +128,7 @@ func TestOwnTransactionsDoNotPileUpBehindASlowSubscriber(t *testing.T) {
 	t.Parallel()
 	var n notifier
 	n.init()
-	for tid := range raidstorage.TID(1000) {
+	for tid := range storage.TID(1000) {
 		n.push(note{tid: tid + 1, own: true})
 	}
 	if len(n.queue) != 1 || n.queue[0].tid != 1000 || !n.queue[0].own {
@@ -143,7 +143,7 @@ func TestAbortThatIsNotAnsweredEndsTheConnection(t *testing.T) {
 	f := startFake(t)
 	s := connectTo(t, f, func(o *Options) { o.CallTimeout = 2 * time.Second })
 	f.setHook(func(_ *fakeConn, m zeowire.Message) bool { return m.Name == zeowire.TPCAbort })
-	txn, err := s.Begin(bounded(t), raidstorage.Meta{})
+	txn, err := s.Begin(bounded(t), storage.Meta{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -182,7 +182,7 @@ func TestFallbackEndsWithoutFailures(t *testing.T) {
 	})
 	loaded := make(chan error, 1)
 	go func() {
-		_, err := s.LoadBefore(bounded(t), 1, raidstorage.MaxTID)
+		_, err := s.LoadBefore(bounded(t), 1, storage.MaxTID)
 		loaded <- err
 	}()
 	<-asked

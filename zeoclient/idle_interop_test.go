@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -18,7 +19,7 @@ func mirrorOf(t testing.TB, servers map[string]*runzeo, change func(*raidstorage
 	cfg := raidstorage.Config{StateDir: t.TempDir(), TempDir: t.TempDir()}
 	for _, name := range []string{"1", "2"} {
 		opts := zeoclient.Options{Addresses: []string{servers[name].address}, TempDir: t.TempDir()}
-		cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: name, Open: func(ctx context.Context) (raidstorage.Storage, error) {
+		cfg.Backends = append(cfg.Backends, storage.Backend{Name: name, Open: func(ctx context.Context) (storage.Storage, error) {
 			return zeoclient.Open(ctx, opts)
 		}})
 	}
@@ -62,7 +63,7 @@ func TestAServerThatComesBackEmptyInIdleTime(t *testing.T) {
 	servers := map[string]*runzeo{"1": startRunzeo(t, dirs["1"], 1, ""), "2": startRunzeo(t, dirs["2"], 1, "")}
 	m := mirrorOf(t, servers, func(cfg *raidstorage.Config) { cfg.AutoRecover = raidstorage.AutoRecoverOff })
 	for n := range 20 {
-		storagetest.Commit(t, m, map[raidstorage.OID]string{raidstorage.OID(n): storagetest.Pickled("x")})
+		storagetest.Commit(t, m, map[storage.OID]string{storage.OID(n): storagetest.Pickled("x")})
 	}
 	servers["2"].kill()
 	empty(t, dirs["2"])
@@ -80,9 +81,9 @@ func TestAnOldClientWritesToOneServerInIdleTime(t *testing.T) {
 	t.Parallel()
 	servers := map[string]*runzeo{"1": startRunzeo(t, shortDir(t), 1, ""), "2": startRunzeo(t, shortDir(t), 1, "")}
 	m := mirrorOf(t, servers, nil)
-	storagetest.Commit(t, m, map[raidstorage.OID]string{1: storagetest.Pickled("ours")})
+	storagetest.Commit(t, m, map[storage.OID]string{1: storagetest.Pickled("ours")})
 	old := open(t, zeoclient.Options{Addresses: []string{servers["2"].address}, TempDir: t.TempDir()})
-	storagetest.Commit(t, old, map[raidstorage.OID]string{1: storagetest.Pickled("foreign")})
+	storagetest.Commit(t, old, map[storage.OID]string{1: storagetest.Pickled("foreign")})
 	if err := old.Close(); err != nil {
 		t.Error(err)
 	}

@@ -5,8 +5,8 @@ import (
 	"iter"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // The protocol iterates with small calls: iterator_next for each transaction,
@@ -31,18 +31,18 @@ const (
 )
 
 // head is a reply to iterator_next; nil at the end.
-type head = *raidstorage.Meta
+type head = *storage.Meta
 
 // pending is a transaction whose records are being fetched.
 type pending struct {
-	meta    raidstorage.Meta
+	meta    storage.Meta
 	next    *future[head]
 	start   *future[int64]
 	id      int64 // of the server's iterator over its records, once started is true
 	started bool
-	asked   *future[*raidstorage.Record] // nil: none is under way
+	asked   *future[*storage.Record] // nil: none is under way
 
-	records []raidstorage.Record // from number base on
+	records []storage.Record // from number base on
 	base    int
 	bytes   int64 // of these records
 	ended   bool
@@ -101,12 +101,12 @@ func (f *future[T]) ready() bool {
 	}
 }
 
-// Iterate implements [raidstorage.Storage]. It fetches up to 32 transactions
+// Iterate implements [storage.Storage]. It fetches up to 32 transactions
 // concurrently, record by record, and buffers about 8 MiB of records. The
 // server's iterators are released if the caller stops early. Transaction.Size
 // is always 0.
-func (s *Storage) Iterate(ctx context.Context, from, through raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
-	return func(yield func(*raidstorage.Transaction, error) bool) {
+func (s *Storage) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
+	return func(yield func(*storage.Transaction, error) bool) {
 		leave, c, err := s.enter(ctx)
 		if err != nil {
 			yield(nil, err)
@@ -117,7 +117,7 @@ func (s *Storage) Iterate(ctx context.Context, from, through raidstorage.TID) it
 			return
 		}
 		if !c.info.iterate {
-			yield(nil, &raidstorage.UnsupportedError{Storage: s.Name(), Capability: "Iterate"})
+			yield(nil, &storage.UnsupportedError{Storage: s.Name(), Capability: "Iterate"})
 			return
 		}
 		it := &iteration{s: s, c: c}
@@ -140,14 +140,14 @@ func (c *conn) walk() time.Duration {
 	return min(time.Second+time.Duration(float64(c.info.bytes)/bytesPerSecond*float64(time.Second)), maxWalk)
 }
 
-func (it *iteration) begin(ctx context.Context, from, through raidstorage.TID) error {
-	bound := func(tid raidstorage.TID, none bool) zeowire.Value {
+func (it *iteration) begin(ctx context.Context, from, through storage.TID) error {
+	bound := func(tid storage.TID, none bool) zeowire.Value {
 		if none {
 			return zeowire.None()
 		}
 		return zeowire.TID(tid)
 	}
-	first, last := bound(from, from == 0), bound(through, through >= raidstorage.MaxTID)
+	first, last := bound(from, from == 0), bound(through, through >= storage.MaxTID)
 	it.startScout = newStart(it.c, zeowire.IteratorStart)
 	it.startMain = newStart(it.c, zeowire.IteratorStart)
 	if from > 1 {
@@ -165,7 +165,7 @@ func (it *iteration) begin(ctx context.Context, from, through raidstorage.TID) e
 	return it.await(ctx, it.startMain.call)
 }
 
-func (it *iteration) run(ctx context.Context, yield func(*raidstorage.Transaction, error) bool) {
+func (it *iteration) run(ctx context.Context, yield func(*storage.Transaction, error) bool) {
 	for {
 		p, err := it.first(ctx)
 		if err != nil {
@@ -175,7 +175,7 @@ func (it *iteration) run(ctx context.Context, yield func(*raidstorage.Transactio
 		if p == nil {
 			return
 		}
-		if !yield(&raidstorage.Transaction{Meta: p.meta, Records: it.recordsOf(ctx, p)}, nil) {
+		if !yield(&storage.Transaction{Meta: p.meta, Records: it.recordsOf(ctx, p)}, nil) {
 			return
 		}
 		it.window = it.window[1:]
@@ -215,8 +215,8 @@ func (it *iteration) first(ctx context.Context) (*pending, error) {
 
 // recordsOf yields the records of p, which is the first in the window as long as
 // its Transaction is valid.
-func (it *iteration) recordsOf(ctx context.Context, p *pending) iter.Seq2[raidstorage.Record, error] {
-	return func(yield func(raidstorage.Record, error) bool) {
+func (it *iteration) recordsOf(ctx context.Context, p *pending) iter.Seq2[storage.Record, error] {
+	return func(yield func(storage.Record, error) bool) {
 		if p.base > 0 { // its beginning was too long to be kept
 			it.again(ctx, p.meta.TID, yield)
 			return
@@ -224,7 +224,7 @@ func (it *iteration) recordsOf(ctx context.Context, p *pending) iter.Seq2[raidst
 		for i := 0; ; i++ {
 			r, err := it.record(ctx, p, i)
 			if err != nil {
-				yield(raidstorage.Record{}, err)
+				yield(storage.Record{}, err)
 				return
 			}
 			if r == nil || !yield(*r, nil) {
@@ -235,10 +235,10 @@ func (it *iteration) recordsOf(ctx context.Context, p *pending) iter.Seq2[raidst
 }
 
 // again yields the records of a transaction by an iteration of its own.
-func (it *iteration) again(ctx context.Context, tid raidstorage.TID, yield func(raidstorage.Record, error) bool) {
+func (it *iteration) again(ctx context.Context, tid storage.TID, yield func(storage.Record, error) bool) {
 	for txn, err := range it.s.Iterate(ctx, tid, tid) {
 		if err != nil {
-			yield(raidstorage.Record{}, err)
+			yield(storage.Record{}, err)
 			return
 		}
 		for r, err := range txn.Records {
@@ -250,10 +250,10 @@ func (it *iteration) again(ctx context.Context, tid raidstorage.TID, yield func(
 }
 
 // record returns record i of p, nil at the end. Those before i may be dropped.
-func (it *iteration) record(ctx context.Context, p *pending, i int) (*raidstorage.Record, error) {
+func (it *iteration) record(ctx context.Context, p *pending, i int) (*storage.Record, error) {
 	for {
 		if i < p.base {
-			return nil, &raidstorage.InvalidError{Op: "iterate", Reason: "concurrent iteration over the same records"}
+			return nil, &storage.InvalidError{Op: "iterate", Reason: "concurrent iteration over the same records"}
 		}
 		if at := i - p.base; at < len(p.records) {
 			r := p.records[at]

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -28,7 +28,7 @@ func iteratePython(t testing.TB, args ...string) string {
 // countRecords iterates over everything.
 func countRecords(t testing.TB, s *zeoclient.Storage) (transactions, records int) {
 	t.Helper()
-	for txn, err := range s.Iterate(t.Context(), 0, raidstorage.MaxTID) {
+	for txn, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -57,24 +57,24 @@ func TestPythonsLogHasNoErrors(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var tids []raidstorage.TID
-	for txn, err := range s.Iterate(ctx, 0, raidstorage.MaxTID) {
+	var tids []storage.TID
+	for txn, err := range s.Iterate(ctx, 0, storage.MaxTID) {
 		if err != nil {
 			t.Fatal(err)
 		}
 		tids = append(tids, txn.TID)
 	}
-	for _, bounds := range [][2]raidstorage.TID{
-		{0, last}, {0, last + 1}, {last, last}, {last, raidstorage.MaxTID}, {last + 1, raidstorage.MaxTID}, {0, tids[0] - 1},
+	for _, bounds := range [][2]storage.TID{
+		{0, last}, {0, last + 1}, {last, last}, {last, storage.MaxTID}, {last + 1, storage.MaxTID}, {0, tids[0] - 1},
 		{tids[3], tids[3]}, {tids[3] + 1, tids[3] + 1}, {tids[1], tids[200]}, {tids[200] + 1, tids[250] - 1},
 	} {
 		readSome(t, s, bounds[0], bounds[1], 1<<30)
 	}
 	for stop := range 40 {
-		readSome(t, s, 0, raidstorage.MaxTID, stop*stop)
-		readSome(t, s, tids[298], raidstorage.MaxTID, stop)
+		readSome(t, s, 0, storage.MaxTID, stop*stop)
+		readSome(t, s, tids[298], storage.MaxTID, stop)
 	}
-	current := func(from raidstorage.OID, stop, want int) {
+	current := func(from storage.OID, stop, want int) {
 		t.Helper()
 		n := 0
 		for _, err := range s.CurrentRecords(ctx, from) {
@@ -94,7 +94,7 @@ func TestPythonsLogHasNoErrors(t *testing.T) {
 	current(0, 77, 77)
 	deleteObjects(t, s, 10, 11, 12, 60, 497, 498, 499)
 	current(0, 0, 493)
-	storagetest.Commit(t, s, map[raidstorage.OID]string{2000: "far", 2003: "away", 2004: "from others"})
+	storagetest.Commit(t, s, map[storage.OID]string{2000: "far", 2003: "away", 2004: "from others"})
 	current(0, 0, 496)
 	deleteObjects(t, s, 2003, 2004)
 	current(0, 0, 494)
@@ -105,7 +105,7 @@ func TestPythonsLogHasNoErrors(t *testing.T) {
 }
 
 // readSome stops an iteration after a number of records.
-func readSome(t testing.TB, s *zeoclient.Storage, from, through raidstorage.TID, stop int) {
+func readSome(t testing.TB, s *zeoclient.Storage, from, through storage.TID, stop int) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -127,11 +127,11 @@ func readSome(t testing.TB, s *zeoclient.Storage, from, through raidstorage.TID,
 	}
 }
 
-func deleteObjects(t testing.TB, s *zeoclient.Storage, oids ...raidstorage.OID) {
+func deleteObjects(t testing.TB, s *zeoclient.Storage, oids ...storage.OID) {
 	t.Helper()
-	storagetest.Transact(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+	storagetest.Transact(t, s, storage.Meta{}, func(txn storage.Txn) error {
 		for _, oid := range oids {
-			rev, err := s.LoadBefore(t.Context(), oid, raidstorage.MaxTID)
+			rev, err := s.LoadBefore(t.Context(), oid, storage.MaxTID)
 			if err != nil {
 				return err
 			}

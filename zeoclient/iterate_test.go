@@ -5,17 +5,17 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // logOf fills a server with transactions of some records each.
 func logOf(f *fake, transactions, records, size int) {
 	for n := range transactions {
-		txn := fakeTxn{tid: raidstorage.TID(10 * (n + 1))}
+		txn := fakeTxn{tid: storage.TID(10 * (n + 1))}
 		for i := range records {
 			data := append(fmt.Appendf(nil, "%d/%d ", n, i), bytes.Repeat([]byte("x"), size)...)
-			txn.records = append(txn.records, fakeRecord{raidstorage.OID(i), data})
+			txn.records = append(txn.records, fakeRecord{storage.OID(i), data})
 		}
 		f.log = append(f.log, txn)
 	}
@@ -24,11 +24,11 @@ func logOf(f *fake, transactions, records, size int) {
 // iterateAll counts records and checks their order.
 func iterateAll(t testing.TB, s *Storage) (transactions, records int) {
 	t.Helper()
-	for txn, err := range s.Iterate(bounded(t), 0, raidstorage.MaxTID) {
+	for txn, err := range s.Iterate(bounded(t), 0, storage.MaxTID) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if want := raidstorage.TID(10 * (transactions + 1)); txn.TID != want {
+		if want := storage.TID(10 * (transactions + 1)); txn.TID != want {
 			t.Fatalf("transaction %v comes, want %v", txn.TID, want)
 		}
 		n := 0
@@ -36,7 +36,7 @@ func iterateAll(t testing.TB, s *Storage) (transactions, records int) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if want := fmt.Sprintf("%d/%d ", transactions, n); !bytes.HasPrefix(r.Data, []byte(want)) || r.OID != raidstorage.OID(n) {
+			if want := fmt.Sprintf("%d/%d ", transactions, n); !bytes.HasPrefix(r.Data, []byte(want)) || r.OID != storage.OID(n) {
 				t.Fatalf("record %v %.20q comes, want %q", r.OID, r.Data, want)
 			}
 			n++
@@ -85,7 +85,7 @@ func TestIterationThatStopsEarlyReleasesTheServersIterators(t *testing.T) {
 	for stop := range 60 {
 		n := 0
 	iteration:
-		for txn, err := range s.Iterate(bounded(t), 0, raidstorage.MaxTID) {
+		for txn, err := range s.Iterate(bounded(t), 0, storage.MaxTID) {
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -110,14 +110,14 @@ func TestLargeTransactionCanBeRangedOverAgain(t *testing.T) {
 	f := startFake(t)
 	logOf(f, 2, 300, 50000)
 	s := connectTo(t, f, nil)
-	for txn, err := range s.Iterate(bounded(t), 0, raidstorage.MaxTID) {
+	for txn, err := range s.Iterate(bounded(t), 0, storage.MaxTID) {
 		if err != nil {
 			t.Fatal(err)
 		}
 		for range 2 {
 			n := 0
 			for r, err := range txn.Records {
-				if err != nil || r.OID != raidstorage.OID(n) {
+				if err != nil || r.OID != storage.OID(n) {
 					t.Fatalf("record %d: %v, %v", n, r.OID, err)
 				}
 				n++

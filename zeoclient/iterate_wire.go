@@ -3,8 +3,8 @@ package zeoclient
 import (
 	"context"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // takeIterator reads the id of an iterator.
@@ -25,7 +25,7 @@ func takeHead(v zeowire.Value) (head, error) {
 	if len(items) != 5 {
 		return nil, violation("expected a transaction")
 	}
-	m := &raidstorage.Meta{}
+	m := &storage.Meta{}
 	var isTID, isUser, isDescription bool
 	m.TID, isTID = items[0].TID()
 	status, isStatus := text(items[1])
@@ -34,7 +34,7 @@ func takeHead(v zeowire.Value) (head, error) {
 	if !isTID || !isStatus || len(status) != 1 || !isUser || !isDescription {
 		return nil, violation("transaction has fields of the wrong type")
 	}
-	m.Status = raidstorage.TxnStatus(status[0])
+	m.Status = storage.TxnStatus(status[0])
 	var err error
 	m.Extension, err = storedExtension(items[4])
 	return m, err
@@ -42,7 +42,7 @@ func takeHead(v zeowire.Value) (head, error) {
 
 // takeRecord reads (oid, tid, data or None, tid of the data or None), or None at the
 // end, in the reader.
-func (it *iteration) takeRecord(v zeowire.Value) (*raidstorage.Record, error) {
+func (it *iteration) takeRecord(v zeowire.Value) (*storage.Record, error) {
 	if v.IsNone() {
 		return nil, nil
 	}
@@ -50,7 +50,7 @@ func (it *iteration) takeRecord(v zeowire.Value) (*raidstorage.Record, error) {
 	if len(items) != 4 {
 		return nil, violation("expected a record")
 	}
-	r := &raidstorage.Record{}
+	r := &storage.Record{}
 	var isOID, isTID, isFrom bool
 	r.OID, isOID = items[0].OID()
 	r.TID, isTID = items[1].TID()

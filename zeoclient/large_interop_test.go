@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -23,11 +24,11 @@ func TestALargeCommitMayTakeLongerThanTheTimeouts(t *testing.T) {
 		cfg.Timeouts = raidstorage.Timeouts{Vote: short, Finish: short}
 		for i, name := range []string{"1", "2"} {
 			opts := zeoclient.Options{Addresses: []string{servers[name].address}, TempDir: t.TempDir(), CallTimeout: short}
-			cfg.Backends[i].Open = func(ctx context.Context) (raidstorage.Storage, error) { return zeoclient.Open(ctx, opts) }
+			cfg.Backends[i].Open = func(ctx context.Context) (storage.Storage, error) { return zeoclient.Open(ctx, opts) }
 		}
 	})
-	storagetest.Transact(t, m, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
-		for oid := range raidstorage.OID(30_000) {
+	storagetest.Transact(t, m, storage.Meta{}, func(txn storage.Txn) error {
+		for oid := range storage.OID(30_000) {
 			if err := txn.Store(t.Context(), oid, 0, []byte(storagetest.Pickled("one of many"))); err != nil {
 				return err
 			}
@@ -44,12 +45,12 @@ func TestAServerThatHangsIsOutAfterAFewSeconds(t *testing.T) {
 	t.Parallel()
 	servers := map[string]*runzeo{"1": startRunzeo(t, shortDir(t), 1, ""), "2": startRunzeo(t, shortDir(t), 1, "")}
 	m := mirrorOf(t, servers, nil)
-	storagetest.Commit(t, m, map[raidstorage.OID]string{1: storagetest.Pickled("before")})
+	storagetest.Commit(t, m, map[storage.OID]string{1: storagetest.Pickled("before")})
 	if err := servers["2"].cmd.Process.Signal(syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
 	start := time.Now()
-	storagetest.Commit(t, m, map[raidstorage.OID]string{2: storagetest.Pickled("after")})
+	storagetest.Commit(t, m, map[storage.OID]string{2: storagetest.Pickled("after")})
 	if took := time.Since(start); took > 20*time.Second { // 30 s are the default deadline
 		t.Errorf("the commit took %v", took)
 	}

@@ -3,16 +3,16 @@ package zeoclient
 import (
 	"context"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
-// LoadBefore implements [raidstorage.Storage].
-func (s *Storage) LoadBefore(ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
-	before = min(before, raidstorage.MaxTID)
+// LoadBefore implements [storage.Storage].
+func (s *Storage) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
+	before = min(before, storage.MaxTID)
 	leave, c, err := s.enter(ctx)
 	if err != nil {
-		return raidstorage.Revision{}, err
+		return storage.Revision{}, err
 	}
 	defer leave()
 	if r, ok := s.cache.get(oid, before); ok {
@@ -24,8 +24,8 @@ func (s *Storage) LoadBefore(ctx context.Context, oid raidstorage.OID, before ra
 }
 
 // load asks the server.
-func (s *Storage) load(ctx context.Context, c *conn, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
-	var found raidstorage.Revision
+func (s *Storage) load(ctx context.Context, c *conn, oid storage.OID, before storage.TID) (storage.Revision, error) {
+	var found storage.Revision
 	later := false
 	k := c.newCall(zeowire.LoadBefore, func(v zeowire.Value) (err error) {
 		found, later, err = s.loaded(c, oid, before, v)
@@ -38,14 +38,14 @@ func (s *Storage) load(ctx context.Context, c *conn, oid raidstorage.OID, before
 		err = c.wait(ctx, k)
 	}
 	if err != nil { // who has given up must not look at what the reader may be writing
-		return s.answer(c, oid, raidstorage.Revision{}, false, err)
+		return s.answer(c, oid, storage.Revision{}, false, err)
 	}
 	return s.answer(c, oid, found, later, nil)
 }
 
 // loaded reads the reply to a load, in the reader. Later tells that the object is
 // younger.
-func (s *Storage) loaded(c *conn, oid raidstorage.OID, before raidstorage.TID, v zeowire.Value) (found raidstorage.Revision, later bool, err error) {
+func (s *Storage) loaded(c *conn, oid storage.OID, before storage.TID, v zeowire.Value) (found storage.Revision, later bool, err error) {
 	if v.IsNone() {
 		return found, true, nil
 	}
@@ -62,18 +62,18 @@ func (s *Storage) loaded(c *conn, oid raidstorage.OID, before raidstorage.TID, v
 }
 
 // answer is what a load returns after its reply, or an error.
-func (s *Storage) answer(c *conn, oid raidstorage.OID, found raidstorage.Revision, later bool, err error) (raidstorage.Revision, error) {
+func (s *Storage) answer(c *conn, oid storage.OID, found storage.Revision, later bool, err error) (storage.Revision, error) {
 	if isNotFound(err) || err == nil && later {
-		return raidstorage.Revision{}, &raidstorage.NotFoundError{OID: oid, Later: later}
+		return storage.Revision{}, &storage.NotFoundError{OID: oid, Later: later}
 	}
 	if err != nil {
-		return raidstorage.Revision{}, c.mapped(zeowire.LoadBefore, err)
+		return storage.Revision{}, c.mapped(zeowire.LoadBefore, err)
 	}
 	return found, nil
 }
 
 // revision reads (data, serial, end or None), in the reader.
-func (c *conn) revision(v zeowire.Value) (r raidstorage.Revision, err error) {
+func (c *conn) revision(v zeowire.Value) (r storage.Revision, err error) {
 	items, _ := v.Items()
 	if len(items) != 3 {
 		return r, violation("expected a 3-tuple")

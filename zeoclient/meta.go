@@ -1,9 +1,9 @@
 package zeoclient
 
 import (
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/seal"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // The extension is a pickled dict in a storage and a dict on the wire. An empty dict
@@ -11,7 +11,7 @@ import (
 // is pickled as zeowire.AppendPickle does, protocol 3 without a memo.
 
 // wireExtension returns the dict of a pickled extension, or the pickle itself if it has
-// values that we do not know. *raidstorage.InvalidError if it is
+// values that we do not know. *storage.InvalidError if it is
 // something else than a dict.
 func wireExtension(pickled []byte) (zeowire.Value, error) {
 	if len(pickled) == 0 {
@@ -22,7 +22,7 @@ func wireExtension(pickled []byte) (zeowire.Value, error) {
 		return zeowire.Bytes(pickled), nil
 	}
 	if v.Kind() != zeowire.KindDict {
-		return v, &raidstorage.InvalidError{Op: "begin", Reason: "extension is not a dict"}
+		return v, &storage.InvalidError{Op: "begin", Reason: "extension is not a dict"}
 	}
 	return v.Clone(), nil
 }
@@ -65,8 +65,8 @@ func text(v zeowire.Value) ([]byte, bool) {
 // info makes a TxnInfo of an entry of undoLog or history. What it has besides the
 // known keys is the extension. tid says where the tid is. In an undo log of Python's file storage an
 // extension may have taken the place of a known key: what is no such value then is left out.
-func info(v zeowire.Value, tidKey string, tid func(zeowire.Value) (raidstorage.TID, bool)) (raidstorage.TxnInfo, error) {
-	var t raidstorage.TxnInfo
+func info(v zeowire.Value, tidKey string, tid func(zeowire.Value) (storage.TID, bool)) (storage.TxnInfo, error) {
+	var t storage.TxnInfo
 	pairs, ok := v.Pairs()
 	if !ok {
 		return t, violation("entry is not a dict")
@@ -93,7 +93,7 @@ func info(v zeowire.Value, tidKey string, tid func(zeowire.Value) (raidstorage.T
 	if !found {
 		return t, violation("entry has no tid")
 	}
-	t.Status = raidstorage.StatusNormal
+	t.Status = storage.StatusNormal
 	var err error
 	t.Extension, err = storedExtension(zeowire.Dict(rest...))
 	return t, err

@@ -6,7 +6,7 @@ import (
 	"bytes"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -24,7 +24,7 @@ func TestMetadataOfOtherTypesReachesAPythonServer(t *testing.T) {
 			"Ordered": "\x80\x03}X\x01\x00\x00\x00occollections\nOrderedDict\n)Rs.",
 			"nowhere": "\x80\x03}X\x01\x00\x00\x00ncnowhere\nNothing\n)Rs.",
 		} {
-			txn, err := s.Begin(t.Context(), raidstorage.Meta{Extension: []byte(pickled)})
+			txn, err := s.Begin(t.Context(), storage.Meta{Extension: []byte(pickled)})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -56,10 +56,10 @@ func TestMetadataOfOtherTypesReachesAPythonServer(t *testing.T) {
 }
 
 // serialOf returns the current serial of an object, 0 if there is none.
-func serialOf(t testing.TB, s raidstorage.Storage, oid raidstorage.OID) raidstorage.TID {
+func serialOf(t testing.TB, s storage.Storage, oid storage.OID) storage.TID {
 	t.Helper()
-	rev, err := s.LoadBefore(t.Context(), oid, raidstorage.MaxTID)
-	if err != nil && raidstorage.Classify(err) != raidstorage.ClassAnswer {
+	rev, err := s.LoadBefore(t.Context(), oid, storage.MaxTID)
+	if err != nil && storage.Classify(err) != storage.ClassAnswer {
 		t.Fatal(err)
 	}
 	return rev.Serial

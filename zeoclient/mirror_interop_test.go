@@ -14,6 +14,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -47,7 +48,7 @@ func mirrorPythonServers(t *testing.T, shared bool) {
 		if shared && name == "1" {
 			opts.SharedBlobDir = filepath.Join(dirs[name], "blobs1")
 		}
-		cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: name, Open: func(ctx context.Context) (raidstorage.Storage, error) {
+		cfg.Backends = append(cfg.Backends, storage.Backend{Name: name, Open: func(ctx context.Context) (storage.Storage, error) {
 			return zeoclient.Open(ctx, opts)
 		}})
 	}
@@ -62,7 +63,7 @@ func mirrorPythonServers(t *testing.T, shared bool) {
 			t.Error(err)
 		}
 	}()
-	storagetest.Commit(t, mirror, map[raidstorage.OID]string{4: storagetest.Pickled("changed and undone")})
+	storagetest.Commit(t, mirror, map[storage.OID]string{4: storagetest.Pickled("changed and undone")})
 	n := 0
 	work := func() {
 		t.Helper()
@@ -112,13 +113,13 @@ func wantNoTemps(t testing.TB, dir string) {
 }
 
 // commitSome commits a transaction of one of several kinds.
-func commitSome(t testing.TB, s raidstorage.Storage, n int) {
+func commitSome(t testing.TB, s storage.Storage, n int) {
 	t.Helper()
 	ctx := t.Context()
-	meta := raidstorage.Meta{User: []byte("u"), Description: fmt.Append(nil, "commit ", n), Extension: []byte("\x80\x03}X\x01\x00\x00\x00nK\x05s.")}
+	meta := storage.Meta{User: []byte("u"), Description: fmt.Append(nil, "commit ", n), Extension: []byte("\x80\x03}X\x01\x00\x00\x00nK\x05s.")}
 	switch n % 4 {
 	case 3: // undo what the one before did
-		undoer, err := raidstorage.Can[raidstorage.Undoer](s)
+		undoer, err := storage.Can[storage.Undoer](s)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -126,18 +127,18 @@ func commitSome(t testing.TB, s raidstorage.Storage, n int) {
 		if err != nil || len(log) != 1 {
 			t.Fatalf("undo log: %v, %v", log, err)
 		}
-		storagetest.Transact(t, s, meta, func(txn raidstorage.Txn) error { return raidstorage.Undo(ctx, txn, log[0].TID) })
+		storagetest.Transact(t, s, meta, func(txn storage.Txn) error { return storage.Undo(ctx, txn, log[0].TID) })
 	case 2:
-		storagetest.Transact(t, s, meta, func(txn raidstorage.Txn) error {
-			oid := raidstorage.OID(1000 + n)
-			return raidstorage.StoreBlob(ctx, txn, oid, 0, []byte(blobRecord), strings.NewReader(strings.Repeat(fmt.Sprint("blob ", n), 20000)))
+		storagetest.Transact(t, s, meta, func(txn storage.Txn) error {
+			oid := storage.OID(1000 + n)
+			return storage.StoreBlob(ctx, txn, oid, 0, []byte(blobRecord), strings.NewReader(strings.Repeat(fmt.Sprint("blob ", n), 20000)))
 		})
-		storagetest.Commit(t, s, map[raidstorage.OID]string{4: storagetest.Pickled(fmt.Sprint("after a blob ", n))})
+		storagetest.Commit(t, s, map[storage.OID]string{4: storagetest.Pickled(fmt.Sprint("after a blob ", n))})
 	default:
-		storagetest.Transact(t, s, meta, func(txn raidstorage.Txn) error {
-			for oid := raidstorage.OID(1); oid < 4; oid++ {
-				rev, err := s.LoadBefore(ctx, oid, raidstorage.MaxTID)
-				if err != nil && raidstorage.Classify(err) != raidstorage.ClassAnswer {
+		storagetest.Transact(t, s, meta, func(txn storage.Txn) error {
+			for oid := storage.OID(1); oid < 4; oid++ {
+				rev, err := s.LoadBefore(ctx, oid, storage.MaxTID)
+				if err != nil && storage.Classify(err) != storage.ClassAnswer {
 					return err
 				}
 				if err := txn.Store(ctx, oid, rev.Serial, []byte(storagetest.Pickled(fmt.Sprint("data ", n)))); err != nil {

@@ -4,8 +4,8 @@ import (
 	"context"
 	"sync"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Transactions of others are told by a goroutine, in tid order. Most are told as the
@@ -18,8 +18,8 @@ const maxPendingOIDs = 100_000
 
 // note is a transaction that became visible.
 type note struct {
-	tid    raidstorage.TID
-	oids   []raidstorage.OID
+	tid    storage.TID
+	oids   []storage.OID
 	own    bool // one of ours: not told
 	search bool // whatever the log has up to tid is to be told
 }
@@ -31,15 +31,15 @@ type notifier struct {
 	mu          sync.Mutex // guards the fields below
 	subscribers map[*subscriber]struct{}
 	queue       []note
-	oids        int             // in the queue
-	queued      raidstorage.TID // the last tid that was queued
-	told        raidstorage.TID // all up to it is told, or ours
+	oids        int         // in the queue
+	queued      storage.TID // the last tid that was queued
+	told        storage.TID // all up to it is told, or ours
 }
 
 // subscriber is one Subscribe.
 type subscriber struct {
 	mu     sync.Mutex // held while notify runs, so that cancel can promise its end
-	notify func(raidstorage.Invalidation)
+	notify func(storage.Invalidation)
 }
 
 func (n *notifier) init() {
@@ -47,7 +47,7 @@ func (n *notifier) init() {
 }
 
 // start says that everything up to last is old.
-func (n *notifier) start(last raidstorage.TID) {
+func (n *notifier) start(last storage.TID) {
 	n.mu.Lock()
 	n.told, n.queued = last, last
 	n.mu.Unlock()
@@ -78,7 +78,7 @@ func (n *notifier) push(next note) {
 	}
 }
 
-// Subscribe implements [raidstorage.Notifier]. After a reconnect, it also
+// Subscribe implements [storage.Notifier]. After a reconnect, it also
 // reports the missed transactions, which it reads from the server's log. A
 // transaction of this client whose commit Finish could not confirm is reported
 // like another client's.
@@ -86,7 +86,7 @@ func (n *notifier) push(next note) {
 // If the server lists any oids for a transaction, the list is assumed to be
 // complete, although the Python server omits objects that the transaction
 // deleted.
-func (s *Storage) Subscribe(notify func(raidstorage.Invalidation)) (cancel func()) {
+func (s *Storage) Subscribe(notify func(storage.Invalidation)) (cancel func()) {
 	sub := &subscriber{notify: notify}
 	s.notes.mu.Lock()
 	s.notes.subscribers[sub] = struct{}{}
@@ -120,7 +120,7 @@ func (s *Storage) tellAll(ctx context.Context) {
 					return
 				}
 			} else if !next.own && !next.search {
-				s.notes.tell(raidstorage.Invalidation{TID: next.tid, OIDs: distinct(next.oids)})
+				s.notes.tell(storage.Invalidation{TID: next.tid, OIDs: distinct(next.oids)})
 			}
 			s.notes.settle(next.tid)
 		}
@@ -146,19 +146,19 @@ func (n *notifier) wanted() bool {
 	return len(n.subscribers) > 0
 }
 
-func (n *notifier) settle(tid raidstorage.TID) {
+func (n *notifier) settle(tid storage.TID) {
 	n.mu.Lock()
 	n.told = max(n.told, tid)
 	n.mu.Unlock()
 }
 
-func (n *notifier) settled() raidstorage.TID {
+func (n *notifier) settled() storage.TID {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.told
 }
 
-func (n *notifier) tell(inv raidstorage.Invalidation) {
+func (n *notifier) tell(inv storage.Invalidation) {
 	n.mu.Lock()
 	all := make([]*subscriber, 0, len(n.subscribers))
 	for sub := range n.subscribers {
@@ -179,7 +179,7 @@ func (n *notifier) tell(inv raidstorage.Invalidation) {
 // told before.
 func (s *Storage) tellFromLog(ctx context.Context, next note) {
 	if !s.capabilities().iterate {
-		s.notes.tell(raidstorage.Invalidation{TID: next.tid}) // nobody can say more
+		s.notes.tell(storage.Invalidation{TID: next.tid}) // nobody can say more
 		return
 	}
 	retry := backoff.Backoff{Min: firstBackoff, Max: lastBackoff}
@@ -195,12 +195,12 @@ func (s *Storage) tellFromLog(ctx context.Context, next note) {
 	}
 }
 
-func (s *Storage) tellRange(ctx context.Context, through raidstorage.TID) error {
+func (s *Storage) tellRange(ctx context.Context, through storage.TID) error {
 	for txn, err := range s.Iterate(ctx, s.notes.settled()+1, through) {
 		if err != nil {
 			return err
 		}
-		var oids []raidstorage.OID
+		var oids []storage.OID
 		for rec, err := range txn.Records {
 			if err != nil {
 				return err
@@ -208,16 +208,16 @@ func (s *Storage) tellRange(ctx context.Context, through raidstorage.TID) error 
 			oids = append(oids, rec.OID)
 		}
 		s.fresh.stored(oids)
-		s.notes.tell(raidstorage.Invalidation{TID: txn.TID, OIDs: distinct(oids)})
+		s.notes.tell(storage.Invalidation{TID: txn.TID, OIDs: distinct(oids)})
 		s.notes.settle(txn.TID)
 	}
 	return nil
 }
 
 // distinct returns oids without repetitions, in their order.
-func distinct(oids []raidstorage.OID) []raidstorage.OID {
-	seen := make(map[raidstorage.OID]struct{}, len(oids))
-	kept := make([]raidstorage.OID, 0, len(oids))
+func distinct(oids []storage.OID) []storage.OID {
+	seen := make(map[storage.OID]struct{}, len(oids))
+	kept := make([]storage.OID, 0, len(oids))
 	for _, oid := range oids {
 		if _, twice := seen[oid]; !twice {
 			seen[oid] = struct{}{}

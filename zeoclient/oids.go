@@ -4,8 +4,8 @@ import (
 	"context"
 	"sync"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 const (
@@ -23,12 +23,12 @@ type allocator struct {
 	slot chan struct{} // one slot: held by the one who asks the server
 
 	mu     sync.Mutex // guards the fields below
-	unused []raidstorage.OID
-	last   raidstorage.OID // all later ones must be greater
+	unused []storage.OID
+	last   storage.OID // all later ones must be greater
 }
 
 // stored notes oids that are in use: new ones must be greater.
-func (a *allocator) stored(oids []raidstorage.OID) {
+func (a *allocator) stored(oids []storage.OID) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, oid := range oids {
@@ -37,7 +37,7 @@ func (a *allocator) stored(oids []raidstorage.OID) {
 }
 
 // take moves up to n oids to got.
-func (a *allocator) take(got []raidstorage.OID, n int) []raidstorage.OID {
+func (a *allocator) take(got []storage.OID, n int) []storage.OID {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for len(got) < n && len(a.unused) > 0 {
@@ -51,18 +51,18 @@ func (a *allocator) take(got []raidstorage.OID, n int) []raidstorage.OID {
 	return got
 }
 
-func (a *allocator) put(oids []raidstorage.OID) {
+func (a *allocator) put(oids []storage.OID) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.unused = append(a.unused, oids...)
 }
 
-// NewOIDs implements [raidstorage.Storage]. It requests 100 oids at a time from
+// NewOIDs implements [storage.Storage]. It requests 100 oids at a time from
 // the server and keeps the unused ones for the next call. n must not exceed
 // 1<<20.
-func (s *Storage) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error) {
+func (s *Storage) NewOIDs(ctx context.Context, n int) ([]storage.OID, error) {
 	if n < 1 || n > maxOIDs {
-		return nil, &raidstorage.InvalidError{Op: "new oids", Reason: "count must be between 1 and 1<<20"}
+		return nil, &storage.InvalidError{Op: "new oids", Reason: "count must be between 1 and 1<<20"}
 	}
 	leave, c, err := s.enter(ctx)
 	if err != nil {
@@ -70,7 +70,7 @@ func (s *Storage) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error)
 	}
 	defer leave()
 	if s.opts.ReadOnly || c.readOnly {
-		return nil, &raidstorage.ReadOnlyError{Storage: s.opts.Name}
+		return nil, &storage.ReadOnlyError{Storage: s.opts.Name}
 	}
 	select {
 	case s.fresh.slot <- struct{}{}:
@@ -78,7 +78,7 @@ func (s *Storage) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error)
 		return nil, ctx.Err()
 	}
 	defer func() { <-s.fresh.slot }()
-	got := s.fresh.take(make([]raidstorage.OID, 0, n), n)
+	got := s.fresh.take(make([]storage.OID, 0, n), n)
 	for useless := 0; len(got) < n; {
 		before := len(got)
 		if err := s.askOIDs(ctx, c, (n-len(got)+oidsPerCall-1)/oidsPerCall); err != nil {
@@ -96,7 +96,7 @@ func (s *Storage) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error)
 // askOIDs asks for a number of batches, in one write.
 func (s *Storage) askOIDs(ctx context.Context, c *conn, batches int) error {
 	calls := make([]*call, batches)
-	replies := make([][]raidstorage.OID, batches)
+	replies := make([][]storage.OID, batches)
 	for i := range calls {
 		calls[i] = c.newCall(zeowire.NewOIDs, func(v zeowire.Value) (err error) {
 			replies[i], err = takeOIDs(v)
@@ -126,12 +126,12 @@ func (s *Storage) askOIDs(ctx context.Context, c *conn, batches int) error {
 	return nil
 }
 
-func takeOIDs(v zeowire.Value) ([]raidstorage.OID, error) {
+func takeOIDs(v zeowire.Value) ([]storage.OID, error) {
 	items, ok := v.Items()
 	if !ok || len(items) == 0 {
 		return nil, violation("expected a list of oids")
 	}
-	oids := make([]raidstorage.OID, len(items))
+	oids := make([]storage.OID, len(items))
 	for i, item := range items {
 		if oids[i], ok = item.OID(); !ok {
 			return nil, violation("expected an oid")

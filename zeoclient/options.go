@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Options selects the storage that [Open] connects to and configures the
@@ -61,7 +61,7 @@ type Options struct {
 	// the connection, as with shared-blob-dir in the Python client. Server and
 	// client both need permission to write there and to read each other's files.
 	SharedBlobDir string
-	// Overlap makes transactions implement [raidstorage.FinishStarter]. It
+	// Overlap makes transactions implement [storage.FinishStarter]. It
 	// requires a server that rejects a vote unless the vote follows the
 	// preceding finish on the same connection. Cluster hosts do so for the files
 	// that they export; the Python ZEO server does not.
@@ -88,12 +88,12 @@ const (
 	signWithin         = 8 * time.Second // or most of a sixth of CallTimeout: a mirror gives its members as long
 )
 
-// Validate checks the options and returns a [*raidstorage.InvalidError] for
+// Validate checks the options and returns a [*storage.InvalidError] for
 // each problem, joined.
 func (o Options) Validate() error {
 	var errs []error
 	wrong := func(reason string) {
-		errs = append(errs, &raidstorage.InvalidError{Op: "zeoclient options", Reason: reason})
+		errs = append(errs, &storage.InvalidError{Op: "zeoclient options", Reason: reason})
 	}
 	if len(o.Addresses) == 0 {
 		wrong("no address")

@@ -7,13 +7,13 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Pack implements [raidstorage.Packer] by running the server's own pack.
+// Pack implements [storage.Packer] by running the server's own pack.
 // Garbage collection is a server setting that a client cannot control. Pack
-// therefore returns a [*raidstorage.UnsupportedError] if opts.GC is false,
+// therefore returns a [*storage.UnsupportedError] if opts.GC is false,
 // because the server would collect garbage anyway, and also if opts.Decided is
 // set.
 //
@@ -23,7 +23,7 @@ import (
 //
 // Pack blocks until the server has finished or ctx is done. Canceling ctx does
 // not stop the pack on the server.
-func (s *Storage) Pack(ctx context.Context, opts raidstorage.PackOptions) error {
+func (s *Storage) Pack(ctx context.Context, opts storage.PackOptions) error {
 	leave, c, err := s.enter(ctx)
 	if err != nil {
 		return err
@@ -31,9 +31,9 @@ func (s *Storage) Pack(ctx context.Context, opts raidstorage.PackOptions) error 
 	defer leave()
 	switch {
 	case opts.Decided:
-		return &raidstorage.UnsupportedError{Storage: s.Name(), Capability: "GarbageFinder"}
+		return &storage.UnsupportedError{Storage: s.Name(), Capability: "GarbageFinder"}
 	case !opts.GC:
-		return &raidstorage.UnsupportedError{Storage: s.Name(), Capability: "Packer without garbage collection"}
+		return &storage.UnsupportedError{Storage: s.Name(), Capability: "Packer without garbage collection"}
 	}
 	k := c.newCall(zeowire.Pack, nil)
 	k.then = func(error) { s.cache.clear() }
@@ -43,7 +43,7 @@ func (s *Storage) Pack(ctx context.Context, opts raidstorage.PackOptions) error 
 	}
 	err = c.mapped(k.name, c.waitLong(ctx, k))
 	if e, ok := errors.AsType[*ServerError](err); ok && strings.Contains(e.State, "Already packing") {
-		return &raidstorage.BusyError{Op: "pack", Holder: "pack started by another client (such as zeopack)", Since: time.Now()}
+		return &storage.BusyError{Op: "pack", Holder: "pack started by another client (such as zeopack)", Since: time.Now()}
 	}
 	return err
 }
@@ -51,7 +51,7 @@ func (s *Storage) Pack(ctx context.Context, opts raidstorage.PackOptions) error 
 // packTime returns the smallest time, in seconds since 1970, that every server turns
 // into a tid that is not before through. Servers round it in their own ways, so that it
 // is aimed at the tid after through.
-func packTime(through raidstorage.TID) float64 {
+func packTime(through storage.TID) float64 {
 	through++
 	at := through.Time()
 	t := float64(at.Unix()) + float64(at.Nanosecond())/1e9
@@ -66,12 +66,12 @@ func packTime(through raidstorage.TID) float64 {
 
 // stamp does what ZODB's storages do with a pack time: the whole minutes, and the
 // seconds of the minute as a float.
-func stamp(t float64) raidstorage.TID {
+func stamp(t float64) storage.TID {
 	minute := time.Unix(int64(math.Floor(t)), 0).UTC().Truncate(time.Minute)
 	const unit = 60.0 / 65536 / 65536
 	seconds := math.Mod(t, 60)
 	if seconds < 0 {
 		seconds += 60 // as Python does before 1970
 	}
-	return raidstorage.TIDFromTime(minute) + raidstorage.TID(seconds/unit)
+	return storage.TIDFromTime(minute) + storage.TID(seconds/unit)
 }

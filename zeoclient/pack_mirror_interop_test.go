@@ -17,6 +17,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -37,12 +38,12 @@ func TestPackOfMirrorOverPythonServersAndAFile(t *testing.T) {
 		Timeouts: raidstorage.Timeouts{PackSettle: 500 * time.Millisecond}}
 	for _, name := range []string{"1", "2"} {
 		opts := zeoclient.Options{Addresses: []string{servers[name].address}, TempDir: t.TempDir(), CacheBytes: 1 << 20}
-		cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: name, Open: func(ctx context.Context) (raidstorage.Storage, error) {
+		cfg.Backends = append(cfg.Backends, storage.Backend{Name: name, Open: func(ctx context.Context) (storage.Storage, error) {
 			return zeoclient.Open(ctx, opts)
 		}})
 	}
 	path := filepath.Join(t.TempDir(), "Data.fs")
-	cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: "file", Open: func(ctx context.Context) (raidstorage.Storage, error) {
+	cfg.Backends = append(cfg.Backends, storage.Backend{Name: "file", Open: func(ctx context.Context) (storage.Storage, error) {
 		return filestorage.Open(ctx, path, filestorage.Options{BlobDir: filepath.Join(filepath.Dir(path), "blobs")})
 	}})
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
@@ -62,7 +63,7 @@ func TestPackOfMirrorOverPythonServersAndAFile(t *testing.T) {
 			}
 		}
 	})
-	pack := func(through raidstorage.TID) error {
+	pack := func(through storage.TID) error {
 		commits, stop := context.WithCancel(ctx)
 		work.Go(func() {
 			for commits.Err() == nil {
@@ -70,7 +71,7 @@ func TestPackOfMirrorOverPythonServersAndAFile(t *testing.T) {
 			}
 		})
 		defer stop()
-		return mirror.Pack(ctx, raidstorage.PackOptions{Through: through, GC: true})
+		return mirror.Pack(ctx, storage.PackOptions{Through: through, GC: true})
 	}
 	refused := 0
 	for n := range packRounds {
@@ -85,11 +86,11 @@ func TestPackOfMirrorOverPythonServersAndAFile(t *testing.T) {
 		g.goOn(ctx)
 		through := g.linked // when what is linked again was still linked
 		if n%2 == 1 {
-			through = raidstorage.MaxTID
+			through = storage.MaxTID
 		}
 		epoch := mirror.Status().Membership.Epoch
 		err := pack(through)
-		if i, ok := errors.AsType[*raidstorage.InvalidError](err); ok && through == raidstorage.MaxTID && strings.Contains(i.Reason, "unreachable at") {
+		if i, ok := errors.AsType[*storage.InvalidError](err); ok && through == storage.MaxTID && strings.Contains(i.Reason, "unreachable at") {
 			refused++
 			t.Logf("pack %d: %v", n, err)
 			if status := mirror.Status(); status.Condition != raidstorage.Optimal || status.Membership.Epoch != epoch || status.Membership.Lock != nil {
@@ -97,7 +98,7 @@ func TestPackOfMirrorOverPythonServersAndAFile(t *testing.T) {
 			}
 			g.linkNoMore()
 			g.goOn(ctx)
-			err = pack(raidstorage.MaxTID)
+			err = pack(storage.MaxTID)
 		}
 		if err != nil {
 			t.Errorf("pack %d: %v", n, err)
@@ -137,21 +138,21 @@ type packGraph struct {
 	m *raidstorage.Mirror
 
 	mu       sync.Mutex // held across commits, which have no conflicts therefore
-	next     raidstorage.OID
-	children []raidstorage.OID
-	garbage  []raidstorage.OID // unlinked lately
+	next     storage.OID
+	children []storage.OID
+	garbage  []storage.OID // unlinked lately
 	n        int
 	relinked int
-	linked   raidstorage.TID // the last transaction in which all of garbage was linked
+	linked   storage.TID // the last transaction in which all of garbage was linked
 }
 
 // commit is tried again, as an application does it, where a pack has written the root object
 // again since it was read (rule K6).
-func (g *packGraph) commit(ctx context.Context, objects map[raidstorage.OID]string) (tid raidstorage.TID) {
+func (g *packGraph) commit(ctx context.Context, objects map[storage.OID]string) (tid storage.TID) {
 	var err error
 	for range 10 {
 		tid, err = g.tryCommit(ctx, objects)
-		if conflict, ok := errors.AsType[*raidstorage.ConflictError](err); !ok || conflict.OID != 0 {
+		if conflict, ok := errors.AsType[*storage.ConflictError](err); !ok || conflict.OID != 0 {
 			break
 		}
 	}
@@ -162,15 +163,15 @@ func (g *packGraph) commit(ctx context.Context, objects map[raidstorage.OID]stri
 	return tid
 }
 
-func (g *packGraph) tryCommit(ctx context.Context, objects map[raidstorage.OID]string) (raidstorage.TID, error) {
-	txn, err := g.m.Begin(ctx, raidstorage.Meta{Description: fmt.Append(nil, "commit ", g.n)})
+func (g *packGraph) tryCommit(ctx context.Context, objects map[storage.OID]string) (storage.TID, error) {
+	txn, err := g.m.Begin(ctx, storage.Meta{Description: fmt.Append(nil, "commit ", g.n)})
 	if err != nil {
 		return 0, err
 	}
 	defer txn.Abort(context.WithoutCancel(ctx))
 	for oid, data := range objects {
-		rev, err := g.m.LoadBefore(ctx, oid, raidstorage.MaxTID)
-		if err != nil && raidstorage.Classify(err) != raidstorage.ClassAnswer {
+		rev, err := g.m.LoadBefore(ctx, oid, storage.MaxTID)
+		if err != nil && storage.Classify(err) != storage.ClassAnswer {
 			return 0, err
 		}
 		if err := txn.Store(ctx, oid, rev.Serial, []byte(data)); err != nil {
@@ -183,7 +184,7 @@ func (g *packGraph) tryCommit(ctx context.Context, objects map[raidstorage.OID]s
 	return txn.Finish(ctx)
 }
 
-func (g *packGraph) root(refs ...raidstorage.OID) string {
+func (g *packGraph) root(refs ...storage.OID) string {
 	return storagetest.Pickled(fmt.Sprint("root ", g.n), append(slices.Clone(g.children), refs...)...)
 }
 
@@ -191,7 +192,7 @@ func (g *packGraph) root(refs ...raidstorage.OID) string {
 func (g *packGraph) grow(ctx context.Context) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	objects := map[raidstorage.OID]string{}
+	objects := map[storage.OID]string{}
 	for range 20 {
 		child, below := g.next+1, g.next+2
 		g.next += 2
@@ -202,7 +203,7 @@ func (g *packGraph) grow(ctx context.Context) {
 	g.linked = g.commit(ctx, objects)
 	g.garbage = slices.Clone(g.children[:10])
 	g.children = g.children[10:]
-	g.commit(ctx, map[raidstorage.OID]string{0: g.root()})
+	g.commit(ctx, map[storage.OID]string{0: g.root()})
 }
 
 // relink links one object that is garbage, as a client does that had it cached.
@@ -214,7 +215,7 @@ func (g *packGraph) relink(ctx context.Context, phase string) {
 	}
 	oid := g.garbage[0]
 	g.garbage = g.garbage[1:]
-	g.commit(ctx, map[raidstorage.OID]string{0: g.root(oid)})
+	g.commit(ctx, map[storage.OID]string{0: g.root(oid)})
 	g.t.Logf("%v was linked again in phase %s", oid, phase)
 	g.relinked++
 }
@@ -235,11 +236,11 @@ func (g *packGraph) goOn(ctx context.Context) {
 }
 
 // touch rewrites a child.
-func (g *packGraph) touch(ctx context.Context) raidstorage.TID {
+func (g *packGraph) touch(ctx context.Context) storage.TID {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	child := g.children[g.n%len(g.children)]
-	return g.commit(ctx, map[raidstorage.OID]string{child: storagetest.Pickled(fmt.Sprint("child again ", g.n), child+1)})
+	return g.commit(ctx, map[storage.OID]string{child: storagetest.Pickled(fmt.Sprint("child again ", g.n), child+1)})
 }
 
 // compare compares the current records of all, and looks for what must be there.
@@ -250,17 +251,17 @@ func (g *packGraph) compare(servers map[string]*runzeo, path string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	all := []raidstorage.Storage{file}
+	all := []storage.Storage{file}
 	for _, name := range []string{"1", "2"} {
 		all = append(all, open(t, zeoclient.Options{Addresses: []string{servers[name].address}, TempDir: t.TempDir()}))
 	}
-	var first map[raidstorage.OID]string
+	var first map[storage.OID]string
 	for i, s := range all {
-		it, err := raidstorage.Can[raidstorage.RecordIterator](s)
+		it, err := storage.Can[storage.RecordIterator](s)
 		if err != nil {
 			t.Fatal(err)
 		}
-		objects := map[raidstorage.OID]string{}
+		objects := map[storage.OID]string{}
 		for rec, err := range it.CurrentRecords(t.Context(), 0) {
 			if err != nil {
 				t.Fatal(err)

@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -35,9 +36,9 @@ func TestPacksOfABusyMirrorOfAFileAndAPythonServer(t *testing.T) {
 	mirror, err := raidstorage.Open(ctx, raidstorage.Config{
 		StateDir: t.TempDir(), TempDir: t.TempDir(), AutoRecover: raidstorage.AutoRecoverOff,
 		Timeouts: raidstorage.Timeouts{PackSettle: 300 * time.Millisecond},
-		Backends: []raidstorage.Backend{
-			{Name: "zeo", Open: func(ctx context.Context) (raidstorage.Storage, error) { return zeoclient.Open(ctx, opts) }},
-			{Name: "file", Open: func(ctx context.Context) (raidstorage.Storage, error) {
+		Backends: []storage.Backend{
+			{Name: "zeo", Open: func(ctx context.Context) (storage.Storage, error) { return zeoclient.Open(ctx, opts) }},
+			{Name: "file", Open: func(ctx context.Context) (storage.Storage, error) {
 				return filestorage.Open(ctx, path, filestorage.Options{BlobDir: filepath.Join(filepath.Dir(path), "blobs")})
 			}},
 		},
@@ -45,7 +46,7 @@ func TestPacksOfABusyMirrorOfAFileAndAPythonServer(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &ordinaryWork{t: t, m: mirror, random: rand.New(rand.NewPCG(seeded.Seed(t), 0)), buckets: make(map[raidstorage.OID][]raidstorage.OID), again: make(map[raidstorage.OID]bool)}
+	w := &ordinaryWork{t: t, m: mirror, random: rand.New(rand.NewPCG(seeded.Seed(t), 0)), buckets: make(map[storage.OID][]storage.OID), again: make(map[storage.OID]bool)}
 	for range 40 {
 		w.step(ctx)
 	}
@@ -60,14 +61,14 @@ func TestPacksOfABusyMirrorOfAFileAndAPythonServer(t *testing.T) {
 		for range 5 {
 			w.step(ctx)
 		}
-		through := raidstorage.MaxTID
+		through := storage.MaxTID
 		switch n % 3 {
 		case 1: // as zeopack asks
-			through = raidstorage.TIDFromTime(time.Now())
+			through = storage.TIDFromTime(time.Now())
 		case 2: // as with -days
-			through = raidstorage.TIDFromTime(time.Now().Add(-time.Duration(w.upTo(500)) * time.Millisecond))
+			through = storage.TIDFromTime(time.Now().Add(-time.Duration(w.upTo(500)) * time.Millisecond))
 		}
-		if err := mirror.Pack(ctx, raidstorage.PackOptions{Through: through, GC: true}); err != nil {
+		if err := mirror.Pack(ctx, storage.PackOptions{Through: through, GC: true}); err != nil {
 			t.Errorf("pack %d to %v: %v", n, through, err)
 		}
 		if status := mirror.Status(); status.Condition != raidstorage.Optimal || len(status.Membership.Unpacked) > 0 {
@@ -97,9 +98,9 @@ type ordinaryWork struct {
 	random *rand.Rand
 
 	mu      sync.Mutex // held across commits
-	next    raidstorage.OID
-	buckets map[raidstorage.OID][]raidstorage.OID
-	again   map[raidstorage.OID]bool // linked again by an undo
+	next    storage.OID
+	buckets map[storage.OID][]storage.OID
+	again   map[storage.OID]bool // linked again by an undo
 	commits int
 	undos   int
 }
@@ -113,13 +114,13 @@ func (w *ordinaryWork) upTo(n int) int {
 func (w *ordinaryWork) step(ctx context.Context) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	before := make(map[raidstorage.OID][]raidstorage.OID)
+	before := make(map[storage.OID][]storage.OID)
 	for b, leaves := range w.buckets {
 		before[b] = slices.Clone(leaves)
 	}
 	keys := slices.Sorted(maps.Keys(w.buckets))
-	changed := map[raidstorage.OID]string{}
-	fresh := func(what string) raidstorage.OID {
+	changed := map[storage.OID]string{}
+	fresh := func(what string) storage.OID {
 		w.next++
 		changed[w.next] = storagetest.Pickled(fmt.Sprint(what, w.next, w.commits))
 		return w.next
@@ -172,9 +173,9 @@ func (w *ordinaryWork) step(ctx context.Context) {
 			return
 		}
 	}
-	txn, err := w.m.Begin(ctx, raidstorage.Meta{Description: []byte("undo")})
+	txn, err := w.m.Begin(ctx, storage.Meta{Description: []byte("undo")})
 	if err == nil {
-		err = raidstorage.Undo(ctx, txn, tid)
+		err = storage.Undo(ctx, txn, tid)
 		if err == nil {
 			_, err = txn.Vote(ctx)
 		}
@@ -195,8 +196,8 @@ func (w *ordinaryWork) step(ctx context.Context) {
 }
 
 // reached are the buckets and their leaves.
-func reached(buckets map[raidstorage.OID][]raidstorage.OID) map[raidstorage.OID]bool {
-	all := make(map[raidstorage.OID]bool)
+func reached(buckets map[storage.OID][]storage.OID) map[storage.OID]bool {
+	all := make(map[storage.OID]bool)
 	for b, leaves := range buckets {
 		all[b] = true
 		for _, leaf := range leaves {

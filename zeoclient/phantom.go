@@ -4,8 +4,8 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // A file storage of ZODB's that was killed between a vote and the finish cuts the
@@ -18,7 +18,7 @@ import (
 // firstSpan is how far before a phantom the true end is sought first; spanGrowth is by
 // how much more each time.
 const (
-	firstSpan  = raidstorage.TID(1<<32) / 60 // a second
+	firstSpan  = storage.TID(1<<32) / 60 // a second
 	spanGrowth = 8
 )
 
@@ -80,9 +80,9 @@ func (s *Storage) checkSame(ctx context.Context, c *conn) error {
 
 // lastOf returns the tid of the last transaction in the log of a server that says that
 // it is last.
-func (c *conn) lastOf(ctx context.Context, last raidstorage.TID) (raidstorage.TID, error) {
-	for span := raidstorage.TID(0); ; span = max(firstSpan, span*spanGrowth) {
-		span = min(span, last-1, raidstorage.MaxTID/spanGrowth)
+func (c *conn) lastOf(ctx context.Context, last storage.TID) (storage.TID, error) {
+	for span := storage.TID(0); ; span = max(firstSpan, span*spanGrowth) {
+		span = min(span, last-1, storage.MaxTID/spanGrowth)
 		end, err := c.lastFrom(ctx, last-span, zeowire.None())
 		if err != nil || end != 0 || span == last-1 {
 			return end, err
@@ -91,7 +91,7 @@ func (c *conn) lastOf(ctx context.Context, last raidstorage.TID) (raidstorage.TI
 }
 
 // lastFrom returns the last tid in the log from a tid on, through another one or None, 0 if there is none.
-func (c *conn) lastFrom(ctx context.Context, from raidstorage.TID, through zeowire.Value) (end raidstorage.TID, err error) {
+func (c *conn) lastFrom(ctx context.Context, from storage.TID, through zeowire.Value) (end storage.TID, err error) {
 	id, err := request(ctx, c, zeowire.IteratorStart, takeIterator, zeowire.TID(from), through)
 	for err == nil {
 		var h head
@@ -104,9 +104,9 @@ func (c *conn) lastFrom(ctx context.Context, from raidstorage.TID, through zeowi
 }
 
 // truth is what a last tid of the server means.
-func (c *conn) truth(last raidstorage.TID) raidstorage.TID {
+func (c *conn) truth(last storage.TID) storage.TID {
 	if last != 0 && uint64(last) == c.phantom.Load() {
-		return raidstorage.TID(c.end.Load())
+		return storage.TID(c.end.Load())
 	}
 	return last
 }

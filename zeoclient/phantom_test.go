@@ -3,15 +3,15 @@ package zeoclient
 import (
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // A server that tells of a transaction that its log does not have, as ZODB's file storage
 // does after it was killed between a vote and the finish, takes that very transaction.
 func TestServerThatTellsOfACutTransaction(t *testing.T) {
 	t.Parallel()
-	const phantom = raidstorage.TID(30)
+	const phantom = storage.TID(30)
 	f := startFake(t)
 	f.log = []fakeTxn{{tid: 10}, {tid: 20}}
 	lie := func(c *fakeConn, m zeowire.Message) bool {
@@ -23,7 +23,7 @@ func TestServerThatTellsOfACutTransaction(t *testing.T) {
 	}
 	f.setHook(lie)
 	s := connectTo(t, f, nil)
-	wantLast := func(want raidstorage.TID) {
+	wantLast := func(want storage.TID) {
 		t.Helper()
 		if got, err := s.LastTID(bounded(t)); err != nil || got != want {
 			t.Errorf("LastTID is %v, %v, want %v", got, err, want)
@@ -42,7 +42,7 @@ func TestServerThatTellsOfACutTransaction(t *testing.T) {
 	f.setHook(lie)
 	f.listen(t)
 	until(t, "reconnection", func() bool { _, err := s.LastTID(bounded(t)); return err == nil })
-	txn, err := s.Begin(bounded(t), raidstorage.Meta{TID: phantom})
+	txn, err := s.Begin(bounded(t), storage.Meta{TID: phantom})
 	if err != nil {
 		t.Fatal(err)
 	}

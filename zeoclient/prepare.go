@@ -7,8 +7,8 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // maxQuestions is how many questions of prepare are under way at the same time.
@@ -21,18 +21,18 @@ const maxQuestions = 64
 // data are stored again.
 type recent struct {
 	mu   sync.Mutex // guards the fields below
-	tids [256]raidstorage.TID
+	tids [256]storage.TID
 	next int // the place of the next one
 }
 
-func (r *recent) add(tid raidstorage.TID) {
+func (r *recent) add(tid storage.TID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.tids[r.next] = tid
 	r.next = (r.next + 1) % len(r.tids)
 }
 
-func (r *recent) has(tid raidstorage.TID) bool {
+func (r *recent) has(tid storage.TID) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return slices.Contains(r.tids[:], tid)
@@ -85,8 +85,8 @@ func (t *txn) asks() bool {
 
 // askSerial asks for an object's current serial, 0 if the server knows no such object.
 // The function it returns waits for the answer.
-func (t *txn) askSerial(ctx context.Context, oid raidstorage.OID, serial *raidstorage.TID) (func() error, error) {
-	var tid raidstorage.TID
+func (t *txn) askSerial(ctx context.Context, oid storage.OID, serial *storage.TID) (func() error, error) {
+	var tid storage.TID
 	k := t.c.newCall(zeowire.GetTID, func(v zeowire.Value) error {
 		var ok bool
 		if tid, ok = v.TID(); !ok {
@@ -113,9 +113,9 @@ func (t *txn) askSerial(ctx context.Context, oid raidstorage.OID, serial *raidst
 
 // lastChange returns the serial of an object that the server says is not there: that of
 // its deletion, or of the undoing of its creation; 0 if it never was there.
-func (t *txn) lastChange(ctx context.Context, oid raidstorage.OID) (raidstorage.TID, error) {
+func (t *txn) lastChange(ctx context.Context, oid storage.OID) (storage.TID, error) {
 	infos, err := t.c.history(ctx, oid, 1)
-	if _, none := errors.AsType[*raidstorage.NotFoundError](err); none {
+	if _, none := errors.AsType[*storage.NotFoundError](err); none {
 		return 0, nil
 	}
 	if err != nil || len(infos) == 0 {
@@ -141,7 +141,7 @@ func (t *txn) askData(ctx context.Context, o *op) (func() error, error) {
 		same = serial == o.dataTID && bytes.Equal(data, o.data)
 		return nil
 	})
-	if err := t.c.start(ctx, k, zeowire.OID(o.oid), zeowire.TID(min(o.dataTID, raidstorage.MaxTID-1)+1)); err != nil {
+	if err := t.c.start(ctx, k, zeowire.OID(o.oid), zeowire.TID(min(o.dataTID, storage.MaxTID-1)+1)); err != nil {
 		return nil, err
 	}
 	return func() error {

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // read is the reader's goroutine; it ends with the connection. A message has most bytes at most.
@@ -146,7 +146,7 @@ func (c *conn) invalidate(args []zeowire.Value) error {
 	if !ok || !isList {
 		return violation("malformed invalidation")
 	}
-	oids := make([]raidstorage.OID, 0, len(items))
+	oids := make([]storage.OID, 0, len(items))
 	for _, item := range items {
 		oid, ok := item.OID()
 		if !ok {
@@ -154,7 +154,7 @@ func (c *conn) invalidate(args []zeowire.Value) error {
 		}
 		oids = append(oids, oid)
 	}
-	if seen := raidstorage.TID(c.seen.Load()); tid < seen {
+	if seen := storage.TID(c.seen.Load()); tid < seen {
 		return violation(fmt.Sprintf("transaction %v arrived out of order, after %v", tid, seen))
 	}
 	if !c.registered {
@@ -167,7 +167,7 @@ func (c *conn) invalidate(args []zeowire.Value) error {
 }
 
 // see notes that the server has told of tid in its stream. The reader calls it.
-func (c *conn) see(tid raidstorage.TID) {
+func (c *conn) see(tid storage.TID) {
 	if uint64(tid) > c.seen.Load() {
 		c.seen.Store(uint64(tid))
 	}

@@ -10,15 +10,15 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 func TestCallsFailFastWhileDisconnected(t *testing.T) {
 	t.Parallel()
 	f := startFake(t)
 	s := connectTo(t, f, nil)
-	txn, err := s.Begin(bounded(t), raidstorage.Meta{})
+	txn, err := s.Begin(bounded(t), storage.Meta{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -35,10 +35,10 @@ func TestCallsFailFastWhileDisconnected(t *testing.T) {
 		return true
 	})
 	// Nothing of the transaction is left, and its lock is free.
-	if _, err := txn.Finish(bounded(t)); raidstorage.Classify(err) != raidstorage.ClassFailure {
+	if _, err := txn.Finish(bounded(t)); storage.Classify(err) != storage.ClassFailure {
 		t.Errorf("Finish returned %v", err)
 	}
-	other, err := s.Begin(bounded(t), raidstorage.Meta{})
+	other, err := s.Begin(bounded(t), storage.Meta{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -81,7 +81,7 @@ func TestReadOnlyFallback(t *testing.T) {
 	readOnly.readOnly = true
 	writable.stop()
 	_, err := Open(bounded(t), Options{Addresses: []string{readOnly.address}})
-	wantError[*raidstorage.ReadOnlyError](t, "Open", err)
+	wantError[*storage.ReadOnlyError](t, "Open", err)
 	s := connectTo(t, readOnly, func(o *Options) {
 		o.Addresses = append(o.Addresses, writable.address)
 		o.ReadOnlyFallback, o.writableAgain = true, 5*time.Millisecond
@@ -89,10 +89,10 @@ func TestReadOnlyFallback(t *testing.T) {
 	if !s.ReadOnly() {
 		t.Error("the storage is not read-only")
 	}
-	_, err = s.Begin(bounded(t), raidstorage.Meta{})
-	wantError[*raidstorage.ReadOnlyError](t, "Begin", err)
+	_, err = s.Begin(bounded(t), storage.Meta{})
+	wantError[*storage.ReadOnlyError](t, "Begin", err)
 	_, err = s.NewOIDs(bounded(t), 1)
-	wantError[*raidstorage.ReadOnlyError](t, "NewOIDs", err)
+	wantError[*storage.ReadOnlyError](t, "NewOIDs", err)
 	writable.listen(t)
 	until(t, "the change to the writable server", func() bool { return !s.ReadOnly() })
 	until(t, "a commit", func() bool { return workload(bounded(t), s) == nil })
@@ -102,8 +102,8 @@ func TestNotificationsAcrossConnections(t *testing.T) {
 	t.Parallel()
 	f := startFake(t)
 	s := connectTo(t, f, nil)
-	told := make(chan raidstorage.Invalidation, 100)
-	cancel := s.Subscribe(func(inv raidstorage.Invalidation) { told <- inv })
+	told := make(chan storage.Invalidation, 100)
+	cancel := s.Subscribe(func(inv storage.Invalidation) { told <- inv })
 	defer cancel()
 	data := []byte("x")
 	f.commit(10, fakeRecord{1, data}, fakeRecord{2, data}, fakeRecord{1, data})
@@ -115,11 +115,11 @@ func TestNotificationsAcrossConnections(t *testing.T) {
 	f.listen(t)
 	until(t, "reconnection", func() bool { last, err := s.LastTID(bounded(t)); return err == nil && last == 40 })
 	f.commit(50, fakeRecord{7, data})
-	want := []raidstorage.Invalidation{
-		{TID: 10, OIDs: []raidstorage.OID{1, 2}}, {TID: 20, OIDs: []raidstorage.OID{3}}, {TID: 30, OIDs: []raidstorage.OID{4, 5}},
-		{TID: 40, OIDs: []raidstorage.OID{6}}, {TID: 50, OIDs: []raidstorage.OID{7}},
+	want := []storage.Invalidation{
+		{TID: 10, OIDs: []storage.OID{1, 2}}, {TID: 20, OIDs: []storage.OID{3}}, {TID: 30, OIDs: []storage.OID{4, 5}},
+		{TID: 40, OIDs: []storage.OID{6}}, {TID: 50, OIDs: []storage.OID{7}},
 	}
-	var got []raidstorage.Invalidation
+	var got []storage.Invalidation
 	for range want {
 		select {
 		case inv := <-told:
@@ -149,7 +149,7 @@ func TestNewOIDsAfterARestart(t *testing.T) {
 	f.nextOID = 0 // none of them was stored
 	f.mu.Unlock()
 	f.listen(t)
-	var second []raidstorage.OID
+	var second []storage.OID
 	until(t, "reconnection", func() bool {
 		second, err = s.NewOIDs(bounded(t), 100)
 		return err == nil
@@ -179,7 +179,7 @@ func TestCancelledVoteFreesTheLock(t *testing.T) {
 		}
 		return false
 	})
-	txn, err := s.Begin(bounded(t), raidstorage.Meta{})
+	txn, err := s.Begin(bounded(t), storage.Meta{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -215,15 +215,15 @@ func TestPackWaitsAsLongAsPingsAreAnswered(t *testing.T) {
 		}
 		return false
 	})
-	if err := s.Pack(bounded(t), raidstorage.PackOptions{Through: 1, GC: true}); err != nil {
+	if err := s.Pack(bounded(t), storage.PackOptions{Through: 1, GC: true}); err != nil {
 		t.Errorf("Pack: %v", err)
 	}
 	f.setHook(func(_ *fakeConn, m zeowire.Message) bool { return m.Name == zeowire.Pack || m.Name == zeowire.Ping })
-	err := s.Pack(bounded(t), raidstorage.PackOptions{Through: 1, GC: true})
+	err := s.Pack(bounded(t), storage.PackOptions{Through: 1, GC: true})
 	if got := wantError[*TimeoutError](t, "Pack", err); got.Call != zeowire.Ping {
 		t.Errorf("the error is %v", got)
 	}
-	for _, opts := range []raidstorage.PackOptions{{}, {GC: true, Decided: true}} {
+	for _, opts := range []storage.PackOptions{{}, {GC: true, Decided: true}} {
 		if err := s.Pack(bounded(t), opts); !errors.Is(err, errors.ErrUnsupported) {
 			t.Errorf("Pack with %+v returned %v", opts, err)
 		}
@@ -233,7 +233,7 @@ func TestPackWaitsAsLongAsPingsAreAnswered(t *testing.T) {
 func TestPackTimeIsNotBeforeTheTID(t *testing.T) {
 	t.Parallel()
 	for n := range 1000 {
-		through := raidstorage.TIDFromTime(time.Date(1995, 1, 31, 23, 59, 59, 999_000_000, time.UTC).Add(time.Duration(n)*9_876_543_210_987)) + raidstorage.TID(n)
+		through := storage.TIDFromTime(time.Date(1995, 1, 31, 23, 59, 59, 999_000_000, time.UTC).Add(time.Duration(n)*9_876_543_210_987)) + storage.TID(n)
 		if got := stamp(packTime(through)); got < through || got > through+64 {
 			t.Errorf("the pack time of %v comes to %v", through, got)
 		}
@@ -256,7 +256,7 @@ func TestAnotherDatabaseBehindTheAddressIsNotRead(t *testing.T) {
 	f.mu.Unlock()
 	f.listen(t)
 	until(t, "some attempts to connect", func() bool {
-		if r, err := s.LoadBefore(bounded(t), 1, raidstorage.MaxTID); err == nil {
+		if r, err := s.LoadBefore(bounded(t), 1, storage.MaxTID); err == nil {
 			t.Fatalf("%q is read", r.Data)
 		}
 		return f.count(zeowire.Register) > 4
@@ -265,7 +265,7 @@ func TestAnotherDatabaseBehindTheAddressIsNotRead(t *testing.T) {
 	f.log = []fakeTxn{{10, []fakeRecord{{1, []byte("right")}}}, {20, []fakeRecord{{2, []byte("right")}}}, {30, nil}}
 	f.mu.Unlock()
 	until(t, "reconnection", func() bool {
-		r, err := s.LoadBefore(bounded(t), 1, raidstorage.MaxTID)
+		r, err := s.LoadBefore(bounded(t), 1, storage.MaxTID)
 		return err == nil && string(r.Data) == "right"
 	})
 }

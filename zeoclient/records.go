@@ -6,9 +6,9 @@ import (
 	"iter"
 	"strings"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // record_iternext returns the first object at or after an oid, and the oid of the one
@@ -33,15 +33,15 @@ const (
 
 // currentRecord is a reply to record_iternext.
 type currentRecord struct {
-	raidstorage.Record
-	next raidstorage.OID
+	storage.Record
+	next storage.OID
 	more bool
 }
 
 // guess is a load of an object that is perhaps there.
 type guess struct {
-	oid raidstorage.OID
-	*future[raidstorage.Revision]
+	oid storage.OID
+	*future[storage.Revision]
 }
 
 // records is one CurrentRecords.
@@ -49,28 +49,28 @@ type records struct {
 	s *Storage
 	c *conn
 	// known is the oid that record_iternext is asked about.
-	known raidstorage.OID
+	known storage.OID
 	// want is the next oid to yield, or known has one before it.
-	want    raidstorage.OID
+	want    storage.OID
 	step    *future[currentRecord]
 	guesses []guess // of the oids after known
 	width   int     // how many guesses to make
 	largest int     // record, in bytes
-	found   []raidstorage.Record
+	found   []storage.Record
 }
 
-// CurrentRecords implements [raidstorage.RecordIterator].
-func (s *Storage) CurrentRecords(ctx context.Context, from raidstorage.OID) iter.Seq2[raidstorage.Record, error] {
-	return func(yield func(raidstorage.Record, error) bool) {
+// CurrentRecords implements [storage.RecordIterator].
+func (s *Storage) CurrentRecords(ctx context.Context, from storage.OID) iter.Seq2[storage.Record, error] {
+	return func(yield func(storage.Record, error) bool) {
 		leave, c, err := s.enter(ctx)
 		if err != nil {
-			yield(raidstorage.Record{}, err)
+			yield(storage.Record{}, err)
 			return
 		}
 		last, err := s.lastTID(ctx, c)
 		leave()
 		if err != nil {
-			yield(raidstorage.Record{}, err)
+			yield(storage.Record{}, err)
 			return
 		}
 		if last == 0 {
@@ -97,7 +97,7 @@ func (s *Storage) CurrentRecords(ctx context.Context, from raidstorage.OID) iter
 				err = ctx.Err()
 			}
 			if err != nil {
-				yield(raidstorage.Record{}, err)
+				yield(storage.Record{}, err)
 				return
 			}
 		}
@@ -122,13 +122,13 @@ func (it *records) ask(ctx context.Context) error {
 	}, calls...)
 }
 
-func (it *records) guessesAfter(oid raidstorage.OID, n int) []guess {
+func (it *records) guessesAfter(oid storage.OID, n int) []guess {
 	guesses := make([]guess, 0, n)
 	for range n {
 		if oid++; oid == 0 {
 			break
 		}
-		guesses = append(guesses, guess{oid, newFuture(it.c, zeowire.LoadBefore, func(v zeowire.Value) (r raidstorage.Revision, err error) {
+		guesses = append(guesses, guess{oid, newFuture(it.c, zeowire.LoadBefore, func(v zeowire.Value) (r storage.Revision, err error) {
 			if v.IsNone() {
 				return r, nil
 			}
@@ -140,7 +140,7 @@ func (it *records) guessesAfter(oid raidstorage.OID, n int) []guess {
 
 func writeGuesses(w *zeowire.Writer, guesses []guess) error {
 	for _, g := range guesses {
-		if err := w.LoadBefore(zeowire.IntID(g.call.id), g.oid, raidstorage.MaxTID); err != nil {
+		if err := w.LoadBefore(zeowire.IntID(g.call.id), g.oid, storage.MaxTID); err != nil {
 			return err
 		}
 	}
@@ -201,7 +201,7 @@ func atEnd(err error) bool {
 
 // takeGuesses adds the objects from an oid on that were there. It returns the last oid
 // that was guessed, and the last one that was there, 0 for none.
-func (it *records) takeGuesses(ctx context.Context, guesses []guess, from raidstorage.OID) (covered, hit raidstorage.OID, _ error) {
+func (it *records) takeGuesses(ctx context.Context, guesses []guess, from storage.OID) (covered, hit storage.OID, _ error) {
 	hits := 0
 	for _, g := range guesses {
 		err := it.await(ctx, g.call)
@@ -213,7 +213,7 @@ func (it *records) takeGuesses(ctx context.Context, guesses []guess, from raidst
 			return 0, 0, it.c.mapped(zeowire.LoadBefore, err)
 		}
 		if r := g.value; r.Data != nil && g.oid >= from {
-			it.add(raidstorage.Record{OID: g.oid, TID: r.Serial, Data: r.Data})
+			it.add(storage.Record{OID: g.oid, TID: r.Serial, Data: r.Data})
 			hit = g.oid
 			hits++
 		}
@@ -256,7 +256,7 @@ func (it *records) doubt(ctx context.Context) (more bool, _ error) {
 	return false, nil // what is stored from there on is newer
 }
 
-func (it *records) tryAll(ctx context.Context, guesses []guess) (covered, hit raidstorage.OID, _ error) {
+func (it *records) tryAll(ctx context.Context, guesses []guess) (covered, hit storage.OID, _ error) {
 	defer it.forget(guesses)
 	calls := make([]*call, len(guesses))
 	for i, g := range guesses {
@@ -268,7 +268,7 @@ func (it *records) tryAll(ctx context.Context, guesses []guess) (covered, hit ra
 	return it.takeGuesses(ctx, guesses, it.want)
 }
 
-func (it *records) add(r raidstorage.Record) {
+func (it *records) add(r storage.Record) {
 	if r.Data == nil {
 		return
 	}
@@ -299,7 +299,7 @@ func (it *records) forget(guesses []guess) {
 }
 
 // missing returns the oid of a deleted object that record_iternext came upon.
-func missing(err error) (raidstorage.OID, bool) {
+func missing(err error) (storage.OID, bool) {
 	e, ok := raised(err, zeowire.ClassPOSKey)
 	if !ok {
 		return 0, false
@@ -331,13 +331,13 @@ func (c *conn) takeCurrent(v zeowire.Value) (r currentRecord, err error) {
 	return r, nil
 }
 
-// RefersTo implements [raidstorage.Referrer]. It does not contact the server.
-func (s *Storage) RefersTo(data []byte) ([]raidstorage.OID, error) {
+// RefersTo implements [storage.Referrer]. It does not contact the server.
+func (s *Storage) RefersTo(data []byte) ([]storage.OID, error) {
 	return pickleref.References(nil, data)
 }
 
 // blobOf returns the function that opens a record's blob, nil if it has none.
-func (s *Storage) blobOf(r raidstorage.Record) func(context.Context) (io.ReadCloser, error) {
+func (s *Storage) blobOf(r storage.Record) func(context.Context) (io.ReadCloser, error) {
 	if r.Data == nil || !s.capabilities().blobs || !pickleref.IsBlob(r.Data) {
 		return nil
 	}

@@ -7,8 +7,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // TestCurrentRecordsWithGaps compares with what is there, for oids with gaps of all
@@ -22,7 +22,7 @@ func TestCurrentRecordsWithGaps(t *testing.T) {
 			f := startFake(t)
 			txn := fakeTxn{tid: 10}
 			var want []string
-			oid := raidstorage.OID(random.IntN(3))
+			oid := storage.OID(random.IntN(3))
 			for range random.IntN(200) {
 				data := fmt.Appendf(nil, "object %d", oid)
 				if random.IntN(10) == 0 {
@@ -33,7 +33,7 @@ func TestCurrentRecordsWithGaps(t *testing.T) {
 				txn.records = append(txn.records, fakeRecord{oid, data})
 				oid++
 				if random.IntN(4) == 0 {
-					oid += raidstorage.OID(random.IntN(1 << random.IntN(10)))
+					oid += storage.OID(random.IntN(1 << random.IntN(10)))
 				}
 			}
 			f.log = []fakeTxn{txn}
@@ -59,7 +59,7 @@ func TestCurrentRecordsReadAhead(t *testing.T) {
 	s := connectTo(t, f, nil)
 	n := 0
 	for r, err := range s.CurrentRecords(bounded(t), 0) {
-		if err != nil || r.OID != raidstorage.OID(n) {
+		if err != nil || r.OID != storage.OID(n) {
 			t.Fatalf("object %v comes, %v; want %d", r.OID, err, n)
 		}
 		n++

@@ -9,27 +9,27 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
 // restoring votes on a copy of a transaction.
-func restoring(ctx context.Context, s raidstorage.Storage, tid raidstorage.TID, description string) (raidstorage.FinishSender, raidstorage.Vote, error) {
-	txn, err := s.Begin(ctx, raidstorage.Meta{TID: tid, Description: []byte(description)})
+func restoring(ctx context.Context, s storage.Storage, tid storage.TID, description string) (storage.FinishSender, storage.Vote, error) {
+	txn, err := s.Begin(ctx, storage.Meta{TID: tid, Description: []byte(description)})
 	if err != nil {
-		return nil, raidstorage.Vote{}, err
+		return nil, storage.Vote{}, err
 	}
-	if err := txn.Restore(ctx, raidstorage.Record{OID: raidstorage.OID(tid), TID: tid, Data: []byte(blobRecord)}); err != nil {
-		return nil, raidstorage.Vote{}, err
+	if err := txn.Restore(ctx, storage.Record{OID: storage.OID(tid), TID: tid, Data: []byte(blobRecord)}); err != nil {
+		return nil, storage.Vote{}, err
 	}
 	vote, err := txn.Vote(ctx)
-	return txn.(raidstorage.FinishSender), vote, err
+	return txn.(storage.FinishSender), vote, err
 }
 
 // tids returns the log.
-func tids(t *testing.T, s raidstorage.Storage) (all []raidstorage.TID) {
+func tids(t *testing.T, s storage.Storage) (all []storage.TID) {
 	t.Helper()
-	for txn, err := range s.Iterate(t.Context(), 1, raidstorage.MaxTID) {
+	for txn, err := range s.Iterate(t.Context(), 1, storage.MaxTID) {
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -61,7 +61,7 @@ func TestFinishesThatAreSentToPython(t *testing.T) {
 	for _, encoding := range []string{"msgpack false", "msgpack true"} {
 		t.Run(encoding, func(t *testing.T) {
 			t.Parallel()
-			const step = raidstorage.TID(1 << 32)
+			const step = storage.TID(1 << 32)
 			server := startRunzeoAs(t, shortDir(t), 3, encoding, "-c", refusing)
 			run := func(name string, f func(t *testing.T, opts zeoclient.Options, s *zeoclient.Storage)) {
 				t.Run(name, func(t *testing.T) {
@@ -75,7 +75,7 @@ func TestFinishesThatAreSentToPython(t *testing.T) {
 			defer cancel()
 			run("a hundred in a row", func(t *testing.T, _ zeoclient.Options, s *zeoclient.Storage) {
 				var waits []func(context.Context) error
-				for n := range raidstorage.TID(100) {
+				for n := range storage.TID(100) {
 					txn, vote, err := restoring(ctx, s, (n+1)*step, "")
 					if err != nil || vote.Last != n*step {
 						t.Fatalf("vote %d: %v, last %v", n, err, vote.Last)
@@ -119,7 +119,7 @@ func TestFinishesThatAreSentToPython(t *testing.T) {
 				if _, err := txn.Finish(ctx); err != nil {
 					t.Fatal(err)
 				}
-				if all := tids(t, other); fmt.Sprint(all) != fmt.Sprint([]raidstorage.TID{3 * step}) {
+				if all := tids(t, other); fmt.Sprint(all) != fmt.Sprint([]storage.TID{3 * step}) {
 					t.Errorf("the log is %v", all)
 				}
 			})

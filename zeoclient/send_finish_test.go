@@ -5,22 +5,22 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // restoring votes on a copy of a transaction.
-func restoring(t *testing.T, s *Storage, tid raidstorage.TID) (raidstorage.FinishSender, raidstorage.Vote, error) {
+func restoring(t *testing.T, s *Storage, tid storage.TID) (storage.FinishSender, storage.Vote, error) {
 	t.Helper()
-	txn, err := s.Begin(bounded(t), raidstorage.Meta{TID: tid})
+	txn, err := s.Begin(bounded(t), storage.Meta{TID: tid})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := txn.Restore(bounded(t), raidstorage.Record{OID: raidstorage.OID(tid), TID: tid, Data: []byte("data")}); err != nil {
+	if err := txn.Restore(bounded(t), storage.Record{OID: storage.OID(tid), TID: tid, Data: []byte("data")}); err != nil {
 		t.Fatal(err)
 	}
 	vote, err := txn.Vote(bounded(t))
-	return txn.(raidstorage.FinishSender), vote, err
+	return txn.(storage.FinishSender), vote, err
 }
 
 // TestTheNextVoteGoesBehindAFinish has a server answer a finish only when the next

@@ -10,10 +10,10 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/blobdir"
 	"github.com/zeoraid/raidstorage/internal/portablefs"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // A blob directory that is shared with the server (ZEO's shared_blob_dir): blobs do not
@@ -26,7 +26,7 @@ import (
 // asked for at the server: only it knows whether there is such a blob.
 
 // BlobDirError reports that the shared blob directory is unusable.
-// [raidstorage.Classify] treats it as a storage failure.
+// [storage.Classify] treats it as a storage failure.
 type BlobDirError struct {
 	Dir    string
 	Reason string // may be empty
@@ -47,7 +47,7 @@ func (e *BlobDirError) Error() string {
 // Unwrap returns the cause, unless the cause on its own would not be classified
 // as a storage failure.
 func (e *BlobDirError) Unwrap() error {
-	if e.Err == nil || raidstorage.Classify(e.Err) != raidstorage.ClassFailure {
+	if e.Err == nil || storage.Classify(e.Err) != storage.ClassFailure {
 		return nil
 	}
 	return e.Err
@@ -73,7 +73,7 @@ func openShared(path string) (*sharedDir, error) {
 }
 
 // create copies a blob into a new file for oid, durably.
-func (d *sharedDir) create(ctx context.Context, oid raidstorage.OID, blob io.Reader) (*os.File, error) {
+func (d *sharedDir) create(ctx context.Context, oid storage.OID, blob io.Reader) (*os.File, error) {
 	if _, err := openShared(d.path); err != nil {
 		return nil, err // it is not there any more, and must not be made again
 	}
@@ -112,7 +112,7 @@ func (d *sharedDir) createFile(folder string) (file *os.File, err error) {
 }
 
 // open opens a blob; nil if it is not there.
-func (d *sharedDir) open(oid raidstorage.OID, serial raidstorage.TID) (*os.File, error) {
+func (d *sharedDir) open(oid storage.OID, serial storage.TID) (*os.File, error) {
 	path := filepath.Join(d.path, blobdir.File(d.layout, oid, serial))
 	info, err := os.Lstat(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -133,7 +133,7 @@ func (d *sharedDir) open(oid raidstorage.OID, serial raidstorage.TID) (*os.File,
 }
 
 // keepBlob copies a blob to where it waits for the vote.
-func (t *txn) keepBlob(ctx context.Context, oid raidstorage.OID, blob io.Reader) (*os.File, error) {
+func (t *txn) keepBlob(ctx context.Context, oid storage.OID, blob io.Reader) (*os.File, error) {
 	if t.s.shared == nil {
 		return t.s.spool(ctx, blob)
 	}

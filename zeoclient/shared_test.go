@@ -11,9 +11,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/blobdir"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -34,7 +34,7 @@ func sharingServer(t testing.TB, layout string) (zeoclient.Options, string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	server, err := zeoserver.New(zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": s}})
+	server, err := zeoserver.New(zeoserver.Config{Storages: map[string]storage.Storage{"1": s}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -82,8 +82,8 @@ func blobFiles(t testing.TB, dir string) (names []string) {
 	return names
 }
 
-func storeBlob(ctx context.Context, txn raidstorage.Txn, oid raidstorage.OID, content string) error {
-	return raidstorage.StoreBlob(ctx, txn, oid, 0, []byte("\x80\x03cZODB.blob\nBlob\n.\x80\x03N."), strings.NewReader(content))
+func storeBlob(ctx context.Context, txn storage.Txn, oid storage.OID, content string) error {
+	return storage.StoreBlob(ctx, txn, oid, 0, []byte("\x80\x03cZODB.blob\nBlob\n.\x80\x03N."), strings.NewReader(content))
 }
 
 // TestBlobsOfASharedDirectory: they come to be where the server looks for them, are read
@@ -94,7 +94,7 @@ func TestBlobsOfASharedDirectory(t *testing.T) {
 		opts, dir := sharingServer(t, layout)
 		s := openClosing(t, opts)
 		ctx := t.Context()
-		tid := storagetest.Transact(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+		tid := storagetest.Transact(t, s, storage.Meta{}, func(txn storage.Txn) error {
 			return errors.Join(storeBlob(ctx, txn, 7, "replaced"), storeBlob(ctx, txn, 7, "content"), storeBlob(ctx, txn, 8, ""))
 		})
 		if layout == "" {
@@ -104,7 +104,7 @@ func TestBlobsOfASharedDirectory(t *testing.T) {
 		if got := blobFiles(t, dir); strings.Join(got, " ") != strings.Join(want, " ") {
 			t.Errorf("%s: the directory has %v, want %v", layout, got, want)
 		}
-		for oid, want := range map[raidstorage.OID]string{7: "content", 8: ""} {
+		for oid, want := range map[storage.OID]string{7: "content", 8: ""} {
 			r, err := s.OpenBlob(ctx, oid, tid)
 			if err != nil {
 				t.Fatal(err)
@@ -117,11 +117,11 @@ func TestBlobsOfASharedDirectory(t *testing.T) {
 				t.Errorf("%s: the blob of %v is %q, %v", layout, oid, got, err)
 			}
 		}
-		if _, err := s.OpenBlob(ctx, 9, tid); raidstorage.Classify(err) != raidstorage.ClassAnswer {
+		if _, err := s.OpenBlob(ctx, 9, tid); storage.Classify(err) != storage.ClassAnswer {
 			t.Errorf("%s: a blob that is not there: %v", layout, err)
 		}
 		for _, vote := range []bool{false, true} {
-			txn, err := s.Begin(ctx, raidstorage.Meta{})
+			txn, err := s.Begin(ctx, storage.Meta{})
 			if err == nil {
 				err = storeBlob(ctx, txn, 9, "aborted")
 			}
@@ -133,7 +133,7 @@ func TestBlobsOfASharedDirectory(t *testing.T) {
 			}
 		}
 		// Nobody waits for the server's abort but the next one who votes.
-		txn, err := s.Begin(ctx, raidstorage.Meta{})
+		txn, err := s.Begin(ctx, storage.Meta{})
 		if err == nil {
 			_, err = txn.Vote(ctx)
 		}
@@ -154,12 +154,12 @@ func TestABlobThatCannotBeReadLeavesNothing(t *testing.T) {
 	t.Parallel()
 	opts, dir := sharingServer(t, "")
 	s := openClosing(t, opts)
-	txn, err := s.Begin(t.Context(), raidstorage.Meta{})
+	txn, err := s.Begin(t.Context(), storage.Meta{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	bad := errors.New("bad")
-	err = raidstorage.StoreBlob(t.Context(), txn, 1, 0, []byte("x"), io.MultiReader(strings.NewReader("half"), failingReader{bad}))
+	err = storage.StoreBlob(t.Context(), txn, 1, 0, []byte("x"), io.MultiReader(strings.NewReader("half"), failingReader{bad}))
 	if !errors.Is(err, bad) {
 		t.Errorf("got %v", err)
 	}
@@ -190,7 +190,7 @@ func TestDirectoriesThatCannotBeShared(t *testing.T) {
 	}
 	refused := func(what string, err error) {
 		t.Helper()
-		if _, ok := errors.AsType[*zeoclient.BlobDirError](err); !ok || raidstorage.Classify(err) != raidstorage.ClassFailure {
+		if _, ok := errors.AsType[*zeoclient.BlobDirError](err); !ok || storage.Classify(err) != storage.ClassFailure {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
@@ -207,7 +207,7 @@ func TestDirectoriesThatCannotBeShared(t *testing.T) {
 	}
 	s := openClosing(t, opts)
 	ctx := t.Context()
-	tid := storagetest.Transact(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error { return storeBlob(ctx, txn, 7, "content") })
+	tid := storagetest.Transact(t, s, storage.Meta{}, func(txn storage.Txn) error { return storeBlob(ctx, txn, 7, "content") })
 	// What is no file in the place of a blob.
 	path := filepath.Join(dir, blobdir.File(blobdir.Bushy, 7, tid))
 	if err := errors.Join(os.Remove(path), os.Mkdir(path, 0o700)); err != nil {
@@ -226,7 +226,7 @@ func TestDirectoriesThatCannotBeShared(t *testing.T) {
 	})
 	_, err = s.OpenBlob(ctx, 7, tid)
 	refused("reading when it is gone", err)
-	txn, err := s.Begin(ctx, raidstorage.Meta{})
+	txn, err := s.Begin(ctx, storage.Meta{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -8,8 +8,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // slowLine is a server's end of a line that takes 64 KiB a second, both ways.
@@ -69,11 +69,11 @@ func inBubble(t *testing.T, line func(net.Conn) net.Conn, change func(*Options),
 func TestALargeTransactionArrivesOverASlowLine(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(nc net.Conn) net.Conn { return slowLine{nc} }, nil, func(t *testing.T, f *fake, s *Storage) {
-		txn, err := s.Begin(t.Context(), raidstorage.Meta{TID: 10})
+		txn, err := s.Begin(t.Context(), storage.Meta{TID: 10})
 		if err != nil {
 			t.Fatal(err)
 		}
-		for oid := range raidstorage.OID(4) {
+		for oid := range storage.OID(4) {
 			if err := txn.Store(t.Context(), oid, 0, make([]byte, 2<<20)); err != nil {
 				t.Fatal(err)
 			}
@@ -96,18 +96,18 @@ func TestALargeRecordComesOverASlowLine(t *testing.T) {
 	const size = 3 << 20
 	for name, read := range map[string]func(context.Context, *Storage) (int, error){
 		"load": func(ctx context.Context, s *Storage) (int, error) {
-			r, err := s.LoadBefore(ctx, 1, raidstorage.MaxTID)
+			r, err := s.LoadBefore(ctx, 1, storage.MaxTID)
 			return len(r.Data), err
 		},
 		"started load": func(_ context.Context, s *Storage) (int, error) {
 			to := make(answerTo, 1)
-			held, _ := s.StartLoad(1, raidstorage.MaxTID, to)
+			held, _ := s.StartLoad(1, storage.MaxTID, to)
 			held.SendLoads()
 			a := <-to
 			return len(a.rev.Data), a.err
 		},
 		"iteration": func(ctx context.Context, s *Storage) (n int, err error) {
-			for txn, err := range s.Iterate(ctx, 0, raidstorage.MaxTID) {
+			for txn, err := range s.Iterate(ctx, 0, storage.MaxTID) {
 				if err != nil {
 					return n, err
 				}
@@ -142,12 +142,12 @@ func TestALargeRecordComesOverASlowLine(t *testing.T) {
 type answerTo chan answered
 
 type answered struct {
-	rev raidstorage.Revision
+	rev storage.Revision
 	err error
 }
 
-func (a answerTo) Loaded(rev raidstorage.Revision, err error) { a <- answered{rev, err} }
-func (a answerTo) Flush()                                     {}
+func (a answerTo) Loaded(rev storage.Revision, err error) { a <- answered{rev, err} }
+func (a answerTo) Flush()                                 {}
 
 // TestPartsOfABlobAreNoAnswerToALoad: a server that sends blobs all day may hang at a load all the same.
 func TestPartsOfABlobAreNoAnswerToALoad(t *testing.T) {
@@ -166,7 +166,7 @@ func TestPartsOfABlobAreNoAnswerToALoad(t *testing.T) {
 		go s.OpenBlob(t.Context(), 2, 10) // ends with the client
 		time.Sleep(time.Second)
 		began := time.Now()
-		_, err := s.LoadBefore(t.Context(), 1, raidstorage.MaxTID)
+		_, err := s.LoadBefore(t.Context(), 1, storage.MaxTID)
 		if late, ok := errors.AsType[*TimeoutError](err); !ok || time.Since(began) > 2*late.After {
 			t.Errorf("after %v: %v", time.Since(began), err)
 		}

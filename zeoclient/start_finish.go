@@ -3,8 +3,8 @@ package zeoclient
 import (
 	"context"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // With Options.Overlap a transaction votes while those before it are on their way to the
@@ -13,11 +13,11 @@ import (
 // transaction be asked for. Answers to finishes come in their order, and one that fails ends the
 // connection, and so all that were started later.
 
-// starter makes a transaction a raidstorage.FinishStarter.
+// starter makes a transaction a storage.FinishStarter.
 type starter struct{ t *txn }
 
-// starting returns t with what the server's storage can do, as a raidstorage.FinishStarter.
-func (t *txn) starting(can serverInfo) raidstorage.FinishStarter {
+// starting returns t with what the server's storage can do, as a storage.FinishStarter.
+func (t *txn) starting(can serverInfo) storage.FinishStarter {
 	switch s := (starter{t}); {
 	case can.undo && can.blobs:
 		return struct {
@@ -42,7 +42,7 @@ func (t *txn) starting(can serverInfo) raidstorage.FinishStarter {
 	}
 }
 
-// StartFinish implements raidstorage.FinishStarter.
+// StartFinish implements storage.FinishStarter.
 func (s starter) StartFinish(ctx context.Context) (func(context.Context) error, error) {
 	t := s.t
 	if err := t.mayFinish(ctx); err != nil {
@@ -50,7 +50,7 @@ func (s starter) StartFinish(ctx context.Context) (func(context.Context) error, 
 	}
 	defer t.s.calls.Done()
 	c, id := t.c, t.id
-	b := &sentFinish{c: c, k: t.finishCall(new(raidstorage.TID)), started: true, tid: t.meta.TID}
+	b := &sentFinish{c: c, k: t.finishCall(new(storage.TID)), started: true, tid: t.meta.TID}
 	b.k.then = func(err error) {
 		if err != nil { // nobody may wait for it, and those behind it must not go on
 			c.fail(err)

@@ -6,18 +6,18 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // startOn votes on a transaction and starts its finish.
-func startOn(t *testing.T, s *Storage, tid raidstorage.TID) (func(context.Context) error, raidstorage.Vote) {
+func startOn(t *testing.T, s *Storage, tid storage.TID) (func(context.Context) error, storage.Vote) {
 	t.Helper()
 	txn, vote, err := restoring(t, s, tid)
 	if err != nil {
 		t.Fatalf("the vote on %v: %v", tid, err)
 	}
-	wait, err := txn.(raidstorage.FinishStarter).StartFinish(bounded(t))
+	wait, err := txn.(storage.FinishStarter).StartFinish(bounded(t))
 	if err != nil {
 		t.Fatalf("the finish of %v: %v", tid, err)
 	}
@@ -52,7 +52,7 @@ func TestVotesDoNotWaitForStartedFinishes(t *testing.T) {
 	s := connectTo(t, f, overlapping)
 	asked := f.count(zeowire.LastTransaction)
 	var waits []func(context.Context) error
-	for tid := raidstorage.TID(10); tid <= 50; tid += 10 {
+	for tid := storage.TID(10); tid <= 50; tid += 10 {
 		wait, vote := startOn(t, s, tid)
 		if vote.Last != tid-10 {
 			t.Errorf("%v votes after %v", tid, vote.Last)
@@ -86,7 +86,7 @@ func TestVotesDoNotWaitForStartedFinishes(t *testing.T) {
 }
 
 func isOrder(err error) bool {
-	_, ok := errors.AsType[*raidstorage.TIDOrderError](err)
+	_, ok := errors.AsType[*storage.TIDOrderError](err)
 	return ok
 }
 
@@ -127,7 +127,7 @@ func TestNothingIsCommittedAfterAStartedFinishThatFailed(t *testing.T) {
 				t.Error("nobody says that the finish failed")
 			}
 			f.setHook(nil)
-			for tid := raidstorage.TID(30); tid < 60; tid += 10 {
+			for tid := storage.TID(30); tid < 60; tid += 10 {
 				if _, _, err := restoring(t, s, tid); err == nil {
 					t.Errorf("%v may finish", tid)
 				}

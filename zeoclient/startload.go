@@ -3,9 +3,9 @@ package zeoclient
 import (
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Loads that are begun and answered later, by the reader: nobody waits for them, so that
@@ -23,21 +23,21 @@ type startedLoad struct {
 	call
 	s      *Storage
 	c      *conn
-	oid    raidstorage.OID
-	before raidstorage.TID
-	to     raidstorage.LoadAnswer
+	oid    storage.OID
+	before storage.TID
+	to     storage.LoadAnswer
 	since  time.Time
-	found  raidstorage.Revision
+	found  storage.Revision
 	later  bool
 }
 
-var _ raidstorage.LoadStarter = (*Storage)(nil)
+var _ storage.LoadStarter = (*Storage)(nil)
 
-// StartLoad implements [raidstorage.LoadStarter]. It declines to start a load
+// StartLoad implements [storage.LoadStarter]. It declines to start a load
 // while the client is disconnected, while the send queue is long, or if the
 // revision is cached. The result is delivered within [Options.CallTimeout].
-func (s *Storage) StartLoad(oid raidstorage.OID, before raidstorage.TID, to raidstorage.LoadAnswer) (raidstorage.LoadSender, bool) {
-	before = min(before, raidstorage.MaxTID)
+func (s *Storage) StartLoad(oid storage.OID, before storage.TID, to storage.LoadAnswer) (storage.LoadSender, bool) {
+	before = min(before, storage.MaxTID)
 	s.mu.Lock()
 	c := s.conn
 	if s.isClosed {
@@ -60,7 +60,7 @@ func (s *Storage) StartLoad(oid raidstorage.OID, before raidstorage.TID, to raid
 	return c, true
 }
 
-// SendLoads implements raidstorage.LoadSender.
+// SendLoads implements storage.LoadSender.
 func (c *conn) SendLoads() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -100,7 +100,7 @@ func (l *startedLoad) done(err error) {
 }
 
 // answered notes an answer of the reader's; they are flushed together.
-func (c *conn) answered(to raidstorage.LoadAnswer) {
+func (c *conn) answered(to storage.LoadAnswer) {
 	c.unflushed = append(c.unflushed, to)
 }
 

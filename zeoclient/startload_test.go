@@ -8,20 +8,20 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // taken takes the answer of a load.
 type taken struct {
 	t       testing.TB
-	rev     raidstorage.Revision
+	rev     storage.Revision
 	err     error
 	answers atomic.Int32
 	flushed chan struct{} // closed by the first Flush
 }
 
-func (a *taken) Loaded(rev raidstorage.Revision, err error) {
+func (a *taken) Loaded(rev storage.Revision, err error) {
 	a.rev, a.err = rev, err
 	if a.answers.Add(1) > 1 {
 		a.t.Error("answered twice")
@@ -40,7 +40,7 @@ func (a *taken) Flush() {
 }
 
 // startLoad begins a load, which is possible.
-func startLoad(t testing.TB, s *Storage, oid raidstorage.OID, before raidstorage.TID) *taken {
+func startLoad(t testing.TB, s *Storage, oid storage.OID, before storage.TID) *taken {
 	t.Helper()
 	a, held := holdLoad(t, s, oid, before)
 	held.SendLoads()
@@ -48,7 +48,7 @@ func startLoad(t testing.TB, s *Storage, oid raidstorage.OID, before raidstorage
 }
 
 // holdLoad begins a load, and does not send it.
-func holdLoad(t testing.TB, s *Storage, oid raidstorage.OID, before raidstorage.TID) (*taken, raidstorage.LoadSender) {
+func holdLoad(t testing.TB, s *Storage, oid storage.OID, before storage.TID) (*taken, storage.LoadSender) {
 	t.Helper()
 	a := &taken{t: t, flushed: make(chan struct{})}
 	held, begun := s.StartLoad(oid, before, a)
@@ -59,7 +59,7 @@ func holdLoad(t testing.TB, s *Storage, oid raidstorage.OID, before raidstorage.
 }
 
 // wait waits until the answer is to be passed on.
-func (a *taken) wait() (raidstorage.Revision, error) {
+func (a *taken) wait() (storage.Revision, error) {
 	a.t.Helper()
 	select {
 	case <-a.flushed:
@@ -79,8 +79,8 @@ func someLoads(t testing.TB, change func(*Options)) (*fake, *Storage) {
 func TestStartedLoadsAnswerAsOthersDo(t *testing.T) {
 	t.Parallel()
 	_, s := someLoads(t, nil)
-	for _, oid := range []raidstorage.OID{1, 2} {
-		for _, before := range []raidstorage.TID{1, 10, 11, 20, 21, raidstorage.MaxTID, raidstorage.MaxTID + 5} {
+	for _, oid := range []storage.OID{1, 2} {
+		for _, before := range []storage.TID{1, 10, 11, 20, 21, storage.MaxTID, storage.MaxTID + 5} {
 			got, gotErr := startLoad(t, s, oid, before).wait()
 			want, wantErr := s.LoadBefore(bounded(t), oid, before)
 			if diff := cmp.Diff(got, want); diff != "" || (gotErr == nil) != (wantErr == nil) || gotErr != nil && gotErr.Error() != wantErr.Error() {
@@ -143,7 +143,7 @@ func TestHeldLoads(t *testing.T) {
 
 	one, held = holdLoad(t, s, 1, 15)
 	f.cut()
-	if _, err := one.wait(); raidstorage.Classify(err) != raidstorage.ClassFailure {
+	if _, err := one.wait(); storage.Classify(err) != storage.ClassFailure {
 		t.Errorf("cut: %v", err)
 	}
 	held.SendLoads() // of a connection that has ended: nothing to do
@@ -152,11 +152,11 @@ func TestHeldLoads(t *testing.T) {
 func TestLoadsThatAreNotStarted(t *testing.T) {
 	t.Parallel()
 	f, s := someLoads(t, func(o *Options) { o.CacheBytes = 1 << 20 })
-	if rev, err := startLoad(t, s, 1, raidstorage.MaxTID).wait(); err != nil || string(rev.Data) != "two" {
+	if rev, err := startLoad(t, s, 1, storage.MaxTID).wait(); err != nil || string(rev.Data) != "two" {
 		t.Fatalf("%q, %v", rev.Data, err)
 	}
 	a := &taken{t: t}
-	if _, begun := s.StartLoad(1, raidstorage.MaxTID, a); begun {
+	if _, begun := s.StartLoad(1, storage.MaxTID, a); begun {
 		t.Error("a load of what is in the cache was begun")
 	}
 	f.stop()
@@ -189,7 +189,7 @@ func TestStartedLoadsEndWithTheConnection(t *testing.T) {
 	<-asked
 	f.cut()
 	for _, l := range cut {
-		if _, err := l.wait(); raidstorage.Classify(err) != raidstorage.ClassFailure {
+		if _, err := l.wait(); storage.Classify(err) != storage.ClassFailure {
 			t.Errorf("cut: %v", err)
 		}
 	}
@@ -199,7 +199,7 @@ func TestStartedLoadsEndWithTheConnection(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Error(err)
 	}
-	if a.answers.Load() != 1 || !errors.Is(a.err, raidstorage.ErrClosed) {
+	if a.answers.Load() != 1 || !errors.Is(a.err, storage.ErrClosed) {
 		t.Errorf("after Close there are %d answers: %v", a.answers.Load(), a.err)
 	}
 }

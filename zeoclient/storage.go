@@ -9,8 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Storage is a client for one storage on a ZEO server. It is safe for
@@ -47,30 +47,30 @@ type Storage struct {
 	attempt   chan struct{} // closed when the attempt to connect under way, or the next one, has ended
 	lastErr   error         // of the last attempt
 	lastTried time.Time
-	lost      error           // that a connection was lost, since Open
-	known     bool            // seen is valid
-	seen      raidstorage.TID // the last tid that any connection has told of
-	lastInfo  serverInfo      // of the last connection
+	lost      error       // that a connection was lost, since Open
+	known     bool        // seen is valid
+	seen      storage.TID // the last tid that any connection has told of
+	lastInfo  serverInfo  // of the last connection
 }
 
 var (
-	_ raidstorage.Storage        = (*Storage)(nil)
-	_ raidstorage.Undoer         = (*Storage)(nil)
-	_ raidstorage.Historian      = (*Storage)(nil)
-	_ raidstorage.Packer         = (*Storage)(nil)
-	_ raidstorage.BlobLoader     = (*Storage)(nil)
-	_ raidstorage.BlobTaker      = (*Storage)(nil)
-	_ raidstorage.Notifier       = (*Storage)(nil)
-	_ raidstorage.Sizer          = (*Storage)(nil)
-	_ raidstorage.RecordIterator = (*Storage)(nil)
-	_ raidstorage.Referrer       = (*Storage)(nil)
-	_ raidstorage.Wrapper        = (*Storage)(nil)
+	_ storage.Storage        = (*Storage)(nil)
+	_ storage.Undoer         = (*Storage)(nil)
+	_ storage.Historian      = (*Storage)(nil)
+	_ storage.Packer         = (*Storage)(nil)
+	_ storage.BlobLoader     = (*Storage)(nil)
+	_ storage.BlobTaker      = (*Storage)(nil)
+	_ storage.Notifier       = (*Storage)(nil)
+	_ storage.Sizer          = (*Storage)(nil)
+	_ storage.RecordIterator = (*Storage)(nil)
+	_ storage.Referrer       = (*Storage)(nil)
+	_ storage.Wrapper        = (*Storage)(nil)
 )
 
 // Open connects to the first server that responds. It does not retry.
 //
-// It returns a [*raidstorage.InvalidError] for invalid options or an unknown
-// storage, a [*raidstorage.ReadOnlyError] if the storage is not writable, or
+// It returns a [*storage.InvalidError] for invalid options or an unknown
+// storage, a [*storage.ReadOnlyError] if the storage is not writable, or
 // one of this package's errors. With several addresses, the errors are joined.
 func Open(ctx context.Context, opts Options) (*Storage, error) {
 	if err := opts.Validate(); err != nil {
@@ -108,7 +108,7 @@ func (s *Storage) Name() string { return s.opts.Name }
 
 // LastTID queries the server for its last tid. It returns a [*BehindError] if
 // the server has reported a later tid before.
-func (s *Storage) LastTID(ctx context.Context) (raidstorage.TID, error) {
+func (s *Storage) LastTID(ctx context.Context) (storage.TID, error) {
 	leave, c, err := s.enter(ctx)
 	if err != nil {
 		return 0, err
@@ -117,8 +117,8 @@ func (s *Storage) LastTID(ctx context.Context) (raidstorage.TID, error) {
 	return s.lastTID(ctx, c)
 }
 
-func (s *Storage) lastTID(ctx context.Context, c *conn) (raidstorage.TID, error) {
-	before := raidstorage.TID(c.seen.Load())
+func (s *Storage) lastTID(ctx context.Context, c *conn) (storage.TID, error) {
+	before := storage.TID(c.seen.Load())
 	last, err := request(ctx, c, zeowire.LastTransaction, s.takeLast)
 	if err != nil {
 		return 0, c.mapped(zeowire.LastTransaction, err)
@@ -130,7 +130,7 @@ func (s *Storage) lastTID(ctx context.Context, c *conn) (raidstorage.TID, error)
 }
 
 // takeLast reads the reply to lastTransaction.
-func (s *Storage) takeLast(v zeowire.Value) (raidstorage.TID, error) {
+func (s *Storage) takeLast(v zeowire.Value) (storage.TID, error) {
 	if v.IsNone() {
 		return 0, nil
 	}
@@ -146,7 +146,7 @@ func (s *Storage) takeLast(v zeowire.Value) (raidstorage.TID, error) {
 }
 
 // show notes a tid that a reply has: a server that does not know it any more is behind.
-func (s *Storage) show(tid raidstorage.TID) {
+func (s *Storage) show(tid storage.TID) {
 	for {
 		shown := s.shown.Load()
 		if uint64(tid) <= shown || s.shown.CompareAndSwap(shown, uint64(tid)) {
@@ -170,17 +170,17 @@ func (s *Storage) Size(ctx context.Context) (objects, bytes int64, err error) {
 	return info.objects, info.bytes, nil
 }
 
-// Supports implements [raidstorage.Wrapper]. It reports the capabilities that
-// the server announced on the most recent connection. [raidstorage.Truncater]
+// Supports implements [storage.Wrapper]. It reports the capabilities that
+// the server announced on the most recent connection. [storage.Truncater]
 // is never supported.
 func (s *Storage) Supports(capability reflect.Type) bool {
 	info := s.capabilities()
 	switch capability {
-	case reflect.TypeFor[raidstorage.Undoer]():
+	case reflect.TypeFor[storage.Undoer]():
 		return info.undo
-	case reflect.TypeFor[raidstorage.BlobLoader](), reflect.TypeFor[raidstorage.BlobTaker]():
+	case reflect.TypeFor[storage.BlobLoader](), reflect.TypeFor[storage.BlobTaker]():
 		return info.blobs
-	case reflect.TypeFor[raidstorage.RecordIterator]():
+	case reflect.TypeFor[storage.RecordIterator]():
 		return info.records
 	}
 	return reflect.TypeFor[*Storage]().Implements(capability)
@@ -207,7 +207,7 @@ func (s *Storage) Close() error {
 	s.mu.Unlock()
 	s.stop()
 	if c != nil {
-		c.close(raidstorage.ErrClosed)
+		c.close(storage.ErrClosed)
 	}
 	s.wg.Wait()
 	s.calls.Wait()
@@ -231,7 +231,7 @@ func (s *Storage) begin(ctx context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.isClosed {
-		return raidstorage.ErrClosed
+		return storage.ErrClosed
 	}
 	if err := ctx.Err(); err != nil {
 		return err
@@ -241,7 +241,7 @@ func (s *Storage) begin(ctx context.Context) error {
 }
 
 // invalidated implements sink: the reader calls it.
-func (s *Storage) invalidated(c *conn, tid raidstorage.TID, oids []raidstorage.OID) {
+func (s *Storage) invalidated(c *conn, tid storage.TID, oids []storage.OID) {
 	s.saw(tid)
 	s.cache.invalidate(tid, oids)
 	s.fresh.stored(oids)
@@ -257,7 +257,7 @@ func (s *Storage) Packed() { s.cache.clear() }
 func (s *Storage) packed() { s.cache.clear() }
 
 // saw raises the last tid that the server told of.
-func (s *Storage) saw(tid raidstorage.TID) {
+func (s *Storage) saw(tid storage.TID) {
 	s.mu.Lock()
 	s.seen = max(s.seen, tid)
 	s.mu.Unlock()
@@ -271,7 +271,7 @@ func (c *conn) mapped(name string, err error) error {
 		return err
 	}
 	if e.exc.Class == zeowire.ClassReadOnly {
-		return &raidstorage.ReadOnlyError{Storage: c.server, Reason: "the server rejects writes"}
+		return &storage.ReadOnlyError{Storage: c.server, Reason: "the server rejects writes"}
 	}
 	return &ServerError{Server: c.server, Call: name, Class: e.exc.Class, State: e.exc.State().String()}
 }

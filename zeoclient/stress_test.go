@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/seeded"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // TestCutsAndCancelsAtRandom uses one storage in all ways at the same time, while calls
@@ -21,7 +21,7 @@ func TestCutsAndCancelsAtRandom(t *testing.T) {
 	seed := seeded.Seed(t)
 	f := startFake(t)
 	s := connectTo(t, f, func(o *Options) { o.CacheBytes, o.CallTimeout = 1<<20, 5*time.Second })
-	defer s.Subscribe(func(raidstorage.Invalidation) {})()
+	defer s.Subscribe(func(storage.Invalidation) {})()
 	var mu sync.Mutex
 	random := rand.New(rand.NewPCG(seed, 0))
 	f.setHook(func(c *fakeConn, _ zeowire.Message) bool {
@@ -43,7 +43,7 @@ func TestCutsAndCancelsAtRandom(t *testing.T) {
 					ctx, cancel = context.WithTimeout(ctx, time.Duration(random.IntN(3000))*time.Microsecond)
 				}
 				err := workload(ctx, s)
-				if err != nil && raidstorage.Classify(err) != raidstorage.ClassFailure {
+				if err != nil && storage.Classify(err) != storage.ClassFailure {
 					t.Errorf("%v is no failure", err)
 				}
 				cancel()

@@ -9,8 +9,8 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -47,21 +47,21 @@ func shortDir(t testing.TB) string {
 // clients makes a fixture of clients; fresh returns the options for an empty storage.
 func clients(capabilities storagetest.Capability, fresh func(testing.TB) zeoclient.Options) storagetest.Fixture {
 	var used sync.Map // the options by storage
-	open := func(t testing.TB, opts zeoclient.Options) raidstorage.Storage {
+	open := func(t testing.TB, opts zeoclient.Options) storage.Storage {
 		t.Helper()
 		s := open(t, opts)
 		used.Store(s, opts)
 		return s
 	}
-	again := func(t testing.TB, s raidstorage.Storage, readOnly bool) raidstorage.Storage {
+	again := func(t testing.TB, s storage.Storage, readOnly bool) storage.Storage {
 		t.Helper()
 		opts, _ := used.Load(s)
 		o := opts.(zeoclient.Options)
 		o.ReadOnly = readOnly
 		return open(t, o)
 	}
-	closing := func(readOnly bool) func(testing.TB, raidstorage.Storage) raidstorage.Storage {
-		return func(t testing.TB, s raidstorage.Storage) raidstorage.Storage {
+	closing := func(readOnly bool) func(testing.TB, storage.Storage) storage.Storage {
+		return func(t testing.TB, s storage.Storage) storage.Storage {
 			t.Helper()
 			if err := s.Close(); err != nil {
 				t.Fatal(err)
@@ -70,10 +70,10 @@ func clients(capabilities storagetest.Capability, fresh func(testing.TB) zeoclie
 		}
 	}
 	return storagetest.Fixture{
-		Open:     func(t testing.TB) raidstorage.Storage { t.Helper(); return open(t, fresh(t)) },
+		Open:     func(t testing.TB) storage.Storage { t.Helper(); return open(t, fresh(t)) },
 		Reopen:   closing(false),
 		ReadOnly: closing(true),
-		Second: func(t testing.TB, s raidstorage.Storage) raidstorage.Storage {
+		Second: func(t testing.TB, s storage.Storage) storage.Storage {
 			t.Helper()
 			return again(t, s, false)
 		},
@@ -84,9 +84,9 @@ func clients(capabilities storagetest.Capability, fresh func(testing.TB) zeoclie
 // startZeoserver serves one empty memory storage, named 1, until the test's end.
 func startZeoserver(t testing.TB, msgpack bool) zeoclient.Options {
 	t.Helper()
-	storage := memstorage.New("memory")
+	backing := memstorage.New("memory")
 	server, err := zeoserver.New(zeoserver.Config{
-		Storages: map[string]raidstorage.Storage{"1": storage}, Msgpack: msgpack, TempDir: t.TempDir(),
+		Storages: map[string]storage.Storage{"1": backing}, Msgpack: msgpack, TempDir: t.TempDir(),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -103,7 +103,7 @@ func startZeoserver(t testing.TB, msgpack bool) zeoclient.Options {
 			t.Error(err)
 		}
 		<-served
-		if err := storage.Close(); err != nil {
+		if err := backing.Close(); err != nil {
 			t.Error(err)
 		}
 	})

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 const (
@@ -21,7 +21,7 @@ const (
 func (s *Storage) supervise(ctx context.Context) {
 	defer func() {
 		if c := s.current(); c != nil { // perhaps one that Close did not see
-			c.close(raidstorage.ErrClosed)
+			c.close(storage.ErrClosed)
 		}
 	}()
 	retry := backoff.Backoff{Min: firstBackoff, Max: lastBackoff}
@@ -151,7 +151,7 @@ func (s *Storage) connection(ctx context.Context) (*conn, error) {
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		case <-s.closed:
-			return nil, raidstorage.ErrClosed
+			return nil, storage.ErrClosed
 		}
 	}
 }
@@ -200,10 +200,10 @@ func (e attemptsError) Unwrap() []error { return e }
 
 // adopt compares a server's last tid with what was seen before: nothing that a
 // caller has seen may be taken back. The reader calls it, before any invalidation.
-func (s *Storage) adopt(c *conn, last raidstorage.TID) error {
+func (s *Storage) adopt(c *conn, last storage.TID) error {
 	s.mu.Lock()
 	known, seen := s.known, s.seen
-	least := max(seen, raidstorage.TID(s.shown.Load()))
+	least := max(seen, storage.TID(s.shown.Load()))
 	c.claimed, c.before = last, least
 	if !known || last >= least {
 		s.known, s.seen = true, last

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
@@ -25,15 +25,15 @@ func TestServerWhoseDiskWasFullCanBeOpened(t *testing.T) {
 			t.Parallel()
 			server := startRunzeo(t, t.TempDir(), 1, "")
 			opts := server.options(t)
-			var tids []raidstorage.TID
+			var tids []storage.TID
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
 			commit := func(s *zeoclient.Storage, size int) error {
-				txn, err := s.Begin(ctx, raidstorage.Meta{})
+				txn, err := s.Begin(ctx, storage.Meta{})
 				if err != nil {
 					t.Fatal(err)
 				}
-				if err := txn.Store(ctx, raidstorage.OID(len(tids)), 0, make([]byte, size)); err != nil {
+				if err := txn.Store(ctx, storage.OID(len(tids)), 0, make([]byte, size)); err != nil {
 					t.Fatal(err)
 				}
 				if _, err := txn.Vote(ctx); err != nil {
@@ -77,8 +77,8 @@ func TestServerWhoseDiskWasFullCanBeOpened(t *testing.T) {
 			if err := commit(s, 10); err != nil {
 				t.Fatal(err)
 			}
-			var got []raidstorage.TID
-			for txn, err := range s.Iterate(ctx, tids[0], raidstorage.MaxTID) {
+			var got []storage.TID
+			for txn, err := range s.Iterate(ctx, tids[0], storage.MaxTID) {
 				if err != nil {
 					t.Fatal(err)
 				}

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -26,7 +27,7 @@ func TestNoRoomHereForABlobCostsNoCopy(t *testing.T) {
 	for _, name := range []string{"1", "2"} {
 		opts := startZeoserver(t, false)
 		opts.TempDir = temp
-		cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: name, Open: func(ctx context.Context) (raidstorage.Storage, error) {
+		cfg.Backends = append(cfg.Backends, storage.Backend{Name: name, Open: func(ctx context.Context) (storage.Storage, error) {
 			return zeoclient.Open(ctx, opts)
 		}})
 	}
@@ -36,14 +37,14 @@ func TestNoRoomHereForABlobCostsNoCopy(t *testing.T) {
 	}
 	defer m.Close()
 	const record = "\x80\x03cZODB.blob\nBlob\n.\x80\x03N."
-	store := func(oid raidstorage.OID) (raidstorage.TID, error) {
-		txn, err := m.Begin(t.Context(), raidstorage.Meta{})
+	store := func(oid storage.OID) (storage.TID, error) {
+		txn, err := m.Begin(t.Context(), storage.Meta{})
 		if err != nil {
 			return 0, err
 		}
 		defer txn.Abort(t.Context())
-		for n := range raidstorage.OID(2) { // servers take the last one before the vote
-			if err := raidstorage.StoreBlob(t.Context(), txn, oid+n, 0, []byte(record), strings.NewReader("content")); err != nil {
+		for n := range storage.OID(2) { // servers take the last one before the vote
+			if err := storage.StoreBlob(t.Context(), txn, oid+n, 0, []byte(record), strings.NewReader("content")); err != nil {
 				return 0, err
 			}
 		}
@@ -79,5 +80,5 @@ func TestNoRoomHereForABlobCostsNoCopy(t *testing.T) {
 	if got, err := io.ReadAll(blob); string(got) != "content" || err != nil {
 		t.Errorf("the blob is %q, %v", got, err)
 	}
-	storagetest.Commit(t, m, map[raidstorage.OID]string{20: storagetest.Pickled("goes on")})
+	storagetest.Commit(t, m, map[storage.OID]string{20: storagetest.Pickled("goes on")})
 }

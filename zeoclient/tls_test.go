@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -48,8 +48,8 @@ func certificate(t testing.TB) (tls.Certificate, *x509.CertPool) {
 func TestTLSOverTCP(t *testing.T) {
 	t.Parallel()
 	cert, pool := certificate(t)
-	storage := memstorage.New("memory")
-	server, err := zeoserver.New(zeoserver.Config{Storages: map[string]raidstorage.Storage{"main": storage}})
+	backing := memstorage.New("memory")
+	server, err := zeoserver.New(zeoserver.Config{Storages: map[string]storage.Storage{"main": backing}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -82,8 +82,8 @@ func TestTLSOverTCP(t *testing.T) {
 		TLS: &tls.Config{RootCAs: pool, Certificates: []tls.Certificate{cert}},
 	}
 	s := open(t, opts)
-	tid := storagetest.Commit(t, s, map[raidstorage.OID]string{1: "secret"})
-	if rev, err := s.LoadBefore(t.Context(), 1, raidstorage.MaxTID); err != nil || string(rev.Data) != "secret" || rev.Serial != tid {
+	tid := storagetest.Commit(t, s, map[storage.OID]string{1: "secret"})
+	if rev, err := s.LoadBefore(t.Context(), 1, storage.MaxTID); err != nil || string(rev.Data) != "secret" || rev.Serial != tid {
 		t.Errorf("LoadBefore = %q of %v, %v", rev.Data, rev.Serial, err)
 	}
 	if err := s.Close(); err != nil {

@@ -6,8 +6,8 @@ import (
 	"io"
 	"os"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // A transaction is collected here, and the server hears of it when it votes: as a
@@ -27,10 +27,10 @@ const (
 // op is a staged change.
 type op struct {
 	kind    opKind
-	oid     raidstorage.OID
-	tid     raidstorage.TID // serial, or the transaction to undo
+	oid     storage.OID
+	tid     storage.TID // serial, or the transaction to undo
 	data    []byte
-	dataTID raidstorage.TID
+	dataTID storage.TID
 	blob    *os.File   // read from its beginning; nil: none, or taken
 	taken   *takenBlob // a blob that was sent before the vote, or was to be; else nil
 	// current says that the serial is the one that the server has when we vote: a
@@ -47,76 +47,76 @@ const (
 	stateEnded
 )
 
-// txn implements raidstorage.Txn, UndoTxn and BlobTxn, see begin.
+// txn implements storage.Txn, UndoTxn and BlobTxn, see begin.
 type txn struct {
 	s         *Storage
-	meta      raidstorage.Meta
+	meta      storage.Meta
 	extension zeowire.Value
 	ops       []op
-	changes   map[raidstorage.OID]int // the last change of each oid, an index of ops
+	changes   map[storage.OID]int // the last change of each oid, an index of ops
 	state     txnState
 
 	// From the vote on:
 	c     *conn
 	id    int64 // names the transaction on its connection
 	undid bool
-	also  []raidstorage.OID // oids that undone transactions changed
+	also  []storage.OID // oids that undone transactions changed
 }
 
 // The types with fewer methods, for servers that can do less.
 type (
-	plainTxn struct{ raidstorage.FinishSender }
+	plainTxn struct{ storage.FinishSender }
 	undoTxn  struct {
-		raidstorage.FinishSender
+		storage.FinishSender
 		undoer
 	}
 	blobTxn struct {
-		raidstorage.FinishSender
+		storage.FinishSender
 		blobStorer
 	}
 	undoer interface {
-		Undo(ctx context.Context, tid raidstorage.TID) error
+		Undo(ctx context.Context, tid storage.TID) error
 	}
 	blobStorer interface {
-		StoreBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID, data []byte, blob io.Reader) error
+		StoreBlob(ctx context.Context, oid storage.OID, serial storage.TID, data []byte, blob io.Reader) error
 	}
 )
 
 var (
-	_ raidstorage.UndoTxn      = (*txn)(nil)
-	_ raidstorage.BlobTxn      = (*txn)(nil)
-	_ raidstorage.FinishSender = (*txn)(nil)
+	_ storage.UndoTxn      = (*txn)(nil)
+	_ storage.BlobTxn      = (*txn)(nil)
+	_ storage.FinishSender = (*txn)(nil)
 )
 
-// Begin implements [raidstorage.Storage]. Nothing is sent to the server before
+// Begin implements [storage.Storage]. Nothing is sent to the server before
 // the vote.
 //
-// Begin returns a [*raidstorage.InvalidError] if the Extension is not a pickled
+// Begin returns a [*storage.InvalidError] if the Extension is not a pickled
 // dict of plain values, which is all that the protocol can carry. It returns a
-// [*raidstorage.UnsupportedError] if meta.TID is set and the server's storage
+// [*storage.UnsupportedError] if meta.TID is set and the server's storage
 // does not accept explicit tids, as with a mappingstorage or demostorage.
-func (s *Storage) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
+func (s *Storage) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, error) {
 	if err := s.begin(ctx); err != nil {
 		return nil, err
 	}
 	defer s.calls.Done()
 	if s.ReadOnly() {
-		return nil, &raidstorage.ReadOnlyError{Storage: s.opts.Name}
+		return nil, &storage.ReadOnlyError{Storage: s.opts.Name}
 	}
 	if err := checkMeta(meta); err != nil {
 		return nil, err
 	}
 	if meta.TID != 0 && !s.capabilities().restore {
-		return nil, &raidstorage.UnsupportedError{Storage: s.opts.Name, Capability: "a transaction with a given tid"}
+		return nil, &storage.UnsupportedError{Storage: s.opts.Name, Capability: "a transaction with a given tid"}
 	}
 	extension, err := wireExtension(meta.Extension)
 	if err != nil {
 		return nil, err
 	}
 	if meta.Status == 0 {
-		meta.Status = raidstorage.StatusNormal
+		meta.Status = storage.StatusNormal
 	}
-	t := &txn{s: s, meta: meta, extension: extension, changes: map[raidstorage.OID]int{}}
+	t := &txn{s: s, meta: meta, extension: extension, changes: map[storage.OID]int{}}
 	switch can := s.capabilities(); {
 	case s.opts.Overlap:
 		return t.starting(can), nil
@@ -130,28 +130,28 @@ func (s *Storage) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage
 	return plainTxn{t}, nil
 }
 
-func checkMeta(meta raidstorage.Meta) error {
+func checkMeta(meta storage.Meta) error {
 	for name, field := range map[string][]byte{"user": meta.User, "description": meta.Description, "extension": meta.Extension} {
-		if len(field) > raidstorage.MaxMetaBytes {
-			return &raidstorage.InvalidError{Op: "begin", Reason: fmt.Sprintf("%s is too long (%d bytes)", name, len(field))}
+		if len(field) > storage.MaxMetaBytes {
+			return &storage.InvalidError{Op: "begin", Reason: fmt.Sprintf("%s is too long (%d bytes)", name, len(field))}
 		}
 	}
 	switch meta.Status {
-	case 0, raidstorage.StatusNormal, raidstorage.StatusPacked:
-		return raidstorage.CheckGivenTID(meta.TID)
+	case 0, storage.StatusNormal, storage.StatusPacked:
+		return storage.CheckGivenTID(meta.TID)
 	}
-	return &raidstorage.InvalidError{Op: "begin", Reason: fmt.Sprintf("unknown status %q", byte(meta.Status))}
+	return &storage.InvalidError{Op: "begin", Reason: fmt.Sprintf("unknown status %q", byte(meta.Status))}
 }
 
 // staging tells whether a change may be staged.
 func (t *txn) staging(ctx context.Context, op string) error {
 	switch {
 	case t.state == stateVoted:
-		return &raidstorage.TxnStateError{Op: op, State: "voted"}
+		return &storage.TxnStateError{Op: op, State: "voted"}
 	case t.state == stateEnded:
-		return &raidstorage.TxnStateError{Op: op, State: "ended"}
+		return &storage.TxnStateError{Op: op, State: "ended"}
 	case t.s.over():
-		return raidstorage.ErrClosed
+		return storage.ErrClosed
 	}
 	return ctx.Err()
 }
@@ -177,27 +177,27 @@ func (t *txn) change(o op) {
 	t.ops = append(t.ops, o)
 }
 
-// Store implements raidstorage.Txn.
-func (t *txn) Store(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID, data []byte) error {
+// Store implements storage.Txn.
+func (t *txn) Store(ctx context.Context, oid storage.OID, serial storage.TID, data []byte) error {
 	return t.store(ctx, "store", oid, serial, data, nil)
 }
 
-func (t *txn) store(ctx context.Context, name string, oid raidstorage.OID, serial raidstorage.TID, data []byte, blob *os.File) error {
+func (t *txn) store(ctx context.Context, name string, oid storage.OID, serial storage.TID, data []byte, blob *os.File) error {
 	if err := t.staging(ctx, name); err != nil {
 		return err
 	}
 	if len(data) == 0 {
-		return &raidstorage.InvalidError{Op: name, Reason: "no data"}
+		return &storage.InvalidError{Op: name, Reason: "no data"}
 	}
-	if err := raidstorage.CheckStoredOID(oid, serial); err != nil {
+	if err := storage.CheckStoredOID(oid, serial); err != nil {
 		return err
 	}
 	t.change(op{kind: opStore, oid: oid, tid: serial, data: data, blob: blob})
 	return nil
 }
 
-// StoreBlob implements raidstorage.BlobTxn: the blob waits in a file for the vote.
-func (t *txn) StoreBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID, data []byte, blob io.Reader) error {
+// StoreBlob implements storage.BlobTxn: the blob waits in a file for the vote.
+func (t *txn) StoreBlob(ctx context.Context, oid storage.OID, serial storage.TID, data []byte, blob io.Reader) error {
 	if err := t.staging(ctx, "store blob"); err != nil {
 		return err
 	}
@@ -219,20 +219,20 @@ func (t *txn) StoreBlob(ctx context.Context, oid raidstorage.OID, serial raidsto
 	return nil
 }
 
-// Delete implements raidstorage.Txn.
-func (t *txn) Delete(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) error {
+// Delete implements storage.Txn.
+func (t *txn) Delete(ctx context.Context, oid storage.OID, serial storage.TID) error {
 	if err := t.staging(ctx, "delete"); err != nil {
 		return err
 	}
 	if !t.s.capabilities().erase {
-		return &raidstorage.UnsupportedError{Storage: t.s.Name(), Capability: "Delete"}
+		return &storage.UnsupportedError{Storage: t.s.Name(), Capability: "Delete"}
 	}
 	t.change(op{kind: opDelete, oid: oid, tid: serial})
 	return nil
 }
 
-// CheckCurrent implements raidstorage.Txn.
-func (t *txn) CheckCurrent(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) error {
+// CheckCurrent implements storage.Txn.
+func (t *txn) CheckCurrent(ctx context.Context, oid storage.OID, serial storage.TID) error {
 	if err := t.staging(ctx, "check current"); err != nil {
 		return err
 	}
@@ -240,20 +240,20 @@ func (t *txn) CheckCurrent(ctx context.Context, oid raidstorage.OID, serial raid
 	return nil
 }
 
-// Restore implements raidstorage.Txn. The protocol cannot restore a blob: such a record
+// Restore implements storage.Txn. The protocol cannot restore a blob: such a record
 // is stored over the one that is current, under the tid of the transaction, which
 // comes to the same.
-func (t *txn) Restore(ctx context.Context, record raidstorage.Record) error {
+func (t *txn) Restore(ctx context.Context, record storage.Record) error {
 	if err := t.staging(ctx, "restore"); err != nil {
 		return err
 	}
 	if record.TID != t.meta.TID || record.TID == 0 {
-		return &raidstorage.InvalidError{Op: "restore", Reason: fmt.Sprintf("record of transaction %v does not belong to transaction %v", record.TID, t.meta.TID)}
+		return &storage.InvalidError{Op: "restore", Reason: fmt.Sprintf("record of transaction %v does not belong to transaction %v", record.TID, t.meta.TID)}
 	}
 	o := op{kind: opRestore, oid: record.OID, tid: record.TID, data: record.Data, dataTID: record.DataTID}
 	if record.OpenBlob != nil && record.Data != nil {
 		if !t.s.capabilities().blobs {
-			return &raidstorage.UnsupportedError{Storage: t.s.Name(), Capability: "BlobTxn"}
+			return &storage.UnsupportedError{Storage: t.s.Name(), Capability: "BlobTxn"}
 		}
 		blob, err := record.OpenBlob(ctx)
 		if err != nil {
@@ -274,8 +274,8 @@ func (t *txn) Restore(ctx context.Context, record raidstorage.Record) error {
 	return nil
 }
 
-// Undo implements raidstorage.UndoTxn.
-func (t *txn) Undo(ctx context.Context, tid raidstorage.TID) error {
+// Undo implements storage.UndoTxn.
+func (t *txn) Undo(ctx context.Context, tid storage.TID) error {
 	if err := t.staging(ctx, "undo"); err != nil {
 		return err
 	}

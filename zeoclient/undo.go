@@ -3,8 +3,8 @@ package zeoclient
 import (
 	"context"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Where not all entries of the undo log may match, they are asked for in batches, from undoBatch on. A
@@ -14,15 +14,15 @@ const (
 	maxUndoBatch = 20_000
 )
 
-// UndoLog implements [raidstorage.Undoer].
-func (s *Storage) UndoLog(ctx context.Context, skip, limit int, match func(raidstorage.TxnInfo) bool) ([]raidstorage.TxnInfo, error) {
+// UndoLog implements [storage.Undoer].
+func (s *Storage) UndoLog(ctx context.Context, skip, limit int, match func(storage.TxnInfo) bool) ([]storage.TxnInfo, error) {
 	leave, c, err := s.enter(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer leave()
 	if skip < 0 || limit < 0 {
-		return nil, &raidstorage.InvalidError{Op: "undo log", Reason: "skip and limit must not be negative"}
+		return nil, &storage.InvalidError{Op: "undo log", Reason: "skip and limit must not be negative"}
 	}
 	if limit == 0 {
 		return nil, nil
@@ -30,7 +30,7 @@ func (s *Storage) UndoLog(ctx context.Context, skip, limit int, match func(raids
 	if match == nil {
 		return c.undoLog(ctx, skip, limit)
 	}
-	var found []raidstorage.TxnInfo
+	var found []storage.TxnInfo
 	for first, size := 0, undoBatch; ; first, size = first+size, min(2*size, maxUndoBatch) {
 		batch, err := c.undoLog(ctx, first, size)
 		if err != nil {
@@ -54,12 +54,12 @@ func (s *Storage) UndoLog(ctx context.Context, skip, limit int, match func(raids
 	}
 }
 
-func (c *conn) undoLog(ctx context.Context, first, limit int) ([]raidstorage.TxnInfo, error) {
-	infos, err := request(ctx, c, zeowire.UndoLog, func(v zeowire.Value) ([]raidstorage.TxnInfo, error) {
+func (c *conn) undoLog(ctx context.Context, first, limit int) ([]storage.TxnInfo, error) {
+	infos, err := request(ctx, c, zeowire.UndoLog, func(v zeowire.Value) ([]storage.TxnInfo, error) {
 		return takeInfos(v, "id", takeUndoID)
 	}, zeowire.Int(int64(first)), zeowire.Int(int64(-limit)))
 	if e, ok := raised(err, zeowire.ClassUndo); ok { // as Python's does during a pack
-		return nil, &raidstorage.UndoError{Reason: e.State().String()}
+		return nil, &storage.UndoError{Reason: e.State().String()}
 	}
 	if err != nil {
 		return nil, c.mapped(zeowire.UndoLog, err)
@@ -68,12 +68,12 @@ func (c *conn) undoLog(ctx context.Context, first, limit int) ([]raidstorage.Txn
 }
 
 // takeInfos reads the reply to undoLog or history.
-func takeInfos(v zeowire.Value, tidKey string, tid func(zeowire.Value) (raidstorage.TID, bool)) ([]raidstorage.TxnInfo, error) {
+func takeInfos(v zeowire.Value, tidKey string, tid func(zeowire.Value) (storage.TID, bool)) ([]storage.TxnInfo, error) {
 	items, ok := v.Items()
 	if !ok {
 		return nil, violation("expected a list")
 	}
-	infos := make([]raidstorage.TxnInfo, len(items))
+	infos := make([]storage.TxnInfo, len(items))
 	for i, item := range items {
 		var err error
 		if infos[i], err = info(item, tidKey, tid); err != nil {
@@ -85,14 +85,14 @@ func takeInfos(v zeowire.Value, tidKey string, tid func(zeowire.Value) (raidstor
 
 // takeUndoID reads the base64 of a tid, which may have a line end. It is 0 where an extension has taken its
 // place: nobody can undo that one.
-func takeUndoID(v zeowire.Value) (raidstorage.TID, bool) {
+func takeUndoID(v zeowire.Value) (storage.TID, bool) {
 	id, _ := text(v)
 	tid, _ := zeowire.ParseUndoID(id)
 	return tid, true
 }
 
-// History implements [raidstorage.Historian].
-func (s *Storage) History(ctx context.Context, oid raidstorage.OID, limit int) ([]raidstorage.TxnInfo, error) {
+// History implements [storage.Historian].
+func (s *Storage) History(ctx context.Context, oid storage.OID, limit int) ([]storage.TxnInfo, error) {
 	leave, c, err := s.enter(ctx)
 	if err != nil {
 		return nil, err
@@ -101,13 +101,13 @@ func (s *Storage) History(ctx context.Context, oid raidstorage.OID, limit int) (
 	return c.history(ctx, oid, limit)
 }
 
-func (c *conn) history(ctx context.Context, oid raidstorage.OID, limit int) ([]raidstorage.TxnInfo, error) {
+func (c *conn) history(ctx context.Context, oid storage.OID, limit int) ([]storage.TxnInfo, error) {
 	limit = max(limit, 0)
-	infos, err := request(ctx, c, zeowire.History, func(v zeowire.Value) ([]raidstorage.TxnInfo, error) {
+	infos, err := request(ctx, c, zeowire.History, func(v zeowire.Value) ([]storage.TxnInfo, error) {
 		return takeInfos(v, "tid", zeowire.Value.TID)
 	}, zeowire.OID(oid), zeowire.Int(int64(limit)))
 	if isNotFound(err) {
-		return nil, &raidstorage.NotFoundError{OID: oid}
+		return nil, &storage.NotFoundError{OID: oid}
 	}
 	if err != nil {
 		return nil, c.mapped(zeowire.History, err)

@@ -3,8 +3,8 @@ package zeoclient
 import (
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // TestACopyOfAnUndoDoesNotSendTheServerThroughItsLog: Python's server looks for the transaction whose
@@ -15,7 +15,7 @@ func TestACopyOfAnUndoDoesNotSendTheServerThroughItsLog(t *testing.T) {
 	f := startFake(t)
 	f.log = []fakeTxn{{10, []fakeRecord{{1, []byte("old")}, {2, []byte("old")}}}}
 	s := connectTo(t, f, nil)
-	from := make(chan raidstorage.TID, 10)
+	from := make(chan storage.TID, 10)
 	f.setHook(func(_ *fakeConn, m zeowire.Message) bool {
 		if m.Name == zeowire.RestoreA {
 			args, _ := m.Args.Items()
@@ -24,9 +24,9 @@ func TestACopyOfAnUndoDoesNotSendTheServerThroughItsLog(t *testing.T) {
 		}
 		return false
 	})
-	restore := func(tid raidstorage.TID, r raidstorage.Record) raidstorage.TID {
+	restore := func(tid storage.TID, r storage.Record) storage.TID {
 		t.Helper()
-		txn, err := s.Begin(bounded(t), raidstorage.Meta{TID: tid})
+		txn, err := s.Begin(bounded(t), storage.Meta{TID: tid})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -42,11 +42,11 @@ func TestACopyOfAnUndoDoesNotSendTheServerThroughItsLog(t *testing.T) {
 		}
 		return <-from
 	}
-	restore(20, raidstorage.Record{OID: 3, Data: []byte("new")})
-	if got := restore(30, raidstorage.Record{OID: 3, Data: []byte("new"), DataTID: 20}); got != 20 {
+	restore(20, storage.Record{OID: 3, Data: []byte("new")})
+	if got := restore(30, storage.Record{OID: 3, Data: []byte("new"), DataTID: 20}); got != 20 {
 		t.Errorf("what was just copied is sent with %v", got)
 	}
-	if got := restore(40, raidstorage.Record{OID: 1, Data: []byte("old"), DataTID: 10}); got != 0 {
+	if got := restore(40, storage.Record{OID: 1, Data: []byte("old"), DataTID: 10}); got != 0 {
 		t.Errorf("what is long ago is looked for: %v", got)
 	}
 }

@@ -5,8 +5,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // TestMetadataMayHaveTheNamesOfTheUndoLog: Python's file storage puts what an application has said of a
@@ -34,8 +34,8 @@ func TestMetadataMayHaveTheNamesOfTheUndoLog(t *testing.T) {
 		log[i].Extension, log[i].Status = nil, 0
 	}
 	u := []byte("text")
-	want := []raidstorage.TxnInfo{
-		{Meta: raidstorage.Meta{TID: 7, User: []byte{}, Description: []byte{}}}, {Meta: raidstorage.Meta{User: u, Description: u}, Size: 3}, {Meta: raidstorage.Meta{TID: 7, User: u, Description: u}, Size: 3},
+	want := []storage.TxnInfo{
+		{Meta: storage.Meta{TID: 7, User: []byte{}, Description: []byte{}}}, {Meta: storage.Meta{User: u, Description: u}, Size: 3}, {Meta: storage.Meta{TID: 7, User: u, Description: u}, Size: 3},
 	}
 	if diff := cmp.Diff(want, log); diff != "" {
 		t.Errorf("the undo log is another one (-want +got):\n%s", diff)
@@ -64,13 +64,13 @@ func TestASearchInALongUndoLogEnds(t *testing.T) {
 		seen += end
 		var entries []zeowire.Value
 		for n := first; n < end; n++ {
-			entries = append(entries, zeowire.Dict(zeowire.Entry("id", zeowire.UndoID(raidstorage.TID(all-n)))))
+			entries = append(entries, zeowire.Dict(zeowire.Entry("id", zeowire.UndoID(storage.TID(all-n)))))
 		}
 		c.reply(m, zeowire.List(entries...))
 		return true
 	})
-	next := raidstorage.TID(all)
-	log, err := s.UndoLog(bounded(t), 0, 20, func(i raidstorage.TxnInfo) bool {
+	next := storage.TID(all)
+	log, err := s.UndoLog(bounded(t), 0, 20, func(i storage.TxnInfo) bool {
 		if i.TID != next {
 			t.Fatalf("transaction %v comes, want %v", i.TID, next)
 		}

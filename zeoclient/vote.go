@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // A vote takes these steps:
@@ -32,33 +32,33 @@ import (
 // for what is a little more.
 const maxBatch = 512 << 10
 
-// Vote implements raidstorage.Txn. Where the server resolves conflicts itself, what it
-// resolved is refused as a *raidstorage.ConflictError all the same, as the contract
+// Vote implements storage.Txn. Where the server resolves conflicts itself, what it
+// resolved is refused as a *storage.ConflictError all the same, as the contract
 // has it.
-func (t *txn) Vote(ctx context.Context) (raidstorage.Vote, error) {
+func (t *txn) Vote(ctx context.Context) (storage.Vote, error) {
 	switch t.state {
 	case stateVoted:
-		return raidstorage.Vote{}, &raidstorage.TxnStateError{Op: "vote", State: "voted"}
+		return storage.Vote{}, &storage.TxnStateError{Op: "vote", State: "voted"}
 	case stateEnded:
-		return raidstorage.Vote{}, &raidstorage.TxnStateError{Op: "vote", State: "ended"}
+		return storage.Vote{}, &storage.TxnStateError{Op: "vote", State: "ended"}
 	}
 	if err := t.s.begin(ctx); err != nil {
 		t.end()
-		return raidstorage.Vote{}, err
+		return storage.Vote{}, err
 	}
 	defer t.s.calls.Done()
 	if err := t.s.lock(ctx); err != nil {
 		t.end()
-		return raidstorage.Vote{}, err
+		return storage.Vote{}, err
 	}
 	c, err := t.s.connection(ctx)
 	if err == nil && c.readOnly { // since the transaction began
-		err = &raidstorage.ReadOnlyError{Storage: t.s.Name()}
+		err = &storage.ReadOnlyError{Storage: t.s.Name()}
 	}
 	if err != nil {
 		t.end()
 		<-t.s.commit
-		return raidstorage.Vote{}, err
+		return storage.Vote{}, err
 	}
 	t.c, t.id = c, c.ids.Add(1)
 	vote, err := t.vote(ctx)
@@ -67,7 +67,7 @@ func (t *txn) Vote(ctx context.Context) (raidstorage.Vote, error) {
 			t.s.behind = nil
 		}
 		t.rollback()
-		return raidstorage.Vote{}, err
+		return storage.Vote{}, err
 	}
 	t.state = stateVoted
 	return vote, nil
@@ -81,7 +81,7 @@ func (s *Storage) lock(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-s.closed:
-		return raidstorage.ErrClosed
+		return storage.ErrClosed
 	}
 }
 
@@ -106,23 +106,23 @@ func (t *txn) rollback() {
 	<-t.s.commit
 }
 
-func (t *txn) vote(ctx context.Context) (raidstorage.Vote, error) {
+func (t *txn) vote(ctx context.Context) (storage.Vote, error) {
 	if err := t.s.follows(ctx, t.c); err != nil {
-		return raidstorage.Vote{}, err
+		return storage.Vote{}, err
 	}
 	behind := t.s.behind
 	// The answers to questions depend on it, and over another connection nothing is behind it.
 	if behind != nil && (behind.c != t.c || t.asks()) {
 		if err := t.s.confirmed(ctx); err != nil {
-			return raidstorage.Vote{}, err
+			return storage.Vote{}, err
 		}
 		behind = nil
 	}
 	if err := t.prepare(ctx); err != nil {
-		return raidstorage.Vote{}, err
+		return storage.Vote{}, err
 	}
-	var changed, conflicts []raidstorage.OID
-	var read []raidstorage.TID
+	var changed, conflicts []storage.OID
+	var read []storage.TID
 	voted := t.c.newCall(zeowire.Vote, func(v zeowire.Value) (err error) {
 		changed, conflicts, read, err = takeVote(v)
 		return err
@@ -133,36 +133,36 @@ func (t *txn) vote(ctx context.Context) (raidstorage.Vote, error) {
 		question = t.lastBehind(voted)
 	}
 	if err := t.sendAll(ctx, voted, question); err != nil {
-		return raidstorage.Vote{}, err
+		return storage.Vote{}, err
 	}
 	err := t.c.wait(ctx, voted)
 	if question != nil && (err != nil || len(conflicts) > 0) {
 		t.c.forget(question.call)
 	}
 	if err != nil {
-		return raidstorage.Vote{}, t.outOfOrder(ctx, t.refusal(err))
+		return storage.Vote{}, t.outOfOrder(ctx, t.refusal(err))
 	}
 	if len(conflicts) > 0 {
-		return raidstorage.Vote{}, t.conflict(ctx, conflicts[0], read[0])
+		return storage.Vote{}, t.conflict(ctx, conflicts[0], read[0])
 	}
-	var last raidstorage.TID
+	var last storage.TID
 	if question == nil {
 		last = behind.tid // see start_finish.go
 	} else if last, err = t.lastUnderLock(ctx, question); err != nil {
-		return raidstorage.Vote{}, err
+		return storage.Vote{}, err
 	}
 	if last = t.c.truth(last); t.meta.TID != 0 && t.meta.TID <= last {
-		return raidstorage.Vote{}, &raidstorage.TIDOrderError{TID: t.meta.TID, Last: last}
+		return storage.Vote{}, &storage.TIDOrderError{TID: t.meta.TID, Last: last}
 	}
 	slices.Sort(changed)
 	changed = slices.Compact(changed)
 	for _, oid := range changed {
 		if i, ours := t.changes[oid]; ours && !t.undid {
-			return raidstorage.Vote{}, t.conflict(ctx, oid, t.ops[i].tid)
+			return storage.Vote{}, t.conflict(ctx, oid, t.ops[i].tid)
 		}
 	}
 	t.also = changed
-	return raidstorage.Vote{Changed: slices.Clone(changed), Last: last}, nil
+	return storage.Vote{Changed: slices.Clone(changed), Last: last}, nil
 }
 
 // What a Python server may need for a record and for its bytes, on a slow machine.
@@ -191,7 +191,7 @@ func (t *txn) work() time.Duration {
 
 // takeVote reads the reply to a vote: the oids that the server changed, or, where the
 // client resolves conflicts, the conflicts.
-func takeVote(v zeowire.Value) (changed, conflicts []raidstorage.OID, read []raidstorage.TID, err error) {
+func takeVote(v zeowire.Value) (changed, conflicts []storage.OID, read []storage.TID, err error) {
 	if v.IsNone() {
 		return nil, nil, nil, nil
 	}
@@ -219,11 +219,11 @@ func takeVote(v zeowire.Value) (changed, conflicts []raidstorage.OID, read []rai
 
 // conflict makes the error of a conflict that the server resolved, or left to us. The
 // lock is held, or was a moment ago.
-func (t *txn) conflict(ctx context.Context, oid raidstorage.OID, read raidstorage.TID) error {
+func (t *txn) conflict(ctx context.Context, oid storage.OID, read storage.TID) error {
 	if err := t.landed(ctx); err != nil {
 		return err
 	}
-	var committed raidstorage.TID
+	var committed storage.TID
 	answer, err := t.askSerial(ctx, oid, &committed)
 	if err == nil {
 		err = answer()
@@ -231,7 +231,7 @@ func (t *txn) conflict(ctx context.Context, oid raidstorage.OID, read raidstorag
 	if err != nil {
 		return err
 	}
-	return &raidstorage.ConflictError{OID: oid, Committed: committed, Read: read}
+	return &storage.ConflictError{OID: oid, Committed: committed, Read: read}
 }
 
 // sendAll sends the whole transaction, its vote, and a question behind it, if that is not nil.
@@ -368,12 +368,12 @@ func (t *txn) refusal(err error) error {
 	exc := e.exc
 	if c, ok := exc.Conflict(); ok {
 		if exc.Class == zeowire.ClassReadConflict {
-			return &raidstorage.ReadConflictError{OID: c.OID, Committed: c.Committed, Read: c.Read}
+			return &storage.ReadConflictError{OID: c.OID, Committed: c.Committed, Read: c.Read}
 		}
-		return &raidstorage.ConflictError{OID: c.OID, Committed: c.Committed, Read: c.Read}
+		return &storage.ConflictError{OID: c.OID, Committed: c.Committed, Read: c.Read}
 	}
 	if failures, ok := exc.UndoFailures(); ok {
-		refused := &raidstorage.UndoError{TID: t.firstUndo(), Reason: "rejected by the server"}
+		refused := &storage.UndoError{TID: t.firstUndo(), Reason: "rejected by the server"}
 		if len(failures) > 0 {
 			refused.OID, refused.Reason = failures[0].OID, failures[0].Reason
 		}
@@ -382,22 +382,22 @@ func (t *txn) refusal(err error) error {
 	switch exc.Class {
 	case zeowire.ClassPOSKey, zeowire.ClassKeyError:
 		if t.undid {
-			return &raidstorage.UndoError{TID: t.firstUndo(), Reason: fmt.Sprintf("not found on the server: %v", exc.State())}
+			return &storage.UndoError{TID: t.firstUndo(), Reason: fmt.Sprintf("not found on the server: %v", exc.State())}
 		}
 		if items, _ := exc.Args.Items(); len(items) > 0 {
 			if oid, ok := items[0].OID(); ok {
-				return &raidstorage.NotFoundError{OID: oid}
+				return &storage.NotFoundError{OID: oid}
 			}
 		}
 	case zeowire.ClassUndo:
-		return &raidstorage.UndoError{TID: t.firstUndo(), Reason: exc.State().String()}
+		return &storage.UndoError{TID: t.firstUndo(), Reason: exc.State().String()}
 	}
 	return t.c.mapped(zeowire.Vote, err)
 }
 
 // firstUndo is the transaction that an undo error is about: the server does not say
 // which one, and there is hardly ever more than one.
-func (t *txn) firstUndo() raidstorage.TID {
+func (t *txn) firstUndo() storage.TID {
 	for _, o := range t.ops {
 		if o.kind == opUndo {
 			return o.tid

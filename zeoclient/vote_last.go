@@ -4,16 +4,16 @@ import (
 	"context"
 	"errors"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // lastQuestion is a call of lastTransaction that is sent behind a vote.
 type lastQuestion struct {
 	*call
-	early bool            // it was answered before the vote
-	floor raidstorage.TID // what the server had told of by then
-	last  raidstorage.TID
+	early bool        // it was answered before the vote
+	floor storage.TID // what the server had told of by then
+	last  storage.TID
 }
 
 func (t *txn) lastBehind(voted *call) *lastQuestion {
@@ -24,7 +24,7 @@ func (t *txn) lastBehind(voted *call) *lastQuestion {
 		default:
 			q.early = true
 		}
-		q.floor = raidstorage.TID(t.c.seen.Load())
+		q.floor = storage.TID(t.c.seen.Load())
 		q.last, err = t.s.takeLast(v)
 		return err
 	})
@@ -32,7 +32,7 @@ func (t *txn) lastBehind(voted *call) *lastQuestion {
 }
 
 // lastUnderLock returns the last tid under the lock of the vote, which was answered.
-func (t *txn) lastUnderLock(ctx context.Context, q *lastQuestion) (raidstorage.TID, error) {
+func (t *txn) lastUnderLock(ctx context.Context, q *lastQuestion) (storage.TID, error) {
 	if err := t.c.wait(ctx, q.call); err != nil {
 		return 0, t.c.mapped(q.name, err)
 	}
@@ -41,7 +41,7 @@ func (t *txn) lastUnderLock(ctx context.Context, q *lastQuestion) (raidstorage.T
 		if err := t.s.confirmed(ctx); err != nil {
 			return 0, err
 		}
-		floor = max(floor, raidstorage.TID(t.c.seen.Load()))
+		floor = max(floor, storage.TID(t.c.seen.Load()))
 	}
 	if q.early || q.last < floor {
 		return t.s.lastTID(ctx, t.c)
@@ -55,14 +55,14 @@ func (t *txn) outOfOrder(ctx context.Context, err error) error {
 	if _, unknown := errors.AsType[*ServerError](err); !unknown || t.meta.TID == 0 {
 		return err
 	}
-	var last raidstorage.TID
+	var last storage.TID
 	if b := t.s.behind; b.tells() {
 		last = b.tid
 	} else if told, lastErr := t.s.lastTID(ctx, t.c); lastErr == nil {
 		last = told
 	}
 	if t.meta.TID <= last {
-		return &raidstorage.TIDOrderError{TID: t.meta.TID, Last: last}
+		return &storage.TIDOrderError{TID: t.meta.TID, Last: last}
 	}
 	return err
 }

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"unicode/utf8"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // arguments are those of one call, typed. The first wrong one makes err a TypeError;
@@ -32,9 +32,9 @@ func (a *arguments) at(i int) zeowire.Value {
 
 func (a *arguments) has(i int) bool { return !a.at(i).IsNone() }
 
-func (a *arguments) oid(i int) raidstorage.OID { return raidstorage.OID(a.id(i, "an oid")) }
+func (a *arguments) oid(i int) storage.OID { return storage.OID(a.id(i, "an oid")) }
 
-func (a *arguments) tid(i int) raidstorage.TID { return raidstorage.TID(a.id(i, "a tid")) }
+func (a *arguments) tid(i int) storage.TID { return storage.TID(a.id(i, "a tid")) }
 
 // id reads an oid or a tid, which are encoded alike.
 func (a *arguments) id(i int, want string) uint64 {
@@ -66,7 +66,7 @@ func eightChars(v zeowire.Value) (n uint64, ok bool) {
 }
 
 // tidOr is a tid, or def for None.
-func (a *arguments) tidOr(i int, def raidstorage.TID) raidstorage.TID {
+func (a *arguments) tidOr(i int, def storage.TID) storage.TID {
 	if !a.has(i) {
 		return def
 	}

@@ -5,9 +5,9 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -32,16 +32,16 @@ func TestARecordLargerThanTheSendBufferIsSentBesideCommitsAndPings(t *testing.T)
 	const size, commits = 4 << 20, 50
 	s := memstorage.New("mem")
 	fill(t, s, 1, size)
-	srv := serve(t, zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": s}, SendBufferBytes: 64 << 10})
+	srv := serve(t, zeoserver.Config{Storages: map[string]storage.Storage{"1": s}, SendBufferBytes: 64 << 10})
 	slow, other := srv.connectUnix(t), srv.connect(t)
-	load := slow.begin("loadBefore", oid(1), tid(raidstorage.MaxTID))
+	load := slow.begin("loadBefore", oid(1), tid(storage.MaxTID))
 	srv.until(t, "a load", func(st zeoserver.Status) bool { return st.Loads > 0 })
 	ping := slow.begin("ping")
-	last := raidstorage.TID(0)
+	last := storage.TID(0)
 	for range commits {
 		last = other.commit(write{2, last, "x"})
 	}
-	record, pinged, seen := 0, false, raidstorage.TID(0)
+	record, pinged, seen := 0, false, storage.TID(0)
 	for record == 0 || !pinged || seen < last {
 		m := slow.message()
 		switch {
@@ -97,7 +97,7 @@ func TestALargeTransactionIsNoReasonToDropItsReaders(t *testing.T) {
 	srv := serve(t, cfg)
 	large, small, reader := srv.connect(t), srv.connect(t), srv.connect(t)
 	g := newGate(t)
-	hold := func(raidstorage.TID) { g.pass() }
+	hold := func(storage.TID) { g.pass() }
 	s.finished.Store(&hold)
 	writes := make([]write, objects)
 	for i := range writes {

@@ -7,9 +7,9 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -26,7 +26,7 @@ func BenchmarkLoad(b *testing.B) {
 					b.Fatal(err)
 				}
 				fill(b, s, benchObjects, 400)
-				srv := serve(b, zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": s}})
+				srv := serve(b, zeoserver.Config{Storages: map[string]storage.Storage{"1": s}})
 				var clients []*client
 				for range shape[0] {
 					c := srv.dial(b, enc)
@@ -51,8 +51,8 @@ func BenchmarkLoad(b *testing.B) {
 func (c *client) loadMany(seed, n, inflight int) {
 	sent, got := 0, 0
 	ask := func() {
-		o := raidstorage.OID((seed*7919+sent*31)%benchObjects + 1)
-		c.w.LoadBefore(zeowire.IntID(int64(sent)), o, raidstorage.MaxTID)
+		o := storage.OID((seed*7919+sent*31)%benchObjects + 1)
+		c.w.LoadBefore(zeowire.IntID(int64(sent)), o, storage.MaxTID)
 		sent++
 	}
 	for range min(inflight, n) {
@@ -87,7 +87,7 @@ func BenchmarkCommit(b *testing.B) {
 			if err != nil {
 				b.Fatal(err)
 			}
-			srv := serve(b, zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": s}})
+			srv := serve(b, zeoserver.Config{Storages: map[string]storage.Storage{"1": s}})
 			record := string(make([]byte, 400))
 			var clients []*client
 			for range n {
@@ -99,7 +99,7 @@ func BenchmarkCommit(b *testing.B) {
 			var group sync.WaitGroup
 			for i, c := range clients {
 				group.Go(func() {
-					serial := raidstorage.TID(0)
+					serial := storage.TID(0)
 					for range b.N/n + 1 {
 						serial = c.commit(write{uint64(i + 1), serial, record})
 						c.async = nil

@@ -7,9 +7,9 @@ import (
 	"io"
 	"os"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/fdlimit"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // upload is a blob on its way in: one at a time per connection. It is no transaction's until its
@@ -153,8 +153,8 @@ func (c *conn) sendBlob(k call, args *arguments) error {
 	})
 }
 
-func (c *conn) streamBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) error {
-	loader, err := raidstorage.Can[raidstorage.BlobLoader](c.store.storage)
+func (c *conn) streamBlob(ctx context.Context, oid storage.OID, serial storage.TID) error {
+	loader, err := storage.Can[storage.BlobLoader](c.store.storage)
 	if err != nil {
 		return err
 	}
@@ -163,7 +163,7 @@ func (c *conn) streamBlob(ctx context.Context, oid raidstorage.OID, serial raids
 	}
 	blob, err := loader.OpenBlob(ctx, oid, serial)
 	if err != nil {
-		if _, missing := errors.AsType[*raidstorage.NotFoundError](err); missing && raidstorage.Classify(err) == raidstorage.ClassAnswer {
+		if _, missing := errors.AsType[*storage.NotFoundError](err); missing && storage.Classify(err) == storage.ClassAnswer {
 			return zeowire.NoBlobError(oid, serial)
 		}
 		return err

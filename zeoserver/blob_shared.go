@@ -6,15 +6,15 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // blobSharer is a storage whose blob directory clients may share: those that reach it
 // by the same path put their blobs there themselves, and read them there.
 type blobSharer interface {
 	// BlobFolder returns the directory of the blobs of oid, below the blob directory.
-	BlobFolder(oid raidstorage.OID) (string, error)
+	BlobFolder(oid storage.OID) (string, error)
 }
 
 // storeBlobShared stores a blob that the client has put into the shared directory. A

@@ -6,7 +6,7 @@ import (
 	"os"
 	"slices"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // The storage takes the blobs of a transaction before that has the turn: while a large one is
@@ -19,7 +19,7 @@ const maxTaking = 8
 
 // takenBlobs are those of a transaction, by their index in its log.
 type takenBlobs struct {
-	of   map[int]raidstorage.TakenBlob
+	of   map[int]storage.TakenBlob
 	slot chan struct{} // nil: it has none
 }
 
@@ -29,7 +29,7 @@ func (t *txn) takeBlobs(ctx context.Context) {
 	if len(t.log.blobs) == 0 {
 		return
 	}
-	taker, err := raidstorage.Can[raidstorage.BlobTaker](t.c.store.storage)
+	taker, err := storage.Can[storage.BlobTaker](t.c.store.storage)
 	if err != nil {
 		return
 	}
@@ -48,7 +48,7 @@ func (t *txn) takeBlobs(ctx context.Context) {
 	if err != nil {
 		return
 	}
-	taken.of = make(map[int]raidstorage.TakenBlob, len(all))
+	taken.of = make(map[int]storage.TakenBlob, len(all))
 	for i, blob := range all {
 		if blob != nil {
 			taken.of[indexes[i]] = blob
@@ -57,18 +57,18 @@ func (t *txn) takeBlobs(ctx context.Context) {
 }
 
 // newBlobs returns the blobs that replay stores, in its order, and their indexes.
-func (l *opLog) newBlobs() (blobs []raidstorage.NewBlob, indexes []int, err error) {
+func (l *opLog) newBlobs() (blobs []storage.NewBlob, indexes []int, err error) {
 	final, err := l.final()
 	if err != nil {
 		return nil, nil, err
 	}
-	stores := make([]raidstorage.OID, 0, len(l.blobs))
+	stores := make([]storage.OID, 0, len(l.blobs))
 	for oid, last := range final {
 		if last.blob > 0 {
 			stores = append(stores, oid)
 		}
 	}
-	slices.SortFunc(stores, func(a, b raidstorage.OID) int { return final[a].index - final[b].index })
+	slices.SortFunc(stores, func(a, b storage.OID) int { return final[a].index - final[b].index })
 	for _, oid := range stores {
 		index := int(final[oid].blob - 1)
 		file := fileAt(l.blobs[index])
@@ -76,7 +76,7 @@ func (l *opLog) newBlobs() (blobs []raidstorage.NewBlob, indexes []int, err erro
 		if err != nil {
 			return nil, nil, err
 		}
-		blobs = append(blobs, raidstorage.NewBlob{OID: oid, Bytes: io.NewSectionReader(file, 0, info.Size()), Path: string(file)})
+		blobs = append(blobs, storage.NewBlob{OID: oid, Bytes: io.NewSectionReader(file, 0, info.Size()), Path: string(file)})
 		indexes = append(indexes, index)
 	}
 	return blobs, indexes, nil

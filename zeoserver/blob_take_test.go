@@ -5,9 +5,9 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -26,7 +26,7 @@ func TestAnUploadHoldsUpNobody(t *testing.T) {
 				t.Fatal(err)
 			}
 			slow := storagetest.Faulty(file)
-			srv := serve(t, zeoserver.Config{ClientConflictResolution: resolve, Storages: map[string]raidstorage.Storage{"1": slow}})
+			srv := serve(t, zeoserver.Config{ClientConflictResolution: resolve, Storages: map[string]storage.Storage{"1": slow}})
 			uploader, other := srv.connect(t), srv.connect(t)
 			slow.Inject(storagetest.Fault{Call: storagetest.CallTakeBlobs, Kind: storagetest.Hang})
 
@@ -69,12 +69,12 @@ func TestTransactionsWithBlobsInARow(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	below := serve(t, zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": file}})
+	below := serve(t, zeoserver.Config{Storages: map[string]storage.Storage{"1": file}})
 	remote, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{below.addr}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := serve(t, zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": remote}}).connect(t)
+	c := serve(t, zeoserver.Config{Storages: map[string]storage.Storage{"1": remote}}).connect(t)
 	id := int64(0)
 	for range 20 {
 		var ends []zeowire.ID

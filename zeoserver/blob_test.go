@@ -9,9 +9,9 @@ import (
 	"testing/iotest"
 	"testing/synctest"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -77,7 +77,7 @@ func TestABlobOnItsWayIsSentBeforeTheServerEnds(t *testing.T) {
 // brokenBlobs is a storage whose blobs come over a connection that breaks off.
 type brokenBlobs struct{ *memstorage.Storage }
 
-func (brokenBlobs) OpenBlob(context.Context, raidstorage.OID, raidstorage.TID) (io.ReadCloser, error) {
+func (brokenBlobs) OpenBlob(context.Context, storage.OID, storage.TID) (io.ReadCloser, error) {
 	return io.NopCloser(io.MultiReader(strings.NewReader("half"), iotest.ErrReader(io.ErrUnexpectedEOF))), nil
 }
 

@@ -11,9 +11,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -49,7 +49,7 @@ func (l *logBuffer) String() string {
 func serve(t testing.TB, cfg zeoserver.Config) *server {
 	t.Helper()
 	if cfg.Storages == nil {
-		cfg.Storages = map[string]raidstorage.Storage{"1": memstorage.New("mem")}
+		cfg.Storages = map[string]storage.Storage{"1": memstorage.New("mem")}
 	}
 	log := new(logBuffer)
 	if cfg.Logger == nil {
@@ -261,8 +261,8 @@ func (c *client) nextAsync(name string) zeowire.Message {
 	}
 }
 
-func oid(n uint64) zeowire.Value { return zeowire.OID(raidstorage.OID(n)) }
-func tid(n raidstorage.TID) zeowire.Value {
+func oid(n uint64) zeowire.Value { return zeowire.OID(storage.OID(n)) }
+func tid(n storage.TID) zeowire.Value {
 	return zeowire.TID(n)
 }
 func data(s string) zeowire.Value  { return zeowire.Bytes([]byte(s)) }
@@ -278,7 +278,7 @@ func (c *client) tpcBegin(txn int64) {
 // write is one object of a transaction.
 type write struct {
 	oid    uint64
-	serial raidstorage.TID
+	serial storage.TID
 	data   string
 }
 
@@ -291,7 +291,7 @@ func (c *client) stage(txn int64, writes ...write) {
 }
 
 // commit commits and returns the tid.
-func (c *client) commit(writes ...write) raidstorage.TID {
+func (c *client) commit(writes ...write) storage.TID {
 	c.t.Helper()
 	c.lastID++
 	txn := c.lastID + 1000
@@ -306,12 +306,12 @@ func (c *client) commit(writes ...write) raidstorage.TID {
 }
 
 // load returns a revision, as data, serial and end.
-func (c *client) load(o uint64, before raidstorage.TID) (string, raidstorage.TID, raidstorage.TID) {
+func (c *client) load(o uint64, before storage.TID) (string, storage.TID, storage.TID) {
 	c.t.Helper()
 	return revision(c.t, c.must("loadBefore", oid(o), tid(before)))
 }
 
-func revision(t testing.TB, v zeowire.Value) (string, raidstorage.TID, raidstorage.TID) {
+func revision(t testing.TB, v zeowire.Value) (string, storage.TID, storage.TID) {
 	t.Helper()
 	items, ok := v.Items()
 	if !ok || len(items) != 3 {
@@ -324,12 +324,12 @@ func revision(t testing.TB, v zeowire.Value) (string, raidstorage.TID, raidstora
 }
 
 // invalidated reads the next invalidation.
-func (c *client) invalidated() (raidstorage.TID, []uint64) {
+func (c *client) invalidated() (storage.TID, []uint64) {
 	c.t.Helper()
 	return invalidationOf(c.t, c.nextAsync("invalidateTransaction"))
 }
 
-func invalidationOf(t testing.TB, m zeowire.Message) (raidstorage.TID, []uint64) {
+func invalidationOf(t testing.TB, m zeowire.Message) (storage.TID, []uint64) {
 	t.Helper()
 	args, _ := m.Args.Items()
 	if len(args) != 2 {
@@ -377,15 +377,15 @@ func (s *server) logged(t testing.TB, text string) {
 }
 
 // fill commits n objects of size bytes, from oid 1 on, directly.
-func fill(t testing.TB, s raidstorage.Storage, n, size int) raidstorage.TID {
+func fill(t testing.TB, s storage.Storage, n, size int) storage.TID {
 	t.Helper()
 	ctx := context.Background()
-	tx, err := s.Begin(ctx, raidstorage.Meta{})
+	tx, err := s.Begin(ctx, storage.Meta{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	for i := range n {
-		if err := tx.Store(ctx, raidstorage.OID(i+1), 0, bytes.Repeat([]byte{byte(i)}, size)); err != nil {
+		if err := tx.Store(ctx, storage.OID(i+1), 0, bytes.Repeat([]byte{byte(i)}, size)); err != nil {
 			t.Fatal(err)
 		}
 	}

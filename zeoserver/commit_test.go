@@ -10,13 +10,13 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-const noTID = raidstorage.TID(0)
+const noTID = storage.TID(0)
 
 func TestCommitIsSeenByOthersAndNotBefore(t *testing.T) {
 	t.Parallel()
@@ -24,7 +24,7 @@ func TestCommitIsSeenByOthersAndNotBefore(t *testing.T) {
 	c, other := srv.connect(t), srv.connect(t)
 	c.stage(1, write{1, 0, "old"}, write{2, 0, "two"}, write{1, 0, "one"})
 	c.must("vote", number(1))
-	other.fails(zeowire.ClassPOSKey, "loadBefore", oid(1), tid(raidstorage.MaxTID))
+	other.fails(zeowire.ClassPOSKey, "loadBefore", oid(1), tid(storage.MaxTID))
 	v := c.must("tpc_finish", number(1))
 	if m := c.nextAsync("info"); !strings.Contains(m.Args.String(), "length") {
 		t.Errorf("info%v", m.Args)
@@ -34,7 +34,7 @@ func TestCommitIsSeenByOthersAndNotBefore(t *testing.T) {
 	if got != committed || !cmp.Equal(oids, []uint64{1, 2}) {
 		t.Errorf("invalidated %v %v", got, oids)
 	}
-	if data, serial, end := other.load(1, raidstorage.MaxTID); data != "one" || serial != committed || end != 0 {
+	if data, serial, end := other.load(1, storage.MaxTID); data != "one" || serial != committed || end != 0 {
 		t.Errorf("loaded %q of %v until %v: the last store counts", data, serial, end)
 	}
 	if v := other.must("loadBefore", oid(1), tid(committed)); !v.IsNone() {
@@ -122,7 +122,7 @@ func TestTransactionsOutOfOrder(t *testing.T) {
 			replies++
 		}
 	}
-	c.load(3, raidstorage.MaxTID)
+	c.load(3, storage.MaxTID)
 	// A failing async call ends the connection.
 	c.queue("storea", oid(1), tid(0), data("x"), number(1))
 	c.flush()
@@ -256,7 +256,7 @@ func TestClientsResolveConflicts(t *testing.T) {
 	}
 	c.must("tpc_finish", number(1))
 	for o, want := range map[uint64]string{1: "resolved1", 2: "resolved2", 3: "mine3"} {
-		if got, _, _ := c.load(o, raidstorage.MaxTID); got != want {
+		if got, _, _ := c.load(o, storage.MaxTID); got != want {
 			t.Errorf("object %d is %q, want %q", o, got, want)
 		}
 	}
@@ -293,7 +293,7 @@ func TestAnUnresolvedConflictIsDroppedAfterTheTimeout(t *testing.T) {
 func TestAnUnknownOutcomeClosesTheConnection(t *testing.T) {
 	t.Parallel()
 	s := newStall()
-	failure := error(&raidstorage.OutcomeUnknownError{TID: 1, Err: errors.New("disk on fire")})
+	failure := error(&storage.OutcomeUnknownError{TID: 1, Err: errors.New("disk on fire")})
 	srv := serve(t, serving(s))
 	c, other := srv.connect(t), srv.connect(t)
 	s.finishErr.Store(&failure)
@@ -319,7 +319,7 @@ func TestLargeTransactionsWaitInAFile(t *testing.T) {
 	}
 	first := c.commit(writes...)
 	for _, w := range writes {
-		if got, _, _ := c.load(w.oid, raidstorage.MaxTID); got != w.data {
+		if got, _, _ := c.load(w.oid, storage.MaxTID); got != w.data {
 			t.Errorf("object %d is %q", w.oid, got)
 		}
 	}
@@ -339,7 +339,7 @@ func TestCopyingKeepsTidsAndStatus(t *testing.T) {
 	t.Parallel()
 	srv := serve(t, zeoserver.Config{})
 	c := srv.connect(t)
-	const first, second = raidstorage.TID(0x0300000000000001), raidstorage.TID(0x0300000000000002)
+	const first, second = storage.TID(0x0300000000000001), storage.TID(0x0300000000000002)
 	ext := zeowire.Dict(zeowire.Entry("key", text("value")), zeowire.Entry("n", number(1<<40)))
 	c.queue("tpc_begin", number(1), data("u"), data("d"), ext, tid(first), text("p"))
 	c.queue("restorea", oid(1), tid(first), data("one"), zeowire.None(), number(1))
@@ -352,7 +352,7 @@ func TestCopyingKeepsTidsAndStatus(t *testing.T) {
 	c.queue("restorea", oid(2), tid(second), data("one"), tid(first), number(2))
 	c.must("vote", number(2))
 	c.must("tpc_finish", number(2))
-	c.fails(zeowire.ClassPOSKey, "loadBefore", oid(1), tid(raidstorage.MaxTID))
+	c.fails(zeowire.ClassPOSKey, "loadBefore", oid(1), tid(storage.MaxTID))
 
 	it := c.must("iterator_start", zeowire.None(), zeowire.None())
 	want := zeowire.Tuple(zeowire.TID(first), text("p"), data("u"), data("d"), ext)
@@ -372,11 +372,11 @@ func TestUndo(t *testing.T) {
 	first := c.commit(write{0, 0, "root"}, write{1, 0, "a"})
 	second := c.commit(write{0, first, "root2"}, write{1, first, "a2"})
 	third := c.commit(write{0, second, "root3"})
-	id := func(tid raidstorage.TID) zeowire.Value {
+	id := func(tid storage.TID) zeowire.Value {
 		log := c.must("undoLog", number(0), number(-20))
 		items, _ := log.Items()
 		for i, item := range items {
-			if []raidstorage.TID{third, second, first}[i] == tid {
+			if []storage.TID{third, second, first}[i] == tid {
 				v, _ := item.Get("id")
 				return v
 			}
@@ -406,7 +406,7 @@ func TestUndo(t *testing.T) {
 	if !cmp.Equal(oids, []uint64{0}) {
 		t.Errorf("invalidated %v", oids)
 	}
-	if got, _, _ := c.load(0, raidstorage.MaxTID); got != "root2" {
+	if got, _, _ := c.load(0, storage.MaxTID); got != "root2" {
 		t.Errorf("undone to %q", got)
 	}
 }
@@ -426,7 +426,7 @@ func TestShutdownLetsVotesEnd(t *testing.T) {
 	if err := <-done; err != nil {
 		t.Error(err)
 	}
-	if _, err := s.LoadBefore(t.Context(), 1, raidstorage.MaxTID); err != nil {
+	if _, err := s.LoadBefore(t.Context(), 1, storage.MaxTID); err != nil {
 		t.Error(err)
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Config configures a [Server]. A zero field selects its default.
@@ -18,7 +18,7 @@ type Config struct {
 	// Storages maps the names that clients register for to storages. At least
 	// one is required. The caller must close the storages after closing the
 	// server.
-	Storages map[string]raidstorage.Storage
+	Storages map[string]storage.Storage
 	// ReadOnly rejects connections that request write access.
 	ReadOnly bool
 	// InvalidationQueueSize is the number of recent transactions that the server
@@ -35,7 +35,7 @@ type Config struct {
 	// ClientConflictResolution lets clients resolve the conflicts that the
 	// server cannot merge.
 	ClientConflictResolution bool
-	// EarlyVotes answers most votes from a [raidstorage.Foreteller]'s prediction and runs the
+	// EarlyVotes answers most votes from a [storage.Foreteller]'s prediction and runs the
 	// real vote at the finish, which raises the throughput of concurrent commits. It breaks
 	// two-phase commit: a full disk, a lost quorum or a pack can then fail a finish after a
 	// successful vote, while the transaction's other participants commit. Enable it only if no
@@ -122,12 +122,12 @@ const (
 	defaultWriteTimeout     = 2 * time.Minute
 )
 
-// Validate checks the configuration and returns a [*raidstorage.InvalidError]
+// Validate checks the configuration and returns a [*storage.InvalidError]
 // for each problem, joined.
 func (c *Config) Validate() error {
 	var errs []error
 	wrong := func(format string, args ...any) {
-		errs = append(errs, &raidstorage.InvalidError{Op: "zeoserver config", Reason: fmt.Sprintf(format, args...)})
+		errs = append(errs, &storage.InvalidError{Op: "zeoserver config", Reason: fmt.Sprintf(format, args...)})
 	}
 	if len(c.Storages) == 0 {
 		wrong("Storages is empty")

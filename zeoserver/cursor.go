@@ -6,17 +6,17 @@ import (
 	"math"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // recordCursor remembers where record_iternext is: clients ask for one record after
 // the other, each time with the oid that they were told is next.
 type recordCursor struct {
 	began time.Time
-	last  raidstorage.TID // published when it began
-	next  raidstorage.Record
-	pull  func() (raidstorage.Record, error, bool)
+	last  storage.TID // published when it began
+	next  storage.Record
+	pull  func() (storage.Record, error, bool)
 	stop  func()
 }
 
@@ -31,7 +31,7 @@ func (r *recordCursor) close() {
 }
 
 func (c *conn) recordIternext(k call, args *arguments) error {
-	var from raidstorage.OID
+	var from storage.OID
 	first := !args.has(0)
 	if !first {
 		from = args.oid(0)
@@ -44,7 +44,7 @@ func (c *conn) recordIternext(k call, args *arguments) error {
 	})
 }
 
-func (c *conn) nextCurrent(from raidstorage.OID, first bool) (latest, error) {
+func (c *conn) nextCurrent(from storage.OID, first bool) (latest, error) {
 	cur, err := c.takeCursor(from, first)
 	if cur == nil && err == nil {
 		if cur, err = c.newCursor(from); cur == nil && err == nil {
@@ -77,7 +77,7 @@ func (c *conn) nextCurrent(from raidstorage.OID, first bool) (latest, error) {
 
 // newerCursor returns one that goes on after an oid with what was committed since last, nil
 // if there is nothing.
-func (c *conn) newerCursor(last raidstorage.TID, after raidstorage.OID) (*recordCursor, error) {
+func (c *conn) newerCursor(last storage.TID, after storage.OID) (*recordCursor, error) {
 	if last == c.store.order.lastTID() || after == math.MaxUint64 {
 		return nil, nil
 	}
@@ -85,7 +85,7 @@ func (c *conn) newerCursor(last raidstorage.TID, after raidstorage.OID) (*record
 }
 
 // takeCursor returns the cursor of the call before, nil if it is of no use now.
-func (c *conn) takeCursor(from raidstorage.OID, first bool) (*recordCursor, error) {
+func (c *conn) takeCursor(from storage.OID, first bool) (*recordCursor, error) {
 	cur := c.iterators.cursor
 	c.iterators.cursor = nil
 	if cur == nil {
@@ -99,26 +99,26 @@ func (c *conn) takeCursor(from raidstorage.OID, first bool) (*recordCursor, erro
 	if !changed {
 		return cur, nil
 	}
-	rev, err := c.store.storage.LoadBefore(c.dead, from, raidstorage.MaxTID) // it was read a call ago
+	rev, err := c.store.storage.LoadBefore(c.dead, from, storage.MaxTID) // it was read a call ago
 	if err == nil {
 		cur.next.Data, cur.next.TID = rev.Data, rev.Serial
 		return cur, nil
 	}
 	cur.close()
-	if _, deleted := errors.AsType[*raidstorage.NotFoundError](err); deleted {
+	if _, deleted := errors.AsType[*storage.NotFoundError](err); deleted {
 		err = nil
 	}
 	return nil, err
 }
 
 // newCursor returns one at the first object at or after from, nil if there is none.
-func (c *conn) newCursor(from raidstorage.OID) (*recordCursor, error) {
-	storage, err := raidstorage.Can[raidstorage.RecordIterator](c.store.storage)
+func (c *conn) newCursor(from storage.OID) (*recordCursor, error) {
+	records, err := storage.Can[storage.RecordIterator](c.store.storage)
 	if err != nil {
 		return nil, err
 	}
 	cur := &recordCursor{began: c.srv.cfg.Clock(), last: c.store.order.lastTID()}
-	cur.pull, cur.stop = iter.Pull2(storage.CurrentRecords(c.dead, from))
+	cur.pull, cur.stop = iter.Pull2(records.CurrentRecords(c.dead, from))
 	rec, err, ok := cur.pull()
 	if err != nil || !ok {
 		cur.close()

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // call is a call under way, as far as its answer needs it.
@@ -28,7 +28,7 @@ func (k call) exception(e *zeowire.Exception) zeowire.Message {
 }
 
 // loaded writes the reply to a load.
-func (k call) loaded(w *zeowire.Writer, rev *raidstorage.Revision) error {
+func (k call) loaded(w *zeowire.Writer, rev *storage.Revision) error {
 	if !k.current {
 		return w.LoadReply(k.id, rev.Data, rev.Serial, rev.Next)
 	}

@@ -18,7 +18,7 @@
 //
 // # Other writers
 //
-// If a storage is a [raidstorage.Notifier], the server sends its clients
+// If a storage is a [storage.Notifier], the server sends its clients
 // invalidations for the commits of the storage's other users. A program must
 // not commit directly to the same Storage value that it serves, because a
 // Notifier does not report those commits.

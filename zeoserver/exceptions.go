@@ -4,9 +4,9 @@ import (
 	"context"
 	"errors"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // exceptionOf returns what a client is told of an error. ZEO's client rebuilds
@@ -17,7 +17,7 @@ import (
 // retry on it, and the text says why. The texts are those of our errors; nothing
 // else of the server's inside is in them.
 func exceptionOf(err error) *zeowire.Exception {
-	var unavailable *raidstorage.UnavailableError
+	var unavailable *storage.UnavailableError
 	switch {
 	case errors.As(err, &unavailable): // may carry answers of single backends along
 		return storageError(err)
@@ -29,26 +29,26 @@ func exceptionOf(err error) *zeowire.Exception {
 	if e, ok := errors.AsType[*zeowire.Exception](err); ok {
 		return e
 	}
-	if e, ok := errors.AsType[*raidstorage.NotFoundError](err); ok {
+	if e, ok := errors.AsType[*storage.NotFoundError](err); ok {
 		return zeowire.POSKeyError(e.OID)
 	}
-	if e, ok := errors.AsType[*raidstorage.ConflictError](err); ok {
+	if e, ok := errors.AsType[*storage.ConflictError](err); ok {
 		return zeowire.ConflictError(zeowire.Conflict{OID: e.OID, Committed: e.Committed, Read: e.Read})
 	}
-	if e, ok := errors.AsType[*raidstorage.ReadConflictError](err); ok {
+	if e, ok := errors.AsType[*storage.ReadConflictError](err); ok {
 		return zeowire.ReadConflictError(zeowire.Conflict{OID: e.OID, Committed: e.Committed, Read: e.Read})
 	}
-	if e, ok := errors.AsType[*raidstorage.UndoError](err); ok {
+	if e, ok := errors.AsType[*storage.UndoError](err); ok {
 		return undoError(e, e.OID != 0)
 	}
-	if _, ok := errors.AsType[*raidstorage.ReadOnlyError](err); ok {
+	if _, ok := errors.AsType[*storage.ReadOnlyError](err); ok {
 		return zeowire.ReadOnlyError()
 	}
 	return storageError(err) // *TIDOrderError, *InvalidError, *TxnStateError, *CorruptError, I/O errors, ...
 }
 
 // conflictOf is exceptionOf for a conflict over data, whose class it names.
-func conflictOf(e *raidstorage.ConflictError, data []byte) *zeowire.Exception {
+func conflictOf(e *storage.ConflictError, data []byte) *zeowire.Exception {
 	c := zeowire.Conflict{OID: e.OID, Committed: e.Committed, Read: e.Read}
 	if module, name, err := pickleref.Class(data); err == nil && name != "" {
 		c.ClassName = module + "." + name
@@ -58,7 +58,7 @@ func conflictOf(e *raidstorage.ConflictError, data []byte) *zeowire.Exception {
 
 // undoError tells objects in the way, of which ZODB makes MultipleUndoErrors, from
 // transactions that cannot be undone at all.
-func undoError(e *raidstorage.UndoError, object bool) *zeowire.Exception {
+func undoError(e *storage.UndoError, object bool) *zeowire.Exception {
 	failure := zeowire.UndoFailure{OID: e.OID, Reason: e.Reason}
 	if object {
 		return zeowire.MultipleUndoErrors([]zeowire.UndoFailure{failure})
@@ -68,12 +68,12 @@ func undoError(e *raidstorage.UndoError, object bool) *zeowire.Exception {
 
 // undoError is what a client gets of a vote that failed so. The object in the way may
 // be the root object, oid 0, which e does not tell from none; the log does.
-func (st *served) undoError(ctx context.Context, e *raidstorage.UndoError) *zeowire.Exception {
+func (st *served) undoError(ctx context.Context, e *storage.UndoError) *zeowire.Exception {
 	if e.OID != 0 {
 		return undoError(e, true)
 	}
 	for txn, err := range st.storage.Iterate(ctx, e.TID, e.TID) {
-		if err != nil || txn.Status == raidstorage.StatusPacked {
+		if err != nil || txn.Status == storage.StatusPacked {
 			break
 		}
 		for rec, err := range txn.Records {
@@ -102,8 +102,8 @@ func expected(err error) bool {
 	if e, ok := errors.AsType[*zeowire.Exception](err); ok {
 		return e.Class != zeowire.ClassStorage
 	}
-	switch raidstorage.Classify(err) {
-	case raidstorage.ClassAnswer, raidstorage.ClassRefusal:
+	switch storage.Classify(err) {
+	case storage.ClassAnswer, storage.ClassRefusal:
 		return true
 	}
 	return errors.Is(err, context.Canceled)

@@ -4,8 +4,8 @@ import (
 	"context"
 	"slices"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // The end of a transaction, see vote.go.
@@ -100,7 +100,7 @@ func (t *txn) finish(k call) {
 // other clients are told. Notifiers tell of it themselves.
 func (t *txn) lostFinish(ctx context.Context) {
 	st := t.c.store
-	if _, err := raidstorage.Can[raidstorage.Notifier](st.storage); err == nil {
+	if _, err := storage.Can[storage.Notifier](st.storage); err == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, abortTime)

@@ -10,9 +10,9 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -32,11 +32,11 @@ func TestACommitWaitsForTheNotificationOfAnEarlierOne(t *testing.T) {
 	id := c.begin("tpc_finish", number(1))
 	srv.until(t, "two commits", func(st zeoserver.Status) bool { return st.Commits == 2 })
 	reader.must("ping") // time for what must not come
-	s.notify(raidstorage.Invalidation{TID: foreign, OIDs: []raidstorage.OID{1}})
+	s.notify(storage.Invalidation{TID: foreign, OIDs: []storage.OID{1}})
 	if _, e := c.wait(id); e != nil {
 		t.Fatal(e)
 	}
-	var got []raidstorage.TID
+	var got []storage.TID
 	for range 3 {
 		tid, _ := reader.invalidated()
 		got = append(got, tid)
@@ -44,7 +44,7 @@ func TestACommitWaitsForTheNotificationOfAnEarlierOne(t *testing.T) {
 	if got[0] != first || got[1] != foreign || got[2] <= foreign {
 		t.Errorf("invalidated %v", got)
 	}
-	s.notify(raidstorage.Invalidation{TID: got[2], OIDs: []raidstorage.OID{9}}) // once more: no harm
+	s.notify(storage.Invalidation{TID: got[2], OIDs: []storage.OID{9}}) // once more: no harm
 	reader.must("ping")
 }
 
@@ -61,10 +61,10 @@ func TestALateNotificationIsToldBeforeTheConnectionEnds(t *testing.T) {
 		first := c.commit(write{1, 0, "x"})
 		c.commit(write{2, 0, "x"})
 		last := c.commit(write{3, 0, "x"})
-		s.notify(raidstorage.Invalidation{TID: first + 1, OIDs: []raidstorage.OID{9}})
+		s.notify(storage.Invalidation{TID: first + 1, OIDs: []storage.OID{9}})
 		reader.closed()
 		var got [][]uint64
-		var tids []raidstorage.TID
+		var tids []storage.TID
 		for range 4 {
 			if len(reader.async) == 0 {
 				t.Fatalf("queue of %d: nothing was told, but %v", queueSize, got)
@@ -82,11 +82,11 @@ func TestALateNotificationIsToldBeforeTheConnectionEnds(t *testing.T) {
 // busyNotifier tells of transactions while the server looks where the log ends.
 type busyNotifier struct {
 	*memstorage.Storage
-	notify func(raidstorage.Invalidation)
+	notify func(storage.Invalidation)
 	group  sync.WaitGroup
 }
 
-func (b *busyNotifier) Subscribe(notify func(raidstorage.Invalidation)) (cancel func()) {
+func (b *busyNotifier) Subscribe(notify func(storage.Invalidation)) (cancel func()) {
 	b.notify = notify
 	return b.group.Wait
 }
@@ -94,17 +94,17 @@ func (b *busyNotifier) Subscribe(notify func(raidstorage.Invalidation)) (cancel 
 func (b *busyNotifier) tell(n int) {
 	b.group.Go(func() {
 		for i := range n {
-			b.notify(raidstorage.Invalidation{TID: raidstorage.TID(i + 1), OIDs: []raidstorage.OID{1}})
+			b.notify(storage.Invalidation{TID: storage.TID(i + 1), OIDs: []storage.OID{1}})
 		}
 	})
 }
 
-func (b *busyNotifier) LastTID(ctx context.Context) (raidstorage.TID, error) {
+func (b *busyNotifier) LastTID(ctx context.Context) (storage.TID, error) {
 	b.tell(50)
 	return b.Storage.LastTID(ctx)
 }
 
-func (b *busyNotifier) Iterate(ctx context.Context, from, through raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
+func (b *busyNotifier) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
 	b.tell(50)
 	return b.Storage.Iterate(ctx, from, through)
 }

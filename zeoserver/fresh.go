@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Answers about the newest state, where another server may serve the same storages after this
@@ -71,12 +71,12 @@ func (c *conn) mayHaveMoved(err error) bool {
 		return true
 	}
 	// A mirror loses its members to the next leader, and then has too few.
-	_, few := errors.AsType[*raidstorage.UnavailableError](err)
+	_, few := errors.AsType[*storage.UnavailableError](err)
 	return few && c.srv.cfg.Fresh != nil && c.srv.cfg.Fresh(c.srv.ended) != nil
 }
 
 func isDeposed(err error) bool {
-	_, deposed := errors.AsType[*raidstorage.DeposedError](err)
+	_, deposed := errors.AsType[*storage.DeposedError](err)
 	return deposed
 }
 

@@ -11,9 +11,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
@@ -78,7 +78,7 @@ func TestNothingNewIsToldByAServerThatMayHaveASuccessor(t *testing.T) {
 		c.commit(write{1, 0, "x"})
 		c.must(question, args...)
 		l.set(errDeposed, nil)
-		if got, _, _ := c.load(1, raidstorage.MaxTID); got != "x" {
+		if got, _, _ := c.load(1, storage.MaxTID); got != "x" {
 			t.Errorf("loaded %q", got)
 		}
 		c.begin(question, args...)
@@ -108,7 +108,7 @@ func TestAQuestionOfOneClientDelaysNothingElse(t *testing.T) {
 		if got := c.commit(write{1, first, "y"}); got <= first {
 			t.Errorf("committed %v after %v", got, first)
 		}
-		if got, _, _ := c.load(1, raidstorage.MaxTID); got != "y" {
+		if got, _, _ := c.load(1, storage.MaxTID); got != "y" {
 			t.Errorf("loaded %q", got)
 		}
 		close(answers)
@@ -190,15 +190,15 @@ func TestAServerEndsWhileClientsWaitForTheirGreeting(t *testing.T) {
 
 // failing is a storage whose loads and commits fail.
 type failing struct {
-	raidstorage.Storage
+	storage.Storage
 	err error
 }
 
-func (s failing) LoadBefore(context.Context, raidstorage.OID, raidstorage.TID) (raidstorage.Revision, error) {
-	return raidstorage.Revision{}, s.err
+func (s failing) LoadBefore(context.Context, storage.OID, storage.TID) (storage.Revision, error) {
+	return storage.Revision{}, s.err
 }
 
-func (s failing) Begin(context.Context, raidstorage.Meta) (raidstorage.Txn, error) { return nil, s.err }
+func (s failing) Begin(context.Context, storage.Meta) (storage.Txn, error) { return nil, s.err }
 
 // ZEO's client takes the end of its connection for something to try again, and an error for the answer.
 func TestClientsOfADeposedServerAreToFindTheNextOne(t *testing.T) {
@@ -208,16 +208,16 @@ func TestClientsOfADeposedServerAreToFindTheNextOne(t *testing.T) {
 		again      bool // it turns out that it still leads
 		answers    bool
 	}{
-		"its member says so":           {err: &raidstorage.BackendError{Backend: "a", Op: "load", Err: &raidstorage.DeposedError{Term: 1, Newest: 2}}},
-		"it has lost its members":      {err: &raidstorage.UnavailableError{Need: 1}, fresh: errDeposed},
-		"it did not know for a moment": {err: &raidstorage.UnavailableError{Need: 1}, fresh: errDeposed, again: true, answers: true},
-		"it leads, and has no copy":    {err: &raidstorage.UnavailableError{Need: 1}, answers: true},
+		"its member says so":           {err: &storage.BackendError{Backend: "a", Op: "load", Err: &storage.DeposedError{Term: 1, Newest: 2}}},
+		"it has lost its members":      {err: &storage.UnavailableError{Need: 1}, fresh: errDeposed},
+		"it did not know for a moment": {err: &storage.UnavailableError{Need: 1}, fresh: errDeposed, again: true, answers: true},
+		"it leads, and has no copy":    {err: &storage.UnavailableError{Need: 1}, answers: true},
 	} {
 		var l lead
-		srv := serve(t, zeoserver.Config{Fresh: l.fresh, HandshakeTimeout: 2 * time.Second, Storages: map[string]raidstorage.Storage{"1": failing{memstorage.New("mem"), c.err}}})
+		srv := serve(t, zeoserver.Config{Fresh: l.fresh, HandshakeTimeout: 2 * time.Second, Storages: map[string]storage.Storage{"1": failing{memstorage.New("mem"), c.err}}})
 		loads, commits := srv.connect(t), srv.connect(t)
 		l.set(c.fresh, nil)
-		load := loads.begin("loadBefore", oid(1), tid(raidstorage.MaxTID))
+		load := loads.begin("loadBefore", oid(1), tid(storage.MaxTID))
 		commits.stage(1, write{1, 0, "x"})
 		vote := commits.begin("vote", number(1))
 		if c.again {
@@ -251,14 +251,14 @@ type deposable struct {
 	gone atomic.Bool
 }
 
-func (d *deposable) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
+func (d *deposable) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, error) {
 	if d.gone.Load() {
-		return nil, &raidstorage.DeposedError{Term: 1, Newest: 2}
+		return nil, &storage.DeposedError{Term: 1, Newest: 2}
 	}
 	return d.Storage.Begin(ctx, meta)
 }
 
-func (d *deposable) Foretell(_ raidstorage.Storage, plans []raidstorage.Plan, size int64) bool {
+func (d *deposable) Foretell(_ storage.Storage, plans []storage.Plan, size int64) bool {
 	return d.Storage.Foretell(d.Storage, plans, size)
 }
 
@@ -266,23 +266,23 @@ func (d *deposable) Foretell(_ raidstorage.Storage, plans []raidstorage.Plan, si
 func TestAFinishThatFailsUnderTheNextLeaderEndsWithTheServer(t *testing.T) {
 	t.Parallel()
 	foretold, voted := &deposable{Storage: memstorage.New("mem")}, storagetest.Faulty(memstorage.New("mem"))
-	for _, s := range []raidstorage.Storage{foretold, voted} {
+	for _, s := range []storage.Storage{foretold, voted} {
 		var l lead
-		srv := serve(t, zeoserver.Config{EarlyVotes: true, Fresh: l.fresh, HandshakeTimeout: time.Hour, Storages: map[string]raidstorage.Storage{"1": s}})
+		srv := serve(t, zeoserver.Config{EarlyVotes: true, Fresh: l.fresh, HandshakeTimeout: time.Hour, Storages: map[string]storage.Storage{"1": s}})
 		c := srv.connect(t)
 		c.commit(write{1, 0, "x"})
 		c.stage(5, write{2, 0, "y"})
 		c.must("vote", number(5))
 		says := "vote failed after a successful early vote"
-		if s == raidstorage.Storage(voted) {
+		if s == storage.Storage(voted) {
 			says = "commit outcome is unknown"
-			voted.Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.Fail, Err: &raidstorage.DeposedError{Term: 1, Newest: 2}})
+			voted.Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.Fail, Err: &storage.DeposedError{Term: 1, Newest: 2}})
 		}
 		foretold.gone.Store(true)
 		l.set(errDeposed, nil)
 		c.begin("tpc_finish", number(5))
 		srv.logged(t, says)
-		if got, _, _ := c.load(1, raidstorage.MaxTID); got != "x" { // the connection is there
+		if got, _, _ := c.load(1, storage.MaxTID); got != "x" { // the connection is there
 			t.Errorf("loaded %q", got)
 		}
 		if err := srv.Close(); err != nil {

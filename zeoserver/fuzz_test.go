@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/seeded"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -88,7 +88,7 @@ func conversations() [][]zeowire.Message {
 	begin := zeowire.AsyncCall("tpc_begin", number(1), data("u"), data("d"), zeowire.Dict(zeowire.Entry("k", text("v"))), zeowire.None(), text(" "))
 	store := zeowire.AsyncCall("storea", oid(1), tid(0), data("x"), number(1))
 	vote, finish, abort := call("vote", number(1)), call("tpc_finish", number(1)), call("tpc_abort", number(1))
-	now := tid(raidstorage.MaxTID)
+	now := tid(storage.MaxTID)
 	return [][]zeowire.Message{
 		{begin, store, vote, finish, call("loadBefore", oid(1), now), call("history", oid(1), number(3))},
 		{begin, store, vote, abort, begin, vote},

@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -14,7 +14,7 @@ func TestIDsThatLeaveNoRoom(t *testing.T) {
 	t.Parallel()
 	c := serve(t, zeoserver.Config{}).connect(t)
 	c.commit(write{1, 0, "x"})
-	c.queue("tpc_begin", number(1), data("u"), data("d"), zeowire.Dict(), tid(raidstorage.MaxTID-1), text(" "))
+	c.queue("tpc_begin", number(1), data("u"), data("d"), zeowire.Dict(), tid(storage.MaxTID-1), text(" "))
 	c.queue("storea", oid(2), tid(0), data("x"), number(1))
 	if got := c.refused(zeowire.ClassStorage, 1); !strings.Contains(got, "future") {
 		t.Errorf("the client is told %s", got)

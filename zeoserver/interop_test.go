@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -41,14 +42,14 @@ func scenario(t *testing.T, srv *server, name, dir string) {
 }
 
 // backends are the storages that clients are served from.
-var backends = map[string]func(*testing.T) raidstorage.Storage{
-	"memory": func(*testing.T) raidstorage.Storage { return memstorage.New("mem") },
-	"file": func(t *testing.T) raidstorage.Storage {
+var backends = map[string]func(*testing.T) storage.Storage{
+	"memory": func(*testing.T) storage.Storage { return memstorage.New("mem") },
+	"file": func(t *testing.T) storage.Storage {
 		return openFile(t, t.TempDir())
 	},
 }
 
-func openFile(t *testing.T, dir string) raidstorage.Storage {
+func openFile(t *testing.T, dir string) storage.Storage {
 	t.Helper()
 	s, err := filestorage.Open(t.Context(), filepath.Join(dir, "Data.fs"), filestorage.Options{BlobDir: filepath.Join(dir, "served")})
 	if err != nil {
@@ -87,12 +88,12 @@ func TestConflictsOfPythonClientsAreMerged(t *testing.T) {
 	}
 }
 
-func openMirror(t *testing.T, members ...raidstorage.Storage) raidstorage.Storage {
+func openMirror(t *testing.T, members ...storage.Storage) storage.Storage {
 	t.Helper()
 	cfg := raidstorage.Config{StateDir: t.TempDir()}
 	for i, s := range members {
-		open := func(context.Context) (raidstorage.Storage, error) { return s, nil }
-		cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: strconv.Itoa(i), Open: open})
+		open := func(context.Context) (storage.Storage, error) { return s, nil }
+		cfg.Backends = append(cfg.Backends, storage.Backend{Name: strconv.Itoa(i), Open: open})
 	}
 	m, err := raidstorage.Open(t.Context(), cfg)
 	if err != nil {

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // invalidationQueue remembers the last transactions.
@@ -15,10 +15,10 @@ type invalidationQueue struct {
 	most int // of objects in all entries
 	oids int // in all entries
 	// base is the tid after which nothing is missing; valid if known.
-	base    raidstorage.TID
+	base    storage.TID
 	known   bool
-	entries []raidstorage.Invalidation // in tid order
-	packed  raidstorage.TID            // up to here a pack may have dropped some from the log
+	entries []storage.Invalidation // in tid order
+	packed  storage.TID            // up to here a pack may have dropped some from the log
 }
 
 // maxQueueOIDs bounds the memory of a queue, and how long it takes to answer from it,
@@ -29,34 +29,34 @@ func newQueue(size int) invalidationQueue {
 	return invalidationQueue{size: size, most: maxQueueOIDs}
 }
 
-func (q *invalidationQueue) add(tid raidstorage.TID, oids []raidstorage.OID) {
-	q.entries = append(q.entries, raidstorage.Invalidation{TID: tid, OIDs: oids})
+func (q *invalidationQueue) add(tid storage.TID, oids []storage.OID) {
+	q.entries = append(q.entries, storage.Invalidation{TID: tid, OIDs: oids})
 	q.oids += len(oids)
 	for len(q.entries) > q.size || q.oids > q.most {
 		// As ZEO does it, a client that has seen the oldest remembered transaction
 		// is served; so is one that has seen the one that is forgotten now.
 		q.base, q.known = q.entries[0].TID, true
 		q.oids -= len(q.entries[0].OIDs)
-		q.entries[0] = raidstorage.Invalidation{}
+		q.entries[0] = storage.Invalidation{}
 		q.entries = q.entries[1:]
 	}
 }
 
 // reset forgets everything up to tid.
-func (q *invalidationQueue) reset(tid raidstorage.TID) {
+func (q *invalidationQueue) reset(tid storage.TID) {
 	q.base, q.known, q.entries, q.oids = tid, true, nil, 0
 }
 
 // has tells whether a transaction is remembered.
-func (q *invalidationQueue) has(tid raidstorage.TID) bool {
-	_, found := slices.BinarySearchFunc(q.entries, tid, func(e raidstorage.Invalidation, tid raidstorage.TID) int { return cmp.Compare(e.TID, tid) })
+func (q *invalidationQueue) has(tid storage.TID) bool {
+	_, found := slices.BinarySearchFunc(q.entries, tid, func(e storage.Invalidation, tid storage.TID) int { return cmp.Compare(e.TID, tid) })
 	return found
 }
 
 // since returns the objects that changed after tid; false if that is not known, or if there is no
 // transaction tid: then the client knows one that was given up since, by an operator or with a backup, and what that
 // one changed is as it was.
-func (q *invalidationQueue) since(tid raidstorage.TID) (oids []raidstorage.OID, ok bool) {
+func (q *invalidationQueue) since(tid storage.TID) (oids []storage.OID, ok bool) {
 	if !q.known || tid < q.base || tid > max(q.base, q.packed) && !q.has(tid) {
 		return nil, false
 	}
@@ -86,15 +86,15 @@ const (
 // refill fills the queue from the storage's log, which ends at last. Logs are read
 // forwards only, so it looks at a growing time before the end. An error leaves the
 // queue with what was found, so that it is right, if short.
-func (q *invalidationQueue) refill(ctx context.Context, s raidstorage.Storage, last raidstorage.TID) error {
+func (q *invalidationQueue) refill(ctx context.Context, s storage.Storage, last storage.TID) error {
 	q.reset(last)
 	if last == 0 {
 		return nil
 	}
 	for window := firstWindow; ; window *= windowGrowth {
-		from := raidstorage.TID(0)
+		from := storage.TID(0)
 		if window < 100*365*24*time.Hour && window > 0 {
-			from = raidstorage.TIDFromTime(last.Time().Add(-window))
+			from = storage.TIDFromTime(last.Time().Add(-window))
 		}
 		found := invalidationQueue{size: q.size, most: q.most, base: from, known: true}
 		if from > 0 {
@@ -112,12 +112,12 @@ func (q *invalidationQueue) refill(ctx context.Context, s raidstorage.Storage, l
 }
 
 // read adds the transactions from ≤ tid ≤ through; full tells that there were enough.
-func (q *invalidationQueue) read(ctx context.Context, s raidstorage.Storage, from, through raidstorage.TID) (full bool, err error) {
+func (q *invalidationQueue) read(ctx context.Context, s storage.Storage, from, through storage.TID) (full bool, err error) {
 	for txn, err := range s.Iterate(ctx, from, through) {
 		if err != nil {
 			return false, err
 		}
-		var oids []raidstorage.OID
+		var oids []storage.OID
 		for rec, err := range txn.Records {
 			if err != nil {
 				return false, err
@@ -125,7 +125,7 @@ func (q *invalidationQueue) read(ctx context.Context, s raidstorage.Storage, fro
 			oids = append(oids, rec.OID)
 		}
 		q.add(txn.TID, oids)
-		if txn.Status == raidstorage.StatusPacked {
+		if txn.Status == storage.StatusPacked {
 			q.packed = txn.TID
 		}
 		full = full || q.base >= from // one was forgotten already

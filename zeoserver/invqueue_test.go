@@ -7,22 +7,22 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 func TestTheInvalidationQueueIsBoundedInObjects(t *testing.T) {
 	t.Parallel()
 	q := invalidationQueue{size: 100, most: 10}
 	q.reset(1)
-	add := func(tid raidstorage.TID, n int) {
-		oids := make([]raidstorage.OID, n)
+	add := func(tid storage.TID, n int) {
+		oids := make([]storage.OID, n)
 		for i := range oids {
-			oids[i] = raidstorage.OID(int(tid)*100 + i)
+			oids[i] = storage.OID(int(tid)*100 + i)
 		}
 		q.add(tid, oids)
 	}
-	for tid := raidstorage.TID(2); tid < 10; tid++ {
+	for tid := storage.TID(2); tid < 10; tid++ {
 		add(tid, 3)
 	}
 	if len(q.entries) != 3 || q.oids != 9 || q.base != 6 {
@@ -49,9 +49,9 @@ func TestNothingIsKnownSinceWhatTheLogHasNot(t *testing.T) {
 	t.Parallel()
 	q := newQueue(100)
 	q.reset(10)
-	q.add(20, []raidstorage.OID{1})
-	q.add(30, []raidstorage.OID{2})
-	for tid, want := range map[raidstorage.TID]int{9: -1, 10: 2, 15: -1, 20: 1, 25: -1, 30: 0, 35: -1} {
+	q.add(20, []storage.OID{1})
+	q.add(30, []storage.OID{2})
+	for tid, want := range map[storage.TID]int{9: -1, 10: 2, 15: -1, 20: 1, 25: -1, 30: 0, 35: -1} {
 		oids, ok := q.since(tid)
 		if got := len(oids); ok && got != want || !ok && want != -1 {
 			t.Errorf("since %d: %v, %v", tid, oids, ok)
@@ -65,12 +65,12 @@ func TestNothingIsKnownSinceWhatTheLogHasNot(t *testing.T) {
 
 // countedLog counts the transactions that are read.
 type countedLog struct {
-	raidstorage.Storage
+	storage.Storage
 	read int
 }
 
-func (c *countedLog) Iterate(ctx context.Context, from, through raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
-	return func(yield func(*raidstorage.Transaction, error) bool) {
+func (c *countedLog) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
+	return func(yield func(*storage.Transaction, error) bool) {
 		for txn, err := range c.Storage.Iterate(ctx, from, through) {
 			c.read++
 			if !yield(txn, err) {
@@ -88,13 +88,13 @@ func TestRefillReadsLittleOfABusyLog(t *testing.T) {
 	for _, apart := range []time.Duration{time.Millisecond, 30 * time.Millisecond, time.Hour} {
 		s := &countedLog{Storage: memstorage.New("log")}
 		defer s.Close()
-		tid := raidstorage.TIDFromTime(time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC))
-		var tids []raidstorage.TID
+		tid := storage.TIDFromTime(time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC))
+		var tids []storage.TID
 		for range n {
-			tid = max(tid+1, raidstorage.TIDFromTime(tid.Time().Add(apart)))
-			txn, err := s.Begin(t.Context(), raidstorage.Meta{TID: tid})
+			tid = max(tid+1, storage.TIDFromTime(tid.Time().Add(apart)))
+			txn, err := s.Begin(t.Context(), storage.Meta{TID: tid})
 			if err == nil {
-				err = txn.Restore(t.Context(), raidstorage.Record{OID: 1, TID: tid, Data: []byte("x")})
+				err = txn.Restore(t.Context(), storage.Record{OID: 1, TID: tid, Data: []byte("x")})
 			}
 			if err == nil {
 				_, err = txn.Vote(t.Context())
@@ -121,10 +121,10 @@ func TestRefillReadsLittleOfABusyLog(t *testing.T) {
 }
 
 // farLog takes a second for each transaction.
-type farLog struct{ raidstorage.Storage }
+type farLog struct{ storage.Storage }
 
-func (s farLog) Iterate(ctx context.Context, from, through raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
-	return func(yield func(*raidstorage.Transaction, error) bool) {
+func (s farLog) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
+	return func(yield func(*storage.Transaction, error) bool) {
 		for txn, err := range s.Storage.Iterate(ctx, from, through) {
 			select {
 			case <-time.After(time.Second):
@@ -147,9 +147,9 @@ func TestTakingOverDoesNotWaitForALongLog(t *testing.T) {
 			s := farLog{memstorage.New("log")}
 			defer s.Close()
 			for i := range 100 {
-				txn, err := s.Begin(t.Context(), raidstorage.Meta{})
+				txn, err := s.Begin(t.Context(), storage.Meta{})
 				if err == nil {
-					err = txn.Store(t.Context(), raidstorage.OID(i), 0, []byte("x"))
+					err = txn.Store(t.Context(), storage.OID(i), 0, []byte("x"))
 				}
 				if err == nil {
 					_, err = txn.Vote(t.Context())
@@ -161,7 +161,7 @@ func TestTakingOverDoesNotWaitForALongLog(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			cfg := Config{Storages: map[string]raidstorage.Storage{"1": s}}
+			cfg := Config{Storages: map[string]storage.Storage{"1": s}}
 			want := refillTime
 			if takesOver {
 				want, cfg.Fresh = takeOverRefill, func(context.Context) error { return nil }

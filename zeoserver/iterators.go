@@ -6,8 +6,8 @@ import (
 	"iter"
 	"slices"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Python's client gives back its iterators only when it ends a transaction, so that a program
@@ -63,15 +63,15 @@ func (it *iterators) add(i *iterator) (int64, error) {
 // long as its iterator stands still.
 type iterator struct {
 	records       bool
-	from, through raidstorage.TID
-	last          raidstorage.TID // of the transaction that was returned last, if any
+	from, through storage.TID
+	last          storage.TID // of the transaction that was returned last, if any
 	any           bool
 	passed        int // records that were returned
 
 	// Nil while it is parked; the second pair also before the first record.
-	pull       func() (*raidstorage.Transaction, error, bool)
+	pull       func() (*storage.Transaction, error, bool)
 	stop       func()
-	pullRecord func() (raidstorage.Record, error, bool)
+	pullRecord func() (storage.Record, error, bool)
 	stopRecord func()
 }
 
@@ -106,7 +106,7 @@ func (c *conn) use(i *iterator) {
 }
 
 func (c *conn) iteratorStart(k call, args *arguments) error {
-	from, through := args.tidOr(0, 0), args.tidOr(1, raidstorage.MaxTID)
+	from, through := args.tidOr(0, 0), args.tidOr(1, storage.MaxTID)
 	if args.err != nil {
 		return args.err
 	}
@@ -132,7 +132,7 @@ func (c *conn) nextTransaction(id int64) (zeowire.Value, error) {
 	if it.records {
 		return zeowire.Value{}, zeowire.NewException(zeowire.ClassAttributeError, zeowire.Text("not a transaction iterator"))
 	}
-	if it.any && it.last == raidstorage.MaxTID {
+	if it.any && it.last == storage.MaxTID {
 		c.iterators.drop(id)
 		return zeowire.None(), nil
 	}
@@ -144,7 +144,7 @@ func (c *conn) nextTransaction(id int64) (zeowire.Value, error) {
 	}
 	it.last, it.any = txn.TID, true
 	return zeowire.Tuple(
-		zeowire.TID(txn.TID), zeowire.Text(string(rune(cmp.Or(txn.Status, raidstorage.StatusNormal)))),
+		zeowire.TID(txn.TID), zeowire.Text(string(rune(cmp.Or(txn.Status, storage.StatusNormal)))),
 		zeowire.Bytes(txn.User), zeowire.Bytes(txn.Description), c.iterated(txn.Meta),
 	), nil
 }
@@ -160,7 +160,7 @@ func (c *conn) iteratorRecordStart(k call, args *arguments) error {
 	})
 }
 
-func (c *conn) startRecords(id int64, tid raidstorage.TID) (int64, error) {
+func (c *conn) startRecords(id int64, tid storage.TID) (int64, error) {
 	it, ok := c.iterators.all[id]
 	if !ok || it.records || !it.any {
 		return 0, zeowire.KeyError(zeowire.Int(id))
@@ -202,7 +202,7 @@ func (c *conn) nextRecord(id int64) (zeowire.Value, error) {
 
 // pullRecord returns the next record of r. False: there is none, or its transaction was
 // packed away meanwhile.
-func (c *conn) pullRecord(r *iterator) (rec raidstorage.Record, err error, ok bool) {
+func (c *conn) pullRecord(r *iterator) (rec storage.Record, err error, ok bool) {
 	c.use(r)
 	skip := 0
 	if r.pullRecord == nil {

@@ -5,15 +5,15 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
 // commitMany commits so many transactions, each with the objects from 1 on.
 func (c *client) commitMany(txns, objects int) {
 	c.t.Helper()
-	last := raidstorage.TID(0)
+	last := storage.TID(0)
 	for range txns {
 		var writes []write
 		for i := range objects {

@@ -1,20 +1,20 @@
 package zeoserver
 
 import (
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // latest is a reply that describes the latest revision of an object.
 type latest struct {
 	value  zeowire.Value
-	oid    raidstorage.OID
-	serial raidstorage.TID // of that revision
+	oid    storage.OID
+	serial storage.TID // of that revision
 }
 
 // replyLatest replies with the result of read. If the client was sent a newer tid for the object
 // while read ran, the result is stale and read runs again (invariant 3 in order.go). With a
-// *raidstorage.NotFoundError, read must still name the object.
+// *storage.NotFoundError, read must still name the object.
 //
 // After maxReloads stale results getTid answers with the newest tid that the client was sent.
 // Other calls send the last result, so that a constantly changing object cannot starve them.

@@ -6,26 +6,26 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // slowReads also runs the loaded hook in histories and record iterations.
 type slowReads struct{ *stallStorage }
 
-func (s slowReads) stall(oid raidstorage.OID) {
+func (s slowReads) stall(oid storage.OID) {
 	if f := s.loaded.Load(); f != nil {
 		(*f)(oid)
 	}
 }
 
-func (s slowReads) History(ctx context.Context, oid raidstorage.OID, limit int) ([]raidstorage.TxnInfo, error) {
+func (s slowReads) History(ctx context.Context, oid storage.OID, limit int) ([]storage.TxnInfo, error) {
 	defer s.stall(oid)
 	return s.Storage.History(ctx, oid, limit)
 }
 
-func (s slowReads) CurrentRecords(ctx context.Context, from raidstorage.OID) iter.Seq2[raidstorage.Record, error] {
-	return func(yield func(raidstorage.Record, error) bool) {
+func (s slowReads) CurrentRecords(ctx context.Context, from storage.OID) iter.Seq2[storage.Record, error] {
+	return func(yield func(storage.Record, error) bool) {
 		for rec, err := range s.Storage.CurrentRecords(ctx, from) {
 			if s.stall(rec.OID); !yield(rec, err) {
 				return
@@ -66,14 +66,14 @@ func TestRepliesAreNotOlderThanInvalidations(t *testing.T) {
 			s := slowReads{newStall()}
 			srv := serve(t, serving(s))
 			writer, reader := srv.connect(t), srv.connect(t)
-			var last raidstorage.TID
+			var last storage.TID
 			if c.exists {
 				last = writer.commit(write{1, 0, "first"})
 				reader.invalidated()
 			}
 			arm := func() *gate {
 				g := newGate(t)
-				hold := func(raidstorage.OID) { g.pass() }
+				hold := func(storage.OID) { g.pass() }
 				s.loaded.Store(&hold)
 				return g
 			}

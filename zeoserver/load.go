@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // slot waits until another call of this connection may run beside the reader.
@@ -46,14 +46,14 @@ func (c *conn) loadBefore(k call, args *arguments) error {
 }
 
 // loadBeside runs a load beside the reader.
-func (c *conn) loadBeside(k call, oid raidstorage.OID, before raidstorage.TID) {
+func (c *conn) loadBeside(k call, oid storage.OID, before storage.TID) {
 	c.r.beside--
 	c.wakeWriter()
 	c.group.Go(func() { c.guardedLoad(k, oid, before, false) })
 }
 
 // guardedLoad is load for one who has a slot.
-func (c *conn) guardedLoad(k call, oid raidstorage.OID, before raidstorage.TID, here bool) {
+func (c *conn) guardedLoad(k call, oid storage.OID, before storage.TID, here bool) {
 	defer c.guard(zeowire.LoadBefore)
 	mark := c.out.beginLoad()
 	rev, err := c.store.storage.LoadBefore(c.dead, oid, before)
@@ -67,7 +67,7 @@ const maxReloads = 16
 
 // answerLoad replies to a load with what the storage answered, see order.go, or loads
 // again. Here means that the caller is the reader, which sends the reply itself.
-func (c *conn) answerLoad(k call, mark uint64, oid raidstorage.OID, before raidstorage.TID, here bool, rev raidstorage.Revision, err error) {
+func (c *conn) answerLoad(k call, mark uint64, oid storage.OID, before storage.TID, here bool, rev storage.Revision, err error) {
 	asOf := before
 	for try := 0; ; try++ {
 		if err != nil {
@@ -102,7 +102,7 @@ func (c *conn) answerLoad(k call, mark uint64, oid raidstorage.OID, before raids
 // settleLocked gives a revision that was current the end that it has got since the load
 // began, and takes away one that the client was not told of yet. False: it must be loaded
 // again.
-func (o *outbox) settleLocked(mark uint64, oid raidstorage.OID, before raidstorage.TID, rev *raidstorage.Revision, try int) bool {
+func (o *outbox) settleLocked(mark uint64, oid storage.OID, before storage.TID, rev *storage.Revision, try int) bool {
 	if try < maxReloads && rev.Serial > o.told && o.untoldLocked(rev.Serial) {
 		return false
 	}
@@ -123,7 +123,7 @@ func (o *outbox) settleLocked(mark uint64, oid raidstorage.OID, before raidstora
 
 // loadFailed answers a load that found nothing, unless the object was created
 // meanwhile: then it returns false.
-func (c *conn) loadFailed(k call, mark uint64, oid raidstorage.OID, before raidstorage.TID, err error, try int) bool {
+func (c *conn) loadFailed(k call, mark uint64, oid storage.OID, before storage.TID, err error, try int) bool {
 	missing, ok := notFound(err)
 	if !ok || k.async && !missing.Later {
 		c.out.endLoad()
@@ -141,19 +141,19 @@ func (c *conn) loadFailed(k call, mark uint64, oid raidstorage.OID, before raids
 }
 
 // notFound returns err if it means that an object does not exist, rather than a storage fault.
-func notFound(err error) (*raidstorage.NotFoundError, bool) {
-	missing, ok := errors.AsType[*raidstorage.NotFoundError](err)
-	return missing, ok && raidstorage.Classify(err) == raidstorage.ClassAnswer
+func notFound(err error) (*storage.NotFoundError, bool) {
+	missing, ok := errors.AsType[*storage.NotFoundError](err)
+	return missing, ok && storage.Classify(err) == storage.ClassAnswer
 }
 
 // remark is the mark for another try of the same load, and the time for which to ask.
-func (o *outbox) remark(before raidstorage.TID) (mark uint64, asOf raidstorage.TID) {
+func (o *outbox) remark(before storage.TID) (mark uint64, asOf storage.TID) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.remarkLocked(before)
 }
 
-func (o *outbox) remarkLocked(before raidstorage.TID) (mark uint64, asOf raidstorage.TID) {
+func (o *outbox) remarkLocked(before storage.TID) (mark uint64, asOf storage.TID) {
 	if o.order.notified || o.order.unpublished.Load() > 0 {
 		before = min(before, o.told+1)
 	}
@@ -166,7 +166,7 @@ func (c *conn) loadSerial(k call, args *arguments) error {
 		return args.err
 	}
 	return c.concurrently(k, func(ctx context.Context) (zeowire.Value, error) {
-		data, err := raidstorage.LoadSerial(ctx, c.store.storage, oid, serial)
+		data, err := storage.LoadSerial(ctx, c.store.storage, oid, serial)
 		return zeowire.Bytes(data), err
 	})
 }
@@ -183,7 +183,7 @@ func (c *conn) getTID(k call, args *arguments) error {
 	c.spawn(k.method, func() {
 		defer func() { <-c.slots }()
 		k.replyLatest(func() (latest, error) {
-			rev, err := c.store.storage.LoadBefore(c.dead, oid, raidstorage.MaxTID)
+			rev, err := c.store.storage.LoadBefore(c.dead, oid, storage.MaxTID)
 			return latest{zeowire.TID(rev.Serial), oid, rev.Serial}, err
 		})
 	})

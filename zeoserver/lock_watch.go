@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/health"
 )
 
 // WarningCommitLock is the kind of the warning that the server raises on a mirror when one
@@ -19,27 +19,21 @@ const (
 	lockPoll      = time.Second
 )
 
-// warner is a storage that keeps warnings, such as a [raidstorage.Mirror].
-type warner interface {
-	SetWarning(raidstorage.Warning)
-	ClearWarning(kind, backend string)
+// logMonitor is the [health.Monitor] of a storage that is not a mirror. It only logs warnings.
+type logMonitor struct{ logger *slog.Logger }
+
+func (logMonitor) Failed() bool { return false }
+
+func (l logMonitor) Warn(kind, message, hint string, _ time.Time) {
+	l.logger.Warn("warning raised", "kind", kind, "reason", message, "hint", hint)
 }
 
-// logWarner is the warner of a storage that keeps no warnings.
-type logWarner struct{ logger *slog.Logger }
-
-// SetWarning implements warner.
-func (l logWarner) SetWarning(w raidstorage.Warning) {
-	l.logger.Warn("warning raised", "kind", w.Kind, "reason", w.Message, "hint", w.Hint)
-}
-
-// ClearWarning implements warner.
-func (l logWarner) ClearWarning(kind, _ string) { l.logger.Info("warning cleared", "kind", kind) }
+func (l logMonitor) Clear(kind string) { l.logger.Info("warning cleared", "kind", kind) }
 
 // lockWatch raises and clears WarningCommitLock. Its timer runs only while votes wait.
 type lockWatch struct {
 	turn   *turn
-	warner warner
+	health health.Monitor
 	timer  *time.Timer
 	armed  atomic.Bool
 
@@ -48,11 +42,8 @@ type lockWatch struct {
 	stopped bool
 }
 
-func (w *lockWatch) start(q *turn, s raidstorage.Storage, logger *slog.Logger) {
-	w.turn, w.warner = q, logWarner{logger}
-	if mirror, ok := s.(warner); ok {
-		w.warner = mirror
-	}
+func (w *lockWatch) start(q *turn, monitor health.Monitor) {
+	w.turn, w.health = q, monitor
 	w.timer = time.AfterFunc(lockWarnAfter, w.check)
 	w.timer.Stop()
 }
@@ -84,17 +75,15 @@ func (w *lockWatch) check() {
 	}
 	w.clearLocked() // it named another transaction
 	w.warned = since
-	w.warner.SetWarning(raidstorage.Warning{
-		Kind: WarningCommitLock, Since: since,
-		Message: "client " + holder.identity() + " has held the commit lock for more than " + lockWarnAfter.String() + " while other clients are waiting",
-		Hint:    "restart that client if it is hung; set transaction-timeout in <zeo> to abort such transactions automatically",
-	})
+	w.health.Warn(WarningCommitLock,
+		"client "+holder.identity()+" has held the commit lock for more than "+lockWarnAfter.String()+" while other clients are waiting",
+		"restart that client if it is hung; set transaction-timeout in <zeo> to abort such transactions automatically", since)
 }
 
 func (w *lockWatch) clearLocked() {
 	if !w.warned.IsZero() {
 		w.warned = time.Time{}
-		w.warner.ClearWarning(WarningCommitLock, "")
+		w.health.Clear(WarningCommitLock)
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
@@ -22,7 +23,7 @@ func singleMirror(t *testing.T) (*raidstorage.Mirror, *storagetest.FaultyStorage
 	backend := storagetest.Faulty(memstorage.New("a"))
 	m, err := raidstorage.Open(t.Context(), raidstorage.Config{
 		Membership: &raidstorage.MemoryRegister{},
-		Backends:   []raidstorage.Backend{{Name: "a", Open: func(context.Context) (raidstorage.Storage, error) { return backend, nil }}},
+		Backends:   []storage.Backend{{Name: "a", Open: func(context.Context) (storage.Storage, error) { return backend, nil }}},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -34,14 +35,14 @@ func singleMirror(t *testing.T) (*raidstorage.Mirror, *storagetest.FaultyStorage
 func TestAClientThatBlocksOthersIsNamed(t *testing.T) {
 	t.Parallel()
 	mirror, _ := singleMirror(t)
-	for _, storage := range []raidstorage.Storage{mirror, memstorage.New("plain")} {
+	for _, served := range []storage.Storage{mirror, memstorage.New("plain")} {
 		var ahead atomic.Int64
 		srv := serve(t, zeoserver.Config{
-			Storages: map[string]raidstorage.Storage{"1": storage},
+			Storages: map[string]storage.Storage{"1": served},
 			Clock:    func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) },
 		})
 		warnings := func() string {
-			if storage != mirror {
+			if served != mirror {
 				if log := srv.log.String(); !strings.Contains(log, "warning cleared") {
 					return strings.ReplaceAll(log, `\"`, `"`)
 				}
@@ -77,7 +78,7 @@ func TestAClientThatBlocksOthersIsNamed(t *testing.T) {
 func TestRUOKReportsAFailedMirror(t *testing.T) {
 	t.Parallel()
 	mirror, backend := singleMirror(t)
-	srv := serve(t, zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": mirror}})
+	srv := serve(t, zeoserver.Config{Storages: map[string]storage.Storage{"1": mirror}})
 	c := srv.connect(t)
 	c.commit(write{1, 0, "one"})
 	faults := func() (names string) {

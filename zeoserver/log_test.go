@@ -5,9 +5,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -47,7 +47,7 @@ func TestLabelsCannotForgeLines(t *testing.T) {
 
 func TestAnUnknownStorageIsToldWithTheKnownOnes(t *testing.T) {
 	t.Parallel()
-	srv := serve(t, zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": memstorage.New("a"), "temp": memstorage.New("b")}})
+	srv := serve(t, zeoserver.Config{Storages: map[string]storage.Storage{"1": memstorage.New("a"), "temp": memstorage.New("b")}})
 	c := srv.dial(t, zeowire.Pickle)
 	e := c.fails(zeowire.ClassValueError, "register", text("tmp"), zeowire.Bool(false))
 	if want := "unknown storage: tmp; this server has temp, 1"; !strings.Contains(e.Error(), want) {

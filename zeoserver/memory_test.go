@@ -7,9 +7,9 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -27,7 +27,7 @@ func TestMessagesAboveTheMemoryGetThrough(t *testing.T) {
 	group.Wait()
 	c := srv.connect(t)
 	for i := range clients {
-		if got, _, _ := c.load(uint64(i+1), raidstorage.MaxTID); len(got) != size {
+		if got, _, _ := c.load(uint64(i+1), storage.MaxTID); len(got) != size {
 			t.Errorf("object %d has %d bytes", i+1, len(got))
 		}
 	}

@@ -5,9 +5,9 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/btrees"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // What becomes of conflicts. Nearly all are over objects of BTrees, which the server merges
@@ -32,7 +32,7 @@ const maxMerges = 10
 // It returns those that are left to the client, which resolves them at one go. Nobody else
 // votes meanwhile, so what is current stays so, unless the storage has other users. When they
 // exceed the send buffer, the rest comes with the next vote.
-func (t *txn) conflicts(ctx context.Context, first *raidstorage.ConflictError) (left []zeowire.Value, err error) {
+func (t *txn) conflicts(ctx context.Context, first *storage.ConflictError) (left []zeowire.Value, err error) {
 	cfg := &t.c.srv.cfg
 	final, err := t.log.final()
 	if err != nil {
@@ -53,8 +53,8 @@ func (t *txn) conflicts(ctx context.Context, first *raidstorage.ConflictError) (
 			return nil
 		}
 		conflict := *first
-		rev, err := t.c.store.storage.LoadBefore(ctx, o.oid, raidstorage.MaxTID)
-		_, missing := errors.AsType[*raidstorage.NotFoundError](err)
+		rev, err := t.c.store.storage.LoadBefore(ctx, o.oid, storage.MaxTID)
+		_, missing := errors.AsType[*storage.NotFoundError](err)
 		if err != nil && !missing {
 			return err
 		}
@@ -62,7 +62,7 @@ func (t *txn) conflicts(ctx context.Context, first *raidstorage.ConflictError) (
 			if missing || rev.Serial == o.serial {
 				return nil
 			}
-			conflict = raidstorage.ConflictError{OID: o.oid, Committed: rev.Serial, Read: o.serial}
+			conflict = storage.ConflictError{OID: o.oid, Committed: rev.Serial, Read: o.serial}
 		}
 		if rev.Serial == conflict.Committed {
 			if merged, err := t.merge(ctx, o, rev); merged || err != nil {
@@ -100,12 +100,12 @@ func (t *txn) conflicts(ctx context.Context, first *raidstorage.ConflictError) (
 }
 
 // merge merges a store with the current revision of its object, if it can.
-func (t *txn) merge(ctx context.Context, o *op, current raidstorage.Revision) (bool, error) {
+func (t *txn) merge(ctx context.Context, o *op, current storage.Revision) (bool, error) {
 	if t.meta.TID != 0 || len(t.log.blobs) > 0 && !t.log.again { // files of blobs are gone with the first vote
 		return false, nil
 	}
-	old, err := raidstorage.LoadSerial(ctx, t.c.store.storage, o.oid, o.serial)
-	if _, packed := errors.AsType[*raidstorage.NotFoundError](err); packed {
+	old, err := storage.LoadSerial(ctx, t.c.store.storage, o.oid, o.serial)
+	if _, packed := errors.AsType[*storage.NotFoundError](err); packed {
 		return false, nil
 	}
 	if err != nil {
@@ -125,7 +125,7 @@ func (t *txn) merge(ctx context.Context, o *op, current raidstorage.Revision) (b
 }
 
 // withMerged adds the merged objects to those that the storage made itself.
-func (t *txn) withMerged(changed []raidstorage.OID) []raidstorage.OID {
+func (t *txn) withMerged(changed []storage.OID) []storage.OID {
 	if len(t.merged) == 0 {
 		return changed
 	}

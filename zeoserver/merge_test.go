@@ -10,6 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
@@ -41,7 +42,7 @@ func TestConflictsOfBTreesAreMerged(t *testing.T) {
 		}
 		third, _ := c.must("tpc_finish", number(1)).TID()
 		for o, want := range map[uint64]string{1: setOf(1, 5, 7), 2: setOf(1, 6, 7), 3: "y"} {
-			if got, serial, _ := c.load(o, raidstorage.MaxTID); got != want || serial != third {
+			if got, serial, _ := c.load(o, storage.MaxTID); got != want || serial != third {
 				t.Errorf("object %d is %q", o, got)
 			}
 		}
@@ -77,7 +78,7 @@ func TestOnlyWhatIsNotMergedGoesToTheClient(t *testing.T) {
 	}
 	c.must("tpc_finish", number(1))
 	for o, want := range map[uint64]string{1: setOf(1, 5, 7), 2: "resolved", 3: setOf(5, 7)} {
-		if got, _, _ := c.load(o, raidstorage.MaxTID); got != want {
+		if got, _, _ := c.load(o, storage.MaxTID); got != want {
 			t.Errorf("object %d is %q", o, got)
 		}
 	}
@@ -95,12 +96,12 @@ func TestAConflictThatCannotBeMergedIsAnError(t *testing.T) {
 	if conflict != want {
 		t.Errorf("got %+v, want %+v", conflict, want)
 	}
-	if got, _, _ := c.load(1, raidstorage.MaxTID); got != setOf(5, 6) {
+	if got, _, _ := c.load(1, storage.MaxTID); got != setOf(5, 6) {
 		t.Errorf("a refused transaction has written %q", got)
 	}
 }
 
-func undoIDOf(tid raidstorage.TID) zeowire.Value {
+func undoIDOf(tid storage.TID) zeowire.Value {
 	b := tid.Bytes()
 	return data(base64.StdEncoding.EncodeToString(b[:]))
 }
@@ -120,23 +121,23 @@ func TestAnUndoOfMergeableChangesIsMerged(t *testing.T) {
 	}
 	c.must("tpc_finish", number(1))
 	for o, want := range map[uint64]string{1: setOf(5, 7), 3: "x"} {
-		if got, _, _ := c.load(o, raidstorage.MaxTID); got != want {
+		if got, _, _ := c.load(o, storage.MaxTID); got != want {
 			t.Errorf("object %d is %q", o, got)
 		}
 	}
-	c.fails(zeowire.ClassPOSKey, "loadBefore", oid(2), tid(raidstorage.MaxTID))
+	c.fails(zeowire.ClassPOSKey, "loadBefore", oid(2), tid(storage.MaxTID))
 	if got, _, _ := c.load(1, third+1); got != setOf(5, 6, 7) {
 		t.Errorf("history has changed to %q", got)
 	}
 
 	// One object that cannot be merged, and nothing is undone.
-	_, latest, _ := c.load(1, raidstorage.MaxTID)
+	_, latest, _ := c.load(1, storage.MaxTID)
 	fourth := c.commit(write{1, latest, setOf(5, 7, 8)}, write{3, latest, "z"})
 	c.commit(write{1, fourth, setOf(5, 7, 8, 9)}, write{3, fourth, "other"})
 	c.tpcBegin(2)
 	c.queue("undoa", undoIDOf(fourth), number(2))
 	c.fails(zeowire.ClassMultipleUndo, "vote", number(2))
-	if got, _, _ := c.load(1, raidstorage.MaxTID); got != setOf(5, 7, 8, 9) {
+	if got, _, _ := c.load(1, storage.MaxTID); got != setOf(5, 7, 8, 9) {
 		t.Errorf("a refused undo has written %q", got)
 	}
 }
@@ -147,7 +148,7 @@ func TestUndosOfOneTransactionAreMergedTogether(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			c := serve(t, zeoserver.Config{}).connect(t)
-			tids := []raidstorage.TID{c.commit(write{1, 0, setOf(5)}, write{3, 0, "x"})}
+			tids := []storage.TID{c.commit(write{1, 0, setOf(5)}, write{3, 0, "x"})}
 			commit := func(set string, others ...write) {
 				last := tids[len(tids)-1]
 				tids = append(tids, c.commit(append(others, write{1, last, set})...))
@@ -165,11 +166,11 @@ func TestUndosOfOneTransactionAreMergedTogether(t *testing.T) {
 			}
 			c.must("tpc_finish", number(1))
 			for o, want := range map[uint64]string{1: setOf(5, 8), 3: "x"} {
-				if got, _, _ := c.load(o, raidstorage.MaxTID); got != want {
+				if got, _, _ := c.load(o, storage.MaxTID); got != want {
 					t.Errorf("object %d is %q", o, got)
 				}
 			}
-			c.fails(zeowire.ClassPOSKey, "loadBefore", oid(2), tid(raidstorage.MaxTID))
+			c.fails(zeowire.ClassPOSKey, "loadBefore", oid(2), tid(storage.MaxTID))
 		})
 	}
 }
@@ -183,7 +184,7 @@ func TestUndosThatCannotAllBeMergedChangeNothing(t *testing.T) {
 	c.commit(write{2, third, setOf(1, 2)}, write{3, second, "z"})
 	fifth := c.commit(write{1, third, setOf(5, 6, 7, 8)})
 	c.commit(write{1, fifth, setOf(5, 6, 7, 8, 9)})
-	for n, undone := range [][]raidstorage.TID{
+	for n, undone := range [][]storage.TID{
 		{third, second},    // "y" was changed
 		{third, first},     // an object is created and changed
 		{fifth, fifth + 1}, // there is no such transaction
@@ -195,7 +196,7 @@ func TestUndosThatCannotAllBeMergedChangeNothing(t *testing.T) {
 		}
 		c.fails(zeowire.ClassMultipleUndo, "vote", id)
 		for o, want := range map[uint64]string{1: setOf(5, 6, 7, 8, 9), 2: setOf(1, 2), 3: "z"} {
-			if got, _, _ := c.load(o, raidstorage.MaxTID); got != want {
+			if got, _, _ := c.load(o, storage.MaxTID); got != want {
 				t.Errorf("%v: a refused undo has written %q", undone, got)
 			}
 		}
@@ -208,8 +209,8 @@ func TestMembersGetTheSameMergedRecord(t *testing.T) {
 	t.Parallel()
 	world := mirrortest.NewWorld(t, 2)
 	behind := serve(t, zeoserver.Config{ClientConflictResolution: true})
-	world.Config.Backends = append(world.Config.Backends, raidstorage.Backend{Name: "remote",
-		Open: func(ctx context.Context) (raidstorage.Storage, error) {
+	world.Config.Backends = append(world.Config.Backends, storage.Backend{Name: "remote",
+		Open: func(ctx context.Context) (storage.Storage, error) {
 			return zeoclient.Open(ctx, zeoclient.Options{Addresses: []string{behind.addr}, Storage: "1", TempDir: t.TempDir()})
 		}})
 	mirror, err := raidstorage.Open(t.Context(), world.Config)
@@ -218,23 +219,23 @@ func TestMembersGetTheSameMergedRecord(t *testing.T) {
 	}
 	c := serve(t, serving(mirror)).connect(t)
 	first := c.commit(write{1, 0, setOf(5)})
-	var ten raidstorage.TID
+	var ten storage.TID
 	for n := byte(6); n < 20; n++ {
 		if tid := c.commit(write{1, first, setOf(5, n)}); n == 10 {
 			ten = tid
 		}
 	}
-	want, _, _ := c.load(1, raidstorage.MaxTID)
+	want, _, _ := c.load(1, storage.MaxTID)
 	if want != setOf(5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19) {
 		t.Errorf("merged to %q", want)
 	}
 	for _, disk := range world.Disks {
-		if rev, err := disk.LoadBefore(t.Context(), 1, raidstorage.MaxTID); err != nil || string(rev.Data) != want {
+		if rev, err := disk.LoadBefore(t.Context(), 1, storage.MaxTID); err != nil || string(rev.Data) != want {
 			t.Errorf("%s has %q %v", disk.Name(), rev.Data, err)
 		}
 	}
 	behindIt := behind.connect(t)
-	if got, _, _ := behindIt.load(1, raidstorage.MaxTID); got != want {
+	if got, _, _ := behindIt.load(1, storage.MaxTID); got != want {
 		t.Errorf("the server behind has %q", got)
 	}
 
@@ -244,7 +245,7 @@ func TestMembersGetTheSameMergedRecord(t *testing.T) {
 	c.must("tpc_finish", number(1))
 	want = setOf(5, 6, 7, 8, 9, 11, 12, 13, 14, 15, 16, 17, 18, 19)
 	for _, reader := range []*client{c, behindIt} {
-		if got, _, _ := reader.load(1, raidstorage.MaxTID); got != want {
+		if got, _, _ := reader.load(1, storage.MaxTID); got != want {
 			t.Errorf("after an undo it is %q", got)
 		}
 	}

@@ -6,8 +6,8 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/btrees"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Nobody else can commit while an undo is merged. So there are bounds to how many transactions
@@ -19,8 +19,8 @@ const (
 
 // changes are those of one object that are to be undone, in this order.
 type changes struct {
-	oid raidstorage.OID
-	by  []raidstorage.TID
+	oid storage.OID
+	by  []storage.TID
 }
 
 // mergeUndo is for undos that the storage refuses, as a later transaction has changed
@@ -29,7 +29,7 @@ type changes struct {
 // place of the undos. False if one object cannot be merged: then nothing can be undone.
 //
 // Undos together with stores are not merged: each depends on those before.
-func (t *txn) mergeUndo(ctx context.Context, refused *raidstorage.UndoError) (bool, error) {
+func (t *txn) mergeUndo(ctx context.Context, refused *storage.UndoError) (bool, error) {
 	undone := t.log.undone()
 	if t.meta.TID != 0 || refused.OID == 0 || len(undone) == 0 || len(undone) > maxUndos {
 		return false, nil
@@ -38,7 +38,7 @@ func (t *txn) mergeUndo(ctx context.Context, refused *raidstorage.UndoError) (bo
 	if err := st.order.landed(ctx); err != nil {
 		return false, err
 	}
-	no := func(oid raidstorage.OID, reason error) (bool, error) {
+	no := func(oid storage.OID, reason error) (bool, error) {
 		t.c.logger().Debug("cannot merge undo", "storage", st.name, "tid", refused.TID.String(), "oid", oid.String(), "reason", reason)
 		return false, nil
 	}
@@ -73,11 +73,11 @@ func (t *txn) mergeUndo(ctx context.Context, refused *raidstorage.UndoError) (bo
 
 // undone returns the transactions that the log undoes, in this order; none if it does
 // anything else, too.
-func (l *opLog) undone() []raidstorage.TID {
+func (l *opLog) undone() []storage.TID {
 	if l.spilled > 0 {
 		return nil
 	}
-	undone := make([]raidstorage.TID, 0, len(l.ops))
+	undone := make([]storage.TID, 0, len(l.ops))
 	for i := range l.ops {
 		if l.ops[i].kind != opUndo {
 			return nil
@@ -91,29 +91,29 @@ func (l *opLog) undone() []raidstorage.TID {
 // it for the same reason as before. A pack may have removed what was there before the
 // transaction, on some members of a mirror, while it was looked for: an object that was changed
 // would pass for one that was created. After a pack the storage refuses for another reason.
-func (t *txn) isUndoable(ctx context.Context, tid raidstorage.TID, reason string) error {
+func (t *txn) isUndoable(ctx context.Context, tid storage.TID, reason string) error {
 	tx, err := t.c.store.storage.Begin(ctx, t.meta)
 	if err != nil {
 		return err
 	}
 	defer abort(tx)
-	if err := raidstorage.Undo(ctx, tx, tid); err != nil {
+	if err := storage.Undo(ctx, tx, tid); err != nil {
 		return err
 	}
 	_, err = tx.Vote(ctx)
-	if refused, ok := errors.AsType[*raidstorage.UndoError](err); ok && refused.OID != 0 && refused.Reason == reason {
+	if refused, ok := errors.AsType[*storage.UndoError](err); ok && refused.OID != 0 && refused.Reason == reason {
 		return nil
 	}
 	return err
 }
 
 // changesOf lists the objects that transactions have changed.
-func (st *served) changesOf(ctx context.Context, undone []raidstorage.TID) ([]changes, error) {
+func (st *served) changesOf(ctx context.Context, undone []storage.TID) ([]changes, error) {
 	var objects []changes
-	at := make(map[raidstorage.OID]int)
+	at := make(map[storage.OID]int)
 	n := 0
 	for _, tid := range undone {
-		again := make(map[raidstorage.OID]bool) // Python writes an object twice if two undos of one transaction concern it
+		again := make(map[storage.OID]bool) // Python writes an object twice if two undos of one transaction concern it
 		for txn, err := range st.storage.Iterate(ctx, tid, tid) {
 			if err != nil {
 				return nil, err
@@ -150,7 +150,7 @@ func (st *served) changesOf(ctx context.Context, undone []raidstorage.TID) ([]ch
 
 // without returns the operation that takes changes out of their object, or why there is none.
 func (st *served) without(ctx context.Context, c changes) (op, error) {
-	current, err := st.storage.LoadBefore(ctx, c.oid, raidstorage.MaxTID)
+	current, err := st.storage.LoadBefore(ctx, c.oid, storage.MaxTID)
 	if err != nil {
 		return op{}, err
 	}
@@ -159,13 +159,13 @@ func (st *served) without(ctx context.Context, c changes) (op, error) {
 		if o.kind == opDelete {
 			return op{}, errors.New("the object's creation is undone before its other changes")
 		}
-		changed, err := raidstorage.LoadSerial(ctx, st.storage, c.oid, tid)
+		changed, err := storage.LoadSerial(ctx, st.storage, c.oid, tid)
 		if err != nil {
 			return op{}, err
 		}
 		unchanged := bytes.Equal(o.data, changed)
 		before, err := st.storage.LoadBefore(ctx, c.oid, tid)
-		if _, created := errors.AsType[*raidstorage.NotFoundError](err); created && unchanged {
+		if _, created := errors.AsType[*storage.NotFoundError](err); created && unchanged {
 			o.kind, o.data = opDelete, nil
 			continue
 		}

@@ -4,9 +4,9 @@ import (
 	"bytes"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // TestMetadataThatPythonTakes is kept byte for byte, and clients get what they can read.
@@ -28,7 +28,7 @@ func TestMetadataThatPythonTakes(t *testing.T) {
 			c.queue("storea", oid(1), tid(0), data("x"), number(1))
 			c.must("vote", number(1))
 			c.must("tpc_finish", number(1))
-			for txn, err := range s.Iterate(t.Context(), 0, raidstorage.MaxTID) {
+			for txn, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {
 				if err != nil || string(txn.Extension) != pickled {
 					t.Errorf("the extension is %q, %v", txn.Extension, err)
 				}

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Clients from before ZEO 5: ZODB3 3.8, 3.9 and 3.10, and ZEO 4. They say their protocol in the
@@ -58,7 +58,7 @@ func (c *conn) fromOld(m *zeowire.Message) (done, current bool, err error) {
 	}
 	switch m.Name {
 	case "loadEx":
-		m.Name, m.Args = zeowire.LoadBefore, zeowire.Tuple(given.at(0), zeowire.TID(raidstorage.MaxTID))
+		m.Name, m.Args = zeowire.LoadBefore, zeowire.Tuple(given.at(0), zeowire.TID(storage.MaxTID))
 		return false, true, nil
 	case "verify":
 		return true, false, c.verifyOld(k, given)
@@ -117,7 +117,7 @@ func (c *conn) verifyOld(k call, args *arguments) error {
 		return args.err
 	}
 	return c.slow.add(k.method, func() {
-		rev, err := c.store.storage.LoadBefore(c.dead, oid, raidstorage.MaxTID)
+		rev, err := c.store.storage.LoadBefore(c.dead, oid, storage.MaxTID)
 		if err != nil || rev.Serial != serial {
 			changed := zeowire.OID(oid)
 			if c.hasVersions() {
@@ -130,7 +130,7 @@ func (c *conn) verifyOld(k call, args *arguments) error {
 }
 
 // changed lists objects as the client is told of them.
-func (c *conn) changed(oids []raidstorage.OID) zeowire.Value {
+func (c *conn) changed(oids []storage.OID) zeowire.Value {
 	if !c.hasVersions() {
 		return oidList(oids)
 	}
@@ -142,7 +142,7 @@ func (c *conn) changed(oids []raidstorage.OID) zeowire.Value {
 }
 
 // invalidation writes the call that tells the client of a transaction.
-func (c *conn) invalidation(w *zeowire.Writer, tid raidstorage.TID, oids []raidstorage.OID) error {
+func (c *conn) invalidation(w *zeowire.Writer, tid storage.TID, oids []storage.OID) error {
 	if c.hasVersions() {
 		return w.Message(zeowire.AsyncCall(zeowire.InvalidateTransaction, zeowire.TID(tid), c.changed(oids)))
 	}
@@ -173,9 +173,9 @@ func (t *txn) voteOld(ctx context.Context, k call) {
 		}
 	}
 	t.c.store.order.reached(ctx, vote.Last, maxNews)
-	seen := make(map[raidstorage.OID]bool, len(t.changed)+len(vote.Changed))
+	seen := make(map[storage.OID]bool, len(t.changed)+len(vote.Changed))
 	var serials []zeowire.Value
-	add := func(oids []raidstorage.OID, serial zeowire.Value) {
+	add := func(oids []storage.OID, serial zeowire.Value) {
 		for _, oid := range oids {
 			if !seen[oid] {
 				seen[oid] = true

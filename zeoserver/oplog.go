@@ -10,7 +10,7 @@ import (
 	"io"
 	"os"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // opKind is what a staged operation does.
@@ -30,9 +30,9 @@ type op struct {
 	kind   opKind
 	none   bool   // of opRestore: there is no data
 	blob   uint32 // of opBlob: index of the file in opLog.blobs, plus 1
-	oid    raidstorage.OID
-	serial raidstorage.TID
-	prev   raidstorage.TID // of opRestore: an earlier transaction with the same data; of opUndo: the transaction
+	oid    storage.OID
+	serial storage.TID
+	prev   storage.TID // of opRestore: an earlier transaction with the same data; of opUndo: the transaction
 	data   []byte
 }
 
@@ -161,9 +161,9 @@ func readOp(r *bufio.Reader) (*op, error) {
 	}
 	o := &op{
 		kind: opKind(b[0]), none: b[1] != 0, blob: binary.BigEndian.Uint32(b[2:]),
-		oid:    raidstorage.OID(binary.BigEndian.Uint64(b[6:])),
-		serial: raidstorage.TID(binary.BigEndian.Uint64(b[14:])),
-		prev:   raidstorage.TID(binary.BigEndian.Uint64(b[22:])),
+		oid:    storage.OID(binary.BigEndian.Uint64(b[6:])),
+		serial: storage.TID(binary.BigEndian.Uint64(b[14:])),
+		prev:   storage.TID(binary.BigEndian.Uint64(b[22:])),
 	}
 	o.data = make([]byte, binary.BigEndian.Uint32(b[30:]))
 	_, err := io.ReadFull(r, o.data)
@@ -192,8 +192,8 @@ type lastStore struct {
 
 // final returns the last store of each object. A plain store that follows a blob is a
 // resolution, or a new state, of the blob's record: it keeps the blob.
-func (l *opLog) final() (map[raidstorage.OID]lastStore, error) {
-	final := make(map[raidstorage.OID]lastStore, len(l.ops))
+func (l *opLog) final() (map[storage.OID]lastStore, error) {
+	final := make(map[storage.OID]lastStore, len(l.ops))
 	err := l.each(func(i int, o *op) error {
 		if o.kind == opStore || o.kind == opBlob {
 			final[o.oid] = lastStore{i, max(o.blob, final[o.oid].blob)}
@@ -206,14 +206,14 @@ func (l *opLog) final() (map[raidstorage.OID]lastStore, error) {
 // replay stages all operations on tx, but of several stores of an object only the
 // last one: a client that resolved conflicts stores again, and a blob comes after a
 // store of its record. changed are the objects that are changed, but for undone ones.
-func (l *opLog) replay(ctx context.Context, tx raidstorage.Txn, again bool) (changed []raidstorage.OID, err error) {
-	var final map[raidstorage.OID]lastStore
+func (l *opLog) replay(ctx context.Context, tx storage.Txn, again bool) (changed []storage.OID, err error) {
+	var final map[storage.OID]lastStore
 	if again || len(l.blobs) > 0 {
 		if final, err = l.final(); err != nil {
 			return nil, err
 		}
 	}
-	changed = make([]raidstorage.OID, 0, len(l.ops)+l.spilled)
+	changed = make([]storage.OID, 0, len(l.ops)+l.spilled)
 	err = l.each(func(i int, o *op) error {
 		blob := o.blob
 		if final != nil && (o.kind == opStore || o.kind == opBlob) {
@@ -231,7 +231,7 @@ func (l *opLog) replay(ctx context.Context, tx raidstorage.Txn, again bool) (cha
 	return changed, err
 }
 
-func (l *opLog) stage(ctx context.Context, tx raidstorage.Txn, o *op, blob uint32) error {
+func (l *opLog) stage(ctx context.Context, tx storage.Txn, o *op, blob uint32) error {
 	switch o.kind {
 	case opStore, opBlob:
 		if blob > 0 {
@@ -243,9 +243,9 @@ func (l *opLog) stage(ctx context.Context, tx raidstorage.Txn, o *op, blob uint3
 	case opCheck:
 		return tx.CheckCurrent(ctx, o.oid, o.serial)
 	case opUndo:
-		return raidstorage.Undo(ctx, tx, o.prev)
+		return storage.Undo(ctx, tx, o.prev)
 	}
-	rec := raidstorage.Record{OID: o.oid, TID: o.serial, Data: o.data, DataTID: o.prev}
+	rec := storage.Record{OID: o.oid, TID: o.serial, Data: o.data, DataTID: o.prev}
 	if o.none {
 		rec.Data = nil
 	}
@@ -256,13 +256,13 @@ func (l *opLog) stage(ctx context.Context, tx raidstorage.Txn, o *op, blob uint3
 // of a large blob would keep others waiting for the commit lock. After an error the
 // file is where it was.
 type blobMover interface {
-	MoveBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID, data []byte, path string) error
+	MoveBlob(ctx context.Context, oid storage.OID, serial storage.TID, data []byte, path string) error
 }
 
-func (l *opLog) stageBlob(ctx context.Context, tx raidstorage.Txn, o *op, blob int) error {
+func (l *opLog) stageBlob(ctx context.Context, tx storage.Txn, o *op, blob int) error {
 	if taken := l.taken.of[blob]; taken != nil {
 		if r, err := taken.Open(ctx); err == nil {
-			return errors.Join(raidstorage.StoreBlob(ctx, tx, o.oid, o.serial, o.data, r), r.Close())
+			return errors.Join(storage.StoreBlob(ctx, tx, o.oid, o.serial, o.data, r), r.Close())
 		}
 	}
 	path := l.blobs[blob]
@@ -277,5 +277,5 @@ func (l *opLog) stageBlob(ctx context.Context, tx raidstorage.Txn, o *op, blob i
 		return err
 	}
 	defer f.Close()
-	return raidstorage.StoreBlob(ctx, tx, o.oid, o.serial, o.data, f)
+	return storage.StoreBlob(ctx, tx, o.oid, o.serial, o.data, f)
 }

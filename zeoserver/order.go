@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // What clients see of transactions, and in which order.
@@ -47,11 +47,11 @@ import (
 
 // ticket is the place of a transaction in the order.
 type ticket struct {
-	after     raidstorage.TID // last tid of the storage when it voted
-	conn      *conn           // the committer, nil for a foreign one
+	after     storage.TID // last tid of the storage when it voted
+	conn      *conn       // the committer, nil for a foreign one
 	done      bool
-	tid       raidstorage.TID // 0 if nothing was committed
-	oids      []raidstorage.OID
+	tid       storage.TID // 0 if nothing was committed
+	oids      []storage.OID
 	reply     func(w *zeowire.Writer) error // to the committer
 	published chan struct{}                 // closed when t has left the order
 	before    chan struct{}                 // published of the last one before it that may have to wait; nil: there was none
@@ -61,16 +61,16 @@ type ticket struct {
 
 // order publishes the transactions of one storage.
 type order struct {
-	onDisorder func(tid, last raidstorage.TID)
+	onDisorder func(tid, last storage.TID)
 	notified   bool // the storage tells of foreign transactions
 
 	unpublished atomic.Int64 // length of pending
 
 	mu      sync.Mutex // guards the fields below
-	last    raidstorage.TID
-	first   raidstorage.TID // last when the server started: what is notified of up to it is no news
-	pending []*ticket       // voted, and foreign ones that come after these
-	conns   []*conn         // the first one that joined comes first
+	last    storage.TID
+	first   storage.TID // last when the server started: what is notified of up to it is no news
+	pending []*ticket   // voted, and foreign ones that come after these
+	conns   []*conn     // the first one that joined comes first
 	queue   invalidationQueue
 	scratch [4]zeowire.Writer
 	teller  teller
@@ -106,7 +106,7 @@ func (o *order) connections() int {
 	return len(o.conns)
 }
 
-func (o *order) lastTID() raidstorage.TID {
+func (o *order) lastTID() storage.TID {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.last
@@ -121,7 +121,7 @@ func (o *order) all() []*conn {
 
 // voted gives the next ticket. The storage's commit lock is held, and after is the
 // last tid under it.
-func (o *order) voted(c *conn, after raidstorage.TID) *ticket {
+func (o *order) voted(c *conn, after storage.TID) *ticket {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	t := &ticket{after: after, conn: c, published: make(chan struct{})}
@@ -159,7 +159,7 @@ func (o *order) landed(ctx context.Context) error {
 
 // reached waits, for a time, until clients were told of all up to tid: what others commit beside
 // the server comes late.
-func (o *order) reached(ctx context.Context, tid raidstorage.TID, most time.Duration) {
+func (o *order) reached(ctx context.Context, tid storage.TID, most time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, most)
 	defer cancel()
 	ticker := time.NewTicker(most / 500)
@@ -175,7 +175,7 @@ func (o *order) reached(ctx context.Context, tid raidstorage.TID, most time.Dura
 
 // finished publishes t, now or after those before it; reply is then appended to the
 // committer's outbox, which the caller flushes when t is published. The oids may repeat and are the order's from now on.
-func (o *order) finished(t *ticket, tid raidstorage.TID, oids []raidstorage.OID, reply func(*zeowire.Writer) error) {
+func (o *order) finished(t *ticket, tid storage.TID, oids []storage.OID, reply func(*zeowire.Writer) error) {
 	slices.Sort(oids)
 	oids = slices.Compact(oids)
 	o.mu.Lock()
@@ -193,7 +193,7 @@ func (o *order) dropped(t *ticket) {
 }
 
 // foreign publishes a transaction of another user of the storage.
-func (o *order) foreign(inv raidstorage.Invalidation) {
+func (o *order) foreign(inv storage.Invalidation) {
 	oids := slices.Clone(inv.OIDs)
 	slices.Sort(oids)
 	o.mu.Lock()
@@ -276,7 +276,7 @@ func (o *order) publishLocked(t *ticket) {
 }
 
 // invalidateLocked tells all connections but one.
-func (o *order) invalidateLocked(tid raidstorage.TID, oids []raidstorage.OID, but *conn) {
+func (o *order) invalidateLocked(tid storage.TID, oids []storage.OID, but *conn) {
 	var frames [4]func(*zeowire.Writer) error // made once for all clients of a kind
 	told := false
 	for _, c := range o.conns {
@@ -327,7 +327,7 @@ func (o *order) disorderLocked(t *ticket) {
 
 // started publishes what became known while the end of the log was looked up: early
 // held it back. What the log had already, which ended at last, is left out.
-func (o *order) started(early *ticket, last raidstorage.TID, queue invalidationQueue) {
+func (o *order) started(early *ticket, last storage.TID, queue invalidationQueue) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.first, o.last, o.queue = last, last, queue

@@ -10,14 +10,14 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-func serving(s raidstorage.Storage) zeoserver.Config {
-	return zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": s}}
+func serving(s storage.Storage) zeoserver.Config {
+	return zeoserver.Config{Storages: map[string]storage.Storage{"1": s}}
 }
 
 func TestALoadThatACommitOvertookIsNotCalledCurrent(t *testing.T) {
@@ -28,7 +28,7 @@ func TestALoadThatACommitOvertookIsNotCalledCurrent(t *testing.T) {
 		reader.invalidated()
 
 		g := newGate(t)
-		hold := func(raidstorage.OID) { g.pass() }
+		hold := func(storage.OID) { g.pass() }
 		s.loaded.Store(&hold)
 		id := reader.begin("loadBefore", oid(1), tid(first+1))
 		<-g.arrived
@@ -55,11 +55,11 @@ func TestALoadOfTheCurrentRevisionIsDoneAgainAfterACommit(t *testing.T) {
 		first := writer.commit(write{1, 0, "one"})
 
 		g := newGate(t)
-		hold := func(raidstorage.OID) { g.pass() }
+		hold := func(storage.OID) { g.pass() }
 		s.loaded.Store(&hold)
-		id := reader.begin("loadBefore", oid(1), tid(raidstorage.MaxTID))
+		id := reader.begin("loadBefore", oid(1), tid(storage.MaxTID))
 		<-g.arrived
-		missing := reader.begin("loadBefore", oid(2), tid(raidstorage.MaxTID))
+		missing := reader.begin("loadBefore", oid(2), tid(storage.MaxTID))
 		if _, e := reader.wait(missing); e == nil || e.Class != zeowire.ClassPOSKey {
 			t.Fatalf("another load was held up: %v", e)
 		}
@@ -84,7 +84,7 @@ func TestALoadOfTheCommittersOwnIsOrderedByItsFinish(t *testing.T) {
 		c := srv.connect(t)
 		first := c.commit(write{1, 0, "one"})
 		g := newGate(t)
-		hold := func(raidstorage.OID) { g.pass() }
+		hold := func(storage.OID) { g.pass() }
 		s.loaded.Store(&hold)
 		id := c.begin("loadBefore", oid(1), tid(first+1))
 		<-g.arrived
@@ -105,9 +105,9 @@ func TestAnObjectCreatedWhileItIsLoadedIsFound(t *testing.T) {
 	eachWay(t, func(t *testing.T, s *stallStorage, srv *server) {
 		writer, reader := srv.connect(t), srv.connect(t)
 		g := newGate(t)
-		hold := func(raidstorage.OID) { g.pass() }
+		hold := func(storage.OID) { g.pass() }
 		s.loaded.Store(&hold)
-		id := reader.begin("loadBefore", oid(1), tid(raidstorage.MaxTID))
+		id := reader.begin("loadBefore", oid(1), tid(storage.MaxTID))
 		<-g.arrived
 		writer.commit(write{1, 0, "one"})
 		reader.invalidated()
@@ -131,7 +131,7 @@ func TestTheLastTransactionUnderTheLockCountsFinishesUnderWay(t *testing.T) {
 	one, two, other := srv.connect(t), srv.connect(t), srv.connect(t)
 	g := newGate(t)
 	defer g.release()
-	hold := func(raidstorage.TID) { g.pass() }
+	hold := func(storage.TID) { g.pass() }
 	s.finished.Store(&hold)
 	one.stage(1, write{1, 0, "one"})
 	one.must("vote", number(1))
@@ -158,8 +158,8 @@ func TestOverlappingFinishesArePublishedInOrder(t *testing.T) {
 	srv := serve(t, serving(s))
 	one, two, other := srv.connect(t), srv.connect(t), srv.connect(t)
 	g := newGate(t)
-	firstTID := make(chan raidstorage.TID, 2)
-	hold := func(tid raidstorage.TID) {
+	firstTID := make(chan storage.TID, 2)
+	hold := func(tid storage.TID) {
 		firstTID <- tid
 		g.pass()
 	}
@@ -205,13 +205,13 @@ func TestForeignTransactionsAreInvalidatedInOrder(t *testing.T) {
 	first := c.commit(write{8, 0, "eight"})
 	second := fill(t, theirs, 3, 10)
 	third := c.commit(write{9, 0, "nine"})
-	var tids []raidstorage.TID
+	var tids []storage.TID
 	var oids [][]uint64
 	for range 3 {
 		tid, o := reader.invalidated()
 		tids, oids = append(tids, tid), append(oids, o)
 	}
-	if diff := cmp.Diff(tids, []raidstorage.TID{first, second, third}); diff != "" {
+	if diff := cmp.Diff(tids, []storage.TID{first, second, third}); diff != "" {
 		t.Error(diff)
 	}
 	if diff := cmp.Diff(oids, [][]uint64{{8}, {1, 2, 3}, {9}}); diff != "" {
@@ -261,7 +261,7 @@ func TestRandomOrder(t *testing.T) {
 // changeOne commits a change of one object, or fails with a conflict.
 func (c *client) changeOne(random *rand.Rand, objects int, text string) {
 	o := uint64(random.IntN(objects) + 1)
-	_, serial, _ := c.load(o, raidstorage.MaxTID)
+	_, serial, _ := c.load(o, storage.MaxTID)
 	c.lastID++
 	txn := 1000 + c.lastID
 	c.stage(txn, write{o, serial, text})
@@ -275,13 +275,13 @@ func (c *client) changeOne(random *rand.Rand, objects int, text string) {
 }
 
 // watch loads all the time and checks what it is told.
-func (c *client) watch(n, objects int, last raidstorage.TID, done chan struct{}) {
+func (c *client) watch(n, objects int, last storage.TID, done chan struct{}) {
 	random := rand.New(rand.NewPCG(7, uint64(n)))
-	ended := make(map[uint64]raidstorage.TID)
+	ended := make(map[uint64]storage.TID)
 	asked := make(map[zeowire.ID]uint64)
 	for range 16 {
 		o := uint64(random.IntN(objects) + 1)
-		asked[c.begin("loadBefore", oid(o), tid(raidstorage.MaxTID))] = o
+		asked[c.begin("loadBefore", oid(o), tid(storage.MaxTID))] = o
 	}
 	for len(asked) > 0 {
 		m := c.message()
@@ -305,7 +305,7 @@ func (c *client) watch(n, objects int, last raidstorage.TID, done chan struct{})
 		case <-done:
 		default:
 			o := uint64(random.IntN(objects) + 1)
-			asked[c.begin("loadBefore", oid(o), tid(raidstorage.MaxTID))] = o
+			asked[c.begin("loadBefore", oid(o), tid(storage.MaxTID))] = o
 		}
 	}
 }
@@ -313,14 +313,14 @@ func (c *client) watch(n, objects int, last raidstorage.TID, done chan struct{})
 func TestReconnectingClientsLearnWhatChanged(t *testing.T) {
 	t.Parallel()
 	s := memstorage.New("mem")
-	var tids []raidstorage.TID
+	var tids []storage.TID
 	for i := range 10 {
 		ctx := context.Background()
-		tx, err := s.Begin(ctx, raidstorage.Meta{})
+		tx, err := s.Begin(ctx, storage.Meta{})
 		if err != nil {
 			t.Fatal(err)
 		}
-		tx.Store(ctx, raidstorage.OID(i+1), 0, []byte("x"))
+		tx.Store(ctx, storage.OID(i+1), 0, []byte("x"))
 		if _, err := tx.Vote(ctx); err != nil {
 			t.Fatal(err)
 		}
@@ -334,7 +334,7 @@ func TestReconnectingClientsLearnWhatChanged(t *testing.T) {
 	cfg.InvalidationQueueSize = 4
 	srv := serve(t, cfg)
 	c := srv.connect(t)
-	ask := func(since raidstorage.TID) (raidstorage.TID, []uint64, bool) {
+	ask := func(since storage.TID) (storage.TID, []uint64, bool) {
 		v := c.must("getInvalidations", tid(since))
 		items, ok := v.Items()
 		if !ok {

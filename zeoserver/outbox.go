@@ -7,9 +7,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/netio"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // errSlow drops a client that does not read what is sent to it.
@@ -42,8 +42,8 @@ type outbox struct {
 	ended   bool
 	slow    bool
 	recent  recent
-	order   *order          // of the storage, once registered
-	told    raidstorage.TID // the last publication
+	order   *order      // of the storage, once registered
+	told    storage.TID // the last publication
 
 	backlogs backlogs
 }

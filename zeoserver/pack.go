@@ -3,8 +3,8 @@ package zeoserver
 import (
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // pack packs to a time, with the garbage collection that ZEO's FileStorage does.
@@ -25,7 +25,7 @@ func (c *conn) pack(k call, args *arguments) error {
 	if c.readOnly && c.srv.cfg.RefuseReadOnlyPack {
 		return zeowire.ReadOnlyError()
 	}
-	through := raidstorage.TIDFromTime(timeOf(seconds))
+	through := storage.TIDFromTime(timeOf(seconds))
 	if wait {
 		if err := c.slot(); err != nil {
 			return err
@@ -57,13 +57,13 @@ func timeOf(seconds float64) time.Time {
 
 // pack packs, and tells all connections of the new size. It goes on when the client
 // goes away; the end of the server ends it.
-func (s *Server) pack(st *served, through raidstorage.TID) error {
-	p, err := raidstorage.Can[raidstorage.Packer](st.storage)
+func (s *Server) pack(st *served, through storage.TID) error {
+	p, err := storage.Can[storage.Packer](st.storage)
 	if err != nil {
 		return err
 	}
 	s.cfg.Logger.Info("pack started", "storage", st.name, "tid", through.String())
-	if err := p.Pack(s.dead, raidstorage.PackOptions{Through: through, GC: true}); err != nil {
+	if err := p.Pack(s.dead, storage.PackOptions{Through: through, GC: true}); err != nil {
 		return err
 	}
 	s.cfg.Logger.Info("pack finished", "storage", st.name, "tid", through.String())
@@ -77,17 +77,17 @@ func (s *Server) pack(st *served, through raidstorage.TID) error {
 
 // warnOfFutureTIDs logs why a pack has kept all recent history, if the clock was once ahead. The ZEO protocol
 // cannot report that to the client.
-func (s *Server) warnOfFutureTIDs(st *served, through raidstorage.TID) {
+func (s *Server) warnOfFutureTIDs(st *served, through storage.TID) {
 	const slack = 5 * time.Minute // tids are reserved in advance
 	last, err := st.storage.LastTID(s.dead)
-	if err == nil && last > max(through, raidstorage.TIDFromTime(time.Now().Add(slack))) {
+	if err == nil && last > max(through, storage.TIDFromTime(time.Now().Add(slack))) {
 		s.cfg.Logger.Warn("pack kept transactions dated in the future", "storage", st.name, "last_tid", last.String(), "last_time", last.Time(),
 			"hint", "a clock was ahead in the past, and transaction ids never decrease; pack to last_time or later with zeoraid pack -to or a negative zeopack -d")
 	}
 }
 
 // packLater packs in a goroutine that the end of the server waits for.
-func (s *Server) packLater(c *conn, through raidstorage.TID) error {
+func (s *Server) packLater(c *conn, through storage.TID) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.stopping {

@@ -4,9 +4,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
@@ -14,8 +14,8 @@ import (
 func TestPackWarnsOfTransactionsInTheFuture(t *testing.T) {
 	t.Parallel()
 	ahead := &memstorage.Storage{Clock: func() time.Time { return time.Now().AddDate(3, 0, 0) }}
-	storagetest.Commit(t, ahead, map[raidstorage.OID]string{0: emptyRecord})
-	srv := serve(t, zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": ahead}})
+	storagetest.Commit(t, ahead, map[storage.OID]string{0: emptyRecord})
+	srv := serve(t, zeoserver.Config{Storages: map[string]storage.Storage{"1": ahead}})
 	srv.connect(t).must("pack", zeowire.Float(float64(time.Now().Unix())), zeowire.Bool(true))
 	srv.logged(t, "dated in the future")
 }

@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -109,7 +109,7 @@ type slowHistory struct {
 	gate *gate
 }
 
-func (s slowHistory) History(ctx context.Context, oid raidstorage.OID, limit int) ([]raidstorage.TxnInfo, error) {
+func (s slowHistory) History(ctx context.Context, oid storage.OID, limit int) ([]storage.TxnInfo, error) {
 	s.gate.pass()
 	return s.Storage.History(ctx, oid, limit)
 }

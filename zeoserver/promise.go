@@ -8,8 +8,8 @@ import (
 	"runtime/debug"
 	"slices"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // With Config.EarlyVotes, a vote is answered immediately (a "promise") if the storage predicts that it will
@@ -31,26 +31,26 @@ const (
 
 // promises are what clients were told of votes that have not taken place. It is guarded by its turn's mutex.
 type promises struct {
-	storage  raidstorage.Storage
-	foretell raidstorage.Foreteller // the storage; nil: there are no promises
+	storage  storage.Storage
+	foretell storage.Foreteller // the storage; nil: there are no promises
 	logger   *slog.Logger
 	broken   bool // a promise was not kept, and no vote has succeeded since that had none
 
 	open    map[*conn]*place
-	size    int64                   // of what they store
-	checked map[raidstorage.OID]int // how many of open check an object
-	changed map[raidstorage.OID]int // how many transactions change it that have a promise or are finishing
-	many    int                     // how many are finishing with too many objects to note
+	size    int64               // of what they store
+	checked map[storage.OID]int // how many of open check an object
+	changed map[storage.OID]int // how many transactions change it that have a promise or are finishing
+	many    int                 // how many are finishing with too many objects to note
 }
 
-func newPromises(storage raidstorage.Storage, cfg *Config) promises {
-	foretell, ok := storage.(raidstorage.Foreteller)
+func newPromises(s storage.Storage, cfg *Config) promises {
+	foretell, ok := s.(storage.Foreteller)
 	if !ok || !cfg.EarlyVotes {
 		return promises{}
 	}
 	return promises{
-		storage: storage, foretell: foretell, logger: cfg.Logger, open: make(map[*conn]*place),
-		checked: make(map[raidstorage.OID]int), changed: make(map[raidstorage.OID]int),
+		storage: s, foretell: foretell, logger: cfg.Logger, open: make(map[*conn]*place),
+		checked: make(map[storage.OID]int), changed: make(map[storage.OID]int),
 	}
 }
 
@@ -108,7 +108,7 @@ func (s *promises) keep(p *place) {
 }
 
 // note is for one that finishes without a promise.
-func (s *promises) note(p *place, changed []raidstorage.OID) {
+func (s *promises) note(p *place, changed []storage.OID) {
 	s.broken = false
 	if s.foretell == nil {
 		return
@@ -135,7 +135,7 @@ func (s *promises) forget(p *place) {
 }
 
 // lower counts an object down.
-func lower(counts map[raidstorage.OID]int, oid raidstorage.OID) {
+func lower(counts map[storage.OID]int, oid storage.OID) {
 	if counts[oid]--; counts[oid] == 0 {
 		delete(counts, oid)
 	}
@@ -157,18 +157,18 @@ func (s *promises) oldest() (first *place) {
 func (t *txn) plan() *place {
 	p := &place{conn: t.c, ready: len(t.log.blobs) == 0}
 	meta := len(t.meta.User) + len(t.meta.Description) + len(t.meta.Extension)
-	if t.c.old != "" || t.c.alone || t.meta.TID != 0 || t.meta.Status != raidstorage.StatusNormal || meta > maxPromisedMeta ||
+	if t.c.old != "" || t.c.alone || t.meta.TID != 0 || t.meta.Status != storage.StatusNormal || meta > maxPromisedMeta ||
 		t.log.file != nil || len(t.log.ops) > maxPromised || t.c.store.order.lastTID() == 0 {
 		return p
 	}
-	plans := make([]raidstorage.Plan, len(t.log.ops))
+	plans := make([]storage.Plan, len(t.log.ops))
 	p.size = int64(meta + recordCost*(len(plans)+1))
 	for i := range t.log.ops {
 		o := &t.log.ops[i]
 		if o.kind != opCheck && (o.kind != opStore || len(o.data) == 0) {
 			return p
 		}
-		plans[i] = raidstorage.Plan{OID: o.oid, Serial: o.serial, Check: o.kind == opCheck}
+		plans[i] = storage.Plan{OID: o.oid, Serial: o.serial, Check: o.kind == opCheck}
 		p.size += int64(len(o.data))
 	}
 	p.plans = plans
@@ -179,7 +179,7 @@ func (t *txn) plan() *place {
 // checked, and which nobody has changed: then it is not checked again. But what t refers to must be there.
 func (t *txn) keepPromise(ctx context.Context) error {
 	err := t.voteOnce(ctx)
-	if _, packed := errors.AsType[*raidstorage.NotFoundError](err); packed {
+	if _, packed := errors.AsType[*storage.NotFoundError](err); packed {
 		t.log.ops = slices.DeleteFunc(t.log.ops, func(o op) bool { return o.kind == opCheck })
 		err = t.voteOnce(ctx)
 	}
@@ -208,27 +208,27 @@ func (q *turn) packedSince(p *place) bool {
 // before may have been missing for years.
 func (t *txn) refersToWhatIsThere(ctx context.Context) error {
 	s := t.c.store.storage
-	own := make(map[raidstorage.OID]bool)
-	var refs []raidstorage.OID
+	own := make(map[storage.OID]bool)
+	var refs []storage.OID
 	for i := range t.log.ops {
 		if o := &t.log.ops[i]; o.kind == opStore {
 			own[o.oid] = true
 			refs, _ = pickleref.References(refs, o.data) // of what is no pickle a pack knows nothing either
 		}
 	}
-	refs = slices.DeleteFunc(refs, func(oid raidstorage.OID) bool {
+	refs = slices.DeleteFunc(refs, func(oid storage.OID) bool {
 		if own[oid] {
 			return true
 		}
-		_, err := s.LoadBefore(ctx, oid, raidstorage.MaxTID)
+		_, err := s.LoadBefore(ctx, oid, storage.MaxTID)
 		return err == nil
 	})
 	if len(refs) == 0 {
 		return nil
 	}
-	var before []raidstorage.OID
+	var before []storage.OID
 	for oid := range own {
-		if rev, err := s.LoadBefore(ctx, oid, raidstorage.MaxTID); err == nil {
+		if rev, err := s.LoadBefore(ctx, oid, storage.MaxTID); err == nil {
 			before, _ = pickleref.References(before, rev.Data)
 		}
 	}

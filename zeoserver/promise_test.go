@@ -19,6 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/seeded"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
@@ -29,7 +30,7 @@ func inMemory(t *testing.T) *raidstorage.Mirror {
 	cfg := mirrortest.NewWorld(t, 2).Config
 	for i := range cfg.Backends {
 		db := memstorage.New(cfg.Backends[i].Name)
-		cfg.Backends[i].Open = func(context.Context) (raidstorage.Storage, error) { return db.Another(db.Name()), nil }
+		cfg.Backends[i].Open = func(context.Context) (storage.Storage, error) { return db.Another(db.Name()), nil }
 	}
 	m, err := raidstorage.Open(t.Context(), cfg)
 	if err != nil {
@@ -39,7 +40,7 @@ func inMemory(t *testing.T) *raidstorage.Mirror {
 }
 
 // servingEarly is serving with early votes.
-func servingEarly(s raidstorage.Storage) zeoserver.Config {
+func servingEarly(s storage.Storage) zeoserver.Config {
 	cfg := serving(s)
 	cfg.EarlyVotes = true
 	return cfg
@@ -67,7 +68,7 @@ func TestCommitsPassAClientThatTakesItsTime(t *testing.T) {
 		slow.queue("checkCurrentSerialInTransaction", oid(2), tid(first), number(10))
 		slow.must("vote", number(10))
 
-		_, serial, _ := quick.load(3, raidstorage.MaxTID)
+		_, serial, _ := quick.load(3, storage.MaxTID)
 		quick.commit(write{3, serial, "quick"})
 
 		late.stage(11, write{changes, first, "late"})
@@ -94,7 +95,7 @@ func TestCommitsPassAClientThatTakesItsTime(t *testing.T) {
 			t.Error(e)
 		}
 		behind.must("tpc_abort", number(12))
-		_, serial, _ = quick.load(4, raidstorage.MaxTID)
+		_, serial, _ = quick.load(4, storage.MaxTID)
 		first = quick.commit(write{1, first, "one"}, write{2, first, "two"}, write{4, serial, "four"})
 	}
 }
@@ -121,8 +122,8 @@ func TestPromisesAreKept(t *testing.T) {
 			for i := range rounds {
 				txn := int64(1000*n + i + 1)
 				o, checked := uint64(1+random.IntN(objects)), uint64(1+random.IntN(objects))
-				value, serial, _ := c.load(o, raidstorage.MaxTID)
-				_, seen, _ := c.load(checked, raidstorage.MaxTID)
+				value, serial, _ := c.load(o, storage.MaxTID)
+				_, seen, _ := c.load(checked, storage.MaxTID)
 				was, _ := strconv.Atoi(value)
 				c.stage(txn, write{o, serial, strconv.Itoa(was + 1)})
 				if checked != o {
@@ -157,7 +158,7 @@ func TestPromisesAreKept(t *testing.T) {
 	}
 	work.Wait()
 	for o := 1; o <= objects; o++ {
-		rev, err := mirror.LoadBefore(t.Context(), raidstorage.OID(o), raidstorage.MaxTID)
+		rev, err := mirror.LoadBefore(t.Context(), storage.OID(o), storage.MaxTID)
 		if got, _ := strconv.ParseInt(string(rev.Data), 10, 64); err != nil || got != counted[o].Load() {
 			t.Errorf("object %d is %d, %v after %d increments", o, got, err, counted[o].Load())
 		}
@@ -174,7 +175,7 @@ func TestCommitsToTwoStoragesDoNotWaitForEachOther(t *testing.T) {
 	const objects, clients, rounds = 6, 6, 150
 	seed := seeded.Seed(t)
 	names := []string{"1", "2"}
-	srv := serve(t, zeoserver.Config{EarlyVotes: true, Storages: map[string]raidstorage.Storage{"1": inMemory(t), "2": inMemory(t)}})
+	srv := serve(t, zeoserver.Config{EarlyVotes: true, Storages: map[string]storage.Storage{"1": inMemory(t), "2": inMemory(t)}})
 	connect := func() (all [2]*client) {
 		for i, name := range names {
 			all[i] = srv.dial(t, zeowire.Pickle)
@@ -198,7 +199,7 @@ func TestCommitsToTwoStoragesDoNotWaitForEachOther(t *testing.T) {
 				txn := int64(1000*n + i + 1)
 				for _, c := range both {
 					o := uint64(1 + random.IntN(objects))
-					_, serial, _ := c.load(o, raidstorage.MaxTID)
+					_, serial, _ := c.load(o, storage.MaxTID)
 					c.stage(txn, write{o, serial, "y"})
 					if alone {
 						c.queue("lastTransaction")
@@ -232,21 +233,21 @@ func TestCommitsToTwoStoragesDoNotWaitForEachOther(t *testing.T) {
 func TestAPackBetweenAVoteAndItsFinish(t *testing.T) {
 	t.Parallel()
 	db := memstorage.New("db")
-	db.References = func([]byte) ([]raidstorage.OID, error) { return nil, nil }
+	db.References = func([]byte) ([]storage.OID, error) { return nil, nil }
 	srv := serve(t, servingEarly(db))
 	c := srv.connect(t)
 	first := c.commit(write{0, 0, "root"}, write{1, 0, "garbage"}, write{2, 0, "x"})
 	c.stage(1, write{0, first, "root again"})
 	c.queue("checkCurrentSerialInTransaction", oid(1), tid(first), number(1))
 	c.must("vote", number(1))
-	if err := db.Pack(t.Context(), raidstorage.PackOptions{Through: first, GC: true}); err != nil {
+	if err := db.Pack(t.Context(), storage.PackOptions{Through: first, GC: true}); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := db.LoadBefore(t.Context(), 1, raidstorage.MaxTID); err == nil {
+	if _, err := db.LoadBefore(t.Context(), 1, storage.MaxTID); err == nil {
 		t.Fatal("the pack has removed nothing")
 	}
 	c.must("tpc_finish", number(1))
-	if got, _, _ := c.load(0, raidstorage.MaxTID); got != "root again" {
+	if got, _, _ := c.load(0, storage.MaxTID); got != "root again" {
 		t.Errorf("the root is %q", got)
 	}
 }
@@ -255,9 +256,9 @@ func TestAPackBetweenAVoteAndItsFinish(t *testing.T) {
 // paste. A pack comes between its vote and its finish.
 func TestNothingIsLinkedThatAPackHasRemoved(t *testing.T) {
 	t.Parallel()
-	for name, open := range map[string]func(*testing.T) raidstorage.Storage{
-		"one":    func(*testing.T) raidstorage.Storage { return memstorage.New("db") },
-		"mirror": func(t *testing.T) raidstorage.Storage { return inMemory(t) },
+	for name, open := range map[string]func(*testing.T) storage.Storage{
+		"one":    func(*testing.T) storage.Storage { return memstorage.New("db") },
+		"mirror": func(t *testing.T) storage.Storage { return inMemory(t) },
 	} {
 		for _, links := range []bool{true, false} {
 			for _, checks := range []bool{true, false} {
@@ -277,9 +278,9 @@ func TestNothingIsLinkedThatAPackHasRemoved(t *testing.T) {
 						c.queue("checkCurrentSerialInTransaction", oid(1), tid(first), number(1))
 					}
 					c.must("vote", number(1))
-					p, err := raidstorage.Can[raidstorage.Packer](s)
+					p, err := storage.Can[storage.Packer](s)
 					if err == nil {
-						err = p.Pack(t.Context(), raidstorage.PackOptions{Through: cut, GC: true})
+						err = p.Pack(t.Context(), storage.PackOptions{Through: cut, GC: true})
 					}
 					if err != nil {
 						t.Fatal(err)
@@ -292,7 +293,7 @@ func TestNothingIsLinkedThatAPackHasRemoved(t *testing.T) {
 					} else {
 						c.must("tpc_finish", number(1))
 					}
-					if got, _, _ := other.load(0, raidstorage.MaxTID); got != want {
+					if got, _, _ := other.load(0, storage.MaxTID); got != want {
 						t.Errorf("the root is %q, want %q", got, want)
 					}
 					other.commit(write{3, 0, "goes on"})
@@ -310,14 +311,14 @@ type audited struct {
 
 var errAudit = errors.New("not on Sundays")
 
-func (a audited) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
+func (a audited) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, error) {
 	if string(meta.User) == "" {
 		return nil, errAudit
 	}
 	return a.Storage.Begin(ctx, meta)
 }
 
-func (a audited) Foretell(voter raidstorage.Storage, plans []raidstorage.Plan, size int64) bool {
+func (a audited) Foretell(voter storage.Storage, plans []storage.Plan, size int64) bool {
 	return a.foretells || a.Storage.Foretell(voter, plans, size)
 }
 
@@ -392,7 +393,7 @@ func TestTransactionsThatWereSentAhead(t *testing.T) {
 		alone.queue("lastTransaction")
 		alone.must("vote", number(1))
 		alone.must("tpc_finish", number(1))
-		tids := make(map[zeowire.ID]raidstorage.TID)
+		tids := make(map[zeowire.ID]storage.TID)
 		for range len(votes) + len(finishes) {
 			m := ahead.reply(slices.Concat(votes, finishes)...)
 			tids[m.ID], _ = m.Args.TID()
@@ -425,7 +426,7 @@ func TestShutdownDoesNotWaitForAPromise(t *testing.T) {
 	first := c.commit(write{1, 0, "x"})
 	c.stage(1, write{1, first, "y"})
 	c.must("vote", number(1))
-	holder, err := db.Begin(t.Context(), raidstorage.Meta{})
+	holder, err := db.Begin(t.Context(), storage.Meta{})
 	if err == nil {
 		_, err = holder.Vote(t.Context())
 	}
@@ -441,7 +442,7 @@ func TestShutdownDoesNotWaitForAPromise(t *testing.T) {
 	if err := holder.Abort(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if rev, err := db.LoadBefore(t.Context(), 1, raidstorage.MaxTID); err != nil || string(rev.Data) != "x" {
+	if rev, err := db.LoadBefore(t.Context(), 1, storage.MaxTID); err != nil || string(rev.Data) != "x" {
 		t.Errorf("object 1 is %q, %v", rev.Data, err)
 	}
 }
@@ -449,7 +450,7 @@ func TestShutdownDoesNotWaitForAPromise(t *testing.T) {
 // mad panics when it is to foretell.
 type mad struct{ *memstorage.Storage }
 
-func (mad) Foretell(raidstorage.Storage, []raidstorage.Plan, int64) bool { panic("no foresight") }
+func (mad) Foretell(storage.Storage, []storage.Plan, int64) bool { panic("no foresight") }
 
 func TestAPanicWhileForetellingEndsNobody(t *testing.T) {
 	t.Parallel()

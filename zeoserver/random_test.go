@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/seeded"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -20,9 +20,9 @@ func randomValue(random *rand.Rand, depth int) zeowire.Value {
 	case n < 3:
 		return oid(random.Uint64N(4))
 	case n == 3:
-		return tid(raidstorage.TID(random.Uint64()))
+		return tid(storage.TID(random.Uint64()))
 	case n == 4:
-		return tid([]raidstorage.TID{0, 1, raidstorage.MaxTID, 1<<64 - 1}[random.IntN(4)])
+		return tid([]storage.TID{0, 1, storage.MaxTID, 1<<64 - 1}[random.IntN(4)])
 	case n < 8:
 		return number([]int64{0, 1, -1, 2, -1 << 63, 1<<63 - 1, 100, 1 << 32}[random.IntN(8)])
 	case n == 8:

@@ -13,10 +13,10 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -24,11 +24,11 @@ func TestIteration(t *testing.T) {
 	t.Parallel()
 	srv := serve(t, zeoserver.Config{})
 	c := srv.connect(t)
-	var tids []raidstorage.TID
+	var tids []storage.TID
 	for i := range 4 {
 		tids = append(tids, c.commit(write{uint64(2*i + 1), 0, "a"}, write{uint64(2*i + 2), 0, "b"}))
 	}
-	next := func(id zeowire.Value) (raidstorage.TID, bool) {
+	next := func(id zeowire.Value) (storage.TID, bool) {
 		v := c.must("iterator_next", id)
 		items, ok := v.Items()
 		if !ok {
@@ -146,8 +146,8 @@ func TestUndoInfoAndHistory(t *testing.T) {
 	t.Parallel()
 	srv := serve(t, zeoserver.Config{})
 	c := srv.connect(t)
-	var last raidstorage.TID
-	var tids []raidstorage.TID
+	var last storage.TID
+	var tids []storage.TID
 	for i, user := range []string{"/a alice", "/a/b bob", "/ab carol"} {
 		ext := zeowire.Dict(zeowire.Entry("request", number(int64(i))), zeowire.Entry("path", text(strings.Fields(user)[0]+"/x y")))
 		c.queue("tpc_begin", number(1), data(user), data(fmt.Sprint("change ", i)), ext, zeowire.None(), text(" "))
@@ -232,7 +232,7 @@ func TestPackTellsEverybodyTheSize(t *testing.T) {
 // emptyRecord is a record without references: None, and an empty dict.
 const emptyRecord = "\x80\x03N.\x80\x03}."
 
-func (c *client) storeBlob(txn int64, o uint64, serial raidstorage.TID, record string, blob []byte) {
+func (c *client) storeBlob(txn int64, o uint64, serial storage.TID, record string, blob []byte) {
 	c.t.Helper()
 	c.queue("storea", oid(o), tid(serial), data(record), number(txn))
 	c.queue("storeBlobStart")
@@ -244,7 +244,7 @@ func (c *client) storeBlob(txn int64, o uint64, serial raidstorage.TID, record s
 	c.queue("storeBlobEnd", oid(o), tid(serial), data(record), number(txn))
 }
 
-func (c *client) loadBlob(o uint64, serial raidstorage.TID) []byte {
+func (c *client) loadBlob(o uint64, serial storage.TID) []byte {
 	c.t.Helper()
 	id := c.begin("sendBlob", oid(o), tid(serial))
 	var blob []byte
@@ -283,7 +283,7 @@ func TestBlobs(t *testing.T) {
 		t.Fatal(err)
 	}
 	temp := t.TempDir()
-	cfg := zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": s}, TempDir: temp, SendBufferBytes: 1 << 20}
+	cfg := zeoserver.Config{Storages: map[string]storage.Storage{"1": s}, TempDir: temp, SendBufferBytes: 1 << 20}
 	srv := serve(t, cfg)
 	c := srv.connect(t)
 	big := bytes.Repeat([]byte("0123456789abcdef"), 200_000)
@@ -337,7 +337,7 @@ func TestAResolvedConflictKeepsTheBlob(t *testing.T) {
 	if got := c.loadBlob(1, third); string(got) != "the blob" {
 		t.Errorf("got %q", got)
 	}
-	if got, _, _ := c.load(1, raidstorage.MaxTID); got != "resolved" {
+	if got, _, _ := c.load(1, storage.MaxTID); got != "resolved" {
 		t.Errorf("got %q", got)
 	}
 }
@@ -345,7 +345,7 @@ func TestAResolvedConflictKeepsTheBlob(t *testing.T) {
 func TestABlobIsSentWhileOthersAreServed(t *testing.T) {
 	t.Parallel()
 	s := memstorage.New("mem")
-	srv := serve(t, zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": s}, SendBufferBytes: 1 << 20})
+	srv := serve(t, zeoserver.Config{Storages: map[string]storage.Storage{"1": s}, SendBufferBytes: 1 << 20})
 	c := srv.connect(t)
 	c.tpcBegin(1)
 	c.storeBlob(1, 1, 0, "record", make([]byte, 32<<20))

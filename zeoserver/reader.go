@@ -8,9 +8,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/netio"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // How calls are read.
@@ -23,7 +23,7 @@ import (
 // are busy, and when it sees one at the same thing twice, another goroutine goes on reading.
 // The late one ends with what it is at: a reply needs no reader.
 //
-// A storage that can begin a load and answer later, a raidstorage.LoadStarter, is asked to:
+// A storage that can begin a load and answer later, a storage.LoadStarter, is asked to:
 // then nobody waits, see startload.go. Nobody watches it, as it does not wait.
 //
 // From another storage that takes a while for each load, because it is far away, say, several
@@ -55,17 +55,17 @@ type reader struct {
 	frames     *zeowire.FrameReader
 	decoder    zeowire.Decoder
 	registered bool
-	slowFor    time.Duration            // what the last loads took, if all of them were slow
-	beside     int                      // how many of the next loads run beside the reader
-	lastBeside int                      // how many these were at the last slow load, 0 after a quick one
-	alone      int                      // how many of them had no other load beside them
-	unsent     bool                     // replies are in the outbox that the writer was not told of
-	held       []raidstorage.LoadSender // of loads that were begun and are to be sent
-	memory     share                    // of the last message, if it was large
+	slowFor    time.Duration        // what the last loads took, if all of them were slow
+	beside     int                  // how many of the next loads run beside the reader
+	lastBeside int                  // how many these were at the last slow load, 0 after a quick one
+	alone      int                  // how many of them had no other load beside them
+	unsent     bool                 // replies are in the outbox that the writer was not told of
+	held       []storage.LoadSender // of loads that were begun and are to be sent
+	memory     share                // of the last message, if it was large
 }
 
 // hold has the load sent with those that are read after it.
-func (r *reader) hold(held raidstorage.LoadSender) {
+func (r *reader) hold(held storage.LoadSender) {
 	if held != nil && !slices.Contains(r.held, held) {
 		r.held = append(r.held, held)
 	}
@@ -265,7 +265,7 @@ func (r *reader) nextBeside(alone bool) bool {
 }
 
 // load starts a load, or runs it, in the reader's goroutine or beside it.
-func (c *conn) load(k call, oid raidstorage.OID, before raidstorage.TID) error {
+func (c *conn) load(k call, oid storage.OID, before storage.TID) error {
 	if held, begun := c.startLoad(k, oid, before); begun {
 		c.r.hold(held)
 		return nil

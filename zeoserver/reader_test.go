@@ -3,16 +3,16 @@ package zeoserver_test
 import (
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // holdLoads holds up all loads of an object until the test releases them, and tells of
 // each.
-func (s *stallStorage) holdLoads(t *testing.T, o raidstorage.OID) (arrived chan struct{}, release func()) {
+func (s *stallStorage) holdLoads(t *testing.T, o storage.OID) (arrived chan struct{}, release func()) {
 	g := newGate(t)
 	arrived = make(chan struct{}, 100)
-	hold := func(oid raidstorage.OID) {
+	hold := func(oid storage.OID) {
 		if oid == o {
 			arrived <- struct{}{}
 			<-g.open
@@ -33,7 +33,7 @@ func TestLoadsThatHangHoldUpNothingBehindThem(t *testing.T) {
 			hanging = append(hanging, c.begin("loadBefore", oid(2), tid(first+1)))
 			<-arrived
 			c.must("ping")
-			if got, _, _ := c.load(1, raidstorage.MaxTID); got != "one" {
+			if got, _, _ := c.load(1, storage.MaxTID); got != "one" {
 				t.Errorf("got %q of another object", got)
 			}
 			c.commit(write{uint64(10 + i), 0, "new"})
@@ -88,9 +88,9 @@ func TestAReplyDoesNotWaitForALoadBehindIt(t *testing.T) {
 	c := srv.connect(t)
 	c.commit(write{1, 0, "one"}, write{2, 0, "two"})
 	arrived, release := s.holdLoads(t, 2)
-	for _, o := range []raidstorage.OID{1, 2} { // both in one write
+	for _, o := range []storage.OID{1, 2} { // both in one write
 		c.lastID++
-		if err := c.w.LoadBefore(zeowire.IntID(c.lastID), o, raidstorage.MaxTID); err != nil {
+		if err := c.w.LoadBefore(zeowire.IntID(c.lastID), o, storage.MaxTID); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // How an outbox knows what was published since a load began: invariant 3 of order.go.
@@ -20,8 +20,8 @@ type recent struct {
 
 type publication struct {
 	seq  uint64
-	tid  raidstorage.TID
-	oids []raidstorage.OID // sorted
+	tid  storage.TID
+	oids []storage.OID // sorted
 }
 
 // maxRecent bounds what is remembered for the slowest load.
@@ -29,7 +29,7 @@ const maxRecent = 1024
 
 // publish appends a publication. It is sent by the order's teller, or, if it is the
 // committer's own, by who finishes.
-func (o *outbox) publish(tid raidstorage.TID, oids []raidstorage.OID, encode func(*zeowire.Writer) error) {
+func (o *outbox) publish(tid storage.TID, oids []storage.OID, encode func(*zeowire.Writer) error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if encode != nil {
@@ -61,7 +61,7 @@ func (o *outbox) join(ord *order) {
 }
 
 // untoldLocked tells whether a transaction is still to be published on this connection.
-func (o *outbox) untoldLocked(tid raidstorage.TID) bool {
+func (o *outbox) untoldLocked(tid storage.TID) bool {
 	return tid > o.told && (o.order.notified || o.order.unpublished.Load() > 0)
 }
 
@@ -91,7 +91,7 @@ func (o *outbox) endLoadLocked() {
 
 // changedLocked returns the first publication after mark that changed oid after
 // serial, 0 if there is none. known is false if it cannot be told.
-func (r *recent) changedLocked(mark uint64, oid raidstorage.OID, serial raidstorage.TID) (tid raidstorage.TID, known bool) {
+func (r *recent) changedLocked(mark uint64, oid storage.OID, serial storage.TID) (tid storage.TID, known bool) {
 	if mark == r.seq {
 		return 0, true
 	}

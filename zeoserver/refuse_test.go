@@ -8,9 +8,9 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -38,7 +38,7 @@ func TestADiskThatTakesNothingFailsOneTransaction(t *testing.T) {
 	if got := c.refused(zeowire.ClassStorage, 2); !strings.Contains(got, none) {
 		t.Errorf("the client is told %s", got)
 	}
-	if v, e := c.call("loadBefore", oid(3), tid(raidstorage.MaxTID)); e == nil {
+	if v, e := c.call("loadBefore", oid(3), tid(storage.MaxTID)); e == nil {
 		t.Errorf("an object of a refused transaction is %v", v)
 	}
 }
@@ -77,7 +77,7 @@ func TestASharedBlobIsARegularFile(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := serve(t, zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": s}}).connect(t)
+	c := serve(t, zeoserver.Config{Storages: map[string]storage.Storage{"1": s}}).connect(t)
 	secret := filepath.Join(dir, "secret.tmp")
 	if err := os.WriteFile(secret, []byte("secret"), 0o600); err != nil {
 		t.Fatal(err)
@@ -97,7 +97,7 @@ func TestASharedBlobIsARegularFile(t *testing.T) {
 	txn := int64(0)
 	for kind, makeOne := range kinds {
 		txn++
-		folder, err := s.BlobFolder(raidstorage.OID(txn))
+		folder, err := s.BlobFolder(storage.OID(txn))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -9,15 +9,17 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/health"
 	"github.com/zeoraid/raidstorage/internal/tempdir"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // served is one storage with what its connections share.
 type served struct {
 	name     string
-	storage  raidstorage.Storage
-	starter  raidstorage.LoadStarter // the storage, if it is one; else nil
+	storage  storage.Storage
+	starter  storage.LoadStarter // the storage, if it is one; else nil
+	health   health.Monitor
 	order    *order
 	turn     turn
 	taking   chan struct{} // a slot for each transaction with blobs in storage, see blob_take.go
@@ -35,18 +37,21 @@ type stats struct {
 
 // serveStorage prepares s: it subscribes to its notifications before it looks where
 // the log ends, so that nothing is missed.
-func serveStorage(ctx context.Context, name string, s raidstorage.Storage, cfg *Config) (*served, error) {
+func serveStorage(ctx context.Context, name string, s storage.Storage, cfg *Config) (*served, error) {
 	st := &served{name: name, storage: s, order: newOrder(cfg.InvalidationQueueSize), turn: turn{clock: cfg.Clock, promises: newPromises(s, cfg)}, taking: make(chan struct{}, maxTaking)}
-	st.starter, _ = raidstorage.Can[raidstorage.LoadStarter](s)
+	st.starter, _ = storage.Can[storage.LoadStarter](s)
 	st.temp = tempDirs{append(slices.Clone(cfg.TempDirs[name]), cfg.TempDir), new(tempdir.Disks)}
 	logger := cfg.Logger.With("storage", name)
-	st.turn.watch.start(&st.turn, s, logger)
-	st.order.onDisorder = func(tid, last raidstorage.TID) {
+	if st.health = health.Of(s); st.health == nil {
+		st.health = logMonitor{logger}
+	}
+	st.turn.watch.start(&st.turn, st.health)
+	st.order.onDisorder = func(tid, last storage.TID) {
 		logger.Error("late invalidation; all clients must verify their caches", "tid", tid.String(), "last", last.String())
 	}
 	early := &ticket{} // holds back what is notified meanwhile
 	st.order.pending = append(st.order.pending, early)
-	if n, err := raidstorage.Can[raidstorage.Notifier](s); err == nil {
+	if n, err := storage.Can[storage.Notifier](s); err == nil {
 		st.order.notified = true
 		st.cancel = n.Subscribe(st.order.foreign)
 	}
@@ -90,7 +95,7 @@ func (st *served) holdsPython3() bool {
 
 // tellsPython tells whether the storage knows which Python wrote it.
 func (st *served) tellsPython() bool {
-	return raidstorage.Supports(st.storage, reflect.TypeFor[raidstorage.Python2Holder]())
+	return storage.Supports(st.storage, reflect.TypeFor[storage.Python2Holder]())
 }
 
 func python2Refusal(name string) string {
@@ -110,9 +115,9 @@ func (st *served) stop() {
 func (st *served) isReadOnly(ctx context.Context, limit time.Duration) bool {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	tx, err := st.storage.Begin(ctx, raidstorage.Meta{})
+	tx, err := st.storage.Begin(ctx, storage.Meta{})
 	if err != nil {
-		_, readOnly := errors.AsType[*raidstorage.ReadOnlyError](err)
+		_, readOnly := errors.AsType[*storage.ReadOnlyError](err)
 		return readOnly
 	}
 	abort(tx)
@@ -122,7 +127,7 @@ func (st *served) isReadOnly(ctx context.Context, limit time.Duration) bool {
 // abortTime bounds an abort of a storage that does not answer.
 const abortTime = 30 * time.Second
 
-func abort(tx raidstorage.Txn) error {
+func abort(tx storage.Txn) error {
 	ctx, cancel := context.WithTimeout(context.Background(), abortTime)
 	defer cancel()
 	return tx.Abort(ctx)
@@ -130,12 +135,11 @@ func abort(tx raidstorage.Txn) error {
 
 func (st *served) status(s *Server) Status {
 	waiting, holder, since := st.turn.state()
-	mirror, isMirror := st.storage.(interface{ Status() raidstorage.Status })
 	return Status{
 		Connections: st.order.connections(), Loads: st.stats.loads.Load(), Stores: st.stats.stores.Load(),
 		Commits: st.stats.commits.Load(), Aborts: st.stats.aborts.Load(), ActiveTxns: st.stats.active.Load(),
 		Conflicts: st.stats.conflicts.Load(), ConflictsResolved: st.stats.resolved.Load(), Waiting: waiting,
 		LockedSince: since, Start: s.start, LastTID: st.order.lastTID(), Timeout: s.cfg.TransactionTimeout > 0,
-		LockHolder: holder.identity(), Failed: isMirror && mirror.Status().Condition == raidstorage.Failed,
+		LockHolder: holder.identity(), Failed: st.health.Failed(),
 	}
 }

@@ -58,8 +58,8 @@ func New(cfg Config) (*Server, error) {
 	var end context.CancelFunc
 	s.ended, end = context.WithCancel(context.Background())
 	end()
-	for name, storage := range s.cfg.Storages {
-		st, err := serveStorage(context.Background(), name, storage, &s.cfg)
+	for name, store := range s.cfg.Storages {
+		st, err := serveStorage(context.Background(), name, store, &s.cfg)
 		if err != nil {
 			s.kill()
 			s.giveUp()

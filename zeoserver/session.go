@@ -11,9 +11,9 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/nearest"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // register chooses the storage. Both refusals leave the connection open: a client
@@ -94,9 +94,9 @@ func (c *conn) getInfo(k call, args *arguments) error {
 	answer := func(ctx context.Context) (zeowire.Value, error) {
 		st := c.store
 		objects, bytes := st.size(ctx)
-		can := func(capability reflect.Type) bool { return raidstorage.Supports(st.storage, capability) }
-		undo := can(reflect.TypeFor[raidstorage.Undoer]()) && (c.old == "" || c.old >= withUndo)
-		records := can(reflect.TypeFor[raidstorage.RecordIterator]())
+		can := func(capability reflect.Type) bool { return storage.Supports(st.storage, capability) }
+		undo := can(reflect.TypeFor[storage.Undoer]()) && (c.old == "" || c.old >= withUndo)
+		records := can(reflect.TypeFor[storage.RecordIterator]())
 		var interfaces []zeowire.Value
 		provides := func(module, name string, does bool) {
 			if does {
@@ -104,7 +104,7 @@ func (c *conn) getInfo(k call, args *arguments) error {
 			}
 		}
 		// In the order that Python's FileStorage has them.
-		provides("ZODB.interfaces", "IBlobStorage", can(reflect.TypeFor[raidstorage.BlobLoader]()))
+		provides("ZODB.interfaces", "IBlobStorage", can(reflect.TypeFor[storage.BlobLoader]()))
 		provides("ZODB.interfaces", "IStorageRestoreable", true)
 		provides("ZODB.interfaces", "IStorageIteration", true)
 		provides("ZODB.interfaces", "IStorageUndoable", undo)
@@ -214,7 +214,7 @@ func (c *conn) getInvalidations(k call, args *arguments) error {
 		return args.err
 	}
 	return c.newest(k, func() (rest func()) {
-		var through raidstorage.TID
+		var through storage.TID
 		answered := false
 		c.store.order.answer(func(o *order) {
 			through = o.last
@@ -239,15 +239,15 @@ func (c *conn) getInvalidations(k call, args *arguments) error {
 // it is better off with an empty cache.
 const maxLogInvalidations = 1 << 20
 
-func (c *conn) invalidationsOfLog(tid, through raidstorage.TID) (zeowire.Value, error) {
-	seen := make(map[raidstorage.OID]bool)
-	var oids []raidstorage.OID
+func (c *conn) invalidationsOfLog(tid, through storage.TID) (zeowire.Value, error) {
+	seen := make(map[storage.OID]bool)
+	var oids []storage.OID
 	known := tid == 0
 	for txn, err := range c.store.storage.Iterate(c.dead, tid, through) {
 		if err != nil {
 			return zeowire.Value{}, err
 		}
-		if known = known || txn.TID == tid || txn.Status == raidstorage.StatusPacked; !known {
+		if known = known || txn.TID == tid || txn.Status == storage.StatusPacked; !known {
 			return zeowire.None(), nil // see invalidationQueue.since
 		}
 		if txn.TID == tid {
@@ -272,7 +272,7 @@ func (c *conn) invalidationsOfLog(tid, through raidstorage.TID) (zeowire.Value, 
 	return zeowire.Tuple(zeowire.TID(through), c.changed(oids)), nil
 }
 
-func oidList(oids []raidstorage.OID) zeowire.Value {
+func oidList(oids []storage.OID) zeowire.Value {
 	items := make([]zeowire.Value, len(oids))
 	for i, oid := range oids {
 		items[i] = zeowire.OID(oid)

@@ -15,9 +15,9 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -25,14 +25,14 @@ func TestBothEncodingsWhateverIsAnnounced(t *testing.T) {
 	t.Parallel()
 	for _, msgpack := range []bool{false, true} {
 		srv := serve(t, zeoserver.Config{Msgpack: msgpack})
-		var last raidstorage.TID
+		var last storage.TID
 		for i, enc := range []zeowire.Encoding{zeowire.Pickle, zeowire.Msgpack} {
 			c := srv.dial(t, enc)
 			if v := c.must("register", text("1"), zeowire.Bool(false)); !v.Equal(zeowire.TID(last)) {
 				t.Errorf("register: %v, want %v", v, last)
 			}
 			last = c.commit(write{uint64(i + 1), 0, "x"})
-			if got, _, _ := c.load(uint64(i+1), raidstorage.MaxTID); got != "x" {
+			if got, _, _ := c.load(uint64(i+1), storage.MaxTID); got != "x" {
 				t.Errorf("loaded %q", got)
 			}
 		}
@@ -41,7 +41,7 @@ func TestBothEncodingsWhateverIsAnnounced(t *testing.T) {
 
 func TestRUOK(t *testing.T) {
 	t.Parallel()
-	srv := serve(t, zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": memstorage.New("a"), "two": memstorage.New("b")}})
+	srv := serve(t, zeoserver.Config{Storages: map[string]storage.Storage{"1": memstorage.New("a"), "two": memstorage.New("b")}})
 	srv.connect(t)
 	nc := rawDial(t, srv)
 	frames := zeowire.NewFrameReader(bufio.NewReader(nc), 0)
@@ -290,7 +290,7 @@ func TestAClientThatDoesNotReadIsDroppedAndDelaysNobody(t *testing.T) {
 	for i := range 5000 {
 		writes = append(writes, write{uint64(i + 1), 0, "x"})
 	}
-	last := raidstorage.TID(0)
+	last := storage.TID(0)
 	for range 1000 {
 		for i := range writes {
 			writes[i].serial = last
@@ -310,17 +310,17 @@ func TestAClientThatDoesNotReadItsLoadsWaits(t *testing.T) {
 	t.Parallel()
 	s := memstorage.New("mem")
 	fill(t, s, 1, 1<<20)
-	srv := serve(t, zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": s}, SendBufferBytes: 4 << 20, MaxInFlight: 4})
+	srv := serve(t, zeoserver.Config{Storages: map[string]storage.Storage{"1": s}, SendBufferBytes: 4 << 20, MaxInFlight: 4})
 	c, other := srv.connect(t), srv.connect(t)
 	const n = 100
 	go func() {
 		for i := range n {
-			c.w.LoadBefore(zeowire.IntID(int64(i)), 1, raidstorage.MaxTID)
+			c.w.LoadBefore(zeowire.IntID(int64(i)), 1, storage.MaxTID)
 		}
 		c.nc.Write(c.w.Bytes())
 	}()
 	srv.until(t, "loads", func(st zeoserver.Status) bool { return st.Loads > 4 })
-	other.load(1, raidstorage.MaxTID) // others are served
+	other.load(1, storage.MaxTID) // others are served
 	for range n {
 		if m := c.message(); m.Flag == zeowire.Error {
 			t.Fatalf("%v", m.Args)
@@ -331,6 +331,6 @@ func TestAClientThatDoesNotReadItsLoadsWaits(t *testing.T) {
 // readOnly is a storage that refuses changes.
 type readOnly struct{ *memstorage.Storage }
 
-func (r readOnly) Begin(context.Context, raidstorage.Meta) (raidstorage.Txn, error) {
-	return nil, &raidstorage.ReadOnlyError{Storage: r.Name()}
+func (r readOnly) Begin(context.Context, storage.Meta) (storage.Txn, error) {
+	return nil, &storage.ReadOnlyError{Storage: r.Name()}
 }

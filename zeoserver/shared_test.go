@@ -7,9 +7,9 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -22,7 +22,7 @@ func TestBlobsOfASharedDirectory(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := serve(t, zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": s}}).connect(t)
+	c := serve(t, zeoserver.Config{Storages: map[string]storage.Storage{"1": s}}).connect(t)
 	folder, err := s.BlobFolder(1)
 	if err != nil {
 		t.Fatal(err)

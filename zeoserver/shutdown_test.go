@@ -8,9 +8,9 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -45,7 +45,7 @@ func TestShutdownSendsTheAnswerOfACommitBefore(t *testing.T) {
 		s := memstorage.New("mem")
 		defer s.Close()
 		srv, err := zeoserver.New(zeoserver.Config{
-			Storages: map[string]raidstorage.Storage{"1": s}, TempDir: t.TempDir(), Logger: slog.New(slog.DiscardHandler),
+			Storages: map[string]storage.Storage{"1": s}, TempDir: t.TempDir(), Logger: slog.New(slog.DiscardHandler),
 		})
 		if err != nil {
 			t.Fatal(err)

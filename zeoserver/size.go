@@ -6,8 +6,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Each commit tells its client the size of the storage. A storage in this process
@@ -37,7 +37,7 @@ func (st *served) size(ctx context.Context) (objects, bytes int64) {
 }
 
 func (st *served) sizeWithin(ctx context.Context, limit time.Duration) (objects, bytes int64) {
-	sizer, err := raidstorage.Can[raidstorage.Sizer](st.storage)
+	sizer, err := storage.Can[storage.Sizer](st.storage)
 	if err != nil {
 		return 0, 0
 	}

@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // stallStorage is a storage in memory whose calls a test can hold up. Functions are
@@ -15,16 +15,16 @@ import (
 type stallStorage struct {
 	*memstorage.Storage
 	// loaded runs after a load has its result and before it returns.
-	loaded atomic.Pointer[func(oid raidstorage.OID)]
+	loaded atomic.Pointer[func(oid storage.OID)]
 	// finished runs after a finish is done, before it returns, with the tid.
-	finished atomic.Pointer[func(tid raidstorage.TID)]
+	finished atomic.Pointer[func(tid storage.TID)]
 	// finishErr replaces the result of a finish that has been done.
 	finishErr atomic.Pointer[error]
 }
 
 func newStall() *stallStorage { return &stallStorage{Storage: memstorage.New("stall")} }
 
-func (s *stallStorage) LoadBefore(ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
+func (s *stallStorage) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
 	rev, err := s.Storage.LoadBefore(ctx, oid, before)
 	if f := s.loaded.Load(); f != nil {
 		(*f)(oid)
@@ -32,7 +32,7 @@ func (s *stallStorage) LoadBefore(ctx context.Context, oid raidstorage.OID, befo
 	return rev, err
 }
 
-func (s *stallStorage) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
+func (s *stallStorage) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, error) {
 	tx, err := s.Storage.Begin(ctx, meta)
 	if err != nil {
 		return nil, err
@@ -41,11 +41,11 @@ func (s *stallStorage) Begin(ctx context.Context, meta raidstorage.Meta) (raidst
 }
 
 type stallTxn struct {
-	raidstorage.Txn
+	storage.Txn
 	s *stallStorage
 }
 
-func (t *stallTxn) Finish(ctx context.Context) (raidstorage.TID, error) {
+func (t *stallTxn) Finish(ctx context.Context) (storage.TID, error) {
 	tid, err := t.Txn.Finish(ctx)
 	if f := t.s.finished.Load(); f != nil {
 		(*f)(tid)

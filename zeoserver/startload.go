@@ -1,24 +1,24 @@
 package zeoserver
 
 import (
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
-// startedLoad is a load that the storage, a raidstorage.LoadStarter, answers when it can:
+// startedLoad is a load that the storage, a storage.LoadStarter, answers when it can:
 // no goroutine waits for it. Its reply is appended to the outbox by whoever brings the
 // answer, under the outbox's lock, as order.go wants it; what cannot be done without
 // waiting goes on in a goroutine: to load again, to wait for room, to answer an error.
 type startedLoad struct {
 	k      call
-	oid    raidstorage.OID
-	before raidstorage.TID
+	oid    storage.OID
+	before storage.TID
 	mark   uint64
 }
 
 // startLoad begins a load for which there is a slot. False: the storage would have to
 // wait.
-func (c *conn) startLoad(k call, oid raidstorage.OID, before raidstorage.TID) (held raidstorage.LoadSender, begun bool) {
+func (c *conn) startLoad(k call, oid storage.OID, before storage.TID) (held storage.LoadSender, begun bool) {
 	starter := c.store.starter
 	if starter == nil {
 		return nil, false
@@ -32,9 +32,9 @@ func (c *conn) startLoad(k call, oid raidstorage.OID, before raidstorage.TID) (h
 	return nil, false
 }
 
-// Loaded implements raidstorage.LoadAnswer. It may be called after the end of the
+// Loaded implements storage.LoadAnswer. It may be called after the end of the
 // connection, which does not wait for it; then there is nothing to do.
-func (l *startedLoad) Loaded(rev raidstorage.Revision, err error) {
+func (l *startedLoad) Loaded(rev storage.Revision, err error) {
 	c := l.k.c
 	defer c.guard(zeowire.LoadBefore)
 	o := &c.out
@@ -63,5 +63,5 @@ func (l *startedLoad) Loaded(rev raidstorage.Revision, err error) {
 	<-c.slots
 }
 
-// Flush implements raidstorage.LoadAnswer.
+// Flush implements storage.LoadAnswer.
 func (l *startedLoad) Flush() { l.k.c.flushDirect() }

@@ -9,8 +9,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -23,18 +23,18 @@ type startingStorage struct {
 	sent    []int // how many loads left together
 }
 
-var _ raidstorage.LoadStarter = (*startingStorage)(nil)
+var _ storage.LoadStarter = (*startingStorage)(nil)
 
 // Objects whose load is never answered, not begun, and answered with an error.
 const (
-	never   raidstorage.OID = 1000
-	refused raidstorage.OID = 1001
-	broken  raidstorage.OID = 1002
+	never   storage.OID = 1000
+	refused storage.OID = 1001
+	broken  storage.OID = 1002
 )
 
 var errBroken = errors.New("broken")
 
-func (s *startingStorage) StartLoad(oid raidstorage.OID, before raidstorage.TID, to raidstorage.LoadAnswer) (raidstorage.LoadSender, bool) {
+func (s *startingStorage) StartLoad(oid storage.OID, before storage.TID, to storage.LoadAnswer) (storage.LoadSender, bool) {
 	switch oid {
 	case refused:
 		return nil, false
@@ -78,15 +78,15 @@ func TestLoadsThatComeTogetherLeaveTogether(t *testing.T) {
 	srv := serve(t, cfg)
 	c := srv.connect(t)
 	c.commit(write{1, 0, "one"}, write{uint64(refused), 0, "refused"})
-	last := raidstorage.OID(0) // stands for the call lastTransaction
+	last := storage.OID(0) // stands for the call lastTransaction
 	for name, test := range map[string]struct {
-		calls []raidstorage.OID
+		calls []storage.OID
 		want  []int
 	}{
-		"a packet":               {[]raidstorage.OID{1, 1, 1, 1, 1, 1}, []int{6}},
-		"another call":           {[]raidstorage.OID{1, 1, last, 1}, []int{2, 1}},
-		"one that is waited for": {[]raidstorage.OID{1, 1, refused, 1}, []int{2, 1}},
-		"more than slots":        {[]raidstorage.OID{1, 1, 1, 1, 1, 1, 1, 1, 1}, []int{8, 1}},
+		"a packet":               {[]storage.OID{1, 1, 1, 1, 1, 1}, []int{6}},
+		"another call":           {[]storage.OID{1, 1, last, 1}, []int{2, 1}},
+		"one that is waited for": {[]storage.OID{1, 1, refused, 1}, []int{2, 1}},
+		"more than slots":        {[]storage.OID{1, 1, 1, 1, 1, 1, 1, 1, 1}, []int{8, 1}},
 	} {
 		s.mu.Lock()
 		s.sent = nil
@@ -95,7 +95,7 @@ func TestLoadsThatComeTogetherLeaveTogether(t *testing.T) {
 			if o == last {
 				c.send("lastTransaction")
 			} else {
-				c.send("loadBefore", oid(uint64(o)), tid(raidstorage.MaxTID))
+				c.send("loadBefore", oid(uint64(o)), tid(storage.MaxTID))
 			}
 		}
 		c.flush()
@@ -118,7 +118,7 @@ func TestLoadsOfAClientThatLeavesAreSent(t *testing.T) {
 	t.Parallel()
 	s, srv := starting(t)
 	c := srv.connect(t)
-	c.send("loadBefore", oid(1), tid(raidstorage.MaxTID))
+	c.send("loadBefore", oid(1), tid(storage.MaxTID))
 	if err := c.w.Raw([]byte("no message")); err != nil { // ends the connection
 		t.Fatal(err)
 	}
@@ -134,7 +134,7 @@ func TestLoadsOfAClientThatLeavesAreSent(t *testing.T) {
 // panickingSender is a storage with a bug.
 type panickingSender struct{ *startingStorage }
 
-func (s panickingSender) StartLoad(oid raidstorage.OID, before raidstorage.TID, to raidstorage.LoadAnswer) (raidstorage.LoadSender, bool) {
+func (s panickingSender) StartLoad(oid storage.OID, before storage.TID, to storage.LoadAnswer) (storage.LoadSender, bool) {
 	_, begun := s.startingStorage.StartLoad(oid, before, to)
 	return s, begun
 }
@@ -145,11 +145,11 @@ func TestSendLoadsThatPanicsEndsOneConnection(t *testing.T) {
 	t.Parallel()
 	srv := serve(t, serving(panickingSender{&startingStorage{stallStorage: newStall()}}))
 	c, other := srv.connect(t), srv.connect(t)
-	c.send("loadBefore", oid(1), tid(raidstorage.MaxTID))
+	c.send("loadBefore", oid(1), tid(storage.MaxTID))
 	c.flush()
 	c.closed()
 	other.must("lastTransaction")
-	other.send("loadBefore", oid(1), tid(raidstorage.MaxTID)) // sent when the connection ends, by then
+	other.send("loadBefore", oid(1), tid(storage.MaxTID)) // sent when the connection ends, by then
 	if err := other.w.Raw([]byte("no message")); err != nil {
 		t.Fatal(err)
 	}
@@ -188,11 +188,11 @@ func TestLoadsThatAreStarted(t *testing.T) {
 	second := c.commit(write{1, first, "two"})
 	for _, want := range []struct {
 		oid         uint64
-		before      raidstorage.TID
+		before      storage.TID
 		data        string
-		serial, end raidstorage.TID
+		serial, end storage.TID
 	}{
-		{1, second, "one", first, second}, {1, raidstorage.MaxTID, "two", second, 0}, {uint64(refused), raidstorage.MaxTID, "refused", first, 0},
+		{1, second, "one", first, second}, {1, storage.MaxTID, "two", second, 0}, {uint64(refused), storage.MaxTID, "refused", first, 0},
 	} {
 		if data, serial, end := c.load(want.oid, want.before); data != want.data || serial != want.serial || end != want.end {
 			t.Errorf("%d before %v is %q of %v until %v, want %+v", want.oid, want.before, data, serial, end, want)
@@ -201,10 +201,10 @@ func TestLoadsThatAreStarted(t *testing.T) {
 	if v, e := c.call("loadBefore", oid(1), tid(first)); e != nil || !v.IsNone() {
 		t.Errorf("before the first revision there is %v, %v", v, e)
 	}
-	if _, e := c.call("loadBefore", oid(2), tid(raidstorage.MaxTID)); e == nil || e.Class != zeowire.ClassPOSKey {
+	if _, e := c.call("loadBefore", oid(2), tid(storage.MaxTID)); e == nil || e.Class != zeowire.ClassPOSKey {
 		t.Errorf("an object that is not there: %v", e)
 	}
-	if _, e := c.call("loadBefore", oid(uint64(broken)), tid(raidstorage.MaxTID)); e == nil {
+	if _, e := c.call("loadBefore", oid(uint64(broken)), tid(storage.MaxTID)); e == nil {
 		t.Error("a load that failed has no error")
 	}
 }
@@ -215,10 +215,10 @@ func TestStartedLoadsThatAreNeverAnswered(t *testing.T) {
 	_, srv := starting(t)
 	c := srv.connect(t)
 	for range 10 {
-		c.begin("loadBefore", oid(uint64(never)), tid(raidstorage.MaxTID))
+		c.begin("loadBefore", oid(uint64(never)), tid(storage.MaxTID))
 	}
 	first := c.commit(write{1, 0, "one"})
-	if data, serial, _ := c.load(1, raidstorage.MaxTID); data != "one" || serial != first {
+	if data, serial, _ := c.load(1, storage.MaxTID); data != "one" || serial != first {
 		t.Errorf("got %q of %v", data, serial)
 	}
 }
@@ -241,7 +241,7 @@ func TestStartedLoadsOfAClientThatDoesNotRead(t *testing.T) {
 		var w zeowire.Writer
 		w.Encoding = lazy.w.Encoding
 		for i := range loads {
-			if err := w.LoadBefore(zeowire.IntID(int64(5000+i)), raidstorage.OID(1+i%2), raidstorage.MaxTID); err != nil {
+			if err := w.LoadBefore(zeowire.IntID(int64(5000+i)), storage.OID(1+i%2), storage.MaxTID); err != nil {
 				sent <- err
 				return
 			}
@@ -250,7 +250,7 @@ func TestStartedLoadsOfAClientThatDoesNotRead(t *testing.T) {
 		sent <- err
 	}()
 	for range 100 {
-		if data, _, _ := other.load(2, raidstorage.MaxTID); data != "two" {
+		if data, _, _ := other.load(2, storage.MaxTID); data != "two" {
 			t.Fatalf("got %q", data)
 		}
 	}
@@ -276,16 +276,16 @@ func TestStartedLoadsOfAClientThatDoesNotRead(t *testing.T) {
 func BenchmarkStartedLoads(b *testing.B) {
 	for _, way := range []string{"waiting", "started"} {
 		b.Run(way, func(b *testing.B) {
-			var s raidstorage.Storage = newStall()
+			var s storage.Storage = newStall()
 			if way == "started" {
 				s = &startingStorage{stallStorage: newStall()}
 			}
-			srv := serve(b, zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": s}})
+			srv := serve(b, zeoserver.Config{Storages: map[string]storage.Storage{"1": s}})
 			c := srv.connect(b)
 			c.commit(write{1, 0, "one"})
 			b.ReportAllocs()
 			for b.Loop() {
-				c.load(1, raidstorage.MaxTID)
+				c.load(1, storage.MaxTID)
 			}
 		})
 	}

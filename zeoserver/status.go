@@ -4,8 +4,8 @@ import (
 	"encoding/json"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Status is the state of one storage, as reported by the server_status and ruok
@@ -22,7 +22,7 @@ type Status struct {
 	Waiting           int       // votes waiting for the commit lock
 	LockedSince       time.Time // zero unless a client holds the commit lock or blocks others from acquiring it
 	Start             time.Time // when the server started
-	LastTID           raidstorage.TID
+	LastTID           storage.TID
 	Timeout           bool // whether a transaction timeout is configured
 	// LockHolder is the address and label of the client that holds the commit lock, if any.
 	LockHolder string

@@ -10,9 +10,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -32,7 +32,7 @@ func inBubble(t *testing.T, sendBuffer int, f func(*bubble)) {
 		s := memstorage.New("mem")
 		defer s.Close()
 		srv, err := zeoserver.New(zeoserver.Config{
-			Storages: map[string]raidstorage.Storage{"1": s}, SendBufferBytes: sendBuffer,
+			Storages: map[string]storage.Storage{"1": s}, SendBufferBytes: sendBuffer,
 			TempDir: t.TempDir(), Logger: slog.New(slog.DiscardHandler),
 		})
 		if err != nil {
@@ -88,7 +88,7 @@ func (c *countedReads) Read(p []byte) (int, error) {
 
 // heard is what a client was told of, and when.
 type heard struct {
-	tid  raidstorage.TID
+	tid  storage.TID
 	oids []uint64
 	at   time.Time
 }
@@ -191,12 +191,12 @@ func TestAnAnswerBringsWhatWaitsBeforeIt(t *testing.T) {
 			c, _ := b.connect(zeowire.Msgpack, "M5")
 			b.all.Go(func() { c.listen() })
 		}
-		last, mine := raidstorage.TID(0), uint64(1)
+		last, mine := storage.TID(0), uint64(1)
 		ask := []func(){
 			func() { reader.must("ping") },
 			func() { reader.must("lastTransaction") },
 			func() {
-				if _, serial, end := reader.load(1, raidstorage.MaxTID); serial != last || end != 0 {
+				if _, serial, end := reader.load(1, storage.MaxTID); serial != last || end != 0 {
 					t.Errorf("loaded %v until %v, want %v", serial, end, last)
 				}
 			},
@@ -206,7 +206,7 @@ func TestAnAnswerBringsWhatWaitsBeforeIt(t *testing.T) {
 		for i := range 40 {
 			last = writer.commit(write{1, last, "x"})
 			ask[i%len(ask)]()
-			var got []raidstorage.TID
+			var got []storage.TID
 			for _, m := range reader.async {
 				if m.Name == "invalidateTransaction" {
 					tid, _ := invalidationOf(t, m)

@@ -14,9 +14,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -86,7 +86,7 @@ func TestUnixSocketsAndTLS(t *testing.T) {
 		c := shakeHands(t, nc, zeowire.Msgpack)
 		c.must("register", text("1"), zeowire.Bool(false))
 		c.commit(write{uint64(i + 1), 0, "x"})
-		if got, _, _ := c.load(uint64(i+1), raidstorage.MaxTID); got != "x" {
+		if got, _, _ := c.load(uint64(i+1), storage.MaxTID); got != "x" {
 			t.Errorf("loaded %q", got)
 		}
 	}
@@ -121,10 +121,10 @@ func TestAThousandIdleConnections(t *testing.T) {
 // lateNotifier is a storage that tells of transactions when a test wants it.
 type lateNotifier struct {
 	*memstorage.Storage
-	notify func(raidstorage.Invalidation)
+	notify func(storage.Invalidation)
 }
 
-func (l *lateNotifier) Subscribe(notify func(raidstorage.Invalidation)) (cancel func()) {
+func (l *lateNotifier) Subscribe(notify func(storage.Invalidation)) (cancel func()) {
 	l.notify = notify
 	return func() {}
 }
@@ -135,7 +135,7 @@ func TestANotificationThatComesTooLateHasClientsVerify(t *testing.T) {
 	srv := serve(t, serving(s))
 	c := srv.connect(t)
 	last := c.commit(write{1, 0, "x"})
-	s.notify(raidstorage.Invalidation{TID: last - 5, OIDs: []raidstorage.OID{9}})
+	s.notify(storage.Invalidation{TID: last - 5, OIDs: []storage.OID{9}})
 	c.closed()
 	if !strings.Contains(srv.log.String(), "late invalidation") {
 		t.Errorf("log: %s", srv.log)
@@ -148,7 +148,7 @@ func TestANotificationThatComesTooLateHasClientsVerify(t *testing.T) {
 		t.Errorf("the queue answers %v", v)
 	}
 	next := last + 1000
-	s.notify(raidstorage.Invalidation{TID: next, OIDs: []raidstorage.OID{9, 9, 3}})
+	s.notify(storage.Invalidation{TID: next, OIDs: []storage.OID{9, 9, 3}})
 	got, oids := c.invalidated()
 	if got != next || len(oids) != 2 {
 		t.Errorf("invalidated %v %v", got, oids)
@@ -157,7 +157,7 @@ func TestANotificationThatComesTooLateHasClientsVerify(t *testing.T) {
 
 func TestConfigurationFaultsAreToldAtOnce(t *testing.T) {
 	t.Parallel()
-	_, err := zeoserver.New(zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": nil}, MaxConnections: -1, WriteTimeout: -1})
+	_, err := zeoserver.New(zeoserver.Config{Storages: map[string]storage.Storage{"1": nil}, MaxConnections: -1, WriteTimeout: -1})
 	if err == nil {
 		t.Fatal("no error")
 	}

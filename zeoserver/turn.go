@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // turn decides which transaction of a storage commits next: first come, first served.
@@ -36,14 +36,14 @@ type turn struct {
 type place struct {
 	conn     *conn
 	got      chan struct{} // closed when it has the turn, or a promise
-	plans    []raidstorage.Plan
+	plans    []storage.Plan
 	size     int64  // of what it stores
 	ready    bool   // guarded by turn.mu, as all below
 	promised bool   // set before got is closed, and not changed then
 	packs    uint64 // what the storage's Packs was before its promise
 	since    time.Time
-	changes  []raidstorage.OID // as promises knows them
-	many     bool              // they are too many to be there
+	changes  []storage.OID // as promises knows them
+	many     bool          // they are too many to be there
 }
 
 // has tells whether the transaction has its turn, or a promise.
@@ -91,7 +91,7 @@ func (q *turn) wait(ctx context.Context, p *place) error {
 
 // pass follows the vote of p, as its finish begins: the next one may vote. changed are the
 // objects that others cannot have until p has ended.
-func (q *turn) pass(p *place, changed []raidstorage.OID) {
+func (q *turn) pass(p *place, changed []storage.OID) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if p.promised {

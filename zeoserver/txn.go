@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // txnState is where a client's transaction is.
@@ -29,7 +29,7 @@ const (
 type txn struct {
 	c    *conn
 	id   zeowire.Value // as the client calls it
-	meta raidstorage.Meta
+	meta storage.Meta
 	log  opLog // the reader's while staging or resolving, else the goroutine's that votes or ends
 	// refusal is why the vote will fail, see refuse.go; the reader's.
 	refusal error
@@ -47,10 +47,10 @@ type txn struct {
 
 	// Of the goroutine that votes, then of the one that ends the transaction.
 	votes   int
-	tx      raidstorage.Txn // of the storage, once voted
-	vote    raidstorage.Vote
-	changed []raidstorage.OID
-	merged  []raidstorage.OID // whose conflicts the server has merged, in any order
+	tx      storage.Txn // of the storage, once voted
+	vote    storage.Vote
+	changed []storage.OID
+	merged  []storage.OID // whose conflicts the server has merged, in any order
 	ticket  *ticket
 }
 
@@ -137,15 +137,15 @@ const (
 
 // metaOf reads the arguments of tpc_begin: id, user, description, extension, tid and
 // status.
-func metaOf(args *arguments, enc zeowire.Encoding) (raidstorage.Meta, error) {
+func metaOf(args *arguments, enc zeowire.Encoding) (storage.Meta, error) {
 	if n := max(len(args.bytes(1)), len(args.bytes(2))); n > maxMeta {
-		return raidstorage.Meta{}, fmt.Errorf("user or description of %d bytes is too long: at most %d are allowed", n, maxMeta)
+		return storage.Meta{}, fmt.Errorf("user or description of %d bytes is too long: at most %d are allowed", n, maxMeta)
 	}
-	meta := raidstorage.Meta{
+	meta := storage.Meta{
 		User:        bytes.Clone(args.bytes(1)),
 		Description: bytes.Clone(args.bytes(2)),
 		TID:         args.tidOr(4, 0),
-		Status:      raidstorage.StatusNormal,
+		Status:      storage.StatusNormal,
 		Python2:     enc == zeowire.Pickle2,
 	}
 	if args.has(5) {
@@ -153,7 +153,7 @@ func metaOf(args *arguments, enc zeowire.Encoding) (raidstorage.Meta, error) {
 		if len(status) != 1 {
 			args.wrong(5, "a transaction status")
 		} else {
-			meta.Status = raidstorage.TxnStatus(status[0])
+			meta.Status = storage.TxnStatus(status[0])
 		}
 	}
 	pairs, ok := args.at(3).Pairs()
@@ -162,7 +162,7 @@ func metaOf(args *arguments, enc zeowire.Encoding) (raidstorage.Meta, error) {
 		args.wrong(3, "a dict")
 	}
 	if args.err != nil {
-		return raidstorage.Meta{}, args.err
+		return storage.Meta{}, args.err
 	}
 	if len(pickled) > 0 {
 		meta.Extension = bytes.Clone(pickled)
@@ -170,12 +170,12 @@ func metaOf(args *arguments, enc zeowire.Encoding) (raidstorage.Meta, error) {
 	if len(pairs) > 0 {
 		ext, err := zeowire.AppendPickleAs(enc, nil, args.at(3))
 		if err != nil {
-			return raidstorage.Meta{}, fmt.Errorf("extension: %w", err)
+			return storage.Meta{}, fmt.Errorf("extension: %w", err)
 		}
 		meta.Extension = ext
 	}
 	if n := len(meta.Extension); n > maxMeta {
-		return raidstorage.Meta{}, fmt.Errorf("extension of %d bytes is too long: at most %d are allowed", n, maxMeta)
+		return storage.Meta{}, fmt.Errorf("extension of %d bytes is too long: at most %d are allowed", n, maxMeta)
 	}
 	return meta, nil
 }

@@ -7,13 +7,13 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // extension is the dict that a transaction's pickled extension holds, empty if it is
 // none or has in it what only Python can make: ZEO's FileStorage does the same.
-func (c *conn) extension(meta raidstorage.Meta) zeowire.Value {
+func (c *conn) extension(meta storage.Meta) zeowire.Value {
 	if len(meta.Extension) == 0 {
 		return zeowire.Dict()
 	}
@@ -46,7 +46,7 @@ func (c *conn) sendable(dict zeowire.Value) zeowire.Value {
 }
 
 // iterated is the extension of a transaction that is iterated over, perhaps to be copied.
-func (c *conn) iterated(meta raidstorage.Meta) zeowire.Value {
+func (c *conn) iterated(meta storage.Meta) zeowire.Value {
 	dict := c.extension(meta)
 	if dict.ReadBy(c.encoding, false) {
 		return dict
@@ -58,7 +58,7 @@ func (c *conn) iterated(meta raidstorage.Meta) zeowire.Value {
 
 // describe makes the dict of an undo log or a history: ext, then the entries.
 // override says whether an extension's key wins over ours, as in undo logs.
-func (c *conn) describe(meta raidstorage.Meta, override bool, own ...zeowire.Pair) zeowire.Value {
+func (c *conn) describe(meta storage.Meta, override bool, own ...zeowire.Pair) zeowire.Value {
 	dict := c.sendable(c.extension(meta))
 	ext, _ := dict.Pairs()
 	if len(ext) == 0 {
@@ -96,14 +96,14 @@ func (c *conn) history(k call, args *arguments) error {
 	})
 }
 
-func (c *conn) listHistory(oid raidstorage.OID, limit int) (latest, error) {
-	h, err := raidstorage.Can[raidstorage.Historian](c.store.storage)
+func (c *conn) listHistory(oid storage.OID, limit int) (latest, error) {
+	h, err := storage.Can[storage.Historian](c.store.storage)
 	if err != nil {
 		return latest{}, err
 	}
 	infos, err := h.History(c.dead, oid, limit)
 	items := make([]zeowire.Value, 0, len(infos))
-	var serial raidstorage.TID
+	var serial storage.TID
 	for _, i := range infos {
 		serial = max(serial, i.TID)
 		items = append(items, c.describe(i.Meta, false,
@@ -147,7 +147,7 @@ func (c *conn) undoInfo(k call, args *arguments) error {
 		limit = -last
 	}
 	return c.slow.add(k.method, func() {
-		u, err := raidstorage.Can[raidstorage.Undoer](c.store.storage)
+		u, err := storage.Can[storage.Undoer](c.store.storage)
 		if err != nil { // as ZEO answers for a storage that cannot undo
 			k.replyWhenRoom(zeowire.Tuple())
 			return
@@ -162,13 +162,13 @@ func (c *conn) undoInfo(k call, args *arguments) error {
 	})
 }
 
-func (c *conn) listUndo(ctx context.Context, u raidstorage.Undoer, skip, limit int, spec []zeowire.Value) (zeowire.Value, error) {
+func (c *conn) listUndo(ctx context.Context, u storage.Undoer, skip, limit int, spec []zeowire.Value) (zeowire.Value, error) {
 	if limit == 0 {
 		return zeowire.List(), nil
 	}
-	var match func(raidstorage.TxnInfo) bool
+	var match func(storage.TxnInfo) bool
 	if len(spec) > 0 {
-		match = func(i raidstorage.TxnInfo) bool { return matches(c.undoEntry(i), spec) }
+		match = func(i storage.TxnInfo) bool { return matches(c.undoEntry(i), spec) }
 	}
 	infos, err := u.UndoLog(ctx, skip, limit, match)
 	if err != nil {
@@ -181,7 +181,7 @@ func (c *conn) listUndo(ctx context.Context, u raidstorage.Undoer, skip, limit i
 	return zeowire.List(items...), nil
 }
 
-func (c *conn) undoEntry(i raidstorage.TxnInfo) zeowire.Value {
+func (c *conn) undoEntry(i storage.TxnInfo) zeowire.Value {
 	return c.describe(i.Meta, true,
 		zeowire.Entry("id", zeowire.UndoID(i.TID)),
 		zeowire.Entry("time", zeowire.Float(epoch(i.TID.Time()))),

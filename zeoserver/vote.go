@@ -5,8 +5,8 @@ import (
 	"errors"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // The vote of a transaction and its end. Votes and finishes wait, so each runs in a
@@ -203,19 +203,19 @@ func (t *txn) mayBeFirst(ctx context.Context) error {
 // refused counts conflicts, and says what the client gets of a vote that failed: the
 // conflicts that it may resolve, or an error. Neither: all were merged, so vote again.
 func (t *txn) refused(ctx context.Context, err error) ([]zeowire.Value, error) {
-	if raidstorage.Classify(err) != raidstorage.ClassAnswer {
+	if storage.Classify(err) != storage.ClassAnswer {
 		return nil, err
 	}
-	if _, ok := errors.AsType[*raidstorage.ReadConflictError](err); ok {
+	if _, ok := errors.AsType[*storage.ReadConflictError](err); ok {
 		t.c.store.stats.conflicts.Add(1)
 	}
-	if undo, ok := errors.AsType[*raidstorage.UndoError](err); ok {
+	if undo, ok := errors.AsType[*storage.UndoError](err); ok {
 		if merged, err := t.mergeUndo(ctx, undo); merged || err != nil {
 			return nil, err
 		}
 		return nil, t.c.store.undoError(ctx, undo)
 	}
-	conflict, ok := errors.AsType[*raidstorage.ConflictError](err)
+	conflict, ok := errors.AsType[*storage.ConflictError](err)
 	if !ok {
 		return nil, err
 	}

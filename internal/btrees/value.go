@@ -7,8 +7,8 @@ import (
 	"strconv"
 	"unicode/utf8"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/pickle"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // kind is what a value is in Python.
@@ -140,7 +140,7 @@ func isASCII(b []byte) bool {
 
 // oid returns the object that a strong reference within the database leads to: its
 // persistent id is an oid, or an oid and a class.
-func (v *value) oid() (raidstorage.OID, bool) {
+func (v *value) oid() (storage.OID, bool) {
 	if v.kind != kindReference {
 		return 0, false
 	}
@@ -151,7 +151,7 @@ func (v *value) oid() (raidstorage.OID, bool) {
 	if id.kind != kindBytes && id.kind != kindString {
 		return 0, false
 	}
-	oid, err := raidstorage.OIDFromBytes(id.text)
+	oid, err := storage.OIDFromBytes(id.text)
 	return oid, err == nil
 }
 

@@ -12,8 +12,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Target is the server to measure.
@@ -58,7 +58,7 @@ func (r Result) PerSecond() float64 { return float64(r.Operations) / r.Elapsed.S
 
 // Objects is a set of objects at the server, with the last serials.
 type Objects struct {
-	oids []raidstorage.OID
+	oids []storage.OID
 }
 
 // Populate commits n new objects with records of recordBytes bytes, for loads to read.
@@ -91,10 +91,10 @@ func Populate(ctx context.Context, target Target, n, recordBytes int) (*Objects,
 // duration, but for a server that needs seconds for an operation.
 func Run(ctx context.Context, target Target, objects *Objects, work Work) (Result, error) {
 	if work.Connections < 1 || work.InFlight < 1 || work.Duration <= 0 || work.Writes < 0 || work.Loads < 0 || work.RecordBytes < 0 {
-		return Result{}, &raidstorage.InvalidError{Reason: fmt.Sprintf("invalid workload: %+v", work)}
+		return Result{}, &storage.InvalidError{Reason: fmt.Sprintf("invalid workload: %+v", work)}
 	}
 	if (work.Writes == 0 || work.Loads > 0) && (objects == nil || len(objects.oids) == 0) {
-		return Result{}, &raidstorage.InvalidError{Reason: "no objects to load"}
+		return Result{}, &storage.InvalidError{Reason: "no objects to load"}
 	}
 	clients := make([]client, work.Connections)
 	conns, err := connect(ctx, target, work.Connections, func(i int, c *conn) error {

@@ -9,10 +9,10 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/loadgen"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -26,9 +26,9 @@ func serve(t *testing.T, network, address string) (*zeoserver.Server, *memstorag
 	return server, s, address
 }
 
-func serveStorage(t *testing.T, network, address string, s raidstorage.Storage) (*zeoserver.Server, string) {
+func serveStorage(t *testing.T, network, address string, s storage.Storage) (*zeoserver.Server, string) {
 	t.Helper()
-	server, err := zeoserver.New(zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": s}})
+	server, err := zeoserver.New(zeoserver.Config{Storages: map[string]storage.Storage{"1": s}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -118,7 +118,7 @@ func TestWhatCannotBeMeasured(t *testing.T) {
 		"no connections": {InFlight: 1, Duration: time.Millisecond}, "nothing in flight": {Connections: 1, Duration: time.Millisecond},
 		"no time": {Connections: 1, InFlight: 1}, "no objects": good,
 	} {
-		var invalid *raidstorage.InvalidError
+		var invalid *storage.InvalidError
 		if _, err := loadgen.Run(t.Context(), target, nil, bad); !errors.As(err, &invalid) {
 			t.Errorf("%s: %v", name, err)
 		}

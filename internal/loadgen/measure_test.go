@@ -10,20 +10,20 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/loadgen"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // slow is a storage in which one load takes a while, and the others do not return.
 type slow struct {
-	raidstorage.Storage
+	storage.Storage
 	loads    atomic.Int64
 	takes    time.Duration
 	released chan struct{}
 }
 
-func (s *slow) LoadBefore(ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
+func (s *slow) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
 	var ready <-chan time.Time
 	if s.loads.Add(1) == 1 {
 		ready = time.After(s.takes)
@@ -37,12 +37,12 @@ func (s *slow) LoadBefore(ctx context.Context, oid raidstorage.OID, before raids
 
 // one is a storage in which one load does not return.
 type one struct {
-	raidstorage.Storage
+	storage.Storage
 	loads    atomic.Int64
 	released chan struct{}
 }
 
-func (s *one) LoadBefore(ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
+func (s *one) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
 	if s.loads.Add(1) == 50 {
 		<-s.released
 	}

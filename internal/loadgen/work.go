@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // client is a connection and what it is for. It never waits by itself, so that few threads can
@@ -59,7 +59,7 @@ func (c client) work(until time.Time) error {
 
 // reads chooses the objects to load.
 type reads struct {
-	oids []raidstorage.OID
+	oids []storage.OID
 	next int
 }
 
@@ -67,7 +67,7 @@ type reads struct {
 func (r *reads) write(c *conn, id int64) error {
 	oid := r.oids[r.next%len(r.oids)]
 	r.next += 7 // not in the order in which they were stored
-	return c.out.LoadBefore(zeowire.IntID(id), oid, raidstorage.MaxTID)
+	return c.out.LoadBefore(zeowire.IntID(id), oid, storage.MaxTID)
 }
 
 // loader loads objects. Each of its requests has the number of its place as id.
@@ -112,8 +112,8 @@ func (l *loader) answer(id zeowire.ID, _ zeowire.Value, now time.Time, more bool
 type writer struct {
 	*conn
 	data   []byte
-	oids   []raidstorage.OID
-	serial raidstorage.TID // of all of them
+	oids   []storage.OID
+	serial storage.TID // of all of them
 	txns   int64
 
 	loads  int // before each transaction

@@ -4,8 +4,8 @@ import (
 	"errors"
 	"strconv"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/pickle"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // kind is what the machine knows about a value.
@@ -61,7 +61,7 @@ type machine struct {
 	memoLen uint32 // used slots
 	nodes   []node
 	scratch []byte
-	refs    []raidstorage.OID
+	refs    []storage.OID
 	anyID   bool // persistent ids are not looked at
 
 	// First places of the slices above: enough for usual records.

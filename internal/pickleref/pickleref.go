@@ -27,7 +27,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Error says that a record is not two well-formed pickles, or has a persistent id
@@ -45,7 +45,7 @@ func (e *Error) Error() string {
 // of the pickle, an oid as often as it occurs, and returns the extended slice. On
 // an *Error the slice is as far as it came. Memory is bounded by a small multiple
 // of the record's length. What follows the second pickle is ignored, as ZODB does.
-func References(dst []raidstorage.OID, record []byte) ([]raidstorage.OID, error) {
+func References(dst []storage.OID, record []byte) ([]storage.OID, error) {
 	var s Scanner
 	return s.References(dst, record)
 }
@@ -55,7 +55,7 @@ func References(dst []raidstorage.OID, record []byte) ([]raidstorage.OID, error)
 type Scanner struct{ m machine }
 
 // References is like the function [References].
-func (s *Scanner) References(dst []raidstorage.OID, record []byte) ([]raidstorage.OID, error) {
+func (s *Scanner) References(dst []storage.OID, record []byte) ([]storage.OID, error) {
 	m := &s.m
 	if err := m.init(record); err != nil {
 		return dst, err

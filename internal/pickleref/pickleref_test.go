@@ -13,14 +13,14 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // golden is a line of testdata/records.txt, which testdata/make.py writes.
 type golden struct {
 	name, class string
-	oids        []raidstorage.OID
+	oids        []storage.OID
 	blob        bool
 	record      []byte
 }
@@ -39,7 +39,7 @@ func readGolden(t testing.TB) []golden {
 			if shown == "" {
 				continue
 			}
-			oid, err := raidstorage.ParseOID(shown)
+			oid, err := storage.ParseOID(shown)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -79,7 +79,7 @@ func TestRecordsAreReadAsZODBReadsThem(t *testing.T) {
 func TestOidsInOldSpellings(t *testing.T) {
 	t.Parallel()
 	const class = "cmodule\nName\n."
-	const want = raidstorage.OID(0x0001027fff410a5c)
+	const want = storage.OID(0x0001027fff410a5c)
 	for name, state := range map[string]string{
 		"STRING":                        `S'\x00\x01\x02\x7f\xffA\n\\'` + "\nQ.",
 		"STRING in double quotes":       `S"\x00\x01\x02\x7f\xffA\n\\"` + "\nQ.",
@@ -137,8 +137,8 @@ func TestMalformedRecordsAreErrorsThatSayWhere(t *testing.T) {
 
 func TestReferencesAppends(t *testing.T) {
 	t.Parallel()
-	oids, err := References([]raidstorage.OID{7}, []byte("N.U\x08\x00\x00\x00\x00\x00\x00\x00\x09Q."))
-	if diff := cmp.Diff(oids, []raidstorage.OID{7, 9}); diff != "" || err != nil {
+	oids, err := References([]storage.OID{7}, []byte("N.U\x08\x00\x00\x00\x00\x00\x00\x00\x09Q."))
+	if diff := cmp.Diff(oids, []storage.OID{7, 9}); diff != "" || err != nil {
 		t.Fatalf("error %v, (-got +want):\n%s", err, diff)
 	}
 }
@@ -176,7 +176,7 @@ func BenchmarkReferences(b *testing.B) {
 		if g.name != "written, root" {
 			continue
 		}
-		dst := make([]raidstorage.OID, 0, len(g.oids))
+		dst := make([]storage.OID, 0, len(g.oids))
 		b.SetBytes(int64(len(g.record)))
 		b.ReportAllocs()
 		for b.Loop() {
@@ -193,7 +193,7 @@ func BenchmarkScanner(b *testing.B) {
 			continue
 		}
 		var s Scanner
-		dst := make([]raidstorage.OID, 0, len(g.oids))
+		dst := make([]storage.OID, 0, len(g.oids))
 		b.SetBytes(int64(len(g.record)))
 		b.ReportAllocs()
 		for b.Loop() {

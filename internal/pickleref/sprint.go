@@ -3,8 +3,8 @@ package pickleref
 import (
 	"encoding/binary"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/pickle"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // sprint runs the opcodes that nearly all of a record consists of, as step does, but
@@ -97,7 +97,7 @@ func (m *machine) quickReference(id value) bool {
 	if id.kind != kindBytes || id.end-id.start != 8 {
 		return false
 	}
-	m.refs = append(m.refs, raidstorage.OID(binary.BigEndian.Uint64(m.record[id.start:])))
+	m.refs = append(m.refs, storage.OID(binary.BigEndian.Uint64(m.record[id.start:])))
 	return true
 }
 

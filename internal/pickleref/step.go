@@ -6,8 +6,8 @@ import (
 	"strconv"
 	"unicode/utf8"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/pickle"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // maxProtocol is the highest pickle protocol there is.
@@ -255,6 +255,6 @@ func (m *machine) persistent(in pickle.Instruction) error {
 	if len(oid) != 8 {
 		return m.fail("oid is not 8 bytes long")
 	}
-	m.refs = append(m.refs, raidstorage.OID(binary.BigEndian.Uint64(oid)))
+	m.refs = append(m.refs, storage.OID(binary.BigEndian.Uint64(oid)))
 	return m.push(value{})
 }

@@ -1,8 +1,6 @@
 package zeowire
 
-import (
-	"github.com/zeoraid/raidstorage"
-)
+import "github.com/zeoraid/raidstorage/storage"
 
 // The class paths of exceptions that ZEO's client rebuilds, and others that servers
 // send.
@@ -85,10 +83,10 @@ func exceptionOf(v Value) (*Exception, bool) {
 }
 
 // POSKeyError says that an object has no such revision.
-func POSKeyError(oid raidstorage.OID) *Exception { return NewException(ClassPOSKey, OID(oid)) }
+func POSKeyError(oid storage.OID) *Exception { return NewException(ClassPOSKey, OID(oid)) }
 
 // NoBlobError is the POSKeyError of a blob that is missing.
-func NoBlobError(oid raidstorage.OID, tid raidstorage.TID) *Exception {
+func NoBlobError(oid storage.OID, tid storage.TID) *Exception {
 	return NewException(ClassPOSKey, Text("No blob file"), OID(oid), TID(tid))
 }
 
@@ -109,10 +107,10 @@ func ValueError(text string) *Exception { return NewException(ClassValueError, T
 
 // Conflict is what the two kinds of conflict errors tell.
 type Conflict struct {
-	OID       raidstorage.OID
+	OID       storage.OID
 	ClassName string // of the object, empty if unknown
-	Committed raidstorage.TID
-	Read      raidstorage.TID
+	Committed storage.TID
+	Read      storage.TID
 }
 
 // ConflictError says that an object was changed since it was read.
@@ -158,7 +156,7 @@ func (e *Exception) Conflict() (c Conflict, ok bool) {
 
 // UndoFailure is one object that an undo could not undo.
 type UndoFailure struct {
-	OID    raidstorage.OID
+	OID    storage.OID
 	Reason string
 }
 

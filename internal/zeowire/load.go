@@ -3,7 +3,7 @@ package zeowire
 import (
 	"encoding/binary"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Most of what a server gets are calls of loadBefore, which ZEO's client writes in one way
@@ -55,6 +55,6 @@ func (d *Decoder) loadCall(body []byte) (Message, bool) {
 	d.clear()
 	items := d.room(2)
 	items[0], items[1] = Bytes(args[0]), Bytes(args[1])
-	id := LoadID(raidstorage.OID(binary.BigEndian.Uint64(oid)), raidstorage.TID(binary.BigEndian.Uint64(tid)))
+	id := LoadID(storage.OID(binary.BigEndian.Uint64(oid)), storage.TID(binary.BigEndian.Uint64(tid)))
 	return Message{ID: id, Name: LoadBefore, Args: Tuple(items...)}, true
 }

@@ -39,7 +39,7 @@ func TestLoadsAreDecodedAsAllOthers(t *testing.T) {
 		if m, err := short.Message(usual); err != nil || m.Name != zeowire.LoadBefore || m.ID != zeowire.LoadID(0x0102030405060708, tid) {
 			t.Errorf("%v: %v, %v", enc, m, err)
 		}
-		short.MaxBytes = len(usual) / 4
+		short.MaxBytes = int64(len(usual) / 4)
 		if _, err := short.Message(usual); err == nil {
 			t.Errorf("%v: a limit does not hold", enc)
 		}

@@ -5,7 +5,7 @@ import (
 	"strconv"
 	"unsafe"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // ID identifies a call, so that its reply finds it. It is opaque to the server, which
@@ -33,7 +33,7 @@ const KeepAliveID = -1
 func IntID(n int64) ID { return ID{n: uint64(n)} }
 
 // LoadID is the id that ZEO's client gives to a loadBefore call.
-func LoadID(oid raidstorage.OID, tid raidstorage.TID) ID {
+func LoadID(oid storage.OID, tid storage.TID) ID {
 	return ID{kind: idPair, n: uint64(oid), m: uint64(tid)}
 }
 
@@ -46,7 +46,7 @@ func (id ID) String() string {
 	case idInt:
 		return strconv.FormatInt(int64(id.n), 10)
 	case idPair:
-		return "(" + raidstorage.OID(id.n).String() + ", " + raidstorage.TID(id.m).String() + ")"
+		return "(" + storage.OID(id.n).String() + ", " + storage.TID(id.m).String() + ")"
 	}
 	return id.value().String()
 }
@@ -82,7 +82,7 @@ func (id ID) value() Value {
 	case idInt:
 		return Int(int64(id.n))
 	case idPair:
-		return Tuple(OID(raidstorage.OID(id.n)), TID(raidstorage.TID(id.m)))
+		return Tuple(OID(storage.OID(id.n)), TID(storage.TID(id.m)))
 	}
 	v, err := (&Decoder{Encoding: Pickle}).Value([]byte(id.rest))
 	if err != nil {

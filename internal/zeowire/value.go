@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Kind is the type of a Value.
@@ -70,10 +70,10 @@ func Text(s string) Value { return Value{kind: KindText, data: []byte(s)} }
 func Bytes(b []byte) Value { return Value{kind: KindBytes, data: b} }
 
 // OID makes the 8 bytes of an oid.
-func OID(oid raidstorage.OID) Value { b := oid.Bytes(); return Bytes(b[:]) }
+func OID(oid storage.OID) Value { b := oid.Bytes(); return Bytes(b[:]) }
 
 // TID makes the 8 bytes of a tid.
-func TID(tid raidstorage.TID) Value { b := tid.Bytes(); return Bytes(b[:]) }
+func TID(tid storage.TID) Value { b := tid.Bytes(); return Bytes(b[:]) }
 
 // Tuple makes a tuple that shares items.
 func Tuple(items ...Value) Value { return Value{kind: KindTuple, items: items} }
@@ -155,18 +155,18 @@ func (v Value) Bytes() (b []byte, ok bool) {
 }
 
 // OID returns the oid that 8 bytes are.
-func (v Value) OID() (raidstorage.OID, bool) {
+func (v Value) OID() (storage.OID, bool) {
 	if !v.bytesToo() || len(v.data) != 8 {
 		return 0, false
 	}
-	oid, err := raidstorage.OIDFromBytes(v.data)
+	oid, err := storage.OIDFromBytes(v.data)
 	return oid, err == nil
 }
 
 // TID returns the tid that 8 bytes are.
-func (v Value) TID() (raidstorage.TID, bool) {
+func (v Value) TID() (storage.TID, bool) {
 	oid, ok := v.OID()
-	return raidstorage.TID(oid), ok
+	return storage.TID(oid), ok
 }
 
 // Items returns the items of a tuple or list, which are shared: the encodings cannot
@@ -314,17 +314,17 @@ func writeItems(b *strings.Builder, open, end string, items []Value, colons int)
 }
 
 // UndoID returns the id of a transaction in undo logs: its tid in base64.
-func UndoID(tid raidstorage.TID) Value {
+func UndoID(tid storage.TID) Value {
 	b := tid.Bytes()
 	return Bytes(base64.StdEncoding.AppendEncode(nil, b[:]))
 }
 
 // ParseUndoID is the inverse of [UndoID]. It ignores white space around the id.
-func ParseUndoID(id []byte) (raidstorage.TID, bool) {
+func ParseUndoID(id []byte) (storage.TID, bool) {
 	b, err := base64.StdEncoding.AppendDecode(nil, bytes.TrimSpace(id))
 	if err != nil {
 		return 0, false
 	}
-	tid, err := raidstorage.TIDFromBytes(b)
+	tid, err := storage.TIDFromBytes(b)
 	return tid, err == nil
 }

@@ -4,8 +4,8 @@ import (
 	"encoding/binary"
 	"math"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/pickle"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Writer builds frames, any number of them one after the other, in a buffer that is
@@ -70,7 +70,7 @@ func (w *Writer) frame(dst []byte, err error) error {
 }
 
 // LoadBefore appends the call loadBefore(oid, tid), tid being exclusive.
-func (w *Writer) LoadBefore(id ID, oid raidstorage.OID, tid raidstorage.TID) error {
+func (w *Writer) LoadBefore(id ID, oid storage.OID, tid storage.TID) error {
 	p := w.begin(4)
 	p.id(id)
 	p.bool(false)
@@ -84,7 +84,7 @@ func (w *Writer) LoadBefore(id ID, oid raidstorage.OID, tid raidstorage.TID) err
 
 // LoadReply appends the reply to loadBefore: the record with its serial, and the tid
 // of the next revision, 0 if the record is current.
-func (w *Writer) LoadReply(id ID, data []byte, serial, end raidstorage.TID) error {
+func (w *Writer) LoadReply(id ID, data []byte, serial, end storage.TID) error {
 	if int64(len(data)) > maxFrameLength {
 		return &FrameError{Length: int64(len(data)), Limit: maxFrameLength}
 	}
@@ -106,7 +106,7 @@ func (w *Writer) LoadReply(id ID, data []byte, serial, end raidstorage.TID) erro
 
 // StoreA appends the async call storea(oid, serial, data, txn), serial being the
 // revision that was read, 0 for a new object.
-func (w *Writer) StoreA(oid raidstorage.OID, serial raidstorage.TID, data []byte, txn int64) error {
+func (w *Writer) StoreA(oid storage.OID, serial storage.TID, data []byte, txn int64) error {
 	if int64(len(data)) > maxFrameLength {
 		return &FrameError{Length: int64(len(data)), Limit: maxFrameLength}
 	}
@@ -124,7 +124,7 @@ func (w *Writer) StoreA(oid raidstorage.OID, serial raidstorage.TID, data []byte
 }
 
 // InvalidateTransaction appends the async call invalidateTransaction(tid, oids).
-func (w *Writer) InvalidateTransaction(tid raidstorage.TID, oids []raidstorage.OID) error {
+func (w *Writer) InvalidateTransaction(tid storage.TID, oids []storage.OID) error {
 	if int64(len(oids)) > math.MaxUint32/10 { // each takes 10 bytes
 		return &FrameError{Length: 10 * int64(len(oids)), Limit: maxFrameLength}
 	}
@@ -285,7 +285,7 @@ func (p *appender) eight(v uint64) {
 }
 
 // oids appends a list of oids.
-func (p *appender) oids(oids []raidstorage.OID) {
+func (p *appender) oids(oids []storage.OID) {
 	if !p.pickle {
 		p.dst = appendMsgpackArrayHeader(p.dst, len(oids))
 		for _, oid := range oids {

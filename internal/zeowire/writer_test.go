@@ -4,15 +4,15 @@ import (
 	"bytes"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 const (
-	oid  raidstorage.OID = 1
-	tid  raidstorage.TID = 0x03fb7b0000000000
-	tid2 raidstorage.TID = 0x03fb7b01000000ff
-	txn                  = 140234567890123
+	oid  storage.OID = 1
+	tid  storage.TID = 0x03fb7b0000000000
+	tid2 storage.TID = 0x03fb7b01000000ff
+	txn              = 140234567890123
 )
 
 func encodings() []zeowire.Encoding { return []zeowire.Encoding{zeowire.Pickle, zeowire.Msgpack} }
@@ -25,8 +25,8 @@ type hot struct {
 	same  zeowire.Message
 }
 
-func hots(data []byte, oids []raidstorage.OID) []hot {
-	id := zeowire.LoadID(oid, raidstorage.MaxTID)
+func hots(data []byte, oids []storage.OID) []hot {
+	id := zeowire.LoadID(oid, storage.MaxTID)
 	var list []zeowire.Value
 	for _, oid := range oids {
 		list = append(list, zeowire.OID(oid))
@@ -34,8 +34,8 @@ func hots(data []byte, oids []raidstorage.OID) []hot {
 	load := zeowire.Tuple(zeowire.Bytes(data), zeowire.TID(tid), zeowire.None())
 	old := zeowire.Tuple(zeowire.Bytes(data), zeowire.TID(tid), zeowire.TID(tid2))
 	return []hot{
-		{"loadBefore", func(w *zeowire.Writer) error { return w.LoadBefore(id, oid, raidstorage.MaxTID) },
-			zeowire.Call(id, zeowire.LoadBefore, zeowire.OID(oid), zeowire.TID(raidstorage.MaxTID))},
+		{"loadBefore", func(w *zeowire.Writer) error { return w.LoadBefore(id, oid, storage.MaxTID) },
+			zeowire.Call(id, zeowire.LoadBefore, zeowire.OID(oid), zeowire.TID(storage.MaxTID))},
 		{"loadBefore numbered", func(w *zeowire.Writer) error { return w.LoadBefore(zeowire.IntID(70000), oid, tid) },
 			zeowire.Call(zeowire.IntID(70000), zeowire.LoadBefore, zeowire.OID(oid), zeowire.TID(tid))},
 		{"reply", func(w *zeowire.Writer) error { return w.LoadReply(id, data, tid, 0) }, zeowire.ValueReply(id, load)},
@@ -51,7 +51,7 @@ func TestHotMessagesAreWrittenAsAllOthers(t *testing.T) {
 	t.Parallel()
 	for _, enc := range encodings() {
 		for _, n := range []int{0, 1, 2, 15, 16, 255, 256, 1000, 1001, 65535, 65536} {
-			for _, h := range hots(make([]byte, n), make([]raidstorage.OID, n)) {
+			for _, h := range hots(make([]byte, n), make([]storage.OID, n)) {
 				got, want := zeowire.Writer{Encoding: enc}, zeowire.Writer{Encoding: enc}
 				if err := h.write(&got); err != nil {
 					t.Fatal(err)
@@ -70,7 +70,7 @@ func TestHotMessagesAreWrittenAsAllOthers(t *testing.T) {
 func TestHotMessagesAllocateNothing(t *testing.T) {
 	for _, enc := range encodings() { // not parallel: AllocsPerRun counts those of all goroutines
 		w := zeowire.Writer{Encoding: enc}
-		for _, h := range hots(make([]byte, 1500), make([]raidstorage.OID, 1500)) {
+		for _, h := range hots(make([]byte, 1500), make([]storage.OID, 1500)) {
 			if n := testing.AllocsPerRun(100, func() {
 				w.Reset()
 				if err := h.write(&w); err != nil {
@@ -115,7 +115,7 @@ func TestAWriterKeepsEarlierFramesWhenAMessageCannotBeWritten(t *testing.T) {
 func BenchmarkWrite(b *testing.B) {
 	for _, enc := range encodings() {
 		w := zeowire.Writer{Encoding: enc}
-		for _, h := range hots(make([]byte, 300), make([]raidstorage.OID, 20)) {
+		for _, h := range hots(make([]byte, 300), make([]storage.OID, 20)) {
 			b.Run(enc.String()+"/"+h.name, func(b *testing.B) {
 				b.ReportAllocs()
 				for b.Loop() {
@@ -134,7 +134,7 @@ func BenchmarkWrite(b *testing.B) {
 func BenchmarkDecode(b *testing.B) {
 	for _, enc := range encodings() {
 		d := zeowire.Decoder{Encoding: enc}
-		for _, h := range hots(make([]byte, 300), make([]raidstorage.OID, 20)) {
+		for _, h := range hots(make([]byte, 300), make([]storage.OID, 20)) {
 			w := zeowire.Writer{Encoding: enc}
 			if err := h.write(&w); err != nil {
 				b.Fatal(err)

@@ -1,0 +1,32 @@
+// Package health lets the ZEO server query and report the health of a mirror that it serves,
+// without linking the mirror's package and without adding to the mirror's public API.
+package health
+
+import "time"
+
+// Monitor is the health of a mirror.
+type Monitor interface {
+	// Failed reports whether the mirror cannot commit.
+	Failed() bool
+	// Warn raises a warning about the mirror as a whole.
+	Warn(kind, message, hint string, since time.Time)
+	// Clear clears the warning that Warn raised.
+	Clear(kind string)
+}
+
+// Link is embedded in a storage so that [Of] finds its monitor. Its only method is unexported, so
+// it is promoted to wrappers that embed the storage but is no part of their API.
+type Link struct{ m Monitor }
+
+// LinkTo returns a link to m.
+func LinkTo(m Monitor) Link { return Link{m} }
+
+func (l *Link) monitor() Monitor { return l.m }
+
+// Of returns the monitor of a storage that embeds a [Link], or nil.
+func Of(storage any) Monitor {
+	if s, ok := storage.(interface{ monitor() Monitor }); ok {
+		return s.monitor()
+	}
+	return nil
+}
