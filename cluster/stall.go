@@ -11,7 +11,6 @@ package cluster
 
 import (
 	"context"
-	"iter"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
@@ -70,16 +69,4 @@ func (t *Tenure) leave(why *StalledError) {
 	t.r.hung.Store(true)
 	t.r.stalled.Store(true)
 	t.r.ended(t, nil, why)
-}
-
-// telling has an iteration over a member be a sign of progress, for a start that reads whole logs.
-func telling[T any](ctx context.Context, all iter.Seq2[T, error]) iter.Seq2[T, error] {
-	return func(yield func(T, error) bool) {
-		for item, err := range all {
-			raidstorage.StillOpening(ctx)
-			if !yield(item, err) {
-				return
-			}
-		}
-	}
 }

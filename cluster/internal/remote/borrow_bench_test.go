@@ -1,0 +1,144 @@
+package remote_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster/internal/remote"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/zeoclient"
+	"github.com/zeoraid/raidstorage/zeoserver"
+)
+
+// BenchmarkCommitsOverTwoHosts compares a mirror of a file of its own and one that another host
+// lends with one server over the same members, the other of which is a ZEO server's, and with a
+// mirror of two files of its own, all safe on the disk. They take turns, and medians are told: how
+// many commits of one small object each makes a second, and the ratios to the others.
+func BenchmarkCommitsOverTwoHosts(b *testing.B) {
+	files := filestorage.Options{SyncEarly: true}
+	mirrors := []*raidstorage.Mirror{
+		mirrorOf(b, inFile(b.TempDir(), files), lentFile(b, files)),
+		mirrorOf(b, inFile(b.TempDir(), files), servedFile(b, files)),
+		mirrorOf(b, inFile(b.TempDir(), files), inFile(b.TempDir(), files)),
+	}
+	for _, writers := range []int{1, 8} {
+		b.Run(fmt.Sprint("writers=", writers), func(b *testing.B) {
+			rates := make([][]float64, len(mirrors))
+			for b.Loop() {
+				for i, m := range mirrors {
+					rates[i] = append(rates[i], commitsPerSecond(b, m, writers))
+				}
+			}
+			medians := make([]float64, len(mirrors))
+			for i := range rates {
+				slices.Sort(rates[i])
+				medians[i] = rates[i][len(rates[i])/2]
+			}
+			b.ReportMetric(medians[0], "two-hosts/s")
+			b.ReportMetric(medians[1], "one-host-and-server/s")
+			b.ReportMetric(medians[2], "one-host/s")
+			b.ReportMetric(medians[0]/medians[1], "of-server")
+			b.ReportMetric(medians[0]/medians[2], "of-one-host")
+		})
+	}
+}
+
+// lentFile returns what opens a file that another host lends.
+func lentFile(b *testing.B, files filestorage.Options) opener {
+	address := port(b, nil, map[string]*remote.Exporter{"main/a": lender(b, inFile(b.TempDir(), files))})
+	return func(ctx context.Context) (raidstorage.Storage, error) {
+		return remote.Dial(ctx, borrowing(b, address, 1))
+	}
+}
+
+// servedFile returns what opens the file of a ZEO server.
+func servedFile(b *testing.B, files filestorage.Options) opener {
+	file, err := inFile(b.TempDir(), files)(b.Context())
+	if err != nil {
+		b.Fatal(err)
+	}
+	server, err := zeoserver.New(zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": file}, TempDir: b.TempDir()})
+	if err != nil {
+		b.Fatal(err)
+	}
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		b.Fatal(err)
+	}
+	served := make(chan error, 1)
+	go func() { served <- server.Serve(l) }()
+	b.Cleanup(func() {
+		if err := errors.Join(server.Close(), <-served, file.Close()); err != nil {
+			b.Error(err)
+		}
+	})
+	return func(ctx context.Context) (raidstorage.Storage, error) {
+		return zeoclient.Open(ctx, zeoclient.Options{Addresses: []string{l.Addr().String()}, Storage: "1"})
+	}
+}
+
+// mirrorOf opens a mirror, which is closed after the test.
+func mirrorOf(t testing.TB, members ...opener) *raidstorage.Mirror {
+	t.Helper()
+	cfg := raidstorage.Config{StateDir: t.TempDir()}
+	for i, open := range members {
+		cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: fmt.Sprint("member", i), Open: open})
+	}
+	m, err := raidstorage.Open(t.Context(), cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := m.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+	return m
+}
+
+// commitsPerSecond has writers commit, each to an object of its own.
+func commitsPerSecond(b *testing.B, m *raidstorage.Mirror, writers int) float64 {
+	const each = 200
+	var all sync.WaitGroup
+	began := time.Now()
+	for i := range writers {
+		all.Go(func() {
+			if err := commitOver(b.Context(), m, raidstorage.OID(i+1), each); err != nil {
+				b.Error(err)
+			}
+		})
+	}
+	all.Wait()
+	return float64(writers*each) / time.Since(began).Seconds()
+}
+
+// commitOver commits an object again and again.
+func commitOver(ctx context.Context, m *raidstorage.Mirror, oid raidstorage.OID, times int) error {
+	serial := raidstorage.TID(0)
+	if rev, err := m.LoadBefore(ctx, oid, raidstorage.MaxTID); err == nil {
+		serial = rev.Serial
+	}
+	for range times {
+		txn, err := m.Begin(ctx, raidstorage.Meta{})
+		if err != nil {
+			return err
+		}
+		if err := txn.Store(ctx, oid, serial, make([]byte, 500)); err != nil {
+			return err
+		}
+		if _, err := txn.Vote(ctx); err != nil {
+			return err
+		}
+		if serial, err = txn.Finish(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}

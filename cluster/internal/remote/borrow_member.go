@@ -1,0 +1,233 @@
+package remote
+
+import (
+	"context"
+	"io"
+	"iter"
+	"reflect"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/zeoclient"
+)
+
+// borrowed is a member of another host: a ZEO client's storage, and calls beside it. The client
+// is replaced when the member's log was cut, as it does not forget what it has seen.
+type borrowed struct {
+	o    DialOptions
+	zeo  atomic.Pointer[zeoclient.Storage]
+	use  atomic.Pointer[use]
+	idle chan *talk // one for small calls
+	room room       // see foretell.go
+	// See borrow_python2.go:
+	python2, filled atomic.Bool
+	ctx             context.Context // ends with Close
+	stop            context.CancelFunc
+
+	mu          sync.Mutex // guards the fields below
+	closed      bool
+	calls       sync.WaitGroup // beside ZEO; added to with mu held
+	subscribers map[*subscriber]struct{}
+}
+
+// subscriber is one Subscribe, and what ends it at the client of now.
+type subscriber struct {
+	notify func(raidstorage.Invalidation)
+	cancel func()
+}
+
+var (
+	_ raidstorage.Wrapper        = (*borrowed)(nil)
+	_ raidstorage.Undoer         = (*borrowed)(nil)
+	_ raidstorage.Historian      = (*borrowed)(nil)
+	_ raidstorage.BlobLoader     = (*borrowed)(nil)
+	_ raidstorage.BlobTaker      = (*borrowed)(nil)
+	_ raidstorage.RecordIterator = (*borrowed)(nil)
+	_ raidstorage.Referrer       = (*borrowed)(nil)
+	_ raidstorage.Notifier       = (*borrowed)(nil)
+	_ raidstorage.Sizer          = (*borrowed)(nil)
+	_ raidstorage.Remote         = (*borrowed)(nil)
+	_ raidstorage.LoadStarter    = (*borrowed)(nil)
+	_ raidstorage.Truncater      = (*borrowed)(nil)
+)
+
+func newBorrowed(o DialOptions) *borrowed {
+	b := &borrowed{o: o, idle: make(chan *talk, 1), subscribers: make(map[*subscriber]struct{})}
+	b.ctx, b.stop = context.WithCancel(context.Background())
+	return b
+}
+
+// begin begins a call beside ZEO, for which Close waits.
+func (b *borrowed) begin(ctx context.Context) error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.closed {
+		return raidstorage.ErrClosed
+	}
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	b.calls.Add(1)
+	return nil
+}
+
+// beside makes a call beside ZEO, which ends with Close, too.
+func beside[T any](ctx context.Context, b *borrowed, call func(context.Context) (T, error)) (answer T, err error) {
+	if err := b.begin(ctx); err != nil {
+		return answer, err
+	}
+	defer b.calls.Done()
+	inside, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(b.ctx, cancel)()
+	answer, err = call(inside)
+	if err != nil && ctx.Err() == nil && b.ctx.Err() != nil {
+		err = raidstorage.ErrClosed
+	}
+	return answer, err
+}
+
+// renew replaces the client.
+func (b *borrowed) renew(ctx context.Context) error {
+	if err := b.zeo.Load().Close(); err != nil {
+		return err
+	}
+	zeo, err := b.open(ctx, true)
+	if err != nil {
+		return err
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.zeo.Store(zeo)
+	for s := range b.subscribers {
+		s.cancel = zeo.Subscribe(s.notify)
+	}
+	return nil
+}
+
+// Close implements raidstorage.Storage.
+func (b *borrowed) Close() error {
+	b.mu.Lock()
+	b.closed = true
+	b.mu.Unlock()
+	b.stop()
+	b.calls.Wait()
+	select {
+	case t := <-b.idle:
+		t.end()
+	default:
+	}
+	return b.zeo.Load().Close()
+}
+
+// Supports implements raidstorage.Wrapper.
+func (b *borrowed) Supports(capability reflect.Type) bool {
+	if capability == reflect.TypeFor[raidstorage.Prover]() {
+		// Hosts do not announce it, but answer it over a Mender's connection.
+		capability = reflect.TypeFor[raidstorage.Mender]()
+	}
+	if slices.Contains(besideZEO(), capability) {
+		return b.use.Load().offers(capability.Name())
+	}
+	return b.zeo.Load().Supports(capability)
+}
+
+// Subscribe implements raidstorage.Notifier.
+func (b *borrowed) Subscribe(notify func(raidstorage.Invalidation)) (cancel func()) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	s := &subscriber{notify, b.zeo.Load().Subscribe(notify)}
+	b.subscribers[s] = struct{}{}
+	return func() {
+		b.mu.Lock()
+		delete(b.subscribers, s)
+		end := s.cancel
+		b.mu.Unlock()
+		end()
+	}
+}
+
+// What follows is passed on.
+
+// Name implements raidstorage.Storage.
+func (b *borrowed) Name() string { return b.zeo.Load().Name() }
+
+// LoadBefore implements raidstorage.Storage.
+func (b *borrowed) LoadBefore(ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
+	return b.zeo.Load().LoadBefore(ctx, oid, before)
+}
+
+// StartLoad implements raidstorage.LoadStarter.
+func (b *borrowed) StartLoad(oid raidstorage.OID, before raidstorage.TID, to raidstorage.LoadAnswer) (raidstorage.LoadSender, bool) {
+	return b.zeo.Load().StartLoad(oid, before, to)
+}
+
+// LastTID implements raidstorage.Storage.
+func (b *borrowed) LastTID(ctx context.Context) (raidstorage.TID, error) {
+	return b.zeo.Load().LastTID(ctx)
+}
+
+// NewOIDs implements raidstorage.Storage.
+func (b *borrowed) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error) {
+	return b.zeo.Load().NewOIDs(ctx, n)
+}
+
+// Begin implements raidstorage.Storage.
+func (b *borrowed) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
+	if err := b.tellDialect(ctx, meta); err != nil {
+		return nil, err
+	}
+	return b.zeo.Load().Begin(ctx, meta)
+}
+
+// Iterate implements raidstorage.Storage.
+func (b *borrowed) Iterate(ctx context.Context, from, through raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
+	return telling(ctx, b.inDialect(b.zeo.Load().Iterate(ctx, from, through)))
+}
+
+// UndoLog implements raidstorage.Undoer.
+func (b *borrowed) UndoLog(ctx context.Context, skip, limit int, match func(raidstorage.TxnInfo) bool) ([]raidstorage.TxnInfo, error) {
+	return b.zeo.Load().UndoLog(ctx, skip, limit, match)
+}
+
+// History implements raidstorage.Historian.
+func (b *borrowed) History(ctx context.Context, oid raidstorage.OID, limit int) ([]raidstorage.TxnInfo, error) {
+	return b.zeo.Load().History(ctx, oid, limit)
+}
+
+// OpenBlob implements raidstorage.BlobLoader.
+func (b *borrowed) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) (io.ReadCloser, error) {
+	return b.zeo.Load().OpenBlob(ctx, oid, serial)
+}
+
+// TakeBlobs implements raidstorage.BlobTaker.
+func (b *borrowed) TakeBlobs(ctx context.Context, blobs []raidstorage.NewBlob) ([]raidstorage.TakenBlob, error) {
+	return b.zeo.Load().TakeBlobs(ctx, blobs)
+}
+
+// RefersTo implements raidstorage.Referrer.
+func (b *borrowed) RefersTo(data []byte) ([]raidstorage.OID, error) {
+	return b.zeo.Load().RefersTo(data)
+}
+
+// CurrentRecords implements raidstorage.RecordIterator.
+func (b *borrowed) CurrentRecords(ctx context.Context, from raidstorage.OID) iter.Seq2[raidstorage.Record, error] {
+	return telling(ctx, b.zeo.Load().CurrentRecords(ctx, from))
+}
+
+// Size implements raidstorage.Sizer.
+func (b *borrowed) Size(ctx context.Context) (objects, bytes int64, err error) {
+	return b.zeo.Load().Size(ctx)
+}
+
+// Check implements raidstorage.Remote.
+func (b *borrowed) Check(ctx context.Context) error { return b.zeo.Load().Check(ctx) }
+
+// Server implements raidstorage.Remote.
+func (b *borrowed) Server() string { return b.zeo.Load().Server() }
+
+// Heard implements raidstorage.Remote.
+func (b *borrowed) Heard() time.Time { return b.zeo.Load().Heard() }

@@ -1,0 +1,237 @@
+package remote_test
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync/atomic"
+	"testing"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster/internal/remote"
+	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// slowDisk is a database that nobody else writes to, as a file is. Its transactions are decided on
+// at once, and finish when the test lets them.
+type slowDisk struct {
+	db      *memstorage.Storage
+	syncing chan struct{} // gets one for each that waits for the disk
+	synced  chan struct{} // closed when the disk has all
+	failing atomic.Bool   // the next finish fails, and leaves nothing
+	noticed chan struct{} // closed when whoever asks for the last transaction is to be answered
+}
+
+func newSlowDisk() *slowDisk {
+	return &slowDisk{db: memstorage.New("disk"), syncing: make(chan struct{}, 100), synced: make(chan struct{}), noticed: make(chan struct{})}
+}
+
+func (d *slowDisk) open(context.Context) (raidstorage.Storage, error) {
+	return slowFile{d.db.Another("disk"), d}, nil
+}
+
+// slowFile is one opening of a disk.
+type slowFile struct {
+	raidstorage.Storage
+	d *slowDisk
+}
+
+func (f slowFile) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
+	txn, err := f.Storage.Begin(ctx, meta)
+	if err != nil {
+		return nil, err
+	}
+	return slowTxn{txn.(raidstorage.FinishStarter), f.d}, nil
+}
+
+// LastTID waits once a finish has failed, and so delays a server that wants to know what became of it.
+func (f slowFile) LastTID(ctx context.Context) (raidstorage.TID, error) {
+	if f.d.failing.Load() {
+		<-f.d.noticed
+	}
+	return f.Storage.LastTID(ctx)
+}
+
+type slowTxn struct {
+	raidstorage.FinishStarter
+	d *slowDisk
+}
+
+func (t slowTxn) Finish(ctx context.Context) (raidstorage.TID, error) {
+	if t.d.failing.Load() {
+		return 0, errors.Join(errors.New("the disk has no room"), t.Abort(ctx))
+	}
+	tid, err := t.FinishStarter.Finish(ctx)
+	t.d.syncing <- struct{}{}
+	<-t.d.synced
+	return tid, err
+}
+
+// starting votes on data for oid, and starts the finish.
+func starting(t *testing.T, s raidstorage.Storage, tid raidstorage.TID) (wait func(context.Context) error, last raidstorage.TID, err error) {
+	t.Helper()
+	txn, err := s.Begin(t.Context(), raidstorage.Meta{TID: tid})
+	if err != nil {
+		return nil, 0, err
+	}
+	if err := txn.Store(t.Context(), raidstorage.OID(tid), 0, []byte("x")); err != nil {
+		return nil, 0, err
+	}
+	vote, err := txn.Vote(t.Context())
+	if err != nil {
+		return nil, 0, err
+	}
+	wait, err = txn.(raidstorage.FinishStarter).StartFinish(t.Context())
+	return wait, vote.Last, err
+}
+
+// TestCommitsOverlapWithAMemberOfAnotherHost: three are on their way to its disk at the same time.
+func TestCommitsOverlapWithAMemberOfAnotherHost(t *testing.T) {
+	t.Parallel()
+	disk := newSlowDisk()
+	address := port(t, nil, map[string]*remote.Exporter{"main/a": lender(t, disk.open)})
+	m := mirrorOf(t, inMemory(memstorage.New("own")), func(ctx context.Context) (raidstorage.Storage, error) {
+		return remote.Dial(ctx, borrowing(t, address, 1))
+	})
+	const writers = 3
+	done := make(chan error, writers)
+	for i := range writers {
+		go func() {
+			_, err := mirrortest.Commit(m, raidstorage.OID(i+1), "x")
+			done <- err
+		}()
+	}
+	for range writers {
+		<-disk.syncing
+	}
+	select {
+	case err := <-done:
+		t.Errorf("a commit ended before the disk had it: %v", err)
+	default:
+	}
+	close(disk.synced)
+	for range writers {
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
+	}
+}
+
+// TestFinishesOfABorrowedMember are started one after the other, and Close waits for them.
+func TestFinishesOfABorrowedMember(t *testing.T) {
+	t.Parallel()
+	disk := newSlowDisk()
+	s, err := remote.Dial(t.Context(), borrowing(t, port(t, nil, map[string]*remote.Exporter{"main/a": lender(t, disk.open)}), 1))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var waits []func(context.Context) error
+	for tid := raidstorage.TID(10); tid < 15; tid++ {
+		wait, last, err := starting(t, s, tid)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if want := tid - 1; tid > 10 && last != want {
+			t.Errorf("the vote on %v is after %v, want %v", tid, last, want)
+		}
+		waits = append(waits, wait)
+	}
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := waits[1](ended); !errors.Is(err, context.Canceled) {
+		t.Errorf("who gives up gets %v", err)
+	}
+	closed := make(chan error, 1)
+	go func() { closed <- s.Close() }()
+	for range waits {
+		<-disk.syncing
+	}
+	select {
+	case <-closed:
+		t.Error("it is closed, and finishes are under way")
+	default:
+	}
+	close(disk.synced)
+	if err := <-closed; err != nil {
+		t.Error(err)
+	}
+	for _, i := range []int{4, 0, 2, 3} {
+		if err := waits[i](t.Context()); err != nil {
+			t.Errorf("finish %d: %v", i, err)
+		}
+	}
+	log, err := storagetest.Log(t.Context(), disk.db)
+	if err != nil || len(log) != len(waits) {
+		t.Errorf("the log has %d transactions, %v", len(log), err)
+	}
+}
+
+// TestNothingFollowsAFinishThatFailed: the leader sends it, and votes behind it, before anybody tells
+// him that it failed. Nothing is committed before the member is borrowed again.
+func TestNothingFollowsAFinishThatFailed(t *testing.T) {
+	t.Parallel()
+	disk := newSlowDisk()
+	close(disk.synced)
+	address := port(t, nil, map[string]*remote.Exporter{"main/a": lender(t, disk.open)})
+	s := borrow(t, borrowing(t, address, 1))
+	first, _, err := starting(t, s, 10)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := first(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	disk.failing.Store(true)
+	second, _, err := starting(t, s, 11)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, last, err := starting(t, s, 12); err == nil {
+		t.Errorf("another one votes after %v, and is finished", last)
+	}
+	disk.failing.Store(false)
+	close(disk.noticed)
+	if err := second(t.Context()); err == nil {
+		t.Error("nobody says that the finish failed")
+	}
+	for tid := raidstorage.TID(13); tid < 16; tid++ {
+		if _, _, err := starting(t, s, tid); err == nil {
+			t.Errorf("%v is committed", tid)
+		}
+	}
+	again := borrow(t, borrowing(t, address, 2))
+	wait, last, err := starting(t, again, 20)
+	if err == nil {
+		err = wait(t.Context())
+	}
+	if err != nil || last != 10 {
+		t.Errorf("after that: %v, last %v", err, last)
+	}
+	var tids []raidstorage.TID
+	for txn, err := range again.Iterate(t.Context(), 0, raidstorage.MaxTID) {
+		if err != nil {
+			t.Fatal(err)
+		}
+		tids = append(tids, txn.TID)
+	}
+	if !slices.Equal(tids, []raidstorage.TID{10, 20}) {
+		t.Errorf("the log has %v", tids)
+	}
+}
+
+// TestWhereOthersWriteCommitsDoNotOverlap: the leader has to ask what his vote follows.
+func TestWhereOthersWriteCommitsDoNotOverlap(t *testing.T) {
+	t.Parallel()
+	db := memstorage.New("shared")
+	s := borrow(t, borrowing(t, port(t, nil, map[string]*remote.Exporter{"main/a": lender(t, inMemory(db))}), 1))
+	txn, err := s.Begin(t.Context(), raidstorage.Meta{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer txn.Abort(t.Context())
+	if _, ok := txn.(raidstorage.FinishStarter); ok {
+		t.Error("its finish can be started")
+	}
+}

@@ -1,0 +1,314 @@
+package remote_test
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strconv"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster/internal/remote"
+	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/zeoclient"
+	"github.com/zeoraid/raidstorage/zeoserver"
+)
+
+// TestPropertyLending has leaders of ever later terms write to one lent disk, all at once, on its own
+// host and on others: none knows that it is deposed until it is told, and each pauses wherever it likes. The host loses its
+// power now and then, with what is not durable, and forgets the terms. In the end the log has
+// what was acknowledged; it begins with what each leader found when it began; nothing of an
+// earlier term comes after something of a later one; and each transaction follows the one that it
+// was to follow.
+func TestPropertyLending(t *testing.T) {
+	t.Parallel()
+	count, first := seeded.Histories(t, "RAIDSTORAGE_LENDING", 300)
+	acknowledged, deposed := 0, 0
+	for seed := first; seed < first+count && !t.Failed(); seed++ {
+		synctest.Test(t, func(t *testing.T) {
+			s := &schedule{T: t, random: rand.New(rand.NewPCG(seed, 0)), disk: mirrortest.NewPlatter("disk", seed), after: make(map[written]raidstorage.TID)}
+			s.lender = remote.NewExporter(s.disk.Open)
+			s.calls = make(pipes)
+			s.play()
+			acknowledged += len(s.acknowledged)
+			deposed += s.deposed
+			if t.Failed() {
+				t.Logf("RAIDSTORAGE_FIRST=%d RAIDSTORAGE_LENDING=1", seed)
+			}
+		})
+	}
+	if n := int(count); acknowledged < 25*n || deposed < 5*n {
+		t.Errorf("%d histories have %d acknowledged transactions and %d deposed leaders only", count, acknowledged, deposed)
+	}
+}
+
+// schedule is one history.
+type schedule struct {
+	*testing.T
+	disk    *mirrortest.Platter
+	calls   pipes // of leaders on other hosts
+	leaders sync.WaitGroup
+
+	mu           sync.Mutex // guards the fields below
+	random       *rand.Rand
+	lender       *remote.Exporter
+	term         uint64      // the last one that has begun
+	found        [][]written // by each leader that was sure to lead
+	acknowledged []written
+	after        map[written]raidstorage.TID // what each transaction follows
+	deposed      int
+	last         raidstorage.OID
+}
+
+// written is a transaction in the log.
+type written struct {
+	tid  raidstorage.TID
+	term uint64
+}
+
+func (s *schedule) play() {
+	ctx, end := context.WithCancel(s.Context())
+	port := remote.NewServer(remote.ServerConfig{
+		Exporter: func(string) *remote.Exporter { return s.host() },
+		ZEO:      zeoserver.Config{TempDir: os.TempDir()},
+	})
+	served := make(chan error, 1)
+	go func() { served <- port.Serve(s.calls) }()
+	for range 20 {
+		switch s.chance(5) {
+		case 0: // the host is started again after a power failure
+			s.disk.Fail(false)
+			s.mu.Lock()
+			old := s.lender
+			s.lender = remote.NewExporter(s.disk.Open)
+			s.mu.Unlock()
+			if err := old.Close(); err != nil {
+				s.Error(err)
+			}
+		case 1:
+			slow, fails := time.Duration(s.chance(50))*time.Millisecond, s.chance(4)
+			s.disk.Hurt(func(t *mirrortest.PlatterTrouble) {
+				t.SlowSync, t.FailStart, t.FailSync = slow, fails == 0, fails == 1
+			})
+		default:
+			s.mu.Lock()
+			s.term++
+			term := s.term
+			s.mu.Unlock()
+			s.leaders.Go(func() { s.lead(ctx, term) })
+		}
+		s.pause(40)
+	}
+	end()
+	s.leaders.Wait()
+	if err := port.Close(); err != nil {
+		s.Error(err)
+	}
+	close(s.calls)
+	if err := <-served; err != nil {
+		s.Error(err)
+	}
+	if err := s.lender.Close(); err != nil {
+		s.Error(err)
+	}
+	s.judge()
+}
+
+// chance returns a number below n, and pause lets up to so many milliseconds pass.
+func (s *schedule) chance(n int) int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.random.IntN(n)
+}
+
+func (s *schedule) pause(most int) { time.Sleep(time.Duration(s.chance(most*1000)) * time.Microsecond) }
+
+// confirm is what the seat says.
+func (s *schedule) confirm(term uint64) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if term != s.term {
+		return &raidstorage.DeposedError{Term: term, Newest: s.term}
+	}
+	return nil
+}
+
+// host returns the lender of now.
+func (s *schedule) host() *remote.Exporter {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.lender
+}
+
+// lend has a leader get the disk: elsewhere is whether it is on another host.
+func (s *schedule) lend(ctx context.Context, term uint64, elsewhere bool) (raidstorage.Storage, error) {
+	if elsewhere {
+		return remote.Dial(ctx, remote.DialOptions{
+			Address: "disk:1", Member: "main/a", Host: "other", Term: term,
+			Confirm: func(context.Context) error { return s.confirm(term) },
+			Client:  zeoclient.Options{Dial: s.calls.dial, TempDir: os.TempDir()},
+		})
+	}
+	member, err := s.host().Export(ctx, term)
+	s.pause(5)
+	if err == nil {
+		if err = s.confirm(term); err != nil {
+			err = errors.Join(err, member.Close())
+		}
+	}
+	return member, err
+}
+
+// lead is a leader's life. After a fault it asks for the disk again: that may have been the network.
+func (s *schedule) lead(ctx context.Context, term uint64) {
+	elsewhere := s.chance(2) == 0
+	for ctx.Err() == nil {
+		member, err := s.lend(ctx, term, elsewhere)
+		if err == nil {
+			_ = s.write(ctx, member, term)
+			if s.chance(2) == 0 || elsewhere { // else nobody does
+				if err := member.Close(); err != nil {
+					s.Error(err)
+				}
+			}
+		}
+		if _, over := errors.AsType[*raidstorage.DeposedError](err); over {
+			s.mu.Lock()
+			s.deposed++
+			s.mu.Unlock()
+			return
+		}
+		s.pause(5)
+	}
+}
+
+// write reads the log, and commits until something fails.
+func (s *schedule) write(ctx context.Context, member raidstorage.Storage, term uint64) error {
+	found, err := logOf(ctx, member)
+	if err != nil {
+		return err
+	}
+	s.mu.Lock()
+	s.found = append(s.found, found)
+	s.mu.Unlock()
+	var last raidstorage.TID
+	if len(found) > 0 {
+		last = found[len(found)-1].tid
+	}
+	for ctx.Err() == nil {
+		tid := raidstorage.NextTID(time.Now(), last)
+		if err := s.commit(ctx, member, written{tid, term}, last); err != nil {
+			return err
+		}
+		last = tid
+	}
+	return nil
+}
+
+func (s *schedule) commit(ctx context.Context, member raidstorage.Storage, w written, last raidstorage.TID) error {
+	txn, err := member.Begin(ctx, raidstorage.Meta{TID: w.tid, User: strconv.AppendUint(nil, w.term, 10)})
+	if err != nil {
+		return err
+	}
+	s.mu.Lock()
+	s.last++
+	oid := s.last
+	s.mu.Unlock()
+	if err := txn.Store(ctx, oid, 0, []byte("x")); err != nil {
+		return err
+	}
+	vote, err := txn.Vote(ctx)
+	if err != nil {
+		return err
+	}
+	if vote.Last != last {
+		s.Errorf("term %d votes on %v after %v, and commits to a log that ends with %v", w.term, w.tid, last, vote.Last)
+	}
+	s.mu.Lock()
+	s.after[w] = last
+	s.mu.Unlock()
+	s.pause(5)
+	if s.chance(20) == 0 { // the leader is stopped for a while
+		s.pause(200)
+	}
+	wait, err := txn.(raidstorage.FinishStarter).StartFinish(ctx)
+	if err != nil {
+		return err
+	}
+	patience := time.Duration(1+s.chance(20)) * time.Millisecond
+	acknowledge := func() error {
+		ctx, cancel := context.WithTimeout(ctx, patience)
+		defer cancel()
+		err := wait(ctx)
+		if err == nil {
+			s.mu.Lock()
+			s.acknowledged = append(s.acknowledged, w)
+			s.mu.Unlock()
+		}
+		return err
+	}
+	switch s.chance(4) {
+	case 0: // nobody waits for it
+		return nil
+	case 1: // or later
+		s.leaders.Go(func() {
+			s.pause(10)
+			_ = acknowledge()
+		})
+		return nil
+	}
+	return acknowledge()
+}
+
+// logOf reads a log.
+func logOf(ctx context.Context, s raidstorage.Storage) (all []written, err error) {
+	for txn, err := range s.Iterate(ctx, 0, raidstorage.MaxTID) {
+		if err != nil {
+			return nil, err
+		}
+		term, err := strconv.ParseUint(string(txn.User), 10, 64)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, written{txn.TID, term})
+	}
+	return all, nil
+}
+
+func (s *schedule) judge() {
+	disk, err := s.disk.Open(s.Context()) // without what is not durable
+	if err != nil {
+		s.Fatal(err)
+	}
+	defer disk.Close()
+	all, err := logOf(s.Context(), disk)
+	if err != nil {
+		s.Fatal(err)
+	}
+	if !slices.IsSortedFunc(all, func(a, b written) int { return int(a.term) - int(b.term) }) {
+		s.Errorf("an earlier term wrote after a later one: %v", all)
+	}
+	last := raidstorage.TID(0)
+	for _, w := range all {
+		if after := s.after[w]; after != last {
+			s.Errorf("%v was to follow %v, and follows %v", w, after, last)
+		}
+		last = w.tid
+	}
+	for _, found := range s.found {
+		if len(found) > len(all) || !slices.Equal(found, all[:len(found)]) {
+			s.Errorf("a leader began with %v, and the log is %v", found, all)
+		}
+	}
+	for _, w := range s.acknowledged {
+		if !slices.Contains(all, w) {
+			s.Errorf("%v was acknowledged, and the log is %v", w, all)
+		}
+	}
+}

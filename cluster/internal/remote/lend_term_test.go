@@ -1,0 +1,431 @@
+package remote_test
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster/internal/remote"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// lentDisk is a member in a bubble of synctest, with faults, and how often it was opened.
+type lentDisk struct {
+	*testing.T
+	*remote.Exporter
+	db     *memstorage.Storage
+	now    *storagetest.FaultyStorage // the open one
+	opened int
+}
+
+// inLending runs a test over a lent disk.
+func inLending(t *testing.T, test func(d *lentDisk)) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		d := &lentDisk{T: t, db: memstorage.New("disk")}
+		d.Exporter = lender(t, func(context.Context) (raidstorage.Storage, error) {
+			d.opened++
+			d.now = storagetest.Faulty(d.db.Another("disk"))
+			return d.now, nil
+		})
+		test(d)
+	})
+}
+
+// leads returns what the leader of a term gets, at once.
+func (d *lentDisk) leads(term uint64) raidstorage.Storage {
+	d.Helper()
+	return lend(d, d.Exporter, term)
+}
+
+// voted returns a transaction that has voted.
+func (d *lentDisk) voted(s raidstorage.Storage, oid raidstorage.OID, data string) raidstorage.Txn {
+	d.Helper()
+	txn, err := s.Begin(d.Context(), raidstorage.Meta{})
+	if err != nil {
+		d.Fatal(err)
+	}
+	if err := txn.Store(d.Context(), oid, 0, []byte(data)); err != nil {
+		d.Fatal(err)
+	}
+	if _, err := txn.Vote(d.Context()); err != nil {
+		d.Fatal(err)
+	}
+	return txn
+}
+
+// waits asks for the next term while something holds it up, and returns what tells that it came.
+func (d *lentDisk) waits(term uint64, forWhat string) <-chan raidstorage.Storage {
+	d.Helper()
+	got := make(chan raidstorage.Storage, 1)
+	go func() { got <- lend(d, d.Exporter, term) }()
+	synctest.Wait()
+	if len(got) != 0 {
+		d.Errorf("term %d did not wait for %s", term, forWhat)
+	}
+	return got
+}
+
+func (d *lentDisk) wantDeposed(what string, err error, term, newest uint64) {
+	d.Helper()
+	if got := mirrortest.WantErr[*raidstorage.DeposedError](d.T, what, err); got != nil && *got != (raidstorage.DeposedError{Term: term, Newest: newest}) {
+		d.Errorf("%s: %v", what, got)
+	}
+}
+
+// TestANewTermEndsVotes: also one that nobody will ever end, and one that waits for it.
+func TestANewTermEndsVotes(t *testing.T) {
+	inLending(t, func(d *lentDisk) {
+		old := d.leads(1)
+		voted := d.voted(old, 1, "late")
+		waiting, err := old.Begin(d.Context(), raidstorage.Meta{})
+		if err != nil {
+			d.Fatal(err)
+		}
+		votes := make(chan error, 1)
+		go func() {
+			_, err := waiting.Vote(d.Context())
+			votes <- err
+		}()
+		synctest.Wait()
+
+		next := d.leads(3)
+		if _, err := mirrortest.Commit(next, 1, "new"); err != nil {
+			d.Fatal(err)
+		}
+		d.wantDeposed("the vote that waited", <-votes, 1, 3)
+		_, err = voted.Finish(d.Context())
+		d.wantDeposed("the late finish", err, 1, 3)
+		_, err = mirrortest.Commit(old, 2, "late")
+		d.wantDeposed("a late commit", err, 1, 3)
+		_, err = old.LoadBefore(d.Context(), 1, raidstorage.MaxTID)
+		d.wantDeposed("a late read", err, 1, 3)
+		_, err = d.Export(d.Context(), 2)
+		d.wantDeposed("a late leader", err, 2, 3)
+		mirrortest.WantData(d.T, next, 1, "new")
+		mirrortest.WantData(d.T, next, 2, "")
+		if d.opened != 1 {
+			d.Errorf("the member was opened %d times", d.opened)
+		}
+	})
+}
+
+// TestANewTermWaitsForFinishes: what has begun to finish may come to be on the disk, so nobody
+// may look at the log before.
+func TestANewTermWaitsForFinishes(t *testing.T) {
+	for name, test := range map[string]struct {
+		hangs  storagetest.Call
+		finish func(context.Context, raidstorage.Txn) error
+	}{
+		"finish": {storagetest.CallFinish, func(ctx context.Context, txn raidstorage.Txn) error {
+			_, err := txn.Finish(ctx)
+			return err
+		}},
+		"started and awaited": {storagetest.CallAwait, func(ctx context.Context, txn raidstorage.Txn) error {
+			wait, err := txn.(raidstorage.FinishStarter).StartFinish(ctx)
+			if err != nil {
+				return err
+			}
+			return wait(ctx)
+		}},
+		"started and forgotten": {storagetest.CallAwait, func(ctx context.Context, txn raidstorage.Txn) error {
+			_, err := txn.(raidstorage.FinishStarter).StartFinish(ctx)
+			return err
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inLending(t, func(d *lentDisk) {
+				txn := d.voted(d.leads(1), 1, "old")
+				d.now.Inject(storagetest.Fault{Call: test.hangs, Kind: storagetest.HangHard})
+				finished := make(chan error, 1)
+				go func() { finished <- test.finish(d.Context(), txn) }()
+				synctest.Wait()
+				next := d.waits(2, "the finish")
+				d.now.Release()
+				mirrortest.WantData(d.T, <-next, 1, "old")
+				if err := <-finished; err != nil {
+					d.Error(err)
+				}
+			})
+		})
+	}
+}
+
+// TestAFinishThatNobodyWaitsForAnyMore: its caller was not patient enough, so only closing the
+// member tells that it is over.
+func TestAFinishThatNobodyWaitsForAnyMore(t *testing.T) {
+	inLending(t, func(d *lentDisk) {
+		txn := d.voted(d.leads(1), 1, "old")
+		d.now.Inject(storagetest.Fault{Call: storagetest.CallAwait, Kind: storagetest.Hang})
+		wait, err := txn.(raidstorage.FinishStarter).StartFinish(d.Context())
+		if err != nil {
+			d.Fatal(err)
+		}
+		ctx, cancel := context.WithTimeout(d.Context(), time.Second)
+		defer cancel()
+		if err := wait(ctx); !errors.Is(err, context.DeadlineExceeded) {
+			d.Errorf("the wait ended with %v", err)
+		}
+		mirrortest.WantData(d.T, d.leads(2), 1, "old")
+		if d.opened != 2 {
+			d.Errorf("the member was opened %d times, want 2", d.opened)
+		}
+	})
+}
+
+// TestANewTermInterruptsPacks: but not one that switches files.
+func TestANewTermInterruptsPacks(t *testing.T) {
+	for name, kind := range map[string]storagetest.Kind{"reading": storagetest.Hang, "switching": storagetest.HangHard} {
+		t.Run(name, func(t *testing.T) {
+			inLending(t, func(d *lentDisk) {
+				old := d.leads(1)
+				if _, err := mirrortest.Commit(old, 0, "root"); err != nil {
+					d.Fatal(err)
+				}
+				d.now.Inject(storagetest.Fault{Call: storagetest.CallPack, Kind: kind})
+				packed := make(chan error, 1)
+				go func() {
+					packed <- old.(raidstorage.Packer).Pack(d.Context(), raidstorage.PackOptions{Through: raidstorage.MaxTID})
+				}()
+				synctest.Wait()
+				if kind == storagetest.HangHard {
+					next := d.waits(2, "the pack")
+					d.now.Release()
+					<-next
+				} else {
+					d.leads(2)
+					d.wantDeposed("the pack", <-packed, 1, 2)
+				}
+			})
+		})
+	}
+}
+
+// TestAStagedPackEndsWithItsTerm: else nobody could pack any more.
+func TestAStagedPackEndsWithItsTerm(t *testing.T) {
+	inLending(t, func(d *lentDisk) {
+		old := d.leads(1)
+		tid, err := mirrortest.Commit(old, 0, "root")
+		if err != nil {
+			d.Fatal(err)
+		}
+		opts := raidstorage.PackOptions{Through: tid, Decided: true}
+		staged, err := old.(raidstorage.StagedPacker).StagePack(d.Context(), opts)
+		if err != nil {
+			d.Fatal(err)
+		}
+		next := d.leads(2)
+		d.wantDeposed("the late switch", staged.Switch(d.Context()), 1, 2)
+		if err := staged.End(d.Context()); err != nil {
+			d.Error(err)
+		}
+		again, err := next.(raidstorage.StagedPacker).StagePack(d.Context(), opts)
+		if err != nil {
+			d.Fatal(err)
+		}
+		if err := errors.Join(again.Switch(d.Context()), again.End(d.Context())); err != nil {
+			d.Error(err)
+		}
+	})
+}
+
+// TestWhenAMemberIsOpenedAnew: a mirror that has changed something asks again in the same term only
+// after a fault, and a member that has failed is of no use to the next leader either. But one that
+// took so long to open that the leader had given up is open when he comes back.
+func TestWhenAMemberIsOpenedAnew(t *testing.T) {
+	inLending(t, func(d *lentDisk) {
+		want := func(opened int, why string) {
+			d.Helper()
+			if d.opened != opened {
+				d.Errorf("%s: it was opened %d times, want %d", why, d.opened, opened)
+			}
+		}
+		late := d.leads(1)
+		if _, err := late.LastTID(d.Context()); err != nil {
+			d.Error(err)
+		}
+		first := d.leads(1)
+		want(1, "who has only looked")
+		if _, err := late.LastTID(d.Context()); !errors.Is(err, raidstorage.ErrClosed) {
+			d.Errorf("who was late got %v", err)
+		}
+		if err := d.voted(first, 1, "one").Abort(d.Context()); err != nil {
+			d.Error(err)
+		}
+		second := d.leads(1)
+		want(2, "the same term")
+		if err := second.Close(); err != nil {
+			d.Error(err)
+		}
+		third := d.leads(2)
+		want(2, "the next term")
+		_, err := third.LoadBefore(d.Context(), 1, raidstorage.MaxTID)
+		mirrortest.WantErr[*raidstorage.NotFoundError](d.T, "an object that is not there", err)
+		fourth := d.leads(3)
+		want(2, "after a valid answer")
+		d.now.Inject(storagetest.Fault{Call: storagetest.CallLoad})
+		if _, err := fourth.LoadBefore(d.Context(), 1, raidstorage.MaxTID); !errors.Is(err, storagetest.ErrInjected) {
+			d.Errorf("the fault came as %v", err)
+		}
+		fifth := d.leads(4)
+		want(3, "after a fault")
+		answer, asked := make(chan struct{}), make(chan struct{})
+		d.now.Inject(storagetest.Fault{Call: storagetest.CallLastTID, Hook: func() { <-answer }})
+		go func() {
+			defer close(asked)
+			_, _ = fifth.LastTID(d.Context())
+		}()
+		synctest.Wait()
+		d.leads(4)
+		want(4, "a question that was not answered")
+		close(answer)
+		<-asked
+	})
+}
+
+// TestALongOpening: it goes on when the one who has asked gives up, tells the others that it
+// does, and serves the newest leader alone.
+func TestALongOpening(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		opened := 0
+		l := lender(t, func(ctx context.Context) (raidstorage.Storage, error) {
+			opened++
+			if !raidstorage.MustExist(ctx) {
+				t.Error("the storage need not exist")
+			}
+			for range 60 {
+				select {
+				case <-time.After(time.Second):
+					raidstorage.StillOpening(ctx)
+				case <-ctx.Done():
+					return nil, ctx.Err()
+				}
+			}
+			return memstorage.New("large"), nil
+		})
+		asks := func(term uint64, patience time.Duration) (signs int, err error) {
+			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			defer cancel()
+			_, err = l.Export(raidstorage.ForOpening(ctx, true, func() { signs++ }), term)
+			return signs, err
+		}
+		if _, err := asks(1, 10*time.Second); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("who was not patient got %v", err)
+		}
+		late := make(chan error, 1)
+		go func() {
+			_, err := asks(1, time.Minute)
+			late <- err
+		}()
+		synctest.Wait()
+		if signs, err := asks(2, time.Minute); err != nil || signs < 40 {
+			t.Errorf("who was patient got %v, after %d signs", err, signs)
+		}
+		mirrortest.WantErr[*raidstorage.DeposedError](t, "the leader before", <-late)
+		if opened != 1 {
+			t.Errorf("it was opened %d times", opened)
+		}
+	})
+}
+
+// TestAMemberThatCannotBeOpened: the next one who asks tries again.
+func TestAMemberThatCannotBeOpened(t *testing.T) {
+	t.Parallel()
+	down := true
+	l := lender(t, func(context.Context) (raidstorage.Storage, error) {
+		if down {
+			return nil, mirrortest.ErrDown
+		}
+		return memstorage.New("back"), nil
+	})
+	if _, err := l.Export(t.Context(), 1); !errors.Is(err, mirrortest.ErrDown) {
+		t.Errorf("it was lent with %v", err)
+	}
+	down = false
+	s := lend(t, l, 1)
+	if err := l.Close(); err != nil {
+		t.Error(err)
+	}
+	if _, err := s.LastTID(t.Context()); !errors.Is(err, raidstorage.ErrClosed) {
+		t.Errorf("after Close it answers %v", err)
+	}
+	if _, err := l.Export(t.Context(), 2); !errors.Is(err, raidstorage.ErrClosed) {
+		t.Errorf("after Close it lends with %v", err)
+	}
+}
+
+// TestAFileThatIsGone: it can still be read where it is open, and would pass for a copy.
+func TestAFileThatIsGone(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	l := lender(t, inFile(dir, filestorage.Options{Durability: filestorage.NoSync}))
+	if _, err := mirrortest.Commit(lend(t, l, 1), 1, "a"); err != nil {
+		t.Fatal(err)
+	}
+	path := filepath.Join(dir, "Data.fs")
+	if err := os.Rename(path, path+".away"); err != nil {
+		t.Fatal(err)
+	}
+	must := raidstorage.ForOpening(t.Context(), true, func() {})
+	if _, err := l.Export(must, 2); !errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("it was lent with %v", err)
+	}
+	if err := os.Rename(path+".away", path); err != nil {
+		t.Fatal(err)
+	}
+	s, err := l.Export(must, 2)
+	if err != nil {
+		t.Fatal(err)
+	}
+	mirrortest.WantData(t, s, 1, "a")
+}
+
+// flushed is a member that counts how often all was made durable.
+type flushed struct {
+	*memstorage.Storage
+	times atomic.Int32
+}
+
+// Flush implements raidstorage.Flusher.
+func (f *flushed) Flush(context.Context) error {
+	f.times.Add(1)
+	return nil
+}
+
+// TestANewTermFindsWhatIsDurable: a recovery defers that, and may have ended with its leader.
+func TestANewTermFindsWhatIsDurable(t *testing.T) {
+	t.Parallel()
+	f := &flushed{Storage: memstorage.New("a")}
+	l := lender(t, func(context.Context) (raidstorage.Storage, error) { return f, nil })
+	for i, deferred := range []bool{false, true} {
+		s := lend(t, l, uint64(i+1))
+		txn, err := s.Begin(t.Context(), raidstorage.Meta{Deferred: deferred})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := txn.Vote(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := txn.Finish(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		if n := f.times.Load(); n != 0 {
+			t.Errorf("all was made durable %d times before the end of term %d", n, i+1)
+		}
+	}
+	lend(t, l, 3)
+	if n := f.times.Load(); n != 1 {
+		t.Errorf("all was made durable %d times when the next leader had the member, want once", n)
+	}
+}

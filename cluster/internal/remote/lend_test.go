@@ -1,0 +1,124 @@
+package remote_test
+
+import (
+	"context"
+	"path/filepath"
+	"sync"
+	"testing"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster/internal/remote"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// opener opens a member, as raidstorage.Backend.Open does.
+type opener = func(context.Context) (raidstorage.Storage, error)
+
+// inMemory opens handles on one database.
+func inMemory(db *memstorage.Storage) opener {
+	return func(context.Context) (raidstorage.Storage, error) { return db.Another("lent"), nil }
+}
+
+// inFile opens a file in a directory.
+func inFile(dir string, opts filestorage.Options) opener {
+	return func(ctx context.Context) (raidstorage.Storage, error) {
+		opts := opts
+		opts.MustExist = raidstorage.MustExist(ctx)
+		return filestorage.Open(ctx, filepath.Join(dir, "Data.fs"), opts)
+	}
+}
+
+// lender returns a Lender that is closed after the test.
+func lender(t testing.TB, open opener) *remote.Exporter {
+	t.Helper()
+	l := remote.NewExporter(open)
+	t.Cleanup(func() {
+		if err := l.Close(); err != nil {
+			t.Errorf("closing a lender: %v", err)
+		}
+	})
+	return l
+}
+
+// lend returns what the leader of a term gets.
+func lend(t testing.TB, l *remote.Exporter, term uint64) raidstorage.Storage {
+	t.Helper()
+	s, err := l.Export(t.Context(), term)
+	if err != nil {
+		t.Fatalf("term %d: %v", term, err)
+	}
+	return s
+}
+
+// loan is what a leader has of a member.
+type loan struct {
+	from *remote.Exporter
+	term uint64
+	db   *memstorage.Storage // the member, if it is in memory
+	// address is that of the port by which leaders on other hosts get it.
+	address string
+}
+
+// loans makes a fixture of what leaders get; fresh returns a new member for the first one. Each
+// leads in the next term, and some ask twice, and so have the member opened anew.
+func loans(capabilities storagetest.Capability, fresh func(testing.TB) loan, lend func(testing.TB, loan) raidstorage.Storage) storagetest.Fixture {
+	var taken sync.Map // loans by storage
+	take := func(t testing.TB, next loan) raidstorage.Storage {
+		t.Helper()
+		s := lend(t, next)
+		taken.Store(s, next)
+		return s
+	}
+	of := func(s raidstorage.Storage) loan {
+		l, _ := taken.Load(s)
+		return l.(loan)
+	}
+	return storagetest.Fixture{
+		Capabilities: capabilities,
+		Open:         func(t testing.TB) raidstorage.Storage { return take(t, fresh(t)) },
+		Reopen: func(t testing.TB, s raidstorage.Storage) raidstorage.Storage {
+			t.Helper()
+			if err := s.Close(); err != nil {
+				t.Fatal(err)
+			}
+			next := of(s)
+			if next.term%2 == 0 {
+				lend(t, next)
+			}
+			next.term++
+			return take(t, next)
+		},
+		Second: func(_ testing.TB, s raidstorage.Storage) raidstorage.Storage { return of(s).db.Another("second") },
+	}
+}
+
+// freshMemory and freshFile return new members.
+func freshMemory(t testing.TB) loan {
+	db := memstorage.New("member")
+	return loan{from: lender(t, inMemory(db)), term: 1, db: db}
+}
+
+func freshFile(t testing.TB) loan {
+	dir := t.TempDir()
+	opts := filestorage.Options{Durability: filestorage.NoSync, BlobDir: filepath.Join(dir, "blobs")}
+	return loan{from: lender(t, inFile(dir, opts)), term: 1}
+}
+
+// TestALentMemberConforms: the leader on the same host has all that the member can do.
+func TestALentMemberConforms(t *testing.T) {
+	t.Parallel()
+	natively := func(t testing.TB, l loan) raidstorage.Storage {
+		t.Helper()
+		return lend(t, l.from, l.term)
+	}
+	t.Run("memory", func(t *testing.T) {
+		t.Parallel()
+		storagetest.Run(t, loans(storagetest.All, freshMemory, natively))
+	})
+	t.Run("file", func(t *testing.T) {
+		t.Parallel()
+		storagetest.Run(t, loans(storagetest.All&^storagetest.Notifier, freshFile, natively))
+	})
+}

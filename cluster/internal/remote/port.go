@@ -1,0 +1,335 @@
+package remote
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/fdlimit"
+	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/zeoserver"
+)
+
+const (
+	// maxGuests is how many connections may not have got a member yet.
+	maxGuests = 64
+	// sayWithin is how long one may take to say what it wants, its TLS handshake included.
+	sayWithin = 10 * time.Second
+	// acceptAgain is the pause after a connection that the system could not accept.
+	acceptAgain = 100 * time.Millisecond
+)
+
+// ServerConfig configures a [Server].
+type ServerConfig struct {
+	// Exporter returns the exporter of the backend named MIRROR/BACKEND, or nil if this host has no such
+	// backend. It is called for each connection, so its results may change.
+	Exporter func(member string) *Exporter
+	// ZEO configures how backends are served: the memory limits, the temporary directories by backend
+	// name, and the logger. Its Storages field is replaced by the exported backend.
+	ZEO zeoserver.Config
+	// Status returns the status of this host for [FetchStatus]. If it is nil, such requests are refused.
+	Status func() ([]byte, error)
+}
+
+// Server is the cluster port of a host. It exports the host's backends to leaders on other hosts, which
+// connect with [Dial]. Any peer that can connect can write to the backends, so listen on a private
+// network, or use TLS with client certificates.
+type Server struct {
+	cfg    ServerConfig
+	log    *slog.Logger
+	ctx    context.Context // ends with Close
+	stop   context.CancelFunc
+	guests chan struct{} // a slot for each connection that has no member yet
+
+	mu        sync.Mutex // guards the fields below
+	closed    bool
+	listeners map[net.Listener]struct{}
+	uses      map[string]*served // members that are lent now, by what the use of each is called
+	wg        sync.WaitGroup     // of connections, added to with mu held
+}
+
+// NewServer returns a new Server. The caller must close it before closing its Exporters.
+func NewServer(cfg ServerConfig) *Server {
+	p := &Server{cfg: cfg, log: cfg.ZEO.Logger, guests: make(chan struct{}, min(maxGuests, fdlimit.PeerHandshakes())), listeners: make(map[net.Listener]struct{}), uses: make(map[string]*served)}
+	if p.log == nil {
+		p.log = slog.New(slog.DiscardHandler)
+	}
+	p.ctx, p.stop = context.WithCancel(context.Background())
+	return p
+}
+
+// Serve accepts connections on l until [Server.Close] is called, which closes l and makes Serve return nil.
+// Otherwise it returns the error from l. For TLS, pass a listener from [crypto/tls.NewListener].
+func (p *Server) Serve(l net.Listener) error {
+	defer l.Close()
+	p.mu.Lock()
+	p.listeners[l] = struct{}{}
+	closed := p.closed
+	p.mu.Unlock()
+	defer func() {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		delete(p.listeners, l)
+	}()
+	for !closed {
+		nc, err := l.Accept()
+		if err == nil {
+			p.admit(nc)
+			continue
+		}
+		if p.ctx.Err() != nil {
+			return nil
+		}
+		var temporary interface{ Temporary() bool }
+		if !errors.As(err, &temporary) || !temporary.Temporary() {
+			return err
+		}
+		p.log.Warn("cannot accept connection on cluster port", "err", err)
+		select {
+		case <-time.After(acceptAgain):
+		case <-p.ctx.Done():
+		}
+	}
+	return nil
+}
+
+// Shutdown refuses new votes, waits until the transactions that have voted on this host's backends
+// have ended, and then closes the Server. The leader may have passed those votes on to its clients,
+// and may need this host for its quorum. If ctx ends first, Shutdown aborts them and returns ctx's error.
+func (p *Server) Shutdown(ctx context.Context) error {
+	p.mu.Lock()
+	p.closed = true // no new connections
+	var servers errgroup.Group
+	for _, m := range p.uses {
+		m.view.draining.Store(true)
+		servers.Go(func() error { return m.server.Shutdown(ctx) })
+	}
+	p.mu.Unlock()
+	return errors.Join(servers.Wait(), p.Close())
+}
+
+// Close closes all connections and waits for the transactions that had begun to finish.
+func (p *Server) Close() error {
+	p.mu.Lock()
+	p.closed = true
+	p.stop()
+	for l := range p.listeners {
+		l.Close()
+	}
+	p.mu.Unlock()
+	p.wg.Wait()
+	return nil
+}
+
+// admit begins a connection, if there is room.
+func (p *Server) admit(nc net.Conn) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	select {
+	case p.guests <- struct{}{}:
+	default:
+		p.log.Warn("cluster port connection refused: too many pending handshakes", "client", nc.RemoteAddr().String())
+		_ = closeNow(nc)
+		return
+	}
+	if p.closed {
+		_ = closeNow(nc)
+		return
+	}
+	p.wg.Go(func() { p.serve(nc) })
+}
+
+// closeNow closes a connection without the farewell of TLS, which may wait.
+func closeNow(nc net.Conn) error {
+	if t, ok := nc.(interface{ NetConn() net.Conn }); ok {
+		nc = t.NetConn()
+	}
+	return nc.Close()
+}
+
+// serve is the life of a connection.
+func (p *Server) serve(nc net.Conn) {
+	defer closeNow(nc)
+	stop := context.AfterFunc(p.ctx, func() { _ = closeNow(nc) })
+	defer stop()
+	m, err := p.welcome(nc)
+	<-p.guests
+	if errors.Is(err, errStatusSent) {
+		return
+	}
+	if err != nil {
+		p.log.Info("backend request failed", "client", nc.RemoteAddr().String(), "reason", plaintext.Line(err.Error()))
+		return
+	}
+	defer m.end()
+	if m.use != "" {
+		p.assist(nc, m.view)
+		return
+	}
+	p.log.Info("backend exported", "member", m.member, "host", m.host, "term", m.term)
+	over := context.AfterFunc(m.view.ctx, func() { _ = m.server.Close() }) // a later term ends the connection, too
+	defer over()
+	m.server.ServeConn(nc)
+}
+
+// served is a member that is served on one connection.
+type served struct {
+	wish
+	name   string // of this use of the member
+	view   *view
+	server *zeoserver.Server // nil: the connection is for calls beside that of the server
+	leave  func()            // takes it off the port's lists
+
+	callers int // connections for calls; the port's mu guards it
+}
+
+func (m *served) end() {
+	m.leave()
+	if m.server != nil {
+		_ = m.server.Close()
+		_ = m.view.Close()
+	}
+}
+
+// welcome finds out what a connection wants, and answers. After an error it is to be closed.
+func (p *Server) welcome(nc net.Conn) (*served, error) {
+	if err := nc.SetDeadline(time.Now().Add(sayWithin)); err != nil {
+		return nil, err
+	}
+	line, err := readLine(nc)
+	if err != nil {
+		return nil, err
+	}
+	if line == statusRequest && p.cfg.Status != nil {
+		return nil, p.sendStatus(nc)
+	}
+	m, err := p.grant(nc, line)
+	answer := "ok"
+	if err == nil && m.use == "" {
+		answer = m.offer()
+	} else if deposed, ok := errors.AsType[*raidstorage.DeposedError](err); ok {
+		answer = fmt.Sprintf("no %d", deposed.Newest)
+	} else if err != nil {
+		reason := plaintext.Line(err.Error())
+		answer = "failed " + reason[:min(len(reason), maxReason)]
+	}
+	if said := say(nc, answer); err == nil {
+		err = said
+	}
+	if err == nil {
+		err = nc.SetDeadline(time.Time{})
+	}
+	if err != nil && m != nil {
+		m.end()
+	}
+	return m, err
+}
+
+// say writes a line.
+func say(nc net.Conn, line string) error {
+	if err := nc.SetWriteDeadline(time.Now().Add(sayWithin)); err != nil {
+		return err
+	}
+	_, err := io.WriteString(nc, line+"\n")
+	return err
+}
+
+// grant does what a connection wishes. While that takes time it says so, and looks whether the
+// leader is still there: one that has given up must not get the member after one that has not.
+func (p *Server) grant(nc net.Conn, line string) (*served, error) {
+	w, err := parseWish(line)
+	if err != nil {
+		return nil, err
+	}
+	l := p.cfg.Exporter(w.member)
+	if l == nil {
+		return nil, fmt.Errorf("this host has no backend %s: the hosts have different configurations", w.member)
+	}
+	if w.use != "" {
+		return p.join(l, w)
+	}
+	var moved atomic.Bool
+	ctx, cancel := context.WithCancel(raidstorage.ForOpening(p.ctx, w.exists, func() { moved.Store(true) }))
+	defer cancel()
+	type granted struct {
+		m   *served
+		err error
+	}
+	done := make(chan granted, 1)
+	p.wg.Go(func() {
+		m, err := p.lend(ctx, l, w)
+		done <- granted{m, err}
+	})
+	stay := p.listen(nc, cancel)
+	defer stay()
+	ticker := time.NewTicker(sayEvery)
+	defer ticker.Stop()
+	for {
+		select {
+		case g := <-done:
+			return g.m, g.err
+		case <-ticker.C:
+		}
+		word := "stuck"
+		if moved.Swap(false) {
+			word = "wait"
+		}
+		if say(nc, word) != nil {
+			cancel()
+		}
+	}
+}
+
+// listen calls gone when the other end closes the connection, or says something although it is
+// not its turn. stay ends that.
+func (p *Server) listen(nc net.Conn, gone func()) (stay func()) {
+	_ = nc.SetReadDeadline(time.Time{})
+	ended := make(chan struct{})
+	p.wg.Go(func() {
+		defer close(ended)
+		_, err := nc.Read(make([]byte, 1))
+		if timeout, ok := errors.AsType[net.Error](err); !ok || !timeout.Timeout() {
+			gone()
+		}
+	})
+	return func() {
+		_ = nc.SetReadDeadline(time.Unix(1, 0))
+		<-ended
+	}
+}
+
+// lend gets the member, and makes a server for it.
+func (p *Server) lend(ctx context.Context, l *Exporter, w wish) (*served, error) {
+	v, err := l.lend(ctx, w.host, w.term)
+	if err != nil {
+		return nil, err
+	}
+	v.python2, v.foretold = w.python2, true
+	if err := v.overlap(ctx); err != nil {
+		_ = v.Close()
+		return nil, err
+	}
+	cfg := p.cfg.ZEO
+	cfg.Storages = map[string]raidstorage.Storage{w.member: v.lent()}
+	cfg.AllowPython2 = true       // a mirror does not read the records
+	cfg.InvalidationQueueSize = 1 // nor does it miss what it has not written
+	// The server has the last transaction in memory, and closes a little later than the view ends:
+	// whoever asks whether his term stands must not be told so when the next one has begun.
+	cfg.Fresh = func(context.Context) error { return v.refusal() }
+	server, err := zeoserver.New(cfg)
+	if err != nil {
+		_ = v.Close()
+		return nil, err
+	}
+	return p.enlist(&served{wish: w, name: rand.Text(), view: v, server: server}), nil
+}

@@ -1,0 +1,287 @@
+package remote_test
+
+import (
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"io"
+	"log/slog"
+	"math/big"
+	"net"
+	"os"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster/internal/remote"
+	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/zeoclient"
+)
+
+// muted is a listener whose connections say nothing any more when a test wants it, and do not
+// end, as those to a host that is cut off.
+type muted struct {
+	net.Listener
+	mute atomic.Bool
+}
+
+type mutedConn struct {
+	net.Conn
+	l *muted
+}
+
+func (l *muted) wrap(inner net.Listener) net.Listener {
+	l.Listener = inner
+	return l
+}
+
+// Accept implements net.Listener.
+func (l *muted) Accept() (net.Conn, error) {
+	nc, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	return mutedConn{nc, l}, nil
+}
+
+// Write implements net.Conn.
+func (c mutedConn) Write(p []byte) (int, error) {
+	if c.l.mute.Load() {
+		return len(p), nil
+	}
+	return c.Conn.Write(p)
+}
+
+// TestAHostThatIsCutOff is noticed soon, whatever is asked of it, and however patient calls are.
+func TestAHostThatIsCutOff(t *testing.T) {
+	t.Parallel()
+	cert, pool := certificate(t)
+	for name, config := range map[string]*tls.Config{"plain": nil, "TLS": {RootCAs: pool}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			cutOff(t, cert, config)
+		})
+	}
+}
+
+func cutOff(t *testing.T, cert tls.Certificate, config *tls.Config) {
+	var link muted
+	wrap := link.wrap
+	if config != nil {
+		wrap = func(l net.Listener) net.Listener {
+			return tls.NewListener(link.wrap(l), &tls.Config{Certificates: []tls.Certificate{cert}})
+		}
+	}
+	address := port(t, wrap, map[string]*remote.Exporter{"main/a": lender(t, inMemory(memstorage.New("a")))})
+	o := borrowing(t, address, 1)
+	o.TLS = config
+	o.Silence, o.Client.CallTimeout = 1500*time.Millisecond, time.Hour
+	s := borrow(t, o)
+	if _, err := mirrortest.Commit(s, 1, "a"); err != nil {
+		t.Fatal(err)
+	}
+	link.mute.Store(true)
+	_, err := s.LoadBefore(t.Context(), 1, raidstorage.MaxTID)
+	mirrortest.WantErr[*zeoclient.TimeoutError](t, "a load", err)
+	o.Term = 2
+	if _, err := remote.Dial(t.Context(), o); !os.IsTimeout(unwrapped(err)) {
+		t.Errorf("borrowing of a silent host: %v", err)
+	}
+}
+
+// unwrapped returns the innermost error.
+func unwrapped(err error) error {
+	for {
+		inner, ok := err.(interface{ Unwrap() error })
+		if !ok || inner.Unwrap() == nil {
+			return err
+		}
+		err = inner.Unwrap()
+	}
+}
+
+// TestGuestsThatSayNothing: there is a bound for them, and they do not keep a member from others
+// for long.
+func TestGuestsThatSayNothing(t *testing.T) {
+	t.Parallel()
+	address := port(t, nil, map[string]*remote.Exporter{"main/a": lender(t, inMemory(memstorage.New("a")))})
+	dial := func() net.Conn {
+		nc, err := net.Dial("tcp", address)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { nc.Close() })
+		return nc
+	}
+	guests := make([]net.Conn, 64)
+	for i := range guests {
+		guests[i] = dial()
+	}
+	if n, err := io.Copy(io.Discard, dial()); err != nil || n != 0 { // it is closed at once
+		t.Errorf("one more got %d bytes, and then %v", n, err)
+	}
+	guests[0].Close()
+	for { // until the port has noticed
+		if s, err := remote.Dial(t.Context(), borrowing(t, address, 1)); err == nil {
+			if err := s.Close(); err != nil {
+				t.Error(err)
+			}
+			return
+		}
+	}
+}
+
+// pipes is a listener in simulated time.
+type pipes chan net.Conn
+
+// dial connects to it, as a net.Dialer does.
+func (p pipes) dial(ctx context.Context, _, _ string) (net.Conn, error) {
+	near, far := net.Pipe()
+	select {
+	case p <- far:
+		return near, nil
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+// Accept implements net.Listener.
+func (p pipes) Accept() (net.Conn, error) {
+	if nc, ok := <-p; ok {
+		return nc, nil
+	}
+	return nil, net.ErrClosed
+}
+
+// Close implements net.Listener.
+func (p pipes) Close() error { return nil }
+
+// Addr implements net.Listener.
+func (p pipes) Addr() net.Addr { return &net.UnixAddr{Name: "pipe", Net: "unix"} }
+
+// TestAGuestHasTenSeconds to say what it wants, also if it says a little all the time.
+func TestAGuestHasTenSeconds(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		p := remote.NewServer(remote.ServerConfig{})
+		l := make(pipes)
+		served := make(chan error, 1)
+		go func() { served <- p.Serve(l) }()
+		guest, host := net.Pipe()
+		l <- host
+		began := time.Now()
+		for {
+			if _, err := guest.Write([]byte("t")); err != nil {
+				break
+			}
+			time.Sleep(time.Second)
+		}
+		if took := time.Since(began); took > 11*time.Second {
+			t.Errorf("it was listened to for %v", took)
+		}
+		if err := p.Close(); err != nil {
+			t.Error(err)
+		}
+		close(l)
+		if err := <-served; err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+// TestHostsWithCertificates: both sides show one.
+func TestHostsWithCertificates(t *testing.T) {
+	t.Parallel()
+	cert, pool := certificate(t)
+	lenders := map[string]*remote.Exporter{"main/a": lender(t, inMemory(memstorage.New("a")))}
+	address := port(t, func(l net.Listener) net.Listener {
+		return tls.NewListener(l, &tls.Config{Certificates: []tls.Certificate{cert}, ClientCAs: pool, ClientAuth: tls.RequireAndVerifyClientCert})
+	}, lenders)
+	o := borrowing(t, address, 1)
+	for name, config := range map[string]*tls.Config{"plain": nil, "without a certificate": {RootCAs: pool}} {
+		o.TLS = config
+		if _, err := remote.Dial(t.Context(), o); err == nil {
+			t.Errorf("a leader that is %s gets the member", name)
+		}
+	}
+	o.TLS = &tls.Config{RootCAs: pool, Certificates: []tls.Certificate{cert}}
+	s := borrow(t, o)
+	if _, err := mirrortest.Commit(s, 1, "a"); err != nil {
+		t.Error(err)
+	}
+	next := lend(t, lenders["main/a"], 2)
+	mirrortest.WantData(t, next, 1, "a")
+}
+
+// certificate makes one for 127.0.0.1, good for both sides, and the pool that trusts it.
+func certificate(t testing.TB) (tls.Certificate, *x509.CertPool) {
+	t.Helper()
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		t.Fatal(err)
+	}
+	template := &x509.Certificate{
+		SerialNumber: big.NewInt(1), NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
+		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, IsCA: true, BasicConstraintsValid: true,
+		KeyUsage: x509.KeyUsageDigitalSignature | x509.KeyUsageCertSign,
+	}
+	der, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
+	if err != nil {
+		t.Fatal(err)
+	}
+	leaf, err := x509.ParseCertificate(der)
+	if err != nil {
+		t.Fatal(err)
+	}
+	pool := x509.NewCertPool()
+	pool.AddCert(leaf)
+	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key, Leaf: leaf}, pool
+}
+
+// logLines is a logger's output.
+type logLines chan string
+
+// Write implements io.Writer.
+func (l logLines) Write(line []byte) (int, error) {
+	l <- string(line)
+	return len(line), nil
+}
+
+// TestALeaderThatGivesUp does not get the member later, which would take it from who has it then.
+func TestALeaderThatGivesUp(t *testing.T) {
+	t.Parallel()
+	opened, open := make(chan struct{}, 10), make(chan struct{})
+	l := lender(t, func(context.Context) (raidstorage.Storage, error) {
+		opened <- struct{}{}
+		<-open
+		return memstorage.New("a"), nil
+	})
+	log := make(logLines, 1000)
+	address := loggingPort(t, nil, map[string]*remote.Exporter{"main/a": l}, slog.New(slog.NewTextHandler(log, nil)))
+	ctx, cancel := context.WithCancel(t.Context())
+	gone := make(chan error, 1)
+	go func() {
+		_, err := remote.Dial(ctx, borrowing(t, address, 1))
+		gone <- err
+	}()
+	<-opened
+	cancel()
+	if err := <-gone; err != context.Canceled {
+		t.Errorf("who gave up got %v", err)
+	}
+	if line := <-log; !strings.Contains(line, "backend request failed") {
+		t.Errorf("the port says %q", line)
+	}
+	close(open)
+	borrow(t, borrowing(t, address, 1))
+	if len(opened) != 0 {
+		t.Error("the member was opened again, as if somebody had had it")
+	}
+}

@@ -1,0 +1,364 @@
+package remote_test
+
+import (
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster/internal/remote"
+	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storagetest"
+	"github.com/zeoraid/raidstorage/zeoclient"
+	"github.com/zeoraid/raidstorage/zeoserver"
+)
+
+// port serves lenders by their names until the test ends, and returns its address.
+func port(t testing.TB, wrap func(net.Listener) net.Listener, lenders map[string]*remote.Exporter) string {
+	t.Helper()
+	return loggingPort(t, wrap, lenders, nil)
+}
+
+// loggingPort is port with a logger.
+func loggingPort(t testing.TB, wrap func(net.Listener) net.Listener, lenders map[string]*remote.Exporter, logger *slog.Logger) string {
+	t.Helper()
+	p := remote.NewServer(remote.ServerConfig{
+		Exporter: func(member string) *remote.Exporter { return lenders[member] },
+		ZEO:      zeoserver.Config{TempDir: t.TempDir(), Logger: logger},
+	})
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	address := l.Addr().String()
+	if wrap != nil {
+		l = wrap(l)
+	}
+	served := make(chan error, 1)
+	go func() { served <- p.Serve(l) }()
+	t.Cleanup(func() {
+		if err := errors.Join(p.Close(), <-served); err != nil {
+			t.Error(err)
+		}
+	})
+	return address
+}
+
+// borrowing returns the options of a leader that nobody has succeeded.
+func borrowing(t testing.TB, address string, term uint64) remote.DialOptions {
+	return remote.DialOptions{
+		Address: address, Member: "main/a", Host: "one", Term: term,
+		Confirm: func(context.Context) error { return nil },
+		Client:  zeoclient.Options{TempDir: t.TempDir()},
+	}
+}
+
+// borrow returns a member, which is closed after the test.
+func borrow(t testing.TB, o remote.DialOptions) raidstorage.Storage {
+	t.Helper()
+	s, err := remote.Dial(t.Context(), o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := s.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+	return s
+}
+
+// remoteCapabilities is what a ZEO server can do.
+const remoteCapabilities = storagetest.All &^ storagetest.Truncater &^ storagetest.GarbageFinder &^ storagetest.StagedPacker &^ storagetest.PackEstimator &^ storagetest.KeptFinder
+
+// conformRemotely runs the suite for members that are reached by ZEO's protocol.
+func conformRemotely(t *testing.T, f storagetest.Fixture, alone bool) {
+	for _, c := range f.Cases() {
+		rule := c.Subject + "/" + c.Name
+		if beyondProtocol(rule, f.Capabilities) || alone && c.Subject == "notify" { // nobody else can write to it
+			continue
+		}
+		t.Run(rule, func(t *testing.T) {
+			t.Parallel()
+			c.Run(t)
+		})
+	}
+}
+
+// besideZEO is what a borrowed file can do beyond that.
+const besideZEO = storagetest.Truncater | storagetest.GarbageFinder | storagetest.StagedPacker | storagetest.PackEstimator | storagetest.KeptFinder
+
+// TestABorrowedMemberConforms: the leader on another host has what a ZEO server can do, and more.
+func TestABorrowedMemberConforms(t *testing.T) {
+	t.Parallel()
+	for name, fresh := range map[string]func(testing.TB) loan{"memory": freshMemory, "file": freshFile} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			conformRemotely(t, loans(remoteCapabilities|besideZEO,
+				func(t testing.TB) loan {
+					l := fresh(t)
+					l.address = port(t, nil, map[string]*remote.Exporter{"main/a": l.from})
+					return l
+				},
+				func(t testing.TB, l loan) raidstorage.Storage {
+					t.Helper()
+					return borrow(t, borrowing(t, l.address, l.term))
+				}), name == "file")
+		})
+	}
+}
+
+// TestALentServerConforms: a host may lend a ZEO server beside it instead of a file.
+func TestALentServerConforms(t *testing.T) {
+	t.Parallel()
+	conformRemotely(t, loans(remoteCapabilities,
+		func(t testing.TB) loan {
+			db := memstorage.New("behind")
+			return loan{from: lender(t, byZEO(t, db)), term: 1, db: db}
+		},
+		func(t testing.TB, l loan) raidstorage.Storage {
+			t.Helper()
+			return lend(t, l.from, l.term)
+		}), false)
+}
+
+// byZEO serves a database as a ZEO server does that knows nothing of clusters, and opens it there.
+func byZEO(t testing.TB, db *memstorage.Storage) opener {
+	t.Helper()
+	server, err := zeoserver.New(zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": db.Another("served")}, TempDir: t.TempDir()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	served := make(chan error, 1)
+	go func() { served <- server.Serve(l) }()
+	t.Cleanup(func() {
+		if err := errors.Join(server.Close(), <-served); err != nil {
+			t.Error(err)
+		}
+	})
+	o := zeoclient.Options{Addresses: []string{l.Addr().String()}, TempDir: t.TempDir()}
+	return func(ctx context.Context) (raidstorage.Storage, error) { return zeoclient.Open(ctx, o) }
+}
+
+// beyondProtocol tells whether ZEO's protocol has no way to keep a rule: packs have no argument
+// for garbage collection, and a time of 240 ns; extensions are dicts. Transactions end when the
+// log is cut, with another error than a conflict.
+func beyondProtocol(rule string, has storagetest.Capability) bool {
+	packs := strings.HasPrefix(rule, "pack/") || strings.HasPrefix(rule, "garbage collection/")
+	return packs && !has.Has(storagetest.GarbageFinder) || rule == "restore/a copied log is identical" ||
+		rule == "truncate/a transaction that began earlier is still checked afterwards"
+}
+
+// TestALaterTermTakesABorrowedMember: whatever the leader before still sends, and however often
+// it connects again.
+func TestALaterTermTakesABorrowedMember(t *testing.T) {
+	t.Parallel()
+	l := lender(t, inMemory(memstorage.New("a")))
+	address := port(t, nil, map[string]*remote.Exporter{"main/a": l})
+	old := borrow(t, borrowing(t, address, 1))
+	if _, err := mirrortest.Commit(old, 1, "old"); err != nil {
+		t.Fatal(err)
+	}
+	txn, err := old.Begin(t.Context(), raidstorage.Meta{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := txn.Store(t.Context(), 2, 0, []byte("late")); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := txn.Vote(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	next := lend(t, l, 2) // a native one; the vote would hold it up
+	if _, err := mirrortest.Commit(next, 2, "new"); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := txn.Finish(t.Context()); err == nil {
+		t.Error("the late finish was taken")
+	}
+	for { // it notices the end of its connection, and is refused another
+		_, err := old.LoadBefore(t.Context(), 2, raidstorage.MaxTID)
+		if err == nil {
+			t.Fatal("a late read was answered")
+		}
+		if strings.Contains(err.Error(), "term 1 has ended: another host is the leader in term 2") {
+			break
+		}
+	}
+	mirrortest.WantData(t, next, 1, "old")
+	mirrortest.WantData(t, next, 2, "new")
+	_, err = remote.Dial(t.Context(), borrowing(t, address, 1))
+	mirrortest.WantErr[*raidstorage.DeposedError](t, "borrowing in the term before", err)
+}
+
+// TestAMemberIsNotUsedBeforeTheTermIsConfirmed: a host that was restarted has forgotten the later
+// term, and would obey.
+func TestAMemberIsNotUsedBeforeTheTermIsConfirmed(t *testing.T) {
+	t.Parallel()
+	f := storagetest.Faulty(memstorage.New("a"))
+	address := port(t, nil, map[string]*remote.Exporter{"main/a": lender(t, func(context.Context) (raidstorage.Storage, error) { return f, nil })})
+	o := borrowing(t, address, 7)
+	asked := 0
+	o.Confirm = func(context.Context) error {
+		asked++
+		return &raidstorage.DeposedError{Term: 7, Newest: 8}
+	}
+	_, err := remote.Dial(t.Context(), o)
+	mirrortest.WantErr[*raidstorage.DeposedError](t, "borrowing", err)
+	if asked != 1 {
+		t.Errorf("it was asked %d times whether the term is the last one", asked)
+	}
+}
+
+// TestAnotherConnectionIsGrantedAndConfirmed: what is at the other end may have been restarted.
+func TestAnotherConnectionIsGrantedAndConfirmed(t *testing.T) {
+	t.Parallel()
+	l := lender(t, inMemory(memstorage.New("a")))
+	var conns keeper
+	address := port(t, conns.wrap, map[string]*remote.Exporter{"main/a": l})
+	o := borrowing(t, address, 1)
+	var asked atomic.Int32
+	o.Confirm = func(context.Context) error {
+		asked.Add(1)
+		return nil
+	}
+	s := borrow(t, o)
+	if _, err := mirrortest.Commit(s, 1, "a"); err != nil {
+		t.Fatal(err)
+	}
+	conns.cut()
+	for {
+		if _, err := s.LoadBefore(t.Context(), 1, raidstorage.MaxTID); err == nil {
+			break
+		}
+	}
+	if n := asked.Load(); n != 2 {
+		t.Errorf("the term was confirmed %d times, want 2", n)
+	}
+	if err := s.(raidstorage.Checker).Check(t.Context()); err == nil {
+		t.Error("the mirror does not learn that the connection was lost")
+	}
+}
+
+// keeper knows the connections of a listener.
+type keeper struct {
+	net.Listener
+	conns chan net.Conn
+}
+
+func (k *keeper) wrap(l net.Listener) net.Listener {
+	k.Listener, k.conns = l, make(chan net.Conn, 100)
+	return k
+}
+
+// Accept implements net.Listener.
+func (k *keeper) Accept() (net.Conn, error) {
+	nc, err := k.Listener.Accept()
+	if err == nil {
+		k.conns <- nc
+	}
+	return nc, err
+}
+
+// cut ends the oldest connection.
+func (k *keeper) cut() { _ = (<-k.conns).Close() }
+
+// TestWhatAPortRefuses: each answer says what to do, and nobody holds up others.
+func TestWhatAPortRefuses(t *testing.T) {
+	t.Parallel()
+	broken := lender(t, func(context.Context) (raidstorage.Storage, error) {
+		return nil, errors.New("the disk is gone\nok")
+	})
+	address := port(t, nil, map[string]*remote.Exporter{"main/a": lender(t, inMemory(memstorage.New("a"))), "broken": broken})
+	for said, want := range map[string]string{
+		"term 1 one main/b":         "failed this host has no backend main/b: the hosts have different configurations",
+		"term 1 one broken":         "failed the disk is gone ok",
+		"term 0 one main/a":         `failed invalid term "0"`,
+		"term 1 one main/a quickly": `failed unknown request option "quickly": the hosts have different versions`,
+		"GET / HTTP/1.1":            "failed this is the cluster port, which is for replication between hosts; clients must connect to the ZEO address",
+		strings.Repeat("x", 5000):   "",
+	} {
+		nc, err := net.Dial("tcp", address)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := io.WriteString(nc, said+"\n"); err != nil {
+			t.Error(err)
+		}
+		answer, _ := io.ReadAll(nc) // a reset, if not all was read
+		if got := strings.TrimSuffix(string(answer), "\n"); got != want {
+			t.Errorf("%.30q was answered with %q, want %q", said, got, want)
+		}
+		nc.Close()
+	}
+	o := borrowing(t, address, 1)
+	o.Member = "broken"
+	if _, err := remote.Dial(t.Context(), o); err == nil || !strings.HasSuffix(err.Error(), "cannot export backend broken: the disk is gone ok") {
+		t.Errorf("a broken member was lent: %v", err)
+	}
+	_, err := remote.Dial(t.Context(), remote.DialOptions{})
+	mirrortest.WantErr[*raidstorage.InvalidError](t, "no options", err)
+}
+
+// TestALongOpeningElsewhere: the leader is told that it goes on, and does not give up.
+func TestALongOpeningElsewhere(t *testing.T) {
+	t.Parallel()
+	signs := make(chan struct{}, 1)
+	l := lender(t, func(ctx context.Context) (raidstorage.Storage, error) {
+		if !raidstorage.MustExist(ctx) {
+			t.Error("the storage need not exist")
+		}
+		for {
+			raidstorage.StillOpening(ctx)
+			select {
+			case <-signs:
+				return memstorage.New("large"), nil
+			case <-time.After(10 * time.Millisecond):
+			}
+		}
+	})
+	o := borrowing(t, port(t, nil, map[string]*remote.Exporter{"main/a": l}), 1)
+	ctx := raidstorage.ForOpening(t.Context(), true, func() {
+		select {
+		case signs <- struct{}{}:
+		default:
+		}
+	})
+	s, err := remote.Dial(ctx, o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := s.Close(); err != nil {
+		t.Error(err)
+	}
+}
+
+// Each machine has an etcd of its own, by mistake, and so each host leads in term 1.
+func TestAMemberObeysOneLeaderOfATerm(t *testing.T) {
+	t.Parallel()
+	l := lender(t, inMemory(memstorage.New("member")))
+	address := port(t, nil, map[string]*remote.Exporter{"main/a": l})
+	own := lend(t, l, 1)
+	_, err := remote.Dial(t.Context(), borrowing(t, address, 1))
+	if err == nil || !strings.Contains(err.Error(), "separate etcd clusters") {
+		t.Errorf("lent to another host: %v", err)
+	}
+	if _, err := own.LastTID(t.Context()); err != nil {
+		t.Errorf("the leader of this host has lost it: %v", err)
+	}
+	borrow(t, borrowing(t, address, 2))
+	if _, err := l.Export(t.Context(), 2); err == nil {
+		t.Error("taken back by this host, in the same term")
+	}
+}

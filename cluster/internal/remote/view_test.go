@@ -1,0 +1,91 @@
+package remote
+
+import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"os"
+	"reflect"
+	"strings"
+	"testing"
+
+	"github.com/zeoraid/raidstorage"
+)
+
+// TestAViewHasAllThatAMemberMayHave: a new optional interface of the root package that views do
+// not pass on would be lost where a host leads by its own member.
+func TestAViewHasAllThatAMemberMayHave(t *testing.T) {
+	t.Parallel()
+	of := func(types ...reflect.Type) map[string]reflect.Type {
+		named := make(map[string]reflect.Type)
+		for _, typ := range types {
+			named[typ.Name()] = typ
+		}
+		return named
+	}
+	storages := of(
+		reflect.TypeFor[raidstorage.Storage](), reflect.TypeFor[raidstorage.Undoer](), reflect.TypeFor[raidstorage.BlobLoader](),
+		reflect.TypeFor[raidstorage.BlobsBeside](), reflect.TypeFor[raidstorage.Historian](), reflect.TypeFor[raidstorage.RecordIterator](), reflect.TypeFor[raidstorage.Referrer](),
+		reflect.TypeFor[raidstorage.LoadStarter](), reflect.TypeFor[raidstorage.Notifier](), reflect.TypeFor[raidstorage.Truncater](),
+		reflect.TypeFor[raidstorage.Flusher](), reflect.TypeFor[raidstorage.Sizer](), reflect.TypeFor[raidstorage.RoomTeller](),
+		reflect.TypeFor[raidstorage.Checker](), reflect.TypeFor[raidstorage.Remote](), reflect.TypeFor[raidstorage.Python2Holder](),
+		reflect.TypeFor[raidstorage.Wrapper](), reflect.TypeFor[raidstorage.Mender](), reflect.TypeFor[raidstorage.Prover](), reflect.TypeFor[raidstorage.Packer](),
+		reflect.TypeFor[raidstorage.GarbageFinder](), reflect.TypeFor[raidstorage.KeptFinder](), reflect.TypeFor[raidstorage.StagedPacker](),
+		reflect.TypeFor[raidstorage.PackEstimator](), reflect.TypeFor[raidstorage.BlobTaker](), reflect.TypeFor[raidstorage.Foreteller](),
+	)
+	txns := of(
+		reflect.TypeFor[raidstorage.Txn](), reflect.TypeFor[raidstorage.UndoTxn](), reflect.TypeFor[raidstorage.BlobTxn](),
+		reflect.TypeFor[raidstorage.FinishStarter](), reflect.TypeFor[raidstorage.FinishSender](),
+	)
+	type whole struct {
+		*txn
+		undoing
+		blobbing
+		starting
+		sending
+	}
+	others := []string{"LoadSender", "LoadAnswer", "StagedPack", "BlobMend", "TakenBlob"} // what no storage is
+	for _, name := range interfacesOf(t, "../storage") {
+		if typ := storages[name]; typ != nil {
+			if !reflect.TypeFor[*startingView]().Implements(typ) {
+				t.Errorf("a view is no %s", name)
+			}
+		} else if typ := txns[name]; typ != nil {
+			if !reflect.TypeFor[whole]().Implements(typ) {
+				t.Errorf("a transaction of a view is no %s", name)
+			}
+		} else if !strings.Contains(" "+strings.Join(others, " ")+" ", " "+name+" ") {
+			t.Errorf("raidstorage.%s is new: if storages or transactions may have it, views are to pass it on", name)
+		}
+	}
+}
+
+// interfacesOf lists the exported interfaces of the package in dir.
+func interfacesOf(t *testing.T, dir string) (names []string) {
+	t.Helper()
+	files, err := os.ReadDir(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, f := range files {
+		if !strings.HasSuffix(f.Name(), ".go") || strings.HasSuffix(f.Name(), "_test.go") {
+			continue
+		}
+		file, err := parser.ParseFile(token.NewFileSet(), dir+"/"+f.Name(), nil, parser.SkipObjectResolution)
+		if err != nil {
+			t.Fatal(err)
+		}
+		ast.Inspect(file, func(n ast.Node) bool {
+			if spec, ok := n.(*ast.TypeSpec); ok && spec.Name.IsExported() {
+				if _, ok := spec.Type.(*ast.InterfaceType); ok {
+					names = append(names, spec.Name.Name)
+				}
+			}
+			return true
+		})
+	}
+	if len(names) < 25 {
+		t.Errorf("%s has %d interfaces only", dir, len(names))
+	}
+	return names
+}
