@@ -155,3 +155,18 @@ func (s *seen) tellLocked() {
 	default: // it will be written anyhow
 	}
 }
+
+// OlderError reports that the election service holds older state than this host has seen, because it was
+// restored from a backup or replaced. A leader that relied on it could treat stale backends as in sync.
+type OlderError struct {
+	Mirror     string // the mirror whose membership record is older; empty if the term is older
+	Seen, Have uint64
+}
+
+func (e *OlderError) Error() string {
+	what := "the last term is"
+	if e.Mirror != "" {
+		what = "the membership record of mirror " + e.Mirror + " has epoch"
+	}
+	return fmt.Sprintf("%s %d, but this host has seen %d: the election service may have been restored from an old backup", what, e.Have, e.Seen)
+}

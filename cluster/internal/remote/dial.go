@@ -206,3 +206,25 @@ func (o *DialOptions) await(ctx context.Context, nc net.Conn, w wish) (offer str
 		}
 	}
 }
+
+// talk makes a connection for calls beside ZEO, unless the member has no such capability.
+func (b *borrowed) talk(ctx context.Context, capability string) (*talk, error) {
+	u := b.use.Load()
+	if !u.offers(capability) {
+		return nil, &raidstorage.UnsupportedError{Storage: b.Name(), Capability: capability}
+	}
+	nc, err := b.o.connect(ctx)
+	if err != nil {
+		return nil, err
+	}
+	stop := context.AfterFunc(ctx, func() { _ = closeNow(nc) })
+	_, err = b.o.await(ctx, nc, wish{term: b.o.Term, host: b.o.Host, member: b.o.Member, use: u.name})
+	if !stop() {
+		err = ctx.Err()
+	}
+	if err != nil {
+		_ = closeNow(nc)
+		return nil, err
+	}
+	return newTalk(nc, b.o.Silence), nil
+}

@@ -14,59 +14,12 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/cluster/clustertest"
 	"github.com/zeoraid/raidstorage/cluster/internal/remote"
+	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
-
-// TestALostHostComesBackByItself: it died with the leader, in the middle of a commit that had
-// reached its file only. What nobody was told of is cut off, and kept.
-func TestALostHostComesBackByItself(t *testing.T) {
-	t.Parallel()
-	p := newPair(t)
-	var own *storagetest.FaultyStorage
-	m := p.leads("one", func(s raidstorage.Storage) raidstorage.Storage {
-		f := storagetest.Faulty(s)
-		if _, err := raidstorage.Can[raidstorage.Remote](s); err != nil {
-			own = f
-		}
-		return f
-	})
-	if _, err := mirrortest.Commit(m, 1, "before"); err != nil {
-		t.Fatal(err)
-	}
-	own.Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.Disconnect})
-	p.seat.On(clustertest.Always(clustertest.Fault{Fails: true}))
-	_, err := mirrortest.Commit(m, 1, "nobody was told")
-	mirrortest.WantErr[*raidstorage.OutcomeUnknownError](t, "the commit", err)
-	p.dies("two")
-	_ = m.Close()
-	p.seat.On(nil)
-
-	m = p.leads("one", nil)
-	mirrortest.WantData(t, m, 1, "before")
-	last, err := mirrortest.Commit(m, 1, "after")
-	if err != nil {
-		t.Fatal(err)
-	}
-	p.starts("two", p.dirs[1])
-	p.waitInSync(m)
-	mirrortest.WantData(t, m, 1, "after")
-	if _, err := mirrortest.Commit(m, 2, "goes on"); err != nil {
-		t.Error(err)
-	}
-	if err := m.Close(); err != nil {
-		t.Error(err)
-	}
-	if log := p.wantEqualFiles(); len(log) != 3 || log[1].TID != last {
-		t.Errorf("the files have %d transactions", len(log))
-	}
-	if kept, err := filepath.Glob(filepath.Join(p.dirs[1], "Data.fs.tr0")); err != nil || len(kept) != 1 {
-		t.Errorf("what was cut off is not kept: %v, %v", kept, err)
-	}
-}
 
 // cuts is a member of which the first of three transactions is to stay.
 type cuts struct {
@@ -273,4 +226,20 @@ func TestCallsThatAPortRefuses(t *testing.T) {
 		}
 	}
 	c.want(c.member, 3)
+}
+
+func TestTheLeaderSeesTheDiskUsageOfAnotherHost(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "Data.fs")
+	open := func(ctx context.Context) (raidstorage.Storage, error) {
+		return filestorage.Open(ctx, path, filestorage.Options{})
+	}
+	s := borrow(t, borrowing(t, port(t, nil, map[string]*remote.Exporter{"main/a": lender(t, open)}), 1))
+	disk, err := raidstorage.Can[raidstorage.RoomTeller](s)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if room, err := disk.Room(t.Context(), false); err != nil || room.Disk <= 0 || room.Free < 0 || filepath.Base(room.Path) != "Data.fs" {
+		t.Errorf("disk usage is %+v, %v", room, err)
+	}
 }

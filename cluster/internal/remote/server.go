@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"net"
 	"sync"
@@ -149,14 +148,6 @@ func (p *Server) admit(nc net.Conn) {
 	p.wg.Go(func() { p.serve(nc) })
 }
 
-// closeNow closes a connection without the farewell of TLS, which may wait.
-func closeNow(nc net.Conn) error {
-	if t, ok := nc.(interface{ NetConn() net.Conn }); ok {
-		nc = t.NetConn()
-	}
-	return nc.Close()
-}
-
 // serve is the life of a connection.
 func (p *Server) serve(nc net.Conn) {
 	defer closeNow(nc)
@@ -233,15 +224,6 @@ func (p *Server) welcome(nc net.Conn) (*served, error) {
 		m.end()
 	}
 	return m, err
-}
-
-// say writes a line.
-func say(nc net.Conn, line string) error {
-	if err := nc.SetWriteDeadline(time.Now().Add(sayWithin)); err != nil {
-		return err
-	}
-	_, err := io.WriteString(nc, line+"\n")
-	return err
 }
 
 // grant does what a connection wishes. While that takes time it says so, and looks whether the
@@ -332,4 +314,42 @@ func (p *Server) lend(ctx context.Context, l *Exporter, w wish) (*served, error)
 		return nil, err
 	}
 	return p.enlist(&served{wish: w, name: rand.Text(), view: v, server: server}), nil
+}
+
+// enlist has further connections find the use of a member, until it ends.
+func (p *Server) enlist(m *served) *served {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.uses[m.name] = m
+	m.leave = func() {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		delete(p.uses, m.name)
+	}
+	return m
+}
+
+// maxCallers is how many connections for calls one use of a member may have.
+const maxCallers = 16
+
+// join returns what a connection gets that wishes to make calls.
+func (p *Server) join(l *Exporter, w wish) (*served, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	m := p.uses[w.use]
+	switch {
+	case m == nil || m.term != w.term || m.member != w.member:
+		if err := l.refusal(w.term); err != nil {
+			return nil, err
+		}
+		return nil, errors.New("the backend session has been closed")
+	case m.callers == maxCallers:
+		return nil, fmt.Errorf("too many concurrent calls to the backend (limit %d)", maxCallers)
+	}
+	m.callers++
+	return &served{wish: w, view: m.view, leave: func() {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		m.callers--
+	}}, m.view.refusal()
 }

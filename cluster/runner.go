@@ -1,18 +1,8 @@
 package cluster
 
-// The life of a host.
-//
-// It stands by while another one leads. When nobody does, it looks whether it may lead
-// (run_may.go), takes the seat, and leads until its term is over (run_lead.go). Then it stands
-// by again. Beside that it tells the others of itself, and looks who they are, each second.
-//
-// A host never insists: whatever fails, it gives the seat up, lets others try, and looks who
-// leads before it tries again.
-
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"math/rand/v2"
 	"sync"
@@ -22,6 +12,15 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/backoff"
 )
+
+// The life of a host.
+//
+// It stands by while another one leads. When nobody does, it looks whether it may lead
+// (run_may.go), takes the seat, and leads until its term is over (run_lead.go). Then it stands
+// by again. Beside that it tells the others of itself, and looks who they are, each second.
+//
+// A host never insists: whatever fails, it gives the seat up, lets others try, and looks who
+// leads before it tries again.
 
 const (
 	attendEvery = time.Second
@@ -361,19 +360,4 @@ func (r *Runner) take(ctx context.Context, last Leader) (Term, error) {
 func retryAfter(n int) time.Duration {
 	d := backoff.Delay(minRetry, maxRetry, n)
 	return d - rand.N(d/4)
-}
-
-// OlderError reports that the election service holds older state than this host has seen, because it was
-// restored from a backup or replaced. A leader that relied on it could treat stale backends as in sync.
-type OlderError struct {
-	Mirror     string // the mirror whose membership record is older; empty if the term is older
-	Seen, Have uint64
-}
-
-func (e *OlderError) Error() string {
-	what := "the last term is"
-	if e.Mirror != "" {
-		what = "the membership record of mirror " + e.Mirror + " has epoch"
-	}
-	return fmt.Sprintf("%s %d, but this host has seen %d: the election service may have been restored from an old backup", what, e.Have, e.Seen)
 }

@@ -63,11 +63,6 @@ type Service struct {
 	Commits func() bool
 }
 
-// handOverError ends a term by an operator's will.
-type handOverError struct{ next string }
-
-func (e *handOverError) Error() string { return "switchover to host " + e.next }
-
 // errSeatLeft ends what belongs to a term when its end was a planned one.
 var errSeatLeft = errors.New("this host is no longer the leader")
 
@@ -240,31 +235,8 @@ func (t *Tenure) loads(mirror string, epoch uint64) {
 	t.r.seen.epochs(t.number, t.loaded)
 }
 
-// HandOver performs a switchover. This host stops serving as in a graceful shutdown, and the other hosts
-// leave the leader lock to next for a few seconds. If next is empty, the best-ranked host is chosen.
-// HandOver returns when the lock has been released.
-//
-// It returns a [*TakenError] that names the leader if this host is not the leader, and a
-// [*raidstorage.InvalidError] if next cannot take over.
-func (r *Runner) HandOver(ctx context.Context, next string) error {
-	status := r.Status()
-	t := r.leading()
-	if t == nil {
-		return &TakenError{Leader: status.Leader}
-	}
-	me := r.cfg.Host()
-	if next == me.Name {
-		return nil
-	}
-	to, err := successor(me, status.Hosts, next)
-	if err != nil {
-		return err
-	}
-	t.end(&handOverError{to.Name})
-	select {
-	case <-t.done:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+func (t *Tenure) isServing() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.service != nil
 }

@@ -5,7 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/url"
+	"reflect"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -108,3 +111,65 @@ func readLine(r io.Reader) (string, error) {
 	}
 	return "", &raidstorage.InvalidError{Op: "cluster port", Reason: "line too long"}
 }
+
+// closeNow closes a connection without the farewell of TLS, which may wait.
+func closeNow(nc net.Conn) error {
+	if t, ok := nc.(interface{ NetConn() net.Conn }); ok {
+		nc = t.NetConn()
+	}
+	return nc.Close()
+}
+
+// say writes a line.
+func say(nc net.Conn, line string) error {
+	if err := nc.SetWriteDeadline(time.Now().Add(sayWithin)); err != nil {
+		return err
+	}
+	_, err := io.WriteString(nc, line+"\n")
+	return err
+}
+
+// besideZEO are the optional interfaces of a member for which ZEO's protocol has no words.
+func besideZEO() []reflect.Type {
+	return []reflect.Type{
+		reflect.TypeFor[raidstorage.Truncater](),
+		reflect.TypeFor[raidstorage.GarbageFinder](), reflect.TypeFor[raidstorage.KeptFinder](),
+		reflect.TypeFor[raidstorage.StagedPacker](), reflect.TypeFor[raidstorage.PackEstimator](),
+		reflect.TypeFor[raidstorage.Mender](), reflect.TypeFor[raidstorage.Python2Holder](),
+		reflect.TypeFor[raidstorage.RoomTeller](),
+	}
+}
+
+// offer says that a member is lent: how this use is called, and what can be asked beside ZEO.
+func (m *served) offer() string {
+	line := "ok " + m.name
+	for _, c := range besideZEO() {
+		if m.view.Supports(c) {
+			line += " " + c.Name()
+		}
+	}
+	if m.view.Python2() {
+		line += " " + python2Word
+	}
+	if m.view.overlaps {
+		line += " " + overlapWord
+	}
+	return line
+}
+
+// use is what another host has said when it lent the member.
+type use struct {
+	name string   // for further connections; empty: the host takes none
+	can  []string // what can be asked on them
+}
+
+// parseOffer is the inverse of served.offer, without its first word.
+func parseOffer(line string) *use {
+	words := strings.Fields(line)
+	if len(words) == 0 {
+		return &use{}
+	}
+	return &use{words[0], words[1:]}
+}
+
+func (u *use) offers(capability string) bool { return slices.Contains(u.can, capability) }

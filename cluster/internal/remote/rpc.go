@@ -3,6 +3,7 @@ package remote
 import (
 	"bufio"
 	"bytes"
+	"context"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
@@ -293,4 +294,86 @@ func (t *toldError) err() error {
 		return e.cause
 	}
 	return e
+}
+
+func (t *talk) end() { _ = closeNow(t.Conn) }
+
+// leaderPart is what a call needs the leader for. It may return bytes for the host.
+type leaderPart func(context.Context) ([]byte, error)
+
+// part returns the leader's part where it is to decide.
+func part(decide func(context.Context) error) leaderPart {
+	return func(ctx context.Context) ([]byte, error) { return nil, decide(ctx) }
+}
+
+// unansweredError says that nobody knows what a call has done.
+type unansweredError struct{ err error }
+
+func (e *unansweredError) Error() string { return "no response from the host: " + e.err.Error() }
+
+func (e *unansweredError) Unwrap() error { return e.err }
+
+// ask sends a call, and waits for its answer; back is for those that need the leader. When ctx has
+// ended it waits until the call has, too, if that is soon.
+func (t *talk) ask(ctx context.Context, m message, back leaderPart) (message, error) {
+	var late *time.Timer
+	told := make(chan struct{})
+	stop := context.AfterFunc(ctx, func() {
+		defer close(told)
+		late = time.AfterFunc(t.silence, t.end)
+		_ = t.send(message{Say: sayStop})
+	})
+	defer func() {
+		if !stop() {
+			<-told // before the next call is sent
+			late.Stop()
+		}
+	}()
+	answer, err := t.converse(ctx, m, back)
+	if err != nil && ctx.Err() != nil {
+		if _, unanswered := errors.AsType[*unansweredError](err); unanswered {
+			return answer, &unansweredError{ctx.Err()}
+		}
+		err = ctx.Err()
+	}
+	return answer, err
+}
+
+func (t *talk) converse(ctx context.Context, m message, back leaderPart) (message, error) {
+	if err := t.send(m); err != nil {
+		return m, &unansweredError{err}
+	}
+	var failed error
+	for {
+		m, err := t.receive()
+		switch {
+		case err != nil:
+			return m, &unansweredError{err}
+		case m.Say == sayDone && failed != nil:
+			return m, failed
+		case m.Say == sayDone:
+			return m, m.Error.err()
+		case m.Say == sayAsk && back != nil:
+			var more []byte
+			more, failed = back(ctx)
+			if err := t.send(message{Say: sayTold, Error: tell(failed), Size: len(more), bytes: more}); err != nil {
+				return m, &unansweredError{err}
+			}
+		}
+	}
+}
+
+// packed are the arguments of a pack. The garbage comes as a list.
+type packed struct {
+	Through     raidstorage.TID
+	GC, Decided bool
+}
+
+// revision are the arguments of calls about one record. MendRecord sends both data, the damaged
+// first.
+type revision struct {
+	OID  raidstorage.OID
+	TID  raidstorage.TID
+	Good raidstorage.BlobSum // of a blob that is to be staged
+	With bool                // whether a proof is to assume the data that comes with it
 }

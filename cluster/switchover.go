@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"context"
 	"slices"
 	"time"
 
@@ -60,8 +61,67 @@ func (t *Tenure) stepDown(renewed bool) {
 	t.end(&handOverError{hosts[i].Name})
 }
 
-func (t *Tenure) isServing() bool {
+// A leader without commits waits for members to come back from stuckFor, twice as long each time
+// that it has led in vain, to stuckMost.
+const stuckFor, stuckMost = 5 * time.Second, time.Minute
+
+// yield hands over to a host that reaches more members, when this one reaches too few for commits.
+// That one only takes it that it does, and may be no better: then it hands back.
+func (t *Tenure) yield() {
 	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.service != nil
+	service := t.service
+	t.mu.Unlock()
+	if service == nil || service.Commits == nil {
+		return
+	}
+	if service.Commits() {
+		t.stuck = time.Time{}
+		t.r.yielded.Store(0)
+		return
+	}
+	if t.stuck.IsZero() {
+		t.stuck = time.Now()
+	}
+	me := t.r.cfg.Host()
+	hosts := successors(me, t.r.Status().Hosts)
+	i := slices.IndexFunc(hosts, func(h Host) bool { return len(h.Reaches) > len(me.Reaches) })
+	patience := backoff.Delay(stuckFor, stuckMost, int(t.r.yielded.Load())+1)
+	if i >= 0 && time.Since(t.stuck) >= patience && t.ctx.Err() == nil {
+		t.r.yielded.Add(1)
+		t.end(&handOverError{hosts[i].Name})
+	}
+}
+
+// handOverError ends a term by an operator's will.
+type handOverError struct{ next string }
+
+func (e *handOverError) Error() string { return "switchover to host " + e.next }
+
+// HandOver performs a switchover. This host stops serving as in a graceful shutdown, and the other hosts
+// leave the leader lock to next for a few seconds. If next is empty, the best-ranked host is chosen.
+// HandOver returns when the lock has been released.
+//
+// It returns a [*TakenError] that names the leader if this host is not the leader, and a
+// [*raidstorage.InvalidError] if next cannot take over.
+func (r *Runner) HandOver(ctx context.Context, next string) error {
+	status := r.Status()
+	t := r.leading()
+	if t == nil {
+		return &TakenError{Leader: status.Leader}
+	}
+	me := r.cfg.Host()
+	if next == me.Name {
+		return nil
+	}
+	to, err := successor(me, status.Hosts, next)
+	if err != nil {
+		return err
+	}
+	t.end(&handOverError{to.Name})
+	select {
+	case <-t.done:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }

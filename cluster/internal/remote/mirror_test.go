@@ -1,0 +1,633 @@
+package remote_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/cluster/clustertest"
+	"github.com/zeoraid/raidstorage/cluster/internal/remote"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// pair is two hosts with a file each, which they lend each other.
+type pair struct {
+	*testing.T
+	seat    *clustertest.Seat
+	dirs    []string
+	lenders map[string]*remote.Exporter // by the host's name
+	links   map[string]*keeper          // their connections
+
+	mu    sync.Mutex        // guards ports
+	ports map[string]string // their addresses; "": the host is down
+}
+
+func newPair(t *testing.T) *pair {
+	t.Helper()
+	p := &pair{T: t, seat: clustertest.New(10 * time.Millisecond), lenders: map[string]*remote.Exporter{}, ports: map[string]string{}, links: map[string]*keeper{}}
+	for _, host := range []string{"one", "two"} {
+		dir := t.TempDir()
+		p.dirs = append(p.dirs, dir)
+		p.starts(host, dir)
+	}
+	return p
+}
+
+// starts has a host lend the file in dir.
+func (p *pair) starts(host, dir string) {
+	p.Helper()
+	p.lenders[host] = lender(p, inFile(dir, filestorage.Options{SyncEarly: true, BlobDir: filepath.Join(dir, "blobs")}))
+	p.links[host] = &keeper{}
+	address := port(p, p.links[host].wrap, map[string]*remote.Exporter{"main/" + host: p.lenders[host]})
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.ports[host] = address
+}
+
+// dies ends a host, which is not reached any more until it starts again.
+func (p *pair) dies(host string) {
+	p.Helper()
+	p.mu.Lock()
+	p.ports[host] = ""
+	p.mu.Unlock()
+	if err := p.lenders[host].Close(); err != nil {
+		p.Error(err)
+	}
+}
+
+// address returns where a host lends its file.
+func (p *pair) address(host string) string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.ports[host]
+}
+
+// leads has a host take the seat, which nobody keeps, and open the mirror. around may change what it gets of members.
+func (p *pair) leads(host string, around func(raidstorage.Storage) raidstorage.Storage) *raidstorage.Mirror {
+	p.Helper()
+	if err := p.seat.Wait(p.Context()); err != nil {
+		p.Fatal(err)
+	}
+	term, err := p.seat.Take(p.Context(), cluster.Host{Name: host}, cluster.AnyTerm)
+	if err != nil {
+		p.Fatal(err)
+	}
+	cfg := raidstorage.Config{Membership: term.Register("main"), TempDir: p.TempDir(), RetryMin: 10 * time.Millisecond, RetryMax: 100 * time.Millisecond}
+	for _, name := range []string{"one", "two"} {
+		cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: name, Open: func(ctx context.Context) (raidstorage.Storage, error) {
+			s, err := p.member(ctx, term, host, name)
+			if err == nil && around != nil {
+				s = around(s)
+			}
+			return s, err
+		}})
+	}
+	m, err := raidstorage.Open(p.Context(), cfg)
+	if err != nil {
+		p.Fatal(err)
+	}
+	p.Cleanup(func() { _ = m.Close() }) // a deposed one has reasons to complain
+	return m
+}
+
+// member opens a member for a leader: its own natively, the other by its port.
+func (p *pair) member(ctx context.Context, term cluster.Term, host, name string) (raidstorage.Storage, error) {
+	if name != host {
+		address := p.address(name)
+		if address == "" {
+			return nil, errors.New("no route to host")
+		}
+		o := borrowing(p, address, term.Number())
+		o.Member, o.Host, o.Confirm = "main/"+name, host, term.Confirm
+		return remote.Dial(ctx, o)
+	}
+	s, err := p.lenders[name].Export(ctx, term.Number())
+	if err != nil {
+		return nil, err
+	}
+	if err := term.Confirm(ctx); err != nil {
+		return nil, errors.Join(err, s.Close())
+	}
+	return s, nil
+}
+
+// wantEqualFiles closes the lenders, and compares their files.
+func (p *pair) wantEqualFiles() []storagetest.LogTransaction {
+	p.Helper()
+	var logs [][]storagetest.LogTransaction
+	for i, host := range []string{"one", "two"} {
+		if err := p.lenders[host].Close(); err != nil {
+			p.Error(err)
+		}
+		s, err := filestorage.Open(p.Context(), filepath.Join(p.dirs[i], "Data.fs"), filestorage.Options{ReadOnly: true})
+		if err != nil {
+			p.Fatal(err)
+		}
+		log, err := storagetest.Log(p.Context(), s)
+		if err := errors.Join(err, s.Close()); err != nil {
+			p.Fatal(err)
+		}
+		logs = append(logs, log)
+	}
+	if diff := cmp.Diff(logs[0], logs[1]); diff != "" {
+		p.Errorf("the files differ (-one +two):\n%s", diff)
+	}
+	return logs[0]
+}
+
+// waitInSync waits until both members are.
+func (p *pair) waitInSync(m *raidstorage.Mirror) {
+	p.Helper()
+	for events := m.Watch(p.Context()); ; {
+		if len(m.Status().Membership.InSync) == 2 {
+			return
+		}
+		select {
+		case <-events:
+		case <-time.After(100 * time.Millisecond):
+		}
+	}
+}
+
+// TestAMirrorOfAnOwnAndABorrowedFile commits, packs, loses the other host, and recovers its file.
+func TestAMirrorOfAnOwnAndABorrowedFile(t *testing.T) {
+	t.Parallel()
+	p := newPair(t)
+	m := p.leads("one", nil)
+	commit := func(oid raidstorage.OID, data string, refs ...raidstorage.OID) raidstorage.TID {
+		t.Helper()
+		tid, err := mirrortest.Commit(m, oid, storagetest.Pickled(data, refs...))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return tid
+	}
+	commit(0, "root", 1)
+	commit(1, "a")
+	commit(2, "garbage")
+	tid := commit(1, "b")
+	if err := m.Pack(t.Context(), raidstorage.PackOptions{Through: tid, GC: true}); err != nil {
+		t.Errorf("pack: %v", err)
+	}
+	_, err := m.LoadBefore(t.Context(), 2, raidstorage.MaxTID)
+	mirrortest.WantErr[*raidstorage.NotFoundError](t, "garbage", err)
+	p.links["two"].cut()
+	for i := range 10 {
+		commit(raidstorage.OID(i%3+1), "while it is away")
+	}
+	p.waitInSync(m)
+	commit(9, "last")
+	if err := m.Close(); err != nil {
+		t.Error(err)
+	}
+	if log := p.wantEqualFiles(); len(log) < 12 {
+		t.Errorf("the files have %d transactions", len(log))
+	}
+}
+
+// TestALeaderThatWasStoppedBetweenVoteAndFinish: the other host leads meanwhile, and commits to the
+// same object. Then the first one goes on.
+func TestALeaderThatWasStoppedBetweenVoteAndFinish(t *testing.T) {
+	t.Parallel()
+	p := newPair(t)
+	goOn := make(chan struct{})
+	stopped := make(chan struct{}, 10)
+	old := p.leads("one", func(s raidstorage.Storage) raidstorage.Storage {
+		f := storagetest.Faulty(s)
+		f.Inject(storagetest.Fault{Call: storagetest.CallFinish, After: 1, Kind: storagetest.Observe, Hook: func() {
+			stopped <- struct{}{}
+			<-goOn
+		}})
+		return f
+	})
+	first, err := mirrortest.Commit(old, 1, "first")
+	if err != nil {
+		t.Fatal(err)
+	}
+	late := make(chan error, 1)
+	go func() {
+		_, err := mirrortest.Commit(old, 1, "late")
+		late <- err
+	}()
+	<-stopped
+	<-stopped // it has the votes of both, and has sent no finish
+
+	next := p.leads("two", nil)
+	second, err := mirrortest.Commit(next, 1, "second")
+	if err != nil {
+		t.Fatal(err)
+	}
+	close(goOn)
+	if err := <-late; err == nil {
+		t.Error("the late finish was acknowledged")
+	}
+	if tid, err := mirrortest.Commit(old, 1, "later"); err == nil {
+		t.Errorf("the deposed leader has committed %v", tid)
+	}
+	if _, err := mirrortest.Commit(next, 2, "third"); err != nil {
+		t.Error(err)
+	}
+	if n := len(next.Status().Membership.InSync); n != 2 {
+		t.Errorf("%d members are in sync", n)
+	}
+	if err := next.Close(); err != nil {
+		t.Error(err)
+	}
+	_ = old.Close()
+	log := p.wantEqualFiles()
+	if len(log) != 3 || log[0].TID != first || log[1].TID != second {
+		t.Errorf("the files have %v", slices.Collect(func(yield func(raidstorage.TID) bool) {
+			for _, txn := range log {
+				if !yield(txn.TID) {
+					return
+				}
+			}
+		}))
+	}
+}
+
+// TestALostHostComesBackByItself: it died with the leader, in the middle of a commit that had
+// reached its file only. What nobody was told of is cut off, and kept.
+func TestALostHostComesBackByItself(t *testing.T) {
+	t.Parallel()
+	p := newPair(t)
+	var own *storagetest.FaultyStorage
+	m := p.leads("one", func(s raidstorage.Storage) raidstorage.Storage {
+		f := storagetest.Faulty(s)
+		if _, err := raidstorage.Can[raidstorage.Remote](s); err != nil {
+			own = f
+		}
+		return f
+	})
+	if _, err := mirrortest.Commit(m, 1, "before"); err != nil {
+		t.Fatal(err)
+	}
+	own.Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.Disconnect})
+	p.seat.On(clustertest.Always(clustertest.Fault{Fails: true}))
+	_, err := mirrortest.Commit(m, 1, "nobody was told")
+	mirrortest.WantErr[*raidstorage.OutcomeUnknownError](t, "the commit", err)
+	p.dies("two")
+	_ = m.Close()
+	p.seat.On(nil)
+
+	m = p.leads("one", nil)
+	mirrortest.WantData(t, m, 1, "before")
+	last, err := mirrortest.Commit(m, 1, "after")
+	if err != nil {
+		t.Fatal(err)
+	}
+	p.starts("two", p.dirs[1])
+	p.waitInSync(m)
+	mirrortest.WantData(t, m, 1, "after")
+	if _, err := mirrortest.Commit(m, 2, "goes on"); err != nil {
+		t.Error(err)
+	}
+	if err := m.Close(); err != nil {
+		t.Error(err)
+	}
+	if log := p.wantEqualFiles(); len(log) != 3 || log[1].TID != last {
+		t.Errorf("the files have %d transactions", len(log))
+	}
+	if kept, err := filepath.Glob(filepath.Join(p.dirs[1], "Data.fs.tr0")); err != nil || len(kept) != 1 {
+		t.Errorf("what was cut off is not kept: %v, %v", kept, err)
+	}
+}
+
+// mirrorOf opens a mirror, which is closed after the test.
+func mirrorOf(t testing.TB, members ...opener) *raidstorage.Mirror {
+	t.Helper()
+	cfg := raidstorage.Config{StateDir: t.TempDir()}
+	for i, open := range members {
+		cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: fmt.Sprint("member", i), Open: open})
+	}
+	m, err := raidstorage.Open(t.Context(), cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := m.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+	return m
+}
+
+// TestAMirrorOfSeveralHostsPacksExactly: what was linked again after the pack time stays, where
+// a mirror with a ZEO server would refuse, and all files hold the same.
+func TestAMirrorOfSeveralHostsPacksExactly(t *testing.T) {
+	t.Parallel()
+	p := newPair(t)
+	m := p.leads("one", nil)
+	commit := func(oid raidstorage.OID, data string, refs ...raidstorage.OID) raidstorage.TID {
+		t.Helper()
+		tid, err := mirrortest.Commit(m, oid, storagetest.Pickled(data, refs...))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return tid
+	}
+	commit(0, "root", 1)
+	commit(1, "linked again")
+	commit(2, "garbage")
+	unlinked := commit(0, "root")
+	commit(0, "root", 1)
+	opts := raidstorage.PackOptions{Through: unlinked, GC: true}
+	if e, err := m.EstimatePack(t.Context(), opts); err != nil || e.Objects != 1 {
+		t.Errorf("a pack would drop %d objects: %v", e.Objects, err)
+	}
+	if err := m.Pack(t.Context(), opts); err != nil {
+		t.Errorf("pack: %v", err)
+	}
+	mirrortest.WantData(t, m, 1, storagetest.Pickled("linked again"))
+	_, err := m.LoadBefore(t.Context(), 2, raidstorage.MaxTID)
+	mirrortest.WantErr[*raidstorage.NotFoundError](t, "garbage", err)
+	if r := m.Status().Membership; len(r.InSync) != 2 || len(r.Unpacked) != 0 {
+		t.Errorf("the record is %+v", r)
+	}
+	if err := m.Close(); err != nil {
+		t.Error(err)
+	}
+	p.wantEqualFiles()
+}
+
+// TestAHostThatIsLostInAPack comes back, and is packed as the other one was.
+func TestAHostThatIsLostInAPack(t *testing.T) {
+	t.Parallel()
+	p := newPair(t)
+	m := p.leads("one", nil)
+	for oid := range raidstorage.OID(10) {
+		if _, err := mirrortest.Commit(m, oid, storagetest.Pickled("garbage, but for the root")); err != nil {
+			t.Fatal(err)
+		}
+	}
+	events := m.Watch(t.Context())
+	packed := make(chan error, 1)
+	go func() { packed <- m.Pack(t.Context(), raidstorage.PackOptions{Through: raidstorage.MaxTID, GC: true}) }()
+	for e := range events {
+		if e.Kind == raidstorage.EventPack && e.Pack.Phase == raidstorage.PackPreparing {
+			p.links["two"].cut()
+			break
+		}
+	}
+	t.Logf("the pack ended with: %v", <-packed)
+	if _, err := mirrortest.Commit(m, 0, storagetest.Pickled("root")); err != nil {
+		t.Error(err)
+	}
+	p.waitInSync(m)
+	if err := m.Pack(t.Context(), raidstorage.PackOptions{Through: raidstorage.MaxTID, GC: true}); err != nil {
+		t.Errorf("the next pack: %v", err)
+	}
+	p.waitInSync(m)
+	if err := m.Close(); err != nil {
+		t.Error(err)
+	}
+	p.wantEqualFiles()
+}
+
+// TestAVerificationRepairsAnotherHostsFile: a record that its disk has damaged, and a blob of some
+// pieces that is gone. Only the checksums tell which record is right.
+func TestAVerificationRepairsAnotherHostsFile(t *testing.T) {
+	t.Parallel()
+	p := newPair(t)
+	m := p.leads("one", nil)
+	record := storagetest.Pickled("to be damaged")
+	if _, err := mirrortest.Commit(m, 1, record); err != nil {
+		t.Fatal(err)
+	}
+	blob := strings.Repeat("a blob of 3 MB ", 200_000)
+	tid := commitBlob(t, m, 2, blob)
+
+	path := filepath.Join(p.dirs[1], "Data.fs")
+	data, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	// The description says the same before.
+	if _, err := f.WriteAt([]byte("To"), int64(bytes.LastIndex(data, []byte("to be damaged")))); err != nil {
+		t.Fatal(err)
+	}
+	if err := f.Close(); err != nil {
+		t.Fatal(err)
+	}
+	removeBlobs(t, filepath.Join(p.dirs[1], "blobs"))
+
+	report, err := m.Verify(t.Context(), raidstorage.VerifyOptions{Repair: true, Blobs: true})
+	if err != nil || report.Findings != 2 || report.Repaired != 2 {
+		t.Errorf("the verification has repaired %d of %d: %v, %v", report.Repaired, report.Findings, report.Listed, err)
+	}
+	if n := len(m.Status().Membership.InSync); n != 2 {
+		t.Errorf("%d members are in sync", n)
+	}
+	if err := m.Close(); err != nil {
+		t.Error(err)
+	}
+	two := lend(t, p.lenders["two"], 100)
+	mirrortest.WantData(t, two, 1, record)
+	r, err := two.(raidstorage.BlobLoader).OpenBlob(t.Context(), 2, tid)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Close()
+	if got, err := io.ReadAll(r); err != nil || string(got) != blob {
+		t.Errorf("the blob has %d bytes, want %d: %v", len(got), len(blob), err)
+	}
+}
+
+// With two copies that differ, only the checksums on the other host show that the leader's is wrong:
+// its own transaction has a second damaged record.
+func TestAVerificationUsesAnotherHostsChecksums(t *testing.T) {
+	t.Parallel()
+	p := newPair(t)
+	m := p.leads("one", nil)
+	txn, err := m.Begin(t.Context(), raidstorage.Meta{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for oid := range raidstorage.OID(2) {
+		if err := txn.Store(t.Context(), oid+1, 0, []byte(storagetest.Pickled("intact"))); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, err := txn.Vote(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := txn.Finish(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	path := filepath.Join(p.dirs[0], "Data.fs")
+	intact, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, err = f.Write(bytes.ReplaceAll(intact, []byte("intact"), []byte("broken")))
+	if err := errors.Join(err, f.Close()); err != nil {
+		t.Fatal(err)
+	}
+
+	report, err := m.Verify(t.Context(), raidstorage.VerifyOptions{Repair: true})
+	if err != nil || report.Repaired != 2 {
+		t.Errorf("repaired %d records, want 2: %v, %v", report.Repaired, report.Listed, err)
+	}
+	if got, err := os.ReadFile(path); err != nil || bytes.Count(got, []byte("intact")) != 2 {
+		t.Errorf("the leader's file is still damaged: %v", err)
+	}
+}
+
+// commitBlob commits an object with a blob.
+func commitBlob(t *testing.T, m *raidstorage.Mirror, oid raidstorage.OID, blob string) raidstorage.TID {
+	t.Helper()
+	ctx := context.Background()
+	txn, err := m.Begin(ctx, raidstorage.Meta{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := raidstorage.StoreBlob(ctx, txn, oid, 0, []byte(storagetest.Pickled("with a blob")), strings.NewReader(blob)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := txn.Vote(ctx); err != nil {
+		t.Fatal(err)
+	}
+	tid, err := txn.Finish(ctx)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return tid
+}
+
+// removeBlobs removes the blobs in a directory.
+func removeBlobs(t *testing.T, dir string) {
+	t.Helper()
+	n := 0
+	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
+		if err == nil && strings.HasSuffix(path, ".blob") {
+			n++
+			err = os.Remove(path)
+		}
+		return err
+	})
+	if err != nil || n != 1 {
+		t.Fatalf("%d blobs were removed: %v", n, err)
+	}
+}
+
+// waitingBytes are the bytes of a blob, whose end comes when goOn is closed.
+type waitingBytes struct {
+	content string
+	readers chan struct{} // gets a value from each one that has come so far
+	goOn    chan struct{}
+}
+
+func (w *waitingBytes) ReadAt(p []byte, off int64) (int, error) {
+	if off+int64(len(p)) > int64(len(w.content)/2) {
+		w.readers <- struct{}{}
+		<-w.goOn
+	}
+	return strings.NewReader(w.content).ReadAt(p, off)
+}
+
+// C1: while the file here and the one of another host get a blob, the leader's commits go on.
+func TestC1ABlobOnItsWayToAnotherHostHoldsUpNobody(t *testing.T) {
+	t.Parallel()
+	file := func() (opener, string) {
+		dir := t.TempDir()
+		return inFile(dir, filestorage.Options{BlobDir: filepath.Join(dir, "blobs")}), dir
+	}
+	here, _ := file()
+	there, _ := file()
+	elsewhere := lender(t, there)
+	address := port(t, nil, map[string]*remote.Exporter{"main/a": elsewhere})
+	m := mirrorOf(t, here, func(ctx context.Context) (raidstorage.Storage, error) {
+		return remote.Dial(ctx, borrowing(t, address, 1))
+	})
+	storagetest.Commit(t, m, map[raidstorage.OID]string{0: storagetest.Pickled("root")})
+	content := strings.Repeat("0123456789", 200_000)
+	bytes := &waitingBytes{content, make(chan struct{}, 100), make(chan struct{})}
+	var taken []raidstorage.TakenBlob
+	var failed error
+	var upload sync.WaitGroup
+	upload.Go(func() {
+		taken, failed = m.TakeBlobs(t.Context(), []raidstorage.NewBlob{{OID: 1, Bytes: io.NewSectionReader(bytes, 0, int64(len(content)))}})
+	})
+	<-bytes.readers
+	<-bytes.readers
+	storagetest.Commit(t, m, map[raidstorage.OID]string{2: storagetest.Pickled("small")})
+	close(bytes.goOn)
+	upload.Wait()
+	if failed != nil {
+		t.Fatal(failed)
+	}
+	blob, err := taken[0].Open(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	tid := storagetest.Transact(t, m, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+		return raidstorage.StoreBlob(t.Context(), txn, 1, 0, []byte("\x80\x03cZODB.blob\nBlob\n.\x80\x03N."), blob)
+	})
+	taken[0].Release()
+	if status := m.Status(); status.Condition != raidstorage.Optimal {
+		t.Errorf("the mirror is %v", status.Condition)
+	}
+	s := lend(t, elsewhere, 2)
+	stored, err := s.(raidstorage.BlobLoader).OpenBlob(t.Context(), 1, tid)
+	if err != nil {
+		t.Fatal(err)
+	}
+	got, err := io.ReadAll(stored)
+	if err = errors.Join(err, stored.Close()); err != nil || string(got) != content {
+		t.Errorf("the other host has %d bytes, %v", len(got), err)
+	}
+}
+
+// TestVotesAreForetoldOverTwoHosts: the leader knows the objects, and has asked the other host for its room.
+func TestVotesAreForetoldOverTwoHosts(t *testing.T) {
+	t.Parallel()
+	p := newPair(t)
+	for _, host := range []string{"one", "two"} { // its own file is the first of the mirror, then the second
+		m := p.leads(host, nil)
+		tid, err := mirrortest.Commit(m, 1, host)
+		if err != nil {
+			t.Fatal(err)
+		}
+		fresh, old := []raidstorage.Plan{{OID: 1, Serial: tid}}, []raidstorage.Plan{{OID: 1, Serial: tid - 1}}
+		for !m.Foretell(m, fresh, 1000) {
+			select {
+			case <-time.After(10 * time.Millisecond):
+			case <-t.Context().Done():
+				t.Fatal("nothing is foretold")
+			}
+		}
+		if m.Foretell(m, old, 1000) {
+			t.Error("a conflict was not foreseen")
+		}
+		if err := m.Close(); err != nil {
+			t.Error(err)
+		}
+		if m.Foretell(m, fresh, 1000) {
+			t.Error("a closed mirror foretells")
+		}
+	}
+}
