@@ -51,8 +51,8 @@ type Leader struct {
 	Next string `json:"next,omitempty"`
 }
 
-// served returns the last term in which clients may have been served.
-func (l Leader) served() uint64 { return l.Term - min(l.Idle, l.Term) }
+// lastServedTerm returns the last term in which clients may have been served.
+func (l Leader) lastServedTerm() uint64 { return l.Term - min(l.Idle, l.Term) }
 
 // AnyTerm makes [Seat.Take] acquire the lock regardless of the last term.
 const AnyTerm = ^uint64(0)

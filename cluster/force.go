@@ -15,48 +15,48 @@ import (
 )
 
 const (
-	// forceFor is how long Force waits for a leader to go, who may be dead already.
-	forceFor = time.Minute
-	// knownWithin is how soon the seat must answer a host that starts: what it tells later may have
+	// forceTimeout is how long Force waits for a leader to go, who may be dead already.
+	forceTimeout = time.Minute
+	// forceStartWindow is how soon the seat must answer a host that starts: what it tells later may have
 	// begun since.
-	knownWithin = 2 * time.Second
+	forceStartWindow = 2 * time.Second
 )
 
-// force is what an operator insists on. Runner.mu guards it.
-type force struct {
-	on    bool
-	since time.Time
-	// known is the newest term that he can have known of.
-	known uint64
-	// starts is true from the start of the host until the seat has answered: it has been away, and
+// forceRequest is what an operator insists on. Runner.mu guards it.
+type forceRequest struct {
+	active bool
+	since  time.Time
+	// knownTerm is the newest term that he can have known of.
+	knownTerm uint64
+	// starting is true from the start of the host until the seat has answered: it has been away, and
 	// the operator knows more than it.
-	starts bool
+	starting bool
 	// atStart is true if he insists by Config.Force, anew if he surely did not do so before.
-	atStart, anew bool
+	atStart, fresh bool
 }
 
-// hears notes the last term, as the seat has it.
-func (f *force) hears(term uint64) {
-	if f.starts && time.Since(f.since) < knownWithin {
-		f.known = max(f.known, term)
+// observeTerm notes the last term, as the seat has it.
+func (f *forceRequest) observeTerm(term uint64) {
+	if f.starting && time.Since(f.since) < forceStartWindow {
+		f.knownTerm = max(f.knownTerm, term)
 	}
-	f.starts = false
+	f.starting = false
 }
 
-// recallForce compares Config.Force with the earlier starts of this host.
-func (r *Runner) recallForce() {
-	former := r.seen.forces()
+// restoreForce compares Config.Force with the earlier starts of this host.
+func (r *Runner) restoreForce() {
+	former := r.history.usedForces()
 	if !r.cfg.Force {
-		r.seen.notForced()
+		r.history.clearUsedForces()
 	}
 	r.mu.Lock()
-	r.force.known = max(r.force.known, r.seen.newest())
+	r.force.knownTerm = max(r.force.knownTerm, r.history.lastTerm())
 	again := r.force.atStart && r.cfg.ForceName != "" && slices.Contains(former, r.cfg.ForceName)
 	switch {
 	case again:
-		r.force.on = false
+		r.force.active = false
 	case r.force.atStart:
-		r.force.anew = former != nil && len(former) == 0
+		r.force.fresh = former != nil && len(former) == 0
 	}
 	r.mu.Unlock()
 	if again {
@@ -68,46 +68,46 @@ func (r *Runner) recallForce() {
 // Force makes the host take over once, like [Config.Force]. The request lapses if another host remains the
 // leader or becomes the leader first. If this host is already the leader, Force does nothing, so that the
 // request cannot take effect unexpectedly later.
-func (r *Runner) Force() { r.ForceAfter(r.seen.newest()) }
+func (r *Runner) Force() { r.ForceAfter(r.history.lastTerm()) }
 
 // ForceAfter is [Runner.Force] for a request that was made during the given term and has waited for
 // it to end. The request lapses if any host has served clients in a later term.
 func (r *Runner) ForceAfter(term uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.status.Role == Leads || r.tenure != nil && r.tenure.previous.served() > term {
+	if r.status.Role == Leads || r.tenure != nil && r.tenure.previous.lastServedTerm() > term {
 		return
 	}
 	if r.tenure != nil {
 		term = max(term, r.tenure.number)
 	}
 	f := &r.force
-	*f = force{on: true, since: time.Now(), known: term, starts: f.starts, atStart: f.on && f.atStart && f.anew, anew: true}
-	r.urge()
+	*f = forceRequest{active: true, since: time.Now(), knownTerm: term, starting: f.starting, atStart: f.active && f.atStart && f.fresh, fresh: true}
+	r.wake()
 }
 
-func (r *Runner) isForced() bool { return r.insists().on }
+func (r *Runner) isForced() bool { return r.currentForce().active }
 
-func (r *Runner) insists() force {
+func (r *Runner) currentForce() forceRequest {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.force
 }
 
-// forceOverLocked ends what an operator insists on, whatever came of it.
-func (r *Runner) forceOverLocked() {
-	if r.force.on && r.cfg.Force && r.cfg.ForceName != "" {
-		r.seen.forcedBy(r.cfg.ForceName)
+// endForceLocked ends what an operator insists on, whatever came of it.
+func (r *Runner) endForceLocked() {
+	if r.force.active && r.cfg.Force && r.cfg.ForceName != "" {
+		r.history.addUsedForce(r.cfg.ForceName)
 	}
-	r.force.on = false
+	r.force.active = false
 }
 
-// outwaited ends it if another host goes on leading.
-func (r *Runner) outwaited(leader Leader) {
+// expireForce ends it if another host goes on leading.
+func (r *Runner) expireForce(leader Leader) {
 	r.mu.Lock()
-	over := r.tenure == nil && r.force.on && leader.Name != "" && time.Since(r.force.since) > forceFor
+	over := r.tenure == nil && r.force.active && leader.Name != "" && time.Since(r.force.since) > forceTimeout
 	if over {
-		r.forceOverLocked()
+		r.endForceLocked()
 	}
 	r.mu.Unlock()
 	if over {
@@ -115,18 +115,18 @@ func (r *Runner) outwaited(leader Leader) {
 	}
 }
 
-// overtaken ends what an operator insists on if another host has served clients since. last is who led last.
-func (r *Runner) overtaken(last Leader) {
+// cancelStaleForce ends what an operator insists on if another host has served clients since. last is who led last.
+func (r *Runner) cancelStaleForce(last Leader) {
 	r.mu.Lock()
-	r.force.hears(last.Term)
-	over := r.force.on && last.served() > r.force.known
+	r.force.observeTerm(last.Term)
+	over := r.force.active && last.lastServedTerm() > r.force.knownTerm
 	if over {
-		r.forceOverLocked()
+		r.endForceLocked()
 	}
-	known := r.force.known
+	known := r.force.knownTerm
 	r.mu.Unlock()
 	if over {
 		r.cfg.Logger.Warn("forced takeover cancelled: another host has led since the request",
-			"leader", last.Name, "term", last.served(), "known", known, "hint", "to discard the commits acknowledged in that term as well, run: zeoraid switchover -force")
+			"leader", last.Name, "term", last.lastServedTerm(), "known", known, "hint", "to discard the commits acknowledged in that term as well, run: zeoraid switchover -force")
 	}
 }

@@ -11,73 +11,73 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// seenNote is the name of what is kept in Config.StateDir, in seen.json.
-const seenNote = "seen"
+// historyNote is the name of what is kept in Config.StateDir, in seen.json.
+const historyNote = "seen"
 
-// seen is what a host remembers of its cluster, over restarts, to notice that the seat was
+// hostHistory is what a host remembers of its cluster, over restarts, to notice that the seat was
 // restored from a backup. Backups are older than the moments that a crash may take away, so it
 // is written beside what goes on, and nothing waits for it.
-type seen struct {
-	changed chan struct{} // has one when there is something to write
+type hostHistory struct {
+	dirty chan struct{} // has one when there is something to write
 
-	mu   sync.Mutex // guards have
-	have memories
+	mu    sync.Mutex // guards have
+	state savedHistory
 }
 
-type memories struct {
+type savedHistory struct {
 	Term uint64 `json:"term"` // the greatest
 	// Records are those of the mirrors, as the last leader had them.
-	Records map[string]sighting `json:"records,omitempty"`
+	Records map[string]recordVersion `json:"records,omitempty"`
 	// Forces are the Config.ForceName that are over, since this host was last started without
 	// Config.Force. Nil: that is not known, as an earlier version wrote this.
 	Forces []string `json:"forces"`
 }
 
-// sighting is the epoch of a mirror's membership record in a term.
-type sighting struct {
+// recordVersion is the epoch of a mirror's membership record in a term.
+type recordVersion struct {
 	Epoch uint64 `json:"epoch"`
 	Term  uint64 `json:"term"`
 }
 
-func newSeen() *seen {
-	return &seen{changed: make(chan struct{}, 1), have: memories{Records: make(map[string]sighting)}}
+func newHistory() *hostHistory {
+	return &hostHistory{dirty: make(chan struct{}, 1), state: savedHistory{Records: make(map[string]recordVersion)}}
 }
 
 // load reads what book has. A host that has seen nothing may lead by any seat.
-func (s *seen) load(ctx context.Context, book raidstorage.Notebook) error {
-	note, err := book.ReadNote(ctx, seenNote)
+func (s *hostHistory) load(ctx context.Context, book raidstorage.Notebook) error {
+	note, err := book.ReadNote(ctx, historyNote)
 	if err != nil || note == nil {
 		return err
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := json.Unmarshal(note, &s.have); err != nil {
+	if err := json.Unmarshal(note, &s.state); err != nil {
 		return fmt.Errorf("read saved cluster state: %w", err)
 	}
-	if s.have.Records == nil {
-		s.have.Records = make(map[string]sighting)
+	if s.state.Records == nil {
+		s.state.Records = make(map[string]recordVersion)
 	}
 	return nil
 }
 
-// keep writes to book what changes until ctx ends, and once more then.
-func (s *seen) keep(ctx context.Context, book raidstorage.Notebook, logger *slog.Logger) {
+// saveLoop writes to book what changes until ctx ends, and once more then.
+func (s *hostHistory) saveLoop(ctx context.Context, book raidstorage.Notebook, logger *slog.Logger) {
 	for ended := false; !ended; {
 		select {
-		case <-s.changed:
+		case <-s.dirty:
 		case <-ctx.Done():
 			ended = true
 			select {
-			case <-s.changed:
+			case <-s.dirty:
 			default:
 				return
 			}
 		}
 		s.mu.Lock()
-		note, err := json.Marshal(s.have)
+		note, err := json.Marshal(s.state)
 		s.mu.Unlock()
 		if err == nil {
-			err = book.WriteNote(context.WithoutCancel(ctx), seenNote, note)
+			err = book.WriteNote(context.WithoutCancel(ctx), historyNote, note)
 		}
 		if err != nil {
 			logger.Warn("cannot save cluster state", "err", err,
@@ -86,72 +86,72 @@ func (s *seen) keep(ctx context.Context, book raidstorage.Notebook, logger *slog
 	}
 }
 
-func (s *seen) newest() uint64 {
+func (s *hostHistory) lastTerm() uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.have.Term
+	return s.state.Term
 }
 
-func (s *seen) epoch(mirror string) uint64 {
+func (s *hostHistory) epoch(mirror string) uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.have.Records[mirror].Epoch
+	return s.state.Records[mirror].Epoch
 }
 
-// term notes that there is a term.
-func (s *seen) term(n uint64) {
+// observeTerm notes that there is a term.
+func (s *hostHistory) observeTerm(n uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if n > s.have.Term {
-		s.have.Term = n
-		s.tellLocked()
+	if n > s.state.Term {
+		s.state.Term = n
+		s.markDirtyLocked()
 	}
 }
 
-// epochs notes the records that the leader of a term has. Those of a later term may be older ones,
+// observeEpochs notes the records that the leader of a term has. Those of a later term may be older ones,
 // as an operator may have chosen that. In the same term they only rise: else it is the seat that is
 // older, which tells who led when its backup was made.
-func (s *seen) epochs(term uint64, now map[string]uint64) {
+func (s *hostHistory) observeEpochs(term uint64, now map[string]uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for mirror, epoch := range now {
-		if have := s.have.Records[mirror]; term > have.Term || term == have.Term && epoch > have.Epoch {
-			s.have.Records[mirror] = sighting{epoch, term}
-			s.tellLocked()
+		if have := s.state.Records[mirror]; term > have.Term || term == have.Term && epoch > have.Epoch {
+			s.state.Records[mirror] = recordVersion{epoch, term}
+			s.markDirtyLocked()
 		}
 	}
 }
 
-// forces returns what is over of Config.Force, see memories.
-func (s *seen) forces() []string {
+// usedForces returns what is over of Config.Force, see memories.
+func (s *hostHistory) usedForces() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.have.Forces
+	return s.state.Forces
 }
 
-// forcedBy notes that a force is over.
-func (s *seen) forcedBy(name string) {
+// addUsedForce notes that a force is over.
+func (s *hostHistory) addUsedForce(name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !slices.Contains(s.have.Forces, name) {
-		s.have.Forces = append(slices.Clip(s.have.Forces), name)
-		s.tellLocked()
+	if !slices.Contains(s.state.Forces, name) {
+		s.state.Forces = append(slices.Clip(s.state.Forces), name)
+		s.markDirtyLocked()
 	}
 }
 
-// notForced notes that the host was started without Config.Force.
-func (s *seen) notForced() {
+// clearUsedForces notes that the host was started without Config.Force.
+func (s *hostHistory) clearUsedForces() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.have.Forces == nil || len(s.have.Forces) > 0 {
-		s.have.Forces = []string{}
-		s.tellLocked()
+	if s.state.Forces == nil || len(s.state.Forces) > 0 {
+		s.state.Forces = []string{}
+		s.markDirtyLocked()
 	}
 }
 
-func (s *seen) tellLocked() {
+func (s *hostHistory) markDirtyLocked() {
 	select {
-	case s.changed <- struct{}{}:
+	case s.dirty <- struct{}{}:
 	default: // it will be written anyhow
 	}
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
-// firstLease is what a lease is taken for until the first renewal has told how long it is.
-const firstLease = 3 * time.Second
+// initialLease is what a lease is taken for until the first renewal has told how long it is.
+const initialLease = 3 * time.Second
 
 // lease is how long the seat is certainly ours.
 type lease struct {
@@ -20,52 +20,52 @@ type lease struct {
 	until  atomic.Int64 // by Config.Clock; 0: it was never renewed
 }
 
-// renewed notes a renewal that was sent at a moment. A tenth is kept off, for clocks that do not
+// extend notes a renewal that was sent at a moment. A tenth is kept off, for clocks that do not
 // run equally fast.
-func (l *lease) renewed(sent, length time.Duration) {
+func (l *lease) extend(sent, length time.Duration) {
 	l.length.Store(int64(length))
 	l.until.Store(int64(sent + length - length/10))
 }
 
-// over is for who gives the seat up.
-func (l *lease) over() { l.until.Store(0) }
+// expire is for who gives the seat up.
+func (l *lease) expire() { l.until.Store(0) }
 
-// left is what is left of it, nothing if it may be over.
-func (l *lease) left(now time.Duration) time.Duration {
+// remaining is what is left of it, nothing if it may be over.
+func (l *lease) remaining(now time.Duration) time.Duration {
 	return max(time.Duration(l.until.Load())-now, 0)
 }
 
-// time is how long it lasts.
-func (l *lease) time() time.Duration {
+// duration is how long it lasts.
+func (l *lease) duration() time.Duration {
 	if d := time.Duration(l.length.Load()); d > 0 {
 		return d
 	}
-	return firstLease
+	return initialLease
 }
 
-// keep renews the lease, three times in its time, until the term is over. It goes on when the
+// renewLoop renews the lease, three times in its time, until the term is over. It goes on when the
 // seat cannot be reached: the host leads until it learns of another term. A take-over that makes no
 // progress is given up.
-func (t *Tenure) keep() {
+func (t *Tenure) renewLoop() {
 	var works chan struct{} // closed when the last question whether the server works is answered
 	for {
-		if why := t.stalls(); why != nil {
-			t.leave(why)
+		if why := t.checkStalled(); why != nil {
+			t.abandon(why)
 			return
 		}
 		if works == nil {
-			works = t.askWorks()
+			works = t.checkLiveness()
 		}
 		err := error(nil)
 		select {
 		case <-works:
 			works = nil
 			err = t.renew()
-			t.yield()
+			t.yieldIfStuck()
 			t.stepDown(err == nil)
-		case <-time.After(t.lease.time() / 3):
+		case <-time.After(t.lease.duration() / 3):
 			// It hangs, and others may take over. When they have, it must learn of it.
-			if err = t.ask(t.term.Confirm); err == nil {
+			if err = t.request(t.term.Confirm); err == nil {
 				continue // that was the pause: if it was only slow the lease is still ours
 			}
 		case <-t.life.Done():
@@ -74,9 +74,9 @@ func (t *Tenure) keep() {
 		if _, deposed := errors.AsType[*raidstorage.DeposedError](err); deposed {
 			return
 		}
-		every := t.lease.time() / 3
+		every := t.lease.duration() / 3
 		if err != nil && t.life.Err() == nil {
-			t.r.seatFailed("renew the lease", err)
+			t.r.recordServiceError("renew the lease", err)
 			every /= 3
 		}
 		if backoff.Sleep(t.life, every) != nil {
@@ -85,8 +85,8 @@ func (t *Tenure) keep() {
 	}
 }
 
-// askWorks asks the server whether it works, in a goroutine of its own, as it may hang.
-func (t *Tenure) askWorks() chan struct{} {
+// checkLiveness asks the server whether it works, in a goroutine of its own, as it may hang.
+func (t *Tenure) checkLiveness() chan struct{} {
 	answered := make(chan struct{})
 	t.mu.Lock()
 	service := t.service
@@ -103,14 +103,14 @@ func (t *Tenure) askWorks() chan struct{} {
 }
 
 func (t *Tenure) renew() error {
-	return t.ask(func(ctx context.Context) error {
+	return t.request(func(ctx context.Context) error {
 		sent := t.r.cfg.Clock()
 		length, err := t.term.Renew(ctx)
 		if err != nil {
 			return err
 		}
-		t.lease.renewed(sent, length)
-		t.r.seatAnswers()
+		t.lease.extend(sent, length)
+		t.r.clearServiceError()
 		me := t.r.Me()
 		if !t.isServing() {
 			me.Failure = t.me.Failure
@@ -120,17 +120,17 @@ func (t *Tenure) renew() error {
 				return err
 			}
 			t.me = me
-			t.r.described(t, me)
+			t.r.recordDescription(t, me)
 		}
 		return nil
 	})
 }
 
-// ask asks the seat something, no longer than half of the lease.
-func (t *Tenure) ask(question func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(t.life, t.lease.time()/2)
+// request asks the seat something, no longer than half of the lease.
+func (t *Tenure) request(call func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(t.life, t.lease.duration()/2)
 	defer cancel()
-	return t.Notice(question(ctx))
+	return t.Notice(call(ctx))
 }
 
 // Fresh returns nil if this host was the leader at some moment after the call began. Its state was current
@@ -143,13 +143,13 @@ func (t *Tenure) Fresh(ctx context.Context) error {
 	if err := context.Cause(t.life); err != nil {
 		return err
 	}
-	if t.lease.left(t.r.cfg.Clock()) > 0 {
+	if t.lease.remaining(t.r.cfg.Clock()) > 0 {
 		return nil
 	}
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	round, err := t.asked.next(t)
+	round, err := t.confirms.next(t)
 	if err != nil {
 		return err
 	}
@@ -161,63 +161,63 @@ func (t *Tenure) Fresh(ctx context.Context) error {
 	}
 }
 
-// rounds are questions whether the term stands. Whoever asks needs an answer to a question that
+// confirmQueue are questions whether the term stands. Whoever asks needs an answer to a question that
 // was sent later than his own; all who wait share it.
-type rounds struct {
-	mu      sync.Mutex // guards the fields below
-	waiting *round     // has not begun
+type confirmQueue struct {
+	mu      sync.Mutex    // guards the fields below
+	pending *confirmRound // has not begun
 	running bool
 	closed  bool
 }
 
-type round struct {
+type confirmRound struct {
 	done chan struct{}
 	err  error // set before done is closed
 }
 
 // next returns the next round to begin.
-func (q *rounds) next(t *Tenure) (*round, error) {
+func (q *confirmQueue) next(t *Tenure) (*confirmRound, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.closed {
-		return nil, errSeatLeft
+		return nil, errNotLeader
 	}
-	if q.waiting == nil {
-		q.waiting = &round{done: make(chan struct{})}
+	if q.pending == nil {
+		q.pending = &confirmRound{done: make(chan struct{})}
 	}
 	if !q.running {
 		q.running = true
 		t.group.Go(func() { q.run(t) })
 	}
-	return q.waiting, nil
+	return q.pending, nil
 }
 
 // run asks as long as somebody waits.
-func (q *rounds) run(t *Tenure) {
+func (q *confirmQueue) run(t *Tenure) {
 	for {
 		q.mu.Lock()
-		now := q.waiting
-		q.waiting = nil
+		now := q.pending
+		q.pending = nil
 		q.running = now != nil
 		q.mu.Unlock()
 		if now == nil {
 			return
 		}
-		now.err = t.stands()
+		now.err = t.confirmTerm()
 		close(now.done)
 	}
 }
 
 // close has no further rounds begin: the term's goroutines are waited for.
-func (q *rounds) close() {
+func (q *confirmQueue) close() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.closed = true
 }
 
-// stands asks the seat and the members at the same time whether the term is still the last one.
+// confirmTerm asks the seat and the members at the same time whether the term is still the last one.
 // One of them is enough: who leads next is given the seat first, and then all the members.
-func (t *Tenure) stands() error {
+func (t *Tenure) confirmTerm() error {
 	t.mu.Lock()
 	service := t.service
 	t.mu.Unlock()
@@ -225,11 +225,11 @@ func (t *Tenure) stands() error {
 	if service != nil && service.Stands != nil {
 		ask = append(ask, service.Stands)
 	}
-	ctx, cancel := context.WithTimeout(t.life, t.lease.time())
+	ctx, cancel := context.WithTimeout(t.life, t.lease.duration())
 	defer cancel()
 	answers := make(chan error, len(ask))
-	for _, question := range ask {
-		t.group.Go(func() { answers <- t.Notice(question(ctx)) })
+	for _, call := range ask {
+		t.group.Go(func() { answers <- t.Notice(call(ctx)) })
 	}
 	var errs []error
 	for range ask {

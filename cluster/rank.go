@@ -97,15 +97,15 @@ func successor(me Host, hosts []Host, next string) (Host, error) {
 }
 
 const (
-	// lendsNone is the minimum wait of a faulty or fallback host, and of one without a backend.
-	lendsNone = 300 * time.Millisecond
+	// minDelay is the minimum wait of a faulty or fallback host, and of one without a backend.
+	minDelay = 300 * time.Millisecond
 	// rankStep is how long a host waits for each better host, up to maxRankSteps of them.
 	rankStep     = time.Second
 	maxRankSteps = 5
 	// tierStep is added if a better host is of a better tier: a wrong winner would have to hand over.
 	tierStep = 2 * time.Second
-	// precedence is what the others leave the host that an operator has named.
-	precedence = 3 * time.Second
+	// successorHeadStart is what the others leave the host that an operator has named.
+	successorHeadStart = 3 * time.Second
 )
 
 var errNeverLeads = errors.New("this host is configured never to lead, and no other host has taken over")
@@ -121,8 +121,8 @@ type candidate struct {
 	stalled bool
 }
 
-// may tells how long the host leaves it to others to lead, or why it must not.
-func (c candidate) may() (time.Duration, error) {
+// electionDelay tells how long the host leaves it to others to lead, or why it must not.
+func (c candidate) electionDelay() (time.Duration, error) {
 	if !c.forced {
 		if c.me.NeverLeads {
 			return 0, errNeverLeads
@@ -144,9 +144,9 @@ func (c candidate) may() (time.Duration, error) {
 	case c.last.Next == c.me.Name:
 		return 0, nil
 	case c.stalled && !c.forced && len(others) > 0:
-		return stalledWaits, nil
+		return stalledDelay, nil
 	case c.last.Next != "":
-		return precedence + c.rankDelay(others), nil
+		return successorHeadStart + c.rankDelay(others), nil
 	}
 	return c.rankDelay(others), nil
 }
@@ -162,7 +162,7 @@ func (c candidate) rankDelay(others []Host) time.Duration {
 		delay += tierStep
 	}
 	if len(c.me.Lends) == 0 || c.me.tier() != tierRegular {
-		delay = max(delay, lendsNone)
+		delay = max(delay, minDelay)
 	}
 	return delay
 }

@@ -23,11 +23,11 @@ import (
 // leads before it tries again.
 
 const (
-	attendEvery = time.Second
-	// askTimeout bounds a question to the seat.
-	askTimeout = 5 * time.Second
-	// lookAgain is how often a host looks that leaves the seat to others for a while.
-	lookAgain = 200 * time.Millisecond
+	heartbeatInterval = time.Second
+	// requestTimeout bounds a question to the seat.
+	requestTimeout = 5 * time.Second
+	// recheckInterval is how often a host looks that leaves the seat to others for a while.
+	recheckInterval = 200 * time.Millisecond
 	// waitTimeout bounds how long the seat is believed when it says that somebody leads.
 	waitTimeout = 10 * time.Second
 	// After a failed attempt a host waits from minRetry, twice as long each time, to maxRetry.
@@ -88,24 +88,24 @@ type Config struct {
 
 // Runner runs one host of a cluster. It is safe for concurrent use.
 type Runner struct {
-	cfg   Config
-	since time.Time
-	seen  *seen
-	urged chan struct{} // cuts the backoff short: Force was called, or a host has arrived
-	// yielded is how often the host has led since there were commits, and left it to another one.
-	yielded   atomic.Int32
+	cfg     Config
+	since   time.Time
+	history *hostHistory
+	wakeup  chan struct{} // cuts the backoff short: Force was called, or a host has arrived
+	// yields is how often the host has led since there were commits, and left it to another one.
+	yields    atomic.Int32
 	stalled   atomic.Bool // the last time that it has taken over there was no progress
 	hung      atomic.Bool // Config.Lead has not returned from a term that is over
 	stepDowns stepDowns
 
-	mu       sync.Mutex // guards the fields below; never held across a call of anybody else
-	status   Status
-	tenure   *Tenure // nil while it does not lead
-	idle     error   // why it does not lead though nobody does, if there is a reason
-	previous Leader  // the last leader, while there is none
-	force    force
-	failures int    // attempts to lead that failed, one after the other
-	warning  string // see Warner
+	mu         sync.Mutex // guards the fields below; never held across a call of anybody else
+	status     Status
+	tenure     *Tenure // nil while it does not lead
+	vacancyErr error   // why it does not lead though nobody does, if there is a reason
+	previous   Leader  // the last leader, while there is none
+	force      forceRequest
+	failures   int    // attempts to lead that failed, one after the other
+	warning    string // see Warner
 }
 
 // New returns a host that joins the cluster when [Runner.Run] is called. If cfg is invalid, New returns a
@@ -132,10 +132,10 @@ func New(cfg Config) (*Runner, error) {
 		cfg.Clock = sinceBoot
 	}
 	if cfg.Patience == 0 {
-		cfg.Patience = defaultPatience
+		cfg.Patience = defaultTakeoverTimeout
 	}
 	now := time.Now()
-	return &Runner{cfg: cfg, since: now, force: force{on: cfg.Force, atStart: cfg.Force, since: now, starts: true}, urged: make(chan struct{}, 1), seen: newSeen(), status: Status{Role: NoLeader, Reason: "this host has not checked for a leader yet", Since: now}}, nil
+	return &Runner{cfg: cfg, since: now, force: forceRequest{active: cfg.Force, atStart: cfg.Force, since: now, starting: true}, wakeup: make(chan struct{}, 1), history: newHistory(), status: Status{Role: NoLeader, Reason: "this host has not checked for a leader yet", Since: now}}, nil
 }
 
 // Run runs a host until ctx is done. To observe or control the host as well, use [New] and [Runner.Run].
@@ -158,38 +158,38 @@ func (r *Runner) Run(ctx context.Context) error {
 		return err
 	}
 	defer state.Close()
-	if err := r.seen.load(context.WithoutCancel(ctx), state); err != nil {
+	if err := r.history.load(context.WithoutCancel(ctx), state); err != nil {
 		return err
 	}
-	r.recallForce()
+	r.restoreForce()
 	// The others are to know of the host until it has given up the seat.
 	present, leave := context.WithCancel(context.WithoutCancel(ctx))
 	var group sync.WaitGroup
 	defer group.Wait()
 	defer leave()
-	group.Go(func() { r.attend(present) })
-	group.Go(func() { r.heed(present) })
-	group.Go(func() { r.seen.keep(present, state, r.cfg.Logger) })
+	group.Go(func() { r.heartbeatLoop(present) })
+	group.Go(func() { r.warningLoop(present) })
+	group.Go(func() { r.history.saveLoop(present, state, r.cfg.Logger) })
 	for ctx.Err() == nil {
-		r.standBy(ctx)
+		r.campaign(ctx)
 	}
 	return nil
 }
 
-// urge ends the current or the next rest.
-func (r *Runner) urge() {
+// wake ends the current or the next rest.
+func (r *Runner) wake() {
 	select {
-	case r.urged <- struct{}{}:
+	case r.wakeup <- struct{}{}:
 	default:
 	}
 }
 
-// rest waits for d, or until urge is called.
-func (r *Runner) rest(ctx context.Context, d time.Duration) {
+// sleep waits for d, or until urge is called.
+func (r *Runner) sleep(ctx context.Context, d time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, d)
 	defer cancel()
 	select {
-	case <-r.urged:
+	case <-r.wakeup:
 	case <-ctx.Done():
 	}
 }
@@ -201,26 +201,26 @@ func (r *Runner) Me() Host {
 	if h.Fault == "" && r.hung.Load() {
 		h.Fault = hungFault
 	}
-	if t := r.leading(); t != nil {
+	if t := r.currentTenure(); t != nil {
 		h.Epochs = t.epochs()
 	}
 	return h
 }
 
-// attend tells the others of the host and looks who they are, until ctx ends.
-func (r *Runner) attend(ctx context.Context) {
+// heartbeatLoop tells the others of the host and looks who they are, until ctx ends.
+func (r *Runner) heartbeatLoop(ctx context.Context) {
 	for {
-		if err := r.look(ctx); err != nil && ctx.Err() == nil {
-			r.seatFailed("send heartbeat", err)
+		if err := r.poll(ctx); err != nil && ctx.Err() == nil {
+			r.recordServiceError("send heartbeat", err)
 		}
-		if backoff.Sleep(ctx, attendEvery) != nil {
+		if backoff.Sleep(ctx, heartbeatInterval) != nil {
 			return
 		}
 	}
 }
 
-func (r *Runner) look(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+func (r *Runner) poll(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	me := r.Me()
 	if err := r.cfg.Seat.Attend(ctx, me); err != nil {
@@ -240,39 +240,39 @@ func (r *Runner) look(ctx context.Context) error {
 			return err
 		}
 	}
-	r.seen.term(leader.Term)
+	r.history.observeTerm(leader.Term)
 	for _, h := range hosts {
 		if h.Name == leader.Name && h.Name != me.Name { // only who leads reads the records
-			r.seen.epochs(leader.Term, h.Epochs)
+			r.history.observeEpochs(leader.Term, h.Epochs)
 		}
 	}
-	r.looked(leader, previous, hosts)
-	r.outwaited(leader)
+	r.recordPoll(leader, previous, hosts)
+	r.expireForce(leader)
 	return nil
 }
 
-// standBy waits until the host is to lead, and leads. It returns after each attempt.
-func (r *Runner) standBy(ctx context.Context) {
-	if n := r.failed(); n > 0 {
-		r.rest(ctx, retryAfter(n))
+// campaign waits until the host is to lead, and leads. It returns after each attempt.
+func (r *Runner) campaign(ctx context.Context) {
+	if n := r.failureCount(); n > 0 {
+		r.sleep(ctx, retryAfter(n))
 	}
 	var free time.Time // since when nobody leads after term
 	var term uint64
-	for r.vacant(ctx) {
-		seen := r.seen.newest() // first: the seat goes on
-		last, err := r.last(ctx)
+	for r.awaitVacancy(ctx) {
+		seen := r.history.lastTerm() // first: the seat goes on
+		last, err := r.lastLeader(ctx)
 		if err != nil {
-			r.seatFailed("read the last leader", err)
+			r.recordServiceError("read the last leader", err)
 			backoff.Sleep(ctx, minRetry)
 			return
 		}
-		r.seen.term(last.Term)
-		r.overtaken(last)
+		r.history.observeTerm(last.Term)
+		r.cancelStaleForce(last)
 		me := r.candidate(last, seen)
 		me.stalled = r.stalled.Load()
-		wait, err := me.may()
+		wait, err := me.electionDelay()
 		if err != nil {
-			r.bars(last, err)
+			r.recordIneligible(last, err)
 			backoff.Sleep(ctx, minRetry)
 			continue
 		}
@@ -280,7 +280,7 @@ func (r *Runner) standBy(ctx context.Context) {
 			free, term = time.Now(), last.Term
 		}
 		if left := max(wait-time.Since(free), r.cfg.StartDelay-time.Since(r.since)); left > 0 {
-			backoff.Sleep(ctx, min(left, lookAgain)) // others may have led meanwhile
+			backoff.Sleep(ctx, min(left, recheckInterval)) // others may have led meanwhile
 			continue
 		}
 		r.takeOver(ctx, last)
@@ -288,8 +288,8 @@ func (r *Runner) standBy(ctx context.Context) {
 	}
 }
 
-// vacant waits until nobody leads. False: it is not known.
-func (r *Runner) vacant(ctx context.Context) bool {
+// awaitVacancy waits until nobody leads. False: it is not known.
+func (r *Runner) awaitVacancy(ctx context.Context) bool {
 	for ctx.Err() == nil {
 		bounded, cancel := context.WithTimeout(ctx, waitTimeout)
 		err := r.cfg.Seat.Wait(bounded)
@@ -299,32 +299,32 @@ func (r *Runner) vacant(ctx context.Context) bool {
 		case err == nil:
 			return ctx.Err() == nil
 		case !late:
-			r.seatFailed("wait for the leader lock", err)
+			r.recordServiceError("wait for the leader lock", err)
 			backoff.Sleep(ctx, minRetry)
 		}
 	}
 	return false
 }
 
-func (r *Runner) last(ctx context.Context) (Leader, error) {
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+func (r *Runner) lastLeader(ctx context.Context) (Leader, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	return r.cfg.Seat.Last(ctx)
 }
 
 // takeOver takes the seat and leads until the term is over.
 func (r *Runner) takeOver(ctx context.Context, last Leader) {
-	asking, cancel := context.WithTimeout(ctx, askTimeout)
-	term, err := r.take(asking, last)
+	requestCtx, cancel := context.WithTimeout(ctx, requestTimeout)
+	term, err := r.acquire(requestCtx, last)
 	cancel()
 	if taken, ok := errors.AsType[*TakenError](err); ok {
 		r.cfg.Logger.Debug("election won by another host", "leader", taken.Leader.Name)
-		backoff.Sleep(ctx, lookAgain) // the seat may go on to say that nobody leads
+		backoff.Sleep(ctx, recheckInterval) // the seat may go on to say that nobody leads
 		return
 	}
 	if err != nil {
 		if ctx.Err() == nil {
-			r.takeFailed(err)
+			r.recordAcquireError(err)
 			backoff.Sleep(ctx, minRetry)
 		}
 		return
@@ -332,11 +332,11 @@ func (r *Runner) takeOver(ctx context.Context, last Leader) {
 	r.lead(ctx, term, last)
 }
 
-// take takes the seat. If the seat was restored from a backup and that is overruled, the terms
+// acquire takes the seat. If the seat was restored from a backup and that is overruled, the terms
 // of the past are gone through: hosts that have seen them obey none but later ones.
-func (r *Runner) take(ctx context.Context, last Leader) (Term, error) {
+func (r *Runner) acquire(ctx context.Context, last Leader) (Term, error) {
 	for {
-		seen := r.seen.newest()
+		seen := r.history.lastTerm()
 		me := r.Me()
 		me.Failure = last.Failure
 		term, err := r.cfg.Seat.Take(ctx, me, last.Term) // by which this host has decided that it may

@@ -53,28 +53,28 @@ func (r *Runner) Status() Status {
 	defer r.mu.Unlock()
 	s := r.status
 	if t := r.tenure; t != nil {
-		s.LeaseLeft = t.lease.left(r.cfg.Clock())
+		s.LeaseLeft = t.lease.remaining(r.cfg.Clock())
 	}
 	return s
 }
 
-// becomesLocked changes the role.
-func (r *Runner) becomesLocked(role Role, reason string) {
+// setRoleLocked changes the role.
+func (r *Runner) setRoleLocked(role Role, reason string) {
 	if r.status.Role != role {
 		r.status.Since = time.Now()
 	}
 	r.status.Role, r.status.Reason = role, reason
 }
 
-// looked records the result of a poll: the leader or, if there is none, the previous one, and the running hosts.
-func (r *Runner) looked(leader, previous Leader, hosts []Host) {
+// recordPoll records the result of a poll: the leader or, if there is none, the previous one, and the running hosts.
+func (r *Runner) recordPoll(leader, previous Leader, hosts []Host) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	arrived := slices.ContainsFunc(hosts, func(h Host) bool {
 		return !h.Since.Equal(r.since) && !slices.ContainsFunc(r.status.Hosts, func(known Host) bool { return known.Name == h.Name && known.Since.Equal(h.Since) })
 	})
 	if arrived && (r.status.Role == TakingOver || r.status.Role == NoLeader && r.failures > 0) {
-		r.urge() // it may bring the backend that the last attempt lacked
+		r.wake() // it may bring the backend that the last attempt lacked
 	}
 	r.status.Hosts = slices.Clip(hosts)
 	if r.tenure != nil {
@@ -83,28 +83,28 @@ func (r *Runner) looked(leader, previous Leader, hosts []Host) {
 	r.status.Leader, r.previous = leader, previous
 	r.status.Err = ""
 	if leader.Name == "" {
-		r.vacantLocked()
+		r.recordVacancyLocked()
 		return
 	}
-	r.idle = nil
-	r.force.hears(leader.Term)
+	r.vacancyErr = nil
+	r.force.observeTerm(leader.Term)
 	reason := ""
 	if leader.Failure != "" {
 		reason = "host " + leader.Name + " is taking over; before that, " + leader.Failure
 	}
-	r.becomesLocked(StandsBy, reason)
+	r.setRoleLocked(StandsBy, reason)
 }
 
-// vacantLocked records that there is no leader, and why.
-func (r *Runner) vacantLocked() {
+// recordVacancyLocked records that there is no leader, and why.
+func (r *Runner) recordVacancyLocked() {
 	var reasons []string
-	if r.idle != nil {
-		reasons = append(reasons, r.idle.Error())
+	if r.vacancyErr != nil {
+		reasons = append(reasons, r.vacancyErr.Error())
 	} else if r.hung.Load() {
 		reasons = append(reasons, "this host cannot lead: "+hungFault)
 	}
 	switch last := r.previous; {
-	case errors.Is(r.idle, errCouldNotLead): // other hosts fail for the same reason, as a rule
+	case errors.Is(r.vacancyErr, errCouldNotLead): // other hosts fail for the same reason, as a rule
 	case last.Failure != "":
 		reasons = append(reasons, last.Failure)
 	case len(reasons) > 0:
@@ -115,58 +115,58 @@ func (r *Runner) vacantLocked() {
 	default:
 		reasons = append(reasons, "an election is in progress")
 	}
-	r.becomesLocked(NoLeader, strings.Join(reasons, "; "))
+	r.setRoleLocked(NoLeader, strings.Join(reasons, "; "))
 }
 
-// takeFailed records that the leader lock could not be acquired. Polls may still succeed, as with a
+// recordAcquireError records that the leader lock could not be acquired. Polls may still succeed, as with a
 // full etcd, so the reason has to outlast them.
-func (r *Runner) takeFailed(err error) {
-	r.seatFailed("acquire the leader lock", err)
+func (r *Runner) recordAcquireError(err error) {
+	r.recordServiceError("acquire the leader lock", err)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.idle = fmt.Errorf("this host cannot acquire the leader lock: %w", err)
-	r.vacantLocked()
+	r.vacancyErr = fmt.Errorf("this host cannot acquire the leader lock: %w", err)
+	r.recordVacancyLocked()
 }
 
-// bars notes why the host must not lead, though nobody does.
-func (r *Runner) bars(last Leader, err error) {
+// recordIneligible notes why the host must not lead, though nobody does.
+func (r *Runner) recordIneligible(last Leader, err error) {
 	r.mu.Lock()
-	news := r.idle == nil || r.idle.Error() != err.Error()
-	r.idle, r.previous = err, last
-	r.vacantLocked()
+	first := r.vacancyErr == nil || r.vacancyErr.Error() != err.Error()
+	r.vacancyErr, r.previous = err, last
+	r.recordVacancyLocked()
 	r.mu.Unlock()
-	if news && !errors.Is(err, errNeverLeads) { // which is normal during a failover
+	if first && !errors.Is(err, errNeverLeads) { // which is normal during a failover
 		r.cfg.Logger.Error("no leader, and this host is not eligible", "reason", err)
 	}
 }
 
-// seatFailed notes that the seat did not answer. The log has the first of several failures.
-func (r *Runner) seatFailed(op string, err error) {
+// recordServiceError notes that the seat did not answer. The log has the first of several failures.
+func (r *Runner) recordServiceError(op string, err error) {
 	r.mu.Lock()
-	news := r.status.Err == ""
+	first := r.status.Err == ""
 	r.status.SeatErrors++
 	r.status.Err = op + ": " + err.Error()
 	if r.tenure == nil {
-		r.becomesLocked(NoLeader, "leader unknown: "+err.Error())
+		r.setRoleLocked(NoLeader, "leader unknown: "+err.Error())
 	}
 	r.mu.Unlock()
-	if news {
+	if first {
 		r.cfg.Logger.Warn("election service request failed", "op", op, "err", err)
 	}
 }
 
-// began notes that the host has taken the seat.
-func (r *Runner) began(t *Tenure) {
+// recordTermStart notes that the host has taken the seat.
+func (r *Runner) recordTermStart(t *Tenure) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.tenure, r.idle, r.previous = t, nil, Leader{}
-	r.force.known = max(r.force.known, t.number)
+	r.tenure, r.vacancyErr, r.previous = t, nil, Leader{}
+	r.force.knownTerm = max(r.force.knownTerm, t.number)
 	r.status.Leader = Leader{Host: t.me, Term: t.number, Led: t.since}
-	r.becomesLocked(TakingOver, t.previous.Failure)
+	r.setRoleLocked(TakingOver, t.previous.Failure)
 }
 
-// described notes what the seat tells of the host that leads.
-func (r *Runner) described(t *Tenure, me Host) {
+// recordDescription notes what the seat tells of the host that leads.
+func (r *Runner) recordDescription(t *Tenure, me Host) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.tenure == t {
@@ -174,29 +174,29 @@ func (r *Runner) described(t *Tenure, me Host) {
 	}
 }
 
-// serves notes that clients are served.
-func (r *Runner) serves(t *Tenure) {
+// recordServing notes that clients are served.
+func (r *Runner) recordServing(t *Tenure) {
 	r.mu.Lock()
-	r.forceOverLocked()
+	r.endForceLocked()
 	r.status.TakeOvers++
 	r.status.TookOver = time.Since(t.since)
 	r.status.Err = ""
-	r.becomesLocked(Leads, "")
+	r.setRoleLocked(Leads, "")
 	r.mu.Unlock()
 	r.cfg.Logger.Info("this host is now the leader", "term", t.number, "after", time.Since(t.since).Round(time.Millisecond))
 }
 
-// seatAnswers notes that a leader has renewed its lease.
-func (r *Runner) seatAnswers() {
+// clearServiceError notes that a leader has renewed its lease.
+func (r *Runner) clearServiceError() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.status.Err = ""
 }
 
-// ended notes that a term is over. A cause says who wanted that, if anybody did, err what failed.
-func (r *Runner) ended(t *Tenure, cause, err error) {
+// recordTermEnd notes that a term is over. A cause says who wanted that, if anybody did, err what failed.
+func (r *Runner) recordTermEnd(t *Tenure, cause, err error) {
 	t.mu.Lock()
-	long := !t.served.IsZero() && time.Since(t.served) >= maxRetry
+	long := !t.servingSince.IsZero() && time.Since(t.servingSince) >= maxRetry
 	t.mu.Unlock()
 	_, deposed := errors.AsType[*raidstorage.DeposedError](cause)
 	r.mu.Lock()
@@ -211,9 +211,9 @@ func (r *Runner) ended(t *Tenure, cause, err error) {
 		r.failures++
 	}
 	if cause == nil {
-		r.idle = fmt.Errorf("%w: %w", errCouldNotLead, err)
+		r.vacancyErr = fmt.Errorf("%w: %w", errCouldNotLead, err)
 	}
-	r.vacantLocked()
+	r.recordVacancyLocked()
 	r.mu.Unlock()
 	log := r.cfg.Logger.With("term", t.number)
 	switch {
@@ -228,15 +228,15 @@ func (r *Runner) ended(t *Tenure, cause, err error) {
 	}
 }
 
-// leading returns the tenure, nil if this host does not lead.
-func (r *Runner) leading() *Tenure {
+// currentTenure returns the tenure, nil if this host does not lead.
+func (r *Runner) currentTenure() *Tenure {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.tenure
 }
 
-// failed returns how many attempts to lead have failed, one after the other.
-func (r *Runner) failed() int {
+// failureCount returns how many attempts to lead have failed, one after the other.
+func (r *Runner) failureCount() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.failures
@@ -247,7 +247,7 @@ func (r *Runner) candidate(last Leader, seen uint64) candidate {
 	me := r.cfg.Host()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return candidate{me: me, last: last, others: r.status.Hosts, seen: seen, forced: r.force.on}
+	return candidate{me: me, last: last, others: r.status.Hosts, seen: seen, forced: r.force.active}
 }
 
 // Warner is an optional interface for a [Seat] that can report problems before they cause a failure.
@@ -257,8 +257,8 @@ type Warner interface {
 	Warning(ctx context.Context) (string, error)
 }
 
-// warnEvery is the pause between two calls of [Warner.Warning].
-const warnEvery = 2 * time.Second
+// warningInterval is the pause between two calls of [Warner.Warning].
+const warningInterval = 2 * time.Second
 
 // Warning returns the current warning of the election service, such as a lost quorum, or "" if there is none.
 // Every host checks for itself, whatever its role.
@@ -268,13 +268,13 @@ func (r *Runner) Warning() string {
 	return r.warning
 }
 
-// heed polls the election service for warnings until ctx ends. A warning is raised only when two checks in a row
+// warningLoop polls the election service for warnings until ctx ends. A warning is raised only when two checks in a row
 // find a fault, so that an election within etcd does not alert anyone.
-func (r *Runner) heed(ctx context.Context) {
+func (r *Runner) warningLoop(ctx context.Context) {
 	seat, ok := r.cfg.Seat.(Warner)
-	for suspect := false; ok && backoff.Sleep(ctx, warnEvery) == nil; {
-		asking, cancel := context.WithTimeout(ctx, askTimeout)
-		text, err := seat.Warning(asking)
+	for suspect := false; ok && backoff.Sleep(ctx, warningInterval) == nil; {
+		requestCtx, cancel := context.WithTimeout(ctx, requestTimeout)
+		text, err := seat.Warning(requestCtx)
 		cancel()
 		if err != nil {
 			continue // Status.Err reports failing requests

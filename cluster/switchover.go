@@ -41,14 +41,14 @@ func (t *Tenure) stepDown(renewed bool) {
 	hosts := successors(me, t.r.Status().Hosts)
 	i := slices.IndexFunc(hosts, func(h Host) bool { return h.tier() < me.tier() && len(h.Reaches) >= len(me.Reaches) })
 	if i < 0 || !renewed || !t.isServing() || t.ctx.Err() != nil {
-		t.outranked = time.Time{}
+		t.outrankedSince = time.Time{}
 		return
 	}
-	if t.outranked.IsZero() {
-		t.outranked = time.Now()
+	if t.outrankedSince.IsZero() {
+		t.outrankedSince = time.Now()
 	}
 	history := &t.r.stepDowns
-	if time.Since(t.outranked) < history.delay() {
+	if time.Since(t.outrankedSince) < history.delay() {
 		return
 	}
 	history.count++
@@ -58,16 +58,16 @@ func (t *Tenure) stepDown(renewed bool) {
 		reason = "this host has no synchronous backend"
 	}
 	t.r.cfg.Logger.Warn("handing over to a better host", "next", hosts[i].Name, "reason", reason)
-	t.end(&handOverError{hosts[i].Name})
+	t.end(&switchoverError{hosts[i].Name})
 }
 
-// A leader without commits waits for members to come back from stuckFor, twice as long each time
-// that it has led in vain, to stuckMost.
-const stuckFor, stuckMost = 5 * time.Second, time.Minute
+// A leader without commits waits for members to come back from yieldAfter, twice as long each time
+// that it has led in vain, to yieldMax.
+const yieldAfter, yieldMax = 5 * time.Second, time.Minute
 
-// yield hands over to a host that reaches more members, when this one reaches too few for commits.
+// yieldIfStuck hands over to a host that reaches more members, when this one reaches too few for commits.
 // That one only takes it that it does, and may be no better: then it hands back.
-func (t *Tenure) yield() {
+func (t *Tenure) yieldIfStuck() {
 	t.mu.Lock()
 	service := t.service
 	t.mu.Unlock()
@@ -75,27 +75,27 @@ func (t *Tenure) yield() {
 		return
 	}
 	if service.Commits() {
-		t.stuck = time.Time{}
-		t.r.yielded.Store(0)
+		t.stuckSince = time.Time{}
+		t.r.yields.Store(0)
 		return
 	}
-	if t.stuck.IsZero() {
-		t.stuck = time.Now()
+	if t.stuckSince.IsZero() {
+		t.stuckSince = time.Now()
 	}
 	me := t.r.cfg.Host()
 	hosts := successors(me, t.r.Status().Hosts)
 	i := slices.IndexFunc(hosts, func(h Host) bool { return len(h.Reaches) > len(me.Reaches) })
-	patience := backoff.Delay(stuckFor, stuckMost, int(t.r.yielded.Load())+1)
-	if i >= 0 && time.Since(t.stuck) >= patience && t.ctx.Err() == nil {
-		t.r.yielded.Add(1)
-		t.end(&handOverError{hosts[i].Name})
+	patience := backoff.Delay(yieldAfter, yieldMax, int(t.r.yields.Load())+1)
+	if i >= 0 && time.Since(t.stuckSince) >= patience && t.ctx.Err() == nil {
+		t.r.yields.Add(1)
+		t.end(&switchoverError{hosts[i].Name})
 	}
 }
 
-// handOverError ends a term by an operator's will.
-type handOverError struct{ next string }
+// switchoverError ends a term by an operator's will.
+type switchoverError struct{ next string }
 
-func (e *handOverError) Error() string { return "switchover to host " + e.next }
+func (e *switchoverError) Error() string { return "switchover to host " + e.next }
 
 // HandOver performs a switchover. This host stops serving as in a graceful shutdown, and the other hosts
 // leave the leader lock to next for a few seconds. If next is empty, the best-ranked host is chosen.
@@ -105,7 +105,7 @@ func (e *handOverError) Error() string { return "switchover to host " + e.next }
 // [*raidstorage.InvalidError] if next cannot take over.
 func (r *Runner) HandOver(ctx context.Context, next string) error {
 	status := r.Status()
-	t := r.leading()
+	t := r.currentTenure()
 	if t == nil {
 		return &TakenError{Leader: status.Leader}
 	}
@@ -117,7 +117,7 @@ func (r *Runner) HandOver(ctx context.Context, next string) error {
 	if err != nil {
 		return err
 	}
-	t.end(&handOverError{to.Name})
+	t.end(&switchoverError{to.Name})
 	select {
 	case <-t.done:
 		return nil

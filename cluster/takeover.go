@@ -17,11 +17,11 @@ import (
 )
 
 const (
-	// defaultPatience is Config.Patience where that is 0.
-	defaultPatience = time.Minute
-	// stalledWaits is what a host waits whose last take-over has stalled, while another one is there: the
+	// defaultTakeoverTimeout is Config.Patience where that is 0.
+	defaultTakeoverTimeout = time.Minute
+	// stalledDelay is what a host waits whose last take-over has stalled, while another one is there: the
 	// next would, too, most likely. The other one may just have been started.
-	stalledWaits = 10 * time.Second
+	stalledDelay = 10 * time.Second
 )
 
 // hungFault is Host.Fault of a host that cannot lead because Config.Lead has not returned.
@@ -32,13 +32,13 @@ type StalledError struct{ Reason string }
 
 func (e *StalledError) Error() string { return "takeover stalled: " + e.Reason }
 
-// watched is the context of Config.Lead, which hears signs of progress.
-func (t *Tenure) watched() context.Context {
-	return raidstorage.ForOpening(t.ctx, raidstorage.MustExist(t.ctx), func() { t.moved.Store(int64(time.Since(t.since))) })
+// leadContext is the context of Config.Lead, which hears signs of progress.
+func (t *Tenure) leadContext() context.Context {
+	return raidstorage.ForOpening(t.ctx, raidstorage.MustExist(t.ctx), func() { t.progress.Store(int64(time.Since(t.since))) })
 }
 
-// stalls tells whether the take-over makes no progress; nil: it does, or is over.
-func (t *Tenure) stalls() *StalledError {
+// checkStalled tells whether the take-over makes no progress; nil: it does, or is over.
+func (t *Tenure) checkStalled() *StalledError {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	patience := t.r.cfg.Patience
@@ -47,14 +47,14 @@ func (t *Tenure) stalls() *StalledError {
 		return &StalledError{"the server did not stop within " + stepDownTimeout.String()}
 	case t.service != nil:
 		return nil
-	case t.stalled == nil && time.Since(t.since)-time.Duration(t.moved.Load()) >= patience:
+	case t.stalled == nil && time.Since(t.since)-time.Duration(t.progress.Load()) >= patience:
 		t.stalled = &StalledError{"no progress for " + patience.String()}
 	}
 	return t.stalled
 }
 
-// leave gives the seat up though Lead has not returned, unless clients are served by now.
-func (t *Tenure) leave(why *StalledError) {
+// abandon gives the seat up though Lead has not returned, unless clients are served by now.
+func (t *Tenure) abandon(why *StalledError) {
 	t.mu.Lock()
 	serves := t.service != nil && t.steppedDown.IsZero()
 	if !serves {
@@ -64,9 +64,9 @@ func (t *Tenure) leave(why *StalledError) {
 	if serves {
 		return
 	}
-	t.lease.over()
+	t.lease.expire()
 	t.resign(nil, why)
 	t.r.hung.Store(true)
 	t.r.stalled.Store(true)
-	t.r.ended(t, nil, why)
+	t.r.recordTermEnd(t, nil, why)
 }

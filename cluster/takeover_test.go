@@ -83,7 +83,7 @@ func TestATakeOverThatMakesProgressGoesOn(t *testing.T) {
 			return nil
 		},
 		"a log that is read": func(ctx context.Context, pause func()) error {
-			l := cluster.NewLender(inMemory(db))
+			l := cluster.NewLender(func(context.Context) (raidstorage.Storage, error) { return db.Another("exported"), nil })
 			defer l.Close()
 			s, err := l.Lend(ctx, 1)
 			if err != nil {

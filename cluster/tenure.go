@@ -23,10 +23,10 @@ type Tenure struct {
 	chosen   bool   // this host was forced or named to lead, other than as a stand-in for a faulty one
 
 	// The keeper's own.
-	me          Host      // as the seat has it
-	stuck       time.Time // since when there are no commits; zero: there are
-	outranked   time.Time // since when a host of a better tier is available; zero: none is
-	steppedDown time.Time // when it began to hand over to that host
+	me             Host      // as the seat has it
+	stuckSince     time.Time // since when there are no commits; zero: there are
+	outrankedSince time.Time // since when a host of a better tier is available; zero: none is
+	steppedDown    time.Time // when it began to hand over to that host
 
 	// life lasts from the taking of the seat until Lead has returned, or another host leads.
 	// ctx, which Lead has, ends with it, or earlier when the end is planned.
@@ -35,18 +35,18 @@ type Tenure struct {
 	ctx  context.Context
 	end  context.CancelCauseFunc
 
-	group sync.WaitGroup // all goroutines of the term
-	done  chan struct{}  // closed when the seat is given up
-	lease lease
-	asked rounds
-	moved atomic.Int64 // when there was a sign of progress, as the time.Duration after since
+	group    sync.WaitGroup // all goroutines of the term
+	done     chan struct{}  // closed when the seat is given up
+	lease    lease
+	confirms confirmQueue
+	progress atomic.Int64 // when there was a sign of progress, as the time.Duration after since
 
-	mu      sync.Mutex // guards the fields below
-	service *Service   // nil until clients are served
-	served  time.Time
-	loaded  map[string]uint64 // epochs of the records, by mirror
-	sent    map[string]uint64 // those of the last changes, which may have been stored or not
-	stalled *StalledError     // why the seat is to be left to others; nil: it is not
+	mu           sync.Mutex // guards the fields below
+	service      *Service   // nil until clients are served
+	servingSince time.Time
+	loaded       map[string]uint64 // epochs of the records, by mirror
+	sent         map[string]uint64 // those of the last changes, which may have been stored or not
+	stalled      *StalledError     // why the seat is to be left to others; nil: it is not
 }
 
 // Service holds the health checks that a [Tenure] runs on the leader's server. Nil functions are skipped.
@@ -63,13 +63,13 @@ type Service struct {
 	Commits func() bool
 }
 
-// errSeatLeft ends what belongs to a term when its end was a planned one.
-var errSeatLeft = errors.New("this host is no longer the leader")
+// errNotLeader ends what belongs to a term when its end was a planned one.
+var errNotLeader = errors.New("this host is no longer the leader")
 
 // lead leads for a term, after that of last.
 func (r *Runner) lead(ctx context.Context, term Term, last Leader) {
 	t := &Tenure{r: r, term: term, number: term.Number(), since: time.Now(), previous: last, me: r.Me(), done: make(chan struct{}), loaded: make(map[string]uint64), sent: make(map[string]uint64)}
-	r.overtaken(last) // an operator may have forced this host since it was checked
+	r.cancelStaleForce(last) // an operator may have forced this host since it was checked
 	t.me.Failure = last.Failure
 	t.chosen = r.isForced() || last.Next == t.me.Name && last.Fault == ""
 	t.life, t.kill = context.WithCancelCause(context.WithoutCancel(ctx))
@@ -77,30 +77,30 @@ func (r *Runner) lead(ctx context.Context, term Term, last Leader) {
 	stop := context.AfterFunc(ctx, func() { t.end(context.Cause(ctx)) })
 	defer stop()
 	defer close(t.done)
-	r.seen.term(t.number)
-	r.began(t)
+	r.history.observeTerm(t.number)
+	r.recordTermStart(t)
 	r.cfg.Logger.Info("takeover started", "term", t.number)
-	t.group.Go(t.keep)
+	t.group.Go(t.renewLoop)
 
-	err := r.cfg.Lead(t.watched(), t)
+	err := r.cfg.Lead(t.leadContext(), t)
 	cause := context.Cause(t.ctx)
 	if cause == nil && err == nil {
 		err = errors.New("the server stopped unexpectedly")
 	}
-	t.kill(errSeatLeft)
-	t.asked.close()
+	t.kill(errNotLeader)
+	t.confirms.close()
 	t.group.Wait()
-	t.lease.over()
+	t.lease.expire()
 	r.hung.Store(false)
 	if _, left := errors.AsType[*StalledError](context.Cause(t.life)); left {
 		return // it was told when the seat was given up
 	}
 	if deposed, ok := errors.AsType[*raidstorage.DeposedError](context.Cause(t.life)); ok {
-		r.ended(t, deposed, nil) // what else failed then is its consequence
+		r.recordTermEnd(t, deposed, nil) // what else failed then is its consequence
 		return
 	}
 	t.resign(cause, err)
-	r.ended(t, cause, err)
+	r.recordTermEnd(t, cause, err)
 }
 
 // maxFailure bounds Host.Failure, in bytes.
@@ -109,7 +109,7 @@ const maxFailure = 2000
 // resign releases the leader lock. If that fails, the lock is free when the lease expires. cause is
 // the reason for a planned end, and failure the error of an unplanned one.
 func (t *Tenure) resign(cause, failure error) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.life), askTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.life), requestTimeout)
 	defer cancel()
 	served := t.isServing()
 	me, next := t.me, ""
@@ -121,7 +121,7 @@ func (t *Tenure) resign(cause, failure error) {
 	case served:
 		me.Failure = ""
 	}
-	if to, ok := errors.AsType[*handOverError](cause); ok {
+	if to, ok := errors.AsType[*switchoverError](cause); ok {
 		next = to.next
 	}
 	if !served {
@@ -132,7 +132,7 @@ func (t *Tenure) resign(cause, failure error) {
 		err = t.term.Describe(ctx, me, next)
 	}
 	if err = errors.Join(err, t.term.Resign(ctx)); err != nil {
-		t.r.seatFailed("release the leader lock", err)
+		t.r.recordServiceError("release the leader lock", err)
 	}
 }
 
@@ -145,15 +145,15 @@ func (t *Tenure) Forced() bool { return t.r.isForced() }
 
 // ForcedAtStart reports whether the takeover was forced by [Config.Force] rather than by [Runner.Force].
 func (t *Tenure) ForcedAtStart() bool {
-	f := t.r.insists()
-	return f.on && f.atStart
+	f := t.r.currentForce()
+	return f.active && f.atStart
 }
 
 // ForcedAnew reports whether the takeover is forced by a request that has certainly not taken effect
 // before. If a host has lost its StateDir, [Config.Force] may be left over from an earlier start.
 func (t *Tenure) ForcedAnew() bool {
-	f := t.r.insists()
-	return f.on && f.anew
+	f := t.r.currentForce()
+	return f.active && f.fresh
 }
 
 // Serving marks the takeover as complete: the host serves clients from now on. It does nothing if the term
@@ -167,12 +167,12 @@ func (t *Tenure) Serving(s Service) {
 	first := t.service == nil
 	t.service = &s
 	if first {
-		t.served = time.Now()
+		t.servingSince = time.Now()
 	}
 	t.mu.Unlock()
 	if first {
 		t.r.stalled.Store(false)
-		t.r.serves(t)
+		t.r.recordServing(t)
 	}
 }
 
@@ -190,7 +190,7 @@ func (t *Tenure) Notice(err error) error {
 		t.mu.Unlock()
 	}
 	if deposed, ok := errors.AsType[*raidstorage.DeposedError](err); ok {
-		t.r.seen.term(deposed.Newest)
+		t.r.history.observeTerm(deposed.Newest)
 		t.kill(deposed)
 	}
 	return err
@@ -211,28 +211,28 @@ func (t *Tenure) Sent(mirror string) uint64 {
 	return t.sent[mirror]
 }
 
-func (t *Tenure) sends(mirror string, epoch uint64) {
+func (t *Tenure) recordSent(mirror string, epoch uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.sent[mirror] = max(t.sent[mirror], epoch)
 }
 
-func (t *Tenure) has(mirror string) bool {
+func (t *Tenure) hasLoaded(mirror string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	_, ok := t.loaded[mirror]
 	return ok
 }
 
-// loads notes the epoch of a mirror's record. Answers may overtake each other.
-func (t *Tenure) loads(mirror string, epoch uint64) {
+// recordEpoch notes the epoch of a mirror's record. Answers may overtake each other.
+func (t *Tenure) recordEpoch(mirror string, epoch uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if have, ok := t.loaded[mirror]; ok && have >= epoch {
 		return
 	}
 	t.loaded[mirror] = epoch
-	t.r.seen.epochs(t.number, t.loaded)
+	t.r.history.observeEpochs(t.number, t.loaded)
 }
 
 func (t *Tenure) isServing() bool {

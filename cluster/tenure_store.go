@@ -10,100 +10,100 @@ import (
 // Register returns the membership store of a mirror for this term. It implements [raidstorage.Noter] and
 // [raidstorage.Notebook] if the store returned by [Term.Register] does.
 func (t *Tenure) Register(mirror string) raidstorage.Register {
-	r := &register{Register: t.term.Register(mirror), t: t, mirror: mirror}
+	r := &termStore{Register: t.term.Register(mirror), t: t, mirror: mirror}
 	noter, notes := r.Register.(raidstorage.Noter)
 	book, keeps := r.Register.(raidstorage.Notebook)
 	switch {
 	case notes && keeps:
 		return struct {
-			*register
-			*noting
-			*notebook
-		}{r, &noting{t, noter}, &notebook{t, book}}
+			*termStore
+			*termNoter
+			*termNotebook
+		}{r, &termNoter{t, noter}, &termNotebook{t, book}}
 	case notes:
 		return struct {
-			*register
-			*noting
-		}{r, &noting{t, noter}}
+			*termStore
+			*termNoter
+		}{r, &termNoter{t, noter}}
 	case keeps:
 		return struct {
-			*register
-			*notebook
-		}{r, &notebook{t, book}}
+			*termStore
+			*termNotebook
+		}{r, &termNotebook{t, book}}
 	}
 	return r
 }
 
-// register is one that ends the term when another one has begun.
-type register struct {
+// termStore is one that ends the term when another one has begun.
+type termStore struct {
 	raidstorage.Register
 	t      *Tenure
 	mirror string
 }
 
 // Term implements raidstorage.Termed.
-func (r *register) Term() uint64 { return r.t.term.Number() }
+func (r *termStore) Term() uint64 { return r.t.term.Number() }
 
 // Load implements raidstorage.Register. The first one finds out whether the record is older than
 // what this host has seen.
-func (r *register) Load(ctx context.Context) (raidstorage.Membership, error) {
+func (r *termStore) Load(ctx context.Context) (raidstorage.Membership, error) {
 	m, err := r.Register.Load(ctx)
 	if err != nil {
 		return m, r.t.Notice(err)
 	}
-	if seen := r.t.r.seen.epoch(r.mirror); m.Epoch < seen && !r.t.has(r.mirror) && !r.t.r.isForced() {
+	if seen := r.t.r.history.epoch(r.mirror); m.Epoch < seen && !r.t.hasLoaded(r.mirror) && !r.t.r.isForced() {
 		return raidstorage.Membership{}, &OlderError{Mirror: r.mirror, Seen: seen, Have: m.Epoch}
 	}
-	r.t.loads(r.mirror, m.Epoch)
+	r.t.recordEpoch(r.mirror, m.Epoch)
 	return m, nil
 }
 
 // CompareAndSet implements raidstorage.Register.
-func (r *register) CompareAndSet(ctx context.Context, next raidstorage.Membership) error {
-	r.t.sends(r.mirror, next.Epoch)
+func (r *termStore) CompareAndSet(ctx context.Context, next raidstorage.Membership) error {
+	r.t.recordSent(r.mirror, next.Epoch)
 	err := r.Register.CompareAndSet(ctx, next)
 	if err == nil {
-		r.t.loads(r.mirror, next.Epoch)
+		r.t.recordEpoch(r.mirror, next.Epoch)
 	}
 	return r.t.Notice(err)
 }
 
 // Reserve implements raidstorage.Register.
-func (r *register) Reserve(ctx context.Context, floor, step raidstorage.Marks) (raidstorage.Marks, error) {
+func (r *termStore) Reserve(ctx context.Context, floor, step raidstorage.Marks) (raidstorage.Marks, error) {
 	from, err := r.Register.Reserve(ctx, floor, step)
 	return from, r.t.Notice(err)
 }
 
-// noting is what a raidstorage.Noter has beside.
-type noting struct {
+// termNoter is what a raidstorage.Noter has beside.
+type termNoter struct {
 	t     *Tenure
 	noter raidstorage.Noter
 }
 
 // Note implements raidstorage.Noter.
-func (n *noting) Note(ctx context.Context, note raidstorage.Note) error {
+func (n *termNoter) Note(ctx context.Context, note raidstorage.Note) error {
 	return n.t.Notice(n.noter.Note(ctx, note))
 }
 
 // Noted implements raidstorage.Noter.
-func (n *noting) Noted(ctx context.Context) (raidstorage.Note, error) {
+func (n *termNoter) Noted(ctx context.Context) (raidstorage.Note, error) {
 	note, err := n.noter.Noted(ctx)
 	return note, n.t.Notice(err)
 }
 
-// notebook is what a raidstorage.Notebook has beside.
-type notebook struct {
+// termNotebook is what a raidstorage.Notebook has beside.
+type termNotebook struct {
 	t    *Tenure
 	book raidstorage.Notebook
 }
 
 // WriteNote implements raidstorage.Notebook.
-func (n *notebook) WriteNote(ctx context.Context, name string, note json.RawMessage) error {
+func (n *termNotebook) WriteNote(ctx context.Context, name string, note json.RawMessage) error {
 	return n.t.Notice(n.book.WriteNote(ctx, name, note))
 }
 
 // ReadNote implements raidstorage.Notebook.
-func (n *notebook) ReadNote(ctx context.Context, name string) (json.RawMessage, error) {
+func (n *termNotebook) ReadNote(ctx context.Context, name string) (json.RawMessage, error) {
 	note, err := n.book.ReadNote(ctx, name)
 	return note, n.t.Notice(err)
 }

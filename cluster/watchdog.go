@@ -13,15 +13,15 @@ import (
 // often there was none. It does not compare times: where the machine was suspended, or a container
 // frozen, both have slept, and that counts as one missing sign.
 const (
-	signWatched = 'w' // the server works, and is to be ended if it hangs
-	signResting = 'r' // it works, and may hang
-	keeperParts = 10  // so many missing signs are too many
+	heartbeatArmed      = 'w' // the server works, and is to be ended if it hangs
+	heartbeatDisarmed   = 'r' // it works, and may hang
+	maxMissedHeartbeats = 10  // so many missing signs are too many
 )
 
 // What the keeper's process has from the server, after its standard files.
 const (
-	keeperSigns  = 3 // the pipe's end
-	keeperServer = 4 // a pidfd: whatever the keeper ends is that process, and none that got its number
+	heartbeatFD = 3 // the pipe's end
+	serverPidFD = 4 // a pidfd: whatever the keeper ends is that process, and none that got its number
 )
 
 // HungError reports that the watchdog has killed an unresponsive server.
@@ -33,4 +33,4 @@ func (e *HungError) Error() string {
 	return "the server was unresponsive for " + e.Silent.String() + " and was killed so that its clients fail over"
 }
 
-var errNoKeeper = errors.New("this process was not started by Keep")
+var errNotWatchdog = errors.New("this process was not started by Keep")

@@ -92,15 +92,15 @@ func TestAServerMaySleepWhileItGivesASign(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	signs := 0
+	heartbeats := 0
 	err := cluster.Keep(ctx, exec.Command("sh", "-c", "cat <&3 >/dev/null"), time.Nanosecond, func() bool {
-		if signs++; signs == 100 {
+		if heartbeats++; heartbeats == 100 {
 			cancel()
 		}
 		return true
 	})
-	if err != nil || signs < 100 {
-		t.Errorf("%d signs, %v", signs, err)
+	if err != nil || heartbeats < 100 {
+		t.Errorf("%d signs, %v", heartbeats, err)
 	}
 }
 

@@ -31,9 +31,9 @@ func kept(role string) int {
 		io.Copy(io.Discard, os.Stdin)
 		cancel()
 	}()
-	keeper := exec.Command(os.Args[0])
-	keeper.Env, keeper.Stderr = append(os.Environ(), keptEnv+"=keeper"), os.Stderr
-	err := cluster.Keep(ctx, keeper, keeperPatience, func() bool {
+	watchdog := exec.Command(os.Args[0])
+	watchdog.Env, watchdog.Stderr = append(os.Environ(), keptEnv+"=keeper"), os.Stderr
+	err := cluster.Keep(ctx, watchdog, keeperPatience, func() bool {
 		fmt.Println("works")
 		return role != "resting"
 	})

@@ -26,10 +26,10 @@ import (
 )
 
 const (
-	// maxAnswer bounds what is read of an answer. A record has a few kB.
-	maxAnswer = 4 << 20
-	// pause is between two rounds through all endpoints.
-	pause = 100 * time.Millisecond
+	// maxResponse bounds what is read of an answer. A record has a few kB.
+	maxResponse = 4 << 20
+	// retryDelay is between two rounds through all endpoints.
+	retryDelay = 100 * time.Millisecond
 )
 
 // client asks the servers of an etcd.
@@ -37,9 +37,9 @@ type client struct {
 	opts Options
 	http *http.Client
 
-	mu    sync.Mutex // guards the fields below
-	at    int        // the endpoint that worked last
-	token string     // of the user who has logged in
+	mu        sync.Mutex // guards the fields below
+	preferred int        // the endpoint that worked last
+	token     string     // of the user who has logged in
 }
 
 func newClient(o Options) *client {
@@ -98,47 +98,47 @@ func (e *serverError) final() bool {
 	return slices.Contains([]int{codeInvalid, codeNotFound, codeExists, codeDenied, codeOutOfRange, codeNotAuthenticated}, e.Code)
 }
 
-// loggedOut tells whether the request was refused for want of a valid token.
-func (e *serverError) loggedOut() bool {
+// needsLogin tells whether the request was refused for want of a valid token.
+func (e *serverError) needsLogin() bool {
 	return e.Code == codeNotAuthenticated || e.Code == codeInvalid &&
 		(strings.HasSuffix(e.Message, "user name is empty") || strings.HasSuffix(e.Message, "auth store is old")) // a right has changed
 }
 
 // call sends in to path and reads the answer into out. It goes from endpoint to endpoint until
 // one answers, ctx ends, or the time of a lease has passed. again: it was sent more than once.
-func (c *client) call(ctx context.Context, path string, in, out any) (again bool, err error) {
+func (c *client) call(ctx context.Context, path string, in, out any) (retried bool, err error) {
 	body, err := json.Marshal(in)
 	if err != nil {
 		return false, err
 	}
 	bounded, cancel := context.WithTimeout(ctx, c.opts.Lease)
 	defer cancel()
-	at, _ := c.now()
-	var told error // why the endpoint before did not answer
+	at, _ := c.current()
+	var previous error // why the endpoint before did not answer
 	for tries := 1; ; tries++ {
-		answer, err := c.ask(bounded, at, path, body)
+		response, err := c.attempt(bounded, at, path, body)
 		answered := err == nil
 		if answered {
-			err = json.Unmarshal(answer, out)
+			err = json.Unmarshal(response, out)
 		}
 		if err != nil {
 			err = fmt.Errorf("etcd %s: %w", c.opts.Endpoints[at], err)
 		}
 		if refused, ok := errors.AsType[*serverError](err); answered || ok && refused.final() {
-			c.keepTo(at)
+			c.prefer(at)
 			return tries > 1, err
 		}
 		if !errors.Is(ctx.Err(), context.Canceled) { // also if there is no time to ask the next one now
-			c.keepTo((at + 1) % len(c.opts.Endpoints))
+			c.prefer((at + 1) % len(c.opts.Endpoints))
 		}
 		if at = (at + 1) % len(c.opts.Endpoints); tries%len(c.opts.Endpoints) == 0 {
-			backoff.Sleep(bounded, pause)
+			backoff.Sleep(bounded, retryDelay)
 		}
 		if bounded.Err() == nil {
-			told = err
+			previous = err
 			continue
 		}
-		err = cmp.Or(told, err) // this one was cut short
+		err = cmp.Or(previous, err) // this one was cut short
 		if why := ctx.Err(); why != nil && !errors.Is(err, why) {
 			err = fmt.Errorf("%w: %w", err, why)
 		}
@@ -146,22 +146,22 @@ func (c *client) call(ctx context.Context, path string, in, out any) (again bool
 	}
 }
 
-// now returns the endpoint to ask, and the token.
-func (c *client) now() (at int, token string) {
+// current returns the endpoint to ask, and the token.
+func (c *client) current() (at int, token string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.at, c.token
+	return c.preferred, c.token
 }
 
-// keepTo has an endpoint asked first from now on.
-func (c *client) keepTo(at int) {
+// prefer has an endpoint asked first from now on.
+func (c *client) prefer(at int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.at = at
+	c.preferred = at
 }
 
-// ask sends a request to one endpoint, which gets a quarter of the lease if there are others.
-func (c *client) ask(ctx context.Context, at int, path string, body []byte) ([]byte, error) {
+// attempt sends a request to one endpoint, which gets a quarter of the lease if there are others.
+func (c *client) attempt(ctx context.Context, at int, path string, body []byte) ([]byte, error) {
 	if len(c.opts.Endpoints) > 1 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, c.opts.Lease/4)
@@ -172,11 +172,11 @@ func (c *client) ask(ctx context.Context, at int, path string, body []byte) ([]b
 
 // exchange sends a request to one endpoint, and logs in if that is needed.
 func (c *client) exchange(ctx context.Context, endpoint, path string, body []byte) ([]byte, error) {
-	_, token := c.now()
-	answer, err := c.read(ctx, endpoint, path, token, body)
+	_, token := c.current()
+	response, err := c.read(ctx, endpoint, path, token, body)
 	refused, ok := errors.AsType[*serverError](err)
-	if !ok || c.opts.User == "" || !refused.loggedOut() {
-		return answer, err
+	if !ok || c.opts.User == "" || !refused.needsLogin() {
+		return response, err
 	}
 	if token, err = c.logIn(ctx, endpoint); err != nil {
 		return nil, err
@@ -190,14 +190,14 @@ func (c *client) logIn(ctx context.Context, endpoint string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	answer, err := c.read(ctx, endpoint, "auth/authenticate", "", body)
+	response, err := c.read(ctx, endpoint, "auth/authenticate", "", body)
 	if err != nil {
 		return "", fmt.Errorf("log in as %s: %w", c.opts.User, err)
 	}
 	var got struct {
 		Token string `json:"token"`
 	}
-	if err := json.Unmarshal(answer, &got); err != nil || got.Token == "" {
+	if err := json.Unmarshal(response, &got); err != nil || got.Token == "" {
 		return "", fmt.Errorf("log in as %s: the response has no token", c.opts.User)
 	}
 	c.mu.Lock()
@@ -207,23 +207,23 @@ func (c *client) logIn(ctx context.Context, endpoint string) (string, error) {
 }
 
 func (c *client) read(ctx context.Context, endpoint, path, token string, body []byte) ([]byte, error) {
-	answer, err := c.post(ctx, endpoint, path, token, body)
+	response, err := c.post(ctx, endpoint, path, token, body)
 	if err != nil {
 		return nil, err
 	}
-	defer answer.Close()
-	text, err := io.ReadAll(io.LimitReader(answer, maxAnswer+1))
+	defer response.Close()
+	text, err := io.ReadAll(io.LimitReader(response, maxResponse+1))
 	if err != nil {
-		return nil, plain(err)
+		return nil, trimHTTPError(err)
 	}
-	if len(text) > maxAnswer {
-		return nil, fmt.Errorf("response exceeds %d bytes", maxAnswer)
+	if len(text) > maxResponse {
+		return nil, fmt.Errorf("response exceeds %d bytes", maxResponse)
 	}
 	if !json.Valid(text) { // another endpoint may be an etcd
 		return nil, errors.New("response is not valid JSON")
 	}
 	if bytes.HasPrefix(text, []byte(`{"error"`)) {
-		if refused := refusal(text); refused != nil {
+		if refused := parseError(text); refused != nil {
 			return nil, refused
 		}
 	}
@@ -240,29 +240,29 @@ func (c *client) post(ctx context.Context, endpoint, path, token string, body []
 	if token != "" {
 		r.Header.Set("Authorization", token)
 	}
-	answer, err := c.http.Do(r)
+	response, err := c.http.Do(r)
 	if err != nil {
-		return nil, plain(err)
+		return nil, trimHTTPError(err)
 	}
-	if answer.StatusCode == http.StatusOK {
-		return answer.Body, nil
+	if response.StatusCode == http.StatusOK {
+		return response.Body, nil
 	}
-	defer answer.Body.Close()
-	text, err := io.ReadAll(io.LimitReader(answer.Body, 4096))
+	defer response.Body.Close()
+	text, err := io.ReadAll(io.LimitReader(response.Body, 4096))
 	if err != nil {
-		return nil, plain(err)
+		return nil, trimHTTPError(err)
 	}
-	refused := refusal(text)
+	refused := parseError(text)
 	if refused == nil {
-		refused = &serverError{Message: fmt.Sprintf("%s: %.100q", answer.Status, strings.TrimSpace(string(text)))}
+		refused = &serverError{Message: fmt.Sprintf("%s: %.100q", response.Status, strings.TrimSpace(string(text)))}
 	}
-	refused.Status = answer.StatusCode
+	refused.Status = response.StatusCode
 	return nil, refused
 }
 
-// refusal reads the error in an answer, nil if there is none. Requests that etcd answers with a
+// parseError reads the error in an answer, nil if there is none. Requests that etcd answers with a
 // stream, as lease/keepalive, have theirs in another form, also after the status OK.
-func refusal(text []byte) *serverError {
+func parseError(text []byte) *serverError {
 	var plain serverError
 	if json.Unmarshal(text, &plain) == nil && plain.Message != "" {
 		return &plain
@@ -279,8 +279,8 @@ func refusal(text []byte) *serverError {
 	return &serverError{Code: cmp.Or(stream.Error.Code, stream.Error.Code34), Message: stream.Error.Message}
 }
 
-// plain returns an error of package http without the URL, which the caller names.
-func plain(err error) error {
+// trimHTTPError returns an error of package http without the URL, which the caller names.
+func trimHTTPError(err error) error {
 	if e, ok := errors.AsType[*url.Error](err); ok {
 		err = e.Err
 	}

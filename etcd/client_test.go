@@ -98,12 +98,12 @@ func TestErrorsNameTheEndpoint(t *testing.T) {
 func TestImpatientCallsGetPastServersThatHang(t *testing.T) {
 	t.Parallel()
 	var endpoints []string
-	for _, answer := range []http.HandlerFunc{
+	for _, response := range []http.HandlerFunc{
 		func(_ http.ResponseWriter, r *http.Request) { silent(r) },
 		func(_ http.ResponseWriter, r *http.Request) { silent(r) },
 		func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte(`{"succeeded":true}`)) },
 	} {
-		server := httptest.NewServer(answer)
+		server := httptest.NewServer(response)
 		t.Cleanup(server.Close)
 		endpoints = append(endpoints, server.URL)
 	}

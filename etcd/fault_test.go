@@ -221,14 +221,14 @@ func TestUserLogsIn(t *testing.T) {
 		if token != "" { // 3.4 refuses an empty one
 			r.Header.Set("Authorization", token)
 		}
-		answer, err := client.Do(r)
+		response, err := client.Do(r)
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer answer.Body.Close()
+		defer response.Body.Close()
 		var got struct{ Token, Message string }
-		if err := json.NewDecoder(answer.Body).Decode(&got); err != nil || answer.StatusCode != http.StatusOK {
-			t.Fatalf("%s: %s %s (%v)", path, answer.Status, got.Message, err)
+		if err := json.NewDecoder(response.Body).Decode(&got); err != nil || response.StatusCode != http.StatusOK {
+			t.Fatalf("%s: %s %s (%v)", path, response.Status, got.Message, err)
 		}
 		token = cmp.Or(got.Token, token)
 	}

@@ -120,7 +120,7 @@ func (s *Seat) probe(ctx context.Context, endpoint string) (p probe) {
 	if p.responds = responded(request("maintenance/status", struct{}{}, &p.status)); !p.responds {
 		return p
 	}
-	err := request("kv/range", keys{Key: []byte(s.termKey())}, new(found))
+	err := request("kv/range", keyRange{Key: []byte(s.termKey())}, new(rangeResponse))
 	if refusal, ok := errors.AsType[*serverError](err); ok {
 		p.learner = strings.Contains(refusal.Message, "learner")
 		if refusal.final() {

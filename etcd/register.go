@@ -28,10 +28,10 @@ func (t *term) Register(mirror string) raidstorage.Register {
 	return &register{term: t, prefix: t.seat.prefix + "mirrors/" + url.PathEscape(mirror) + "/"}
 }
 
-func (r *register) epochKey() string  { return r.prefix + "epoch" }
-func (r *register) recordKey() string { return r.prefix + "record" }
-func (r *register) marksKey() string  { return r.prefix + "marks" }
-func (r *register) notedKey() string  { return r.prefix + "acknowledged" }
+func (r *register) epochKey() string      { return r.prefix + "epoch" }
+func (r *register) recordKey() string     { return r.prefix + "record" }
+func (r *register) marksKey() string      { return r.prefix + "marks" }
+func (r *register) checkpointKey() string { return r.prefix + "acknowledged" }
 
 // record is what is stored of a membership record.
 type record struct {
@@ -58,8 +58,8 @@ func (r *register) Load(ctx context.Context) (raidstorage.Membership, error) {
 	return have.Membership, nil
 }
 
-// errUnknown is what a change gets that may have been stored before the next ones.
-var errUnknown = errors.New("etcd: outcome of the membership record update is unknown: the response was lost, and the record has changed since")
+// errOutcomeUnknown is what a change gets that may have been stored before the next ones.
+var errOutcomeUnknown = errors.New("etcd: outcome of the membership record update is unknown: the response was lost, and the record has changed since")
 
 // CompareAndSet implements raidstorage.Register.
 func (r *register) CompareAndSet(ctx context.Context, next raidstorage.Membership) error {
@@ -87,15 +87,15 @@ func (r *register) CompareAndSet(ctx context.Context, next raidstorage.Membershi
 	switch {
 	case have.Change == mine.Change:
 		return nil
-	case o.again && have.Epoch > next.Epoch:
-		return errUnknown
+	case o.retried && have.Epoch > next.Epoch:
+		return errOutcomeUnknown
 	}
 	return &raidstorage.EpochError{Want: next.Epoch - 1, Have: have.Epoch}
 }
 
 // Reserve implements raidstorage.Register.
 func (r *register) Reserve(ctx context.Context, floor, step raidstorage.Marks) (from raidstorage.Marks, err error) {
-	err = r.term.change(ctx, r.marksKey(), func(p pair) ([]byte, error) {
+	err = r.term.update(ctx, r.marksKey(), func(p keyValue) ([]byte, error) {
 		var have, raised raidstorage.Marks
 		if err := decode(r.marksKey(), p, &have); err != nil {
 			return nil, err
@@ -111,12 +111,12 @@ func (r *register) Reserve(ctx context.Context, floor, step raidstorage.Marks) (
 
 // Note implements raidstorage.Noter.
 func (r *register) Note(ctx context.Context, n raidstorage.Note) error {
-	return r.term.change(ctx, r.notedKey(), func(pair) ([]byte, error) { return json.Marshal(n) })
+	return r.term.update(ctx, r.checkpointKey(), func(keyValue) ([]byte, error) { return json.Marshal(n) })
 }
 
 // Noted implements raidstorage.Noter.
 func (r *register) Noted(ctx context.Context) (n raidstorage.Note, err error) {
-	err = r.load(ctx, r.notedKey(), &n)
+	err = r.load(ctx, r.checkpointKey(), &n)
 	return n, err
 }
 
@@ -125,7 +125,7 @@ func (r *register) WriteNote(ctx context.Context, name string, note json.RawMess
 	if err := raidstorage.CheckNoteName(name); err != nil {
 		return err
 	}
-	return r.term.change(ctx, r.prefix+"notes/"+name, func(pair) ([]byte, error) { return json.Marshal(note) })
+	return r.term.update(ctx, r.prefix+"notes/"+name, func(keyValue) ([]byte, error) { return json.Marshal(note) })
 }
 
 // ReadNote implements raidstorage.Notebook.

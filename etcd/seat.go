@@ -16,20 +16,20 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 )
 
-// attends is how long a host is told of after it has last attended.
-const attends = 5 * time.Second
+// heartbeatTTL is how long a host is told of after it has last attended.
+const heartbeatTTL = 5 * time.Second
 
 // Seat is a leader lock stored in etcd. It implements [cluster.Seat]. Use [New] to create one.
 type Seat struct {
 	client *client
 	prefix string // of all keys
-	// attending has what this host tells of itself. It is one slot, held across requests.
-	attending chan attending
+	// heartbeat has what this host tells of itself. It is one slot, held across requests.
+	heartbeat chan announcement
 	unlisted  *unlistedMembers // a pointer, so that Seat stays comparable
 }
 
-// attending is a host that attends.
-type attending struct {
+// announcement is a host that attends.
+type announcement struct {
 	key   string
 	value string
 	lease number
@@ -43,8 +43,8 @@ func New(o Options) (*Seat, error) {
 	if err := o.validate(); err != nil {
 		return nil, err
 	}
-	s := &Seat{client: newClient(o), prefix: "/zeoraid/" + url.PathEscape(o.Cluster) + "/", attending: make(chan attending, 1), unlisted: new(unlistedMembers)}
-	s.attending <- attending{}
+	s := &Seat{client: newClient(o), prefix: "/zeoraid/" + url.PathEscape(o.Cluster) + "/", heartbeat: make(chan announcement, 1), unlisted: new(unlistedMembers)}
+	s.heartbeat <- announcement{}
 	return s, nil
 }
 
@@ -57,15 +57,15 @@ func (s *Seat) hostsKey() string  { return s.prefix + "hosts/" }
 type state struct {
 	term     uint64
 	last     cluster.Leader
-	leader   pair // its key; ModRevision is 0 if nobody leads
+	leader   keyValue // its key; ModRevision is 0 if nobody leads
 	revision number
 }
 
-// ops read it, and read makes sense of their answers, which begin with the i-th.
-func (s *Seat) ops() []op { return []op{get(s.termKey()), get(s.lastKey()), get(s.leaderKey())} }
+// stateOps read it, and read makes sense of their answers, which begin with the i-th.
+func (s *Seat) stateOps() []op { return []op{get(s.termKey()), get(s.lastKey()), get(s.leaderKey())} }
 
-func (s *Seat) read(o *outcome, i int) (st state, err error) {
-	if st.term, err = decimal(s.termKey(), o.get(i)); err != nil {
+func (s *Seat) decodeState(o *txnResponse, i int) (st state, err error) {
+	if st.term, err = decodeUint(s.termKey(), o.get(i)); err != nil {
 		return state{}, err
 	}
 	if err := decode(s.lastKey(), o.get(i+1), &st.last); err != nil {
@@ -76,15 +76,15 @@ func (s *Seat) read(o *outcome, i int) (st state, err error) {
 }
 
 func (s *Seat) state(ctx context.Context) (state, error) {
-	o, err := s.client.do(ctx, txn{Success: s.ops()})
+	o, err := s.client.do(ctx, txn{Success: s.stateOps()})
 	if err != nil {
 		return state{}, err
 	}
-	return s.read(o, 0)
+	return s.decodeState(o, 0)
 }
 
-// decimal reads a number, 0 if there is none.
-func decimal(key string, p pair) (uint64, error) {
+// decodeUint reads a number, 0 if there is none.
+func decodeUint(key string, p keyValue) (uint64, error) {
 	if p.ModRevision == 0 {
 		return 0, nil
 	}
@@ -96,7 +96,7 @@ func decimal(key string, p pair) (uint64, error) {
 }
 
 // decode reads JSON. If there is none, into stays as it is.
-func decode(key string, p pair, into any) error {
+func decode(key string, p keyValue, into any) error {
 	if p.ModRevision == 0 {
 		return nil
 	}
@@ -155,7 +155,7 @@ func (s *Seat) Take(ctx context.Context, host cluster.Host, after uint64) (clust
 				store(s.termKey(), strconv.AppendUint(nil, next.Term, 10), 0),
 				store(s.lastKey(), value, 0),
 			},
-			Failure: s.ops(),
+			Failure: s.stateOps(),
 		})
 		if err != nil {
 			return nil, err
@@ -163,7 +163,7 @@ func (s *Seat) Take(ctx context.Context, host cluster.Host, after uint64) (clust
 		if o.Succeeded {
 			return newTerm(s, next, lease), nil
 		}
-		if st, err = s.read(o, 0); err != nil {
+		if st, err = s.decodeState(o, 0); err != nil {
 			return nil, err
 		}
 		switch {
@@ -199,7 +199,7 @@ func (s *Seat) Wait(ctx context.Context) error {
 			return err
 		}
 		soon, cancel := context.WithTimeout(ctx, s.client.opts.Lease/3)
-		if !s.changes(soon, st.revision+1) && early {
+		if !s.watchLeader(soon, st.revision+1) && early {
 			<-soon.Done() // it cannot be watched, as it seems
 		}
 		early = soon.Err() == nil
@@ -210,9 +210,9 @@ func (s *Seat) Wait(ctx context.Context) error {
 	}
 }
 
-// changes returns true when the leader's key has changed at a revision or later, and false when
+// watchLeader returns true when the leader's key has changed at a revision or later, and false when
 // that cannot be watched any more.
-func (s *Seat) changes(ctx context.Context, from number) bool {
+func (s *Seat) watchLeader(ctx context.Context, from number) bool {
 	body, err := json.Marshal(map[string]any{"create_request": struct {
 		Key  []byte `json:"key"`
 		From number `json:"start_revision"`
@@ -220,24 +220,24 @@ func (s *Seat) changes(ctx context.Context, from number) bool {
 	if err != nil {
 		return false
 	}
-	at, token := s.client.now()
-	answer, err := s.client.post(ctx, s.client.opts.Endpoints[at], "watch", token, body)
+	at, token := s.client.current()
+	response, err := s.client.post(ctx, s.client.opts.Endpoints[at], "watch", token, body)
 	if err != nil {
 		return false
 	}
-	defer answer.Close()
-	for d := json.NewDecoder(io.LimitReader(answer, maxAnswer)); ; {
-		var told struct {
+	defer response.Close()
+	for d := json.NewDecoder(io.LimitReader(response, maxResponse)); ; {
+		var previous struct {
 			Result struct {
 				Events   []struct{} `json:"events"`
 				Canceled bool       `json:"canceled"`
 			} `json:"result"`
 			Error json.RawMessage `json:"error"`
 		}
-		if err := d.Decode(&told); err != nil || told.Result.Canceled || told.Error != nil {
+		if err := d.Decode(&previous); err != nil || previous.Result.Canceled || previous.Error != nil {
 			return false
 		}
-		if len(told.Result.Events) > 0 {
+		if len(previous.Result.Events) > 0 {
 			return true
 		}
 	}
@@ -250,21 +250,21 @@ func (s *Seat) Attend(ctx context.Context, host cluster.Host) error {
 	if err != nil {
 		return err
 	}
-	var a attending
+	var a announcement
 	select {
-	case a = <-s.attending:
+	case a = <-s.heartbeat:
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	next := attending{} // after an error it is told anew
-	defer func() { s.attending <- next }()
+	next := announcement{} // after an error it is told anew
+	defer func() { s.heartbeat <- next }()
 	left, err := s.client.keepAlive(ctx, a.lease)
 	if err != nil {
 		return err
 	}
-	now := attending{key: s.hostsKey() + url.PathEscape(host.Name), value: string(value), lease: a.lease}
+	now := announcement{key: s.hostsKey() + url.PathEscape(host.Name), value: string(value), lease: a.lease}
 	if left == 0 {
-		if now.lease, err = s.client.grant(ctx, attends); err != nil {
+		if now.lease, err = s.client.grant(ctx, heartbeatTTL); err != nil {
 			return err
 		}
 	}
@@ -279,9 +279,9 @@ func (s *Seat) Attend(ctx context.Context, host cluster.Host) error {
 
 // Hosts implements [cluster.Seat].
 func (s *Seat) Hosts(ctx context.Context) ([]cluster.Host, error) {
-	var f found
+	var f rangeResponse
 	from := s.hostsKey()
-	if _, err := s.client.call(ctx, "kv/range", keys{Key: []byte(from), End: []byte(strings.TrimSuffix(from, "/") + "0")}, &f); err != nil {
+	if _, err := s.client.call(ctx, "kv/range", keyRange{Key: []byte(from), End: []byte(strings.TrimSuffix(from, "/") + "0")}, &f); err != nil {
 		return nil, err
 	}
 	var hosts []cluster.Host

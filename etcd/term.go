@@ -14,9 +14,9 @@ import (
 	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
-// freeing is the pause before it is asked again whether a lease that has ended has freed the
+// expiryPollInterval is the pause before it is asked again whether a lease that has ended has freed the
 // seat.
-const freeing = 50 * time.Millisecond
+const expiryPollInterval = 50 * time.Millisecond
 
 // errResigned is what Renew returns when the seat was given up.
 var errResigned = errors.New("the leader lock was released")
@@ -25,20 +25,20 @@ var errResigned = errors.New("the leader lock was released")
 type term struct {
 	seat   *Seat
 	number uint64
-	led    time.Time
+	began  time.Time
 	// lease has the present lease, 0 if the seat was given up. It is one slot, held across
 	// requests.
 	lease    chan number
-	changing chan struct{} // one slot, held by change
+	updating chan struct{} // one slot, held by change
 
 	mu      sync.Mutex // guards refusal
-	refusal *raidstorage.DeposedError
+	deposed *raidstorage.DeposedError
 }
 
 var _ cluster.Term = (*term)(nil)
 
 func newTerm(s *Seat, l cluster.Leader, lease number) *term {
-	t := &term{seat: s, number: l.Term, led: l.Led, lease: make(chan number, 1), changing: make(chan struct{}, 1)}
+	t := &term{seat: s, number: l.Term, began: l.Led, lease: make(chan number, 1), updating: make(chan struct{}, 1)}
 	t.lease <- lease
 	return t
 }
@@ -50,11 +50,11 @@ func (t *term) Number() uint64 { return t.number }
 func (t *term) check(newest uint64) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.refusal == nil && newest != t.number {
-		t.refusal = &raidstorage.DeposedError{Term: t.number, Newest: newest}
+	if t.deposed == nil && newest != t.number {
+		t.deposed = &raidstorage.DeposedError{Term: t.number, Newest: newest}
 	}
-	if t.refusal != nil {
-		return t.refusal
+	if t.deposed != nil {
+		return t.deposed
 	}
 	return nil
 }
@@ -62,7 +62,7 @@ func (t *term) check(newest uint64) error {
 // do does a transaction that compares the term, too. What Failure finds comes after the term,
 // from 1 on. There is always something to find: a transaction without any operation is answered by
 // the server that is asked from what it has itself, though it may be cut off from the others.
-func (t *term) do(ctx context.Context, x txn) (*outcome, error) {
+func (t *term) do(ctx context.Context, x txn) (*txnResponse, error) {
 	if err := t.check(t.number); err != nil {
 		return nil, err
 	}
@@ -73,19 +73,19 @@ func (t *term) do(ctx context.Context, x txn) (*outcome, error) {
 	if err != nil || o.Succeeded {
 		return o, err
 	}
-	newest, err := decimal(key, o.get(0))
+	newest, err := decodeUint(key, o.get(0))
 	if err != nil {
 		return nil, err
 	}
 	return o, t.check(newest)
 }
 
-// change puts in place of a key's value what next makes of it. There is one change at a time: if
+// update puts in place of a key's value what next makes of it. There is one change at a time: if
 // the answer was lost, and the new value is there, nobody else can rely on it.
-func (t *term) change(ctx context.Context, key string, next func(pair) ([]byte, error)) error {
+func (t *term) update(ctx context.Context, key string, next func(keyValue) ([]byte, error)) error {
 	select {
-	case t.changing <- struct{}{}:
-		defer func() { <-t.changing }()
+	case t.updating <- struct{}{}:
+		defer func() { <-t.updating }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -104,7 +104,7 @@ func (t *term) change(ctx context.Context, key string, next func(pair) ([]byte, 
 			Success: []op{store(key, value, 0)},
 			Failure: []op{get(key)},
 		})
-		if err != nil || o.Succeeded || o.again && bytes.Equal(o.get(1).Value, value) {
+		if err != nil || o.Succeeded || o.retried && bytes.Equal(o.get(1).Value, value) {
 			return err
 		}
 		// What was given up earlier has come late. It changes nothing from now on.
@@ -139,7 +139,7 @@ func (t *term) Renew(ctx context.Context) (time.Duration, error) {
 		case st.leader.Lease == lease && left > 0:
 			return left, nil
 		case st.leader.Lease == lease: // it has ended, and etcd is about to free the seat
-			backoff.Sleep(ctx, freeing)
+			backoff.Sleep(ctx, expiryPollInterval)
 			continue
 		case st.leader.ModRevision != 0: // taken again, and the answer was lost
 			lease = st.leader.Lease
@@ -161,8 +161,8 @@ func (t *term) Renew(ctx context.Context) (time.Duration, error) {
 
 // Describe implements cluster.Term.
 func (t *term) Describe(ctx context.Context, host cluster.Host, next string) error {
-	return t.change(ctx, t.seat.lastKey(), func(pair) ([]byte, error) {
-		return json.Marshal(cluster.Leader{Host: host, Term: t.number, Led: t.led, Next: next})
+	return t.update(ctx, t.seat.lastKey(), func(keyValue) ([]byte, error) {
+		return json.Marshal(cluster.Leader{Host: host, Term: t.number, Led: t.began, Next: next})
 	})
 }
 

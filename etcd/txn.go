@@ -38,43 +38,43 @@ func (n *number) UnmarshalText(text []byte) error {
 
 // op is one of these.
 type op struct {
-	Range  *keys `json:"request_range,omitempty"`
-	Put    *put  `json:"request_put,omitempty"`
-	Delete *keys `json:"request_delete_range,omitempty"`
+	Range  *keyRange   `json:"request_range,omitempty"`
+	Put    *putRequest `json:"request_put,omitempty"`
+	Delete *keyRange   `json:"request_delete_range,omitempty"`
 }
 
-// keys are one, or those from Key up to End.
-type keys struct {
+// keyRange are one, or those from Key up to End.
+type keyRange struct {
 	Key []byte `json:"key"`
 	End []byte `json:"range_end,omitempty"`
 }
 
-type put struct {
+type putRequest struct {
 	Key   []byte `json:"key"`
 	Value []byte `json:"value"`
 	Lease number `json:"lease,omitempty"`
 }
 
-// outcome is the answer to a txn.
-type outcome struct {
+// txnResponse is the answer to a txn.
+type txnResponse struct {
 	Header    header `json:"header"`
 	Succeeded bool   `json:"succeeded"`
 	Responses []struct {
-		Range found `json:"response_range"`
+		Range rangeResponse `json:"response_range"`
 	} `json:"responses"`
 
-	again bool // it was sent more than once: one sent before may have been done
+	retried bool // it was sent more than once: one sent before may have been done
 }
 
 type header struct {
 	Revision number `json:"revision"`
 }
 
-type found struct {
-	Kvs []pair `json:"kvs"`
+type rangeResponse struct {
+	Kvs []keyValue `json:"kvs"`
 }
 
-type pair struct {
+type keyValue struct {
 	Key         []byte `json:"key"`
 	Value       []byte `json:"value"`
 	ModRevision number `json:"mod_revision"` // 0: there is no such key
@@ -82,9 +82,9 @@ type pair struct {
 }
 
 // get returns what the i-th op of those that were done has found, a zero pair if nothing.
-func (o *outcome) get(i int) pair {
+func (o *txnResponse) get(i int) keyValue {
 	if i >= len(o.Responses) || len(o.Responses[i].Range.Kvs) == 0 {
-		return pair{}
+		return keyValue{}
 	}
 	return o.Responses[i].Range.Kvs[0]
 }
@@ -102,22 +102,22 @@ func unchanged(key string, at number) compare {
 	return compare{Key: []byte(key), Target: "MOD", Result: "EQUAL", ModRevision: &at}
 }
 
-func get(key string) op { return op{Range: &keys{Key: []byte(key)}} }
+func get(key string) op { return op{Range: &keyRange{Key: []byte(key)}} }
 
 func store(key string, value []byte, lease number) op {
-	return op{Put: &put{Key: []byte(key), Value: value, Lease: lease}}
+	return op{Put: &putRequest{Key: []byte(key), Value: value, Lease: lease}}
 }
 
-func remove(key string) op { return op{Delete: &keys{Key: []byte(key)}} }
+func remove(key string) op { return op{Delete: &keyRange{Key: []byte(key)}} }
 
 // do does a transaction.
-func (c *client) do(ctx context.Context, t txn) (*outcome, error) {
-	var o outcome
-	again, err := c.call(ctx, "kv/txn", t, &o)
+func (c *client) do(ctx context.Context, t txn) (*txnResponse, error) {
+	var o txnResponse
+	retried, err := c.call(ctx, "kv/txn", t, &o)
 	if err != nil {
 		return nil, err
 	}
-	o.again = again
+	o.retried = retried
 	return &o, nil
 }
 

@@ -44,7 +44,7 @@ func (s *Seat) Deliver() (errs []error) {
 	s.late = nil
 	s.mu.Unlock()
 	for _, do := range late {
-		errs = append(errs, s.place.locked(do))
+		errs = append(errs, s.service.locked(do))
 	}
 	return errs
 }
@@ -74,13 +74,13 @@ func (s *Seat) call(ctx context.Context, name string, do func() error) error {
 		s.mu.Unlock()
 	case f.Fails:
 	default:
-		if err := s.place.locked(do); !f.Lost && !f.Hangs {
+		if err := s.service.locked(do); !f.Lost && !f.Hangs {
 			return err
 		}
 	}
 	if f.Hangs {
 		select {
-		case <-time.After(s.place.lease):
+		case <-time.After(s.service.lease):
 		case <-ctx.Done():
 			return ctx.Err()
 		}

@@ -19,10 +19,10 @@ var (
 	_ raidstorage.Notebook = (*register)(nil)
 )
 
-// on calls do with what is stored, if the term is the last one.
-func (r *register) on(ctx context.Context, name string, do func(*raidstorage.MemoryRegister) error) error {
+// apply calls do with what is stored, if the term is the last one.
+func (r *register) apply(ctx context.Context, name string, do func(*raidstorage.MemoryRegister) error) error {
 	return r.term.call(ctx, name, func() error {
-		all := r.term.seat.place.registers
+		all := r.term.seat.service.registers
 		if all[r.mirror] == nil {
 			all[r.mirror] = new(raidstorage.MemoryRegister)
 		}
@@ -30,10 +30,10 @@ func (r *register) on(ctx context.Context, name string, do func(*raidstorage.Mem
 	})
 }
 
-// answer is on for what returns something.
-func answer[V any](ctx context.Context, r *register, name string, do func(*raidstorage.MemoryRegister) (V, error)) (V, error) {
+// query is on for what returns something.
+func query[V any](ctx context.Context, r *register, name string, do func(*raidstorage.MemoryRegister) (V, error)) (V, error) {
 	var found V
-	err := r.on(ctx, name, func(stored *raidstorage.MemoryRegister) (err error) {
+	err := r.apply(ctx, name, func(stored *raidstorage.MemoryRegister) (err error) {
 		found, err = do(stored)
 		return err
 	})
@@ -48,41 +48,41 @@ func answer[V any](ctx context.Context, r *register, name string, do func(*raids
 // delivered late.
 
 func (r *register) Load(ctx context.Context) (raidstorage.Membership, error) {
-	return answer(ctx, r, "Load", func(stored *raidstorage.MemoryRegister) (raidstorage.Membership, error) {
+	return query(ctx, r, "Load", func(stored *raidstorage.MemoryRegister) (raidstorage.Membership, error) {
 		return stored.Load(context.Background())
 	})
 }
 
 func (r *register) CompareAndSet(ctx context.Context, next raidstorage.Membership) error {
-	return r.on(ctx, "CompareAndSet", func(stored *raidstorage.MemoryRegister) error {
+	return r.apply(ctx, "CompareAndSet", func(stored *raidstorage.MemoryRegister) error {
 		return stored.CompareAndSet(context.Background(), next)
 	})
 }
 
 func (r *register) Reserve(ctx context.Context, floor, step raidstorage.Marks) (raidstorage.Marks, error) {
-	return answer(ctx, r, "Reserve", func(stored *raidstorage.MemoryRegister) (raidstorage.Marks, error) {
+	return query(ctx, r, "Reserve", func(stored *raidstorage.MemoryRegister) (raidstorage.Marks, error) {
 		return stored.Reserve(context.Background(), floor, step)
 	})
 }
 
 func (r *register) Note(ctx context.Context, n raidstorage.Note) error {
-	return r.on(ctx, "Note", func(stored *raidstorage.MemoryRegister) error { return stored.Note(context.Background(), n) })
+	return r.apply(ctx, "Note", func(stored *raidstorage.MemoryRegister) error { return stored.Note(context.Background(), n) })
 }
 
 func (r *register) Noted(ctx context.Context) (raidstorage.Note, error) {
-	return answer(ctx, r, "Noted", func(stored *raidstorage.MemoryRegister) (raidstorage.Note, error) {
+	return query(ctx, r, "Noted", func(stored *raidstorage.MemoryRegister) (raidstorage.Note, error) {
 		return stored.Noted(context.Background())
 	})
 }
 
 func (r *register) WriteNote(ctx context.Context, name string, note json.RawMessage) error {
-	return r.on(ctx, "WriteNote", func(stored *raidstorage.MemoryRegister) error {
+	return r.apply(ctx, "WriteNote", func(stored *raidstorage.MemoryRegister) error {
 		return stored.WriteNote(context.Background(), name, note)
 	})
 }
 
 func (r *register) ReadNote(ctx context.Context, name string) (json.RawMessage, error) {
-	return answer(ctx, r, "ReadNote", func(stored *raidstorage.MemoryRegister) (json.RawMessage, error) {
+	return query(ctx, r, "ReadNote", func(stored *raidstorage.MemoryRegister) (json.RawMessage, error) {
 		return stored.ReadNote(context.Background(), name)
 	})
 }

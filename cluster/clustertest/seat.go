@@ -13,33 +13,33 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 )
 
-// attends is how long a host is told of after it has last attended.
-const attends = 5 * time.Second
+// heartbeatTTL is how long a host is told of after it has last attended.
+const heartbeatTTL = 5 * time.Second
 
 // Seat is one host's handle on an in-memory leader lock. It implements
 // [cluster.Seat]. [New] creates a lock, and [Seat.Another] returns a handle for
 // another host.
 type Seat struct {
-	place *place
+	service *service
 
 	mu    sync.Mutex // guards the fields below
 	fault func(call string) Fault
 	late  []func() error // what Deliver does
 }
 
-// place is what all share.
-type place struct {
+// service is what all share.
+type service struct {
 	lease time.Duration
 
 	mu        sync.Mutex     // guards the fields below
 	last      cluster.Leader // of the last term
 	until     time.Time      // when its lease ends
 	changed   chan struct{}  // closed when until has changed, and replaced
-	hosts     map[string]attending
+	hosts     map[string]announcement
 	registers map[string]*raidstorage.MemoryRegister // by the names of mirrors
 }
 
-type attending struct {
+type announcement struct {
 	host  cluster.Host
 	until time.Time
 }
@@ -51,31 +51,31 @@ var (
 
 // New returns a handle on a new, free leader lock with the given lease period.
 func New(lease time.Duration) *Seat {
-	return &Seat{place: &place{
+	return &Seat{service: &service{
 		lease: lease, changed: make(chan struct{}),
-		hosts: make(map[string]attending), registers: make(map[string]*raidstorage.MemoryRegister),
+		hosts: make(map[string]announcement), registers: make(map[string]*raidstorage.MemoryRegister),
 	}}
 }
 
 // Another returns a handle on the same lock for another host. The handle does
 // not inherit the faults of s.
-func (s *Seat) Another() *Seat { return &Seat{place: s.place} }
+func (s *Seat) Another() *Seat { return &Seat{service: s.service} }
 
-func (p *place) locked(do func() error) error {
+func (p *service) locked(do func() error) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return do()
 }
 
-// leadLocked has the last leader lead for so long from now.
-func (p *place) leadLocked(lease time.Duration) {
+// setLeaseLocked has the last leader lead for so long from now.
+func (p *service) setLeaseLocked(lease time.Duration) {
 	p.until = time.Now().Add(lease)
 	close(p.changed)
 	p.changed = make(chan struct{})
 }
 
 // leaderLocked returns who leads now.
-func (p *place) leaderLocked() cluster.Leader {
+func (p *service) leaderLocked() cluster.Leader {
 	if !time.Now().Before(p.until) {
 		return cluster.Leader{}
 	}
@@ -84,19 +84,19 @@ func (p *place) leaderLocked() cluster.Leader {
 
 // Leader implements [cluster.Seat].
 func (s *Seat) Leader(ctx context.Context) (cluster.Leader, error) {
-	return s.who(ctx, "Leader", s.place.leaderLocked)
+	return s.readLeader(ctx, "Leader", s.service.leaderLocked)
 }
 
 // Last implements [cluster.Seat].
 func (s *Seat) Last(ctx context.Context) (cluster.Leader, error) {
-	return s.who(ctx, "Last", func() cluster.Leader { return s.place.last })
+	return s.readLeader(ctx, "Last", func() cluster.Leader { return s.service.last })
 }
 
-func (s *Seat) who(ctx context.Context, name string, find func() cluster.Leader) (cluster.Leader, error) {
+func (s *Seat) readLeader(ctx context.Context, name string, find func() cluster.Leader) (cluster.Leader, error) {
 	var l cluster.Leader
 	err := s.call(ctx, name, func() error {
 		l = find()
-		l.Host = copied(l.Host)
+		l.Host = cloneHost(l.Host)
 		return nil
 	})
 	if err != nil {
@@ -112,7 +112,7 @@ func (s *Seat) Wait(ctx context.Context) error {
 		var left time.Duration
 		var changed chan struct{}
 		err := s.call(ctx, "Wait", func() error {
-			taken, left, changed = s.place.leaderLocked().Term > 0, time.Until(s.place.until), s.place.changed
+			taken, left, changed = s.service.leaderLocked().Term > 0, time.Until(s.service.until), s.service.changed
 			return nil
 		})
 		if err != nil || !taken {
@@ -130,9 +130,9 @@ func (s *Seat) Wait(ctx context.Context) error {
 // Take implements [cluster.Seat].
 func (s *Seat) Take(ctx context.Context, host cluster.Host, after uint64) (cluster.Term, error) {
 	t := &term{seat: s}
-	host = copied(host)
+	host = cloneHost(host)
 	err := s.call(ctx, "Take", func() error {
-		p := s.place
+		p := s.service
 		if l := p.leaderLocked(); l.Term > 0 {
 			return &cluster.TakenError{Leader: l}
 		}
@@ -141,7 +141,7 @@ func (s *Seat) Take(ctx context.Context, host cluster.Host, after uint64) (clust
 		}
 		t.number = p.last.Term + 1
 		p.last = cluster.Leader{Host: host, Term: t.number, Led: time.Now().UTC()}
-		p.leadLocked(p.lease)
+		p.setLeaseLocked(p.lease)
 		return nil
 	})
 	if err != nil {
@@ -153,8 +153,8 @@ func (s *Seat) Take(ctx context.Context, host cluster.Host, after uint64) (clust
 // Free implements [cluster.Seat].
 func (s *Seat) Free(ctx context.Context, died cluster.Host) error {
 	return s.call(ctx, "Free", func() error {
-		if l := s.place.leaderLocked(); l.Term > 0 && l.Name == died.Name && l.Since.Equal(died.Since) {
-			s.place.leadLocked(0)
+		if l := s.service.leaderLocked(); l.Term > 0 && l.Name == died.Name && l.Since.Equal(died.Since) {
+			s.service.setLeaseLocked(0)
 		}
 		return nil
 	})
@@ -162,9 +162,9 @@ func (s *Seat) Free(ctx context.Context, died cluster.Host) error {
 
 // Attend implements [cluster.Seat].
 func (s *Seat) Attend(ctx context.Context, host cluster.Host) error {
-	host = copied(host)
+	host = cloneHost(host)
 	return s.call(ctx, "Attend", func() error {
-		s.place.hosts[host.Name] = attending{host: host, until: time.Now().Add(attends)}
+		s.service.hosts[host.Name] = announcement{host: host, until: time.Now().Add(heartbeatTTL)}
 		return nil
 	})
 }
@@ -173,9 +173,9 @@ func (s *Seat) Attend(ctx context.Context, host cluster.Host) error {
 func (s *Seat) Hosts(ctx context.Context) ([]cluster.Host, error) {
 	var hosts []cluster.Host
 	err := s.call(ctx, "Hosts", func() error {
-		for _, a := range s.place.hosts {
+		for _, a := range s.service.hosts {
 			if time.Now().Before(a.until) {
-				hosts = append(hosts, copied(a.host))
+				hosts = append(hosts, cloneHost(a.host))
 			}
 		}
 		slices.SortFunc(hosts, func(a, b cluster.Host) int { return strings.Compare(a.Name, b.Name) })
@@ -187,8 +187,8 @@ func (s *Seat) Hosts(ctx context.Context) ([]cluster.Host, error) {
 	return hosts, nil
 }
 
-// copied returns h without what its owner may change.
-func copied(h cluster.Host) cluster.Host {
+// cloneHost returns h without what its owner may change.
+func cloneHost(h cluster.Host) cluster.Host {
 	h.Reaches, h.Epochs = slices.Clone(h.Reaches), maps.Clone(h.Epochs)
 	return h
 }
@@ -208,7 +208,7 @@ var errResigned = errors.New("the leader lock was released")
 // call has do done if the term is the last one.
 func (t *term) call(ctx context.Context, name string, do func() error) error {
 	return t.seat.call(ctx, name, func() error {
-		if newest := t.seat.place.last.Term; newest != t.number {
+		if newest := t.seat.service.last.Term; newest != t.number {
 			return &raidstorage.DeposedError{Term: t.number, Newest: newest}
 		}
 		return do()
@@ -224,13 +224,13 @@ func (t *term) Renew(ctx context.Context) (time.Duration, error) {
 		if t.resigned {
 			return errResigned
 		}
-		t.seat.place.leadLocked(t.seat.place.lease)
+		t.seat.service.setLeaseLocked(t.seat.service.lease)
 		return nil
 	})
 	if err != nil {
 		return 0, err
 	}
-	return t.seat.place.lease, nil
+	return t.seat.service.lease, nil
 }
 
 func (t *term) Confirm(ctx context.Context) error {
@@ -241,13 +241,13 @@ func (t *term) Resign(ctx context.Context) error {
 	t.mu.Lock()
 	t.resigned = true
 	t.mu.Unlock()
-	return t.call(ctx, "Resign", func() error { t.seat.place.leadLocked(0); return nil })
+	return t.call(ctx, "Resign", func() error { t.seat.service.setLeaseLocked(0); return nil })
 }
 
 func (t *term) Describe(ctx context.Context, host cluster.Host, next string) error {
-	host = copied(host)
+	host = cloneHost(host)
 	return t.call(ctx, "Describe", func() error {
-		last := &t.seat.place.last
+		last := &t.seat.service.last
 		last.Host, last.Next = host, next
 		return nil
 	})

@@ -60,7 +60,7 @@ func TestFaultsAreThoseOfOneHost(t *testing.T) {
 			t.Error(err)
 		}
 		one.On(nil)
-		if err := first.Confirm(ctx); !isDeposed(err) {
+		if err := first.Confirm(ctx); !isFenced(err) {
 			t.Errorf("mended: got %v, want a *DeposedError", err)
 		}
 	})

@@ -40,16 +40,16 @@ func Run(t *testing.T, f Fixture) {
 		test func(e *env)
 	}{
 		{"a new lock is free", (*env).free},
-		{"exactly one of several concurrent hosts acquires the lock", (*env).oneWins},
-		{"the lock is released when the lease expires and not before", (*env).leaseEnds},
+		{"exactly one of several concurrent hosts acquires the lock", (*env).oneWinner},
+		{"the lock is released when the lease expires and not before", (*env).leaseExpires},
 		{"a renewed lease does not expire", (*env).renewed},
-		{"an expired lease is reacquired in the same term", (*env).takenAgain},
+		{"an expired lease is reacquired in the same term", (*env).reacquired},
 		{"resigning releases the lock immediately", (*env).resigns},
-		{"the lock of a dead host can be released", (*env).died},
-		{"an ended term is fenced", (*env).deposed},
+		{"the lock of a dead host can be released", (*env).crashed},
+		{"an ended term is fenced", (*env).fenced},
 		{"the last leader is known while there is no leader", (*env).last},
 		{"a term's register has what earlier terms stored", (*env).successor},
-		{"hosts that send heartbeats are listed for a while", (*env).attend},
+		{"hosts that send heartbeats are listed for a while", (*env).heartbeats},
 		{"calls respect their contexts", (*env).contexts},
 	}
 	for _, rule := range rules {
@@ -183,7 +183,7 @@ func (e *env) last() {
 	}
 }
 
-func (e *env) oneWins() {
+func (e *env) oneWinner() {
 	seats := e.open(8)
 	last := uint64(0)
 	for range 3 {
@@ -215,7 +215,7 @@ func (e *env) oneWins() {
 	}
 }
 
-func (e *env) leaseEnds() {
+func (e *env) leaseExpires() {
 	seats := e.open(2)
 	term := e.take(seats[0], "one")
 	from := time.Now()
@@ -259,7 +259,7 @@ func (e *env) renewed() {
 	}
 }
 
-func (e *env) takenAgain() {
+func (e *env) reacquired() {
 	seats := e.open(2)
 	term := e.take(seats[0], "one")
 	e.wait(seats[1])
@@ -298,7 +298,7 @@ func (e *env) resigns() {
 		e.Errorf("the lock was released only after %v, a full lease", took)
 	}
 	// What is late, or said twice, does not free what another has.
-	if err := term.Resign(e.ctx); err != nil && !isDeposed(err) {
+	if err := term.Resign(e.ctx); err != nil && !isFenced(err) {
 		e.Errorf("resigning a second time: %v", err)
 	}
 	if _, err := term.Renew(e.ctx); err == nil {
@@ -309,7 +309,7 @@ func (e *env) resigns() {
 	}
 }
 
-func (e *env) died() {
+func (e *env) crashed() {
 	seats := e.open(2)
 	began := time.Now()
 	// Runs of one host may begin within the same moment of a coarse clock.
@@ -337,7 +337,7 @@ func (e *env) died() {
 	}
 }
 
-func isDeposed(err error) bool { _, ok := errors.AsType[*raidstorage.DeposedError](err); return ok }
+func isFenced(err error) bool { _, ok := errors.AsType[*raidstorage.DeposedError](err); return ok }
 
 // calls are all that a term and a register of it can do.
 func calls(term cluster.Term, r raidstorage.Register, next raidstorage.Membership) map[string]func(context.Context) error {
@@ -365,7 +365,7 @@ func calls(term cluster.Term, r raidstorage.Register, next raidstorage.Membershi
 	return all
 }
 
-func (e *env) deposed() {
+func (e *env) fenced() {
 	seats := e.open(2)
 	old := e.take(seats[0], "one")
 	r := old.Register("main")
@@ -430,7 +430,7 @@ func (e *env) successor() {
 	}
 }
 
-func (e *env) attend() {
+func (e *env) heartbeats() {
 	seats := e.open(2)
 	hosts := []cluster.Host{{Name: "one", Config: "abc", Reaches: []string{"main/a"}}, {Name: "two", ZEO: "two:8100"}}
 	for i := range hosts {

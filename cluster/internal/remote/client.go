@@ -14,18 +14,18 @@ import (
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
-// borrowed is a member of another host: a ZEO client's storage, and calls beside it. The client
+// client is a member of another host: a ZEO client's storage, and calls beside it. The client
 // is replaced when the member's log was cut, as it does not forget what it has seen.
-type borrowed struct {
-	o    DialOptions
-	zeo  atomic.Pointer[zeoclient.Storage]
-	use  atomic.Pointer[use]
-	idle chan *talk // one for small calls
-	room room       // see foretell.go
+type client struct {
+	opts    DialOptions
+	zeo     atomic.Pointer[zeoclient.Storage]
+	offer   atomic.Pointer[offer]
+	idle    chan *rpcConn // one for small calls
+	reserve reserveStatus // see foretell.go
 	// See borrow_python2.go:
-	python2, filled atomic.Bool
-	ctx             context.Context // ends with Close
-	stop            context.CancelFunc
+	python2, nonEmpty atomic.Bool
+	ctx               context.Context // ends with Close
+	stop              context.CancelFunc
 
 	mu          sync.Mutex // guards the fields below
 	closed      bool
@@ -40,28 +40,28 @@ type subscriber struct {
 }
 
 var (
-	_ raidstorage.Wrapper        = (*borrowed)(nil)
-	_ raidstorage.Undoer         = (*borrowed)(nil)
-	_ raidstorage.Historian      = (*borrowed)(nil)
-	_ raidstorage.BlobLoader     = (*borrowed)(nil)
-	_ raidstorage.BlobTaker      = (*borrowed)(nil)
-	_ raidstorage.RecordIterator = (*borrowed)(nil)
-	_ raidstorage.Referrer       = (*borrowed)(nil)
-	_ raidstorage.Notifier       = (*borrowed)(nil)
-	_ raidstorage.Sizer          = (*borrowed)(nil)
-	_ raidstorage.Remote         = (*borrowed)(nil)
-	_ raidstorage.LoadStarter    = (*borrowed)(nil)
-	_ raidstorage.Truncater      = (*borrowed)(nil)
+	_ raidstorage.Wrapper        = (*client)(nil)
+	_ raidstorage.Undoer         = (*client)(nil)
+	_ raidstorage.Historian      = (*client)(nil)
+	_ raidstorage.BlobLoader     = (*client)(nil)
+	_ raidstorage.BlobTaker      = (*client)(nil)
+	_ raidstorage.RecordIterator = (*client)(nil)
+	_ raidstorage.Referrer       = (*client)(nil)
+	_ raidstorage.Notifier       = (*client)(nil)
+	_ raidstorage.Sizer          = (*client)(nil)
+	_ raidstorage.Remote         = (*client)(nil)
+	_ raidstorage.LoadStarter    = (*client)(nil)
+	_ raidstorage.Truncater      = (*client)(nil)
 )
 
-func newBorrowed(o DialOptions) *borrowed {
-	b := &borrowed{o: o, idle: make(chan *talk, 1), subscribers: make(map[*subscriber]struct{})}
+func newClient(o DialOptions) *client {
+	b := &client{opts: o, idle: make(chan *rpcConn, 1), subscribers: make(map[*subscriber]struct{})}
 	b.ctx, b.stop = context.WithCancel(context.Background())
 	return b
 }
 
-// begin begins a call beside ZEO, for which Close waits.
-func (b *borrowed) begin(ctx context.Context) error {
+// beginCall begins a call beside ZEO, for which Close waits.
+func (b *client) beginCall(ctx context.Context) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.closed {
@@ -74,9 +74,9 @@ func (b *borrowed) begin(ctx context.Context) error {
 	return nil
 }
 
-// beside makes a call beside ZEO, which ends with Close, too.
-func beside[T any](ctx context.Context, b *borrowed, call func(context.Context) (T, error)) (answer T, err error) {
-	if err := b.begin(ctx); err != nil {
+// withCall makes a call beside ZEO, which ends with Close, too.
+func withCall[T any](ctx context.Context, b *client, call func(context.Context) (T, error)) (answer T, err error) {
+	if err := b.beginCall(ctx); err != nil {
 		return answer, err
 	}
 	defer b.calls.Done()
@@ -90,8 +90,8 @@ func beside[T any](ctx context.Context, b *borrowed, call func(context.Context) 
 	return answer, err
 }
 
-// renew replaces the client.
-func (b *borrowed) renew(ctx context.Context) error {
+// redial replaces the client.
+func (b *client) redial(ctx context.Context) error {
 	if err := b.zeo.Load().Close(); err != nil {
 		return err
 	}
@@ -109,7 +109,7 @@ func (b *borrowed) renew(ctx context.Context) error {
 }
 
 // Close implements raidstorage.Storage.
-func (b *borrowed) Close() error {
+func (b *client) Close() error {
 	b.mu.Lock()
 	b.closed = true
 	b.mu.Unlock()
@@ -117,26 +117,26 @@ func (b *borrowed) Close() error {
 	b.calls.Wait()
 	select {
 	case t := <-b.idle:
-		t.end()
+		t.abort()
 	default:
 	}
 	return b.zeo.Load().Close()
 }
 
 // Supports implements raidstorage.Wrapper.
-func (b *borrowed) Supports(capability reflect.Type) bool {
+func (b *client) Supports(capability reflect.Type) bool {
 	if capability == reflect.TypeFor[raidstorage.Prover]() {
 		// Hosts do not announce it, but answer it over a Mender's connection.
 		capability = reflect.TypeFor[raidstorage.Mender]()
 	}
 	if slices.Contains(besideZEO(), capability) {
-		return b.use.Load().offers(capability.Name())
+		return b.offer.Load().has(capability.Name())
 	}
 	return b.zeo.Load().Supports(capability)
 }
 
 // Subscribe implements raidstorage.Notifier.
-func (b *borrowed) Subscribe(notify func(raidstorage.Invalidation)) (cancel func()) {
+func (b *client) Subscribe(notify func(raidstorage.Invalidation)) (cancel func()) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	s := &subscriber{notify, b.zeo.Load().Subscribe(notify)}
@@ -153,100 +153,100 @@ func (b *borrowed) Subscribe(notify func(raidstorage.Invalidation)) (cancel func
 // What follows is passed on.
 
 // Name implements raidstorage.Storage.
-func (b *borrowed) Name() string { return b.zeo.Load().Name() }
+func (b *client) Name() string { return b.zeo.Load().Name() }
 
 // LoadBefore implements raidstorage.Storage.
-func (b *borrowed) LoadBefore(ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
+func (b *client) LoadBefore(ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
 	return b.zeo.Load().LoadBefore(ctx, oid, before)
 }
 
 // StartLoad implements raidstorage.LoadStarter.
-func (b *borrowed) StartLoad(oid raidstorage.OID, before raidstorage.TID, to raidstorage.LoadAnswer) (raidstorage.LoadSender, bool) {
+func (b *client) StartLoad(oid raidstorage.OID, before raidstorage.TID, to raidstorage.LoadAnswer) (raidstorage.LoadSender, bool) {
 	return b.zeo.Load().StartLoad(oid, before, to)
 }
 
 // LastTID implements raidstorage.Storage.
-func (b *borrowed) LastTID(ctx context.Context) (raidstorage.TID, error) {
+func (b *client) LastTID(ctx context.Context) (raidstorage.TID, error) {
 	return b.zeo.Load().LastTID(ctx)
 }
 
 // NewOIDs implements raidstorage.Storage.
-func (b *borrowed) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error) {
+func (b *client) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error) {
 	return b.zeo.Load().NewOIDs(ctx, n)
 }
 
 // Begin implements raidstorage.Storage.
-func (b *borrowed) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
-	if err := b.tellDialect(ctx, meta); err != nil {
+func (b *client) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
+	if err := b.announcePython2(ctx, meta); err != nil {
 		return nil, err
 	}
 	return b.zeo.Load().Begin(ctx, meta)
 }
 
 // Iterate implements raidstorage.Storage.
-func (b *borrowed) Iterate(ctx context.Context, from, through raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
-	return telling(ctx, b.inDialect(b.zeo.Load().Iterate(ctx, from, through)))
+func (b *client) Iterate(ctx context.Context, from, through raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
+	return withProgress(ctx, b.markPython2(b.zeo.Load().Iterate(ctx, from, through)))
 }
 
 // UndoLog implements raidstorage.Undoer.
-func (b *borrowed) UndoLog(ctx context.Context, skip, limit int, match func(raidstorage.TxnInfo) bool) ([]raidstorage.TxnInfo, error) {
+func (b *client) UndoLog(ctx context.Context, skip, limit int, match func(raidstorage.TxnInfo) bool) ([]raidstorage.TxnInfo, error) {
 	return b.zeo.Load().UndoLog(ctx, skip, limit, match)
 }
 
 // History implements raidstorage.Historian.
-func (b *borrowed) History(ctx context.Context, oid raidstorage.OID, limit int) ([]raidstorage.TxnInfo, error) {
+func (b *client) History(ctx context.Context, oid raidstorage.OID, limit int) ([]raidstorage.TxnInfo, error) {
 	return b.zeo.Load().History(ctx, oid, limit)
 }
 
 // OpenBlob implements raidstorage.BlobLoader.
-func (b *borrowed) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) (io.ReadCloser, error) {
+func (b *client) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) (io.ReadCloser, error) {
 	return b.zeo.Load().OpenBlob(ctx, oid, serial)
 }
 
 // TakeBlobs implements raidstorage.BlobTaker.
-func (b *borrowed) TakeBlobs(ctx context.Context, blobs []raidstorage.NewBlob) ([]raidstorage.TakenBlob, error) {
+func (b *client) TakeBlobs(ctx context.Context, blobs []raidstorage.NewBlob) ([]raidstorage.TakenBlob, error) {
 	return b.zeo.Load().TakeBlobs(ctx, blobs)
 }
 
 // RefersTo implements raidstorage.Referrer.
-func (b *borrowed) RefersTo(data []byte) ([]raidstorage.OID, error) {
+func (b *client) RefersTo(data []byte) ([]raidstorage.OID, error) {
 	return b.zeo.Load().RefersTo(data)
 }
 
 // CurrentRecords implements raidstorage.RecordIterator.
-func (b *borrowed) CurrentRecords(ctx context.Context, from raidstorage.OID) iter.Seq2[raidstorage.Record, error] {
-	return telling(ctx, b.zeo.Load().CurrentRecords(ctx, from))
+func (b *client) CurrentRecords(ctx context.Context, from raidstorage.OID) iter.Seq2[raidstorage.Record, error] {
+	return withProgress(ctx, b.zeo.Load().CurrentRecords(ctx, from))
 }
 
 // Size implements raidstorage.Sizer.
-func (b *borrowed) Size(ctx context.Context) (objects, bytes int64, err error) {
+func (b *client) Size(ctx context.Context) (objects, bytes int64, err error) {
 	return b.zeo.Load().Size(ctx)
 }
 
 // Check implements raidstorage.Remote.
-func (b *borrowed) Check(ctx context.Context) error { return b.zeo.Load().Check(ctx) }
+func (b *client) Check(ctx context.Context) error { return b.zeo.Load().Check(ctx) }
 
 // Server implements raidstorage.Remote.
-func (b *borrowed) Server() string { return b.zeo.Load().Server() }
+func (b *client) Server() string { return b.zeo.Load().Server() }
 
 // Heard implements raidstorage.Remote.
-func (b *borrowed) Heard() time.Time { return b.zeo.Load().Heard() }
+func (b *client) Heard() time.Time { return b.zeo.Load().Heard() }
 
 // Which Python a database is of. Its first transaction decides that, and ZEO does not tell it. A
 // copy that is marked wrongly would be served to clients that damage it, as soon as its host leads.
 
-var _ raidstorage.Python2Holder = (*borrowed)(nil)
+var _ raidstorage.Python2Holder = (*client)(nil)
 
-// python2Word is what a host adds when it lends a database of Python 2.
-const python2Word = "python2"
+// capPython2 is what a host adds when it lends a database of Python 2.
+const capPython2 = "python2"
 
 // Python2 implements raidstorage.Python2Holder.
-func (b *borrowed) Python2() bool { return b.use.Load().offers(python2Word) || b.python2.Load() }
+func (b *client) Python2() bool { return b.offer.Load().has(capPython2) || b.python2.Load() }
 
-// tellDialect has the host know of what Python the first transaction of an empty member is. It
+// announcePython2 has the host know of what Python the first transaction of an empty member is. It
 // borrows the member again for that: it happens once in the life of a copy.
-func (b *borrowed) tellDialect(ctx context.Context, meta raidstorage.Meta) error {
-	if meta.TID == 0 || meta.Python2 == b.python2.Load() || b.filled.Load() { // without a tid it only looks
+func (b *client) announcePython2(ctx context.Context, meta raidstorage.Meta) error {
+	if meta.TID == 0 || meta.Python2 == b.python2.Load() || b.nonEmpty.Load() { // without a tid it only looks
 		return nil
 	}
 	last, err := b.zeo.Load().LastTID(ctx)
@@ -254,16 +254,16 @@ func (b *borrowed) tellDialect(ctx context.Context, meta raidstorage.Meta) error
 		return err
 	}
 	if last != 0 {
-		b.filled.Store(true)
+		b.nonEmpty.Store(true)
 		return nil
 	}
 	b.python2.Store(meta.Python2)
-	_, err = beside(ctx, b, func(ctx context.Context) (nothing, error) { return nothing{}, b.renew(ctx) })
+	_, err = withCall(ctx, b, func(ctx context.Context) (nothing, error) { return nothing{}, b.redial(ctx) })
 	return err
 }
 
-// inDialect has transactions say that they are of Python 2, if they are.
-func (b *borrowed) inDialect(log iter.Seq2[*raidstorage.Transaction, error]) iter.Seq2[*raidstorage.Transaction, error] {
+// markPython2 has transactions say that they are of Python 2, if they are.
+func (b *client) markPython2(log iter.Seq2[*raidstorage.Transaction, error]) iter.Seq2[*raidstorage.Transaction, error] {
 	if !b.Python2() {
 		return log
 	}

@@ -15,8 +15,8 @@ import (
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
-// silence is how long another host may give no sign.
-const silence = 3 * time.Second
+// defaultSilence is how long another host may give no sign.
+const defaultSilence = 3 * time.Second
 
 // DialOptions specifies the remote backend that [Dial] connects to.
 type DialOptions struct {
@@ -75,9 +75,9 @@ func Dial(ctx context.Context, o DialOptions) (raidstorage.Storage, error) {
 		return nil, err
 	}
 	if o.Silence == 0 {
-		o.Silence = silence
+		o.Silence = defaultSilence
 	}
-	b := newBorrowed(o)
+	b := newClient(o)
 	zeo, err := b.open(ctx, raidstorage.MustExist(ctx))
 	if err != nil {
 		b.stop()
@@ -88,9 +88,9 @@ func Dial(ctx context.Context, o DialOptions) (raidstorage.Storage, error) {
 }
 
 // open begins to use the member.
-func (b *borrowed) open(ctx context.Context, exists bool) (*zeoclient.Storage, error) {
-	o := &b.o
-	nc, err := b.ask(ctx, exists) // which takes as long as it takes to open a file
+func (b *client) open(ctx context.Context, exists bool) (*zeoclient.Storage, error) {
+	o := &b.opts
+	nc, err := b.dialZEO(ctx, exists) // which takes as long as it takes to open a file
 	if err != nil {
 		return nil, err
 	}
@@ -101,15 +101,15 @@ func (b *borrowed) open(ctx context.Context, exists bool) (*zeoclient.Storage, e
 	if client.Label == "" {
 		client.Label = fmt.Sprintf("%s, term %d", o.Host, o.Term)
 	}
-	client.Overlap = b.use.Load().offers(overlapWord)
+	client.Overlap = b.offer.Load().has(capPipelining)
 	client.Dial = func(ctx context.Context, _, _ string) (net.Conn, error) {
 		select {
 		case nc := <-first:
 			return nc, nil
 		default: // it was lost
 		}
-		nc, err := b.ask(ctx, true)
-		if err == nil && client.Overlap && !b.use.Load().offers(overlapWord) {
+		nc, err := b.dialZEO(ctx, true)
+		if err == nil && client.Overlap && !b.offer.Load().has(capPipelining) {
 			return nil, errors.Join(errors.New("the host now runs a different version: the backend must be reopened"), closeNow(nc))
 		}
 		return nc, err
@@ -126,17 +126,17 @@ func (b *borrowed) open(ctx context.Context, exists bool) (*zeoclient.Storage, e
 	return s, nil
 }
 
-// ask makes a connection, and has the other host lend the member on it.
-func (b *borrowed) ask(ctx context.Context, exists bool) (net.Conn, error) {
-	o := &b.o
+// dialZEO makes a connection, and has the other host lend the member on it.
+func (b *client) dialZEO(ctx context.Context, exists bool) (net.Conn, error) {
+	o := &b.opts
 	nc, err := o.connect(ctx)
 	if err != nil {
 		return nil, err
 	}
 	stop := context.AfterFunc(ctx, func() { _ = closeNow(nc) })
-	offer, err := o.await(ctx, nc, wish{term: o.Term, host: o.Host, member: o.Member, exists: exists, python2: b.python2.Load()})
+	offer, err := o.negotiate(ctx, nc, request{term: o.Term, host: o.Host, backend: o.Member, mustExist: exists, python2: b.python2.Load()})
 	if err == nil {
-		b.use.Store(parseOffer(offer))
+		b.offer.Store(parseOffer(offer))
 		err = o.Confirm(ctx)
 	}
 	if !stop() {
@@ -173,9 +173,9 @@ func (o *DialOptions) connect(ctx context.Context) (net.Conn, error) {
 	return secure, nil
 }
 
-// await says what is wanted, and waits until it is there. It returns what the host says then.
-func (o *DialOptions) await(ctx context.Context, nc net.Conn, w wish) (offer string, err error) {
-	if err := say(nc, w.String()); err != nil {
+// negotiate says what is wanted, and waits until it is there. It returns what the host says then.
+func (o *DialOptions) negotiate(ctx context.Context, nc net.Conn, w request) (offer string, err error) {
+	if err := writeLine(nc, w.String()); err != nil {
 		return "", err
 	}
 	for {
@@ -207,18 +207,18 @@ func (o *DialOptions) await(ctx context.Context, nc net.Conn, w wish) (offer str
 	}
 }
 
-// talk makes a connection for calls beside ZEO, unless the member has no such capability.
-func (b *borrowed) talk(ctx context.Context, capability string) (*talk, error) {
-	u := b.use.Load()
-	if !u.offers(capability) {
+// dialRPC makes a connection for calls beside ZEO, unless the member has no such capability.
+func (b *client) dialRPC(ctx context.Context, capability string) (*rpcConn, error) {
+	u := b.offer.Load()
+	if !u.has(capability) {
 		return nil, &raidstorage.UnsupportedError{Storage: b.Name(), Capability: capability}
 	}
-	nc, err := b.o.connect(ctx)
+	nc, err := b.opts.connect(ctx)
 	if err != nil {
 		return nil, err
 	}
 	stop := context.AfterFunc(ctx, func() { _ = closeNow(nc) })
-	_, err = b.o.await(ctx, nc, wish{term: b.o.Term, host: b.o.Host, member: b.o.Member, use: u.name})
+	_, err = b.opts.negotiate(ctx, nc, request{term: b.opts.Term, host: b.opts.Host, backend: b.opts.Member, sessionID: u.sessionID})
 	if !stop() {
 		err = ctx.Err()
 	}
@@ -226,5 +226,5 @@ func (b *borrowed) talk(ctx context.Context, capability string) (*talk, error) {
 		_ = closeNow(nc)
 		return nil, err
 	}
-	return newTalk(nc, b.o.Silence), nil
+	return newRPCConn(nc, b.opts.Silence), nil
 }

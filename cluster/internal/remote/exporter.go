@@ -20,12 +20,12 @@ type Exporter struct {
 	stop context.CancelFunc
 	wg   sync.WaitGroup // views that end, and a member that is opened
 
-	mu     sync.Mutex // guards the fields below
-	closed bool
-	term   uint64  // the greatest that has asked
-	leader string  // whose term it is; "": that of this host
-	lent   *view   // what was lent last; nil: nothing, or it has ended
-	member *member // nil: it is not open
+	mu      sync.Mutex // guards the fields below
+	closed  bool
+	term    uint64   // the greatest that has asked
+	leader  string   // whose term it is; "": that of this host
+	session *session // what was lent last; nil: nothing, or it has ended
+	backend *backend // nil: it is not open
 }
 
 // NewExporter returns a Exporter for the storage that open returns. open follows the contract of
@@ -51,16 +51,16 @@ func NewExporter(open func(context.Context) (raidstorage.Storage, error)) *Expor
 // backend open. If the same term calls Export again after it has modified the backend, its mirror has
 // abandoned the storage after a fault, so the backend is closed and reopened.
 func (l *Exporter) Export(ctx context.Context, term uint64) (raidstorage.Storage, error) {
-	v, err := l.lend(ctx, "", term)
+	v, err := l.newSession(ctx, "", term)
 	if err != nil {
 		return nil, err
 	}
-	return v.lent(), nil
+	return v.asStorage(), nil
 }
 
-func (l *Exporter) lend(ctx context.Context, leader string, term uint64) (*view, error) {
+func (l *Exporter) newSession(ctx context.Context, leader string, term uint64) (*session, error) {
 	for again := false; ; {
-		v, await, err := l.next(ctx, leader, term)
+		v, await, err := l.trySession(ctx, leader, term)
 		switch {
 		case err != nil:
 			return nil, err
@@ -81,9 +81,9 @@ func (l *Exporter) lend(ctx context.Context, leader string, term uint64) (*view,
 	}
 }
 
-// next makes the next step of Export. It returns the view, or what to wait for before it is called
+// trySession makes the next step of Export. It returns the view, or what to wait for before it is called
 // again: somebody else may have asked meanwhile.
-func (l *Exporter) next(ctx context.Context, leader string, term uint64) (*view, func(context.Context) error, error) {
+func (l *Exporter) trySession(ctx context.Context, leader string, term uint64) (*session, func(context.Context) error, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch {
@@ -98,33 +98,33 @@ func (l *Exporter) next(ctx context.Context, leader string, term uint64) (*view,
 		return nil, nil, &TwoLeadersError{Term: term}
 	}
 	l.term, l.leader = term, leader
-	if before := l.lent; before != nil {
+	if before := l.session; before != nil {
 		var reason error = &raidstorage.DeposedError{Term: before.term, Newest: term}
 		if before.term == term {
 			reason = raidstorage.ErrClosed
 		}
-		before.end(reason)
+		before.revoke(reason)
 		if !before.isSettled() {
 			return nil, before.await, nil
 		}
-		l.lent = nil
-		givenUp := before.term == term && !before.renewed.Load() && !before.onlyLooked()
+		l.session = nil
+		givenUp := before.term == term && !before.redialing.Load() && !before.unused()
 		if givenUp || before.failed.Load() {
 			l.openLocked(ctx)
 		}
 	}
-	if l.member == nil {
+	if l.backend == nil {
 		l.openLocked(ctx)
 	}
-	if !l.member.isOpen() {
-		return nil, l.member.await, nil
+	if !l.backend.isOpen() {
+		return nil, l.backend.await, nil
 	}
-	l.lent = newView(&l.wg, l.member.storage, term)
-	return l.lent, nil, nil
+	l.session = newSession(&l.wg, l.backend.storage, term)
+	return l.session, nil, nil
 }
 
-// refusal returns why a term cannot have the member; nil if it can.
-func (l *Exporter) refusal(term uint64) error {
+// checkTerm returns why a term cannot have the member; nil if it can.
+func (l *Exporter) checkTerm(term uint64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if term < l.term {
@@ -145,35 +145,35 @@ func (e *TwoLeadersError) Error() string {
 func (l *Exporter) Close() error {
 	l.mu.Lock()
 	l.closed = true
-	if l.lent != nil {
-		l.lent.end(raidstorage.ErrClosed)
+	if l.session != nil {
+		l.session.revoke(raidstorage.ErrClosed)
 	}
 	l.mu.Unlock()
 	l.stop()
 	l.wg.Wait()
-	if l.member == nil || l.member.storage == nil { // nobody changes it any more
+	if l.backend == nil || l.backend.storage == nil { // nobody changes it any more
 		return nil
 	}
-	return l.member.storage.Close()
+	return l.backend.storage.Close()
 }
 
-// member is a storage, from the moment when it begins to be opened.
-type member struct {
+// backend is a storage, from the moment when it begins to be opened.
+type backend struct {
 	done    chan struct{} // closed when the two fields below are set
 	storage raidstorage.Storage
 	err     error
 
-	mu    sync.Mutex
-	moved chan struct{} // guarded by mu; closed and replaced when the opening makes progress
+	mu         sync.Mutex
+	progressed chan struct{} // guarded by mu; closed and replaced when the opening makes progress
 }
 
 // openLocked opens the member, after the one that is open was closed: a file has one owner. It
 // does not end with ctx, as the next one who asks can use it. The caller holds mu.
 func (l *Exporter) openLocked(ctx context.Context) {
-	before := l.member
-	m := &member{done: make(chan struct{}), moved: make(chan struct{})}
-	l.member = m
-	ctx = raidstorage.ForOpening(l.ctx, raidstorage.MustExist(ctx), m.progress)
+	before := l.backend
+	m := &backend{done: make(chan struct{}), progressed: make(chan struct{})}
+	l.backend = m
+	ctx = raidstorage.ForOpening(l.ctx, raidstorage.MustExist(ctx), m.reportProgress)
 	l.wg.Go(func() {
 		if before != nil {
 			_ = before.storage.Close() // it has failed before; what is there now shows when it is opened
@@ -182,13 +182,13 @@ func (l *Exporter) openLocked(ctx context.Context) {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		if m.err != nil {
-			l.member = nil // so the next one who asks tries again
+			l.backend = nil // so the next one who asks tries again
 		}
 		close(m.done)
 	})
 }
 
-func (m *member) isOpen() bool {
+func (m *backend) isOpen() bool {
 	select {
 	case <-m.done:
 		return true
@@ -197,19 +197,19 @@ func (m *member) isOpen() bool {
 	}
 }
 
-// progress tells those who wait that the opening goes on.
-func (m *member) progress() {
+// reportProgress tells those who wait that the opening goes on.
+func (m *backend) reportProgress() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	close(m.moved)
-	m.moved = make(chan struct{})
+	close(m.progressed)
+	m.progressed = make(chan struct{})
 }
 
 // await waits until the member is open.
-func (m *member) await(ctx context.Context) error {
+func (m *backend) await(ctx context.Context) error {
 	for {
 		m.mu.Lock()
-		moved := m.moved
+		moved := m.progressed
 		m.mu.Unlock()
 		select {
 		case <-m.done:

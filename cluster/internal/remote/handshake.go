@@ -39,36 +39,36 @@ const (
 	maxReason = 1 << 10
 )
 
-// sayEvery is how often a host says that it is still there.
-const sayEvery = time.Second
+// heartbeatInterval is how often a host says that it is still there.
+const heartbeatInterval = time.Second
 
-// wish is what a leader says first.
-type wish struct {
-	term    uint64
-	host    string
-	member  string
-	exists  bool
-	python2 bool
-	use     string // what the host has called the use of the member for which calls are to be made
+// request is what a leader says first.
+type request struct {
+	term      uint64
+	host      string
+	backend   string
+	mustExist bool
+	python2   bool
+	sessionID string // what the host has called the use of the member for which calls are to be made
 }
 
-func (w wish) String() string {
+func (w request) String() string {
 	escape := func(name string) string { return (&url.URL{Path: name}).EscapedPath() }
-	line := fmt.Sprintf("term %d %s %s", w.term, escape(w.host), escape(w.member))
-	if w.exists {
+	line := fmt.Sprintf("term %d %s %s", w.term, escape(w.host), escape(w.backend))
+	if w.mustExist {
 		line += " exists"
 	}
 	if w.python2 {
 		line += " python2"
 	}
-	if w.use != "" {
-		line += " use=" + w.use
+	if w.sessionID != "" {
+		line += " use=" + w.sessionID
 	}
 	return line
 }
 
-// parseWish is the inverse of wish.String.
-func parseWish(line string) (w wish, err error) {
+// parseRequest is the inverse of wish.String.
+func parseRequest(line string) (w request, err error) {
 	words := strings.Split(line, " ")
 	if len(words) < 4 || words[0] != "term" {
 		return w, errors.New("this is the cluster port, which is for replication between hosts; clients must connect to the ZEO address")
@@ -76,7 +76,7 @@ func parseWish(line string) (w wish, err error) {
 	if w.term, err = strconv.ParseUint(words[1], 10, 64); err != nil || w.term == 0 {
 		return w, fmt.Errorf("invalid term %q", words[1])
 	}
-	for i, name := range []*string{&w.host, &w.member} {
+	for i, name := range []*string{&w.host, &w.backend} {
 		if *name, err = url.PathUnescape(words[2+i]); err != nil || *name == "" {
 			return w, fmt.Errorf("invalid name %q", words[2+i])
 		}
@@ -85,9 +85,9 @@ func parseWish(line string) (w wish, err error) {
 		use, isUse := strings.CutPrefix(word, "use=")
 		switch {
 		case isUse:
-			w.use = use
+			w.sessionID = use
 		case word == "exists":
-			w.exists = true
+			w.mustExist = true
 		case word == "python2":
 			w.python2 = true
 		default:
@@ -120,9 +120,9 @@ func closeNow(nc net.Conn) error {
 	return nc.Close()
 }
 
-// say writes a line.
-func say(nc net.Conn, line string) error {
-	if err := nc.SetWriteDeadline(time.Now().Add(sayWithin)); err != nil {
+// writeLine writes a line.
+func writeLine(nc net.Conn, line string) error {
+	if err := nc.SetWriteDeadline(time.Now().Add(ioTimeout)); err != nil {
 		return err
 	}
 	_, err := io.WriteString(nc, line+"\n")
@@ -141,35 +141,35 @@ func besideZEO() []reflect.Type {
 }
 
 // offer says that a member is lent: how this use is called, and what can be asked beside ZEO.
-func (m *served) offer() string {
-	line := "ok " + m.name
+func (m *grant) offer() string {
+	line := "ok " + m.id
 	for _, c := range besideZEO() {
-		if m.view.Supports(c) {
+		if m.session.Supports(c) {
 			line += " " + c.Name()
 		}
 	}
-	if m.view.Python2() {
-		line += " " + python2Word
+	if m.session.Python2() {
+		line += " " + capPython2
 	}
-	if m.view.overlaps {
-		line += " " + overlapWord
+	if m.session.pipelined {
+		line += " " + capPipelining
 	}
 	return line
 }
 
-// use is what another host has said when it lent the member.
-type use struct {
-	name string   // for further connections; empty: the host takes none
-	can  []string // what can be asked on them
+// offer is what another host has said when it lent the member.
+type offer struct {
+	sessionID    string   // for further connections; empty: the host takes none
+	capabilities []string // what can be asked on them
 }
 
 // parseOffer is the inverse of served.offer, without its first word.
-func parseOffer(line string) *use {
+func parseOffer(line string) *offer {
 	words := strings.Fields(line)
 	if len(words) == 0 {
-		return &use{}
+		return &offer{}
 	}
-	return &use{words[0], words[1:]}
+	return &offer{words[0], words[1:]}
 }
 
-func (u *use) offers(capability string) bool { return slices.Contains(u.can, capability) }
+func (u *offer) has(capability string) bool { return slices.Contains(u.capabilities, capability) }

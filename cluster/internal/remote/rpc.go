@@ -40,54 +40,54 @@ import (
 
 // The words of messages.
 const (
-	sayTruncate = "truncate"
-	sayWait     = "wait"
-	sayDone     = "done"
-	sayStop     = "stop"
-	sayAsk      = "ask"
-	sayTold     = "told"
+	opTruncate        = "truncate"
+	msgHeartbeat      = "wait"
+	msgResult         = "done"
+	msgCancel         = "stop"
+	msgCallback       = "ask"
+	msgCallbackResult = "told"
 
-	sayPack     = "pack"
-	sayFind     = "find garbage"
-	sayKept     = "find kept"
-	sayEstimate = "estimate pack"
-	sayStage    = "stage pack" // what follows is about what it has made ready
-	sayRelinked = "relinked"
-	sayCatchUp  = "catch up"
-	saySwitch   = "switch"
-	sayEnd      = "end"
+	opPack         = "pack"
+	opFindGarbage  = "find garbage"
+	opFindKept     = "find kept"
+	opEstimatePack = "estimate pack"
+	opStagePack    = "stage pack" // what follows is about what it has made ready
+	opRelinked     = "relinked"
+	opCatchUp      = "catch up"
+	opSwitch       = "switch"
+	opEndPack      = "end"
 
-	sayMend      = "mend record"
-	sayStamp     = "blob stamp"
-	sayProve     = "prove"
-	sayStageBlob = "stage blob" // what follows is about the copy that it has made
-	sayPlace     = "place"
+	opRepairRecord   = "mend record"
+	opBlobStamp      = "blob stamp"
+	opVerifyChecksum = "prove"
+	opStageBlob      = "stage blob" // what follows is about the copy that it has made
+	opPlaceBlob      = "place"
 
-	sayRoom  = "keeps room"
-	sayUsage = "disk usage"
+	opHasReserve = "keeps room"
+	opDiskUsage  = "disk usage"
 )
 
-// maxMessage bounds the line of a message, maxListed the objects in its lists, maxBytes the bytes
+// maxMessage bounds the line of a message, maxListed the objects in its lists, maxPayload the bytes
 // that come with it.
 const (
 	maxMessage = 1 << 20
 	maxListed  = 1 << 28
-	maxBytes   = 1 << 30
+	maxPayload = 1 << 30
 )
 
 // message is one.
 type message struct {
-	Say    string          `json:"say"`
-	With   json.RawMessage `json:"with,omitempty"`
-	Error  *toldError      `json:"error,omitempty"`
-	Listed []int           `json:"listed,omitempty"` // the lengths of lists
-	lists  [][]raidstorage.OID
-	Size   int `json:"size,omitempty"` // how many bytes there are
-	bytes  []byte
+	Say     string          `json:"say"`
+	With    json.RawMessage `json:"with,omitempty"`
+	Error   *wireError      `json:"error,omitempty"`
+	Listed  []int           `json:"listed,omitempty"` // the lengths of lists
+	lists   [][]raidstorage.OID
+	Size    int `json:"size,omitempty"` // how many bytes there are
+	payload []byte
 }
 
-// words returns a message; with is nil if nothing comes with it.
-func words(say string, with any, lists ...[]raidstorage.OID) (message, error) {
+// newMessage returns a message; with is nil if nothing comes with it.
+func newMessage(say string, with any, lists ...[]raidstorage.OID) (message, error) {
 	m := message{Say: say, lists: lists}
 	for _, list := range lists {
 		m.Listed = append(m.Listed, len(list))
@@ -107,53 +107,53 @@ func (m message) list(i int) []raidstorage.OID {
 	return nil
 }
 
-// read reads the arguments, or the answer.
-func (m message) read(with any) error {
+// decode reads the arguments, or the answer.
+func (m message) decode(with any) error {
 	if json.Unmarshal(m.With, with) != nil {
 		return &raidstorage.InvalidError{Op: m.Say, Reason: "cannot decode the payload: the hosts have different versions"}
 	}
 	return nil
 }
 
-// cutOff are the arguments of sayTruncate.
-type cutOff struct{ TID, Last raidstorage.TID }
+// truncateArgs are the arguments of opTruncate.
+type truncateArgs struct{ TID, Last raidstorage.TID }
 
-// talk is a connection with messages. One goroutine may read, and any may write.
-type talk struct {
+// rpcConn is a connection with messages. One goroutine may read, and any may write.
+type rpcConn struct {
 	net.Conn
-	in      *bufio.Reader
-	silence time.Duration // how long the other end may say nothing; 0: for ever
+	in          *bufio.Reader
+	readTimeout time.Duration // how long the other end may say nothing; 0: for ever
 
 	mu  sync.Mutex // held while a message is written
 	out *bufio.Writer
 }
 
-func newTalk(nc net.Conn, silence time.Duration) *talk {
-	t := &talk{Conn: nc, silence: silence}
+func newRPCConn(nc net.Conn, silence time.Duration) *rpcConn {
+	t := &rpcConn{Conn: nc, readTimeout: silence}
 	t.in, t.out = bufio.NewReader(t), bufio.NewWriter(t)
 	return t
 }
 
 // Read implements io.Reader, with the deadline for each step.
-func (t *talk) Read(p []byte) (int, error) {
-	if t.silence > 0 {
-		if err := t.SetReadDeadline(time.Now().Add(t.silence)); err != nil {
+func (t *rpcConn) Read(p []byte) (int, error) {
+	if t.readTimeout > 0 {
+		if err := t.SetReadDeadline(time.Now().Add(t.readTimeout)); err != nil {
 			return 0, err
 		}
 	}
 	return t.Conn.Read(p)
 }
 
-// Write implements io.Writer. It waits no longer than sayWithin for a reader that does not read.
-func (t *talk) Write(p []byte) (int, error) {
-	if err := t.SetWriteDeadline(time.Now().Add(sayWithin)); err != nil {
+// Write implements io.Writer. It waits no longer than ioTimeout for a reader that does not read.
+func (t *rpcConn) Write(p []byte) (int, error) {
+	if err := t.SetWriteDeadline(time.Now().Add(ioTimeout)); err != nil {
 		return 0, err
 	}
 	return t.Conn.Write(p)
 }
 
 // send writes a message.
-func (t *talk) send(m message) error {
+func (t *rpcConn) send(m message) error {
 	line, err := json.Marshal(m)
 	if err != nil {
 		return err
@@ -171,14 +171,14 @@ func (t *talk) send(m message) error {
 			before = oid
 		}
 	}
-	if _, err := t.out.Write(m.bytes); err != nil {
+	if _, err := t.out.Write(m.payload); err != nil {
 		return err
 	}
 	return t.out.Flush()
 }
 
 // receive reads the next message.
-func (t *talk) receive() (m message, err error) {
+func (t *rpcConn) receive() (m message, err error) {
 	var line []byte
 	for more := true; more; {
 		var part []byte
@@ -196,17 +196,17 @@ func (t *talk) receive() (m message, err error) {
 	if err := t.receiveLists(&m); err != nil {
 		return m, err
 	}
-	if m.Size < 0 || m.Size > maxBytes {
-		return m, &raidstorage.InvalidError{Op: "cluster port", Reason: fmt.Sprintf("message payload exceeds %d bytes", maxBytes)}
+	if m.Size < 0 || m.Size > maxPayload {
+		return m, &raidstorage.InvalidError{Op: "cluster port", Reason: fmt.Sprintf("message payload exceeds %d bytes", maxPayload)}
 	}
 	var body bytes.Buffer // it grows as they come
 	_, err = io.CopyN(&body, t.in, int64(m.Size))
-	m.bytes = body.Bytes()
+	m.payload = body.Bytes()
 	return m, err
 }
 
 // receiveLists reads what follows the line of a message.
-func (t *talk) receiveLists(m *message) error {
+func (t *rpcConn) receiveLists(m *message) error {
 	left := maxListed
 	for _, n := range m.Listed {
 		if left -= n; n < 0 || left < 0 {
@@ -227,9 +227,9 @@ func (t *talk) receiveLists(m *message) error {
 	return nil
 }
 
-// toldError is an error in a message. Of those that have a type in package raidstorage the other
+// wireError is an error in a message. Of those that have a type in package raidstorage the other
 // end gets the same.
-type toldError struct {
+type wireError struct {
 	Type string          `json:"type,omitempty"`
 	Text string          `json:"text"`
 	With json.RawMessage `json:"with,omitempty"` // the fields
@@ -245,13 +245,13 @@ func typedErrors() []reflect.Type {
 	}
 }
 
-// tell returns err for a message; nil for nil.
-func tell(err error) *toldError {
+// encodeError returns err for a message; nil for nil.
+func encodeError(err error) *wireError {
 	if err == nil {
 		return nil
 	}
 	text := plaintext.Line(err.Error())
-	told := &toldError{Text: text[:min(len(text), maxReason)]}
+	told := &wireError{Text: text[:min(len(text), maxReason)]}
 	for _, typ := range typedErrors() {
 		found := reflect.New(typ)
 		if !errors.As(err, found.Interface()) {
@@ -265,22 +265,22 @@ func tell(err error) *toldError {
 	return told
 }
 
-// hostError is an error that another host has told of.
-type hostError struct {
+// remoteError is an error that another host has told of.
+type remoteError struct {
 	text  string
 	cause error // nil: it has no type
 }
 
-func (e *hostError) Error() string { return e.text }
+func (e *remoteError) Error() string { return e.text }
 
-func (e *hostError) Unwrap() error { return e.cause }
+func (e *remoteError) Unwrap() error { return e.cause }
 
-// err returns the error; nil for nil.
-func (t *toldError) err() error {
+// decode returns the error; nil for nil.
+func (t *wireError) decode() error {
 	if t == nil {
 		return nil
 	}
-	e := &hostError{text: plaintext.Line(t.Text)}
+	e := &remoteError{text: plaintext.Line(t.Text)}
 	for _, typ := range typedErrors() {
 		if typ.Elem().Name() != t.Type {
 			continue
@@ -296,32 +296,32 @@ func (t *toldError) err() error {
 	return e
 }
 
-func (t *talk) end() { _ = closeNow(t.Conn) }
+func (t *rpcConn) abort() { _ = closeNow(t.Conn) }
 
-// leaderPart is what a call needs the leader for. It may return bytes for the host.
-type leaderPart func(context.Context) ([]byte, error)
+// callback is what a call needs the leader for. It may return bytes for the host.
+type callback func(context.Context) ([]byte, error)
 
-// part returns the leader's part where it is to decide.
-func part(decide func(context.Context) error) leaderPart {
+// decision returns the leader's part where it is to decide.
+func decision(decide func(context.Context) error) callback {
 	return func(ctx context.Context) ([]byte, error) { return nil, decide(ctx) }
 }
 
-// unansweredError says that nobody knows what a call has done.
-type unansweredError struct{ err error }
+// noResponseError says that nobody knows what a call has done.
+type noResponseError struct{ err error }
 
-func (e *unansweredError) Error() string { return "no response from the host: " + e.err.Error() }
+func (e *noResponseError) Error() string { return "no response from the host: " + e.err.Error() }
 
-func (e *unansweredError) Unwrap() error { return e.err }
+func (e *noResponseError) Unwrap() error { return e.err }
 
-// ask sends a call, and waits for its answer; back is for those that need the leader. When ctx has
+// call sends a call, and waits for its answer; back is for those that need the leader. When ctx has
 // ended it waits until the call has, too, if that is soon.
-func (t *talk) ask(ctx context.Context, m message, back leaderPart) (message, error) {
+func (t *rpcConn) call(ctx context.Context, m message, back callback) (message, error) {
 	var late *time.Timer
 	told := make(chan struct{})
 	stop := context.AfterFunc(ctx, func() {
 		defer close(told)
-		late = time.AfterFunc(t.silence, t.end)
-		_ = t.send(message{Say: sayStop})
+		late = time.AfterFunc(t.readTimeout, t.abort)
+		_ = t.send(message{Say: msgCancel})
 	})
 	defer func() {
 		if !stop() {
@@ -329,49 +329,49 @@ func (t *talk) ask(ctx context.Context, m message, back leaderPart) (message, er
 			late.Stop()
 		}
 	}()
-	answer, err := t.converse(ctx, m, back)
+	answer, err := t.roundTrip(ctx, m, back)
 	if err != nil && ctx.Err() != nil {
-		if _, unanswered := errors.AsType[*unansweredError](err); unanswered {
-			return answer, &unansweredError{ctx.Err()}
+		if _, unanswered := errors.AsType[*noResponseError](err); unanswered {
+			return answer, &noResponseError{ctx.Err()}
 		}
 		err = ctx.Err()
 	}
 	return answer, err
 }
 
-func (t *talk) converse(ctx context.Context, m message, back leaderPart) (message, error) {
+func (t *rpcConn) roundTrip(ctx context.Context, m message, back callback) (message, error) {
 	if err := t.send(m); err != nil {
-		return m, &unansweredError{err}
+		return m, &noResponseError{err}
 	}
 	var failed error
 	for {
 		m, err := t.receive()
 		switch {
 		case err != nil:
-			return m, &unansweredError{err}
-		case m.Say == sayDone && failed != nil:
+			return m, &noResponseError{err}
+		case m.Say == msgResult && failed != nil:
 			return m, failed
-		case m.Say == sayDone:
-			return m, m.Error.err()
-		case m.Say == sayAsk && back != nil:
+		case m.Say == msgResult:
+			return m, m.Error.decode()
+		case m.Say == msgCallback && back != nil:
 			var more []byte
 			more, failed = back(ctx)
-			if err := t.send(message{Say: sayTold, Error: tell(failed), Size: len(more), bytes: more}); err != nil {
-				return m, &unansweredError{err}
+			if err := t.send(message{Say: msgCallbackResult, Error: encodeError(failed), Size: len(more), payload: more}); err != nil {
+				return m, &noResponseError{err}
 			}
 		}
 	}
 }
 
-// packed are the arguments of a pack. The garbage comes as a list.
-type packed struct {
+// packArgs are the arguments of a pack. The garbage comes as a list.
+type packArgs struct {
 	Through     raidstorage.TID
 	GC, Decided bool
 }
 
-// revision are the arguments of calls about one record. MendRecord sends both data, the damaged
+// recordArgs are the arguments of calls about one record. MendRecord sends both data, the damaged
 // first.
-type revision struct {
+type recordArgs struct {
 	OID  raidstorage.OID
 	TID  raidstorage.TID
 	Good raidstorage.BlobSum // of a blob that is to be staged

@@ -20,12 +20,12 @@ import (
 )
 
 const (
-	// maxGuests is how many connections may not have got a member yet.
-	maxGuests = 64
-	// sayWithin is how long one may take to say what it wants, its TLS handshake included.
-	sayWithin = 10 * time.Second
-	// acceptAgain is the pause after a connection that the system could not accept.
-	acceptAgain = 100 * time.Millisecond
+	// maxHandshakes is how many connections may not have got a member yet.
+	maxHandshakes = 64
+	// ioTimeout is how long one may take to say what it wants, its TLS handshake included.
+	ioTimeout = 10 * time.Second
+	// acceptRetryDelay is the pause after a connection that the system could not accept.
+	acceptRetryDelay = 100 * time.Millisecond
 )
 
 // ServerConfig configures a [Server].
@@ -44,22 +44,22 @@ type ServerConfig struct {
 // connect with [Dial]. Any peer that can connect can write to the backends, so listen on a private
 // network, or use TLS with client certificates.
 type Server struct {
-	cfg    ServerConfig
-	log    *slog.Logger
-	ctx    context.Context // ends with Close
-	stop   context.CancelFunc
-	guests chan struct{} // a slot for each connection that has no member yet
+	cfg        ServerConfig
+	log        *slog.Logger
+	ctx        context.Context // ends with Close
+	stop       context.CancelFunc
+	handshakes chan struct{} // a slot for each connection that has no member yet
 
 	mu        sync.Mutex // guards the fields below
 	closed    bool
 	listeners map[net.Listener]struct{}
-	uses      map[string]*served // members that are lent now, by what the use of each is called
-	wg        sync.WaitGroup     // of connections, added to with mu held
+	exports   map[string]*grant // members that are lent now, by what the use of each is called
+	wg        sync.WaitGroup    // of connections, added to with mu held
 }
 
 // NewServer returns a new Server. The caller must close it before closing its Exporters.
 func NewServer(cfg ServerConfig) *Server {
-	p := &Server{cfg: cfg, log: cfg.ZEO.Logger, guests: make(chan struct{}, min(maxGuests, fdlimit.PeerHandshakes())), listeners: make(map[net.Listener]struct{}), uses: make(map[string]*served)}
+	p := &Server{cfg: cfg, log: cfg.ZEO.Logger, handshakes: make(chan struct{}, min(maxHandshakes, fdlimit.PeerHandshakes())), listeners: make(map[net.Listener]struct{}), exports: make(map[string]*grant)}
 	if p.log == nil {
 		p.log = slog.New(slog.DiscardHandler)
 	}
@@ -95,7 +95,7 @@ func (p *Server) Serve(l net.Listener) error {
 		}
 		p.log.Warn("cannot accept connection on cluster port", "err", err)
 		select {
-		case <-time.After(acceptAgain):
+		case <-time.After(acceptRetryDelay):
 		case <-p.ctx.Done():
 		}
 	}
@@ -109,8 +109,8 @@ func (p *Server) Shutdown(ctx context.Context) error {
 	p.mu.Lock()
 	p.closed = true // no new connections
 	var servers errgroup.Group
-	for _, m := range p.uses {
-		m.view.draining.Store(true)
+	for _, m := range p.exports {
+		m.session.draining.Store(true)
 		servers.Go(func() error { return m.server.Shutdown(ctx) })
 	}
 	p.mu.Unlock()
@@ -135,7 +135,7 @@ func (p *Server) admit(nc net.Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	select {
-	case p.guests <- struct{}{}:
+	case p.handshakes <- struct{}{}:
 	default:
 		p.log.Warn("cluster port connection refused: too many pending handshakes", "client", nc.RemoteAddr().String())
 		_ = closeNow(nc)
@@ -153,8 +153,8 @@ func (p *Server) serve(nc net.Conn) {
 	defer closeNow(nc)
 	stop := context.AfterFunc(p.ctx, func() { _ = closeNow(nc) })
 	defer stop()
-	m, err := p.welcome(nc)
-	<-p.guests
+	m, err := p.handshake(nc)
+	<-p.handshakes
 	if errors.Is(err, errStatusSent) {
 		return
 	}
@@ -162,39 +162,39 @@ func (p *Server) serve(nc net.Conn) {
 		p.log.Info("backend request failed", "client", nc.RemoteAddr().String(), "reason", plaintext.Line(err.Error()))
 		return
 	}
-	defer m.end()
-	if m.use != "" {
-		p.assist(nc, m.view)
+	defer m.close()
+	if m.sessionID != "" {
+		p.serveRPC(nc, m.session)
 		return
 	}
-	p.log.Info("backend exported", "member", m.member, "host", m.host, "term", m.term)
-	over := context.AfterFunc(m.view.ctx, func() { _ = m.server.Close() }) // a later term ends the connection, too
+	p.log.Info("backend exported", "member", m.backend, "host", m.host, "term", m.term)
+	over := context.AfterFunc(m.session.ctx, func() { _ = m.server.Close() }) // a later term ends the connection, too
 	defer over()
 	m.server.ServeConn(nc)
 }
 
-// served is a member that is served on one connection.
-type served struct {
-	wish
-	name   string // of this use of the member
-	view   *view
-	server *zeoserver.Server // nil: the connection is for calls beside that of the server
-	leave  func()            // takes it off the port's lists
+// grant is a member that is served on one connection.
+type grant struct {
+	request
+	id         string // of this use of the member
+	session    *session
+	server     *zeoserver.Server // nil: the connection is for calls beside that of the server
+	unregister func()            // takes it off the port's lists
 
-	callers int // connections for calls; the port's mu guards it
+	rpcConns int // connections for calls; the port's mu guards it
 }
 
-func (m *served) end() {
-	m.leave()
+func (m *grant) close() {
+	m.unregister()
 	if m.server != nil {
 		_ = m.server.Close()
-		_ = m.view.Close()
+		_ = m.session.Close()
 	}
 }
 
-// welcome finds out what a connection wants, and answers. After an error it is to be closed.
-func (p *Server) welcome(nc net.Conn) (*served, error) {
-	if err := nc.SetDeadline(time.Now().Add(sayWithin)); err != nil {
+// handshake finds out what a connection wants, and answers. After an error it is to be closed.
+func (p *Server) handshake(nc net.Conn) (*grant, error) {
+	if err := nc.SetDeadline(time.Now().Add(ioTimeout)); err != nil {
 		return nil, err
 	}
 	line, err := readLine(nc)
@@ -206,7 +206,7 @@ func (p *Server) welcome(nc net.Conn) (*served, error) {
 	}
 	m, err := p.grant(nc, line)
 	answer := "ok"
-	if err == nil && m.use == "" {
+	if err == nil && m.sessionID == "" {
 		answer = m.offer()
 	} else if deposed, ok := errors.AsType[*raidstorage.DeposedError](err); ok {
 		answer = fmt.Sprintf("no %d", deposed.Newest)
@@ -214,47 +214,47 @@ func (p *Server) welcome(nc net.Conn) (*served, error) {
 		reason := plaintext.Line(err.Error())
 		answer = "failed " + reason[:min(len(reason), maxReason)]
 	}
-	if said := say(nc, answer); err == nil {
+	if said := writeLine(nc, answer); err == nil {
 		err = said
 	}
 	if err == nil {
 		err = nc.SetDeadline(time.Time{})
 	}
 	if err != nil && m != nil {
-		m.end()
+		m.close()
 	}
 	return m, err
 }
 
 // grant does what a connection wishes. While that takes time it says so, and looks whether the
 // leader is still there: one that has given up must not get the member after one that has not.
-func (p *Server) grant(nc net.Conn, line string) (*served, error) {
-	w, err := parseWish(line)
+func (p *Server) grant(nc net.Conn, line string) (*grant, error) {
+	w, err := parseRequest(line)
 	if err != nil {
 		return nil, err
 	}
-	l := p.cfg.Exporter(w.member)
+	l := p.cfg.Exporter(w.backend)
 	if l == nil {
-		return nil, fmt.Errorf("this host has no backend %s: the hosts have different configurations", w.member)
+		return nil, fmt.Errorf("this host has no backend %s: the hosts have different configurations", w.backend)
 	}
-	if w.use != "" {
+	if w.sessionID != "" {
 		return p.join(l, w)
 	}
 	var moved atomic.Bool
-	ctx, cancel := context.WithCancel(raidstorage.ForOpening(p.ctx, w.exists, func() { moved.Store(true) }))
+	ctx, cancel := context.WithCancel(raidstorage.ForOpening(p.ctx, w.mustExist, func() { moved.Store(true) }))
 	defer cancel()
 	type granted struct {
-		m   *served
+		m   *grant
 		err error
 	}
 	done := make(chan granted, 1)
 	p.wg.Go(func() {
-		m, err := p.lend(ctx, l, w)
+		m, err := p.export(ctx, l, w)
 		done <- granted{m, err}
 	})
-	stay := p.listen(nc, cancel)
+	stay := p.watchDisconnect(nc, cancel)
 	defer stay()
-	ticker := time.NewTicker(sayEvery)
+	ticker := time.NewTicker(heartbeatInterval)
 	defer ticker.Stop()
 	for {
 		select {
@@ -266,15 +266,15 @@ func (p *Server) grant(nc net.Conn, line string) (*served, error) {
 		if moved.Swap(false) {
 			word = "wait"
 		}
-		if say(nc, word) != nil {
+		if writeLine(nc, word) != nil {
 			cancel()
 		}
 	}
 }
 
-// listen calls gone when the other end closes the connection, or says something although it is
+// watchDisconnect calls gone when the other end closes the connection, or says something although it is
 // not its turn. stay ends that.
-func (p *Server) listen(nc net.Conn, gone func()) (stay func()) {
+func (p *Server) watchDisconnect(nc net.Conn, gone func()) (stay func()) {
 	_ = nc.SetReadDeadline(time.Time{})
 	ended := make(chan struct{})
 	p.wg.Go(func() {
@@ -290,66 +290,66 @@ func (p *Server) listen(nc net.Conn, gone func()) (stay func()) {
 	}
 }
 
-// lend gets the member, and makes a server for it.
-func (p *Server) lend(ctx context.Context, l *Exporter, w wish) (*served, error) {
-	v, err := l.lend(ctx, w.host, w.term)
+// export gets the member, and makes a server for it.
+func (p *Server) export(ctx context.Context, l *Exporter, w request) (*grant, error) {
+	v, err := l.newSession(ctx, w.host, w.term)
 	if err != nil {
 		return nil, err
 	}
-	v.python2, v.foretold = w.python2, true
-	if err := v.overlap(ctx); err != nil {
+	v.python2, v.prevalidated = w.python2, true
+	if err := v.enablePipelining(ctx); err != nil {
 		_ = v.Close()
 		return nil, err
 	}
 	cfg := p.cfg.ZEO
-	cfg.Storages = map[string]raidstorage.Storage{w.member: v.lent()}
+	cfg.Storages = map[string]raidstorage.Storage{w.backend: v.asStorage()}
 	cfg.AllowPython2 = true       // a mirror does not read the records
 	cfg.InvalidationQueueSize = 1 // nor does it miss what it has not written
 	// The server has the last transaction in memory, and closes a little later than the view ends:
 	// whoever asks whether his term stands must not be told so when the next one has begun.
-	cfg.Fresh = func(context.Context) error { return v.refusal() }
+	cfg.Fresh = func(context.Context) error { return v.revoked() }
 	server, err := zeoserver.New(cfg)
 	if err != nil {
 		_ = v.Close()
 		return nil, err
 	}
-	return p.enlist(&served{wish: w, name: rand.Text(), view: v, server: server}), nil
+	return p.register(&grant{request: w, id: rand.Text(), session: v, server: server}), nil
 }
 
-// enlist has further connections find the use of a member, until it ends.
-func (p *Server) enlist(m *served) *served {
+// register has further connections find the use of a member, until it ends.
+func (p *Server) register(m *grant) *grant {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.uses[m.name] = m
-	m.leave = func() {
+	p.exports[m.id] = m
+	m.unregister = func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		delete(p.uses, m.name)
+		delete(p.exports, m.id)
 	}
 	return m
 }
 
-// maxCallers is how many connections for calls one use of a member may have.
-const maxCallers = 16
+// maxRPCConns is how many connections for calls one use of a member may have.
+const maxRPCConns = 16
 
 // join returns what a connection gets that wishes to make calls.
-func (p *Server) join(l *Exporter, w wish) (*served, error) {
+func (p *Server) join(l *Exporter, w request) (*grant, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	m := p.uses[w.use]
+	m := p.exports[w.sessionID]
 	switch {
-	case m == nil || m.term != w.term || m.member != w.member:
-		if err := l.refusal(w.term); err != nil {
+	case m == nil || m.term != w.term || m.backend != w.backend:
+		if err := l.checkTerm(w.term); err != nil {
 			return nil, err
 		}
 		return nil, errors.New("the backend session has been closed")
-	case m.callers == maxCallers:
-		return nil, fmt.Errorf("too many concurrent calls to the backend (limit %d)", maxCallers)
+	case m.rpcConns == maxRPCConns:
+		return nil, fmt.Errorf("too many concurrent calls to the backend (limit %d)", maxRPCConns)
 	}
-	m.callers++
-	return &served{wish: w, view: m.view, leave: func() {
+	m.rpcConns++
+	return &grant{request: w, session: m.session, unregister: func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		m.callers--
-	}}, m.view.refusal()
+		m.rpcConns--
+	}}, m.session.revoked()
 }

@@ -12,30 +12,30 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// caller is a connection on which a leader makes calls, one after the other.
-type caller struct {
-	*talk
-	v      *view
-	calls  chan asked
-	staged raidstorage.StagedPack // what they have made ready; nil: nothing
-	blob   raidstorage.BlobMend   // likewise
-	giveUp context.CancelFunc     // of the last one that has come; of listen
+// rpcHandler is a connection on which a leader makes calls, one after the other.
+type rpcHandler struct {
+	*rpcConn
+	session    *session
+	calls      chan rpcRequest
+	staged     raidstorage.StagedPack // what they have made ready; nil: nothing
+	blob       raidstorage.BlobMend   // likewise
+	cancelCall context.CancelFunc     // of the last one that has come; of listen
 }
 
-// asked is a message of the leader. ctx ends when it is given up.
-type asked struct {
+// rpcRequest is a message of the leader. ctx ends when it is given up.
+type rpcRequest struct {
 	message
 	ctx context.Context
 }
 
-// assist makes the calls that come on a connection, until that ends, or the use of the member has.
-func (p *Server) assist(nc net.Conn, v *view) {
+// serveRPC makes the calls that come on a connection, until that ends, or the use of the member has.
+func (p *Server) serveRPC(nc net.Conn, v *session) {
 	ctx, cancel := context.WithCancel(p.ctx)
 	defer cancel()
-	c := &caller{talk: newTalk(nc, 0), v: v, calls: make(chan asked)}
+	c := &rpcHandler{rpcConn: newRPCConn(nc, 0), session: v, calls: make(chan rpcRequest)}
 	p.wg.Go(func() {
 		defer cancel()
-		c.listen(ctx)
+		c.readLoop(ctx)
 	})
 	defer func() {
 		if c.staged != nil {
@@ -48,7 +48,7 @@ func (p *Server) assist(nc net.Conn, v *view) {
 	for {
 		select {
 		case a := <-c.calls:
-			if c.send(c.answer(a)) != nil {
+			if c.send(c.handle(a)) != nil {
 				return
 			}
 		case <-v.ctx.Done():
@@ -59,119 +59,119 @@ func (p *Server) assist(nc net.Conn, v *view) {
 	}
 }
 
-// listen reads what the leader says, until the connection ends.
-func (c *caller) listen(ctx context.Context) {
+// readLoop reads what the leader says, until the connection ends.
+func (c *rpcHandler) readLoop(ctx context.Context) {
 	var call context.Context
-	call, c.giveUp = context.WithCancel(ctx)
-	defer func() { c.giveUp() }()
+	call, c.cancelCall = context.WithCancel(ctx)
+	defer func() { c.cancelCall() }()
 	for {
 		m, err := c.receive()
 		switch {
 		case err != nil:
 			return
-		case m.Say == sayStop:
-			c.giveUp()
+		case m.Say == msgCancel:
+			c.cancelCall()
 			continue
-		case m.Say != sayTold: // that belongs to the call before
-			c.giveUp()
-			call, c.giveUp = context.WithCancel(ctx)
+		case m.Say != msgCallbackResult: // that belongs to the call before
+			c.cancelCall()
+			call, c.cancelCall = context.WithCancel(ctx)
 		}
 		select {
-		case c.calls <- asked{m, call}:
+		case c.calls <- rpcRequest{m, call}:
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-// answer makes a call, and says each second that it goes on.
-func (c *caller) answer(a asked) message {
+// handle makes a call, and says each second that it goes on.
+func (c *rpcHandler) handle(a rpcRequest) message {
 	over := make(chan struct{})
 	var saying sync.WaitGroup
 	saying.Go(func() {
-		ticker := time.NewTicker(sayEvery)
+		ticker := time.NewTicker(heartbeatInterval)
 		defer ticker.Stop()
 		for {
 			select {
 			case <-ticker.C:
-				_ = c.send(message{Say: sayWait}) // who listens notices that the connection has ended
+				_ = c.send(message{Say: msgHeartbeat}) // who listens notices that the connection has ended
 			case <-over:
 				return
 			}
 		}
 	})
-	with, lists, err := c.call(a)
+	with, lists, err := c.dispatch(a)
 	close(over)
 	saying.Wait()
-	m, failed := words(sayDone, with, lists...)
-	m.Error = tell(errors.Join(err, failed))
+	m, failed := newMessage(msgResult, with, lists...)
+	m.Error = encodeError(errors.Join(err, failed))
 	return m
 }
 
-// askBack has the leader do its part in the middle of a call.
-func (c *caller) askBack(ctx context.Context) ([]byte, error) {
-	if err := c.send(message{Say: sayAsk}); err != nil {
+// callBack has the leader do its part in the middle of a call.
+func (c *rpcHandler) callBack(ctx context.Context) ([]byte, error) {
+	if err := c.send(message{Say: msgCallback}); err != nil {
 		return nil, err
 	}
 	select {
 	case a := <-c.calls:
-		return a.bytes, a.Error.err()
+		return a.payload, a.Error.decode()
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 }
 
 // decide has the leader decide.
-func (c *caller) decide(ctx context.Context) error {
-	_, err := c.askBack(ctx)
+func (c *rpcHandler) decide(ctx context.Context) error {
+	_, err := c.callBack(ctx)
 	return err
 }
 
-// call makes a call. It returns what comes with the answer.
-func (c *caller) call(a asked) (with any, lists [][]raidstorage.OID, err error) {
+// dispatch makes a call. It returns what comes with the answer.
+func (c *rpcHandler) dispatch(a rpcRequest) (with any, lists [][]raidstorage.OID, err error) {
 	switch a.Say {
-	case sayTruncate:
+	case opTruncate:
 		return nil, nil, c.truncate(a)
-	case sayMend, sayStamp, sayProve, sayStageBlob, sayPlace:
-		with, err = c.mend(a)
+	case opRepairRecord, opBlobStamp, opVerifyChecksum, opStageBlob, opPlaceBlob:
+		with, err = c.repair(a)
 		return with, nil, err
-	case sayUsage:
-		with, err = c.v.Room(a.ctx, false)
+	case opDiskUsage:
+		with, err = c.session.Room(a.ctx, false)
 		return with, nil, err
-	case sayRoom:
-		return c.v.foretells(nil, borrowedRoom), nil, nil
+	case opHasReserve:
+		return c.session.prevalidate(nil, reserveSize), nil, nil
 	}
 	return c.pack(a)
 }
 
-func (c *caller) truncate(a asked) error {
-	var cut cutOff
-	if err := a.read(&cut); err != nil {
+func (c *rpcHandler) truncate(a rpcRequest) error {
+	var cut truncateArgs
+	if err := a.decode(&cut); err != nil {
 		return err
 	}
-	err := c.v.TruncateAfter(a.ctx, cut.TID, cut.Last)
+	err := c.session.TruncateAfter(a.ctx, cut.TID, cut.Last)
 	if err == nil && cut.TID < cut.Last { // see borrowed.TruncateAfter
-		c.v.renewed.Store(true)
+		c.session.redialing.Store(true)
 	}
 	return err
 }
 
 // packOptions returns the options of a call.
-func (a asked) packOptions() (raidstorage.PackOptions, error) {
-	var p packed
-	err := a.read(&p)
+func (a rpcRequest) packOptions() (raidstorage.PackOptions, error) {
+	var p packArgs
+	err := a.decode(&p)
 	return raidstorage.PackOptions{Through: p.Through, GC: p.GC, Decided: p.Decided, Garbage: a.list(0)}, err
 }
 
 // pack makes a call that belongs to a pack.
-func (c *caller) pack(a asked) (with any, lists [][]raidstorage.OID, err error) {
+func (c *rpcHandler) pack(a rpcRequest) (with any, lists [][]raidstorage.OID, err error) {
 	switch a.Say {
-	case sayRelinked, sayCatchUp, saySwitch, sayEnd:
+	case opRelinked, opCatchUp, opSwitch, opEndPack:
 		if c.staged == nil {
 			return nil, nil, &raidstorage.InvalidError{Op: a.Say, Reason: "no pack was staged on this connection"}
 		}
-		return c.goOn(a)
-	case sayPack, sayFind, sayKept, sayEstimate, sayStage:
+		return c.packStep(a)
+	case opPack, opFindGarbage, opFindKept, opEstimatePack, opStagePack:
 	default:
 		return nil, nil, fmt.Errorf("unknown call %q: the hosts have different versions", a.Say)
 	}
@@ -181,71 +181,71 @@ func (c *caller) pack(a asked) (with any, lists [][]raidstorage.OID, err error) 
 	}
 	lists = make([][]raidstorage.OID, 2)
 	switch a.Say {
-	case sayPack:
-		return nil, nil, c.v.Pack(a.ctx, opts)
-	case sayFind:
-		lists[0], err = c.v.FindGarbage(a.ctx, opts.Through, c.decide)
-	case sayKept:
-		lists[0], lists[1], err = c.v.FindKept(a.ctx, opts.Through, c.decide)
-	case sayEstimate:
-		with, err = c.v.EstimatePack(a.ctx, opts)
-	case sayStage:
+	case opPack:
+		return nil, nil, c.session.Pack(a.ctx, opts)
+	case opFindGarbage:
+		lists[0], err = c.session.FindGarbage(a.ctx, opts.Through, c.decide)
+	case opFindKept:
+		lists[0], lists[1], err = c.session.FindKept(a.ctx, opts.Through, c.decide)
+	case opEstimatePack:
+		with, err = c.session.EstimatePack(a.ctx, opts)
+	case opStagePack:
 		if c.staged != nil {
 			return nil, nil, &raidstorage.InvalidError{Op: a.Say, Reason: "a pack is already staged on this connection"}
 		}
 		var staged raidstorage.StagedPack
-		if staged, err = c.v.StagePack(a.ctx, opts); err == nil {
+		if staged, err = c.session.StagePack(a.ctx, opts); err == nil {
 			c.staged = staged
 		}
 	}
 	return with, lists, err
 }
 
-// goOn makes the next step of a pack that was made ready.
-func (c *caller) goOn(a asked) (with any, lists [][]raidstorage.OID, err error) {
+// packStep makes the next step of a pack that was made ready.
+func (c *rpcHandler) packStep(a rpcRequest) (with any, lists [][]raidstorage.OID, err error) {
 	switch a.Say {
-	case sayRelinked:
+	case opRelinked:
 		var after raidstorage.TID
 		var linked []raidstorage.OID
-		if err = a.read(&after); err == nil {
+		if err = a.decode(&after); err == nil {
 			linked, err = c.staged.Relinked(a.ctx, after, c.decide)
 		}
 		return nil, [][]raidstorage.OID{linked}, err
-	case sayCatchUp:
+	case opCatchUp:
 		err = c.staged.CatchUp(a.ctx)
-	case saySwitch:
+	case opSwitch:
 		err = c.staged.Switch(a.ctx)
-	case sayEnd:
+	case opEndPack:
 		err = c.staged.End(context.WithoutCancel(a.ctx))
 	}
 	return nil, nil, err
 }
 
-// mend makes a call that belongs to a repair.
-func (c *caller) mend(a asked) (with any, err error) {
-	if a.Say == sayPlace {
+// repair makes a call that belongs to a repair.
+func (c *rpcHandler) repair(a rpcRequest) (with any, err error) {
+	if a.Say == opPlaceBlob {
 		return c.place(a)
 	}
-	var r revision
-	if err := a.read(&r); err != nil {
+	var r recordArgs
+	if err := a.decode(&r); err != nil {
 		return nil, err
 	}
 	switch a.Say {
-	case sayStamp:
-		return c.v.BlobStamp(a.ctx, r.OID, r.TID)
-	case sayProve:
+	case opBlobStamp:
+		return c.session.BlobStamp(a.ctx, r.OID, r.TID)
+	case opVerifyChecksum:
 		if !r.With {
-			return c.v.Prove(a.ctx, r.TID, nil)
+			return c.session.Prove(a.ctx, r.TID, nil)
 		}
-		return c.v.Prove(a.ctx, r.TID, &raidstorage.Record{OID: r.OID, Data: a.bytes})
-	case sayMend:
-		half := len(a.bytes) / 2
-		return c.v.MendRecord(a.ctx, r.OID, r.TID, a.bytes[:half], a.bytes[half:])
+		return c.session.Prove(a.ctx, r.TID, &raidstorage.Record{OID: r.OID, Data: a.payload})
+	case opRepairRecord:
+		half := len(a.payload) / 2
+		return c.session.MendRecord(a.ctx, r.OID, r.TID, a.payload[:half], a.payload[half:])
 	}
 	if c.blob != nil {
 		return nil, &raidstorage.InvalidError{Op: a.Say, Reason: "a blob is already staged on this connection"}
 	}
-	staged, err := c.v.StageBlob(a.ctx, r.OID, r.TID, r.Good, &pieces{c: c, ctx: a.ctx})
+	staged, err := c.session.StageBlob(a.ctx, r.OID, r.TID, r.Good, &blobReader{handler: c, ctx: a.ctx})
 	if err == nil {
 		c.blob = staged
 	}
@@ -253,9 +253,9 @@ func (c *caller) mend(a asked) (with any, err error) {
 }
 
 // place puts the staged blob in its place.
-func (c *caller) place(a asked) (with any, err error) {
+func (c *rpcHandler) place(a rpcRequest) (with any, err error) {
 	var damaged string
-	if err := a.read(&damaged); err != nil {
+	if err := a.decode(&damaged); err != nil {
 		return nil, err
 	}
 	if c.blob == nil {
@@ -264,23 +264,23 @@ func (c *caller) place(a asked) (with any, err error) {
 	return c.blob.Place(a.ctx, damaged)
 }
 
-// pieces reads a blob from the leader, who sends a piece each time that it is asked.
-type pieces struct {
-	c    *caller
-	ctx  context.Context
-	left []byte
-	err  error
+// blobReader reads a blob from the leader, who sends a piece each time that it is asked.
+type blobReader struct {
+	handler *rpcHandler
+	ctx     context.Context
+	buf     []byte
+	err     error
 }
 
 // Read implements io.Reader.
-func (p *pieces) Read(to []byte) (int, error) {
-	if len(p.left) == 0 && p.err == nil {
-		if p.left, p.err = p.c.askBack(p.ctx); p.err == nil && len(p.left) == 0 {
+func (p *blobReader) Read(to []byte) (int, error) {
+	if len(p.buf) == 0 && p.err == nil {
+		if p.buf, p.err = p.handler.callBack(p.ctx); p.err == nil && len(p.buf) == 0 {
 			p.err = io.EOF
 		}
 	}
-	n := copy(to, p.left)
-	p.left = p.left[n:]
+	n := copy(to, p.buf)
+	p.buf = p.buf[n:]
 	if n == 0 && len(to) > 0 {
 		return 0, p.err
 	}

@@ -66,12 +66,12 @@ func TestAHostThatIsCutOff(t *testing.T) {
 	for name, config := range map[string]*tls.Config{"plain": nil, "TLS": {RootCAs: pool}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			cutOff(t, cert, config)
+			truncateArgs(t, cert, config)
 		})
 	}
 }
 
-func cutOff(t *testing.T, cert tls.Certificate, config *tls.Config) {
+func truncateArgs(t *testing.T, cert tls.Certificate, config *tls.Config) {
 	var link muted
 	wrap := link.wrap
 	if config != nil {

@@ -13,34 +13,34 @@ import (
 // What a member may be able to do beyond raidstorage.Storage; packs are in view_pack.go.
 
 var (
-	_ raidstorage.Wrapper        = (*view)(nil)
-	_ raidstorage.Undoer         = (*view)(nil)
-	_ raidstorage.Historian      = (*view)(nil)
-	_ raidstorage.BlobLoader     = (*view)(nil)
-	_ raidstorage.BlobTaker      = (*view)(nil)
-	_ raidstorage.BlobsBeside    = (*view)(nil)
-	_ raidstorage.RecordIterator = (*view)(nil)
-	_ raidstorage.Referrer       = (*view)(nil)
-	_ raidstorage.Notifier       = (*view)(nil)
-	_ raidstorage.Truncater      = (*view)(nil)
-	_ raidstorage.Flusher        = (*view)(nil)
-	_ raidstorage.Sizer          = (*view)(nil)
-	_ raidstorage.RoomTeller     = (*view)(nil)
-	_ raidstorage.Remote         = (*view)(nil)
-	_ raidstorage.Mender         = (*view)(nil)
-	_ raidstorage.Prover         = (*view)(nil)
-	_ raidstorage.Python2Holder  = (*view)(nil)
-	_ raidstorage.LoadStarter    = (*startingView)(nil)
+	_ raidstorage.Wrapper        = (*session)(nil)
+	_ raidstorage.Undoer         = (*session)(nil)
+	_ raidstorage.Historian      = (*session)(nil)
+	_ raidstorage.BlobLoader     = (*session)(nil)
+	_ raidstorage.BlobTaker      = (*session)(nil)
+	_ raidstorage.BlobsBeside    = (*session)(nil)
+	_ raidstorage.RecordIterator = (*session)(nil)
+	_ raidstorage.Referrer       = (*session)(nil)
+	_ raidstorage.Notifier       = (*session)(nil)
+	_ raidstorage.Truncater      = (*session)(nil)
+	_ raidstorage.Flusher        = (*session)(nil)
+	_ raidstorage.Sizer          = (*session)(nil)
+	_ raidstorage.RoomTeller     = (*session)(nil)
+	_ raidstorage.Remote         = (*session)(nil)
+	_ raidstorage.Mender         = (*session)(nil)
+	_ raidstorage.Prover         = (*session)(nil)
+	_ raidstorage.Python2Holder  = (*session)(nil)
+	_ raidstorage.LoadStarter    = (*loadStarterSession)(nil)
 )
 
 // Supports implements raidstorage.Wrapper: it is what the member can do.
-func (v *view) Supports(capability reflect.Type) bool {
+func (v *session) Supports(capability reflect.Type) bool {
 	return raidstorage.Supports(v.storage, capability)
 }
 
-// asks is ask for an optional interface of the member.
-func asks[C, T any](ctx context.Context, v *view, call func(context.Context, C) (T, error)) (T, error) {
-	return ask(ctx, v, func(ctx context.Context) (answer T, err error) {
+// readAs is ask for an optional interface of the member.
+func readAs[C, T any](ctx context.Context, v *session, call func(context.Context, C) (T, error)) (T, error) {
+	return read(ctx, v, func(ctx context.Context) (answer T, err error) {
 		c, err := raidstorage.Can[C](v.storage)
 		if err == nil {
 			answer, err = call(ctx, c)
@@ -49,9 +49,9 @@ func asks[C, T any](ctx context.Context, v *view, call func(context.Context, C) 
 	})
 }
 
-// changes is change for an optional interface of the member.
-func changes[C, T any](ctx context.Context, v *view, call func(context.Context, C) (T, error)) (T, error) {
-	return change(ctx, v, func(ctx context.Context) (answer T, err error) {
+// writeAs is change for an optional interface of the member.
+func writeAs[C, T any](ctx context.Context, v *session, call func(context.Context, C) (T, error)) (T, error) {
+	return write(ctx, v, func(ctx context.Context) (answer T, err error) {
 		c, err := raidstorage.Can[C](v.storage)
 		if err == nil {
 			answer, err = call(ctx, c)
@@ -64,23 +64,23 @@ func changes[C, T any](ctx context.Context, v *view, call func(context.Context, 
 type nothing = struct{}
 
 // UndoLog implements raidstorage.Undoer.
-func (v *view) UndoLog(ctx context.Context, skip, limit int, match func(raidstorage.TxnInfo) bool) ([]raidstorage.TxnInfo, error) {
-	return asks(ctx, v, func(ctx context.Context, u raidstorage.Undoer) ([]raidstorage.TxnInfo, error) {
+func (v *session) UndoLog(ctx context.Context, skip, limit int, match func(raidstorage.TxnInfo) bool) ([]raidstorage.TxnInfo, error) {
+	return readAs(ctx, v, func(ctx context.Context, u raidstorage.Undoer) ([]raidstorage.TxnInfo, error) {
 		return u.UndoLog(ctx, skip, limit, match)
 	})
 }
 
 // History implements raidstorage.Historian.
-func (v *view) History(ctx context.Context, oid raidstorage.OID, limit int) ([]raidstorage.TxnInfo, error) {
-	return asks(ctx, v, func(ctx context.Context, h raidstorage.Historian) ([]raidstorage.TxnInfo, error) {
+func (v *session) History(ctx context.Context, oid raidstorage.OID, limit int) ([]raidstorage.TxnInfo, error) {
+	return readAs(ctx, v, func(ctx context.Context, h raidstorage.Historian) ([]raidstorage.TxnInfo, error) {
 		return h.History(ctx, oid, limit)
 	})
 }
 
 // OpenBlob implements raidstorage.BlobLoader. The blob is read under ctx, also when the view has
 // ended: it does not change.
-func (v *view) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) (io.ReadCloser, error) {
-	if err := v.refusal(); err != nil {
+func (v *session) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) (io.ReadCloser, error) {
+	if err := v.revoked(); err != nil {
 		return nil, err
 	}
 	b, err := raidstorage.Can[raidstorage.BlobLoader](v.storage)
@@ -88,19 +88,19 @@ func (v *view) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raidsto
 		return nil, err
 	}
 	blob, err := b.OpenBlob(ctx, oid, serial)
-	return blob, v.explain(ctx, err)
+	return blob, v.checkError(ctx, err)
 }
 
 // TakeBlobs implements raidstorage.BlobTaker. What was taken ends with the view.
-func (v *view) TakeBlobs(ctx context.Context, blobs []raidstorage.NewBlob) ([]raidstorage.TakenBlob, error) {
-	all, err := asks(ctx, v, func(ctx context.Context, t raidstorage.BlobTaker) ([]raidstorage.TakenBlob, error) {
+func (v *session) TakeBlobs(ctx context.Context, blobs []raidstorage.NewBlob) ([]raidstorage.TakenBlob, error) {
+	all, err := readAs(ctx, v, func(ctx context.Context, t raidstorage.BlobTaker) ([]raidstorage.TakenBlob, error) {
 		return t.TakeBlobs(ctx, blobs)
 	})
 	for i, taken := range all {
 		if taken == nil {
 			continue
 		}
-		done, held := v.hold(func(context.Context) error {
+		done, held := v.track(func(context.Context) error {
 			taken.Release()
 			return nil
 		})
@@ -108,7 +108,7 @@ func (v *view) TakeBlobs(ctx context.Context, blobs []raidstorage.NewBlob) ([]ra
 			all[i] = &takenBlob{taken, done}
 		} else {
 			taken.Release()
-			all[i], err = nil, v.refusal()
+			all[i], err = nil, v.revoked()
 		}
 	}
 	return all, err
@@ -117,14 +117,14 @@ func (v *view) TakeBlobs(ctx context.Context, blobs []raidstorage.NewBlob) ([]ra
 // takenBlob is a blob that a view has taken.
 type takenBlob struct {
 	raidstorage.TakenBlob
-	done func(context.Context) error
+	release func(context.Context) error
 }
 
 // Release implements raidstorage.TakenBlob.
-func (b *takenBlob) Release() { _ = b.done(context.Background()) }
+func (b *takenBlob) Release() { _ = b.release(context.Background()) }
 
 // BlobPlace implements raidstorage.BlobsBeside.
-func (v *view) BlobPlace() (p raidstorage.BlobPlace) {
+func (v *session) BlobPlace() (p raidstorage.BlobPlace) {
 	if b, err := raidstorage.Can[raidstorage.BlobsBeside](v.storage); err == nil {
 		p = b.BlobPlace()
 	}
@@ -132,8 +132,8 @@ func (v *view) BlobPlace() (p raidstorage.BlobPlace) {
 }
 
 // CurrentRecords implements raidstorage.RecordIterator.
-func (v *view) CurrentRecords(ctx context.Context, from raidstorage.OID) iter.Seq2[raidstorage.Record, error] {
-	return sequence(ctx, v, func(ctx context.Context) iter.Seq2[raidstorage.Record, error] {
+func (v *session) CurrentRecords(ctx context.Context, from raidstorage.OID) iter.Seq2[raidstorage.Record, error] {
+	return iterate(ctx, v, func(ctx context.Context) iter.Seq2[raidstorage.Record, error] {
 		r, err := raidstorage.Can[raidstorage.RecordIterator](v.storage)
 		if err != nil {
 			return func(yield func(raidstorage.Record, error) bool) { yield(raidstorage.Record{}, err) }
@@ -144,17 +144,17 @@ func (v *view) CurrentRecords(ctx context.Context, from raidstorage.OID) iter.Se
 
 // Subscribe implements raidstorage.Notifier. What the leaders before have committed is not told:
 // it had ended when the view began.
-func (v *view) Subscribe(notify func(raidstorage.Invalidation)) (cancel func()) {
+func (v *session) Subscribe(notify func(raidstorage.Invalidation)) (cancel func()) {
 	n, err := raidstorage.Can[raidstorage.Notifier](v.storage)
 	if err != nil {
 		return func() {}
 	}
 	unsubscribe := n.Subscribe(func(inv raidstorage.Invalidation) {
-		if v.refusal() == nil {
+		if v.revoked() == nil {
 			notify(inv)
 		}
 	})
-	done, held := v.hold(func(context.Context) error {
+	done, held := v.track(func(context.Context) error {
 		unsubscribe()
 		return nil
 	})
@@ -166,24 +166,24 @@ func (v *view) Subscribe(notify func(raidstorage.Invalidation)) (cancel func()) 
 }
 
 // TruncateAfter implements raidstorage.Truncater.
-func (v *view) TruncateAfter(ctx context.Context, tid, last raidstorage.TID) error {
-	_, err := changes(ctx, v, func(ctx context.Context, t raidstorage.Truncater) (nothing, error) {
+func (v *session) TruncateAfter(ctx context.Context, tid, last raidstorage.TID) error {
+	_, err := writeAs(ctx, v, func(ctx context.Context, t raidstorage.Truncater) (nothing, error) {
 		return nothing{}, t.TruncateAfter(ctx, tid, last)
 	})
 	return err
 }
 
 // Flush implements raidstorage.Flusher.
-func (v *view) Flush(ctx context.Context) error {
-	_, err := changes(ctx, v, func(ctx context.Context, f raidstorage.Flusher) (nothing, error) {
+func (v *session) Flush(ctx context.Context) error {
+	_, err := writeAs(ctx, v, func(ctx context.Context, f raidstorage.Flusher) (nothing, error) {
 		return nothing{}, f.Flush(ctx)
 	})
 	return err
 }
 
 // Size implements raidstorage.Sizer.
-func (v *view) Size(ctx context.Context) (objects, bytes int64, err error) {
-	size, err := asks(ctx, v, func(ctx context.Context, s raidstorage.Sizer) ([2]int64, error) {
+func (v *session) Size(ctx context.Context) (objects, bytes int64, err error) {
+	size, err := readAs(ctx, v, func(ctx context.Context, s raidstorage.Sizer) ([2]int64, error) {
 		objects, bytes, err := s.Size(ctx)
 		return [2]int64{objects, bytes}, err
 	})
@@ -191,22 +191,22 @@ func (v *view) Size(ctx context.Context) (objects, bytes int64, err error) {
 }
 
 // Room implements raidstorage.RoomTeller.
-func (v *view) Room(ctx context.Context, countBlobs bool) (raidstorage.Room, error) {
-	return asks(ctx, v, func(ctx context.Context, r raidstorage.RoomTeller) (raidstorage.Room, error) {
+func (v *session) Room(ctx context.Context, countBlobs bool) (raidstorage.Room, error) {
+	return readAs(ctx, v, func(ctx context.Context, r raidstorage.RoomTeller) (raidstorage.Room, error) {
 		return r.Room(ctx, countBlobs)
 	})
 }
 
 // Check implements raidstorage.Checker.
-func (v *view) Check(ctx context.Context) error {
-	_, err := asks(ctx, v, func(ctx context.Context, c raidstorage.Checker) (nothing, error) {
+func (v *session) Check(ctx context.Context) error {
+	_, err := readAs(ctx, v, func(ctx context.Context, c raidstorage.Checker) (nothing, error) {
 		return nothing{}, c.Check(ctx)
 	})
 	return err
 }
 
 // Server implements raidstorage.Remote.
-func (v *view) Server() string {
+func (v *session) Server() string {
 	if r, err := raidstorage.Can[raidstorage.Remote](v.storage); err == nil {
 		return r.Server()
 	}
@@ -214,7 +214,7 @@ func (v *view) Server() string {
 }
 
 // Heard implements raidstorage.Remote.
-func (v *view) Heard() time.Time {
+func (v *session) Heard() time.Time {
 	if r, err := raidstorage.Can[raidstorage.Remote](v.storage); err == nil {
 		return r.Heard()
 	}
@@ -222,10 +222,10 @@ func (v *view) Heard() time.Time {
 }
 
 // Python2 implements raidstorage.Python2Holder.
-func (v *view) Python2() bool { return raidstorage.HoldsPython2(v.storage) }
+func (v *session) Python2() bool { return raidstorage.HoldsPython2(v.storage) }
 
 // RefersTo implements raidstorage.Referrer.
-func (v *view) RefersTo(data []byte) ([]raidstorage.OID, error) {
+func (v *session) RefersTo(data []byte) ([]raidstorage.OID, error) {
 	r, err := raidstorage.Can[raidstorage.Referrer](v.storage)
 	if err != nil {
 		return nil, err
@@ -234,7 +234,7 @@ func (v *view) RefersTo(data []byte) ([]raidstorage.OID, error) {
 }
 
 // CheckRecord implements raidstorage.Mender.
-func (v *view) CheckRecord(data []byte) (whole bool, err error) {
+func (v *session) CheckRecord(data []byte) (whole bool, err error) {
 	m, err := raidstorage.Can[raidstorage.Mender](v.storage)
 	if err != nil {
 		return false, err
@@ -243,100 +243,100 @@ func (v *view) CheckRecord(data []byte) (whole bool, err error) {
 }
 
 // MendRecord implements raidstorage.Mender.
-func (v *view) MendRecord(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID, damaged, good []byte) (kept string, err error) {
-	return changes(ctx, v, func(ctx context.Context, m raidstorage.Mender) (string, error) {
+func (v *session) MendRecord(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID, damaged, good []byte) (kept string, err error) {
+	return writeAs(ctx, v, func(ctx context.Context, m raidstorage.Mender) (string, error) {
 		return m.MendRecord(ctx, oid, tid, damaged, good)
 	})
 }
 
 // Prove implements raidstorage.Prover. A storage that is none has no checksums.
-func (v *view) Prove(ctx context.Context, tid raidstorage.TID, with *raidstorage.Record) (raidstorage.Proof, error) {
+func (v *session) Prove(ctx context.Context, tid raidstorage.TID, with *raidstorage.Record) (raidstorage.Proof, error) {
 	if _, err := raidstorage.Can[raidstorage.Prover](v.storage); err != nil {
 		return raidstorage.ProofNone, nil
 	}
-	return asks(ctx, v, func(ctx context.Context, p raidstorage.Prover) (raidstorage.Proof, error) {
+	return readAs(ctx, v, func(ctx context.Context, p raidstorage.Prover) (raidstorage.Proof, error) {
 		return p.Prove(ctx, tid, with)
 	})
 }
 
 // BlobStamp implements raidstorage.Mender.
-func (v *view) BlobStamp(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID) (string, error) {
-	return asks(ctx, v, func(ctx context.Context, m raidstorage.Mender) (string, error) { return m.BlobStamp(ctx, oid, tid) })
+func (v *session) BlobStamp(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID) (string, error) {
+	return readAs(ctx, v, func(ctx context.Context, m raidstorage.Mender) (string, error) { return m.BlobStamp(ctx, oid, tid) })
 }
 
 // StageBlob implements raidstorage.Mender.
-func (v *view) StageBlob(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID, good raidstorage.BlobSum, blob io.Reader) (raidstorage.BlobMend, error) {
-	staged, err := asks(ctx, v, func(ctx context.Context, m raidstorage.Mender) (raidstorage.BlobMend, error) {
+func (v *session) StageBlob(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID, good raidstorage.BlobSum, blob io.Reader) (raidstorage.BlobMend, error) {
+	staged, err := readAs(ctx, v, func(ctx context.Context, m raidstorage.Mender) (raidstorage.BlobMend, error) {
 		return m.StageBlob(ctx, oid, tid, good, blob)
 	})
 	if err != nil {
 		return nil, err
 	}
-	done, held := v.hold(func(context.Context) error {
+	done, held := v.track(func(context.Context) error {
 		staged.Discard()
 		return nil
 	})
 	if !held {
 		staged.Discard()
-		return nil, v.refusal()
+		return nil, v.revoked()
 	}
-	return &blobMend{v, staged, done}, nil
+	return &blobRepair{v, staged, done}, nil
 }
 
-// blobMend is a copy of a blob that a view has staged.
-type blobMend struct {
-	v     *view
-	inner raidstorage.BlobMend
-	done  func(context.Context) error
+// blobRepair is a copy of a blob that a view has staged.
+type blobRepair struct {
+	session *session
+	inner   raidstorage.BlobMend
+	discard func(context.Context) error
 }
 
 // Place implements raidstorage.BlobMend.
-func (m *blobMend) Place(ctx context.Context, damaged string) (kept string, err error) {
-	return change(ctx, m.v, func(ctx context.Context) (string, error) { return m.inner.Place(ctx, damaged) })
+func (m *blobRepair) Place(ctx context.Context, damaged string) (kept string, err error) {
+	return write(ctx, m.session, func(ctx context.Context) (string, error) { return m.inner.Place(ctx, damaged) })
 }
 
 // Discard implements raidstorage.BlobMend.
-func (m *blobMend) Discard() { _ = m.done(context.Background()) }
+func (m *blobRepair) Discard() { _ = m.discard(context.Background()) }
 
-// startingView is the view of a member that starts loads.
-type startingView struct {
-	*view
+// loadStarterSession is the view of a member that starts loads.
+type loadStarterSession struct {
+	*session
 	starter raidstorage.LoadStarter
 }
 
 // StartLoad implements raidstorage.LoadStarter. A load that was started is answered also when
 // the view has ended.
-func (v *startingView) StartLoad(oid raidstorage.OID, before raidstorage.TID, to raidstorage.LoadAnswer) (raidstorage.LoadSender, bool) {
-	if v.refusal() != nil {
+func (v *loadStarterSession) StartLoad(oid raidstorage.OID, before raidstorage.TID, to raidstorage.LoadAnswer) (raidstorage.LoadSender, bool) {
+	if v.revoked() != nil {
 		return nil, false
 	}
 	return v.starter.StartLoad(oid, before, to)
 }
 
 var (
-	_ raidstorage.KeptFinder    = (*view)(nil)
-	_ raidstorage.StagedPacker  = (*view)(nil)
-	_ raidstorage.PackEstimator = (*view)(nil)
+	_ raidstorage.KeptFinder    = (*session)(nil)
+	_ raidstorage.StagedPacker  = (*session)(nil)
+	_ raidstorage.PackEstimator = (*session)(nil)
 )
 
 // Pack implements raidstorage.Packer. If the view ends the pack does, unless it switches files.
-func (v *view) Pack(ctx context.Context, opts raidstorage.PackOptions) error {
-	_, err := changes(ctx, v, func(ctx context.Context, p raidstorage.Packer) (nothing, error) {
+func (v *session) Pack(ctx context.Context, opts raidstorage.PackOptions) error {
+	_, err := writeAs(ctx, v, func(ctx context.Context, p raidstorage.Packer) (nothing, error) {
 		return nothing{}, p.Pack(ctx, opts)
 	})
 	return err
 }
 
 // FindGarbage implements raidstorage.GarbageFinder.
-func (v *view) FindGarbage(ctx context.Context, through raidstorage.TID, decide func(context.Context) error) ([]raidstorage.OID, error) {
-	return asks(ctx, v, func(ctx context.Context, g raidstorage.GarbageFinder) ([]raidstorage.OID, error) {
+func (v *session) FindGarbage(ctx context.Context, through raidstorage.TID, decide func(context.Context) error) ([]raidstorage.OID, error) {
+	return readAs(ctx, v, func(ctx context.Context, g raidstorage.GarbageFinder) ([]raidstorage.OID, error) {
 		return g.FindGarbage(ctx, through, decide)
 	})
 }
 
 // FindKept implements raidstorage.KeptFinder.
-func (v *view) FindKept(ctx context.Context, through raidstorage.TID, decide func(context.Context) error) (garbage, kept []raidstorage.OID, err error) {
-	found, err := asks(ctx, v, func(ctx context.Context, k raidstorage.KeptFinder) (found [2][]raidstorage.OID, err error) {
+func (v *session) FindKept(ctx context.Context, through raidstorage.TID, decide func(context.Context) error) (garbage, kept []raidstorage.OID, err error) {
+	found, err := readAs(ctx, v, func(ctx context.Context, k raidstorage.KeptFinder) (found [2][]raidstorage.OID, err error) {
 		found[0], found[1], err = k.FindKept(ctx, through, decide)
 		return found, err
 	})
@@ -344,50 +344,50 @@ func (v *view) FindKept(ctx context.Context, through raidstorage.TID, decide fun
 }
 
 // EstimatePack implements raidstorage.PackEstimator.
-func (v *view) EstimatePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.PackEstimate, error) {
-	return asks(ctx, v, func(ctx context.Context, p raidstorage.PackEstimator) (raidstorage.PackEstimate, error) {
+func (v *session) EstimatePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.PackEstimate, error) {
+	return readAs(ctx, v, func(ctx context.Context, p raidstorage.PackEstimator) (raidstorage.PackEstimate, error) {
 		return p.EstimatePack(ctx, opts)
 	})
 }
 
 // StagePack implements raidstorage.StagedPacker. What is staged ends with the view.
-func (v *view) StagePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.StagedPack, error) {
-	inner, err := asks(ctx, v, func(ctx context.Context, p raidstorage.StagedPacker) (raidstorage.StagedPack, error) {
+func (v *session) StagePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.StagedPack, error) {
+	inner, err := readAs(ctx, v, func(ctx context.Context, p raidstorage.StagedPacker) (raidstorage.StagedPack, error) {
 		return p.StagePack(ctx, opts)
 	})
 	if err != nil {
 		return nil, err
 	}
-	end, held := v.hold(inner.End)
+	end, held := v.track(inner.End)
 	if !held {
 		_ = inner.End(context.WithoutCancel(ctx)) // nothing has changed
-		return nil, v.refusal()
+		return nil, v.revoked()
 	}
 	return &stagedPack{v, inner, end}, nil
 }
 
 // stagedPack is a staged pack of a view.
 type stagedPack struct {
-	v     *view
-	inner raidstorage.StagedPack
-	end   func(context.Context) error
+	session *session
+	inner   raidstorage.StagedPack
+	end     func(context.Context) error
 }
 
 // Relinked implements raidstorage.StagedPack. It changes nothing, but is to be over before the
 // pack ends.
 func (s *stagedPack) Relinked(ctx context.Context, after raidstorage.TID, decide func(context.Context) error) ([]raidstorage.OID, error) {
-	return change(ctx, s.v, func(ctx context.Context) ([]raidstorage.OID, error) { return s.inner.Relinked(ctx, after, decide) })
+	return write(ctx, s.session, func(ctx context.Context) ([]raidstorage.OID, error) { return s.inner.Relinked(ctx, after, decide) })
 }
 
 // CatchUp implements raidstorage.StagedPack.
 func (s *stagedPack) CatchUp(ctx context.Context) error {
-	_, err := change(ctx, s.v, func(ctx context.Context) (nothing, error) { return nothing{}, s.inner.CatchUp(ctx) })
+	_, err := write(ctx, s.session, func(ctx context.Context) (nothing, error) { return nothing{}, s.inner.CatchUp(ctx) })
 	return err
 }
 
 // Switch implements raidstorage.StagedPack.
 func (s *stagedPack) Switch(ctx context.Context) error {
-	_, err := change(ctx, s.v, func(ctx context.Context) (nothing, error) { return nothing{}, s.inner.Switch(ctx) })
+	_, err := write(ctx, s.session, func(ctx context.Context) (nothing, error) { return nothing{}, s.inner.Switch(ctx) })
 	return err
 }
 
@@ -395,22 +395,22 @@ func (s *stagedPack) Switch(ctx context.Context) error {
 func (s *stagedPack) End(ctx context.Context) error { return s.end(ctx) }
 
 // Foretell implements raidstorage.Foreteller.
-func (v *view) Foretell(voter raidstorage.Storage, plans []raidstorage.Plan, size int64) bool {
-	return voter == raidstorage.Storage(v) && v.foretells(plans, size)
+func (v *session) Foretell(voter raidstorage.Storage, plans []raidstorage.Plan, size int64) bool {
+	return voter == raidstorage.Storage(v) && v.prevalidate(plans, size)
 }
 
 // Foretell implements raidstorage.Foreteller.
-func (v *startingView) Foretell(voter raidstorage.Storage, plans []raidstorage.Plan, size int64) bool {
-	return voter == raidstorage.Storage(v) && v.foretells(plans, size)
+func (v *loadStarterSession) Foretell(voter raidstorage.Storage, plans []raidstorage.Plan, size int64) bool {
+	return voter == raidstorage.Storage(v) && v.prevalidate(plans, size)
 }
 
-func (v *view) foretells(plans []raidstorage.Plan, size int64) bool {
+func (v *session) prevalidate(plans []raidstorage.Plan, size int64) bool {
 	f, ok := v.storage.(raidstorage.Foreteller)
-	return ok && v.refusal() == nil && f.Foretell(v.storage, plans, size)
+	return ok && v.revoked() == nil && f.Foretell(v.storage, plans, size)
 }
 
 // Packs implements raidstorage.Foreteller.
-func (v *view) Packs() uint64 {
+func (v *session) Packs() uint64 {
 	if f, ok := v.storage.(raidstorage.Foreteller); ok {
 		return f.Packs()
 	}

@@ -15,13 +15,13 @@ import (
 // would finish a transaction without the one that it is based on (L1). ZEO's protocol does not
 // tell him. So a view that is lent so refuses a vote that follows anything else.
 
-// overlapWord is what a host adds when it lends a member so.
-const overlapWord = "FinishStarter"
+// capPipelining is what a host adds when it lends a member so.
+const capPipelining = "FinishStarter"
 
-// overlap has the view refuse votes that do not follow the last finish, if commits can overlap:
+// enablePipelining has the view refuse votes that do not follow the last finish, if commits can overlap:
 // the member's transactions can be started to finish, and nobody else commits to it, as far as it
 // knows.
-func (v *view) overlap(ctx context.Context) error {
+func (v *session) enablePipelining(ctx context.Context) error {
 	if v.Supports(reflect.TypeFor[raidstorage.Notifier]()) {
 		return nil
 	}
@@ -32,20 +32,20 @@ func (v *view) overlap(ctx context.Context) error {
 		}
 		return err
 	}
-	_, v.overlaps = txn.(raidstorage.FinishStarter)
+	_, v.pipelined = txn.(raidstorage.FinishStarter)
 	return txn.Abort(ctx)
 }
 
-// finishing notes that a transaction, which has the commit lock, is going to finish.
-func (v *view) finishing(t *txn) {
-	if t.known {
-		v.finished.Store(uint64(t.tid))
+// noteFinish notes that a transaction, which has the commit lock, is going to finish.
+func (v *session) noteFinish(t *txn) {
+	if t.registered {
+		v.lastFinish.Store(uint64(t.tid))
 	}
 }
 
-// follows returns why a vote is refused, nil if it is not.
-func (v *view) follows(vote raidstorage.Vote) error {
-	if before := raidstorage.TID(v.finished.Load()); v.overlaps && before != 0 && vote.Last != before {
+// checkPredecessor returns why a vote is refused, nil if it is not.
+func (v *session) checkPredecessor(vote raidstorage.Vote) error {
+	if before := raidstorage.TID(v.lastFinish.Load()); v.pipelined && before != 0 && vote.Last != before {
 		return fmt.Errorf("vote refused: the last transaction is %v, but the preceding finish was for %v", vote.Last, before)
 	}
 	return nil

@@ -39,15 +39,15 @@ func TestAViewHasAllThatAMemberMayHave(t *testing.T) {
 	)
 	type whole struct {
 		*txn
-		undoing
-		blobbing
-		starting
-		sending
+		undoTxn
+		blobTxn
+		finishStarter
+		finishSender
 	}
 	others := []string{"LoadSender", "LoadAnswer", "StagedPack", "BlobMend", "TakenBlob"} // what no storage is
 	for _, name := range interfacesOf(t, "../storage") {
 		if typ := storages[name]; typ != nil {
-			if !reflect.TypeFor[*startingView]().Implements(typ) {
+			if !reflect.TypeFor[*loadStarterSession]().Implements(typ) {
 				t.Errorf("a view is no %s", name)
 			}
 		} else if typ := txns[name]; typ != nil {

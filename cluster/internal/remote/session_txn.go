@@ -14,15 +14,15 @@ import (
 // it, whose end aborts it, or waits for its finish: between two calls by itself, else it leaves
 // that to the caller's goroutine, which does it when its call has returned.
 type txn struct {
-	v     *view
-	inner raidstorage.Txn
-	known bool            // to the view, since the first vote; the caller's own
-	vote  bounded         // the context of the vote
-	tid   raidstorage.TID // 0: not known yet
+	session    *session
+	inner      raidstorage.Txn
+	registered bool            // to the view, since the first vote; the caller's own
+	voteCtx    callContext     // the context of the vote
+	tid        raidstorage.TID // 0: not known yet
 
-	mu   sync.Mutex // guards the fields below, and is not held across calls of inner
-	busy int        // calls under way
-	lost bool       // the view has ended, and so does the transaction
+	mu      sync.Mutex // guards the fields below, and is not held across calls of inner
+	busy    int        // calls under way
+	revoked bool       // the view has ended, and so does the transaction
 	// wait is that of a finish which was started, until somebody waits. err is what came of it if
 	// that was the view's end; it is set before the view is settled.
 	wait func(context.Context) error
@@ -31,99 +31,99 @@ type txn struct {
 
 // These add what only some transactions can do: mirrors and servers look at their types.
 type (
-	undoing  struct{ t *txn }
-	blobbing struct{ t *txn }
-	starting struct{ t *txn }
-	sending  struct{ t *txn }
+	undoTxn       struct{ t *txn }
+	blobTxn       struct{ t *txn }
+	finishStarter struct{ t *txn }
+	finishSender  struct{ t *txn }
 )
 
 // Begin implements raidstorage.Storage.
-func (v *view) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
-	if err := v.refusal(); err != nil {
+func (v *session) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
+	if err := v.revoked(); err != nil {
 		return nil, err
 	}
 	if meta.Deferred {
 		v.deferred.Store(true)
 	}
-	meta.Python2, meta.Foretold = meta.Python2 || v.python2, meta.Foretold || v.foretold
+	meta.Python2, meta.Foretold = meta.Python2 || v.python2, meta.Foretold || v.prevalidated
 	inner, err := v.storage.Begin(ctx, meta)
 	if err != nil {
-		return nil, v.explain(ctx, err)
+		return nil, v.checkError(ctx, err)
 	}
-	return (&txn{v: v, inner: inner, tid: meta.TID}).whole(), nil
+	return (&txn{session: v, inner: inner, tid: meta.TID}).withCapabilities(), nil
 }
 
-// whole returns t with all that the member's transaction can do.
-func (t *txn) whole() raidstorage.Txn {
+// withCapabilities returns t with all that the member's transaction can do.
+func (t *txn) withCapabilities() raidstorage.Txn {
 	_, undo := t.inner.(raidstorage.UndoTxn)
 	_, blob := t.inner.(raidstorage.BlobTxn)
 	_, start := t.inner.(raidstorage.FinishStarter)
 	_, send := t.inner.(raidstorage.FinishSender)
-	u, b, st, se := undoing{t}, blobbing{t}, starting{t}, sending{t}
+	u, b, st, se := undoTxn{t}, blobTxn{t}, finishStarter{t}, finishSender{t}
 	switch {
 	case start && undo && blob:
 		return struct {
 			*txn
-			undoing
-			blobbing
-			starting
+			undoTxn
+			blobTxn
+			finishStarter
 		}{t, u, b, st}
 	case start && undo:
 		return struct {
 			*txn
-			undoing
-			starting
+			undoTxn
+			finishStarter
 		}{t, u, st}
 	case start && blob:
 		return struct {
 			*txn
-			blobbing
-			starting
+			blobTxn
+			finishStarter
 		}{t, b, st}
 	case start:
 		return struct {
 			*txn
-			starting
+			finishStarter
 		}{t, st}
 	case send && undo && blob:
 		return struct {
 			*txn
-			undoing
-			blobbing
-			sending
+			undoTxn
+			blobTxn
+			finishSender
 		}{t, u, b, se}
 	case send && undo:
 		return struct {
 			*txn
-			undoing
-			sending
+			undoTxn
+			finishSender
 		}{t, u, se}
 	case send && blob:
 		return struct {
 			*txn
-			blobbing
-			sending
+			blobTxn
+			finishSender
 		}{t, b, se}
 	case send:
 		return struct {
 			*txn
-			sending
+			finishSender
 		}{t, se}
 	case undo && blob:
 		return struct {
 			*txn
-			undoing
-			blobbing
+			undoTxn
+			blobTxn
 		}{t, u, b}
 	case undo:
 		return struct {
 			*txn
-			undoing
+			undoTxn
 		}{t, u}
 	case blob:
 		return struct {
 			*txn
-			blobbing
+			blobTxn
 		}{t, b}
 	}
 	return t
@@ -135,7 +135,7 @@ func (t *txn) stage(ctx context.Context, call func() error) error {
 		return err
 	}
 	defer t.leave(false)
-	return t.v.explain(ctx, call())
+	return t.session.checkError(ctx, call())
 }
 
 // Store implements raidstorage.Txn.
@@ -159,24 +159,24 @@ func (t *txn) Restore(ctx context.Context, rec raidstorage.Record) error {
 }
 
 // Undo implements raidstorage.UndoTxn.
-func (u undoing) Undo(ctx context.Context, tid raidstorage.TID) error {
+func (u undoTxn) Undo(ctx context.Context, tid raidstorage.TID) error {
 	return u.t.stage(ctx, func() error { return raidstorage.Undo(ctx, u.t.inner, tid) })
 }
 
 // StoreBlob implements raidstorage.BlobTxn.
-func (b blobbing) StoreBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID, data []byte, blob io.Reader) error {
+func (b blobTxn) StoreBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID, data []byte, blob io.Reader) error {
 	return b.t.stage(ctx, func() error { return raidstorage.StoreBlob(ctx, b.t.inner, oid, serial, data, blob) })
 }
 
 // enter begins a call, unless the view has ended.
 func (t *txn) enter() error {
-	if err := t.v.refusal(); err != nil || !t.known {
+	if err := t.session.revoked(); err != nil || !t.registered {
 		return err
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.lost {
-		return t.v.refusal()
+	if t.revoked {
+		return t.session.revoked()
 	}
 	t.busy++
 	return nil
@@ -184,15 +184,15 @@ func (t *txn) enter() error {
 
 // leave ends a call. over says that the transaction can have no effect any more but those it had.
 func (t *txn) leave(over bool) {
-	if !t.known {
+	if !t.registered {
 		return
 	}
 	t.mu.Lock()
 	t.busy--
-	last := t.lost && t.busy == 0
+	last := t.revoked && t.busy == 0
 	t.mu.Unlock()
 	if over {
-		t.v.discharge(t)
+		t.session.unregister(t)
 	} else if last {
 		t.conclude()
 	}
@@ -201,7 +201,7 @@ func (t *txn) leave(over bool) {
 // settle follows the end of the view.
 func (t *txn) settle() {
 	t.mu.Lock()
-	t.lost = true
+	t.revoked = true
 	idle := t.busy == 0
 	t.mu.Unlock()
 	if idle {
@@ -214,40 +214,40 @@ func (t *txn) conclude() {
 	if t.wait == nil { // nobody changes it any more
 		_ = t.inner.Abort(context.Background()) // without effect if it has finished
 	} else if t.err = t.wait(context.Background()); t.err != nil {
-		t.v.failed.Store(true)
+		t.session.failed.Store(true)
 	}
-	t.v.discharge(t)
+	t.session.unregister(t)
 }
 
-// enlist has the view's end see to t, unless it has come.
-func (v *view) enlist(t *txn) error {
+// register has the view's end see to t, unless it has come.
+func (v *session) register(t *txn) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if err := v.refusal(); err != nil {
+	if err := v.revoked(); err != nil {
 		return err
 	}
 	if v.draining.Load() {
 		return raidstorage.ErrClosed
 	}
-	v.changed = true
-	v.begun.Add(1)
-	v.enlisted[t] = struct{}{}
+	v.modified = true
+	v.writes.Add(1)
+	v.txns[t] = struct{}{}
 	return nil
 }
 
-// discharge follows the end of t.
-func (v *view) discharge(t *txn) {
+// unregister follows the end of t.
+func (v *session) unregister(t *txn) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if _, ok := v.enlisted[t]; ok {
-		delete(v.enlisted, t)
-		v.begun.Done()
+	if _, ok := v.txns[t]; ok {
+		delete(v.txns, t)
+		v.writes.Done()
 	}
 }
 
 // Vote implements raidstorage.Txn.
 func (t *txn) Vote(ctx context.Context) (raidstorage.Vote, error) {
-	if t.known { // the member refuses it, and keeps what there is
+	if t.registered { // the member refuses it, and keeps what there is
 		if err := t.enter(); err != nil {
 			return raidstorage.Vote{}, err
 		}
@@ -255,25 +255,25 @@ func (t *txn) Vote(ctx context.Context) (raidstorage.Vote, error) {
 		return t.inner.Vote(ctx)
 	}
 	t.busy = 1
-	if err := t.v.enlist(t); err != nil {
+	if err := t.session.register(t); err != nil {
 		_ = t.inner.Abort(context.WithoutCancel(ctx)) // it gives back what was staged
 		return raidstorage.Vote{}, err
 	}
-	t.known = true
-	t.vote.Context, t.vote.v = ctx, t.v
-	defer t.vote.end()
-	vote, err := t.inner.Vote(&t.vote)
+	t.registered = true
+	t.voteCtx.Context, t.voteCtx.session = ctx, t.session
+	defer t.voteCtx.end()
+	vote, err := t.inner.Vote(&t.voteCtx)
 	if err == nil {
 		t.tid = cmp.Or(vote.TID, t.tid)
-		if err = t.v.follows(vote); err != nil {
+		if err = t.session.checkPredecessor(vote); err != nil {
 			err = errors.Join(err, t.inner.Abort(context.WithoutCancel(ctx)))
 		}
 	}
 	t.leave(err != nil)
 	if err == nil {
-		return vote, t.v.refusal() // if the view has ended, so will the transaction
+		return vote, t.session.revoked() // if the view has ended, so will the transaction
 	}
-	return vote, t.v.explain(ctx, err)
+	return vote, t.session.checkError(ctx, err)
 }
 
 // Finish implements raidstorage.Txn. The end of the view waits for it.
@@ -281,7 +281,7 @@ func (t *txn) Finish(ctx context.Context) (raidstorage.TID, error) {
 	if err := t.enter(); err != nil {
 		return 0, err
 	}
-	t.v.finishing(t)
+	t.session.noteFinish(t)
 	tid, err := t.inner.Finish(ctx)
 	t.leave(t.finished(err))
 	return tid, err
@@ -293,27 +293,27 @@ func (t *txn) finished(err error) bool {
 		return false
 	}
 	if err != nil {
-		t.v.failed.Store(true) // it may still be on its way to the disk: closing the member waits for it
+		t.session.failed.Store(true) // it may still be on its way to the disk: closing the member waits for it
 	}
 	return true
 }
 
 // StartFinish implements raidstorage.FinishStarter.
-func (s starting) StartFinish(ctx context.Context) (func(context.Context) error, error) {
-	return s.t.begin(ctx, s.t.inner.(raidstorage.FinishStarter).StartFinish)
+func (s finishStarter) StartFinish(ctx context.Context) (func(context.Context) error, error) {
+	return s.t.startFinish(ctx, s.t.inner.(raidstorage.FinishStarter).StartFinish)
 }
 
 // SendFinish implements raidstorage.FinishSender.
-func (s sending) SendFinish(ctx context.Context) (func(context.Context) error, error) {
-	return s.t.begin(ctx, s.t.inner.(raidstorage.FinishSender).SendFinish)
+func (s finishSender) SendFinish(ctx context.Context) (func(context.Context) error, error) {
+	return s.t.startFinish(ctx, s.t.inner.(raidstorage.FinishSender).SendFinish)
 }
 
-// begin begins a finish that is waited for later: if not by the caller then by the view's end.
-func (t *txn) begin(ctx context.Context, finish func(context.Context) (func(context.Context) error, error)) (func(context.Context) error, error) {
+// startFinish begins a finish that is waited for later: if not by the caller then by the view's end.
+func (t *txn) startFinish(ctx context.Context, finish func(context.Context) (func(context.Context) error, error)) (func(context.Context) error, error) {
 	if err := t.enter(); err != nil {
 		return nil, err
 	}
-	t.v.finishing(t)
+	t.session.noteFinish(t)
 	wait, err := finish(ctx)
 	if err != nil {
 		t.leave(t.finished(err))
@@ -329,13 +329,13 @@ func (t *txn) begin(ctx context.Context, finish func(context.Context) (func(cont
 // await waits for a finish that was started.
 func (t *txn) await(ctx context.Context) error {
 	t.mu.Lock()
-	lost := t.lost
+	lost := t.revoked
 	if !lost {
 		t.busy++
 	}
 	t.mu.Unlock()
 	if lost { // the view's end waits for it
-		if err := t.v.await(ctx); err != nil {
+		if err := t.session.await(ctx); err != nil {
 			return err
 		}
 		return t.err
@@ -347,11 +347,11 @@ func (t *txn) await(ctx context.Context) error {
 
 // Abort implements raidstorage.Txn.
 func (t *txn) Abort(ctx context.Context) error {
-	if !t.known {
+	if !t.registered {
 		return t.inner.Abort(ctx)
 	}
 	t.mu.Lock()
-	other := t.lost || t.wait != nil // the view's end has seen to it, or it is finishing
+	other := t.revoked || t.wait != nil // the view's end has seen to it, or it is finishing
 	if !other {
 		t.busy++
 	}
@@ -361,5 +361,5 @@ func (t *txn) Abort(ctx context.Context) error {
 	}
 	err := t.inner.Abort(ctx)
 	t.leave(true)
-	return t.v.explain(ctx, err)
+	return t.session.checkError(ctx, err)
 }

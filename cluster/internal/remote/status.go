@@ -32,7 +32,7 @@ var errStatusSent = errors.New("status sent")
 func (p *Server) sendStatus(nc net.Conn) error {
 	status, err := p.cfg.Status()
 	if err != nil {
-		return errors.Join(err, say(nc, "failed "+plaintext.Line(err.Error())))
+		return errors.Join(err, writeLine(nc, "failed "+plaintext.Line(err.Error())))
 	}
 	if _, err := fmt.Fprintf(nc, "%s %d\n%s", statusRequest, len(status), status); err != nil {
 		return err
@@ -43,7 +43,7 @@ func (p *Server) sendStatus(nc net.Conn) error {
 // FetchStatus returns the result of ServerConfig.Status of the [Server] at address. A nil secure means plain TCP.
 // It waits no longer than ctx lasts.
 func FetchStatus(ctx context.Context, address string, secure *tls.Config) ([]byte, error) {
-	nc, err := (&DialOptions{Address: address, TLS: secure, Silence: silence}).connect(ctx)
+	nc, err := (&DialOptions{Address: address, TLS: secure, Silence: defaultSilence}).connect(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -58,7 +58,7 @@ func FetchStatus(ctx context.Context, address string, secure *tls.Config) ([]byt
 }
 
 func requestStatus(nc net.Conn) ([]byte, error) {
-	if err := say(nc, statusRequest); err != nil {
+	if err := writeLine(nc, statusRequest); err != nil {
 		return nil, err
 	}
 	line, err := readLine(nc)
