@@ -4,5 +4,6 @@ package cluster
 
 import "time"
 
-// sinceBoot is the time of day: Go's monotonic clock stands still while some machines sleep.
+// sinceBoot uses the wall clock, because Go's monotonic clock stops while some machines are
+// suspended.
 func sinceBoot() time.Duration { return time.Duration(time.Now().UnixNano()) }

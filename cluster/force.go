@@ -1,13 +1,15 @@
 package cluster
 
-// An operator insists: this host is to lead although others may have more, which is given up then.
+// A forced takeover makes this host the leader even though other hosts may hold later commits,
+// which are then discarded.
 //
-// He has decided that by what was known (H16). So it is over when another host has served clients in a
-// later term: what was acknowledged there he did not mean to lose. Terms in which nobody was served
-// change nothing, as hosts that cannot lead try again and again.
+// The operator decides from what is known at the time (rule H16). The request therefore lapses once
+// another host has served clients in a later term, whose commits the operator did not mean to
+// discard. Terms in which no client was served do not count, because hosts that cannot lead keep
+// trying.
 //
-// Config.Force may be left in a unit file. So the host notes in its StateDir when one is over, and does
-// not begin again with it before it was started without.
+// Config.Force may be left in a unit file. The host therefore records in its StateDir that a
+// request has ended, and ignores it until the host has been started without it.
 
 import (
 	"slices"
@@ -15,27 +17,29 @@ import (
 )
 
 const (
-	// forceTimeout is how long Force waits for a leader to go, who may be dead already.
+	// forceTimeout is how long a request waits for the current leader, which may be dead, to lose
+	// the lock.
 	forceTimeout = time.Minute
-	// forceStartWindow is how soon the seat must answer a host that starts: what it tells later may have
-	// begun since.
+	// forceStartWindow is how soon after the host's start the election service must answer. A term
+	// that it reports later may have begun after the request.
 	forceStartWindow = 2 * time.Second
 )
 
-// forceRequest is what an operator insists on. Runner.mu guards it.
+// forceRequest is an operator's request for a forced takeover. Runner.mu guards it.
 type forceRequest struct {
 	active bool
 	since  time.Time
-	// knownTerm is the newest term that he can have known of.
+	// knownTerm is the latest term that the operator can have known of.
 	knownTerm uint64
-	// starting is true from the start of the host until the seat has answered: it has been away, and
-	// the operator knows more than it.
+	// starting is true from the host's start until the election service first answers. The host was
+	// down, so the operator knows later terms than it does.
 	starting bool
-	// atStart is true if he insists by Config.Force, anew if he surely did not do so before.
+	// atStart is true if the request comes from Config.Force. fresh is true if it has certainly not
+	// taken effect before.
 	atStart, fresh bool
 }
 
-// observeTerm notes the last term, as the seat has it.
+// observeTerm records the latest term according to the election service.
 func (f *forceRequest) observeTerm(term uint64) {
 	if f.starting && time.Since(f.since) < forceStartWindow {
 		f.knownTerm = max(f.knownTerm, term)
@@ -43,7 +47,7 @@ func (f *forceRequest) observeTerm(term uint64) {
 	f.starting = false
 }
 
-// restoreForce compares Config.Force with the earlier starts of this host.
+// restoreForce ignores Config.Force if an earlier start of this host has used it.
 func (r *Runner) restoreForce() {
 	former := r.history.usedForces()
 	if !r.cfg.Force {
@@ -94,7 +98,7 @@ func (r *Runner) currentForce() forceRequest {
 	return r.force
 }
 
-// endForceLocked ends what an operator insists on, whatever came of it.
+// endForceLocked ends the request, whether or not it succeeded.
 func (r *Runner) endForceLocked() {
 	if r.force.active && r.cfg.Force && r.cfg.ForceName != "" {
 		r.history.addUsedForce(r.cfg.ForceName)
@@ -102,7 +106,7 @@ func (r *Runner) endForceLocked() {
 	r.force.active = false
 }
 
-// expireForce ends it if another host goes on leading.
+// expireForce ends the request if another host is still the leader after forceTimeout.
 func (r *Runner) expireForce(leader Leader) {
 	r.mu.Lock()
 	over := r.tenure == nil && r.force.active && leader.Name != "" && time.Since(r.force.since) > forceTimeout
@@ -115,7 +119,8 @@ func (r *Runner) expireForce(leader Leader) {
 	}
 }
 
-// cancelStaleForce ends what an operator insists on if another host has served clients since. last is who led last.
+// cancelStaleForce ends the request if a host has served clients in a term that the operator did
+// not know of. last is the leader of the latest term.
 func (r *Runner) cancelStaleForce(last Leader) {
 	r.mu.Lock()
 	r.force.observeTerm(last.Term)

@@ -11,25 +11,25 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// historyNote is the name of what is kept in Config.StateDir, in seen.json.
+// historyNote names the note in Config.StateDir, which is stored as seen.json.
 const historyNote = "seen"
 
-// hostHistory is what a host remembers of its cluster, over restarts, to notice that the seat was
-// restored from a backup. Backups are older than the moments that a crash may take away, so it
-// is written beside what goes on, and nothing waits for it.
+// hostHistory is what a host remembers across restarts to detect an election service that was
+// restored from a backup (rule H12). It is saved asynchronously, because a backup is older than the
+// few moments that a crash can lose.
 type hostHistory struct {
-	dirty chan struct{} // has one when there is something to write
+	dirty chan struct{} // holds a value when state needs saving
 
-	mu    sync.Mutex // guards have
+	mu    sync.Mutex // guards state
 	state savedHistory
 }
 
 type savedHistory struct {
-	Term uint64 `json:"term"` // the greatest
-	// Records are those of the mirrors, as the last leader had them.
+	Term uint64 `json:"term"` // the highest term seen
+	// Records holds the version of each mirror's membership record under the last leader.
 	Records map[string]recordVersion `json:"records,omitempty"`
-	// Forces are the Config.ForceName that are over, since this host was last started without
-	// Config.Force. Nil: that is not known, as an earlier version wrote this.
+	// Forces lists the values of Config.ForceName used since the host was last started without
+	// Config.Force. It is nil if that is unknown, because an earlier version wrote the file.
 	Forces []string `json:"forces"`
 }
 
@@ -43,7 +43,7 @@ func newHistory() *hostHistory {
 	return &hostHistory{dirty: make(chan struct{}, 1), state: savedHistory{Records: make(map[string]recordVersion)}}
 }
 
-// load reads what book has. A host that has seen nothing may lead by any seat.
+// load reads the saved history. A host that has none trusts any election service.
 func (s *hostHistory) load(ctx context.Context, book raidstorage.Notebook) error {
 	note, err := book.ReadNote(ctx, historyNote)
 	if err != nil || note == nil {
@@ -60,7 +60,7 @@ func (s *hostHistory) load(ctx context.Context, book raidstorage.Notebook) error
 	return nil
 }
 
-// saveLoop writes to book what changes until ctx ends, and once more then.
+// saveLoop saves each change until ctx is done, and then any change that is still pending.
 func (s *hostHistory) saveLoop(ctx context.Context, book raidstorage.Notebook, logger *slog.Logger) {
 	for ended := false; !ended; {
 		select {
@@ -98,7 +98,7 @@ func (s *hostHistory) epoch(mirror string) uint64 {
 	return s.state.Records[mirror].Epoch
 }
 
-// observeTerm notes that there is a term.
+// observeTerm records that term n has begun.
 func (s *hostHistory) observeTerm(n uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -108,9 +108,9 @@ func (s *hostHistory) observeTerm(n uint64) {
 	}
 }
 
-// observeEpochs notes the records that the leader of a term has. Those of a later term may be older ones,
-// as an operator may have chosen that. In the same term they only rise: else it is the seat that is
-// older, which tells who led when its backup was made.
+// observeEpochs records the epochs that the leader of term has. A later term may have lower epochs,
+// if an operator forced it. Within a term they only rise, so lower ones come from a restored
+// election service, which still lists the leader from the time of its backup.
 func (s *hostHistory) observeEpochs(term uint64, now map[string]uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -122,14 +122,14 @@ func (s *hostHistory) observeEpochs(term uint64, now map[string]uint64) {
 	}
 }
 
-// usedForces returns what is over of Config.Force, see memories.
+// usedForces returns savedHistory.Forces.
 func (s *hostHistory) usedForces() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.state.Forces
 }
 
-// addUsedForce notes that a force is over.
+// addUsedForce records that the named request has ended.
 func (s *hostHistory) addUsedForce(name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -139,7 +139,7 @@ func (s *hostHistory) addUsedForce(name string) {
 	}
 }
 
-// clearUsedForces notes that the host was started without Config.Force.
+// clearUsedForces records that the host was started without Config.Force.
 func (s *hostHistory) clearUsedForces() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -152,7 +152,7 @@ func (s *hostHistory) clearUsedForces() {
 func (s *hostHistory) markDirtyLocked() {
 	select {
 	case s.dirty <- struct{}{}:
-	default: // it will be written anyhow
+	default: // a save is pending already
 	}
 }
 

@@ -11,31 +11,30 @@ import (
 	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
-// initialLease is what a lease is taken for until the first renewal has told how long it is.
+// initialLease is the assumed lease period until the first renewal has returned the real one.
 const initialLease = 3 * time.Second
 
-// lease is how long the seat is certainly ours.
+// lease tracks how long this host certainly holds the leader lock.
 type lease struct {
-	length atomic.Int64 // a time.Duration, 0 until it is known
-	until  atomic.Int64 // by Config.Clock; 0: it was never renewed
+	length atomic.Int64 // a time.Duration; 0 until it is known
+	until  atomic.Int64 // by Config.Clock; 0 if there is no lease
 }
 
-// extend notes a renewal that was sent at a moment. A tenth is kept off, for clocks that do not
-// run equally fast.
+// extend records a renewal that was sent at the given time. It deducts a tenth for clock drift.
 func (l *lease) extend(sent, length time.Duration) {
 	l.length.Store(int64(length))
 	l.until.Store(int64(sent + length - length/10))
 }
 
-// expire is for who gives the seat up.
+// expire must be called before the lock is released.
 func (l *lease) expire() { l.until.Store(0) }
 
-// remaining is what is left of it, nothing if it may be over.
+// remaining returns how long the lease is certainly valid, or 0.
 func (l *lease) remaining(now time.Duration) time.Duration {
 	return max(time.Duration(l.until.Load())-now, 0)
 }
 
-// duration is how long it lasts.
+// duration returns the lease period.
 func (l *lease) duration() time.Duration {
 	if d := time.Duration(l.length.Load()); d > 0 {
 		return d
@@ -43,11 +42,11 @@ func (l *lease) duration() time.Duration {
 	return initialLease
 }
 
-// renewLoop renews the lease, three times in its time, until the term is over. It goes on when the
-// seat cannot be reached: the host leads until it learns of another term. A take-over that makes no
-// progress is given up.
+// renewLoop renews the lease three times per period until the term ends, provided that the server
+// is responsive and a takeover makes progress (rule H8). It keeps trying while the election service
+// is unreachable: the host leads until it learns of a later term.
 func (t *Tenure) renewLoop() {
-	var works chan struct{} // closed when the last question whether the server works is answered
+	var works chan struct{} // closed when the pending liveness check returns
 	for {
 		if why := t.checkStalled(); why != nil {
 			t.abandon(why)
@@ -64,9 +63,10 @@ func (t *Tenure) renewLoop() {
 			t.yieldIfStuck()
 			t.stepDown(err == nil)
 		case <-time.After(t.lease.duration() / 3):
-			// It hangs, and others may take over. When they have, it must learn of it.
+			// The server hangs, so another host may take over. This host must notice that (rule
+			// H6).
 			if err = t.request(t.term.Confirm); err == nil {
-				continue // that was the pause: if it was only slow the lease is still ours
+				continue // no further delay, as a merely slow server can still renew in time
 			}
 		case <-t.life.Done():
 			return
@@ -85,7 +85,8 @@ func (t *Tenure) renewLoop() {
 	}
 }
 
-// checkLiveness asks the server whether it works, in a goroutine of its own, as it may hang.
+// checkLiveness runs Service.Works in a goroutine, because it may hang. The channel is closed when
+// it returns.
 func (t *Tenure) checkLiveness() chan struct{} {
 	answered := make(chan struct{})
 	t.mu.Lock()
@@ -126,7 +127,7 @@ func (t *Tenure) renew() error {
 	})
 }
 
-// request asks the seat something, no longer than half of the lease.
+// request calls the election service with a timeout of half a lease period.
 func (t *Tenure) request(call func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(t.life, t.lease.duration()/2)
 	defer cancel()
@@ -161,11 +162,11 @@ func (t *Tenure) Fresh(ctx context.Context) error {
 	}
 }
 
-// confirmQueue are questions whether the term stands. Whoever asks needs an answer to a question that
-// was sent later than his own; all who wait share it.
+// confirmQueue batches confirmations of the term. Each caller needs a round that begins after its
+// own call (rule H9), and all waiting callers share the next one.
 type confirmQueue struct {
 	mu      sync.Mutex    // guards the fields below
-	pending *confirmRound // has not begun
+	pending *confirmRound // the next round, which has not begun
 	running bool
 	closed  bool
 }
@@ -175,7 +176,7 @@ type confirmRound struct {
 	err  error // set before done is closed
 }
 
-// next returns the next round to begin.
+// next returns the next round, and makes sure that it will run.
 func (q *confirmQueue) next(t *Tenure) (*confirmRound, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -192,7 +193,7 @@ func (q *confirmQueue) next(t *Tenure) (*confirmRound, error) {
 	return q.pending, nil
 }
 
-// run asks as long as somebody waits.
+// run executes rounds while callers are waiting.
 func (q *confirmQueue) run(t *Tenure) {
 	for {
 		q.mu.Lock()
@@ -208,15 +209,16 @@ func (q *confirmQueue) run(t *Tenure) {
 	}
 }
 
-// close has no further rounds begin: the term's goroutines are waited for.
+// close prevents further rounds, so that the term's goroutines can be awaited.
 func (q *confirmQueue) close() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.closed = true
 }
 
-// confirmTerm asks the seat and the members at the same time whether the term is still the last one.
-// One of them is enough: who leads next is given the seat first, and then all the members.
+// confirmTerm asks the election service and the backends concurrently whether the term is still the
+// latest. One confirmation suffices, because a successor acquires both the lock and the backends
+// before it commits.
 func (t *Tenure) confirmTerm() error {
 	t.mu.Lock()
 	service := t.service

@@ -11,9 +11,9 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// Which host should lead. The ranking is advisory: it decides how long a host waits before it
-// tries to acquire the leader lock, and to which host a leader hands over. Data safety does not
-// depend on it, so hosts of older versions, which ignore it, can be part of the cluster.
+// The ranking of hosts is advisory. It decides how long a host waits before it tries to acquire the
+// leader lock, and to which host a leader hands over. Data safety does not depend on it, so hosts
+// of older versions, which ignore it, can be part of the cluster.
 
 // tier is a coarse rank; lower is better. A leader hands over to a host of a better tier, but not
 // to one that merely has a higher priority, because every handover disconnects all clients.
@@ -104,24 +104,25 @@ const (
 	maxRankSteps = 5
 	// tierStep is added if a better host is of a better tier: a wrong winner would have to hand over.
 	tierStep = 2 * time.Second
-	// successorHeadStart is what the others leave the host that an operator has named.
+	// successorHeadStart is how long the other hosts wait for the designated successor.
 	successorHeadStart = 3 * time.Second
 )
 
 var errNeverLeads = errors.New("this host is configured never to lead, and no other host has taken over")
 
-// candidate is what a host knows when nobody leads.
+// candidate is what a host knows while there is no leader.
 type candidate struct {
 	me     Host
-	last   Leader // who led last
-	others []Host // who attended a moment ago, itself among them perhaps
-	seen   uint64 // the newest term that it has heard of
+	last   Leader // the leader of the latest term
+	others []Host // the hosts of the last poll, which may include this one
+	seen   uint64 // the highest term that the host has seen
 	forced bool
-	// stalled: the last time that it has taken over there was no progress
+	// stalled is true if the host's last takeover made no progress.
 	stalled bool
 }
 
-// electionDelay tells how long the host leaves it to others to lead, or why it must not.
+// electionDelay returns how long the host waits before it tries to acquire the lock, or an error if
+// it is not eligible (rules H12 and H13).
 func (c candidate) electionDelay() (time.Duration, error) {
 	if !c.forced {
 		if c.me.NeverLeads {
@@ -130,13 +131,13 @@ func (c candidate) electionDelay() (time.Duration, error) {
 		if c.last.Term < c.seen {
 			return 0, &OlderError{Seen: c.seen, Have: c.last.Term}
 		}
-		// Whoever leads makes his configuration that of the mirrors: their roles and quorums.
-		// Only the host that led last may have another one: it was changed there.
+		// The leader's configuration sets the roles and quorums of the mirrors. Only the last
+		// leader may have a different one, because changes are made on that host.
 		if c.last.Config != "" && c.me.Config != c.last.Config && c.me.Name != c.last.Name {
 			return 0, &ConfigError{Host: c.me.Name, Leader: c.last.Name}
 		}
 	}
-	// The last leader is lost, as a rule, and what it has told is out of date.
+	// The last leader has usually failed, so its heartbeat is out of date.
 	others := slices.DeleteFunc(successors(c.me, c.others), func(h Host) bool {
 		return h.Name == c.last.Name && h.Since.Equal(c.last.Since)
 	})

@@ -13,25 +13,23 @@ import (
 	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
-// The life of a host.
+// A host is a standby while another host leads. When there is no leader, it checks that it is
+// eligible (rank.go), acquires the leader lock, and leads until its term ends (tenure.go). Then it
+// is a standby again. Throughout, it sends a heartbeat and polls the other hosts every second.
 //
-// It stands by while another one leads. When nobody does, it looks whether it may lead
-// (run_may.go), takes the seat, and leads until its term is over (run_lead.go). Then it stands
-// by again. Beside that it tells the others of itself, and looks who they are, each second.
-//
-// A host never insists: whatever fails, it gives the seat up, lets others try, and looks who
-// leads before it tries again.
+// After any failure, a host releases the lock, lets the others try, and checks for a leader before
+// it tries again.
 
 const (
 	heartbeatInterval = time.Second
-	// requestTimeout bounds a question to the seat.
+	// requestTimeout bounds a request to the election service.
 	requestTimeout = 5 * time.Second
-	// recheckInterval is how often a host looks that leaves the seat to others for a while.
+	// recheckInterval is how often a host checks for a leader during its election delay.
 	recheckInterval = 200 * time.Millisecond
-	// waitTimeout bounds how long the seat is believed when it says that somebody leads.
+	// waitTimeout bounds one call of Seat.Wait, which may miss the release of the lock.
 	waitTimeout = 10 * time.Second
-	// After a failed attempt a host waits from minRetry, twice as long each time, to maxRetry.
-	// One that has led for longer than maxRetry begins anew.
+	// The backoff after failed attempts to lead doubles from minRetry to maxRetry. It is reset once
+	// the host has served clients for maxRetry.
 	minRetry, maxRetry = time.Second, 30 * time.Second
 )
 
@@ -92,19 +90,20 @@ type Runner struct {
 	since   time.Time
 	history *hostHistory
 	wakeup  chan struct{} // cuts the backoff short: Force was called, or a host has arrived
-	// yields is how often the host has led since there were commits, and left it to another one.
+	// yields counts how often the host has handed over for lack of backends since it last could
+	// commit.
 	yields    atomic.Int32
-	stalled   atomic.Bool // the last time that it has taken over there was no progress
-	hung      atomic.Bool // Config.Lead has not returned from a term that is over
+	stalled   atomic.Bool // the last takeover made no progress
+	hung      atomic.Bool // Config.Lead has not returned from a term that has ended
 	stepDowns stepDowns
 
-	mu         sync.Mutex // guards the fields below; never held across a call of anybody else
+	mu         sync.Mutex // guards the fields below; never held across a callback or request
 	status     Status
-	tenure     *Tenure // nil while it does not lead
-	vacancyErr error   // why it does not lead though nobody does, if there is a reason
+	tenure     *Tenure // nil unless this host holds the lock
+	vacancyErr error   // why this host does not lead although there is no leader, or nil
 	previous   Leader  // the last leader, while there is none
 	force      forceRequest
-	failures   int    // attempts to lead that failed, one after the other
+	failures   int    // consecutive failed attempts to lead
 	warning    string // see Warner
 }
 
@@ -153,7 +152,7 @@ func Run(ctx context.Context, cfg Config) error {
 // Run returns an error only if [Config.StateDir] is unusable. Other failures are logged, reported by
 // [Runner.Status], and retried.
 func (r *Runner) Run(ctx context.Context) error {
-	state, err := raidstorage.OpenFileRegister(r.cfg.StateDir) // it keeps a second process out
+	state, err := raidstorage.OpenFileRegister(r.cfg.StateDir) // its lock excludes a second process
 	if err != nil {
 		return err
 	}
@@ -162,7 +161,7 @@ func (r *Runner) Run(ctx context.Context) error {
 		return err
 	}
 	r.restoreForce()
-	// The others are to know of the host until it has given up the seat.
+	// Heartbeats continue until the host has released the leader lock.
 	present, leave := context.WithCancel(context.WithoutCancel(ctx))
 	var group sync.WaitGroup
 	defer group.Wait()
@@ -176,7 +175,7 @@ func (r *Runner) Run(ctx context.Context) error {
 	return nil
 }
 
-// wake ends the current or the next rest.
+// wake ends the current or the next sleep.
 func (r *Runner) wake() {
 	select {
 	case r.wakeup <- struct{}{}:
@@ -184,7 +183,7 @@ func (r *Runner) wake() {
 	}
 }
 
-// sleep waits for d, or until urge is called.
+// sleep waits for d, or until wake is called.
 func (r *Runner) sleep(ctx context.Context, d time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, d)
 	defer cancel()
@@ -207,7 +206,7 @@ func (r *Runner) Me() Host {
 	return h
 }
 
-// heartbeatLoop tells the others of the host and looks who they are, until ctx ends.
+// heartbeatLoop announces this host and polls the others until ctx is done.
 func (r *Runner) heartbeatLoop(ctx context.Context) {
 	for {
 		if err := r.poll(ctx); err != nil && ctx.Err() == nil {
@@ -242,7 +241,7 @@ func (r *Runner) poll(ctx context.Context) error {
 	}
 	r.history.observeTerm(leader.Term)
 	for _, h := range hosts {
-		if h.Name == leader.Name && h.Name != me.Name { // only who leads reads the records
+		if h.Name == leader.Name && h.Name != me.Name { // only the leader reads the records
 			r.history.observeEpochs(leader.Term, h.Epochs)
 		}
 	}
@@ -251,15 +250,15 @@ func (r *Runner) poll(ctx context.Context) error {
 	return nil
 }
 
-// campaign waits until the host is to lead, and leads. It returns after each attempt.
+// campaign waits for this host's turn, and makes one attempt to lead.
 func (r *Runner) campaign(ctx context.Context) {
 	if n := r.failureCount(); n > 0 {
 		r.sleep(ctx, retryAfter(n))
 	}
-	var free time.Time // since when nobody leads after term
+	var free time.Time // since when the lock has been free after term
 	var term uint64
 	for r.awaitVacancy(ctx) {
-		seen := r.history.lastTerm() // first: the seat goes on
+		seen := r.history.lastTerm() // read first, or a new term would look like a restore
 		last, err := r.lastLeader(ctx)
 		if err != nil {
 			r.recordServiceError("read the last leader", err)
@@ -280,7 +279,7 @@ func (r *Runner) campaign(ctx context.Context) {
 			free, term = time.Now(), last.Term
 		}
 		if left := max(wait-time.Since(free), r.cfg.StartDelay-time.Since(r.since)); left > 0 {
-			backoff.Sleep(ctx, min(left, recheckInterval)) // others may have led meanwhile
+			backoff.Sleep(ctx, min(left, recheckInterval)) // another host may lead meanwhile
 			continue
 		}
 		r.takeOver(ctx, last)
@@ -288,7 +287,7 @@ func (r *Runner) campaign(ctx context.Context) {
 	}
 }
 
-// awaitVacancy waits until nobody leads. False: it is not known.
+// awaitVacancy waits until there is no leader. It returns false if ctx is done first.
 func (r *Runner) awaitVacancy(ctx context.Context) bool {
 	for ctx.Err() == nil {
 		bounded, cancel := context.WithTimeout(ctx, waitTimeout)
@@ -312,14 +311,14 @@ func (r *Runner) lastLeader(ctx context.Context) (Leader, error) {
 	return r.cfg.Seat.Last(ctx)
 }
 
-// takeOver takes the seat and leads until the term is over.
+// takeOver acquires the leader lock and leads until the term ends.
 func (r *Runner) takeOver(ctx context.Context, last Leader) {
 	requestCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 	term, err := r.acquire(requestCtx, last)
 	cancel()
 	if taken, ok := errors.AsType[*TakenError](err); ok {
 		r.cfg.Logger.Debug("election won by another host", "leader", taken.Leader.Name)
-		backoff.Sleep(ctx, recheckInterval) // the seat may go on to say that nobody leads
+		backoff.Sleep(ctx, recheckInterval) // Seat.Wait may keep returning early
 		return
 	}
 	if err != nil {
@@ -332,21 +331,22 @@ func (r *Runner) takeOver(ctx context.Context, last Leader) {
 	r.lead(ctx, term, last)
 }
 
-// acquire takes the seat. If the seat was restored from a backup and that is overruled, the terms
-// of the past are gone through: hosts that have seen them obey none but later ones.
+// acquire acquires the leader lock. A forced takeover with a restored election service starts and
+// ends terms until it is past those that this host has seen, because hosts that have seen them
+// reject all earlier ones.
 func (r *Runner) acquire(ctx context.Context, last Leader) (Term, error) {
 	for {
 		seen := r.history.lastTerm()
 		me := r.Me()
 		me.Failure = last.Failure
-		term, err := r.cfg.Seat.Take(ctx, me, last.Term) // by which this host has decided that it may
+		term, err := r.cfg.Seat.Take(ctx, me, last.Term) // eligibility was decided for this term
 		if err != nil {
 			return nil, err
 		}
 		if term.Number() > seen {
 			return term, nil
 		}
-		if !r.isForced() { // it was restored since we have asked who led last
+		if !r.isForced() { // the service was restored after last was read
 			return nil, errors.Join(&OlderError{Seen: seen, Have: last.Term}, term.Resign(ctx))
 		}
 		if err := term.Resign(ctx); err != nil {
@@ -356,7 +356,7 @@ func (r *Runner) acquire(ctx context.Context, last Leader) (Term, error) {
 	}
 }
 
-// retryAfter is the pause after n failed attempts. Two hosts do not wait equally long.
+// retryAfter returns the backoff after n failed attempts, with jitter to keep hosts apart.
 func retryAfter(n int) time.Duration {
 	d := backoff.Delay(minRetry, maxRetry, n)
 	return d - rand.N(d/4)

@@ -58,7 +58,7 @@ func (r *Runner) Status() Status {
 	return s
 }
 
-// setRoleLocked changes the role.
+// setRoleLocked sets the role and the reason, and resets Since if the role changes.
 func (r *Runner) setRoleLocked(role Role, reason string) {
 	if r.status.Role != role {
 		r.status.Since = time.Now()
@@ -78,7 +78,7 @@ func (r *Runner) recordPoll(leader, previous Leader, hosts []Host) {
 	}
 	r.status.Hosts = slices.Clip(hosts)
 	if r.tenure != nil {
-		return // it knows best
+		return // the tenure maintains the rest
 	}
 	r.status.Leader, r.previous = leader, previous
 	r.status.Err = ""
@@ -128,7 +128,7 @@ func (r *Runner) recordAcquireError(err error) {
 	r.recordVacancyLocked()
 }
 
-// recordIneligible notes why the host must not lead, though nobody does.
+// recordIneligible records why this host must not lead although there is no leader.
 func (r *Runner) recordIneligible(last Leader, err error) {
 	r.mu.Lock()
 	first := r.vacancyErr == nil || r.vacancyErr.Error() != err.Error()
@@ -140,7 +140,8 @@ func (r *Runner) recordIneligible(last Leader, err error) {
 	}
 }
 
-// recordServiceError notes that the seat did not answer. The log has the first of several failures.
+// recordServiceError records a failed request to the election service. Only the first of
+// consecutive failures is logged.
 func (r *Runner) recordServiceError(op string, err error) {
 	r.mu.Lock()
 	first := r.status.Err == ""
@@ -155,7 +156,7 @@ func (r *Runner) recordServiceError(op string, err error) {
 	}
 }
 
-// recordTermStart notes that the host has taken the seat.
+// recordTermStart records that this host has acquired the leader lock.
 func (r *Runner) recordTermStart(t *Tenure) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -165,7 +166,7 @@ func (r *Runner) recordTermStart(t *Tenure) {
 	r.setRoleLocked(TakingOver, t.previous.Failure)
 }
 
-// recordDescription notes what the seat tells of the host that leads.
+// recordDescription records the leader's description as stored in the election service.
 func (r *Runner) recordDescription(t *Tenure, me Host) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -174,7 +175,7 @@ func (r *Runner) recordDescription(t *Tenure, me Host) {
 	}
 }
 
-// recordServing notes that clients are served.
+// recordServing records that the takeover is complete.
 func (r *Runner) recordServing(t *Tenure) {
 	r.mu.Lock()
 	r.endForceLocked()
@@ -186,14 +187,15 @@ func (r *Runner) recordServing(t *Tenure) {
 	r.cfg.Logger.Info("this host is now the leader", "term", t.number, "after", time.Since(t.since).Round(time.Millisecond))
 }
 
-// clearServiceError notes that a leader has renewed its lease.
+// clearServiceError records that the leader has renewed its lease.
 func (r *Runner) clearServiceError() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.status.Err = ""
 }
 
-// recordTermEnd notes that a term is over. A cause says who wanted that, if anybody did, err what failed.
+// recordTermEnd records the end of a term. cause is the reason for a planned end or a fencing, and
+// err is the failure, if any.
 func (r *Runner) recordTermEnd(t *Tenure, cause, err error) {
 	t.mu.Lock()
 	long := !t.servingSince.IsZero() && time.Since(t.servingSince) >= maxRetry
@@ -228,21 +230,21 @@ func (r *Runner) recordTermEnd(t *Tenure, cause, err error) {
 	}
 }
 
-// currentTenure returns the tenure, nil if this host does not lead.
+// currentTenure returns the tenure, or nil if this host does not hold the lock.
 func (r *Runner) currentTenure() *Tenure {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.tenure
 }
 
-// failureCount returns how many attempts to lead have failed, one after the other.
+// failureCount returns the number of consecutive failed attempts to lead.
 func (r *Runner) failureCount() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.failures
 }
 
-// candidate returns what is known now that nobody leads.
+// candidate returns this host's current view of the election.
 func (r *Runner) candidate(last Leader, seen uint64) candidate {
 	me := r.cfg.Host()
 	r.mu.Lock()

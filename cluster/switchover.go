@@ -61,12 +61,13 @@ func (t *Tenure) stepDown(renewed bool) {
 	t.end(&switchoverError{hosts[i].Name})
 }
 
-// A leader without commits waits for members to come back from yieldAfter, twice as long each time
-// that it has led in vain, to yieldMax.
+// A leader that cannot commit waits yieldAfter for its backends to return. The delay doubles with
+// each such term, up to yieldMax.
 const yieldAfter, yieldMax = 5 * time.Second, time.Minute
 
-// yieldIfStuck hands over to a host that reaches more members, when this one reaches too few for commits.
-// That one only takes it that it does, and may be no better: then it hands back.
+// yieldIfStuck hands over to a host that reaches more backends if this one reaches too few to
+// commit (rule H13). The other host's count is only an estimate. If it does no better, it hands
+// back.
 func (t *Tenure) yieldIfStuck() {
 	t.mu.Lock()
 	service := t.service
@@ -92,7 +93,7 @@ func (t *Tenure) yieldIfStuck() {
 	}
 }
 
-// switchoverError ends a term by an operator's will.
+// switchoverError is the cause of a term that ends with a handover to host next.
 type switchoverError struct{ next string }
 
 func (e *switchoverError) Error() string { return "switchover to host " + e.next }

@@ -1,13 +1,13 @@
 package cluster
 
-// A host that takes over may hang before it serves anybody: a call to a disk that does not answer
-// returns when the disk does, in a week perhaps, and nobody can end it. Then the seat is left to
-// others, although Config.Lead has not returned. That costs nothing: who leads next does not count
-// on it that the term before has ended (H2, H3). Until Lead has returned this host tries no second
-// time, so that a disk has one thread of it, and not one more with each attempt.
+// A takeover can hang before any client is served, in a call to an unresponsive disk that cannot be
+// cancelled. The host then releases the leader lock although Config.Lead has not returned. This is
+// safe, because the next leader does not rely on the previous term having ended (rules H2 and H3).
+// The host makes no further attempt until Lead has returned, so that blocked threads do not pile
+// up.
 //
-// Others may need longer than a file whose index is lost, or than two long logs that are compared
-// at a first start. So a take-over may last for as long as there are signs of its progress.
+// Rebuilding a lost index or comparing two long logs is slow, and may be slower on other hosts. A
+// takeover may therefore last for as long as it makes progress.
 
 import (
 	"context"
@@ -17,10 +17,10 @@ import (
 )
 
 const (
-	// defaultTakeoverTimeout is Config.Patience where that is 0.
+	// defaultTakeoverTimeout is the default of Config.Patience.
 	defaultTakeoverTimeout = time.Minute
-	// stalledDelay is what a host waits whose last take-over has stalled, while another one is there: the
-	// next would, too, most likely. The other one may just have been started.
+	// stalledDelay is the election delay of a host whose last takeover stalled, as the next one
+	// probably would too. It gives another host, which may just have started, time to win.
 	stalledDelay = 10 * time.Second
 )
 
@@ -32,12 +32,12 @@ type StalledError struct{ Reason string }
 
 func (e *StalledError) Error() string { return "takeover stalled: " + e.Reason }
 
-// leadContext is the context of Config.Lead, which hears signs of progress.
+// leadContext returns the context of Config.Lead, which records progress.
 func (t *Tenure) leadContext() context.Context {
 	return raidstorage.ForOpening(t.ctx, raidstorage.MustExist(t.ctx), func() { t.progress.Store(int64(time.Since(t.since))) })
 }
 
-// checkStalled tells whether the take-over makes no progress; nil: it does, or is over.
+// checkStalled returns an error if the takeover, or the shutdown after a step-down, has stalled.
 func (t *Tenure) checkStalled() *StalledError {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -53,7 +53,8 @@ func (t *Tenure) checkStalled() *StalledError {
 	return t.stalled
 }
 
-// abandon gives the seat up though Lead has not returned, unless clients are served by now.
+// abandon releases the leader lock although Lead has not returned, unless the takeover has
+// completed meanwhile.
 func (t *Tenure) abandon(why *StalledError) {
 	t.mu.Lock()
 	serves := t.service != nil && t.steppedDown.IsZero()

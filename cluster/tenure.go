@@ -19,34 +19,34 @@ type Tenure struct {
 	term     Term
 	number   uint64
 	since    time.Time
-	previous Leader // of the term before
+	previous Leader // the leader of the previous term
 	chosen   bool   // this host was forced or named to lead, other than as a stand-in for a faulty one
 
-	// The keeper's own.
-	me             Host      // as the seat has it
-	stuckSince     time.Time // since when there are no commits; zero: there are
-	outrankedSince time.Time // since when a host of a better tier is available; zero: none is
-	steppedDown    time.Time // when it began to hand over to that host
+	// These fields belong to renewLoop while it runs.
+	me             Host      // as stored in the election service
+	stuckSince     time.Time // since when commits are impossible, or zero
+	outrankedSince time.Time // since when a host of a better tier is available, or zero
+	steppedDown    time.Time // when the handover to that host began
 
-	// life lasts from the taking of the seat until Lead has returned, or another host leads.
-	// ctx, which Lead has, ends with it, or earlier when the end is planned.
+	// life lasts from acquiring the lock until Lead has returned or another host leads. ctx is
+	// passed to Lead. It ends with life, or earlier for a planned shutdown.
 	life context.Context
 	kill context.CancelCauseFunc
 	ctx  context.Context
 	end  context.CancelCauseFunc
 
 	group    sync.WaitGroup // all goroutines of the term
-	done     chan struct{}  // closed when the seat is given up
+	done     chan struct{}  // closed when the lock has been released
 	lease    lease
 	confirms confirmQueue
-	progress atomic.Int64 // when there was a sign of progress, as the time.Duration after since
+	progress atomic.Int64 // the time of the last progress, as a time.Duration after since
 
 	mu           sync.Mutex // guards the fields below
 	service      *Service   // nil until clients are served
 	servingSince time.Time
-	loaded       map[string]uint64 // epochs of the records, by mirror
-	sent         map[string]uint64 // those of the last changes, which may have been stored or not
-	stalled      *StalledError     // why the seat is to be left to others; nil: it is not
+	loaded       map[string]uint64 // the epoch of each mirror's record
+	sent         map[string]uint64 // the epochs of the last updates, whether or not they were stored
+	stalled      *StalledError     // why the lock must be released early, or nil
 }
 
 // Service holds the health checks that a [Tenure] runs on the leader's server. Nil functions are skipped.
@@ -63,10 +63,10 @@ type Service struct {
 	Commits func() bool
 }
 
-// errNotLeader ends what belongs to a term when its end was a planned one.
+// errNotLeader is the cause of Tenure.life after a planned end.
 var errNotLeader = errors.New("this host is no longer the leader")
 
-// lead leads for a term, after that of last.
+// lead runs Config.Lead for one term. last is the leader of the previous term.
 func (r *Runner) lead(ctx context.Context, term Term, last Leader) {
 	t := &Tenure{r: r, term: term, number: term.Number(), since: time.Now(), previous: last, me: r.Me(), done: make(chan struct{}), loaded: make(map[string]uint64), sent: make(map[string]uint64)}
 	r.cancelStaleForce(last) // an operator may have forced this host since it was checked
@@ -93,10 +93,10 @@ func (r *Runner) lead(ctx context.Context, term Term, last Leader) {
 	t.lease.expire()
 	r.hung.Store(false)
 	if _, left := errors.AsType[*StalledError](context.Cause(t.life)); left {
-		return // it was told when the seat was given up
+		return // abandon has recorded the end
 	}
 	if deposed, ok := errors.AsType[*raidstorage.DeposedError](context.Cause(t.life)); ok {
-		r.recordTermEnd(t, deposed, nil) // what else failed then is its consequence
+		r.recordTermEnd(t, deposed, nil) // any other failure is a consequence
 		return
 	}
 	t.resign(cause, err)
@@ -196,7 +196,7 @@ func (t *Tenure) Notice(err error) error {
 	return err
 }
 
-// epochs returns those of the records, as the others are told.
+// epochs returns the epochs of the membership records, for the heartbeat.
 func (t *Tenure) epochs() map[string]uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -224,7 +224,7 @@ func (t *Tenure) hasLoaded(mirror string) bool {
 	return ok
 }
 
-// recordEpoch notes the epoch of a mirror's record. Answers may overtake each other.
+// recordEpoch records the epoch of a mirror's record. Responses may arrive out of order.
 func (t *Tenure) recordEpoch(mirror string, epoch uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -34,7 +34,7 @@ func (t *Tenure) Register(mirror string) raidstorage.Register {
 	return r
 }
 
-// termStore is one that ends the term when another one has begun.
+// termStore is a membership store that ends the tenure when it finds that a later term has begun.
 type termStore struct {
 	raidstorage.Register
 	t      *Tenure
@@ -44,8 +44,8 @@ type termStore struct {
 // Term implements raidstorage.Termed.
 func (r *termStore) Term() uint64 { return r.t.term.Number() }
 
-// Load implements raidstorage.Register. The first one finds out whether the record is older than
-// what this host has seen.
+// Load implements raidstorage.Register. The first call of a term checks that the record is not
+// older than what this host has seen (rule H12).
 func (r *termStore) Load(ctx context.Context) (raidstorage.Membership, error) {
 	m, err := r.Register.Load(ctx)
 	if err != nil {
@@ -74,7 +74,7 @@ func (r *termStore) Reserve(ctx context.Context, floor, step raidstorage.Marks) 
 	return from, r.t.Notice(err)
 }
 
-// termNoter is what a raidstorage.Noter has beside.
+// termNoter adds raidstorage.Noter to a termStore.
 type termNoter struct {
 	t     *Tenure
 	noter raidstorage.Noter
@@ -91,7 +91,7 @@ func (n *termNoter) Noted(ctx context.Context) (raidstorage.Note, error) {
 	return note, n.t.Notice(err)
 }
 
-// termNotebook is what a raidstorage.Notebook has beside.
+// termNotebook adds raidstorage.Notebook to a termStore.
 type termNotebook struct {
 	t    *Tenure
 	book raidstorage.Notebook

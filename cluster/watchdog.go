@@ -5,23 +5,22 @@ import (
 	"time"
 )
 
-// ZEO's clients notice that their server is lost when their connections end. Those of a process that
-// hangs do not, though another host leads by then. So a second process, its keeper, ends it: one that
-// hangs cannot do so itself.
+// ZEO clients fail over only when their connections close. The connections of a hung process stay
+// open even after another host has taken over, so a watchdog process kills it.
 //
-// The server sends a sign through a pipe, several times in its patience, and the keeper counts how
-// often there was none. It does not compare times: where the machine was suspended, or a container
-// frozen, both have slept, and that counts as one missing sign.
+// The server sends several heartbeats per timeout through a pipe, and the watchdog counts the
+// missed ones. It does not compare times: if the machine was suspended or the container frozen,
+// both processes were paused, and that counts as a single missed heartbeat.
 const (
-	heartbeatArmed      = 'w' // the server works, and is to be ended if it hangs
-	heartbeatDisarmed   = 'r' // it works, and may hang
-	maxMissedHeartbeats = 10  // so many missing signs are too many
+	heartbeatArmed      = 'w' // kill the server if it hangs from now on
+	heartbeatDisarmed   = 'r' // let the server hang
+	maxMissedHeartbeats = 10  // also the number of heartbeats per timeout
 )
 
-// What the keeper's process has from the server, after its standard files.
+// The file descriptors that the watchdog inherits from the server.
 const (
-	heartbeatFD = 3 // the pipe's end
-	serverPidFD = 4 // a pidfd: whatever the keeper ends is that process, and none that got its number
+	heartbeatFD = 3 // the read end of the pipe
+	serverPidFD = 4 // a pidfd, so that a reused pid is never killed
 )
 
 // HungError reports that the watchdog has killed an unresponsive server.

@@ -16,14 +16,14 @@ import (
 	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
-// Keep starts a watchdog process that kills this process if it hangs, and sends it heartbeats until ctx is
-// done. keeper is the command that starts the watchdog. That program must call [Keeper] with the same
+// Keep starts a watchdog process that kills this process if it hangs, and sends it heartbeats until
+// ctx is done. The program that the command watchdog starts must call [Keeper] with the same
 // timeout, patience.
 //
-// Keep calls works several times per timeout. works must return only if the process is responsive. Its
-// result reports whether the watchdog should kill the process if it hangs from now on, which should be true
-// while this host is the leader and another host could take over. Keep returns an error if the watchdog
-// cannot be started or has exited.
+// Keep calls works several times per timeout. works must return only if the process is responsive.
+// Its result reports whether the watchdog should kill the process if it hangs from now on, which
+// should be true while this host is the leader and another host could take over. Keep returns an
+// error if the watchdog cannot be started or has exited.
 func Keep(ctx context.Context, watchdog *exec.Cmd, patience time.Duration, works func() (watched bool)) error {
 	heartbeats, ours, err := os.Pipe()
 	if err != nil {
@@ -41,7 +41,7 @@ func Keep(ctx context.Context, watchdog *exec.Cmd, patience time.Duration, works
 	if err := watchdog.Start(); err != nil {
 		return err
 	}
-	heartbeats.Close() // or its end would not be noticed
+	heartbeats.Close() // or writes would not fail when the watchdog exits
 	for {
 		heartbeat := byte(heartbeatDisarmed)
 		if works() {
@@ -59,8 +59,9 @@ func Keep(ctx context.Context, watchdog *exec.Cmd, patience time.Duration, works
 	}
 }
 
-// sendHeartbeat writes a sign, without a deadline: this process may sleep for longer than any at each step. The
-// pipe has room for thousands, so that it is full only if nobody has read for hours.
+// sendHeartbeat writes a heartbeat. It sets no deadline, because this process may be paused for
+// longer than any deadline. The pipe holds thousands of heartbeats, so it is full only if the
+// watchdog has not read for hours.
 func sendHeartbeat(heartbeats *os.File, heartbeat byte) error {
 	conn, err := heartbeats.SyscallConn()
 	if err != nil {
@@ -77,7 +78,7 @@ func sendHeartbeat(heartbeats *os.File, heartbeat byte) error {
 // Keeper runs the watchdog in the process started by [Keep]. It returns nil when the server has exited, and
 // a [*HungError] when it has killed the server.
 func Keeper(patience time.Duration) error {
-	// These are for the server, and reach all processes of a terminal, or of a service.
+	// These signals are meant for the server, but reach every process of a terminal or service.
 	signal.Ignore(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGABRT)
 	var pipe unix.Stat_t
 	if unix.Fstat(heartbeatFD, &pipe) != nil || pipe.Mode&unix.S_IFMT != unix.S_IFIFO || unix.SetNonblock(heartbeatFD, true) != nil {
@@ -109,16 +110,16 @@ func Keeper(patience time.Duration) error {
 	}
 }
 
-// isTraced tells whether a debugger has a process, which stops it for as long as somebody thinks.
+// isTraced reports whether a debugger is attached to a process, and may have stopped it.
 func isTraced(pid int) bool {
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	return err == nil && bytes.Contains(status, []byte("\nTracerPid:")) && !bytes.Contains(status, []byte("\nTracerPid:\t0\n"))
 }
 
-// stackDumpTimeout is how long a server has to write where its goroutines hang.
+// stackDumpTimeout is how long the server gets to dump its goroutines.
 const stackDumpTimeout = 500 * time.Millisecond
 
-// killServer ends the server.
+// killServer sends the server SIGABRT for a stack dump, and then SIGKILL.
 func killServer(patience time.Duration) error {
 	err := unix.PidfdSendSignal(serverPidFD, unix.SIGABRT, nil, 0)
 	if err == nil {

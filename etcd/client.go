@@ -1,9 +1,9 @@
 package etcd
 
-// Every request may be sent again when its answer was lost, to the same server or to another
-// one. Reads are harmless; so are leases, which end by themselves. A write compares what it
-// changes itself: if it was done already it is refused, and what the refusal tells shows whose
-// doing that was. So nothing is ever done twice, and a late one changes nothing that came after.
+// Any request may be repeated, on any member, if its response was lost. That is harmless for reads,
+// and for leases, which expire. Every write is conditional on the key that it changes, so a
+// repeated write is rejected, and the response shows whether the first attempt succeeded. No write
+// is therefore applied twice, and a delayed one cannot overwrite a later one.
 
 import (
 	"bytes"
@@ -26,27 +26,27 @@ import (
 )
 
 const (
-	// maxResponse bounds what is read of an answer. A record has a few kB.
+	// maxResponse bounds a response, in bytes. A membership record has a few kB.
 	maxResponse = 4 << 20
-	// retryDelay is between two rounds through all endpoints.
+	// retryDelay is the delay after all endpoints have failed.
 	retryDelay = 100 * time.Millisecond
 )
 
-// client asks the servers of an etcd.
+// client sends requests to the members of an etcd cluster.
 type client struct {
 	opts Options
 	http *http.Client
 
 	mu        sync.Mutex // guards the fields below
-	preferred int        // the endpoint that worked last
-	token     string     // of the user who has logged in
+	preferred int        // the endpoint to try first
+	token     string     // from the last login
 }
 
 func newClient(o Options) *client {
-	// With HTTP/2 a request that was given up would leave its connection open, which may be dead.
+	// With HTTP/2, an abandoned request would leave its connection open, although it may be dead.
 	var protocols http.Protocols
 	protocols.SetHTTP1(true)
-	// Without a proxy: leader election must not depend on one.
+	// The transport uses no proxy, because leader election must not depend on one.
 	transport := &http.Transport{Protocols: &protocols, TLSClientConfig: o.TLS.Clone(), MaxIdleConnsPerHost: 8, IdleConnTimeout: time.Minute}
 	if o.GetTLS != nil {
 		transport.DialTLSContext = func(ctx context.Context, network, address string) (net.Conn, error) {
@@ -72,9 +72,9 @@ const (
 	codeNotAuthenticated = 16
 )
 
-// serverError is what a server has answered instead.
+// serverError is an error response.
 type serverError struct {
-	Status  int    `json:"-"` // of HTTP
+	Status  int    `json:"-"` // the HTTP status
 	Code    int    `json:"code"`
 	Message string `json:"message"`
 }
@@ -98,14 +98,15 @@ func (e *serverError) final() bool {
 	return slices.Contains([]int{codeInvalid, codeNotFound, codeExists, codeDenied, codeOutOfRange, codeNotAuthenticated}, e.Code)
 }
 
-// needsLogin tells whether the request was refused for want of a valid token.
+// needsLogin reports whether the request was refused because it had no valid token.
 func (e *serverError) needsLogin() bool {
 	return e.Code == codeNotAuthenticated || e.Code == codeInvalid &&
-		(strings.HasSuffix(e.Message, "user name is empty") || strings.HasSuffix(e.Message, "auth store is old")) // a right has changed
+		(strings.HasSuffix(e.Message, "user name is empty") || strings.HasSuffix(e.Message, "auth store is old")) // permissions have changed
 }
 
-// call sends in to path and reads the answer into out. It goes from endpoint to endpoint until
-// one answers, ctx ends, or the time of a lease has passed. again: it was sent more than once.
+// call sends in to path and decodes the response into out. It tries the endpoints in turn until one
+// responds, ctx is done, or a lease period has passed. retried reports whether the request was sent
+// more than once.
 func (c *client) call(ctx context.Context, path string, in, out any) (retried bool, err error) {
 	body, err := json.Marshal(in)
 	if err != nil {
@@ -114,7 +115,7 @@ func (c *client) call(ctx context.Context, path string, in, out any) (retried bo
 	bounded, cancel := context.WithTimeout(ctx, c.opts.Lease)
 	defer cancel()
 	at, _ := c.current()
-	var previous error // why the endpoint before did not answer
+	var previous error // the error of the previous attempt
 	for tries := 1; ; tries++ {
 		response, err := c.attempt(bounded, at, path, body)
 		answered := err == nil
@@ -128,7 +129,7 @@ func (c *client) call(ctx context.Context, path string, in, out any) (retried bo
 			c.prefer(at)
 			return tries > 1, err
 		}
-		if !errors.Is(ctx.Err(), context.Canceled) { // also if there is no time to ask the next one now
+		if !errors.Is(ctx.Err(), context.Canceled) { // even if this call has no time left to try it
 			c.prefer((at + 1) % len(c.opts.Endpoints))
 		}
 		if at = (at + 1) % len(c.opts.Endpoints); tries%len(c.opts.Endpoints) == 0 {
@@ -138,7 +139,7 @@ func (c *client) call(ctx context.Context, path string, in, out any) (retried bo
 			previous = err
 			continue
 		}
-		err = cmp.Or(previous, err) // this one was cut short
+		err = cmp.Or(previous, err) // the last attempt was cut short
 		if why := ctx.Err(); why != nil && !errors.Is(err, why) {
 			err = fmt.Errorf("%w: %w", err, why)
 		}
@@ -146,21 +147,22 @@ func (c *client) call(ctx context.Context, path string, in, out any) (retried bo
 	}
 }
 
-// current returns the endpoint to ask, and the token.
+// current returns the preferred endpoint and the token.
 func (c *client) current() (at int, token string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.preferred, c.token
 }
 
-// prefer has an endpoint asked first from now on.
+// prefer makes later calls try an endpoint first.
 func (c *client) prefer(at int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.preferred = at
 }
 
-// attempt sends a request to one endpoint, which gets a quarter of the lease if there are others.
+// attempt sends a request to one endpoint, with a timeout of a quarter of the lease if there are
+// others.
 func (c *client) attempt(ctx context.Context, at int, path string, body []byte) ([]byte, error) {
 	if len(c.opts.Endpoints) > 1 {
 		var cancel context.CancelFunc
@@ -184,7 +186,7 @@ func (c *client) exchange(ctx context.Context, endpoint, path string, body []byt
 	return c.read(ctx, endpoint, path, token, body)
 }
 
-// logIn gets a new token: there is none yet, or it has run out.
+// logIn obtains a new token.
 func (c *client) logIn(ctx context.Context, endpoint string) (string, error) {
 	body, err := json.Marshal(map[string]string{"name": c.opts.User, "password": c.opts.Password})
 	if err != nil {
@@ -219,7 +221,7 @@ func (c *client) read(ctx context.Context, endpoint, path, token string, body []
 	if len(text) > maxResponse {
 		return nil, fmt.Errorf("response exceeds %d bytes", maxResponse)
 	}
-	if !json.Valid(text) { // another endpoint may be an etcd
+	if !json.Valid(text) { // not etcd, but another endpoint may be
 		return nil, errors.New("response is not valid JSON")
 	}
 	if bytes.HasPrefix(text, []byte(`{"error"`)) {
@@ -230,7 +232,7 @@ func (c *client) read(ctx context.Context, endpoint, path, token string, body []
 	return text, nil
 }
 
-// post sends one request, and returns the answer if that is no error. The caller closes it.
+// post sends one request and returns the body of a successful response. The caller must close it.
 func (c *client) post(ctx context.Context, endpoint, path, token string, body []byte) (io.ReadCloser, error) {
 	r, err := http.NewRequestWithContext(ctx, http.MethodPost, endpoint+"/v3/"+path, bytes.NewReader(body))
 	if err != nil {
@@ -260,8 +262,8 @@ func (c *client) post(ctx context.Context, endpoint, path, token string, body []
 	return nil, refused
 }
 
-// parseError reads the error in an answer, nil if there is none. Requests that etcd answers with a
-// stream, as lease/keepalive, have theirs in another form, also after the status OK.
+// parseError returns the error in a response body, or nil. Streaming calls such as lease/keepalive
+// report errors in another format, and may do so with status 200.
 func parseError(text []byte) *serverError {
 	var plain serverError
 	if json.Unmarshal(text, &plain) == nil && plain.Message != "" {
@@ -270,7 +272,7 @@ func parseError(text []byte) *serverError {
 	var stream struct {
 		Error struct {
 			serverError
-			Code34 int `json:"grpc_code"` // of etcd 3.4
+			Code34 int `json:"grpc_code"` // etcd 3.4
 		} `json:"error"`
 	}
 	if json.Unmarshal(text, &stream) != nil || stream.Error.Message == "" {
@@ -279,7 +281,7 @@ func parseError(text []byte) *serverError {
 	return &serverError{Code: cmp.Or(stream.Error.Code, stream.Error.Code34), Message: stream.Error.Message}
 }
 
-// trimHTTPError returns an error of package http without the URL, which the caller names.
+// trimHTTPError simplifies an error of package http. It removes the URL, which the caller adds.
 func trimHTTPError(err error) error {
 	if e, ok := errors.AsType[*url.Error](err); ok {
 		err = e.Err

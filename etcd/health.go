@@ -194,7 +194,7 @@ func (u *unlistedMembers) update(endpoints []string, probes []probe) {
 	u.reached = reached
 }
 
-// defaultQuota is how much etcd holds if nobody says anything else. Before 3.6 it does not tell its quota.
+// defaultQuota is etcd's default storage quota. Versions before 3.6 do not report theirs.
 const defaultQuota = 2 << 30
 
 // spaceWarning reports that etcd is running out of space, or returns "". Etcd keeps every earlier value of a key
@@ -205,7 +205,7 @@ func (m memberStatus) spaceWarning() string {
 		return "etcd is full and rejects writes, so failover is not possible; compact it, defragment it, and disarm its alarm"
 	}
 	quota := cmp.Or(m.Quota, defaultQuota)
-	if m.Used <= quota/2 || m.Used > quota { // it has another quota than the default
+	if m.Used <= quota/2 || m.Used > quota { // the quota is not the default
 		return ""
 	}
 	return fmt.Sprintf("etcd has used more than half of its %s quota, and failover is not possible once it is full; compact it, and start it with --auto-compaction-retention=1h",

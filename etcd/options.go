@@ -35,7 +35,7 @@ type Options struct {
 	Lease time.Duration
 }
 
-// validate returns all that is wrong, and fills in defaults.
+// validate fills in defaults, and returns an error for each invalid option, joined.
 func (o *Options) validate() error {
 	var errs []error
 	wrong := func(format string, args ...any) {
@@ -49,7 +49,7 @@ func (o *Options) validate() error {
 		u, err := url.Parse(endpoint)
 		switch {
 		case err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || u.RawQuery != "" || u.Fragment != "":
-			wrong("endpoint %d is not a valid etcd URL; write it as http://HOST:2379", i+1) // its text may have a password
+			wrong("endpoint %d is not a valid etcd URL; write it as http://HOST:2379", i+1) // the URL may contain a password
 		case u.User != nil:
 			wrong("endpoint %s contains a user name; set User and Password instead", u.Host)
 		default:

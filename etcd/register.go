@@ -11,7 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// register is that of a mirror, for one term.
+// register is the membership store of a mirror for one term.
 type register struct {
 	term   *term
 	prefix string // of the mirror's keys
@@ -33,14 +33,15 @@ func (r *register) recordKey() string     { return r.prefix + "record" }
 func (r *register) marksKey() string      { return r.prefix + "marks" }
 func (r *register) checkpointKey() string { return r.prefix + "acknowledged" }
 
-// record is what is stored of a membership record.
+// record is the stored form of a membership record.
 type record struct {
 	raidstorage.Membership
-	// Change tells changes apart: whose answer was lost finds its own.
+	// Change is unique to an update, so that a writer whose response was lost can recognize its
+	// own.
 	Change string `json:"change"`
 }
 
-// load reads a key.
+// load decodes the value of a key, unless the term has ended.
 func (r *register) load(ctx context.Context, key string, into any) error {
 	o, err := r.term.do(ctx, txn{Success: []op{get(key)}})
 	if err != nil {
@@ -58,7 +59,7 @@ func (r *register) Load(ctx context.Context) (raidstorage.Membership, error) {
 	return have.Membership, nil
 }
 
-// errOutcomeUnknown is what a change gets that may have been stored before the next ones.
+// errOutcomeUnknown is returned for an update that may have been stored and then superseded.
 var errOutcomeUnknown = errors.New("etcd: outcome of the membership record update is unknown: the response was lost, and the record has changed since")
 
 // CompareAndSet implements raidstorage.Register.

@@ -16,19 +16,20 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 )
 
-// heartbeatTTL is how long a host is told of after it has last attended.
+// heartbeatTTL is how long a host is listed after its last heartbeat.
 const heartbeatTTL = 5 * time.Second
 
 // Seat is a leader lock stored in etcd. It implements [cluster.Seat]. Use [New] to create one.
 type Seat struct {
 	client *client
 	prefix string // of all keys
-	// heartbeat has what this host tells of itself. It is one slot, held across requests.
+	// heartbeat holds this host's stored announcement. It has one slot, which is held across
+	// requests.
 	heartbeat chan announcement
 	unlisted  *unlistedMembers // a pointer, so that Seat stays comparable
 }
 
-// announcement is a host that attends.
+// announcement is a host's key, its value, and the lease that keeps it alive.
 type announcement struct {
 	key   string
 	value string
@@ -53,15 +54,16 @@ func (s *Seat) lastKey() string   { return s.prefix + "last" }
 func (s *Seat) termKey() string   { return s.prefix + "term" }
 func (s *Seat) hostsKey() string  { return s.prefix + "hosts/" }
 
-// state is what decides who leads.
+// state is the state of the leader lock.
 type state struct {
 	term     uint64
 	last     cluster.Leader
-	leader   keyValue // its key; ModRevision is 0 if nobody leads
+	leader   keyValue // ModRevision is 0 if there is no leader
 	revision number
 }
 
-// stateOps read it, and read makes sense of their answers, which begin with the i-th.
+// stateOps returns the operations that read the state. decodeState decodes their responses,
+// starting at index i.
 func (s *Seat) stateOps() []op { return []op{get(s.termKey()), get(s.lastKey()), get(s.leaderKey())} }
 
 func (s *Seat) decodeState(o *txnResponse, i int) (st state, err error) {
@@ -83,7 +85,7 @@ func (s *Seat) state(ctx context.Context) (state, error) {
 	return s.decodeState(o, 0)
 }
 
-// decodeUint reads a number, 0 if there is none.
+// decodeUint decodes a decimal value. A missing key counts as 0.
 func decodeUint(key string, p keyValue) (uint64, error) {
 	if p.ModRevision == 0 {
 		return 0, nil
@@ -95,7 +97,7 @@ func decodeUint(key string, p keyValue) (uint64, error) {
 	return n, nil
 }
 
-// decode reads JSON. If there is none, into stays as it is.
+// decode decodes a JSON value. A missing key leaves into unchanged.
 func decode(key string, p keyValue, into any) error {
 	if p.ModRevision == 0 {
 		return nil
@@ -172,7 +174,7 @@ func (s *Seat) Take(ctx context.Context, host cluster.Host, after uint64) (clust
 		case st.leader.ModRevision != 0:
 			return nil, &cluster.TakenError{Leader: st.last}
 		case after != cluster.AnyTerm:
-			return nil, &cluster.TakenError{} // who has led since has left already
+			return nil, &cluster.TakenError{} // another term has begun and ended
 		}
 	}
 }
@@ -200,7 +202,7 @@ func (s *Seat) Wait(ctx context.Context) error {
 		}
 		soon, cancel := context.WithTimeout(ctx, s.client.opts.Lease/3)
 		if !s.watchLeader(soon, st.revision+1) && early {
-			<-soon.Done() // it cannot be watched, as it seems
+			<-soon.Done() // watches keep failing, so only poll
 		}
 		early = soon.Err() == nil
 		cancel()
@@ -210,8 +212,8 @@ func (s *Seat) Wait(ctx context.Context) error {
 	}
 }
 
-// watchLeader returns true when the leader's key has changed at a revision or later, and false when
-// that cannot be watched any more.
+// watchLeader returns true when the leader's key has changed at revision from or later, and false
+// when the watch fails or ctx is done.
 func (s *Seat) watchLeader(ctx context.Context, from number) bool {
 	body, err := json.Marshal(map[string]any{"create_request": struct {
 		Key  []byte `json:"key"`
@@ -256,7 +258,7 @@ func (s *Seat) Attend(ctx context.Context, host cluster.Host) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	next := announcement{} // after an error it is told anew
+	next := announcement{} // after an error, the next call starts afresh
 	defer func() { s.heartbeat <- next }()
 	left, err := s.client.keepAlive(ctx, a.lease)
 	if err != nil {

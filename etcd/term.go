@@ -14,11 +14,11 @@ import (
 	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
-// expiryPollInterval is the pause before it is asked again whether a lease that has ended has freed the
-// seat.
+// expiryPollInterval is how often Renew checks whether etcd has deleted the key of an expired
+// lease.
 const expiryPollInterval = 50 * time.Millisecond
 
-// errResigned is what Renew returns when the seat was given up.
+// errResigned is returned by Renew after Resign.
 var errResigned = errors.New("the leader lock was released")
 
 // term implements cluster.Term.
@@ -26,12 +26,12 @@ type term struct {
 	seat   *Seat
 	number uint64
 	began  time.Time
-	// lease has the present lease, 0 if the seat was given up. It is one slot, held across
+	// lease holds the current lease, or 0 after Resign. It has one slot, which is held across
 	// requests.
 	lease    chan number
-	updating chan struct{} // one slot, held by change
+	updating chan struct{} // one slot, held by update
 
-	mu      sync.Mutex // guards refusal
+	mu      sync.Mutex // guards deposed
 	deposed *raidstorage.DeposedError
 }
 
@@ -46,7 +46,7 @@ func newTerm(s *Seat, l cluster.Leader, lease number) *term {
 // Number implements cluster.Term.
 func (t *term) Number() uint64 { return t.number }
 
-// check returns a *DeposedError if newest is another term. That is for good.
+// check returns a *DeposedError if newest is another term, or ever was.
 func (t *term) check(newest uint64) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -59,9 +59,11 @@ func (t *term) check(newest uint64) error {
 	return nil
 }
 
-// do does a transaction that compares the term, too. What Failure finds comes after the term,
-// from 1 on. There is always something to find: a transaction without any operation is answered by
-// the server that is asked from what it has itself, though it may be cut off from the others.
+// do executes a transaction on condition that the term is still current (rule H2). The responses to
+// x.Failure start at index 1, after the term's.
+//
+// Reading the term also ensures that the transaction has an operation. A member answers a
+// transaction without operations from its local state, even if it is partitioned.
 func (t *term) do(ctx context.Context, x txn) (*txnResponse, error) {
 	if err := t.check(t.number); err != nil {
 		return nil, err
@@ -80,8 +82,8 @@ func (t *term) do(ctx context.Context, x txn) (*txnResponse, error) {
 	return o, t.check(newest)
 }
 
-// update puts in place of a key's value what next makes of it. There is one change at a time: if
-// the answer was lost, and the new value is there, nobody else can rely on it.
+// update replaces the value of a key with the result of next. Updates run one at a time, so if a
+// retry finds the new value, no other caller can have relied on it.
 func (t *term) update(ctx context.Context, key string, next func(keyValue) ([]byte, error)) error {
 	select {
 	case t.updating <- struct{}{}:
@@ -107,7 +109,7 @@ func (t *term) update(ctx context.Context, key string, next func(keyValue) ([]by
 		if err != nil || o.Succeeded || o.retried && bytes.Equal(o.get(1).Value, value) {
 			return err
 		}
-		// What was given up earlier has come late. It changes nothing from now on.
+		// An earlier, abandoned update was applied late. It cannot apply again, so retry.
 	}
 }
 
@@ -138,10 +140,10 @@ func (t *term) Renew(ctx context.Context) (time.Duration, error) {
 			return 0, err
 		case st.leader.Lease == lease && left > 0:
 			return left, nil
-		case st.leader.Lease == lease: // it has ended, and etcd is about to free the seat
+		case st.leader.Lease == lease: // expired, and etcd is about to delete the key
 			backoff.Sleep(ctx, expiryPollInterval)
 			continue
-		case st.leader.ModRevision != 0: // taken again, and the answer was lost
+		case st.leader.ModRevision != 0: // reacquired by a request whose response was lost
 			lease = st.leader.Lease
 			continue
 		case left == 0:
@@ -175,7 +177,7 @@ func (t *term) Confirm(ctx context.Context) error {
 // Resign implements cluster.Term.
 func (t *term) Resign(ctx context.Context) error {
 	select {
-	case <-t.lease: // a Renew under way would take the seat again
+	case <-t.lease: // a concurrent Renew would reacquire the lock
 		t.lease <- 0
 	case <-ctx.Done():
 		return ctx.Err()

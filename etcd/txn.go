@@ -1,7 +1,7 @@
 package etcd
 
-// The requests that are used of etcd's, in its JSON: keys and values are in base64, as Go writes
-// []byte, and numbers of 64 bits are strings. What is 0 or empty is left out of answers.
+// This file defines the subset of etcd's JSON API that the package uses. Keys and values are in
+// base64, as Go encodes []byte, and 64-bit numbers are strings. Responses omit zero values.
 
 import (
 	"context"
@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// txn is a transaction: if all of Compare is so, Success is done, else Failure.
+// txn is a transaction. If all of Compare holds, etcd executes Success, and otherwise Failure.
 type txn struct {
 	Compare []compare `json:"compare,omitempty"`
 	Success []op      `json:"success,omitempty"`
@@ -25,7 +25,7 @@ type compare struct {
 	CreateRevision *number `json:"create_revision,omitempty"`
 }
 
-// number is one of 64 bits.
+// number is a 64-bit integer that is encoded as a string.
 type number int64
 
 func (n number) MarshalText() ([]byte, error) { return strconv.AppendInt(nil, int64(n), 10), nil }
@@ -36,14 +36,14 @@ func (n *number) UnmarshalText(text []byte) error {
 	return err
 }
 
-// op is one of these.
+// op is an operation of a transaction. Exactly one field is set.
 type op struct {
 	Range  *keyRange   `json:"request_range,omitempty"`
 	Put    *putRequest `json:"request_put,omitempty"`
 	Delete *keyRange   `json:"request_delete_range,omitempty"`
 }
 
-// keyRange are one, or those from Key up to End.
+// keyRange is a single key, or the keys from Key up to but excluding End.
 type keyRange struct {
 	Key []byte `json:"key"`
 	End []byte `json:"range_end,omitempty"`
@@ -55,7 +55,7 @@ type putRequest struct {
 	Lease number `json:"lease,omitempty"`
 }
 
-// txnResponse is the answer to a txn.
+// txnResponse is the response to a txn.
 type txnResponse struct {
 	Header    header `json:"header"`
 	Succeeded bool   `json:"succeeded"`
@@ -63,7 +63,7 @@ type txnResponse struct {
 		Range rangeResponse `json:"response_range"`
 	} `json:"responses"`
 
-	retried bool // it was sent more than once: one sent before may have been done
+	retried bool // an earlier attempt may have been applied
 }
 
 type header struct {
@@ -77,11 +77,11 @@ type rangeResponse struct {
 type keyValue struct {
 	Key         []byte `json:"key"`
 	Value       []byte `json:"value"`
-	ModRevision number `json:"mod_revision"` // 0: there is no such key
+	ModRevision number `json:"mod_revision"` // 0 if the key does not exist
 	Lease       number `json:"lease"`
 }
 
-// get returns what the i-th op of those that were done has found, a zero pair if nothing.
+// get returns the key that the i-th executed operation has read, or the zero value.
 func (o *txnResponse) get(i int) keyValue {
 	if i >= len(o.Responses) || len(o.Responses[i].Range.Kvs) == 0 {
 		return keyValue{}
@@ -97,7 +97,7 @@ func absent(key string) compare {
 	return compare{Key: []byte(key), Target: "CREATE", Result: "EQUAL", CreateRevision: new(number)}
 }
 
-// unchanged is true if key was last changed at a revision; 0: there was none.
+// unchanged holds if key was last modified at the given revision, or is absent and at is 0.
 func unchanged(key string, at number) compare {
 	return compare{Key: []byte(key), Target: "MOD", Result: "EQUAL", ModRevision: &at}
 }
@@ -110,7 +110,7 @@ func store(key string, value []byte, lease number) op {
 
 func remove(key string) op { return op{Delete: &keyRange{Key: []byte(key)}} }
 
-// do does a transaction.
+// do executes a transaction.
 func (c *client) do(ctx context.Context, t txn) (*txnResponse, error) {
 	var o txnResponse
 	retried, err := c.call(ctx, "kv/txn", t, &o)
@@ -130,7 +130,7 @@ func (c *client) grant(ctx context.Context, lease time.Duration) (number, error)
 	return granted.ID, err
 }
 
-// keepAlive renews a lease and returns how long it lasts from now; 0: it has ended.
+// keepAlive renews a lease and returns its remaining time, or 0 if it has expired.
 func (c *client) keepAlive(ctx context.Context, lease number) (time.Duration, error) {
 	if lease == 0 {
 		return 0, nil

@@ -49,8 +49,8 @@ func (s *Seat) Deliver() (errs []error) {
 	return errs
 }
 
-// call has do done, with the place locked, and with the fault that the test wants. What do has
-// found counts only if there is no error: it may be called later.
+// call runs do with the service locked, subject to the injected fault. The caller may use the
+// results of do only if call returns nil, because do may run later.
 func (s *Seat) call(ctx context.Context, name string, do func() error) error {
 	var f Fault
 	s.mu.Lock()

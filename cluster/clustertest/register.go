@@ -7,7 +7,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// register is that of a mirror, for one term.
+// register is the membership store of a mirror for one term.
 type register struct {
 	term   *term
 	mirror string
@@ -19,7 +19,7 @@ var (
 	_ raidstorage.Notebook = (*register)(nil)
 )
 
-// apply calls do with what is stored, if the term is the last one.
+// apply calls do with the underlying store, unless the term has ended.
 func (r *register) apply(ctx context.Context, name string, do func(*raidstorage.MemoryRegister) error) error {
 	return r.term.call(ctx, name, func() error {
 		all := r.term.seat.service.registers
@@ -30,7 +30,7 @@ func (r *register) apply(ctx context.Context, name string, do func(*raidstorage.
 	})
 }
 
-// query is on for what returns something.
+// query is apply for a call with a result.
 func query[V any](ctx context.Context, r *register, name string, do func(*raidstorage.MemoryRegister) (V, error)) (V, error) {
 	var found V
 	err := r.apply(ctx, name, func(stored *raidstorage.MemoryRegister) (err error) {
@@ -44,8 +44,8 @@ func query[V any](ctx context.Context, r *register, name string, do func(*raidst
 	return found, nil
 }
 
-// In what follows the caller's context was looked at already, and may have ended when a call is
-// delivered late.
+// The methods below do not pass ctx on: Seat.call has checked it, and it may be done by the time a
+// deferred call is delivered.
 
 func (r *register) Load(ctx context.Context) (raidstorage.Membership, error) {
 	return query(ctx, r, "Load", func(stored *raidstorage.MemoryRegister) (raidstorage.Membership, error) {

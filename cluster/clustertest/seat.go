@@ -13,7 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 )
 
-// heartbeatTTL is how long a host is told of after it has last attended.
+// heartbeatTTL is how long a host is listed after its last heartbeat.
 const heartbeatTTL = 5 * time.Second
 
 // Seat is one host's handle on an in-memory leader lock. It implements
@@ -24,19 +24,19 @@ type Seat struct {
 
 	mu    sync.Mutex // guards the fields below
 	fault func(call string) Fault
-	late  []func() error // what Deliver does
+	late  []func() error // the calls deferred until Deliver
 }
 
-// service is what all share.
+// service is the election service that all handles share.
 type service struct {
 	lease time.Duration
 
 	mu        sync.Mutex     // guards the fields below
-	last      cluster.Leader // of the last term
-	until     time.Time      // when its lease ends
-	changed   chan struct{}  // closed when until has changed, and replaced
+	last      cluster.Leader // the leader of the latest term
+	until     time.Time      // when its lease expires
+	changed   chan struct{}  // closed and replaced when until changes
 	hosts     map[string]announcement
-	registers map[string]*raidstorage.MemoryRegister // by the names of mirrors
+	registers map[string]*raidstorage.MemoryRegister // by mirror
 }
 
 type announcement struct {
@@ -67,14 +67,14 @@ func (p *service) locked(do func() error) error {
 	return do()
 }
 
-// setLeaseLocked has the last leader lead for so long from now.
+// setLeaseLocked makes the lease of the latest term expire after the given time.
 func (p *service) setLeaseLocked(lease time.Duration) {
 	p.until = time.Now().Add(lease)
 	close(p.changed)
 	p.changed = make(chan struct{})
 }
 
-// leaderLocked returns who leads now.
+// leaderLocked returns the current leader, or the zero value.
 func (p *service) leaderLocked() cluster.Leader {
 	if !time.Now().Before(p.until) {
 		return cluster.Leader{}
@@ -187,7 +187,7 @@ func (s *Seat) Hosts(ctx context.Context) ([]cluster.Host, error) {
 	return hosts, nil
 }
 
-// cloneHost returns h without what its owner may change.
+// cloneHost returns a copy of h whose Reaches and Epochs are not shared.
 func cloneHost(h cluster.Host) cluster.Host {
 	h.Reaches, h.Epochs = slices.Clone(h.Reaches), maps.Clone(h.Epochs)
 	return h
@@ -202,10 +202,10 @@ type term struct {
 	resigned bool
 }
 
-// errResigned is what a term gets that has been given back.
+// errResigned is returned by Renew after Resign.
 var errResigned = errors.New("the leader lock was released")
 
-// call has do done if the term is the last one.
+// call runs do, unless a later term has begun.
 func (t *term) call(ctx context.Context, name string, do func() error) error {
 	return t.seat.call(ctx, name, func() error {
 		if newest := t.seat.service.last.Term; newest != t.number {

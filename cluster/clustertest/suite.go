@@ -69,7 +69,7 @@ func Run(t *testing.T, f Fixture) {
 	}
 }
 
-// env is one test.
+// env is the environment of one test.
 type env struct {
 	testing.TB
 	ctx     context.Context
@@ -89,7 +89,7 @@ func (e *env) take(s cluster.Seat, name string) cluster.Term {
 
 func (e *env) wait(s cluster.Seat) {
 	e.Helper()
-	for { // it may return too early
+	for { // Wait may return early
 		if err := s.Wait(e.ctx); err != nil {
 			e.Fatalf("the lock was not released: %v", err)
 		}
@@ -249,7 +249,7 @@ func (e *env) renewed() {
 		}
 		select {
 		case <-time.After(lease / 3):
-		case err := <-waited: // it may be too early
+		case err := <-waited: // Wait may return early
 			if err != nil {
 				e.Fatal(err)
 			}
@@ -297,7 +297,7 @@ func (e *env) resigns() {
 	if took := time.Since(from); took >= lease {
 		e.Errorf("the lock was released only after %v, a full lease", took)
 	}
-	// What is late, or said twice, does not free what another has.
+	// A late or repeated Resign must not release the successor's lock.
 	if err := term.Resign(e.ctx); err != nil && !isFenced(err) {
 		e.Errorf("resigning a second time: %v", err)
 	}
@@ -312,7 +312,7 @@ func (e *env) resigns() {
 func (e *env) crashed() {
 	seats := e.open(2)
 	began := time.Now()
-	// Runs of one host may begin within the same moment of a coarse clock.
+	// Two runs of a host may start within one tick of a coarse clock.
 	host := func(name string, run time.Duration) cluster.Host {
 		return cluster.Host{Name: name, Since: began.Add(run)}
 	}
@@ -322,11 +322,11 @@ func (e *env) crashed() {
 			e.Fatal(err)
 		}
 	}
-	free(host("one", 1)) // nobody leads
+	free(host("one", 1)) // there is no leader
 	for run := range time.Duration(3) {
 		term, err := seats[0].Take(e.ctx, host("one", run), cluster.AnyTerm)
 		if err != nil {
-			e.Fatalf("run %d: %v", run, err) // the run before was freed, or its lease has not ended
+			e.Fatalf("run %d: %v", run, err) // the previous run was not freed
 		}
 		for _, other := range []cluster.Host{host("one", run-1), host("one", run+1), host("two", run)} {
 			if free(other); e.leader(seats[1]).Term != term.Number() {
@@ -339,7 +339,7 @@ func (e *env) crashed() {
 
 func isFenced(err error) bool { _, ok := errors.AsType[*raidstorage.DeposedError](err); return ok }
 
-// calls are all that a term and a register of it can do.
+// calls returns a call of every method of a term and its membership store that can be fenced.
 func calls(term cluster.Term, r raidstorage.Register, next raidstorage.Membership) map[string]func(context.Context) error {
 	all := map[string]func(context.Context) error{
 		"Renew":    func(ctx context.Context) error { _, err := term.Renew(ctx); return err },
@@ -374,7 +374,7 @@ func (e *env) fenced() {
 	}
 	e.wait(seats[1])
 	next := e.take(seats[1], "two")
-	late := raidstorage.Membership{Epoch: 2, Reason: "late"} // whose epoch would be the right one
+	late := raidstorage.Membership{Epoch: 2, Reason: "late"} // the epoch is the expected one
 	for name, call := range calls(old, r, late) {
 		err := call(e.ctx)
 		if d, ok := errors.AsType[*raidstorage.DeposedError](err); !ok || d.Term != old.Number() || d.Newest != next.Number() {
@@ -443,7 +443,7 @@ func (e *env) heartbeats() {
 		e.Fatalf("hosts are %+v (%v), want %+v", got, err, hosts)
 	}
 	hosts[0].Reaches = nil
-	for from := time.Now(); len(got) != 1; { // the first goes on, and tells something new
+	for from := time.Now(); len(got) != 1; { // only the first host keeps sending heartbeats
 		if err := seats[1].Attend(e.ctx, hosts[0]); err != nil {
 			e.Fatal(err)
 		}

@@ -14,26 +14,28 @@ import (
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
-// client is a member of another host: a ZEO client's storage, and calls beside it. The client
-// is replaced when the member's log was cut, as it does not forget what it has seen.
+// client is a backend on another host. It combines a ZEO client with RPCs for the operations that
+// ZEO lacks. The ZEO client is replaced after a truncation, because it remembers the last tid that
+// it has seen.
 type client struct {
 	opts    DialOptions
 	zeo     atomic.Pointer[zeoclient.Storage]
 	offer   atomic.Pointer[offer]
-	idle    chan *rpcConn // one for small calls
-	reserve reserveStatus // see foretell.go
-	// See borrow_python2.go:
+	idle    chan *rpcConn // a connection kept for the next query
+	reserve reserveStatus
+	// python2 is the Python version announced to the host. nonEmpty is set once the backend is
+	// known to hold a transaction, which fixes that version.
 	python2, nonEmpty atomic.Bool
-	ctx               context.Context // ends with Close
+	ctx               context.Context // cancelled by Close
 	stop              context.CancelFunc
 
 	mu          sync.Mutex // guards the fields below
 	closed      bool
-	calls       sync.WaitGroup // beside ZEO; added to with mu held
+	calls       sync.WaitGroup // RPCs in progress; added to with mu held
 	subscribers map[*subscriber]struct{}
 }
 
-// subscriber is one Subscribe, and what ends it at the client of now.
+// subscriber is a subscription. cancel ends it on the current ZEO client.
 type subscriber struct {
 	notify func(raidstorage.Invalidation)
 	cancel func()
@@ -60,7 +62,7 @@ func newClient(o DialOptions) *client {
 	return b
 }
 
-// beginCall begins a call beside ZEO, for which Close waits.
+// beginCall registers an RPC, so that Close waits for it. The caller must call calls.Done.
 func (b *client) beginCall(ctx context.Context) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -74,7 +76,7 @@ func (b *client) beginCall(ctx context.Context) error {
 	return nil
 }
 
-// withCall makes a call beside ZEO, which ends with Close, too.
+// withCall runs call with a context that Close cancels as well. Close waits for it to return.
 func withCall[T any](ctx context.Context, b *client, call func(context.Context) (T, error)) (answer T, err error) {
 	if err := b.beginCall(ctx); err != nil {
 		return answer, err
@@ -90,7 +92,7 @@ func withCall[T any](ctx context.Context, b *client, call func(context.Context) 
 	return answer, err
 }
 
-// redial replaces the client.
+// redial replaces the ZEO client, and with it the session. It moves the subscriptions over.
 func (b *client) redial(ctx context.Context) error {
 	if err := b.zeo.Load().Close(); err != nil {
 		return err
@@ -126,7 +128,7 @@ func (b *client) Close() error {
 // Supports implements raidstorage.Wrapper.
 func (b *client) Supports(capability reflect.Type) bool {
 	if capability == reflect.TypeFor[raidstorage.Prover]() {
-		// Hosts do not announce it, but answer it over a Mender's connection.
+		// Hosts do not announce Prover, but serve it on the connections of a Mender.
 		capability = reflect.TypeFor[raidstorage.Mender]()
 	}
 	if slices.Contains(besideZEO(), capability) {
@@ -150,7 +152,7 @@ func (b *client) Subscribe(notify func(raidstorage.Invalidation)) (cancel func()
 	}
 }
 
-// What follows is passed on.
+// The following methods delegate to the current ZEO client.
 
 // Name implements raidstorage.Storage.
 func (b *client) Name() string { return b.zeo.Load().Name() }
@@ -232,21 +234,20 @@ func (b *client) Server() string { return b.zeo.Load().Server() }
 // Heard implements raidstorage.Remote.
 func (b *client) Heard() time.Time { return b.zeo.Load().Heard() }
 
-// Which Python a database is of. Its first transaction decides that, and ZEO does not tell it. A
-// copy that is marked wrongly would be served to clients that damage it, as soon as its host leads.
-
 var _ raidstorage.Python2Holder = (*client)(nil)
 
-// capPython2 is what a host adds when it lends a database of Python 2.
 const capPython2 = "python2"
 
 // Python2 implements raidstorage.Python2Holder.
 func (b *client) Python2() bool { return b.offer.Load().has(capPython2) || b.python2.Load() }
 
-// announcePython2 has the host know of what Python the first transaction of an empty member is. It
-// borrows the member again for that: it happens once in the life of a copy.
+// announcePython2 reports the Python version of an empty backend's first transaction to the host.
+// That transaction fixes the version of the database, and the ZEO protocol does not carry it. If a
+// replica were marked wrongly, its host would serve it as the leader to clients that damage it.
+//
+// The version is part of the handshake, so this redials, once in the life of a replica.
 func (b *client) announcePython2(ctx context.Context, meta raidstorage.Meta) error {
-	if meta.TID == 0 || meta.Python2 == b.python2.Load() || b.nonEmpty.Load() { // without a tid it only looks
+	if meta.TID == 0 || meta.Python2 == b.python2.Load() || b.nonEmpty.Load() { // only a probe has no tid
 		return nil
 	}
 	last, err := b.zeo.Load().LastTID(ctx)
@@ -262,7 +263,7 @@ func (b *client) announcePython2(ctx context.Context, meta raidstorage.Meta) err
 	return err
 }
 
-// markPython2 has transactions say that they are of Python 2, if they are.
+// markPython2 sets Python2 on the transactions of log if the backend holds a Python 2 database.
 func (b *client) markPython2(log iter.Seq2[*raidstorage.Transaction, error]) iter.Seq2[*raidstorage.Transaction, error] {
 	if !b.Python2() {
 		return log

@@ -11,7 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 )
 
-// call makes one call, on a connection of its own.
+// call makes one RPC on a new connection.
 func (b *client) call(ctx context.Context, capability string, m message, back callback) (message, error) {
 	return withCall(ctx, b, func(ctx context.Context) (message, error) {
 		t, err := b.dialRPC(ctx, capability)
@@ -23,8 +23,8 @@ func (b *client) call(ctx context.Context, capability string, m message, back ca
 	})
 }
 
-// closeIfUnknown returns err, which is that of a call that changes something. If nobody knows whether it
-// has, the storage refuses all that comes: who uses it has to borrow the member anew.
+// closeIfUnknown returns err, the result of a modifying RPC. If the outcome is unknown, it closes
+// the ZEO client, so that all further requests fail until the backend is dialed again.
 func (b *client) closeIfUnknown(err error) error {
 	if _, unanswered := errors.AsType[*noResponseError](err); unanswered {
 		_ = b.zeo.Load().Close()
@@ -32,8 +32,8 @@ func (b *client) closeIfUnknown(err error) error {
 	return err
 }
 
-// TruncateAfter implements raidstorage.Truncater. ZEO's client and server remember what there
-// was, so the member is borrowed anew afterwards, and transactions that have begun are lost.
+// TruncateAfter implements raidstorage.Truncater. The ZEO client and server both cache the end of
+// the log, so it redials afterwards. Transactions in progress are lost.
 func (b *client) TruncateAfter(ctx context.Context, tid, last raidstorage.TID) error {
 	m, err := newMessage(opTruncate, truncateArgs{tid, last})
 	if err == nil {
@@ -53,12 +53,12 @@ var (
 	_ raidstorage.PackEstimator = (*client)(nil)
 )
 
-// packMessage returns a call with the options of a pack.
+// packMessage returns a request that carries the options of a pack.
 func packMessage(say string, opts raidstorage.PackOptions) (message, error) {
 	return newMessage(say, packArgs{opts.Through, opts.GC, opts.Decided}, opts.Garbage)
 }
 
-// Pack implements raidstorage.Packer: as the member does, or else as a ZEO server.
+// Pack implements raidstorage.Packer. It uses ZEO's pack if the backend is not a GarbageFinder.
 func (b *client) Pack(ctx context.Context, opts raidstorage.PackOptions) error {
 	if !b.offer.Load().has("GarbageFinder") {
 		return b.zeo.Load().Pack(ctx, opts)
@@ -107,8 +107,7 @@ func (b *client) EstimatePack(ctx context.Context, opts raidstorage.PackOptions)
 	return e, err
 }
 
-// StagePack implements raidstorage.StagedPacker. What the host has made ready ends with the
-// connection.
+// StagePack implements raidstorage.StagedPacker.
 func (b *client) StagePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.StagedPack, error) {
 	m, err := packMessage(opStagePack, opts)
 	if err != nil {
@@ -121,7 +120,8 @@ func (b *client) StagePack(ctx context.Context, opts raidstorage.PackOptions) (r
 	return &remotePack{t}, nil
 }
 
-// stagedConn is a connection on which the host has made something ready.
+// stagedConn is a connection on which the host has staged a pack or a blob. The host discards the
+// staged work when the connection closes.
 type stagedConn struct {
 	client     *client
 	conn       *rpcConn
@@ -129,7 +129,7 @@ type stagedConn struct {
 	closed     bool
 }
 
-// stage has the host make something ready, on a connection of its own.
+// stage sends the staging request m on a new connection.
 func (b *client) stage(ctx context.Context, capability string, m message, back callback) (*stagedConn, error) {
 	t, err := withCall(ctx, b, func(ctx context.Context) (*rpcConn, error) {
 		t, err := b.dialRPC(ctx, capability)
@@ -147,17 +147,17 @@ func (b *client) stage(ctx context.Context, capability string, m message, back c
 	return &stagedConn{client: b, conn: t, unregister: context.AfterFunc(b.ctx, t.abort)}, nil
 }
 
-// close has the host remove what is ready still.
+// close makes the host discard whatever is still staged.
 func (s *stagedConn) close() {
 	s.closed = true
 	s.unregister()
 	s.conn.abort()
 }
 
-// remotePack is a pack that another host has made ready.
+// remotePack is a pack staged on another host.
 type remotePack struct{ *stagedConn }
 
-// step makes a call about what is ready.
+// step makes an RPC that refers to the staged work.
 func (s *stagedConn) step(ctx context.Context, say string, with any, back callback) (message, error) {
 	m, err := newMessage(say, with)
 	if s.closed {
@@ -206,10 +206,11 @@ var (
 	_ raidstorage.Prover = (*client)(nil)
 )
 
-// blobChunkSize is how much of a blob is sent at a time.
+// blobChunkSize is the number of bytes of a blob that one message carries.
 const blobChunkSize = 1 << 20
 
-// CheckRecord implements raidstorage.Mender. It asks nobody: a record is two pickles everywhere.
+// CheckRecord implements raidstorage.Mender. It needs no RPC, because a record consists of two
+// pickles on every backend.
 func (b *client) CheckRecord(record []byte) (whole bool, err error) {
 	rest, err := pickleref.Check(record)
 	return err == nil && rest == 0, err
@@ -245,8 +246,8 @@ func (b *client) Prove(ctx context.Context, tid raidstorage.TID, with *raidstora
 	return query[raidstorage.Proof](ctx, b, opVerifyChecksum, recordArgs{OID: with.OID, TID: tid, With: true}, with.Data)
 }
 
-// query asks something about a record. A verification does that for many of them, so the
-// connection is kept for the next one.
+// query makes a read-only RPC. A verification makes many of them, so the connection is reused. If
+// the idle connection turns out to be dead, the query is repeated on a new one.
 func query[T any](ctx context.Context, b *client, say string, r recordArgs, data []byte) (told T, err error) {
 	m, err := newMessage(say, r)
 	if err != nil {
@@ -274,7 +275,7 @@ func query[T any](ctx context.Context, b *client, say string, r recordArgs, data
 	return told, err
 }
 
-// callAndKeep makes a call that changes nothing, and keeps the connection if that can be used again.
+// callAndKeep makes a read-only RPC, and keeps the connection as the idle one if it succeeds.
 func (b *client) callAndKeep(ctx context.Context, t *rpcConn, m message) (message, error) {
 	answer, err := t.call(ctx, m, nil)
 	if err == nil {
@@ -298,7 +299,7 @@ func (b *client) StageBlob(ctx context.Context, oid raidstorage.OID, tid raidsto
 	t, err := b.stage(ctx, "Mender", m, func(context.Context) ([]byte, error) {
 		n, err := io.ReadFull(blob, piece)
 		if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-			err = nil // the host asks until nothing comes
+			err = nil // an empty chunk marks the end
 		}
 		return piece[:n], err
 	})
@@ -308,7 +309,7 @@ func (b *client) StageBlob(ctx context.Context, oid raidstorage.OID, tid raidsto
 	return &remoteBlobRepair{t}, nil
 }
 
-// remoteBlobRepair is a copy of a blob on another host.
+// remoteBlobRepair is a blob staged on another host.
 type remoteBlobRepair struct{ *stagedConn }
 
 // Place implements raidstorage.BlobMend.
@@ -340,23 +341,24 @@ var (
 )
 
 const (
-	// reserveSize is what another host is asked to have room for.
+	// reserveSize is the space that a host must have reserved for early votes (rule A3).
 	reserveSize = 1 << 20
-	// reservePollInterval is how often it is asked, while somebody wants to know.
+	// reservePollInterval is how often the host is polled for its reserve while Foretell is in use.
 	reservePollInterval = time.Second
 )
 
-// reserveStatus is what another host has said: whether it keeps room for votes that are foretold.
+// reserveStatus caches whether the host has reserved space for early votes.
 type reserveStatus struct {
 	mu        sync.Mutex // guards the fields below
 	available bool
-	polled    time.Time // when it was last begun to ask
+	polled    time.Time // when the last poll began
 	polling   bool
 }
 
-// Foretell implements raidstorage.Foreteller. Objects are not looked up there, as nobody waits for the network: a
-// member of the leader's own host knows them. The room is as of a moment ago: if it is lost meanwhile, with the other
-// copies' too, then the transaction fails in its finish.
+// Foretell implements raidstorage.Foreteller. It never waits for the network, so it accepts no
+// plans: a backend on the leader's own host validates those. The reserve is that of the last poll.
+// If the other replicas have lost their reserve since then too, the transaction fails in its
+// finish.
 func (b *client) Foretell(voter raidstorage.Storage, plans []raidstorage.Plan, size int64) bool {
 	if voter != raidstorage.Storage(b) || len(plans) > 0 || size > reserveSize {
 		return false
@@ -378,5 +380,5 @@ func (b *client) Foretell(voter raidstorage.Storage, plans []raidstorage.Plan, s
 	return r.available && age < 3*reservePollInterval
 }
 
-// Packs implements raidstorage.Foreteller. The leader knows itself when its members are packed.
+// Packs implements raidstorage.Foreteller. The leader tracks the packs of its backends itself.
 func (b *client) Packs() uint64 { return 0 }

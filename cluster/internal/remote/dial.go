@@ -15,32 +15,25 @@ import (
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
-// defaultSilence is how long another host may give no sign.
+// defaultSilence is how long a host may be unresponsive by default.
 const defaultSilence = 3 * time.Second
 
-// DialOptions specifies the remote backend that [Dial] connects to.
+// DialOptions specifies the backend that [Dial] connects to. Its fields are those of
+// cluster.BorrowOptions, which documents them and is converted to this type.
 type DialOptions struct {
-	Address string // host:port of the remote host's [Server]
-	Member  string // the backend, as MIRROR/BACKEND
-	Host    string // the name of this host, the leader
-	Term    uint64 // the leader's term
+	Address string
+	Member  string
+	Host    string
+	Term    uint64
 
-	// Confirm checks that the term is still current, like [Term.Confirm]. It is called for each connection,
-	// after the remote host has fenced all earlier leaders, because a host that has restarted does not
-	// remember earlier terms.
 	Confirm func(context.Context) error
 
-	// TLS configures encrypted connections. Nil means plain TCP. If ServerName is empty, the host of
-	// Address is verified.
-	TLS *tls.Config
-	// Silence is how long the remote host may be unresponsive before the backend is considered lost. The
-	// default is 3 s.
+	TLS     *tls.Config
 	Silence time.Duration
-	// Client holds the remaining connection settings: sizes, directories, the logger and the dialer.
-	Client zeoclient.Options
+	Client  zeoclient.Options
 }
 
-// validate returns all that is wrong.
+// validate returns an error for each invalid option, joined.
 func (o *DialOptions) validate() error {
 	var errs []error
 	wrong := func(reason string) {
@@ -64,12 +57,8 @@ func (o *DialOptions) validate() error {
 	return errors.Join(errs...)
 }
 
-// Dial connects the leader of a term to a backend on another host. The storage supports everything that a
-// ZEO server does. Further capabilities depend on the backend and on the version of its host; test for them
-// with [raidstorage.Can].
-//
-// ctx is the context passed to [raidstorage.Backend.Open]. Dial returns a [*raidstorage.DeposedError] if
-// a later term has begun.
+// Dial connects the leader of a term to a backend on another host. It returns a
+// [*raidstorage.DeposedError] if a later term has begun.
 func Dial(ctx context.Context, o DialOptions) (raidstorage.Storage, error) {
 	if err := o.validate(); err != nil {
 		return nil, err
@@ -87,10 +76,10 @@ func Dial(ctx context.Context, o DialOptions) (raidstorage.Storage, error) {
 	return b, nil
 }
 
-// open begins to use the member.
+// open starts a session and returns a ZEO client for it.
 func (b *client) open(ctx context.Context, exists bool) (*zeoclient.Storage, error) {
 	o := &b.opts
-	nc, err := b.dialZEO(ctx, exists) // which takes as long as it takes to open a file
+	nc, err := b.dialZEO(ctx, exists) // outside zeoclient's timeout: opening a file is slow
 	if err != nil {
 		return nil, err
 	}
@@ -106,7 +95,7 @@ func (b *client) open(ctx context.Context, exists bool) (*zeoclient.Storage, err
 		select {
 		case nc := <-first:
 			return nc, nil
-		default: // it was lost
+		default: // the first connection was lost
 		}
 		nc, err := b.dialZEO(ctx, true)
 		if err == nil && client.Overlap && !b.offer.Load().has(capPipelining) {
@@ -126,7 +115,8 @@ func (b *client) open(ctx context.Context, exists bool) (*zeoclient.Storage, err
 	return s, nil
 }
 
-// dialZEO makes a connection, and has the other host lend the member on it.
+// dialZEO starts a new session and returns its ZEO connection. It confirms the term after the host
+// has fenced all earlier leaders (rule H4).
 func (b *client) dialZEO(ctx context.Context, exists bool) (net.Conn, error) {
 	o := &b.opts
 	nc, err := o.connect(ctx)
@@ -149,7 +139,7 @@ func (b *client) dialZEO(ctx context.Context, exists bool) (net.Conn, error) {
 	return nc, nil
 }
 
-// connect makes a connection that is encrypted if it has to be.
+// connect opens a connection to the host, with TLS if that is configured.
 func (o *DialOptions) connect(ctx context.Context) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, o.Silence)
 	defer cancel()
@@ -163,7 +153,7 @@ func (o *DialOptions) connect(ctx context.Context) (net.Conn, error) {
 	}
 	config := o.TLS.Clone()
 	if config.ServerName == "" {
-		config.ServerName, _, _ = net.SplitHostPort(o.Address) // it was looked at before
+		config.ServerName, _, _ = net.SplitHostPort(o.Address) // Dial has validated it
 	}
 	secure := tls.Client(nc, config)
 	if err := secure.HandshakeContext(ctx); err != nil {
@@ -173,7 +163,7 @@ func (o *DialOptions) connect(ctx context.Context) (net.Conn, error) {
 	return secure, nil
 }
 
-// negotiate says what is wanted, and waits until it is there. It returns what the host says then.
+// negotiate sends the request and waits until the host accepts it. It returns the text after "ok".
 func (o *DialOptions) negotiate(ctx context.Context, nc net.Conn, w request) (offer string, err error) {
 	if err := writeLine(nc, w.String()); err != nil {
 		return "", err
@@ -207,7 +197,7 @@ func (o *DialOptions) negotiate(ctx context.Context, nc net.Conn, w request) (of
 	}
 }
 
-// dialRPC makes a connection for calls beside ZEO, unless the member has no such capability.
+// dialRPC opens an RPC connection to the current session, provided that it offers the capability.
 func (b *client) dialRPC(ctx context.Context, capability string) (*rpcConn, error) {
 	u := b.offer.Load()
 	if !u.has(capability) {

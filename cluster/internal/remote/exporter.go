@@ -9,47 +9,34 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// Exporter exports one local backend to the leader of the latest term, and fences all earlier leaders. The
-// backend stays open across terms, because opening a large file is slow.
-//
-// Failover is safe because [Exporter.Export] returns only when no request of an earlier leader can take effect
-// any more, however late it arrives.
+// Exporter grants sessions on one local backend to the leader of the latest term, and fences all
+// earlier leaders (rule H3). The backend stays open across terms, because opening a large file is
+// slow.
 type Exporter struct {
 	open func(context.Context) (raidstorage.Storage, error)
-	ctx  context.Context // ends with Close
+	ctx  context.Context // cancelled by Close
 	stop context.CancelFunc
-	wg   sync.WaitGroup // views that end, and a member that is opened
+	wg   sync.WaitGroup // sessions that are settling, and the opening of the backend
 
 	mu      sync.Mutex // guards the fields below
 	closed  bool
-	term    uint64   // the greatest that has asked
-	leader  string   // whose term it is; "": that of this host
-	session *session // what was lent last; nil: nothing, or it has ended
-	backend *backend // nil: it is not open
+	term    uint64   // the highest term requested
+	leader  string   // the leader of term; empty for this host
+	session *session // the latest session; nil once it is known to have settled
+	backend *backend // nil if it is neither open nor opening
 }
 
-// NewExporter returns a Exporter for the storage that open returns. open follows the contract of
-// [raidstorage.Backend.Open], and is first called when a leader requests the backend. The caller must close
-// the Exporter.
+// NewExporter returns an Exporter for the storage that open returns. It first calls open when a
+// leader requests the backend. The caller must close the Exporter.
 func NewExporter(open func(context.Context) (raidstorage.Storage, error)) *Exporter {
 	l := &Exporter{open: open}
 	l.ctx, l.stop = context.WithCancel(context.Background())
 	return l
 }
 
-// Export returns the backend for the leader of term, which runs on this host. Leaders on other hosts use
-// [Dial]. ctx is the context passed to [raidstorage.Backend.Open].
-//
-// Export returns a [*raidstorage.DeposedError] if it has seen a higher term. Otherwise it revokes all earlier
-// sessions: it aborts voted transactions, and waits until those that had begun to finish are durable or
-// have failed.
-//
-// Before it uses the backend, the leader must check with [Term.Confirm] that its term is still current,
-// because a host that has restarted does not remember earlier terms.
-//
-// The returned storage has all capabilities of the backend. Closing it ends the session and leaves the
-// backend open. If the same term calls Export again after it has modified the backend, its mirror has
-// abandoned the storage after a fault, so the backend is closed and reopened.
+// Export starts a session for the leader of term, which runs on this host. It revokes the previous
+// session, and returns only when no request of that session can take effect any more. See
+// cluster.Lender.Lend for the full contract.
 func (l *Exporter) Export(ctx context.Context, term uint64) (raidstorage.Storage, error) {
 	v, err := l.newSession(ctx, "", term)
 	if err != nil {
@@ -66,13 +53,13 @@ func (l *Exporter) newSession(ctx context.Context, leader string, term uint64) (
 			return nil, err
 		case v == nil:
 			err = await(ctx)
-		default: // a file may have been removed, or its disk, since it was opened
+		default: // the file or its disk may have been removed since it was opened
 			if err = v.Check(ctx); err == nil || errors.Is(err, errors.ErrUnsupported) {
 				return v, nil
 			}
 			_ = v.Close()
 			if !again && ctx.Err() == nil {
-				again, err = true, nil // now it is opened anew
+				again, err = true, nil // the failed check makes the next try reopen it
 			}
 		}
 		if err != nil {
@@ -81,8 +68,8 @@ func (l *Exporter) newSession(ctx context.Context, leader string, term uint64) (
 	}
 }
 
-// trySession makes the next step of Export. It returns the view, or what to wait for before it is called
-// again: somebody else may have asked meanwhile.
+// trySession returns a new session, or else a function that waits until it is worth trying again.
+// Each try checks the term anew, because a later leader may have arrived during the wait.
 func (l *Exporter) trySession(ctx context.Context, leader string, term uint64) (*session, func(context.Context) error, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -123,7 +110,7 @@ func (l *Exporter) trySession(ctx context.Context, leader string, term uint64) (
 	return l.session, nil, nil
 }
 
-// checkTerm returns why a term cannot have the member; nil if it can.
+// checkTerm returns a *DeposedError if a later term has requested the backend.
 func (l *Exporter) checkTerm(term uint64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -133,8 +120,7 @@ func (l *Exporter) checkTerm(term uint64) error {
 	return nil
 }
 
-// TwoLeadersError reports that two hosts claim to lead in the same term. A [Seat] grants each term to only
-// one host, so the hosts must be using different election services.
+// TwoLeadersError reports that two hosts claim to lead in the same term.
 type TwoLeadersError struct{ Term uint64 }
 
 func (e *TwoLeadersError) Error() string {
@@ -151,15 +137,15 @@ func (l *Exporter) Close() error {
 	l.mu.Unlock()
 	l.stop()
 	l.wg.Wait()
-	if l.backend == nil || l.backend.storage == nil { // nobody changes it any more
+	if l.backend == nil || l.backend.storage == nil { // no goroutine is left to change it
 		return nil
 	}
 	return l.backend.storage.Close()
 }
 
-// backend is a storage, from the moment when it begins to be opened.
+// backend is a storage that is opening or open.
 type backend struct {
-	done    chan struct{} // closed when the two fields below are set
+	done    chan struct{} // closed when storage and err are set
 	storage raidstorage.Storage
 	err     error
 
@@ -167,8 +153,9 @@ type backend struct {
 	progressed chan struct{} // guarded by mu; closed and replaced when the opening makes progress
 }
 
-// openLocked opens the member, after the one that is open was closed: a file has one owner. It
-// does not end with ctx, as the next one who asks can use it. The caller holds mu.
+// openLocked starts to open the backend. It closes the previous storage first, because a file has
+// only one owner. Cancelling ctx does not stop the opening, since the next leader can use its
+// result. The caller holds mu.
 func (l *Exporter) openLocked(ctx context.Context) {
 	before := l.backend
 	m := &backend{done: make(chan struct{}), progressed: make(chan struct{})}
@@ -176,13 +163,13 @@ func (l *Exporter) openLocked(ctx context.Context) {
 	ctx = raidstorage.ForOpening(l.ctx, raidstorage.MustExist(ctx), m.reportProgress)
 	l.wg.Go(func() {
 		if before != nil {
-			_ = before.storage.Close() // it has failed before; what is there now shows when it is opened
+			_ = before.storage.Close() // it has failed already; opening it shows its state
 		}
 		m.storage, m.err = l.open(ctx)
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		if m.err != nil {
-			l.backend = nil // so the next one who asks tries again
+			l.backend = nil // the next request tries again
 		}
 		close(m.done)
 	})
@@ -197,7 +184,7 @@ func (m *backend) isOpen() bool {
 	}
 }
 
-// reportProgress tells those who wait that the opening goes on.
+// reportProgress wakes the callers of await, which pass the progress on.
 func (m *backend) reportProgress() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -205,7 +192,7 @@ func (m *backend) reportProgress() {
 	m.progressed = make(chan struct{})
 }
 
-// await waits until the member is open.
+// await waits until the backend has been opened.
 func (m *backend) await(ctx context.Context) error {
 	for {
 		m.mu.Lock()

@@ -16,40 +16,40 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// What a leader and a host that lends it a member say to each other before they speak ZEO: one
-// line, and then lines until the last one decides.
+// Every connection begins with a handshake in lines of text. The leader sends one request:
 //
-//	term 57 one main/a exists    the leader of term 57, on host one, wants this member, which must
-//	                             exist; if it need not, the last word is missing
-//	term 57 one main/a python2   the same, and if the member is empty its first transaction will be
-//	                             of Python 2, which ZEO does not tell
-//	term 57 one main/a use=NAME  it has the member, and makes calls beside ZEO
-//	wait                         it takes longer, and goes on
-//	stuck                        it takes longer, and there was no progress since the last line
-//	ok NAME Truncater            here it is, and the next byte is ZEO's; the rest is in talk.go, and
-//	                             in view_overlap.go
-//	no 58                        there is a later term
-//	failed TEXT                  the member cannot be had
+//	term 57 one main/a           host one, the leader of term 57, wants a session on main/a
+//	term 57 one main/a exists    the same, and the backend must not be created
+//	term 57 one main/a python2   the same, and an empty backend will hold a Python 2 database
+//	term 57 one main/a use=ID    the leader wants an RPC connection to its session ID
 //
-// One of the two middle ones comes each second, so a host that is cut off is noticed.
+// The host sends one of the first two lines every second, so that the leader notices a partition,
+// and then one of the others:
+//
+//	wait                         the request is making progress
+//	stuck                        there has been no progress since the last line
+//	ok ID Truncater ...          the session and its capabilities; the ZEO protocol follows
+//	ok                           the RPC connection is accepted; see rpc.go
+//	no 58                        term 58 has begun
+//	failed TEXT                  the backend is unavailable
 
-// maxLine bounds a line, maxReason a text in it.
+// maxLine bounds a line of the handshake, and maxReason an error text, in bytes.
 const (
 	maxLine   = 2 << 10
 	maxReason = 1 << 10
 )
 
-// heartbeatInterval is how often a host says that it is still there.
+// heartbeatInterval is how often a host sends a heartbeat while it works on a request.
 const heartbeatInterval = time.Second
 
-// request is what a leader says first.
+// request is the leader's first line.
 type request struct {
 	term      uint64
 	host      string
 	backend   string
 	mustExist bool
 	python2   bool
-	sessionID string // what the host has called the use of the member for which calls are to be made
+	sessionID string // set for an RPC connection
 }
 
 func (w request) String() string {
@@ -67,7 +67,7 @@ func (w request) String() string {
 	return line
 }
 
-// parseRequest is the inverse of wish.String.
+// parseRequest is the inverse of request.String.
 func parseRequest(line string) (w request, err error) {
 	words := strings.Split(line, " ")
 	if len(words) < 4 || words[0] != "term" {
@@ -97,7 +97,7 @@ func parseRequest(line string) (w request, err error) {
 	return w, nil
 }
 
-// readLine reads a line, and not a byte more: what follows it is for somebody else.
+// readLine reads a line without buffering, because the bytes after it belong to another protocol.
 func readLine(r io.Reader) (string, error) {
 	var line []byte
 	for one := make([]byte, 1); len(line) < maxLine; {
@@ -112,7 +112,7 @@ func readLine(r io.Reader) (string, error) {
 	return "", &raidstorage.InvalidError{Op: "cluster port", Reason: "line too long"}
 }
 
-// closeNow closes a connection without the farewell of TLS, which may wait.
+// closeNow closes a connection without sending a TLS close_notify alert, which can block.
 func closeNow(nc net.Conn) error {
 	if t, ok := nc.(interface{ NetConn() net.Conn }); ok {
 		nc = t.NetConn()
@@ -120,7 +120,6 @@ func closeNow(nc net.Conn) error {
 	return nc.Close()
 }
 
-// writeLine writes a line.
 func writeLine(nc net.Conn, line string) error {
 	if err := nc.SetWriteDeadline(time.Now().Add(ioTimeout)); err != nil {
 		return err
@@ -129,7 +128,8 @@ func writeLine(nc net.Conn, line string) error {
 	return err
 }
 
-// besideZEO are the optional interfaces of a member for which ZEO's protocol has no words.
+// rpcCapabilities lists the optional interfaces that the ZEO protocol cannot express, with their
+// names on the wire.
 func besideZEO() []reflect.Type {
 	return []reflect.Type{
 		reflect.TypeFor[raidstorage.Truncater](),
@@ -140,7 +140,7 @@ func besideZEO() []reflect.Type {
 	}
 }
 
-// offer says that a member is lent: how this use is called, and what can be asked beside ZEO.
+// offer returns the line that accepts a request for a session.
 func (m *grant) offer() string {
 	line := "ok " + m.id
 	for _, c := range besideZEO() {
@@ -157,13 +157,13 @@ func (m *grant) offer() string {
 	return line
 }
 
-// offer is what another host has said when it lent the member.
+// offer describes a session that a host has granted.
 type offer struct {
-	sessionID    string   // for further connections; empty: the host takes none
-	capabilities []string // what can be asked on them
+	sessionID    string // empty if the host accepts no RPC connections
+	capabilities []string
 }
 
-// parseOffer is the inverse of served.offer, without its first word.
+// parseOffer is the inverse of grant.offer, without the leading "ok".
 func parseOffer(line string) *offer {
 	words := strings.Fields(line)
 	if len(words) == 0 {

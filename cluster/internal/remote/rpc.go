@@ -18,27 +18,26 @@ import (
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
-// What a leader can ask of another host's member beside ZEO, which has no words for it. Each
-// use of a member has a name, which the host gives with its ok, followed by the optional
-// interfaces that the member has. With this name the leader makes further connections, one for
-// each call or for several that belong together. There each side writes messages, a line of JSON
-// each:
+// Operations that the ZEO protocol lacks are RPCs. The leader opens a further connection to its
+// session for each call, or for several calls that belong together. Each message is a line of JSON:
 //
-//	leader  {"say":"truncate","with":{"TID":5,"Last":7}}    a call and its arguments
-//	host    {"say":"wait"}                                  it goes on; one comes each second
-//	host    {"say":"done"}                                  the answer
+//	leader  {"say":"truncate","with":{"TID":5,"Last":7}}   a call and its arguments
+//	host    {"say":"wait"}                                 a heartbeat, sent every second
+//	host    {"say":"done"}                                 the result
 //	host    {"say":"done","error":{"type":"TIDOrderError","text":"...","with":{"TID":7,"Last":8}}}
-//	leader  {"say":"stop"}                                  nobody waits for the answer any more
-//	host    {"say":"ask"}                                   the leader is to do its part: to decide, as
-//	leader  {"say":"told"}                                  FindGarbage asks, or to send more of a blob
+//	leader  {"say":"stop"}                                 cancels the call
+//	host    {"say":"ask"}                                  calls back for a decision or a blob chunk
+//	leader  {"say":"told"}                                 the result of the callback
 //
-// Lists of objects follow the line that tells their lengths, each object as the difference to the
-// one before: most take a byte or two. The bytes of a record, or of a piece of a blob, follow last.
+// Lists of oids follow the line that states their lengths. Each oid is a varint of its difference
+// from the previous one, usually one or two bytes. The payload, a record or a blob chunk, comes
+// last.
 //
-// A call is one of the use that it names: it is refused when that has ended, as every use does
-// when there is a later term, and who ends it waits for the call.
+// A call belongs to its session: it is refused once the session is revoked, and the next session
+// waits for it if it modifies the backend.
 
-// The words of messages.
+// The kinds of messages. These values, and the field names of all arguments and results, are part
+// of the released protocol.
 const (
 	opTruncate        = "truncate"
 	msgHeartbeat      = "wait"
@@ -51,7 +50,7 @@ const (
 	opFindGarbage  = "find garbage"
 	opFindKept     = "find kept"
 	opEstimatePack = "estimate pack"
-	opStagePack    = "stage pack" // what follows is about what it has made ready
+	opStagePack    = "stage pack" // later calls on the connection refer to the staged pack
 	opRelinked     = "relinked"
 	opCatchUp      = "catch up"
 	opSwitch       = "switch"
@@ -60,33 +59,32 @@ const (
 	opRepairRecord   = "mend record"
 	opBlobStamp      = "blob stamp"
 	opVerifyChecksum = "prove"
-	opStageBlob      = "stage blob" // what follows is about the copy that it has made
+	opStageBlob      = "stage blob" // later calls on the connection refer to the staged blob
 	opPlaceBlob      = "place"
 
 	opHasReserve = "keeps room"
 	opDiskUsage  = "disk usage"
 )
 
-// maxMessage bounds the line of a message, maxListed the objects in its lists, maxPayload the bytes
-// that come with it.
+// Limits of a message: the bytes of its line, the oids in its lists, and the bytes of its payload.
 const (
 	maxMessage = 1 << 20
 	maxListed  = 1 << 28
 	maxPayload = 1 << 30
 )
 
-// message is one.
+// message is a request, a result or a control message.
 type message struct {
 	Say     string          `json:"say"`
 	With    json.RawMessage `json:"with,omitempty"`
 	Error   *wireError      `json:"error,omitempty"`
 	Listed  []int           `json:"listed,omitempty"` // the lengths of lists
 	lists   [][]raidstorage.OID
-	Size    int `json:"size,omitempty"` // how many bytes there are
+	Size    int `json:"size,omitempty"` // the length of payload
 	payload []byte
 }
 
-// newMessage returns a message; with is nil if nothing comes with it.
+// newMessage returns a message with the given arguments or result, which may be nil.
 func newMessage(say string, with any, lists ...[]raidstorage.OID) (message, error) {
 	m := message{Say: say, lists: lists}
 	for _, list := range lists {
@@ -99,7 +97,7 @@ func newMessage(say string, with any, lists ...[]raidstorage.OID) (message, erro
 	return m, err
 }
 
-// list returns one of the lists, which may be missing.
+// list returns the i-th list, or nil if there is none.
 func (m message) list(i int) []raidstorage.OID {
 	if i < len(m.lists) {
 		return m.lists[i]
@@ -107,7 +105,7 @@ func (m message) list(i int) []raidstorage.OID {
 	return nil
 }
 
-// decode reads the arguments, or the answer.
+// decode unmarshals the arguments or the result.
 func (m message) decode(with any) error {
 	if json.Unmarshal(m.With, with) != nil {
 		return &raidstorage.InvalidError{Op: m.Say, Reason: "cannot decode the payload: the hosts have different versions"}
@@ -118,11 +116,12 @@ func (m message) decode(with any) error {
 // truncateArgs are the arguments of opTruncate.
 type truncateArgs struct{ TID, Last raidstorage.TID }
 
-// rpcConn is a connection with messages. One goroutine may read, and any may write.
+// rpcConn is a connection that carries messages. One goroutine at a time may receive, and any may
+// send.
 type rpcConn struct {
 	net.Conn
 	in          *bufio.Reader
-	readTimeout time.Duration // how long the other end may say nothing; 0: for ever
+	readTimeout time.Duration // how long the peer may be silent; 0 means no limit
 
 	mu  sync.Mutex // held while a message is written
 	out *bufio.Writer
@@ -134,7 +133,7 @@ func newRPCConn(nc net.Conn, silence time.Duration) *rpcConn {
 	return t
 }
 
-// Read implements io.Reader, with the deadline for each step.
+// Read implements io.Reader. Each call has its own deadline.
 func (t *rpcConn) Read(p []byte) (int, error) {
 	if t.readTimeout > 0 {
 		if err := t.SetReadDeadline(time.Now().Add(t.readTimeout)); err != nil {
@@ -144,7 +143,7 @@ func (t *rpcConn) Read(p []byte) (int, error) {
 	return t.Conn.Read(p)
 }
 
-// Write implements io.Writer. It waits no longer than ioTimeout for a reader that does not read.
+// Write implements io.Writer. Each call has its own deadline.
 func (t *rpcConn) Write(p []byte) (int, error) {
 	if err := t.SetWriteDeadline(time.Now().Add(ioTimeout)); err != nil {
 		return 0, err
@@ -160,7 +159,7 @@ func (t *rpcConn) send(m message) error {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	_, _ = t.out.Write(append(line, '\n')) // it keeps the error
+	_, _ = t.out.Write(append(line, '\n')) // the next call returns the error too
 	var number [binary.MaxVarintLen64]byte
 	for _, list := range m.lists {
 		before := raidstorage.OID(0)
@@ -199,20 +198,20 @@ func (t *rpcConn) receive() (m message, err error) {
 	if m.Size < 0 || m.Size > maxPayload {
 		return m, &raidstorage.InvalidError{Op: "cluster port", Reason: fmt.Sprintf("message payload exceeds %d bytes", maxPayload)}
 	}
-	var body bytes.Buffer // it grows as they come
+	var body bytes.Buffer // grows with the data, not with the claimed size
 	_, err = io.CopyN(&body, t.in, int64(m.Size))
 	m.payload = body.Bytes()
 	return m, err
 }
 
-// receiveLists reads what follows the line of a message.
+// receiveLists reads the lists of oids that follow the line of m.
 func (t *rpcConn) receiveLists(m *message) error {
 	left := maxListed
 	for _, n := range m.Listed {
 		if left -= n; n < 0 || left < 0 {
 			return &raidstorage.InvalidError{Op: "cluster port", Reason: fmt.Sprintf("message lists more than %d objects", maxListed)}
 		}
-		list := make([]raidstorage.OID, 0, min(n, 1<<16)) // it grows as they come
+		list := make([]raidstorage.OID, 0, min(n, 1<<16)) // grows with the data, not with the claimed length
 		oid := raidstorage.OID(0)
 		for range n {
 			step, err := binary.ReadUvarint(t.in)
@@ -227,15 +226,15 @@ func (t *rpcConn) receiveLists(m *message) error {
 	return nil
 }
 
-// wireError is an error in a message. Of those that have a type in package raidstorage the other
-// end gets the same.
+// wireError is an error in a message. The types in typedErrors are preserved.
 type wireError struct {
 	Type string          `json:"type,omitempty"`
 	Text string          `json:"text"`
-	With json.RawMessage `json:"with,omitempty"` // the fields
+	With json.RawMessage `json:"with,omitempty"` // the fields of the typed error
 }
 
-// typedErrors are those whose types a message keeps.
+// typedErrors lists the error types that are preserved, with their names on the wire. The first
+// match wins. The names are released and must not follow a renaming of the types.
 func typedErrors() []reflect.Type {
 	return []reflect.Type{
 		reflect.TypeFor[*raidstorage.DeposedError](), reflect.TypeFor[*raidstorage.TIDOrderError](),
@@ -245,7 +244,7 @@ func typedErrors() []reflect.Type {
 	}
 }
 
-// encodeError returns err for a message; nil for nil.
+// encodeError converts err, which may be nil, for a message.
 func encodeError(err error) *wireError {
 	if err == nil {
 		return nil
@@ -265,17 +264,17 @@ func encodeError(err error) *wireError {
 	return told
 }
 
-// remoteError is an error that another host has told of.
+// remoteError is an error reported by the peer.
 type remoteError struct {
 	text  string
-	cause error // nil: it has no type
+	cause error // the typed error that it wraps, if any
 }
 
 func (e *remoteError) Error() string { return e.text }
 
 func (e *remoteError) Unwrap() error { return e.cause }
 
-// decode returns the error; nil for nil.
+// decode is the inverse of encodeError.
 func (t *wireError) decode() error {
 	if t == nil {
 		return nil
@@ -298,23 +297,23 @@ func (t *wireError) decode() error {
 
 func (t *rpcConn) abort() { _ = closeNow(t.Conn) }
 
-// callback is what a call needs the leader for. It may return bytes for the host.
+// callback is the leader's part in the middle of a call. It may return a payload for the host.
 type callback func(context.Context) ([]byte, error)
 
-// decision returns the leader's part where it is to decide.
+// decision returns a callback without a payload.
 func decision(decide func(context.Context) error) callback {
 	return func(ctx context.Context) ([]byte, error) { return nil, decide(ctx) }
 }
 
-// noResponseError says that nobody knows what a call has done.
+// noResponseError reports that the outcome of a call is unknown.
 type noResponseError struct{ err error }
 
 func (e *noResponseError) Error() string { return "no response from the host: " + e.err.Error() }
 
 func (e *noResponseError) Unwrap() error { return e.err }
 
-// call sends a call, and waits for its answer; back is for those that need the leader. When ctx has
-// ended it waits until the call has, too, if that is soon.
+// call sends m and waits for the result. back serves the host's callbacks, and may be nil. If ctx
+// is done, call cancels the request and waits up to readTimeout for the host to confirm that.
 func (t *rpcConn) call(ctx context.Context, m message, back callback) (message, error) {
 	var late *time.Timer
 	told := make(chan struct{})
@@ -325,7 +324,7 @@ func (t *rpcConn) call(ctx context.Context, m message, back callback) (message, 
 	})
 	defer func() {
 		if !stop() {
-			<-told // before the next call is sent
+			<-told // the cancellation must precede the next call
 			late.Stop()
 		}
 	}()
@@ -363,17 +362,17 @@ func (t *rpcConn) roundTrip(ctx context.Context, m message, back callback) (mess
 	}
 }
 
-// packArgs are the arguments of a pack. The garbage comes as a list.
+// packArgs are the arguments of a pack. The garbage is sent as a list.
 type packArgs struct {
 	Through     raidstorage.TID
 	GC, Decided bool
 }
 
-// recordArgs are the arguments of calls about one record. MendRecord sends both data, the damaged
-// first.
+// recordArgs are the arguments of the calls about one record. The payload of opRepairRecord is the
+// damaged data followed by the good data.
 type recordArgs struct {
 	OID  raidstorage.OID
 	TID  raidstorage.TID
-	Good raidstorage.BlobSum // of a blob that is to be staged
-	With bool                // whether a proof is to assume the data that comes with it
+	Good raidstorage.BlobSum // the checksum of the blob to stage
+	With bool                // whether opVerifyChecksum substitutes the payload for the record
 }

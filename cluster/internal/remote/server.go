@@ -20,41 +20,37 @@ import (
 )
 
 const (
-	// maxHandshakes is how many connections may not have got a member yet.
+	// maxHandshakes bounds the connections that have not completed their handshake.
 	maxHandshakes = 64
-	// ioTimeout is how long one may take to say what it wants, its TLS handshake included.
+	// ioTimeout bounds each write, and the wait for a request, including the TLS handshake.
 	ioTimeout = 10 * time.Second
-	// acceptRetryDelay is the pause after a connection that the system could not accept.
+	// acceptRetryDelay is the delay after a temporary error from Accept.
 	acceptRetryDelay = 100 * time.Millisecond
 )
 
 // ServerConfig configures a [Server].
 type ServerConfig struct {
-	// Exporter returns the exporter of the backend named MIRROR/BACKEND, or nil if this host has no such
-	// backend. It is called for each connection, so its results may change.
+	// Exporter returns the exporter of the backend named MIRROR/BACKEND, or nil if there is none.
 	Exporter func(member string) *Exporter
-	// ZEO configures how backends are served: the memory limits, the temporary directories by backend
-	// name, and the logger. Its Storages field is replaced by the exported backend.
+	// ZEO configures the ZEO server of each session. Its Storages field is ignored.
 	ZEO zeoserver.Config
 	// Status returns the status of this host for [FetchStatus]. If it is nil, such requests are refused.
 	Status func() ([]byte, error)
 }
 
-// Server is the cluster port of a host. It exports the host's backends to leaders on other hosts, which
-// connect with [Dial]. Any peer that can connect can write to the backends, so listen on a private
-// network, or use TLS with client certificates.
+// Server serves the cluster port, on which leaders on other hosts [Dial] this host's backends.
 type Server struct {
 	cfg        ServerConfig
 	log        *slog.Logger
-	ctx        context.Context // ends with Close
+	ctx        context.Context // cancelled by Close
 	stop       context.CancelFunc
-	handshakes chan struct{} // a slot for each connection that has no member yet
+	handshakes chan struct{} // a semaphore for connections in their handshake
 
 	mu        sync.Mutex // guards the fields below
 	closed    bool
 	listeners map[net.Listener]struct{}
-	exports   map[string]*grant // members that are lent now, by what the use of each is called
-	wg        sync.WaitGroup    // of connections, added to with mu held
+	exports   map[string]*grant // the open sessions, by ID
+	wg        sync.WaitGroup    // connections; added to with mu held
 }
 
 // NewServer returns a new Server. The caller must close it before closing its Exporters.
@@ -67,8 +63,8 @@ func NewServer(cfg ServerConfig) *Server {
 	return p
 }
 
-// Serve accepts connections on l until [Server.Close] is called, which closes l and makes Serve return nil.
-// Otherwise it returns the error from l. For TLS, pass a listener from [crypto/tls.NewListener].
+// Serve accepts connections on l, and closes l when it returns. It returns nil after
+// [Server.Close].
 func (p *Server) Serve(l net.Listener) error {
 	defer l.Close()
 	p.mu.Lock()
@@ -102,9 +98,8 @@ func (p *Server) Serve(l net.Listener) error {
 	return nil
 }
 
-// Shutdown refuses new votes, waits until the transactions that have voted on this host's backends
-// have ended, and then closes the Server. The leader may have passed those votes on to its clients,
-// and may need this host for its quorum. If ctx ends first, Shutdown aborts them and returns ctx's error.
+// Shutdown refuses new votes, waits for the voted transactions, and then closes the Server. If ctx
+// is done first, it aborts them and returns ctx's error.
 func (p *Server) Shutdown(ctx context.Context) error {
 	p.mu.Lock()
 	p.closed = true // no new connections
@@ -130,7 +125,7 @@ func (p *Server) Close() error {
 	return nil
 }
 
-// admit begins a connection, if there is room.
+// admit starts to serve a connection, unless too many handshakes are pending.
 func (p *Server) admit(nc net.Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -148,7 +143,7 @@ func (p *Server) admit(nc net.Conn) {
 	p.wg.Go(func() { p.serve(nc) })
 }
 
-// serve is the life of a connection.
+// serve performs the handshake, and then serves ZEO or RPCs until the connection ends.
 func (p *Server) serve(nc net.Conn) {
 	defer closeNow(nc)
 	stop := context.AfterFunc(p.ctx, func() { _ = closeNow(nc) })
@@ -168,20 +163,20 @@ func (p *Server) serve(nc net.Conn) {
 		return
 	}
 	p.log.Info("backend exported", "member", m.backend, "host", m.host, "term", m.term)
-	over := context.AfterFunc(m.session.ctx, func() { _ = m.server.Close() }) // a later term ends the connection, too
+	over := context.AfterFunc(m.session.ctx, func() { _ = m.server.Close() }) // a later term closes the connection
 	defer over()
 	m.server.ServeConn(nc)
 }
 
-// grant is a member that is served on one connection.
+// grant is an accepted request: the ZEO connection of a new session, or an RPC connection to one.
 type grant struct {
 	request
-	id         string // of this use of the member
+	id         string // the session's ID
 	session    *session
-	server     *zeoserver.Server // nil: the connection is for calls beside that of the server
-	unregister func()            // takes it off the port's lists
+	server     *zeoserver.Server // nil for an RPC connection
+	unregister func()            // undoes Server.register or Server.join
 
-	rpcConns int // connections for calls; the port's mu guards it
+	rpcConns int // the session's RPC connections; guarded by Server.mu
 }
 
 func (m *grant) close() {
@@ -192,7 +187,7 @@ func (m *grant) close() {
 	}
 }
 
-// handshake finds out what a connection wants, and answers. After an error it is to be closed.
+// handshake reads a request and answers it. After an error, the caller must close the connection.
 func (p *Server) handshake(nc net.Conn) (*grant, error) {
 	if err := nc.SetDeadline(time.Now().Add(ioTimeout)); err != nil {
 		return nil, err
@@ -226,8 +221,9 @@ func (p *Server) handshake(nc net.Conn) (*grant, error) {
 	return m, err
 }
 
-// grant does what a connection wishes. While that takes time it says so, and looks whether the
-// leader is still there: one that has given up must not get the member after one that has not.
+// grant executes the request in line. While it waits for the backend, it sends heartbeats and
+// watches the connection: a request that its leader has abandoned must not revoke the session of a
+// later request.
 func (p *Server) grant(nc net.Conn, line string) (*grant, error) {
 	w, err := parseRequest(line)
 	if err != nil {
@@ -272,8 +268,8 @@ func (p *Server) grant(nc net.Conn, line string) (*grant, error) {
 	}
 }
 
-// watchDisconnect calls gone when the other end closes the connection, or says something although it is
-// not its turn. stay ends that.
+// watchDisconnect calls gone if the peer closes the connection or sends anything, until stop is
+// called.
 func (p *Server) watchDisconnect(nc net.Conn, gone func()) (stay func()) {
 	_ = nc.SetReadDeadline(time.Time{})
 	ended := make(chan struct{})
@@ -290,7 +286,7 @@ func (p *Server) watchDisconnect(nc net.Conn, gone func()) (stay func()) {
 	}
 }
 
-// export gets the member, and makes a server for it.
+// export starts a session and creates a ZEO server for it.
 func (p *Server) export(ctx context.Context, l *Exporter, w request) (*grant, error) {
 	v, err := l.newSession(ctx, w.host, w.term)
 	if err != nil {
@@ -303,10 +299,10 @@ func (p *Server) export(ctx context.Context, l *Exporter, w request) (*grant, er
 	}
 	cfg := p.cfg.ZEO
 	cfg.Storages = map[string]raidstorage.Storage{w.backend: v.asStorage()}
-	cfg.AllowPython2 = true       // a mirror does not read the records
-	cfg.InvalidationQueueSize = 1 // nor does it miss what it has not written
-	// The server has the last transaction in memory, and closes a little later than the view ends:
-	// whoever asks whether his term stands must not be told so when the next one has begun.
+	cfg.AllowPython2 = true       // a mirror does not unpickle records
+	cfg.InvalidationQueueSize = 1 // the leader is the only writer
+	// The ZEO server caches the last tid, and closes slightly after the session is revoked. A reply
+	// confirms the leader's term (rule H9), so there must be none once the next term has begun.
 	cfg.Fresh = func(context.Context) error { return v.revoked() }
 	server, err := zeoserver.New(cfg)
 	if err != nil {
@@ -316,7 +312,7 @@ func (p *Server) export(ctx context.Context, l *Exporter, w request) (*grant, er
 	return p.register(&grant{request: w, id: rand.Text(), session: v, server: server}), nil
 }
 
-// register has further connections find the use of a member, until it ends.
+// register lets RPC connections find the session of m until m is closed.
 func (p *Server) register(m *grant) *grant {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -329,10 +325,10 @@ func (p *Server) register(m *grant) *grant {
 	return m
 }
 
-// maxRPCConns is how many connections for calls one use of a member may have.
+// maxRPCConns bounds the RPC connections of one session.
 const maxRPCConns = 16
 
-// join returns what a connection gets that wishes to make calls.
+// join accepts an RPC connection to an existing session.
 func (p *Server) join(l *Exporter, w request) (*grant, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

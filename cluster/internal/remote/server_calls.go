@@ -12,23 +12,23 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// rpcHandler is a connection on which a leader makes calls, one after the other.
+// rpcHandler executes the calls of one RPC connection, one at a time.
 type rpcHandler struct {
 	*rpcConn
 	session    *session
 	calls      chan rpcRequest
-	staged     raidstorage.StagedPack // what they have made ready; nil: nothing
-	blob       raidstorage.BlobMend   // likewise
-	cancelCall context.CancelFunc     // of the last one that has come; of listen
+	staged     raidstorage.StagedPack // the pack staged on this connection, if any
+	blob       raidstorage.BlobMend   // the blob staged on this connection, if any
+	cancelCall context.CancelFunc     // cancels the latest call; used only by readLoop
 }
 
-// rpcRequest is a message of the leader. ctx ends when it is given up.
+// rpcRequest is a message from the leader, with the context of the call that it belongs to.
 type rpcRequest struct {
 	message
 	ctx context.Context
 }
 
-// serveRPC makes the calls that come on a connection, until that ends, or the use of the member has.
+// serveRPC executes calls until the connection ends or the session is revoked.
 func (p *Server) serveRPC(nc net.Conn, v *session) {
 	ctx, cancel := context.WithCancel(p.ctx)
 	defer cancel()
@@ -59,7 +59,7 @@ func (p *Server) serveRPC(nc net.Conn, v *session) {
 	}
 }
 
-// readLoop reads what the leader says, until the connection ends.
+// readLoop receives messages until the connection ends.
 func (c *rpcHandler) readLoop(ctx context.Context) {
 	var call context.Context
 	call, c.cancelCall = context.WithCancel(ctx)
@@ -72,7 +72,7 @@ func (c *rpcHandler) readLoop(ctx context.Context) {
 		case m.Say == msgCancel:
 			c.cancelCall()
 			continue
-		case m.Say != msgCallbackResult: // that belongs to the call before
+		case m.Say != msgCallbackResult: // a callback result belongs to the current call
 			c.cancelCall()
 			call, c.cancelCall = context.WithCancel(ctx)
 		}
@@ -84,7 +84,7 @@ func (c *rpcHandler) readLoop(ctx context.Context) {
 	}
 }
 
-// handle makes a call, and says each second that it goes on.
+// handle executes a call and returns its result. It sends heartbeats meanwhile.
 func (c *rpcHandler) handle(a rpcRequest) message {
 	over := make(chan struct{})
 	var saying sync.WaitGroup
@@ -94,7 +94,7 @@ func (c *rpcHandler) handle(a rpcRequest) message {
 		for {
 			select {
 			case <-ticker.C:
-				_ = c.send(message{Say: msgHeartbeat}) // who listens notices that the connection has ended
+				_ = c.send(message{Say: msgHeartbeat}) // readLoop notices a broken connection
 			case <-over:
 				return
 			}
@@ -108,7 +108,7 @@ func (c *rpcHandler) handle(a rpcRequest) message {
 	return m
 }
 
-// callBack has the leader do its part in the middle of a call.
+// callBack invokes the leader's callback for the current call, and returns its payload.
 func (c *rpcHandler) callBack(ctx context.Context) ([]byte, error) {
 	if err := c.send(message{Say: msgCallback}); err != nil {
 		return nil, err
@@ -121,13 +121,13 @@ func (c *rpcHandler) callBack(ctx context.Context) ([]byte, error) {
 	}
 }
 
-// decide has the leader decide.
+// decide invokes a callback that has no payload.
 func (c *rpcHandler) decide(ctx context.Context) error {
 	_, err := c.callBack(ctx)
 	return err
 }
 
-// dispatch makes a call. It returns what comes with the answer.
+// dispatch executes a call and returns the contents of its result.
 func (c *rpcHandler) dispatch(a rpcRequest) (with any, lists [][]raidstorage.OID, err error) {
 	switch a.Say {
 	case opTruncate:
@@ -150,20 +150,19 @@ func (c *rpcHandler) truncate(a rpcRequest) error {
 		return err
 	}
 	err := c.session.TruncateAfter(a.ctx, cut.TID, cut.Last)
-	if err == nil && cut.TID < cut.Last { // see borrowed.TruncateAfter
+	if err == nil && cut.TID < cut.Last { // see client.TruncateAfter
 		c.session.redialing.Store(true)
 	}
 	return err
 }
 
-// packOptions returns the options of a call.
 func (a rpcRequest) packOptions() (raidstorage.PackOptions, error) {
 	var p packArgs
 	err := a.decode(&p)
 	return raidstorage.PackOptions{Through: p.Through, GC: p.GC, Decided: p.Decided, Garbage: a.list(0)}, err
 }
 
-// pack makes a call that belongs to a pack.
+// pack executes the calls that belong to a pack.
 func (c *rpcHandler) pack(a rpcRequest) (with any, lists [][]raidstorage.OID, err error) {
 	switch a.Say {
 	case opRelinked, opCatchUp, opSwitch, opEndPack:
@@ -201,7 +200,7 @@ func (c *rpcHandler) pack(a rpcRequest) (with any, lists [][]raidstorage.OID, er
 	return with, lists, err
 }
 
-// packStep makes the next step of a pack that was made ready.
+// packStep executes a step of the staged pack.
 func (c *rpcHandler) packStep(a rpcRequest) (with any, lists [][]raidstorage.OID, err error) {
 	switch a.Say {
 	case opRelinked:
@@ -221,7 +220,7 @@ func (c *rpcHandler) packStep(a rpcRequest) (with any, lists [][]raidstorage.OID
 	return nil, nil, err
 }
 
-// repair makes a call that belongs to a repair.
+// repair executes the calls that belong to verification and repair.
 func (c *rpcHandler) repair(a rpcRequest) (with any, err error) {
 	if a.Say == opPlaceBlob {
 		return c.place(a)
@@ -252,7 +251,7 @@ func (c *rpcHandler) repair(a rpcRequest) (with any, err error) {
 	return nil, err
 }
 
-// place puts the staged blob in its place.
+// place replaces the damaged blob with the staged one.
 func (c *rpcHandler) place(a rpcRequest) (with any, err error) {
 	var damaged string
 	if err := a.decode(&damaged); err != nil {
@@ -264,7 +263,7 @@ func (c *rpcHandler) place(a rpcRequest) (with any, err error) {
 	return c.blob.Place(a.ctx, damaged)
 }
 
-// blobReader reads a blob from the leader, who sends a piece each time that it is asked.
+// blobReader reads a blob from the leader, one chunk per callback.
 type blobReader struct {
 	handler *rpcHandler
 	ctx     context.Context

@@ -11,48 +11,48 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// session is a member as one leader has it: a storage that ends with the leader's term, or when the
-// leader closes it. The member goes on.
+// session is one leader's access to a backend. It is a storage that is revoked when a later session
+// starts or the leader closes it. The backend stays open.
 //
-// Reads cost a look at the view's context more than those of the member. Whoever ends a view
-// waits for all that may change something:
+// A revoked session has settled once none of its requests can take effect any more:
 //
-//	transactions   from the vote on: those that have not begun to finish are aborted, finishes
-//	               are waited for, also those that were started and that nobody waits for
-//	other changes  they are interrupted, and waited for: a pack that switches files goes on
+//   - Voted transactions are aborted, unless they have begun to finish. Finishes are awaited,
+//     including those that the leader started and does not wait for.
+//   - Other writes are cancelled and awaited. A pack that is switching files runs to its end.
 //
-// A transaction that has not voted has no effect, and will not be able to vote.
+// A transaction that has not voted has had no effect, and can no longer vote. Reads are not
+// awaited, and cost only a check of the session's context.
 type session struct {
 	storage      raidstorage.Storage
 	term         uint64
-	remote       bool            // its loads may wait for somebody else
-	prevalidated bool            // its transactions may use the room that is kept for those, though they do not say so; likewise
-	python2      bool            // its transactions are of Python 2, though they do not say so; not changed once it is used
-	ctx          context.Context // ends with the view; the cause is what callers get
+	remote       bool            // loads may block on the network
+	prevalidated bool            // sets Meta.Foretold, which ZEO does not carry; fixed before first use
+	python2      bool            // sets Meta.Python2, which ZEO does not carry; fixed before first use
+	ctx          context.Context // cancelled by revoke; callers get its cause
 	stop         context.CancelCauseFunc
 	owner        *sync.WaitGroup
-	failed       atomic.Bool   // the member must be opened anew
+	failed       atomic.Bool   // the backend must be reopened
 	draining     atomic.Bool   // the host is shutting down: new votes are refused
-	redialing    atomic.Bool   // its leader asks for it again, which is no sign of a fault
-	settled      chan struct{} // closed when nothing can take effect any more, and all is durable
-	reads        atomic.Int32  // questions that are not answered yet, but loads from a local member
+	redialing    atomic.Bool   // the leader will redial, which does not indicate a fault
+	settled      chan struct{} // closed when nothing can take effect any more and all is durable
+	reads        atomic.Int32  // reads in progress, except for loads from a local backend
 
-	deferred atomic.Bool // there was a transaction that Finish need not have made durable
+	deferred atomic.Bool // a transaction has used Meta.Deferred, and may not be durable
 
-	pipelined  bool          // see view_overlap.go; not changed once it is used
-	lastFinish atomic.Uint64 // the tid of the last one that began to finish; 0: not known
+	pipelined  bool          // see session_pipeline.go; fixed before first use
+	lastFinish atomic.Uint64 // the tid of the last transaction that began to finish; 0 if unknown
 
 	mu        sync.Mutex             // guards the fields below
-	modified  bool                   // whether it was to change something
-	txns      map[*txn]struct{}      // may hold the commit lock, or be finishing
-	resources map[*resource]struct{} // what has to be given back
-	writes    sync.WaitGroup         // those enlisted, and other changes under way; added to before the view has ended
+	modified  bool                   // a vote or another write was attempted
+	txns      map[*txn]struct{}      // transactions that may hold the commit lock or be finishing
+	resources map[*resource]struct{} // released after the session has settled
+	writes    sync.WaitGroup         // txns and other writes in progress; not added to once revoked
 }
 
-// resource is something that belongs to a view until it is given back.
+// resource is something that a session must release, such as a staged pack or a subscription.
 type resource struct{ release func(context.Context) error }
 
-// newSession returns a view. owner waits for its end.
+// newSession returns a session on a backend. owner waits for it to settle once it is revoked.
 func newSession(owner *sync.WaitGroup, s raidstorage.Storage, term uint64) *session {
 	v := &session{
 		storage: s, term: term, owner: owner, settled: make(chan struct{}),
@@ -63,8 +63,8 @@ func newSession(owner *sync.WaitGroup, s raidstorage.Storage, term uint64) *sess
 	return v
 }
 
-// asStorage returns the view as a storage. Mirrors and servers look at its type to find out whether
-// it starts loads.
+// asStorage returns the session as a storage that is a LoadStarter only if the backend is one,
+// because mirrors and servers detect that by type assertion.
 func (v *session) asStorage() raidstorage.Storage {
 	if starter, ok := v.storage.(raidstorage.LoadStarter); ok {
 		return &loadStarterSession{v, starter}
@@ -72,8 +72,8 @@ func (v *session) asStorage() raidstorage.Storage {
 	return v
 }
 
-// revoke refuses all that comes from now on, and interrupts what is under way. It does not wait. The
-// first reason counts.
+// revoke refuses all further requests with reason, and cancels those in progress. It does not wait.
+// Only the first call has an effect.
 func (v *session) revoke(reason error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -83,9 +83,10 @@ func (v *session) revoke(reason error) {
 	}
 }
 
-// settle waits until nothing of the view can take effect any more.
+// settle waits until no request of the revoked session can take effect, and then releases its
+// resources.
 func (v *session) settle() {
-	v.mu.Lock() // whoever has seen that the view had not ended has enlisted by now
+	v.mu.Lock() // every vote that saw the session valid has registered by now
 	enlisted := make([]*txn, 0, len(v.txns))
 	for t := range v.txns {
 		enlisted = append(enlisted, t)
@@ -102,11 +103,12 @@ func (v *session) settle() {
 	v.resources = nil
 	v.mu.Unlock()
 	for l := range left {
-		_ = l.release(context.Background()) // it had no effect, and will have none
+		_ = l.release(context.Background()) // staged work has no effect either way
 	}
 }
 
-// flush makes durable what was deferred: the next leader finds it, and counts on it.
+// flush makes deferred transactions durable, because the next leader relies on the log that it
+// finds.
 func (v *session) flush() {
 	if !v.deferred.Load() {
 		return
@@ -129,7 +131,7 @@ func (v *session) isSettled() bool {
 	}
 }
 
-// await waits until the view is settled.
+// await waits until the session has settled.
 func (v *session) await(ctx context.Context) error {
 	select {
 	case <-v.settled:
@@ -139,22 +141,22 @@ func (v *session) await(ctx context.Context) error {
 	}
 }
 
-// unused tells whether the leader gave the member up before it changed anything, with all that it
-// had asked for answered: most likely it did not get the member in the time that it had.
+// unused reports whether the session has attempted no write and has no read pending. A leader that
+// abandons such a session has most likely timed out while the backend was opening.
 func (v *session) unused() bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return !v.modified && v.reads.Load() == 0
 }
 
-// Close implements raidstorage.Storage. It ends the view, and not the member.
+// Close implements raidstorage.Storage. It revokes the session and leaves the backend open.
 func (v *session) Close() error {
 	v.revoke(raidstorage.ErrClosed)
 	<-v.settled
 	return nil
 }
 
-// revoked returns why the view has ended, nil if it has not.
+// revoked returns why the session was revoked, or nil if it is valid.
 func (v *session) revoked() error {
 	if v.ctx.Err() == nil {
 		return nil
@@ -162,8 +164,9 @@ func (v *session) revoked() error {
 	return context.Cause(v.ctx)
 }
 
-// checkError returns the error of a call of the member as the leader is to see it: who was
-// interrupted learns why. It notes whether the member has failed.
+// checkError returns the error that the leader gets for err from the backend: a call that revoke
+// has cancelled returns the reason. If err is a failure, checkError marks the backend for
+// reopening.
 func (v *session) checkError(ctx context.Context, err error) error {
 	if err == nil {
 		return nil
@@ -174,15 +177,16 @@ func (v *session) checkError(ctx context.Context, err error) error {
 		}
 	}
 	class := raidstorage.Classify(err)
-	_, damaged := errors.AsType[*raidstorage.CorruptError](err) // a record, which stays so
+	_, damaged := errors.AsType[*raidstorage.CorruptError](err) // reopening does not repair a record
 	if ctx.Err() == nil && !damaged && (class == raidstorage.ClassFailure || class == raidstorage.ClassUnknown) {
 		v.failed.Store(true)
 	}
 	return err
 }
 
-// track has the view give something back when it has ended. What is returned does so at once, if
-// that has not been done yet. False: the view has ended.
+// track makes the session call release after it has settled. The returned function releases early;
+// release runs only once. If the session is revoked already, track releases at once and returns the
+// reason.
 func (v *session) track(giveBack func(context.Context) error) (done func(context.Context) error, held bool) {
 	l := &resource{giveBack}
 	v.mu.Lock()
@@ -203,19 +207,20 @@ func (v *session) track(giveBack func(context.Context) error) (done func(context
 	}, true
 }
 
-// callContext is the context of a call that ends with the view, too. It costs next to nothing unless
-// somebody waits on it, which files do only where others hold them up.
+// callContext is the context of a call, which is also cancelled when the session is revoked. It
+// merges the two contexts only when Done is called, which a file backend does only under
+// contention.
 type callContext struct {
 	context.Context // the caller's
 	session         *session
-	write           bool // whoever ends the view waits for the call
+	write           bool // settle waits for the call
 
 	mu     sync.Mutex      // guards the fields below
-	merged context.Context // nil: nobody waits
+	merged context.Context // nil until Done is called
 	cancel func()
 }
 
-// beginRead begins a call that changes nothing.
+// beginRead begins a call that does not modify the backend.
 func (v *session) beginRead(ctx context.Context) (*callContext, error) {
 	if err := v.revoked(); err != nil {
 		return nil, err
@@ -223,7 +228,7 @@ func (v *session) beginRead(ctx context.Context) (*callContext, error) {
 	return &callContext{Context: ctx, session: v}, nil
 }
 
-// beginWrite begins one that may change something.
+// beginWrite begins a call that may modify the backend.
 func (v *session) beginWrite(ctx context.Context) (*callContext, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -235,7 +240,7 @@ func (v *session) beginWrite(ctx context.Context) (*callContext, error) {
 	return &callContext{Context: ctx, session: v, write: true}, nil
 }
 
-// end ends the call.
+// end must be called when the call has returned.
 func (b *callContext) end() {
 	b.mu.Lock()
 	cancel := b.cancel
@@ -312,7 +317,7 @@ func (v *session) Iterate(ctx context.Context, from, through raidstorage.TID) it
 	})
 }
 
-// read makes a call that changes nothing.
+// read makes a call that does not modify the backend.
 func read[T any](ctx context.Context, v *session, call func(context.Context) (T, error)) (T, error) {
 	var none T
 	b, err := v.beginRead(ctx)
@@ -326,7 +331,7 @@ func read[T any](ctx context.Context, v *session, call func(context.Context) (T,
 	return answer, v.checkError(ctx, err)
 }
 
-// write makes one that may change something.
+// write makes a call that may modify the backend.
 func write[T any](ctx context.Context, v *session, call func(context.Context) (T, error)) (T, error) {
 	var none T
 	b, err := v.beginWrite(ctx)
@@ -338,7 +343,7 @@ func write[T any](ctx context.Context, v *session, call func(context.Context) (T
 	return answer, v.checkError(ctx, err)
 }
 
-// iterate passes on an iteration.
+// iterate is read for an iteration.
 func iterate[T any](ctx context.Context, v *session, iterate func(context.Context) iter.Seq2[T, error]) iter.Seq2[T, error] {
 	return func(yield func(T, error) bool) {
 		b, err := v.beginRead(ctx)
@@ -358,7 +363,8 @@ func iterate[T any](ctx context.Context, v *session, iterate func(context.Contex
 	}
 }
 
-// withProgress has an iteration over a member be a sign of progress, for a start that reads whole logs.
+// withProgress reports each item of an iteration as progress, so that a takeover that reads whole
+// logs is not considered stalled.
 func withProgress[T any](ctx context.Context, all iter.Seq2[T, error]) iter.Seq2[T, error] {
 	return func(yield func(T, error) bool) {
 		for item, err := range all {

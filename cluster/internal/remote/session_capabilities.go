@@ -10,7 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// What a member may be able to do beyond raidstorage.Storage; packs are in view_pack.go.
+// A session forwards every optional interface of its backend.
 
 var (
 	_ raidstorage.Wrapper        = (*session)(nil)
@@ -33,12 +33,12 @@ var (
 	_ raidstorage.LoadStarter    = (*loadStarterSession)(nil)
 )
 
-// Supports implements raidstorage.Wrapper: it is what the member can do.
+// Supports implements raidstorage.Wrapper.
 func (v *session) Supports(capability reflect.Type) bool {
 	return raidstorage.Supports(v.storage, capability)
 }
 
-// readAs is ask for an optional interface of the member.
+// readAs is read for the optional interface C of the backend.
 func readAs[C, T any](ctx context.Context, v *session, call func(context.Context, C) (T, error)) (T, error) {
 	return read(ctx, v, func(ctx context.Context) (answer T, err error) {
 		c, err := raidstorage.Can[C](v.storage)
@@ -49,7 +49,7 @@ func readAs[C, T any](ctx context.Context, v *session, call func(context.Context
 	})
 }
 
-// writeAs is change for an optional interface of the member.
+// writeAs is write for the optional interface C of the backend.
 func writeAs[C, T any](ctx context.Context, v *session, call func(context.Context, C) (T, error)) (T, error) {
 	return write(ctx, v, func(ctx context.Context) (answer T, err error) {
 		c, err := raidstorage.Can[C](v.storage)
@@ -60,7 +60,7 @@ func writeAs[C, T any](ctx context.Context, v *session, call func(context.Contex
 	})
 }
 
-// nothing is the answer of calls that have none.
+// nothing is the result of a call that returns only an error.
 type nothing = struct{}
 
 // UndoLog implements raidstorage.Undoer.
@@ -77,8 +77,8 @@ func (v *session) History(ctx context.Context, oid raidstorage.OID, limit int) (
 	})
 }
 
-// OpenBlob implements raidstorage.BlobLoader. The blob is read under ctx, also when the view has
-// ended: it does not change.
+// OpenBlob implements raidstorage.BlobLoader. A blob is immutable, so it remains readable under ctx
+// after the session is revoked.
 func (v *session) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) (io.ReadCloser, error) {
 	if err := v.revoked(); err != nil {
 		return nil, err
@@ -91,7 +91,7 @@ func (v *session) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raid
 	return blob, v.checkError(ctx, err)
 }
 
-// TakeBlobs implements raidstorage.BlobTaker. What was taken ends with the view.
+// TakeBlobs implements raidstorage.BlobTaker. The blobs are released when the session ends.
 func (v *session) TakeBlobs(ctx context.Context, blobs []raidstorage.NewBlob) ([]raidstorage.TakenBlob, error) {
 	all, err := readAs(ctx, v, func(ctx context.Context, t raidstorage.BlobTaker) ([]raidstorage.TakenBlob, error) {
 		return t.TakeBlobs(ctx, blobs)
@@ -114,7 +114,7 @@ func (v *session) TakeBlobs(ctx context.Context, blobs []raidstorage.NewBlob) ([
 	return all, err
 }
 
-// takenBlob is a blob that a view has taken.
+// takenBlob is a blob that a session tracks.
 type takenBlob struct {
 	raidstorage.TakenBlob
 	release func(context.Context) error
@@ -142,8 +142,8 @@ func (v *session) CurrentRecords(ctx context.Context, from raidstorage.OID) iter
 	})
 }
 
-// Subscribe implements raidstorage.Notifier. What the leaders before have committed is not told:
-// it had ended when the view began.
+// Subscribe implements raidstorage.Notifier. Commits of earlier leaders are not reported, because
+// they were complete when the session began.
 func (v *session) Subscribe(notify func(raidstorage.Invalidation)) (cancel func()) {
 	n, err := raidstorage.Can[raidstorage.Notifier](v.storage)
 	if err != nil {
@@ -249,7 +249,7 @@ func (v *session) MendRecord(ctx context.Context, oid raidstorage.OID, tid raids
 	})
 }
 
-// Prove implements raidstorage.Prover. A storage that is none has no checksums.
+// Prove implements raidstorage.Prover. A backend that is not a Prover has no checksums.
 func (v *session) Prove(ctx context.Context, tid raidstorage.TID, with *raidstorage.Record) (raidstorage.Proof, error) {
 	if _, err := raidstorage.Can[raidstorage.Prover](v.storage); err != nil {
 		return raidstorage.ProofNone, nil
@@ -283,7 +283,7 @@ func (v *session) StageBlob(ctx context.Context, oid raidstorage.OID, tid raidst
 	return &blobRepair{v, staged, done}, nil
 }
 
-// blobRepair is a copy of a blob that a view has staged.
+// blobRepair is a staged blob that a session tracks.
 type blobRepair struct {
 	session *session
 	inner   raidstorage.BlobMend
@@ -298,14 +298,14 @@ func (m *blobRepair) Place(ctx context.Context, damaged string) (kept string, er
 // Discard implements raidstorage.BlobMend.
 func (m *blobRepair) Discard() { _ = m.discard(context.Background()) }
 
-// loadStarterSession is the view of a member that starts loads.
+// loadStarterSession is a session on a backend that is a LoadStarter.
 type loadStarterSession struct {
 	*session
 	starter raidstorage.LoadStarter
 }
 
-// StartLoad implements raidstorage.LoadStarter. A load that was started is answered also when
-// the view has ended.
+// StartLoad implements raidstorage.LoadStarter. A started load is answered even if the session is
+// revoked meanwhile.
 func (v *loadStarterSession) StartLoad(oid raidstorage.OID, before raidstorage.TID, to raidstorage.LoadAnswer) (raidstorage.LoadSender, bool) {
 	if v.revoked() != nil {
 		return nil, false
@@ -319,7 +319,8 @@ var (
 	_ raidstorage.PackEstimator = (*session)(nil)
 )
 
-// Pack implements raidstorage.Packer. If the view ends the pack does, unless it switches files.
+// Pack implements raidstorage.Packer. Revoking the session cancels the pack, unless it is switching
+// files.
 func (v *session) Pack(ctx context.Context, opts raidstorage.PackOptions) error {
 	_, err := writeAs(ctx, v, func(ctx context.Context, p raidstorage.Packer) (nothing, error) {
 		return nothing{}, p.Pack(ctx, opts)
@@ -350,7 +351,7 @@ func (v *session) EstimatePack(ctx context.Context, opts raidstorage.PackOptions
 	})
 }
 
-// StagePack implements raidstorage.StagedPacker. What is staged ends with the view.
+// StagePack implements raidstorage.StagedPacker. The staged pack ends with the session.
 func (v *session) StagePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.StagedPack, error) {
 	inner, err := readAs(ctx, v, func(ctx context.Context, p raidstorage.StagedPacker) (raidstorage.StagedPack, error) {
 		return p.StagePack(ctx, opts)
@@ -360,21 +361,21 @@ func (v *session) StagePack(ctx context.Context, opts raidstorage.PackOptions) (
 	}
 	end, held := v.track(inner.End)
 	if !held {
-		_ = inner.End(context.WithoutCancel(ctx)) // nothing has changed
+		_ = inner.End(context.WithoutCancel(ctx))
 		return nil, v.revoked()
 	}
 	return &stagedPack{v, inner, end}, nil
 }
 
-// stagedPack is a staged pack of a view.
+// stagedPack is a staged pack that a session tracks.
 type stagedPack struct {
 	session *session
 	inner   raidstorage.StagedPack
 	end     func(context.Context) error
 }
 
-// Relinked implements raidstorage.StagedPack. It changes nothing, but is to be over before the
-// pack ends.
+// Relinked implements raidstorage.StagedPack. It modifies nothing, but counts as a write because it
+// must return before the pack is ended.
 func (s *stagedPack) Relinked(ctx context.Context, after raidstorage.TID, decide func(context.Context) error) ([]raidstorage.OID, error) {
 	return write(ctx, s.session, func(ctx context.Context) ([]raidstorage.OID, error) { return s.inner.Relinked(ctx, after, decide) })
 }

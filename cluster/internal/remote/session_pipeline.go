@@ -8,26 +8,25 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// How commits of a leader on another host overlap. It sends a finish, and the next transaction
-// behind it, on the one connection that it has. The server has the next one vote as soon as the
-// member has freed its commit lock, which a file does before it waits for the disk. So the leader
-// learns that a vote succeeded, and has to be sure that the finish before it was begun: else it
-// would finish a transaction without the one that it is based on (L1). ZEO's protocol does not
-// tell him. So a view that is lent so refuses a vote that follows anything else.
+// A leader on another host pipelines its commits: it sends a finish and then the next transaction
+// on the same connection, without waiting. The next transaction votes as soon as the backend has
+// released its commit lock, which a file does before its fsync.
+//
+// When that vote succeeds, the leader must be sure that the preceding finish has begun. Otherwise
+// it could finish a transaction without its predecessor (rule L1). The ZEO protocol does not report
+// this, so a pipelined session refuses any vote that does not follow the last finish.
 
-// capPipelining is what a host adds when it lends a member so.
 const capPipelining = "FinishStarter"
 
-// enablePipelining has the view refuse votes that do not follow the last finish, if commits can overlap:
-// the member's transactions can be started to finish, and nobody else commits to it, as far as it
-// knows.
+// enablePipelining turns pipelining on if the backend's transactions are FinishStarters and it has
+// no other writers. A backend that is a Notifier may have other writers.
 func (v *session) enablePipelining(ctx context.Context) error {
 	if v.Supports(reflect.TypeFor[raidstorage.Notifier]()) {
 		return nil
 	}
 	txn, err := v.Begin(ctx, raidstorage.Meta{})
 	if err != nil {
-		if raidstorage.Classify(err) != raidstorage.ClassFailure { // it is read-only
+		if raidstorage.Classify(err) != raidstorage.ClassFailure { // read-only
 			return nil
 		}
 		return err
@@ -36,14 +35,14 @@ func (v *session) enablePipelining(ctx context.Context) error {
 	return txn.Abort(ctx)
 }
 
-// noteFinish notes that a transaction, which has the commit lock, is going to finish.
+// noteFinish records that t, which holds the commit lock, is about to finish.
 func (v *session) noteFinish(t *txn) {
 	if t.registered {
 		v.lastFinish.Store(uint64(t.tid))
 	}
 }
 
-// checkPredecessor returns why a vote is refused, nil if it is not.
+// checkPredecessor returns an error if a pipelined vote does not follow the last finish.
 func (v *session) checkPredecessor(vote raidstorage.Vote) error {
 	if before := raidstorage.TID(v.lastFinish.Load()); v.pipelined && before != 0 && vote.Last != before {
 		return fmt.Errorf("vote refused: the last transaction is %v, but the preceding finish was for %v", vote.Last, before)

@@ -10,26 +10,27 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// txn is a transaction of a view. It belongs to its caller. But from its vote on the view knows
-// it, whose end aborts it, or waits for its finish: between two calls by itself, else it leaves
-// that to the caller's goroutine, which does it when its call has returned.
+// txn is a transaction of a session. From its vote on it is registered with the session, which on
+// revocation aborts it or awaits its finish. If a call is in progress at that time, the caller's
+// goroutine does this when the call returns.
 type txn struct {
 	session    *session
 	inner      raidstorage.Txn
-	registered bool            // to the view, since the first vote; the caller's own
-	voteCtx    callContext     // the context of the vote
-	tid        raidstorage.TID // 0: not known yet
+	registered bool // set by the first vote; used only by the caller
+	voteCtx    callContext
+	tid        raidstorage.TID // 0 until it is known
 
-	mu      sync.Mutex // guards the fields below, and is not held across calls of inner
-	busy    int        // calls under way
-	revoked bool       // the view has ended, and so does the transaction
-	// wait is that of a finish which was started, until somebody waits. err is what came of it if
-	// that was the view's end; it is set before the view is settled.
+	mu      sync.Mutex // guards the fields below; not held across calls of inner
+	busy    int        // calls in progress
+	revoked bool       // the session was revoked
+	// wait awaits a started finish. err is its result if the session had to await it, and is set
+	// before the session has settled.
 	wait func(context.Context) error
 	err  error
 }
 
-// These add what only some transactions can do: mirrors and servers look at their types.
+// These types add the optional interfaces of a transaction, which mirrors and servers detect by
+// type assertion.
 type (
 	undoTxn       struct{ t *txn }
 	blobTxn       struct{ t *txn }
@@ -53,7 +54,7 @@ func (v *session) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage
 	return (&txn{session: v, inner: inner, tid: meta.TID}).withCapabilities(), nil
 }
 
-// withCapabilities returns t with all that the member's transaction can do.
+// withCapabilities returns t with the optional interfaces of the backend's transaction.
 func (t *txn) withCapabilities() raidstorage.Txn {
 	_, undo := t.inner.(raidstorage.UndoTxn)
 	_, blob := t.inner.(raidstorage.BlobTxn)
@@ -129,7 +130,7 @@ func (t *txn) withCapabilities() raidstorage.Txn {
 	return t
 }
 
-// stage makes a call that stages something, and so has no effect yet.
+// stage makes a call that only buffers a change.
 func (t *txn) stage(ctx context.Context, call func() error) error {
 	if err := t.enter(); err != nil {
 		return err
@@ -168,7 +169,7 @@ func (b blobTxn) StoreBlob(ctx context.Context, oid raidstorage.OID, serial raid
 	return b.t.stage(ctx, func() error { return raidstorage.StoreBlob(ctx, b.t.inner, oid, serial, data, blob) })
 }
 
-// enter begins a call, unless the view has ended.
+// enter begins a call, unless the session is revoked.
 func (t *txn) enter() error {
 	if err := t.session.revoked(); err != nil || !t.registered {
 		return err
@@ -182,7 +183,7 @@ func (t *txn) enter() error {
 	return nil
 }
 
-// leave ends a call. over says that the transaction can have no effect any more but those it had.
+// leave ends a call. over reports that the transaction can have no further effect.
 func (t *txn) leave(over bool) {
 	if !t.registered {
 		return
@@ -198,7 +199,7 @@ func (t *txn) leave(over bool) {
 	}
 }
 
-// settle follows the end of the view.
+// settle concludes the transaction of a revoked session, or leaves that to the call in progress.
 func (t *txn) settle() {
 	t.mu.Lock()
 	t.revoked = true
@@ -209,17 +210,18 @@ func (t *txn) settle() {
 	}
 }
 
-// conclude ends a transaction that is lost, and in no call.
+// conclude aborts the transaction or awaits its finish. The session is revoked and no call is in
+// progress.
 func (t *txn) conclude() {
-	if t.wait == nil { // nobody changes it any more
-		_ = t.inner.Abort(context.Background()) // without effect if it has finished
+	if t.wait == nil { // no other goroutine changes it any more
+		_ = t.inner.Abort(context.Background()) // no effect if it has finished
 	} else if t.err = t.wait(context.Background()); t.err != nil {
 		t.session.failed.Store(true)
 	}
 	t.session.unregister(t)
 }
 
-// register has the view's end see to t, unless it has come.
+// register makes settle wait for t. It fails if the session is revoked or draining.
 func (v *session) register(t *txn) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -235,7 +237,7 @@ func (v *session) register(t *txn) error {
 	return nil
 }
 
-// unregister follows the end of t.
+// unregister is the inverse of register. It may be called repeatedly.
 func (v *session) unregister(t *txn) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -247,7 +249,7 @@ func (v *session) unregister(t *txn) {
 
 // Vote implements raidstorage.Txn.
 func (t *txn) Vote(ctx context.Context) (raidstorage.Vote, error) {
-	if t.registered { // the member refuses it, and keeps what there is
+	if t.registered { // the backend refuses a second vote and keeps the first
 		if err := t.enter(); err != nil {
 			return raidstorage.Vote{}, err
 		}
@@ -256,7 +258,7 @@ func (t *txn) Vote(ctx context.Context) (raidstorage.Vote, error) {
 	}
 	t.busy = 1
 	if err := t.session.register(t); err != nil {
-		_ = t.inner.Abort(context.WithoutCancel(ctx)) // it gives back what was staged
+		_ = t.inner.Abort(context.WithoutCancel(ctx)) // releases the buffered changes
 		return raidstorage.Vote{}, err
 	}
 	t.registered = true
@@ -271,12 +273,12 @@ func (t *txn) Vote(ctx context.Context) (raidstorage.Vote, error) {
 	}
 	t.leave(err != nil)
 	if err == nil {
-		return vote, t.session.revoked() // if the view has ended, so will the transaction
+		return vote, t.session.revoked() // a revoked session aborts the transaction
 	}
 	return vote, t.session.checkError(ctx, err)
 }
 
-// Finish implements raidstorage.Txn. The end of the view waits for it.
+// Finish implements raidstorage.Txn. The session does not settle before it returns.
 func (t *txn) Finish(ctx context.Context) (raidstorage.TID, error) {
 	if err := t.enter(); err != nil {
 		return 0, err
@@ -287,13 +289,13 @@ func (t *txn) Finish(ctx context.Context) (raidstorage.TID, error) {
 	return tid, err
 }
 
-// finished tells whether a call that has returned err has finished the transaction.
+// finished reports whether a finish that returned err has ended the transaction.
 func (t *txn) finished(err error) bool {
 	if _, early := errors.AsType[*raidstorage.TxnStateError](err); early {
 		return false
 	}
 	if err != nil {
-		t.session.failed.Store(true) // it may still be on its way to the disk: closing the member waits for it
+		t.session.failed.Store(true) // the write may still be pending; closing the backend awaits it
 	}
 	return true
 }
@@ -308,7 +310,7 @@ func (s finishSender) SendFinish(ctx context.Context) (func(context.Context) err
 	return s.t.startFinish(ctx, s.t.inner.(raidstorage.FinishSender).SendFinish)
 }
 
-// startFinish begins a finish that is waited for later: if not by the caller then by the view's end.
+// startFinish starts a finish that is awaited later, by the caller or else by the revoked session.
 func (t *txn) startFinish(ctx context.Context, finish func(context.Context) (func(context.Context) error, error)) (func(context.Context) error, error) {
 	if err := t.enter(); err != nil {
 		return nil, err
@@ -326,7 +328,7 @@ func (t *txn) startFinish(ctx context.Context, finish func(context.Context) (fun
 	return t.await, nil
 }
 
-// await waits for a finish that was started.
+// await waits for a started finish.
 func (t *txn) await(ctx context.Context) error {
 	t.mu.Lock()
 	lost := t.revoked
@@ -334,7 +336,7 @@ func (t *txn) await(ctx context.Context) error {
 		t.busy++
 	}
 	t.mu.Unlock()
-	if lost { // the view's end waits for it
+	if lost { // the session awaits it
 		if err := t.session.await(ctx); err != nil {
 			return err
 		}
@@ -351,7 +353,7 @@ func (t *txn) Abort(ctx context.Context) error {
 		return t.inner.Abort(ctx)
 	}
 	t.mu.Lock()
-	other := t.revoked || t.wait != nil // the view's end has seen to it, or it is finishing
+	other := t.revoked || t.wait != nil // the session concludes it, or it is finishing
 	if !other {
 		t.busy++
 	}

@@ -1,6 +1,7 @@
 package remote
 
-// A standby whose leader has a local admin API, such as a Unix socket, fetches the leader's status from its Server:
+// If the leader's admin API is local, such as a Unix socket, a standby fetches the leader's status
+// from its cluster port:
 //
 //	standby  status
 //	leader   status 1234     followed by that many bytes
