@@ -5,12 +5,11 @@ import (
 	"io"
 	"iter"
 	"reflect"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
@@ -37,238 +36,248 @@ type client struct {
 
 // subscriber is a subscription. cancel ends it on the current ZEO client.
 type subscriber struct {
-	notify func(raidstorage.Invalidation)
+	notify func(storage.Invalidation)
 	cancel func()
 }
 
 var (
-	_ raidstorage.Wrapper        = (*client)(nil)
-	_ raidstorage.Undoer         = (*client)(nil)
-	_ raidstorage.Historian      = (*client)(nil)
-	_ raidstorage.BlobLoader     = (*client)(nil)
-	_ raidstorage.BlobTaker      = (*client)(nil)
-	_ raidstorage.RecordIterator = (*client)(nil)
-	_ raidstorage.Referrer       = (*client)(nil)
-	_ raidstorage.Notifier       = (*client)(nil)
-	_ raidstorage.Sizer          = (*client)(nil)
-	_ raidstorage.Remote         = (*client)(nil)
-	_ raidstorage.LoadStarter    = (*client)(nil)
-	_ raidstorage.Truncater      = (*client)(nil)
+	_ storage.Wrapper        = (*client)(nil)
+	_ storage.Undoer         = (*client)(nil)
+	_ storage.Historian      = (*client)(nil)
+	_ storage.BlobLoader     = (*client)(nil)
+	_ storage.BlobTaker      = (*client)(nil)
+	_ storage.RecordIterator = (*client)(nil)
+	_ storage.Referrer       = (*client)(nil)
+	_ storage.Notifier       = (*client)(nil)
+	_ storage.Sizer          = (*client)(nil)
+	_ storage.Remote         = (*client)(nil)
+	_ storage.LoadStarter    = (*client)(nil)
+	_ storage.Truncater      = (*client)(nil)
+	_ storage.Python2Holder  = (*client)(nil)
+	_ storage.KeptFinder     = (*client)(nil)
+	_ storage.StagedPacker   = (*client)(nil)
+	_ storage.PackEstimator  = (*client)(nil)
+	_ storage.Mender         = (*client)(nil)
+	_ storage.Prover         = (*client)(nil)
+	_ storage.RoomTeller     = (*client)(nil)
+	_ storage.Foreteller     = (*client)(nil)
 )
 
 func newClient(o DialOptions) *client {
-	b := &client{opts: o, idle: make(chan *rpcConn, 1), subscribers: make(map[*subscriber]struct{})}
-	b.ctx, b.stop = context.WithCancel(context.Background())
-	return b
+	c := &client{opts: o, idle: make(chan *rpcConn, 1), subscribers: make(map[*subscriber]struct{})}
+	c.ctx, c.stop = context.WithCancel(context.Background())
+	return c
 }
 
 // beginCall registers an RPC, so that Close waits for it. The caller must call calls.Done.
-func (b *client) beginCall(ctx context.Context) error {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.closed {
-		return raidstorage.ErrClosed
+func (c *client) beginCall(ctx context.Context) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.closed {
+		return storage.ErrClosed
 	}
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	b.calls.Add(1)
+	c.calls.Add(1)
 	return nil
 }
 
 // withCall runs call with a context that Close cancels as well. Close waits for it to return.
-func withCall[T any](ctx context.Context, b *client, call func(context.Context) (T, error)) (answer T, err error) {
-	if err := b.beginCall(ctx); err != nil {
-		return answer, err
+func withCall[T any](ctx context.Context, c *client, call func(context.Context) (T, error)) (result T, err error) {
+	if err := c.beginCall(ctx); err != nil {
+		return result, err
 	}
-	defer b.calls.Done()
-	inside, cancel := context.WithCancel(ctx)
+	defer c.calls.Done()
+	callCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(b.ctx, cancel)()
-	answer, err = call(inside)
-	if err != nil && ctx.Err() == nil && b.ctx.Err() != nil {
-		err = raidstorage.ErrClosed
+	defer context.AfterFunc(c.ctx, cancel)()
+	result, err = call(callCtx)
+	if err != nil && ctx.Err() == nil && c.ctx.Err() != nil {
+		err = storage.ErrClosed
 	}
-	return answer, err
+	return result, err
 }
 
 // redial replaces the ZEO client, and with it the session. It moves the subscriptions over.
-func (b *client) redial(ctx context.Context) error {
-	if err := b.zeo.Load().Close(); err != nil {
+func (c *client) redial(ctx context.Context) error {
+	_, err := withCall(ctx, c, func(ctx context.Context) (nothing, error) { return nothing{}, c.replaceZEO(ctx) })
+	return err
+}
+
+func (c *client) replaceZEO(ctx context.Context) error {
+	if err := c.zeo.Load().Close(); err != nil {
 		return err
 	}
-	zeo, err := b.open(ctx, true)
+	zeo, err := c.open(ctx, true)
 	if err != nil {
 		return err
 	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.zeo.Store(zeo)
-	for s := range b.subscribers {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.zeo.Store(zeo)
+	for s := range c.subscribers {
 		s.cancel = zeo.Subscribe(s.notify)
 	}
 	return nil
 }
 
-// Close implements raidstorage.Storage.
-func (b *client) Close() error {
-	b.mu.Lock()
-	b.closed = true
-	b.mu.Unlock()
-	b.stop()
-	b.calls.Wait()
+// Close implements storage.Storage.
+func (c *client) Close() error {
+	c.mu.Lock()
+	c.closed = true
+	c.mu.Unlock()
+	c.stop()
+	c.calls.Wait()
 	select {
-	case t := <-b.idle:
-		t.abort()
+	case conn := <-c.idle:
+		conn.abort()
 	default:
 	}
-	return b.zeo.Load().Close()
+	return c.zeo.Load().Close()
 }
 
-// Supports implements raidstorage.Wrapper.
-func (b *client) Supports(capability reflect.Type) bool {
-	if capability == reflect.TypeFor[raidstorage.Prover]() {
+// Supports implements storage.Wrapper.
+func (c *client) Supports(capability reflect.Type) bool {
+	if capability == reflect.TypeFor[storage.Prover]() {
 		// Hosts do not announce Prover, but serve it on the connections of a Mender.
-		capability = reflect.TypeFor[raidstorage.Mender]()
+		capability = reflect.TypeFor[storage.Mender]()
 	}
-	if slices.Contains(besideZEO(), capability) {
-		return b.offer.Load().has(capability.Name())
+	for _, offered := range rpcCapabilities() {
+		if offered.typ == capability {
+			return c.offer.Load().has(offered.name)
+		}
 	}
-	return b.zeo.Load().Supports(capability)
+	return c.zeo.Load().Supports(capability)
 }
 
-// Subscribe implements raidstorage.Notifier.
-func (b *client) Subscribe(notify func(raidstorage.Invalidation)) (cancel func()) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	s := &subscriber{notify, b.zeo.Load().Subscribe(notify)}
-	b.subscribers[s] = struct{}{}
+// Subscribe implements storage.Notifier.
+func (c *client) Subscribe(notify func(storage.Invalidation)) (cancel func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	sub := &subscriber{notify, c.zeo.Load().Subscribe(notify)}
+	c.subscribers[sub] = struct{}{}
 	return func() {
-		b.mu.Lock()
-		delete(b.subscribers, s)
-		end := s.cancel
-		b.mu.Unlock()
+		c.mu.Lock()
+		delete(c.subscribers, sub)
+		end := sub.cancel
+		c.mu.Unlock()
 		end()
 	}
 }
 
 // The following methods delegate to the current ZEO client.
 
-// Name implements raidstorage.Storage.
-func (b *client) Name() string { return b.zeo.Load().Name() }
+// Name implements storage.Storage.
+func (c *client) Name() string { return c.zeo.Load().Name() }
 
-// LoadBefore implements raidstorage.Storage.
-func (b *client) LoadBefore(ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
-	return b.zeo.Load().LoadBefore(ctx, oid, before)
+// LoadBefore implements storage.Storage.
+func (c *client) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
+	return c.zeo.Load().LoadBefore(ctx, oid, before)
 }
 
-// StartLoad implements raidstorage.LoadStarter.
-func (b *client) StartLoad(oid raidstorage.OID, before raidstorage.TID, to raidstorage.LoadAnswer) (raidstorage.LoadSender, bool) {
-	return b.zeo.Load().StartLoad(oid, before, to)
+// StartLoad implements storage.LoadStarter.
+func (c *client) StartLoad(oid storage.OID, before storage.TID, to storage.LoadAnswer) (storage.LoadSender, bool) {
+	return c.zeo.Load().StartLoad(oid, before, to)
 }
 
-// LastTID implements raidstorage.Storage.
-func (b *client) LastTID(ctx context.Context) (raidstorage.TID, error) {
-	return b.zeo.Load().LastTID(ctx)
+// LastTID implements storage.Storage.
+func (c *client) LastTID(ctx context.Context) (storage.TID, error) {
+	return c.zeo.Load().LastTID(ctx)
 }
 
-// NewOIDs implements raidstorage.Storage.
-func (b *client) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error) {
-	return b.zeo.Load().NewOIDs(ctx, n)
+// NewOIDs implements storage.Storage.
+func (c *client) NewOIDs(ctx context.Context, n int) ([]storage.OID, error) {
+	return c.zeo.Load().NewOIDs(ctx, n)
 }
 
-// Begin implements raidstorage.Storage.
-func (b *client) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
-	if err := b.announcePython2(ctx, meta); err != nil {
+// Begin implements storage.Storage.
+func (c *client) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, error) {
+	if err := c.announcePython2(ctx, meta); err != nil {
 		return nil, err
 	}
-	return b.zeo.Load().Begin(ctx, meta)
+	return c.zeo.Load().Begin(ctx, meta)
 }
 
-// Iterate implements raidstorage.Storage.
-func (b *client) Iterate(ctx context.Context, from, through raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
-	return withProgress(ctx, b.markPython2(b.zeo.Load().Iterate(ctx, from, through)))
+// Iterate implements storage.Storage.
+func (c *client) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
+	return withProgress(ctx, c.markPython2(c.zeo.Load().Iterate(ctx, from, through)))
 }
 
-// UndoLog implements raidstorage.Undoer.
-func (b *client) UndoLog(ctx context.Context, skip, limit int, match func(raidstorage.TxnInfo) bool) ([]raidstorage.TxnInfo, error) {
-	return b.zeo.Load().UndoLog(ctx, skip, limit, match)
+// UndoLog implements storage.Undoer.
+func (c *client) UndoLog(ctx context.Context, skip, limit int, match func(storage.TxnInfo) bool) ([]storage.TxnInfo, error) {
+	return c.zeo.Load().UndoLog(ctx, skip, limit, match)
 }
 
-// History implements raidstorage.Historian.
-func (b *client) History(ctx context.Context, oid raidstorage.OID, limit int) ([]raidstorage.TxnInfo, error) {
-	return b.zeo.Load().History(ctx, oid, limit)
+// History implements storage.Historian.
+func (c *client) History(ctx context.Context, oid storage.OID, limit int) ([]storage.TxnInfo, error) {
+	return c.zeo.Load().History(ctx, oid, limit)
 }
 
-// OpenBlob implements raidstorage.BlobLoader.
-func (b *client) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) (io.ReadCloser, error) {
-	return b.zeo.Load().OpenBlob(ctx, oid, serial)
+// OpenBlob implements storage.BlobLoader.
+func (c *client) OpenBlob(ctx context.Context, oid storage.OID, serial storage.TID) (io.ReadCloser, error) {
+	return c.zeo.Load().OpenBlob(ctx, oid, serial)
 }
 
-// TakeBlobs implements raidstorage.BlobTaker.
-func (b *client) TakeBlobs(ctx context.Context, blobs []raidstorage.NewBlob) ([]raidstorage.TakenBlob, error) {
-	return b.zeo.Load().TakeBlobs(ctx, blobs)
+// TakeBlobs implements storage.BlobTaker.
+func (c *client) TakeBlobs(ctx context.Context, blobs []storage.NewBlob) ([]storage.TakenBlob, error) {
+	return c.zeo.Load().TakeBlobs(ctx, blobs)
 }
 
-// RefersTo implements raidstorage.Referrer.
-func (b *client) RefersTo(data []byte) ([]raidstorage.OID, error) {
-	return b.zeo.Load().RefersTo(data)
+// RefersTo implements storage.Referrer.
+func (c *client) RefersTo(data []byte) ([]storage.OID, error) {
+	return c.zeo.Load().RefersTo(data)
 }
 
-// CurrentRecords implements raidstorage.RecordIterator.
-func (b *client) CurrentRecords(ctx context.Context, from raidstorage.OID) iter.Seq2[raidstorage.Record, error] {
-	return withProgress(ctx, b.zeo.Load().CurrentRecords(ctx, from))
+// CurrentRecords implements storage.RecordIterator.
+func (c *client) CurrentRecords(ctx context.Context, from storage.OID) iter.Seq2[storage.Record, error] {
+	return withProgress(ctx, c.zeo.Load().CurrentRecords(ctx, from))
 }
 
-// Size implements raidstorage.Sizer.
-func (b *client) Size(ctx context.Context) (objects, bytes int64, err error) {
-	return b.zeo.Load().Size(ctx)
+// Size implements storage.Sizer.
+func (c *client) Size(ctx context.Context) (objects, bytes int64, err error) {
+	return c.zeo.Load().Size(ctx)
 }
 
-// Check implements raidstorage.Remote.
-func (b *client) Check(ctx context.Context) error { return b.zeo.Load().Check(ctx) }
+// Check implements storage.Remote.
+func (c *client) Check(ctx context.Context) error { return c.zeo.Load().Check(ctx) }
 
-// Server implements raidstorage.Remote.
-func (b *client) Server() string { return b.zeo.Load().Server() }
+// Server implements storage.Remote.
+func (c *client) Server() string { return c.zeo.Load().Server() }
 
-// Heard implements raidstorage.Remote.
-func (b *client) Heard() time.Time { return b.zeo.Load().Heard() }
+// Heard implements storage.Remote.
+func (c *client) Heard() time.Time { return c.zeo.Load().Heard() }
 
-var _ raidstorage.Python2Holder = (*client)(nil)
-
-const capPython2 = "python2"
-
-// Python2 implements raidstorage.Python2Holder.
-func (b *client) Python2() bool { return b.offer.Load().has(capPython2) || b.python2.Load() }
+// Python2 implements storage.Python2Holder.
+func (c *client) Python2() bool { return c.offer.Load().has(capPython2) || c.python2.Load() }
 
 // announcePython2 reports the Python version of an empty backend's first transaction to the host.
 // That transaction fixes the version of the database, and the ZEO protocol does not carry it. If a
 // replica were marked wrongly, its host would serve it as the leader to clients that damage it.
 //
 // The version is part of the handshake, so this redials, once in the life of a replica.
-func (b *client) announcePython2(ctx context.Context, meta raidstorage.Meta) error {
-	if meta.TID == 0 || meta.Python2 == b.python2.Load() || b.nonEmpty.Load() { // only a probe has no tid
+func (c *client) announcePython2(ctx context.Context, meta storage.Meta) error {
+	if meta.TID == 0 || meta.Python2 == c.python2.Load() || c.nonEmpty.Load() { // only a probe has no tid
 		return nil
 	}
-	last, err := b.zeo.Load().LastTID(ctx)
+	last, err := c.zeo.Load().LastTID(ctx)
 	if err != nil {
 		return err
 	}
 	if last != 0 {
-		b.nonEmpty.Store(true)
+		c.nonEmpty.Store(true)
 		return nil
 	}
-	b.python2.Store(meta.Python2)
-	_, err = withCall(ctx, b, func(ctx context.Context) (nothing, error) { return nothing{}, b.redial(ctx) })
-	return err
+	c.python2.Store(meta.Python2)
+	return c.redial(ctx)
 }
 
 // markPython2 sets Python2 on the transactions of log if the backend holds a Python 2 database.
-func (b *client) markPython2(log iter.Seq2[*raidstorage.Transaction, error]) iter.Seq2[*raidstorage.Transaction, error] {
-	if !b.Python2() {
+func (c *client) markPython2(log iter.Seq2[*storage.Transaction, error]) iter.Seq2[*storage.Transaction, error] {
+	if !c.Python2() {
 		return log
 	}
-	return func(yield func(*raidstorage.Transaction, error) bool) {
+	return func(yield func(*storage.Transaction, error) bool) {
 		for txn, err := range log {
 			if txn != nil {
 				txn.Python2 = true

@@ -7,75 +7,68 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // call makes one RPC on a new connection.
-func (b *client) call(ctx context.Context, capability string, m message, back callback) (message, error) {
-	return withCall(ctx, b, func(ctx context.Context) (message, error) {
-		t, err := b.dialRPC(ctx, capability)
+func (c *client) call(ctx context.Context, capability string, m message, back callback) (message, error) {
+	return withCall(ctx, c, func(ctx context.Context) (message, error) {
+		conn, err := c.dialRPC(ctx, capability)
 		if err != nil {
 			return m, err
 		}
-		defer t.abort()
-		return t.call(ctx, m, back)
+		defer conn.abort()
+		return conn.call(ctx, m, back)
 	})
 }
 
 // closeIfUnknown returns err, the result of a modifying RPC. If the outcome is unknown, it closes
 // the ZEO client, so that all further requests fail until the backend is dialed again.
-func (b *client) closeIfUnknown(err error) error {
-	if _, unanswered := errors.AsType[*noResponseError](err); unanswered {
-		_ = b.zeo.Load().Close()
+func (c *client) closeIfUnknown(err error) error {
+	if _, lost := errors.AsType[*noResponseError](err); lost {
+		_ = c.zeo.Load().Close()
 	}
 	return err
 }
 
-// TruncateAfter implements raidstorage.Truncater. The ZEO client and server both cache the end of
+// TruncateAfter implements storage.Truncater. The ZEO client and server both cache the end of
 // the log, so it redials afterwards. Transactions in progress are lost.
-func (b *client) TruncateAfter(ctx context.Context, tid, last raidstorage.TID) error {
+func (c *client) TruncateAfter(ctx context.Context, tid, last storage.TID) error {
 	m, err := newMessage(opTruncate, truncateArgs{tid, last})
 	if err == nil {
-		_, err = b.call(ctx, "Truncater", m, nil)
+		_, err = c.call(ctx, capTruncate, m, nil)
 	}
 	if err != nil || tid >= last {
-		return b.closeIfUnknown(err)
+		return c.closeIfUnknown(err)
 	}
-	b.nonEmpty.Store(false)
-	_, err = withCall(ctx, b, func(ctx context.Context) (nothing, error) { return nothing{}, b.redial(ctx) })
-	return err
+	c.nonEmpty.Store(false)
+	return c.redial(ctx)
 }
-
-var (
-	_ raidstorage.KeptFinder    = (*client)(nil)
-	_ raidstorage.StagedPacker  = (*client)(nil)
-	_ raidstorage.PackEstimator = (*client)(nil)
-)
 
 // packMessage returns a request that carries the options of a pack.
-func packMessage(say string, opts raidstorage.PackOptions) (message, error) {
-	return newMessage(say, packArgs{opts.Through, opts.GC, opts.Decided}, opts.Garbage)
+func packMessage(op string, opts storage.PackOptions) (message, error) {
+	return newMessage(op, packArgs{opts.Through, opts.GC, opts.Decided}, opts.Garbage)
 }
 
-// Pack implements raidstorage.Packer. It uses ZEO's pack if the backend is not a GarbageFinder.
-func (b *client) Pack(ctx context.Context, opts raidstorage.PackOptions) error {
-	if !b.offer.Load().has("GarbageFinder") {
-		return b.zeo.Load().Pack(ctx, opts)
+// Pack implements storage.Packer. It uses ZEO's pack if the backend is not a GarbageFinder.
+func (c *client) Pack(ctx context.Context, opts storage.PackOptions) error {
+	if !c.offer.Load().has(capFindGarbage) {
+		return c.zeo.Load().Pack(ctx, opts)
 	}
 	m, err := packMessage(opPack, opts)
 	if err == nil {
-		_, err = b.call(ctx, "GarbageFinder", m, nil)
+		_, err = c.call(ctx, capFindGarbage, m, nil)
 	}
-	b.zeo.Load().Packed()
-	return b.closeIfUnknown(err)
+	c.zeo.Load().Packed()
+	return c.closeIfUnknown(err)
 }
 
-// FindGarbage implements raidstorage.GarbageFinder.
-func (b *client) FindGarbage(ctx context.Context, through raidstorage.TID, decide func(context.Context) error) ([]raidstorage.OID, error) {
-	m, err := packMessage(opFindGarbage, raidstorage.PackOptions{Through: through})
+// FindGarbage implements storage.GarbageFinder.
+func (c *client) FindGarbage(ctx context.Context, through storage.TID, decide func(context.Context) error) ([]storage.OID, error) {
+	m, err := packMessage(opFindGarbage, storage.PackOptions{Through: through})
 	if err == nil {
-		m, err = b.call(ctx, "GarbageFinder", m, decision(decide))
+		m, err = c.call(ctx, capFindGarbage, m, decision(decide))
 	}
 	if err != nil {
 		return nil, err
@@ -83,11 +76,11 @@ func (b *client) FindGarbage(ctx context.Context, through raidstorage.TID, decid
 	return m.list(0), nil
 }
 
-// FindKept implements raidstorage.KeptFinder.
-func (b *client) FindKept(ctx context.Context, through raidstorage.TID, decide func(context.Context) error) (garbage, kept []raidstorage.OID, err error) {
-	m, err := packMessage(opFindKept, raidstorage.PackOptions{Through: through})
+// FindKept implements storage.KeptFinder.
+func (c *client) FindKept(ctx context.Context, through storage.TID, decide func(context.Context) error) (garbage, kept []storage.OID, err error) {
+	m, err := packMessage(opFindKept, storage.PackOptions{Through: through})
 	if err == nil {
-		m, err = b.call(ctx, "KeptFinder", m, decision(decide))
+		m, err = c.call(ctx, capFindKept, m, decision(decide))
 	}
 	if err != nil {
 		return nil, nil, err
@@ -95,11 +88,11 @@ func (b *client) FindKept(ctx context.Context, through raidstorage.TID, decide f
 	return m.list(0), m.list(1), nil
 }
 
-// EstimatePack implements raidstorage.PackEstimator.
-func (b *client) EstimatePack(ctx context.Context, opts raidstorage.PackOptions) (e raidstorage.PackEstimate, err error) {
+// EstimatePack implements storage.PackEstimator.
+func (c *client) EstimatePack(ctx context.Context, opts storage.PackOptions) (e storage.PackEstimate, err error) {
 	m, err := packMessage(opEstimatePack, opts)
 	if err == nil {
-		m, err = b.call(ctx, "PackEstimator", m, nil)
+		m, err = c.call(ctx, capEstimatePack, m, nil)
 	}
 	if err == nil {
 		err = m.decode(&e)
@@ -107,17 +100,17 @@ func (b *client) EstimatePack(ctx context.Context, opts raidstorage.PackOptions)
 	return e, err
 }
 
-// StagePack implements raidstorage.StagedPacker.
-func (b *client) StagePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.StagedPack, error) {
+// StagePack implements storage.StagedPacker.
+func (c *client) StagePack(ctx context.Context, opts storage.PackOptions) (storage.StagedPack, error) {
 	m, err := packMessage(opStagePack, opts)
 	if err != nil {
 		return nil, err
 	}
-	t, err := b.stage(ctx, "StagedPacker", m, nil)
+	staged, err := c.stage(ctx, capStagePack, m, nil)
 	if err != nil {
 		return nil, err
 	}
-	return &remotePack{t}, nil
+	return &remotePack{staged}, nil
 }
 
 // stagedConn is a connection on which the host has staged a pack or a blob. The host discards the
@@ -130,21 +123,21 @@ type stagedConn struct {
 }
 
 // stage sends the staging request m on a new connection.
-func (b *client) stage(ctx context.Context, capability string, m message, back callback) (*stagedConn, error) {
-	t, err := withCall(ctx, b, func(ctx context.Context) (*rpcConn, error) {
-		t, err := b.dialRPC(ctx, capability)
+func (c *client) stage(ctx context.Context, capability string, m message, back callback) (*stagedConn, error) {
+	conn, err := withCall(ctx, c, func(ctx context.Context) (*rpcConn, error) {
+		conn, err := c.dialRPC(ctx, capability)
 		if err != nil {
 			return nil, err
 		}
-		if _, err = t.call(ctx, m, back); err != nil {
-			t.abort()
+		if _, err = conn.call(ctx, m, back); err != nil {
+			conn.abort()
 		}
-		return t, err
+		return conn, err
 	})
 	if err != nil {
 		return nil, err
 	}
-	return &stagedConn{client: b, conn: t, unregister: context.AfterFunc(b.ctx, t.abort)}, nil
+	return &stagedConn{client: c, conn: conn, unregister: context.AfterFunc(c.ctx, conn.abort)}, nil
 }
 
 // close makes the host discard whatever is still staged.
@@ -158,10 +151,10 @@ func (s *stagedConn) close() {
 type remotePack struct{ *stagedConn }
 
 // step makes an RPC that refers to the staged work.
-func (s *stagedConn) step(ctx context.Context, say string, with any, back callback) (message, error) {
-	m, err := newMessage(say, with)
+func (s *stagedConn) step(ctx context.Context, op string, with any, back callback) (message, error) {
+	m, err := newMessage(op, with)
 	if s.closed {
-		err = &raidstorage.InvalidError{Op: say, Reason: "the staged operation has already finished"}
+		err = &storage.InvalidError{Op: op, Reason: "the staged operation has already finished"}
 	}
 	if err != nil {
 		return m, err
@@ -169,8 +162,8 @@ func (s *stagedConn) step(ctx context.Context, say string, with any, back callba
 	return withCall(ctx, s.client, func(ctx context.Context) (message, error) { return s.conn.call(ctx, m, back) })
 }
 
-// Relinked implements raidstorage.StagedPack.
-func (s *remotePack) Relinked(ctx context.Context, after raidstorage.TID, decide func(context.Context) error) ([]raidstorage.OID, error) {
+// Relinked implements storage.StagedPack.
+func (s *remotePack) Relinked(ctx context.Context, after storage.TID, decide func(context.Context) error) ([]storage.OID, error) {
 	m, err := s.step(ctx, opRelinked, after, decision(decide))
 	if err != nil {
 		return nil, err
@@ -178,20 +171,20 @@ func (s *remotePack) Relinked(ctx context.Context, after raidstorage.TID, decide
 	return m.list(0), nil
 }
 
-// CatchUp implements raidstorage.StagedPack.
+// CatchUp implements storage.StagedPack.
 func (s *remotePack) CatchUp(ctx context.Context) error {
 	_, err := s.step(ctx, opCatchUp, nil, nil)
 	return err
 }
 
-// Switch implements raidstorage.StagedPack.
+// Switch implements storage.StagedPack.
 func (s *remotePack) Switch(ctx context.Context) error {
 	_, err := s.step(ctx, opSwitch, nil, nil)
 	s.client.zeo.Load().Packed()
 	return s.client.closeIfUnknown(err)
 }
 
-// End implements raidstorage.StagedPack.
+// End implements storage.StagedPack.
 func (s *remotePack) End(ctx context.Context) error {
 	if s.closed {
 		return nil
@@ -201,25 +194,20 @@ func (s *remotePack) End(ctx context.Context) error {
 	return err
 }
 
-var (
-	_ raidstorage.Mender = (*client)(nil)
-	_ raidstorage.Prover = (*client)(nil)
-)
-
 // blobChunkSize is the number of bytes of a blob that one message carries.
 const blobChunkSize = 1 << 20
 
-// CheckRecord implements raidstorage.Mender. It needs no RPC, because a record consists of two
+// CheckRecord implements storage.Mender. It needs no RPC, because a record consists of two
 // pickles on every backend.
-func (b *client) CheckRecord(record []byte) (whole bool, err error) {
+func (c *client) CheckRecord(record []byte) (whole bool, err error) {
 	rest, err := pickleref.Check(record)
 	return err == nil && rest == 0, err
 }
 
-// MendRecord implements raidstorage.Mender.
-func (b *client) MendRecord(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID, damaged, good []byte) (kept string, err error) {
+// MendRecord implements storage.Mender.
+func (c *client) MendRecord(ctx context.Context, oid storage.OID, tid storage.TID, damaged, good []byte) (kept string, err error) {
 	if len(damaged) != len(good) {
-		return "", &raidstorage.InvalidError{Op: "repair record", Reason: "the damaged and the good data differ in length"}
+		return "", &storage.InvalidError{Op: "repair record", Reason: "the damaged and the good data differ in length"}
 	}
 	m, err := newMessage(opRepairRecord, recordArgs{OID: oid, TID: tid})
 	if err != nil {
@@ -227,92 +215,92 @@ func (b *client) MendRecord(ctx context.Context, oid raidstorage.OID, tid raidst
 	}
 	m.payload = append(append(make([]byte, 0, 2*len(good)), damaged...), good...)
 	m.Size = len(m.payload)
-	if m, err = b.call(ctx, "Mender", m, nil); err == nil {
+	if m, err = c.call(ctx, capRepair, m, nil); err == nil {
 		err = m.decode(&kept)
 	}
-	return kept, b.closeIfUnknown(err)
+	return kept, c.closeIfUnknown(err)
 }
 
-// BlobStamp implements raidstorage.Mender.
-func (b *client) BlobStamp(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID) (string, error) {
-	return query[string](ctx, b, opBlobStamp, recordArgs{OID: oid, TID: tid}, nil)
+// BlobStamp implements storage.Mender.
+func (c *client) BlobStamp(ctx context.Context, oid storage.OID, tid storage.TID) (string, error) {
+	return query[string](ctx, c, opBlobStamp, recordArgs{OID: oid, TID: tid}, nil)
 }
 
-// Prove implements raidstorage.Prover.
-func (b *client) Prove(ctx context.Context, tid raidstorage.TID, with *raidstorage.Record) (raidstorage.Proof, error) {
+// Prove implements storage.Prover.
+func (c *client) Prove(ctx context.Context, tid storage.TID, with *storage.Record) (storage.Proof, error) {
 	if with == nil {
-		return query[raidstorage.Proof](ctx, b, opVerifyChecksum, recordArgs{TID: tid}, nil)
+		return query[storage.Proof](ctx, c, opVerifyChecksum, recordArgs{TID: tid}, nil)
 	}
-	return query[raidstorage.Proof](ctx, b, opVerifyChecksum, recordArgs{OID: with.OID, TID: tid, With: true}, with.Data)
+	return query[storage.Proof](ctx, c, opVerifyChecksum, recordArgs{OID: with.OID, TID: tid, With: true}, with.Data)
 }
 
 // query makes a read-only RPC. A verification makes many of them, so the connection is reused. If
 // the idle connection turns out to be dead, the query is repeated on a new one.
-func query[T any](ctx context.Context, b *client, say string, r recordArgs, data []byte) (told T, err error) {
-	m, err := newMessage(say, r)
+func query[T any](ctx context.Context, c *client, op string, r recordArgs, data []byte) (value T, err error) {
+	m, err := newMessage(op, r)
 	if err != nil {
-		return told, err
+		return value, err
 	}
 	m.payload, m.Size = data, len(data)
-	answer, err := withCall(ctx, b, func(ctx context.Context) (message, error) {
+	result, err := withCall(ctx, c, func(ctx context.Context) (message, error) {
 		select {
-		case t := <-b.idle:
-			answer, err := b.callAndKeep(ctx, t, m)
+		case conn := <-c.idle:
+			result, err := c.callAndKeep(ctx, conn, m)
 			if _, gone := errors.AsType[*noResponseError](err); !gone || ctx.Err() != nil {
-				return answer, err
+				return result, err
 			}
 		default:
 		}
-		t, err := b.dialRPC(ctx, "Mender")
+		conn, err := c.dialRPC(ctx, capRepair)
 		if err != nil {
 			return m, err
 		}
-		return b.callAndKeep(ctx, t, m)
+		return c.callAndKeep(ctx, conn, m)
 	})
 	if err == nil {
-		err = answer.decode(&told)
+		err = result.decode(&value)
 	}
-	return told, err
+	return value, err
 }
 
 // callAndKeep makes a read-only RPC, and keeps the connection as the idle one if it succeeds.
-func (b *client) callAndKeep(ctx context.Context, t *rpcConn, m message) (message, error) {
-	answer, err := t.call(ctx, m, nil)
+func (c *client) callAndKeep(ctx context.Context, conn *rpcConn, m message) (message, error) {
+	result, err := conn.call(ctx, m, nil)
 	if err == nil {
 		select {
-		case b.idle <- t:
-			return answer, nil
+		case c.idle <- conn:
+			return result, nil
 		default:
 		}
 	}
-	t.abort()
-	return answer, err
+	conn.abort()
+	return result, err
 }
 
-// StageBlob implements raidstorage.Mender.
-func (b *client) StageBlob(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID, good raidstorage.BlobSum, blob io.Reader) (raidstorage.BlobMend, error) {
+// StageBlob implements storage.Mender.
+func (c *client) StageBlob(ctx context.Context, oid storage.OID, tid storage.TID, good storage.BlobSum, blob io.Reader) (storage.BlobMend, error) {
 	m, err := newMessage(opStageBlob, recordArgs{OID: oid, TID: tid, Good: good})
 	if err != nil {
 		return nil, err
 	}
-	piece := make([]byte, blobChunkSize)
-	t, err := b.stage(ctx, "Mender", m, func(context.Context) ([]byte, error) {
-		n, err := io.ReadFull(blob, piece)
+	chunk := make([]byte, blobChunkSize)
+	staged, err := c.stage(ctx, capRepair, m, func(context.Context) ([]byte, error) {
+		n, err := io.ReadFull(blob, chunk)
 		if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 			err = nil // an empty chunk marks the end
 		}
-		return piece[:n], err
+		return chunk[:n], err
 	})
 	if err != nil {
 		return nil, err
 	}
-	return &remoteBlobRepair{t}, nil
+	return &remoteBlobRepair{staged}, nil
 }
 
 // remoteBlobRepair is a blob staged on another host.
 type remoteBlobRepair struct{ *stagedConn }
 
-// Place implements raidstorage.BlobMend.
+// Place implements storage.BlobMend.
 func (s *remoteBlobRepair) Place(ctx context.Context, damaged string) (kept string, err error) {
 	m, err := s.step(ctx, opPlaceBlob, damaged, nil)
 	if err == nil {
@@ -321,24 +309,18 @@ func (s *remoteBlobRepair) Place(ctx context.Context, damaged string) (kept stri
 	return kept, s.client.closeIfUnknown(err)
 }
 
-// Discard implements raidstorage.BlobMend.
+// Discard implements storage.BlobMend.
 func (s *remoteBlobRepair) Discard() { s.close() }
 
-// Room implements [raidstorage.RoomTeller], so that the leader can warn before another host runs
+// Room implements [storage.RoomTeller], so that the leader can warn before another host runs
 // out of space or inodes. Blobs are not counted. Hosts of earlier versions do not offer it.
-func (b *client) Room(ctx context.Context, _ bool) (room raidstorage.Room, err error) {
-	answer, err := b.call(ctx, "RoomTeller", message{Say: opDiskUsage}, nil)
+func (c *client) Room(ctx context.Context, _ bool) (room storage.Room, err error) {
+	result, err := c.call(ctx, capDiskUsage, message{Say: opDiskUsage}, nil)
 	if err == nil {
-		err = answer.decode(&room)
+		err = result.decode(&room)
 	}
 	return room, err
 }
-
-var (
-	_ raidstorage.Foreteller = (*session)(nil)
-	_ raidstorage.Foreteller = (*loadStarterSession)(nil)
-	_ raidstorage.Foreteller = (*client)(nil)
-)
 
 const (
 	// reserveSize is the space that a host must have reserved for early votes (rule A3).
@@ -355,23 +337,23 @@ type reserveStatus struct {
 	polling   bool
 }
 
-// Foretell implements raidstorage.Foreteller. It never waits for the network, so it accepts no
+// Foretell implements storage.Foreteller. It never waits for the network, so it accepts no
 // plans: a backend on the leader's own host validates those. The reserve is that of the last poll.
 // If the other replicas have lost their reserve since then too, the transaction fails in its
 // finish.
-func (b *client) Foretell(voter raidstorage.Storage, plans []raidstorage.Plan, size int64) bool {
-	if voter != raidstorage.Storage(b) || len(plans) > 0 || size > reserveSize {
+func (c *client) Foretell(voter storage.Storage, plans []storage.Plan, size int64) bool {
+	if voter != storage.Storage(c) || len(plans) > 0 || size > reserveSize {
 		return false
 	}
-	r := &b.reserve
+	r := &c.reserve
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	age := time.Since(r.polled)
-	if age >= reservePollInterval && !r.polling && b.beginCall(b.ctx) == nil {
+	if age >= reservePollInterval && !r.polling && c.beginCall(c.ctx) == nil {
 		r.polled, r.polling = time.Now(), true
 		go func() {
-			defer b.calls.Done()
-			kept, err := query[bool](b.ctx, b, opHasReserve, recordArgs{}, nil)
+			defer c.calls.Done()
+			kept, err := query[bool](c.ctx, c, opHasReserve, recordArgs{}, nil)
 			r.mu.Lock()
 			defer r.mu.Unlock()
 			r.available, r.polling = kept && err == nil, false
@@ -380,5 +362,5 @@ func (b *client) Foretell(voter raidstorage.Storage, plans []raidstorage.Plan, s
 	return r.available && age < 3*reservePollInterval
 }
 
-// Packs implements raidstorage.Foreteller. The leader tracks the packs of its backends itself.
-func (b *client) Packs() uint64 { return 0 }
+// Packs implements storage.Foreteller. The leader tracks the packs of its backends itself.
+func (c *client) Packs() uint64 { return 0 }

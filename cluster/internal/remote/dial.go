@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
@@ -37,7 +37,7 @@ type DialOptions struct {
 func (o *DialOptions) validate() error {
 	var errs []error
 	wrong := func(reason string) {
-		errs = append(errs, &raidstorage.InvalidError{Op: "open remote backend", Reason: reason})
+		errs = append(errs, &storage.InvalidError{Op: "open remote backend", Reason: reason})
 	}
 	if _, _, err := net.SplitHostPort(o.Address); err != nil {
 		wrong(fmt.Sprintf("address %q is not of the form host:port", o.Address))
@@ -58,52 +58,52 @@ func (o *DialOptions) validate() error {
 }
 
 // Dial connects the leader of a term to a backend on another host. It returns a
-// [*raidstorage.DeposedError] if a later term has begun.
-func Dial(ctx context.Context, o DialOptions) (raidstorage.Storage, error) {
+// [*storage.DeposedError] if a later term has begun.
+func Dial(ctx context.Context, o DialOptions) (storage.Storage, error) {
 	if err := o.validate(); err != nil {
 		return nil, err
 	}
 	if o.Silence == 0 {
 		o.Silence = defaultSilence
 	}
-	b := newClient(o)
-	zeo, err := b.open(ctx, raidstorage.MustExist(ctx))
+	c := newClient(o)
+	zeo, err := c.open(ctx, storage.MustExist(ctx))
 	if err != nil {
-		b.stop()
+		c.stop()
 		return nil, err
 	}
-	b.zeo.Store(zeo)
-	return b, nil
+	c.zeo.Store(zeo)
+	return c, nil
 }
 
 // open starts a session and returns a ZEO client for it.
-func (b *client) open(ctx context.Context, exists bool) (*zeoclient.Storage, error) {
-	o := &b.opts
-	nc, err := b.dialZEO(ctx, exists) // outside zeoclient's timeout: opening a file is slow
+func (c *client) open(ctx context.Context, exists bool) (*zeoclient.Storage, error) {
+	o := &c.opts
+	nc, err := c.dialZEO(ctx, exists) // outside zeoclient's timeout: opening a file is slow
 	if err != nil {
 		return nil, err
 	}
 	first := make(chan net.Conn, 1)
 	first <- nc
-	client := o.Client
-	client.Addresses, client.Storage, client.TLS, client.SilenceTimeout = []string{o.Address}, o.Member, nil, o.Silence
-	if client.Label == "" {
-		client.Label = fmt.Sprintf("%s, term %d", o.Host, o.Term)
+	zeo := o.Client
+	zeo.Addresses, zeo.Storage, zeo.TLS, zeo.SilenceTimeout = []string{o.Address}, o.Member, nil, o.Silence
+	if zeo.Label == "" {
+		zeo.Label = fmt.Sprintf("%s, term %d", o.Host, o.Term)
 	}
-	client.Overlap = b.offer.Load().has(capPipelining)
-	client.Dial = func(ctx context.Context, _, _ string) (net.Conn, error) {
+	zeo.Overlap = c.offer.Load().has(capPipelining)
+	zeo.Dial = func(ctx context.Context, _, _ string) (net.Conn, error) {
 		select {
 		case nc := <-first:
 			return nc, nil
 		default: // the first connection was lost
 		}
-		nc, err := b.dialZEO(ctx, true)
-		if err == nil && client.Overlap && !b.offer.Load().has(capPipelining) {
+		nc, err := c.dialZEO(ctx, true)
+		if err == nil && zeo.Overlap && !c.offer.Load().has(capPipelining) {
 			return nil, errors.Join(errors.New("the host now runs a different version: the backend must be reopened"), closeNow(nc))
 		}
 		return nc, err
 	}
-	s, err := zeoclient.Open(ctx, client)
+	s, err := zeoclient.Open(ctx, zeo)
 	if err != nil {
 		select {
 		case nc := <-first:
@@ -117,17 +117,38 @@ func (b *client) open(ctx context.Context, exists bool) (*zeoclient.Storage, err
 
 // dialZEO starts a new session and returns its ZEO connection. It confirms the term after the host
 // has fenced all earlier leaders (rule H4).
-func (b *client) dialZEO(ctx context.Context, exists bool) (net.Conn, error) {
-	o := &b.opts
+func (c *client) dialZEO(ctx context.Context, exists bool) (net.Conn, error) {
+	return c.opts.handshake(ctx, request{mustExist: exists, python2: c.python2.Load()}, func(offer string) error {
+		c.offer.Store(parseOffer(offer))
+		return c.opts.Confirm(ctx)
+	})
+}
+
+// dialRPC opens an RPC connection to the current session, provided that it offers the capability.
+func (c *client) dialRPC(ctx context.Context, capability string) (*rpcConn, error) {
+	offer := c.offer.Load()
+	if !offer.has(capability) {
+		return nil, &storage.UnsupportedError{Storage: c.Name(), Capability: capability}
+	}
+	nc, err := c.opts.handshake(ctx, request{sessionID: offer.sessionID}, func(string) error { return nil })
+	if err != nil {
+		return nil, err
+	}
+	return newRPCConn(nc, c.opts.Silence), nil
+}
+
+// handshake connects and sends req for the backend and term of o. When the host has accepted it,
+// handshake calls accepted with the offer.
+func (o *DialOptions) handshake(ctx context.Context, req request, accepted func(offer string) error) (net.Conn, error) {
 	nc, err := o.connect(ctx)
 	if err != nil {
 		return nil, err
 	}
 	stop := context.AfterFunc(ctx, func() { _ = closeNow(nc) })
-	offer, err := o.negotiate(ctx, nc, request{term: o.Term, host: o.Host, backend: o.Member, mustExist: exists, python2: b.python2.Load()})
+	req.term, req.host, req.backend = o.Term, o.Host, o.Member
+	offer, err := o.negotiate(ctx, nc, req)
 	if err == nil {
-		b.offer.Store(parseOffer(offer))
-		err = o.Confirm(ctx)
+		err = accepted(offer)
 	}
 	if !stop() {
 		err = ctx.Err()
@@ -164,8 +185,8 @@ func (o *DialOptions) connect(ctx context.Context) (net.Conn, error) {
 }
 
 // negotiate sends the request and waits until the host accepts it. It returns the text after "ok".
-func (o *DialOptions) negotiate(ctx context.Context, nc net.Conn, w request) (offer string, err error) {
-	if err := writeLine(nc, w.String()); err != nil {
+func (o *DialOptions) negotiate(ctx context.Context, nc net.Conn, req request) (offer string, err error) {
+	if err := writeLine(nc, req.String()); err != nil {
 		return "", err
 	}
 	for {
@@ -179,14 +200,14 @@ func (o *DialOptions) negotiate(ctx context.Context, nc net.Conn, w request) (of
 		word, rest, _ := strings.Cut(line, " ")
 		switch word {
 		case "wait":
-			raidstorage.StillOpening(ctx)
+			storage.StillOpening(ctx)
 		case "stuck":
 		case "ok":
 			return rest, nc.SetDeadline(time.Time{})
 		case "no":
 			newest, err := strconv.ParseUint(rest, 10, 64)
 			if err == nil {
-				return "", &raidstorage.DeposedError{Term: o.Term, Newest: newest}
+				return "", &storage.DeposedError{Term: o.Term, Newest: newest}
 			}
 			fallthrough
 		case "failed":
@@ -195,26 +216,4 @@ func (o *DialOptions) negotiate(ctx context.Context, nc net.Conn, w request) (of
 			return "", fmt.Errorf("%s is not a cluster port: unexpected response %q", o.Address, line)
 		}
 	}
-}
-
-// dialRPC opens an RPC connection to the current session, provided that it offers the capability.
-func (b *client) dialRPC(ctx context.Context, capability string) (*rpcConn, error) {
-	u := b.offer.Load()
-	if !u.has(capability) {
-		return nil, &raidstorage.UnsupportedError{Storage: b.Name(), Capability: capability}
-	}
-	nc, err := b.opts.connect(ctx)
-	if err != nil {
-		return nil, err
-	}
-	stop := context.AfterFunc(ctx, func() { _ = closeNow(nc) })
-	_, err = b.opts.negotiate(ctx, nc, request{term: b.opts.Term, host: b.opts.Host, backend: b.opts.Member, sessionID: u.sessionID})
-	if !stop() {
-		err = ctx.Err()
-	}
-	if err != nil {
-		_ = closeNow(nc)
-		return nil, err
-	}
-	return newRPCConn(nc, b.opts.Silence), nil
 }

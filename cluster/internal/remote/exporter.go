@@ -6,14 +6,14 @@ import (
 	"fmt"
 	"sync"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Exporter grants sessions on one local backend to the leader of the latest term, and fences all
 // earlier leaders (rule H3). The backend stays open across terms, because opening a large file is
 // slow.
 type Exporter struct {
-	open func(context.Context) (raidstorage.Storage, error)
+	open func(context.Context) (storage.Storage, error)
 	ctx  context.Context // cancelled by Close
 	stop context.CancelFunc
 	wg   sync.WaitGroup // sessions that are settling, and the opening of the backend
@@ -28,38 +28,38 @@ type Exporter struct {
 
 // NewExporter returns an Exporter for the storage that open returns. It first calls open when a
 // leader requests the backend. The caller must close the Exporter.
-func NewExporter(open func(context.Context) (raidstorage.Storage, error)) *Exporter {
-	l := &Exporter{open: open}
-	l.ctx, l.stop = context.WithCancel(context.Background())
-	return l
+func NewExporter(open func(context.Context) (storage.Storage, error)) *Exporter {
+	e := &Exporter{open: open}
+	e.ctx, e.stop = context.WithCancel(context.Background())
+	return e
 }
 
 // Export starts a session for the leader of term, which runs on this host. It revokes the previous
 // session, and returns only when no request of that session can take effect any more. See
 // cluster.Lender.Lend for the full contract.
-func (l *Exporter) Export(ctx context.Context, term uint64) (raidstorage.Storage, error) {
-	v, err := l.newSession(ctx, "", term)
+func (e *Exporter) Export(ctx context.Context, term uint64) (storage.Storage, error) {
+	s, err := e.newSession(ctx, "", term)
 	if err != nil {
 		return nil, err
 	}
-	return v.asStorage(), nil
+	return s.asStorage(), nil
 }
 
-func (l *Exporter) newSession(ctx context.Context, leader string, term uint64) (*session, error) {
-	for again := false; ; {
-		v, await, err := l.trySession(ctx, leader, term)
+func (e *Exporter) newSession(ctx context.Context, leader string, term uint64) (*session, error) {
+	for retried := false; ; {
+		s, await, err := e.trySession(ctx, leader, term)
 		switch {
 		case err != nil:
 			return nil, err
-		case v == nil:
+		case s == nil:
 			err = await(ctx)
 		default: // the file or its disk may have been removed since it was opened
-			if err = v.Check(ctx); err == nil || errors.Is(err, errors.ErrUnsupported) {
-				return v, nil
+			if err = s.Check(ctx); err == nil || errors.Is(err, errors.ErrUnsupported) {
+				return s, nil
 			}
-			_ = v.Close()
-			if !again && ctx.Err() == nil {
-				again, err = true, nil // the failed check makes the next try reopen it
+			_ = s.Close()
+			if !retried && ctx.Err() == nil {
+				retried, err = true, nil // the failed check makes the next try reopen it
 			}
 		}
 		if err != nil {
@@ -70,52 +70,52 @@ func (l *Exporter) newSession(ctx context.Context, leader string, term uint64) (
 
 // trySession returns a new session, or else a function that waits until it is worth trying again.
 // Each try checks the term anew, because a later leader may have arrived during the wait.
-func (l *Exporter) trySession(ctx context.Context, leader string, term uint64) (*session, func(context.Context) error, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (e *Exporter) trySession(ctx context.Context, leader string, term uint64) (*session, func(context.Context) error, error) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
 	switch {
-	case l.closed:
-		return nil, nil, raidstorage.ErrClosed
+	case e.closed:
+		return nil, nil, storage.ErrClosed
 	case term == 0:
-		return nil, nil, &raidstorage.InvalidError{Op: "export backend", Reason: "term must be at least 1"}
-	case term < l.term:
-		return nil, nil, &raidstorage.DeposedError{Term: term, Newest: l.term}
+		return nil, nil, &storage.InvalidError{Op: "export backend", Reason: "term must be at least 1"}
+	case term < e.term:
+		return nil, nil, &storage.DeposedError{Term: term, Newest: e.term}
 	}
-	if term == l.term && leader != l.leader {
+	if term == e.term && leader != e.leader {
 		return nil, nil, &TwoLeadersError{Term: term}
 	}
-	l.term, l.leader = term, leader
-	if before := l.session; before != nil {
-		var reason error = &raidstorage.DeposedError{Term: before.term, Newest: term}
-		if before.term == term {
-			reason = raidstorage.ErrClosed
+	e.term, e.leader = term, leader
+	if previous := e.session; previous != nil {
+		var reason error = &storage.DeposedError{Term: previous.term, Newest: term}
+		if previous.term == term {
+			reason = storage.ErrClosed
 		}
-		before.revoke(reason)
-		if !before.isSettled() {
-			return nil, before.await, nil
+		previous.revoke(reason)
+		if !isClosed(previous.settled) {
+			return nil, previous.await, nil
 		}
-		l.session = nil
-		givenUp := before.term == term && !before.redialing.Load() && !before.unused()
-		if givenUp || before.failed.Load() {
-			l.openLocked(ctx)
+		e.session = nil
+		abandoned := previous.term == term && !previous.redialing.Load() && !previous.unused()
+		if abandoned || previous.failed.Load() {
+			e.openLocked(ctx)
 		}
 	}
-	if l.backend == nil {
-		l.openLocked(ctx)
+	if e.backend == nil {
+		e.openLocked(ctx)
 	}
-	if !l.backend.isOpen() {
-		return nil, l.backend.await, nil
+	if !isClosed(e.backend.done) {
+		return nil, e.backend.await, nil
 	}
-	l.session = newSession(&l.wg, l.backend.storage, term)
-	return l.session, nil, nil
+	e.session = newSession(&e.wg, e.backend.storage, term)
+	return e.session, nil, nil
 }
 
 // checkTerm returns a *DeposedError if a later term has requested the backend.
-func (l *Exporter) checkTerm(term uint64) error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if term < l.term {
-		return &raidstorage.DeposedError{Term: term, Newest: l.term}
+func (e *Exporter) checkTerm(term uint64) error {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if term < e.term {
+		return &storage.DeposedError{Term: term, Newest: e.term}
 	}
 	return nil
 }
@@ -128,25 +128,25 @@ func (e *TwoLeadersError) Error() string {
 }
 
 // Close revokes the current session and closes the backend.
-func (l *Exporter) Close() error {
-	l.mu.Lock()
-	l.closed = true
-	if l.session != nil {
-		l.session.revoke(raidstorage.ErrClosed)
+func (e *Exporter) Close() error {
+	e.mu.Lock()
+	e.closed = true
+	if e.session != nil {
+		e.session.revoke(storage.ErrClosed)
 	}
-	l.mu.Unlock()
-	l.stop()
-	l.wg.Wait()
-	if l.backend == nil || l.backend.storage == nil { // no goroutine is left to change it
+	e.mu.Unlock()
+	e.stop()
+	e.wg.Wait()
+	if e.backend == nil || e.backend.storage == nil { // no goroutine is left to change it
 		return nil
 	}
-	return l.backend.storage.Close()
+	return e.backend.storage.Close()
 }
 
 // backend is a storage that is opening or open.
 type backend struct {
 	done    chan struct{} // closed when storage and err are set
-	storage raidstorage.Storage
+	storage storage.Storage
 	err     error
 
 	mu         sync.Mutex
@@ -156,53 +156,44 @@ type backend struct {
 // openLocked starts to open the backend. It closes the previous storage first, because a file has
 // only one owner. Cancelling ctx does not stop the opening, since the next leader can use its
 // result. The caller holds mu.
-func (l *Exporter) openLocked(ctx context.Context) {
-	before := l.backend
-	m := &backend{done: make(chan struct{}), progressed: make(chan struct{})}
-	l.backend = m
-	ctx = raidstorage.ForOpening(l.ctx, raidstorage.MustExist(ctx), m.reportProgress)
-	l.wg.Go(func() {
-		if before != nil {
-			_ = before.storage.Close() // it has failed already; opening it shows its state
+func (e *Exporter) openLocked(ctx context.Context) {
+	previous := e.backend
+	b := &backend{done: make(chan struct{}), progressed: make(chan struct{})}
+	e.backend = b
+	ctx = storage.ForOpening(e.ctx, storage.MustExist(ctx), b.reportProgress)
+	e.wg.Go(func() {
+		if previous != nil {
+			_ = previous.storage.Close() // it has failed already; opening it shows its state
 		}
-		m.storage, m.err = l.open(ctx)
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		if m.err != nil {
-			l.backend = nil // the next request tries again
+		b.storage, b.err = e.open(ctx)
+		e.mu.Lock()
+		defer e.mu.Unlock()
+		if b.err != nil {
+			e.backend = nil // the next request tries again
 		}
-		close(m.done)
+		close(b.done)
 	})
 }
 
-func (m *backend) isOpen() bool {
-	select {
-	case <-m.done:
-		return true
-	default:
-		return false
-	}
-}
-
 // reportProgress wakes the callers of await, which pass the progress on.
-func (m *backend) reportProgress() {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	close(m.progressed)
-	m.progressed = make(chan struct{})
+func (b *backend) reportProgress() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	close(b.progressed)
+	b.progressed = make(chan struct{})
 }
 
 // await waits until the backend has been opened.
-func (m *backend) await(ctx context.Context) error {
+func (b *backend) await(ctx context.Context) error {
 	for {
-		m.mu.Lock()
-		moved := m.progressed
-		m.mu.Unlock()
+		b.mu.Lock()
+		progressed := b.progressed
+		b.mu.Unlock()
 		select {
-		case <-m.done:
-			return m.err
-		case <-moved:
-			raidstorage.StillOpening(ctx)
+		case <-b.done:
+			return b.err
+		case <-progressed:
+			storage.StillOpening(ctx)
 		case <-ctx.Done():
 			return ctx.Err()
 		}

@@ -13,7 +13,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Every connection begins with a handshake in lines of text. The leader sends one request:
@@ -52,49 +52,49 @@ type request struct {
 	sessionID string // set for an RPC connection
 }
 
-func (w request) String() string {
+func (req request) String() string {
 	escape := func(name string) string { return (&url.URL{Path: name}).EscapedPath() }
-	line := fmt.Sprintf("term %d %s %s", w.term, escape(w.host), escape(w.backend))
-	if w.mustExist {
+	line := fmt.Sprintf("term %d %s %s", req.term, escape(req.host), escape(req.backend))
+	if req.mustExist {
 		line += " exists"
 	}
-	if w.python2 {
+	if req.python2 {
 		line += " python2"
 	}
-	if w.sessionID != "" {
-		line += " use=" + w.sessionID
+	if req.sessionID != "" {
+		line += " use=" + req.sessionID
 	}
 	return line
 }
 
 // parseRequest is the inverse of request.String.
-func parseRequest(line string) (w request, err error) {
+func parseRequest(line string) (req request, err error) {
 	words := strings.Split(line, " ")
 	if len(words) < 4 || words[0] != "term" {
-		return w, errors.New("this is the cluster port, which is for replication between hosts; clients must connect to the ZEO address")
+		return req, errors.New("this is the cluster port, which is for replication between hosts; clients must connect to the ZEO address")
 	}
-	if w.term, err = strconv.ParseUint(words[1], 10, 64); err != nil || w.term == 0 {
-		return w, fmt.Errorf("invalid term %q", words[1])
+	if req.term, err = strconv.ParseUint(words[1], 10, 64); err != nil || req.term == 0 {
+		return req, fmt.Errorf("invalid term %q", words[1])
 	}
-	for i, name := range []*string{&w.host, &w.backend} {
+	for i, name := range []*string{&req.host, &req.backend} {
 		if *name, err = url.PathUnescape(words[2+i]); err != nil || *name == "" {
-			return w, fmt.Errorf("invalid name %q", words[2+i])
+			return req, fmt.Errorf("invalid name %q", words[2+i])
 		}
 	}
 	for _, word := range words[4:] {
 		use, isUse := strings.CutPrefix(word, "use=")
 		switch {
 		case isUse:
-			w.sessionID = use
+			req.sessionID = use
 		case word == "exists":
-			w.mustExist = true
+			req.mustExist = true
 		case word == "python2":
-			w.python2 = true
+			req.python2 = true
 		default:
-			return w, fmt.Errorf("unknown request option %q: the hosts have different versions", word)
+			return req, fmt.Errorf("unknown request option %q: the hosts have different versions", word)
 		}
 	}
-	return w, nil
+	return req, nil
 }
 
 // readLine reads a line without buffering, because the bytes after it belong to another protocol.
@@ -109,7 +109,7 @@ func readLine(r io.Reader) (string, error) {
 		}
 		line = append(line, one[0])
 	}
-	return "", &raidstorage.InvalidError{Op: "cluster port", Reason: "line too long"}
+	return "", &storage.InvalidError{Op: "cluster port", Reason: "line too long"}
 }
 
 // closeNow closes a connection without sending a TLS close_notify alert, which can block.
@@ -128,30 +128,54 @@ func writeLine(nc net.Conn, line string) error {
 	return err
 }
 
-// rpcCapabilities lists the optional interfaces that the ZEO protocol cannot express, with their
-// names on the wire.
-func besideZEO() []reflect.Type {
-	return []reflect.Type{
-		reflect.TypeFor[raidstorage.Truncater](),
-		reflect.TypeFor[raidstorage.GarbageFinder](), reflect.TypeFor[raidstorage.KeptFinder](),
-		reflect.TypeFor[raidstorage.StagedPacker](), reflect.TypeFor[raidstorage.PackEstimator](),
-		reflect.TypeFor[raidstorage.Mender](), reflect.TypeFor[raidstorage.Python2Holder](),
-		reflect.TypeFor[raidstorage.RoomTeller](),
+// The capabilities in an offer. These values are part of the released protocol, and must not follow
+// a renaming of the interfaces.
+const (
+	capTruncate     = "Truncater"
+	capFindGarbage  = "GarbageFinder"
+	capFindKept     = "KeptFinder"
+	capStagePack    = "StagedPacker"
+	capEstimatePack = "PackEstimator"
+	capRepair       = "Mender"
+	capHoldsPython2 = "Python2Holder"
+	capDiskUsage    = "RoomTeller"
+
+	capPython2    = "python2"       // the backend holds a Python 2 database
+	capPipelining = "FinishStarter" // see session_pipeline.go
+)
+
+// wireType is a Go type and its name on the wire.
+type wireType struct {
+	name string
+	typ  reflect.Type
+}
+
+// rpcCapabilities lists the optional interfaces that the ZEO protocol cannot express.
+func rpcCapabilities() []wireType {
+	return []wireType{
+		{capTruncate, reflect.TypeFor[storage.Truncater]()},
+		{capFindGarbage, reflect.TypeFor[storage.GarbageFinder]()},
+		{capFindKept, reflect.TypeFor[storage.KeptFinder]()},
+		{capStagePack, reflect.TypeFor[storage.StagedPacker]()},
+		{capEstimatePack, reflect.TypeFor[storage.PackEstimator]()},
+		{capRepair, reflect.TypeFor[storage.Mender]()},
+		{capHoldsPython2, reflect.TypeFor[storage.Python2Holder]()},
+		{capDiskUsage, reflect.TypeFor[storage.RoomTeller]()},
 	}
 }
 
 // offer returns the line that accepts a request for a session.
-func (m *grant) offer() string {
-	line := "ok " + m.id
-	for _, c := range besideZEO() {
-		if m.session.Supports(c) {
-			line += " " + c.Name()
+func (g *grant) offer() string {
+	line := "ok " + g.id
+	for _, c := range rpcCapabilities() {
+		if g.session.Supports(c.typ) {
+			line += " " + c.name
 		}
 	}
-	if m.session.Python2() {
+	if g.session.Python2() {
 		line += " " + capPython2
 	}
-	if m.session.pipelined {
+	if g.session.pipelined {
 		line += " " + capPipelining
 	}
 	return line
@@ -172,4 +196,4 @@ func parseOffer(line string) *offer {
 	return &offer{words[0], words[1:]}
 }
 
-func (u *offer) has(capability string) bool { return slices.Contains(u.capabilities, capability) }
+func (o *offer) has(capability string) bool { return slices.Contains(o.capabilities, capability) }

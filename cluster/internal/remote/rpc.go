@@ -14,8 +14,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Operations that the ZEO protocol lacks are RPCs. The leader opens a further connection to its
@@ -39,12 +39,13 @@ import (
 // The kinds of messages. These values, and the field names of all arguments and results, are part
 // of the released protocol.
 const (
-	opTruncate        = "truncate"
 	msgHeartbeat      = "wait"
 	msgResult         = "done"
 	msgCancel         = "stop"
 	msgCallback       = "ask"
 	msgCallbackResult = "told"
+
+	opTruncate = "truncate"
 
 	opPack         = "pack"
 	opFindGarbage  = "find garbage"
@@ -79,14 +80,14 @@ type message struct {
 	With    json.RawMessage `json:"with,omitempty"`
 	Error   *wireError      `json:"error,omitempty"`
 	Listed  []int           `json:"listed,omitempty"` // the lengths of lists
-	lists   [][]raidstorage.OID
+	lists   [][]storage.OID
 	Size    int `json:"size,omitempty"` // the length of payload
 	payload []byte
 }
 
 // newMessage returns a message with the given arguments or result, which may be nil.
-func newMessage(say string, with any, lists ...[]raidstorage.OID) (message, error) {
-	m := message{Say: say, lists: lists}
+func newMessage(op string, with any, lists ...[]storage.OID) (message, error) {
+	m := message{Say: op, lists: lists}
 	for _, list := range lists {
 		m.Listed = append(m.Listed, len(list))
 	}
@@ -98,7 +99,7 @@ func newMessage(say string, with any, lists ...[]raidstorage.OID) (message, erro
 }
 
 // list returns the i-th list, or nil if there is none.
-func (m message) list(i int) []raidstorage.OID {
+func (m message) list(i int) []storage.OID {
 	if i < len(m.lists) {
 		return m.lists[i]
 	}
@@ -108,13 +109,13 @@ func (m message) list(i int) []raidstorage.OID {
 // decode unmarshals the arguments or the result.
 func (m message) decode(with any) error {
 	if json.Unmarshal(m.With, with) != nil {
-		return &raidstorage.InvalidError{Op: m.Say, Reason: "cannot decode the payload: the hosts have different versions"}
+		return &storage.InvalidError{Op: m.Say, Reason: "cannot decode the payload: the hosts have different versions"}
 	}
 	return nil
 }
 
 // truncateArgs are the arguments of opTruncate.
-type truncateArgs struct{ TID, Last raidstorage.TID }
+type truncateArgs struct{ TID, Last storage.TID }
 
 // rpcConn is a connection that carries messages. One goroutine at a time may receive, and any may
 // send.
@@ -128,97 +129,97 @@ type rpcConn struct {
 }
 
 func newRPCConn(nc net.Conn, silence time.Duration) *rpcConn {
-	t := &rpcConn{Conn: nc, readTimeout: silence}
-	t.in, t.out = bufio.NewReader(t), bufio.NewWriter(t)
-	return t
+	c := &rpcConn{Conn: nc, readTimeout: silence}
+	c.in, c.out = bufio.NewReader(c), bufio.NewWriter(c)
+	return c
 }
 
 // Read implements io.Reader. Each call has its own deadline.
-func (t *rpcConn) Read(p []byte) (int, error) {
-	if t.readTimeout > 0 {
-		if err := t.SetReadDeadline(time.Now().Add(t.readTimeout)); err != nil {
+func (c *rpcConn) Read(p []byte) (int, error) {
+	if c.readTimeout > 0 {
+		if err := c.SetReadDeadline(time.Now().Add(c.readTimeout)); err != nil {
 			return 0, err
 		}
 	}
-	return t.Conn.Read(p)
+	return c.Conn.Read(p)
 }
 
 // Write implements io.Writer. Each call has its own deadline.
-func (t *rpcConn) Write(p []byte) (int, error) {
-	if err := t.SetWriteDeadline(time.Now().Add(ioTimeout)); err != nil {
+func (c *rpcConn) Write(p []byte) (int, error) {
+	if err := c.SetWriteDeadline(time.Now().Add(ioTimeout)); err != nil {
 		return 0, err
 	}
-	return t.Conn.Write(p)
+	return c.Conn.Write(p)
 }
 
 // send writes a message.
-func (t *rpcConn) send(m message) error {
+func (c *rpcConn) send(m message) error {
 	line, err := json.Marshal(m)
 	if err != nil {
 		return err
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	_, _ = t.out.Write(append(line, '\n')) // the next call returns the error too
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	_, _ = c.out.Write(append(line, '\n')) // the next call returns the error too
 	var number [binary.MaxVarintLen64]byte
 	for _, list := range m.lists {
-		before := raidstorage.OID(0)
+		before := storage.OID(0)
 		for _, oid := range list {
-			if _, err := t.out.Write(binary.AppendUvarint(number[:0], uint64(oid-before))); err != nil {
+			if _, err := c.out.Write(binary.AppendUvarint(number[:0], uint64(oid-before))); err != nil {
 				return err
 			}
 			before = oid
 		}
 	}
-	if _, err := t.out.Write(m.payload); err != nil {
+	if _, err := c.out.Write(m.payload); err != nil {
 		return err
 	}
-	return t.out.Flush()
+	return c.out.Flush()
 }
 
 // receive reads the next message.
-func (t *rpcConn) receive() (m message, err error) {
+func (c *rpcConn) receive() (m message, err error) {
 	var line []byte
 	for more := true; more; {
 		var part []byte
-		part, err = t.in.ReadSlice('\n')
+		part, err = c.in.ReadSlice('\n')
 		if more = errors.Is(err, bufio.ErrBufferFull); err != nil && !more {
 			return m, err
 		}
 		if line = append(line, part...); len(line) > maxMessage {
-			return m, &raidstorage.InvalidError{Op: "cluster port", Reason: "message too long"}
+			return m, &storage.InvalidError{Op: "cluster port", Reason: "message too long"}
 		}
 	}
 	if err := json.Unmarshal(line, &m); err != nil {
 		return m, err
 	}
-	if err := t.receiveLists(&m); err != nil {
+	if err := c.receiveLists(&m); err != nil {
 		return m, err
 	}
 	if m.Size < 0 || m.Size > maxPayload {
-		return m, &raidstorage.InvalidError{Op: "cluster port", Reason: fmt.Sprintf("message payload exceeds %d bytes", maxPayload)}
+		return m, &storage.InvalidError{Op: "cluster port", Reason: fmt.Sprintf("message payload exceeds %d bytes", maxPayload)}
 	}
 	var body bytes.Buffer // grows with the data, not with the claimed size
-	_, err = io.CopyN(&body, t.in, int64(m.Size))
+	_, err = io.CopyN(&body, c.in, int64(m.Size))
 	m.payload = body.Bytes()
 	return m, err
 }
 
 // receiveLists reads the lists of oids that follow the line of m.
-func (t *rpcConn) receiveLists(m *message) error {
+func (c *rpcConn) receiveLists(m *message) error {
 	left := maxListed
 	for _, n := range m.Listed {
 		if left -= n; n < 0 || left < 0 {
-			return &raidstorage.InvalidError{Op: "cluster port", Reason: fmt.Sprintf("message lists more than %d objects", maxListed)}
+			return &storage.InvalidError{Op: "cluster port", Reason: fmt.Sprintf("message lists more than %d objects", maxListed)}
 		}
-		list := make([]raidstorage.OID, 0, min(n, 1<<16)) // grows with the data, not with the claimed length
-		oid := raidstorage.OID(0)
+		list := make([]storage.OID, 0, min(n, 1<<16)) // grows with the data, not with the claimed length
+		oid := storage.OID(0)
 		for range n {
-			step, err := binary.ReadUvarint(t.in)
+			step, err := binary.ReadUvarint(c.in)
 			if err != nil {
 				return err
 			}
-			oid += raidstorage.OID(step)
+			oid += storage.OID(step)
 			list = append(list, oid)
 		}
 		m.lists = append(m.lists, list)
@@ -235,12 +236,16 @@ type wireError struct {
 
 // typedErrors lists the error types that are preserved, with their names on the wire. The first
 // match wins. The names are released and must not follow a renaming of the types.
-func typedErrors() []reflect.Type {
-	return []reflect.Type{
-		reflect.TypeFor[*raidstorage.DeposedError](), reflect.TypeFor[*raidstorage.TIDOrderError](),
-		reflect.TypeFor[*raidstorage.BusyError](), reflect.TypeFor[*raidstorage.InvalidError](),
-		reflect.TypeFor[*raidstorage.CorruptError](), reflect.TypeFor[*raidstorage.ReadOnlyError](),
-		reflect.TypeFor[*raidstorage.UnsupportedError](), reflect.TypeFor[*raidstorage.NotFoundError](),
+func typedErrors() []wireType {
+	return []wireType{
+		{"DeposedError", reflect.TypeFor[*storage.DeposedError]()},
+		{"TIDOrderError", reflect.TypeFor[*storage.TIDOrderError]()},
+		{"BusyError", reflect.TypeFor[*storage.BusyError]()},
+		{"InvalidError", reflect.TypeFor[*storage.InvalidError]()},
+		{"CorruptError", reflect.TypeFor[*storage.CorruptError]()},
+		{"ReadOnlyError", reflect.TypeFor[*storage.ReadOnlyError]()},
+		{"UnsupportedError", reflect.TypeFor[*storage.UnsupportedError]()},
+		{"NotFoundError", reflect.TypeFor[*storage.NotFoundError]()},
 	}
 }
 
@@ -250,18 +255,18 @@ func encodeError(err error) *wireError {
 		return nil
 	}
 	text := plaintext.Line(err.Error())
-	told := &wireError{Text: text[:min(len(text), maxReason)]}
-	for _, typ := range typedErrors() {
-		found := reflect.New(typ)
+	w := &wireError{Text: text[:min(len(text), maxReason)]}
+	for _, known := range typedErrors() {
+		found := reflect.New(known.typ)
 		if !errors.As(err, found.Interface()) {
 			continue
 		}
 		if with, err := json.Marshal(found.Elem().Interface()); err == nil {
-			told.Type, told.With = typ.Elem().Name(), with
+			w.Type, w.With = known.name, with
 			break
 		}
 	}
-	return told
+	return w
 }
 
 // remoteError is an error reported by the peer.
@@ -275,27 +280,27 @@ func (e *remoteError) Error() string { return e.text }
 func (e *remoteError) Unwrap() error { return e.cause }
 
 // decode is the inverse of encodeError.
-func (t *wireError) decode() error {
-	if t == nil {
+func (w *wireError) decode() error {
+	if w == nil {
 		return nil
 	}
-	e := &remoteError{text: plaintext.Line(t.Text)}
-	for _, typ := range typedErrors() {
-		if typ.Elem().Name() != t.Type {
+	e := &remoteError{text: plaintext.Line(w.Text)}
+	for _, known := range typedErrors() {
+		if known.name != w.Type {
 			continue
 		}
-		found := reflect.New(typ.Elem())
-		if json.Unmarshal(t.With, found.Interface()) == nil {
+		found := reflect.New(known.typ.Elem())
+		if json.Unmarshal(w.With, found.Interface()) == nil {
 			e.cause, _ = found.Interface().(error)
 		}
 	}
-	if e.cause != nil && e.cause.Error() == t.Text {
+	if e.cause != nil && e.cause.Error() == w.Text {
 		return e.cause
 	}
 	return e
 }
 
-func (t *rpcConn) abort() { _ = closeNow(t.Conn) }
+func (c *rpcConn) abort() { _ = closeNow(c.Conn) }
 
 // callback is the leader's part in the middle of a call. It may return a payload for the host.
 type callback func(context.Context) ([]byte, error)
@@ -314,37 +319,37 @@ func (e *noResponseError) Unwrap() error { return e.err }
 
 // call sends m and waits for the result. back serves the host's callbacks, and may be nil. If ctx
 // is done, call cancels the request and waits up to readTimeout for the host to confirm that.
-func (t *rpcConn) call(ctx context.Context, m message, back callback) (message, error) {
+func (c *rpcConn) call(ctx context.Context, m message, back callback) (message, error) {
 	var late *time.Timer
-	told := make(chan struct{})
+	cancelled := make(chan struct{})
 	stop := context.AfterFunc(ctx, func() {
-		defer close(told)
-		late = time.AfterFunc(t.readTimeout, t.abort)
-		_ = t.send(message{Say: msgCancel})
+		defer close(cancelled)
+		late = time.AfterFunc(c.readTimeout, c.abort)
+		_ = c.send(message{Say: msgCancel})
 	})
 	defer func() {
 		if !stop() {
-			<-told // the cancellation must precede the next call
+			<-cancelled // the cancellation must precede the next call
 			late.Stop()
 		}
 	}()
-	answer, err := t.roundTrip(ctx, m, back)
+	result, err := c.roundTrip(ctx, m, back)
 	if err != nil && ctx.Err() != nil {
-		if _, unanswered := errors.AsType[*noResponseError](err); unanswered {
-			return answer, &noResponseError{ctx.Err()}
+		if _, lost := errors.AsType[*noResponseError](err); lost {
+			return result, &noResponseError{ctx.Err()}
 		}
 		err = ctx.Err()
 	}
-	return answer, err
+	return result, err
 }
 
-func (t *rpcConn) roundTrip(ctx context.Context, m message, back callback) (message, error) {
-	if err := t.send(m); err != nil {
+func (c *rpcConn) roundTrip(ctx context.Context, m message, back callback) (message, error) {
+	if err := c.send(m); err != nil {
 		return m, &noResponseError{err}
 	}
 	var failed error
 	for {
-		m, err := t.receive()
+		m, err := c.receive()
 		switch {
 		case err != nil:
 			return m, &noResponseError{err}
@@ -355,7 +360,7 @@ func (t *rpcConn) roundTrip(ctx context.Context, m message, back callback) (mess
 		case m.Say == msgCallback && back != nil:
 			var more []byte
 			more, failed = back(ctx)
-			if err := t.send(message{Say: msgCallbackResult, Error: encodeError(failed), Size: len(more), payload: more}); err != nil {
+			if err := c.send(message{Say: msgCallbackResult, Error: encodeError(failed), Size: len(more), payload: more}); err != nil {
 				return m, &noResponseError{err}
 			}
 		}
@@ -364,15 +369,15 @@ func (t *rpcConn) roundTrip(ctx context.Context, m message, back callback) (mess
 
 // packArgs are the arguments of a pack. The garbage is sent as a list.
 type packArgs struct {
-	Through     raidstorage.TID
+	Through     storage.TID
 	GC, Decided bool
 }
 
 // recordArgs are the arguments of the calls about one record. The payload of opRepairRecord is the
 // damaged data followed by the good data.
 type recordArgs struct {
-	OID  raidstorage.OID
-	TID  raidstorage.TID
-	Good raidstorage.BlobSum // the checksum of the blob to stage
-	With bool                // whether opVerifyChecksum substitutes the payload for the record
+	OID  storage.OID
+	TID  storage.TID
+	Good storage.BlobSum // the checksum of the blob to stage
+	With bool            // whether opVerifyChecksum substitutes the payload for the record
 }

@@ -13,9 +13,9 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/fdlimit"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -31,7 +31,7 @@ const (
 // ServerConfig configures a [Server].
 type ServerConfig struct {
 	// Exporter returns the exporter of the backend named MIRROR/BACKEND, or nil if there is none.
-	Exporter func(member string) *Exporter
+	Exporter func(backend string) *Exporter
 	// ZEO configures the ZEO server of each session. Its Storages field is ignored.
 	ZEO zeoserver.Config
 	// Status returns the status of this host for [FetchStatus]. If it is nil, such requests are refused.
@@ -55,44 +55,50 @@ type Server struct {
 
 // NewServer returns a new Server. The caller must close it before closing its Exporters.
 func NewServer(cfg ServerConfig) *Server {
-	p := &Server{cfg: cfg, log: cfg.ZEO.Logger, handshakes: make(chan struct{}, min(maxHandshakes, fdlimit.PeerHandshakes())), listeners: make(map[net.Listener]struct{}), exports: make(map[string]*grant)}
-	if p.log == nil {
-		p.log = slog.New(slog.DiscardHandler)
+	s := &Server{
+		cfg:        cfg,
+		log:        cfg.ZEO.Logger,
+		handshakes: make(chan struct{}, min(maxHandshakes, fdlimit.PeerHandshakes())),
+		listeners:  make(map[net.Listener]struct{}),
+		exports:    make(map[string]*grant),
 	}
-	p.ctx, p.stop = context.WithCancel(context.Background())
-	return p
+	if s.log == nil {
+		s.log = slog.New(slog.DiscardHandler)
+	}
+	s.ctx, s.stop = context.WithCancel(context.Background())
+	return s
 }
 
 // Serve accepts connections on l, and closes l when it returns. It returns nil after
 // [Server.Close].
-func (p *Server) Serve(l net.Listener) error {
+func (s *Server) Serve(l net.Listener) error {
 	defer l.Close()
-	p.mu.Lock()
-	p.listeners[l] = struct{}{}
-	closed := p.closed
-	p.mu.Unlock()
+	s.mu.Lock()
+	s.listeners[l] = struct{}{}
+	closed := s.closed
+	s.mu.Unlock()
 	defer func() {
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		delete(p.listeners, l)
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		delete(s.listeners, l)
 	}()
 	for !closed {
 		nc, err := l.Accept()
 		if err == nil {
-			p.admit(nc)
+			s.admit(nc)
 			continue
 		}
-		if p.ctx.Err() != nil {
+		if s.ctx.Err() != nil {
 			return nil
 		}
 		var temporary interface{ Temporary() bool }
 		if !errors.As(err, &temporary) || !temporary.Temporary() {
 			return err
 		}
-		p.log.Warn("cannot accept connection on cluster port", "err", err)
+		s.log.Warn("cannot accept connection on cluster port", "err", err)
 		select {
 		case <-time.After(acceptRetryDelay):
-		case <-p.ctx.Done():
+		case <-s.ctx.Done():
 		}
 	}
 	return nil
@@ -100,72 +106,72 @@ func (p *Server) Serve(l net.Listener) error {
 
 // Shutdown refuses new votes, waits for the voted transactions, and then closes the Server. If ctx
 // is done first, it aborts them and returns ctx's error.
-func (p *Server) Shutdown(ctx context.Context) error {
-	p.mu.Lock()
-	p.closed = true // no new connections
+func (s *Server) Shutdown(ctx context.Context) error {
+	s.mu.Lock()
+	s.closed = true // no new connections
 	var servers errgroup.Group
-	for _, m := range p.exports {
-		m.session.draining.Store(true)
-		servers.Go(func() error { return m.server.Shutdown(ctx) })
+	for _, g := range s.exports {
+		g.session.draining.Store(true)
+		servers.Go(func() error { return g.server.Shutdown(ctx) })
 	}
-	p.mu.Unlock()
-	return errors.Join(servers.Wait(), p.Close())
+	s.mu.Unlock()
+	return errors.Join(servers.Wait(), s.Close())
 }
 
 // Close closes all connections and waits for the transactions that had begun to finish.
-func (p *Server) Close() error {
-	p.mu.Lock()
-	p.closed = true
-	p.stop()
-	for l := range p.listeners {
+func (s *Server) Close() error {
+	s.mu.Lock()
+	s.closed = true
+	s.stop()
+	for l := range s.listeners {
 		l.Close()
 	}
-	p.mu.Unlock()
-	p.wg.Wait()
+	s.mu.Unlock()
+	s.wg.Wait()
 	return nil
 }
 
 // admit starts to serve a connection, unless too many handshakes are pending.
-func (p *Server) admit(nc net.Conn) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
+func (s *Server) admit(nc net.Conn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	select {
-	case p.handshakes <- struct{}{}:
+	case s.handshakes <- struct{}{}:
 	default:
-		p.log.Warn("cluster port connection refused: too many pending handshakes", "client", nc.RemoteAddr().String())
+		s.log.Warn("cluster port connection refused: too many pending handshakes", "client", nc.RemoteAddr().String())
 		_ = closeNow(nc)
 		return
 	}
-	if p.closed {
+	if s.closed {
 		_ = closeNow(nc)
 		return
 	}
-	p.wg.Go(func() { p.serve(nc) })
+	s.wg.Go(func() { s.serve(nc) })
 }
 
 // serve performs the handshake, and then serves ZEO or RPCs until the connection ends.
-func (p *Server) serve(nc net.Conn) {
+func (s *Server) serve(nc net.Conn) {
 	defer closeNow(nc)
-	stop := context.AfterFunc(p.ctx, func() { _ = closeNow(nc) })
+	stop := context.AfterFunc(s.ctx, func() { _ = closeNow(nc) })
 	defer stop()
-	m, err := p.handshake(nc)
-	<-p.handshakes
+	g, err := s.handshake(nc)
+	<-s.handshakes
 	if errors.Is(err, errStatusSent) {
 		return
 	}
 	if err != nil {
-		p.log.Info("backend request failed", "client", nc.RemoteAddr().String(), "reason", plaintext.Line(err.Error()))
+		s.log.Info("backend request failed", "client", nc.RemoteAddr().String(), "reason", plaintext.Line(err.Error()))
 		return
 	}
-	defer m.close()
-	if m.sessionID != "" {
-		p.serveRPC(nc, m.session)
+	defer g.close()
+	if g.sessionID != "" {
+		s.serveRPC(nc, g.session)
 		return
 	}
-	p.log.Info("backend exported", "member", m.backend, "host", m.host, "term", m.term)
-	over := context.AfterFunc(m.session.ctx, func() { _ = m.server.Close() }) // a later term closes the connection
-	defer over()
-	m.server.ServeConn(nc)
+	s.log.Info("backend exported", "member", g.backend, "host", g.host, "term", g.term)
+	stopClose := context.AfterFunc(g.session.ctx, func() { _ = g.server.Close() }) // a later term closes the connection
+	defer stopClose()
+	g.server.ServeConn(nc)
 }
 
 // grant is an accepted request: the ZEO connection of a new session, or an RPC connection to one.
@@ -179,16 +185,16 @@ type grant struct {
 	rpcConns int // the session's RPC connections; guarded by Server.mu
 }
 
-func (m *grant) close() {
-	m.unregister()
-	if m.server != nil {
-		_ = m.server.Close()
-		_ = m.session.Close()
+func (g *grant) close() {
+	g.unregister()
+	if g.server != nil {
+		_ = g.server.Close()
+		_ = g.session.Close()
 	}
 }
 
 // handshake reads a request and answers it. After an error, the caller must close the connection.
-func (p *Server) handshake(nc net.Conn) (*grant, error) {
+func (s *Server) handshake(nc net.Conn) (*grant, error) {
 	if err := nc.SetDeadline(time.Now().Add(ioTimeout)); err != nil {
 		return nil, err
 	}
@@ -196,70 +202,70 @@ func (p *Server) handshake(nc net.Conn) (*grant, error) {
 	if err != nil {
 		return nil, err
 	}
-	if line == statusRequest && p.cfg.Status != nil {
-		return nil, p.sendStatus(nc)
+	if line == statusRequest && s.cfg.Status != nil {
+		return nil, s.sendStatus(nc)
 	}
-	m, err := p.grant(nc, line)
-	answer := "ok"
-	if err == nil && m.sessionID == "" {
-		answer = m.offer()
-	} else if deposed, ok := errors.AsType[*raidstorage.DeposedError](err); ok {
-		answer = fmt.Sprintf("no %d", deposed.Newest)
+	g, err := s.grant(nc, line)
+	reply := "ok"
+	if err == nil && g.sessionID == "" {
+		reply = g.offer()
+	} else if deposed, ok := errors.AsType[*storage.DeposedError](err); ok {
+		reply = fmt.Sprintf("no %d", deposed.Newest)
 	} else if err != nil {
 		reason := plaintext.Line(err.Error())
-		answer = "failed " + reason[:min(len(reason), maxReason)]
+		reply = "failed " + reason[:min(len(reason), maxReason)]
 	}
-	if said := writeLine(nc, answer); err == nil {
-		err = said
+	if writeErr := writeLine(nc, reply); err == nil {
+		err = writeErr
 	}
 	if err == nil {
 		err = nc.SetDeadline(time.Time{})
 	}
-	if err != nil && m != nil {
-		m.close()
+	if err != nil && g != nil {
+		g.close()
 	}
-	return m, err
+	return g, err
 }
 
 // grant executes the request in line. While it waits for the backend, it sends heartbeats and
 // watches the connection: a request that its leader has abandoned must not revoke the session of a
 // later request.
-func (p *Server) grant(nc net.Conn, line string) (*grant, error) {
-	w, err := parseRequest(line)
+func (s *Server) grant(nc net.Conn, line string) (*grant, error) {
+	req, err := parseRequest(line)
 	if err != nil {
 		return nil, err
 	}
-	l := p.cfg.Exporter(w.backend)
-	if l == nil {
-		return nil, fmt.Errorf("this host has no backend %s: the hosts have different configurations", w.backend)
+	e := s.cfg.Exporter(req.backend)
+	if e == nil {
+		return nil, fmt.Errorf("this host has no backend %s: the hosts have different configurations", req.backend)
 	}
-	if w.sessionID != "" {
-		return p.join(l, w)
+	if req.sessionID != "" {
+		return s.join(e, req)
 	}
-	var moved atomic.Bool
-	ctx, cancel := context.WithCancel(raidstorage.ForOpening(p.ctx, w.mustExist, func() { moved.Store(true) }))
+	var progressed atomic.Bool
+	ctx, cancel := context.WithCancel(storage.ForOpening(s.ctx, req.mustExist, func() { progressed.Store(true) }))
 	defer cancel()
 	type granted struct {
-		m   *grant
-		err error
+		grant *grant
+		err   error
 	}
 	done := make(chan granted, 1)
-	p.wg.Go(func() {
-		m, err := p.export(ctx, l, w)
-		done <- granted{m, err}
+	s.wg.Go(func() {
+		g, err := s.export(ctx, e, req)
+		done <- granted{g, err}
 	})
-	stay := p.watchDisconnect(nc, cancel)
-	defer stay()
+	stop := s.watchDisconnect(nc, cancel)
+	defer stop()
 	ticker := time.NewTicker(heartbeatInterval)
 	defer ticker.Stop()
 	for {
 		select {
-		case g := <-done:
-			return g.m, g.err
+		case r := <-done:
+			return r.grant, r.err
 		case <-ticker.C:
 		}
 		word := "stuck"
-		if moved.Swap(false) {
+		if progressed.Swap(false) {
 			word = "wait"
 		}
 		if writeLine(nc, word) != nil {
@@ -270,10 +276,10 @@ func (p *Server) grant(nc net.Conn, line string) (*grant, error) {
 
 // watchDisconnect calls gone if the peer closes the connection or sends anything, until stop is
 // called.
-func (p *Server) watchDisconnect(nc net.Conn, gone func()) (stay func()) {
+func (s *Server) watchDisconnect(nc net.Conn, gone func()) (stop func()) {
 	_ = nc.SetReadDeadline(time.Time{})
 	ended := make(chan struct{})
-	p.wg.Go(func() {
+	s.wg.Go(func() {
 		defer close(ended)
 		_, err := nc.Read(make([]byte, 1))
 		if timeout, ok := errors.AsType[net.Error](err); !ok || !timeout.Timeout() {
@@ -287,65 +293,65 @@ func (p *Server) watchDisconnect(nc net.Conn, gone func()) (stay func()) {
 }
 
 // export starts a session and creates a ZEO server for it.
-func (p *Server) export(ctx context.Context, l *Exporter, w request) (*grant, error) {
-	v, err := l.newSession(ctx, w.host, w.term)
+func (s *Server) export(ctx context.Context, e *Exporter, req request) (*grant, error) {
+	sess, err := e.newSession(ctx, req.host, req.term)
 	if err != nil {
 		return nil, err
 	}
-	v.python2, v.prevalidated = w.python2, true
-	if err := v.enablePipelining(ctx); err != nil {
-		_ = v.Close()
+	sess.python2, sess.prevalidated = req.python2, true
+	if err := sess.enablePipelining(ctx); err != nil {
+		_ = sess.Close()
 		return nil, err
 	}
-	cfg := p.cfg.ZEO
-	cfg.Storages = map[string]raidstorage.Storage{w.backend: v.asStorage()}
+	cfg := s.cfg.ZEO
+	cfg.Storages = map[string]storage.Storage{req.backend: sess.asStorage()}
 	cfg.AllowPython2 = true       // a mirror does not unpickle records
 	cfg.InvalidationQueueSize = 1 // the leader is the only writer
 	// The ZEO server caches the last tid, and closes slightly after the session is revoked. A reply
 	// confirms the leader's term (rule H9), so there must be none once the next term has begun.
-	cfg.Fresh = func(context.Context) error { return v.revoked() }
+	cfg.Fresh = func(context.Context) error { return sess.revoked() }
 	server, err := zeoserver.New(cfg)
 	if err != nil {
-		_ = v.Close()
+		_ = sess.Close()
 		return nil, err
 	}
-	return p.register(&grant{request: w, id: rand.Text(), session: v, server: server}), nil
+	return s.register(&grant{request: req, id: rand.Text(), session: sess, server: server}), nil
 }
 
 // register lets RPC connections find the session of m until m is closed.
-func (p *Server) register(m *grant) *grant {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.exports[m.id] = m
-	m.unregister = func() {
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		delete(p.exports, m.id)
+func (s *Server) register(g *grant) *grant {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.exports[g.id] = g
+	g.unregister = func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		delete(s.exports, g.id)
 	}
-	return m
+	return g
 }
 
 // maxRPCConns bounds the RPC connections of one session.
 const maxRPCConns = 16
 
 // join accepts an RPC connection to an existing session.
-func (p *Server) join(l *Exporter, w request) (*grant, error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	m := p.exports[w.sessionID]
+func (s *Server) join(e *Exporter, req request) (*grant, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	g := s.exports[req.sessionID]
 	switch {
-	case m == nil || m.term != w.term || m.backend != w.backend:
-		if err := l.checkTerm(w.term); err != nil {
+	case g == nil || g.term != req.term || g.backend != req.backend:
+		if err := e.checkTerm(req.term); err != nil {
 			return nil, err
 		}
 		return nil, errors.New("the backend session has been closed")
-	case m.rpcConns == maxRPCConns:
+	case g.rpcConns == maxRPCConns:
 		return nil, fmt.Errorf("too many concurrent calls to the backend (limit %d)", maxRPCConns)
 	}
-	m.rpcConns++
-	return &grant{request: w, session: m.session, unregister: func() {
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		m.rpcConns--
-	}}, m.session.revoked()
+	g.rpcConns++
+	return &grant{request: req, session: g.session, unregister: func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		g.rpcConns--
+	}}, g.session.revoked()
 }

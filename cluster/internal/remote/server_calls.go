@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // rpcHandler executes the calls of one RPC connection, one at a time.
@@ -17,9 +17,9 @@ type rpcHandler struct {
 	*rpcConn
 	session    *session
 	calls      chan rpcRequest
-	staged     raidstorage.StagedPack // the pack staged on this connection, if any
-	blob       raidstorage.BlobMend   // the blob staged on this connection, if any
-	cancelCall context.CancelFunc     // cancels the latest call; used only by readLoop
+	staged     storage.StagedPack // the pack staged on this connection, if any
+	blob       storage.BlobMend   // the blob staged on this connection, if any
+	cancelCall context.CancelFunc // cancels the latest call; used only by readLoop
 }
 
 // rpcRequest is a message from the leader, with the context of the call that it belongs to.
@@ -29,29 +29,29 @@ type rpcRequest struct {
 }
 
 // serveRPC executes calls until the connection ends or the session is revoked.
-func (p *Server) serveRPC(nc net.Conn, v *session) {
-	ctx, cancel := context.WithCancel(p.ctx)
+func (s *Server) serveRPC(nc net.Conn, sess *session) {
+	ctx, cancel := context.WithCancel(s.ctx)
 	defer cancel()
-	c := &rpcHandler{rpcConn: newRPCConn(nc, 0), session: v, calls: make(chan rpcRequest)}
-	p.wg.Go(func() {
+	h := &rpcHandler{rpcConn: newRPCConn(nc, 0), session: sess, calls: make(chan rpcRequest)}
+	s.wg.Go(func() {
 		defer cancel()
-		c.readLoop(ctx)
+		h.readLoop(ctx)
 	})
 	defer func() {
-		if c.staged != nil {
-			_ = c.staged.End(context.Background())
+		if h.staged != nil {
+			_ = h.staged.End(context.Background())
 		}
-		if c.blob != nil {
-			c.blob.Discard()
+		if h.blob != nil {
+			h.blob.Discard()
 		}
 	}()
 	for {
 		select {
-		case a := <-c.calls:
-			if c.send(c.handle(a)) != nil {
+		case req := <-h.calls:
+			if h.send(h.handle(req)) != nil {
 				return
 			}
-		case <-v.ctx.Done():
+		case <-sess.ctx.Done():
 			return
 		case <-ctx.Done():
 			return
@@ -60,24 +60,24 @@ func (p *Server) serveRPC(nc net.Conn, v *session) {
 }
 
 // readLoop receives messages until the connection ends.
-func (c *rpcHandler) readLoop(ctx context.Context) {
+func (h *rpcHandler) readLoop(ctx context.Context) {
 	var call context.Context
-	call, c.cancelCall = context.WithCancel(ctx)
-	defer func() { c.cancelCall() }()
+	call, h.cancelCall = context.WithCancel(ctx)
+	defer func() { h.cancelCall() }()
 	for {
-		m, err := c.receive()
+		m, err := h.receive()
 		switch {
 		case err != nil:
 			return
 		case m.Say == msgCancel:
-			c.cancelCall()
+			h.cancelCall()
 			continue
 		case m.Say != msgCallbackResult: // a callback result belongs to the current call
-			c.cancelCall()
-			call, c.cancelCall = context.WithCancel(ctx)
+			h.cancelCall()
+			call, h.cancelCall = context.WithCancel(ctx)
 		}
 		select {
-		case c.calls <- rpcRequest{m, call}:
+		case h.calls <- rpcRequest{m, call}:
 		case <-ctx.Done():
 			return
 		}
@@ -85,182 +85,182 @@ func (c *rpcHandler) readLoop(ctx context.Context) {
 }
 
 // handle executes a call and returns its result. It sends heartbeats meanwhile.
-func (c *rpcHandler) handle(a rpcRequest) message {
+func (h *rpcHandler) handle(req rpcRequest) message {
 	over := make(chan struct{})
-	var saying sync.WaitGroup
-	saying.Go(func() {
+	var heartbeats sync.WaitGroup
+	heartbeats.Go(func() {
 		ticker := time.NewTicker(heartbeatInterval)
 		defer ticker.Stop()
 		for {
 			select {
 			case <-ticker.C:
-				_ = c.send(message{Say: msgHeartbeat}) // readLoop notices a broken connection
+				_ = h.send(message{Say: msgHeartbeat}) // readLoop notices a broken connection
 			case <-over:
 				return
 			}
 		}
 	})
-	with, lists, err := c.dispatch(a)
+	with, lists, err := h.dispatch(req)
 	close(over)
-	saying.Wait()
+	heartbeats.Wait()
 	m, failed := newMessage(msgResult, with, lists...)
 	m.Error = encodeError(errors.Join(err, failed))
 	return m
 }
 
 // callBack invokes the leader's callback for the current call, and returns its payload.
-func (c *rpcHandler) callBack(ctx context.Context) ([]byte, error) {
-	if err := c.send(message{Say: msgCallback}); err != nil {
+func (h *rpcHandler) callBack(ctx context.Context) ([]byte, error) {
+	if err := h.send(message{Say: msgCallback}); err != nil {
 		return nil, err
 	}
 	select {
-	case a := <-c.calls:
-		return a.payload, a.Error.decode()
+	case req := <-h.calls:
+		return req.payload, req.Error.decode()
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 }
 
 // decide invokes a callback that has no payload.
-func (c *rpcHandler) decide(ctx context.Context) error {
-	_, err := c.callBack(ctx)
+func (h *rpcHandler) decide(ctx context.Context) error {
+	_, err := h.callBack(ctx)
 	return err
 }
 
 // dispatch executes a call and returns the contents of its result.
-func (c *rpcHandler) dispatch(a rpcRequest) (with any, lists [][]raidstorage.OID, err error) {
-	switch a.Say {
+func (h *rpcHandler) dispatch(req rpcRequest) (with any, lists [][]storage.OID, err error) {
+	switch req.Say {
 	case opTruncate:
-		return nil, nil, c.truncate(a)
+		return nil, nil, h.truncate(req)
 	case opRepairRecord, opBlobStamp, opVerifyChecksum, opStageBlob, opPlaceBlob:
-		with, err = c.repair(a)
+		with, err = h.repair(req)
 		return with, nil, err
 	case opDiskUsage:
-		with, err = c.session.Room(a.ctx, false)
+		with, err = h.session.Room(req.ctx, false)
 		return with, nil, err
 	case opHasReserve:
-		return c.session.prevalidate(nil, reserveSize), nil, nil
+		return h.session.prevalidate(nil, reserveSize), nil, nil
 	}
-	return c.pack(a)
+	return h.pack(req)
 }
 
-func (c *rpcHandler) truncate(a rpcRequest) error {
+func (h *rpcHandler) truncate(req rpcRequest) error {
 	var cut truncateArgs
-	if err := a.decode(&cut); err != nil {
+	if err := req.decode(&cut); err != nil {
 		return err
 	}
-	err := c.session.TruncateAfter(a.ctx, cut.TID, cut.Last)
+	err := h.session.TruncateAfter(req.ctx, cut.TID, cut.Last)
 	if err == nil && cut.TID < cut.Last { // see client.TruncateAfter
-		c.session.redialing.Store(true)
+		h.session.redialing.Store(true)
 	}
 	return err
 }
 
-func (a rpcRequest) packOptions() (raidstorage.PackOptions, error) {
-	var p packArgs
-	err := a.decode(&p)
-	return raidstorage.PackOptions{Through: p.Through, GC: p.GC, Decided: p.Decided, Garbage: a.list(0)}, err
+func (req rpcRequest) packOptions() (storage.PackOptions, error) {
+	var args packArgs
+	err := req.decode(&args)
+	return storage.PackOptions{Through: args.Through, GC: args.GC, Decided: args.Decided, Garbage: req.list(0)}, err
 }
 
 // pack executes the calls that belong to a pack.
-func (c *rpcHandler) pack(a rpcRequest) (with any, lists [][]raidstorage.OID, err error) {
-	switch a.Say {
+func (h *rpcHandler) pack(req rpcRequest) (with any, lists [][]storage.OID, err error) {
+	switch req.Say {
 	case opRelinked, opCatchUp, opSwitch, opEndPack:
-		if c.staged == nil {
-			return nil, nil, &raidstorage.InvalidError{Op: a.Say, Reason: "no pack was staged on this connection"}
+		if h.staged == nil {
+			return nil, nil, &storage.InvalidError{Op: req.Say, Reason: "no pack was staged on this connection"}
 		}
-		return c.packStep(a)
+		return h.packStep(req)
 	case opPack, opFindGarbage, opFindKept, opEstimatePack, opStagePack:
 	default:
-		return nil, nil, fmt.Errorf("unknown call %q: the hosts have different versions", a.Say)
+		return nil, nil, fmt.Errorf("unknown call %q: the hosts have different versions", req.Say)
 	}
-	opts, err := a.packOptions()
+	opts, err := req.packOptions()
 	if err != nil {
 		return nil, nil, err
 	}
-	lists = make([][]raidstorage.OID, 2)
-	switch a.Say {
+	lists = make([][]storage.OID, 2)
+	switch req.Say {
 	case opPack:
-		return nil, nil, c.session.Pack(a.ctx, opts)
+		return nil, nil, h.session.Pack(req.ctx, opts)
 	case opFindGarbage:
-		lists[0], err = c.session.FindGarbage(a.ctx, opts.Through, c.decide)
+		lists[0], err = h.session.FindGarbage(req.ctx, opts.Through, h.decide)
 	case opFindKept:
-		lists[0], lists[1], err = c.session.FindKept(a.ctx, opts.Through, c.decide)
+		lists[0], lists[1], err = h.session.FindKept(req.ctx, opts.Through, h.decide)
 	case opEstimatePack:
-		with, err = c.session.EstimatePack(a.ctx, opts)
+		with, err = h.session.EstimatePack(req.ctx, opts)
 	case opStagePack:
-		if c.staged != nil {
-			return nil, nil, &raidstorage.InvalidError{Op: a.Say, Reason: "a pack is already staged on this connection"}
+		if h.staged != nil {
+			return nil, nil, &storage.InvalidError{Op: req.Say, Reason: "a pack is already staged on this connection"}
 		}
-		var staged raidstorage.StagedPack
-		if staged, err = c.session.StagePack(a.ctx, opts); err == nil {
-			c.staged = staged
+		var staged storage.StagedPack
+		if staged, err = h.session.StagePack(req.ctx, opts); err == nil {
+			h.staged = staged
 		}
 	}
 	return with, lists, err
 }
 
 // packStep executes a step of the staged pack.
-func (c *rpcHandler) packStep(a rpcRequest) (with any, lists [][]raidstorage.OID, err error) {
-	switch a.Say {
+func (h *rpcHandler) packStep(req rpcRequest) (with any, lists [][]storage.OID, err error) {
+	switch req.Say {
 	case opRelinked:
-		var after raidstorage.TID
-		var linked []raidstorage.OID
-		if err = a.decode(&after); err == nil {
-			linked, err = c.staged.Relinked(a.ctx, after, c.decide)
+		var after storage.TID
+		var linked []storage.OID
+		if err = req.decode(&after); err == nil {
+			linked, err = h.staged.Relinked(req.ctx, after, h.decide)
 		}
-		return nil, [][]raidstorage.OID{linked}, err
+		return nil, [][]storage.OID{linked}, err
 	case opCatchUp:
-		err = c.staged.CatchUp(a.ctx)
+		err = h.staged.CatchUp(req.ctx)
 	case opSwitch:
-		err = c.staged.Switch(a.ctx)
+		err = h.staged.Switch(req.ctx)
 	case opEndPack:
-		err = c.staged.End(context.WithoutCancel(a.ctx))
+		err = h.staged.End(context.WithoutCancel(req.ctx))
 	}
 	return nil, nil, err
 }
 
 // repair executes the calls that belong to verification and repair.
-func (c *rpcHandler) repair(a rpcRequest) (with any, err error) {
-	if a.Say == opPlaceBlob {
-		return c.place(a)
+func (h *rpcHandler) repair(req rpcRequest) (with any, err error) {
+	if req.Say == opPlaceBlob {
+		return h.place(req)
 	}
 	var r recordArgs
-	if err := a.decode(&r); err != nil {
+	if err := req.decode(&r); err != nil {
 		return nil, err
 	}
-	switch a.Say {
+	switch req.Say {
 	case opBlobStamp:
-		return c.session.BlobStamp(a.ctx, r.OID, r.TID)
+		return h.session.BlobStamp(req.ctx, r.OID, r.TID)
 	case opVerifyChecksum:
 		if !r.With {
-			return c.session.Prove(a.ctx, r.TID, nil)
+			return h.session.Prove(req.ctx, r.TID, nil)
 		}
-		return c.session.Prove(a.ctx, r.TID, &raidstorage.Record{OID: r.OID, Data: a.payload})
+		return h.session.Prove(req.ctx, r.TID, &storage.Record{OID: r.OID, Data: req.payload})
 	case opRepairRecord:
-		half := len(a.payload) / 2
-		return c.session.MendRecord(a.ctx, r.OID, r.TID, a.payload[:half], a.payload[half:])
+		half := len(req.payload) / 2
+		return h.session.MendRecord(req.ctx, r.OID, r.TID, req.payload[:half], req.payload[half:])
 	}
-	if c.blob != nil {
-		return nil, &raidstorage.InvalidError{Op: a.Say, Reason: "a blob is already staged on this connection"}
+	if h.blob != nil {
+		return nil, &storage.InvalidError{Op: req.Say, Reason: "a blob is already staged on this connection"}
 	}
-	staged, err := c.session.StageBlob(a.ctx, r.OID, r.TID, r.Good, &blobReader{handler: c, ctx: a.ctx})
+	staged, err := h.session.StageBlob(req.ctx, r.OID, r.TID, r.Good, &blobReader{handler: h, ctx: req.ctx})
 	if err == nil {
-		c.blob = staged
+		h.blob = staged
 	}
 	return nil, err
 }
 
 // place replaces the damaged blob with the staged one.
-func (c *rpcHandler) place(a rpcRequest) (with any, err error) {
+func (h *rpcHandler) place(req rpcRequest) (with any, err error) {
 	var damaged string
-	if err := a.decode(&damaged); err != nil {
+	if err := req.decode(&damaged); err != nil {
 		return nil, err
 	}
-	if c.blob == nil {
-		return nil, &raidstorage.InvalidError{Op: a.Say, Reason: "no blob was staged on this connection"}
+	if h.blob == nil {
+		return nil, &storage.InvalidError{Op: req.Say, Reason: "no blob was staged on this connection"}
 	}
-	return c.blob.Place(a.ctx, damaged)
+	return h.blob.Place(req.ctx, damaged)
 }
 
 // blobReader reads a blob from the leader, one chunk per callback.
@@ -272,16 +272,16 @@ type blobReader struct {
 }
 
 // Read implements io.Reader.
-func (p *blobReader) Read(to []byte) (int, error) {
-	if len(p.buf) == 0 && p.err == nil {
-		if p.buf, p.err = p.handler.callBack(p.ctx); p.err == nil && len(p.buf) == 0 {
-			p.err = io.EOF
+func (r *blobReader) Read(to []byte) (int, error) {
+	if len(r.buf) == 0 && r.err == nil {
+		if r.buf, r.err = r.handler.callBack(r.ctx); r.err == nil && len(r.buf) == 0 {
+			r.err = io.EOF
 		}
 	}
-	n := copy(to, p.buf)
-	p.buf = p.buf[n:]
+	n := copy(to, r.buf)
+	r.buf = r.buf[n:]
 	if n == 0 && len(to) > 0 {
-		return 0, p.err
+		return 0, r.err
 	}
 	return n, nil
 }

@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"maps"
 	"reflect"
+	"slices"
 	"sync"
 	"sync/atomic"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // session is one leader's access to a backend. It is a storage that is revoked when a later session
@@ -23,7 +25,7 @@ import (
 // A transaction that has not voted has had no effect, and can no longer vote. Reads are not
 // awaited, and cost only a check of the session's context.
 type session struct {
-	storage      raidstorage.Storage
+	storage      storage.Storage
 	term         uint64
 	remote       bool            // loads may block on the network
 	prevalidated bool            // sets Meta.Foretold, which ZEO does not carry; fixed before first use
@@ -53,78 +55,76 @@ type session struct {
 type resource struct{ release func(context.Context) error }
 
 // newSession returns a session on a backend. owner waits for it to settle once it is revoked.
-func newSession(owner *sync.WaitGroup, s raidstorage.Storage, term uint64) *session {
-	v := &session{
-		storage: s, term: term, owner: owner, settled: make(chan struct{}),
-		remote: raidstorage.Supports(s, reflect.TypeFor[raidstorage.Remote]()),
+func newSession(owner *sync.WaitGroup, backend storage.Storage, term uint64) *session {
+	s := &session{
+		storage: backend, term: term, owner: owner, settled: make(chan struct{}),
+		remote: storage.Supports(backend, reflect.TypeFor[storage.Remote]()),
 		txns:   make(map[*txn]struct{}), resources: make(map[*resource]struct{}),
 	}
-	v.ctx, v.stop = context.WithCancelCause(context.Background())
-	return v
+	s.ctx, s.stop = context.WithCancelCause(context.Background())
+	return s
 }
 
 // asStorage returns the session as a storage that is a LoadStarter only if the backend is one,
 // because mirrors and servers detect that by type assertion.
-func (v *session) asStorage() raidstorage.Storage {
-	if starter, ok := v.storage.(raidstorage.LoadStarter); ok {
-		return &loadStarterSession{v, starter}
+func (s *session) asStorage() storage.Storage {
+	if starter, ok := s.storage.(storage.LoadStarter); ok {
+		return &loadStarterSession{s, starter}
 	}
-	return v
+	return s
 }
 
 // revoke refuses all further requests with reason, and cancels those in progress. It does not wait.
 // Only the first call has an effect.
-func (v *session) revoke(reason error) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if v.ctx.Err() == nil {
-		v.stop(reason)
-		v.owner.Go(v.settle)
+func (s *session) revoke(reason error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.ctx.Err() == nil {
+		s.stop(reason)
+		s.owner.Go(s.settle)
 	}
 }
 
 // settle waits until no request of the revoked session can take effect, and then releases its
 // resources.
-func (v *session) settle() {
-	v.mu.Lock() // every vote that saw the session valid has registered by now
-	enlisted := make([]*txn, 0, len(v.txns))
-	for t := range v.txns {
-		enlisted = append(enlisted, t)
-	}
-	v.mu.Unlock()
-	for _, t := range enlisted {
+func (s *session) settle() {
+	s.mu.Lock() // every vote that saw the session valid has registered by now
+	txns := slices.Collect(maps.Keys(s.txns))
+	s.mu.Unlock()
+	for _, t := range txns {
 		t.settle()
 	}
-	v.writes.Wait()
-	v.flush()
-	close(v.settled)
-	v.mu.Lock()
-	left := v.resources
-	v.resources = nil
-	v.mu.Unlock()
-	for l := range left {
-		_ = l.release(context.Background()) // staged work has no effect either way
+	s.writes.Wait()
+	s.flush()
+	close(s.settled)
+	s.mu.Lock()
+	left := s.resources
+	s.resources = nil
+	s.mu.Unlock()
+	for r := range left {
+		_ = r.release(context.Background()) // staged work has no effect either way
 	}
 }
 
 // flush makes deferred transactions durable, because the next leader relies on the log that it
 // finds.
-func (v *session) flush() {
-	if !v.deferred.Load() {
+func (s *session) flush() {
+	if !s.deferred.Load() {
 		return
 	}
-	f, err := raidstorage.Can[raidstorage.Flusher](v.storage)
+	f, err := storage.Can[storage.Flusher](s.storage)
 	if err == nil {
 		err = f.Flush(context.Background())
 	}
 	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
-		v.failed.Store(true)
+		s.failed.Store(true)
 	}
 }
 
-func (v *session) isSettled() bool {
+// isClosed reports whether done is closed.
+func isClosed(done <-chan struct{}) bool {
 	select {
-	case <-v.settled:
+	case <-done:
 		return true
 	default:
 		return false
@@ -132,9 +132,9 @@ func (v *session) isSettled() bool {
 }
 
 // await waits until the session has settled.
-func (v *session) await(ctx context.Context) error {
+func (s *session) await(ctx context.Context) error {
 	select {
-	case <-v.settled:
+	case <-s.settled:
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
@@ -143,43 +143,43 @@ func (v *session) await(ctx context.Context) error {
 
 // unused reports whether the session has attempted no write and has no read pending. A leader that
 // abandons such a session has most likely timed out while the backend was opening.
-func (v *session) unused() bool {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	return !v.modified && v.reads.Load() == 0
+func (s *session) unused() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return !s.modified && s.reads.Load() == 0
 }
 
-// Close implements raidstorage.Storage. It revokes the session and leaves the backend open.
-func (v *session) Close() error {
-	v.revoke(raidstorage.ErrClosed)
-	<-v.settled
+// Close implements storage.Storage. It revokes the session and leaves the backend open.
+func (s *session) Close() error {
+	s.revoke(storage.ErrClosed)
+	<-s.settled
 	return nil
 }
 
 // revoked returns why the session was revoked, or nil if it is valid.
-func (v *session) revoked() error {
-	if v.ctx.Err() == nil {
+func (s *session) revoked() error {
+	if s.ctx.Err() == nil {
 		return nil
 	}
-	return context.Cause(v.ctx)
+	return context.Cause(s.ctx)
 }
 
 // checkError returns the error that the leader gets for err from the backend: a call that revoke
 // has cancelled returns the reason. If err is a failure, checkError marks the backend for
 // reopening.
-func (v *session) checkError(ctx context.Context, err error) error {
+func (s *session) checkError(ctx context.Context, err error) error {
 	if err == nil {
 		return nil
 	}
 	if errors.Is(err, context.Canceled) && ctx.Err() == nil {
-		if reason := v.revoked(); reason != nil {
+		if reason := s.revoked(); reason != nil {
 			return reason
 		}
 	}
-	class := raidstorage.Classify(err)
-	_, damaged := errors.AsType[*raidstorage.CorruptError](err) // reopening does not repair a record
-	if ctx.Err() == nil && !damaged && (class == raidstorage.ClassFailure || class == raidstorage.ClassUnknown) {
-		v.failed.Store(true)
+	class := storage.Classify(err)
+	_, damaged := errors.AsType[*storage.CorruptError](err) // reopening does not repair a record
+	if ctx.Err() == nil && !damaged && (class == storage.ClassFailure || class == storage.ClassUnknown) {
+		s.failed.Store(true)
 	}
 	return err
 }
@@ -187,24 +187,40 @@ func (v *session) checkError(ctx context.Context, err error) error {
 // track makes the session call release after it has settled. The returned function releases early;
 // release runs only once. If the session is revoked already, track releases at once and returns the
 // reason.
-func (v *session) track(giveBack func(context.Context) error) (done func(context.Context) error, held bool) {
-	l := &resource{giveBack}
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if v.ctx.Err() != nil {
-		return nil, false
+func (s *session) track(release func(context.Context) error) (func(context.Context) error, error) {
+	r := &resource{release}
+	s.mu.Lock()
+	err := s.revoked()
+	if err == nil {
+		s.resources[r] = struct{}{}
 	}
-	v.resources[l] = struct{}{}
+	s.mu.Unlock()
+	if err != nil {
+		_ = release(context.Background())
+		return nil, err
+	}
 	return func(ctx context.Context) error {
-		v.mu.Lock()
-		_, mine := v.resources[l]
-		delete(v.resources, l)
-		v.mu.Unlock()
+		s.mu.Lock()
+		_, mine := s.resources[r]
+		delete(s.resources, r)
+		s.mu.Unlock()
 		if !mine {
 			return nil
 		}
-		return giveBack(ctx)
-	}, true
+		return release(ctx)
+	}, nil
+}
+
+// trackFunc is track for a release that cannot fail.
+func (s *session) trackFunc(release func()) (func(), error) {
+	early, err := s.track(func(context.Context) error {
+		release()
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return func() { _ = early(context.Background()) }, nil
 }
 
 // callContext is the context of a call, which is also cancelled when the session is revoked. It
@@ -221,142 +237,142 @@ type callContext struct {
 }
 
 // beginRead begins a call that does not modify the backend.
-func (v *session) beginRead(ctx context.Context) (*callContext, error) {
-	if err := v.revoked(); err != nil {
+func (s *session) beginRead(ctx context.Context) (*callContext, error) {
+	if err := s.revoked(); err != nil {
 		return nil, err
 	}
-	return &callContext{Context: ctx, session: v}, nil
+	return &callContext{Context: ctx, session: s}, nil
 }
 
 // beginWrite begins a call that may modify the backend.
-func (v *session) beginWrite(ctx context.Context) (*callContext, error) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if err := v.revoked(); err != nil {
+func (s *session) beginWrite(ctx context.Context) (*callContext, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err := s.revoked(); err != nil {
 		return nil, err
 	}
-	v.modified = true
-	v.writes.Add(1)
-	return &callContext{Context: ctx, session: v, write: true}, nil
+	s.modified = true
+	s.writes.Add(1)
+	return &callContext{Context: ctx, session: s, write: true}, nil
 }
 
 // end must be called when the call has returned.
-func (b *callContext) end() {
-	b.mu.Lock()
-	cancel := b.cancel
-	b.mu.Unlock()
+func (c *callContext) end() {
+	c.mu.Lock()
+	cancel := c.cancel
+	c.mu.Unlock()
 	if cancel != nil {
 		cancel()
 	}
-	if b.write {
-		b.session.writes.Done()
+	if c.write {
+		c.session.writes.Done()
 	}
 }
 
 // Done implements context.Context.
-func (b *callContext) Done() <-chan struct{} {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.merged == nil {
-		real, cancel := context.WithCancel(b.Context)
-		stop := context.AfterFunc(b.session.ctx, cancel)
-		b.merged, b.cancel = real, func() {
+func (c *callContext) Done() <-chan struct{} {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.merged == nil {
+		merged, cancel := context.WithCancel(c.Context)
+		stop := context.AfterFunc(c.session.ctx, cancel)
+		c.merged, c.cancel = merged, func() {
 			stop()
 			cancel()
 		}
 	}
-	return b.merged.Done()
+	return c.merged.Done()
 }
 
 // Err implements context.Context.
-func (b *callContext) Err() error {
-	b.mu.Lock()
-	real := b.merged
-	b.mu.Unlock()
+func (c *callContext) Err() error {
+	c.mu.Lock()
+	merged := c.merged
+	c.mu.Unlock()
 	switch {
-	case real != nil:
-		return real.Err()
-	case b.session.ctx.Err() != nil:
+	case merged != nil:
+		return merged.Err()
+	case c.session.ctx.Err() != nil:
 		return context.Canceled
 	}
-	return b.Context.Err()
+	return c.Context.Err()
 }
 
-// Name implements raidstorage.Storage.
-func (v *session) Name() string { return v.storage.Name() }
+// Name implements storage.Storage.
+func (s *session) Name() string { return s.storage.Name() }
 
-// LoadBefore implements raidstorage.Storage.
-func (v *session) LoadBefore(ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
-	if v.remote {
-		return read(ctx, v, func(ctx context.Context) (raidstorage.Revision, error) { return v.storage.LoadBefore(ctx, oid, before) })
+// LoadBefore implements storage.Storage.
+func (s *session) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
+	if s.remote {
+		return read(ctx, s, func(ctx context.Context) (storage.Revision, error) { return s.storage.LoadBefore(ctx, oid, before) })
 	}
-	if err := v.revoked(); err != nil {
-		return raidstorage.Revision{}, err
+	if err := s.revoked(); err != nil {
+		return storage.Revision{}, err
 	}
-	rev, err := v.storage.LoadBefore(ctx, oid, before)
+	rev, err := s.storage.LoadBefore(ctx, oid, before)
 	if err != nil {
-		err = v.checkError(ctx, err)
+		err = s.checkError(ctx, err)
 	}
 	return rev, err
 }
 
-// LastTID implements raidstorage.Storage.
-func (v *session) LastTID(ctx context.Context) (raidstorage.TID, error) {
-	return read(ctx, v, v.storage.LastTID)
+// LastTID implements storage.Storage.
+func (s *session) LastTID(ctx context.Context) (storage.TID, error) {
+	return read(ctx, s, s.storage.LastTID)
 }
 
-// NewOIDs implements raidstorage.Storage.
-func (v *session) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error) {
-	return read(ctx, v, func(ctx context.Context) ([]raidstorage.OID, error) { return v.storage.NewOIDs(ctx, n) })
+// NewOIDs implements storage.Storage.
+func (s *session) NewOIDs(ctx context.Context, n int) ([]storage.OID, error) {
+	return read(ctx, s, func(ctx context.Context) ([]storage.OID, error) { return s.storage.NewOIDs(ctx, n) })
 }
 
-// Iterate implements raidstorage.Storage.
-func (v *session) Iterate(ctx context.Context, from, through raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
-	return iterate(ctx, v, func(ctx context.Context) iter.Seq2[*raidstorage.Transaction, error] {
-		return v.storage.Iterate(ctx, from, through)
+// Iterate implements storage.Storage.
+func (s *session) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
+	return iterate(ctx, s, func(ctx context.Context) iter.Seq2[*storage.Transaction, error] {
+		return s.storage.Iterate(ctx, from, through)
 	})
 }
 
 // read makes a call that does not modify the backend.
-func read[T any](ctx context.Context, v *session, call func(context.Context) (T, error)) (T, error) {
+func read[T any](ctx context.Context, s *session, call func(context.Context) (T, error)) (T, error) {
 	var none T
-	b, err := v.beginRead(ctx)
+	c, err := s.beginRead(ctx)
 	if err != nil {
 		return none, err
 	}
-	defer b.end()
-	v.reads.Add(1)
-	defer v.reads.Add(-1)
-	answer, err := call(b)
-	return answer, v.checkError(ctx, err)
+	defer c.end()
+	s.reads.Add(1)
+	defer s.reads.Add(-1)
+	result, err := call(c)
+	return result, s.checkError(ctx, err)
 }
 
 // write makes a call that may modify the backend.
-func write[T any](ctx context.Context, v *session, call func(context.Context) (T, error)) (T, error) {
+func write[T any](ctx context.Context, s *session, call func(context.Context) (T, error)) (T, error) {
 	var none T
-	b, err := v.beginWrite(ctx)
+	c, err := s.beginWrite(ctx)
 	if err != nil {
 		return none, err
 	}
-	defer b.end()
-	answer, err := call(b)
-	return answer, v.checkError(ctx, err)
+	defer c.end()
+	result, err := call(c)
+	return result, s.checkError(ctx, err)
 }
 
 // iterate is read for an iteration.
-func iterate[T any](ctx context.Context, v *session, iterate func(context.Context) iter.Seq2[T, error]) iter.Seq2[T, error] {
+func iterate[T any](ctx context.Context, s *session, start func(context.Context) iter.Seq2[T, error]) iter.Seq2[T, error] {
 	return func(yield func(T, error) bool) {
-		b, err := v.beginRead(ctx)
+		c, err := s.beginRead(ctx)
 		if err != nil {
 			var none T
 			yield(none, err)
 			return
 		}
-		defer b.end()
-		v.reads.Add(1)
-		defer v.reads.Add(-1)
-		for item, err := range withProgress(ctx, iterate(b)) {
-			if !yield(item, v.checkError(ctx, err)) {
+		defer c.end()
+		s.reads.Add(1)
+		defer s.reads.Add(-1)
+		for item, err := range withProgress(ctx, start(c)) {
+			if !yield(item, s.checkError(ctx, err)) {
 				return
 			}
 		}
@@ -368,7 +384,7 @@ func iterate[T any](ctx context.Context, v *session, iterate func(context.Contex
 func withProgress[T any](ctx context.Context, all iter.Seq2[T, error]) iter.Seq2[T, error] {
 	return func(yield func(T, error) bool) {
 		for item, err := range all {
-			raidstorage.StillOpening(ctx)
+			storage.StillOpening(ctx)
 			if !yield(item, err) {
 				return
 			}

@@ -7,108 +7,107 @@ import (
 	"reflect"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // A session forwards every optional interface of its backend.
 
 var (
-	_ raidstorage.Wrapper        = (*session)(nil)
-	_ raidstorage.Undoer         = (*session)(nil)
-	_ raidstorage.Historian      = (*session)(nil)
-	_ raidstorage.BlobLoader     = (*session)(nil)
-	_ raidstorage.BlobTaker      = (*session)(nil)
-	_ raidstorage.BlobsBeside    = (*session)(nil)
-	_ raidstorage.RecordIterator = (*session)(nil)
-	_ raidstorage.Referrer       = (*session)(nil)
-	_ raidstorage.Notifier       = (*session)(nil)
-	_ raidstorage.Truncater      = (*session)(nil)
-	_ raidstorage.Flusher        = (*session)(nil)
-	_ raidstorage.Sizer          = (*session)(nil)
-	_ raidstorage.RoomTeller     = (*session)(nil)
-	_ raidstorage.Remote         = (*session)(nil)
-	_ raidstorage.Mender         = (*session)(nil)
-	_ raidstorage.Prover         = (*session)(nil)
-	_ raidstorage.Python2Holder  = (*session)(nil)
-	_ raidstorage.LoadStarter    = (*loadStarterSession)(nil)
+	_ storage.Wrapper        = (*session)(nil)
+	_ storage.Undoer         = (*session)(nil)
+	_ storage.Historian      = (*session)(nil)
+	_ storage.BlobLoader     = (*session)(nil)
+	_ storage.BlobTaker      = (*session)(nil)
+	_ storage.BlobsBeside    = (*session)(nil)
+	_ storage.RecordIterator = (*session)(nil)
+	_ storage.Referrer       = (*session)(nil)
+	_ storage.Notifier       = (*session)(nil)
+	_ storage.Truncater      = (*session)(nil)
+	_ storage.Flusher        = (*session)(nil)
+	_ storage.Sizer          = (*session)(nil)
+	_ storage.RoomTeller     = (*session)(nil)
+	_ storage.Remote         = (*session)(nil)
+	_ storage.Mender         = (*session)(nil)
+	_ storage.Prover         = (*session)(nil)
+	_ storage.Python2Holder  = (*session)(nil)
+	_ storage.KeptFinder     = (*session)(nil)
+	_ storage.StagedPacker   = (*session)(nil)
+	_ storage.PackEstimator  = (*session)(nil)
+	_ storage.Foreteller     = (*session)(nil)
+	_ storage.LoadStarter    = (*loadStarterSession)(nil)
 )
 
-// Supports implements raidstorage.Wrapper.
-func (v *session) Supports(capability reflect.Type) bool {
-	return raidstorage.Supports(v.storage, capability)
+// Supports implements storage.Wrapper.
+func (s *session) Supports(capability reflect.Type) bool {
+	return storage.Supports(s.storage, capability)
 }
 
 // readAs is read for the optional interface C of the backend.
-func readAs[C, T any](ctx context.Context, v *session, call func(context.Context, C) (T, error)) (T, error) {
-	return read(ctx, v, func(ctx context.Context) (answer T, err error) {
-		c, err := raidstorage.Can[C](v.storage)
+func readAs[C, T any](ctx context.Context, s *session, call func(context.Context, C) (T, error)) (T, error) {
+	return read(ctx, s, func(ctx context.Context) (result T, err error) {
+		c, err := storage.Can[C](s.storage)
 		if err == nil {
-			answer, err = call(ctx, c)
+			result, err = call(ctx, c)
 		}
-		return answer, err
+		return result, err
 	})
 }
 
 // writeAs is write for the optional interface C of the backend.
-func writeAs[C, T any](ctx context.Context, v *session, call func(context.Context, C) (T, error)) (T, error) {
-	return write(ctx, v, func(ctx context.Context) (answer T, err error) {
-		c, err := raidstorage.Can[C](v.storage)
+func writeAs[C, T any](ctx context.Context, s *session, call func(context.Context, C) (T, error)) (T, error) {
+	return write(ctx, s, func(ctx context.Context) (result T, err error) {
+		c, err := storage.Can[C](s.storage)
 		if err == nil {
-			answer, err = call(ctx, c)
+			result, err = call(ctx, c)
 		}
-		return answer, err
+		return result, err
 	})
 }
 
 // nothing is the result of a call that returns only an error.
 type nothing = struct{}
 
-// UndoLog implements raidstorage.Undoer.
-func (v *session) UndoLog(ctx context.Context, skip, limit int, match func(raidstorage.TxnInfo) bool) ([]raidstorage.TxnInfo, error) {
-	return readAs(ctx, v, func(ctx context.Context, u raidstorage.Undoer) ([]raidstorage.TxnInfo, error) {
+// UndoLog implements storage.Undoer.
+func (s *session) UndoLog(ctx context.Context, skip, limit int, match func(storage.TxnInfo) bool) ([]storage.TxnInfo, error) {
+	return readAs(ctx, s, func(ctx context.Context, u storage.Undoer) ([]storage.TxnInfo, error) {
 		return u.UndoLog(ctx, skip, limit, match)
 	})
 }
 
-// History implements raidstorage.Historian.
-func (v *session) History(ctx context.Context, oid raidstorage.OID, limit int) ([]raidstorage.TxnInfo, error) {
-	return readAs(ctx, v, func(ctx context.Context, h raidstorage.Historian) ([]raidstorage.TxnInfo, error) {
+// History implements storage.Historian.
+func (s *session) History(ctx context.Context, oid storage.OID, limit int) ([]storage.TxnInfo, error) {
+	return readAs(ctx, s, func(ctx context.Context, h storage.Historian) ([]storage.TxnInfo, error) {
 		return h.History(ctx, oid, limit)
 	})
 }
 
-// OpenBlob implements raidstorage.BlobLoader. A blob is immutable, so it remains readable under ctx
+// OpenBlob implements storage.BlobLoader. A blob is immutable, so it remains readable under ctx
 // after the session is revoked.
-func (v *session) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) (io.ReadCloser, error) {
-	if err := v.revoked(); err != nil {
+func (s *session) OpenBlob(ctx context.Context, oid storage.OID, serial storage.TID) (io.ReadCloser, error) {
+	if err := s.revoked(); err != nil {
 		return nil, err
 	}
-	b, err := raidstorage.Can[raidstorage.BlobLoader](v.storage)
+	b, err := storage.Can[storage.BlobLoader](s.storage)
 	if err != nil {
 		return nil, err
 	}
 	blob, err := b.OpenBlob(ctx, oid, serial)
-	return blob, v.checkError(ctx, err)
+	return blob, s.checkError(ctx, err)
 }
 
-// TakeBlobs implements raidstorage.BlobTaker. The blobs are released when the session ends.
-func (v *session) TakeBlobs(ctx context.Context, blobs []raidstorage.NewBlob) ([]raidstorage.TakenBlob, error) {
-	all, err := readAs(ctx, v, func(ctx context.Context, t raidstorage.BlobTaker) ([]raidstorage.TakenBlob, error) {
+// TakeBlobs implements storage.BlobTaker. The blobs are released when the session ends.
+func (s *session) TakeBlobs(ctx context.Context, blobs []storage.NewBlob) ([]storage.TakenBlob, error) {
+	all, err := readAs(ctx, s, func(ctx context.Context, t storage.BlobTaker) ([]storage.TakenBlob, error) {
 		return t.TakeBlobs(ctx, blobs)
 	})
 	for i, taken := range all {
 		if taken == nil {
 			continue
 		}
-		done, held := v.track(func(context.Context) error {
-			taken.Release()
-			return nil
-		})
-		if held {
-			all[i] = &takenBlob{taken, done}
+		if release, revoked := s.trackFunc(taken.Release); revoked == nil {
+			all[i] = &takenBlob{taken, release}
 		} else {
-			taken.Release()
-			all[i], err = nil, v.revoked()
+			all[i], err = nil, revoked
 		}
 	}
 	return all, err
@@ -116,303 +115,287 @@ func (v *session) TakeBlobs(ctx context.Context, blobs []raidstorage.NewBlob) ([
 
 // takenBlob is a blob that a session tracks.
 type takenBlob struct {
-	raidstorage.TakenBlob
-	release func(context.Context) error
+	storage.TakenBlob
+	release func()
 }
 
-// Release implements raidstorage.TakenBlob.
-func (b *takenBlob) Release() { _ = b.release(context.Background()) }
+// Release implements storage.TakenBlob.
+func (b *takenBlob) Release() { b.release() }
 
-// BlobPlace implements raidstorage.BlobsBeside.
-func (v *session) BlobPlace() (p raidstorage.BlobPlace) {
-	if b, err := raidstorage.Can[raidstorage.BlobsBeside](v.storage); err == nil {
+// BlobPlace implements storage.BlobsBeside.
+func (s *session) BlobPlace() (p storage.BlobPlace) {
+	if b, err := storage.Can[storage.BlobsBeside](s.storage); err == nil {
 		p = b.BlobPlace()
 	}
 	return p
 }
 
-// CurrentRecords implements raidstorage.RecordIterator.
-func (v *session) CurrentRecords(ctx context.Context, from raidstorage.OID) iter.Seq2[raidstorage.Record, error] {
-	return iterate(ctx, v, func(ctx context.Context) iter.Seq2[raidstorage.Record, error] {
-		r, err := raidstorage.Can[raidstorage.RecordIterator](v.storage)
+// CurrentRecords implements storage.RecordIterator.
+func (s *session) CurrentRecords(ctx context.Context, from storage.OID) iter.Seq2[storage.Record, error] {
+	return iterate(ctx, s, func(ctx context.Context) iter.Seq2[storage.Record, error] {
+		r, err := storage.Can[storage.RecordIterator](s.storage)
 		if err != nil {
-			return func(yield func(raidstorage.Record, error) bool) { yield(raidstorage.Record{}, err) }
+			return func(yield func(storage.Record, error) bool) { yield(storage.Record{}, err) }
 		}
 		return r.CurrentRecords(ctx, from)
 	})
 }
 
-// Subscribe implements raidstorage.Notifier. Commits of earlier leaders are not reported, because
+// Subscribe implements storage.Notifier. Commits of earlier leaders are not reported, because
 // they were complete when the session began.
-func (v *session) Subscribe(notify func(raidstorage.Invalidation)) (cancel func()) {
-	n, err := raidstorage.Can[raidstorage.Notifier](v.storage)
+func (s *session) Subscribe(notify func(storage.Invalidation)) (cancel func()) {
+	n, err := storage.Can[storage.Notifier](s.storage)
 	if err != nil {
 		return func() {}
 	}
-	unsubscribe := n.Subscribe(func(inv raidstorage.Invalidation) {
-		if v.revoked() == nil {
+	unsubscribe := n.Subscribe(func(inv storage.Invalidation) {
+		if s.revoked() == nil {
 			notify(inv)
 		}
 	})
-	done, held := v.track(func(context.Context) error {
-		unsubscribe()
-		return nil
-	})
-	if !held {
-		unsubscribe()
+	if cancel, err = s.trackFunc(unsubscribe); err != nil {
 		return func() {}
 	}
-	return func() { _ = done(context.Background()) }
+	return cancel
 }
 
-// TruncateAfter implements raidstorage.Truncater.
-func (v *session) TruncateAfter(ctx context.Context, tid, last raidstorage.TID) error {
-	_, err := writeAs(ctx, v, func(ctx context.Context, t raidstorage.Truncater) (nothing, error) {
+// TruncateAfter implements storage.Truncater.
+func (s *session) TruncateAfter(ctx context.Context, tid, last storage.TID) error {
+	_, err := writeAs(ctx, s, func(ctx context.Context, t storage.Truncater) (nothing, error) {
 		return nothing{}, t.TruncateAfter(ctx, tid, last)
 	})
 	return err
 }
 
-// Flush implements raidstorage.Flusher.
-func (v *session) Flush(ctx context.Context) error {
-	_, err := writeAs(ctx, v, func(ctx context.Context, f raidstorage.Flusher) (nothing, error) {
+// Flush implements storage.Flusher.
+func (s *session) Flush(ctx context.Context) error {
+	_, err := writeAs(ctx, s, func(ctx context.Context, f storage.Flusher) (nothing, error) {
 		return nothing{}, f.Flush(ctx)
 	})
 	return err
 }
 
-// Size implements raidstorage.Sizer.
-func (v *session) Size(ctx context.Context) (objects, bytes int64, err error) {
-	size, err := readAs(ctx, v, func(ctx context.Context, s raidstorage.Sizer) ([2]int64, error) {
-		objects, bytes, err := s.Size(ctx)
+// Size implementsizer storage.Sizer.
+func (s *session) Size(ctx context.Context) (objects, bytes int64, err error) {
+	size, err := readAs(ctx, s, func(ctx context.Context, sizer storage.Sizer) ([2]int64, error) {
+		objects, bytes, err := sizer.Size(ctx)
 		return [2]int64{objects, bytes}, err
 	})
 	return size[0], size[1], err
 }
 
-// Room implements raidstorage.RoomTeller.
-func (v *session) Room(ctx context.Context, countBlobs bool) (raidstorage.Room, error) {
-	return readAs(ctx, v, func(ctx context.Context, r raidstorage.RoomTeller) (raidstorage.Room, error) {
+// Room implements storage.RoomTeller.
+func (s *session) Room(ctx context.Context, countBlobs bool) (storage.Room, error) {
+	return readAs(ctx, s, func(ctx context.Context, r storage.RoomTeller) (storage.Room, error) {
 		return r.Room(ctx, countBlobs)
 	})
 }
 
-// Check implements raidstorage.Checker.
-func (v *session) Check(ctx context.Context) error {
-	_, err := readAs(ctx, v, func(ctx context.Context, c raidstorage.Checker) (nothing, error) {
+// Check implements storage.Checker.
+func (s *session) Check(ctx context.Context) error {
+	_, err := readAs(ctx, s, func(ctx context.Context, c storage.Checker) (nothing, error) {
 		return nothing{}, c.Check(ctx)
 	})
 	return err
 }
 
-// Server implements raidstorage.Remote.
-func (v *session) Server() string {
-	if r, err := raidstorage.Can[raidstorage.Remote](v.storage); err == nil {
+// Server implements storage.Remote.
+func (s *session) Server() string {
+	if r, err := storage.Can[storage.Remote](s.storage); err == nil {
 		return r.Server()
 	}
 	return ""
 }
 
-// Heard implements raidstorage.Remote.
-func (v *session) Heard() time.Time {
-	if r, err := raidstorage.Can[raidstorage.Remote](v.storage); err == nil {
+// Heard implements storage.Remote.
+func (s *session) Heard() time.Time {
+	if r, err := storage.Can[storage.Remote](s.storage); err == nil {
 		return r.Heard()
 	}
 	return time.Time{}
 }
 
-// Python2 implements raidstorage.Python2Holder.
-func (v *session) Python2() bool { return raidstorage.HoldsPython2(v.storage) }
+// Python2 implements storage.Python2Holder.
+func (s *session) Python2() bool { return storage.HoldsPython2(s.storage) }
 
-// RefersTo implements raidstorage.Referrer.
-func (v *session) RefersTo(data []byte) ([]raidstorage.OID, error) {
-	r, err := raidstorage.Can[raidstorage.Referrer](v.storage)
+// RefersTo implements storage.Referrer.
+func (s *session) RefersTo(data []byte) ([]storage.OID, error) {
+	r, err := storage.Can[storage.Referrer](s.storage)
 	if err != nil {
 		return nil, err
 	}
 	return r.RefersTo(data)
 }
 
-// CheckRecord implements raidstorage.Mender.
-func (v *session) CheckRecord(data []byte) (whole bool, err error) {
-	m, err := raidstorage.Can[raidstorage.Mender](v.storage)
+// CheckRecord implements storage.Mender.
+func (s *session) CheckRecord(data []byte) (whole bool, err error) {
+	m, err := storage.Can[storage.Mender](s.storage)
 	if err != nil {
 		return false, err
 	}
 	return m.CheckRecord(data)
 }
 
-// MendRecord implements raidstorage.Mender.
-func (v *session) MendRecord(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID, damaged, good []byte) (kept string, err error) {
-	return writeAs(ctx, v, func(ctx context.Context, m raidstorage.Mender) (string, error) {
+// MendRecord implements storage.Mender.
+func (s *session) MendRecord(ctx context.Context, oid storage.OID, tid storage.TID, damaged, good []byte) (kept string, err error) {
+	return writeAs(ctx, s, func(ctx context.Context, m storage.Mender) (string, error) {
 		return m.MendRecord(ctx, oid, tid, damaged, good)
 	})
 }
 
-// Prove implements raidstorage.Prover. A backend that is not a Prover has no checksums.
-func (v *session) Prove(ctx context.Context, tid raidstorage.TID, with *raidstorage.Record) (raidstorage.Proof, error) {
-	if _, err := raidstorage.Can[raidstorage.Prover](v.storage); err != nil {
-		return raidstorage.ProofNone, nil
+// Prove implements storage.Prover. A backend that is not a Prover has no checksums.
+func (s *session) Prove(ctx context.Context, tid storage.TID, with *storage.Record) (storage.Proof, error) {
+	if _, err := storage.Can[storage.Prover](s.storage); err != nil {
+		return storage.ProofNone, nil
 	}
-	return readAs(ctx, v, func(ctx context.Context, p raidstorage.Prover) (raidstorage.Proof, error) {
+	return readAs(ctx, s, func(ctx context.Context, p storage.Prover) (storage.Proof, error) {
 		return p.Prove(ctx, tid, with)
 	})
 }
 
-// BlobStamp implements raidstorage.Mender.
-func (v *session) BlobStamp(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID) (string, error) {
-	return readAs(ctx, v, func(ctx context.Context, m raidstorage.Mender) (string, error) { return m.BlobStamp(ctx, oid, tid) })
+// BlobStamp implements storage.Mender.
+func (s *session) BlobStamp(ctx context.Context, oid storage.OID, tid storage.TID) (string, error) {
+	return readAs(ctx, s, func(ctx context.Context, m storage.Mender) (string, error) { return m.BlobStamp(ctx, oid, tid) })
 }
 
-// StageBlob implements raidstorage.Mender.
-func (v *session) StageBlob(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID, good raidstorage.BlobSum, blob io.Reader) (raidstorage.BlobMend, error) {
-	staged, err := readAs(ctx, v, func(ctx context.Context, m raidstorage.Mender) (raidstorage.BlobMend, error) {
+// StageBlob implements storage.Mender.
+func (s *session) StageBlob(ctx context.Context, oid storage.OID, tid storage.TID, good storage.BlobSum, blob io.Reader) (storage.BlobMend, error) {
+	staged, err := readAs(ctx, s, func(ctx context.Context, m storage.Mender) (storage.BlobMend, error) {
 		return m.StageBlob(ctx, oid, tid, good, blob)
 	})
 	if err != nil {
 		return nil, err
 	}
-	done, held := v.track(func(context.Context) error {
-		staged.Discard()
-		return nil
-	})
-	if !held {
-		staged.Discard()
-		return nil, v.revoked()
+	discard, err := s.trackFunc(staged.Discard)
+	if err != nil {
+		return nil, err
 	}
-	return &blobRepair{v, staged, done}, nil
+	return &blobRepair{s, staged, discard}, nil
 }
 
 // blobRepair is a staged blob that a session tracks.
 type blobRepair struct {
 	session *session
-	inner   raidstorage.BlobMend
-	discard func(context.Context) error
+	inner   storage.BlobMend
+	discard func()
 }
 
-// Place implements raidstorage.BlobMend.
+// Place implements storage.BlobMend.
 func (m *blobRepair) Place(ctx context.Context, damaged string) (kept string, err error) {
 	return write(ctx, m.session, func(ctx context.Context) (string, error) { return m.inner.Place(ctx, damaged) })
 }
 
-// Discard implements raidstorage.BlobMend.
-func (m *blobRepair) Discard() { _ = m.discard(context.Background()) }
+// Discard implements storage.BlobMend.
+func (m *blobRepair) Discard() { m.discard() }
 
 // loadStarterSession is a session on a backend that is a LoadStarter.
 type loadStarterSession struct {
 	*session
-	starter raidstorage.LoadStarter
+	starter storage.LoadStarter
 }
 
-// StartLoad implements raidstorage.LoadStarter. A started load is answered even if the session is
+// StartLoad implements storage.LoadStarter. A started load is answered even if the session is
 // revoked meanwhile.
-func (v *loadStarterSession) StartLoad(oid raidstorage.OID, before raidstorage.TID, to raidstorage.LoadAnswer) (raidstorage.LoadSender, bool) {
-	if v.revoked() != nil {
+func (s *loadStarterSession) StartLoad(oid storage.OID, before storage.TID, to storage.LoadAnswer) (storage.LoadSender, bool) {
+	if s.revoked() != nil {
 		return nil, false
 	}
-	return v.starter.StartLoad(oid, before, to)
+	return s.starter.StartLoad(oid, before, to)
 }
 
-var (
-	_ raidstorage.KeptFinder    = (*session)(nil)
-	_ raidstorage.StagedPacker  = (*session)(nil)
-	_ raidstorage.PackEstimator = (*session)(nil)
-)
-
-// Pack implements raidstorage.Packer. Revoking the session cancels the pack, unless it is switching
+// Pack implements storage.Packer. Revoking the session cancels the pack, unless it is switching
 // files.
-func (v *session) Pack(ctx context.Context, opts raidstorage.PackOptions) error {
-	_, err := writeAs(ctx, v, func(ctx context.Context, p raidstorage.Packer) (nothing, error) {
+func (s *session) Pack(ctx context.Context, opts storage.PackOptions) error {
+	_, err := writeAs(ctx, s, func(ctx context.Context, p storage.Packer) (nothing, error) {
 		return nothing{}, p.Pack(ctx, opts)
 	})
 	return err
 }
 
-// FindGarbage implements raidstorage.GarbageFinder.
-func (v *session) FindGarbage(ctx context.Context, through raidstorage.TID, decide func(context.Context) error) ([]raidstorage.OID, error) {
-	return readAs(ctx, v, func(ctx context.Context, g raidstorage.GarbageFinder) ([]raidstorage.OID, error) {
+// FindGarbage implements storage.GarbageFinder.
+func (s *session) FindGarbage(ctx context.Context, through storage.TID, decide func(context.Context) error) ([]storage.OID, error) {
+	return readAs(ctx, s, func(ctx context.Context, g storage.GarbageFinder) ([]storage.OID, error) {
 		return g.FindGarbage(ctx, through, decide)
 	})
 }
 
-// FindKept implements raidstorage.KeptFinder.
-func (v *session) FindKept(ctx context.Context, through raidstorage.TID, decide func(context.Context) error) (garbage, kept []raidstorage.OID, err error) {
-	found, err := readAs(ctx, v, func(ctx context.Context, k raidstorage.KeptFinder) (found [2][]raidstorage.OID, err error) {
+// FindKept implements storage.KeptFinder.
+func (s *session) FindKept(ctx context.Context, through storage.TID, decide func(context.Context) error) (garbage, kept []storage.OID, err error) {
+	found, err := readAs(ctx, s, func(ctx context.Context, k storage.KeptFinder) (found [2][]storage.OID, err error) {
 		found[0], found[1], err = k.FindKept(ctx, through, decide)
 		return found, err
 	})
 	return found[0], found[1], err
 }
 
-// EstimatePack implements raidstorage.PackEstimator.
-func (v *session) EstimatePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.PackEstimate, error) {
-	return readAs(ctx, v, func(ctx context.Context, p raidstorage.PackEstimator) (raidstorage.PackEstimate, error) {
+// EstimatePack implements storage.PackEstimator.
+func (s *session) EstimatePack(ctx context.Context, opts storage.PackOptions) (storage.PackEstimate, error) {
+	return readAs(ctx, s, func(ctx context.Context, p storage.PackEstimator) (storage.PackEstimate, error) {
 		return p.EstimatePack(ctx, opts)
 	})
 }
 
-// StagePack implements raidstorage.StagedPacker. The staged pack ends with the session.
-func (v *session) StagePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.StagedPack, error) {
-	inner, err := readAs(ctx, v, func(ctx context.Context, p raidstorage.StagedPacker) (raidstorage.StagedPack, error) {
+// StagePack implements storage.StagedPacker. The staged pack ends with the session.
+func (s *session) StagePack(ctx context.Context, opts storage.PackOptions) (storage.StagedPack, error) {
+	inner, err := readAs(ctx, s, func(ctx context.Context, p storage.StagedPacker) (storage.StagedPack, error) {
 		return p.StagePack(ctx, opts)
 	})
 	if err != nil {
 		return nil, err
 	}
-	end, held := v.track(inner.End)
-	if !held {
-		_ = inner.End(context.WithoutCancel(ctx))
-		return nil, v.revoked()
+	end, err := s.track(inner.End)
+	if err != nil {
+		return nil, err
 	}
-	return &stagedPack{v, inner, end}, nil
+	return &stagedPack{s, inner, end}, nil
 }
 
 // stagedPack is a staged pack that a session tracks.
 type stagedPack struct {
 	session *session
-	inner   raidstorage.StagedPack
+	inner   storage.StagedPack
 	end     func(context.Context) error
 }
 
-// Relinked implements raidstorage.StagedPack. It modifies nothing, but counts as a write because it
+// Relinked implements storage.StagedPack. It modifies nothing, but counts as a write because it
 // must return before the pack is ended.
-func (s *stagedPack) Relinked(ctx context.Context, after raidstorage.TID, decide func(context.Context) error) ([]raidstorage.OID, error) {
-	return write(ctx, s.session, func(ctx context.Context) ([]raidstorage.OID, error) { return s.inner.Relinked(ctx, after, decide) })
+func (s *stagedPack) Relinked(ctx context.Context, after storage.TID, decide func(context.Context) error) ([]storage.OID, error) {
+	return write(ctx, s.session, func(ctx context.Context) ([]storage.OID, error) { return s.inner.Relinked(ctx, after, decide) })
 }
 
-// CatchUp implements raidstorage.StagedPack.
+// CatchUp implements storage.StagedPack.
 func (s *stagedPack) CatchUp(ctx context.Context) error {
 	_, err := write(ctx, s.session, func(ctx context.Context) (nothing, error) { return nothing{}, s.inner.CatchUp(ctx) })
 	return err
 }
 
-// Switch implements raidstorage.StagedPack.
+// Switch implements storage.StagedPack.
 func (s *stagedPack) Switch(ctx context.Context) error {
 	_, err := write(ctx, s.session, func(ctx context.Context) (nothing, error) { return nothing{}, s.inner.Switch(ctx) })
 	return err
 }
 
-// End implements raidstorage.StagedPack.
+// End implements storage.StagedPack.
 func (s *stagedPack) End(ctx context.Context) error { return s.end(ctx) }
 
-// Foretell implements raidstorage.Foreteller.
-func (v *session) Foretell(voter raidstorage.Storage, plans []raidstorage.Plan, size int64) bool {
-	return voter == raidstorage.Storage(v) && v.prevalidate(plans, size)
+// Foretell implements storage.Foreteller.
+func (s *session) Foretell(voter storage.Storage, plans []storage.Plan, size int64) bool {
+	return voter == storage.Storage(s) && s.prevalidate(plans, size)
 }
 
-// Foretell implements raidstorage.Foreteller.
-func (v *loadStarterSession) Foretell(voter raidstorage.Storage, plans []raidstorage.Plan, size int64) bool {
-	return voter == raidstorage.Storage(v) && v.prevalidate(plans, size)
+// Foretell implements storage.Foreteller.
+func (s *loadStarterSession) Foretell(voter storage.Storage, plans []storage.Plan, size int64) bool {
+	return voter == storage.Storage(s) && s.prevalidate(plans, size)
 }
 
-func (v *session) prevalidate(plans []raidstorage.Plan, size int64) bool {
-	f, ok := v.storage.(raidstorage.Foreteller)
-	return ok && v.revoked() == nil && f.Foretell(v.storage, plans, size)
+func (s *session) prevalidate(plans []storage.Plan, size int64) bool {
+	f, ok := s.storage.(storage.Foreteller)
+	return ok && s.revoked() == nil && f.Foretell(s.storage, plans, size)
 }
 
-// Packs implements raidstorage.Foreteller.
-func (v *session) Packs() uint64 {
-	if f, ok := v.storage.(raidstorage.Foreteller); ok {
+// Packs implements storage.Foreteller.
+func (s *session) Packs() uint64 {
+	if f, ok := s.storage.(storage.Foreteller); ok {
 		return f.Packs()
 	}
 	return 0

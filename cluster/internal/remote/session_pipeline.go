@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"reflect"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // A leader on another host pipelines its commits: it sends a finish and then the next transaction
@@ -16,35 +16,33 @@ import (
 // it could finish a transaction without its predecessor (rule L1). The ZEO protocol does not report
 // this, so a pipelined session refuses any vote that does not follow the last finish.
 
-const capPipelining = "FinishStarter"
-
 // enablePipelining turns pipelining on if the backend's transactions are FinishStarters and it has
 // no other writers. A backend that is a Notifier may have other writers.
-func (v *session) enablePipelining(ctx context.Context) error {
-	if v.Supports(reflect.TypeFor[raidstorage.Notifier]()) {
+func (s *session) enablePipelining(ctx context.Context) error {
+	if s.Supports(reflect.TypeFor[storage.Notifier]()) {
 		return nil
 	}
-	txn, err := v.Begin(ctx, raidstorage.Meta{})
+	txn, err := s.Begin(ctx, storage.Meta{})
 	if err != nil {
-		if raidstorage.Classify(err) != raidstorage.ClassFailure { // read-only
+		if storage.Classify(err) != storage.ClassFailure { // read-only
 			return nil
 		}
 		return err
 	}
-	_, v.pipelined = txn.(raidstorage.FinishStarter)
+	_, s.pipelined = txn.(storage.FinishStarter)
 	return txn.Abort(ctx)
 }
 
 // noteFinish records that t, which holds the commit lock, is about to finish.
-func (v *session) noteFinish(t *txn) {
+func (s *session) noteFinish(t *txn) {
 	if t.registered {
-		v.lastFinish.Store(uint64(t.tid))
+		s.lastFinish.Store(uint64(t.tid))
 	}
 }
 
 // checkPredecessor returns an error if a pipelined vote does not follow the last finish.
-func (v *session) checkPredecessor(vote raidstorage.Vote) error {
-	if before := raidstorage.TID(v.lastFinish.Load()); v.pipelined && before != 0 && vote.Last != before {
+func (s *session) checkPredecessor(vote storage.Vote) error {
+	if before := storage.TID(s.lastFinish.Load()); s.pipelined && before != 0 && vote.Last != before {
 		return fmt.Errorf("vote refused: the last transaction is %v, but the preceding finish was for %v", vote.Last, before)
 	}
 	return nil

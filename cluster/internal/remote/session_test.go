@@ -45,7 +45,7 @@ func TestAViewHasAllThatAMemberMayHave(t *testing.T) {
 		finishSender
 	}
 	others := []string{"LoadSender", "LoadAnswer", "StagedPack", "BlobMend", "TakenBlob"} // what no storage is
-	for _, name := range interfacesOf(t, "../storage") {
+	for _, name := range interfacesOf(t, "../../../storage") {
 		if typ := storages[name]; typ != nil {
 			if !reflect.TypeFor[*loadStarterSession]().Implements(typ) {
 				t.Errorf("a view is no %s", name)

@@ -7,7 +7,7 @@ import (
 	"io"
 	"sync"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // txn is a transaction of a session. From its vote on it is registered with the session, which on
@@ -15,10 +15,10 @@ import (
 // goroutine does this when the call returns.
 type txn struct {
 	session    *session
-	inner      raidstorage.Txn
+	inner      storage.Txn
 	registered bool // set by the first vote; used only by the caller
 	voteCtx    callContext
-	tid        raidstorage.TID // 0 until it is known
+	tid        storage.TID // 0 until it is known
 
 	mu      sync.Mutex // guards the fields below; not held across calls of inner
 	busy    int        // calls in progress
@@ -38,28 +38,28 @@ type (
 	finishSender  struct{ t *txn }
 )
 
-// Begin implements raidstorage.Storage.
-func (v *session) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
-	if err := v.revoked(); err != nil {
+// Begin implements storage.Storage.
+func (s *session) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, error) {
+	if err := s.revoked(); err != nil {
 		return nil, err
 	}
 	if meta.Deferred {
-		v.deferred.Store(true)
+		s.deferred.Store(true)
 	}
-	meta.Python2, meta.Foretold = meta.Python2 || v.python2, meta.Foretold || v.prevalidated
-	inner, err := v.storage.Begin(ctx, meta)
+	meta.Python2, meta.Foretold = meta.Python2 || s.python2, meta.Foretold || s.prevalidated
+	inner, err := s.storage.Begin(ctx, meta)
 	if err != nil {
-		return nil, v.checkError(ctx, err)
+		return nil, s.checkError(ctx, err)
 	}
-	return (&txn{session: v, inner: inner, tid: meta.TID}).withCapabilities(), nil
+	return (&txn{session: s, inner: inner, tid: meta.TID}).withCapabilities(), nil
 }
 
 // withCapabilities returns t with the optional interfaces of the backend's transaction.
-func (t *txn) withCapabilities() raidstorage.Txn {
-	_, undo := t.inner.(raidstorage.UndoTxn)
-	_, blob := t.inner.(raidstorage.BlobTxn)
-	_, start := t.inner.(raidstorage.FinishStarter)
-	_, send := t.inner.(raidstorage.FinishSender)
+func (t *txn) withCapabilities() storage.Txn {
+	_, undo := t.inner.(storage.UndoTxn)
+	_, blob := t.inner.(storage.BlobTxn)
+	_, start := t.inner.(storage.FinishStarter)
+	_, send := t.inner.(storage.FinishSender)
 	u, b, st, se := undoTxn{t}, blobTxn{t}, finishStarter{t}, finishSender{t}
 	switch {
 	case start && undo && blob:
@@ -139,34 +139,34 @@ func (t *txn) stage(ctx context.Context, call func() error) error {
 	return t.session.checkError(ctx, call())
 }
 
-// Store implements raidstorage.Txn.
-func (t *txn) Store(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID, data []byte) error {
+// Store implements storage.Txn.
+func (t *txn) Store(ctx context.Context, oid storage.OID, serial storage.TID, data []byte) error {
 	return t.stage(ctx, func() error { return t.inner.Store(ctx, oid, serial, data) })
 }
 
-// Delete implements raidstorage.Txn.
-func (t *txn) Delete(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) error {
+// Delete implements storage.Txn.
+func (t *txn) Delete(ctx context.Context, oid storage.OID, serial storage.TID) error {
 	return t.stage(ctx, func() error { return t.inner.Delete(ctx, oid, serial) })
 }
 
-// CheckCurrent implements raidstorage.Txn.
-func (t *txn) CheckCurrent(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) error {
+// CheckCurrent implements storage.Txn.
+func (t *txn) CheckCurrent(ctx context.Context, oid storage.OID, serial storage.TID) error {
 	return t.stage(ctx, func() error { return t.inner.CheckCurrent(ctx, oid, serial) })
 }
 
-// Restore implements raidstorage.Txn.
-func (t *txn) Restore(ctx context.Context, rec raidstorage.Record) error {
+// Restore implements storage.Txn.
+func (t *txn) Restore(ctx context.Context, rec storage.Record) error {
 	return t.stage(ctx, func() error { return t.inner.Restore(ctx, rec) })
 }
 
-// Undo implements raidstorage.UndoTxn.
-func (u undoTxn) Undo(ctx context.Context, tid raidstorage.TID) error {
-	return u.t.stage(ctx, func() error { return raidstorage.Undo(ctx, u.t.inner, tid) })
+// Undo implements storage.UndoTxn.
+func (u undoTxn) Undo(ctx context.Context, tid storage.TID) error {
+	return u.t.stage(ctx, func() error { return storage.Undo(ctx, u.t.inner, tid) })
 }
 
-// StoreBlob implements raidstorage.BlobTxn.
-func (b blobTxn) StoreBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID, data []byte, blob io.Reader) error {
-	return b.t.stage(ctx, func() error { return raidstorage.StoreBlob(ctx, b.t.inner, oid, serial, data, blob) })
+// StoreBlob implements storage.BlobTxn.
+func (b blobTxn) StoreBlob(ctx context.Context, oid storage.OID, serial storage.TID, data []byte, blob io.Reader) error {
+	return b.t.stage(ctx, func() error { return storage.StoreBlob(ctx, b.t.inner, oid, serial, data, blob) })
 }
 
 // enter begins a call, unless the session is revoked.
@@ -222,36 +222,36 @@ func (t *txn) conclude() {
 }
 
 // register makes settle wait for t. It fails if the session is revoked or draining.
-func (v *session) register(t *txn) error {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if err := v.revoked(); err != nil {
+func (s *session) register(t *txn) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err := s.revoked(); err != nil {
 		return err
 	}
-	if v.draining.Load() {
-		return raidstorage.ErrClosed
+	if s.draining.Load() {
+		return storage.ErrClosed
 	}
-	v.modified = true
-	v.writes.Add(1)
-	v.txns[t] = struct{}{}
+	s.modified = true
+	s.writes.Add(1)
+	s.txns[t] = struct{}{}
 	return nil
 }
 
 // unregister is the inverse of register. It may be called repeatedly.
-func (v *session) unregister(t *txn) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if _, ok := v.txns[t]; ok {
-		delete(v.txns, t)
-		v.writes.Done()
+func (s *session) unregister(t *txn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if _, ok := s.txns[t]; ok {
+		delete(s.txns, t)
+		s.writes.Done()
 	}
 }
 
-// Vote implements raidstorage.Txn.
-func (t *txn) Vote(ctx context.Context) (raidstorage.Vote, error) {
+// Vote implements storage.Txn.
+func (t *txn) Vote(ctx context.Context) (storage.Vote, error) {
 	if t.registered { // the backend refuses a second vote and keeps the first
 		if err := t.enter(); err != nil {
-			return raidstorage.Vote{}, err
+			return storage.Vote{}, err
 		}
 		defer t.leave(false)
 		return t.inner.Vote(ctx)
@@ -259,7 +259,7 @@ func (t *txn) Vote(ctx context.Context) (raidstorage.Vote, error) {
 	t.busy = 1
 	if err := t.session.register(t); err != nil {
 		_ = t.inner.Abort(context.WithoutCancel(ctx)) // releases the buffered changes
-		return raidstorage.Vote{}, err
+		return storage.Vote{}, err
 	}
 	t.registered = true
 	t.voteCtx.Context, t.voteCtx.session = ctx, t.session
@@ -278,8 +278,8 @@ func (t *txn) Vote(ctx context.Context) (raidstorage.Vote, error) {
 	return vote, t.session.checkError(ctx, err)
 }
 
-// Finish implements raidstorage.Txn. The session does not settle before it returns.
-func (t *txn) Finish(ctx context.Context) (raidstorage.TID, error) {
+// Finish implements storage.Txn. The session does not settle before it returns.
+func (t *txn) Finish(ctx context.Context) (storage.TID, error) {
 	if err := t.enter(); err != nil {
 		return 0, err
 	}
@@ -291,7 +291,7 @@ func (t *txn) Finish(ctx context.Context) (raidstorage.TID, error) {
 
 // finished reports whether a finish that returned err has ended the transaction.
 func (t *txn) finished(err error) bool {
-	if _, early := errors.AsType[*raidstorage.TxnStateError](err); early {
+	if _, early := errors.AsType[*storage.TxnStateError](err); early {
 		return false
 	}
 	if err != nil {
@@ -300,14 +300,14 @@ func (t *txn) finished(err error) bool {
 	return true
 }
 
-// StartFinish implements raidstorage.FinishStarter.
+// StartFinish implements storage.FinishStarter.
 func (s finishStarter) StartFinish(ctx context.Context) (func(context.Context) error, error) {
-	return s.t.startFinish(ctx, s.t.inner.(raidstorage.FinishStarter).StartFinish)
+	return s.t.startFinish(ctx, s.t.inner.(storage.FinishStarter).StartFinish)
 }
 
-// SendFinish implements raidstorage.FinishSender.
+// SendFinish implements storage.FinishSender.
 func (s finishSender) SendFinish(ctx context.Context) (func(context.Context) error, error) {
-	return s.t.startFinish(ctx, s.t.inner.(raidstorage.FinishSender).SendFinish)
+	return s.t.startFinish(ctx, s.t.inner.(storage.FinishSender).SendFinish)
 }
 
 // startFinish starts a finish that is awaited later, by the caller or else by the revoked session.
@@ -331,12 +331,12 @@ func (t *txn) startFinish(ctx context.Context, finish func(context.Context) (fun
 // await waits for a started finish.
 func (t *txn) await(ctx context.Context) error {
 	t.mu.Lock()
-	lost := t.revoked
-	if !lost {
+	revoked := t.revoked
+	if !revoked {
 		t.busy++
 	}
 	t.mu.Unlock()
-	if lost { // the session awaits it
+	if revoked { // the session awaits it
 		if err := t.session.await(ctx); err != nil {
 			return err
 		}
@@ -347,7 +347,7 @@ func (t *txn) await(ctx context.Context) error {
 	return err
 }
 
-// Abort implements raidstorage.Txn.
+// Abort implements storage.Txn.
 func (t *txn) Abort(ctx context.Context) error {
 	if !t.registered {
 		return t.inner.Abort(ctx)

@@ -30,8 +30,8 @@ const (
 var errStatusSent = errors.New("status sent")
 
 // sendStatus answers a statusRequest. It returns errStatusSent on success.
-func (p *Server) sendStatus(nc net.Conn) error {
-	status, err := p.cfg.Status()
+func (s *Server) sendStatus(nc net.Conn) error {
+	status, err := s.cfg.Status()
 	if err != nil {
 		return errors.Join(err, writeLine(nc, "failed "+plaintext.Line(err.Error())))
 	}
