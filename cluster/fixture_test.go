@@ -3,6 +3,7 @@ package cluster_test
 import (
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"log/slog"
 	"os"
@@ -23,6 +24,7 @@ func TestMain(m *testing.M) {
 	if role := os.Getenv(keptEnv); role != "" {
 		os.Exit(kept(role))
 	}
+	_ = flag.Set("test.parallel", "8") // the watchdog tests only wait; the command line overrides this
 	goleak.VerifyTestMain(m)
 }
 

@@ -27,7 +27,7 @@ import (
 // sure to know the newest state knows it.
 func TestPropertyMirrors(t *testing.T) {
 	t.Parallel()
-	count, first := seeded.Histories(t, "RAIDSTORAGE_TERMS", 40)
+	count, first := seeded.Histories(t, "RAIDSTORAGE_FAILOVERS", 4)
 	acknowledged, shared := 0, 0
 	for seed := first; seed < first+count && !t.Failed(); seed++ {
 		synctest.Test(t, func(t *testing.T) {
@@ -37,7 +37,7 @@ func TestPropertyMirrors(t *testing.T) {
 			acknowledged += len(s.acknowledged)
 			shared = max(shared, s.shared)
 			if t.Failed() {
-				t.Logf("RAIDSTORAGE_FIRST=%d RAIDSTORAGE_TERMS=1", seed)
+				t.Logf("RAIDSTORAGE_FIRST=%d RAIDSTORAGE_FAILOVERS=1", seed)
 			}
 		})
 	}

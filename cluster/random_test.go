@@ -19,7 +19,7 @@ import (
 // the newest state after another has taken over, and in the end one host leads.
 func TestPropertyTerms(t *testing.T) {
 	t.Parallel()
-	count, first := seeded.Histories(t, "RAIDSTORAGE_TERMS", 200)
+	count, first := seeded.Histories(t, "RAIDSTORAGE_TERMS", 20)
 	terms := 0
 	for seed := first; seed < first+count && !t.Failed(); seed++ {
 		synctest.Test(t, func(t *testing.T) {

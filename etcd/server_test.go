@@ -38,6 +38,9 @@ func startNodes(t *testing.T, n int, more ...string) []*node {
 	if slices.Contains(more, "--auto-tls") {
 		scheme = "https://"
 	}
+	if n == 1 { // it elects itself sooner, and has no peer that could depose it under load
+		more = append(more, "--heartbeat-interval", "20", "--election-timeout", "200")
+	}
 	nodes := make([]*node, n)
 	var all []string
 	peers := make([]string, n)

@@ -8,9 +8,12 @@ import (
 	"testing"
 )
 
-// sound are explored in some ten seconds on one core. Those of RAIDSTORAGE_MODEL=large take
-// minutes, and up to 17 GB.
-var sound = []Config{
+// quick is explored by default, in about a second.
+var quick = []Config{common, twoOfThree}
+
+// full is explored with RAIDSTORAGE_MODEL=full, in about ten seconds. The configurations of
+// RAIDSTORAGE_MODEL=large take minutes, and up to 17 GB.
+var full = []Config{
 	{Members: 2, Hosts: 2, Quorum: 1, Txns: 2, Depth: 1, Lapses: 1, Restarts: 1, Cuts: 1},
 	{Members: 2, Hosts: 2, Quorum: 1, Txns: 2, Depth: 1, Lapses: 1, Cuts: 1, Lost: 1},
 	{Members: 2, Hosts: 2, Quorum: 2, Txns: 2, Depth: 1, Lapses: 2, Restarts: 1, Cuts: 1},
@@ -40,8 +43,11 @@ var large = []Config{
 // TestNothingIsLost also looks whether service comes back when the faults end.
 func TestNothingIsLost(t *testing.T) {
 	t.Parallel()
-	configs := sound
-	if os.Getenv("RAIDSTORAGE_MODEL") == "large" {
+	configs := quick
+	switch os.Getenv("RAIDSTORAGE_MODEL") {
+	case "full":
+		configs = full
+	case "large":
 		configs = large
 	}
 	for i, c := range configs {

@@ -26,7 +26,7 @@ import (
 
 const (
 	childEnv = "RAIDSTORAGE_PAUSED_CHILD"
-	timeout  = 8 * time.Second
+	timeout  = 4 * time.Second
 )
 
 // TestPausedProcessKeepsItsBackends stops a child process for longer than all timeouts while
@@ -47,7 +47,7 @@ func TestPausedProcessKeepsItsBackends(t *testing.T) {
 	first, _ := out.ReadString('\n')
 	if first == "waiting\n" {
 		must(t, child.Process.Signal(syscall.SIGSTOP))
-		<-time.After(timeout + time.Second) // the pause itself
+		<-time.After(timeout + timeout/8) // the pause itself
 		must(t, child.Process.Signal(syscall.SIGCONT))
 		<-time.After(200 * time.Millisecond) // overdue timers get to fire before the answers
 	}

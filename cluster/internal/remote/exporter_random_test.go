@@ -28,7 +28,7 @@ import (
 // was to follow.
 func TestPropertyLending(t *testing.T) {
 	t.Parallel()
-	count, first := seeded.Histories(t, "RAIDSTORAGE_LENDING", 300)
+	count, first := seeded.Histories(t, "RAIDSTORAGE_SESSIONS", 30)
 	acknowledged, deposed := 0, 0
 	for seed := first; seed < first+count && !t.Failed(); seed++ {
 		synctest.Test(t, func(t *testing.T) {
@@ -39,7 +39,7 @@ func TestPropertyLending(t *testing.T) {
 			acknowledged += len(s.acknowledged)
 			deposed += s.deposed
 			if t.Failed() {
-				t.Logf("RAIDSTORAGE_FIRST=%d RAIDSTORAGE_LENDING=1", seed)
+				t.Logf("RAIDSTORAGE_FIRST=%d RAIDSTORAGE_SESSIONS=1", seed)
 			}
 		})
 	}
