@@ -27,20 +27,20 @@ func starters() []string {
 		"cmd/zeoraid/internal/daemon/host.go serve",                 // waits itself
 		"cmd/zeoraid/internal/daemon/leader.go serveTerm",           // waits itself
 		"cmd/zeoraid/internal/daemon/systemd.go extendStartup",      // done waits
-		"cluster/run.go Run",                                        // waits itself
-		"cluster/run_lead.go lead",                                  // waits itself
-		"cluster/lease.go askWorks",                                 // lead waits
-		"cluster/fresh.go next",                                     // lead waits
-		"cluster/fresh.go stands",                                   // lead waits
-		"cluster/lend.go openLocked",                                // Lender.Close waits
-		"cluster/port.go Shutdown",                                  // waits itself
-		"cluster/port.go admit",                                     // Port.Close waits
-		"cluster/port.go grant",                                     // waits itself
-		"cluster/port.go listen",                                    // stay waits
-		"cluster/port_calls.go assist",                              // Port.Close waits
-		"cluster/foretell.go Foretell",                              // borrowed.Close waits
-		"cluster/port_calls.go answer",                              // waits itself
-		"cluster/view.go end",                                       // Lender.Close waits
+		"cluster/runner.go Run",                                     // waits itself
+		"cluster/tenure.go lead",                                    // waits itself
+		"cluster/lease.go checkLiveness",                            // lead waits
+		"cluster/lease.go next",                                     // lead waits
+		"cluster/lease.go confirmTerm",                              // lead waits
+		"cluster/internal/remote/exporter.go openLocked",            // Exporter.Close waits
+		"cluster/internal/remote/server.go Shutdown",                // waits itself
+		"cluster/internal/remote/server.go admit",                   // Server.Close waits
+		"cluster/internal/remote/server.go grant",                   // waits itself
+		"cluster/internal/remote/server.go watchDisconnect",         // stop waits
+		"cluster/internal/remote/server_calls.go serveRPC",          // Server.Close waits
+		"cluster/internal/remote/client_calls.go Foretell",          // client.Close waits
+		"cluster/internal/remote/server_calls.go handle",            // waits itself
+		"cluster/internal/remote/session.go revoke",                 // Exporter.Close waits
 		"etcd/health.go Warning",                                    // waits itself
 		"etcd/health.go check",                                      // waits itself
 		"door/door.go Serve",                                        // waits itself
