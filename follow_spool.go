@@ -40,14 +40,12 @@ func (s *session) spool(ctx context.Context, txn *Transaction, room int64) (*spo
 func (one *spooled) add(ctx context.Context, rec Record) error {
 	one.weight += logcopy.RecordWeight(len(rec.Data), rec.DataTID)
 	o := op{kind: opRestore, oid: rec.OID, serial: rec.TID, dataTID: rec.DataTID, data: rec.Data}
-	if rec.OpenBlob == nil {
-		if err := one.log.add(o); err != nil {
-			return &spoolio.Error{Err: err}
-		}
-		return nil
+	var blob io.ReadCloser
+	var err error
+	if rec.OpenBlob != nil {
+		blob, err = rec.OpenBlob(ctx)
 	}
-	blob, err := rec.OpenBlob(ctx)
-	if isA[*NotFoundError](err) { // nobody has it: the record is copied without
+	if rec.OpenBlob == nil || isA[*NotFoundError](err) { // a blob that every backend has lost is left out
 		if err := one.log.add(o); err != nil {
 			return &spoolio.Error{Err: err}
 		}

@@ -99,19 +99,9 @@ func (m *Mirror) wakeFollowersLocked() {
 func (f *follower) countLag(ctx context.Context, r *recovery) {
 	m := f.b.m
 	l := lag{transactions: -m.committed.Load(), bytes: -m.weighed.Load()}
-	source, err := r.source()
-	ctx, cancel := context.WithTimeout(ctx, countFor)
-	defer cancel()
-	if err == nil {
-		l.known = true
-		for txn, err := range source.timely.Iterate(ctx, r.last+1, m.view.Load().last) {
-			if err != nil || ctx.Err() != nil {
-				l.known = false
-				break
-			}
-			l.transactions++
-			l.bytes += txn.Size
-		}
+	if source, err := r.source(); err == nil {
+		size, complete := source.measure(ctx, r.last+1, m.view.Load().last)
+		l = lag{known: complete, transactions: l.transactions + size.transactions, bytes: l.bytes + size.bytes}
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()

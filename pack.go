@@ -288,20 +288,10 @@ func (m *Mirror) mostFirst(ctx context.Context, finders []*session) []*session {
 // freed when the cut is made.
 func (p *packing) decideAt(ctx context.Context, s *session) (err error) {
 	m := p.m
-	locked := false
-	defer func() {
-		if locked {
-			m.pipeline.unlock()
-		}
-	}()
 	w := p.watchRest(ctx)
-	defer w.Stop()
+	defer w.close()
 	decide := func() error {
-		if err := m.pipeline.lock(w.ctx); err != nil {
-			return err
-		}
-		locked = true
-		if err := p.settle(w.ctx); err != nil {
+		if err := w.blockCommits(); err != nil {
 			return err
 		}
 		w.Arm() // commits wait now

@@ -108,7 +108,7 @@ func (p *packing) failures() error {
 // findOnly finds the garbage at one backend, and decides nothing yet.
 func (p *packing) findOnly(ctx context.Context, s *session) error {
 	w := p.watchRest(ctx)
-	defer w.Stop()
+	defer w.close()
 	last := TID(0)
 	found, err := deadline.CallWithCallback(w.ctx, p.m.detached(p.m.tuned().Timeouts.Pack), func() error {
 		v := p.m.view.Load()
@@ -135,14 +135,32 @@ func (p *packing) findOnly(ctx context.Context, s *session) error {
 // decide: it is little.
 type restWatch struct {
 	*deadline.Watchdog
-	ctx   context.Context
-	limit time.Duration
+	p      *packing
+	ctx    context.Context
+	limit  time.Duration
+	locked bool // the commit slot is held
 }
 
 func (p *packing) watchRest(ctx context.Context) *restWatch {
-	w := &restWatch{limit: p.m.tuned().Timeouts.Vote}
+	w := &restWatch{p: p, limit: p.m.tuned().Timeouts.Vote}
 	w.ctx, w.Watchdog = deadline.NewWatchdog(ctx, w.limit)
 	return w
+}
+
+// blockCommits takes the commit slot until close, and resolves any in-doubt transaction.
+func (w *restWatch) blockCommits() error {
+	if err := w.p.m.pipeline.lock(w.ctx); err != nil {
+		return err
+	}
+	w.locked = true
+	return w.p.settle(w.ctx)
+}
+
+func (w *restWatch) close() {
+	w.Stop()
+	if w.locked {
+		w.p.m.pipeline.unlock()
+	}
 }
 
 // because returns the error of what was watched.
@@ -274,20 +292,10 @@ func (p *packing) preparedOnes() []*session {
 // cutBy makes the cut by what s has read. refused: it is not s that is in the way.
 func (p *packing) cutBy(ctx context.Context, s *session) (linked []OID, refused bool, err error) {
 	m := p.m
-	locked := false
-	defer func() {
-		if locked {
-			m.pipeline.unlock()
-		}
-	}()
 	w := p.watchRest(ctx)
-	defer w.Stop()
+	defer w.close()
 	decide := func() error {
-		err := m.pipeline.lock(w.ctx)
-		if err == nil {
-			locked = true
-			err = p.settle(w.ctx)
-		}
+		err := w.blockCommits()
 		if err == nil {
 			err = p.undoneSince()
 		}
@@ -312,7 +320,7 @@ func (p *packing) cutBy(ctx context.Context, s *session) (linked []OID, refused 
 	if err != nil || len(linked) > 0 {
 		return linked, refused, err
 	}
-	if !locked {
+	if !w.locked {
 		return nil, false, fmt.Errorf("backend checked for new references without requesting the commit lock")
 	}
 	err = p.switchAll(ctx)

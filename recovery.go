@@ -325,21 +325,11 @@ func (r *recovery) count(ctx context.Context, through TID) (transactions int64) 
 	if err != nil {
 		return -1
 	}
-	ctx, cancel := context.WithTimeout(ctx, countFor)
-	defer cancel()
-	var bytes int64
-	unsized := false
-	for txn, err := range source.timely.Iterate(ctx, r.last+1, through) {
-		if err != nil || ctx.Err() != nil {
-			transactions, bytes = -1, -1
-			break
-		}
-		transactions++
-		if bytes += txn.Size; txn.Size <= 0 { // a ZEO server does not tell
-			unsized = true
-		}
-	}
-	if unsized {
+	size, complete := source.measure(ctx, r.last+1, through)
+	transactions, bytes := size.transactions, size.bytes
+	if !complete {
+		transactions, bytes = -1, -1
+	} else if size.unsized {
 		bytes = -1
 	}
 	r.progress(true, func(p *RecoveryProgress) {
@@ -347,4 +337,25 @@ func (r *recovery) count(ctx context.Context, through TID) (transactions int64) 
 		p.TransactionsToDo, p.BytesToDo = transactions, bytes
 	})
 	return transactions
+}
+
+// logSize is the size of a part of a log.
+type logSize struct {
+	transactions, bytes int64
+	unsized             bool // bytes is too low, because a ZEO server reports no sizes
+}
+
+// measure returns the size of a part of the log, as far as it can be read within countFor.
+func (s *session) measure(ctx context.Context, from, through TID) (size logSize, complete bool) {
+	ctx, cancel := context.WithTimeout(ctx, countFor)
+	defer cancel()
+	for txn, err := range s.timely.Iterate(ctx, from, through) {
+		if err != nil || ctx.Err() != nil {
+			return size, false
+		}
+		size.transactions++
+		size.bytes += txn.Size
+		size.unsized = size.unsized || txn.Size <= 0
+	}
+	return size, true
 }

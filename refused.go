@@ -181,16 +181,12 @@ func (st *starting) describe(ctx context.Context, c copyOf, all []copyOf) string
 
 // countQuickly says how many transactions s has, as far as it can be told soon.
 func countQuickly(ctx context.Context, s *session) string {
-	ctx, cancel := context.WithTimeout(ctx, countFor)
-	defer cancel()
-	n := 0
-	for _, err := range s.timely.Iterate(ctx, 1, MaxTID) {
-		if err != nil {
-			return fmt.Sprintf("more than %d transactions", n)
-		}
-		n++
-	}
-	if n == 1 {
+	size, complete := s.measure(ctx, 1, MaxTID)
+	n := size.transactions
+	switch {
+	case !complete:
+		return fmt.Sprintf("more than %d transactions", n)
+	case n == 1:
 		return "1 transaction"
 	}
 	return fmt.Sprintf("%d transactions", n)
