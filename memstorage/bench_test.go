@@ -5,13 +5,13 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 func filled(b *testing.B, n int) *Storage {
 	s := New("bench")
 	for i := range n {
-		put(b, s, raidstorage.OID(i), 0, "some data of a common length, more or less")
+		put(b, s, storage.OID(i), 0, "some data of a common length, more or less")
 	}
 	return s
 }
@@ -21,8 +21,8 @@ func BenchmarkLoadBefore(b *testing.B) {
 	b.ReportAllocs()
 	b.RunParallel(func(pb *testing.PB) {
 		ctx := context.Background()
-		for oid := raidstorage.OID(0); pb.Next(); oid = (oid + 1) % 1000 {
-			if _, err := s.LoadBefore(ctx, oid, raidstorage.MaxTID); err != nil {
+		for oid := storage.OID(0); pb.Next(); oid = (oid + 1) % 1000 {
+			if _, err := s.LoadBefore(ctx, oid, storage.MaxTID); err != nil {
 				b.Error(err)
 			}
 		}
@@ -32,15 +32,15 @@ func BenchmarkLoadBefore(b *testing.B) {
 func BenchmarkCommit(b *testing.B) {
 	for _, n := range []int{1, 100} {
 		b.Run(fmt.Sprintf("objects=%d", n), func(b *testing.B) {
-			s, data, serial := New("bench"), []byte("data"), raidstorage.TID(0)
+			s, data, serial := New("bench"), []byte("data"), storage.TID(0)
 			ctx := context.Background()
 			b.ReportAllocs()
 			for b.Loop() {
-				txn, err := s.Begin(ctx, raidstorage.Meta{})
+				txn, err := s.Begin(ctx, storage.Meta{})
 				if err != nil {
 					b.Fatal(err)
 				}
-				for oid := range raidstorage.OID(n) {
+				for oid := range storage.OID(n) {
 					if err := txn.Store(ctx, oid, serial, data); err != nil {
 						b.Fatal(err)
 					}
@@ -62,7 +62,7 @@ func BenchmarkIterate(b *testing.B) {
 	b.ReportAllocs()
 	for b.Loop() {
 		n := 0
-		for txn, err := range s.Iterate(ctx, 0, raidstorage.MaxTID) {
+		for txn, err := range s.Iterate(ctx, 0, storage.MaxTID) {
 			if err != nil {
 				b.Fatal(err)
 			}

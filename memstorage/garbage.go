@@ -5,30 +5,30 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
-// FindGarbage implements [raidstorage.GarbageFinder].
-func (s *Storage) FindGarbage(ctx context.Context, through raidstorage.TID, decide func(context.Context) error) ([]raidstorage.OID, error) {
+// FindGarbage implements [storage.GarbageFinder].
+func (s *Storage) FindGarbage(ctx context.Context, through storage.TID, decide func(context.Context) error) ([]storage.OID, error) {
 	garbage, _, err := s.FindKept(ctx, through, decide)
 	return garbage, err
 }
 
-var _ raidstorage.KeptFinder = (*Storage)(nil)
+var _ storage.KeptFinder = (*Storage)(nil)
 
-// FindKept implements [raidstorage.KeptFinder]. A record that repeats earlier
+// FindKept implements [storage.KeptFinder]. A record that repeats earlier
 // data identifies only the first record with that data, not the revision that
 // it was copied from, and a deletion does not record whether it repeats an
 // earlier one. Where Python's behavior would depend on that information, the
 // object is reported as kept only by later transactions.
-func (s *Storage) FindKept(ctx context.Context, through raidstorage.TID, decide func(context.Context) error) (garbage, kept []raidstorage.OID, err error) {
+func (s *Storage) FindKept(ctx context.Context, through storage.TID, decide func(context.Context) error) (garbage, kept []storage.OID, err error) {
 	h := s.handle()
 	if err := h.take(ctx, h.db.packing); err != nil {
 		return nil, nil, err
 	}
 	defer func() { <-h.db.packing }()
-	p, log, err := s.newPacker(ctx, h, raidstorage.PackOptions{Through: through, GC: true})
+	p, log, err := s.newPacker(ctx, h, storage.PackOptions{Through: through, GC: true})
 	if err != nil {
 		return nil, nil, err
 	}
@@ -67,13 +67,13 @@ func (s *Storage) FindKept(ctx context.Context, through raidstorage.TID, decide 
 // withoutPythons leaves in kept, of the objects that could not be reached at the pack
 // time, those whose revision of then Python's pack would drop: it follows, of what was
 // written later, what repeats an earlier revision of an object that it has reached already.
-func (p *packer) withoutPythons(ctx context.Context, kept []raidstorage.OID) ([]raidstorage.OID, error) {
+func (p *packer) withoutPythons(ctx context.Context, kept []storage.OID) ([]storage.OID, error) {
 	if len(kept) == 0 {
 		return nil, nil
 	}
-	stay := make(map[raidstorage.OID][]raidstorage.TID) // only these revisions, whatever leads to the object
+	stay := make(map[storage.OID][]storage.TID) // only these revisions, whatever leads to the object
 	python := &packer{s: p.s, h: p.h, references: p.references, packed: p.packed, keep: maps.Clone(p.then)}
-	var todo []raidstorage.OID
+	var todo []storage.OID
 	for _, rec := range p.repeats {
 		tids := stay[rec.oid]
 		if slices.Contains(tids, rec.dataTID) {
@@ -99,7 +99,7 @@ func (p *packer) withoutPythons(ctx context.Context, kept []raidstorage.OID) ([]
 	if err := python.reach(ctx, todo); err != nil {
 		return nil, err
 	}
-	return slices.DeleteFunc(kept, func(oid raidstorage.OID) bool {
+	return slices.DeleteFunc(kept, func(oid storage.OID) bool {
 		if tids, ok := stay[oid]; ok {
 			return slices.Contains(tids, p.packed[oid].tid)
 		}
@@ -107,10 +107,10 @@ func (p *packer) withoutPythons(ctx context.Context, kept []raidstorage.OID) ([]
 	}), nil
 }
 
-var _ raidstorage.Referrer = (*Storage)(nil)
+var _ storage.Referrer = (*Storage)(nil)
 
-// RefersTo implements [raidstorage.Referrer].
-func (s *Storage) RefersTo(data []byte) ([]raidstorage.OID, error) {
+// RefersTo implements [storage.Referrer].
+func (s *Storage) RefersTo(data []byte) ([]storage.OID, error) {
 	if s.References != nil {
 		return s.References(data)
 	}

@@ -5,12 +5,12 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/packtally"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Pack implements [raidstorage.Packer].
+// Pack implements [storage.Packer].
 //
 // Log entries are immutable, so Pack reads the references of existing
 // transactions without a lock. It holds the commit lock only to read the
@@ -23,7 +23,7 @@ import (
 // repeats an earlier revision. The last transaction is kept even if it loses
 // all its records, so that LastTID never decreases. A storage that has already
 // been packed to a later time has no garbage.
-func (s *Storage) Pack(ctx context.Context, opts raidstorage.PackOptions) error {
+func (s *Storage) Pack(ctx context.Context, opts storage.PackOptions) error {
 	h := s.handle()
 	db := h.db
 	// No other rewrites the log meanwhile.
@@ -45,26 +45,26 @@ func (s *Storage) Pack(ctx context.Context, opts raidstorage.PackOptions) error 
 	if err := p.read(ctx, db.log[len(log):]); err != nil {
 		return err
 	}
-	w := &rewrite{p: p, objects: make(map[raidstorage.OID]*object)}
+	w := &rewrite{p: p, objects: make(map[storage.OID]*object)}
 	w.add(db.log)
 	return w.install()
 }
 
 // newPacker returns a packer and the log as it is now. The caller holds packing.
-func (s *Storage) newPacker(ctx context.Context, h *handle, opts raidstorage.PackOptions) (*packer, []*transaction, error) {
+func (s *Storage) newPacker(ctx context.Context, h *handle, opts storage.PackOptions) (*packer, []*transaction, error) {
 	if err := h.rlock(ctx); err != nil {
 		return nil, nil, err
 	}
 	log, last := h.db.log, h.db.last
 	h.db.mu.RUnlock()
 	p := &packer{s: s, h: h, through: min(opts.Through, last), gc: opts.GC && !opts.Decided && !packedLater(log, opts.Through), references: s.References,
-		packed: make(map[raidstorage.OID]*record), keep: make(map[raidstorage.OID]bool), repeated: make(map[raidstorage.OID]bool)}
+		packed: make(map[storage.OID]*record), keep: make(map[storage.OID]bool), repeated: make(map[storage.OID]bool)}
 	if p.references == nil {
-		p.references = func(data []byte) ([]raidstorage.OID, error) { return pickleref.References(nil, data) }
+		p.references = func(data []byte) ([]storage.OID, error) { return pickleref.References(nil, data) }
 	}
 	if opts.Decided {
 		p.decided = true
-		p.garbage = make(map[raidstorage.OID]bool, len(opts.Garbage))
+		p.garbage = make(map[storage.OID]bool, len(opts.Garbage))
 		for _, oid := range opts.Garbage {
 			p.garbage[oid] = true
 		}
@@ -74,13 +74,13 @@ func (s *Storage) newPacker(ctx context.Context, h *handle, opts raidstorage.Pac
 
 // packedLater tells whether the log was packed to a time after through: what led to an
 // object then may be gone.
-func packedLater(log []*transaction, through raidstorage.TID) bool {
+func packedLater(log []*transaction, through storage.TID) bool {
 	later, _ := findTxn(log, through+1)
 	if later == len(log) {
 		return false
 	}
 	for _, txn := range log[:later+1] {
-		if txn.Status != raidstorage.StatusPacked {
+		if txn.Status != storage.StatusPacked {
 			return false
 		}
 	}
@@ -91,19 +91,19 @@ func packedLater(log []*transaction, through raidstorage.TID) bool {
 type packer struct {
 	s          *Storage
 	h          *handle
-	through    raidstorage.TID
+	through    storage.TID
 	gc         bool
-	decided    bool // see raidstorage.PackOptions
-	references func([]byte) ([]raidstorage.OID, error)
+	decided    bool // see storage.PackOptions
+	references func([]byte) ([]storage.OID, error)
 
-	packed  map[raidstorage.OID]*record // what was current at through
-	keep    map[raidstorage.OID]bool    // the reachable ones, with gc
-	then    map[raidstorage.OID]bool    // those that could be reached at through
-	repeats []*record                   // the later ones that repeat an earlier one, or may, in order
+	packed  map[storage.OID]*record // what was current at through
+	keep    map[storage.OID]bool    // the reachable ones, with gc
+	then    map[storage.OID]bool    // those that could be reached at through
+	repeats []*record               // the later ones that repeat an earlier one, or may, in order
 	// repeated are the objects with a later record that repeats an earlier one's
 	// data, with gc: what was current at through stays.
-	repeated map[raidstorage.OID]bool
-	garbage  map[raidstorage.OID]bool // what to drop, if that is decided
+	repeated map[storage.OID]bool
+	garbage  map[storage.OID]bool // what to drop, if that is decided
 }
 
 // read takes in further transactions.
@@ -121,12 +121,12 @@ func (p *packer) read(ctx context.Context, log []*transaction) error {
 		return nil
 	}
 	if p.then == nil {
-		if err := p.reach(ctx, []raidstorage.OID{0}); err != nil { // the root object
+		if err := p.reach(ctx, []storage.OID{0}); err != nil { // the root object
 			return err
 		}
 		p.then = maps.Clone(p.keep)
 	}
-	var todo []raidstorage.OID
+	var todo []storage.OID
 	for _, txn := range log[later:] {
 		for i := range txn.records {
 			rec := &txn.records[i]
@@ -147,7 +147,7 @@ func (p *packer) read(ctx context.Context, log []*transaction) error {
 }
 
 // reach marks todo, and what can be reached from there, as to be kept.
-func (p *packer) reach(ctx context.Context, todo []raidstorage.OID) error {
+func (p *packer) reach(ctx context.Context, todo []storage.OID) error {
 	for len(todo) > 0 {
 		oid := todo[len(todo)-1]
 		todo = todo[:len(todo)-1]
@@ -173,7 +173,7 @@ func (p *packer) reach(ctx context.Context, todo []raidstorage.OID) error {
 }
 
 // follow returns the oids that rec refers to.
-func (p *packer) follow(ctx context.Context, rec *record) ([]raidstorage.OID, error) {
+func (p *packer) follow(ctx context.Context, rec *record) ([]storage.OID, error) {
 	if err := p.h.alive(ctx); err != nil {
 		return nil, err
 	}
@@ -182,7 +182,7 @@ func (p *packer) follow(ctx context.Context, rec *record) ([]raidstorage.OID, er
 	}
 	refs, err := p.references(rec.data)
 	if err != nil {
-		return nil, &raidstorage.CorruptError{Storage: p.s.Name(), Offset: -1, OID: rec.oid, TID: rec.tid,
+		return nil, &storage.CorruptError{Storage: p.s.Name(), Offset: -1, OID: rec.oid, TID: rec.tid,
 			Reason: "cannot read object references: " + err.Error()}
 	}
 	return refs, nil
@@ -202,7 +202,7 @@ func (p *packer) stays(rec *record) bool {
 type rewrite struct {
 	p           *packer
 	log         []*transaction
-	objects     map[raidstorage.OID]*object
+	objects     map[storage.OID]*object
 	bytes, live int64
 }
 
@@ -250,7 +250,7 @@ func (w *rewrite) install() error {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	if w.p.h.closed.Load() {
-		return raidstorage.ErrClosed
+		return storage.ErrClosed
 	}
 	db.log, db.objects, db.bytes, db.live = w.log, w.objects, w.bytes, w.live
 	db.rewrites++
@@ -260,7 +260,7 @@ func (w *rewrite) install() error {
 // shrink returns what stays of a transaction that the pack goes over.
 func (p *packer) shrink(old *transaction) *transaction {
 	txn := &transaction{Meta: old.Meta}
-	txn.Status = raidstorage.StatusPacked
+	txn.Status = storage.StatusPacked
 	for i := range old.records {
 		if p.stays(&old.records[i]) {
 			txn.records = append(txn.records, old.records[i])
@@ -272,7 +272,7 @@ func (p *packer) shrink(old *transaction) *transaction {
 
 // detach returns txn without hints to data that is gone, a copy if there are any.
 // objects has what stays of the earlier transactions.
-func (p *packer) detach(txn *transaction, objects map[raidstorage.OID]*object) *transaction {
+func (p *packer) detach(txn *transaction, objects map[storage.OID]*object) *transaction {
 	copied := false
 	for i := range txn.records {
 		rec := &txn.records[i]
@@ -291,12 +291,12 @@ func (p *packer) detach(txn *transaction, objects map[raidstorage.OID]*object) *
 	return txn
 }
 
-var _ raidstorage.PackEstimator = (*Storage)(nil)
+var _ storage.PackEstimator = (*Storage)(nil)
 
-// EstimatePack implements [raidstorage.PackEstimator]. It builds the packed log
+// EstimatePack implements [storage.PackEstimator]. It builds the packed log
 // as Pack would, and then discards it.
-func (s *Storage) EstimatePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.PackEstimate, error) {
-	none := raidstorage.PackEstimate{Through: opts.Through}
+func (s *Storage) EstimatePack(ctx context.Context, opts storage.PackOptions) (storage.PackEstimate, error) {
+	none := storage.PackEstimate{Through: opts.Through}
 	h := s.handle()
 	if err := h.take(ctx, h.db.packing); err != nil {
 		return none, err
@@ -326,7 +326,7 @@ func (s *Storage) EstimatePack(ctx context.Context, opts raidstorage.PackOptions
 			}
 		}
 	}
-	w := &rewrite{p: p, objects: make(map[raidstorage.OID]*object)}
+	w := &rewrite{p: p, objects: make(map[storage.OID]*object)}
 	w.add(log)
 	return t.Estimate(opts.Through, before-w.bytes), nil
 }

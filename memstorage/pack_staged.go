@@ -3,26 +3,26 @@ package memstorage
 import (
 	"context"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
-// stagedPack implements raidstorage.StagedPack: a rewrite that waits. It holds nothing: if
+// stagedPack implements storage.StagedPack: a rewrite that waits. It holds nothing: if
 // somebody else rewrites the log meanwhile, Switch refuses.
 type stagedPack struct {
 	s        *Storage
 	h        *handle
-	opts     raidstorage.PackOptions
+	opts     storage.PackOptions
 	w        *rewrite
 	taken    int // how many of the log's transactions it has
 	rewrites int
 	ended    bool
 }
 
-// StagePack implements [raidstorage.StagedPacker]. It returns a
-// [*raidstorage.InvalidError] if opts.Decided is not set.
-func (s *Storage) StagePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.StagedPack, error) {
+// StagePack implements [storage.StagedPacker]. It returns a
+// [*storage.InvalidError] if opts.Decided is not set.
+func (s *Storage) StagePack(ctx context.Context, opts storage.PackOptions) (storage.StagedPack, error) {
 	if !opts.Decided {
-		return nil, &raidstorage.InvalidError{Op: "stage a pack", Reason: "PackOptions.Decided is not set"}
+		return nil, &storage.InvalidError{Op: "stage a pack", Reason: "PackOptions.Decided is not set"}
 	}
 	h := s.handle()
 	if err := h.take(ctx, h.db.packing); err != nil {
@@ -39,20 +39,20 @@ func (s *Storage) StagePack(ctx context.Context, opts raidstorage.PackOptions) (
 	if err := p.read(ctx, log); err != nil {
 		return nil, err
 	}
-	t := &stagedPack{s: s, h: h, opts: opts, rewrites: rewrites, taken: len(log), w: &rewrite{p: p, objects: make(map[raidstorage.OID]*object)}}
+	t := &stagedPack{s: s, h: h, opts: opts, rewrites: rewrites, taken: len(log), w: &rewrite{p: p, objects: make(map[storage.OID]*object)}}
 	t.w.add(log)
 	return t, nil
 }
 
-// Relinked implements raidstorage.StagedPack. It finds all garbage anew.
-func (t *stagedPack) Relinked(ctx context.Context, _ raidstorage.TID, decide func(context.Context) error) ([]raidstorage.OID, error) {
+// Relinked implements storage.StagedPack. It finds all garbage anew.
+func (t *stagedPack) Relinked(ctx context.Context, _ storage.TID, decide func(context.Context) error) ([]storage.OID, error) {
 	if err := t.alive(); err != nil {
 		return nil, err
 	}
 	if len(t.opts.Garbage) == 0 {
 		return nil, decide(ctx)
 	}
-	p, log, err := t.s.newPacker(ctx, t.h, raidstorage.PackOptions{Through: t.opts.Through})
+	p, log, err := t.s.newPacker(ctx, t.h, storage.PackOptions{Through: t.opts.Through})
 	if err != nil {
 		return nil, err
 	}
@@ -60,7 +60,7 @@ func (t *stagedPack) Relinked(ctx context.Context, _ raidstorage.TID, decide fun
 	if err := p.read(ctx, log); err != nil {
 		return nil, err
 	}
-	linked := func() (oids []raidstorage.OID) {
+	linked := func() (oids []storage.OID) {
 		for _, oid := range t.opts.Garbage {
 			if rec := p.packed[oid]; rec != nil && rec.data != nil && (p.keep[oid] || p.repeated[oid]) {
 				oids = append(oids, oid)
@@ -88,7 +88,7 @@ func (t *stagedPack) Relinked(ctx context.Context, _ raidstorage.TID, decide fun
 	return linked(), nil
 }
 
-// CatchUp implements raidstorage.StagedPack.
+// CatchUp implements storage.StagedPack.
 func (t *stagedPack) CatchUp(ctx context.Context) error {
 	if err := t.alive(); err != nil {
 		return err
@@ -106,7 +106,7 @@ func (t *stagedPack) CatchUp(ctx context.Context) error {
 	return nil
 }
 
-// Switch implements raidstorage.StagedPack.
+// Switch implements storage.StagedPack.
 func (t *stagedPack) Switch(ctx context.Context) error {
 	if err := t.alive(); err != nil {
 		return err
@@ -123,7 +123,7 @@ func (t *stagedPack) Switch(ctx context.Context) error {
 	return t.w.install()
 }
 
-// End implements raidstorage.StagedPack.
+// End implements storage.StagedPack.
 func (t *stagedPack) End(context.Context) error {
 	t.ended, t.w = true, nil
 	return nil
@@ -131,11 +131,11 @@ func (t *stagedPack) End(context.Context) error {
 
 func (t *stagedPack) alive() error {
 	if t.ended {
-		return &raidstorage.InvalidError{Op: "staged pack", Reason: "already finished or aborted"}
+		return &storage.InvalidError{Op: "staged pack", Reason: "already finished or aborted"}
 	}
 	return nil
 }
 
 func (t *stagedPack) rewritten() error {
-	return &raidstorage.InvalidError{Op: "staged pack", Reason: "the log was rewritten after the pack was staged"}
+	return &storage.InvalidError{Op: "staged pack", Reason: "the log was rewritten after the pack was staged"}
 }

@@ -7,13 +7,13 @@ import (
 	"iter"
 	"slices"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Iterate implements [raidstorage.Storage]. It holds no lock between
+// Iterate implements [storage.Storage]. It holds no lock between
 // transactions.
-func (s *Storage) Iterate(ctx context.Context, from, through raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
-	return func(yield func(*raidstorage.Transaction, error) bool) {
+func (s *Storage) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
+	return func(yield func(*storage.Transaction, error) bool) {
 		h := s.handle()
 		if err := h.rlock(ctx); err != nil {
 			yield(nil, err)
@@ -23,7 +23,7 @@ func (s *Storage) Iterate(ctx context.Context, from, through raidstorage.TID) it
 		h.db.mu.RUnlock()
 		start, _ := findTxn(log, from)
 		var cur *transaction
-		out := raidstorage.Transaction{Records: func(yield func(raidstorage.Record, error) bool) {
+		out := storage.Transaction{Records: func(yield func(storage.Record, error) bool) {
 			for i := range cur.records {
 				if !yield(cur.records[i].export(), nil) {
 					return
@@ -49,14 +49,14 @@ func (s *Storage) Iterate(ctx context.Context, from, through raidstorage.TID) it
 // alive returns an error once the handle is closed or ctx has ended.
 func (h *handle) alive(ctx context.Context) error {
 	if h.closed.Load() {
-		return raidstorage.ErrClosed
+		return storage.ErrClosed
 	}
 	return ctx.Err()
 }
 
 // export returns the record as callers see it.
-func (rec *record) export() raidstorage.Record {
-	out := raidstorage.Record{OID: rec.oid, TID: rec.tid, Data: rec.data}
+func (rec *record) export() storage.Record {
+	out := storage.Record{OID: rec.oid, TID: rec.tid, Data: rec.data}
 	if rec.data != nil {
 		out.DataTID = rec.dataTID
 	}
@@ -66,16 +66,16 @@ func (rec *record) export() raidstorage.Record {
 	return out
 }
 
-// CurrentRecords implements [raidstorage.RecordIterator]. It keeps a list of
+// CurrentRecords implements [storage.RecordIterator]. It keeps a list of
 // all oids in memory and holds no lock between records.
-func (s *Storage) CurrentRecords(ctx context.Context, from raidstorage.OID) iter.Seq2[raidstorage.Record, error] {
-	return func(yield func(raidstorage.Record, error) bool) {
+func (s *Storage) CurrentRecords(ctx context.Context, from storage.OID) iter.Seq2[storage.Record, error] {
+	return func(yield func(storage.Record, error) bool) {
 		h := s.handle()
 		if err := h.rlock(ctx); err != nil {
-			yield(raidstorage.Record{}, err)
+			yield(storage.Record{}, err)
 			return
 		}
-		var oids []raidstorage.OID
+		var oids []storage.OID
 		for oid := range h.db.objects {
 			if oid >= from {
 				oids = append(oids, oid)
@@ -85,7 +85,7 @@ func (s *Storage) CurrentRecords(ctx context.Context, from raidstorage.OID) iter
 		slices.Sort(oids)
 		for _, oid := range oids {
 			if err := h.rlock(ctx); err != nil {
-				yield(raidstorage.Record{}, err)
+				yield(storage.Record{}, err)
 				return
 			}
 			rec := h.db.current(oid)
@@ -100,8 +100,8 @@ func (s *Storage) CurrentRecords(ctx context.Context, from raidstorage.OID) iter
 	}
 }
 
-// OpenBlob implements [raidstorage.BlobLoader].
-func (s *Storage) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) (io.ReadCloser, error) {
+// OpenBlob implements [storage.BlobLoader].
+func (s *Storage) OpenBlob(ctx context.Context, oid storage.OID, serial storage.TID) (io.ReadCloser, error) {
 	h := s.handle()
 	if err := h.rlock(ctx); err != nil {
 		return nil, err
@@ -109,13 +109,13 @@ func (s *Storage) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raid
 	rec := h.db.exact(oid, serial)
 	h.db.mu.RUnlock()
 	if rec == nil || rec.blob == nil {
-		return nil, &raidstorage.NotFoundError{OID: oid, Serial: serial}
+		return nil, &storage.NotFoundError{OID: oid, Serial: serial}
 	}
 	return openBlob(rec.blob), nil
 }
 
-// History implements [raidstorage.Historian].
-func (s *Storage) History(ctx context.Context, oid raidstorage.OID, limit int) ([]raidstorage.TxnInfo, error) {
+// History implements [storage.Historian].
+func (s *Storage) History(ctx context.Context, oid storage.OID, limit int) ([]storage.TxnInfo, error) {
 	h := s.handle()
 	if err := checkLimit("history", limit); err != nil {
 		return nil, err
@@ -126,15 +126,15 @@ func (s *Storage) History(ctx context.Context, oid raidstorage.OID, limit int) (
 	defer h.db.mu.RUnlock()
 	obj := h.db.objects[oid]
 	if obj == nil {
-		return nil, &raidstorage.NotFoundError{OID: oid}
+		return nil, &storage.NotFoundError{OID: oid}
 	}
-	infos := make([]raidstorage.TxnInfo, 0, min(limit, len(obj.revs)))
+	infos := make([]storage.TxnInfo, 0, min(limit, len(obj.revs)))
 	for _, rec := range slices.Backward(obj.revs) {
 		if len(infos) == limit {
 			break
 		}
 		if i, found := h.db.find(rec.tid); found {
-			info := raidstorage.TxnInfo{Meta: h.db.log[i].Meta}
+			info := storage.TxnInfo{Meta: h.db.log[i].Meta}
 			if rec.dataTID == 0 { // else a file has a pointer
 				info.Size = int64(len(rec.data))
 			}
@@ -144,9 +144,9 @@ func (s *Storage) History(ctx context.Context, oid raidstorage.OID, limit int) (
 	return infos, nil
 }
 
-// UndoLog implements [raidstorage.Undoer]. match is called without any lock
+// UndoLog implements [storage.Undoer]. match is called without any lock
 // held.
-func (s *Storage) UndoLog(ctx context.Context, skip, limit int, match func(raidstorage.TxnInfo) bool) ([]raidstorage.TxnInfo, error) {
+func (s *Storage) UndoLog(ctx context.Context, skip, limit int, match func(storage.TxnInfo) bool) ([]storage.TxnInfo, error) {
 	h := s.handle()
 	if err := checkLimit("undo log", min(skip, limit)); err != nil {
 		return nil, err
@@ -156,7 +156,7 @@ func (s *Storage) UndoLog(ctx context.Context, skip, limit int, match func(raids
 	}
 	log := h.db.log
 	h.db.mu.RUnlock()
-	var infos []raidstorage.TxnInfo
+	var infos []storage.TxnInfo
 	for _, txn := range slices.Backward(log) {
 		if len(infos) >= limit {
 			break
@@ -164,10 +164,10 @@ func (s *Storage) UndoLog(ctx context.Context, skip, limit int, match func(raids
 		if err := h.alive(ctx); err != nil {
 			return nil, err
 		}
-		if txn.Status != raidstorage.StatusNormal {
+		if txn.Status != storage.StatusNormal {
 			continue
 		}
-		info := raidstorage.TxnInfo{Meta: txn.Meta, Size: txn.bytes - trailerBytes}
+		info := storage.TxnInfo{Meta: txn.Meta, Size: txn.bytes - trailerBytes}
 		if match != nil && !match(info) {
 			continue
 		}
@@ -182,12 +182,12 @@ func (s *Storage) UndoLog(ctx context.Context, skip, limit int, match func(raids
 
 func checkLimit(op string, n int) error {
 	if n < 0 {
-		return &raidstorage.InvalidError{Op: op, Reason: fmt.Sprintf("negative count: %d", n)}
+		return &storage.InvalidError{Op: op, Reason: fmt.Sprintf("negative count: %d", n)}
 	}
 	return nil
 }
 
-// Size implements [raidstorage.Sizer]. The size is that of a FileStorage with
+// Size implements [storage.Sizer]. The size is that of a FileStorage with
 // the same log, excluding blobs.
 func (s *Storage) Size(ctx context.Context) (objects, size int64, err error) {
 	h := s.handle()
@@ -201,13 +201,13 @@ func (s *Storage) Size(ctx context.Context) (objects, size int64, err error) {
 // subscription is one call of Subscribe.
 type subscription struct {
 	h      *handle
-	notify func(raidstorage.Invalidation)
+	notify func(storage.Invalidation)
 }
 
-// Subscribe implements [raidstorage.Notifier]. It reports each transaction
+// Subscribe implements [storage.Notifier]. It reports each transaction
 // committed through another handle before that transaction's Finish returns.
 // notify must not call cancel.
-func (s *Storage) Subscribe(notify func(raidstorage.Invalidation)) (cancel func()) {
+func (s *Storage) Subscribe(notify func(storage.Invalidation)) (cancel func()) {
 	h := s.handle()
 	sub := &subscription{h: h, notify: notify}
 	h.db.subsMu.Lock()
@@ -233,10 +233,10 @@ func (db *database) notify(t *txn) {
 		if sub.h == t.h {
 			continue
 		}
-		oids := make([]raidstorage.OID, len(t.records)) // its own: a subscriber may keep it
+		oids := make([]storage.OID, len(t.records)) // its own: a subscriber may keep it
 		for i := range t.records {
 			oids[i] = t.records[i].oid
 		}
-		sub.notify(raidstorage.Invalidation{TID: t.TID, OIDs: oids})
+		sub.notify(storage.Invalidation{TID: t.TID, OIDs: oids})
 	}
 }

@@ -1,6 +1,6 @@
 // Package memstorage implements an in-memory object database for tests,
 // examples and scratch mirrors. It implements every optional interface of
-// [raidstorage.Storage] that adds functionality, but none of those that concern
+// [storage.Storage] that adds functionality, but none of those that concern
 // disks, servers or performance.
 //
 // Several handles can share one database. [New] creates a database, and
@@ -16,7 +16,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Storage is a handle on an in-memory database. The zero value is an empty
@@ -31,7 +31,7 @@ type Storage struct {
 	Clock func() time.Time
 	// References returns the oids that a record references, for garbage
 	// collection in Pack. By default, records are parsed as ZODB pickles.
-	References func(record []byte) ([]raidstorage.OID, error)
+	References func(record []byte) ([]storage.OID, error)
 
 	name   string
 	opened atomic.Pointer[handle]
@@ -56,11 +56,11 @@ type database struct {
 	commit chan struct{}
 
 	mu      sync.RWMutex // guards the fields below
-	objects map[raidstorage.OID]*object
+	objects map[storage.OID]*object
 	log     []*transaction // ascending tids; a published prefix never changes, rewriting replaces it
-	last    raidstorage.TID
-	lastOID raidstorage.OID // the highest one stored or given out, up to MaxGivenOID
-	live    int64           // objects that are not deleted
+	last    storage.TID
+	lastOID storage.OID // the highest one stored or given out, up to MaxGivenOID
+	live    int64       // objects that are not deleted
 	bytes   int64
 	voted   *txn // the holder of commit, while it is voted
 	// rewrites counts how often log was replaced, instead of grown.
@@ -80,19 +80,19 @@ type object struct {
 // record is one object's part of a transaction. While it is staged, tid is the
 // serial that the caller gave.
 type record struct {
-	oid  raidstorage.OID
-	tid  raidstorage.TID
+	oid  storage.OID
+	tid  storage.TID
 	data []byte // nil: a deletion or an undone creation
 	// dataTID is the transaction that this one repeats: where data was first
 	// written or, without data, the direct predecessor of an undo, 0 if none.
-	dataTID raidstorage.TID
+	dataTID storage.TID
 	blob    *[]byte // nil: none
 	kind    kind    // meaningful until the transaction is finished
 }
 
 // transaction is an entry of the log.
 type transaction struct {
-	raidstorage.Meta
+	storage.Meta
 	records []record
 	bytes   int64 // what size returned when it was put into the log
 }
@@ -118,7 +118,7 @@ func (s *Storage) handle() *handle {
 	db := &database{
 		packing: make(chan struct{}, 1),
 		commit:  make(chan struct{}, 1),
-		objects: make(map[raidstorage.OID]*object),
+		objects: make(map[storage.OID]*object),
 	}
 	s.opened.CompareAndSwap(nil, newHandle(db, s.Clock))
 	return s.opened.Load()
@@ -139,7 +139,7 @@ func (h *handle) rlock(ctx context.Context) error {
 	h.db.mu.RLock()
 	if h.closed.Load() {
 		h.db.mu.RUnlock()
-		return raidstorage.ErrClosed
+		return storage.ErrClosed
 	}
 	return nil
 }
@@ -150,7 +150,7 @@ func (h *handle) take(ctx context.Context, slot chan struct{}) error {
 		return err
 	}
 	if h.closed.Load() {
-		return raidstorage.ErrClosed
+		return storage.ErrClosed
 	}
 	select {
 	case slot <- struct{}{}:
@@ -158,7 +158,7 @@ func (h *handle) take(ctx context.Context, slot chan struct{}) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-h.done:
-		return raidstorage.ErrClosed
+		return storage.ErrClosed
 	}
 }
 
@@ -171,24 +171,24 @@ func (s *Storage) Name() string {
 	return s.name
 }
 
-// LoadBefore implements [raidstorage.Storage]. It does not allocate.
-func (s *Storage) LoadBefore(ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
+// LoadBefore implements [storage.Storage]. It does not allocate.
+func (s *Storage) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
 	h := s.handle()
 	if err := h.rlock(ctx); err != nil {
-		return raidstorage.Revision{}, err
+		return storage.Revision{}, err
 	}
 	obj := h.db.objects[oid]
 	rec, next := obj.before(before)
 	h.db.mu.RUnlock()
 	if rec == nil || rec.data == nil {
-		return raidstorage.Revision{}, &raidstorage.NotFoundError{OID: oid, Later: obj != nil && rec == nil}
+		return storage.Revision{}, &storage.NotFoundError{OID: oid, Later: obj != nil && rec == nil}
 	}
-	return raidstorage.Revision{Data: rec.data, Serial: rec.tid, Next: next}, nil
+	return storage.Revision{Data: rec.data, Serial: rec.tid, Next: next}, nil
 }
 
 // before returns the latest revision earlier than before and the tid of its
 // successor, 0 if it is current.
-func (o *object) before(before raidstorage.TID) (rec *record, next raidstorage.TID) {
+func (o *object) before(before storage.TID) (rec *record, next storage.TID) {
 	if o == nil {
 		return nil, 0
 	}
@@ -203,7 +203,7 @@ func (o *object) before(before raidstorage.TID) (rec *record, next raidstorage.T
 }
 
 // search returns how many revisions are earlier than before.
-func (o *object) search(before raidstorage.TID) int {
+func (o *object) search(before storage.TID) int {
 	lo, hi := 0, len(o.revs)
 	for lo < hi {
 		if mid := (lo + hi) / 2; o.revs[mid].tid < before {
@@ -215,8 +215,8 @@ func (o *object) search(before raidstorage.TID) int {
 	return lo
 }
 
-// LastTID implements [raidstorage.Storage].
-func (s *Storage) LastTID(ctx context.Context) (raidstorage.TID, error) {
+// LastTID implements [storage.Storage].
+func (s *Storage) LastTID(ctx context.Context) (storage.TID, error) {
 	h := s.handle()
 	if err := h.rlock(ctx); err != nil {
 		return 0, err
@@ -225,10 +225,10 @@ func (s *Storage) LastTID(ctx context.Context) (raidstorage.TID, error) {
 	return h.db.last, nil
 }
 
-// NewOIDs implements [raidstorage.Storage]. The oids are unique across all
-// handles. It returns a [*raidstorage.InvalidError] if n < 1 or the oid space
+// NewOIDs implements [storage.Storage]. The oids are unique across all
+// handles. It returns a [*storage.InvalidError] if n < 1 or the oid space
 // is exhausted.
-func (s *Storage) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error) {
+func (s *Storage) NewOIDs(ctx context.Context, n int) ([]storage.OID, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
@@ -237,29 +237,29 @@ func (s *Storage) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error)
 	if err != nil {
 		return nil, err
 	}
-	oids := make([]raidstorage.OID, n)
+	oids := make([]storage.OID, n)
 	for i := range oids {
-		oids[i] = first + raidstorage.OID(i)
+		oids[i] = first + storage.OID(i)
 	}
 	return oids, nil
 }
 
 // reserve takes n oids and returns the first.
-func (h *handle) reserve(n int) (raidstorage.OID, error) {
+func (h *handle) reserve(n int) (storage.OID, error) {
 	h.db.mu.Lock()
 	defer h.db.mu.Unlock()
 	if h.closed.Load() {
-		return 0, raidstorage.ErrClosed
+		return 0, storage.ErrClosed
 	}
-	if n < 1 || uint64(n) > uint64(raidstorage.MaxGivenOID-h.db.lastOID) {
-		return 0, &raidstorage.InvalidError{Op: "new oids", Reason: fmt.Sprintf("cannot allocate %d oids after %v", n, h.db.lastOID)}
+	if n < 1 || uint64(n) > uint64(storage.MaxGivenOID-h.db.lastOID) {
+		return 0, &storage.InvalidError{Op: "new oids", Reason: fmt.Sprintf("cannot allocate %d oids after %v", n, h.db.lastOID)}
 	}
 	first := h.db.lastOID + 1
-	h.db.lastOID += raidstorage.OID(n)
+	h.db.lastOID += storage.OID(n)
 	return first, nil
 }
 
-// Close implements [raidstorage.Storage]. The data remains available to other
+// Close implements [storage.Storage]. The data remains available to other
 // handles. Close must not be called from a subscriber's callback.
 func (s *Storage) Close() error {
 	h := s.handle()

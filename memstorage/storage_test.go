@@ -10,25 +10,25 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 var (
-	_ raidstorage.Storage        = (*Storage)(nil)
-	_ raidstorage.Undoer         = (*Storage)(nil)
-	_ raidstorage.BlobLoader     = (*Storage)(nil)
-	_ raidstorage.Historian      = (*Storage)(nil)
-	_ raidstorage.RecordIterator = (*Storage)(nil)
-	_ raidstorage.Notifier       = (*Storage)(nil)
-	_ raidstorage.Truncater      = (*Storage)(nil)
-	_ raidstorage.Packer         = (*Storage)(nil)
-	_ raidstorage.Sizer          = (*Storage)(nil)
-	_ raidstorage.UndoTxn        = (*txn)(nil)
-	_ raidstorage.BlobTxn        = (*txn)(nil)
+	_ storage.Storage        = (*Storage)(nil)
+	_ storage.Undoer         = (*Storage)(nil)
+	_ storage.BlobLoader     = (*Storage)(nil)
+	_ storage.Historian      = (*Storage)(nil)
+	_ storage.RecordIterator = (*Storage)(nil)
+	_ storage.Notifier       = (*Storage)(nil)
+	_ storage.Truncater      = (*Storage)(nil)
+	_ storage.Packer         = (*Storage)(nil)
+	_ storage.Sizer          = (*Storage)(nil)
+	_ storage.UndoTxn        = (*txn)(nil)
+	_ storage.BlobTxn        = (*txn)(nil)
 )
 
 // commit runs stage in a transaction and returns its tid.
-func commit(t testing.TB, s *Storage, stage func(*txn) error) raidstorage.TID {
+func commit(t testing.TB, s *Storage, stage func(*txn) error) storage.TID {
 	t.Helper()
 	tid, err := tryCommit(t, s, stage)
 	if err != nil {
@@ -37,10 +37,10 @@ func commit(t testing.TB, s *Storage, stage func(*txn) error) raidstorage.TID {
 	return tid
 }
 
-func tryCommit(t testing.TB, s *Storage, stage func(*txn) error) (raidstorage.TID, error) {
+func tryCommit(t testing.TB, s *Storage, stage func(*txn) error) (storage.TID, error) {
 	t.Helper()
 	ctx := context.Background()
-	begun, err := s.Begin(ctx, raidstorage.Meta{})
+	begun, err := s.Begin(ctx, storage.Meta{})
 	if err != nil {
 		t.Fatalf("Begin: %v", err)
 	}
@@ -53,12 +53,12 @@ func tryCommit(t testing.TB, s *Storage, stage func(*txn) error) (raidstorage.TI
 	return begun.Finish(ctx)
 }
 
-func put(t testing.TB, s *Storage, oid raidstorage.OID, serial raidstorage.TID, data string) raidstorage.TID {
+func put(t testing.TB, s *Storage, oid storage.OID, serial storage.TID, data string) storage.TID {
 	t.Helper()
 	return commit(t, s, func(txn *txn) error { return txn.Store(context.Background(), oid, serial, []byte(data)) })
 }
 
-func undo(t testing.TB, s *Storage, tids ...raidstorage.TID) (raidstorage.TID, error) {
+func undo(t testing.TB, s *Storage, tids ...storage.TID) (storage.TID, error) {
 	t.Helper()
 	return tryCommit(t, s, func(txn *txn) error {
 		for _, tid := range tids {
@@ -71,10 +71,10 @@ func undo(t testing.TB, s *Storage, tids ...raidstorage.TID) (raidstorage.TID, e
 }
 
 // current returns the data of oid, "" when there is none.
-func current(t testing.TB, s *Storage, oid raidstorage.OID) string {
+func current(t testing.TB, s *Storage, oid storage.OID) string {
 	t.Helper()
-	rev, err := s.LoadBefore(context.Background(), oid, raidstorage.MaxTID)
-	if _, missing := errors.AsType[*raidstorage.NotFoundError](err); missing {
+	rev, err := s.LoadBefore(context.Background(), oid, storage.MaxTID)
+	if _, missing := errors.AsType[*storage.NotFoundError](err); missing {
 		return ""
 	}
 	if err != nil {
@@ -119,13 +119,13 @@ func TestUndoFollowsFileStorage(t *testing.T) {
 func TestVoteWaitsItsTurnAndItsContextEndsTheWait(t *testing.T) {
 	t.Parallel()
 	s := New("a")
-	first, _ := s.Begin(t.Context(), raidstorage.Meta{})
+	first, _ := s.Begin(t.Context(), storage.Meta{})
 	if _, err := first.Vote(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 	defer cancel()
-	second, _ := s.Begin(t.Context(), raidstorage.Meta{})
+	second, _ := s.Begin(t.Context(), storage.Meta{})
 	if _, err := second.Vote(ctx); !errors.Is(err, context.DeadlineExceeded) {
 		t.Fatalf("vote beside a voted transaction: %v", err)
 	}
@@ -134,7 +134,7 @@ func TestVoteWaitsItsTurnAndItsContextEndsTheWait(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := first.Finish(t.Context()); !errors.Is(err, raidstorage.ErrClosed) {
+	if _, err := first.Finish(t.Context()); !errors.Is(err, storage.ErrClosed) {
 		t.Fatalf("finish after close: %v", err)
 	}
 	put(t, other, 7, 0, "x")
@@ -150,8 +150,8 @@ func TestOtherHandlesAreNotified(t *testing.T) {
 	t.Parallel()
 	a := New("a")
 	b := a.Another("b")
-	var got []raidstorage.Invalidation
-	cancel := b.Subscribe(func(inv raidstorage.Invalidation) { got = append(got, inv) })
+	var got []storage.Invalidation
+	cancel := b.Subscribe(func(inv storage.Invalidation) { got = append(got, inv) })
 	put(t, b, 1, 0, "own")
 	tid := put(t, a, 2, 0, "foreign")
 	cancel()
@@ -188,7 +188,7 @@ func TestTruncateAfterCutsObjectsAndLog(t *testing.T) {
 func TestBlobsAreUndoneWithTheirRecords(t *testing.T) {
 	t.Parallel()
 	s := New("")
-	store := func(serial raidstorage.TID, blob string) raidstorage.TID {
+	store := func(serial storage.TID, blob string) storage.TID {
 		return commit(t, s, func(txn *txn) error {
 			return txn.StoreBlob(t.Context(), 1, serial, []byte("record"), strings.NewReader(blob))
 		})
@@ -210,13 +210,13 @@ func TestBlobsAreUndoneWithTheirRecords(t *testing.T) {
 
 // byteRefs makes each byte of a record but the first a reference, to the oid of
 // that number.
-func byteRefs(record []byte) ([]raidstorage.OID, error) {
+func byteRefs(record []byte) ([]storage.OID, error) {
 	if record[0] == '!' {
 		return nil, errors.New("unreadable")
 	}
-	var oids []raidstorage.OID
+	var oids []storage.OID
 	for _, b := range record[1:] {
-		oids = append(oids, raidstorage.OID(b))
+		oids = append(oids, storage.OID(b))
 	}
 	return oids, nil
 }
@@ -225,13 +225,13 @@ func TestPackKeepsWhatIsReachableThenOrLater(t *testing.T) {
 	t.Parallel()
 	s := New("")
 	s.References = byteRefs
-	var tids []raidstorage.TID
+	var tids []storage.TID
 	write := func(objects ...string) {
 		tids = append(tids, commit(t, s, func(txn *txn) (err error) {
 			for _, object := range objects {
-				oid := raidstorage.OID(object[0] - '0')
-				var serial raidstorage.TID
-				if rev, e := s.LoadBefore(t.Context(), oid, raidstorage.MaxTID); e == nil {
+				oid := storage.OID(object[0] - '0')
+				var serial storage.TID
+				if rev, e := s.LoadBefore(t.Context(), oid, storage.MaxTID); e == nil {
 					serial = rev.Serial
 				}
 				err = errors.Join(err, txn.Store(t.Context(), oid, serial, []byte(object[1:])))
@@ -248,11 +248,11 @@ func TestPackKeepsWhatIsReachableThenOrLater(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := s.Pack(t.Context(), raidstorage.PackOptions{Through: tids[2], GC: true}); err != nil {
+	if err := s.Pack(t.Context(), storage.PackOptions{Through: tids[2], GC: true}); err != nil {
 		t.Fatal(err)
 	}
 	for oid, want := range []string{"root", "back\x02", "garbage\x03", "x", "", "only later", "", ""} {
-		if got := current(t, s, raidstorage.OID(oid)); got != want {
+		if got := current(t, s, storage.OID(oid)); got != want {
 			t.Errorf("object %d: %q instead of %q", oid, got, want)
 		}
 	}
@@ -264,12 +264,12 @@ func TestPackKeepsWhatIsReachableThenOrLater(t *testing.T) {
 		t.Errorf("undo log %+v, %v", infos, err)
 	}
 	var size int64
-	for txn, err := range s.Iterate(t.Context(), 0, raidstorage.MaxTID) {
+	for txn, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {
 		if err != nil {
 			t.Fatal(err)
 		}
 		size += txn.Size
-		if packed := txn.Status == raidstorage.StatusPacked; packed != (txn.TID <= tids[2]) {
+		if packed := txn.Status == storage.StatusPacked; packed != (txn.TID <= tids[2]) {
 			t.Errorf("transaction %v: status %q", txn.TID, txn.Status)
 		}
 	}
@@ -283,15 +283,15 @@ func TestPackNamesTheUnreadableRecordAndDropsNothing(t *testing.T) {
 	s := New("a")
 	t1 := put(t, s, 0, 0, "no pickle")
 	t2 := put(t, s, 0, t1, "no pickle either")
-	err := s.Pack(t.Context(), raidstorage.PackOptions{Through: t2, GC: true})
-	corrupt, ok := errors.AsType[*raidstorage.CorruptError](err)
+	err := s.Pack(t.Context(), storage.PackOptions{Through: t2, GC: true})
+	corrupt, ok := errors.AsType[*storage.CorruptError](err)
 	if !ok || corrupt.OID != 0 || corrupt.TID != t2 || corrupt.Storage != "a" {
 		t.Fatalf("pack: %v", err)
 	}
 	if _, err := s.LoadBefore(t.Context(), 0, t2); err != nil {
 		t.Fatalf("after a failed pack: %v", err)
 	}
-	if err := s.Pack(t.Context(), raidstorage.PackOptions{Through: t2}); err != nil {
+	if err := s.Pack(t.Context(), storage.PackOptions{Through: t2}); err != nil {
 		t.Fatalf("pack without GC: %v", err)
 	}
 }
@@ -299,7 +299,7 @@ func TestPackNamesTheUnreadableRecordAndDropsNothing(t *testing.T) {
 func TestPackDisturbsNeitherCommitsNorReads(t *testing.T) {
 	t.Parallel()
 	s := New("")
-	s.References = func([]byte) ([]raidstorage.OID, error) { return []raidstorage.OID{1}, nil }
+	s.References = func([]byte) ([]storage.OID, error) { return []storage.OID{1}, nil }
 	ctx, stop := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -307,14 +307,14 @@ func TestPackDisturbsNeitherCommitsNorReads(t *testing.T) {
 	wg.Go(func() {
 		for n := 0; ctx.Err() == nil; n++ {
 			last, _ := s.LastTID(t.Context())
-			if err := s.Pack(t.Context(), raidstorage.PackOptions{Through: last, GC: n%2 == 0}); err != nil {
+			if err := s.Pack(t.Context(), storage.PackOptions{Through: last, GC: n%2 == 0}); err != nil {
 				t.Errorf("pack: %v", err)
 			}
 		}
 	})
 	wg.Go(func() {
 		for ctx.Err() == nil {
-			for txn, err := range s.Iterate(t.Context(), 0, raidstorage.MaxTID) {
+			for txn, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {
 				if err != nil {
 					t.Errorf("iterate: %v", err)
 					return
@@ -329,13 +329,13 @@ func TestPackDisturbsNeitherCommitsNorReads(t *testing.T) {
 			}
 		}
 	})
-	var serial raidstorage.TID
+	var serial storage.TID
 	for range 500 {
 		serial = commit(t, s, func(txn *txn) error {
 			return errors.Join(txn.Store(ctx, 0, serial, []byte("x")), txn.Store(ctx, 1, serial, []byte("x")))
 		})
 	}
-	if rev, err := s.LoadBefore(t.Context(), 1, raidstorage.MaxTID); err != nil || rev.Serial != serial {
+	if rev, err := s.LoadBefore(t.Context(), 1, storage.MaxTID); err != nil || rev.Serial != serial {
 		t.Errorf("at the end: %+v, %v", rev, err)
 	}
 }
@@ -350,13 +350,13 @@ func TestTheFirstConflictIsTold(t *testing.T) {
 	_, err := tryCommit(t, s, func(txn *txn) error {
 		return errors.Join(txn.Store(t.Context(), 1, serial-1, []byte("y")), txn.CheckCurrent(t.Context(), 2, serial-1))
 	})
-	if _, ok := errors.AsType[*raidstorage.ConflictError](err); !ok {
+	if _, ok := errors.AsType[*storage.ConflictError](err); !ok {
 		t.Errorf("store, check: got %v, want the store's conflict", err)
 	}
 	_, err = tryCommit(t, s, func(txn *txn) error {
 		return errors.Join(txn.CheckCurrent(t.Context(), 2, serial-1), txn.Store(t.Context(), 1, serial-1, []byte("y")))
 	})
-	if _, ok := errors.AsType[*raidstorage.ReadConflictError](err); !ok {
+	if _, ok := errors.AsType[*storage.ReadConflictError](err); !ok {
 		t.Errorf("check, store: got %v, want the check's conflict", err)
 	}
 }
@@ -366,7 +366,7 @@ func TestTheFirstConflictIsTold(t *testing.T) {
 func TestTheLogDoesNotAskForDeferredCopies(t *testing.T) {
 	t.Parallel()
 	s := New("")
-	begun, err := s.Begin(t.Context(), raidstorage.Meta{Deferred: true, StepsBack: true})
+	begun, err := s.Begin(t.Context(), storage.Meta{Deferred: true, StepsBack: true})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -376,7 +376,7 @@ func TestTheLogDoesNotAskForDeferredCopies(t *testing.T) {
 	if _, err := begun.Finish(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	for txn, err := range s.Iterate(t.Context(), 0, raidstorage.MaxTID) {
+	for txn, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {
 		if err != nil || txn.Deferred || txn.StepsBack {
 			t.Errorf("the log has %+v, %v", txn.Meta, err)
 		}

@@ -4,7 +4,7 @@ import (
 	"context"
 	"slices"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // lockLog takes the locks for rewriting the log; the returned function frees them.
@@ -22,9 +22,9 @@ func (h *handle) lockLog(ctx context.Context) (unlock func(), err error) {
 	}, nil
 }
 
-// TruncateAfter implements [raidstorage.Truncater]. It keeps no copy of the
+// TruncateAfter implements [storage.Truncater]. It keeps no copy of the
 // removed transactions.
-func (s *Storage) TruncateAfter(ctx context.Context, tid, last raidstorage.TID) error {
+func (s *Storage) TruncateAfter(ctx context.Context, tid, last storage.TID) error {
 	h := s.handle()
 	unlock, err := h.lockLog(ctx)
 	if err != nil {
@@ -33,9 +33,9 @@ func (s *Storage) TruncateAfter(ctx context.Context, tid, last raidstorage.TID) 
 	defer unlock()
 	db := h.db
 	if last != db.last {
-		return &raidstorage.TIDOrderError{TID: last, Last: db.last}
+		return &storage.TIDOrderError{TID: last, Last: db.last}
 	}
-	keep, _ := db.find(min(tid, raidstorage.MaxTID) + 1)
+	keep, _ := db.find(min(tid, storage.MaxTID) + 1)
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	removed := db.log[keep:]
@@ -55,7 +55,7 @@ func (s *Storage) TruncateAfter(ctx context.Context, tid, last raidstorage.TID) 
 }
 
 // dropLast removes the last revision of oid. The caller holds mu.
-func (db *database) dropLast(oid raidstorage.OID) {
+func (db *database) dropLast(oid storage.OID) {
 	obj := db.objects[oid]
 	n := len(obj.revs) - 1
 	if obj.revs[n].data != nil {

@@ -7,7 +7,7 @@ import (
 	"io"
 	"slices"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // kind says how a staged record came about.
@@ -39,28 +39,28 @@ type txn struct {
 	state   txnState
 	dirty   bool // Vote cannot take the staged records as they are
 	checks  []check
-	changed []raidstorage.OID
+	changed []storage.OID
 	fresh   int // how many records are of objects that were unknown at Vote
 }
 
 // check is a request that oid's serial be current.
 type check struct {
 	after  int // how many records were staged before it
-	oid    raidstorage.OID
-	serial raidstorage.TID
+	oid    storage.OID
+	serial storage.TID
 }
 
-// Begin implements [raidstorage.Storage]. It copies the slices in meta. The
-// returned transaction implements [raidstorage.UndoTxn] and
-// [raidstorage.BlobTxn], and retains the data slices passed to it; see
+// Begin implements [storage.Storage]. It copies the slices in meta. The
+// returned transaction implements [storage.UndoTxn] and
+// [storage.BlobTxn], and retains the data slices passed to it; see
 // [Storage].
-func (s *Storage) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
+func (s *Storage) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
 	h := s.handle()
 	if h.closed.Load() {
-		return nil, raidstorage.ErrClosed
+		return nil, storage.ErrClosed
 	}
 	if err := validate(&meta); err != nil {
 		return nil, err
@@ -81,38 +81,38 @@ func (s *Storage) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage
 }
 
 // validate checks meta and sets the default status.
-func validate(meta *raidstorage.Meta) error {
+func validate(meta *storage.Meta) error {
 	reason := ""
 	switch {
-	case len(meta.User) > raidstorage.MaxMetaBytes:
+	case len(meta.User) > storage.MaxMetaBytes:
 		reason = fmt.Sprintf("user is too long (%d bytes)", len(meta.User))
-	case len(meta.Description) > raidstorage.MaxMetaBytes:
+	case len(meta.Description) > storage.MaxMetaBytes:
 		reason = fmt.Sprintf("description is too long (%d bytes)", len(meta.Description))
-	case len(meta.Extension) > raidstorage.MaxMetaBytes:
+	case len(meta.Extension) > storage.MaxMetaBytes:
 		reason = fmt.Sprintf("extension is too long (%d bytes)", len(meta.Extension))
 	}
 	switch meta.Status {
 	case 0:
-		meta.Status = raidstorage.StatusNormal
-	case raidstorage.StatusNormal, raidstorage.StatusPacked:
+		meta.Status = storage.StatusNormal
+	case storage.StatusNormal, storage.StatusPacked:
 	default:
 		reason = fmt.Sprintf("unknown status %q", byte(meta.Status))
 	}
 	if reason != "" {
-		return &raidstorage.InvalidError{Op: "begin", Reason: reason}
+		return &storage.InvalidError{Op: "begin", Reason: reason}
 	}
-	return raidstorage.CheckGivenTID(meta.TID)
+	return storage.CheckGivenTID(meta.TID)
 }
 
 // usable tells whether changes may still be staged.
 func (t *txn) usable(ctx context.Context, op string) error {
 	switch {
 	case t.state == stateVoted && !t.h.closed.Load():
-		return &raidstorage.TxnStateError{Op: op, State: "voted"}
+		return &storage.TxnStateError{Op: op, State: "voted"}
 	case t.state == stateEnded:
-		return &raidstorage.TxnStateError{Op: op, State: "ended"}
+		return &storage.TxnStateError{Op: op, State: "ended"}
 	case t.h.closed.Load():
-		return raidstorage.ErrClosed
+		return storage.ErrClosed
 	}
 	return ctx.Err()
 }
@@ -128,14 +128,14 @@ func (t *txn) stage(rec record) {
 	t.records = append(t.records, rec)
 }
 
-// Store implements raidstorage.Txn. It keeps data for ever.
-func (t *txn) Store(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID, data []byte) error {
+// Store implements storage.Txn. It keeps data for ever.
+func (t *txn) Store(ctx context.Context, oid storage.OID, serial storage.TID, data []byte) error {
 	return t.store(ctx, "store", oid, serial, data, nil)
 }
 
-// StoreBlob implements raidstorage.BlobTxn. It keeps data for ever. The blob is
+// StoreBlob implements storage.BlobTxn. It keeps data for ever. The blob is
 // held in memory.
-func (t *txn) StoreBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID, data []byte, blob io.Reader) error {
+func (t *txn) StoreBlob(ctx context.Context, oid storage.OID, serial storage.TID, data []byte, blob io.Reader) error {
 	if err := t.usable(ctx, "store blob"); err != nil {
 		return err
 	}
@@ -146,22 +146,22 @@ func (t *txn) StoreBlob(ctx context.Context, oid raidstorage.OID, serial raidsto
 	return t.store(ctx, "store blob", oid, serial, data, content)
 }
 
-func (t *txn) store(ctx context.Context, op string, oid raidstorage.OID, serial raidstorage.TID, data []byte, blob *[]byte) error {
+func (t *txn) store(ctx context.Context, op string, oid storage.OID, serial storage.TID, data []byte, blob *[]byte) error {
 	if err := t.usable(ctx, op); err != nil {
 		return err
 	}
 	if len(data) == 0 {
-		return &raidstorage.InvalidError{Op: op, Reason: fmt.Sprintf("no data for object %v", oid)}
+		return &storage.InvalidError{Op: op, Reason: fmt.Sprintf("no data for object %v", oid)}
 	}
-	if err := raidstorage.CheckStoredOID(oid, serial); err != nil {
+	if err := storage.CheckStoredOID(oid, serial); err != nil {
 		return err
 	}
 	t.stage(record{oid: oid, tid: serial, data: data, blob: blob})
 	return nil
 }
 
-// Delete implements raidstorage.Txn.
-func (t *txn) Delete(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) error {
+// Delete implements storage.Txn.
+func (t *txn) Delete(ctx context.Context, oid storage.OID, serial storage.TID) error {
 	if err := t.usable(ctx, "delete"); err != nil {
 		return err
 	}
@@ -169,8 +169,8 @@ func (t *txn) Delete(ctx context.Context, oid raidstorage.OID, serial raidstorag
 	return nil
 }
 
-// CheckCurrent implements raidstorage.Txn.
-func (t *txn) CheckCurrent(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) error {
+// CheckCurrent implements storage.Txn.
+func (t *txn) CheckCurrent(ctx context.Context, oid storage.OID, serial storage.TID) error {
 	if err := t.usable(ctx, "check current"); err != nil {
 		return err
 	}
@@ -178,18 +178,18 @@ func (t *txn) CheckCurrent(ctx context.Context, oid raidstorage.OID, serial raid
 	return nil
 }
 
-// Restore implements raidstorage.Txn. It keeps record.Data for ever.
-func (t *txn) Restore(ctx context.Context, rec raidstorage.Record) error {
+// Restore implements storage.Txn. It keeps record.Data for ever.
+func (t *txn) Restore(ctx context.Context, rec storage.Record) error {
 	if err := t.usable(ctx, "restore"); err != nil {
 		return err
 	}
 	if rec.TID != t.TID || rec.TID == 0 {
-		return &raidstorage.InvalidError{Op: "restore",
+		return &storage.InvalidError{Op: "restore",
 			Reason: fmt.Sprintf("record of transaction %v does not belong to transaction %v", rec.TID, t.TID)}
 	}
 	staged := record{oid: rec.OID, tid: rec.TID, data: rec.Data, dataTID: rec.DataTID, kind: kindRestore}
 	if rec.Data != nil && len(rec.Data) == 0 {
-		return &raidstorage.InvalidError{Op: "restore", Reason: fmt.Sprintf("no data for object %v", rec.OID)}
+		return &storage.InvalidError{Op: "restore", Reason: fmt.Sprintf("no data for object %v", rec.OID)}
 	}
 	if rec.OpenBlob != nil {
 		blob, err := rec.OpenBlob(ctx)
@@ -208,8 +208,8 @@ func (t *txn) Restore(ctx context.Context, rec raidstorage.Record) error {
 	return nil
 }
 
-// Undo implements raidstorage.UndoTxn.
-func (t *txn) Undo(ctx context.Context, tid raidstorage.TID) error {
+// Undo implements storage.UndoTxn.
+func (t *txn) Undo(ctx context.Context, tid storage.TID) error {
 	if err := t.usable(ctx, "undo"); err != nil {
 		return err
 	}
@@ -218,7 +218,7 @@ func (t *txn) Undo(ctx context.Context, tid raidstorage.TID) error {
 	return nil
 }
 
-// StartFinish implements raidstorage.FinishStarter: there is nothing to wait for.
+// StartFinish implements storage.FinishStarter: there is nothing to wait for.
 func (t *txn) StartFinish(ctx context.Context) (wait func(context.Context) error, err error) {
 	if _, err := t.Finish(ctx); err != nil {
 		return nil, err
@@ -226,20 +226,20 @@ func (t *txn) StartFinish(ctx context.Context) (wait func(context.Context) error
 	return func(context.Context) error { return nil }, nil
 }
 
-// Finish implements raidstorage.Txn. It does not wait, so ctx is not looked at.
-func (t *txn) Finish(context.Context) (raidstorage.TID, error) {
+// Finish implements storage.Txn. It does not wait, so ctx is not looked at.
+func (t *txn) Finish(context.Context) (storage.TID, error) {
 	switch t.state {
 	case stateOpen:
-		return 0, &raidstorage.TxnStateError{Op: "finish", State: "not voted"}
+		return 0, &storage.TxnStateError{Op: "finish", State: "not voted"}
 	case stateEnded:
-		return 0, &raidstorage.TxnStateError{Op: "finish", State: "ended"}
+		return 0, &storage.TxnStateError{Op: "finish", State: "ended"}
 	}
 	t.state = stateEnded
 	db := t.h.db
 	db.mu.Lock()
 	if db.voted != t { // only Close takes the lock away from a voted transaction
 		db.mu.Unlock()
-		return 0, raidstorage.ErrClosed
+		return 0, storage.ErrClosed
 	}
 	db.voted = nil
 	db.apply(t)
@@ -274,7 +274,7 @@ func (db *database) apply(t *txn) {
 			db.live++
 		}
 		obj.revs = append(obj.revs, rec)
-		if rec.oid <= raidstorage.MaxGivenOID {
+		if rec.oid <= storage.MaxGivenOID {
 			db.lastOID = max(db.lastOID, rec.oid)
 		}
 	}
@@ -284,7 +284,7 @@ func (db *database) apply(t *txn) {
 	db.bytes += t.bytes
 }
 
-// Abort implements raidstorage.Txn. It returns nil.
+// Abort implements storage.Txn. It returns nil.
 func (t *txn) Abort(context.Context) error {
 	if t.state == stateVoted {
 		db := t.h.db

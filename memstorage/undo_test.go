@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // TestUndoDecidesAsFileStorageDoes replays what testdata/undo.py let ZODB's
@@ -19,7 +19,7 @@ func TestUndoDecidesAsFileStorageDoes(t *testing.T) {
 		t.Fatal(err)
 	}
 	var s *Storage
-	var tids []raidstorage.TID
+	var tids []storage.TID
 	line := 0
 	for step := range strings.Lines(string(script)) {
 		line++
@@ -31,7 +31,7 @@ func TestUndoDecidesAsFileStorageDoes(t *testing.T) {
 		}
 		tid, err := tryCommit(t, s, func(txn *txn) error { return perform(t, s, txn, words, tids) })
 		outcome := "ok"
-		if _, refused := errors.AsType[*raidstorage.UndoError](err); refused {
+		if _, refused := errors.AsType[*storage.UndoError](err); refused {
 			outcome = "refused"
 		} else if err != nil {
 			t.Fatalf("line %d: %v", line, err)
@@ -40,7 +40,7 @@ func TestUndoDecidesAsFileStorageDoes(t *testing.T) {
 		}
 		state := make([]string, 3)
 		for i := range state {
-			if state[i] = current(t, s, raidstorage.OID(i+1)); state[i] == "" {
+			if state[i] = current(t, s, storage.OID(i+1)); state[i] == "" {
 				state[i] = "-"
 			}
 		}
@@ -51,7 +51,7 @@ func TestUndoDecidesAsFileStorageDoes(t *testing.T) {
 }
 
 // perform stages what the words of a script's line say.
-func perform(t *testing.T, s *Storage, txn *txn, words []string, tids []raidstorage.TID) error {
+func perform(t *testing.T, s *Storage, txn *txn, words []string, tids []storage.TID) error {
 	numbers := make([]int, len(words))
 	for i, word := range words {
 		numbers[i], _ = strconv.Atoi(word) // 0 for a word that is no number
@@ -64,8 +64,8 @@ func perform(t *testing.T, s *Storage, txn *txn, words []string, tids []raidstor
 		}
 		return nil
 	}
-	oid := raidstorage.OID(numbers[1])
-	var serial raidstorage.TID
+	oid := storage.OID(numbers[1])
+	var serial storage.TID
 	if history, err := s.History(t.Context(), oid, 1); err == nil {
 		serial = history[0].TID
 	}

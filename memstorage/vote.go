@@ -5,21 +5,21 @@ import (
 	"context"
 	"slices"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Vote implements raidstorage.Txn.
-func (t *txn) Vote(ctx context.Context) (raidstorage.Vote, error) {
+// Vote implements storage.Txn.
+func (t *txn) Vote(ctx context.Context) (storage.Vote, error) {
 	if err := t.usable(ctx, "vote"); err != nil {
 		if t.state == stateOpen {
 			t.end()
 		}
-		return raidstorage.Vote{}, err
+		return storage.Vote{}, err
 	}
 	db := t.h.db
 	if err := t.h.take(ctx, db.commit); err != nil {
 		t.end()
-		return raidstorage.Vote{}, err
+		return storage.Vote{}, err
 	}
 	last := db.last // the lock's holder needs no mu to read
 	err := t.prepare()
@@ -29,10 +29,10 @@ func (t *txn) Vote(ctx context.Context) (raidstorage.Vote, error) {
 	if err != nil {
 		<-db.commit
 		t.end()
-		return raidstorage.Vote{}, err
+		return storage.Vote{}, err
 	}
 	t.state = stateVoted
-	return raidstorage.Vote{Changed: t.changed, Last: last, TID: t.TID}, nil
+	return storage.Vote{Changed: t.changed, Last: last, TID: t.TID}, nil
 }
 
 // enter makes Close able to end t, or refuses if it was faster.
@@ -41,7 +41,7 @@ func (t *txn) enter() error {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	if t.h.closed.Load() {
-		return raidstorage.ErrClosed
+		return storage.ErrClosed
 	}
 	db.voted = t
 	return nil
@@ -52,10 +52,10 @@ func (t *txn) enter() error {
 func (t *txn) prepare() error {
 	db := t.h.db
 	if t.TID == 0 {
-		t.TID = raidstorage.NextTID(t.h.clock(), db.last)
+		t.TID = storage.NextTID(t.h.clock(), db.last)
 	}
-	if t.TID <= db.last || t.TID >= raidstorage.MaxTID {
-		return &raidstorage.TIDOrderError{TID: t.TID, Last: db.last}
+	if t.TID <= db.last || t.TID >= storage.MaxTID {
+		return &storage.TIDOrderError{TID: t.TID, Last: db.last}
 	}
 	if t.dirty {
 		return t.merge()
@@ -77,10 +77,10 @@ func (t *txn) depend(n int) error {
 		c := t.checks[0]
 		cur := t.h.db.current(c.oid)
 		if cur == nil || cur.data == nil {
-			return &raidstorage.NotFoundError{OID: c.oid}
+			return &storage.NotFoundError{OID: c.oid}
 		}
 		if cur.tid != c.serial {
-			return &raidstorage.ReadConflictError{OID: c.oid, Committed: cur.tid, Read: c.serial}
+			return &storage.ReadConflictError{OID: c.oid, Committed: cur.tid, Read: c.serial}
 		}
 	}
 	return nil
@@ -96,14 +96,14 @@ func (t *txn) admit(rec *record) error {
 	switch rec.kind {
 	case kindStore:
 		if cur != nil && cur.tid != rec.tid {
-			return &raidstorage.ConflictError{OID: rec.oid, Committed: cur.tid, Read: rec.tid}
+			return &storage.ConflictError{OID: rec.oid, Committed: cur.tid, Read: rec.tid}
 		}
 	case kindDelete:
 		if cur == nil {
-			return &raidstorage.NotFoundError{OID: rec.oid}
+			return &storage.NotFoundError{OID: rec.oid}
 		}
 		if cur.tid != rec.tid {
-			return &raidstorage.ConflictError{OID: rec.oid, Committed: cur.tid, Read: rec.tid}
+			return &storage.ConflictError{OID: rec.oid, Committed: cur.tid, Read: rec.tid}
 		}
 	case kindRestore:
 		if src := db.exact(rec.oid, rec.dataTID); src == nil || rec.data == nil || !bytes.Equal(src.data, rec.data) {
@@ -117,7 +117,7 @@ func (t *txn) admit(rec *record) error {
 // merge is the way of transactions with undos, or with oids that are not in
 // ascending order and so may come twice: the last change of an oid counts.
 func (t *txn) merge() error {
-	m := merged{records: make([]record, 0, len(t.records)), at: make(map[raidstorage.OID]int, len(t.records))}
+	m := merged{records: make([]record, 0, len(t.records)), at: make(map[storage.OID]int, len(t.records))}
 	for i := range t.records {
 		if err := t.depend(i); err != nil {
 			return err
@@ -151,7 +151,7 @@ func (t *txn) merge() error {
 // merged collects records, one for each oid.
 type merged struct {
 	records []record
-	at      map[raidstorage.OID]int
+	at      map[storage.OID]int
 }
 
 func (m *merged) put(rec record) {
@@ -165,15 +165,15 @@ func (m *merged) put(rec record) {
 
 // undo puts into m the state before transaction tid of all objects that it changed,
 // by the rules of ZODB's FileStorage, without conflict resolution.
-func (t *txn) undo(tid raidstorage.TID, m *merged) error {
+func (t *txn) undo(tid storage.TID, m *merged) error {
 	db := t.h.db
 	i, found := db.find(tid)
 	if !found {
-		return &raidstorage.UndoError{TID: tid, Reason: "no such transaction"}
+		return &storage.UndoError{TID: tid, Reason: "no such transaction"}
 	}
 	target := db.log[i]
-	if target.Status != raidstorage.StatusNormal {
-		return &raidstorage.UndoError{TID: tid, Reason: "the transaction has been packed"}
+	if target.Status != storage.StatusNormal {
+		return &storage.UndoError{TID: tid, Reason: "the transaction has been packed"}
 	}
 	for i := range target.records {
 		rec := &target.records[i]
@@ -183,7 +183,7 @@ func (t *txn) undo(tid raidstorage.TID, m *merged) error {
 			cur = &m.records[i]
 		}
 		if !unchanged(rec, cur) {
-			return &raidstorage.UndoError{TID: tid, OID: rec.oid, Reason: "a later transaction changed the object"}
+			return &storage.UndoError{TID: tid, OID: rec.oid, Reason: "a later transaction changed the object"}
 		}
 		undone := record{oid: rec.oid, tid: t.TID, kind: kindUndone}
 		if n := obj.search(tid); n > 0 { // else it is the creation that is undone
@@ -212,7 +212,7 @@ func (rec *record) repeat(earlier *record) {
 
 // current returns the last revision of oid, nil for an unknown one. Like the
 // following, it is called under the commit lock or mu.
-func (db *database) current(oid raidstorage.OID) *record {
+func (db *database) current(oid storage.OID) *record {
 	if obj := db.objects[oid]; obj != nil {
 		return obj.revs[len(obj.revs)-1]
 	}
@@ -220,7 +220,7 @@ func (db *database) current(oid raidstorage.OID) *record {
 }
 
 // exact returns the revision of oid that transaction tid wrote, nil if none.
-func (db *database) exact(oid raidstorage.OID, tid raidstorage.TID) *record {
+func (db *database) exact(oid storage.OID, tid storage.TID) *record {
 	if tid == 0 {
 		return nil
 	}
@@ -231,10 +231,10 @@ func (db *database) exact(oid raidstorage.OID, tid raidstorage.TID) *record {
 }
 
 // find returns where transaction tid is in the log, or would be.
-func (db *database) find(tid raidstorage.TID) (int, bool) { return findTxn(db.log, tid) }
+func (db *database) find(tid storage.TID) (int, bool) { return findTxn(db.log, tid) }
 
-func findTxn(log []*transaction, tid raidstorage.TID) (int, bool) {
-	return slices.BinarySearchFunc(log, tid, func(t *transaction, tid raidstorage.TID) int {
+func findTxn(log []*transaction, tid storage.TID) (int, bool) {
+	return slices.BinarySearchFunc(log, tid, func(t *transaction, tid storage.TID) int {
 		switch {
 		case t.TID < tid:
 			return -1
@@ -245,17 +245,17 @@ func findTxn(log []*transaction, tid raidstorage.TID) (int, bool) {
 	})
 }
 
-// Foretell implements [raidstorage.Foreteller].
-func (s *Storage) Foretell(voter raidstorage.Storage, plans []raidstorage.Plan, _ int64) bool {
+// Foretell implements [storage.Foreteller].
+func (s *Storage) Foretell(voter storage.Storage, plans []storage.Plan, _ int64) bool {
 	h := s.handle()
-	if voter != raidstorage.Storage(s) || h.closed.Load() {
+	if voter != storage.Storage(s) || h.closed.Load() {
 		return false
 	}
 	h.db.mu.RLock()
 	defer h.db.mu.RUnlock()
 	for _, p := range plans {
 		cur := h.db.current(p.OID)
-		if cur == nil && !p.Check && raidstorage.CheckStoredOID(p.OID, p.Serial) == nil {
+		if cur == nil && !p.Check && storage.CheckStoredOID(p.OID, p.Serial) == nil {
 			continue
 		}
 		if cur == nil || cur.tid != p.Serial || cur.data == nil {
@@ -265,7 +265,7 @@ func (s *Storage) Foretell(voter raidstorage.Storage, plans []raidstorage.Plan, 
 	return true
 }
 
-// Packs implements [raidstorage.Foreteller].
+// Packs implements [storage.Foreteller].
 func (s *Storage) Packs() uint64 {
 	db := s.handle().db
 	db.mu.RLock()

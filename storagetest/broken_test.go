@@ -9,65 +9,65 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
 // fullTxn is a transaction of memstorage.
 type fullTxn interface {
-	raidstorage.UndoTxn
-	raidstorage.BlobTxn
-	raidstorage.FinishStarter
+	storage.UndoTxn
+	storage.BlobTxn
+	storage.FinishStarter
 }
 
 // broken is a memory storage with one method replaced; nil fields are whole.
 type broken struct {
 	*memstorage.Storage
-	load     func(s *broken, ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error)
-	newOIDs  func(s *broken, ctx context.Context, n int) ([]raidstorage.OID, error)
-	iterate  func(s *broken, ctx context.Context, from, through raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error]
-	begin    func(meta raidstorage.Meta) raidstorage.Meta
+	load     func(s *broken, ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error)
+	newOIDs  func(s *broken, ctx context.Context, n int) ([]storage.OID, error)
+	iterate  func(s *broken, ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error]
+	begin    func(meta storage.Meta) storage.Meta
 	txn      func(s *broken, txn *brokenTxn)
 	close    func(s *broken) error
-	truncate func(s *broken, ctx context.Context, tid, last raidstorage.TID) error
-	undoLog  func(s *broken, ctx context.Context, skip, limit int, match func(raidstorage.TxnInfo) bool) ([]raidstorage.TxnInfo, error)
-	pack     func(s *broken, ctx context.Context, opts raidstorage.PackOptions) error
+	truncate func(s *broken, ctx context.Context, tid, last storage.TID) error
+	undoLog  func(s *broken, ctx context.Context, skip, limit int, match func(storage.TxnInfo) bool) ([]storage.TxnInfo, error)
+	pack     func(s *broken, ctx context.Context, opts storage.PackOptions) error
 	blob     func(io.ReadCloser) io.ReadCloser
-	notify   func(raidstorage.Invalidation) raidstorage.Invalidation
+	notify   func(storage.Invalidation) storage.Invalidation
 	lacks    reflect.Type
-	foretell func(voter raidstorage.Storage) bool
+	foretell func(voter storage.Storage) bool
 
 	mu     sync.Mutex // guards the fields below, which some mutations use
-	early  map[raidstorage.OID][]byte
-	lastID raidstorage.OID
+	early  map[storage.OID][]byte
+	lastID storage.OID
 	buffer []byte
 }
 
 func (b *broken) Supports(capability reflect.Type) bool { return capability != b.lacks }
 
-func (b *broken) Foretell(voter raidstorage.Storage, plans []raidstorage.Plan, size int64) bool {
+func (b *broken) Foretell(voter storage.Storage, plans []storage.Plan, size int64) bool {
 	if b.foretell != nil {
 		return b.foretell(voter)
 	}
-	return voter == raidstorage.Storage(b) && b.Storage.Foretell(b.Storage, plans, size)
+	return voter == storage.Storage(b) && b.Storage.Foretell(b.Storage, plans, size)
 }
 
-func (b *broken) LoadBefore(ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
+func (b *broken) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
 	if b.load != nil {
 		return b.load(b, ctx, oid, before)
 	}
 	return b.Storage.LoadBefore(ctx, oid, before)
 }
 
-func (b *broken) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error) {
+func (b *broken) NewOIDs(ctx context.Context, n int) ([]storage.OID, error) {
 	if b.newOIDs != nil {
 		return b.newOIDs(b, ctx, n)
 	}
 	return b.Storage.NewOIDs(ctx, n)
 }
 
-func (b *broken) Iterate(ctx context.Context, from, through raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
+func (b *broken) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
 	if b.iterate != nil {
 		return b.iterate(b, ctx, from, through)
 	}
@@ -81,28 +81,28 @@ func (b *broken) Close() error {
 	return b.Storage.Close()
 }
 
-func (b *broken) TruncateAfter(ctx context.Context, tid, last raidstorage.TID) error {
+func (b *broken) TruncateAfter(ctx context.Context, tid, last storage.TID) error {
 	if b.truncate != nil {
 		return b.truncate(b, ctx, tid, last)
 	}
 	return b.Storage.TruncateAfter(ctx, tid, last)
 }
 
-func (b *broken) UndoLog(ctx context.Context, skip, limit int, match func(raidstorage.TxnInfo) bool) ([]raidstorage.TxnInfo, error) {
+func (b *broken) UndoLog(ctx context.Context, skip, limit int, match func(storage.TxnInfo) bool) ([]storage.TxnInfo, error) {
 	if b.undoLog != nil {
 		return b.undoLog(b, ctx, skip, limit, match)
 	}
 	return b.Storage.UndoLog(ctx, skip, limit, match)
 }
 
-func (b *broken) Pack(ctx context.Context, opts raidstorage.PackOptions) error {
+func (b *broken) Pack(ctx context.Context, opts storage.PackOptions) error {
 	if b.pack != nil {
 		return b.pack(b, ctx, opts)
 	}
 	return b.Storage.Pack(ctx, opts)
 }
 
-func (b *broken) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) (io.ReadCloser, error) {
+func (b *broken) OpenBlob(ctx context.Context, oid storage.OID, serial storage.TID) (io.ReadCloser, error) {
 	blob, err := b.Storage.OpenBlob(ctx, oid, serial)
 	if err == nil && b.blob != nil {
 		blob = b.blob(blob)
@@ -110,8 +110,8 @@ func (b *broken) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raids
 	return blob, err
 }
 
-func (b *broken) Subscribe(notify func(raidstorage.Invalidation)) func() {
-	return b.Storage.Subscribe(func(inv raidstorage.Invalidation) {
+func (b *broken) Subscribe(notify func(storage.Invalidation)) func() {
+	return b.Storage.Subscribe(func(inv storage.Invalidation) {
 		if b.notify != nil {
 			inv = b.notify(inv)
 		}
@@ -119,7 +119,7 @@ func (b *broken) Subscribe(notify func(raidstorage.Invalidation)) func() {
 	})
 }
 
-func (b *broken) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
+func (b *broken) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, error) {
 	if b.begin != nil {
 		meta = b.begin(meta)
 	}
@@ -137,39 +137,39 @@ func (b *broken) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.
 // brokenTxn is a transaction with methods replaced.
 type brokenTxn struct {
 	fullTxn
-	meta    raidstorage.Meta
-	voted   raidstorage.Vote
-	store   func(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID, data []byte) error
-	check   func(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) error
-	restore func(ctx context.Context, rec raidstorage.Record) error
-	vote    func(ctx context.Context) (raidstorage.Vote, error)
-	finish  func(ctx context.Context) (raidstorage.TID, error)
+	meta    storage.Meta
+	voted   storage.Vote
+	store   func(ctx context.Context, oid storage.OID, serial storage.TID, data []byte) error
+	check   func(ctx context.Context, oid storage.OID, serial storage.TID) error
+	restore func(ctx context.Context, rec storage.Record) error
+	vote    func(ctx context.Context) (storage.Vote, error)
+	finish  func(ctx context.Context) (storage.TID, error)
 	start   func(ctx context.Context) (func(context.Context) error, error)
 	abort   func(ctx context.Context) error
 }
 
-func (t *brokenTxn) Store(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID, data []byte) error {
+func (t *brokenTxn) Store(ctx context.Context, oid storage.OID, serial storage.TID, data []byte) error {
 	if t.store != nil {
 		return t.store(ctx, oid, serial, data)
 	}
 	return t.fullTxn.Store(ctx, oid, serial, data)
 }
 
-func (t *brokenTxn) CheckCurrent(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) error {
+func (t *brokenTxn) CheckCurrent(ctx context.Context, oid storage.OID, serial storage.TID) error {
 	if t.check != nil {
 		return t.check(ctx, oid, serial)
 	}
 	return t.fullTxn.CheckCurrent(ctx, oid, serial)
 }
 
-func (t *brokenTxn) Restore(ctx context.Context, rec raidstorage.Record) error {
+func (t *brokenTxn) Restore(ctx context.Context, rec storage.Record) error {
 	if t.restore != nil {
 		return t.restore(ctx, rec)
 	}
 	return t.fullTxn.Restore(ctx, rec)
 }
 
-func (t *brokenTxn) Vote(ctx context.Context) (raidstorage.Vote, error) {
+func (t *brokenTxn) Vote(ctx context.Context) (storage.Vote, error) {
 	vote := t.fullTxn.Vote
 	if t.vote != nil {
 		vote = t.vote
@@ -179,7 +179,7 @@ func (t *brokenTxn) Vote(ctx context.Context) (raidstorage.Vote, error) {
 	return t.voted, err
 }
 
-func (t *brokenTxn) Finish(ctx context.Context) (raidstorage.TID, error) {
+func (t *brokenTxn) Finish(ctx context.Context) (storage.TID, error) {
 	if t.finish != nil {
 		return t.finish(ctx)
 	}
@@ -206,19 +206,19 @@ func brokenFixture(defect func() *broken, timeout time.Duration) storagetest.Fix
 	wrap := func(s *memstorage.Storage) *broken {
 		b := defect()
 		b.Storage = s
-		b.early = map[raidstorage.OID][]byte{}
+		b.early = map[storage.OID][]byte{}
 		return b
 	}
-	another := func(s raidstorage.Storage) *broken { return wrap(s.(*broken).Another("again")) }
+	another := func(s storage.Storage) *broken { return wrap(s.(*broken).Another("again")) }
 	return storagetest.Fixture{
-		Open: func(testing.TB) raidstorage.Storage { return wrap(memstorage.New("broken")) },
-		Reopen: func(t testing.TB, s raidstorage.Storage) raidstorage.Storage {
+		Open: func(testing.TB) storage.Storage { return wrap(memstorage.New("broken")) },
+		Reopen: func(t testing.TB, s storage.Storage) storage.Storage {
 			if err := s.Close(); err != nil {
 				t.Errorf("close: %v", err)
 			}
 			return another(s)
 		},
-		Second:       func(_ testing.TB, s raidstorage.Storage) raidstorage.Storage { return another(s) },
+		Second:       func(_ testing.TB, s storage.Storage) storage.Storage { return another(s) },
 		Capabilities: storagetest.All,
 		Timeout:      timeout,
 	}

@@ -5,13 +5,13 @@ import (
 	"reflect"
 	"strings"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Capability is a set of the optional interfaces of package raidstorage.
+// Capability is a set of the optional interfaces of package storage.
 type Capability uint
 
-// The optional interfaces, named as in package raidstorage.
+// The optional interfaces, named as in package storage.
 const (
 	Undoer Capability = 1 << iota
 	Historian
@@ -50,10 +50,10 @@ func (c Capability) String() string {
 // CapabilitiesOf returns the optional interfaces that s currently supports. Use
 // it to test a wrapper that must offer the same interfaces as the storage it
 // wraps.
-func CapabilitiesOf(s raidstorage.Storage) Capability {
+func CapabilitiesOf(s storage.Storage) Capability {
 	var c Capability
 	for _, i := range interfaces() {
-		if raidstorage.Supports(s, i.typ) {
+		if storage.Supports(s, i.typ) {
 			c |= i.capability
 		}
 	}
@@ -67,18 +67,18 @@ type optional struct {
 
 func interfaces() []optional {
 	return []optional{
-		{Undoer, reflect.TypeFor[raidstorage.Undoer]()},
-		{Historian, reflect.TypeFor[raidstorage.Historian]()},
-		{Packer, reflect.TypeFor[raidstorage.Packer]()},
-		{BlobLoader, reflect.TypeFor[raidstorage.BlobLoader]()},
-		{Notifier, reflect.TypeFor[raidstorage.Notifier]()},
-		{Truncater, reflect.TypeFor[raidstorage.Truncater]()},
-		{Sizer, reflect.TypeFor[raidstorage.Sizer]()},
-		{RecordIterator, reflect.TypeFor[raidstorage.RecordIterator]()},
-		{GarbageFinder, reflect.TypeFor[raidstorage.GarbageFinder]()},
-		{StagedPacker, reflect.TypeFor[raidstorage.StagedPacker]()},
-		{PackEstimator, reflect.TypeFor[raidstorage.PackEstimator]()},
-		{KeptFinder, reflect.TypeFor[raidstorage.KeptFinder]()},
+		{Undoer, reflect.TypeFor[storage.Undoer]()},
+		{Historian, reflect.TypeFor[storage.Historian]()},
+		{Packer, reflect.TypeFor[storage.Packer]()},
+		{BlobLoader, reflect.TypeFor[storage.BlobLoader]()},
+		{Notifier, reflect.TypeFor[storage.Notifier]()},
+		{Truncater, reflect.TypeFor[storage.Truncater]()},
+		{Sizer, reflect.TypeFor[storage.Sizer]()},
+		{RecordIterator, reflect.TypeFor[storage.RecordIterator]()},
+		{GarbageFinder, reflect.TypeFor[storage.GarbageFinder]()},
+		{StagedPacker, reflect.TypeFor[storage.StagedPacker]()},
+		{PackEstimator, reflect.TypeFor[storage.PackEstimator]()},
+		{KeptFinder, reflect.TypeFor[storage.KeptFinder]()},
 	}
 }
 
@@ -90,13 +90,13 @@ func capabilityRules() []rule {
 			}
 		}},
 		rule{name: "transactions support undo and blobs exactly if the storage does", run: func(e *env) {
-			txn := e.begin(raidstorage.Meta{})
+			txn := e.begin(storage.Meta{})
 			// They may have the methods: what a mirror can do is known when it is asked.
-			err := raidstorage.Undo(e.ctx, txn, testTID(1))
+			err := storage.Undo(e.ctx, txn, testTID(1))
 			if got := !errors.Is(err, errors.ErrUnsupported); got != e.f.Capabilities.Has(Undoer) {
 				e.Errorf("Undo returns %v, the storage is declared an Undoer: %v", err, !got)
 			}
-			err = raidstorage.StoreBlob(e.ctx, txn, 1, 0, []byte(blobRecord), strings.NewReader("blob"))
+			err = storage.StoreBlob(e.ctx, txn, 1, 0, []byte(blobRecord), strings.NewReader("blob"))
 			if got := !errors.Is(err, errors.ErrUnsupported); got != e.f.Capabilities.Has(BlobLoader) {
 				e.Errorf("StoreBlob returns %v, the storage is declared a BlobLoader: %v", err, !got)
 			}

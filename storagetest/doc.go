@@ -1,11 +1,11 @@
 // Package storagetest provides a conformance suite and fault injection for
-// implementations of [raidstorage.Storage].
+// implementations of [storage.Storage].
 //
 // [Run] tests a backend, wrapper or mirror against the storage contract:
 //
 //	func TestConformance(t *testing.T) {
 //		storagetest.Run(t, storagetest.Fixture{
-//			Open:         func(t testing.TB) raidstorage.Storage { return mystore.New(t.TempDir()) },
+//			Open:         func(t testing.TB) storage.Storage { return mystore.New(t.TempDir()) },
 //			Capabilities: storagetest.Undoer | storagetest.Historian,
 //		})
 //	}

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // ErrInjected matches every error that a [FaultyStorage] injects, unless
@@ -204,11 +204,11 @@ func (i *activeFault) hit(call Call) bool {
 type CallRecord struct {
 	N     int // sequence number from 0, not counting CallNotify, CallCheck and CallRoom
 	Call  Call
-	OID   raidstorage.OID // the call's oid, or 0 if it has none
-	TID   raidstorage.TID // the tid argument (serial, before, from, ...), or the tid that finish returned
-	Fault string          // the fault that hit the call, if any
-	Done  bool            // whether the call has returned
-	Err   error           // the error that the call returned
+	OID   storage.OID // the call's oid, or 0 if it has none
+	TID   storage.TID // the tid argument (serial, before, from, ...), or the tid that finish returned
+	Fault string      // the fault that hit the call, if any
+	Done  bool        // whether the call has returned
+	Err   error       // the error that the call returned
 }
 
 // String formats the record as one line.

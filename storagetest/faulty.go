@@ -2,13 +2,14 @@ package storagetest
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"reflect"
 	"slices"
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // maxCalls bounds what Calls remembers: the older half is forgotten beyond it.
@@ -20,8 +21,13 @@ const maxCalls = 1 << 16
 // for concurrent use. It blocks only on channels and timers, so it works in a
 // testing/synctest bubble.
 type FaultyStorage struct {
-	inner raidstorage.Storage
+	inner storage.Storage
+	*injector
+}
 
+// injector holds the faults and the history of a [FaultyStorage]. All storages that a test [Mirror]
+// opens for one backend share it.
+type injector struct {
 	mu       sync.Mutex // guards the fields below; never held across a call of inner, a hook or a wait
 	faults   []*activeFault
 	fired    int
@@ -35,20 +41,38 @@ type FaultyStorage struct {
 	open     map[*faultyTxn]struct{}
 }
 
-var _ raidstorage.Wrapper = (*FaultyStorage)(nil)
+var _ storage.Wrapper = (*FaultyStorage)(nil)
 
 // Faulty returns a [FaultyStorage] that wraps s and has no faults yet. Closing
 // it closes s.
-func Faulty(s raidstorage.Storage) *FaultyStorage {
-	f := &FaultyStorage{
-		inner:   s,
+func Faulty(s storage.Storage) *FaultyStorage {
+	f := &FaultyStorage{inner: s, injector: &injector{
 		entered: map[Call]int{},
 		changed: make(chan struct{}),
 		release: make(chan struct{}),
 		open:    map[*faultyTxn]struct{}{},
-	}
+	}}
 	f.cut, f.cutOff = context.WithCancelCause(context.Background())
 	return f
+}
+
+// reopen wraps s, another handle on the same data, with the faults of f. It fails while f is cut
+// off.
+func (f *FaultyStorage) reopen(s storage.Storage) (storage.Storage, error) {
+	f.mu.Lock()
+	err := context.Cause(f.cut)
+	f.mu.Unlock()
+	if err != nil {
+		return nil, errors.Join(err, s.Close())
+	}
+	return &FaultyStorage{inner: s, injector: f.injector}, nil
+}
+
+// heal ends all faults, including their lasting effects.
+func (f *FaultyStorage) heal() {
+	f.Clear()
+	f.Release()
+	f.Reconnect()
 }
 
 // Inject adds faults. Each call is hit by the first fault that selects it.
@@ -162,7 +186,7 @@ func (f *FaultyStorage) Reconnect() {
 
 // Supports reports whether the wrapped storage has the optional interface.
 func (f *FaultyStorage) Supports(capability reflect.Type) bool {
-	return raidstorage.Supports(f.inner, capability)
+	return storage.Supports(f.inner, capability)
 }
 
 // call is one call under way.
@@ -177,7 +201,7 @@ type call struct {
 
 // enter counts a call and chooses its fault. cut is the connection of the call's
 // transaction, nil for the storage's present one.
-func (f *FaultyStorage) enter(what Call, oid raidstorage.OID, tid raidstorage.TID, cut context.Context) *call {
+func (f *FaultyStorage) enter(what Call, oid storage.OID, tid storage.TID, cut context.Context) *call {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if cut == nil {
@@ -213,7 +237,7 @@ func (f *FaultyStorage) broadcastLocked() {
 }
 
 // leave records the end of the call.
-func (c *call) leave(tid raidstorage.TID, err error) {
+func (c *call) leave(tid storage.TID, err error) {
 	c.f.mu.Lock()
 	defer c.f.mu.Unlock()
 	if tid != 0 {

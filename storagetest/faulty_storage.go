@@ -7,30 +7,30 @@ import (
 	"iter"
 	"slices"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Name returns the wrapped storage's name.
 func (f *FaultyStorage) Name() string { return f.inner.Name() }
 
 // LoadBefore calls the wrapped storage, subject to faults for [CallLoad].
-func (f *FaultyStorage) LoadBefore(ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
-	return do(ctx, f.enter(CallLoad, oid, before, nil), func(ctx context.Context) (raidstorage.Revision, error) {
+func (f *FaultyStorage) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
+	return do(ctx, f.enter(CallLoad, oid, before, nil), func(ctx context.Context) (storage.Revision, error) {
 		return f.inner.LoadBefore(ctx, oid, before)
-	}, func(rev raidstorage.Revision) raidstorage.Revision {
+	}, func(rev storage.Revision) storage.Revision {
 		rev.Data = flip(rev.Data)
 		return rev
 	})
 }
 
 // LastTID calls the wrapped storage, subject to faults for [CallLastTID].
-func (f *FaultyStorage) LastTID(ctx context.Context) (raidstorage.TID, error) {
+func (f *FaultyStorage) LastTID(ctx context.Context) (storage.TID, error) {
 	return do(ctx, f.enter(CallLastTID, 0, 0, nil), f.inner.LastTID, nextTID)
 }
 
 // NewOIDs calls the wrapped storage, subject to faults for [CallNewOIDs].
-func (f *FaultyStorage) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error) {
-	return do(ctx, f.enter(CallNewOIDs, 0, 0, nil), func(ctx context.Context) ([]raidstorage.OID, error) {
+func (f *FaultyStorage) NewOIDs(ctx context.Context, n int) ([]storage.OID, error) {
+	return do(ctx, f.enter(CallNewOIDs, 0, 0, nil), func(ctx context.Context) ([]storage.OID, error) {
 		return f.inner.NewOIDs(ctx, n)
 	}, nil)
 }
@@ -38,13 +38,13 @@ func (f *FaultyStorage) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, 
 // Iterate calls the wrapped storage, subject to faults for [CallIterate] and,
 // before each transaction, [CallNext]. A CallNext fault ends the iteration
 // unless it only corrupts or delays.
-func (f *FaultyStorage) Iterate(ctx context.Context, from, through raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
-	return func(yield func(*raidstorage.Transaction, error) bool) {
+func (f *FaultyStorage) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
+	return func(yield func(*storage.Transaction, error) bool) {
 		c := f.enter(CallIterate, 0, from, nil)
-		sequence(ctx, c, func(ctx context.Context) iter.Seq2[*raidstorage.Transaction, error] {
+		sequence(ctx, c, func(ctx context.Context) iter.Seq2[*storage.Transaction, error] {
 			return f.inner.Iterate(ctx, from, through)
-		}, step[*raidstorage.Transaction]{
-			id:      func(t *raidstorage.Transaction) (raidstorage.OID, raidstorage.TID) { return 0, t.TID },
+		}, step[*storage.Transaction]{
+			id:      func(t *storage.Transaction) (storage.OID, storage.TID) { return 0, t.TID },
 			corrupt: corruptTransaction,
 		}, yield)
 	}
@@ -52,17 +52,17 @@ func (f *FaultyStorage) Iterate(ctx context.Context, from, through raidstorage.T
 
 // CurrentRecords calls the wrapped storage, subject to faults for
 // [CallCurrentRecords] and, before each record, [CallNext].
-func (f *FaultyStorage) CurrentRecords(ctx context.Context, from raidstorage.OID) iter.Seq2[raidstorage.Record, error] {
-	return func(yield func(raidstorage.Record, error) bool) {
+func (f *FaultyStorage) CurrentRecords(ctx context.Context, from storage.OID) iter.Seq2[storage.Record, error] {
+	return func(yield func(storage.Record, error) bool) {
 		c := f.enter(CallCurrentRecords, from, 0, nil)
-		sequence(ctx, c, func(ctx context.Context) iter.Seq2[raidstorage.Record, error] {
-			inner, err := raidstorage.Can[raidstorage.RecordIterator](f.inner)
+		sequence(ctx, c, func(ctx context.Context) iter.Seq2[storage.Record, error] {
+			inner, err := storage.Can[storage.RecordIterator](f.inner)
 			if err != nil {
-				return func(yield func(raidstorage.Record, error) bool) { yield(raidstorage.Record{}, err) }
+				return func(yield func(storage.Record, error) bool) { yield(storage.Record{}, err) }
 			}
 			return inner.CurrentRecords(ctx, from)
-		}, step[raidstorage.Record]{
-			id:      func(r raidstorage.Record) (raidstorage.OID, raidstorage.TID) { return r.OID, r.TID },
+		}, step[storage.Record]{
+			id:      func(r storage.Record) (storage.OID, storage.TID) { return r.OID, r.TID },
 			corrupt: corruptRecord,
 		}, yield)
 	}
@@ -70,7 +70,7 @@ func (f *FaultyStorage) CurrentRecords(ctx context.Context, from raidstorage.OID
 
 // step is what sequence must know about what it yields.
 type step[T any] struct {
-	id      func(T) (raidstorage.OID, raidstorage.TID)
+	id      func(T) (storage.OID, storage.TID)
 	corrupt func(T) T
 }
 
@@ -129,22 +129,22 @@ func (f *FaultyStorage) Close() error {
 }
 
 // UndoLog calls the wrapped storage, subject to faults for [CallUndoLog].
-func (f *FaultyStorage) UndoLog(ctx context.Context, skip, limit int, match func(raidstorage.TxnInfo) bool) ([]raidstorage.TxnInfo, error) {
-	return doOptional(ctx, f, f.enter(CallUndoLog, 0, 0, nil), func(ctx context.Context, u raidstorage.Undoer) ([]raidstorage.TxnInfo, error) {
+func (f *FaultyStorage) UndoLog(ctx context.Context, skip, limit int, match func(storage.TxnInfo) bool) ([]storage.TxnInfo, error) {
+	return doOptional(ctx, f, f.enter(CallUndoLog, 0, 0, nil), func(ctx context.Context, u storage.Undoer) ([]storage.TxnInfo, error) {
 		return u.UndoLog(ctx, skip, limit, match)
 	})
 }
 
 // History calls the wrapped storage, subject to faults for [CallHistory].
-func (f *FaultyStorage) History(ctx context.Context, oid raidstorage.OID, limit int) ([]raidstorage.TxnInfo, error) {
-	return doOptional(ctx, f, f.enter(CallHistory, oid, 0, nil), func(ctx context.Context, h raidstorage.Historian) ([]raidstorage.TxnInfo, error) {
+func (f *FaultyStorage) History(ctx context.Context, oid storage.OID, limit int) ([]storage.TxnInfo, error) {
+	return doOptional(ctx, f, f.enter(CallHistory, oid, 0, nil), func(ctx context.Context, h storage.Historian) ([]storage.TxnInfo, error) {
 		return h.History(ctx, oid, limit)
 	})
 }
 
 // Pack calls the wrapped storage, subject to faults for [CallPack].
-func (f *FaultyStorage) Pack(ctx context.Context, opts raidstorage.PackOptions) error {
-	_, err := doOptional(ctx, f, f.enter(CallPack, 0, opts.Through, nil), func(ctx context.Context, p raidstorage.Packer) (struct{}, error) {
+func (f *FaultyStorage) Pack(ctx context.Context, opts storage.PackOptions) error {
+	_, err := doOptional(ctx, f, f.enter(CallPack, 0, opts.Through, nil), func(ctx context.Context, p storage.Packer) (struct{}, error) {
 		return struct{}{}, p.Pack(ctx, opts)
 	})
 	return err
@@ -152,15 +152,15 @@ func (f *FaultyStorage) Pack(ctx context.Context, opts raidstorage.PackOptions) 
 
 // FindGarbage calls the wrapped storage, subject to faults for
 // [CallFindGarbage].
-func (f *FaultyStorage) FindGarbage(ctx context.Context, through raidstorage.TID, decide func(context.Context) error) ([]raidstorage.OID, error) {
-	return doOptional(ctx, f, f.enter(CallFindGarbage, 0, through, nil), func(ctx context.Context, g raidstorage.GarbageFinder) ([]raidstorage.OID, error) {
+func (f *FaultyStorage) FindGarbage(ctx context.Context, through storage.TID, decide func(context.Context) error) ([]storage.OID, error) {
+	return doOptional(ctx, f, f.enter(CallFindGarbage, 0, through, nil), func(ctx context.Context, g storage.GarbageFinder) ([]storage.OID, error) {
 		return g.FindGarbage(ctx, through, decide)
 	})
 }
 
 // FindKept calls the wrapped storage, subject to faults for [CallFindGarbage].
-func (f *FaultyStorage) FindKept(ctx context.Context, through raidstorage.TID, decide func(context.Context) error) (garbage, kept []raidstorage.OID, err error) {
-	found, err := doOptional(ctx, f, f.enter(CallFindGarbage, 0, through, nil), func(ctx context.Context, k raidstorage.KeptFinder) (found [2][]raidstorage.OID, err error) {
+func (f *FaultyStorage) FindKept(ctx context.Context, through storage.TID, decide func(context.Context) error) (garbage, kept []storage.OID, err error) {
+	found, err := doOptional(ctx, f, f.enter(CallFindGarbage, 0, through, nil), func(ctx context.Context, k storage.KeptFinder) (found [2][]storage.OID, err error) {
 		found[0], found[1], err = k.FindKept(ctx, through, decide)
 		return found, err
 	})
@@ -169,16 +169,16 @@ func (f *FaultyStorage) FindKept(ctx context.Context, through raidstorage.TID, d
 
 // EstimatePack calls the wrapped storage, subject to faults for
 // [CallEstimatePack].
-func (f *FaultyStorage) EstimatePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.PackEstimate, error) {
-	return doOptional(ctx, f, f.enter(CallEstimatePack, 0, opts.Through, nil), func(ctx context.Context, p raidstorage.PackEstimator) (raidstorage.PackEstimate, error) {
+func (f *FaultyStorage) EstimatePack(ctx context.Context, opts storage.PackOptions) (storage.PackEstimate, error) {
+	return doOptional(ctx, f, f.enter(CallEstimatePack, 0, opts.Through, nil), func(ctx context.Context, p storage.PackEstimator) (storage.PackEstimate, error) {
 		return p.EstimatePack(ctx, opts)
 	})
 }
 
 // TruncateAfter calls the wrapped storage, subject to faults for
 // [CallTruncate].
-func (f *FaultyStorage) TruncateAfter(ctx context.Context, tid, last raidstorage.TID) error {
-	_, err := doOptional(ctx, f, f.enter(CallTruncate, 0, tid, nil), func(ctx context.Context, t raidstorage.Truncater) (struct{}, error) {
+func (f *FaultyStorage) TruncateAfter(ctx context.Context, tid, last storage.TID) error {
+	_, err := doOptional(ctx, f, f.enter(CallTruncate, 0, tid, nil), func(ctx context.Context, t storage.Truncater) (struct{}, error) {
 		return struct{}{}, t.TruncateAfter(ctx, tid, last)
 	})
 	return err
@@ -186,7 +186,7 @@ func (f *FaultyStorage) TruncateAfter(ctx context.Context, tid, last raidstorage
 
 // Size calls the wrapped storage, subject to faults for [CallSize].
 func (f *FaultyStorage) Size(ctx context.Context) (objects, bytes int64, err error) {
-	size, err := doOptional(ctx, f, f.enter(CallSize, 0, 0, nil), func(ctx context.Context, s raidstorage.Sizer) ([2]int64, error) {
+	size, err := doOptional(ctx, f, f.enter(CallSize, 0, 0, nil), func(ctx context.Context, s storage.Sizer) ([2]int64, error) {
 		objects, bytes, err := s.Size(ctx)
 		return [2]int64{objects, bytes}, err
 	})
@@ -194,15 +194,15 @@ func (f *FaultyStorage) Size(ctx context.Context) (objects, bytes int64, err err
 }
 
 // Room calls the wrapped storage, subject to faults for [CallRoom].
-func (f *FaultyStorage) Room(ctx context.Context, countBlobs bool) (raidstorage.Room, error) {
-	return doOptional(ctx, f, f.enter(CallRoom, 0, 0, nil), func(ctx context.Context, t raidstorage.RoomTeller) (raidstorage.Room, error) {
+func (f *FaultyStorage) Room(ctx context.Context, countBlobs bool) (storage.Room, error) {
+	return doOptional(ctx, f, f.enter(CallRoom, 0, 0, nil), func(ctx context.Context, t storage.RoomTeller) (storage.Room, error) {
 		return t.Room(ctx, countBlobs)
 	})
 }
 
 // RefersTo delegates to the wrapped storage.
-func (f *FaultyStorage) RefersTo(data []byte) ([]raidstorage.OID, error) {
-	r, err := raidstorage.Can[raidstorage.Referrer](f.inner)
+func (f *FaultyStorage) RefersTo(data []byte) ([]storage.OID, error) {
+	r, err := storage.Can[storage.Referrer](f.inner)
 	if err != nil {
 		return nil, err
 	}
@@ -210,9 +210,9 @@ func (f *FaultyStorage) RefersTo(data []byte) ([]raidstorage.OID, error) {
 }
 
 // CheckRecord delegates to the wrapped storage. If that is not a
-// [raidstorage.Mender], CheckRecord reports that it cannot check the record.
+// [storage.Mender], CheckRecord reports that it cannot check the record.
 func (f *FaultyStorage) CheckRecord(data []byte) (bool, error) {
-	m, err := raidstorage.Can[raidstorage.Mender](f.inner)
+	m, err := storage.Can[storage.Mender](f.inner)
 	if err != nil {
 		return false, nil
 	}
@@ -220,25 +220,25 @@ func (f *FaultyStorage) CheckRecord(data []byte) (bool, error) {
 }
 
 // MendRecord calls the wrapped storage, subject to faults for [CallMend].
-func (f *FaultyStorage) MendRecord(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID, damaged, good []byte) (string, error) {
-	return doOptional(ctx, f, f.enter(CallMend, oid, tid, nil), func(ctx context.Context, m raidstorage.Mender) (string, error) {
+func (f *FaultyStorage) MendRecord(ctx context.Context, oid storage.OID, tid storage.TID, damaged, good []byte) (string, error) {
+	return doOptional(ctx, f, f.enter(CallMend, oid, tid, nil), func(ctx context.Context, m storage.Mender) (string, error) {
 		return m.MendRecord(ctx, oid, tid, damaged, good)
 	})
 }
 
 // Prove delegates checksum verification to the wrapped storage. If that is not
-// a [raidstorage.Prover], Prove reports that there is no checksum.
-func (f *FaultyStorage) Prove(ctx context.Context, tid raidstorage.TID, with *raidstorage.Record) (raidstorage.Proof, error) {
-	p, err := raidstorage.Can[raidstorage.Prover](f.inner)
+// a [storage.Prover], Prove reports that there is no checksum.
+func (f *FaultyStorage) Prove(ctx context.Context, tid storage.TID, with *storage.Record) (storage.Proof, error) {
+	p, err := storage.Can[storage.Prover](f.inner)
 	if err != nil {
-		return raidstorage.ProofNone, nil
+		return storage.ProofNone, nil
 	}
 	return p.Prove(ctx, tid, with)
 }
 
 // BlobStamp delegates to the wrapped storage.
-func (f *FaultyStorage) BlobStamp(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID) (string, error) {
-	m, err := raidstorage.Can[raidstorage.Mender](f.inner)
+func (f *FaultyStorage) BlobStamp(ctx context.Context, oid storage.OID, tid storage.TID) (string, error) {
+	m, err := storage.Can[storage.Mender](f.inner)
 	if err != nil {
 		return "", err
 	}
@@ -246,8 +246,8 @@ func (f *FaultyStorage) BlobStamp(ctx context.Context, oid raidstorage.OID, tid 
 }
 
 // StageBlob calls the wrapped storage, subject to faults for [CallStageBlob].
-func (f *FaultyStorage) StageBlob(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID, good raidstorage.BlobSum, blob io.Reader) (raidstorage.BlobMend, error) {
-	staged, err := doOptional(ctx, f, f.enter(CallStageBlob, oid, tid, nil), func(ctx context.Context, m raidstorage.Mender) (raidstorage.BlobMend, error) {
+func (f *FaultyStorage) StageBlob(ctx context.Context, oid storage.OID, tid storage.TID, good storage.BlobSum, blob io.Reader) (storage.BlobMend, error) {
+	staged, err := doOptional(ctx, f, f.enter(CallStageBlob, oid, tid, nil), func(ctx context.Context, m storage.Mender) (storage.BlobMend, error) {
 		return m.StageBlob(ctx, oid, tid, good, blob)
 	})
 	if err != nil {
@@ -258,13 +258,13 @@ func (f *FaultyStorage) StageBlob(ctx context.Context, oid raidstorage.OID, tid 
 
 // faultyRepair makes Place a CallMend.
 type faultyRepair struct {
-	raidstorage.BlobMend
+	storage.BlobMend
 	f   *FaultyStorage
-	oid raidstorage.OID
-	tid raidstorage.TID
+	oid storage.OID
+	tid storage.TID
 }
 
-// Place implements raidstorage.BlobMend.
+// Place implements storage.BlobMend.
 func (m faultyRepair) Place(ctx context.Context, damaged string) (string, error) {
 	return do(ctx, m.f.enter(CallMend, m.oid, m.tid, nil), func(ctx context.Context) (string, error) {
 		return m.BlobMend.Place(ctx, damaged)
@@ -272,8 +272,8 @@ func (m faultyRepair) Place(ctx context.Context, damaged string) (string, error)
 }
 
 // TakeBlobs calls the wrapped storage, subject to faults for [CallTakeBlobs].
-func (f *FaultyStorage) TakeBlobs(ctx context.Context, blobs []raidstorage.NewBlob) ([]raidstorage.TakenBlob, error) {
-	return doOptional(ctx, f, f.enter(CallTakeBlobs, 0, 0, nil), func(ctx context.Context, t raidstorage.BlobTaker) ([]raidstorage.TakenBlob, error) {
+func (f *FaultyStorage) TakeBlobs(ctx context.Context, blobs []storage.NewBlob) ([]storage.TakenBlob, error) {
+	return doOptional(ctx, f, f.enter(CallTakeBlobs, 0, 0, nil), func(ctx context.Context, t storage.BlobTaker) ([]storage.TakenBlob, error) {
 		return t.TakeBlobs(ctx, blobs)
 	})
 }
@@ -281,7 +281,7 @@ func (f *FaultyStorage) TakeBlobs(ctx context.Context, blobs []raidstorage.NewBl
 // doOptional is a call of an optional interface of the wrapped storage.
 func doOptional[C, T any](ctx context.Context, f *FaultyStorage, c *call, inner func(context.Context, C) (T, error)) (T, error) {
 	return do(ctx, c, func(ctx context.Context) (T, error) {
-		capability, err := raidstorage.Can[C](f.inner)
+		capability, err := storage.Can[C](f.inner)
 		if err != nil {
 			var none T
 			return none, err
@@ -292,14 +292,14 @@ func doOptional[C, T any](ctx context.Context, f *FaultyStorage, c *call, inner 
 
 // OpenBlob calls the wrapped storage, subject to faults for [CallOpenBlob].
 // Corrupt flips the first byte of the blob.
-func (f *FaultyStorage) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) (io.ReadCloser, error) {
+func (f *FaultyStorage) OpenBlob(ctx context.Context, oid storage.OID, serial storage.TID) (io.ReadCloser, error) {
 	c := f.enter(CallOpenBlob, oid, serial, nil)
 	// Not do: the blob is read under the context after the call has returned.
 	blob, err := func() (io.ReadCloser, error) {
 		if err := c.before(ctx, true); err != nil {
 			return nil, err
 		}
-		loader, err := raidstorage.Can[raidstorage.BlobLoader](f.inner)
+		loader, err := storage.Can[storage.BlobLoader](f.inner)
 		if err != nil {
 			return nil, err
 		}
@@ -342,11 +342,11 @@ func (b *faultyBlob) Close() error {
 }
 
 // Python2 delegates to the wrapped storage.
-func (f *FaultyStorage) Python2() bool { return raidstorage.HoldsPython2(f.inner) }
+func (f *FaultyStorage) Python2() bool { return storage.HoldsPython2(f.inner) }
 
 // BlobPlace delegates to the wrapped storage.
-func (f *FaultyStorage) BlobPlace() (p raidstorage.BlobPlace) {
-	if s, err := raidstorage.Can[raidstorage.BlobsBeside](f.inner); err == nil {
+func (f *FaultyStorage) BlobPlace() (p storage.BlobPlace) {
+	if s, err := storage.Can[storage.BlobsBeside](f.inner); err == nil {
 		p = s.BlobPlace()
 	}
 	return p
@@ -354,7 +354,7 @@ func (f *FaultyStorage) BlobPlace() (p raidstorage.BlobPlace) {
 
 // Check calls the wrapped storage, subject to faults for [CallCheck].
 func (f *FaultyStorage) Check(ctx context.Context) error {
-	_, err := doOptional(ctx, f, f.enter(CallCheck, 0, 0, nil), func(ctx context.Context, c raidstorage.Checker) (struct{}, error) {
+	_, err := doOptional(ctx, f, f.enter(CallCheck, 0, 0, nil), func(ctx context.Context, c storage.Checker) (struct{}, error) {
 		return struct{}{}, c.Check(ctx)
 	})
 	return err
@@ -362,13 +362,13 @@ func (f *FaultyStorage) Check(ctx context.Context) error {
 
 // Subscribe forwards invalidations, subject to faults for [CallNotify], unless
 // the connection is cut off. If the wrapped storage is not a
-// [raidstorage.Notifier], notify is never called.
-func (f *FaultyStorage) Subscribe(notify func(raidstorage.Invalidation)) (cancel func()) {
-	inner, err := raidstorage.Can[raidstorage.Notifier](f.inner)
+// [storage.Notifier], notify is never called.
+func (f *FaultyStorage) Subscribe(notify func(storage.Invalidation)) (cancel func()) {
+	inner, err := storage.Can[storage.Notifier](f.inner)
 	if err != nil {
 		return func() {}
 	}
-	return inner.Subscribe(func(inv raidstorage.Invalidation) {
+	return inner.Subscribe(func(inv storage.Invalidation) {
 		c := f.enter(CallNotify, 0, inv.TID, nil)
 		if c.fault != nil && c.fault.Hook != nil {
 			c.fault.Hook()
@@ -394,17 +394,17 @@ func flip(data []byte) []byte {
 	return data
 }
 
-func nextTID(tid raidstorage.TID) raidstorage.TID { return tid + 1 }
+func nextTID(tid storage.TID) storage.TID { return tid + 1 }
 
-func corruptRecord(rec raidstorage.Record) raidstorage.Record {
+func corruptRecord(rec storage.Record) storage.Record {
 	rec.Data = flip(rec.Data)
 	return rec
 }
 
 // corruptTransaction returns a transaction with a bit flipped in each record.
-func corruptTransaction(t *raidstorage.Transaction) *raidstorage.Transaction {
+func corruptTransaction(t *storage.Transaction) *storage.Transaction {
 	corrupted := *t
-	corrupted.Records = func(yield func(raidstorage.Record, error) bool) {
+	corrupted.Records = func(yield func(storage.Record, error) bool) {
 		for rec, err := range t.Records {
 			if !yield(corruptRecord(rec), err) {
 				return
@@ -416,9 +416,9 @@ func corruptTransaction(t *raidstorage.Transaction) *raidstorage.Transaction {
 
 // StagePack calls the wrapped storage, subject to faults for [CallStagePack].
 // If it fails, nothing remains staged.
-func (f *FaultyStorage) StagePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.StagedPack, error) {
-	var staged raidstorage.StagedPack
-	_, err := doOptional(ctx, f, f.enter(CallStagePack, 0, opts.Through, nil), func(ctx context.Context, p raidstorage.StagedPacker) (_ struct{}, err error) {
+func (f *FaultyStorage) StagePack(ctx context.Context, opts storage.PackOptions) (storage.StagedPack, error) {
+	var staged storage.StagedPack
+	_, err := doOptional(ctx, f, f.enter(CallStagePack, 0, opts.Through, nil), func(ctx context.Context, p storage.StagedPacker) (_ struct{}, err error) {
 		staged, err = p.StagePack(ctx, opts)
 		return struct{}{}, err
 	})
@@ -434,12 +434,12 @@ func (f *FaultyStorage) StagePack(ctx context.Context, opts raidstorage.PackOpti
 // faultyStaged is a staged pack of a FaultyStorage.
 type faultyStaged struct {
 	f     *FaultyStorage
-	inner raidstorage.StagedPack
+	inner storage.StagedPack
 }
 
 // Relinked is CallRelinked.
-func (s *faultyStaged) Relinked(ctx context.Context, after raidstorage.TID, decide func(context.Context) error) ([]raidstorage.OID, error) {
-	return do(ctx, s.f.enter(CallRelinked, 0, after, nil), func(ctx context.Context) ([]raidstorage.OID, error) {
+func (s *faultyStaged) Relinked(ctx context.Context, after storage.TID, decide func(context.Context) error) ([]storage.OID, error) {
+	return do(ctx, s.f.enter(CallRelinked, 0, after, nil), func(ctx context.Context) ([]storage.OID, error) {
 		return s.inner.Relinked(ctx, after, decide)
 	}, nil)
 }

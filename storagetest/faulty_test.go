@@ -11,8 +11,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -26,14 +26,14 @@ func openFaulty(t testing.TB) (*storagetest.FaultyStorage, *memstorage.Storage) 
 			t.Errorf("close: %v", err)
 		}
 	})
-	storagetest.Commit(t, f, map[raidstorage.OID]string{1: "one"})
+	storagetest.Commit(t, f, map[storage.OID]string{1: "one"})
 	return f, inner
 }
 
 // voted returns a transaction that stores object 2 and has voted.
-func voted(t *testing.T, f *storagetest.FaultyStorage) raidstorage.Txn {
+func voted(t *testing.T, f *storagetest.FaultyStorage) storage.Txn {
 	t.Helper()
-	txn, err := f.Begin(t.Context(), raidstorage.Meta{})
+	txn, err := f.Begin(t.Context(), storage.Meta{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -46,7 +46,7 @@ func voted(t *testing.T, f *storagetest.FaultyStorage) raidstorage.Txn {
 	return txn
 }
 
-func wantCount(t *testing.T, s raidstorage.Storage, want int) {
+func wantCount(t *testing.T, s storage.Storage, want int) {
 	t.Helper()
 	log, err := storagetest.Log(t.Context(), s)
 	if err != nil || len(log) != want {
@@ -68,15 +68,15 @@ func TestWithoutFaultsFaultyConforms(t *testing.T) {
 // faultyFixture wraps the storages of f.
 func faultyFixture(f storagetest.Fixture) storagetest.Fixture {
 	wrapped := f
-	open := func(s raidstorage.Storage) raidstorage.Storage { return &faultyOver{storagetest.Faulty(s), s} }
-	wrapped.Open = func(t testing.TB) raidstorage.Storage { return open(f.Open(t)) }
-	wrapped.Reopen = func(t testing.TB, s raidstorage.Storage) raidstorage.Storage {
+	open := func(s storage.Storage) storage.Storage { return &faultyOver{storagetest.Faulty(s), s} }
+	wrapped.Open = func(t testing.TB) storage.Storage { return open(f.Open(t)) }
+	wrapped.Reopen = func(t testing.TB, s storage.Storage) storage.Storage {
 		if err := s.Close(); err != nil {
 			t.Fatal(err)
 		}
 		return open(f.Reopen(t, s.(*faultyOver).inner))
 	}
-	wrapped.Second = func(t testing.TB, s raidstorage.Storage) raidstorage.Storage {
+	wrapped.Second = func(t testing.TB, s storage.Storage) storage.Storage {
 		return open(f.Second(t, s.(*faultyOver).inner))
 	}
 	return wrapped
@@ -85,18 +85,18 @@ func faultyFixture(f storagetest.Fixture) storagetest.Fixture {
 // faultyOver remembers what the faulty storage wraps.
 type faultyOver struct {
 	*storagetest.FaultyStorage
-	inner raidstorage.Storage
+	inner storage.Storage
 }
 
 // plain is a storage without any optional interface.
 type plain struct {
-	raidstorage.Storage
+	storage.Storage
 	inner *memstorage.Storage
 }
 
-type plainTxn struct{ raidstorage.Txn }
+type plainTxn struct{ storage.Txn }
 
-func (p plain) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
+func (p plain) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, error) {
 	txn, err := p.Storage.Begin(ctx, meta)
 	if err != nil {
 		return nil, err
@@ -104,18 +104,18 @@ func (p plain) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Tx
 	return plainTxn{txn}, nil
 }
 
-func (p plainTxn) Restore(ctx context.Context, rec raidstorage.Record) error {
+func (p plainTxn) Restore(ctx context.Context, rec storage.Record) error {
 	if rec.OpenBlob != nil {
-		return &raidstorage.UnsupportedError{Capability: "BlobTxn"}
+		return &storage.UnsupportedError{Capability: "BlobTxn"}
 	}
 	return p.Txn.Restore(ctx, rec)
 }
 
 func plainFixture() storagetest.Fixture {
-	wrap := func(s *memstorage.Storage) raidstorage.Storage { return plain{s, s} }
+	wrap := func(s *memstorage.Storage) storage.Storage { return plain{s, s} }
 	return storagetest.Fixture{
-		Open: func(testing.TB) raidstorage.Storage { return wrap(memstorage.New("plain")) },
-		Reopen: func(t testing.TB, s raidstorage.Storage) raidstorage.Storage {
+		Open: func(testing.TB) storage.Storage { return wrap(memstorage.New("plain")) },
+		Reopen: func(t testing.TB, s storage.Storage) storage.Storage {
 			if err := s.Close(); err != nil {
 				t.Fatal(err)
 			}
@@ -134,7 +134,7 @@ func TestAFaultHitsTheCallsThatItNames(t *testing.T) {
 		if _, err := f.LastTID(t.Context()); err != nil {
 			t.Errorf("LastTID: %v", err)
 		}
-		_, err := f.LoadBefore(t.Context(), 1, raidstorage.MaxTID)
+		_, err := f.LoadBefore(t.Context(), 1, storage.MaxTID)
 		if err != nil && !errors.Is(err, mine) {
 			t.Errorf("LoadBefore: %v", err)
 		}
@@ -177,7 +177,7 @@ func TestEachCallOfAWorkloadCanFail(t *testing.T) {
 		f, inner := openFaulty(t)
 		f.Inject(storagetest.FailCall(n))
 		err := func() error {
-			txn, err := f.Begin(t.Context(), raidstorage.Meta{})
+			txn, err := f.Begin(t.Context(), storage.Meta{})
 			if err != nil {
 				return err
 			}
@@ -201,7 +201,7 @@ func TestEachCallOfAWorkloadCanFail(t *testing.T) {
 		if n < 4 {
 			wantCount(t, inner, 1)
 		}
-		storagetest.Commit(t, inner, map[raidstorage.OID]string{3: "the lock is free"})
+		storagetest.Commit(t, inner, map[storage.OID]string{3: "the lock is free"})
 	}
 	if n != 5 {
 		t.Errorf("the workload has %d calls, want 5", n)
@@ -226,14 +226,14 @@ func TestLostRepliesLeaveTheEffect(t *testing.T) {
 	}
 	f.Clear()
 	f.Inject(storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.LoseReply})
-	txn, err := f.Begin(t.Context(), raidstorage.Meta{})
+	txn, err := f.Begin(t.Context(), storage.Meta{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := txn.Vote(t.Context()); !errors.Is(err, storagetest.ErrInjected) {
 		t.Errorf("Vote returned %v", err)
 	}
-	storagetest.Commit(t, inner, map[raidstorage.OID]string{3: "the lock is free"})
+	storagetest.Commit(t, inner, map[storage.OID]string{3: "the lock is free"})
 }
 
 func TestCorruptAnswersDiffer(t *testing.T) {
@@ -244,7 +244,7 @@ func TestCorruptAnswersDiffer(t *testing.T) {
 		storagetest.Fault{Kind: storagetest.Corrupt, Call: storagetest.CallVote},
 		storagetest.Fault{Kind: storagetest.Corrupt, Call: storagetest.CallFinish},
 		storagetest.Fault{Kind: storagetest.Corrupt, Call: storagetest.CallOpenBlob})
-	rev, err := f.LoadBefore(t.Context(), 1, raidstorage.MaxTID)
+	rev, err := f.LoadBefore(t.Context(), 1, storage.MaxTID)
 	if err != nil || string(rev.Data) == "one" || len(rev.Data) != 3 {
 		t.Errorf("LoadBefore = %q, %v", rev.Data, err)
 	}
@@ -252,15 +252,15 @@ func TestCorruptAnswersDiffer(t *testing.T) {
 	if err != nil || log[0].Records[0].Data == "one" {
 		t.Errorf("the log is %v, %v", log, err)
 	}
-	if good, _ := inner.LoadBefore(t.Context(), 1, raidstorage.MaxTID); string(good.Data) != "one" {
+	if good, _ := inner.LoadBefore(t.Context(), 1, storage.MaxTID); string(good.Data) != "one" {
 		t.Errorf("the storage itself has %q now", good.Data)
 	}
 	last, _ := inner.LastTID(t.Context())
-	txn, err := f.Begin(t.Context(), raidstorage.Meta{})
+	txn, err := f.Begin(t.Context(), storage.Meta{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := raidstorage.StoreBlob(t.Context(), txn, 2, 0, []byte("x"), strings.NewReader("blob")); err != nil {
+	if err := storage.StoreBlob(t.Context(), txn, 2, 0, []byte("x"), strings.NewReader("blob")); err != nil {
 		t.Fatal(err)
 	}
 	if vote, err := txn.Vote(t.Context()); err != nil || vote.Last == last {
@@ -287,7 +287,7 @@ func TestACutConnectionAbortsVotedTransactions(t *testing.T) {
 	f, inner := openFaulty(t)
 	txn := voted(t, f)
 	f.CutOff()
-	storagetest.Commit(t, inner, map[raidstorage.OID]string{3: "the lock is free"})
+	storagetest.Commit(t, inner, map[storage.OID]string{3: "the lock is free"})
 	if _, err := txn.Finish(t.Context()); !errors.Is(err, storagetest.ErrInjected) {
 		t.Errorf("Finish returned %v", err)
 	}
@@ -299,14 +299,14 @@ func TestACutConnectionAbortsVotedTransactions(t *testing.T) {
 		t.Errorf("Finish of a transaction of the lost connection returned %v", err)
 	}
 	wantCount(t, f, 2)
-	storagetest.Commit(t, f, map[raidstorage.OID]string{2: "after"})
+	storagetest.Commit(t, f, map[storage.OID]string{2: "after"})
 }
 
 func TestACutConnectionInterruptsCallsUnderWay(t *testing.T) {
 	t.Parallel()
 	f, inner := openFaulty(t)
 	holder := voted(t, storagetest.Faulty(inner))
-	txn, err := f.Begin(t.Context(), raidstorage.Meta{})
+	txn, err := f.Begin(t.Context(), storage.Meta{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -374,13 +374,13 @@ func TestADelayTakesItsTime(t *testing.T) {
 		f, _ := openFaulty(t)
 		f.Inject(storagetest.Fault{Call: storagetest.CallLoad, Kind: storagetest.Observe, Delay: time.Hour})
 		start := time.Now()
-		if _, err := f.LoadBefore(t.Context(), 1, raidstorage.MaxTID); err != nil || time.Since(start) != time.Hour {
+		if _, err := f.LoadBefore(t.Context(), 1, storage.MaxTID); err != nil || time.Since(start) != time.Hour {
 			t.Errorf("LoadBefore returned %v after %v", err, time.Since(start))
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		start = time.Now()
-		_, err := f.LoadBefore(ctx, 1, raidstorage.MaxTID)
+		_, err := f.LoadBefore(ctx, 1, storage.MaxTID)
 		if !errors.Is(err, context.DeadlineExceeded) || time.Since(start) != time.Minute {
 			t.Errorf("LoadBefore returned %v after %v", err, time.Since(start))
 		}
@@ -390,13 +390,13 @@ func TestADelayTakesItsTime(t *testing.T) {
 func TestLostInvalidationsAreNotTold(t *testing.T) {
 	t.Parallel()
 	f, inner := openFaulty(t)
-	told := make(chan raidstorage.TID, 10)
-	defer f.Subscribe(func(inv raidstorage.Invalidation) { told <- inv.TID })()
+	told := make(chan storage.TID, 10)
+	defer f.Subscribe(func(inv storage.Invalidation) { told <- inv.TID })()
 	f.Inject(storagetest.Fault{Call: storagetest.CallNotify, Times: 1})
 	other := inner.Another("other")
 	defer func() { _ = other.Close() }()
-	storagetest.Commit(t, other, map[raidstorage.OID]string{5: "lost"})
-	want := storagetest.Commit(t, other, map[raidstorage.OID]string{5: "told"})
+	storagetest.Commit(t, other, map[storage.OID]string{5: "lost"})
+	want := storagetest.Commit(t, other, map[storage.OID]string{5: "told"})
 	if got := <-told; got != want {
 		t.Errorf("told of %v, want %v", got, want)
 	}
@@ -407,7 +407,7 @@ func TestCallsAreRecorded(t *testing.T) {
 	f, _ := openFaulty(t)
 	seen := len(f.Calls())
 	f.Inject(storagetest.Fault{Call: storagetest.CallStore, Times: 1})
-	txn, err := f.Begin(t.Context(), raidstorage.Meta{})
+	txn, err := f.Begin(t.Context(), storage.Meta{})
 	if err != nil {
 		t.Fatal(err)
 	}

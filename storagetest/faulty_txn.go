@@ -5,20 +5,20 @@ import (
 	"errors"
 	"io"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // faultyTxn is a transaction of a FaultyStorage. It must be able to abort the inner
 // one when the connection is cut, from another goroutine than its owner's.
 type faultyTxn struct {
 	f     *FaultyStorage
-	inner raidstorage.Txn
+	inner storage.Txn
 	cut   context.Context // of the connection that it was begun on
 	slot  chan struct{}   // one slot, held across calls of inner, which is not safe for concurrent use
 	lost  bool            // guarded by slot: aborted because of the cut
 }
 
-// These have the optional methods that the inner transaction has: raidstorage.Undo and
+// These have the optional methods that the inner transaction has: storage.Undo and
 // StoreBlob, and mirrors, look at the type.
 type (
 	undoTxn          struct{ *faultyTxn }
@@ -35,26 +35,26 @@ type (
 )
 
 var (
-	_ raidstorage.UndoTxn = undoTxn{}
-	_ raidstorage.BlobTxn = blobTxn{}
-	_ raidstorage.UndoTxn = undoBlobTxn{}
-	_ raidstorage.BlobTxn = undoBlobTxn{}
+	_ storage.UndoTxn = undoTxn{}
+	_ storage.BlobTxn = blobTxn{}
+	_ storage.UndoTxn = undoBlobTxn{}
+	_ storage.BlobTxn = undoBlobTxn{}
 
-	_ raidstorage.FinishStarter = startTxn{}
-	_ raidstorage.FinishStarter = startUndoTxn{}
-	_ raidstorage.FinishStarter = startBlobTxn{}
-	_ raidstorage.FinishStarter = startUndoBlobTxn{}
+	_ storage.FinishStarter = startTxn{}
+	_ storage.FinishStarter = startUndoTxn{}
+	_ storage.FinishStarter = startBlobTxn{}
+	_ storage.FinishStarter = startUndoBlobTxn{}
 
-	_ raidstorage.FinishSender = sendTxn{}
-	_ raidstorage.FinishSender = sendUndoTxn{}
-	_ raidstorage.FinishSender = sendBlobTxn{}
-	_ raidstorage.FinishSender = sendUndoBlobTxn{}
+	_ storage.FinishSender = sendTxn{}
+	_ storage.FinishSender = sendUndoTxn{}
+	_ storage.FinishSender = sendBlobTxn{}
+	_ storage.FinishSender = sendUndoBlobTxn{}
 )
 
 // Begin calls the wrapped storage, subject to faults for [CallBegin].
-func (f *FaultyStorage) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
+func (f *FaultyStorage) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, error) {
 	c := f.enter(CallBegin, 0, meta.TID, nil)
-	inner, err := invoke(ctx, c, func(ctx context.Context) (raidstorage.Txn, error) {
+	inner, err := invoke(ctx, c, func(ctx context.Context) (storage.Txn, error) {
 		inner, err := f.inner.Begin(ctx, meta)
 		if err == nil && c.kind() == LoseReply {
 			err = inner.Abort(context.WithoutCancel(ctx)) // nobody will ever know of it
@@ -70,10 +70,10 @@ func (f *FaultyStorage) Begin(ctx context.Context, meta raidstorage.Meta) (raids
 	f.open[t] = struct{}{}
 	f.mu.Unlock()
 	t.abortIfCut() // CutOff may not have seen it yet
-	_, undo := inner.(raidstorage.UndoTxn)
-	_, blob := inner.(raidstorage.BlobTxn)
-	_, start := inner.(raidstorage.FinishStarter)
-	_, send := inner.(raidstorage.FinishSender)
+	_, undo := inner.(storage.UndoTxn)
+	_, blob := inner.(storage.BlobTxn)
+	_, start := inner.(storage.FinishStarter)
+	_, send := inner.(storage.FinishSender)
 	switch {
 	case start && undo && blob:
 		return startUndoBlobTxn{undoBlobTxn{undoTxn{t}}}, nil
@@ -155,7 +155,7 @@ func (t *faultyTxn) end() {
 }
 
 // stage is a call that stages a change.
-func (t *faultyTxn) stage(ctx context.Context, what Call, oid raidstorage.OID, tid raidstorage.TID, inner func(context.Context) error) error {
+func (t *faultyTxn) stage(ctx context.Context, what Call, oid storage.OID, tid storage.TID, inner func(context.Context) error) error {
 	c := t.f.enter(what, oid, tid, t.cut)
 	_, err := do(ctx, c, func(ctx context.Context) (struct{}, error) {
 		return struct{}{}, t.exclusively(c, func() error { return inner(ctx) })
@@ -164,61 +164,61 @@ func (t *faultyTxn) stage(ctx context.Context, what Call, oid raidstorage.OID, t
 }
 
 // Store is CallStore.
-func (t *faultyTxn) Store(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID, data []byte) error {
+func (t *faultyTxn) Store(ctx context.Context, oid storage.OID, serial storage.TID, data []byte) error {
 	return t.stage(ctx, CallStore, oid, serial, func(ctx context.Context) error {
 		return t.inner.Store(ctx, oid, serial, data)
 	})
 }
 
 // Delete is CallDelete.
-func (t *faultyTxn) Delete(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) error {
+func (t *faultyTxn) Delete(ctx context.Context, oid storage.OID, serial storage.TID) error {
 	return t.stage(ctx, CallDelete, oid, serial, func(ctx context.Context) error {
 		return t.inner.Delete(ctx, oid, serial)
 	})
 }
 
 // CheckCurrent is CallCheckCurrent.
-func (t *faultyTxn) CheckCurrent(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) error {
+func (t *faultyTxn) CheckCurrent(ctx context.Context, oid storage.OID, serial storage.TID) error {
 	return t.stage(ctx, CallCheckCurrent, oid, serial, func(ctx context.Context) error {
 		return t.inner.CheckCurrent(ctx, oid, serial)
 	})
 }
 
 // Restore is CallRestore.
-func (t *faultyTxn) Restore(ctx context.Context, rec raidstorage.Record) error {
+func (t *faultyTxn) Restore(ctx context.Context, rec storage.Record) error {
 	return t.stage(ctx, CallRestore, rec.OID, rec.TID, func(ctx context.Context) error {
 		return t.inner.Restore(ctx, rec)
 	})
 }
 
 // Undo is CallUndo.
-func (t undoTxn) Undo(ctx context.Context, tid raidstorage.TID) error {
+func (t undoTxn) Undo(ctx context.Context, tid storage.TID) error {
 	return t.stage(ctx, CallUndo, 0, tid, func(ctx context.Context) error {
-		return raidstorage.Undo(ctx, t.inner, tid)
+		return storage.Undo(ctx, t.inner, tid)
 	})
 }
 
 // StoreBlob is CallStoreBlob.
-func (t blobTxn) StoreBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID, data []byte, blob io.Reader) error {
+func (t blobTxn) StoreBlob(ctx context.Context, oid storage.OID, serial storage.TID, data []byte, blob io.Reader) error {
 	return t.stage(ctx, CallStoreBlob, oid, serial, func(ctx context.Context) error {
-		return raidstorage.StoreBlob(ctx, t.inner, oid, serial, data, blob)
+		return storage.StoreBlob(ctx, t.inner, oid, serial, data, blob)
 	})
 }
 
 // StoreBlob is CallStoreBlob.
-func (t undoBlobTxn) StoreBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID, data []byte, blob io.Reader) error {
+func (t undoBlobTxn) StoreBlob(ctx context.Context, oid storage.OID, serial storage.TID, data []byte, blob io.Reader) error {
 	return blobTxn{t.faultyTxn}.StoreBlob(ctx, oid, serial, data, blob)
 }
 
 // Vote is CallVote. A fault that makes it fail ends the transaction and frees the
 // lock, as the contract wants it of a failed vote, also when only the reply of a
 // successful one is lost.
-func (t *faultyTxn) Vote(ctx context.Context) (raidstorage.Vote, error) {
+func (t *faultyTxn) Vote(ctx context.Context) (storage.Vote, error) {
 	c := t.f.enter(CallVote, 0, 0, t.cut)
-	vote, err := invoke(ctx, c, func(ctx context.Context) (vote raidstorage.Vote, err error) {
+	vote, err := invoke(ctx, c, func(ctx context.Context) (vote storage.Vote, err error) {
 		err = t.exclusively(c, func() error { vote, err = t.inner.Vote(ctx); return err })
 		return vote, err
-	}, func(vote raidstorage.Vote) raidstorage.Vote {
+	}, func(vote storage.Vote) storage.Vote {
 		vote.Last++
 		return vote
 	})
@@ -232,9 +232,9 @@ func (t *faultyTxn) Vote(ctx context.Context) (raidstorage.Vote, error) {
 // Finish is CallFinish. A fault that keeps it from the storage aborts the inner
 // transaction: the outcome, which the caller does not know, is that nothing
 // happened. With LoseReply it is that the transaction is there.
-func (t *faultyTxn) Finish(ctx context.Context) (raidstorage.TID, error) {
+func (t *faultyTxn) Finish(ctx context.Context) (storage.TID, error) {
 	c := t.f.enter(CallFinish, 0, 0, t.cut)
-	tid, err := invoke(ctx, c, func(ctx context.Context) (tid raidstorage.TID, err error) {
+	tid, err := invoke(ctx, c, func(ctx context.Context) (tid storage.TID, err error) {
 		err = t.exclusively(c, func() error { tid, err = t.inner.Finish(ctx); return err })
 		return tid, err
 	}, nextTID)
@@ -286,7 +286,7 @@ func (t sendUndoBlobTxn) SendFinish(ctx context.Context) (func(context.Context) 
 }
 
 func (t *faultyTxn) startFinish(ctx context.Context) (func(context.Context) error, error) {
-	starter, ok := t.inner.(raidstorage.FinishStarter)
+	starter, ok := t.inner.(storage.FinishStarter)
 	if !ok {
 		return nil, errors.ErrUnsupported // there is no such type of ours
 	}
@@ -294,7 +294,7 @@ func (t *faultyTxn) startFinish(ctx context.Context) (func(context.Context) erro
 }
 
 func (t *faultyTxn) sendFinish(ctx context.Context) (func(context.Context) error, error) {
-	sender, ok := t.inner.(raidstorage.FinishSender)
+	sender, ok := t.inner.(storage.FinishSender)
 	if !ok {
 		return nil, errors.ErrUnsupported
 	}
@@ -344,6 +344,6 @@ func (t *faultyTxn) Abort(ctx context.Context) error {
 
 // isTxnStateError tells whether err is a refusal that ends no transaction.
 func isTxnStateError(err error) bool {
-	_, ok := errors.AsType[*raidstorage.TxnStateError](err)
+	_, ok := errors.AsType[*storage.TxnStateError](err)
 	return ok
 }

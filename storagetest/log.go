@@ -10,13 +10,13 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // LogTransaction is a transaction in a snapshot taken by [Log]. All fields are
 // plain values, so logs can be compared with cmp.Diff or reflect.DeepEqual.
 type LogTransaction struct {
-	TID         raidstorage.TID
+	TID         storage.TID
 	Status      string // " " or "p"
 	User        string
 	Description string
@@ -26,11 +26,11 @@ type LogTransaction struct {
 
 // LogRecord is a record in a snapshot taken by [Log].
 type LogRecord struct {
-	OID     raidstorage.OID
-	TID     raidstorage.TID
+	OID     storage.OID
+	TID     storage.TID
 	Data    string
 	Deleted bool // Data was nil: a deletion or an undone creation
-	DataTID raidstorage.TID
+	DataTID storage.TID
 	HasBlob bool
 	Blob    string
 }
@@ -54,13 +54,13 @@ func (r LogRecord) String() string {
 // Log returns the entire log of s. It loads all data and blobs into memory, so
 // it suits only small test storages. It returns any error from Iterate or from
 // reading a blob.
-func Log(ctx context.Context, s raidstorage.Storage) ([]LogTransaction, error) {
-	return LogRange(ctx, s, 0, raidstorage.MaxTID)
+func Log(ctx context.Context, s storage.Storage) ([]LogTransaction, error) {
+	return LogRange(ctx, s, 0, storage.MaxTID)
 }
 
 // LogRange is like [Log] but returns only the transactions with from ≤ tid ≤
 // through.
-func LogRange(ctx context.Context, s raidstorage.Storage, from, through raidstorage.TID) ([]LogTransaction, error) {
+func LogRange(ctx context.Context, s storage.Storage, from, through storage.TID) ([]LogTransaction, error) {
 	var log []LogTransaction
 	for txn, err := range s.Iterate(ctx, from, through) {
 		if err != nil {
@@ -75,10 +75,10 @@ func LogRange(ctx context.Context, s raidstorage.Storage, from, through raidstor
 	return log, nil
 }
 
-func logTransaction(ctx context.Context, txn *raidstorage.Transaction) (LogTransaction, error) {
+func logTransaction(ctx context.Context, txn *storage.Transaction) (LogTransaction, error) {
 	status := txn.Status
 	if status == 0 { // Meta says that this is the same
-		status = raidstorage.StatusNormal
+		status = storage.StatusNormal
 	}
 	lt := LogTransaction{
 		TID: txn.TID, Status: string(rune(status)), User: string(txn.User),
@@ -112,7 +112,7 @@ func readBlob(r io.ReadCloser, err error) ([]byte, error) {
 
 // Dump returns the entire log of s as text, with one line per transaction and
 // per record, for failure messages and golden files.
-func Dump(s raidstorage.Storage) (string, error) {
+func Dump(s storage.Storage) (string, error) {
 	log, err := Log(context.Background(), s)
 	if err != nil {
 		return "", err
@@ -131,9 +131,9 @@ func Dump(s raidstorage.Storage) (string, error) {
 // Commit stores the objects over their current revisions in one transaction and
 // returns its tid. It fails the test on any error, including a conflict with
 // another writer, and must be called from the test's goroutine.
-func Commit(t testing.TB, s raidstorage.Storage, objects map[raidstorage.OID]string) raidstorage.TID {
+func Commit(t testing.TB, s storage.Storage, objects map[storage.OID]string) storage.TID {
 	t.Helper()
-	return Transact(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+	return Transact(t, s, storage.Meta{}, func(txn storage.Txn) error {
 		return stage(t.Context(), s, txn, objects)
 	})
 }
@@ -141,7 +141,7 @@ func Commit(t testing.TB, s raidstorage.Storage, objects map[raidstorage.OID]str
 // Transact commits one transaction with the given metadata and the changes that
 // fill stages, and returns its tid. It fails the test on any error and must be
 // called from the test's goroutine.
-func Transact(t testing.TB, s raidstorage.Storage, meta raidstorage.Meta, fill func(raidstorage.Txn) error) raidstorage.TID {
+func Transact(t testing.TB, s storage.Storage, meta storage.Meta, fill func(storage.Txn) error) storage.TID {
 	t.Helper()
 	tid, err := transact(t.Context(), s, meta, fill)
 	if err != nil {
@@ -151,7 +151,7 @@ func Transact(t testing.TB, s raidstorage.Storage, meta raidstorage.Meta, fill f
 }
 
 // transact commits what fill stages. It may be called from any goroutine.
-func transact(ctx context.Context, s raidstorage.Storage, meta raidstorage.Meta, fill func(raidstorage.Txn) error) (raidstorage.TID, error) {
+func transact(ctx context.Context, s storage.Storage, meta storage.Meta, fill func(storage.Txn) error) (storage.TID, error) {
 	txn, err := s.Begin(ctx, meta)
 	if err != nil {
 		return 0, fmt.Errorf("begin: %w", err)
@@ -171,10 +171,10 @@ func transact(ctx context.Context, s raidstorage.Storage, meta raidstorage.Meta,
 }
 
 // stage stores objects over their current revisions, in oid order.
-func stage(ctx context.Context, s raidstorage.Storage, txn raidstorage.Txn, objects map[raidstorage.OID]string) error {
+func stage(ctx context.Context, s storage.Storage, txn storage.Txn, objects map[storage.OID]string) error {
 	for _, oid := range slices.Sorted(maps.Keys(objects)) {
-		rev, err := s.LoadBefore(ctx, oid, raidstorage.MaxTID)
-		if _, unknown := errors.AsType[*raidstorage.NotFoundError](err); err != nil && !unknown {
+		rev, err := s.LoadBefore(ctx, oid, storage.MaxTID)
+		if _, unknown := errors.AsType[*storage.NotFoundError](err); err != nil && !unknown {
 			return err
 		}
 		if err := txn.Store(ctx, oid, rev.Serial, []byte(objects[oid])); err != nil {

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -29,37 +29,37 @@ func txnDefect(change func(s *broken, t *brokenTxn)) func() *broken {
 	return func() *broken { return &broken{txn: change} }
 }
 
-func metaDefect(change func(*raidstorage.Meta)) func() *broken {
+func metaDefect(change func(*storage.Meta)) func() *broken {
 	return func() *broken {
-		return &broken{begin: func(m raidstorage.Meta) raidstorage.Meta { change(&m); return m }}
+		return &broken{begin: func(m storage.Meta) storage.Meta { change(&m); return m }}
 	}
 }
 
 func readDefects() []defect {
 	return []defect{
 		{"LoadBefore takes its bound as inclusive", func() *broken {
-			return &broken{load: func(s *broken, ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
-				return s.Storage.LoadBefore(ctx, oid, min(before, raidstorage.MaxTID-1)+1)
+			return &broken{load: func(s *broken, ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
+				return s.Storage.LoadBefore(ctx, oid, min(before, storage.MaxTID-1)+1)
 			}}
 		}, []string{"read", "undo", "restore"}},
 		{"LoadBefore forgets that the object came later", func() *broken {
-			return &broken{load: func(s *broken, ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
+			return &broken{load: func(s *broken, ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
 				rev, err := s.Storage.LoadBefore(ctx, oid, before)
-				if e, ok := errors.AsType[*raidstorage.NotFoundError](err); ok {
-					err = &raidstorage.NotFoundError{OID: e.OID}
+				if e, ok := errors.AsType[*storage.NotFoundError](err); ok {
+					err = &storage.NotFoundError{OID: e.OID}
 				}
 				return rev, err
 			}}
 		}, []string{"read"}},
 		{"LoadBefore forgets the next revision", func() *broken {
-			return &broken{load: func(s *broken, ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
+			return &broken{load: func(s *broken, ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
 				rev, err := s.Storage.LoadBefore(ctx, oid, before)
 				rev.Next = 0
 				return rev, err
 			}}
 		}, []string{"read", "concurrency"}},
 		{"the last transaction is seen in part", func() *broken {
-			return &broken{load: func(s *broken, ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
+			return &broken{load: func(s *broken, ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
 				rev, err := s.Storage.LoadBefore(ctx, oid, before)
 				if older, e := s.Storage.LoadBefore(ctx, oid, rev.Serial); oid == 11 && err == nil && e == nil {
 					return older, nil
@@ -68,7 +68,7 @@ func readDefects() []defect {
 			}}
 		}, []string{"concurrency"}},
 		{"LoadBefore uses its buffer again", func() *broken {
-			return &broken{load: func(s *broken, ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
+			return &broken{load: func(s *broken, ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
 				rev, err := s.Storage.LoadBefore(ctx, oid, before)
 				if strings.HasPrefix(string(rev.Data), "object ") { // others are loaded by several goroutines at once
 					s.buffer = append(s.buffer[:0], rev.Data...)
@@ -78,13 +78,13 @@ func readDefects() []defect {
 			}}
 		}, []string{"read"}},
 		{"new oids start at 1", func() *broken {
-			return &broken{newOIDs: func(s *broken, ctx context.Context, n int) ([]raidstorage.OID, error) {
+			return &broken{newOIDs: func(s *broken, ctx context.Context, n int) ([]storage.OID, error) {
 				if _, err := s.Storage.NewOIDs(ctx, n); err != nil {
 					return nil, err
 				}
 				s.mu.Lock()
 				defer s.mu.Unlock()
-				var oids []raidstorage.OID
+				var oids []storage.OID
 				for range n {
 					s.lastID++
 					oids = append(oids, s.lastID)
@@ -93,7 +93,7 @@ func readDefects() []defect {
 			}}
 		}, []string{"oids", "reopen", "garbage collection"}},
 		{"Iterate takes through as exclusive", func() *broken {
-			return &broken{iterate: func(s *broken, ctx context.Context, from, through raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
+			return &broken{iterate: func(s *broken, ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
 				return s.Storage.Iterate(ctx, from, max(through, 1)-1)
 			}}
 		}, []string{"iterate"}},
@@ -103,16 +103,16 @@ func readDefects() []defect {
 func commitDefects() []defect {
 	return []defect{
 		{"conflicts are forgotten", txnDefect(func(s *broken, t *brokenTxn) {
-			t.store = func(ctx context.Context, oid raidstorage.OID, _ raidstorage.TID, data []byte) error {
-				rev, _ := s.Storage.LoadBefore(ctx, oid, raidstorage.MaxTID)
+			t.store = func(ctx context.Context, oid storage.OID, _ storage.TID, data []byte) error {
+				rev, _ := s.Storage.LoadBefore(ctx, oid, storage.MaxTID)
 				return t.fullTxn.Store(ctx, oid, rev.Serial, data)
 			}
 		}), []string{"conflict"}},
 		{"dependencies are forgotten", txnDefect(func(_ *broken, t *brokenTxn) {
-			t.check = func(context.Context, raidstorage.OID, raidstorage.TID) error { return nil }
+			t.check = func(context.Context, storage.OID, storage.TID) error { return nil }
 		}), []string{"conflict", "transaction state"}},
 		{"a tid is given out twice", txnDefect(func(_ *broken, t *brokenTxn) {
-			t.finish = func(ctx context.Context) (raidstorage.TID, error) {
+			t.finish = func(ctx context.Context) (storage.TID, error) {
 				_, err := t.fullTxn.Finish(ctx)
 				return t.voted.Last, err
 			}
@@ -120,18 +120,18 @@ func commitDefects() []defect {
 		{"changes are visible after the vote", func() *broken {
 			return &broken{
 				txn: func(s *broken, t *brokenTxn) {
-					t.store = func(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID, data []byte) error {
+					t.store = func(ctx context.Context, oid storage.OID, serial storage.TID, data []byte) error {
 						s.mu.Lock()
 						defer s.mu.Unlock()
 						s.early[oid] = data
 						return t.fullTxn.Store(ctx, oid, serial, data)
 					}
 				},
-				load: func(s *broken, ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
+				load: func(s *broken, ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
 					rev, err := s.Storage.LoadBefore(ctx, oid, before)
 					s.mu.Lock()
 					defer s.mu.Unlock()
-					if data, ok := s.early[oid]; ok && before == raidstorage.MaxTID && err == nil {
+					if data, ok := s.early[oid]; ok && before == storage.MaxTID && err == nil {
 						rev.Data = data
 					}
 					return rev, err
@@ -139,15 +139,15 @@ func commitDefects() []defect {
 			}
 		}, []string{"commit", "conflict"}},
 		{"finish does nothing", txnDefect(func(_ *broken, t *brokenTxn) {
-			t.finish = func(ctx context.Context) (raidstorage.TID, error) {
+			t.finish = func(ctx context.Context) (storage.TID, error) {
 				return t.voted.Last + 1, t.fullTxn.Abort(ctx)
 			}
 		}), []string{"commit", "read"}},
 		{"a failed vote keeps the lock", txnDefect(func(s *broken, t *brokenTxn) {
-			t.vote = func(ctx context.Context) (raidstorage.Vote, error) {
+			t.vote = func(ctx context.Context) (storage.Vote, error) {
 				vote, err := t.fullTxn.Vote(ctx)
 				if err != nil && ctx.Err() == nil {
-					if holder, e := s.Storage.Begin(ctx, raidstorage.Meta{}); e == nil {
+					if holder, e := s.Storage.Begin(ctx, storage.Meta{}); e == nil {
 						_, _ = holder.Vote(ctx)
 					}
 				}
@@ -155,23 +155,23 @@ func commitDefects() []defect {
 			}
 		}), []string{"conflict", "commit lock", "undo", "tids"}},
 		{"a waiting vote ignores its context", txnDefect(func(_ *broken, t *brokenTxn) {
-			t.vote = func(ctx context.Context) (raidstorage.Vote, error) {
+			t.vote = func(ctx context.Context) (storage.Vote, error) {
 				if err := ctx.Err(); err != nil {
-					return raidstorage.Vote{}, err // else other cases would wait for ever
+					return storage.Vote{}, err // else other cases would wait for ever
 				}
 				return t.fullTxn.Vote(context.WithoutCancel(ctx))
 			}
 		}), []string{"commit lock"}},
 		{"a transaction ends with the context of its vote", txnDefect(func(_ *broken, t *brokenTxn) {
 			voting := context.Background()
-			t.vote = func(ctx context.Context) (raidstorage.Vote, error) {
+			t.vote = func(ctx context.Context) (storage.Vote, error) {
 				vote, err := t.fullTxn.Vote(ctx)
 				if err == nil {
 					voting = ctx
 				}
 				return vote, err
 			}
-			t.finish = func(ctx context.Context) (raidstorage.TID, error) {
+			t.finish = func(ctx context.Context) (storage.TID, error) {
 				if err := voting.Err(); err != nil {
 					return 0, errors.Join(err, t.fullTxn.Abort(ctx))
 				}
@@ -198,36 +198,36 @@ func commitDefects() []defect {
 			}
 		}), []string{"commit"}},
 		{"the vote tells a wrong last tid", txnDefect(func(_ *broken, t *brokenTxn) {
-			t.vote = func(ctx context.Context) (raidstorage.Vote, error) {
+			t.vote = func(ctx context.Context) (storage.Vote, error) {
 				vote, err := t.fullTxn.Vote(ctx)
 				vote.Last++
 				return vote, err
 			}
 		}), []string{"commit lock"}},
 		{"the vote does not tell what undo changed", txnDefect(func(_ *broken, t *brokenTxn) {
-			t.vote = func(ctx context.Context) (raidstorage.Vote, error) {
+			t.vote = func(ctx context.Context) (storage.Vote, error) {
 				vote, err := t.fullTxn.Vote(ctx)
 				vote.Changed = nil
 				return vote, err
 			}
 		}), []string{"undo"}},
 		{"restored records lose their back pointers", txnDefect(func(_ *broken, t *brokenTxn) {
-			t.restore = func(ctx context.Context, rec raidstorage.Record) error {
+			t.restore = func(ctx context.Context, rec storage.Record) error {
 				rec.DataTID = 0
 				return t.fullTxn.Restore(ctx, rec)
 			}
 		}), []string{"restore"}},
 		{"restored records lose their blobs", txnDefect(func(_ *broken, t *brokenTxn) {
-			t.restore = func(ctx context.Context, rec raidstorage.Record) error {
+			t.restore = func(ctx context.Context, rec storage.Record) error {
 				rec.OpenBlob = nil
 				return t.fullTxn.Restore(ctx, rec)
 			}
 		}), []string{"blobs"}},
-		{"the extension is lost", metaDefect(func(m *raidstorage.Meta) { m.Extension = nil }), []string{"metadata", "restore", "undo log"}},
-		{"the status is lost", metaDefect(func(m *raidstorage.Meta) { m.Status = 0 }), []string{"metadata", "restore", "undo"}},
-		{"given tids are ignored", metaDefect(func(m *raidstorage.Meta) { m.TID = 0 }), []string{"tids", "restore"}},
-		{"too long metadata is cut", metaDefect(func(m *raidstorage.Meta) {
-			m.User = m.User[:min(len(m.User), raidstorage.MaxMetaBytes)]
+		{"the extension is lost", metaDefect(func(m *storage.Meta) { m.Extension = nil }), []string{"metadata", "restore", "undo log"}},
+		{"the status is lost", metaDefect(func(m *storage.Meta) { m.Status = 0 }), []string{"metadata", "restore", "undo"}},
+		{"given tids are ignored", metaDefect(func(m *storage.Meta) { m.TID = 0 }), []string{"tids", "restore"}},
+		{"too long metadata is cut", metaDefect(func(m *storage.Meta) {
+			m.User = m.User[:min(len(m.User), storage.MaxMetaBytes)]
 		}), []string{"metadata"}},
 	}
 }
@@ -235,10 +235,10 @@ func commitDefects() []defect {
 func optionalDefects() []defect {
 	return []defect{
 		{"a capability is lost", func() *broken {
-			return &broken{lacks: reflect.TypeFor[raidstorage.Sizer]()}
+			return &broken{lacks: reflect.TypeFor[storage.Sizer]()}
 		}, []string{"capabilities", "size"}},
 		{"votes are foretold that fail", func() *broken {
-			return &broken{foretell: func(raidstorage.Storage) bool { return true }}
+			return &broken{foretell: func(storage.Storage) bool { return true }}
 		}, []string{"pre-validated votes"}},
 		{"Close does not close", func() *broken {
 			return &broken{close: func(*broken) error { return nil }}
@@ -262,7 +262,7 @@ func optionalDefects() []defect {
 			}}
 		}, []string{"reopen"}},
 		{"truncation does not compare", func() *broken {
-			return &broken{truncate: func(s *broken, ctx context.Context, tid, _ raidstorage.TID) error {
+			return &broken{truncate: func(s *broken, ctx context.Context, tid, _ storage.TID) error {
 				last, err := s.LastTID(ctx)
 				if err != nil {
 					return err
@@ -271,14 +271,14 @@ func optionalDefects() []defect {
 			}}
 		}, []string{"truncate"}},
 		{"the undo log is upside down", func() *broken {
-			return &broken{undoLog: func(s *broken, ctx context.Context, skip, limit int, match func(raidstorage.TxnInfo) bool) ([]raidstorage.TxnInfo, error) {
+			return &broken{undoLog: func(s *broken, ctx context.Context, skip, limit int, match func(storage.TxnInfo) bool) ([]storage.TxnInfo, error) {
 				infos, err := s.Storage.UndoLog(ctx, skip, limit, match)
 				slices.Reverse(infos)
 				return infos, err
 			}}
 		}, []string{"undo log"}},
 		{"pack drops too much", func() *broken {
-			return &broken{pack: func(s *broken, ctx context.Context, opts raidstorage.PackOptions) error {
+			return &broken{pack: func(s *broken, ctx context.Context, opts storage.PackOptions) error {
 				if last, err := s.LastTID(ctx); err == nil && last > 0 {
 					opts.Through = last
 				}
@@ -286,7 +286,7 @@ func optionalDefects() []defect {
 			}}
 		}, []string{"pack", "garbage collection"}},
 		{"pack collects no garbage", func() *broken {
-			return &broken{pack: func(s *broken, ctx context.Context, opts raidstorage.PackOptions) error {
+			return &broken{pack: func(s *broken, ctx context.Context, opts storage.PackOptions) error {
 				opts.GC = false
 				return s.Storage.Pack(ctx, opts)
 			}}
@@ -298,7 +298,7 @@ func optionalDefects() []defect {
 			}}
 		}, []string{"blobs"}},
 		{"invalidations leave objects out", func() *broken {
-			return &broken{notify: func(inv raidstorage.Invalidation) raidstorage.Invalidation {
+			return &broken{notify: func(inv storage.Invalidation) storage.Invalidation {
 				inv.OIDs = inv.OIDs[:max(len(inv.OIDs), 1)-1]
 				return inv
 			}}

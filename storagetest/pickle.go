@@ -3,13 +3,13 @@ package storagetest
 import (
 	"strings"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Pickled returns the record of a persistent mapping in ZODB's format: a class
 // pickle followed by a state pickle. The state contains text and references the
 // objects in refs, in order, so that a pack finds those references.
-func Pickled(text string, refs ...raidstorage.OID) string {
+func Pickled(text string, refs ...storage.OID) string {
 	const class = "cpersistent.mapping\nPersistentMapping\n"
 	var b strings.Builder
 	b.WriteString("\x80\x03" + class + ".") // PROTO 3, GLOBAL, STOP

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Fixture describes how to create the storages under test and what they
@@ -14,19 +14,19 @@ import (
 // They are called concurrently from many tests.
 type Fixture struct {
 	// Open opens a new, empty, writable storage. The suite closes it.
-	Open func(t testing.TB) raidstorage.Storage
+	Open func(t testing.TB) storage.Storage
 
 	// Reopen closes s and opens the same data again. Leave it nil if the data
 	// does not survive Close.
-	Reopen func(t testing.TB, s raidstorage.Storage) raidstorage.Storage
+	Reopen func(t testing.TB, s storage.Storage) storage.Storage
 
 	// Second opens another handle on the data of s, which stays open. It is
 	// required if Capabilities includes Notifier.
-	Second func(t testing.TB, s raidstorage.Storage) raidstorage.Storage
+	Second func(t testing.TB, s storage.Storage) storage.Storage
 
 	// ReadOnly closes s and opens the same data read-only. Leave it nil if the
 	// storage has no read-only mode.
-	ReadOnly func(t testing.TB, s raidstorage.Storage) raidstorage.Storage
+	ReadOnly func(t testing.TB, s storage.Storage) storage.Storage
 
 	// Capabilities is the set of optional interfaces that the storage has.
 	Capabilities Capability
@@ -40,13 +40,13 @@ type Fixture struct {
 func (f Fixture) validate() error {
 	var errs []error
 	if f.Open == nil {
-		errs = append(errs, &raidstorage.InvalidError{Op: "fixture", Reason: "Open is nil"})
+		errs = append(errs, &storage.InvalidError{Op: "fixture", Reason: "Open is nil"})
 	}
 	if f.Capabilities.Has(Notifier) && f.Second == nil {
-		errs = append(errs, &raidstorage.InvalidError{Op: "fixture", Reason: "Notifier needs Second"})
+		errs = append(errs, &storage.InvalidError{Op: "fixture", Reason: "Notifier needs Second"})
 	}
 	if unknown := f.Capabilities &^ All; unknown != 0 {
-		errs = append(errs, &raidstorage.InvalidError{Op: "fixture", Reason: "unknown capabilities"})
+		errs = append(errs, &storage.InvalidError{Op: "fixture", Reason: "unknown capabilities"})
 	}
 	return errors.Join(errs...)
 }

@@ -8,7 +8,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // blobRecord is what ZODB stores as the data of an object with a blob: the class
@@ -18,12 +18,12 @@ const blobRecord = "\x80\x03cZODB.blob\nBlob\n.\x80\x03N."
 func blobRules() []rule {
 	return subject("blobs", needs{has: BlobLoader},
 		rule{name: "a blob is returned with its revision", run: func(e *env) {
-			for oid, content := range map[raidstorage.OID]string{
+			for oid, content := range map[storage.OID]string{
 				1: "hello", 2: "", 3: strings.Repeat("0123456789abcdef", 20000) + "end", 4: "\x00\xff\r\n",
 			} {
 				tid := e.storeBlob(oid, content)
 				e.wantBlob(oid, tid, content)
-				e.wantLoad(oid, raidstorage.MaxTID, blobRecord, tid, 0)
+				e.wantLoad(oid, storage.MaxTID, blobRecord, tid, 0)
 			}
 		}},
 		rule{name: "each revision keeps its own blob", run: func(e *env) {
@@ -49,8 +49,8 @@ func blobRules() []rule {
 		}},
 		rule{name: "an aborted blob is gone", run: func(e *env) {
 			for _, vote := range []bool{false, true} {
-				txn := e.begin(raidstorage.Meta{TID: testTID(1)})
-				e.must("StoreBlob", raidstorage.StoreBlob(e.ctx, txn, 1, 0, []byte(blobRecord), strings.NewReader("never")))
+				txn := e.begin(storage.Meta{TID: testTID(1)})
+				e.must("StoreBlob", storage.StoreBlob(e.ctx, txn, 1, 0, []byte(blobRecord), strings.NewReader("never")))
 				if vote {
 					_, err := txn.Vote(e.ctx)
 					e.must("Vote", err)
@@ -62,8 +62,8 @@ func blobRules() []rule {
 		}},
 		rule{name: "a blob is read before StoreBlob returns", run: func(e *env) {
 			content := strings.NewReader("read at once")
-			txn := e.begin(raidstorage.Meta{})
-			e.must("StoreBlob", raidstorage.StoreBlob(e.ctx, txn, 1, 0, []byte(blobRecord), iotest.OneByteReader(content)))
+			txn := e.begin(storage.Meta{})
+			e.must("StoreBlob", storage.StoreBlob(e.ctx, txn, 1, 0, []byte(blobRecord), iotest.OneByteReader(content)))
 			if content.Len() != 0 {
 				e.Errorf("%d bytes are left unread", content.Len())
 			}
@@ -73,9 +73,9 @@ func blobRules() []rule {
 		}},
 		rule{name: "a blob that cannot be read is not stored", run: func(e *env) {
 			broken := errors.New("broken reader")
-			txn := e.begin(raidstorage.Meta{})
+			txn := e.begin(storage.Meta{})
 			source := io.MultiReader(strings.NewReader("half"), iotest.ErrReader(broken))
-			err := raidstorage.StoreBlob(e.ctx, txn, 1, 0, []byte(blobRecord), source)
+			err := storage.StoreBlob(e.ctx, txn, 1, 0, []byte(blobRecord), source)
 			if !errors.Is(err, broken) {
 				e.Errorf("StoreBlob returned %v, want the reader's error", err)
 			}
@@ -85,8 +85,8 @@ func blobRules() []rule {
 		rule{name: "a blob stored over an old revision conflicts like any store", run: func(e *env) {
 			first := e.storeBlob(1, "one")
 			second := e.storeBlob(1, "two")
-			txn := e.begin(raidstorage.Meta{})
-			e.must("StoreBlob", raidstorage.StoreBlob(e.ctx, txn, 1, first, []byte(blobRecord), strings.NewReader("three")))
+			txn := e.begin(storage.Meta{})
+			e.must("StoreBlob", storage.StoreBlob(e.ctx, txn, 1, first, []byte(blobRecord), strings.NewReader("three")))
 			e.wantConflict(txn, 1, second, first)
 			e.wantBlob(1, second, "two")
 		}},
@@ -104,7 +104,7 @@ func blobRules() []rule {
 		}},
 		rule{name: "a blob restored by undo is copied with the log", needs: needs{has: Undoer}, run: func(e *env) {
 			first := e.storeBlob(1, "one")
-			deleted := e.transact(raidstorage.Meta{}, func(txn raidstorage.Txn) error { return txn.Delete(e.ctx, 1, first) })
+			deleted := e.transact(storage.Meta{}, func(txn storage.Txn) error { return txn.Delete(e.ctx, 1, first) })
 			back, _ := e.undo(deleted)
 			created := e.storeBlob(2, "two")
 			gone, _ := e.undo(created)
@@ -132,26 +132,26 @@ func blobRules() []rule {
 	)
 }
 
-func (e *env) blobs() raidstorage.BlobLoader {
+func (e *env) blobs() storage.BlobLoader {
 	e.Helper()
-	b, err := raidstorage.Can[raidstorage.BlobLoader](e.s)
+	b, err := storage.Can[storage.BlobLoader](e.s)
 	e.must("Can", err)
 	return b
 }
 
 // storeBlob commits a new revision of oid with a blob.
-func (e *env) storeBlob(oid raidstorage.OID, content string) raidstorage.TID {
+func (e *env) storeBlob(oid storage.OID, content string) storage.TID {
 	e.Helper()
-	rev, err := e.s.LoadBefore(e.ctx, oid, raidstorage.MaxTID)
-	if _, unknown := errors.AsType[*raidstorage.NotFoundError](err); err != nil && !unknown {
+	rev, err := e.s.LoadBefore(e.ctx, oid, storage.MaxTID)
+	if _, unknown := errors.AsType[*storage.NotFoundError](err); err != nil && !unknown {
 		e.Fatalf("LoadBefore(%v): %v", oid, err)
 	}
-	return e.transact(raidstorage.Meta{}, func(txn raidstorage.Txn) error {
-		return raidstorage.StoreBlob(e.ctx, txn, oid, rev.Serial, []byte(blobRecord), strings.NewReader(content))
+	return e.transact(storage.Meta{}, func(txn storage.Txn) error {
+		return storage.StoreBlob(e.ctx, txn, oid, rev.Serial, []byte(blobRecord), strings.NewReader(content))
 	})
 }
 
-func (e *env) wantBlob(oid raidstorage.OID, serial raidstorage.TID, content string) {
+func (e *env) wantBlob(oid storage.OID, serial storage.TID, content string) {
 	e.Helper()
 	got, err := readBlob(e.blobs().OpenBlob(e.ctx, oid, serial))
 	if err != nil {
@@ -163,11 +163,11 @@ func (e *env) wantBlob(oid raidstorage.OID, serial raidstorage.TID, content stri
 	}
 }
 
-func (e *env) wantNoBlob(oid raidstorage.OID, serial raidstorage.TID) {
+func (e *env) wantNoBlob(oid storage.OID, serial storage.TID) {
 	e.Helper()
 	got, err := readBlob(e.blobs().OpenBlob(e.ctx, oid, serial))
 	if err == nil {
 		e.Fatalf("the blob of %v at %v has %d bytes, want none", oid, serial, len(got))
 	}
-	wantErr[*raidstorage.NotFoundError](e, "OpenBlob", err)
+	wantErr[*storage.NotFoundError](e, "OpenBlob", err)
 }

@@ -4,18 +4,18 @@ import (
 	"context"
 	"strings"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 func commitRules() []rule {
 	return subject("commit", needs{},
 		rule{name: "nothing is visible before finish and all of it after", run: func(e *env) {
-			before := e.commit(map[raidstorage.OID]string{1: "a", 2: "b"})
-			txn := e.staged(map[raidstorage.OID]string{1: "a2", 2: "b2", 3: "c"})
+			before := e.commit(map[storage.OID]string{1: "a", 2: "b"})
+			txn := e.staged(map[storage.OID]string{1: "a2", 2: "b2", 3: "c"})
 			unseen := func(when string) {
-				e.wantLoad(1, raidstorage.MaxTID, "a", before, 0)
-				e.wantLoad(2, raidstorage.MaxTID, "b", before, 0)
-				e.wantNotFound(3, raidstorage.MaxTID)
+				e.wantLoad(1, storage.MaxTID, "a", before, 0)
+				e.wantLoad(2, storage.MaxTID, "b", before, 0)
+				e.wantNotFound(3, storage.MaxTID)
 				e.wantLast(before)
 				if n := len(e.log(e.s)); n != 1 {
 					e.Fatalf("%s the log has %d transactions, want 1", when, n)
@@ -26,9 +26,9 @@ func commitRules() []rule {
 			e.must("Vote", err)
 			unseen("after vote")
 			after := e.finish(txn)
-			e.wantLoad(1, raidstorage.MaxTID, "a2", after, 0)
-			e.wantLoad(2, raidstorage.MaxTID, "b2", after, 0)
-			e.wantLoad(3, raidstorage.MaxTID, "c", after, 0)
+			e.wantLoad(1, storage.MaxTID, "a2", after, 0)
+			e.wantLoad(2, storage.MaxTID, "b2", after, 0)
+			e.wantLoad(3, storage.MaxTID, "c", after, 0)
 			e.wantLoad(1, after, "a", before, after)
 			e.wantLast(after)
 		}},
@@ -38,14 +38,14 @@ func commitRules() []rule {
 			tid := e.finish(txn)
 			e.abort(txn)
 			e.abort(txn)
-			e.wantLoad(1, raidstorage.MaxTID, "a", tid, 0)
+			e.wantLoad(1, storage.MaxTID, "a", tid, 0)
 			e.wantLockFree()
 		}},
 		rule{name: "aborting after a failed vote is safe", run: func(e *env) {
 			first := e.commit(objs(1, "a"))
-			txn := e.begin(raidstorage.Meta{})
+			txn := e.begin(storage.Meta{})
 			e.must("Store", txn.Store(e.ctx, 1, first+1, []byte("b")))
-			failedVote[*raidstorage.ConflictError](e, txn)
+			failedVote[*storage.ConflictError](e, txn)
 			// The lock may be somebody else's by now, who must keep it.
 			other, _ := e.voted(objs(2, "other"))
 			e.abort(txn)
@@ -71,22 +71,22 @@ func commitRules() []rule {
 			e.wantLockFree()
 		}},
 		rule{name: "the vote changes nothing by itself", run: func(e *env) {
-			_, vote := e.voted(map[raidstorage.OID]string{1: "a", 2: "b"})
+			_, vote := e.voted(map[storage.OID]string{1: "a", 2: "b"})
 			if len(vote.Changed) != 0 {
 				e.Errorf("Vote.Changed = %v for plain stores, want none", vote.Changed)
 			}
 		}},
 		rule{name: "data of length 0 is invalid", run: func(e *env) {
 			for _, data := range [][]byte{nil, {}} {
-				txn := e.begin(raidstorage.Meta{})
-				wantRejected[*raidstorage.InvalidError](e, txn, txn.Store(e.ctx, 1, 0, data))
+				txn := e.begin(storage.Meta{})
+				wantRejected[*storage.InvalidError](e, txn, txn.Store(e.ctx, 1, 0, data))
 			}
 			e.wantUntouched(0, 1)
 		}},
 		rule{name: "many transactions can be open at the same time", run: func(e *env) {
-			var txns []raidstorage.Txn
+			var txns []storage.Txn
 			for i := range 20 {
-				txns = append(txns, e.staged(objs(raidstorage.OID(i+1), "x")))
+				txns = append(txns, e.staged(objs(storage.OID(i+1), "x")))
 			}
 			for i := len(txns) - 1; i >= 0; i-- {
 				_, err := txns[i].Vote(e.ctx)
@@ -103,19 +103,19 @@ func commitRules() []rule {
 // abortAtEveryStep aborts after begin, after each staging call and after the vote,
 // with a voted transaction's worth of each kind of change.
 func abortAtEveryStep(e *env) {
-	serial := e.commit(map[raidstorage.OID]string{1: "a", 2: "b", 3: "c"})
-	steps := []func(raidstorage.Txn) error{
-		func(raidstorage.Txn) error { return nil },
-		func(txn raidstorage.Txn) error { return txn.Store(e.ctx, 1, serial, []byte("a2")) },
-		func(txn raidstorage.Txn) error { return txn.Store(e.ctx, 9, 0, []byte("new")) },
-		func(txn raidstorage.Txn) error { return txn.Delete(e.ctx, 2, serial) },
-		func(txn raidstorage.Txn) error { return txn.CheckCurrent(e.ctx, 3, serial) },
-		func(txn raidstorage.Txn) error { _, err := txn.Vote(e.ctx); return err },
+	serial := e.commit(map[storage.OID]string{1: "a", 2: "b", 3: "c"})
+	steps := []func(storage.Txn) error{
+		func(storage.Txn) error { return nil },
+		func(txn storage.Txn) error { return txn.Store(e.ctx, 1, serial, []byte("a2")) },
+		func(txn storage.Txn) error { return txn.Store(e.ctx, 9, 0, []byte("new")) },
+		func(txn storage.Txn) error { return txn.Delete(e.ctx, 2, serial) },
+		func(txn storage.Txn) error { return txn.CheckCurrent(e.ctx, 3, serial) },
+		func(txn storage.Txn) error { _, err := txn.Vote(e.ctx); return err },
 	}
 	before, err := Dump(e.s)
 	e.must("Dump", err)
 	for n := range steps {
-		txn := e.begin(raidstorage.Meta{})
+		txn := e.begin(storage.Meta{})
 		for i, step := range steps[:n+1] {
 			if err := step(txn); err != nil {
 				e.Fatalf("step %d: %v", i, err)
@@ -124,8 +124,8 @@ func abortAtEveryStep(e *env) {
 		e.abort(txn)
 		e.abort(txn)
 		e.wantUntouched(serial, 9)
-		e.wantLoad(1, raidstorage.MaxTID, "a", serial, 0)
-		e.wantLoad(2, raidstorage.MaxTID, "b", serial, 0)
+		e.wantLoad(1, storage.MaxTID, "a", serial, 0)
+		e.wantLoad(2, storage.MaxTID, "b", serial, 0)
 	}
 	if after, err := Dump(e.s); err != nil || after != before {
 		e.Errorf("aborts changed the log from\n%s\nto\n%s (%v)", before, after, err)
@@ -137,7 +137,7 @@ func conflictRules() []rule {
 		rule{name: "storing over a revision that is not current conflicts", run: func(e *env) {
 			first := e.commit(objs(1, "a"))
 			second := e.commit(objs(1, "b"))
-			txn := e.begin(raidstorage.Meta{})
+			txn := e.begin(storage.Meta{})
 			e.must("Store", txn.Store(e.ctx, 1, first, []byte("c")))
 			e.must("Store", txn.Store(e.ctx, 2, 0, []byte("new")))
 			e.wantConflict(txn, 1, second, first)
@@ -146,41 +146,41 @@ func conflictRules() []rule {
 		}},
 		rule{name: "storing an object as new conflicts if it exists", run: func(e *env) {
 			first := e.commit(objs(1, "a"))
-			txn := e.begin(raidstorage.Meta{})
+			txn := e.begin(storage.Meta{})
 			e.must("Store", txn.Store(e.ctx, 1, 0, []byte("b")))
 			e.wantConflict(txn, 1, first, 0)
 		}},
 		rule{name: "storing over a future revision conflicts", run: func(e *env) {
 			first := e.commit(objs(1, "a"))
-			txn := e.begin(raidstorage.Meta{})
+			txn := e.begin(storage.Meta{})
 			e.must("Store", txn.Store(e.ctx, 1, first+1, []byte("b")))
 			e.wantConflict(txn, 1, first, first+1)
 		}},
 		rule{name: "a conflict is found when the transaction votes, not when it stores", run: func(e *env) {
 			first := e.commit(objs(1, "a"))
-			txn := e.begin(raidstorage.Meta{})
+			txn := e.begin(storage.Meta{})
 			e.must("Store", txn.Store(e.ctx, 1, first, []byte("mine")))
 			second := e.commit(objs(1, "theirs"))
 			e.wantConflict(txn, 1, second, first)
-			e.wantLoad(1, raidstorage.MaxTID, "theirs", second, 0)
+			e.wantLoad(1, storage.MaxTID, "theirs", second, 0)
 		}},
 		rule{name: "an unknown oid is stored regardless of the serial", run: func(e *env) {
-			tid := e.transact(raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+			tid := e.transact(storage.Meta{}, func(txn storage.Txn) error {
 				return txn.Store(e.ctx, 7, testTID(3), []byte("x"))
 			})
-			e.wantLoad(7, raidstorage.MaxTID, "x", tid, 0)
+			e.wantLoad(7, storage.MaxTID, "x", tid, 0)
 		}},
 		rule{name: "the last of several changes to one oid wins", run: func(e *env) {
 			first := e.commit(objs(1, "a"))
-			second := e.transact(raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+			second := e.transact(storage.Meta{}, func(txn storage.Txn) error {
 				e.must("Store", txn.Store(e.ctx, 1, first, []byte("b")))
 				e.must("Store", txn.Store(e.ctx, 2, 0, []byte("new b")))
 				e.must("Store", txn.Store(e.ctx, 2, 0, []byte("new c")))
 				return txn.Store(e.ctx, 1, first, []byte("c"))
 			})
-			e.wantLoad(1, raidstorage.MaxTID, "c", second, 0)
+			e.wantLoad(1, storage.MaxTID, "c", second, 0)
 			e.wantLoad(1, second, "a", first, second)
-			e.wantLoad(2, raidstorage.MaxTID, "new c", second, 0)
+			e.wantLoad(2, storage.MaxTID, "new c", second, 0)
 			for _, rec := range e.logOf(2)[1].Records {
 				if rec.Data != "c" && rec.Data != "new c" {
 					e.Errorf("the log has the record %v, which was changed again", rec)
@@ -189,36 +189,36 @@ func conflictRules() []rule {
 		}},
 		rule{name: "a dependency on the current revision holds", run: func(e *env) {
 			first := e.commit(objs(1, "a"))
-			second := e.transact(raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+			second := e.transact(storage.Meta{}, func(txn storage.Txn) error {
 				e.must("CheckCurrent", txn.CheckCurrent(e.ctx, 1, first))
 				return txn.Store(e.ctx, 2, 0, []byte("depends on 1"))
 			})
-			e.wantLoad(1, raidstorage.MaxTID, "a", first, 0)
-			e.wantLoad(2, raidstorage.MaxTID, "depends on 1", second, 0)
+			e.wantLoad(1, storage.MaxTID, "a", first, 0)
+			e.wantLoad(2, storage.MaxTID, "depends on 1", second, 0)
 		}},
 		rule{name: "a dependency on an old revision is a read conflict", run: func(e *env) {
 			first := e.commit(objs(1, "a"))
-			txn := e.begin(raidstorage.Meta{})
+			txn := e.begin(storage.Meta{})
 			e.must("CheckCurrent", txn.CheckCurrent(e.ctx, 1, first))
 			e.must("Store", txn.Store(e.ctx, 2, 0, []byte("depends on 1")))
 			second := e.commit(objs(1, "b"))
-			got := failedVote[*raidstorage.ReadConflictError](e, txn)
-			if want := (raidstorage.ReadConflictError{OID: 1, Committed: second, Read: first}); *got != want {
+			got := failedVote[*storage.ReadConflictError](e, txn)
+			if want := (storage.ReadConflictError{OID: 1, Committed: second, Read: first}); *got != want {
 				e.Errorf("got %+v, want %+v", *got, want)
 			}
 			e.wantUntouched(second, 2)
 		}},
 		rule{name: "a dependency on a missing object is not found", run: func(e *env) {
-			txn := e.begin(raidstorage.Meta{})
+			txn := e.begin(storage.Meta{})
 			err := txn.CheckCurrent(e.ctx, 9, testTID(1))
-			if got := wantRejected[*raidstorage.NotFoundError](e, txn, err); got.OID != 9 {
+			if got := wantRejected[*storage.NotFoundError](e, txn, err); got.OID != 9 {
 				e.Errorf("the error is about %v, want 9", got.OID)
 			}
 		}},
 		rule{name: "deleting a revision that is not current conflicts", run: func(e *env) {
 			first := e.commit(objs(1, "a"))
 			second := e.commit(objs(1, "b"))
-			txn := e.begin(raidstorage.Meta{})
+			txn := e.begin(storage.Meta{})
 			e.must("Delete", txn.Delete(e.ctx, 1, first))
 			e.wantConflict(txn, 1, second, first)
 			e.wantCurrent(1, "b")
@@ -226,38 +226,38 @@ func conflictRules() []rule {
 		rule{name: "a deleted object can be deleted again", run: func(e *env) {
 			first := e.commit(objs(1, "a"))
 			deleted := e.delete(1, first)
-			txn := e.begin(raidstorage.Meta{})
+			txn := e.begin(storage.Meta{})
 			e.must("Delete", txn.Delete(e.ctx, 1, first))
 			e.wantConflict(txn, 1, deleted, first)
 			again := e.delete(1, deleted)
-			e.wantNotFound(1, raidstorage.MaxTID)
+			e.wantNotFound(1, storage.MaxTID)
 			e.wantLoad(1, deleted, "a", first, deleted)
 			e.wantLast(again)
 		}},
 		rule{name: "deleting a missing object is not found", run: func(e *env) {
-			txn := e.begin(raidstorage.Meta{})
+			txn := e.begin(storage.Meta{})
 			err := txn.Delete(e.ctx, 9, testTID(1))
-			if got := wantRejected[*raidstorage.NotFoundError](e, txn, err); got.OID != 9 {
+			if got := wantRejected[*storage.NotFoundError](e, txn, err); got.OID != 9 {
 				e.Errorf("the error is about %v, want 9", got.OID)
 			}
 			e.wantUntouched(0, 9)
 		}},
 		rule{name: "storing over a deletion that the caller did not see conflicts", run: func(e *env) {
 			first := e.commit(objs(1, "a"))
-			txn := e.begin(raidstorage.Meta{})
+			txn := e.begin(storage.Meta{})
 			e.must("Store", txn.Store(e.ctx, 1, first, []byte("b")))
 			deleted := e.delete(1, first)
 			e.wantConflict(txn, 1, deleted, first)
-			e.wantNotFound(1, raidstorage.MaxTID)
+			e.wantNotFound(1, storage.MaxTID)
 		}},
 	)
 }
 
 // wantConflict expects the vote to fail with exactly this conflict.
-func (e *env) wantConflict(txn raidstorage.Txn, oid raidstorage.OID, committed, read raidstorage.TID) {
+func (e *env) wantConflict(txn storage.Txn, oid storage.OID, committed, read storage.TID) {
 	e.Helper()
-	got := failedVote[*raidstorage.ConflictError](e, txn)
-	if want := (raidstorage.ConflictError{OID: oid, Committed: committed, Read: read}); *got != want {
+	got := failedVote[*storage.ConflictError](e, txn)
+	if want := (storage.ConflictError{OID: oid, Committed: committed, Read: read}); *got != want {
 		e.Errorf("got %+v, want %+v", *got, want)
 	}
 }
@@ -267,14 +267,14 @@ func stateRules() []rule {
 		rule{name: "finishing without a vote is refused and commits nothing", run: func(e *env) {
 			txn := e.staged(objs(1, "a"))
 			_, err := txn.Finish(e.ctx)
-			wantErr[*raidstorage.TxnStateError](e, "Finish", err)
+			wantErr[*storage.TxnStateError](e, "Finish", err)
 			e.abort(txn)
 			e.wantUntouched(0, 1)
 		}},
 		rule{name: "a second vote is refused", run: func(e *env) {
 			txn, _ := e.voted(objs(1, "a"))
 			_, err := txn.Vote(e.ctx)
-			wantErr[*raidstorage.TxnStateError](e, "Vote", err)
+			wantErr[*storage.TxnStateError](e, "Vote", err)
 			e.abort(txn)
 			e.wantUntouched(0, 1)
 		}},
@@ -282,29 +282,29 @@ func stateRules() []rule {
 			serial := e.commit(objs(1, "a"))
 			for name, call := range stagingCalls(e, serial) {
 				txn, _ := e.voted(objs(2, "b"))
-				wantErr[*raidstorage.TxnStateError](e, name, call(txn))
+				wantErr[*storage.TxnStateError](e, name, call(txn))
 				e.abort(txn)
 				e.wantUntouched(serial, 2)
 			}
 		}},
 		rule{name: "an aborted transaction refuses everything", run: func(e *env) {
-			e.wantEnded(func() raidstorage.Txn {
+			e.wantEnded(func() storage.Txn {
 				txn := e.staged(objs(2, "b"))
 				e.abort(txn)
 				return txn
 			})
-			e.wantNotFound(2, raidstorage.MaxTID)
+			e.wantNotFound(2, storage.MaxTID)
 		}},
 		rule{name: "a transaction aborted after its vote refuses everything", run: func(e *env) {
-			e.wantEnded(func() raidstorage.Txn {
+			e.wantEnded(func() storage.Txn {
 				txn, _ := e.voted(objs(2, "b"))
 				e.abort(txn)
 				return txn
 			})
-			e.wantNotFound(2, raidstorage.MaxTID)
+			e.wantNotFound(2, storage.MaxTID)
 		}},
 		rule{name: "a finished transaction refuses everything", run: func(e *env) {
-			e.wantEnded(func() raidstorage.Txn {
+			e.wantEnded(func() storage.Txn {
 				txn, _ := e.voted(objs(2, "b"))
 				e.finish(txn)
 				return txn
@@ -312,10 +312,10 @@ func stateRules() []rule {
 		}},
 		rule{name: "a transaction whose vote failed refuses everything", run: func(e *env) {
 			serial := e.commit(objs(2, "b"))
-			e.wantEnded(func() raidstorage.Txn {
-				txn := e.begin(raidstorage.Meta{})
+			e.wantEnded(func() storage.Txn {
+				txn := e.begin(storage.Meta{})
 				e.must("Store", txn.Store(e.ctx, 2, serial+1, []byte("c")))
-				failedVote[*raidstorage.ConflictError](e, txn)
+				failedVote[*storage.ConflictError](e, txn)
 				return txn
 			})
 			e.wantCurrent(2, "b")
@@ -324,21 +324,21 @@ func stateRules() []rule {
 }
 
 // stagingCalls returns every staging method that the storage offers, by name.
-func stagingCalls(e *env, serial raidstorage.TID) map[string]func(raidstorage.Txn) error {
-	calls := map[string]func(raidstorage.Txn) error{
-		"Store":        func(txn raidstorage.Txn) error { return txn.Store(e.ctx, 1, serial, []byte("late")) },
-		"Delete":       func(txn raidstorage.Txn) error { return txn.Delete(e.ctx, 1, serial) },
-		"CheckCurrent": func(txn raidstorage.Txn) error { return txn.CheckCurrent(e.ctx, 1, serial) },
-		"Restore": func(txn raidstorage.Txn) error {
-			return txn.Restore(e.ctx, raidstorage.Record{OID: 1, Data: []byte("late")})
+func stagingCalls(e *env, serial storage.TID) map[string]func(storage.Txn) error {
+	calls := map[string]func(storage.Txn) error{
+		"Store":        func(txn storage.Txn) error { return txn.Store(e.ctx, 1, serial, []byte("late")) },
+		"Delete":       func(txn storage.Txn) error { return txn.Delete(e.ctx, 1, serial) },
+		"CheckCurrent": func(txn storage.Txn) error { return txn.CheckCurrent(e.ctx, 1, serial) },
+		"Restore": func(txn storage.Txn) error {
+			return txn.Restore(e.ctx, storage.Record{OID: 1, Data: []byte("late")})
 		},
 	}
 	if e.f.Capabilities.Has(Undoer) {
-		calls["Undo"] = func(txn raidstorage.Txn) error { return raidstorage.Undo(e.ctx, txn, serial) }
+		calls["Undo"] = func(txn storage.Txn) error { return storage.Undo(e.ctx, txn, serial) }
 	}
 	if e.f.Capabilities.Has(BlobLoader) {
-		calls["StoreBlob"] = func(txn raidstorage.Txn) error {
-			return raidstorage.StoreBlob(e.ctx, txn, 1, serial, []byte("late"), strings.NewReader("blob"))
+		calls["StoreBlob"] = func(txn storage.Txn) error {
+			return storage.StoreBlob(e.ctx, txn, 1, serial, []byte("late"), strings.NewReader("blob"))
 		}
 	}
 	return calls
@@ -346,14 +346,14 @@ func stagingCalls(e *env, serial raidstorage.TID) map[string]func(raidstorage.Tx
 
 // wantEnded checks each method on a new transaction that make has brought to its
 // end.
-func (e *env) wantEnded(make func() raidstorage.Txn) {
+func (e *env) wantEnded(make func() storage.Txn) {
 	e.Helper()
 	calls := stagingCalls(e, 0)
-	calls["Vote"] = func(txn raidstorage.Txn) error { _, err := txn.Vote(e.ctx); return err }
-	calls["Finish"] = func(txn raidstorage.Txn) error { _, err := txn.Finish(e.ctx); return err }
+	calls["Vote"] = func(txn storage.Txn) error { _, err := txn.Vote(e.ctx); return err }
+	calls["Finish"] = func(txn storage.Txn) error { _, err := txn.Finish(e.ctx); return err }
 	for name, call := range calls {
 		txn := make()
-		wantErr[*raidstorage.TxnStateError](e, name+" after the end", call(txn))
+		wantErr[*storage.TxnStateError](e, name+" after the end", call(txn))
 		e.must("Abort after the end", txn.Abort(e.ctx))
 		e.wantLockFree()
 	}
@@ -365,10 +365,10 @@ func startFinishRules() []rule {
 	return subject("started finishes", needs{},
 		rule{name: "the next vote is ordered after them, and they are visible once awaited", run: func(e *env) {
 			var waits []func(context.Context) error
-			var last raidstorage.TID
+			var last storage.TID
 			for n := range 3 {
 				tid := testTID(n + 1)
-				wait, vote := e.startFinish(tid, raidstorage.OID(n+1))
+				wait, vote := e.startFinish(tid, storage.OID(n+1))
 				if wait == nil {
 					return
 				}
@@ -379,7 +379,7 @@ func startFinishRules() []rule {
 			}
 			for i := len(waits) - 1; i >= 0; i-- { // whoever waits first
 				e.must("wait", waits[i](e.ctx))
-				e.wantLoad(raidstorage.OID(i+1), raidstorage.MaxTID, "x", testTID(i+1), 0)
+				e.wantLoad(storage.OID(i+1), storage.MaxTID, "x", testTID(i+1), 0)
 			}
 			e.wantLast(last)
 			if n := len(e.log(e.s)); n != len(waits) {
@@ -391,7 +391,7 @@ func startFinishRules() []rule {
 			if wait == nil {
 				return
 			}
-			txn := e.begin(raidstorage.Meta{})
+			txn := e.begin(storage.Meta{})
 			e.must("Store", txn.Store(e.ctx, 1, 0, []byte("y")))
 			e.wantConflict(txn, 1, testTID(1), 0)
 			e.must("wait", wait(e.ctx))
@@ -405,14 +405,14 @@ func startFinishRules() []rule {
 			cancel()
 			_ = wait(ctx) // it may have ended already
 			e.commit(objs(2, "behind it"))
-			e.wantLoad(1, raidstorage.MaxTID, "x", testTID(1), 0)
+			e.wantLoad(1, storage.MaxTID, "x", testTID(1), 0)
 		}},
 		rule{name: "Close waits for them", needs: needs{reopen: true}, run: func(e *env) {
 			if wait, _ := e.startFinish(testTID(1), 1); wait == nil {
 				return
 			}
 			e.reopen()
-			e.wantLoad(1, raidstorage.MaxTID, "x", testTID(1), 0)
+			e.wantLoad(1, storage.MaxTID, "x", testTID(1), 0)
 			e.wantLast(testTID(1))
 		}},
 	)
@@ -420,12 +420,12 @@ func startFinishRules() []rule {
 
 // startFinish commits a new object, and returns what waits for that; nil if the storage has no such
 // transactions.
-func (e *env) startFinish(tid raidstorage.TID, oid raidstorage.OID) (func(context.Context) error, raidstorage.Vote) {
+func (e *env) startFinish(tid storage.TID, oid storage.OID) (func(context.Context) error, storage.Vote) {
 	e.Helper()
-	txn := e.begin(raidstorage.Meta{TID: tid})
-	starter, ok := txn.(raidstorage.FinishStarter)
+	txn := e.begin(storage.Meta{TID: tid})
+	starter, ok := txn.(storage.FinishStarter)
 	if !ok {
-		return nil, raidstorage.Vote{}
+		return nil, storage.Vote{}
 	}
 	e.must("Store", txn.Store(e.ctx, oid, 0, []byte("x")))
 	vote, err := txn.Vote(e.ctx)
@@ -433,27 +433,27 @@ func (e *env) startFinish(tid raidstorage.TID, oid raidstorage.OID) (func(contex
 	wait, err := starter.StartFinish(e.ctx)
 	e.must("StartFinish", err)
 	_, err = txn.Vote(e.ctx)
-	wantErr[*raidstorage.TxnStateError](e, "Vote after StartFinish", err)
+	wantErr[*storage.TxnStateError](e, "Vote after StartFinish", err)
 	return wait, vote
 }
 
 func prevalidationRules() []rule {
 	return subject("pre-validated votes", needs{}, rule{name: "a pre-validated vote succeeds", run: func(e *env) {
-		f, ok := e.s.(raidstorage.Foreteller)
+		f, ok := e.s.(storage.Foreteller)
 		if !ok {
 			return // it may be left out
 		}
-		first := e.commit(map[raidstorage.OID]string{1: "a", 2: "b", 3: "c"})
+		first := e.commit(map[storage.OID]string{1: "a", 2: "b", 3: "c"})
 		second := e.commit(objs(2, "b2"))
 		e.delete(3, first)
-		for oid := range raidstorage.OID(5) {
-			for _, serial := range []raidstorage.TID{0, first, second} {
+		for oid := range storage.OID(5) {
+			for _, serial := range []storage.TID{0, first, second} {
 				for _, check := range []bool{false, true} {
-					p := raidstorage.Plan{OID: oid, Serial: serial, Check: check}
-					if !f.Foretell(e.s, []raidstorage.Plan{p}, 100) {
+					p := storage.Plan{OID: oid, Serial: serial, Check: check}
+					if !f.Foretell(e.s, []storage.Plan{p}, 100) {
 						continue
 					}
-					txn := e.begin(raidstorage.Meta{Foretold: true})
+					txn := e.begin(storage.Meta{Foretold: true})
 					var err error
 					if check {
 						err = txn.CheckCurrent(e.ctx, oid, serial)
@@ -471,8 +471,8 @@ func prevalidationRules() []rule {
 			}
 		}
 		before := f.Packs()
-		if p, err := raidstorage.Can[raidstorage.Packer](e.s); err == nil && before != 0 {
-			e.must("pack", p.Pack(e.ctx, raidstorage.PackOptions{Through: second}))
+		if p, err := storage.Can[storage.Packer](e.s); err == nil && before != 0 {
+			e.must("pack", p.Pack(e.ctx, storage.PackOptions{Through: second}))
 			if after := f.Packs(); after == before || after == 0 {
 				e.Errorf("Packs was %d before a pack, and is %d after it", before, after)
 			}
@@ -484,4 +484,4 @@ func prevalidationRules() []rule {
 }
 
 // opaqueWrapper is a storage that has one inside.
-type opaqueWrapper struct{ raidstorage.Storage }
+type opaqueWrapper struct{ storage.Storage }

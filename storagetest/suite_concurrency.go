@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 func lockRules() []rule {
@@ -47,13 +47,13 @@ func lockRules() []rule {
 				e.Errorf("Vote.Last = %v, want 0", got.vote.Last)
 			}
 			e.finish(second)
-			e.wantNotFound(1, raidstorage.MaxTID)
+			e.wantNotFound(1, storage.MaxTID)
 			e.wantCurrent(2, "b")
 		}},
 		rule{name: "a failed vote hands the lock over", run: func(e *env) {
 			serial := e.commit(objs(1, "a"))
 			holder, _ := e.voted(objs(3, "c"))
-			failing := e.begin(raidstorage.Meta{})
+			failing := e.begin(storage.Meta{})
 			e.must("Store", failing.Store(e.ctx, 1, serial+1, []byte("b")))
 			waiting := e.staged(objs(2, "b"))
 			fails, votes := e.voteLater(func() context.Context { return e.ctx }, failing), e.voteLater(func() context.Context { return e.ctx }, waiting)
@@ -61,7 +61,7 @@ func lockRules() []rule {
 			for range 2 { // nobody knows which of them came first
 				select {
 				case got := <-fails:
-					wantErr[*raidstorage.ConflictError](e, "Vote", got.err)
+					wantErr[*storage.ConflictError](e, "Vote", got.err)
 				case got := <-votes:
 					e.must("Vote after the lock was freed", got.err)
 					if got.vote.Last != last {
@@ -90,7 +90,7 @@ func lockRules() []rule {
 			if vote.Last != serial {
 				e.Errorf("Vote.Last = %v, want %v", vote.Last, serial)
 			}
-			e.wantLoad(1, raidstorage.MaxTID, "a", serial, 0)
+			e.wantLoad(1, storage.MaxTID, "a", serial, 0)
 			e.newOIDs(3)
 			e.staged(objs(2, "b"))
 			if n := len(e.log(e.s)); n != 1 {
@@ -104,14 +104,14 @@ func lockRules() []rule {
 }
 
 type voteResult struct {
-	vote raidstorage.Vote
+	vote storage.Vote
 	err  error
 }
 
 // voteLater votes in a goroutine of its own, which ends when the context does that
 // begin returns there. At the end
 // the storage is closed, so that it ends in a storage that waits for ever too.
-func (e *env) voteLater(begin func() context.Context, txn raidstorage.Txn) <-chan voteResult {
+func (e *env) voteLater(begin func() context.Context, txn storage.Txn) <-chan voteResult {
 	result := make(chan voteResult, 1)
 	done := make(chan struct{})
 	go func() {
@@ -161,7 +161,7 @@ func (e *env) wantVoteCanceled(want error, limited func() (context.Context, func
 	tid := e.finish(holder)
 	e.wantUntouched(tid, 2)
 	_, err := waiting.Finish(e.ctx)
-	wantErr[*raidstorage.TxnStateError](e, "Finish of the canceled transaction", err)
+	wantErr[*storage.TxnStateError](e, "Finish of the canceled transaction", err)
 }
 
 // starvation wants no vote to wait while others vote again and again. One that is late to
@@ -209,8 +209,8 @@ func overtaken(e *env) (n int64) {
 	return n
 }
 
-func voteAndAbort(ctx context.Context, s raidstorage.Storage) bool {
-	txn, err := s.Begin(ctx, raidstorage.Meta{})
+func voteAndAbort(ctx context.Context, s storage.Storage) bool {
+	txn, err := s.Begin(ctx, storage.Meta{})
 	if err != nil {
 		return false
 	}
@@ -222,7 +222,7 @@ func voteAndAbort(ctx context.Context, s raidstorage.Storage) bool {
 func lastTIDStable(e *env) {
 	e.must("committing from several goroutines", inParallel(4, func(i int) error {
 		for range 5 {
-			txn, err := e.s.Begin(e.ctx, raidstorage.Meta{})
+			txn, err := e.s.Begin(e.ctx, storage.Meta{})
 			if err != nil {
 				return err
 			}
@@ -257,12 +257,12 @@ func concurrentRules() []rule {
 		rule{name: "exactly one of several racing writers wins each round", run: func(e *env) {
 			serial := e.commit(objs(1, "start"))
 			for range 5 {
-				wins := make([]raidstorage.TID, 6)
+				wins := make([]storage.TID, 6)
 				e.must("racing", inParallel(len(wins), func(i int) error {
-					tid, err := transact(e.ctx, e.s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+					tid, err := transact(e.ctx, e.s, storage.Meta{}, func(txn storage.Txn) error {
 						return txn.Store(e.ctx, 1, serial, fmt.Append(nil, "writer ", i))
 					})
-					if _, lost := errors.AsType[*raidstorage.ConflictError](err); lost {
+					if _, lost := errors.AsType[*storage.ConflictError](err); lost {
 						return nil
 					}
 					wins[i] = tid
@@ -279,7 +279,7 @@ func concurrentRules() []rule {
 				if winner < 0 {
 					e.Fatalf("no writer won")
 				}
-				e.wantLoad(1, raidstorage.MaxTID, fmt.Sprint("writer ", winner), wins[winner], 0)
+				e.wantLoad(1, storage.MaxTID, fmt.Sprint("writer ", winner), wins[winner], 0)
 				serial = wins[winner]
 			}
 		}},
@@ -288,7 +288,7 @@ func concurrentRules() []rule {
 
 const (
 	counters      = 3 // oids 0 to 2: numbers that only grow by 1
-	pairA, pairB  = raidstorage.OID(10), raidstorage.OID(11)
+	pairA, pairB  = storage.OID(10), storage.OID(11)
 	writers       = 8
 	readers       = 8
 	incrementsPer = 6
@@ -298,9 +298,9 @@ const (
 // transaction also writes two objects with the same data, so that a reader who
 // sees different ones has seen half a transaction.
 func writersAndReaders(e *env) {
-	start := map[raidstorage.OID]string{pairA: "start", pairB: "start"}
+	start := map[storage.OID]string{pairA: "start", pairB: "start"}
 	for c := range counters {
-		start[raidstorage.OID(c)] = "0"
+		start[storage.OID(c)] = "0"
 	}
 	e.commit(start)
 
@@ -315,7 +315,7 @@ func writersAndReaders(e *env) {
 	}
 	err := inParallel(writers, func(w int) error {
 		for n := range incrementsPer {
-			if err := increment(e.ctx, e.s, raidstorage.OID((w+n)%counters), fmt.Sprint(w, "-", n)); err != nil {
+			if err := increment(e.ctx, e.s, storage.OID((w+n)%counters), fmt.Sprint(w, "-", n)); err != nil {
 				return fmt.Errorf("writer %d: %w", w, err)
 			}
 		}
@@ -329,10 +329,10 @@ func writersAndReaders(e *env) {
 }
 
 // increment adds 1 to a counter and marks the pair, until no conflict prevents it.
-func increment(ctx context.Context, s raidstorage.Storage, counter raidstorage.OID, mark string) error {
+func increment(ctx context.Context, s storage.Storage, counter storage.OID, mark string) error {
 	for {
-		_, err := transact(ctx, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
-			rev, err := s.LoadBefore(ctx, counter, raidstorage.MaxTID)
+		_, err := transact(ctx, s, storage.Meta{}, func(txn storage.Txn) error {
+			rev, err := s.LoadBefore(ctx, counter, storage.MaxTID)
 			if err != nil {
 				return err
 			}
@@ -343,9 +343,9 @@ func increment(ctx context.Context, s raidstorage.Storage, counter raidstorage.O
 			if err := txn.Store(ctx, counter, rev.Serial, strconv.AppendInt(nil, int64(n+1), 10)); err != nil {
 				return err
 			}
-			return stage(ctx, s, txn, map[raidstorage.OID]string{pairA: mark, pairB: mark})
+			return stage(ctx, s, txn, map[storage.OID]string{pairA: mark, pairB: mark})
 		})
-		if _, conflict := errors.AsType[*raidstorage.ConflictError](err); !conflict {
+		if _, conflict := errors.AsType[*storage.ConflictError](err); !conflict {
 			return err
 		}
 	}
@@ -353,9 +353,9 @@ func increment(ctx context.Context, s raidstorage.Storage, counter raidstorage.O
 
 // readSnapshots reads the pair as of the last tid until done ends. What it saw of
 // a snapshot must be there again at the end.
-func readSnapshots(ctx, done context.Context, s raidstorage.Storage) error {
-	seen := map[raidstorage.TID]string{}
-	var last raidstorage.TID
+func readSnapshots(ctx, done context.Context, s storage.Storage) error {
+	seen := map[storage.TID]string{}
+	var last storage.TID
 	for running := true; running; running = done.Err() == nil {
 		tid, err := s.LastTID(ctx)
 		if err != nil {
@@ -381,7 +381,7 @@ func readSnapshots(ctx, done context.Context, s raidstorage.Storage) error {
 	return nil
 }
 
-func readPair(ctx context.Context, s raidstorage.Storage, at raidstorage.TID) (string, error) {
+func readPair(ctx context.Context, s storage.Storage, at storage.TID) (string, error) {
 	a, err := s.LoadBefore(ctx, pairA, at+1)
 	if err != nil {
 		return "", err
@@ -401,7 +401,7 @@ func readPair(ctx context.Context, s raidstorage.Storage, at raidstorage.TID) (s
 func checkCounters(e *env, commits int) {
 	total := 0
 	for c := range counters {
-		rev, err := e.s.LoadBefore(e.ctx, raidstorage.OID(c), raidstorage.MaxTID)
+		rev, err := e.s.LoadBefore(e.ctx, storage.OID(c), storage.MaxTID)
 		e.must("LoadBefore", err)
 		n, err := strconv.Atoi(string(rev.Data))
 		e.must("counter", err)
@@ -414,8 +414,8 @@ func checkCounters(e *env, commits int) {
 	if len(log) != commits+1 {
 		e.Errorf("the log has %d transactions after %d commits", len(log), commits+1)
 	}
-	serials := map[raidstorage.OID]raidstorage.TID{}
-	var last raidstorage.TID
+	serials := map[storage.OID]storage.TID{}
+	var last storage.TID
 	for _, txn := range log {
 		if txn.TID <= last {
 			e.Errorf("transaction %v follows %v in the log", txn.TID, last)
@@ -436,7 +436,7 @@ func checkCounters(e *env, commits int) {
 }
 
 // wantNext checks that next is the revision of oid that follows serial.
-func (e *env) wantNext(oid raidstorage.OID, serial, next raidstorage.TID) {
+func (e *env) wantNext(oid storage.OID, serial, next storage.TID) {
 	e.Helper()
 	rev, err := e.s.LoadBefore(e.ctx, oid, serial+1)
 	e.must("LoadBefore", err)

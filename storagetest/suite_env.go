@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // env is what a case works with: its test, a new empty storage, and a context that
@@ -19,11 +19,11 @@ type env struct {
 	f       Fixture
 	timeout time.Duration
 	ctx     context.Context // ends after timeout
-	s       raidstorage.Storage
+	s       storage.Storage
 }
 
 // open opens one more empty storage and closes it at the end.
-func (e *env) open() raidstorage.Storage {
+func (e *env) open() storage.Storage {
 	e.Helper()
 	return e.closeAtCleanup(e.f.Open(e.TB))
 }
@@ -34,7 +34,7 @@ func (e *env) reopen() {
 	e.s = e.closeAtCleanup(e.f.Reopen(e.TB, e.s))
 }
 
-func (e *env) closeAtCleanup(s raidstorage.Storage) raidstorage.Storage {
+func (e *env) closeAtCleanup(s storage.Storage) storage.Storage {
 	e.Cleanup(func() {
 		if err := s.Close(); err != nil && !e.Failed() {
 			e.Errorf("Close: %v", err)
@@ -51,7 +51,7 @@ func (e *env) must(what string, err error) {
 }
 
 // begin begins a transaction that is aborted at the end, if it is still open.
-func (e *env) begin(meta raidstorage.Meta) raidstorage.Txn {
+func (e *env) begin(meta storage.Meta) storage.Txn {
 	e.Helper()
 	txn, err := e.s.Begin(e.ctx, meta)
 	e.must("Begin", err)
@@ -60,15 +60,15 @@ func (e *env) begin(meta raidstorage.Meta) raidstorage.Txn {
 }
 
 // staged begins a transaction and stages objects in it, see stage.
-func (e *env) staged(objects map[raidstorage.OID]string) raidstorage.Txn {
+func (e *env) staged(objects map[storage.OID]string) storage.Txn {
 	e.Helper()
-	txn := e.begin(raidstorage.Meta{})
+	txn := e.begin(storage.Meta{})
 	e.must("Store", stage(e.ctx, e.s, txn, objects))
 	return txn
 }
 
 // voted is staged and a vote, so that the transaction holds the commit lock.
-func (e *env) voted(objects map[raidstorage.OID]string) (raidstorage.Txn, raidstorage.Vote) {
+func (e *env) voted(objects map[storage.OID]string) (storage.Txn, storage.Vote) {
 	e.Helper()
 	txn := e.staged(objects)
 	vote, err := txn.Vote(e.ctx)
@@ -77,34 +77,34 @@ func (e *env) voted(objects map[raidstorage.OID]string) (raidstorage.Txn, raidst
 }
 
 // wantVotedTID checks that a vote has told what Finish returned, if it told.
-func (e *env) wantVotedTID(vote raidstorage.Vote, tid raidstorage.TID) {
+func (e *env) wantVotedTID(vote storage.Vote, tid storage.TID) {
 	e.Helper()
 	if vote.TID != 0 && vote.TID != tid {
 		e.Errorf("Vote announced tid %v, but Finish returned %v", vote.TID, tid)
 	}
 }
 
-func (e *env) finish(txn raidstorage.Txn) raidstorage.TID {
+func (e *env) finish(txn storage.Txn) storage.TID {
 	e.Helper()
 	tid, err := txn.Finish(e.ctx)
 	e.must("Finish", err)
 	return tid
 }
 
-func (e *env) abort(txn raidstorage.Txn) {
+func (e *env) abort(txn storage.Txn) {
 	e.Helper()
 	e.must("Abort", txn.Abort(e.ctx))
 }
 
-func (e *env) commit(objects map[raidstorage.OID]string) raidstorage.TID {
+func (e *env) commit(objects map[storage.OID]string) storage.TID {
 	e.Helper()
-	return e.transact(raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+	return e.transact(storage.Meta{}, func(txn storage.Txn) error {
 		return stage(e.ctx, e.s, txn, objects)
 	})
 }
 
 // transact commits what fill stages.
-func (e *env) transact(meta raidstorage.Meta, fill func(raidstorage.Txn) error) raidstorage.TID {
+func (e *env) transact(meta storage.Meta, fill func(storage.Txn) error) storage.TID {
 	e.Helper()
 	tid, err := transact(e.ctx, e.s, meta, fill)
 	e.must("commit", err)
@@ -112,14 +112,14 @@ func (e *env) transact(meta raidstorage.Meta, fill func(raidstorage.Txn) error) 
 }
 
 // delete commits the deletion of oid at its current revision serial.
-func (e *env) delete(oid raidstorage.OID, serial raidstorage.TID) raidstorage.TID {
+func (e *env) delete(oid storage.OID, serial storage.TID) storage.TID {
 	e.Helper()
-	return e.transact(raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+	return e.transact(storage.Meta{}, func(txn storage.Txn) error {
 		return txn.Delete(e.ctx, oid, serial)
 	})
 }
 
-func (e *env) lastTID() raidstorage.TID {
+func (e *env) lastTID() storage.TID {
 	e.Helper()
 	tid, err := e.s.LastTID(e.ctx)
 	e.must("LastTID", err)
@@ -127,7 +127,7 @@ func (e *env) lastTID() raidstorage.TID {
 }
 
 // wantLast checks the last tid.
-func (e *env) wantLast(want raidstorage.TID) {
+func (e *env) wantLast(want storage.TID) {
 	e.Helper()
 	if got := e.lastTID(); got != want {
 		e.Fatalf("LastTID = %v, want %v", got, want)
@@ -135,7 +135,7 @@ func (e *env) wantLast(want raidstorage.TID) {
 }
 
 // wantLoad checks a whole revision.
-func (e *env) wantLoad(oid raidstorage.OID, before raidstorage.TID, data string, serial, next raidstorage.TID) {
+func (e *env) wantLoad(oid storage.OID, before storage.TID, data string, serial, next storage.TID) {
 	e.Helper()
 	rev, err := e.s.LoadBefore(e.ctx, oid, before)
 	if err != nil {
@@ -148,9 +148,9 @@ func (e *env) wantLoad(oid raidstorage.OID, before raidstorage.TID, data string,
 }
 
 // wantCurrent checks the current revision's data.
-func (e *env) wantCurrent(oid raidstorage.OID, data string) {
+func (e *env) wantCurrent(oid storage.OID, data string) {
 	e.Helper()
-	rev, err := e.s.LoadBefore(e.ctx, oid, raidstorage.MaxTID)
+	rev, err := e.s.LoadBefore(e.ctx, oid, storage.MaxTID)
 	if err != nil {
 		e.Fatalf("LoadBefore(%v): %v", oid, err)
 	}
@@ -160,13 +160,13 @@ func (e *env) wantCurrent(oid raidstorage.OID, data string) {
 }
 
 // wantNotFound checks that oid has no revision before the tid.
-func (e *env) wantNotFound(oid raidstorage.OID, before raidstorage.TID) *raidstorage.NotFoundError {
+func (e *env) wantNotFound(oid storage.OID, before storage.TID) *storage.NotFoundError {
 	e.Helper()
 	rev, err := e.s.LoadBefore(e.ctx, oid, before)
 	if err == nil {
 		e.Fatalf("LoadBefore(%v, %v) = %q serial %v, want *NotFoundError", oid, before, rev.Data, rev.Serial)
 	}
-	notFound := wantErr[*raidstorage.NotFoundError](e, "LoadBefore", err)
+	notFound := wantErr[*storage.NotFoundError](e, "LoadBefore", err)
 	if notFound.OID != oid {
 		e.Fatalf("LoadBefore(%v) returns a *NotFoundError about %v", oid, notFound.OID)
 	}
@@ -177,7 +177,7 @@ func (e *env) wantNotFound(oid raidstorage.OID, before raidstorage.TID) *raidsto
 // vote. It leaves no trace.
 func (e *env) wantLockFree() {
 	e.Helper()
-	txn := e.begin(raidstorage.Meta{})
+	txn := e.begin(storage.Meta{})
 	if _, err := txn.Vote(e.ctx); err != nil {
 		e.Fatalf("the commit lock is not free: Vote of an empty transaction: %v", err)
 	}
@@ -186,15 +186,15 @@ func (e *env) wantLockFree() {
 
 // wantUntouched checks that storage and lock are as they were when last was the
 // last tid, and that oid was never stored.
-func (e *env) wantUntouched(last raidstorage.TID, oid raidstorage.OID) {
+func (e *env) wantUntouched(last storage.TID, oid storage.OID) {
 	e.Helper()
 	e.wantLockFree()
 	e.wantLast(last)
-	e.wantNotFound(oid, raidstorage.MaxTID)
+	e.wantNotFound(oid, storage.MaxTID)
 }
 
 // failedVote votes and expects an error of type E, which must have freed the lock.
-func failedVote[E error](e *env, txn raidstorage.Txn) E {
+func failedVote[E error](e *env, txn storage.Txn) E {
 	e.Helper()
 	_, err := txn.Vote(e.ctx)
 	got := wantErr[E](e, "Vote", err)
@@ -204,7 +204,7 @@ func failedVote[E error](e *env, txn raidstorage.Txn) E {
 
 // wantRejected expects an error of type E from a staging call, which returned stageErr,
 // or else from the vote: the contract leaves it to the storage when to look.
-func wantRejected[E error](e *env, txn raidstorage.Txn, stageErr error) E {
+func wantRejected[E error](e *env, txn storage.Txn, stageErr error) E {
 	e.Helper()
 	err := stageErr
 	if err == nil {
@@ -238,6 +238,6 @@ func inParallel(n int, run func(i int) error) error {
 }
 
 // objs is one object, for short calls.
-func objs(oid raidstorage.OID, data string) map[raidstorage.OID]string {
-	return map[raidstorage.OID]string{oid: data}
+func objs(oid storage.OID, data string) map[storage.OID]string {
+	return map[storage.OID]string{oid: data}
 }

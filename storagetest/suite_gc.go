@@ -7,13 +7,13 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 func garbageRules() []rule {
 	return subject("garbage collection", needs{has: Packer},
 		rule{name: "objects reachable from the root are kept and the rest are dropped", run: func(e *env) {
-			tid := e.commit(map[raidstorage.OID]string{
+			tid := e.commit(map[storage.OID]string{
 				0: Pickled("root", 1, 2), 1: Pickled("child"), 2: Pickled("child", 3), 3: Pickled("grandchild", 0),
 				10: Pickled("garbage"), 11: Pickled("garbage refers to live", 3),
 				20: Pickled("cycle", 21), 21: Pickled("cycle", 20),
@@ -24,19 +24,19 @@ func garbageRules() []rule {
 			e.wantRecordsOf(0, 1, 2, 3)
 		}},
 		rule{name: "without collection all objects stay", run: func(e *env) {
-			tid := e.commit(map[raidstorage.OID]string{0: Pickled("root", 1), 1: Pickled("child"), 10: Pickled("garbage")})
+			tid := e.commit(map[storage.OID]string{0: Pickled("root", 1), 1: Pickled("child"), 10: Pickled("garbage")})
 			e.pack(tid, false)
 			e.wantPresent(true, 0, 1, 10)
 		}},
 		rule{name: "only references at the pack time count", run: func(e *env) {
-			e.commit(map[raidstorage.OID]string{0: Pickled("root", 1, 2), 1: Pickled("dropped"), 2: Pickled("kept")})
+			e.commit(map[storage.OID]string{0: Pickled("root", 1, 2), 1: Pickled("dropped"), 2: Pickled("kept")})
 			through := e.commit(objs(0, Pickled("root", 2)))
 			e.pack(through, true)
 			e.wantPresent(true, 0, 2)
 			e.wantPresent(false, 1)
 		}},
 		rule{name: "references from later records keep objects", run: func(e *env) {
-			through := e.commit(map[raidstorage.OID]string{
+			through := e.commit(map[storage.OID]string{
 				0: Pickled("root"), 1: Pickled("linked later", 2), 2: Pickled("below it"), 3: Pickled("never linked"),
 			})
 			e.commit(objs(0, Pickled("root", 1)))
@@ -45,7 +45,7 @@ func garbageRules() []rule {
 			e.wantPresent(false, 3)
 		}},
 		rule{name: "references removed after the pack time still keep objects", run: func(e *env) {
-			through := e.commit(map[raidstorage.OID]string{0: Pickled("root", 1), 1: Pickled("child")})
+			through := e.commit(map[storage.OID]string{0: Pickled("root", 1), 1: Pickled("child")})
 			cut := e.commit(objs(0, Pickled("root")))
 			e.pack(through, true)
 			e.wantPresent(true, 1)
@@ -53,25 +53,25 @@ func garbageRules() []rule {
 			e.wantPresent(false, 1)
 		}},
 		rule{name: "objects written after the pack time stay", run: func(e *env) {
-			through := e.commit(map[raidstorage.OID]string{0: Pickled("root")})
+			through := e.commit(map[storage.OID]string{0: Pickled("root")})
 			e.commit(objs(10, Pickled("nobody refers to it")))
 			e.pack(through, true)
 			e.wantPresent(true, 10)
 		}},
 		rule{name: "deleted objects are dropped with all their revisions", run: func(e *env) {
-			first := e.commit(map[raidstorage.OID]string{0: Pickled("root", 1), 1: Pickled("child"), 2: Pickled("other")})
+			first := e.commit(map[storage.OID]string{0: Pickled("root", 1), 1: Pickled("child"), 2: Pickled("other")})
 			deleted := e.delete(2, first)
 			e.pack(deleted, true)
 			e.wantNotFound(2, first+1)
 			e.wantRecordsOf(0, 1)
 		}},
 		rule{name: "a record that cannot be read stops the pack and nothing is dropped", run: func(e *env) {
-			e.commit(map[raidstorage.OID]string{0: Pickled("root", 1), 1: Pickled("child"), 2: Pickled("garbage")})
+			e.commit(map[storage.OID]string{0: Pickled("root", 1), 1: Pickled("child"), 2: Pickled("garbage")})
 			// The second pickle breaks off in the middle of a reference.
 			broken := Pickled("broken", 2)
 			through := e.commit(objs(1, broken[:len(broken)-50]))
 			want := e.log(e.s)
-			got := wantErr[*raidstorage.CorruptError](e, "Pack", e.tryPack(through, true))
+			got := wantErr[*storage.CorruptError](e, "Pack", e.tryPack(through, true))
 			if got.OID != 1 {
 				e.Errorf("the error is about object %v, want 1", got.OID)
 			}
@@ -81,22 +81,22 @@ func garbageRules() []rule {
 			e.wantLockFree()
 		}},
 		rule{name: "a new object never gets the oid of a collected one", run: func(e *env) {
-			tid := e.commit(map[raidstorage.OID]string{0: Pickled("root"), 1 << 20: Pickled("garbage")})
+			tid := e.commit(map[storage.OID]string{0: Pickled("root"), 1 << 20: Pickled("garbage")})
 			e.pack(tid, true)
 			if got := e.newOIDs(1)[0]; got <= 1<<20 {
-				e.Errorf("NewOIDs returned %v after %v was collected", got, raidstorage.OID(1<<20))
+				e.Errorf("NewOIDs returned %v after %v was collected", got, storage.OID(1<<20))
 			}
 		}},
 	)
 }
 
 // wantPresent checks which objects have a current revision.
-func (e *env) wantPresent(want bool, oids ...raidstorage.OID) {
+func (e *env) wantPresent(want bool, oids ...storage.OID) {
 	e.Helper()
 	for _, oid := range oids {
-		_, err := e.s.LoadBefore(e.ctx, oid, raidstorage.MaxTID)
+		_, err := e.s.LoadBefore(e.ctx, oid, storage.MaxTID)
 		if err != nil {
-			wantErr[*raidstorage.NotFoundError](e, "LoadBefore", err)
+			wantErr[*storage.NotFoundError](e, "LoadBefore", err)
 		}
 		if got := err == nil; got != want {
 			e.Errorf("object %v exists: %v, want %v", oid, got, want)
@@ -105,9 +105,9 @@ func (e *env) wantPresent(want bool, oids ...raidstorage.OID) {
 }
 
 // wantRecordsOf checks which objects the log has records of.
-func (e *env) wantRecordsOf(want ...raidstorage.OID) {
+func (e *env) wantRecordsOf(want ...storage.OID) {
 	e.Helper()
-	unseen := map[raidstorage.OID]bool{}
+	unseen := map[storage.OID]bool{}
 	for _, oid := range want {
 		unseen[oid] = true
 	}
@@ -132,13 +132,13 @@ func (e *env) wantRecordsOf(want ...raidstorage.OID) {
 func decidedPackRules() []rule {
 	return subject("decided garbage", needs{has: GarbageFinder},
 		rule{name: "FindGarbage drops nothing and Pack drops the given objects", run: func(e *env) {
-			through := e.commit(map[raidstorage.OID]string{
+			through := e.commit(map[storage.OID]string{
 				0: Pickled("root", 1), 1: Pickled("child"), 10: Pickled("garbage", 1), 20: Pickled("cycle", 21), 21: Pickled("cycle", 20),
 			})
 			e.commit(objs(30, Pickled("written later")))
 			want := e.log(e.s)
 			garbage := e.findGarbage(through, nil)
-			if diff := cmp.Diff([]raidstorage.OID{10, 20, 21}, garbage); diff != "" {
+			if diff := cmp.Diff([]storage.OID{10, 20, 21}, garbage); diff != "" {
 				e.Fatalf("the garbage differs (-want +got):\n%s", diff)
 			}
 			if diff := cmp.Diff(want, e.log(e.s)); diff != "" {
@@ -150,32 +150,32 @@ func decidedPackRules() []rule {
 			e.wantRecordsOf(0, 1, 30)
 		}},
 		rule{name: "references from later records keep objects, up to the decision", run: func(e *env) {
-			through := e.commit(map[raidstorage.OID]string{
+			through := e.commit(map[storage.OID]string{
 				0: Pickled("root"), 1: Pickled("linked later"), 2: Pickled("linked just before", 3), 3: Pickled("below it"), 4: Pickled("garbage"),
 			})
 			e.commit(objs(0, Pickled("root", 1)))
 			garbage := e.findGarbage(through, func() { e.commit(objs(0, Pickled("root", 1, 2))) })
-			if diff := cmp.Diff([]raidstorage.OID{4}, garbage); diff != "" {
+			if diff := cmp.Diff([]storage.OID{4}, garbage); diff != "" {
 				e.Errorf("the garbage differs (-want +got):\n%s", diff)
 			}
 		}},
 		rule{name: "an object written again later is garbage, with the objects that its old revision references", run: func(e *env) {
-			through := e.commit(map[raidstorage.OID]string{
+			through := e.commit(map[storage.OID]string{
 				0: Pickled("root"), 1: Pickled("unlinked", 2), 2: Pickled("below it"), 3: Pickled("not below it"),
 			})
 			again := e.commit(objs(1, Pickled("written again", 3)))
 			garbage := e.findGarbage(through, nil)
-			if diff := cmp.Diff([]raidstorage.OID{1, 2}, garbage); diff != "" {
+			if diff := cmp.Diff([]storage.OID{1, 2}, garbage); diff != "" {
 				e.Fatalf("the garbage differs (-want +got):\n%s", diff)
 			}
 			e.packDecided(through, garbage...)
 			e.wantPresent(false, 2)
-			e.wantLoad(1, raidstorage.MaxTID, Pickled("written again", 3), again, 0)
+			e.wantLoad(1, storage.MaxTID, Pickled("written again", 3), again, 0)
 			e.wantNotFound(1, again)
 			e.wantPresent(true, 0, 3)
 		}},
 		rule{name: "an ordinary pack drops the same", run: func(e *env) {
-			through := e.commit(map[raidstorage.OID]string{
+			through := e.commit(map[storage.OID]string{
 				0: Pickled("root"), 1: Pickled("unlinked", 2), 2: Pickled("below it"), 3: Pickled("not below it"),
 			})
 			again := e.commit(objs(1, Pickled("written again", 3)))
@@ -185,7 +185,7 @@ func decidedPackRules() []rule {
 			e.wantNotFound(1, again)
 		}},
 		rule{name: "exactly the given objects are dropped, even if referenced", run: func(e *env) {
-			through := e.commit(map[raidstorage.OID]string{
+			through := e.commit(map[storage.OID]string{
 				0: Pickled("root", 1, 2), 1: Pickled("told to go"), 2: Pickled("child"), 3: Pickled("garbage that was not told"),
 			})
 			later := e.commit(objs(0, Pickled("root again", 1, 2)))
@@ -213,7 +213,7 @@ func decidedPackRules() []rule {
 			e.commit(objs(1, Pickled("the oid is free")))
 		}},
 		rule{name: "an already packed storage can drop more", run: func(e *env) {
-			through := e.commit(map[raidstorage.OID]string{0: Pickled("root"), 1: Pickled("garbage"), 2: Pickled("garbage")})
+			through := e.commit(map[storage.OID]string{0: Pickled("root"), 1: Pickled("garbage"), 2: Pickled("garbage")})
 			e.commit(objs(0, Pickled("root again")))
 			e.packDecided(through, 1)
 			e.wantPresent(true, 2)
@@ -235,14 +235,14 @@ func decidedPackRules() []rule {
 			}
 		}},
 		rule{name: "an empty storage has no garbage", run: func(e *env) {
-			if garbage := e.findGarbage(raidstorage.MaxTID, nil); len(garbage) != 0 {
+			if garbage := e.findGarbage(storage.MaxTID, nil); len(garbage) != 0 {
 				e.Errorf("the garbage is %v", garbage)
 			}
-			e.packDecided(raidstorage.MaxTID)
+			e.packDecided(storage.MaxTID)
 		}},
 		rule{name: "an error from decide stops the search", run: func(e *env) {
 			through := e.commit(objs(0, Pickled("root")))
-			finder, err := raidstorage.Can[raidstorage.GarbageFinder](e.s)
+			finder, err := storage.Can[storage.GarbageFinder](e.s)
 			e.must("Can", err)
 			stop := errors.New("stop")
 			if _, err := finder.FindGarbage(e.ctx, through, func(context.Context) error { return stop }); !errors.Is(err, stop) {
@@ -255,10 +255,10 @@ func decidedPackRules() []rule {
 
 // packPastRewrites packs to a time when the objects that led to another one at the times which it
 // returns had been written again.
-func (e *env) packPastRewrites() (earlier []raidstorage.TID) {
+func (e *env) packPastRewrites() (earlier []storage.TID) {
 	e.Helper()
-	earlier = []raidstorage.TID{
-		e.commit(map[raidstorage.OID]string{0: Pickled("root", 1), 1: Pickled("child", 2), 2: Pickled("below it"), 3: Pickled("garbage")}),
+	earlier = []storage.TID{
+		e.commit(map[storage.OID]string{0: Pickled("root", 1), 1: Pickled("child", 2), 2: Pickled("below it"), 3: Pickled("garbage")}),
 		e.commit(objs(1, Pickled("child again", 2))),
 	}
 	e.pack(e.commit(objs(0, Pickled("root again", 1))), true)
@@ -267,9 +267,9 @@ func (e *env) packPastRewrites() (earlier []raidstorage.TID) {
 }
 
 // findGarbage finds garbage; meanwhile is called when it is decided.
-func (e *env) findGarbage(through raidstorage.TID, meanwhile func()) []raidstorage.OID {
+func (e *env) findGarbage(through storage.TID, meanwhile func()) []storage.OID {
 	e.Helper()
-	finder, err := raidstorage.Can[raidstorage.GarbageFinder](e.s)
+	finder, err := storage.Can[storage.GarbageFinder](e.s)
 	e.must("Can", err)
 	decided := 0
 	garbage, err := finder.FindGarbage(e.ctx, through, func(context.Context) error {
@@ -288,19 +288,19 @@ func (e *env) findGarbage(through raidstorage.TID, meanwhile func()) []raidstora
 	return garbage
 }
 
-func (e *env) packDecided(through raidstorage.TID, garbage ...raidstorage.OID) {
+func (e *env) packDecided(through storage.TID, garbage ...storage.OID) {
 	e.Helper()
-	finder, err := raidstorage.Can[raidstorage.GarbageFinder](e.s)
+	finder, err := storage.Can[storage.GarbageFinder](e.s)
 	e.must("Can", err)
-	e.must("Pack", finder.Pack(e.ctx, raidstorage.PackOptions{Through: through, Decided: true, Garbage: garbage}))
+	e.must("Pack", finder.Pack(e.ctx, storage.PackOptions{Through: through, Decided: true, Garbage: garbage}))
 	e.wantLockFree()
 }
 
 // keptRules are about what a pack keeps for the sake of later records, and Python's
 // FileStorage would not.
 func keptRules() []rule {
-	tree := func(e *env) raidstorage.TID {
-		return e.commit(map[raidstorage.OID]string{
+	tree := func(e *env) storage.TID {
+		return e.commit(map[storage.OID]string{
 			0: Pickled("root", 1), 1: Pickled("child"), 10: Pickled("unlinked", 11), 11: Pickled("below it"), 20: Pickled("garbage"),
 		})
 	}
@@ -310,7 +310,7 @@ func keptRules() []rule {
 			e.findKept(through, nil)
 			e.commit(objs(0, Pickled("root", 1, 10)))
 			e.findKept(through, nil, 10, 11)
-			e.findKept(raidstorage.MaxTID, nil)
+			e.findKept(storage.MaxTID, nil)
 		}},
 		rule{name: "also if the referrer is garbage itself", run: func(e *env) {
 			through := tree(e)
@@ -336,7 +336,7 @@ func keptRules() []rule {
 			e.findKept(through, nil)
 		}},
 		rule{name: "objects relinked by an undo are excluded, unless it is undone itself", needs: needs{has: Undoer}, run: func(e *env) {
-			e.commit(map[raidstorage.OID]string{0: Pickled("root", 10), 10: Pickled("child", 11), 11: Pickled("below it")})
+			e.commit(map[storage.OID]string{0: Pickled("root", 10), 10: Pickled("child", 11), 11: Pickled("below it")})
 			through := e.commit(objs(0, Pickled("root")))
 			e.undo(through)
 			e.findKept(through, nil)
@@ -346,13 +346,13 @@ func keptRules() []rule {
 			e.findKept(through, nil, 11)
 		}},
 		rule{name: "objects undone to a revision other than that of the pack time are kept", needs: needs{has: Undoer}, run: func(e *env) {
-			e.commit(map[raidstorage.OID]string{0: Pickled("root"), 10: Pickled("garbage")})
+			e.commit(map[storage.OID]string{0: Pickled("root"), 10: Pickled("garbage")})
 			through := e.commit(objs(10, Pickled("garbage again")))
 			e.undo(through)
 			e.findKept(through, nil, 10)
 		}},
 		rule{name: "objects referenced by the second of two undos of an object are excluded", needs: needs{has: Undoer}, run: func(e *env) {
-			e.commit(map[raidstorage.OID]string{0: Pickled("root"), 10: Pickled("garbage", 11), 11: Pickled("one"), 12: Pickled("other")})
+			e.commit(map[storage.OID]string{0: Pickled("root"), 10: Pickled("garbage", 11), 11: Pickled("one"), 12: Pickled("other")})
 			through := e.commit(objs(10, Pickled("garbage again", 12)))
 			undone, _ := e.undo(through)
 			e.findKept(through, nil, 10, 11)
@@ -364,10 +364,10 @@ func keptRules() []rule {
 				e.findKept(through, nil)
 			}
 		}},
-		rule{name: "an empty storage reports nothing", run: func(e *env) { e.findKept(raidstorage.MaxTID, nil) }},
+		rule{name: "an empty storage reports nothing", run: func(e *env) { e.findKept(storage.MaxTID, nil) }},
 		rule{name: "an error from decide stops the search", run: func(e *env) {
 			through := tree(e)
-			finder, err := raidstorage.Can[raidstorage.KeptFinder](e.s)
+			finder, err := storage.Can[storage.KeptFinder](e.s)
 			e.must("Can", err)
 			stop := errors.New("stop")
 			if _, _, err := finder.FindKept(e.ctx, through, func(context.Context) error { return stop }); !errors.Is(err, stop) {
@@ -380,9 +380,9 @@ func keptRules() []rule {
 
 // findKept checks what is kept, and that the garbage is what FindGarbage finds; meanwhile
 // is called when it is decided.
-func (e *env) findKept(through raidstorage.TID, meanwhile func(), want ...raidstorage.OID) {
+func (e *env) findKept(through storage.TID, meanwhile func(), want ...storage.OID) {
 	e.Helper()
-	finder, err := raidstorage.Can[raidstorage.KeptFinder](e.s)
+	finder, err := storage.Can[storage.KeptFinder](e.s)
 	e.must("Can", err)
 	before := e.log(e.s)
 	decided := 0

@@ -7,7 +7,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 func contextRules() []rule {
@@ -21,7 +21,7 @@ func contextRules() []rule {
 					e.Errorf("%s under a cancelled context returned %v", name, err)
 				}
 			}
-			e.wantLoad(1, raidstorage.MaxTID, "a", serial, 0)
+			e.wantLoad(1, storage.MaxTID, "a", serial, 0)
 			e.wantUntouched(serial, 2)
 		}},
 		rule{name: "a vote with a canceled context takes no lock", run: func(e *env) {
@@ -33,17 +33,17 @@ func contextRules() []rule {
 			}
 			e.wantUntouched(0, 1)
 			_, err := txn.Finish(e.ctx)
-			wantErr[*raidstorage.TxnStateError](e, "Finish", err)
+			wantErr[*storage.TxnStateError](e, "Finish", err)
 		}},
 		rule{name: "a finish with a canceled context is atomic", run: func(e *env) {
 			ctx, cancel := context.WithCancel(e.ctx)
 			cancel()
-			txn, _ := e.voted(map[raidstorage.OID]string{1: "a", 2: "b"})
+			txn, _ := e.voted(map[storage.OID]string{1: "a", 2: "b"})
 			tid, err := txn.Finish(ctx)
 			e.abort(txn)
 			e.wantLockFree()
-			_, errA := e.s.LoadBefore(e.ctx, 1, raidstorage.MaxTID)
-			_, errB := e.s.LoadBefore(e.ctx, 2, raidstorage.MaxTID)
+			_, errA := e.s.LoadBefore(e.ctx, 1, storage.MaxTID)
+			_, errB := e.s.LoadBefore(e.ctx, 2, storage.MaxTID)
 			if (errA == nil) != (errB == nil) {
 				e.Errorf("only part of the transaction was committed: %v, %v", errA, errB)
 			}
@@ -58,7 +58,7 @@ func contextRules() []rule {
 			ctx, cancel := context.WithCancel(e.ctx)
 			defer cancel()
 			n, last := 0, error(nil)
-			for _, err := range e.s.Iterate(ctx, 0, raidstorage.MaxTID) {
+			for _, err := range e.s.Iterate(ctx, 0, storage.MaxTID) {
 				n, last = n+1, err
 				cancel()
 			}
@@ -69,7 +69,7 @@ func contextRules() []rule {
 		}},
 		rule{name: "a transaction outlives the context that it began with", run: func(e *env) {
 			ctx, cancel := context.WithCancel(e.ctx)
-			txn, err := e.s.Begin(ctx, raidstorage.Meta{})
+			txn, err := e.s.Begin(ctx, storage.Meta{})
 			cancel()
 			e.must("Begin", err)
 			e.must("Store", txn.Store(e.ctx, 1, 0, []byte("a")))
@@ -80,7 +80,7 @@ func contextRules() []rule {
 		}},
 		rule{name: "a transaction outlives the contexts that it was staged and voted with", run: func(e *env) {
 			ctx, cancel := context.WithCancel(e.ctx)
-			txn := e.begin(raidstorage.Meta{})
+			txn := e.begin(storage.Meta{})
 			e.must("Store", txn.Store(ctx, 1, 0, []byte("a")))
 			_, err := txn.Vote(ctx)
 			cancel()
@@ -93,33 +93,33 @@ func contextRules() []rule {
 
 // storageCalls returns a call of each method of the storage that takes a context,
 // by name. None of them changes anything that a test could see afterwards.
-func storageCalls(e *env, s raidstorage.Storage) map[string]func(context.Context) error {
+func storageCalls(e *env, s storage.Storage) map[string]func(context.Context) error {
 	calls := map[string]func(context.Context) error{
-		"LoadBefore": func(ctx context.Context) error { _, err := s.LoadBefore(ctx, 1, raidstorage.MaxTID); return err },
+		"LoadBefore": func(ctx context.Context) error { _, err := s.LoadBefore(ctx, 1, storage.MaxTID); return err },
 		"LastTID":    func(ctx context.Context) error { _, err := s.LastTID(ctx); return err },
 		"NewOIDs":    func(ctx context.Context) error { _, err := s.NewOIDs(ctx, 1); return err },
-		"Begin":      func(ctx context.Context) error { _, err := s.Begin(ctx, raidstorage.Meta{}); return err },
+		"Begin":      func(ctx context.Context) error { _, err := s.Begin(ctx, storage.Meta{}); return err },
 		"Iterate":    func(ctx context.Context) error { _, err := Log(ctx, s); return err },
 	}
-	if c, ok := s.(raidstorage.Undoer); ok && e.f.Capabilities.Has(Undoer) {
+	if c, ok := s.(storage.Undoer); ok && e.f.Capabilities.Has(Undoer) {
 		calls["UndoLog"] = func(ctx context.Context) error { _, err := c.UndoLog(ctx, 0, 1, nil); return err }
 	}
-	if c, ok := s.(raidstorage.Historian); ok && e.f.Capabilities.Has(Historian) {
+	if c, ok := s.(storage.Historian); ok && e.f.Capabilities.Has(Historian) {
 		calls["History"] = func(ctx context.Context) error { _, err := c.History(ctx, 1, 1); return err }
 	}
-	if c, ok := s.(raidstorage.Packer); ok && e.f.Capabilities.Has(Packer) {
-		calls["Pack"] = func(ctx context.Context) error { return c.Pack(ctx, raidstorage.PackOptions{Through: testTID(1)}) }
+	if c, ok := s.(storage.Packer); ok && e.f.Capabilities.Has(Packer) {
+		calls["Pack"] = func(ctx context.Context) error { return c.Pack(ctx, storage.PackOptions{Through: testTID(1)}) }
 	}
-	if c, ok := s.(raidstorage.BlobLoader); ok && e.f.Capabilities.Has(BlobLoader) {
+	if c, ok := s.(storage.BlobLoader); ok && e.f.Capabilities.Has(BlobLoader) {
 		calls["OpenBlob"] = func(ctx context.Context) error { _, err := readBlob(c.OpenBlob(ctx, 1, testTID(1))); return err }
 	}
-	if c, ok := s.(raidstorage.Truncater); ok && e.f.Capabilities.Has(Truncater) {
+	if c, ok := s.(storage.Truncater); ok && e.f.Capabilities.Has(Truncater) {
 		calls["TruncateAfter"] = func(ctx context.Context) error { return c.TruncateAfter(ctx, testTID(1), testTID(1)) }
 	}
-	if c, ok := s.(raidstorage.Sizer); ok && e.f.Capabilities.Has(Sizer) {
+	if c, ok := s.(storage.Sizer); ok && e.f.Capabilities.Has(Sizer) {
 		calls["Size"] = func(ctx context.Context) error { _, _, err := c.Size(ctx); return err }
 	}
-	if c, ok := s.(raidstorage.RecordIterator); ok && e.f.Capabilities.Has(RecordIterator) {
+	if c, ok := s.(storage.RecordIterator); ok && e.f.Capabilities.Has(RecordIterator) {
 		calls["CurrentRecords"] = func(ctx context.Context) error {
 			for _, err := range c.CurrentRecords(ctx, 0) {
 				if err != nil {
@@ -138,7 +138,7 @@ func closeRules() []rule {
 			e.commit(objs(1, "a"))
 			e.must("Close", e.s.Close())
 			for name, call := range storageCalls(e, e.s) {
-				if err := call(e.ctx); !errors.Is(err, raidstorage.ErrClosed) {
+				if err := call(e.ctx); !errors.Is(err, storage.ErrClosed) {
 					e.Errorf("%s after Close returned %v", name, err)
 				}
 			}
@@ -155,7 +155,7 @@ func closeRules() []rule {
 			staged := e.staged(objs(1, "a"))
 			voted, _ := e.voted(objs(2, "b"))
 			e.must("Close", e.s.Close())
-			for name, txn := range map[string]raidstorage.Txn{"staged": staged, "voted": voted} {
+			for name, txn := range map[string]storage.Txn{"staged": staged, "voted": voted} {
 				_, err := txn.Vote(e.ctx)
 				e.wantClosed(name+": Vote", err)
 				_, err = txn.Finish(e.ctx)
@@ -184,8 +184,8 @@ func closeRules() []rule {
 					return e.s.Close()
 				}
 				for {
-					if _, err := transact(e.ctx, e.s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
-						_, err := e.s.LoadBefore(e.ctx, 1, raidstorage.MaxTID)
+					if _, err := transact(e.ctx, e.s, storage.Meta{}, func(txn storage.Txn) error {
+						_, err := e.s.LoadBefore(e.ctx, 1, storage.MaxTID)
 						return err
 					}); err != nil {
 						return ignoreClosed(err)
@@ -199,7 +199,7 @@ func closeRules() []rule {
 			}
 			var last error
 			n := 0
-			for _, err := range e.s.Iterate(e.ctx, 0, raidstorage.MaxTID) {
+			for _, err := range e.s.Iterate(e.ctx, 0, storage.MaxTID) {
 				if n++; n == 1 {
 					// Close waits for calls under way: it must not be called from one.
 					closing := make(chan error, 1)
@@ -209,7 +209,7 @@ func closeRules() []rule {
 				}
 				last = err
 			}
-			if last != nil && !errors.Is(last, raidstorage.ErrClosed) {
+			if last != nil && !errors.Is(last, storage.ErrClosed) {
 				e.Errorf("Iterate ended with %v, want ErrClosed or all transactions", last)
 			}
 		}},
@@ -226,7 +226,7 @@ func (e *env) wantClosed(what string, err error) {
 
 // ignoreClosed returns nil for the errors of a closed storage, others as they are.
 func ignoreClosed(err error) error {
-	if _, ended := errors.AsType[*raidstorage.TxnStateError](err); ended || errors.Is(err, raidstorage.ErrClosed) {
+	if _, ended := errors.AsType[*storage.TxnStateError](err); ended || errors.Is(err, storage.ErrClosed) {
 		return nil
 	}
 	return err
@@ -237,7 +237,7 @@ func reopenRules() []rule {
 		subject("reopen", needs{reopen: true},
 			rule{name: "the log is unchanged", run: func(e *env) {
 				e.restoreSample()
-				tid := e.commit(map[raidstorage.OID]string{1: "a6", 7: "g"})
+				tid := e.commit(map[storage.OID]string{1: "a6", 7: "g"})
 				want := e.log(e.s)
 				for range 2 {
 					e.reopen()
@@ -245,16 +245,16 @@ func reopenRules() []rule {
 						e.Fatalf("the log differs (-want +got):\n%s", diff)
 					}
 					e.wantLast(tid)
-					e.wantLoad(1, raidstorage.MaxTID, "a6", tid, 0)
+					e.wantLoad(1, storage.MaxTID, "a6", tid, 0)
 					e.wantLoad(1, testTID(2)+1, "a2", testTID(2), testTID(3))
-					e.wantNotFound(2, raidstorage.MaxTID)
-					e.wantNotFound(4, raidstorage.MaxTID)
+					e.wantNotFound(2, storage.MaxTID)
+					e.wantNotFound(4, storage.MaxTID)
 				}
 			}},
 			rule{name: "commits continue with later tids and known serials", run: func(e *env) {
 				first := e.commit(objs(1, "a"))
 				e.reopen()
-				txn := e.begin(raidstorage.Meta{})
+				txn := e.begin(storage.Meta{})
 				e.must("Store", txn.Store(e.ctx, 1, 0, []byte("b")))
 				e.wantConflict(txn, 1, first, 0)
 				if second := e.commit(objs(1, "b")); second <= first {
@@ -262,10 +262,10 @@ func reopenRules() []rule {
 				}
 			}},
 			rule{name: "new oids are greater than every stored one", run: func(e *env) {
-				e.commit(map[raidstorage.OID]string{5: "e", 1 << 33: "far away"})
+				e.commit(map[storage.OID]string{5: "e", 1 << 33: "far away"})
 				e.reopen()
 				if got := e.newOIDs(1)[0]; got <= 1<<33 {
-					e.Errorf("NewOIDs returned %v, though %v is stored", got, raidstorage.OID(1<<33))
+					e.Errorf("NewOIDs returned %v, though %v is stored", got, storage.OID(1<<33))
 				}
 			}},
 			rule{name: "unfinished transactions are gone", run: func(e *env) {
@@ -274,7 +274,7 @@ func reopenRules() []rule {
 				e.voted(objs(3, "voted"))
 				e.reopen()
 				e.wantUntouched(first, 2)
-				e.wantNotFound(3, raidstorage.MaxTID)
+				e.wantNotFound(3, storage.MaxTID)
 				if n := len(e.log(e.s)); n != 1 {
 					e.Errorf("the log has %d transactions, want 1", n)
 				}
@@ -284,18 +284,18 @@ func reopenRules() []rule {
 			rule{name: "reads work and changes are refused", run: func(e *env) {
 				tid := e.commit(objs(1, "a"))
 				e.s = e.closeAtCleanup(e.f.ReadOnly(e.TB, e.s))
-				e.wantLoad(1, raidstorage.MaxTID, "a", tid, 0)
+				e.wantLoad(1, storage.MaxTID, "a", tid, 0)
 				e.wantLast(tid)
 				if n := len(e.log(e.s)); n != 1 {
 					e.Errorf("the log has %d transactions, want 1", n)
 				}
 				_, err := e.s.NewOIDs(e.ctx, 1)
-				wantErr[*raidstorage.ReadOnlyError](e, "NewOIDs", err)
-				txn, err := e.s.Begin(e.ctx, raidstorage.Meta{})
+				wantErr[*storage.ReadOnlyError](e, "NewOIDs", err)
+				txn, err := e.s.Begin(e.ctx, storage.Meta{})
 				if err == nil {
 					_ = txn.Abort(context.WithoutCancel(e.ctx))
 				}
-				wantErr[*raidstorage.ReadOnlyError](e, "Begin", err)
+				wantErr[*storage.ReadOnlyError](e, "Begin", err)
 			}},
 		))
 }

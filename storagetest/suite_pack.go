@@ -9,7 +9,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 func packRules() []rule {
@@ -34,7 +34,7 @@ func packRules() []rule {
 			e.pack(tids[3], true)
 			for _, txn := range e.log(e.s) {
 				for _, rec := range txn.Records {
-					data, err := raidstorage.LoadSerial(e.ctx, e.s, rec.OID, rec.TID)
+					data, err := storage.LoadSerial(e.ctx, e.s, rec.OID, rec.TID)
 					if err != nil || string(data) != rec.Data {
 						e.Errorf("record %v of the log loads as %q, %v", rec, data, err)
 					}
@@ -49,7 +49,7 @@ func packRules() []rule {
 		rule{name: "packing before everything drops nothing", run: func(e *env) {
 			tids := e.commitTree(3)
 			want := e.log(e.s)
-			for _, through := range []raidstorage.TID{1, tids[0] - 1} {
+			for _, through := range []storage.TID{1, tids[0] - 1} {
 				e.pack(through, true)
 				if diff := cmp.Diff(want, e.log(e.s)); diff != "" {
 					e.Errorf("the log differs (-want +got):\n%s", diff)
@@ -75,8 +75,8 @@ func packRules() []rule {
 			tids := e.commitTree(3)
 			e.pack(tids[2], true)
 			next := e.commit(objs(1, Pickled("after the pack")))
-			e.wantLoad(1, raidstorage.MaxTID, Pickled("after the pack"), next, 0)
-			txn := e.begin(raidstorage.Meta{})
+			e.wantLoad(1, storage.MaxTID, Pickled("after the pack"), next, 0)
+			txn := e.begin(storage.Meta{})
 			e.must("Store", txn.Store(e.ctx, 1, tids[2], []byte("late")))
 			e.wantConflict(txn, 1, next, tids[2])
 		}},
@@ -101,11 +101,11 @@ func packRules() []rule {
 			e.wantBlob(1, third, "three")
 		}},
 		rule{name: "data that an undo repeats survives its source", needs: needs{has: Undoer}, run: func(e *env) {
-			e.commit(map[raidstorage.OID]string{0: Pickled("root", 1), 1: Pickled("original")})
+			e.commit(map[storage.OID]string{0: Pickled("root", 1), 1: Pickled("original")})
 			second := e.commit(objs(1, Pickled("changed")))
 			undone, _ := e.undo(second)
 			e.pack(undone, true)
-			e.wantLoad(1, raidstorage.MaxTID, Pickled("original"), undone, 0)
+			e.wantLoad(1, storage.MaxTID, Pickled("original"), undone, 0)
 			e.wantNotFound(1, undone)
 			for _, txn := range e.log(e.s) {
 				for _, rec := range txn.Records {
@@ -122,7 +122,7 @@ func packRules() []rule {
 			_, err := txn.Vote(e.ctx)
 			e.must("Vote", err)
 			tid := e.finish(txn)
-			e.wantLoad(1, raidstorage.MaxTID, Pickled("staged before the pack"), tid, 0)
+			e.wantLoad(1, storage.MaxTID, Pickled("staged before the pack"), tid, 0)
 		}},
 		rule{name: "the result survives a restart", needs: needs{reopen: true}, run: func(e *env) {
 			tids := e.commitTree(4)
@@ -132,30 +132,30 @@ func packRules() []rule {
 			if diff := cmp.Diff(want, e.log(e.s)); diff != "" {
 				e.Errorf("the log differs (-want +got):\n%s", diff)
 			}
-			e.wantLoad(1, raidstorage.MaxTID, Pickled("revision 3"), tids[3], 0)
+			e.wantLoad(1, storage.MaxTID, Pickled("revision 3"), tids[3], 0)
 			e.wantNotFound(1, tids[2])
 		}},
 	)
 }
 
-func (e *env) pack(through raidstorage.TID, gc bool) {
+func (e *env) pack(through storage.TID, gc bool) {
 	e.Helper()
 	e.must("Pack", e.tryPack(through, gc))
 	e.wantLockFree()
 }
 
-func (e *env) tryPack(through raidstorage.TID, gc bool) error {
+func (e *env) tryPack(through storage.TID, gc bool) error {
 	e.Helper()
-	p, err := raidstorage.Can[raidstorage.Packer](e.s)
+	p, err := storage.Can[storage.Packer](e.s)
 	e.must("Can", err)
-	return p.Pack(e.ctx, raidstorage.PackOptions{Through: through, GC: gc})
+	return p.Pack(e.ctx, storage.PackOptions{Through: through, GC: gc})
 }
 
 // commitTree commits n revisions of object 1, the first one together with the root
 // that refers to it.
-func (e *env) commitTree(n int) []raidstorage.TID {
+func (e *env) commitTree(n int) []storage.TID {
 	e.Helper()
-	tids := []raidstorage.TID{e.commit(map[raidstorage.OID]string{0: Pickled("root", 1), 1: Pickled("revision 0")})}
+	tids := []storage.TID{e.commit(map[storage.OID]string{0: Pickled("root", 1), 1: Pickled("revision 0")})}
 	for i := 1; i < n; i++ {
 		tids = append(tids, e.commit(objs(1, Pickled(fmt.Sprint("revision ", i)))))
 	}
@@ -167,11 +167,11 @@ func packRevisions(e *env) {
 	other := e.commit(objs(0, Pickled("root again", 1)))
 	for _, gc := range []bool{false, true} {
 		e.pack(tids[3], gc)
-		for _, before := range []raidstorage.TID{1, tids[0] + 1, tids[2], tids[3]} {
+		for _, before := range []storage.TID{1, tids[0] + 1, tids[2], tids[3]} {
 			e.wantNotFound(1, before)
 		}
 		for i := 3; i < 6; i++ {
-			next := raidstorage.TID(0)
+			next := storage.TID(0)
 			if i < 5 {
 				next = tids[i+1]
 			}
@@ -195,8 +195,8 @@ func packConcurrently(e *env) {
 	wg.Go(func() {
 		defer close(stop)
 		for i := range commits {
-			_, err := transact(e.ctx, e.s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
-				return stage(e.ctx, e.s, txn, map[raidstorage.OID]string{1: Pickled(fmt.Sprint("meanwhile ", i))})
+			_, err := transact(e.ctx, e.s, storage.Meta{}, func(txn storage.Txn) error {
+				return stage(e.ctx, e.s, txn, map[storage.OID]string{1: Pickled(fmt.Sprint("meanwhile ", i))})
 			})
 			if err != nil {
 				commitsErr = err
@@ -214,7 +214,7 @@ func packConcurrently(e *env) {
 			e.Errorf("Pack: %v", err)
 			break
 		}
-		if _, err := e.s.LoadBefore(e.ctx, 1, raidstorage.MaxTID); err != nil {
+		if _, err := e.s.LoadBefore(e.ctx, 1, storage.MaxTID); err != nil {
 			e.Errorf("LoadBefore: %v", err)
 			break
 		}
@@ -229,8 +229,8 @@ func packConcurrently(e *env) {
 
 // stagedRules are about packs in two steps.
 func stagedRules() []rule {
-	tree := func(e *env) raidstorage.TID {
-		return e.commit(map[raidstorage.OID]string{
+	tree := func(e *env) storage.TID {
+		return e.commit(map[storage.OID]string{
 			0: Pickled("root", 1), 1: Pickled("child"), 10: Pickled("garbage", 11), 11: Pickled("below it", 12), 12: Pickled("deep"), 20: Pickled("other garbage"),
 		})
 	}
@@ -285,11 +285,11 @@ func stagedRules() []rule {
 			e.wantRelinked(staged, after, true)
 			e.commit(objs(1, Pickled("child", 11)))
 			e.wantRelinked(staged, after, false, 11, 12)
-			if diff := cmp.Diff([]raidstorage.OID{10, 11, 12, 20}, garbage); diff != "" {
+			if diff := cmp.Diff([]storage.OID{10, 11, 12, 20}, garbage); diff != "" {
 				e.Errorf("the garbage was (-want +got):\n%s", diff)
 			}
 			e.must("End", staged.End(e.ctx))
-			if diff := cmp.Diff([]raidstorage.OID{10, 20}, e.findGarbage(through, nil)); diff != "" {
+			if diff := cmp.Diff([]storage.OID{10, 20}, e.findGarbage(through, nil)); diff != "" {
 				e.Errorf("now the garbage is (-want +got):\n%s", diff)
 			}
 		}},
@@ -303,7 +303,7 @@ func stagedRules() []rule {
 				return nil
 			})
 			e.must("Relinked", err)
-			if diff := cmp.Diff([]raidstorage.OID{20}, linked); diff != "" || decided != 1 {
+			if diff := cmp.Diff([]storage.OID{20}, linked); diff != "" || decided != 1 {
 				e.Errorf("decide was called %d times, and the relinked objects differ (-want +got):\n%s", decided, diff)
 			}
 			e.must("End", staged.End(e.ctx))
@@ -315,7 +315,7 @@ func stagedRules() []rule {
 			e.wantRelinked(staged, through, true)
 			e.must("Switch", staged.Switch(e.ctx))
 			e.must("End", staged.End(e.ctx))
-			e.wantLoad(20, raidstorage.MaxTID, Pickled("written again"), again, 0)
+			e.wantLoad(20, storage.MaxTID, Pickled("written again"), again, 0)
 			e.wantNotFound(20, again)
 		}},
 		rule{name: "a revision that an undo repeats is reported", needs: needs{has: Undoer}, run: func(e *env) {
@@ -347,16 +347,16 @@ func stagedRules() []rule {
 			through := tree(e)
 			staged := e.stage(through, 10, 11, 12, 20)
 			e.must("End", staged.End(e.ctx))
-			wantErr[*raidstorage.InvalidError](e, "Switch", staged.Switch(e.ctx))
-			wantErr[*raidstorage.InvalidError](e, "CatchUp", staged.CatchUp(e.ctx))
+			wantErr[*storage.InvalidError](e, "Switch", staged.Switch(e.ctx))
+			wantErr[*storage.InvalidError](e, "CatchUp", staged.CatchUp(e.ctx))
 			e.wantPresent(true, 10, 20)
 		}},
 		rule{name: "an error from decide stops the search, and undecided garbage is refused", run: func(e *env) {
 			through := tree(e)
-			packer, err := raidstorage.Can[raidstorage.StagedPacker](e.s)
+			packer, err := storage.Can[storage.StagedPacker](e.s)
 			e.must("Can", err)
-			_, err = packer.StagePack(e.ctx, raidstorage.PackOptions{Through: through, GC: true})
-			wantErr[*raidstorage.InvalidError](e, "StagePack", err)
+			_, err = packer.StagePack(e.ctx, storage.PackOptions{Through: through, GC: true})
+			wantErr[*storage.InvalidError](e, "StagePack", err)
 			staged, stop := e.stage(through, 20), errors.New("stop")
 			if _, err := staged.Relinked(e.ctx, through, func(context.Context) error { return stop }); !errors.Is(err, stop) {
 				e.Errorf("Relinked: got error %v, want %v", err, stop)
@@ -371,7 +371,7 @@ func stagedRules() []rule {
 			e.wantLockFree()
 		}},
 		rule{name: "an empty storage has nothing to do", run: func(e *env) {
-			staged := e.stage(raidstorage.MaxTID)
+			staged := e.stage(storage.MaxTID)
 			e.wantRelinked(staged, 0, true)
 			e.must("CatchUp", staged.CatchUp(e.ctx))
 			tid := e.commit(objs(0, Pickled("root")))
@@ -382,17 +382,17 @@ func stagedRules() []rule {
 	)
 }
 
-func (e *env) stage(through raidstorage.TID, garbage ...raidstorage.OID) raidstorage.StagedPack {
+func (e *env) stage(through storage.TID, garbage ...storage.OID) storage.StagedPack {
 	e.Helper()
-	packer, err := raidstorage.Can[raidstorage.StagedPacker](e.s)
+	packer, err := storage.Can[storage.StagedPacker](e.s)
 	e.must("Can", err)
-	staged, err := packer.StagePack(e.ctx, raidstorage.PackOptions{Through: through, Decided: true, Garbage: garbage})
+	staged, err := packer.StagePack(e.ctx, storage.PackOptions{Through: through, Decided: true, Garbage: garbage})
 	e.must("StagePack", err)
 	return staged
 }
 
 // wantRelinked checks what was linked again, and whether decide is called.
-func (e *env) wantRelinked(staged raidstorage.StagedPack, after raidstorage.TID, decides bool, want ...raidstorage.OID) {
+func (e *env) wantRelinked(staged storage.StagedPack, after storage.TID, decides bool, want ...storage.OID) {
 	e.Helper()
 	decided := false
 	linked, err := staged.Relinked(e.ctx, after, func(context.Context) error {
@@ -410,7 +410,7 @@ func estimateRules() []rule {
 	return subject("pack estimate", needs{has: PackEstimator},
 		rule{name: "the estimate matches the pack and changes nothing", run: func(e *env) {
 			through := e.commitEstimateHistory()
-			opts := raidstorage.PackOptions{Through: through, GC: true}
+			opts := storage.PackOptions{Through: through, GC: true}
 			estimate := e.estimate(opts)
 			// The garbage is 10 and, of a cycle, 20 and 21; what else goes are two revisions
 			// of the root, one of 20, and all of 2, which was deleted.
@@ -422,7 +422,7 @@ func estimateRules() []rule {
 		}},
 		rule{name: "garbage is not counted without garbage collection", run: func(e *env) {
 			through := e.commitEstimateHistory()
-			opts := raidstorage.PackOptions{Through: through}
+			opts := storage.PackOptions{Through: through}
 			estimate := e.estimate(opts)
 			e.wantEstimate(estimate, through, 0, 5)
 			e.wantFreed(estimate, opts)
@@ -430,7 +430,7 @@ func estimateRules() []rule {
 		}},
 		rule{name: "only decided garbage is counted", run: func(e *env) {
 			through := e.commitEstimateHistory()
-			opts := raidstorage.PackOptions{Through: through, Decided: true, Garbage: []raidstorage.OID{10, 99}}
+			opts := storage.PackOptions{Through: through, Decided: true, Garbage: []storage.OID{10, 99}}
 			estimate := e.estimate(opts)
 			e.wantEstimate(estimate, through, 1, 5)
 			e.wantFreed(estimate, opts)
@@ -440,14 +440,14 @@ func estimateRules() []rule {
 		rule{name: "later transactions keep the objects that they reference", run: func(e *env) {
 			through := e.commitEstimateHistory()
 			e.commit(objs(0, Pickled("root again", 1, 30, 10)))
-			opts := raidstorage.PackOptions{Through: through, GC: true}
+			opts := storage.PackOptions{Through: through, GC: true}
 			estimate := e.estimate(opts)
 			e.wantEstimate(estimate, through, 2, 5)
 			e.wantFreed(estimate, opts)
 			e.wantPresent(true, 10)
 		}},
 		rule{name: "an empty storage would lose nothing", run: func(e *env) {
-			if got := e.estimate(raidstorage.PackOptions{Through: raidstorage.MaxTID, GC: true}); got.Objects+got.Revisions+got.Bytes != 0 {
+			if got := e.estimate(storage.PackOptions{Through: storage.MaxTID, GC: true}); got.Objects+got.Revisions+got.Bytes != 0 {
 				e.Errorf("the estimate is %+v", got)
 			}
 		}},
@@ -456,23 +456,23 @@ func estimateRules() []rule {
 
 // commitEstimateHistory commits a history with garbage, old revisions and a deletion, and something
 // after it, and returns its last tid.
-func (e *env) commitEstimateHistory() (through raidstorage.TID) {
+func (e *env) commitEstimateHistory() (through storage.TID) {
 	e.Helper()
-	first := e.commit(map[raidstorage.OID]string{
+	first := e.commit(map[storage.OID]string{
 		0: Pickled("root", 1, 2, 10, 20), 1: Pickled("child"), 2: Pickled("to be deleted"),
 		10: Pickled("garbage to be"), 20: Pickled("cycle", 21), 21: Pickled("cycle", 20),
 	})
 	e.commit(objs(20, Pickled("cycle again", 21)))
-	e.commit(map[raidstorage.OID]string{0: Pickled("root", 1, 30), 30: Pickled("new")})
+	e.commit(map[storage.OID]string{0: Pickled("root", 1, 30), 30: Pickled("new")})
 	e.delete(2, first)
 	through = e.commit(objs(0, Pickled("root, once more", 1, 30)))
 	e.commit(objs(1, Pickled("child, later")))
 	return through
 }
 
-func (e *env) estimate(opts raidstorage.PackOptions) raidstorage.PackEstimate {
+func (e *env) estimate(opts storage.PackOptions) storage.PackEstimate {
 	e.Helper()
-	p, err := raidstorage.Can[raidstorage.PackEstimator](e.s)
+	p, err := storage.Can[storage.PackEstimator](e.s)
 	e.must("Can", err)
 	before := e.log(e.s)
 	estimate, err := p.EstimatePack(e.ctx, opts)
@@ -484,12 +484,12 @@ func (e *env) estimate(opts raidstorage.PackOptions) raidstorage.PackEstimate {
 }
 
 // wantEstimate checks the counts, and that the classes add up to them.
-func (e *env) wantEstimate(got raidstorage.PackEstimate, through raidstorage.TID, objects, revisions int64) {
+func (e *env) wantEstimate(got storage.PackEstimate, through storage.TID, objects, revisions int64) {
 	e.Helper()
 	if got.Through != through || got.Objects != objects || got.Revisions != revisions {
 		e.Errorf("the estimate is %+v, want %d objects and %d revisions up to %v", got, objects, revisions, through)
 	}
-	var sum raidstorage.PackClass
+	var sum storage.PackClass
 	for _, c := range got.Classes {
 		sum.Objects += c.Objects
 		sum.Revisions += c.Revisions
@@ -501,10 +501,10 @@ func (e *env) wantEstimate(got raidstorage.PackEstimate, through raidstorage.TID
 }
 
 // wantFreed packs, and checks that as many records and bytes go as the estimate says.
-func (e *env) wantFreed(estimate raidstorage.PackEstimate, opts raidstorage.PackOptions) {
+func (e *env) wantFreed(estimate storage.PackEstimate, opts storage.PackOptions) {
 	e.Helper()
 	size := func() int64 {
-		sizer, err := raidstorage.Can[raidstorage.Sizer](e.s)
+		sizer, err := storage.Can[storage.Sizer](e.s)
 		if err != nil {
 			return 0
 		}
@@ -519,7 +519,7 @@ func (e *env) wantFreed(estimate raidstorage.PackEstimate, opts raidstorage.Pack
 		return n
 	}
 	bytesBefore, before := size(), records()
-	p, err := raidstorage.Can[raidstorage.Packer](e.s)
+	p, err := storage.Can[storage.Packer](e.s)
 	e.must("Can", err)
 	e.must("Pack", p.Pack(e.ctx, opts))
 	if gone := before - records(); gone != estimate.Objects+estimate.Revisions {

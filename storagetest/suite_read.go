@@ -6,23 +6,23 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 func readRules() []rule {
 	return subject("read", needs{},
 		rule{name: "an empty storage has no objects and last tid 0", run: func(e *env) {
 			e.wantLast(0)
-			if e.wantNotFound(1, raidstorage.MaxTID).Later {
+			if e.wantNotFound(1, storage.MaxTID).Later {
 				e.Errorf("NotFoundError.Later is true for an unknown object")
 			}
-			e.wantNotFound(0, raidstorage.MaxTID)
+			e.wantNotFound(0, storage.MaxTID)
 		}},
 		rule{name: "before is exclusive and Next names the revision that follows", run: readRevisions},
 		rule{name: "an object that did not exist yet is distinguished from an unknown one", run: func(e *env) {
 			first := e.commit(objs(1, "one"))
 			second := e.commit(objs(2, "two"))
-			for _, before := range []raidstorage.TID{0, 1, first, second} {
+			for _, before := range []storage.TID{0, 1, first, second} {
 				if !e.wantNotFound(2, before).Later {
 					e.Errorf("LoadBefore(2, %v): Later is false, though the object exists since %v", before, second)
 				}
@@ -34,17 +34,17 @@ func readRules() []rule {
 		rule{name: "a deleted object is gone, its earlier revisions stay", run: func(e *env) {
 			stored := e.commit(objs(1, "one"))
 			deleted := e.delete(1, stored)
-			e.wantNotFound(1, raidstorage.MaxTID)
+			e.wantNotFound(1, storage.MaxTID)
 			e.wantNotFound(1, deleted+1)
 			e.wantLoad(1, deleted, "one", stored, deleted)
 		}},
 		rule{name: "a deleted object can be stored again", run: func(e *env) {
 			stored := e.commit(objs(1, "one"))
 			deleted := e.delete(1, stored)
-			again := e.transact(raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+			again := e.transact(storage.Meta{}, func(txn storage.Txn) error {
 				return txn.Store(e.ctx, 1, deleted, []byte("again"))
 			})
-			e.wantLoad(1, raidstorage.MaxTID, "again", again, 0)
+			e.wantLoad(1, storage.MaxTID, "again", again, 0)
 			e.wantNotFound(1, again)
 			e.wantLoad(1, deleted, "one", stored, deleted)
 		}},
@@ -55,10 +55,10 @@ func readRules() []rule {
 		}},
 		rule{name: "data of any content and length is preserved", run: readAnyBytes},
 		rule{name: "loaded data may be kept", run: func(e *env) {
-			e.commit(map[raidstorage.OID]string{1: "object 1", 2: "object 2"})
-			kept := map[raidstorage.OID][]byte{}
-			for oid := range raidstorage.OID(2) {
-				rev, err := e.s.LoadBefore(e.ctx, oid+1, raidstorage.MaxTID)
+			e.commit(map[storage.OID]string{1: "object 1", 2: "object 2"})
+			kept := map[storage.OID][]byte{}
+			for oid := range storage.OID(2) {
+				rev, err := e.s.LoadBefore(e.ctx, oid+1, storage.MaxTID)
 				e.must("LoadBefore", err)
 				kept[oid+1] = rev.Data
 			}
@@ -71,40 +71,40 @@ func readRules() []rule {
 			}
 		}},
 		rule{name: "an oid may be anything but the largest", run: func(e *env) {
-			all := map[raidstorage.OID]string{}
-			for _, oid := range []raidstorage.OID{0, 1, 255, 256, 1<<16 - 1, 1 << 16, 1 << 32, 1<<48 + 7, 1<<62 + 1} {
+			all := map[storage.OID]string{}
+			for _, oid := range []storage.OID{0, 1, 255, 256, 1<<16 - 1, 1 << 16, 1 << 32, 1<<48 + 7, 1<<62 + 1} {
 				all[oid] = "object " + oid.String()
 			}
 			tid := e.commit(all)
 			for oid, data := range all {
-				e.wantLoad(oid, raidstorage.MaxTID, data, tid, 0)
+				e.wantLoad(oid, storage.MaxTID, data, tid, 0)
 			}
 		}},
 		rule{name: "LoadSerial loads exactly the requested revision", run: func(e *env) {
 			first := e.commit(objs(1, "one"))
 			other := e.commit(objs(2, "two"))
 			second := e.commit(objs(1, "one b"))
-			for serial, want := range map[raidstorage.TID]string{first: "one", second: "one b"} {
-				data, err := raidstorage.LoadSerial(e.ctx, e.s, 1, serial)
+			for serial, want := range map[storage.TID]string{first: "one", second: "one b"} {
+				data, err := storage.LoadSerial(e.ctx, e.s, 1, serial)
 				if err != nil || string(data) != want {
 					e.Errorf("LoadSerial(1, %v) = %q, %v; want %q", serial, data, err, want)
 				}
 			}
-			_, err := raidstorage.LoadSerial(e.ctx, e.s, 1, other)
-			wantErr[*raidstorage.NotFoundError](e, "LoadSerial of a transaction without the object", err)
+			_, err := storage.LoadSerial(e.ctx, e.s, 1, other)
+			wantErr[*storage.NotFoundError](e, "LoadSerial of a transaction without the object", err)
 		}},
 	)
 }
 
 func readRevisions(e *env) {
-	var tids []raidstorage.TID
+	var tids []storage.TID
 	for i := range 4 {
 		tids = append(tids, e.commit(objs(1, fmt.Sprint("revision ", i))))
 		e.commit(objs(2, fmt.Sprint("other ", i)))
 	}
 	for i, tid := range tids {
 		data := fmt.Sprint("revision ", i)
-		next, beforeNext := raidstorage.TID(0), raidstorage.MaxTID
+		next, beforeNext := storage.TID(0), storage.MaxTID
 		if i+1 < len(tids) {
 			next, beforeNext = tids[i+1], tids[i+1]
 		}
@@ -126,10 +126,10 @@ func readAnyBytes(e *env) {
 	for i := range large {
 		large[i] = byte(i * i >> 8)
 	}
-	all := map[raidstorage.OID]string{1: "\x00", 2: "\n", 3: string(every), 4: string(large), 5: "\xff\xfe\x00"}
+	all := map[storage.OID]string{1: "\x00", 2: "\n", 3: string(every), 4: string(large), 5: "\xff\xfe\x00"}
 	tid := e.commit(all)
 	for oid, want := range all {
-		rev, err := e.s.LoadBefore(e.ctx, oid, raidstorage.MaxTID)
+		rev, err := e.s.LoadBefore(e.ctx, oid, storage.MaxTID)
 		e.must("LoadBefore", err)
 		if string(rev.Data) != want || rev.Serial != tid {
 			e.Errorf("object %v: %d bytes at %v come back differently, as %d bytes at %v",
@@ -147,9 +147,9 @@ func iterateRules() []rule {
 		}},
 		rule{name: "both bounds are inclusive", run: iterateBounds},
 		rule{name: "each record is yielded with its data, deletions without", run: func(e *env) {
-			first := e.commit(map[raidstorage.OID]string{3: "c", 1: "a", 2: "b"})
+			first := e.commit(map[storage.OID]string{3: "c", 1: "a", 2: "b"})
 			second := e.delete(2, first)
-			third := e.commit(map[raidstorage.OID]string{1: "a3", 4: "d"})
+			third := e.commit(map[storage.OID]string{1: "a3", 4: "d"})
 			want := []LogTransaction{
 				{TID: first, Status: " ", Records: []LogRecord{
 					{OID: 1, TID: first, Data: "a"}, {OID: 2, TID: first, Data: "b"}, {OID: 3, TID: first, Data: "c"}}},
@@ -162,8 +162,8 @@ func iterateRules() []rule {
 			}
 		}},
 		rule{name: "records can be ranged over again, and in part", run: func(e *env) {
-			e.commit(map[raidstorage.OID]string{1: "a", 2: "b", 3: "c"})
-			for txn, err := range e.s.Iterate(e.ctx, 0, raidstorage.MaxTID) {
+			e.commit(map[storage.OID]string{1: "a", 2: "b", 3: "c"})
+			for txn, err := range e.s.Iterate(e.ctx, 0, storage.MaxTID) {
 				e.must("Iterate", err)
 				for range txn.Records {
 					break
@@ -182,7 +182,7 @@ func iterateRules() []rule {
 				e.commit(objs(1, fmt.Sprint("revision ", i)))
 			}
 			var kept [][]byte
-			for txn, err := range e.s.Iterate(e.ctx, 0, raidstorage.MaxTID) {
+			for txn, err := range e.s.Iterate(e.ctx, 0, storage.MaxTID) {
 				e.must("Iterate", err)
 				for rec, err := range txn.Records {
 					e.must("Records", err)
@@ -201,7 +201,7 @@ func iterateRules() []rule {
 				e.commit(objs(1, fmt.Sprint(i)))
 			}
 			for range 3 {
-				for txn, err := range e.s.Iterate(e.ctx, 0, raidstorage.MaxTID) {
+				for txn, err := range e.s.Iterate(e.ctx, 0, storage.MaxTID) {
 					e.must("Iterate", err)
 					for range txn.Records {
 						break
@@ -217,7 +217,7 @@ func iterateRules() []rule {
 }
 
 // log returns the whole log of s.
-func (e *env) log(s raidstorage.Storage) []LogTransaction {
+func (e *env) log(s storage.Storage) []LogTransaction {
 	e.Helper()
 	log, err := Log(e.ctx, s)
 	e.must("Log", err)
@@ -235,30 +235,30 @@ func (e *env) logOf(n int) []LogTransaction {
 }
 
 func iterateBounds(e *env) {
-	var tids []raidstorage.TID
+	var tids []storage.TID
 	for i := range 5 {
-		tids = append(tids, e.commit(objs(raidstorage.OID(i+1), "x")))
+		tids = append(tids, e.commit(objs(storage.OID(i+1), "x")))
 	}
 	for _, c := range []struct {
-		from, through raidstorage.TID
+		from, through storage.TID
 		first, end    int // tids[first:end]
 	}{
-		{0, raidstorage.MaxTID, 0, 5},
+		{0, storage.MaxTID, 0, 5},
 		{tids[0], tids[4], 0, 5},
 		{tids[1], tids[3], 1, 4},
 		{tids[2], tids[2], 2, 3},
 		{tids[1] + 1, tids[3] - 1, 2, 3},
-		{tids[0] + 1, raidstorage.MaxTID, 1, 5},
-		{tids[4], raidstorage.MaxTID, 4, 5},
+		{tids[0] + 1, storage.MaxTID, 1, 5},
+		{tids[4], storage.MaxTID, 4, 5},
 		{0, tids[0], 0, 1},
 		{0, tids[0] - 1, 0, 0},
-		{tids[4] + 1, raidstorage.MaxTID, 5, 5},
+		{tids[4] + 1, storage.MaxTID, 5, 5},
 		{tids[3], tids[1], 0, 0},
 		{0, 0, 0, 0},
 	} {
 		log, err := LogRange(e.ctx, e.s, c.from, c.through)
 		e.must("Iterate", err)
-		var got []raidstorage.TID
+		var got []storage.TID
 		for _, txn := range log {
 			got = append(got, txn.TID)
 		}
@@ -274,9 +274,9 @@ func iterateAndCommit(e *env) {
 	for i := range present {
 		e.commit(objs(1, fmt.Sprint(i)))
 	}
-	var last raidstorage.TID
+	var last storage.TID
 	n := 0
-	for txn, err := range e.s.Iterate(e.ctx, 0, raidstorage.MaxTID) {
+	for txn, err := range e.s.Iterate(e.ctx, 0, storage.MaxTID) {
 		e.must("Iterate", err)
 		if txn.TID <= last {
 			e.Fatalf("transaction %v is yielded after %v", txn.TID, last)
@@ -312,7 +312,7 @@ func recordRules() []rule {
 			}},
 			rule{name: "stopping early and committing during iteration are safe", run: func(e *env) {
 				for i := range 5 {
-					e.commit(objs(raidstorage.OID(i), "x"))
+					e.commit(objs(storage.OID(i), "x"))
 				}
 				for rec, err := range e.recordIterator().CurrentRecords(e.ctx, 0) {
 					e.must("CurrentRecords", err)
@@ -331,7 +331,7 @@ func recordRules() []rule {
 				if objects != 0 {
 					e.Errorf("an empty storage has %d objects", objects)
 				}
-				e.commit(map[raidstorage.OID]string{1: "a", 2: "b", 3: "c"})
+				e.commit(map[storage.OID]string{1: "a", 2: "b", 3: "c"})
 				objects, small := e.size()
 				if objects != 3 || small <= empty {
 					e.Errorf("after storing 3 objects, Size = %d, %d; it was 0, %d", objects, small, empty)
@@ -353,21 +353,21 @@ func recordRules() []rule {
 
 func (e *env) size() (objects, bytes int64) {
 	e.Helper()
-	s, err := raidstorage.Can[raidstorage.Sizer](e.s)
+	s, err := storage.Can[storage.Sizer](e.s)
 	e.must("Can", err)
 	objects, bytes, err = s.Size(e.ctx)
 	e.must("Size", err)
 	return objects, bytes
 }
 
-func (e *env) recordIterator() raidstorage.RecordIterator {
+func (e *env) recordIterator() storage.RecordIterator {
 	e.Helper()
-	it, err := raidstorage.Can[raidstorage.RecordIterator](e.s)
+	it, err := storage.Can[storage.RecordIterator](e.s)
 	e.must("Can", err)
 	return it
 }
 
-func (e *env) currentRecords(from raidstorage.OID) []LogRecord {
+func (e *env) currentRecords(from storage.OID) []LogRecord {
 	e.Helper()
 	var records []LogRecord
 	for rec, err := range e.recordIterator().CurrentRecords(e.ctx, from) {
@@ -379,7 +379,7 @@ func (e *env) currentRecords(from raidstorage.OID) []LogRecord {
 
 func currentRecords(e *env) {
 	// Oids on both sides of 2^16, 2^32 and so on: an index may be split there.
-	oids := []raidstorage.OID{0, 1, 2, 65535, 65536, 1 << 24, 1<<32 - 1, 1 << 32, 1<<32 + 1, 1 << 50}
+	oids := []storage.OID{0, 1, 2, 65535, 65536, 1 << 24, 1<<32 - 1, 1 << 32, 1<<32 + 1, 1 << 50}
 	var all []LogRecord
 	for i, oid := range slices.Backward(oids) {
 		e.commit(objs(oid, "old"))
@@ -414,20 +414,20 @@ func notifyRules() []rule {
 				}
 			}
 			e.wantCurrent(1, "a2")
-			e.wantNotFound(2, raidstorage.MaxTID)
+			e.wantNotFound(2, storage.MaxTID)
 		}},
 		rule{name: "own commits and aborted transactions are not notified", run: func(e *env) {
 			got, _ := e.subscribe(e.s)
 			second := e.second()
 			e.commit(objs(5, "own"))
-			txn, err := second.Begin(e.ctx, raidstorage.Meta{})
+			txn, err := second.Begin(e.ctx, storage.Meta{})
 			e.must("Begin", err)
 			e.must("Store", txn.Store(e.ctx, 6, 0, []byte("never")))
 			_, err = txn.Vote(e.ctx)
 			e.must("Vote", err)
 			e.must("Abort", txn.Abort(e.ctx))
 			tid := Commit(e.TB, second, objs(7, "foreign"))
-			e.wantInvalidation(got, raidstorage.Invalidation{TID: tid, OIDs: []raidstorage.OID{7}})
+			e.wantInvalidation(got, storage.Invalidation{TID: tid, OIDs: []storage.OID{7}})
 		}},
 		rule{name: "every subscriber is notified", run: func(e *env) {
 			one, _ := e.subscribe(e.s)
@@ -435,23 +435,23 @@ func notifyRules() []rule {
 			second := e.second()
 			back, _ := e.subscribe(second)
 			foreign := Commit(e.TB, second, objs(1, "there"))
-			want := raidstorage.Invalidation{TID: foreign, OIDs: []raidstorage.OID{1}}
+			want := storage.Invalidation{TID: foreign, OIDs: []storage.OID{1}}
 			e.wantInvalidation(one, want)
 			e.wantInvalidation(two, want)
 			own := e.commit(objs(2, "here"))
-			e.wantInvalidation(back, raidstorage.Invalidation{TID: own, OIDs: []raidstorage.OID{2}})
+			e.wantInvalidation(back, storage.Invalidation{TID: own, OIDs: []storage.OID{2}})
 		}},
 		rule{name: "no notification arrives after cancel", run: func(e *env) {
 			cancelled, cancel := e.subscribe(e.s)
 			staying, _ := e.subscribe(e.s)
 			second := e.second()
 			tid := Commit(e.TB, second, objs(1, "a"))
-			e.wantInvalidation(cancelled, raidstorage.Invalidation{TID: tid, OIDs: []raidstorage.OID{1}})
-			e.wantInvalidation(staying, raidstorage.Invalidation{TID: tid, OIDs: []raidstorage.OID{1}})
+			e.wantInvalidation(cancelled, storage.Invalidation{TID: tid, OIDs: []storage.OID{1}})
+			e.wantInvalidation(staying, storage.Invalidation{TID: tid, OIDs: []storage.OID{1}})
 			cancel()
 			cancel()
 			tid = Commit(e.TB, second, objs(2, "b"))
-			e.wantInvalidation(staying, raidstorage.Invalidation{TID: tid, OIDs: []raidstorage.OID{2}})
+			e.wantInvalidation(staying, storage.Invalidation{TID: tid, OIDs: []storage.OID{2}})
 			select {
 			case inv := <-cancelled:
 				e.Errorf("%v was notified after cancel", inv)
@@ -466,19 +466,19 @@ func notifyRules() []rule {
 	)
 }
 
-func (e *env) second() raidstorage.Storage {
+func (e *env) second() storage.Storage {
 	e.Helper()
 	return e.closeAtCleanup(e.f.Second(e.TB, e.s))
 }
 
 // subscribe returns a channel with room for all that a case commits: notify must
 // not wait.
-func (e *env) subscribe(s raidstorage.Storage) (<-chan raidstorage.Invalidation, func()) {
+func (e *env) subscribe(s storage.Storage) (<-chan storage.Invalidation, func()) {
 	e.Helper()
-	n, err := raidstorage.Can[raidstorage.Notifier](s)
+	n, err := storage.Can[storage.Notifier](s)
 	e.must("Can", err)
-	told := make(chan raidstorage.Invalidation, 100)
-	cancel := n.Subscribe(func(inv raidstorage.Invalidation) {
+	told := make(chan storage.Invalidation, 100)
+	cancel := n.Subscribe(func(inv storage.Invalidation) {
 		select {
 		case told <- inv:
 		default:
@@ -489,7 +489,7 @@ func (e *env) subscribe(s raidstorage.Storage) (<-chan raidstorage.Invalidation,
 	return told, cancel
 }
 
-func (e *env) wantInvalidation(told <-chan raidstorage.Invalidation, want raidstorage.Invalidation) {
+func (e *env) wantInvalidation(told <-chan storage.Invalidation, want storage.Invalidation) {
 	e.Helper()
 	select {
 	case got := <-told:
@@ -503,10 +503,10 @@ func (e *env) wantInvalidation(told <-chan raidstorage.Invalidation, want raidst
 }
 
 // foreignCommits commits a change of each kind and returns what must be told.
-func (e *env) foreignCommits(s raidstorage.Storage) []raidstorage.Invalidation {
+func (e *env) foreignCommits(s storage.Storage) []storage.Invalidation {
 	e.Helper()
-	first := Commit(e.TB, s, map[raidstorage.OID]string{1: "a", 2: "b"})
-	second := Transact(e.TB, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+	first := Commit(e.TB, s, map[storage.OID]string{1: "a", 2: "b"})
+	second := Transact(e.TB, s, storage.Meta{}, func(txn storage.Txn) error {
 		if err := txn.CheckCurrent(e.ctx, 2, first); err != nil {
 			return err
 		}
@@ -515,12 +515,12 @@ func (e *env) foreignCommits(s raidstorage.Storage) []raidstorage.Invalidation {
 		}
 		return txn.Store(e.ctx, 1, first, []byte("a2"))
 	})
-	third := Transact(e.TB, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+	third := Transact(e.TB, s, storage.Meta{}, func(txn storage.Txn) error {
 		return txn.Delete(e.ctx, 2, first)
 	})
-	return []raidstorage.Invalidation{
-		{TID: first, OIDs: []raidstorage.OID{1, 2}},
-		{TID: second, OIDs: []raidstorage.OID{1}},
-		{TID: third, OIDs: []raidstorage.OID{2}},
+	return []storage.Invalidation{
+		{TID: first, OIDs: []storage.OID{1, 2}},
+		{TID: second, OIDs: []storage.OID{1}},
+		{TID: third, OIDs: []storage.OID{2}},
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // RunRegister tests a membership store against the contract of
@@ -93,12 +94,12 @@ func nextEpochIsStored(r *registerEnv) {
 
 func recordRoundTrip(r *registerEnv) {
 	at := time.Date(2026, 1, 2, 3, 4, 5, 678, time.UTC)
-	mark := &raidstorage.Landmark{TID: raidstorage.MaxTID - 1, Digest: "00ff", OIDs: []raidstorage.OID{0, raidstorage.MaxGivenOID}, Before: 7}
+	mark := &raidstorage.Landmark{TID: storage.MaxTID - 1, Digest: "00ff", OIDs: []storage.OID{0, storage.MaxGivenOID}, Before: 7}
 	m := raidstorage.Membership{
 		Epoch: 1, Mirror: "m", Members: []string{"a", "ä <&> \"\u2028", "c"}, InSync: []string{"a"}, Disabled: []string{"c"},
-		PackHorizon: 1 << 60, Roles: map[string]raidstorage.MemberRole{"c": {Configured: raidstorage.RoleAsync}},
-		Identities: map[string]string{"a": "/srv/a"}, First: mark, Last: mark, Left: map[string]raidstorage.TID{"c": 1 << 61},
-		Held: map[string]*raidstorage.Landmark{"c": mark}, Told: map[string]raidstorage.TID{"c": 3}, Overruled: map[string]raidstorage.TID{"c": 4},
+		PackHorizon: 1 << 60, Roles: map[string]raidstorage.MemberRole{"c": {Configured: storage.RoleAsync}},
+		Identities: map[string]string{"a": "/srv/a"}, First: mark, Last: mark, Left: map[string]storage.TID{"c": 1 << 61},
+		Held: map[string]*raidstorage.Landmark{"c": mark}, Told: map[string]storage.TID{"c": 3}, Overruled: map[string]storage.TID{"c": 4},
 		Tails: map[string]raidstorage.Tail{"c": {After: 5, Through: 6}}, Forced: []string{"a"}, Obeyed: [][]string{{"a", "c"}, {"c"}}, Lock: &raidstorage.RecordLock{Holder: "h", Reason: "pack", Since: at},
 		Unfinished: &raidstorage.UnfinishedPack{Through: 5, GC: true}, GivenUp: &raidstorage.Tail{After: 7, Through: 8}, Reason: "a reason of\nsome lines \x1b[0m", Time: at,
 	}
@@ -129,7 +130,7 @@ func oneChangeWins(r *registerEnv) {
 
 func rangesNeverOverlap(r *registerEnv) {
 	var mu sync.Mutex
-	oids, tids := map[raidstorage.OID]bool{}, map[raidstorage.TID]bool{}
+	oids, tids := map[storage.OID]bool{}, map[storage.TID]bool{}
 	err := inParallel(8, func(int) error {
 		from, err := r.Reserve(r.ctx, raidstorage.Marks{OID: 100, TID: 200}, raidstorage.Marks{OID: 3, TID: 2})
 		mu.Lock()
@@ -160,7 +161,7 @@ func reservationCounts(r *registerEnv) {
 		{marks{TID: 5}, marks{TID: 5}, marks{OID: 10, TID: 5}},
 		{marks{OID: 9, TID: 11}, marks{OID: 1, TID: 1}, marks{OID: 10, TID: 11}},
 		{marks{}, marks{}, marks{OID: 11, TID: 12}},
-		{marks{OID: raidstorage.MaxGivenOID}, marks{}, marks{OID: raidstorage.MaxGivenOID, TID: 12}},
+		{marks{OID: storage.MaxGivenOID}, marks{}, marks{OID: storage.MaxGivenOID, TID: 12}},
 	} {
 		from, err := r.Reserve(r.ctx, step.floor, step.step)
 		if from != step.from || err != nil {
@@ -177,7 +178,7 @@ func checkpointRoundTrip(r *registerEnv) {
 	if n, err := noter.Noted(r.ctx); !cmp.Equal(n, raidstorage.Note{}) || err != nil {
 		r.Errorf("a new register has the note %+v (%v)", n, err)
 	}
-	last := raidstorage.Note{Epoch: 1, Last: raidstorage.Landmark{TID: 2, Digest: "ff", OIDs: []raidstorage.OID{1}}, End: 3}
+	last := raidstorage.Note{Epoch: 1, Last: raidstorage.Landmark{TID: 2, Digest: "ff", OIDs: []storage.OID{1}}, End: 3}
 	if err := noter.Note(r.ctx, last); err != nil {
 		r.Fatal(err)
 	}
@@ -214,7 +215,7 @@ func metadataRoundTrip(r *registerEnv) {
 	}
 	want("two", `"2"`)
 	for _, name := range []string{"", "../one", "One", "a/b"} {
-		if _, ok := errors.AsType[*raidstorage.InvalidError](book.WriteNote(r.ctx, name, json.RawMessage("1"))); !ok {
+		if _, ok := errors.AsType[*storage.InvalidError](book.WriteNote(r.ctx, name, json.RawMessage("1"))); !ok {
 			r.Errorf("note name %q was accepted", name)
 		}
 	}

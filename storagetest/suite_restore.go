@@ -9,7 +9,7 @@ import (
 
 	gocmp "github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 func restoreRules() []rule {
@@ -28,9 +28,9 @@ func restoreRules() []rule {
 		}},
 		rule{name: "a log can be copied piece by piece", run: func(e *env) {
 			target := e.open()
-			var last raidstorage.TID
+			var last storage.TID
 			for i := range 5 {
-				e.commit(map[raidstorage.OID]string{1: string(rune('a' + i)), raidstorage.OID(i + 2): "x"})
+				e.commit(map[storage.OID]string{1: string(rune('a' + i)), storage.OID(i + 2): "x"})
 				e.must("copy", copyLog(e.ctx, target, e.s, last+1))
 				last = e.lastTID()
 				if diff := gocmp.Diff(e.log(e.s), e.log(target)); diff != "" {
@@ -42,31 +42,31 @@ func restoreRules() []rule {
 			e.restoreSample()
 			e.wantLoad(1, testTID(1)+1, "a1", testTID(1), testTID(2))
 			e.wantLoad(1, testTID(2)+1, "a2", testTID(2), testTID(3))
-			e.wantLoad(1, raidstorage.MaxTID, "a1", testTID(3), 0)
+			e.wantLoad(1, storage.MaxTID, "a1", testTID(3), 0)
 			e.wantLoad(2, testTID(4), "b1", testTID(1), testTID(4))
-			e.wantNotFound(2, raidstorage.MaxTID)
-			e.wantLoad(3, raidstorage.MaxTID, "c4", testTID(4), 0)
-			e.wantNotFound(4, raidstorage.MaxTID)
+			e.wantNotFound(2, storage.MaxTID)
+			e.wantLoad(3, storage.MaxTID, "c4", testTID(4), 0)
+			e.wantNotFound(4, storage.MaxTID)
 			e.wantLast(testTID(5))
 		}},
 		rule{name: "restored objects can be changed", run: func(e *env) {
 			e.restoreSample()
-			tid := e.commit(map[raidstorage.OID]string{1: "a6", 3: "c6"})
-			e.wantLoad(1, raidstorage.MaxTID, "a6", tid, 0)
+			tid := e.commit(map[storage.OID]string{1: "a6", 3: "c6"})
+			e.wantLoad(1, storage.MaxTID, "a6", tid, 0)
 			e.wantLoad(1, tid, "a1", testTID(3), tid)
 			e.wantLoad(3, tid, "c4", testTID(4), tid)
 		}},
 		rule{name: "restore does not check for conflicts", run: func(e *env) {
-			e.restore(testTID(1), raidstorage.Record{OID: 1, Data: []byte("a")})
-			e.restore(testTID(2), raidstorage.Record{OID: 1, Data: []byte("b")}, raidstorage.Record{OID: 2})
-			e.wantLoad(1, raidstorage.MaxTID, "b", testTID(2), 0)
+			e.restore(testTID(1), storage.Record{OID: 1, Data: []byte("a")})
+			e.restore(testTID(2), storage.Record{OID: 1, Data: []byte("b")}, storage.Record{OID: 2})
+			e.wantLoad(1, storage.MaxTID, "b", testTID(2), 0)
 		}},
 		rule{name: "a mismatched data tid is ignored", run: func(e *env) {
-			e.restore(testTID(1), raidstorage.Record{OID: 1, Data: []byte("a")}, raidstorage.Record{OID: 2, Data: []byte("b")})
-			e.restore(testTID(3), raidstorage.Record{OID: 1, Data: []byte("other"), DataTID: testTID(1)}) // other data
-			e.restore(testTID(4), raidstorage.Record{OID: 2, Data: []byte("b"), DataTID: testTID(2)})     // no such transaction
-			e.restore(testTID(5), raidstorage.Record{OID: 3, Data: []byte("b"), DataTID: testTID(1)})     // not of this object
-			e.wantLoad(1, raidstorage.MaxTID, "other", testTID(3), 0)
+			e.restore(testTID(1), storage.Record{OID: 1, Data: []byte("a")}, storage.Record{OID: 2, Data: []byte("b")})
+			e.restore(testTID(3), storage.Record{OID: 1, Data: []byte("other"), DataTID: testTID(1)}) // other data
+			e.restore(testTID(4), storage.Record{OID: 2, Data: []byte("b"), DataTID: testTID(2)})     // no such transaction
+			e.restore(testTID(5), storage.Record{OID: 3, Data: []byte("b"), DataTID: testTID(1)})     // not of this object
+			e.wantLoad(1, storage.MaxTID, "other", testTID(3), 0)
 			for _, txn := range e.logOf(4)[1:] {
 				for _, rec := range txn.Records {
 					if rec.DataTID != 0 || rec.Data == "" {
@@ -76,30 +76,30 @@ func restoreRules() []rule {
 			}
 		}},
 		rule{name: "a record of another transaction is invalid", run: func(e *env) {
-			for _, tid := range []raidstorage.TID{0, testTID(1), testTID(3)} {
-				txn := e.begin(raidstorage.Meta{TID: testTID(2)})
-				err := txn.Restore(e.ctx, raidstorage.Record{OID: 1, TID: tid, Data: []byte("x")})
-				wantRejected[*raidstorage.InvalidError](e, txn, err)
+			for _, tid := range []storage.TID{0, testTID(1), testTID(3)} {
+				txn := e.begin(storage.Meta{TID: testTID(2)})
+				err := txn.Restore(e.ctx, storage.Record{OID: 1, TID: tid, Data: []byte("x")})
+				wantRejected[*storage.InvalidError](e, txn, err)
 			}
 			e.wantUntouched(0, 1)
 		}},
 		rule{name: "blobs are refused by a storage without them", needs: needs{lacks: BlobLoader}, run: func(e *env) {
-			txn := e.begin(raidstorage.Meta{TID: testTID(1)})
-			err := txn.Restore(e.ctx, raidstorage.Record{
+			txn := e.begin(storage.Meta{TID: testTID(1)})
+			err := txn.Restore(e.ctx, storage.Record{
 				OID: 1, TID: testTID(1), Data: []byte("x"),
 				OpenBlob: func(context.Context) (io.ReadCloser, error) {
 					return io.NopCloser(bytes.NewReader([]byte("blob"))), nil
 				},
 			})
-			wantRejected[*raidstorage.UnsupportedError](e, txn, err)
+			wantRejected[*storage.UnsupportedError](e, txn, err)
 		}},
 	)
 }
 
 // restore commits records as transaction tid; their TID fields are filled in.
-func (e *env) restore(tid raidstorage.TID, records ...raidstorage.Record) {
+func (e *env) restore(tid storage.TID, records ...storage.Record) {
 	e.Helper()
-	e.transact(raidstorage.Meta{TID: tid}, func(txn raidstorage.Txn) error {
+	e.transact(storage.Meta{TID: tid}, func(txn storage.Txn) error {
 		for _, rec := range records {
 			rec.TID = tid
 			if err := txn.Restore(e.ctx, rec); err != nil {
@@ -131,13 +131,13 @@ func sampleLog() []LogTransaction {
 func (e *env) restoreSample() {
 	e.Helper()
 	for _, lt := range sampleLog() {
-		meta := raidstorage.Meta{
-			TID: lt.TID, Status: raidstorage.TxnStatus(lt.Status[0]), User: []byte(lt.User),
+		meta := storage.Meta{
+			TID: lt.TID, Status: storage.TxnStatus(lt.Status[0]), User: []byte(lt.User),
 			Description: []byte(lt.Description), Extension: []byte(lt.Extension),
 		}
-		e.transact(meta, func(txn raidstorage.Txn) error {
+		e.transact(meta, func(txn storage.Txn) error {
 			for _, lr := range lt.Records {
-				rec := raidstorage.Record{OID: lr.OID, TID: lr.TID, DataTID: lr.DataTID}
+				rec := storage.Record{OID: lr.OID, TID: lr.TID, DataTID: lr.DataTID}
 				if !lr.Deleted {
 					rec.Data = []byte(lr.Data)
 				}
@@ -151,12 +151,12 @@ func (e *env) restoreSample() {
 }
 
 // copyLog restores the transactions of src from tid from on to dst.
-func copyLog(ctx context.Context, dst, src raidstorage.Storage, from raidstorage.TID) error {
-	for t, err := range src.Iterate(ctx, from, raidstorage.MaxTID) {
+func copyLog(ctx context.Context, dst, src storage.Storage, from storage.TID) error {
+	for t, err := range src.Iterate(ctx, from, storage.MaxTID) {
 		if err != nil {
 			return err
 		}
-		_, err := transact(ctx, dst, t.Meta, func(txn raidstorage.Txn) error {
+		_, err := transact(ctx, dst, t.Meta, func(txn storage.Txn) error {
 			for rec, err := range t.Records {
 				if err != nil {
 					return err
