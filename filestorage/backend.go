@@ -1,0 +1,67 @@
+package filestorage
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"github.com/zeoraid/raidstorage/internal/blobdir"
+	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Backend returns a mirror backend that opens the file at path with opts. The file's directory
+// must exist. A missing file or blob directory is created, unless the mirror has recorded the
+// backend as in sync (see [storage.MustExist]), so an unmounted disk is never taken for an empty
+// database.
+//
+// The backend's Identity consists of path and opts.BlobDir as given, and a mirror does not trust a
+// backend whose identity has changed. To be able to move a database, use relative paths or set
+// Identity yourself.
+func Backend(name, path string, opts Options) storage.Backend {
+	identity := "file " + filepath.ToSlash(filepath.Clean(path))
+	if opts.BlobDir != "" {
+		identity += " with blobs in " + filepath.ToSlash(filepath.Clean(opts.BlobDir))
+		opts.BlobDir = anchored(opts.BlobDir)
+	}
+	path = anchored(path)
+	open := func(ctx context.Context) (storage.Storage, error) {
+		opts := opts
+		if storage.MustExist(ctx) {
+			opts.MustExist = true
+			if err := requireBlobDir(path, opts.BlobDir); err != nil {
+				return nil, err
+			}
+		}
+		s, err := Open(ctx, path, opts)
+		if err != nil {
+			return nil, err
+		}
+		return s, nil
+	}
+	return storage.Backend{Name: name, Open: open, Identity: identity, Place: path}
+}
+
+// anchored makes path absolute if it can, so that a backend reopens the same file after the
+// process has changed its working directory.
+func anchored(path string) string {
+	if abs, err := filepath.Abs(path); err == nil {
+		return abs
+	}
+	return path
+}
+
+// requireBlobDir returns an error if the file at path exists and its blob directory is missing or
+// empty. Open would initialize a new directory there, although its disk may only be unmounted.
+func requireBlobDir(path, dir string) error {
+	if _, err := os.Stat(path); err != nil || dir == "" {
+		return nil // Open reports a missing file
+	}
+	missing, err := blobdir.IsNew(dir)
+	if err != nil || !missing {
+		return err
+	}
+	return fmt.Errorf("the blob directory %s is missing or empty; mount its disk or, only if its blobs are permanently lost, run: mkdir -p %s && printf bushy > %s",
+		dir, plaintext.Typed(dir), plaintext.Typed(filepath.Join(dir, blobdir.Marker)))
+}
