@@ -190,6 +190,17 @@ func Supports(s Storage, capability reflect.Type) bool {
 // Can calls [storage.Can].
 func Can[C any](s Storage) (C, error) { return storage.Can[C](s) }
 
+// Load returns the current revision of oid. See [storage.Load].
+func Load(ctx context.Context, s Storage, oid OID) (Revision, error) {
+	return storage.Load(ctx, s, oid)
+}
+
+// Update runs fn in a transaction and commits it. It aborts if fn fails, and runs fn again after a
+// conflict. See [storage.Update] for the rules that fn must follow, and for the errors.
+func Update(ctx context.Context, s Storage, meta Meta, fn func(Txn) error) (TID, error) {
+	return storage.Update(ctx, s, meta, fn)
+}
+
 // LoadSerial calls [storage.LoadSerial].
 func LoadSerial(ctx context.Context, s Storage, oid OID, serial TID) ([]byte, error) {
 	return storage.LoadSerial(ctx, s, oid, serial)

@@ -1,5 +1,54 @@
 // Package storage defines the contract between a mirror, its backends and its users: [Storage],
-// [Txn], identifiers, errors and the optional interfaces.
+// [Txn], identifiers, errors and the optional interfaces. A backend or wrapper needs only this
+// package. Package raidstorage re-exports the contract through aliases.
 //
-// A backend needs only this package. Package raidstorage re-exports it through aliases.
+// # Using a storage
+//
+// A storage keeps every revision of every object. An object is opaque data with an [OID], and each
+// revision is identified by the [TID] of the transaction that wrote it. [Load] reads the current
+// revision, and [Update] commits a transaction and retries it after conflicts. [Storage.Begin]
+// gives full control over the two-phase commit. [Classify] tells how to handle an error.
+//
+// # Optional interfaces
+//
+// Obtain an optional interface with [Can], not with a type assertion, because a storage can have
+// the methods of an interface that it cannot serve; see [Wrapper]. There are three tiers.
+//
+// Features are what applications use. A mirror offers undo, history, blobs, packing, record
+// iteration and sizes only while all its in-sync backends do.
+//
+//   - [Undoer], with [UndoTxn]: undo transactions.
+//   - [Historian]: list the revisions of an object.
+//   - [BlobLoader], with [BlobTxn]: store large files.
+//   - [Packer], [PackEstimator]: remove old revisions and garbage, or estimate the gain.
+//   - [RecordIterator]: list the current records.
+//   - [Notifier]: report the commits of other writers.
+//   - [Sizer], [RoomTeller]: report the size and the free disk space.
+//
+// Performance interfaces are faster alternatives to other methods. Callers fall back to those
+// methods, so leaving one out loses only speed.
+//
+//   - [LoadStarter]: load asynchronously.
+//   - [FinishStarter], [FinishSender]: let the next transaction vote before a finish completes.
+//   - [BlobTaker]: copy blobs without holding the commit lock.
+//   - [Flusher]: defer fsync during a resync.
+//   - [Foreteller]: pre-validate a vote, for early votes.
+//
+// Internal interfaces let a mirror or a server maintain a backend. Applications do not call them.
+// A new backend should consider Checker and Truncater first.
+//
+//   - [Checker], [Remote]: detect a lost disk or server before a commit does.
+//   - [Truncater]: roll back transactions that were never acknowledged.
+//   - [GarbageFinder], [KeptFinder], [StagedPacker], [Referrer]: pack all backends identically.
+//   - [Prover], [Mender]: verify checksums, and repair damage in place.
+//   - [BlobsBeside]: detect a replaced or unmounted blob directory.
+//   - [Python2Holder]: keep Python 3 clients away from a Python 2 database.
+//
+// # Writing a backend
+//
+// Implement [Storage], [Txn] and any optional interfaces that apply, and check the result with
+// storagetest.Run. A [Backend] value tells a mirror how to open the storage. examples/minimal is a
+// complete backend.
+//
+// To add behavior to an existing storage, embed a [Forwarder].
 package storage

@@ -256,10 +256,12 @@ func (e *CorruptError) Error() string {
 
 // Unknown outcomes.
 
-// OutcomeUnknownError reports that transaction TID may or may not have been committed. The
-// mirror resolves the outcome before the next commit, and before the vote of an empty
-// transaction returns. Until then, neither outcome is visible. The caller must check the
-// outcome before it retries; see examples/testdouble.
+// OutcomeUnknownError reports that transaction TID may or may not have been committed. The caller
+// must check the outcome before it retries, as [Update] does. TID is 0 if it is not known.
+//
+// A storage whose Finish returns this error resolves the outcome before the next commit, and before
+// the vote of an empty transaction succeeds. Until then, neither outcome is visible. It never
+// chooses TID for another transaction. A storage that cannot promise this returns another error.
 type OutcomeUnknownError struct {
 	TID TID
 	Err error
