@@ -1,0 +1,135 @@
+package compare
+
+import (
+	"context"
+
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Fork describes where the logs of a target and a source diverge.
+type Fork struct {
+	// Last is the target's last transaction before the fork, or 0 if there is none.
+	Last storage.TID
+	// Shared is the last transaction that both logs have, or 0 if there is none. It is less than
+	// Last if a pack of the source has removed transactions that the target still has.
+	Shared storage.TID
+	// First is the first transaction that differs or that only one log has. It is 0 if the logs
+	// are equal.
+	First storage.TID
+	Extra int64       // the number of the target's transactions after Last
+	End   storage.TID // the target's last transaction
+	Empty bool        // the target has no transactions
+	// LostBlobs lists the blobs that the target has lost. Only a full comparison finds them.
+	LostBlobs []BlobID
+	// The last packed transaction of each log.
+	TargetHorizon, SourceHorizon storage.TID
+}
+
+// Searches from the end of a log go back one second at first, and then in growing steps.
+const (
+	firstWindow  = storage.TID(1<<32) / 60
+	windowGrowth = 8
+)
+
+// LastCommon finds the last transaction that target and source have in common, by digest (rule
+// V1). It ignores the source's transactions after through, which are not acknowledged, and
+// differences that a pack of either log explains.
+//
+// If full is set, LastCommon compares the entire logs, including blobs. Otherwise it searches
+// back from the end of the target, and assumes that everything before a common transaction is
+// equal.
+func LastCommon(ctx context.Context, target, source storage.Storage, through storage.TID, full bool) (Fork, error) {
+	return LastCommonKnown(ctx, target, source, through, storage.MaxTID, full)
+}
+
+// LastCommonKnown is like [LastCommon] for a target that is known to have received the log up to
+// known and no further. A later transaction that only the target has was written by another
+// program, and is never attributed to a pack of the source (rule V11).
+func LastCommonKnown(ctx context.Context, target, source storage.Storage, through, known storage.TID, full bool) (Fork, error) {
+	end, err := target.LastTID(ctx)
+	if err != nil {
+		return Fork{}, err
+	}
+	p, err := newLogPair(ctx, target, source)
+	if err != nil {
+		return Fork{}, err
+	}
+	search := forkSearch{logPair: p, through: through, known: known}
+	if !full {
+		search.filter = WithoutBlobs
+	}
+	for span := storage.TID(0); ; span = max(firstWindow, span*windowGrowth) {
+		from := storage.TID(1)
+		if !full && span < end {
+			from = end - span
+		}
+		fork, err := search.from(ctx, from)
+		fork.End, fork.Empty = end, end == 0
+		fork.TargetHorizon, fork.SourceHorizon = p.target.horizon, p.source.horizon
+		if err != nil || fork.Shared != 0 || from <= 1 {
+			return fork, err
+		}
+		span = min(span, storage.MaxTID/windowGrowth)
+	}
+}
+
+// forkSearch holds the parameters of one call of LastCommonKnown.
+type forkSearch struct {
+	logPair
+	through, known storage.TID
+	filter         func(*storage.Transaction) *storage.Transaction
+}
+
+// from reads both logs side by side, starting at a tid, until they diverge.
+func (f *forkSearch) from(ctx context.Context, from storage.TID) (fork Fork, err error) {
+	targets := NewCursor(ctx, f.target.Iterate(ctx, from, storage.MaxTID), f.filter)
+	defer targets.Close()
+	t, okT, err := targets.Next()
+	if err != nil {
+		return fork, err
+	}
+	sources := NewCursor(ctx, f.source.Iterate(ctx, from, f.through), f.filter)
+	defer sources.Close()
+	s, okS, err := sources.Next()
+	for err == nil {
+		inTarget, inSource := okT && (!okS || t.TID <= s.TID), okS && (!okT || s.TID <= t.TID)
+		var matches bool
+		switch {
+		case inTarget && inSource:
+			if matches, err = f.same(ctx, t, s); matches {
+				fork.Last, fork.Shared = t.TID, t.TID
+				for _, oid := range t.lostBlobs { // a third replica may have it even if the source does not
+					fork.LostBlobs = append(fork.LostBlobs, BlobID{oid, t.TID})
+				}
+			}
+		case inTarget && t.TID <= f.known:
+			if matches, err = f.source.mayHaveRemoved(ctx, t); matches {
+				fork.Last = t.TID
+			}
+		case inSource && okT:
+			matches, err = f.target.mayHaveRemoved(ctx, s)
+		}
+		if !matches || err != nil {
+			break
+		}
+		if inTarget {
+			t, okT, err = targets.Next()
+		}
+		if inSource && err == nil {
+			s, okS, err = sources.Next()
+		}
+	}
+	if err != nil {
+		return fork, err
+	}
+	switch {
+	case okT && (!okS || t.TID <= s.TID):
+		fork.First = t.TID
+	case okS:
+		fork.First = s.TID
+	}
+	for ; okT && err == nil; t, okT, err = targets.Next() {
+		fork.Extra++
+	}
+	return fork, err
+}
