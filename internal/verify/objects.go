@@ -1,0 +1,232 @@
+package verify
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// compareObjects is the second phase: it compares the current records. When a replica fails or is
+// degraded, the walk restarts at the current object.
+func (v *verification) compareObjects(ctx context.Context) error {
+	v.report.Phase = PhaseObjects
+	failures, failedAt := 0, v.report.OID
+	for ctx.Err() == nil {
+		sides := slices.DeleteFunc(v.active(), func(x *side) bool {
+			return !storage.Supports(x.Storage(), reflect.TypeFor[storage.RecordIterator]())
+		})
+		if len(sides) < 2 {
+			return nil
+		}
+		err := v.walkObjects(ctx, sides)
+		i := slices.IndexFunc(sides, func(x *side) bool { return compare.Blames(err, x.Name()) })
+		if i < 0 {
+			if err == nil || len(v.active()) >= len(sides) {
+				return err
+			}
+			continue // a replica was degraded
+		}
+		if v.report.OID > failedAt {
+			failures, failedAt = 0, v.report.OID
+		}
+		if failures++; !v.awaitRetry(ctx, sides[i], failures, err) {
+			v.readFailed(ctx, sides[i], err)
+			failures = 0
+		}
+	}
+	return ctx.Err()
+}
+
+// errDegraded stops a walk that includes a replica that is no longer compared.
+var errDegraded = errors.New("a backend was degraded")
+
+// walkObjects compares the current records of sides, starting at report.OID.
+func (v *verification) walkObjects(ctx context.Context, sides []*side) error {
+	from := v.report.OID
+	return compare.WalkCurrent(ctx, v.mirror, sides, from, func(oid storage.OID, records []*storage.Record) error {
+		if oid != from || v.report.Objects == 0 { // an earlier walk has counted from
+			v.report.Objects++
+		}
+		v.report.OID = oid
+		for i, r := range records {
+			if r != nil {
+				v.countRead(sides[i], len(r.Data))
+			}
+		}
+		if !sameRecords(records) {
+			if err := v.verifyObject(ctx, sides, oid); err != nil {
+				return err
+			}
+		}
+		if err := v.flushFindings(ctx); err != nil {
+			return err
+		}
+		if slices.ContainsFunc(sides, func(x *side) bool { return x.excluded }) {
+			return errDegraded
+		}
+		return v.throttle(ctx)
+	})
+}
+
+// sameRecords reports whether all records exist and have the same serial and data. Their blobs were
+// compared with the logs.
+func sameRecords(records []*storage.Record) bool {
+	return compare.SameSerials(records) &&
+		!slices.ContainsFunc(records, func(r *storage.Record) bool { return !bytes.Equal(r.Data, records[0].Data) })
+}
+
+// verifyObject examines an object whose current records differ. A concurrent commit may be the
+// cause, so it compares the revisions as of the start of the verification.
+func (v *verification) verifyObject(ctx context.Context, sides []*side, oid storage.OID) error {
+	var votes []vote
+	var serials []storage.TID // of the votes; 0 if the replica lacks the object
+	uneven := v.mirror.Membership().Uneven
+	collected := false // a replica that the mirror packed lacks the object
+	for _, x := range sides {
+		rev, err := retry(ctx, v, x, func() (storage.Revision, error) { return x.Timed().LoadBefore(ctx, oid, v.report.Through+1) })
+		switch {
+		case isA[*storage.NotFoundError](err):
+			garbage := uneven && !x.unpacked // the mirror's pack removed it here
+			if !garbage {
+				if garbage, err = v.collectedAlone(ctx, sides, x, oid); err != nil {
+					return err
+				}
+			}
+			if !garbage {
+				votes, serials = append(votes, vote{side: x, missing: ObjectDiffers}), append(serials, 0)
+			}
+			collected = collected || !x.unpacked
+		case err != nil:
+			return &storage.BackendError{Backend: x.Name(), Op: "load", Err: err}
+		default:
+			votes, serials = append(votes, vote{side: x, digest: revisionDigest(rev)}), append(serials, rev.Serial)
+		}
+	}
+	// Replicas that a pack skipped may hold any revision of an object that it removed.
+	leftOver := len(votes) > 0 && !slices.ContainsFunc(votes, func(b vote) bool { return !b.side.unpacked }) &&
+		slices.Max(serials) <= votes[0].side.horizon
+	if leftOver && collected {
+		return nil
+	}
+	v.found = append(v.found, judge(votes, Finding{Kind: ObjectDiffers, OID: oid, TID: v.report.Through})...)
+	switch {
+	case len(v.found) == 0:
+		return nil
+	case slices.Min(serials) == slices.Max(serials):
+		return v.repairObject(ctx, oid, serials[0])
+	case slices.Min(serials) == 0:
+		return nil // an object is missing, perhaps by deletion, so the index cannot be blamed
+	case leftOver:
+		for i := range v.found {
+			v.found[i].Wrong = false
+		}
+		return nil
+	}
+	return v.blameIndex(ctx, votes, serials, oid)
+}
+
+// revisionDigest returns a digest of the data and the serial of a revision.
+func revisionDigest(rev storage.Revision) compare.Digest {
+	digest := compare.DataDigest(rev.Data)
+	for i, b := range rev.Serial.Bytes() {
+		digest[i] ^= b
+	}
+	return digest
+}
+
+// repairObject handles a current record that has changed since its transaction was compared.
+func (v *verification) repairObject(ctx context.Context, oid storage.OID, serial storage.TID) (err error) {
+	if !v.repairs() {
+		v.found, err = v.judgeByChecksums(ctx, oid, serial, v.found)
+		return err
+	}
+	found := slices.Clone(v.found)
+	for i := range found {
+		found[i].Kind, found[i].TID = RecordDiffers, serial
+	}
+	decided, err := v.repairRecord(ctx, oid, serial, found)
+	if err != nil {
+		v.found = decided
+		return v.abortRepairs(ctx, err)
+	}
+	if len(decided) > 0 { // otherwise the logs agree, and the original findings stand
+		v.found = decided
+	}
+	return nil
+}
+
+// blameIndex checks whether the replicas that return an older revision of an object have the latest
+// revision in their logs. If so, their index or a record pointer is wrong, not their data. Nothing
+// is repaired in that case, because whatever damaged the index may also have damaged the log.
+func (v *verification) blameIndex(ctx context.Context, votes []vote, serials []storage.TID, oid storage.OID) error {
+	latest := slices.Max(serials)
+	var data []byte
+	for i, b := range votes {
+		r, err := retry(ctx, v, b.side, func() (storage.Record, error) { return compare.RecordAt(ctx, b.side.Timed(), oid, latest) })
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		if err != nil || r.TID != latest || r.Data == nil || i > 0 && !bytes.Equal(r.Data, data) {
+			return nil // the logs differ too
+		}
+		data = r.Data
+	}
+	v.found = v.found[:0]
+	for i, b := range votes {
+		if serials[i] < latest {
+			detail := fmt.Sprintf("backend returns transaction %v, but its log holds the later transaction %v: "+
+				"its index or a record pointer is wrong; %s", serials[i], latest, rebuildIndexHint)
+			v.found = append(v.found, Finding{Backend: b.side.Name(), Kind: ObjectDiffers, OID: oid, TID: v.report.Through, Detail: detail, Wrong: true})
+		}
+	}
+	return nil
+}
+
+// collectedAlone reports whether an object that x lacks is garbage that a pack of x alone has
+// removed (rule K7). The first call determines all such objects from oid on, because that costs no
+// more than determining one.
+func (v *verification) collectedAlone(ctx context.Context, sides []*side, x *side, oid storage.OID) (bool, error) {
+	if x.packedAlone > 0 && !x.collectedKnown {
+		others := except(sides, func(o *side) bool { return o == x })
+		missing, err := v.missingObjects(ctx, x, others, oid)
+		if err != nil {
+			return false, err
+		}
+		used, err := compare.InUse(ctx, v.mirror, x, others, missing, x.packedAlone, func(r *storage.Record) error {
+			v.countRead(x, len(r.Data))
+			return v.throttle(ctx)
+		})
+		if err != nil {
+			return false, err
+		}
+		x.collected, x.collectedKnown = compare.Except(missing, used), true
+	}
+	_, found := slices.BinarySearch(x.collected, oid)
+	return found, nil
+}
+
+// missingObjects returns the objects, starting at from, that x lacks and that were last written on
+// the other replicas at or before x.packedAlone.
+func (v *verification) missingObjects(ctx context.Context, x *side, others []*side, from storage.OID) (missing []storage.OID, err error) {
+	sides := append([]*side{x}, others...)
+	err = compare.WalkCurrent(ctx, v.mirror, sides, from, func(oid storage.OID, records []*storage.Record) error {
+		later := false
+		for _, r := range records {
+			if r != nil {
+				v.bytesRead += int64(len(r.Data))
+				later = later || r.TID > x.packedAlone
+			}
+		}
+		if records[0] == nil && !later {
+			missing = append(missing, oid)
+		}
+		return v.throttle(ctx)
+	})
+	return missing, err
+}

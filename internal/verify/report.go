@@ -1,0 +1,116 @@
+package verify
+
+// The root package declares public counterparts of these types and documents their fields. A test
+// there fails if a field exists on only one side.
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Phase is a phase of a verification.
+type Phase string
+
+// The phases of a verification, in order.
+const (
+	PhaseLog     Phase = "log"
+	PhaseObjects Phase = "objects"
+)
+
+// Progress holds the position and the counters of a verification.
+type Progress struct {
+	Phase        Phase
+	TID          storage.TID // the last transaction compared
+	Through      storage.TID // the last transaction to compare
+	OID          storage.OID // the last object compared
+	Transactions int64
+	Objects      int64
+	Bytes        int64
+	Findings     int64
+	Repaired     int64
+}
+
+// Report is the result of a verification, and the state from which an interrupted one resumes.
+type Report struct {
+	Progress
+	Started, Ended time.Time         // maintained by the caller
+	Backends       []string          // the backends that were compared
+	LeftOut        []string          // the backends that were not
+	Listed         []Finding         // the first [Options.MaxFindings] findings
+	Wrong          map[string]int64  // for each backend, the findings that show it to be wrong
+	Degraded       []string          // the backends that were degraded
+	Kept           string            // why wrong backends were not degraded
+	Unread         map[string]string // for each backend that could not be read, the error
+	LostBlobs      *BlobList         // the blobs that no in-sync backend has
+}
+
+// Kind describes how a backend differs.
+type Kind string
+
+// The kinds of findings.
+const (
+	TransactionMissing Kind = "transaction missing"
+	MetadataDiffers    Kind = "metadata differs"
+	RecordMissing      Kind = "record missing"
+	RecordDiffers      Kind = "record differs"
+	BlobMissing        Kind = "blob missing"
+	ObjectDiffers      Kind = "object differs"
+	Unreadable         Kind = "cannot be read"
+)
+
+// Finding is one difference found on one backend.
+type Finding struct {
+	Backend  string
+	Kind     Kind
+	OID      storage.OID
+	TID      storage.TID
+	Detail   string
+	Wrong    bool // the other backends show that this backend is wrong
+	Repaired bool
+}
+
+// Details that the code also uses to recognize a finding.
+const (
+	detailLostEverywhere = "no in-sync backend has the blob: it can only be restored from a backup"
+	detailChecksumWrong  = "checksums show that another copy is correct: run verify with repair to fix this copy"
+)
+
+// Advice for the operator.
+const (
+	// KeepOldHint follows every advice to replace a storage.
+	KeepOldHint = "; keep the old storage, which may hold the only copy of some data, including old revisions"
+
+	repairFailedHint = "check its disk, then recover it, or replace it with an empty storage" + KeepOldHint
+	rebuildIndexHint = "disable the backend, rebuild its index (for a file storage, remove the .index file, " +
+		"which is rebuilt from the log), and recover it"
+)
+
+// String describes the finding in one line.
+func (f Finding) String() string {
+	s := fmt.Sprintf("backend %s: %s: object %v, transaction %v", f.Backend, f.Kind, f.OID, f.TID)
+	if f.Detail != "" {
+		s += ": " + f.Detail
+	}
+	if f.Repaired {
+		s += " (repaired)"
+	}
+	if !f.Wrong && f.Kind != BlobMissing && f.Detail != detailChecksumWrong {
+		s += " (correct copy unknown)"
+	}
+	return s
+}
+
+// withDetail returns a copy of found in which every finding has the given detail.
+func withDetail(found []Finding, detail string) []Finding {
+	found = slices.Clone(found)
+	for i := range found {
+		found[i].Detail = detail
+	}
+	return found
+}
+
+// except returns a new slice of the elements of s for which drop returns false.
+func except[T any](s []T, drop func(T) bool) []T { return slices.DeleteFunc(slices.Clone(s), drop) }
