@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/go-multierror"
 
+	"github.com/zeoraid/raidstorage/internal/multi"
 	"github.com/zeoraid/raidstorage/internal/spoolio"
 )
 
@@ -60,7 +61,7 @@ func sortOut(m *Mirror, log *opLog, last TID, results []result[voter]) *ballot {
 			b.answer = cmp.Or(b.answer, bare(r.err))
 		} else {
 			b.failed = append(b.failed, r.session)
-			b.errs = gather(b.errs, r.err)
+			b.errs = multi.Append(b.errs, r.err)
 		}
 	}
 	return b
@@ -248,7 +249,7 @@ func (b *ballot) contradiction(ctx context.Context, asked int) ([]voter, error) 
 		if key != majority {
 			b.failed = append(b.failed, sessions...)
 			for _, s := range sessions {
-				b.errs = gather(b.errs, &BackendError{Backend: s.b.cfg.Name, Op: "vote", Err: err})
+				b.errs = multi.Append(b.errs, &BackendError{Backend: s.b.cfg.Name, Op: "vote", Err: err})
 			}
 		}
 	}

@@ -213,7 +213,7 @@ func (s *successor) fill(ctx context.Context, opts RecoverOptions) (interrupted 
 	r.as.place = func(ctx context.Context, last TID) error { return s.takePlace(ctx, r, last) }
 	if err = r.run(ctx); err != nil {
 		// Only this process has written to it since, and it has the blobs that it lacked.
-		s.compared = s.compared || r.last != 0 && len(r.found.lacks) == 0
+		s.compared = s.compared || r.last != 0 && len(r.found.LostBlobs) == 0
 		m.mu.Lock()
 		s.fresh.session = nil
 		m.mu.Unlock()
@@ -248,9 +248,9 @@ func (s *successor) takePlace(ctx context.Context, r *recovery, last TID) error 
 	if !slices.Contains(next.InSync, name) {
 		next.InSync = append(next.InSync, name)
 	}
-	next.PackHorizon = max(next.PackHorizon, r.found.targetHorizon)
-	if r.found.collected {
-		next.notePackedAlone(r.found.targetHorizon)
+	next.PackHorizon = max(next.PackHorizon, r.found.TargetHorizon)
+	if r.collected {
+		next.notePackedAlone(r.found.TargetHorizon)
 	}
 	next.fit(backends, nil)
 	s.fresh.keepBlobPlace(&next)

@@ -8,6 +8,8 @@ import (
 	"sync/atomic"
 
 	"github.com/hashicorp/go-multierror"
+
+	"github.com/zeoraid/raidstorage/internal/multi"
 )
 
 // Finish implements Txn. If ctx ends while backends finish, it returns
@@ -123,7 +125,7 @@ func (m *Mirror) conclude(ctx context.Context, t *mirrorTxn, errs []error) error
 		inSync := slices.Contains(m.ledger.current().InSync, v.session.b.cfg.Name) // L4: else dropped for an earlier one
 		switch {
 		case errs[i] != nil:
-			reasons = gather(reasons, errs[i])
+			reasons = multi.Append(reasons, errs[i])
 			if !v.session.dead.Load() {
 				v.session.fault(errs[i])
 			}
@@ -151,7 +153,7 @@ func (m *Mirror) conclude(ctx context.Context, t *mirrorTxn, errs []error) error
 	if len(failed) > 0 {
 		if err := m.ledger.dropSessions(ctx, failed, reasons.Error()); err != nil {
 			m.doubts.add(tid, err)
-			return &OutcomeUnknownError{TID: tid, Err: gather(reasons, err)}
+			return &OutcomeUnknownError{TID: tid, Err: multi.Append(reasons, err)}
 		}
 	}
 	for _, s := range finished {

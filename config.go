@@ -269,3 +269,10 @@ func fill[T comparable](field *T, value T) {
 		*field = value
 	}
 }
+
+// made allocates *m if it is nil.
+func made[K comparable, V any](m *map[K]V) {
+	if *m == nil {
+		*m = make(map[K]V)
+	}
+}

@@ -26,11 +26,3 @@ func (m *Mirror) readTimeout() time.Duration { return m.tuned().Timeouts.Read }
 func (m *Mirror) detached(timeout time.Duration) deadline.Policy {
 	return deadline.Policy{Timeout: timeout, Start: m.run, Grace: m.readTimeout()}
 }
-
-// blobPolicy returns the policy for a call that reads a whole blob. The call may take as long as a
-// backend's part of a pack, but each of its steps only as long as a read.
-func (m *Mirror) blobPolicy() deadline.Policy {
-	p := m.detached(m.tuned().Timeouts.Pack)
-	p.Step = m.readTimeout()
-	return p
-}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/limits"
 )
 
@@ -265,7 +266,7 @@ func (st *starting) meant(ctx context.Context, c, keep copyOf) (bool, error) {
 		return c.last != nil, nil
 	}
 	first, err := onWorker(ctx, st.m, "inspect", keep.s, func(ctx context.Context) (TID, error) {
-		tid, _, err := firstFrom(ctx, keep.s.timely, 1, keep.end())
+		tid, _, err := compare.FirstFrom(ctx, keep.s.timely, 1, keep.end())
 		return tid, err
 	})
 	if err != nil || first != keep.end() {
@@ -346,7 +347,7 @@ func (st *starting) landmarks(ctx context.Context, next *Membership, whole []cop
 		return nil
 	}
 	first, err := onWorker(ctx, m, "inspect", keep.s, func(ctx context.Context) (TID, error) {
-		tid, _, err := firstFrom(ctx, keep.s.timely, 1, keep.end())
+		tid, _, err := compare.FirstFrom(ctx, keep.s.timely, 1, keep.end())
 		return tid, err
 	})
 	if err != nil || next.First != nil && next.First.TID <= first {

@@ -3,6 +3,8 @@ package raidstorage
 import (
 	"context"
 	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/compare"
 )
 
 // Copies that end with the same transaction, of which one does not have all records any more.
@@ -16,35 +18,9 @@ func (st *starting) packedApart(ctx context.Context, c, keep copyOf) (bool, erro
 	if c.last == nil || keep.last == nil || c.end() != keep.end() || c.last.Digest == keep.last.Digest {
 		return false, nil
 	}
-	return onWorker(ctx, st.m, "compare", keep.s, func(ctx context.Context) (same bool, err error) {
-		both := comparer{target: withoutBlobs{c.s.timely}, source: withoutBlobs{keep.s.timely}}
-		if both.targetHorizon, err = packHorizon(ctx, both.target); err == nil {
-			both.sourceHorizon, err = packHorizon(ctx, both.source)
-		}
-		if err != nil {
-			return false, err
-		}
-		return both.sameAt(ctx, c.end())
+	return onWorker(ctx, st.m, "compare", keep.s, func(ctx context.Context) (bool, error) {
+		return compare.SameAt(ctx, c.s.timely, keep.s.timely, c.end())
 	})
-}
-
-// sameAt is same for the transaction tid, which both logs have.
-func (c *comparer) sameAt(ctx context.Context, tid TID) (bool, error) {
-	var sides [2]identity
-	for i, s := range []Storage{c.target, c.source} {
-		for txn, err := range s.Iterate(ctx, tid, tid) {
-			if err == nil {
-				sides[i], err = identify(ctx, txn)
-			}
-			if err != nil {
-				return false, err
-			}
-		}
-		if sides[i].tid != tid {
-			return false, nil
-		}
-	}
-	return c.same(ctx, sides[0], sides[1])
 }
 
 // notePackedAlone notes that copies were packed up to a transaction, not by the mirror. All count

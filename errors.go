@@ -6,8 +6,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-
-	"github.com/hashicorp/go-multierror"
 )
 
 // StartError reports why a mirror refuses to start. It wraps the cause, if the cause has an
@@ -121,23 +119,6 @@ type ContradictionError struct {
 
 func (e *ContradictionError) Error() string {
 	return fmt.Sprintf("backends returned contradictory results for %s: %v", e.Op, e.Answers)
-}
-
-// gather appends err to errs, which may be nil, and makes it read as one line, for
-// logs, records and status.
-func gather(errs *multierror.Error, err error) *multierror.Error {
-	if errs == nil {
-		errs = &multierror.Error{ErrorFormat: oneLine}
-	}
-	return multierror.Append(errs, err)
-}
-
-func oneLine(all []error) string {
-	lines := make([]string, len(all))
-	for i, err := range all {
-		lines[i] = err.Error()
-	}
-	return strings.Join(lines, "; ")
 }
 
 // isA reports whether err wraps an error of type E.

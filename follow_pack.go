@@ -23,6 +23,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/compare"
 )
 
 // packAt is a pack that waits for a backend to reach its cut. It is never changed.
@@ -139,17 +141,17 @@ func (f *follower) align(ctx context.Context, s *session) (more bool, err error)
 
 // alignWith compares r's target with a source that was packed to horizon, and packs it.
 func (f *follower) alignWith(ctx context.Context, r *recovery, source *session, horizon TID) (err error) {
-	if r.found.targetHorizon, err = packHorizon(ctx, r.target.timely); err != nil {
+	if r.found.TargetHorizon, err = compare.PackHorizon(ctx, r.target.timely); err != nil {
 		return err
 	}
-	if r.found.sourceHorizon, err = packHorizon(ctx, source.timely); err != nil {
+	if r.found.SourceHorizon, err = compare.PackHorizon(ctx, source.timely); err != nil {
 		return err
 	}
 	garbage, gone, err := r.onlyTarget(ctx, source, horizon)
 	if f.b.m.packedSince(horizon) { // the source may have dropped what was current here
 		return &BusyError{Op: "compare", Holder: "pack", Since: f.b.m.now()}
 	}
-	if err != nil || len(garbage) == 0 && r.found.targetHorizon >= horizon {
+	if err != nil || len(garbage) == 0 && r.found.TargetHorizon >= horizon {
 		return err
 	}
 	if keep, err := r.mayDrop(ctx, source, gone, horizon); err != nil {

@@ -18,6 +18,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/zeoraid/raidstorage/internal/compare"
 )
 
 // again goes by what the operator forces, or by the record.
@@ -184,7 +186,7 @@ func (m Membership) givenUp(ctx context.Context, s Storage, l *Landmark) (reason
 	if m.GivenUp == nil || m.GivenUp.After != l.TID {
 		return "", nil
 	}
-	tid, _, err := firstFrom(ctx, s, l.TID+1, m.GivenUp.Through)
+	tid, _, err := compare.FirstFrom(ctx, s, l.TID+1, m.GivenUp.Through)
 	if tid == 0 || err != nil {
 		return "", err
 	}

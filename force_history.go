@@ -6,12 +6,13 @@ package raidstorage
 
 import (
 	"context"
-	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/compare"
 )
 
 // packedTo returns the last packed transaction of c.
 func (st *starting) packedTo(ctx context.Context, c copyOf) (TID, error) {
-	return onWorker(ctx, st.m, "inspect", c.s, func(ctx context.Context) (TID, error) { return packHorizon(ctx, c.s.timely) })
+	return onWorker(ctx, st.m, "inspect", c.s, func(ctx context.Context) (TID, error) { return compare.PackHorizon(ctx, c.s.timely) })
 }
 
 // adoptHistory makes next describe the forced copies, of which keep is the longest, and
@@ -42,24 +43,8 @@ func (st *starting) adoptHistory(ctx context.Context, next *Membership, forced [
 			next.Unpacked = append(next.Unpacked, c.name())
 		}
 	}
-	next.LostBlobs = next.LostBlobs.through(keep.end())
+	next.LostBlobs = publicLostBlobs(next.LostBlobs.internal().Through(keep.end()))
 	return horizon, nil
-}
-
-// through returns the lost blobs of transactions up to tid, or nil if there are none. If the
-// list was truncated before tid, the count stays as an upper bound until the next verification.
-func (l *LostBlobs) through(tid TID) *LostBlobs {
-	if l == nil || l.Last <= tid {
-		return l
-	}
-	switch n := slices.IndexFunc(l.First, func(b LostBlob) bool { return b.TID > tid }); n {
-	case -1:
-		return &LostBlobs{Count: l.Count, First: l.First, Last: tid}
-	case 0:
-		return nil
-	default:
-		return &LostBlobs{Count: int64(n), First: l.First[:n:n], Last: l.First[n-1].TID}
-	}
 }
 
 // overruleReplicas applies Force to a first start, as when the state directory was lost with
@@ -70,13 +55,13 @@ func (st *starting) overruleReplicas(ctx context.Context, next *Membership, sour
 		if b.session == nil || !b.notForced() {
 			continue
 		}
-		c, err := lastCommon(ctx, b.session.timely, source.timely, MaxTID, false)
+		c, err := compare.LastCommon(ctx, b.session.timely, source.timely, MaxTID, false)
 		if err != nil {
 			return &BackendError{Backend: b.cfg.Name, Op: "compare", Err: err}
 		}
-		if c.shared > 0 && (c.extra > 0 || c.targetHorizon > c.sourceHorizon) {
+		if c.Shared > 0 && (c.Extra > 0 || c.TargetHorizon > c.SourceHorizon) {
 			made(&next.Overruled)
-			next.Overruled[b.cfg.Name] = c.end
+			next.Overruled[b.cfg.Name] = c.End
 		}
 	}
 	return nil

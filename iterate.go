@@ -6,6 +6,7 @@ import (
 	"iter"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
 )
 
@@ -257,21 +258,12 @@ func recordOf(ctx context.Context, s *session, oid OID, rev Revision) (Record, e
 }
 
 // recordAt returns the record of oid in transaction serial, a zero one if there is none.
-func recordAt(ctx context.Context, s *session, oid OID, serial TID) (found Record, err error) {
-	for txn, err := range s.timely.Iterate(ctx, serial, serial) {
-		if err != nil {
-			return found, &iterationError{s, err}
-		}
-		for r, err := range txn.Records {
-			if err != nil {
-				return found, &iterationError{s, err}
-			}
-			if r.OID == oid {
-				found = r // the last one counts
-			}
-		}
+func recordAt(ctx context.Context, s *session, oid OID, serial TID) (Record, error) {
+	r, err := compare.RecordAt(ctx, s.timely, oid, serial)
+	if err != nil {
+		return r, &iterationError{s, err}
 	}
-	return found, nil
+	return r, nil
 }
 
 // unacknowledged are the oids, in ascending order, in transactions that a backend holds and

@@ -34,7 +34,6 @@ package raidstorage
 // recovered (recovery_align.go).
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"reflect"
@@ -42,8 +41,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hashicorp/go-multierror"
-
+	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
 )
 
@@ -76,13 +74,13 @@ func (m *Mirror) findAtOne(ctx context.Context, through TID, decide func(context
 		return &UnavailableError{Need: 1}
 	}
 	through = min(through, v.last)
-	able, err := m.knowing(ctx, v, v.sessions, through)
+	able, err := compare.EligibleFinders(ctx, m.env(), v.sessions, through, v.last)
 	if err != nil {
 		return err
 	}
 	ctx, last := context.WithCancel(ctx)
 	defer last()
-	return m.findAt(ctx, able, func(ctx context.Context, s *session) error {
+	return compare.TryFinders(ctx, m.env(), able, func(ctx context.Context, s *session) error {
 		decided := false
 		err := find(s, through, func(ctx context.Context) error {
 			decided = true
@@ -231,57 +229,12 @@ func (p *packing) attempt(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return p.m.findAt(ctx, able, p.decideAt)
-}
-
-// findAt has one backend find the garbage, or another one if it fails.
-func (m *Mirror) findAt(ctx context.Context, finders []*session, find func(context.Context, *session) error) error {
-	var errs *multierror.Error
-	for _, s := range m.mostFirst(ctx, finders) {
-		err := find(ctx, s)
-		if err == nil || isA[*apartError](err) {
-			if errs != nil { // nobody else tells the operator: it may be damage
-				m.cfg.Logger.Warn("garbage detection failed on some backends; used another backend", "backend", s.b.cfg.Name, "err", errs,
-					"hint", "run zeoraid verify")
-			}
-			return err
-		}
-		errs = gather(errs, &BackendError{Backend: s.b.cfg.Name, Op: "find garbage", Err: err})
-		if !anotherMayTell(ctx, err) {
-			break
-		}
-	}
-	return errs
-}
-
-// anotherMayTell tells whether to ask another backend what one could not tell. A refusal would be the
-// same everywhere; what has changed on one disk is whole on others.
-func anotherMayTell(ctx context.Context, err error) bool {
-	return ctx.Err() == nil && Classify(err) == ClassFailure
+	return compare.TryFinders(ctx, p.m.env(), able, p.decideAt)
 }
 
 // native tells whether a backend packs by what another one has decided.
 func native(s *session) bool {
 	return Supports(s.storage, reflect.TypeFor[GarbageFinder]())
-}
-
-// mostFirst puts the one with the most objects first: after an interrupted pack it is
-// one that has not packed, and knows what is garbage there.
-func (m *Mirror) mostFirst(ctx context.Context, finders []*session) []*session {
-	finders = slices.Clone(finders)
-	count := make(map[*session]int64)
-	for _, s := range finders {
-		if sizer, err := Can[Sizer](s.storage); err == nil {
-			if n, err := deadline.Call(ctx, m.detached(m.readTimeout()), func(ctx context.Context) (int64, error) {
-				n, _, err := sizer.Size(ctx)
-				return n, err
-			}); err == nil {
-				count[s] = n
-			}
-		}
-	}
-	slices.SortStableFunc(finders, func(a, b *session) int { return cmp.Compare(count[b], count[a]) })
-	return finders
 }
 
 // decideAt finds the garbage at one backend. The commit slot is taken on the way and

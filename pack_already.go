@@ -3,7 +3,7 @@ package raidstorage
 // Packs to a time before an earlier pack. Who was packed to a later time does not know any
 // more what could be reached then: what led to an object may be gone. It finds no garbage,
 // and what a backend with an own collection would drop of its own it cannot tell. That is
-// seen from the logs, as of a recovery (compare_packed.go): the membership record does not
+// seen from the logs, as of a recovery (package compare): the membership record does not
 // know who was packed behind the mirror's back, or before it was one.
 
 import (
@@ -12,55 +12,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/hashicorp/go-multierror"
-
+	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/multi"
 )
-
-// packedLater returns those of the backends that were packed to a later time than through,
-// and those that cannot be asked. Python calls a pack of the former redundant.
-func (m *Mirror) packedLater(ctx context.Context, v *view, sessions []*session, through TID) (later map[*session]bool, failed map[*session]error) {
-	later, failed = make(map[*session]bool), make(map[*session]error)
-	if through >= v.last {
-		return later, failed
-	}
-	for _, s := range sessions {
-		// It may have to look for the place in all of a log, as a pack does.
-		packed, err := deadline.Call(ctx, m.detached(m.tuned().Timeouts.Pack), func(ctx context.Context) (bool, error) {
-			_, packed, err := firstFrom(ctx, s.storage, through+1, v.last)
-			return packed, err
-		})
-		if err != nil {
-			failed[s] = &BackendError{Backend: s.b.cfg.Name, Op: "iterate", Err: err}
-		} else if packed {
-			later[s] = true
-		}
-	}
-	return later, failed
-}
-
-// knowing returns those of the backends that know what could be reached at through, or all
-// if none does. It is an error if nobody who can be asked does.
-func (m *Mirror) knowing(ctx context.Context, v *view, sessions []*session, through TID) ([]*session, error) {
-	later, failed := m.packedLater(ctx, v, sessions, through)
-	rest := slices.DeleteFunc(slices.Clone(sessions), func(s *session) bool { return later[s] || failed[s] != nil })
-	switch {
-	case len(rest) > 0:
-		return rest, nil
-	case len(failed) > 0:
-		return nil, gatherAll(failed)
-	}
-	return sessions, nil
-}
-
-// gatherAll gathers the errors of backends.
-func gatherAll(failed map[*session]error) error {
-	var errs *multierror.Error
-	for _, err := range failed {
-		errs = gather(errs, err)
-	}
-	return errs.ErrorOrNil()
-}
 
 // packedAlready tells whether there is nothing to pack, as all were packed to a later time,
 // and sets p.able. If those were that must tell what the others would drop, and not all of
@@ -70,7 +25,7 @@ func (p *packing) packedAlready(ctx context.Context, v *view, natives []*session
 	if p.opts.Decided || !p.natives {
 		return false, nil
 	}
-	later, failed := p.m.packedLater(ctx, v, natives, p.through)
+	later, failed := compare.PackedLater(ctx, p.m.env(), natives, p.through, v.last)
 	if err := ctx.Err(); err != nil {
 		return false, err
 	}
@@ -79,10 +34,10 @@ func (p *packing) packedAlready(ctx context.Context, v *view, natives []*session
 	case len(p.able) > 0:
 		return false, nil
 	case len(failed) > 0:
-		return false, gatherAll(failed)
+		return false, multi.Values(failed)
 	}
 	others := slices.DeleteFunc(slices.Clone(v.sessions), native)
-	later, failed = p.m.packedLater(ctx, v, others, p.through)
+	later, failed = compare.PackedLater(ctx, p.m.env(), others, p.through, v.last)
 	for _, s := range others {
 		switch {
 		case failed[s] != nil:
@@ -140,7 +95,7 @@ func (p *packing) packedAlone(ctx context.Context, c *packComparison) map[*sessi
 			continue
 		}
 		horizon, err := deadline.Call(ctx, p.m.detached(p.m.tuned().Timeouts.Pack), func(ctx context.Context) (TID, error) {
-			return packHorizon(ctx, s.storage)
+			return compare.PackHorizon(ctx, s.storage)
 		})
 		if err != nil || horizon <= p.through {
 			continue

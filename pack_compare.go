@@ -3,10 +3,11 @@ package raidstorage
 import (
 	"cmp"
 	"context"
-	"errors"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/verify"
 )
 
 // packComparison is what a comparison after a pack found (K4), by backend.
@@ -18,11 +19,8 @@ type packComparison struct {
 	err   error                         // why it did not come to an end
 }
 
-// keepOld goes with each advice to replace a storage: it says what would be lost.
-const keepOld = "; keep the old storage, which may hold the only copy of some data, including old revisions"
-
 // packedApart tells an operator what to do about a backend that lacks objects.
-const packedApart = "backend was packed at a different time or is damaged: replace it with an empty storage and recover it" + keepOld
+const packedApart = "backend was packed at a different time or is damaged: replace it with an empty storage and recover it" + verify.KeepOldHint
 
 // compare compares what the backends hold as of the cut. Only memory for a few
 // records is needed: they are walked side by side.
@@ -45,7 +43,7 @@ func (p *packing) compare(ctx context.Context) *packComparison {
 		}
 		p.progress(true, func(pp *PackProgress) { pp.Phase = PackComparing })
 		c.err = p.compareOnce(ctx, c, sessions)
-		i := slices.IndexFunc(sessions, func(s *session) bool { return isOf(c.err, s) })
+		i := slices.IndexFunc(sessions, func(s *session) bool { return compare.Blames(c.err, s.Name()) })
 		if i < 0 || ctx.Err() != nil {
 			return c
 		}
@@ -56,27 +54,21 @@ func (p *packing) compare(ctx context.Context) *packComparison {
 	}
 }
 
-// isOf tells whether err is a failure of s.
-func isOf(err error, s *session) bool {
-	b, ok := errors.AsType[*BackendError](err)
-	return ok && b.Backend == s.b.cfg.Name
-}
-
 func (p *packing) compareOnce(ctx context.Context, c *packComparison, sessions []*session) error {
 	compared, pace := int64(0), deadline.Limiter{Rate: p.compareRate()}
 	defer func() { p.progress(true, func(pp *PackProgress) { pp.Compared = compared }) }()
-	return walkCurrent(ctx, p.m, sessions, func(oid OID, records []*Record) error {
+	return compare.WalkCurrent(ctx, p.m.env(), sessions, 0, func(oid OID, records []*Record) error {
 		if err := pace.Wait(ctx, mostBytes(records)); err != nil {
 			return err
 		}
 		if compared++; compared%1024 == 0 {
 			p.progress(false, func(pp *PackProgress) { pp.Compared = compared })
 		}
-		if sameSerials(records) {
+		if compare.SameSerials(records) {
 			return nil
 		}
 		// Commits go on: only what differs as of the cut counts.
-		serials, err := serialsAt(ctx, p.m, sessions, oid, p.cut+1)
+		serials, err := compare.SerialsAt(ctx, p.m.env(), sessions, oid, p.cut+1)
 		if err == nil {
 			p.judge(c, sessions, oid, serials)
 		}
@@ -153,7 +145,7 @@ func (p *packing) onlyUnpackedHave(sessions []*session, serials []TID) bool {
 // leftOverHint is about an object that an earlier pack has dropped elsewhere and that is
 // no garbage here.
 const leftOverHint = "the object was referenced again before an earlier pack removed it from this backend; " +
-	"replace the other backends with empty storages and recover them, one at a time" + keepOld
+	"replace the other backends with empty storages and recover them, one at a time" + verify.KeepOldHint
 
 // leftOver tells whether only those have an object, from before an earlier pack time,
 // whose pack failed then. A pack to an earlier time, or without garbage collection,

@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/go-multierror"
 
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/multi"
 )
 
 // settle makes sure that the backends are equal. The commit slot is held.
@@ -169,9 +170,9 @@ func (p *packing) end(ctx context.Context, c *packComparison) error {
 	for _, s := range p.sessions {
 		switch err := p.failed[s]; {
 		case err != nil:
-			errs = gather(errs, err)
+			errs = multi.Append(errs, err)
 		case c.lost[s] != nil:
-			errs = gather(errs, c.lost[s])
+			errs = multi.Append(errs, c.lost[s])
 		case p.through < p.lastHorizon && slices.Contains(p.before, s.b.cfg.Name):
 			// This one does not make up for the earlier pack, to a later time.
 		case len(alone) > 0: // all may hold other objects than the rest
@@ -180,15 +181,15 @@ func (p *packing) end(ctx context.Context, c *packComparison) error {
 		}
 	}
 	if c.err != nil {
-		errs = gather(errs, c.err)
+		errs = multi.Append(errs, c.err)
 	}
 	for _, s := range p.sessions {
 		if err := c.keeps[s]; err != nil {
-			errs = gather(errs, err)
+			errs = multi.Append(errs, err)
 		}
 	}
 	if err := m.pipeline.lock(ctx); err != nil {
-		return gather(errs, err)
+		return multi.Append(errs, err)
 	}
 	m.ledger.packHasCut = false // if this is not confirmed, who moves the epoch takes the lock out
 	next := m.ledger.current().next(m.now(), fmt.Sprintf("pack to %v ended", p.through))
@@ -199,7 +200,7 @@ func (p *packing) end(ctx context.Context, c *packComparison) error {
 	err := m.ledger.set(ctx, next)
 	m.pipeline.unlock()
 	if err != nil {
-		errs = gather(errs, unavailable(err))
+		errs = multi.Append(errs, unavailable(err))
 	}
 	defer m.unpark() // those that are degraded here have no recovery behind them yet
 	for _, s := range p.sessions {
@@ -207,7 +208,7 @@ func (p *packing) end(ctx context.Context, c *packComparison) error {
 		if lack == nil {
 			continue
 		}
-		errs = gather(errs, &BackendError{Backend: s.b.cfg.Name, Op: "compare after pack", Err: lack})
+		errs = multi.Append(errs, &BackendError{Backend: s.b.cfg.Name, Op: "compare after pack", Err: lack})
 		if alone[s] {
 			continue
 		}

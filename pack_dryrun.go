@@ -7,7 +7,9 @@ import (
 
 	"github.com/hashicorp/go-multierror"
 
+	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/multi"
 )
 
 var _ PackEstimator = (*Mirror)(nil)
@@ -37,12 +39,12 @@ func (m *Mirror) EstimatePack(ctx context.Context, opts PackOptions) (PackEstima
 	if opts.Through = min(opts.Through, v.last); opts.Through == 0 {
 		return PackEstimate{}, nil
 	}
-	able, err := m.knowing(ctx, v, able, opts.Through)
+	able, err := compare.EligibleFinders(ctx, m.env(), able, opts.Through, v.last)
 	if err != nil {
 		return PackEstimate{}, err
 	}
 	var errs *multierror.Error
-	for _, s := range m.mostFirst(ctx, able) {
+	for _, s := range compare.LargestFirst(ctx, m.env(), able) {
 		estimate, err := deadline.Call(ctx, m.detached(m.tuned().Timeouts.Pack), func(ctx context.Context) (PackEstimate, error) {
 			return estimateAt(ctx, s.storage, opts)
 		})
@@ -52,8 +54,8 @@ func (m *Mirror) EstimatePack(ctx context.Context, opts PackOptions) (PackEstima
 		if err == nil {
 			return estimate, nil
 		}
-		errs = gather(errs, &BackendError{Backend: s.b.cfg.Name, Op: "estimate pack", Err: err})
-		if !anotherMayTell(ctx, err) {
+		errs = multi.Append(errs, &BackendError{Backend: s.b.cfg.Name, Op: "estimate pack", Err: err})
+		if !compare.ShouldTryAnother(ctx, err) {
 			break
 		}
 	}

@@ -23,6 +23,9 @@ import (
 	"slices"
 
 	"github.com/hashicorp/go-multierror"
+
+	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/multi"
 )
 
 var _ KeptFinder = (*Mirror)(nil)
@@ -53,6 +56,9 @@ type apartError struct {
 func (e *apartError) Error() string { return e.refusal.Error() }
 
 func (e *apartError) Unwrap() error { return e.refusal }
+
+// Conclusive implements compare.Conclusive.
+func (e *apartError) Conclusive() {}
 
 // decide finds the garbage and makes the cut, if need be for a later pack time than at
 // first. p.cut stays 0 if there is nothing to pack. If undos were in the way the last
@@ -158,7 +164,7 @@ func (p *packing) faultLacking(ctx context.Context, kept []OID) error {
 	v := m.view.Load()
 	lacks := make(map[*session]*DifferenceError)
 	for _, oid := range kept[:min(len(kept), maxLookedUp)] {
-		serials, err := serialsAt(ctx, m, v.sessions, oid, v.last+1)
+		serials, err := compare.SerialsAt(ctx, m.env(), v.sessions, oid, v.last+1)
 		if err != nil {
 			return err
 		}
@@ -173,7 +179,7 @@ func (p *packing) faultLacking(ctx context.Context, kept []OID) error {
 	}
 	var errs *multierror.Error
 	for s, lack := range lacks {
-		errs = gather(errs, &BackendError{Backend: s.b.cfg.Name, Op: "compare after interrupted pack", Err: lack})
+		errs = multi.Append(errs, &BackendError{Backend: s.b.cfg.Name, Op: "compare after interrupted pack", Err: lack})
 		s.fault(lack)
 	}
 	return errs.ErrorOrNil()

@@ -28,7 +28,9 @@ import (
 
 	"github.com/hashicorp/go-multierror"
 
+	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/multi"
 )
 
 // maxPrepares bounds how often garbage that is linked again makes all prepare anew.
@@ -94,12 +96,12 @@ func (p *packing) findForAll(ctx context.Context) error {
 	if len(able) == 0 {
 		return p.failures()
 	}
-	return p.m.findAt(ctx, able, p.findOnly)
+	return compare.TryFinders(ctx, p.m.env(), able, p.findOnly)
 }
 
 // failures are why no backend is left.
 func (p *packing) failures() error {
-	if err := gatherAll(p.failed); err != nil {
+	if err := multi.Values(p.failed); err != nil {
 		return err
 	}
 	return &UnavailableError{Need: 1} // their sessions have ended
@@ -189,7 +191,7 @@ func (p *packing) prepare(ctx context.Context, natives []*session) error {
 		})
 		if err != nil {
 			p.packed(s, err)
-			errs = gather(errs, p.failed[s])
+			errs = multi.Append(errs, p.failed[s])
 			continue
 		}
 		p.staged[s] = newOneCall(staged)

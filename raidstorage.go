@@ -13,6 +13,8 @@ import (
 	"github.com/hashicorp/go-multierror"
 
 	"github.com/zeoraid/raidstorage/internal/health"
+	"github.com/zeoraid/raidstorage/internal/multi"
+	"github.com/zeoraid/raidstorage/internal/verify"
 )
 
 // Mirror is a [Storage] that keeps a full replica on each of several backends. Use [Open] to
@@ -53,6 +55,9 @@ type Mirror struct {
 	exclusion exclusion // of packs, changes, recoveries and verifications
 	throttle  throttle  // makes commits wait for a recovery
 
+	verifier      *verify.Verifier
+	blobWarningMu sync.Mutex // orders the updates of WarningBlobsMissing; acquired before mu
+
 	joined chan struct{} // gets a value, if it has none, as a backend has joined
 	ended  chan struct{} // closed when Close is through
 
@@ -62,7 +67,6 @@ type Mirror struct {
 	scrubbing   ScrubStatus // of the scrub, as far as it changes
 	subscribers map[*subscriber]bool
 	warnings    []Warning // active, oldest first
-	missing     missingBlobs
 }
 
 // view is what a read goes by: the visible tid and the backends that have applied
@@ -116,6 +120,7 @@ func Open(ctx context.Context, cfg Config) (*Mirror, error) {
 	m.doubts.m, m.doubts.tids = m, make(map[TID]bool)
 	m.oids.slot = make(chan struct{}, 1)
 	m.events.init(m)
+	m.verifier = newVerifier(m)
 	for _, b := range m.cfg.Backends {
 		m.backends = append(m.backends, newBackend(m, b, notOpened))
 	}
@@ -130,7 +135,7 @@ func Open(ctx context.Context, cfg Config) (*Mirror, error) {
 	}
 	m.run(m.scrub)
 	m.updateBlobWarning()
-	m.run(m.retryMissingBlobs)
+	m.run(func() { m.verifier.RetryMissingBlobs(m.ctx) })
 	if m.ledger.obeyedForce || m.endsBeforeGivenUp() {
 		m.passGivenUp()
 	}
@@ -170,7 +175,7 @@ func (m *Mirror) Close() error {
 			wg.Go(func() {
 				if err := s.close(); err != nil {
 					m.mu.Lock()
-					errs = gather(errs, err)
+					errs = multi.Append(errs, err)
 					m.mu.Unlock()
 				}
 			})
@@ -178,11 +183,11 @@ func (m *Mirror) Close() error {
 	}
 	wg.Wait()
 	if !m.routines.wait(m.tuned().Timeouts.Open) {
-		errs = gather(errs, fmt.Errorf("a backend call is hanging: %w", context.DeadlineExceeded))
+		errs = multi.Append(errs, fmt.Errorf("a backend call is hanging: %w", context.DeadlineExceeded))
 	}
 	m.events.watchers.close()
 	if err := m.ledger.close(); err != nil {
-		errs = gather(errs, err)
+		errs = multi.Append(errs, err)
 	}
 	return errs.ErrorOrNil()
 }

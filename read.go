@@ -10,7 +10,9 @@ import (
 
 	"github.com/hashicorp/go-multierror"
 
+	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/multi"
 )
 
 // latencySample is how often a read is timed where the policy does not need it.
@@ -137,7 +139,7 @@ func read[T any](ctx context.Context, m *Mirror, v *view, op string, ask func(co
 		}
 		s.b.loadErrors.Add(1)
 		err = &BackendError{Backend: s.b.cfg.Name, Op: op, Err: err}
-		errs = gather(errs, err)
+		errs = multi.Append(errs, err)
 		if m.closing() {
 			return none, ErrClosed
 		}
@@ -199,7 +201,7 @@ func (m *Mirror) OpenBlob(ctx context.Context, oid OID, serial TID) (io.ReadClos
 	})
 	if isA[*NotFoundError](err) && len(v.sessions) > 1 { // one member may have lost it
 		if other, all, failed := m.blobElsewhere(ctx, v, nil, oid, serial); other != nil {
-			m.suspectBlob(LostBlob{oid, serial})
+			m.verifier.SuspectBlob(compare.BlobID{OID: oid, TID: serial})
 			return other, nil
 		} else if !all {
 			return nil, failed

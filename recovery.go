@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/logcopy"
 )
@@ -179,12 +180,14 @@ type recovery struct {
 	differed  bool // the target holds other objects than the sources, and copying cannot fix that
 	resynced  bool // the target's whole log was set aside
 
-	compared bool   // what the target holds, and it has not diverged
-	found    common // by compare
-	empty    bool   // the target had nothing
-	uneven   bool   // it has another number of objects than a source
-	aligned  bool   // it holds the same objects, see align, but for garbage if unpacked
-	unpacked bool
+	compared bool         // what the target holds, and it has not diverged
+	found    compare.Fork // by compare
+	// collected is set if the target has removed garbage that the source still has.
+	collected bool
+	empty     bool // the target had nothing
+	uneven    bool // it has another number of objects than a source
+	aligned   bool // it holds the same objects, see align, but for garbage if unpacked
+	unpacked  bool
 }
 
 // run goes through the steps, again where the sources have changed: it ends, as each
@@ -259,7 +262,7 @@ func (r *recovery) runFrom(ctx context.Context) error {
 // does not.
 func (r *recovery) compare(ctx context.Context) error {
 	c, err := r.lastCommon(ctx)
-	if err == nil && c.extra > 0 {
+	if err == nil && c.Extra > 0 {
 		// What the target has more may be a commit that is not acknowledged yet, or
 		// whose outcome is open: that is settled before the target is judged.
 		if err = r.m.settleOpen(ctx); err == nil {
@@ -277,25 +280,25 @@ func (r *recovery) compare(ctx context.Context) error {
 		return err
 	}
 	r.warnIfRewound(found)
-	r.last, r.found, r.empty, r.compared = c.last, c, c.empty, true
+	r.last, r.found, r.empty, r.compared, r.collected = c.Last, c, c.Empty, true, false
 	return nil
 }
 
-func (r *recovery) lastCommon(ctx context.Context) (common, error) {
+func (r *recovery) lastCommon(ctx context.Context) (compare.Fork, error) {
 	source, err := r.source()
 	if err != nil {
-		return common{}, err
+		return compare.Fork{}, err
 	}
 	last, known := r.m.view.Load().last, r.b.knownLast()
 	if known == 0 { // it may have been written by others: what comes before something in common is from us
-		c, err := lastCommon(ctx, r.target.timely, source.timely, last, r.opts.Full)
+		c, err := compare.LastCommon(ctx, r.target.timely, source.timely, last, r.opts.Full)
 		if err != nil {
 			r.doubtSource(ctx, source)
 			return c, fmt.Errorf("compare with %s: %w", source.b.cfg.Name, err)
 		}
-		known = c.shared
+		known = c.Shared
 	}
-	c, err := lastCommonKnown(ctx, r.target.timely, source.timely, last, known, r.opts.Full)
+	c, err := compare.LastCommonKnown(ctx, r.target.timely, source.timely, last, known, r.opts.Full)
 	if err != nil {
 		r.doubtSource(ctx, source)
 		return c, fmt.Errorf("compare with %s: %w", source.b.cfg.Name, err)

@@ -1,7 +1,7 @@
 package raidstorage
 
 // A recovery of a backend that was packed to another time than the others: their logs may
-// differ and still be of one database (compare_packed.go).
+// differ and still be of one database (package compare).
 //
 // Objects that only the target has, from before the pack time, were garbage to the
 // others: the target drops them by a pack that is told to. One that cannot be told
@@ -23,6 +23,9 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/verify"
 )
 
 // mustAlign tells whether the target may hold other objects than the rest, although
@@ -32,7 +35,7 @@ func (r *recovery) mustAlign() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	unpacked := slices.Contains(m.ledger.current().Unpacked, r.b.cfg.Name)
-	return !r.aligned && !r.empty && (r.opts.Full || r.uneven || unpacked || r.found.targetHorizon != r.found.sourceHorizon)
+	return !r.aligned && !r.empty && (r.opts.Full || r.uneven || unpacked || r.found.TargetHorizon != r.found.SourceHorizon)
 }
 
 // align makes the target hold the same objects as a source, as of the target's end:
@@ -45,7 +48,7 @@ func (r *recovery) align(ctx context.Context) error {
 	even := r.sources.chosen.even
 	m := r.m
 	m.mu.Lock()
-	horizon := max(r.found.sourceHorizon, m.ledger.current().PackHorizon)
+	horizon := max(r.found.SourceHorizon, m.ledger.current().PackHorizon)
 	m.mu.Unlock()
 	horizon = min(horizon, r.last)
 	exact, through := native(r.target), horizon
@@ -71,10 +74,10 @@ func (r *recovery) align(ctx context.Context) error {
 	if !exact || !even || keeps {
 		garbage = nil
 	}
-	if len(garbage) > 0 || r.found.targetHorizon < through {
+	if len(garbage) > 0 || r.found.TargetHorizon < through {
 		switch err := r.packTarget(ctx, exact, through, garbage); {
 		case err == nil:
-			r.found.targetHorizon = through
+			r.found.TargetHorizon = through
 		case !exact && errors.Is(err, errors.ErrUnsupported):
 			keeps = true // such as a ZEO server, which would collect garbage by what is garbage now
 		default:
@@ -108,22 +111,22 @@ func (r *recovery) packTarget(ctx context.Context, exact bool, horizon TID, garb
 func (r *recovery) onlyTarget(ctx context.Context, source *session, horizon TID) (garbage, gone []OID, err error) {
 	var lacks []OID
 	sessions := []*session{r.target, source}
-	err = walkCurrent(ctx, r.m, sessions, func(oid OID, records []*Record) error {
-		if sameSerials(records) {
+	err = compare.WalkCurrent(ctx, r.m.env(), sessions, 0, func(oid OID, records []*Record) error {
+		if compare.SameSerials(records) {
 			came, err := r.cameBack(ctx, sessions, records[0], horizon)
 			if came {
 				garbage = append(garbage, oid)
 			}
 			return err
 		}
-		serials, err := serialsAt(ctx, r.m, sessions, oid, r.last+1)
+		serials, err := compare.SerialsAt(ctx, r.m.env(), sessions, oid, r.last+1)
 		switch {
 		case err != nil:
 			return err
 		case serials[0] == serials[1]:
 		case serials[1] == 0 && serials[0] <= horizon:
 			garbage, gone = append(garbage, oid), append(gone, oid)
-		case serials[0] == 0 && serials[1] <= r.found.targetHorizon:
+		case serials[0] == 0 && serials[1] <= r.found.TargetHorizon:
 			lacks = append(lacks, oid)
 		default:
 			return r.differs(oid, serials)
@@ -133,15 +136,15 @@ func (r *recovery) onlyTarget(ctx context.Context, source *session, horizon TID)
 	if err == nil {
 		err = r.mayLack(ctx, source, lacks)
 	}
-	r.found.collected = len(lacks) > 0
+	r.collected = len(lacks) > 0
 	return garbage, gone, err
 }
 
 // differs is the error for an object of which target and source have these revisions.
 func (r *recovery) differs(oid OID, serials []TID) *DifferenceError {
 	e := &DifferenceError{Backend: r.b.cfg.Name, OID: oid, Count: 1, Serial: serials[0], Others: serials[1], Hint: "backend was packed at a different time or is damaged: " + r.resyncHint()}
-	if serials[0] == 0 && r.found.targetHorizon > r.found.sourceHorizon {
-		e.Hint = fmt.Sprintf("backend was packed to %v, later than the other backends, and is missing objects that may be in use: %s", r.found.targetHorizon, r.resyncHint())
+	if serials[0] == 0 && r.found.TargetHorizon > r.found.SourceHorizon {
+		e.Hint = fmt.Sprintf("backend was packed to %v, later than the other backends, and is missing objects that may be in use: %s", r.found.TargetHorizon, r.resyncHint())
 	}
 	return e
 }
@@ -152,12 +155,12 @@ func (r *recovery) differs(oid OID, serials []TID) *DifferenceError {
 func (r *recovery) mayLack(ctx context.Context, source *session, lacks []OID) (err error) {
 	used := lacks
 	if r.sources.chosen.even || slices.Contains(r.m.ledger.current().Unpacked, r.b.cfg.Name) {
-		used, err = r.m.inUse(ctx, r.target, r.m.view.Load().sessions, lacks, r.found.targetHorizon, func(*Record) error { return nil })
+		used, err = compare.InUse(ctx, r.m.env(), r.target, r.m.view.Load().sessions, lacks, r.found.TargetHorizon, func(*Record) error { return nil })
 	}
 	if err != nil || len(used) == 0 {
 		return err
 	}
-	serials, err := serialsAt(ctx, r.m, []*session{r.target, source}, used[0], r.last+1)
+	serials, err := compare.SerialsAt(ctx, r.m.env(), []*session{r.target, source}, used[0], r.last+1)
 	if err != nil {
 		return err
 	}
@@ -173,14 +176,14 @@ func (r *recovery) cameBack(ctx context.Context, sessions []*session, current *R
 	if current.TID <= horizon {
 		return false, nil
 	}
-	serials, err := serialsAt(ctx, r.m, sessions, current.OID, horizon+1)
+	serials, err := compare.SerialsAt(ctx, r.m.env(), sessions, current.OID, horizon+1)
 	if err != nil || serials[0] == 0 || serials[1] != 0 {
 		return false, err
 	}
 	if !native(r.target) {
 		return false, &DifferenceError{Backend: r.b.cfg.Name, OID: current.OID, Count: 1, Serial: serials[0],
 			Hint: "the other backends removed the object in a pack and have stored it again since: " +
-				"replace this backend with an empty storage and recover it" + keepOld}
+				"replace this backend with an empty storage and recover it" + verify.KeepOldHint}
 	}
 	return true, nil
 }

@@ -8,8 +8,10 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/logcopy"
+	"github.com/zeoraid/raidstorage/internal/verify"
 )
 
 // A chunk is how much of the log is read from one source before another one's turn. A
@@ -30,7 +32,7 @@ func (r *recovery) copyThrough(ctx context.Context, through TID, each time.Durat
 	if r.writer == nil {
 		r.writer = logcopy.NewWriter(r.target.storage, true)
 	}
-	lost := new(LostBlobs)
+	lost := new(verify.BlobList)
 	defer func() {
 		r.m.ledger.addLost(lost)
 		r.m.mu.Lock()
@@ -140,7 +142,7 @@ func (b *backend) knownLast() TID {
 }
 
 // copyChunk copies up to a chunk from one source.
-func (r *recovery) copyChunk(ctx context.Context, source *session, through TID, each time.Duration, n *int, lost *LostBlobs) error {
+func (r *recovery) copyChunk(ctx context.Context, source *session, through TID, each time.Duration, n *int, lost *verify.BlobList) error {
 	var bytes int64
 	reading := begin()
 	for txn, err := range source.timely.Iterate(ctx, r.last+1, through) {
@@ -168,7 +170,7 @@ func (r *recovery) copyChunk(ctx context.Context, source *session, through TID, 
 
 // copyOne copies txn with a deadline of its own: a target that hangs ends the recovery. Its
 // finish may be waited for by the next one, whose vote comes behind it.
-func (r *recovery) copyOne(ctx context.Context, source *session, txn *Transaction, each time.Duration, bytes *int64, lost *LostBlobs) error {
+func (r *recovery) copyOne(ctx context.Context, source *session, txn *Transaction, each time.Duration, bytes *int64, lost *verify.BlobList) error {
 	var size int64
 	var sourceErr error
 	counted := *txn
@@ -178,7 +180,7 @@ func (r *recovery) copyOne(ctx context.Context, source *session, txn *Transactio
 				sourceErr = &iterationError{source, err}
 			}
 			size += int64(len(rec.Data))
-			if !yield(source.anyBlob(rec, func() { lost.add(LostBlob{rec.OID, rec.TID}) }), err) {
+			if !yield(source.anyBlob(rec, func() { lost.Append(compare.BlobID{OID: rec.OID, TID: rec.TID}) }), err) {
 				return
 			}
 		}

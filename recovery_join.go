@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/limits"
 )
 
@@ -83,8 +84,8 @@ func (r *recovery) copyLast(ctx context.Context, last TID, free func()) (inTime 
 
 // sameEnd compares the ends by identity (V8), under the target's lock.
 func (r *recovery) sameEnd(ctx context.Context, source *session, last TID) error {
-	want, err := onWorker(ctx, r.m, "compare", source, func(ctx context.Context) (digest, error) {
-		d, _, err := digestAt(ctx, source.timely, last)
+	want, err := onWorker(ctx, r.m, "compare", source, func(ctx context.Context) (compare.Digest, error) {
+		d, _, err := compare.DigestAt(ctx, source.timely, last)
 		return d, err
 	})
 	if err != nil {
@@ -95,7 +96,7 @@ func (r *recovery) sameEnd(ctx context.Context, source *session, last TID) error
 		return fmt.Errorf("resync target is not responding")
 	}
 	defer r.m.abortAll(ctx, []voter{tails[0].voter})
-	if last <= max(r.found.targetHorizon, r.found.sourceHorizon, r.m.ledger.current().PackHorizon) {
+	if last <= max(r.found.TargetHorizon, r.found.SourceHorizon, r.m.ledger.current().PackHorizon) {
 		want = tails[0].digest // a pack may have dropped records of it; it was compared above
 	}
 	if tails[0].last != last || tails[0].digest != want {
@@ -142,13 +143,13 @@ func (r *recovery) enter(ctx context.Context, last TID) error {
 	}
 	next.Damaged = withoutNames(next.Damaged, name)
 	next.New = withoutNames(next.New, name)
-	next.PackHorizon = max(next.PackHorizon, r.found.targetHorizon)
+	next.PackHorizon = max(next.PackHorizon, r.found.TargetHorizon)
 	r.b.keepBlobPlace(&next)
 	if !slices.Contains(next.InSync, name) {
 		next.InSync = append(next.InSync, name)
 	}
-	if r.found.collected {
-		next.notePackedAlone(r.found.targetHorizon)
+	if r.collected {
+		next.notePackedAlone(r.found.TargetHorizon)
 	}
 	if err := r.stillNeeded(); err != nil {
 		return err

@@ -8,6 +8,8 @@ import (
 	"context"
 	"fmt"
 	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/compare"
 )
 
 // mayDrop returns a *DifferenceError if one of these objects, which the target has and the source has
@@ -17,7 +19,7 @@ func (r *recovery) mayDrop(ctx context.Context, source *session, gone []OID, hor
 	if len(gone) == 0 {
 		return false, nil
 	}
-	garbage, err := r.m.garbageBy(ctx, []*session{r.target}, max(horizon, r.found.targetHorizon))
+	garbage, err := compare.Garbage(ctx, r.m.env(), []*session{r.target}, max(horizon, r.found.TargetHorizon))
 	if isA[*CorruptError](err) {
 		r.m.cfg.Logger.Warn("garbage detection failed on backend; no objects removed", "backend", r.b.cfg.Name, "err", err,
 			"hint", "run zeoraid verify")
@@ -26,11 +28,11 @@ func (r *recovery) mayDrop(ctx context.Context, source *session, gone []OID, hor
 	if err != nil {
 		return false, err
 	}
-	used := exceptOIDs(gone, garbage)
+	used := compare.Except(gone, garbage)
 	if len(used) == 0 {
 		return false, nil
 	}
-	serials, err := serialsAt(ctx, r.m, []*session{r.target, source}, used[0], r.last+1)
+	serials, err := compare.SerialsAt(ctx, r.m.env(), []*session{r.target, source}, used[0], r.last+1)
 	if err != nil {
 		return false, err
 	}

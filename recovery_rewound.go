@@ -9,6 +9,8 @@ import (
 	"context"
 	"fmt"
 	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/compare"
 )
 
 // warningOverwritten is the kind of that warning. It ends with the next [Mirror.Recover] of
@@ -29,7 +31,7 @@ func (m Membership) endsEarly(ctx context.Context, c copyOf, closedAt TID) (reas
 	if c.end() >= closedAt || closedAt <= m.PackHorizon { // a later pack may drop what an earlier one emptied
 		return "", nil
 	}
-	horizon, err := packHorizon(ctx, c.s.timely)
+	horizon, err := compare.PackHorizon(ctx, c.s.timely)
 	if err != nil || !m.rewound(c.end(), horizon, closedAt) {
 		return "", err
 	}
@@ -67,9 +69,9 @@ func (l *ledger) acknowledged(next *Membership) TID {
 }
 
 // warnIfRewound raises the warning if the recovery is about to overwrite a rewound target.
-func (r *recovery) warnIfRewound(c common) {
+func (r *recovery) warnIfRewound(c compare.Fork) {
 	name, record := r.b.cfg.Name, r.record()
-	if r.opts.Rollback || slices.Contains(record.New, name) || !record.rewound(c.end, c.targetHorizon, record.Reached[name]) {
+	if r.opts.Rollback || slices.Contains(record.New, name) || !record.rewound(c.End, c.TargetHorizon, record.Reached[name]) {
 		return
 	}
 	restore := "stop the server, restore the backup again and start once with -force " + name
@@ -81,7 +83,7 @@ func (r *recovery) warnIfRewound(c common) {
 	}
 	r.m.SetWarning(Warning{
 		Kind: warningOverwritten, Backend: name,
-		Message: fmt.Sprintf("found with an older state that ends on %s, as after restoring a backup; it is overwritten with the current database", when(c.end)),
+		Message: fmt.Sprintf("found with an older state that ends on %s, as after restoring a backup; it is overwritten with the current database", when(c.End)),
 		Hint:    fmt.Sprintf("to go back to that backup: %s. To keep the current database and clear this warning: zeoraid recover %s", restore, name),
 	})
 }

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"slices"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/compare"
 )
 
 // Where a recovery reads from. It may read from several backends in turn, but only from
@@ -40,7 +42,7 @@ func (r *recovery) findSources(ctx context.Context) error {
 		if _, known := r.sources.known[s]; known || r.sources.failed[s] {
 			continue
 		}
-		horizon, err := packHorizon(ctx, s.timely)
+		horizon, err := compare.PackHorizon(ctx, s.timely)
 		if err != nil {
 			if ctx.Err() != nil {
 				return ctx.Err()

@@ -12,6 +12,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/compare"
 )
 
 const (
@@ -164,16 +166,16 @@ func (st *starting) describe(ctx context.Context, c copyOf, all []copyOf) string
 		if o.s == c.s || o.last == nil {
 			continue
 		}
-		found, err := lastCommon(ctx, c.s.timely, o.s.timely, MaxTID, false)
+		found, err := compare.LastCommon(ctx, c.s.timely, o.s.timely, MaxTID, false)
 		switch {
 		case err != nil:
 			text += fmt.Sprintf("; comparison with %s timed out", o.name())
-		case found.shared == 0:
+		case found.Shared == 0:
 			text += fmt.Sprintf("; it has nothing in common with %s", o.name())
-		case found.extra == 0:
+		case found.Extra == 0:
 			text += fmt.Sprintf("; %s holds all of it", o.name())
 		default:
-			text += fmt.Sprintf("; %d of them, starting %s, are not on %s", found.extra, when(found.first), o.name())
+			text += fmt.Sprintf("; %d of them, starting %s, are not on %s", found.Extra, when(found.First), o.name())
 		}
 	}
 	return text

@@ -33,6 +33,7 @@ import (
 	"github.com/hashicorp/go-multierror"
 
 	"github.com/zeoraid/raidstorage/internal/logcopy"
+	"github.com/zeoraid/raidstorage/internal/multi"
 )
 
 // resolveAttempts bounds how often resolve starts over. Each turn either ends,
@@ -286,7 +287,7 @@ func (s *session) newsSince(ctx context.Context, last TID) ([]Invalidation, erro
 func (m *Mirror) reasons(backends []*backend) error {
 	var errs *multierror.Error
 	for _, b := range backends {
-		errs = gather(errs, fmt.Errorf("backend %s: %s", b.cfg.Name, b.reasonNow()))
+		errs = multi.Append(errs, fmt.Errorf("backend %s: %s", b.cfg.Name, b.reasonNow()))
 	}
 	return errs.ErrorOrNil()
 }

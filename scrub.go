@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/verify"
 )
 
 // Scrub configures periodic background verification of all in-sync backends. The zero value
@@ -154,7 +155,7 @@ func (s *scrubber) run() error {
 	m := s.m
 	ctx, cancel := context.WithCancel(m.ctx)
 	defer cancel()
-	s.progress(s.state.Run.VerifyProgress)
+	s.checkpoint(*s.state.Run)
 	shared, err := m.exclusion.yielding(ctx, "background verification", cancel, func(holder string) {
 		s.status(func(st *ScrubStatus) { st.Waits = holder })
 	})
@@ -162,15 +163,14 @@ func (s *scrubber) run() error {
 	if err != nil {
 		return err
 	}
-	v := &verification{m: m, atOnce: true, report: *s.state.Run, opts: VerifyOptions{
-		Blobs: true, Repair: m.cfg.Scrub.Repair, BytesPerSecond: m.cfg.Scrub.BytesPerSecond, MaxFindings: scrubFindings, Progress: s.progress,
-	}}
-	err = v.run(ctx)
+	report, err := m.runVerification(ctx, verify.Options{
+		Blobs: true, Repair: m.cfg.Scrub.Repair, BytesPerSecond: m.cfg.Scrub.BytesPerSecond, MaxFindings: scrubFindings, Unattended: true,
+		Progress: func(r verify.Report) { s.checkpoint(publicReport(r)) },
+	}, *s.state.Run)
 	m.exclusion.leave(shared)
-	report := v.report
 	s.state.Run = &report
 	if err != nil {
-		s.progress(report.VerifyProgress)
+		s.checkpoint(report)
 		s.save()
 		if ctx.Err() != nil {
 			return nil
@@ -217,8 +217,10 @@ func (s *scrubber) status(change func(*ScrubStatus)) {
 	change(&s.m.scrubbing)
 }
 
-// progress is VerifyOptions.Progress.
-func (s *scrubber) progress(p VerifyProgress) {
+// checkpoint publishes the progress of the current run, and saves its report if that is due. The
+// findings are saved with the position, because a run that resumes there does not repeat them.
+func (s *scrubber) checkpoint(run VerifyReport) {
+	p := run.VerifyProgress
 	s.status(func(st *ScrubStatus) {
 		before := VerifyProgress{}
 		if st.Running != nil {
@@ -232,8 +234,6 @@ func (s *scrubber) progress(p VerifyProgress) {
 		st.Running, st.Started, st.Next = &p, s.state.Run.Started, time.Time{}
 	})
 	if s.m.now().Sub(s.saved) >= scrubSaves {
-		run := *s.state.Run
-		run.VerifyProgress = p
 		state := s.state
 		state.Run = &run
 		s.write(state)

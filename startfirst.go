@@ -6,6 +6,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
 )
 
@@ -103,24 +104,24 @@ func (st *starting) equalToSource(ctx context.Context, s, source *session) (bool
 	if err != nil {
 		return false, &BackendError{Backend: source.b.cfg.Name, Op: "last tid", Err: err}
 	}
-	c, err := lastCommon(ctx, s.timely, source.timely, end, false)
+	c, err := compare.LastCommon(ctx, s.timely, source.timely, end, false)
 	if err != nil {
 		return false, &BackendError{Backend: s.b.cfg.Name, Op: "compare", Err: err}
 	}
-	apart := c.shared == 0 && !c.empty && c.last != 0 // a pack has left nothing in common
+	apart := c.Shared == 0 && !c.Empty && c.Last != 0 // a pack has left nothing in common
 	switch {
-	case (c.extra > 0 || apart) && s.b.notForced():
+	case (c.Extra > 0 || apart) && s.b.notForced():
 		return false, nil
-	case c.extra > 0:
-		return false, &DivergedError{Backend: s.b.cfg.Name, Common: c.last, First: c.first}
+	case c.Extra > 0:
+		return false, &DivergedError{Backend: s.b.cfg.Name, Common: c.Last, First: c.First}
 	case apart:
-		return false, &DivergedError{Backend: s.b.cfg.Name, First: c.last}
+		return false, &DivergedError{Backend: s.b.cfg.Name, First: c.Last}
 	}
 	// Packed apart: a recovery will compare their objects (V1).
-	if c.targetHorizon != c.sourceHorizon || !st.sameSize(ctx, s, source) {
+	if c.TargetHorizon != c.SourceHorizon || !st.sameSize(ctx, s, source) {
 		return false, nil
 	}
-	return c.first == 0 && !s.b.notForced() && (!s.b.lacksBlobs(st.m.ledger.current()) || source.b.lacksBlobs(st.m.ledger.current())), nil
+	return c.First == 0 && !s.b.notForced() && (!s.b.lacksBlobs(st.m.ledger.current()) || source.b.lacksBlobs(st.m.ledger.current())), nil
 }
 
 // sameSize tells whether two storages have the same number of objects, as far as they

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/multi"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
 )
 
@@ -216,7 +217,7 @@ func (m *Mirror) followUp(l *startedLoad, err error) (Revision, error) {
 		case len(l.v.sessions) > 1:
 			l.s.faultOfRead(err)
 		case m.view.Load() == l.v:
-			return Revision{}, gather(nil, err) // of the last one the failure is the caller's
+			return Revision{}, multi.Append(nil, err) // of the last one the failure is the caller's
 		}
 	}
 	return m.LoadBefore(m.ctx, l.oid, l.before)

@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/limits"
+	"github.com/zeoraid/raidstorage/internal/logcopy"
 )
 
 // OIDGap is how many oids a [Mirror] skips at each start, above the highest one stored. Clients
@@ -17,7 +19,7 @@ const OIDGap = 1 << 18
 type tail struct {
 	voter  voter
 	last   TID
-	digest digest
+	digest compare.Digest
 	oid    OID // the next one that the backend would give out; at a start, OIDGap more
 }
 
@@ -78,8 +80,8 @@ func (m *Mirror) lockAll(ctx context.Context, sessions []*session) (tails []tail
 		}
 		t := tail{voter: voter{session: s, txn: txn, vote: vote}, last: vote.Last}
 		var ok bool
-		if t.digest, ok, err = digestAt(ctx, s.storage, t.last); err == nil && t.last <= horizon {
-			t.digest = digest{} // it was acknowledged, and may have lost records to a pack
+		if t.digest, ok, err = compare.DigestAt(ctx, s.storage, t.last); err == nil && t.last <= horizon {
+			t.digest = compare.Digest{} // it was acknowledged, and may have lost records to a pack
 		}
 		if err == nil && !ok {
 			err = noEnd(s.storage, t.last)
@@ -208,9 +210,9 @@ func (d *doubts) missing(ctx context.Context, short, keep tail) (n int, reason, 
 	}
 	source, horizon := keep.voter.session, d.m.ledger.current().PackHorizon
 	n, err = onWorker(ctx, d.m, "compare", source, func(ctx context.Context) (n int, err error) {
-		d, ok, err := digestAt(ctx, source.timely, short.last)
+		d, ok, err := compare.DigestAt(ctx, source.timely, short.last)
 		if short.last <= horizon {
-			d = digest{}
+			d = compare.Digest{}
 		}
 		if err != nil || !ok || d != short.digest {
 			return -1, err
@@ -226,4 +228,12 @@ func (d *doubts) missing(ctx context.Context, short, keep tail) (n int, reason, 
 		reason = fmt.Errorf("last transaction %v differs from the log of the other backends", short.last)
 	}
 	return n, reason, err
+}
+
+// noEnd returns the error for a storage that cannot find its last transaction by its tid.
+func noEnd(s Storage, last TID) error {
+	if _, err := Can[Remote](s); err == nil {
+		return fmt.Errorf("storage %s: last transaction %v cannot be found by its id; %s", s.Name(), last, logcopy.StepsBackHint)
+	}
+	return &CorruptError{Storage: s.Name(), Offset: -1, TID: last, Reason: "the last transaction is not in the log"}
 }

@@ -1,24 +1,12 @@
 package raidstorage
 
-// A verification compares all backends in sync, while reads and commits go on:
-//
-//	log       every transaction up to the last one at the start, side by side, by
-//	          metadata and the digest of each record
-//	objects   the current record of every object, by serial and data
-//
-// What a pack of one backend may have dropped is no difference (compare_packed.go), and
-// a pack and a verification keep each other waiting. Where backends differ the
-// majority is right; without one, what only some have does not come from nothing, so who
-// lacks it is wrong; else nobody can tell. What differs is read a second time before it
-// counts. Those that are wrong are degraded, as far as enough others stay, and the record
-// names them as damaged, so that they are compared from the first transaction on before
-// they are taken back. A read that fails says nothing about the data: see verify_read.go.
-
 import (
+	"cmp"
 	"context"
-	"fmt"
 	"slices"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/verify"
 )
 
 // VerifyOptions configures [Mirror.Verify].
@@ -96,19 +84,7 @@ type Finding struct {
 }
 
 // String describes the finding in one line.
-func (f Finding) String() string {
-	s := fmt.Sprintf("backend %s: %s: object %v, transaction %v", f.Backend, f.Kind, f.OID, f.TID)
-	if f.Detail != "" {
-		s += ": " + f.Detail
-	}
-	if f.Repaired {
-		s += " (repaired)"
-	}
-	if !f.Wrong && f.Kind != FindingBlob && f.Detail != provenWrong {
-		s += " (correct copy unknown)"
-	}
-	return s
-}
+func (f Finding) String() string { return f.internal().String() }
 
 // VerifyReport is the result of a verification.
 type VerifyReport struct {
@@ -159,229 +135,90 @@ func (m *Mirror) Verify(ctx context.Context, opts VerifyOptions) (VerifyReport, 
 		return report, err
 	}
 	defer m.exclusion.leave(shared)
-	fill(&opts.MaxFindings, 1000)
-	v := &verification{m: m, opts: opts, report: report}
-	err = v.run(ctx)
-	v.report.Ended = m.now()
+	run := verify.Options{
+		Blobs: opts.Blobs, BytesPerSecond: opts.BytesPerSecond, Repair: opts.Repair, KeepAll: opts.KeepAll,
+		MaxFindings: cmp.Or(opts.MaxFindings, 1000),
+	}
+	if opts.Progress != nil {
+		run.Progress = func(r verify.Report) { opts.Progress(publicProgress(r.Progress)) }
+	}
+	report, err = m.runVerification(ctx, run, report)
+	report.Ended = m.now()
 	if m.closing() {
 		err = ErrClosed
 	}
-	return v.report, err
+	return report, err
 }
 
-// verification is one run of Verify, or a part of a run of the scrub. It belongs to one
-// goroutine.
-type verification struct {
-	m      *Mirror
-	opts   VerifyOptions
-	atOnce bool         // those that are wrong are degraded when that is found, not at the end
-	report VerifyReport // where it says so, it goes on from there
-	sides  []*side
-	wrong  map[string]bool // by backend: the others tell that it is, in this part of the run
-	hurt   map[string]bool // by backend: it was not mended, and is to be degraded
-	vain   int             // how many records were to be mended, and none of their copies was
-	kept   bool            // they were not degraded, as too few would have stayed
-	found  []Finding       // of the transaction or object at hand
-	broken []Finding       // of what could not be read, not settled yet
-	// lastLost is the last blob that was found to be lost everywhere.
-	lastLost  LostBlob
-	blobsLeft bool // a blob is still missing on some of the backends
-	began     time.Time
-	read      int64 // bytes read of all sides since then
-	told      time.Time
-}
-
-// side is one backend being compared.
-type side struct {
-	*session
-	horizon TID   // it is packed up to here
-	uneven  bool  // by the record it is not, and may hold what the others have dropped
-	alone   TID   // somebody may have packed it up to here, and not the mirror; 0: nobody has
-	asked   bool  // dropped is known
-	dropped []OID // the garbage that it lacks since then
-	failed  bool
-	next    func() (identity, bool, error) // nil if its log is to be read from report.TID on
-	stop    func()
-	id      identity     // of the transaction at hand, if more
-	noBlob  map[OID]bool // records of it whose blob is not there
-	more    bool
-}
-
-// run compares from where the report is to the end.
-func (v *verification) run(ctx context.Context) error {
-	m := v.m
-	v.began, v.wrong, v.hurt = time.Now(), make(map[string]bool), make(map[string]bool)
-	if err := m.settleOpen(ctx); err != nil {
-		return err
-	}
-	view := m.view.Load()
-	if len(view.sessions) == 0 {
-		return &UnavailableError{Need: 1}
-	}
-	v.report.LeftOut = m.notIn(view)
-	m.mu.Lock()
-	packed, unpacked := m.ledger.current().PackHorizon, m.ledger.current().Unpacked
-	m.mu.Unlock()
-	v.report.Through, v.report.Backends = view.last, nil
-	made(&v.report.Wrong) // a report that was saved lacks those that are empty
-	made(&v.report.Unread)
-	for _, s := range view.sessions {
-		v.report.Backends = append(v.report.Backends, s.b.cfg.Name)
-		x := &side{session: s, uneven: slices.Contains(unpacked, s.b.cfg.Name)}
-		v.sides = append(v.sides, x)
-		horizon, err := patient(ctx, v, x, func() (TID, error) { return packHorizon(ctx, x.timely) })
-		if err != nil {
-			v.lost(ctx, x, err)
-		}
-		if x.horizon = max(horizon, packed); horizon > packed || x.uneven {
-			x.alone = x.horizon
-		}
-	}
-	var err error
-	if v.report.Phase != VerifyObjects {
-		err = v.compareLogs(ctx)
-	}
+// runVerification continues the verification that report describes. The caller excludes packs.
+func (m *Mirror) runVerification(ctx context.Context, opts verify.Options, report VerifyReport) (VerifyReport, error) {
+	result, err := m.verifier.Run(ctx, opts, report.internal())
+	report = publicReport(result)
 	if err == nil {
-		err = v.compareObjects(ctx)
+		m.updateDamageWarning(report)
 	}
-	if err == nil {
-		err = v.settleFindings(ctx)
-	}
-	v.progress(true)
-	if err == nil {
-		err = v.recordLost(ctx)
-	}
-	if err == nil && !v.opts.KeepAll {
-		err = v.degrade(ctx, v.wrong)
-	}
-	if err == nil {
-		m.updateDamageWarning(v.report)
-	}
-	return err
+	return report, err
 }
 
-// notIn names the backends that do not serve v.
-func (m *Mirror) notIn(v *view) (names []string) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for _, b := range m.backends {
-		if !slices.ContainsFunc(v.sessions, func(s *session) bool { return s.b == b }) {
-			names = append(names, b.cfg.Name)
-		}
-	}
-	return names
-}
-
-// made makes a map if there is none.
-func made[K comparable, V any](m *map[K]V) {
-	if *m == nil {
-		*m = make(map[K]V)
+// updateDamageWarning raises or clears WarningDamage after a verification has completed. Missing
+// blobs have their own warning, and a degraded backend shows in the mirror's condition.
+func (m *Mirror) updateDamageWarning(r VerifyReport) {
+	i := slices.IndexFunc(r.Listed, func(f Finding) bool {
+		return !f.Repaired && f.Kind != FindingBlob && !slices.Contains(r.Degraded, f.Backend)
+	})
+	switch {
+	case i >= 0:
+		m.SetWarning(Warning{
+			Kind:    WarningDamage,
+			Message: "verification found a problem that was not repaired: " + r.Listed[i].String(),
+			Hint:    "run zeoraid verify -repair, or disable and recover the damaged backend",
+		})
+	case len(r.Unread) == 0:
+		m.ClearWarning(WarningDamage, "")
 	}
 }
 
-// note keeps a finding until settleFindings.
-func (v *verification) note(f Finding) { v.found = append(v.found, f) }
+// Package verify cannot import the public report types, and an alias would hide the documentation
+// of their fields, so it declares its own. TestReportSurvivesConversion checks the conversions.
 
-// settleFindings counts what was found, and degrades who is wrong, if that is to be
-// done at once.
-func (v *verification) settleFindings(ctx context.Context) error {
-	wrong := false
-	for _, f := range slices.Concat(v.broken, v.found) {
-		v.report.Findings++
-		v.noteLost(f)
-		if f.Wrong {
-			v.report.Wrong[f.Backend]++
-		}
-		if f.Repaired {
-			v.report.Repaired++
-		}
-		if f.Wrong && !f.Repaired && !v.staysLost(f) {
-			v.wrong[f.Backend], wrong = true, true
-		}
-		if len(v.report.Listed) < v.opts.MaxFindings {
-			v.report.Listed = append(v.report.Listed, f)
-			if v.atOnce && !f.Repaired { // its event tells that
-				v.m.cfg.Logger.Warn("backend differs", "backend", f.Backend, "oid", f.OID, "tid", f.TID, "reason", f.String())
-			}
-		}
-	}
-	v.found, v.broken = v.found[:0], nil
-	if !wrong || !v.atOnce && len(v.hurt) == 0 || v.opts.KeepAll || v.kept {
-		return nil
-	}
-	if v.atOnce {
-		return v.degrade(ctx, v.wrong)
-	}
-	return v.degrade(ctx, v.hurt) // the others when all is compared
-}
-
-// alive returns the sides that are still being compared.
-func (v *verification) alive() []*side {
-	return slices.DeleteFunc(slices.Clone(v.sides), func(x *side) bool { return x.failed })
-}
-
-func (v *verification) progress(always bool) {
-	if v.opts.Progress == nil {
-		return
-	}
-	if now := v.m.now(); always || now.Sub(v.told) >= progressEvery {
-		v.told = now
-		v.opts.Progress(v.report.VerifyProgress)
+func (r VerifyReport) internal() verify.Report {
+	return verify.Report{
+		Progress: verify.Progress{
+			Phase: verify.Phase(r.Phase), TID: r.TID, Through: r.Through, OID: r.OID,
+			Transactions: r.Transactions, Objects: r.Objects, Bytes: r.Bytes, Findings: r.Findings, Repaired: r.Repaired,
+		},
+		Started: r.Started, Ended: r.Ended, Backends: r.Backends, LeftOut: r.LeftOut, Listed: convertAll(r.Listed, Finding.internal),
+		Wrong: r.Wrong, Degraded: r.Degraded, Kept: r.Kept, Unread: r.Unread, LostBlobs: r.LostBlobs.internal(),
 	}
 }
 
-// degrade takes those out that are named, as far as enough others stay: those that are
-// in sync now, and answer under their commit locks (C4).
-func (v *verification) degrade(ctx context.Context, names map[string]bool) error {
-	m := v.m
-	if len(names) == 0 {
-		return nil
+func publicReport(r verify.Report) VerifyReport {
+	return VerifyReport{
+		VerifyProgress: publicProgress(r.Progress),
+		Started:        r.Started, Ended: r.Ended, Backends: r.Backends, LeftOut: r.LeftOut, Listed: convertAll(r.Listed, publicFinding),
+		Wrong: r.Wrong, Degraded: r.Degraded, Kept: r.Kept, Unread: r.Unread, LostBlobs: publicLostBlobs(r.LostBlobs),
 	}
-	if err := m.pipeline.hold(ctx); err != nil {
-		return err
-	}
-	defer m.pipeline.unlock()
-	live, _ := m.members()
-	var wrong []*backend
-	for _, b := range m.backends {
-		name := b.cfg.Name
-		same := slices.ContainsFunc(v.sides, func(x *side) bool { return x.b == b && slices.Contains(live, x.session) })
-		// One that was not mended is damaged whether its session is another one or not.
-		if names[name] && (same || v.hurt[name] && slices.Contains(m.ledger.current().InSync, name)) {
-			wrong = append(wrong, b)
-		}
-	}
-	if len(wrong) > 0 {
-		need := max(1, m.tuned().WriteQuorum, m.tuned().StartQuorum)
-		if err := m.checkStaying(ctx, wrong, need); err != nil {
-			if ctx.Err() != nil {
-				return err
-			}
-			v.report.Kept, v.kept = err.Error(), true
-			wrong = nil
-		}
-	}
-	if len(wrong) > 0 {
-		if err := m.ledger.dropDamaged(context.WithoutCancel(ctx), wrong, v.reason); err != nil {
-			return unavailable(err)
-		}
-	}
-	for _, x := range v.sides {
-		if slices.Contains(wrong, x.b) {
-			v.report.Degraded = append(v.report.Degraded, x.b.cfg.Name)
-			x.failed, x.more = true, false
-		}
-	}
-	clear(v.hurt)
-	return nil
 }
 
-// reason says why a backend is degraded.
-func (v *verification) reason(name string) string {
-	reason := fmt.Sprintf("verification found %d differences", v.report.Wrong[name])
-	i := slices.IndexFunc(v.report.Listed, func(f Finding) bool { return f.Backend == name && f.Wrong && !f.Repaired })
-	if i >= 0 {
-		reason += ", first: " + v.report.Listed[i].String()
+func publicProgress(p verify.Progress) VerifyProgress {
+	return VerifyProgress{
+		Phase: VerifyPhase(p.Phase), TID: p.TID, Through: p.Through, OID: p.OID,
+		Transactions: p.Transactions, Objects: p.Objects, Bytes: p.Bytes, Findings: p.Findings, Repaired: p.Repaired,
 	}
-	return reason
+}
+
+func (f Finding) internal() verify.Finding {
+	return verify.Finding{Backend: f.Backend, Kind: verify.Kind(f.Kind), OID: f.OID, TID: f.TID, Detail: f.Detail, Wrong: f.Wrong, Repaired: f.Repaired}
+}
+
+func publicFinding(f verify.Finding) Finding {
+	return Finding{Backend: f.Backend, Kind: FindingKind(f.Kind), OID: f.OID, TID: f.TID, Detail: f.Detail, Wrong: f.Wrong, Repaired: f.Repaired}
+}
+
+// convertAll converts each element of from. The result is nil if from is empty.
+func convertAll[A, B any](from []A, convert func(A) B) (to []B) {
+	for _, a := range from {
+		to = append(to, convert(a))
+	}
+	return to
 }

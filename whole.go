@@ -22,6 +22,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
 )
 
@@ -68,20 +69,12 @@ const (
 
 // landmarkOf returns txn as a landmark.
 func landmarkOf(ctx context.Context, txn *Transaction) (*Landmark, error) {
-	plain := Transaction{Meta: Meta{TID: txn.TID}, Records: func(yield func(Record, error) bool) {
-		for r, err := range txn.Records {
-			r.OpenBlob = nil
-			if !yield(r, err) {
-				return
-			}
-		}
-	}}
-	i, err := identify(ctx, &plain)
+	sum, err := compare.Summarize(ctx, compare.WithoutBlobs(&Transaction{Meta: Meta{TID: txn.TID}, Records: txn.Records}))
 	if err != nil {
 		return nil, err
 	}
-	oids := slices.Sorted(maps.Keys(i.records))
-	return &Landmark{TID: txn.TID, Digest: hex.EncodeToString(i.digest[:]), OIDs: oids[:min(len(oids), landmarkOIDs)]}, nil
+	oids := slices.Sorted(maps.Keys(sum.Records))
+	return &Landmark{TID: txn.TID, Digest: hex.EncodeToString(sum.Digest[:]), OIDs: oids[:min(len(oids), landmarkOIDs)]}, nil
 }
 
 // landmarkAt returns transaction tid of s; nil if it has none.
@@ -115,7 +108,7 @@ func (m Membership) lacks(ctx context.Context, s Storage, l *Landmark) (reason s
 	if err != nil || own != nil && (own.Digest == l.Digest || l.TID <= m.PackHorizon) {
 		return "", err
 	}
-	horizon, err := packHorizon(ctx, s)
+	horizon, err := compare.PackHorizon(ctx, s)
 	if err != nil {
 		return "", err
 	}
@@ -161,7 +154,7 @@ func holdsOlder(ctx context.Context, s Storage, l *Landmark) (bool, error) {
 
 // another tells a database that began before ours did: packs only take away.
 func (m Membership) another(ctx context.Context, s Storage, end TID) (reason string, err error) {
-	first, _, err := firstFrom(ctx, s, 1, end)
+	first, _, err := compare.FirstFrom(ctx, s, 1, end)
 	if err == nil && m.First != nil && first < m.First.TID {
 		return fmt.Sprintf("storage holds a different database, which begins on %s", when(first)), nil
 	}
