@@ -267,14 +267,15 @@ func TestPack(t *testing.T) {
 func TestPackKeepsTheLastDays(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t, nil)
+		// Two days before this clock is between the second and the third commit.
+		clock := func() time.Time { return time.Now().Add(48*time.Hour - 90*time.Second) }
+		r := newRig(t, func(c *admin.Config) { c.Clock = clock })
 		for i := range 3 {
 			r.commit(r.mirror, storagetest.Pickled(fmt.Sprint(i)))
-			time.Sleep(24 * time.Hour)
+			time.Sleep(time.Minute)
 		}
-		time.Sleep(time.Hour)
 		lines := r.must(admin.OpPack, admin.Request{Days: 2})
-		want := "packed to " + raidstorage.TIDFromTime(time.Now().Add(-48*time.Hour)).String()
+		want := "packed to " + raidstorage.TIDFromTime(clock().Add(-48*time.Hour)).String()
 		if end := lines[len(lines)-1]; end.Text != want {
 			t.Errorf("%q, want %q", end.Text, want)
 		}

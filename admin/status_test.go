@@ -318,7 +318,7 @@ func TestClientOfOtherServers(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err := (admin.Client{}).Status(ctx); !errors.Is(err, context.Canceled) {
+	if _, err := (admin.Client{URL: gone.URL}).Status(ctx); !errors.Is(err, context.Canceled) {
 		t.Errorf("a context that has ended: %v", err)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
@@ -50,8 +51,12 @@ func TestReloadOfAMemberThatKeepsItsFile(t *testing.T) {
 }
 
 // TestReloadOfTheProgramThatIsTold: it needs no restart, and hears of what was wrong before.
-func TestReloadOfTheProgramThatIsTold(t *testing.T) {
+func TestReloadOfTheEventProgram(t *testing.T) {
 	t.Parallel()
+	synctest.Test(t, testReloadOfTheEventProgram) // an alert is sent after 10 s
+}
+
+func testReloadOfTheEventProgram(t *testing.T) {
 	file := func(more string) string {
 		return "<zeo>\n address 1\n</zeo>\n<raidstorage main>\n state-dir " + t.TempDir() + "\n <mappingstorage a/>\n <mappingstorage b/>\n" + more + "</raidstorage>\n"
 	}
