@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -110,15 +111,9 @@ func New(cfg Config) (*Server, error) {
 	if cfg.WriteTimeout < 0 || cfg.MaxRequests < 0 || cfg.MaxConnections < 0 {
 		return nil, &raidstorage.InvalidError{Op: "admin", Reason: "WriteTimeout, MaxRequests and MaxConnections must not be negative"}
 	}
-	if cfg.WriteTimeout == 0 {
-		cfg.WriteTimeout = 10 * time.Second
-	}
-	if cfg.MaxRequests == 0 {
-		cfg.MaxRequests = 64
-	}
-	if cfg.MaxConnections == 0 {
-		cfg.MaxConnections = 4 * cfg.MaxRequests
-	}
+	cfg.WriteTimeout = cmp.Or(cfg.WriteTimeout, 10*time.Second)
+	cfg.MaxRequests = cmp.Or(cfg.MaxRequests, 64)
+	cfg.MaxConnections = cmp.Or(cfg.MaxConnections, 4*cfg.MaxRequests)
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}

@@ -3,6 +3,7 @@ package admin
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -135,14 +136,7 @@ var errSilence = errors.New("timed out waiting for a response")
 
 // ask makes a request and has read the answer; alive tells that the server lives.
 func (c Client) ask(ctx context.Context, method, path string, body []byte, read func(r *http.Response, alive func()) error) error {
-	base := c.URL
-	if base == "" {
-		base = DefaultURL
-	}
-	limit := c.Patience
-	if limit == 0 {
-		limit = patience
-	}
+	base, limit := cmp.Or(c.URL, DefaultURL), cmp.Or(c.Patience, patience)
 	silence, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	timer := time.AfterFunc(limit, func() { cancel(errSilence) })

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -134,30 +135,24 @@ func (s *Server) comesBack(q *request, done string, run func(context.Context) er
 }
 
 func (s *Server) disable(q *request) {
-	reason := q.asked.Reason
-	if reason == "" {
-		reason = "by an operator"
-	}
-	events := q.mirror.Watch(q.ctx)
-	j, ok := q.begin(s.ctx, func(ctx context.Context, j *job) {
-		ctx, cancel := context.WithTimeout(ctx, disableTime)
-		defer cancel()
-		j.err = q.mirror.Disable(ctx, q.backend, reason)
-	})
-	if ok {
-		q.follow(j, events, nil, q.backend+" is disabled")
-	}
+	reason := cmp.Or(q.asked.Reason, "by an operator")
+	s.withdraw(q, q.backend+" is disabled", func(ctx context.Context) error { return q.mirror.Disable(ctx, q.backend, reason) })
 }
 
 func (s *Server) demote(q *request) {
+	s.withdraw(q, q.backend+" is demoted and no longer counts toward the write quorum", func(ctx context.Context) error { return q.mirror.Demote(ctx, q.backend) })
+}
+
+// withdraw runs an operation that takes a backend out of the quorum. done is its success message.
+func (s *Server) withdraw(q *request, done string, run func(context.Context) error) {
 	events := q.mirror.Watch(q.ctx)
 	j, ok := q.begin(s.ctx, func(ctx context.Context, j *job) {
 		ctx, cancel := context.WithTimeout(ctx, disableTime)
 		defer cancel()
-		j.err = q.mirror.Demote(ctx, q.backend)
+		j.err = run(ctx)
 	})
 	if ok {
-		q.follow(j, events, nil, q.backend+" is demoted and no longer counts toward the write quorum")
+		q.follow(j, events, nil, done)
 	}
 }
 
@@ -258,29 +253,7 @@ func (q *request) follow(j *job, events <-chan raidstorage.Event, enough <-chan 
 			err = q.send(latest)
 		case <-j.done:
 			q.rest(events, j)
-			end := Message{Type: TypeEnd, Text: done, Took: q.s.cfg.Clock().Sub(j.started), Pack: q.packed, Freed: j.freed, Failure: failureOf(j.err), Report: j.report, Difference: j.difference, Estimate: j.estimate}
-			if j.estimate != nil {
-				end.Text = j.estimate.String()
-			}
-			if q.op == OpReload && len(j.difference) == 0 {
-				end.Text = "no changes"
-			}
-			if end.Failure == nil && j.report != nil {
-				end.Failure = j.report.differences()
-				end.Text = j.report.verdict()
-			}
-			if f := end.Failure; f != nil && f.Kind == KindFailed && f.Hint == "" && (q.op == OpRecover || q.op == OpPromote) {
-				f.Hint = "check that the server or disk of " + q.backend + " is available, then retry"
-			}
-			if errors.Is(j.err, context.Canceled) && q.s.ctx.Err() == nil && q.backend != "" {
-				end.Failure.Hint = "the backend was disabled or the mirror was reconfigured during the operation; see zeoraid details"
-			}
-			if end.Failure != nil {
-				end.Text = end.Failure.Text
-			} else {
-				end.Hint = q.hint
-			}
-			q.send(end)
+			q.send(q.result(j, done))
 			return
 		case <-enough:
 			q.send(Message{Type: TypeEnd, Text: "continuing in the background", GoesOn: true})
@@ -290,6 +263,33 @@ func (q *request) follow(j *job, events <-chan raidstorage.Event, enough <-chan 
 		}
 	}
 	q.s.cfg.Logger.Info("admin client stopped reading progress", "op", string(q.op), "mirror", q.name, "err", err)
+}
+
+// result returns the last message for a finished job. done is its text if the job has succeeded.
+func (q *request) result(j *job, done string) Message {
+	end := Message{Type: TypeEnd, Text: done, Took: q.s.cfg.Clock().Sub(j.started), Pack: q.packed, Freed: j.freed, Failure: failureOf(j.err), Report: j.report, Difference: j.difference, Estimate: j.estimate}
+	if j.estimate != nil {
+		end.Text = j.estimate.String()
+	}
+	if q.op == OpReload && len(j.difference) == 0 {
+		end.Text = "no changes"
+	}
+	if end.Failure == nil && j.report != nil {
+		end.Failure = j.report.differences()
+		end.Text = j.report.verdict()
+	}
+	if f := end.Failure; f != nil && f.Kind == KindFailed && f.Hint == "" && (q.op == OpRecover || q.op == OpPromote) {
+		f.Hint = "check that the server or disk of " + q.backend + " is available, then retry"
+	}
+	if errors.Is(j.err, context.Canceled) && q.s.ctx.Err() == nil && q.backend != "" {
+		end.Failure.Hint = "the backend was disabled or the mirror was reconfigured during the operation; see zeoraid details"
+	}
+	if end.Failure != nil {
+		end.Text = end.Failure.Text
+	} else {
+		end.Hint = q.hint
+	}
+	return end
 }
 
 // rest sends the progress that was there before the end.

@@ -47,7 +47,6 @@ func estimateOf(p raidstorage.PackEstimate) *Estimate {
 // estimate answers a pack's dry run, which ends with its client.
 func (s *Server) estimate(q *request, opts raidstorage.PackOptions) {
 	j, ok := q.begin(q.ctx, func(ctx context.Context, j *job) {
-		var p raidstorage.PackEstimate
 		p, err := q.mirror.EstimatePack(ctx, opts)
 		if err == nil {
 			j.estimate = estimateOf(p)

@@ -42,6 +42,12 @@ type metric[T any] struct {
 	value func(T) (v float64, ok bool)
 }
 
+func describe[T any](ch chan<- *prometheus.Desc, metrics []metric[T]) {
+	for _, m := range metrics {
+		ch <- m.desc
+	}
+}
+
 func collect[T any](ch chan<- prometheus.Metric, metrics []metric[T], from T, labels ...string) {
 	for _, m := range metrics {
 		if v, ok := m.value(from); ok {
@@ -94,24 +100,12 @@ func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 	ch <- c.state
 	ch <- c.role
 	ch <- c.warning
-	for _, m := range c.mirror {
-		ch <- m.desc
-	}
-	for _, m := range c.backend {
-		ch <- m.desc
-	}
-	for _, m := range c.room {
-		ch <- m.desc
-	}
-	for _, m := range c.recovery {
-		ch <- m.desc
-	}
-	for _, m := range c.served {
-		ch <- m.desc
-	}
-	for _, m := range c.cluster {
-		ch <- m.desc
-	}
+	describe(ch, c.mirror)
+	describe(ch, c.backend)
+	describe(ch, c.room)
+	describe(ch, c.recovery)
+	describe(ch, c.served)
+	describe(ch, c.cluster)
 	ch <- c.etcd
 }
 

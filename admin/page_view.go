@@ -186,15 +186,12 @@ func badness(t tone) int {
 func viewOf(m Mirror, by visit) mirrorView {
 	v := mirrorView{Name: plain(m.Name), Condition: m.Condition, Notes: notesOf(m, by)}
 	v.Tone, v.Head, v.Lead = headline(m)
-	var crowded []string
+	var crowded, but []string
 	for _, b := range m.Backends {
 		v.Copies = append(v.Copies, copyOf(m, b, by))
 		if b.RoomWarning != "" {
 			crowded = append(crowded, plain(b.Name))
 		}
-	}
-	var but []string
-	for _, b := range m.Backends {
 		if mayBeLost(b) {
 			but = append(but, plain(b.Name)+" may be lost")
 		}

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"strconv"
@@ -57,7 +58,7 @@ func parseAddress(s, defaultHost string) (Address, error) {
 	if strings.ContainsFunc(host, isSpace) {
 		return Address{}, fmt.Errorf("%s is not a valid host name", quote(host))
 	}
-	return Address{Host: or(lower(host), defaultHost), Port: port}, nil
+	return Address{Host: cmp.Or(lower(host), defaultHost), Port: port}, nil
 }
 
 func splitAddress(s string) (host string, port int, err error) {

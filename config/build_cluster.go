@@ -1,11 +1,11 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"net/netip"
 	"net/url"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -30,7 +30,7 @@ const (
 func (b *builder) cluster(n *node) *Cluster {
 	s := b.section(n)
 	defer s.end()
-	v := &Cluster{Name: or(n.name, "main"), Lease: defaultLease}
+	v := &Cluster{Name: cmp.Or(n.name, "main"), Lease: defaultLease}
 	b.wordy(n.pos, "the name of <cluster>", v.Name)
 	b.etcd(s, &v.Etcd)
 	s.duration("lease", &v.Lease, parseInterval, minLease, maxLease)
@@ -78,8 +78,7 @@ func (b *builder) etcd(s *section, v *Etcd) {
 	case password && !user:
 		s.fault(passwordPos, "etcd-password-file: the key etcd-user is missing")
 	}
-	const others = 0o004
-	if info, err := os.Stat(v.PasswordFile); v.PasswordFile != "" && err == nil && info.Mode()&others != 0 {
+	if worldReadable(v.PasswordFile) {
 		b.warnings.add(passwordPos, fmt.Sprintf("etcd-password-file: the file is world-readable; run: chmod o= %s", v.PasswordFile), "")
 	}
 	etcdTLS(s, v)

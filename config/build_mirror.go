@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -238,9 +239,9 @@ func (b *builder) checkMembers(v *Mirror) {
 			continue // what its server does is not known
 		}
 		if gc {
-			drop = or(drop, m.Name)
+			drop = cmp.Or(drop, m.Name)
 		} else {
-			keep = or(keep, m.Name)
+			keep = cmp.Or(keep, m.Name)
 		}
 		// A mirror decides once for all members what is garbage.
 		if keep != "" && drop != "" {

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"io/fs"
 	"math"
@@ -190,11 +191,14 @@ func (b *builder) tls(n *node, server bool) *TLS {
 // checkKey warns of a private key that every user of the machine can read: whoever has it
 // is the server, or may do all that a client may.
 func (b *builder) checkKey(s *section, v *TLS) {
-	const others = 0o004
-	path := or(v.Key, v.Certificate)
-	if info, err := os.Stat(path); err == nil && info.Mode()&others != 0 {
+	if path := cmp.Or(v.Key, v.Certificate); worldReadable(path) {
 		b.warnings.add(s.pos, fmt.Sprintf("%s: the private key is world-readable; run: chmod o= %s", s.title(), path), "")
 	}
+}
+
+func worldReadable(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && info.Mode()&0o004 != 0
 }
 
 func (b *builder) admin(n *node) Admin {
@@ -214,8 +218,7 @@ func (b *builder) admin(n *node) Admin {
 		return mode, nil
 	})
 	s.path("token-file", &v.TokenFile)
-	const others = 0o004
-	if info, err := os.Stat(v.TokenFile); v.TokenFile != "" && err == nil && info.Mode()&others != 0 {
+	if worldReadable(v.TokenFile) {
 		b.warnings.add(s.pos, fmt.Sprintf("%s: the token file is world-readable; run: chmod o= %s", s.title(), v.TokenFile), "")
 	}
 	return v

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -179,5 +180,5 @@ func (l *loader) expandHome(path string) string {
 	if home == "" {
 		return path
 	}
-	return or(strings.TrimRight(home, "/")+path[1+len(name):], "/")
+	return cmp.Or(strings.TrimRight(home, "/")+path[1+len(name):], "/")
 }

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"path/filepath"
 )
 
@@ -12,16 +13,16 @@ import (
 // Empty arguments default to "zeoraid-data", "127.0.0.1:8100", "127.0.0.1:8180" and "1". Default returns an
 // [*Error] if an address is invalid or dataDir looks mistyped.
 func Default(dataDir, listen, admin, storageName string) (*Config, error) {
-	dataDir = or(dataDir, "zeoraid-data")
+	dataDir = cmp.Or(dataDir, "zeoraid-data")
 	if advice := misread(dataDir); advice != "" {
 		return nil, &Error{Faults: []Fault{{Message: misreadMessage(dataDir, advice)}}}
 	}
-	storageName = or(storageName, "1")
-	zeo, err := ParseAddress(or(listen, "127.0.0.1:8100"))
+	storageName = cmp.Or(storageName, "1")
+	zeo, err := ParseAddress(cmp.Or(listen, "127.0.0.1:8100"))
 	if err != nil {
 		return nil, err
 	}
-	control, err := ParseAdminAddress(or(admin, "127.0.0.1:8180"))
+	control, err := ParseAdminAddress(cmp.Or(admin, "127.0.0.1:8180"))
 	if err != nil {
 		return nil, err
 	}
@@ -46,10 +47,3 @@ func Default(dataDir, listen, admin, storageName string) (*Config, error) {
 
 // defaultQueueSize is ZEO's default of invalidation-queue-size.
 const defaultQueueSize = 100
-
-func or(s, fallback string) string {
-	if s == "" {
-		return fallback
-	}
-	return s
-}

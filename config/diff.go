@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -166,7 +167,7 @@ func mirrorChanges(from, to *Mirror) []string {
 		return d.String()
 	}
 	setting("free-space-warning", leastFree(from.LeastFree), leastFree(to.LeastFree))
-	setting("on-event", or(from.OnEvent, "none"), or(to.OnEvent, "none"))
+	setting("on-event", cmp.Or(from.OnEvent, "none"), cmp.Or(to.OnEvent, "none"))
 	setting("pack-timeout", duration(from.Timeouts.Pack), duration(to.Timeouts.Pack))
 	others := from.Timeouts
 	if others.Pack = to.Timeouts.Pack; others != to.Timeouts {
@@ -251,11 +252,7 @@ func place(v Storage) string {
 	case *FileStorage:
 		return absolute(k.Path)
 	case *ZEOClient:
-		var servers []string
-		for _, a := range k.Servers {
-			servers = append(servers, a.String())
-		}
-		text := strings.Join(servers, ", ")
+		text := strings.Join(k.addresses(), ", ")
 		if k.Storage != "1" { // what a server has if nobody named it
 			text += " storage " + k.Storage
 		}
@@ -281,11 +278,7 @@ func describeFrom(v Storage, show func(path string) string) string {
 		}
 		return text
 	case *ZEOClient:
-		var servers []string
-		for _, a := range k.Servers {
-			servers = append(servers, a.String())
-		}
-		return fmt.Sprintf("storage %s at %s", k.Storage, strings.Join(servers, ", "))
+		return fmt.Sprintf("storage %s at %s", k.Storage, strings.Join(k.addresses(), ", "))
 	case *Mirror:
 		return "mirror with its state in " + show(k.StateDir)
 	}

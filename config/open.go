@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -340,9 +341,7 @@ func (m *Mirror) client(temp string, logger *slog.Logger) zeoclient.Options {
 func (z *ZEOClient) open(ctx context.Context, opts zeoclient.Options) (raidstorage.Storage, error) {
 	opts.Storage, opts.ReadOnly, opts.ReadOnlyFallback = z.Storage, z.ReadOnly, z.ReadOnlyFallback
 	opts.CacheBytes, opts.Label, opts.SharedBlobDir = z.CacheBytes, z.Label, z.SharedBlobDir
-	for _, a := range z.Servers {
-		opts.Addresses = append(opts.Addresses, a.String())
-	}
+	opts.Addresses = z.addresses()
 	if z.TLS != nil {
 		var err error
 		if opts.TLS, err = z.clientTLS(); err != nil {
@@ -357,6 +356,13 @@ func (z *ZEOClient) open(ctx context.Context, opts zeoclient.Options) (raidstora
 		return nil, err
 	}
 	return s, nil
+}
+
+func (z *ZEOClient) addresses() (all []string) {
+	for _, a := range z.Servers {
+		all = append(all, a.String())
+	}
+	return all
 }
 
 // clientPause is between two attempts to reach a server that is waited for.
@@ -402,7 +408,7 @@ func (m *Mirror) checkBlobs() error {
 	with := ""
 	for _, v := range m.Members {
 		if f, ok := v.Kind.(*FileStorage); ok && f.BlobDir != "" {
-			with = or(with, v.Name)
+			with = cmp.Or(with, v.Name)
 		}
 	}
 	var missing []string

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,7 +24,7 @@ func (b *builder) stateDir(s *section, v *Mirror, scope string) {
 		s.fault(pos, "state-dir: the value is empty")
 	case !given:
 		pos = s.pos
-		name := or(s.name, "1")
+		name := cmp.Or(s.name, "1")
 		if strings.ContainsAny(name, `/\`) || strings.HasPrefix(name, ".") {
 			s.fault(pos, "%s needs the key state-dir: its name is not a valid directory name", s.title())
 			return

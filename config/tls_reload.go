@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
@@ -39,7 +40,7 @@ func (c *credentials) certificate() (*tls.Certificate, error) {
 	if c.certFile == "" {
 		return new(tls.Certificate), nil
 	}
-	cert, err := tls.LoadX509KeyPair(c.certFile, or(c.keyFile, c.certFile))
+	cert, err := tls.LoadX509KeyPair(c.certFile, cmp.Or(c.keyFile, c.certFile))
 	if err == nil {
 		c.lastCert.Store(&cert)
 		return &cert, nil

@@ -3,6 +3,7 @@
 package monitor
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"sync"
@@ -84,12 +85,12 @@ func newMonitor(cfg Config, call func(*Monitor, context.Context, string, News) e
 	if cfg.Mirror == nil || min(cfg.Interval, cfg.BlobInterval, cfg.ProgramTimeout, cfg.Settle) < 0 {
 		return nil, &raidstorage.InvalidError{Op: "monitor", Reason: "Mirror must be set, and durations must not be negative"}
 	}
-	fill(&cfg.Name, cfg.Mirror.Name())
-	fill(&cfg.Interval, 30*time.Second)
-	fill(&cfg.BlobInterval, time.Hour)
-	fill(&cfg.ProgramTimeout, defaultProgramTimeout)
-	fill(&cfg.Settle, defaultSettle)
-	fill(&cfg.Logger, slog.New(slog.DiscardHandler))
+	cfg.Name = cmp.Or(cfg.Name, cfg.Mirror.Name())
+	cfg.Interval = cmp.Or(cfg.Interval, 30*time.Second)
+	cfg.BlobInterval = cmp.Or(cfg.BlobInterval, time.Hour)
+	cfg.ProgramTimeout = cmp.Or(cfg.ProgramTimeout, defaultProgramTimeout)
+	cfg.Settle = cmp.Or(cfg.Settle, defaultSettle)
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	m := &Monitor{cfg: cfg, program: cfg.Program, least: cfg.LeastFree, rooms: make(map[string]*room), answer: make(chan struct{}, 1), changed: make(chan struct{}, 1),
 		calling: make(chan struct{}, 1)}
 	m.queryEnded.L = &m.mu
@@ -100,13 +101,6 @@ func newMonitor(cfg Config, call func(*Monitor, context.Context, string, News) e
 	m.ended.Go(func() { m.follow(events) })
 	m.ended.Go(func() { t.run(m.ctx, m.last, m.changed) })
 	return m, nil
-}
-
-func fill[T comparable](field *T, value T) {
-	var zero T
-	if *field == zero {
-		*field = value
-	}
 }
 
 func (m *Monitor) newTeller(call func(context.Context, string, News) error) *teller {

@@ -154,7 +154,7 @@ func (e env) bench(ctx context.Context, args []string) int {
 		loaded, err := loadgen.Populate(ctx, t, *flags.objects, *flags.bytes)
 		if err != nil {
 			say(e.stderr, "zeoraid bench: %v", err)
-			say(e.stderr, "hint: ADDRESS is the server's ZEO address as HOST:PORT, such as 127.0.0.1:8100; -storage is the storage name that clients use")
+			e.hint("ADDRESS is the server's ZEO address as HOST:PORT, such as 127.0.0.1:8100; -storage is the storage name that clients use")
 			return exitUnknown
 		}
 		targets = append(targets, benchTarget{t, loaded})

@@ -117,7 +117,7 @@ func (c *completer) line(words []string) {
 			arguments++
 		case words[0] == "--":
 			ended = true
-		case f == nil || isSwitch(f):
+		case f == nil || isBoolFlag(f.Value):
 		case given:
 			c.values[name] = value
 		case len(words) == 1:
@@ -140,11 +140,6 @@ func (c *completer) line(words []string) {
 		return
 	}
 	c.argument(s.args, arguments)
-}
-
-func isSwitch(f *flag.Flag) bool {
-	b, ok := f.Value.(interface{ IsBoolFlag() bool })
-	return ok && b.IsBoolFlag()
 }
 
 // value completes the value of a flag.

@@ -158,6 +158,17 @@ func (e env) operate(ctx context.Context, f *controlFlags, op admin.Op, q admin.
 	return exitFindings
 }
 
+// operateOnBackend parses args, which must name one backend and whose flags fill in f and q, and
+// then runs op on that backend.
+func (e env) operateOnBackend(ctx context.Context, f *controlFlags, args []string, op admin.Op, q *admin.Request) int {
+	names, status, ok := e.parseMixed(f.set, args, 1, 1)
+	if !ok {
+		return status
+	}
+	q.Backend = names[0]
+	return e.operate(ctx, f, op, *q)
+}
+
 // verdict writes what came of an operation.
 func (e env) verdict(op admin.Op, end *admin.Message) {
 	if r := end.Report; r != nil {

@@ -14,10 +14,5 @@ func (e env) disable(ctx context.Context, args []string) int {
 	f.register(set)
 	var q admin.Request
 	set.StringVar(&q.Reason, "reason", "", "`TEXT` to store in the membership record and the log")
-	rest, status, ok := e.parseMixed(set, args, 1, 1)
-	if !ok {
-		return status
-	}
-	q.Backend = rest[0]
-	return e.operate(ctx, &f, admin.OpDisable, q)
+	return e.operateOnBackend(ctx, &f, args, admin.OpDisable, &q)
 }

@@ -107,8 +107,10 @@ func meant(set *flag.FlagSet, args []string) string {
 type explained struct{ flag.Value }
 
 // IsBoolFlag tells package flag that no value has to follow.
-func (v explained) IsBoolFlag() bool {
-	b, ok := v.Value.(interface{ IsBoolFlag() bool })
+func (v explained) IsBoolFlag() bool { return isBoolFlag(v.Value) }
+
+func isBoolFlag(v flag.Value) bool {
+	b, ok := v.(interface{ IsBoolFlag() bool })
 	return ok && b.IsBoolFlag()
 }
 

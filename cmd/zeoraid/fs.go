@@ -143,6 +143,24 @@ func (r *results) end(report *filestorage.Report, err error, verdict func(*files
 	return exitClean
 }
 
+// inspectFiles calls inspect for each path that is a regular file, and returns the combined exit
+// status.
+func (e env) inspectFiles(ctx context.Context, paths []string, json bool, inspect func(path string, r *results) int) int {
+	status := exitClean
+	for _, path := range paths {
+		if ctx.Err() != nil {
+			return worse(status, exitUnknown)
+		}
+		r := e.results(path, json)
+		if err := regular(path); err != nil {
+			status = worse(status, r.end(nil, err, nil))
+		} else {
+			status = worse(status, inspect(path, r))
+		}
+	}
+	return status
+}
+
 // worse returns the status for two files: that something is wrong outweighs that one
 // could not be looked at.
 func worse(a, b int) int {
@@ -172,8 +190,11 @@ func regular(path string) error {
 	return nil
 }
 
-// vacant says why no new file can be made at path.
-func vacant(path string) error {
+// checkCopyPaths returns an error unless source is a regular file and nothing exists at path.
+func checkCopyPaths(source, path string) error {
+	if err := regular(source); err != nil {
+		return err
+	}
 	_, err := os.Lstat(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):

@@ -25,16 +25,7 @@ func (e env) fsCheck(ctx context.Context, args []string) int {
 		misused(set, "-blob-dir applies to a single FILE; check the files one by one")
 		return exitUnknown
 	}
-	status := exitClean
-	for _, path := range set.Args() {
-		if ctx.Err() != nil {
-			return worse(status, exitUnknown)
-		}
-		r := e.results(path, common.json)
-		if err := regular(path); err != nil {
-			status = worse(status, r.end(nil, err, nil))
-			continue
-		}
+	return e.inspectFiles(ctx, set.Args(), common.json, func(path string, r *results) int {
 		p := e.progress(path, common.quiet)
 		cut, checksums := false, 0
 		found := func(f filestorage.Finding) {
@@ -48,15 +39,15 @@ func (e env) fsCheck(ctx context.Context, args []string) int {
 			Found: found, Progress: p.update, Opaque: common.opaque, Live: *live, BlobDir: *blobs,
 		})
 		p.end()
-		status = worse(status, r.end(report, err, checkVerdict))
+		status := r.end(report, err, checkVerdict)
 		if checksums > 1 && !common.json {
-			say(e.stderr, "hint: if another tool rewrote the file, as zodbconvert does, \"zeoraid fs rechecksum\" writes a copy with recomputed checksums")
+			e.hint("if another tool rewrote the file, as zodbconvert does, \"zeoraid fs rechecksum\" writes a copy with recomputed checksums")
 		}
 		if cut && !*live && !common.json {
-			say(e.stderr, "hint: if a server has the file open, the last transaction may still be in progress; check with -live")
+			e.hint("if a server has the file open, the last transaction may still be in progress; check with -live")
 		}
-	}
-	return status
+		return status
+	})
 }
 
 func checkVerdict(r *filestorage.Report) string {

@@ -15,22 +15,12 @@ func (e env) fsDump(ctx context.Context, args []string) int {
 	if status, ok := e.parse(set, args, 1, math.MaxInt); !ok {
 		return status
 	}
-	status := exitClean
-	for _, path := range set.Args() {
-		if ctx.Err() != nil {
-			return worse(status, exitUnknown)
-		}
-		r := e.results(path, common.json)
-		if err := regular(path); err != nil {
-			status = worse(status, r.end(nil, err, nil))
-			continue
-		}
+	return e.inspectFiles(ctx, set.Args(), common.json, func(path string, r *results) int {
 		p := e.progress(path, common.quiet)
 		report, err := filestorage.Dump(ctx, path, r.out, filestorage.InspectOptions{
 			Progress: p.update, Opaque: common.opaque, JSON: common.json,
 		})
 		p.end()
-		status = worse(status, r.end(report, err, nil))
-	}
-	return status
+		return r.end(report, err, nil)
+	})
 }

@@ -20,11 +20,7 @@ func (e env) fsRechecksum(ctx context.Context, args []string) int {
 	}
 	path, fresh := set.Arg(0), set.Arg(1)
 	r := e.results(path, false)
-	err := regular(path)
-	if err == nil {
-		err = vacant(fresh)
-	}
-	if err != nil {
+	if err := checkCopyPaths(path, fresh); err != nil {
 		return r.end(nil, err, nil)
 	}
 	p := e.progress(path, *quiet)

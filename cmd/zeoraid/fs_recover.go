@@ -21,11 +21,7 @@ func (e env) fsRecover(ctx context.Context, args []string) int {
 		return status
 	}
 	r := e.results(set.Arg(0), common.json)
-	err := regular(set.Arg(0))
-	if err == nil {
-		err = vacant(set.Arg(1))
-	}
-	if err != nil {
+	if err := checkCopyPaths(set.Arg(0), set.Arg(1)); err != nil {
 		return r.end(nil, err, nil)
 	}
 	p := e.progress(set.Arg(0), common.quiet)

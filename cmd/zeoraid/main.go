@@ -151,7 +151,7 @@ func (e env) dispatch(ctx context.Context, command string, args []string, verbs 
 		}
 		say(e.stderr, "%s: unknown command %q%s", command, args[0], meant)
 		if args[0] == "backup" || args[0] == "restore" {
-			say(e.stderr, "hint: use ZODB's repozo to make and restore backups, as with runzeo; see \"Back up and restore\" in docs/moving.md")
+			e.hint("use ZODB's repozo to make and restore backups, as with runzeo; see \"Back up and restore\" in docs/moving.md")
 		}
 		say(e.stderr, "usage: %s COMMAND ...", command)
 		say(e.stderr, `run "%s help" to list all commands`, command)

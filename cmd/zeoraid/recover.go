@@ -20,10 +20,5 @@ func (e env) recover(ctx context.Context, args []string) int {
 	set.BoolVar(&q.Full, "full", false, "compare the entire history, not only the latest transactions")
 	set.BoolVar(&f.quiet, "quiet", false, "show no progress")
 	registerYes(set, &f.yes)
-	rest, status, ok := e.parseMixed(set, args, 1, 1)
-	if !ok {
-		return status
-	}
-	q.Backend = rest[0]
-	return e.operate(ctx, &f, admin.OpRecover, q)
+	return e.operateOnBackend(ctx, &f, args, admin.OpRecover, &q)
 }

@@ -42,18 +42,16 @@ func (e env) reload(ctx context.Context, args []string) int {
 			}
 		}
 		shown = end.Difference
+		if end.Failure == nil && !last && len(end.Difference) > 0 {
+			continue
+		}
+		if !f.json {
+			e.verdict(admin.OpReload, end)
+		}
 		if end.Failure != nil {
-			if !f.json {
-				e.verdict(admin.OpReload, end)
-			}
 			return exitFindings
 		}
-		if last || len(end.Difference) == 0 {
-			if !f.json {
-				e.verdict(admin.OpReload, end)
-			}
-			return exitClean
-		}
+		break
 	}
 	return exitClean
 }

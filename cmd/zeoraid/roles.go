@@ -17,12 +17,7 @@ func (e env) promote(ctx context.Context, args []string) int {
 	var q admin.Request
 	set.BoolVar(&q.Wait, "wait", false, "wait until the promotion has completed or failed")
 	set.BoolVar(&f.quiet, "quiet", false, "show no progress")
-	rest, status, ok := e.parseMixed(set, args, 1, 1)
-	if !ok {
-		return status
-	}
-	q.Backend = rest[0]
-	return e.operate(ctx, &f, admin.OpPromote, q)
+	return e.operateOnBackend(ctx, &f, args, admin.OpPromote, &q)
 }
 
 func (e env) demote(ctx context.Context, args []string) int {
@@ -32,9 +27,5 @@ func (e env) demote(ctx context.Context, args []string) int {
 		"across restarts.\n"+
 		"Exit status: 0 demoted, 2 refused, 3 server unreachable or usage error.")
 	f.register(set)
-	rest, status, ok := e.parseMixed(set, args, 1, 1)
-	if !ok {
-		return status
-	}
-	return e.operate(ctx, &f, admin.OpDemote, admin.Request{Backend: rest[0]})
+	return e.operateOnBackend(ctx, &f, args, admin.OpDemote, new(admin.Request))
 }
