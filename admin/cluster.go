@@ -2,8 +2,6 @@ package admin
 
 import (
 	"context"
-	"errors"
-	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -148,77 +146,5 @@ func (s *Server) unready() string {
 		return "this host is taking over"
 	default:
 		return "no leader: " + oneLine(st.Reason)
-	}
-}
-
-// Bounds of a hand-over: for votes in flight, and then until the next host has taken the seat.
-const (
-	handOverTime = 2 * time.Minute
-	successTime  = 30 * time.Second
-	lookEvery    = 100 * time.Millisecond
-)
-
-// Where a host is asked to hand over, and to lead itself whatever the others hold.
-const (
-	leadPath = "/lead"
-	leadHere = "/lead/here"
-)
-
-// lead has another host lead.
-func (s *Server) lead(q *request) {
-	if s.cfg.Cluster == nil {
-		refuse(q.w, http.StatusNotImplemented, noCluster())
-		return
-	}
-	next, done := q.asked.Host, "another host is now the leader"
-	if next != "" {
-		done = "host " + next + " is now the leader"
-	}
-	j, ok := q.begin(s.ctx, func(ctx context.Context, j *job) {
-		ctx, cancel := context.WithTimeout(ctx, handOverTime)
-		defer cancel()
-		if j.err = s.cfg.Cluster.HandOver(ctx, next); j.err == nil {
-			j.err = s.led(ctx, func(name string) bool { return name == next || next == "" && name != "" && name != s.cfg.Host }, nil)
-		}
-	})
-	if ok {
-		q.follow(j, nil, nil, done)
-	}
-}
-
-func noCluster() Failure {
-	return Failure{Kind: KindUnsupported, Text: "this server is not part of a cluster"}
-}
-
-// led waits until a host leads that is the right one. This one may take over for long, as it has to read
-// a copy whole; the cluster gives up what makes no progress. If settled, which may be nil, reports that a
-// wrong host is there to stay, led fails at once.
-func (s *Server) led(ctx context.Context, right func(name string) bool, settled func(context.Context, cluster.Leader) bool) error {
-	late := time.NewTimer(successTime)
-	defer late.Stop()
-	ticker := time.NewTicker(lookEvery)
-	defer ticker.Stop()
-	for {
-		st := s.cfg.Cluster.Status()
-		// The seat may still name this host for a term that is over.
-		if right(st.Leader.Name) && (st.Leader.Name != s.cfg.Host || st.Role == cluster.Leads) {
-			return nil
-		}
-		if right(st.Leader.Name) && st.Role == cluster.TakingOver {
-			late.Reset(successTime)
-		}
-		if settled != nil && settled(ctx, st.Leader) {
-			return errors.New("leadership transfer failed: host " + oneLine(st.Leader.Name) + " took over first and is serving clients")
-		}
-		select {
-		case <-ticker.C:
-			continue
-		case <-late.C:
-		case <-ctx.Done():
-		}
-		if st.Leader.Name != "" {
-			return errors.New("leadership transfer failed: host " + oneLine(st.Leader.Name) + " is the leader; see the log on the target host")
-		}
-		return errors.New("no leader has been elected yet: " + st.Reason)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -17,6 +18,8 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/monitor"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -372,6 +375,66 @@ func TestTheLastCopyThatMayBeLostIsNamed(t *testing.T) {
 		got, notes := admin.Top(m)
 		if all := strings.Join(notes, " "); got != head || !strings.Contains(all, "the file was removed") || !strings.Contains(all, "before you stop the server") {
 			t.Errorf("%s. %s, want %s", got, all, head)
+		}
+	}
+}
+
+// page returns the HTML of the status page.
+func (r *rig) page() string {
+	w := httptest.NewRecorder()
+	r.server.Handler().ServeHTTP(w, httptest.NewRequestWithContext(r.t.Context(), "GET", "http://127.0.0.1:8180/", nil))
+	return w.Body.String()
+}
+
+func TestSuccessfulMaintenanceShowsNoError(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, nil)
+	r.commit(r.mirror, "one")
+	for _, op := range []admin.Op{admin.OpDisable, admin.OpRecover, admin.OpDemote, admin.OpDisable, admin.OpRecover, admin.OpPromote} {
+		r.must(op, admin.Request{Backend: "b", Wait: op == admin.OpRecover || op == admin.OpPromote})
+		for line := range strings.Lines(r.page()) {
+			if strings.Contains(line, `<li class="bad">`) {
+				t.Fatalf("after %s: %s", op, line)
+			}
+		}
+	}
+}
+
+// TestPageWarnsBeforeADiskIsFull: on top, and beside the copy.
+func TestPageWarnsBeforeADiskIsFull(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "Data.fs")
+	m, err := raidstorage.Open(t.Context(), raidstorage.Config{
+		Membership: &raidstorage.MemoryRegister{},
+		Backends: []raidstorage.Backend{{Name: "a", Place: path, Open: func(ctx context.Context) (raidstorage.Storage, error) {
+			return filestorage.Open(ctx, path, filestorage.Options{})
+		}}},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer m.Close()
+	events := m.Watch(t.Context())
+	room, err := monitor.New(monitor.Config{Mirror: m, LeastFree: 1 << 60})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer room.Close()
+	for e := range events {
+		if e.Kind == raidstorage.EventRoom {
+			break
+		}
+	}
+	server, err := admin.New(admin.Config{Mirrors: map[string]*raidstorage.Mirror{"main": m}, Monitors: map[string]*monitor.Monitor{"main": room}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer server.Shutdown(t.Context())
+	w := httptest.NewRecorder()
+	server.Handler().ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), "GET", "http://127.0.0.1:8180/", nil))
+	for _, want := range []string{"<h1>Operational, but the disk of a is nearly full</h1>", ">Only ", " are free at ", "Delete unneeded files"} {
+		if !strings.Contains(w.Body.String(), want) {
+			t.Errorf("the page lacks %q:\n%s", want, w.Body)
 		}
 	}
 }

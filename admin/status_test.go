@@ -7,6 +7,8 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -19,6 +21,8 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -147,70 +151,6 @@ func TestReadiness(t *testing.T) {
 	}
 }
 
-func TestMetricsCanBeParsed(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, serving)
-	r.commit(r.mirror, "one")
-	f := r.hang() // a recovers, and is one transaction behind
-	defer f.Release()
-	if c := r.server.Status().Mirrors[0].CatchUp; c.Ratio != 2 || c.MaxDelay != 2*time.Second {
-		t.Errorf("status: %+v", c)
-	}
-	a, text := r.ask("GET", "/metrics", "")
-	if a.StatusCode != 200 {
-		t.Fatalf("%s: %s", a.Status, text)
-	}
-	parser := expfmt.NewTextParser(model.UTF8Validation)
-	families, err := parser.TextToMetricFamilies(strings.NewReader(text))
-	if err != nil {
-		t.Fatal(err)
-	}
-	got := map[string]float64{}
-	for name, family := range families {
-		if !strings.HasPrefix(name, "zeoraid_") {
-			continue
-		}
-		if family.GetHelp() == "" {
-			t.Errorf("%s has no help", name)
-		}
-		for _, m := range family.Metric {
-			var labels []string
-			for _, l := range m.Label {
-				labels = append(labels, l.GetValue())
-			}
-			got[strings.TrimPrefix(name, "zeoraid_")+" "+strings.Join(labels, " ")] = m.GetGauge().GetValue() + m.GetCounter().GetValue()
-		}
-	}
-	for name, want := range map[string]float64{
-		"mirror_condition recovering main": 1, "mirror_condition optimal main": 0, "mirror_condition degraded main": 0, "mirror_condition failed main": 0,
-		"mirror_backends main": 2, "mirror_backends_in_sync main": 1, "mirror_write_quorum main": 1, "mirror_membership_epoch main": 3, "mirror_packing main": 0,
-		"mirror_catch_up_waiting main": 0, "mirror_catch_up_delayed_total main": 0, "mirror_catch_up_expired_total main": 0, "mirror_catch_up_delay_seconds_total main": 0,
-		"backend_role a main full": 1, "backend_role a main async": 0, "backend_role a main spare": 0, "backend_state a main following": 0,
-		"backend_state a main recovering": 1, "backend_state a main in sync": 0, "backend_state b main in sync": 1,
-		"backend_commits_total b main": 2, "backend_commits_total a main": 1, "backend_faults_total a main": 0,
-		"recovery_transactions a main": 0, "recovery_bytes a main": 0,
-		"zeo_connections 1": 1, "zeo_loads_total 1": 2, "zeo_stores_total 1": 3, "zeo_commits_total 1": 4, "zeo_aborts_total 1": 5,
-		"zeo_active_transactions 1": 6, "zeo_conflicts_total 1": 7, "zeo_conflicts_resolved_total 1": 8, "zeo_waiting 1": 9,
-		"zeo_lock_time_seconds 1": 10, "zeo_lock_time_seconds 2": 0, "zeo_connections 2": 0,
-	} {
-		if v, ok := got[name]; !ok || v != want {
-			t.Errorf("%s is %v (there: %v), want %v", name, v, ok, want)
-		}
-	}
-	last := raidstorage.TID(r.mirror.Status().LastTID).Time()
-	if v := got["mirror_last_transaction_timestamp_seconds main"]; v != float64(last.UnixMicro())/1e6 {
-		t.Errorf("last transaction at %v, want %v", v, last)
-	}
-	if _, ok := families["go_goroutines"]; !ok {
-		t.Error("nothing of the process")
-	}
-	for _, name := range []string{"recovery_transactions_to_do a main", "backend_lag_transactions a main"} {
-		if v, ok := got[name]; ok {
-			t.Errorf("nothing was compared yet, and %s is %v", name, v)
-		}
-	}
-}
-
 func TestPageOfARecovery(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -268,61 +208,6 @@ func isA[E error](err error) bool {
 	return ok
 }
 
-// Clients that ask something that is no Server.
-func TestClientOfOtherServers(t *testing.T) {
-	t.Parallel()
-	for name, c := range map[string]struct {
-		handle http.HandlerFunc
-		want   string
-	}{
-		"another web server":    {func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "<html>", 404) }, "404"},
-		"a page":                {func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "<html></html>") }, ""},
-		"a stream without end":  {func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, `{"type":"begin"}`+"\n") }, ""},
-		"a line without bounds": {func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, strings.Repeat("x", 2<<20)) }, ""},
-		"silence":               {func(_ http.ResponseWriter, r *http.Request) { io.Copy(io.Discard, r.Body); <-r.Context().Done() }, "timed out waiting for a response"},
-		"nothing":               {func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }, "EOF"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			s := httptest.NewServer(c.handle)
-			defer s.Close()
-			client := admin.Client{URL: s.URL, Patience: 50 * time.Millisecond}
-			if name != "silence" {
-				client.Patience = time.Minute
-			}
-			for _, ask := range []func() error{
-				func() error {
-					st, err := client.Status(t.Context())
-					if err == nil && len(st.Mirrors) == 0 { // a line that is JSON
-						err = &admin.UnreachableError{Err: errors.New(c.want)}
-					}
-					return err
-				},
-				func() error {
-					_, err := client.Do(t.Context(), "main", admin.OpPack, admin.Request{}, nil)
-					return err
-				},
-			} {
-				if err := ask(); !isA[*admin.UnreachableError](err) || !strings.Contains(err.Error(), c.want) {
-					t.Errorf("%v", err)
-				}
-			}
-		})
-	}
-	gone := httptest.NewServer(http.NotFoundHandler())
-	gone.Close()
-	for _, url := range []string{"127.0.0.1", "ftp://x", "http://", gone.URL} {
-		if _, err := (admin.Client{URL: url}).Status(t.Context()); !isA[*admin.UnreachableError](err) {
-			t.Errorf("%s: %v", url, err)
-		}
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	if _, err := (admin.Client{URL: gone.URL}).Status(ctx); !errors.Is(err, context.Canceled) {
-		t.Errorf("a context that has ended: %v", err)
-	}
-}
-
 // A follower that has nothing yet would else look as if it were right behind.
 func TestNoTimeIsToldWhereNoneIsKnown(t *testing.T) {
 	t.Parallel()
@@ -334,5 +219,132 @@ func TestNoTimeIsToldWhereNoneIsKnown(t *testing.T) {
 	_, text := r.ask("GET", "/metrics", "")
 	if !strings.Contains(text, `zeoraid_backend_lag_transactions{backend="a",mirror="main"} 1`) || strings.Contains(text, `zeoraid_backend_lag_seconds{backend="a"`) {
 		t.Error(text)
+	}
+}
+
+// TestPlacesAndSizes: the status and the metrics tell of two files how large they are, and
+// how much is free.
+func TestPlacesAndSizes(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	cfg, err := config.Default(dir, "127.0.0.1:0", "", "1")
+	if err != nil {
+		t.Fatal(err)
+	}
+	opened, err := cfg.Open(t.Context(), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer opened.Close()
+	server, err := admin.New(admin.Config{Mirrors: opened.Mirrors, Monitors: opened.Monitors})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer server.Shutdown(t.Context())
+	var backends []admin.Backend
+	for len(backends) == 0 || backends[0].FreeBytes < 0 || backends[1].FreeBytes < 0 { // the disks are asked in the background
+		<-time.After(time.Millisecond)
+		backends = server.Status().Mirrors[0].Backends
+	}
+	for _, b := range backends {
+		info, err := os.Stat(b.Place)
+		if err != nil || !filepath.IsAbs(b.Place) {
+			t.Fatalf("the place of %s is %q: %v", b.Name, b.Place, err)
+		}
+		if b.SizeBytes != info.Size() || b.DiskBytes < b.FreeBytes {
+			t.Errorf("%s: %+v; its file has %d bytes", b.Name, b, info.Size())
+		}
+	}
+	w := httptest.NewRecorder()
+	server.Handler().ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), "GET", "http://127.0.0.1:8180/metrics", nil))
+	parser := expfmt.NewTextParser(model.UTF8Validation)
+	families, err := parser.TextToMetricFamilies(w.Body)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{"zeoraid_backend_size_bytes", "zeoraid_backend_free_bytes", "zeoraid_backend_disk_bytes"} {
+		if n := len(families[name].GetMetric()); n != 2 {
+			t.Errorf("%s is there for %d backends", name, n)
+		}
+	}
+}
+
+// The monitor polls every 30 s and counts blobs hourly. The status must not show a backend that was
+// filled in between as empty.
+func TestStatusReportsCurrentSizes(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		ctx := t.Context()
+		cfg, err := config.Default(t.TempDir(), "127.0.0.1:0", "", "1")
+		if err != nil {
+			t.Fatal(err)
+		}
+		opened, err := cfg.Open(ctx, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer opened.Close()
+		server, err := admin.New(admin.Config{Mirrors: opened.Mirrors, Monitors: opened.Monitors})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer server.Shutdown(context.Background())
+		synctest.Wait() // the monitor has measured the empty files
+
+		const size = 100_000
+		filler := strings.Repeat("x", size)
+		txn, err := opened.Mirrors["1"].Begin(ctx, raidstorage.Meta{})
+		if err == nil {
+			err = txn.(raidstorage.BlobTxn).StoreBlob(ctx, 0, 0, []byte(storagetest.Pickled(filler)), strings.NewReader(filler))
+		}
+		if err == nil {
+			_, err = txn.Vote(ctx)
+		}
+		if err == nil {
+			_, err = txn.Finish(ctx)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		w := httptest.NewRecorder()
+		server.Handler().ServeHTTP(w, httptest.NewRequestWithContext(ctx, "GET", "http://127.0.0.1:8180/status", nil))
+		var st admin.Status
+		if err := json.Unmarshal(w.Body.Bytes(), &st); err != nil {
+			t.Fatal(err)
+		}
+		for _, b := range st.Mirrors[0].Backends {
+			if b.SizeBytes < 2*size {
+				t.Errorf("backend %s: %d bytes, want at least %d", b.Name, b.SizeBytes, 2*size)
+			}
+		}
+	})
+}
+
+// TestNamesAreOnlyText on the page and in the metrics, and exact in the JSON, where nothing
+// is obeyed by a terminal either.
+func TestNamesAreOnlyText(t *testing.T) {
+	t.Parallel()
+	const mirror, backend = "m\x1b[2J", "b\u202e\u009b1m"
+	address := serveNamed(t, mirror, backend, admin.Config{})
+	for path, want := range map[string]string{"/": `b\u202e\u009b1m`, "/metrics": `b\\u202e\\u009b1m`, "/status": `b\u202e\u009b1m`} {
+		q, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+address+path, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		transport := new(http.Transport)
+		r, err := transport.RoundTrip(q)
+		if err != nil {
+			t.Fatal(err)
+		}
+		text, err := io.ReadAll(r.Body)
+		if err = errors.Join(err, r.Body.Close()); err != nil || !strings.Contains(string(text), want) || strings.ContainsAny(string(text), "\x1b\u202e\u009b") {
+			t.Errorf("%s: %v, no %s in\n%q", path, err, want, text)
+		}
+		transport.CloseIdleConnections()
+	}
+	st, err := admin.Client{URL: address}.Status(t.Context())
+	if err != nil || st.Mirrors[0].Name != mirror || st.Mirrors[0].Backends[0].Name != backend {
+		t.Errorf("%+v, %v", st, err)
 	}
 }

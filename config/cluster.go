@@ -4,10 +4,8 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
-	"io"
 	"net"
 	"net/netip"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -184,24 +182,15 @@ func (c *Cluster) onThisMachine(own []net.Addr) string {
 	return found
 }
 
-// ReadPassword returns the first line of the file at path, which must not be empty.
-func ReadPassword(path string) (string, error) {
-	f, err := os.Open(path)
+// FetchStatus fetches the status of the named host through its cluster port. See [cluster.FetchStatus].
+func (c *Cluster) FetchStatus(ctx context.Context, host string) ([]byte, error) {
+	i := slices.IndexFunc(c.Hosts, func(h Host) bool { return h.Name == host })
+	if i < 0 {
+		return nil, fmt.Errorf("host %s is not in the configuration", quote(host))
+	}
+	secure, err := c.clientTLS()
 	if err != nil {
-		return "", err
+		return nil, err
 	}
-	defer f.Close()
-	text, err := io.ReadAll(io.LimitReader(f, maxPassword))
-	if err != nil {
-		return "", err
-	}
-	password, _, _ := strings.Cut(string(text), "\n")
-	password = strings.TrimSuffix(password, "\r")
-	if password == "" {
-		return "", fmt.Errorf("%s: the first line is empty; it must contain the password", path)
-	}
-	return password, nil
+	return cluster.FetchStatus(ctx, c.Hosts[i].Address.String(), secure)
 }
-
-// maxPassword is longer than any password that is typed or made.
-const maxPassword = 4096

@@ -1,8 +1,15 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
 	"strings"
+	"unicode/utf8"
+
+	"github.com/zeoraid/raidstorage/internal/nearest"
 )
 
 // Fault is a single problem in a configuration file.
@@ -46,3 +53,118 @@ func (e *Error) Error() string {
 }
 
 func (e *Error) Unwrap() error { return e.Err }
+
+// maxFaults is how many faults are kept: a hostile file has one on each line.
+const maxFaults = 100
+
+// faults collects what is wrong.
+type faults struct {
+	all   []Fault
+	more  int            // beyond maxFaults
+	late  int            // those of missing directories
+	order map[string]int // of files, as they came up
+	// secret are the places of values that have something of the environment in them. They
+	// may be passwords, and messages get into logs.
+	secret map[Pos]bool
+}
+
+func (fs *faults) add(pos Pos, message, hint string) {
+	if fs.secret[pos] {
+		message = conceal(message)
+	}
+	fs.put(pos, message, hint)
+}
+
+// conceal replaces what a message shows of a value: quoted text, numbers before "is", as
+// bounds come after it, and what an operating system says of a path.
+func conceal(message string) string {
+	shown := regexp.MustCompile(`"(?:[^"\\]|\\.)*"|-?\d[^ ]*( s)? is `)
+	hidden := shown.ReplaceAllStringFunc(message, func(s string) string {
+		if s[0] == '"' {
+			return "***"
+		}
+		return "*** is "
+	})
+	if hidden != message {
+		hidden += " (*** hides a value from the environment)"
+	}
+	return hidden
+}
+
+func (fs *faults) put(pos Pos, message, hint string) {
+	if len(fs.all) >= maxFaults {
+		fs.more++
+		return
+	}
+	if fs.order == nil {
+		fs.order = make(map[string]int)
+	}
+	if _, ok := fs.order[pos.File]; !ok {
+		fs.order[pos.File] = len(fs.order)
+	}
+	fs.all = append(fs.all, Fault{Pos: pos, Message: message, Hint: hint})
+}
+
+// unknown adds a fault of a word that is none of those known.
+func (fs *faults) unknown(pos Pos, message, word string, known []string) {
+	hint := ""
+	if len(fs.all) < maxFaults { // else it is not shown, and finding it takes time
+		hint = suggest(word, known)
+	}
+	fs.put(pos, message, hint)
+}
+
+// sorted returns the faults by file and line.
+func (fs *faults) sorted() []Fault {
+	all := slices.Clone(fs.all)
+	slices.SortStableFunc(all, func(a, b Fault) int {
+		return cmp.Or(cmp.Compare(fs.order[a.File], fs.order[b.File]), cmp.Compare(a.Line, b.Line))
+	})
+	if fs.more > 0 {
+		all = append(all, Fault{Message: strconv.Itoa(fs.more) + " more errors"})
+	}
+	return all
+}
+
+// maxQuoted is how many bytes of a file's text a message repeats.
+const maxQuoted = 80
+
+// quote makes text of the file safe to show.
+func quote(s string) string { return strconv.Quote(shorten(s)) }
+
+// quoteName is quote without the quotes, for names within brackets.
+func quoteName(s string) string {
+	q := quote(s)
+	return q[1 : len(q)-1]
+}
+
+func shorten(s string) string {
+	if len(s) <= maxQuoted {
+		return s
+	}
+	n := maxQuoted
+	for n > 0 && !utf8.RuneStart(s[n]) {
+		n--
+	}
+	return s[:n] + "..."
+}
+
+// suggest names the known name that is nearest to an unknown one, or all of them where
+// none is near.
+func suggest(unknown string, known []string) string {
+	best, bestAt := "", len(unknown)
+	if len(unknown) <= maxQuoted {
+		for _, k := range known {
+			if d := nearest.Distance(lower(unknown), lower(k)); d < bestAt {
+				best, bestAt = k, d
+			}
+		}
+	}
+	if best != "" && bestAt <= max(1, len(unknown)/3) {
+		return "did you mean " + best + "?"
+	}
+	if len(known) == 0 {
+		return ""
+	}
+	return "valid choices: " + strings.Join(known, ", ")
+}

@@ -1,9 +1,15 @@
 package config
 
 import (
+	"context"
 	"errors"
+	"fmt"
 	"io"
+	"io/fs"
 	"log/slog"
+	"log/syslog"
+	"os"
+	"sync"
 )
 
 // LogOutput holds the open destinations of a log.
@@ -71,4 +77,209 @@ func (o *LogOutput) Close() error {
 		errs = append(errs, c.close())
 	}
 	return errors.Join(errs...)
+}
+
+// rotatingFile is a log file that begins anew when it is long enough.
+type rotatingFile struct {
+	cfg  LogFile
+	slot chan struct{} // one slot, held across file operations; guards the fields below
+	file *os.File      // nil when closed
+	size int64
+}
+
+func openRotating(cfg LogFile) (*rotatingFile, error) {
+	f := &rotatingFile{cfg: cfg, slot: make(chan struct{}, 1)}
+	return f, f.openLocked()
+}
+
+func (f *rotatingFile) openLocked() error {
+	file, err := os.OpenFile(f.cfg.Path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
+	if err != nil {
+		return fmt.Errorf("log file: %w", err)
+	}
+	info, err := file.Stat()
+	if err != nil {
+		return errors.Join(fmt.Errorf("log file: %w", err), file.Close())
+	}
+	f.file, f.size = file, info.Size()
+	return nil
+}
+
+// Write appends one line of the log.
+func (f *rotatingFile) Write(line []byte) (int, error) {
+	f.slot <- struct{}{}
+	defer func() { <-f.slot }()
+	if f.file == nil {
+		return 0, fs.ErrClosed
+	}
+	var rotated error
+	if f.cfg.MaxBytes > 0 && f.size > 0 && f.size+int64(len(line)) > f.cfg.MaxBytes {
+		if rotated = f.rotateLocked(); rotated != nil {
+			f.size = 0 // to try again at the next line would push out what is older with each of them
+		}
+	}
+	n, err := f.file.Write(line) // into the long file, rather than nowhere
+	f.size += int64(n)
+	return n, errors.Join(err, rotated)
+}
+
+// rotateLocked renames the file, and those that were renamed before. When it fails the
+// file stays open.
+func (f *rotatingFile) rotateLocked() error {
+	name := func(i int) string {
+		if i == 0 {
+			return f.cfg.Path
+		}
+		return fmt.Sprintf("%s.%d", f.cfg.Path, i)
+	}
+	for i := f.cfg.OldFiles - 1; i >= 0; i-- {
+		if err := os.Rename(name(i), name(i+1)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	return f.replaceLocked()
+}
+
+// replaceLocked opens the path again, and keeps the old file where that fails.
+func (f *rotatingFile) replaceLocked() error {
+	old := f.file
+	if err := f.openLocked(); err != nil {
+		return err
+	}
+	return old.Close()
+}
+
+func (f *rotatingFile) reopen() error {
+	f.slot <- struct{}{}
+	defer func() { <-f.slot }()
+	if f.file == nil {
+		return fs.ErrClosed
+	}
+	return f.replaceLocked()
+}
+
+func (f *rotatingFile) close() error {
+	f.slot <- struct{}{}
+	defer func() { <-f.slot }()
+	if f.file == nil {
+		return nil
+	}
+	err := f.file.Close()
+	f.file = nil
+	return err
+}
+
+// SyslogTarget is one <syslog> of the <eventlog>.
+type SyslogTarget struct {
+	Address  Address // a UDP address, or the path of a Unix socket such as /dev/log
+	Facility string  // in lower case, as "daemon"
+	Level    slog.Level
+}
+
+// facilities are ZConfig's names.
+func facilities() map[string]syslog.Priority {
+	return map[string]syslog.Priority{
+		"kern": syslog.LOG_KERN, "user": syslog.LOG_USER, "mail": syslog.LOG_MAIL, "daemon": syslog.LOG_DAEMON,
+		"auth": syslog.LOG_AUTH, "syslog": syslog.LOG_SYSLOG, "lpr": syslog.LOG_LPR, "news": syslog.LOG_NEWS,
+		"uucp": syslog.LOG_UUCP, "cron": syslog.LOG_CRON, "authpriv": syslog.LOG_AUTHPRIV, "ftp": syslog.LOG_FTP,
+		"local0": syslog.LOG_LOCAL0, "local1": syslog.LOG_LOCAL1, "local2": syslog.LOG_LOCAL2, "local3": syslog.LOG_LOCAL3,
+		"local4": syslog.LOG_LOCAL4, "local5": syslog.LOG_LOCAL5, "local6": syslog.LOG_LOCAL6, "local7": syslog.LOG_LOCAL7,
+	}
+}
+
+// syslogConn is a connection to a system's log, made when there is something to log: that
+// log may start later than we.
+type syslogConn struct {
+	target SyslogTarget
+	mu     sync.Mutex
+	writer *syslog.Writer // nil until then; it connects again by itself
+}
+
+func (c *syslogConn) open() (*syslog.Writer, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.writer != nil {
+		return c.writer, nil
+	}
+	network := "udp"
+	if c.target.Address.Path != "" {
+		network = "unixgram"
+	}
+	w, err := syslog.Dial(network, c.target.Address.String(), facilities()[c.target.Facility]|syslog.LOG_INFO, "zeoraid")
+	if err != nil {
+		return nil, err
+	}
+	c.writer = w
+	return w, nil
+}
+
+func (c *syslogConn) close() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.writer == nil {
+		return nil
+	}
+	return c.writer.Close()
+}
+
+// severity writes lines of one severity.
+type severity struct {
+	conn *syslogConn
+	send func(*syslog.Writer, string) error
+}
+
+func (s severity) Write(line []byte) (int, error) {
+	w, err := s.conn.open()
+	if err == nil {
+		err = s.send(w, string(line))
+	}
+	if err != nil {
+		return 0, err
+	}
+	return len(line), nil
+}
+
+// bySeverity has a handler for each severity, as the text of a record does not tell it.
+type bySeverity struct {
+	level                      slog.Level
+	debug, info, warning, fail slog.Handler
+}
+
+func newBySeverity(c *syslogConn, level slog.Level) bySeverity {
+	text := func(send func(*syslog.Writer, string) error) slog.Handler {
+		return slog.NewTextHandler(io.Writer(severity{c, send}), &slog.HandlerOptions{Level: level,
+			ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
+				if len(groups) == 0 && (a.Key == slog.TimeKey || a.Key == slog.LevelKey) {
+					return slog.Attr{} // the system's log has both
+				}
+				return a
+			}})
+	}
+	return bySeverity{level, text((*syslog.Writer).Debug), text((*syslog.Writer).Info), text((*syslog.Writer).Warning), text((*syslog.Writer).Err)}
+}
+
+func (h bySeverity) Enabled(_ context.Context, level slog.Level) bool { return level >= h.level }
+
+func (h bySeverity) Handle(ctx context.Context, r slog.Record) error {
+	switch {
+	case r.Level >= slog.LevelError:
+		return h.fail.Handle(ctx, r)
+	case r.Level >= slog.LevelWarn:
+		return h.warning.Handle(ctx, r)
+	case r.Level >= slog.LevelInfo:
+		return h.info.Handle(ctx, r)
+	}
+	return h.debug.Handle(ctx, r)
+}
+
+func (h bySeverity) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return h.each(func(one slog.Handler) slog.Handler { return one.WithAttrs(attrs) })
+}
+
+func (h bySeverity) WithGroup(name string) slog.Handler {
+	return h.each(func(one slog.Handler) slog.Handler { return one.WithGroup(name) })
+}
+
+func (h bySeverity) each(with func(slog.Handler) slog.Handler) slog.Handler {
+	return bySeverity{h.level, with(h.debug), with(h.info), with(h.warning), with(h.fail)}
 }

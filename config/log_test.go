@@ -2,12 +2,16 @@ package config_test
 
 import (
 	"bytes"
+	"io"
 	"io/fs"
 	"log/slog"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
+	"time"
 
 	"github.com/zeoraid/raidstorage/config"
 )
@@ -102,5 +106,94 @@ func TestLogsRotateAndReopen(t *testing.T) {
 	}
 	if err := out.Reopen(); err == nil || err.Error() != fs.ErrClosed.Error() {
 		t.Errorf("Reopen after Close: %v", err)
+	}
+}
+
+// A server that has run out of open files says so, in many lines. They must not push out what the log has.
+// No other test runs beside this one, which lets nobody open a file.
+func TestALogThatCannotBeBegunAnewKeepsTheOldOnes(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "log")
+	logger, out, err := config.Log{Files: []config.LogFile{{Path: path, MaxBytes: 1000, OldFiles: 2}}}.Logger(nil, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer out.Close()
+	for _, text := range []string{"first", "second"} {
+		logger.Info(text, "x", strings.Repeat("x", 1000))
+	}
+	withoutFiles(t, func() {
+		for range 5 {
+			logger.Warn("too many open files")
+		}
+	})
+	text := ""
+	for _, suffix := range []string{"", ".1", ".2"} {
+		if part, err := os.ReadFile(path + suffix); err == nil {
+			text += string(part)
+		}
+	}
+	if !strings.Contains(text, "msg=first") || !strings.Contains(text, "msg=second") || strings.Count(text, "too many") != 5 {
+		t.Errorf("the log has\n%s", text)
+	}
+}
+
+// withoutFiles calls do while this process cannot open any file.
+func withoutFiles(t *testing.T, do func()) {
+	t.Helper()
+	next, err := syscall.Open("/dev/null", syscall.O_RDONLY|syscall.O_CLOEXEC, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var limit syscall.Rlimit
+	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
+		t.Fatal(err)
+	}
+	none := limit
+	none.Cur = uint64(next)
+	if err := syscall.Close(next); err != nil {
+		t.Fatal(err)
+	}
+	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &none); err != nil {
+		t.Fatal(err)
+	}
+	defer func() {
+		if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
+			t.Fatal(err)
+		}
+	}()
+	do()
+}
+
+func TestTheLogGoesToSyslog(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "log")
+	c := load(t, "<zeo>\naddress 1\n</zeo>\n<mappingstorage/>\n<eventlog>\nlevel debug\n<syslog>\naddress "+path+"\nfacility local3\nlevel info\n</syslog>\n</eventlog>\n", nil)
+	logger, out, err := c.Log.Logger(io.Discard, io.Discard)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer out.Close()
+	logger.Info("lost") // nobody is there yet, which is no reason not to start
+	system, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer system.Close()
+	if err := system.SetReadDeadline(time.Now().Add(time.Minute)); err != nil {
+		t.Fatal(err)
+	}
+	logger = logger.With("storage", "1")
+	logger.Debug("not wanted")
+	logger.Warn("a disk is full")
+	logger.Error("it ended")
+	for _, want := range []struct{ priority, text string }{
+		{"<156>", `msg="a disk is full" storage=1`}, // local3 and warning
+		{"<155>", `msg="it ended" storage=1`},
+	} {
+		line := make([]byte, 1000)
+		n, err := system.Read(line)
+		if got := string(line[:n]); err != nil || !strings.HasPrefix(got, want.priority) || !strings.Contains(got, want.text) {
+			t.Errorf("%q (%v), want %v", got, err, want)
+		}
 	}
 }

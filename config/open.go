@@ -1,7 +1,6 @@
 package config
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,7 +16,6 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/blobdir"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/monitor"
@@ -243,20 +241,6 @@ func (f *FileStorage) notOurs(err error) error {
 	return fmt.Errorf("%w; the files must belong to the server's user; as root, run: chown %s %s; chown -R %[2]s %[4]s", err, owner, dir, files)
 }
 
-// hasBlobs says what to do if the directory of the blobs is not the one that it was: a disk
-// is not mounted. A storage cannot tell, as it takes a new directory where it had none.
-func (f *FileStorage) hasBlobs() error {
-	if _, err := os.Stat(f.Path); err != nil || f.BlobDir == "" {
-		return nil // opening the file says it
-	}
-	missing, err := blobdir.IsNew(f.BlobDir)
-	if err != nil || !missing {
-		return err
-	}
-	return fmt.Errorf("the blob directory %s is missing or empty; mount its disk or, only if its blobs are permanently lost, run: mkdir -p %s && printf bushy > %s",
-		f.BlobDir, plaintext.Typed(f.BlobDir), plaintext.Typed(filepath.Join(f.BlobDir, blobdir.Marker)))
-}
-
 func isThere(path string) bool {
 	_, err := os.Stat(path)
 	return !errors.Is(err, fs.ErrNotExist)
@@ -400,32 +384,6 @@ func final(err error) bool {
 	_, invalid := errors.AsType[*raidstorage.InvalidError](err)
 	_, readOnly := errors.AsType[*raidstorage.ReadOnlyError](err)
 	return invalid || readOnly
-}
-
-// checkBlobs refuses file storages without blobs beside some that have them: the first blob
-// would put them out of the mirror, long after the start.
-func (m *Mirror) checkBlobs() error {
-	with := ""
-	for _, v := range m.Members {
-		if f, ok := v.Kind.(*FileStorage); ok && f.BlobDir != "" {
-			with = cmp.Or(with, v.Name)
-		}
-	}
-	var missing []string
-	for _, v := range m.Members {
-		if f, ok := v.Kind.(*FileStorage); ok && f.BlobDir == "" && with != "" {
-			place := ""
-			if v.Pos.Line > 0 {
-				place = fmt.Sprintf(" in the section of %s:%d", v.Pos.File, v.Pos.Line)
-			}
-			missing = append(missing, fmt.Sprintf("backend %s has no blob-dir, but backend %s has one; add the line \"blob-dir %s\"%s",
-				v.Name, with, filepath.Join(filepath.Dir(f.Path), "blobs-"+v.Name), place))
-		}
-	}
-	if missing != nil {
-		return &raidstorage.InvalidError{Op: "configuration", Reason: strings.Join(missing, "; ")}
-	}
-	return nil
 }
 
 func (m *Mirror) config(name string, logger *slog.Logger) (raidstorage.Config, error) {

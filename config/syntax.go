@@ -1,7 +1,13 @@
 package config
 
 import (
+	"errors"
 	"fmt"
+	"io"
+	"io/fs"
+	"net/url"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"unicode"
@@ -288,3 +294,223 @@ func strip(s string) string  { return strings.TrimFunc(s, isSpace) }
 func lstrip(s string) string { return strings.TrimLeftFunc(s, isSpace) }
 func rstrip(s string) string { return strings.TrimRightFunc(s, isSpace) }
 func lower(s string) string  { return strings.ToLower(s) }
+
+// Bounds of what is read: %include makes one file of many.
+const (
+	maxBytes    = 1 << 20 // of all files together
+	maxFiles    = 256
+	maxIncludes = 16 // in each other
+)
+
+// loader is the state that the files of one configuration share.
+type loader struct {
+	getenv   func(string) (string, bool)
+	host     string            // Options.Host
+	defines  map[string]string // by name in lower case
+	secrets  map[string]bool   // which of them have something of the environment in them
+	secret   bool              // whether the last substituted text has
+	expanded int               // bytes that substitution made
+	bytes    int64             // read so far
+	files    int
+	faults   faults
+}
+
+// include reads another file in the place of the directive. As in ZConfig its path is
+// relative to the file that names it, and may be a URL of a file.
+func (p *parser) include(arg string) {
+	name, err := p.loader.substitute(arg)
+	if p.loader.secret {
+		p.loader.faults.secret[p.pos()] = true
+	}
+	if err == nil {
+		name, err = includedPath(p.file, name)
+	}
+	if err != nil {
+		p.fault("%%include: %v", err)
+		return
+	}
+	if len(p.chain) > maxIncludes {
+		p.fault("%%include: nested more than %d files deep", maxIncludes)
+		return
+	}
+	abs := absolute(name)
+	if slices.Contains(p.chain, abs) {
+		p.fault("%%include: %s includes itself", quote(name))
+		return
+	}
+	text, err := p.loader.read(name)
+	if err != nil {
+		if failed, ok := errors.AsType[*fs.PathError](err); ok {
+			err = fmt.Errorf("%s: %w", quote(failed.Path), failed.Err)
+		}
+		p.fault("%%include: %v", err)
+		return
+	}
+	sub := &parser{
+		loader: p.loader, file: name, outer: p.outer + len(p.stack) - 1,
+		chain: append(slices.Clone(p.chain), abs), stack: []*node{p.top()},
+	}
+	sub.parse(text)
+	p.stop = sub.stop
+}
+
+// includedPath is the file that %include name in base means.
+func includedPath(base, name string) (string, error) {
+	scheme, rest, isURL := strings.Cut(name, "://")
+	switch {
+	case isURL && lower(scheme) == "file":
+		_, path, ok := strings.Cut(rest, "/")
+		if !ok {
+			return "", fmt.Errorf("%s does not name a file", quote(name))
+		}
+		name = "/" + path
+	case isURL:
+		return "", fmt.Errorf("%s: only files can be included", quote(name))
+	}
+	name, fragment, _ := strings.Cut(name, "#")
+	if fragment != "" {
+		return "", fmt.Errorf("%s: a path must not contain \"#\"", quote(name+"#"+fragment))
+	}
+	// ZConfig goes by way of URLs, from which Python removes these.
+	name = strings.NewReplacer("\t", "", "\r", "", "\n", "").Replace(name)
+	if plain, err := url.PathUnescape(name); err == nil {
+		name = plain
+	}
+	if strings.ContainsRune(name, 0) || strings.HasSuffix(name, "/") {
+		return "", fmt.Errorf("%s is not a valid file path", quote(name))
+	}
+	if filepath.IsAbs(name) {
+		return filepath.Clean(name), nil
+	}
+	return filepath.Join(filepath.Dir(base), name), nil
+}
+
+// absolute identifies a file; a symbolic link that makes a cycle is stopped by the
+// bounds.
+func absolute(path string) string {
+	abs, err := filepath.Abs(path)
+	if err != nil {
+		return filepath.Clean(path)
+	}
+	return abs
+}
+
+// read returns the contents of a file, within the bounds.
+func (l *loader) read(path string) (string, error) {
+	if l.files++; l.files > maxFiles {
+		return "", fmt.Errorf("more than %d files", maxFiles)
+	}
+	info, err := os.Stat(path)
+	if err != nil {
+		return "", err
+	}
+	if !info.Mode().IsRegular() {
+		return "", fmt.Errorf("%s is not a regular file", quote(path))
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return "", err
+	}
+	text, err := io.ReadAll(io.LimitReader(f, maxBytes-l.bytes+1))
+	err = errors.Join(err, f.Close())
+	l.bytes += int64(len(text))
+	switch {
+	case err != nil:
+		return "", err
+	case l.bytes > maxBytes:
+		return "", fmt.Errorf("%s makes the configuration longer than %d bytes", quote(path), maxBytes)
+	}
+	return string(text), nil
+}
+
+// Bounds of substitution: definitions that name each other twice would double a value
+// with each line.
+const (
+	maxValue    = 64 << 10 // bytes of one substituted value
+	maxExpanded = 16 << 20 // bytes of all of them
+)
+
+// substitute replaces $name and ${name} by what was defined, in any case, $(NAME) by
+// the environment's, and $$ by $, as ZConfig 4.3 does (its substitution.py). What was
+// put in is not looked at again, and there are no defaults: $(NAME|default) is a fault.
+// secret is whether something of the environment is in it.
+func (l *loader) substitute(s string) (string, error) {
+	l.secret = false
+	if !strings.Contains(s, "$") {
+		return s, nil
+	}
+	var out strings.Builder
+	for s != "" {
+		before, after, found := strings.Cut(s, "$")
+		out.WriteString(before)
+		if !found {
+			break
+		}
+		value, rest, err := l.reference(after)
+		if err != nil {
+			return "", err
+		}
+		out.WriteString(value)
+		s = rest
+		if out.Len()+len(s) > maxValue {
+			return "", fmt.Errorf("the expanded value is longer than %d bytes", maxValue)
+		}
+	}
+	l.expanded += out.Len()
+	if l.expanded > maxExpanded {
+		return "", fmt.Errorf("the expanded values are together longer than %d bytes", maxExpanded)
+	}
+	return out.String(), nil
+}
+
+// reference evaluates what follows a "$".
+func (l *loader) reference(s string) (value, rest string, err error) {
+	if s == "" {
+		return "", "", fmt.Errorf(`a lone "$" at the end; write "$$" for a dollar sign`)
+	}
+	if s[0] == '$' {
+		return "$", s[1:], nil
+	}
+	open, end := "", ""
+	switch s[0] {
+	case '{':
+		open, end = "{", "}"
+	case '(':
+		open, end = "(", ")"
+	}
+	s = s[len(open):]
+	n := nameLength(s)
+	if n == 0 {
+		return "", "", fmt.Errorf(`no name follows "$%s"; write "$$" for a dollar sign`, open)
+	}
+	name, rest := s[:n], s[n:]
+	rest, closed := strings.CutPrefix(rest, end)
+	if !closed {
+		return "", "", fmt.Errorf("no %q follows %q", end, "$"+open+name)
+	}
+	if open == "(" {
+		value, ok := l.getenv(name)
+		if !ok {
+			return "", "", fmt.Errorf("$(%s): the environment variable is not set", quoteName(name))
+		}
+		l.secret = true
+		return value, rest, nil
+	}
+	value, ok := l.defines[lower(name)]
+	if !ok {
+		return "", "", fmt.Errorf("$%s is not defined", quoteName(name))
+	}
+	l.secret = l.secret || l.secrets[lower(name)]
+	return value, rest, nil
+}
+
+// nameLength is the length of the name at the beginning of s.
+func nameLength(s string) int {
+	for i, r := range []byte(s) {
+		letter := 'a' <= r|0x20 && r|0x20 <= 'z' || r == '_'
+		if !letter && (i == 0 || r < '0' || '9' < r) {
+			return i
+		}
+	}
+	return len(s)
+}

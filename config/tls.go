@@ -1,14 +1,19 @@
 package config
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"regexp"
+	"strings"
+	"sync/atomic"
+	"time"
 )
 
 // ClientConfig returns the [tls.Config] for a client's <ssl> section. Without CheckHostname, the server's
@@ -133,4 +138,162 @@ func addCertificates(pool *x509.CertPool, file string) error {
 		return errors.New("the file contains no certificate")
 	}
 	return nil
+}
+
+// clientTLS makes what crypto/tls needs to reach the servers. Unlike crypto/tls, and like
+// Python's client, it takes a certificate that names its server as Common Name alone, as
+// those have that were made by hand for ZEO.
+func (z *ZEOClient) clientTLS() (*tls.Config, error) {
+	files, err := z.TLS.load()
+	if err != nil {
+		return nil, err
+	}
+	c := files.chainClient()
+	c.ServerName = z.TLS.ServerHostname
+	if !z.TLS.CheckHostname {
+		return c, nil
+	}
+	var ips []string // a connection to one does not tell its name below
+	for _, a := range z.Servers {
+		if net.ParseIP(a.Host) != nil {
+			ips = append(ips, a.Host)
+		}
+	}
+	if z.TLS.ServerHostname != "" {
+		ips = []string{z.TLS.ServerHostname}
+	}
+	checkChain := c.VerifyConnection
+	c.VerifyConnection = func(s tls.ConnectionState) error {
+		if err := checkChain(s); err != nil {
+			return err
+		}
+		names := []string{s.ServerName}
+		if s.ServerName == "" {
+			names = ips
+		}
+		return verifyName(s.PeerCertificates[0], names)
+	}
+	return c, nil
+}
+
+// verifyName checks that a certificate is for one of the names.
+func verifyName(cert *x509.Certificate, names []string) error {
+	for _, name := range names {
+		if cert.VerifyHostname(name) == nil {
+			return nil
+		}
+		common := &x509.Certificate{DNSNames: []string{cert.Subject.CommonName}}
+		if len(cert.DNSNames) == 0 && net.ParseIP(name) == nil && common.VerifyHostname(name) == nil {
+			return nil
+		}
+	}
+	valid := cert.DNSNames
+	if len(valid) == 0 {
+		valid = []string{cert.Subject.CommonName}
+	}
+	for _, ip := range cert.IPAddresses {
+		valid = append(valid, ip.String())
+	}
+	if len(names) == 0 {
+		return errors.New("no host name to verify the server's certificate against; set server-hostname")
+	}
+	return fmt.Errorf("the server's certificate is for %s, not for %s; if the certificate is correct, add to <ssl>: server-hostname %s",
+		quoteName(strings.Join(valid, ", ")), strings.Join(names, ", "), quoteName(valid[0]))
+}
+
+// credentials are a certificate and the CAs that verify peers. A process outlives its certificates, so the files are
+// read for each handshake. While a file cannot be loaded, as during a renewal, its last valid contents are used.
+type credentials struct {
+	certFile, keyFile string // empty certFile: no certificate; empty keyFile: the key is in certFile
+	caPath            string // empty: the system's CAs
+
+	lastCert atomic.Pointer[tls.Certificate]
+	lastCAs  atomic.Pointer[x509.CertPool]
+}
+
+// loadCredentials reads the files once, so that mistakes are reported at startup.
+func loadCredentials(certFile, keyFile, caPath string) (*credentials, error) {
+	c := &credentials{certFile: certFile, keyFile: keyFile, caPath: caPath}
+	if _, err := c.certificate(); err != nil {
+		return nil, err
+	}
+	if caPath != "" {
+		pool, err := certificates(caPath)
+		if err != nil {
+			return nil, err
+		}
+		c.lastCAs.Store(pool)
+	}
+	return c, nil
+}
+
+// certificate returns the current certificate, which is empty if none is configured.
+func (c *credentials) certificate() (*tls.Certificate, error) {
+	if c.certFile == "" {
+		return new(tls.Certificate), nil
+	}
+	cert, err := tls.LoadX509KeyPair(c.certFile, cmp.Or(c.keyFile, c.certFile))
+	if err == nil {
+		c.lastCert.Store(&cert)
+		return &cert, nil
+	}
+	last := c.lastCert.Load()
+	switch {
+	case last == nil:
+		return nil, err
+	case last.Leaf != nil && time.Now().After(last.Leaf.NotAfter):
+		// The peer would only report the expiry, and not why the renewal had no effect.
+		return nil, fmt.Errorf("reload expired certificate %s: %w", c.certFile, err)
+	}
+	return last, nil
+}
+
+// authorities returns the current CAs, or nil for the system's.
+func (c *credentials) authorities() *x509.CertPool {
+	if c.caPath != "" {
+		if pool, err := certificates(c.caPath); err == nil {
+			c.lastCAs.Store(pool)
+		}
+	}
+	return c.lastCAs.Load()
+}
+
+// server returns the configuration of a listener that requires client certificates.
+func (c *credentials) server() *tls.Config {
+	return &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
+		cert, err := c.certificate()
+		if err != nil {
+			return nil, err
+		}
+		return &tls.Config{
+			MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{*cert},
+			ClientCAs: c.authorities(), ClientAuth: tls.RequireAndVerifyClientCert,
+		}, nil
+	}}
+}
+
+// client returns a client configuration with the standard verification of the server. Its certificate follows the
+// files. Its CAs are those of the time of the call, because crypto/tls has no callback for them.
+func (c *credentials) client() *tls.Config {
+	config := &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: c.authorities()}
+	if cert := c.lastCert.Load(); cert != nil {
+		config.Certificates = []tls.Certificate{*cert} // for callers that inspect it; the callback takes precedence
+	}
+	config.GetClientCertificate = func(request *tls.CertificateRequestInfo) (*tls.Certificate, error) {
+		cert, err := c.certificate()
+		if err == nil && len(cert.Certificate) > 0 && request.SupportsCertificate(cert) != nil {
+			return new(tls.Certificate), nil // as crypto/tls does without the callback
+		}
+		return cert, err
+	}
+	return config
+}
+
+// chainClient returns a client configuration whose certificate and CAs both follow the files. It verifies the chain
+// of the server's certificate, but not its name.
+func (c *credentials) chainClient() *tls.Config {
+	config := c.client()
+	config.InsecureSkipVerify = true
+	config.VerifyConnection = func(s tls.ConnectionState) error { return verifyChain(s, c.authorities()) }
+	return config
 }

@@ -201,4 +201,32 @@ func (d details) lock(s admin.Served) string {
 	return text
 }
 
-func moment(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 MST") }
+// cluster tells all about the hosts.
+func (d details) cluster(c *admin.Cluster, members int) {
+	if c == nil {
+		return
+	}
+	d.head("cluster: %s", ledBy(c, d.now))
+	d.fact("lease", "%v left before a failover is possible", c.LeaseLeft.Round(100*time.Millisecond))
+	d.fact("takeovers", "%d on this host since it started; the last one took %v", c.TakeOvers, c.TookOver.Round(time.Millisecond))
+	d.fact("etcd", "%s", c.Error)
+	for _, h := range c.Hosts {
+		text := h.State
+		if h.State != "not there" {
+			text += fmt.Sprintf(", reaches %d of %s, ZEO address %s", len(h.Reaches), counted(int64(members), "backend", "backends"), h.ZEO)
+			if !h.Since.IsZero() {
+				text += ", running since " + moment(h.Since)
+			}
+		}
+		switch {
+		case h.Fallback && h.State != "never leads":
+			text += ", leads only if no host with a full backend can"
+		case h.Priority > 0:
+			text += fmt.Sprintf(", priority %d", h.Priority)
+		}
+		if h.Fault != "" {
+			text += ", cannot serve clients: " + h.Fault
+		}
+		d.fact("host "+plaintext.Line(h.Name), "%s", text)
+	}
+}

@@ -7,6 +7,7 @@ import (
 	"flag"
 	"fmt"
 	"io/fs"
+	"math"
 	"os"
 	"path/filepath"
 
@@ -224,15 +225,141 @@ func hint(err error) string {
 	return ""
 }
 
-// counted returns n with its noun.
-func counted(n int64, one, more string) string {
-	if n == 1 {
-		return "1 " + one
-	}
-	return fmt.Sprintf("%d %s", n, more)
-}
-
 // contents says how much is in a file.
 func contents(r *filestorage.Report) string {
 	return fmt.Sprintf("%s, %s", counted(r.Transactions, "transaction", "transactions"), counted(r.Records, "record", "records"))
+}
+
+func (e env) fsCheck(ctx context.Context, args []string) int {
+	var common fsFlags
+	set := e.flags("zeoraid fs check", "FILE...", "Checks FileStorage files: structure, pointers, index files, pickles and references to\n"+
+		"missing objects. Orphaned blob files and leftover temporary files are reported as\n"+
+		"warnings. The files are only read and may be in use.\n"+
+		"Exit status: 0 no errors (warnings are possible), 2 errors found, 3 the check could not\n"+
+		"be completed.")
+	common.register(set)
+	live := set.Bool("live", false, "the file may be in use: ignore an unfinished last transaction and temporary files")
+	blobs := set.String("blob-dir", "", "blob directory of FILE (one FILE only); without it, blobs are not checked")
+	if status, ok := e.parse(set, args, 1, math.MaxInt); !ok {
+		return status
+	}
+	if *blobs != "" && set.NArg() > 1 { // the blobs of one would belong to nothing in the others
+		misused(set, "-blob-dir applies to a single FILE; check the files one by one")
+		return exitUnknown
+	}
+	return e.inspectFiles(ctx, set.Args(), common.json, func(path string, r *results) int {
+		p := e.progress(path, common.quiet)
+		cut, checksums := false, 0
+		found := func(f filestorage.Finding) {
+			cut = cut || f.Kind == "truncated"
+			if f.Kind == "checksum" {
+				checksums++
+			}
+			r.found(f)
+		}
+		report, err := filestorage.Check(ctx, path, filestorage.InspectOptions{
+			Found: found, Progress: p.update, Opaque: common.opaque, Live: *live, BlobDir: *blobs,
+		})
+		p.end()
+		status := r.end(report, err, checkVerdict)
+		if checksums > 1 && !common.json {
+			e.hint("if another tool rewrote the file, as zodbconvert does, \"zeoraid fs rechecksum\" writes a copy with recomputed checksums")
+		}
+		if cut && !*live && !common.json {
+			e.hint("if a server has the file open, the last transaction may still be in progress; check with -live")
+		}
+		return status
+	})
+}
+
+func checkVerdict(r *filestorage.Report) string {
+	text := fmt.Sprintf("%s, %s, %d bytes: ", contents(r), counted(r.Objects, "object", "objects"), r.Size)
+	if r.Findings == 0 {
+		text += "clean"
+	} else {
+		text += counted(r.Findings, "finding", "findings")
+	}
+	if r.Warnings > 0 {
+		text += ", " + counted(r.Warnings, "warning", "warnings")
+	}
+	return text
+}
+
+func (e env) fsDump(ctx context.Context, args []string) int {
+	var common fsFlags
+	set := e.flags("zeoraid fs dump", "FILE...", "Prints the transactions and records of FileStorage files, and any damage.\n"+
+		"Exit status: 0 no damage, 2 damage found, 3 a file could not be read.")
+	common.register(set)
+	if status, ok := e.parse(set, args, 1, math.MaxInt); !ok {
+		return status
+	}
+	return e.inspectFiles(ctx, set.Args(), common.json, func(path string, r *results) int {
+		p := e.progress(path, common.quiet)
+		report, err := filestorage.Dump(ctx, path, r.out, filestorage.InspectOptions{
+			Progress: p.update, Opaque: common.opaque, JSON: common.json,
+		})
+		p.end()
+		return r.end(report, err, nil)
+	})
+}
+
+func (e env) fsRecover(ctx context.Context, args []string) int {
+	var common fsFlags
+	set := e.flags("zeoraid fs recover", "DAMAGED FRESH", "Copies the readable data of the FileStorage DAMAGED to a new file, FRESH, and reports\n"+
+		"the damage and the data lost. DAMAGED is only read. A record whose blob is missing is\n"+
+		"copied without the blob.\n"+
+		"Exit status: 0 no damage or loss, 2 damage or loss found, 3 the copy failed.")
+	common.register(set)
+	whole := set.Bool("whole", false, "skip damaged transactions instead of copying their readable records")
+	blobs := set.String("blob-dir", "", "blob directory of DAMAGED; without it, blobs are ignored")
+	freshBlobs := set.String("fresh-blob-dir", "", "blob directory to create for FRESH; use with -blob-dir")
+	if status, ok := e.parse(set, args, 2, 2); !ok {
+		return status
+	}
+	r := e.results(set.Arg(0), common.json)
+	if err := checkCopyPaths(set.Arg(0), set.Arg(1)); err != nil {
+		return r.end(nil, err, nil)
+	}
+	p := e.progress(set.Arg(0), common.quiet)
+	report, err := filestorage.Recover(ctx, set.Arg(0), set.Arg(1), filestorage.InspectOptions{
+		Found: r.found, Progress: p.update, Opaque: common.opaque, WholeOnly: *whole,
+		BlobDir: *blobs, FreshBlobDir: *freshBlobs,
+	})
+	p.end()
+	status := r.end(report, err, func(report *filestorage.Report) string {
+		copied := contents(report)
+		if *freshBlobs != "" {
+			copied += ", " + counted(report.Blobs, "blob", "blobs")
+		}
+		return fmt.Sprintf("%s copied to %s; %s, %s lost", copied, set.Arg(1),
+			counted(report.Findings, "finding", "findings"), counted(report.LostBytes, "byte", "bytes"))
+	})
+	if err != nil {
+		return exitUnknown // there is no new file
+	}
+	return status
+}
+
+func (e env) fsRechecksum(ctx context.Context, args []string) int {
+	set := e.flags("zeoraid fs rechecksum", "FILE FRESH", "Copies the FileStorage FILE to a new file, FRESH, and recomputes wrong transaction checksums.\n"+
+		"Use it after another tool has rewritten the file, as a conversion to RelStorage and back does.\n"+
+		"FILE is only read and must not be in use. A file with any other damage is refused.\n"+
+		"Do not use it for disk corruption: the new checksums would hide that.\n"+
+		"Exit status: 0 FRESH was written, 3 it was not.")
+	quiet := set.Bool("quiet", false, "show no progress")
+	opaque := set.Bool("opaque", false, "record data are not pickles: do not validate them")
+	if status, ok := e.parse(set, args, 2, 2); !ok {
+		return status
+	}
+	path, fresh := set.Arg(0), set.Arg(1)
+	r := e.results(path, false)
+	if err := checkCopyPaths(path, fresh); err != nil {
+		return r.end(nil, err, nil)
+	}
+	p := e.progress(path, *quiet)
+	n, err := filestorage.Rechecksum(ctx, path, fresh, filestorage.InspectOptions{Found: r.found, Progress: p.update, Opaque: *opaque})
+	p.end()
+	return r.end(nil, err, func(*filestorage.Report) string {
+		return fmt.Sprintf("copied to %s; %s recomputed", fresh, counted(n, "checksum", "checksums"))
+	})
 }

@@ -33,8 +33,6 @@ package main
 
 import (
 	"context"
-	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"os"
@@ -167,39 +165,4 @@ func (e env) dispatch(ctx context.Context, command string, args []string, verbs 
 	}
 	fmt.Fprintf(out, "run \"%s help COMMAND\" for the details of a command\n", command)
 	return status
-}
-
-// flags returns an empty set of flags for a verb. Its usage ends with about.
-func (e env) flags(command, args, about string) *flag.FlagSet {
-	set := flag.NewFlagSet(command, flag.ContinueOnError)
-	set.SetOutput(e.stderr)
-	if e.shape != nil {
-		*e.shape = shape{set: set, args: args, about: about}
-	}
-	set.Usage = func() {
-		fmt.Fprintf(set.Output(), "usage: %s [flags] %s\n\n%s\n\n", command, args, about)
-		set.PrintDefaults()
-	}
-	return set
-}
-
-// parse parses args, of which least to most must be left after the flags. If it
-// returns false the verb ends with the status.
-func (e env) parse(set *flag.FlagSet, args []string, least, most int) (status int, ok bool) {
-	if e.shape != nil {
-		return exitClean, false
-	}
-	if slices.ContainsFunc(args, func(a string) bool { return a == "-h" || a == "-help" || a == "--help" }) {
-		set.SetOutput(e.stdout) // it was asked for
-	}
-	err := parseFlags(set, args)
-	switch {
-	case errors.Is(err, flag.ErrHelp):
-		return exitClean, false
-	case err != nil:
-		return exitUnknown, false
-	case !counts(set, set.Args(), least, most):
-		return exitUnknown, false
-	}
-	return 0, true
 }

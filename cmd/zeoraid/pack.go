@@ -63,17 +63,6 @@ func (f *controlFlags) packed(ctx context.Context, q admin.Request, end *admin.M
 	return text
 }
 
-// amount is a number of bytes for people, where small ones count too.
-func amount(n int64) string {
-	switch {
-	case n < 1<<10:
-		return counted(n, "byte", "bytes")
-	case n < 1<<20:
-		return fmt.Sprintf("%.1f KiB", float64(n)/(1<<10))
-	}
-	return fmt.Sprintf("%.1f MiB", mib(n))
-}
-
 // estimate writes what a pack would drop, as a table.
 func (e env) estimate(est *admin.Estimate) {
 	t := tabwriter.NewWriter(e.stdout, 0, 0, 2, ' ', tabwriter.AlignRight)

@@ -2,11 +2,11 @@ package main
 
 import (
 	"fmt"
-	"io"
 	"math"
-	"os"
+	"strings"
 	"time"
 
+	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
@@ -103,14 +103,86 @@ func (p *progress) end() {
 	}
 }
 
-func mib(n int64) float64 { return float64(n) / (1 << 20) }
+// The bar on a terminal shrinks between these widths to leave room for the text.
+const (
+	minBarWidth = 10
+	maxBarWidth = 30
+)
 
-// isTerminal tells whether people look at w.
-func isTerminal(w io.Writer) bool {
-	f, ok := w.(*os.File)
-	if !ok {
-		return false
+// message shows a line of the server's.
+func (p *progress) message(m admin.Message) {
+	switch {
+	case m.Type == admin.TypeBegin && m.Joined:
+		say(p.stderr, "%s: already in progress", p.name)
+	case m.Type == admin.TypeProgress:
+		p.show(func() string { return p.name + ": " + p.describe(m) })
 	}
-	info, err := f.Stat()
-	return err == nil && info.Mode()&os.ModeCharDevice != 0
+}
+
+// describe says how far it is: with a bar where that is known, and people look.
+func (p *progress) describe(m admin.Message) string {
+	text := m.Text
+	if r := m.Recovery; r != nil {
+		done, total, bytes := recovered(r)
+		switch {
+		case total <= 0:
+			return text
+		case bytes:
+			text = fmt.Sprintf("%d%% of %.1f MiB, %.1f MiB/s", done*100/total, mib(total), r.Rate/(1<<20))
+		default:
+			text = fmt.Sprintf("%d%% of %s, %.1f MiB copied", done*100/total, counted(total, "transaction", "transactions"), mib(r.Bytes))
+		}
+		if r.Left > 0 {
+			text += fmt.Sprintf(", %v left", r.Left.Round(time.Second))
+		}
+	}
+	if done, known := p.share(m); known && p.terminal {
+		width := min(max(p.width()-cells(p.name+": [] "+text), minBarWidth), maxBarWidth)
+		n := int(min(1, max(0, done)) * float64(width))
+		text = "[" + strings.Repeat("#", n) + strings.Repeat(".", width-n) + "] " + text
+	}
+	return text
+}
+
+// recovered tells how much of a recovery is done, in bytes where the size of what is to be
+// copied is known, else in transactions; total is 0 where neither is. Storages that do not
+// tell sizes count as 0 bytes.
+func recovered(r *admin.Recovery) (done, total int64, bytes bool) {
+	switch {
+	case r.BytesToDo > 0 || r.BytesToDo == 0 && r.TransactionsToDo == 0:
+		return r.Bytes, r.Bytes + r.BytesToDo, true
+	case r.TransactionsToDo > 0:
+		return r.Transactions, r.Transactions + r.TransactionsToDo, false
+	}
+	return 0, 0, false
+}
+
+// share tells which part of the work is done. A recovery goes by bytes. A verification
+// goes by the time that the compared transactions span, and is half done when it has
+// come to the objects, whose number is not known. A pack goes by its steps, the backends
+// that are packed among them.
+func (p *progress) share(m admin.Message) (done float64, known bool) {
+	switch {
+	case m.Recovery != nil:
+		done, total, _ := recovered(m.Recovery)
+		return float64(done) / float64(max(1, total)), total > 0
+	case m.Verify != nil && m.Verify.Phase == string(raidstorage.VerifyObjects):
+		return 0.5, true
+	case m.Verify != nil && m.Verify.TID != 0:
+		if p.first == 0 {
+			p.first = m.Verify.TID
+		}
+		span := float64(m.Verify.Through - p.first)
+		return float64(m.Verify.TID-p.first) / span / 2, span > 0
+	case m.Pack != nil:
+		through := float64(len(m.Pack.Packed) + len(m.Pack.Failed))
+		switch raidstorage.PackPhase(m.Pack.Phase) {
+		case raidstorage.PackPacking:
+			return (1 + through/(through+1)) / 3, true
+		case raidstorage.PackComparing:
+			return 2.0 / 3, true
+		}
+		return 0, true
+	}
+	return 0, false
 }

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"slices"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/cluster"
 )
 
 // healthUsage is what status and details have in common.
@@ -215,4 +217,74 @@ func label(s string) string {
 		}
 		return r
 	}, s)
+}
+
+// leaderless tells that nobody has answered who serves the mirrors of a cluster. Where a host leads, and
+// only its control cannot be asked from here, how the mirrors are is not known.
+func (e env) leaderless(f *controlFlags, verb string, st *admin.Status) int {
+	c := st.Cluster
+	if c.Role == string(cluster.StandsBy) {
+		err := errors.New(unserved(c))
+		if !f.json && columnsOf(e.stdout) == 0 {
+			say(e.stdout, "unknown: %s", plain(err.Error()))
+		}
+		return e.unknown(f, verb, err)
+	}
+	if f.json {
+		e.line(st)
+		return exitFindings
+	}
+	say(e.stdout, "%s", plain(unserved(c)))
+	return exitFindings
+}
+
+// unserved tells why the host that has answered knows of no mirror.
+func unserved(c *admin.Cluster) string {
+	switch c.Role {
+	case string(cluster.StandsBy):
+		return c.Reason
+	case string(cluster.TakingOver):
+		text := "taking over: host " + c.Host + " opens the mirrors"
+		if c.PreviousFailure != "" {
+			text += "; before that, " + c.PreviousFailure
+		}
+		return text
+	}
+	if c.EtcdWarning != "" {
+		return "no leader: " + c.Reason + "; warning: " + c.EtcdWarning
+	}
+	return "no leader: " + c.Reason
+}
+
+// ledBy tells in a few words who leads and who could, "" without a cluster.
+func ledBy(c *admin.Cluster, now time.Time) string {
+	if c == nil {
+		return ""
+	}
+	text := fmt.Sprintf("led by %s for %s (term %d)", c.Leader, lasting(now.Sub(c.Led)), c.Term)
+	by := make(map[string][]string)
+	var states []string
+	for _, h := range c.Hosts {
+		if h.Name == c.Leader {
+			continue
+		}
+		if by[h.State] == nil {
+			states = append(states, h.State)
+		}
+		by[h.State] = append(by[h.State], h.Name)
+	}
+	for _, state := range states {
+		what := state
+		if state == string(cluster.StandsBy) {
+			what = "standing by"
+		}
+		text += fmt.Sprintf(", %s: %s", what, strings.Join(by[state], " "))
+	}
+	if len(by[string(cluster.StandsBy)]) == 0 {
+		text += ", nobody could take over"
+	}
+	if c.EtcdWarning != "" {
+		text += "; warning: " + c.EtcdWarning
+	}
+	return text
 }

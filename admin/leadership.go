@@ -1,0 +1,187 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster"
+)
+
+// Bounds of a hand-over: for votes in flight, and then until the next host has taken the seat.
+const (
+	handOverTime = 2 * time.Minute
+	successTime  = 30 * time.Second
+	lookEvery    = 100 * time.Millisecond
+)
+
+// Where a host is asked to hand over, and to lead itself whatever the others hold.
+const (
+	leadPath = "/lead"
+	leadHere = "/lead/here"
+)
+
+// lead has another host lead.
+func (s *Server) lead(q *request) {
+	if s.cfg.Cluster == nil {
+		refuse(q.w, http.StatusNotImplemented, noCluster())
+		return
+	}
+	next, done := q.asked.Host, "another host is now the leader"
+	if next != "" {
+		done = "host " + next + " is now the leader"
+	}
+	j, ok := q.begin(s.ctx, func(ctx context.Context, j *job) {
+		ctx, cancel := context.WithTimeout(ctx, handOverTime)
+		defer cancel()
+		if j.err = s.cfg.Cluster.HandOver(ctx, next); j.err == nil {
+			j.err = s.led(ctx, func(name string) bool { return name == next || next == "" && name != "" && name != s.cfg.Host }, nil)
+		}
+	})
+	if ok {
+		q.follow(j, nil, nil, done)
+	}
+}
+
+func noCluster() Failure {
+	return Failure{Kind: KindUnsupported, Text: "this server is not part of a cluster"}
+}
+
+// led waits until a host leads that is the right one. This one may take over for long, as it has to read
+// a copy whole; the cluster gives up what makes no progress. If settled, which may be nil, reports that a
+// wrong host is there to stay, led fails at once.
+func (s *Server) led(ctx context.Context, right func(name string) bool, settled func(context.Context, cluster.Leader) bool) error {
+	late := time.NewTimer(successTime)
+	defer late.Stop()
+	ticker := time.NewTicker(lookEvery)
+	defer ticker.Stop()
+	for {
+		st := s.cfg.Cluster.Status()
+		// The seat may still name this host for a term that is over.
+		if right(st.Leader.Name) && (st.Leader.Name != s.cfg.Host || st.Role == cluster.Leads) {
+			return nil
+		}
+		if right(st.Leader.Name) && st.Role == cluster.TakingOver {
+			late.Reset(successTime)
+		}
+		if settled != nil && settled(ctx, st.Leader) {
+			return errors.New("leadership transfer failed: host " + oneLine(st.Leader.Name) + " took over first and is serving clients")
+		}
+		select {
+		case <-ticker.C:
+			continue
+		case <-late.C:
+		case <-ctx.Done():
+		}
+		if st.Leader.Name != "" {
+			return errors.New("leadership transfer failed: host " + oneLine(st.Leader.Name) + " is the leader; see the log on the target host")
+		}
+		return errors.New("no leader has been elected yet: " + st.Reason)
+	}
+}
+
+const (
+	// vacancyMargin is how much longer than a lease a forced takeover waits for the leader's term to
+	// end. It covers polling, and another host's takeover that is about to fail.
+	vacancyMargin = 12 * time.Second
+	// readyTimeout bounds the check whether the leader is alive.
+	readyTimeout = time.Second
+)
+
+// DelayedForcer is an optional interface of a [ClusterMember]. With it, a forced takeover waits for
+// the lease of a leader that may be dead, instead of being refused.
+type DelayedForcer interface {
+	// Lease returns the duration of the leader's lease.
+	Lease() time.Duration
+	// ForceAfter is [cluster.Runner.ForceAfter].
+	ForceAfter(term uint64)
+}
+
+// leadHere forces this host to lead, unless another host is serving clients.
+func (s *Server) leadHere(q *request) {
+	me := s.cfg.Cluster
+	if me == nil {
+		refuse(q.w, http.StatusNotImplemented, noCluster())
+		return
+	}
+	if q.asked.Host != "" && q.asked.Host != s.cfg.Host {
+		refuse(q.w, http.StatusBadRequest, Failure{Kind: KindInvalid, Text: fmt.Sprintf("this is host %s; a forced takeover must be requested on the host that is to become the leader", s.cfg.Host),
+			Hint: "use the admin address of host " + q.asked.Host})
+		return
+	}
+	st := me.Status()
+	delayed, canWait := me.(DelayedForcer)
+	occupied := st.Leader.Name != "" && st.Role != cluster.TakingOver // this host's own takeover may fail, and be retried
+	switch {
+	case st.Role == cluster.NoLeader && st.Err != "":
+		// The leader is unknown. The request would take effect when etcd is back, and other hosts may be back by then too.
+		refuse(q.w, http.StatusServiceUnavailable, Failure{Kind: KindUnavailable, Text: s.unready(), Hint: "leader election requires etcd: restore it, then retry"})
+		return
+	case occupied && (!canWait || st.Role == cluster.Leads || s.isReady(q.ctx, st.Leader)):
+		refuse(q.w, http.StatusConflict, Failure{Kind: KindInvalid, Text: "host " + oneLine(st.Leader.Name) + " is the leader", Hint: "omit -force to transfer leadership without risk of data loss"})
+		return
+	}
+	j, ok := q.begin(s.ctx, func(ctx context.Context, j *job) {
+		if occupied {
+			waiting, cancel := context.WithCancel(ctx)
+			defer cancel()
+			defer context.AfterFunc(q.ctx, cancel)() // an operator who interrupts the wait withdraws the request
+			if j.err = s.awaitTermEnd(waiting, st.Leader, delayed.Lease()+vacancyMargin); j.err != nil {
+				return
+			}
+			delayed.ForceAfter(st.Leader.Term)
+		} else {
+			me.Force()
+		}
+		j.err = s.led(ctx, func(name string) bool { return name == s.cfg.Host }, s.isReady)
+	})
+	if ok {
+		q.follow(j, nil, nil, "this host is now the leader")
+	}
+}
+
+// awaitTermEnd waits until leader's term is over. It fails if the leader turns out to be alive.
+func (s *Server) awaitTermEnd(ctx context.Context, leader cluster.Leader, timeout time.Duration) error {
+	deadline := time.Now().Add(timeout)
+	ticker := time.NewTicker(lookEvery)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+		st := s.cfg.Cluster.Status()
+		switch late := time.Now().After(deadline); {
+		case st.Leader.Term != leader.Term && st.Err == "":
+			return nil
+		case late && st.Err != "":
+			return fmt.Errorf("forced takeover failed: etcd: %s", st.Err)
+		case late || s.isReady(ctx, leader):
+			return &raidstorage.InvalidError{Op: "forced takeover", Reason: "host " + oneLine(leader.Name) + " is the leader and is still alive"}
+		}
+	}
+}
+
+// isReady reports whether leader is another host whose admin API confirms that it serves clients.
+func (s *Server) isReady(ctx context.Context, leader cluster.Leader) bool {
+	at, err := parseTarget(leader.Admin)
+	if leader.Name == s.cfg.Host || leader.Admin == "" || err != nil || at.socket != "" {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
+	defer cancel()
+	r, err := http.NewRequestWithContext(ctx, http.MethodGet, at.url.JoinPath("readyz").String(), nil)
+	if err != nil {
+		return false
+	}
+	answer, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}}).Do(r)
+	if err != nil {
+		return false
+	}
+	defer answer.Body.Close()
+	return answer.StatusCode == http.StatusOK
+}

@@ -1,0 +1,120 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+)
+
+func (s *Server) pack(q *request) {
+	last, now := q.mirror.Status().LastTID, s.cfg.Clock()
+	through, invalid := packTime(q.asked, last, now)
+	if invalid != nil {
+		refuse(q.w, http.StatusBadRequest, *invalid)
+		return
+	}
+	q.hint = futureHint(through, last, now)
+	opts := raidstorage.PackOptions{Through: through, GC: !q.asked.NoGC, CompareBytesPerSecond: q.asked.BytesPerSecond}
+	if q.asked.DryRun {
+		s.estimate(q, opts)
+		return
+	}
+	events := q.mirror.Watch(q.ctx)
+	j, ok := q.begin(s.ctx, func(ctx context.Context, j *job) {
+		_, before, unknown := q.mirror.Size(ctx)
+		if j.err = q.mirror.Pack(ctx, opts); j.err != nil || unknown != nil {
+			return
+		}
+		if _, after, err := q.mirror.Size(ctx); err == nil {
+			freed := max(0, before-after) // commits went on
+			j.freed = &freed
+		}
+	})
+	if ok {
+		q.follow(j, events, nil, "packed to "+opts.Through.String())
+	}
+}
+
+// clockSlack is how far tids may be ahead of the clock in normal operation: they are reserved in advance, and
+// the clocks of hosts differ.
+const clockSlack = 5 * time.Minute
+
+// packTime returns the pack time that a request asks for. last is the mirror's last transaction. A time in the
+// future is most likely a typo that would drop all history, and is refused unless the tids are in the future too.
+func packTime(r Request, last raidstorage.TID, now time.Time) (raidstorage.TID, *Failure) {
+	if r.Through == 0 {
+		return raidstorage.TIDFromTime(now.Add(-time.Duration(r.Days) * 24 * time.Hour)), nil
+	}
+	if horizon := raidstorage.TIDFromTime(now.Add(clockSlack)); raidstorage.TID(r.Through) > horizon && last <= horizon {
+		return 0, &Failure{Kind: KindInvalid, Text: fmt.Sprintf("pack time %s is in the future", r.Through.Dated()),
+			Hint: "check the date and the time zone; the server's time is " + now.UTC().Format(time.DateTime) + " UTC"}
+	}
+	return raidstorage.TID(r.Through), nil
+}
+
+// futureHint explains why a pack keeps all recent history if the clock was once ahead. Otherwise it returns "".
+func futureHint(through, last raidstorage.TID, now time.Time) string {
+	if through >= last || last <= raidstorage.TIDFromTime(now.Add(clockSlack)) {
+		return ""
+	}
+	return fmt.Sprintf("the last transaction, %s, is dated in the future: a clock was once ahead, or the server's clock is behind now. "+
+		"Transaction ids never go back, so all commits since then count as newer than the pack time and are kept. "+
+		"If the clock is right, pack to a transaction id instead. This previews dropping all history: zeoraid pack -to %s -dry-run",
+		TID(last).Dated(), last)
+}
+
+// Estimate is the JSON form of [raidstorage.PackEstimate]. It describes what a pack would remove.
+type Estimate struct {
+	Through       TID             `json:"through"`
+	Objects       int64           `json:"objects"`
+	ObjectBytes   int64           `json:"object_bytes"`
+	Revisions     int64           `json:"revisions"`
+	RevisionBytes int64           `json:"revision_bytes"`
+	Bytes         int64           `json:"bytes"`   // how much each backend would shrink
+	Classes       []EstimateClass `json:"classes"` // sorted by bytes, largest first
+}
+
+// EstimateClass is the JSON form of [raidstorage.PackClass].
+type EstimateClass struct {
+	Class     string `json:"class"`
+	Objects   int64  `json:"objects"`
+	Revisions int64  `json:"revisions"`
+	Bytes     int64  `json:"bytes"`
+}
+
+// String returns the totals on one line.
+func (e *Estimate) String() string {
+	return fmt.Sprintf("a pack to %v would drop %d garbage objects and %d revisions; each backend would shrink by %d bytes; nothing was changed",
+		e.Through.Dated(), e.Objects, e.Revisions, e.Bytes)
+}
+
+func estimateOf(p raidstorage.PackEstimate) *Estimate {
+	e := &Estimate{
+		Through: TID(p.Through), Objects: p.Objects, ObjectBytes: p.ObjectBytes,
+		Revisions: p.Revisions, RevisionBytes: p.RevisionBytes, Bytes: p.Bytes, Classes: []EstimateClass{},
+	}
+	for _, c := range p.Classes {
+		e.Classes = append(e.Classes, EstimateClass{c.Class, c.Objects, c.Revisions, c.Bytes})
+	}
+	return e
+}
+
+// estimate answers a pack's dry run, which ends with its client.
+func (s *Server) estimate(q *request, opts raidstorage.PackOptions) {
+	j, ok := q.begin(q.ctx, func(ctx context.Context, j *job) {
+		p, err := q.mirror.EstimatePack(ctx, opts)
+		if err == nil {
+			j.estimate = estimateOf(p)
+		} else if errors.Is(err, errors.ErrUnsupported) {
+			err = fmt.Errorf("cannot estimate the pack: a dry run requires an in-sync file storage backend, because ZEO servers do not report what they would drop: %w", err)
+		}
+		j.err = err
+	})
+	if ok {
+		q.follow(j, nil, nil, "")
+	}
+}

@@ -1,0 +1,262 @@
+package admin
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"mime"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/nearest"
+)
+
+// Pauses of operations.
+const (
+	beat        = 5 * time.Second // the longest time without a line
+	settle      = time.Second     // how long a recovery that nobody waits for may take to be refused
+	disableTime = time.Minute     // the longest time for a commit under way
+)
+
+// request is a POST that is being answered. It belongs to its handler's goroutine.
+type request struct {
+	s       *Server
+	w       http.ResponseWriter
+	rc      *http.ResponseController
+	ctx     context.Context // of the client's request
+	op      Op
+	name    string              // of the mirror
+	mirror  *raidstorage.Mirror // nil for what is of the whole server
+	asked   Request
+	backend string
+	packed  *Pack  // the latest progress of a pack
+	hint    string // for the last message, if the operation succeeds
+}
+
+// control checks a POST and runs its operation.
+func (s *Server) control(w http.ResponseWriter, r *http.Request, op Op, run func(*request)) {
+	rc := http.NewResponseController(w)
+	if kind, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type")); kind != "application/json" {
+		refuse(w, http.StatusUnsupportedMediaType, Failure{Kind: KindInvalid, Text: "the body must be application/json"})
+		return
+	}
+	q := &request{s: s, w: w, rc: rc, ctx: r.Context(), op: op, name: r.PathValue("mirror")}
+	if q.mirror = s.cfg.Mirrors[q.name]; q.mirror == nil && op != OpReload && op != OpLead {
+		refuse(w, http.StatusNotFound, Failure{Kind: KindInvalid, Text: s.noMirror(q.name)})
+		return
+	}
+	if err := decode(r, &q.asked); err != nil {
+		refuse(w, http.StatusBadRequest, Failure{Kind: KindInvalid, Text: oneLine(err.Error())})
+		return
+	}
+	if wrong := q.asked.validate(op); wrong != "" {
+		refuse(w, http.StatusBadRequest, Failure{Kind: KindInvalid, Text: wrong})
+		return
+	}
+	if q.backend = q.asked.Backend; q.backend != "" {
+		if names := backendNames(q.mirror); !slices.Contains(names, q.backend) {
+			refuse(w, http.StatusNotFound, Failure{Kind: KindInvalid,
+				Text: fmt.Sprintf("mirror %s has no backend %q (available: %s)", q.name, q.backend, strings.Join(nearest.First(q.backend, names), ", "))})
+			return
+		}
+	}
+	// From here on the answer may take long: what limits reading a request would end it.
+	rc.SetReadDeadline(time.Time{})
+	s.cfg.Logger.Info("admin operation requested", "op", string(op), "mirror", q.name, "request", q.asked.String(), "from", r.RemoteAddr)
+	run(q)
+}
+
+// decode reads the one JSON object that is the body.
+func decode(r *http.Request, into *Request) error {
+	d := json.NewDecoder(r.Body)
+	d.DisallowUnknownFields()
+	err := d.Decode(into)
+	if err == nil {
+		if _, err = d.Token(); errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err == nil {
+			err = errors.New("more than one JSON object")
+		}
+	}
+	return fmt.Errorf("body: %w", err)
+}
+
+func backendNames(m *raidstorage.Mirror) []string {
+	var names []string
+	for _, b := range m.Status().Backends {
+		names = append(names, b.Name)
+	}
+	return names
+}
+
+// refuse answers a request of which nothing was begun.
+func refuse(w http.ResponseWriter, status int, f Failure) {
+	w.Header().Set("Content-Type", "application/json")
+	w.WriteHeader(status)
+	answer(w, Message{Type: TypeEnd, Text: f.Text, Failure: &f})
+}
+
+func (s *Server) soon() time.Time { return time.Now().Add(s.cfg.WriteTimeout) }
+
+// begin starts the operation, or joins the one that is under way if it is the same, and
+// writes the first line. If it returns false the request is answered.
+func (q *request) begin(ctx context.Context, run func(context.Context, *job)) (*job, bool) {
+	op := q.op
+	if op == OpPack && q.asked.DryRun {
+		op = "pack dry run" // is not in the way of a pack
+	}
+	j, joined, err := q.s.start(ctx, jobKey{op, q.name, q.backend}, q.asked, run)
+	if err != nil {
+		refuse(q.w, http.StatusServiceUnavailable, *failureOf(err))
+		return nil, false
+	}
+	same := j.asked
+	same.Wait = q.asked.Wait
+	// A verification or dry run ends with its client, and a reload has read the file already, which
+	// may have been edited since.
+	if joined && (same != q.asked || q.op == OpVerify || q.op == OpReload || q.asked.DryRun) {
+		refuse(q.w, http.StatusConflict, Failure{Kind: KindBusy, Text: fmt.Sprintf("another %s is in progress", op), Hint: "retry when it has finished"})
+		return nil, false
+	}
+	q.w.Header().Set("Content-Type", "application/x-ndjson")
+	text := fmt.Sprintf("%s of mirror %s", op, q.name)
+	if q.mirror == nil {
+		text = string(q.op)
+	}
+	if q.backend != "" {
+		text = fmt.Sprintf("%s backend %s of mirror %s", q.op, q.backend, q.name)
+	}
+	return j, q.send(Message{Type: TypeBegin, Text: text, Joined: joined}) == nil
+}
+
+// follow sends the progress of a job until it has ended, enough comes, or the client
+// does not read.
+func (q *request) follow(j *job, events <-chan raidstorage.Event, enough <-chan time.Time, done string) {
+	ticker := time.NewTicker(beat)
+	defer ticker.Stop()
+	latest := Message{Type: TypeProgress, Text: "waiting"}
+	var err error
+	for err == nil {
+		select {
+		case e, ok := <-events:
+			if !ok {
+				events = nil // the mirror closes, or the client has gone
+				continue
+			}
+			m, ours := q.message(e)
+			if !ours {
+				continue
+			}
+			latest = m
+			err = q.send(m)
+		case m := <-j.progress:
+			latest = m
+			err = q.send(m)
+		case <-ticker.C:
+			latest.Missed = 0
+			err = q.send(latest)
+		case <-j.done:
+			q.rest(events, j)
+			q.send(q.result(j, done))
+			return
+		case <-enough:
+			q.send(Message{Type: TypeEnd, Text: "continuing in the background", GoesOn: true})
+			return
+		case <-q.ctx.Done():
+			return
+		}
+	}
+	q.s.cfg.Logger.Info("admin client stopped reading progress", "op", string(q.op), "mirror", q.name, "err", err)
+}
+
+// result returns the last message for a finished job. done is its text if the job has succeeded.
+func (q *request) result(j *job, done string) Message {
+	end := Message{Type: TypeEnd, Text: done, Took: q.s.cfg.Clock().Sub(j.started), Pack: q.packed, Freed: j.freed, Failure: failureOf(j.err), Report: j.report, Difference: j.difference, Estimate: j.estimate}
+	if j.estimate != nil {
+		end.Text = j.estimate.String()
+	}
+	if q.op == OpReload && len(j.difference) == 0 {
+		end.Text = "no changes"
+	}
+	if end.Failure == nil && j.report != nil {
+		end.Failure = j.report.differences()
+		end.Text = j.report.verdict()
+	}
+	if f := end.Failure; f != nil && f.Kind == KindFailed && f.Hint == "" && (q.op == OpRecover || q.op == OpPromote) {
+		f.Hint = "check that the server or disk of " + q.backend + " is available, then retry"
+	}
+	if errors.Is(j.err, context.Canceled) && q.s.ctx.Err() == nil && q.backend != "" {
+		end.Failure.Hint = "the backend was disabled or the mirror was reconfigured during the operation; see zeoraid details"
+	}
+	if end.Failure != nil {
+		end.Text = end.Failure.Text
+	} else {
+		end.Hint = q.hint
+	}
+	return end
+}
+
+// rest sends the progress that was there before the end.
+func (q *request) rest(events <-chan raidstorage.Event, j *job) {
+	for {
+		select {
+		case e, ok := <-events:
+			if !ok {
+				return
+			}
+			if m, ours := q.message(e); ours && q.send(m) != nil {
+				return
+			}
+		case m := <-j.progress:
+			if q.send(m) != nil {
+				return
+			}
+		default:
+			return
+		}
+	}
+}
+
+// message returns what an event tells of the operation, if it does.
+func (q *request) message(e raidstorage.Event) (Message, bool) {
+	m := Message{Type: TypeProgress, Text: oneLine(e.String()), Missed: e.Missed, Time: e.Time}
+	switch {
+	case e.Kind == raidstorage.EventPack && q.op == OpPack && e.Pack != nil:
+		m.Pack = packOf(e.Pack)
+		q.packed = m.Pack
+	case e.Kind == raidstorage.EventRecovery && (q.op == OpRecover || q.op == OpPromote) && e.Backend == q.backend && e.Recovery != nil:
+		m.Recovery = recoveryOf(e.Recovery)
+	case e.Kind == raidstorage.EventState && q.backend != "" && e.Backend == q.backend:
+	case e.Kind == raidstorage.EventMembership && q.op != OpVerify:
+	default:
+		return Message{}, false
+	}
+	return m, true
+}
+
+// send writes a line. A client that does not read it in time gets no more.
+func (q *request) send(m Message) error {
+	m.Op, m.Mirror, m.Backend = q.op, q.name, q.backend
+	if m.Time.IsZero() {
+		m.Time = q.s.cfg.Clock().UTC()
+	}
+	b, err := encode(m)
+	if err != nil {
+		return err
+	}
+	q.rc.SetWriteDeadline(q.s.soon()) // recorders of tests have none
+	if _, err := q.w.Write(b); err != nil {
+		return err
+	}
+	return q.rc.Flush()
+}
+
+// mirrorNames returns the names in order.
+func (s *Server) mirrorNames() []string { return slices.Sorted(maps.Keys(s.cfg.Mirrors)) }

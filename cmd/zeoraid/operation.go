@@ -1,0 +1,276 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/zeoraid/raidstorage/admin"
+)
+
+// operate has the server do something and shows how far it is. It returns the exit
+// status.
+func (e env) operate(ctx context.Context, f *controlFlags, op admin.Op, q admin.Request) int {
+	client := f.client()
+	st, err := client.Status(ctx)
+	if err != nil {
+		return e.unknown(f, string(op), err)
+	}
+	m, err := f.choose(st)
+	if err != nil {
+		return e.unknown(f, string(op), err)
+	}
+	if loss := discards(op, q, m.Name); loss != "" && !e.confirm(ctx, f.yes, loss) {
+		return exitUnknown
+	}
+	p := e.progress(strings.TrimSpace(string(op)+" "+q.Backend), f.quiet || f.json)
+	end, err := client.Do(ctx, m.Name, op, q, func(msg admin.Message) {
+		if f.json {
+			e.line(msg)
+			return
+		}
+		p.message(msg)
+	})
+	p.end()
+	if err != nil {
+		if ctx.Err() != nil && op != admin.OpVerify {
+			err = fmt.Errorf("interrupted; an operation that has started continues on the server: %w", err)
+		}
+		return e.unknown(f, string(op), err)
+	}
+	if !f.json {
+		if op == admin.OpPack && !q.DryRun && end.Failure == nil {
+			end.Text += f.packed(ctx, q, end)
+		}
+		e.verdict(op, end)
+	}
+	switch {
+	case end.Failure == nil && end.Report != nil && end.Report.Alone():
+		return exitUnknown // whether it is whole cannot be told
+	case end.Failure == nil:
+		return exitClean
+	case end.Failure.Kind == admin.KindInvalid:
+		return exitUnknown // wrong usage, though only the server could tell
+	}
+	return exitFindings
+}
+
+// operateOnBackend parses args, which must name one backend and whose flags fill in f and q, and
+// then runs op on that backend.
+func (e env) operateOnBackend(ctx context.Context, f *controlFlags, args []string, op admin.Op, q *admin.Request) int {
+	names, status, ok := e.parseMixed(f.set, args, 1, 1)
+	if !ok {
+		return status
+	}
+	q.Backend = names[0]
+	return e.operate(ctx, f, op, *q)
+}
+
+// verdict writes what came of an operation.
+func (e env) verdict(op admin.Op, end *admin.Message) {
+	if r := end.Report; r != nil {
+		for _, finding := range r.Listed {
+			say(e.stdout, "%s", findingText(finding))
+		}
+		if more := r.Findings - int64(len(r.Listed)); more > 0 {
+			say(e.stdout, "and %s", counted(more, "more finding", "more findings"))
+		}
+		say(e.stdout, "%s and %s of %s compared", counted(r.Transactions, "transaction", "transactions"),
+			counted(r.Objects, "object", "objects"), counted(int64(len(r.Backends)), "backend", "backends"))
+	}
+	if end.Estimate != nil {
+		e.estimate(end.Estimate)
+	}
+	if end.Failure == nil {
+		say(e.stdout, "%s: %s", op, end.Text)
+		e.hint(end.Hint)
+		return
+	}
+	say(e.stderr, "zeoraid %s: %s", op, end.Failure.Text)
+	e.hint(end.Failure.Hint)
+}
+
+func (e env) recover(ctx context.Context, args []string) int {
+	var f controlFlags
+	set := e.flags("zeoraid recover", "NAME", "Resyncs backend NAME and returns it to service. Without -wait, the command returns once\n"+
+		"the resync is running. The resync continues on the server if this command is\n"+
+		"interrupted.\n"+
+		"Exit status: 0 resync started (with -wait: backend in sync), 2 refused or failed, 3\n"+
+		"server unreachable or usage error.")
+	f.register(set)
+	var q admin.Request
+	set.BoolVar(&q.Wait, "wait", false, "wait until the backend is in sync or has failed")
+	set.BoolVar(&q.Rollback, "rollback", false, "roll back transactions that only this backend has; if necessary, resync it in full;\nwhat is removed is saved next to its data file")
+	set.BoolVar(&q.Full, "full", false, "compare the entire history, not only the latest transactions")
+	set.BoolVar(&f.quiet, "quiet", false, "show no progress")
+	registerYes(set, &f.yes)
+	return e.operateOnBackend(ctx, &f, args, admin.OpRecover, &q)
+}
+
+func (e env) disable(ctx context.Context, args []string) int {
+	var f controlFlags
+	set := e.flags("zeoraid disable", "NAME", "Takes backend NAME out of service and closes its storage. The backend stays disabled,\n"+
+		"also across restarts, until \"zeoraid recover\" brings it back.\n"+
+		"Exit status: 0 disabled, 2 refused, 3 server unreachable or usage error.")
+	f.register(set)
+	var q admin.Request
+	set.StringVar(&q.Reason, "reason", "", "`TEXT` to store in the membership record and the log")
+	return e.operateOnBackend(ctx, &f, args, admin.OpDisable, &q)
+}
+
+func (e env) promote(ctx context.Context, args []string) int {
+	var f controlFlags
+	set := e.flags("zeoraid promote", "NAME", "Makes the asynchronous or spare backend NAME synchronous (role full). It is resynced\n"+
+		"first; after that, commits wait for it and it counts toward the quorum. The role persists\n"+
+		"across restarts. Without -wait, the command returns once the resync is running.\n"+
+		"Exit status: 0 resync started (with -wait: backend promoted), 2 refused or failed, 3\n"+
+		"server unreachable or usage error.")
+	f.register(set)
+	var q admin.Request
+	set.BoolVar(&q.Wait, "wait", false, "wait until the promotion has completed or failed")
+	set.BoolVar(&f.quiet, "quiet", false, "show no progress")
+	return e.operateOnBackend(ctx, &f, args, admin.OpPromote, &q)
+}
+
+func (e env) demote(ctx context.Context, args []string) int {
+	var f controlFlags
+	set := e.flags("zeoraid demote", "NAME", "Makes the synchronous backend NAME asynchronous, or a spare if it is configured as one.\n"+
+		"Commits no longer wait for it, and it does not count toward the quorum. The role persists\n"+
+		"across restarts.\n"+
+		"Exit status: 0 demoted, 2 refused, 3 server unreachable or usage error.")
+	f.register(set)
+	return e.operateOnBackend(ctx, &f, args, admin.OpDemote, new(admin.Request))
+}
+
+// findingText is a finding's text with the time of its transaction.
+func findingText(f admin.Finding) string {
+	if f.TID == 0 {
+		return f.Text
+	}
+	return strings.Replace(f.Text, "transaction "+f.TID.String(), "transaction "+f.TID.Dated(), 1)
+}
+
+func (e env) verify(ctx context.Context, args []string) int {
+	var f controlFlags
+	set := e.flags("zeoraid verify", "", "Compares the contents of the in-sync backends and waits for the result. A backend that\n"+
+		"the comparison shows to be wrong is removed from the in-sync set.\n"+
+		"Exit status: 0 the backends match (after any repairs), 2 they differ or the verification\n"+
+		"failed, 3 only one backend to compare, server unreachable or usage error.")
+	f.register(set)
+	var q admin.Request
+	set.BoolVar(&q.Blobs, "blobs", false, "also compare the contents of blobs")
+	set.BoolVar(&q.Repair, "repair", false, "repair corrupt data in place (file backends only)")
+	set.BoolVar(&q.KeepAll, "keep-all", false, "report differences only; do not degrade or repair any backend")
+	set.Func("rate", "limit the comparison to `MIB` per second, or give a unit, as in 500KB; 0: no limit", rateFlag(&q.BytesPerSecond, 1<<20))
+	set.BoolVar(&f.quiet, "quiet", false, "show no progress")
+	if _, status, ok := e.parseMixed(set, args, 0, 0); !ok {
+		return status
+	}
+	return e.operate(ctx, &f, admin.OpVerify, q)
+}
+
+func (e env) reload(ctx context.Context, args []string) int {
+	var f controlFlags
+	var dryRun bool
+	set := e.flags("zeoraid reload", "", "Makes the server reread its configuration file, prints the changes and applies them. A\n"+
+		"reload can change the backends, quorums, read policy and timeouts of a mirror. A new or\n"+
+		"replaced backend counts toward the quorum once it is resynced. The entire reload is\n"+
+		"refused if it would leave too few backends in sync, or if a change requires a restart.\n"+
+		"Exit status: 0 applied (with -dry-run: acceptable), 2 refused, 3 server unreachable or\n"+
+		"usage error.")
+	f.registerServer(set)
+	set.BoolVar(&dryRun, "dry-run", false, "print the changes without applying them")
+	if _, status, ok := e.parseMixed(set, args, 0, 0); !ok {
+		return status
+	}
+	steps := []bool{true, false}
+	if dryRun {
+		steps = steps[:1]
+	}
+	var shown []string
+	for i, dry := range steps {
+		last := i == len(steps)-1
+		end, err := f.client().Reload(ctx, dry, func(m admin.Message) {
+			if f.json && (last || m.Type == admin.TypeEnd) {
+				e.line(m)
+			}
+		})
+		if err != nil {
+			return e.unknown(&f, "reload", err)
+		}
+		if !f.json && !slices.Equal(end.Difference, shown) { // not what was shown, if the file was edited meanwhile
+			for _, line := range end.Difference {
+				say(e.stdout, "%s", line)
+			}
+		}
+		shown = end.Difference
+		if end.Failure == nil && !last && len(end.Difference) > 0 {
+			continue
+		}
+		if !f.json {
+			e.verdict(admin.OpReload, end)
+		}
+		if end.Failure != nil {
+			return exitFindings
+		}
+		break
+	}
+	return exitClean
+}
+
+func (e env) switchover(ctx context.Context, args []string) int {
+	return e.transferLeadership(ctx, "switchover", args)
+}
+
+func (e env) lead(ctx context.Context, args []string) int {
+	return e.transferLeadership(ctx, "lead", args)
+}
+
+// transferLeadership prefixes its result with command, so that the output of the alias stays as released.
+func (e env) transferLeadership(ctx context.Context, command string, args []string) int {
+	var f controlFlags
+	var force bool
+	set := e.flags("zeoraid switchover", "[HOST]", "Transfers the leadership of a cluster to HOST, or to the host with the best rank.\n"+
+		"Commits in progress finish first, and clients reconnect automatically.\n"+
+		"With -force, the host at -admin becomes the leader, and commits stored only on\n"+
+		"unreachable hosts are lost. The command waits for the lease of a dead leader to expire,\n"+
+		"and is refused if the leader is alive.\n"+
+		"\"zeoraid lead\" is an alias of this command.\n"+
+		"Exit status: 0 the new leader is serving, 2 refused or failed, 3 server unreachable or\n"+
+		"usage error.")
+	f.registerServer(set)
+	set.BoolVar(&force, "force", false, "make the host at -admin the leader; commits stored only on unreachable hosts are lost")
+	registerYes(set, &f.yes)
+	rest, status, ok := e.parseMixed(set, args, 0, 1)
+	if !ok {
+		return status
+	}
+	name := ""
+	if len(rest) > 0 {
+		name = rest[0]
+	}
+	show := func(m admin.Message) {
+		if f.json {
+			e.line(m)
+		}
+	}
+	ask := f.client().Lead
+	if force {
+		if !e.confirm(ctx, f.yes, "This makes the host at "+f.client().URL+" the leader. Commits that are stored only on unreachable hosts are lost.") {
+			return exitUnknown
+		}
+		ask = f.client().ForceLead
+	}
+	end, err := ask(ctx, name, show)
+	if err != nil {
+		return e.unknown(&f, command, err)
+	}
+	if !f.json {
+		e.verdict(admin.Op(command), end)
+	}
+	if end.Failure != nil {
+		return exitFindings
+	}
+	return exitClean
+}

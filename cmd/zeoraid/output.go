@@ -1,0 +1,83 @@
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/plaintext"
+)
+
+// say writes a line for people. Whatever came from elsewhere is only text in it: it makes
+// no further lines, and a terminal obeys nothing of it.
+func say(w io.Writer, format string, args ...any) {
+	fmt.Fprintln(w, plaintext.Line(fmt.Sprintf(format, args...))) // an output that cannot be written is nobody's to tell
+}
+
+// sayJSON writes v as a line for programs, with the exact text.
+func sayJSON(w io.Writer, v any) {
+	b, err := json.Marshal(v)
+	if err != nil { // strings and numbers: it cannot be
+		b = fmt.Appendf(nil, "%q", err.Error())
+	}
+	w.Write(append(plaintext.JSON(b), '\n')) // the same
+}
+
+// hint prints advice for the operator, unless text is empty.
+func (e env) hint(text string) {
+	if text != "" {
+		say(e.stderr, "hint: %s", text)
+	}
+}
+
+// line is sayJSON to the standard output.
+func (e env) line(v any) { sayJSON(e.stdout, v) }
+
+// counted returns n with its noun.
+func counted(n int64, one, more string) string {
+	if n == 1 {
+		return "1 " + one
+	}
+	return fmt.Sprintf("%d %s", n, more)
+}
+
+func moment(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 MST") }
+
+func mib(n int64) float64 { return float64(n) / (1 << 20) }
+
+// isTerminal tells whether people look at w.
+func isTerminal(w io.Writer) bool {
+	f, ok := w.(*os.File)
+	if !ok {
+		return false
+	}
+	info, err := f.Stat()
+	return err == nil && info.Mode()&os.ModeCharDevice != 0
+}
+
+// amount is a number of bytes for people, where small ones count too.
+func amount(n int64) string {
+	switch {
+	case n < 1<<10:
+		return counted(n, "byte", "bytes")
+	case n < 1<<20:
+		return fmt.Sprintf("%.1f KiB", float64(n)/(1<<10))
+	}
+	return fmt.Sprintf("%.1f MiB", mib(n))
+}
+
+// lasting is a time for people: in the one unit that matters.
+func lasting(d time.Duration) string {
+	const day = 24 * time.Hour
+	switch {
+	case d < 2*time.Minute:
+		return fmt.Sprintf("%d s", max(0, d)/time.Second)
+	case d < 2*time.Hour:
+		return fmt.Sprintf("%d min", d/time.Minute)
+	case d < 2*day:
+		return fmt.Sprintf("%d h", d/time.Hour)
+	}
+	return fmt.Sprintf("%d days", d/day)
+}

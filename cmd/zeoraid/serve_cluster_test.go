@@ -1,0 +1,490 @@
+package main
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/cluster/clustertest"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
+	"github.com/zeoraid/raidstorage/config"
+)
+
+// site is a cluster of the hosts one and two, each with a file, on this machine.
+type site struct {
+	t     *testing.T
+	dir   string
+	conf  string
+	seat  *clustertest.Seat
+	ports map[string]string // by what listens there
+}
+
+// newSite makes one whose hosts have the address 127.44.0.n, where the system has such: the ports stay free
+// while a host is away, as nobody else gets one there by chance.
+func newSite(t *testing.T, n int, moreHosts ...string) *site {
+	t.Helper()
+	names := append([]string{"one", "two"}, moreHosts...)
+	s := &site{t: t, dir: t.TempDir(), seat: clustertest.New(2 * time.Second), ports: make(map[string]string)}
+	for _, name := range names {
+		for _, what := range []string{"zeo", "admin", "members"} {
+			l, err := net.Listen("tcp", fmt.Sprintf("127.44.0.%d:0", n))
+			if err != nil {
+				l, err = net.Listen("tcp", "127.0.0.1:0")
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer l.Close() // when all are known
+			s.ports[name+" "+what] = l.Addr().String()
+		}
+		if err := os.MkdirAll(filepath.Join(s.dir, name), 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+	text := "<cluster>\n  etcd http://127.0.0.1:1\n"
+	for _, name := range names {
+		text += fmt.Sprintf("  <host %s>\n    address %s\n  </host>\n", name, s.ports[name+" members"])
+	}
+	text += "</cluster>\n<zeo>\n  address $(ZEO)\n</zeo>\n<admin>\n  address $(ADMIN)\n</admin>\n<raidstorage 1>\n  state-dir $(STATE)\n"
+	for _, name := range names {
+		text += fmt.Sprintf("  <filestorage of-%s>\n    host %[1]s\n    path %s/Data.fs\n    blob-dir %[2]s/blobs\n  </filestorage>\n", name, filepath.Join(s.dir, name))
+	}
+	s.conf = filepath.Join(s.dir, "zeo.conf")
+	if err := os.WriteFile(s.conf, []byte(text+"</raidstorage>\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return s
+}
+
+func (s *site) stateDir(name string) string { return filepath.Join(s.dir, name, "state") }
+
+func (s *site) load(name string) (*config.Config, error) {
+	vars := map[string]string{"ZEO": s.ports[name+" zeo"], "ADMIN": s.ports[name+" admin"], "STATE": s.stateDir(name)}
+	return config.Load(s.conf, config.Options{Host: name, Getenv: func(key string) (string, bool) { v, ok := vars[key]; return v, ok }})
+}
+
+// running is a host that runs in this process.
+type running struct {
+	t     *testing.T
+	name  string
+	lines chan string // what it says
+	log   *hostLog
+	end   context.CancelFunc
+	ended chan error
+}
+
+// hostLog is what a host logs. Its keeper writes there, too.
+type hostLog struct {
+	mu   sync.Mutex // guards text
+	text bytes.Buffer
+}
+
+func (l *hostLog) Write(b []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text.Write(b)
+}
+
+func (l *hostLog) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text.String()
+}
+
+func (s *site) start(name string, edit func(*daemon.Options)) *running {
+	s.t.Helper()
+	cfg, err := s.load(name)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(s.t.Context())
+	r, w := io.Pipe()
+	h := &running{t: s.t, name: name, lines: make(chan string, 100), log: new(hostLog), end: cancel, ended: make(chan error, 1)}
+	opts := daemon.Options{
+		Config: cfg, Grace: time.Second, Stdout: w, Stderr: h.log,
+		Load:     func() (*config.Config, error) { return s.load(name) },
+		Election: func(*config.Cluster) (cluster.Seat, error) { return s.seat.Another(), nil },
+	}
+	if edit != nil {
+		edit(&opts)
+	}
+	over := make(chan struct{})
+	go func() {
+		defer close(over)
+		h.ended <- daemon.Run(ctx, opts)
+		w.Close()
+	}()
+	go func() {
+		for lines := bufio.NewScanner(r); lines.Scan(); {
+			h.lines <- lines.Text()
+		}
+		close(h.lines)
+	}()
+	s.t.Cleanup(func() {
+		cancel()
+		<-over
+		if s.t.Failed() {
+			s.t.Logf("host %s:\n%s", name, h.log)
+		}
+	})
+	return h
+}
+
+// forceOne has the effect of the flag -force of-one.
+func forceOne(o *daemon.Options) {
+	o.Config = o.Config.Trusting(func(*config.Mirror) []string { return []string{"of-one"} })
+}
+
+// says waits until the host says something that begins so.
+func (h *running) says(prefix string) string {
+	h.t.Helper()
+	timeout := time.After(time.Minute)
+	for {
+		select {
+		case line, ok := <-h.lines:
+			if !ok {
+				h.t.Fatalf("host %s has ended, and did not say %q", h.name, prefix)
+			}
+			if strings.HasPrefix(line, prefix) {
+				return line
+			}
+		case <-timeout:
+			h.t.Fatalf("host %s does not say %q", h.name, prefix)
+		}
+	}
+}
+
+func (h *running) stop() {
+	h.t.Helper()
+	h.end()
+	if err := <-h.ended; err != nil {
+		h.t.Errorf("host %s: %v", h.name, err)
+	}
+}
+
+// tells waits until the status that the control of a host gives has text in it, and returns the exit status.
+func (s *site) tells(name, text string) int {
+	s.t.Helper()
+	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
+	defer cancel()
+	again := time.NewTicker(50 * time.Millisecond)
+	defer again.Stop()
+	for {
+		status, out, errors := controlVerbs(ctx, "status", "-admin", s.ports[name+" admin"])
+		if strings.Contains(out, text) {
+			return status
+		}
+		select {
+		case <-again.C:
+		case <-ctx.Done():
+			s.t.Fatalf("host %s does not tell %q, but %s%s", name, text, out, errors)
+		}
+	}
+}
+
+// A host that is told to end hands over, and what was committed there is served by the other one.
+func TestHostsServeByTurns(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 1)
+	hosts := map[string]*running{}
+	for _, name := range []string{"one", "two"} {
+		hosts[name] = s.start(name, nil)
+		hosts[name].says("zeoraid: host " + name + ": members " + s.ports[name+" members"])
+	}
+	leader := ""
+	select {
+	case <-hosts["one"].lines:
+		leader = "one"
+	case <-hosts["two"].lines:
+		leader = "two"
+	}
+	other := map[string]string{"one": "two", "two": "one"}
+	tids := map[raidstorage.OID]raidstorage.TID{}
+	for oid := range raidstorage.OID(3) {
+		tids[oid] = commitOne(t, s.ports[leader+" zeo"], oid)
+		next := other[leader]
+		if c, err := net.Dial("tcp", s.ports[next+" zeo"]); err == nil {
+			c.Close()
+			t.Fatalf("host %s listens to clients, and stands by", next)
+		}
+		s.tells(next, ", standing by: "+next+" | ")
+		status, out, _ := controlVerbs(t.Context(), "lead", next, "-admin", s.ports[next+" admin"])
+		if status != exitClean || out != "lead: host "+next+" is now the leader\n" {
+			t.Fatalf("lead: %d, %s", status, out)
+		}
+		hosts[next].says("zeoraid: ready: zeo " + s.ports[next+" zeo"])
+		leader = next
+		for oid, tid := range tids {
+			wantOne(t, s.ports[leader+" zeo"], oid, tid)
+		}
+	}
+	for _, name := range []string{"one", "two"} {
+		if status := s.tells(name, "; led by "+leader+" for "); status != exitClean {
+			t.Errorf("the exit status is %d", status)
+		}
+	}
+	hosts[leader].stop()
+	hosts[other[leader]].says("zeoraid: ready: zeo")
+}
+
+// A server that was alone becomes the first host of a cluster, with all that it knows of its copies.
+func TestAServerThatWasAloneIsAdopted(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 2)
+	alone := filepath.Join(s.dir, "alone.conf")
+	text := fmt.Sprintf("<zeo>\n  address 127.0.0.1:0\n</zeo>\n<admin>\n  address 127.0.0.1:0\n</admin>\n<raidstorage 1>\n  state-dir %s\n"+
+		"  <filestorage of-one>\n    path %s/Data.fs\n    blob-dir %[2]s/blobs\n  </filestorage>\n</raidstorage>\n", s.stateDir("one"), filepath.Join(s.dir, "one"))
+	if err := os.WriteFile(alone, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	before, end := serveHere(t, "serve", "-config", alone)
+	tid := commitOne(t, before.zeo, 1)
+	end()
+	if status := before.ended(t); status != exitClean {
+		t.Fatalf("exit status %d:\n%s", status, before.log)
+	}
+
+	refused := s.start("one", nil)
+	var here *config.RecordHereError
+	if err := <-refused.ended; !errors.As(err, &here) || !strings.Contains(err.Error(), "run once: zeoraid serve -adopt") {
+		t.Fatalf("without -adopt: %v", err)
+	}
+	adopt := func(o *daemon.Options) { o.Adopt = true }
+	one := s.start("one", adopt)
+	one.says("zeoraid: host one")
+	s.start("two", nil)
+	if status := s.tells("one", "2 of 2 backends in sync; led by "); status != exitClean {
+		t.Errorf("the exit status is %d", status)
+	}
+	one.stop()
+	s.tells("two", "led by two")
+	wantOne(t, s.ports["two zeo"], 1, tid)
+	s.start("one", adopt) // as it stays in a unit file: there is nothing left to adopt
+	s.tells("one", "2 of 2 backends in sync; led by two")
+}
+
+// Where the only whole copy is lost with its host nobody leads, until an operator accepts the loss.
+func TestALossIsAcceptedByAnOperator(t *testing.T) {
+	t.Parallel()
+	for n, how := range []string{"zeoraid lead -force", "zeoraid serve -force of-one"} {
+		t.Run(how, func(t *testing.T) {
+			t.Parallel()
+			testALoss(t, newSite(t, 3+n), n > 0)
+		})
+	}
+}
+
+// testALoss has an operator accept it when the host is started, or else by its control.
+func testALoss(t *testing.T, s *site, atStart bool) {
+	one, two := s.start("one", nil), s.start("two", nil)
+	s.tells("one", "2 of 2 backends in sync")
+	s.tells("two", "standing by") // each knows of the other one
+	if status, out, errors := controlVerbs(t.Context(), "lead", "two", "-admin", s.ports["two admin"]); status != exitClean && !strings.Contains(errors, "leader") {
+		t.Fatalf("lead: %d, %s%s", status, out, errors)
+	}
+	s.tells("two", "led by two")
+	kept := commitOne(t, s.ports["two zeo"], 1)
+	one.stop()
+	commitOne(t, s.ports["two zeo"], 2) // host one has not got it
+	s.tells("two", "1 of 2 backends in sync")
+	two.stop()
+
+	if atStart {
+		one = s.start("one", forceOne)
+	} else {
+		one = s.start("one", nil)
+		if status := s.tells("one", "no leader: this host could not lead: "); status != exitFindings {
+			t.Errorf("the exit status is %d", status)
+		}
+		status, _, said := controlVerbs(t.Context(), "recover", "of-two", "-admin", s.ports["one admin"])
+		if status != exitUnknown || !strings.HasPrefix(said, "zeoraid recover: no leader: ") && !strings.HasPrefix(said, "zeoraid recover: taking over: ") {
+			t.Errorf("recover: %d, %s", status, said)
+		}
+		if status, out, errors := controlVerbs(t.Context(), "lead", "-force", "-admin", s.ports["one admin"]); status != exitClean || out != "lead: this host is now the leader\n" {
+			t.Fatalf("lead -force: %d, %s%s", status, out, errors)
+		}
+	}
+	one.says("zeoraid: ready: zeo")
+	wantOne(t, s.ports["one zeo"], 1, kept)
+}
+
+// addKey adds a line to the section that begins with header in a configuration file.
+func addKey(t *testing.T, path, header, line string) {
+	t.Helper()
+	text, err := os.ReadFile(path)
+	if err == nil {
+		err = os.WriteFile(path, []byte(strings.Replace(string(text), header, header+"\n"+line, 1)), 0o600)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestFailoverWithOneCurrentAndOneStaleHost(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 40, "three")
+	addKey(t, s.conf, "<host two>", "never-lead true")
+	addKey(t, s.conf, "<host three>", "never-lead true")
+	one, two, three := s.start("one", nil), s.start("two", nil), s.start("three", nil)
+	s.tells("one", "3 of 3 backends in sync; led by one")
+	s.tells("one", ", never leads: three two, nobody could take over")
+	three.stop()
+	s.tells("one", "2 of 3 backends in sync")
+	acknowledged := commitOne(t, s.ports["one zeo"], 1)
+	one.stop()
+	s.tells("two", "no leader: this host is configured never to lead")
+	two.stop()
+
+	one = s.start("one", nil)
+	s.tells("one", "taking over: host one opens the mirrors; before that, host one could not lead: ")
+	s.start("three", nil)
+	one.says("zeoraid: ready: zeo")
+	s.tells("one", "2 of 3 backends in sync")
+	wantOne(t, s.ports["one zeo"], 1, acknowledged)
+	commitOne(t, s.ports["one zeo"], 2)
+}
+
+func TestLeadershipFollowsRolesAndDisks(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 41)
+	addKey(t, s.conf, "<filestorage of-two>", "role async")
+	s.start("two", nil).says("zeoraid: host two")
+	s.start("one", nil)
+	s.tells("one", "led by one")
+	tid := commitOne(t, s.ports["one zeo"], 1)
+
+	// A file in the place of the directory makes writes fail, also for root.
+	tmp := filepath.Join(s.stateDir("one"), "tmp")
+	for tries := 0; os.RemoveAll(tmp) != nil || os.WriteFile(tmp, nil, 0o600) != nil; tries++ {
+		if tries == 10 { // a probe may recreate the directory in between
+			t.Fatalf("cannot replace %s", tmp)
+		}
+	}
+	s.tells("two", "led by two")
+	if status := s.tells("two", "host one cannot serve clients: write in "+tmp); status != exitRecovering {
+		t.Errorf("the exit status is %d", status)
+	}
+	wantOne(t, s.ports["two zeo"], 1, tid)
+}
+
+// A host was once started with -force, and the flag stayed. Others lead, and commit, while it is away: that
+// is not given up when it comes back first. Only an operator who starts it once without can ask for that again.
+func TestForceLeftInAUnitFile(t *testing.T) {
+	t.Parallel()
+	for n, what := range []string{"it is left", "it is left, and the state directory is lost", "it is asked for again"} {
+		t.Run(what, func(t *testing.T) {
+			t.Parallel()
+			testForceLeft(t, newSite(t, 5+n), n == 1, n == 2)
+		})
+	}
+}
+
+func testForceLeft(t *testing.T, s *site, lost, again bool) {
+	one := s.start("one", forceOne)
+	s.tells("one", "led by one")
+	two := s.start("two", nil)
+	s.tells("one", "2 of 2 backends in sync")
+	s.tells("two", "standing by")
+	if status, out, errors := controlVerbs(t.Context(), "switchover", "two", "-admin", s.ports["two admin"]); status != exitClean {
+		t.Fatalf("lead: %d, %s%s", status, out, errors)
+	}
+	s.tells("two", "led by two")
+	kept := commitOne(t, s.ports["two zeo"], 1)
+	one.stop()
+	acknowledged := commitOne(t, s.ports["two zeo"], 2)
+	s.tells("two", "1 of 2 backends in sync")
+	two.stop()
+	if lost {
+		if err := os.RemoveAll(s.stateDir("one")); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	if again {
+		one = s.start("one", nil)
+		s.tells("one", "no leader: this host could not lead: ")
+		one.stop()
+		one = s.start("one", forceOne)
+		one.says("zeoraid: ready: zeo")
+		wantOne(t, s.ports["one zeo"], 1, kept)
+		return
+	}
+	one = s.start("one", forceOne)
+	s.tells("one", "no leader: this host could not lead: ")
+	s.start("two", nil)
+	s.tells("one", "2 of 2 backends in sync")
+	s.tells("two", "2 of 2 backends in sync")
+	one.stop()
+	s.tells("two", "led by two")
+	wantOne(t, s.ports["two zeo"], 2, acknowledged)
+}
+
+func TestStandbyWithAUnixAdminSocketReportsTheLeadersStatus(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 87)
+	dir, err := os.MkdirTemp("", "admin") // t.TempDir is too long for a socket
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	names := []string{"one", "two"}
+	for _, name := range names {
+		s.ports[name+" admin"] = filepath.Join(dir, name)
+	}
+	for _, name := range names {
+		s.start(name, nil)
+	}
+	for _, name := range names {
+		if status := s.tells(name, "optimal: mirror 1: 2 of 2 backends in sync; led by "); status != exitClean {
+			t.Errorf("host %s: exit status %d", name, status)
+		}
+	}
+}
+
+// troubledSeat is an election service with a warning.
+type troubledSeat struct{ cluster.Seat }
+
+func (troubledSeat) Warning(context.Context) (string, error) { return "an etcd member is down", nil }
+
+func TestEveryHostReportsAnEtcdWarning(t *testing.T) {
+	s := newSite(t, 61)
+	calls := filepath.Join(s.dir, "calls")
+	script := "#!/bin/sh\necho \"$* $ZEORAID_WARNING $ZEORAID_REASON\" >>'" + calls + "'\n"
+	conf, err := os.ReadFile(s.conf)
+	if err == nil {
+		err = os.WriteFile(calls+".sh", []byte(script), 0o700)
+	}
+	if err == nil {
+		err = os.WriteFile(s.conf, []byte(strings.Replace(string(conf), "  state-dir", "  on-event "+calls+".sh\n  state-dir", 1)), 0o600)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{"one", "two"} {
+		s.start(name, func(o *daemon.Options) {
+			o.Election = func(*config.Cluster) (cluster.Seat, error) { return troubledSeat{s.seat.Another()}, nil }
+		}).says("zeoraid: host " + name + ": members ")
+	}
+	t.Parallel() // only now, so that the 15 s until the alert overlap with the sequential tests
+	for start := time.Now(); ; <-time.After(100 * time.Millisecond) {
+		text, _ := os.ReadFile(calls)
+		if strings.Count(string(text), "warning 1 etcd an etcd member is down\n") == 2 {
+			break
+		}
+		if time.Since(start) > 2*time.Minute {
+			t.Fatalf("on-event was called with\n%s", text)
+		}
+	}
+}

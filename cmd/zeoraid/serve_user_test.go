@@ -1,0 +1,302 @@
+package main
+
+import (
+	"bufio"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io/fs"
+	"math/big"
+	"os"
+	"os/exec"
+	"os/user"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+)
+
+// runnerFile writes a configuration of a mirror in dir with the keys of a <runner>.
+func runnerFile(t *testing.T, dir, keys string) string {
+	t.Helper()
+	text := "<zeo>\naddress 127.0.0.1:0\n</zeo>\n<raidstorage 1>\nstate-dir " + dir + "/state\n"
+	for _, m := range []string{"1", "2"} {
+		if err := os.MkdirAll(filepath.Join(dir, m), 0o755); err != nil {
+			t.Fatal(err)
+		}
+		text += fmt.Sprintf("<filestorage %s>\npath %s/%[1]s/Data.fs\nblob-dir %[2]s/%[1]s/blobs\n</filestorage>\n", m, dir)
+	}
+	text += "</raidstorage>\n<eventlog>\n<logfile>\npath " + dir + "/log\n</logfile>\n</eventlog>\n<runner>\nprogram runzeo\n" + keys + "\n</runner>\n"
+	path := filepath.Join(dir, "zeo.conf")
+	if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+// What root starts is the user's of the <runner>, so that runzeo can serve the same files
+// as that user. Others than root cannot obey, and say so.
+func TestServeObeysTheUserOfTheRunner(t *testing.T) {
+	nobody, err := user.Lookup("nobody")
+	if err != nil {
+		t.Fatal(err)
+	}
+	uid, _ := strconv.Atoi(nobody.Uid)
+	dir := t.TempDir()
+	path := runnerFile(t, dir, "user nobody\numask 027")
+	if os.Geteuid() != 0 {
+		status, _, errs := controlVerbs(t.Context(), "serve", "-config", path, "-admin", "none")
+		if status != exitUnknown || !strings.Contains(errs, "only root can change to nobody") {
+			t.Errorf("exit status %d: %s", status, errs)
+		}
+		return
+	}
+	if err := os.Chmod(filepath.Dir(dir), 0o755); err != nil { // of all temporary directories of this test
+		t.Fatal(err)
+	}
+	program := executable(t)
+	serve := func(oid raidstorage.OID) string {
+		t.Helper()
+		cmd, out, log := start(t, program, "serve", "-config", path, "-admin", "127.0.0.1:0")
+		s := &server{log: log, exit: make(chan int, 1)}
+		s.await(t, out)
+		commitOne(t, s.zeo, oid)
+		if status, _, errs := controlVerbs(t.Context(), "pack", "-admin", s.control); status != exitClean {
+			t.Errorf("pack: exit status %d: %s", status, errs)
+		}
+		if state := signaled(t, cmd, syscall.SIGTERM); state.ExitCode() != exitClean {
+			t.Errorf("%v\n%s", state, log)
+		}
+		text, err := os.ReadFile(filepath.Join(dir, "log"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return string(text)
+	}
+	runnerFile(t, dir, "") // as the versions that knew no user
+	serve(0)
+	secret := filepath.Join(t.TempDir(), "secret")
+	if err := errors.Join(os.WriteFile(secret, nil, 0o600), os.Symlink(secret, filepath.Join(dir, "1", "Data.fs.x"))); err != nil {
+		t.Fatal(err)
+	}
+	runnerFile(t, dir, "user nobody\numask 027")
+	if log := serve(1); !strings.Contains(log, "changed the owner of files") {
+		t.Errorf("the log does not tell that files were handed over:\n%s", log)
+	}
+	files := 0
+	err = filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
+		if err != nil || path == dir || d.Name() == "zeo.conf" || d.Type() == fs.ModeSymlink {
+			return err
+		}
+		info, err := d.Info()
+		if files++; err == nil && owner(info) != uid {
+			t.Errorf("%s is not the user's", path)
+		}
+		return err
+	})
+	if err != nil || files < 10 {
+		t.Errorf("%d files, %v", files, err)
+	}
+	if info, err := os.Stat(secret); err != nil || owner(info) != 0 {
+		t.Errorf("a file behind a link was given away: %v", err)
+	}
+	if info, err := os.Stat(filepath.Join(dir, "1", "Data.fs.index")); err != nil || info.Mode().Perm()&0o007 != 0 {
+		t.Errorf("the umask was not obeyed: %v, %v", info.Mode(), err)
+	}
+
+	refused := func(says string) {
+		t.Helper()
+		cmd, _, log := start(t, program, "serve", "-config", path, "-admin", "none")
+		cmd.Wait()
+		if cmd.ProcessState.ExitCode() != exitUnknown || !strings.Contains(log.String(), says) {
+			t.Errorf("%v, want exit status %d and %q:\n%s", cmd.ProcessState, exitUnknown, says, log)
+		}
+	}
+	data := filepath.Join(dir, "1", "Data.fs")
+	if err := errors.Join(os.Link(data, filepath.Join(dir, "another name")), os.Lchown(data, 0, 0)); err != nil {
+		t.Fatal(err)
+	}
+	refused(fmt.Sprintf("chown -R nobody: %s/1/Data.fs* %[1]s/1/blobs", dir))
+	runnerFile(t, dir, "user no-such-user")
+	refused("unknown user no-such-user")
+}
+
+func owner(info fs.FileInfo) int { return int(info.Sys().(*syscall.Stat_t).Uid) }
+
+func rootOwns(path string) bool {
+	info, err := os.Lstat(path)
+	return err == nil && owner(info) == 0
+}
+
+// After a reboot a disk is not mounted yet. Its mount point is root's, so that no copy of the database begins beneath it,
+// and stays so when root starts the server for another user.
+func TestServeGivesNoMountPointAway(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("only root can start a server as another user")
+	}
+	program, dir := executable(t), t.TempDir()
+	if err := os.Chmod(filepath.Dir(dir), 0o755); err != nil { // of all temporary directories of this test
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(filepath.Join(dir, "log"), nil, 0o600); err != nil { // which the user could not make
+		t.Fatal(err)
+	}
+	path := runnerFile(t, dir, "user nobody")
+	addKey(t, path, "<raidstorage 1>", "open-timeout 1")
+	serve := func(do func(*server)) {
+		t.Helper()
+		cmd, out, log := start(t, program, "serve", "-config", path, "-admin", "127.0.0.1:0")
+		s := &server{log: log, exit: make(chan int, 1)}
+		s.await(t, out)
+		do(s)
+		if state := signaled(t, cmd, syscall.SIGTERM); state.ExitCode() != exitClean {
+			t.Errorf("%v\n%s", state, log)
+		}
+	}
+	serve(func(s *server) { commitOne(t, s.zeo, 1) })
+	point := filepath.Join(dir, "2")
+	if err := errors.Join(os.Rename(point, point+" unmounted"), os.Mkdir(point, 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	serve(func(s *server) {
+		if status, _, _ := controlVerbs(t.Context(), "recover", "-wait", "2", "-admin", s.control); status != exitFindings {
+			t.Errorf("recover: exit status %d", status)
+		}
+	})
+	if files, err := os.ReadDir(point); err != nil || len(files) > 0 || !rootOwns(point) {
+		t.Errorf("the mount point has %v, %v; root's: %v", files, err, rootOwns(point))
+	}
+}
+
+// writeKey writes a private key for root alone, with a certificate for everybody.
+func writeKey(t *testing.T, key, certificate string) {
+	t.Helper()
+	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		t.Fatal(err)
+	}
+	text, err := x509.MarshalPKCS8PrivateKey(private)
+	if err != nil {
+		t.Fatal(err)
+	}
+	template := &x509.Certificate{SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(time.Hour)}
+	signed, err := x509.CreateCertificate(rand.Reader, template, template, &private.PublicKey, private)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(
+		os.WriteFile(key, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: text}), 0o600),
+		os.WriteFile(certificate, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: signed}), 0o644),
+	); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// What the user must read and is not handed over: a key that only root can read is told before
+// anything is changed, with what to type. A read-only storage may stay root's.
+func TestServeAsAUserWhoMustReadFilesOfRoot(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("only root can start a server as another user")
+	}
+	program, dir := executable(t), t.TempDir()
+	if err := os.Chmod(filepath.Dir(dir), 0o755); err != nil { // of all temporary directories of this test
+		t.Fatal(err)
+	}
+	private, archive := filepath.Join(dir, "private"), filepath.Join(dir, "archive")
+	if err := errors.Join(os.Mkdir(private, 0o700), os.Mkdir(archive, 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	key, certificate := filepath.Join(private, "key.pem"), filepath.Join(dir, "certificate.pem")
+	writeKey(t, key, certificate)
+	path := runnerFile(t, dir, "")
+	old := fmt.Sprintf("<filestorage old>\npath %s/Data.fs\n</filestorage>\n", archive)
+	text, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	config := func(user, old, ssl string) {
+		t.Helper()
+		text := strings.Replace(string(text), "</zeo>\n", ssl+"</zeo>\n"+old, 1)
+		if err := os.WriteFile(path, []byte(strings.Replace(text, "program runzeo\n", "program runzeo\n"+user, 1)), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	serves := func() {
+		t.Helper()
+		cmd, out, log := start(t, program, "serve", "-config", path, "-admin", "127.0.0.1:0")
+		line, _ := bufio.NewReader(out).ReadString('\n') // what was wrong is in the log
+		if !strings.HasPrefix(line, "zeoraid: ready") {
+			cmd.Wait()
+			t.Fatalf("%q, %v:\n%s", line, cmd.ProcessState, log)
+		}
+		if state := signaled(t, cmd, syscall.SIGTERM); state.ExitCode() != exitClean {
+			t.Errorf("%v\n%s", state, log)
+		}
+	}
+	config("", old, "") // as root
+	serves()
+	if err := os.Chmod(filepath.Join(archive, "Data.fs"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	old = strings.Replace(old, "</", "read-only true\n</", 1)
+	ssl := fmt.Sprintf("<ssl>\ncertificate %s\nkey %s\nauthenticate %[1]s\n</ssl>\n", certificate, key)
+	config("user nobody\n", old, ssl)
+	for _, want := range []string{"chmod o+x " + private, "chown -R nobody " + key} {
+		cmd, _, log := start(t, program, "serve", "-config", path, "-admin", "none")
+		cmd.Wait()
+		_, command, _ := strings.Cut(strings.TrimSpace(log.String()), "hint: run: ")
+		if cmd.ProcessState.ExitCode() != exitUnknown || command != want {
+			t.Fatalf("%v, want exit status %d and %q:\n%s", cmd.ProcessState, exitUnknown, want, log)
+		}
+		if !rootOwns(filepath.Join(dir, "1", "Data.fs")) {
+			t.Error("the database was handed over before")
+		}
+		if out, err := exec.CommandContext(t.Context(), "sh", "-c", command).CombinedOutput(); err != nil {
+			t.Fatalf("%s: %v: %s", command, err, out)
+		}
+	}
+	serves()
+	if rootOwns(filepath.Join(dir, "1", "Data.fs")) || !rootOwns(filepath.Join(archive, "Data.fs")) {
+		t.Error("not the mirror's files alone were handed over")
+	}
+}
+
+// A backup job in the server's group must be able to read what the server creates.
+func TestServeCreatesDatabasesByTheConfiguredUmask(t *testing.T) {
+	dir := t.TempDir()
+	cmd, out, log := start(t, executable(t), "serve", "-config", runnerFile(t, dir, "umask 027"), "-admin", "127.0.0.1:0")
+	s := &server{log: log, exit: make(chan int, 1)}
+	s.await(t, out)
+	commitOne(t, s.zeo, 0)
+	if state := signaled(t, cmd, syscall.SIGTERM); state.ExitCode() != exitClean {
+		t.Fatalf("%v\n%s", state, log)
+	}
+	top, state, seen := filepath.Join(dir, "1"), filepath.Join(dir, "state"), 0
+	check := func(path string, d fs.DirEntry, err error) error {
+		if err != nil || path == top || path == filepath.Join(state, "tmp") {
+			return err
+		}
+		want := fs.FileMode(0o640)
+		if d.IsDir() {
+			want = 0o750
+		} else if filepath.Ext(path) == ".blob" {
+			want = 0o440
+		}
+		info, err := d.Info()
+		if seen++; err == nil && info.Mode().Perm() != want {
+			t.Errorf("%s has mode %o, want %o", path, info.Mode().Perm(), want)
+		}
+		return err
+	}
+	if err := errors.Join(filepath.WalkDir(top, check), filepath.WalkDir(state, check)); err != nil || seen < 9 {
+		t.Errorf("%d files, %v", seen, err)
+	}
+}

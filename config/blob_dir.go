@@ -1,0 +1,168 @@
+package config
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/blobdir"
+	"github.com/zeoraid/raidstorage/internal/plaintext"
+)
+
+// firstBlobs has the mirror's record know the blob directories that files got since it was
+// written, if no blob was ever stored. Such a file is the same storage, and as whole as
+// before; but by its identity the mirror would take it for another one.
+func (m *Mirror) firstBlobs(ctx context.Context, logger *slog.Logger) (err error) {
+	r, err := raidstorage.OpenFileRegister(m.StateDir)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, r.Close()) }()
+	record, err := r.Load(ctx)
+	if err != nil {
+		return fmt.Errorf("membership record: %w", err)
+	}
+	got := m.gotBlobDir(record)
+	if len(got) == 0 || m.mayHaveBlobs(record) {
+		return nil
+	}
+	begun := make([]bool, len(got))
+	var wg sync.WaitGroup
+	for i, v := range got {
+		wg.Go(func() {
+			err := beginBlobs(ctx, v.Kind.(*FileStorage))
+			if begun[i] = err == nil; err != nil { // the others can do without it
+				logger.Warn("cannot create blob directory", "backend", v.Name, "err", err)
+			}
+		})
+	}
+	wg.Wait()
+	if !slices.Contains(begun, true) {
+		return nil
+	}
+	record.Reason = "blob directory added before the first blob:"
+	for i, v := range got {
+		if begun[i] {
+			record.Identities[v.Name] = identity(v, m.StateDir)
+			record.Reason += " " + v.Name
+		}
+	}
+	// What was noted counts for this epoch only.
+	if note, err := r.Noted(ctx); err != nil {
+		return fmt.Errorf("membership record: %w", err)
+	} else if note.Epoch == record.Epoch && note.Last.TID > 0 {
+		record.Last = &note.Last
+	}
+	record.Epoch++
+	record.Time = time.Now().UTC()
+	if err := r.CompareAndSet(ctx, record); err != nil {
+		return fmt.Errorf("membership record: %w", err)
+	}
+	logger.Info("membership changed", "epoch", record.Epoch, "in_sync", record.InSync, "reason", record.Reason)
+	return nil
+}
+
+// gotBlobDir returns the members whose files are those that the record knows, without blobs.
+func (m *Mirror) gotBlobDir(record raidstorage.Membership) []Storage {
+	return slices.DeleteFunc(slices.Clone(m.Members), func(v Storage) bool {
+		f, ok := v.Kind.(*FileStorage)
+		if !ok || f.BlobDir == "" {
+			return true
+		}
+		before := *f
+		before.BlobDir = ""
+		return record.Identities[v.Name] != identity(Storage{Kind: &before}, m.StateDir)
+	})
+}
+
+// mayHaveBlobs tells whether a member has a blob, or the disk with its blobs may be missing.
+func (m *Mirror) mayHaveBlobs(record raidstorage.Membership) bool {
+	return slices.ContainsFunc(m.Members, func(v Storage) bool {
+		f, ok := v.Kind.(*FileStorage)
+		if !ok {
+			return true // a server may have some
+		}
+		if f.BlobDir == "" {
+			return false
+		}
+		if record.Identities[v.Name] == identity(v, m.StateDir) && slices.Contains(record.InSync, v.Name) {
+			if unused, err := blobdir.IsNew(f.BlobDir); unused || err != nil {
+				return true
+			}
+		}
+		return hasBlob(f.BlobDir)
+	})
+}
+
+// hasBlob tells whether there may be a blob in dir. What is behind a link is taken for one.
+func hasBlob(dir string) bool {
+	found := false
+	err := fs.WalkDir(os.DirFS(dir), ".", func(path string, d fs.DirEntry, err error) error {
+		if err == nil && (strings.HasSuffix(path, blobdir.Suffix) || d.Type() == fs.ModeSymlink) {
+			found = true
+			return fs.SkipAll
+		}
+		return err
+	})
+	return found || err != nil && !errors.Is(err, fs.ErrNotExist)
+}
+
+// beginBlobs makes the blob directory of a file that is there: opening it does.
+func beginBlobs(ctx context.Context, f *FileStorage) error {
+	s, err := filestorage.Open(ctx, f.Path, filestorage.Options{MustExist: true, BlobDir: f.BlobDir, UseUmask: f.UseUmask})
+	if err != nil {
+		return err
+	}
+	return s.Close()
+}
+
+// hasBlobs says what to do if the directory of the blobs is not the one that it was: a disk
+// is not mounted. A storage cannot tell, as it takes a new directory where it had none.
+func (f *FileStorage) hasBlobs() error {
+	if _, err := os.Stat(f.Path); err != nil || f.BlobDir == "" {
+		return nil // opening the file says it
+	}
+	missing, err := blobdir.IsNew(f.BlobDir)
+	if err != nil || !missing {
+		return err
+	}
+	return fmt.Errorf("the blob directory %s is missing or empty; mount its disk or, only if its blobs are permanently lost, run: mkdir -p %s && printf bushy > %s",
+		f.BlobDir, plaintext.Typed(f.BlobDir), plaintext.Typed(filepath.Join(f.BlobDir, blobdir.Marker)))
+}
+
+// checkBlobs refuses file storages without blobs beside some that have them: the first blob
+// would put them out of the mirror, long after the start.
+func (m *Mirror) checkBlobs() error {
+	with := ""
+	for _, v := range m.Members {
+		if f, ok := v.Kind.(*FileStorage); ok && f.BlobDir != "" {
+			with = cmp.Or(with, v.Name)
+		}
+	}
+	var missing []string
+	for _, v := range m.Members {
+		if f, ok := v.Kind.(*FileStorage); ok && f.BlobDir == "" && with != "" {
+			place := ""
+			if v.Pos.Line > 0 {
+				place = fmt.Sprintf(" in the section of %s:%d", v.Pos.File, v.Pos.Line)
+			}
+			missing = append(missing, fmt.Sprintf("backend %s has no blob-dir, but backend %s has one; add the line \"blob-dir %s\"%s",
+				v.Name, with, filepath.Join(filepath.Dir(f.Path), "blobs-"+v.Name), place))
+		}
+	}
+	if missing != nil {
+		return &raidstorage.InvalidError{Op: "configuration", Reason: strings.Join(missing, "; ")}
+	}
+	return nil
+}

@@ -1,0 +1,281 @@
+package config
+
+import (
+	"cmp"
+	"fmt"
+	"io/fs"
+	"math"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// builder makes a Config of what the parser read.
+type builder struct {
+	l        *loader
+	warnings faults
+	config   *Config
+	claims   map[string]Pos // directories and files that only one storage may use
+	mirrored bool           // whether there is a <raidstorage>
+	mirrors  int            // how many <raidstorage> are around what is being read
+	relative bool           // whether one of them is relative to the working directory
+	member   *Storage       // what is being read
+	known    bool           // whether the <raidstorage> around it has run before
+}
+
+// build reads the whole file.
+func (b *builder) build(root *node) {
+	c, s := b.config, b.section(root)
+	b.mirrored = slices.ContainsFunc(root.subs, func(n *node) bool { return n.typ == "raidstorage" })
+	zeo := s.only("zeo")
+	if zeo != nil {
+		c.Server = b.server(zeo)
+	} else {
+		s.fault(root.pos, "the <zeo> section is missing; add one with the address to listen on")
+	}
+	cluster := s.only("cluster")
+	if cluster != nil {
+		c.Cluster = b.cluster(cluster)
+		if zeo != nil && !slices.ContainsFunc(zeo.keys, func(e entry) bool { return e.key == queueKey }) {
+			c.Server.InvalidationQueueSize = clusterQueueSize
+		}
+	}
+	storages := s.sections(storageTypes()...)
+	for _, n := range storages {
+		c.Storages = append(c.Storages, b.storage(n, c.Path))
+	}
+	b.nameUnnamed()
+	b.checkCluster(cluster)
+	b.checkEndpoints(c.Storages, nil)
+	if n := s.only("eventlog"); n != nil {
+		c.Log = b.log(n)
+	}
+	if n := s.only("runner"); n != nil {
+		if c.Runner = b.runner(n); c.Runner.Umask != nil {
+			useUmask(c.Storages)
+		}
+	}
+	if n := s.only("admin"); n != nil {
+		c.Admin = b.admin(n)
+	}
+	// An unknown section may have been meant as one; that is reported by end.
+	unknown := slices.ContainsFunc(root.subs, func(n *node) bool { return !s.taken[n] })
+	if len(storages) == 0 && !unknown {
+		s.fault(root.pos, "there is no storage to serve; add a section such as <filestorage> or <raidstorage>")
+	}
+	s.end()
+}
+
+// nameUnnamed calls the storage without a name "1", as ZEO does.
+func (b *builder) nameUnnamed() {
+	all := b.config.Storages
+	for i := range all {
+		if all[i].Name != "" {
+			continue
+		}
+		all[i].Name = "1"
+		for j := range all {
+			if j != i && all[j].Name == "1" {
+				b.l.faults.add(all[i].Pos, "a storage without a name is named 1, but another storage already has that name", "")
+				return
+			}
+		}
+	}
+}
+
+// queueKey is looked for twice: its default depends on whether there is a cluster.
+const queueKey = "invalidation-queue-size"
+
+// minMessageSize is above every record that ZODB makes without much data in it.
+const minMessageSize = 1 << 20
+
+func (b *builder) server(n *node) Server {
+	s := b.section(n)
+	defer s.end()
+	v := Server{InvalidationQueueSize: defaultQueueSize}
+	s.require("address")
+	for _, e := range s.all("address") { // ZEO takes one only
+		if e.bad {
+			continue
+		}
+		a, err := parseAddress(e.value, "")
+		if err != nil {
+			s.fault(e.pos, "address: %v", err)
+			continue
+		}
+		if a.Path == "" && a.Port == 0 && !namesPort(e.value) {
+			b.warnings.add(e.pos, fmt.Sprintf("address: %s has no port, so the port changes at each start; write it as HOST:PORT", quote(e.value)), "")
+		}
+		v.Addresses = append(v.Addresses, a)
+	}
+	s.boolean("read-only", &v.ReadOnly)
+	if pos := s.integer(queueKey, &v.InvalidationQueueSize, 0, 10_000_000); v.InvalidationQueueSize == 0 {
+		// ZEO takes it, and then its server fails at the first commit.
+		v.InvalidationQueueSize = defaultQueueSize
+		b.warnings.add(pos, "invalidation-queue-size has no effect: 0 would disable the queue, which clients need; the default is used", "")
+	}
+	s.duration("invalidation-age", &v.InvalidationAge, parseAge, 0, maxDuration)
+	if pos, given := s.duration("transaction-timeout", &v.TransactionTimeout, parseInterval, 0, maxDuration); given && v.TransactionTimeout == 0 {
+		// ZEO takes it, and then closes the connection of whoever commits.
+		b.warnings.add(pos, "transaction-timeout has no effect: 0 would abort every commit; no timeout is used", "")
+	}
+	// ZEO's default is off, as its server resolves conflicts with the classes that it
+	// has. Ours has none: without the clients no counter of a BTree could be changed twice.
+	v.ClientConflictResolution = true
+	s.boolean("client-conflict-resolution", &v.ClientConflictResolution)
+	if _, given := s.boolean("msgpack", &v.Msgpack); !given {
+		env, _ := b.l.getenv("ZEO_MSGPACK") // any text, as in ZEO
+		v.Msgpack = env != ""
+	}
+	if b.mirrored { // its disk may be that of a member, which the mirror can do without
+		b.latePath(s, "pid-filename", &v.PIDFile)
+	} else {
+		s.path("pid-filename", &v.PIDFile)
+	}
+	s.bytes("max-message-size", &v.MaxMessageBytes, minMessageSize, math.MaxUint32)
+	s.integer("max-connections", &v.MaxConnections, 1, math.MaxInt32)
+	s.bytes("client-memory", &v.ClientMemoryBytes, minMessageSize, math.MaxInt64)
+	readOnlyPack := true
+	s.boolean("read-only-pack", &readOnlyPack)
+	v.RefuseReadOnlyPack = !readOnlyPack
+	s.boolean("allow-python2-data", &v.AllowPython2Data)
+	s.boolean("early-votes", &v.EarlyVotes)
+	s.ignore("monitor-address", "the monitor server no longer exists; use <admin>", func(text string) error {
+		_, err := parseAddress(text, "")
+		return err
+	})
+	for _, key := range []string{"authentication-protocol", "authentication-database", "authentication-realm"} {
+		s.refuse(key, "ZEO 5 and later have no password authentication; use <ssl>")
+	}
+	if n := s.only("ssl"); n != nil {
+		v.TLS = b.tls(n, true)
+	}
+	return v
+}
+
+// tls reads the <ssl> of a server or of a client.
+func (b *builder) tls(n *node, server bool) *TLS {
+	s := b.section(n)
+	defer s.end()
+	v, before := &TLS{CheckHostname: !server}, len(b.l.faults.all)
+	s.require("certificate")
+	s.path("certificate", &v.Certificate)
+	s.path("key", &v.Key)
+	s.refuse("password-function", "Python functions are not supported; store the key without a password")
+	if server {
+		s.require("authenticate")
+	} else {
+		s.boolean("check-hostname", &v.CheckHostname)
+		s.text("server-hostname", &v.ServerHostname)
+	}
+	pos, given := s.path("authenticate", &v.Authenticate)
+	if given && slices.Contains([]string{"DYNAMIC", "SIGNED", "-"}, v.Authenticate) {
+		s.fault(pos, "authenticate: %s is not supported; name a file or directory of certificates", v.Authenticate)
+	}
+	if len(b.l.faults.all) == before { // what the files hold is checked now, as ZEO does
+		if _, err := v.config(server); err != nil {
+			message := err.Error()
+			for _, e := range s.keys {
+				if b.l.faults.secret[e.pos] && e.value != "" {
+					message = strings.ReplaceAll(message, e.value, "the "+e.key)
+				}
+			}
+			s.fault(n.pos, "%s: %s", s.title(), message)
+		} else {
+			b.checkKey(s, v)
+		}
+	}
+	return v
+}
+
+// checkKey warns of a private key that every user of the machine can read: whoever has it
+// is the server, or may do all that a client may.
+func (b *builder) checkKey(s *section, v *TLS) {
+	if path := cmp.Or(v.Key, v.Certificate); worldReadable(path) {
+		b.warnings.add(s.pos, fmt.Sprintf("%s: the private key is world-readable; run: chmod o= %s", s.title(), path), "")
+	}
+}
+
+func worldReadable(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && info.Mode()&0o004 != 0
+}
+
+func (b *builder) admin(n *node) Admin {
+	s := b.section(n)
+	defer s.end()
+	var v Admin
+	var a Address
+	s.require("address")
+	if _, ok := read(s, "address", &a, parseAdminAddress); ok {
+		v.Address = &a
+	}
+	read(s, "mode", &v.Mode, func(text string) (fs.FileMode, error) {
+		mode, err := parseOctal(text)
+		if err != nil || mode > 0o777 || mode&0o600 != 0o600 {
+			return 0, fmt.Errorf("%s is not an octal mode from 600 to 777 that lets the owner read and write", quote(text))
+		}
+		return mode, nil
+	})
+	s.path("token-file", &v.TokenFile)
+	if worldReadable(v.TokenFile) {
+		b.warnings.add(s.pos, fmt.Sprintf("%s: the token file is world-readable; run: chmod o= %s", s.title(), v.TokenFile), "")
+	}
+	return v
+}
+
+// useUmask sets UseUmask for all mirrors and file storages, including backends.
+func useUmask(storages []Storage) {
+	for _, v := range storages {
+		switch k := v.Kind.(type) {
+		case *FileStorage:
+			k.UseUmask = true
+		case *Mirror:
+			k.UseUmask = true
+			useUmask(k.Members)
+		}
+	}
+}
+
+// runner reads zdaemon's section. Only as whom the server runs has a meaning: a service
+// manager starts it. Paths are not looked at, for the programs need not be here.
+func (b *builder) runner(n *node) Runner {
+	s := b.section(n)
+	defer s.end()
+	var v Runner
+	s.text("user", &v.User)
+	if e, ok := s.one("umask"); ok {
+		if mode, err := parseOctal(e.value); err != nil || mode > 0o777 {
+			b.warnings.add(e.pos, "umask has no effect: "+quote(e.value)+" is not an octal number up to 777", "")
+		} else {
+			v.Umask = &mode
+		}
+	}
+	if e, ok := s.one("directory"); ok && b.relative {
+		b.warnings.add(e.pos, "directory has no effect: relative paths are resolved against the server's working directory", "")
+	}
+	for _, key := range strings.Fields("program python zdrun socket-name exit-codes start-test-program logfile transcript prompt") {
+		s.one(key)
+	}
+	for _, key := range strings.Fields("daemon forever hang-around default-to-interactive") {
+		var ignored bool
+		s.boolean(key, &ignored)
+	}
+	for _, key := range strings.Fields("backoff-limit start-timeout stop-timeout") {
+		var ignored int
+		s.integer(key, &ignored, 0, math.MaxInt32)
+	}
+	if log := s.only("eventlog", "logger"); log != nil {
+		b.log(log)
+	}
+	b.warnings.add(n.pos, "<runner> has no effect except for user and umask: a service manager starts the server", "")
+	return v
+}
+
+// parseOctal reads what Python's int(text, 8) takes, but no sign.
+func parseOctal(text string) (fs.FileMode, error) {
+	text = strings.TrimPrefix(lower(strip(text)), "0o")
+	n, err := strconv.ParseUint(text, 8, 32)
+	return fs.FileMode(n), err
+}

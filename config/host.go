@@ -1,0 +1,231 @@
+package config
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/tempdir"
+	"github.com/zeoraid/raidstorage/zeoserver"
+)
+
+// Here returns the storages on this machine. In a [Cluster], each returned mirror contains only the
+// backends of the local host.
+func (c *Config) Here() []Storage {
+	if c.Cluster == nil {
+		return c.Storages
+	}
+	all := slices.Clone(c.Storages)
+	for i, v := range all {
+		if m, ok := v.Kind.(*Mirror); ok {
+			here := *m
+			here.Members = slices.DeleteFunc(slices.Clone(m.Members), func(v Storage) bool { return v.Host != c.Cluster.Self })
+			all[i].Kind = &here
+		}
+	}
+	return all
+}
+
+// Trusting returns a copy of c in which [Mirror.Force] of each mirror is set to the backends that names
+// returns.
+func (c *Config) Trusting(names func(*Mirror) []string) *Config {
+	other := *c
+	other.Storages = slices.Clone(c.Storages)
+	for i, v := range other.Storages {
+		if m, ok := v.Kind.(*Mirror); ok {
+			changed := *m
+			changed.Force = names(m)
+			other.Storages[i].Kind = &changed
+		}
+	}
+	return &other
+}
+
+// Trusts reports whether [Mirror.Force] is set for any mirror.
+func (c *Config) Trusts() bool { return len(c.Trusted()) > 0 }
+
+// Trusted returns the backends in [Mirror.Force] of all mirrors, named as by [MemberName], sorted and
+// without duplicates.
+func (c *Config) Trusted() []string {
+	var names []string
+	for _, v := range c.Storages {
+		if m, ok := v.Kind.(*Mirror); ok {
+			for _, name := range m.Force {
+				names = append(names, MemberName(v.Name, name))
+			}
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// MemberName returns the name by which hosts refer to a backend: MIRROR/BACKEND.
+func MemberName(mirror, member string) string { return mirror + "/" + member }
+
+// Digest returns a hash of the mirror definitions. The leader imposes its configuration on the mirrors, so
+// another host takes over only if it has the same digest.
+func (c *Config) Digest() string {
+	sum := sha256.New()
+	for _, v := range c.Storages {
+		m, ok := v.Kind.(*Mirror)
+		if !ok {
+			continue
+		}
+		fmt.Fprintf(sum, "mirror %q %d %d\n", v.Name, m.WriteQuorum, m.StartQuorum)
+		var members []string
+		for _, b := range m.Members {
+			members = append(members, fmt.Sprintf("member %q %v %q\n", b.Name, b.Role, identity(b, "")))
+		}
+		slices.Sort(members) // their order makes no difference
+		fmt.Fprint(sum, strings.Join(members, ""))
+	}
+	return hex.EncodeToString(sum.Sum(nil)[:8])
+}
+
+// Lend returns an exporter for each backend of the local host, keyed by MIRROR/BACKEND. No backend is
+// opened until a leader requests it. The caller must close the exporters.
+func (c *Config) Lend(logger *slog.Logger) (map[string]*cluster.Lender, error) {
+	all := make(map[string]*cluster.Lender)
+	for _, v := range c.Here() {
+		m, ok := v.Kind.(*Mirror)
+		if !ok {
+			continue
+		}
+		if err := m.checkBlobs(); err != nil {
+			return nil, err
+		}
+		if err := m.makeStateDir(); err != nil {
+			return nil, fmt.Errorf("state-dir: %w", err)
+		}
+		for i, b := range m.Members {
+			logger := logger.With("storage", v.Name, "backend", b.Name)
+			open, err := opener(b, m, logger, m.ownTempDirs())
+			if err != nil {
+				return nil, err
+			}
+			dirs := tempDirs(b)
+			if i == 0 { // those of the mirror itself, once
+				dirs = append(dirs, m.ownTempDirs()...)
+			}
+			all[MemberName(v.Name, b.Name)] = cluster.NewLender(cleaning(open, dirs, logger))
+		}
+	}
+	return all, nil
+}
+
+// cleaning is open, which removes what a server that was killed had left in dirs, the first time when the
+// storage is this process's alone.
+func cleaning(open func(context.Context) (raidstorage.Storage, error), dirs []string, logger *slog.Logger) func(context.Context) (raidstorage.Storage, error) {
+	left, _ := inTime(func() []string { return abandoned(dirs) })
+	var once sync.Once
+	return func(ctx context.Context) (raidstorage.Storage, error) {
+		s, err := open(ctx)
+		if err == nil {
+			once.Do(func() {
+				if err := removeAll(left); err != nil {
+					logger.Warn("cannot remove leftover temporary file", "err", err)
+				}
+			})
+		}
+		return s, err
+	}
+}
+
+// PortConfig returns the configuration of the cluster port that exports this host's backends.
+func (c *Config) PortConfig(lenders map[string]*cluster.Lender, logger *slog.Logger) cluster.PortConfig {
+	dirs := make(map[string][]string)
+	for _, v := range c.Here() {
+		if m, ok := v.Kind.(*Mirror); ok {
+			for _, b := range m.Members {
+				dirs[MemberName(v.Name, b.Name)] = append(tempDirs(b), m.ownTempDirs()...)
+			}
+		}
+	}
+	return cluster.PortConfig{
+		Lender: func(member string) *cluster.Lender { return lenders[member] },
+		Server: zeoserver.Config{TempDirs: dirs, MaxFrameBytes: c.Server.MaxMessageBytes, MemoryBytes: c.Server.ClientMemoryBytes, AllowPython2: true, Logger: logger},
+	}
+}
+
+// HostStateDir returns the directory in which a host keeps its persistent cluster state.
+func (c *Config) HostStateDir() string {
+	for _, v := range c.Storages {
+		if m, ok := v.Kind.(*Mirror); ok {
+			return m.StateDir
+		}
+	}
+	return ""
+}
+
+// startDelay is how long a host that starts waits for preferred hosts to announce themselves.
+const startDelay = 3 * time.Second
+
+// Candidate returns the name and the configured election settings of h. A host without a priority is a
+// fallback if it has no backend with the role full: every read and commit would cross the network, which
+// for an asynchronous backend is usually a slow one.
+//
+// These settings are not part of [Config.Digest]. Each host announces its own, so they can be changed,
+// or introduced by an upgrade, one host at a time.
+func (c *Config) Candidate(h Host) cluster.Host {
+	full := slices.ContainsFunc(c.Storages, func(s Storage) bool {
+		m, ok := s.Kind.(*Mirror)
+		return ok && slices.ContainsFunc(m.Members, func(b Storage) bool { return b.Host == h.Name && b.Role == raidstorage.RoleFull })
+	})
+	return cluster.Host{Name: h.Name, Priority: h.Priority, Fallback: h.Priority == 0 && !full, NeverLeads: h.NeverLead}
+}
+
+// StartDelay returns [cluster.Config.StartDelay] for h: zero unless another host is preferred.
+func (c *Config) StartDelay(h Host) time.Duration {
+	me := c.Candidate(h)
+	if slices.ContainsFunc(c.Cluster.Hosts, func(other Host) bool { return !other.NeverLead && c.Candidate(other).Outranks(me) }) {
+		return startDelay
+	}
+	return 0
+}
+
+// DiskProbe returns a function that checks whether this host can write the temporary files that a
+// leader needs: uploads from clients, and blobs on their way to and from other hosts. A disk that hangs
+// fails the check after a few seconds. The function is not safe for concurrent use.
+func (c *Config) DiskProbe() func() error {
+	var sets [][]string
+	for _, v := range c.Here() {
+		if m, ok := v.Kind.(*Mirror); ok {
+			sets = append(sets, tempDirs(v), m.ownTempDirs())
+		}
+	}
+	var disks tempdir.Disks
+	var err error
+	return func() error {
+		failing := err != nil
+		for _, dirs := range sets {
+			if err = disks.Probe(dirs, failing); err != nil {
+				break
+			}
+		}
+		return err
+	}
+}
+
+// usualTimeout is the longest of raidstorage.Timeouts by default, but for that of packs.
+const usualTimeout = 30 * time.Second
+
+// TakeOverPatience returns the takeover timeout for [cluster.Config.Patience]. A start may wait twice for
+// absent backends, and each time first for a hung one, so the timeout grows with the longest configured
+// backend timeout.
+func (c *Config) TakeOverPatience() time.Duration {
+	longest := usualTimeout
+	for _, v := range c.Storages {
+		if m, ok := v.Kind.(*Mirror); ok {
+			longest = max(longest, m.Timeouts.Open, m.Timeouts.Vote, m.Timeouts.Finish, m.Timeouts.Read)
+		}
+	}
+	return time.Minute + 4*longest
+}

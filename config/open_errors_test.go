@@ -1,0 +1,250 @@
+package config_test
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/config"
+)
+
+// A mirror must start when a member's disk is away: that is what it is for. A storage
+// without a mirror cannot be served then.
+func TestMissingDirectoryOfAMember(t *testing.T) {
+	t.Parallel()
+	c := load(t, `<zeo>
+address 8100
+</zeo>
+<raidstorage 1>
+  <filestorage a>
+    path Data.fs
+  </filestorage>
+  <filestorage b>
+    path /no/such/dir/Data.fs
+    blob-dir /no/such/dir/blobs
+  </filestorage>
+</raidstorage>
+`, nil)
+	if d := diff(messages(c.Warnings), []string{
+		`zeo.conf:9: path: the directory of "/no/such/dir/Data.fs" does not exist; create it, or mount its disk`,
+		`zeo.conf:10: blob-dir: the directory of "/no/such/dir/blobs" does not exist; create it, or mount its disk`,
+	}); d != "" {
+		t.Error(d)
+	}
+}
+
+// The disk with the blobs of the only member is not mounted. Without them nothing is served,
+// and what the error says to type works.
+func TestMissingBlobsOfTheOnlyMember(t *testing.T) {
+	t.Parallel()
+	dir := filepath.Join(t.TempDir(), "the site's data")
+	if err := os.Mkdir(dir, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	blobs := filepath.Join(dir, "blobs")
+	c := load(t, fmt.Sprintf(`<zeo>
+address 8100
+</zeo>
+<raidstorage 1>
+  state-dir %[1]s/state
+  open-timeout 1
+  <filestorage a>
+    path %[1]s/Data.fs
+    blob-dir %[1]s/blobs
+  </filestorage>
+</raidstorage>
+`, dir), nil)
+	o := open(t, c)
+	oid := commit(t, o.Storages["1"], "kept")
+	if err := errors.Join(o.Close(), os.RemoveAll(blobs)); err != nil {
+		t.Fatal(err)
+	}
+	o, err := c.Open(t.Context(), nil)
+	if err == nil {
+		o.Close()
+		t.Fatal("it is served without its blobs")
+	}
+	refused, _ := errors.AsType[*raidstorage.StartError](err)
+	lines := refused.Lines()
+	i := slices.IndexFunc(lines, func(line string) bool {
+		return strings.Contains(line, "the blob directory "+blobs+" is missing or empty; mount its disk")
+	})
+	if i < 0 {
+		t.Fatalf("the error is %v", err)
+	}
+	_, command, _ := strings.Cut(lines[i], "run: ")
+	if out, err := exec.CommandContext(t.Context(), "sh", "-c", command).CombinedOutput(); err != nil {
+		t.Fatalf("%s: %v: %s", command, err, out)
+	}
+	checkData(t, open(t, c).Storages["1"], oid, "kept")
+}
+
+// A database goes on whatever its name looks like, and a new one may be in a folder with such a name.
+func TestADatabaseWithANumberSignInItsName(t *testing.T) {
+	t.Parallel()
+	dir := makeDirs(t, "site #1")
+	path := filepath.Join(dir, "Data.fs # old")
+	if err := os.WriteFile(path, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	open(t, load(t, "<zeo>\naddress 1\n</zeo>\n<filestorage 1>\npath "+path+"\n</filestorage>\n<filestorage 2>\npath "+dir+"/site #1/Data.fs\n</filestorage>\n", nil))
+}
+
+// The disk with the blobs of a storage without a mirror is not mounted. It may be that there never were any, so it is
+// served; but whoever looks into the log can mount the disk before many blobs are beneath it.
+func TestANewBlobDirectoryOfAnOldDatabaseIsToldOf(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	c := load(t, fmt.Sprintf("<zeo>\naddress 1\n</zeo>\n<filestorage 1>\npath %[1]s/Data.fs\nblob-dir %[1]s/blobs\n</filestorage>\n", dir), nil)
+	for i, want := range []bool{false, false, true, false} { // a new one, as it was, without its blobs, as it was
+		if want {
+			if err := os.RemoveAll(filepath.Join(dir, "blobs")); err != nil {
+				t.Fatal(err)
+			}
+		}
+		var log strings.Builder
+		o, err := c.Open(t.Context(), slog.New(slog.NewTextHandler(&log, nil)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		commit(t, o.Storages["1"], "kept")
+		if err := o.Close(); err != nil {
+			t.Fatal(err)
+		}
+		if got := strings.Contains(log.String(), "mount the disk that holds them"); got != want {
+			t.Errorf("start %d: it is told: %v, want %v\n%s", i+1, got, want, &log)
+		}
+	}
+}
+
+// The disk with the record has a bad sector. What the error says to type works, and nothing is lost.
+func TestADamagedRecord(t *testing.T) {
+	t.Parallel()
+	dir := filepath.Join(t.TempDir(), "the site's data")
+	if err := os.Mkdir(dir, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	c := load(t, fmt.Sprintf(`<zeo>
+address 8100
+</zeo>
+<raidstorage 1>
+  state-dir %[1]s/state
+  <filestorage a>
+    path %[1]s/a.fs
+  </filestorage>
+  <filestorage b>
+    path %[1]s/b.fs
+  </filestorage>
+</raidstorage>
+`, dir), nil)
+	o := open(t, c)
+	var oid raidstorage.OID
+	for _, name := range []string{"membership.json", "marks.json"} {
+		oid = commit(t, o.Storages["1"], "kept")
+		if err := errors.Join(o.Close(), os.WriteFile(filepath.Join(dir, "state", name), make([]byte, 512), 0o600)); err != nil {
+			t.Fatal(err)
+		}
+		_, err := c.Open(t.Context(), nil)
+		if err == nil {
+			t.Fatalf("%s is rubbish, and the mirror starts", name)
+		}
+		_, command, _ := strings.Cut(err.Error(), "run: ")
+		if out, err := exec.CommandContext(t.Context(), "sh", "-c", command).CombinedOutput(); err != nil {
+			t.Fatalf("%s: %v: %s", command, err, out)
+		}
+		if err := os.RemoveAll(filepath.Join(dir, "state.damaged")); err != nil {
+			t.Fatal(err)
+		}
+		o = open(t, c)
+	}
+	checkData(t, o.Storages["1"], oid, "kept")
+}
+
+// Root has made the directory on a new disk, as a message said, and the server runs as another user.
+func TestAMemberOfAnotherUser(t *testing.T) {
+	t.Parallel()
+	dir := filepath.Join(t.TempDir(), "new disk")
+	f := &config.FileStorage{Path: dir + "/Data.fs", BlobDir: "/mnt/blobs"}
+	denied := &fs.PathError{Op: "open", Path: f.Path + ".lock", Err: syscall.EACCES}
+	quoted := "'" + regexp.QuoteMeta(dir)
+	for _, want := range []string{
+		`mount its disk\..* as root, run: chown \S+ ` + quoted + `'$`,
+		`as root, run: chown (\S+) ` + quoted + `'; chown -R \S+ ` + quoted + `/Data\.fs'\* /mnt/blobs$`,
+	} {
+		err := config.NotOurs(f, denied)
+		if !errors.Is(err, denied) || !regexp.MustCompile(want).MatchString(err.Error()) {
+			t.Errorf("%v, want %s", err, want)
+		}
+		if err := errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(f.Path, nil, 0o600)); err != nil { // for the next one
+			t.Fatal(err)
+		}
+	}
+	if other := errors.New("no space"); config.NotOurs(f, other) != other {
+		t.Error("any error is taken for one of the owner")
+	}
+}
+
+// An earlier version took a comment for a part of the name, and made such a file. Its disk may be away: the mirror
+// can do without, and the start must not be refused.
+func TestAMemberWithAnOddNameMayBeAway(t *testing.T) {
+	t.Parallel()
+	dir := makeDirs(t, "state")
+	if err := os.WriteFile(filepath.Join(dir, "state", "membership.json"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	c := load(t, fmt.Sprintf("<zeo>\naddress 1\n</zeo>\n<raidstorage 1>\nstate-dir %[1]s/state\n<filestorage a>\npath %[1]s/Data.fs # the first\n</filestorage>\n</raidstorage>\n", dir), nil)
+	if all := messages(c.Warnings); !strings.Contains(strings.Join(all, "\n"), "a comment needs a line of its own") {
+		t.Errorf("the warnings are %q", all)
+	}
+}
+
+// openFails returns what opening says.
+func openFails(t *testing.T, c *config.Config) string {
+	t.Helper()
+	o, err := c.Open(t.Context(), nil)
+	if err == nil {
+		o.Close()
+		t.Fatal("it opens")
+	}
+	return err.Error()
+}
+
+func TestAnotherServersFileIsNamedWithItsProcess(t *testing.T) {
+	t.Parallel()
+	text := "<zeo>\naddress 1\n</zeo>\n<filestorage 1>\npath " + t.TempDir() + "/Data.fs\n</filestorage>\n"
+	open(t, load(t, text, nil))
+	want := fmt.Sprintf("to identify it, run: ps -fp %d", os.Getpid())
+	if says := openFails(t, load(t, text, nil)); !strings.Contains(says, want) {
+		t.Errorf("%s, want %q", says, want)
+	}
+}
+
+func TestAnUnknownStorageOfAServerSaysWhatToWrite(t *testing.T) {
+	t.Parallel()
+	server := serve(t, load(t, "<zeo>\naddress 127.0.0.1:0\n</zeo>\n<mappingstorage main/>\n", nil))[0]
+	text := "<zeo>\naddress 1\n</zeo>\n<zeoclient 1>\nserver " + server.Addr().String() + "\n</zeoclient>\n"
+	want := `the key storage is "1", but must name a storage section on that server`
+	if says := openFails(t, load(t, text, nil)); !strings.Contains(says, want) {
+		t.Errorf("%s, want %q", says, want)
+	}
+}
+
+func TestAMissingDirectoryIsNamed(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir() + "/disk"
+	text := "<zeo>\naddress 1\n</zeo>\n<raidstorage 1>\nopen-timeout 1s\nstate-dir " + t.TempDir() + "\n<filestorage a>\npath " + dir + "/Data.fs\n</filestorage>\n</raidstorage>\n"
+	want := "directory " + dir + " does not exist; mount its disk or, if the disk is new, run: mkdir -p " + dir
+	if says := openFails(t, load(t, text, nil)); !strings.Contains(says, want) {
+		t.Errorf("%s, want %q", says, want)
+	}
+}

@@ -1,0 +1,289 @@
+package config
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+)
+
+// Difference describes how a new configuration would change a running server, with one line of text per
+// change.
+type Difference struct {
+	// Mirror is the name of the mirror that changes, empty if none does.
+	Mirror string
+	// Changes lists the changes that can be applied while the server runs: those to the mirror's backends,
+	// quorums, read policy and timeouts.
+	Changes []string
+	// Fixed lists the changes that cannot be applied while the server runs, each with the reason.
+	Fixed []string
+}
+
+// Empty reports whether there are no changes.
+func (d Difference) Empty() bool { return len(d.Changes)+len(d.Fixed) == 0 }
+
+// Diff compares two configurations. A backend whose storage settings differ is replaced: it is reopened and
+// resynced.
+func Diff(old, new *Config) Difference {
+	var d Difference
+	fixed := func(what string, from, to any, why string) {
+		if !reflect.DeepEqual(from, to) {
+			d.Fixed = append(d.Fixed, what+": "+why)
+		}
+	}
+	restart := "changes require a restart"
+	fixed("zeo", old.Server, new.Server, "changes to addresses, TLS and other server settings require a restart")
+	fixed("eventlog", old.Log, new.Log, restart)
+	fixed("admin", old.Admin, new.Admin, restart)
+	fixed("runner", old.Runner, new.Runner, restart)
+	fixed("cluster", old.Cluster, new.Cluster, restart)
+	for _, v := range old.Storages {
+		if i := named(new.Storages, v.Name); i < 0 {
+			d.Fixed = append(d.Fixed, fmt.Sprintf("storage %s: removing a storage requires a restart", v.Name))
+		} else {
+			d.storage(v, new.Storages[i])
+			d.lent(v, new.Storages[i])
+		}
+	}
+	for _, v := range new.Storages {
+		if named(old.Storages, v.Name) < 0 {
+			d.Fixed = append(d.Fixed, fmt.Sprintf("storage %s: adding a storage requires a restart", v.Name))
+		}
+	}
+	return d
+}
+
+// lent refuses what would need a member that its host does not lend yet.
+func (d *Difference) lent(old, new Storage) {
+	from, ok := old.Kind.(*Mirror)
+	to, both := new.Kind.(*Mirror)
+	if !ok || !both {
+		return
+	}
+	for _, v := range to.Members {
+		if i := named(from.Members, v.Name); v.Host != "" && (i < 0 || !same(from.Members[i], v)) {
+			d.Fixed = append(d.Fixed, fmt.Sprintf("backend %s: adding or replacing a backend in a cluster requires a restart of all hosts, the leader last", v.Name))
+		}
+	}
+}
+
+func named(all []Storage, name string) int {
+	return slices.IndexFunc(all, func(v Storage) bool { return v.Name == name })
+}
+
+// storage compares what is served under one name.
+func (d *Difference) storage(old, new Storage) {
+	if same(old, new) {
+		return
+	}
+	from, ok := old.Kind.(*Mirror)
+	to, both := new.Kind.(*Mirror)
+	if !ok || !both {
+		d.Fixed = append(d.Fixed, fmt.Sprintf("storage %s: only a <raidstorage> can change while it is served", new.Name))
+		return
+	}
+	before := len(d.Fixed)
+	fixed := func(key string, differs bool) {
+		if differs {
+			d.Fixed = append(d.Fixed, fmt.Sprintf("storage %s: changing %s requires a restart", new.Name, key))
+		}
+	}
+	fixed("state-dir", leadsTo(from.StateDir) != leadsTo(to.StateDir))
+	fixed("temp-dir", leadsTo(from.TempDir) != leadsTo(to.TempDir))
+	fixed("auto-recover", from.AutoRecover != to.AutoRecover)
+	fixed("spare-after", from.SpareAfter != to.SpareAfter)
+	fixed("catch-up-ratio", from.CatchUp.Ratio != to.CatchUp.Ratio || from.CatchUp.Off != to.CatchUp.Off)
+	fixed("catch-up-max-delay", from.CatchUp.MaxDelay != to.CatchUp.MaxDelay)
+	fixed("scrub-interval", from.Scrub.Interval != to.Scrub.Interval)
+	fixed("scrub-repair", from.Scrub.Repair != to.Scrub.Repair)
+	fixed("scrub-rate", from.Scrub.BytesPerSecond != to.Scrub.BytesPerSecond)
+	fixed("pack-compare-rate", from.CompareBytesPerSecond != to.CompareBytesPerSecond)
+	changes := mirrorChanges(from, to)
+	if len(changes) == 0 && len(d.Fixed) == before {
+		changes = []string{"order of backends"}
+	}
+	switch {
+	case len(changes) == 0:
+	case d.Mirror != "" && d.Mirror != new.Name:
+		d.Fixed = append(d.Fixed, fmt.Sprintf("storage %s: change %s first; one mirror is changed at a time, so that a failure leaves everything as it was", new.Name, d.Mirror))
+	default:
+		d.Mirror, d.Changes = new.Name, changes
+	}
+}
+
+// mirrorChanges tells what can change of a mirror.
+func mirrorChanges(from, to *Mirror) []string {
+	var all []string
+	tell := func(format string, args ...any) { all = append(all, fmt.Sprintf(format, args...)) }
+	for _, v := range to.Members {
+		i := named(from.Members, v.Name)
+		switch {
+		case i < 0:
+			tell("add backend %s: %s", v.Name, describe(v))
+		case !same(from.Members[i], v):
+			tell("replace backend %s: %s instead of %s", v.Name, describe(v), describe(from.Members[i]))
+		}
+		if i < 0 {
+			continue
+		}
+		if was := from.Members[i]; was.Role != v.Role {
+			tell("role of backend %s: %v instead of %v", v.Name, v.Role, was.Role)
+		}
+		if was := from.Members[i]; was.Bandwidth != v.Bandwidth {
+			tell("bandwidth of backend %s: %d instead of %d bytes per second (0 is unlimited)", v.Name, v.Bandwidth, was.Bandwidth)
+		}
+	}
+	for _, v := range from.Members {
+		if named(to.Members, v.Name) < 0 {
+			tell("remove backend %s: %s", v.Name, describe(v))
+		}
+	}
+	setting := func(key, from, to string) {
+		if from != to {
+			tell("%s: %s instead of %s", key, to, from)
+		}
+	}
+	quorum := func(n int) string {
+		if n == 0 {
+			return "the default"
+		}
+		return strconv.Itoa(n)
+	}
+	setting("write-quorum", quorum(from.WriteQuorum), quorum(to.WriteQuorum))
+	setting("start-quorum", quorum(from.StartQuorum), quorum(to.StartQuorum))
+	setting("read-policy", from.ReadPolicy.String(), to.ReadPolicy.String())
+	duration := func(d time.Duration) string {
+		if d == 0 {
+			return "the default"
+		}
+		return d.String()
+	}
+	setting("free-space-warning", leastFree(from.LeastFree), leastFree(to.LeastFree))
+	setting("on-event", cmp.Or(from.OnEvent, "none"), cmp.Or(to.OnEvent, "none"))
+	setting("pack-timeout", duration(from.Timeouts.Pack), duration(to.Timeouts.Pack))
+	others := from.Timeouts
+	if others.Pack = to.Timeouts.Pack; others != to.Timeouts {
+		tell("timeouts: open %v, vote %v, finish %v, read %v; 0s is the default", to.Timeouts.Open, to.Timeouts.Vote, to.Timeouts.Finish, to.Timeouts.Read)
+	}
+	return all
+}
+
+func leastFree(bytes int64) string {
+	switch {
+	case bytes < 0:
+		return "off"
+	case bytes == 0:
+		return "the default"
+	}
+	return fmt.Sprintf("%d bytes", bytes)
+}
+
+// same compares two storages but for their places in files, and what is for one start.
+func same(a, b Storage) bool {
+	x, ok := a.Kind.(*Mirror)
+	y, both := b.Kind.(*Mirror)
+	if !ok || !both {
+		return a.Name == b.Name && a.Host == b.Host && reflect.DeepEqual(resolved(a.Kind), resolved(b.Kind))
+	}
+	p, q := *x, *y
+	p.StateDir, q.StateDir, p.TempDir, q.TempDir = leadsTo(x.StateDir), leadsTo(y.StateDir), leadsTo(x.TempDir), leadsTo(y.TempDir)
+	p.UseUmask = q.UseUmask // reported as a change of <runner>
+	p.Force, q.Force, p.Members, q.Members = nil, nil, nil, nil
+	return a.Name == b.Name && reflect.DeepEqual(p, q) && slices.EqualFunc(x.Members, y.Members, func(a, b Storage) bool {
+		return same(a, b) && a.Role == b.Role && a.Bandwidth == b.Bandwidth
+	})
+}
+
+// resolved is a kind with the paths of its files as absolute ones: how they are written makes no difference.
+func resolved(k Kind) Kind {
+	f, ok := k.(*FileStorage)
+	if !ok {
+		return k
+	}
+	v := *f
+	v.Path, v.BlobDir = leadsTo(f.Path), leadsTo(f.BlobDir)
+	v.UseUmask = false // reported as a change of <runner>
+	return &v
+}
+
+// leadsTo is the absolute path, and nothing where there is none.
+func leadsTo(path string) string {
+	if path == "" {
+		return ""
+	}
+	return absolute(path)
+}
+
+// Reload applies the configuration new to the mirrors of o. old is the configuration that they currently
+// use. Either all changes are applied or none is. If dryRun is set, Reload only checks them. It always
+// returns the difference.
+//
+// Reload returns a [*raidstorage.InvalidError] that lists the changes that cannot be applied to a running
+// server. Other errors come from [raidstorage.Mirror.Change], which does not wait for a running pack,
+// resync or verification.
+func (o *Opened) Reload(ctx context.Context, old, new *Config, logger *slog.Logger, dryRun bool) (Difference, error) {
+	if logger == nil {
+		logger = slog.New(slog.DiscardHandler)
+	}
+	d := Diff(old, new)
+	if len(d.Fixed) > 0 {
+		return d, &raidstorage.InvalidError{Op: "reload", Reason: strings.Join(d.Fixed, "; ")}
+	}
+	if d.Mirror == "" {
+		return d, nil
+	}
+	m := o.Mirrors[d.Mirror]
+	from, isMirror := old.Storages[named(old.Storages, d.Mirror)].Kind.(*Mirror)
+	to, both := new.Storages[named(new.Storages, d.Mirror)].Kind.(*Mirror)
+	if m == nil || !isMirror || !both {
+		return d, &raidstorage.InvalidError{Op: "reload", Reason: "mirror " + d.Mirror + " was not opened"}
+	}
+	c, err := to.change(from, d.Mirror, logger.With("storage", d.Mirror))
+	if err != nil {
+		return d, err
+	}
+	if _, err := m.Plan(c); err != nil || dryRun {
+		return d, err
+	}
+	if err := m.Change(ctx, c); err != nil {
+		return d, err
+	}
+	o.Monitors[d.Mirror].SetLeastFree(to.LeastFree)
+	o.Monitors[d.Mirror].SetProgram(to.OnEvent)
+	return d, nil
+}
+
+// change is what leads from one configuration of a mirror to this one.
+func (m *Mirror) change(from *Mirror, name string, logger *slog.Logger) (raidstorage.Change, error) {
+	cfg, err := m.config(name, logger)
+	if err != nil {
+		return raidstorage.Change{}, err
+	}
+	c := raidstorage.Change{Backends: cfg.Backends, WriteQuorum: cfg.WriteQuorum, StartQuorum: cfg.StartQuorum,
+		CountStale: m.countsStale(), ReadPolicy: cfg.ReadPolicy, Timeouts: cfg.Timeouts, NoWait: true}
+	// What is open until the members of both configurations have been replaced.
+	var used []string
+	for _, v := range from.Members {
+		if named(m.Members, v.Name) >= 0 {
+			used = append(used, places(v)...)
+		}
+	}
+	for i, v := range m.Members {
+		k := named(from.Members, v.Name)
+		switch {
+		case k < 0:
+		case same(from.Members[k], v):
+			c.Backends[i].Open = nil // stays as it is
+		case slices.ContainsFunc(places(v), func(place string) bool { return slices.Contains(used, place) }):
+			c.InPlace = append(c.InPlace, v.Name)
+		}
+	}
+	return c, nil
+}

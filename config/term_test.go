@@ -1,0 +1,104 @@
+package config_test
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/config"
+)
+
+// slowTerm is a term in which the directories of a mirror answer after a time: its register is asked for
+// beside them.
+type slowTerm struct {
+	config.Term
+	answers time.Duration
+	told    error
+}
+
+func (s *slowTerm) Register(string) raidstorage.Register {
+	time.Sleep(s.answers)
+	return new(raidstorage.MemoryRegister)
+}
+
+func (s *slowTerm) Notice(err error) error {
+	s.told = err
+	return err
+}
+
+func TestAHostWhoseDiskHangsLeavesTheSeatToOthers(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	synctest.Test(t, func(t *testing.T) {
+		c := &config.Config{Cluster: &config.Cluster{Self: "one"}, Storages: []config.Storage{{Name: "main", Kind: &config.Mirror{StateDir: dir}}}}
+		for _, answers := range []time.Duration{time.Second, time.Hour} {
+			term := &slowTerm{answers: answers}
+			if _, err := c.OpenTerm(t.Context(), term, nil, slog.New(slog.DiscardHandler)); err == nil {
+				t.Error("a mirror without members was opened")
+			}
+			time.Sleep(time.Minute)
+			synctest.Wait()
+			stalled, ok := errors.AsType[*cluster.StalledError](term.told)
+			if ok != (answers == time.Hour) || ok && !strings.Contains(stalled.Reason, dir) {
+				t.Errorf("the disk answers after %v: %v", answers, term.told)
+			}
+		}
+	})
+}
+
+// oneTerm is a term without a cluster. sent is the epoch of the last change of the record.
+type oneTerm struct {
+	register raidstorage.MemoryRegister
+	sent     uint64
+}
+
+func (*oneTerm) Number() uint64                         { return 1 }
+func (o *oneTerm) Register(string) raidstorage.Register { return &o.register }
+func (*oneTerm) Confirm(context.Context) error          { return nil }
+func (*oneTerm) Notice(err error) error                 { return err }
+func (o *oneTerm) Sent(string) uint64                   { return o.sent }
+
+// H9: members prove that a term stands, but not while it is in doubt who is in sync.
+func TestMembersProveNothingWhileTheRecordIsInDoubt(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	c := hosted(t, dir, file(dir, "a", "host one\n")+file(dir, "b", "host one\n"))
+	lenders, err := c.Lend(slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() {
+		for _, l := range lenders {
+			if err := l.Close(); err != nil {
+				t.Error(err)
+			}
+		}
+	}()
+	term := new(oneTerm)
+	o, err := c.OpenTerm(t.Context(), term, lenders, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer o.Close()
+	term.sent = o.Mirrors["main"].Status().Membership.Epoch
+	if err := o.Stands(t.Context()); err != nil {
+		t.Errorf("all members say so: %v", err)
+	}
+	term.sent++ // and its answer was lost
+	if o.Stands(t.Context()) == nil {
+		t.Error("it stands, though another member may be in sync")
+	}
+	term.sent--
+	if _, err := lenders["main/a"].Lend(t.Context(), 2); err != nil {
+		t.Fatal(err)
+	}
+	if o.Stands(t.Context()) == nil {
+		t.Error("it stands, though a later term has a member")
+	}
+}
