@@ -73,21 +73,21 @@ const (
 
 // Server serves the admin API. Its methods are safe for concurrent use.
 type Server struct {
-	cfg      Config // immutable after New
-	handler  http.Handler
-	mux      http.Handler           // what handler guards, but for what another server answers
-	leads    atomic.Pointer[Server] // see Lead
-	http     *http.Server
-	registry *prometheus.Registry
-	assets   *assets
-	records  map[string]*record // of the mirrors, by name
-	host     string             // this machine, for who has several pages open
-	started  time.Time
-	sampling time.Duration // how often numbers are recorded
-	verifier verifier
-	conns    *connections
-	controls chan struct{} // one for each POST, which may take long
-	views    chan struct{} // one for each other request
+	cfg            Config // immutable after New
+	handler        http.Handler
+	mux            http.Handler           // what handler guards, but for what another server answers
+	termServer     atomic.Pointer[Server] // see Lead
+	http           *http.Server
+	registry       *prometheus.Registry
+	assets         *assets
+	histories      map[string]*history // of the mirrors, by name
+	host           string              // this machine, for who has several pages open
+	started        time.Time
+	sampleInterval time.Duration // how often numbers are recorded
+	verifier       verifier
+	conns          *connections
+	postSlots      chan struct{} // one for each POST, which may take long
+	readSlots      chan struct{} // one for each other request
 
 	ctx  context.Context // ends with Shutdown: of all operations
 	stop context.CancelFunc
@@ -121,23 +121,23 @@ func New(cfg Config) (*Server, error) {
 		cfg.Clock = time.Now
 	}
 	s := &Server{
-		cfg:      cfg,
-		registry: prometheus.NewRegistry(),
-		verifier: verifyMirror,
-		conns:    newConnections(cfg.MaxConnections),
-		controls: make(chan struct{}, cfg.MaxRequests),
-		views:    make(chan struct{}, cfg.MaxRequests),
-		jobs:     make(map[jobKey]*job),
-		records:  make(map[string]*record),
-		started:  cfg.Clock(),
-		sampling: sampleEvery,
+		cfg:            cfg,
+		registry:       prometheus.NewRegistry(),
+		verifier:       verifyMirror,
+		conns:          newConnections(cfg.MaxConnections),
+		postSlots:      make(chan struct{}, cfg.MaxRequests),
+		readSlots:      make(chan struct{}, cfg.MaxRequests),
+		jobs:           make(map[jobKey]*job),
+		histories:      make(map[string]*history),
+		started:        cfg.Clock(),
+		sampleInterval: defaultSampleInterval,
 	}
 	for name := range cfg.Mirrors {
-		s.records[name] = new(record)
+		s.histories[name] = new(history)
 	}
 	s.host, _ = os.Hostname() // who has none does without
 	s.ctx, s.stop = context.WithCancel(context.Background())
-	if err := s.register(); err != nil {
+	if err := s.registerMetrics(); err != nil {
 		s.stop()
 		return nil, err
 	}
@@ -172,7 +172,7 @@ func (s *Server) Serve(l net.Listener) error {
 		s.cfg.Logger.Warn("admin API is reachable from other machines without authentication", "address", l.Addr().String(),
 			"hint", "any client can disable backends: listen on 127.0.0.1 or a Unix socket, set token-file, or restrict network access to operators")
 	}
-	s.record()
+	s.startRecording()
 	if err := s.http.Serve(l); !errors.Is(err, http.ErrServerClosed) {
 		return fmt.Errorf("admin: %w", err)
 	}
@@ -205,27 +205,27 @@ func (s *Server) Shutdown(ctx context.Context) error {
 // routes makes the handler.
 func (s *Server) routes() http.Handler {
 	mux := http.NewServeMux()
-	mux.HandleFunc("GET /{$}", s.page)
-	mux.HandleFunc("GET /page/{file}", s.file)
-	mux.HandleFunc("GET /page/hour", s.hour)
-	mux.HandleFunc("GET /status", s.status)
-	mux.HandleFunc("GET /healthz", s.healthy)
-	mux.HandleFunc("GET /readyz", s.ready)
+	mux.HandleFunc("GET /{$}", s.servePage)
+	mux.HandleFunc("GET /page/{file}", s.serveAsset)
+	mux.HandleFunc("GET /page/hour", s.serveSeries)
+	mux.HandleFunc("GET /status", s.serveStatus)
+	mux.HandleFunc("GET /healthz", s.serveHealthz)
+	mux.HandleFunc("GET /readyz", s.serveReadyz)
 	mux.Handle("GET /metrics", s.metrics())
 	for op, run := range map[Op]func(*request){OpRecover: s.recover, OpDisable: s.disable, OpPromote: s.promote, OpDemote: s.demote, OpPack: s.pack, OpVerify: s.verify} {
-		mux.HandleFunc("POST /mirrors/{mirror}/"+string(op), func(w http.ResponseWriter, r *http.Request) { s.control(w, r, op, run) })
+		mux.HandleFunc("POST /mirrors/{mirror}/"+string(op), func(w http.ResponseWriter, r *http.Request) { s.servePost(w, r, op, run) })
 	}
-	mux.HandleFunc("POST /reload", func(w http.ResponseWriter, r *http.Request) { s.control(w, r, OpReload, s.reload) })
-	mux.HandleFunc("POST "+leadPath, func(w http.ResponseWriter, r *http.Request) { s.control(w, r, OpLead, s.lead) })
-	mux.HandleFunc("POST "+leadHere, func(w http.ResponseWriter, r *http.Request) { s.control(w, r, OpLead, s.leadHere) })
+	mux.HandleFunc("POST /reload", func(w http.ResponseWriter, r *http.Request) { s.servePost(w, r, OpReload, s.reload) })
+	mux.HandleFunc("POST "+leadPath, func(w http.ResponseWriter, r *http.Request) { s.servePost(w, r, OpLead, s.lead) })
+	mux.HandleFunc("POST "+forceLeadPath, func(w http.ResponseWriter, r *http.Request) { s.servePost(w, r, OpLead, s.forceLead) })
 	s.mux = mux
-	return s.guard(s.clustered(mux))
+	return s.guard(s.route(mux))
 }
 
-func (s *Server) healthy(w http.ResponseWriter, r *http.Request) { fmt.Fprintln(w, "ok") }
+func (s *Server) serveHealthz(w http.ResponseWriter, r *http.Request) { fmt.Fprintln(w, "ok") }
 
-// ready tells whether every mirror takes commits, and this host is the one to ask.
-func (s *Server) ready(w http.ResponseWriter, r *http.Request) {
+// serveReadyz tells whether every mirror takes commits, and this host is the one to ask.
+func (s *Server) serveReadyz(w http.ResponseWriter, r *http.Request) {
 	s.mu.Lock()
 	closing := s.closing
 	s.mu.Unlock()
@@ -233,7 +233,7 @@ func (s *Server) ready(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "the server is shutting down", http.StatusServiceUnavailable)
 		return
 	}
-	if why := s.unready(); why != "" {
+	if why := s.notReadyReason(); why != "" {
 		http.Error(w, plaintext.Line(why), http.StatusServiceUnavailable)
 		return
 	}

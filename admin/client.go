@@ -22,9 +22,9 @@ const DefaultURL = "http://127.0.0.1:8180"
 
 // Limits of answers.
 const (
-	maxLine   = 1 << 20
-	maxStatus = 64 << 20
-	patience  = 60 * time.Second // without a line: the server sends one every few seconds
+	maxLine              = 1 << 20
+	maxStatus            = 64 << 20
+	defaultClientTimeout = 60 * time.Second // without a line: the server sends one every few seconds
 )
 
 // Client calls the admin API of a [Server]. It may be copied, and is safe for concurrent use.
@@ -55,13 +55,13 @@ func (e *UnreachableError) Unwrap() error { return e.Err }
 // Status fetches the server's status. It returns an [*UnreachableError] if the request fails.
 func (c Client) Status(ctx context.Context) (*Status, error) {
 	var st Status
-	err := c.ask(ctx, http.MethodGet, "/status", nil, func(r *http.Response, _ func()) error {
+	err := c.roundTrip(ctx, http.MethodGet, "/status", nil, func(r *http.Response, _ func()) error {
 		if r.StatusCode != http.StatusOK {
-			return refusal(r)
+			return responseError(r)
 		}
 		err := json.NewDecoder(io.LimitReader(r.Body, maxStatus)).Decode(&st)
 		if isA[*json.SyntaxError](err) || isA[*json.UnmarshalTypeError](err) || err == nil && st.Mirrors == nil {
-			return &strangerError{who: webServer(r)}
+			return &wrongServerError{server: describeWebServer(r)}
 		}
 		return err
 	})
@@ -95,7 +95,7 @@ func (c Client) Lead(ctx context.Context, next string, progress func(Message)) (
 // Commits that only other hosts hold may be lost. If host is not empty, it must be the name of the
 // host at c.URL. Progress and results are as for [Client.Do].
 func (c Client) ForceLead(ctx context.Context, host string, progress func(Message)) (*Message, error) {
-	return c.do(ctx, leadHere, Request{Host: host}, progress)
+	return c.do(ctx, forceLeadPath, Request{Host: host}, progress)
 }
 
 func (c Client) do(ctx context.Context, path string, q Request, progress func(Message)) (*Message, error) {
@@ -104,14 +104,14 @@ func (c Client) do(ctx context.Context, path string, q Request, progress func(Me
 		return nil, err
 	}
 	var last *Message
-	err = c.ask(ctx, http.MethodPost, path, body, func(r *http.Response, alive func()) error {
+	err = c.roundTrip(ctx, http.MethodPost, path, body, func(r *http.Response, alive func()) error {
 		lines := bufio.NewScanner(r.Body)
 		lines.Buffer(nil, maxLine)
 		for lines.Scan() {
 			alive()
 			var m Message
 			if err := json.Unmarshal(lines.Bytes(), &m); err != nil || m.Type == "" {
-				return &strangerError{who: webServer(r)}
+				return &wrongServerError{server: describeWebServer(r)}
 			}
 			if m.Type == TypeEnd {
 				last = &m
@@ -134,20 +134,20 @@ func (c Client) do(ctx context.Context, path string, q Request, progress func(Me
 	return last, nil
 }
 
-// errSilence ends a request whose server says nothing any more.
-var errSilence = errors.New("timed out waiting for a response")
+// errTimeout ends a request whose server says nothing any more.
+var errTimeout = errors.New("timed out waiting for a response")
 
-// ask makes a request and has read the answer; alive tells that the server lives.
-func (c Client) ask(ctx context.Context, method, path string, body []byte, read func(r *http.Response, alive func()) error) error {
-	base, limit := cmp.Or(c.URL, DefaultURL), cmp.Or(c.Patience, patience)
-	silence, cancel := context.WithCancelCause(ctx)
+// roundTrip makes a request and has read the answer; alive tells that the server lives.
+func (c Client) roundTrip(ctx context.Context, method, path string, body []byte, read func(r *http.Response, alive func()) error) error {
+	base, limit := cmp.Or(c.URL, DefaultURL), cmp.Or(c.Patience, defaultClientTimeout)
+	requestCtx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	timer := time.AfterFunc(limit, func() { cancel(errSilence) })
+	timer := time.AfterFunc(limit, func() { cancel(errTimeout) })
 	defer timer.Stop()
 	at, err := parseTarget(base)
 	var q *http.Request
 	if err == nil {
-		q, err = http.NewRequestWithContext(silence, method, at.url.JoinPath(path).String(), bytes.NewReader(body))
+		q, err = http.NewRequestWithContext(requestCtx, method, at.url.JoinPath(path).String(), bytes.NewReader(body))
 	}
 	if err != nil {
 		return &UnreachableError{URL: base, Err: err, Hint: targetHint}
@@ -159,9 +159,9 @@ func (c Client) ask(ctx context.Context, method, path string, body []byte, read 
 		}
 	}
 	client := c.HTTP
-	ear := &ear{socket: at.socket}
+	sniff := &sniffer{socket: at.socket}
 	if client == nil || at.socket != "" {
-		transport := &http.Transport{Proxy: http.ProxyFromEnvironment, DialContext: ear.dial}
+		transport := &http.Transport{Proxy: http.ProxyFromEnvironment, DialContext: sniff.dial}
 		defer transport.CloseIdleConnections()
 		client = &http.Client{Transport: transport}
 	}
@@ -175,20 +175,20 @@ func (c Client) ask(ctx context.Context, method, path string, body []byte, read 
 		return nil
 	case ctx.Err() != nil:
 		return ctx.Err()
-	case context.Cause(silence) == errSilence:
-		err = errSilence
+	case context.Cause(requestCtx) == errTimeout:
+		err = errTimeout
 	}
-	return ear.explain(ctx, base, at, err)
+	return sniff.explain(ctx, base, at, err)
 }
 
-// refusal is what an answer that is no status says.
-func refusal(r *http.Response) error {
+// responseError is what an answer that is no status says.
+func responseError(r *http.Response) error {
 	var m Message
 	text, _ := io.ReadAll(io.LimitReader(r.Body, maxLine)) // what there is
 	if json.Unmarshal(text, &m) == nil && m.Failure != nil {
 		return m.Failure
 	}
-	return &strangerError{who: webServer(r)}
+	return &wrongServerError{server: describeWebServer(r)}
 }
 
 // target is where a Client asks.

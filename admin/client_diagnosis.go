@@ -16,23 +16,23 @@ import (
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
-// maxHeard is how much of an answer tells who gave it.
-const maxHeard = 16
+// maxPrefix is how much of an answer tells who gave it.
+const maxPrefix = 16
 
-// listenFor is how long somebody who speaks first may take.
-const listenFor = time.Second
+// greetingTimeout is how long somebody who speaks first may take.
+const greetingTimeout = time.Second
 
-// ear dials, and remembers how the answer began, so that a Client can say what answered
+// sniffer dials, and remembers how the answer began, so that a Client can say what answered
 // in a control's place.
-type ear struct {
+type sniffer struct {
 	socket string // to dial instead, if not ""
 
-	mu      sync.Mutex // guards the fields below
-	heard   []byte
-	reached func(context.Context) (net.Conn, error) // dials again what was reached
+	mu     sync.Mutex // guards the fields below
+	prefix []byte
+	redial func(context.Context) (net.Conn, error) // dials again what was reached
 }
 
-func (e *ear) dial(ctx context.Context, network, address string) (net.Conn, error) {
+func (e *sniffer) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	if e.socket != "" {
 		network, address = "unix", e.socket
 	}
@@ -43,72 +43,72 @@ func (e *ear) dial(ctx context.Context, network, address string) (net.Conn, erro
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.reached = func(ctx context.Context) (net.Conn, error) { return d.DialContext(ctx, network, address) }
-	return &heardConn{Conn: conn, ear: e, asked: make(chan struct{})}, nil
+	e.redial = func(ctx context.Context) (net.Conn, error) { return d.DialContext(ctx, network, address) }
+	return &sniffedConn{Conn: conn, sniffer: e, requested: make(chan struct{})}, nil
 }
 
-// first returns how the answer began. Where there was none, who is there may speak first
+// responsePrefix returns how the answer began. Where there was none, who is there may speak first
 // and have hung up on the request: then it listens without one.
-func (e *ear) first(ctx context.Context) []byte {
+func (e *sniffer) responsePrefix(ctx context.Context) []byte {
 	e.mu.Lock()
-	heard, reached := e.heard, e.reached
+	prefix, reached := e.prefix, e.redial
 	e.mu.Unlock()
-	if len(heard) > 0 || reached == nil {
-		return heard
+	if len(prefix) > 0 || reached == nil {
+		return prefix
 	}
-	ctx, cancel := context.WithTimeout(ctx, listenFor)
+	ctx, cancel := context.WithTimeout(ctx, greetingTimeout)
 	defer cancel()
 	conn, err := reached(ctx)
 	if err != nil {
 		return nil
 	}
 	defer conn.Close()
-	conn.SetReadDeadline(time.Now().Add(listenFor))
-	heard = make([]byte, 6) // a ZEO server's announcement
-	n, _ := io.ReadFull(conn, heard)
-	return heard[:n]
+	conn.SetReadDeadline(time.Now().Add(greetingTimeout))
+	prefix = make([]byte, 6) // a ZEO server's announcement
+	n, _ := io.ReadFull(conn, prefix)
+	return prefix[:n]
 }
 
-// heardConn gives nothing to read before the request: an answer that comes by itself, as
+// sniffedConn gives nothing to read before the request: an answer that comes by itself, as
 // a ZEO server's, net/http would write to the log.
-type heardConn struct {
+type sniffedConn struct {
 	net.Conn
-	ear   *ear
-	once  sync.Once
-	asked chan struct{} // closed by the first Write, or Close
+	sniffer   *sniffer
+	once      sync.Once
+	requested chan struct{} // closed by the first Write, or Close
 }
 
-func (c *heardConn) Write(b []byte) (int, error) {
+func (c *sniffedConn) Write(b []byte) (int, error) {
 	n, err := c.Conn.Write(b)
-	c.once.Do(func() { close(c.asked) })
+	c.once.Do(func() { close(c.requested) })
 	return n, err
 }
 
-func (c *heardConn) Close() error {
-	c.once.Do(func() { close(c.asked) })
+func (c *sniffedConn) Close() error {
+	c.once.Do(func() { close(c.requested) })
 	return c.Conn.Close()
 }
 
-func (c *heardConn) Read(b []byte) (int, error) {
-	<-c.asked
+func (c *sniffedConn) Read(b []byte) (int, error) {
+	<-c.requested
 	n, err := c.Conn.Read(b)
-	c.ear.mu.Lock()
-	defer c.ear.mu.Unlock()
-	if room := maxHeard - len(c.ear.heard); room > 0 {
-		c.ear.heard = append(c.ear.heard, b[:min(n, room)]...)
+	c.sniffer.mu.Lock()
+	defer c.sniffer.mu.Unlock()
+	if usage := maxPrefix - len(c.sniffer.prefix); usage > 0 {
+		c.sniffer.prefix = append(c.sniffer.prefix, b[:min(n, usage)]...)
 	}
 	return n, err
 }
 
-// strangerError says that somebody answered who is no Server.
-type strangerError struct{ who string }
+// wrongServerError says that somebody answered who is no Server.
+type wrongServerError struct{ server string }
 
-func (e *strangerError) Error() string {
-	return "the address belongs to " + e.who + ", not to a zeoraid admin API"
+func (e *wrongServerError) Error() string {
+	return "the address belongs to " + e.server + ", not to a zeoraid admin API"
 }
 
-// webServer says what is known of a web server that is no Server.
-func webServer(r *http.Response) string {
+// describeWebServer says what is known of a web server that is no Server.
+func describeWebServer(r *http.Response) string {
 	text := r.Status
 	if name := r.Header.Get("Server"); name != "" {
 		text = fmt.Sprintf("%.60s, %s", name, text)
@@ -118,37 +118,37 @@ func webServer(r *http.Response) string {
 
 // Hints of an UnreachableError.
 const (
-	hintNobody = "check that zeoraid serve is running; pass the admin address from its \"ready\" line to -admin"
-	hintOther  = "the admin API has a separate address; pass the admin address from the \"ready\" line of zeoraid serve to -admin"
+	hintNotRunning   = "check that zeoraid serve is running; pass the admin address from its \"ready\" line to -admin"
+	hintWrongAddress = "the admin API has a separate address; pass the admin address from the \"ready\" line of zeoraid serve to -admin"
 )
 
 // explain says why a Client got no answer, and what can be done.
-func (e *ear) explain(ctx context.Context, base string, at target, err error) error {
+func (e *sniffer) explain(ctx context.Context, base string, at target, err error) error {
 	u := &UnreachableError{URL: base, Err: err}
 	failure, refused := errors.AsType[*Failure](err)
 	var first []byte
-	if !refused && !isA[*strangerError](err) && !errors.Is(err, errSilence) {
-		first = e.first(ctx)
+	if !refused && !isA[*wrongServerError](err) && !errors.Is(err, errTimeout) {
+		first = e.responsePrefix(ctx)
 	}
 	switch {
 	case refused:
 		u.Hint = failure.Hint
 	case isZEO(first):
-		u.Err, u.Hint = &strangerError{"a ZEO server"}, hintOther
+		u.Err, u.Hint = &wrongServerError{"a ZEO server"}, hintWrongAddress
 	case bytes.HasPrefix(first, []byte{0x15, 3}): // an alert
-		u.Err, u.Hint = &strangerError{"a TLS server"}, hintOther
-	case isA[*strangerError](err):
-		u.Hint = hintOther
+		u.Err, u.Hint = &wrongServerError{"a TLS server"}, hintWrongAddress
+	case isA[*wrongServerError](err):
+		u.Hint = hintWrongAddress
 	case len(first) > 0 && !bytes.HasPrefix(first, []byte("HTTP/")):
-		u.Err, u.Hint = &strangerError{"a non-HTTP server"}, hintOther
+		u.Err, u.Hint = &wrongServerError{"a non-HTTP server"}, hintWrongAddress
 	case at.socket != "" && errors.Is(err, fs.ErrNotExist):
-		u.Hint = "the socket does not exist: " + hintNobody
+		u.Hint = "the socket does not exist: " + hintNotRunning
 	case at.socket != "" && errors.Is(err, fs.ErrPermission):
 		u.Hint = "the socket is accessible only to the user who runs the server: run this command as that user"
 	case isA[*net.DNSError](err):
 		u.Hint = "the host name cannot be resolved; " + targetHint
 	default:
-		u.Hint = hintNobody
+		u.Hint = hintNotRunning
 	}
 	return u
 }

@@ -68,20 +68,20 @@ type ClusterHost struct {
 const (
 	otherConfiguration = "other configuration"
 	neverLeads         = "never leads"
-	notThere           = "not there"
+	offline            = "not there"
 )
 
 // Lead delegates the requests of s to other, until Lead is called with nil. A host calls it when it
 // becomes the leader, with a Server that has the mirrors of the new term.
 func (s *Server) Lead(other *Server) {
 	if other != nil {
-		other.record()
+		other.startRecording()
 	}
-	s.leads.Store(other)
+	s.termServer.Store(other)
 }
 
-// cluster tells how the cluster is, nil if there is none.
-func (s *Server) cluster() *Cluster {
+// clusterStatus tells how the cluster is, nil if there is none.
+func (s *Server) clusterStatus() *Cluster {
 	if s.cfg.Cluster == nil {
 		return nil
 	}
@@ -114,7 +114,7 @@ func (s *Server) cluster() *Cluster {
 	}
 	for _, name := range s.cfg.Hosts {
 		if !seen[name] {
-			v.Hosts = append(v.Hosts, ClusterHost{Name: name, State: notThere})
+			v.Hosts = append(v.Hosts, ClusterHost{Name: name, State: offline})
 		}
 	}
 	slices.SortFunc(v.Hosts, func(a, b ClusterHost) int { return strings.Compare(a.Name, b.Name) })
@@ -129,8 +129,8 @@ func (s *Server) etcdWarning() string {
 	return ""
 }
 
-// unready tells why this host does not serve, "" if it does or is in no cluster.
-func (s *Server) unready() string {
+// notReadyReason tells why this host does not serve, "" if it does or is in no cluster.
+func (s *Server) notReadyReason() string {
 	if s.cfg.Cluster == nil {
 		return ""
 	}

@@ -14,20 +14,20 @@ import (
 // nobody out: where there are too many, the one that has waited longest for the rest of a
 // request is closed, or for the next one.
 type connections struct {
-	most int
+	limit int
 
-	mu      sync.Mutex // guards the fields below
-	all     map[net.Conn]*connection
-	waiting *list.List // of *connection: those without a whole request, the longest first
+	mu   sync.Mutex // guards the fields below
+	all  map[net.Conn]*connection
+	idle *list.List // of *connection: those without a whole request, the longest first
 }
 
 type connection struct {
 	net.Conn
-	place *list.Element // in waiting, nil while a request is answered
+	element *list.Element // in waiting, nil while a request is answered
 }
 
-func newConnections(most int) *connections {
-	return &connections{most: most, all: make(map[net.Conn]*connection), waiting: list.New()}
+func newConnections(limit int) *connections {
+	return &connections{limit: limit, all: make(map[net.Conn]*connection), idle: list.New()}
 }
 
 type connectionKey struct{}
@@ -36,8 +36,8 @@ type connectionKey struct{}
 func (c *connections) opened(ctx context.Context, conn net.Conn) context.Context {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(c.all) >= min(c.most, fdlimit.AdminConnections()) {
-		if longest := c.waiting.Front(); longest != nil {
+	if len(c.all) >= min(c.limit, fdlimit.AdminConnections()) {
+		if longest := c.idle.Front(); longest != nil {
 			c.closeLocked(longest.Value.(*connection))
 		} else {
 			conn.Close() // all are being answered; what reads it next tells the server
@@ -45,7 +45,7 @@ func (c *connections) opened(ctx context.Context, conn net.Conn) context.Context
 		}
 	}
 	v := &connection{Conn: conn}
-	v.place = c.waiting.PushBack(v)
+	v.element = c.idle.PushBack(v)
 	c.all[conn] = v
 	return context.WithValue(ctx, connectionKey{}, v)
 }
@@ -58,41 +58,41 @@ func (c *connections) state(conn net.Conn, state http.ConnState) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if v := c.all[conn]; v != nil {
-		c.forgetLocked(v)
+		c.removeLocked(v)
 	}
 }
 
-// answers tells that the request of ctx has come whole and is being answered, until done
+// markActive tells that the request of ctx has come whole and is being answered, until done
 // is called.
-func (c *connections) answers(ctx context.Context) (done func()) {
+func (c *connections) markActive(ctx context.Context) (done func()) {
 	v, ours := ctx.Value(connectionKey{}).(*connection)
 	if !ours { // a server of the caller's own
 		return func() {}
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if v.place != nil {
-		c.waiting.Remove(v.place)
-		v.place = nil
+	if v.element != nil {
+		c.idle.Remove(v.element)
+		v.element = nil
 	}
 	return func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if c.all[v.Conn] == v {
-			v.place = c.waiting.PushBack(v)
+			v.element = c.idle.PushBack(v)
 		}
 	}
 }
 
 func (c *connections) closeLocked(v *connection) {
-	c.forgetLocked(v)
+	c.removeLocked(v)
 	v.Close() // nobody is to be told: it never asked for anything
 }
 
-func (c *connections) forgetLocked(v *connection) {
+func (c *connections) removeLocked(v *connection) {
 	delete(c.all, v.Conn)
-	if v.place != nil {
-		c.waiting.Remove(v.place)
-		v.place = nil
+	if v.element != nil {
+		c.idle.Remove(v.element)
+		v.element = nil
 	}
 }

@@ -17,7 +17,7 @@ func (s *Server) SetVerifier(v func(ctx context.Context, m *raidstorage.Mirror, 
 }
 
 // SetSampling has the numbers of the last hour taken more often, from the next record on.
-func (s *Server) SetSampling(every time.Duration) { s.sampling = every }
+func (s *Server) SetSampling(every time.Duration) { s.sampleInterval = every }
 
 // Headline is what the page says first of a mirror.
 func Headline(m Mirror) (tone, head, lead string) {
@@ -31,19 +31,19 @@ func Buttons(m Mirror, backend string) map[Op]string {
 	all := mirrorActions(m)
 	for _, b := range m.Backends {
 		if b.Name == backend {
-			all = copyActions(m, b)
+			all = backendActions(m, b)
 		}
 	}
 	offered := make(map[Op]string)
 	for _, a := range all {
-		offered[a.Op] = strings.Join(a.Says, " ")
+		offered[a.Op] = strings.Join(a.Effects, " ")
 	}
 	return offered
 }
 
 // News is what the page tells of the changes of a backend.
 func News(b Backend) (lines []string) {
-	for _, n := range changes(b) {
+	for _, n := range stateEvents(b) {
 		lines = append(lines, fmt.Sprintf("%d %s", n.Times, n.Text))
 	}
 	return lines
@@ -51,19 +51,19 @@ func News(b Backend) (lines []string) {
 
 // Top is what the page says on top of a mirror: its headline, and what else must be known.
 func Top(m Mirror) (head string, notes []string) {
-	v := viewOf(m, visit{acts: actsFreely, compared: new(record).latest(m)})
+	v := mirrorViewOf(m, viewContext{access: accessOpen, verdict: new(history).verdictFor(m)})
 	return v.Head, v.Notes
 }
 
 // AfterScrubs is what the page says on top of m when these verifications in the background have
 // ended, and what it tells of the last one.
 func AfterScrubs(m Mirror, reports ...raidstorage.VerifyReport) (head, last string) {
-	r := new(record)
+	r := new(history)
 	for _, report := range reports {
-		r.event(raidstorage.Event{Kind: raidstorage.EventScrub, Scrub: &report})
+		r.observe(raidstorage.Event{Kind: raidstorage.EventScrub, Scrub: &report})
 	}
-	n := r.news[len(r.news)-1]
-	return viewOf(m, visit{acts: actsFreely, compared: r.latest(m)}).Head, string(n.Tone) + ": " + n.Text
+	n := r.events[len(r.events)-1]
+	return mirrorViewOf(m, viewContext{access: accessOpen, verdict: r.verdictFor(m)}).Head, string(n.Tone) + ": " + n.Text
 }
 
 // HintOf is what somebody is told to do about err.

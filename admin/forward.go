@@ -14,51 +14,51 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 )
 
-// passedBy names the host that has passed a request on. Such a request goes no further: two hosts may each
+// forwardedByHeader names the host that has passed a request on. Such a request goes no further: two hosts may each
 // take the other for the one that leads.
-const passedBy = "Zeoraid-Passed-By"
+const forwardedByHeader = "Zeoraid-Passed-By"
 
 // Bounds of what is passed on. The answer to an operation begins at once, and may take long then.
 const (
-	passDial   = 2 * time.Second
-	passAnswer = 5 * time.Second // less than the verbs wait
+	forwardDialTimeout     = 2 * time.Second
+	forwardResponseTimeout = 5 * time.Second // less than the verbs wait
 )
 
-// clustered has those answer who can: the server of the term while this host leads, and the host that
+// route has those answer who can: the server of the term while this host leads, and the host that
 // leads while this one stands by.
-func (s *Server) clustered(own http.Handler) http.Handler {
+func (s *Server) route(own http.Handler) http.Handler {
 	if s.cfg.Cluster == nil {
 		return own
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		leads := s.leads.Load()
+		term := s.termServer.Load()
 		switch {
-		case r.URL.Path == leadHere, leads != nil && r.URL.Path == leadPath: // a server of a term ends with it
+		case r.URL.Path == forceLeadPath, term != nil && r.URL.Path == leadPath: // a server of a term ends with it
 			own.ServeHTTP(w, r)
-		case leads != nil:
-			leads.mux.ServeHTTP(w, r)
-		case monitors(r):
+		case term != nil:
+			term.mux.ServeHTTP(w, r)
+		case isMonitoring(r):
 			own.ServeHTTP(w, r)
 		default:
-			s.passOn(w, r, own)
+			s.forward(w, r, own)
 		}
 	})
 }
 
-// passOn asks the host that leads. If that cannot be, the own handler tells what is known here.
-func (s *Server) passOn(w http.ResponseWriter, r *http.Request, own http.Handler) {
+// forward asks the host that leads. If that cannot be, the own handler tells what is known here.
+func (s *Server) forward(w http.ResponseWriter, r *http.Request, own http.Handler) {
 	st := s.cfg.Cluster.Status()
 	var why Failure
-	switch by := r.Header.Get(passedBy); {
-	case by != "":
-		why = Failure{Kind: KindUnavailable, Text: fmt.Sprintf("host %s is not the leader, but host %s forwarded the request to it", s.cfg.Host, by), Hint: "retry in a moment"}
+	switch vc := r.Header.Get(forwardedByHeader); {
+	case vc != "":
+		why = Failure{Kind: KindUnavailable, Text: fmt.Sprintf("host %s is not the leader, but host %s forwarded the request to it", s.cfg.Host, vc), Hint: "retry in a moment"}
 	case st.Role == cluster.Leads: // and has nothing to answer with any more
 		why = Failure{Kind: KindUnavailable, Text: "host " + s.cfg.Host + " is stepping down as leader", Hint: "retry when zeoraid status shows a new leader"}
 	case st.Role != cluster.StandsBy:
 		if s.relayDuringOutage(w, r, st) {
 			return
 		}
-		why = Failure{Kind: KindUnavailable, Text: s.unready(), Hint: "retry when zeoraid status shows a leader"}
+		why = Failure{Kind: KindUnavailable, Text: s.notReadyReason(), Hint: "retry when zeoraid status shows a leader"}
 	case st.Leader.Name == s.cfg.Host: // by the seat, for the time of the lease
 		why = Failure{Kind: KindUnavailable, Text: "this host's term has ended, and no other host has taken over yet", Hint: "retry when zeoraid status shows a leader"}
 	case st.Leader.Admin == "":
@@ -72,24 +72,24 @@ func (s *Server) passOn(w http.ResponseWriter, r *http.Request, own http.Handler
 			why.Text += "; fetch its status through the cluster port: " + oneLine(err.Error())
 		}
 	default:
-		if failed := s.passTo(w, r, st.Leader); failed == nil {
+		if failed := s.proxyTo(w, r, st.Leader); failed == nil {
 			return
 		} else {
 			why = Failure{Kind: KindUnavailable, Text: "host " + oneLine(st.Leader.Name) + " leads, but its admin API is not responding: " + oneLine(failed.Error()), Hint: "run the command on the leader, or retry in a moment"}
 		}
 	}
 	if r.Method == http.MethodPost {
-		refuse(w, http.StatusServiceUnavailable, why)
+		reject(w, http.StatusServiceUnavailable, why)
 		return
 	}
-	own.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), whyKey{}, why.Text)))
+	own.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), notForwardedKey{}, why.Text)))
 }
 
-// whyKey is of why the leader's control was not asked.
-type whyKey struct{}
+// notForwardedKey is of why the leader's control was not asked.
+type notForwardedKey struct{}
 
-// passTo passes a request on. An error says that nothing was answered yet.
-func (s *Server) passTo(w http.ResponseWriter, r *http.Request, leader cluster.Leader) (failed error) {
+// proxyTo passes a request on. An error says that nothing was answered yet.
+func (s *Server) proxyTo(w http.ResponseWriter, r *http.Request, leader cluster.Leader) (failed error) {
 	at, err := parseTarget(leader.Admin)
 	if err != nil || at.socket != "" {
 		return errors.Join(err, errors.New("the leader has no admin address that other hosts can reach"))
@@ -100,7 +100,7 @@ func (s *Server) passTo(w http.ResponseWriter, r *http.Request, leader cluster.L
 		r = r.WithContext(r.Context())
 		r.Body, r.ContentLength, r.TransferEncoding = http.NoBody, 0, nil // it means nothing, and may never come
 	}
-	transport := &http.Transport{DialContext: (&net.Dialer{Timeout: passDial}).DialContext, ResponseHeaderTimeout: passAnswer}
+	transport := &http.Transport{DialContext: (&net.Dialer{Timeout: forwardDialTimeout}).DialContext, ResponseHeaderTimeout: forwardResponseTimeout}
 	defer transport.CloseIdleConnections()
 	proxy := httputil.ReverseProxy{
 		Transport:     transport,
@@ -108,7 +108,7 @@ func (s *Server) passTo(w http.ResponseWriter, r *http.Request, leader cluster.L
 		ErrorLog:      slog.NewLogLogger(s.cfg.Logger.Handler(), slog.LevelDebug),
 		Rewrite: func(p *httputil.ProxyRequest) {
 			p.SetURL(at.url)
-			p.Out.Header.Set(passedBy, s.cfg.Host)
+			p.Out.Header.Set(forwardedByHeader, s.cfg.Host)
 			// Whether a page may ask was looked at here, where the browser sees one site.
 			for _, h := range []string{"Origin", "Referer", "Sec-Fetch-Site", "Sec-Fetch-Mode", "Sec-Fetch-Dest"} {
 				p.Out.Header.Del(h)
@@ -122,30 +122,30 @@ func (s *Server) passTo(w http.ResponseWriter, r *http.Request, leader cluster.L
 		},
 		ErrorHandler: func(_ http.ResponseWriter, _ *http.Request, err error) { failed = err },
 	}
-	proxy.ServeHTTP(&patient{ResponseWriter: w, s: s}, r)
+	proxy.ServeHTTP(&deadlineWriter{ResponseWriter: w, s: s}, r)
 	return failed
 }
 
-// patient gives a client time for each part of an answer, as request.send does.
-type patient struct {
+// deadlineWriter gives a client time for each part of an answer, as request.send does.
+type deadlineWriter struct {
 	http.ResponseWriter
 	s *Server
 }
 
 // Write implements http.ResponseWriter.
-func (p *patient) Write(b []byte) (int, error) {
-	http.NewResponseController(p.ResponseWriter).SetWriteDeadline(p.s.soon())
+func (p *deadlineWriter) Write(b []byte) (int, error) {
+	http.NewResponseController(p.ResponseWriter).SetWriteDeadline(p.s.writeDeadline())
 	return p.ResponseWriter.Write(b)
 }
 
 // Unwrap is for http.ResponseController.
-func (p *patient) Unwrap() http.ResponseWriter { return p.ResponseWriter }
+func (p *deadlineWriter) Unwrap() http.ResponseWriter { return p.ResponseWriter }
 
 // StatusJSON returns the status of this host, with its mirrors if it is the leader. It is what
 // Config.FetchStatus returns on the other hosts.
 func (s *Server) StatusJSON() ([]byte, error) {
-	if leads := s.leads.Load(); leads != nil {
-		s = leads
+	if term := s.termServer.Load(); term != nil {
+		s = term
 	}
 	return json.Marshal(s.freshStatus(s.ctx))
 }
@@ -183,7 +183,7 @@ func (s *Server) relayStatus(w http.ResponseWriter, r *http.Request, leader stri
 
 // fetchStatus gets the leader's status through the cluster port. On success its Cluster is not nil.
 func (s *Server) fetchStatus(ctx context.Context, leader string) (Status, error) {
-	ctx, cancel := context.WithTimeout(ctx, passAnswer)
+	ctx, cancel := context.WithTimeout(ctx, forwardResponseTimeout)
 	defer cancel()
 	text, err := s.cfg.FetchStatus(ctx, leader)
 	if err != nil {

@@ -17,14 +17,14 @@ type jobKey struct {
 // job is an operation under way.
 type job struct {
 	key      jobKey
-	asked    Request
+	request  Request
 	started  time.Time
 	progress chan Message // of a verification: the latest one
 	done     chan struct{}
 
-	mu       sync.Mutex // guards the next two
-	verified *Verify    // the latest progress of a verification
-	first    TID        // where it began
+	mu           sync.Mutex // guards the next two
+	latestVerify *Verify    // the latest progress of a verification
+	firstTID     TID        // where it began
 
 	// Set before done is closed.
 	err    error
@@ -35,9 +35,9 @@ type job struct {
 	freed      *int64    // of a pack
 }
 
-// start begins a job that ends with ctx and with Shutdown, or returns the one of the
+// startJob begins a job that ends with ctx and with Shutdown, or returns the one of the
 // same key that is under way, joined then. run sets the job's result.
-func (s *Server) start(ctx context.Context, key jobKey, asked Request, run func(ctx context.Context, j *job)) (j *job, joined bool, err error) {
+func (s *Server) startJob(ctx context.Context, key jobKey, request Request, run func(ctx context.Context, j *job)) (j *job, joined bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closing {
@@ -46,7 +46,7 @@ func (s *Server) start(ctx context.Context, key jobKey, asked Request, run func(
 	if j := s.jobs[key]; j != nil {
 		return j, true, nil
 	}
-	j = &job{key: key, asked: asked, started: s.cfg.Clock(), progress: make(chan Message, 1), done: make(chan struct{})}
+	j = &job{key: key, request: request, started: s.cfg.Clock(), progress: make(chan Message, 1), done: make(chan struct{})}
 	s.jobs[key] = j
 	s.running.Go(func() {
 		ctx, cancel := context.WithCancel(ctx)
@@ -57,25 +57,25 @@ func (s *Server) start(ctx context.Context, key jobKey, asked Request, run func(
 		delete(s.jobs, key)
 		s.mu.Unlock()
 		s.logEnd(j)
-		s.ended(j)
+		s.recordJob(j)
 		close(j.done)
 	})
 	return j, false, nil
 }
 
-// verifying returns how far a verification is, nil before it tells, and the first transaction
+// verifyProgress returns how far a verification is, nil before it tells, and the first transaction
 // that it told of.
-func (j *job) verifying() (latest *Verify, first TID) {
+func (j *job) verifyProgress() (latest *Verify, first TID) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	return j.verified, j.first
+	return j.latestVerify, j.firstTID
 }
 
-// tell replaces the message that the follower of j gets next.
-func (j *job) tell(m Message) {
+// publish replaces the message that the follower of j gets next.
+func (j *job) publish(m Message) {
 	j.mu.Lock()
-	if j.verified = m.Verify; j.first == 0 && m.Verify != nil {
-		j.first = m.Verify.TID
+	if j.latestVerify = m.Verify; j.firstTID == 0 && m.Verify != nil {
+		j.firstTID = m.Verify.TID
 	}
 	j.mu.Unlock()
 	for {

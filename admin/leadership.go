@@ -13,36 +13,36 @@ import (
 
 // Bounds of a hand-over: for votes in flight, and then until the next host has taken the seat.
 const (
-	handOverTime = 2 * time.Minute
-	successTime  = 30 * time.Second
-	lookEvery    = 100 * time.Millisecond
+	transferTimeout = 2 * time.Minute
+	electionTimeout = 30 * time.Second
+	pollInterval    = 100 * time.Millisecond
 )
 
 // Where a host is asked to hand over, and to lead itself whatever the others hold.
 const (
-	leadPath = "/lead"
-	leadHere = "/lead/here"
+	leadPath      = "/lead"
+	forceLeadPath = "/lead/here"
 )
 
 // lead has another host lead.
 func (s *Server) lead(q *request) {
 	if s.cfg.Cluster == nil {
-		refuse(q.w, http.StatusNotImplemented, noCluster())
+		reject(q.w, http.StatusNotImplemented, noCluster())
 		return
 	}
-	next, done := q.asked.Host, "another host is now the leader"
+	next, done := q.body.Host, "another host is now the leader"
 	if next != "" {
 		done = "host " + next + " is now the leader"
 	}
 	j, ok := q.begin(s.ctx, func(ctx context.Context, j *job) {
-		ctx, cancel := context.WithTimeout(ctx, handOverTime)
+		ctx, cancel := context.WithTimeout(ctx, transferTimeout)
 		defer cancel()
 		if j.err = s.cfg.Cluster.HandOver(ctx, next); j.err == nil {
-			j.err = s.led(ctx, func(name string) bool { return name == next || next == "" && name != "" && name != s.cfg.Host }, nil)
+			j.err = s.awaitLeader(ctx, func(name string) bool { return name == next || next == "" && name != "" && name != s.cfg.Host }, nil)
 		}
 	})
 	if ok {
-		q.follow(j, nil, nil, done)
+		q.stream(j, nil, nil, done)
 	}
 }
 
@@ -50,22 +50,22 @@ func noCluster() Failure {
 	return Failure{Kind: KindUnsupported, Text: "this server is not part of a cluster"}
 }
 
-// led waits until a host leads that is the right one. This one may take over for long, as it has to read
+// awaitLeader waits until a host leads that is the right one. This one may take over for long, as it has to read
 // a copy whole; the cluster gives up what makes no progress. If settled, which may be nil, reports that a
 // wrong host is there to stay, led fails at once.
-func (s *Server) led(ctx context.Context, right func(name string) bool, settled func(context.Context, cluster.Leader) bool) error {
-	late := time.NewTimer(successTime)
+func (s *Server) awaitLeader(ctx context.Context, wanted func(name string) bool, settled func(context.Context, cluster.Leader) bool) error {
+	late := time.NewTimer(electionTimeout)
 	defer late.Stop()
-	ticker := time.NewTicker(lookEvery)
+	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
 	for {
 		st := s.cfg.Cluster.Status()
 		// The seat may still name this host for a term that is over.
-		if right(st.Leader.Name) && (st.Leader.Name != s.cfg.Host || st.Role == cluster.Leads) {
+		if wanted(st.Leader.Name) && (st.Leader.Name != s.cfg.Host || st.Role == cluster.Leads) {
 			return nil
 		}
-		if right(st.Leader.Name) && st.Role == cluster.TakingOver {
-			late.Reset(successTime)
+		if wanted(st.Leader.Name) && st.Role == cluster.TakingOver {
+			late.Reset(electionTimeout)
 		}
 		if settled != nil && settled(ctx, st.Leader) {
 			return errors.New("leadership transfer failed: host " + oneLine(st.Leader.Name) + " took over first and is serving clients")
@@ -100,16 +100,16 @@ type DelayedForcer interface {
 	ForceAfter(term uint64)
 }
 
-// leadHere forces this host to lead, unless another host is serving clients.
-func (s *Server) leadHere(q *request) {
+// forceLead forces this host to lead, unless another host is serving clients.
+func (s *Server) forceLead(q *request) {
 	me := s.cfg.Cluster
 	if me == nil {
-		refuse(q.w, http.StatusNotImplemented, noCluster())
+		reject(q.w, http.StatusNotImplemented, noCluster())
 		return
 	}
-	if q.asked.Host != "" && q.asked.Host != s.cfg.Host {
-		refuse(q.w, http.StatusBadRequest, Failure{Kind: KindInvalid, Text: fmt.Sprintf("this is host %s; a forced takeover must be requested on the host that is to become the leader", s.cfg.Host),
-			Hint: "use the admin address of host " + q.asked.Host})
+	if q.body.Host != "" && q.body.Host != s.cfg.Host {
+		reject(q.w, http.StatusBadRequest, Failure{Kind: KindInvalid, Text: fmt.Sprintf("this is host %s; a forced takeover must be requested on the host that is to become the leader", s.cfg.Host),
+			Hint: "use the admin address of host " + q.body.Host})
 		return
 	}
 	st := me.Status()
@@ -118,10 +118,10 @@ func (s *Server) leadHere(q *request) {
 	switch {
 	case st.Role == cluster.NoLeader && st.Err != "":
 		// The leader is unknown. The request would take effect when etcd is back, and other hosts may be back by then too.
-		refuse(q.w, http.StatusServiceUnavailable, Failure{Kind: KindUnavailable, Text: s.unready(), Hint: "leader election requires etcd: restore it, then retry"})
+		reject(q.w, http.StatusServiceUnavailable, Failure{Kind: KindUnavailable, Text: s.notReadyReason(), Hint: "leader election requires etcd: restore it, then retry"})
 		return
 	case occupied && (!canWait || st.Role == cluster.Leads || s.isReady(q.ctx, st.Leader)):
-		refuse(q.w, http.StatusConflict, Failure{Kind: KindInvalid, Text: "host " + oneLine(st.Leader.Name) + " is the leader", Hint: "omit -force to transfer leadership without risk of data loss"})
+		reject(q.w, http.StatusConflict, Failure{Kind: KindInvalid, Text: "host " + oneLine(st.Leader.Name) + " is the leader", Hint: "omit -force to transfer leadership without risk of data loss"})
 		return
 	}
 	j, ok := q.begin(s.ctx, func(ctx context.Context, j *job) {
@@ -136,17 +136,17 @@ func (s *Server) leadHere(q *request) {
 		} else {
 			me.Force()
 		}
-		j.err = s.led(ctx, func(name string) bool { return name == s.cfg.Host }, s.isReady)
+		j.err = s.awaitLeader(ctx, func(name string) bool { return name == s.cfg.Host }, s.isReady)
 	})
 	if ok {
-		q.follow(j, nil, nil, "this host is now the leader")
+		q.stream(j, nil, nil, "this host is now the leader")
 	}
 }
 
 // awaitTermEnd waits until leader's term is over. It fails if the leader turns out to be alive.
 func (s *Server) awaitTermEnd(ctx context.Context, leader cluster.Leader, timeout time.Duration) error {
 	deadline := time.Now().Add(timeout)
-	ticker := time.NewTicker(lookEvery)
+	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
 	for {
 		select {

@@ -218,8 +218,8 @@ func encode(v any) ([]byte, error) {
 	return append(plaintext.JSON(b), '\n'), err
 }
 
-// answer writes v as JSON. A client that has gone is no fault.
-func answer(w io.Writer, v any) {
+// writeJSON writes v as JSON. A client that has gone is no fault.
+func writeJSON(w io.Writer, v any) {
 	if b, err := encode(v); err == nil {
 		w.Write(b)
 	}

@@ -17,8 +17,8 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// register fills the Server's own registry.
-func (s *Server) register() error {
+// registerMetrics fills the Server's own registry.
+func (s *Server) registerMetrics() error {
 	for _, c := range []prometheus.Collector{
 		collectors.NewGoCollector(),
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
@@ -66,7 +66,7 @@ type collector struct {
 	warning   *prometheus.Desc
 	mirror    []metric[raidstorage.Status]
 	backend   []metric[raidstorage.BackendStatus]
-	room      []metric[monitor.Room]
+	disk      []metric[monitor.Room]
 	recovery  []metric[*raidstorage.RecoveryProgress]
 	served    []metric[zeoserver.Status]
 	cluster   []metric[cluster.Status]
@@ -86,7 +86,7 @@ func newCollector(s *Server) *collector {
 			"1 for each active warning. The backend label is empty if the warning concerns the whole mirror.", []string{"mirror", "backend", "kind"}, nil),
 		mirror:   mirrorMetrics(),
 		backend:  backendMetrics(),
-		room:     roomMetrics(),
+		disk:     diskMetrics(),
 		recovery: recoveryMetrics(),
 		served:   servedMetrics(s.cfg.Clock),
 		cluster:  clusterMetrics(),
@@ -102,7 +102,7 @@ func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 	ch <- c.warning
 	describe(ch, c.mirror)
 	describe(ch, c.backend)
-	describe(ch, c.room)
+	describe(ch, c.disk)
 	describe(ch, c.recovery)
 	describe(ch, c.served)
 	describe(ch, c.cluster)
@@ -112,26 +112,26 @@ func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 // Collect implements prometheus.Collector.
 func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	for name, m := range c.s.cfg.Mirrors {
-		st, rooms := m.Status(), c.s.cfg.Monitors[name]
+		st, disks := m.Status(), c.s.cfg.Monitors[name]
 		name := labelValue(name)
 		for condition := raidstorage.Optimal; condition <= raidstorage.Failed; condition++ {
-			ch <- prometheus.MustNewConstMetric(c.condition, prometheus.GaugeValue, one(condition == st.Condition), name, condition.String())
+			ch <- prometheus.MustNewConstMetric(c.condition, prometheus.GaugeValue, boolValue(condition == st.Condition), name, condition.String())
 		}
 		collect(ch, c.mirror, st, name)
 		for _, w := range st.Warnings {
 			ch <- prometheus.MustNewConstMetric(c.warning, prometheus.GaugeValue, 1, name, labelValue(w.Backend), labelValue(w.Kind))
 		}
 		for _, b := range st.Backends {
-			room := rooms.Room(b.Name)
+			usage := disks.Room(b.Name)
 			b.Name = labelValue(b.Name)
 			for state := raidstorage.StateFailed; state <= raidstorage.StateStandby; state++ {
-				ch <- prometheus.MustNewConstMetric(c.state, prometheus.GaugeValue, one(state == b.State), name, b.Name, state.String())
+				ch <- prometheus.MustNewConstMetric(c.state, prometheus.GaugeValue, boolValue(state == b.State), name, b.Name, state.String())
 			}
 			for role := raidstorage.RoleFull; role <= raidstorage.RoleSpare; role++ {
-				ch <- prometheus.MustNewConstMetric(c.role, prometheus.GaugeValue, one(role == b.Role), name, b.Name, role.String())
+				ch <- prometheus.MustNewConstMetric(c.role, prometheus.GaugeValue, boolValue(role == b.Role), name, b.Name, role.String())
 			}
 			collect(ch, c.backend, b, name, b.Name)
-			collect(ch, c.room, room, name, b.Name)
+			collect(ch, c.disk, usage, name, b.Name)
 			if b.Recovery != nil {
 				collect(ch, c.recovery, b.Recovery, name, b.Name)
 			}
@@ -142,7 +142,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	}
 	if c.s.cfg.Cluster != nil {
 		collect(ch, c.cluster, c.s.cfg.Cluster.Status())
-		ch <- prometheus.MustNewConstMetric(c.etcd, prometheus.GaugeValue, one(c.s.etcdWarning() != ""))
+		ch <- prometheus.MustNewConstMetric(c.etcd, prometheus.GaugeValue, boolValue(c.s.etcdWarning() != ""))
 	}
 }
 
@@ -156,15 +156,15 @@ func labelValue(name string) string {
 	return strconv.Quote(name)
 }
 
-func one(yes bool) float64 {
+func boolValue(yes bool) float64 {
 	if yes {
 		return 1
 	}
 	return 0
 }
 
-// seconds returns a moment as Prometheus has it.
-func seconds(t time.Time) float64 { return float64(t.UnixMicro()) / 1e6 }
+// unixSeconds returns a moment as Prometheus has it.
+func unixSeconds(t time.Time) float64 { return float64(t.UnixMicro()) / 1e6 }
 
 func mirrorMetrics() []metric[raidstorage.Status] {
 	typed := func(kind prometheus.ValueType, name, help string, value func(raidstorage.Status) (float64, bool)) metric[raidstorage.Status] {
@@ -185,7 +185,7 @@ func mirrorMetrics() []metric[raidstorage.Status] {
 		})
 	}
 	return []metric[raidstorage.Status]{
-		scrub(prometheus.GaugeValue, "running", "1 while a scrub (background verification) is running.", func(s *raidstorage.ScrubStatus) float64 { return one(s.Running != nil) }),
+		scrub(prometheus.GaugeValue, "running", "1 while a scrub (background verification) is running.", func(s *raidstorage.ScrubStatus) float64 { return boolValue(s.Running != nil) }),
 		scrub(prometheus.CounterValue, "runs_total", "Completed scrubs.", func(s *raidstorage.ScrubStatus) float64 { return float64(s.Runs) }),
 		scrub(prometheus.CounterValue, "bytes_total", "Bytes read by scrubs, counted for one backend.", func(s *raidstorage.ScrubStatus) float64 { return float64(s.Bytes) }),
 		scrub(prometheus.CounterValue, "findings_total", "Differences found by scrubs.", func(s *raidstorage.ScrubStatus) float64 { return float64(s.Findings) }),
@@ -194,7 +194,7 @@ func mirrorMetrics() []metric[raidstorage.Status] {
 			if s.Scrub == nil || s.Scrub.Last == nil {
 				return 0, false
 			}
-			return seconds(s.Scrub.Last.Ended), true
+			return unixSeconds(s.Scrub.Last.Ended), true
 		}),
 		def("backends", "Number of backends, excluding asynchronous backends and spares.", func(s raidstorage.Status) (float64, bool) {
 			n := 0
@@ -218,12 +218,12 @@ func mirrorMetrics() []metric[raidstorage.Status] {
 		def("write_quorum", "Minimum number of backends that must store a commit.", func(s raidstorage.Status) (float64, bool) { return float64(s.WriteQuorum), true }),
 		def("membership_epoch", "Number of changes to the membership record.", func(s raidstorage.Status) (float64, bool) { return float64(s.Membership.Epoch), true }),
 		def("membership_changed_timestamp_seconds", "Unix time of the last change to the membership record.", func(s raidstorage.Status) (float64, bool) {
-			return seconds(s.Membership.Time), !s.Membership.Time.IsZero()
+			return unixSeconds(s.Membership.Time), !s.Membership.Time.IsZero()
 		}),
 		def("last_transaction_timestamp_seconds", "Unix time encoded in the tid of the last acknowledged transaction.", func(s raidstorage.Status) (float64, bool) {
-			return seconds(s.LastTID.Time()), s.LastTID != 0
+			return unixSeconds(s.LastTID.Time()), s.LastTID != 0
 		}),
-		def("packing", "1 while a pack is running or waiting to start.", func(s raidstorage.Status) (float64, bool) { return one(s.Pack != nil), true }),
+		def("packing", "1 while a pack is running or waiting to start.", func(s raidstorage.Status) (float64, bool) { return boolValue(s.Pack != nil), true }),
 		def("catch_up_waiting", "Commits currently delayed to let a resync catch up.", func(s raidstorage.Status) (float64, bool) { return float64(s.CatchUp.Waiting), true }),
 		catchUp("delayed_total", "Commits that were delayed to let a resync catch up.", func(c raidstorage.CatchUpStatus) float64 { return float64(c.Delayed) }),
 		catchUp("expired_total", "Commits that were delayed for the maximum time to let a resync catch up.", func(c raidstorage.CatchUpStatus) float64 { return float64(c.Expired) }),
@@ -240,13 +240,13 @@ func backendMetrics() []metric[raidstorage.BackendStatus] {
 	}
 	return []metric[raidstorage.BackendStatus]{
 		def(prometheus.GaugeValue, "state_since_timestamp_seconds", "Unix time at which the backend entered its current state.", func(b raidstorage.BackendStatus) (float64, bool) {
-			return seconds(b.Since), !b.Since.IsZero()
+			return unixSeconds(b.Since), !b.Since.IsZero()
 		}),
 		def(prometheus.GaugeValue, "may_be_lost", "1 if the backend has a fault but stays in service because it is the last in-sync backend.", func(b raidstorage.BackendStatus) (float64, bool) {
-			return one(b.MayBeLost()), true
+			return boolValue(b.MayBeLost()), true
 		}),
 		def(prometheus.GaugeValue, "last_transaction_timestamp_seconds", "Unix time of the last transaction that the backend is known to hold.", func(b raidstorage.BackendStatus) (float64, bool) {
-			return seconds(b.LastTID.Time()), b.LastTID != 0
+			return unixSeconds(b.LastTID.Time()), b.LastTID != 0
 		}),
 		def(prometheus.GaugeValue, "lag_transactions", "Transactions by which a failed, resyncing or asynchronous backend is behind the mirror; absent if unknown.", func(b raidstorage.BackendStatus) (float64, bool) {
 			return float64(b.LagTransactions), b.LagTransactions >= 0
@@ -268,7 +268,7 @@ func backendMetrics() []metric[raidstorage.BackendStatus] {
 	}
 }
 
-func roomMetrics() []metric[monitor.Room] {
+func diskMetrics() []metric[monitor.Room] {
 	def := func(name, help string, value func(monitor.Room) int64) metric[monitor.Room] {
 		return metric[monitor.Room]{prometheus.NewDesc("zeoraid_backend_"+name, help, []string{"mirror", "backend"}, nil), prometheus.GaugeValue,
 			func(r monitor.Room) (float64, bool) { n := value(r); return float64(n), n >= 0 }}
@@ -276,7 +276,7 @@ func roomMetrics() []metric[monitor.Room] {
 	return []metric[monitor.Room]{
 		def("size_bytes", "Size of the backend's records and blobs; absent if unknown.", monitor.Room.Size),
 		def("free_bytes", "Free space on the backend's disk that has the least; absent if unknown.", func(r monitor.Room) int64 { return r.Free }),
-		def("low_room", "1 while the backend's free disk space is below the warning threshold.", func(r monitor.Room) int64 { return int64(one(r.Low != "")) }),
+		def("low_room", "1 while the backend's free disk space is below the warning threshold.", func(r monitor.Room) int64 { return int64(boolValue(r.Low != "")) }),
 		def("free_inodes", "Free inodes on the backend's file system that has the fewest; absent if unknown or unlimited.", func(r monitor.Room) int64 {
 			if r.Inodes == 0 {
 				return -1
@@ -293,7 +293,7 @@ func recoveryMetrics() []metric[*raidstorage.RecoveryProgress] {
 		return metric[progress]{prometheus.NewDesc("zeoraid_recovery_"+name, help, []string{"mirror", "backend"}, nil), prometheus.GaugeValue, value}
 	}
 	return []metric[progress]{
-		def("started_timestamp_seconds", "Unix time at which the current resync started.", func(p progress) (float64, bool) { return seconds(p.Started), true }),
+		def("started_timestamp_seconds", "Unix time at which the current resync started.", func(p progress) (float64, bool) { return unixSeconds(p.Started), true }),
 		def("transactions", "Transactions copied by the current resync.", func(p progress) (float64, bool) { return float64(p.Transactions), true }),
 		def("transactions_to_do", "Transactions that the current resync still has to copy; absent if unknown.", func(p progress) (float64, bool) {
 			return float64(p.TransactionsToDo), p.TransactionsToDo >= 0
@@ -327,7 +327,7 @@ func servedMetrics(clock func() time.Time) []metric[zeoserver.Status] {
 			}
 			return max(0, clock().Sub(s.LockedSince).Seconds())
 		}),
-		def(gauge, "start_timestamp_seconds", "Unix time at which the ZEO server started.", func(s zeoserver.Status) float64 { return seconds(s.Start) }),
+		def(gauge, "start_timestamp_seconds", "Unix time at which the ZEO server started.", func(s zeoserver.Status) float64 { return unixSeconds(s.Start) }),
 	}
 }
 
@@ -339,8 +339,8 @@ func clusterMetrics() []metric[cluster.Status] {
 	}
 	gauge, counter := prometheus.GaugeValue, prometheus.CounterValue
 	return []metric[cluster.Status]{
-		def(gauge, "leading", "1 while this host is the leader and serves the mirrors.", func(s cluster.Status) float64 { return one(s.Role == cluster.Leads) }),
-		def(gauge, "leader_known", "1 while this host knows of a leader, which may be this host.", func(s cluster.Status) float64 { return one(s.Leader.Name != "") }),
+		def(gauge, "leading", "1 while this host is the leader and serves the mirrors.", func(s cluster.Status) float64 { return boolValue(s.Role == cluster.Leads) }),
+		def(gauge, "leader_known", "1 while this host knows of a leader, which may be this host.", func(s cluster.Status) float64 { return boolValue(s.Leader.Name != "") }),
 		def(gauge, "term", "Term number of the current leader; 0 if there is no leader.", func(s cluster.Status) float64 { return float64(s.Leader.Term) }),
 		def(gauge, "lease_left_seconds", "Time left on this host's leader lease, during which no other host can take over.", func(s cluster.Status) float64 { return s.LeaseLeft.Seconds() }),
 		def(gauge, "cluster_hosts", "Cluster hosts that are online.", func(s cluster.Status) float64 { return float64(len(s.Hosts)) }),

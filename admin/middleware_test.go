@@ -105,8 +105,8 @@ func TestNamesThatLeadToASocket(t *testing.T) {
 // connections.
 func TestHalfRequestsKeepNobodyOut(t *testing.T) {
 	t.Parallel()
-	const most = 4
-	address := serveNamed(t, "m", "b", admin.Config{MaxRequests: 1, MaxConnections: most})
+	const limit = 4
+	address := serveNamed(t, "m", "b", admin.Config{MaxRequests: 1, MaxConnections: limit})
 	client := admin.Client{URL: address}
 	var all []net.Conn
 	for range 5 {
@@ -128,10 +128,10 @@ func TestHalfRequestsKeepNobodyOut(t *testing.T) {
 			t.Errorf("a verification: %+v, %v", m, err)
 		}
 	}
-	for _, c := range all[:len(all)-most] {
+	for _, c := range all[:len(all)-limit] {
 		c.SetReadDeadline(time.Now().Add(5 * time.Second)) // sooner than half requests expire
 		if _, err := c.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("there are more than %d connections: %v", most, err)
+			t.Errorf("there are more than %d connections: %v", limit, err)
 		}
 	}
 }
@@ -177,7 +177,7 @@ func TestToken(t *testing.T) {
 	const token = "correct horse"
 	r := newRig(t, func(c *admin.Config) { c.Token = token })
 	r.commit(r.mirror, "one")
-	const right = "Bearer " + token
+	const wanted = "Bearer " + token
 	for _, c := range []struct {
 		name   string
 		header []string
@@ -185,12 +185,12 @@ func TestToken(t *testing.T) {
 	}{
 		{"none", nil, 401},
 		{"another one", []string{"Authorization", "Bearer correct hors"}, 401},
-		{"a longer one", []string{"Authorization", right + "e"}, 401},
+		{"a longer one", []string{"Authorization", wanted + "e"}, 401},
 		{"an empty one", []string{"Authorization", "Bearer "}, 401},
 		{"without its scheme", []string{"Authorization", token}, 401},
-		{"the right one", []string{"Authorization", right}, 200},
-		{"on the page behind a proxy", []string{"Authorization", right, "Origin", "https://ops.example.org", "Sec-Fetch-Site", "same-origin"}, 200},
-		{"on the page behind a proxy, in an old browser", []string{"Authorization", right, "Origin", "http://ops.example.org"}, 200},
+		{"the right one", []string{"Authorization", wanted}, 200},
+		{"on the page behind a proxy", []string{"Authorization", wanted, "Origin", "https://ops.example.org", "Sec-Fetch-Site", "same-origin"}, 200},
+		{"on the page behind a proxy, in an old browser", []string{"Authorization", wanted, "Origin", "http://ops.example.org"}, 200},
 		{"none, on the page behind a proxy", []string{"Origin", "https://ops.example.org", "Sec-Fetch-Site", "same-origin"}, 401},
 		{"an old one, on the page behind a proxy", []string{"Authorization", "Bearer correct hors", "Origin", "http://ops.example.org"}, 401},
 		{"none, on another site", []string{"Origin", "https://example.org", "Sec-Fetch-Site", "cross-site"}, 401},

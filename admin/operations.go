@@ -11,35 +11,35 @@ import (
 )
 
 func (s *Server) recover(q *request) {
-	opts := raidstorage.RecoverOptions{Rollback: q.asked.Rollback, Full: q.asked.Full}
-	s.comesBack(q, q.backend+" is in sync", func(ctx context.Context) error { return q.mirror.RecoverWith(ctx, q.backend, opts) })
+	opts := raidstorage.RecoverOptions{Rollback: q.body.Rollback, Full: q.body.Full}
+	s.resync(q, q.backend+" is in sync", func(ctx context.Context) error { return q.mirror.RecoverWith(ctx, q.backend, opts) })
 }
 
 func (s *Server) promote(q *request) {
-	s.comesBack(q, q.backend+" is now a full backend and in sync", func(ctx context.Context) error { return q.mirror.Promote(ctx, q.backend) })
+	s.resync(q, q.backend+" is now a full backend and in sync", func(ctx context.Context) error { return q.mirror.Promote(ctx, q.backend) })
 }
 
-// comesBack follows what recovers a backend.
-func (s *Server) comesBack(q *request, done string, run func(context.Context) error) {
+// resync follows what recovers a backend.
+func (s *Server) resync(q *request, done string, run func(context.Context) error) {
 	events := q.mirror.Watch(q.ctx)
 	j, ok := q.begin(s.ctx, func(ctx context.Context, j *job) { j.err = run(ctx) })
 	if !ok {
 		return
 	}
-	var enough <-chan time.Time
-	if !q.asked.Wait {
-		timer := time.NewTimer(settle)
+	var detach <-chan time.Time
+	if !q.body.Wait {
+		timer := time.NewTimer(backgroundAfter)
 		defer timer.Stop()
-		enough = timer.C
+		detach = timer.C
 	}
 	if role := roleOf(q.mirror, q.backend); q.op == OpRecover && role != raidstorage.RoleFull {
 		done = fmt.Sprintf("%s is ready (role: %v)", q.backend, role)
 	}
-	q.follow(j, events, enough, done)
+	q.stream(j, events, detach, done)
 }
 
 func (s *Server) disable(q *request) {
-	reason := cmp.Or(q.asked.Reason, "by an operator")
+	reason := cmp.Or(q.body.Reason, "by an operator")
 	s.withdraw(q, q.backend+" is disabled", func(ctx context.Context) error { return q.mirror.Disable(ctx, q.backend, reason) })
 }
 
@@ -51,12 +51,12 @@ func (s *Server) demote(q *request) {
 func (s *Server) withdraw(q *request, done string, run func(context.Context) error) {
 	events := q.mirror.Watch(q.ctx)
 	j, ok := q.begin(s.ctx, func(ctx context.Context, j *job) {
-		ctx, cancel := context.WithTimeout(ctx, disableTime)
+		ctx, cancel := context.WithTimeout(ctx, withdrawTimeout)
 		defer cancel()
 		j.err = run(ctx)
 	})
 	if ok {
-		q.follow(j, events, nil, done)
+		q.stream(j, events, nil, done)
 	}
 }
 
@@ -69,26 +69,26 @@ func roleOf(m *raidstorage.Mirror, backend string) raidstorage.Role {
 	return raidstorage.RoleFull
 }
 
-// reloadTime is the longest time for a reload: for a commit under way, and the locks and
+// reloadTimeout is the longest time for a reload: for a commit under way, and the locks and
 // the register of a mirror.
-const reloadTime = 5 * time.Minute
+const reloadTimeout = 5 * time.Minute
 
 // reload asks whoever made the Server.
 func (s *Server) reload(q *request) {
 	if s.cfg.Reload == nil {
-		refuse(q.w, http.StatusNotImplemented, Failure{Kind: KindUnsupported, Text: "this server has no configuration to reload"})
+		reject(q.w, http.StatusNotImplemented, Failure{Kind: KindUnsupported, Text: "this server has no configuration to reload"})
 		return
 	}
 	j, ok := q.begin(s.ctx, func(ctx context.Context, j *job) {
-		ctx, cancel := context.WithTimeout(ctx, reloadTime)
+		ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
 		defer cancel()
-		j.difference, j.err = s.cfg.Reload(ctx, q.asked.DryRun)
+		j.difference, j.err = s.cfg.Reload(ctx, q.body.DryRun)
 	})
 	done := "the new configuration has been applied"
-	if q.asked.DryRun {
+	if q.body.DryRun {
 		done = "a reload would make these changes"
 	}
 	if ok {
-		q.follow(j, nil, nil, done)
+		q.stream(j, nil, nil, done)
 	}
 }

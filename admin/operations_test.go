@@ -244,17 +244,17 @@ func TestVerificationTellsWhatDiffers(t *testing.T) {
 	r := newRig(t, nil)
 	report := &admin.Report{Verify: admin.Verify{Phase: "objects", Objects: 2, Findings: 1, OID: 7}, Backends: []string{"a", "b"},
 		Listed: []admin.Finding{{Backend: "a", Kind: "object differs", OID: 7, TID: 9, Wrong: true, Text: "it differs"}}, Degraded: []string{"a"}}
-	var asked admin.Request
+	var request admin.Request
 	r.server.SetVerifier(func(_ context.Context, m *raidstorage.Mirror, q admin.Request, progress func(admin.Verify)) (*admin.Report, error) {
-		asked = q
+		request = q
 		progress(admin.Verify{Phase: "log", Transactions: 1})
 		progress(admin.Verify{Phase: "log", Transactions: 2})
 		return report, nil
 	})
 	q := admin.Request{Blobs: true, KeepAll: true, BytesPerSecond: 1 << 20}
 	lines := r.do(admin.OpVerify, q)
-	if asked != q {
-		t.Errorf("asked for %+v", asked)
+	if request != q {
+		t.Errorf("asked for %+v", request)
 	}
 	end := lines[len(lines)-1]
 	if end.Failure == nil || end.Failure.Kind != admin.KindDifferent || end.Failure.Hint == "" {
@@ -413,12 +413,12 @@ func (r *rig) reload(dryRun bool) *admin.Message {
 
 func TestReloadTellsTheDifferenceAndTheReason(t *testing.T) {
 	t.Parallel()
-	var asked []bool
+	var request []bool
 	difference := []string{"mirror main: add member 3"}
 	var refusal error
 	r := newRig(t, func(c *admin.Config) {
 		c.Reload = func(_ context.Context, dryRun bool) ([]string, error) {
-			asked = append(asked, dryRun)
+			request = append(request, dryRun)
 			return difference, refusal
 		}
 	})
@@ -436,8 +436,8 @@ func TestReloadTellsTheDifferenceAndTheReason(t *testing.T) {
 	if end := r.reload(false); end.Failure != nil || end.Text != "no changes" {
 		t.Errorf("it says %+v", end)
 	}
-	if !slices.Equal(asked, []bool{true, false, false, false}) {
-		t.Errorf("it was asked %v", asked)
+	if !slices.Equal(request, []bool{true, false, false, false}) {
+		t.Errorf("it was asked %v", request)
 	}
 }
 

@@ -12,14 +12,14 @@ import (
 
 func (s *Server) pack(q *request) {
 	last, now := q.mirror.Status().LastTID, s.cfg.Clock()
-	through, invalid := packTime(q.asked, last, now)
+	through, invalid := packTime(q.body, last, now)
 	if invalid != nil {
-		refuse(q.w, http.StatusBadRequest, *invalid)
+		reject(q.w, http.StatusBadRequest, *invalid)
 		return
 	}
 	q.hint = futureHint(through, last, now)
-	opts := raidstorage.PackOptions{Through: through, GC: !q.asked.NoGC, CompareBytesPerSecond: q.asked.BytesPerSecond}
-	if q.asked.DryRun {
+	opts := raidstorage.PackOptions{Through: through, GC: !q.body.NoGC, CompareBytesPerSecond: q.body.BytesPerSecond}
+	if q.body.DryRun {
 		s.estimate(q, opts)
 		return
 	}
@@ -35,7 +35,7 @@ func (s *Server) pack(q *request) {
 		}
 	})
 	if ok {
-		q.follow(j, events, nil, "packed to "+opts.Through.String())
+		q.stream(j, events, nil, "packed to "+opts.Through.String())
 	}
 }
 
@@ -115,6 +115,6 @@ func (s *Server) estimate(q *request, opts raidstorage.PackOptions) {
 		j.err = err
 	})
 	if ok {
-		q.follow(j, nil, nil, "")
+		q.stream(j, nil, nil, "")
 	}
 }

@@ -42,15 +42,15 @@ func newAssets() (*assets, error) {
 	}
 	a.build = hex.EncodeToString(sum.Sum(nil)[:6])
 	a.page, err = template.New("page").Funcs(template.FuncMap{
-		"plain": plain, "size": plaintext.Size, "grouped": grouped, "lines": func(s []string) string { return strings.Join(s, "\n") },
+		"plain": plain, "size": plaintext.Size, "grouped": groupDigits, "lines": func(s []string) string { return strings.Join(s, "\n") },
 	}).Parse(string(a.files["page.html"]))
 	delete(a.files, "page.html") // it is none to load
 	return a, err
 }
 
-// page shows the status to people.
-func (s *Server) page(w http.ResponseWriter, r *http.Request) {
-	s.record() // for who has no Serve
+// servePage shows the status to people.
+func (s *Server) servePage(w http.ResponseWriter, r *http.Request) {
+	s.startRecording() // for who has no Serve
 	var b bytes.Buffer
 	if err := s.assets.page.Execute(&b, s.view(r)); err != nil {
 		s.cfg.Logger.Error("rendering the status page failed", "err", err)
@@ -61,8 +61,8 @@ func (s *Server) page(w http.ResponseWriter, r *http.Request) {
 	w.Write(b.Bytes()) // who has gone needs none
 }
 
-// file serves what the page loads.
-func (s *Server) file(w http.ResponseWriter, r *http.Request) {
+// serveAsset serves what the page loads.
+func (s *Server) serveAsset(w http.ResponseWriter, r *http.Request) {
 	name := r.PathValue("file")
 	b, ok := s.assets.files[name]
 	if !ok {
@@ -72,25 +72,25 @@ func (s *Server) file(w http.ResponseWriter, r *http.Request) {
 	http.ServeContent(w, r, name, s.started, bytes.NewReader(b))
 }
 
-// visit is what the page shows a mirror by, besides its status.
-type visit struct {
-	acts     acting
+// viewContext is what the page shows a mirror by, besides its status.
+type viewContext struct {
+	access   access
 	flags    string                     // with which the commands reach the mirror
-	compared *Report                    // the last one that tells whether the copies differ, nil for none
+	verdict  *Report                    // the last one that tells whether the copies differ, nil for none
 	diverged map[string]raidstorage.TID // the members that hold what the others lack
 }
 
-// acts tells what the buttons need that who asked may see. A control that other machines reach
+// accessFor tells what the buttons need that who asked may see. A control that other machines reach
 // lets nobody act from its page unless there is a token: who opens it there need not be an
 // operator.
-func (s *Server) acts(r *http.Request) acting {
+func (s *Server) accessFor(r *http.Request) access {
 	switch {
 	case s.cfg.Token != "":
-		return actsByToken
+		return accessToken
 	case onLoopback(r), onSocket(r):
-		return actsFreely
+		return accessOpen
 	}
-	return actsNever
+	return accessReadOnly
 }
 
 // flagsFor returns the flags with which a command reaches m, one of some mirrors, where r has come.

@@ -10,47 +10,47 @@ import (
 
 // action is a button, and what is asked before it acts.
 type action struct {
-	Op     Op
-	Mirror string // the exact names, as in a URL: only text, whatever they hold
-	Copy   string
-	Label  string
-	Whole  string // the label with the name, for who hears it
-	For    string // what it is good for, where the button does not stand beside its reason
-	Ask    string
-	Says   []string // what it will do, and what that means
-	Fields string   // what else can be said: reason, days, blobs
-	Grave  bool     // it takes away safety, or data
+	Op        Op
+	Mirror    string // the exact names, as in a URL: only text, whatever they hold
+	Backend   string
+	Label     string
+	AriaLabel string // the label with the name, for who hears it
+	Purpose   string // what it is good for, where the button does not stand beside its reason
+	Question  string
+	Effects   []string // what it will do, and what that means
+	Fields    string   // what else can be said: reason, days, blobs
+	Dangerous bool     // it takes away safety, or data
 }
 
 // ID tells the button from the others, also in the next page.
-func (a action) ID() string { return fmt.Sprintf("%s %s %s", a.Op, a.Mirror, a.Copy) }
+func (a action) ID() string { return fmt.Sprintf("%s %s %s", a.Op, a.Mirror, a.Backend) }
 
-// copyActions are those that the mirror would not refuse as it is now.
-func copyActions(m Mirror, b Backend) (all []action) {
+// backendActions are those that the mirror would not refuse as it is now.
+func backendActions(m Mirror, b Backend) (all []action) {
 	add := func(a action) {
-		a.Mirror, a.Copy, a.Whole = url.PathEscape(m.Name), url.PathEscape(b.Name), a.Label+" "+plain(b.Name)
+		a.Mirror, a.Backend, a.AriaLabel = url.PathEscape(m.Name), url.PathEscape(b.Name), a.Label+" "+plain(b.Name)
 		all = append(all, a)
 	}
 	name := plain(b.Name)
 	full := b.Role == raidstorage.RoleFull.String()
 	if b.State == failed || b.State == disabled {
-		add(action{Op: OpRecover, Label: "Recover", Ask: fmt.Sprintf("Recover %s?", name), Says: []string{
+		add(action{Op: OpRecover, Label: "Recover", Question: fmt.Sprintf("Recover %s?", name), Effects: []string{
 			"The backend is opened, compared with the others and resynced. It rejoins the in-sync set once it has caught up.",
 			"The database stays available; commits may be delayed briefly.",
 		}})
 	}
 	if !full && b.State != disabled {
-		add(action{Op: OpPromote, Label: "Promote", Ask: fmt.Sprintf("Make %s a full backend?", name), Says: []string{
+		add(action{Op: OpPromote, Label: "Promote", Question: fmt.Sprintf("Make %s a full backend?", name), Effects: []string{
 			"The backend is resynced. After that, every commit waits for it, and it serves reads.",
 		}})
 	}
-	if full && b.Configured != b.Role && !contradictory(m) && spareable(m, b, true) {
-		add(action{Op: OpDemote, Label: "Demote", Ask: fmt.Sprintf("Make %s %s again?", name, kind(b.Configured)), Grave: true,
-			Says: append([]string{"Commits no longer wait for this backend, and it does not count toward the write quorum."}, without(m, b)...)})
+	if full && b.Configured != b.Role && !contradictory(m) && canWithdraw(m, b, true) {
+		add(action{Op: OpDemote, Label: "Demote", Question: fmt.Sprintf("Make %s %s again?", name, describeRole(b.Configured)), Dangerous: true,
+			Effects: append([]string{"Commits no longer wait for this backend, and it does not count toward the write quorum."}, withdrawalEffects(m, b)...)})
 	}
-	if b.State != disabled && spareable(m, b, false) {
-		says := []string{fmt.Sprintf("%s receives no writes, even after a restart, until you recover it.", name)}
-		add(action{Op: OpDisable, Label: "Disable", Ask: fmt.Sprintf("Disable %s?", name), Says: append(says, without(m, b)...), Fields: "reason", Grave: true})
+	if b.State != disabled && canWithdraw(m, b, false) {
+		effects := []string{fmt.Sprintf("%s receives no writes, even after a restart, until you recover it.", name)}
+		add(action{Op: OpDisable, Label: "Disable", Question: fmt.Sprintf("Disable %s?", name), Effects: append(effects, withdrawalEffects(m, b)...), Fields: "reason", Dangerous: true})
 	}
 	return all
 }
@@ -62,14 +62,14 @@ func mirrorActions(m Mirror) (all []action) {
 		return nil
 	}
 	if len(m.Membership.InSync) > 1 {
-		all = append(all, action{Op: OpVerify, Mirror: url.PathEscape(m.Name), Label: "Verify", Whole: "Verify " + plain(m.Name), For: "Compare the contents of the backends", Ask: "Verify the backends?", Fields: "blobs", Says: []string{
-			fmt.Sprintf("All data on %s is read and compared. On a large database this takes hours and keeps the disks busy.", plain(named(m.Membership.InSync))),
+		all = append(all, action{Op: OpVerify, Mirror: url.PathEscape(m.Name), Label: "Verify", AriaLabel: "Verify " + plain(m.Name), Purpose: "Compare the contents of the backends", Question: "Verify the backends?", Fields: "blobs", Effects: []string{
+			fmt.Sprintf("All data on %s is read and compared. On a large database this takes hours and keeps the disks busy.", plain(joinNames(m.Membership.InSync))),
 			"A backend with incorrect data is removed from the in-sync set and serves no more reads.",
 			"Closing this page cancels the verification.",
 		}})
 	}
 	if m.Pack == nil && !stopped {
-		all = append(all, action{Op: OpPack, Mirror: url.PathEscape(m.Name), Label: "Pack", Whole: "Pack " + plain(m.Name), For: "Remove old revisions to free disk space", Ask: "Pack the database?", Fields: "days", Grave: true, Says: []string{
+		all = append(all, action{Op: OpPack, Mirror: url.PathEscape(m.Name), Label: "Pack", AriaLabel: "Pack " + plain(m.Name), Purpose: "Remove old revisions to free disk space", Question: "Pack the database?", Fields: "days", Dangerous: true, Effects: []string{
 			"Packing frees disk space on all backends. It removes unreferenced objects, and old revisions from before the period that you choose.",
 			"Removed revisions can no longer be viewed or used for undo. The database stays available during the pack.",
 		}})
@@ -77,9 +77,9 @@ func mirrorActions(m Mirror) (all []action) {
 	return all
 }
 
-// spareable tells whether the mirror lets b go: enough others must be in sync, and where b ceases
+// canWithdraw tells whether the mirror lets b go: enough others must be in sync, and where b ceases
 // to be a full one enough full ones must be left.
-func spareable(m Mirror, b Backend, role bool) bool {
+func canWithdraw(m Mirror, b Backend, role bool) bool {
 	full, live := 0, 0
 	for _, other := range m.Backends {
 		if other.Role != raidstorage.RoleFull.String() || other.Name == b.Name {
@@ -97,8 +97,8 @@ func spareable(m Mirror, b Backend, role bool) bool {
 	return (!role || full >= need) && (live >= need || !slices.Contains(m.Membership.InSync, b.Name))
 }
 
-// without says what it means that b is not in sync any more, if it is now.
-func without(m Mirror, b Backend) []string {
+// withdrawalEffects says what it means that b is not in sync any more, if it is now.
+func withdrawalEffects(m Mirror, b Backend) []string {
 	var left []string
 	for _, name := range m.Membership.InSync {
 		if name != b.Name {
@@ -113,7 +113,7 @@ func without(m Mirror, b Backend) []string {
 	case len(left) == 1:
 		return []string{fmt.Sprintf("%s will be the only in-sync backend. If its disk fails before another backend is recovered, data is lost.", left[0])}
 	case len(left) == m.WriteQuorum:
-		return []string{fmt.Sprintf("%s remain in sync. If one of them also fails, commits will fail.", capital(named(left)))}
+		return []string{fmt.Sprintf("%s remain in sync. If one of them also fails, commits will fail.", capitalize(joinNames(left)))}
 	}
-	return []string{fmt.Sprintf("%s remain in sync.", capital(named(left)))}
+	return []string{fmt.Sprintf("%s remain in sync.", capitalize(joinNames(left)))}
 }

@@ -14,51 +14,51 @@ import (
 // What the page shows of the time before it was opened is kept in memory: numbers of the last
 // hour, and what happened.
 const (
-	sampleEvery = 10 * time.Second
-	sampleCount = int(time.Hour / sampleEvery)
+	defaultSampleInterval = 10 * time.Second
+	maxSamples            = int(time.Hour / defaultSampleInterval)
 )
 
 // sample is what a mirror did between two moments.
 type sample struct {
 	at             time.Time
 	commits, loads float64 // a second
-	copies         []copySample
+	backends       []backendSample
 }
 
-type copySample struct {
+type backendSample struct {
 	name    string
 	latency time.Duration // of reads; 0 while not known
 	lag     time.Duration // -1 while not known
 }
 
-// record is what is kept of one mirror.
-type record struct {
-	mu      sync.Mutex // guards the fields below
-	samples []sample   // the oldest first, at most sampleCount
-	news    []news     // the oldest first, at most newsCount
-	packed  bool       // the end of a pack was noted since the last sample
-	settled *Report    // the last verification that could tell whether the copies are the same
+// history is what is kept of one mirror.
+type history struct {
+	mu          sync.Mutex  // guards the fields below
+	samples     []sample    // the oldest first, at most maxSamples
+	events      []pageEvent // the oldest first, at most maxEvents
+	packed      bool        // the end of a pack was noted since the last sample
+	lastVerdict *Report     // the last verification that could tell whether the copies are the same
 }
 
-func (r *record) add(v sample) {
+func (r *history) addSample(v sample) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if len(r.samples) == sampleCount {
+	if len(r.samples) == maxSamples {
 		copy(r.samples, r.samples[1:])
-		r.samples = r.samples[:sampleCount-1]
+		r.samples = r.samples[:maxSamples-1]
 	}
 	r.samples = append(r.samples, v)
 }
 
-// recorded returns copies of what is kept: nobody writes to what is in them.
-func (r *record) recorded() ([]sample, []news) {
+// snapshot returns copies of what is kept: nobody writes to what is in them.
+func (r *history) snapshot() ([]sample, []pageEvent) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return append([]sample(nil), r.samples...), append([]news(nil), r.news...)
+	return append([]sample(nil), r.samples...), append([]pageEvent(nil), r.events...)
 }
 
-// record begins to keep records of all mirrors, unless that was begun. It ends with Shutdown.
-func (s *Server) record() {
+// startRecording begins to keep records of all mirrors, unless that was begun. It ends with Shutdown.
+func (s *Server) startRecording() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.recording || s.closing {
@@ -67,14 +67,14 @@ func (s *Server) record() {
 	s.recording = true
 	for name, m := range s.cfg.Mirrors {
 		events := m.Watch(s.ctx)
-		s.running.Go(func() { s.keep(name, m, events) })
+		s.running.Go(func() { s.recordHistory(name, m, events) })
 	}
 }
 
-// keep takes a sample now and then, and notes what happens, until the events end.
-func (s *Server) keep(name string, m *raidstorage.Mirror, events <-chan raidstorage.Event) {
-	r := s.records[name]
-	ticker := time.NewTicker(s.sampling)
+// recordHistory takes a sample now and then, and notes what happens, until the events end.
+func (s *Server) recordHistory(name string, m *raidstorage.Mirror, events <-chan raidstorage.Event) {
+	r := s.histories[name]
+	ticker := time.NewTicker(s.sampleInterval)
 	defer ticker.Stop()
 	before, at := m.Status(), s.cfg.Clock()
 	for {
@@ -83,13 +83,13 @@ func (s *Server) keep(name string, m *raidstorage.Mirror, events <-chan raidstor
 			if !ok {
 				return
 			}
-			r.event(e)
+			r.observe(e)
 		case <-ticker.C:
 			now, then := m.Status(), at
 			at = s.cfg.Clock()
-			r.add(sampleOf(before, now, at, at.Sub(then)))
-			if !s.packing(name) {
-				r.packedElsewhere(before, now, at)
+			r.addSample(sampleOf(before, now, at, at.Sub(then)))
+			if !s.isPacking(name) {
+				r.detectClientPack(before, now, at)
 			}
 			before = now
 		}
@@ -110,14 +110,14 @@ func sampleOf(before, now raidstorage.Status, at time.Time, took time.Duration) 
 			commits = max(commits, b.Counters.Commits-old[b.Name].Commits)
 		}
 		loads += max(0, b.Counters.Loads-old[b.Name].Loads)
-		c := copySample{name: b.Name, latency: b.Latency, lag: b.Lag}
+		c := backendSample{name: b.Name, latency: b.Latency, lag: b.Lag}
 		if b.State != raidstorage.StateInSync {
 			c.latency = 0 // nobody reads from it
 		}
 		if b.LastTID == 0 && b.LagTransactions != 0 {
 			c.lag = -1
 		}
-		v.copies = append(v.copies, c)
+		v.backends = append(v.backends, c)
 	}
 	if seconds := took.Seconds(); seconds > 0 {
 		v.commits, v.loads = float64(commits)/seconds, float64(loads)/seconds
@@ -128,40 +128,40 @@ func sampleOf(before, now raidstorage.Status, at time.Time, took time.Duration) 
 // series are the samples of a mirror as the page's script draws them: one number for each
 // moment, null where none is known.
 type series struct {
-	Times   []int64      `json:"times"` // in milliseconds of Unix time
-	Commits []float64    `json:"commits"`
-	Loads   []float64    `json:"loads"`
-	Copies  []copySeries `json:"copies"`
+	Times    []int64         `json:"times"` // in milliseconds of Unix time
+	Commits  []float64       `json:"commits"`
+	Loads    []float64       `json:"loads"`
+	Backends []backendSeries `json:"copies"`
 }
 
-type copySeries struct {
+type backendSeries struct {
 	Name    string     `json:"name"`
 	Latency []*float64 `json:"latency"` // in milliseconds
 	Lag     []*float64 `json:"lag"`     // in seconds
 }
 
 func seriesOf(samples []sample) series {
-	v := series{Times: []int64{}, Commits: []float64{}, Loads: []float64{}, Copies: []copySeries{}}
+	v := series{Times: []int64{}, Commits: []float64{}, Loads: []float64{}, Backends: []backendSeries{}}
 	if len(samples) == 0 {
 		return v
 	}
 	place := make(map[string]int) // those of now; who has left is of no interest any more
-	for i, c := range samples[len(samples)-1].copies {
+	for i, c := range samples[len(samples)-1].backends {
 		place[c.name] = i
-		v.Copies = append(v.Copies, copySeries{Name: plain(c.name), Latency: make([]*float64, len(samples)), Lag: make([]*float64, len(samples))})
+		v.Backends = append(v.Backends, backendSeries{Name: plain(c.name), Latency: make([]*float64, len(samples)), Lag: make([]*float64, len(samples))})
 	}
 	for i, sample := range samples {
 		v.Times = append(v.Times, sample.at.UnixMilli())
 		v.Commits, v.Loads = append(v.Commits, round(sample.commits)), append(v.Loads, round(sample.loads))
-		for _, c := range sample.copies {
+		for _, c := range sample.backends {
 			at, there := place[c.name]
 			if there && c.latency > 0 {
 				ms := round(c.latency.Seconds() * 1000)
-				v.Copies[at].Latency[i] = &ms
+				v.Backends[at].Latency[i] = &ms
 			}
 			if there && c.lag >= 0 {
 				seconds := round(c.lag.Seconds())
-				v.Copies[at].Lag[i] = &seconds
+				v.Backends[at].Lag[i] = &seconds
 			}
 		}
 	}
@@ -171,109 +171,109 @@ func seriesOf(samples []sample) series {
 // round keeps three digits behind the point, which is more than a chart shows.
 func round(v float64) float64 { return float64(int64(v*1000+0.5)) / 1000 }
 
-// hour answers with the series of all mirrors, by name.
-func (s *Server) hour(w http.ResponseWriter, r *http.Request) {
+// serveSeries answers with the series of all mirrors, by name.
+func (s *Server) serveSeries(w http.ResponseWriter, r *http.Request) {
 	all := make(map[string]series)
-	for name, r := range s.records {
-		samples, _ := r.recorded()
+	for name, r := range s.histories {
+		samples, _ := r.snapshot()
 		all[plain(name)] = seriesOf(samples)
 	}
 	w.Header().Set("Content-Type", "application/json")
-	answer(w, all)
+	writeJSON(w, all)
 }
 
-// newsCount is how much of what happened to a mirror is kept, newsShown how much of that, and of
+// maxEvents is how much of what happened to a mirror is kept, maxEventsShown how much of that, and of
 // what its backends tell, the page shows.
 const (
-	newsCount = 50
-	newsShown = 12
+	maxEvents      = 50
+	maxEventsShown = 12
 )
 
-// news is something that happened, in words.
-type news struct {
+// pageEvent is something that happened, in words.
+type pageEvent struct {
 	At    time.Time
 	Tone  tone
 	Text  string
 	Times int // how often it happened in a row, At being the last time
 }
 
-func (r *record) note(at time.Time, t tone, text string) {
+func (r *history) addEvent(at time.Time, t tone, text string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if len(r.news) == newsCount {
-		copy(r.news, r.news[1:])
-		r.news = r.news[:newsCount-1]
+	if len(r.events) == maxEvents {
+		copy(r.events, r.events[1:])
+		r.events = r.events[:maxEvents-1]
 	}
-	r.news = append(r.news, news{At: at, Tone: t, Text: plain(text), Times: 1})
+	r.events = append(r.events, pageEvent{At: at, Tone: t, Text: plain(text), Times: 1})
 }
 
-// event notes what no backend's history tells.
-func (r *record) event(e raidstorage.Event) {
+// observe notes what no backend's history tells.
+func (r *history) observe(e raidstorage.Event) {
 	switch e.Kind {
 	case raidstorage.EventChange:
-		r.note(e.Time, toneCalm, "Configuration changed: "+e.Reason)
+		r.addEvent(e.Time, toneNeutral, "Configuration changed: "+e.Reason)
 	case raidstorage.EventRoom:
-		t, text := toneWell, "%s has enough disk space again: %s"
+		t, text := toneOK, "%s has enough disk space again: %s"
 		if e.LowRoom {
 			t, text = toneWarn, "%s is low on disk space: %s"
 		}
-		r.note(e.Time, t, fmt.Sprintf(text, e.Backend, e.Reason))
+		r.addEvent(e.Time, t, fmt.Sprintf(text, e.Backend, e.Reason))
 	case raidstorage.EventWarning:
 		t := toneWarn
 		if e.Cleared {
-			t = toneWell
+			t = toneOK
 		}
-		r.note(e.Time, t, capital(e.String()))
+		r.addEvent(e.Time, t, capitalize(e.String()))
 	case raidstorage.EventRepair:
-		r.note(e.Time, toneWarn, "Repaired: "+e.Reason)
+		r.addEvent(e.Time, toneWarn, "Repaired: "+e.Reason)
 	case raidstorage.EventScrub:
-		r.compared(e.Time, "Scrub finished", reportOf(*e.Scrub))
+		r.addVerification(e.Time, "Scrub finished", reportOf(*e.Scrub))
 	}
 }
 
-// compared notes what a verification found.
-func (r *record) compared(at time.Time, how string, report *Report) {
-	r.settle(report)
-	t, text := toneWell, report.verdict()
+// addVerification notes what a verification found.
+func (r *history) addVerification(at time.Time, how string, report *Report) {
+	r.updateVerdict(report)
+	t, text := toneOK, report.verdict()
 	switch f := report.differences(); {
 	case f != nil && f.Kind == KindDifferent:
 		t, text = toneBad, f.Text
 	case f != nil:
 		t, text = toneWarn, f.Text
 	case report.Alone():
-		t = toneCalm
+		t = toneNeutral
 	}
-	r.note(at, t, how+": "+text)
+	r.addEvent(at, t, how+": "+text)
 }
 
-// settle keeps a report that tells whether the copies differ, and returns the latest that does.
+// updateVerdict keeps a report that tells whether the copies differ, and returns the latest that does.
 // One that had nothing to compare, or could not read all, does not make an earlier one untrue.
-func (r *record) settle(report *Report) *Report {
+func (r *history) updateVerdict(report *Report) *Report {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if report == nil || r.settled != nil && report.Ended.Before(r.settled.Ended) {
-		return r.settled
+	if report == nil || r.lastVerdict != nil && report.Ended.Before(r.lastVerdict.Ended) {
+		return r.lastVerdict
 	}
 	if f := report.differences(); f != nil && f.Kind == KindDifferent || f == nil && !report.Alone() {
 		short := *report
 		short.Listed = nil // may be long
-		r.settled = &short
+		r.lastVerdict = &short
 	}
-	return r.settled
+	return r.lastVerdict
 }
 
-// latest returns the last report that tells whether the copies of m differ, nil if there is none.
+// verdictFor returns the last report that tells whether the copies of m differ, nil if there is none.
 // That of the background may be older than this process.
-func (r *record) latest(m Mirror) *Report {
+func (r *history) verdictFor(m Mirror) *Report {
 	if m.Scrub == nil {
-		return r.settle(nil)
+		return r.updateVerdict(nil)
 	}
-	return r.settle(m.Scrub.Last)
+	return r.updateVerdict(m.Scrub.Last)
 }
 
-// differ tells whether a verification found that copies hold different things. Files that all of
+// foundDifferences tells whether a verification found that copies hold different things. Files that all of
 // them lack are told of where the membership names them.
-func (r *Report) differ() bool {
+func (r *Report) foundDifferences() bool {
 	if r == nil || r.onlyLost() {
 		return false
 	}
@@ -281,41 +281,41 @@ func (r *Report) differ() bool {
 	return f != nil && f.Kind == KindDifferent
 }
 
-// packedElsewhere notes a pack that a client of the database asked for.
-func (r *record) packedElsewhere(before, now raidstorage.Status, at time.Time) {
+// detectClientPack notes a pack that a client of the database asked for.
+func (r *history) detectClientPack(before, now raidstorage.Status, at time.Time) {
 	r.mu.Lock()
-	told := r.packed
+	recorded := r.packed
 	r.packed = false
 	r.mu.Unlock()
-	if !told && before.Membership.PackHorizon != now.Membership.PackHorizon {
-		r.note(at, toneCalm, "Packed by a client: old revisions were removed")
+	if !recorded && before.Membership.PackHorizon != now.Membership.PackHorizon {
+		r.addEvent(at, toneNeutral, "Packed by a client: old revisions were removed")
 	}
 }
 
-// packing tells whether a pack is under way that the control was asked for.
-func (s *Server) packing(mirror string) bool {
+// isPacking tells whether a pack is under way that the control was asked for.
+func (s *Server) isPacking(mirror string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.jobs[jobKey{OpPack, mirror, ""}] != nil
 }
 
-// ended notes what came of an operation that the control was asked for, where no backend's
+// recordJob notes what came of an operation that the control was asked for, where no backend's
 // history tells it.
-func (s *Server) ended(j *job) {
-	r := s.records[j.key.mirror]
-	if r == nil || j.asked.DryRun {
+func (s *Server) recordJob(j *job) {
+	r := s.histories[j.key.mirror]
+	if r == nil || j.request.DryRun {
 		return
 	}
 	at := s.cfg.Clock()
 	switch f := failureOf(j.err); {
 	case f != nil && f.Kind == KindClosed:
 		if j.key.op == OpVerify && s.ctx.Err() == nil {
-			r.note(at, toneCalm, "Verification canceled: the client that requested it disconnected")
+			r.addEvent(at, toneNeutral, "Verification canceled: the client that requested it disconnected")
 		}
 	case f != nil && j.key.backend != "":
-		r.note(at, toneWarn, fmt.Sprintf("%s %s failed: %s", capital(string(j.key.op)), j.key.backend, reason(j.key.backend, f.Text)))
+		r.addEvent(at, toneWarn, fmt.Sprintf("%s %s failed: %s", capitalize(string(j.key.op)), j.key.backend, trimReason(j.key.backend, f.Text)))
 	case f != nil:
-		r.note(at, toneWarn, fmt.Sprintf("%s failed: %s", capital(string(j.key.op)), f.Text))
+		r.addEvent(at, toneWarn, fmt.Sprintf("%s failed: %s", capitalize(string(j.key.op)), f.Text))
 	case j.key.op == OpPack:
 		text := "Packed: old revisions were removed"
 		if j.freed != nil {
@@ -324,34 +324,34 @@ func (s *Server) ended(j *job) {
 		r.mu.Lock()
 		r.packed = true
 		r.mu.Unlock()
-		r.note(at, toneWell, text)
+		r.addEvent(at, toneOK, text)
 		last := s.cfg.Mirrors[j.key.mirror].Status().LastTID
-		if hint := futureHint(raidstorage.TID(j.asked.Through), last, at); hint != "" {
-			r.note(at, toneWarn, capital(hint))
+		if hint := futureHint(raidstorage.TID(j.request.Through), last, at); hint != "" {
+			r.addEvent(at, toneWarn, capitalize(hint))
 		}
 	case j.report != nil:
-		r.compared(at, "Verified", j.report)
+		r.addVerification(at, "Verified", j.report)
 	}
 }
 
-// newsOf tells the latest of what happened, the newest first: what was noted, and the changes of
+// recentEvents tells the latest of what happened, the newest first: what was noted, and the changes of
 // the backends' states.
-func newsOf(m Mirror, noted []news) []news {
-	all := slices.Clone(noted)
+func recentEvents(m Mirror, events []pageEvent) []pageEvent {
+	all := slices.Clone(events)
 	for _, b := range m.Backends {
-		all = append(all, changes(b)...)
+		all = append(all, stateEvents(b)...)
 	}
-	slices.SortStableFunc(all, func(a, b news) int { return b.At.Compare(a.At) })
-	return all[:min(len(all), newsShown)]
+	slices.SortStableFunc(all, func(a, b pageEvent) int { return b.At.Compare(a.At) })
+	return all[:min(len(all), maxEventsShown)]
 }
 
-// changes tells the history of a backend, without what goes without saying: that a doubt came
+// stateEvents tells the history of a backend, without what goes without saying: that a doubt came
 // before a failure, and a try before its end. What repeats itself is told once.
-func changes(b Backend) (all []news) {
+func stateEvents(b Backend) (all []pageEvent) {
 	for i, c := range b.History {
 		last := i == len(b.History)-1
-		n := news{At: c.Time, Times: 1}
-		if n.Tone, n.Text = change(b.Name, c); n.Text == "" || c.To == suspect && !last && b.History[i+1].To == failed {
+		n := pageEvent{At: c.Time, Times: 1}
+		if n.Tone, n.Text = describeChange(b.Name, c); n.Text == "" || c.To == suspect && !last && b.History[i+1].To == failed {
 			continue
 		}
 		if len(all) > 0 && all[len(all)-1].Text == n.Text {
@@ -363,22 +363,22 @@ func changes(b Backend) (all []news) {
 	return all
 }
 
-// awaitsComparison is the reason with which a backend that is enabled again passes through the state failed,
+// reenabledReason is the reason with which a backend that is enabled again passes through the state failed,
 // before its recovery starts. Nothing has gone wrong.
-const awaitsComparison = "re-enabled by an operator; resync pending"
+const reenabledReason = "re-enabled by an operator; resync pending"
 
-func change(name string, c Change) (tone, string) {
-	why := reason(name, c.Reason)
+func describeChange(name string, c Change) (tone, string) {
+	why := trimReason(name, c.Reason)
 	name = plain(name)
 	switch {
 	case c.From == c.To, c.To == recovering: // a repair, which was noted; a try, whose end tells more
 		return "", ""
-	case c.To == failed && c.Reason == awaitsComparison:
+	case c.To == failed && c.Reason == reenabledReason:
 		return "", ""
 	case c.To == inSync && c.From == recovering:
-		return toneWell, name + " has recovered and is in sync"
+		return toneOK, name + " has recovered and is in sync"
 	case c.To == inSync:
-		return toneWell, name + " is in sync"
+		return toneOK, name + " is in sync"
 	case c.To == suspect:
 		return toneWarn, fmt.Sprintf("A request to %s failed: %s", name, why)
 	case c.To == failed && c.From == recovering:
@@ -389,7 +389,7 @@ func change(name string, c Change) (tone, string) {
 		return toneWarn, fmt.Sprintf("%s was disabled: %s", name, why)
 	}
 	if c.To == standby {
-		return toneCalm, name + " is ready as a spare"
+		return toneNeutral, name + " is ready as a spare"
 	}
-	return toneCalm, name + " is replicating asynchronously"
+	return toneNeutral, name + " is replicating asynchronously"
 }

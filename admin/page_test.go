@@ -73,8 +73,8 @@ func TestButtonsAreThoseThatWork(t *testing.T) {
 	r := newRig(t, nil)
 	r.commit(r.mirror, "one")
 	status := func() admin.Mirror { return r.server.Status().Mirrors[0] }
-	if says := admin.Buttons(status(), "a")[admin.OpDisable]; !strings.Contains(says, "b will be the only in-sync backend.") {
-		t.Errorf("of the second-last copy: %q", says)
+	if effects := admin.Buttons(status(), "a")[admin.OpDisable]; !strings.Contains(effects, "b will be the only in-sync backend.") {
+		t.Errorf("of the second-last copy: %q", effects)
 	}
 	if _, ok := admin.Buttons(status(), "")[admin.OpVerify]; !ok {
 		t.Error("two copies cannot be compared")
@@ -93,8 +93,8 @@ func TestButtonsAreThoseThatWork(t *testing.T) {
 	r.must(admin.OpRecover, admin.Request{Backend: "a", Wait: true})
 
 	// Of three with a quorum of two, the second to go says what its going means.
-	if says := admin.Buttons(mirrorWith("optimal", 2, "in sync", "in sync", "in sync"), "c")[admin.OpDisable]; !strings.Contains(says, "If one of them also fails, commits will fail.") {
-		t.Errorf("down to the quorum: %q", says)
+	if effects := admin.Buttons(mirrorWith("optimal", 2, "in sync", "in sync", "in sync"), "c")[admin.OpDisable]; !strings.Contains(effects, "If one of them also fails, commits will fail.") {
+		t.Errorf("down to the quorum: %q", effects)
 	}
 	promoted := mirrorWith("optimal", 1, "in sync", "in sync")
 	promoted.Backends[1].Configured = "async"
@@ -310,8 +310,8 @@ func TestContradictionCanBeSettledOnThePage(t *testing.T) {
 
 	// Where each commit needs both, one of them can be taken out all the same.
 	m.WriteQuorum = 2
-	if says := admin.Buttons(m, "b")[admin.OpDisable]; !strings.Contains(says, "commits will fail until you recover a backend") {
-		t.Errorf("where both are needed: %q", says)
+	if effects := admin.Buttons(m, "b")[admin.OpDisable]; !strings.Contains(effects, "commits will fail until you recover a backend") {
+		t.Errorf("where both are needed: %q", effects)
 	}
 }
 
@@ -415,17 +415,17 @@ func TestPageWarnsBeforeADiskIsFull(t *testing.T) {
 	}
 	defer m.Close()
 	events := m.Watch(t.Context())
-	room, err := monitor.New(monitor.Config{Mirror: m, LeastFree: 1 << 60})
+	usage, err := monitor.New(monitor.Config{Mirror: m, LeastFree: 1 << 60})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer room.Close()
+	defer usage.Close()
 	for e := range events {
 		if e.Kind == raidstorage.EventRoom {
 			break
 		}
 	}
-	server, err := admin.New(admin.Config{Mirrors: map[string]*raidstorage.Mirror{"main": m}, Monitors: map[string]*monitor.Monitor{"main": room}})
+	server, err := admin.New(admin.Config{Mirrors: map[string]*raidstorage.Mirror{"main": m}, Monitors: map[string]*monitor.Monitor{"main": usage}})
 	if err != nil {
 		t.Fatal(err)
 	}

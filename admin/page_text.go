@@ -14,7 +14,7 @@ import (
 // headline says how a mirror is, and what that means for who works with the site.
 func headline(m Mirror) (t tone, head, lead string) {
 	var full, others []Backend
-	var whole []string
+	var synced []string
 	for _, b := range m.Backends {
 		if b.Role != raidstorage.RoleFull.String() {
 			others = append(others, b)
@@ -22,34 +22,34 @@ func headline(m Mirror) (t tone, head, lead string) {
 		}
 		full = append(full, b)
 		if b.State == inSync {
-			whole = append(whole, plain(b.Name))
+			synced = append(synced, plain(b.Name))
 		}
 	}
-	safe := fmt.Sprintf("The database is available, and every commit is stored on %s.", named(whole))
-	if len(whole) == 1 {
-		safe = fmt.Sprintf("The database is available, but %s is the only in-sync backend.", whole[0])
+	safe := fmt.Sprintf("The database is available, and every commit is stored on %s.", joinNames(synced))
+	if len(synced) == 1 {
+		safe = fmt.Sprintf("The database is available, but %s is the only in-sync backend.", synced[0])
 	}
-	trouble := troubles(full)
+	trouble := describeProblems(full)
 	switch m.Condition {
 	case raidstorage.Optimal.String():
-		if trouble := troubles(others); trouble != "" {
-			return toneWarn, "Operational, but " + trouble, everywhere(whole)
+		if trouble := describeProblems(others); trouble != "" {
+			return toneWarn, "Operational, but " + trouble, describeRedundancy(synced)
 		}
-		return toneWell, "Healthy", everywhere(whole)
+		return toneOK, "Healthy", describeRedundancy(synced)
 	case raidstorage.Recovering.String():
-		return toneWork, trouble, safe
+		return toneBusy, trouble, safe
 	case raidstorage.Degraded.String():
 		return toneWarn, trouble, safe
 	}
 	switch {
-	case len(whole) == 0:
+	case len(synced) == 0:
 		lead = "No backend is in sync: the database is unavailable."
 	case m.Blocked != "":
-		lead = capital(plain(m.Blocked)) + ". Reads still work. Commits resume as soon as this is fixed."
-	case len(whole) < m.WriteQuorum:
-		lead = fmt.Sprintf("The write quorum is %d, but only %s %s in sync. Reads still work.", m.WriteQuorum, named(whole), are(len(whole)))
+		lead = capitalize(plain(m.Blocked)) + ". Reads still work. Commits resume as soon as this is fixed."
+	case len(synced) < m.WriteQuorum:
+		lead = fmt.Sprintf("The write quorum is %d, but only %s %s in sync. Reads still work.", m.WriteQuorum, joinNames(synced), are(len(synced)))
 	default:
-		lead = capital(plain(m.Reason)) + ". " + settling(m)
+		lead = capitalize(plain(m.Reason)) + ". " + resolutionHint(m)
 	}
 	if trouble != "" {
 		return toneBad, "Commits are failing: " + trouble, lead
@@ -60,25 +60,25 @@ func headline(m Mirror) (t tone, head, lead string) {
 // contradictory tells whether commits have stopped although enough copies are in sync: they gave
 // different answers, and nothing tells which is right.
 func contradictory(m Mirror) bool {
-	whole := 0
+	synced := 0
 	for _, b := range m.Backends {
 		if b.Role == raidstorage.RoleFull.String() && b.State == inSync {
-			whole++
+			synced++
 		}
 	}
-	return m.Condition == raidstorage.Failed.String() && m.Blocked == "" && whole >= max(1, m.WriteQuorum)
+	return m.Condition == raidstorage.Failed.String() && m.Blocked == "" && synced >= max(1, m.WriteQuorum)
 }
 
-// settling says what ends a contradiction.
-func settling(m Mirror) string {
+// resolutionHint says what ends a contradiction.
+func resolutionHint(m Mirror) string {
 	if len(m.Membership.InSync) > 1 {
 		return "Verify the backends, then disable the faulty one."
 	}
 	return "Disable the faulty backend, then recover it." // a verification has found it
 }
 
-// troubles says which backends do not do what they are for, the worst first.
-func troubles(all []Backend) string {
+// describeProblems says which backends do not do what they are for, the worst first.
+func describeProblems(all []Backend) string {
 	var parts []string
 	for _, v := range [...]struct {
 		what   string
@@ -91,54 +91,54 @@ func troubles(all []Backend) string {
 			}
 		}
 		if len(names) > 0 {
-			parts = append(parts, fmt.Sprintf("%s %s %s", named(names), are(len(names)), v.what))
+			parts = append(parts, fmt.Sprintf("%s %s %s", joinNames(names), are(len(names)), v.what))
 		}
 	}
 	return strings.Join(parts, ", ")
 }
 
-func everywhere(whole []string) string {
-	switch len(whole) {
+func describeRedundancy(synced []string) string {
+	switch len(synced) {
 	case 1:
 		return "There is only one backend. Add a second one to protect against disk failure."
 	case 2:
 		return "Both backends hold every commit."
 	}
-	return fmt.Sprintf("All %d backends hold every commit.", len(whole))
+	return fmt.Sprintf("All %d backends hold every commit.", len(synced))
 }
 
 // notesOf tells what else an operator must know.
-func notesOf(m Mirror, by visit) (all []string) {
+func notesOf(m Mirror, vc viewContext) (all []string) {
 	for _, w := range pageWarnings(m) {
-		note := capital(plain(w.String())) + "."
+		note := capitalize(plain(w.String())) + "."
 		if w.Hint != "" {
-			note += " " + capital(plain(w.Hint)) + "."
+			note += " " + capitalize(plain(w.Hint)) + "."
 		}
 		all = append(all, note)
 	}
 	background := m.Scrub != nil && m.Scrub.Last != nil
-	if by.compared.differ() {
+	if vc.verdict.foundDifferences() {
 		more := "zeoraid verify"
-		if background && m.Scrub.Last.Ended.Equal(by.compared.Ended) {
+		if background && m.Scrub.Last.Ended.Equal(vc.verdict.Ended) {
 			more = "zeoraid details"
 		}
-		all = append(all, fmt.Sprintf("Last verification: %s. For details, run: %s%s", plain(by.compared.differences().Text), more, by.flags))
+		all = append(all, fmt.Sprintf("Last verification: %s. For details, run: %s%s", plain(vc.verdict.differences().Text), more, vc.flags))
 	}
 	if background && len(m.Scrub.Last.Unread) > 0 {
 		if f := m.Scrub.Last.differences(); f.Kind == KindFailed {
-			all = append(all, fmt.Sprintf("Last scrub: %s. For details, run: zeoraid details%s", plain(f.Text), by.flags))
+			all = append(all, fmt.Sprintf("Last scrub: %s. For details, run: zeoraid details%s", plain(f.Text), vc.flags))
 		}
 	}
 	for _, b := range m.Backends {
 		if mayBeLost(b) {
-			all = append(all, fmt.Sprintf("%s: %s. %s.", plain(b.Name), reason(b.Name, b.Reason), capital(hintLast)))
+			all = append(all, fmt.Sprintf("%s: %s. %s.", plain(b.Name), trimReason(b.Name, b.Reason), capitalize(hintLastCopy)))
 		}
 	}
 	if c := m.CatchUp; c.Backend != "" {
 		all = append(all, fmt.Sprintf("Commits may be delayed briefly to let %s catch up.", plain(c.Backend)))
 	}
 	if names := m.Membership.Unpacked; len(names) > 0 && m.Pack == nil {
-		all = append(all, fmt.Sprintf("%s %s not yet packed to the same point as the other backends. The next pack corrects this.", plain(named(names)), are(len(names))))
+		all = append(all, fmt.Sprintf("%s %s not yet packed to the same point as the other backends. The next pack corrects this.", plain(joinNames(names)), are(len(names))))
 	}
 	return all
 }
@@ -154,13 +154,13 @@ func pageWarnings(m Mirror) []raidstorage.Warning {
 // plain is text of others, for people.
 func plain(s string) string { return plaintext.Line(s) }
 
-// reason is why something is so with a backend, without what is said already where it is shown.
-func reason(backend, s string) string {
+// trimReason is why something is so with a backend, without what is said already where it is shown.
+func trimReason(backend, s string) string {
 	s = strings.TrimPrefix(s, "recovery: ")
 	return plain(strings.TrimPrefix(s, "backend "+backend+": "))
 }
 
-func capital(s string) string {
+func capitalize(s string) string {
 	if s == "" {
 		return ""
 	}
@@ -174,24 +174,24 @@ func are(n int) string {
 	return "are"
 }
 
-// named joins names as a sentence does.
-func named(names []string) string {
+// joinNames joins names as a sentence does.
+func joinNames(names []string) string {
 	if n := len(names); n > 1 {
 		return strings.Join(names[:n-1], ", ") + " and " + names[n-1]
 	}
 	return strings.Join(names, "")
 }
 
-func counted(n int64, one, many string) string {
+func plural(n int64, one, many string) string {
 	if n == 1 {
 		return "1 " + one
 	}
-	return grouped(n) + " " + many
+	return groupDigits(n) + " " + many
 }
 
-// grouped writes a number with a thin space between thousands, which no language reads as a
+// groupDigits writes a number with a thin space between thousands, which no language reads as a
 // point.
-func grouped(n int64) string {
+func groupDigits(n int64) string {
 	digits := strconv.FormatInt(n, 10)
 	var parts []string
 	for len(digits) > 3 && digits[len(digits)-4] != '-' {
@@ -203,25 +203,25 @@ func grouped(n int64) string {
 	return strings.Join(parts, "\u202f")
 }
 
-func rate(perSecond float64) string {
+func formatRate(perSecond float64) string {
 	switch {
 	case perSecond == 0:
 		return "0"
 	case perSecond < 10:
 		return strings.TrimSuffix(fmt.Sprintf("%.1f", perSecond), ".0")
 	}
-	return grouped(int64(perSecond + 0.5))
+	return groupDigits(int64(perSecond + 0.5))
 }
 
-// lasting is a time for people: in the one unit that matters.
-func lasting(d time.Duration) string {
+// formatDuration is a time for people: in the one unit that matters.
+func formatDuration(d time.Duration) string {
 	switch {
 	case d < time.Minute:
-		return counted(int64(max(time.Second, d)/time.Second), "second", "seconds")
+		return plural(int64(max(time.Second, d)/time.Second), "second", "seconds")
 	case d < 2*time.Hour:
-		return counted(int64(d.Round(time.Minute)/time.Minute), "minute", "minutes")
+		return plural(int64(d.Round(time.Minute)/time.Minute), "minute", "minutes")
 	case d < 48*time.Hour:
-		return counted(int64(d.Round(time.Hour)/time.Hour), "hour", "hours")
+		return plural(int64(d.Round(time.Hour)/time.Hour), "hour", "hours")
 	}
-	return counted(int64(d.Round(24*time.Hour)/(24*time.Hour)), "day", "days")
+	return plural(int64(d.Round(24*time.Hour)/(24*time.Hour)), "day", "days")
 }

@@ -19,11 +19,11 @@ import (
 type tone string
 
 const (
-	toneWell tone = "well"
-	toneCalm tone = "calm" // neither good nor bad
-	toneWork tone = "work" // something is being done about it
-	toneWarn tone = "warn"
-	toneBad  tone = "bad"
+	toneOK      tone = "well"
+	toneNeutral tone = "calm" // neither good nor bad
+	toneBusy    tone = "work" // something is being done about it
+	toneWarn    tone = "warn"
+	toneBad     tone = "bad"
 )
 
 // The states of a backend, as Backend.State has them.
@@ -44,7 +44,7 @@ type pageView struct {
 	Time    time.Time
 	Title   string
 	Tone    tone
-	Acts    acting
+	Access  access
 	Mirrors []mirrorView
 	Served  []Served
 	Cluster *clusterView // nil: there is none
@@ -59,13 +59,13 @@ type clusterView struct {
 	Hosts []ClusterHost
 }
 
-// acting says what the buttons of the page need.
-type acting string
+// access says what the buttons of the page need.
+type access string
 
 const (
-	actsFreely  acting = "freely"
-	actsByToken acting = "token"
-	actsNever   acting = "never" // it only shows
+	accessOpen     access = "freely"
+	accessToken    access = "token"
+	accessReadOnly access = "never" // it only shows
 )
 
 type mirrorView struct {
@@ -75,17 +75,17 @@ type mirrorView struct {
 	Head      string // how it is, in a few words
 	Lead      string // what that means
 	Notes     []string
-	Copies    []copyView
-	Work      []workView
+	Backends  []backendView
+	Tasks     []taskView
 	Actions   []action
-	News      []news
-	Now       *nowView
+	Events    []pageEvent
+	Now       *latestView
 }
 
-// nowView has the latest numbers, which the charts go on from.
-type nowView struct{ Commits, Loads, Latency, Lag string }
+// latestView has the latest numbers, which the charts go on from.
+type latestView struct{ Commits, Loads, Latency, Lag string }
 
-type copyView struct {
+type backendView struct {
 	Backend
 	Label   string // its name as text
 	Where   string
@@ -97,12 +97,12 @@ type copyView struct {
 	Why     string
 	Next    string
 	Command string // to type then, where there is no button
-	Work    *workView
+	Work    *taskView
 	Actions []action
 }
 
-// workView is something under way.
-type workView struct {
+// taskView is something under way.
+type taskView struct {
 	Title string
 	Text  string
 	Part  float64 // how much is done, 0 to 1; -1 where that cannot be known
@@ -111,65 +111,65 @@ type workView struct {
 }
 
 // Percent is for people.
-func (w workView) Percent() int { return int(100 * w.Part) }
+func (w taskView) Percent() int { return int(100 * w.Part) }
 
 // view makes the page.
 func (s *Server) view(r *http.Request) pageView {
-	st, acts := s.statusFor(r), s.acts(r)
-	v := pageView{Host: plain(s.host), Build: s.assets.build, Time: st.Time, Tone: toneWell, Acts: acts, Served: st.Servers}
+	st, access := s.statusFor(r), s.accessFor(r)
+	v := pageView{Host: plain(s.host), Build: s.assets.build, Time: st.Time, Tone: toneOK, Access: access, Served: st.Servers}
 	for _, m := range st.Mirrors {
-		view := viewOf(m, visit{
-			acts: acts, flags: flagsFor(r, m, len(st.Mirrors)), compared: s.records[m.Name].latest(m),
+		view := mirrorViewOf(m, viewContext{
+			access: access, flags: flagsFor(r, m, len(st.Mirrors)), verdict: s.histories[m.Name].verdictFor(m),
 			diverged: s.cfg.Mirrors[m.Name].Status().Membership.Told,
 		})
-		samples, noted := s.records[m.Name].recorded()
-		view.News, view.Now = newsOf(m, noted), nowOf(samples)
+		samples, events := s.histories[m.Name].snapshot()
+		view.Events, view.Now = recentEvents(m, events), latestViewOf(samples)
 		if running := s.verifications(m); len(running) > 0 {
-			view.Work = append(view.Work, running...)
+			view.Tasks = append(view.Tasks, running...)
 			view.Actions = slices.DeleteFunc(view.Actions, func(a action) bool { return a.Op == OpVerify }) // one at a time
 		}
 		if st.Cluster != nil && st.Cluster.EtcdWarning != "" {
-			view.Notes = append(view.Notes, capital(plain(st.Cluster.EtcdWarning))+".")
-			if view.Tone == toneWell {
+			view.Notes = append(view.Notes, capitalize(plain(st.Cluster.EtcdWarning))+".")
+			if view.Tone == toneOK {
 				view.Tone, view.Head = toneWarn, "Operational, but etcd needs attention"
 			}
 		}
-		if len(v.Mirrors) == 0 || badness(view.Tone) > badness(v.Tone) {
+		if len(v.Mirrors) == 0 || severity(view.Tone) > severity(v.Tone) {
 			v.Tone, v.Title = view.Tone, view.Head
 		}
 		v.Mirrors = append(v.Mirrors, view)
 	}
-	slices.SortStableFunc(v.Mirrors, func(a, b mirrorView) int { return badness(b.Tone) - badness(a.Tone) })
+	slices.SortStableFunc(v.Mirrors, func(a, b mirrorView) int { return severity(b.Tone) - severity(a.Tone) })
 	if len(v.Mirrors) == 0 {
-		v.Tone, v.Title = toneCalm, "No mirror"
+		v.Tone, v.Title = toneNeutral, "No mirror"
 	}
 	if st.Cluster != nil {
-		v.Cluster = clusterOf(*st.Cluster, st.Time)
+		v.Cluster = clusterViewOf(*st.Cluster, st.Time)
 		if len(v.Mirrors) == 0 {
 			v.Tone, v.Title = v.Cluster.Tone, v.Cluster.Head
 			if text := st.Cluster.EtcdWarning; text != "" {
-				v.Cluster.Notes = append(v.Cluster.Notes, capital(plain(text))+".")
+				v.Cluster.Notes = append(v.Cluster.Notes, capitalize(plain(text))+".")
 			}
 		}
 	}
 	return v
 }
 
-func clusterOf(c Cluster, now time.Time) *clusterView {
-	v := &clusterView{Tone: toneWell, Hosts: c.Hosts}
+func clusterViewOf(c Cluster, now time.Time) *clusterView {
+	v := &clusterView{Tone: toneOK, Hosts: c.Hosts}
 	switch cluster.Role(c.Role) {
 	case cluster.Leads:
-		v.Head = fmt.Sprintf("Host %s has been the leader for %s", plain(c.Leader), lasting(now.Sub(c.Led)))
+		v.Head = fmt.Sprintf("Host %s has been the leader for %s", plain(c.Leader), formatDuration(now.Sub(c.Led)))
 		if !slices.ContainsFunc(c.Hosts, func(h ClusterHost) bool { return h.State == string(cluster.StandsBy) }) {
 			v.Notes = append(v.Notes, fmt.Sprintf("No standby can take over if host %s fails.", plain(c.Leader)))
 		}
 		if c.Error != "" {
-			v.Notes = append(v.Notes, capital(plain(c.Error))+".")
+			v.Notes = append(v.Notes, capitalize(plain(c.Error))+".")
 		}
 	case cluster.StandsBy:
-		v.Tone, v.Head, v.Lead = toneCalm, fmt.Sprintf("Host %s is the leader", plain(c.Leader)), "Mirror status is unavailable here: "+plain(c.Reason)+"."
+		v.Tone, v.Head, v.Lead = toneNeutral, fmt.Sprintf("Host %s is the leader", plain(c.Leader)), "Mirror status is unavailable here: "+plain(c.Reason)+"."
 	case cluster.TakingOver:
-		v.Tone, v.Head, v.Lead = toneWork, fmt.Sprintf("Host %s is taking over", plain(c.Host)), "Clients wait until it has opened the backends."
+		v.Tone, v.Head, v.Lead = toneBusy, fmt.Sprintf("Host %s is taking over", plain(c.Host)), "Clients wait until it has opened the backends."
 		if c.PreviousFailure != "" {
 			v.Lead += " Previous attempt: " + plain(c.PreviousFailure) + "."
 		}
@@ -179,53 +179,53 @@ func clusterOf(c Cluster, now time.Time) *clusterView {
 	return v
 }
 
-func badness(t tone) int {
-	return slices.Index([]tone{toneWell, toneCalm, toneWork, toneWarn, toneBad}, t)
+func severity(t tone) int {
+	return slices.Index([]tone{toneOK, toneNeutral, toneBusy, toneWarn, toneBad}, t)
 }
 
-func viewOf(m Mirror, by visit) mirrorView {
-	v := mirrorView{Name: plain(m.Name), Condition: m.Condition, Notes: notesOf(m, by)}
+func mirrorViewOf(m Mirror, vc viewContext) mirrorView {
+	v := mirrorView{Name: plain(m.Name), Condition: m.Condition, Notes: notesOf(m, vc)}
 	v.Tone, v.Head, v.Lead = headline(m)
-	var crowded, but []string
+	var lowSpace, caveats []string
 	for _, b := range m.Backends {
-		v.Copies = append(v.Copies, copyOf(m, b, by))
+		v.Backends = append(v.Backends, backendViewOf(m, b, vc))
 		if b.RoomWarning != "" {
-			crowded = append(crowded, plain(b.Name))
+			lowSpace = append(lowSpace, plain(b.Name))
 		}
 		if mayBeLost(b) {
-			but = append(but, plain(b.Name)+" may be lost")
+			caveats = append(caveats, plain(b.Name)+" may be lost")
 		}
 	}
-	if len(crowded) > 0 {
-		but = append(but, fmt.Sprintf("the disk of %s is nearly full", named(crowded)))
+	if len(lowSpace) > 0 {
+		caveats = append(caveats, fmt.Sprintf("the disk of %s is nearly full", joinNames(lowSpace)))
 	}
 	if n := len(pageWarnings(m)); n > 0 {
-		but = append(but, fmt.Sprintf("there %s %s", are(n), counted(int64(n), "warning", "warnings")))
+		caveats = append(caveats, fmt.Sprintf("there %s %s", are(n), plural(int64(n), "warning", "warnings")))
 	}
-	if by.compared.differ() {
-		but = append(but, "the backends differ")
+	if vc.verdict.foundDifferences() {
+		caveats = append(caveats, "the backends differ")
 	}
-	if len(but) > 0 && v.Tone == toneWell {
-		v.Tone, v.Head = toneWarn, "Operational, but "+named(but)
+	if len(caveats) > 0 && v.Tone == toneOK {
+		v.Tone, v.Head = toneWarn, "Operational, but "+joinNames(caveats)
 	}
 	if m.Pack != nil {
-		v.Work = append(v.Work, packWork(m))
+		v.Tasks = append(v.Tasks, packTask(m))
 	}
 	if m.Scrub != nil && m.Scrub.Running != nil {
-		w := verifyWork("Scrubbing", *m.Scrub.Running, 0, m.Scrub.Started)
+		w := verifyTask("Scrubbing", *m.Scrub.Running, 0, m.Scrub.Started)
 		if m.Scrub.Waits != "" {
 			w.Text = "waiting for a " + plain(m.Scrub.Waits)
 		}
-		v.Work = append(v.Work, w)
+		v.Tasks = append(v.Tasks, w)
 	}
-	if by.acts != actsNever {
+	if vc.access != accessReadOnly {
 		v.Actions = mirrorActions(m)
 	}
 	return v
 }
 
-func copyOf(m Mirror, b Backend, by visit) copyView {
-	v := copyView{Backend: b, Label: plain(b.Name), Where: plain(b.Place), Tone: toneOf(b), Behind: behind(b)}
+func backendViewOf(m Mirror, b Backend, vc viewContext) backendView {
+	v := backendView{Backend: b, Label: plain(b.Name), Where: plain(b.Place), Tone: toneOf(b), Behind: describeLag(b)}
 	open := b.State == inSync || b.State == recovering || b.State == following // else that was another time
 	if open && b.SizeBytes >= 0 {
 		v.Size = plaintext.Size(b.SizeBytes)
@@ -233,34 +233,34 @@ func copyOf(m Mirror, b Backend, by visit) copyView {
 	if open && b.FreeBytes >= 0 {
 		v.Free = plaintext.Size(b.FreeBytes)
 	}
-	v.Kind = kind(b.Role)
+	v.Kind = describeRole(b.Role)
 	if b.State != following && b.State != standby && b.State != recovering {
-		v.Why = reason(b.Name, b.Reason)
+		v.Why = trimReason(b.Name, b.Reason)
 	}
-	v.Next = next(b, by.acts)
+	v.Next = nextStep(b, vc.access)
 	if mayBeLost(b) {
 		v.Tone = toneBad
 	}
 	command := "zeoraid recover " + plain(plaintext.Typed(b.Name))
 	switch {
-	case b.State == failed && by.diverged[b.Name] != 0:
+	case b.State == failed && vc.diverged[b.Name] != 0:
 		v.Next = "If the transactions that exist only on this backend are not needed, roll them back. If the storage supports rollback, this command moves them to a file next to the data file:"
-		v.Command = command + " -rollback -wait" + by.flags
-	case by.acts == actsNever && (b.State == failed || b.State == disabled):
-		v.Command = command + " -wait" + by.flags
+		v.Command = command + " -rollback -wait" + vc.flags
+	case vc.access == accessReadOnly && (b.State == failed || b.State == disabled):
+		v.Command = command + " -wait" + vc.flags
 	}
 	if b.RoomWarning != "" && v.Why == "" && v.Next == "" {
-		v.Tone, v.Why, v.Next = toneWarn, capital(plain(b.RoomWarning))+".", capital(hintRoom)+"."
+		v.Tone, v.Why, v.Next = toneWarn, capitalize(plain(b.RoomWarning))+".", capitalize(hintLowSpace)+"."
 	}
 	if b.Successor != "" {
 		v.Why = "This backend is needed until its replacement is in sync: " + plain(b.Successor)
 	}
 	if b.Recovery != nil {
-		w := recoveryWork(*b.Recovery)
+		w := recoveryTask(*b.Recovery)
 		v.Work = &w
 	}
-	if by.acts != actsNever {
-		v.Actions = copyActions(m, b)
+	if vc.access != accessReadOnly {
+		v.Actions = backendActions(m, b)
 	}
 	return v
 }
@@ -268,8 +268,8 @@ func copyOf(m Mirror, b Backend, by visit) copyView {
 // mayBeLost is raidstorage.BackendStatus.MayBeLost.
 func mayBeLost(b Backend) bool { return b.State == inSync && b.Reason != "" }
 
-// kind says what a backend is for, if it is no full copy.
-func kind(role string) string {
+// describeRole says what a backend is for, if it is no full copy.
+func describeRole(role string) string {
 	switch role {
 	case raidstorage.RoleAsync.String():
 		return "an asynchronous backend"
@@ -282,19 +282,19 @@ func kind(role string) string {
 func toneOf(b Backend) tone {
 	switch b.State {
 	case inSync, following:
-		return toneWell
+		return toneOK
 	case recovering:
-		return toneWork
+		return toneBusy
 	case standby:
-		return toneCalm
+		return toneNeutral
 	case suspect, disabled:
 		return toneWarn
 	}
 	return toneBad
 }
 
-// behind tells what a backend lacks.
-func behind(b Backend) string {
+// describeLag tells what a backend lacks.
+func describeLag(b Backend) string {
 	switch {
 	case b.State == inSync, b.LagTransactions == 0 && b.State != standby:
 		return "none"
@@ -303,17 +303,17 @@ func behind(b Backend) string {
 	case b.LagTransactions < 0 && b.Lag <= 0:
 		return "unknown"
 	case b.LagTransactions < 0:
-		return lasting(b.Lag)
+		return formatDuration(b.Lag)
 	case b.Lag < time.Second:
-		return counted(b.LagTransactions, "commit", "commits")
+		return plural(b.LagTransactions, "commit", "commits")
 	}
-	return fmt.Sprintf("%s, %s", counted(b.LagTransactions, "commit", "commits"), lasting(b.Lag))
+	return fmt.Sprintf("%s, %s", plural(b.LagTransactions, "commit", "commits"), formatDuration(b.Lag))
 }
 
-// next says what a person can do about a backend, "" for nothing.
-func next(b Backend, acts acting) string {
+// nextStep says what a person can do about a backend, "" for nothing.
+func nextStep(b Backend, level access) string {
 	then := "click Recover."
-	if acts == actsNever {
+	if level == accessReadOnly {
 		then = "run:" // the command follows
 	}
 	look := "Check its disk and its server"
@@ -325,7 +325,7 @@ func next(b Backend, acts acting) string {
 	}
 	switch {
 	case mayBeLost(b):
-		return capital(hintLast) + "."
+		return capitalize(hintLastCopy) + "."
 	case b.State == failed && b.RoomWarning != "":
 		return "Free space on its disk, fix any other error shown above, then " + then
 	case b.State == failed:
@@ -338,16 +338,16 @@ func next(b Backend, acts acting) string {
 	return ""
 }
 
-func nowOf(samples []sample) *nowView {
+func latestViewOf(samples []sample) *latestView {
 	if len(samples) == 0 {
 		return nil
 	}
 	last := samples[len(samples)-1]
 	var latency, lag time.Duration
-	for _, c := range last.copies {
+	for _, c := range last.backends {
 		latency, lag = max(latency, c.latency), max(lag, c.lag)
 	}
-	v := &nowView{Commits: rate(last.commits), Loads: rate(last.loads), Latency: "unknown", Lag: "none"}
+	v := &latestView{Commits: formatRate(last.commits), Loads: formatRate(last.loads), Latency: "unknown", Lag: "none"}
 	switch {
 	case latency >= time.Millisecond:
 		v.Latency = fmt.Sprintf("%.1f ms", latency.Seconds()*1000)
@@ -355,15 +355,15 @@ func nowOf(samples []sample) *nowView {
 		v.Latency = fmt.Sprintf("%d µs", max(1, latency.Microseconds()))
 	}
 	if lag >= time.Second {
-		v.Lag = lasting(lag)
+		v.Lag = formatDuration(lag)
 	}
 	return v
 }
 
-// recoveryWork tells how far a recovery is. Bytes tell more than transactions, which are of all
+// recoveryTask tells how far a recovery is. Bytes tell more than transactions, which are of all
 // sizes; storages that do not know sizes count as 0 bytes.
-func recoveryWork(r Recovery) workView {
-	w := workView{Title: "Resyncing", Since: r.Started, Part: -1}
+func recoveryTask(r Recovery) taskView {
+	w := taskView{Title: "Resyncing", Since: r.Started, Part: -1}
 	switch raidstorage.RecoveryPhase(r.Phase) {
 	case raidstorage.PhaseCompare:
 		w.Text = "comparing with the other backends"
@@ -375,7 +375,7 @@ func recoveryWork(r Recovery) workView {
 		w.Text = "packing to match the other backends"
 		return w
 	}
-	w.Text = fmt.Sprintf("%s copied", counted(r.Transactions, "transaction", "transactions"))
+	w.Text = fmt.Sprintf("%s copied", plural(r.Transactions, "transaction", "transactions"))
 	if r.Bytes > 0 {
 		w.Text = plaintext.Size(r.Bytes) + " copied"
 	}
@@ -387,15 +387,15 @@ func recoveryWork(r Recovery) workView {
 		w.Part = float64(r.Transactions) / float64(r.Transactions+r.TransactionsToDo)
 	}
 	if r.Left > 0 && w.Part >= 0 {
-		w.Left = lasting(r.Left)
+		w.Left = formatDuration(r.Left)
 	}
 	return w
 }
 
-// packWork tells at which step a pack is. How long one takes only the storages know.
-func packWork(m Mirror) workView {
+// packTask tells at which step a pack is. How long one takes only the storages know.
+func packTask(m Mirror) taskView {
 	p := m.Pack
-	w := workView{Title: "Packing", Since: p.Started, Part: -1}
+	w := taskView{Title: "Packing", Since: p.Started, Part: -1}
 	switch raidstorage.PackPhase(p.Phase) {
 	case raidstorage.PackWaiting:
 		w.Text = "waiting for " + plain(p.Reason)
@@ -409,42 +409,42 @@ func packWork(m Mirror) workView {
 	case raidstorage.PackPacking:
 		w.Text = fmt.Sprintf("%d of %d backends packed", len(p.Packed), len(m.Membership.InSync))
 	case raidstorage.PackComparing:
-		w.Text = fmt.Sprintf("comparing the packed backends: %s so far", counted(p.Compared, "object", "objects"))
+		w.Text = fmt.Sprintf("comparing the packed backends: %s so far", plural(p.Compared, "object", "objects"))
 	}
 	if len(p.Failed) > 0 {
-		w.Text += "; failed on " + plain(named(p.Failed))
+		w.Text += "; failed on " + plain(joinNames(p.Failed))
 	}
 	return w
 }
 
-// verifyWork tells how far a verification is. It first compares the transactions, whose time
+// verifyTask tells how far a verification is. It first compares the transactions, whose time
 // tells how many are left if the first one's is known, then the objects, which nobody has
 // counted.
-func verifyWork(title string, v Verify, first TID, since time.Time) workView {
-	w := workView{Title: title, Since: since, Part: -1}
+func verifyTask(title string, v Verify, first TID, since time.Time) taskView {
+	w := taskView{Title: title, Since: since, Part: -1}
 	if v.Phase == string(raidstorage.VerifyObjects) {
-		w.Text = fmt.Sprintf("step 2 of 2: %s compared", counted(v.Objects, "object", "objects"))
+		w.Text = fmt.Sprintf("step 2 of 2: %s compared", plural(v.Objects, "object", "objects"))
 	} else {
-		w.Text = fmt.Sprintf("step 1 of 2: %s compared", counted(v.Transactions, "transaction", "transactions"))
+		w.Text = fmt.Sprintf("step 1 of 2: %s compared", plural(v.Transactions, "transaction", "transactions"))
 		if first != 0 && v.Through > first && v.TID >= first {
 			w.Part = float64(v.TID-first) / float64(v.Through-first)
 		}
 	}
 	if v.Findings > 0 {
-		w.Text += ", " + counted(v.Findings, "difference", "differences")
+		w.Text += ", " + plural(v.Findings, "difference", "differences")
 	}
 	return w
 }
 
 // verifications returns those that somebody has asked for and that are under way.
-func (s *Server) verifications(m Mirror) (all []workView) {
+func (s *Server) verifications(m Mirror) (all []taskView) {
 	for _, j := range s.allJobs() {
 		if j.key.op != OpVerify || j.key.mirror != m.Name {
 			continue
 		}
-		w := workView{Title: "Verifying", Text: "starting", Part: -1, Since: j.started}
-		if latest, first := j.verifying(); latest != nil {
-			w = verifyWork(w.Title, *latest, first, j.started)
+		w := taskView{Title: "Verifying", Text: "starting", Part: -1, Since: j.started}
+		if latest, first := j.verifyProgress(); latest != nil {
+			w = verifyTask(w.Title, *latest, first, j.started)
 		}
 		all = append(all, w)
 	}

@@ -19,56 +19,56 @@ import (
 
 // Pauses of operations.
 const (
-	beat        = 5 * time.Second // the longest time without a line
-	settle      = time.Second     // how long a recovery that nobody waits for may take to be refused
-	disableTime = time.Minute     // the longest time for a commit under way
+	heartbeatInterval = 5 * time.Second // the longest time without a line
+	backgroundAfter   = time.Second     // how long a recovery that nobody waits for may take to be refused
+	withdrawTimeout   = time.Minute     // the longest time for a commit under way
 )
 
 // request is a POST that is being answered. It belongs to its handler's goroutine.
 type request struct {
-	s       *Server
-	w       http.ResponseWriter
-	rc      *http.ResponseController
-	ctx     context.Context // of the client's request
-	op      Op
-	name    string              // of the mirror
-	mirror  *raidstorage.Mirror // nil for what is of the whole server
-	asked   Request
-	backend string
-	packed  *Pack  // the latest progress of a pack
-	hint    string // for the last message, if the operation succeeds
+	s            *Server
+	w            http.ResponseWriter
+	rc           *http.ResponseController
+	ctx          context.Context // of the client's request
+	op           Op
+	name         string              // of the mirror
+	mirror       *raidstorage.Mirror // nil for what is of the whole server
+	body         Request
+	backend      string
+	packProgress *Pack  // the latest progress of a pack
+	hint         string // for the last message, if the operation succeeds
 }
 
-// control checks a POST and runs its operation.
-func (s *Server) control(w http.ResponseWriter, r *http.Request, op Op, run func(*request)) {
+// servePost checks a POST and runs its operation.
+func (s *Server) servePost(w http.ResponseWriter, r *http.Request, op Op, run func(*request)) {
 	rc := http.NewResponseController(w)
 	if kind, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type")); kind != "application/json" {
-		refuse(w, http.StatusUnsupportedMediaType, Failure{Kind: KindInvalid, Text: "the body must be application/json"})
+		reject(w, http.StatusUnsupportedMediaType, Failure{Kind: KindInvalid, Text: "the body must be application/json"})
 		return
 	}
 	q := &request{s: s, w: w, rc: rc, ctx: r.Context(), op: op, name: r.PathValue("mirror")}
 	if q.mirror = s.cfg.Mirrors[q.name]; q.mirror == nil && op != OpReload && op != OpLead {
-		refuse(w, http.StatusNotFound, Failure{Kind: KindInvalid, Text: s.noMirror(q.name)})
+		reject(w, http.StatusNotFound, Failure{Kind: KindInvalid, Text: s.noMirror(q.name)})
 		return
 	}
-	if err := decode(r, &q.asked); err != nil {
-		refuse(w, http.StatusBadRequest, Failure{Kind: KindInvalid, Text: oneLine(err.Error())})
+	if err := decode(r, &q.body); err != nil {
+		reject(w, http.StatusBadRequest, Failure{Kind: KindInvalid, Text: oneLine(err.Error())})
 		return
 	}
-	if wrong := q.asked.validate(op); wrong != "" {
-		refuse(w, http.StatusBadRequest, Failure{Kind: KindInvalid, Text: wrong})
+	if wrong := q.body.validate(op); wrong != "" {
+		reject(w, http.StatusBadRequest, Failure{Kind: KindInvalid, Text: wrong})
 		return
 	}
-	if q.backend = q.asked.Backend; q.backend != "" {
+	if q.backend = q.body.Backend; q.backend != "" {
 		if names := backendNames(q.mirror); !slices.Contains(names, q.backend) {
-			refuse(w, http.StatusNotFound, Failure{Kind: KindInvalid,
+			reject(w, http.StatusNotFound, Failure{Kind: KindInvalid,
 				Text: fmt.Sprintf("mirror %s has no backend %q (available: %s)", q.name, q.backend, strings.Join(nearest.First(q.backend, names), ", "))})
 			return
 		}
 	}
 	// From here on the answer may take long: what limits reading a request would end it.
 	rc.SetReadDeadline(time.Time{})
-	s.cfg.Logger.Info("admin operation requested", "op", string(op), "mirror", q.name, "request", q.asked.String(), "from", r.RemoteAddr)
+	s.cfg.Logger.Info("admin operation requested", "op", string(op), "mirror", q.name, "request", q.body.String(), "from", r.RemoteAddr)
 	run(q)
 }
 
@@ -96,33 +96,33 @@ func backendNames(m *raidstorage.Mirror) []string {
 	return names
 }
 
-// refuse answers a request of which nothing was begun.
-func refuse(w http.ResponseWriter, status int, f Failure) {
+// reject answers a request of which nothing was begun.
+func reject(w http.ResponseWriter, status int, f Failure) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
-	answer(w, Message{Type: TypeEnd, Text: f.Text, Failure: &f})
+	writeJSON(w, Message{Type: TypeEnd, Text: f.Text, Failure: &f})
 }
 
-func (s *Server) soon() time.Time { return time.Now().Add(s.cfg.WriteTimeout) }
+func (s *Server) writeDeadline() time.Time { return time.Now().Add(s.cfg.WriteTimeout) }
 
 // begin starts the operation, or joins the one that is under way if it is the same, and
 // writes the first line. If it returns false the request is answered.
 func (q *request) begin(ctx context.Context, run func(context.Context, *job)) (*job, bool) {
 	op := q.op
-	if op == OpPack && q.asked.DryRun {
+	if op == OpPack && q.body.DryRun {
 		op = "pack dry run" // is not in the way of a pack
 	}
-	j, joined, err := q.s.start(ctx, jobKey{op, q.name, q.backend}, q.asked, run)
+	j, joined, err := q.s.startJob(ctx, jobKey{op, q.name, q.backend}, q.body, run)
 	if err != nil {
-		refuse(q.w, http.StatusServiceUnavailable, *failureOf(err))
+		reject(q.w, http.StatusServiceUnavailable, *failureOf(err))
 		return nil, false
 	}
-	same := j.asked
-	same.Wait = q.asked.Wait
+	same := j.request
+	same.Wait = q.body.Wait
 	// A verification or dry run ends with its client, and a reload has read the file already, which
 	// may have been edited since.
-	if joined && (same != q.asked || q.op == OpVerify || q.op == OpReload || q.asked.DryRun) {
-		refuse(q.w, http.StatusConflict, Failure{Kind: KindBusy, Text: fmt.Sprintf("another %s is in progress", op), Hint: "retry when it has finished"})
+	if joined && (same != q.body || q.op == OpVerify || q.op == OpReload || q.body.DryRun) {
+		reject(q.w, http.StatusConflict, Failure{Kind: KindBusy, Text: fmt.Sprintf("another %s is in progress", op), Hint: "retry when it has finished"})
 		return nil, false
 	}
 	q.w.Header().Set("Content-Type", "application/x-ndjson")
@@ -136,10 +136,10 @@ func (q *request) begin(ctx context.Context, run func(context.Context, *job)) (*
 	return j, q.send(Message{Type: TypeBegin, Text: text, Joined: joined}) == nil
 }
 
-// follow sends the progress of a job until it has ended, enough comes, or the client
+// stream sends the progress of a job until it has ended, enough comes, or the client
 // does not read.
-func (q *request) follow(j *job, events <-chan raidstorage.Event, enough <-chan time.Time, done string) {
-	ticker := time.NewTicker(beat)
+func (q *request) stream(j *job, events <-chan raidstorage.Event, detach <-chan time.Time, done string) {
+	ticker := time.NewTicker(heartbeatInterval)
 	defer ticker.Stop()
 	latest := Message{Type: TypeProgress, Text: "waiting"}
 	var err error
@@ -163,10 +163,10 @@ func (q *request) follow(j *job, events <-chan raidstorage.Event, enough <-chan 
 			latest.Missed = 0
 			err = q.send(latest)
 		case <-j.done:
-			q.rest(events, j)
+			q.drain(events, j)
 			q.send(q.result(j, done))
 			return
-		case <-enough:
+		case <-detach:
 			q.send(Message{Type: TypeEnd, Text: "continuing in the background", GoesOn: true})
 			return
 		case <-q.ctx.Done():
@@ -178,7 +178,7 @@ func (q *request) follow(j *job, events <-chan raidstorage.Event, enough <-chan 
 
 // result returns the last message for a finished job. done is its text if the job has succeeded.
 func (q *request) result(j *job, done string) Message {
-	end := Message{Type: TypeEnd, Text: done, Took: q.s.cfg.Clock().Sub(j.started), Pack: q.packed, Freed: j.freed, Failure: failureOf(j.err), Report: j.report, Difference: j.difference, Estimate: j.estimate}
+	end := Message{Type: TypeEnd, Text: done, Took: q.s.cfg.Clock().Sub(j.started), Pack: q.packProgress, Freed: j.freed, Failure: failureOf(j.err), Report: j.report, Difference: j.difference, Estimate: j.estimate}
 	if j.estimate != nil {
 		end.Text = j.estimate.String()
 	}
@@ -203,8 +203,8 @@ func (q *request) result(j *job, done string) Message {
 	return end
 }
 
-// rest sends the progress that was there before the end.
-func (q *request) rest(events <-chan raidstorage.Event, j *job) {
+// drain sends the progress that was there before the end.
+func (q *request) drain(events <-chan raidstorage.Event, j *job) {
 	for {
 		select {
 		case e, ok := <-events:
@@ -230,7 +230,7 @@ func (q *request) message(e raidstorage.Event) (Message, bool) {
 	switch {
 	case e.Kind == raidstorage.EventPack && q.op == OpPack && e.Pack != nil:
 		m.Pack = packOf(e.Pack)
-		q.packed = m.Pack
+		q.packProgress = m.Pack
 	case e.Kind == raidstorage.EventRecovery && (q.op == OpRecover || q.op == OpPromote) && e.Backend == q.backend && e.Recovery != nil:
 		m.Recovery = recoveryOf(e.Recovery)
 	case e.Kind == raidstorage.EventState && q.backend != "" && e.Backend == q.backend:
@@ -251,7 +251,7 @@ func (q *request) send(m Message) error {
 	if err != nil {
 		return err
 	}
-	q.rc.SetWriteDeadline(q.s.soon()) // recorders of tests have none
+	q.rc.SetWriteDeadline(q.s.writeDeadline()) // recorders of tests have none
 	if _, err := q.w.Write(b); err != nil {
 		return err
 	}

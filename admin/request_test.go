@@ -297,9 +297,9 @@ func TestAClientThatNeverReads(t *testing.T) {
 	}
 	defer c.Close()
 	c.SetWriteDeadline(time.Now().Add(20 * time.Second))
-	asked := []byte(strings.Repeat("GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n", 100))
+	request := []byte(strings.Repeat("GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n", 100))
 	for err == nil { // until the server closes it; what it has answered is never read
-		_, err = c.Write(asked)
+		_, err = c.Write(request)
 	}
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Fatal("the server keeps it")

@@ -119,7 +119,7 @@ type Backend struct {
 	History     []Change  `json:"history"` // oldest first
 }
 
-// Change is an entry in a backend's history. For an entry that is not a state change, From equals
+// Change is an entry in a backend's history. Purpose an entry that is not a state change, From equals
 // To.
 type Change struct {
 	Kind   string    `json:"kind"` // a [raidstorage.EventKind]: state, repair or room
@@ -178,7 +178,7 @@ type Served struct {
 
 // Status returns the status that GET /status serves.
 func (s *Server) Status() Status {
-	st := Status{Time: s.cfg.Clock().UTC(), Mirrors: []Mirror{}, Servers: []Served{}, Cluster: s.cluster()}
+	st := Status{Time: s.cfg.Clock().UTC(), Mirrors: []Mirror{}, Servers: []Served{}, Cluster: s.clusterStatus()}
 	for _, name := range s.mirrorNames() {
 		st.Mirrors = append(st.Mirrors, s.mirrorOf(name, s.cfg.Mirrors[name].Status()))
 	}
@@ -214,13 +214,15 @@ func (s *Server) freshStatus(ctx context.Context) Status {
 // statusFor returns the status for a request, with the reason why it was not forwarded to the leader.
 func (s *Server) statusFor(r *http.Request) Status {
 	st := s.freshStatus(r.Context())
-	if why, ok := r.Context().Value(whyKey{}).(string); ok && st.Cluster != nil && st.Cluster.Reason == "" {
+	if why, ok := r.Context().Value(notForwardedKey{}).(string); ok && st.Cluster != nil && st.Cluster.Reason == "" {
 		st.Cluster.Reason = why
 	}
 	return st
 }
 
-func (s *Server) status(w http.ResponseWriter, r *http.Request) { s.writeStatus(w, r, s.statusFor(r)) }
+func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request) {
+	s.writeStatus(w, r, s.statusFor(r))
+}
 
 // writeStatus responds with st, reduced to one mirror if the request names one.
 func (s *Server) writeStatus(w http.ResponseWriter, r *http.Request, st Status) {
@@ -231,12 +233,12 @@ func (s *Server) writeStatus(w http.ResponseWriter, r *http.Request, st Status) 
 		}
 		st.Mirrors = slices.DeleteFunc(st.Mirrors, func(m Mirror) bool { return m.Name != name })
 		if len(st.Mirrors) == 0 {
-			refuse(w, http.StatusNotFound, Failure{Kind: KindInvalid, Text: noMirrorAmong(name, names)})
+			reject(w, http.StatusNotFound, Failure{Kind: KindInvalid, Text: noMirrorAmong(name, names)})
 			return
 		}
 	}
 	w.Header().Set("Content-Type", "application/json")
-	answer(w, st)
+	writeJSON(w, st)
 }
 
 func (s *Server) noMirror(name string) string { return noMirrorAmong(name, s.mirrorNames()) }
@@ -268,19 +270,19 @@ func (s *Server) mirrorOf(name string, st raidstorage.Status) Mirror {
 	return m
 }
 
-func backendOf(b raidstorage.BackendStatus, room monitor.Room) Backend {
+func backendOf(b raidstorage.BackendStatus, usage monitor.Room) Backend {
 	hint := hintFor(b)
 	switch {
-	case room.Low == "":
+	case usage.Low == "":
 	case hint == "":
-		hint = hintRoom
+		hint = hintLowSpace
 	case b.State == raidstorage.StateFailed:
 		hint = "free space on its disk and fix any other reported error, then run: zeoraid recover " + plaintext.Typed(b.Name) + " -wait"
 	}
 	v := Backend{
 		Name: b.Name, Place: b.Place, Role: b.Role.String(), Configured: b.Configured.String(), State: b.State.String(), Reason: oneLine(b.Reason), Successor: oneLine(b.Successor), Hint: hint, Since: b.Since, LastTID: TID(b.LastTID),
 		LagTransactions: b.LagTransactions, LagBytes: b.LagBytes, Lag: b.Lag, Counters: b.Counters, Latency: b.Latency,
-		Recovery: recoveryOf(b.Recovery), History: []Change{}, SizeBytes: room.Size(), FreeBytes: room.Free, DiskBytes: room.Disk, RoomWarning: oneLine(room.Low),
+		Recovery: recoveryOf(b.Recovery), History: []Change{}, SizeBytes: usage.Size(), FreeBytes: usage.Free, DiskBytes: usage.Disk, RoomWarning: oneLine(usage.Low),
 	}
 	for _, e := range b.History {
 		v.History = append(v.History, Change{Kind: string(e.Kind), Time: e.Time, From: e.From.String(), To: e.To.String(), Reason: oneLine(e.Reason)})
@@ -288,11 +290,11 @@ func backendOf(b raidstorage.BackendStatus, room monitor.Room) Backend {
 	return v
 }
 
-// hintRoom is what to do while a disk is not full yet.
-const hintRoom = "delete unneeded files, such as a Data.fs.old from an earlier pack, or enlarge the disk; if it fills up, the mirror continues without this backend, and if all disks fill up, commits fail"
+// hintLowSpace is what to do while a disk is not full yet.
+const hintLowSpace = "delete unneeded files, such as a Data.fs.old from an earlier pack, or enlarge the disk; if it fills up, the mirror continues without this backend, and if all disks fill up, commits fail"
 
-// hintLast is what to do about a last copy that may be lost.
-const hintLast = "recover or add another backend before you stop the server: stopping it may lose the data on this backend"
+// hintLastCopy is what to do about a last copy that may be lost.
+const hintLastCopy = "recover or add another backend before you stop the server: stopping it may lose the data on this backend"
 
 // hintFor says what an operator can do about a backend, "" if nothing.
 func hintFor(b raidstorage.BackendStatus) string {
@@ -302,7 +304,7 @@ func hintFor(b raidstorage.BackendStatus) string {
 	switch b.State {
 	case raidstorage.StateInSync:
 		if b.MayBeLost() {
-			return hintLast
+			return hintLastCopy
 		}
 	case raidstorage.StateSuspect:
 		return "a request to the backend failed, and the mirror will either drop it or confirm that it is in sync; check its server or disk"

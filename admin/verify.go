@@ -78,13 +78,13 @@ type verifier func(ctx context.Context, m *raidstorage.Mirror, q Request, progre
 
 func (s *Server) verify(q *request) {
 	j, ok := q.begin(q.ctx, func(ctx context.Context, j *job) {
-		j.report, j.err = s.verifier(ctx, q.mirror, q.asked, func(v Verify) {
-			j.tell(Message{Type: TypeProgress, Verify: &v, Time: s.cfg.Clock().UTC(), Text: fmt.Sprintf(
+		j.report, j.err = s.verifier(ctx, q.mirror, q.body, func(v Verify) {
+			j.publish(Message{Type: TypeProgress, Verify: &v, Time: s.cfg.Clock().UTC(), Text: fmt.Sprintf(
 				"%s: %d transactions, %d objects, %d bytes compared, %d findings, %d repaired", v.Phase, v.Transactions, v.Objects, v.Bytes, v.Findings, v.Repaired)})
 		})
 	})
 	if ok {
-		q.follow(j, nil, nil, "verified")
+		q.stream(j, nil, nil, "verified")
 	}
 }
 

@@ -71,13 +71,13 @@ func splitAddress(s string) (host string, port int, err error) {
 		return s, 0, nil
 	}
 	host, text := s[:i], s[i+1:]
-	inner, bracketed := bracketless(host)
+	inner, bracketed := trimBrackets(host)
 	switch {
 	case bracketed:
 		host = inner
 	case strings.Contains(host, ":"): // IPv6; its last part is no port
 		host, text = s, ""
-		if inner, ok := bracketless(s); ok {
+		if inner, ok := trimBrackets(s); ok {
 			host = inner
 		}
 	}
@@ -92,8 +92,8 @@ func splitAddress(s string) (host string, port int, err error) {
 	return host, port, err
 }
 
-// namesPort tells whether a valid address says its port, which may be 0.
-func namesPort(s string) bool {
+// hasPort tells whether a valid address says its port, which may be 0.
+func hasPort(s string) bool {
 	if _, err := parseInt(s); err == nil {
 		return true
 	}
@@ -101,7 +101,7 @@ func namesPort(s string) bool {
 	return err == nil && port != ""
 }
 
-func bracketless(host string) (string, bool) {
+func trimBrackets(host string) (string, bool) {
 	if strings.HasPrefix(host, "[") && strings.HasSuffix(host, "]") && len(host) > 1 {
 		return host[1 : len(host)-1], true
 	}

@@ -20,8 +20,8 @@ import (
 // ids that it gave, are in its state directory, and go to etcd. They are renamed there, so that no start
 // takes them for the latest again: neither of this host, nor of a server that is alone.
 
-// adopted is what the names of the files end with that were moved to etcd.
-const adopted = ".adopted"
+// adoptedSuffix is what the names of the files end with that were moved to etcd.
+const adoptedSuffix = ".adopted"
 
 // RecordHereError reports that a state directory contains the membership record of a standalone server. A
 // cluster that ignored the record could treat a stale backend as in sync.
@@ -61,14 +61,14 @@ func (c *Config) WasAdopted() error {
 
 // wasHost tells whether the state directory is of a host of a cluster.
 func (m *Mirror) wasHost() bool {
-	return isThere(filepath.Join(m.StateDir, "seen.json")) || isThere(filepath.Join(m.StateDir, "membership.json"+adopted))
+	return pathExists(filepath.Join(m.StateDir, "seen.json")) || pathExists(filepath.Join(m.StateDir, "membership.json"+adoptedSuffix))
 }
 
 // Adopt moves a mirror's membership record from its state directory to the cluster's membership store,
 // which must not hold the record of a different mirror. If the record has already been moved, Adopt only
 // renames the local files. It moves nothing if the cluster could not start from the record.
 func (c *Config) Adopt(ctx context.Context, mirror string, to raidstorage.Register, logger *slog.Logger) (err error) {
-	i := named(c.Storages, mirror)
+	i := indexOf(c.Storages, mirror)
 	if i < 0 {
 		return &raidstorage.InvalidError{Op: "adopt", Reason: "there is no mirror " + mirror}
 	}
@@ -76,8 +76,8 @@ func (c *Config) Adopt(ctx context.Context, mirror string, to raidstorage.Regist
 	if !ok {
 		return &raidstorage.InvalidError{Op: "adopt", Reason: mirror + " is not a mirror"}
 	}
-	alone := m.alone(c.Cluster.Self)
-	if err := alone.firstBlobs(ctx, logger); err != nil {
+	standalone := m.standalone(c.Cluster.Self)
+	if err := standalone.recordNewBlobDirs(ctx, logger); err != nil {
 		return err
 	}
 	from, err := raidstorage.OpenFileRegister(m.StateDir)
@@ -99,21 +99,21 @@ func (c *Config) Adopt(ctx context.Context, mirror string, to raidstorage.Regist
 	case there.Epoch == 0 || strings.HasPrefix(there.Reason, movedReason):
 		// Who leads changes the record first. So nobody has led by one that was moved, and this server may
 		// have gone on alone since then.
-		if err := alone.moveRecord(ctx, record, there.Epoch+1, from, to, c.Cluster.Self); err != nil {
+		if err := standalone.moveRecord(ctx, record, there.Epoch+1, from, to, c.Cluster.Self); err != nil {
 			return err
 		}
 	}
-	return m.retire()
+	return m.retireRecord()
 }
 
-// alone is the mirror with the members that a server alone on this host can have had.
-func (m *Mirror) alone(host string) *Mirror {
+// standalone is the mirror with the members that a server alone on this host can have had.
+func (m *Mirror) standalone(host string) *Mirror {
 	v := *m
 	v.Members = nil
-	for _, member := range m.Members {
-		if member.Host == host {
-			member.Host = ""
-			v.Members = append(v.Members, member)
+	for _, backend := range m.Members {
+		if backend.Host == host {
+			backend.Host = ""
+			v.Members = append(v.Members, backend)
 		}
 	}
 	return &v
@@ -130,7 +130,7 @@ func (m *Mirror) moveRecord(ctx context.Context, record raidstorage.Membership, 
 	} else if note.Epoch == record.Epoch && note.Last.TID > 0 {
 		record.Last = &note.Last
 	}
-	if err := m.recognize(&record, host); err != nil {
+	if err := m.translateIdentities(&record, host); err != nil {
 		return err
 	}
 	marks, err := from.Reserve(ctx, raidstorage.Marks{}, raidstorage.Marks{})
@@ -145,11 +145,11 @@ func (m *Mirror) moveRecord(ctx context.Context, record raidstorage.Membership, 
 	return to.CompareAndSet(ctx, record)
 }
 
-// recognize has record call the members of m what the cluster calls them. At least one that is whole must be
+// translateIdentities has record call the members of m what the cluster calls them. At least one that is whole must be
 // where it was: else no host could lead, as all would have other storages than the record knows.
-func (m *Mirror) recognize(record *raidstorage.Membership, host string) error {
+func (m *Mirror) translateIdentities(record *raidstorage.Membership, host string) error {
 	record.Identities = maps.Clone(record.Identities)
-	whole := len(record.InSync) == 0
+	found := len(record.InSync) == 0
 	var others []string
 	for _, v := range m.Members {
 		was, now := record.Identities[v.Name], identity(v, m.StateDir)
@@ -160,13 +160,13 @@ func (m *Mirror) recognize(record *raidstorage.Membership, host string) error {
 			}
 			continue
 		}
-		whole = whole || inSync
+		found = found || inSync
 		if was != "" {
 			v.Host = host
 			record.Identities[v.Name] = identity(v, "")
 		}
 	}
-	if whole {
+	if found {
 		return nil
 	}
 	if len(others) == 0 {
@@ -176,12 +176,12 @@ func (m *Mirror) recognize(record *raidstorage.Membership, host string) error {
 		plaintext.Line(m.StateDir), strings.Join(others, "; "))}
 }
 
-// retire renames the files of a record that the cluster has. The record goes last: by it a start knows that
+// retireRecord renames the files of a record that the cluster has. The record goes last: by it a start knows that
 // this is not done.
-func (m *Mirror) retire() error {
+func (m *Mirror) retireRecord() error {
 	for _, name := range []string{"marks.json", "acknowledged.json", "membership.json"} {
 		path := filepath.Join(m.StateDir, name)
-		if err := os.Rename(path, path+adopted); err != nil && !errors.Is(err, os.ErrNotExist) {
+		if err := os.Rename(path, path+adoptedSuffix); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return err
 		}
 	}
@@ -192,9 +192,9 @@ func (m *Mirror) retire() error {
 	return errors.Join(dir.Sync(), dir.Close())
 }
 
-// checkAlone refuses to serve a mirror alone that a cluster serves, as this machine was a host of it: an old
+// checkStandalone refuses to serve a mirror alone that a cluster serves, as this machine was a host of it: an old
 // configuration file, or unit, would have both take commits.
-func (m *Mirror) checkAlone() error {
+func (m *Mirror) checkStandalone() error {
 	if !m.wasHost() || hasRecord(m.StateDir) {
 		return nil
 	}

@@ -13,16 +13,16 @@ import (
 )
 
 // alone returns the file of a server that is alone, with its databases and its state in dir.
-func alone(t *testing.T, dir, members string) *config.Config {
+func alone(t *testing.T, dir, backends string) *config.Config {
 	t.Helper()
-	return load(t, fmt.Sprintf("<zeo>\naddress 1\n</zeo>\n<raidstorage main>\nstate-dir %s/state\n%s</raidstorage>\n", dir, members), nil)
+	return load(t, fmt.Sprintf("<zeo>\naddress 1\n</zeo>\n<raidstorage main>\nstate-dir %s/state\n%s</raidstorage>\n", dir, backends), nil)
 }
 
 // hosted returns the file with which the same server is host one of a cluster.
-func hosted(t *testing.T, dir, members string) *config.Config {
+func hosted(t *testing.T, dir, backends string) *config.Config {
 	t.Helper()
 	text := "<zeo>\naddress 1\n</zeo>\n<cluster>\netcd http://127.0.0.1:1\n<host one>\naddress 10.99.0.1:8200\n</host>\n</cluster>\n"
-	c, err := loadHost(t, text+fmt.Sprintf("<raidstorage main>\nstate-dir %s/state\n%s</raidstorage>\n", dir, members), "one")
+	c, err := loadHost(t, text+fmt.Sprintf("<raidstorage main>\nstate-dir %s/state\n%s</raidstorage>\n", dir, backends), "one")
 	if err != nil {
 		t.Fatal(err)
 	}

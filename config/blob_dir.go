@@ -20,10 +20,10 @@ import (
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
-// firstBlobs has the mirror's record know the blob directories that files got since it was
+// recordNewBlobDirs has the mirror's record know the blob directories that files got since it was
 // written, if no blob was ever stored. Such a file is the same storage, and as whole as
 // before; but by its identity the mirror would take it for another one.
-func (m *Mirror) firstBlobs(ctx context.Context, logger *slog.Logger) (err error) {
+func (m *Mirror) recordNewBlobDirs(ctx context.Context, logger *slog.Logger) (err error) {
 	r, err := raidstorage.OpenFileRegister(m.StateDir)
 	if err != nil {
 		return err
@@ -33,27 +33,27 @@ func (m *Mirror) firstBlobs(ctx context.Context, logger *slog.Logger) (err error
 	if err != nil {
 		return fmt.Errorf("membership record: %w", err)
 	}
-	got := m.gotBlobDir(record)
+	got := m.backendsWithNewBlobDir(record)
 	if len(got) == 0 || m.mayHaveBlobs(record) {
 		return nil
 	}
-	begun := make([]bool, len(got))
+	created := make([]bool, len(got))
 	var wg sync.WaitGroup
 	for i, v := range got {
 		wg.Go(func() {
-			err := beginBlobs(ctx, v.Kind.(*FileStorage))
-			if begun[i] = err == nil; err != nil { // the others can do without it
+			err := createBlobDir(ctx, v.Kind.(*FileStorage))
+			if created[i] = err == nil; err != nil { // the others can do without it
 				logger.Warn("cannot create blob directory", "backend", v.Name, "err", err)
 			}
 		})
 	}
 	wg.Wait()
-	if !slices.Contains(begun, true) {
+	if !slices.Contains(created, true) {
 		return nil
 	}
 	record.Reason = "blob directory added before the first blob:"
 	for i, v := range got {
-		if begun[i] {
+		if created[i] {
 			record.Identities[v.Name] = identity(v, m.StateDir)
 			record.Reason += " " + v.Name
 		}
@@ -73,8 +73,8 @@ func (m *Mirror) firstBlobs(ctx context.Context, logger *slog.Logger) (err error
 	return nil
 }
 
-// gotBlobDir returns the members whose files are those that the record knows, without blobs.
-func (m *Mirror) gotBlobDir(record raidstorage.Membership) []Storage {
+// backendsWithNewBlobDir returns the members whose files are those that the record knows, without blobs.
+func (m *Mirror) backendsWithNewBlobDir(record raidstorage.Membership) []Storage {
 	return slices.DeleteFunc(slices.Clone(m.Members), func(v Storage) bool {
 		f, ok := v.Kind.(*FileStorage)
 		if !ok || f.BlobDir == "" {
@@ -118,8 +118,8 @@ func hasBlob(dir string) bool {
 	return found || err != nil && !errors.Is(err, fs.ErrNotExist)
 }
 
-// beginBlobs makes the blob directory of a file that is there: opening it does.
-func beginBlobs(ctx context.Context, f *FileStorage) error {
+// createBlobDir makes the blob directory of a file that is there: opening it does.
+func createBlobDir(ctx context.Context, f *FileStorage) error {
 	s, err := filestorage.Open(ctx, f.Path, filestorage.Options{MustExist: true, BlobDir: f.BlobDir, UseUmask: f.UseUmask})
 	if err != nil {
 		return err
@@ -127,9 +127,9 @@ func beginBlobs(ctx context.Context, f *FileStorage) error {
 	return s.Close()
 }
 
-// hasBlobs says what to do if the directory of the blobs is not the one that it was: a disk
+// checkBlobDir says what to do if the directory of the blobs is not the one that it was: a disk
 // is not mounted. A storage cannot tell, as it takes a new directory where it had none.
-func (f *FileStorage) hasBlobs() error {
+func (f *FileStorage) checkBlobDir() error {
 	if _, err := os.Stat(f.Path); err != nil || f.BlobDir == "" {
 		return nil // opening the file says it
 	}
@@ -141,9 +141,9 @@ func (f *FileStorage) hasBlobs() error {
 		f.BlobDir, plaintext.Typed(f.BlobDir), plaintext.Typed(filepath.Join(f.BlobDir, blobdir.Marker)))
 }
 
-// checkBlobs refuses file storages without blobs beside some that have them: the first blob
+// checkBlobSettings refuses file storages without blobs beside some that have them: the first blob
 // would put them out of the mirror, long after the start.
-func (m *Mirror) checkBlobs() error {
+func (m *Mirror) checkBlobSettings() error {
 	with := ""
 	for _, v := range m.Members {
 		if f, ok := v.Kind.(*FileStorage); ok && f.BlobDir != "" {

@@ -13,15 +13,15 @@ import (
 
 // builder makes a Config of what the parser read.
 type builder struct {
-	l        *loader
-	warnings faults
-	config   *Config
-	claims   map[string]Pos // directories and files that only one storage may use
-	mirrored bool           // whether there is a <raidstorage>
-	mirrors  int            // how many <raidstorage> are around what is being read
-	relative bool           // whether one of them is relative to the working directory
-	member   *Storage       // what is being read
-	known    bool           // whether the <raidstorage> around it has run before
+	l           *loader
+	warnings    faults
+	config      *Config
+	claims      map[string]Pos // directories and files that only one storage may use
+	mirrored    bool           // whether there is a <raidstorage>
+	mirrorDepth int            // how many <raidstorage> are around what is being read
+	relative    bool           // whether one of them is relative to the working directory
+	current     *Storage       // what is being read
+	hasRun      bool           // whether the <raidstorage> around it has run before
 }
 
 // build reads the whole file.
@@ -104,7 +104,7 @@ func (b *builder) server(n *node) Server {
 			s.fault(e.pos, "address: %v", err)
 			continue
 		}
-		if a.Path == "" && a.Port == 0 && !namesPort(e.value) {
+		if a.Path == "" && a.Port == 0 && !hasPort(e.value) {
 			b.warnings.add(e.pos, fmt.Sprintf("address: %s has no port, so the port changes at each start; write it as HOST:PORT", quote(e.value)), "")
 		}
 		v.Addresses = append(v.Addresses, a)
@@ -129,7 +129,7 @@ func (b *builder) server(n *node) Server {
 		v.Msgpack = env != ""
 	}
 	if b.mirrored { // its disk may be that of a member, which the mirror can do without
-		b.latePath(s, "pid-filename", &v.PIDFile)
+		b.optionalDirPath(s, "pid-filename", &v.PIDFile)
 	} else {
 		s.path("pid-filename", &v.PIDFile)
 	}
@@ -146,7 +146,7 @@ func (b *builder) server(n *node) Server {
 		return err
 	})
 	for _, key := range []string{"authentication-protocol", "authentication-database", "authentication-realm"} {
-		s.refuse(key, "ZEO 5 and later have no password authentication; use <ssl>")
+		s.reject(key, "ZEO 5 and later have no password authentication; use <ssl>")
 	}
 	if n := s.only("ssl"); n != nil {
 		v.TLS = b.tls(n, true)
@@ -162,7 +162,7 @@ func (b *builder) tls(n *node, server bool) *TLS {
 	s.require("certificate")
 	s.path("certificate", &v.Certificate)
 	s.path("key", &v.Key)
-	s.refuse("password-function", "Python functions are not supported; store the key without a password")
+	s.reject("password-function", "Python functions are not supported; store the key without a password")
 	if server {
 		s.require("authenticate")
 	} else {

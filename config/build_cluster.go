@@ -31,7 +31,7 @@ func (b *builder) cluster(n *node) *Cluster {
 	s := b.section(n)
 	defer s.end()
 	v := &Cluster{Name: cmp.Or(n.name, "main"), Lease: defaultLease}
-	b.wordy(n.pos, "the name of <cluster>", v.Name)
+	b.checkName(n.pos, "the name of <cluster>", v.Name)
 	b.etcd(s, &v.Etcd)
 	s.duration("lease", &v.Lease, parseInterval, minLease, maxLease)
 	if n := s.only("ssl"); n != nil {
@@ -47,7 +47,7 @@ func (b *builder) cluster(n *node) *Cluster {
 	if len(hosts) > 0 && !slices.ContainsFunc(v.Hosts, func(h Host) bool { return !h.NeverLead }) {
 		s.fault(n.pos, "%s: every host has never-lead, so no host could serve clients", s.title())
 	}
-	v.Self = b.self(n.pos, v)
+	v.Self = b.localHost(n.pos, v)
 	return v
 }
 
@@ -86,12 +86,12 @@ func (b *builder) etcd(s *section, v *Etcd) {
 
 // etcdTLS reads the keys for https endpoints and checks their files.
 func etcdTLS(s *section, v *Etcd) {
-	secure := slices.ContainsFunc(v.URLs, func(u string) bool { return strings.HasPrefix(u, "https:") })
+	tlsConfig := slices.ContainsFunc(v.URLs, func(u string) bool { return strings.HasPrefix(u, "https:") })
 	if pos, ok := s.path("etcd-ca", &v.CA); ok {
-		if _, err := certificates(v.CA); err != nil {
+		if _, err := loadCertPool(v.CA); err != nil {
 			s.fault(pos, "etcd-ca: %v", err)
 		}
-		if !secure {
+		if !tlsConfig {
 			s.fault(pos, "etcd-ca: no address in etcd begins with https://")
 		}
 	}
@@ -106,7 +106,7 @@ func etcdTLS(s *section, v *Etcd) {
 	if _, err := loadCredentials(v.Certificate, v.Key, ""); err != nil {
 		s.fault(pos, "etcd-certificate: %v", err)
 	}
-	if !secure {
+	if !tlsConfig {
 		s.fault(pos, "etcd-certificate: no address in etcd begins with https://")
 	}
 }
@@ -119,19 +119,19 @@ func (b *builder) host(n *node, before []Host) Host {
 	if n.name == "" {
 		s.fault(n.pos, "a <host> must have a name, as in <host one>")
 	} else {
-		b.wordy(n.pos, "the name of a <host>", n.name)
+		b.checkName(n.pos, "the name of a <host>", n.name)
 	}
 	s.require("address")
-	if pos, ok := read(s, "address", &v.Address, parseReached); ok {
+	if pos, ok := read(s, "address", &v.Address, parseAdvertised); ok {
 		if i := slices.IndexFunc(before, func(h Host) bool { return h.Address == v.Address }); i >= 0 {
 			s.fault(pos, "address: already used by host %s", before[i].Name)
 		}
 	}
 	var zeo, admin Address
-	if _, ok := read(s, "zeo", &zeo, parseReached); ok {
+	if _, ok := read(s, "zeo", &zeo, parseAdvertised); ok {
 		v.ZEO = &zeo
 	}
-	if _, ok := read(s, "admin", &admin, parseReached); ok {
+	if _, ok := read(s, "admin", &admin, parseAdvertised); ok {
 		v.Admin = &admin
 	}
 	s.integer("priority", &v.Priority, 1, maxPriority)
@@ -141,8 +141,8 @@ func (b *builder) host(n *node, before []Host) Host {
 	return v
 }
 
-// parseReached reads an address at which other machines reach this one.
-func parseReached(text string) (Address, error) {
+// parseAdvertised reads an address at which other machines reach this one.
+func parseAdvertised(text string) (Address, error) {
 	a, err := parseAddress(text, "")
 	if err != nil {
 		return a, err
@@ -154,8 +154,8 @@ func parseReached(text string) (Address, error) {
 	return a, nil
 }
 
-// self finds out which host this is: somebody says it, or an address does.
-func (b *builder) self(pos Pos, v *Cluster) string {
+// localHost finds out which host this is: somebody says it, or an address does.
+func (b *builder) localHost(pos Pos, v *Cluster) string {
 	name, what := lower(b.l.host), "-host"
 	if name == "" {
 		env, _ := b.l.getenv("HOST")
@@ -163,7 +163,7 @@ func (b *builder) self(pos Pos, v *Cluster) string {
 	}
 	if name == "" {
 		own, _ := net.InterfaceAddrs() // Cluster.This reports the error to the commands that need a host name
-		return v.onThisMachine(own)
+		return v.detectHost(own)
 	}
 	if !slices.Contains(v.names(), name) {
 		b.l.faults.unknown(pos, fmt.Sprintf("%s: there is no host %s in <cluster>", what, quote(name)), name, v.names())
@@ -171,9 +171,9 @@ func (b *builder) self(pos Pos, v *Cluster) string {
 	return name
 }
 
-// wordy refuses what is no single word of the usual characters: it is a part of keys, and of lines
+// checkName refuses what is no single word of the usual characters: it is a part of keys, and of lines
 // that hosts say to each other.
-func (b *builder) wordy(pos Pos, what, name string) {
+func (b *builder) checkName(pos Pos, what, name string) {
 	odd := func(r rune) bool {
 		return !('a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || strings.ContainsRune("-_.", r))
 	}
@@ -182,9 +182,9 @@ func (b *builder) wordy(pos Pos, what, name string) {
 	}
 }
 
-// onHost reads which host has a member.
-func (b *builder) onHost(s *section) {
-	v := b.member
+// backendHost reads which host has a member.
+func (b *builder) backendHost(s *section) {
+	v := b.current
 	if b.config.Cluster == nil {
 		for _, e := range s.keys {
 			if e.key == "host" {
@@ -204,15 +204,15 @@ func (b *builder) onHost(s *section) {
 	}
 }
 
-// elsewhere tells whether what is being read is on another host than this one, or may be.
-func (b *builder) elsewhere() bool {
-	return b.config.Cluster != nil && b.mirrors > 0 && b.member.Host != b.config.Cluster.Self
+// onOtherHost tells whether what is being read is on another host than this one, or may be.
+func (b *builder) onOtherHost() bool {
+	return b.config.Cluster != nil && b.mirrorDepth > 0 && b.current.Host != b.config.Cluster.Self
 }
 
-// sameEverywhere refuses a path that is not the same on each host, as all read one file, and a member is
+// requireAbsolute refuses a path that is not the same on each host, as all read one file, and a member is
 // known by its path.
-func (b *builder) sameEverywhere(s *section, key string) {
-	if b.config.Cluster == nil || b.mirrors == 0 {
+func (b *builder) requireAbsolute(s *section, key string) {
+	if b.config.Cluster == nil || b.mirrorDepth == 0 {
 		return
 	}
 	for _, e := range s.keys {
@@ -222,8 +222,8 @@ func (b *builder) sameEverywhere(s *section, key string) {
 	}
 }
 
-// lendable tells whether a section can be a member that its host lends to who leads.
-func (b *builder) lendable(n *node) bool {
+// checkExportable tells whether a section can be a member that its host lends to who leads.
+func (b *builder) checkExportable(n *node) bool {
 	kinds := []string{"filestorage", "zeoclient", "clientstorage", "mappingstorage"}
 	if b.config.Cluster == nil || slices.Contains(kinds, n.typ) {
 		return true
@@ -245,9 +245,9 @@ func (b *builder) checkCluster(n *node) {
 			continue
 		}
 		mirrors++
-		b.wordy(v.Pos, "the name of a <raidstorage> in a cluster", v.Name)
-		for _, member := range m.Members {
-			b.wordy(member.Pos, "the name of a backend in a cluster", member.Name)
+		b.checkName(v.Pos, "the name of a <raidstorage> in a cluster", v.Name)
+		for _, backend := range m.Members {
+			b.checkName(backend.Pos, "the name of a backend in a cluster", backend.Name)
 		}
 	}
 	if mirrors == 0 && len(b.config.Storages) == 0 {

@@ -127,7 +127,7 @@ func parseLevel(text string) (slog.Level, error) {
 			words := []string{"critical", "error", "warning", "info", "blather", "debug", "trace", "all"}
 			return 0, fmt.Errorf("%s is not a log level; %s", quote(text), suggest(text, words))
 		}
-		if err := within(n, 0, 50); err != nil {
+		if err := checkRange(n, 0, 50); err != nil {
 			return 0, err
 		}
 	}

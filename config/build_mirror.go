@@ -32,18 +32,18 @@ func (b *builder) mirror(n *node, scope string) *Mirror {
 	s := b.section(n)
 	defer s.end()
 	v := &Mirror{AutoRecover: true}
-	b.roles(s)
+	b.backendKeys(s)
 	b.stateDir(s, v, scope)
 	read(s, "temp-dir", &v.TempDir, b.l.parsePlainPath)
-	members := s.sections(storageTypes()...)
-	known := b.known
-	b.mirrors, b.known = b.mirrors+1, hasRecord(v.StateDir)
-	defer func() { b.mirrors, b.known = b.mirrors-1, known }()
-	for _, m := range members {
+	backends := s.sections(storageTypes()...)
+	known := b.hasRun
+	b.mirrorDepth, b.hasRun = b.mirrorDepth+1, hasRecord(v.StateDir)
+	defer func() { b.mirrorDepth, b.hasRun = b.mirrorDepth-1, known }()
+	for _, m := range backends {
 		if m.name == "" {
 			s.fault(m.pos, "a backend of a <raidstorage> must have a name, as in <%s 1>", m.typ)
 		}
-		if !b.lendable(m) {
+		if !b.checkExportable(m) {
 			continue
 		}
 		v.Members = append(v.Members, b.storage(m, v.StateDir))
@@ -54,8 +54,8 @@ func (b *builder) mirror(n *node, scope string) *Mirror {
 			full++
 		}
 	}
-	b.checkMembers(v)
-	if len(members) == 0 {
+	b.checkBackends(v)
+	if len(backends) == 0 {
 		s.fault(n.pos, "%s has no backends; add sections such as <filestorage 1>", s.title())
 	}
 	if len(v.Members) > 0 && full == 0 {
@@ -72,7 +72,7 @@ func (b *builder) mirror(n *node, scope string) *Mirror {
 	b.timeouts(s, &v.Timeouts)
 	s.duration("pack-timeout", &v.Timeouts.Pack, parseInterval, minTimeout, maxPackTimeout)
 	s.bytes("pack-compare-rate", &v.CompareBytesPerSecond, 0, math.MaxInt64)
-	b.told(s, v)
+	b.alerts(s, v)
 	var readOnly bool
 	if pos, _ := s.boolean("read-only", &readOnly); readOnly {
 		s.fault(pos, "read-only: a mirror is always writable; put read-only into <zeo>")
@@ -84,9 +84,9 @@ func (b *builder) mirror(n *node, scope string) *Mirror {
 	return v
 }
 
-// told reads what an operator is told of.
-func (b *builder) told(s *section, v *Mirror) {
-	if b.mirrors > 1 {
+// alerts reads what an operator is told of.
+func (b *builder) alerts(s *section, v *Mirror) {
+	if b.mirrorDepth > 1 {
 		for _, key := range []string{"free-space-warning", "on-event"} {
 			s.ignore(key, "it applies only to the outermost mirror", nil)
 		}
@@ -132,13 +132,13 @@ func (l *loader) parseProgram(text string) (string, error) {
 	return filepath.Abs(path)
 }
 
-// roles reads what a member is to its mirror.
-func (b *builder) roles(s *section) {
-	v := b.member
-	if b.mirrors == 0 {
+// backendKeys reads what a member is to its mirror.
+func (b *builder) backendKeys(s *section) {
+	v := b.current
+	if b.mirrorDepth == 0 {
 		return // these keys are of members only
 	}
-	b.onHost(s)
+	b.backendHost(s)
 	read(s, "role", &v.Role, func(text string) (role raidstorage.Role, err error) {
 		if err = role.UnmarshalText([]byte(lower(text))); err != nil {
 			err = fmt.Errorf("%s is not a role; %s", quote(text), suggest(text, []string{"full", "async", "spare"}))
@@ -221,8 +221,8 @@ func (b *builder) timeouts(s *section, v *raidstorage.Timeouts) {
 	}
 }
 
-// checkMembers refuses what a mirror cannot be made of.
-func (b *builder) checkMembers(v *Mirror) {
+// checkBackends refuses what a mirror cannot be made of.
+func (b *builder) checkBackends(v *Mirror) {
 	keep, drop := "", "" // members with pack-gc off, and on
 	for _, m := range v.Members {
 		fault := func(format string, args ...any) { b.l.faults.add(m.Pos, fmt.Sprintf(format, args...), "") }
@@ -271,10 +271,10 @@ func endpointOf(a Address, storage string) endpoint {
 // checkEndpoints refuses what a copied line makes of a mirror: members that are one storage,
 // which would count as two copies and wait for each other at the first vote, and one that is
 // the server itself. members are those of the mirror around; nil: there is none.
-func (b *builder) checkEndpoints(storages []Storage, members map[endpoint]Pos) {
+func (b *builder) checkEndpoints(storages []Storage, backends map[endpoint]Pos) {
 	for _, v := range storages {
 		if m, ok := v.Kind.(*Mirror); ok {
-			all := members
+			all := backends
 			if all == nil { // another mirror may have the same storages
 				all = make(map[endpoint]Pos)
 			}
@@ -286,26 +286,26 @@ func (b *builder) checkEndpoints(storages []Storage, members map[endpoint]Pos) {
 			continue
 		}
 		for _, a := range client.Servers {
-			if b.isOwn(a) {
+			if b.isOwnAddress(a) {
 				b.l.faults.add(v.Pos, fmt.Sprintf("server: %s is this server's own address in <zeo>; specify the server that has the storage", quote(a.String())), "")
 			}
 		}
-		if members == nil || len(client.Servers) != 1 { // several may be those of one that moves
+		if backends == nil || len(client.Servers) != 1 { // several may be those of one that moves
 			continue
 		}
 		e := endpointOf(client.Servers[0], client.Storage)
 		e.host = v.Host // which reaches it, and may call it localhost
-		if first, twice := members[e]; twice {
+		if first, duplicate := backends[e]; duplicate {
 			b.l.faults.add(v.Pos, fmt.Sprintf("storage %s of the server %s is already a backend, in line %d; each backend must use a different server or storage",
 				quote(e.storage), quote(e.server), first.Line), "")
 			continue
 		}
-		members[e] = v.Pos
+		backends[e] = v.Pos
 	}
 }
 
-// isOwn tells whether the server listens on an address.
-func (b *builder) isOwn(a Address) bool {
+// isOwnAddress tells whether the server listens on an address.
+func (b *builder) isOwnAddress(a Address) bool {
 	return slices.ContainsFunc(b.config.Server.Addresses, func(own Address) bool {
 		return (own.Path != "" || own.Port != 0) && endpointOf(own, "") == endpointOf(a, "")
 	})

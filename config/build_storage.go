@@ -22,7 +22,7 @@ func storageTypes() []string {
 // own: that of the file, or of the mirror that it is a member of.
 func (b *builder) storage(n *node, scope string) Storage {
 	v := Storage{Name: n.name, Pos: n.pos}
-	b.member = &v
+	b.current = &v
 	switch n.typ {
 	case "filestorage":
 		v.Kind = b.fileStorage(n, "")
@@ -30,7 +30,7 @@ func (b *builder) storage(n *node, scope string) Storage {
 		v.Kind = b.blobStorage(n)
 	case "mappingstorage":
 		s := b.section(n)
-		b.roles(s)
+		b.backendKeys(s)
 		s.ignore("name", "the section's name is used", nil)
 		s.end()
 		v.Kind = &MemStorage{}
@@ -43,7 +43,7 @@ func (b *builder) storage(n *node, scope string) Storage {
 	case "demostorage":
 		v.Kind = b.demoStorage(n, scope)
 	case "serverzlibstorage":
-		v.Kind = b.compressed(n, scope)
+		v.Kind = b.zlibStorage(n, scope)
 	case "zlibstorage":
 		b.l.faults.add(n.pos, "<zlibstorage> belongs in the client configuration; wrap each client's <zeoclient> in it, so that clients can read the records this server "+
 			"has compressed so far, and use <serverzlibstorage> here", "")
@@ -58,20 +58,20 @@ func (b *builder) fileStorage(n *node, blobDir string) *FileStorage {
 	s := b.section(n)
 	defer s.end()
 	v := &FileStorage{BlobDir: blobDir, PackGC: true, PackKeepOld: true}
-	b.roles(s)
+	b.backendKeys(s)
 	s.require("path")
 	if pos, ok := b.storagePath(s, "path", &v.Path); ok {
 		if v.Path == "" {
 			s.fault(pos, "path: the value is empty")
 		}
-		b.sameEverywhere(s, "path")
+		b.requireAbsolute(s, "path")
 		b.claim(pos, v.Path, "the file")
 	}
 	if pos, ok := b.storagePath(s, "blob-dir", &v.BlobDir); ok {
 		if blobDir != "" {
 			s.fault(pos, "blob-dir: the enclosing <blobstorage> already sets it")
 		}
-		b.sameEverywhere(s, "blob-dir")
+		b.requireAbsolute(s, "blob-dir")
 		b.claim(pos, v.BlobDir, "the blob directory")
 	}
 	var create bool
@@ -79,7 +79,7 @@ func (b *builder) fileStorage(n *node, blobDir string) *FileStorage {
 		s.fault(pos, "create: true would delete the database at each start; remove the key: a missing file is created automatically")
 	}
 	s.boolean("read-only", &v.ReadOnly)
-	s.refuse("quota", "file size limits are not supported")
+	s.reject("quota", "file size limits are not supported")
 	s.ignore("packer", "the built-in packer is always used", nil)
 	s.boolean("pack-gc", &v.PackGC)
 	s.boolean("pack-keep-old", &v.PackKeepOld)
@@ -89,16 +89,16 @@ func (b *builder) fileStorage(n *node, blobDir string) *FileStorage {
 // storagePath reads a path of a file storage. The directory of a mirror's member may be
 // missing, with its disk: the mirror starts without the member then, if it can.
 func (b *builder) storagePath(s *section, key string, field *string) (Pos, bool) {
-	if b.mirrors == 0 {
+	if b.mirrorDepth == 0 {
 		return s.path(key, field)
 	}
-	return b.latePath(s, key, field)
+	return b.optionalDirPath(s, key, field)
 }
 
-// latePath reads a path whose directory may be missing, which is only told.
-func (b *builder) latePath(s *section, key string, field *string) (Pos, bool) {
+// optionalDirPath reads a path whose directory may be missing, which is only told.
+func (b *builder) optionalDirPath(s *section, key string, field *string) (Pos, bool) {
 	pos, ok := read(s, key, field, b.l.parsePlainPath)
-	if ok && !b.elsewhere() {
+	if ok && !b.onOtherHost() {
 		if _, err := b.l.parsePath(*field); err != nil {
 			b.warnings.add(pos, fmt.Sprintf("%s: %v", key, err), "")
 		}
@@ -126,7 +126,7 @@ func (b *builder) blobStorage(n *node) Kind {
 		return b.fileStorage(base, dir)
 	case base.typ == "mappingstorage", base.typ == "temporarystorage": // which loses its objects, so that their blobs are of no use
 		b.warnings.add(n.pos, s.title()+" has no effect: the storage in it keeps blobs in memory, too", "")
-		return b.inner(base, "")
+		return b.wrapped(base, "")
 	case base.typ == "raidstorage":
 		s.fault(base.pos, "%s cannot wrap a <raidstorage>; give each backend a blob-dir", s.title())
 	default:
@@ -154,12 +154,12 @@ func (b *builder) demoStorage(n *node, scope string) Kind {
 	if changes == nil {
 		return &MemStorage{}
 	}
-	return b.inner(changes, scope)
+	return b.wrapped(changes, scope)
 }
 
-// compressed reads the section with which zc.zlibstorage tells Python's server how to read what clients have compressed. Ours
+// zlibStorage reads the section with which zc.zlibstorage tells Python's server how to read what clients have compressed. Ours
 // always can.
-func (b *builder) compressed(n *node, scope string) Kind {
+func (b *builder) zlibStorage(n *node, scope string) Kind {
 	s := b.section(n)
 	defer s.end()
 	s.ignore("compress", "compression is done by the clients", nil)
@@ -168,15 +168,15 @@ func (b *builder) compressed(n *node, scope string) Kind {
 		s.fault(n.pos, "%s needs a storage in it", s.title())
 		return nil
 	}
-	return b.inner(base, scope)
+	return b.wrapped(base, scope)
 }
 
-// inner reads a storage that stands for the one around it, also as a member of a mirror.
-func (b *builder) inner(n *node, scope string) Kind {
-	outer := b.member
+// wrapped reads a storage that stands for the one around it, also as a member of a mirror.
+func (b *builder) wrapped(n *node, scope string) Kind {
+	outer := b.current
 	v := b.storage(n, scope)
 	outer.Role, outer.Bandwidth = v.Role, v.Bandwidth
-	b.member = outer
+	b.current = outer
 	return v.Kind
 }
 
@@ -186,9 +186,9 @@ func (b *builder) claim(pos Pos, path, what string) {
 		return
 	}
 	b.relative = b.relative || !filepath.IsAbs(path)
-	if advice := misread(path); advice != "" && !b.elsewhere() {
-		text := misreadMessage(path, advice)
-		if !b.known {
+	if advice := pathAdvice(path); advice != "" && !b.onOtherHost() {
+		text := suspiciousPathMessage(path, advice)
+		if !b.hasRun {
 			b.l.faults.add(pos, text, "")
 			return
 		}
@@ -196,8 +196,8 @@ func (b *builder) claim(pos Pos, path, what string) {
 	}
 	path = absolute(path)
 	place := path
-	if b.config.Cluster != nil && b.mirrors > 0 {
-		place = b.member.Host + ":" + path // each host has disks of its own
+	if b.config.Cluster != nil && b.mirrorDepth > 0 {
+		place = b.current.Host + ":" + path // each host has disks of its own
 	}
 	if first, ok := b.claims[place]; ok {
 		b.l.faults.add(pos, fmt.Sprintf("%s %s is already used in line %d", what, quote(path), first.Line), "")
@@ -211,7 +211,7 @@ func (b *builder) client(n *node) *ZEOClient {
 	s := b.section(n)
 	defer s.end()
 	v := &ZEOClient{Storage: "1", Wait: true, WaitTimeout: 30 * time.Second, CacheBytes: 20 << 20}
-	b.roles(s)
+	b.backendKeys(s)
 	s.require("server")
 	for _, e := range s.all("server") {
 		if e.bad {

@@ -81,9 +81,9 @@ func (c *Cluster) Listen(ctx context.Context) (net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	var secure *tls.Config
+	var tlsConfig *tls.Config
 	if c.TLS != nil {
-		if secure, err = c.TLS.config(true); err != nil {
+		if tlsConfig, err = c.TLS.config(true); err != nil {
 			return nil, fmt.Errorf("<ssl> in <cluster>: %w", err)
 		}
 	}
@@ -91,8 +91,8 @@ func (c *Cluster) Listen(ctx context.Context) (net.Listener, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cluster port of host %s: %w", h.Name, err)
 	}
-	if secure != nil {
-		l = tls.NewListener(l, secure)
+	if tlsConfig != nil {
+		l = tls.NewListener(l, tlsConfig)
 	}
 	return l, nil
 }
@@ -119,21 +119,21 @@ func (c *Cluster) clientTLS() (*tls.Config, error) {
 	if c.TLS == nil {
 		return nil, nil
 	}
-	secure, err := c.TLS.config(false)
+	tlsConfig, err := c.TLS.config(false)
 	if err != nil {
 		return nil, fmt.Errorf("<ssl> in <cluster>: %w", err)
 	}
-	return secure, nil
+	return tlsConfig, nil
 }
 
 // Reached returns the addresses that h advertises to ZEO clients and to clients of the admin API. An
 // address is empty if it is reachable only from h itself.
 func (c *Config) Reached(h Host) (zeo, admin string) {
-	from := func(said *Address, listens Address) string {
-		if said != nil {
-			return said.String()
+	from := func(configured *Address, listens Address) string {
+		if configured != nil {
+			return configured.String()
 		}
-		return h.reached(listens)
+		return h.advertised(listens)
 	}
 	zeo = from(h.ZEO, c.Server.Addresses[0])
 	if c.Admin.Address != nil {
@@ -142,8 +142,8 @@ func (c *Config) Reached(h Host) (zeo, admin string) {
 	return zeo, admin
 }
 
-// reached returns where others reach a listener of h.
-func (h Host) reached(a Address) string {
+// advertised returns where others reach a listener of h.
+func (h Host) advertised(a Address) string {
 	ip, err := netip.ParseAddr(a.Host)
 	own, ownErr := netip.ParseAddr(h.Address.Host)
 	switch {
@@ -159,9 +159,9 @@ func (h Host) reached(a Address) string {
 	return a.String()
 }
 
-// onThisMachine finds the one host whose address is of this machine and of no other: a name, or
+// detectHost finds the one host whose address is of this machine and of no other: a name, or
 // an address such as 127.0.0.1, does not tell.
-func (c *Cluster) onThisMachine(own []net.Addr) string {
+func (c *Cluster) detectHost(own []net.Addr) string {
 	found := ""
 	for _, h := range c.Hosts {
 		ip, err := netip.ParseAddr(h.Address.Host)
@@ -188,9 +188,9 @@ func (c *Cluster) FetchStatus(ctx context.Context, host string) ([]byte, error) 
 	if i < 0 {
 		return nil, fmt.Errorf("host %s is not in the configuration", quote(host))
 	}
-	secure, err := c.clientTLS()
+	tlsConfig, err := c.clientTLS()
 	if err != nil {
 		return nil, err
 	}
-	return cluster.FetchStatus(ctx, c.Hosts[i].Address.String(), secure)
+	return cluster.FetchStatus(ctx, c.Hosts[i].Address.String(), tlsConfig)
 }

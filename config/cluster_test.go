@@ -85,9 +85,9 @@ func TestACluster(t *testing.T) {
 	if len(c.Warnings) != 2 || !strings.Contains(c.Warnings[0].String(), "/srv/zeo") {
 		t.Errorf("warnings: %v", c.Warnings)
 	}
-	members := c.Storages[0].Kind.(*config.Mirror).Members
-	if members[0].Host != "one" || members[1].Host != "two" {
-		t.Errorf("the members are on %s and %s", members[0].Host, members[1].Host)
+	backends := c.Storages[0].Kind.(*config.Mirror).Members
+	if backends[0].Host != "one" || backends[1].Host != "two" {
+		t.Errorf("the members are on %s and %s", backends[0].Host, backends[1].Host)
 	}
 }
 

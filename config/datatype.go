@@ -149,16 +149,16 @@ func (l *loader) parsePath(s string) (string, error) {
 	}
 	dir := path[:i+1]
 	if info, err := os.Stat(dir); err != nil || !info.IsDir() {
-		return "", lateError{path}
+		return "", missingDirError{path}
 	}
 	return path, nil
 }
 
-// lateError says that the directory of a path is missing.
-type lateError struct{ path string }
+// missingDirError says that the directory of a path is missing.
+type missingDirError struct{ path string }
 
-func (e lateError) Error() string {
-	if advice := misread(e.path); advice != "" {
+func (e missingDirError) Error() string {
+	if advice := pathAdvice(e.path); advice != "" {
 		return fmt.Sprintf("the directory of %s does not exist; %s", quote(e.path), advice)
 	}
 	return fmt.Sprintf("the directory of %s does not exist; create it, or mount its disk", quote(e.path))
@@ -188,8 +188,8 @@ func (l *loader) expandHome(path string) string {
 // ZConfig takes the whole rest of a line as the value: it has no quoting, no "=" and no trailing comments. A path
 // typed with such a habit names a file that does not exist, and the server would create an empty database there.
 
-// pathHabits match the part of a path that does not exist yet. The first match applies.
-var pathHabits = [...]struct{ pattern, advice string }{
+// pathMistakes match the part of a path that does not exist yet. The first match applies.
+var pathMistakes = [...]struct{ pattern, advice string }{
 	{`^(=|:|\+=|->)`, `write only a space between the key and the path, without "=" or ":"`},
 	{`[\s\pZ](#|;|//|/\*|--\s|<!--)|\.fs[#;]`, "a comment needs a line of its own"},
 	{"(^|/)['`\\p{Pi}\\p{Pf}‚]|['`\\p{Pi}\\p{Pf}]$|[\"“”„]", "remove the quotation marks"},
@@ -202,14 +202,14 @@ var pathHabits = [...]struct{ pattern, advice string }{
 	{`\*`, "wildcards are not expanded"},
 }
 
-// misread returns advice if path does not exist and is probably not what the user meant, and "" otherwise.
+// pathAdvice returns advice if path does not exist and is probably not what the user meant, and "" otherwise.
 // Directories and files that exist are accepted whatever their names.
-func misread(path string) string {
+func pathAdvice(path string) string {
 	dir, missing := splitMissing(path)
 	if missing == "" {
 		return ""
 	}
-	for _, habit := range pathHabits {
+	for _, habit := range pathMistakes {
 		if regexp.MustCompile(habit.pattern).MatchString(missing) {
 			return habit.advice
 		}
@@ -236,7 +236,7 @@ func misread(path string) string {
 func splitMissing(path string) (dir, missing string) {
 	end := 0
 	for element := range strings.SplitAfterSeq(path, "/") {
-		if !isThere(path[:end+len(element)]) {
+		if !pathExists(path[:end+len(element)]) {
 			break
 		}
 		end += len(element)
@@ -244,7 +244,7 @@ func splitMissing(path string) (dir, missing string) {
 	return path[:end], path[end:]
 }
 
-// misreadMessage describes a path for which misread has returned advice.
-func misreadMessage(path, advice string) string {
+// suspiciousPathMessage describes a path for which misread has returned advice.
+func suspiciousPathMessage(path, advice string) string {
 	return fmt.Sprintf("%s does not exist and would be created with exactly this name; %s", quote(path), advice)
 }

@@ -59,10 +59,10 @@ const maxFaults = 100
 
 // faults collects what is wrong.
 type faults struct {
-	all   []Fault
-	more  int            // beyond maxFaults
-	late  int            // those of missing directories
-	order map[string]int // of files, as they came up
+	all         []Fault
+	dropped     int            // beyond maxFaults
+	missingDirs int            // those of missing directories
+	order       map[string]int // of files, as they came up
 	// secret are the places of values that have something of the environment in them. They
 	// may be passwords, and messages get into logs.
 	secret map[Pos]bool
@@ -70,14 +70,14 @@ type faults struct {
 
 func (fs *faults) add(pos Pos, message, hint string) {
 	if fs.secret[pos] {
-		message = conceal(message)
+		message = redact(message)
 	}
 	fs.put(pos, message, hint)
 }
 
-// conceal replaces what a message shows of a value: quoted text, numbers before "is", as
+// redact replaces what a message shows of a value: quoted text, numbers before "is", as
 // bounds come after it, and what an operating system says of a path.
-func conceal(message string) string {
+func redact(message string) string {
 	shown := regexp.MustCompile(`"(?:[^"\\]|\\.)*"|-?\d[^ ]*( s)? is `)
 	hidden := shown.ReplaceAllStringFunc(message, func(s string) string {
 		if s[0] == '"' {
@@ -93,7 +93,7 @@ func conceal(message string) string {
 
 func (fs *faults) put(pos Pos, message, hint string) {
 	if len(fs.all) >= maxFaults {
-		fs.more++
+		fs.dropped++
 		return
 	}
 	if fs.order == nil {
@@ -120,8 +120,8 @@ func (fs *faults) sorted() []Fault {
 	slices.SortStableFunc(all, func(a, b Fault) int {
 		return cmp.Or(cmp.Compare(fs.order[a.File], fs.order[b.File]), cmp.Compare(a.Line, b.Line))
 	})
-	if fs.more > 0 {
-		all = append(all, Fault{Message: strconv.Itoa(fs.more) + " more errors"})
+	if fs.dropped > 0 {
+		all = append(all, Fault{Message: strconv.Itoa(fs.dropped) + " more errors"})
 	}
 	return all
 }
@@ -130,7 +130,7 @@ func (fs *faults) sorted() []Fault {
 const maxQuoted = 80
 
 // quote makes text of the file safe to show.
-func quote(s string) string { return strconv.Quote(shorten(s)) }
+func quote(s string) string { return strconv.Quote(truncate(s)) }
 
 // quoteName is quote without the quotes, for names within brackets.
 func quoteName(s string) string {
@@ -138,7 +138,7 @@ func quoteName(s string) string {
 	return q[1 : len(q)-1]
 }
 
-func shorten(s string) string {
+func truncate(s string) string {
 	if len(s) <= maxQuoted {
 		return s
 	}

@@ -279,20 +279,20 @@ func TestAMissingFileSaysSo(t *testing.T) {
 
 func TestAMemberIsNeitherAnotherOneNorTheServer(t *testing.T) {
 	t.Parallel()
-	member := func(name, server, more string) string {
+	backend := func(name, server, more string) string {
 		return "<zeoclient " + name + ">\nserver " + server + "\n" + more + "\n</zeoclient>\n"
 	}
-	mirror := func(members string) string { return "<raidstorage m>\n" + members + "</raidstorage>\n" }
+	mirror := func(backends string) string { return "<raidstorage m>\n" + backends + "</raidstorage>\n" }
 	for text, want := range map[string][]string{
-		mirror(member("a", "localhost:8101", "") + member("b", "127.0.0.1:8101", "")): {
+		mirror(backend("a", "localhost:8101", "") + backend("b", "127.0.0.1:8101", "")): {
 			`zeo.conf:9: storage "1" of the server "localhost:8101" is already a backend, in line 5; each backend must use a different server or storage`},
-		mirror(member("a", "8101", "")+member("b", "8101", "storage 2")) + member("c", "8101", ""):          nil,
-		mirror(member("a", "db1:8100", "") + member("b", "db2:8100", "")):                                   nil,
-		mirror(member("a", "8101", "")) + strings.Replace(mirror(member("a", "8101", "")), " m>", " n>", 1): nil,
-		mirror(member("a", "db1:8100\nserver db2:8100", "") + member("b", "db2:8100", "")):                  nil,
-		mirror(member("a", "localhost:8100", "")): {
+		mirror(backend("a", "8101", "")+backend("b", "8101", "storage 2")) + backend("c", "8101", ""):         nil,
+		mirror(backend("a", "db1:8100", "") + backend("b", "db2:8100", "")):                                   nil,
+		mirror(backend("a", "8101", "")) + strings.Replace(mirror(backend("a", "8101", "")), " m>", " n>", 1): nil,
+		mirror(backend("a", "db1:8100\nserver db2:8100", "") + backend("b", "db2:8100", "")):                  nil,
+		mirror(backend("a", "localhost:8100", "")): {
 			`zeo.conf:5: server: "localhost:8100" is this server's own address in <zeo>; specify the server that has the storage`},
-		member("1", "8100", "storage 2"): {
+		backend("1", "8100", "storage 2"): {
 			`zeo.conf:4: server: "127.0.0.1:8100" is this server's own address in <zeo>; specify the server that has the storage`},
 	} {
 		text = "<zeo>\naddress 8100\n</zeo>\n" + text

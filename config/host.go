@@ -68,7 +68,7 @@ func (c *Config) Trusted() []string {
 }
 
 // MemberName returns the name by which hosts refer to a backend: MIRROR/BACKEND.
-func MemberName(mirror, member string) string { return mirror + "/" + member }
+func MemberName(mirror, backend string) string { return mirror + "/" + backend }
 
 // Digest returns a hash of the mirror definitions. The leader imposes its configuration on the mirrors, so
 // another host takes over only if it has the same digest.
@@ -80,12 +80,12 @@ func (c *Config) Digest() string {
 			continue
 		}
 		fmt.Fprintf(sum, "mirror %q %d %d\n", v.Name, m.WriteQuorum, m.StartQuorum)
-		var members []string
+		var backends []string
 		for _, b := range m.Members {
-			members = append(members, fmt.Sprintf("member %q %v %q\n", b.Name, b.Role, identity(b, "")))
+			backends = append(backends, fmt.Sprintf("member %q %v %q\n", b.Name, b.Role, identity(b, "")))
 		}
-		slices.Sort(members) // their order makes no difference
-		fmt.Fprint(sum, strings.Join(members, ""))
+		slices.Sort(backends) // their order makes no difference
+		fmt.Fprint(sum, strings.Join(backends, ""))
 	}
 	return hex.EncodeToString(sum.Sum(nil)[:8])
 }
@@ -99,7 +99,7 @@ func (c *Config) Lend(logger *slog.Logger) (map[string]*cluster.Lender, error) {
 		if !ok {
 			continue
 		}
-		if err := m.checkBlobs(); err != nil {
+		if err := m.checkBlobSettings(); err != nil {
 			return nil, err
 		}
 		if err := m.makeStateDir(); err != nil {
@@ -115,16 +115,16 @@ func (c *Config) Lend(logger *slog.Logger) (map[string]*cluster.Lender, error) {
 			if i == 0 { // those of the mirror itself, once
 				dirs = append(dirs, m.ownTempDirs()...)
 			}
-			all[MemberName(v.Name, b.Name)] = cluster.NewLender(cleaning(open, dirs, logger))
+			all[MemberName(v.Name, b.Name)] = cluster.NewLender(withCleanup(open, dirs, logger))
 		}
 	}
 	return all, nil
 }
 
-// cleaning is open, which removes what a server that was killed had left in dirs, the first time when the
+// withCleanup is open, which removes what a server that was killed had left in dirs, the first time when the
 // storage is this process's alone.
-func cleaning(open func(context.Context) (raidstorage.Storage, error), dirs []string, logger *slog.Logger) func(context.Context) (raidstorage.Storage, error) {
-	left, _ := inTime(func() []string { return abandoned(dirs) })
+func withCleanup(open func(context.Context) (raidstorage.Storage, error), dirs []string, logger *slog.Logger) func(context.Context) (raidstorage.Storage, error) {
+	left, _ := withDiskTimeout(func() []string { return leftoverFiles(dirs) })
 	var once sync.Once
 	return func(ctx context.Context) (raidstorage.Storage, error) {
 		s, err := open(ctx)
@@ -140,7 +140,7 @@ func cleaning(open func(context.Context) (raidstorage.Storage, error), dirs []st
 }
 
 // PortConfig returns the configuration of the cluster port that exports this host's backends.
-func (c *Config) PortConfig(lenders map[string]*cluster.Lender, logger *slog.Logger) cluster.PortConfig {
+func (c *Config) PortConfig(exporters map[string]*cluster.Lender, logger *slog.Logger) cluster.PortConfig {
 	dirs := make(map[string][]string)
 	for _, v := range c.Here() {
 		if m, ok := v.Kind.(*Mirror); ok {
@@ -150,7 +150,7 @@ func (c *Config) PortConfig(lenders map[string]*cluster.Lender, logger *slog.Log
 		}
 	}
 	return cluster.PortConfig{
-		Lender: func(member string) *cluster.Lender { return lenders[member] },
+		Lender: func(backend string) *cluster.Lender { return exporters[backend] },
 		Server: zeoserver.Config{TempDirs: dirs, MaxFrameBytes: c.Server.MaxMessageBytes, MemoryBytes: c.Server.ClientMemoryBytes, AllowPython2: true, Logger: logger},
 	}
 }
@@ -214,14 +214,14 @@ func (c *Config) DiskProbe() func() error {
 	}
 }
 
-// usualTimeout is the longest of raidstorage.Timeouts by default, but for that of packs.
-const usualTimeout = 30 * time.Second
+// defaultCallTimeout is the longest of raidstorage.Timeouts by default, but for that of packs.
+const defaultCallTimeout = 30 * time.Second
 
 // TakeOverPatience returns the takeover timeout for [cluster.Config.Patience]. A start may wait twice for
 // absent backends, and each time first for a hung one, so the timeout grows with the longest configured
 // backend timeout.
 func (c *Config) TakeOverPatience() time.Duration {
-	longest := usualTimeout
+	longest := defaultCallTimeout
 	for _, v := range c.Storages {
 		if m, ok := v.Kind.(*Mirror); ok {
 			longest = max(longest, m.Timeouts.Open, m.Timeouts.Vote, m.Timeouts.Finish, m.Timeouts.Read)

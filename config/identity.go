@@ -14,9 +14,9 @@ import (
 // directory of its own.
 func identity(v Storage, stateDir string) string {
 	if v.Host != "" {
-		return describeFrom(v, filepath.Clean) + " on host " + v.Host
+		return describeWith(v, filepath.Clean) + " on host " + v.Host
 	}
-	return describeFrom(v, func(path string) string {
+	return describeWith(v, func(path string) string {
 		path = absolute(path)
 		if rel, err := filepath.Rel(absolute(stateDir), path); err == nil {
 			path = filepath.ToSlash(rel)
@@ -25,12 +25,12 @@ func identity(v Storage, stateDir string) string {
 	})
 }
 
-// place is a member's raidstorage.Backend.Place.
-func place(v Storage) string {
+// location is a member's raidstorage.Backend.Place.
+func location(v Storage) string {
 	if v.Host != "" {
 		host := v.Host
 		v.Host = ""
-		return place(v) + " on " + host
+		return location(v) + " on " + host
 	}
 	switch k := v.Kind.(type) {
 	case *FileStorage:
@@ -50,10 +50,10 @@ func describe(v Storage) string {
 	if v.Host != "" {
 		return identity(v, "")
 	}
-	return describeFrom(v, absolute)
+	return describeWith(v, absolute)
 }
 
-func describeFrom(v Storage, show func(path string) string) string {
+func describeWith(v Storage, show func(path string) string) string {
 	switch k := v.Kind.(type) {
 	case *FileStorage:
 		text := "file " + show(k.Path)
@@ -69,9 +69,9 @@ func describeFrom(v Storage, show func(path string) string) string {
 	return "in memory"
 }
 
-// places are what a storage has for itself: two that share one cannot be open together, or
+// exclusiveResources are what a storage has for itself: two that share one cannot be open together, or
 // are the same.
-func places(v Storage) []string {
+func exclusiveResources(v Storage) []string {
 	var all []string
 	switch k := v.Kind.(type) {
 	case *FileStorage:
@@ -86,7 +86,7 @@ func places(v Storage) []string {
 	case *Mirror:
 		all = append(all, "state "+absolute(k.StateDir))
 		for _, m := range k.Members {
-			all = append(all, places(m)...)
+			all = append(all, exclusiveResources(m)...)
 		}
 	}
 	return all

@@ -39,10 +39,10 @@ func (s Server) ZEO() zeoserver.Config {
 // listener is left open. The caller must close the listeners. A stale Unix socket is replaced; a socket
 // that is in use is an error.
 func (s Server) Listen(ctx context.Context) ([]net.Listener, error) {
-	var secure *tls.Config
+	var tlsConfig *tls.Config
 	if s.TLS != nil {
 		var err error
-		if secure, err = s.TLS.config(true); err != nil {
+		if tlsConfig, err = s.TLS.config(true); err != nil {
 			return nil, fmt.Errorf("ssl: %w", err)
 		}
 	}
@@ -55,8 +55,8 @@ func (s Server) Listen(ctx context.Context) ([]net.Listener, error) {
 			}
 			return nil, err
 		}
-		if secure != nil {
-			l = tls.NewListener(l, secure)
+		if tlsConfig != nil {
+			l = tls.NewListener(l, tlsConfig)
 		}
 		all = append(all, l)
 	}
@@ -74,7 +74,7 @@ func (a Address) listen(ctx context.Context, lc net.ListenConfig) (net.Listener,
 		return listenLocalhost(ctx, lc, a.Port)
 	}
 	if a.Path != "" {
-		if err := removeStale(ctx, a.Path); err != nil {
+		if err := removeStaleSocket(ctx, a.Path); err != nil {
 			return nil, fmt.Errorf("listen on %s: %w", a.Path, err)
 		}
 	}
@@ -116,8 +116,8 @@ func (a Admin) Listen(ctx context.Context) (net.Listener, error) {
 	return l, nil
 }
 
-// removeStale removes a socket on which nobody listens.
-func removeStale(ctx context.Context, path string) error {
+// removeStaleSocket removes a socket on which nobody listens.
+func removeStaleSocket(ctx context.Context, path string) error {
 	info, err := os.Lstat(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):

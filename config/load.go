@@ -46,7 +46,7 @@ func Load(path string, opts Options) (*Config, error) {
 		b.build(root)
 	}
 	if len(l.faults.all) > 0 {
-		return nil, &Error{Faults: l.faults.sorted(), Late: l.faults.late == len(l.faults.all)+l.faults.more}
+		return nil, &Error{Faults: l.faults.sorted(), Late: l.faults.missingDirs == len(l.faults.all)+l.faults.dropped}
 	}
 	b.config.Warnings = b.warnings.sorted()
 	return b.config, nil
@@ -61,15 +61,15 @@ func Load(path string, opts Options) (*Config, error) {
 // [*Error] if an address is invalid or dataDir looks mistyped.
 func Default(dataDir, listen, admin, storageName string) (*Config, error) {
 	dataDir = cmp.Or(dataDir, "zeoraid-data")
-	if advice := misread(dataDir); advice != "" {
-		return nil, &Error{Faults: []Fault{{Message: misreadMessage(dataDir, advice)}}}
+	if advice := pathAdvice(dataDir); advice != "" {
+		return nil, &Error{Faults: []Fault{{Message: suspiciousPathMessage(dataDir, advice)}}}
 	}
 	storageName = cmp.Or(storageName, "1")
 	zeo, err := ParseAddress(cmp.Or(listen, "127.0.0.1:8100"))
 	if err != nil {
 		return nil, err
 	}
-	control, err := ParseAdminAddress(cmp.Or(admin, "127.0.0.1:8180"))
+	adminAddress, err := ParseAdminAddress(cmp.Or(admin, "127.0.0.1:8180"))
 	if err != nil {
 		return nil, err
 	}
@@ -88,7 +88,7 @@ func Default(dataDir, listen, admin, storageName string) (*Config, error) {
 			Addresses: []Address{zeo}, InvalidationQueueSize: defaultQueueSize, ClientConflictResolution: true,
 		},
 		Storages: []Storage{{Name: storageName, Kind: mirror}},
-		Admin:    Admin{Address: &control},
+		Admin:    Admin{Address: &adminAddress},
 	}, nil
 }
 

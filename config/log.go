@@ -50,7 +50,7 @@ func (l Log) Logger(stdout, stderr io.Writer) (*slog.Logger, *LogOutput, error) 
 	for _, target := range l.Syslogs {
 		c := &syslogConn{target: target}
 		out.syslogs = append(out.syslogs, c)
-		handlers = append(handlers, newBySeverity(c, max(l.Level, target.Level)))
+		handlers = append(handlers, newSyslogHandler(c, max(l.Level, target.Level)))
 	}
 	if len(handlers) == 1 {
 		return slog.New(handlers[0]), out, nil
@@ -222,13 +222,13 @@ func (c *syslogConn) close() error {
 	return c.writer.Close()
 }
 
-// severity writes lines of one severity.
-type severity struct {
+// severityWriter writes lines of one severity.
+type severityWriter struct {
 	conn *syslogConn
 	send func(*syslog.Writer, string) error
 }
 
-func (s severity) Write(line []byte) (int, error) {
+func (s severityWriter) Write(line []byte) (int, error) {
 	w, err := s.conn.open()
 	if err == nil {
 		err = s.send(w, string(line))
@@ -239,15 +239,15 @@ func (s severity) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// bySeverity has a handler for each severity, as the text of a record does not tell it.
-type bySeverity struct {
+// syslogHandler has a handler for each severity, as the text of a record does not tell it.
+type syslogHandler struct {
 	level                      slog.Level
 	debug, info, warning, fail slog.Handler
 }
 
-func newBySeverity(c *syslogConn, level slog.Level) bySeverity {
+func newSyslogHandler(c *syslogConn, level slog.Level) syslogHandler {
 	text := func(send func(*syslog.Writer, string) error) slog.Handler {
-		return slog.NewTextHandler(io.Writer(severity{c, send}), &slog.HandlerOptions{Level: level,
+		return slog.NewTextHandler(io.Writer(severityWriter{c, send}), &slog.HandlerOptions{Level: level,
 			ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
 				if len(groups) == 0 && (a.Key == slog.TimeKey || a.Key == slog.LevelKey) {
 					return slog.Attr{} // the system's log has both
@@ -255,12 +255,12 @@ func newBySeverity(c *syslogConn, level slog.Level) bySeverity {
 				return a
 			}})
 	}
-	return bySeverity{level, text((*syslog.Writer).Debug), text((*syslog.Writer).Info), text((*syslog.Writer).Warning), text((*syslog.Writer).Err)}
+	return syslogHandler{level, text((*syslog.Writer).Debug), text((*syslog.Writer).Info), text((*syslog.Writer).Warning), text((*syslog.Writer).Err)}
 }
 
-func (h bySeverity) Enabled(_ context.Context, level slog.Level) bool { return level >= h.level }
+func (h syslogHandler) Enabled(_ context.Context, level slog.Level) bool { return level >= h.level }
 
-func (h bySeverity) Handle(ctx context.Context, r slog.Record) error {
+func (h syslogHandler) Handle(ctx context.Context, r slog.Record) error {
 	switch {
 	case r.Level >= slog.LevelError:
 		return h.fail.Handle(ctx, r)
@@ -272,14 +272,14 @@ func (h bySeverity) Handle(ctx context.Context, r slog.Record) error {
 	return h.debug.Handle(ctx, r)
 }
 
-func (h bySeverity) WithAttrs(attrs []slog.Attr) slog.Handler {
+func (h syslogHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
 	return h.each(func(one slog.Handler) slog.Handler { return one.WithAttrs(attrs) })
 }
 
-func (h bySeverity) WithGroup(name string) slog.Handler {
+func (h syslogHandler) WithGroup(name string) slog.Handler {
 	return h.each(func(one slog.Handler) slog.Handler { return one.WithGroup(name) })
 }
 
-func (h bySeverity) each(with func(slog.Handler) slog.Handler) slog.Handler {
-	return bySeverity{h.level, with(h.debug), with(h.info), with(h.warning), with(h.fail)}
+func (h syslogHandler) each(with func(slog.Handler) slog.Handler) slog.Handler {
+	return syslogHandler{h.level, with(h.debug), with(h.info), with(h.warning), with(h.fail)}
 }

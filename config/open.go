@@ -31,9 +31,9 @@ type Opened struct {
 	// Monitors holds the monitor of each mirror, by name.
 	Monitors map[string]*monitor.Monitor
 
-	order []io.Closer
+	closers []io.Closer
 	// Of a term:
-	sessions sessions
+	backends termBackends
 	term     Term
 }
 
@@ -60,9 +60,9 @@ func (c *Config) Open(ctx context.Context, logger *slog.Logger) (*Opened, error)
 			return nil, errors.Join(fmt.Errorf("storage %s: %w", v.Name, err), o.Close())
 		}
 		o.Storages[v.Name] = s
-		o.order = append(o.order, s)
+		o.closers = append(o.closers, s)
 		if k, ok := v.Kind.(*Mirror); ok {
-			if err := o.look(v.Name, k, logger); err != nil {
+			if err := o.startMonitor(v.Name, k, logger); err != nil {
 				return nil, errors.Join(err, o.Close())
 			}
 		}
@@ -70,8 +70,8 @@ func (c *Config) Open(ctx context.Context, logger *slog.Logger) (*Opened, error)
 	return o, nil
 }
 
-// look has a mirror looked after.
-func (o *Opened) look(name string, k *Mirror, logger *slog.Logger) error {
+// startMonitor has a mirror looked after.
+func (o *Opened) startMonitor(name string, k *Mirror, logger *slog.Logger) error {
 	mirror, ok := o.Storages[name].(*raidstorage.Mirror)
 	if !ok {
 		return nil
@@ -81,12 +81,12 @@ func (o *Opened) look(name string, k *Mirror, logger *slog.Logger) error {
 		return err
 	}
 	o.Mirrors[name], o.Monitors[name] = mirror, m
-	o.order = append(o.order, m)
+	o.closers = append(o.closers, m)
 	return nil
 }
 
 func (o *Opened) open(ctx context.Context, v Storage, logger *slog.Logger) (raidstorage.Storage, error) {
-	if _, twice := o.Storages[v.Name]; twice {
+	if _, duplicate := o.Storages[v.Name]; duplicate {
 		return nil, &raidstorage.InvalidError{Op: "configuration", Reason: "two storages have this name"}
 	}
 	if client, ok := v.Kind.(*ZEOClient); ok {
@@ -97,15 +97,15 @@ func (o *Opened) open(ctx context.Context, v Storage, logger *slog.Logger) (raid
 	if err != nil {
 		return nil, err
 	}
-	left, _ := inTime(func() leftovers { return leftIn(v, dirs) })
-	if left.used != nil {
-		o.order = append(o.order, left.used)
+	left, _ := withDiskTimeout(func() leftovers { return findLeftovers(v, dirs) })
+	if left.lock != nil {
+		o.closers = append(o.closers, left.lock)
 	}
 	s, err := open(ctx)
 	if err != nil {
 		return nil, err
 	}
-	err, ended := inTime(func() error { return removeAll(left.files) })
+	err, ended := withDiskTimeout(func() error { return removeAll(left.files) })
 	if !ended {
 		err = errors.New("its disk does not respond")
 	}
@@ -124,8 +124,8 @@ func (o *Opened) open(ctx context.Context, v Storage, logger *slog.Logger) (raid
 // Close closes all storages and monitors in reverse order of opening, and returns their errors, joined.
 func (o *Opened) Close() error {
 	var errs []error
-	for i := len(o.order) - 1; i >= 0; i-- {
-		errs = append(errs, o.order[i].Close())
+	for i := len(o.closers) - 1; i >= 0; i-- {
+		errs = append(errs, o.closers[i].Close())
 	}
 	return errors.Join(errs...)
 }
@@ -149,7 +149,7 @@ func opener(v Storage, in *Mirror, logger *slog.Logger, temp []string) (func(con
 		return func(context.Context) (raidstorage.Storage, error) { return openTemporary(v.Name, logger), nil }, nil
 	case *ZEOClient:
 		return func(ctx context.Context) (raidstorage.Storage, error) {
-			return k.open(ctx, in.client(usable(temp), logger))
+			return k.open(ctx, in.clientOptions(firstWritable(temp), logger))
 		}, nil
 	case *Mirror:
 		cfg, err := k.config(v.Name, logger)
@@ -160,16 +160,16 @@ func opener(v Storage, in *Mirror, logger *slog.Logger, temp []string) (func(con
 			if err := k.makeStateDir(); err != nil {
 				return nil, fmt.Errorf("state-dir: %w", err)
 			}
-			if err := k.checkAlone(); err != nil {
+			if err := k.checkStandalone(); err != nil {
 				return nil, err
 			}
-			if err := k.firstBlobs(ctx, logger); err != nil {
-				return nil, k.damagedRecord(err)
+			if err := k.recordNewBlobDirs(ctx, logger); err != nil {
+				return nil, k.explainCorruptRecord(err)
 			}
-			cfg.TempDir = usable(k.ownTempDirs())
+			cfg.TempDir = firstWritable(k.ownTempDirs())
 			m, err := raidstorage.Open(ctx, cfg)
 			if err != nil {
-				return nil, k.damagedRecord(err) // not a nil *Mirror
+				return nil, k.explainCorruptRecord(err) // not a nil *Mirror
 			}
 			return m, nil
 		}, nil
@@ -188,7 +188,7 @@ func skipPrefetchedOIDs(ctx context.Context, s raidstorage.Storage) {
 func (f *FileStorage) open(ctx context.Context, logger *slog.Logger) (raidstorage.Storage, error) {
 	exists := raidstorage.MustExist(ctx)
 	if exists {
-		if err := f.hasBlobs(); err != nil {
+		if err := f.checkBlobDir(); err != nil {
 			return nil, err
 		}
 	}
@@ -202,27 +202,27 @@ func (f *FileStorage) open(ctx context.Context, logger *slog.Logger) (raidstorag
 			}
 		}
 	}
-	if dir := filepath.Dir(f.Path); !isThere(dir) { // else the error is about a lock file
+	if dir := filepath.Dir(f.Path); !pathExists(dir) { // else the error is about a lock file
 		return nil, fmt.Errorf("directory %s does not exist; mount its disk or, if the disk is new, run: mkdir -p %s", dir, plaintext.Typed(dir))
 	}
 	s, err := filestorage.Open(ctx, f.Path, filestorage.Options{
 		ReadOnly: f.ReadOnly, MustExist: exists, BlobDir: f.BlobDir, PackDropOld: !f.PackKeepOld, UseUmask: f.UseUmask, Logger: logger,
 	})
 	if _, locked := errors.AsType[*filestorage.LockedError](err); locked {
-		return nil, fmt.Errorf("%w; %s", err, holder(f.Path))
+		return nil, fmt.Errorf("%w; %s", err, describeLockHolder(f.Path))
 	}
 	if err != nil {
-		return nil, f.notOurs(err)
+		return nil, f.explainPermission(err)
 	}
 	if !f.PackGC {
-		return keepGarbage{s}, nil
+		return noGCStorage{s}, nil
 	}
 	return s, nil
 }
 
-// notOurs adds to an error what to do if the files are another user's: root has made the directory of a new disk, or
+// explainPermission adds to an error what to do if the files are another user's: root has made the directory of a new disk, or
 // has restored a backup.
-func (f *FileStorage) notOurs(err error) error {
+func (f *FileStorage) explainPermission(err error) error {
 	if !errors.Is(err, fs.ErrPermission) {
 		return err
 	}
@@ -231,7 +231,7 @@ func (f *FileStorage) notOurs(err error) error {
 		owner = plaintext.Typed(u.Username) + ":"
 	}
 	dir := plaintext.Typed(filepath.Dir(f.Path))
-	if !isThere(f.Path) { // what is beneath a mount point is to stay root's
+	if !pathExists(f.Path) { // what is beneath a mount point is to stay root's
 		return fmt.Errorf("%w; mount its disk. If the disk is new and already mounted, the directory must belong to the server's user; as root, run: chown %s %s", err, owner, dir)
 	}
 	files := plaintext.Typed(f.Path) + "*"
@@ -241,14 +241,14 @@ func (f *FileStorage) notOurs(err error) error {
 	return fmt.Errorf("%w; the files must belong to the server's user; as root, run: chown %s %s; chown -R %[2]s %[4]s", err, owner, dir, files)
 }
 
-func isThere(path string) bool {
+func pathExists(path string) bool {
 	_, err := os.Stat(path)
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
-// holder says who has locked the storage at path, as far as its lock file tells: Python and
+// describeLockHolder says who has locked the storage at path, as far as its lock file tells: Python and
 // we write there who we are.
-func holder(path string) string {
+func describeLockHolder(path string) string {
 	text, err := os.ReadFile(path + ".lock")
 	if pid, convErr := strconv.Atoi(strings.TrimSpace(string(text))); err == nil && convErr == nil {
 		return fmt.Sprintf("process %d holds the lock: stop that server, or configure a different file; to identify it, run: ps -fp %[1]d", pid)
@@ -256,15 +256,15 @@ func holder(path string) string {
 	return "stop the other server, or configure a different file"
 }
 
-// keepGarbage is a file storage with pack-gc false: whoever packs it, what cannot be
+// noGCStorage is a file storage with pack-gc false: whoever packs it, what cannot be
 // reached stays, as other databases may refer to it.
-type keepGarbage struct{ *filestorage.Storage }
+type noGCStorage struct{ *filestorage.Storage }
 
-var _ raidstorage.StagedPacker = keepGarbage{}
+var _ raidstorage.StagedPacker = noGCStorage{}
 
 // Pack implements raidstorage.Packer.
-func (k keepGarbage) Pack(ctx context.Context, opts raidstorage.PackOptions) error {
-	if err := k.refuse(opts); err != nil {
+func (k noGCStorage) Pack(ctx context.Context, opts raidstorage.PackOptions) error {
+	if err := k.rejectGarbage(opts); err != nil {
 		return err
 	}
 	opts.GC = false
@@ -272,23 +272,23 @@ func (k keepGarbage) Pack(ctx context.Context, opts raidstorage.PackOptions) err
 }
 
 // StagePack implements raidstorage.StagedPacker.
-func (k keepGarbage) StagePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.StagedPack, error) {
-	if err := k.refuse(opts); err != nil {
+func (k noGCStorage) StagePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.StagedPack, error) {
+	if err := k.rejectGarbage(opts); err != nil {
 		return nil, err
 	}
 	return k.Storage.StagePack(ctx, opts)
 }
 
 // EstimatePack implements raidstorage.PackEstimator.
-func (k keepGarbage) EstimatePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.PackEstimate, error) {
-	if err := k.refuse(opts); err != nil {
+func (k noGCStorage) EstimatePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.PackEstimate, error) {
+	if err := k.rejectGarbage(opts); err != nil {
 		return raidstorage.PackEstimate{}, err
 	}
 	opts.GC = false
 	return k.Storage.EstimatePack(ctx, opts)
 }
 
-func (k keepGarbage) refuse(opts raidstorage.PackOptions) error {
+func (k noGCStorage) rejectGarbage(opts raidstorage.PackOptions) error {
 	if opts.Decided && len(opts.Garbage) > 0 {
 		return &raidstorage.InvalidError{Op: "pack", Reason: "pack-gc is off for " + k.Name()}
 	}
@@ -296,28 +296,28 @@ func (k keepGarbage) refuse(opts raidstorage.PackOptions) error {
 }
 
 // Foretell implements raidstorage.Foreteller.
-func (k keepGarbage) Foretell(voter raidstorage.Storage, plans []raidstorage.Plan, size int64) bool {
+func (k noGCStorage) Foretell(voter raidstorage.Storage, plans []raidstorage.Plan, size int64) bool {
 	return voter == raidstorage.Storage(k) && k.Storage.Foretell(k.Storage, plans, size)
 }
 
 // FindGarbage implements raidstorage.GarbageFinder: there is none, so that a mirror of
 // such storages drops none either.
-func (k keepGarbage) FindGarbage(ctx context.Context, _ raidstorage.TID, decide func(context.Context) error) ([]raidstorage.OID, error) {
+func (k noGCStorage) FindGarbage(ctx context.Context, _ raidstorage.TID, decide func(context.Context) error) ([]raidstorage.OID, error) {
 	return nil, decide(ctx)
 }
 
 // FindKept implements raidstorage.KeptFinder: as there is no garbage, nothing is kept from
 // being it.
-func (k keepGarbage) FindKept(ctx context.Context, _ raidstorage.TID, decide func(context.Context) error) (garbage, kept []raidstorage.OID, err error) {
+func (k noGCStorage) FindKept(ctx context.Context, _ raidstorage.TID, decide func(context.Context) error) (garbage, kept []raidstorage.OID, err error) {
 	return nil, nil, decide(ctx)
 }
 
-// client is what the clients of all members have in common. The mirror has deadlines for its calls: a client that gave up
+// clientOptions is what the clients of all members have in common. The mirror has deadlines for its calls: a client that gave up
 // before would take out a member that the configuration gives more time.
-func (m *Mirror) client(temp string, logger *slog.Logger) zeoclient.Options {
+func (m *Mirror) clientOptions(temp string, logger *slog.Logger) zeoclient.Options {
 	return zeoclient.Options{
 		TempDir: temp, Logger: logger,
-		CallTimeout: max(usualTimeout, m.Timeouts.Vote, m.Timeouts.Finish, m.Timeouts.Read),
+		CallTimeout: max(defaultCallTimeout, m.Timeouts.Vote, m.Timeouts.Finish, m.Timeouts.Read),
 	}
 }
 
@@ -349,8 +349,8 @@ func (z *ZEOClient) addresses() (all []string) {
 	return all
 }
 
-// clientPause is between two attempts to reach a server that is waited for.
-const clientPause = 500 * time.Millisecond
+// redialInterval is between two attempts to reach a server that is waited for.
+const redialInterval = 500 * time.Millisecond
 
 // openWaiting opens a client that is served itself: it waits for the server as long as
 // the configuration says. A member of a mirror does not: the mirror does without it.
@@ -362,11 +362,11 @@ func (z *ZEOClient) openWaiting(ctx context.Context, logger *slog.Logger) (raids
 	defer wait.Stop()
 	for {
 		s, err := z.open(ctx, zeoclient.Options{Logger: logger})
-		if err == nil || final(err) {
+		if err == nil || isPermanent(err) {
 			return s, err
 		}
 		logger.Warn("waiting for the server", "err", err)
-		pause := time.NewTimer(clientPause)
+		pause := time.NewTimer(redialInterval)
 		select {
 		case <-pause.C:
 		case <-wait.C:
@@ -379,8 +379,8 @@ func (z *ZEOClient) openWaiting(ctx context.Context, logger *slog.Logger) (raids
 	}
 }
 
-// final tells whether waiting for a server makes no sense.
-func final(err error) bool {
+// isPermanent tells whether waiting for a server makes no sense.
+func isPermanent(err error) bool {
 	_, invalid := errors.AsType[*raidstorage.InvalidError](err)
 	_, readOnly := errors.AsType[*raidstorage.ReadOnlyError](err)
 	return invalid || readOnly
@@ -392,7 +392,7 @@ func (m *Mirror) config(name string, logger *slog.Logger) (raidstorage.Config, e
 		ReadPolicy: m.ReadPolicy, Timeouts: m.Timeouts, CatchUp: m.CatchUp, SpareAfter: m.SpareAfter, Scrub: m.Scrub, Force: m.Force, Logger: logger,
 		CompareBytesPerSecond: m.CompareBytesPerSecond, TempDirs: tempDirs(Storage{Kind: m}),
 	}
-	if err := m.checkBlobs(); err != nil {
+	if err := m.checkBlobSettings(); err != nil {
 		return cfg, err
 	}
 	if !m.AutoRecover {
@@ -403,7 +403,7 @@ func (m *Mirror) config(name string, logger *slog.Logger) (raidstorage.Config, e
 		if err != nil {
 			return cfg, err
 		}
-		cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: v.Name, Open: open, Identity: identity(v, m.StateDir), Place: place(v),
+		cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: v.Name, Open: open, Identity: identity(v, m.StateDir), Place: location(v),
 			Role: v.Role, Bandwidth: v.Bandwidth})
 	}
 	return cfg, nil

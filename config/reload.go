@@ -45,42 +45,42 @@ func Diff(old, new *Config) Difference {
 	fixed("runner", old.Runner, new.Runner, restart)
 	fixed("cluster", old.Cluster, new.Cluster, restart)
 	for _, v := range old.Storages {
-		if i := named(new.Storages, v.Name); i < 0 {
+		if i := indexOf(new.Storages, v.Name); i < 0 {
 			d.Fixed = append(d.Fixed, fmt.Sprintf("storage %s: removing a storage requires a restart", v.Name))
 		} else {
-			d.storage(v, new.Storages[i])
-			d.lent(v, new.Storages[i])
+			d.compareStorage(v, new.Storages[i])
+			d.compareExports(v, new.Storages[i])
 		}
 	}
 	for _, v := range new.Storages {
-		if named(old.Storages, v.Name) < 0 {
+		if indexOf(old.Storages, v.Name) < 0 {
 			d.Fixed = append(d.Fixed, fmt.Sprintf("storage %s: adding a storage requires a restart", v.Name))
 		}
 	}
 	return d
 }
 
-// lent refuses what would need a member that its host does not lend yet.
-func (d *Difference) lent(old, new Storage) {
+// compareExports refuses what would need a member that its host does not lend yet.
+func (d *Difference) compareExports(old, new Storage) {
 	from, ok := old.Kind.(*Mirror)
 	to, both := new.Kind.(*Mirror)
 	if !ok || !both {
 		return
 	}
 	for _, v := range to.Members {
-		if i := named(from.Members, v.Name); v.Host != "" && (i < 0 || !same(from.Members[i], v)) {
+		if i := indexOf(from.Members, v.Name); v.Host != "" && (i < 0 || !sameStorage(from.Members[i], v)) {
 			d.Fixed = append(d.Fixed, fmt.Sprintf("backend %s: adding or replacing a backend in a cluster requires a restart of all hosts, the leader last", v.Name))
 		}
 	}
 }
 
-func named(all []Storage, name string) int {
+func indexOf(all []Storage, name string) int {
 	return slices.IndexFunc(all, func(v Storage) bool { return v.Name == name })
 }
 
-// storage compares what is served under one name.
-func (d *Difference) storage(old, new Storage) {
-	if same(old, new) {
+// compareStorage compares what is served under one name.
+func (d *Difference) compareStorage(old, new Storage) {
+	if sameStorage(old, new) {
 		return
 	}
 	from, ok := old.Kind.(*Mirror)
@@ -95,8 +95,8 @@ func (d *Difference) storage(old, new Storage) {
 			d.Fixed = append(d.Fixed, fmt.Sprintf("storage %s: changing %s requires a restart", new.Name, key))
 		}
 	}
-	fixed("state-dir", leadsTo(from.StateDir) != leadsTo(to.StateDir))
-	fixed("temp-dir", leadsTo(from.TempDir) != leadsTo(to.TempDir))
+	fixed("state-dir", absoluteOrEmpty(from.StateDir) != absoluteOrEmpty(to.StateDir))
+	fixed("temp-dir", absoluteOrEmpty(from.TempDir) != absoluteOrEmpty(to.TempDir))
 	fixed("auto-recover", from.AutoRecover != to.AutoRecover)
 	fixed("spare-after", from.SpareAfter != to.SpareAfter)
 	fixed("catch-up-ratio", from.CatchUp.Ratio != to.CatchUp.Ratio || from.CatchUp.Off != to.CatchUp.Off)
@@ -121,33 +121,33 @@ func (d *Difference) storage(old, new Storage) {
 // mirrorChanges tells what can change of a mirror.
 func mirrorChanges(from, to *Mirror) []string {
 	var all []string
-	tell := func(format string, args ...any) { all = append(all, fmt.Sprintf(format, args...)) }
+	add := func(format string, args ...any) { all = append(all, fmt.Sprintf(format, args...)) }
 	for _, v := range to.Members {
-		i := named(from.Members, v.Name)
+		i := indexOf(from.Members, v.Name)
 		switch {
 		case i < 0:
-			tell("add backend %s: %s", v.Name, describe(v))
-		case !same(from.Members[i], v):
-			tell("replace backend %s: %s instead of %s", v.Name, describe(v), describe(from.Members[i]))
+			add("add backend %s: %s", v.Name, describe(v))
+		case !sameStorage(from.Members[i], v):
+			add("replace backend %s: %s instead of %s", v.Name, describe(v), describe(from.Members[i]))
 		}
 		if i < 0 {
 			continue
 		}
 		if was := from.Members[i]; was.Role != v.Role {
-			tell("role of backend %s: %v instead of %v", v.Name, v.Role, was.Role)
+			add("role of backend %s: %v instead of %v", v.Name, v.Role, was.Role)
 		}
 		if was := from.Members[i]; was.Bandwidth != v.Bandwidth {
-			tell("bandwidth of backend %s: %d instead of %d bytes per second (0 is unlimited)", v.Name, v.Bandwidth, was.Bandwidth)
+			add("bandwidth of backend %s: %d instead of %d bytes per second (0 is unlimited)", v.Name, v.Bandwidth, was.Bandwidth)
 		}
 	}
 	for _, v := range from.Members {
-		if named(to.Members, v.Name) < 0 {
-			tell("remove backend %s: %s", v.Name, describe(v))
+		if indexOf(to.Members, v.Name) < 0 {
+			add("remove backend %s: %s", v.Name, describe(v))
 		}
 	}
 	setting := func(key, from, to string) {
 		if from != to {
-			tell("%s: %s instead of %s", key, to, from)
+			add("%s: %s instead of %s", key, to, from)
 		}
 	}
 	quorum := func(n int) string {
@@ -165,17 +165,17 @@ func mirrorChanges(from, to *Mirror) []string {
 		}
 		return d.String()
 	}
-	setting("free-space-warning", leastFree(from.LeastFree), leastFree(to.LeastFree))
+	setting("free-space-warning", formatThreshold(from.LeastFree), formatThreshold(to.LeastFree))
 	setting("on-event", cmp.Or(from.OnEvent, "none"), cmp.Or(to.OnEvent, "none"))
 	setting("pack-timeout", duration(from.Timeouts.Pack), duration(to.Timeouts.Pack))
 	others := from.Timeouts
 	if others.Pack = to.Timeouts.Pack; others != to.Timeouts {
-		tell("timeouts: open %v, vote %v, finish %v, read %v; 0s is the default", to.Timeouts.Open, to.Timeouts.Vote, to.Timeouts.Finish, to.Timeouts.Read)
+		add("timeouts: open %v, vote %v, finish %v, read %v; 0s is the default", to.Timeouts.Open, to.Timeouts.Vote, to.Timeouts.Finish, to.Timeouts.Read)
 	}
 	return all
 }
 
-func leastFree(bytes int64) string {
+func formatThreshold(bytes int64) string {
 	switch {
 	case bytes < 0:
 		return "off"
@@ -185,36 +185,36 @@ func leastFree(bytes int64) string {
 	return fmt.Sprintf("%d bytes", bytes)
 }
 
-// same compares two storages but for their places in files, and what is for one start.
-func same(a, b Storage) bool {
+// sameStorage compares two storages but for their places in files, and what is for one start.
+func sameStorage(a, b Storage) bool {
 	x, ok := a.Kind.(*Mirror)
 	y, both := b.Kind.(*Mirror)
 	if !ok || !both {
-		return a.Name == b.Name && a.Host == b.Host && reflect.DeepEqual(resolved(a.Kind), resolved(b.Kind))
+		return a.Name == b.Name && a.Host == b.Host && reflect.DeepEqual(withAbsolutePaths(a.Kind), withAbsolutePaths(b.Kind))
 	}
 	p, q := *x, *y
-	p.StateDir, q.StateDir, p.TempDir, q.TempDir = leadsTo(x.StateDir), leadsTo(y.StateDir), leadsTo(x.TempDir), leadsTo(y.TempDir)
+	p.StateDir, q.StateDir, p.TempDir, q.TempDir = absoluteOrEmpty(x.StateDir), absoluteOrEmpty(y.StateDir), absoluteOrEmpty(x.TempDir), absoluteOrEmpty(y.TempDir)
 	p.UseUmask = q.UseUmask // reported as a change of <runner>
 	p.Force, q.Force, p.Members, q.Members = nil, nil, nil, nil
 	return a.Name == b.Name && reflect.DeepEqual(p, q) && slices.EqualFunc(x.Members, y.Members, func(a, b Storage) bool {
-		return same(a, b) && a.Role == b.Role && a.Bandwidth == b.Bandwidth
+		return sameStorage(a, b) && a.Role == b.Role && a.Bandwidth == b.Bandwidth
 	})
 }
 
-// resolved is a kind with the paths of its files as absolute ones: how they are written makes no difference.
-func resolved(k Kind) Kind {
+// withAbsolutePaths is a kind with the paths of its files as absolute ones: how they are written makes no difference.
+func withAbsolutePaths(k Kind) Kind {
 	f, ok := k.(*FileStorage)
 	if !ok {
 		return k
 	}
 	v := *f
-	v.Path, v.BlobDir = leadsTo(f.Path), leadsTo(f.BlobDir)
+	v.Path, v.BlobDir = absoluteOrEmpty(f.Path), absoluteOrEmpty(f.BlobDir)
 	v.UseUmask = false // reported as a change of <runner>
 	return &v
 }
 
-// leadsTo is the absolute path, and nothing where there is none.
-func leadsTo(path string) string {
+// absoluteOrEmpty is the absolute path, and nothing where there is none.
+func absoluteOrEmpty(path string) string {
 	if path == "" {
 		return ""
 	}
@@ -240,8 +240,8 @@ func (o *Opened) Reload(ctx context.Context, old, new *Config, logger *slog.Logg
 		return d, nil
 	}
 	m := o.Mirrors[d.Mirror]
-	from, isMirror := old.Storages[named(old.Storages, d.Mirror)].Kind.(*Mirror)
-	to, both := new.Storages[named(new.Storages, d.Mirror)].Kind.(*Mirror)
+	from, isMirror := old.Storages[indexOf(old.Storages, d.Mirror)].Kind.(*Mirror)
+	to, both := new.Storages[indexOf(new.Storages, d.Mirror)].Kind.(*Mirror)
 	if m == nil || !isMirror || !both {
 		return d, &raidstorage.InvalidError{Op: "reload", Reason: "mirror " + d.Mirror + " was not opened"}
 	}
@@ -271,17 +271,17 @@ func (m *Mirror) change(from *Mirror, name string, logger *slog.Logger) (raidsto
 	// What is open until the members of both configurations have been replaced.
 	var used []string
 	for _, v := range from.Members {
-		if named(m.Members, v.Name) >= 0 {
-			used = append(used, places(v)...)
+		if indexOf(m.Members, v.Name) >= 0 {
+			used = append(used, exclusiveResources(v)...)
 		}
 	}
 	for i, v := range m.Members {
-		k := named(from.Members, v.Name)
+		k := indexOf(from.Members, v.Name)
 		switch {
 		case k < 0:
-		case same(from.Members[k], v):
+		case sameStorage(from.Members[k], v):
 			c.Backends[i].Open = nil // stays as it is
-		case slices.ContainsFunc(places(v), func(place string) bool { return slices.Contains(used, place) }):
+		case slices.ContainsFunc(exclusiveResources(v), func(place string) bool { return slices.Contains(used, place) }):
 			c.InPlace = append(c.InPlace, v.Name)
 		}
 	}

@@ -90,7 +90,7 @@ func TestReloadIsAllOrNothing(t *testing.T) {
 	old := load(t, reloadFile(dir, "file 1 a; file 2 b", ""), nil)
 	o := open(t, old)
 	m := o.Mirrors["main"]
-	members := func(want ...string) {
+	backends := func(want ...string) {
 		t.Helper()
 		var got []string
 		for _, b := range m.Status().Backends {
@@ -109,16 +109,16 @@ func TestReloadIsAllOrNothing(t *testing.T) {
 	if _, err := o.Reload(t.Context(), old, few, nil, false); !errors.As(err, &unavailable) {
 		t.Errorf("it says %v", err)
 	}
-	members("1", "2")
+	backends("1", "2")
 	more := load(t, reloadFile(dir, "file 1 a; file 2 b; file 3 c; write-quorum 2", ""), nil)
 	if d, err := o.Reload(t.Context(), old, more, nil, true); err != nil || len(d.Changes) != 2 {
 		t.Errorf("the dry run says %q, %v", d.Changes, err)
 	}
-	members("1", "2")
+	backends("1", "2")
 	if _, err := o.Reload(t.Context(), old, more, nil, false); err != nil {
 		t.Fatal(err)
 	}
-	members("1", "2", "3")
+	backends("1", "2", "3")
 	if err := m.Recover(t.Context(), "3"); err != nil {
 		t.Fatal(err)
 	}
@@ -126,7 +126,7 @@ func TestReloadIsAllOrNothing(t *testing.T) {
 	if _, err := o.Reload(t.Context(), more, fewer, nil, false); err != nil {
 		t.Fatal(err)
 	}
-	members("3", "2")
+	backends("3", "2")
 	if s := m.Status(); s.WriteQuorum != 2 || s.Condition != raidstorage.Optimal {
 		t.Errorf("write quorum is %d, the mirror %v: %s", s.WriteQuorum, s.Condition, s.Reason)
 	}
@@ -268,12 +268,12 @@ func TestReloadOfAMemberThatKeepsItsFile(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	file := func(blobs string) string {
-		members := ""
+		backends := ""
 		for _, m := range []string{"1", "2"} {
-			members += fmt.Sprintf("<filestorage %s>\n path %s/%[1]s.fs\n blob-dir %[2]s/%[1]s%[3]s\n</filestorage>\n", m, dir, blobs)
+			backends += fmt.Sprintf("<filestorage %s>\n path %s/%[1]s.fs\n blob-dir %[2]s/%[1]s%[3]s\n</filestorage>\n", m, dir, blobs)
 			blobs = "" // of the second one
 		}
-		return "<zeo>\n address 1\n</zeo>\n<raidstorage main>\n state-dir " + dir + "/state\n" + members + "</raidstorage>\n"
+		return "<zeo>\n address 1\n</zeo>\n<raidstorage main>\n state-dir " + dir + "/state\n" + backends + "</raidstorage>\n"
 	}
 	old, moved := load(t, file(""), nil), load(t, file("moved"), nil)
 	o := open(t, old)

@@ -76,8 +76,8 @@ func read[T any](s *section, key string, field *T, parse func(string) (T, error)
 	}
 	v, err := parse(e.value)
 	if err != nil {
-		if _, late := errors.AsType[lateError](err); late {
-			s.l.faults.late++
+		if _, late := errors.AsType[missingDirError](err); late {
+			s.l.faults.missingDirs++
 		}
 		s.fault(e.pos, "%s: %v", key, err)
 		return e.pos, false
@@ -105,7 +105,7 @@ func (s *section) integer(key string, field *int, low, high int64) Pos {
 		if err != nil {
 			return 0, err
 		}
-		return int(n), within(n, low, high)
+		return int(n), checkRange(n, low, high)
 	})
 	return pos
 }
@@ -117,7 +117,7 @@ func (s *section) bytes(key string, field *int64, low, high int64) {
 		if err != nil {
 			return 0, err
 		}
-		return n, within(n, low, high)
+		return n, checkRange(n, low, high)
 	})
 }
 
@@ -132,15 +132,15 @@ func (s *section) duration(key string, field *time.Duration, parse func(string) 
 	})
 }
 
-func within(n, low, high int64) error {
+func checkRange(n, low, high int64) error {
 	if n < low || n > high {
 		return fmt.Errorf("%d is not between %d and %d", n, low, high)
 	}
 	return nil
 }
 
-// refuse reports a key of ZEO's that is not for us.
-func (s *section) refuse(key, why string) {
+// reject reports a key of ZEO's that is not for us.
+func (s *section) reject(key, why string) {
 	for _, e := range s.all(key) {
 		s.fault(e.pos, "%s: %s", key, why)
 	}

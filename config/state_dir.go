@@ -45,18 +45,18 @@ func (b *builder) defaultStateDir(s *section, scope, name string) string {
 	if part == "" {
 		return beside
 	}
-	lasting := filepath.Join(root, "var", part+"-"+name+"-state")
-	switch here, there := hasRecord(beside), hasRecord(lasting); {
+	persistent := filepath.Join(root, "var", part+"-"+name+"-state")
+	switch here, there := hasRecord(beside), hasRecord(persistent); {
 	case here && there:
 		s.fault(s.pos, "%s has two membership records, in %s and in %s; set state-dir to the correct one, usually the one with the newer membership.json",
-			s.title(), quote(beside), quote(lasting))
+			s.title(), quote(beside), quote(persistent))
 		return beside
 	case here:
 		b.warnings.add(s.pos, fmt.Sprintf("state-dir: the membership record is in %s, which buildout deletes; when all backends are in sync, stop the server, delete that directory and restart: a new record is then created in %s",
-			quote(beside), quote(lasting)), "")
+			quote(beside), quote(persistent)), "")
 		return beside
-	case there || isThere(filepath.Join(root, ".installed.cfg")): // which buildout keeps there
-		return lasting
+	case there || pathExists(filepath.Join(root, ".installed.cfg")): // which buildout keeps there
+		return persistent
 	}
 	return beside
 }
@@ -84,15 +84,15 @@ func (m *Mirror) Away() (paths []string) {
 	defer r.Close() // it was only read
 	record, err := r.Load(context.Background())
 	for _, v := range m.Members {
-		if f, ok := v.Kind.(*FileStorage); ok && err == nil && record.Identities[v.Name] == identity(v, m.StateDir) && !isThere(f.Path) && !beginsDisk(filepath.Dir(f.Path)) {
+		if f, ok := v.Kind.(*FileStorage); ok && err == nil && record.Identities[v.Name] == identity(v, m.StateDir) && !pathExists(f.Path) && !isMountPoint(filepath.Dir(f.Path)) {
 			paths = append(paths, f.Path)
 		}
 	}
 	return paths
 }
 
-// beginsDisk tells whether dir is where a disk is mounted: a new one may be, and be empty.
-func beginsDisk(dir string) bool {
+// isMountPoint tells whether dir is where a disk is mounted: a new one may be, and be empty.
+func isMountPoint(dir string) bool {
 	device := func(path string) (any, bool) {
 		info, err := os.Stat(path)
 		if err != nil {
@@ -115,8 +115,8 @@ func hasRecord(dir string) bool {
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
-// damagedRecord adds to an error what to do if it is the record that cannot be read: a first start can do without.
-func (m *Mirror) damagedRecord(err error) error {
+// explainCorruptRecord adds to an error what to do if it is the record that cannot be read: a first start can do without.
+func (m *Mirror) explainCorruptRecord(err error) error {
 	damage, ok := errors.AsType[*raidstorage.CorruptError](err)
 	if !ok || filepath.Dir(damage.Storage) != filepath.Clean(m.StateDir) || filepath.Ext(damage.Storage) != ".json" {
 		return err

@@ -26,10 +26,10 @@ func newBuildout(t *testing.T) buildout {
 }
 
 // run does what the recipe does when a package has changed, with members in this order.
-func (b buildout) run(t *testing.T, members ...string) {
+func (b buildout) run(t *testing.T, backends ...string) {
 	t.Helper()
 	text := "<zeo>\n  address 127.0.0.1:0\n</zeo>\n<raidstorage main>\n"
-	for _, name := range members {
+	for _, name := range backends {
 		dir := map[string]string{"a": "var/filestorage", "b": "second", "c": "var"}[name]
 		text += "  <filestorage " + name + ">\n    path " + filepath.Join(b.root, dir, "Data.fs") + "\n  </filestorage>\n"
 	}
@@ -62,15 +62,15 @@ func TestTheRecordOutlivesBuildout(t *testing.T) {
 	if err := o.Close(); err != nil {
 		t.Fatal(err)
 	}
-	for _, members := range [][]string{{"a", "b"}, {"b", "a"}, {"c", "b", "a"}} { // the same, reordered, a new first one
-		site.run(t, members...)
+	for _, backends := range [][]string{{"a", "b"}, {"b", "a"}, {"c", "b", "a"}} { // the same, reordered, a new first one
+		site.run(t, backends...)
 		c := site.load(t)
 		if got, want := stateDirOf(c), filepath.Join(site.root, "var/zeoserver-main-state"); got != want || len(c.Warnings) > 0 {
-			t.Errorf("members %v: the state is in %s, want %s; %v", members, got, want, c.Warnings)
+			t.Errorf("members %v: the state is in %s, want %s; %v", backends, got, want, c.Warnings)
 		}
 		o := open(t, c)
 		if disabled := o.Mirrors["main"].Status().Membership.Disabled; len(disabled) != 1 || disabled[0] != "b" {
-			t.Errorf("members %v: disabled are %v", members, disabled)
+			t.Errorf("members %v: disabled are %v", backends, disabled)
 		}
 		checkData(t, o.Storages["main"], oid, "only in a")
 		if err := o.Close(); err != nil {
@@ -86,7 +86,7 @@ func TestARecordInAPartGoesOn(t *testing.T) {
 	site := newBuildout(t)
 	old := filepath.Join(filepath.Dir(site.conf), "main-state")
 	c := site.load(t)
-	lasting := stateDirOf(c)
+	persistent := stateDirOf(c)
 	c.Storages[0].Kind.(*config.Mirror).StateDir = old
 	o := open(t, c)
 	oid := commit(t, o.Storages["main"], "kept")
@@ -105,8 +105,8 @@ func TestARecordInAPartGoesOn(t *testing.T) {
 	}
 	c = site.load(t)
 	o = open(t, c)
-	if inSync := o.Mirrors["main"].Status().Membership.InSync; stateDirOf(c) != lasting || len(inSync) != 2 || len(c.Warnings) > 0 {
-		t.Errorf("the state is in %s, want %s; in sync are %v; %v", stateDirOf(c), lasting, inSync, c.Warnings)
+	if inSync := o.Mirrors["main"].Status().Membership.InSync; stateDirOf(c) != persistent || len(inSync) != 2 || len(c.Warnings) > 0 {
+		t.Errorf("the state is in %s, want %s; in sync are %v; %v", stateDirOf(c), persistent, inSync, c.Warnings)
 	}
 	checkData(t, o.Storages["main"], oid, "kept")
 }
@@ -115,8 +115,8 @@ func TestARecordInAPartGoesOn(t *testing.T) {
 func TestTwoRecordsAreRefused(t *testing.T) {
 	t.Parallel()
 	site := newBuildout(t)
-	old, lasting := filepath.Join(filepath.Dir(site.conf), "main-state"), stateDirOf(site.load(t))
-	for _, dir := range []string{old, lasting} {
+	old, persistent := filepath.Join(filepath.Dir(site.conf), "main-state"), stateDirOf(site.load(t))
+	for _, dir := range []string{old, persistent} {
 		c := site.load(t)
 		c.Storages[0].Kind.(*config.Mirror).StateDir = dir
 		if err := open(t, c).Close(); err != nil {
@@ -124,7 +124,7 @@ func TestTwoRecordsAreRefused(t *testing.T) {
 		}
 	}
 	_, err := config.Load(site.conf, env(nil))
-	if err == nil || !strings.Contains(err.Error(), old) || !strings.Contains(err.Error(), lasting) || !strings.Contains(err.Error(), "state-dir") {
+	if err == nil || !strings.Contains(err.Error(), old) || !strings.Contains(err.Error(), persistent) || !strings.Contains(err.Error(), "state-dir") {
 		t.Errorf("the error is %v", err)
 	}
 }
@@ -134,7 +134,7 @@ func TestTwoRecordsAreRefused(t *testing.T) {
 func TestOnlyBuildoutsPartsHaveTheirStateElsewhere(t *testing.T) {
 	t.Parallel()
 	site := newBuildout(t)
-	beside, lasting := filepath.Join(filepath.Dir(site.conf), "main-state"), stateDirOf(site.load(t))
+	beside, persistent := filepath.Join(filepath.Dir(site.conf), "main-state"), stateDirOf(site.load(t))
 	if err := os.Remove(filepath.Join(site.root, ".installed.cfg")); err != nil {
 		t.Fatal(err)
 	}
@@ -142,12 +142,12 @@ func TestOnlyBuildoutsPartsHaveTheirStateElsewhere(t *testing.T) {
 		t.Errorf("without buildout the state is in %s, want %s", got, beside)
 	}
 	c := site.load(t)
-	c.Storages[0].Kind.(*config.Mirror).StateDir = lasting
+	c.Storages[0].Kind.(*config.Mirror).StateDir = persistent
 	if err := open(t, c).Close(); err != nil {
 		t.Fatal(err)
 	}
-	if got := stateDirOf(site.load(t)); got != lasting {
-		t.Errorf("the record in %s is not found; the state is in %s", lasting, got)
+	if got := stateDirOf(site.load(t)); got != persistent {
+		t.Errorf("the record in %s is not found; the state is in %s", persistent, got)
 	}
 }
 

@@ -30,8 +30,8 @@ func TestIncludedFilesStandWhereTheyAreIncluded(t *testing.T) {
 	if c.Server.Addresses[0].Port != 8100 || mirror.StateDir != "/nowhere" || len(mirror.Members) != 2 {
 		t.Errorf("read as %+v, %+v", c, mirror)
 	}
-	members := config.Pos{File: filepath.Join(filepath.Dir(path), "parts", "members.conf"), Line: 3}
-	if pos := mirror.Members[1].Pos; pos != members {
+	backends := config.Pos{File: filepath.Join(filepath.Dir(path), "parts", "members.conf"), Line: 3}
+	if pos := mirror.Members[1].Pos; pos != backends {
 		t.Errorf("the second member is at %v", pos)
 	}
 	// The same by a URL.

@@ -64,8 +64,8 @@ func (m *Mirror) ownTempDirs() []string {
 	return all
 }
 
-// usable returns the first directory that can be written to now, empty for none.
-func usable(dirs []string) string {
+// firstWritable returns the first directory that can be written to now, empty for none.
+func firstWritable(dirs []string) string {
 	const write = 2
 	for _, dir := range dirs {
 		_ = os.Mkdir(dir, 0o700) // where that fails, so does the next line
@@ -79,29 +79,29 @@ func usable(dirs []string) string {
 // leftovers are what a server that was killed has left of a storage.
 type leftovers struct {
 	files []string
-	used  *os.File // is to be open as long as the storage, if it is not nil
+	lock  *os.File // is to be open as long as the storage, if it is not nil
 }
 
-// leftIn finds what was left in the directories of v. A temp-dir may be that of several mirrors: as long as one of them
+// findLeftovers finds what was left in the directories of v. A temp-dir may be that of several mirrors: as long as one of them
 // is open its directory is locked, shared with the others, and what is in it stays.
-func leftIn(v Storage, dirs []string) (left leftovers) {
+func findLeftovers(v Storage, dirs []string) (left leftovers) {
 	if m, ok := v.Kind.(*Mirror); ok && m.TempDir != "" {
 		_ = os.Mkdir(m.TempDir, 0o700) // as usable does
 		if dir, err := os.Open(m.TempDir); err == nil {
-			left.used = dir
-			alone := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) == nil
-			if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_SH); err != nil || !alone {
+			left.lock = dir
+			standalone := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) == nil
+			if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_SH); err != nil || !standalone {
 				dirs = slices.DeleteFunc(slices.Clone(dirs), func(dir string) bool { return dir == m.TempDir })
 			}
 		}
 	}
-	left.files = abandoned(dirs)
+	left.files = leftoverFiles(dirs)
 	return left
 }
 
-// abandoned returns the files in dirs that a server leaves when it is killed. They are its
+// leftoverFiles returns the files in dirs that a server leaves when it is killed. They are its
 // own until the storage, which one process alone may have, is open: then they can go.
-func abandoned(dirs []string) []string {
+func leftoverFiles(dirs []string) []string {
 	var all []string
 	for _, dir := range dirs {
 		entries, _ := os.ReadDir(dir) // a directory that is not there has none
@@ -124,12 +124,12 @@ func removeAll(paths []string) error {
 	return errors.Join(errs...)
 }
 
-// inTime returns what do does, and whether that was before its disk passes for one that hangs. A mirror starts without
+// withDiskTimeout returns what do does, and whether that was before its disk passes for one that hangs. A mirror starts without
 // such a member, so nothing else may wait for it.
-func inTime[T any](do func() T) (result T, ended bool) {
+func withDiskTimeout[T any](do func() T) (result T, ended bool) {
 	done := make(chan T, 1)
 	go func() { done <- do() }()
-	timer := time.NewTimer(hungAfter)
+	timer := time.NewTimer(diskTimeout)
 	defer timer.Stop()
 	select {
 	case result = <-done:

@@ -21,9 +21,9 @@ func (*TemporaryStorage) kind() {}
 func (b *builder) temporaryStorage(n *node) Kind {
 	s := b.section(n)
 	defer s.end()
-	b.roles(s)
+	b.backendKeys(s)
 	s.one("name") // only a label, which every generated zeo.conf has
-	if b.mirrors > 0 {
+	if b.mirrorDepth > 0 {
 		s.fault(n.pos, "%s cannot be a backend of a <raidstorage>, because it packs itself; move it out of that section", s.title())
 	}
 	return &TemporaryStorage{}
@@ -53,16 +53,16 @@ func openTemporary(name string, logger *slog.Logger) *selfPacking {
 	ctx, stop := context.WithCancel(context.Background())
 	s := &selfPacking{Storage: memstorage.New(name), stop: stop}
 	s.running.Go(func() {
-		if err := s.keepPacked(ctx); ctx.Err() == nil {
+		if err := s.packLoop(ctx); ctx.Err() == nil {
 			logger.Error("automatic packing of the temporary storage stopped", "err", err)
 		}
 	})
 	return s
 }
 
-// keepPacked packs until ctx ends. Pack times are tids that were observed earlier, not clock readings, so that
+// packLoop packs until ctx ends. Pack times are tids that were observed earlier, not clock readings, so that
 // a clock that is set back does not stop it.
-func (s *selfPacking) keepPacked(ctx context.Context) error {
+func (s *selfPacking) packLoop(ctx context.Context) error {
 	var (
 		lastTID  [historySeconds + 1]raidstorage.TID // lastTID[n] was the last transaction n seconds ago
 		packed   raidstorage.TID                     // the latest pack time

@@ -22,8 +22,8 @@ import (
 // hold up the one that takes over. It comes back by itself.
 const leaderOpenTimeout = 2 * time.Second
 
-// memberCacheBytes is as for any ZEO server that is a member.
-const memberCacheBytes = 20 << 20
+// backendCacheBytes is as for any ZEO server that is a member.
+const backendCacheBytes = 20 << 20
 
 // Term is the leadership term for which the mirrors of a cluster are opened. [*cluster.Tenure] implements
 // it.
@@ -35,18 +35,18 @@ type Term interface {
 	Sent(mirror string) uint64
 }
 
-// insistent is a Term that knows whether Mirror.Force is asked for anew: raidstorage.Config.ForceAgain.
-type insistent interface{ ForcedAnew() bool }
+// reforcer is a Term that knows whether Mirror.Force is asked for anew: raidstorage.Config.ForceAgain.
+type reforcer interface{ ForcedAnew() bool }
 
 // OpenTerm opens the mirrors on the leader, as [Config.Open] does on a standalone server. It gets local
 // backends from lenders, the result of [Config.Lend], and remote backends from the cluster ports of their
 // hosts.
-func (c *Config) OpenTerm(ctx context.Context, term Term, lenders map[string]*cluster.Lender, logger *slog.Logger) (*Opened, error) {
+func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*cluster.Lender, logger *slog.Logger) (*Opened, error) {
 	o := &Opened{
 		Storages: make(map[string]raidstorage.Storage),
 		Mirrors:  make(map[string]*raidstorage.Mirror),
 		Monitors: make(map[string]*monitor.Monitor),
-		sessions: sessions{open: make(map[string]raidstorage.Storage), unreachable: make(map[string]net.Addr)},
+		backends: termBackends{open: make(map[string]raidstorage.Storage), unreachable: make(map[string]net.Addr)},
 		term:     term,
 	}
 	for _, v := range c.Storages {
@@ -54,7 +54,7 @@ func (c *Config) OpenTerm(ctx context.Context, term Term, lenders map[string]*cl
 		if !ok {
 			return nil, errors.Join(&raidstorage.InvalidError{Op: "configuration", Reason: "storage " + v.Name + " is not a mirror"}, o.Close())
 		}
-		cfg, err := c.termConfig(o, k, v.Name, term, lenders, logger.With("storage", v.Name))
+		cfg, err := c.termConfig(o, k, v.Name, term, exporters, logger.With("storage", v.Name))
 		if err != nil {
 			return nil, errors.Join(err, o.Close())
 		}
@@ -63,8 +63,8 @@ func (c *Config) OpenTerm(ctx context.Context, term Term, lenders map[string]*cl
 			return nil, errors.Join(fmt.Errorf("storage %s: %w", v.Name, err), o.Close())
 		}
 		o.Storages[v.Name] = m
-		o.order = append(o.order, m)
-		if err := o.look(v.Name, k, logger); err != nil {
+		o.closers = append(o.closers, m)
+		if err := o.startMonitor(v.Name, k, logger); err != nil {
 			return nil, errors.Join(err, o.Close())
 		}
 	}
@@ -72,20 +72,20 @@ func (c *Config) OpenTerm(ctx context.Context, term Term, lenders map[string]*cl
 }
 
 // termConfig is what a mirror is opened with in a term. o knows then which members are open.
-func (c *Config) termConfig(o *Opened, k *Mirror, name string, term Term, lenders map[string]*cluster.Lender, logger *slog.Logger) (raidstorage.Config, error) {
-	defer hurry(term, k.ownTempDirs())()
+func (c *Config) termConfig(o *Opened, k *Mirror, name string, term Term, exporters map[string]*cluster.Lender, logger *slog.Logger) (raidstorage.Config, error) {
+	defer resignIfDiskHangs(term, k.ownTempDirs())()
 	cfg, err := k.config(name, logger)
 	if err != nil {
 		return cfg, err
 	}
 	cfg.StateDir, cfg.Membership, cfg.CountStale = "", term.Register(name), k.countsStale()
-	cfg.TempDir, cfg.TempDirs = usable(k.ownTempDirs()), c.TempDirs()[name]
-	if t, ok := term.(insistent); ok {
+	cfg.TempDir, cfg.TempDirs = firstWritable(k.ownTempDirs()), c.TempDirs()[name]
+	if t, ok := term.(reforcer); ok {
 		cfg.ForceAgain = t.ForcedAnew()
 	}
 	for i, v := range k.Members {
-		member := MemberName(name, v.Name)
-		open, err := c.borrower(member, v.Host, term, lenders, k.client(cfg.TempDir, logger.With("backend", v.Name)))
+		backend := MemberName(name, v.Name)
+		open, err := c.termOpener(backend, v.Host, term, exporters, k.clientOptions(cfg.TempDir, logger.With("backend", v.Name)))
 		if err != nil {
 			return cfg, err
 		}
@@ -93,12 +93,12 @@ func (c *Config) termConfig(o *Opened, k *Mirror, name string, term Term, lender
 		cfg.Backends[i].Open = func(ctx context.Context) (raidstorage.Storage, error) {
 			s, err := open(ctx)
 			if v.Host != c.Cluster.Self {
-				o.sessions.noteOpen(member, err)
+				o.backends.recordDial(backend, err)
 			}
 			if err != nil {
 				return nil, term.Notice(err)
 			}
-			o.sessions.set(member, s)
+			o.backends.set(backend, s)
 			return s, nil
 		}
 	}
@@ -111,16 +111,16 @@ func (m *Mirror) countsStale() bool {
 	return m.StartQuorum == 0 && slices.ContainsFunc(m.Members, func(v Storage) bool { return v.Host != "" })
 }
 
-// borrower returns what gets a member for a term from the host that has it. Each time it is asked whether the
+// termOpener returns what gets a member for a term from the host that has it. Each time it is asked whether the
 // term is still the last one: a host that was started again knows no terms, and lends to whoever comes.
-func (c *Config) borrower(name, host string, term Term, lenders map[string]*cluster.Lender, client zeoclient.Options) (func(context.Context) (raidstorage.Storage, error), error) {
+func (c *Config) termOpener(name, host string, term Term, exporters map[string]*cluster.Lender, client zeoclient.Options) (func(context.Context) (raidstorage.Storage, error), error) {
 	if host == c.Cluster.Self {
-		lender := lenders[name]
-		if lender == nil {
+		exporter := exporters[name]
+		if exporter == nil {
 			return nil, &raidstorage.InvalidError{Op: "configuration", Reason: "backend " + name + " is not exported by this host"}
 		}
 		return func(ctx context.Context) (raidstorage.Storage, error) {
-			s, err := lender.Lend(ctx, term.Number())
+			s, err := exporter.Lend(ctx, term.Number())
 			if err != nil {
 				return nil, err
 			}
@@ -134,43 +134,43 @@ func (c *Config) borrower(name, host string, term Term, lenders map[string]*clus
 	if i < 0 {
 		return nil, &raidstorage.InvalidError{Op: "configuration", Reason: "there is no host " + host}
 	}
-	secure, err := c.Cluster.clientTLS()
+	tlsConfig, err := c.Cluster.clientTLS()
 	if err != nil {
 		return nil, err
 	}
-	client.CacheBytes = memberCacheBytes
+	client.CacheBytes = backendCacheBytes
 	opts := cluster.BorrowOptions{
-		Address: c.Cluster.Hosts[i].Address.String(), Member: name, Host: c.Cluster.Self, Term: term.Number(), Confirm: term.Confirm, TLS: secure, Client: client,
+		Address: c.Cluster.Hosts[i].Address.String(), Member: name, Host: c.Cluster.Self, Term: term.Number(), Confirm: term.Confirm, TLS: tlsConfig, Client: client,
 	}
 	return func(ctx context.Context) (raidstorage.Storage, error) { return cluster.Borrow(ctx, opts) }, nil
 }
 
-// hungAfter is how long a start, and a host that takes over, wait for directories.
-const hungAfter = 5 * time.Second
+// diskTimeout is how long a start, and a host that takes over, wait for directories.
+const diskTimeout = 5 * time.Second
 
-// hurry has the seat left to others if dirs do not answer before done is called. Where a disk hangs a
+// resignIfDiskHangs has the seat left to others if dirs do not answer before done is called. Where a disk hangs a
 // question to it returns when the disk does, and nobody can end it. To leave it behind, and ask again at each
 // attempt to lead, would cost a thread each time.
-func hurry(term Term, dirs []string) (done func() bool) {
-	return time.AfterFunc(hungAfter, func() {
+func resignIfDiskHangs(term Term, dirs []string) (done func() bool) {
+	return time.AfterFunc(diskTimeout, func() {
 		_ = term.Notice(&cluster.StalledError{Reason: "no response from the disk that holds " + strings.Join(dirs, " or ")})
 	}).Stop
 }
 
-// sessions are the members that the mirrors of a term have open, by the names MIRROR/MEMBER.
-type sessions struct {
+// termBackends are the members that the mirrors of a term have open, by the names MIRROR/MEMBER.
+type termBackends struct {
 	mu          sync.Mutex // guards the fields below
 	open        map[string]raidstorage.Storage
 	unreachable map[string]net.Addr // backends whose host could not be dialled, with its address
 }
 
-func (s *sessions) set(name string, storage raidstorage.Storage) {
+func (s *termBackends) set(name string, storage raidstorage.Storage) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.open[name] = storage
 }
 
-func (s *sessions) get(name string) raidstorage.Storage {
+func (s *termBackends) get(name string) raidstorage.Storage {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.open[name]
@@ -183,7 +183,7 @@ func (s *sessions) get(name string) raidstorage.Storage {
 // Stands fails while a membership update is in doubt: the in-sync set is then unknown, and a new leader may
 // continue with a backend that this host does not count.
 func (o *Opened) Stands(ctx context.Context) error {
-	var asked []string
+	var inSync []string
 	for name, m := range o.Mirrors {
 		record := m.Status().Membership
 		if len(record.InSync) == 0 {
@@ -192,15 +192,15 @@ func (o *Opened) Stands(ctx context.Context) error {
 		if o.term.Sent(name) > record.Epoch {
 			return fmt.Errorf("the membership record of mirror %s is being changed", name)
 		}
-		for _, member := range record.InSync {
-			asked = append(asked, MemberName(name, member))
+		for _, backend := range record.InSync {
+			inSync = append(inSync, MemberName(name, backend))
 		}
 	}
-	errs := make([]error, len(asked))
+	errs := make([]error, len(inSync))
 	var wg sync.WaitGroup
-	for i, name := range asked {
+	for i, name := range inSync {
 		wg.Go(func() {
-			s := o.sessions.get(name)
+			s := o.backends.get(name)
 			if s == nil {
 				errs[i] = fmt.Errorf("backend %s is not open", name)
 				return
@@ -215,8 +215,8 @@ func (o *Opened) Stands(ctx context.Context) error {
 // redialTimeout bounds one connection attempt of RetryReachable.
 const redialTimeout = time.Second
 
-// noteOpen records whether an attempt to open a backend, named MIRROR/BACKEND, could not connect to its host.
-func (s *sessions) noteOpen(backend string, err error) {
+// recordDial records whether an attempt to open a backend, named MIRROR/BACKEND, could not connect to its host.
+func (s *termBackends) recordDial(backend string, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" && op.Addr != nil {
@@ -237,14 +237,14 @@ func (o *Opened) Retry(backend string) {
 // RetryReachable dials the hosts that refused or ignored the last connection attempt, and cancels the
 // retry backoff of the backends whose host accepts connections again. It is for mirrors from [Config.OpenTerm].
 func (o *Opened) RetryReachable(ctx context.Context) {
-	o.sessions.mu.Lock()
-	unreachable := maps.Clone(o.sessions.unreachable)
-	o.sessions.mu.Unlock()
+	o.backends.mu.Lock()
+	unreachable := maps.Clone(o.backends.unreachable)
+	o.backends.mu.Unlock()
 	dialer := net.Dialer{Timeout: redialTimeout}
 	for backend, addr := range unreachable {
 		if conn, err := dialer.DialContext(ctx, addr.Network(), addr.String()); err == nil {
 			_ = conn.Close() // nothing was sent
-			o.sessions.noteOpen(backend, nil)
+			o.backends.recordDial(backend, nil)
 			o.Retry(backend)
 		}
 	}

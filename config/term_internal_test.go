@@ -19,7 +19,7 @@ func TestReachableHostEndsTheBackoff(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer port.Close()
-	o := &Opened{sessions: sessions{unreachable: make(map[string]net.Addr)}}
+	o := &Opened{backends: termBackends{unreachable: make(map[string]net.Addr)}}
 	var refusals atomic.Int32 // how many more dials of backend b fail
 	cfg := raidstorage.Config{Membership: &raidstorage.MemoryRegister{}, RetryMin: time.Hour, Timeouts: raidstorage.Timeouts{Open: time.Minute}}
 	for _, name := range []string{"a", "b"} {
@@ -29,7 +29,7 @@ func TestReachableHostEndsTheBackoff(t *testing.T) {
 			if name == "b" && refusals.Add(-1) >= 0 {
 				err := &net.OpError{Op: "dial", Addr: port.Addr(), Err: errors.New("network is unreachable")}
 				if refusals.Load() == 0 {
-					o.sessions.noteOpen("main/b", err)
+					o.backends.recordDial("main/b", err)
 				}
 				return nil, err
 			}

@@ -69,19 +69,19 @@ func TestMembersProveNothingWhileTheRecordIsInDoubt(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	c := hosted(t, dir, file(dir, "a", "host one\n")+file(dir, "b", "host one\n"))
-	lenders, err := c.Lend(slog.New(slog.DiscardHandler))
+	exporters, err := c.Lend(slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer func() {
-		for _, l := range lenders {
+		for _, l := range exporters {
 			if err := l.Close(); err != nil {
 				t.Error(err)
 			}
 		}
 	}()
 	term := new(oneTerm)
-	o, err := c.OpenTerm(t.Context(), term, lenders, slog.New(slog.DiscardHandler))
+	o, err := c.OpenTerm(t.Context(), term, exporters, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -95,7 +95,7 @@ func TestMembersProveNothingWhileTheRecordIsInDoubt(t *testing.T) {
 		t.Error("it stands, though another member may be in sync")
 	}
 	term.sent--
-	if _, err := lenders["main/a"].Lend(t.Context(), 2); err != nil {
+	if _, err := exporters["main/a"].Lend(t.Context(), 2); err != nil {
 		t.Fatal(err)
 	}
 	if o.Stands(t.Context()) == nil {

@@ -31,7 +31,7 @@ func (t *TLS) Files() []string {
 			all = append(all, path)
 		}
 	}
-	if more, err := hashed(t.Authenticate); err == nil {
+	if more, err := hashedCertFiles(t.Authenticate); err == nil {
 		all = append(all, more...)
 	}
 	return all
@@ -67,24 +67,24 @@ func verifyChain(s tls.ConnectionState, roots *x509.CertPool) error {
 	if len(s.PeerCertificates) == 0 {
 		return errors.New("the server has no certificate")
 	}
-	between := x509.NewCertPool()
+	intermediates := x509.NewCertPool()
 	for _, c := range s.PeerCertificates[1:] {
-		between.AddCert(c)
+		intermediates.AddCert(c)
 	}
-	_, err := s.PeerCertificates[0].Verify(x509.VerifyOptions{Roots: roots, Intermediates: between})
+	_, err := s.PeerCertificates[0].Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates})
 	return err
 }
 
-// certificates reads a PEM file, or, of a directory, the files that OpenSSL looks for
+// loadCertPool reads a PEM file, or, of a directory, the files that OpenSSL looks for
 // in one: those named by the hash of their subject ("openssl rehash" makes them).
-func certificates(path string) (*x509.CertPool, error) {
+func loadCertPool(path string) (*x509.CertPool, error) {
 	info, err := os.Stat(path)
 	if err != nil {
 		return nil, err
 	}
 	files := []string{path}
 	if info.IsDir() {
-		if files, err = hashed(path); err != nil {
+		if files, err = hashedCertFiles(path); err != nil {
 			return nil, err
 		}
 	}
@@ -97,7 +97,7 @@ func certificates(path string) (*x509.CertPool, error) {
 	return pool, nil
 }
 
-func hashed(dir string) ([]string, error) {
+func hashedCertFiles(dir string) ([]string, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return nil, err
@@ -218,7 +218,7 @@ func loadCredentials(certFile, keyFile, caPath string) (*credentials, error) {
 		return nil, err
 	}
 	if caPath != "" {
-		pool, err := certificates(caPath)
+		pool, err := loadCertPool(caPath)
 		if err != nil {
 			return nil, err
 		}
@@ -251,7 +251,7 @@ func (c *credentials) certificate() (*tls.Certificate, error) {
 // authorities returns the current CAs, or nil for the system's.
 func (c *credentials) authorities() *x509.CertPool {
 	if c.caPath != "" {
-		if pool, err := certificates(c.caPath); err == nil {
+		if pool, err := loadCertPool(c.caPath); err == nil {
 			c.lastCAs.Store(pool)
 		}
 	}

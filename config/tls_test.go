@@ -455,11 +455,11 @@ func TestClientsReloadCertificatesAndCAs(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := newRenewal(t)
-			secure, err := build(&config.TLS{Certificate: r.cert, Authenticate: r.ca})
+			tlsConfig, err := build(&config.TLS{Certificate: r.cert, Authenticate: r.ca})
 			if err != nil {
 				t.Fatal(err)
 			}
-			client, url := http.Client{Transport: &http.Transport{TLSClientConfig: secure}}, r.serve(t)
+			client, url := http.Client{Transport: &http.Transport{TLSClientConfig: tlsConfig}}, r.serve(t)
 			r.check(t, func() error {
 				response, err := client.Get(url)
 				if err != nil {

@@ -40,11 +40,11 @@ func (n News) String() string {
 		VerificationFound: "failed verification",
 		WarningRaised:     "has the warning " + n.Warning, WarningCleared: "no longer has the warning " + n.Warning,
 	}
-	who := "the mirror"
+	target := "the mirror"
 	if n.Member != "" {
-		who = "backend " + n.Member
+		target = "backend " + n.Member
 	}
-	text := who + " " + texts[n.Event]
+	text := target + " " + texts[n.Event]
 	if n.Reason != "" {
 		text += ": " + n.Reason
 	}
@@ -53,25 +53,25 @@ func (n News) String() string {
 
 // subject is something that has a state of which news may tell: one of the following, and of
 // which member.
-type subject struct{ what, member string }
+type subject struct{ kind, backend string }
 
 const (
-	aMirror       = "mirror"
-	aMember       = "member"
-	aDisk         = "disk"
-	aVerification = "verification"
-	aWarning      = "warning:" // followed by its kind
+	subjectMirror       = "mirror"
+	subjectBackend      = "member"
+	subjectDisk         = "disk"
+	subjectVerification = "verification"
+	subjectWarning      = "warning:" // followed by its kind
 )
 
 // state is a subject's: what news of it would be, and a value that differs where that is news.
 type state struct {
 	value string // empty: all is well, as it is before anything was told
-	news  News
+	alert News
 }
 
-// missed tells whether a backend that recovers is one that had failed: none that is new, gets another
+// resyncsAfterFailure tells whether a backend that recovers is one that had failed: none that is new, gets another
 // role, or was disabled, which somebody knows.
-func missed(st raidstorage.Status, b raidstorage.BackendStatus) bool {
+func resyncsAfterFailure(st raidstorage.Status, b raidstorage.BackendStatus) bool {
 	if b.Role != raidstorage.RoleFull {
 		return false
 	}
@@ -88,67 +88,67 @@ func missed(st raidstorage.Status, b raidstorage.BackendStatus) bool {
 
 // subjects returns how everything is. A subject of which nothing can be said now, as somebody has a
 // backend recovered, is left out. Those of the whole mirror come first.
-func subjects(st raidstorage.Status, rooms func(backend string) Room) (order []subject, states map[subject]state) {
+func subjects(st raidstorage.Status, usage func(backend string) Room) (order []subject, states map[subject]state) {
 	states = make(map[subject]state)
-	add := func(what, member, event, value, reason string) {
-		s := subject{what, member}
+	add := func(what, backend, event, value, reason string) {
+		s := subject{what, backend}
 		order = append(order, s)
-		states[s] = state{value, News{Event: event, Member: member, Condition: st.Condition.String(), Reason: reason}}
+		states[s] = state{value, News{Event: event, Member: backend, Condition: st.Condition.String(), Reason: reason}}
 	}
 	if st.Condition == raidstorage.Failed {
-		add(aMirror, "", MirrorFailed, MirrorFailed, st.Reason)
+		add(subjectMirror, "", MirrorFailed, MirrorFailed, st.Reason)
 	} else {
-		add(aMirror, "", MirrorWorks, "", "")
+		add(subjectMirror, "", MirrorWorks, "", "")
 	}
 	for _, b := range st.Backends {
 		switch b.State {
 		case raidstorage.StateInSync, raidstorage.StateFollowing, raidstorage.StateStandby:
 			if b.MayBeLost() {
-				add(aMember, b.Name, MemberFailed, MemberFailed, b.Reason)
+				add(subjectBackend, b.Name, MemberFailed, MemberFailed, b.Reason)
 			} else {
-				add(aMember, b.Name, MemberWorks, "", "")
+				add(subjectBackend, b.Name, MemberWorks, "", "")
 			}
 		case raidstorage.StateFailed, raidstorage.StateSuspect:
-			add(aMember, b.Name, MemberFailed, MemberFailed, b.Reason)
+			add(subjectBackend, b.Name, MemberFailed, MemberFailed, b.Reason)
 		case raidstorage.StateDisabled:
-			add(aMember, b.Name, MemberDisabled, MemberDisabled, b.Reason)
+			add(subjectBackend, b.Name, MemberDisabled, MemberDisabled, b.Reason)
 		case raidstorage.StateRecovering:
-			if missed(st, b) {
-				add(aMember, b.Name, MemberFailed, MemberFailed, "a resync is in progress")
+			if resyncsAfterFailure(st, b) {
+				add(subjectBackend, b.Name, MemberFailed, MemberFailed, "a resync is in progress")
 			}
 		}
 	}
 	for _, b := range st.Backends {
-		if low := rooms(b.Name).Low; low != "" {
-			add(aDisk, b.Name, DiskLow, DiskLow, low)
+		if low := usage(b.Name).Low; low != "" {
+			add(subjectDisk, b.Name, DiskLow, DiskLow, low)
 		} else {
-			add(aDisk, b.Name, DiskEnough, "", "")
+			add(subjectDisk, b.Name, DiskEnough, "", "")
 		}
 	}
 	if st.Scrub != nil && st.Scrub.Last != nil && st.Scrub.Last.Findings > 0 {
-		last := st.Scrub.Last
-		value, reason := last.Ended.Format(time.RFC3339Nano), fmt.Sprintf("backends differ: %d findings, %d repaired", last.Findings, last.Repaired)
-		if lost := last.LostBlobs; lost != nil && lost.Count*int64(len(last.Backends)) >= last.Findings {
+		closing := st.Scrub.Last
+		value, reason := closing.Ended.Format(time.RFC3339Nano), fmt.Sprintf("backends differ: %d findings, %d repaired", closing.Findings, closing.Repaired)
+		if lost := closing.LostBlobs; lost != nil && lost.Count*int64(len(closing.Backends)) >= closing.Findings {
 			value, reason = lost.String(), lost.String() // the members hold the same, and there may be nothing to do: once is enough
 		}
-		add(aVerification, "", VerificationFound, value, reason)
+		add(subjectVerification, "", VerificationFound, value, reason)
 	}
 	for _, w := range st.Warnings {
 		if w.Kind != raidstorage.WarningDiskLow { // which has events of its own
-			s, v := raised(w, st.Condition.String())
+			s, v := warningState(w, st.Condition.String())
 			order, states[s] = append(order, s), v
 		}
 	}
 	return order, states
 }
 
-// raised returns the subject and state of an active warning. A warning that was cleared and
+// warningState returns the subject and state of an active warning. A warning that was cleared and
 // raised again has a new value, and is reported again.
-func raised(w raidstorage.Warning, condition string) (subject, state) {
+func warningState(w raidstorage.Warning, condition string) (subject, state) {
 	reason := w.Message
 	if w.Hint != "" {
 		reason += "; " + w.Hint
 	}
-	return subject{aWarning + w.Kind, w.Backend},
+	return subject{subjectWarning + w.Kind, w.Backend},
 		state{w.Since.Format(time.RFC3339Nano), News{Event: WarningRaised, Member: w.Backend, Condition: condition, Reason: reason, Warning: w.Kind}}
 }

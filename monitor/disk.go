@@ -27,140 +27,140 @@ func (r Room) Size() int64 {
 	return r.Data + max(0, r.Blobs)
 }
 
-// room is what is known of a backend. Nobody waits for a disk: there is at most one question
+// diskState is what is known of a backend. Nobody waits for a disk: there is at most one question
 // of each kind under way, and what is shown is the last answer.
-type room struct {
-	last     Room
-	asking   bool // how much is free
-	counting bool // the blobs
-	again    bool // the backend has changed since that was asked
-	noInodes bool // WarningInodesLow is raised
-	countAt  time.Time
-	left     *int // how many questions to former storages hang
+type diskState struct {
+	last      Room
+	querying  bool // how much is free
+	counting  bool // the blobs
+	requery   bool // the backend has changed since that was asked
+	inodesLow bool // WarningInodesLow is raised
+	nextCount time.Time
+	abandoned *int // how many questions to former storages hang
 
 	countsQuickly bool // the last count took less than quickCount
 }
 
-// maxLeft bounds room.left: each may keep a thread for as long as its disk hangs.
-const maxLeft = 8
+// maxAbandoned bounds room.left: each may keep a thread for as long as its disk hangs.
+const maxAbandoned = 8
 
 // Room returns the last known disk usage of a backend. It does not block. A nil Monitor reports all
 // sizes as unknown.
 func (m *Monitor) Room(backend string) Room {
 	if m == nil {
-		return unknown()
+		return unknownUsage()
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if r := m.rooms[backend]; r != nil {
+	if r := m.disks[backend]; r != nil {
 		return r.last
 	}
-	return unknown()
+	return unknownUsage()
 }
 
-func unknown() Room {
+func unknownUsage() Room {
 	return Room{Room: raidstorage.Room{Data: -1, Blobs: -1, Free: -1, Disk: -1}}
 }
 
-// look asks all backends that are not being asked.
-func (m *Monitor) look() {
-	there := make(map[string]bool)
+// queryAll asks all backends that are not being asked.
+func (m *Monitor) queryAll() {
+	present := make(map[string]bool)
 	for _, b := range m.cfg.Mirror.Status().Backends {
-		there[b.Name] = true
-		m.ask(b.Name)
+		present[b.Name] = true
+		m.query(b.Name)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for name, r := range m.rooms {
-		if !there[name] && !r.asking && !r.counting {
-			delete(m.rooms, name)
+	for name, r := range m.disks {
+		if !present[name] && !r.querying && !r.counting {
+			delete(m.disks, name)
 		}
 	}
 }
 
-// ask begins to ask one backend.
-func (m *Monitor) ask(name string) {
+// query begins to ask one backend.
+func (m *Monitor) query(name string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	r := m.rooms[name]
+	r := m.disks[name]
 	if r == nil {
-		r = &room{last: unknown(), left: new(int)}
-		m.rooms[name] = r
+		r = &diskState{last: unknownUsage(), abandoned: new(int)}
+		m.disks[name] = r
 	}
 	if m.ctx.Err() != nil {
 		return
 	}
-	if r.asking {
-		r.again = true
+	if r.querying {
+		r.requery = true
 	} else {
-		r.asking, r.again = true, false
-		go m.free(name, r)
+		r.querying, r.requery = true, false
+		go m.queryFree(name, r)
 	}
-	if !r.counting && !time.Now().Before(r.countAt) {
+	if !r.counting && !time.Now().Before(r.nextCount) {
 		r.counting = true
-		go m.count(name, r)
+		go m.countBlobs(name, r)
 	}
 }
 
-// leave has a backend asked anew though questions are under way: it may have another storage now, and
+// abandonQueries has a backend asked anew though questions are under way: it may have another storage now, and
 // they may hang with the disk of the former one.
-func (m *Monitor) leave(name string) {
+func (m *Monitor) abandonQueries(name string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	r := m.rooms[name]
-	if r == nil || !r.asking && !r.counting || *r.left >= maxLeft {
+	r := m.disks[name]
+	if r == nil || !r.querying && !r.counting || *r.abandoned >= maxAbandoned {
 		return
 	}
-	if r.asking {
-		*r.left++
+	if r.querying {
+		*r.abandoned++
 	}
 	if r.counting {
-		*r.left++
+		*r.abandoned++
 	}
-	m.rooms[name] = &room{last: r.last, noInodes: r.noInodes, left: r.left}
+	m.disks[name] = &diskState{last: r.last, inodesLow: r.inodesLow, abandoned: r.abandoned}
 }
 
-// endedLocked notes the end of a question, which may have been left. mu is held.
-func (m *Monitor) endedLocked(name string, r *room) {
-	if m.rooms[name] != r {
-		*r.left--
+// queryEndedLocked notes the end of a question, which may have been left. mu is held.
+func (m *Monitor) queryEndedLocked(name string, r *diskState) {
+	if m.disks[name] != r {
+		*r.abandoned--
 	}
 }
 
-// countAnew has the next look count the blobs: of one backend, or of all if none is named.
-func (m *Monitor) countAnew(backend string) {
+// recountBlobs has the next look count the blobs: of one backend, or of all if none is named.
+func (m *Monitor) recountBlobs(backend string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for name, r := range m.rooms {
+	for name, r := range m.disks {
 		if backend == "" || backend == name {
-			r.countAt = time.Time{}
+			r.nextCount = time.Time{}
 		}
 	}
 }
 
-// free asks how much is free. It may hang, and then nothing else does.
-func (m *Monitor) free(name string, r *room) {
+// queryFree asks how much is free. It may hang, and then nothing else does.
+func (m *Monitor) queryFree(name string, r *diskState) {
 	for {
 		now, err := m.cfg.Mirror.AskRoom(m.ctx, name, false)
 		if err == nil {
-			m.keep(name, r, now)
+			m.recordUsage(name, r, now)
 		}
 		m.mu.Lock()
-		again := r.again && m.ctx.Err() == nil
-		r.again, r.asking = false, again
+		again := r.requery && m.ctx.Err() == nil
+		r.requery, r.querying = false, again
 		if !again {
-			m.endedLocked(name, r)
+			m.queryEndedLocked(name, r)
 		}
 		m.mu.Unlock()
 		if !again {
-			m.answered()
+			m.signalQueryDone()
 			return
 		}
 	}
 }
 
-// count counts the blobs.
-func (m *Monitor) count(name string, r *room) {
+// countBlobs counts the blobs.
+func (m *Monitor) countBlobs(name string, r *diskState) {
 	start := time.Now()
 	now, err := m.cfg.Mirror.AskRoom(m.ctx, name, true)
 	if err != nil && !errors.Is(err, raidstorage.ErrClosed) && m.ctx.Err() == nil {
@@ -171,18 +171,18 @@ func (m *Monitor) count(name string, r *room) {
 		r.last.Blobs = now.Blobs // the rest is as it was when that began
 	}
 	if !errors.Is(err, raidstorage.ErrClosed) { // else it was not open yet
-		r.countAt = time.Now().Add(max(m.cfg.BlobInterval, 10*time.Since(start)))
+		r.nextCount = time.Now().Add(max(m.cfg.BlobInterval, 10*time.Since(start)))
 	}
 	r.counting, r.countsQuickly = false, err == nil && time.Since(start) < quickCount
-	m.endedLocked(name, r)
+	m.queryEndedLocked(name, r)
 	m.mu.Unlock()
-	m.answered()
+	m.signalQueryDone()
 }
 
-// keep notes an answer, and tells the mirror if it changes what is to be warned of.
-func (m *Monitor) keep(name string, r *room, now raidstorage.Room) {
+// recordUsage notes an answer, and tells the mirror if it changes what is to be warned of.
+func (m *Monitor) recordUsage(name string, r *diskState, now raidstorage.Room) {
 	m.mu.Lock()
-	if m.rooms[name] != r { // it is about a former storage
+	if m.disks[name] != r { // it is about a former storage
 		m.mu.Unlock()
 		return
 	}
@@ -191,7 +191,7 @@ func (m *Monitor) keep(name string, r *room, now raidstorage.Room) {
 	}
 	was := r.last.Low != ""
 	r.last = Room{Room: now}
-	low := m.isLow(now, was)
+	low := m.isLowLocked(now, was)
 	text := fmt.Sprintf("%s of %s are free at %s", plaintext.Size(now.Free), plaintext.Size(now.Disk), now.Path)
 	if now.Free < 0 {
 		text = "free space is no longer known"
@@ -200,47 +200,47 @@ func (m *Monitor) keep(name string, r *room, now raidstorage.Room) {
 		text = "only " + text
 		r.last.Low = text
 	}
-	noInodes := m.inodesLowLocked(now, r.noInodes)
-	r.noInodes = noInodes
+	inodesLow := m.inodesLowLocked(now, r.inodesLow)
+	r.inodesLow = inodesLow
 	m.mu.Unlock()
 	if low != was {
 		m.cfg.Mirror.TellRoom(name, low, text)
 	} else if low { // keep the figure current
 		m.cfg.Mirror.SetWarning(raidstorage.Warning{Kind: raidstorage.WarningDiskLow, Backend: name, Message: text})
 	}
-	m.reportInodes(name, now, noInodes)
+	m.reportInodes(name, now, inodesLow)
 }
 
-// mostLeast bounds the default of Config.LeastFree: a tenth of a large disk is much.
-const mostLeast = 10_000_000_000
+// maxDefaultLeastFree bounds the default of Config.LeastFree: a tenth of a large disk is much.
+const maxDefaultLeastFree = 10_000_000_000
 
-// isLow tells whether a backend has too little room; mu is held. What was low is so until there is a
+// isLowLocked tells whether a backend has too little room; mu is held. What was low is so until there is a
 // tenth more than needed: else a disk at the limit would be told of again and again.
-func (m *Monitor) isLow(r raidstorage.Room, was bool) bool {
-	least := m.least
-	if least == 0 {
-		least = min(r.Disk/10, mostLeast)
+func (m *Monitor) isLowLocked(r raidstorage.Room, was bool) bool {
+	threshold := m.leastFree
+	if threshold == 0 {
+		threshold = min(r.Disk/10, maxDefaultLeastFree)
 	}
 	if was {
-		least += least / 10
+		threshold += threshold / 10
 	}
-	return least > 0 && r.Free >= 0 && r.Free < least
+	return threshold > 0 && r.Free >= 0 && r.Free < threshold
 }
 
-func (m *Monitor) answered() {
+func (m *Monitor) signalQueryDone() {
 	m.queryEnded.Broadcast()
 	select {
-	case m.answer <- struct{}{}:
+	case m.queryDone <- struct{}{}:
 	default:
 	}
 }
 
-// asking tells whether a question is under way.
-func (m *Monitor) asking() bool {
+// querying tells whether a question is under way.
+func (m *Monitor) querying() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for _, r := range m.rooms {
-		if r.asking || r.counting {
+	for _, r := range m.disks {
+		if r.querying || r.counting {
 			return true
 		}
 	}
@@ -253,13 +253,13 @@ const WarningInodesLow = "inodes-low"
 // maxInodeReserve caps the threshold, which is otherwise a tenth of all inodes.
 const maxInodeReserve = 100_000
 
-// inodesLowLocked reports whether r has too few free inodes, with the same hysteresis as isLow.
+// inodesLowLocked reports whether r has too few free inodes, with the same hysteresis as isLowLocked.
 func (m *Monitor) inodesLowLocked(r raidstorage.Room, was bool) bool {
-	least := min(r.Inodes/10, maxInodeReserve)
+	threshold := min(r.Inodes/10, maxInodeReserve)
 	if was {
-		least += least / 10
+		threshold += threshold / 10
 	}
-	return m.least >= 0 && r.FreeInodes < least
+	return m.leastFree >= 0 && r.FreeInodes < threshold
 }
 
 // reportInodes raises, updates or clears a backend's inode warning.
@@ -288,18 +288,18 @@ func (m *Monitor) Refresh(ctx context.Context) {
 	}
 	var pending []*bool // the flags of the queries that look is about to start
 	m.mu.Lock()
-	for _, r := range m.rooms {
-		if r.asking {
+	for _, r := range m.disks {
+		if r.querying {
 			continue
 		}
-		pending = append(pending, &r.asking)
+		pending = append(pending, &r.querying)
 		if r.countsQuickly && !r.counting {
-			r.countAt = time.Time{}
+			r.nextCount = time.Time{}
 			pending = append(pending, &r.counting)
 		}
 	}
 	m.mu.Unlock()
-	m.look()
+	m.queryAll()
 
 	defer context.AfterFunc(ctx, func() {
 		m.mu.Lock()

@@ -194,22 +194,22 @@ func TestItWarnsOnceBeforeADiskIsFull(t *testing.T) {
 			t.Errorf("it says of a %q, and of b %q", a, b)
 		}
 		history := mirror.Status().Backends[0].History
-		if last := history[len(history)-1]; last.Kind != raidstorage.EventRoom || !last.LowRoom {
-			t.Errorf("the history of a ends with %+v", last)
+		if closing := history[len(history)-1]; closing.Kind != raidstorage.EventRoom || !closing.LowRoom {
+			t.Errorf("the history of a ends with %+v", closing)
 		}
 	})
 }
 
 func TestHowMuchMustBeFreeCanBeChosen(t *testing.T) {
 	t.Parallel()
-	for least, want := range map[int64]bool{0: true, -1: false, 50: false, 100: true} {
+	for threshold, want := range map[int64]bool{0: true, -1: false, 50: false, 100: true} {
 		synctest.Test(t, func(t *testing.T) {
 			disks := map[string]*disk{"a": {}, "b": {}}
 			disks["a"].set(raidstorage.Room{Free: 50, Disk: 1000}, nil)
-			m := newMonitor(t, monitor.Config{Mirror: newMirror(t, disks), LeastFree: least})
+			m := newMonitor(t, monitor.Config{Mirror: newMirror(t, disks), LeastFree: threshold})
 			synctest.Wait()
 			if low := m.Room("a").Low; (low != "") != want {
-				t.Errorf("with LeastFree %d and 50 bytes of 1000 free it says %q", least, low)
+				t.Errorf("with LeastFree %d and 50 bytes of 1000 free it says %q", threshold, low)
 			}
 			m.SetLeastFree(60)
 			synctest.Wait()

@@ -49,36 +49,36 @@ type Config struct {
 // Monitor watches a mirror from [New] until [Monitor.Close]. Its methods are safe for concurrent
 // use.
 type Monitor struct {
-	cfg     Config // immutable after New
-	ctx     context.Context
-	stop    context.CancelFunc
-	last    context.Context // ends when the program must have ended
-	cut     context.CancelFunc
-	ended   sync.WaitGroup // of the loops
-	answer  chan struct{}  // one slot: a question of rooms has ended
-	changed chan struct{}  // one slot: there may be news
-	calling chan struct{}  // one slot, taken while the program runs
+	cfg         Config // immutable after New
+	ctx         context.Context
+	stop        context.CancelFunc
+	programCtx  context.Context // ends when the program must have ended
+	killProgram context.CancelFunc
+	loops       sync.WaitGroup // of the loops
+	queryDone   chan struct{}  // one slot: a question of rooms has ended
+	changed     chan struct{}  // one slot: there may be news
+	programSlot chan struct{}  // one slot, taken while the program runs
 
 	queryEnded sync.Cond // on mu; wakes Refresh
 
-	mu      sync.Mutex // guards the fields below
-	rooms   map[string]*room
-	program string
-	least   int64 // Config.LeastFree
+	mu        sync.Mutex // guards the fields below
+	disks     map[string]*diskState
+	program   string
+	leastFree int64 // Config.LeastFree
 }
 
 const (
 	defaultProgramTimeout = 30 * time.Second
 	defaultSettle         = 10 * time.Second
-	// closeWait is how long Close waits for disks that answer late.
-	closeWait = time.Second
-	// lastWait is how long Close waits for the program. The storages are still to be closed
+	// closeQueryTimeout is how long Close waits for disks that answer late.
+	closeQueryTimeout = time.Second
+	// closeProgramTimeout is how long Close waits for the program. The storages are still to be closed
 	// then, and those who run containers kill them after 10 s.
-	lastWait = 5 * time.Second
+	closeProgramTimeout = 5 * time.Second
 )
 
 // New starts a Monitor. It returns a [*raidstorage.InvalidError] if cfg is invalid.
-func New(cfg Config) (*Monitor, error) { return newMonitor(cfg, (*Monitor).run) }
+func New(cfg Config) (*Monitor, error) { return newMonitor(cfg, (*Monitor).runProgram) }
 
 // newMonitor is New with another way to call the program.
 func newMonitor(cfg Config, call func(*Monitor, context.Context, string, News) error) (*Monitor, error) {
@@ -91,20 +91,20 @@ func newMonitor(cfg Config, call func(*Monitor, context.Context, string, News) e
 	cfg.ProgramTimeout = cmp.Or(cfg.ProgramTimeout, defaultProgramTimeout)
 	cfg.Settle = cmp.Or(cfg.Settle, defaultSettle)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
-	m := &Monitor{cfg: cfg, program: cfg.Program, least: cfg.LeastFree, rooms: make(map[string]*room), answer: make(chan struct{}, 1), changed: make(chan struct{}, 1),
-		calling: make(chan struct{}, 1)}
+	m := &Monitor{cfg: cfg, program: cfg.Program, leastFree: cfg.LeastFree, disks: make(map[string]*diskState), queryDone: make(chan struct{}, 1), changed: make(chan struct{}, 1),
+		programSlot: make(chan struct{}, 1)}
 	m.queryEnded.L = &m.mu
 	m.ctx, m.stop = context.WithCancel(context.Background())
-	m.last, m.cut = context.WithCancel(context.Background())
+	m.programCtx, m.killProgram = context.WithCancel(context.Background())
 	events := cfg.Mirror.Watch(m.ctx)
-	t := m.newTeller(func(ctx context.Context, program string, n News) error { return call(m, ctx, program, n) })
-	m.ended.Go(func() { m.follow(events) })
-	m.ended.Go(func() { t.run(m.ctx, m.last, m.changed) })
+	t := m.newNotifier(func(ctx context.Context, program string, n News) error { return call(m, ctx, program, n) })
+	m.loops.Go(func() { m.watch(events) })
+	m.loops.Go(func() { t.run(m.ctx, m.programCtx, m.changed) })
 	return m, nil
 }
 
-func (m *Monitor) newTeller(call func(context.Context, string, News) error) *teller {
-	return &teller{
+func (m *Monitor) newNotifier(call func(context.Context, string, News) error) *notifier {
+	return &notifier{
 		settle: m.cfg.Settle, log: m.cfg.Logger, call: call,
 		read: func() ([]subject, map[subject]state) { return subjects(m.cfg.Mirror.Status(), m.Room) },
 		program: func() string {
@@ -126,9 +126,9 @@ func (m *Monitor) SetProgram(path string) {
 // SetLeastFree changes [Config.LeastFree].
 func (m *Monitor) SetLeastFree(bytes int64) {
 	m.mu.Lock()
-	m.least = bytes
+	m.leastFree = bytes
 	m.mu.Unlock()
-	m.look()
+	m.queryAll()
 }
 
 // wake has the teller look for news.
@@ -143,14 +143,14 @@ func (m *Monitor) wake() {
 // s for disk queries; a query that hangs for longer is abandoned.
 func (m *Monitor) Close() error {
 	m.stop()
-	defer time.AfterFunc(lastWait, m.cut).Stop()
-	m.ended.Wait()
-	m.cut()
-	late := time.NewTimer(closeWait)
+	defer time.AfterFunc(closeProgramTimeout, m.killProgram).Stop()
+	m.loops.Wait()
+	m.killProgram()
+	late := time.NewTimer(closeQueryTimeout)
 	defer late.Stop()
-	for m.asking() {
+	for m.querying() {
 		select {
-		case <-m.answer:
+		case <-m.queryDone:
 		case <-late.C:
 			return nil
 		}
@@ -158,40 +158,40 @@ func (m *Monitor) Close() error {
 	return nil
 }
 
-// follow looks until the Monitor or the mirror closes.
-func (m *Monitor) follow(events <-chan raidstorage.Event) {
+// watch looks until the Monitor or the mirror closes.
+func (m *Monitor) watch(events <-chan raidstorage.Event) {
 	ticker := time.NewTicker(m.cfg.Interval)
 	defer ticker.Stop()
-	m.look()
+	m.queryAll()
 	for {
 		select {
 		case e, ok := <-events:
 			if !ok {
 				return
 			}
-			m.heed(e)
+			m.handleEvent(e)
 			if e.Kind != raidstorage.EventRecovery && e.Kind != raidstorage.EventPack { // they are progress
 				m.wake()
 			}
 		case <-ticker.C:
-			m.look()
+			m.queryAll()
 			m.wake() // not all that stops commits has an event
 		}
 	}
 }
 
-// heed looks anew where an event says that another answer is to be expected.
-func (m *Monitor) heed(e raidstorage.Event) {
+// handleEvent looks anew where an event says that another answer is to be expected.
+func (m *Monitor) handleEvent(e raidstorage.Event) {
 	switch {
 	case e.Kind == raidstorage.EventChange:
-		m.countAnew("")
+		m.recountBlobs("")
 	case e.Kind != raidstorage.EventState:
 		return
 	case e.From == raidstorage.StateRecovering && e.To == raidstorage.StateInSync:
-		m.leave(e.Backend)
-		m.countAnew(e.Backend)
+		m.abandonQueries(e.Backend)
+		m.recountBlobs(e.Backend)
 	case e.To == raidstorage.StateFollowing:
-		m.leave(e.Backend)
+		m.abandonQueries(e.Backend)
 	}
-	m.look() // the storage may be open for a moment only
+	m.queryAll() // the storage may be open for a moment only
 }

@@ -18,37 +18,37 @@ import (
 // no news, and the last state is always told in the end.
 
 const (
-	// firstPause is between two news of one subject. It doubles each time, up to
-	// longestPause, and begins anew after twice that without any: a member that fails and
+	// minBackoff is between two news of one subject. It doubles each time, up to
+	// maxBackoff, and begins anew after twice that without any: a member that fails and
 	// comes back all night is told of a few times. That the mirror as a whole has failed
 	// must not wait so long.
-	firstPause         = time.Minute
-	longestPause       = 30 * time.Minute
-	longestMirrorPause = 5 * time.Minute
-	// lastSettle is how long something must be so when the mirror closes: where a whole machine
+	minBackoff       = time.Minute
+	maxBackoff       = 30 * time.Minute
+	maxMirrorBackoff = 5 * time.Minute
+	// closeSettle is how long something must be so when the mirror closes: where a whole machine
 	// ends, members go a moment before.
-	lastSettle = 2 * time.Second
-	// attempts is how often the program is called for one thing if it fails, and again after vainPause: a
+	closeSettle = 2 * time.Second
+	// maxAttempts is how often the program is called for one thing if it fails, and again after retryAfterGivingUp: a
 	// mail server may be down for longer.
-	attempts  = 5
-	vainPause = 24 * time.Hour
+	maxAttempts        = 5
+	retryAfterGivingUp = 24 * time.Hour
 )
 
-// untold is the value that was told last where that was in vain.
-const untold = "untold"
+// undelivered is the value that was told last where that was in vain.
+const undelivered = "untold"
 
-// memory is what is known of a subject.
-type memory struct {
-	told     string    // the value that was told last
-	differs  time.Time // since when it has another one; zero: it has not
-	at       time.Time // of the last news
-	pause    backoff.Backoff
-	failures int       // of the program, since then
-	vain     time.Time // when it was given up to tell told; zero: it was not
+// delivery is what is known of a subject.
+type delivery struct {
+	reported  string    // the value that was told last
+	changed   time.Time // since when it has another one; zero: it has not
+	lastAlert time.Time // of the last news
+	backoff   backoff.Backoff
+	failures  int       // of the program, since then
+	gaveUp    time.Time // when it was given up to tell told; zero: it was not
 }
 
-// teller tells one mirror's news, one after the other.
-type teller struct {
+// notifier tells one mirror's news, one after the other.
+type notifier struct {
 	settle  time.Duration // how long something must be so before it is told
 	read    func() (order []subject, states map[subject]state)
 	program func() string // who is told now; empty: nobody
@@ -56,58 +56,58 @@ type teller struct {
 	log     *slog.Logger
 	poll    <-chan time.Time // triggers a read where changes are not signaled; may be nil
 
-	telling string // program, as it was looked at last
-	known   map[subject]*memory
+	current    string // program, as it was looked at last
+	deliveries map[subject]*delivery
 }
 
-// begin forgets what was told if there is another program: that is to know of all that is
+// checkProgram forgets what was told if there is another program: that is to know of all that is
 // wrong already, but for a verification that ended before.
-func (t *teller) begin() {
+func (t *notifier) checkProgram() {
 	program := t.program()
-	if program == t.telling {
+	if program == t.current {
 		return
 	}
-	t.telling, t.known = program, make(map[subject]*memory)
-	verified := subject{what: aVerification}
+	t.current, t.deliveries = program, make(map[subject]*delivery)
+	verified := subject{kind: subjectVerification}
 	if _, states := t.read(); states[verified].value != "" {
-		t.known[verified] = &memory{told: states[verified].value}
+		t.deliveries[verified] = &delivery{reported: states[verified].value}
 	}
 }
 
 // next returns the first news whose time has come, or else when to look again; zero: when
 // something changes. If last is true nothing waits any more for its time.
-func (t *teller) next(now time.Time, last bool) (s subject, found state, due bool, wake time.Time) {
-	if t.telling == "" {
+func (t *notifier) next(now time.Time, closing bool) (s subject, found state, due bool, wake time.Time) {
+	if t.current == "" {
 		return subject{}, state{}, false, time.Time{}
 	}
 	order, states := t.read() // of each member there is a disk
-	for s := range t.known {
-		if s.member != "" && !slices.Contains(order, subject{aDisk, s.member}) {
-			delete(t.known, s) // it is no member any more
+	for s := range t.deliveries {
+		if s.backend != "" && !slices.Contains(order, subject{subjectDisk, s.backend}) {
+			delete(t.deliveries, s) // it is no member any more
 		}
 	}
 	order = append(order, t.addCleared(states)...)
 	for _, s := range order {
-		v, m := states[s], t.known[s]
+		v, m := states[s], t.deliveries[s]
 		if m == nil {
-			m = &memory{}
-			t.known[s] = m
+			m = &delivery{}
+			t.deliveries[s] = m
 		}
-		if !m.vain.IsZero() && now.Sub(m.vain) >= vainPause {
-			m.told, m.vain = untold, time.Time{}
+		if !m.gaveUp.IsZero() && now.Sub(m.gaveUp) >= retryAfterGivingUp {
+			m.reported, m.gaveUp = undelivered, time.Time{}
 		}
-		if v.value == m.told {
-			m.differs, m.failures = time.Time{}, 0
+		if v.value == m.reported {
+			m.changed, m.failures = time.Time{}, 0
 			continue
 		}
-		if m.differs.IsZero() {
-			m.differs = now
+		if m.changed.IsZero() {
+			m.changed = now
 		}
-		at := m.differs.Add(t.settle)
-		if again := m.at.Add(m.pause.Current()); again.After(at) {
+		at := m.changed.Add(t.settle)
+		if again := m.lastAlert.Add(m.backoff.Current()); again.After(at) {
 			at = again
 		}
-		if last && m.failures == 0 && now.Sub(m.differs) >= min(t.settle, lastSettle) || !at.After(now) {
+		if closing && m.failures == 0 && now.Sub(m.changed) >= min(t.settle, closeSettle) || !at.After(now) {
 			return s, v, true, time.Time{}
 		}
 		if wake.IsZero() || at.Before(wake) {
@@ -118,59 +118,59 @@ func (t *teller) next(now time.Time, last bool) (s subject, found state, due boo
 }
 
 // addCleared adds to states the known warnings that are no longer active, and returns them.
-func (t *teller) addCleared(states map[subject]state) (cleared []subject) {
-	condition := states[subject{what: aMirror}].news.Condition
-	for s := range t.known {
-		kind, isWarning := strings.CutPrefix(s.what, aWarning)
+func (t *notifier) addCleared(states map[subject]state) (cleared []subject) {
+	condition := states[subject{kind: subjectMirror}].alert.Condition
+	for s := range t.deliveries {
+		kind, isWarning := strings.CutPrefix(s.kind, subjectWarning)
 		if _, active := states[s]; isWarning && !active {
-			states[s] = state{news: News{Event: WarningCleared, Member: s.member, Condition: condition, Warning: kind}}
+			states[s] = state{alert: News{Event: WarningCleared, Member: s.backend, Condition: condition, Warning: kind}}
 			cleared = append(cleared, s)
 		}
 	}
-	slices.SortFunc(cleared, func(a, b subject) int { return cmp.Or(cmp.Compare(a.what, b.what), cmp.Compare(a.member, b.member)) })
+	slices.SortFunc(cleared, func(a, b subject) int { return cmp.Or(cmp.Compare(a.kind, b.kind), cmp.Compare(a.backend, b.backend)) })
 	return cleared
 }
 
-// tell calls the program, and notes what it has told.
-func (t *teller) tell(ctx context.Context, s subject, v state) {
-	err := t.call(ctx, t.telling, v.news)
-	m, now := t.known[s], time.Now()
-	if now.Sub(m.at) > 2*longestPause {
-		m.pause.Reset()
+// notify calls the program, and notes what it has told.
+func (t *notifier) notify(ctx context.Context, s subject, v state) {
+	err := t.call(ctx, t.current, v.alert)
+	m, now := t.deliveries[s], time.Now()
+	if now.Sub(m.lastAlert) > 2*maxBackoff {
+		m.backoff.Reset()
 	}
-	m.pause.Min, m.pause.Max = firstPause, longestPause
-	if s.what == aMirror {
-		m.pause.Max = longestMirrorPause
+	m.backoff.Min, m.backoff.Max = minBackoff, maxBackoff
+	if s.kind == subjectMirror {
+		m.backoff.Max = maxMirrorBackoff
 	}
-	m.pause.Next()
-	m.at = now
-	if errors.Is(err, errHangs) { // it was not tried: the news is never given up for that
+	m.backoff.Next()
+	m.lastAlert = now
+	if errors.Is(err, errProgramBlocked) { // it was not tried: the news is never given up for that
 		m.failures = max(m.failures, 1) // and is not tried again and again when the mirror closes
-		t.log.Warn("on-event program not started", "event", v.news.Event, "backend", v.news.Member, "err", err)
+		t.log.Warn("on-event program not started", "event", v.alert.Event, "backend", v.alert.Member, "err", err)
 		return
 	}
 	if err != nil {
 		m.failures++
-		left := attempts - m.failures
-		t.log.Warn("on-event program failed", "event", v.news.Event, "backend", v.news.Member, "err", err, "attempts_left", left)
+		left := maxAttempts - m.failures
+		t.log.Warn("on-event program failed", "event", v.alert.Event, "backend", v.alert.Member, "err", err, "attempts_left", left)
 		if left > 0 {
 			return
 		}
 	}
-	m.told, m.differs, m.failures, m.vain = v.value, time.Time{}, 0, time.Time{}
+	m.reported, m.changed, m.failures, m.gaveUp = v.value, time.Time{}, 0, time.Time{}
 	if err != nil {
-		m.vain = now
+		m.gaveUp = now
 	}
 }
 
 // run tells until ctx ends, and then, until last ends, what is left to be told. changed says
 // that there may be news.
-func (t *teller) run(ctx, last context.Context, changed <-chan struct{}) {
+func (t *notifier) run(ctx, closing context.Context, changed <-chan struct{}) {
 	for {
-		t.begin()
+		t.checkProgram()
 		s, v, due, wake := t.next(time.Now(), ctx.Err() != nil)
-		if due && last.Err() == nil {
-			t.tell(last, s, v)
+		if due && closing.Err() == nil {
+			t.notify(closing, s, v)
 			continue
 		}
 		if ctx.Err() != nil {
@@ -206,21 +206,21 @@ const hostPoll = time.Second
 // raised or cleared, with the default delays and retries of a [Monitor]. Unlike a Monitor it
 // needs no open mirror, so it also works on a standby. It returns when ctx is done.
 func WatchHost(ctx context.Context, mirror string, logger *slog.Logger, read func() HostState) {
-	m := &Monitor{cfg: Config{Name: mirror, ProgramTimeout: defaultProgramTimeout}, calling: make(chan struct{}, 1)}
-	watchHost(ctx, logger, read, m.run)
+	m := &Monitor{cfg: Config{Name: mirror, ProgramTimeout: defaultProgramTimeout}, programSlot: make(chan struct{}, 1)}
+	watchHost(ctx, logger, read, m.runProgram)
 }
 
 func watchHost(ctx context.Context, logger *slog.Logger, read func() HostState, call func(context.Context, string, News) error) {
 	ticker := time.NewTicker(hostPoll)
 	defer ticker.Stop()
-	t := &teller{
+	t := &notifier{
 		settle: defaultSettle, log: logger, call: call, poll: ticker.C,
 		program: func() string { return read().Program },
 		read: func() (order []subject, states map[subject]state) {
 			host := read()
-			states = map[subject]state{{what: aMirror}: {news: News{Condition: host.Condition}}}
+			states = map[subject]state{{kind: subjectMirror}: {alert: News{Condition: host.Condition}}}
 			for _, w := range host.Warnings {
-				s, v := raised(w, host.Condition)
+				s, v := warningState(w, host.Condition)
 				order, states[s] = append(order, s), v
 			}
 			return order, states

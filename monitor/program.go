@@ -17,50 +17,50 @@ import (
 // what it says, in bytes.
 const maxText = 2000
 
-// killWait is how long a program that is killed may take to end. One that waits for a disk that hangs
+// killTimeout is how long a program that is killed may take to end. One that waits for a disk that hangs
 // may not end at all.
-const killWait = 2 * time.Second
+const killTimeout = 2 * time.Second
 
-// run calls the program and waits for it, at most for the time that it may take; then it is
+// runProgram calls the program and waits for it, at most for the time that it may take; then it is
 // killed, with the processes that it has started.
-func (m *Monitor) run(ctx context.Context, program string, n News) error {
+func (m *Monitor) runProgram(ctx context.Context, program string, n News) error {
 	ctx, cancel := context.WithTimeout(ctx, m.cfg.ProgramTimeout)
 	defer cancel()
-	args := []string{n.Event, word(m.cfg.Name)}
+	args := []string{n.Event, safeArg(m.cfg.Name)}
 	if n.Member != "" {
-		args = append(args, word(n.Member))
+		args = append(args, safeArg(n.Member))
 	}
 	cmd := command(ctx, program, args)
 	cmd.Env = append(environment(),
 		"ZEORAID_EVENT="+n.Event,
-		"ZEORAID_MIRROR="+text(m.cfg.Name),
-		"ZEORAID_MEMBER="+text(n.Member),
+		"ZEORAID_MIRROR="+safeText(m.cfg.Name),
+		"ZEORAID_MEMBER="+safeText(n.Member),
 		"ZEORAID_CONDITION="+n.Condition,
-		"ZEORAID_REASON="+text(n.Reason),
-		"ZEORAID_TEXT="+text(fmt.Sprintf("mirror %s is %s: %v", m.cfg.Name, n.Condition, n)),
+		"ZEORAID_REASON="+safeText(n.Reason),
+		"ZEORAID_TEXT="+safeText(fmt.Sprintf("mirror %s is %s: %v", m.cfg.Name, n.Condition, n)),
 		"ZEORAID_TIME="+time.Now().Format(time.RFC3339),
 	)
 	if n.Warning != "" {
-		cmd.Env = append(cmd.Env, "ZEORAID_WARNING="+text(n.Warning))
+		cmd.Env = append(cmd.Env, "ZEORAID_WARNING="+safeText(n.Warning))
 	}
-	return m.await(ctx, func() error { return finish(ctx, cmd, program) })
+	return m.await(ctx, func() error { return runCommand(ctx, cmd, program) })
 }
 
-// errHangs says that the program was not called.
-var errHangs = errors.New("the previous run of the program is blocked on disk I/O and cannot be killed")
+// errProgramBlocked says that the program was not called.
+var errProgramBlocked = errors.New("the previous run of the program is blocked on disk I/O and cannot be killed")
 
-// await returns what call returns, or gives up killWait after the end of ctx. As long as a call goes
+// await returns what call returns, or gives up killTimeout after the end of ctx. As long as a call goes
 // on that was given up there is no other one.
 func (m *Monitor) await(ctx context.Context, call func() error) error {
 	select {
-	case m.calling <- struct{}{}:
+	case m.programSlot <- struct{}{}:
 	default:
-		return errHangs
+		return errProgramBlocked
 	}
 	ended := make(chan error, 1)
 	go func() {
 		err := call()
-		<-m.calling
+		<-m.programSlot
 		ended <- err
 	}()
 	select {
@@ -68,7 +68,7 @@ func (m *Monitor) await(ctx context.Context, call func() error) error {
 		return err
 	case <-ctx.Done():
 	}
-	late := time.NewTimer(killWait)
+	late := time.NewTimer(killTimeout)
 	defer late.Stop()
 	select {
 	case err := <-ended:
@@ -78,12 +78,12 @@ func (m *Monitor) await(ctx context.Context, call func() error) error {
 	}
 }
 
-// finish runs cmd, which becomes the program.
-func finish(ctx context.Context, cmd *exec.Cmd, program string) error {
-	var said beginning
-	cmd.Stdout, cmd.Stderr = &said, &said
+// runCommand runs cmd, which becomes the program.
+func runCommand(ctx context.Context, cmd *exec.Cmd, program string) error {
+	var output prefixWriter
+	cmd.Stdout, cmd.Stderr = &output, &output
 	cmd.WaitDelay = time.Second // what it has left running may go on, and is not heard any more
-	together(cmd)
+	killProcessGroup(cmd)
 	err := cmd.Run()
 	switch {
 	case err == nil, errors.Is(err, exec.ErrWaitDelay) && ctx.Err() == nil:
@@ -91,12 +91,12 @@ func finish(ctx context.Context, cmd *exec.Cmd, program string) error {
 	case ctx.Err() != nil:
 		err = fmt.Errorf("the program timed out and was killed: %w", err)
 	default:
-		if missing := missing(err, program); missing != nil {
+		if missing := execError(err, program); missing != nil {
 			return missing
 		}
 	}
-	if len(said) > 0 {
-		err = fmt.Errorf("%w: %s", err, text(string(said)))
+	if len(output) > 0 {
+		err = fmt.Errorf("%w: %s", err, safeText(string(output)))
 	}
 	return err
 }
@@ -115,16 +115,16 @@ func environment() []string {
 	return env
 }
 
-// word is a name as an argument: no program takes it for an option, or for more than text.
-func word(name string) string {
+// safeArg is a name as an argument: no program takes it for an option, or for more than text.
+func safeArg(name string) string {
 	if strings.HasPrefix(name, "-") {
 		return strconv.Quote(name)
 	}
-	return text(name)
+	return safeText(name)
 }
 
-// text is one line of text: it can be a header of a mail.
-func text(s string) string {
+// safeText is one line of text: it can be a header of a mail.
+func safeText(s string) string {
 	s = plaintext.Line(s)
 	if len(s) > maxText {
 		s = strings.ToValidUTF8(s[:maxText], "") + "..."
@@ -132,10 +132,10 @@ func text(s string) string {
 	return s
 }
 
-// beginning keeps the first bytes of what is written to it.
-type beginning []byte
+// prefixWriter keeps the first bytes of what is written to it.
+type prefixWriter []byte
 
-func (b *beginning) Write(p []byte) (int, error) {
+func (b *prefixWriter) Write(p []byte) (int, error) {
 	*b = append(*b, p[:min(len(p), maxText-len(*b))]...)
 	return len(p), nil
 }

@@ -11,6 +11,6 @@ func command(ctx context.Context, program string, args []string) *exec.Cmd {
 	return exec.CommandContext(ctx, program, args...)
 }
 
-func missing(error, string) error { return nil }
+func execError(error, string) error { return nil }
 
-func together(*exec.Cmd) {}
+func killProcessGroup(*exec.Cmd) {}

@@ -152,9 +152,9 @@ func TestAProgramThatHangsIsKilledWithItsChildren(t *testing.T) {
 	defer pipe.Close()
 	log := calls(t, "hangs "+path, "a test", func(log string) bool { return log != "" })
 	pipe.SetReadDeadline(time.Now().Add(30 * time.Second))
-	said, err := io.ReadAll(pipe) // until nobody has it open for writing
-	if err != nil || string(said) != "begun" {
-		t.Errorf("it said %q, and its child: %v", said, err)
+	output, err := io.ReadAll(pipe) // until nobody has it open for writing
+	if err != nil || string(output) != "begun" {
+		t.Errorf("it said %q, and its child: %v", output, err)
 	}
 	if !strings.Contains(log, "timed out and was killed") {
 		t.Errorf("the log has %q", log)

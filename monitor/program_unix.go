@@ -25,9 +25,9 @@ func command(ctx context.Context, program string, args []string) *exec.Cmd {
 	return exec.CommandContext(ctx, shell, append([]string{"-c", `exec "$0" "$@"`, program}, args...)...)
 }
 
-// missing returns why the shell could not become the program, if that is what err, the end of
+// execError returns why the shell could not become the program, if that is what err, the end of
 // command's process, says.
-func missing(err error, program string) error {
+func execError(err error, program string) error {
 	exit, ok := errors.AsType[*exec.ExitError](err)
 	if !ok || exit.ExitCode() != 126 && exit.ExitCode() != 127 {
 		return nil
@@ -39,8 +39,8 @@ func missing(err error, program string) error {
 	return err
 }
 
-// together has cmd killed with the processes that it has started.
-func together(cmd *exec.Cmd) {
+// killProcessGroup has cmd killed with the processes that it has started.
+func killProcessGroup(cmd *exec.Cmd) {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 }

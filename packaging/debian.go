@@ -60,7 +60,7 @@ func (b *build) debian(arch string) (string, error) {
 		files = append(files, file{"DEBIAN/" + script, data, 0o755})
 	}
 	tree := filepath.Join(b.work, "debian-"+arch)
-	if err := lay(tree, files); err != nil {
+	if err := writeTree(tree, files); err != nil {
 		return "", err
 	}
 	name := "zeoraid_" + version + "_" + arch + ".deb"
@@ -109,8 +109,8 @@ func (b *build) debianFiles(arch string) ([]file, error) {
 	return files, err
 }
 
-// lay writes files below a new directory, with modes that no umask changes.
-func lay(tree string, files []file) error {
+// writeTree writes files below a new directory, with modes that no umask changes.
+func writeTree(tree string, files []file) error {
 	for _, f := range files {
 		path := filepath.Join(tree, filepath.FromSlash(f.path))
 		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {

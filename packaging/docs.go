@@ -27,9 +27,9 @@ const (
 	licencesOfDeps = "LICENSES-of-libraries"
 )
 
-// accompany makes the manual pages, the completion and the documents. The program writes what is
+// buildDocs makes the manual pages, the completion and the documents. The program writes what is
 // its own help, so that it is said once.
-func (b *build) accompany() error {
+func (b *build) buildDocs() error {
 	program := b.program(host(), "zeoraid")
 	for _, f := range []struct {
 		path string

@@ -88,7 +88,7 @@ func run(ctx context.Context, out string) (err error) {
 	if err := b.programs(); err != nil {
 		return err
 	}
-	if err := b.accompany(); err != nil {
+	if err := b.buildDocs(); err != nil {
 		return err
 	}
 	if err := os.MkdirAll(b.out, 0o777); err != nil {

@@ -13,7 +13,7 @@ import (
 )
 
 // newFlags are those of a verb on a machine with a service, where nobody listens at the default address.
-func newFlags(t *testing.T, args ...string) (f *controlFlags, standard, service string) {
+func newFlags(t *testing.T, args ...string) (f *adminFlags, standard, service string) {
 	t.Helper()
 	free, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -23,11 +23,11 @@ func newFlags(t *testing.T, args ...string) (f *controlFlags, standard, service 
 		t.Fatal(err)
 	}
 	standard, service = "http://"+free.Addr().String(), filepath.Join(t.TempDir(), "control")
-	serveHere(t, "serve", "-data", t.TempDir(), "-listen", "127.0.0.1:0", "-admin", service)
-	f = new(controlFlags)
+	startServer(t, "serve", "-data", t.TempDir(), "-listen", "127.0.0.1:0", "-admin", service)
+	f = new(adminFlags)
 	set := flag.NewFlagSet("", flag.ContinueOnError)
 	f.register(set)
-	f.standard, f.service = standard, service
+	f.defaultURL, f.service = standard, service
 	if err := set.Parse(args); err != nil {
 		t.Fatal(err)
 	}
@@ -41,7 +41,7 @@ func TestOnlyPeopleAreToldOfTheService(t *testing.T) {
 	var out, errs bytes.Buffer
 	f, standard, service := newFlags(t)
 	e := env{stdout: &out, stderr: &errs}
-	if st, err := e.ask(t.Context(), f); err == nil {
+	if st, err := e.fetchStatus(t.Context(), f); err == nil {
 		t.Errorf("monitoring hears of %+v", st)
 	}
 	if status := e.operate(t.Context(), f, admin.OpDisable, admin.Request{Backend: "1"}); status != exitUnknown {
@@ -54,14 +54,14 @@ func TestOnlyPeopleAreToldOfTheService(t *testing.T) {
 	screen, tty := newTerminal(t, 100)
 	go io.Copy(io.Discard, screen)
 	e.stdout = tty
-	st, err := e.ask(t.Context(), f)
+	st, err := e.fetchStatus(t.Context(), f)
 	if err != nil || len(st.Mirrors) != 1 {
 		t.Fatalf("on a terminal: %+v, %v", st, err)
 	}
 	if !strings.Contains(errs.String(), service) {
 		t.Errorf("it does not say whom it asks: %q", &errs)
 	}
-	if flags := f.again(st.Mirrors[0], 1); flags != " -admin "+service {
+	if flags := f.repeatFlags(st.Mirrors[0], 1); flags != " -admin "+service {
 		t.Errorf("the next command has the flags %q", flags)
 	}
 }
@@ -69,14 +69,14 @@ func TestOnlyPeopleAreToldOfTheService(t *testing.T) {
 // An address that is named is the one, also if it is the default.
 func TestANamedControlIsNotReplaced(t *testing.T) {
 	f, standard, _ := newFlags(t, "-admin", admin.DefaultURL)
-	t.Setenv(controlVariable, standard)
+	t.Setenv(adminEnvVar, standard)
 	if address, named := f.address(); address != admin.DefaultURL || !named {
 		t.Errorf("with -admin: %s, named %v", address, named)
 	}
 	f, standard, _ = newFlags(t)
-	t.Setenv(controlVariable, standard)
+	t.Setenv(adminEnvVar, standard)
 	_, tty := newTerminal(t, 100)
-	if st, err := (env{stdout: tty, stderr: io.Discard}).ask(t.Context(), f); err == nil {
+	if st, err := (env{stdout: tty, stderr: io.Discard}).fetchStatus(t.Context(), f); err == nil {
 		t.Errorf("with the variable: %+v", st)
 	}
 }

@@ -10,15 +10,15 @@ import (
 )
 
 func TestControlOfTheEnvironment(t *testing.T) {
-	t.Setenv(controlVariable, control(t, map[string]*raidstorage.Mirror{"main": newMirror(t, 1).mirror}))
-	if status, out, err := command(t, "status"); status != exitClean || !strings.Contains(out, "mirror main") {
+	t.Setenv(adminEnvVar, serveAdmin(t, map[string]*raidstorage.Mirror{"main": newMirror(t, 1).mirror}))
+	if status, out, err := runCommand(t, "status"); status != exitClean || !strings.Contains(out, "mirror main") {
 		t.Errorf("status %d\n%s%s", status, out, err)
 	}
-	if status, out, _ := command(t, "status", "-admin", t.TempDir()+"/nobody"); status != exitUnknown {
+	if status, out, _ := runCommand(t, "status", "-admin", t.TempDir()+"/nobody"); status != exitUnknown {
 		t.Errorf("with another address: status %d\n%s", status, out)
 	}
-	t.Setenv(controlVariable, noControl)
-	if status, _, err := command(t, "disable", "a"); status != exitUnknown || !strings.Contains(err, "-admin") {
+	t.Setenv(adminEnvVar, adminDisabled)
+	if status, _, err := runCommand(t, "disable", "a"); status != exitUnknown || !strings.Contains(err, "-admin") {
 		t.Errorf("without a control: status %d\n%s", status, err)
 	}
 }
@@ -35,7 +35,7 @@ func TestVerbsSendTheToken(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	s, _ := serveHere(t, "serve", "-config", path, "-admin", "127.0.0.1:0")
+	s, _ := startServer(t, "serve", "-config", path, "-admin", "127.0.0.1:0")
 	for _, c := range []struct {
 		verb string
 		want int
@@ -47,7 +47,7 @@ func TestVerbsSendTheToken(t *testing.T) {
 		{"disable b -token-file " + dir + "/none", exitUnknown, "to create a token, run"},
 		{"disable b -token-file " + token, exitClean, "b is disabled"},
 	} {
-		status, out, errs := controlVerbs(t.Context(), append(strings.Fields(c.verb), "-admin", s.control)...)
+		status, out, errs := runContext(t.Context(), append(strings.Fields(c.verb), "-admin", s.admin)...)
 		if status != c.want || !strings.Contains(out+errs, c.says) {
 			t.Errorf("%s: exit status %d, want %d and %q:\n%s%s", c.verb, status, c.want, c.says, out, errs)
 		}
@@ -62,7 +62,7 @@ func TestServeNeedsTheTokenThatItsFileNames(t *testing.T) {
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	status, _, errs := command(t, "serve", "-config", path, "-admin", "127.0.0.1:0")
+	status, _, errs := runCommand(t, "serve", "-config", path, "-admin", "127.0.0.1:0")
 	if status != exitFindings || !strings.Contains(errs, "token-file: open "+dir+"/token: no such file") || !strings.Contains(errs, "to create a token, run") {
 		t.Errorf("exit status %d: %s", status, errs)
 	}

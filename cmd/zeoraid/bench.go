@@ -59,8 +59,8 @@ const (
 	maxClients = 10000
 )
 
-// works returns what is to be measured, or what is wrong with the flags.
-func (f benchFlags) works() ([]loadgen.Work, error) {
+// workloads returns what is to be measured, or what is wrong with the flags.
+func (f benchFlags) workloads() ([]loadgen.Work, error) {
 	if *f.objects < 1 || *f.bytes < 1 || *f.time <= 0 || *f.rounds < 1 {
 		return nil, errors.New("-objects, -bytes, -time and -rounds must be positive")
 	}
@@ -71,7 +71,7 @@ func (f benchFlags) works() ([]loadgen.Work, error) {
 		if *f.work != "" {
 			return nil, errors.New("-work needs -clients, such as -clients 1,8,100")
 		}
-		return benchWorks(*f.bytes, *f.time), nil
+		return defaultWorkloads(*f.bytes, *f.time), nil
 	}
 	var clients []int
 	for word := range strings.SplitSeq(*f.clients, ",") {
@@ -104,8 +104,8 @@ func (f benchFlags) works() ([]loadgen.Work, error) {
 	return works, nil
 }
 
-// benchWorks is what is measured unless -clients says otherwise.
-func benchWorks(bytes int, d time.Duration) []loadgen.Work {
+// defaultWorkloads is what is measured unless -clients says otherwise.
+func defaultWorkloads(bytes int, d time.Duration) []loadgen.Work {
 	works := []loadgen.Work{
 		{Connections: 1, InFlight: 1},
 		{Connections: 8, InFlight: 1},
@@ -121,7 +121,7 @@ func benchWorks(bytes int, d time.Duration) []loadgen.Work {
 }
 
 func (e env) bench(ctx context.Context, args []string) int {
-	set := e.flags("zeoraid bench", "ADDRESS [PEER]", "Measures load and commit performance of the ZEO server at ADDRESS, without a client\n"+
+	set := e.newFlagSet("zeoraid bench", "ADDRESS [PEER]", "Measures load and commit performance of the ZEO server at ADDRESS, without a client\n"+
 		"cache. With PEER, it alternates between the two servers and prints the ratios.\n\n"+
 		"Existing objects are not modified. The benchmark adds up to about 100 MB of unreferenced\n"+
 		"objects, which a pack with garbage collection removes. Do not run it against a\n"+
@@ -132,7 +132,7 @@ func (e env) bench(ctx context.Context, args []string) int {
 	if !ok {
 		return status
 	}
-	works, err := flags.works()
+	works, err := flags.workloads()
 	for _, pid := range flags.pids {
 		if err == nil {
 			_, err = loadgen.ProcessorTime(*pid)
@@ -142,7 +142,7 @@ func (e env) bench(ctx context.Context, args []string) int {
 		err = errors.New("-peer-pid needs PEER, the address of the other server")
 	}
 	if err != nil {
-		say(e.stderr, "zeoraid bench: %v", err)
+		printLine(e.stderr, "zeoraid bench: %v", err)
 		return exitUnknown
 	}
 	var targets []benchTarget
@@ -153,20 +153,20 @@ func (e env) bench(ctx context.Context, args []string) int {
 		t := loadgen.Target{Address: address, Storage: *flags.storage, PID: *flags.pids[i]}
 		loaded, err := loadgen.Populate(ctx, t, *flags.objects, *flags.bytes)
 		if err != nil {
-			say(e.stderr, "zeoraid bench: %v", err)
-			e.hint("ADDRESS is the server's ZEO address as HOST:PORT, such as 127.0.0.1:8100; -storage is the storage name that clients use")
+			printLine(e.stderr, "zeoraid bench: %v", err)
+			e.printHint("ADDRESS is the server's ZEO address as HOST:PORT, such as 127.0.0.1:8100; -storage is the storage name that clients use")
 			return exitUnknown
 		}
 		targets = append(targets, benchTarget{t, loaded})
 	}
 	if err := e.benchAll(ctx, flags, targets, works); err != nil {
-		say(e.stderr, "zeoraid bench: %v", err)
+		printLine(e.stderr, "zeoraid bench: %v", err)
 		var silent *loadgen.SilentError
 		switch {
 		case errors.Is(err, syscall.EMFILE):
-			say(e.stderr, "hint: each client needs a file descriptor; raise this shell's limit as root: ulimit -n %d", 2*maxClients)
+			printLine(e.stderr, "hint: each client needs a file descriptor; raise this shell's limit as root: ulimit -n %d", 2*maxClients)
 		case errors.As(err, &silent):
-			say(e.stderr, "hint: the server needs a file descriptor for each client; raise its limit before starting it: ulimit -n %d", 2*maxClients)
+			printLine(e.stderr, "hint: the server needs a file descriptor for each client; raise its limit before starting it: ulimit -n %d", 2*maxClients)
 		}
 		return exitUnknown
 	}
@@ -196,7 +196,7 @@ func (e env) benchAll(ctx context.Context, flags benchFlags, targets []benchTarg
 	show := e.benchLine // as it was before there were more columns
 	switch {
 	case *flags.json:
-		show = func(row benchRow) { e.line(row) }
+		show = func(row benchRow) { e.printJSON(row) }
 	case *flags.clients != "" || *flags.idle > 0 || *flags.pids[0] != 0 || *flags.pids[1] != 0:
 		show = e.benchTable(len(targets) > 1)
 	}
@@ -280,9 +280,9 @@ func newBenchRow(work loadgen.Work, results []loadgen.Result) benchRow {
 
 // benchLine prints a row in a line of its own.
 func (e env) benchLine(row benchRow) {
-	what := fmt.Sprintf("%s, %s, %d in flight", row.Work, counted(int64(row.Connections), "connection", "connections"), row.InFlight)
+	what := fmt.Sprintf("%s, %s, %d in flight", row.Work, plural(int64(row.Connections), "connection", "connections"), row.InFlight)
 	if row.Objects > 0 {
-		what = fmt.Sprintf("%s of %s, %s", row.Work, counted(int64(row.Objects), "object", "objects"), counted(int64(row.Connections), "client", "clients"))
+		what = fmt.Sprintf("%s of %s, %s", row.Work, plural(int64(row.Objects), "object", "objects"), plural(int64(row.Connections), "client", "clients"))
 	}
 	fmt.Fprintf(e.stdout, "%-36s %9.0f/s  p50 %7.0f us  p99 %7.0f us", what, row.PerSecond, row.P50Micros, row.P99Micros)
 	if row.Ratio > 0 {
@@ -307,14 +307,14 @@ func (e env) benchTable(peer bool) func(benchRow) {
 		if n := max(row.InFlight, row.Objects); n > 1 {
 			what += fmt.Sprintf(" x %d", n)
 		}
-		line([]any{what, fmt.Sprint(row.Connections), fmt.Sprintf("%.0f", row.PerSecond), short(row.P50Micros), short(row.P99Micros), short(row.CPUMicros)},
-			[]any{fmt.Sprintf("%.0f", row.PeerPerSecond), short(row.PeerP50Micros), short(row.PeerP99Micros), short(row.PeerCPUMicros)},
+		line([]any{what, fmt.Sprint(row.Connections), fmt.Sprintf("%.0f", row.PerSecond), formatMicros(row.P50Micros), formatMicros(row.P99Micros), formatMicros(row.CPUMicros)},
+			[]any{fmt.Sprintf("%.0f", row.PeerPerSecond), formatMicros(row.PeerP50Micros), formatMicros(row.PeerP99Micros), formatMicros(row.PeerCPUMicros)},
 			fmt.Sprintf("%.2f", row.Ratio))
 	}
 }
 
-// short is a time for people, in three digits or so; nothing if it is not known.
-func short(micros float64) string {
+// formatMicros is a time for people, in three digits or so; nothing if it is not known.
+func formatMicros(micros float64) string {
 	switch {
 	case micros == 0:
 		return ""

@@ -16,15 +16,15 @@ import (
 
 func TestBenchComparesTwoServers(t *testing.T) {
 	t.Parallel()
-	s, _ := serveHere(t, flagsOn(t.TempDir())...)
-	peer, _ := serveHere(t, flagsOn(t.TempDir())...)
+	s, _ := startServer(t, serveArgs(t.TempDir())...)
+	peer, _ := startServer(t, serveArgs(t.TempDir())...)
 	args := []string{"bench", "-objects", "100", "-time", "10ms", "-rounds", "1"}
-	status, out, errs := controlVerbs(t.Context(), append(args, "-json", s.zeo, peer.zeo)...)
+	status, out, errs := runContext(t.Context(), append(args, "-json", s.zeo, peer.zeo)...)
 	if status != exitClean {
 		t.Fatalf("exit status %d: %s", status, errs)
 	}
 	lines := strings.Split(strings.TrimSuffix(out, "\n"), "\n")
-	if len(lines) != len(benchWorks(1, 1)) {
+	if len(lines) != len(defaultWorkloads(1, 1)) {
 		t.Errorf("%d lines:\n%s", len(lines), out)
 	}
 	for _, line := range lines {
@@ -33,13 +33,13 @@ func TestBenchComparesTwoServers(t *testing.T) {
 			t.Errorf("%s: %v", line, err)
 		}
 	}
-	if status, out, errs = controlVerbs(t.Context(), append(args, s.zeo)...); status != exitClean || !strings.Contains(out, "commit of 100 objects, 1 client") || strings.Contains(out, "ratio") {
+	if status, out, errs = runContext(t.Context(), append(args, s.zeo)...); status != exitClean || !strings.Contains(out, "commit of 100 objects, 1 client") || strings.Contains(out, "ratio") {
 		t.Errorf("exit status %d:\n%s%s", status, out, errs)
 	}
 }
 
-// hangsUp returns a port of this machine where nobody says anything.
-func hangsUp(t *testing.T) (port string) {
+// closingPort returns a port of this machine where nobody says anything.
+func closingPort(t *testing.T) (port string) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -65,10 +65,10 @@ func hangsUp(t *testing.T) (port string) {
 // TestBenchWithManyClients: each kind of work with each number of clients, others listening.
 func TestBenchWithManyClients(t *testing.T) {
 	t.Parallel()
-	s, _ := serveHere(t, flagsOn(t.TempDir())...)
-	peer, _ := serveHere(t, flagsOn(t.TempDir())...)
+	s, _ := startServer(t, serveArgs(t.TempDir())...)
+	peer, _ := startServer(t, serveArgs(t.TempDir())...)
 	args := []string{"bench", "-objects", "100", "-time", "10ms", "-rounds", "1", "-clients", "1,20", "-idle", "5"}
-	status, out, errs := controlVerbs(t.Context(), append(args, "-json", s.zeo, peer.zeo)...)
+	status, out, errs := runContext(t.Context(), append(args, "-json", s.zeo, peer.zeo)...)
 	if status != exitClean {
 		t.Fatalf("exit status %d: %s", status, errs)
 	}
@@ -89,7 +89,7 @@ func TestBenchWithManyClients(t *testing.T) {
 	if runtime.GOOS == "linux" {
 		args = append(args, "-pid", fmt.Sprint(os.Getpid()))
 	}
-	status, out, errs = controlVerbs(t.Context(), args...)
+	status, out, errs = runContext(t.Context(), args...)
 	lines := strings.Split(out, "\n")
 	if status != exitClean || len(lines) != 6 || !strings.HasPrefix(lines[0], "WORK ") || !strings.HasPrefix(lines[2], "commit            20 ") || !strings.HasPrefix(lines[3], "load               1 ") {
 		t.Errorf("exit status %d:\n%s%s", status, out, errs)
@@ -98,18 +98,18 @@ func TestBenchWithManyClients(t *testing.T) {
 
 func TestBenchSaysWhatIsWrong(t *testing.T) {
 	t.Parallel()
-	port := hangsUp(t)
+	port := closingPort(t)
 	for _, args := range [][]string{
 		{}, {"-rounds", "0", "x:1"}, {"-time", "0s", "x:1"}, {"127.0.0.1:" + port}, {"a", "b", "c"},
 		{"-clients", "1,x", "x:1"}, {"-clients", "0", "x:1"}, {"-clients", "1", "-work", "loads", "x:1"}, {"-work", "load", "x:1"},
 		{"-idle", "-1", "x:1"}, {"-pid", "-1", "x:1"}, {"-peer-pid", fmt.Sprint(os.Getpid()), "x:1"},
 	} {
-		if status, _, errs := controlVerbs(t.Context(), append([]string{"bench"}, args...)...); status != exitUnknown || errs == "" {
+		if status, _, errs := runContext(t.Context(), append([]string{"bench"}, args...)...); status != exitUnknown || errs == "" {
 			t.Errorf("%q: exit status %d: %s", args, status, errs)
 		}
 	}
 	for _, address := range []string{port, "localhost:" + port} { // flags may follow
-		status, _, errs := controlVerbs(t.Context(), "bench", address, "-time", "10ms")
+		status, _, errs := runContext(t.Context(), "bench", address, "-time", "10ms")
 		if status != exitUnknown || !strings.Contains(errs, ":"+port+": ") || !strings.Contains(errs, "hint: ADDRESS is the server's ZEO address") {
 			t.Errorf("%s: exit status %d: %s", address, status, errs)
 		}
@@ -123,8 +123,8 @@ func TestBenchAsTheManualSays(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s, _ := serveHere(t, flagsOn(t.TempDir())...)
-	peer, _ := serveHere(t, flagsOn(t.TempDir())...)
+	s, _ := startServer(t, serveArgs(t.TempDir())...)
+	peer, _ := startServer(t, serveArgs(t.TempDir())...)
 	n := 0
 	for line := range strings.Lines(string(page)) {
 		words := strings.Fields(line)
@@ -136,7 +136,7 @@ func TestBenchAsTheManualSays(t *testing.T) {
 		if slices.Contains(args, "-clients") {
 			args = append(args, "-clients", "1,8") // instead: a thousand would take a minute
 		}
-		if status, out, errs := controlVerbs(t.Context(), args...); status != exitClean || !strings.Contains(out, "commit") {
+		if status, out, errs := runContext(t.Context(), args...); status != exitClean || !strings.Contains(out, "commit") {
 			t.Errorf("%s: exit status %d:\n%s%s", line, status, out, errs)
 		}
 	}

@@ -14,19 +14,19 @@ import (
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
-// candidatesWord is what the shells' scripts ask with instead of a shell's name.
-const candidatesWord = "candidates"
+// candidatesCommand is what the shells' scripts ask with instead of a shell's name.
+const candidatesCommand = "candidates"
 
-// completionPatience is how long the server may take to tell its names: somebody waits at a
+// completionTimeout is how long the server may take to tell its names: somebody waits at a
 // prompt.
-const completionPatience = time.Second
+const completionTimeout = time.Second
 
 func (e env) completion(ctx context.Context, args []string) int {
-	if len(args) > 0 && args[0] == candidatesWord && e.shape == nil {
+	if len(args) > 0 && args[0] == candidatesCommand && e.helpOnly == nil {
 		e.candidates(ctx, args[1:])
 		return exitClean
 	}
-	set := e.flags("zeoraid completion", "SHELL", "Prints a script that completes commands, flags, files and the backend names of a running\n"+
+	set := e.newFlagSet("zeoraid completion", "SHELL", "Prints a script that completes commands, flags, files and the backend names of a running\n"+
 		"server. SHELL is bash, zsh or fish. The packages install these scripts. To install one\n"+
 		"manually, add the matching line to ~/.bashrc, ~/.zshrc (after compinit) or\n"+
 		"~/.config/fish/config.fish:\n\n"+
@@ -45,7 +45,7 @@ func (e env) completion(ctx context.Context, args []string) int {
 	case "fish":
 		script = fishCompletion
 	default:
-		misused(set, "unsupported shell %q: the supported shells are bash, zsh and fish", set.Arg(0))
+		usageError(set, "unsupported shell %q: the supported shells are bash, zsh and fish", set.Arg(0))
 		return exitUnknown
 	}
 	if _, err := io.WriteString(e.stdout, script); err != nil {
@@ -92,21 +92,21 @@ func (c *completer) line(words []string) {
 	if len(words) > 0 && words[0] == "help" {
 		words = words[1:]
 	}
-	s, depth := shapeOf(), 0
+	s, depth := helpOf(), 0
 	for s.set == nil {
 		if depth == len(words) {
-			for _, v := range s.verbs {
+			for _, v := range s.commands {
 				if !v.isAlias() {
 					c.add(v.name, v.summary)
 				}
 			}
 			return
 		}
-		if !slices.ContainsFunc(s.verbs, func(v verb) bool { return v.name == words[depth] }) {
+		if !slices.ContainsFunc(s.commands, func(v subcommand) bool { return v.name == words[depth] }) {
 			return
 		}
 		depth++
-		s = shapeOf(words[:depth]...)
+		s = helpOf(words[:depth]...)
 	}
 	arguments, ended := 0, false
 	for words = words[depth:]; len(words) > 0; words = words[1:] {
@@ -202,11 +202,11 @@ func (c *completer) hosts() []admin.ClusterHost {
 // status asks the server that the line names. If it does not answer there are no names: a prompt is
 // no place for errors.
 func (c *completer) status() admin.Status {
-	f := controlFlags{url: c.values["admin"], timeout: completionPatience}
+	f := adminFlags{url: c.values["admin"], timeout: completionTimeout}
 	if path := c.values["token-file"]; path != "" {
 		f.token, _ = config.ReadToken(path) // without it the server refuses
 	}
-	ctx, cancel := context.WithTimeout(c.ctx, completionPatience)
+	ctx, cancel := context.WithTimeout(c.ctx, completionTimeout)
 	defer cancel()
 	st, err := f.client().Status(ctx)
 	if err != nil {

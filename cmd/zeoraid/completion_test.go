@@ -11,10 +11,10 @@ import (
 	"github.com/zeoraid/raidstorage/memstorage"
 )
 
-// offered returns the words that complete the last of a line's words.
-func offered(t *testing.T, words ...string) (found []string, files bool) {
+// completions returns the words that complete the last of a line's words.
+func completions(t *testing.T, words ...string) (found []string, files bool) {
 	t.Helper()
-	status, out, err := command(t, append([]string{"completion", "candidates"}, words...)...)
+	status, out, err := runCommand(t, append([]string{"completion", "candidates"}, words...)...)
 	if status != 0 || err != "" {
 		t.Errorf("%q: status %d: %s", words, status, err)
 	}
@@ -51,7 +51,7 @@ func TestCompletion(t *testing.T) {
 		{"completion ", "bash zsh fish", false},
 		{"bench 8100 ", "", false},
 	} {
-		found, files := offered(t, strings.Split(c.line, " ")...)
+		found, files := completions(t, strings.Split(c.line, " ")...)
 		if strings.Join(found, " ") != c.want || files != c.files {
 			t.Errorf("%q: %q, files: %v; want %q, %v", c.line, found, files, c.want, c.files)
 		}
@@ -72,7 +72,7 @@ func TestCompletionOfNames(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer mirror.Close()
-	url := control(t, map[string]*raidstorage.Mirror{"main": mirror})
+	url := serveAdmin(t, map[string]*raidstorage.Mirror{"main": mirror})
 	for line, want := range map[string]string{
 		"recover|-admin|" + url + "|":                "left|right|$(odd) one",
 		"recover|-wait|-admin=" + url + "|l":         "left",
@@ -82,7 +82,7 @@ func TestCompletionOfNames(t *testing.T) {
 		"recover|-admin|" + t.TempDir() + "/nobody|": "",
 		"recover|-admin|" + url + "|-mirror|main|ri": "right",
 	} {
-		if found, _ := offered(t, strings.Split(line, "|")...); strings.Join(found, "|") != want {
+		if found, _ := completions(t, strings.Split(line, "|")...); strings.Join(found, "|") != want {
 			t.Errorf("%q: %q, want %q", line, found, want)
 		}
 	}
@@ -91,11 +91,11 @@ func TestCompletionOfNames(t *testing.T) {
 func TestCompletionScripts(t *testing.T) {
 	t.Parallel()
 	for _, shell := range []string{"bash", "zsh", "fish"} {
-		if status, out, err := command(t, "completion", shell); status != 0 || err != "" || !strings.Contains(out, "completion candidates") {
+		if status, out, err := runCommand(t, "completion", shell); status != 0 || err != "" || !strings.Contains(out, "completion candidates") {
 			t.Errorf("%s: status %d\n%s%s", shell, status, out, err)
 		}
 	}
-	if status, out, err := command(t, "completion", "tcsh"); status != 3 || out != "" || !strings.Contains(err, "bash, zsh and fish") {
+	if status, out, err := runCommand(t, "completion", "tcsh"); status != 3 || out != "" || !strings.Contains(err, "bash, zsh and fish") {
 		t.Errorf("tcsh: status %d\n%s%s", status, out, err)
 	}
 }
@@ -103,7 +103,7 @@ func TestCompletionScripts(t *testing.T) {
 // Each verb and flag of the help is on the manual page.
 func TestManualPage(t *testing.T) {
 	t.Parallel()
-	status, out, err := command(t, "man")
+	status, out, err := runCommand(t, "man")
 	if status != 0 || err != "" {
 		t.Fatalf("status %d: %s", status, err)
 	}
@@ -126,18 +126,18 @@ func TestManualPage(t *testing.T) {
 func TestLookingAtVerbsDoesNothing(t *testing.T) {
 	dir := t.TempDir()
 	t.Chdir(dir)
-	var look func(verbs []verb, before ...string)
-	look = func(verbs []verb, before ...string) {
-		for _, v := range verbs {
+	var look func(commands []subcommand, before ...string)
+	look = func(commands []subcommand, before ...string) {
+		for _, v := range commands {
 			words := append(before[:len(before):len(before)], v.name)
-			s := shapeOf(words...)
-			if s.set == nil && len(s.verbs) == 0 || s.set != nil && s.about == "" {
+			s := helpOf(words...)
+			if s.set == nil && len(s.commands) == 0 || s.set != nil && s.about == "" {
 				t.Errorf("%q has no help", words)
 			}
-			look(s.verbs, words...)
+			look(s.commands, words...)
 		}
 	}
-	look(shapeOf().verbs)
+	look(helpOf().commands)
 	if made, err := os.ReadDir(dir); err != nil || len(made) > 0 {
 		t.Errorf("%s has %d files (%v)", filepath.Base(dir), len(made), err)
 	}

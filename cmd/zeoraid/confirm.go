@@ -12,9 +12,9 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 )
 
-// risky reports whether a command or flag discards data, reduces redundancy, disconnects clients or skips a
+// isRisky reports whether a command or flag discards data, reduces redundancy, disconnects clients or skips a
 // confirmation. Such a name is never offered as the correction of a typo.
-func risky(name string) bool {
+func isRisky(name string) bool {
 	return slices.Contains([]string{"pack", "disable", "demote", "switchover", "lead", "force", "rollback", "repair", "adopt", "yes"}, name)
 }
 
@@ -26,15 +26,15 @@ func registerYes(set *flag.FlagSet, yes *bool) {
 // confirm shows what a command is about to discard, and reports whether to proceed. It does not ask if yes is
 // set or the command is not interactive.
 func (e env) confirm(ctx context.Context, yes bool, consequence string) bool {
-	if yes || e.keyboard == nil {
+	if yes || e.stdin == nil {
 		return true
 	}
-	say(e.stderr, "%s", consequence)
+	printLine(e.stderr, "%s", consequence)
 	fmt.Fprint(e.stderr, "Continue? [y/N] ")
 	typed := make(chan string, 1)
 	go func() { // a read from a terminal cannot be cancelled; after an interrupt the process exits
 		const maxAnswer = 4096
-		line, _ := bufio.NewReader(io.LimitReader(e.keyboard, maxAnswer)).ReadString('\n') // an error means no
+		line, _ := bufio.NewReader(io.LimitReader(e.stdin, maxAnswer)).ReadString('\n') // an error means no
 		typed <- line
 	}()
 	var line string
@@ -47,12 +47,12 @@ func (e env) confirm(ctx context.Context, yes bool, consequence string) bool {
 	} else if answer := strings.ToLower(strings.TrimSpace(line)); answer == "y" || answer == "yes" {
 		return true
 	}
-	say(e.stderr, "cancelled; nothing was changed")
+	printLine(e.stderr, "cancelled; nothing was changed")
 	return false
 }
 
-// discards describes the data that an operation on a mirror discards, or returns "" if there is none.
-func discards(op admin.Op, q admin.Request, mirror string) string {
+// describeLoss describes the data that an operation on a mirror discards, or returns "" if there is none.
+func describeLoss(op admin.Op, q admin.Request, mirror string) string {
 	switch {
 	case op == admin.OpRecover && q.Rollback:
 		return fmt.Sprintf("This removes from backend %s of mirror %s the transactions that no other backend has. If that is not enough, its whole log is set aside and copied again.", q.Backend, mirror)
@@ -64,7 +64,7 @@ func discards(op admin.Op, q admin.Request, mirror string) string {
 	case q.Through != 0:
 		history = "the history up to " + q.Through.Dated()
 	case q.Days != 0:
-		history = "the history older than " + counted(int64(q.Days), "day", "days")
+		history = "the history older than " + plural(int64(q.Days), "day", "days")
 	}
 	return fmt.Sprintf("This permanently removes %s from mirror %s; those transactions can no longer be undone. Use -dry-run for a preview.", history, mirror)
 }

@@ -15,7 +15,7 @@ import (
 func TestTyposDoNotSuggestDestructiveCommands(t *testing.T) {
 	t.Parallel()
 	for _, args := range []string{"backup", "back", "pakc", "enable", "remote", "load", "recover -callback", "lead -format", "verify -report"} {
-		if status, _, errs := command(t, strings.Fields(args)...); status != exitUnknown || strings.Contains(errs, "did you mean") {
+		if status, _, errs := runCommand(t, strings.Fields(args)...); status != exitUnknown || strings.Contains(errs, "did you mean") {
 			t.Errorf("%s: status %d\n%s", args, status, errs)
 		}
 	}
@@ -24,7 +24,7 @@ func TestTyposDoNotSuggestDestructiveCommands(t *testing.T) {
 // interactive runs a command with a keyboard, and returns its exit status and standard error.
 func interactive(ctx context.Context, keyboard io.Reader, args ...string) (int, string) {
 	var errs strings.Builder
-	status := env{stdout: io.Discard, stderr: &errs, keyboard: keyboard, now: time.Now}.zeoraid(ctx, args)
+	status := env{stdout: io.Discard, stderr: &errs, stdin: keyboard, now: time.Now}.execute(ctx, args)
 	return status, errs.String()
 }
 
@@ -41,7 +41,7 @@ func TestPackAsksOnATerminal(t *testing.T) {
 		m := newMirror(t, 0).mirror
 		old := commitAt(t, m, time.Now().AddDate(0, 0, -9))
 		commitAt(t, m, time.Now().AddDate(0, 0, -8))
-		url := control(t, map[string]*raidstorage.Mirror{"main": m})
+		url := serveAdmin(t, map[string]*raidstorage.Mirror{"main": m})
 		status, errs := interactive(t.Context(), strings.NewReader(c.typed), append([]string{"pack", "-admin", url}, strings.Fields(c.flags)...)...)
 		if strings.Contains(errs, "Continue?") != c.asks || hasRevision(t, m, old) == c.packs || (status != 0) != (c.asks && !c.packs) {
 			t.Errorf("%+v: status %d\n%s", c, status, errs)
@@ -51,7 +51,7 @@ func TestPackAsksOnATerminal(t *testing.T) {
 
 func TestForcingAndRollingBackAskOnATerminal(t *testing.T) {
 	t.Parallel()
-	url := control(t, map[string]*raidstorage.Mirror{"main": newMirror(t, 0).mirror})
+	url := serveAdmin(t, map[string]*raidstorage.Mirror{"main": newMirror(t, 0).mirror})
 	data := filepath.Join(t.TempDir(), "data")
 	for _, args := range [][]string{
 		{"recover", "a", "-rollback", "-admin", url},
@@ -76,7 +76,7 @@ func TestAnInterruptCancelsAConfirmation(t *testing.T) {
 	keyboard, keys := io.Pipe()
 	defer keys.Close()
 	ctx, interrupt := context.WithCancel(t.Context())
-	e := env{stderr: &watchedWriter{text: "Continue?", seen: interrupt}, keyboard: keyboard}
+	e := env{stderr: &watchedWriter{text: "Continue?", seen: interrupt}, stdin: keyboard}
 	if e.confirm(ctx, false, "This discards data.") {
 		t.Error("confirmed")
 	}

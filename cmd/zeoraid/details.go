@@ -18,9 +18,9 @@ import (
 const historyShown = 8
 
 func (e env) details(ctx context.Context, args []string) int {
-	set := e.flags("zeoraid details", "", "Shows the mirrors of a running server in detail: the state of each backend, when and why\n"+
+	set := e.newFlagSet("zeoraid details", "", "Shows the mirrors of a running server in detail: the state of each backend, when and why\n"+
 		"it changed, and the suggested action.\n"+healthUsage)
-	return e.health(ctx, set, args, "details", func(_ *controlFlags, st *admin.Status) {
+	return e.runHealthCommand(ctx, set, args, "details", func(_ *adminFlags, st *admin.Status) {
 		d := details{w: tabwriter.NewWriter(e.stdout, 0, 8, 2, ' ', 0), now: st.Time}
 		for _, m := range st.Mirrors {
 			d.mirror(m)
@@ -43,45 +43,45 @@ type details struct {
 	now time.Time // of the server
 }
 
-// head begins a paragraph.
-func (d details) head(format string, args ...any) {
+// heading begins a paragraph.
+func (d details) heading(format string, args ...any) {
 	d.w.Flush() // columns are aligned by paragraph
-	say(d.w, format, args...)
+	printLine(d.w, format, args...)
 }
 
-// fact writes a line, or nothing if there is no value.
-func (d details) fact(name, format string, args ...any) {
+// field writes a line, or nothing if there is no value.
+func (d details) field(name, format string, args ...any) {
 	if value := plaintext.Line(fmt.Sprintf(format, args...)); value != "" {
 		fmt.Fprintf(d.w, "  %s\t%s\n", name, value)
 	}
 }
 
 func (d details) mirror(m admin.Mirror) {
-	d.head("mirror %s: %s", m.Name, m.Condition)
-	d.fact("reason", "%s", m.Reason)
+	d.heading("mirror %s: %s", m.Name, m.Condition)
+	d.field("reason", "%s", m.Reason)
 	for _, w := range m.Warnings {
-		d.fact("warning", "%v (%s, since %s)", w, w.Kind, moment(w.Since))
-		d.fact("hint", "%s", w.Hint)
+		d.field("warning", "%v (%s, since %s)", w, w.Kind, formatTime(w.Since))
+		d.field("hint", "%s", w.Hint)
 	}
-	d.fact("last transaction", "%s", m.LastTID.Dated())
-	d.fact("write quorum", "%d of %s", m.WriteQuorum, counted(int64(len(fullOnes(m))), "backend", "backends"))
+	d.field("last transaction", "%s", m.LastTID.Dated())
+	d.field("write quorum", "%d of %s", m.WriteQuorum, plural(int64(len(fullBackends(m))), "backend", "backends"))
 	r := m.Membership
-	d.fact("membership", "epoch %d since %s: %s", r.Epoch, moment(r.Time), r.Reason)
-	d.fact("in sync", "%s", strings.Join(r.InSync, ", "))
-	d.fact("disabled", "%s", strings.Join(r.Disabled, ", "))
-	d.fact("pack pending", "%s", strings.Join(r.Unpacked, ", "))
-	d.fact("damaged", "%s", strings.Join(r.Damaged, ", "))
+	d.field("membership", "epoch %d since %s: %s", r.Epoch, formatTime(r.Time), r.Reason)
+	d.field("in sync", "%s", strings.Join(r.InSync, ", "))
+	d.field("disabled", "%s", strings.Join(r.Disabled, ", "))
+	d.field("pack pending", "%s", strings.Join(r.Unpacked, ", "))
+	d.field("damaged", "%s", strings.Join(r.Damaged, ", "))
 	if r.LostBlobs != nil {
-		d.fact("lost blobs", "%s", r.LostBlobs.Text)
+		d.field("lost blobs", "%s", r.LostBlobs.Text)
 	}
 	if r.PackHorizon != 0 {
-		d.fact("packed to", "%s", r.PackHorizon.Dated())
+		d.field("packed to", "%s", r.PackHorizon.Dated())
 	}
 	if p := m.Pack; p != nil {
-		d.fact("pack", "%s %s, since %s, to %s", p.Phase, p.Reason, moment(p.Started), p.Through.Dated())
+		d.field("pack", "%s %s, since %s, to %s", p.Phase, p.Reason, formatTime(p.Started), p.Through.Dated())
 	}
 	if c := m.CatchUp; c.Backend != "" {
-		d.fact("catching up", "%v", &c)
+		d.field("catching up", "%v", &c)
 	}
 	d.scrub(m.Scrub)
 	for _, b := range m.Backends {
@@ -97,30 +97,30 @@ func (d details) scrub(s *admin.Scrub) {
 	switch r := s.Running; {
 	case r == nil && s.Next.IsZero(): // it was the only one
 	case r == nil:
-		d.fact("verification", "next run at %s", moment(s.Next))
+		d.field("verification", "next run at %s", formatTime(s.Next))
 	case s.Waits != "":
-		d.fact("verification", "%s, waiting for a %s", compared(r), s.Waits)
+		d.field("verification", "%s, waiting for a %s", describeVerify(r), s.Waits)
 	default:
-		d.fact("verification", "%s, since %s", compared(r), moment(s.Started))
+		d.field("verification", "%s, since %s", describeVerify(r), formatTime(s.Started))
 	}
 	if r := s.Last; r != nil {
-		d.fact("last run", "%s, ended %s", compared(&r.Verify), moment(r.Ended))
-		d.fact("degraded", "%s", strings.Join(r.Degraded, ", "))
-		d.fact("kept", "%s", r.Kept)
+		d.field("last run", "%s, ended %s", describeVerify(&r.Verify), formatTime(r.Ended))
+		d.field("degraded", "%s", strings.Join(r.Degraded, ", "))
+		d.field("kept", "%s", r.Kept)
 		for _, name := range slices.Sorted(maps.Keys(r.Unread)) {
-			d.fact("not compared", "%s: %s", name, r.Unread[name])
+			d.field("not compared", "%s: %s", name, r.Unread[name])
 		}
 		name := "found"
 		for _, f := range r.Listed[:min(len(r.Listed), historyShown)] {
-			d.fact(name, "%s", findingText(f))
+			d.field(name, "%s", findingText(f))
 			name = ""
 		}
 	}
 }
 
-func compared(v *admin.Verify) string {
-	text := fmt.Sprintf("%s: %s, %s, %d bytes compared, %s", v.Phase, counted(v.Transactions, "transaction", "transactions"),
-		counted(v.Objects, "object", "objects"), v.Bytes, counted(v.Findings, "finding", "findings"))
+func describeVerify(v *admin.Verify) string {
+	text := fmt.Sprintf("%s: %s, %s, %d bytes compared, %s", v.Phase, plural(v.Transactions, "transaction", "transactions"),
+		plural(v.Objects, "object", "objects"), v.Bytes, plural(v.Findings, "finding", "findings"))
 	if v.Repaired > 0 {
 		text += fmt.Sprintf(", %d of them repaired", v.Repaired)
 	}
@@ -128,50 +128,50 @@ func compared(v *admin.Verify) string {
 }
 
 func (d details) backend(b admin.Backend) {
-	d.head("backend %s: %s", b.Name, b.State)
+	d.heading("backend %s: %s", b.Name, b.State)
 	if b.Role != b.Configured {
-		d.fact("role", "%s, configured as %s", b.Role, b.Configured)
+		d.field("role", "%s, configured as %s", b.Role, b.Configured)
 	} else if b.Role != raidstorage.RoleFull.String() {
-		d.fact("role", "%s", b.Role)
+		d.field("role", "%s", b.Role)
 	}
-	d.fact("location", "%s", b.Place)
+	d.field("location", "%s", b.Place)
 	if b.SizeBytes > 0 {
-		d.fact("size", "%s", plaintext.Size(b.SizeBytes))
+		d.field("size", "%s", plaintext.Size(b.SizeBytes))
 	}
 	if b.DiskBytes > 0 {
-		d.fact("free", "%s of %s", plaintext.Size(b.FreeBytes), plaintext.Size(b.DiskBytes))
+		d.field("free", "%s of %s", plaintext.Size(b.FreeBytes), plaintext.Size(b.DiskBytes))
 	}
-	d.fact("since", "%s (%v)", moment(b.Since), max(0, d.now.Sub(b.Since)).Round(time.Second))
-	d.fact("reason", "%s", b.Reason)
-	d.fact("disk space", "%s", b.RoomWarning)
+	d.field("since", "%s (%v)", formatTime(b.Since), max(0, d.now.Sub(b.Since)).Round(time.Second))
+	d.field("reason", "%s", b.Reason)
+	d.field("disk space", "%s", b.RoomWarning)
 	if b.Successor != "" {
-		d.fact("replacement", "not in sync yet; the current storage is still needed: %s", b.Successor)
+		d.field("replacement", "not in sync yet; the current storage is still needed: %s", b.Successor)
 	}
-	d.fact("hint", "%s", b.Hint)
-	d.fact("last transaction", "%s", b.LastTID.Dated())
+	d.field("hint", "%s", b.Hint)
+	d.field("last transaction", "%s", b.LastTID.Dated())
 	if b.State != raidstorage.StateInSync.String() && b.State != raidstorage.StateStandby.String() {
-		d.fact("lag", "%s", behind(b))
+		d.field("lag", "%s", describeLag(b))
 	}
-	d.fact("counters", "%s (%d failed), %s, %s", counted(b.Counters.Loads, "load", "loads"), b.Counters.LoadErrors,
-		counted(b.Counters.Commits, "commit", "commits"), counted(b.Counters.Faults, "fault", "faults"))
+	d.field("counters", "%s (%d failed), %s, %s", plural(b.Counters.Loads, "load", "loads"), b.Counters.LoadErrors,
+		plural(b.Counters.Commits, "commit", "commits"), plural(b.Counters.Faults, "fault", "faults"))
 	if n := b.Counters.Repairs; n > 0 {
-		d.fact("repairs", "%d; the replaced data is preserved, see the history", n)
+		d.field("repairs", "%d; the replaced data is preserved, see the history", n)
 	}
 	if b.Latency > 0 {
-		d.fact("latency", "%v", b.Latency)
+		d.field("latency", "%v", b.Latency)
 	}
 	if r := b.Recovery; r != nil {
-		d.fact("recovery", "%s", recoveryText(r))
+		d.field("recovery", "%s", recoveryText(r))
 	}
 	name := "history"
 	for _, c := range b.History[max(0, len(b.History)-historyShown):] {
-		d.fact(name, "%s %s -> %s: %s", moment(c.Time), c.From, c.To, c.Reason)
+		d.field(name, "%s %s -> %s: %s", formatTime(c.Time), c.From, c.To, c.Reason)
 		name = ""
 	}
 }
 
 func recoveryText(r *admin.Recovery) string {
-	text := fmt.Sprintf("%s, since %s, %s, %d bytes copied", r.Phase, moment(r.Started), counted(r.Transactions, "transaction", "transactions"), r.Bytes)
+	text := fmt.Sprintf("%s, since %s, %s, %d bytes copied", r.Phase, formatTime(r.Started), plural(r.Transactions, "transaction", "transactions"), r.Bytes)
 	if r.TransactionsToDo >= 0 {
 		text += fmt.Sprintf(", %d transactions remaining", r.TransactionsToDo)
 	}
@@ -182,19 +182,19 @@ func recoveryText(r *admin.Recovery) string {
 }
 
 func (d details) served(s admin.Served) {
-	d.head("storage %s, served to ZEO clients", s.Name)
-	d.fact("clients", "%d", s.Connections)
-	d.fact("last transaction", "%s", s.LastTID.Dated())
-	d.fact("counters", "%s, %s, %s, %s, %s", counted(s.Loads, "load", "loads"), counted(s.Stores, "store", "stores"),
-		counted(s.Commits, "commit", "commits"), counted(s.Aborts, "abort", "aborts"), counted(s.Conflicts, "conflict", "conflicts"))
-	d.fact("commit lock", "%s", d.lock(s))
+	d.heading("storage %s, served to ZEO clients", s.Name)
+	d.field("clients", "%d", s.Connections)
+	d.field("last transaction", "%s", s.LastTID.Dated())
+	d.field("counters", "%s, %s, %s, %s, %s", plural(s.Loads, "load", "loads"), plural(s.Stores, "store", "stores"),
+		plural(s.Commits, "commit", "commits"), plural(s.Aborts, "abort", "aborts"), plural(s.Conflicts, "conflict", "conflicts"))
+	d.field("commit lock", "%s", d.lock(s))
 }
 
 func (d details) lock(s admin.Served) string {
 	if s.LockedSince.IsZero() {
 		return "free"
 	}
-	text := fmt.Sprintf("held for %v, %s", max(0, d.now.Sub(s.LockedSince)).Round(time.Millisecond), counted(int64(s.Waiting), "vote waiting", "votes waiting"))
+	text := fmt.Sprintf("held for %v, %s", max(0, d.now.Sub(s.LockedSince)).Round(time.Millisecond), plural(int64(s.Waiting), "vote waiting", "votes waiting"))
 	if s.LockHolder != "" {
 		text += "; the holder is client " + s.LockHolder
 	}
@@ -206,16 +206,16 @@ func (d details) cluster(c *admin.Cluster, members int) {
 	if c == nil {
 		return
 	}
-	d.head("cluster: %s", ledBy(c, d.now))
-	d.fact("lease", "%v left before a failover is possible", c.LeaseLeft.Round(100*time.Millisecond))
-	d.fact("takeovers", "%d on this host since it started; the last one took %v", c.TakeOvers, c.TookOver.Round(time.Millisecond))
-	d.fact("etcd", "%s", c.Error)
+	d.heading("cluster: %s", describeLeader(c, d.now))
+	d.field("lease", "%v left before a failover is possible", c.LeaseLeft.Round(100*time.Millisecond))
+	d.field("takeovers", "%d on this host since it started; the last one took %v", c.TakeOvers, c.TookOver.Round(time.Millisecond))
+	d.field("etcd", "%s", c.Error)
 	for _, h := range c.Hosts {
 		text := h.State
 		if h.State != "not there" {
-			text += fmt.Sprintf(", reaches %d of %s, ZEO address %s", len(h.Reaches), counted(int64(members), "backend", "backends"), h.ZEO)
+			text += fmt.Sprintf(", reaches %d of %s, ZEO address %s", len(h.Reaches), plural(int64(members), "backend", "backends"), h.ZEO)
 			if !h.Since.IsZero() {
-				text += ", running since " + moment(h.Since)
+				text += ", running since " + formatTime(h.Since)
 			}
 		}
 		switch {
@@ -227,6 +227,6 @@ func (d details) cluster(c *admin.Cluster, members int) {
 		if h.Fault != "" {
 			text += ", cannot serve clients: " + h.Fault
 		}
-		d.fact("host "+plaintext.Line(h.Name), "%s", text)
+		d.field("host "+plaintext.Line(h.Name), "%s", text)
 	}
 }

@@ -21,7 +21,7 @@ func parseFlags(set *flag.FlagSet, args []string) error {
 	values := make(map[*flag.Flag]flag.Value)
 	set.VisitAll(func(f *flag.Flag) {
 		values[f] = f.Value
-		f.Value = explained{f.Value}
+		f.Value = explainedValue{f.Value}
 	})
 	set.SetOutput(io.Discard)
 	set.Usage = func() {}
@@ -38,18 +38,18 @@ func parseFlags(set *flag.FlagSet, args []string) error {
 		set.Usage()
 		return err
 	}
-	misused(set, "%v%s", err, meant(set, args))
+	usageError(set, "%v%s", err, suggestFlag(set, args))
 	return err
 }
 
-// misused says what is wrong with the arguments. Of the usage it shows the first line only: the
+// usageError says what is wrong with the arguments. Of the usage it shows the first line only: the
 // rest would have the reason scroll away.
-func misused(set *flag.FlagSet, format string, args ...any) {
-	say(set.Output(), "%s: %s", set.Name(), fmt.Sprintf(format, args...))
+func usageError(set *flag.FlagSet, format string, args ...any) {
+	printLine(set.Output(), "%s: %s", set.Name(), fmt.Sprintf(format, args...))
 	if line := usageLine(set); line != "" {
-		say(set.Output(), "%s", line)
+		printLine(set.Output(), "%s", line)
 	}
-	say(set.Output(), `run "%s -h" to list all flags`, set.Name())
+	printLine(set.Output(), `run "%s -h" to list all flags`, set.Name())
 }
 
 func usageLine(set *flag.FlagSet) string {
@@ -62,35 +62,35 @@ func usageLine(set *flag.FlagSet) string {
 	return strings.TrimSpace(line)
 }
 
-// counts tells whether there are least to most arguments, and says what is wrong if not.
-func counts(set *flag.FlagSet, args []string, least, most int) bool {
+// checkArgCount tells whether there are least to most arguments, and says what is wrong if not.
+func checkArgCount(set *flag.FlagSet, args []string, least, most int) bool {
 	switch {
 	case len(args) < least:
 		what := "an argument"
 		if _, names, _ := strings.Cut(usageLine(set), "[flags] "); len(strings.Fields(names)) > len(args) {
 			what = strings.TrimSuffix(strings.Fields(names)[len(args)], "...")
 		}
-		misused(set, "%s is missing", what)
+		usageError(set, "%s is missing", what)
 	case len(args) > most:
-		misused(set, "unexpected argument %q", args[most])
+		usageError(set, "unexpected argument %q", args[most])
 	default:
 		return true
 	}
 	return false
 }
 
-// near returns the known word that is most similar to word, if it is similar enough and not risky.
-func near(word string, known []string) (string, bool) {
+// suggest returns the known word that is most similar to word, if it is similar enough and not risky.
+func suggest(word string, known []string) (string, bool) {
 	first := nearest.First(word, known)
-	if len(first) == 0 || risky(first[0]) || nearest.Distance(word, first[0]) > max(1, len(word)/2) {
+	if len(first) == 0 || isRisky(first[0]) || nearest.Distance(word, first[0]) > max(1, len(word)/2) {
 		return "", false
 	}
 	return first[0], true
 }
 
-// meant names the flag that is nearest to the one at which set stopped, if there is none
+// suggestFlag names the flag that is nearest to the one at which set stopped, if there is none
 // of its name.
-func meant(set *flag.FlagSet, args []string) string {
+func suggestFlag(set *flag.FlagSet, args []string) string {
 	i := len(args) - set.NArg() - 1
 	if i < 0 {
 		return ""
@@ -101,24 +101,24 @@ func meant(set *flag.FlagSet, args []string) string {
 	}
 	var known []string
 	set.VisitAll(func(f *flag.Flag) { known = append(known, f.Name) })
-	if flag, ok := near(name, known); ok {
+	if flag, ok := suggest(name, known); ok {
 		return "; did you mean -" + flag + "?"
 	}
 	return ""
 }
 
-// explained is a flag's value whose errors say what it takes.
-type explained struct{ flag.Value }
+// explainedValue is a flag's value whose errors say what it takes.
+type explainedValue struct{ flag.Value }
 
 // IsBoolFlag tells package flag that no value has to follow.
-func (v explained) IsBoolFlag() bool { return isBoolFlag(v.Value) }
+func (v explainedValue) IsBoolFlag() bool { return isBoolFlag(v.Value) }
 
 func isBoolFlag(v flag.Value) bool {
 	b, ok := v.(interface{ IsBoolFlag() bool })
 	return ok && b.IsBoolFlag()
 }
 
-func (v explained) Set(s string) error {
+func (v explainedValue) Set(s string) error {
 	err := v.Value.Set(s)
 	getter, ok := v.Value.(flag.Getter)
 	if err == nil || !ok {
@@ -135,12 +135,12 @@ func (v explained) Set(s string) error {
 	return err
 }
 
-// flags returns an empty set of flags for a verb. Its usage ends with about.
-func (e env) flags(command, args, about string) *flag.FlagSet {
+// newFlagSet returns an empty set of flags for a verb. Its usage ends with about.
+func (e env) newFlagSet(command, args, about string) *flag.FlagSet {
 	set := flag.NewFlagSet(command, flag.ContinueOnError)
 	set.SetOutput(e.stderr)
-	if e.shape != nil {
-		*e.shape = shape{set: set, args: args, about: about}
+	if e.helpOnly != nil {
+		*e.helpOnly = helpSpec{set: set, args: args, about: about}
 	}
 	set.Usage = func() {
 		fmt.Fprintf(set.Output(), "usage: %s [flags] %s\n\n%s\n\n", command, args, about)
@@ -152,7 +152,7 @@ func (e env) flags(command, args, about string) *flag.FlagSet {
 // parse parses args, of which least to most must be left after the flags. If it
 // returns false the verb ends with the status.
 func (e env) parse(set *flag.FlagSet, args []string, least, most int) (status int, ok bool) {
-	if e.shape != nil {
+	if e.helpOnly != nil {
 		return exitClean, false
 	}
 	if slices.ContainsFunc(args, func(a string) bool { return a == "-h" || a == "-help" || a == "--help" }) {
@@ -164,7 +164,7 @@ func (e env) parse(set *flag.FlagSet, args []string, least, most int) (status in
 		return exitClean, false
 	case err != nil:
 		return exitUnknown, false
-	case !counts(set, set.Args(), least, most):
+	case !checkArgCount(set, set.Args(), least, most):
 		return exitUnknown, false
 	}
 	return 0, true
@@ -184,7 +184,7 @@ func (e env) parseMixed(set *flag.FlagSet, args []string, least, most int) (rest
 		}
 		rest, args = append(rest, left[0]), left[1:]
 	}
-	if !counts(set, rest, least, most) {
+	if !checkArgCount(set, rest, least, most) {
 		return nil, exitUnknown, false
 	}
 	return rest, 0, true
@@ -221,9 +221,9 @@ func rateFlag(into *int64, bare int64) func(string) error {
 	}
 }
 
-// parsePoint parses a point in time: a transaction id, or an ISO 8601 date with an optional time and zone. The
+// parseTimeOrTID parses a point in time: a transaction id, or an ISO 8601 date with an optional time and zone. The
 // default zone is local.
-func parsePoint(text string, local *time.Location) (raidstorage.TID, error) {
+func parseTimeOrTID(text string, local *time.Location) (raidstorage.TID, error) {
 	text = strings.TrimSpace(text)
 	digits := strings.TrimPrefix(text, "0x")
 	// Actual tids start with 0 until the year 2400; a compact timestamp of 16 digits does not.

@@ -26,10 +26,10 @@ func TestRatesTakeUnits(t *testing.T) {
 			}
 		}
 	}
-	url := control(t, map[string]*raidstorage.Mirror{"main": newMirror(t, 0).mirror})
-	for _, verb := range []string{"pack", "verify"} {
-		if status, out, errs := controlVerbs(t.Context(), verb, "-rate", "20MB", "-admin", url); status != 0 {
-			t.Errorf("%s: status %d\n%s%s", verb, status, out, errs)
+	url := serveAdmin(t, map[string]*raidstorage.Mirror{"main": newMirror(t, 0).mirror})
+	for _, command := range []string{"pack", "verify"} {
+		if status, out, errs := runContext(t.Context(), command, "-rate", "20MB", "-admin", url); status != 0 {
+			t.Errorf("%s: status %d\n%s%s", command, status, out, errs)
 		}
 	}
 }
@@ -42,12 +42,12 @@ func TestPointsInTime(t *testing.T) {
 		"2026-03-31", "2026-03-31 00:00", "2026-03-31T00:00:00", "2026-03-30T22:00:00Z", "2026-03-30 22:00:00 UTC",
 		"2026-03-30T17:00-05:00", "2026-03-30 23:00:00 +0100", want.String(), "0x" + strings.ToUpper(want.String()),
 	} {
-		if got, err := parsePoint(text, local); got != want || err != nil {
+		if got, err := parseTimeOrTID(text, local); got != want || err != nil {
 			t.Errorf("%q: %v, %v", text, got.Time(), err)
 		}
 	}
 	for _, text := range []string{"", "7", "01/02/2026", "2026-02-30", "yesterday", "1800-01-01", "0000000000000000", "2026033100000000", "2026-03-31 10:00 CET"} {
-		if got, err := parsePoint(text, local); err == nil {
+		if got, err := parseTimeOrTID(text, local); err == nil {
 			t.Errorf("%q is accepted as %v", text, got.Time())
 		}
 	}
@@ -64,7 +64,7 @@ func TestFlagsMayStandAnywhere(t *testing.T) {
 		{"-wait -- -a", true, "-a"}, {"a --", false, "a"}, {"", false, ""}, {"-wait", false, ""}, {"a b", false, ""}, {"a -- -wait", false, ""}, {"a -wait b", false, ""},
 	} {
 		e := env{stdout: new(bytes.Buffer), stderr: new(bytes.Buffer), now: time.Now}
-		set := e.flags("zeoraid x", "", "")
+		set := e.newFlagSet("zeoraid x", "", "")
 		set.Init("x", flag.ContinueOnError)
 		set.Usage = func() {}
 		wait := set.Bool("wait", false, "")

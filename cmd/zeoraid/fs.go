@@ -16,7 +16,7 @@ import (
 
 // fs is the verb for FileStorages.
 func (e env) fs(ctx context.Context, args []string) int {
-	return e.dispatch(ctx, "zeoraid fs", args, []verb{
+	return e.dispatch(ctx, "zeoraid fs", args, []subcommand{
 		{"check", "check FileStorage files for corruption", e.fsCheck},
 		{"dump", "print the transactions and records of FileStorage files", e.fsDump},
 		{"recover", "copy the readable data of a damaged file to a new file", e.fsRecover},
@@ -35,8 +35,8 @@ func (f *fsFlags) register(set *flag.FlagSet) {
 	set.BoolVar(&f.opaque, "opaque", false, "record data are not pickles: do not parse them")
 }
 
-// finding is a line of JSON: a filestorage.Finding, with the file's name.
-type finding struct {
+// jsonFinding is a line of JSON: a filestorage.Finding, with the file's name.
+type jsonFinding struct {
 	Type    string `json:"type"`
 	File    string `json:"file"`
 	Kind    string `json:"kind"`
@@ -48,8 +48,8 @@ type finding struct {
 	Text    string `json:"text"`
 }
 
-// summary is the last line for a file in JSON.
-type summary struct {
+// jsonSummary is the last line for a file in JSON.
+type jsonSummary struct {
 	Type         string `json:"type"`
 	File         string `json:"file"`
 	Size         int64  `json:"size"`
@@ -72,13 +72,13 @@ type results struct {
 	json bool
 }
 
-func (e env) results(file string, json bool) *results {
+func (e env) newResults(file string, json bool) *results {
 	return &results{env: e, out: bufio.NewWriter(e.stdout), file: file, json: json}
 }
 
-// found writes a finding.
-func (r *results) found(f filestorage.Finding) {
-	l := finding{Type: "finding", File: r.file, Kind: f.Kind, Offset: f.Offset, Length: f.Length, Warning: f.Warning, Text: f.Text}
+// printFinding writes a finding.
+func (r *results) printFinding(f filestorage.Finding) {
+	l := jsonFinding{Type: "finding", File: r.file, Kind: f.Kind, Offset: f.Offset, Length: f.Length, Warning: f.Warning, Text: f.Text}
 	if f.TID != 0 {
 		l.TID = f.TID.String()
 	}
@@ -86,7 +86,7 @@ func (r *results) found(f filestorage.Finding) {
 		l.OID = f.OID.String()
 	}
 	if r.json {
-		r.line(l)
+		r.printJSON(l)
 		return
 	}
 	text := r.file + ": " + f.Kind
@@ -105,35 +105,35 @@ func (r *results) found(f filestorage.Finding) {
 	if l.TID != "" {
 		text += ", tid " + l.TID
 	}
-	say(r.out, "%s: %s", text, f.Text)
+	printLine(r.out, "%s: %s", text, f.Text)
 }
 
-func (r *results) line(v any) { sayJSON(r.out, v) } // Flush tells
+func (r *results) printJSON(v any) { writeJSON(r.out, v) } // Flush tells
 
-// end writes the last line for the file, and what went wrong, and returns the exit
+// finish writes the last line for the file, and what went wrong, and returns the exit
 // status. verdict is what the text says of a report.
-func (r *results) end(report *filestorage.Report, err error, verdict func(*filestorage.Report) string) int {
+func (r *results) finish(report *filestorage.Report, err error, verdict func(*filestorage.Report) string) int {
 	if report == nil {
 		report = &filestorage.Report{}
 	}
 	switch {
 	case r.json:
-		s := summary{
+		s := jsonSummary{
 			Type: "report", File: r.file, Size: report.Size, Transactions: report.Transactions, Records: report.Records,
 			Objects: report.Objects, Findings: report.Findings, Warnings: report.Warnings,
-			LostBytes: report.LostBytes, Blobs: report.Blobs, Hint: hint(err),
+			LostBytes: report.LostBytes, Blobs: report.Blobs, Hint: hintFor(err),
 		}
 		if err != nil {
 			s.Error = err.Error()
 		}
-		r.line(s)
+		r.printJSON(s)
 	case err == nil && verdict != nil:
-		say(r.out, "%s: %s", r.file, verdict(report))
+		printLine(r.out, "%s: %s", r.file, verdict(report))
 	}
 	err = errors.Join(err, r.out.Flush())
 	if err != nil {
-		say(r.stderr, "%s: %v", r.file, err)
-		r.hint(hint(err))
+		printLine(r.stderr, "%s: %v", r.file, err)
+		r.printHint(hintFor(err))
 	}
 	switch {
 	case report.Findings > 0: // whatever else may be
@@ -150,21 +150,21 @@ func (e env) inspectFiles(ctx context.Context, paths []string, json bool, inspec
 	status := exitClean
 	for _, path := range paths {
 		if ctx.Err() != nil {
-			return worse(status, exitUnknown)
+			return worseStatus(status, exitUnknown)
 		}
-		r := e.results(path, json)
-		if err := regular(path); err != nil {
-			status = worse(status, r.end(nil, err, nil))
+		r := e.newResults(path, json)
+		if err := checkRegular(path); err != nil {
+			status = worseStatus(status, r.finish(nil, err, nil))
 		} else {
-			status = worse(status, inspect(path, r))
+			status = worseStatus(status, inspect(path, r))
 		}
 	}
 	return status
 }
 
-// worse returns the status for two files: that something is wrong outweighs that one
+// worseStatus returns the status for two files: that something is wrong outweighs that one
 // could not be looked at.
-func worse(a, b int) int {
+func worseStatus(a, b int) int {
 	if a == exitFindings || b == exitFindings {
 		return exitFindings
 	}
@@ -176,9 +176,9 @@ type hintedError struct{ text, hint string }
 
 func (e *hintedError) Error() string { return e.text }
 
-// regular says why there is no file to look into at path, nil if there is one: to open a
+// checkRegular says why there is no file to look into at path, nil if there is one: to open a
 // pipe would take as long as nobody writes to it.
-func regular(path string) error {
+func checkRegular(path string) error {
 	info, err := os.Stat(path)
 	switch {
 	case err != nil:
@@ -193,7 +193,7 @@ func regular(path string) error {
 
 // checkCopyPaths returns an error unless source is a regular file and nothing exists at path.
 func checkCopyPaths(source, path string) error {
-	if err := regular(source); err != nil {
+	if err := checkRegular(source); err != nil {
 		return err
 	}
 	_, err := os.Lstat(path)
@@ -206,12 +206,12 @@ func checkCopyPaths(source, path string) error {
 	return &hintedError{path + " already exists", "existing files are never overwritten: specify a new path"}
 }
 
-// hint returns what an operator can do about err, "" if that is not known.
-func hint(err error) string {
+// hintFor returns what an operator can do about err, "" if that is not known.
+func hintFor(err error) string {
 	_, locked := errors.AsType[*filestorage.LockedError](err)
-	typed, wrong := errors.AsType[*hintedError](err)
+	typed, hinted := errors.AsType[*hintedError](err)
 	switch {
-	case wrong:
+	case hinted:
 		return typed.hint
 	case locked:
 		return "stop the process that has the file open, and try again"
@@ -225,14 +225,14 @@ func hint(err error) string {
 	return ""
 }
 
-// contents says how much is in a file.
-func contents(r *filestorage.Report) string {
-	return fmt.Sprintf("%s, %s", counted(r.Transactions, "transaction", "transactions"), counted(r.Records, "record", "records"))
+// describeContents says how much is in a file.
+func describeContents(r *filestorage.Report) string {
+	return fmt.Sprintf("%s, %s", plural(r.Transactions, "transaction", "transactions"), plural(r.Records, "record", "records"))
 }
 
 func (e env) fsCheck(ctx context.Context, args []string) int {
 	var common fsFlags
-	set := e.flags("zeoraid fs check", "FILE...", "Checks FileStorage files: structure, pointers, index files, pickles and references to\n"+
+	set := e.newFlagSet("zeoraid fs check", "FILE...", "Checks FileStorage files: structure, pointers, index files, pickles and references to\n"+
 		"missing objects. Orphaned blob files and leftover temporary files are reported as\n"+
 		"warnings. The files are only read and may be in use.\n"+
 		"Exit status: 0 no errors (warnings are possible), 2 errors found, 3 the check could not\n"+
@@ -244,68 +244,68 @@ func (e env) fsCheck(ctx context.Context, args []string) int {
 		return status
 	}
 	if *blobs != "" && set.NArg() > 1 { // the blobs of one would belong to nothing in the others
-		misused(set, "-blob-dir applies to a single FILE; check the files one by one")
+		usageError(set, "-blob-dir applies to a single FILE; check the files one by one")
 		return exitUnknown
 	}
 	return e.inspectFiles(ctx, set.Args(), common.json, func(path string, r *results) int {
-		p := e.progress(path, common.quiet)
+		p := e.newProgress(path, common.quiet)
 		cut, checksums := false, 0
 		found := func(f filestorage.Finding) {
 			cut = cut || f.Kind == "truncated"
 			if f.Kind == "checksum" {
 				checksums++
 			}
-			r.found(f)
+			r.printFinding(f)
 		}
 		report, err := filestorage.Check(ctx, path, filestorage.InspectOptions{
 			Found: found, Progress: p.update, Opaque: common.opaque, Live: *live, BlobDir: *blobs,
 		})
-		p.end()
-		status := r.end(report, err, checkVerdict)
+		p.clear()
+		status := r.finish(report, err, checkSummary)
 		if checksums > 1 && !common.json {
-			e.hint("if another tool rewrote the file, as zodbconvert does, \"zeoraid fs rechecksum\" writes a copy with recomputed checksums")
+			e.printHint("if another tool rewrote the file, as zodbconvert does, \"zeoraid fs rechecksum\" writes a copy with recomputed checksums")
 		}
 		if cut && !*live && !common.json {
-			e.hint("if a server has the file open, the last transaction may still be in progress; check with -live")
+			e.printHint("if a server has the file open, the last transaction may still be in progress; check with -live")
 		}
 		return status
 	})
 }
 
-func checkVerdict(r *filestorage.Report) string {
-	text := fmt.Sprintf("%s, %s, %d bytes: ", contents(r), counted(r.Objects, "object", "objects"), r.Size)
+func checkSummary(r *filestorage.Report) string {
+	text := fmt.Sprintf("%s, %s, %d bytes: ", describeContents(r), plural(r.Objects, "object", "objects"), r.Size)
 	if r.Findings == 0 {
 		text += "clean"
 	} else {
-		text += counted(r.Findings, "finding", "findings")
+		text += plural(r.Findings, "finding", "findings")
 	}
 	if r.Warnings > 0 {
-		text += ", " + counted(r.Warnings, "warning", "warnings")
+		text += ", " + plural(r.Warnings, "warning", "warnings")
 	}
 	return text
 }
 
 func (e env) fsDump(ctx context.Context, args []string) int {
 	var common fsFlags
-	set := e.flags("zeoraid fs dump", "FILE...", "Prints the transactions and records of FileStorage files, and any damage.\n"+
+	set := e.newFlagSet("zeoraid fs dump", "FILE...", "Prints the transactions and records of FileStorage files, and any damage.\n"+
 		"Exit status: 0 no damage, 2 damage found, 3 a file could not be read.")
 	common.register(set)
 	if status, ok := e.parse(set, args, 1, math.MaxInt); !ok {
 		return status
 	}
 	return e.inspectFiles(ctx, set.Args(), common.json, func(path string, r *results) int {
-		p := e.progress(path, common.quiet)
+		p := e.newProgress(path, common.quiet)
 		report, err := filestorage.Dump(ctx, path, r.out, filestorage.InspectOptions{
 			Progress: p.update, Opaque: common.opaque, JSON: common.json,
 		})
-		p.end()
-		return r.end(report, err, nil)
+		p.clear()
+		return r.finish(report, err, nil)
 	})
 }
 
 func (e env) fsRecover(ctx context.Context, args []string) int {
 	var common fsFlags
-	set := e.flags("zeoraid fs recover", "DAMAGED FRESH", "Copies the readable data of the FileStorage DAMAGED to a new file, FRESH, and reports\n"+
+	set := e.newFlagSet("zeoraid fs recover", "DAMAGED FRESH", "Copies the readable data of the FileStorage DAMAGED to a new file, FRESH, and reports\n"+
 		"the damage and the data lost. DAMAGED is only read. A record whose blob is missing is\n"+
 		"copied without the blob.\n"+
 		"Exit status: 0 no damage or loss, 2 damage or loss found, 3 the copy failed.")
@@ -316,23 +316,23 @@ func (e env) fsRecover(ctx context.Context, args []string) int {
 	if status, ok := e.parse(set, args, 2, 2); !ok {
 		return status
 	}
-	r := e.results(set.Arg(0), common.json)
+	r := e.newResults(set.Arg(0), common.json)
 	if err := checkCopyPaths(set.Arg(0), set.Arg(1)); err != nil {
-		return r.end(nil, err, nil)
+		return r.finish(nil, err, nil)
 	}
-	p := e.progress(set.Arg(0), common.quiet)
+	p := e.newProgress(set.Arg(0), common.quiet)
 	report, err := filestorage.Recover(ctx, set.Arg(0), set.Arg(1), filestorage.InspectOptions{
-		Found: r.found, Progress: p.update, Opaque: common.opaque, WholeOnly: *whole,
+		Found: r.printFinding, Progress: p.update, Opaque: common.opaque, WholeOnly: *whole,
 		BlobDir: *blobs, FreshBlobDir: *freshBlobs,
 	})
-	p.end()
-	status := r.end(report, err, func(report *filestorage.Report) string {
-		copied := contents(report)
+	p.clear()
+	status := r.finish(report, err, func(report *filestorage.Report) string {
+		copied := describeContents(report)
 		if *freshBlobs != "" {
-			copied += ", " + counted(report.Blobs, "blob", "blobs")
+			copied += ", " + plural(report.Blobs, "blob", "blobs")
 		}
 		return fmt.Sprintf("%s copied to %s; %s, %s lost", copied, set.Arg(1),
-			counted(report.Findings, "finding", "findings"), counted(report.LostBytes, "byte", "bytes"))
+			plural(report.Findings, "finding", "findings"), plural(report.LostBytes, "byte", "bytes"))
 	})
 	if err != nil {
 		return exitUnknown // there is no new file
@@ -341,7 +341,7 @@ func (e env) fsRecover(ctx context.Context, args []string) int {
 }
 
 func (e env) fsRechecksum(ctx context.Context, args []string) int {
-	set := e.flags("zeoraid fs rechecksum", "FILE FRESH", "Copies the FileStorage FILE to a new file, FRESH, and recomputes wrong transaction checksums.\n"+
+	set := e.newFlagSet("zeoraid fs rechecksum", "FILE FRESH", "Copies the FileStorage FILE to a new file, FRESH, and recomputes wrong transaction checksums.\n"+
 		"Use it after another tool has rewritten the file, as a conversion to RelStorage and back does.\n"+
 		"FILE is only read and must not be in use. A file with any other damage is refused.\n"+
 		"Do not use it for disk corruption: the new checksums would hide that.\n"+
@@ -352,14 +352,14 @@ func (e env) fsRechecksum(ctx context.Context, args []string) int {
 		return status
 	}
 	path, fresh := set.Arg(0), set.Arg(1)
-	r := e.results(path, false)
+	r := e.newResults(path, false)
 	if err := checkCopyPaths(path, fresh); err != nil {
-		return r.end(nil, err, nil)
+		return r.finish(nil, err, nil)
 	}
-	p := e.progress(path, *quiet)
-	n, err := filestorage.Rechecksum(ctx, path, fresh, filestorage.InspectOptions{Found: r.found, Progress: p.update, Opaque: *opaque})
-	p.end()
-	return r.end(nil, err, func(*filestorage.Report) string {
-		return fmt.Sprintf("copied to %s; %s recomputed", fresh, counted(n, "checksum", "checksums"))
+	p := e.newProgress(path, *quiet)
+	n, err := filestorage.Rechecksum(ctx, path, fresh, filestorage.InspectOptions{Found: r.printFinding, Progress: p.update, Opaque: *opaque})
+	p.clear()
+	return r.finish(nil, err, func(*filestorage.Report) string {
+		return fmt.Sprintf("copied to %s; %s recomputed", fresh, plural(n, "checksum", "checksums"))
 	})
 }

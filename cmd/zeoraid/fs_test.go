@@ -28,7 +28,7 @@ func TestWhatIsNoFile(t *testing.T) {
 	fresh := filepath.Join(dir, "fresh")
 	for _, c := range []struct{ path, text, hint string }{{pipe, "not a regular file", "specify a Data.fs"}, {dir, "a directory", filepath.Join(dir, "Data.fs")}} {
 		for _, args := range [][]string{{"fs", "check", c.path}, {"fs", "dump", c.path}, {"fs", "recover", c.path, fresh}} {
-			status, out, errs := command(t, args...)
+			status, out, errs := runCommand(t, args...)
 			if status != 3 || out != "" || !strings.Contains(errs, c.text) || !strings.Contains(errs, "hint: ") || !strings.Contains(errs, c.hint) {
 				t.Errorf("%v: status %d\n%s%s", args, status, out, errs)
 			}
@@ -39,7 +39,7 @@ func TestWhatIsNoFile(t *testing.T) {
 // TestCheckOfAFileThatIsWritten, as it looks without -live.
 func TestCheckOfAFileThatIsWritten(t *testing.T) {
 	t.Parallel()
-	file := sound(t)
+	file := intactFile(t)
 	info, err := os.Stat(file)
 	if err == nil {
 		err = errors.Join(os.Truncate(file, info.Size()-8), os.Remove(file+".index")) // that is written later
@@ -47,10 +47,10 @@ func TestCheckOfAFileThatIsWritten(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if status, _, errs := command(t, "fs", "check", file); status != 2 || !strings.Contains(errs, "hint: ") || !strings.Contains(errs, "-live") {
+	if status, _, errs := runCommand(t, "fs", "check", file); status != 2 || !strings.Contains(errs, "hint: ") || !strings.Contains(errs, "-live") {
 		t.Errorf("status %d: %s", status, errs)
 	}
-	if status, out, errs := command(t, "fs", "check", "-live", file); status != 0 || errs != "" {
+	if status, out, errs := runCommand(t, "fs", "check", "-live", file); status != 0 || errs != "" {
 		t.Errorf("with -live: status %d\n%s%s", status, out, errs)
 	}
 }
@@ -58,7 +58,7 @@ func TestCheckOfAFileThatIsWritten(t *testing.T) {
 // TestRecoverOverwritesNothing: neither a file nor what a link leads to.
 func TestRecoverOverwritesNothing(t *testing.T) {
 	t.Parallel()
-	file, other := sound(t), sound(t)
+	file, other := intactFile(t), intactFile(t)
 	before, err := os.ReadFile(other)
 	if err != nil {
 		t.Fatal(err)
@@ -71,7 +71,7 @@ func TestRecoverOverwritesNothing(t *testing.T) {
 		}
 	}
 	for _, fresh := range []string{other, link, dangling, file} {
-		if status, out, errs := command(t, "fs", "recover", file, fresh); status != 3 || !strings.Contains(errs, "never overwritten") {
+		if status, out, errs := runCommand(t, "fs", "recover", file, fresh); status != 3 || !strings.Contains(errs, "never overwritten") {
 			t.Errorf("status %d\n%s%s", status, out, errs)
 		}
 	}
@@ -85,7 +85,7 @@ func TestDumpShowsClassesAsText(t *testing.T) {
 	t.Parallel()
 	forged := "\x80\x04X\x07\x00\x00\x00\x1b[2J\nxyX\x03\x00\x00\x00a\nb\x93.\x80\x04N."
 	file := database(t, forged)
-	status, out, errs := command(t, "fs", "dump", file)
+	status, out, errs := runCommand(t, "fs", "dump", file)
 	if status != 0 || errs != "" || strings.Count(out, "\n") != 2 || strings.Contains(out, "\x1b") {
 		t.Errorf("status %d\n%q%s", status, out, errs)
 	}
@@ -95,11 +95,11 @@ func TestDumpShowsClassesAsText(t *testing.T) {
 func TestRecoverKeepsTheMode(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []os.FileMode{0o600, 0o640} {
-		file, fresh := sound(t), filepath.Join(t.TempDir(), "Fresh.fs")
+		file, fresh := intactFile(t), filepath.Join(t.TempDir(), "Fresh.fs")
 		if err := os.Chmod(file, mode); err != nil {
 			t.Fatal(err)
 		}
-		if status, out, errs := command(t, "fs", "recover", file, fresh); status != 0 {
+		if status, out, errs := runCommand(t, "fs", "recover", file, fresh); status != 0 {
 			t.Fatalf("status %d\n%s%s", status, out, errs)
 		}
 		if info, err := os.Stat(fresh); err != nil || info.Mode().Perm() != mode {
@@ -142,12 +142,12 @@ func database(t testing.TB, data ...string) string {
 
 const pickled = "\x80\x03cx\nY\nq\x00.\x80\x03N."
 
-func sound(t testing.TB) string { return database(t, pickled, pickled) }
+func intactFile(t testing.TB) string { return database(t, pickled, pickled) }
 
-// damaged returns a file whose first transaction has an unknown status.
-func damaged(t testing.TB) string {
+// damagedFile returns a file whose first transaction has an unknown status.
+func damagedFile(t testing.TB) string {
 	t.Helper()
-	path := sound(t)
+	path := intactFile(t)
 	b, err := os.ReadFile(path)
 	if err == nil {
 		b[4+16] = 'x'
@@ -161,24 +161,24 @@ func damaged(t testing.TB) string {
 
 func TestCheck(t *testing.T) {
 	t.Parallel()
-	file := sound(t)
-	status, out, err := command(t, "fs", "check", file)
+	file := intactFile(t)
+	status, out, err := runCommand(t, "fs", "check", file)
 	want(t, status, out, err, file, 0, "FILE: 2 transactions, 2 records, 2 objects, 184 bytes: clean\n", "")
 
-	file = damaged(t)
-	status, out, err = command(t, "fs", "check", file)
+	file = damagedFile(t)
+	status, out, err = runCommand(t, "fs", "check", file)
 	want(t, status, out, err, file, 2, "FILE: status at 4 (90 bytes), tid 0405ed5815555555: transaction status is 'x'\n"+
 		"FILE: 2 transactions, 2 records, 2 objects, 184 bytes: 1 finding\n", "")
 
-	status, out, err = command(t, "fs", "check", "-json", file)
+	status, out, err = runCommand(t, "fs", "check", "-json", file)
 	want(t, status, out, err, file, 2, `{"type":"finding","file":"FILE","kind":"status","offset":4,"length":90,"tid":"0405ed5815555555","text":"transaction status is 'x'"}`+"\n"+
 		`{"type":"report","file":"FILE","size":184,"transactions":2,"records":2,"objects":2,"findings":1,"lost_bytes":0}`+"\n", "")
 
 	file = database(t, "no pickle")
-	if status, out, _ := command(t, "fs", "check", file); status != 2 || !strings.Contains(out, "oid 0000000000000000") {
+	if status, out, _ := runCommand(t, "fs", "check", file); status != 2 || !strings.Contains(out, "oid 0000000000000000") {
 		t.Errorf("status %d: %s", status, out)
 	}
-	if status, out, _ := command(t, "fs", "check", "-opaque", file); status != 0 {
+	if status, out, _ := runCommand(t, "fs", "check", "-opaque", file); status != 0 {
 		t.Errorf("opaque: status %d: %s", status, out)
 	}
 }
@@ -187,13 +187,13 @@ func TestCheck(t *testing.T) {
 func TestCheckLooksForBlobs(t *testing.T) {
 	t.Parallel()
 	file := database(t, "\x80\x03cZODB.blob\nBlob\nq\x00.\x80\x03N.")
-	if status, out, _ := command(t, "fs", "check", file); status != 0 {
+	if status, out, _ := runCommand(t, "fs", "check", file); status != 0 {
 		t.Errorf("without -blob-dir: status %d: %s", status, out)
 	}
-	if status, out, _ := command(t, "fs", "check", "-blob-dir", t.TempDir(), file); status != 2 || !strings.Contains(out, "blob file is missing") {
+	if status, out, _ := runCommand(t, "fs", "check", "-blob-dir", t.TempDir(), file); status != 2 || !strings.Contains(out, "blob file is missing") {
 		t.Errorf("with an empty blob directory: status %d: %s", status, out)
 	}
-	if status, _, _ := command(t, "fs", "check", "-blob-dir", filepath.Join(t.TempDir(), "none"), file); status != 3 {
+	if status, _, _ := runCommand(t, "fs", "check", "-blob-dir", filepath.Join(t.TempDir(), "none"), file); status != 3 {
 		t.Errorf("with a directory that does not exist: status %d, want 3", status)
 	}
 }
@@ -204,13 +204,13 @@ func TestStatusOfSeveralFiles(t *testing.T) {
 		files []string
 		want  int
 	}{
-		{[]string{sound(t), sound(t)}, 0},
-		{[]string{sound(t), "missing"}, 3},
-		{[]string{"missing", damaged(t), "missing"}, 2},
+		{[]string{intactFile(t), intactFile(t)}, 0},
+		{[]string{intactFile(t), "missing"}, 3},
+		{[]string{"missing", damagedFile(t), "missing"}, 2},
 	} {
-		for _, verb := range []string{"check", "dump"} {
-			if status, out, _ := command(t, append([]string{"fs", verb}, c.files...)...); status != c.want {
-				t.Errorf("%s %v: status %d, want %d\n%s", verb, c.files, status, c.want, out)
+		for _, command := range []string{"check", "dump"} {
+			if status, out, _ := runCommand(t, append([]string{"fs", command}, c.files...)...); status != c.want {
+				t.Errorf("%s %v: status %d, want %d\n%s", command, c.files, status, c.want, out)
 			}
 		}
 	}
@@ -219,14 +219,14 @@ func TestStatusOfSeveralFiles(t *testing.T) {
 func TestErrorsHaveHints(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "missing")
-	status, out, err := command(t, "fs", "check", file)
+	status, out, err := runCommand(t, "fs", "check", file)
 	want(t, status, out, err, file, 3, "", "FILE: open FILE: no such file or directory\nhint: check the path\n")
-	status, out, _ = command(t, "fs", "check", "-json", file)
-	var s summary
+	status, out, _ = runCommand(t, "fs", "check", "-json", file)
+	var s jsonSummary
 	if err := json.Unmarshal([]byte(out), &s); err != nil || status != 3 || s.Error == "" || s.Hint == "" {
 		t.Errorf("status %d: %s (%v)", status, out, err)
 	}
-	fresh := sound(t)
+	fresh := intactFile(t)
 	s2, openErr := filestorage.Open(t.Context(), fresh, filestorage.Options{})
 	if openErr != nil {
 		t.Fatal(openErr)
@@ -237,16 +237,16 @@ func TestErrorsHaveHints(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if status, _, err := command(t, "fs", "recover", sound(t), fresh); status != 3 || !strings.Contains(err, "hint: stop the process") {
+	if status, _, err := runCommand(t, "fs", "recover", intactFile(t), fresh); status != 3 || !strings.Contains(err, "hint: stop the process") {
 		t.Errorf("a locked file: status %d, %s", status, err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	var stdout, stderr bytes.Buffer
-	if status := run(ctx, []string{"fs", "recover", sound(t), fresh + "2"}, &stdout, &stderr); status != 3 || !strings.Contains(stderr.String(), "interrupted") {
+	if status := run(ctx, []string{"fs", "recover", intactFile(t), fresh + "2"}, &stdout, &stderr); status != 3 || !strings.Contains(stderr.String(), "interrupted") {
 		t.Errorf("interrupted: status %d, %s", status, &stderr)
 	}
-	if status := run(t.Context(), []string{"fs", "dump", sound(t)}, brokenWriter{}, &stderr); status != 3 {
+	if status := run(t.Context(), []string{"fs", "dump", intactFile(t)}, brokenWriter{}, &stderr); status != 3 {
 		t.Errorf("an output that cannot be written: status %d", status)
 	}
 }
@@ -257,15 +257,15 @@ func (brokenWriter) Write([]byte) (int, error) { return 0, os.ErrClosed }
 
 func TestDump(t *testing.T) {
 	t.Parallel()
-	file := damaged(t)
-	status, out, err := command(t, "fs", "dump", file)
+	file := damagedFile(t)
+	status, out, err := runCommand(t, "fs", "dump", file)
 	want(t, status, out, err, file, 2, `! status at 4: transaction status is 'x'
 transaction 0405ed5815555555 at 4: 2026-01-02T03:04:04.999999996Z, 82 bytes, status 'x', user "jim", description "", extension of 0 bytes
   object 0000000000000000 at 30: 14 bytes, x.Y
 transaction 0405ed5815555556 at 94: 2026-01-02T03:04:05.00000001Z, 82 bytes, status ' ', user "jim", description "", extension of 0 bytes
   object 0000000000000001 at 120: 14 bytes, x.Y
 `, "")
-	status, out, _ = command(t, "fs", "dump", "-json", file)
+	status, out, _ = runCommand(t, "fs", "dump", "-json", file)
 	for line := range strings.Lines(out) {
 		var fields map[string]any
 		if err := json.Unmarshal([]byte(line), &fields); err != nil || fields["type"] == "" {
@@ -279,15 +279,15 @@ transaction 0405ed5815555556 at 94: 2026-01-02T03:04:05.00000001Z, 82 bytes, sta
 
 func TestRecover(t *testing.T) {
 	t.Parallel()
-	file, fresh := damaged(t), filepath.Join(t.TempDir(), "Fresh.fs")
-	status, out, err := command(t, "fs", "recover", file, fresh)
+	file, fresh := damagedFile(t), filepath.Join(t.TempDir(), "Fresh.fs")
+	status, out, err := runCommand(t, "fs", "recover", file, fresh)
 	out = strings.ReplaceAll(out, fresh, "FRESH")
 	want(t, status, out, err, file, 2, "FILE: status at 4 (90 bytes), tid 0405ed5815555555: transaction status is 'x'\n"+
 		"FILE: 2 transactions, 2 records copied to FRESH; 1 finding, 0 bytes lost\n", "")
-	if status, out, _ := command(t, "fs", "check", fresh); status != 0 {
+	if status, out, _ := runCommand(t, "fs", "check", fresh); status != 0 {
 		t.Errorf("the new file: status %d: %s", status, out)
 	}
-	if status, _, err := command(t, "fs", "recover", file, fresh); status != 3 || !strings.Contains(err, "already exists") {
+	if status, _, err := runCommand(t, "fs", "recover", file, fresh); status != 3 || !strings.Contains(err, "already exists") {
 		t.Errorf("again: status %d: %s", status, err)
 	}
 }
@@ -334,12 +334,12 @@ func blobs(t testing.TB) (file, dir string) {
 func TestCheckShowsWarnings(t *testing.T) {
 	t.Parallel()
 	file, dir := blobs(t)
-	status, out, err := command(t, "fs", "check", "-blob-dir", dir, file)
+	status, out, err := runCommand(t, "fs", "check", "-blob-dir", dir, file)
 	orphan := filepath.Join(dir, strings.Repeat("0x00/", 8)+"0x05.blob")
 	text := "orphaned blob file " + orphan + ": no record with data exists for this oid and tid"
 	want(t, status, out, err, "\x00", 0, file+": orphan (warning), oid 0000000000000000, tid 0000000000000005: "+text+"\n"+
 		file+": 1 transaction, 1 record, 1 object, 102 bytes: clean, 1 warning\n", "")
-	status, out, _ = command(t, "fs", "check", "-json", "-blob-dir", dir, file)
+	status, out, _ = runCommand(t, "fs", "check", "-json", "-blob-dir", dir, file)
 	if status != 0 || !strings.Contains(out, `"kind":"orphan","offset":-1,`) || !strings.Contains(out, `"warning":true`) ||
 		!strings.Contains(out, `"findings":0,"warnings":1,`) {
 		t.Errorf("status %d: %s", status, out)
@@ -350,12 +350,12 @@ func TestRecoverTakesBlobs(t *testing.T) {
 	t.Parallel()
 	file, dir := blobs(t)
 	fresh := filepath.Join(t.TempDir(), "Fresh.fs")
-	status, out, err := command(t, "fs", "recover", "-blob-dir", dir, "-fresh-blob-dir", fresh+".blobs", file, fresh)
+	status, out, err := runCommand(t, "fs", "recover", "-blob-dir", dir, "-fresh-blob-dir", fresh+".blobs", file, fresh)
 	want(t, status, out, err, "\x00", 0, file+": 1 transaction, 1 record, 1 blob copied to "+fresh+"; 0 findings, 0 bytes lost\n", "")
-	if status, out, _ := command(t, "fs", "check", "-blob-dir", fresh+".blobs", fresh); status != 0 || strings.Contains(out, "warning") {
+	if status, out, _ := runCommand(t, "fs", "check", "-blob-dir", fresh+".blobs", fresh); status != 0 || strings.Contains(out, "warning") {
 		t.Errorf("the copy: status %d: %s", status, out)
 	}
-	if status, _, err := command(t, "fs", "recover", "-blob-dir", dir, file, fresh+"2"); status != 3 || !strings.Contains(err, "no blob directory was given for the new file") {
+	if status, _, err := runCommand(t, "fs", "recover", "-blob-dir", dir, file, fresh+"2"); status != 3 || !strings.Contains(err, "no blob directory was given for the new file") {
 		t.Errorf("without a new directory: status %d: %s", status, err)
 	}
 }
@@ -364,7 +364,7 @@ func TestRecoverTakesBlobs(t *testing.T) {
 func TestABlobDirectoryIsOfOneFile(t *testing.T) {
 	t.Parallel()
 	file, dir := blobs(t)
-	if status, out, err := command(t, "fs", "check", "-blob-dir", dir, file, file); status != 3 || out != "" || !strings.Contains(err, "usage: zeoraid") {
+	if status, out, err := runCommand(t, "fs", "check", "-blob-dir", dir, file, file); status != 3 || out != "" || !strings.Contains(err, "usage: zeoraid") {
 		t.Errorf("status %d\n%s%s", status, out, err)
 	}
 }
@@ -397,17 +397,17 @@ func TestRechecksumWritesACleanCopy(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if status, out, errs := command(t, "fs", "check", file); status != 2 || !strings.Contains(errs, "zeoraid fs rechecksum") {
+	if status, out, errs := runCommand(t, "fs", "check", file); status != 2 || !strings.Contains(errs, "zeoraid fs rechecksum") {
 		t.Errorf("check: status %d\n%s%s", status, out, errs)
 	}
 	fresh := filepath.Join(t.TempDir(), "Fresh.fs")
-	if status, out, errs := command(t, "fs", "rechecksum", file, fresh); status != 0 || !strings.Contains(out, "2 checksums recomputed") {
+	if status, out, errs := runCommand(t, "fs", "rechecksum", file, fresh); status != 0 || !strings.Contains(out, "2 checksums recomputed") {
 		t.Errorf("rechecksum: status %d\n%s%s", status, out, errs)
 	}
-	if status, out, errs := command(t, "fs", "check", fresh); status != 0 {
+	if status, out, errs := runCommand(t, "fs", "check", fresh); status != 0 {
 		t.Errorf("check of the copy: status %d\n%s%s", status, out, errs)
 	}
-	if status, out, errs := command(t, "fs", "rechecksum", file, fresh); status != 3 || !strings.Contains(errs, "never overwritten") {
+	if status, out, errs := runCommand(t, "fs", "rechecksum", file, fresh); status != 3 || !strings.Contains(errs, "never overwritten") {
 		t.Errorf("rechecksum again: status %d\n%s%s", status, out, errs)
 	}
 }

@@ -12,22 +12,22 @@ import (
 	"github.com/zeoraid/raidstorage/internal/release"
 )
 
-// shape is what the help of a command says: the verbs that it has, or its flags and the other
+// helpSpec is what the help of a command says: the verbs that it has, or its flags and the other
 // arguments. Completion and the manual page are made from it, so that each text is there once.
-type shape struct {
-	verbs []verb
+type helpSpec struct {
+	commands []subcommand
 
 	set   *flag.FlagSet // nil if it has verbs
 	args  string        // such as "NAME" or "FILE..."
 	about string
 }
 
-// shapeOf returns the shape of the command that the words are. What follows the verbs that there
+// helpOf returns the shape of the command that the words are. What follows the verbs that there
 // are is not looked at.
-func shapeOf(words ...string) shape {
-	var s shape
-	e := env{stdout: io.Discard, stderr: io.Discard, now: time.Now, shape: &s}
-	e.zeoraid(context.Background(), words) // it ends before it does anything
+func helpOf(words ...string) helpSpec {
+	var s helpSpec
+	e := env{stdout: io.Discard, stderr: io.Discard, now: time.Now, helpOnly: &s}
+	e.execute(context.Background(), words) // it ends before it does anything
 	return s
 }
 
@@ -36,7 +36,7 @@ const manAbout = "Results go to standard output, as text or, with -json, as one 
 	"standard error. Flags take one dash or two, and a value follows a space or \"=\"."
 
 func (e env) man(_ context.Context, args []string) int {
-	set := e.flags("zeoraid man", "", "Prints the manual page, which contains the help of all commands. To read it, run:\n\n"+
+	set := e.newFlagSet("zeoraid man", "", "Prints the manual page, which contains the help of all commands. To read it, run:\n\n"+
 		"  zeoraid man | man -l -")
 	if status, ok := e.parse(set, args, 0, 0); !ok {
 		return status
@@ -49,7 +49,7 @@ func (e env) man(_ context.Context, args []string) int {
 
 // manPage makes the page in the language of man(7).
 func manPage(version string) []byte {
-	p := &page{}
+	p := &manWriter{}
 	p.request("TH", "ZEORAID", "1", "", "zeoraid "+version, "User Commands")
 	p.request("SH", "NAME")
 	p.text("zeoraid - serve, administer and check replicated ZODB databases")
@@ -59,26 +59,26 @@ func manPage(version string) []byte {
 	p.request("SH", "DESCRIPTION")
 	p.text(manAbout)
 	p.request("SH", "COMMANDS")
-	p.verbs(shapeOf().verbs)
+	p.commands(helpOf().commands)
 	p.request("SH", "SEE ALSO")
 	p.text("zeoraid.conf(5)")
 	return p.Bytes()
 }
 
-// page is text in the language of man(7).
-type page struct{ bytes.Buffer }
+// manWriter is text in the language of man(7).
+type manWriter struct{ bytes.Buffer }
 
 // request writes a request with its arguments.
-func (p *page) request(name string, args ...string) {
+func (p *manWriter) request(name string, args ...string) {
 	p.WriteString("." + name)
 	for _, a := range args {
-		p.WriteString(` "` + strings.ReplaceAll(escaped(a), `"`, `\(dq`) + `"`)
+		p.WriteString(` "` + strings.ReplaceAll(escapeMan(a), `"`, `\(dq`) + `"`)
 	}
 	p.WriteString("\n")
 }
 
 // text writes text, whose indented lines stay as they are.
-func (p *page) text(s string) {
+func (p *manWriter) text(s string) {
 	literal := false
 	for line := range strings.Lines(strings.TrimSpace(s)) {
 		line = strings.TrimSuffix(line, "\n")
@@ -92,27 +92,27 @@ func (p *page) text(s string) {
 		if line == "" {
 			continue
 		}
-		p.WriteString(`\&` + escaped(line) + "\n") // a line that begins with a dot is no request
+		p.WriteString(`\&` + escapeMan(line) + "\n") // a line that begins with a dot is no request
 	}
 	if literal {
 		p.WriteString(".fi\n")
 	}
 }
 
-func escaped(s string) string {
+func escapeMan(s string) string {
 	return strings.NewReplacer(`\`, `\e`, "-", `\-`).Replace(s)
 }
 
-// verbs writes the help of verbs and of those below them.
-func (p *page) verbs(verbs []verb, before ...string) {
-	for _, v := range verbs {
+// commands writes the help of verbs and of those below them.
+func (p *manWriter) commands(commands []subcommand, before ...string) {
+	for _, v := range commands {
 		if v.isAlias() {
 			continue
 		}
 		words := append(before[:len(before):len(before)], v.name)
-		s := shapeOf(words...)
+		s := helpOf(words...)
 		if s.set == nil {
-			p.verbs(s.verbs, words...)
+			p.commands(s.commands, words...)
 			continue
 		}
 		p.request("SS", strings.TrimSpace("zeoraid "+strings.Join(words, " ")+" [flags] "+s.args))

@@ -65,21 +65,21 @@ func main() {
 // run runs the command with the arguments args and returns its exit status.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	e := env{stdout: stdout, stderr: stderr, terminal: isTerminal(stderr), now: time.Now}
-	if columnsOf(stdout) > 0 && columnsOf(stderr) > 0 && inForeground(os.Stdin) {
-		e.keyboard = os.Stdin
+	if terminalWidth(stdout) > 0 && terminalWidth(stderr) > 0 && inForeground(os.Stdin) {
+		e.stdin = os.Stdin
 	}
-	return e.zeoraid(ctx, args)
+	return e.execute(ctx, args)
 }
 
-// zeoraid is the command itself.
-func (e env) zeoraid(ctx context.Context, args []string) int {
+// execute is the command itself.
+func (e env) execute(ctx context.Context, args []string) int {
 	if len(args) > 0 && (args[0] == "--version" || args[0] == "-version") {
 		args = append([]string{"version"}, args[1:]...)
 	}
-	if len(args) == 2 && args[0] == daemon.WatchdogCommand && e.shape == nil {
+	if len(args) == 2 && args[0] == daemon.WatchdogCommand && e.helpOnly == nil {
 		return e.watchdog(args[1])
 	}
-	return e.dispatch(ctx, "zeoraid", args, []verb{
+	return e.dispatch(ctx, "zeoraid", args, []subcommand{
 		{"serve", "serve a mirror to ZEO clients", e.serve},
 		{"status", "show mirror health", e.status},
 		{"details", "show the state of each backend in detail", e.details},
@@ -91,14 +91,14 @@ func (e env) zeoraid(ctx context.Context, args []string) int {
 		{"verify", "compare the backends of a mirror", e.verify},
 		{"reload", "apply changes to the configuration file", e.reload},
 		{"switchover", "transfer cluster leadership to another host", e.switchover},
-		{"proxy", "run a local failover proxy for ZEO clients", e.door},
+		{"proxy", "run a local failover proxy for ZEO clients", e.proxy},
 		{"bench", "benchmark a ZEO server", e.bench},
 		{"fs", "check, dump and recover FileStorage files", e.fs},
 		{"version", "print the version", e.version},
 		{"completion", "print a shell completion script", e.completion},
 		{"man", "print the manual page", e.man},
 		{"lead", aliasOf + "switchover", e.lead},
-		{"door", aliasOf + "proxy", e.door},
+		{"door", aliasOf + "proxy", e.proxy},
 	})
 }
 
@@ -106,13 +106,13 @@ func (e env) zeoraid(ctx context.Context, args []string) int {
 type env struct {
 	stdout, stderr io.Writer
 	terminal       bool      // stderr is one
-	keyboard       io.Reader // where confirmations are typed; nil unless the command is interactive
+	stdin          io.Reader // where confirmations are typed; nil unless the command is interactive
 	now            func() time.Time
-	shape          *shape // to be filled in instead of doing anything, if not nil
+	helpOnly       *helpSpec // to be filled in instead of doing anything, if not nil
 }
 
-// verb is a word of the command line.
-type verb struct {
+// subcommand is a word of the command line.
+type subcommand struct {
 	name, summary string
 	run           func(ctx context.Context, args []string) int
 }
@@ -121,38 +121,38 @@ type verb struct {
 const aliasOf = "alias of "
 
 // isAlias reports whether v is such a name. Completion and the manual page do not list aliases.
-func (v verb) isAlias() bool { return strings.HasPrefix(v.summary, aliasOf) }
+func (v subcommand) isAlias() bool { return strings.HasPrefix(v.summary, aliasOf) }
 
 // dispatch runs the verb that args begin with.
-func (e env) dispatch(ctx context.Context, command string, args []string, verbs []verb) int {
+func (e env) dispatch(ctx context.Context, command string, args []string, commands []subcommand) int {
 	if len(args) > 0 {
-		if i := slices.IndexFunc(verbs, func(v verb) bool { return v.name == args[0] }); i >= 0 {
-			return verbs[i].run(ctx, args[1:])
+		if i := slices.IndexFunc(commands, func(v subcommand) bool { return v.name == args[0] }); i >= 0 {
+			return commands[i].run(ctx, args[1:])
 		}
 	}
-	if e.shape != nil {
-		e.shape.verbs = verbs
+	if e.helpOnly != nil {
+		e.helpOnly.commands = commands
 		return exitClean
 	}
 	help := func(word string) bool { return slices.Contains([]string{"help", "-h", "-help", "--help"}, word) }
 	if len(args) > 1 && help(args[0]) && !help(args[1]) {
-		return e.dispatch(ctx, command, append(slices.Clone(args[1:]), "-h"), verbs)
+		return e.dispatch(ctx, command, append(slices.Clone(args[1:]), "-h"), commands)
 	}
 	if len(args) > 0 && !help(args[0]) {
 		var names []string
-		for _, v := range verbs {
+		for _, v := range commands {
 			names = append(names, v.name)
 		}
 		meant := ""
-		if name, ok := near(args[0], names); ok {
+		if name, ok := suggest(args[0], names); ok {
 			meant = "; did you mean " + name + "?"
 		}
-		say(e.stderr, "%s: unknown command %q%s", command, args[0], meant)
+		printLine(e.stderr, "%s: unknown command %q%s", command, args[0], meant)
 		if args[0] == "backup" || args[0] == "restore" {
-			e.hint("use ZODB's repozo to make and restore backups, as with runzeo; see \"Back up and restore\" in docs/moving.md")
+			e.printHint("use ZODB's repozo to make and restore backups, as with runzeo; see \"Back up and restore\" in docs/moving.md")
 		}
-		say(e.stderr, "usage: %s COMMAND ...", command)
-		say(e.stderr, `run "%s help" to list all commands`, command)
+		printLine(e.stderr, "usage: %s COMMAND ...", command)
+		printLine(e.stderr, `run "%s help" to list all commands`, command)
 		return exitUnknown
 	}
 	out, status := e.stdout, exitClean
@@ -160,7 +160,7 @@ func (e env) dispatch(ctx context.Context, command string, args []string, verbs 
 		out, status = e.stderr, exitUnknown
 	}
 	fmt.Fprintf(out, "usage: %s COMMAND ...\n", command)
-	for _, v := range verbs {
+	for _, v := range commands {
 		fmt.Fprintf(out, "  %-10s %s\n", v.name, v.summary)
 	}
 	fmt.Fprintf(out, "run \"%s help COMMAND\" for the details of a command\n", command)

@@ -23,8 +23,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// command runs the program.
-func command(t testing.TB, args ...string) (status int, stdout, stderr string) {
+// runCommand runs the program.
+func runCommand(t testing.TB, args ...string) (status int, stdout, stderr string) {
 	t.Helper()
 	var out, err bytes.Buffer
 	status = run(t.Context(), args, &out, &err)
@@ -46,13 +46,13 @@ func TestWrongUsage(t *testing.T) {
 		{}, {"f"}, {"fs"}, {"fs", "chekc", "x"}, {"fs", "check"}, {"fs", "check", "-no"}, {"fs", "dump"},
 		{"fs", "recover", "one"}, {"fs", "recover", "one", "two", "three"},
 	} {
-		if status, out, err := command(t, args...); status != 3 || out != "" || !strings.Contains(err, "usage: zeoraid") {
+		if status, out, err := runCommand(t, args...); status != 3 || out != "" || !strings.Contains(err, "usage: zeoraid") {
 			t.Errorf("%v: status %d\n%s%s", args, status, out, err)
 		}
 	}
 	for _, args := range [][]string{{"-h"}, {"fs", "help"}, {"fs", "check", "-h"}, {"fs", "dump", "--help"}, {"fs", "recover", "-help"},
 		{"help"}, {"help", "-h"}, {"help", "help"}, {"help", "serve"}, {"help", "fs", "dump"}, {"fs", "help", "dump"}} {
-		if status, out, err := command(t, args...); status != 0 || err != "" || !strings.Contains(out, "usage: zeoraid") {
+		if status, out, err := runCommand(t, args...); status != 0 || err != "" || !strings.Contains(out, "usage: zeoraid") {
 			t.Errorf("%v: status %d\n%s%s", args, status, out, err)
 		}
 	}
@@ -67,7 +67,7 @@ func TestWrongUsageSaysWhatIsWrong(t *testing.T) {
 		"pack -day 3": "zeoraid pack: flag provided but not defined: -day; did you mean -days?",
 		"statsu":      `zeoraid: unknown command "statsu"; did you mean status?`, "xyzzy": `zeoraid: unknown command "xyzzy"`,
 	} {
-		status, _, err := command(t, strings.Fields(args)...)
+		status, _, err := runCommand(t, strings.Fields(args)...)
 		if first, _, _ := strings.Cut(err, "\n"); status != 3 || first != want || strings.Count(err, "\n") > 15 {
 			t.Errorf("%s: status %d\n%s", args, status, err)
 		}
@@ -77,19 +77,19 @@ func TestWrongUsageSaysWhatIsWrong(t *testing.T) {
 // The released names work like the standard ones, but the manual page and completion do not list them.
 func TestAliases(t *testing.T) {
 	t.Parallel()
-	_, page, _ := command(t, "man")
+	_, page, _ := runCommand(t, "man")
 	for alias, name := range map[string]string{"door": "proxy", "lead": "switchover"} {
-		_, help, _ := command(t, name, "-h")
-		if status, out, _ := command(t, alias, "-h"); status != 0 || out != help || !strings.HasPrefix(out, "usage: zeoraid "+name+" ") {
+		_, help, _ := runCommand(t, name, "-h")
+		if status, out, _ := runCommand(t, alias, "-h"); status != 0 || out != help || !strings.HasPrefix(out, "usage: zeoraid "+name+" ") {
 			t.Errorf("%s -h: status %d\n%s", alias, status, out)
 		}
 		if !strings.Contains(page, `.SS "zeoraid `+name) || strings.Contains(page, `.SS "zeoraid `+alias) {
 			t.Errorf("the manual page must have a section for %s and none for %s", name, alias)
 		}
-		if found, _ := offered(t, ""); !slices.Contains(found, name) || slices.Contains(found, alias) {
+		if found, _ := completions(t, ""); !slices.Contains(found, name) || slices.Contains(found, alias) {
 			t.Errorf("completion offers %q, want %s without %s", found, name, alias)
 		}
-		if found, _ := offered(t, alias, "-"); len(found) == 0 {
+		if found, _ := completions(t, alias, "-"); len(found) == 0 {
 			t.Errorf("the flags of %s are not completed", alias)
 		}
 	}

@@ -98,7 +98,7 @@ func TestPrometheusFindsWhatTheFilesAskFor(t *testing.T) {
 		conf += fmt.Sprintf(" <filestorage %s>\n path %s/%[1]s.fs\n blob-dir %[2]s/%[1]s\n%[3]s\n </filestorage>\n", name, dir, role)
 	}
 	write(t, filepath.Join(dir, "zeo.conf"), conf+"</raidstorage>\n")
-	s, end := serveHere(t, "serve", "-config", filepath.Join(dir, "zeo.conf"), "-admin", "127.0.0.1:0")
+	s, end := startServer(t, "serve", "-config", filepath.Join(dir, "zeo.conf"), "-admin", "127.0.0.1:0")
 	defer end()
 	tid := commitOne(t, s.zeo, 1)
 	for range 3 { // the policy has them timed
@@ -108,9 +108,9 @@ func TestPrometheusFindsWhatTheFilesAskFor(t *testing.T) {
 	}
 	hosts := newSite(t, 44)
 	for _, name := range []string{"one", "two"} {
-		hosts.start(name, nil).says("zeoraid: host " + name + ": members ")
+		hosts.start(name, nil).awaitLine("zeoraid: host " + name + ": members ")
 	}
-	address := prometheus(t, dir, strings.TrimPrefix(s.control, "http://"), hosts.ports["one admin"], hosts.ports["two admin"])
+	address := prometheus(t, dir, strings.TrimPrefix(s.admin, "http://"), hosts.ports["one admin"], hosts.ports["two admin"])
 	for _, query := range queries(t) {
 		for start := time.Now(); ; <-time.After(100 * time.Millisecond) {
 			n, problem := ask(t, address, query)

@@ -11,39 +11,39 @@ import (
 
 // operate has the server do something and shows how far it is. It returns the exit
 // status.
-func (e env) operate(ctx context.Context, f *controlFlags, op admin.Op, q admin.Request) int {
+func (e env) operate(ctx context.Context, f *adminFlags, op admin.Op, q admin.Request) int {
 	client := f.client()
 	st, err := client.Status(ctx)
 	if err != nil {
-		return e.unknown(f, string(op), err)
+		return e.reportUnknown(f, string(op), err)
 	}
-	m, err := f.choose(st)
+	m, err := f.selectMirror(st)
 	if err != nil {
-		return e.unknown(f, string(op), err)
+		return e.reportUnknown(f, string(op), err)
 	}
-	if loss := discards(op, q, m.Name); loss != "" && !e.confirm(ctx, f.yes, loss) {
+	if loss := describeLoss(op, q, m.Name); loss != "" && !e.confirm(ctx, f.yes, loss) {
 		return exitUnknown
 	}
-	p := e.progress(strings.TrimSpace(string(op)+" "+q.Backend), f.quiet || f.json)
+	p := e.newProgress(strings.TrimSpace(string(op)+" "+q.Backend), f.quiet || f.json)
 	end, err := client.Do(ctx, m.Name, op, q, func(msg admin.Message) {
 		if f.json {
-			e.line(msg)
+			e.printJSON(msg)
 			return
 		}
 		p.message(msg)
 	})
-	p.end()
+	p.clear()
 	if err != nil {
 		if ctx.Err() != nil && op != admin.OpVerify {
 			err = fmt.Errorf("interrupted; an operation that has started continues on the server: %w", err)
 		}
-		return e.unknown(f, string(op), err)
+		return e.reportUnknown(f, string(op), err)
 	}
 	if !f.json {
 		if op == admin.OpPack && !q.DryRun && end.Failure == nil {
-			end.Text += f.packed(ctx, q, end)
+			end.Text += f.packSummary(ctx, q, end)
 		}
-		e.verdict(op, end)
+		e.printResult(op, end)
 	}
 	switch {
 	case end.Failure == nil && end.Report != nil && end.Report.Alone():
@@ -58,7 +58,7 @@ func (e env) operate(ctx context.Context, f *controlFlags, op admin.Op, q admin.
 
 // operateOnBackend parses args, which must name one backend and whose flags fill in f and q, and
 // then runs op on that backend.
-func (e env) operateOnBackend(ctx context.Context, f *controlFlags, args []string, op admin.Op, q *admin.Request) int {
+func (e env) operateOnBackend(ctx context.Context, f *adminFlags, args []string, op admin.Op, q *admin.Request) int {
 	names, status, ok := e.parseMixed(f.set, args, 1, 1)
 	if !ok {
 		return status
@@ -67,33 +67,33 @@ func (e env) operateOnBackend(ctx context.Context, f *controlFlags, args []strin
 	return e.operate(ctx, f, op, *q)
 }
 
-// verdict writes what came of an operation.
-func (e env) verdict(op admin.Op, end *admin.Message) {
+// printResult writes what came of an operation.
+func (e env) printResult(op admin.Op, end *admin.Message) {
 	if r := end.Report; r != nil {
 		for _, finding := range r.Listed {
-			say(e.stdout, "%s", findingText(finding))
+			printLine(e.stdout, "%s", findingText(finding))
 		}
 		if more := r.Findings - int64(len(r.Listed)); more > 0 {
-			say(e.stdout, "and %s", counted(more, "more finding", "more findings"))
+			printLine(e.stdout, "and %s", plural(more, "more finding", "more findings"))
 		}
-		say(e.stdout, "%s and %s of %s compared", counted(r.Transactions, "transaction", "transactions"),
-			counted(r.Objects, "object", "objects"), counted(int64(len(r.Backends)), "backend", "backends"))
+		printLine(e.stdout, "%s and %s of %s compared", plural(r.Transactions, "transaction", "transactions"),
+			plural(r.Objects, "object", "objects"), plural(int64(len(r.Backends)), "backend", "backends"))
 	}
 	if end.Estimate != nil {
-		e.estimate(end.Estimate)
+		e.printEstimate(end.Estimate)
 	}
 	if end.Failure == nil {
-		say(e.stdout, "%s: %s", op, end.Text)
-		e.hint(end.Hint)
+		printLine(e.stdout, "%s: %s", op, end.Text)
+		e.printHint(end.Hint)
 		return
 	}
-	say(e.stderr, "zeoraid %s: %s", op, end.Failure.Text)
-	e.hint(end.Failure.Hint)
+	printLine(e.stderr, "zeoraid %s: %s", op, end.Failure.Text)
+	e.printHint(end.Failure.Hint)
 }
 
 func (e env) recover(ctx context.Context, args []string) int {
-	var f controlFlags
-	set := e.flags("zeoraid recover", "NAME", "Resyncs backend NAME and returns it to service. Without -wait, the command returns once\n"+
+	var f adminFlags
+	set := e.newFlagSet("zeoraid recover", "NAME", "Resyncs backend NAME and returns it to service. Without -wait, the command returns once\n"+
 		"the resync is running. The resync continues on the server if this command is\n"+
 		"interrupted.\n"+
 		"Exit status: 0 resync started (with -wait: backend in sync), 2 refused or failed, 3\n"+
@@ -109,8 +109,8 @@ func (e env) recover(ctx context.Context, args []string) int {
 }
 
 func (e env) disable(ctx context.Context, args []string) int {
-	var f controlFlags
-	set := e.flags("zeoraid disable", "NAME", "Takes backend NAME out of service and closes its storage. The backend stays disabled,\n"+
+	var f adminFlags
+	set := e.newFlagSet("zeoraid disable", "NAME", "Takes backend NAME out of service and closes its storage. The backend stays disabled,\n"+
 		"also across restarts, until \"zeoraid recover\" brings it back.\n"+
 		"Exit status: 0 disabled, 2 refused, 3 server unreachable or usage error.")
 	f.register(set)
@@ -120,8 +120,8 @@ func (e env) disable(ctx context.Context, args []string) int {
 }
 
 func (e env) promote(ctx context.Context, args []string) int {
-	var f controlFlags
-	set := e.flags("zeoraid promote", "NAME", "Makes the asynchronous or spare backend NAME synchronous (role full). It is resynced\n"+
+	var f adminFlags
+	set := e.newFlagSet("zeoraid promote", "NAME", "Makes the asynchronous or spare backend NAME synchronous (role full). It is resynced\n"+
 		"first; after that, commits wait for it and it counts toward the quorum. The role persists\n"+
 		"across restarts. Without -wait, the command returns once the resync is running.\n"+
 		"Exit status: 0 resync started (with -wait: backend promoted), 2 refused or failed, 3\n"+
@@ -134,8 +134,8 @@ func (e env) promote(ctx context.Context, args []string) int {
 }
 
 func (e env) demote(ctx context.Context, args []string) int {
-	var f controlFlags
-	set := e.flags("zeoraid demote", "NAME", "Makes the synchronous backend NAME asynchronous, or a spare if it is configured as one.\n"+
+	var f adminFlags
+	set := e.newFlagSet("zeoraid demote", "NAME", "Makes the synchronous backend NAME asynchronous, or a spare if it is configured as one.\n"+
 		"Commits no longer wait for it, and it does not count toward the quorum. The role persists\n"+
 		"across restarts.\n"+
 		"Exit status: 0 demoted, 2 refused, 3 server unreachable or usage error.")
@@ -152,8 +152,8 @@ func findingText(f admin.Finding) string {
 }
 
 func (e env) verify(ctx context.Context, args []string) int {
-	var f controlFlags
-	set := e.flags("zeoraid verify", "", "Compares the contents of the in-sync backends and waits for the result. A backend that\n"+
+	var f adminFlags
+	set := e.newFlagSet("zeoraid verify", "", "Compares the contents of the in-sync backends and waits for the result. A backend that\n"+
 		"the comparison shows to be wrong is removed from the in-sync set.\n"+
 		"Exit status: 0 the backends match (after any repairs), 2 they differ or the verification\n"+
 		"failed, 3 only one backend to compare, server unreachable or usage error.")
@@ -171,9 +171,9 @@ func (e env) verify(ctx context.Context, args []string) int {
 }
 
 func (e env) reload(ctx context.Context, args []string) int {
-	var f controlFlags
+	var f adminFlags
 	var dryRun bool
-	set := e.flags("zeoraid reload", "", "Makes the server reread its configuration file, prints the changes and applies them. A\n"+
+	set := e.newFlagSet("zeoraid reload", "", "Makes the server reread its configuration file, prints the changes and applies them. A\n"+
 		"reload can change the backends, quorums, read policy and timeouts of a mirror. A new or\n"+
 		"replaced backend counts toward the quorum once it is resynced. The entire reload is\n"+
 		"refused if it would leave too few backends in sync, or if a change requires a restart.\n"+
@@ -193,15 +193,15 @@ func (e env) reload(ctx context.Context, args []string) int {
 		last := i == len(steps)-1
 		end, err := f.client().Reload(ctx, dry, func(m admin.Message) {
 			if f.json && (last || m.Type == admin.TypeEnd) {
-				e.line(m)
+				e.printJSON(m)
 			}
 		})
 		if err != nil {
-			return e.unknown(&f, "reload", err)
+			return e.reportUnknown(&f, "reload", err)
 		}
 		if !f.json && !slices.Equal(end.Difference, shown) { // not what was shown, if the file was edited meanwhile
 			for _, line := range end.Difference {
-				say(e.stdout, "%s", line)
+				printLine(e.stdout, "%s", line)
 			}
 		}
 		shown = end.Difference
@@ -209,7 +209,7 @@ func (e env) reload(ctx context.Context, args []string) int {
 			continue
 		}
 		if !f.json {
-			e.verdict(admin.OpReload, end)
+			e.printResult(admin.OpReload, end)
 		}
 		if end.Failure != nil {
 			return exitFindings
@@ -229,9 +229,9 @@ func (e env) lead(ctx context.Context, args []string) int {
 
 // transferLeadership prefixes its result with command, so that the output of the alias stays as released.
 func (e env) transferLeadership(ctx context.Context, command string, args []string) int {
-	var f controlFlags
+	var f adminFlags
 	var force bool
-	set := e.flags("zeoraid switchover", "[HOST]", "Transfers the leadership of a cluster to HOST, or to the host with the best rank.\n"+
+	set := e.newFlagSet("zeoraid switchover", "[HOST]", "Transfers the leadership of a cluster to HOST, or to the host with the best rank.\n"+
 		"Commits in progress finish first, and clients reconnect automatically.\n"+
 		"With -force, the host at -admin becomes the leader, and commits stored only on\n"+
 		"unreachable hosts are lost. The command waits for the lease of a dead leader to expire,\n"+
@@ -252,7 +252,7 @@ func (e env) transferLeadership(ctx context.Context, command string, args []stri
 	}
 	show := func(m admin.Message) {
 		if f.json {
-			e.line(m)
+			e.printJSON(m)
 		}
 	}
 	ask := f.client().Lead
@@ -264,10 +264,10 @@ func (e env) transferLeadership(ctx context.Context, command string, args []stri
 	}
 	end, err := ask(ctx, name, show)
 	if err != nil {
-		return e.unknown(&f, command, err)
+		return e.reportUnknown(&f, command, err)
 	}
 	if !f.json {
-		e.verdict(admin.Op(command), end)
+		e.printResult(admin.Op(command), end)
 	}
 	if end.Failure != nil {
 		return exitFindings

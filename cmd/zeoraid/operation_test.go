@@ -21,8 +21,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// controlled is a mirror of the backends a and b in memory, and its control.
-type controlled struct {
+// testMirror is a mirror of the backends a and b in memory, and its control.
+type testMirror struct {
 	t      *testing.T
 	mirror *raidstorage.Mirror
 	stores map[string]*memstorage.Storage
@@ -33,9 +33,9 @@ type controlled struct {
 }
 
 // newMirror opens a mirror that the test closes at its end.
-func newMirror(t *testing.T, quorum int) *controlled {
+func newMirror(t *testing.T, quorum int) *testMirror {
 	t.Helper()
-	c := &controlled{t: t, stores: map[string]*memstorage.Storage{}, opened: map[string]*storagetest.FaultyStorage{}}
+	c := &testMirror{t: t, stores: map[string]*memstorage.Storage{}, opened: map[string]*storagetest.FaultyStorage{}}
 	cfg := raidstorage.Config{Membership: &raidstorage.MemoryRegister{}, AutoRecover: raidstorage.AutoRecoverOff,
 		WriteQuorum: quorum, Timeouts: raidstorage.Timeouts{Vote: time.Hour, Read: time.Hour}}
 	for _, name := range []string{"a", "b"} {
@@ -68,8 +68,8 @@ func newMirror(t *testing.T, quorum int) *controlled {
 	return c
 }
 
-// control serves mirrors until the test ends, and returns the URL.
-func control(t *testing.T, mirrors map[string]*raidstorage.Mirror) (url string) {
+// serveAdmin serves mirrors until the test ends, and returns the URL.
+func serveAdmin(t *testing.T, mirrors map[string]*raidstorage.Mirror) (url string) {
 	t.Helper()
 	s, err := admin.New(admin.Config{Mirrors: mirrors})
 	if err != nil {
@@ -85,27 +85,27 @@ func control(t *testing.T, mirrors map[string]*raidstorage.Mirror) (url string) 
 	return server.URL
 }
 
-func (c *controlled) opens(f func(*storagetest.FaultyStorage) error) {
+func (c *testMirror) opens(f func(*storagetest.FaultyStorage) error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.onOpen = f
 }
 
-func (c *controlled) backend(name string) *storagetest.FaultyStorage {
+func (c *testMirror) backend(name string) *storagetest.FaultyStorage {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.opened[name]
 }
 
-// controlVerbs runs a verb of the control without processes.
-func controlVerbs(ctx context.Context, args ...string) (status int, stdout, stderr string) {
+// runContext runs a verb of the control without processes.
+func runContext(ctx context.Context, args ...string) (status int, stdout, stderr string) {
 	var out, err bytes.Buffer
 	status = run(ctx, args, &out, &err)
 	return status, out.String(), err.String()
 }
 
 // startRecovery lets the recovery of a begin and wait.
-func (c *controlled) startRecovery() *storagetest.FaultyStorage {
+func (c *testMirror) startRecovery() *storagetest.FaultyStorage {
 	c.t.Helper()
 	if err := c.mirror.Disable(c.t.Context(), "a", "test"); err != nil {
 		c.t.Fatal(err)
@@ -136,7 +136,7 @@ func TestVerbsAndTheirExitStatus(t *testing.T) {
 	t.Parallel()
 	c := newMirror(t, 0)
 	storagetest.Commit(t, c.mirror, map[raidstorage.OID]string{0: storagetest.Pickled("one")})
-	url := control(t, map[string]*raidstorage.Mirror{"main": c.mirror})
+	url := serveAdmin(t, map[string]*raidstorage.Mirror{"main": c.mirror})
 	for _, step := range []struct {
 		args     string
 		want     int
@@ -187,7 +187,7 @@ func TestVerbsAndTheirExitStatus(t *testing.T) {
 		if strings.Contains(step.args, "--") {
 			args = slices.Insert(strings.Fields(step.args), 1, "-admin", url)
 		}
-		status, out, errs := controlVerbs(t.Context(), args...)
+		status, out, errs := runContext(t.Context(), args...)
 		if status != step.want || !strings.Contains(out, step.out) || !strings.Contains(errs, step.err) || step.want == 0 && errs != "" {
 			t.Errorf("%s: status %d, want %d\n%s%s", step.args, status, step.want, out, errs)
 		}
@@ -198,7 +198,7 @@ func TestVerbsInJSON(t *testing.T) {
 	t.Parallel()
 	c := newMirror(t, 0)
 	storagetest.Commit(t, c.mirror, map[raidstorage.OID]string{0: storagetest.Pickled("one")})
-	url := control(t, map[string]*raidstorage.Mirror{"main": c.mirror})
+	url := serveAdmin(t, map[string]*raidstorage.Mirror{"main": c.mirror})
 	for _, step := range []struct {
 		args string
 		want int
@@ -207,7 +207,7 @@ func TestVerbsInJSON(t *testing.T) {
 		{"disable a", 0, ""}, {"disable b", 2, admin.KindUnavailable}, {"recover a -wait", 0, ""}, {"verify", 0, ""}, {"pack", 0, ""},
 		{"recover z", 3, admin.KindInvalid}, {"pack -mirror z", 3, "unknown"},
 	} {
-		status, out, errs := controlVerbs(t.Context(), append(strings.Fields(step.args), "-json", "-admin", url)...)
+		status, out, errs := runContext(t.Context(), append(strings.Fields(step.args), "-json", "-admin", url)...)
 		var last admin.Message
 		for line := range strings.Lines(out) {
 			last = admin.Message{}
@@ -230,11 +230,11 @@ func TestVerbsInJSON(t *testing.T) {
 func TestRecoverWaitsIfAsked(t *testing.T) {
 	t.Parallel()
 	c := newMirror(t, 0)
-	url := control(t, map[string]*raidstorage.Mirror{"main": c.mirror})
+	url := serveAdmin(t, map[string]*raidstorage.Mirror{"main": c.mirror})
 	f := c.startRecovery() // not by the control: as automatic ones
-	status, out, errs := controlVerbs(t.Context(), "recover", "-admin", url, "a")
+	status, out, errs := runContext(t.Context(), "recover", "-admin", url, "a")
 	want(t, status, out, errs, "FILE", 0, "recover: continuing in the background\n", "")
-	if status, out, _ := controlVerbs(t.Context(), "status", "-admin", url); status != 1 || !strings.HasPrefix(out, "recovering: ") {
+	if status, out, _ := runContext(t.Context(), "status", "-admin", url); status != 1 || !strings.HasPrefix(out, "recovering: ") {
 		t.Errorf("meanwhile: status %d, %s", status, out)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -275,14 +275,14 @@ func TestSeveralMirrors(t *testing.T) {
 	if err := two.mirror.Disable(t.Context(), "b", "test"); err != nil {
 		t.Fatal(err)
 	}
-	url := control(t, map[string]*raidstorage.Mirror{"one": one.mirror, "it's two": two.mirror})
-	status, out, errs := controlVerbs(t.Context(), "status", "-admin", url)
+	url := serveAdmin(t, map[string]*raidstorage.Mirror{"one": one.mirror, "it's two": two.mirror})
+	status, out, errs := runContext(t.Context(), "status", "-admin", url)
 	want(t, status, out, errs, "FILE", 2, "degraded: mirror it's two is degraded: 1 of 2 backends in sync, b disabled (b: test); "+
 		"mirror one is optimal: 2 of 2 backends in sync | 'it_s_two_in_sync'=1;;;0;2 'one_in_sync'=2;;;0;2\n", "")
-	if status, _, errs := controlVerbs(t.Context(), "recover", "b", "-admin", url); status != 3 || !strings.Contains(errs, "choose one with -mirror: it's two, one") {
+	if status, _, errs := runContext(t.Context(), "recover", "b", "-admin", url); status != 3 || !strings.Contains(errs, "choose one with -mirror: it's two, one") {
 		t.Errorf("without -mirror: status %d: %s", status, errs)
 	}
-	if status, _, errs := controlVerbs(t.Context(), "recover", "b", "-wait", "-mirror", "it's two", "-admin", url); status != 0 {
+	if status, _, errs := runContext(t.Context(), "recover", "b", "-wait", "-mirror", "it's two", "-admin", url); status != 0 {
 		t.Errorf("with -mirror: status %d: %s", status, errs)
 	}
 }
@@ -293,16 +293,16 @@ func TestWrongUsageOfControlVerbs(t *testing.T) {
 		"status x", "details x", "recover", "recover a b", "recover -wait", "disable", "disable a b", "disable -reason", "pack 3", "pack -days x",
 		"verify x", "verify -no", "status -timeout x", "recover a -no",
 	} {
-		if status, out, err := command(t, strings.Fields(args)...); status != 3 || out != "" || !strings.Contains(err, "usage: zeoraid ") {
+		if status, out, err := runCommand(t, strings.Fields(args)...); status != 3 || out != "" || !strings.Contains(err, "usage: zeoraid ") {
 			t.Errorf("%s: status %d\n%s%s", args, status, out, err)
 		}
 	}
-	if status, _, err := command(t, "verify", "-rate", "-1"); status != 3 || !strings.Contains(err, "-rate") {
+	if status, _, err := runCommand(t, "verify", "-rate", "-1"); status != 3 || !strings.Contains(err, "-rate") {
 		t.Errorf("a negative rate: status %d: %s", status, err)
 	}
-	for _, verb := range []string{"status", "details", "recover", "disable", "pack", "verify"} {
-		if status, out, err := command(t, verb, "-h"); status != 0 || err != "" || !strings.Contains(out, "usage: zeoraid "+verb) || !strings.Contains(out, "Exit status: 0 ") {
-			t.Errorf("%s -h: status %d\n%s%s", verb, status, out, err)
+	for _, command := range []string{"status", "details", "recover", "disable", "pack", "verify"} {
+		if status, out, err := runCommand(t, command, "-h"); status != 0 || err != "" || !strings.Contains(out, "usage: zeoraid "+command) || !strings.Contains(out, "Exit status: 0 ") {
+			t.Errorf("%s -h: status %d\n%s%s", command, status, out, err)
 		}
 	}
 }
@@ -322,11 +322,11 @@ func TestReloadShowsTheDifferenceAndAppliesIt(t *testing.T) {
 		}
 	}
 	write("", "", "a", "b")
-	s, end := serveHere(t, "serve", "-config", path, "-admin", "127.0.0.1:0")
+	s, end := startServer(t, "serve", "-config", path, "-admin", "127.0.0.1:0")
 	tid := commitOne(t, s.zeo, 1)
 	reload := func(want int, says string, flags ...string) string {
 		t.Helper()
-		status, out, errs := controlVerbs(t.Context(), append([]string{"reload", "-admin", s.control}, flags...)...)
+		status, out, errs := runContext(t.Context(), append([]string{"reload", "-admin", s.admin}, flags...)...)
 		if status != want || !strings.Contains(out+errs, says) {
 			t.Errorf("exit status %d, want %d with %q:\n%s%s", status, want, says, out, errs)
 		}
@@ -334,7 +334,7 @@ func TestReloadShowsTheDifferenceAndAppliesIt(t *testing.T) {
 	}
 	members := func(want string) {
 		t.Helper()
-		st, err := admin.Client{URL: s.control}.Status(t.Context())
+		st, err := admin.Client{URL: s.admin}.Status(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -352,7 +352,7 @@ func TestReloadShowsTheDifferenceAndAppliesIt(t *testing.T) {
 	members("a b")
 	reload(exitClean, "has been applied")
 	members("a b c")
-	if status, _, errs := controlVerbs(t.Context(), "recover", "-wait", "c", "-admin", s.control); status != exitClean {
+	if status, _, errs := runContext(t.Context(), "recover", "-wait", "c", "-admin", s.admin); status != exitClean {
 		t.Fatalf("recover: %d: %s", status, errs)
 	}
 	write("", "write-quorum 1\n", "c", "b")
@@ -378,10 +378,10 @@ func TestReloadShowsTheDifferenceAndAppliesIt(t *testing.T) {
 		members("c b")
 	}
 	end()
-	if status := s.ended(t); status != exitClean {
+	if status := s.exitStatus(t); status != exitClean {
 		t.Fatalf("exit status %d:\n%s", status, s.log)
 	}
-	if status, _, _ := controlVerbs(t.Context(), "reload", "-admin", s.control); status != exitUnknown {
+	if status, _, _ := runContext(t.Context(), "reload", "-admin", s.admin); status != exitUnknown {
 		t.Errorf("without a server: exit status %d", status)
 	}
 }

@@ -10,14 +10,14 @@ import (
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
-// say writes a line for people. Whatever came from elsewhere is only text in it: it makes
+// printLine writes a line for people. Whatever came from elsewhere is only text in it: it makes
 // no further lines, and a terminal obeys nothing of it.
-func say(w io.Writer, format string, args ...any) {
+func printLine(w io.Writer, format string, args ...any) {
 	fmt.Fprintln(w, plaintext.Line(fmt.Sprintf(format, args...))) // an output that cannot be written is nobody's to tell
 }
 
-// sayJSON writes v as a line for programs, with the exact text.
-func sayJSON(w io.Writer, v any) {
+// writeJSON writes v as a line for programs, with the exact text.
+func writeJSON(w io.Writer, v any) {
 	b, err := json.Marshal(v)
 	if err != nil { // strings and numbers: it cannot be
 		b = fmt.Appendf(nil, "%q", err.Error())
@@ -25,25 +25,25 @@ func sayJSON(w io.Writer, v any) {
 	w.Write(append(plaintext.JSON(b), '\n')) // the same
 }
 
-// hint prints advice for the operator, unless text is empty.
-func (e env) hint(text string) {
+// printHint prints advice for the operator, unless text is empty.
+func (e env) printHint(text string) {
 	if text != "" {
-		say(e.stderr, "hint: %s", text)
+		printLine(e.stderr, "hint: %s", text)
 	}
 }
 
-// line is sayJSON to the standard output.
-func (e env) line(v any) { sayJSON(e.stdout, v) }
+// printJSON is writeJSON to the standard output.
+func (e env) printJSON(v any) { writeJSON(e.stdout, v) }
 
-// counted returns n with its noun.
-func counted(n int64, one, more string) string {
+// plural returns n with its noun.
+func plural(n int64, one, more string) string {
 	if n == 1 {
 		return "1 " + one
 	}
 	return fmt.Sprintf("%d %s", n, more)
 }
 
-func moment(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 MST") }
+func formatTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 MST") }
 
 func mib(n int64) float64 { return float64(n) / (1 << 20) }
 
@@ -57,19 +57,19 @@ func isTerminal(w io.Writer) bool {
 	return err == nil && info.Mode()&os.ModeCharDevice != 0
 }
 
-// amount is a number of bytes for people, where small ones count too.
-func amount(n int64) string {
+// formatBytes is a number of bytes for people, where small ones count too.
+func formatBytes(n int64) string {
 	switch {
 	case n < 1<<10:
-		return counted(n, "byte", "bytes")
+		return plural(n, "byte", "bytes")
 	case n < 1<<20:
 		return fmt.Sprintf("%.1f KiB", float64(n)/(1<<10))
 	}
 	return fmt.Sprintf("%.1f MiB", mib(n))
 }
 
-// lasting is a time for people: in the one unit that matters.
-func lasting(d time.Duration) string {
+// formatDuration is a time for people: in the one unit that matters.
+func formatDuration(d time.Duration) string {
 	const day = 24 * time.Hour
 	switch {
 	case d < 2*time.Minute:

@@ -66,7 +66,7 @@ func TestWhatOthersWroteIsOnlyText(t *testing.T) {
 	}))
 	t.Cleanup(s.Close)
 	for _, args := range []string{"status", "details", "recover a", "disable a", "pack", "pack -dry-run", "verify", "demote a", "status -mirror other"} {
-		_, out, errs := command(t, append(strings.Fields(args), "-admin", s.URL)...)
+		_, out, errs := runCommand(t, append(strings.Fields(args), "-admin", s.URL)...)
 		if out+errs == "" || !strings.Contains(out+errs, `x\x1b[2J`) {
 			t.Errorf("%s does not show the text:\n%s%s", args, out, errs)
 		}
@@ -77,7 +77,7 @@ func TestWhatOthersWroteIsOnlyText(t *testing.T) {
 		}
 	}
 	// Programs get the exact text, and a terminal obeys nothing of it there either.
-	_, out, _ := command(t, "status", "-json", "-admin", s.URL)
+	_, out, _ := runCommand(t, "status", "-json", "-admin", s.URL)
 	var got admin.Status
 	if err := json.Unmarshal([]byte(out), &got); err != nil || got.Mirrors[0].Reason != forged || strings.ContainsAny(out, "\x1b\u009b\u202e") {
 		t.Errorf("%v: %q", err, out)
@@ -87,7 +87,7 @@ func TestWhatOthersWroteIsOnlyText(t *testing.T) {
 func TestFileNamesAreOnlyText(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "Data\x1b[2J\nother.fs: clean")
-	b, err := os.ReadFile(damaged(t))
+	b, err := os.ReadFile(damagedFile(t))
 	if err == nil {
 		err = os.WriteFile(file, b, 0o600)
 	}
@@ -95,7 +95,7 @@ func TestFileNamesAreOnlyText(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, args := range [][]string{{"fs", "check", file}, {"fs", "check", file + "2"}} {
-		_, out, errs := command(t, args...)
+		_, out, errs := runCommand(t, args...)
 		if strings.Contains(out+errs, "\x1b") || strings.Contains(out+errs, "\nother.fs") {
 			t.Errorf("%v: %q", args, out+errs)
 		}

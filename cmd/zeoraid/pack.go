@@ -13,8 +13,8 @@ import (
 )
 
 func (e env) pack(ctx context.Context, args []string) int {
-	var f controlFlags
-	set := e.flags("zeoraid pack", "", "Removes old revisions and unreachable objects from all backends, and waits for the\n"+
+	var f adminFlags
+	set := e.newFlagSet("zeoraid pack", "", "Removes old revisions and unreachable objects from all backends, and waits for the\n"+
 		"result. The pack continues on the server if this command is interrupted.\n"+
 		"Without -days or -to, all history is removed. On a terminal, the command asks for\n"+
 		"confirmation first. With -dry-run, it only reports what would be removed, by class.\n"+
@@ -25,7 +25,7 @@ func (e env) pack(ctx context.Context, args []string) int {
 	set.IntVar(&q.Days, "days", 0, "keep the history of this many days")
 	set.Func("to", "keep the revisions that were current at `TIME` or later: 2026-03-31, \"2026-03-31 14:30\" (local time),\n"+
 		"2026-03-31T14:30:00Z, or a transaction id", func(text string) error {
-		tid, err := parsePoint(text, time.Local)
+		tid, err := parseTimeOrTID(text, time.Local)
 		q.Through = admin.TID(tid)
 		return err
 	})
@@ -38,33 +38,33 @@ func (e env) pack(ctx context.Context, args []string) int {
 		return status
 	}
 	if q.Days != 0 && q.Through != 0 {
-		misused(set, "-days and -to cannot be combined")
+		usageError(set, "-days and -to cannot be combined")
 		return exitUnknown
 	}
 	return e.operate(ctx, &f, admin.OpPack, q)
 }
 
-// packed tells more about a pack that was made: to which moment, how long it took, and who
+// packSummary tells more about a pack that was made: to which moment, how long it took, and who
 // is still to be packed.
-func (f *controlFlags) packed(ctx context.Context, q admin.Request, end *admin.Message) string {
+func (f *adminFlags) packSummary(ctx context.Context, q admin.Request, end *admin.Message) string {
 	to := end.Time.Add(-end.Took - time.Duration(q.Days)*24*time.Hour)
 	if q.Through != 0 {
 		to = raidstorage.TID(q.Through).Time()
 	}
-	text := fmt.Sprintf(" (%s), in %v", moment(to), end.Took.Round(time.Millisecond))
+	text := fmt.Sprintf(" (%s), in %v", formatTime(to), end.Took.Round(time.Millisecond))
 	if end.Freed != nil {
-		text += fmt.Sprintf("; freed %s per backend", amount(*end.Freed))
+		text += fmt.Sprintf("; freed %s per backend", formatBytes(*end.Freed))
 	}
 	if st, err := f.client().Status(ctx); err == nil { // what was done is done
-		if m, err := f.choose(st); err == nil && len(m.Membership.Unpacked) > 0 {
+		if m, err := f.selectMirror(st); err == nil && len(m.Membership.Unpacked) > 0 {
 			text += "; not packed yet: " + strings.Join(m.Membership.Unpacked, ", ")
 		}
 	}
 	return text
 }
 
-// estimate writes what a pack would drop, as a table.
-func (e env) estimate(est *admin.Estimate) {
+// printEstimate writes what a pack would drop, as a table.
+func (e env) printEstimate(est *admin.Estimate) {
 	t := tabwriter.NewWriter(e.stdout, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintln(t, "garbage\trevisions\tbytes\t  class")
 	for _, c := range est.Classes {

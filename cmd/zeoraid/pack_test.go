@@ -25,8 +25,8 @@ func TestPackSaysWhatItDid(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		url := control(t, map[string]*raidstorage.Mirror{"main": c.mirror})
-		status, out, errs := controlVerbs(t.Context(), "pack", "-admin", url)
+		url := serveAdmin(t, map[string]*raidstorage.Mirror{"main": c.mirror})
+		status, out, errs := runContext(t.Context(), "pack", "-admin", url)
 		want := regexp.MustCompile(`^pack: packed to [0-9a-f]{16} \(\d{4}-\d\d-\d\d \d\d:\d\d:\d\d UTC\), in [0-9.]+m?s; freed 100\.\d KiB per backend` + rest + "\n$")
 		if status != 0 || !want.MatchString(out) {
 			t.Errorf("without %q: status %d\n%s%s", absent, status, out, errs)
@@ -41,8 +41,8 @@ func TestPackDryRunShowsATable(t *testing.T) {
 		storagetest.Commit(t, c.mirror, map[raidstorage.OID]string{0: storagetest.Pickled(text)})
 	}
 	storagetest.Commit(t, c.mirror, map[raidstorage.OID]string{1: "\x80\x03cBTrees\nOOBTree\n.\x80\x03N."})
-	url := control(t, map[string]*raidstorage.Mirror{"main": c.mirror})
-	status, out, errs := controlVerbs(t.Context(), "pack", "-dry-run", "-admin", url)
+	url := serveAdmin(t, map[string]*raidstorage.Mirror{"main": c.mirror})
+	status, out, errs := runContext(t.Context(), "pack", "-dry-run", "-admin", url)
 	table, verdict, _ := strings.Cut(out, "pack: ")
 	want := "  garbage  revisions  bytes  class\n" +
 		"        0          1     74  persistent.mapping.PersistentMapping\n" +
@@ -51,7 +51,7 @@ func TestPackDryRunShowsATable(t *testing.T) {
 	if status != 0 || table != want || errs != "" || !strings.Contains(verdict, "nothing was changed") {
 		t.Errorf("status %d\n%s%s", status, out, errs)
 	}
-	status, out, errs = controlVerbs(t.Context(), "pack", "-dry-run", "-days", "3", "-json", "-admin", url)
+	status, out, errs = runContext(t.Context(), "pack", "-dry-run", "-days", "3", "-json", "-admin", url)
 	var last admin.Message
 	for line := range strings.Lines(out) {
 		last = admin.Message{}
@@ -97,8 +97,8 @@ func TestPackToAPointInTime(t *testing.T) {
 	february := commitAt(t, c.mirror, time.Date(2020, 2, 1, 0, 0, 0, 0, time.UTC))
 	commitAt(t, c.mirror, time.Date(2020, 3, 1, 0, 0, 0, 0, time.UTC))
 	future := commitAt(t, c.mirror, time.Now().AddDate(3, 0, 0))
-	url := control(t, map[string]*raidstorage.Mirror{"main": c.mirror})
-	status, out, errs := controlVerbs(t.Context(), "pack", "-to", "2020-02-15T12:00Z", "-admin", url)
+	url := serveAdmin(t, map[string]*raidstorage.Mirror{"main": c.mirror})
+	status, out, errs := runContext(t.Context(), "pack", "-to", "2020-02-15T12:00Z", "-admin", url)
 	if status != 0 || !strings.Contains(out, "(2020-02-15 12:00:00 UTC)") || !strings.Contains(errs, "hint: the last transaction, "+future.String()) {
 		t.Errorf("status %d\n%s%s", status, out, errs)
 	}

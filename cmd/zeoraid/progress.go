@@ -13,25 +13,25 @@ import (
 
 // How often progress is shown.
 const (
-	onTerminal = 200 * time.Millisecond
-	elsewhere  = 5 * time.Second
+	terminalInterval = 200 * time.Millisecond
+	logInterval      = 5 * time.Second
 )
 
 // progress shows how far long work has come: on a terminal in a line that is written
 // over, elsewhere in a line every few seconds.
 type progress struct {
 	env
-	name  string
-	quiet bool
-	start time.Time
-	shown time.Time // when it was shown last
-	drawn bool      // there is a line on the terminal
-	first admin.TID // the first transaction that a verification told of
+	name      string
+	quiet     bool
+	start     time.Time
+	lastShown time.Time // when it was shown last
+	drawn     bool      // there is a line on the terminal
+	firstTID  admin.TID // the first transaction that a verification told of
 }
 
-func (e env) progress(name string, quiet bool) *progress {
+func (e env) newProgress(name string, quiet bool) *progress {
 	now := e.now()
-	return &progress{env: e, name: name, quiet: quiet, start: now, shown: now}
+	return &progress{env: e, name: name, quiet: quiet, start: now, lastShown: now}
 }
 
 // update takes note of how far the work has come, in bytes.
@@ -42,40 +42,40 @@ func (p *progress) update(done, total int64) {
 	p.show(func() string {
 		const minName = 10
 		text := fmt.Sprintf(": %d%% of %d MiB, %.0f MiB/s", done*100/total, total>>20, mib(done)/p.now().Sub(p.start).Seconds())
-		return ending(p.name, max(p.width()-len(text), minName)) + text
+		return truncateLeft(p.name, max(p.width()-len(text), minName)) + text
 	})
 }
 
 // show shows a line, unless that was done a moment ago.
 func (p *progress) show(line func() string) {
-	pause := elsewhere
+	pause := logInterval
 	if p.terminal {
-		pause = onTerminal
+		pause = terminalInterval
 	}
 	now := p.now()
-	if p.quiet || now.Sub(p.shown) < pause {
+	if p.quiet || now.Sub(p.lastShown) < pause {
 		return
 	}
-	p.shown = now
+	p.lastShown = now
 	if p.terminal {
 		p.drawn = true
-		fmt.Fprintf(p.stderr, "\r\x1b[K%s", clip(plaintext.Line(line()), p.width()))
+		fmt.Fprintf(p.stderr, "\r\x1b[K%s", truncateRight(plaintext.Line(line()), p.width()))
 		return
 	}
-	say(p.stderr, "%s", line())
+	printLine(p.stderr, "%s", line())
 }
 
 // width returns how many columns a progress line may use. A line that wraps cannot be overwritten, and some
 // terminals wrap when the last column is written. The window may be resized at any time.
 func (p *progress) width() int {
-	if columns := columnsOf(p.stderr); columns > 0 {
+	if columns := terminalWidth(p.stderr); columns > 0 {
 		return columns - 1
 	}
 	return math.MaxInt
 }
 
-// cells returns an upper bound for the columns that s takes: characters from Hangul upwards may be double-width.
-func cells(s string) (n int) {
+// displayWidth returns an upper bound for the columns that s takes: characters from Hangul upwards may be double-width.
+func displayWidth(s string) (n int) {
 	const firstWide = 0x1100
 	for _, r := range s {
 		if n++; r >= firstWide {
@@ -85,18 +85,18 @@ func cells(s string) (n int) {
 	return n
 }
 
-// clip cuts s off so that it fits into width columns.
-func clip(s string, width int) string {
+// truncateRight cuts s off so that it fits into width columns.
+func truncateRight(s string, width int) string {
 	for i, r := range s {
-		if width -= cells(string(r)); width < 0 {
+		if width -= displayWidth(string(r)); width < 0 {
 			return s[:i]
 		}
 	}
 	return s
 }
 
-// end clears the line on the terminal.
-func (p *progress) end() {
+// clear clears the line on the terminal.
+func (p *progress) clear() {
 	if p.drawn {
 		fmt.Fprint(p.stderr, "\r\x1b[K")
 		p.drawn = false
@@ -113,7 +113,7 @@ const (
 func (p *progress) message(m admin.Message) {
 	switch {
 	case m.Type == admin.TypeBegin && m.Joined:
-		say(p.stderr, "%s: already in progress", p.name)
+		printLine(p.stderr, "%s: already in progress", p.name)
 	case m.Type == admin.TypeProgress:
 		p.show(func() string { return p.name + ": " + p.describe(m) })
 	}
@@ -123,31 +123,31 @@ func (p *progress) message(m admin.Message) {
 func (p *progress) describe(m admin.Message) string {
 	text := m.Text
 	if r := m.Recovery; r != nil {
-		done, total, bytes := recovered(r)
+		done, total, bytes := recoveryProgress(r)
 		switch {
 		case total <= 0:
 			return text
 		case bytes:
 			text = fmt.Sprintf("%d%% of %.1f MiB, %.1f MiB/s", done*100/total, mib(total), r.Rate/(1<<20))
 		default:
-			text = fmt.Sprintf("%d%% of %s, %.1f MiB copied", done*100/total, counted(total, "transaction", "transactions"), mib(r.Bytes))
+			text = fmt.Sprintf("%d%% of %s, %.1f MiB copied", done*100/total, plural(total, "transaction", "transactions"), mib(r.Bytes))
 		}
 		if r.Left > 0 {
 			text += fmt.Sprintf(", %v left", r.Left.Round(time.Second))
 		}
 	}
-	if done, known := p.share(m); known && p.terminal {
-		width := min(max(p.width()-cells(p.name+": [] "+text), minBarWidth), maxBarWidth)
+	if done, known := p.fraction(m); known && p.terminal {
+		width := min(max(p.width()-displayWidth(p.name+": [] "+text), minBarWidth), maxBarWidth)
 		n := int(min(1, max(0, done)) * float64(width))
 		text = "[" + strings.Repeat("#", n) + strings.Repeat(".", width-n) + "] " + text
 	}
 	return text
 }
 
-// recovered tells how much of a recovery is done, in bytes where the size of what is to be
+// recoveryProgress tells how much of a recovery is done, in bytes where the size of what is to be
 // copied is known, else in transactions; total is 0 where neither is. Storages that do not
 // tell sizes count as 0 bytes.
-func recovered(r *admin.Recovery) (done, total int64, bytes bool) {
+func recoveryProgress(r *admin.Recovery) (done, total int64, bytes bool) {
 	switch {
 	case r.BytesToDo > 0 || r.BytesToDo == 0 && r.TransactionsToDo == 0:
 		return r.Bytes, r.Bytes + r.BytesToDo, true
@@ -157,23 +157,23 @@ func recovered(r *admin.Recovery) (done, total int64, bytes bool) {
 	return 0, 0, false
 }
 
-// share tells which part of the work is done. A recovery goes by bytes. A verification
+// fraction tells which part of the work is done. A recovery goes by bytes. A verification
 // goes by the time that the compared transactions span, and is half done when it has
 // come to the objects, whose number is not known. A pack goes by its steps, the backends
 // that are packed among them.
-func (p *progress) share(m admin.Message) (done float64, known bool) {
+func (p *progress) fraction(m admin.Message) (done float64, known bool) {
 	switch {
 	case m.Recovery != nil:
-		done, total, _ := recovered(m.Recovery)
+		done, total, _ := recoveryProgress(m.Recovery)
 		return float64(done) / float64(max(1, total)), total > 0
 	case m.Verify != nil && m.Verify.Phase == string(raidstorage.VerifyObjects):
 		return 0.5, true
 	case m.Verify != nil && m.Verify.TID != 0:
-		if p.first == 0 {
-			p.first = m.Verify.TID
+		if p.firstTID == 0 {
+			p.firstTID = m.Verify.TID
 		}
-		span := float64(m.Verify.Through - p.first)
-		return float64(m.Verify.TID-p.first) / span / 2, span > 0
+		span := float64(m.Verify.Through - p.firstTID)
+		return float64(m.Verify.TID-p.firstTID) / span / 2, span > 0
 	case m.Pack != nil:
 		through := float64(len(m.Pack.Packed) + len(m.Pack.Failed))
 		switch raidstorage.PackPhase(m.Pack.Phase) {

@@ -21,13 +21,13 @@ func TestProgress(t *testing.T) {
 		var out bytes.Buffer
 		now := time.Unix(0, 0)
 		e := env{stderr: &out, terminal: c.terminal, now: func() time.Time { return now }}
-		p := e.progress("Data.fs", c.quiet)
+		p := e.newProgress("Data.fs", c.quiet)
 		for _, percent := range []int64{10, 50, 100} {
 			now = time.Unix(percent/10, 0)
 			p.update(percent*2<<20, 200<<20)
 			p.update(percent*2<<20, 200<<20) // too soon
 		}
-		p.end()
+		p.clear()
 		if out.String() != c.want {
 			t.Errorf("%+v: %q", c, &out)
 		}
@@ -72,11 +72,11 @@ func TestProgressOfRecovery(t *testing.T) {
 		var out bytes.Buffer
 		now := time.Unix(0, 0)
 		e := env{stderr: &out, terminal: c.terminal, now: func() time.Time { return now }}
-		p := e.progress("recover a", false)
+		p := e.newProgress("recover a", false)
 		now = now.Add(time.Minute)
 		p.message(c.message)
 		p.message(c.message)
-		p.end()
+		p.clear()
 		if got := out.String(); got != c.want && got != c.want+c.want {
 			t.Errorf("terminal %v, %+v: %q, want %q", c.terminal, c.message, got, c.want)
 		}
@@ -86,17 +86,17 @@ func TestProgressOfRecovery(t *testing.T) {
 // A verification has no number to go by, but the times of the transactions.
 func TestProgressOfVerification(t *testing.T) {
 	t.Parallel()
-	p := env{terminal: true, now: time.Now}.progress("verify", false)
+	p := env{terminal: true, now: time.Now}.newProgress("verify", false)
 	for _, c := range []struct {
 		tid  admin.TID
 		want float64
 	}{{1000, 0}, {1500, 0.25}, {2000, 0.5}} {
-		got, known := p.share(admin.Message{Verify: &admin.Verify{Phase: "log", TID: c.tid, Through: 2000}})
+		got, known := p.fraction(admin.Message{Verify: &admin.Verify{Phase: "log", TID: c.tid, Through: 2000}})
 		if got != c.want || !known {
 			t.Errorf("at %d: %v, %v", c.tid, got, known)
 		}
 	}
-	if _, known := p.share(admin.Message{}); known {
+	if _, known := p.fraction(admin.Message{}); known {
 		t.Error("nothing is known of nothing")
 	}
 }

@@ -16,16 +16,16 @@ import (
 // loopback is the host of an address that has none: a door is for the applications beside it.
 const loopback = "127.0.0.1"
 
-// doorFlags are the flags of door.
-type doorFlags struct {
+// proxyFlags are the flags of door.
+type proxyFlags struct {
 	tls      config.TLS
 	logLevel slog.Level
 	logJSON  bool
 }
 
-func (e env) door(ctx context.Context, args []string) int {
-	var f doorFlags
-	set := e.flags("zeoraid proxy", "LISTEN SERVER...", "Runs a failover proxy on an application host. ZEO clients connect to LISTEN, and the\n"+
+func (e env) proxy(ctx context.Context, args []string) int {
+	var f proxyFlags
+	set := e.newFlagSet("zeoraid proxy", "LISTEN SERVER...", "Runs a failover proxy on an application host. ZEO clients connect to LISTEN, and the\n"+
 		"proxy forwards them to the SERVER that is the leader, or holds them while there is none.\n"+
 		"If the leader does not respond for 3 s, which ZEO clients cannot detect, the proxy\n"+
 		"closes their connections so that they reconnect to the next leader. An address is\n"+
@@ -46,33 +46,33 @@ func (e env) door(ctx context.Context, args []string) int {
 	}
 	listen, o, err := f.options(addresses)
 	if err != nil {
-		misused(set, "%v", err)
+		usageError(set, "%v", err)
 		return exitUnknown
 	}
 	log := config.Log{Level: f.logLevel, Files: []config.LogFile{{Path: "STDERR", Level: f.logLevel, JSON: f.logJSON}}}
 	logger, output, err := log.Logger(e.stdout, e.stderr)
 	if err != nil {
-		say(e.stderr, "zeoraid proxy: %v", err)
+		printLine(e.stderr, "zeoraid proxy: %v", err)
 		return exitFindings
 	}
 	defer output.Close()
 	o.Logger = logger
 	l, err := listen.Listen(ctx)
 	if err != nil {
-		say(e.stderr, "zeoraid proxy: %v", err)
+		printLine(e.stderr, "zeoraid proxy: %v", err)
 		return exitFindings
 	}
-	say(e.stdout, "zeoraid: ready: door %s, servers %s", l.Addr(), strings.Join(o.Servers, " "))
+	printLine(e.stdout, "zeoraid: ready: door %s, servers %s", l.Addr(), strings.Join(o.Servers, " "))
 	daemon.NotifyReady(logger)
 	if err := door.Serve(ctx, l, o); err != nil {
-		say(e.stderr, "zeoraid proxy: %v", err)
+		printLine(e.stderr, "zeoraid proxy: %v", err)
 		return exitFindings
 	}
 	return exitClean
 }
 
 // options reads the arguments. Only what cannot be used is an error: a server may come later.
-func (f doorFlags) options(addresses []string) (listen config.Address, o door.Options, err error) {
+func (f proxyFlags) options(addresses []string) (listen config.Address, o door.Options, err error) {
 	if listen, err = localAddress(addresses[0]); err != nil {
 		return listen, o, err
 	}

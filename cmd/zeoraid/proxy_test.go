@@ -18,8 +18,8 @@ import (
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
-// doorHere runs `zeoraid proxy` in this process until the test ends, and returns its address.
-func doorHere(t *testing.T, args ...string) string {
+// startProxy runs `zeoraid proxy` in this process until the test ends, and returns its address.
+func startProxy(t *testing.T, args ...string) string {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	r, w := io.Pipe()
@@ -76,8 +76,8 @@ func TestDoorPassesEverythingOn(t *testing.T) {
 			if err := os.WriteFile(conf, []byte(text), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			server, _ := serveHere(t, "serve", "-config", conf, "-admin", "127.0.0.1:0")
-			address := doorHere(t, append(c.flags, c.door, server.zeo)...)
+			server, _ := startServer(t, "serve", "-config", conf, "-admin", "127.0.0.1:0")
+			address := startProxy(t, append(c.flags, c.door, server.zeo)...)
 			client, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{address}, TLS: c.tls})
 			if err != nil {
 				t.Fatal(err)
@@ -116,11 +116,11 @@ func TestDoorSaysWhatIsWrong(t *testing.T) {
 		"-ssl-key k 8100 one:8100":     "-ssl-certificate is missing",
 		"-ssl-certificate k 8100 one:": "one: has no port",
 	} {
-		if status, _, err := command(t, append([]string{"proxy"}, strings.Fields(args)...)...); status != exitUnknown || !strings.Contains(err, want) {
+		if status, _, err := runCommand(t, append([]string{"proxy"}, strings.Fields(args)...)...); status != exitUnknown || !strings.Contains(err, want) {
 			t.Errorf("%s: exit status %d, %s", args, status, err)
 		}
 	}
-	if status, _, err := command(t, "door", filepath.Join(t.TempDir(), "none", "socket"), "one:8100"); status != exitFindings || !strings.Contains(err, "listen") {
+	if status, _, err := runCommand(t, "door", filepath.Join(t.TempDir(), "none", "socket"), "one:8100"); status != exitFindings || !strings.Contains(err, "listen") {
 		t.Errorf("no such directory: exit status %d, %s", status, err)
 	}
 }

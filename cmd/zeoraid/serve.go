@@ -15,11 +15,11 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 )
 
-// noControl is the value of -admin that turns the control off.
-const noControl = "none"
+// adminDisabled is the value of -admin that turns the control off.
+const adminDisabled = "none"
 
-// defaultControl is where the control is served if nobody says anything else.
-const defaultControl = "127.0.0.1:8180"
+// defaultAdminAddress is where the control is served if nobody says anything else.
+const defaultAdminAddress = "127.0.0.1:8180"
 
 // defaultGrace leaves time to close the storages before those who run containers, who
 // wait 10 s, lose patience.
@@ -43,7 +43,7 @@ func (f *serveFlags) register(set *flag.FlagSet) {
 	set.StringVar(&f.data, "data", "zeoraid-data", "`DIR` for the databases; only without -config")
 	set.StringVar(&f.listen, "listen", "127.0.0.1:8100", "`ADDRESS` for ZEO clients; only without -config")
 	set.StringVar(&f.storage, "storage", "1", "`NAME` of the storage; only without -config")
-	set.StringVar(&f.admin, "admin", defaultControl, "`ADDRESS` of the admin API, or \""+noControl+"\" to disable it; overrides the configuration file")
+	set.StringVar(&f.admin, "admin", defaultAdminAddress, "`ADDRESS` of the admin API, or \""+adminDisabled+"\" to disable it; overrides the configuration file")
 	set.TextVar(&f.logLevel, "log-level", slog.LevelInfo, "log level: debug, info, warn or error; only without <eventlog>")
 	set.BoolVar(&f.logJSON, "log-json", false, "log as JSON; only without <eventlog>")
 	set.StringVar(&f.force, "force", "", "comma-separated `NAMES` of the backends whose data is authoritative. Transactions that\n"+
@@ -59,7 +59,7 @@ func (f *serveFlags) register(set *flag.FlagSet) {
 
 func (e env) serve(ctx context.Context, args []string) int {
 	var f serveFlags
-	set := e.flags("zeoraid serve", "", "Serves a mirror to ZEO clients. Without -config, the mirror consists of two file\n"+
+	set := e.newFlagSet("zeoraid serve", "", "Serves a mirror to ZEO clients. Without -config, the mirror consists of two file\n"+
 		"storages with blobs under -data, which are created if necessary.\n"+
 		"SIGTERM and SIGHUP stop the server after voted transactions have finished. SIGUSR2\n"+
 		"reopens the log files.\n"+
@@ -74,17 +74,17 @@ func (e env) serve(ctx context.Context, args []string) int {
 		if _, err := os.Stat(set.Arg(0)); err == nil {
 			file = set.Arg(0)
 		}
-		say(e.stderr, "zeoraid serve: unexpected argument %q", set.Arg(0))
-		say(e.stderr, "hint: to use a configuration file, run: zeoraid serve -config %s", file)
+		printLine(e.stderr, "zeoraid serve: unexpected argument %q", set.Arg(0))
+		printLine(e.stderr, "hint: to use a configuration file, run: zeoraid serve -config %s", file)
 		return exitUnknown
 	}
 	set.Visit(func(g *flag.Flag) { f.given = append(f.given, g.Name) })
 	cfg, err := f.load()
 	if err != nil {
 		for line := range strings.SplitSeq("zeoraid serve: "+err.Error(), "\n") { // one for each fault
-			say(e.stderr, "%s", line)
+			printLine(e.stderr, "%s", line)
 		}
-		if wrong, ok := errors.AsType[*config.Error](err); ok && wrong.Late {
+		if hinted, ok := errors.AsType[*config.Error](err); ok && hinted.Late {
 			return exitFindings // so that who has started it tries again
 		}
 		return exitUnknown
@@ -110,10 +110,10 @@ func (e env) serveStatus(err error) int {
 	lines := daemon.ErrorLines(err)
 	lines[0] = "zeoraid serve: " + lines[0]
 	for _, line := range lines {
-		say(e.stderr, "%s", line)
+		printLine(e.stderr, "%s", line)
 	}
 	if user, ok := errors.AsType[*daemon.UserError](err); ok {
-		e.hint(user.Hint)
+		e.printHint(user.Hint)
 		return exitUnknown
 	}
 	return exitFindings
@@ -122,7 +122,7 @@ func (e env) serveStatus(err error) int {
 // watchdog is the hidden command that a cluster host runs as its watchdog process.
 func (e env) watchdog(lease string) int {
 	if err := daemon.RunWatchdog(lease); err != nil {
-		say(e.stderr, "zeoraid %s: %v", daemon.WatchdogCommand, err)
+		printLine(e.stderr, "zeoraid %s: %v", daemon.WatchdogCommand, err)
 		return exitFindings
 	}
 	return exitClean
@@ -133,7 +133,7 @@ func (f serveFlags) load() (*config.Config, error) {
 	var cfg *config.Config
 	var err error
 	control := f.admin
-	if control == noControl {
+	if control == adminDisabled {
 		control = ""
 	}
 	if f.config == "" {
@@ -159,7 +159,7 @@ func (f serveFlags) load() (*config.Config, error) {
 		}
 	}
 	if named := slices.Contains(f.given, "admin"); named || cfg.Admin.Address == nil || f.config == "" {
-		if cfg.Admin.Address, err = controlAddress(f.admin); err != nil {
+		if cfg.Admin.Address, err = parseAdminFlag(f.admin); err != nil {
 			return nil, err
 		}
 		cfg.Admin.Optional = !named
@@ -167,11 +167,11 @@ func (f serveFlags) load() (*config.Config, error) {
 	if cfg.Cluster == nil && (f.host != "" || f.adopt) {
 		return nil, errors.New("-host and -adopt require a configuration file with a <cluster> section")
 	}
-	return cfg, f.trust(cfg)
+	return cfg, f.applyForce(cfg)
 }
 
-func controlAddress(s string) (*config.Address, error) {
-	if s == noControl {
+func parseAdminFlag(s string) (*config.Address, error) {
+	if s == adminDisabled {
 		return nil, nil
 	}
 	a, err := config.ParseAdminAddress(s)
@@ -181,8 +181,8 @@ func controlAddress(s string) (*config.Address, error) {
 	return &a, nil
 }
 
-// trust has the mirrors trust the members that -force names.
-func (f serveFlags) trust(cfg *config.Config) error {
+// applyForce has the mirrors trust the members that -force names.
+func (f serveFlags) applyForce(cfg *config.Config) error {
 	if f.force == "" {
 		return nil
 	}

@@ -24,11 +24,11 @@ import (
 
 // site is a cluster of the hosts one and two, each with a file, on this machine.
 type site struct {
-	t     *testing.T
-	dir   string
-	conf  string
-	seat  *clustertest.Seat
-	ports map[string]string // by what listens there
+	t        *testing.T
+	dir      string
+	conf     string
+	election *clustertest.Seat
+	ports    map[string]string // by what listens there
 }
 
 // newSite makes one whose hosts have the address 127.44.0.n, where the system has such: the ports stay free
@@ -36,7 +36,7 @@ type site struct {
 func newSite(t *testing.T, n int, moreHosts ...string) *site {
 	t.Helper()
 	names := append([]string{"one", "two"}, moreHosts...)
-	s := &site{t: t, dir: t.TempDir(), seat: clustertest.New(2 * time.Second), ports: make(map[string]string)}
+	s := &site{t: t, dir: t.TempDir(), election: clustertest.New(2 * time.Second), ports: make(map[string]string)}
 	for _, name := range names {
 		for _, what := range []string{"zeo", "admin", "members"} {
 			l, err := net.Listen("tcp", fmt.Sprintf("127.44.0.%d:0", n))
@@ -75,35 +75,35 @@ func (s *site) load(name string) (*config.Config, error) {
 	return config.Load(s.conf, config.Options{Host: name, Getenv: func(key string) (string, bool) { v, ok := vars[key]; return v, ok }})
 }
 
-// running is a host that runs in this process.
-type running struct {
+// runningHost is a host that runs in this process.
+type runningHost struct {
 	t     *testing.T
 	name  string
 	lines chan string // what it says
-	log   *hostLog
+	log   *syncLog
 	end   context.CancelFunc
 	ended chan error
 }
 
-// hostLog is what a host logs. Its keeper writes there, too.
-type hostLog struct {
+// syncLog is what a host logs. Its keeper writes there, too.
+type syncLog struct {
 	mu   sync.Mutex // guards text
 	text bytes.Buffer
 }
 
-func (l *hostLog) Write(b []byte) (int, error) {
+func (l *syncLog) Write(b []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.text.Write(b)
 }
 
-func (l *hostLog) String() string {
+func (l *syncLog) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.text.String()
 }
 
-func (s *site) start(name string, edit func(*daemon.Options)) *running {
+func (s *site) start(name string, edit func(*daemon.Options)) *runningHost {
 	s.t.Helper()
 	cfg, err := s.load(name)
 	if err != nil {
@@ -111,11 +111,11 @@ func (s *site) start(name string, edit func(*daemon.Options)) *running {
 	}
 	ctx, cancel := context.WithCancel(s.t.Context())
 	r, w := io.Pipe()
-	h := &running{t: s.t, name: name, lines: make(chan string, 100), log: new(hostLog), end: cancel, ended: make(chan error, 1)}
+	h := &runningHost{t: s.t, name: name, lines: make(chan string, 100), log: new(syncLog), end: cancel, ended: make(chan error, 1)}
 	opts := daemon.Options{
 		Config: cfg, Grace: time.Second, Stdout: w, Stderr: h.log,
 		Load:     func() (*config.Config, error) { return s.load(name) },
-		Election: func(*config.Cluster) (cluster.Seat, error) { return s.seat.Another(), nil },
+		Election: func(*config.Cluster) (cluster.Seat, error) { return s.election.Another(), nil },
 	}
 	if edit != nil {
 		edit(&opts)
@@ -147,8 +147,8 @@ func forceOne(o *daemon.Options) {
 	o.Config = o.Config.Trusting(func(*config.Mirror) []string { return []string{"of-one"} })
 }
 
-// says waits until the host says something that begins so.
-func (h *running) says(prefix string) string {
+// awaitLine waits until the host says something that begins so.
+func (h *runningHost) awaitLine(prefix string) string {
 	h.t.Helper()
 	timeout := time.After(time.Minute)
 	for {
@@ -166,7 +166,7 @@ func (h *running) says(prefix string) string {
 	}
 }
 
-func (h *running) stop() {
+func (h *runningHost) stop() {
 	h.t.Helper()
 	h.end()
 	if err := <-h.ended; err != nil {
@@ -174,15 +174,15 @@ func (h *running) stop() {
 	}
 }
 
-// tells waits until the status that the control of a host gives has text in it, and returns the exit status.
-func (s *site) tells(name, text string) int {
+// awaitStatus waits until the status that the control of a host gives has text in it, and returns the exit status.
+func (s *site) awaitStatus(name, text string) int {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
 	again := time.NewTicker(50 * time.Millisecond)
 	defer again.Stop()
 	for {
-		status, out, errors := controlVerbs(ctx, "status", "-admin", s.ports[name+" admin"])
+		status, out, errors := runContext(ctx, "status", "-admin", s.ports[name+" admin"])
 		if strings.Contains(out, text) {
 			return status
 		}
@@ -198,10 +198,10 @@ func (s *site) tells(name, text string) int {
 func TestHostsServeByTurns(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 1)
-	hosts := map[string]*running{}
+	hosts := map[string]*runningHost{}
 	for _, name := range []string{"one", "two"} {
 		hosts[name] = s.start(name, nil)
-		hosts[name].says("zeoraid: host " + name + ": members " + s.ports[name+" members"])
+		hosts[name].awaitLine("zeoraid: host " + name + ": members " + s.ports[name+" members"])
 	}
 	leader := ""
 	select {
@@ -219,24 +219,24 @@ func TestHostsServeByTurns(t *testing.T) {
 			c.Close()
 			t.Fatalf("host %s listens to clients, and stands by", next)
 		}
-		s.tells(next, ", standing by: "+next+" | ")
-		status, out, _ := controlVerbs(t.Context(), "lead", next, "-admin", s.ports[next+" admin"])
+		s.awaitStatus(next, ", standing by: "+next+" | ")
+		status, out, _ := runContext(t.Context(), "lead", next, "-admin", s.ports[next+" admin"])
 		if status != exitClean || out != "lead: host "+next+" is now the leader\n" {
 			t.Fatalf("lead: %d, %s", status, out)
 		}
-		hosts[next].says("zeoraid: ready: zeo " + s.ports[next+" zeo"])
+		hosts[next].awaitLine("zeoraid: ready: zeo " + s.ports[next+" zeo"])
 		leader = next
 		for oid, tid := range tids {
 			wantOne(t, s.ports[leader+" zeo"], oid, tid)
 		}
 	}
 	for _, name := range []string{"one", "two"} {
-		if status := s.tells(name, "; led by "+leader+" for "); status != exitClean {
+		if status := s.awaitStatus(name, "; led by "+leader+" for "); status != exitClean {
 			t.Errorf("the exit status is %d", status)
 		}
 	}
 	hosts[leader].stop()
-	hosts[other[leader]].says("zeoraid: ready: zeo")
+	hosts[other[leader]].awaitLine("zeoraid: ready: zeo")
 }
 
 // A server that was alone becomes the first host of a cluster, with all that it knows of its copies.
@@ -249,10 +249,10 @@ func TestAServerThatWasAloneIsAdopted(t *testing.T) {
 	if err := os.WriteFile(alone, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	before, end := serveHere(t, "serve", "-config", alone)
+	before, end := startServer(t, "serve", "-config", alone)
 	tid := commitOne(t, before.zeo, 1)
 	end()
-	if status := before.ended(t); status != exitClean {
+	if status := before.exitStatus(t); status != exitClean {
 		t.Fatalf("exit status %d:\n%s", status, before.log)
 	}
 
@@ -263,16 +263,16 @@ func TestAServerThatWasAloneIsAdopted(t *testing.T) {
 	}
 	adopt := func(o *daemon.Options) { o.Adopt = true }
 	one := s.start("one", adopt)
-	one.says("zeoraid: host one")
+	one.awaitLine("zeoraid: host one")
 	s.start("two", nil)
-	if status := s.tells("one", "2 of 2 backends in sync; led by "); status != exitClean {
+	if status := s.awaitStatus("one", "2 of 2 backends in sync; led by "); status != exitClean {
 		t.Errorf("the exit status is %d", status)
 	}
 	one.stop()
-	s.tells("two", "led by two")
+	s.awaitStatus("two", "led by two")
 	wantOne(t, s.ports["two zeo"], 1, tid)
 	s.start("one", adopt) // as it stays in a unit file: there is nothing left to adopt
-	s.tells("one", "2 of 2 backends in sync; led by two")
+	s.awaitStatus("one", "2 of 2 backends in sync; led by two")
 }
 
 // Where the only whole copy is lost with its host nobody leads, until an operator accepts the loss.
@@ -289,34 +289,34 @@ func TestALossIsAcceptedByAnOperator(t *testing.T) {
 // testALoss has an operator accept it when the host is started, or else by its control.
 func testALoss(t *testing.T, s *site, atStart bool) {
 	one, two := s.start("one", nil), s.start("two", nil)
-	s.tells("one", "2 of 2 backends in sync")
-	s.tells("two", "standing by") // each knows of the other one
-	if status, out, errors := controlVerbs(t.Context(), "lead", "two", "-admin", s.ports["two admin"]); status != exitClean && !strings.Contains(errors, "leader") {
+	s.awaitStatus("one", "2 of 2 backends in sync")
+	s.awaitStatus("two", "standing by") // each knows of the other one
+	if status, out, errors := runContext(t.Context(), "lead", "two", "-admin", s.ports["two admin"]); status != exitClean && !strings.Contains(errors, "leader") {
 		t.Fatalf("lead: %d, %s%s", status, out, errors)
 	}
-	s.tells("two", "led by two")
+	s.awaitStatus("two", "led by two")
 	kept := commitOne(t, s.ports["two zeo"], 1)
 	one.stop()
 	commitOne(t, s.ports["two zeo"], 2) // host one has not got it
-	s.tells("two", "1 of 2 backends in sync")
+	s.awaitStatus("two", "1 of 2 backends in sync")
 	two.stop()
 
 	if atStart {
 		one = s.start("one", forceOne)
 	} else {
 		one = s.start("one", nil)
-		if status := s.tells("one", "no leader: this host could not lead: "); status != exitFindings {
+		if status := s.awaitStatus("one", "no leader: this host could not lead: "); status != exitFindings {
 			t.Errorf("the exit status is %d", status)
 		}
-		status, _, said := controlVerbs(t.Context(), "recover", "of-two", "-admin", s.ports["one admin"])
+		status, _, said := runContext(t.Context(), "recover", "of-two", "-admin", s.ports["one admin"])
 		if status != exitUnknown || !strings.HasPrefix(said, "zeoraid recover: no leader: ") && !strings.HasPrefix(said, "zeoraid recover: taking over: ") {
 			t.Errorf("recover: %d, %s", status, said)
 		}
-		if status, out, errors := controlVerbs(t.Context(), "lead", "-force", "-admin", s.ports["one admin"]); status != exitClean || out != "lead: this host is now the leader\n" {
+		if status, out, errors := runContext(t.Context(), "lead", "-force", "-admin", s.ports["one admin"]); status != exitClean || out != "lead: this host is now the leader\n" {
 			t.Fatalf("lead -force: %d, %s%s", status, out, errors)
 		}
 	}
-	one.says("zeoraid: ready: zeo")
+	one.awaitLine("zeoraid: ready: zeo")
 	wantOne(t, s.ports["one zeo"], 1, kept)
 }
 
@@ -338,20 +338,20 @@ func TestFailoverWithOneCurrentAndOneStaleHost(t *testing.T) {
 	addKey(t, s.conf, "<host two>", "never-lead true")
 	addKey(t, s.conf, "<host three>", "never-lead true")
 	one, two, three := s.start("one", nil), s.start("two", nil), s.start("three", nil)
-	s.tells("one", "3 of 3 backends in sync; led by one")
-	s.tells("one", ", never leads: three two, nobody could take over")
+	s.awaitStatus("one", "3 of 3 backends in sync; led by one")
+	s.awaitStatus("one", ", never leads: three two, nobody could take over")
 	three.stop()
-	s.tells("one", "2 of 3 backends in sync")
+	s.awaitStatus("one", "2 of 3 backends in sync")
 	acknowledged := commitOne(t, s.ports["one zeo"], 1)
 	one.stop()
-	s.tells("two", "no leader: this host is configured never to lead")
+	s.awaitStatus("two", "no leader: this host is configured never to lead")
 	two.stop()
 
 	one = s.start("one", nil)
-	s.tells("one", "taking over: host one opens the mirrors; before that, host one could not lead: ")
+	s.awaitStatus("one", "taking over: host one opens the mirrors; before that, host one could not lead: ")
 	s.start("three", nil)
-	one.says("zeoraid: ready: zeo")
-	s.tells("one", "2 of 3 backends in sync")
+	one.awaitLine("zeoraid: ready: zeo")
+	s.awaitStatus("one", "2 of 3 backends in sync")
 	wantOne(t, s.ports["one zeo"], 1, acknowledged)
 	commitOne(t, s.ports["one zeo"], 2)
 }
@@ -360,9 +360,9 @@ func TestLeadershipFollowsRolesAndDisks(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 41)
 	addKey(t, s.conf, "<filestorage of-two>", "role async")
-	s.start("two", nil).says("zeoraid: host two")
+	s.start("two", nil).awaitLine("zeoraid: host two")
 	s.start("one", nil)
-	s.tells("one", "led by one")
+	s.awaitStatus("one", "led by one")
 	tid := commitOne(t, s.ports["one zeo"], 1)
 
 	// A file in the place of the directory makes writes fail, also for root.
@@ -372,8 +372,8 @@ func TestLeadershipFollowsRolesAndDisks(t *testing.T) {
 			t.Fatalf("cannot replace %s", tmp)
 		}
 	}
-	s.tells("two", "led by two")
-	if status := s.tells("two", "host one cannot serve clients: write in "+tmp); status != exitRecovering {
+	s.awaitStatus("two", "led by two")
+	if status := s.awaitStatus("two", "host one cannot serve clients: write in "+tmp); status != exitRecovering {
 		t.Errorf("the exit status is %d", status)
 	}
 	wantOne(t, s.ports["two zeo"], 1, tid)
@@ -393,18 +393,18 @@ func TestForceLeftInAUnitFile(t *testing.T) {
 
 func testForceLeft(t *testing.T, s *site, lost, again bool) {
 	one := s.start("one", forceOne)
-	s.tells("one", "led by one")
+	s.awaitStatus("one", "led by one")
 	two := s.start("two", nil)
-	s.tells("one", "2 of 2 backends in sync")
-	s.tells("two", "standing by")
-	if status, out, errors := controlVerbs(t.Context(), "switchover", "two", "-admin", s.ports["two admin"]); status != exitClean {
+	s.awaitStatus("one", "2 of 2 backends in sync")
+	s.awaitStatus("two", "standing by")
+	if status, out, errors := runContext(t.Context(), "switchover", "two", "-admin", s.ports["two admin"]); status != exitClean {
 		t.Fatalf("lead: %d, %s%s", status, out, errors)
 	}
-	s.tells("two", "led by two")
+	s.awaitStatus("two", "led by two")
 	kept := commitOne(t, s.ports["two zeo"], 1)
 	one.stop()
 	acknowledged := commitOne(t, s.ports["two zeo"], 2)
-	s.tells("two", "1 of 2 backends in sync")
+	s.awaitStatus("two", "1 of 2 backends in sync")
 	two.stop()
 	if lost {
 		if err := os.RemoveAll(s.stateDir("one")); err != nil {
@@ -414,20 +414,20 @@ func testForceLeft(t *testing.T, s *site, lost, again bool) {
 
 	if again {
 		one = s.start("one", nil)
-		s.tells("one", "no leader: this host could not lead: ")
+		s.awaitStatus("one", "no leader: this host could not lead: ")
 		one.stop()
 		one = s.start("one", forceOne)
-		one.says("zeoraid: ready: zeo")
+		one.awaitLine("zeoraid: ready: zeo")
 		wantOne(t, s.ports["one zeo"], 1, kept)
 		return
 	}
 	one = s.start("one", forceOne)
-	s.tells("one", "no leader: this host could not lead: ")
+	s.awaitStatus("one", "no leader: this host could not lead: ")
 	s.start("two", nil)
-	s.tells("one", "2 of 2 backends in sync")
-	s.tells("two", "2 of 2 backends in sync")
+	s.awaitStatus("one", "2 of 2 backends in sync")
+	s.awaitStatus("two", "2 of 2 backends in sync")
 	one.stop()
-	s.tells("two", "led by two")
+	s.awaitStatus("two", "led by two")
 	wantOne(t, s.ports["two zeo"], 2, acknowledged)
 }
 
@@ -447,16 +447,16 @@ func TestStandbyWithAUnixAdminSocketReportsTheLeadersStatus(t *testing.T) {
 		s.start(name, nil)
 	}
 	for _, name := range names {
-		if status := s.tells(name, "optimal: mirror 1: 2 of 2 backends in sync; led by "); status != exitClean {
+		if status := s.awaitStatus(name, "optimal: mirror 1: 2 of 2 backends in sync; led by "); status != exitClean {
 			t.Errorf("host %s: exit status %d", name, status)
 		}
 	}
 }
 
-// troubledSeat is an election service with a warning.
-type troubledSeat struct{ cluster.Seat }
+// warningElection is an election service with a warning.
+type warningElection struct{ cluster.Seat }
 
-func (troubledSeat) Warning(context.Context) (string, error) { return "an etcd member is down", nil }
+func (warningElection) Warning(context.Context) (string, error) { return "an etcd member is down", nil }
 
 func TestEveryHostReportsAnEtcdWarning(t *testing.T) {
 	s := newSite(t, 61)
@@ -474,8 +474,8 @@ func TestEveryHostReportsAnEtcdWarning(t *testing.T) {
 	}
 	for _, name := range []string{"one", "two"} {
 		s.start(name, func(o *daemon.Options) {
-			o.Election = func(*config.Cluster) (cluster.Seat, error) { return troubledSeat{s.seat.Another()}, nil }
-		}).says("zeoraid: host " + name + ": members ")
+			o.Election = func(*config.Cluster) (cluster.Seat, error) { return warningElection{s.election.Another()}, nil }
+		}).awaitLine("zeoraid: host " + name + ": members ")
 	}
 	t.Parallel() // only now, so that the 15 s until the alert overlap with the sequential tests
 	for start := time.Now(); ; <-time.After(100 * time.Millisecond) {

@@ -32,7 +32,7 @@ func TestTheLogLevelOfTheFlagCountsBesideAFile(t *testing.T) {
 		if err := os.WriteFile(path, []byte("<zeo>\naddress 1\n</zeo>\n<mappingstorage/>\n"+test.eventlog), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		cfg, err := serveFlags{config: path, admin: noControl, logLevel: test.flag}.load()
+		cfg, err := serveFlags{config: path, admin: adminDisabled, logLevel: test.flag}.load()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -58,7 +58,7 @@ func TestThePidFileGoesWhenTheDatabaseIsFree(t *testing.T) {
 	if err := os.WriteFile(path, []byte(conf), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	s, end := serveHere(t, "serve", "-config", path, "-admin", "127.0.0.1:0")
+	s, end := startServer(t, "serve", "-config", path, "-admin", "127.0.0.1:0")
 	end()
 	for there := true; there; {
 		_, err := os.Stat(pid)
@@ -71,7 +71,7 @@ func TestThePidFileGoesWhenTheDatabaseIsFree(t *testing.T) {
 	if err := a.Close(); err != nil {
 		t.Error(err)
 	}
-	if status := s.ended(t); status != exitClean {
+	if status := s.exitStatus(t); status != exitClean {
 		t.Errorf("exit status %d:\n%s", status, s.log)
 	}
 }
@@ -88,7 +88,7 @@ func TestServeIsStartedAgainWhenTheDiskOfItsStorageComesLate(t *testing.T) {
 		if err := os.WriteFile(path, []byte(conf), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		status, _, errs := controlVerbs(t.Context(), "serve", "-config", path, "-admin", noControl)
+		status, _, errs := runContext(t.Context(), "serve", "-config", path, "-admin", adminDisabled)
 		if status != exitFindings || !strings.Contains(errs, "mount its disk") {
 			t.Errorf("%s: exit status %d:\n%s", key, status, errs)
 		}
@@ -100,10 +100,10 @@ func TestServeIsStartedAgainWhenTheDiskOfItsStorageComesLate(t *testing.T) {
 func TestServeLeavesTheMirrorAloneWhileTheOldServerRuns(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	s, end := serveHere(t, flagsOn(dir)...)
+	s, end := startServer(t, serveArgs(dir)...)
 	commitOne(t, s.zeo, 1)
 	end()
-	if status := s.ended(t); status != exitClean {
+	if status := s.exitStatus(t); status != exitClean {
 		t.Fatalf("exit status %d:\n%s", status, s.log)
 	}
 	old, err := filestorage.Open(t.Context(), dir+"/1/Data.fs", filestorage.Options{BlobDir: dir + "/1/blobs"})
@@ -116,7 +116,7 @@ func TestServeLeavesTheMirrorAloneWhileTheOldServerRuns(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer listener.Close()
-	status, _, errs := controlVerbs(t.Context(), "serve", "-data", dir, "-listen", listener.Addr().String(), "-admin", noControl)
+	status, _, errs := runContext(t.Context(), "serve", "-data", dir, "-listen", listener.Addr().String(), "-admin", adminDisabled)
 	if status != exitFindings || !strings.Contains(errs, "address already in use") {
 		t.Errorf("exit status %d:\n%s", status, errs)
 	}
@@ -134,7 +134,7 @@ func TestServeLeavesTheMirrorAloneWhileTheOldServerRuns(t *testing.T) {
 	if err = errors.Join(err, old.Close()); err != nil {
 		t.Fatal(err)
 	}
-	s, _ = serveHere(t, flagsOn(dir)...)
+	s, _ = startServer(t, serveArgs(dir)...)
 	wantOne(t, s.zeo, 2, tid)
 }
 
@@ -150,19 +150,19 @@ func TestServeGoesOnWithoutTheDiskThatHasTheLogToo(t *testing.T) {
 	if err := errors.Join(os.Mkdir(site, 0o700), os.WriteFile(tell, []byte("#!/bin/sh\n"), 0o700), os.WriteFile(path, []byte(conf), 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	s, end := serveHere(t, "serve", "-config", path, "-admin", "127.0.0.1:0")
+	s, end := startServer(t, "serve", "-config", path, "-admin", "127.0.0.1:0")
 	tid := commitOne(t, s.zeo, 1)
 	end()
-	if status := s.ended(t); status != exitClean {
+	if status := s.exitStatus(t); status != exitClean {
 		t.Fatalf("exit status %d:\n%s", status, s.log)
 	}
 	if err := os.Rename(site, site+" away"); err != nil {
 		t.Fatal(err)
 	}
-	s, end = serveHere(t, "serve", "-config", path, "-admin", "127.0.0.1:0")
+	s, end = startServer(t, "serve", "-config", path, "-admin", "127.0.0.1:0")
 	wantOne(t, s.zeo, 1, tid)
 	end()
-	if status := s.ended(t); status != exitClean || !strings.Contains(s.log.String(), "msg=ready") {
+	if status := s.exitStatus(t); status != exitClean || !strings.Contains(s.log.String(), "msg=ready") {
 		t.Errorf("exit status %d:\n%s", status, s.log)
 	}
 }
@@ -181,9 +181,9 @@ func TestOnlyTheDefaultControlIsOptional(t *testing.T) {
 		optional bool
 		address  string
 	}{
-		"no file":             {serveFlags{admin: defaultControl}, true, defaultControl},
-		"a silent file":       {serveFlags{admin: defaultControl, config: silent}, true, defaultControl},
-		"a file that says it": {serveFlags{admin: defaultControl, config: says}, false, "127.0.0.1:8181"},
+		"no file":             {serveFlags{admin: defaultAdminAddress}, true, defaultAdminAddress},
+		"a silent file":       {serveFlags{admin: defaultAdminAddress, config: silent}, true, defaultAdminAddress},
+		"a file that says it": {serveFlags{admin: defaultAdminAddress, config: says}, false, "127.0.0.1:8181"},
 		"-admin":              {serveFlags{admin: "8182", config: says, given: []string{"admin"}}, false, "127.0.0.1:8182"},
 		"-admin of a client":  {serveFlags{admin: "http://localhost:8182/", given: []string{"admin"}}, false, "localhost:8182"},
 		"-admin of a socket":  {serveFlags{admin: "unix:ctl", given: []string{"admin"}}, false, "ctl"},
@@ -202,14 +202,14 @@ func TestTheControlsSocketIsPrivate(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	socket := filepath.Join(dir, "control")
-	s, _ := serveHere(t, "serve", "-data", dir, "-listen", "127.0.0.1:0", "-admin", "unix:"+socket)
-	if s.control != "unix:"+socket {
-		t.Errorf("it is reached at %s", s.control)
+	s, _ := startServer(t, "serve", "-data", dir, "-listen", "127.0.0.1:0", "-admin", "unix:"+socket)
+	if s.admin != "unix:"+socket {
+		t.Errorf("it is reached at %s", s.admin)
 	}
 	if info, err := os.Stat(socket); err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("%v, %v", info.Mode(), err)
 	}
-	if status, out, errs := controlVerbs(t.Context(), "status", "-admin", s.control); status != exitClean {
+	if status, out, errs := runContext(t.Context(), "status", "-admin", s.admin); status != exitClean {
 		t.Errorf("exit status %d: %s%s", status, out, errs)
 	}
 }

@@ -32,7 +32,7 @@ func TestAMailTellsWhatHappened(t *testing.T) {
 		program, "serve", "-config", conf, "-admin", "127.0.0.1:0")
 	var s server
 	s.await(t, out)
-	if status, _, errs := command(t, "disable", "b", "-reason", "a new disk\nBcc: everybody@example.org", "-admin", s.control); status != exitClean {
+	if status, _, errs := runCommand(t, "disable", "b", "-reason", "a new disk\nBcc: everybody@example.org", "-admin", s.admin); status != exitClean {
 		t.Fatalf("disable: %d, %s", status, errs)
 	}
 	t.Parallel() // the alert is sent when the state has persisted for 10 s
@@ -51,7 +51,7 @@ func TestAMailTellsWhatHappened(t *testing.T) {
 			t.Errorf("the mail is without %q:\n%s", want, told())
 		}
 	}
-	if state := signaled(t, cmd, syscall.SIGTERM); state.ExitCode() != exitClean {
+	if state := signalAndWait(t, cmd, syscall.SIGTERM); state.ExitCode() != exitClean {
 		t.Errorf("exit status %d\n%s", state.ExitCode(), log)
 	}
 }

@@ -17,8 +17,8 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 )
 
-// containerPatience is how long those who run containers wait after SIGTERM by default.
-const containerPatience = 10 * time.Second
+// containerStopTimeout is how long those who run containers wait after SIGTERM by default.
+const containerStopTimeout = 10 * time.Second
 
 // executable returns the path of the zeoraid command; see TestMain.
 //
@@ -49,13 +49,13 @@ func start(t *testing.T, program string, args ...string) (cmd *exec.Cmd, out io.
 	return cmd, out, log
 }
 
-// signaled sends a signal, and kills the process when a container's would be killed.
-func signaled(t *testing.T, cmd *exec.Cmd, signal syscall.Signal) *os.ProcessState {
+// signalAndWait sends a signal, and kills the process when a container's would be killed.
+func signalAndWait(t *testing.T, cmd *exec.Cmd, signal syscall.Signal) *os.ProcessState {
 	t.Helper()
 	if err := cmd.Process.Signal(signal); err != nil {
 		t.Fatal(err)
 	}
-	kill := time.AfterFunc(containerPatience, func() { cmd.Process.Kill() })
+	kill := time.AfterFunc(containerStopTimeout, func() { cmd.Process.Kill() })
 	defer kill.Stop()
 	if _, failed := errors.AsType[*exec.ExitError](cmd.Wait()); !failed && cmd.ProcessState == nil {
 		t.Fatal("it was not waited for")
@@ -81,15 +81,15 @@ func TestServeEndsAtSignalsAsRunzeoDoes(t *testing.T) {
 	} {
 		t.Run(test.signal.String(), func(t *testing.T) {
 			dir := t.TempDir()
-			cmd, out, log := start(t, program, append(flagsOn(dir), test.flags...)...)
+			cmd, out, log := start(t, program, append(serveArgs(dir), test.flags...)...)
 			s := &server{log: log, exit: make(chan int, 1)}
 			s.await(t, out)
-			voted(t, s.zeo)
+			voteWithoutFinish(t, s.zeo)
 			t.Parallel()
-			if state := signaled(t, cmd, test.signal); state.ExitCode() != test.want {
+			if state := signalAndWait(t, cmd, test.signal); state.ExitCode() != test.want {
 				t.Errorf("%v, want exit status %d\n%s", state, test.want, log)
 			}
-			wantSound(t, dir)
+			wantIntact(t, dir)
 			if _, err := os.Stat(filepath.Join(dir, "1", "Data.fs.index")); err != nil {
 				t.Errorf("the storages were not closed: %v", err)
 			}
@@ -137,7 +137,7 @@ func TestServeHeedsSignalsWhileItStarts(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer reopened.Close()
-	if state := signaled(t, cmd, syscall.SIGTERM); state.ExitCode() != exitClean {
+	if state := signalAndWait(t, cmd, syscall.SIGTERM); state.ExitCode() != exitClean {
 		t.Errorf("%v\n%s", state, stderr)
 	}
 }
@@ -149,14 +149,14 @@ func TestWatchdogRefusesToRunWithoutAServer(t *testing.T) {
 	}
 }
 
-// told is where a service manager listens.
-type told struct {
+// notifySocket is where a service manager listens.
+type notifySocket struct {
 	t    *testing.T
 	conn *net.UnixConn
 	path string
 }
 
-func listen(t *testing.T) told {
+func listen(t *testing.T) notifySocket {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "notify")
 	conn, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
@@ -164,11 +164,11 @@ func listen(t *testing.T) told {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { conn.Close() })
-	return told{t, conn, path}
+	return notifySocket{t, conn, path}
 }
 
 // next returns the first line of the next message, but for those that begin with skip.
-func (l told) next(skip string) string {
+func (l notifySocket) next(skip string) string {
 	l.t.Helper()
 	if err := l.conn.SetReadDeadline(time.Now().Add(time.Minute)); err != nil {
 		l.t.Fatal(err)
@@ -214,13 +214,13 @@ func TestServeTellsSystemd(t *testing.T) {
 	if err := os.WriteFile(path, []byte(conf), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if status, _, errs := controlVerbs(t.Context(), "reload", "-admin", s.control); status != exitClean {
+	if status, _, errs := runContext(t.Context(), "reload", "-admin", s.admin); status != exitClean {
 		t.Fatalf("reload: %d: %s", status, errs)
 	}
 	if begun, ended := manager.next("WATCHDOG"), manager.next("WATCHDOG"); begun != "RELOADING=1" || ended != "READY=1" {
 		t.Errorf("at a reload: %q, %q", begun, ended)
 	}
-	if state := signaled(t, cmd, syscall.SIGTERM); state.ExitCode() != exitClean {
+	if state := signalAndWait(t, cmd, syscall.SIGTERM); state.ExitCode() != exitClean {
 		t.Errorf("%v\n%s", state, log)
 	}
 	if end := manager.next("WATCHDOG"); end != "STOPPING=1" {

@@ -23,9 +23,9 @@ import (
 
 // server is `zeoraid serve` that is ready, in this process or in one of its own.
 type server struct {
-	zeo, control string
-	log          *bytes.Buffer // read when it has ended
-	exit         chan int
+	zeo, admin string
+	log        *bytes.Buffer // read when it has ended
+	exit       chan int
 }
 
 // await waits until the server whose standard output is out says that it is ready.
@@ -35,13 +35,13 @@ func (s *server) await(t *testing.T, out io.Reader) {
 	line, _ := lines.ReadString('\n') // what was wrong is in the log
 	ready := regexp.MustCompile(`^zeoraid: ready: zeo (\S+), control (\S+), storages (\S+)\n$`).FindStringSubmatch(line)
 	if ready == nil {
-		t.Fatalf("%q, exit status %d:\n%s", line, s.ended(t), s.log)
+		t.Fatalf("%q, exit status %d:\n%s", line, s.exitStatus(t), s.log)
 	}
-	s.zeo, s.control = ready[1], ready[2]
+	s.zeo, s.admin = ready[1], ready[2]
 	go io.Copy(io.Discard, lines)
 }
 
-func (s *server) ended(t *testing.T) int {
+func (s *server) exitStatus(t *testing.T) int {
 	t.Helper()
 	select {
 	case status := <-s.exit:
@@ -52,13 +52,13 @@ func (s *server) ended(t *testing.T) int {
 	}
 }
 
-// flagsOn returns serve's flags for a server on dir, at addresses that are free.
-func flagsOn(dir string) []string {
+// serveArgs returns serve's flags for a server on dir, at addresses that are free.
+func serveArgs(dir string) []string {
 	return []string{"serve", "-data", dir, "-listen", "127.0.0.1:0", "-admin", "127.0.0.1:0"}
 }
 
-// serveHere runs it in this process; end tells it to end.
-func serveHere(t *testing.T, args ...string) (s *server, end func()) {
+// startServer runs it in this process; end tells it to end.
+func startServer(t *testing.T, args ...string) (s *server, end func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	s = &server{log: new(bytes.Buffer), exit: make(chan int, 1)}
@@ -121,8 +121,8 @@ func wantOne(t *testing.T, address string, oid raidstorage.OID, tid raidstorage.
 	}
 }
 
-// wantSound checks the files of a server that has ended.
-func wantSound(t *testing.T, dir string) {
+// wantIntact checks the files of a server that has ended.
+func wantIntact(t *testing.T, dir string) {
 	t.Helper()
 	for _, member := range []string{"1", "2"} {
 		path := filepath.Join(dir, member, "Data.fs")
@@ -139,22 +139,22 @@ func wantSound(t *testing.T, dir string) {
 func TestServeMakesADatabaseAndFindsItAgain(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	first, end := serveHere(t, flagsOn(dir)...)
+	first, end := startServer(t, serveArgs(dir)...)
 	tid := commitOne(t, first.zeo, 1)
-	if status, out, _ := controlVerbs(t.Context(), "status", "-admin", first.control); status != exitClean || !strings.HasPrefix(out, "optimal") && !strings.HasPrefix(out, "OPTIMAL") {
+	if status, out, _ := runContext(t.Context(), "status", "-admin", first.admin); status != exitClean || !strings.HasPrefix(out, "optimal") && !strings.HasPrefix(out, "OPTIMAL") {
 		t.Errorf("status %d: %q", status, out)
 	}
 	end()
-	if status := first.ended(t); status != exitClean {
+	if status := first.exitStatus(t); status != exitClean {
 		t.Fatalf("exit status %d:\n%s", status, first.log)
 	}
-	wantSound(t, dir)
+	wantIntact(t, dir)
 	for _, member := range []string{"1", "2"} {
 		if _, err := os.Stat(filepath.Join(dir, member, "Data.fs.index")); err != nil {
 			t.Errorf("no index was saved: %v", err)
 		}
 	}
-	second, _ := serveHere(t, flagsOn(dir)...)
+	second, _ := startServer(t, serveArgs(dir)...)
 	wantOne(t, second.zeo, 1, tid)
 }
 
@@ -163,7 +163,7 @@ func TestServeSurvivesKillsAndEndsWhenTold(t *testing.T) {
 	program, dir := executable(t), t.TempDir()
 	tids := make(map[raidstorage.OID]raidstorage.TID)
 	for oid, signal := range []syscall.Signal{syscall.SIGKILL, syscall.SIGKILL, syscall.SIGTERM, syscall.SIGINT} {
-		cmd, out, log := start(t, program, flagsOn(dir)...)
+		cmd, out, log := start(t, program, serveArgs(dir)...)
 		s := &server{log: log, exit: make(chan int, 1)}
 		s.await(t, out)
 		for oid, tid := range tids {
@@ -180,7 +180,7 @@ func TestServeSurvivesKillsAndEndsWhenTold(t *testing.T) {
 			t.Errorf("%v: %v\n%s", signal, err, s.log)
 		}
 	}
-	wantSound(t, dir)
+	wantIntact(t, dir)
 }
 
 func TestServeServesWhatAFileSays(t *testing.T) {
@@ -193,15 +193,15 @@ func TestServeServesWhatAFileSays(t *testing.T) {
 	if err := os.WriteFile(path, []byte(conf), 0o666); err != nil {
 		t.Fatal(err)
 	}
-	s, end := serveHere(t, "serve", "-config", path, "-admin", "127.0.0.1:0")
-	if status, out, _ := controlVerbs(t.Context(), "details", "-admin", s.control); status != exitClean || !strings.Contains(out, "main") {
+	s, end := startServer(t, "serve", "-config", path, "-admin", "127.0.0.1:0")
+	if status, out, _ := runContext(t.Context(), "details", "-admin", s.admin); status != exitClean || !strings.Contains(out, "main") {
 		t.Errorf("status %d: %q", status, out)
 	}
 	if text, err := os.ReadFile(pid); err != nil || !regexp.MustCompile(`^\d+\n$`).Match(text) {
 		t.Errorf("the pid file has %q (%v)", text, err)
 	}
 	end()
-	if status := s.ended(t); status != exitClean {
+	if status := s.exitStatus(t); status != exitClean {
 		t.Errorf("exit status %d:\n%s", status, s.log)
 	}
 	if _, err := os.Stat(pid); !errors.Is(err, os.ErrNotExist) {
@@ -243,7 +243,7 @@ func TestServeSaysWhyItDoesNotStart(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			status, _, stderr := controlVerbs(t.Context(), append([]string{"serve"}, test.args...)...)
+			status, _, stderr := runContext(t.Context(), append([]string{"serve"}, test.args...)...)
 			if status != test.status || !strings.Contains(stderr, test.says) {
 				t.Errorf("exit status %d, want %d with %q:\n%s", status, test.status, test.says, stderr)
 			}
@@ -256,13 +256,13 @@ func TestServeSaysWhyItDoesNotStart(t *testing.T) {
 func TestServeRefusesToStartOnAStaleCopy(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	s, end := serveHere(t, flagsOn(dir)...)
-	if status, _, errs := controlVerbs(t.Context(), "disable", "2", "-admin", s.control); status != exitClean {
+	s, end := startServer(t, serveArgs(dir)...)
+	if status, _, errs := runContext(t.Context(), "disable", "2", "-admin", s.admin); status != exitClean {
 		t.Fatalf("disable: %d: %s", status, errs)
 	}
 	tid := commitOne(t, s.zeo, 1) // 1 alone has it
 	end()
-	if status := s.ended(t); status != exitClean {
+	if status := s.exitStatus(t); status != exitClean {
 		t.Fatalf("exit status %d:\n%s", status, s.log)
 	}
 	whole, away := filepath.Join(dir, "1", "Data.fs"), filepath.Join(dir, "away")
@@ -274,16 +274,16 @@ func TestServeRefusesToStartOnAStaleCopy(t *testing.T) {
 	}
 	conf := runnerFile(t, dir, "") // the same layout as with -data
 	addKey(t, conf, "<raidstorage 1>", "open-timeout 1")
-	status, _, errs := controlVerbs(t.Context(), "serve", "-config", conf, "-admin", "127.0.0.1:0")
+	status, _, errs := runContext(t.Context(), "serve", "-config", conf, "-admin", "127.0.0.1:0")
 	if status != exitFindings || !strings.Contains(errs, "\n  1: recorded as in sync, but failed") || !strings.Contains(errs, "\nBring back an in-sync backend") {
 		t.Fatalf("exit status %d:\n%s", status, errs)
 	}
-	forced, end := serveHere(t, append(flagsOn(dir), "-force", "2")...)
+	forced, end := startServer(t, append(serveArgs(dir), "-force", "2")...)
 	if _, err := client(t, forced.zeo).OpenBlob(t.Context(), 1, tid); err == nil {
 		t.Error("the stale copy has what it cannot have")
 	}
 	end()
-	if status := forced.ended(t); status != exitClean {
+	if status := forced.exitStatus(t); status != exitClean {
 		t.Fatalf("exit status %d:\n%s", status, forced.log)
 	}
 }
@@ -291,11 +291,11 @@ func TestServeRefusesToStartOnAStaleCopy(t *testing.T) {
 // The directory for temporary files may be too small for a blob, or not there at all.
 func TestServeTakesBlobsWithoutATemporaryDirectory(t *testing.T) {
 	program, dir := executable(t), t.TempDir()
-	cmd, out, log := start(t, "/usr/bin/env", append([]string{"TMPDIR=" + dir + "/none", program}, flagsOn(dir)...)...)
+	cmd, out, log := start(t, "/usr/bin/env", append([]string{"TMPDIR=" + dir + "/none", program}, serveArgs(dir)...)...)
 	s := &server{log: log, exit: make(chan int, 1)}
 	s.await(t, out)
 	wantOne(t, s.zeo, 1, commitOne(t, s.zeo, 1))
-	if state := signaled(t, cmd, syscall.SIGTERM); state.ExitCode() != exitClean {
+	if state := signalAndWait(t, cmd, syscall.SIGTERM); state.ExitCode() != exitClean {
 		t.Errorf("%v\n%s", state, log)
 	}
 }
@@ -305,8 +305,8 @@ func TestServeTakesBlobsWithoutATemporaryDirectory(t *testing.T) {
 // status is that of a server that did what it was told.
 func TestServeEndsWithAVoteAndAnOperationUnderWay(t *testing.T) {
 	t.Parallel()
-	for _, verb := range [][]string{{"disable", "2"}, {"pack"}} {
-		t.Run(verb[0], func(t *testing.T) {
+	for _, command := range [][]string{{"disable", "2"}, {"pack"}} {
+		t.Run(command[0], func(t *testing.T) {
 			t.Parallel()
 			serving, end := context.WithCancel(t.Context())
 			defer end()
@@ -322,17 +322,17 @@ func TestServeEndsWithAVoteAndAnOperationUnderWay(t *testing.T) {
 			if ready == nil {
 				t.Fatalf("%q, exit status %d:\n%s", line, <-exit, &log)
 			}
-			for _, wrong := range [][]string{{"recover", "9"}, {"pack", "-days", "-1"}} {
-				if status := run(t.Context(), append(wrong, "-admin", ready[2]), io.Discard, io.Discard); status != exitUnknown {
-					t.Errorf("%v: exit status %d", wrong, status)
+			for _, hinted := range [][]string{{"recover", "9"}, {"pack", "-days", "-1"}} {
+				if status := run(t.Context(), append(hinted, "-admin", ready[2]), io.Discard, io.Discard); status != exitUnknown {
+					t.Errorf("%v: exit status %d", hinted, status)
 				}
 			}
-			voted(t, ready[1])
+			voteWithoutFinish(t, ready[1])
 			begun := make(chan struct{})
 			client := make(chan int, 1)
 			var out, errs bytes.Buffer
 			go func() {
-				client <- run(t.Context(), append(verb, "-json", "-admin", ready[2]), io.MultiWriter(&out, &announce{text: `"begin"`, seen: begun}), &errs)
+				client <- run(t.Context(), append(command, "-json", "-admin", ready[2]), io.MultiWriter(&out, &announce{text: `"begin"`, seen: begun}), &errs)
 			}()
 			<-begun // it waits for the vote's end now
 			end()
@@ -345,14 +345,14 @@ func TestServeEndsWithAVoteAndAnOperationUnderWay(t *testing.T) {
 				t.Fatal("it does not end")
 			}
 			if status := <-client; status == exitClean || !strings.Contains(out.String(), `"end"`) {
-				t.Errorf("%v: exit status %d\n%s%s", verb, status, &out, &errs)
+				t.Errorf("%v: exit status %d\n%s%s", command, status, &out, &errs)
 			}
 		})
 	}
 }
 
-// voted has a client vote that does not go on.
-func voted(t *testing.T, address string) {
+// voteWithoutFinish has a client vote that does not go on.
+func voteWithoutFinish(t *testing.T, address string) {
 	t.Helper()
 	s, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{address}})
 	if err != nil {

@@ -53,7 +53,7 @@ func TestServeObeysTheUserOfTheRunner(t *testing.T) {
 	dir := t.TempDir()
 	path := runnerFile(t, dir, "user nobody\numask 027")
 	if os.Geteuid() != 0 {
-		status, _, errs := controlVerbs(t.Context(), "serve", "-config", path, "-admin", "none")
+		status, _, errs := runContext(t.Context(), "serve", "-config", path, "-admin", "none")
 		if status != exitUnknown || !strings.Contains(errs, "only root can change to nobody") {
 			t.Errorf("exit status %d: %s", status, errs)
 		}
@@ -69,10 +69,10 @@ func TestServeObeysTheUserOfTheRunner(t *testing.T) {
 		s := &server{log: log, exit: make(chan int, 1)}
 		s.await(t, out)
 		commitOne(t, s.zeo, oid)
-		if status, _, errs := controlVerbs(t.Context(), "pack", "-admin", s.control); status != exitClean {
+		if status, _, errs := runContext(t.Context(), "pack", "-admin", s.admin); status != exitClean {
 			t.Errorf("pack: exit status %d: %s", status, errs)
 		}
-		if state := signaled(t, cmd, syscall.SIGTERM); state.ExitCode() != exitClean {
+		if state := signalAndWait(t, cmd, syscall.SIGTERM); state.ExitCode() != exitClean {
 			t.Errorf("%v\n%s", state, log)
 		}
 		text, err := os.ReadFile(filepath.Join(dir, "log"))
@@ -157,7 +157,7 @@ func TestServeGivesNoMountPointAway(t *testing.T) {
 		s := &server{log: log, exit: make(chan int, 1)}
 		s.await(t, out)
 		do(s)
-		if state := signaled(t, cmd, syscall.SIGTERM); state.ExitCode() != exitClean {
+		if state := signalAndWait(t, cmd, syscall.SIGTERM); state.ExitCode() != exitClean {
 			t.Errorf("%v\n%s", state, log)
 		}
 	}
@@ -167,7 +167,7 @@ func TestServeGivesNoMountPointAway(t *testing.T) {
 		t.Fatal(err)
 	}
 	serve(func(s *server) {
-		if status, _, _ := controlVerbs(t.Context(), "recover", "-wait", "2", "-admin", s.control); status != exitFindings {
+		if status, _, _ := runContext(t.Context(), "recover", "-wait", "2", "-admin", s.admin); status != exitFindings {
 			t.Errorf("recover: exit status %d", status)
 		}
 	})
@@ -237,7 +237,7 @@ func TestServeAsAUserWhoMustReadFilesOfRoot(t *testing.T) {
 			cmd.Wait()
 			t.Fatalf("%q, %v:\n%s", line, cmd.ProcessState, log)
 		}
-		if state := signaled(t, cmd, syscall.SIGTERM); state.ExitCode() != exitClean {
+		if state := signalAndWait(t, cmd, syscall.SIGTERM); state.ExitCode() != exitClean {
 			t.Errorf("%v\n%s", state, log)
 		}
 	}
@@ -276,7 +276,7 @@ func TestServeCreatesDatabasesByTheConfiguredUmask(t *testing.T) {
 	s := &server{log: log, exit: make(chan int, 1)}
 	s.await(t, out)
 	commitOne(t, s.zeo, 0)
-	if state := signaled(t, cmd, syscall.SIGTERM); state.ExitCode() != exitClean {
+	if state := signalAndWait(t, cmd, syscall.SIGTERM); state.ExitCode() != exitClean {
 		t.Fatalf("%v\n%s", state, log)
 	}
 	top, state, seen := filepath.Join(dir, "1"), filepath.Join(dir, "state"), 0

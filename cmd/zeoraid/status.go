@@ -19,61 +19,61 @@ const healthUsage = "Exit status: 0 optimal, 1 recovering or a warning, 2 degrad
 	"unreachable, no mirror, or usage error)."
 
 func (e env) status(ctx context.Context, args []string) int {
-	set := e.flags("zeoraid status", "", "Shows the health of the mirrors of a running server. On a terminal, it prints a table of\n"+
+	set := e.newFlagSet("zeoraid status", "", "Shows the health of the mirrors of a running server. On a terminal, it prints a table of\n"+
 		"the backends, any problems and the commands that fix them. Otherwise it prints one line\n"+
 		"for monitoring systems.\n"+healthUsage)
-	return e.health(ctx, set, args, "status", func(f *controlFlags, st *admin.Status) {
-		width := columnsOf(e.stdout)
+	return e.runHealthCommand(ctx, set, args, "status", func(f *adminFlags, st *admin.Status) {
+		width := terminalWidth(e.stdout)
 		if width == 0 {
-			say(e.stdout, "%s", summaryLine(st))
+			printLine(e.stdout, "%s", summaryLine(st))
 			return
 		}
-		o := overview{w: e.stdout, width: width, now: st.Time, again: func(m admin.Mirror) string { return f.again(m, len(st.Mirrors)) }}
+		o := statusTable{w: e.stdout, width: width, now: st.Time, repeatFlags: func(m admin.Mirror) string { return f.repeatFlags(m, len(st.Mirrors)) }}
 		for i, m := range st.Mirrors {
 			if i > 0 {
 				fmt.Fprintln(e.stdout)
 			}
 			o.mirror(m)
 		}
-		if led := ledBy(st.Cluster, st.Time); led != "" {
+		if led := describeLeader(st.Cluster, st.Time); led != "" {
 			o.paragraph("\n", led)
 		}
 	})
 }
 
-// health asks for the status, shows it, and returns the exit status that the mirrors'
+// runHealthCommand asks for the status, shows it, and returns the exit status that the mirrors'
 // conditions mean.
-func (e env) health(ctx context.Context, set *flag.FlagSet, args []string, verb string, show func(*controlFlags, *admin.Status)) int {
-	var f controlFlags
+func (e env) runHealthCommand(ctx context.Context, set *flag.FlagSet, args []string, command string, show func(*adminFlags, *admin.Status)) int {
+	var f adminFlags
 	f.register(set)
 	if _, status, ok := e.parseMixed(set, args, 0, 0); !ok {
 		return status
 	}
-	st, err := e.ask(ctx, &f)
+	st, err := e.fetchStatus(ctx, &f)
 	if err == nil && st.Cluster != nil && len(st.Mirrors) == 0 {
-		return e.leaderless(&f, verb, st)
+		return e.reportNoLeader(&f, command, st)
 	}
 	if err == nil && (f.mirror != "" || len(st.Mirrors) == 0) {
 		var m *admin.Mirror
-		if m, err = f.choose(st); err == nil {
+		if m, err = f.selectMirror(st); err == nil {
 			st.Mirrors = []admin.Mirror{*m}
 		}
 	}
 	if err != nil {
-		if !f.json && columnsOf(e.stdout) == 0 { // monitoring shows the first line of the output
-			say(e.stdout, "unknown: %s", plain(err.Error()))
+		if !f.json && terminalWidth(e.stdout) == 0 { // monitoring shows the first line of the output
+			printLine(e.stdout, "unknown: %s", escapePipes(err.Error()))
 		}
-		if verb == "details" && !f.json && f.mirror == "" && st != nil {
+		if command == "details" && !f.json && f.mirror == "" && st != nil {
 			show(&f, st) // a server without a mirror still has clients and commit locks
 		}
-		return e.unknown(&f, verb, err)
+		return e.reportUnknown(&f, command, err)
 	}
 	if f.json {
-		e.line(st)
+		e.printJSON(st)
 	} else {
 		show(&f, st)
 	}
-	status := conditionStatus(worst(st.Mirrors))
+	status := conditionStatus(worstCondition(st.Mirrors))
 	if status == exitClean && needsAttention(st) {
 		return exitRecovering // which monitoring shows as WARNING
 	}
@@ -91,7 +91,7 @@ func needsAttention(st *admin.Status) bool {
 			return true
 		}
 		for _, b := range m.Backends {
-			since, _ := outSince(b)
+			since, _ := outageStart(b)
 			atRisk := b.State == raidstorage.StateInSync.String() && b.Reason != ""
 			if atRisk || b.State == raidstorage.StateFailed.String() && st.Time.Sub(since) >= outageGrace {
 				return true
@@ -110,7 +110,7 @@ func severity(condition string) int {
 	return len(order)
 }
 
-func worst(mirrors []admin.Mirror) string {
+func worstCondition(mirrors []admin.Mirror) string {
 	condition := raidstorage.Optimal.String()
 	for _, m := range mirrors {
 		if severity(m.Condition) > severity(condition) {
@@ -136,22 +136,22 @@ func conditionStatus(condition string) int {
 func summaryLine(st *admin.Status) string {
 	var texts, numbers []string
 	for _, m := range st.Mirrors {
-		inSync, full := 0, fullOnes(m)
+		inSync, full := 0, fullBackends(m)
 		for _, b := range full {
 			if b.State == raidstorage.StateInSync.String() {
 				inSync++
 			}
 		}
-		text := fmt.Sprintf("mirror %s: %d of %s in sync", m.Name, inSync, counted(int64(len(full)), "backend", "backends"))
+		text := fmt.Sprintf("mirror %s: %d of %s in sync", m.Name, inSync, plural(int64(len(full)), "backend", "backends"))
 		if len(st.Mirrors) > 1 {
-			text = fmt.Sprintf("mirror %s is %s: %d of %s in sync", m.Name, m.Condition, inSync, counted(int64(len(full)), "backend", "backends"))
+			text = fmt.Sprintf("mirror %s is %s: %d of %s in sync", m.Name, m.Condition, inSync, plural(int64(len(full)), "backend", "backends"))
 		}
 		for _, b := range m.Backends {
 			if b.State != raidstorage.StateInSync.String() {
 				text += fmt.Sprintf(", %s %s", b.Name, b.State)
 			}
 			if b.Role == raidstorage.RoleAsync.String() {
-				text += ", " + behind(b)
+				text += ", " + describeLag(b)
 			}
 		}
 		if m.Reason != "" {
@@ -160,39 +160,39 @@ func summaryLine(st *admin.Status) string {
 		for _, w := range m.Warnings {
 			text += "; warning: " + w.String()
 		}
-		texts = append(texts, plain(text))
-		numbers = append(numbers, fmt.Sprintf("'%s_in_sync'=%d;;;0;%d", label(m.Name), inSync, len(full)))
+		texts = append(texts, escapePipes(text))
+		numbers = append(numbers, fmt.Sprintf("'%s_in_sync'=%d;;;0;%d", perfdataLabel(m.Name), inSync, len(full)))
 		for _, b := range m.Backends {
 			if b.Role == raidstorage.RoleAsync.String() {
 				lag := "U" // how monitoring plugins say that a number is not known
 				if hasLag(b) {
 					lag = fmt.Sprintf("%.3fs", b.Lag.Seconds())
 				}
-				numbers = append(numbers, fmt.Sprintf("'%s_%s_lag'=%s", label(m.Name), label(b.Name), lag))
+				numbers = append(numbers, fmt.Sprintf("'%s_%s_lag'=%s", perfdataLabel(m.Name), perfdataLabel(b.Name), lag))
 			}
 		}
 	}
-	if led := ledBy(st.Cluster, st.Time); led != "" {
-		texts = append(texts, plain(led))
+	if led := describeLeader(st.Cluster, st.Time); led != "" {
+		texts = append(texts, escapePipes(led))
 	}
-	return worst(st.Mirrors) + ": " + strings.Join(texts, "; ") + " | " + strings.Join(numbers, " ")
+	return worstCondition(st.Mirrors) + ": " + strings.Join(texts, "; ") + " | " + strings.Join(numbers, " ")
 }
 
-// fullOnes returns the backends that count.
-func fullOnes(m admin.Mirror) []admin.Backend {
+// fullBackends returns the backends that count.
+func fullBackends(m admin.Mirror) []admin.Backend {
 	return slices.DeleteFunc(slices.Clone(m.Backends), func(b admin.Backend) bool { return b.Role != raidstorage.RoleFull.String() })
 }
 
-// behind tells how much a backend lacks. The time is not known of one that has nothing, or has
+// describeLag tells how much a backend lacks. The time is not known of one that has nothing, or has
 // not been looked at.
-func behind(b admin.Backend) string {
+func describeLag(b admin.Backend) string {
 	timed := hasLag(b)
 	if b.LagTransactions < 0 && !timed {
 		return "how far behind is not known"
 	}
 	text := "an unknown number of transactions"
 	if b.LagTransactions >= 0 {
-		text = counted(b.LagTransactions, "transaction", "transactions")
+		text = plural(b.LagTransactions, "transaction", "transactions")
 	}
 	if b.LagBytes > 0 {
 		text += fmt.Sprintf(", %.1f MiB", mib(b.LagBytes))
@@ -206,11 +206,11 @@ func behind(b admin.Backend) string {
 // hasLag tells whether b.Lag is known.
 func hasLag(b admin.Backend) bool { return b.LastTID != 0 || b.LagTransactions == 0 }
 
-// plain keeps what it says out of the numbers, which a bar begins.
-func plain(s string) string { return strings.ReplaceAll(s, "|", "/") }
+// escapePipes keeps what it says out of the numbers, which a bar begins.
+func escapePipes(s string) string { return strings.ReplaceAll(s, "|", "/") }
 
-// label is a name as the numbers take it.
-func label(s string) string {
+// perfdataLabel is a name as the numbers take it.
+func perfdataLabel(s string) string {
 	return strings.Map(func(r rune) rune {
 		if strings.ContainsRune("'=| ", r) {
 			return '_'
@@ -219,27 +219,27 @@ func label(s string) string {
 	}, s)
 }
 
-// leaderless tells that nobody has answered who serves the mirrors of a cluster. Where a host leads, and
+// reportNoLeader tells that nobody has answered who serves the mirrors of a cluster. Where a host leads, and
 // only its control cannot be asked from here, how the mirrors are is not known.
-func (e env) leaderless(f *controlFlags, verb string, st *admin.Status) int {
+func (e env) reportNoLeader(f *adminFlags, command string, st *admin.Status) int {
 	c := st.Cluster
 	if c.Role == string(cluster.StandsBy) {
-		err := errors.New(unserved(c))
-		if !f.json && columnsOf(e.stdout) == 0 {
-			say(e.stdout, "unknown: %s", plain(err.Error()))
+		err := errors.New(noMirrorReason(c))
+		if !f.json && terminalWidth(e.stdout) == 0 {
+			printLine(e.stdout, "unknown: %s", escapePipes(err.Error()))
 		}
-		return e.unknown(f, verb, err)
+		return e.reportUnknown(f, command, err)
 	}
 	if f.json {
-		e.line(st)
+		e.printJSON(st)
 		return exitFindings
 	}
-	say(e.stdout, "%s", plain(unserved(c)))
+	printLine(e.stdout, "%s", escapePipes(noMirrorReason(c)))
 	return exitFindings
 }
 
-// unserved tells why the host that has answered knows of no mirror.
-func unserved(c *admin.Cluster) string {
+// noMirrorReason tells why the host that has answered knows of no mirror.
+func noMirrorReason(c *admin.Cluster) string {
 	switch c.Role {
 	case string(cluster.StandsBy):
 		return c.Reason
@@ -256,12 +256,12 @@ func unserved(c *admin.Cluster) string {
 	return "no leader: " + c.Reason
 }
 
-// ledBy tells in a few words who leads and who could, "" without a cluster.
-func ledBy(c *admin.Cluster, now time.Time) string {
+// describeLeader tells in a few words who leads and who could, "" without a cluster.
+func describeLeader(c *admin.Cluster, now time.Time) string {
 	if c == nil {
 		return ""
 	}
-	text := fmt.Sprintf("led by %s for %s (term %d)", c.Leader, lasting(now.Sub(c.Led)), c.Term)
+	text := fmt.Sprintf("led by %s for %s (term %d)", c.Leader, formatDuration(now.Sub(c.Led)), c.Term)
 	by := make(map[string][]string)
 	var states []string
 	for _, h := range c.Hosts {

@@ -14,25 +14,25 @@ import (
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
-// overview shows people how mirrors are: a table of the members, and below it what is wrong
+// statusTable shows people how mirrors are: a table of the members, and below it what is wrong
 // and what to type.
-type overview struct {
-	w     io.Writer
-	width int       // of the terminal
-	now   time.Time // of the server
-	again func(admin.Mirror) string
+type statusTable struct {
+	w           io.Writer
+	width       int       // of the terminal
+	now         time.Time // of the server
+	repeatFlags func(admin.Mirror) string
 }
 
 // columnGap is between two columns.
 const columnGap = "  "
 
-// leastPlace is how narrow a place may become before it says nothing any more.
-const leastPlace = 16
+// minLocationWidth is how narrow a place may become before it says nothing any more.
+const minLocationWidth = 16
 
-func (o overview) mirror(m admin.Mirror) {
-	full := fullOnes(m)
+func (o statusTable) mirror(m admin.Mirror) {
+	full := fullBackends(m)
 	inSync := slices.DeleteFunc(slices.Clone(full), func(b admin.Backend) bool { return b.State != raidstorage.StateInSync.String() })
-	o.paragraph("", fmt.Sprintf("mirror %s is %s: %d of %s in sync", m.Name, m.Condition, len(inSync), counted(int64(len(full)), "backend", "backends")))
+	o.paragraph("", fmt.Sprintf("mirror %s is %s: %d of %s in sync", m.Name, m.Condition, len(inSync), plural(int64(len(full)), "backend", "backends")))
 	fmt.Fprintln(o.w)
 	o.table(m)
 	said := false
@@ -41,7 +41,7 @@ func (o overview) mirror(m admin.Mirror) {
 		said = true
 	}
 	for _, b := range m.Backends {
-		said = o.trouble(m, b) || said
+		said = o.printProblem(m, b) || said
 	}
 	if !said && m.Reason != "" {
 		o.paragraph("\n", m.Reason)
@@ -59,11 +59,11 @@ func (o overview) mirror(m admin.Mirror) {
 
 // table shows a line for each member, or, where the terminal is too narrow for that, a line
 // for each fact.
-func (o overview) table(m admin.Mirror) {
+func (o statusTable) table(m admin.Mirror) {
 	const place = 1
 	rows := [][]string{{"BACKEND", "LOCATION", "ROLE", "STATE", "LAG", "SIZE", "FREE"}}
 	for _, b := range m.Backends {
-		rows = append(rows, []string{plaintext.Line(b.Name), plaintext.Line(b.Place), plaintext.Line(b.Role), stateOf(b), lagOf(b), sizeOf(b.SizeBytes, b.SizeBytes > 0), sizeOf(b.FreeBytes, b.DiskBytes > 0)})
+		rows = append(rows, []string{plaintext.Line(b.Name), plaintext.Line(b.Place), plaintext.Line(b.Role), stateCell(b), lagCell(b), sizeCell(b.SizeBytes, b.SizeBytes > 0), sizeCell(b.FreeBytes, b.DiskBytes > 0)})
 	}
 	widths := make([]int, len(rows[0]))
 	total := (len(widths) - 1) * len(columnGap)
@@ -74,7 +74,7 @@ func (o overview) table(m admin.Mirror) {
 		total += widths[i]
 	}
 	if over := total - o.width; over > 0 {
-		if widths[place]-over < leastPlace {
+		if widths[place]-over < minLocationWidth {
 			o.list(rows)
 			return
 		}
@@ -84,7 +84,7 @@ func (o overview) table(m admin.Mirror) {
 		var line strings.Builder
 		for i, cell := range row {
 			if i == place {
-				cell = ending(cell, widths[i])
+				cell = truncateLeft(cell, widths[i])
 			}
 			line.WriteString(cell + strings.Repeat(" ", widths[i]-utf8.RuneCountInString(cell)) + columnGap)
 		}
@@ -92,7 +92,7 @@ func (o overview) table(m admin.Mirror) {
 	}
 }
 
-func (o overview) list(rows [][]string) {
+func (o statusTable) list(rows [][]string) {
 	for i, row := range rows[1:] {
 		if i > 0 {
 			fmt.Fprintln(o.w)
@@ -106,23 +106,23 @@ func (o overview) list(rows [][]string) {
 	}
 }
 
-// trouble says what is wrong with a member and what to do, if something is.
-func (o overview) trouble(m admin.Mirror, b admin.Backend) bool {
-	var wrong []string
+// printProblem says what is wrong with a member and what to do, if something is.
+func (o statusTable) printProblem(m admin.Mirror, b admin.Backend) bool {
+	var hinted []string
 	switch {
 	case b.Reason == "":
 	case b.State == raidstorage.StateInSync.String(): // it may be lost, and is kept, as there is no better copy
-		wrong = append(wrong, b.Reason)
+		hinted = append(hinted, b.Reason)
 	default:
-		wrong = append(wrong, fmt.Sprintf("%s for %s: %s", b.State, o.out(b), b.Reason))
+		hinted = append(hinted, fmt.Sprintf("%s for %s: %s", b.State, o.outageDuration(b), b.Reason))
 	}
 	if b.RoomWarning != "" {
-		wrong = append(wrong, b.RoomWarning)
+		hinted = append(hinted, b.RoomWarning)
 	}
-	if len(wrong) == 0 {
+	if len(hinted) == 0 {
 		return false
 	}
-	o.paragraph("\n", b.Name+": "+strings.Join(wrong, "; "))
+	o.paragraph("\n", b.Name+": "+strings.Join(hinted, "; "))
 	if b.Hint == "" {
 		return true
 	}
@@ -130,26 +130,26 @@ func (o overview) trouble(m admin.Mirror, b admin.Backend) bool {
 	command := "zeoraid recover " + plaintext.Typed(b.Name)
 	if text, rest, found := strings.Cut(b.Hint, command); found {
 		o.paragraph("", text)
-		say(o.w, "  %s%s%s", command, rest, o.again(m))
+		printLine(o.w, "  %s%s%s", command, rest, o.repeatFlags(m))
 	} else {
 		o.paragraph("", b.Hint)
 	}
 	return true
 }
 
-// out tells for how long a member has not been well. What happened in between, such as attempts to
+// outageDuration tells for how long a member has not been well. What happened in between, such as attempts to
 // bring it back, does not count.
-func (o overview) out(b admin.Backend) string {
-	since, known := outSince(b)
+func (o statusTable) outageDuration(b admin.Backend) string {
+	since, known := outageStart(b)
 	if !known && len(b.History) > 0 {
-		return "at least " + lasting(o.now.Sub(since))
+		return "at least " + formatDuration(o.now.Sub(since))
 	}
-	return lasting(o.now.Sub(since))
+	return formatDuration(o.now.Sub(since))
 }
 
-// outSince returns when a backend last stopped working. If its history does not reach back that
+// outageStart returns when a backend last stopped working. If its history does not reach back that
 // far, known is false and since is the oldest entry.
-func outSince(b admin.Backend) (since time.Time, known bool) {
+func outageStart(b admin.Backend) (since time.Time, known bool) {
 	well := []string{raidstorage.StateInSync.String(), raidstorage.StateFollowing.String(), raidstorage.StateStandby.String()}
 	since = b.Since
 	for _, c := range slices.Backward(b.History) {
@@ -163,7 +163,7 @@ func outSince(b admin.Backend) (since time.Time, known bool) {
 
 // paragraph writes text, with line breaks between words where the terminal ends. What goes on
 // is indented, so that no text of others looks like a line of ours.
-func (o overview) paragraph(before, text string) {
+func (o statusTable) paragraph(before, text string) {
 	fmt.Fprint(o.w, before)
 	line, gap := "", ""
 	for word := range strings.FieldsSeq(plaintext.Line(text)) {
@@ -176,8 +176,8 @@ func (o overview) paragraph(before, text string) {
 	fmt.Fprintln(o.w, line)
 }
 
-// ending shortens a place to its last characters, which tell most.
-func ending(s string, width int) string {
+// truncateLeft shortens a place to its last characters, which tell most.
+func truncateLeft(s string, width int) string {
 	const cut = "..."
 	if r := []rune(s); len(r) > width {
 		return cut + string(r[len(r)-width+len(cut):])
@@ -185,33 +185,33 @@ func ending(s string, width int) string {
 	return s
 }
 
-func stateOf(b admin.Backend) string {
+func stateCell(b admin.Backend) string {
 	state := plaintext.Line(b.State)
 	if b.Recovery != nil && b.State == raidstorage.StateRecovering.String() {
-		if done, total, _ := recovered(b.Recovery); total > 0 {
+		if done, total, _ := recoveryProgress(b.Recovery); total > 0 {
 			state += fmt.Sprintf(" %d%%", done*100/total)
 		}
 	}
 	return state
 }
 
-// lagOf is behind in a few characters.
-func lagOf(b admin.Backend) string {
+// lagCell is behind in a few characters.
+func lagCell(b admin.Backend) string {
 	switch {
 	case b.State == raidstorage.StateInSync.String(), b.LagTransactions == 0:
 		return "none"
 	case b.State == raidstorage.StateStandby.String():
 		return ""
 	case hasLag(b) && b.Lag >= time.Second:
-		return lasting(b.Lag)
+		return formatDuration(b.Lag)
 	case b.LagTransactions >= 0:
-		return counted(b.LagTransactions, "commit", "commits")
+		return plural(b.LagTransactions, "commit", "commits")
 	}
 	return "?"
 }
 
-// sizeOf is a size, "?" where it is not known, as an earlier server does not tell it.
-func sizeOf(n int64, known bool) string {
+// sizeCell is a size, "?" where it is not known, as an earlier server does not tell it.
+func sizeCell(n int64, known bool) string {
 	if !known {
 		return "?"
 	}

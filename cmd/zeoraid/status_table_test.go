@@ -26,9 +26,9 @@ func degraded(now time.Time) admin.Mirror {
 	}}
 }
 
-func drawn(width int, m admin.Mirror, now time.Time) string {
+func renderTable(width int, m admin.Mirror, now time.Time) string {
 	var out bytes.Buffer
-	overview{w: &out, width: width, now: now, again: func(admin.Mirror) string { return " -admin 8181" }}.mirror(m)
+	statusTable{w: &out, width: width, now: now, repeatFlags: func(admin.Mirror) string { return " -admin 8181" }}.mirror(m)
 	return out.String()
 }
 
@@ -47,10 +47,10 @@ right: failed for 13 min: write /srv/b/var/filestorage/Data.fs: no space left on
 make room on its disk; then:
   zeoraid recover right -wait -admin 8181
 `
-	if diff := cmp.Diff(drawn(100, degraded(now), now), want); diff != "" {
+	if diff := cmp.Diff(renderTable(100, degraded(now), now), want); diff != "" {
 		t.Errorf("on a wide terminal (got, want):\n%s", diff)
 	}
-	narrow := drawn(71, degraded(now), now)
+	narrow := renderTable(71, degraded(now), now)
 	if !strings.Contains(narrow, "left     ...orage/Data.fs  full   in sync") {
 		t.Errorf("a long place is not shortened:\n%s", narrow)
 	}
@@ -86,7 +86,7 @@ b
   size      ?
   free      ?
 `
-	if diff := cmp.Diff(drawn(40, m, time.Time{}), want); diff != "" {
+	if diff := cmp.Diff(renderTable(40, m, time.Time{}), want); diff != "" {
 		t.Errorf("on a narrow terminal (got, want):\n%s", diff)
 	}
 }
@@ -97,7 +97,7 @@ func TestTheTableShowsTextOfOthersAsText(t *testing.T) {
 	var m admin.Mirror
 	poison(reflect.ValueOf(&m))
 	for _, width := range []int{20, 80, 500} {
-		text := drawn(width, m, time.Time{})
+		text := renderTable(width, m, time.Time{})
 		if !strings.Contains(text, `x\x1b[2J`) {
 			t.Errorf("on %d columns the text is not shown:\n%s", width, text)
 		}
@@ -116,7 +116,7 @@ func TestTheTableSaysWhyCommitsHaveStopped(t *testing.T) {
 		{Name: "a", Role: "full", State: "in sync"}, {Name: "b", Role: "full", State: "in sync"}, {Name: "c", Role: "full", State: "disabled", Reason: "a new disk"},
 	}}
 	for _, want := range []string{"\nbackends contradict each other\n", "a new disk"} {
-		if text := drawn(80, m, time.Time{}); !strings.Contains(text, want) {
+		if text := renderTable(80, m, time.Time{}); !strings.Contains(text, want) {
 			t.Errorf("it does not say %q:\n%s", want, text)
 		}
 	}
@@ -128,7 +128,7 @@ func TestTheTableSaysWhatIsWrongWithTheLastCopy(t *testing.T) {
 	m := admin.Mirror{Name: "main", Condition: "degraded", WriteQuorum: 1, Backends: []admin.Backend{
 		{Name: "a", Role: "full", State: "in sync", Reason: "the file was removed", Hint: "bring another one back"}, {Name: "b", Role: "full", State: "disabled", Reason: "a new disk"},
 	}}
-	if text := drawn(80, m, time.Time{}); !strings.Contains(text, "\na: the file was removed\nbring another one back\n") {
+	if text := renderTable(80, m, time.Time{}); !strings.Contains(text, "\na: the file was removed\nbring another one back\n") {
 		t.Errorf("it does not say that:\n%s", text)
 	}
 }

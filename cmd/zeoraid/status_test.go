@@ -42,8 +42,8 @@ func TestExitStatusOfConditions(t *testing.T) {
 	recovering.startRecovery()
 
 	mirrors := map[string]*raidstorage.Mirror{"ok": optimal.mirror, "bad": degraded.mirror, "worse": failed.mirror, "soon": recovering.mirror}
-	all := control(t, mirrors)
-	none := control(t, nil)
+	all := serveAdmin(t, mirrors)
+	none := serveAdmin(t, nil)
 	for _, c := range []struct {
 		url, mirror string
 		want        int
@@ -51,18 +51,18 @@ func TestExitStatusOfConditions(t *testing.T) {
 	}{
 		{all, "ok", 0, "optimal"}, {all, "soon", 1, "recovering"}, {all, "bad", 2, "degraded"}, {all, "worse", 2, "failed"},
 		{all, "", 2, "failed"}, {all, "other", 3, "unknown"}, {none, "", 3, "unknown"}, {none, "ok", 3, "unknown"},
-		{"http://127.0.0.1:" + hangsUp(t), "", 3, "unknown"}, {"127.0.0.1", "", 3, "unknown"},
+		{"http://127.0.0.1:" + closingPort(t), "", 3, "unknown"}, {"127.0.0.1", "", 3, "unknown"},
 	} {
-		for _, verb := range []string{"status", "details"} {
-			status, out, errs := controlVerbs(t.Context(), verb, "-admin", c.url, "-mirror", c.mirror)
+		for _, command := range []string{"status", "details"} {
+			status, out, errs := runContext(t.Context(), command, "-admin", c.url, "-mirror", c.mirror)
 			if status != c.want || !strings.Contains(out, c.word) || (status == 3) != (errs != "") {
-				t.Errorf("%s of %q: status %d, want %d\n%s%s", verb, c.mirror, status, c.want, out, errs)
+				t.Errorf("%s of %q: status %d, want %d\n%s%s", command, c.mirror, status, c.want, out, errs)
 			}
-			if verb == "status" && (!strings.HasPrefix(out, c.word+": ") || strings.Count(out, "\n") != 1 || strings.Count(out, "|") > 1) {
+			if command == "status" && (!strings.HasPrefix(out, c.word+": ") || strings.Count(out, "\n") != 1 || strings.Count(out, "|") > 1) {
 				t.Errorf("status of %q is not one line for monitoring: %q", c.mirror, out)
 			}
-			if status, out, errs := controlVerbs(t.Context(), verb, "-json", "-admin", c.url, "-mirror", c.mirror); status != c.want || errs != "" || !json.Valid([]byte(out)) {
-				t.Errorf("%s -json of %q: status %d, want %d\n%s%s", verb, c.mirror, status, c.want, out, errs)
+			if status, out, errs := runContext(t.Context(), command, "-json", "-admin", c.url, "-mirror", c.mirror); status != c.want || errs != "" || !json.Valid([]byte(out)) {
+				t.Errorf("%s -json of %q: status %d, want %d\n%s%s", command, c.mirror, status, c.want, out, errs)
 			}
 		}
 	}
@@ -72,16 +72,16 @@ func TestStatusLineAndDetails(t *testing.T) {
 	t.Parallel()
 	c := newMirror(t, 0)
 	storagetest.Commit(t, c.mirror, map[raidstorage.OID]string{0: "one"})
-	url := control(t, map[string]*raidstorage.Mirror{"main": c.mirror})
-	status, out, errs := controlVerbs(t.Context(), "status", "-admin", url)
+	url := serveAdmin(t, map[string]*raidstorage.Mirror{"main": c.mirror})
+	status, out, errs := runContext(t.Context(), "status", "-admin", url)
 	want(t, status, out, errs, "FILE", 0, "optimal: mirror main: 2 of 2 backends in sync | 'main_in_sync'=2;;;0;2\n", "")
 	if err := c.mirror.Disable(t.Context(), "a", "disk | broken"); err != nil {
 		t.Fatal(err)
 	}
 	storagetest.Commit(t, c.mirror, map[raidstorage.OID]string{0: "two"})
-	status, out, errs = controlVerbs(t.Context(), "status", "-admin", url)
+	status, out, errs = runContext(t.Context(), "status", "-admin", url)
 	want(t, status, out, errs, "FILE", 2, "degraded: mirror main: 1 of 2 backends in sync, a disabled (a: disk / broken) | 'main_in_sync'=1;;;0;2\n", "")
-	status, out, _ = controlVerbs(t.Context(), "details", "-admin", url)
+	status, out, _ = runContext(t.Context(), "details", "-admin", url)
 	for _, text := range []string{
 		"mirror main: degraded", "backend a: disabled", "disk | broken", "zeoraid recover a -wait", "1 transaction, ", "in sync -> disabled",
 		"backend b: in sync", c.mirror.Status().LastTID.String(), "epoch 2 ", "2 commits",
@@ -90,7 +90,7 @@ func TestStatusLineAndDetails(t *testing.T) {
 			t.Errorf("status %d, details do not say %q:\n%s", status, text, out)
 		}
 	}
-	status, out, _ = controlVerbs(t.Context(), "details", "-json", "-admin", url)
+	status, out, _ = runContext(t.Context(), "details", "-json", "-admin", url)
 	var got admin.Status
 	if err := json.Unmarshal([]byte(out), &got); err != nil || status != 2 {
 		t.Fatalf("status %d: %v", status, err)
@@ -109,7 +109,7 @@ func TestStatusLineAndDetails(t *testing.T) {
 func TestStatusLineAndDetailsOfAFollower(t *testing.T) {
 	t.Parallel()
 	c := newMirror(t, 0)
-	url := control(t, map[string]*raidstorage.Mirror{"main": c.mirror})
+	url := serveAdmin(t, map[string]*raidstorage.Mirror{"main": c.mirror})
 	if err := c.mirror.Demote(t.Context(), "b"); err != nil {
 		t.Fatal(err)
 	}
@@ -120,10 +120,10 @@ func TestStatusLineAndDetailsOfAFollower(t *testing.T) {
 	for c.mirror.Status().Backends[1].State != raidstorage.StateFailed {
 		<-events
 	}
-	status, out, errs := controlVerbs(t.Context(), "status", "-admin", url)
+	status, out, errs := runContext(t.Context(), "status", "-admin", url)
 	// It has nothing, so that no time is known between its last transaction and this one.
 	want(t, status, out, errs, "FILE", 0, "optimal: mirror main: 1 of 1 backend in sync, b failed, 1 transaction, 0.0 MiB behind | 'main_in_sync'=1;;;0;1 'main_b_lag'=U\n", "")
-	status, out, _ = controlVerbs(t.Context(), "details", "-admin", url)
+	status, out, _ = runContext(t.Context(), "details", "-admin", url)
 	for _, text := range []string{"backend b: failed", "async, configured as full", "1 transaction, 0.0 MiB behind", "1 of 1 backend", "injected fault", "zeoraid recover b"} {
 		if status != 0 || !strings.Contains(out, text) {
 			t.Errorf("status %d, details do not say %q:\n%s", status, text, out)
@@ -131,39 +131,39 @@ func TestStatusLineAndDetailsOfAFollower(t *testing.T) {
 	}
 }
 
-// warned is a host that leads, and whose etcd will be full.
-type warned struct{}
+// warningHost is a host that leads, and whose etcd will be full.
+type warningHost struct{}
 
-func (warned) Status() cluster.Status {
+func (warningHost) Status() cluster.Status {
 	return cluster.Status{Role: cluster.Leads, Leader: cluster.Leader{Host: cluster.Host{Name: "one"}, Term: 1, Led: time.Now()}}
 }
 
-func (warned) HandOver(context.Context, string) error { return nil }
+func (warningHost) HandOver(context.Context, string) error { return nil }
 
-func (warned) Force() {}
+func (warningHost) Force() {}
 
-func (warned) Warning() string { return "etcd is nearly full" }
+func (warningHost) Warning() string { return "etcd is nearly full" }
 
 func TestStatusWarnsOfEtcd(t *testing.T) {
 	t.Parallel()
 	c := newMirror(t, 1)
-	s, err := admin.New(admin.Config{Mirrors: map[string]*raidstorage.Mirror{"main": c.mirror}, Cluster: warned{}, Host: "one", Hosts: []string{"one"}})
+	s, err := admin.New(admin.Config{Mirrors: map[string]*raidstorage.Mirror{"main": c.mirror}, Cluster: warningHost{}, Host: "one", Hosts: []string{"one"}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { s.Shutdown(context.Background()) })
 	server := httptest.NewServer(s.Handler())
 	t.Cleanup(server.Close)
-	for _, verb := range []string{"status", "details"} {
-		if status, out, _ := controlVerbs(t.Context(), verb, "-admin", server.URL); status != exitRecovering || !strings.Contains(out, "etcd is nearly full") {
-			t.Errorf("%s: %d, %s", verb, status, out)
+	for _, command := range []string{"status", "details"} {
+		if status, out, _ := runContext(t.Context(), command, "-admin", server.URL); status != exitRecovering || !strings.Contains(out, "etcd is nearly full") {
+			t.Errorf("%s: %d, %s", command, status, out)
 		}
 	}
 }
 
 func TestStatusWithoutALeaderIncludesTheEtcdWarning(t *testing.T) {
 	t.Parallel()
-	got := unserved(&admin.Cluster{Role: string(cluster.NoLeader), Reason: "leader unknown: timeout", EtcdWarning: "etcd has no quorum"})
+	got := noMirrorReason(&admin.Cluster{Role: string(cluster.NoLeader), Reason: "leader unknown: timeout", EtcdWarning: "etcd has no quorum"})
 	if want := "no leader: leader unknown: timeout; warning: etcd has no quorum"; got != want {
 		t.Errorf("status is %q, want %q", got, want)
 	}
@@ -172,14 +172,14 @@ func TestStatusWithoutALeaderIncludesTheEtcdWarning(t *testing.T) {
 func TestAWarningReachesEveryOutput(t *testing.T) {
 	t.Parallel()
 	c := newMirror(t, 1)
-	url := control(t, map[string]*raidstorage.Mirror{"main": c.mirror})
+	url := serveAdmin(t, map[string]*raidstorage.Mirror{"main": c.mirror})
 	c.mirror.SetWarning(raidstorage.Warning{Kind: "slow", Backend: "a", Message: "slow |\n<b>disk", Hint: "replace it"})
 	for args, want := range map[string]string{
 		"status":       "optimal: mirror main: 2 of 2 backends in sync; warning: backend a: slow / <b>disk | 'main_in_sync'=2;;;0;2\n",
 		"status -json": `"warnings":[{"kind":"slow","backend":"a","message":"slow | `,
 		"details":      "backend a: slow | <b>disk (slow, since ",
 	} {
-		if status, out, _ := controlVerbs(t.Context(), append(strings.Fields(args), "-admin", url)...); status != exitRecovering || !strings.Contains(out, want) {
+		if status, out, _ := runContext(t.Context(), append(strings.Fields(args), "-admin", url)...); status != exitRecovering || !strings.Contains(out, want) {
 			t.Errorf("%s: exit status %d, want 1 and %q in\n%s", args, status, want, out)
 		}
 	}
@@ -200,11 +200,11 @@ func TestAWarningReachesEveryOutput(t *testing.T) {
 		}
 	}
 	m := admin.Mirror{Name: "main", Condition: "optimal", Warnings: c.mirror.Status().Warnings}
-	if got := drawn(100, m, time.Now()); !strings.Contains(got, "\nwarning: backend a: slow") || !strings.HasSuffix(got, "\nreplace it\n") {
+	if got := renderTable(100, m, time.Now()); !strings.Contains(got, "\nwarning: backend a: slow") || !strings.HasSuffix(got, "\nreplace it\n") {
 		t.Errorf("on a terminal:\n%s", got)
 	}
 	c.mirror.ClearWarning("slow", "a")
-	if status, out, _ := controlVerbs(t.Context(), "status", "-admin", url); status != exitClean {
+	if status, out, _ := runContext(t.Context(), "status", "-admin", url); status != exitClean {
 		t.Errorf("after the warning was cleared: exit status %d, %s", status, out)
 	}
 }
@@ -240,7 +240,7 @@ func TestDetailsNamesTheLockHolderWithoutAMirror(t *testing.T) {
 	t.Cleanup(func() { s.Shutdown(context.Background()) })
 	server := httptest.NewServer(s.Handler())
 	t.Cleanup(server.Close)
-	status, out, _ := controlVerbs(t.Context(), "details", "-admin", server.URL)
+	status, out, _ := runContext(t.Context(), "details", "-admin", server.URL)
 	if status != exitUnknown || !strings.HasPrefix(out, "unknown: the server has no mirror\n") || !strings.Contains(out, holder) {
 		t.Errorf("exit status %d:\n%s", status, out)
 	}

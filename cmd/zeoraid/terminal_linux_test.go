@@ -46,7 +46,7 @@ func TestStatusOnATerminal(t *testing.T) {
 	if err := c.mirror.Disable(t.Context(), "b", "a new disk"); err != nil {
 		t.Fatal(err)
 	}
-	url := control(t, map[string]*raidstorage.Mirror{"main": c.mirror})
+	url := serveAdmin(t, map[string]*raidstorage.Mirror{"main": c.mirror})
 	screen, tty := newTerminal(t, 100)
 	shown := make(chan string)
 	go func() {
@@ -73,7 +73,7 @@ func TestStatusOnATerminal(t *testing.T) {
 	if status != exitFindings {
 		t.Errorf("exit status %d", status)
 	}
-	if _, line, _ := command(t, "status", "-admin", url); line != "degraded: mirror main: 1 of 2 backends in sync, b disabled (b: a new disk) | 'main_in_sync'=1;;;0;2\n" {
+	if _, line, _ := runCommand(t, "status", "-admin", url); line != "degraded: mirror main: 1 of 2 backends in sync, b disabled (b: a new disk) | 'main_in_sync'=1;;;0;2\n" {
 		t.Errorf("elsewhere: %q", line)
 	}
 }
@@ -87,13 +87,13 @@ func TestProgressFitsTheTerminal(t *testing.T) {
 	e := env{stderr: tty, terminal: true, now: func() time.Time { now = now.Add(time.Second); return now }}
 	for want, draw := range map[string]func(){
 		"] 25% of 200.0 MiB, 2.0 MiB/s, 1m1s left": func() {
-			e.progress("recover second", false).message(admin.Message{Type: admin.TypeProgress,
+			e.newProgress("recover second", false).message(admin.Message{Type: admin.TypeProgress,
 				Recovery: &admin.Recovery{Bytes: 50 << 20, BytesToDo: 150 << 20, Rate: 2 << 20, Left: 61 * time.Second}})
 		},
 		"] comparing comparing": func() {
-			e.progress("pack", false).message(admin.Message{Type: admin.TypeProgress, Text: strings.Repeat("comparing ", 20), Pack: &admin.Pack{}})
+			e.newProgress("pack", false).message(admin.Message{Type: admin.TypeProgress, Text: strings.Repeat("comparing ", 20), Pack: &admin.Pack{}})
 		},
-		"/Data.fs: 50% of 200 MiB": func() { e.progress(strings.Repeat("/directory", 10)+"/Data.fs", false).update(100<<20, 200<<20) },
+		"/Data.fs: 50% of 200 MiB": func() { e.newProgress(strings.Repeat("/directory", 10)+"/Data.fs", false).update(100<<20, 200<<20) },
 	} {
 		draw()
 		fmt.Fprintln(tty)

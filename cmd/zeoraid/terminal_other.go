@@ -7,7 +7,7 @@ import (
 	"os"
 )
 
-func columnsOf(w io.Writer) int {
+func terminalWidth(w io.Writer) int {
 	if isTerminal(w) {
 		return 80
 	}

@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// columnsOf returns how wide the terminal w is, 0 if it is none.
-func columnsOf(w io.Writer) int {
+// terminalWidth returns how wide the terminal w is, 0 if it is none.
+func terminalWidth(w io.Writer) int {
 	f, ok := w.(*os.File)
 	if !ok {
 		return 0
@@ -27,7 +27,7 @@ func columnsOf(w io.Writer) int {
 
 // inForeground reports whether f is a terminal that this process can read. A background job would be stopped.
 func inForeground(f *os.File) bool {
-	if columnsOf(f) == 0 {
+	if terminalWidth(f) == 0 {
 		return false
 	}
 	foreground, err := unix.IoctlGetInt(int(f.Fd()), unix.TIOCGPGRP)

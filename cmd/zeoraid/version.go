@@ -11,11 +11,11 @@ import (
 )
 
 func (e env) version(_ context.Context, args []string) int {
-	set := e.flags("zeoraid version", "", "Prints the version, the commit, the Go version and the platform.")
+	set := e.newFlagSet("zeoraid version", "", "Prints the version, the commit, the Go version and the platform.")
 	if status, ok := e.parse(set, args, 0, 0); !ok {
 		return status
 	}
-	say(e.stdout, "%s", versionLine(buildInfo()))
+	printLine(e.stdout, "%s", versionLine(buildInfo()))
 	return exitClean
 }
 

@@ -29,8 +29,8 @@ func TestVersion(t *testing.T) {
 			t.Errorf("%s: %q, want %q", c.version, got, c.want+where)
 		}
 	}
-	status, out, err := command(t, "version")
-	same, again, _ := command(t, "--version")
+	status, out, err := runCommand(t, "version")
+	same, again, _ := runCommand(t, "--version")
 	if status != 0 || out == "" || err != "" || same != status || again != out {
 		t.Errorf("version: status %d, %q, %q; --version: status %d, %q", status, out, err, same, again)
 	}
