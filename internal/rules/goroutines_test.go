@@ -17,8 +17,8 @@ func starters() []string {
 		"startopen.go begin",      // open waits
 		"startfirst.go first",     // waits itself
 
-		"admin/jobs.go start",                                       // Server.Shutdown waits
-		"admin/page_hour.go record",                                 // Server.Shutdown waits
+		"admin/jobs.go startJob",                                    // Server.Shutdown waits
+		"admin/page_history.go startRecording",                      // Server.Shutdown waits
 		"cmd/zeoraid/internal/daemon/watchdog.go RunWatchdog",       // the process ends
 		"cmd/zeoraid/internal/daemon/signals.go handleSignals",      // stop waits
 		"cmd/zeoraid/internal/daemon/standalone.go serveStandalone", // waits itself
@@ -49,11 +49,11 @@ func starters() []string {
 		"door/watch.go stay",                                        // waits itself
 		"door/relay.go bring",                                       // waits itself
 		"door/relay.go hear",                                        // ear.stop waits
-		"config/blobs_first.go firstBlobs",                          // waits itself
-		"config/stands.go Stands",                                   // waits itself
-		"config/temporary.go openTemporary",                         // selfPacking.Close waits
-		"config/listen_localhost.go mergeListeners",                 // mergedListener.Close waits
-		"config/temp.go inTime",                                     // it ends when the disk answers
+		"config/blob_dir.go recordNewBlobDirs",                      // waits itself
+		"config/term.go Stands",                                     // waits itself
+		"config/temporary_storage.go openTemporary",                 // selfPacking.Close waits
+		"config/listen.go mergeListeners",                           // mergedListener.Close waits
+		"config/tempdir.go withDiskTimeout",                         // it ends when the disk answers
 		"internal/tempdir/tempdir.go inTime",                        // it ends when the disk answers
 		"monitor/monitor.go newMonitor",                             // Monitor.Close waits
 		"internal/loadgen/drive_linux.go drive",                     // waits itself
@@ -91,7 +91,7 @@ func bareStarters() []string {
 	return []string{
 		"cmd/zeoraid/confirm.go confirm", // it reads from the terminal
 		"monitor/program.go await",
-		"monitor/room.go ask",
+		"monitor/disk.go query",
 		"storagetest/suite_lifecycle.go closeRules",
 		"storagetest/suite_concurrency.go voteLater",
 	}

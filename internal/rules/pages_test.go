@@ -127,10 +127,10 @@ func TestKeysOfThePages(t *testing.T) {
 	t.Parallel()
 	reference := read(t, "docs/configuration.md") + read(t, "docs/cluster.md")
 	key := regexp.MustCompile(`\b(\w+)\((?:s, )?"([a-z][a-z0-9-]+)"`)
-	readers := []string{"boolean", "bytes", "duration", "integer", "latePath", "path", "read", "storagePath", "text"}
+	readers := []string{"boolean", "bytes", "duration", "integer", "optionalDirPath", "path", "read", "storagePath", "text"}
 	n := 0
-	for _, section := range []string{"server", "storage", "mirror", "cluster"} {
-		for _, m := range key.FindAllStringSubmatch(read(t, "config/build_"+section+".go"), -1) {
+	for _, file := range []string{"build.go", "build_storage.go", "build_mirror.go", "build_cluster.go"} {
+		for _, m := range key.FindAllStringSubmatch(read(t, "config/"+file), -1) {
 			if !slices.Contains(readers, m[1]) {
 				continue
 			}
