@@ -290,20 +290,22 @@ func (r *recovery) lastCommon(ctx context.Context) (compare.Fork, error) {
 		return compare.Fork{}, err
 	}
 	last, known := r.m.view.Load().last, r.b.knownLast()
-	if known == 0 { // it may have been written by others: what comes before something in common is from us
-		c, err := compare.LastCommon(ctx, r.target.timely, source.timely, last, r.opts.Full)
-		if err != nil {
-			r.doubtSource(ctx, source)
-			return c, fmt.Errorf("compare with %s: %w", source.b.cfg.Name, err)
-		}
+	var c compare.Fork
+	if known == 0 { // another program may have written to it; only a shared prefix is known to be ours
+		c, err = compare.LastCommon(ctx, r.target.timely, source.timely, last, r.opts.Full)
 		known = c.Shared
 	}
-	c, err := compare.LastCommonKnown(ctx, r.target.timely, source.timely, last, known, r.opts.Full)
-	if err != nil {
-		r.doubtSource(ctx, source)
-		return c, fmt.Errorf("compare with %s: %w", source.b.cfg.Name, err)
+	if err == nil {
+		c, err = compare.LastCommonKnown(ctx, r.target.timely, source.timely, last, known, r.opts.Full)
 	}
-	return c, nil
+	if err == nil {
+		return c, nil
+	}
+	r.doubtSource(ctx, source)
+	if isA[*compare.TargetError](err) {
+		return c, &BackendError{Backend: r.b.cfg.Name, Op: "compare", Err: err}
+	}
+	return c, fmt.Errorf("compare with %s: %w", source.b.cfg.Name, err)
 }
 
 // settleOpen waits for a commit under way, and settles what is in doubt.

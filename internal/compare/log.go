@@ -25,6 +25,20 @@ type Fork struct {
 	TargetHorizon, SourceHorizon storage.TID
 }
 
+// TargetError marks an error of [LastCommon] that came from the target, not from the source.
+type TargetError struct{ Err error }
+
+func (e *TargetError) Error() string { return e.Err.Error() }
+func (e *TargetError) Unwrap() error { return e.Err }
+
+// fromTarget marks the error in the result of a call to the target.
+func fromTarget[T any](value T, err error) (T, error) {
+	if err != nil {
+		err = &TargetError{err}
+	}
+	return value, err
+}
+
 // Searches from the end of a log go back one second at first, and then in growing steps.
 const (
 	firstWindow  = storage.TID(1<<32) / 60
@@ -46,7 +60,7 @@ func LastCommon(ctx context.Context, target, source storage.Storage, through sto
 // known and no further. A later transaction that only the target has was written by another
 // program, and is never attributed to a pack of the source (rule V11).
 func LastCommonKnown(ctx context.Context, target, source storage.Storage, through, known storage.TID, full bool) (Fork, error) {
-	end, err := target.LastTID(ctx)
+	end, err := fromTarget(target.LastTID(ctx))
 	if err != nil {
 		return Fork{}, err
 	}
@@ -84,7 +98,12 @@ type forkSearch struct {
 func (f *forkSearch) from(ctx context.Context, from storage.TID) (fork Fork, err error) {
 	targets := NewCursor(ctx, f.target.Iterate(ctx, from, storage.MaxTID), f.filter)
 	defer targets.Close()
-	t, okT, err := targets.Next()
+	nextTarget := func() (Summary, bool, error) {
+		t, ok, err := targets.Next()
+		t, err = fromTarget(t, err)
+		return t, ok, err
+	}
+	t, okT, err := nextTarget()
 	if err != nil {
 		return fork, err
 	}
@@ -107,13 +126,13 @@ func (f *forkSearch) from(ctx context.Context, from storage.TID) (fork Fork, err
 				fork.Last = t.TID
 			}
 		case inSource && okT:
-			matches, err = f.target.mayHaveRemoved(ctx, s)
+			matches, err = fromTarget(f.target.mayHaveRemoved(ctx, s))
 		}
 		if !matches || err != nil {
 			break
 		}
 		if inTarget {
-			t, okT, err = targets.Next()
+			t, okT, err = nextTarget()
 		}
 		if inSource && err == nil {
 			s, okS, err = sources.Next()
@@ -128,7 +147,7 @@ func (f *forkSearch) from(ctx context.Context, from storage.TID) (fork Fork, err
 	case okS:
 		fork.First = s.TID
 	}
-	for ; okT && err == nil; t, okT, err = targets.Next() {
+	for ; okT && err == nil; t, okT, err = nextTarget() {
 		fork.Extra++
 	}
 	return fork, err

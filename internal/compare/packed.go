@@ -133,7 +133,7 @@ type logPair struct{ target, source packedLog }
 
 func newLogPair(ctx context.Context, target, source storage.Storage) (p logPair, err error) {
 	p.target.Storage, p.source.Storage = target, source
-	if p.target.horizon, err = PackHorizon(ctx, target); err == nil {
+	if p.target.horizon, err = fromTarget(PackHorizon(ctx, target)); err == nil {
 		p.source.horizon, err = PackHorizon(ctx, source)
 	}
 	return p, err
@@ -156,5 +156,5 @@ func (p logPair) same(ctx context.Context, t, s Summary) (bool, error) {
 	if ok, err := p.source.explains(ctx, s, t); !ok || err != nil {
 		return false, err
 	}
-	return p.target.explains(ctx, t, s)
+	return fromTarget(p.target.explains(ctx, t, s))
 }

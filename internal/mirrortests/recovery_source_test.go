@@ -3,6 +3,7 @@ package mirrortests
 import (
 	"context"
 	"errors"
+	"strings"
 	"testing"
 	"time"
 
@@ -156,4 +157,37 @@ func (w *world) waitDropped(m *raidstorage.Mirror, name string) {
 		mirrortest.WantData(w.T, m, 1, "one")
 	}
 	w.WaitState(m, name, raidstorage.StateFailed)
+}
+
+// A recovery whose comparison fails names the backend that failed, and not the other one.
+func TestFailedComparisonNamesTheBackendThatFailed(t *testing.T) {
+	t.Parallel()
+	for _, fault := range []storagetest.Fault{
+		{Call: storagetest.CallLastTID},
+		{Call: storagetest.CallIterate},
+		{Call: storagetest.CallIterate, After: 1},
+		{Call: storagetest.CallNext, After: 1},
+	} {
+		for failing, healthy := range map[string]string{"b1": "b2", "b2": "b1"} {
+			scenarioIn(t, 2, func(t *testing.T, w *world) {
+				m := w.Start()
+				w.MustCommit(m, 1, "x")
+				if err := m.Disable(t.Context(), "b2", "test"); err != nil {
+					t.Fatal(err)
+				}
+				w.OnOpen(func(name string, f *storagetest.FaultyStorage) {
+					if name == "b2" {
+						w.Backend(failing).Inject(fault)
+					}
+				})
+				err := m.Recover(t.Context(), "b2")
+				if !errors.Is(err, storagetest.ErrInjected) {
+					t.Fatalf("%v on %s: got %v, want the injected error", fault, failing, err)
+				}
+				if text := err.Error(); !strings.Contains(text, failing) || strings.Contains(text, healthy) {
+					t.Errorf("%v on %s: the error blames the wrong backend: %v", fault, failing, err)
+				}
+			})
+		}
+	}
 }
