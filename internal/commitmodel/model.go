@@ -1,46 +1,43 @@
-// Package commitmodel is an explicit-state model of a mirror whose commits overlap:
-// the rules of the root's pipeline.go. It visits every state that a few transactions,
-// members, crashes and lost answers can lead to, and checks in each what replication
-// promises. Nothing but its test uses it; with one of the rules left out it must find
-// the history that loses data.
+// Package commitmodel is an explicit-state model of a mirror's pipelined commits (rules C and L in
+// docs/rules.md). It visits every state that a few transactions, backends, crashes and lost replies
+// can lead to, and checks the guarantees in each. Only its tests use it. With any one rule left
+// out, it must find a history that violates a guarantee.
 //
-// The model: transactions are numbered in the order of their votes. A member's log is
-// what it has appended, of which a beginning is durable. A vote sees the whole log. A
-// finish is started on all members in one step, since a crash between two of them
-// leaves what a crash after it may leave, when the undurable end of a log is lost.
-// Then each member makes it durable, or fails; who has failed is asked nothing more,
-// until a resolve or a join opens it again, with any beginning of its log that contains
-// what was durable. The register may refuse a change, or store it without an answer,
-// at once or later, until the next resolve.
+// Transactions are numbered in the order of their votes. A backend's log is what it has appended,
+// and a prefix of that is durable. A vote sees the whole log. A finish starts on all backends in
+// one step, because a crash between two of them leaves a state that a crash after the step can
+// leave too, by losing the end of a log. Each backend then makes the transaction durable, or fails.
+// A failed backend gets no more requests until a resolution or a join reopens it, with any prefix
+// of its log that includes the durable part. The membership store may refuse an update, or apply it
+// without replying, at once or at any time until the next resolution.
 package commitmodel
 
 import "github.com/zeoraid/raidstorage/internal/statespace"
 
-// Bounds of the arrays that a state is made of.
+// Bounds of the arrays in a state.
 const (
 	maxMembers = 3
 	maxTxns    = 4
 )
 
-// Rules are what may be left out, to see that it is needed. The names are those of
-// pipeline.go.
+// Rules selects rules to leave out, to show that they are needed.
 type Rules struct {
-	AckAtQuorum    bool // L2: acknowledges while a member of the record is pending
-	AckAnyOrder    bool // L2: acknowledges without those before
-	StartInDoubt   bool // L3: goes on after an unknown outcome
-	CountDropped   bool // L4: counts members that were dropped for an earlier one
-	RollLastOnly   bool // L5: takes one trailing transaction for the most
-	ResolveEarly   bool // L6: resolves before all waits have ended
+	AckAtQuorum    bool // L2: acknowledges while an in-sync backend is pending
+	AckAnyOrder    bool // L2: acknowledges before earlier transactions
+	StartInDoubt   bool // L3: continues after an unknown outcome
+	CountDropped   bool // L4: counts backends that were removed for an earlier transaction
+	RollLastOnly   bool // L5: assumes at most one trailing transaction
+	ResolveEarly   bool // L6: resolves while finishes are pending
 	JoinUndrained  bool // L6: joins while transactions are in flight
-	DurableAnyhow  bool // L1: members make a later transaction durable without an earlier one
-	ShowEarly      bool // L2: shows what one member has made durable
-	VoteBesideTail bool // L7: votes are based on what is acknowledged, not on the end of the log
+	DurableAnyhow  bool // L1: a transaction becomes durable without an earlier one
+	ShowEarly      bool // L2: shows what only one backend has made durable
+	VoteBesideTail bool // L7: votes against the visible state, not the end of the log
 }
 
-// Config is one exploration.
+// Config describes an exploration.
 type Config struct {
 	Members, Quorum, Txns, Depth int
-	// How often these happen at most.
+	// The maximum number of each kind of fault.
 	MemberCrashes, FrontCrashes, Faults, RegisterFaults int
 	Broken                                              Rules
 }
@@ -48,32 +45,32 @@ type Config struct {
 type txnState uint8
 
 const (
-	unborn txnState = iota
-	voted           // the slot is held
-	flying          // its finish was started
+	notStarted txnState = iota
+	voted               // holds the commit slot
+	inFlight            // its finish has started
 	acked
-	refused // the client was told that it did not happen
+	refused // the client was told that it did not commit
 	unknown
 )
 
-// logOf is a log: transaction numbers, 0 behind the end.
-type logOf [maxTxns]uint8
+// txnLog is a list of transaction numbers, padded with zeros.
+type txnLog [maxTxns]uint8
 
-func (l *logOf) len() (n uint8) {
+func (l *txnLog) len() (n uint8) {
 	for n < maxTxns && l[n] != 0 {
 		n++
 	}
 	return n
 }
 
-func (l *logOf) tail() uint8 {
+func (l *txnLog) tail() uint8 {
 	if n := l.len(); n > 0 {
 		return l[n-1]
 	}
 	return 0
 }
 
-func (l *logOf) index(t uint8) int {
+func (l *txnLog) index(t uint8) int {
 	for i, x := range l {
 		if x == t {
 			return i
@@ -82,33 +79,34 @@ func (l *logOf) index(t uint8) int {
 	return -1
 }
 
-func (l logOf) cut(n uint8) logOf {
+func (l txnLog) cut(n uint8) txnLog {
 	for i := n; i < maxTxns; i++ {
 		l[i] = 0
 	}
 	return l
 }
 
-// member is one member's disk and connection.
-type member struct {
-	log     logOf
-	durable uint8 // how much of it
-	dead    bool  // the front-end has given up on this connection
+// backend is a backend's disk and connection.
+type backend struct {
+	log     txnLog
+	durable uint8 // the length of the durable prefix
+	dead    bool  // the server has abandoned the connection
 }
 
-// state is comparable: it is the key of the set of states that were seen.
+// state must be comparable, because it is a map key.
 type state struct {
-	m [maxMembers]member
-	// What the register says, what it may say later, and what the front-end believes.
-	reg, late, believed                                 uint8
-	pending                                             bool // late may still come
-	doubt                                               bool // C6
-	txn                                                 [maxTxns + 1]txnState
-	base                                                [maxTxns + 1]uint8 // what the vote was based on
-	queue                                               logOf              // in flight, oldest first
-	next                                                uint8
-	history                                             logOf // acknowledged or shown, in that order
-	memberCrashes, frontCrashes, faults, registerFaults uint8
+	m [maxMembers]backend
+	// The in-sync set: as stored, as a delayed update would store it, and as the server believes
+	// it.
+	stored, delayed, believed                            uint8
+	pending                                              bool // the delayed update may still arrive
+	inDoubt                                              bool // an outcome is unknown (rule C6)
+	txn                                                  [maxTxns + 1]txnState
+	base                                                 [maxTxns + 1]uint8 // the predecessor that each vote saw
+	queue                                                txnLog             // in flight, oldest first
+	next                                                 uint8
+	history                                              txnLog // the visible transactions, in order
+	memberCrashes, serverCrashes, faults, registerFaults uint8
 }
 
 type explorer struct {
@@ -116,19 +114,19 @@ type explorer struct {
 	*statespace.Space[state]
 }
 
-// Explore visits all states until one breaks a promise. It returns how many there are, and the
-// violation with the shortest history, nil if there is none.
+// Explore visits all states until one violates a guarantee. It returns the number of states, and
+// the violation with the shortest history, or nil.
 func Explore(cfg Config) (states int, _ *statespace.Violation) {
-	s := state{next: 1, reg: 1<<cfg.Members - 1}
-	s.believed = s.reg
+	s := state{next: 1, stored: 1<<cfg.Members - 1}
+	s.believed = s.stored
 	x := statespace.Explore(s,
 		func(x *statespace.Space[state], s state) { (&explorer{cfg, x}).steps(s) },
-		func(s *state) string { return cfg.breaks(s) })
+		func(s *state) string { return cfg.violation(s) })
 	return x.Len(), x.Violation
 }
 
-// breaks checks what must hold at every moment.
-func (c *Config) breaks(s *state) string {
+// violation returns the invariant that s violates, or "".
+func (c *Config) violation(s *state) string {
 	for i := range s.history.len() {
 		t := s.history[i]
 		var before uint8
@@ -144,7 +142,7 @@ func (c *Config) breaks(s *state) string {
 	}
 	for i := range c.Members {
 		m := &s.m[i]
-		if s.reg&(1<<i) == 0 {
+		if s.stored&(1<<i) == 0 {
 			continue
 		}
 		for k := range s.history.len() {
@@ -152,9 +150,9 @@ func (c *Config) breaks(s *state) string {
 				return "P1: an in-sync backend lacks a visible transaction"
 			}
 		}
-		for j := range i { // P3
+		for j := range i { // rule P3
 			o := &s.m[j]
-			if s.reg&(1<<j) == 0 {
+			if s.stored&(1<<j) == 0 {
 				continue
 			}
 			for k := range min(m.log.len(), o.log.len()) {

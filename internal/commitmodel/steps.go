@@ -5,17 +5,17 @@ import (
 	"math/bits"
 )
 
-// steps adds all states that follow s.
+// steps adds all successors of s.
 func (e *explorer) steps(s state) {
-	e.commits(s)
-	e.completes(s)
-	e.disks(s)
-	e.crashes(s)
-	e.resolves(s)
-	e.joins(s)
-	if s.pending { // F3: a change of the register that was given up on
+	e.commitSteps(s)
+	e.completionSteps(s)
+	e.diskSteps(s)
+	e.crashSteps(s)
+	e.resolveSteps(s)
+	e.joinSteps(s)
+	if s.pending { // an abandoned update of the record (rule F3)
 		n := s
-		n.reg, n.pending, n.late = s.late, false, 0
+		n.stored, n.pending, n.delayed = s.delayed, false, 0
 		e.To(n, "a delayed update reaches the membership store")
 	}
 }
@@ -29,7 +29,7 @@ func (e *explorer) holder(s *state) uint8 {
 	return 0
 }
 
-// alive are the members that the front-end believes in and talks to.
+// alive returns the backends that the server considers in sync and is connected to.
 func (e *explorer) alive(s *state) (mask uint8) {
 	for i := range e.cfg.Members {
 		if s.believed&(1<<i) != 0 && !s.m[i].dead {
@@ -39,10 +39,10 @@ func (e *explorer) alive(s *state) (mask uint8) {
 	return mask
 }
 
-// commits are vote, abort and the start of a finish.
-func (e *explorer) commits(s state) {
+// commitSteps are a vote, an abort and the start of a finish.
+func (e *explorer) commitSteps(s state) {
 	holder := e.holder(&s)
-	inDoubt := s.doubt && !e.cfg.Broken.StartInDoubt
+	inDoubt := s.inDoubt && !e.cfg.Broken.StartInDoubt
 	if holder == 0 && int(s.next) <= e.cfg.Txns && !inDoubt && e.alive(&s) == s.believed &&
 		int(s.queue.len()) < e.cfg.Depth && bits.OnesCount8(s.believed) >= e.cfg.Quorum {
 		n := s
@@ -70,11 +70,11 @@ func (e *explorer) commits(s state) {
 	if inDoubt {
 		return
 	}
-	// Each living member appends it and says so, or appends it and does not, or does not.
+	// Each live backend appends the transaction and replies, appends it without a reply, or fails.
 	alive := e.alive(&s)
 	for outcome := range 1 << (2 * e.cfg.Members) {
 		n := s
-		n.txn[holder] = flying
+		n.txn[holder] = inFlight
 		n.queue[n.queue.len()] = holder
 		lost, ok := 0, true
 		for i := range e.cfg.Members {
@@ -98,8 +98,8 @@ func (e *explorer) commits(s state) {
 	}
 }
 
-// completes ends the oldest transaction in flight (C5 to C8).
-func (e *explorer) completes(s state) {
+// completionSteps completes the oldest transaction in flight (rules C5 to C8).
+func (e *explorer) completionSteps(s state) {
 	for q := range s.queue.len() {
 		if q == 0 || e.cfg.Broken.AckAnyOrder {
 			e.complete(s, int(q))
@@ -134,18 +134,18 @@ func (e *explorer) complete(s state, q int) {
 		confirmed &= s.believed
 	}
 	n := s
-	n.queue = logOf{}
+	n.queue = txnLog{}
 	for i, x := range s.queue[:s.queue.len()] {
 		if i != q {
 			n.queue[n.queue.len()] = x
 		}
 	}
 	enough := bits.OnesCount8(confirmed) >= e.cfg.Quorum
-	if waits != 0 && !(e.cfg.Broken.AckAtQuorum && enough) && !(e.cfg.Broken.ResolveEarly && s.doubt) {
+	if waits != 0 && !(e.cfg.Broken.AckAtQuorum && enough) && !(e.cfg.Broken.ResolveEarly && s.inDoubt) {
 		return
 	}
-	if s.doubt && !e.cfg.Broken.StartInDoubt && !e.cfg.Broken.AckAnyOrder || !enough {
-		n.txn[t], n.doubt = unknown, true
+	if s.inDoubt && !e.cfg.Broken.StartInDoubt && !e.cfg.Broken.AckAnyOrder || !enough {
+		n.txn[t], n.inDoubt = unknown, true
 		e.To(n, fmt.Sprintf("T%d unknown", t))
 		return
 	}
@@ -154,7 +154,7 @@ func (e *explorer) complete(s state, q int) {
 		e.acknowledge(n, t, "")
 		return
 	}
-	e.change(s, n, left, func(n state, how string) { e.acknowledge(n, t, how) }, func(n state, how string) {
+	e.updateRecord(s, n, left, func(n state, how string) { e.acknowledge(n, t, how) }, func(n state, how string) {
 		n.txn[t] = unknown
 		e.To(n, fmt.Sprintf("T%d unknown: membership store %s", t, how))
 	})
@@ -173,27 +173,27 @@ func (e *explorer) acknowledge(n state, t uint8, how string) {
 	e.To(n, step)
 }
 
-// change is a change of the record to mask, with all that may become of it.
-func (e *explorer) change(s, n state, mask uint8, done, failed func(state, string)) {
+// updateRecord sets the in-sync set to mask, with every possible outcome.
+func (e *explorer) updateRecord(s, n state, mask uint8, done, failed func(state, string)) {
 	ok := n
-	ok.reg, ok.believed = mask, mask
+	ok.stored, ok.believed = mask, mask
 	done(ok, fmt.Sprintf(", record %b", mask))
 	if int(s.registerFaults) >= e.cfg.RegisterFaults {
 		return
 	}
 	n.registerFaults++
-	n.doubt = true
+	n.inDoubt = true
 	failed(n, "refuses")
 	stored := n
-	stored.reg = mask
+	stored.stored = mask
 	failed(stored, "applies the update without replying")
 	later := n
-	later.late, later.pending = mask, true
+	later.delayed, later.pending = mask, true
 	failed(later, "is slow")
 }
 
-// disks are members that make the next transaction durable, and ones that fail.
-func (e *explorer) disks(s state) {
+// diskSteps are a backend that makes its next transaction durable, and one that fails.
+func (e *explorer) diskSteps(s state) {
 	for i := range e.cfg.Members {
 		m := &s.m[i]
 		if m.durable < m.log.len() {
@@ -210,13 +210,13 @@ func (e *explorer) disks(s state) {
 	}
 }
 
-// opened are the states that a member may be in when it is opened again.
-func (e *explorer) opened(m member) (ms []member) {
+// reopened returns the states in which a backend may be found when it is reopened.
+func (e *explorer) reopened(m backend) (ms []backend) {
 	for n := m.durable; n <= m.log.len(); n++ {
-		ms = append(ms, member{log: m.log.cut(n), durable: n})
+		ms = append(ms, backend{log: m.log.cut(n), durable: n})
 	}
-	if e.cfg.Broken.DurableAnyhow && m.log.len() > m.durable+1 { // a hole
-		var hole member
+	if e.cfg.Broken.DurableAnyhow && m.log.len() > m.durable+1 { // a gap in the log
+		var hole backend
 		hole.log = m.log.cut(m.durable)
 		hole.log[m.durable] = m.log.tail()
 		hole.durable = m.durable + 1
@@ -225,11 +225,11 @@ func (e *explorer) opened(m member) (ms []member) {
 	return ms
 }
 
-// crashes are power failures of a member, and of the front-end with all its members.
-func (e *explorer) crashes(s state) {
+// crashSteps are power failures of a backend, and of the server with all its backends.
+func (e *explorer) crashSteps(s state) {
 	if int(s.memberCrashes) < e.cfg.MemberCrashes {
 		for i := range e.cfg.Members {
-			for _, m := range e.opened(s.m[i]) {
+			for _, m := range e.reopened(s.m[i]) {
 				n := s
 				n.m[i] = m
 				n.m[i].dead = true
@@ -238,18 +238,18 @@ func (e *explorer) crashes(s state) {
 			}
 		}
 	}
-	if int(s.frontCrashes) >= e.cfg.FrontCrashes {
+	if int(s.serverCrashes) >= e.cfg.FrontCrashes {
 		return
 	}
 	n := s
-	n.frontCrashes++
-	n.doubt, n.queue = true, logOf{}
+	n.serverCrashes++
+	n.inDoubt, n.queue = true, txnLog{}
 	for t := range n.txn {
-		if n.txn[t] == flying || n.txn[t] == voted {
+		if n.txn[t] == inFlight || n.txn[t] == voted {
 			n.txn[t] = unknown
 		}
 	}
-	n.believed = n.reg
+	n.believed = n.stored
 	for i := range e.cfg.Members {
 		n.m[i].dead = true
 	}

@@ -1,70 +1,70 @@
-// Package leadmodel is an explicit-state model of a cluster: several hosts, one of which
-// leads, over the same members. It visits every state that a few transactions, restarts, cut
-// connections, lapsed leases and lost answers can lead to, and checks in each what is promised.
-// Nothing but its test uses it; with one of Rules left out it must find the history that breaks a
-// promise.
+// Package leadmodel is an explicit-state model of a cluster: several hosts, one of which leads,
+// with the same backends (rules H in docs/rules.md). It visits every state that a few transactions,
+// restarts, broken connections, expired leases and lost replies can lead to, and checks the
+// guarantees in each. Only its tests use it. With one of [Rules] left out, it must find a history
+// that violates a guarantee.
 //
-// The model: the seat has one counter of terms, and one record of who is in sync. A host takes
-// the seat when nobody has it, leads in that term, and may be deposed without knowing it, or
-// stop for ever, between any two steps. Since a member has one session at a time, nothing but
-// that session changes its log, and three things are one step here: to vote on all members and
-// to send the finish; to read a member's end and to have been told that it may be used; to
-// recover a member. The finish reaches each member by itself, however late, and is durable
-// later. A member that restarts forgets terms and sessions. The rules of commits that overlap are
-// kept; internal/commitmodel shows what they are for.
+// The election service has one term counter and one membership record. A host acquires the free
+// leader lock and leads in a new term. Between any two steps, it may be fenced without knowing it,
+// or stop forever. A backend has one session at a time and only that session changes its log, so
+// each of these is a single step: voting on all backends and sending the finish; learning that a
+// session is usable and reading the end of the log; and recovering a backend. A finish reaches each
+// backend separately, however late, and becomes durable later still. A backend that restarts
+// forgets its term and its sessions. The rules of pipelined commits are assumed;
+// internal/commitmodel shows why they are needed.
 package leadmodel
 
 import "github.com/zeoraid/raidstorage/internal/statespace"
 
-// Bounds of the arrays that a state is made of.
+// Bounds of the arrays in a state.
 const (
 	maxMembers = 3
 	maxHosts   = 3
 	maxDepth   = 2
 )
 
-// Rules are what may be left out, to see that it is needed.
+// Rules selects rules to leave out, to show that they are needed.
 type Rules struct {
-	SameTerm     bool // H1: to take the seat does not begin a new term
-	AnyTerm      bool // H2: changes of the record compare its epoch only
-	KeepSessions bool // H3: a member does not end the sessions of lower terms
-	AnswerEarly  bool // H3: it answers before what they had started is durable
-	Obey         bool // H3: it does not refuse lower terms
-	NoConfirm    bool // H4: a member is used without asking whether the term is still the last one
-	ConfirmOnce  bool // H4: ... or only for the first session with it, not when that was lost
-	ConfirmFirst bool // H4: that is asked before the member has answered
-	Insist       bool // H6: who resolves does not look who leads
-	AckAnyhow    bool // H7: acknowledges before the member that failed has left the record
-	AskMost      bool // H9: all members but one are asked whether the term stands
-	KeepSeat     bool // H13: who reaches no member goes on to lead
+	SameTerm     bool // H1: acquiring the lock does not start a new term
+	AnyTerm      bool // H2: updates of the record compare only the epoch
+	KeepSessions bool // H3: a backend keeps the sessions of lower terms
+	AnswerEarly  bool // H3: a backend replies before their pending work is durable
+	Obey         bool // H3: a backend accepts lower terms
+	NoConfirm    bool // H4: a session is used without confirming the term
+	ConfirmOnce  bool // H4: the term is not confirmed after a reconnection
+	ConfirmFirst bool // H4: the term is confirmed before the backend has replied
+	Insist       bool // H6: a host does not check for a new leader while it resolves
+	AckAnyhow    bool // H7: acknowledges before a failed backend has left the record
+	AskMost      bool // H9: all backends but one confirm the term
+	KeepSeat     bool // H13: a leader that reaches no backend keeps the lock
 	KeepEpoch    bool // S1: a start does not write the record
-	IgnoreStale  bool // S14: reachable stale members do not count toward the quorum
-	TrustStale   bool // S14: they are enough even if no member of the record is reachable
-	KeepAbsent   bool // S14: clients are served while the record still names an unreachable member
+	IgnoreStale  bool // S14: reachable stale backends do not count toward the quorum
+	TrustStale   bool // S14: stale backends suffice without any in-sync one
+	KeepAbsent   bool // S14: clients are served while the record lists an unreachable backend
 }
 
-// Config is one exploration.
+// Config describes an exploration.
 type Config struct {
 	Members, Hosts, Quorum, Txns int
-	Depth                        int // how many transactions are in flight at most
-	// How often these happen at most: a lease lapses, a member restarts, a host gives a
-	// connection up, an answer to a change of the record is lost, a host crashes, a client
-	// asks for the newest state while nobody knows whether the lease is valid.
+	Depth                        int // the maximum number of transactions in flight
+	// The maximum number of each event: a lease expires, a backend restarts, a host abandons a
+	// connection, the reply to an update of the record is lost, a host crashes, and a client
+	// requests the latest state while the lease may have expired.
 	Lapses, Restarts, Cuts, Lost, Crashes, Questions uint8
-	// Relayed: members are other servers, which hosts lend. What has been sent to one in a
-	// session may be read after that has ended, and holds the commit lock until then.
+	// Relayed makes the backends other servers, which hosts export. Such a server may read a
+	// request after its session has ended, and the transaction holds the commit lock until then.
 	Relayed bool
-	// CountStale: reachable members outside the record count toward the quorum that a leader
-	// needs to drop unreachable ones (S14). Commits still need Quorum members in the record.
+	// CountStale makes reachable stale backends count toward the quorum that a leader needs to
+	// remove unreachable ones (rule S14). Commits still need Quorum backends in sync.
 	CountStale bool
 	Broken     Rules
 
-	// See End: the host that does nothing any more, the one that reaches no member, and the
-	// member that is gone, counted from 1; 0: none.
-	stopped, apart, gone int
+	// The permanent faults of an End: the host that has stopped, the host that reaches no backend,
+	// and the backend that is gone. They count from 1, and 0 means none.
+	stopped, isolated, gone int
 }
 
-// history is a log: the numbers of transactions, four bits each, the oldest lowest.
+// history is a log of transaction numbers, four bits each, with the oldest in the lowest bits.
 type history uint32
 
 func (h history) len() (n int) {
@@ -74,9 +74,9 @@ func (h history) len() (n int) {
 	return n
 }
 
-func (h history) at(i int) uint8        { return uint8(h>>(4*i)) & 15 }
-func (h history) and(txn uint8) history { return h | history(txn)<<(4*h.len()) }
-func (h history) cut(n int) history     { return h & (1<<(4*n) - 1) }
+func (h history) at(i int) uint8           { return uint8(h>>(4*i)) & 15 }
+func (h history) append(txn uint8) history { return h | history(txn)<<(4*h.len()) }
+func (h history) cut(n int) history        { return h & (1<<(4*n) - 1) }
 func (h history) has(txn uint8) bool {
 	for ; h != 0; h >>= 4 {
 		if uint8(h)&15 == txn {
@@ -86,107 +86,107 @@ func (h history) has(txn uint8) bool {
 	return false
 }
 
-// begins tells whether other goes on where h ends.
-func (h history) begins(other history) bool { return other.cut(h.len()) == h }
+// isPrefixOf reports whether other starts with h.
+func (h history) isPrefixOf(other history) bool { return other.cut(h.len()) == h }
 
-// member is a storage, and the host that lends it.
-type member struct {
-	log    history
-	soft   uint8 // how many of the last transactions are not on the disk yet
-	newest uint8 // the greatest term that it has been given since it was started
-	serves uint8 // the hosts that have a session, as a set: with all rules one at most
-	coming uint8 // the transaction that holds the commit lock, and whose finish is on its way
+// backend is a storage and the host that exports it.
+type backend struct {
+	log       history
+	unsynced  uint8 // the number of trailing transactions that are not durable yet
+	newest    uint8 // the highest term that it has seen since it started
+	sessions  uint8 // the set of hosts with a session; at most one if all rules hold
+	inTransit uint8 // the transaction that holds the commit lock and whose finish is in transit
 }
 
 type phase uint8
 
 const (
-	standing  phase = iota
-	resolving       // it opens members, compares them and makes them equal
+	standby   phase = iota
+	resolving       // the host opens, compares and reconciles the backends
 	serving
 )
 
-// session is what a host knows of its session with a member.
+// session is what a host knows of its session with a backend.
 type session uint8
 
 const (
 	noSession session = iota
-	begun             // the member has taken the term
-	usable            // and the term was still the last one after that
+	begun             // the backend has accepted the term
+	usable            // and the term was confirmed afterwards
 )
 
-// told is what a host knows of a finish.
-type told uint8
+// reply is what a host knows of a finish.
+type reply uint8
 
 const (
-	waiting told = iota
+	waiting reply = iota
 	durable
 	failed
 )
 
-// host is a host while it leads, or believes so.
+// host is the state of a host that leads, or believes that it does.
 type host struct {
-	phase    phase
-	term     uint8
-	current  bool  // the record is as it knows it: a change would find the same epoch
-	inSync   uint8 // who the record names, as far as it knows
-	sessions [maxMembers]session
-	ends     [maxMembers]history // while it resolves: how the logs end
-	used     uint8               // members that had a session before, for Rules.ConfirmOnce
-	shows    history
-	queue    [maxDepth]uint8 // the transactions in flight, the oldest first
-	told     [maxDepth][maxMembers]told
-	doubt    bool  // an outcome is unknown: nothing begins before the members were compared
-	asked    bool  // a client waits for the newest state
-	stands   uint8 // members that have said since then that the term stands
-	least    uint8 // how much was acknowledged when it asked
+	phase     phase
+	term      uint8
+	current   bool  // it knows the current epoch of the record
+	inSync    uint8 // the in-sync set as the host knows it
+	sessions  [maxMembers]session
+	logs      [maxMembers]history // the backends' logs, while it resolves
+	used      uint8               // backends that had a session before, for Rules.ConfirmOnce
+	visible   history
+	queue     [maxDepth]uint8 // the transactions in flight, oldest first
+	replies   [maxDepth][maxMembers]reply
+	inDoubt   bool  // an outcome is unknown, so the logs must be compared first
+	asked     bool  // a client waits for the latest state
+	confirmed uint8 // backends that have confirmed the term since the request
+	least     uint8 // the length of the visible history at the request
 }
 
-// change is one of the record that was given up on, and may still come.
-type change struct {
+// update is an abandoned update of the record, which may still arrive.
+type update struct {
 	pending bool
-	current bool // it would find the epoch that it compares
+	current bool // the epoch that it compares is still current
 	term    uint8
 	inSync  uint8
 }
 
-// state is comparable: it is the key of the set of states that were seen.
+// state must be comparable, because it is a map key.
 type state struct {
-	members [maxMembers]member
-	hosts   [maxHosts]host
-	term    uint8 // the last one
-	leader  uint8 // who has the seat, counted from 1; 0: nobody
-	inSync  uint8 // the record
-	late    change
-	next    uint8   // transaction
-	history history // acknowledged or shown
-	broken  fault
-	opened  bool // somebody has opened a member
-	// What may still happen, see Config.
+	backends [maxMembers]backend
+	hosts    [maxHosts]host
+	term     uint8 // the latest term
+	leader   uint8 // the holder of the lock, counting from 1; 0 if it is free
+	inSync   uint8 // the membership record
+	delayed  update
+	next     uint8   // the number of the next transaction
+	history  history // the visible transactions
+	broken   fault
+	opened   bool // some host has opened a backend
+	// The remaining number of each event; see Config.
 	lapses, restarts, cuts, lost, crashes, questions uint8
 }
 
-// fault is a promise that a step has broken.
+// fault is a guarantee that a step has violated.
 type fault uint8
 
 const (
-	nothing fault = iota
+	noFault fault = iota
 	forked
 	stale
 )
 
-// visitor takes a state that follows, and how; see statespace.Space.To.
+// visitor receives a successor state and a description of the step; see statespace.Space.To.
 type visitor func(next state, text string, numbers ...uint8)
 
-// Explore visits all states until one breaks a promise.
+// Explore visits all states until one violates a guarantee.
 func Explore(c Config) *statespace.Space[state] {
 	start := state{inSync: 1<<c.Members - 1, next: 1, lapses: c.Lapses, restarts: c.Restarts, cuts: c.Cuts, lost: c.Lost,
 		crashes: c.Crashes, questions: c.Questions}
-	return statespace.Explore(start, func(x *statespace.Space[state], s state) { c.steps(s, x.To) }, c.breaks)
+	return statespace.Explore(start, func(x *statespace.Space[state], s state) { c.steps(s, x.To) }, c.violation)
 }
 
-// breaks says which promise s breaks, if any.
-func (c *Config) breaks(s *state) string {
+// violation returns the guarantee that s violates, or "".
+func (c *Config) violation(s *state) string {
 	switch s.broken {
 	case forked:
 		return "the visible history contradicts an earlier one"
@@ -194,14 +194,14 @@ func (c *Config) breaks(s *state) string {
 		return "a reply is older than its request"
 	}
 	for b := range c.Members {
-		m := &s.members[b]
-		if has(s.inSync, b) && (!s.history.begins(m.log) || m.log.len()-int(m.soft) < s.history.len()) {
+		m := &s.backends[b]
+		if has(s.inSync, b) && (!s.history.isPrefixOf(m.log) || m.log.len()-int(m.unsynced) < s.history.len()) {
 			return "an in-sync backend lacks a visible transaction"
 		}
 	}
 	for f := range c.Hosts {
 		h := &s.hosts[f]
-		if h.phase == serving && h.term == s.term && h.shows.len() < s.history.len() {
+		if h.phase == serving && h.term == s.term && h.visible.len() < s.history.len() {
 			return "the latest leader lacks a visible transaction"
 		}
 	}
@@ -210,12 +210,12 @@ func (c *Config) breaks(s *state) string {
 
 func has(set uint8, i int) bool { return set&(1<<i) != 0 }
 
-// show notes what clients see.
+// show records that clients have seen h.
 func (s *state) show(h history) {
 	switch {
-	case s.history.begins(h):
+	case s.history.isPrefixOf(h):
 		s.history = h
-	case !h.begins(s.history):
+	case !h.isPrefixOf(s.history):
 		s.broken = forked
 	}
 }

@@ -2,22 +2,22 @@ package leadmodel
 
 import "slices"
 
-// steps gives next all states that follow s.
+// steps calls next for all successors of s.
 func (c *Config) steps(s state, next visitor) {
-	c.seat(s, next)
+	c.serviceSteps(s, next)
 	for b := range c.Members {
-		c.member(s, b, next)
+		c.backendSteps(s, b, next)
 	}
 	for f := range c.Hosts {
 		if f+1 != c.stopped {
-			c.host(s, f, next)
+			c.hostSteps(s, f, next)
 		}
 	}
 }
 
-// seat is what happens there by itself.
-func (c *Config) seat(s state, next visitor) {
-	if dead := s.leader != 0 && s.hosts[s.leader-1].phase == standing; dead || s.leader != 0 && s.lapses > 0 {
+// serviceSteps are the steps of the election service.
+func (c *Config) serviceSteps(s state, next visitor) {
+	if dead := s.leader != 0 && s.hosts[s.leader-1].phase == standby; dead || s.leader != 0 && s.lapses > 0 {
 		n := s
 		n.leader = 0
 		if !dead {
@@ -25,71 +25,71 @@ func (c *Config) seat(s state, next visitor) {
 		}
 		next(n, "the lease of host %d expires", s.leader)
 	}
-	if s.late.pending {
+	if s.delayed.pending {
 		n := s
-		n.late = change{}
-		if s.late.current && (s.late.term == s.term || c.Broken.AnyTerm) {
-			n.record(s.late.inSync)
+		n.delayed = update{}
+		if s.delayed.current && (s.delayed.term == s.term || c.Broken.AnyTerm) {
+			n.record(s.delayed.inSync)
 		}
 		next(n, "a delayed update reaches the membership store")
 	}
 }
 
-// record stores who is in sync. Its epoch is another one then, so what others know is out of date.
+// record stores the in-sync set. That raises the epoch, which outdates what the hosts know.
 func (s *state) record(inSync uint8) {
 	s.inSync = inSync
-	s.late.current = false
+	s.delayed.current = false
 	for f := range s.hosts {
 		s.hosts[f].current = false
 	}
 }
 
-// member is what a member does by itself.
-func (c *Config) member(s state, b int, next visitor) {
-	m := s.members[b]
+// backendSteps are the steps that a backend takes by itself.
+func (c *Config) backendSteps(s state, b int, next visitor) {
+	m := s.backends[b]
 	name := uint8(b + 1)
-	if m.coming != 0 {
+	if m.inTransit != 0 {
 		n := s
-		n.members[b].log = m.log.and(m.coming)
-		n.members[b].coming = 0
-		n.members[b].soft++
-		next(n, "the finish of T%d reaches B%d", m.coming, name)
+		n.backends[b].log = m.log.append(m.inTransit)
+		n.backends[b].inTransit = 0
+		n.backends[b].unsynced++
+		next(n, "the finish of T%d reaches B%d", m.inTransit, name)
 	}
-	if m.coming != 0 && c.Relayed && !s.awaited(b) {
+	if m.inTransit != 0 && c.Relayed && !s.awaited(b) {
 		n := s
-		n.members[b].coming = 0
-		next(n, "B%d detects the loss of the connection that sent T%d", name, m.coming)
+		n.backends[b].inTransit = 0
+		next(n, "B%d detects the loss of the connection that sent T%d", name, m.inTransit)
 	}
-	if m.soft > 0 {
+	if m.unsynced > 0 {
 		n := s
-		n.members[b].soft--
-		next(n, "B%d has T%d on its disk", name, m.log.at(m.log.len()-int(m.soft)))
+		n.backends[b].unsynced--
+		next(n, "B%d has T%d on its disk", name, m.log.at(m.log.len()-int(m.unsynced)))
 	}
 	if s.restarts > 0 {
 		n := s
 		n.restarts--
-		n.members[b] = member{log: m.log.cut(m.log.len() - int(m.soft))}
+		n.backends[b] = backend{log: m.log.cut(m.log.len() - int(m.unsynced))}
 		next(n, "B%d restarts", name)
 	}
 }
 
-// awaited tells whether the session in which a finish was sent to b goes on.
+// awaited reports whether the session that sent b its pending finish still exists.
 func (s *state) awaited(b int) bool {
 	for f := range s.hosts {
-		if s.stands(f, b) && s.hosts[f].sessions[b] != noSession && slices.Contains(s.hosts[f].queue[:], s.members[b].coming) {
+		if s.hasSession(f, b) && s.hosts[f].sessions[b] != noSession && slices.Contains(s.hosts[f].queue[:], s.backends[b].inTransit) {
 			return true
 		}
 	}
 	return false
 }
 
-// host is what a host does.
-func (c *Config) host(s state, f int, next visitor) {
+// hostSteps are the steps of a host.
+func (c *Config) hostSteps(s state, f int, next visitor) {
 	h := &s.hosts[f]
 	name := uint8(f + 1)
-	if h.phase == standing {
-		if s.leader == 0 && int(s.term) >= f && f+1 != c.apart { // hosts are numbered as they come to lead
-			c.takes(s, f, next)
+	if h.phase == standby {
+		if s.leader == 0 && int(s.term) >= f && f+1 != c.isolated { // hosts are numbered in the order in which they first lead
+			c.acquire(s, f, next)
 		}
 		return
 	}
@@ -105,7 +105,7 @@ func (c *Config) host(s state, f int, next visitor) {
 		n.crashes--
 		ends(n, "host %d crashes")
 	}
-	if f+1 == c.apart && h.phase == resolving && !c.Broken.KeepSeat {
+	if f+1 == c.isolated && h.phase == resolving && !c.Broken.KeepSeat {
 		n := s
 		if s.leader == name {
 			n.leader = 0
@@ -119,37 +119,37 @@ func (c *Config) host(s state, f int, next visitor) {
 	}
 	for b := range c.Members {
 		if h.sessions[b] != noSession {
-			c.loses(s, f, b, next)
+			c.loseSession(s, f, b, next)
 		}
 		if h.phase == resolving && (has(h.inSync, b) || c.CountStale) || h.phase == serving && !has(h.inSync, b) {
-			c.opens(s, f, b, next)
+			c.openSession(s, f, b, next)
 		}
 		if !s.opened {
-			break // all are alike: the first one to be opened is B1
+			break // by symmetry, the first backend to be opened is B1
 		}
 	}
 	switch {
 	case h.phase == resolving && !h.current:
-		c.reads(s, f, next)
+		c.raiseEpoch(s, f, next)
 	case h.phase == resolving:
 		c.resolve(s, f, next)
 	default:
-		c.serves(s, f, next)
+		c.servingSteps(s, f, next)
 	}
 }
 
-// serves is what a host does that has clients.
-func (c *Config) serves(s state, f int, next visitor) {
+// servingSteps are the steps of a host that serves clients.
+func (c *Config) servingSteps(s state, f int, next visitor) {
 	h := &s.hosts[f]
-	c.question(s, f, next)
-	c.hears(s, f, next)
+	c.readLatest(s, f, next)
+	c.receiveReplies(s, f, next)
 	idle := h.queue[0] == 0
 	switch {
-	case h.doubt && !h.waits(), idle && h.lacks():
+	case h.inDoubt && !h.awaitsReply(), idle && h.lacksSession():
 		n := s
-		n.compares(f)
+		n.startResolving(f)
 		next(n, "host %d must compare the backends again", uint8(f+1))
-	case h.doubt:
+	case h.inDoubt:
 	case idle:
 		c.commit(s, f, next)
 		c.recover(s, f, next)
@@ -159,10 +159,10 @@ func (c *Config) serves(s state, f int, next visitor) {
 	}
 }
 
-// waits tells whether a member of the record has still to answer a finish.
-func (h *host) waits() bool {
+// awaitsReply reports whether an in-sync backend has yet to reply to a finish.
+func (h *host) awaitsReply() bool {
 	for q, txn := range h.queue {
-		for b, answer := range h.told[q] {
+		for b, answer := range h.replies[q] {
 			if txn != 0 && has(h.inSync, b) && answer == waiting {
 				return true
 			}
@@ -171,8 +171,8 @@ func (h *host) waits() bool {
 	return false
 }
 
-// lacks tells whether it has no session with a member of the record.
-func (h *host) lacks() bool {
+// lacksSession reports whether the host has no session with some in-sync backend.
+func (h *host) lacksSession() bool {
 	for b, session := range h.sessions {
 		if has(h.inSync, b) && session == noSession {
 			return true
@@ -181,8 +181,8 @@ func (h *host) lacks() bool {
 	return false
 }
 
-// takes is a host that begins to lead. It does not write the record.
-func (c *Config) takes(s state, f int, next visitor) {
+// acquire makes a host the leader. It does not write the record.
+func (c *Config) acquire(s state, f int, next visitor) {
 	n := s
 	n.leader = uint8(f + 1)
 	if !c.Broken.SameTerm || s.term == 0 {
@@ -192,11 +192,11 @@ func (c *Config) takes(s state, f int, next visitor) {
 	next(n, "host %d leads in term %d", n.leader, n.term)
 }
 
-// reads is a host that reads the record, and writes it with the next epoch (S1).
-func (c *Config) reads(s state, f int, next visitor) {
+// raiseEpoch reads the record and writes it with the next epoch (rule S1).
+func (c *Config) raiseEpoch(s state, f int, next visitor) {
 	h := &s.hosts[f]
 	if h.term != s.term && !c.Broken.AnyTerm {
-		return // it is refused, and sees that another one leads
+		return // rejected; the host detects the new leader in another step
 	}
 	n := s
 	n.record(s.inSync)
@@ -204,15 +204,15 @@ func (c *Config) reads(s state, f int, next visitor) {
 	next(n, "host %d reads the record and raises its epoch", uint8(f+1))
 }
 
-// changes is a change of the record to inSync, with all that may become of it. Why has the number
-// of the host, and name if that is not 0. Then, if not nil, is done when it was stored; otherwise
-// the host resolves.
-func (c *Config) changes(s state, f int, inSync uint8, why string, name uint8, then func(*state), next visitor) {
+// updateRecord sets the in-sync set, with every possible outcome. why is a format for the number of
+// the host and, unless it is 0, name. then, if not nil, runs when the update has succeeded. After
+// any other outcome the host resolves.
+func (c *Config) updateRecord(s state, f int, inSync uint8, why string, name uint8, then func(*state), next visitor) {
 	h := &s.hosts[f]
 	ok := h.current && (h.term == s.term || c.Broken.AnyTerm)
-	doubts := func(n state, text string) {
+	inDoubt := func(n state, text string) {
 		n.hosts[f].current = false
-		n.doubts(f)
+		n.markInDoubt(f)
 		next(n, text, uint8(f+1), name)
 	}
 	n := s
@@ -224,7 +224,7 @@ func (c *Config) changes(s state, f int, inSync uint8, why string, name uint8, t
 		}
 		next(n, why, uint8(f+1), name)
 	} else {
-		doubts(n, why+": refused")
+		inDoubt(n, why+": refused")
 	}
 	if s.lost == 0 {
 		return
@@ -232,33 +232,33 @@ func (c *Config) changes(s state, f int, inSync uint8, why string, name uint8, t
 	s.lost--
 	if n = s; ok {
 		n.record(inSync)
-		doubts(n, why+": stored, but the reply is lost")
+		inDoubt(n, why+": stored, but the reply is lost")
 	}
-	if n = s; !s.late.pending {
-		n.late = change{pending: true, current: h.current, term: h.term, inSync: inSync}
-		doubts(n, why+": no answer")
-	}
-}
-
-// doubts has host f compare the members as soon as nothing is in flight (L6).
-func (s *state) doubts(f int) {
-	if s.hosts[f].doubt = true; !s.hosts[f].waits() {
-		s.compares(f)
+	if n = s; !s.delayed.pending {
+		n.delayed = update{pending: true, current: h.current, term: h.term, inSync: inSync}
+		inDoubt(n, why+": no answer")
 	}
 }
 
-// compares has host f compare the members before it goes on. It sees their ends anew.
-func (s *state) compares(f int) {
+// markInDoubt makes host f compare the backends as soon as nothing is in flight (rule L6).
+func (s *state) markInDoubt(f int) {
+	if s.hosts[f].inDoubt = true; !s.hosts[f].awaitsReply() {
+		s.startResolving(f)
+	}
+}
+
+// startResolving makes host f compare the backends before it continues. It reads their logs again.
+func (s *state) startResolving(f int) {
 	h := &s.hosts[f]
 	*h = host{phase: resolving, term: h.term, current: h.current, inSync: h.inSync, used: h.used, sessions: h.sessions}
 	for b := range h.sessions {
-		if !has(h.inSync, b) || h.sessions[b] != usable || !s.stands(f, b) {
+		if !has(h.inSync, b) || h.sessions[b] != usable || !s.hasSession(f, b) {
 			h.sessions[b] = noSession
 			continue
 		}
-		h.ends[b] = s.members[b].log
+		h.logs[b] = s.backends[b].log
 	}
 }
 
-// stands tells whether b still has the session that f knows of.
-func (s *state) stands(f, b int) bool { return has(s.members[b].serves, f) }
+// hasSession reports whether backend b still has the session that host f knows of.
+func (s *state) hasSession(f, b int) bool { return has(s.backends[b].sessions, f) }

@@ -1,5 +1,5 @@
-// Package statespace visits every state that a small model can get into, and finds the shortest
-// history that breaks a promise. The models are internal/commitmodel and internal/leadmodel.
+// Package statespace visits every reachable state of a small model, and finds the shortest history
+// that violates an invariant. The models are internal/commitmodel and internal/leadmodel.
 package statespace
 
 import (
@@ -8,36 +8,37 @@ import (
 	"strings"
 )
 
-// Violation is a promise that is broken, with the steps that led to that.
+// Violation is a violated invariant and the steps that lead to it.
 type Violation struct {
 	What  string
 	Steps []string
 }
 
-// String returns the promise and the steps, a line each.
+// String returns the invariant and the steps, one per line.
 func (v *Violation) String() string { return v.What + ":\n" + strings.Join(v.Steps, "\n") }
 
-// Space is what has been visited.
+// Space holds the visited states.
 type Space[S comparable] struct {
-	Violation *Violation // the one with the shortest history, nil if there is none
+	Violation *Violation // the violation with the shortest history, or nil
 
-	all  []found[S]
+	all  []node[S]
 	seen map[S]struct{}
-	at   int // whose steps are being taken
+	at   int // the index of the state being expanded
 }
 
-// found is a state, and how it was reached first.
-type found[S comparable] struct {
+// node is a state and the step that first reached it.
+type node[S comparable] struct {
 	state   S
-	from    int // -1: it is the first one
+	from    int // the index of the predecessor; -1 for the initial state
 	text    string
 	numbers [3]uint8
 }
 
-// Explore visits all states, breadth first, until a promise is broken. Steps calls To for each
-// state that follows one, or Fail. Breaks says what is wrong with a state, "" if nothing is.
+// Explore visits all states, breadth first, until an invariant is violated. steps calls [Space.To]
+// for each successor of a state, or [Space.Fail]. breaks returns the invariant that a state
+// violates, or "".
 func Explore[S comparable](start S, steps func(*Space[S], S), breaks func(*S) string) *Space[S] {
-	x := &Space[S]{all: []found[S]{{state: start, from: -1}}, seen: map[S]struct{}{start: {}}}
+	x := &Space[S]{all: []node[S]{{state: start, from: -1}}, seen: map[S]struct{}{start: {}}}
 	for checked := 0; x.at < len(x.all) && x.Violation == nil; x.at++ {
 		steps(x, x.all[x.at].state)
 		for ; checked < len(x.all) && x.Violation == nil; checked++ {
@@ -49,32 +50,32 @@ func Explore[S comparable](start S, steps func(*Space[S], S), breaks func(*S) st
 	return x
 }
 
-// To adds a state that follows. Text says how; it may be a format with up to three numbers, which
-// is worked out only for a history that is told.
+// To adds a successor of the state being expanded. text describes the step. It may be a format for
+// up to three numbers, which is evaluated only if the step is reported.
 func (x *Space[S]) To(next S, text string, numbers ...uint8) {
 	if _, ok := x.seen[next]; ok {
 		return
 	}
 	x.seen[next] = struct{}{}
-	f := found[S]{state: next, from: x.at, text: text}
+	f := node[S]{state: next, from: x.at, text: text}
 	copy(f.numbers[:], numbers)
 	x.all = append(x.all, f)
 }
 
-// Fail says that a step which begins now breaks a promise.
+// Fail records that a step from the state being expanded violates an invariant.
 func (x *Space[S]) Fail(what, step string) {
 	if x.Violation == nil {
 		x.Violation = &Violation{what, append(x.Path(x.at), step)}
 	}
 }
 
-// Len returns how many states there are.
+// Len returns the number of states.
 func (x *Space[S]) Len() int { return len(x.all) }
 
-// State returns one of them, in the order in which they were found.
+// State returns the i-th state, in the order of discovery.
 func (x *Space[S]) State(i int) S { return x.all[i].state }
 
-// Path returns the steps that lead to it.
+// Path returns the steps that lead to the i-th state.
 func (x *Space[S]) Path(i int) (steps []string) {
 	for ; x.all[i].from >= 0; i = x.all[i].from {
 		f := &x.all[i]

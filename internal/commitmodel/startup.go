@@ -6,33 +6,33 @@ import (
 	"github.com/zeoraid/raidstorage/internal/statespace"
 )
 
-// The second model: what others may do to the storages while the mirror is down, and what
-// its next start makes of them (the root's whole.go and elect.go). Storages are emptied,
-// replaced by an older state, or served alone, so that they get transactions which the
-// mirror did not make. Commits are atomic here: the first model is about those.
+// The second model covers what other programs can do to the storages while the mirror is down, and
+// how the next start treats the result (rules S8 to S11). A storage is emptied, replaced by an
+// older state, or served alone, so that it gains transactions that the mirror did not write.
+// Commits are atomic here, because the first model covers them.
 
-// SiteRules are what may be left out of a start, to see that it is needed.
+// SiteRules selects startup rules to leave out, to show that they are needed.
 type SiteRules struct {
-	TrustNames   bool // S8: whoever the record names is whole
-	OwnOnly      bool // S9: a log that others went on with does not count
-	LongestWins  bool // S10: the longest is taken, whatever the others hold
-	ForgetOthers bool // S11: nobody looks at who is not in sync
+	TrustNames   bool // S8: every backend in the record is taken to be complete
+	OwnOnly      bool // S9: a log that another program has continued does not count
+	LongestWins  bool // S10: the longest log wins, whatever the others hold
+	ForgetOthers bool // S11: backends outside the in-sync set are not examined
 }
 
-// SiteConfig is one exploration.
+// SiteConfig describes an exploration.
 type SiteConfig struct {
 	Members int
-	Changes uint8 // by others
+	Changes uint8 // the maximum number of changes by other programs
 	Broken  SiteRules
 }
 
 type site struct {
-	log     [maxMembers]logOf
-	left    [maxMembers]uint8 // up to where a member's log was known when it left
+	log     [maxMembers]txnLog
+	left    [maxMembers]uint8 // the end of each backend's log when it left the in-sync set
 	inSync  uint8
 	mark    uint8 // the last acknowledged transaction
-	served  logOf
-	foreign uint8 // transactions that others made, as a set
+	served  txnLog
+	foreign uint8 // the set of transactions that other programs wrote
 	next    uint8
 	changes uint8
 	up      bool
@@ -43,22 +43,22 @@ type siteExplorer struct {
 	*statespace.Space[site]
 }
 
-// ExploreSite visits all states until a start hides what somebody committed, see Explore.
+// ExploreSite visits all states until a start hides a committed transaction. See [Explore].
 func ExploreSite(cfg SiteConfig) (states int, _ *statespace.Violation) {
 	x := statespace.Explore(site{inSync: 1<<cfg.Members - 1, next: 1, up: true}, func(x *statespace.Space[site], s site) {
 		e := &siteExplorer{cfg, x}
 		if s.up {
-			e.runs(s)
+			e.onlineSteps(s)
 		} else {
-			e.rests(s)
-			e.starts(s)
+			e.offlineSteps(s)
+			e.startSteps(s)
 		}
 	}, func(*site) string { return "" })
 	return x.Len(), x.Violation
 }
 
-// runs are a commit, a member that leaves or comes back, and the end of the mirror.
-func (e *siteExplorer) runs(s site) {
+// onlineSteps are a commit, a backend that leaves or returns, and a shutdown.
+func (e *siteExplorer) onlineSteps(s site) {
 	if s.next <= maxTxns {
 		n := s
 		n.served[n.served.len()] = s.next
@@ -86,8 +86,8 @@ func (e *siteExplorer) runs(s site) {
 	e.To(n, "the mirror stops")
 }
 
-// rests are what others do meanwhile.
-func (e *siteExplorer) rests(s site) {
+// offlineSteps are the changes by other programs while the mirror is down.
+func (e *siteExplorer) offlineSteps(s site) {
 	if s.changes >= e.cfg.Changes {
 		return
 	}
@@ -96,7 +96,7 @@ func (e *siteExplorer) rests(s site) {
 	for i := range e.cfg.Members {
 		if s.log[i].len() > 0 {
 			n := s2
-			n.log[i] = logOf{}
+			n.log[i] = txnLog{}
 			e.To(n, fmt.Sprintf("B%d is emptied", i))
 			n.log[i] = s.log[i].cut(s.log[i].len() - 1)
 			e.To(n, fmt.Sprintf("B%d is reset to an older state", i))
@@ -111,15 +111,15 @@ func (e *siteExplorer) rests(s site) {
 	}
 }
 
-// starts makes a start, or refuses it, which changes nothing.
-func (e *siteExplorer) starts(s site) {
+// startSteps starts the mirror. A refused start changes nothing, and is not a step.
+func (e *siteExplorer) startSteps(s site) {
 	broken := e.cfg.Broken
-	keep, whole := -1, uint8(0)
+	keep, complete := -1, uint8(0)
 	for i := range e.cfg.Members {
 		if s.inSync&(1<<i) == 0 || !broken.TrustNames && s.mark != 0 && s.log[i].index(s.mark) < 0 {
 			continue
 		}
-		whole |= 1 << i
+		complete |= 1 << i
 		own := !broken.OwnOnly || s.log[i].len() == 0 || s.foreign&(1<<(s.log[i].tail()-1)) == 0
 		if own && (keep < 0 || s.log[i].tail() > s.log[keep].tail()) {
 			keep = i
@@ -133,7 +133,7 @@ func (e *siteExplorer) starts(s site) {
 		tail := s.log[i].tail()
 		missing := tail != 0 && log.index(tail) < 0
 		switch {
-		case whole&(1<<i) != 0:
+		case complete&(1<<i) != 0:
 			if missing && !broken.LongestWins && !broken.OwnOnly {
 				return
 			}
@@ -144,7 +144,7 @@ func (e *siteExplorer) starts(s site) {
 	n := s
 	n.up, n.served, n.inSync, n.mark = true, log, 0, log.tail()
 	for i := range e.cfg.Members {
-		if whole&(1<<i) != 0 && s.log[i] == log {
+		if complete&(1<<i) != 0 && s.log[i] == log {
 			n.inSync |= 1 << i
 		} else {
 			n.left[i] = s.log[i].tail()

@@ -7,19 +7,19 @@ import (
 	"github.com/zeoraid/raidstorage/internal/statespace"
 )
 
-// End is how faults end, for Stuck.
+// End describes the faults that remain forever, for [Stuck].
 type End struct {
-	Leader bool // the leader stops for ever, and its lease lapses
-	Member bool // and a member is gone with it
-	Apart  bool // the leader goes on, and reaches no member any more
+	Leader bool // the leader stops, and its lease expires
+	Member bool // a backend is lost with the leader
+	Apart  bool // the leader runs, but reaches no backend
 }
 
-// patience is how many steps of a random schedule are enough for a commit.
-const patience = 3000
+// maxScheduleSteps is the number of random steps within which a commit must succeed.
+const maxScheduleSteps = 3000
 
-// Stuck plays a random schedule without further faults from one in so many of the states that
-// were found. It returns how many it has played and, if nobody commits any more after one of
-// them, the steps to that state.
+// Stuck checks liveness. From one in every so many states of x, it plays a random schedule without
+// further faults. It returns the number of schedules played and, if one of them never commits, the
+// steps that lead to its first state.
 func Stuck(x *statespace.Space[state], c Config, end End, every int, random *rand.Rand) (played int, steps []string) {
 	for i := 0; i < x.Len(); i += every {
 		s, c := x.State(i), c
@@ -28,9 +28,9 @@ func Stuck(x *statespace.Space[state], c Config, end End, every int, random *ran
 			continue
 		}
 		if end.Apart {
-			c.apart = int(s.leader)
-			for b := range s.members {
-				s.members[b].serves &^= 1 << (s.leader - 1)
+			c.isolated = int(s.leader)
+			for b := range s.backends {
+				s.backends[b].sessions &^= 1 << (s.leader - 1)
 			}
 		}
 		if end.Leader {
@@ -41,13 +41,13 @@ func Stuck(x *statespace.Space[state], c Config, end End, every int, random *ran
 			left := func(inSync uint8) int { return bits.OnesCount8(inSync &^ (1 << b)) }
 			need := c.Quorum
 			if c.CountStale && c.Members > c.Quorum {
-				need = 1 // the other members are resynced from it
+				need = 1 // the other backends are resynced from it
 			}
-			if left(s.inSync) < need || s.late.pending && left(s.late.inSync) < need {
-				continue // too few copies are left
+			if left(s.inSync) < need || s.delayed.pending && left(s.delayed.inSync) < need {
+				continue // too few replicas are left
 			}
 			c.gone = b + 1
-			s.members[b] = member{log: s.members[b].log}
+			s.backends[b] = backend{log: s.backends[b].log}
 		}
 		played++
 		if !c.commits(s, random) {
@@ -57,11 +57,11 @@ func Stuck(x *statespace.Space[state], c Config, end End, every int, random *ran
 	return played, nil
 }
 
-// commits tells whether a random schedule gets to one more transaction that clients see.
+// commits reports whether a random schedule makes another transaction visible.
 func (c Config) commits(s state, random *rand.Rand) bool {
 	c.Txns = int(s.next) + 3 // some may fail
 	first := s.next
-	for range patience {
+	for range maxScheduleSteps {
 		var chosen state
 		n := 0
 		c.steps(s, func(next state, _ string, _ ...uint8) {
