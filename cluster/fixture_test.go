@@ -21,8 +21,8 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	if role := os.Getenv(keptEnv); role != "" {
-		os.Exit(kept(role))
+	if role := os.Getenv(watchdogRoleEnv); role != "" {
+		os.Exit(runRole(role))
 	}
 	_ = flag.Set("test.parallel", "8") // the watchdog tests only wait; the command line overrides this
 	goleak.VerifyTestMain(m)
@@ -30,26 +30,26 @@ func TestMain(m *testing.M) {
 
 const lease = 3 * time.Second
 
-// town is a cluster in a bubble of synctest: hosts that share a seat and one member, which obeys
+// simulation is a cluster in a bubble of synctest: hosts that share a seat and one member, which obeys
 // the newest leader that it has heard of.
-type town struct {
+type simulation struct {
 	*testing.T
-	seat   *clustertest.Seat
-	start  time.Time
-	member member
-	quiet  bool // nothing is logged
+	lock    *clustertest.Seat
+	start   time.Time
+	backend fakeBackend
+	quiet   bool // nothing is logged
 }
 
-// inTown runs a test in simulated time.
-func inTown(t *testing.T, test func(w *town)) {
+// simulate runs a test in simulated time.
+func simulate(t *testing.T, test func(w *simulation)) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		test(&town{T: t, seat: clustertest.New(lease), start: time.Now()})
+		test(&simulation{T: t, lock: clustertest.New(lease), start: time.Now()})
 	})
 }
 
 // memoryDir is a directory where to sync takes no time, if the system has one.
-func (w *town) memoryDir() string {
+func (w *simulation) memoryDir() string {
 	dir, err := os.MkdirTemp("/dev/shm", "raidstorage")
 	if err != nil {
 		return w.TempDir()
@@ -58,12 +58,12 @@ func (w *town) memoryDir() string {
 	return dir
 }
 
-// passes lets simulated time pass.
-func (w *town) passes(d time.Duration) { time.Sleep(d) }
+// advance lets simulated time pass.
+func (w *simulation) advance(d time.Duration) { time.Sleep(d) }
 
-// member is what a host lends: it obeys the newest leader that it has heard of, which it forgets
+// fakeBackend is what a host lends: it obeys the newest leader that it has heard of, which it forgets
 // when it is restarted.
-type member struct {
+type fakeBackend struct {
 	mu        sync.Mutex // guards the fields below
 	newest    uint64
 	session   int    // the only one that may write
@@ -77,7 +77,7 @@ var (
 	errRestarted   = errors.New("the session is over")
 )
 
-func (m *member) reachedLocked(host string) error {
+func (m *fakeBackend) reachedLocked(host string) error {
 	if m.reach != nil && !m.reach(host) {
 		return errUnreachable
 	}
@@ -85,7 +85,7 @@ func (m *member) reachedLocked(host string) error {
 }
 
 // open begins a session, unless there is a newer leader.
-func (m *member) open(host string, term uint64) (session int, err error) {
+func (m *fakeBackend) open(host string, term uint64) (session int, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if err := m.reachedLocked(host); err != nil {
@@ -100,14 +100,14 @@ func (m *member) open(host string, term uint64) (session int, err error) {
 }
 
 // use begins to use a session, after the seat has confirmed the term.
-func (m *member) use(term uint64) {
+func (m *fakeBackend) use(term uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.confirmed = max(m.confirmed, term)
 }
 
 // write is a transaction. What it returns last is wrong: a leader of the past has written.
-func (m *member) write(host string, session int, term uint64) (err, wrong error) {
+func (m *fakeBackend) write(host string, session int, term uint64) (err, wrong error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	switch err := m.reachedLocked(host); {
@@ -124,15 +124,15 @@ func (m *member) write(host string, session int, term uint64) (err, wrong error)
 	return nil, nil
 }
 
-func (m *member) restart() {
+func (m *fakeBackend) restart() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.newest = 0
 	m.session++
 }
 
-// onlyFor has some hosts reach the member; nil: all do.
-func (m *member) onlyFor(reach func(host string) bool) {
+// restrictTo has some hosts reach the member; nil: all do.
+func (m *fakeBackend) restrictTo(reach func(host string) bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.reach = reach
@@ -141,9 +141,9 @@ func (m *member) onlyFor(reach func(host string) bool) {
 // host is one of the town.
 type host struct {
 	*cluster.Runner
-	w    *town
+	w    *simulation
 	name string
-	seat *clustertest.Seat
+	lock *clustertest.Seat
 	end  context.CancelFunc
 	done chan struct{} // closed when Run has returned
 
@@ -159,12 +159,12 @@ type host struct {
 }
 
 // host starts one. change adapts its configuration.
-func (w *town) host(name string, change ...func(*cluster.Config)) *host {
+func (w *simulation) host(name string, change ...func(*cluster.Config)) *host {
 	w.Helper()
-	h := &host{w: w, name: name, seat: w.seat.Another(), done: make(chan struct{}),
+	h := &host{w: w, name: name, lock: w.lock.Another(), done: make(chan struct{}),
 		about: cluster.Host{Name: name, Config: "a", Lends: []string{"main/" + name}, Reaches: []string{"main/one", "main/two"}}}
 	cfg := cluster.Config{
-		Seat: slowSeat{h.seat, h}, Lead: h.lead, StateDir: w.TempDir(), Logger: slog.New(slog.NewTextHandler(w.Output(), nil)).With("host", name),
+		Seat: slowLock{h.lock, h}, Lead: h.lead, StateDir: w.TempDir(), Logger: slog.New(slog.NewTextHandler(w.Output(), nil)).With("host", name),
 		Clock: func() time.Duration { return time.Since(w.start) },
 		Host: func() cluster.Host {
 			h.mu.Lock()
@@ -195,13 +195,13 @@ func (w *town) host(name string, change ...func(*cluster.Config)) *host {
 	return h
 }
 
-// slowSeat is a seat whose answers to a term take long after it has decided.
-type slowSeat struct {
+// slowLock is a seat whose answers to a term take long after it has decided.
+type slowLock struct {
 	*clustertest.Seat
 	h *host
 }
 
-func (s slowSeat) Take(ctx context.Context, host cluster.Host, after uint64) (cluster.Term, error) {
+func (s slowLock) Take(ctx context.Context, host cluster.Host, after uint64) (cluster.Term, error) {
 	term, err := s.Seat.Take(ctx, host, after)
 	return slowTerm{term, s.h}, err
 }
@@ -213,13 +213,13 @@ type slowTerm struct {
 
 func (t slowTerm) Renew(ctx context.Context) (time.Duration, error) {
 	lease, err := t.Term.Renew(ctx)
-	return lease, t.h.arrives(ctx, err)
+	return lease, t.h.delay(ctx, err)
 }
 
-func (t slowTerm) Confirm(ctx context.Context) error { return t.h.arrives(ctx, t.Term.Confirm(ctx)) }
+func (t slowTerm) Confirm(ctx context.Context) error { return t.h.delay(ctx, t.Term.Confirm(ctx)) }
 
-// arrives returns when an answer has arrived.
-func (h *host) arrives(ctx context.Context, answer error) error {
+// delay returns when an answer has arrived.
+func (h *host) delay(ctx context.Context, answer error) error {
 	h.mu.Lock()
 	slow := h.slow
 	h.mu.Unlock()
@@ -266,7 +266,7 @@ func (h *host) lead(ctx context.Context, t *cluster.Tenure) error {
 		}
 	}})
 	for ctx.Err() == nil {
-		err, wrong := h.w.member.write(h.name, session, t.Number())
+		err, wrong := h.w.backend.write(h.name, session, t.Number())
 		if wrong != nil {
 			h.w.Error(wrong)
 		}
@@ -285,7 +285,7 @@ func (h *host) lead(ctx context.Context, t *cluster.Tenure) error {
 	grace := h.grace
 	h.causes = append(h.causes, context.Cause(ctx))
 	h.mu.Unlock()
-	if !isDeposed(context.Cause(ctx)) {
+	if !isFenced(context.Cause(ctx)) {
 		time.Sleep(grace)
 	}
 	return nil
@@ -300,12 +300,12 @@ func (h *host) commits() bool {
 
 // open begins a session with the member.
 func (h *host) open(ctx context.Context, t *cluster.Tenure) (session int, err error) {
-	session, err = h.w.member.open(h.name, t.Number())
+	session, err = h.w.backend.open(h.name, t.Number())
 	if t.Notice(err) == nil {
 		err = t.Confirm(ctx)
 	}
 	if err == nil {
-		h.w.member.use(t.Number())
+		h.w.backend.use(t.Number())
 	}
 	return session, err
 }
@@ -321,10 +321,10 @@ func (h *host) change(ctx context.Context, t *cluster.Tenure) error {
 	return r.CompareAndSet(ctx, m)
 }
 
-func isDeposed(err error) bool { _, ok := errors.AsType[*raidstorage.DeposedError](err); return ok }
+func isFenced(err error) bool { _, ok := errors.AsType[*raidstorage.DeposedError](err); return ok }
 
-// becomes waits until the host has a role, and returns how long that took.
-func (h *host) becomes(role cluster.Role, within time.Duration) time.Duration {
+// awaitRole waits until the host has a role, and returns how long that took.
+func (h *host) awaitRole(role cluster.Role, within time.Duration) time.Duration {
 	h.w.Helper()
 	from := time.Now()
 	// Not at once: if chance had it so already, the test would go on at the very moments at which
@@ -339,12 +339,14 @@ func (h *host) becomes(role cluster.Role, within time.Duration) time.Duration {
 	return time.Since(from)
 }
 
-// cut has the host not reach the seat any more. Its calls hang.
-func (h *host) cut() { h.seat.On(clustertest.Always(clustertest.Fault{Fails: true, Hangs: true})) }
+// partition has the host not reach the seat any more. Its calls hang.
+func (h *host) partition() {
+	h.lock.On(clustertest.Always(clustertest.Fault{Fails: true, Hangs: true}))
+}
 
-// dies ends the host as a crash does: the seat hears nothing.
-func (h *host) dies() {
-	h.seat.On(clustertest.Always(clustertest.Fault{Fails: true}))
+// crash ends the host as a crash does: the seat hears nothing.
+func (h *host) crash() {
+	h.lock.On(clustertest.Always(clustertest.Fault{Fails: true}))
 	h.end()
 	<-h.done
 }

@@ -16,34 +16,34 @@ func TestForceEndsWhenAnotherHostLeadsFirst(t *testing.T) {
 	for _, atStart := range []bool{true, false} {
 		name := map[bool]string{true: "the host is started so", false: "the host is told so"}[atStart]
 		t.Run(name, func(t *testing.T) {
-			inTown(t, func(t *town) {
+			simulate(t, func(t *simulation) {
 				log := new(strings.Builder)
 				one := t.host("one", logsTo(log), func(c *cluster.Config) {
 					if c.Force = atStart; atStart {
-						c.Seat.(slowSeat).h.cut() // before it asks
+						c.Seat.(slowLock).h.partition() // before it asks
 					}
 				})
 				if !atStart {
-					one.becomes(cluster.Leads, time.Second)
+					one.awaitRole(cluster.Leads, time.Second)
 					two := t.host("two")
-					t.passes(time.Second)
+					t.advance(time.Second)
 					if err := one.HandOver(t.Context(), "two"); err != nil {
 						t.Fatal(err)
 					}
-					two.becomes(cluster.Leads, time.Second)
-					t.passes(2 * time.Second)
-					two.dies()
+					two.awaitRole(cluster.Leads, time.Second)
+					t.advance(2 * time.Second)
+					two.crash()
 				}
-				one.cut() // its questions to the seat are lost just now
+				one.partition() // its questions to the seat are lost just now
 				if !atStart {
 					one.Force()
 				}
 				two := t.host("two")
-				two.becomes(cluster.Leads, 10*time.Second)
-				one.seat.On(nil)
-				t.passes(40 * time.Second) // in which two acknowledges transactions
-				two.dies()
-				one.becomes(cluster.Leads, time.Minute)
+				two.awaitRole(cluster.Leads, 10*time.Second)
+				one.lock.On(nil)
+				t.advance(40 * time.Second) // in which two acknowledges transactions
+				two.crash()
+				one.awaitRole(cluster.Leads, time.Minute)
 				one.set(func(h *host) {
 					if h.forced > 0 {
 						t.Error("one leads by force, and two has led since")
@@ -61,7 +61,7 @@ func TestForceEndsWhenAnotherHostLeadsFirst(t *testing.T) {
 
 // Hosts that cannot lead take the seat again and again. That must not end what an operator wants.
 func TestForceOutlivesTheAttemptsOfOthers(t *testing.T) {
-	inTown(t, func(t *town) {
+	simulate(t, func(t *simulation) {
 		alone := func(c *cluster.Config) {
 			lead := c.Lead
 			c.Lead = func(ctx context.Context, t *cluster.Tenure) error {
@@ -72,32 +72,32 @@ func TestForceOutlivesTheAttemptsOfOthers(t *testing.T) {
 			}
 		}
 		one, two := t.host("one", alone), t.host("two", alone)
-		t.passes(time.Minute)
-		one.cut()
+		t.advance(time.Minute)
+		one.partition()
 		one.Force()
-		before, err := t.seat.Last(t.Context())
+		before, err := t.lock.Last(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
-		t.passes(50 * time.Second)
-		if last, err := t.seat.Last(t.Context()); err != nil || last.Term == before.Term || last.Name != two.name {
+		t.advance(50 * time.Second)
+		if last, err := t.lock.Last(t.Context()); err != nil || last.Term == before.Term || last.Name != two.name {
 			t.Fatalf("two has not tried: %+v, %v", last, err)
 		}
-		one.seat.On(nil)
-		one.becomes(cluster.Leads, 2*time.Minute)
+		one.lock.On(nil)
+		one.awaitRole(cluster.Leads, 2*time.Minute)
 	})
 }
 
 // An operator starts a host by force that was away while others led.
 func TestForceOfAHostThatWasAway(t *testing.T) {
-	inTown(t, func(t *town) {
+	simulate(t, func(t *simulation) {
 		for range 3 {
 			two := t.host("two")
-			two.becomes(cluster.Leads, 2*lease)
-			two.dies()
+			two.awaitRole(cluster.Leads, 2*lease)
+			two.crash()
 		}
 		one := t.host("one", configured("b"), func(c *cluster.Config) { c.Force = true })
-		one.becomes(cluster.Leads, 2*lease)
+		one.awaitRole(cluster.Leads, 2*lease)
 		one.set(func(h *host) {
 			if h.forced != 1 {
 				t.Errorf("it was forced in %d terms", h.forced)
@@ -108,7 +108,7 @@ func TestForceOfAHostThatWasAway(t *testing.T) {
 
 // What is left in a unit file is obeyed once, until the host was started without.
 func TestForceAtEachStart(t *testing.T) {
-	inTown(t, func(t *town) {
+	simulate(t, func(t *simulation) {
 		dir := t.TempDir()
 		for i, start := range []struct{ force, want string }{
 			{"", "not forced"}, {"a", "forced anew"}, {"a", "not forced"}, {"b", "forced"}, {"a", "not forced"}, {"b", "not forced"},
@@ -128,7 +128,7 @@ func TestForceAtEachStart(t *testing.T) {
 					return lead(ctx, t)
 				}
 			})
-			one.becomes(cluster.Leads, 2*lease)
+			one.awaitRole(cluster.Leads, 2*lease)
 			one.end()
 			<-one.done
 			if got != start.want {
@@ -140,18 +140,18 @@ func TestForceAtEachStart(t *testing.T) {
 
 // It was not obeyed, as another host led. That is over, too: weeks later it must not be made up for.
 func TestForceThatCameTooLateIsOver(t *testing.T) {
-	inTown(t, func(t *town) {
+	simulate(t, func(t *simulation) {
 		two := t.host("two")
-		two.becomes(cluster.Leads, time.Second)
+		two.awaitRole(cluster.Leads, time.Second)
 		dir := t.TempDir()
 		unit := func(c *cluster.Config) { c.StateDir, c.Force, c.ForceName = dir, true, "a" }
 		one := t.host("one", unit)
-		t.passes(2 * time.Minute)
+		t.advance(2 * time.Minute)
 		one.end()
 		<-one.done
-		two.dies()
+		two.crash()
 		one = t.host("one", unit)
-		one.becomes(cluster.Leads, 2*lease)
+		one.awaitRole(cluster.Leads, 2*lease)
 		one.set(func(h *host) {
 			if h.forced > 0 {
 				t.Error("one leads by force")

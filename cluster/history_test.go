@@ -10,21 +10,21 @@ import (
 	"github.com/zeoraid/raidstorage/cluster/clustertest"
 )
 
-func TestAnOldBackupOfTheSeat(t *testing.T) {
-	inTown(t, func(t *town) {
+func TestRestoredElectionService(t *testing.T) {
+	simulate(t, func(t *simulation) {
 		dir := t.TempDir()
-		old := t.seat
+		old := t.lock
 		here := func(c *cluster.Config) { c.StateDir = dir }
 		for range 3 {
 			one := t.host("one", here)
-			one.becomes(cluster.Leads, 2*lease)
-			t.passes(time.Second)
+			one.awaitRole(cluster.Leads, 2*lease)
+			t.advance(time.Second)
 			one.end()
 			<-one.done
 		}
-		t.seat = clustertest.New(lease) // empty, as a backup of the time before
+		t.lock = clustertest.New(lease) // empty, as a backup of the time before
 		one := t.host("one", here)
-		t.passes(time.Minute)
+		t.advance(time.Minute)
 		s := one.Status()
 		if want := "the last term is 0, but this host has seen 3: the election service may have been restored from an old backup"; s.Role != cluster.NoLeader || s.Reason != want {
 			t.Errorf("one %+v", s)
@@ -34,7 +34,7 @@ func TestAnOldBackupOfTheSeat(t *testing.T) {
 
 		// Terms have gone on since, and the record has not.
 		for range 4 {
-			term, err := t.seat.Take(t.Context(), cluster.Host{Name: "operator"}, cluster.AnyTerm)
+			term, err := t.lock.Take(t.Context(), cluster.Host{Name: "operator"}, cluster.AnyTerm)
 			if err == nil {
 				err = term.Resign(t.Context())
 			}
@@ -47,86 +47,86 @@ func TestAnOldBackupOfTheSeat(t *testing.T) {
 			about.Config = ""
 			c.Host = func() cluster.Host { return about }
 		})
-		t.passes(time.Minute)
+		t.advance(time.Minute)
 		if want := "this host could not lead: the membership record of mirror main has epoch 0, but this host has seen 3: the election service may have been restored from an old backup"; one.Status().Reason != want {
 			t.Errorf("one %+v", one.Status())
 		}
 		one.Force()
-		one.becomes(cluster.Leads, time.Minute)
-		t.passes(time.Second)
+		one.awaitRole(cluster.Leads, time.Minute)
+		t.advance(time.Second)
 		one.end()
 		<-one.done
-		t.host("one", here).becomes(cluster.Leads, 2*lease) // it has been decided
-		t.seat = old
+		t.host("one", here).awaitRole(cluster.Leads, 2*lease) // it has been decided
+		t.lock = old
 	})
 }
 
 // A backup has who led then, and what that host told of the records: it is believed for a lease's time.
-func TestAnOldBackupOfTheSameTerm(t *testing.T) {
-	inTown(t, func(t *town) {
+func TestElectionServiceRestoredWithinATerm(t *testing.T) {
+	simulate(t, func(t *simulation) {
 		dir := t.TempDir()
 		here := func(c *cluster.Config) { c.StateDir = dir }
-		one, two := t.host("one"), t.host("two", here, lendsNothing)
-		one.becomes(cluster.Leads, time.Second)
+		one, two := t.host("one"), t.host("two", here, exportsNothing)
+		one.awaitRole(cluster.Leads, time.Second)
 		for range 5 { // members leave, and come back
 			if err := one.change(t.Context(), one.lastTenure()); err != nil {
 				t.Fatal(err)
 			}
 		}
-		t.passes(2 * time.Second)
-		one.dies()
-		two.dies()
+		t.advance(2 * time.Second)
+		one.crash()
+		two.crash()
 
-		t.seat = clustertest.New(lease)
+		t.lock = clustertest.New(lease)
 		then := cluster.Host{Name: "one", Config: "a", Epochs: map[string]uint64{"main": 1}}
-		term, err := t.seat.Take(t.Context(), then, cluster.AnyTerm)
+		term, err := t.lock.Take(t.Context(), then, cluster.AnyTerm)
 		if err == nil {
-			err = errors.Join(t.seat.Attend(t.Context(), then), term.Register("main").CompareAndSet(t.Context(), raidstorage.Membership{Epoch: 1}))
+			err = errors.Join(t.lock.Attend(t.Context(), then), term.Register("main").CompareAndSet(t.Context(), raidstorage.Membership{Epoch: 1}))
 		}
 		if err != nil {
 			t.Fatal(err)
 		}
 		two = t.host("two", here)
-		t.passes(time.Minute)
+		t.advance(time.Minute)
 		if want := "this host could not lead: the membership record of mirror main has epoch 1, but this host has seen 6: the election service may have been restored from an old backup"; two.Status().Reason != want {
 			t.Errorf("two %+v", two.Status())
 		}
 		two.Force()
-		two.becomes(cluster.Leads, time.Minute)
-		t.passes(time.Second)
+		two.awaitRole(cluster.Leads, time.Minute)
+		t.advance(time.Second)
 		two.end()
 		<-two.done
-		t.host("two", here).becomes(cluster.Leads, 2*lease) // it has been decided
+		t.host("two", here).awaitRole(cluster.Leads, 2*lease) // it has been decided
 	})
 }
 
-// lendsNothing has a host leave the seat to others at first.
-func lendsNothing(c *cluster.Config) {
+// exportsNothing has a host leave the seat to others at first.
+func exportsNothing(c *cluster.Config) {
 	about := c.Host()
 	about.Lends = nil
 	c.Host = func() cluster.Host { return about }
 }
 
-func TestOverruledBackupGoesBeyondTheTermsOfThePast(t *testing.T) {
-	inTown(t, func(t *town) {
+func TestForcedTakeoverSkipsPastTerms(t *testing.T) {
+	simulate(t, func(t *simulation) {
 		for range 5 {
 			one := t.host("one")
-			one.becomes(cluster.Leads, 2*lease)
+			one.awaitRole(cluster.Leads, 2*lease)
 			one.end()
 			<-one.done
 		}
 		two := t.host("two")
-		two.becomes(cluster.Leads, 2*lease)
+		two.awaitRole(cluster.Leads, 2*lease)
 		two.end()
 		<-two.done
-		t.seat = clustertest.New(lease)
+		t.lock = clustertest.New(lease)
 		three := t.host("three") // it has seen nothing, and learns from the member
-		t.passes(2 * time.Minute)
+		t.advance(2 * time.Minute)
 		if s := three.Status(); s.Role != cluster.NoLeader {
 			t.Errorf("three %+v", s)
 		}
 		three.Force()
-		three.becomes(cluster.Leads, time.Minute)
+		three.awaitRole(cluster.Leads, time.Minute)
 		if n := three.lastTenure().Number(); n < 7 {
 			t.Errorf("it leads in term %d, and the member has seen 6", n)
 		}

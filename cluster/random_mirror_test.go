@@ -31,8 +31,8 @@ func TestPropertyMirrors(t *testing.T) {
 	acknowledged, shared := 0, 0
 	for seed := first; seed < first+count && !t.Failed(); seed++ {
 		synctest.Test(t, func(t *testing.T) {
-			w := &town{T: t, seat: clustertest.New(lease), start: time.Now(), quiet: true}
-			s := &site{town: w, random: rand.New(rand.NewPCG(seed, 1)), dir: w.memoryDir()}
+			w := &simulation{T: t, lock: clustertest.New(lease), start: time.Now(), quiet: true}
+			s := &site{simulation: w, random: rand.New(rand.NewPCG(seed, 1)), dir: w.memoryDir()}
 			s.play()
 			acknowledged += len(s.acknowledged)
 			shared = max(shared, s.shared)
@@ -48,15 +48,15 @@ func TestPropertyMirrors(t *testing.T) {
 
 // site is a town with a mirror.
 type site struct {
-	*town
+	*simulation
 	random *rand.Rand
 	dir    string
 	disks  []*mirrortest.Platter
-	ports  []pipes // of the hosts that lend them
+	ports  []pipeListener // of the hosts that lend them
 	hosts  []*host
 
 	mu           sync.Mutex // guards the fields below
-	lenders      []*cluster.Lender
+	exporters    []*cluster.Lender
 	acknowledged []commit // in this order
 	written      int
 	shared       int // the most transactions that one sync made durable
@@ -73,23 +73,23 @@ func (s *site) play() {
 	var ports []func()
 	for i := range 2 {
 		s.disks = append(s.disks, mirrortest.NewPlatter(fmt.Sprint("disk", i), s.random.Uint64()))
-		s.lenders = append(s.lenders, cluster.NewLender(s.disks[i].Open))
-		s.ports = append(s.ports, make(pipes))
-		ports = append(ports, s.lends(i))
+		s.exporters = append(s.exporters, cluster.NewLender(s.disks[i].Open))
+		s.ports = append(s.ports, make(pipeListener))
+		ports = append(ports, s.serve(i))
 	}
 	for _, name := range names {
-		s.hosts = append(s.hosts, s.host(name, s.leads(name)))
+		s.hosts = append(s.hosts, s.host(name, s.leadMirror(name)))
 	}
 	for range 15 {
 		slow := time.Duration(s.random.IntN(300)) * time.Millisecond
 		s.disks[s.random.IntN(len(s.disks))].Hurt(func(t *mirrortest.PlatterTrouble) { t.SlowSync = slow })
-		s.happens()
-		s.passes(time.Duration(s.random.IntN(4000)) * time.Millisecond)
+		s.randomEvent()
+		s.advance(time.Duration(s.random.IntN(4000)) * time.Millisecond)
 	}
 	for _, h := range s.hosts {
-		h.seat.On(nil)
+		h.lock.On(nil)
 	}
-	s.passes(90 * time.Second)
+	s.advance(90 * time.Second)
 	leads := 0
 	for _, h := range s.hosts {
 		if h.Status().Role == cluster.Leads {
@@ -106,7 +106,7 @@ func (s *site) play() {
 	for _, end := range ports {
 		end()
 	}
-	for _, l := range s.lenders {
+	for _, l := range s.exporters {
 		if err := l.Close(); err != nil {
 			s.Error(err)
 		}
@@ -114,17 +114,17 @@ func (s *site) play() {
 	s.check()
 }
 
-// lender returns who lends a member now.
-func (s *site) lender(i int) *cluster.Lender {
+// exporter returns who lends a member now.
+func (s *site) exporter(i int) *cluster.Lender {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.lenders[i]
+	return s.exporters[i]
 }
 
-// lends has a member's host lend it to others, until end.
-func (s *site) lends(i int) (end func()) {
+// serve has a member's host lend it to others, until end.
+func (s *site) serve(i int) (end func()) {
 	port := cluster.NewPort(cluster.PortConfig{
-		Lender: func(string) *cluster.Lender { return s.lender(i) }, Server: zeoserver.Config{TempDir: s.dir},
+		Lender: func(string) *cluster.Lender { return s.exporter(i) }, Server: zeoserver.Config{TempDir: s.dir},
 	})
 	calls, served := s.ports[i], make(chan error, 1)
 	go func() { served <- port.Serve(calls) }()
@@ -139,31 +139,31 @@ func (s *site) lends(i int) (end func()) {
 	}
 }
 
-func (s *site) happens() {
+func (s *site) randomEvent() {
 	i := s.random.IntN(len(s.hosts))
 	h := s.hosts[i]
 	switch s.random.IntN(7) {
 	case 0, 1:
-		h.cut()
+		h.partition()
 	case 2:
 		random := rand.New(rand.NewPCG(s.random.Uint64(), 0))
-		h.seat.On(func(string) clustertest.Fault {
+		h.lock.On(func(string) clustertest.Fault {
 			return clustertest.Fault{Lost: random.IntN(4) == 0, Delay: time.Duration(random.IntN(500)) * time.Millisecond}
 		})
 	case 3:
-		h.seat.On(nil)
+		h.lock.On(nil)
 	case 4:
 		h.end()
 		<-h.done
-		s.hosts[i] = s.host(h.name, s.leads(h.name))
+		s.hosts[i] = s.host(h.name, s.leadMirror(h.name))
 	case 5: // the host that lends a member is started again, perhaps after a power failure
-		n := s.random.IntN(len(s.lenders))
+		n := s.random.IntN(len(s.exporters))
 		if s.random.IntN(2) == 0 {
 			s.disks[n].Fail(false)
 		}
 		s.mu.Lock()
-		old := s.lenders[n]
-		s.lenders[n] = cluster.NewLender(s.disks[n].Open)
+		old := s.exporters[n]
+		s.exporters[n] = cluster.NewLender(s.disks[n].Open)
 		s.mu.Unlock()
 		if err := old.Close(); err != nil {
 			s.Error(err)
@@ -175,8 +175,8 @@ func (s *site) happens() {
 	}
 }
 
-// leads has a host lead the mirror.
-func (s *site) leads(name string) func(*cluster.Config) {
+// leadMirror has a host lead the mirror.
+func (s *site) leadMirror(name string) func(*cluster.Config) {
 	lead := func(ctx context.Context, t *cluster.Tenure) error {
 		cfg := raidstorage.Config{
 			Membership: t.Register("main"), TempDir: s.dir, RetryMin: 100 * time.Millisecond, RetryMax: time.Second,
@@ -184,7 +184,7 @@ func (s *site) leads(name string) func(*cluster.Config) {
 		}
 		for i := range s.disks {
 			cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: fmt.Sprint("member", i), Open: func(ctx context.Context) (raidstorage.Storage, error) {
-				lent, err := s.borrow(ctx, t, i, name)
+				lent, err := s.openBackend(ctx, t, i, name)
 				return lent, t.Notice(err)
 			}})
 		}
@@ -204,15 +204,15 @@ func (s *site) leads(name string) func(*cluster.Config) {
 	return func(c *cluster.Config) { c.Lead = lead }
 }
 
-// borrow has a host get a member: its own natively, another's by its port.
-func (s *site) borrow(ctx context.Context, t *cluster.Tenure, i int, host string) (raidstorage.Storage, error) {
+// openBackend has a host get a member: its own natively, another's by its port.
+func (s *site) openBackend(ctx context.Context, t *cluster.Tenure, i int, host string) (raidstorage.Storage, error) {
 	if host != names[i] {
 		return cluster.Borrow(ctx, cluster.BorrowOptions{
 			Address: names[i] + ":1", Member: "main/a", Host: host, Term: t.Number(), Confirm: t.Confirm,
 			Client: zeoclient.Options{Dial: s.ports[i].dial, TempDir: s.dir},
 		})
 	}
-	lent, err := s.lender(i).Lend(ctx, t.Number())
+	lent, err := s.exporter(i).Lend(ctx, t.Number())
 	if err != nil {
 		return nil, err
 	}
@@ -277,7 +277,7 @@ func (s *site) commit(ctx context.Context, m *raidstorage.Mirror, c commit) (rai
 	if _, err := txn.Vote(ctx); err != nil {
 		return 0, err
 	}
-	s.passes(2 * lease)
+	s.advance(2 * lease)
 	return txn.Finish(context.WithoutCancel(ctx))
 }
 

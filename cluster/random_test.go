@@ -23,8 +23,8 @@ func TestPropertyTerms(t *testing.T) {
 	terms := 0
 	for seed := first; seed < first+count && !t.Failed(); seed++ {
 		synctest.Test(t, func(t *testing.T) {
-			w := &town{T: t, seat: clustertest.New(lease), start: time.Now(), quiet: true}
-			h := &history{town: w, random: rand.New(rand.NewPCG(seed, 0)), begun: make(map[uint64]time.Time)}
+			w := &simulation{T: t, lock: clustertest.New(lease), start: time.Now(), quiet: true}
+			h := &history{simulation: w, random: rand.New(rand.NewPCG(seed, 0)), begun: make(map[uint64]time.Time)}
 			h.play()
 			terms += len(h.begun)
 			if t.Failed() {
@@ -38,7 +38,7 @@ func TestPropertyTerms(t *testing.T) {
 }
 
 type history struct {
-	*town
+	*simulation
 	random *rand.Rand
 	hosts  []*host
 
@@ -58,14 +58,14 @@ func (h *history) play() {
 	for n := range 2 * len(names) { // two clients of each host
 		i := n % len(names)
 		random := rand.New(rand.NewPCG(h.random.Uint64(), 0))
-		watching.Go(func() { h.ask(ctx, i, random) })
+		watching.Go(func() { h.checkFreshness(ctx, i, random) })
 	}
 	for range 30 {
-		h.happens()
-		h.passes(time.Duration(h.random.IntN(4000)) * time.Millisecond)
+		h.randomEvent()
+		h.advance(time.Duration(h.random.IntN(4000)) * time.Millisecond)
 	}
-	h.mend()
-	h.passes(45 * time.Second) // the longest pause between two attempts, and more
+	h.heal()
+	h.advance(45 * time.Second) // the longest pause between two attempts, and more
 	leads := 0
 	for _, one := range h.hosts {
 		switch s := one.Status(); s.Role {
@@ -105,28 +105,28 @@ func (h *history) at(i int) *host {
 	return h.hosts[i]
 }
 
-// happens is one thing that goes wrong, or right again.
-func (h *history) happens() {
+// randomEvent is one thing that goes wrong, or right again.
+func (h *history) randomEvent() {
 	i := h.random.IntN(len(h.hosts))
 	one := h.at(i)
 	switch h.random.IntN(11) {
 	case 0: // from the seat, and perhaps from all
-		one.cut()
+		one.partition()
 		if h.random.IntN(2) == 0 {
 			h.isolate(one.name)
 		}
 	case 1:
-		one.seat.On(clustertest.Always(clustertest.Fault{Fails: true}))
+		one.lock.On(clustertest.Always(clustertest.Fault{Fails: true}))
 	case 2: // some answers are lost, others are slow
 		random := rand.New(rand.NewPCG(h.random.Uint64(), 0))
-		one.seat.On(func(string) clustertest.Fault {
+		one.lock.On(func(string) clustertest.Fault {
 			return clustertest.Fault{Lost: random.IntN(3) == 0, Delay: time.Duration(random.IntN(2000)) * time.Millisecond}
 		})
 	case 3, 4:
-		one.seat.On(nil)
+		one.lock.On(nil)
 	case 5:
 		if h.random.IntN(2) == 0 {
-			one.dies()
+			one.crash()
 		} else {
 			one.end()
 			<-one.done
@@ -138,8 +138,8 @@ func (h *history) happens() {
 	case 6:
 		h.isolate(one.name)
 	case 7: // it has forgotten everything
-		h.member.restart()
-		h.member.onlyFor(nil)
+		h.backend.restart()
+		h.backend.restrictTo(nil)
 	case 8, 9: // the server's locks cannot be had for a while
 		hangs := make(chan struct{})
 		one.set(func(x *host) { x.hangs = hangs })
@@ -154,20 +154,20 @@ func (h *history) happens() {
 
 // isolate has one host not reach the member.
 func (h *history) isolate(name string) {
-	h.member.onlyFor(func(host string) bool { return host != name })
+	h.backend.restrictTo(func(host string) bool { return host != name })
 }
 
-func (h *history) mend() {
-	h.member.onlyFor(nil)
+func (h *history) heal() {
+	h.backend.restrictTo(nil)
 	for i := range h.hosts {
-		h.at(i).seat.On(nil)
+		h.at(i).lock.On(nil)
 	}
 }
 
 // watch notes when terms begin. Two hosts never have the lease.
 func (h *history) watch(ctx context.Context) {
 	for ctx.Err() == nil {
-		last, err := h.seat.Last(ctx)
+		last, err := h.lock.Last(ctx)
 		if err != nil {
 			return
 		}
@@ -183,14 +183,14 @@ func (h *history) watch(ctx context.Context) {
 		if holders > 1 {
 			h.Errorf("%d hosts have the lease in term %d", holders, last.Term)
 		}
-		h.passes(50 * time.Millisecond)
+		h.advance(50 * time.Millisecond)
 	}
 }
 
-// ask asks a host all the time whether what it knows is the newest state.
-func (h *history) ask(ctx context.Context, i int, random *rand.Rand) {
+// checkFreshness asks a host all the time whether what it knows is the newest state.
+func (h *history) checkFreshness(ctx context.Context, i int, random *rand.Rand) {
 	for ctx.Err() == nil {
-		h.passes(time.Duration(1+random.IntN(300)) * time.Millisecond)
+		h.advance(time.Duration(1+random.IntN(300)) * time.Millisecond)
 		t := h.at(i).lastTenure()
 		if t == nil {
 			continue

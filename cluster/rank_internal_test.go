@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-func TestWhoMayLeadAndWhen(t *testing.T) {
+func TestElectionDelay(t *testing.T) {
 	t.Parallel()
 	me := Host{Name: "one", Config: "a", Lends: []string{"main/a"}, Reaches: []string{"main/a"}}
 	last := Leader{Host: Host{Name: "two", Config: "a"}, Term: 7}

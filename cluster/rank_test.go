@@ -38,58 +38,58 @@ func (h *host) setFault(fault string) { h.set(func(h *host) { h.about.Fault = fa
 func (h *host) keepsLeading() {
 	h.w.Helper()
 	term := h.Status().Leader.Term
-	h.w.passes(time.Hour)
+	h.w.advance(time.Hour)
 	if s := h.Status(); s.Role != cluster.Leads || s.Leader.Term != term {
 		h.w.Fatalf("%s led in term %d, and is now %+v", h.name, term, s)
 	}
 }
 
 func TestFailoverFollowsTheRanking(t *testing.T) {
-	inTown(t, func(t *town) {
+	simulate(t, func(t *simulation) {
 		first := t.host("first")
-		first.becomes(cluster.Leads, time.Second)
+		first.awaitRole(cluster.Leads, time.Second)
 		never := t.host("never", priority(99), announcing(neverLeading))
 		faulty := t.host("faulty", priority(99), announcing(func(h *cluster.Host) { h.Fault = "disk full" }))
 		fallback := t.host("fallback", announcing(asFallback))
 		plain, low, high := t.host("plain"), t.host("low", priority(2)), t.host("high", priority(3))
-		t.passes(time.Minute)
+		t.advance(time.Minute)
 		if s := first.Status(); s.Role != cluster.Leads || s.TakeOvers != 1 {
 			t.Fatalf("a higher priority displaced the leader: %+v", s)
 		}
 		leader := first
 		for _, next := range []*host{high, low, plain, fallback, faulty} {
-			leader.dies()
-			next.becomes(cluster.Leads, lease+time.Second)
-			t.passes(time.Minute)
+			leader.crash()
+			next.awaitRole(cluster.Leads, lease+time.Second)
+			t.advance(time.Minute)
 			leader = next
 		}
-		leader.dies()
-		t.passes(time.Minute)
+		leader.crash()
+		t.advance(time.Minute)
 		if s := never.Status(); s.Role != cluster.NoLeader || !strings.Contains(s.Reason, "configured never to lead") {
 			t.Fatalf("%+v", s)
 		}
 		never.Force()
-		never.becomes(cluster.Leads, 2*time.Second)
+		never.awaitRole(cluster.Leads, 2*time.Second)
 	})
 }
 
 func TestStartDelayLetsThePreferredHostWin(t *testing.T) {
-	inTown(t, func(t *town) {
+	simulate(t, func(t *simulation) {
 		t.host("one", func(c *cluster.Config) { c.StartDelay = 3 * time.Second })
-		t.passes(time.Second)
-		t.host("two", priority(2)).becomes(cluster.Leads, time.Second)
+		t.advance(time.Second)
+		t.host("two", priority(2)).awaitRole(cluster.Leads, time.Second)
 	})
 }
 
 func TestFaultyLeaderHandsOver(t *testing.T) {
-	inTown(t, func(t *town) {
+	simulate(t, func(t *simulation) {
 		one := t.host("one", priority(9))
-		one.becomes(cluster.Leads, time.Second)
+		one.awaitRole(cluster.Leads, time.Second)
 		two := t.host("two")
 		t.host("never", announcing(neverLeading))
-		t.passes(2 * time.Second)
+		t.advance(2 * time.Second)
 		one.setFault("disk full for a moment")
-		t.passes(3 * time.Second)
+		t.advance(3 * time.Second)
 		one.setFault("")
 		one.keepsLeading()
 
@@ -97,7 +97,7 @@ func TestFaultyLeaderHandsOver(t *testing.T) {
 		one.setFault("disk full")
 		one.keepsLeading() // no host is better
 		two.setFault("")
-		two.becomes(cluster.Leads, 10*time.Second)
+		two.awaitRole(cluster.Leads, 10*time.Second)
 		for name, want := range map[string]string{"one": "host one cannot serve clients: disk full", "never": "never to lead", "": "disk full"} {
 			if err := two.HandOver(t.Context(), name); err == nil || !strings.Contains(err.Error(), want) {
 				t.Errorf("handover to %q: %v, want %q", name, err, want)
@@ -109,20 +109,20 @@ func TestFaultyLeaderHandsOver(t *testing.T) {
 }
 
 func TestFaultyLeaderStaysWhileNoElectionIsPossible(t *testing.T) {
-	inTown(t, func(t *town) {
+	simulate(t, func(t *simulation) {
 		one := t.host("one")
-		one.becomes(cluster.Leads, time.Second)
+		one.awaitRole(cluster.Leads, time.Second)
 		two := t.host("two")
-		t.passes(2 * time.Second)
-		one.cut()
-		two.cut()
+		t.advance(2 * time.Second)
+		one.partition()
+		two.partition()
 		one.setFault("disk full")
 		one.keepsLeading()
 	})
 }
 
 func TestFaultThatFollowsTheLeaderDoesNotFlap(t *testing.T) {
-	inTown(t, func(t *town) {
+	simulate(t, func(t *simulation) {
 		var hosts []*host
 		for _, name := range []string{"one", "two"} {
 			var leads atomic.Bool
@@ -140,7 +140,7 @@ func TestFaultThatFollowsTheLeaderDoesNotFlap(t *testing.T) {
 				}
 			}))
 		}
-		t.passes(time.Hour)
+		t.advance(time.Hour)
 		if n := hosts[0].Status().TakeOvers + hosts[1].Status().TakeOvers; n < 3 || n > 20 {
 			t.Errorf("%d takeovers in an hour", n)
 		}
@@ -148,40 +148,40 @@ func TestFaultThatFollowsTheLeaderDoesNotFlap(t *testing.T) {
 }
 
 func TestFaultyLeaderThatCannotStopReleasesTheLock(t *testing.T) {
-	inTown(t, func(t *town) {
+	simulate(t, func(t *simulation) {
 		one := t.host("one")
 		one.set(func(h *host) { h.grace = 10 * time.Minute })
-		one.becomes(cluster.Leads, time.Second)
+		one.awaitRole(cluster.Leads, time.Second)
 		two := t.host("two")
 		one.setFault("the disk does not respond")
-		two.becomes(cluster.Leads, time.Minute)
-		t.passes(2 * time.Second)
-		two.dies()
-		t.passes(2 * lease)
+		two.awaitRole(cluster.Leads, time.Minute)
+		t.advance(2 * time.Second)
+		two.crash()
+		t.advance(2 * lease)
 		if s := one.Status(); s.Role != cluster.NoLeader || !strings.Contains(s.Reason, "still hangs") {
 			t.Errorf("%+v", s)
 		}
 		one.set(func(h *host) { h.grace = 0 })
-		one.becomes(cluster.Leads, 11*time.Minute)
+		one.awaitRole(cluster.Leads, 11*time.Minute)
 	})
 }
 
 func TestFallbackLeadsOnlyAsLongAsItMust(t *testing.T) {
-	inTown(t, func(t *town) {
+	simulate(t, func(t *simulation) {
 		far := t.host("far", announcing(asFallback))
-		far.becomes(cluster.Leads, time.Second)
+		far.awaitRole(cluster.Leads, time.Second)
 		near := t.host("near")
-		near.becomes(cluster.Leads, 10*time.Second)
+		near.awaitRole(cluster.Leads, 10*time.Second)
 
 		near.setFault("disk full")
-		far.becomes(cluster.Leads, 10*time.Second)
+		far.awaitRole(cluster.Leads, 10*time.Second)
 		near.setFault("")
-		near.becomes(cluster.Leads, 15*time.Second)
+		near.awaitRole(cluster.Leads, 15*time.Second)
 
 		if err := near.HandOver(t.Context(), "far"); err != nil {
 			t.Fatal(err)
 		}
-		far.becomes(cluster.Leads, time.Second)
+		far.awaitRole(cluster.Leads, time.Second)
 		far.keepsLeading() // the operator's choice stands
 	})
 }
@@ -201,12 +201,12 @@ func failingUntil(fixed *atomic.Bool) func(*cluster.Config) {
 }
 
 func TestEveryHostAlwaysReportsWhyThereIsNoLeader(t *testing.T) {
-	inTown(t, func(t *town) {
+	simulate(t, func(t *simulation) {
 		var fixed atomic.Bool
 		hosts := []*host{t.host("one", failingUntil(&fixed)), t.host("two", failingUntil(&fixed)), t.host("never", announcing(neverLeading))}
-		t.passes(4 * time.Second)
+		t.advance(4 * time.Second)
 		for range 2000 {
-			t.passes(70 * time.Millisecond)
+			t.advance(70 * time.Millisecond)
 			for _, h := range hosts {
 				if s := h.Status(); !strings.Contains(s.Reason, "could not lead: backend b is unreachable") {
 					t.Fatalf("%s: %s: %q", h.name, s.Role, s.Reason)
@@ -214,7 +214,7 @@ func TestEveryHostAlwaysReportsWhyThereIsNoLeader(t *testing.T) {
 			}
 		}
 		fixed.Store(true)
-		t.passes(time.Minute)
+		t.advance(time.Minute)
 		for _, h := range hosts {
 			if s := h.Status(); s.Reason != "" {
 				t.Errorf("%s, with a leader: %q", h.name, s.Reason)
@@ -224,12 +224,12 @@ func TestEveryHostAlwaysReportsWhyThereIsNoLeader(t *testing.T) {
 }
 
 func TestStatusReportsALockThatCannotBeAcquired(t *testing.T) {
-	inTown(t, func(t *town) {
+	simulate(t, func(t *simulation) {
 		one := t.host("one", func(c *cluster.Config) {
-			c.Seat.(slowSeat).On(func(call string) clustertest.Fault { return clustertest.Fault{Fails: call == "Take"} })
+			c.Seat.(slowLock).On(func(call string) clustertest.Fault { return clustertest.Fault{Fails: call == "Take"} })
 		})
 		for range 50 {
-			t.passes(130 * time.Millisecond)
+			t.advance(130 * time.Millisecond)
 			if s := one.Status(); !strings.Contains(s.Reason, "cannot acquire the leader lock") {
 				t.Fatalf("%+v", s)
 			}
@@ -238,30 +238,30 @@ func TestStatusReportsALockThatCannotBeAcquired(t *testing.T) {
 }
 
 func TestArrivingHostEndsTheElectionBackoff(t *testing.T) {
-	inTown(t, func(t *town) {
+	simulate(t, func(t *simulation) {
 		var fixed atomic.Bool
 		one := t.host("one", failingUntil(&fixed))
-		t.passes(5 * time.Minute)
-		one.becomes(cluster.TakingOver, time.Minute)
-		one.becomes(cluster.NoLeader, time.Minute)
+		t.advance(5 * time.Minute)
+		one.awaitRole(cluster.TakingOver, time.Minute)
+		one.awaitRole(cluster.NoLeader, time.Minute)
 		fixed.Store(true)
 		t.host("never", announcing(neverLeading))
-		one.becomes(cluster.Leads, 2*time.Second)
+		one.awaitRole(cluster.Leads, 2*time.Second)
 	})
 }
 
 func TestDelayedForceLapsesWhenALaterTermServed(t *testing.T) {
-	inTown(t, func(t *town) {
+	simulate(t, func(t *simulation) {
 		one := t.host("one")
-		one.becomes(cluster.Leads, time.Second)
+		one.awaitRole(cluster.Leads, time.Second)
 		two, three := t.host("two", priority(2)), t.host("three")
-		t.passes(2 * time.Second)
-		one.dies()
-		two.becomes(cluster.Leads, 2*lease)
-		t.passes(2 * time.Second)
+		t.advance(2 * time.Second)
+		one.crash()
+		two.awaitRole(cluster.Leads, 2*lease)
+		t.advance(2 * time.Second)
 		three.ForceAfter(1)
-		two.dies()
-		three.becomes(cluster.Leads, 2*lease)
+		two.crash()
+		three.awaitRole(cluster.Leads, 2*lease)
 		three.set(func(h *host) {
 			if h.forced > 0 {
 				t.Error("the commits of term 2 would be discarded")

@@ -67,11 +67,11 @@ func TestRemoteBackendAPI(t *testing.T) {
 	mirrortest.WantData(t, local, 1, "remote")
 }
 
-// pipes is a listener in simulated time.
-type pipes chan net.Conn
+// pipeListener is a listener in simulated time.
+type pipeListener chan net.Conn
 
 // dial connects to it, as a net.Dialer does.
-func (p pipes) dial(ctx context.Context, _, _ string) (net.Conn, error) {
+func (p pipeListener) dial(ctx context.Context, _, _ string) (net.Conn, error) {
 	near, far := net.Pipe()
 	select {
 	case p <- far:
@@ -82,7 +82,7 @@ func (p pipes) dial(ctx context.Context, _, _ string) (net.Conn, error) {
 }
 
 // Accept implements net.Listener.
-func (p pipes) Accept() (net.Conn, error) {
+func (p pipeListener) Accept() (net.Conn, error) {
 	if nc, ok := <-p; ok {
 		return nc, nil
 	}
@@ -90,7 +90,7 @@ func (p pipes) Accept() (net.Conn, error) {
 }
 
 // Close implements net.Listener.
-func (p pipes) Close() error { return nil }
+func (p pipeListener) Close() error { return nil }
 
 // Addr implements net.Listener.
-func (p pipes) Addr() net.Addr { return &net.UnixAddr{Name: "pipe", Net: "unix"} }
+func (p pipeListener) Addr() net.Addr { return &net.UnixAddr{Name: "pipe", Net: "unix"} }

@@ -17,11 +17,11 @@ import (
 )
 
 func TestOneLeadsAndTheOtherStandsBy(t *testing.T) {
-	inTown(t, func(t *town) {
+	simulate(t, func(t *simulation) {
 		one := t.host("one")
-		one.becomes(cluster.Leads, time.Second)
+		one.awaitRole(cluster.Leads, time.Second)
 		two := t.host("two")
-		t.passes(10 * lease)
+		t.advance(10 * lease)
 		s := two.Status()
 		if s.Role != cluster.StandsBy || s.Leader.Name != "one" || s.Leader.Term != 1 || len(s.Hosts) != 2 {
 			t.Errorf("two %+v", s)
@@ -33,17 +33,17 @@ func TestOneLeadsAndTheOtherStandsBy(t *testing.T) {
 }
 
 func TestAnotherLeadsWhenTheLeaderDies(t *testing.T) {
-	inTown(t, func(t *town) {
+	simulate(t, func(t *simulation) {
 		hosts := map[string]*host{"one": t.host("one"), "two": t.host("two")}
 		for range 6 {
-			t.passes(10 * time.Second)
+			t.advance(10 * time.Second)
 			name := hosts["one"].Status().Leader.Name
-			hosts[name].dies()
+			hosts[name].crash()
 			other := "one"
 			if name == "one" {
 				other = "two"
 			}
-			if took := hosts[other].becomes(cluster.Leads, lease+time.Second); took < lease/2 {
+			if took := hosts[other].awaitRole(cluster.Leads, lease+time.Second); took < lease/2 {
 				t.Errorf("%s leads %v after %s has died: the lease cannot have ended", other, took, name)
 			}
 			hosts[name] = t.host(name)
@@ -51,121 +51,121 @@ func TestAnotherLeadsWhenTheLeaderDies(t *testing.T) {
 	})
 }
 
-func TestALeaderThatIsToldToEndHandsOverAtOnce(t *testing.T) {
-	inTown(t, func(t *town) {
+func TestStoppedLeaderHandsOverAtOnce(t *testing.T) {
+	simulate(t, func(t *simulation) {
 		one := t.host("one")
 		one.set(func(h *host) { h.grace = 2 * lease }) // the lease is kept while votes end
-		one.becomes(cluster.Leads, time.Second)
+		one.awaitRole(cluster.Leads, time.Second)
 		two := t.host("two")
-		t.passes(time.Second)
+		t.advance(time.Second)
 		one.end()
-		t.passes(2*lease - time.Millisecond)
+		t.advance(2*lease - time.Millisecond)
 		if s := two.Status(); s.Role != cluster.StandsBy {
 			t.Errorf("two %v while one ends", s.Role)
 		}
-		two.becomes(cluster.Leads, time.Second/2)
+		two.awaitRole(cluster.Leads, time.Second/2)
 		<-one.done
 	})
 }
 
-func TestWhoIsCutOffLearnsThatItIsDeposed(t *testing.T) {
-	inTown(t, func(t *town) {
+func TestPartitionedLeaderLearnsThatItIsFenced(t *testing.T) {
+	simulate(t, func(t *simulation) {
 		one := t.host("one")
-		one.becomes(cluster.Leads, time.Second)
+		one.awaitRole(cluster.Leads, time.Second)
 		two := t.host("two")
-		t.passes(time.Second)
-		t.member.onlyFor(func(host string) bool { return host == "two" }) // one is alone
-		one.cut()
-		two.becomes(cluster.Leads, lease+time.Second)
+		t.advance(time.Second)
+		t.backend.restrictTo(func(host string) bool { return host == "two" }) // one is alone
+		one.partition()
+		two.awaitRole(cluster.Leads, lease+time.Second)
 		if s := one.Status(); s.Role != cluster.Leads || s.LeaseLeft != 0 || s.Err == "" {
 			t.Errorf("one, which cannot know, %+v", s)
 		}
 		if err := one.lastTenure().Fresh(t.Context()); err == nil {
 			t.Error("one answers for the newest state while two leads")
 		}
-		one.seat.On(nil)
-		one.becomes(cluster.StandsBy, 3*lease)
+		one.lock.On(nil)
+		one.awaitRole(cluster.StandsBy, 3*lease)
 		one.set(func(h *host) {
-			if len(h.causes) != 1 || !isDeposed(h.causes[0]) {
+			if len(h.causes) != 1 || !isFenced(h.causes[0]) {
 				t.Errorf("one's term ended for %v", h.causes)
 			}
 		})
 	})
 }
 
-func TestAMemberTellsALeaderThatIsCutOff(t *testing.T) {
-	inTown(t, func(t *town) {
+func TestBackendFencesAPartitionedLeader(t *testing.T) {
+	simulate(t, func(t *simulation) {
 		one := t.host("one")
-		one.becomes(cluster.Leads, time.Second)
+		one.awaitRole(cluster.Leads, time.Second)
 		two := t.host("two")
-		t.passes(time.Second)
-		one.cut()
-		two.becomes(cluster.Leads, lease+time.Second)
-		t.passes(time.Second)
+		t.advance(time.Second)
+		one.partition()
+		two.awaitRole(cluster.Leads, lease+time.Second)
+		t.advance(time.Second)
 		one.set(func(h *host) {
-			if len(h.causes) != 1 || !isDeposed(h.causes[0]) {
+			if len(h.causes) != 1 || !isFenced(h.causes[0]) {
 				t.Errorf("one's term ended for %v", h.causes)
 			}
 		})
 	})
 }
 
-func TestAnOutageOfTheSeatEndsNothing(t *testing.T) {
-	inTown(t, func(t *town) {
+func TestLeaderSurvivesAnElectionServiceOutage(t *testing.T) {
+	simulate(t, func(t *simulation) {
 		one, two := t.host("one"), t.host("two")
-		t.passes(2 * time.Second)
+		t.advance(2 * time.Second)
 		leader, other := one, two
 		if two.Status().Role == cluster.Leads {
 			leader, other = two, one
 		}
-		one.cut()
-		two.cut()
-		t.passes(10 * time.Minute)
+		one.partition()
+		two.partition()
+		t.advance(10 * time.Minute)
 		if s := leader.Status(); s.Role != cluster.Leads || s.SeatErrors == 0 || s.Err == "" {
 			t.Errorf("the leader %+v", s)
 		}
 		if s := other.Status(); s.Role != cluster.NoLeader || s.Reason == "" {
 			t.Errorf("the other %+v", s)
 		}
-		one.seat.On(nil)
-		two.seat.On(nil)
-		t.passes(3 * lease)
+		one.lock.On(nil)
+		two.lock.On(nil)
+		t.advance(3 * lease)
 		if a, b := leader.Status(), other.Status(); a.Leader.Term != b.Leader.Term || a.TakeOvers+b.TakeOvers > 2 {
 			t.Errorf("after the outage: %+v and %+v", a, b)
 		}
 	})
 }
 
-func TestALeaderThatHangsLosesTheSeat(t *testing.T) {
-	inTown(t, func(t *town) {
+func TestHungLeaderLosesTheLock(t *testing.T) {
+	simulate(t, func(t *simulation) {
 		one := t.host("one")
-		one.becomes(cluster.Leads, time.Second)
+		one.awaitRole(cluster.Leads, time.Second)
 		two := t.host("two")
 		hangs := make(chan struct{})
 		one.set(func(h *host) { h.hangs = hangs })
-		two.becomes(cluster.Leads, 2*lease)
-		t.passes(lease)
+		two.awaitRole(cluster.Leads, 2*lease)
+		t.advance(lease)
 		one.set(func(h *host) {
-			if len(h.causes) != 1 || !isDeposed(h.causes[0]) {
+			if len(h.causes) != 1 || !isFenced(h.causes[0]) {
 				t.Errorf("one's term ended for %v", h.causes)
 			}
 		})
 		one.set(func(h *host) { h.hangs = nil })
 		close(hangs)
-		one.becomes(cluster.StandsBy, 2*time.Second)
+		one.awaitRole(cluster.StandsBy, 2*time.Second)
 	})
 }
 
 // A machine under load may have its locks only after a second or two, again and again.
-func TestALeaderThatIsSlowKeepsTheSeat(t *testing.T) {
-	inTown(t, func(t *town) {
+func TestSlowLeaderKeepsTheLock(t *testing.T) {
+	simulate(t, func(t *simulation) {
 		one := t.host("one")
-		one.becomes(cluster.Leads, time.Second)
+		one.awaitRole(cluster.Leads, time.Second)
 		t.host("two")
-		t.passes(time.Second)
-		one.lastTenure().Serving(cluster.Service{Works: func() { t.passes(lease / 2) }})
+		t.advance(time.Second)
+		one.lastTenure().Serving(cluster.Service{Works: func() { t.advance(lease / 2) }})
 		for range 600 {
-			t.passes(lease / 30)
+			t.advance(lease / 30)
 			if one.Status().LeaseLeft == 0 {
 				t.Fatalf("one %+v", one.Status())
 			}
@@ -174,13 +174,13 @@ func TestALeaderThatIsSlowKeepsTheSeat(t *testing.T) {
 }
 
 func TestAnOperatorChoosesTheLeader(t *testing.T) {
-	inTown(t, func(t *town) {
+	simulate(t, func(t *simulation) {
 		one := t.host("one")
-		one.becomes(cluster.Leads, time.Second)
+		one.awaitRole(cluster.Leads, time.Second)
 		two, three, four := t.host("two"), t.host("three"), t.host("four")
 		two.set(func(h *host) { h.about.Reaches = h.about.Reaches[:1] })
 		four.set(func(h *host) { h.about.Config = "b" })
-		t.passes(2 * time.Second)
+		t.advance(2 * time.Second)
 		if err := two.HandOver(t.Context(), "three"); !isTaken(err, "one") {
 			t.Errorf("a host that stands by: %v", err)
 		}
@@ -199,19 +199,19 @@ func TestAnOperatorChoosesTheLeader(t *testing.T) {
 			if err := leader.HandOver(t.Context(), next.name); err != nil {
 				t.Fatal(err)
 			}
-			next.becomes(cluster.Leads, time.Second/2)
-			t.passes(2 * time.Second)
+			next.awaitRole(cluster.Leads, time.Second/2)
+			t.advance(2 * time.Second)
 		}
 		if err := three.HandOver(t.Context(), ""); err != nil { // one reaches more than two
 			t.Fatal(err)
 		}
-		one.becomes(cluster.Leads, time.Second/2)
-		t.passes(2 * time.Second)
-		two.seat.On(func(call string) clustertest.Fault { return clustertest.Fault{Fails: call == "Take" || call == "Last"} })
+		one.awaitRole(cluster.Leads, time.Second/2)
+		t.advance(2 * time.Second)
+		two.lock.On(func(call string) clustertest.Fault { return clustertest.Fault{Fails: call == "Take" || call == "Last"} })
 		if err := one.HandOver(t.Context(), "two"); err != nil {
 			t.Fatal(err)
 		}
-		t.passes(5 * time.Second) // it cannot, so another one does
+		t.advance(5 * time.Second) // it cannot, so another one does
 		if a, b := one.Status(), three.Status(); a.Role != cluster.Leads && b.Role != cluster.Leads {
 			t.Errorf("one %+v, three %+v", a, b)
 		}
@@ -224,8 +224,8 @@ func isTaken(err error, by string) bool {
 }
 
 // Who does not lead takes it that it reaches all members whose hosts are there. That may be wrong.
-func TestHostsThatReachTooFewMembersDoNotTakeTurnsForEver(t *testing.T) {
-	inTown(t, func(t *town) {
+func TestHostsWithTooFewBackendsDoNotFlap(t *testing.T) {
+	simulate(t, func(t *simulation) {
 		var hosts []*host
 		for _, name := range []string{"one", "two"} {
 			var leads atomic.Bool
@@ -247,19 +247,19 @@ func TestHostsThatReachTooFewMembersDoNotTakeTurnsForEver(t *testing.T) {
 				}
 			}))
 		}
-		t.passes(time.Hour)
+		t.advance(time.Hour)
 		if n := hosts[0].Status().TakeOvers + hosts[1].Status().TakeOvers; n < 10 || n > 80 {
 			t.Errorf("%d take-overs in an hour", n)
 		}
 	})
 }
 
-func TestWhoCannotLeadLetsOthersTry(t *testing.T) {
-	inTown(t, func(t *town) {
+func TestFailingHostLetsOthersTry(t *testing.T) {
+	simulate(t, func(t *simulation) {
 		one := t.host("one", func(c *cluster.Config) {
 			c.Lead = func(context.Context, *cluster.Tenure) error { return errors.New("port 8100 is taken") }
 		})
-		t.passes(5 * time.Minute)
+		t.advance(5 * time.Minute)
 		s := one.Status()
 		if s.Role != cluster.NoLeader || s.Reason != "this host could not lead: port 8100 is taken" {
 			t.Errorf("one %+v", s)
@@ -268,24 +268,24 @@ func TestWhoCannotLeadLetsOthersTry(t *testing.T) {
 			t.Errorf("it counts %d times that it has led", s.TakeOvers)
 		}
 		two := t.host("two")
-		two.becomes(cluster.Leads, time.Second)
+		two.awaitRole(cluster.Leads, time.Second)
 		if attempts := two.Status().Leader.Term - 1; attempts < 10 || attempts > 25 {
 			t.Errorf("%d attempts in five minutes", attempts)
 		}
 	})
 }
 
-func TestAnAnswerToTheTakingIsLost(t *testing.T) {
-	inTown(t, func(t *town) {
+func TestLostReplyToTake(t *testing.T) {
+	simulate(t, func(t *simulation) {
 		one := t.host("one", func(c *cluster.Config) {
-			c.Seat.(slowSeat).On(func(call string) clustertest.Fault { return clustertest.Fault{Lost: call == "Take"} })
+			c.Seat.(slowLock).On(func(call string) clustertest.Fault { return clustertest.Fault{Lost: call == "Take"} })
 		})
-		t.passes(time.Second)
+		t.advance(time.Second)
 		if s := one.Status(); s.Role == cluster.Leads || s.TakeOvers != 0 {
 			t.Errorf("one %+v", s)
 		}
-		one.seat.On(nil)
-		one.becomes(cluster.Leads, 2*lease)
+		one.lock.On(nil)
+		one.awaitRole(cluster.Leads, 2*lease)
 	})
 }
 
@@ -298,49 +298,49 @@ func configured(digest string) func(*cluster.Config) {
 }
 
 func TestConfigurations(t *testing.T) {
-	inTown(t, func(t *town) {
+	simulate(t, func(t *simulation) {
 		one := t.host("one")
-		one.becomes(cluster.Leads, time.Second)
+		one.awaitRole(cluster.Leads, time.Second)
 		two := t.host("two")
 		two.set(func(h *host) { h.about.Config = "b" })
-		t.passes(time.Second)
-		one.dies()
-		t.passes(time.Minute)
+		t.advance(time.Second)
+		one.crash()
+		t.advance(time.Minute)
 		if s := two.Status(); s.Role != cluster.NoLeader || s.Reason != "the configuration of host two differs from that of the last leader, host one" {
 			t.Errorf("two %+v", s)
 		}
 		one = t.host("one", configured("b")) // its operator has changed it, too
-		one.becomes(cluster.Leads, 3*time.Second)
-		t.passes(time.Second)
-		one.dies()
-		two.becomes(cluster.Leads, lease+time.Second)
+		one.awaitRole(cluster.Leads, 3*time.Second)
+		t.advance(time.Second)
+		one.crash()
+		two.awaitRole(cluster.Leads, lease+time.Second)
 		two.set(func(h *host) { h.about.Config = "c" }) // by a reload
-		t.passes(2 * time.Second)
+		t.advance(2 * time.Second)
 		if l := two.Status().Leader; l.Config != "c" {
 			t.Errorf("two takes %+v for what leads", l)
 		}
-		if l, err := t.seat.Last(t.Context()); l.Config != "c" || err != nil {
+		if l, err := t.lock.Last(t.Context()); l.Config != "c" || err != nil {
 			t.Errorf("the seat has %+v, %v", l, err)
 		}
-		two.dies()
+		two.crash()
 		three := t.host("three")
-		t.passes(2 * lease)
+		t.advance(2 * lease)
 		if s := three.Status(); s.Role != cluster.NoLeader {
 			t.Errorf("three %+v", s)
 		}
 		three.Force()
-		three.becomes(cluster.Leads, 2*time.Second)
+		three.awaitRole(cluster.Leads, 2*time.Second)
 	})
 }
 
-// forestalledSeat has another host lead, with a configuration of its own, when the first one is
+// preemptedLock has another host lead, with a configuration of its own, when the first one is
 // about to take it.
-type forestalledSeat struct {
+type preemptedLock struct {
 	*clustertest.Seat
 	once sync.Once
 }
 
-func (s *forestalledSeat) Take(ctx context.Context, host cluster.Host, after uint64) (cluster.Term, error) {
+func (s *preemptedLock) Take(ctx context.Context, host cluster.Host, after uint64) (cluster.Term, error) {
 	var err error
 	s.once.Do(func() {
 		var other cluster.Term
@@ -355,10 +355,10 @@ func (s *forestalledSeat) Take(ctx context.Context, host cluster.Host, after uin
 }
 
 // H13: a host that stops for a moment before it takes the seat has decided by what is old.
-func TestAHostThatWasStoppedLooksAgain(t *testing.T) {
-	inTown(t, func(t *town) {
-		one := t.host("one", configured("old"), func(c *cluster.Config) { c.Seat = &forestalledSeat{Seat: t.seat} })
-		t.passes(time.Minute)
+func TestPausedHostRechecksItsEligibility(t *testing.T) {
+	simulate(t, func(t *simulation) {
+		one := t.host("one", configured("old"), func(c *cluster.Config) { c.Seat = &preemptedLock{Seat: t.lock} })
+		t.advance(time.Minute)
 		if s := one.Status(); s.Role != cluster.NoLeader || !strings.Contains(s.Reason, "other") {
 			t.Errorf("%+v", s)
 		}
@@ -366,16 +366,16 @@ func TestAHostThatWasStoppedLooksAgain(t *testing.T) {
 }
 
 // Who is forced gives up what only others hold. So that must not come back weeks later.
-func TestForceIsForTheMoment(t *testing.T) {
-	inTown(t, func(t *town) {
+func TestForceExpires(t *testing.T) {
+	simulate(t, func(t *simulation) {
 		one := t.host("one")
-		one.becomes(cluster.Leads, time.Second)
+		one.awaitRole(cluster.Leads, time.Second)
 		two := t.host("two")
-		t.passes(2 * time.Second)
+		t.advance(2 * time.Second)
 		one.Force() // it leads already
 		two.Force() // another one leads, and goes on
 		for _, next := range []*host{two, one} {
-			t.passes(2 * time.Minute)
+			t.advance(2 * time.Minute)
 			leader := one
 			if next == one {
 				leader = two
@@ -383,7 +383,7 @@ func TestForceIsForTheMoment(t *testing.T) {
 			if err := leader.HandOver(t.Context(), next.name); err != nil {
 				t.Fatal(err)
 			}
-			next.becomes(cluster.Leads, time.Second)
+			next.awaitRole(cluster.Leads, time.Second)
 		}
 		for _, h := range []*host{one, two} {
 			h.set(func(h *host) {
@@ -392,14 +392,14 @@ func TestForceIsForTheMoment(t *testing.T) {
 				}
 			})
 		}
-		t.passes(time.Second)
+		t.advance(time.Second)
 		one.Force()
 		if err := one.HandOver(t.Context(), "two"); err != nil {
 			t.Fatal(err)
 		}
-		two.becomes(cluster.Leads, time.Second)
-		two.dies()
-		one.becomes(cluster.Leads, 2*lease)
+		two.awaitRole(cluster.Leads, time.Second)
+		two.crash()
+		one.awaitRole(cluster.Leads, 2*lease)
 		one.set(func(h *host) {
 			if h.forced > 0 {
 				t.Error("one was forced to lead, as somebody had asked for it while it led")
@@ -418,27 +418,27 @@ func TestConfigIsChecked(t *testing.T) {
 
 // A member that was restarted has forgotten who leads, and obeys a leader of the past, who cannot
 // know either. So each session is confirmed by the seat before it is used.
-func TestAMemberForgetsWhoLeads(t *testing.T) {
-	inTown(t, func(t *town) {
+func TestRestartedBackendForgetsTheTerm(t *testing.T) {
+	simulate(t, func(t *simulation) {
 		one := t.host("one")
-		one.becomes(cluster.Leads, time.Second)
+		one.awaitRole(cluster.Leads, time.Second)
 		two := t.host("two")
-		t.passes(time.Second)
-		one.cut()
-		t.member.onlyFor(func(host string) bool { return host != "one" })
-		two.becomes(cluster.Leads, lease+time.Second)
-		t.member.restart()
-		t.member.onlyFor(nil)
-		t.passes(2 * lease)
-		one.seat.On(nil)
-		one.becomes(cluster.StandsBy, 3*lease)
+		t.advance(time.Second)
+		one.partition()
+		t.backend.restrictTo(func(host string) bool { return host != "one" })
+		two.awaitRole(cluster.Leads, lease+time.Second)
+		t.backend.restart()
+		t.backend.restrictTo(nil)
+		t.advance(2 * lease)
+		one.lock.On(nil)
+		one.awaitRole(cluster.StandsBy, 3*lease)
 		if s := two.Status(); s.Role != cluster.Leads {
 			t.Errorf("two %+v", s)
 		}
 	})
 }
 
-func TestTheRegisterOfATenure(t *testing.T) {
+func TestMembershipStoreOfATenure(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	leads := make(chan *cluster.Tenure)
@@ -475,31 +475,31 @@ func TestTheRegisterOfATenure(t *testing.T) {
 	})
 }
 
-func TestALeaderWithoutMembersYieldsToOneThatHasThem(t *testing.T) {
-	inTown(t, func(t *town) {
+func TestLeaderWithoutBackendsYields(t *testing.T) {
+	simulate(t, func(t *simulation) {
 		one := t.host("one")
-		one.becomes(cluster.Leads, time.Second)
+		one.awaitRole(cluster.Leads, time.Second)
 		two := t.host("two")
 		two.set(func(h *host) { h.about.Reaches = h.about.Reaches[:1] })
-		t.passes(2 * time.Second)
+		t.advance(2 * time.Second)
 		one.set(func(h *host) { h.about.Reaches = h.about.Reaches[:1] })
-		t.passes(time.Minute)
+		t.advance(time.Minute)
 		if s := one.Status(); s.Role != cluster.Leads || s.TakeOvers != 1 {
 			t.Errorf("nobody reaches more, and one %+v", s)
 		}
 		two.set(func(h *host) { h.about.Reaches = []string{"main/one", "main/two"} })
-		two.becomes(cluster.Leads, 3*time.Second)
-		one.becomes(cluster.StandsBy, 2*time.Second)
+		two.awaitRole(cluster.Leads, 3*time.Second)
+		one.awaitRole(cluster.StandsBy, 2*time.Second)
 	})
 }
 
 // The members of the record can prove that a leader is the last one while the seat is out.
-func TestAnswersWhileTheSeatIsOut(t *testing.T) {
-	inTown(t, func(t *town) {
+func TestFreshDuringAnElectionServiceOutage(t *testing.T) {
+	simulate(t, func(t *simulation) {
 		one := t.host("one")
-		one.becomes(cluster.Leads, time.Second)
-		one.cut()
-		t.passes(2 * lease)
+		one.awaitRole(cluster.Leads, time.Second)
+		one.partition()
+		t.advance(2 * lease)
 		from := time.Now()
 		if err := one.lastTenure().Fresh(t.Context()); err == nil || time.Since(from) > lease {
 			t.Errorf("nobody can be asked, and after %v the answer is %v", time.Since(from), err)
@@ -516,35 +516,35 @@ func TestAnswersWhileTheSeatIsOut(t *testing.T) {
 		one.lastTenure().Serving(cluster.Service{Stands: func(context.Context) error {
 			return &raidstorage.DeposedError{Term: 1, Newest: 2}
 		}})
-		if err := one.lastTenure().Fresh(t.Context()); !isDeposed(err) {
+		if err := one.lastTenure().Fresh(t.Context()); !isFenced(err) {
 			t.Errorf("a member knows another leader: %v", err)
 		}
-		one.becomes(cluster.NoLeader, time.Second)
-		if err := one.lastTenure().Fresh(t.Context()); !isDeposed(err) {
+		one.awaitRole(cluster.NoLeader, time.Second)
+		if err := one.lastTenure().Fresh(t.Context()); !isFenced(err) {
 			t.Errorf("the term is over: %v", err)
 		}
 	})
 }
 
-// hastySeat says all the time that nobody leads.
-type hastySeat struct {
+// eagerLock says all the time that nobody leads.
+type eagerLock struct {
 	*clustertest.Seat
 	takes atomic.Int64
 }
 
-func (s *hastySeat) Wait(context.Context) error { return nil }
+func (s *eagerLock) Wait(context.Context) error { return nil }
 
-func (s *hastySeat) Take(ctx context.Context, host cluster.Host, after uint64) (cluster.Term, error) {
+func (s *eagerLock) Take(ctx context.Context, host cluster.Host, after uint64) (cluster.Term, error) {
 	s.takes.Add(1)
 	return s.Seat.Take(ctx, host, after)
 }
 
-func TestASeatThatIsHastyIsNotFlooded(t *testing.T) {
-	inTown(t, func(t *town) {
-		t.host("one").becomes(cluster.Leads, time.Second)
-		hasty := &hastySeat{Seat: t.seat.Another()}
+func TestEarlyReturnsFromWaitDoNotCauseAFlood(t *testing.T) {
+	simulate(t, func(t *simulation) {
+		t.host("one").awaitRole(cluster.Leads, time.Second)
+		hasty := &eagerLock{Seat: t.lock.Another()}
 		t.host("two", func(c *cluster.Config) { c.Seat = hasty })
-		t.passes(time.Minute)
+		t.advance(time.Minute)
 		if n := hasty.takes.Load(); n == 0 || n > 600 {
 			t.Errorf("%d attempts in a minute", n)
 		}

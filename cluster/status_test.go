@@ -12,31 +12,31 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 )
 
-// fullSeat is one that is about to be full.
-type fullSeat struct {
+// warningLock is one that is about to be full.
+type warningLock struct {
 	cluster.Seat
 	full atomic.Bool
 	once atomic.Bool // the next check alone finds a fault
 }
 
-func (s *fullSeat) Warning(context.Context) (string, error) {
+func (s *warningLock) Warning(context.Context) (string, error) {
 	if s.full.Load() || s.once.Swap(false) {
 		return "it is nearly full", nil
 	}
 	return "", nil
 }
 
-func TestALeaderWarnsOnceOfASeatThatWillBeFull(t *testing.T) {
-	inTown(t, func(t *town) {
+func TestLeaderLogsAWarningOnce(t *testing.T) {
+	simulate(t, func(t *simulation) {
 		var log bytes.Buffer
-		seat := new(fullSeat)
+		seat := new(warningLock)
 		one := t.host("one", func(c *cluster.Config) {
 			seat.Seat = c.Seat
 			c.Seat, c.Logger = seat, slog.New(slog.NewTextHandler(&log, nil))
 		})
 		for _, full := range []bool{false, true, false} {
 			seat.full.Store(full)
-			t.passes(5 * time.Minute)
+			t.advance(5 * time.Minute)
 			if got := one.Warning(); (got == "it is nearly full") != full {
 				t.Errorf("full is %v: the status has %q", full, got)
 			}
@@ -50,20 +50,20 @@ func TestALeaderWarnsOnceOfASeatThatWillBeFull(t *testing.T) {
 }
 
 func TestStandbyReportsLastingWarningsOnly(t *testing.T) {
-	inTown(t, func(t *town) {
+	simulate(t, func(t *simulation) {
 		t.host("one")
-		t.passes(10 * time.Second)
-		seat := new(fullSeat)
+		t.advance(10 * time.Second)
+		seat := new(warningLock)
 		two := t.host("two", func(c *cluster.Config) { seat.Seat, c.Seat = c.Seat, seat })
 		seat.once.Store(true)
 		for range 10 {
-			t.passes(time.Second)
+			t.advance(time.Second)
 			if got := two.Warning(); got != "" {
 				t.Fatalf("a transient fault is reported: %q", got)
 			}
 		}
 		seat.full.Store(true)
-		t.passes(5 * time.Second)
+		t.advance(5 * time.Second)
 		if role, got := two.Status().Role, two.Warning(); role != cluster.StandsBy || got == "" {
 			t.Errorf("role %q, warning %q; want a standby with a warning", role, got)
 		}

@@ -17,19 +17,19 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-const patience = time.Minute
+const takeoverTimeout = time.Minute
 
 // A system call on a disk that hangs does not return, whatever the context says.
-func TestATakeOverThatHangsLeavesTheSeat(t *testing.T) {
+func TestHungTakeoverReleasesTheLock(t *testing.T) {
 	for name, test := range map[string]struct {
 		tells  bool // who leads says that it hangs
 		within time.Duration
 	}{
-		"nobody says so":      {within: patience + 2*time.Second},
+		"nobody says so":      {within: takeoverTimeout + 2*time.Second},
 		"it is known at once": {tells: true, within: 2 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inTown(t, func(t *town) {
+			simulate(t, func(t *simulation) {
 				disk := make(chan struct{})
 				var attempts atomic.Int32
 				answers := sync.OnceFunc(func() { close(disk) })
@@ -48,27 +48,27 @@ func TestATakeOverThatHangsLeavesTheSeat(t *testing.T) {
 						return ctx.Err()
 					}
 				})
-				t.passes(lease / 10)
+				t.advance(lease / 10)
 				two := t.host("two")
-				two.becomes(cluster.Leads, test.within)
-				t.passes(10 * time.Minute)
+				two.awaitRole(cluster.Leads, test.within)
+				t.advance(10 * time.Minute)
 				if s := one.Status(); s.Role != cluster.StandsBy || s.Leader.Name != "two" || attempts.Load() != 1 {
 					t.Errorf("after %d attempts one %+v", attempts.Load(), s)
 				}
 				answers()
-				t.passes(time.Minute)
+				t.advance(time.Minute)
 				if s := one.Status(); s.Role != cluster.StandsBy || s.TakeOvers != 0 {
 					t.Errorf("one, whose disk is back, %+v", s)
 				}
-				two.dies()
-				one.becomes(cluster.Leads, lease+time.Second)
+				two.crash()
+				one.awaitRole(cluster.Leads, lease+time.Second)
 			})
 		})
 	}
 }
 
 // A long file whose index is lost is read whole, and two long logs are compared at a first start.
-func TestATakeOverThatMakesProgressGoesOn(t *testing.T) {
+func TestSlowTakeoverContinues(t *testing.T) {
 	const steps = 10
 	db := memstorage.New("member")
 	for oid := range raidstorage.OID(steps) {
@@ -99,19 +99,19 @@ func TestATakeOverThatMakesProgressGoesOn(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inTown(t, func(t *town) {
+			simulate(t, func(t *simulation) {
 				one := t.host("one", func(c *cluster.Config) {
 					lead := c.Lead
 					c.Lead = func(ctx context.Context, n *cluster.Tenure) error {
-						if err := step(ctx, func() { t.passes(patience / 2) }); err != nil {
+						if err := step(ctx, func() { t.advance(takeoverTimeout / 2) }); err != nil {
 							return err
 						}
 						return lead(ctx, n)
 					}
 				})
-				t.passes(time.Second)
+				t.advance(time.Second)
 				t.host("two")
-				one.becomes(cluster.Leads, steps*patience)
+				one.awaitRole(cluster.Leads, steps*takeoverTimeout)
 				if term := one.Status().Leader.Term; term != 1 {
 					t.Errorf("it leads in term %d", term)
 				}
@@ -121,8 +121,8 @@ func TestATakeOverThatMakesProgressGoesOn(t *testing.T) {
 }
 
 // Whose take-over has stalled leaves the seat to a host that was just started, and alone tries again soon.
-func TestWhoHasStalledLeavesTheSeatToOthers(t *testing.T) {
-	inTown(t, func(t *town) {
+func TestStalledHostDefersToOthers(t *testing.T) {
+	simulate(t, func(t *simulation) {
 		var mu sync.Mutex // guards begun
 		var begun []time.Time
 		attempts := func() []time.Time {
@@ -139,18 +139,18 @@ func TestWhoHasStalledLeavesTheSeatToOthers(t *testing.T) {
 				return ctx.Err()
 			}
 		})
-		t.passes(2*patience + 10*time.Second)
-		if at := attempts(); len(at) != 3 || at[2].Sub(at[1]) > patience+5*time.Second {
+		t.advance(2*takeoverTimeout + 10*time.Second)
+		if at := attempts(); len(at) != 3 || at[2].Sub(at[1]) > takeoverTimeout+5*time.Second {
 			t.Errorf("alone it tried at %v", at)
 		}
 		two := t.host("two")
-		two.seat.On(func(call string) clustertest.Fault { return clustertest.Fault{Fails: call == "Last"} })
-		t.passes(patience)
+		two.lock.On(func(call string) clustertest.Fault { return clustertest.Fault{Fails: call == "Last"} })
+		t.advance(takeoverTimeout)
 		if s := one.Status(); s.Role != cluster.NoLeader || !strings.Contains(s.Reason, "stalled: no progress for 1m0s") {
 			t.Errorf("one %+v", s)
 		}
-		two.seat.On(nil) // it takes some seconds to look again
-		two.becomes(cluster.Leads, 5*time.Second)
+		two.lock.On(nil) // it takes some seconds to look again
+		two.awaitRole(cluster.Leads, 5*time.Second)
 		if at := attempts(); len(at) != 3 {
 			t.Errorf("one tried at %v, the last time while two was about to", at)
 		}
@@ -160,7 +160,7 @@ func TestWhoHasStalledLeavesTheSeatToOthers(t *testing.T) {
 // TestATakeOverMayCopyALargeTransaction that one member had, and the other had not, when the last leader died. Here that takes
 // longer than a host waits for a sign of progress.
 func TestATakeOverMayCopyALargeTransaction(t *testing.T) {
-	inTown(t, func(t *town) {
+	simulate(t, func(t *simulation) {
 		dbs := []*memstorage.Storage{memstorage.New("b1"), memstorage.New("b2")}
 		register := new(raidstorage.MemoryRegister)
 		config := func(open func(i int) func(context.Context) (raidstorage.Storage, error)) raidstorage.Config {
@@ -206,7 +206,7 @@ func TestATakeOverMayCopyALargeTransaction(t *testing.T) {
 				return lead(ctx, n)
 			}
 		})
-		t.passes(2 * time.Minute)
+		t.advance(2 * time.Minute)
 		if one.Status().Role != cluster.Leads || attempts.Load() != 1 {
 			t.Errorf("after %d attempts: %v", attempts.Load(), one.Status().Role)
 		}

@@ -16,19 +16,19 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 )
 
-// keptServer is a process with a keeper.
-type keptServer struct {
-	t     *testing.T
-	cmd   *exec.Cmd
-	stdin io.Closer
-	lines *bufio.Reader
-	says  bytes.Buffer // read when it has ended
+// watchedServer is a process with a keeper.
+type watchedServer struct {
+	t      *testing.T
+	cmd    *exec.Cmd
+	stdin  io.Closer
+	lines  *bufio.Reader
+	stderr bytes.Buffer // read when it has ended
 }
 
-func startKept(t *testing.T, role string) *keptServer {
+func startWatched(t *testing.T, role string) *watchedServer {
 	t.Helper()
-	s := &keptServer{t: t, cmd: exec.CommandContext(t.Context(), os.Args[0])}
-	s.cmd.Env, s.cmd.Stderr = append(os.Environ(), keptEnv+"="+role), &s.says
+	s := &watchedServer{t: t, cmd: exec.CommandContext(t.Context(), os.Args[0])}
+	s.cmd.Env, s.cmd.Stderr = append(os.Environ(), watchdogRoleEnv+"="+role), &s.stderr
 	s.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	stdin, err := s.cmd.StdinPipe()
 	if err != nil {
@@ -43,52 +43,52 @@ func startKept(t *testing.T, role string) *keptServer {
 		t.Fatal(err)
 	}
 	for range 3 { // the keeper has started when the first ones were sent, or starts soon
-		s.works()
+		s.awaitHeartbeat()
 	}
 	return s
 }
 
-func (s *keptServer) works() {
+func (s *watchedServer) awaitHeartbeat() {
 	s.t.Helper()
 	if line, err := s.lines.ReadString('\n'); line != "works\n" {
-		s.t.Fatalf("%q, %v: %v: %s", line, err, s.cmd.Wait(), &s.says)
+		s.t.Fatalf("%q, %v: %v: %s", line, err, s.cmd.Wait(), &s.stderr)
 	}
 }
 
 // signal is for the server alone, or with its keeper.
-func (s *keptServer) signal(to int, signal syscall.Signal) {
+func (s *watchedServer) signal(to int, signal syscall.Signal) {
 	s.t.Helper()
 	if err := syscall.Kill(to, signal); err != nil {
 		s.t.Fatal(err)
 	}
 }
 
-// goesOn reads more signs than were left from before, and has the server end.
-func (s *keptServer) goesOn() {
+// wantAlive reads more signs than were left from before, and has the server end.
+func (s *watchedServer) wantAlive() {
 	s.t.Helper()
 	for range 15 {
-		s.works()
+		s.awaitHeartbeat()
 	}
 	s.stdin.Close()
 	io.Copy(io.Discard, s.lines)
 	if err := s.cmd.Wait(); err != nil {
-		s.t.Errorf("%v: %s", err, &s.says)
+		s.t.Errorf("%v: %s", err, &s.stderr)
 	}
 }
 
-func TestAServerThatHangsIsEnded(t *testing.T) {
+func TestHungServerIsKilled(t *testing.T) {
 	t.Parallel()
-	s := startKept(t, "server")
+	s := startWatched(t, "server")
 	s.signal(s.cmd.Process.Pid, syscall.SIGSTOP)
 	io.Copy(io.Discard, s.lines)
 	err := s.cmd.Wait()
-	if status := s.cmd.ProcessState.Sys().(syscall.WaitStatus); !status.Signaled() || !strings.Contains(s.says.String(), "unresponsive for 2s") {
-		t.Errorf("%v: %s", err, &s.says)
+	if status := s.cmd.ProcessState.Sys().(syscall.WaitStatus); !status.Signaled() || !strings.Contains(s.stderr.String(), "unresponsive for 2s") {
+		t.Errorf("%v: %s", err, &s.stderr)
 	}
 }
 
-// TestAServerMaySleepWhileItGivesASign: each step of that takes longer here than the server's patience.
-func TestAServerMaySleepWhileItGivesASign(t *testing.T) {
+// TestHeartbeatHasNoDeadline: each step of that takes longer here than the server's patience.
+func TestHeartbeatHasNoDeadline(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -104,29 +104,29 @@ func TestAServerMaySleepWhileItGivesASign(t *testing.T) {
 	}
 }
 
-// TestAServerThatMaySleep is stopped for longer than the patience of its keeper, and goes on.
-func TestAServerThatMaySleep(t *testing.T) {
+// TestPausesThatTheWatchdogTolerates is stopped for longer than the patience of its keeper, and goes on.
+func TestPausesThatTheWatchdogTolerates(t *testing.T) {
 	t.Parallel()
-	const long = keeperPatience + keeperPatience/2
+	const long = watchdogTimeout + watchdogTimeout/2
 	t.Run("with its keeper, as when the machine is suspended", func(t *testing.T) {
 		t.Parallel()
-		s := startKept(t, "server")
+		s := startWatched(t, "server")
 		s.signal(-s.cmd.Process.Pid, syscall.SIGSTOP)
 		<-time.After(long)
 		s.signal(-s.cmd.Process.Pid, syscall.SIGCONT)
-		s.goesOn()
+		s.wantAlive()
 	})
 	t.Run("as it does not lead", func(t *testing.T) {
 		t.Parallel()
-		s := startKept(t, "resting")
+		s := startWatched(t, "resting")
 		s.signal(s.cmd.Process.Pid, syscall.SIGSTOP)
 		<-time.After(long)
 		s.signal(s.cmd.Process.Pid, syscall.SIGCONT)
-		s.goesOn()
+		s.wantAlive()
 	})
 	t.Run("as a debugger has it", func(t *testing.T) {
 		t.Parallel()
-		s := startKept(t, "server")
+		s := startWatched(t, "server")
 		pid := s.cmd.Process.Pid
 		runtime.LockOSThread() // the debugger is a thread
 		defer runtime.UnlockOSThread()
@@ -139,6 +139,6 @@ func TestAServerThatMaySleep(t *testing.T) {
 			t.Fatal(err)
 		}
 		s.signal(pid, syscall.SIGCONT)
-		s.goesOn()
+		s.wantAlive()
 	})
 }

@@ -11,16 +11,16 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 )
 
-// keptEnv has this program be a server with a keeper, or the keeper.
-const keptEnv = "RAIDSTORAGE_KEPT"
+// watchdogRoleEnv has this program be a server with a keeper, or the keeper.
+const watchdogRoleEnv = "RAIDSTORAGE_KEPT"
 
-const keeperPatience = 2 * time.Second
+const watchdogTimeout = 2 * time.Second
 
-// kept is what such a process does. A server prints a line for each sign, and ends with its standard
+// runRole is what such a process does. A server prints a line for each sign, and ends with its standard
 // input; a "resting" one may hang.
-func kept(role string) int {
+func runRole(role string) int {
 	if role == "keeper" {
-		if err := cluster.Keeper(keeperPatience); err != nil {
+		if err := cluster.Keeper(watchdogTimeout); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			return 2
 		}
@@ -32,8 +32,8 @@ func kept(role string) int {
 		cancel()
 	}()
 	watchdog := exec.Command(os.Args[0])
-	watchdog.Env, watchdog.Stderr = append(os.Environ(), keptEnv+"=keeper"), os.Stderr
-	err := cluster.Keep(ctx, watchdog, keeperPatience, func() bool {
+	watchdog.Env, watchdog.Stderr = append(os.Environ(), watchdogRoleEnv+"=keeper"), os.Stderr
+	err := cluster.Keep(ctx, watchdog, watchdogTimeout, func() bool {
 		fmt.Println("works")
 		return role != "resting"
 	})

@@ -15,7 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/etcd"
 )
 
-func TestWrongOptionsAreToldAtOnce(t *testing.T) {
+func TestInvalidOptions(t *testing.T) {
 	t.Parallel()
 	good := etcd.Options{Endpoints: []string{"http://127.0.0.1:2379/", "https://[::1]:2379"}, Cluster: "main", User: "u", Password: "p"}
 	if _, err := etcd.New(good); err != nil {
@@ -95,7 +95,7 @@ func TestErrorsNameTheEndpoint(t *testing.T) {
 }
 
 // Also who never has the time to try the next endpoint gets to the one that works.
-func TestImpatientCallsGetPastServersThatHang(t *testing.T) {
+func TestShortCallsGetPastHungEndpoints(t *testing.T) {
 	t.Parallel()
 	var endpoints []string
 	for _, response := range []http.HandlerFunc{

@@ -62,7 +62,7 @@ func TestWait(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			watched := make(chan struct{}, 100)
-			through := losing(t, nodes[0], func(path string) bool {
+			through := lossyProxy(t, nodes[0], func(path string) bool {
 				if path == "/v3/watch" {
 					watched <- struct{}{}
 				}
@@ -130,7 +130,7 @@ func TestMirror(t *testing.T) {
 }
 
 // What a leader writes fills an etcd that is not told to compact, and then nobody can take over.
-func TestAFullEtcdIsToldOf(t *testing.T) {
+func TestFullEtcdIsReported(t *testing.T) {
 	t.Parallel()
 	s := open(t, etcd.Options{Endpoints: urls(startNodes(t, 1, "--quota-backend-bytes", "3000000")), Cluster: "main"})
 	if text, err := s.Warning(t.Context()); text != "" || err != nil {

@@ -23,9 +23,9 @@ import (
 	"github.com/zeoraid/raidstorage/etcd"
 )
 
-// losing is a way to a node on which some answers get lost, after the node has done what was
+// lossyProxy is a way to a node on which some answers get lost, after the node has done what was
 // asked.
-func losing(t *testing.T, n *node, lose func(path string) bool) string {
+func lossyProxy(t *testing.T, n *node, lose func(path string) bool) string {
 	t.Helper()
 	to, err := url.Parse(n.url)
 	if err != nil {
@@ -53,15 +53,15 @@ func losing(t *testing.T, n *node, lose func(path string) bool) string {
 	return server.URL
 }
 
-// work uses all that a term and its register can do, and fails if something is done twice or
+// workload uses all that a term and its register can do, and fails if something is done twice or
 // not at all.
-type work struct {
+type workload struct {
 	term  cluster.Term
 	epoch uint64
 	marks raidstorage.Marks
 }
 
-func (w *work) step(t *testing.T) {
+func (w *workload) step(t *testing.T) {
 	t.Helper()
 	r := w.term.Register("main")
 	if _, err := w.term.Renew(t.Context()); err != nil {
@@ -93,7 +93,7 @@ func TestLostAnswers(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t, 1)
 	var asked, lost atomic.Int64
-	through := losing(t, nodes[0], func(string) bool {
+	through := lossyProxy(t, nodes[0], func(string) bool {
 		if asked.Add(1)%2 == 0 {
 			return false
 		}
@@ -101,7 +101,7 @@ func TestLostAnswers(t *testing.T) {
 		return true
 	})
 	s := open(t, etcd.Options{Endpoints: []string{through}, Cluster: "main", Lease: 10 * time.Second})
-	w := work{term: take(t, s)}
+	w := workload{term: take(t, s)}
 	if w.term.Number() != 1 {
 		t.Errorf("the first term is %d", w.term.Number())
 	}
@@ -125,7 +125,7 @@ func TestAllAnswersAreLost(t *testing.T) {
 	nodes := startNodes(t, 1)
 	var lose atomic.Bool
 	s := open(t, etcd.Options{Cluster: "main", Lease: 2 * time.Second,
-		Endpoints: []string{losing(t, nodes[0], func(string) bool { return lose.Load() })}})
+		Endpoints: []string{lossyProxy(t, nodes[0], func(string) bool { return lose.Load() })}})
 	term := take(t, s)
 	lose.Store(true)
 	err := term.Register("main").CompareAndSet(t.Context(), raidstorage.Membership{Epoch: 1})
@@ -144,7 +144,7 @@ func TestOneNodeOfThreeIsKilled(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t, 3)
 	o := etcd.Options{Endpoints: urls(nodes), Cluster: "main", Lease: 10 * time.Second}
-	w := work{term: take(t, open(t, o))}
+	w := workload{term: take(t, open(t, o))}
 	other := open(t, o)
 	for _, lost := range nodes {
 		w.step(t)
@@ -166,7 +166,7 @@ func TestEtcdStartsAgain(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t, 1)
 	s := open(t, etcd.Options{Endpoints: urls(nodes), Cluster: "main", Lease: 2 * time.Second})
-	w := work{term: take(t, s)}
+	w := workload{term: take(t, s)}
 	for range 3 {
 		w.step(t)
 		nodes[0].kill(t)
@@ -195,7 +195,7 @@ func TestOneNodeHangs(t *testing.T) {
 	t.Cleanup(hangs.Close)
 	s := open(t, etcd.Options{Endpoints: []string{hangs.URL, nodes[0].url}, Cluster: "main", Lease: 8 * time.Second})
 	from := time.Now()
-	w := work{term: take(t, s)}
+	w := workload{term: take(t, s)}
 	w.step(t)
 	if took := time.Since(from); took < 2*time.Second || took > 8*time.Second || asked.Load() != 1 {
 		t.Errorf("it took %v, and the node that hangs was asked %d times", took, asked.Load())
@@ -244,7 +244,7 @@ func TestUserLogsIn(t *testing.T) {
 	o := etcd.Options{Endpoints: urls(nodes), Cluster: "main", User: "me", Password: "secret", Lease: 2 * time.Second,
 		TLS: &tls.Config{InsecureSkipVerify: true}}
 	s := open(t, o)
-	w := work{term: take(t, s)}
+	w := workload{term: take(t, s)}
 	w.step(t)
 	admin("authenticate", m{"name": "root", "password": "r"})
 	admin("user/add", m{"name": "another", "password": "a"}) // tokens of before are refused

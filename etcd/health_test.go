@@ -86,7 +86,7 @@ func TestLearnerIsSkipped(t *testing.T) {
 	learner.start(t)
 	o := etcd.Options{Endpoints: []string{learner.url, voter.url}, Cluster: "main", Lease: 20 * time.Second}
 	awaitWarning(t, open(t, o), "") // the learner is up, and is not a fault
-	w := work{term: take(t, open(t, o))}
+	w := workload{term: take(t, open(t, o))}
 	w.step(t)
 
 	o.Endpoints, o.Lease = o.Endpoints[:1], time.Second

@@ -38,7 +38,7 @@ func TestLockAndStoreAreLinearizable(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 0))
 	var endpoints []string
 	for _, n := range startNodes(t, 3) {
-		endpoints = append(endpoints, losing(t, n, func(string) bool {
+		endpoints = append(endpoints, lossyProxy(t, n, func(string) bool {
 			mu.Lock()
 			defer mu.Unlock()
 			return random.IntN(6) == 0

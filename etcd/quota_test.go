@@ -11,7 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/etcd"
 )
 
-func TestAnEtcdThatWillBeFull(t *testing.T) {
+func TestQuotaWarning(t *testing.T) {
 	t.Parallel()
 	const gb = 1 << 30
 	for name, test := range map[string]struct {

@@ -66,7 +66,7 @@ func TestClientCertificate(t *testing.T) {
 	o := etcd.Options{Endpoints: []string{n.url}, Cluster: "main", Lease: time.Minute,
 		GetTLS: func() *tls.Config { return &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{own}} }}
 	s := open(t, o)
-	w := work{term: take(t, s)}
+	w := workload{term: take(t, s)}
 	w.step(t)
 	awaitWarning(t, s, "")
 

@@ -17,17 +17,17 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// BenchmarkLending compares a file that is lent with a file that is not: commits of one small
+// BenchmarkSession compares a file that is lent with a file that is not: commits of one small
 // object, as a mirror makes them, and loads. The two take turns, and the best turns count, as the
 // machine may have other work: ns/op is the time of the lent file, extra-% what it takes more.
-func BenchmarkLending(b *testing.B) {
+func BenchmarkSession(b *testing.B) {
 	opts := filestorage.Options{Durability: filestorage.NoSync} // waiting for a disk would hide it
 	bare, err := inFile(b.TempDir(), opts)(b.Context())
 	if err != nil {
 		b.Fatal(err)
 	}
 	l := remote.NewExporter(inFile(b.TempDir(), opts))
-	files := []*benchmarked{{Storage: lend(b, l, 1)}, {Storage: bare}}
+	files := []*benchmarked{{Storage: export(b, l, 1)}, {Storage: bare}}
 	for name, call := range map[string]func(*benchmarked, *testing.B){"commit": (*benchmarked).commit, "load": (*benchmarked).load} {
 		b.Run(name, func(b *testing.B) {
 			const turn = 100
@@ -98,7 +98,7 @@ func (s *benchmarked) load(b *testing.B) {
 func BenchmarkCommitsOverTwoHosts(b *testing.B) {
 	files := filestorage.Options{SyncEarly: true}
 	mirrors := []*raidstorage.Mirror{
-		mirrorOf(b, inFile(b.TempDir(), files), lentFile(b, files)),
+		mirrorOf(b, inFile(b.TempDir(), files), exportedFile(b, files)),
 		mirrorOf(b, inFile(b.TempDir(), files), servedFile(b, files)),
 		mirrorOf(b, inFile(b.TempDir(), files), inFile(b.TempDir(), files)),
 	}
@@ -124,11 +124,11 @@ func BenchmarkCommitsOverTwoHosts(b *testing.B) {
 	}
 }
 
-// lentFile returns what opens a file that another host lends.
-func lentFile(b *testing.B, files filestorage.Options) opener {
-	address := port(b, nil, map[string]*remote.Exporter{"main/a": lender(b, inFile(b.TempDir(), files))})
+// exportedFile returns what opens a file that another host lends.
+func exportedFile(b *testing.B, files filestorage.Options) opener {
+	address := serve(b, nil, map[string]*remote.Exporter{"main/a": newExporter(b, inFile(b.TempDir(), files))})
 	return func(ctx context.Context) (raidstorage.Storage, error) {
-		return remote.Dial(ctx, borrowing(b, address, 1))
+		return remote.Dial(ctx, dialOptions(b, address, 1))
 	}
 }
 

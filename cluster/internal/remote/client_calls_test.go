@@ -21,18 +21,18 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// cuts is a member of which the first of three transactions is to stay.
-type cuts struct {
-	t       *testing.T
-	member  *storagetest.FaultyStorage // what the host has
-	lender  *remote.Exporter
-	address string
-	tids    []raidstorage.TID
+// truncation is a member of which the first of three transactions is to stay.
+type truncation struct {
+	t        *testing.T
+	backend  *storagetest.FaultyStorage // what the host has
+	exporter *remote.Exporter
+	address  string
+	tids     []raidstorage.TID
 }
 
-func newCuts(t *testing.T) *cuts {
+func newTruncation(t *testing.T) *truncation {
 	t.Helper()
-	c := &cuts{t: t}
+	c := &truncation{t: t}
 	db := memstorage.New("a")
 	for i := range 3 {
 		tid, err := mirrortest.Commit(db, raidstorage.OID(i), "data")
@@ -41,13 +41,13 @@ func newCuts(t *testing.T) *cuts {
 		}
 		c.tids = append(c.tids, tid)
 	}
-	c.member = storagetest.Faulty(db)
-	c.lender = lender(t, func(context.Context) (raidstorage.Storage, error) { return c.member, nil })
-	c.address = port(t, nil, map[string]*remote.Exporter{"main/a": c.lender})
+	c.backend = storagetest.Faulty(db)
+	c.exporter = newExporter(t, func(context.Context) (raidstorage.Storage, error) { return c.backend, nil })
+	c.address = serve(t, nil, map[string]*remote.Exporter{"main/a": c.exporter})
 	return c
 }
 
-func (c *cuts) cut(ctx context.Context, s raidstorage.Storage) error {
+func (c *truncation) truncate(ctx context.Context, s raidstorage.Storage) error {
 	c.t.Helper()
 	truncater, err := raidstorage.Can[raidstorage.Truncater](s)
 	if err != nil {
@@ -57,92 +57,92 @@ func (c *cuts) cut(ctx context.Context, s raidstorage.Storage) error {
 }
 
 // want tells how many transactions the member has.
-func (c *cuts) want(s raidstorage.Storage, n int) {
+func (c *truncation) want(s raidstorage.Storage, n int) {
 	c.t.Helper()
 	if log, err := storagetest.Log(c.t.Context(), s); err != nil || len(log) != n {
 		c.t.Errorf("there are %d transactions, want %d: %v", len(log), n, err)
 	}
 }
 
-// TestALateCutIsRefused, if there is a later term, or the leader has borrowed the member anew.
-func TestALateCutIsRefused(t *testing.T) {
+// TestStaleTruncationIsRefused, if there is a later term, or the leader has borrowed the member anew.
+func TestStaleTruncationIsRefused(t *testing.T) {
 	t.Parallel()
-	c := newCuts(t)
-	old := borrow(t, borrowing(t, c.address, 1))
-	next := lend(t, c.lender, 2)
-	mirrortest.WantErr[*raidstorage.DeposedError](t, "a cut of the term before", c.cut(t.Context(), old))
+	c := newTruncation(t)
+	old := dial(t, dialOptions(t, c.address, 1))
+	next := export(t, c.exporter, 2)
+	mirrortest.WantErr[*raidstorage.DeposedError](t, "a cut of the term before", c.truncate(t.Context(), old))
 	c.want(next, 3)
 	if err := next.Close(); err != nil {
 		t.Error(err)
 	}
 }
 
-// TestACutThatIsGivenUp has ended when its caller goes on.
-func TestACutThatIsGivenUp(t *testing.T) {
+// TestCancelledTruncation has ended when its caller goes on.
+func TestCancelledTruncation(t *testing.T) {
 	t.Parallel()
-	c := newCuts(t)
-	c.member.Inject(storagetest.Fault{Call: storagetest.CallTruncate, Kind: storagetest.Hang})
-	s := borrow(t, borrowing(t, c.address, 1))
+	c := newTruncation(t)
+	c.backend.Inject(storagetest.Fault{Call: storagetest.CallTruncate, Kind: storagetest.Hang})
+	s := dial(t, dialOptions(t, c.address, 1))
 	ctx, cancel := context.WithCancel(t.Context())
 	given := make(chan error, 1)
-	go func() { given <- c.cut(ctx, s) }()
-	if err := c.member.WaitFor(t.Context(), storagetest.CallTruncate, 1); err != nil {
+	go func() { given <- c.truncate(ctx, s) }()
+	if err := c.backend.WaitFor(t.Context(), storagetest.CallTruncate, 1); err != nil {
 		t.Fatal(err)
 	}
 	cancel()
 	if err := <-given; !errors.Is(err, context.Canceled) {
 		t.Errorf("the cut that was given up returned %v", err)
 	}
-	c.member.Release()
+	c.backend.Release()
 	c.want(s, 3)
 }
 
-// TestACutWithoutAnAnswer: nobody knows what was cut off, so the storage refuses all that comes.
-func TestACutWithoutAnAnswer(t *testing.T) {
+// TestTruncationWithUnknownOutcome: nobody knows what was cut off, so the storage refuses all that comes.
+func TestTruncationWithUnknownOutcome(t *testing.T) {
 	t.Parallel()
-	c := newCuts(t)
-	var link muted
-	o := borrowing(t, port(t, link.wrap, map[string]*remote.Exporter{"main/a": c.lender}), 1)
+	c := newTruncation(t)
+	var link mutedListener
+	o := dialOptions(t, serve(t, link.wrap, map[string]*remote.Exporter{"main/a": c.exporter}), 1)
 	o.Silence = 1500 * time.Millisecond
-	s := borrow(t, o)
-	c.member.Inject(storagetest.Fault{Call: storagetest.CallTruncate, Kind: storagetest.Observe, Hook: func() { link.mute.Store(true) }})
-	if err := c.cut(t.Context(), s); !os.IsTimeout(unwrapped(err)) {
+	s := dial(t, o)
+	c.backend.Inject(storagetest.Fault{Call: storagetest.CallTruncate, Kind: storagetest.Observe, Hook: func() { link.mute.Store(true) }})
+	if err := c.truncate(t.Context(), s); !os.IsTimeout(unwrapped(err)) {
 		t.Errorf("a cut without an answer returned %v", err)
 	}
 	if _, err := s.LastTID(t.Context()); !errors.Is(err, raidstorage.ErrClosed) {
 		t.Errorf("the storage is still used: %v", err)
 	}
-	c.want(lend(t, c.lender, 2), 1)
+	c.want(export(t, c.exporter, 2), 1)
 }
 
-// rubbish is a member with much garbage.
-type rubbish struct {
+// garbageBackend is a member with much garbage.
+type garbageBackend struct {
 	*memstorage.Storage
 	garbage []raidstorage.OID
 	packed  chan []raidstorage.OID
 }
 
 // FindGarbage implements raidstorage.GarbageFinder.
-func (r rubbish) FindGarbage(ctx context.Context, _ raidstorage.TID, decide func(context.Context) error) ([]raidstorage.OID, error) {
+func (r garbageBackend) FindGarbage(ctx context.Context, _ raidstorage.TID, decide func(context.Context) error) ([]raidstorage.OID, error) {
 	return r.garbage, decide(ctx)
 }
 
 // Pack implements raidstorage.Packer.
-func (r rubbish) Pack(_ context.Context, opts raidstorage.PackOptions) error {
+func (r garbageBackend) Pack(_ context.Context, opts raidstorage.PackOptions) error {
 	r.packed <- opts.Garbage
 	return nil
 }
 
-// TestALotOfGarbage goes both ways, and is decided by the leader.
-func TestALotOfGarbage(t *testing.T) {
+// TestLargeGarbageList goes both ways, and is decided by the leader.
+func TestLargeGarbageList(t *testing.T) {
 	t.Parallel()
-	r := rubbish{Storage: memstorage.New("a"), packed: make(chan []raidstorage.OID, 1)}
+	r := garbageBackend{Storage: memstorage.New("a"), packed: make(chan []raidstorage.OID, 1)}
 	for oid := raidstorage.OID(1); len(r.garbage) < 1_000_000; oid += 1 + oid%1000 {
 		r.garbage = append(r.garbage, oid)
 	}
 	r.garbage = append(r.garbage, 1<<63, 1<<64-1)
-	l := lender(t, func(context.Context) (raidstorage.Storage, error) { return r, nil })
-	s := borrow(t, borrowing(t, port(t, nil, map[string]*remote.Exporter{"main/a": l}), 1)).(raidstorage.GarbageFinder)
+	l := newExporter(t, func(context.Context) (raidstorage.Storage, error) { return r, nil })
+	s := dial(t, dialOptions(t, serve(t, nil, map[string]*remote.Exporter{"main/a": l}), 1)).(raidstorage.GarbageFinder)
 	no := errors.New("not now")
 	if _, err := s.FindGarbage(t.Context(), 1, func(context.Context) error { return no }); !errors.Is(err, no) {
 		t.Errorf("the leader has not decided, and gets %v", err)
@@ -159,15 +159,15 @@ func TestALotOfGarbage(t *testing.T) {
 	}
 }
 
-// TestWhatIsOfferedBesideZEO is what the member can do: a ZEO server's log cannot be cut.
-func TestWhatIsOfferedBesideZEO(t *testing.T) {
+// TestOfferedCapabilities is what the member can do: a ZEO server's log cannot be cut.
+func TestOfferedCapabilities(t *testing.T) {
 	t.Parallel()
 	db := memstorage.New("a")
-	for name, open := range map[string]opener{"memory": inMemory(db), "server": byZEO(t, db)} {
-		s := borrow(t, borrowing(t, port(t, nil, map[string]*remote.Exporter{"main/a": lender(t, open)}), 1))
+	for name, open := range map[string]opener{"memory": inMemory(db), "server": viaZEO(t, db)} {
+		s := dial(t, dialOptions(t, serve(t, nil, map[string]*remote.Exporter{"main/a": newExporter(t, open)}), 1))
 		want := remoteCapabilities
 		if name == "memory" {
-			want |= besideZEO
+			want |= rpcOnlyCapabilities
 		}
 		if got := storagetest.CapabilitiesOf(s); got != want {
 			t.Errorf("%s: %v, want %v", name, got, want)
@@ -175,10 +175,10 @@ func TestWhatIsOfferedBesideZEO(t *testing.T) {
 	}
 }
 
-// TestCallsThatAPortRefuses: it answers, or ends the connection.
-func TestCallsThatAPortRefuses(t *testing.T) {
+// TestInvalidRPCsAreRefused: it answers, or ends the connection.
+func TestInvalidRPCsAreRefused(t *testing.T) {
 	t.Parallel()
-	c := newCuts(t)
+	c := newTruncation(t)
 	says := func(line string) (net.Conn, string) {
 		t.Helper()
 		nc, err := net.Dial("tcp", c.address)
@@ -225,7 +225,7 @@ func TestCallsThatAPortRefuses(t *testing.T) {
 			t.Errorf("%.40q is answered with %q, want %q", said, answer, want)
 		}
 	}
-	c.want(c.member, 3)
+	c.want(c.backend, 3)
 }
 
 func TestTheLeaderSeesTheDiskUsageOfAnotherHost(t *testing.T) {
@@ -234,7 +234,7 @@ func TestTheLeaderSeesTheDiskUsageOfAnotherHost(t *testing.T) {
 	open := func(ctx context.Context) (raidstorage.Storage, error) {
 		return filestorage.Open(ctx, path, filestorage.Options{})
 	}
-	s := borrow(t, borrowing(t, port(t, nil, map[string]*remote.Exporter{"main/a": lender(t, open)}), 1))
+	s := dial(t, dialOptions(t, serve(t, nil, map[string]*remote.Exporter{"main/a": newExporter(t, open)}), 1))
 	disk, err := raidstorage.Can[raidstorage.RoomTeller](s)
 	if err != nil {
 		t.Fatal(err)

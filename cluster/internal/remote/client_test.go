@@ -13,13 +13,13 @@ import (
 // A copy on another host is of the same Python as the database, from its first transaction on:
 // when that host leads it would let the wrong clients in. And it says so to the leader, whose own
 // copy may be gone.
-func TestACopyElsewhereIsOfTheSamePython(t *testing.T) {
+func TestRemoteReplicaKeepsThePythonVersion(t *testing.T) {
 	t.Parallel()
 	for _, python2 := range []bool{true, false} {
 		dir := t.TempDir()
-		l := lender(t, inFile(dir, filestorage.Options{}))
-		address := port(t, nil, map[string]*remote.Exporter{"main/a": l})
-		s := borrow(t, borrowing(t, address, 1))
+		l := newExporter(t, inFile(dir, filestorage.Options{}))
+		address := serve(t, nil, map[string]*remote.Exporter{"main/a": l})
+		s := dial(t, dialOptions(t, address, 1))
 		begin := func(meta raidstorage.Meta) raidstorage.Txn {
 			t.Helper()
 			txn, err := s.Begin(t.Context(), meta)
@@ -55,7 +55,7 @@ func TestACopyElsewhereIsOfTheSamePython(t *testing.T) {
 			}
 		}
 		check(s)
-		check(borrow(t, borrowing(t, address, 2)))
+		check(dial(t, dialOptions(t, address, 2)))
 		file, err := os.ReadFile(filepath.Join(dir, "Data.fs"))
 		if err != nil {
 			t.Fatal(err)

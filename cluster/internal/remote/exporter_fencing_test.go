@@ -19,8 +19,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// lentDisk is a member in a bubble of synctest, with faults, and how often it was opened.
-type lentDisk struct {
+// exportedDisk is a member in a bubble of synctest, with faults, and how often it was opened.
+type exportedDisk struct {
 	*testing.T
 	*remote.Exporter
 	db     *memstorage.Storage
@@ -28,12 +28,12 @@ type lentDisk struct {
 	opened int
 }
 
-// inLending runs a test over a lent disk.
-func inLending(t *testing.T, test func(d *lentDisk)) {
+// withExportedDisk runs a test over a lent disk.
+func withExportedDisk(t *testing.T, test func(d *exportedDisk)) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		d := &lentDisk{T: t, db: memstorage.New("disk")}
-		d.Exporter = lender(t, func(context.Context) (raidstorage.Storage, error) {
+		d := &exportedDisk{T: t, db: memstorage.New("disk")}
+		d.Exporter = newExporter(t, func(context.Context) (raidstorage.Storage, error) {
 			d.opened++
 			d.now = storagetest.Faulty(d.db.Another("disk"))
 			return d.now, nil
@@ -42,14 +42,14 @@ func inLending(t *testing.T, test func(d *lentDisk)) {
 	})
 }
 
-// leads returns what the leader of a term gets, at once.
-func (d *lentDisk) leads(term uint64) raidstorage.Storage {
+// export returns what the leader of a term gets, at once.
+func (d *exportedDisk) export(term uint64) raidstorage.Storage {
 	d.Helper()
-	return lend(d, d.Exporter, term)
+	return export(d, d.Exporter, term)
 }
 
 // voted returns a transaction that has voted.
-func (d *lentDisk) voted(s raidstorage.Storage, oid raidstorage.OID, data string) raidstorage.Txn {
+func (d *exportedDisk) voted(s raidstorage.Storage, oid raidstorage.OID, data string) raidstorage.Txn {
 	d.Helper()
 	txn, err := s.Begin(d.Context(), raidstorage.Meta{})
 	if err != nil {
@@ -64,11 +64,11 @@ func (d *lentDisk) voted(s raidstorage.Storage, oid raidstorage.OID, data string
 	return txn
 }
 
-// waits asks for the next term while something holds it up, and returns what tells that it came.
-func (d *lentDisk) waits(term uint64, forWhat string) <-chan raidstorage.Storage {
+// exportBlocked asks for the next term while something holds it up, and returns what tells that it came.
+func (d *exportedDisk) exportBlocked(term uint64, forWhat string) <-chan raidstorage.Storage {
 	d.Helper()
 	got := make(chan raidstorage.Storage, 1)
-	go func() { got <- lend(d, d.Exporter, term) }()
+	go func() { got <- export(d, d.Exporter, term) }()
 	synctest.Wait()
 	if len(got) != 0 {
 		d.Errorf("term %d did not wait for %s", term, forWhat)
@@ -76,17 +76,17 @@ func (d *lentDisk) waits(term uint64, forWhat string) <-chan raidstorage.Storage
 	return got
 }
 
-func (d *lentDisk) wantDeposed(what string, err error, term, newest uint64) {
+func (d *exportedDisk) wantFenced(what string, err error, term, newest uint64) {
 	d.Helper()
 	if got := mirrortest.WantErr[*raidstorage.DeposedError](d.T, what, err); got != nil && *got != (raidstorage.DeposedError{Term: term, Newest: newest}) {
 		d.Errorf("%s: %v", what, got)
 	}
 }
 
-// TestANewTermEndsVotes: also one that nobody will ever end, and one that waits for it.
-func TestANewTermEndsVotes(t *testing.T) {
-	inLending(t, func(d *lentDisk) {
-		old := d.leads(1)
+// TestNewTermAbortsVotes: also one that nobody will ever end, and one that waits for it.
+func TestNewTermAbortsVotes(t *testing.T) {
+	withExportedDisk(t, func(d *exportedDisk) {
+		old := d.export(1)
 		voted := d.voted(old, 1, "late")
 		waiting, err := old.Begin(d.Context(), raidstorage.Meta{})
 		if err != nil {
@@ -99,19 +99,19 @@ func TestANewTermEndsVotes(t *testing.T) {
 		}()
 		synctest.Wait()
 
-		next := d.leads(3)
+		next := d.export(3)
 		if _, err := mirrortest.Commit(next, 1, "new"); err != nil {
 			d.Fatal(err)
 		}
-		d.wantDeposed("the vote that waited", <-votes, 1, 3)
+		d.wantFenced("the vote that waited", <-votes, 1, 3)
 		_, err = voted.Finish(d.Context())
-		d.wantDeposed("the late finish", err, 1, 3)
+		d.wantFenced("the late finish", err, 1, 3)
 		_, err = mirrortest.Commit(old, 2, "late")
-		d.wantDeposed("a late commit", err, 1, 3)
+		d.wantFenced("a late commit", err, 1, 3)
 		_, err = old.LoadBefore(d.Context(), 1, raidstorage.MaxTID)
-		d.wantDeposed("a late read", err, 1, 3)
+		d.wantFenced("a late read", err, 1, 3)
 		_, err = d.Export(d.Context(), 2)
-		d.wantDeposed("a late leader", err, 2, 3)
+		d.wantFenced("a late leader", err, 2, 3)
 		mirrortest.WantData(d.T, next, 1, "new")
 		mirrortest.WantData(d.T, next, 2, "")
 		if d.opened != 1 {
@@ -144,13 +144,13 @@ func TestANewTermWaitsForFinishes(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inLending(t, func(d *lentDisk) {
-				txn := d.voted(d.leads(1), 1, "old")
+			withExportedDisk(t, func(d *exportedDisk) {
+				txn := d.voted(d.export(1), 1, "old")
 				d.now.Inject(storagetest.Fault{Call: test.hangs, Kind: storagetest.HangHard})
 				finished := make(chan error, 1)
 				go func() { finished <- test.finish(d.Context(), txn) }()
 				synctest.Wait()
-				next := d.waits(2, "the finish")
+				next := d.exportBlocked(2, "the finish")
 				d.now.Release()
 				mirrortest.WantData(d.T, <-next, 1, "old")
 				if err := <-finished; err != nil {
@@ -161,11 +161,11 @@ func TestANewTermWaitsForFinishes(t *testing.T) {
 	}
 }
 
-// TestAFinishThatNobodyWaitsForAnyMore: its caller was not patient enough, so only closing the
+// TestAbandonedFinishReopensTheBackend: its caller was not patient enough, so only closing the
 // member tells that it is over.
-func TestAFinishThatNobodyWaitsForAnyMore(t *testing.T) {
-	inLending(t, func(d *lentDisk) {
-		txn := d.voted(d.leads(1), 1, "old")
+func TestAbandonedFinishReopensTheBackend(t *testing.T) {
+	withExportedDisk(t, func(d *exportedDisk) {
+		txn := d.voted(d.export(1), 1, "old")
 		d.now.Inject(storagetest.Fault{Call: storagetest.CallAwait, Kind: storagetest.Hang})
 		wait, err := txn.(raidstorage.FinishStarter).StartFinish(d.Context())
 		if err != nil {
@@ -176,7 +176,7 @@ func TestAFinishThatNobodyWaitsForAnyMore(t *testing.T) {
 		if err := wait(ctx); !errors.Is(err, context.DeadlineExceeded) {
 			d.Errorf("the wait ended with %v", err)
 		}
-		mirrortest.WantData(d.T, d.leads(2), 1, "old")
+		mirrortest.WantData(d.T, d.export(2), 1, "old")
 		if d.opened != 2 {
 			d.Errorf("the member was opened %d times, want 2", d.opened)
 		}
@@ -187,8 +187,8 @@ func TestAFinishThatNobodyWaitsForAnyMore(t *testing.T) {
 func TestANewTermInterruptsPacks(t *testing.T) {
 	for name, kind := range map[string]storagetest.Kind{"reading": storagetest.Hang, "switching": storagetest.HangHard} {
 		t.Run(name, func(t *testing.T) {
-			inLending(t, func(d *lentDisk) {
-				old := d.leads(1)
+			withExportedDisk(t, func(d *exportedDisk) {
+				old := d.export(1)
 				if _, err := mirrortest.Commit(old, 0, "root"); err != nil {
 					d.Fatal(err)
 				}
@@ -199,12 +199,12 @@ func TestANewTermInterruptsPacks(t *testing.T) {
 				}()
 				synctest.Wait()
 				if kind == storagetest.HangHard {
-					next := d.waits(2, "the pack")
+					next := d.exportBlocked(2, "the pack")
 					d.now.Release()
 					<-next
 				} else {
-					d.leads(2)
-					d.wantDeposed("the pack", <-packed, 1, 2)
+					d.export(2)
+					d.wantFenced("the pack", <-packed, 1, 2)
 				}
 			})
 		})
@@ -213,8 +213,8 @@ func TestANewTermInterruptsPacks(t *testing.T) {
 
 // TestAStagedPackEndsWithItsTerm: else nobody could pack any more.
 func TestAStagedPackEndsWithItsTerm(t *testing.T) {
-	inLending(t, func(d *lentDisk) {
-		old := d.leads(1)
+	withExportedDisk(t, func(d *exportedDisk) {
+		old := d.export(1)
 		tid, err := mirrortest.Commit(old, 0, "root")
 		if err != nil {
 			d.Fatal(err)
@@ -224,8 +224,8 @@ func TestAStagedPackEndsWithItsTerm(t *testing.T) {
 		if err != nil {
 			d.Fatal(err)
 		}
-		next := d.leads(2)
-		d.wantDeposed("the late switch", staged.Switch(d.Context()), 1, 2)
+		next := d.export(2)
+		d.wantFenced("the late switch", staged.Switch(d.Context()), 1, 2)
 		if err := staged.End(d.Context()); err != nil {
 			d.Error(err)
 		}
@@ -239,22 +239,22 @@ func TestAStagedPackEndsWithItsTerm(t *testing.T) {
 	})
 }
 
-// TestWhenAMemberIsOpenedAnew: a mirror that has changed something asks again in the same term only
+// TestWhenTheBackendIsReopened: a mirror that has changed something asks again in the same term only
 // after a fault, and a member that has failed is of no use to the next leader either. But one that
 // took so long to open that the leader had given up is open when he comes back.
-func TestWhenAMemberIsOpenedAnew(t *testing.T) {
-	inLending(t, func(d *lentDisk) {
+func TestWhenTheBackendIsReopened(t *testing.T) {
+	withExportedDisk(t, func(d *exportedDisk) {
 		want := func(opened int, why string) {
 			d.Helper()
 			if d.opened != opened {
 				d.Errorf("%s: it was opened %d times, want %d", why, d.opened, opened)
 			}
 		}
-		late := d.leads(1)
+		late := d.export(1)
 		if _, err := late.LastTID(d.Context()); err != nil {
 			d.Error(err)
 		}
-		first := d.leads(1)
+		first := d.export(1)
 		want(1, "who has only looked")
 		if _, err := late.LastTID(d.Context()); !errors.Is(err, raidstorage.ErrClosed) {
 			d.Errorf("who was late got %v", err)
@@ -262,22 +262,22 @@ func TestWhenAMemberIsOpenedAnew(t *testing.T) {
 		if err := d.voted(first, 1, "one").Abort(d.Context()); err != nil {
 			d.Error(err)
 		}
-		second := d.leads(1)
+		second := d.export(1)
 		want(2, "the same term")
 		if err := second.Close(); err != nil {
 			d.Error(err)
 		}
-		third := d.leads(2)
+		third := d.export(2)
 		want(2, "the next term")
 		_, err := third.LoadBefore(d.Context(), 1, raidstorage.MaxTID)
 		mirrortest.WantErr[*raidstorage.NotFoundError](d.T, "an object that is not there", err)
-		fourth := d.leads(3)
+		fourth := d.export(3)
 		want(2, "after a valid answer")
 		d.now.Inject(storagetest.Fault{Call: storagetest.CallLoad})
 		if _, err := fourth.LoadBefore(d.Context(), 1, raidstorage.MaxTID); !errors.Is(err, storagetest.ErrInjected) {
 			d.Errorf("the fault came as %v", err)
 		}
-		fifth := d.leads(4)
+		fifth := d.export(4)
 		want(3, "after a fault")
 		answer, asked := make(chan struct{}), make(chan struct{})
 		d.now.Inject(storagetest.Fault{Call: storagetest.CallLastTID, Hook: func() { <-answer }})
@@ -286,20 +286,20 @@ func TestWhenAMemberIsOpenedAnew(t *testing.T) {
 			_, _ = fifth.LastTID(d.Context())
 		}()
 		synctest.Wait()
-		d.leads(4)
+		d.export(4)
 		want(4, "a question that was not answered")
 		close(answer)
 		<-asked
 	})
 }
 
-// TestALongOpening: it goes on when the one who has asked gives up, tells the others that it
+// TestSlowOpen: it goes on when the one who has asked gives up, tells the others that it
 // does, and serves the newest leader alone.
-func TestALongOpening(t *testing.T) {
+func TestSlowOpen(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		opened := 0
-		l := lender(t, func(ctx context.Context) (raidstorage.Storage, error) {
+		l := newExporter(t, func(ctx context.Context) (raidstorage.Storage, error) {
 			opened++
 			if !raidstorage.MustExist(ctx) {
 				t.Error("the storage need not exist")
@@ -314,11 +314,11 @@ func TestALongOpening(t *testing.T) {
 			}
 			return memstorage.New("large"), nil
 		})
-		asks := func(term uint64, patience time.Duration) (signs int, err error) {
-			ctx, cancel := context.WithTimeout(t.Context(), patience)
+		asks := func(term uint64, timeout time.Duration) (reports int, err error) {
+			ctx, cancel := context.WithTimeout(t.Context(), timeout)
 			defer cancel()
-			_, err = l.Export(raidstorage.ForOpening(ctx, true, func() { signs++ }), term)
-			return signs, err
+			_, err = l.Export(raidstorage.ForOpening(ctx, true, func() { reports++ }), term)
+			return reports, err
 		}
 		if _, err := asks(1, 10*time.Second); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("who was not patient got %v", err)
@@ -329,8 +329,8 @@ func TestALongOpening(t *testing.T) {
 			late <- err
 		}()
 		synctest.Wait()
-		if signs, err := asks(2, time.Minute); err != nil || signs < 40 {
-			t.Errorf("who was patient got %v, after %d signs", err, signs)
+		if reports, err := asks(2, time.Minute); err != nil || reports < 40 {
+			t.Errorf("who was patient got %v, after %d signs", err, reports)
 		}
 		mirrortest.WantErr[*raidstorage.DeposedError](t, "the leader before", <-late)
 		if opened != 1 {
@@ -339,11 +339,11 @@ func TestALongOpening(t *testing.T) {
 	})
 }
 
-// TestAMemberThatCannotBeOpened: the next one who asks tries again.
-func TestAMemberThatCannotBeOpened(t *testing.T) {
+// TestFailedOpenIsRetried: the next one who asks tries again.
+func TestFailedOpenIsRetried(t *testing.T) {
 	t.Parallel()
 	down := true
-	l := lender(t, func(context.Context) (raidstorage.Storage, error) {
+	l := newExporter(t, func(context.Context) (raidstorage.Storage, error) {
 		if down {
 			return nil, mirrortest.ErrDown
 		}
@@ -353,7 +353,7 @@ func TestAMemberThatCannotBeOpened(t *testing.T) {
 		t.Errorf("it was lent with %v", err)
 	}
 	down = false
-	s := lend(t, l, 1)
+	s := export(t, l, 1)
 	if err := l.Close(); err != nil {
 		t.Error(err)
 	}
@@ -365,12 +365,12 @@ func TestAMemberThatCannotBeOpened(t *testing.T) {
 	}
 }
 
-// TestAFileThatIsGone: it can still be read where it is open, and would pass for a copy.
-func TestAFileThatIsGone(t *testing.T) {
+// TestRemovedFileIsNotExported: it can still be read where it is open, and would pass for a copy.
+func TestRemovedFileIsNotExported(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	l := lender(t, inFile(dir, filestorage.Options{Durability: filestorage.NoSync}))
-	if _, err := mirrortest.Commit(lend(t, l, 1), 1, "a"); err != nil {
+	l := newExporter(t, inFile(dir, filestorage.Options{Durability: filestorage.NoSync}))
+	if _, err := mirrortest.Commit(export(t, l, 1), 1, "a"); err != nil {
 		t.Fatal(err)
 	}
 	path := filepath.Join(dir, "Data.fs")
@@ -407,9 +407,9 @@ func (f *flushed) Flush(context.Context) error {
 func TestANewTermFindsWhatIsDurable(t *testing.T) {
 	t.Parallel()
 	f := &flushed{Storage: memstorage.New("a")}
-	l := lender(t, func(context.Context) (raidstorage.Storage, error) { return f, nil })
+	l := newExporter(t, func(context.Context) (raidstorage.Storage, error) { return f, nil })
 	for i, deferred := range []bool{false, true} {
-		s := lend(t, l, uint64(i+1))
+		s := export(t, l, uint64(i+1))
 		txn, err := s.Begin(t.Context(), raidstorage.Meta{Deferred: deferred})
 		if err != nil {
 			t.Fatal(err)
@@ -424,7 +424,7 @@ func TestANewTermFindsWhatIsDurable(t *testing.T) {
 			t.Errorf("all was made durable %d times before the end of term %d", n, i+1)
 		}
 	}
-	lend(t, l, 3)
+	export(t, l, 3)
 	if n := f.times.Load(); n != 1 {
 		t.Errorf("all was made durable %d times when the next leader had the member, want once", n)
 	}

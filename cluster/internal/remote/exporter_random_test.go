@@ -20,24 +20,24 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// TestPropertyLending has leaders of ever later terms write to one lent disk, all at once, on its own
+// TestPropertySessions has leaders of ever later terms write to one lent disk, all at once, on its own
 // host and on others: none knows that it is deposed until it is told, and each pauses wherever it likes. The host loses its
 // power now and then, with what is not durable, and forgets the terms. In the end the log has
 // what was acknowledged; it begins with what each leader found when it began; nothing of an
 // earlier term comes after something of a later one; and each transaction follows the one that it
 // was to follow.
-func TestPropertyLending(t *testing.T) {
+func TestPropertySessions(t *testing.T) {
 	t.Parallel()
 	count, first := seeded.Histories(t, "RAIDSTORAGE_SESSIONS", 30)
 	acknowledged, deposed := 0, 0
 	for seed := first; seed < first+count && !t.Failed(); seed++ {
 		synctest.Test(t, func(t *testing.T) {
 			s := &schedule{T: t, random: rand.New(rand.NewPCG(seed, 0)), disk: mirrortest.NewPlatter("disk", seed), after: make(map[written]raidstorage.TID)}
-			s.lender = remote.NewExporter(s.disk.Open)
-			s.calls = make(pipes)
+			s.exporter = remote.NewExporter(s.disk.Open)
+			s.calls = make(pipeListener)
 			s.play()
 			acknowledged += len(s.acknowledged)
-			deposed += s.deposed
+			deposed += s.fenced
 			if t.Failed() {
 				t.Logf("RAIDSTORAGE_FIRST=%d RAIDSTORAGE_SESSIONS=1", seed)
 			}
@@ -52,17 +52,17 @@ func TestPropertyLending(t *testing.T) {
 type schedule struct {
 	*testing.T
 	disk    *mirrortest.Platter
-	calls   pipes // of leaders on other hosts
+	calls   pipeListener // of leaders on other hosts
 	leaders sync.WaitGroup
 
 	mu           sync.Mutex // guards the fields below
 	random       *rand.Rand
-	lender       *remote.Exporter
+	exporter     *remote.Exporter
 	term         uint64      // the last one that has begun
 	found        [][]written // by each leader that was sure to lead
 	acknowledged []written
 	after        map[written]raidstorage.TID // what each transaction follows
-	deposed      int
+	fenced       int
 	last         raidstorage.OID
 }
 
@@ -75,24 +75,24 @@ type written struct {
 func (s *schedule) play() {
 	ctx, end := context.WithCancel(s.Context())
 	port := remote.NewServer(remote.ServerConfig{
-		Exporter: func(string) *remote.Exporter { return s.host() },
+		Exporter: func(string) *remote.Exporter { return s.currentExporter() },
 		ZEO:      zeoserver.Config{TempDir: os.TempDir()},
 	})
 	served := make(chan error, 1)
 	go func() { served <- port.Serve(s.calls) }()
 	for range 20 {
-		switch s.chance(5) {
+		switch s.intN(5) {
 		case 0: // the host is started again after a power failure
 			s.disk.Fail(false)
 			s.mu.Lock()
-			old := s.lender
-			s.lender = remote.NewExporter(s.disk.Open)
+			old := s.exporter
+			s.exporter = remote.NewExporter(s.disk.Open)
 			s.mu.Unlock()
 			if err := old.Close(); err != nil {
 				s.Error(err)
 			}
 		case 1:
-			slow, fails := time.Duration(s.chance(50))*time.Millisecond, s.chance(4)
+			slow, fails := time.Duration(s.intN(50))*time.Millisecond, s.intN(4)
 			s.disk.Hurt(func(t *mirrortest.PlatterTrouble) {
 				t.SlowSync, t.FailStart, t.FailSync = slow, fails == 0, fails == 1
 			})
@@ -114,20 +114,20 @@ func (s *schedule) play() {
 	if err := <-served; err != nil {
 		s.Error(err)
 	}
-	if err := s.lender.Close(); err != nil {
+	if err := s.exporter.Close(); err != nil {
 		s.Error(err)
 	}
-	s.judge()
+	s.check()
 }
 
-// chance returns a number below n, and pause lets up to so many milliseconds pass.
-func (s *schedule) chance(n int) int {
+// intN returns a number below n, and pause lets up to so many milliseconds pass.
+func (s *schedule) intN(n int) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.random.IntN(n)
 }
 
-func (s *schedule) pause(most int) { time.Sleep(time.Duration(s.chance(most*1000)) * time.Microsecond) }
+func (s *schedule) pause(most int) { time.Sleep(time.Duration(s.intN(most*1000)) * time.Microsecond) }
 
 // confirm is what the seat says.
 func (s *schedule) confirm(term uint64) error {
@@ -139,15 +139,15 @@ func (s *schedule) confirm(term uint64) error {
 	return nil
 }
 
-// host returns the lender of now.
-func (s *schedule) host() *remote.Exporter {
+// currentExporter returns the lender of now.
+func (s *schedule) currentExporter() *remote.Exporter {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.lender
+	return s.exporter
 }
 
-// lend has a leader get the disk: elsewhere is whether it is on another host.
-func (s *schedule) lend(ctx context.Context, term uint64, elsewhere bool) (raidstorage.Storage, error) {
+// connect has a leader get the disk: elsewhere is whether it is on another host.
+func (s *schedule) connect(ctx context.Context, term uint64, elsewhere bool) (raidstorage.Storage, error) {
 	if elsewhere {
 		return remote.Dial(ctx, remote.DialOptions{
 			Address: "disk:1", Member: "main/a", Host: "other", Term: term,
@@ -155,7 +155,7 @@ func (s *schedule) lend(ctx context.Context, term uint64, elsewhere bool) (raids
 			Client:  zeoclient.Options{Dial: s.calls.dial, TempDir: os.TempDir()},
 		})
 	}
-	member, err := s.host().Export(ctx, term)
+	member, err := s.currentExporter().Export(ctx, term)
 	s.pause(5)
 	if err == nil {
 		if err = s.confirm(term); err != nil {
@@ -167,12 +167,12 @@ func (s *schedule) lend(ctx context.Context, term uint64, elsewhere bool) (raids
 
 // lead is a leader's life. After a fault it asks for the disk again: that may have been the network.
 func (s *schedule) lead(ctx context.Context, term uint64) {
-	elsewhere := s.chance(2) == 0
+	elsewhere := s.intN(2) == 0
 	for ctx.Err() == nil {
-		member, err := s.lend(ctx, term, elsewhere)
+		member, err := s.connect(ctx, term, elsewhere)
 		if err == nil {
 			_ = s.write(ctx, member, term)
-			if s.chance(2) == 0 || elsewhere { // else nobody does
+			if s.intN(2) == 0 || elsewhere { // else nobody does
 				if err := member.Close(); err != nil {
 					s.Error(err)
 				}
@@ -180,7 +180,7 @@ func (s *schedule) lead(ctx context.Context, term uint64) {
 		}
 		if _, over := errors.AsType[*raidstorage.DeposedError](err); over {
 			s.mu.Lock()
-			s.deposed++
+			s.fenced++
 			s.mu.Unlock()
 			return
 		}
@@ -234,16 +234,16 @@ func (s *schedule) commit(ctx context.Context, member raidstorage.Storage, w wri
 	s.after[w] = last
 	s.mu.Unlock()
 	s.pause(5)
-	if s.chance(20) == 0 { // the leader is stopped for a while
+	if s.intN(20) == 0 { // the leader is stopped for a while
 		s.pause(200)
 	}
 	wait, err := txn.(raidstorage.FinishStarter).StartFinish(ctx)
 	if err != nil {
 		return err
 	}
-	patience := time.Duration(1+s.chance(20)) * time.Millisecond
+	timeout := time.Duration(1+s.intN(20)) * time.Millisecond
 	acknowledge := func() error {
-		ctx, cancel := context.WithTimeout(ctx, patience)
+		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
 		err := wait(ctx)
 		if err == nil {
@@ -253,7 +253,7 @@ func (s *schedule) commit(ctx context.Context, member raidstorage.Storage, w wri
 		}
 		return err
 	}
-	switch s.chance(4) {
+	switch s.intN(4) {
 	case 0: // nobody waits for it
 		return nil
 	case 1: // or later
@@ -281,7 +281,7 @@ func logOf(ctx context.Context, s raidstorage.Storage) (all []written, err error
 	return all, nil
 }
 
-func (s *schedule) judge() {
+func (s *schedule) check() {
 	disk, err := s.disk.Open(s.Context()) // without what is not durable
 	if err != nil {
 		s.Fatal(err)

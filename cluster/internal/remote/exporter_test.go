@@ -30,8 +30,8 @@ func inFile(dir string, opts filestorage.Options) opener {
 	}
 }
 
-// lender returns a Lender that is closed after the test.
-func lender(t testing.TB, open opener) *remote.Exporter {
+// newExporter returns a Lender that is closed after the test.
+func newExporter(t testing.TB, open opener) *remote.Exporter {
 	t.Helper()
 	l := remote.NewExporter(open)
 	t.Cleanup(func() {
@@ -42,8 +42,8 @@ func lender(t testing.TB, open opener) *remote.Exporter {
 	return l
 }
 
-// lend returns what the leader of a term gets.
-func lend(t testing.TB, l *remote.Exporter, term uint64) raidstorage.Storage {
+// export returns what the leader of a term gets.
+func export(t testing.TB, l *remote.Exporter, term uint64) raidstorage.Storage {
 	t.Helper()
 	s, err := l.Export(t.Context(), term)
 	if err != nil {
@@ -52,28 +52,28 @@ func lend(t testing.TB, l *remote.Exporter, term uint64) raidstorage.Storage {
 	return s
 }
 
-// loan is what a leader has of a member.
-type loan struct {
-	from *remote.Exporter
-	term uint64
-	db   *memstorage.Storage // the member, if it is in memory
+// exported is what a leader has of a member.
+type exported struct {
+	exporter *remote.Exporter
+	term     uint64
+	db       *memstorage.Storage // the member, if it is in memory
 	// address is that of the port by which leaders on other hosts get it.
 	address string
 }
 
-// loans makes a fixture of what leaders get; fresh returns a new member for the first one. Each
+// exportFixture makes a fixture of what leaders get; fresh returns a new member for the first one. Each
 // leads in the next term, and some ask twice, and so have the member opened anew.
-func loans(capabilities storagetest.Capability, fresh func(testing.TB) loan, lend func(testing.TB, loan) raidstorage.Storage) storagetest.Fixture {
+func exportFixture(capabilities storagetest.Capability, fresh func(testing.TB) exported, lend func(testing.TB, exported) raidstorage.Storage) storagetest.Fixture {
 	var taken sync.Map // loans by storage
-	take := func(t testing.TB, next loan) raidstorage.Storage {
+	take := func(t testing.TB, next exported) raidstorage.Storage {
 		t.Helper()
 		s := lend(t, next)
 		taken.Store(s, next)
 		return s
 	}
-	of := func(s raidstorage.Storage) loan {
+	of := func(s raidstorage.Storage) exported {
 		l, _ := taken.Load(s)
-		return l.(loan)
+		return l.(exported)
 	}
 	return storagetest.Fixture{
 		Capabilities: capabilities,
@@ -95,30 +95,30 @@ func loans(capabilities storagetest.Capability, fresh func(testing.TB) loan, len
 }
 
 // freshMemory and freshFile return new members.
-func freshMemory(t testing.TB) loan {
+func freshMemory(t testing.TB) exported {
 	db := memstorage.New("member")
-	return loan{from: lender(t, inMemory(db)), term: 1, db: db}
+	return exported{exporter: newExporter(t, inMemory(db)), term: 1, db: db}
 }
 
-func freshFile(t testing.TB) loan {
+func freshFile(t testing.TB) exported {
 	dir := t.TempDir()
 	opts := filestorage.Options{Durability: filestorage.NoSync, BlobDir: filepath.Join(dir, "blobs")}
-	return loan{from: lender(t, inFile(dir, opts)), term: 1}
+	return exported{exporter: newExporter(t, inFile(dir, opts)), term: 1}
 }
 
-// TestALentMemberConforms: the leader on the same host has all that the member can do.
-func TestALentMemberConforms(t *testing.T) {
+// TestLocalSessionConforms: the leader on the same host has all that the member can do.
+func TestLocalSessionConforms(t *testing.T) {
 	t.Parallel()
-	natively := func(t testing.TB, l loan) raidstorage.Storage {
+	natively := func(t testing.TB, l exported) raidstorage.Storage {
 		t.Helper()
-		return lend(t, l.from, l.term)
+		return export(t, l.exporter, l.term)
 	}
 	t.Run("memory", func(t *testing.T) {
 		t.Parallel()
-		storagetest.Run(t, loans(storagetest.All, freshMemory, natively))
+		storagetest.Run(t, exportFixture(storagetest.All, freshMemory, natively))
 	})
 	t.Run("file", func(t *testing.T) {
 		t.Parallel()
-		storagetest.Run(t, loans(storagetest.All&^storagetest.Notifier, freshFile, natively))
+		storagetest.Run(t, exportFixture(storagetest.All&^storagetest.Notifier, freshFile, natively))
 	})
 }

@@ -29,10 +29,10 @@ import (
 // pair is two hosts with a file each, which they lend each other.
 type pair struct {
 	*testing.T
-	seat    *clustertest.Seat
-	dirs    []string
-	lenders map[string]*remote.Exporter // by the host's name
-	links   map[string]*keeper          // their connections
+	lock      *clustertest.Seat
+	dirs      []string
+	exporters map[string]*remote.Exporter // by the host's name
+	links     map[string]*connTracker     // their connections
 
 	mu    sync.Mutex        // guards ports
 	ports map[string]string // their addresses; "": the host is down
@@ -40,33 +40,33 @@ type pair struct {
 
 func newPair(t *testing.T) *pair {
 	t.Helper()
-	p := &pair{T: t, seat: clustertest.New(10 * time.Millisecond), lenders: map[string]*remote.Exporter{}, ports: map[string]string{}, links: map[string]*keeper{}}
+	p := &pair{T: t, lock: clustertest.New(10 * time.Millisecond), exporters: map[string]*remote.Exporter{}, ports: map[string]string{}, links: map[string]*connTracker{}}
 	for _, host := range []string{"one", "two"} {
 		dir := t.TempDir()
 		p.dirs = append(p.dirs, dir)
-		p.starts(host, dir)
+		p.start(host, dir)
 	}
 	return p
 }
 
-// starts has a host lend the file in dir.
-func (p *pair) starts(host, dir string) {
+// start has a host lend the file in dir.
+func (p *pair) start(host, dir string) {
 	p.Helper()
-	p.lenders[host] = lender(p, inFile(dir, filestorage.Options{SyncEarly: true, BlobDir: filepath.Join(dir, "blobs")}))
-	p.links[host] = &keeper{}
-	address := port(p, p.links[host].wrap, map[string]*remote.Exporter{"main/" + host: p.lenders[host]})
+	p.exporters[host] = newExporter(p, inFile(dir, filestorage.Options{SyncEarly: true, BlobDir: filepath.Join(dir, "blobs")}))
+	p.links[host] = &connTracker{}
+	address := serve(p, p.links[host].wrap, map[string]*remote.Exporter{"main/" + host: p.exporters[host]})
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.ports[host] = address
 }
 
-// dies ends a host, which is not reached any more until it starts again.
-func (p *pair) dies(host string) {
+// kill ends a host, which is not reached any more until it starts again.
+func (p *pair) kill(host string) {
 	p.Helper()
 	p.mu.Lock()
 	p.ports[host] = ""
 	p.mu.Unlock()
-	if err := p.lenders[host].Close(); err != nil {
+	if err := p.exporters[host].Close(); err != nil {
 		p.Error(err)
 	}
 }
@@ -78,20 +78,20 @@ func (p *pair) address(host string) string {
 	return p.ports[host]
 }
 
-// leads has a host take the seat, which nobody keeps, and open the mirror. around may change what it gets of members.
-func (p *pair) leads(host string, around func(raidstorage.Storage) raidstorage.Storage) *raidstorage.Mirror {
+// lead has a host take the seat, which nobody keeps, and open the mirror. around may change what it gets of members.
+func (p *pair) lead(host string, around func(raidstorage.Storage) raidstorage.Storage) *raidstorage.Mirror {
 	p.Helper()
-	if err := p.seat.Wait(p.Context()); err != nil {
+	if err := p.lock.Wait(p.Context()); err != nil {
 		p.Fatal(err)
 	}
-	term, err := p.seat.Take(p.Context(), cluster.Host{Name: host}, cluster.AnyTerm)
+	term, err := p.lock.Take(p.Context(), cluster.Host{Name: host}, cluster.AnyTerm)
 	if err != nil {
 		p.Fatal(err)
 	}
 	cfg := raidstorage.Config{Membership: term.Register("main"), TempDir: p.TempDir(), RetryMin: 10 * time.Millisecond, RetryMax: 100 * time.Millisecond}
 	for _, name := range []string{"one", "two"} {
 		cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: name, Open: func(ctx context.Context) (raidstorage.Storage, error) {
-			s, err := p.member(ctx, term, host, name)
+			s, err := p.openBackend(ctx, term, host, name)
 			if err == nil && around != nil {
 				s = around(s)
 			}
@@ -106,18 +106,18 @@ func (p *pair) leads(host string, around func(raidstorage.Storage) raidstorage.S
 	return m
 }
 
-// member opens a member for a leader: its own natively, the other by its port.
-func (p *pair) member(ctx context.Context, term cluster.Term, host, name string) (raidstorage.Storage, error) {
+// openBackend opens a member for a leader: its own natively, the other by its port.
+func (p *pair) openBackend(ctx context.Context, term cluster.Term, host, name string) (raidstorage.Storage, error) {
 	if name != host {
 		address := p.address(name)
 		if address == "" {
 			return nil, errors.New("no route to host")
 		}
-		o := borrowing(p, address, term.Number())
+		o := dialOptions(p, address, term.Number())
 		o.Member, o.Host, o.Confirm = "main/"+name, host, term.Confirm
 		return remote.Dial(ctx, o)
 	}
-	s, err := p.lenders[name].Export(ctx, term.Number())
+	s, err := p.exporters[name].Export(ctx, term.Number())
 	if err != nil {
 		return nil, err
 	}
@@ -132,7 +132,7 @@ func (p *pair) wantEqualFiles() []storagetest.LogTransaction {
 	p.Helper()
 	var logs [][]storagetest.LogTransaction
 	for i, host := range []string{"one", "two"} {
-		if err := p.lenders[host].Close(); err != nil {
+		if err := p.exporters[host].Close(); err != nil {
 			p.Error(err)
 		}
 		s, err := filestorage.Open(p.Context(), filepath.Join(p.dirs[i], "Data.fs"), filestorage.Options{ReadOnly: true})
@@ -165,11 +165,11 @@ func (p *pair) waitInSync(m *raidstorage.Mirror) {
 	}
 }
 
-// TestAMirrorOfAnOwnAndABorrowedFile commits, packs, loses the other host, and recovers its file.
-func TestAMirrorOfAnOwnAndABorrowedFile(t *testing.T) {
+// TestMirrorOfALocalAndARemoteFile commits, packs, loses the other host, and recovers its file.
+func TestMirrorOfALocalAndARemoteFile(t *testing.T) {
 	t.Parallel()
 	p := newPair(t)
-	m := p.leads("one", nil)
+	m := p.lead("one", nil)
 	commit := func(oid raidstorage.OID, data string, refs ...raidstorage.OID) raidstorage.TID {
 		t.Helper()
 		tid, err := mirrortest.Commit(m, oid, storagetest.Pickled(data, refs...))
@@ -206,13 +206,13 @@ func TestAMirrorOfAnOwnAndABorrowedFile(t *testing.T) {
 func TestALeaderThatWasStoppedBetweenVoteAndFinish(t *testing.T) {
 	t.Parallel()
 	p := newPair(t)
-	goOn := make(chan struct{})
+	resume := make(chan struct{})
 	stopped := make(chan struct{}, 10)
-	old := p.leads("one", func(s raidstorage.Storage) raidstorage.Storage {
+	old := p.lead("one", func(s raidstorage.Storage) raidstorage.Storage {
 		f := storagetest.Faulty(s)
 		f.Inject(storagetest.Fault{Call: storagetest.CallFinish, After: 1, Kind: storagetest.Observe, Hook: func() {
 			stopped <- struct{}{}
-			<-goOn
+			<-resume
 		}})
 		return f
 	})
@@ -228,12 +228,12 @@ func TestALeaderThatWasStoppedBetweenVoteAndFinish(t *testing.T) {
 	<-stopped
 	<-stopped // it has the votes of both, and has sent no finish
 
-	next := p.leads("two", nil)
+	next := p.lead("two", nil)
 	second, err := mirrortest.Commit(next, 1, "second")
 	if err != nil {
 		t.Fatal(err)
 	}
-	close(goOn)
+	close(resume)
 	if err := <-late; err == nil {
 		t.Error("the late finish was acknowledged")
 	}
@@ -268,7 +268,7 @@ func TestALostHostComesBackByItself(t *testing.T) {
 	t.Parallel()
 	p := newPair(t)
 	var own *storagetest.FaultyStorage
-	m := p.leads("one", func(s raidstorage.Storage) raidstorage.Storage {
+	m := p.lead("one", func(s raidstorage.Storage) raidstorage.Storage {
 		f := storagetest.Faulty(s)
 		if _, err := raidstorage.Can[raidstorage.Remote](s); err != nil {
 			own = f
@@ -279,20 +279,20 @@ func TestALostHostComesBackByItself(t *testing.T) {
 		t.Fatal(err)
 	}
 	own.Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.Disconnect})
-	p.seat.On(clustertest.Always(clustertest.Fault{Fails: true}))
+	p.lock.On(clustertest.Always(clustertest.Fault{Fails: true}))
 	_, err := mirrortest.Commit(m, 1, "nobody was told")
 	mirrortest.WantErr[*raidstorage.OutcomeUnknownError](t, "the commit", err)
-	p.dies("two")
+	p.kill("two")
 	_ = m.Close()
-	p.seat.On(nil)
+	p.lock.On(nil)
 
-	m = p.leads("one", nil)
+	m = p.lead("one", nil)
 	mirrortest.WantData(t, m, 1, "before")
 	last, err := mirrortest.Commit(m, 1, "after")
 	if err != nil {
 		t.Fatal(err)
 	}
-	p.starts("two", p.dirs[1])
+	p.start("two", p.dirs[1])
 	p.waitInSync(m)
 	mirrortest.WantData(t, m, 1, "after")
 	if _, err := mirrortest.Commit(m, 2, "goes on"); err != nil {
@@ -333,7 +333,7 @@ func mirrorOf(t testing.TB, members ...opener) *raidstorage.Mirror {
 func TestAMirrorOfSeveralHostsPacksExactly(t *testing.T) {
 	t.Parallel()
 	p := newPair(t)
-	m := p.leads("one", nil)
+	m := p.lead("one", nil)
 	commit := func(oid raidstorage.OID, data string, refs ...raidstorage.OID) raidstorage.TID {
 		t.Helper()
 		tid, err := mirrortest.Commit(m, oid, storagetest.Pickled(data, refs...))
@@ -370,7 +370,7 @@ func TestAMirrorOfSeveralHostsPacksExactly(t *testing.T) {
 func TestAHostThatIsLostInAPack(t *testing.T) {
 	t.Parallel()
 	p := newPair(t)
-	m := p.leads("one", nil)
+	m := p.lead("one", nil)
 	for oid := range raidstorage.OID(10) {
 		if _, err := mirrortest.Commit(m, oid, storagetest.Pickled("garbage, but for the root")); err != nil {
 			t.Fatal(err)
@@ -405,7 +405,7 @@ func TestAHostThatIsLostInAPack(t *testing.T) {
 func TestAVerificationRepairsAnotherHostsFile(t *testing.T) {
 	t.Parallel()
 	p := newPair(t)
-	m := p.leads("one", nil)
+	m := p.lead("one", nil)
 	record := storagetest.Pickled("to be damaged")
 	if _, err := mirrortest.Commit(m, 1, record); err != nil {
 		t.Fatal(err)
@@ -441,7 +441,7 @@ func TestAVerificationRepairsAnotherHostsFile(t *testing.T) {
 	if err := m.Close(); err != nil {
 		t.Error(err)
 	}
-	two := lend(t, p.lenders["two"], 100)
+	two := export(t, p.exporters["two"], 100)
 	mirrortest.WantData(t, two, 1, record)
 	r, err := two.(raidstorage.BlobLoader).OpenBlob(t.Context(), 2, tid)
 	if err != nil {
@@ -458,7 +458,7 @@ func TestAVerificationRepairsAnotherHostsFile(t *testing.T) {
 func TestAVerificationUsesAnotherHostsChecksums(t *testing.T) {
 	t.Parallel()
 	p := newPair(t)
-	m := p.leads("one", nil)
+	m := p.lead("one", nil)
 	txn, err := m.Begin(t.Context(), raidstorage.Meta{})
 	if err != nil {
 		t.Fatal(err)
@@ -534,23 +534,23 @@ func removeBlobs(t *testing.T, dir string) {
 	}
 }
 
-// waitingBytes are the bytes of a blob, whose end comes when goOn is closed.
-type waitingBytes struct {
+// blockingReader are the bytes of a blob, whose end comes when resume is closed.
+type blockingReader struct {
 	content string
 	readers chan struct{} // gets a value from each one that has come so far
-	goOn    chan struct{}
+	resume  chan struct{}
 }
 
-func (w *waitingBytes) ReadAt(p []byte, off int64) (int, error) {
+func (w *blockingReader) ReadAt(p []byte, off int64) (int, error) {
 	if off+int64(len(p)) > int64(len(w.content)/2) {
 		w.readers <- struct{}{}
-		<-w.goOn
+		<-w.resume
 	}
 	return strings.NewReader(w.content).ReadAt(p, off)
 }
 
 // C1: while the file here and the one of another host get a blob, the leader's commits go on.
-func TestC1ABlobOnItsWayToAnotherHostHoldsUpNobody(t *testing.T) {
+func TestC1RemoteBlobUploadDoesNotBlockCommits(t *testing.T) {
 	t.Parallel()
 	file := func() (opener, string) {
 		dir := t.TempDir()
@@ -558,14 +558,14 @@ func TestC1ABlobOnItsWayToAnotherHostHoldsUpNobody(t *testing.T) {
 	}
 	here, _ := file()
 	there, _ := file()
-	elsewhere := lender(t, there)
-	address := port(t, nil, map[string]*remote.Exporter{"main/a": elsewhere})
+	elsewhere := newExporter(t, there)
+	address := serve(t, nil, map[string]*remote.Exporter{"main/a": elsewhere})
 	m := mirrorOf(t, here, func(ctx context.Context) (raidstorage.Storage, error) {
-		return remote.Dial(ctx, borrowing(t, address, 1))
+		return remote.Dial(ctx, dialOptions(t, address, 1))
 	})
 	storagetest.Commit(t, m, map[raidstorage.OID]string{0: storagetest.Pickled("root")})
 	content := strings.Repeat("0123456789", 200_000)
-	bytes := &waitingBytes{content, make(chan struct{}, 100), make(chan struct{})}
+	bytes := &blockingReader{content, make(chan struct{}, 100), make(chan struct{})}
 	var taken []raidstorage.TakenBlob
 	var failed error
 	var upload sync.WaitGroup
@@ -575,7 +575,7 @@ func TestC1ABlobOnItsWayToAnotherHostHoldsUpNobody(t *testing.T) {
 	<-bytes.readers
 	<-bytes.readers
 	storagetest.Commit(t, m, map[raidstorage.OID]string{2: storagetest.Pickled("small")})
-	close(bytes.goOn)
+	close(bytes.resume)
 	upload.Wait()
 	if failed != nil {
 		t.Fatal(failed)
@@ -591,7 +591,7 @@ func TestC1ABlobOnItsWayToAnotherHostHoldsUpNobody(t *testing.T) {
 	if status := m.Status(); status.Condition != raidstorage.Optimal {
 		t.Errorf("the mirror is %v", status.Condition)
 	}
-	s := lend(t, elsewhere, 2)
+	s := export(t, elsewhere, 2)
 	stored, err := s.(raidstorage.BlobLoader).OpenBlob(t.Context(), 1, tid)
 	if err != nil {
 		t.Fatal(err)
@@ -602,12 +602,12 @@ func TestC1ABlobOnItsWayToAnotherHostHoldsUpNobody(t *testing.T) {
 	}
 }
 
-// TestVotesAreForetoldOverTwoHosts: the leader knows the objects, and has asked the other host for its room.
-func TestVotesAreForetoldOverTwoHosts(t *testing.T) {
+// TestEarlyVotesOverTwoHosts: the leader knows the objects, and has asked the other host for its room.
+func TestEarlyVotesOverTwoHosts(t *testing.T) {
 	t.Parallel()
 	p := newPair(t)
 	for _, host := range []string{"one", "two"} { // its own file is the first of the mirror, then the second
-		m := p.leads(host, nil)
+		m := p.lead(host, nil)
 		tid, err := mirrortest.Commit(m, 1, host)
 		if err != nil {
 			t.Fatal(err)

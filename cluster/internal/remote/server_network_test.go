@@ -25,25 +25,25 @@ import (
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
-// muted is a listener whose connections say nothing any more when a test wants it, and do not
+// mutedListener is a listener whose connections say nothing any more when a test wants it, and do not
 // end, as those to a host that is cut off.
-type muted struct {
+type mutedListener struct {
 	net.Listener
 	mute atomic.Bool
 }
 
 type mutedConn struct {
 	net.Conn
-	l *muted
+	l *mutedListener
 }
 
-func (l *muted) wrap(inner net.Listener) net.Listener {
+func (l *mutedListener) wrap(inner net.Listener) net.Listener {
 	l.Listener = inner
 	return l
 }
 
 // Accept implements net.Listener.
-func (l *muted) Accept() (net.Conn, error) {
+func (l *mutedListener) Accept() (net.Conn, error) {
 	nc, err := l.Listener.Accept()
 	if err != nil {
 		return nil, err
@@ -59,31 +59,31 @@ func (c mutedConn) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-// TestAHostThatIsCutOff is noticed soon, whatever is asked of it, and however patient calls are.
-func TestAHostThatIsCutOff(t *testing.T) {
+// TestPartitionIsDetected is noticed soon, whatever is asked of it, and however patient calls are.
+func TestPartitionIsDetected(t *testing.T) {
 	t.Parallel()
 	cert, pool := certificate(t)
 	for name, config := range map[string]*tls.Config{"plain": nil, "TLS": {RootCAs: pool}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			truncateArgs(t, cert, config)
+			checkPartition(t, cert, config)
 		})
 	}
 }
 
-func truncateArgs(t *testing.T, cert tls.Certificate, config *tls.Config) {
-	var link muted
+func checkPartition(t *testing.T, cert tls.Certificate, config *tls.Config) {
+	var link mutedListener
 	wrap := link.wrap
 	if config != nil {
 		wrap = func(l net.Listener) net.Listener {
 			return tls.NewListener(link.wrap(l), &tls.Config{Certificates: []tls.Certificate{cert}})
 		}
 	}
-	address := port(t, wrap, map[string]*remote.Exporter{"main/a": lender(t, inMemory(memstorage.New("a")))})
-	o := borrowing(t, address, 1)
+	address := serve(t, wrap, map[string]*remote.Exporter{"main/a": newExporter(t, inMemory(memstorage.New("a")))})
+	o := dialOptions(t, address, 1)
 	o.TLS = config
 	o.Silence, o.Client.CallTimeout = 1500*time.Millisecond, time.Hour
-	s := borrow(t, o)
+	s := dial(t, o)
 	if _, err := mirrortest.Commit(s, 1, "a"); err != nil {
 		t.Fatal(err)
 	}
@@ -107,11 +107,11 @@ func unwrapped(err error) error {
 	}
 }
 
-// TestGuestsThatSayNothing: there is a bound for them, and they do not keep a member from others
+// TestPendingHandshakesAreBounded: there is a bound for them, and they do not keep a member from others
 // for long.
-func TestGuestsThatSayNothing(t *testing.T) {
+func TestPendingHandshakesAreBounded(t *testing.T) {
 	t.Parallel()
-	address := port(t, nil, map[string]*remote.Exporter{"main/a": lender(t, inMemory(memstorage.New("a")))})
+	address := serve(t, nil, map[string]*remote.Exporter{"main/a": newExporter(t, inMemory(memstorage.New("a")))})
 	dial := func() net.Conn {
 		nc, err := net.Dial("tcp", address)
 		if err != nil {
@@ -120,16 +120,16 @@ func TestGuestsThatSayNothing(t *testing.T) {
 		t.Cleanup(func() { nc.Close() })
 		return nc
 	}
-	guests := make([]net.Conn, 64)
-	for i := range guests {
-		guests[i] = dial()
+	silent := make([]net.Conn, 64)
+	for i := range silent {
+		silent[i] = dial()
 	}
 	if n, err := io.Copy(io.Discard, dial()); err != nil || n != 0 { // it is closed at once
 		t.Errorf("one more got %d bytes, and then %v", n, err)
 	}
-	guests[0].Close()
+	silent[0].Close()
 	for { // until the port has noticed
-		if s, err := remote.Dial(t.Context(), borrowing(t, address, 1)); err == nil {
+		if s, err := remote.Dial(t.Context(), dialOptions(t, address, 1)); err == nil {
 			if err := s.Close(); err != nil {
 				t.Error(err)
 			}
@@ -138,11 +138,11 @@ func TestGuestsThatSayNothing(t *testing.T) {
 	}
 }
 
-// pipes is a listener in simulated time.
-type pipes chan net.Conn
+// pipeListener is a listener in simulated time.
+type pipeListener chan net.Conn
 
 // dial connects to it, as a net.Dialer does.
-func (p pipes) dial(ctx context.Context, _, _ string) (net.Conn, error) {
+func (p pipeListener) dial(ctx context.Context, _, _ string) (net.Conn, error) {
 	near, far := net.Pipe()
 	select {
 	case p <- far:
@@ -153,7 +153,7 @@ func (p pipes) dial(ctx context.Context, _, _ string) (net.Conn, error) {
 }
 
 // Accept implements net.Listener.
-func (p pipes) Accept() (net.Conn, error) {
+func (p pipeListener) Accept() (net.Conn, error) {
 	if nc, ok := <-p; ok {
 		return nc, nil
 	}
@@ -161,24 +161,24 @@ func (p pipes) Accept() (net.Conn, error) {
 }
 
 // Close implements net.Listener.
-func (p pipes) Close() error { return nil }
+func (p pipeListener) Close() error { return nil }
 
 // Addr implements net.Listener.
-func (p pipes) Addr() net.Addr { return &net.UnixAddr{Name: "pipe", Net: "unix"} }
+func (p pipeListener) Addr() net.Addr { return &net.UnixAddr{Name: "pipe", Net: "unix"} }
 
-// TestAGuestHasTenSeconds to say what it wants, also if it says a little all the time.
-func TestAGuestHasTenSeconds(t *testing.T) {
+// TestHandshakeTimesOut to say what it wants, also if it says a little all the time.
+func TestHandshakeTimesOut(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		p := remote.NewServer(remote.ServerConfig{})
-		l := make(pipes)
+		l := make(pipeListener)
 		served := make(chan error, 1)
 		go func() { served <- p.Serve(l) }()
-		guest, host := net.Pipe()
+		peer, host := net.Pipe()
 		l <- host
 		began := time.Now()
 		for {
-			if _, err := guest.Write([]byte("t")); err != nil {
+			if _, err := peer.Write([]byte("t")); err != nil {
 				break
 			}
 			time.Sleep(time.Second)
@@ -200,11 +200,11 @@ func TestAGuestHasTenSeconds(t *testing.T) {
 func TestHostsWithCertificates(t *testing.T) {
 	t.Parallel()
 	cert, pool := certificate(t)
-	lenders := map[string]*remote.Exporter{"main/a": lender(t, inMemory(memstorage.New("a")))}
-	address := port(t, func(l net.Listener) net.Listener {
+	exporters := map[string]*remote.Exporter{"main/a": newExporter(t, inMemory(memstorage.New("a")))}
+	address := serve(t, func(l net.Listener) net.Listener {
 		return tls.NewListener(l, &tls.Config{Certificates: []tls.Certificate{cert}, ClientCAs: pool, ClientAuth: tls.RequireAndVerifyClientCert})
-	}, lenders)
-	o := borrowing(t, address, 1)
+	}, exporters)
+	o := dialOptions(t, address, 1)
 	for name, config := range map[string]*tls.Config{"plain": nil, "without a certificate": {RootCAs: pool}} {
 		o.TLS = config
 		if _, err := remote.Dial(t.Context(), o); err == nil {
@@ -212,11 +212,11 @@ func TestHostsWithCertificates(t *testing.T) {
 		}
 	}
 	o.TLS = &tls.Config{RootCAs: pool, Certificates: []tls.Certificate{cert}}
-	s := borrow(t, o)
+	s := dial(t, o)
 	if _, err := mirrortest.Commit(s, 1, "a"); err != nil {
 		t.Error(err)
 	}
-	next := lend(t, lenders["main/a"], 2)
+	next := export(t, exporters["main/a"], 2)
 	mirrortest.WantData(t, next, 1, "a")
 }
 
@@ -254,21 +254,21 @@ func (l logLines) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// TestALeaderThatGivesUp does not get the member later, which would take it from who has it then.
-func TestALeaderThatGivesUp(t *testing.T) {
+// TestAbandonedRequestGetsNoSession does not get the member later, which would take it from who has it then.
+func TestAbandonedRequestGetsNoSession(t *testing.T) {
 	t.Parallel()
 	opened, open := make(chan struct{}, 10), make(chan struct{})
-	l := lender(t, func(context.Context) (raidstorage.Storage, error) {
+	l := newExporter(t, func(context.Context) (raidstorage.Storage, error) {
 		opened <- struct{}{}
 		<-open
 		return memstorage.New("a"), nil
 	})
 	log := make(logLines, 1000)
-	address := loggingPort(t, nil, map[string]*remote.Exporter{"main/a": l}, slog.New(slog.NewTextHandler(log, nil)))
+	address := serveWithLogger(t, nil, map[string]*remote.Exporter{"main/a": l}, slog.New(slog.NewTextHandler(log, nil)))
 	ctx, cancel := context.WithCancel(t.Context())
 	gone := make(chan error, 1)
 	go func() {
-		_, err := remote.Dial(ctx, borrowing(t, address, 1))
+		_, err := remote.Dial(ctx, dialOptions(t, address, 1))
 		gone <- err
 	}()
 	<-opened
@@ -280,7 +280,7 @@ func TestALeaderThatGivesUp(t *testing.T) {
 		t.Errorf("the port says %q", line)
 	}
 	close(open)
-	borrow(t, borrowing(t, address, 1))
+	dial(t, dialOptions(t, address, 1))
 	if len(opened) != 0 {
 		t.Error("the member was opened again, as if somebody had had it")
 	}

@@ -20,17 +20,17 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// port serves lenders by their names until the test ends, and returns its address.
-func port(t testing.TB, wrap func(net.Listener) net.Listener, lenders map[string]*remote.Exporter) string {
+// serve serves lenders by their names until the test ends, and returns its address.
+func serve(t testing.TB, wrap func(net.Listener) net.Listener, exporters map[string]*remote.Exporter) string {
 	t.Helper()
-	return loggingPort(t, wrap, lenders, nil)
+	return serveWithLogger(t, wrap, exporters, nil)
 }
 
-// loggingPort is port with a logger.
-func loggingPort(t testing.TB, wrap func(net.Listener) net.Listener, lenders map[string]*remote.Exporter, logger *slog.Logger) string {
+// serveWithLogger is port with a logger.
+func serveWithLogger(t testing.TB, wrap func(net.Listener) net.Listener, exporters map[string]*remote.Exporter, logger *slog.Logger) string {
 	t.Helper()
 	p := remote.NewServer(remote.ServerConfig{
-		Exporter: func(member string) *remote.Exporter { return lenders[member] },
+		Exporter: func(member string) *remote.Exporter { return exporters[member] },
 		ZEO:      zeoserver.Config{TempDir: t.TempDir(), Logger: logger},
 	})
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -51,8 +51,8 @@ func loggingPort(t testing.TB, wrap func(net.Listener) net.Listener, lenders map
 	return address
 }
 
-// borrowing returns the options of a leader that nobody has succeeded.
-func borrowing(t testing.TB, address string, term uint64) remote.DialOptions {
+// dialOptions returns the options of a leader that nobody has succeeded.
+func dialOptions(t testing.TB, address string, term uint64) remote.DialOptions {
 	return remote.DialOptions{
 		Address: address, Member: "main/a", Host: "one", Term: term,
 		Confirm: func(context.Context) error { return nil },
@@ -60,8 +60,8 @@ func borrowing(t testing.TB, address string, term uint64) remote.DialOptions {
 	}
 }
 
-// borrow returns a member, which is closed after the test.
-func borrow(t testing.TB, o remote.DialOptions) raidstorage.Storage {
+// dial returns a member, which is closed after the test.
+func dial(t testing.TB, o remote.DialOptions) raidstorage.Storage {
 	t.Helper()
 	s, err := remote.Dial(t.Context(), o)
 	if err != nil {
@@ -92,45 +92,45 @@ func conformRemotely(t *testing.T, f storagetest.Fixture, alone bool) {
 	}
 }
 
-// besideZEO is what a borrowed file can do beyond that.
-const besideZEO = storagetest.Truncater | storagetest.GarbageFinder | storagetest.StagedPacker | storagetest.PackEstimator | storagetest.KeptFinder
+// rpcOnlyCapabilities is what a borrowed file can do beyond that.
+const rpcOnlyCapabilities = storagetest.Truncater | storagetest.GarbageFinder | storagetest.StagedPacker | storagetest.PackEstimator | storagetest.KeptFinder
 
-// TestABorrowedMemberConforms: the leader on another host has what a ZEO server can do, and more.
-func TestABorrowedMemberConforms(t *testing.T) {
+// TestRemoteBackendConforms: the leader on another host has what a ZEO server can do, and more.
+func TestRemoteBackendConforms(t *testing.T) {
 	t.Parallel()
-	for name, fresh := range map[string]func(testing.TB) loan{"memory": freshMemory, "file": freshFile} {
+	for name, fresh := range map[string]func(testing.TB) exported{"memory": freshMemory, "file": freshFile} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			conformRemotely(t, loans(remoteCapabilities|besideZEO,
-				func(t testing.TB) loan {
+			conformRemotely(t, exportFixture(remoteCapabilities|rpcOnlyCapabilities,
+				func(t testing.TB) exported {
 					l := fresh(t)
-					l.address = port(t, nil, map[string]*remote.Exporter{"main/a": l.from})
+					l.address = serve(t, nil, map[string]*remote.Exporter{"main/a": l.exporter})
 					return l
 				},
-				func(t testing.TB, l loan) raidstorage.Storage {
+				func(t testing.TB, l exported) raidstorage.Storage {
 					t.Helper()
-					return borrow(t, borrowing(t, l.address, l.term))
+					return dial(t, dialOptions(t, l.address, l.term))
 				}), name == "file")
 		})
 	}
 }
 
-// TestALentServerConforms: a host may lend a ZEO server beside it instead of a file.
-func TestALentServerConforms(t *testing.T) {
+// TestExportedZEOServerConforms: a host may lend a ZEO server beside it instead of a file.
+func TestExportedZEOServerConforms(t *testing.T) {
 	t.Parallel()
-	conformRemotely(t, loans(remoteCapabilities,
-		func(t testing.TB) loan {
+	conformRemotely(t, exportFixture(remoteCapabilities,
+		func(t testing.TB) exported {
 			db := memstorage.New("behind")
-			return loan{from: lender(t, byZEO(t, db)), term: 1, db: db}
+			return exported{exporter: newExporter(t, viaZEO(t, db)), term: 1, db: db}
 		},
-		func(t testing.TB, l loan) raidstorage.Storage {
+		func(t testing.TB, l exported) raidstorage.Storage {
 			t.Helper()
-			return lend(t, l.from, l.term)
+			return export(t, l.exporter, l.term)
 		}), false)
 }
 
-// byZEO serves a database as a ZEO server does that knows nothing of clusters, and opens it there.
-func byZEO(t testing.TB, db *memstorage.Storage) opener {
+// viaZEO serves a database as a ZEO server does that knows nothing of clusters, and opens it there.
+func viaZEO(t testing.TB, db *memstorage.Storage) opener {
 	t.Helper()
 	server, err := zeoserver.New(zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": db.Another("served")}, TempDir: t.TempDir()})
 	if err != nil {
@@ -160,13 +160,13 @@ func beyondProtocol(rule string, has storagetest.Capability) bool {
 		rule == "truncate/a transaction that began earlier is still checked afterwards"
 }
 
-// TestALaterTermTakesABorrowedMember: whatever the leader before still sends, and however often
+// TestLaterTermFencesARemoteLeader: whatever the leader before still sends, and however often
 // it connects again.
-func TestALaterTermTakesABorrowedMember(t *testing.T) {
+func TestLaterTermFencesARemoteLeader(t *testing.T) {
 	t.Parallel()
-	l := lender(t, inMemory(memstorage.New("a")))
-	address := port(t, nil, map[string]*remote.Exporter{"main/a": l})
-	old := borrow(t, borrowing(t, address, 1))
+	l := newExporter(t, inMemory(memstorage.New("a")))
+	address := serve(t, nil, map[string]*remote.Exporter{"main/a": l})
+	old := dial(t, dialOptions(t, address, 1))
 	if _, err := mirrortest.Commit(old, 1, "old"); err != nil {
 		t.Fatal(err)
 	}
@@ -180,7 +180,7 @@ func TestALaterTermTakesABorrowedMember(t *testing.T) {
 	if _, err := txn.Vote(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	next := lend(t, l, 2) // a native one; the vote would hold it up
+	next := export(t, l, 2) // a native one; the vote would hold it up
 	if _, err := mirrortest.Commit(next, 2, "new"); err != nil {
 		t.Fatal(err)
 	}
@@ -198,17 +198,17 @@ func TestALaterTermTakesABorrowedMember(t *testing.T) {
 	}
 	mirrortest.WantData(t, next, 1, "old")
 	mirrortest.WantData(t, next, 2, "new")
-	_, err = remote.Dial(t.Context(), borrowing(t, address, 1))
+	_, err = remote.Dial(t.Context(), dialOptions(t, address, 1))
 	mirrortest.WantErr[*raidstorage.DeposedError](t, "borrowing in the term before", err)
 }
 
-// TestAMemberIsNotUsedBeforeTheTermIsConfirmed: a host that was restarted has forgotten the later
+// TestBackendIsNotUsedBeforeTheTermIsConfirmed: a host that was restarted has forgotten the later
 // term, and would obey.
-func TestAMemberIsNotUsedBeforeTheTermIsConfirmed(t *testing.T) {
+func TestBackendIsNotUsedBeforeTheTermIsConfirmed(t *testing.T) {
 	t.Parallel()
 	f := storagetest.Faulty(memstorage.New("a"))
-	address := port(t, nil, map[string]*remote.Exporter{"main/a": lender(t, func(context.Context) (raidstorage.Storage, error) { return f, nil })})
-	o := borrowing(t, address, 7)
+	address := serve(t, nil, map[string]*remote.Exporter{"main/a": newExporter(t, func(context.Context) (raidstorage.Storage, error) { return f, nil })})
+	o := dialOptions(t, address, 7)
 	asked := 0
 	o.Confirm = func(context.Context) error {
 		asked++
@@ -224,16 +224,16 @@ func TestAMemberIsNotUsedBeforeTheTermIsConfirmed(t *testing.T) {
 // TestAnotherConnectionIsGrantedAndConfirmed: what is at the other end may have been restarted.
 func TestAnotherConnectionIsGrantedAndConfirmed(t *testing.T) {
 	t.Parallel()
-	l := lender(t, inMemory(memstorage.New("a")))
-	var conns keeper
-	address := port(t, conns.wrap, map[string]*remote.Exporter{"main/a": l})
-	o := borrowing(t, address, 1)
+	l := newExporter(t, inMemory(memstorage.New("a")))
+	var conns connTracker
+	address := serve(t, conns.wrap, map[string]*remote.Exporter{"main/a": l})
+	o := dialOptions(t, address, 1)
 	var asked atomic.Int32
 	o.Confirm = func(context.Context) error {
 		asked.Add(1)
 		return nil
 	}
-	s := borrow(t, o)
+	s := dial(t, o)
 	if _, err := mirrortest.Commit(s, 1, "a"); err != nil {
 		t.Fatal(err)
 	}
@@ -251,19 +251,19 @@ func TestAnotherConnectionIsGrantedAndConfirmed(t *testing.T) {
 	}
 }
 
-// keeper knows the connections of a listener.
-type keeper struct {
+// connTracker knows the connections of a listener.
+type connTracker struct {
 	net.Listener
 	conns chan net.Conn
 }
 
-func (k *keeper) wrap(l net.Listener) net.Listener {
+func (k *connTracker) wrap(l net.Listener) net.Listener {
 	k.Listener, k.conns = l, make(chan net.Conn, 100)
 	return k
 }
 
 // Accept implements net.Listener.
-func (k *keeper) Accept() (net.Conn, error) {
+func (k *connTracker) Accept() (net.Conn, error) {
 	nc, err := k.Listener.Accept()
 	if err == nil {
 		k.conns <- nc
@@ -272,15 +272,15 @@ func (k *keeper) Accept() (net.Conn, error) {
 }
 
 // cut ends the oldest connection.
-func (k *keeper) cut() { _ = (<-k.conns).Close() }
+func (k *connTracker) cut() { _ = (<-k.conns).Close() }
 
-// TestWhatAPortRefuses: each answer says what to do, and nobody holds up others.
-func TestWhatAPortRefuses(t *testing.T) {
+// TestInvalidRequestsAreRefused: each answer says what to do, and nobody holds up others.
+func TestInvalidRequestsAreRefused(t *testing.T) {
 	t.Parallel()
-	broken := lender(t, func(context.Context) (raidstorage.Storage, error) {
+	broken := newExporter(t, func(context.Context) (raidstorage.Storage, error) {
 		return nil, errors.New("the disk is gone\nok")
 	})
-	address := port(t, nil, map[string]*remote.Exporter{"main/a": lender(t, inMemory(memstorage.New("a"))), "broken": broken})
+	address := serve(t, nil, map[string]*remote.Exporter{"main/a": newExporter(t, inMemory(memstorage.New("a"))), "broken": broken})
 	for said, want := range map[string]string{
 		"term 1 one main/b":         "failed this host has no backend main/b: the hosts have different configurations",
 		"term 1 one broken":         "failed the disk is gone ok",
@@ -302,7 +302,7 @@ func TestWhatAPortRefuses(t *testing.T) {
 		}
 		nc.Close()
 	}
-	o := borrowing(t, address, 1)
+	o := dialOptions(t, address, 1)
 	o.Member = "broken"
 	if _, err := remote.Dial(t.Context(), o); err == nil || !strings.HasSuffix(err.Error(), "cannot export backend broken: the disk is gone ok") {
 		t.Errorf("a broken member was lent: %v", err)
@@ -311,27 +311,27 @@ func TestWhatAPortRefuses(t *testing.T) {
 	mirrortest.WantErr[*raidstorage.InvalidError](t, "no options", err)
 }
 
-// TestALongOpeningElsewhere: the leader is told that it goes on, and does not give up.
-func TestALongOpeningElsewhere(t *testing.T) {
+// TestSlowRemoteOpen: the leader is told that it goes on, and does not give up.
+func TestSlowRemoteOpen(t *testing.T) {
 	t.Parallel()
-	signs := make(chan struct{}, 1)
-	l := lender(t, func(ctx context.Context) (raidstorage.Storage, error) {
+	reports := make(chan struct{}, 1)
+	l := newExporter(t, func(ctx context.Context) (raidstorage.Storage, error) {
 		if !raidstorage.MustExist(ctx) {
 			t.Error("the storage need not exist")
 		}
 		for {
 			raidstorage.StillOpening(ctx)
 			select {
-			case <-signs:
+			case <-reports:
 				return memstorage.New("large"), nil
 			case <-time.After(10 * time.Millisecond):
 			}
 		}
 	})
-	o := borrowing(t, port(t, nil, map[string]*remote.Exporter{"main/a": l}), 1)
+	o := dialOptions(t, serve(t, nil, map[string]*remote.Exporter{"main/a": l}), 1)
 	ctx := raidstorage.ForOpening(t.Context(), true, func() {
 		select {
-		case signs <- struct{}{}:
+		case reports <- struct{}{}:
 		default:
 		}
 	})
@@ -345,37 +345,37 @@ func TestALongOpeningElsewhere(t *testing.T) {
 }
 
 // Each machine has an etcd of its own, by mistake, and so each host leads in term 1.
-func TestAMemberObeysOneLeaderOfATerm(t *testing.T) {
+func TestOneLeaderPerTerm(t *testing.T) {
 	t.Parallel()
-	l := lender(t, inMemory(memstorage.New("member")))
-	address := port(t, nil, map[string]*remote.Exporter{"main/a": l})
-	own := lend(t, l, 1)
-	_, err := remote.Dial(t.Context(), borrowing(t, address, 1))
+	l := newExporter(t, inMemory(memstorage.New("member")))
+	address := serve(t, nil, map[string]*remote.Exporter{"main/a": l})
+	own := export(t, l, 1)
+	_, err := remote.Dial(t.Context(), dialOptions(t, address, 1))
 	if err == nil || !strings.Contains(err.Error(), "separate etcd clusters") {
 		t.Errorf("lent to another host: %v", err)
 	}
 	if _, err := own.LastTID(t.Context()); err != nil {
 		t.Errorf("the leader of this host has lost it: %v", err)
 	}
-	borrow(t, borrowing(t, address, 2))
+	dial(t, dialOptions(t, address, 2))
 	if _, err := l.Export(t.Context(), 2); err == nil {
 		t.Error("taken back by this host, in the same term")
 	}
 }
 
-// TestADeposedLeaderGetsNoAnswer: a member that tells its last transaction says that the term
+// TestFencedLeaderGetsNoAnswer: a member that tells its last transaction says that the term
 // stands (H9). It must not when a later leader has the member already.
-func TestADeposedLeaderGetsNoAnswer(t *testing.T) {
+func TestFencedLeaderGetsNoAnswer(t *testing.T) {
 	t.Parallel()
 	late := 0
 	const rounds = 300 // some in a hundred were late when the old server was only being closed
 	for range rounds {
-		l := lender(t, inMemory(memstorage.New("member")))
-		s := borrow(t, borrowing(t, port(t, nil, map[string]*remote.Exporter{"main/a": l}), 1))
+		l := newExporter(t, inMemory(memstorage.New("member")))
+		s := dial(t, dialOptions(t, serve(t, nil, map[string]*remote.Exporter{"main/a": l}), 1))
 		if _, err := s.LastTID(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		lend(t, l, 2)
+		export(t, l, 2)
 		if _, err := s.LastTID(t.Context()); err == nil {
 			late++
 		}

@@ -69,8 +69,8 @@ func (t slowTxn) Finish(ctx context.Context) (raidstorage.TID, error) {
 	return tid, err
 }
 
-// starting votes on data for oid, and starts the finish.
-func starting(t *testing.T, s raidstorage.Storage, tid raidstorage.TID) (wait func(context.Context) error, last raidstorage.TID, err error) {
+// startCommit votes on data for oid, and starts the finish.
+func startCommit(t *testing.T, s raidstorage.Storage, tid raidstorage.TID) (wait func(context.Context) error, last raidstorage.TID, err error) {
 	t.Helper()
 	txn, err := s.Begin(t.Context(), raidstorage.Meta{TID: tid})
 	if err != nil {
@@ -87,13 +87,13 @@ func starting(t *testing.T, s raidstorage.Storage, tid raidstorage.TID) (wait fu
 	return wait, vote.Last, err
 }
 
-// TestCommitsOverlapWithAMemberOfAnotherHost: three are on their way to its disk at the same time.
-func TestCommitsOverlapWithAMemberOfAnotherHost(t *testing.T) {
+// TestRemoteCommitsArePipelined: three are on their way to its disk at the same time.
+func TestRemoteCommitsArePipelined(t *testing.T) {
 	t.Parallel()
 	disk := newSlowDisk()
-	address := port(t, nil, map[string]*remote.Exporter{"main/a": lender(t, disk.open)})
+	address := serve(t, nil, map[string]*remote.Exporter{"main/a": newExporter(t, disk.open)})
 	m := mirrorOf(t, inMemory(memstorage.New("own")), func(ctx context.Context) (raidstorage.Storage, error) {
-		return remote.Dial(ctx, borrowing(t, address, 1))
+		return remote.Dial(ctx, dialOptions(t, address, 1))
 	})
 	const writers = 3
 	done := make(chan error, writers)
@@ -119,17 +119,17 @@ func TestCommitsOverlapWithAMemberOfAnotherHost(t *testing.T) {
 	}
 }
 
-// TestFinishesOfABorrowedMember are started one after the other, and Close waits for them.
-func TestFinishesOfABorrowedMember(t *testing.T) {
+// TestPipelinedFinishes are started one after the other, and Close waits for them.
+func TestPipelinedFinishes(t *testing.T) {
 	t.Parallel()
 	disk := newSlowDisk()
-	s, err := remote.Dial(t.Context(), borrowing(t, port(t, nil, map[string]*remote.Exporter{"main/a": lender(t, disk.open)}), 1))
+	s, err := remote.Dial(t.Context(), dialOptions(t, serve(t, nil, map[string]*remote.Exporter{"main/a": newExporter(t, disk.open)}), 1))
 	if err != nil {
 		t.Fatal(err)
 	}
 	var waits []func(context.Context) error
 	for tid := raidstorage.TID(10); tid < 15; tid++ {
-		wait, last, err := starting(t, s, tid)
+		wait, last, err := startCommit(t, s, tid)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -174,9 +174,9 @@ func TestNothingFollowsAFinishThatFailed(t *testing.T) {
 	t.Parallel()
 	disk := newSlowDisk()
 	close(disk.synced)
-	address := port(t, nil, map[string]*remote.Exporter{"main/a": lender(t, disk.open)})
-	s := borrow(t, borrowing(t, address, 1))
-	first, _, err := starting(t, s, 10)
+	address := serve(t, nil, map[string]*remote.Exporter{"main/a": newExporter(t, disk.open)})
+	s := dial(t, dialOptions(t, address, 1))
+	first, _, err := startCommit(t, s, 10)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -184,11 +184,11 @@ func TestNothingFollowsAFinishThatFailed(t *testing.T) {
 		t.Fatal(err)
 	}
 	disk.failing.Store(true)
-	second, _, err := starting(t, s, 11)
+	second, _, err := startCommit(t, s, 11)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, last, err := starting(t, s, 12); err == nil {
+	if _, last, err := startCommit(t, s, 12); err == nil {
 		t.Errorf("another one votes after %v, and is finished", last)
 	}
 	disk.failing.Store(false)
@@ -197,12 +197,12 @@ func TestNothingFollowsAFinishThatFailed(t *testing.T) {
 		t.Error("nobody says that the finish failed")
 	}
 	for tid := raidstorage.TID(13); tid < 16; tid++ {
-		if _, _, err := starting(t, s, tid); err == nil {
+		if _, _, err := startCommit(t, s, tid); err == nil {
 			t.Errorf("%v is committed", tid)
 		}
 	}
-	again := borrow(t, borrowing(t, address, 2))
-	wait, last, err := starting(t, again, 20)
+	again := dial(t, dialOptions(t, address, 2))
+	wait, last, err := startCommit(t, again, 20)
 	if err == nil {
 		err = wait(t.Context())
 	}
@@ -221,11 +221,11 @@ func TestNothingFollowsAFinishThatFailed(t *testing.T) {
 	}
 }
 
-// TestWhereOthersWriteCommitsDoNotOverlap: the leader has to ask what his vote follows.
-func TestWhereOthersWriteCommitsDoNotOverlap(t *testing.T) {
+// TestNoPipeliningWithOtherWriters: the leader has to ask what his vote follows.
+func TestNoPipeliningWithOtherWriters(t *testing.T) {
 	t.Parallel()
 	db := memstorage.New("shared")
-	s := borrow(t, borrowing(t, port(t, nil, map[string]*remote.Exporter{"main/a": lender(t, inMemory(db))}), 1))
+	s := dial(t, dialOptions(t, serve(t, nil, map[string]*remote.Exporter{"main/a": newExporter(t, inMemory(db))}), 1))
 	txn, err := s.Begin(t.Context(), raidstorage.Meta{})
 	if err != nil {
 		t.Fatal(err)

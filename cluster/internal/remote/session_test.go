@@ -12,9 +12,9 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// TestAViewHasAllThatAMemberMayHave: a new optional interface of the root package that views do
+// TestSessionForwardsEveryOptionalInterface: a new optional interface of the root package that views do
 // not pass on would be lost where a host leads by its own member.
-func TestAViewHasAllThatAMemberMayHave(t *testing.T) {
+func TestSessionForwardsEveryOptionalInterface(t *testing.T) {
 	t.Parallel()
 	of := func(types ...reflect.Type) map[string]reflect.Type {
 		named := make(map[string]reflect.Type)
