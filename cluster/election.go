@@ -13,22 +13,22 @@ type Host struct {
 	// ZEO and Admin are the host's advertised addresses for ZEO clients and for the admin API.
 	ZEO   string `json:"zeo,omitempty"`
 	Admin string `json:"admin,omitempty"`
-	// Config is a digest of the configuration. Hosts with different digests disagree about the definition
-	// of a mirror.
+	// Config is a digest of the configuration. Hosts with different digests disagree about the
+	// definition of a mirror.
 	Config string `json:"config,omitempty"`
-	// Lends lists the local backends that the host exports, as MIRROR/BACKEND. Reaches lists all backends
-	// that it can currently use, local and remote.
+	// Lends lists the local backends that the host exports, as MIRROR/BACKEND. Reaches lists all
+	// backends that it can currently use, local and remote.
 	Lends   []string  `json:"lends,omitempty"`
 	Reaches []string  `json:"reaches,omitempty"`
 	Since   time.Time `json:"since"` // when the host started
-	// Epochs holds, for a leader, the epoch of each mirror's membership record. Other hosts remember them
-	// to detect an election service that was restored from a backup.
+	// Epochs holds, for a leader, the epoch of each mirror's membership record. Other hosts
+	// remember them to detect an election service that was restored from a backup.
 	Epochs map[string]uint64 `json:"epochs,omitempty"`
-	// Idle is set by a leader that releases the leader lock without having served clients. It counts the
-	// consecutive terms that ended this way, including the leader's own.
+	// Idle is set by a leader that releases the leader lock without having served clients. It
+	// counts the consecutive terms that ended this way, including the leader's own.
 	Idle uint64 `json:"idle,omitempty"`
-	// Failure is set by the Runner in the leader's record only. It explains why the latest attempt to
-	// lead failed, and is passed on from term to term until a leader serves clients.
+	// Failure is set by the Runner in the leader's record only. It explains why the latest attempt
+	// to lead failed, and is passed on from term to term until a leader serves clients.
 	Failure string `json:"failure,omitempty"`
 
 	// Priority orders hosts in an election: the highest wins. 0 counts as 1.
@@ -57,48 +57,52 @@ func (l Leader) lastServedTerm() uint64 { return l.Term - min(l.Idle, l.Term) }
 // AnyTerm makes [Seat.Take] acquire the lock regardless of the last term.
 const AnyTerm = ^uint64(0)
 
-// Seat is a leader lock, provided by an election service. It must be linearizable, and changes must be
-// durable when a method returns. All methods honor their context and are safe for concurrent use.
+// Seat is a leader lock, provided by an election service. It must be linearizable, and changes must
+// be durable when a method returns. All methods honor their context and are safe for concurrent
+// use.
 type Seat interface {
 	// Leader returns the current leader, or the zero value if there is none.
 	Leader(ctx context.Context) (Leader, error)
 
-	// Last returns the leader of the latest term, whether or not it still holds the lock. The result
-	// remains available for as long as the election service keeps its data.
+	// Last returns the leader of the latest term, whether or not it still holds the lock. The
+	// result remains available for as long as the election service keeps its data.
 	Last(ctx context.Context) (Leader, error)
 
 	// Wait blocks until there is no leader. It may return early.
 	Wait(ctx context.Context) error
 
-	// Take acquires the lock for host and starts a term with a higher number than all earlier terms. It
-	// returns a [*TakenError] if there is a leader, or if after is neither the last term nor [AnyTerm].
-	// After any other error the lock may have been acquired; it is then released when the lease expires.
+	// Take acquires the lock for host and starts a term with a higher number than all earlier
+	// terms. It returns a [*TakenError] if there is a leader, or if after is neither the last term
+	// nor [AnyTerm]. After any other error the lock may have been acquired; it is then released
+	// when the lease expires.
 	Take(ctx context.Context, host Host, after uint64) (Term, error)
 
-	// Free releases the lock if the process described by died holds it. [Host.Since] distinguishes the runs
-	// of a host. Call it only if that process is known to have exited, so that the other hosts need not
-	// wait for its lease to expire.
+	// Free releases the lock if the process described by died holds it. [Host.Since] distinguishes
+	// the runs of a host. Call it only if that process is known to have exited, so that the other
+	// hosts need not wait for its lease to expire.
 	Free(ctx context.Context, died Host) error
 
-	// Attend sends a heartbeat that announces host to the others for a few seconds. Call it every second.
+	// Attend sends a heartbeat that announces host to the others for a few seconds. Call it every
+	// second.
 	Attend(ctx context.Context, host Host) error
 
 	// Hosts returns the hosts that are sending heartbeats, sorted by name.
 	Hosts(ctx context.Context) ([]Host, error)
 }
 
-// Term is one leader's hold on the leader lock. A [*raidstorage.DeposedError] from any method means that
-// the term has ended permanently, because another host has started a later one.
+// Term is one leader's hold on the leader lock. A [*storage.DeposedError] from any method means
+// that the term has ended permanently, because another host has started a later one.
 type Term interface {
 	// Number returns the number of the term. Later terms have higher numbers.
 	Number() uint64
 
-	// Renew extends the lease and returns its duration, measured from the start of the call. If the lease
-	// has expired and no other host has acquired the lock, Renew reacquires it in the same term.
+	// Renew extends the lease and returns its duration, measured from the start of the call. If the
+	// lease has expired and no other host has acquired the lock, Renew reacquires it in the same
+	// term.
 	Renew(ctx context.Context) (time.Duration, error)
 
-	// Describe replaces the stored description of the leader, for example after its configuration has
-	// changed. If next is not empty, it names the designated successor.
+	// Describe replaces the stored description of the leader, for example after its configuration
+	// has changed. If next is not empty, it names the designated successor.
 	Describe(ctx context.Context, host Host, next string) error
 
 	// Confirm checks that the term is still the latest one.

@@ -69,9 +69,9 @@ func (r *Runner) restoreForce() {
 	}
 }
 
-// Force makes the host take over once, like [Config.Force]. The request lapses if another host remains the
-// leader or becomes the leader first. If this host is already the leader, Force does nothing, so that the
-// request cannot take effect unexpectedly later.
+// Force makes the host take over once, like [Config.Force]. The request lapses if another host
+// remains the leader or becomes the leader first. If this host is already the leader, Force does
+// nothing, so that the request cannot take effect unexpectedly later.
 func (r *Runner) Force() { r.ForceAfter(r.history.lastTerm()) }
 
 // ForceAfter is [Runner.Force] for a request that was made during the given term and has waited for

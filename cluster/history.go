@@ -156,8 +156,9 @@ func (s *hostHistory) markDirtyLocked() {
 	}
 }
 
-// OlderError reports that the election service holds older state than this host has seen, because it was
-// restored from a backup or replaced. A leader that relied on it could treat stale backends as in sync.
+// OlderError reports that the election service holds older state than this host has seen, because
+// it was restored from a backup or replaced. A leader that relied on it could treat stale backends
+// as in sync.
 type OlderError struct {
 	Mirror     string // the mirror whose membership record is older; empty if the term is older
 	Seen, Have uint64

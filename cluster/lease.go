@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // initialLease is the assumed lease period until the first renewal has returned the real one.
@@ -71,7 +71,7 @@ func (t *Tenure) renewLoop() {
 		case <-t.life.Done():
 			return
 		}
-		if _, deposed := errors.AsType[*raidstorage.DeposedError](err); deposed {
+		if _, deposed := errors.AsType[*storage.DeposedError](err); deposed {
 			return
 		}
 		every := t.lease.duration() / 3
@@ -134,12 +134,13 @@ func (t *Tenure) request(call func(context.Context) error) error {
 	return t.Notice(call(ctx))
 }
 
-// Fresh returns nil if this host was the leader at some moment after the call began. Its state was current
-// at that moment, because no other host can have acknowledged a commit. While the lease is valid, Fresh
-// sends no request. An error means that another host may be the leader.
+// Fresh returns nil if this host was the leader at some moment after the call began. Its state was
+// current at that moment, because no other host can have acknowledged a commit. While the lease is
+// valid, Fresh sends no request. An error means that another host may be the leader.
 //
-// Call Fresh before answering a question about the latest state, such as the last tid: a partitioned leader
-// may not know that it has a successor. It is intended for [zeoserver.Config.Fresh].
+// Call Fresh before answering a question about the latest state, such as the last tid: a
+// partitioned leader may not know that it has a successor. It is intended for
+// [zeoserver.Config.Fresh].
 func (t *Tenure) Fresh(ctx context.Context) error {
 	if err := context.Cause(t.life); err != nil {
 		return err

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // The ranking of hosts is advisory. It decides how long a host waits before it tries to acquire the
@@ -93,7 +93,7 @@ func successor(me Host, hosts []Host, next string) (Host, error) {
 	if len(names) > 0 {
 		reasons = append(reasons, strings.Join(names, ", ")+" can take over")
 	}
-	return Host{}, &raidstorage.InvalidError{Op: "switchover", Reason: strings.Join(reasons, "; ")}
+	return Host{}, &storage.InvalidError{Op: "switchover", Reason: strings.Join(reasons, "; ")}
 }
 
 const (
@@ -102,7 +102,8 @@ const (
 	// rankStep is how long a host waits for each better host, up to maxRankSteps of them.
 	rankStep     = time.Second
 	maxRankSteps = 5
-	// tierStep is added if a better host is of a better tier: a wrong winner would have to hand over.
+	// tierStep is added if a better host is of a better tier: a wrong winner would have to hand
+	// over.
 	tierStep = 2 * time.Second
 	// successorHeadStart is how long the other hosts wait for the designated successor.
 	successorHeadStart = 3 * time.Second
@@ -152,7 +153,8 @@ func (c candidate) electionDelay() (time.Duration, error) {
 	return c.rankDelay(others), nil
 }
 
-// rankDelay returns how long the host leaves the election to the better ones of others, which is sorted by rank.
+// rankDelay returns how long the host leaves the election to the better ones of others, which is
+// sorted by rank.
 func (c candidate) rankDelay(others []Host) time.Duration {
 	better := 0
 	for better < min(len(others), maxRankSteps) && compareRank(others[better], c.me) < 0 {
@@ -168,7 +170,8 @@ func (c candidate) rankDelay(others []Host) time.Duration {
 	return delay
 }
 
-// ConfigError reports that a host is not eligible because its configuration differs from the last leader's.
+// ConfigError reports that a host is not eligible because its configuration differs from the last
+// leader's.
 type ConfigError struct {
 	Host, Leader string
 }

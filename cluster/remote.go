@@ -7,8 +7,8 @@ import (
 	"net"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster/internal/remote"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
@@ -23,16 +23,16 @@ type Lender struct {
 }
 
 // NewLender returns a Lender for the storage that open returns. open follows the contract of
-// [raidstorage.Backend.Open], and is first called when a leader requests the backend. The caller
+// [storage.Backend.Open], and is first called when a leader requests the backend. The caller
 // must close the Lender.
-func NewLender(open func(context.Context) (raidstorage.Storage, error)) *Lender {
+func NewLender(open func(context.Context) (storage.Storage, error)) *Lender {
 	return &Lender{remote.NewExporter(open)}
 }
 
 // Lend returns the backend for the leader of term, which runs on this host. Leaders on other hosts
-// use [Borrow]. ctx is the context passed to [raidstorage.Backend.Open].
+// use [Borrow]. ctx is the context passed to [storage.Backend.Open].
 //
-// Lend returns a [*raidstorage.DeposedError] if it has seen a higher term, and a [*TwoLeadersError]
+// Lend returns a [*storage.DeposedError] if it has seen a higher term, and a [*TwoLeadersError]
 // if another host has claimed the same term. Otherwise it revokes all earlier sessions: it aborts
 // voted transactions, and waits until those that had begun to finish are durable or have failed.
 //
@@ -42,7 +42,7 @@ func NewLender(open func(context.Context) (raidstorage.Storage, error)) *Lender 
 // The returned storage has all capabilities of the backend. Closing it ends the session and leaves
 // the backend open. If the same term calls Lend again after it has modified the backend, its mirror
 // has abandoned the storage after a fault, so the backend is closed and reopened.
-func (l *Lender) Lend(ctx context.Context, term uint64) (raidstorage.Storage, error) {
+func (l *Lender) Lend(ctx context.Context, term uint64) (storage.Storage, error) {
 	s, err := l.exporter.Export(ctx, term)
 	if two, ok := errors.AsType[*remote.TwoLeadersError](err); ok {
 		return nil, (*TwoLeadersError)(two)
@@ -129,11 +129,11 @@ type BorrowOptions struct {
 
 // Borrow connects the leader of a term to a backend on another host. The storage supports
 // everything that a ZEO server does. Further capabilities depend on the backend and on the version
-// of its host; test for them with [raidstorage.Can].
+// of its host; test for them with [storage.Can].
 //
-// ctx is the context passed to [raidstorage.Backend.Open]. Borrow returns a
-// [*raidstorage.DeposedError] if a later term has begun.
-func Borrow(ctx context.Context, o BorrowOptions) (raidstorage.Storage, error) {
+// ctx is the context passed to [storage.Backend.Open]. Borrow returns a
+// [*storage.DeposedError] if a later term has begun.
+func Borrow(ctx context.Context, o BorrowOptions) (storage.Storage, error) {
 	return remote.Dial(ctx, remote.DialOptions(o))
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // A host is a standby while another host leads. When there is no leader, it checks that it is
@@ -37,50 +38,51 @@ const (
 type Config struct {
 	Seat Seat
 
-	// Host returns the current description that this host announces to the others. It is called every
-	// second and must not block. The Runner fills in Since and Epochs.
+	// Host returns the current description that this host announces to the others. It is called
+	// every second and must not block. The Runner fills in Since and Epochs.
 	Host func() Host
 
-	// Lead acts as the leader for one term. It opens the mirrors with the membership stores of t, calls
-	// [Tenure.Serving] when it accepts clients, serves them until ctx is done, and returns after closing
-	// everything. Lead is not called again until it has returned.
+	// Lead acts as the leader for one term. It opens the mirrors with the membership stores of t,
+	// calls [Tenure.Serving] when it accepts clients, serves them until ctx is done, and returns
+	// after closing everything. Lead is not called again until it has returned.
 	//
-	// The host holds the leader lock while Lead runs, unless Lead makes no progress for Patience before it
-	// calls Serving. In that case ctx is cancelled with a [*StalledError], and another host may already be
-	// the leader.
+	// The host holds the leader lock while Lead runs, unless Lead makes no progress for Patience
+	// before it calls Serving. In that case ctx is cancelled with a [*StalledError], and another
+	// host may already be the leader.
 	//
-	// If context.Cause(ctx) is a [*raidstorage.DeposedError], another host is already the leader and no
-	// operation in progress can succeed: Lead must close the client connections immediately, and then the
-	// mirrors. Otherwise the shutdown is planned, and voted transactions may finish.
+	// If context.Cause(ctx) is a [*storage.DeposedError], another host is already the leader and no
+	// operation in progress can succeed: Lead must close the client connections immediately, and
+	// then the mirrors. Otherwise the shutdown is planned, and voted transactions may finish.
 	Lead func(ctx context.Context, t *Tenure) error
 
-	// Patience is the takeover timeout: how long Lead may go without progress before it calls Serving.
-	// Calls of [raidstorage.StillOpening] with ctx and reads from the backends' logs count as progress. The
-	// default is one minute.
+	// Patience is the takeover timeout: how long Lead may go without progress before it calls
+	// Serving. Calls of [storage.StillOpening] with ctx and reads from the backends' logs count as
+	// progress. The default is one minute.
 	Patience time.Duration
 
-	// StartDelay is how long after its start the host stays out of elections, so that preferred hosts
-	// that are started at the same time can announce themselves.
+	// StartDelay is how long after its start the host stays out of elections, so that preferred
+	// hosts that are started at the same time can announce themselves.
 	StartDelay time.Duration
 
-	// StateDir is a directory for the exclusive use of this host. It is created if it is missing, and must
-	// persist across restarts: its contents let the host detect an election service that was restored from
-	// an old backup.
+	// StateDir is a directory for the exclusive use of this host. It is created if it is missing,
+	// and must persist across restarts: its contents let the host detect an election service that
+	// was restored from an old backup.
 	StateDir string
 
-	// Force makes the host take over once when there is no leader, even if its configuration differs from
-	// the last leader's, or the election service is older than the state this host has seen.
+	// Force makes the host take over once when there is no leader, even if its configuration
+	// differs from the last leader's, or the election service is older than the state this host has
+	// seen.
 	Force bool
-	// ForceName identifies a use of Force. Each name takes effect only once, until the host is started
-	// without Force, so an option left in a unit file is harmless. If it is empty, Force takes effect at
-	// every start.
+	// ForceName identifies a use of Force. Each name takes effect only once, until the host is
+	// started without Force, so an option left in a unit file is harmless. If it is empty, Force
+	// takes effect at every start.
 	ForceName string
 
 	// Logger receives the host's log. Nil disables logging.
 	Logger *slog.Logger
 
-	// Clock returns the time since an arbitrary fixed moment. It must keep running while the machine is
-	// suspended. Nil means the system clock; other values are for tests.
+	// Clock returns the time since an arbitrary fixed moment. It must keep running while the
+	// machine is suspended. Nil means the system clock; other values are for tests.
 	Clock func() time.Duration
 }
 
@@ -107,13 +109,13 @@ type Runner struct {
 	warning    string // see Warner
 }
 
-// New returns a host that joins the cluster when [Runner.Run] is called. If cfg is invalid, New returns a
-// [*raidstorage.InvalidError] for each problem, joined.
+// New returns a host that joins the cluster when [Runner.Run] is called. If cfg is invalid, New
+// returns a [*storage.InvalidError] for each problem, joined.
 func New(cfg Config) (*Runner, error) {
 	var errs []error
 	need := func(there bool, field string) {
 		if !there {
-			errs = append(errs, &raidstorage.InvalidError{Op: "cluster config", Reason: field + " is missing"})
+			errs = append(errs, &storage.InvalidError{Op: "cluster config", Reason: field + " is missing"})
 		}
 	}
 	need(cfg.Seat != nil, "Seat")
@@ -134,10 +136,18 @@ func New(cfg Config) (*Runner, error) {
 		cfg.Patience = defaultTakeoverTimeout
 	}
 	now := time.Now()
-	return &Runner{cfg: cfg, since: now, force: forceRequest{active: cfg.Force, atStart: cfg.Force, since: now, starting: true}, wakeup: make(chan struct{}, 1), history: newHistory(), status: Status{Role: NoLeader, Reason: "this host has not checked for a leader yet", Since: now}}, nil
+	return &Runner{
+		cfg:     cfg,
+		since:   now,
+		history: newHistory(),
+		wakeup:  make(chan struct{}, 1),
+		status:  Status{Role: NoLeader, Reason: "this host has not checked for a leader yet", Since: now},
+		force:   forceRequest{active: cfg.Force, atStart: cfg.Force, since: now, starting: true},
+	}, nil
 }
 
-// Run runs a host until ctx is done. To observe or control the host as well, use [New] and [Runner.Run].
+// Run runs a host until ctx is done. To observe or control the host as well, use [New] and
+// [Runner.Run].
 func Run(ctx context.Context, cfg Config) error {
 	r, err := New(cfg)
 	if err != nil {
@@ -146,11 +156,11 @@ func Run(ctx context.Context, cfg Config) error {
 	return r.Run(ctx)
 }
 
-// Run takes part in the cluster until ctx is done. It returns after it has released the leader lock and
-// stopped all its goroutines. It must be called only once.
+// Run takes part in the cluster until ctx is done. It returns after it has released the leader lock
+// and stopped all its goroutines. It must be called only once.
 //
-// Run returns an error only if [Config.StateDir] is unusable. Other failures are logged, reported by
-// [Runner.Status], and retried.
+// Run returns an error only if [Config.StateDir] is unusable. Other failures are logged, reported
+// by [Runner.Status], and retried.
 func (r *Runner) Run(ctx context.Context) error {
 	state, err := raidstorage.OpenFileRegister(r.cfg.StateDir) // its lock excludes a second process
 	if err != nil {
@@ -162,13 +172,13 @@ func (r *Runner) Run(ctx context.Context) error {
 	}
 	r.restoreForce()
 	// Heartbeats continue until the host has released the leader lock.
-	present, leave := context.WithCancel(context.WithoutCancel(ctx))
+	background, stop := context.WithCancel(context.WithoutCancel(ctx))
 	var group sync.WaitGroup
 	defer group.Wait()
-	defer leave()
-	group.Go(func() { r.heartbeatLoop(present) })
-	group.Go(func() { r.warningLoop(present) })
-	group.Go(func() { r.history.saveLoop(present, state, r.cfg.Logger) })
+	defer stop()
+	group.Go(func() { r.heartbeatLoop(background) })
+	group.Go(func() { r.warningLoop(background) })
+	group.Go(func() { r.history.saveLoop(background, state, r.cfg.Logger) })
 	for ctx.Err() == nil {
 		r.campaign(ctx)
 	}

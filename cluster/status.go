@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Role is the role of a host in its cluster.
@@ -25,24 +25,25 @@ const (
 
 var errCouldNotLead = errors.New("this host could not lead")
 
-// Status describes a host and its view of the cluster. Callers must not modify the slices and maps in it.
+// Status describes a host and its view of the cluster. Callers must not modify the slices and maps
+// in it.
 type Status struct {
 	Role   Role      `json:"role"`
 	Reason string    `json:"reason,omitempty"` // why no host serves clients; during a takeover, why the previous one failed
 	Since  time.Time `json:"since"`            // when the host entered Role
 	// Leader is the leader known to this host, or the zero value if there is none.
 	Leader Leader `json:"leader"`
-	// LeaseLeft is, on the leader, how long no other host can acquire the leader lock. It falls to 0 while
-	// the election service is unreachable.
+	// LeaseLeft is, on the leader, how long no other host can acquire the leader lock. It falls to
+	// 0 while the election service is unreachable.
 	LeaseLeft time.Duration `json:"lease_left,omitempty"`
 	// Hosts lists the hosts that are sending heartbeats.
 	Hosts []Host `json:"hosts"`
-	// TakeOvers counts how often this host has become the leader since it started. TookOver is the duration
-	// of the latest takeover, from acquiring the leader lock to serving clients.
+	// TakeOvers counts how often this host has become the leader since it started. TookOver is the
+	// duration of the latest takeover, from acquiring the leader lock to serving clients.
 	TakeOvers int           `json:"take_overs"`
 	TookOver  time.Duration `json:"took_over,omitempty"`
-	// SeatErrors counts failed requests to the election service. Err is the latest failure, or empty once
-	// requests succeed again.
+	// SeatErrors counts failed requests to the election service. Err is the latest failure, or
+	// empty once requests succeed again.
 	SeatErrors int    `json:"seat_errors"`
 	Err        string `json:"error,omitempty"`
 }
@@ -66,7 +67,8 @@ func (r *Runner) setRoleLocked(role Role, reason string) {
 	r.status.Role, r.status.Reason = role, reason
 }
 
-// recordPoll records the result of a poll: the leader or, if there is none, the previous one, and the running hosts.
+// recordPoll records the result of a poll: the leader or, if there is none, the previous one, and
+// the running hosts.
 func (r *Runner) recordPoll(leader, previous Leader, hosts []Host) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -118,8 +120,8 @@ func (r *Runner) recordVacancyLocked() {
 	r.setRoleLocked(NoLeader, strings.Join(reasons, "; "))
 }
 
-// recordAcquireError records that the leader lock could not be acquired. Polls may still succeed, as with a
-// full etcd, so the reason has to outlast them.
+// recordAcquireError records that the leader lock could not be acquired. Polls may still succeed,
+// as with a full etcd, so the reason has to outlast them.
 func (r *Runner) recordAcquireError(err error) {
 	r.recordServiceError("acquire the leader lock", err)
 	r.mu.Lock()
@@ -200,7 +202,7 @@ func (r *Runner) recordTermEnd(t *Tenure, cause, err error) {
 	t.mu.Lock()
 	long := !t.servingSince.IsZero() && time.Since(t.servingSince) >= maxRetry
 	t.mu.Unlock()
-	_, deposed := errors.AsType[*raidstorage.DeposedError](cause)
+	_, deposed := errors.AsType[*storage.DeposedError](cause)
 	r.mu.Lock()
 	r.tenure = nil
 	r.status.Leader = Leader{}
@@ -252,26 +254,27 @@ func (r *Runner) candidate(last Leader, seen uint64) candidate {
 	return candidate{me: me, last: last, others: r.status.Hosts, seen: seen, forced: r.force.active}
 }
 
-// Warner is an optional interface for a [Seat] that can report problems before they cause a failure.
+// Warner is an optional interface for a [Seat] that can report problems before they cause a
+// failure.
 type Warner interface {
-	// Warning describes a problem that needs an operator's attention, or returns "" if there is none. The
-	// text must not change while the problem lasts.
+	// Warning describes a problem that needs an operator's attention, or returns "" if there is
+	// none. The text must not change while the problem lasts.
 	Warning(ctx context.Context) (string, error)
 }
 
 // warningInterval is the pause between two calls of [Warner.Warning].
 const warningInterval = 2 * time.Second
 
-// Warning returns the current warning of the election service, such as a lost quorum, or "" if there is none.
-// Every host checks for itself, whatever its role.
+// Warning returns the current warning of the election service, such as a lost quorum, or "" if
+// there is none. Every host checks for itself, whatever its role.
 func (r *Runner) Warning() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.warning
 }
 
-// warningLoop polls the election service for warnings until ctx ends. A warning is raised only when two checks in a row
-// find a fault, so that an election within etcd does not alert anyone.
+// warningLoop polls the election service for warnings until ctx ends. A warning is raised only when
+// two checks in a row find a fault, so that an election within etcd does not alert anyone.
 func (r *Runner) warningLoop(ctx context.Context) {
 	seat, ok := r.cfg.Seat.(Warner)
 	for suspect := false; ok && backoff.Sleep(ctx, warningInterval) == nil; {

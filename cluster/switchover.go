@@ -20,7 +20,8 @@ const (
 	stepDownTimeout = 30 * time.Second
 )
 
-// stepDowns is a host's history of step-downs. Only the lease goroutine of the current term uses it.
+// stepDowns is a host's history of step-downs. Only the lease goroutine of the current term uses
+// it.
 type stepDowns struct {
 	count int
 	last  time.Time
@@ -98,12 +99,12 @@ type switchoverError struct{ next string }
 
 func (e *switchoverError) Error() string { return "switchover to host " + e.next }
 
-// HandOver performs a switchover. This host stops serving as in a graceful shutdown, and the other hosts
-// leave the leader lock to next for a few seconds. If next is empty, the best-ranked host is chosen.
-// HandOver returns when the lock has been released.
+// HandOver performs a switchover. This host stops serving as in a graceful shutdown, and the other
+// hosts leave the leader lock to next for a few seconds. If next is empty, the best-ranked host is
+// chosen. HandOver returns when the lock has been released.
 //
 // It returns a [*TakenError] that names the leader if this host is not the leader, and a
-// [*raidstorage.InvalidError] if next cannot take over.
+// [*storage.InvalidError] if next cannot take over.
 func (r *Runner) HandOver(ctx context.Context, next string) error {
 	status := r.Status()
 	t := r.currentTenure()

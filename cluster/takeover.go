@@ -13,7 +13,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 const (
@@ -34,7 +34,7 @@ func (e *StalledError) Error() string { return "takeover stalled: " + e.Reason }
 
 // leadContext returns the context of Config.Lead, which records progress.
 func (t *Tenure) leadContext() context.Context {
-	return raidstorage.ForOpening(t.ctx, raidstorage.MustExist(t.ctx), func() { t.progress.Store(int64(time.Since(t.since))) })
+	return storage.ForOpening(t.ctx, storage.MustExist(t.ctx), func() { t.progress.Store(int64(time.Since(t.since))) })
 }
 
 // checkStalled returns an error if the takeover, or the shutdown after a step-down, has stalled.

@@ -9,11 +9,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Tenure represents this host's leadership during one term. It is safe for concurrent use, even after the
-// term has ended.
+// Tenure represents this host's leadership during one term. It is safe for concurrent use, even
+// after the term has ended.
 type Tenure struct {
 	r        *Runner
 	term     Term
@@ -49,17 +49,18 @@ type Tenure struct {
 	stalled      *StalledError     // why the lock must be released early, or nil
 }
 
-// Service holds the health checks that a [Tenure] runs on the leader's server. Nil functions are skipped.
+// Service holds the health checks that a [Tenure] runs on the leader's server. Nil functions are
+// skipped.
 type Service struct {
-	// Works is a liveness check that returns once it has acquired the locks of the server and its mirrors.
-	// While it blocks, the lease is not renewed, so that another host takes over. It must not wait for
-	// storages, because a hung disk is no reason for a failover.
+	// Works is a liveness check that returns once it has acquired the locks of the server and its
+	// mirrors. While it blocks, the lease is not renewed, so that another host takes over. It must
+	// not wait for storages, because a hung disk is no reason for a failover.
 	Works func()
-	// Stands returns nil if the backends of all mirrors confirm that the term is still current. It is used
-	// when the election service is unreachable.
+	// Stands returns nil if the backends of all mirrors confirm that the term is still current. It
+	// is used when the election service is unreachable.
 	Stands func(ctx context.Context) error
-	// Commits reports whether the mirrors accept commits. If they do not for several seconds, and another
-	// host reaches more backends, the leader hands over to that host. It must not block.
+	// Commits reports whether the mirrors accept commits. If they do not for several seconds, and
+	// another host reaches more backends, the leader hands over to that host. It must not block.
 	Commits func() bool
 }
 
@@ -68,7 +69,10 @@ var errNotLeader = errors.New("this host is no longer the leader")
 
 // lead runs Config.Lead for one term. last is the leader of the previous term.
 func (r *Runner) lead(ctx context.Context, term Term, last Leader) {
-	t := &Tenure{r: r, term: term, number: term.Number(), since: time.Now(), previous: last, me: r.Me(), done: make(chan struct{}), loaded: make(map[string]uint64), sent: make(map[string]uint64)}
+	t := &Tenure{
+		r: r, term: term, number: term.Number(), since: time.Now(), previous: last, me: r.Me(),
+		done: make(chan struct{}), loaded: make(map[string]uint64), sent: make(map[string]uint64),
+	}
 	r.cancelStaleForce(last) // an operator may have forced this host since it was checked
 	t.me.Failure = last.Failure
 	t.chosen = r.isForced() || last.Next == t.me.Name && last.Fault == ""
@@ -95,7 +99,7 @@ func (r *Runner) lead(ctx context.Context, term Term, last Leader) {
 	if _, left := errors.AsType[*StalledError](context.Cause(t.life)); left {
 		return // abandon has recorded the end
 	}
-	if deposed, ok := errors.AsType[*raidstorage.DeposedError](context.Cause(t.life)); ok {
+	if deposed, ok := errors.AsType[*storage.DeposedError](context.Cause(t.life)); ok {
 		r.recordTermEnd(t, deposed, nil) // any other failure is a consequence
 		return
 	}
@@ -139,25 +143,27 @@ func (t *Tenure) resign(cause, failure error) {
 // Number returns the number of the term. See [Term].
 func (t *Tenure) Number() uint64 { return t.number }
 
-// Forced reports whether an operator has forced this takeover. See [Config.Force]. It returns false once
-// clients are served.
+// Forced reports whether an operator has forced this takeover. See [Config.Force]. It returns false
+// once clients are served.
 func (t *Tenure) Forced() bool { return t.r.isForced() }
 
-// ForcedAtStart reports whether the takeover was forced by [Config.Force] rather than by [Runner.Force].
+// ForcedAtStart reports whether the takeover was forced by [Config.Force] rather than by
+// [Runner.Force].
 func (t *Tenure) ForcedAtStart() bool {
 	f := t.r.currentForce()
 	return f.active && f.atStart
 }
 
-// ForcedAnew reports whether the takeover is forced by a request that has certainly not taken effect
-// before. If a host has lost its StateDir, [Config.Force] may be left over from an earlier start.
+// ForcedAnew reports whether the takeover is forced by a request that has certainly not taken
+// effect before. If a host has lost its StateDir, [Config.Force] may be left over from an earlier
+// start.
 func (t *Tenure) ForcedAnew() bool {
 	f := t.r.currentForce()
 	return f.active && f.fresh
 }
 
-// Serving marks the takeover as complete: the host serves clients from now on. It does nothing if the term
-// has ended.
+// Serving marks the takeover as complete: the host serves clients from now on. It does nothing if
+// the term has ended.
 func (t *Tenure) Serving(s Service) {
 	t.mu.Lock()
 	if t.life.Err() != nil {
@@ -176,20 +182,21 @@ func (t *Tenure) Serving(s Service) {
 	}
 }
 
-// Confirm checks that the term is still current. Call it after opening a backend and before using it.
+// Confirm checks that the term is still current. Call it after opening a backend and before using
+// it.
 func (t *Tenure) Confirm(ctx context.Context) error { return t.Notice(t.term.Confirm(ctx)) }
 
-// Notice inspects err and returns it unchanged. If err is a [*raidstorage.DeposedError] from any source,
-// the term ends and the context of [Config.Lead] is cancelled. A [*StalledError] has the same effect within
-// a second or two, unless clients are already served: the leader lock is released, even though Lead may not
-// return for a long time.
+// Notice inspects err and returns it unchanged. If err is a [*storage.DeposedError] from any
+// source, the term ends and the context of [Config.Lead] is cancelled. A [*StalledError] has the
+// same effect within a second or two, unless clients are already served: the leader lock is
+// released, even though Lead may not return for a long time.
 func (t *Tenure) Notice(err error) error {
 	if stalled, ok := errors.AsType[*StalledError](err); ok {
 		t.mu.Lock()
 		t.stalled = stalled
 		t.mu.Unlock()
 	}
-	if deposed, ok := errors.AsType[*raidstorage.DeposedError](err); ok {
+	if deposed, ok := errors.AsType[*storage.DeposedError](err); ok {
 		t.r.history.observeTerm(deposed.Newest)
 		t.kill(deposed)
 	}
@@ -203,8 +210,8 @@ func (t *Tenure) epochs() map[string]uint64 {
 	return maps.Clone(t.loaded)
 }
 
-// Sent returns the epoch of the last membership update that was sent to the mirror's membership store in
-// this term, whether or not it was stored. It returns 0 if none was sent.
+// Sent returns the epoch of the last membership update that was sent to the mirror's membership
+// store in this term, whether or not it was stored. It returns 0 if none was sent.
 func (t *Tenure) Sent(mirror string) uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -7,8 +7,8 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// Register returns the membership store of a mirror for this term. It implements [raidstorage.Noter] and
-// [raidstorage.Notebook] if the store returned by [Term.Register] does.
+// Register returns the membership store of a mirror for this term. It implements
+// [raidstorage.Noter] and [raidstorage.Notebook] if the store returned by [Term.Register] does.
 func (t *Tenure) Register(mirror string) raidstorage.Register {
 	r := &termStore{Register: t.term.Register(mirror), t: t, mirror: mirror}
 	noter, notes := r.Register.(raidstorage.Noter)

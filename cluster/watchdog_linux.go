@@ -75,8 +75,8 @@ func sendHeartbeat(heartbeats *os.File, heartbeat byte) error {
 	return errors.Join(err, failed)
 }
 
-// Keeper runs the watchdog in the process started by [Keep]. It returns nil when the server has exited, and
-// a [*HungError] when it has killed the server.
+// Keeper runs the watchdog in the process started by [Keep]. It returns nil when the server has
+// exited, and a [*HungError] when it has killed the server.
 func Keeper(patience time.Duration) error {
 	// These signals are meant for the server, but reach every process of a terminal or service.
 	signal.Ignore(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGABRT)

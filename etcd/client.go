@@ -89,8 +89,8 @@ func (e *serverError) Error() string {
 	return e.Message
 }
 
-// final reports whether the other members would give the same answer. Any other error is a state of one member,
-// which may be a learner, overloaded or shutting down.
+// final reports whether the other members would give the same answer. Any other error is a state of
+// one member, which may be a learner, overloaded or shutting down.
 func (e *serverError) final() bool {
 	if e.Code == codeExhausted {
 		return strings.Contains(e.Message, "database space exceeded") || strings.Contains(e.Message, "larger than max")

@@ -1,9 +1,10 @@
-// Package etcd implements leader election with etcd 3.4 or later. It provides a [cluster.Seat] and the
-// membership store that all hosts share.
+// Package etcd implements leader election with etcd 3.4 or later. It provides a [cluster.Seat] and
+// the membership store that all hosts share.
 //
-// The package uses only the standard library and etcd's JSON gateway, which every etcd server offers at
-// /v3, so programs stay small and need no etcd module. A client certificate admits the connection, but
-// users log in with a password, because the gateway does not map certificates to users.
+// The package uses only the standard library and etcd's JSON gateway, which every etcd server
+// offers at /v3, so programs stay small and need no etcd module. A client certificate admits the
+// connection, but users log in with a password, because the gateway does not map certificates to
+// users.
 //
 // The keys under /zeoraid/CLUSTER/ are:
 //
@@ -16,8 +17,8 @@
 //	mirrors/NAME/marks     the reserved high-water marks, a raidstorage.Marks
 //	mirrors/NAME/acknowledged, mirrors/NAME/notes/NOTE    the checkpoint and auxiliary metadata
 //
-// Numbers are decimal, and structured values are JSON. Special characters in names are escaped as in URL
-// paths. Every update of last or of a mirror's keys compares term in the same transaction, so a deposed
-// leader cannot change anything. The etcd user needs read and write permission on the prefix
-// /zeoraid/CLUSTER/.
+// Numbers are decimal, and structured values are JSON. Special characters in names are escaped as
+// in URL paths. Every update of last or of a mirror's keys compares term in the same transaction,
+// so a deposed leader cannot change anything. The etcd user needs read and write permission on the
+// prefix /zeoraid/CLUSTER/.
 package etcd // import "github.com/zeoraid/raidstorage/etcd"

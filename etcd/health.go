@@ -50,11 +50,12 @@ type probe struct {
 	members  []member // nil if unknown
 }
 
-// Warning implements [cluster.Warner]. It reports that etcd has no quorum, that members are down, and that etcd is
-// running out of space.
+// Warning implements [cluster.Warner]. It reports that etcd has no quorum, that members are down,
+// and that etcd is running out of space.
 //
-// A member that is missing from Options.Endpoints is checked at its advertised client URL. That URL need not be
-// reachable from this host, so the member is reported only if an earlier call reached it.
+// A member that is missing from Options.Endpoints is checked at its advertised client URL. That URL
+// need not be reachable from this host, so the member is reported only if an earlier call reached
+// it.
 func (s *Seat) Warning(ctx context.Context) (string, error) {
 	endpoints := s.client.opts.Endpoints
 	bounded, cancel := context.WithTimeout(ctx, probeTimeout)
@@ -138,7 +139,8 @@ func (s *Seat) probe(ctx context.Context, endpoint string) (p probe) {
 	return p
 }
 
-// responded reports whether a request that returned err got a response from etcd, rather than from a proxy or none.
+// responded reports whether a request that returned err got a response from etcd, rather than from
+// a proxy or none.
 func responded(err error) bool {
 	refusal, ok := errors.AsType[*serverError](err)
 	return err == nil || ok && (refusal.final() || strings.HasPrefix(refusal.Message, "etcdserver:"))
@@ -197,9 +199,9 @@ func (u *unlistedMembers) update(endpoints []string, probes []probe) {
 // defaultQuota is etcd's default storage quota. Versions before 3.6 do not report theirs.
 const defaultQuota = 2 << 30
 
-// spaceWarning reports that etcd is running out of space, or returns "". Etcd keeps every earlier value of a key
-// until it is compacted, and a full etcd cannot elect a leader. Compaction is left to the operator, because other
-// applications may need the earlier values.
+// spaceWarning reports that etcd is running out of space, or returns "". Etcd keeps every earlier
+// value of a key until it is compacted, and a full etcd cannot elect a leader. Compaction is left
+// to the operator, because other applications may need the earlier values.
 func (m memberStatus) spaceWarning() string {
 	if strings.Contains(strings.Join(m.Errors, " "), "NOSPACE") {
 		return "etcd is full and rejects writes, so failover is not possible; compact it, defragment it, and disarm its alarm"

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // DefaultLease is the default of [Options.Lease].
@@ -17,8 +17,8 @@ const DefaultLease = 3 * time.Second
 
 // Options specifies how to connect to etcd and which cluster's keys to use.
 type Options struct {
-	// Endpoints lists the client URLs of the etcd servers, such as http://10.0.0.1:2379. If an endpoint
-	// does not respond, the client switches to the next one and keeps using it.
+	// Endpoints lists the client URLs of the etcd servers, such as http://10.0.0.1:2379. If an
+	// endpoint does not respond, the client switches to the next one and keeps using it.
 	Endpoints []string
 	// Cluster is the name that distinguishes this cluster from others in the same etcd.
 	Cluster string
@@ -26,12 +26,13 @@ type Options struct {
 	User, Password string
 	// TLS configures connections to https URLs. If it is nil, the system's CAs are trusted.
 	TLS *tls.Config
-	// GetTLS, if not nil, replaces TLS. It is called for each new connection, possibly concurrently, so that
-	// renewed certificates and CAs take effect without a restart.
+	// GetTLS, if not nil, replaces TLS. It is called for each new connection, possibly
+	// concurrently, so that renewed certificates and CAs take effect without a restart.
 	GetTLS func() *tls.Config
-	// Lease is how long the leader lock remains held after its last renewal. It must be a whole number of
-	// seconds; 0 means [DefaultLease]. By default, etcd grants no lease shorter than 2 s. Lease is also the
-	// timeout of a request. If there are several endpoints, each attempt gets a quarter of it.
+	// Lease is how long the leader lock remains held after its last renewal. It must be a whole
+	// number of seconds; 0 means [DefaultLease]. By default, etcd grants no lease shorter than 2 s.
+	// Lease is also the timeout of a request. If there are several endpoints, each attempt gets a
+	// quarter of it.
 	Lease time.Duration
 }
 
@@ -39,7 +40,7 @@ type Options struct {
 func (o *Options) validate() error {
 	var errs []error
 	wrong := func(format string, args ...any) {
-		errs = append(errs, &raidstorage.InvalidError{Op: "etcd", Reason: fmt.Sprintf(format, args...)})
+		errs = append(errs, &storage.InvalidError{Op: "etcd", Reason: fmt.Sprintf(format, args...)})
 	}
 	if len(o.Endpoints) == 0 {
 		wrong("no endpoint; specify at least one, as http://HOST:2379")

@@ -12,8 +12,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // heartbeatTTL is how long a host is listed after its last heartbeat.
@@ -39,7 +39,7 @@ type announcement struct {
 var _ cluster.Seat = (*Seat)(nil)
 
 // New returns the leader lock that o describes, without contacting etcd. It returns a
-// [*raidstorage.InvalidError] for each invalid option, joined.
+// [*storage.InvalidError] for each invalid option, joined.
 func New(o Options) (*Seat, error) {
 	if err := o.validate(); err != nil {
 		return nil, err
@@ -123,8 +123,8 @@ func (s *Seat) Last(ctx context.Context) (cluster.Leader, error) {
 	return st.last, err
 }
 
-// Take implements [cluster.Seat]. If a response is lost, the lease ID shows whether this call acquired the
-// lock.
+// Take implements [cluster.Seat]. If a response is lost, the lease ID shows whether this call
+// acquired the lock.
 func (s *Seat) Take(ctx context.Context, host cluster.Host, after uint64) (cluster.Term, error) {
 	st, err := s.state(ctx)
 	if err != nil {
@@ -186,14 +186,14 @@ func (s *Seat) Free(ctx context.Context, died cluster.Host) error {
 		return err
 	}
 	err = newTerm(s, l, 0).Resign(ctx)
-	if _, another := errors.AsType[*raidstorage.DeposedError](err); another {
+	if _, another := errors.AsType[*storage.DeposedError](err); another {
 		return nil
 	}
 	return err
 }
 
-// Wait implements [cluster.Seat]. It watches the leader's key, and also polls three times per lease period,
-// because the etcd server that it watches may be partitioned.
+// Wait implements [cluster.Seat]. It watches the leader's key, and also polls three times per lease
+// period, because the etcd server that it watches may be partitioned.
 func (s *Seat) Wait(ctx context.Context) error {
 	for early := false; ; {
 		st, err := s.state(ctx)
@@ -245,8 +245,8 @@ func (s *Seat) watchLeader(ctx context.Context, from number) bool {
 	}
 }
 
-// Attend implements [cluster.Seat]. While host is unchanged, Attend only renews its lease, which causes no
-// write in etcd.
+// Attend implements [cluster.Seat]. While host is unchanged, Attend only renews its lease, which
+// causes no write in etcd.
 func (s *Seat) Attend(ctx context.Context, host cluster.Host) error {
 	value, err := json.Marshal(host)
 	if err != nil {

@@ -9,9 +9,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // expiryPollInterval is how often Renew checks whether etcd has deleted the key of an expired
@@ -32,7 +32,7 @@ type term struct {
 	updating chan struct{} // one slot, held by update
 
 	mu      sync.Mutex // guards deposed
-	deposed *raidstorage.DeposedError
+	deposed *storage.DeposedError
 }
 
 var _ cluster.Term = (*term)(nil)
@@ -51,7 +51,7 @@ func (t *term) check(newest uint64) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.deposed == nil && newest != t.number {
-		t.deposed = &raidstorage.DeposedError{Term: t.number, Newest: newest}
+		t.deposed = &storage.DeposedError{Term: t.number, Newest: newest}
 	}
 	if t.deposed != nil {
 		return t.deposed

@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // heartbeatTTL is how long a host is listed after its last heartbeat.
@@ -209,7 +210,7 @@ var errResigned = errors.New("the leader lock was released")
 func (t *term) call(ctx context.Context, name string, do func() error) error {
 	return t.seat.call(ctx, name, func() error {
 		if newest := t.seat.service.last.Term; newest != t.number {
-			return &raidstorage.DeposedError{Term: t.number, Newest: newest}
+			return &storage.DeposedError{Term: t.number, Newest: newest}
 		}
 		return do()
 	})

@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Fixture describes how to create the leader locks under test.
@@ -337,7 +338,7 @@ func (e *env) crashed() {
 	}
 }
 
-func isFenced(err error) bool { _, ok := errors.AsType[*raidstorage.DeposedError](err); return ok }
+func isFenced(err error) bool { _, ok := errors.AsType[*storage.DeposedError](err); return ok }
 
 // calls returns a call of every method of a term and its membership store that can be fenced.
 func calls(term cluster.Term, r raidstorage.Register, next raidstorage.Membership) map[string]func(context.Context) error {
@@ -377,7 +378,7 @@ func (e *env) fenced() {
 	late := raidstorage.Membership{Epoch: 2, Reason: "late"} // the epoch is the expected one
 	for name, call := range calls(old, r, late) {
 		err := call(e.ctx)
-		if d, ok := errors.AsType[*raidstorage.DeposedError](err); !ok || d.Term != old.Number() || d.Newest != next.Number() {
+		if d, ok := errors.AsType[*storage.DeposedError](err); !ok || d.Term != old.Number() || d.Newest != next.Number() {
 			e.Errorf("%s in an ended term: got %v, want a *DeposedError with terms %d and %d", name, err, old.Number(), next.Number())
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Histories are short, because the cost of a check is exponential in the number of calls whose
@@ -165,7 +166,7 @@ func classify(err error) Outcome {
 	switch {
 	case err == nil:
 		return OK
-	case errors.As(err, new(*raidstorage.DeposedError)):
+	case errors.As(err, new(*storage.DeposedError)):
 		return Fenced
 	case errors.As(err, new(*raidstorage.EpochError)), errors.As(err, new(*cluster.TakenError)):
 		return Rejected
@@ -203,7 +204,7 @@ func (c *client) useStore(ctx context.Context, term uint64, store raidstorage.Re
 }
 
 func (c *client) marks(limit uint64) raidstorage.Marks {
-	return raidstorage.Marks{TID: raidstorage.TID(1 + c.random.Uint64N(limit)), OID: raidstorage.OID(1 + c.random.Uint64N(limit))}
+	return raidstorage.Marks{TID: storage.TID(1 + c.random.Uint64N(limit)), OID: storage.OID(1 + c.random.Uint64N(limit))}
 }
 
 // useLock makes a random call to the lock, or to one of its last two terms.

@@ -34,7 +34,8 @@ type ServerConfig struct {
 	Exporter func(backend string) *Exporter
 	// ZEO configures the ZEO server of each session. Its Storages field is ignored.
 	ZEO zeoserver.Config
-	// Status returns the status of this host for [FetchStatus]. If it is nil, such requests are refused.
+	// Status returns the status of this host for [FetchStatus]. If it is nil, such requests are
+	// refused.
 	Status func() ([]byte, error)
 }
 

@@ -41,8 +41,8 @@ func (s *Server) sendStatus(nc net.Conn) error {
 	return errStatusSent
 }
 
-// FetchStatus returns the result of ServerConfig.Status of the [Server] at address. A nil secure means plain TCP.
-// It waits no longer than ctx lasts.
+// FetchStatus returns the result of ServerConfig.Status of the [Server] at address. A nil secure
+// means plain TCP. It waits no longer than ctx lasts.
 func FetchStatus(ctx context.Context, address string, secure *tls.Config) ([]byte, error) {
 	nc, err := (&DialOptions{Address: address, TLS: secure, Silence: defaultSilence}).connect(ctx)
 	if err != nil {
