@@ -6,6 +6,6 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	_ = flag.Set("test.parallel", "12") // the tests mostly wait for timeouts; the command line overrides this
+	_ = flag.Set("test.parallel", "6") // the tests mostly wait for timeouts; the command line overrides this
 	m.Run()
 }
