@@ -39,28 +39,28 @@ func TestCheckOfASilentServer(t *testing.T) {
 // that answers keeps its connection.
 func TestASilentServerLosesItsConnection(t *testing.T) {
 	t.Parallel()
-	f := startFake(t)
-	var silent atomic.Bool
-	pings := make(chan struct{}, 100)
-	f.setHook(func(_ *fakeConn, m zeowire.Message) bool {
-		if m.Name == zeowire.Ping {
-			select {
-			case pings <- struct{}{}:
-			default:
+	inBubble(t, fastLine, func(o *Options) { o.CallTimeout, o.SilenceTimeout = time.Hour, 1500*time.Millisecond }, func(t *testing.T, f *fake, s *Storage) {
+		var silent atomic.Bool
+		pings := make(chan struct{}, 100)
+		f.setHook(func(_ *fakeConn, m zeowire.Message) bool {
+			if m.Name == zeowire.Ping {
+				select {
+				case pings <- struct{}{}:
+				default:
+				}
 			}
+			return silent.Load()
+		})
+		for range looks + 1 {
+			<-pings
 		}
-		return silent.Load()
+		if err := s.Check(bounded(t)); err != nil {
+			t.Errorf("a server that answers pings: %v", err)
+		}
+		silent.Store(true)
+		_, err := s.LoadBefore(bounded(t), 1, storage.MaxTID)
+		wantError[*TimeoutError](t, "a load", err)
 	})
-	s := connectTo(t, f, func(o *Options) { o.CallTimeout, o.SilenceTimeout = time.Hour, 1500*time.Millisecond })
-	for range looks + 1 {
-		<-pings
-	}
-	if err := s.Check(bounded(t)); err != nil {
-		t.Errorf("a server that answers pings: %v", err)
-	}
-	silent.Store(true)
-	_, err := s.LoadBefore(bounded(t), 1, storage.MaxTID)
-	wantError[*TimeoutError](t, "a load", err)
 }
 
 // TestDial: whoever dials decides where the connection leads.

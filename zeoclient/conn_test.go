@@ -304,22 +304,22 @@ func TestHandshakesThatFail(t *testing.T) {
 
 func TestTimeouts(t *testing.T) {
 	t.Parallel()
-	f := startFake(t)
-	s := connectTo(t, f, func(o *Options) { o.CallTimeout = 2 * time.Second })
-	if err := workload(bounded(t), s); err != nil {
-		t.Fatal(err)
-	}
-	f.setHook(func(*fakeConn, zeowire.Message) bool { return true })
-	_, err := s.LastTID(bounded(t))
-	if got := wantError[*TimeoutError](t, "LastTID", err); got.Call != zeowire.LastTransaction {
-		t.Errorf("the error is about %s", got.Call)
-	}
-	f.setHook(nil)
-	// A server that said nothing at all meanwhile was given up.
-	until(t, "reconnection", func() bool { return workload(bounded(t), s) == nil })
-	if n := f.count(zeowire.Register); n < 2 {
-		t.Errorf("registered %d times, want a second connection", n)
-	}
+	inBubble(t, fastLine, func(o *Options) { o.CallTimeout = 2 * time.Second }, func(t *testing.T, f *fake, s *Storage) {
+		if err := workload(bounded(t), s); err != nil {
+			t.Fatal(err)
+		}
+		f.setHook(func(*fakeConn, zeowire.Message) bool { return true })
+		_, err := s.LastTID(bounded(t))
+		if got := wantError[*TimeoutError](t, "LastTID", err); got.Call != zeowire.LastTransaction {
+			t.Errorf("the error is about %s", got.Call)
+		}
+		f.setHook(nil)
+		// A server that said nothing at all meanwhile was given up.
+		until(t, "reconnection", func() bool { return workload(bounded(t), s) == nil })
+		if n := f.count(zeowire.Register); n < 2 {
+			t.Errorf("registered %d times, want a second connection", n)
+		}
+	})
 }
 
 func TestLateRepliesAreDropped(t *testing.T) {

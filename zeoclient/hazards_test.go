@@ -140,22 +140,22 @@ func TestOwnTransactionsDoNotPileUpBehindASlowSubscriber(t *testing.T) {
 // much the server says otherwise.
 func TestAbortThatIsNotAnsweredEndsTheConnection(t *testing.T) {
 	t.Parallel()
-	f := startFake(t)
-	s := connectTo(t, f, func(o *Options) { o.CallTimeout = 2 * time.Second })
-	f.setHook(func(_ *fakeConn, m zeowire.Message) bool { return m.Name == zeowire.TPCAbort })
-	txn, err := s.Begin(bounded(t), storage.Meta{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := txn.Vote(bounded(t)); err != nil {
-		t.Fatal(err)
-	}
-	if err := txn.Abort(bounded(t)); err != nil {
-		t.Fatal(err)
-	}
-	until(t, "another connection", func() bool {
-		_, _ = s.LastTID(bounded(t))
-		return f.count(zeowire.Register) > 1
+	inBubble(t, fastLine, func(o *Options) { o.CallTimeout = 2 * time.Second }, func(t *testing.T, f *fake, s *Storage) {
+		f.setHook(func(_ *fakeConn, m zeowire.Message) bool { return m.Name == zeowire.TPCAbort })
+		txn, err := s.Begin(bounded(t), storage.Meta{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := txn.Vote(bounded(t)); err != nil {
+			t.Fatal(err)
+		}
+		if err := txn.Abort(bounded(t)); err != nil {
+			t.Fatal(err)
+		}
+		until(t, "another connection", func() bool {
+			_, _ = s.LastTID(bounded(t))
+			return f.count(zeowire.Register) > 1
+		})
 	})
 }
 

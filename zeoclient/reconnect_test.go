@@ -199,35 +199,35 @@ func TestCancelledVoteFreesTheLock(t *testing.T) {
 
 func TestPackWaitsAsLongAsPingsAreAnswered(t *testing.T) {
 	t.Parallel()
-	f := startFake(t)
-	s := connectTo(t, f, func(o *Options) { o.CallTimeout = 2 * time.Second })
-	pings := 0
-	var pack zeowire.Message
-	f.setHook(func(c *fakeConn, m zeowire.Message) bool {
-		switch m.Name {
-		case zeowire.Pack:
-			pack = m
-			return true
-		case zeowire.Ping:
-			if pings++; pings == 3 {
-				c.reply(pack, zeowire.None())
+	inBubble(t, fastLine, func(o *Options) { o.CallTimeout = 2 * time.Second }, func(t *testing.T, f *fake, s *Storage) {
+		pings := 0
+		var pack zeowire.Message
+		f.setHook(func(c *fakeConn, m zeowire.Message) bool {
+			switch m.Name {
+			case zeowire.Pack:
+				pack = m
+				return true
+			case zeowire.Ping:
+				if pings++; pings == 3 {
+					c.reply(pack, zeowire.None())
+				}
+			}
+			return false
+		})
+		if err := s.Pack(bounded(t), storage.PackOptions{Through: 1, GC: true}); err != nil {
+			t.Errorf("Pack: %v", err)
+		}
+		f.setHook(func(_ *fakeConn, m zeowire.Message) bool { return m.Name == zeowire.Pack || m.Name == zeowire.Ping })
+		err := s.Pack(bounded(t), storage.PackOptions{Through: 1, GC: true})
+		if got := wantError[*TimeoutError](t, "Pack", err); got.Call != zeowire.Ping {
+			t.Errorf("the error is %v", got)
+		}
+		for _, opts := range []storage.PackOptions{{}, {GC: true, Decided: true}} {
+			if err := s.Pack(bounded(t), opts); !errors.Is(err, errors.ErrUnsupported) {
+				t.Errorf("Pack with %+v returned %v", opts, err)
 			}
 		}
-		return false
 	})
-	if err := s.Pack(bounded(t), storage.PackOptions{Through: 1, GC: true}); err != nil {
-		t.Errorf("Pack: %v", err)
-	}
-	f.setHook(func(_ *fakeConn, m zeowire.Message) bool { return m.Name == zeowire.Pack || m.Name == zeowire.Ping })
-	err := s.Pack(bounded(t), storage.PackOptions{Through: 1, GC: true})
-	if got := wantError[*TimeoutError](t, "Pack", err); got.Call != zeowire.Ping {
-		t.Errorf("the error is %v", got)
-	}
-	for _, opts := range []storage.PackOptions{{}, {GC: true, Decided: true}} {
-		if err := s.Pack(bounded(t), opts); !errors.Is(err, errors.ErrUnsupported) {
-			t.Errorf("Pack with %+v returned %v", opts, err)
-		}
-	}
 }
 
 func TestPackTimeIsNotBeforeTheTID(t *testing.T) {

@@ -33,6 +33,8 @@ func (l slowLine) Write(p []byte) (n int, err error) {
 	return n, err
 }
 
+func fastLine(nc net.Conn) net.Conn { return nc }
+
 // inBubble runs a test whose time passes by itself, with a server and a client of it.
 func inBubble(t *testing.T, line func(net.Conn) net.Conn, change func(*Options), test func(*testing.T, *fake, *Storage)) {
 	t.Helper()

@@ -208,38 +208,40 @@ func TestStartedLoadsEndWithTheConnection(t *testing.T) {
 // and the answer that comes too late is dropped. Then the server falls silent.
 func TestStartedLoadsThatTakeTooLong(t *testing.T) {
 	t.Parallel()
-	f, s := someLoads(t, func(o *Options) { o.CallTimeout = 2 * time.Second })
-	held := make(chan zeowire.Message, 10)
-	var conn atomic.Pointer[fakeConn]
-	f.setHook(func(c *fakeConn, m zeowire.Message) bool {
-		if m.Name != zeowire.LoadBefore {
-			return false
+	inBubble(t, fastLine, func(o *Options) { o.CallTimeout = 2 * time.Second }, func(t *testing.T, f *fake, s *Storage) {
+		f.commit(10, fakeRecord{1, []byte("one")})
+		held := make(chan zeowire.Message, 10)
+		var conn atomic.Pointer[fakeConn]
+		f.setHook(func(c *fakeConn, m zeowire.Message) bool {
+			if m.Name != zeowire.LoadBefore {
+				return false
+			}
+			conn.Store(c)
+			held <- m
+			return true
+		})
+		a := startLoad(t, s, 1, 15)
+		m := <-held
+		if _, err := s.LastTID(bounded(t)); err != nil {
+			t.Fatal(err)
 		}
-		conn.Store(c)
-		held <- m
-		return true
+		_, err := a.wait()
+		if got := wantError[*TimeoutError](t, "the load", err); got.Call != zeowire.LoadBefore {
+			t.Errorf("the error is about %s", got.Call)
+		}
+		conn.Load().reply(m, zeowire.Text("too late"))
+		if _, err := s.LastTID(bounded(t)); err != nil || f.count(zeowire.Register) != 1 {
+			t.Errorf("%v, and %d registrations", err, f.count(zeowire.Register))
+		}
+		b := startLoad(t, s, 1, 15)
+		<-held
+		_, err = b.wait()
+		wantError[*TimeoutError](t, "the load", err)
+		until(t, "another connection", func() bool { _, err := s.LastTID(bounded(t)); return err == nil })
+		if n := f.count(zeowire.Register); n < 2 {
+			t.Errorf("registered %d times: a silent connection was kept", n)
+		}
 	})
-	a := startLoad(t, s, 1, 15)
-	m := <-held
-	if _, err := s.LastTID(bounded(t)); err != nil {
-		t.Fatal(err)
-	}
-	_, err := a.wait()
-	if got := wantError[*TimeoutError](t, "the load", err); got.Call != zeowire.LoadBefore {
-		t.Errorf("the error is about %s", got.Call)
-	}
-	conn.Load().reply(m, zeowire.Text("too late"))
-	if _, err := s.LastTID(bounded(t)); err != nil || f.count(zeowire.Register) != 1 {
-		t.Errorf("%v, and %d registrations", err, f.count(zeowire.Register))
-	}
-	b := startLoad(t, s, 1, 15)
-	<-held
-	_, err = b.wait()
-	wantError[*TimeoutError](t, "the load", err)
-	until(t, "another connection", func() bool { _, err := s.LastTID(bounded(t)); return err == nil })
-	if n := f.count(zeowire.Register); n < 2 {
-		t.Errorf("registered %d times: a silent connection was kept", n)
-	}
 }
 
 // TestAnswersAreFlushedTogether: of many answers that come at once, each is flushed, and

@@ -35,7 +35,6 @@ func writingTo(t *testing.T, timeout time.Duration) (*conn, net.Conn) {
 		output: output{out: &zeowire.Writer{}, spare: &zeowire.Writer{}, direct: netio.New(nc)},
 		wake:   make(chan struct{}, 1), done: make(chan struct{}),
 	}
-	c.wg.Go(c.write)
 	t.Cleanup(func() {
 		_ = peer.Close()
 		c.close(errors.New("over"))
@@ -48,6 +47,7 @@ func writingTo(t *testing.T, timeout time.Duration) (*conn, net.Conn) {
 func TestFramesOfManyCallersArriveWhole(t *testing.T) {
 	t.Parallel()
 	c, peer := writingTo(t, time.Minute)
+	c.wg.Go(c.write)
 	const callers, frames = 8, 300
 	var work sync.WaitGroup
 	for n := range callers {
@@ -83,13 +83,14 @@ func TestFramesOfManyCallersArriveWhole(t *testing.T) {
 // wait until there is room or the deadline ends the connection.
 func TestAPeerThatDoesNotReadHoldsUpNobodyForEver(t *testing.T) {
 	t.Parallel()
-	c, _ := writingTo(t, 10*time.Second)
+	c, _ := writingTo(t, 100*time.Millisecond)
 	body := make([]byte, 1<<20)
 	for range 8 { // does not wait, however much there is
 		if err := c.post(func(w *zeowire.Writer) error { return w.Raw(body) }); err != nil {
 			t.Fatal(err)
 		}
 	}
+	c.wg.Go(c.write) // only now, so that its deadline cannot expire during the posts
 	err := c.send(bounded(t), func(w *zeowire.Writer) error { return w.Raw(body) })
 	if _, lost := errors.AsType[*DisconnectedError](err); !lost {
 		t.Errorf("send ended with %v", err)

@@ -25,6 +25,7 @@ type server struct {
 	*zeoserver.Server
 	addr string
 	log  *logBuffer
+	open func() (net.Conn, error)
 }
 
 // logBuffer holds the log.
@@ -48,6 +49,38 @@ func (l *logBuffer) String() string {
 // serve starts a server on cfg; without storages there is one in memory, "1".
 func serve(t testing.TB, cfg zeoserver.Config) *server {
 	t.Helper()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return serveOn(t, cfg, l, func() (net.Conn, error) { return net.Dial("tcp", l.Addr().String()) })
+}
+
+// serveOnPipes is like serve, for tests in a synctest bubble, where sockets would stop the clock.
+func serveOnPipes(t testing.TB, cfg zeoserver.Config) *server {
+	t.Helper()
+	l := &pipes{conns: make(chan net.Conn), closed: make(chan struct{})}
+	port := 0
+	return serveOn(t, cfg, l, func() (net.Conn, error) {
+		port++
+		addr := &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: port}
+		ours, theirs := net.Pipe()
+		l.conns <- namedPipe{theirs, l.Addr(), addr}
+		return namedPipe{ours, addr, l.Addr()}, nil
+	})
+}
+
+// namedPipe is a pipe with addresses.
+type namedPipe struct {
+	net.Conn
+	local, remote net.Addr
+}
+
+func (p namedPipe) LocalAddr() net.Addr  { return p.local }
+func (p namedPipe) RemoteAddr() net.Addr { return p.remote }
+
+func serveOn(t testing.TB, cfg zeoserver.Config, l net.Listener, open func() (net.Conn, error)) *server {
+	t.Helper()
 	if cfg.Storages == nil {
 		cfg.Storages = map[string]storage.Storage{"1": memstorage.New("mem")}
 	}
@@ -59,10 +92,6 @@ func serve(t testing.TB, cfg zeoserver.Config) *server {
 		cfg.TempDir = t.TempDir()
 	}
 	srv, err := zeoserver.New(cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
-	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -79,7 +108,7 @@ func serve(t testing.TB, cfg zeoserver.Config) *server {
 			s.Close()
 		}
 	})
-	return &server{srv, l.Addr().String(), log}
+	return &server{srv, l.Addr().String(), log, open}
 }
 
 // client speaks the protocol, and nothing more.
@@ -97,7 +126,7 @@ type client struct {
 // dial connects and shakes hands.
 func (s *server) dial(t testing.TB, enc zeowire.Encoding) *client {
 	t.Helper()
-	nc, err := net.Dial("tcp", s.addr)
+	nc, err := s.open()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -6,6 +6,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -199,25 +200,27 @@ func TestADisconnectFreesTheLock(t *testing.T) {
 
 func TestATransactionThatHoldsTheLockTooLongIsDropped(t *testing.T) {
 	t.Parallel()
-	srv := serve(t, zeoserver.Config{TransactionTimeout: 2 * time.Second})
-	holder, quick := srv.connect(t), srv.connect(t)
-	quick.stage(1, write{2, 0, "x"}) // without the lock there is no timeout
-	holder.stage(1, write{1, 0, "holder"})
-	holder.must("vote", number(1))
-	holder.closed()
-	quick.w.Message(zeowire.Call(zeowire.IntID(90), "vote", number(1)))
-	quick.w.Message(zeowire.Call(zeowire.IntID(91), "tpc_finish", number(1)))
-	quick.flush()
-	for id := int64(90); id < 92; id++ {
-		if _, e := quick.wait(zeowire.IntID(id)); e != nil {
-			t.Error(e)
+	synctest.Test(t, func(t *testing.T) {
+		srv := serveOnPipes(t, zeoserver.Config{TransactionTimeout: 2 * time.Second})
+		holder, quick := srv.connect(t), srv.connect(t)
+		quick.stage(1, write{2, 0, "x"}) // without the lock there is no timeout
+		holder.stage(1, write{1, 0, "holder"})
+		holder.must("vote", number(1))
+		holder.closed()
+		quick.w.Message(zeowire.Call(zeowire.IntID(90), "vote", number(1)))
+		quick.w.Message(zeowire.Call(zeowire.IntID(91), "tpc_finish", number(1)))
+		quick.flush()
+		for id := int64(90); id < 92; id++ {
+			if _, e := quick.wait(zeowire.IntID(id)); e != nil {
+				t.Error(e)
+			}
 		}
-	}
-	srv.until(t, "one connection", func(st zeoserver.Status) bool { return st.Connections == 1 })
-	srv.logged(t, "transaction timeout") // it comes when all of the connection has ended
-	if !srv.Status()["1"].Timeout {
-		t.Error("the status tells of no timeout")
-	}
+		srv.until(t, "one connection", func(st zeoserver.Status) bool { return st.Connections == 1 })
+		srv.logged(t, "transaction timeout") // it comes when all of the connection has ended
+		if !srv.Status()["1"].Timeout {
+			t.Error("the status tells of no timeout")
+		}
+	})
 }
 
 func TestClientsResolveConflicts(t *testing.T) {
@@ -280,32 +283,36 @@ func TestClientsResolveConflicts(t *testing.T) {
 
 func TestAnUnresolvedConflictIsDroppedAfterTheTimeout(t *testing.T) {
 	t.Parallel()
-	srv := serve(t, zeoserver.Config{ClientConflictResolution: true, TransactionTimeout: 2 * time.Second})
-	c := srv.connect(t)
-	first := c.commit(write{1, 0, "a"})
-	c.commit(write{1, first, "b"})
-	c.stage(1, write{1, first, "x"})
-	c.must("vote", number(1))
-	c.closed()
-	srv.until(t, "a free lock", func(st zeoserver.Status) bool { return st.LockedSince.IsZero() && st.ActiveTxns == 0 })
+	synctest.Test(t, func(t *testing.T) {
+		srv := serveOnPipes(t, zeoserver.Config{ClientConflictResolution: true, TransactionTimeout: 2 * time.Second})
+		c := srv.connect(t)
+		first := c.commit(write{1, 0, "a"})
+		c.commit(write{1, first, "b"})
+		c.stage(1, write{1, first, "x"})
+		c.must("vote", number(1))
+		c.closed()
+		srv.until(t, "a free lock", func(st zeoserver.Status) bool { return st.LockedSince.IsZero() && st.ActiveTxns == 0 })
+	})
 }
 
 func TestAnUnknownOutcomeClosesTheConnection(t *testing.T) {
 	t.Parallel()
-	s := newStall()
-	failure := error(&storage.OutcomeUnknownError{TID: 1, Err: errors.New("disk on fire")})
-	srv := serve(t, serving(s))
-	c, other := srv.connect(t), srv.connect(t)
-	s.finishErr.Store(&failure)
-	c.stage(1, write{1, 0, "x"})
-	c.must("vote", number(1))
-	c.begin("tpc_finish", number(1))
-	c.closed()
-	s.finishErr.Store(nil)
-	other.commit(write{2, 0, "y"}) // nothing is left locked
-	if !strings.Contains(srv.log.String(), "disk on fire") {
-		t.Errorf("log: %s", srv.log)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		s := newStall()
+		failure := error(&storage.OutcomeUnknownError{TID: 1, Err: errors.New("disk on fire")})
+		srv := serveOnPipes(t, serving(s))
+		c, other := srv.connect(t), srv.connect(t)
+		s.finishErr.Store(&failure)
+		c.stage(1, write{1, 0, "x"})
+		c.must("vote", number(1))
+		c.begin("tpc_finish", number(1))
+		c.closed()
+		s.finishErr.Store(nil)
+		other.commit(write{2, 0, "y"}) // nothing is left locked
+		if !strings.Contains(srv.log.String(), "disk on fire") {
+			t.Errorf("log: %s", srv.log)
+		}
+	})
 }
 
 func TestLargeTransactionsWaitInAFile(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/zeowire"
@@ -203,46 +204,48 @@ func (s failing) Begin(context.Context, storage.Meta) (storage.Txn, error) { ret
 // ZEO's client takes the end of its connection for something to try again, and an error for the answer.
 func TestClientsOfADeposedServerAreToFindTheNextOne(t *testing.T) {
 	t.Parallel()
-	for name, c := range map[string]struct {
-		err, fresh error
-		again      bool // it turns out that it still leads
-		answers    bool
-	}{
-		"its member says so":           {err: &storage.BackendError{Backend: "a", Op: "load", Err: &storage.DeposedError{Term: 1, Newest: 2}}},
-		"it has lost its members":      {err: &storage.UnavailableError{Need: 1}, fresh: errDeposed},
-		"it did not know for a moment": {err: &storage.UnavailableError{Need: 1}, fresh: errDeposed, again: true, answers: true},
-		"it leads, and has no copy":    {err: &storage.UnavailableError{Need: 1}, answers: true},
-	} {
-		var l lead
-		srv := serve(t, zeoserver.Config{Fresh: l.fresh, HandshakeTimeout: 2 * time.Second, Storages: map[string]storage.Storage{"1": failing{memstorage.New("mem"), c.err}}})
-		loads, commits := srv.connect(t), srv.connect(t)
-		l.set(c.fresh, nil)
-		load := loads.begin("loadBefore", oid(1), tid(storage.MaxTID))
-		commits.stage(1, write{1, 0, "x"})
-		vote := commits.begin("vote", number(1))
-		if c.again {
-			srv.until(t, "both calls to have failed", func(zeoserver.Status) bool {
-				l.mu.Lock()
-				defer l.mu.Unlock()
-				return l.looked >= 2
-			})
-			l.set(nil, nil)
-		}
-		if c.answers {
-			for client, id := range map[*client]zeowire.ID{loads: load, commits: vote} {
-				if _, e := client.wait(id); e == nil || e.Class != zeowire.ClassStorage {
-					t.Errorf("%s: %v", name, e)
+	synctest.Test(t, func(t *testing.T) {
+		for name, c := range map[string]struct {
+			err, fresh error
+			again      bool // it turns out that it still leads
+			answers    bool
+		}{
+			"its member says so":           {err: &storage.BackendError{Backend: "a", Op: "load", Err: &storage.DeposedError{Term: 1, Newest: 2}}},
+			"it has lost its members":      {err: &storage.UnavailableError{Need: 1}, fresh: errDeposed},
+			"it did not know for a moment": {err: &storage.UnavailableError{Need: 1}, fresh: errDeposed, again: true, answers: true},
+			"it leads, and has no copy":    {err: &storage.UnavailableError{Need: 1}, answers: true},
+		} {
+			var l lead
+			srv := serveOnPipes(t, zeoserver.Config{Fresh: l.fresh, HandshakeTimeout: 2 * time.Second, Storages: map[string]storage.Storage{"1": failing{memstorage.New("mem"), c.err}}})
+			loads, commits := srv.connect(t), srv.connect(t)
+			l.set(c.fresh, nil)
+			load := loads.begin("loadBefore", oid(1), tid(storage.MaxTID))
+			commits.stage(1, write{1, 0, "x"})
+			vote := commits.begin("vote", number(1))
+			if c.again {
+				srv.until(t, "both calls to have failed", func(zeoserver.Status) bool {
+					l.mu.Lock()
+					defer l.mu.Unlock()
+					return l.looked >= 2
+				})
+				l.set(nil, nil)
+			}
+			if c.answers {
+				for client, id := range map[*client]zeowire.ID{loads: load, commits: vote} {
+					if _, e := client.wait(id); e == nil || e.Class != zeowire.ClassStorage {
+						t.Errorf("%s: %v", name, e)
+					}
+				}
+				continue
+			}
+			for _, client := range []*client{loads, commits} {
+				client.closed()
+				if slices.ContainsFunc(client.async, zeowire.Message.IsReply) {
+					t.Errorf("%s: it is answered with %v", name, client.async)
 				}
 			}
-			continue
 		}
-		for _, client := range []*client{loads, commits} {
-			client.closed()
-			if slices.ContainsFunc(client.async, zeowire.Message.IsReply) {
-				t.Errorf("%s: it is answered with %v", name, client.async)
-			}
-		}
-	}
+	})
 }
 
 // deposable is a storage whose members go with the next leader.

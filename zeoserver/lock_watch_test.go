@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
@@ -34,44 +35,46 @@ func singleMirror(t *testing.T) (*raidstorage.Mirror, *storagetest.FaultyStorage
 
 func TestAClientThatBlocksOthersIsNamed(t *testing.T) {
 	t.Parallel()
-	mirror, _ := singleMirror(t)
-	for _, served := range []storage.Storage{mirror, memstorage.New("plain")} {
-		var ahead atomic.Int64
-		srv := serve(t, zeoserver.Config{
-			Storages: map[string]storage.Storage{"1": served},
-			Clock:    func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) },
-		})
-		warnings := func() string {
-			if served != mirror {
-				if log := srv.log.String(); !strings.Contains(log, "warning cleared") {
-					return strings.ReplaceAll(log, `\"`, `"`)
+	synctest.Test(t, func(t *testing.T) {
+		mirror, _ := singleMirror(t)
+		for _, served := range []storage.Storage{mirror, memstorage.New("plain")} {
+			var ahead atomic.Int64
+			srv := serveOnPipes(t, zeoserver.Config{
+				Storages: map[string]storage.Storage{"1": served},
+				Clock:    func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) },
+			})
+			warnings := func() string {
+				if served != mirror {
+					if log := srv.log.String(); !strings.Contains(log, "warning cleared") {
+						return strings.ReplaceAll(log, `\"`, `"`)
+					}
 				}
+				for _, w := range mirror.Status().Warnings {
+					return w.Message
+				}
+				return ""
 			}
-			for _, w := range mirror.Status().Warnings {
-				return w.Message
-			}
-			return ""
-		}
-		holder, other := srv.connect(t), srv.connect(t)
-		holder.queue("set_client_label", text("instance 1"))
-		holder.stage(1, write{1, 0, "holder"})
-		holder.must("vote", number(1))
-		other.stage(1, write{2, 0, "other"})
-		vote := other.begin("vote", number(1))
-		name := holder.nc.LocalAddr().String() + ` (label "instance 1")`
-		srv.until(t, "a waiting vote", func(st zeoserver.Status) bool { return st.Waiting == 1 && st.LockHolder == name })
-		ahead.Store(int64(30 * time.Second))
-		srv.until(t, "a warning", func(zeoserver.Status) bool {
-			return strings.Contains(warnings(), "client "+name+" has held the commit lock")
-		})
+			holder, other := srv.connect(t), srv.connect(t)
+			holder.queue("set_client_label", text("instance 1"))
+			holder.stage(1, write{1, 0, "holder"})
+			holder.must("vote", number(1))
+			other.stage(1, write{2, 0, "other"})
+			vote := other.begin("vote", number(1))
+			name := holder.nc.LocalAddr().String() + ` (label "instance 1")`
+			srv.until(t, "a waiting vote", func(st zeoserver.Status) bool { return st.Waiting == 1 && st.LockHolder == name })
+			ahead.Store(int64(30 * time.Second))
+			srv.until(t, "a warning", func(zeoserver.Status) bool {
+				return strings.Contains(warnings(), "client "+name+" has held the commit lock")
+			})
 
-		holder.must("tpc_finish", number(1))
-		if _, e := other.wait(vote); e != nil {
-			t.Fatal(e)
+			holder.must("tpc_finish", number(1))
+			if _, e := other.wait(vote); e != nil {
+				t.Fatal(e)
+			}
+			ahead.Store(int64(time.Hour)) // the other one holds the lock now, but blocks no client
+			srv.until(t, "no warning", func(zeoserver.Status) bool { return warnings() == "" })
 		}
-		ahead.Store(int64(time.Hour)) // the other one holds the lock now, but blocks no client
-		srv.until(t, "no warning", func(zeoserver.Status) bool { return warnings() == "" })
-	}
+	})
 }
 
 // zeo-nagios exits with 1 for an entry without a last transaction, and prints its name.

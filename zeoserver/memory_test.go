@@ -6,6 +6,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/memstorage"
@@ -37,12 +38,14 @@ func TestMessagesAboveTheMemoryGetThrough(t *testing.T) {
 // message of the next one waits until the first one is dropped.
 func TestHalfAMessageKeepsNobodyOut(t *testing.T) {
 	t.Parallel()
-	srv := serve(t, zeoserver.Config{MemoryBytes: 1 << 20, WriteTimeout: 2e9})
-	stuck, other := srv.connect(t), srv.connect(t)
-	stuck.nc.Write(binary.BigEndian.AppendUint32(nil, 64<<20))
-	stuck.nc.Write(make([]byte, 3<<20))
-	other.commit(write{1, 0, strings.Repeat("x", 4<<20)})
-	stuck.closed()
+	synctest.Test(t, func(t *testing.T) {
+		srv := serveOnPipes(t, zeoserver.Config{MemoryBytes: 1 << 20, WriteTimeout: 2e9})
+		stuck, other := srv.connect(t), srv.connect(t)
+		stuck.nc.Write(binary.BigEndian.AppendUint32(nil, 64<<20))
+		stuck.nc.Write(make([]byte, 3<<20))
+		other.commit(write{1, 0, strings.Repeat("x", 4<<20)})
+		stuck.closed()
+	})
 }
 
 // TestManyCallsThatWaitTakeLittleMemory is not parallel: it counts the memory of all. The

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
@@ -354,24 +355,26 @@ func TestAStorageAroundAnotherKeepsItsSay(t *testing.T) {
 // TestAPromiseHasTheTimeoutOfATransaction, as others may wait for it.
 func TestAPromiseHasTheTimeoutOfATransaction(t *testing.T) {
 	t.Parallel()
-	cfg := servingEarly(inMemory(t))
-	cfg.TransactionTimeout = time.Second
-	srv := serve(t, cfg)
-	holder, other := srv.connect(t), srv.connect(t)
-	first := other.commit(write{1, 0, "x"})
-	holder.stage(1, write{1, first, "y"})
-	holder.must("vote", number(1))
-	other.stage(1, write{1, first, "z"})
-	vote := other.send("vote", number(1))
-	other.waits(vote)
-	if st := srv.Status()["1"]; st.Waiting != 1 || st.LockedSince.IsZero() {
-		t.Errorf("%d wait, since %v", st.Waiting, st.LockedSince)
-	}
-	holder.closed()
-	if _, e := other.wait(vote); e != nil {
-		t.Error(e)
-	}
-	other.must("tpc_finish", number(1))
+	synctest.Test(t, func(t *testing.T) {
+		cfg := servingEarly(inMemory(t))
+		cfg.TransactionTimeout = time.Second
+		srv := serveOnPipes(t, cfg)
+		holder, other := srv.connect(t), srv.connect(t)
+		first := other.commit(write{1, 0, "x"})
+		holder.stage(1, write{1, first, "y"})
+		holder.must("vote", number(1))
+		other.stage(1, write{1, first, "z"})
+		vote := other.send("vote", number(1))
+		other.waits(vote)
+		if st := srv.Status()["1"]; st.Waiting != 1 || st.LockedSince.IsZero() {
+			t.Errorf("%d wait, since %v", st.Waiting, st.LockedSince)
+		}
+		holder.closed()
+		if _, e := other.wait(vote); e != nil {
+			t.Error(e)
+		}
+		other.must("tpc_finish", number(1))
+	})
 }
 
 // TestTransactionsThatWereSentAhead of the answers commit in their order, and others get their turn beside them.

@@ -11,6 +11,7 @@ import (
 	"net"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -76,7 +77,7 @@ func TestRUOK(t *testing.T) {
 
 func rawDial(t testing.TB, srv *server) net.Conn {
 	t.Helper()
-	nc, err := net.Dial("tcp", srv.addr)
+	nc, err := srv.open()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -232,19 +233,21 @@ func TestBadHandshakesAreClosed(t *testing.T) {
 
 func TestRegisteredClientsMayBeSilent(t *testing.T) {
 	t.Parallel()
-	srv := serve(t, zeoserver.Config{HandshakeTimeout: 3 * time.Second})
-	c := srv.connect(t)
-	c.nc.Write([]byte{0, 0, 0, 9, 'x'}) // half a frame harms nobody
-	nc := rawDial(t, srv)
-	io.ReadAll(nc) // until the handshake timeout has passed for another one
-	if n := srv.Status()["1"].Connections; n != 1 {
-		t.Errorf("%d connections", n)
-	}
-	other := srv.connect(t)
-	other.commit(write{1, 0, "x"})
-	if got, _ := c.invalidated(); got == 0 {
-		t.Error("no invalidation")
-	}
+	synctest.Test(t, func(t *testing.T) {
+		srv := serveOnPipes(t, zeoserver.Config{HandshakeTimeout: 3 * time.Second})
+		c := srv.connect(t)
+		c.nc.Write([]byte{0, 0, 0, 9, 'x'}) // half a frame harms nobody
+		nc := rawDial(t, srv)
+		io.ReadAll(nc) // until the handshake timeout has passed for another one
+		if n := srv.Status()["1"].Connections; n != 1 {
+			t.Errorf("%d connections", n)
+		}
+		other := srv.connect(t)
+		other.commit(write{1, 0, "x"})
+		if got, _ := c.invalidated(); got == 0 {
+			t.Error("no invalidation")
+		}
+	})
 }
 
 func TestMessagesInPieces(t *testing.T) {

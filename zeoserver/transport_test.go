@@ -6,8 +6,10 @@ import (
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"math/big"
 	"net"
+	"os"
 	"path/filepath"
 	"runtime"
 	"strings"
@@ -49,7 +51,7 @@ func certificate(t *testing.T) tls.Certificate {
 
 func TestUnixSocketsAndTLS(t *testing.T) {
 	t.Parallel()
-	srv := serve(t, zeoserver.Config{HandshakeTimeout: 10 * time.Second})
+	srv := serve(t, zeoserver.Config{})
 	unix, err := net.Listen("unix", filepath.Join(t.TempDir(), "zeo.sock"))
 	if err != nil {
 		t.Fatal(err)
@@ -76,12 +78,6 @@ func TestUnixSocketsAndTLS(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// One that says nothing where TLS is spoken is dropped.
-	silent, err := net.Dial("tcp", tcp.Addr().String())
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { silent.Close() })
 	for i, nc := range []net.Conn{unixConn, tlsConn} {
 		c := shakeHands(t, nc, zeowire.Msgpack)
 		c.must("register", text("1"), zeowire.Bool(false))
@@ -90,9 +86,24 @@ func TestUnixSocketsAndTLS(t *testing.T) {
 			t.Errorf("loaded %q", got)
 		}
 	}
+}
+
+func TestASilentClientOfATLSListenerIsDropped(t *testing.T) {
+	t.Parallel()
+	srv := serve(t, zeoserver.Config{HandshakeTimeout: 100 * time.Millisecond})
+	tcp, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	srv.alsoServe(t, tls.NewListener(tcp, &tls.Config{Certificates: []tls.Certificate{certificate(t)}}))
+	silent, err := net.Dial("tcp", tcp.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer silent.Close()
 	silent.SetDeadline(time.Now().Add(patience))
-	if _, err := silent.Read(make([]byte, 1)); err == nil {
-		t.Error("a plain client was answered")
+	if _, err := silent.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Errorf("the client was not dropped: %v", err)
 	}
 }
 
