@@ -50,23 +50,23 @@ const defaultMaxClients = 1000
 // Validate checks the options and returns a [*storage.InvalidError] for each problem, joined.
 func (o Options) Validate() error {
 	var errs []error
-	wrong := func(reason string) {
+	invalid := func(reason string) {
 		errs = append(errs, &storage.InvalidError{Op: "proxy options", Reason: reason})
 	}
 	if len(o.Servers) == 0 {
-		wrong("at least one server is required")
+		invalid("at least one server is required")
 	}
 	if slices.Contains(o.Servers, "") {
-		wrong("a server address is empty")
+		invalid("a server address is empty")
 	}
 	if o.MaxClients < 0 {
-		wrong("the client limit must not be negative")
+		invalid("the client limit must not be negative")
 	}
 	return errors.Join(errs...)
 }
 
-// door is one that is open.
-type door struct {
+// proxy is one that is open.
+type proxy struct {
 	Options
 
 	mu      sync.Mutex
@@ -76,9 +76,9 @@ type door struct {
 
 // leader is a server that leads, or did a moment ago.
 type leader struct {
-	server string
-	lost   context.Context // ends when clients are to leave it, with the reason as its cause
-	lose   context.CancelCauseFunc
+	server     string
+	lost       context.Context // ends when clients are to leave it, with the reason as its cause
+	disconnect context.CancelCauseFunc
 }
 
 // Serve accepts clients on l and relays them to the leader until ctx is done. It then closes l and all
@@ -97,10 +97,10 @@ func Serve(ctx context.Context, l net.Listener, o Options) error {
 	if o.dial == nil {
 		o.dial = (&net.Dialer{}).DialContext
 	}
-	d := &door{Options: o, changed: make(chan struct{})}
+	d := &proxy{Options: o, changed: make(chan struct{})}
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
-	running.Go(func() { d.watch(ctx) })
+	running.Go(func() { d.trackLeader(ctx) })
 	defer running.Wait()
 	defer cancel()
 	closing := context.AfterFunc(ctx, func() { l.Close() })
@@ -114,15 +114,15 @@ func Serve(ctx context.Context, l net.Listener, o Options) error {
 
 // accept lets clients in. Above the limit they stay in the system's queue: a client that was let
 // in and then dropped would take that for a server that refuses it.
-func (d *door) accept(ctx context.Context, l net.Listener, running *sync.WaitGroup) error {
-	places := make(chan struct{}, d.MaxClients)
+func (d *proxy) accept(ctx context.Context, l net.Listener, running *sync.WaitGroup) error {
+	slots := make(chan struct{}, d.MaxClients)
 	for {
 		select {
-		case places <- struct{}{}:
+		case slots <- struct{}{}:
 		default:
 			d.Logger.Warn("client limit reached; new clients wait", "limit", d.MaxClients)
 			select {
-			case places <- struct{}{}:
+			case slots <- struct{}{}:
 			case <-ctx.Done():
 				return nil
 			}
@@ -130,12 +130,12 @@ func (d *door) accept(ctx context.Context, l net.Listener, running *sync.WaitGro
 		client, err := l.Accept()
 		if err == nil {
 			running.Go(func() {
-				defer func() { <-places }()
+				defer func() { <-slots }()
 				d.serve(ctx, client)
 			})
 			continue
 		}
-		<-places
+		<-slots
 		if ctx.Err() != nil {
 			return nil
 		}
@@ -158,15 +158,15 @@ func network(address string) string {
 	return "tcp"
 }
 
-// leading returns the server that leads, or nil and what is closed when that changes.
-func (d *door) leading() (*leader, <-chan struct{}) {
+// currentLeader returns the server that leads, or nil and what is closed when that changes.
+func (d *proxy) currentLeader() (*leader, <-chan struct{}) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.leader, d.changed
 }
 
-// lead makes l the one that new clients are brought to; nil: they wait.
-func (d *door) lead(l *leader) {
+// setLeader makes l the one that new clients are brought to; nil: they wait.
+func (d *proxy) setLeader(l *leader) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.leader = l

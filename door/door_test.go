@@ -45,7 +45,7 @@ func (w *town) client() *client {
 
 // limit is within which clients are off a silent server. A connection in memory, which has no buffer
 // of the system, takes a little longer than others to be noticed.
-const limit = patience + 3*between
+const limit = responseTimeout + 3*pingInterval
 
 func within(t *testing.T, what string, happened <-chan struct{}, limit time.Duration) {
 	t.Helper()

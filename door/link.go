@@ -21,29 +21,29 @@ import (
 // pinged by those alone who have registered with a storage, so the door asks which ones there are.
 
 const (
-	// maxAnswer bounds the answers that are looked at. What is longer tells of others' commits.
-	maxAnswer = 4 << 10
+	// maxReply bounds the answers that are looked at. What is longer tells of others' commits.
+	maxReply  = 4 << 10
 	maxStatus = 1 << 20
 )
 
 var (
-	errMute    = errors.New("connected, but no ZEO handshake: the server is waiting to become the leader, is hung, or requires TLS")
-	errRefused = errors.New("the server refused the proxy's health check connection")
+	errNoHandshake = errors.New("connected, but no ZEO handshake: the server is waiting to become the leader, is hung, or requires TLS")
+	errRefused     = errors.New("the server refused the proxy's health check connection")
 )
 
-// link is a connection of the door's own, to a server that has greeted.
-type link struct {
+// probeConn is a connection of the door's own, to a server that has greeted.
+type probeConn struct {
 	nc       net.Conn
 	release  func() bool // ctx ends it no more
 	frames   *zeowire.FrameReader
 	encoding zeowire.Encoding
 	out      zeowire.Writer
-	asked    int64 // the last call's number
+	lastID   int64 // the last call's number
 }
 
-// greet waits for a server's greeting until the deadline, which then holds for the connection. It
+// connect waits for a server's greeting until the deadline, which then holds for the connection. It
 // ends with ctx.
-func (o *Options) greet(ctx context.Context, server string, deadline time.Time) (*link, error) {
+func (o *Options) connect(ctx context.Context, server string, deadline time.Time) (*probeConn, error) {
 	dialing, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
 	dial := o.dial
@@ -52,27 +52,27 @@ func (o *Options) greet(ctx context.Context, server string, deadline time.Time) 
 	}
 	nc, err := dial(dialing, network(server), server)
 	if err == context.DeadlineExceeded { // TLS; the system's own errors say more
-		err = errMute
+		err = errNoHandshake
 	}
 	if err != nil {
 		return nil, err
 	}
-	l := &link{nc: nc, frames: zeowire.NewFrameReader(bufio.NewReader(nc), zeowire.MaxHandshake)}
+	l := &probeConn{nc: nc, frames: zeowire.NewFrameReader(bufio.NewReader(nc), zeowire.MaxHandshake)}
 	l.release = context.AfterFunc(ctx, func() { nc.Close() })
-	if err := l.hello(deadline); err != nil {
+	if err := l.readHandshake(deadline); err != nil {
 		l.close()
 		return nil, err
 	}
 	return l, nil
 }
 
-func (l *link) hello(deadline time.Time) error {
+func (l *probeConn) readHandshake(deadline time.Time) error {
 	if err := l.nc.SetDeadline(deadline); err != nil {
 		return err
 	}
 	body, err := l.frames.Next()
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		return errMute
+		return errNoHandshake
 	}
 	if err != nil {
 		return err
@@ -81,36 +81,36 @@ func (l *link) hello(deadline time.Time) error {
 	return err
 }
 
-func (l *link) close() {
+func (l *probeConn) close() {
 	l.release()
 	l.nc.Close()
 }
 
 // register makes a connection that can be pinged.
-func (o *Options) register(ctx context.Context, server string) (*link, error) {
-	deadline := time.Now().Add(patience)
-	first, err := o.greet(ctx, server, deadline)
+func (o *Options) register(ctx context.Context, server string) (*probeConn, error) {
+	deadline := time.Now().Add(responseTimeout)
+	first, err := o.connect(ctx, server, deadline)
 	if err != nil {
 		return nil, err
 	}
-	storage, err := first.storage()
+	storage, err := first.storageName()
 	first.close()
 	if err != nil {
 		return nil, err
 	}
-	l, err := o.greet(ctx, server, deadline)
+	l, err := o.connect(ctx, server, deadline)
 	if err != nil {
 		return nil, err
 	}
-	if err := l.join(storage); err != nil {
+	if err := l.register(storage); err != nil {
 		l.close()
 		return nil, err
 	}
 	return l, nil
 }
 
-// storage asks for the name of a storage. The server closes the connection then.
-func (l *link) storage() (string, error) {
+// storageName asks for the name of a storage. The server closes the connection then.
+func (l *probeConn) storageName() (string, error) {
 	if err := l.send(l.out.Raw(zeowire.RUOK())); err != nil {
 		return "", err
 	}
@@ -129,17 +129,17 @@ func (l *link) storage() (string, error) {
 	return slices.Min(slices.Collect(maps.Keys(storages))), nil
 }
 
-// join registers with a storage, read-only.
-func (l *link) join(storage string) error {
+// register registers with a storage, read-only.
+func (l *probeConn) register(storage string) error {
 	l.out.Encoding = l.encoding
 	err := errors.Join(
 		l.out.Raw(l.encoding.Handshake()),
-		l.out.Message(zeowire.Call(zeowire.IntID(l.next()), zeowire.Register, zeowire.Text(storage), zeowire.Bool(true))))
+		l.out.Message(zeowire.Call(zeowire.IntID(l.nextID()), zeowire.Register, zeowire.Text(storage), zeowire.Bool(true))))
 	if err := l.send(err); err != nil {
 		return err
 	}
-	l.frames.SetLimit(maxAnswer)
-	if err := l.answer(); err != nil {
+	l.frames.SetLimit(maxReply)
+	if err := l.awaitReply(); err != nil {
 		return err
 	}
 	if err := l.send(l.out.Message(zeowire.AsyncCall(zeowire.SetClientLabel, zeowire.Text("door")))); err != nil {
@@ -148,20 +148,20 @@ func (l *link) join(storage string) error {
 	return l.nc.SetDeadline(time.Time{})
 }
 
-func (l *link) next() int64 {
-	l.asked++
-	return l.asked
+func (l *probeConn) nextID() int64 {
+	l.lastID++
+	return l.lastID
 }
 
 // ping asks whether the server still leads. Who cannot be asked gives no answer.
-func (l *link) ping() {
-	if l.nc.SetWriteDeadline(time.Now().Add(between)) == nil {
-		_ = l.send(l.out.Message(zeowire.Call(zeowire.IntID(l.next()), zeowire.Ping)))
+func (l *probeConn) ping() {
+	if l.nc.SetWriteDeadline(time.Now().Add(pingInterval)) == nil {
+		_ = l.send(l.out.Message(zeowire.Call(zeowire.IntID(l.nextID()), zeowire.Ping)))
 	}
 }
 
 // send writes what is in out, unless it could not be encoded.
-func (l *link) send(err error) error {
+func (l *probeConn) send(err error) error {
 	if err != nil {
 		return err
 	}
@@ -170,8 +170,8 @@ func (l *link) send(err error) error {
 	return err
 }
 
-// answer waits for an answer, whatever to, and passes over what the server tells unasked.
-func (l *link) answer() error {
+// awaitReply waits for an answer, whatever to, and passes over what the server tells unasked.
+func (l *probeConn) awaitReply() error {
 	decoder := zeowire.Decoder{Encoding: l.encoding}
 	for {
 		body, err := l.frames.Next()

@@ -11,33 +11,33 @@ import (
 )
 
 const (
-	// parting is how long one side may go on when the other one has ended.
-	parting = 10 * time.Second
-	// maxEarly is how much a client may say before there is a server.
-	maxEarly = 4 << 10
+	// halfCloseTimeout is how long one side may go on when the other one has ended.
+	halfCloseTimeout = 10 * time.Second
+	// maxReadAhead is how much a client may say before there is a server.
+	maxReadAhead = 4 << 10
 )
 
 // serve brings a client to the server that leads, waits for that one if need be, and stays until
 // their connection has ended. Until the server has said anything the client knows nothing of it,
 // and is brought to another one if that fails: in ZEO the server speaks first. With TLS the client
 // does, and what it says is for one server alone.
-func (d *door) serve(ctx context.Context, client net.Conn) {
+func (d *proxy) serve(ctx context.Context, client net.Conn) {
 	defer client.Close()
-	c := hear(client)
+	c := startReadAhead(client)
 	defer c.stop()
 	for {
-		l, changed := d.leading()
+		l, changed := d.currentLeader()
 		var retry <-chan time.Time
 		if l != nil {
-			if d.bring(c, l) {
+			if d.relay(c, l) {
 				return
 			}
-			retry = time.After(again)
+			retry = time.After(retryInterval)
 		}
 		select {
 		case <-changed:
 		case <-retry:
-		case <-c.ended: // it has gone
+		case <-c.done: // it has gone
 			return
 		case <-ctx.Done():
 			return
@@ -45,10 +45,10 @@ func (d *door) serve(ctx context.Context, client net.Conn) {
 	}
 }
 
-// bring connects a client with a server until one of them ends, or the server is lost. False means
+// relay connects a client with a server until one of them ends, or the server is lost. False means
 // that the client can be brought to another one.
-func (d *door) bring(c *ear, l *leader) bool {
-	dialing, cancel := context.WithTimeout(l.lost, patience)
+func (d *proxy) relay(c *readAhead, l *leader) bool {
+	dialing, cancel := context.WithTimeout(l.lost, responseTimeout)
 	server, err := d.dial(dialing, network(l.server), l.server)
 	cancel()
 	if err != nil {
@@ -57,31 +57,31 @@ func (d *door) bring(c *ear, l *leader) bool {
 	defer server.Close()
 	closing := context.AfterFunc(l.lost, func() { server.Close() })
 	defer closing()
-	s := hear(server)
+	s := startReadAhead(server)
 	defer s.stop()
 	select {
-	case <-s.spoke:
-		if said, _ := s.stop(); len(said) == 0 {
+	case <-s.active:
+		if data, _ := s.stop(); len(data) == 0 {
 			return false
 		}
-	case <-c.spoke:
+	case <-c.active:
 	}
 	both := context.AfterFunc(l.lost, func() { c.nc.Close() })
 	defer both()
 	var back sync.WaitGroup
-	back.Go(func() { pass(s, c.nc) })
-	pass(c, server)
+	back.Go(func() { pipe(s, c.nc) })
+	pipe(c, server)
 	back.Wait()
 	return true
 }
 
-// pass copies what one side says to the other one until it ends. On Linux the system does it
+// pipe copies what one side says to the other one until it ends. On Linux the system does it
 // without this process, and what a slow reader leaves waits in the system's buffers, which are
 // bounded.
-func pass(from *ear, to net.Conn) {
-	said, err := from.stop()
-	if len(said) > 0 {
-		if _, failed := to.Write(said); failed != nil {
+func pipe(from *readAhead, to net.Conn) {
+	data, err := from.stop()
+	if len(data) > 0 {
+		if _, failed := to.Write(data); failed != nil {
 			err = failed
 		}
 	}
@@ -94,32 +94,32 @@ func pass(from *ear, to net.Conn) {
 		to.Close()
 		return
 	}
-	end := time.Now().Add(parting)
+	end := time.Now().Add(halfCloseTimeout)
 	if errors.Join(from.nc.SetDeadline(end), to.SetDeadline(end)) != nil {
 		to.Close()
 	}
 }
 
-// ear reads what one side says while the other one is not there yet, and whether it goes.
-type ear struct {
+// readAhead reads what one side says while the other one is not there yet, and whether it goes.
+type readAhead struct {
 	nc      net.Conn
 	reading sync.WaitGroup
-	spoke   chan struct{} // closed when it has said something, or ended
-	ended   chan struct{} // closed when nothing more is read; then the fields below are valid
-	said    []byte
+	active  chan struct{} // closed when it has said something, or ended
+	done    chan struct{} // closed when nothing more is read; then the fields below are valid
+	data    []byte
 	err     error
 }
 
-func hear(nc net.Conn) *ear {
-	e := &ear{nc: nc, spoke: make(chan struct{}), ended: make(chan struct{})}
+func startReadAhead(nc net.Conn) *readAhead {
+	e := &readAhead{nc: nc, active: make(chan struct{}), done: make(chan struct{})}
 	e.reading.Go(func() {
-		defer close(e.ended)
-		first := sync.OnceFunc(func() { close(e.spoke) })
+		defer close(e.done)
+		first := sync.OnceFunc(func() { close(e.active) })
 		defer first()
-		buf := make([]byte, maxEarly)
-		for e.err == nil && len(e.said) < len(buf) {
-			n, err := nc.Read(buf[len(e.said):])
-			e.said, e.err = buf[:len(e.said)+n], err
+		buf := make([]byte, maxReadAhead)
+		for e.err == nil && len(e.data) < len(buf) {
+			n, err := nc.Read(buf[len(e.data):])
+			e.data, e.err = buf[:len(e.data)+n], err
 			if n > 0 {
 				first()
 			}
@@ -129,11 +129,11 @@ func hear(nc net.Conn) *ear {
 }
 
 // stop ends the reading and returns what was said, and why there will be nothing more, if so.
-func (e *ear) stop() ([]byte, error) {
-	late := e.nc.SetReadDeadline(time.Unix(1, 0))
+func (e *readAhead) stop() ([]byte, error) {
+	deadlineErr := e.nc.SetReadDeadline(time.Unix(1, 0))
 	e.reading.Wait()
 	if e.err != nil && !errors.Is(e.err, os.ErrDeadlineExceeded) {
-		return e.said, e.err
+		return e.data, e.err
 	}
-	return e.said, errors.Join(late, e.nc.SetReadDeadline(time.Time{}))
+	return e.data, errors.Join(deadlineErr, e.nc.SetReadDeadline(time.Time{}))
 }

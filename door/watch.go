@@ -15,65 +15,65 @@ import (
 )
 
 const (
-	// patience is how long a server may say nothing.
-	patience = 3 * time.Second
-	// between is the pause between two questions.
-	between = 500 * time.Millisecond
-	// again is the pause before a server that cannot be reached is tried again.
-	again = 250 * time.Millisecond
+	// responseTimeout is how long a server may say nothing.
+	responseTimeout = 3 * time.Second
+	// pingInterval is the pause between two questions.
+	pingInterval = 500 * time.Millisecond
+	// retryInterval is the pause before a server that cannot be reached is tried again.
+	retryInterval = 250 * time.Millisecond
 )
 
-var errSilent = errors.New("the server does not respond")
+var errUnresponsive = errors.New("the server does not respond")
 
-// watch looks for the server that leads, again and again, until ctx ends.
-func (d *door) watch(ctx context.Context) {
+// trackLeader looks for the server that leads, again and again, until ctx ends.
+func (d *proxy) trackLeader(ctx context.Context) {
 	var last *leader // its clients may still be there
 	for {
-		server := d.find(ctx)
+		server := d.findLeader(ctx)
 		if server == "" {
 			return
 		}
 		if last != nil && last.server != server {
-			last.lose(fmt.Errorf("%s is now the leader", server))
+			last.disconnect(fmt.Errorf("%s is now the leader", server))
 			last = nil
 		}
 		if last == nil {
 			last = &leader{server: server}
-			last.lost, last.lose = context.WithCancelCause(ctx)
+			last.lost, last.disconnect = context.WithCancelCause(ctx)
 		}
-		d.lead(last)
+		d.setLeader(last)
 		d.Logger.Info("leader found", "server", server)
-		err := d.stay(ctx, server)
-		d.lead(nil)
+		err := d.monitor(ctx, server)
+		d.setLeader(nil)
 		if ctx.Err() != nil {
-			last.lose(nil)
+			last.disconnect(nil)
 			return
 		}
-		if endedInOrder(err) {
+		if closedByPeer(err) {
 			// It ends its clients' connections by itself, when their commits have ended.
 			d.Logger.Info("server closed the connection", "server", server, "reason", err)
-			backoff.Sleep(ctx, again)
+			backoff.Sleep(ctx, retryInterval)
 			continue
 		}
 		d.Logger.Warn("leader lost; disconnecting its clients", "server", server, "reason", err)
-		last.lose(err)
+		last.disconnect(err)
 		last = nil
 	}
 }
 
-// endedInOrder tells whether the other end's system has told of the end, so that all clients
+// closedByPeer tells whether the other end's system has told of the end, so that all clients
 // notice theirs, too.
-func endedInOrder(err error) bool {
-	for _, told := range []error{io.EOF, io.ErrUnexpectedEOF, syscall.ECONNRESET, syscall.ECONNREFUSED, syscall.EPIPE} {
-		if errors.Is(err, told) {
+func closedByPeer(err error) bool {
+	for _, want := range []error{io.EOF, io.ErrUnexpectedEOF, syscall.ECONNRESET, syscall.ECONNREFUSED, syscall.EPIPE} {
+		if errors.Is(err, want) {
 			return true
 		}
 	}
 	return false
 }
 
-// find returns the first server that greets: only who leads does. "" when ctx has ended.
-func (d *door) find(ctx context.Context) string {
+// findLeader returns the first server that greets: only who leads does. "" when ctx has ended.
+func (d *proxy) findLeader(ctx context.Context) string {
 	ctx, cancel := context.WithCancel(ctx)
 	found := make(chan string, len(d.Servers))
 	reasons := make(chan [2]string)
@@ -83,7 +83,7 @@ func (d *door) find(ctx context.Context) string {
 	for _, server := range d.Servers {
 		running.Go(func() {
 			for {
-				l, err := d.greet(ctx, server, time.Now().Add(patience))
+				l, err := d.connect(ctx, server, time.Now().Add(responseTimeout))
 				if err == nil {
 					l.close()
 					found <- server
@@ -93,24 +93,24 @@ func (d *door) find(ctx context.Context) string {
 				case reasons <- [2]string{server, err.Error()}:
 				case <-ctx.Done():
 				}
-				if backoff.Sleep(ctx, again) != nil {
+				if backoff.Sleep(ctx, retryInterval) != nil {
 					return
 				}
 			}
 		})
 	}
-	why := make(map[string]string)
-	soon := time.After(patience + between)
+	lastErrs := make(map[string]string)
+	warn := time.After(responseTimeout + pingInterval)
 	for {
 		select {
 		case server := <-found:
 			return server
 		case reason := <-reasons:
-			why[reason[0]] = reason[1]
-		case <-soon:
+			lastErrs[reason[0]] = reason[1]
+		case <-warn:
 			var all []string
 			for _, server := range d.Servers {
-				all = append(all, server+": "+why[server])
+				all = append(all, server+": "+lastErrs[server])
 			}
 			d.Logger.Warn("no leader; clients are waiting", "reasons", strings.Join(all, "; "))
 		case <-ctx.Done():
@@ -119,45 +119,45 @@ func (d *door) find(ctx context.Context) string {
 	}
 }
 
-// stay returns when the server has ended the door's connection, or is silent.
-func (d *door) stay(ctx context.Context, server string) error {
+// monitor returns when the server has ended the door's connection, or is silent.
+func (d *proxy) monitor(ctx context.Context, server string) error {
 	l, err := d.register(ctx, server)
-	if errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, errMute) {
-		return errSilent
+	if errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, errNoHandshake) {
+		return errUnresponsive
 	}
 	if err != nil {
 		d.Logger.Debug("cannot register with the server; probing it with new connections", "server", server, "reason", err)
-		return d.greetings(ctx, server)
+		return d.monitorByHandshake(ctx, server)
 	}
-	answers, ended := make(chan struct{}, 1), make(chan error, 1)
+	replies, ended := make(chan struct{}, 1), make(chan error, 1)
 	var reading sync.WaitGroup
 	reading.Go(func() {
 		for {
-			if err := l.answer(); err != nil {
+			if err := l.awaitReply(); err != nil {
 				ended <- err
 				return
 			}
 			select {
-			case answers <- struct{}{}:
+			case replies <- struct{}{}:
 			default:
 			}
 		}
 	})
 	defer reading.Wait()
 	defer l.close()
-	next := time.NewTicker(between)
+	next := time.NewTicker(pingInterval)
 	defer next.Stop()
 	// Questions are counted, and not the time: a machine that was suspended must not take its own
 	// sleep for the server's.
 	for open := 0; ; {
 		select {
-		case <-answers:
+		case <-replies:
 			open = 0
 		case err := <-ended:
 			return err
 		case <-next.C:
-			if open == int(patience/between)-1 { // the last answer came before the first of these
-				return errSilent
+			if open == int(responseTimeout/pingInterval)-1 { // the last answer came before the first of these
+				return errUnresponsive
 			}
 			l.ping()
 			open++
@@ -165,11 +165,11 @@ func (d *door) stay(ctx context.Context, server string) error {
 	}
 }
 
-// greetings is stay for a server that does not let the door register, as it is full, or has a
+// monitorByHandshake is stay for a server that does not let the door register, as it is full, or has a
 // database of Python 2. A greeting proves as much as a ping.
-func (d *door) greetings(ctx context.Context, server string) error {
-	for backoff.Sleep(ctx, between) == nil {
-		l, err := d.greet(ctx, server, time.Now().Add(patience))
+func (d *proxy) monitorByHandshake(ctx context.Context, server string) error {
+	for backoff.Sleep(ctx, pingInterval) == nil {
+		l, err := d.connect(ctx, server, time.Now().Add(responseTimeout))
 		if err != nil {
 			return err
 		}

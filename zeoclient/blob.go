@@ -29,11 +29,11 @@ type blobKey struct {
 // download is a blob on its way here. All who want the same one share it. The reader
 // writes it.
 type download struct {
-	file    *os.File // its name is there until the last of users is gone
-	users   int      // the connection, until the end, and callers; guarded by conn.mu
-	started bool     // the reader's
-	stopped bool     // the reader's
-	failed  error    // of writing the file; the reader's, until done
+	file     *os.File // its name is there until the last of users is gone
+	users    int      // the connection, until the end, and callers; guarded by conn.mu
+	started  bool     // the reader's
+	stopped  bool     // the reader's
+	writeErr error    // of writing the file; the reader's, until done
 
 	done chan struct{} // closed when err is set
 	err  error
@@ -49,7 +49,7 @@ func (d *download) end(err error) {
 // release gives up a share; the connection's mu is held.
 func (d *download) release() {
 	if d.users--; d.users == 0 {
-		_ = discard(d.file) // a temporary file
+		_ = removeTemp(d.file) // a temporary file
 	}
 }
 
@@ -57,7 +57,7 @@ func (d *download) release() {
 func (s *Storage) spool(ctx context.Context, blob io.Reader) (*os.File, error) {
 	file, err := portablefs.CreateTemp(s.opts.TempDir, "zeoclient-*.blob")
 	if err != nil {
-		return nil, noRoom(err)
+		return nil, tempFileError(err)
 	}
 	from := &contextReader{ctx: ctx, r: blob}
 	err = os.Remove(file.Name())
@@ -69,14 +69,14 @@ func (s *Storage) spool(ctx context.Context, blob io.Reader) (*os.File, error) {
 		if from.err != nil {
 			return nil, from.err
 		}
-		return nil, noRoom(err)
+		return nil, tempFileError(err)
 	}
 	return file, nil
 }
 
-// noRoom is the error where this machine has no place for a blob on its way. It says nothing
+// tempFileError is the error where this machine has no place for a blob on its way. It says nothing
 // against the server: a mirror must not give up its copies for it.
-func noRoom(err error) error {
+func tempFileError(err error) error {
 	return &storage.UnavailableError{Err: fmt.Errorf("cannot write blob to a temporary file: %w", err)}
 }
 
@@ -101,9 +101,9 @@ func (r *contextReader) Read(p []byte) (n int, err error) {
 // the server waits for the end, also of a transaction that is aborted then.
 func (t *txn) upload(ctx context.Context, o *op) error {
 	if t.s.shared != nil {
-		return t.nameBlob(ctx, o)
+		return t.storeSharedBlob(ctx, o)
 	}
-	if err := t.c.send(ctx, message(zeowire.StoreBlobStart)); err != nil {
+	if err := t.c.send(ctx, asyncCall(zeowire.StoreBlobStart)); err != nil {
 		return err
 	}
 	broken := t.uploadChunks(ctx, o)
@@ -116,13 +116,13 @@ func (t *txn) upload(ctx context.Context, o *op) error {
 
 // endBlob gives the transaction the blob that was sent last.
 func (t *txn) endBlob(o *op) error {
-	return t.c.post(message(zeowire.StoreBlobEnd, zeowire.OID(o.oid), zeowire.TID(o.tid), zeowire.Bytes(o.data), zeowire.Int(t.id)))
+	return t.c.post(asyncCall(zeowire.StoreBlobEnd, zeowire.OID(o.oid), zeowire.TID(o.tid), zeowire.Bytes(o.data), zeowire.Int(t.id)))
 }
 
 func (t *txn) uploadChunks(ctx context.Context, o *op) error {
 	var content io.Reader
-	if o.taken != nil {
-		content = o.taken.blob.Reader()
+	if o.upload != nil {
+		content = o.upload.blob.Reader()
 	} else {
 		content = io.NewSectionReader(o.blob, 0, 1<<62)
 	}
@@ -161,11 +161,11 @@ func (s *Storage) OpenBlob(ctx context.Context, oid storage.OID, serial storage.
 		}
 	}
 	key := blobKey{oid, serial}
-	d, err := s.join(ctx, c, key)
+	d, err := s.joinDownload(ctx, c, key)
 	if err != nil {
 		return nil, err
 	}
-	defer c.leave(d)
+	defer c.leaveDownload(d)
 	select {
 	case <-d.done:
 	case <-ctx.Done():
@@ -175,40 +175,40 @@ func (s *Storage) OpenBlob(ctx context.Context, oid storage.OID, serial storage.
 		return nil, &storage.NotFoundError{OID: oid, Serial: serial}
 	}
 	if d.err != nil {
-		return nil, c.mapped(zeowire.SendBlob, d.err)
+		return nil, c.mapError(zeowire.SendBlob, d.err)
 	}
 	file, err := portablefs.Open(d.file.Name())
 	if err != nil {
-		return nil, noRoom(err)
+		return nil, tempFileError(err)
 	}
 	return file, nil
 }
 
-// join takes part in a download, and begins it if nobody did yet.
-func (s *Storage) join(ctx context.Context, c *conn, key blobKey) (*download, error) {
+// joinDownload takes part in a download, and begins it if nobody did yet.
+func (s *Storage) joinDownload(ctx context.Context, c *conn, key blobKey) (*download, error) {
 	file, err := portablefs.CreateTemp(s.opts.TempDir, "zeoclient-*.blob")
 	if err != nil {
-		return nil, noRoom(err)
+		return nil, tempFileError(err)
 	}
 	c.mu.Lock()
 	if c.err != nil {
 		err := c.err
 		c.mu.Unlock()
-		return nil, errors.Join(err, discard(file))
+		return nil, errors.Join(err, removeTemp(file))
 	}
 	if d := c.downloads[key]; d != nil {
 		d.users++
 		c.mu.Unlock()
-		return d, discard(file)
+		return d, removeTemp(file)
 	}
 	d := &download{file: file, users: 2, done: make(chan struct{})}
 	c.downloads[key] = d
 	c.mu.Unlock()
 	k := c.newCall(zeowire.SendBlob, nil)
-	k.kept = true // what comes must go somewhere
-	k.then = func(err error) { c.downloaded(key, d, err) }
+	k.persistent = true // what comes must go somewhere
+	k.onReply = func(err error) { c.finishDownload(key, d, err) }
 	if err := c.start(context.WithoutCancel(ctx), k, zeowire.OID(key.oid), zeowire.TID(key.serial)); err != nil {
-		c.downloaded(key, d, err)
+		c.finishDownload(key, d, err)
 	} else {
 		c.spawn(func() { c.watchDownload(d, k) })
 	}
@@ -220,13 +220,13 @@ func (s *Storage) join(ctx context.Context, c *conn, key blobKey) (*download, er
 func (c *conn) watchDownload(d *download, k *call) {
 	ticker := time.NewTicker(c.timeout)
 	defer ticker.Stop()
-	for before := k.heard; ; {
+	for before := k.received; ; {
 		select {
 		case <-d.done:
 			return
 		case <-ticker.C:
 		}
-		now := c.heard.Load()
+		now := c.received.Load()
 		if now == before {
 			c.fail(&TimeoutError{Server: c.server, Call: k.name, After: c.timeout})
 			return
@@ -235,8 +235,8 @@ func (c *conn) watchDownload(d *download, k *call) {
 	}
 }
 
-// downloaded ends a download with what the server answered.
-func (c *conn) downloaded(key blobKey, d *download, err error) {
+// finishDownload ends a download with what the server answered.
+func (c *conn) finishDownload(key blobKey, d *download, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.downloads[key] != d {
@@ -245,23 +245,23 @@ func (c *conn) downloaded(key blobKey, d *download, err error) {
 	delete(c.downloads, key)
 	switch {
 	case err != nil:
-	case d.failed != nil:
-		err = noRoom(d.failed)
+	case d.writeErr != nil:
+		err = tempFileError(d.writeErr)
 	case !d.stopped:
 		err = &ProtocolError{Server: c.server, Reason: "incomplete blob transfer"}
 	}
 	d.end(err)
 }
 
-// leave gives up a caller's share of a download.
-func (c *conn) leave(d *download) {
+// leaveDownload gives up a caller's share of a download.
+func (c *conn) leaveDownload(d *download) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	d.release()
 }
 
-// discard removes a temporary file.
-func discard(file *os.File) error {
+// removeTemp removes a temporary file.
+func removeTemp(file *os.File) error {
 	return errors.Join(file.Close(), os.Remove(file.Name()))
 }
 
@@ -294,8 +294,8 @@ func (c *conn) receiveBlob(name string, args []zeowire.Value) error {
 		if !ok {
 			return violation("malformed blob chunk")
 		}
-		if d.failed == nil {
-			_, d.failed = d.file.Write(chunk)
+		if d.writeErr == nil {
+			_, d.writeErr = d.file.Write(chunk)
 		}
 	}
 	return nil

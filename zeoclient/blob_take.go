@@ -24,25 +24,25 @@ import (
 // Nobody waits for somebody else's blob: while one is ahead others come with their votes, and a vote
 // with blobs has the server drop the one that is ahead.
 
-// errPutOut says that a vote needed the place of the blob.
-var errPutOut = errors.New("server has no space for the blob")
+// errUploadEvicted says that a vote needed the place of the blob.
+var errUploadEvicted = errors.New("server has no space for the blob")
 
 // maxChunks is how many pieces are on their way: others' calls come behind them.
 const maxChunks = 4
 
-// early is the place for a blob that the server has, and no transaction.
-type early struct {
-	mu sync.Mutex // guards what follows; never held while something is waited for
-	of *takenBlob // nil: it is free
+// uploadSlot is the place for a blob that the server has, and no transaction.
+type uploadSlot struct {
+	mu    sync.Mutex   // guards what follows; never held while something is waited for
+	owner *earlyUpload // nil: it is free
 }
 
-// takenBlob is a blob that was sent before its transaction.
-type takenBlob struct {
-	s     *Storage
-	c     *conn
-	blob  storage.NewBlob
-	begun bool // the server has something of it; guarded by early.mu
-	whole bool // it has all; likewise
+// earlyUpload is a blob that was sent before its transaction.
+type earlyUpload struct {
+	s        *Storage
+	c        *conn
+	blob     storage.NewBlob
+	begun    bool // the server has something of it; guarded by early.mu
+	complete bool // it has all; likewise
 }
 
 // TakeBlobs implements [storage.BlobTaker].
@@ -59,17 +59,17 @@ func (s *Storage) TakeBlobs(ctx context.Context, blobs []storage.NewBlob) ([]sto
 	if s.shared != nil || c.readOnly || c.dropsBlobs.Load() {
 		return all, nil
 	}
-	b := &takenBlob{s: s, c: c, blob: blobs[len(blobs)-1]}
-	if !s.early.take(b) {
+	b := &earlyUpload{s: s, c: c, blob: blobs[len(blobs)-1]}
+	if !s.uploadSlot.acquire(b) {
 		return all, nil
 	}
 	if err = b.begin(ctx); err == nil {
 		err = b.send(ctx)
 	}
 	if err != nil {
-		if _, none := raised(err, zeowire.ClassAssertionError); none {
+		if _, none := asException(err, zeowire.ClassAssertionError); none {
 			c.dropsBlobs.Store(true)
-			s.early.leave(b)
+			s.uploadSlot.release(b)
 			return all, nil
 		}
 		b.Release()
@@ -79,52 +79,52 @@ func (s *Storage) TakeBlobs(ctx context.Context, blobs []storage.NewBlob) ([]sto
 	return all, nil
 }
 
-// take tells whether b has got the place.
-func (e *early) take(b *takenBlob) bool {
+// acquire tells whether b has got the place.
+func (e *uploadSlot) acquire(b *earlyUpload) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if e.of != nil {
+	if e.owner != nil {
 		return false
 	}
-	e.of = b
+	e.owner = b
 	return true
 }
 
-// leave gives the place back, if b has it.
-func (e *early) leave(b *takenBlob) {
+// release gives the place back, if b has it.
+func (e *uploadSlot) release(b *earlyUpload) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if e.of == b {
-		e.of = nil
+	if e.owner == b {
+		e.owner = nil
 	}
 }
 
 // post sends something of b, which must have the place still.
-func (b *takenBlob) post(fill func(*zeowire.Writer) error, calls ...*call) error {
-	e := &b.s.early
+func (b *earlyUpload) post(fill func(*zeowire.Writer) error, calls ...*call) error {
+	e := &b.s.uploadSlot
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if e.of != b {
-		return errPutOut
+	if e.owner != b {
+		return errUploadEvicted
 	}
 	b.begun = true
 	return b.c.post(fill, calls...)
 }
 
 // begin tells the server that a blob comes.
-func (b *takenBlob) begin(ctx context.Context) error {
+func (b *earlyUpload) begin(ctx context.Context) error {
 	if err := b.s.lock(ctx); err != nil {
 		return err
 	}
 	defer func() { <-b.s.commit }()
 	id := b.c.ids.Add(1)
 	return b.post(func(w *zeowire.Writer) error {
-		return firstError(w, message(zeowire.StoreBlobStart), emptyBegin(id), message(zeowire.TPCAbort, zeowire.Int(id)))
+		return encodeAll(w, asyncCall(zeowire.StoreBlobStart), emptyBegin(id), asyncCall(zeowire.TPCAbort, zeowire.Int(id)))
 	})
 }
 
 // send sends the bytes.
-func (b *takenBlob) send(ctx context.Context) error {
+func (b *earlyUpload) send(ctx context.Context) error {
 	chunk, bytes := make([]byte, blobChunk), b.blob.Reader()
 	var sent []*call
 	for more := true; more || len(sent) > 0; {
@@ -147,10 +147,10 @@ func (b *takenBlob) send(ctx context.Context) error {
 		}
 		sent = append(sent, k)
 	}
-	e := &b.s.early
+	e := &b.s.uploadSlot
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	b.whole = true
+	b.complete = true
 	return nil
 }
 
@@ -166,98 +166,98 @@ func readFull(r io.Reader, p []byte) (n int, err error) {
 }
 
 // Open implements storage.TakenBlob.
-func (b *takenBlob) Open(context.Context) (io.ReadCloser, error) {
-	return &takenReader{b.blob.Reader(), b}, nil
+func (b *earlyUpload) Open(context.Context) (io.ReadCloser, error) {
+	return &earlyUploadReader{b.blob.Reader(), b}, nil
 }
 
-// takenReader reads a blob, unless a transaction of the storage knows it.
-type takenReader struct {
+// earlyUploadReader reads a blob, unless a transaction of the storage knows it.
+type earlyUploadReader struct {
 	io.Reader
-	of *takenBlob
+	upload *earlyUpload
 }
 
 // Close implements io.Closer.
-func (*takenReader) Close() error { return nil }
+func (*earlyUploadReader) Close() error { return nil }
 
 // Release implements storage.TakenBlob. If no transaction has got the blob the server drops
 // it.
-func (b *takenBlob) Release() {
-	e := &b.s.early
+func (b *earlyUpload) Release() {
+	e := &b.s.uploadSlot
 	e.mu.Lock()
-	mine, begun := e.of == b, b.begun
+	mine, begun := e.owner == b, b.begun
 	e.mu.Unlock()
 	if !mine {
 		return
 	}
 	if !begun || !b.c.spawn(func() {
-		defer e.leave(b)
+		defer e.release(b)
 		select {
 		case b.s.commit <- struct{}{}:
-			_ = b.post(b.c.drop) // else a vote has done it
-			e.leave(b)           // first, or the next vote drops it again
+			_ = b.post(b.c.dropUpload) // else a vote has done it
+			e.release(b)               // first, or the next vote drops it again
 			<-b.s.commit
 		case <-b.c.done: // a vote that has the slot may wait for a new connection, which waits for this
 		}
 	}) {
-		e.leave(b)
+		e.release(b)
 	}
 }
 
-// drop has the server drop the blob that it has. The commit slot is held, and no transaction has begun.
+// dropUpload has the server drop the blob that it has. The commit slot is held, and no transaction has begun.
 // The end of the blob asks for an answer, for which nobody waits: a released server that has forgotten
 // the blob would close the connection else.
-func (c *conn) drop(w *zeowire.Writer) error {
+func (c *conn) dropUpload(w *zeowire.Writer) error {
 	id := c.ids.Add(1)
 	end := zeowire.Call(zeowire.IntID(c.ids.Add(1)), zeowire.StoreBlobEnd,
 		zeowire.OID(0), zeowire.TID(0), zeowire.Bytes([]byte("none")), zeowire.Int(id))
-	return firstError(w, emptyBegin(id), func(w *zeowire.Writer) error { return w.Message(end) },
-		message(zeowire.TPCAbort, zeowire.Int(id)))
+	return encodeAll(w, emptyBegin(id), func(w *zeowire.Writer) error { return w.Message(end) },
+		asyncCall(zeowire.TPCAbort, zeowire.Int(id)))
 }
 
-// claimed is the place for a blob while a vote has it.
-type claimed struct {
-	early *early // nil: it needs none
-	of    *takenBlob
-	has   bool // the server has the first blob, and was not told yet whose it is
+// uploadClaim is the place for a blob while a vote has it.
+type uploadClaim struct {
+	slot    *uploadSlot // nil: it needs none
+	upload  *earlyUpload
+	pending bool // the server has the first blob, and was not told yet whose it is
 }
 
-// claim makes room for the blobs of a vote. It is followed by leave.
-func (t *txn) claim(blobs []*op) (c claimed, err error) {
+// claimUploadSlot makes room for the blobs of a vote. It is followed by leave.
+func (t *txn) claimUploadSlot(blobs []*op) (c uploadClaim, err error) {
 	if len(blobs) == 0 || t.s.shared != nil {
 		return c, nil
 	}
-	e := &t.s.early
+	e := &t.s.uploadSlot
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	c.early = e
-	if before := e.of; before != nil && before.c == t.c {
-		if before.whole && before == blobs[0].taken {
-			c.of, c.has = before, true
+	c.slot = e
+	if before := e.owner; before != nil && before.c == t.c {
+		if before.complete && before == blobs[0].upload {
+			c.upload, c.pending = before, true
 			return c, nil
 		}
 		if before.begun {
-			if err := t.c.post(t.c.drop); err != nil {
+			if err := t.c.post(t.c.dropUpload); err != nil {
 				return c, err
 			}
 		}
 	}
-	c.of = &takenBlob{s: t.s}
-	e.of = c.of
+	c.upload = &earlyUpload{s: t.s}
+	e.owner = c.upload
 	return c, nil
 }
 
-// leave gives the place back, unless the blob there is still nobody's.
-func (c *claimed) leave() {
-	if c.early != nil && !c.has {
-		c.early.leave(c.of)
+// release gives the place back, unless the blob there is still nobody's.
+func (c *uploadClaim) release() {
+	if c.slot != nil && !c.pending {
+		c.slot.release(c.upload)
 	}
 }
 
-// message is a step that writes a call without an answer.
-func message(name string, args ...zeowire.Value) func(*zeowire.Writer) error {
+// asyncCall is a step that writes a call without an answer.
+func asyncCall(name string, args ...zeowire.Value) func(*zeowire.Writer) error {
 	return func(w *zeowire.Writer) error { return w.Message(zeowire.AsyncCall(name, args...)) }
 }
 
 func emptyBegin(id int64) func(*zeowire.Writer) error {
-	return message(zeowire.TPCBegin, zeowire.Int(id), zeowire.Bytes(nil), zeowire.Bytes(nil), zeowire.Dict(), zeowire.None(), zeowire.Text(" "))
+	return asyncCall(zeowire.TPCBegin, zeowire.Int(id), zeowire.Bytes(nil), zeowire.Bytes(nil), zeowire.Dict(), zeowire.None(), zeowire.Text(" "))
 }

@@ -20,9 +20,9 @@ type cache struct {
 
 	mu      sync.Mutex // guards the fields below
 	bytes   int64
-	used    *list.List // of *revision; the last used one is in front
+	lru     *list.List // of *revision; the last used one is in front
 	objects map[storage.OID][]*list.Element
-	loads   map[storage.OID]*loading
+	loads   map[storage.OID]*pendingLoads
 	seen    storage.TID
 	latest  storage.TID // the greatest tid of any reply
 	epoch   uint64      // counts connections
@@ -37,16 +37,16 @@ type revision struct {
 // revisionOverhead is about what a revision takes besides its data.
 const revisionOverhead = 200
 
-// loading counts the loads of an object that are under way.
-type loading struct {
+// pendingLoads counts the loads of an object that are under way.
+type pendingLoads struct {
 	loads int
 	stale bool // it was changed, or packed, since the first of them began
 }
 
 func newCache(limit int64) *cache {
 	return &cache{
-		limit: limit, used: list.New(),
-		objects: map[storage.OID][]*list.Element{}, loads: map[storage.OID]*loading{},
+		limit: limit, lru: list.New(),
+		objects: map[storage.OID][]*list.Element{}, loads: map[storage.OID]*pendingLoads{},
 	}
 }
 
@@ -68,14 +68,14 @@ func (k *cache) get(oid storage.OID, before storage.TID) (storage.Revision, bool
 		if r.Next == 0 && before != storage.MaxTID && before > k.seen+1 {
 			continue // who asks knows more than we do
 		}
-		k.used.MoveToFront(e)
+		k.lru.MoveToFront(e)
 		return r.Revision, true
 	}
 	return storage.Revision{}, false
 }
 
-// begin notes that a load of oid is under way.
-func (k *cache) begin(oid storage.OID) {
+// beginLoad notes that a load of oid is under way.
+func (k *cache) beginLoad(oid storage.OID) {
 	if k == nil {
 		return
 	}
@@ -83,14 +83,14 @@ func (k *cache) begin(oid storage.OID) {
 	defer k.mu.Unlock()
 	l := k.loads[oid]
 	if l == nil {
-		l = &loading{}
+		l = &pendingLoads{}
 		k.loads[oid] = l
 	}
 	l.loads++
 }
 
-// end notes that a load is over.
-func (k *cache) end(oid storage.OID) {
+// endLoad notes that a load is over.
+func (k *cache) endLoad(oid storage.OID) {
 	if k == nil {
 		return
 	}
@@ -128,7 +128,7 @@ func (k *cache) committed(tid storage.TID, data map[storage.OID][]byte) {
 	defer k.mu.Unlock()
 	k.seen, k.latest = max(k.seen, tid), max(k.latest, tid)
 	for oid, d := range data {
-		k.endLocked(oid, tid)
+		k.supersedeLocked(oid, tid)
 		if d != nil {
 			k.addLocked(oid, storage.Revision{Data: d, Serial: tid})
 		}
@@ -148,12 +148,12 @@ func (k *cache) invalidate(tid storage.TID, oids []storage.OID) {
 		k.dropCurrentLocked()
 	}
 	for _, oid := range oids {
-		k.endLocked(oid, tid)
+		k.supersedeLocked(oid, tid)
 	}
 }
 
-// shown notes a tid that a reply has told.
-func (k *cache) shown(tid storage.TID) {
+// observe notes a tid that a reply has told.
+func (k *cache) observe(tid storage.TID) {
 	if k == nil {
 		return
 	}
@@ -162,10 +162,10 @@ func (k *cache) shown(tid storage.TID) {
 	k.mu.Unlock()
 }
 
-// adopt begins with a new connection, whose server is at last. Unless nothing has
+// reconnect begins with a new connection, whose server is at last. Unless nothing has
 // happened in between, no revision is known to be current any more. It returns the
 // connection's epoch.
-func (k *cache) adopt(last storage.TID, same bool) uint64 {
+func (k *cache) reconnect(last storage.TID, same bool) uint64 {
 	if k == nil {
 		return 0
 	}
@@ -186,7 +186,7 @@ func (k *cache) clear() {
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.used.Init()
+	k.lru.Init()
 	k.bytes = 0
 	clear(k.objects)
 	for _, l := range k.loads {
@@ -195,7 +195,7 @@ func (k *cache) clear() {
 }
 
 func (k *cache) dropCurrentLocked() {
-	for e := k.used.Front(); e != nil; {
+	for e := k.lru.Front(); e != nil; {
 		next := e.Next()
 		if e.Value.(*revision).Next == 0 {
 			k.removeLocked(e)
@@ -207,8 +207,8 @@ func (k *cache) dropCurrentLocked() {
 	}
 }
 
-// endLocked says that tid changed oid.
-func (k *cache) endLocked(oid storage.OID, tid storage.TID) {
+// supersedeLocked says that tid changed oid.
+func (k *cache) supersedeLocked(oid storage.OID, tid storage.TID) {
 	if l := k.loads[oid]; l != nil {
 		l.stale = true
 	}
@@ -230,15 +230,15 @@ func (k *cache) addLocked(oid storage.OID, r storage.Revision) {
 	if size > k.limit {
 		return
 	}
-	k.objects[oid] = append(k.objects[oid], k.used.PushFront(&revision{oid: oid, Revision: r}))
+	k.objects[oid] = append(k.objects[oid], k.lru.PushFront(&revision{oid: oid, Revision: r}))
 	k.bytes += size
 	for k.bytes > k.limit {
-		k.removeLocked(k.used.Back())
+		k.removeLocked(k.lru.Back())
 	}
 }
 
 func (k *cache) removeLocked(e *list.Element) {
-	r := k.used.Remove(e).(*revision)
+	r := k.lru.Remove(e).(*revision)
 	k.bytes -= int64(len(r.Data)) + revisionOverhead
 	kept := k.objects[r.oid][:0]
 	for _, other := range k.objects[r.oid] {

@@ -33,10 +33,10 @@ func TestCacheSparesTheServer(t *testing.T) {
 	if n := f.count(zeowire.LoadBefore); n != 1 {
 		t.Errorf("the server was asked %d times", n)
 	}
-	told := make(chan storage.Invalidation, 10)
-	defer s.Subscribe(func(inv storage.Invalidation) { told <- inv })()
+	reported := make(chan storage.Invalidation, 10)
+	defer s.Subscribe(func(inv storage.Invalidation) { reported <- inv })()
 	f.commit(20, fakeRecord{1, []byte("new")})
-	<-told
+	<-reported
 	wantData(t, s, 1, 20, "one", 20)
 	wantData(t, s, 1, 15, "one", 20)
 	if n := f.count(zeowire.LoadBefore); n != 1 {
@@ -48,7 +48,7 @@ func TestCacheSparesTheServer(t *testing.T) {
 		t.Errorf("the server was asked %d times", n)
 	}
 	f.commit(30, fakeRecord{2, nil}) // names no oid: any may have changed
-	<-told
+	<-reported
 	wantData(t, s, 1, storage.MaxTID, "new", 0)
 	if n := f.count(zeowire.LoadBefore); n != 3 {
 		t.Errorf("the server was asked %d times", n)
@@ -196,11 +196,11 @@ func TestCacheIsBounded(t *testing.T) {
 	t.Parallel()
 	const limit = 10_000
 	k := newCache(limit)
-	k.adopt(1000, true)
+	k.reconnect(1000, true)
 	for oid := range storage.OID(100) {
-		k.begin(oid)
+		k.beginLoad(oid)
 		k.loaded(1, oid, storage.Revision{Data: make([]byte, 100*oid), Serial: storage.TID(oid) + 1})
-		k.end(oid)
+		k.endLoad(oid)
 		if k.bytes > limit {
 			t.Fatalf("%d bytes are kept", k.bytes)
 		}
@@ -218,7 +218,7 @@ func TestCacheIsBounded(t *testing.T) {
 		}
 		k.mu.Unlock()
 	}
-	if k.bytes != 0 || k.used.Len() != 0 {
-		t.Errorf("%d bytes and %d revisions are left", k.bytes, k.used.Len())
+	if k.bytes != 0 || k.lru.Len() != 0 {
+		t.Errorf("%d bytes and %d revisions are left", k.bytes, k.lru.Len())
 	}
 }

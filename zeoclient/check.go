@@ -19,7 +19,7 @@ func (s *Storage) Check(ctx context.Context) error {
 		return err
 	}
 	defer s.calls.Done()
-	s.watched.Store(true)
+	s.checked.Store(true)
 	s.mu.Lock()
 	c, lost, lastErr := s.conn, s.lost, s.lastErr
 	s.mu.Unlock()
@@ -29,25 +29,25 @@ func (s *Storage) Check(ctx context.Context) error {
 	case c == nil:
 		return &DisconnectedError{Server: s.opts.Name, Err: lastErr}
 	}
-	heard := c.heard.Load()
-	patience := s.opts.signWithin
+	received := c.received.Load()
+	timeout := s.opts.heartbeatTimeout
 	if deadline, ok := ctx.Deadline(); ok { // who asks must get an answer
-		patience = min(patience, time.Until(deadline)*4/5)
+		timeout = min(timeout, time.Until(deadline)*4/5)
 	}
-	within, cancel := pausetimer.WithTimeout(ctx, patience)
+	within, cancel := pausetimer.WithTimeout(ctx, timeout)
 	defer cancel()
 	_, err := s.lastTID(within, c)
 	switch {
 	case within.Err() == nil || ctx.Err() != nil:
 		return err
-	case c.heard.Load() != heard || c.busyFor() > 0:
+	case c.received.Load() != received || c.busyFor() > 0:
 		return nil
 	}
-	return &TimeoutError{Server: c.server, Call: "heartbeat", After: patience}
+	return &TimeoutError{Server: c.server, Call: "heartbeat", After: timeout}
 }
 
-// noteLostLocked keeps why the first connection ended. The caller holds mu.
-func (s *Storage) noteLostLocked(c *conn) {
+// recordLossLocked keeps why the first connection ended. The caller holds mu.
+func (s *Storage) recordLossLocked(c *conn) {
 	if s.lost == nil {
 		s.lost = &DisconnectedError{Server: c.server,
 			Err: fmt.Errorf("connection lost at %s; the server's state may have changed since: %w", time.Now().UTC().Format("2006-01-02 15:04:05 UTC"), c.failure())}
@@ -69,7 +69,7 @@ func (s *Storage) Heard() time.Time {
 	case c.busyFor() > 0:
 		return time.Now()
 	}
-	return time.Unix(0, c.sign.Load())
+	return time.Unix(0, c.lastContact.Load())
 }
 
 var _ storage.Remote = (*Storage)(nil)

@@ -30,7 +30,7 @@ func TestCheckTellsOfALostConnection(t *testing.T) {
 func TestCheckOfASilentServer(t *testing.T) {
 	t.Parallel()
 	f := startFake(t)
-	s := connectTo(t, f, func(o *Options) { o.signWithin = 50 * time.Millisecond })
+	s := connectTo(t, f, func(o *Options) { o.heartbeatTimeout = 50 * time.Millisecond })
 	f.setHook(func(_ *fakeConn, m zeowire.Message) bool { return m.Name == zeowire.LastTransaction })
 	wantError[*TimeoutError](t, "check of a silent server", s.Check(bounded(t)))
 }
@@ -51,7 +51,7 @@ func TestASilentServerLosesItsConnection(t *testing.T) {
 			}
 			return silent.Load()
 		})
-		for range looks + 1 {
+		for range heartbeatsPerTimeout + 1 {
 			<-pings
 		}
 		if err := s.Check(bounded(t)); err != nil {

@@ -20,30 +20,30 @@ import (
 // last tid seen) happens in the reader: a reply is taken there, not by its caller.
 
 const (
-	// ownFrame is the length from which on a reply's frame is kept, instead of the
+	// minRetainedFrame is the length from which on a reply's frame is kept, instead of the
 	// data in it being copied.
-	ownFrame = 32 << 10
+	minRetainedFrame = 32 << 10
 )
 
 // call is a request that waits for its reply.
 type call struct {
 	id   int64
 	name string
-	// take reads the reply, in the reader's goroutine: it must not wait. What it is
+	// decode reads the reply, in the reader's goroutine: it must not wait. What it is
 	// given is valid during the call only, see conn.own. nil: any reply will do.
-	take func(zeowire.Value) error
-	// then is called after take, or with the server's exception, likewise. May be nil.
-	then func(error)
-	// kept calls stay known when their caller gives up: their reply needs an answer.
-	kept bool
-	sent bool // the caller's
-	// queues says that the server may let the call wait for others' transactions.
-	queues bool
-	// heard is how many frames had come when it was made.
-	heard uint64
-	// work is how long the server may need for it beyond the timeout. It answers nobody
+	decode func(zeowire.Value) error
+	// onReply is called after take, or with the server's exception, likewise. May be nil.
+	onReply func(error)
+	// persistent calls stay known when their caller gives up: their reply needs an answer.
+	persistent bool
+	sent       bool // the caller's
+	// mayQueue says that the server may let the call wait for others' transactions.
+	mayQueue bool
+	// received is how many frames had come when it was made.
+	received uint64
+	// extraTime is how long the server may need for it beyond the timeout. It answers nobody
 	// meanwhile: a Python server has one thread.
-	work time.Duration
+	extraTime time.Duration
 
 	done chan struct{} // closed when err is set; nil for a startedLoad
 	err  error         // an *exceptionError, or the connection's end
@@ -52,40 +52,40 @@ type call struct {
 
 // conn is one connection. It never comes back once it has failed.
 type conn struct {
-	server   string
-	nc       net.Conn
-	raw      net.Conn // nc without its TLS: closing that does not wait
-	encoding zeowire.Encoding
-	timeout  time.Duration // of calls and writes
-	parting  time.Duration // how long close waits for the server
-	events   sink          // called by the reader
-	readOnly bool          // registered so; immutable once connected
-	info     serverInfo    // likewise
+	server       string
+	nc           net.Conn
+	raw          net.Conn // nc without its TLS: closing that does not wait
+	encoding     zeowire.Encoding
+	timeout      time.Duration // of calls and writes
+	closeTimeout time.Duration // how long close waits for the server
+	events       eventSink     // called by the reader
+	readOnly     bool          // registered so; immutable once connected
+	info         serverInfo    // likewise
 
-	claimed storage.TID   // what the server answered to register; immutable once connected
-	before  storage.TID   // what earlier connections had told of; likewise
-	phantom atomic.Uint64 // a last tid of the server that its log does not have, 0: none
-	end     atomic.Uint64 // where the log ends then; set before phantom
+	reportedLast storage.TID   // what the server answered to register; immutable once connected
+	priorLast    storage.TID   // what earlier connections had told of; likewise
+	phantom      atomic.Uint64 // a last tid of the server that its log does not have, 0: none
+	logEnd       atomic.Uint64 // where the log ends then; set before phantom
 
-	ids        atomic.Int64
-	heard      atomic.Uint64 // frames, and pieces of long ones, received
-	taken      atomic.Uint64 // pieces of long writes that the system has taken
-	queued     atomic.Uint64 // bytes that were to be written
-	passed     atomic.Uint64 // those of them that the system has taken
-	arrived    atomic.Int64  // when the last piece of a long frame came that has not ended yet, in ns since began; 0: there is none
-	began      time.Time     // when the connection was made
-	sign       atomic.Int64  // when the last one came, in ns since 1970
-	infos      atomic.Int64  // messages with sizes that finishes of ours will cause
-	seen       atomic.Uint64 // the greatest tid of the reader's stream; set by the reader only
-	dropsBlobs atomic.Bool   // the server has no place for a blob without a transaction, see blob_take.go
-	kept       bool          // the current frame is left to take; the reader's
-	epoch      uint64        // of the cache, when the connection was made; the reader's
-	// early is the last transaction that the server told of before it answered register;
+	ids           atomic.Int64
+	received      atomic.Uint64 // frames, and pieces of long ones, received
+	chunksWritten atomic.Uint64 // pieces of long writes that the system has taken
+	bytesQueued   atomic.Uint64 // bytes that were to be written
+	bytesWritten  atomic.Uint64 // those of them that the system has taken
+	lastChunkAt   atomic.Int64  // when the last piece of a long frame came that has not ended yet, in ns since began; 0: there is none
+	connected     time.Time     // when the connection was made
+	lastContact   atomic.Int64  // when the last one came, in ns since 1970
+	expectedInfos atomic.Int64  // messages with sizes that finishes of ours will cause
+	seen          atomic.Uint64 // the greatest tid of the reader's stream; set by the reader only
+	dropsBlobs    atomic.Bool   // the server has no place for a blob without a transaction, see blob_take.go
+	frameRetained bool          // the current frame is left to take; the reader's
+	cacheEpoch    uint64        // of the cache, when the connection was made; the reader's
+	// preRegisterTID is the last transaction that the server told of before it answered register;
 	// the reader's, as is registered.
-	early      storage.TID
-	registered bool
-	in         *bufio.Reader        // what the reader reads
-	unflushed  []storage.LoadAnswer // answered, see startload.go; the reader's
+	preRegisterTID storage.TID
+	registered     bool
+	in             *bufio.Reader        // what the reader reads
+	unflushed      []storage.LoadAnswer // answered, see startload.go; the reader's
 
 	mu        sync.Mutex // guards the fields below
 	calls     map[int64]*call
@@ -93,8 +93,8 @@ type conn struct {
 	output                      // see write.go
 	watchdog  *pausetimer.Timer // of started loads; nil: there are none
 	idle      chan struct{}     // closed when no call waits any more; nil: nobody wants to know
-	working   int               // calls with work under way, also those that were given up
-	busy      time.Time         // until when that may take, if there are any
+	slowCalls int               // calls with work under way, also those that were given up
+	busyUntil time.Time         // until when that may take, if there are any
 	err       error             // why it ended
 
 	wake chan struct{} // one slot: there is something for the writer
@@ -102,15 +102,15 @@ type conn struct {
 	wg   sync.WaitGroup
 }
 
-// sink is told what a connection's reader sees, in its order.
-type sink interface {
+// eventSink is told what a connection's reader sees, in its order.
+type eventSink interface {
 	invalidated(c *conn, tid storage.TID, oids []storage.OID)
 	packed() // perhaps
 }
 
 // newCall makes a call; send sends it.
-func (c *conn) newCall(name string, take func(zeowire.Value) error) *call {
-	return &call{id: c.ids.Add(1), name: name, take: take, heard: c.heard.Load(), done: make(chan struct{})}
+func (c *conn) newCall(name string, decode func(zeowire.Value) error) *call {
+	return &call{id: c.ids.Add(1), name: name, decode: decode, received: c.received.Load(), done: make(chan struct{})}
 }
 
 // encode appends the request to w.
@@ -118,15 +118,15 @@ func (k *call) encode(w *zeowire.Writer, args ...zeowire.Value) error {
 	return w.Message(zeowire.Call(zeowire.IntID(k.id), k.name, args...))
 }
 
-// lookAgain is how often a call that is late looks whether all that was sent before it, or a long
+// recheckInterval is how often a call that is late looks whether all that was sent before it, or a long
 // message of the server, is on its way still.
-const lookAgain = time.Second
+const recheckInterval = time.Second
 
 // wait waits for a call that was sent, at most the connection's timeout. Over a slow line that
 // begins when what was sent is gone, and again when a long message has come, which may be the
 // answer.
 func (c *conn) wait(ctx context.Context, k *call) error {
-	sent, slow := c.queued.Load(), false
+	sent, slow := c.bytesQueued.Load(), false
 	timer := pausetimer.NewTimer(c.timeout)
 	defer timer.Stop()
 	for late := false; !late; {
@@ -141,9 +141,9 @@ func (c *conn) wait(ctx context.Context, k *call) error {
 		switch left := c.busyFor(); {
 		case left > 0:
 			timer.Reset(left)
-		case c.passed.Load() < sent || c.arriving():
+		case c.bytesWritten.Load() < sent || c.receivingLarge():
 			slow = true
-			timer.Reset(min(lookAgain, c.timeout))
+			timer.Reset(min(recheckInterval, c.timeout))
 		case slow:
 			slow = false
 			timer.Reset(c.timeout)
@@ -153,7 +153,7 @@ func (c *conn) wait(ctx context.Context, k *call) error {
 	}
 	c.forget(k)
 	err := &TimeoutError{Server: c.server, Call: k.name, After: c.timeout}
-	if c.heard.Load() == k.heard && !k.queues {
+	if c.received.Load() == k.received && !k.mayQueue {
 		c.fail(err) // not a word since then: it is dead, and others need not find out again
 	}
 	return err
@@ -181,7 +181,7 @@ func (c *conn) waitLong(ctx context.Context, k *call) error {
 
 // forget drops the reply of a call when it comes.
 func (c *conn) forget(k *call) {
-	if k.kept || k.work > 0 {
+	if k.persistent || k.extraTime > 0 {
 		return
 	}
 	c.mu.Lock()
@@ -193,30 +193,30 @@ func (c *conn) forget(k *call) {
 func (c *conn) busyFor() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.working == 0 {
+	if c.slowCalls == 0 {
 		return 0
 	}
-	return time.Until(c.busy)
+	return time.Until(c.busyUntil)
 }
 
-// arriving tells whether a long message of the server is on its way.
-func (c *conn) arriving() bool {
-	last := c.arrived.Load()
-	return last != 0 && time.Since(c.began)-time.Duration(last) < c.timeout
+// receivingLarge tells whether a long message of the server is on its way.
+func (c *conn) receivingLarge() bool {
+	last := c.lastChunkAt.Load()
+	return last != 0 && time.Since(c.connected)-time.Duration(last) < c.timeout
 }
 
-// worksLocked notes that a call with work was sent: the server does one after the other.
-func (c *conn) worksLocked(k *call) {
-	if now := time.Now(); c.working == 0 || c.busy.Before(now) {
-		c.busy = now
+// addSlowCallLocked notes that a call with work was sent: the server does one after the other.
+func (c *conn) addSlowCallLocked(k *call) {
+	if now := time.Now(); c.slowCalls == 0 || c.busyUntil.Before(now) {
+		c.busyUntil = now
 	}
-	c.working++
-	c.busy = c.busy.Add(k.work)
+	c.slowCalls++
+	c.busyUntil = c.busyUntil.Add(k.extraTime)
 }
 
 func (c *conn) removeLocked(id int64) {
-	if k := c.calls[id]; k != nil && k.work > 0 {
-		c.working--
+	if k := c.calls[id]; k != nil && k.extraTime > 0 {
+		c.slowCalls--
 	}
 	delete(c.calls, id)
 	if c.idle != nil && len(c.calls) == 0 {
@@ -248,10 +248,10 @@ func (c *conn) drain(closes, lost <-chan struct{}) {
 }
 
 // request makes a call and returns what take makes of its reply.
-func request[T any](ctx context.Context, c *conn, name string, take func(zeowire.Value) (T, error), args ...zeowire.Value) (T, error) {
+func request[T any](ctx context.Context, c *conn, name string, decode func(zeowire.Value) (T, error), args ...zeowire.Value) (T, error) {
 	var reply, none T
 	k := c.newCall(name, func(v zeowire.Value) (err error) {
-		reply, err = take(v)
+		reply, err = decode(v)
 		return err
 	})
 	if err := c.start(ctx, k, args...); err != nil {
@@ -272,9 +272,9 @@ func (c *conn) start(ctx context.Context, k *call, args ...zeowire.Value) error 
 	}, k)
 }
 
-// own returns b for the caller of take to keep.
-func (c *conn) own(b []byte) []byte {
-	if c.kept {
+// retain returns b for the caller of take to keep.
+func (c *conn) retain(b []byte) []byte {
+	if c.frameRetained {
 		return b
 	}
 	return bytes.Clone(b)

@@ -19,16 +19,16 @@ const unregisteredFrame = 1 << 20
 
 // serverInfo is what get_info tells of a storage.
 type serverInfo struct {
-	objects, bytes                       int64
-	undo, records, blobs, iterate, erase bool
-	restore                              bool // it takes given tids
-	python                               bool // it is Python's, see recent, and txn.begin
+	objects, bytes                        int64
+	undo, records, blobs, iterate, delete bool
+	restore                               bool // it takes given tids
+	python                                bool // it is Python's, see recent, and txn.begin
 }
 
 // connect makes a connection to one server, registered and ready. readOnly is how to
 // register. adopt is called in the reader when the server has answered with its last
 // tid; an error of it is the connection's end.
-func (o *Options) connect(ctx context.Context, address string, readOnly bool, events sink, adopt func(*conn, storage.TID) error) (*conn, error) {
+func (o *Options) connect(ctx context.Context, address string, readOnly bool, events eventSink, adopt func(*conn, storage.TID) error) (*conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, o.DialTimeout)
 	defer cancel()
 	nc, err := o.dial(ctx, address)
@@ -36,7 +36,7 @@ func (o *Options) connect(ctx context.Context, address string, readOnly bool, ev
 		return nil, err
 	}
 	in := bufio.NewReaderSize(nc, 64<<10)
-	frames, encoding, err := o.shakeHands(ctx, nc, in)
+	frames, encoding, err := o.handshake(ctx, nc, in)
 	if err != nil {
 		_ = nc.Close()
 		return nil, err
@@ -46,10 +46,10 @@ func (o *Options) connect(ctx context.Context, address string, readOnly bool, ev
 		raw = secure.NetConn()
 	}
 	c := &conn{
-		server: address, nc: nc, raw: raw, encoding: encoding, timeout: o.CallTimeout, parting: o.parting, events: events, readOnly: readOnly,
+		server: address, nc: nc, raw: raw, encoding: encoding, timeout: o.CallTimeout, closeTimeout: o.closeTimeout, events: events, readOnly: readOnly,
 		in: in, calls: map[int64]*call{}, downloads: map[blobKey]*download{},
 		output: output{out: &zeowire.Writer{Encoding: encoding}, spare: &zeowire.Writer{Encoding: encoding}, direct: netio.New(nc)},
-		wake:   make(chan struct{}, 1), done: make(chan struct{}), began: time.Now(),
+		wake:   make(chan struct{}, 1), done: make(chan struct{}), connected: time.Now(),
 	}
 	c.wg.Go(c.write)
 	c.wg.Go(func() { c.read(frames, o.MaxFrameBytes) })
@@ -61,7 +61,7 @@ func (o *Options) connect(ctx context.Context, address string, readOnly bool, ev
 		return nil, err
 	}
 	if o.SilenceTimeout > 0 {
-		c.wg.Go(func() { c.listen(o.SilenceTimeout) })
+		c.wg.Go(func() { c.heartbeat(o.SilenceTimeout) })
 	}
 	return c, nil
 }
@@ -93,8 +93,8 @@ func (o *Options) dial(ctx context.Context, address string) (net.Conn, error) {
 	return secure, nil
 }
 
-// shakeHands agrees on the encoding, which is the one that the server prefers.
-func (o *Options) shakeHands(ctx context.Context, nc net.Conn, in *bufio.Reader) (*zeowire.FrameReader, zeowire.Encoding, error) {
+// handshake agrees on the encoding, which is the one that the server prefers.
+func (o *Options) handshake(ctx context.Context, nc net.Conn, in *bufio.Reader) (*zeowire.FrameReader, zeowire.Encoding, error) {
 	if deadline, ok := ctx.Deadline(); ok {
 		if err := nc.SetDeadline(deadline); err != nil {
 			return nil, 0, err
@@ -138,30 +138,30 @@ func (c *conn) register(ctx context.Context, o *Options, frames *zeowire.FrameRe
 		frames.SetLimit(o.MaxFrameBytes) // this runs in the reader, as it must
 		// What was told before the answer is in it; if not, then it is looked up like
 		// everything else that was missed.
-		last = max(last, c.early)
+		last = max(last, c.preRegisterTID)
 		c.registered = true
-		c.see(last)
+		c.advanceSeen(last)
 		return adopt(c, last)
 	})
 	if err := c.start(ctx, register, zeowire.Text(o.Storage), zeowire.Bool(c.readOnly)); err != nil {
 		return err
 	}
 	if err := c.wait(ctx, register); err != nil {
-		return o.refused(c.server, err)
+		return o.registerError(c.server, err)
 	}
 	info, err := c.getInfo(ctx)
 	if err != nil {
-		return c.mapped(zeowire.GetInfo, err)
+		return c.mapError(zeowire.GetInfo, err)
 	}
 	c.info = info
 	if o.Label == "" {
 		return nil
 	}
-	return c.send(ctx, message(zeowire.SetClientLabel, zeowire.Text(o.Label)))
+	return c.send(ctx, asyncCall(zeowire.SetClientLabel, zeowire.Text(o.Label)))
 }
 
-// refused says why a server would not let us register.
-func (o *Options) refused(server string, err error) error {
+// registerError says why a server would not let us register.
+func (o *Options) registerError(server string, err error) error {
 	exc, ok := errors.AsType[*exceptionError](err)
 	switch {
 	case ok && exc.exc.Class == zeowire.ClassReadOnly:
@@ -207,7 +207,7 @@ func (c *conn) getInfo(ctx context.Context) (serverInfo, error) {
 			info.blobs = info.blobs || name == "IBlobStorage"
 			info.iterate = info.iterate || name == "IStorageIteration"
 			info.restore = info.restore || name == "IStorageRestoreable"
-			info.erase = info.erase || name == "IExternalGC"
+			info.delete = info.delete || name == "IExternalGC"
 		}
 		return info, nil
 	})

@@ -29,13 +29,13 @@ func (c *conn) fail(err error) {
 }
 
 func (c *conn) failLocked(err error) {
-	if c.endLocked(err) {
+	if c.terminateLocked(err) {
 		_ = c.raw.Close() // it is over anyway, and err says why
 	}
 }
 
-// endLocked ends all calls. False means that the connection has ended before.
-func (c *conn) endLocked(err error) bool {
+// terminateLocked ends all calls. False means that the connection has ended before.
+func (c *conn) terminateLocked(err error) bool {
 	if c.err != nil {
 		return false
 	}
@@ -56,7 +56,7 @@ func (c *conn) endLocked(err error) bool {
 		close(k.done)
 	}
 	if len(loads) > 0 {
-		c.wg.Go(func() { endLoads(loads, err) })
+		c.wg.Go(func() { failLoads(loads, err) })
 	}
 	if c.watchdog != nil {
 		c.watchdog.Stop()
@@ -69,8 +69,8 @@ func (c *conn) endLocked(err error) bool {
 	return true
 }
 
-// over tells whether the connection has ended.
-func (c *conn) over() bool {
+// isClosed tells whether the connection has ended.
+func (c *conn) isClosed() bool {
 	select {
 	case <-c.done:
 		return true
@@ -94,10 +94,10 @@ func (c *conn) spawn(f func()) bool {
 // and after fail.
 func (c *conn) close(err error) {
 	c.mu.Lock()
-	first := c.endLocked(err)
+	first := c.terminateLocked(err)
 	c.mu.Unlock()
 	if first {
-		limit := time.AfterFunc(c.parting, func() { _ = c.raw.Close() })
+		limit := time.AfterFunc(c.closeTimeout, func() { _ = c.raw.Close() })
 		defer limit.Stop()
 		half, ok := c.nc.(interface{ CloseWrite() error }) // of TLS, too: it says goodbye
 		if !ok || half.CloseWrite() != nil {
@@ -108,7 +108,7 @@ func (c *conn) close(err error) {
 	_ = c.raw.Close()
 }
 
-// discard reads what the server still sends, for the reader of a connection that ends.
-func (c *conn) discard() {
+// discardInput reads what the server still sends, for the reader of a connection that ends.
+func (c *conn) discardInput() {
 	_, _ = io.Copy(io.Discard, c.nc) // close bounds it
 }

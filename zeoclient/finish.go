@@ -12,13 +12,13 @@ import (
 // Finish implements storage.Txn. When ctx ends after the call was sent, the server
 // goes on; the commit slot stays taken until it has answered.
 func (t *txn) Finish(ctx context.Context) (storage.TID, error) {
-	if err := t.mayFinish(ctx); err != nil {
+	if err := t.beginFinish(ctx); err != nil {
 		return 0, err
 	}
 	defer t.s.calls.Done()
 	var tid storage.TID
 	k := t.finishCall(&tid)
-	t.s.behind = nil // the next one comes behind this one, and not before its end
+	t.s.pending = nil // the next one comes behind this one, and not before its end
 	err := t.c.start(ctx, k, zeowire.Int(t.id))
 	if err == nil {
 		err = t.c.wait(ctx, k)
@@ -26,14 +26,14 @@ func (t *txn) Finish(ctx context.Context) (storage.TID, error) {
 	t.end()
 	if err != nil {
 		t.s.unlockAfter(t.c, k, err)
-		return 0, t.c.mapped(k.name, err)
+		return 0, t.c.mapError(k.name, err)
 	}
 	<-t.s.commit
 	return tid, nil
 }
 
-// mayFinish begins a finish, which ends with calls.Done.
-func (t *txn) mayFinish(ctx context.Context) error {
+// beginFinish begins a finish, which ends with calls.Done.
+func (t *txn) beginFinish(ctx context.Context) error {
 	switch t.state {
 	case stateOpen:
 		return &storage.TxnStateError{Op: "finish", State: "not voted"}
@@ -49,7 +49,7 @@ func (t *txn) mayFinish(ctx context.Context) error {
 
 // finishCall makes the call of a finish; tid is set before it is done.
 func (t *txn) finishCall(tid *storage.TID) *call {
-	visible, given, c := t.visible(), t.meta.TID, t.c
+	visible, given, c := t.onCommitted(), t.meta.TID, t.c
 	k := c.newCall(zeowire.TPCFinish, func(v zeowire.Value) error {
 		var ok bool
 		if *tid, ok = v.TID(); !ok {
@@ -61,14 +61,14 @@ func (t *txn) finishCall(tid *storage.TID) *call {
 		visible(*tid)
 		return nil
 	})
-	k.work = t.work()
+	k.extraTime = t.extraTime()
 	if t.s.opts.Overlap { // several are on their way, and each brings one: one that fails ends the connection
-		c.infos.Add(1)
+		c.expectedInfos.Add(1)
 	} else {
-		k.then = func(error) { c.infos.Store(0) }
-		c.infos.Store(1)
+		k.onReply = func(error) { c.expectedInfos.Store(0) }
+		c.expectedInfos.Store(1)
 	}
-	k.kept = true // whenever the answer comes, it makes the transaction visible
+	k.persistent = true // whenever the answer comes, it makes the transaction visible
 	return k
 }
 
@@ -78,7 +78,7 @@ func (t *txn) finishCall(tid *storage.TID) *call {
 // ends the transaction, which is in the way of the next one: Python's server would close
 // the connection at the next tpc_begin, and keep the commit lock for ever.
 func (t *txn) SendFinish(ctx context.Context) (func(context.Context) error, error) {
-	if err := t.mayFinish(ctx); err != nil {
+	if err := t.beginFinish(ctx); err != nil {
 		return nil, err
 	}
 	defer t.s.calls.Done()
@@ -95,16 +95,16 @@ func (t *txn) SendFinish(ctx context.Context) (func(context.Context) error, erro
 	if err != nil {
 		c.fail(err) // only that frees the server's lock
 		<-t.s.commit
-		return nil, c.mapped(k.name, err)
+		return nil, c.mapError(k.name, err)
 	}
-	b := &sentFinish{c: c, k: k}
-	t.s.behind = b
+	b := &pendingFinish{c: c, k: k}
+	t.s.pending = b
 	<-t.s.commit
-	return b.finished, nil
+	return b.wait, nil
 }
 
-// sentFinish is a finish that nobody waited for before the next vote.
-type sentFinish struct {
+// pendingFinish is a finish that nobody waited for before the next vote.
+type pendingFinish struct {
 	c *conn
 	k *call
 	// started says that it is one of StartFinish, and tid the transaction, 0 if the server has
@@ -113,19 +113,19 @@ type sentFinish struct {
 	tid     storage.TID
 }
 
-// confirmed waits for the finish before this vote, which fails if that did. Until a vote
+// awaitPendingFinish waits for the finish before this vote, which fails if that did. Until a vote
 // has waited for it the next one depends on it. The caller holds the commit slot.
-func (s *Storage) confirmed(ctx context.Context) error {
-	b := s.behind
-	err := b.finished(ctx)
+func (s *Storage) awaitPendingFinish(ctx context.Context) error {
+	b := s.pending
+	err := b.wait(ctx)
 	if err == nil || !b.started {
-		s.behind = nil
+		s.pending = nil
 	}
 	return err
 }
 
 // failed tells whether it is known to have failed: a vote that fails then has told of it.
-func (b *sentFinish) failed() bool {
+func (b *pendingFinish) failed() bool {
 	b.c.mu.Lock() // a connection that ends has ended all its calls then
 	defer b.c.mu.Unlock()
 	select {
@@ -136,8 +136,8 @@ func (b *sentFinish) failed() bool {
 	}
 }
 
-// finished waits for a finish that was sent. If it fails the connection is given up.
-func (b *sentFinish) finished(ctx context.Context) error {
+// wait waits for a finish that was sent. If it fails the connection is given up.
+func (b *pendingFinish) wait(ctx context.Context) error {
 	err := b.c.wait(ctx, b.k)
 	if err == nil {
 		return nil
@@ -145,32 +145,32 @@ func (b *sentFinish) finished(ctx context.Context) error {
 	if !b.started || ctx.Err() == nil { // else others may have been started behind it
 		b.c.fail(err)
 	}
-	return b.c.mapped(b.k.name, err)
+	return b.c.mapError(b.k.name, err)
 }
 
-// visible returns what must happen in the reader when the transaction has got its
+// onCommitted returns what must happen in the reader when the transaction has got its
 // tid. It must not look at t any more, which may have ended.
-func (t *txn) visible() func(storage.TID) {
+func (t *txn) onCommitted() func(storage.TID) {
 	s, c := t.s, t.c
 	data := make(map[storage.OID][]byte, len(t.changes))
 	oids := make([]storage.OID, 0, len(t.changes))
 	for oid, i := range t.changes {
 		data[oid] = nil
-		if !t.undid { // else who knows which of them is the last
+		if !t.hasUndo { // else who knows which of them is the last
 			data[oid] = t.ops[i].data
 		}
 		oids = append(oids, oid)
 	}
-	for _, oid := range t.also {
+	for _, oid := range t.undone {
 		data[oid] = nil
 	}
 	return func(tid storage.TID) {
-		c.see(tid)
-		s.saw(tid)
+		c.advanceSeen(tid)
+		s.advanceSeen(tid)
 		s.cache.committed(tid, data)
-		s.fresh.stored(oids)
+		s.oids.stored(oids)
 		s.recent.add(tid)
-		s.notes.push(note{tid: tid, own: true})
+		s.notifier.push(notification{tid: tid, own: true})
 	}
 }
 

@@ -56,10 +56,10 @@ func TestInvalidationBeforeTheAnswerToRegister(t *testing.T) {
 	t.Parallel()
 	f, s := cached(t)
 	f.commit(10, fakeRecord{1, []byte("old")}, fakeRecord{2, []byte("other")})
-	until(t, "transaction 10", func() bool { return s.notes.settled() == 10 })
+	until(t, "transaction 10", func() bool { return s.notifier.lastDelivered() == 10 })
 	wantData(t, s, 1, storage.MaxTID, "old", 0)
-	told := make(chan storage.Invalidation, 10)
-	defer s.Subscribe(func(inv storage.Invalidation) { told <- inv })()
+	reported := make(chan storage.Invalidation, 10)
+	defer s.Subscribe(func(inv storage.Invalidation) { reported <- inv })()
 	f.stop()
 	f.mu.Lock()
 	f.log = append(f.log, fakeTxn{20, []fakeRecord{{1, []byte("new")}}}, fakeTxn{30, []fakeRecord{{2, []byte("newer")}}})
@@ -76,7 +76,7 @@ func TestInvalidationBeforeTheAnswerToRegister(t *testing.T) {
 	var got []storage.Invalidation
 	for range 2 {
 		select {
-		case inv := <-told:
+		case inv := <-reported:
 			got = append(got, inv)
 		case <-bounded(t).Done():
 			t.Fatalf("only %v is told", got)
@@ -100,7 +100,7 @@ func TestWhatRepliesShowIsNotTakenBack(t *testing.T) {
 			t.Parallel()
 			f, s := cached(t)
 			f.commit(10, fakeRecord{1, []byte("old")})
-			until(t, "transaction 10", func() bool { return s.notes.settled() == 10 })
+			until(t, "transaction 10", func() bool { return s.notifier.lastDelivered() == 10 })
 			f.mu.Lock()
 			f.log = append(f.log, fakeTxn{20, []fakeRecord{{1, []byte("new")}}})
 			f.mu.Unlock()
@@ -117,8 +117,8 @@ func TestWhatRepliesShowIsNotTakenBack(t *testing.T) {
 				if err == nil {
 					t.Fatal("a server is used that lost what was seen")
 				}
-				behind, ok := errors.AsType[*BehindError](err)
-				return ok && behind.Last == 10 && behind.Seen == 20
+				previous, ok := errors.AsType[*BehindError](err)
+				return ok && previous.Last == 10 && previous.Seen == 20
 			})
 		})
 	}
@@ -129,7 +129,7 @@ func TestOwnTransactionsDoNotPileUpBehindASlowSubscriber(t *testing.T) {
 	var n notifier
 	n.init()
 	for tid := range storage.TID(1000) {
-		n.push(note{tid: tid + 1, own: true})
+		n.push(notification{tid: tid + 1, own: true})
 	}
 	if len(n.queue) != 1 || n.queue[0].tid != 1000 || !n.queue[0].own {
 		t.Errorf("%d notes wait", len(n.queue))
@@ -170,7 +170,7 @@ func TestFallbackEndsWithoutFailures(t *testing.T) {
 	writable.stop()
 	s := connectTo(t, readOnly, func(o *Options) {
 		o.Addresses = append(o.Addresses, writable.address)
-		o.ReadOnlyFallback, o.writableAgain = true, 5*time.Millisecond
+		o.ReadOnlyFallback, o.writableRetry = true, 5*time.Millisecond
 	})
 	asked, answer := make(chan struct{}), make(chan struct{})
 	readOnly.setHook(func(_ *fakeConn, m zeowire.Message) bool {

@@ -30,17 +30,17 @@ const (
 	maxBuffered = 8 << 20
 )
 
-// head is a reply to iterator_next; nil at the end.
-type head = *storage.Meta
+// txnHeader is a reply to iterator_next; nil at the end.
+type txnHeader = *storage.Meta
 
-// pending is a transaction whose records are being fetched.
-type pending struct {
+// pendingTxn is a transaction whose records are being fetched.
+type pendingTxn struct {
 	meta    storage.Meta
-	next    *future[head]
+	next    *future[txnHeader]
 	start   *future[int64]
 	id      int64 // of the server's iterator over its records, once started is true
 	started bool
-	asked   *future[*storage.Record] // nil: none is under way
+	record  *future[*storage.Record] // nil: none is under way
 
 	records []storage.Record // from number base on
 	base    int
@@ -54,17 +54,17 @@ type iteration struct {
 	c          *conn
 	startScout *future[int64]
 	startMain  *future[int64]
-	scout      *future[head] // nil: none is under way
+	scout      *future[txnHeader] // nil: none is under way
 	scoutEnded bool
-	window     []*pending // the first one is being yielded
-	buffered   int64      // bytes of records in the window
-	asking     int64      // records under way
-	largest    int64      // of the records, in bytes; those that were long ago count less
-	out        []question // to be sent by flush
+	window     []*pendingTxn // the first one is being yielded
+	buffered   int64         // bytes of records in the window
+	inFlight   int64         // records under way
+	largest    int64         // of the records, in bytes; those that were long ago count less
+	out        []queuedCall  // to be sent by flush
 }
 
-// question is a call with its arguments.
-type question struct {
+// queuedCall is a call with its arguments.
+type queuedCall struct {
 	call *call
 	args []zeowire.Value
 }
@@ -75,10 +75,10 @@ type future[T any] struct {
 	value T // valid when the call is done without error
 }
 
-func newFuture[T any](c *conn, name string, take func(zeowire.Value) (T, error)) *future[T] {
+func newFuture[T any](c *conn, name string, decode func(zeowire.Value) (T, error)) *future[T] {
 	f := &future[T]{}
 	f.call = c.newCall(name, func(v zeowire.Value) (err error) {
-		f.value, err = take(v)
+		f.value, err = decode(v)
 		return err
 	})
 	return f
@@ -87,8 +87,8 @@ func newFuture[T any](c *conn, name string, take func(zeowire.Value) (T, error))
 // newStart is for a call that makes an iterator at the server. It stays known when its
 // caller gives up, for the iterator must be released.
 func newStart(c *conn, name string) *future[int64] {
-	f := newFuture(c, name, takeIterator)
-	f.call.kept = true
+	f := newFuture(c, name, decodeIteratorID)
+	f.call.persistent = true
 	return f
 }
 
@@ -130,14 +130,14 @@ func (s *Storage) Iterate(ctx context.Context, from, through storage.TID) iter.S
 	}
 }
 
-// maxWalk bounds what walk returns: a server that hangs meanwhile is not noticed.
-const maxWalk = 10 * time.Minute
+// maxSeekTime bounds what walk returns: a server that hangs meanwhile is not noticed.
+const maxSeekTime = 10 * time.Minute
 
-// walk is how long a server may need to begin in the middle of its log: a FileStorage reads
+// seekTime is how long a server may need to begin in the middle of its log: a FileStorage reads
 // the headers of all transactions from one of its ends on.
-func (c *conn) walk() time.Duration {
+func (c *conn) seekTime() time.Duration {
 	const bytesPerSecond = 1 << 20 // of small transactions, on a slow machine
-	return min(time.Second+time.Duration(float64(c.info.bytes)/bytesPerSecond*float64(time.Second)), maxWalk)
+	return min(time.Second+time.Duration(float64(c.info.bytes)/bytesPerSecond*float64(time.Second)), maxSeekTime)
 }
 
 func (it *iteration) begin(ctx context.Context, from, through storage.TID) error {
@@ -151,11 +151,11 @@ func (it *iteration) begin(ctx context.Context, from, through storage.TID) error
 	it.startScout = newStart(it.c, zeowire.IteratorStart)
 	it.startMain = newStart(it.c, zeowire.IteratorStart)
 	if from > 1 {
-		work := it.c.walk()
-		it.startScout.call.work, it.startMain.call.work = work, work
+		work := it.c.seekTime()
+		it.startScout.call.extraTime, it.startMain.call.extraTime = work, work
 	}
-	it.ask(it.startScout.call, first, last)
-	it.ask(it.startMain.call, first, last)
+	it.enqueue(it.startScout.call, first, last)
+	it.enqueue(it.startMain.call, first, last)
 	if err := it.flush(ctx); err != nil {
 		return err
 	}
@@ -185,7 +185,7 @@ func (it *iteration) run(ctx context.Context, yield func(*storage.Transaction, e
 }
 
 // first returns the next transaction, nil at the end.
-func (it *iteration) first(ctx context.Context) (*pending, error) {
+func (it *iteration) first(ctx context.Context) (*pendingTxn, error) {
 	for {
 		if err := ctx.Err(); err != nil {
 			return nil, err
@@ -215,10 +215,10 @@ func (it *iteration) first(ctx context.Context) (*pending, error) {
 
 // recordsOf yields the records of p, which is the first in the window as long as
 // its Transaction is valid.
-func (it *iteration) recordsOf(ctx context.Context, p *pending) iter.Seq2[storage.Record, error] {
+func (it *iteration) recordsOf(ctx context.Context, p *pendingTxn) iter.Seq2[storage.Record, error] {
 	return func(yield func(storage.Record, error) bool) {
 		if p.base > 0 { // its beginning was too long to be kept
-			it.again(ctx, p.meta.TID, yield)
+			it.refetch(ctx, p.meta.TID, yield)
 			return
 		}
 		for i := 0; ; i++ {
@@ -234,8 +234,8 @@ func (it *iteration) recordsOf(ctx context.Context, p *pending) iter.Seq2[storag
 	}
 }
 
-// again yields the records of a transaction by an iteration of its own.
-func (it *iteration) again(ctx context.Context, tid storage.TID, yield func(storage.Record, error) bool) {
+// refetch yields the records of a transaction by an iteration of its own.
+func (it *iteration) refetch(ctx context.Context, tid storage.TID, yield func(storage.Record, error) bool) {
 	for txn, err := range it.s.Iterate(ctx, tid, tid) {
 		if err != nil {
 			yield(storage.Record{}, err)
@@ -250,7 +250,7 @@ func (it *iteration) again(ctx context.Context, tid storage.TID, yield func(stor
 }
 
 // record returns record i of p, nil at the end. Those before i may be dropped.
-func (it *iteration) record(ctx context.Context, p *pending, i int) (*storage.Record, error) {
+func (it *iteration) record(ctx context.Context, p *pendingTxn, i int) (*storage.Record, error) {
 	for {
 		if i < p.base {
 			return nil, &storage.InvalidError{Op: "iterate", Reason: "concurrent iteration over the same records"}
@@ -276,8 +276,8 @@ func (it *iteration) record(ctx context.Context, p *pending, i int) (*storage.Re
 			continue
 		}
 		waitFor := p.start.call
-		if p.asked != nil {
-			waitFor = p.asked.call
+		if p.record != nil {
+			waitFor = p.record.call
 		}
 		if err := it.await(ctx, waitFor); err != nil {
 			return nil, err
@@ -294,11 +294,11 @@ func (it *iteration) pump(ctx context.Context) error {
 		if err := it.harvest(p); err != nil {
 			return err
 		}
-		it.askRecord(p, i == 0)
+		it.requestRecord(p, i == 0)
 	}
 	if it.scout == nil && !it.scoutEnded && len(it.window) < maxWindow {
-		it.scout = newFuture(it.c, zeowire.IteratorNext, takeHead)
-		it.ask(it.scout.call, zeowire.Int(it.startScout.value))
+		it.scout = newFuture(it.c, zeowire.IteratorNext, decodeTxnHeader)
+		it.enqueue(it.scout.call, zeowire.Int(it.startScout.value))
 	}
 	return it.flush(ctx)
 }
@@ -312,41 +312,41 @@ func (it *iteration) harvestScout() error {
 	}
 	it.scout = nil
 	if f.call.err != nil {
-		return it.c.mapped(f.call.name, f.call.err)
+		return it.c.mapError(f.call.name, f.call.err)
 	}
 	if f.value == nil {
 		it.scoutEnded = true
 		return nil
 	}
-	it.s.show(f.value.TID)
-	p := &pending{
+	it.s.observe(f.value.TID)
+	p := &pendingTxn{
 		meta:  *f.value,
-		next:  newFuture(it.c, zeowire.IteratorNext, takeHead),
+		next:  newFuture(it.c, zeowire.IteratorNext, decodeTxnHeader),
 		start: newStart(it.c, zeowire.IteratorRecordStart),
 	}
 	main := zeowire.Int(it.startMain.value)
-	it.ask(p.next.call, main)
-	it.ask(p.start.call, main, zeowire.TID(p.meta.TID))
+	it.enqueue(p.next.call, main)
+	it.enqueue(p.start.call, main, zeowire.TID(p.meta.TID))
 	it.window = append(it.window, p)
 	return nil
 }
 
 // harvest takes the record of p that has come.
-func (it *iteration) harvest(p *pending) error {
+func (it *iteration) harvest(p *pendingTxn) error {
 	if !p.started && p.start.ready() {
 		if p.start.call.err != nil {
-			return it.c.mapped(p.start.call.name, p.start.call.err)
+			return it.c.mapError(p.start.call.name, p.start.call.err)
 		}
 		p.started, p.id = true, p.start.value
 	}
-	f := p.asked
+	f := p.record
 	if f == nil || !f.ready() {
 		return nil
 	}
-	p.asked = nil
-	it.asking--
+	p.record = nil
+	it.inFlight--
 	if f.call.err != nil {
-		return it.c.mapped(f.call.name, f.call.err)
+		return it.c.mapError(f.call.name, f.call.err)
 	}
 	if f.value == nil {
 		p.ended = true
@@ -365,23 +365,23 @@ func (it *iteration) harvest(p *pending) error {
 	return nil
 }
 
-// askRecord asks for one more record of p, if memory allows. The first transaction in
+// requestRecord asks for one more record of p, if memory allows. The first transaction in
 // the window goes on always.
-func (it *iteration) askRecord(p *pending, first bool) {
-	if !p.started || p.ended || p.asked != nil {
+func (it *iteration) requestRecord(p *pendingTxn, first bool) {
+	if !p.started || p.ended || p.record != nil {
 		return
 	}
-	if !first && it.buffered+(it.asking+1)*it.largest > maxBuffered {
+	if !first && it.buffered+(it.inFlight+1)*it.largest > maxBuffered {
 		return
 	}
-	p.asked = newFuture(it.c, zeowire.IteratorRecordNext, it.takeRecord)
-	it.asking++
-	it.ask(p.asked.call, zeowire.Int(p.id))
+	p.record = newFuture(it.c, zeowire.IteratorRecordNext, it.decodeRecord)
+	it.inFlight++
+	it.enqueue(p.record.call, zeowire.Int(p.id))
 }
 
-// ask puts a call into the next flush.
-func (it *iteration) ask(k *call, args ...zeowire.Value) {
-	it.out = append(it.out, question{k, args})
+// enqueue puts a call into the next flush.
+func (it *iteration) enqueue(k *call, args ...zeowire.Value) {
+	it.out = append(it.out, queuedCall{k, args})
 }
 
 func (it *iteration) flush(ctx context.Context) error {
@@ -391,7 +391,7 @@ func (it *iteration) flush(ctx context.Context) error {
 	calls := make([]*call, len(it.out))
 	for i, r := range it.out {
 		calls[i] = r.call
-		r.call.heard = it.c.heard.Load()
+		r.call.received = it.c.received.Load()
 	}
 	err := it.c.send(ctx, func(w *zeowire.Writer) error {
 		for _, r := range it.out {
@@ -409,12 +409,12 @@ func (it *iteration) flush(ctx context.Context) error {
 func (it *iteration) await(ctx context.Context, k *call) error {
 	select {
 	case <-k.done:
-		return it.c.mapped(k.name, k.err)
+		return it.c.mapError(k.name, k.err)
 	default:
 	}
 	if err := it.s.begin(ctx); err != nil {
 		return err
 	}
 	defer it.s.calls.Done()
-	return it.c.mapped(k.name, it.c.wait(ctx, k))
+	return it.c.mapError(k.name, it.c.wait(ctx, k))
 }

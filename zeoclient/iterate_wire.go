@@ -7,8 +7,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// takeIterator reads the id of an iterator.
-func takeIterator(v zeowire.Value) (int64, error) {
+// decodeIteratorID reads the id of an iterator.
+func decodeIteratorID(v zeowire.Value) (int64, error) {
 	id, ok := v.Int()
 	if !ok {
 		return 0, violation("expected an iterator id")
@@ -16,8 +16,8 @@ func takeIterator(v zeowire.Value) (int64, error) {
 	return id, nil
 }
 
-// takeHead reads (tid, status, user, description, extension), or None at the end.
-func takeHead(v zeowire.Value) (head, error) {
+// decodeTxnHeader reads (tid, status, user, description, extension), or None at the end.
+func decodeTxnHeader(v zeowire.Value) (txnHeader, error) {
 	if v.IsNone() {
 		return nil, nil
 	}
@@ -28,9 +28,9 @@ func takeHead(v zeowire.Value) (head, error) {
 	m := &storage.Meta{}
 	var isTID, isUser, isDescription bool
 	m.TID, isTID = items[0].TID()
-	status, isStatus := text(items[1])
-	m.User, isUser = text(items[2])
-	m.Description, isDescription = text(items[3])
+	status, isStatus := bytesOrText(items[1])
+	m.User, isUser = bytesOrText(items[2])
+	m.Description, isDescription = bytesOrText(items[3])
 	if !isTID || !isStatus || len(status) != 1 || !isUser || !isDescription {
 		return nil, violation("transaction has fields of the wrong type")
 	}
@@ -40,9 +40,9 @@ func takeHead(v zeowire.Value) (head, error) {
 	return m, err
 }
 
-// takeRecord reads (oid, tid, data or None, tid of the data or None), or None at the
+// decodeRecord reads (oid, tid, data or None, tid of the data or None), or None at the
 // end, in the reader.
-func (it *iteration) takeRecord(v zeowire.Value) (*storage.Record, error) {
+func (it *iteration) decodeRecord(v zeowire.Value) (*storage.Record, error) {
 	if v.IsNone() {
 		return nil, nil
 	}
@@ -60,7 +60,7 @@ func (it *iteration) takeRecord(v zeowire.Value) (*storage.Record, error) {
 		return nil, violation("record has fields of the wrong type")
 	}
 	if isData && len(data) > 0 {
-		r.Data = it.c.own(data)
+		r.Data = it.c.retain(data)
 	} else {
 		r.DataTID = 0
 	}
@@ -69,10 +69,10 @@ func (it *iteration) takeRecord(v zeowire.Value) (*storage.Record, error) {
 
 // drop forgets what is under way for p and releases the server's iterator over its
 // records.
-func (it *iteration) drop(p *pending) {
-	if p.asked != nil {
-		it.c.forget(p.asked.call)
-		it.asking--
+func (it *iteration) drop(p *pendingTxn) {
+	if p.record != nil {
+		it.c.forget(p.record.call)
+		it.inFlight--
 	}
 	switch {
 	case p.ended:
@@ -118,7 +118,7 @@ func (it *iteration) finish() {
 // free releases an iterator on the server.
 func (it *iteration) free(id int64) {
 	// An error means that the connection is closed, which releases its iterators.
-	_ = it.c.post(message(zeowire.IteratorGC, zeowire.List(zeowire.Int(id))))
+	_ = it.c.post(asyncCall(zeowire.IteratorGC, zeowire.List(zeowire.Int(id))))
 }
 
 // freeLater releases an iterator as soon as its id is known.

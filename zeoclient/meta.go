@@ -53,8 +53,8 @@ func storedExtension(v zeowire.Value) ([]byte, error) {
 	return pickled, nil
 }
 
-// text returns what may be bytes or a str, as a copy.
-func text(v zeowire.Value) ([]byte, bool) {
+// bytesOrText returns what may be bytes or a str, as a copy.
+func bytesOrText(v zeowire.Value) ([]byte, bool) {
 	if s, ok := v.Text(); ok {
 		return []byte(s), true
 	}
@@ -62,10 +62,10 @@ func text(v zeowire.Value) ([]byte, bool) {
 	return append([]byte{}, b...), ok || v.IsNone()
 }
 
-// info makes a TxnInfo of an entry of undoLog or history. What it has besides the
+// decodeTxnInfo makes a TxnInfo of an entry of undoLog or history. What it has besides the
 // known keys is the extension. tid says where the tid is. In an undo log of Python's file storage an
 // extension may have taken the place of a known key: what is no such value then is left out.
-func info(v zeowire.Value, tidKey string, tid func(zeowire.Value) (storage.TID, bool)) (storage.TxnInfo, error) {
+func decodeTxnInfo(v zeowire.Value, tidKey string, tid func(zeowire.Value) (storage.TID, bool)) (storage.TxnInfo, error) {
 	var t storage.TxnInfo
 	pairs, ok := v.Pairs()
 	if !ok {
@@ -80,9 +80,9 @@ func info(v zeowire.Value, tidKey string, tid func(zeowire.Value) (storage.TID, 
 		case tidKey:
 			t.TID, found = tid(value)
 		case "user_name":
-			t.User, _ = text(value)
+			t.User, _ = bytesOrText(value)
 		case "description":
-			t.Description, _ = text(value)
+			t.Description, _ = bytesOrText(value)
 		case "size":
 			t.Size, _ = value.Int()
 		case "time":

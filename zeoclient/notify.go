@@ -16,12 +16,12 @@ import (
 // maxPendingOIDs bounds what waits to be told; beyond it the oids are looked up later.
 const maxPendingOIDs = 100_000
 
-// note is a transaction that became visible.
-type note struct {
-	tid    storage.TID
-	oids   []storage.OID
-	own    bool // one of ours: not told
-	search bool // whatever the log has up to tid is to be told
+// notification is a transaction that became visible.
+type notification struct {
+	tid     storage.TID
+	oids    []storage.OID
+	own     bool // one of ours: not told
+	fromLog bool // whatever the log has up to tid is to be told
 }
 
 // notifier hands notes to subscribers.
@@ -30,10 +30,10 @@ type notifier struct {
 
 	mu          sync.Mutex // guards the fields below
 	subscribers map[*subscriber]struct{}
-	queue       []note
+	queue       []notification
 	oids        int         // in the queue
 	queued      storage.TID // the last tid that was queued
-	told        storage.TID // all up to it is told, or ours
+	delivered   storage.TID // all up to it is told, or ours
 }
 
 // subscriber is one Subscribe.
@@ -49,13 +49,13 @@ func (n *notifier) init() {
 // start says that everything up to last is old.
 func (n *notifier) start(last storage.TID) {
 	n.mu.Lock()
-	n.told, n.queued = last, last
+	n.delivered, n.queued = last, last
 	n.mu.Unlock()
 }
 
 // push queues a note; it does not wait. A tid that was queued before is left out: it
 // comes from a connection that is being replaced.
-func (n *notifier) push(next note) {
+func (n *notifier) push(next notification) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if next.tid <= n.queued {
@@ -63,10 +63,10 @@ func (n *notifier) push(next note) {
 	}
 	n.queued = next.tid
 	if n.oids+len(next.oids) > maxPendingOIDs {
-		next.oids, next.search = nil, !next.own
+		next.oids, next.fromLog = nil, !next.own
 	}
 	if last := len(n.queue) - 1; last >= 0 &&
-		(next.search && n.queue[last].search || next.own && n.queue[last].own) {
+		(next.fromLog && n.queue[last].fromLog || next.own && n.queue[last].own) {
 		n.queue[last].tid = next.tid
 		return
 	}
@@ -88,51 +88,51 @@ func (n *notifier) push(next note) {
 // deleted.
 func (s *Storage) Subscribe(notify func(storage.Invalidation)) (cancel func()) {
 	sub := &subscriber{notify: notify}
-	s.notes.mu.Lock()
-	s.notes.subscribers[sub] = struct{}{}
-	s.notes.mu.Unlock()
+	s.notifier.mu.Lock()
+	s.notifier.subscribers[sub] = struct{}{}
+	s.notifier.mu.Unlock()
 	return func() {
-		s.notes.mu.Lock()
-		delete(s.notes.subscribers, sub)
-		s.notes.mu.Unlock()
+		s.notifier.mu.Lock()
+		delete(s.notifier.subscribers, sub)
+		s.notifier.mu.Unlock()
 		sub.mu.Lock()
 		sub.notify = nil
 		sub.mu.Unlock()
 	}
 }
 
-// tellAll is the goroutine that tells. It ends with ctx, which Close ends.
-func (s *Storage) tellAll(ctx context.Context) {
+// deliverLoop is the goroutine that tells. It ends with ctx, which Close ends.
+func (s *Storage) deliverLoop(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-s.notes.wake:
+		case <-s.notifier.wake:
 		}
 		for {
-			next, ok := s.notes.next()
+			next, ok := s.notifier.next()
 			if !ok {
 				break
 			}
-			if next.search && s.notes.wanted() {
-				s.tellFromLog(ctx, next)
+			if next.fromLog && s.notifier.hasSubscribers() {
+				s.deliverFromLog(ctx, next)
 				if ctx.Err() != nil {
 					return
 				}
-			} else if !next.own && !next.search {
-				s.notes.tell(storage.Invalidation{TID: next.tid, OIDs: distinct(next.oids)})
+			} else if !next.own && !next.fromLog {
+				s.notifier.deliver(storage.Invalidation{TID: next.tid, OIDs: distinct(next.oids)})
 			}
-			s.notes.settle(next.tid)
+			s.notifier.markDelivered(next.tid)
 		}
 	}
 }
 
-func (n *notifier) next() (note, bool) {
+func (n *notifier) next() (notification, bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if len(n.queue) == 0 {
 		n.queue = nil
-		return note{}, false
+		return notification{}, false
 	}
 	first := n.queue[0]
 	n.queue = n.queue[1:]
@@ -140,25 +140,25 @@ func (n *notifier) next() (note, bool) {
 	return first, true
 }
 
-func (n *notifier) wanted() bool {
+func (n *notifier) hasSubscribers() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return len(n.subscribers) > 0
 }
 
-func (n *notifier) settle(tid storage.TID) {
+func (n *notifier) markDelivered(tid storage.TID) {
 	n.mu.Lock()
-	n.told = max(n.told, tid)
+	n.delivered = max(n.delivered, tid)
 	n.mu.Unlock()
 }
 
-func (n *notifier) settled() storage.TID {
+func (n *notifier) lastDelivered() storage.TID {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.told
+	return n.delivered
 }
 
-func (n *notifier) tell(inv storage.Invalidation) {
+func (n *notifier) deliver(inv storage.Invalidation) {
 	n.mu.Lock()
 	all := make([]*subscriber, 0, len(n.subscribers))
 	for sub := range n.subscribers {
@@ -174,17 +174,17 @@ func (n *notifier) tell(inv storage.Invalidation) {
 	}
 }
 
-// tellFromLog tells all transactions after the last that was told, up to the note's,
+// deliverFromLog tells all transactions after the last that was told, up to the note's,
 // as the log has them. It tries again until it can, or ctx ends: nothing later can be
 // told before.
-func (s *Storage) tellFromLog(ctx context.Context, next note) {
+func (s *Storage) deliverFromLog(ctx context.Context, next notification) {
 	if !s.capabilities().iterate {
-		s.notes.tell(storage.Invalidation{TID: next.tid}) // nobody can say more
+		s.notifier.deliver(storage.Invalidation{TID: next.tid}) // nobody can say more
 		return
 	}
 	retry := backoff.Backoff{Min: firstBackoff, Max: lastBackoff}
 	for {
-		err := s.tellRange(ctx, next.tid)
+		err := s.deliverRange(ctx, next.tid)
 		if err == nil {
 			return
 		}
@@ -195,8 +195,8 @@ func (s *Storage) tellFromLog(ctx context.Context, next note) {
 	}
 }
 
-func (s *Storage) tellRange(ctx context.Context, through storage.TID) error {
-	for txn, err := range s.Iterate(ctx, s.notes.settled()+1, through) {
+func (s *Storage) deliverRange(ctx context.Context, through storage.TID) error {
+	for txn, err := range s.Iterate(ctx, s.notifier.lastDelivered()+1, through) {
 		if err != nil {
 			return err
 		}
@@ -207,9 +207,9 @@ func (s *Storage) tellRange(ctx context.Context, through storage.TID) error {
 			}
 			oids = append(oids, rec.OID)
 		}
-		s.fresh.stored(oids)
-		s.notes.tell(storage.Invalidation{TID: txn.TID, OIDs: distinct(oids)})
-		s.notes.settle(txn.TID)
+		s.oids.stored(oids)
+		s.notifier.deliver(storage.Invalidation{TID: txn.TID, OIDs: distinct(oids)})
+		s.notifier.markDelivered(txn.TID)
 	}
 	return nil
 }

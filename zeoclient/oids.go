@@ -73,18 +73,18 @@ func (s *Storage) NewOIDs(ctx context.Context, n int) ([]storage.OID, error) {
 		return nil, &storage.ReadOnlyError{Storage: s.opts.Name}
 	}
 	select {
-	case s.fresh.slot <- struct{}{}:
+	case s.oids.slot <- struct{}{}:
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	defer func() { <-s.fresh.slot }()
-	got := s.fresh.take(make([]storage.OID, 0, n), n)
+	defer func() { <-s.oids.slot }()
+	got := s.oids.take(make([]storage.OID, 0, n), n)
 	for useless := 0; len(got) < n; {
 		before := len(got)
-		if err := s.askOIDs(ctx, c, (n-len(got)+oidsPerCall-1)/oidsPerCall); err != nil {
+		if err := s.requestOIDs(ctx, c, (n-len(got)+oidsPerCall-1)/oidsPerCall); err != nil {
 			return nil, err // those that were taken are lost, which does no harm
 		}
-		if got = s.fresh.take(got, n); len(got) > before {
+		if got = s.oids.take(got, n); len(got) > before {
 			useless = 0
 		} else if useless++; useless == maxUselessBatches {
 			return nil, &ProtocolError{Server: c.server, Reason: "new_oids keeps returning the same oids"}
@@ -93,13 +93,13 @@ func (s *Storage) NewOIDs(ctx context.Context, n int) ([]storage.OID, error) {
 	return got, nil
 }
 
-// askOIDs asks for a number of batches, in one write.
-func (s *Storage) askOIDs(ctx context.Context, c *conn, batches int) error {
+// requestOIDs asks for a number of batches, in one write.
+func (s *Storage) requestOIDs(ctx context.Context, c *conn, batches int) error {
 	calls := make([]*call, batches)
 	replies := make([][]storage.OID, batches)
 	for i := range calls {
 		calls[i] = c.newCall(zeowire.NewOIDs, func(v zeowire.Value) (err error) {
-			replies[i], err = takeOIDs(v)
+			replies[i], err = decodeOIDs(v)
 			return err
 		})
 	}
@@ -119,14 +119,14 @@ func (s *Storage) askOIDs(ctx context.Context, c *conn, batches int) error {
 			for _, left := range calls[i:] {
 				c.forget(left)
 			}
-			return c.mapped(k.name, err)
+			return c.mapError(k.name, err)
 		}
-		s.fresh.put(replies[i])
+		s.oids.put(replies[i])
 	}
 	return nil
 }
 
-func takeOIDs(v zeowire.Value) ([]storage.OID, error) {
+func decodeOIDs(v zeowire.Value) ([]storage.OID, error) {
 	items, ok := v.Items()
 	if !ok || len(items) == 0 {
 		return nil, violation("expected a list of oids")

@@ -74,43 +74,43 @@ type Options struct {
 	// Logger records connects and disconnects. If it is nil, nothing is logged.
 	Logger *slog.Logger
 
-	writableAgain time.Duration // how often a read-only fallback looks for a writable server
-	parting       time.Duration // how long a server may take to close its end
-	signWithin    time.Duration // how long Check waits for a sign of the server
+	writableRetry    time.Duration // how often a read-only fallback looks for a writable server
+	closeTimeout     time.Duration // how long a server may take to close its end
+	heartbeatTimeout time.Duration // how long Check waits for a sign of the server
 }
 
 const (
-	defaultDialTimeout = 10 * time.Second
-	defaultCallTimeout = 30 * time.Second
-	defaultMaxFrame    = math.MaxUint32
-	writableAgain      = 30 * time.Second
-	parting            = time.Second
-	signWithin         = 8 * time.Second // or most of a sixth of CallTimeout: a mirror gives its members as long
+	defaultDialTimeout   = 10 * time.Second
+	defaultCallTimeout   = 30 * time.Second
+	defaultMaxFrame      = math.MaxUint32
+	defaultWritableRetry = 30 * time.Second
+	defaultCloseTimeout  = time.Second
+	minHeartbeatTimeout  = 8 * time.Second // or most of a sixth of CallTimeout: a mirror gives its members as long
 )
 
 // Validate checks the options and returns a [*storage.InvalidError] for
 // each problem, joined.
 func (o Options) Validate() error {
 	var errs []error
-	wrong := func(reason string) {
+	invalid := func(reason string) {
 		errs = append(errs, &storage.InvalidError{Op: "zeoclient options", Reason: reason})
 	}
 	if len(o.Addresses) == 0 {
-		wrong("no address")
+		invalid("no address")
 	}
 	for _, address := range o.Addresses {
 		if address == "" {
-			wrong("empty address")
+			invalid("empty address")
 		}
 	}
 	if o.DialTimeout < 0 || o.CallTimeout < 0 || o.SilenceTimeout < 0 {
-		wrong("negative timeout")
+		invalid("negative timeout")
 	}
 	if o.CacheBytes < 0 || o.MaxFrameBytes < 0 {
-		wrong("negative size")
+		invalid("negative size")
 	}
 	if o.ReadOnly && o.ReadOnlyFallback {
-		wrong("ReadOnly and ReadOnlyFallback are mutually exclusive")
+		invalid("ReadOnly and ReadOnlyFallback are mutually exclusive")
 	}
 	return errors.Join(errs...)
 }
@@ -122,9 +122,9 @@ func (o Options) withDefaults() Options {
 	o.DialTimeout = cmp.Or(o.DialTimeout, defaultDialTimeout)
 	o.CallTimeout = cmp.Or(o.CallTimeout, defaultCallTimeout)
 	o.MaxFrameBytes = cmp.Or(o.MaxFrameBytes, defaultMaxFrame)
-	o.writableAgain = cmp.Or(o.writableAgain, writableAgain)
-	o.parting = cmp.Or(o.parting, parting)
-	o.signWithin = cmp.Or(o.signWithin, max(signWithin, o.CallTimeout/6*4/5))
+	o.writableRetry = cmp.Or(o.writableRetry, defaultWritableRetry)
+	o.closeTimeout = cmp.Or(o.closeTimeout, defaultCloseTimeout)
+	o.heartbeatTimeout = cmp.Or(o.heartbeatTimeout, max(minHeartbeatTimeout, o.CallTimeout/6*4/5))
 	if o.Dial == nil {
 		o.Dial = (&net.Dialer{}).DialContext
 	}

@@ -36,12 +36,12 @@ func (s *Storage) Pack(ctx context.Context, opts storage.PackOptions) error {
 		return &storage.UnsupportedError{Storage: s.Name(), Capability: "Packer without garbage collection"}
 	}
 	k := c.newCall(zeowire.Pack, nil)
-	k.then = func(error) { s.cache.clear() }
-	k.kept = true // it is cleared whenever the answer comes
+	k.onReply = func(error) { s.cache.clear() }
+	k.persistent = true // it is cleared whenever the answer comes
 	if err := c.start(ctx, k, zeowire.Float(packTime(opts.Through)), zeowire.Bool(true)); err != nil {
 		return err
 	}
-	err = c.mapped(k.name, c.waitLong(ctx, k))
+	err = c.mapError(k.name, c.waitLong(ctx, k))
 	if e, ok := errors.AsType[*ServerError](err); ok && strings.Contains(e.State, "Already packing") {
 		return &storage.BusyError{Op: "pack", Holder: "pack started by another client (such as zeopack)", Since: time.Now()}
 	}

@@ -22,31 +22,31 @@ const (
 	spanGrowth = 8
 )
 
-// checkClaim finds out whether the server's last tid is in its log.
-func (s *Storage) checkClaim(ctx context.Context, c *conn) error {
-	last := c.claimed
+// checkLastTID finds out whether the server's last tid is in its log.
+func (s *Storage) checkLastTID(ctx context.Context, c *conn) error {
+	last := c.reportedLast
 	if last == 0 || !c.info.iterate {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.opts.DialTimeout)
 	defer cancel()
-	end, err := c.lastOf(ctx, last)
-	if tornTail(err) && !c.readOnly {
+	end, err := c.findLogEnd(ctx, last)
+	if isTornTail(err) && !c.readOnly {
 		s.opts.Logger.Warn("ZEO server's log ends in a partial transaction left by a full disk", "server", c.server, "err", err)
-		if err := c.mendTail(ctx); err != nil {
+		if err := c.repairTail(ctx); err != nil {
 			return err
 		}
-		end, err = c.lastOf(ctx, last)
+		end, err = c.findLogEnd(ctx, last)
 	}
 	if err == nil && end >= last {
-		err = s.checkSame(ctx, c)
+		err = s.checkSameDatabase(ctx, c)
 	}
 	if err != nil || end >= last {
-		return c.mapped(zeowire.IteratorNext, err)
+		return c.mapError(zeowire.IteratorNext, err)
 	}
 	s.opts.Logger.Warn("ZEO server reports a last transaction that is missing from its log", "server", c.server, "tid", last, "end", end)
 	s.mu.Lock()
-	before := c.before
+	before := c.priorLast
 	if s.seen == last {
 		s.seen = max(end, before)
 	}
@@ -54,33 +54,33 @@ func (s *Storage) checkClaim(ctx context.Context, c *conn) error {
 	if end < before {
 		return &BehindError{Server: c.server, Last: end, Seen: before}
 	}
-	c.end.Store(uint64(end))
+	c.logEnd.Store(uint64(end))
 	c.phantom.Store(uint64(last))
 	s.phantom.Store(uint64(last))
 	return nil
 }
 
-// checkSame refuses a server that was started on another database, if somebody looks after the storage,
+// checkSameDatabase refuses a server that was started on another database, if somebody looks after the storage,
 // who opens it anew then. Others keep their connection: a pack may have dropped the transaction.
-func (s *Storage) checkSame(ctx context.Context, c *conn) error {
-	if !s.watched.Load() || c.before == 0 || c.before == c.claimed {
+func (s *Storage) checkSameDatabase(ctx context.Context, c *conn) error {
+	if !s.checked.Load() || c.priorLast == 0 || c.priorLast == c.reportedLast {
 		return nil
 	}
-	found, err := c.lastFrom(ctx, c.before, zeowire.TID(c.before))
-	if err != nil || found == c.before {
+	found, err := c.lastFrom(ctx, c.priorLast, zeowire.TID(c.priorLast))
+	if err != nil || found == c.priorLast {
 		return err
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.seen == c.claimed {
-		s.seen = c.before
+	if s.seen == c.reportedLast {
+		s.seen = c.priorLast
 	}
-	return &DisconnectedError{Server: c.server, Err: fmt.Errorf("the server now has a different database, which lacks transaction %v", c.before)}
+	return &DisconnectedError{Server: c.server, Err: fmt.Errorf("the server now has a different database, which lacks transaction %v", c.priorLast)}
 }
 
-// lastOf returns the tid of the last transaction in the log of a server that says that
+// findLogEnd returns the tid of the last transaction in the log of a server that says that
 // it is last.
-func (c *conn) lastOf(ctx context.Context, last storage.TID) (storage.TID, error) {
+func (c *conn) findLogEnd(ctx context.Context, last storage.TID) (storage.TID, error) {
 	for span := storage.TID(0); ; span = max(firstSpan, span*spanGrowth) {
 		span = min(span, last-1, storage.MaxTID/spanGrowth)
 		end, err := c.lastFrom(ctx, last-span, zeowire.None())
@@ -92,10 +92,10 @@ func (c *conn) lastOf(ctx context.Context, last storage.TID) (storage.TID, error
 
 // lastFrom returns the last tid in the log from a tid on, through another one or None, 0 if there is none.
 func (c *conn) lastFrom(ctx context.Context, from storage.TID, through zeowire.Value) (end storage.TID, err error) {
-	id, err := request(ctx, c, zeowire.IteratorStart, takeIterator, zeowire.TID(from), through)
+	id, err := request(ctx, c, zeowire.IteratorStart, decodeIteratorID, zeowire.TID(from), through)
 	for err == nil {
-		var h head
-		if h, err = request(ctx, c, zeowire.IteratorNext, takeHead, zeowire.Int(id)); err != nil || h == nil {
+		var h txnHeader
+		if h, err = request(ctx, c, zeowire.IteratorNext, decodeTxnHeader, zeowire.Int(id)); err != nil || h == nil {
 			break
 		}
 		end = h.TID
@@ -103,10 +103,10 @@ func (c *conn) lastFrom(ctx context.Context, from storage.TID, through zeowire.V
 	return end, err
 }
 
-// truth is what a last tid of the server means.
-func (c *conn) truth(last storage.TID) storage.TID {
+// correctLast is what a last tid of the server means.
+func (c *conn) correctLast(last storage.TID) storage.TID {
 	if last != 0 && uint64(last) == c.phantom.Load() {
-		return storage.TID(c.end.Load())
+		return storage.TID(c.logEnd.Load())
 	}
 	return last
 }

@@ -11,28 +11,28 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// maxQuestions is how many questions of prepare are under way at the same time.
-const maxQuestions = 64
+// maxPrepareQueries is how many questions of prepare are under way at the same time.
+const maxPrepareQueries = 64
 
-// recent are the last transactions of a storage. Python's server looks for the one whose data a
+// recentTIDs are the last transactions of a storage. Python's server looks for the one whose data a
 // restored record repeats from the end of its log on, for each record anew, and answers nobody
 // meanwhile. An undo of a hundred objects that had been as they were for years would take minutes,
 // and a copy of the log would never get past it. So only these are pointed to there: else the
 // data are stored again.
-type recent struct {
+type recentTIDs struct {
 	mu   sync.Mutex // guards the fields below
 	tids [256]storage.TID
 	next int // the place of the next one
 }
 
-func (r *recent) add(tid storage.TID) {
+func (r *recentTIDs) add(tid storage.TID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.tids[r.next] = tid
 	r.next = (r.next + 1) % len(r.tids)
 }
 
-func (r *recent) has(tid storage.TID) bool {
+func (r *recentTIDs) has(tid storage.TID) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return slices.Contains(r.tids[:], tid)
@@ -57,11 +57,11 @@ func (t *txn) prepare(ctx context.Context) error {
 		switch {
 		case o.dropped:
 		case o.current:
-			answer, err = t.askSerial(ctx, o.oid, &o.tid)
+			answer, err = t.querySerial(ctx, o.oid, &o.tid)
 		case o.kind == opRestore && o.dataTID != 0 && t.c.info.python && !t.s.recent.has(o.dataTID):
 			o.dataTID = 0
 		case o.kind == opRestore && o.dataTID != 0:
-			answer, err = t.askData(ctx, o)
+			answer, err = t.queryData(ctx, o)
 		}
 		if err != nil {
 			return err
@@ -69,7 +69,7 @@ func (t *txn) prepare(ctx context.Context) error {
 		if answer != nil {
 			waiting = append(waiting, answer)
 		}
-		if len(waiting) == maxQuestions {
+		if len(waiting) == maxPrepareQueries {
 			if err := answers(); err != nil {
 				return err
 			}
@@ -78,14 +78,14 @@ func (t *txn) prepare(ctx context.Context) error {
 	return answers()
 }
 
-// asks tells whether prepare has a question.
-func (t *txn) asks() bool {
+// needsQueries tells whether prepare has a question.
+func (t *txn) needsQueries() bool {
 	return slices.ContainsFunc(t.ops, func(o op) bool { return !o.dropped && (o.current || o.kind == opRestore && o.dataTID != 0) })
 }
 
-// askSerial asks for an object's current serial, 0 if the server knows no such object.
+// querySerial asks for an object's current serial, 0 if the server knows no such object.
 // The function it returns waits for the answer.
-func (t *txn) askSerial(ctx context.Context, oid storage.OID, serial *storage.TID) (func() error, error) {
+func (t *txn) querySerial(ctx context.Context, oid storage.OID, serial *storage.TID) (func() error, error) {
 	var tid storage.TID
 	k := t.c.newCall(zeowire.GetTID, func(v zeowire.Value) error {
 		var ok bool
@@ -104,7 +104,7 @@ func (t *txn) askSerial(ctx context.Context, oid storage.OID, serial *storage.TI
 			return err
 		}
 		if err != nil {
-			return t.c.mapped(k.name, err)
+			return t.c.mapError(k.name, err)
 		}
 		*serial = tid
 		return nil
@@ -124,9 +124,9 @@ func (t *txn) lastChange(ctx context.Context, oid storage.OID) (storage.TID, err
 	return infos[0].TID, nil
 }
 
-// askData drops a restored record's pointer if the data that it points to is not
+// queryData drops a restored record's pointer if the data that it points to is not
 // there: Python's server raises an UndoError for an unknown transaction.
-func (t *txn) askData(ctx context.Context, o *op) (func() error, error) {
+func (t *txn) queryData(ctx context.Context, o *op) (func() error, error) {
 	same := false
 	k := t.c.newCall(zeowire.LoadBefore, func(v zeowire.Value) error {
 		if v.IsNone() {
@@ -147,7 +147,7 @@ func (t *txn) askData(ctx context.Context, o *op) (func() error, error) {
 	return func() error {
 		err := t.c.wait(ctx, k)
 		if err != nil && !isNotFound(err) {
-			return t.c.mapped(k.name, err)
+			return t.c.mapError(k.name, err)
 		}
 		if !same {
 			o.dataTID = 0

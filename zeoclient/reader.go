@@ -11,8 +11,8 @@ import (
 )
 
 // read is the reader's goroutine; it ends with the connection. A message has most bytes at most.
-func (c *conn) read(frames *zeowire.FrameReader, most int64) {
-	decoder := &zeowire.Decoder{Encoding: c.encoding, MaxItems: maxItems, MaxBytes: most}
+func (c *conn) read(frames *zeowire.FrameReader, limit int64) {
+	decoder := &zeowire.Decoder{Encoding: c.encoding, MaxItems: maxItems, MaxBytes: limit}
 	defer c.flushAnswers()
 	begun, part := false, false // of a long message, which is a part of a blob
 	frames.OnLarge(func(int64) error {
@@ -20,12 +20,12 @@ func (c *conn) read(frames *zeowire.FrameReader, most int64) {
 			head, _ := c.in.Peek(40)
 			begun, part = true, bytes.Contains(head, []byte(zeowire.ReceiveBlobChunk))
 		}
-		c.heard.Add(1)
-		c.sign.Store(time.Now().UnixNano())
+		c.received.Add(1)
+		c.lastContact.Store(time.Now().UnixNano())
 		if part { // nobody's answer
 			return nil
 		}
-		c.arrived.Store(max(int64(time.Since(c.began)), 1)) // whatever becomes of the clock
+		c.lastChunkAt.Store(max(int64(time.Since(c.connected)), 1)) // whatever becomes of the clock
 		return nil
 	})
 	for {
@@ -37,27 +37,27 @@ func (c *conn) read(frames *zeowire.FrameReader, most int64) {
 			c.fail(err)
 			return
 		}
-		if c.over() {
-			c.discard()
+		if c.isClosed() {
+			c.discardInput()
 			return
 		}
-		c.heard.Add(1)
-		c.sign.Store(time.Now().UnixNano())
-		c.arrived.Store(0)
+		c.received.Add(1)
+		c.lastContact.Store(time.Now().UnixNano())
+		c.lastChunkAt.Store(0)
 		begun = false
 		message, err := decoder.Message(body)
 		if err != nil {
 			c.fail(&ProtocolError{Server: c.server, Reason: "cannot decode message", Err: err})
 			return
 		}
-		c.kept = len(body) >= ownFrame && message.IsReply()
-		if c.kept {
+		c.frameRetained = len(body) >= minRetainedFrame && message.IsReply()
+		if c.frameRetained {
 			frames.Keep()
 		}
 		if message.IsReply() {
-			err = c.reply(message)
+			err = c.handleReply(message)
 		} else {
-			err = c.called(message)
+			err = c.handleCall(message)
 		}
 		if err != nil {
 			c.fail(err)
@@ -69,8 +69,8 @@ func (c *conn) read(frames *zeowire.FrameReader, most int64) {
 // maxItems bounds the values in a message, such as the oids of an invalidation.
 const maxItems = 4 << 20
 
-// reply completes a call.
-func (c *conn) reply(m zeowire.Message) error {
+// handleReply completes a call.
+func (c *conn) handleReply(m zeowire.Message) error {
 	id, ok := m.ID.Int()
 	if !ok || id > c.ids.Load() {
 		return violation(fmt.Sprintf("reply to unknown request %v", m.ID))
@@ -91,9 +91,9 @@ func (c *conn) reply(m zeowire.Message) error {
 		}
 		k.err = &exceptionError{exc: &zeowire.Exception{Class: exc.Class, Args: exc.Args.Clone(), Attrs: exc.Attrs.Clone()}}
 	} else if k.load != nil {
-		violated = k.load.take(m.Args)
-	} else if k.take != nil {
-		violated = k.take(m.Args)
+		violated = k.load.decode(m.Args)
+	} else if k.decode != nil {
+		violated = k.decode(m.Args)
 	}
 	if v, ok := errors.AsType[violation](violated); ok {
 		violated = &ProtocolError{Server: c.server, Reason: "reply to " + k.name + ": " + string(v)}
@@ -103,19 +103,19 @@ func (c *conn) reply(m zeowire.Message) error {
 	}
 	if k.load != nil {
 		k.load.done(k.err)
-		c.answered(k.load.to)
+		c.queueFlush(k.load.to)
 		return violated
 	}
-	if k.then != nil {
-		k.then(k.err)
+	if k.onReply != nil {
+		k.onReply(k.err)
 	}
-	k.take = nil // the last finish that was sent is kept, see SendFinish: not so its data
+	k.decode = nil // the last finish that was sent is kept, see SendFinish: not so its data
 	close(k.done)
 	return violated
 }
 
-// called obeys what the server calls.
-func (c *conn) called(m zeowire.Message) error {
+// handleCall obeys what the server calls.
+func (c *conn) handleCall(m zeowire.Message) error {
 	args, ok := m.Args.Items()
 	if !ok || m.Flag != zeowire.Async {
 		return violation("server call " + m.Name + " expects a reply")
@@ -126,8 +126,8 @@ func (c *conn) called(m zeowire.Message) error {
 	case zeowire.Info:
 		// Sizes are asked for when they are wanted. But who has not finished a
 		// transaction is only told after a pack.
-		if c.infos.Add(-1) < 0 {
-			c.infos.Store(0)
+		if c.expectedInfos.Add(-1) < 0 {
+			c.expectedInfos.Store(0)
 			c.events.packed()
 		}
 		return nil
@@ -158,16 +158,16 @@ func (c *conn) invalidate(args []zeowire.Value) error {
 		return violation(fmt.Sprintf("transaction %v arrived out of order, after %v", tid, seen))
 	}
 	if !c.registered {
-		c.early = max(c.early, tid)
+		c.preRegisterTID = max(c.preRegisterTID, tid)
 		return nil
 	}
-	c.see(tid)
+	c.advanceSeen(tid)
 	c.events.invalidated(c, tid, oids)
 	return nil
 }
 
-// see notes that the server has told of tid in its stream. The reader calls it.
-func (c *conn) see(tid storage.TID) {
+// advanceSeen notes that the server has told of tid in its stream. The reader calls it.
+func (c *conn) advanceSeen(tid storage.TID) {
 	if uint64(tid) > c.seen.Load() {
 		c.seen.Store(uint64(tid))
 	}

@@ -60,9 +60,9 @@ func TestServerThatComesBackBehindIsRefused(t *testing.T) {
 	f.listen(t)
 	until(t, "the refusal", func() bool {
 		_, err := s.LastTID(bounded(t))
-		behind, ok := errors.AsType[*BehindError](err)
-		if ok && (behind.Last != 10 || behind.Seen != 20) {
-			t.Errorf("got %v", behind)
+		previous, ok := errors.AsType[*BehindError](err)
+		if ok && (previous.Last != 10 || previous.Seen != 20) {
+			t.Errorf("got %v", previous)
 		}
 		return ok
 	})
@@ -84,7 +84,7 @@ func TestReadOnlyFallback(t *testing.T) {
 	wantError[*storage.ReadOnlyError](t, "Open", err)
 	s := connectTo(t, readOnly, func(o *Options) {
 		o.Addresses = append(o.Addresses, writable.address)
-		o.ReadOnlyFallback, o.writableAgain = true, 5*time.Millisecond
+		o.ReadOnlyFallback, o.writableRetry = true, 5*time.Millisecond
 	})
 	if !s.ReadOnly() {
 		t.Error("the storage is not read-only")
@@ -102,8 +102,8 @@ func TestNotificationsAcrossConnections(t *testing.T) {
 	t.Parallel()
 	f := startFake(t)
 	s := connectTo(t, f, nil)
-	told := make(chan storage.Invalidation, 100)
-	cancel := s.Subscribe(func(inv storage.Invalidation) { told <- inv })
+	reported := make(chan storage.Invalidation, 100)
+	cancel := s.Subscribe(func(inv storage.Invalidation) { reported <- inv })
 	defer cancel()
 	data := []byte("x")
 	f.commit(10, fakeRecord{1, data}, fakeRecord{2, data}, fakeRecord{1, data})
@@ -122,7 +122,7 @@ func TestNotificationsAcrossConnections(t *testing.T) {
 	var got []storage.Invalidation
 	for range want {
 		select {
-		case inv := <-told:
+		case inv := <-reported:
 			got = append(got, inv)
 		case <-bounded(t).Done():
 			t.Fatalf("told only of %v", got)

@@ -25,10 +25,10 @@ import (
 // has given more than 4096 since.
 
 const (
-	// maxGuesses is how many objects are loaded at the same time.
-	maxGuesses = 32
-	// maxDoubts is how many oids are tried after a deleted object.
-	maxDoubts = 4096
+	// maxPrefetch is how many objects are loaded at the same time.
+	maxPrefetch = 32
+	// maxProbes is how many oids are tried after a deleted object.
+	maxProbes = 4096
 )
 
 // currentRecord is a reply to record_iternext.
@@ -38,25 +38,25 @@ type currentRecord struct {
 	more bool
 }
 
-// guess is a load of an object that is perhaps there.
-type guess struct {
+// prefetch is a load of an object that is perhaps there.
+type prefetch struct {
 	oid storage.OID
 	*future[storage.Revision]
 }
 
-// records is one CurrentRecords.
-type records struct {
+// recordScan is one CurrentRecords.
+type recordScan struct {
 	s *Storage
 	c *conn
 	// known is the oid that record_iternext is asked about.
 	known storage.OID
 	// want is the next oid to yield, or known has one before it.
-	want    storage.OID
-	step    *future[currentRecord]
-	guesses []guess // of the oids after known
-	width   int     // how many guesses to make
-	largest int     // record, in bytes
-	found   []storage.Record
+	want       storage.OID
+	step       *future[currentRecord]
+	prefetches []prefetch // of the oids after known
+	width      int        // how many guesses to make
+	largest    int        // record, in bytes
+	found      []storage.Record
 }
 
 // CurrentRecords implements [storage.RecordIterator].
@@ -76,17 +76,17 @@ func (s *Storage) CurrentRecords(ctx context.Context, from storage.OID) iter.Seq
 		if last == 0 {
 			return // it is empty
 		}
-		it := &records{s: s, c: c, known: from, want: from, width: 1}
+		it := &recordScan{s: s, c: c, known: from, want: from, width: 1}
 		defer it.release()
-		err = it.ask(ctx)
+		err = it.request(ctx)
 		for more := true; more; {
 			if err == nil {
-				more, err = it.take(ctx)
+				more, err = it.collect(ctx)
 			}
 			found := it.found
 			it.found = nil
 			if err == nil && more {
-				err = it.ask(ctx) // so that it is on its way while these are yielded
+				err = it.request(ctx) // so that it is on its way while these are yielded
 			}
 			for _, r := range found {
 				if !yield(r, nil) {
@@ -104,42 +104,42 @@ func (s *Storage) CurrentRecords(ctx context.Context, from storage.OID) iter.Seq
 	}
 }
 
-// ask sends the calls of a step.
-func (it *records) ask(ctx context.Context) error {
+// request sends the calls of a step.
+func (it *recordScan) request(ctx context.Context) error {
 	width := min(it.width, maxBuffered/(it.largest+1))
-	it.guesses = it.guessesAfter(it.known, width)
-	it.step = newFuture(it.c, zeowire.RecordIternext, it.c.takeCurrent)
+	it.prefetches = it.prefetchAfter(it.known, width)
+	it.step = newFuture(it.c, zeowire.RecordIternext, it.c.decodeCurrent)
 	calls := make([]*call, 0, width+1)
 	calls = append(calls, it.step.call)
-	for _, g := range it.guesses {
+	for _, g := range it.prefetches {
 		calls = append(calls, g.call)
 	}
 	return it.c.send(ctx, func(w *zeowire.Writer) error {
 		if err := it.step.call.encode(w, zeowire.OID(it.known)); err != nil {
 			return err
 		}
-		return writeGuesses(w, it.guesses)
+		return encodePrefetches(w, it.prefetches)
 	}, calls...)
 }
 
-func (it *records) guessesAfter(oid storage.OID, n int) []guess {
-	guesses := make([]guess, 0, n)
+func (it *recordScan) prefetchAfter(oid storage.OID, n int) []prefetch {
+	prefetches := make([]prefetch, 0, n)
 	for range n {
 		if oid++; oid == 0 {
 			break
 		}
-		guesses = append(guesses, guess{oid, newFuture(it.c, zeowire.LoadBefore, func(v zeowire.Value) (r storage.Revision, err error) {
+		prefetches = append(prefetches, prefetch{oid, newFuture(it.c, zeowire.LoadBefore, func(v zeowire.Value) (r storage.Revision, err error) {
 			if v.IsNone() {
 				return r, nil
 			}
-			return it.c.revision(v)
+			return it.c.decodeRevision(v)
 		})})
 	}
-	return guesses
+	return prefetches
 }
 
-func writeGuesses(w *zeowire.Writer, guesses []guess) error {
-	for _, g := range guesses {
+func encodePrefetches(w *zeowire.Writer, prefetches []prefetch) error {
+	for _, g := range prefetches {
 		if err := w.LoadBefore(zeowire.IntID(g.call.id), g.oid, storage.MaxTID); err != nil {
 			return err
 		}
@@ -147,16 +147,16 @@ func writeGuesses(w *zeowire.Writer, guesses []guess) error {
 	return nil
 }
 
-// take adds to found what a step brought, and says where the next one begins. more is
+// collect adds to found what a step brought, and says where the next one begins. more is
 // false at the end.
-func (it *records) take(ctx context.Context) (more bool, _ error) {
+func (it *recordScan) collect(ctx context.Context) (more bool, _ error) {
 	err := it.await(ctx, it.step.call)
-	deleted, isDeleted := missing(err)
+	deleted, isDeleted := deletedOID(err)
 	if atEnd(err) {
 		return false, nil
 	}
 	if err != nil && !isDeleted {
-		return false, it.c.mapped(zeowire.RecordIternext, err)
+		return false, it.c.mapError(zeowire.RecordIternext, err)
 	}
 	first := it.step.value.OID
 	next := it.step.value.next
@@ -172,7 +172,7 @@ func (it *records) take(ctx context.Context) (more bool, _ error) {
 	if !isDeleted && !it.step.value.more {
 		return false, nil
 	}
-	covered, hit, err := it.takeGuesses(ctx, it.guesses, max(next, it.want))
+	covered, hit, err := it.collectPrefetches(ctx, it.prefetches, max(next, it.want))
 	if err != nil {
 		return false, err
 	}
@@ -181,7 +181,7 @@ func (it *records) take(ctx context.Context) (more bool, _ error) {
 	case hit != 0:
 		it.known = hit
 	case isDeleted:
-		return it.doubt(ctx)
+		return it.probeAfterDeleted(ctx)
 	default:
 		it.known = next
 	}
@@ -191,7 +191,7 @@ func (it *records) take(ctx context.Context) (more bool, _ error) {
 // atEnd tells whether record_iternext has found no object. ValueErrors are raised, too, by a file storage
 // that has closed its file, and for an answer that cannot be sent.
 func atEnd(err error) bool {
-	e, ok := raised(err, zeowire.ClassValueError)
+	e, ok := asException(err, zeowire.ClassValueError)
 	if !ok {
 		return false
 	}
@@ -199,18 +199,18 @@ func atEnd(err error) bool {
 	return !strings.Contains(text, "closed") && !strings.Contains(text, "pickle response")
 }
 
-// takeGuesses adds the objects from an oid on that were there. It returns the last oid
+// collectPrefetches adds the objects from an oid on that were there. It returns the last oid
 // that was guessed, and the last one that was there, 0 for none.
-func (it *records) takeGuesses(ctx context.Context, guesses []guess, from storage.OID) (covered, hit storage.OID, _ error) {
+func (it *recordScan) collectPrefetches(ctx context.Context, prefetches []prefetch, from storage.OID) (covered, hit storage.OID, _ error) {
 	hits := 0
-	for _, g := range guesses {
+	for _, g := range prefetches {
 		err := it.await(ctx, g.call)
 		covered = g.oid
 		if isNotFound(err) {
 			continue
 		}
 		if err != nil {
-			return 0, 0, it.c.mapped(zeowire.LoadBefore, err)
+			return 0, 0, it.c.mapError(zeowire.LoadBefore, err)
 		}
 		if r := g.value; r.Data != nil && g.oid >= from {
 			it.add(storage.Record{OID: g.oid, TID: r.Serial, Data: r.Data})
@@ -218,32 +218,32 @@ func (it *records) takeGuesses(ctx context.Context, guesses []guess, from storag
 			hits++
 		}
 	}
-	if 2*hits >= len(guesses) {
-		it.width = min(2*it.width+1, maxGuesses)
+	if 2*hits >= len(prefetches) {
+		it.width = min(2*it.width+1, maxPrefetch)
 	} else {
 		it.width = max(1, it.width/2)
 	}
 	return covered, hit, nil
 }
 
-// doubt looks for an object after a deleted one, of which nothing tells whether it is
+// probeAfterDeleted looks for an object after a deleted one, of which nothing tells whether it is
 // the last. more is false if it is.
-func (it *records) doubt(ctx context.Context) (more bool, _ error) {
+func (it *recordScan) probeAfterDeleted(ctx context.Context) (more bool, _ error) {
 	there := it.known
 	it.known = it.want
 	if it.s.opts.ReadOnly || it.c.readOnly {
 		return true, nil
 	}
-	fresh, err := request(ctx, it.c, zeowire.NewOIDs, takeOIDs, zeowire.Int(1))
+	fresh, err := request(ctx, it.c, zeowire.NewOIDs, decodeOIDs, zeowire.Int(1))
 	if err != nil {
-		return false, it.c.mapped(zeowire.NewOIDs, err)
+		return false, it.c.mapError(zeowire.NewOIDs, err)
 	}
-	if fresh[0] <= there || fresh[0] > it.want && fresh[0]-it.want > maxDoubts {
+	if fresh[0] <= there || fresh[0] > it.want && fresh[0]-it.want > maxProbes {
 		return true, nil
 	}
 	for it.want < fresh[0] {
-		guesses := it.guessesAfter(it.want-1, int(min(fresh[0]-it.want, maxGuesses)))
-		covered, hit, err := it.tryAll(ctx, guesses)
+		prefetches := it.prefetchAfter(it.want-1, int(min(fresh[0]-it.want, maxPrefetch)))
+		covered, hit, err := it.probe(ctx, prefetches)
 		if err != nil {
 			return false, err
 		}
@@ -256,19 +256,19 @@ func (it *records) doubt(ctx context.Context) (more bool, _ error) {
 	return false, nil // what is stored from there on is newer
 }
 
-func (it *records) tryAll(ctx context.Context, guesses []guess) (covered, hit storage.OID, _ error) {
-	defer it.forget(guesses)
-	calls := make([]*call, len(guesses))
-	for i, g := range guesses {
+func (it *recordScan) probe(ctx context.Context, prefetches []prefetch) (covered, hit storage.OID, _ error) {
+	defer it.forget(prefetches)
+	calls := make([]*call, len(prefetches))
+	for i, g := range prefetches {
 		calls[i] = g.call
 	}
-	if err := it.c.send(ctx, func(w *zeowire.Writer) error { return writeGuesses(w, guesses) }, calls...); err != nil {
+	if err := it.c.send(ctx, func(w *zeowire.Writer) error { return encodePrefetches(w, prefetches) }, calls...); err != nil {
 		return 0, 0, err
 	}
-	return it.takeGuesses(ctx, guesses, it.want)
+	return it.collectPrefetches(ctx, prefetches, it.want)
 }
 
-func (it *records) add(r storage.Record) {
+func (it *recordScan) add(r storage.Record) {
 	if r.Data == nil {
 		return
 	}
@@ -277,7 +277,7 @@ func (it *records) add(r storage.Record) {
 	it.found = append(it.found, r)
 }
 
-func (it *records) await(ctx context.Context, k *call) error {
+func (it *recordScan) await(ctx context.Context, k *call) error {
 	if err := it.s.begin(ctx); err != nil {
 		return err
 	}
@@ -285,22 +285,22 @@ func (it *records) await(ctx context.Context, k *call) error {
 	return it.c.wait(ctx, k)
 }
 
-func (it *records) release() {
+func (it *recordScan) release() {
 	if it.step != nil {
 		it.c.forget(it.step.call)
 	}
-	it.forget(it.guesses)
+	it.forget(it.prefetches)
 }
 
-func (it *records) forget(guesses []guess) {
-	for _, g := range guesses {
+func (it *recordScan) forget(prefetches []prefetch) {
+	for _, g := range prefetches {
 		it.c.forget(g.call)
 	}
 }
 
-// missing returns the oid of a deleted object that record_iternext came upon.
-func missing(err error) (storage.OID, bool) {
-	e, ok := raised(err, zeowire.ClassPOSKey)
+// deletedOID returns the oid of a deleted object that record_iternext came upon.
+func deletedOID(err error) (storage.OID, bool) {
+	e, ok := asException(err, zeowire.ClassPOSKey)
 	if !ok {
 		return 0, false
 	}
@@ -311,8 +311,8 @@ func missing(err error) (storage.OID, bool) {
 	return items[0].OID()
 }
 
-// takeCurrent reads (oid, tid, data, next oid or None), in the reader.
-func (c *conn) takeCurrent(v zeowire.Value) (r currentRecord, err error) {
+// decodeCurrent reads (oid, tid, data, next oid or None), in the reader.
+func (c *conn) decodeCurrent(v zeowire.Value) (r currentRecord, err error) {
 	items, _ := v.Items()
 	if len(items) != 4 {
 		return r, violation("expected a 4-tuple")
@@ -326,7 +326,7 @@ func (c *conn) takeCurrent(v zeowire.Value) (r currentRecord, err error) {
 		return r, violation("fields have the wrong type")
 	}
 	if isData {
-		r.Data = c.own(data)
+		r.Data = c.retain(data)
 	}
 	return r, nil
 }

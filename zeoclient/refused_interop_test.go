@@ -57,13 +57,13 @@ func TestServersThatAreAllSilentAreKept(t *testing.T) {
 		}
 	}
 	signal(syscall.SIGSTOP)
-	for told := map[string]bool{}; len(told) < 2; {
+	for reported := map[string]bool{}; len(reported) < 2; {
 		e, ok := <-events
 		if !ok || e.Kind == raidstorage.EventState && e.To != raidstorage.StateInSync {
 			signal(syscall.SIGCONT)
-			t.Fatalf("told %v, %+v", told, e)
+			t.Fatalf("told %v, %+v", reported, e)
 		}
-		told[e.Backend] = e.Kind == raidstorage.EventState
+		reported[e.Backend] = e.Kind == raidstorage.EventState
 	}
 	signal(syscall.SIGCONT)
 	storagetest.Commit(t, m, map[storage.OID]string{2: storagetest.Pickled("after")})

@@ -90,7 +90,7 @@ func TestTheNextVoteGoesBehindAFinish(t *testing.T) {
 	if wait, err = third.SendFinish(bounded(t)); err != nil || wait(bounded(t)) != nil {
 		t.Fatalf("the third finish: %v", err)
 	}
-	if s.behind == nil || s.behind.k.take != nil {
+	if s.pending == nil || s.pending.k.decode != nil {
 		t.Error("the data of a finish that was answered is kept")
 	}
 }

@@ -86,7 +86,7 @@ func (d *sharedDir) create(ctx context.Context, oid storage.OID, blob io.Reader)
 		err = file.Sync() // the server only renames it
 	}
 	if err != nil {
-		_ = discard(file)
+		_ = removeTemp(file)
 		return nil, err
 	}
 	return file, nil
@@ -132,16 +132,16 @@ func (d *sharedDir) open(oid storage.OID, serial storage.TID) (*os.File, error) 
 	return file, nil
 }
 
-// keepBlob copies a blob to where it waits for the vote.
-func (t *txn) keepBlob(ctx context.Context, oid storage.OID, blob io.Reader) (*os.File, error) {
+// stageBlob copies a blob to where it waits for the vote.
+func (t *txn) stageBlob(ctx context.Context, oid storage.OID, blob io.Reader) (*os.File, error) {
 	if t.s.shared == nil {
 		return t.s.spool(ctx, blob)
 	}
 	return t.s.shared.create(ctx, oid, blob)
 }
 
-// nameBlob tells the server where a blob is that it shares.
-func (t *txn) nameBlob(ctx context.Context, o *op) error {
+// storeSharedBlob tells the server where a blob is that it shares.
+func (t *txn) storeSharedBlob(ctx context.Context, o *op) error {
 	return t.c.send(ctx, func(w *zeowire.Writer) error {
 		return w.Message(zeowire.AsyncCall(zeowire.StoreBlobShared, zeowire.OID(o.oid), zeowire.TID(o.tid),
 			zeowire.Bytes(o.data), zeowire.Text(filepath.Base(o.blob.Name())), zeowire.Int(t.id)))

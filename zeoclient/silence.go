@@ -6,21 +6,21 @@ import (
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
-// looks is how often, within Options.SilenceTimeout, a connection is looked at and the server
+// heartbeatsPerTimeout is how often, within Options.SilenceTimeout, a connection is looked at and the server
 // asked for a sign.
-const looks = 3
+const heartbeatsPerTimeout = 3
 
-// listen ends the connection when the server is silent for too long. Only looks count, not time:
+// heartbeat ends the connection when the server is silent for too long. Only looks count, not time:
 // a process that was stopped for a while finds what came meanwhile.
-func (c *conn) listen(timeout time.Duration) {
-	ticker := time.NewTicker(timeout / looks)
+func (c *conn) heartbeat(timeout time.Duration) {
+	ticker := time.NewTicker(timeout / heartbeatsPerTimeout)
 	defer ticker.Stop()
 	var last uint64
 	for silent := 0; ; silent++ {
-		if now := c.heard.Load() + c.taken.Load(); now != last {
+		if now := c.received.Load() + c.chunksWritten.Load(); now != last {
 			last, silent = now, 0
 		}
-		if silent == looks {
+		if silent == heartbeatsPerTimeout {
 			c.fail(&TimeoutError{Server: c.server, Call: "heartbeat", After: timeout})
 			return
 		}

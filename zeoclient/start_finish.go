@@ -16,8 +16,8 @@ import (
 // starter makes a transaction a storage.FinishStarter.
 type starter struct{ t *txn }
 
-// starting returns t with what the server's storage can do, as a storage.FinishStarter.
-func (t *txn) starting(can serverInfo) storage.FinishStarter {
+// asFinishStarter returns t with what the server's storage can do, as a storage.FinishStarter.
+func (t *txn) asFinishStarter(can serverInfo) storage.FinishStarter {
 	switch s := (starter{t}); {
 	case can.undo && can.blobs:
 		return struct {
@@ -45,13 +45,13 @@ func (t *txn) starting(can serverInfo) storage.FinishStarter {
 // StartFinish implements storage.FinishStarter.
 func (s starter) StartFinish(ctx context.Context) (func(context.Context) error, error) {
 	t := s.t
-	if err := t.mayFinish(ctx); err != nil {
+	if err := t.beginFinish(ctx); err != nil {
 		return nil, err
 	}
 	defer t.s.calls.Done()
 	c, id := t.c, t.id
-	b := &sentFinish{c: c, k: t.finishCall(new(storage.TID)), started: true, tid: t.meta.TID}
-	b.k.then = func(err error) {
+	b := &pendingFinish{c: c, k: t.finishCall(new(storage.TID)), started: true, tid: t.meta.TID}
+	b.k.onReply = func(err error) {
 		if err != nil { // nobody may wait for it, and those behind it must not go on
 			c.fail(err)
 		}
@@ -61,22 +61,22 @@ func (s starter) StartFinish(ctx context.Context) (func(context.Context) error, 
 	if err != nil {
 		c.fail(err) // only that frees the server's lock
 		<-t.s.commit
-		return nil, c.mapped(b.k.name, err)
+		return nil, c.mapError(b.k.name, err)
 	}
-	t.s.behind = b
+	t.s.pending = b
 	t.s.started.Store(b)
 	<-t.s.commit
-	return b.finished, nil
+	return b.wait, nil
 }
 
-// tells tells whether a vote behind b need not ask for the last transaction: it is b's.
-func (b *sentFinish) tells() bool { return b != nil && b.started && b.tid != 0 }
+// knowsTID tells whether a vote behind b need not ask for the last transaction: it is b's.
+func (b *pendingFinish) knowsTID() bool { return b != nil && b.started && b.tid != 0 }
 
-// follows tells whether a transaction may vote on c: after a finish that was started has failed,
+// checkStartedFinish tells whether a transaction may vote on c: after a finish that was started has failed,
 // or nobody knows, none does until the storage is opened again.
-func (s *Storage) follows(ctx context.Context, c *conn) error {
+func (s *Storage) checkStartedFinish(ctx context.Context, c *conn) error {
 	if b := s.started.Load(); b != nil && b.c != c {
-		return b.finished(ctx)
+		return b.wait(ctx)
 	}
 	return nil
 }
@@ -84,15 +84,15 @@ func (s *Storage) follows(ctx context.Context, c *conn) error {
 // awaitStarted waits for the finishes that were started, as far as the server answers.
 func (s *Storage) awaitStarted() {
 	if b := s.started.Load(); b != nil {
-		_ = b.finished(context.Background()) // who has started it is told
+		_ = b.wait(context.Background()) // who has started it is told
 	}
 }
 
-// landed waits for finishes that were started before this vote: what the server tells of objects
+// awaitStartedFinish waits for finishes that were started before this vote: what the server tells of objects
 // does not know of them yet. The caller holds the commit slot.
-func (t *txn) landed(ctx context.Context) error {
-	if b := t.s.behind; b == nil || !b.started {
+func (t *txn) awaitStartedFinish(ctx context.Context) error {
+	if b := t.s.pending; b == nil || !b.started {
 		return nil
 	}
-	return t.s.confirmed(ctx)
+	return t.s.awaitPendingFinish(ctx)
 }

@@ -51,10 +51,10 @@ func (s *Storage) StartLoad(oid storage.OID, before storage.TID, to storage.Load
 		return nil, false // LoadBefore finds it, too
 	}
 	l := &startedLoad{s: s, c: c, oid: oid, before: before, to: to, since: time.Now()}
-	l.call = call{id: c.ids.Add(1), name: zeowire.LoadBefore, heard: c.heard.Load(), load: l}
-	s.cache.begin(oid)
+	l.call = call{id: c.ids.Add(1), name: zeowire.LoadBefore, received: c.received.Load(), load: l}
+	s.cache.beginLoad(oid)
 	if !c.startLoad(l) {
-		s.cache.end(oid)
+		s.cache.endLoad(oid)
 		return nil, false
 	}
 	return c, true
@@ -76,7 +76,7 @@ func (c *conn) startLoad(l *startedLoad) bool {
 	if c.err != nil || before > maxWaiting || c.out.LoadBefore(zeowire.IntID(l.id), l.oid, l.before) != nil {
 		return false
 	}
-	c.queued.Add(uint64(c.out.Len() - before))
+	c.bytesQueued.Add(uint64(c.out.Len() - before))
 	c.calls[l.id] = &l.call
 	if c.watchdog == nil {
 		c.watchdog = pausetimer.AfterFunc(c.timeout, c.watchLoads)
@@ -87,20 +87,20 @@ func (c *conn) startLoad(l *startedLoad) bool {
 	return true
 }
 
-// take reads the reply, in the reader.
-func (l *startedLoad) take(v zeowire.Value) (err error) {
-	l.found, l.later, err = l.s.loaded(l.c, l.oid, l.before, v)
+// decode reads the reply, in the reader.
+func (l *startedLoad) decode(v zeowire.Value) (err error) {
+	l.found, l.later, err = l.s.decodeLoad(l.c, l.oid, l.before, v)
 	return err
 }
 
 // done answers. It is called once, without locks.
 func (l *startedLoad) done(err error) {
-	l.s.cache.end(l.oid)
-	l.to.Loaded(l.s.answer(l.c, l.oid, l.found, l.later, err))
+	l.s.cache.endLoad(l.oid)
+	l.to.Loaded(l.s.loadResult(l.c, l.oid, l.found, l.later, err))
 }
 
-// answered notes an answer of the reader's; they are flushed together.
-func (c *conn) answered(to storage.LoadAnswer) {
+// queueFlush notes an answer of the reader's; they are flushed together.
+func (c *conn) queueFlush(to storage.LoadAnswer) {
 	c.unflushed = append(c.unflushed, to)
 }
 
@@ -113,8 +113,8 @@ func (c *conn) flushAnswers() {
 	c.unflushed = c.unflushed[:0]
 }
 
-// endLoads answers loads whose connection has ended, or which are too late.
-func endLoads(loads []*startedLoad, err error) {
+// failLoads answers loads whose connection has ended, or which are too late.
+func failLoads(loads []*startedLoad, err error) {
 	for _, l := range loads {
 		l.done(err)
 		l.to.Flush()
@@ -131,7 +131,7 @@ func (c *conn) watchLoads() {
 	}
 	var late []*startedLoad
 	silent := false
-	coming, paused := c.arriving(), c.watchdog.Paused()
+	coming, paused := c.receivingLarge(), c.watchdog.Paused()
 	next := time.Duration(-1)
 	for _, k := range c.calls {
 		if k.load == nil {
@@ -144,7 +144,7 @@ func (c *conn) watchLoads() {
 		left := c.timeout - time.Since(k.load.since)
 		if left <= 0 {
 			late = append(late, k.load)
-			silent = silent || c.heard.Load() == k.heard
+			silent = silent || c.received.Load() == k.received
 		} else if next < 0 || left < next {
 			next = left
 		}
@@ -159,7 +159,7 @@ func (c *conn) watchLoads() {
 	}
 	err := &TimeoutError{Server: c.server, Call: zeowire.LoadBefore, After: c.timeout}
 	if len(late) > 0 {
-		c.wg.Go(func() { endLoads(late, err) }) // close waits for it
+		c.wg.Go(func() { failLoads(late, err) }) // close waits for it
 	}
 	if silent {
 		c.failLocked(err)

@@ -21,25 +21,25 @@ import (
 // call fails immediately, so that a mirror can continue without this backend.
 // The client keeps reconnecting in the background.
 type Storage struct {
-	opts    Options
-	cache   *cache     // nil: none
-	shared  *sharedDir // nil: none
-	notes   notifier
-	fresh   allocator
-	recent  recent
-	early   early
-	commit  chan struct{}              // one slot: a connection has one transaction at a time
-	behind  *sentFinish                // the last finish that was sent and not waited for; commit guards it
-	started atomic.Pointer[sentFinish] // the last one of StartFinish
-	phantom atomic.Uint64              // the last one that a server told of, see checkClaim
-	shown   atomic.Uint64              // the greatest tid in any reply; the server may not have told of it
-	watched atomic.Bool                // somebody calls Check, and opens the storage anew if a connection was lost
+	opts       Options
+	cache      *cache     // nil: none
+	shared     *sharedDir // nil: none
+	notifier   notifier
+	oids       allocator
+	recent     recentTIDs
+	uploadSlot uploadSlot
+	commit     chan struct{}                 // one slot: a connection has one transaction at a time
+	pending    *pendingFinish                // the last finish that was sent and not waited for; commit guards it
+	started    atomic.Pointer[pendingFinish] // the last one of StartFinish
+	phantom    atomic.Uint64                 // the last one that a server told of, see checkLastTID
+	observed   atomic.Uint64                 // the greatest tid in any reply; the server may not have told of it
+	checked    atomic.Bool                   // somebody calls Check, and opens the storage anew if a connection was lost
 
-	stop   context.CancelFunc
-	closed <-chan struct{}
-	kick   chan struct{} // one slot: connect now
-	wg     sync.WaitGroup
-	calls  sync.WaitGroup // calls under way; added to with mu held
+	stop         context.CancelFunc
+	closed       <-chan struct{}
+	reconnectNow chan struct{} // one slot: connect now
+	wg           sync.WaitGroup
+	calls        sync.WaitGroup // calls under way; added to with mu held
 
 	mu        sync.Mutex // guards the fields below
 	conn      *conn      // nil: there is none
@@ -79,10 +79,10 @@ func Open(ctx context.Context, opts Options) (*Storage, error) {
 	running, stop := context.WithCancel(context.Background())
 	s := &Storage{
 		opts: opts.withDefaults(), commit: make(chan struct{}, 1), stop: stop, closed: running.Done(),
-		kick: make(chan struct{}, 1), attempt: make(chan struct{}),
+		reconnectNow: make(chan struct{}, 1), attempt: make(chan struct{}),
 	}
-	s.notes.init()
-	s.fresh.slot = make(chan struct{}, 1)
+	s.notifier.init()
+	s.oids.slot = make(chan struct{}, 1)
 	if s.opts.CacheBytes > 0 {
 		s.cache = newCache(s.opts.CacheBytes)
 	}
@@ -98,7 +98,7 @@ func Open(ctx context.Context, opts Options) (*Storage, error) {
 	}
 	s.publish(c)
 	s.wg.Go(func() { s.supervise(running) })
-	s.wg.Go(func() { s.tellAll(running) })
+	s.wg.Go(func() { s.deliverLoop(running) })
 	return s, nil
 }
 
@@ -119,18 +119,18 @@ func (s *Storage) LastTID(ctx context.Context) (storage.TID, error) {
 
 func (s *Storage) lastTID(ctx context.Context, c *conn) (storage.TID, error) {
 	before := storage.TID(c.seen.Load())
-	last, err := request(ctx, c, zeowire.LastTransaction, s.takeLast)
+	last, err := request(ctx, c, zeowire.LastTransaction, s.decodeLastTID)
 	if err != nil {
-		return 0, c.mapped(zeowire.LastTransaction, err)
+		return 0, c.mapError(zeowire.LastTransaction, err)
 	}
 	if last < before {
 		return 0, &BehindError{Server: c.server, Last: last, Seen: before}
 	}
-	return c.truth(last), nil
+	return c.correctLast(last), nil
 }
 
-// takeLast reads the reply to lastTransaction.
-func (s *Storage) takeLast(v zeowire.Value) (storage.TID, error) {
+// decodeLastTID reads the reply to lastTransaction.
+func (s *Storage) decodeLastTID(v zeowire.Value) (storage.TID, error) {
 	if v.IsNone() {
 		return 0, nil
 	}
@@ -139,17 +139,17 @@ func (s *Storage) takeLast(v zeowire.Value) (storage.TID, error) {
 		return 0, violation("expected a tid")
 	}
 	if uint64(tid) != s.phantom.Load() { // that may be taken back
-		s.show(tid)
+		s.observe(tid)
 	}
-	s.cache.shown(tid)
+	s.cache.observe(tid)
 	return tid, nil
 }
 
-// show notes a tid that a reply has: a server that does not know it any more is behind.
-func (s *Storage) show(tid storage.TID) {
+// observe notes a tid that a reply has: a server that does not know it any more is behind.
+func (s *Storage) observe(tid storage.TID) {
 	for {
-		shown := s.shown.Load()
-		if uint64(tid) <= shown || s.shown.CompareAndSwap(shown, uint64(tid)) {
+		shown := s.observed.Load()
+		if uint64(tid) <= shown || s.observed.CompareAndSwap(shown, uint64(tid)) {
 			return
 		}
 	}
@@ -165,7 +165,7 @@ func (s *Storage) Size(ctx context.Context) (objects, bytes int64, err error) {
 	defer leave()
 	info, err := c.getInfo(ctx)
 	if err != nil {
-		return 0, 0, c.mapped(zeowire.GetInfo, err)
+		return 0, 0, c.mapError(zeowire.GetInfo, err)
 	}
 	return info.objects, info.bytes, nil
 }
@@ -242,11 +242,11 @@ func (s *Storage) begin(ctx context.Context) error {
 
 // invalidated implements sink: the reader calls it.
 func (s *Storage) invalidated(c *conn, tid storage.TID, oids []storage.OID) {
-	s.saw(tid)
+	s.advanceSeen(tid)
 	s.cache.invalidate(tid, oids)
-	s.fresh.stored(oids)
+	s.oids.stored(oids)
 	s.recent.add(tid)
-	s.notes.push(note{tid: tid, oids: oids, search: len(oids) == 0})
+	s.notifier.push(notification{tid: tid, oids: oids, fromLog: len(oids) == 0})
 }
 
 // Packed clears the cache. Call it when the server's storage was packed other
@@ -256,16 +256,16 @@ func (s *Storage) Packed() { s.cache.clear() }
 // packed implements sink.
 func (s *Storage) packed() { s.cache.clear() }
 
-// saw raises the last tid that the server told of.
-func (s *Storage) saw(tid storage.TID) {
+// advanceSeen raises the last tid that the server told of.
+func (s *Storage) advanceSeen(tid storage.TID) {
 	s.mu.Lock()
 	s.seen = max(s.seen, tid)
 	s.mu.Unlock()
 }
 
-// mapped turns the error of a call into one of the contract, unless the caller knows
+// mapError turns the error of a call into one of the contract, unless the caller knows
 // better what an exception means.
-func (c *conn) mapped(name string, err error) error {
+func (c *conn) mapError(name string, err error) error {
 	e, ok := errors.AsType[*exceptionError](err)
 	if !ok {
 		return err
@@ -276,8 +276,8 @@ func (c *conn) mapped(name string, err error) error {
 	return &ServerError{Server: c.server, Call: name, Class: e.exc.Class, State: e.exc.State().String()}
 }
 
-// raised returns the exception that err is, of one of the classes.
-func raised(err error, classes ...string) (*zeowire.Exception, bool) {
+// asException returns the exception that err is, of one of the classes.
+func asException(err error, classes ...string) (*zeowire.Exception, bool) {
 	if e, ok := errors.AsType[*exceptionError](err); ok && slices.Contains(classes, e.exc.Class) {
 		return e.exc, true
 	}
@@ -286,6 +286,6 @@ func raised(err error, classes ...string) (*zeowire.Exception, bool) {
 
 // isNotFound reports whether err is the server's exception for a missing object or revision.
 func isNotFound(err error) bool {
-	_, ok := raised(err, zeowire.ClassPOSKey, zeowire.ClassKeyError)
+	_, ok := asException(err, zeowire.ClassPOSKey, zeowire.ClassKeyError)
 	return ok
 }

@@ -54,7 +54,7 @@ func TestCutsAndCancelsAtRandom(t *testing.T) {
 	f.setHook(nil)
 	until(t, "reconnection", func() bool {
 		err := workload(bounded(t), s)
-		if _, behind := errors.AsType[*BehindError](err); behind {
+		if _, previous := errors.AsType[*BehindError](err); previous {
 			t.Fatal(err)
 		}
 		return err == nil

@@ -60,7 +60,7 @@ func (s *Storage) pause(ctx context.Context, d time.Duration) {
 	select {
 	case <-ctx.Done():
 	case <-timer.C:
-	case <-s.kick:
+	case <-s.reconnectNow:
 	}
 }
 
@@ -68,7 +68,7 @@ func (s *Storage) pause(ctx context.Context, d time.Duration) {
 func (s *Storage) watch(ctx context.Context, c *conn) {
 	var again <-chan time.Time
 	if c.readOnly && !s.opts.ReadOnly {
-		ticker := time.NewTicker(s.opts.writableAgain)
+		ticker := time.NewTicker(s.opts.writableRetry)
 		defer ticker.Stop()
 		again = ticker.C
 	}
@@ -79,7 +79,7 @@ func (s *Storage) watch(ctx context.Context, c *conn) {
 			s.opts.Logger.Warn("connection to ZEO server lost", "server", c.server, "err", c.failure())
 			s.mu.Lock()
 			s.conn = nil
-			s.noteLostLocked(c)
+			s.recordLossLocked(c)
 			s.mu.Unlock()
 			c.wg.Wait()
 		case <-again:
@@ -143,7 +143,7 @@ func (s *Storage) connection(ctx context.Context) (*conn, error) {
 			return nil, &DisconnectedError{Server: s.opts.Name, Err: lastErr}
 		}
 		select {
-		case s.kick <- struct{}{}:
+		case s.reconnectNow <- struct{}{}:
 		default:
 		}
 		select {
@@ -168,7 +168,7 @@ func (s *Storage) connectAny(ctx context.Context, writableOnly bool) (*conn, err
 		for _, address := range s.opts.Addresses {
 			c, err := s.opts.connect(ctx, address, readOnly, s, s.adopt)
 			if err == nil {
-				if err = s.checkClaim(ctx, c); err == nil {
+				if err = s.checkLastTID(ctx, c); err == nil {
 					return c, nil
 				}
 				c.close(err)
@@ -182,13 +182,13 @@ func (s *Storage) connectAny(ctx context.Context, writableOnly bool) (*conn, err
 	if len(errs) == 1 {
 		return nil, errs[0]
 	}
-	return nil, attemptsError(errs)
+	return nil, connectErrors(errs)
 }
 
-// attemptsError is what several addresses, or ways to register, came to.
-type attemptsError []error
+// connectErrors is what several addresses, or ways to register, came to.
+type connectErrors []error
 
-func (e attemptsError) Error() string {
+func (e connectErrors) Error() string {
 	lines := make([]string, len(e))
 	for i, err := range e {
 		lines[i] = err.Error()
@@ -196,27 +196,27 @@ func (e attemptsError) Error() string {
 	return strings.Join(lines, "; ")
 }
 
-func (e attemptsError) Unwrap() []error { return e }
+func (e connectErrors) Unwrap() []error { return e }
 
 // adopt compares a server's last tid with what was seen before: nothing that a
 // caller has seen may be taken back. The reader calls it, before any invalidation.
 func (s *Storage) adopt(c *conn, last storage.TID) error {
 	s.mu.Lock()
 	known, seen := s.known, s.seen
-	least := max(seen, storage.TID(s.shown.Load()))
-	c.claimed, c.before = last, least
-	if !known || last >= least {
+	floor := max(seen, storage.TID(s.observed.Load()))
+	c.reportedLast, c.priorLast = last, floor
+	if !known || last >= floor {
 		s.known, s.seen = true, last
 	}
 	s.mu.Unlock()
-	if known && last < least {
-		return &BehindError{Server: c.server, Last: last, Seen: least}
+	if known && last < floor {
+		return &BehindError{Server: c.server, Last: last, Seen: floor}
 	}
-	c.epoch = s.cache.adopt(last, known && last == seen)
+	c.cacheEpoch = s.cache.reconnect(last, known && last == seen)
 	if !known {
-		s.notes.start(last)
+		s.notifier.start(last)
 	} else if last > seen {
-		s.notes.push(note{tid: last, search: true})
+		s.notifier.push(notification{tid: last, fromLog: true})
 	}
 	return nil
 }

@@ -14,10 +14,10 @@ import (
 // back: to be opened it must tell the end of its log, and nobody votes there before it is
 // back. So an empty transaction votes, and aborts.
 
-// tornTail tells whether the server cannot iterate for that reason: in a large file it
+// isTornTail tells whether the server cannot iterate for that reason: in a large file it
 // says so, in a small one it stumbles over a slip of the pen.
-func tornTail(err error) bool {
-	exc, ok := raised(err, "builtins.ValueError", "builtins.AttributeError")
+func isTornTail(err error) bool {
+	exc, ok := asException(err, "builtins.ValueError", "builtins.AttributeError")
 	if !ok {
 		return false
 	}
@@ -25,13 +25,13 @@ func tornTail(err error) bool {
 	return strings.Contains(state, "Can't find last transaction") || strings.Contains(state, "_scan_foreward")
 }
 
-// mendTail has the server write over what a transaction left that found the disk full. It
+// repairTail has the server write over what a transaction left that found the disk full. It
 // waits for the server's commit lock until ctx ends. If the disk is still full the vote
 // fails, too.
-func (c *conn) mendTail(ctx context.Context) error {
+func (c *conn) repairTail(ctx context.Context) error {
 	id := c.ids.Add(1)
 	voted := c.newCall(zeowire.Vote, nil)
-	voted.queues = true
+	voted.mayQueue = true
 	err := c.send(ctx, func(w *zeowire.Writer) error {
 		if err := emptyBegin(id)(w); err != nil {
 			return err
@@ -45,5 +45,5 @@ func (c *conn) mendTail(ctx context.Context) error {
 	if _, abortErr := request(ctx, c, zeowire.TPCAbort, ignoreReply, zeowire.Int(id)); err == nil {
 		err = abortErr
 	}
-	return c.mapped(zeowire.Vote, err)
+	return c.mapError(zeowire.Vote, err)
 }

@@ -31,8 +31,8 @@ type op struct {
 	tid     storage.TID // serial, or the transaction to undo
 	data    []byte
 	dataTID storage.TID
-	blob    *os.File   // read from its beginning; nil: none, or taken
-	taken   *takenBlob // a blob that was sent before the vote, or was to be; else nil
+	blob    *os.File     // read from its beginning; nil: none, or taken
+	upload  *earlyUpload // a blob that was sent before the vote, or was to be; else nil
 	// current says that the serial is the one that the server has when we vote: a
 	// restored record with a blob, for which the protocol has no other form.
 	current bool
@@ -57,10 +57,10 @@ type txn struct {
 	state     txnState
 
 	// From the vote on:
-	c     *conn
-	id    int64 // names the transaction on its connection
-	undid bool
-	also  []storage.OID // oids that undone transactions changed
+	c       *conn
+	id      int64 // names the transaction on its connection
+	hasUndo bool
+	undone  []storage.OID // oids that undone transactions changed
 }
 
 // The types with fewer methods, for servers that can do less.
@@ -119,7 +119,7 @@ func (s *Storage) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, er
 	t := &txn{s: s, meta: meta, extension: extension, changes: map[storage.OID]int{}}
 	switch can := s.capabilities(); {
 	case s.opts.Overlap:
-		return t.starting(can), nil
+		return t.asFinishStarter(can), nil
 	case can.undo && can.blobs:
 		return t, nil
 	case can.undo:
@@ -143,21 +143,21 @@ func checkMeta(meta storage.Meta) error {
 	return &storage.InvalidError{Op: "begin", Reason: fmt.Sprintf("unknown status %q", byte(meta.Status))}
 }
 
-// staging tells whether a change may be staged.
-func (t *txn) staging(ctx context.Context, op string) error {
+// checkOpen tells whether a change may be staged.
+func (t *txn) checkOpen(ctx context.Context, op string) error {
 	switch {
 	case t.state == stateVoted:
 		return &storage.TxnStateError{Op: op, State: "voted"}
 	case t.state == stateEnded:
 		return &storage.TxnStateError{Op: op, State: "ended"}
-	case t.s.over():
+	case t.s.isStopped():
 		return storage.ErrClosed
 	}
 	return ctx.Err()
 }
 
-// over tells whether the storage is closed.
-func (s *Storage) over() bool {
+// isStopped tells whether the storage is closed.
+func (s *Storage) isStopped() bool {
 	select {
 	case <-s.closed:
 		return true
@@ -183,7 +183,7 @@ func (t *txn) Store(ctx context.Context, oid storage.OID, serial storage.TID, da
 }
 
 func (t *txn) store(ctx context.Context, name string, oid storage.OID, serial storage.TID, data []byte, blob *os.File) error {
-	if err := t.staging(ctx, name); err != nil {
+	if err := t.checkOpen(ctx, name); err != nil {
 		return err
 	}
 	if len(data) == 0 {
@@ -198,17 +198,17 @@ func (t *txn) store(ctx context.Context, name string, oid storage.OID, serial st
 
 // StoreBlob implements storage.BlobTxn: the blob waits in a file for the vote.
 func (t *txn) StoreBlob(ctx context.Context, oid storage.OID, serial storage.TID, data []byte, blob io.Reader) error {
-	if err := t.staging(ctx, "store blob"); err != nil {
+	if err := t.checkOpen(ctx, "store blob"); err != nil {
 		return err
 	}
-	if r, ok := blob.(*takenReader); ok && r.of.s == t.s {
+	if r, ok := blob.(*earlyUploadReader); ok && r.upload.s == t.s {
 		if err := t.store(ctx, "store blob", oid, serial, data, nil); err != nil {
 			return err
 		}
-		t.ops[len(t.ops)-1].taken = r.of
+		t.ops[len(t.ops)-1].upload = r.upload
 		return nil
 	}
-	file, err := t.keepBlob(ctx, oid, blob)
+	file, err := t.stageBlob(ctx, oid, blob)
 	if err != nil {
 		return err
 	}
@@ -221,10 +221,10 @@ func (t *txn) StoreBlob(ctx context.Context, oid storage.OID, serial storage.TID
 
 // Delete implements storage.Txn.
 func (t *txn) Delete(ctx context.Context, oid storage.OID, serial storage.TID) error {
-	if err := t.staging(ctx, "delete"); err != nil {
+	if err := t.checkOpen(ctx, "delete"); err != nil {
 		return err
 	}
-	if !t.s.capabilities().erase {
+	if !t.s.capabilities().delete {
 		return &storage.UnsupportedError{Storage: t.s.Name(), Capability: "Delete"}
 	}
 	t.change(op{kind: opDelete, oid: oid, tid: serial})
@@ -233,7 +233,7 @@ func (t *txn) Delete(ctx context.Context, oid storage.OID, serial storage.TID) e
 
 // CheckCurrent implements storage.Txn.
 func (t *txn) CheckCurrent(ctx context.Context, oid storage.OID, serial storage.TID) error {
-	if err := t.staging(ctx, "check current"); err != nil {
+	if err := t.checkOpen(ctx, "check current"); err != nil {
 		return err
 	}
 	t.ops = append(t.ops, op{kind: opCheck, oid: oid, tid: serial})
@@ -244,7 +244,7 @@ func (t *txn) CheckCurrent(ctx context.Context, oid storage.OID, serial storage.
 // is stored over the one that is current, under the tid of the transaction, which
 // comes to the same.
 func (t *txn) Restore(ctx context.Context, record storage.Record) error {
-	if err := t.staging(ctx, "restore"); err != nil {
+	if err := t.checkOpen(ctx, "restore"); err != nil {
 		return err
 	}
 	if record.TID != t.meta.TID || record.TID == 0 {
@@ -259,10 +259,10 @@ func (t *txn) Restore(ctx context.Context, record storage.Record) error {
 		if err != nil {
 			return err
 		}
-		if r, ok := blob.(*takenReader); ok && r.of.s == t.s {
-			o.taken = r.of
+		if r, ok := blob.(*earlyUploadReader); ok && r.upload.s == t.s {
+			o.upload = r.upload
 		} else {
-			o.blob, err = t.keepBlob(ctx, record.OID, blob)
+			o.blob, err = t.stageBlob(ctx, record.OID, blob)
 		}
 		_ = blob.Close() // it was only read
 		if err != nil {
@@ -276,20 +276,20 @@ func (t *txn) Restore(ctx context.Context, record storage.Record) error {
 
 // Undo implements storage.UndoTxn.
 func (t *txn) Undo(ctx context.Context, tid storage.TID) error {
-	if err := t.staging(ctx, "undo"); err != nil {
+	if err := t.checkOpen(ctx, "undo"); err != nil {
 		return err
 	}
-	t.undid = true
+	t.hasUndo = true
 	t.ops = append(t.ops, op{kind: opUndo, tid: tid})
 	return nil
 }
 
 // hasBlob tells whether a blob comes with the record.
-func (o *op) hasBlob() bool { return o.blob != nil || o.taken != nil }
+func (o *op) hasBlob() bool { return o.blob != nil || o.upload != nil }
 
 // closeBlob drops an op's blob.
 func (t *txn) closeBlob(o *op) {
-	o.taken = nil
+	o.upload = nil
 	if o.blob != nil {
 		t.s.dropBlob(o.blob)
 		o.blob = nil

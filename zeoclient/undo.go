@@ -56,19 +56,19 @@ func (s *Storage) UndoLog(ctx context.Context, skip, limit int, match func(stora
 
 func (c *conn) undoLog(ctx context.Context, first, limit int) ([]storage.TxnInfo, error) {
 	infos, err := request(ctx, c, zeowire.UndoLog, func(v zeowire.Value) ([]storage.TxnInfo, error) {
-		return takeInfos(v, "id", takeUndoID)
+		return decodeTxnInfos(v, "id", decodeUndoID)
 	}, zeowire.Int(int64(first)), zeowire.Int(int64(-limit)))
-	if e, ok := raised(err, zeowire.ClassUndo); ok { // as Python's does during a pack
+	if e, ok := asException(err, zeowire.ClassUndo); ok { // as Python's does during a pack
 		return nil, &storage.UndoError{Reason: e.State().String()}
 	}
 	if err != nil {
-		return nil, c.mapped(zeowire.UndoLog, err)
+		return nil, c.mapError(zeowire.UndoLog, err)
 	}
 	return infos[:min(len(infos), limit)], nil
 }
 
-// takeInfos reads the reply to undoLog or history.
-func takeInfos(v zeowire.Value, tidKey string, tid func(zeowire.Value) (storage.TID, bool)) ([]storage.TxnInfo, error) {
+// decodeTxnInfos reads the reply to undoLog or history.
+func decodeTxnInfos(v zeowire.Value, tidKey string, tid func(zeowire.Value) (storage.TID, bool)) ([]storage.TxnInfo, error) {
 	items, ok := v.Items()
 	if !ok {
 		return nil, violation("expected a list")
@@ -76,17 +76,17 @@ func takeInfos(v zeowire.Value, tidKey string, tid func(zeowire.Value) (storage.
 	infos := make([]storage.TxnInfo, len(items))
 	for i, item := range items {
 		var err error
-		if infos[i], err = info(item, tidKey, tid); err != nil {
+		if infos[i], err = decodeTxnInfo(item, tidKey, tid); err != nil {
 			return nil, err
 		}
 	}
 	return infos, nil
 }
 
-// takeUndoID reads the base64 of a tid, which may have a line end. It is 0 where an extension has taken its
+// decodeUndoID reads the base64 of a tid, which may have a line end. It is 0 where an extension has taken its
 // place: nobody can undo that one.
-func takeUndoID(v zeowire.Value) (storage.TID, bool) {
-	id, _ := text(v)
+func decodeUndoID(v zeowire.Value) (storage.TID, bool) {
+	id, _ := bytesOrText(v)
 	tid, _ := zeowire.ParseUndoID(id)
 	return tid, true
 }
@@ -104,13 +104,13 @@ func (s *Storage) History(ctx context.Context, oid storage.OID, limit int) ([]st
 func (c *conn) history(ctx context.Context, oid storage.OID, limit int) ([]storage.TxnInfo, error) {
 	limit = max(limit, 0)
 	infos, err := request(ctx, c, zeowire.History, func(v zeowire.Value) ([]storage.TxnInfo, error) {
-		return takeInfos(v, "tid", zeowire.Value.TID)
+		return decodeTxnInfos(v, "tid", zeowire.Value.TID)
 	}, zeowire.OID(oid), zeowire.Int(int64(limit)))
 	if isNotFound(err) {
 		return nil, &storage.NotFoundError{OID: oid}
 	}
 	if err != nil {
-		return nil, c.mapped(zeowire.History, err)
+		return nil, c.mapError(zeowire.History, err)
 	}
 	return infos[:min(len(infos), limit)], nil
 }

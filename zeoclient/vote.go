@@ -63,8 +63,8 @@ func (t *txn) Vote(ctx context.Context) (storage.Vote, error) {
 	t.c, t.id = c, c.ids.Add(1)
 	vote, err := t.vote(ctx)
 	if err != nil {
-		if b := t.s.behind; b != nil && !b.started && b.failed() {
-			t.s.behind = nil
+		if b := t.s.pending; b != nil && !b.started && b.failed() {
+			t.s.pending = nil
 		}
 		t.rollback()
 		return storage.Vote{}, err
@@ -107,16 +107,16 @@ func (t *txn) rollback() {
 }
 
 func (t *txn) vote(ctx context.Context) (storage.Vote, error) {
-	if err := t.s.follows(ctx, t.c); err != nil {
+	if err := t.s.checkStartedFinish(ctx, t.c); err != nil {
 		return storage.Vote{}, err
 	}
-	behind := t.s.behind
+	previous := t.s.pending
 	// The answers to questions depend on it, and over another connection nothing is behind it.
-	if behind != nil && (behind.c != t.c || t.asks()) {
-		if err := t.s.confirmed(ctx); err != nil {
+	if previous != nil && (previous.c != t.c || t.needsQueries()) {
+		if err := t.s.awaitPendingFinish(ctx); err != nil {
 			return storage.Vote{}, err
 		}
-		behind = nil
+		previous = nil
 	}
 	if err := t.prepare(ctx); err != nil {
 		return storage.Vote{}, err
@@ -124,44 +124,44 @@ func (t *txn) vote(ctx context.Context) (storage.Vote, error) {
 	var changed, conflicts []storage.OID
 	var read []storage.TID
 	voted := t.c.newCall(zeowire.Vote, func(v zeowire.Value) (err error) {
-		changed, conflicts, read, err = takeVote(v)
+		changed, conflicts, read, err = decodeVote(v)
 		return err
 	})
-	voted.queues, voted.work = true, t.work()
-	var question *lastQuestion
-	if !behind.tells() {
-		question = t.lastBehind(voted)
+	voted.mayQueue, voted.extraTime = true, t.extraTime()
+	var query *lastTIDQuery
+	if !previous.knowsTID() {
+		query = t.queryLastAfter(voted)
 	}
-	if err := t.sendAll(ctx, voted, question); err != nil {
+	if err := t.sendAll(ctx, voted, query); err != nil {
 		return storage.Vote{}, err
 	}
 	err := t.c.wait(ctx, voted)
-	if question != nil && (err != nil || len(conflicts) > 0) {
-		t.c.forget(question.call)
+	if query != nil && (err != nil || len(conflicts) > 0) {
+		t.c.forget(query.call)
 	}
 	if err != nil {
-		return storage.Vote{}, t.outOfOrder(ctx, t.refusal(err))
+		return storage.Vote{}, t.outOfOrder(ctx, t.voteError(err))
 	}
 	if len(conflicts) > 0 {
 		return storage.Vote{}, t.conflict(ctx, conflicts[0], read[0])
 	}
 	var last storage.TID
-	if question == nil {
-		last = behind.tid // see start_finish.go
-	} else if last, err = t.lastUnderLock(ctx, question); err != nil {
+	if query == nil {
+		last = previous.tid // see start_finish.go
+	} else if last, err = t.lastUnderLock(ctx, query); err != nil {
 		return storage.Vote{}, err
 	}
-	if last = t.c.truth(last); t.meta.TID != 0 && t.meta.TID <= last {
+	if last = t.c.correctLast(last); t.meta.TID != 0 && t.meta.TID <= last {
 		return storage.Vote{}, &storage.TIDOrderError{TID: t.meta.TID, Last: last}
 	}
 	slices.Sort(changed)
 	changed = slices.Compact(changed)
 	for _, oid := range changed {
-		if i, ours := t.changes[oid]; ours && !t.undid {
+		if i, ours := t.changes[oid]; ours && !t.hasUndo {
 			return storage.Vote{}, t.conflict(ctx, oid, t.ops[i].tid)
 		}
 	}
-	t.also = changed
+	t.undone = changed
 	return storage.Vote{Changed: slices.Clone(changed), Last: last}, nil
 }
 
@@ -171,13 +171,13 @@ const (
 	bytesPerSecond = 4 << 20
 )
 
-// work is how much longer than a small transaction the server may need for a step of this
+// extraTime is how much longer than a small transaction the server may need for a step of this
 // one.
-func (t *txn) work() time.Duration {
+func (t *txn) extraTime() time.Duration {
 	bytes := int64(0)
 	for i := range t.ops {
 		bytes += int64(len(t.ops[i].data))
-		if taken := t.ops[i].taken; taken != nil {
+		if taken := t.ops[i].upload; taken != nil {
 			bytes += taken.blob.Bytes.Size()
 		}
 		if blob := t.ops[i].blob; blob != nil {
@@ -189,9 +189,9 @@ func (t *txn) work() time.Duration {
 	return time.Duration(len(t.ops))*perRecord + time.Duration(float64(bytes)/bytesPerSecond*float64(time.Second))
 }
 
-// takeVote reads the reply to a vote: the oids that the server changed, or, where the
+// decodeVote reads the reply to a vote: the oids that the server changed, or, where the
 // client resolves conflicts, the conflicts.
-func takeVote(v zeowire.Value) (changed, conflicts []storage.OID, read []storage.TID, err error) {
+func decodeVote(v zeowire.Value) (changed, conflicts []storage.OID, read []storage.TID, err error) {
 	if v.IsNone() {
 		return nil, nil, nil, nil
 	}
@@ -204,10 +204,10 @@ func takeVote(v zeowire.Value) (changed, conflicts []storage.OID, read []storage
 			changed = append(changed, oid)
 			continue
 		}
-		member, _ := item.Get("oid")
-		oid, ok := member.OID()
-		member, _ = item.Get("serials")
-		serials, _ := member.Items()
+		field, _ := item.Get("oid")
+		oid, ok := field.OID()
+		field, _ = item.Get("serials")
+		serials, _ := field.Items()
 		if !ok || len(serials) != 2 {
 			return nil, nil, nil, violation("expected an oid or a conflict")
 		}
@@ -220,11 +220,11 @@ func takeVote(v zeowire.Value) (changed, conflicts []storage.OID, read []storage
 // conflict makes the error of a conflict that the server resolved, or left to us. The
 // lock is held, or was a moment ago.
 func (t *txn) conflict(ctx context.Context, oid storage.OID, read storage.TID) error {
-	if err := t.landed(ctx); err != nil {
+	if err := t.awaitStartedFinish(ctx); err != nil {
 		return err
 	}
 	var committed storage.TID
-	answer, err := t.askSerial(ctx, oid, &committed)
+	answer, err := t.querySerial(ctx, oid, &committed)
 	if err == nil {
 		err = answer()
 	}
@@ -235,7 +235,7 @@ func (t *txn) conflict(ctx context.Context, oid storage.OID, read storage.TID) e
 }
 
 // sendAll sends the whole transaction, its vote, and a question behind it, if that is not nil.
-func (t *txn) sendAll(ctx context.Context, voted *call, last *lastQuestion) error {
+func (t *txn) sendAll(ctx context.Context, voted *call, last *lastTIDQuery) error {
 	calls := []*call{voted}
 	if last != nil {
 		calls = append(calls, last.call)
@@ -259,23 +259,23 @@ func (t *txn) sendAll(ctx context.Context, voted *call, last *lastQuestion) erro
 		}
 		return last.encode(w)
 	}
-	place, err := t.claim(blobs)
+	claim, err := t.claimUploadSlot(blobs)
 	if err != nil {
 		return err
 	}
-	defer place.leave()
+	defer claim.release()
 	err = t.c.send(ctx, func(w *zeowire.Writer) error {
-		return firstError(w, t.begin, write, end)
+		return encodeAll(w, t.begin, write, end)
 	}, calls...)
 	for err == nil && next < len(t.ops) {
-		err = t.c.send(ctx, func(w *zeowire.Writer) error { return firstError(w, write, end) })
+		err = t.c.send(ctx, func(w *zeowire.Writer) error { return encodeAll(w, write, end) })
 	}
 	if err != nil || len(blobs) == 0 {
 		return err
 	}
 	for i, o := range blobs {
-		if i == 0 && place.has {
-			place.has = false
+		if i == 0 && claim.pending {
+			claim.pending = false
 			err = t.endBlob(o)
 		} else {
 			err = t.upload(ctx, o)
@@ -300,8 +300,8 @@ func (t *txn) blobs() []*op {
 	return blobs
 }
 
-// firstError runs steps until one fails.
-func firstError(w *zeowire.Writer, steps ...func(*zeowire.Writer) error) error {
+// encodeAll runs steps until one fails.
+func encodeAll(w *zeowire.Writer, steps ...func(*zeowire.Writer) error) error {
 	for _, step := range steps {
 		if err := step(w); err != nil {
 			return err
@@ -359,8 +359,8 @@ func (t *txn) writeOp(w *zeowire.Writer, o *op) error {
 	return w.Message(zeowire.AsyncCall(zeowire.RestoreA, oid, serial, data, from, id))
 }
 
-// refusal turns the exception of a vote into an error of the contract.
-func (t *txn) refusal(err error) error {
+// voteError turns the exception of a vote into an error of the contract.
+func (t *txn) voteError(err error) error {
 	e, ok := errors.AsType[*exceptionError](err)
 	if !ok {
 		return err
@@ -381,7 +381,7 @@ func (t *txn) refusal(err error) error {
 	}
 	switch exc.Class {
 	case zeowire.ClassPOSKey, zeowire.ClassKeyError:
-		if t.undid {
+		if t.hasUndo {
 			return &storage.UndoError{TID: t.firstUndo(), Reason: fmt.Sprintf("not found on the server: %v", exc.State())}
 		}
 		if items, _ := exc.Args.Items(); len(items) > 0 {
@@ -392,7 +392,7 @@ func (t *txn) refusal(err error) error {
 	case zeowire.ClassUndo:
 		return &storage.UndoError{TID: t.firstUndo(), Reason: exc.State().String()}
 	}
-	return t.c.mapped(zeowire.Vote, err)
+	return t.c.mapError(zeowire.Vote, err)
 }
 
 // firstUndo is the transaction that an undo error is about: the server does not say

@@ -8,16 +8,16 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// lastQuestion is a call of lastTransaction that is sent behind a vote.
-type lastQuestion struct {
+// lastTIDQuery is a call of lastTransaction that is sent behind a vote.
+type lastTIDQuery struct {
 	*call
 	early bool        // it was answered before the vote
 	floor storage.TID // what the server had told of by then
 	last  storage.TID
 }
 
-func (t *txn) lastBehind(voted *call) *lastQuestion {
-	q := &lastQuestion{}
+func (t *txn) queryLastAfter(voted *call) *lastTIDQuery {
+	q := &lastTIDQuery{}
 	q.call = t.c.newCall(zeowire.LastTransaction, func(v zeowire.Value) (err error) {
 		select {
 		case <-voted.done:
@@ -25,20 +25,20 @@ func (t *txn) lastBehind(voted *call) *lastQuestion {
 			q.early = true
 		}
 		q.floor = storage.TID(t.c.seen.Load())
-		q.last, err = t.s.takeLast(v)
+		q.last, err = t.s.decodeLastTID(v)
 		return err
 	})
 	return q
 }
 
 // lastUnderLock returns the last tid under the lock of the vote, which was answered.
-func (t *txn) lastUnderLock(ctx context.Context, q *lastQuestion) (storage.TID, error) {
+func (t *txn) lastUnderLock(ctx context.Context, q *lastTIDQuery) (storage.TID, error) {
 	if err := t.c.wait(ctx, q.call); err != nil {
-		return 0, t.c.mapped(q.name, err)
+		return 0, t.c.mapError(q.name, err)
 	}
 	floor := q.floor
-	if t.s.behind != nil { // our server may answer that after both
-		if err := t.s.confirmed(ctx); err != nil {
+	if t.s.pending != nil { // our server may answer that after both
+		if err := t.s.awaitPendingFinish(ctx); err != nil {
 			return 0, err
 		}
 		floor = max(floor, storage.TID(t.c.seen.Load()))
@@ -56,10 +56,10 @@ func (t *txn) outOfOrder(ctx context.Context, err error) error {
 		return err
 	}
 	var last storage.TID
-	if b := t.s.behind; b.tells() {
+	if b := t.s.pending; b.knowsTID() {
 		last = b.tid
-	} else if told, lastErr := t.s.lastTID(ctx, t.c); lastErr == nil {
-		last = told
+	} else if reported, lastErr := t.s.lastTID(ctx, t.c); lastErr == nil {
+		last = reported
 	}
 	if t.meta.TID <= last {
 		return &storage.TIDOrderError{TID: t.meta.TID, Last: last}

@@ -19,10 +19,10 @@ import (
 const (
 	// maxWaiting is how many bytes may wait to be written before callers do.
 	maxWaiting = 4 << 20
-	// maxTurns is how often a caller writes for others, too, before the writer does.
-	maxTurns = 4
-	// writeAtOnce is how many bytes are written before it counts as a sign that they were taken.
-	writeAtOnce = 256 << 10
+	// maxDirectWrites is how often a caller writes for others, too, before the writer does.
+	maxDirectWrites = 4
+	// writeChunk is how many bytes are written before it counts as a sign that they were taken.
+	writeChunk = 256 << 10
 	// keepAlive is how often an idle connection says something, so that firewalls do
 	// not forget it; ZEO's client does the same.
 	keepAlive = time.Minute
@@ -30,12 +30,12 @@ const (
 
 // output is what conn.mu guards of a connection's writing.
 type output struct {
-	out    *zeowire.Writer // what nobody has taken yet
-	spare  *zeowire.Writer // nil while somebody writes
-	rest   *zeowire.Writer // what the writer is to go on with; spare is nil then
-	sent   int             // bytes of rest that are written
-	room   chan struct{}   // closed when out was taken; nil: nobody waits
-	direct *netio.Direct   // of who writes; nil: only the writer can
+	out     *zeowire.Writer // what nobody has taken yet
+	spare   *zeowire.Writer // nil while somebody writes
+	partial *zeowire.Writer // what the writer is to go on with; spare is nil then
+	sent    int             // bytes of rest that are written
+	drained chan struct{}   // closed when out was taken; nil: nobody waits
+	direct  *netio.Direct   // of who writes; nil: only the writer can
 }
 
 // send sends the frames that fill encodes, all at once, and waits for the replies of
@@ -50,10 +50,10 @@ func (c *conn) send(ctx context.Context, fill func(*zeowire.Writer) error, calls
 		if c.out.Len() <= maxWaiting {
 			break
 		}
-		if c.room == nil {
-			c.room = make(chan struct{})
+		if c.drained == nil {
+			c.drained = make(chan struct{})
 		}
-		room := c.room
+		room := c.drained
 		c.mu.Unlock()
 		select {
 		case <-room:
@@ -84,12 +84,12 @@ func (c *conn) queueLocked(fill func(*zeowire.Writer) error, calls []*call) erro
 		}
 		return err
 	}
-	c.queued.Add(uint64(c.out.Len() - before))
+	c.bytesQueued.Add(uint64(c.out.Len() - before))
 	for _, k := range calls {
 		c.calls[k.id] = k
 		k.sent = true
-		if k.work > 0 {
-			c.worksLocked(k)
+		if k.extraTime > 0 {
+			c.addSlowCallLocked(k)
 		}
 	}
 	c.pushLocked()
@@ -100,7 +100,7 @@ func (c *conn) queueLocked(fill func(*zeowire.Writer) error, calls []*call) erro
 // up while it writes.
 func (c *conn) pushLocked() {
 	for turn := 0; c.err == nil && c.spare != nil && c.out.Len() > 0; turn++ {
-		if c.direct == nil || turn == maxTurns {
+		if c.direct == nil || turn == maxDirectWrites {
 			c.wakeWriter()
 			return
 		}
@@ -108,13 +108,13 @@ func (c *conn) pushLocked() {
 		c.mu.Unlock()
 		n, err := c.direct.TryWrite(w.Bytes())
 		c.mu.Lock()
-		c.passed.Add(uint64(n))
+		c.bytesWritten.Add(uint64(n))
 		if err != nil {
 			c.failLocked(err)
 			return
 		}
 		if n < w.Len() {
-			c.rest, c.sent = w, n
+			c.partial, c.sent = w, n
 			c.wakeWriter()
 			return
 		}
@@ -126,9 +126,9 @@ func (c *conn) pushLocked() {
 func (c *conn) takeLocked() *zeowire.Writer {
 	w := c.out
 	c.out, c.spare = c.spare, nil
-	if c.room != nil {
-		close(c.room)
-		c.room = nil
+	if c.drained != nil {
+		close(c.drained)
+		c.drained = nil
 	}
 	return w
 }
@@ -158,20 +158,20 @@ func (c *conn) write() {
 			_ = c.post(func(w *zeowire.Writer) error { return w.Message(zeowire.KeepAlive()) })
 		case <-c.wake:
 		}
-		if err := c.writeRest(); err != nil {
+		if err := c.writePending(); err != nil {
 			c.fail(err)
 			return
 		}
 	}
 }
 
-// writeRest writes until nothing is left, unless somebody else does.
-func (c *conn) writeRest() error {
+// writePending writes until nothing is left, unless somebody else does.
+func (c *conn) writePending() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for {
-		w, from := c.rest, c.sent
-		c.rest, c.sent = nil, 0
+		w, from := c.partial, c.sent
+		c.partial, c.sent = nil, 0
 		if w == nil {
 			if c.spare == nil || c.out.Len() == 0 {
 				return nil
@@ -194,16 +194,16 @@ func (c *conn) flush(frames []byte) error {
 	for len(frames) > 0 {
 		// A deadline on the socket would also expire while this process is paused.
 		timer := pausetimer.AfterFunc(c.timeout+max(c.busyFor(), 0), func() { _ = c.nc.SetWriteDeadline(time.Now()) })
-		n, err := c.nc.Write(frames[:min(len(frames), writeAtOnce)])
+		n, err := c.nc.Write(frames[:min(len(frames), writeChunk)])
 		if !timer.Stop() && err == nil {
 			err = os.ErrDeadlineExceeded
 		}
-		c.passed.Add(uint64(n))
+		c.bytesWritten.Add(uint64(n))
 		if err != nil {
 			return err
 		}
 		if frames = frames[n:]; len(frames) > 0 { // the system takes the last piece from anybody
-			c.taken.Add(1)
+			c.chunksWritten.Add(1)
 		}
 	}
 	return nil

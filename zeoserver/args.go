@@ -15,7 +15,7 @@ type arguments struct {
 	err   error
 }
 
-func (a *arguments) wrong(i int, want string) {
+func (a *arguments) typeError(i int, want string) {
 	if a.err == nil {
 		a.err = zeowire.NewException(zeowire.ClassTypeError,
 			zeowire.Text(fmt.Sprintf("argument %d is not %s", i+1, want)))
@@ -42,16 +42,16 @@ func (a *arguments) id(i int, want string) uint64 {
 	if oid, ok := v.OID(); ok {
 		return uint64(oid)
 	}
-	n, ok := eightChars(v)
+	n, ok := idFromText(v)
 	if !ok {
-		a.wrong(i, want)
+		a.typeError(i, want)
 	}
 	return n
 }
 
-// eightChars reads an oid or tid that is a text of 8 characters, each a byte: code
+// idFromText reads an oid or tid that is a text of 8 characters, each a byte: code
 // that was written for Python 2 has literals of that type.
-func eightChars(v zeowire.Value) (n uint64, ok bool) {
+func idFromText(v zeowire.Value) (n uint64, ok bool) {
 	text, ok := v.Text()
 	if !ok || utf8.RuneCountInString(text) != 8 {
 		return 0, false
@@ -82,7 +82,7 @@ func (a *arguments) bytes(i int) []byte {
 	if s, ok := v.Text(); ok {
 		return []byte(s)
 	}
-	a.wrong(i, "bytes")
+	a.typeError(i, "bytes")
 	return nil
 }
 
@@ -94,14 +94,14 @@ func (a *arguments) text(i int) string {
 	if b, ok := v.Bytes(); ok {
 		return string(b)
 	}
-	a.wrong(i, "a string")
+	a.typeError(i, "a string")
 	return ""
 }
 
 func (a *arguments) int(i int) int64 {
 	v, ok := a.at(i).Int()
 	if !ok {
-		a.wrong(i, "an int")
+		a.typeError(i, "an int")
 	}
 	return v
 }
@@ -114,8 +114,8 @@ func (a *arguments) intOr(i int, def int64) int64 {
 	return a.int(i)
 }
 
-// truth is what Python's if says of an argument, of the types that clients send.
-func (a *arguments) truth(i int) bool {
+// bool is what Python's if says of an argument, of the types that clients send.
+func (a *arguments) bool(i int) bool {
 	v := a.at(i)
 	if b, ok := v.Bool(); ok {
 		return b
@@ -124,7 +124,7 @@ func (a *arguments) truth(i int) bool {
 		return n != 0
 	}
 	if !v.IsNone() {
-		a.wrong(i, "a bool")
+		a.typeError(i, "a bool")
 	}
 	return false
 }

@@ -12,61 +12,61 @@ import "github.com/zeoraid/raidstorage/internal/zeowire"
 // is too slow for it who had no time to read. Short answers are never a reason to drop
 // somebody: while limit bytes of them wait, the connection's reader reads no further call.
 
-// patientLimits is how many limits of news may wait for a client that makes progress.
-const patientLimits = 16
+// backlogFactor is how many limits of news may wait for a client that makes progress.
+const backlogFactor = 16
 
-// tightLimit is the limit while all connections together hold too much.
-const tightLimit = 1 << 20
+// lowMemoryLimit is the limit while all connections together hold too much.
+const lowMemoryLimit = 1 << 20
 
 // backlog is how many bytes of what waits are not answers that have waited for room.
 type backlog struct {
-	news, replies int
-	largest       int // of news: what one transaction has
+	pushes, replies int
+	largest         int // of news: what one transaction has
 }
 
 // backlogs are those of an outbox; its mu guards them.
 type backlogs struct {
-	queued  backlog // in queue
-	writing backlog // in what is being written
-	unseen  int     // news since the client has taken something
+	queued        backlog // in queue
+	writing       backlog // in what is being written
+	sinceProgress int     // news since the client has taken something
 }
 
-func (b *backlogs) taken() { b.queued, b.writing = backlog{}, b.queued }
+func (b *backlogs) startWrite() { b.queued, b.writing = backlog{}, b.queued }
 
-// most is the limit, or much less when all connections together hold too much.
-func (o *outbox) most() int {
-	if o.memory.tight() {
-		return min(o.limit, tightLimit)
+// currentLimit is the limit, or much less when all connections together hold too much.
+func (o *outbox) currentLimit() int {
+	if o.memory.exhausted() {
+		return min(o.limit, lowMemoryLimit)
 	}
 	return o.limit
 }
 
-// countLocked tells memory of what waits, in large steps. It follows each append.
-func (o *outbox) countLocked() {
-	if o.queue.Len()+o.writing > o.counted+memoryStep {
-		o.recountLocked()
+// accountLocked tells memory of what waits, in large steps. It follows each append.
+func (o *outbox) accountLocked() {
+	if o.queue.Len()+o.writing > o.accounted+memoryStep {
+		o.reaccountLocked()
 	}
 }
 
-func (o *outbox) recountLocked() {
+func (o *outbox) reaccountLocked() {
 	n := o.queue.Len() + o.writing
-	if n <= uncounted {
+	if n <= unaccountedBytes {
 		n = 0
 	}
-	o.memory.take(int64(n - o.counted))
-	o.counted = n
+	o.memory.charge(int64(n - o.accounted))
+	o.accounted = n
 }
 
-// free gives back what memory was told of, at the end.
-func (o *outbox) free() {
+// releaseMemory gives back what memory was told of, at the end.
+func (o *outbox) releaseMemory() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.memory.take(-int64(o.counted))
-	o.counted = 0
+	o.memory.charge(-int64(o.accounted))
+	o.accounted = 0
 }
 
 // progressLocked notes that the client has taken something.
-func (o *outbox) progressLocked() { o.backlogs.unseen = 0 }
+func (o *outbox) progressLocked() { o.backlogs.sinceProgress = 0 }
 
 // progress is progressLocked for the writer, after each step.
 func (o *outbox) progress() {
@@ -80,55 +80,55 @@ func (o *outbox) replyLocked(encode func(w *zeowire.Writer) error) error {
 	before := o.queue.Len()
 	err := encode(o.queue)
 	o.backlogs.queued.replies += o.queue.Len() - before
-	o.countLocked()
+	o.accountLocked()
 	return err
 }
 
-// newsLocked appends what cannot wait. False means that the connection has ended, or must
+// pushLocked appends what cannot wait. False means that the connection has ended, or must
 // end since the client is too slow.
-func (o *outbox) newsLocked(encode func(w *zeowire.Writer) error) (bool, error) {
-	if o.ended {
+func (o *outbox) pushLocked(encode func(w *zeowire.Writer) error) (bool, error) {
+	if o.closed {
 		return false, nil
 	}
-	b, most := &o.backlogs, o.most()
+	b, limit := &o.backlogs, o.currentLimit()
 	largest := max(b.queued.largest, b.writing.largest)
-	if b.unseen-largest > most || int64(b.queued.news+b.writing.news-largest) > patientLimits*int64(most) {
+	if b.sinceProgress-largest > limit || int64(b.queued.pushes+b.writing.pushes-largest) > backlogFactor*int64(limit) {
 		o.slow = true
-		o.endLocked()
-		o.cut() // the writer may be waiting for the client
+		o.closeLocked()
+		o.closeSocket() // the writer may be waiting for the client
 		return false, nil
 	}
 	before := o.queue.Len()
 	err := encode(o.queue)
 	n := o.queue.Len() - before
-	b.queued.news += n
+	b.queued.pushes += n
 	b.queued.largest = max(b.queued.largest, n)
-	b.unseen += n
-	if b.queued.news > most/patientLimits { // too much to wait for others, see tell.go
-		o.more.Signal()
+	b.sinceProgress += n
+	if b.queued.pushes > limit/backlogFactor { // too much to wait for others, see tell.go
+		o.hasWork.Signal()
 	}
-	o.countLocked()
+	o.accountLocked()
 	return true, err
 }
 
-// sendNews appends news, and has them sent.
-func (o *outbox) sendNews(encode func(w *zeowire.Writer) error) {
+// push appends news, and has them sent.
+func (o *outbox) push(encode func(w *zeowire.Writer) error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if _, err := o.newsLocked(encode); err != nil {
-		o.endLocked()
+	if _, err := o.pushLocked(encode); err != nil {
+		o.closeLocked()
 	}
-	o.more.Signal()
+	o.hasWork.Signal()
 }
 
 // awaitReplies waits while too many short answers wait. It is for the reader.
 func (o *outbox) awaitReplies() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	for b := &o.backlogs; !o.ended && b.queued.replies+b.writing.replies > o.most(); {
-		o.more.Signal()
+	for b := &o.backlogs; !o.closed && b.queued.replies+b.writing.replies > o.currentLimit(); {
+		o.hasWork.Signal()
 		o.waiters++
-		o.room.Wait()
+		o.hasSpace.Wait()
 		o.waiters--
 	}
 }

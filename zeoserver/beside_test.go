@@ -7,7 +7,7 @@ import (
 
 func TestLoadsRunBesideTheReaderIfTheStorageIsSlow(t *testing.T) {
 	t.Parallel()
-	const quick, slow, long = slowLoad / 10, 2 * slowLoad, 10 * slowLoads
+	const quick, slow, long = slowLoad / 10, 2 * slowLoad, 10 * slowLoadTotal
 	for _, c := range []struct {
 		name string
 		took []time.Duration
@@ -21,9 +21,9 @@ func TestLoadsRunBesideTheReaderIfTheStorageIsSlow(t *testing.T) {
 	} {
 		var r reader
 		for _, d := range c.took {
-			r.took(d)
+			r.observeLoad(d)
 		}
-		if got := r.nextBeside(false); got != c.want {
+		if got := r.nextIsConcurrent(false); got != c.want {
 			t.Errorf("%s: the next one runs beside the reader: %v", c.name, got)
 		}
 	}
@@ -33,28 +33,28 @@ func TestLoadsRunBesideTheReaderOnlyIfThereAreOthers(t *testing.T) {
 	t.Parallel()
 	beside := func(r *reader, loads int, alone bool) (n int) {
 		for range loads {
-			if r.nextBeside(alone) {
+			if r.nextIsConcurrent(alone) {
 				n++
-				r.beside-- // as loadBeside does
+				r.concurrentLeft-- // as loadConcurrently does
 			}
 		}
 		return n
 	}
 	var r reader
-	r.took(2 * slowLoads)
-	if n := beside(&r, 10*minBeside, false); n != minBeside {
-		t.Errorf("%d of several at a time, want %d", n, minBeside)
+	r.observeLoad(2 * slowLoadTotal)
+	if n := beside(&r, 10*minConcurrentRun, false); n != minConcurrentRun {
+		t.Errorf("%d of several at a time, want %d", n, minConcurrentRun)
 	}
-	r.took(2 * slowLoad) // the try after them
-	if n := beside(&r, 10*minBeside, false); n != 2*minBeside {
-		t.Errorf("%d of several at a time after a second slow one, want %d", n, 2*minBeside)
+	r.observeLoad(2 * slowLoad) // the try after them
+	if n := beside(&r, 10*minConcurrentRun, false); n != 2*minConcurrentRun {
+		t.Errorf("%d of several at a time after a second slow one, want %d", n, 2*minConcurrentRun)
 	}
-	r.took(2 * slowLoad)
-	if n := beside(&r, 10*minBeside, true); n != maxAlone {
-		t.Errorf("%d of a client that asks for one after the other, want %d", n, maxAlone)
+	r.observeLoad(2 * slowLoad)
+	if n := beside(&r, 10*minConcurrentRun, true); n != maxSoloLoads {
+		t.Errorf("%d of a client that asks for one after the other, want %d", n, maxSoloLoads)
 	}
-	r.took(2 * slowLoad)
-	if r.nextBeside(false) {
+	r.observeLoad(2 * slowLoad)
+	if r.nextIsConcurrent(false) {
 		t.Error("what was learned before counts still")
 	}
 }

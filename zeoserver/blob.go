@@ -15,10 +15,10 @@ import (
 // upload is a blob on its way in: one at a time per connection. It is no transaction's until its
 // end names one: our client sends one before.
 type upload struct {
-	file *os.File // nil once it has failed
-	err  error    // why; the transaction that the end of the upload names is refused
-	from *txn     // what was under way when it began, if anything: perhaps not its own transaction
-	more int      // blobs that have begun behind it
+	file   *os.File // nil once it has failed
+	err    error    // why; the transaction that the end of the upload names is refused
+	txn    *txn     // what was under way when it began, if anything: perhaps not its own transaction
+	queued int      // blobs that have begun behind it
 }
 
 // discard removes the file of an upload that was not completed.
@@ -30,10 +30,10 @@ func (u *upload) discard() {
 	}
 }
 
-// failed notes that the blob cannot be kept. A call that wants an answer gets the error.
-func (u *upload) failed(k call, err error) error {
+// fail notes that the blob cannot be kept. A call that wants an answer gets the error.
+func (u *upload) fail(k call, err error) error {
 	u.discard()
-	u.err = keepError(err)
+	u.err = bufferError(err)
 	if k.async {
 		return nil
 	}
@@ -46,9 +46,9 @@ func (c *conn) storeBlobStart(k call, args *arguments) error {
 	if c.readOnly {
 		return zeowire.ReadOnlyError()
 	}
-	t := c.current()
-	if c.upload != nil && t != nil && c.upload.from == t {
-		c.upload.more++
+	t := c.currentTxn()
+	if c.upload != nil && t != nil && c.upload.txn == t {
+		c.upload.queued++
 		k.reply(zeowire.None())
 		return nil
 	}
@@ -64,9 +64,9 @@ func (c *conn) storeBlobStart(k call, args *arguments) error {
 // newUpload makes the file of the blob that comes next.
 func (c *conn) newUpload(from *txn, more int) *upload {
 	f, err := c.store.temp.create("zeoserver-blob-*")
-	u := &upload{file: f, from: from, more: more}
+	u := &upload{file: f, txn: from, queued: more}
 	if err != nil {
-		u.err = keepError(err)
+		u.err = bufferError(err)
 	}
 	return u
 }
@@ -81,7 +81,7 @@ func (c *conn) storeBlobChunk(k call, args *arguments) error {
 	}
 	if c.upload.err == nil {
 		if _, err := c.upload.file.Write(chunk); err != nil {
-			return c.upload.failed(k, err)
+			return c.upload.fail(k, err)
 		}
 	}
 	k.reply(zeowire.None())
@@ -97,30 +97,30 @@ func (c *conn) storeBlobEnd(k call, args *arguments) error {
 	if c.upload == nil {
 		return assertionError("no blob is being stored")
 	}
-	t, err := c.check(args.at(3))
+	t, err := c.txnByID(args.at(3))
 	if err != nil {
 		return err
 	}
 	u := c.upload
 	c.upload = nil
-	if u.more > 0 {
-		c.upload = c.newUpload(u.from, u.more-1)
+	if u.queued > 0 {
+		c.upload = c.newUpload(u.txn, u.queued-1)
 	}
-	if !t.takes() || t.refusal != nil {
+	if !t.acceptsOps() || t.rejection != nil {
 		u.discard()
 		k.reply(zeowire.None())
 		return nil
 	}
 	if u.err != nil {
-		return t.refuseCall(k, u.err)
+		return t.rejectCall(k, u.err)
 	}
 	if err := u.file.Close(); err != nil {
 		u.discard()
-		return t.refuseCall(k, keepError(err))
+		return t.rejectCall(k, bufferError(err))
 	}
 	// From here on the transaction removes the file.
 	if err := t.log.addBlob(o, data, u.file.Name()); err != nil {
-		return t.refuseCall(k, keepError(err))
+		return t.rejectCall(k, bufferError(err))
 	}
 	k.reply(zeowire.None())
 	return nil
@@ -131,9 +131,9 @@ func (c *conn) storeBlobEnd(k call, args *arguments) error {
 // whole it writes nothing: so most blobs are not left there in part.
 const blobChunk = 1 << 20
 
-// blobRoom is how much may wait to be sent before the next part of a blob: enough to
+// blobSendWindow is how much may wait to be sent before the next part of a blob: enough to
 // keep the connection busy, and little for others to wait behind.
-const blobRoom = 512 << 10
+const blobSendWindow = 512 << 10
 
 // sendBlob streams a blob: before the reply, its parts. It waits while the client
 // does not read, so that no more than the outbox is in memory.
@@ -142,13 +142,13 @@ func (c *conn) sendBlob(k call, args *arguments) error {
 	if args.err != nil {
 		return args.err
 	}
-	return c.blobs.add(k.method, func() {
-		c.sending.Store(true)
-		defer c.sent()
+	return c.blobLane.add(k.method, func() {
+		c.sendingBlob.Store(true)
+		defer c.blobSent()
 		if c.srv.isStopping() {
 			return
 		}
-		err := c.streamBlob(c.dead, oid, serial)
+		err := c.streamBlob(c.ctx, oid, serial)
 		k.finish(zeowire.None(), err)
 	})
 }
@@ -196,9 +196,9 @@ func (c *conn) streamBlob(ctx context.Context, oid storage.OID, serial storage.T
 }
 
 func (c *conn) sendPart(m zeowire.Message) error {
-	ok, err := c.out.sendWhenRoom(blobRoom, func(w *zeowire.Writer) error { return w.Message(m) })
+	ok, err := c.out.sendWhenBelow(blobSendWindow, func(w *zeowire.Writer) error { return w.Message(m) })
 	if err == nil && !ok {
-		err = context.Cause(c.dead)
+		err = context.Cause(c.ctx)
 		if err == nil {
 			err = errSlow
 		}

@@ -25,40 +25,40 @@ func (c *conn) storeBlobShared(k call, args *arguments) error {
 	if args.err != nil {
 		return args.err
 	}
-	t, err := c.check(args.at(4))
+	t, err := c.txnByID(args.at(4))
 	if err != nil {
 		return err
 	}
-	if !t.takes() || t.refusal != nil {
+	if !t.acceptsOps() || t.rejection != nil {
 		k.reply(zeowire.None())
 		return nil
 	}
 	sharer, ok := c.store.storage.(blobSharer)
 	if !ok {
-		return t.refuseCall(k, zeowire.NewException(zeowire.ClassUnsupported,
+		return t.rejectCall(k, zeowire.NewException(zeowire.ClassUnsupported,
 			zeowire.Text("this server does not share a blob directory; set shared-blob-dir to off in the client's <zeoclient> section")))
 	}
-	if !temporaryName(name) { // it would be moved: it must not be another's blob
+	if !isTemporaryName(name) { // it would be moved: it must not be another's blob
 		return zeowire.ValueError(name)
 	}
 	folder, err := sharer.BlobFolder(o.oid)
 	if err != nil {
-		return t.refuseCall(k, err)
+		return t.rejectCall(k, err)
 	}
 	path := filepath.Join(folder, name)
-	if err := isOwnFile(path); err != nil {
-		return t.refuseCall(k, fmt.Errorf("%w; check that client and server use the same blob directory (shared-blob-dir)", err))
+	if err := checkRegularFile(path); err != nil {
+		return t.rejectCall(k, fmt.Errorf("%w; check that client and server use the same blob directory (shared-blob-dir)", err))
 	}
 	if err := t.log.addBlob(o, data, path); err != nil {
-		return t.refuseCall(k, keepError(err))
+		return t.rejectCall(k, bufferError(err))
 	}
 	k.reply(zeowire.None())
 	return nil
 }
 
-// isOwnFile returns an error unless path is a regular file, and no folder of blobs on the way
+// checkRegularFile returns an error unless path is a regular file, and no folder of blobs on the way
 // to it is a link: who opens a pipe waits for its other end, while nobody else commits.
-func isOwnFile(path string) error {
+func checkRegularFile(path string) error {
 	info, err := os.Lstat(path)
 	if err == nil && !info.Mode().IsRegular() {
 		err = fmt.Errorf("%q is not a regular file", path)
@@ -71,9 +71,9 @@ func isOwnFile(path string) error {
 	return err
 }
 
-// temporaryName tells whether a file is named as ZEO's clients name those of blobs that
+// isTemporaryName tells whether a file is named as ZEO's clients name those of blobs that
 // are not stored yet: it ends with ".tmp" and at most one character more.
-func temporaryName(name string) bool {
+func isTemporaryName(name string) bool {
 	if name == "" || strings.ContainsAny(name, "/\\\x00") {
 		return false
 	}

@@ -13,19 +13,19 @@ import (
 // copied, others commit. What it does not take is copied in the transaction's turn, and shows
 // then what is wrong. It is kept from vote to vote.
 
-// maxTaking is how many transactions may have blobs in a storage that are not committed. Those of
+// maxPrestaged is how many transactions may have blobs in a storage that are not committed. Those of
 // others are copied in their turn.
-const maxTaking = 8
+const maxPrestaged = 8
 
-// takenBlobs are those of a transaction, by their index in its log.
-type takenBlobs struct {
-	of   map[int]storage.TakenBlob
-	slot chan struct{} // nil: it has none
+// prestagedBlobs are those of a transaction, by their index in its log.
+type prestagedBlobs struct {
+	byIndex map[int]storage.TakenBlob
+	slot    chan struct{} // nil: it has none
 }
 
-// takeBlobs has the storage take the blobs, if it can. The transaction has not had the turn: who
+// prestageBlobs has the storage take the blobs, if it can. The transaction has not had the turn: who
 // has it must not wait for the others' slots.
-func (t *txn) takeBlobs(ctx context.Context) {
+func (t *txn) prestageBlobs(ctx context.Context) {
 	if len(t.log.blobs) == 0 {
 		return
 	}
@@ -38,27 +38,27 @@ func (t *txn) takeBlobs(ctx context.Context) {
 		return
 	}
 	select {
-	case t.c.store.taking <- struct{}{}:
+	case t.c.store.prestageSlots <- struct{}{}:
 	default: // to wait for one behind this in the turn would be for ever
 		return
 	}
-	taken := &t.log.taken
-	taken.slot = t.c.store.taking
+	taken := &t.log.prestaged
+	taken.slot = t.c.store.prestageSlots
 	all, err := taker.TakeBlobs(ctx, blobs)
 	if err != nil {
 		return
 	}
-	taken.of = make(map[int]storage.TakenBlob, len(all))
+	taken.byIndex = make(map[int]storage.TakenBlob, len(all))
 	for i, blob := range all {
 		if blob != nil {
-			taken.of[indexes[i]] = blob
+			taken.byIndex[indexes[i]] = blob
 		}
 	}
 }
 
 // newBlobs returns the blobs that replay stores, in its order, and their indexes.
 func (l *opLog) newBlobs() (blobs []storage.NewBlob, indexes []int, err error) {
-	final, err := l.final()
+	final, err := l.lastStores()
 	if err != nil {
 		return nil, nil, err
 	}
@@ -83,8 +83,8 @@ func (l *opLog) newBlobs() (blobs []storage.NewBlob, indexes []int, err error) {
 }
 
 // release gives back what the storage has taken.
-func (b *takenBlobs) release() {
-	for _, taken := range b.of {
+func (b *prestagedBlobs) release() {
+	for _, taken := range b.byIndex {
 		taken.Release()
 	}
 	if b.slot != nil {
@@ -97,7 +97,7 @@ type fileAt string
 
 // ReadAt implements io.ReaderAt.
 func (path fileAt) ReadAt(p []byte, off int64) (int, error) {
-	if err := isOwnFile(string(path)); err != nil { // a shared one may have been exchanged since
+	if err := checkRegularFile(string(path)); err != nil { // a shared one may have been exchanged since
 		return 0, err
 	}
 	f, err := os.Open(string(path))

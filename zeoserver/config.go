@@ -126,15 +126,15 @@ const (
 // for each problem, joined.
 func (c *Config) Validate() error {
 	var errs []error
-	wrong := func(format string, args ...any) {
+	invalid := func(format string, args ...any) {
 		errs = append(errs, &storage.InvalidError{Op: "zeoserver config", Reason: fmt.Sprintf(format, args...)})
 	}
 	if len(c.Storages) == 0 {
-		wrong("Storages is empty")
+		invalid("Storages is empty")
 	}
 	for name, s := range c.Storages {
 		if s == nil {
-			wrong("storage %q is nil", name)
+			invalid("storage %q is nil", name)
 		}
 	}
 	for name, v := range map[string]int64{
@@ -145,7 +145,7 @@ func (c *Config) Validate() error {
 		"MemoryBytes": c.MemoryBytes, "HandshakeTimeout": int64(c.HandshakeTimeout), "WriteTimeout": int64(c.WriteTimeout),
 	} {
 		if v < 0 {
-			wrong("%s is negative", name)
+			invalid("%s is negative", name)
 		}
 	}
 	return errors.Join(errs...)

@@ -21,17 +21,17 @@ import (
 
 // Reasons why a connection ends.
 var (
-	errServerClosed = errors.New("the server is closing")
-	errDisorder     = errors.New("invalidations arrived out of order; the client must verify its cache")
-	errTimeout      = errors.New("transaction timeout")
-	errFull         = errors.New("too many connections")
-	errTooLong      = errors.New("message is too long")
-	errMethod       = errors.New("no such method")
-	errAsync        = errors.New("asynchronous call failed")
+	errServerClosed  = errors.New("the server is closing")
+	errOutOfOrder    = errors.New("invalidations arrived out of order; the client must verify its cache")
+	errTimeout       = errors.New("transaction timeout")
+	errTooManyConns  = errors.New("too many connections")
+	errTooLong       = errors.New("message is too long")
+	errUnknownMethod = errors.New("no such method")
+	errAsync         = errors.New("asynchronous call failed")
 )
 
-// maxUnregistered is the longest message of a client that has not registered.
-const maxUnregistered = 4 << 10
+// maxUnregisteredFrame is the longest message of a client that has not registered.
+const maxUnregisteredFrame = 4 << 10
 
 // maxEnding is how many transactions of a connection may be waiting for their end,
 // each with what it has staged, before the reader waits.
@@ -41,54 +41,54 @@ const maxEnding = 16
 // methods; votes run in goroutines of their own, and what may take long in lanes. A
 // writer sends what is in the outbox.
 type conn struct {
-	srv  *Server
-	nc   net.Conn
-	out  outbox
-	dead context.Context // ends with the connection
-	kill context.CancelCauseFunc
+	srv    *Server
+	nc     net.Conn
+	out    outbox
+	ctx    context.Context // ends with the connection
+	cancel context.CancelCauseFunc
 
-	group   sync.WaitGroup // all goroutines of the connection but the first reader
-	watch   watch          // of the reader
-	readEnd chan struct{}  // closed when the last reader has ended, if it was not the first one
-	slots   chan struct{}  // for loads
-	ends    chan struct{}  // for transactions that are ending while others begin
-	gc      chan struct{}  // for a list of iterators to drop
-	slow    lane           // iteration, history: in order
-	blobs   lane           // one blob at a time
-	finish  finisher
+	group      sync.WaitGroup // all goroutines of the connection but the first reader
+	watch      readerWatch    // of the reader
+	readerDone chan struct{}  // closed when the last reader has ended, if it was not the first one
+	slots      chan struct{}  // for loads
+	endSlots   chan struct{}  // for transactions that are ending while others begin
+	gcSlot     chan struct{}  // for a list of iterators to drop
+	slowLane   lane           // iteration, history: in order
+	blobLane   lane           // one blob at a time
+	finisher   finisher
 
-	refused error // why it may not register, set before it begins
+	rejection error // why it may not register, set before it begins
 
 	// Set by the reader, before the connection joins the order, and not changed then.
 	encoding zeowire.Encoding
-	old      string // the protocol of a client from before ZEO 5, see old.go
-	store    *served
+	legacy   string // the protocol of a client from before ZEO 5, see old.go
+	store    *servedStorage
 	readOnly bool
 
 	// The reader's own.
-	r      reader
-	txn    *txn
-	upload *upload
-	alone  bool // no promises for it: the client wants the turn with its votes
+	r         reader
+	txn       *txn
+	upload    *upload
+	exclusive bool // no promises for it: the client wants the turn with its votes
 
-	iterators  iterators    // the slow lane's own
-	label      atomic.Value // string
-	committing atomic.Int32 // transactions between vote and end
-	sending    atomic.Bool  // a blob is on its way to the client
+	iterators   iterators    // the slow lane's own
+	label       atomic.Value // string
+	committing  atomic.Int32 // transactions between vote and end
+	sendingBlob atomic.Bool  // a blob is on its way to the client
 }
 
 func newConn(s *Server, nc net.Conn) *conn {
 	c := &conn{
-		srv: s, nc: nc, readOnly: s.cfg.ReadOnly, readEnd: make(chan struct{}),
-		slots: make(chan struct{}, s.cfg.MaxInFlight), ends: make(chan struct{}, maxEnding), gc: make(chan struct{}, 1),
+		srv: s, nc: nc, readOnly: s.cfg.ReadOnly, readerDone: make(chan struct{}),
+		slots: make(chan struct{}, s.cfg.MaxInFlight), endSlots: make(chan struct{}, maxEnding), gcSlot: make(chan struct{}, 1),
 	}
-	c.dead, c.kill = context.WithCancelCause(context.Background())
-	c.out.init(s.cfg.SendBufferBytes, &s.memory, netio.New(nc), c.cut)
-	c.slow.init(c)
-	c.blobs.init(c)
-	c.finish.init(c)
+	c.ctx, c.cancel = context.WithCancelCause(context.Background())
+	c.out.init(s.cfg.SendBufferBytes, &s.memory, netio.New(nc), c.closeSocket)
+	c.slowLane.init(c)
+	c.blobLane.init(c)
+	c.finisher.init(c)
 	c.iterators.init(&s.memory)
-	c.watch.timer = time.AfterFunc(time.Hour, c.look) // runs when there is something to look at
+	c.watch.timer = time.AfterFunc(time.Hour, c.onStall) // runs when there is something to look at
 	c.watch.timer.Stop()
 	c.label.Store("")
 	return c
@@ -97,38 +97,38 @@ func newConn(s *Server, nc net.Conn) *conn {
 // close ends the connection soon. It does not wait, and may be called from anywhere;
 // the first reason counts.
 func (c *conn) close(reason error) {
-	c.kill(reason)
-	c.out.end()
-	c.cut()
+	c.cancel(reason)
+	c.out.close()
+	c.closeSocket()
 }
 
 // closeAfterFlush is close when what is queued was sent.
 func (c *conn) closeAfterFlush(reason error) {
-	c.kill(reason)
-	c.out.end() // the writer goes on to close
+	c.cancel(reason)
+	c.out.close() // the writer goes on to close
 }
 
-// leave ends the connection as the server ends. A blob on its way is sent before, if that takes no longer than
-// flushTime: ZEO's client would keep the part that it has, and put all of it behind that when it asks again.
-func (c *conn) leave() {
-	if c.sending.Load() {
-		time.AfterFunc(flushTime, c.cut)
+// closeGracefully ends the connection as the server ends. A blob on its way is sent before, if that takes no longer than
+// flushTimeout: ZEO's client would keep the part that it has, and put all of it behind that when it asks again.
+func (c *conn) closeGracefully() {
+	if c.sendingBlob.Load() {
+		time.AfterFunc(flushTimeout, c.closeSocket)
 		return
 	}
 	c.closeAfterFlush(errServerClosed)
 }
 
-// sent follows a blob.
-func (c *conn) sent() {
-	c.sending.Store(false)
+// blobSent follows a blob.
+func (c *conn) blobSent() {
+	c.sendingBlob.Store(false)
 	if c.srv.isStopping() && c.committing.Load() == 0 {
-		c.leave()
+		c.closeGracefully()
 	}
 }
 
-// cut closes the connection at once: the close of a TLS connection may wait to say
+// closeSocket closes the connection at once: the close of a TLS connection may wait to say
 // goodbye, so it closes what is below it.
-func (c *conn) cut() { withoutTLS(c.nc).Close() }
+func (c *conn) closeSocket() { withoutTLS(c.nc).Close() }
 
 func withoutTLS(nc net.Conn) net.Conn {
 	if t, ok := nc.(interface{ NetConn() net.Conn }); ok {
@@ -142,8 +142,8 @@ func (c *conn) acquire(semaphore chan<- struct{}) error {
 	select {
 	case semaphore <- struct{}{}:
 		return nil
-	case <-c.dead.Done():
-		return context.Cause(c.dead)
+	case <-c.ctx.Done():
+		return context.Cause(c.ctx)
 	}
 }
 
@@ -151,7 +151,7 @@ func (c *conn) acquire(semaphore chan<- struct{}) error {
 func (c *conn) serve() {
 	c.group.Go(c.write)
 	if err := c.read(); errors.Is(err, errHandedOver) {
-		<-c.readEnd
+		<-c.readerDone
 	} else {
 		c.endReading(err)
 	}
@@ -159,10 +159,10 @@ func (c *conn) serve() {
 	c.group.Wait()
 	c.iterators.close()
 	c.upload.discard()
-	c.out.free()
-	c.kill(nil)
+	c.out.releaseMemory()
+	c.cancel(nil)
 	c.nc.Close()
-	c.logEnd(context.Cause(c.dead))
+	c.logClose(context.Cause(c.ctx))
 }
 
 // endReading is for the last reader: nothing more comes from the client, and what it
@@ -170,14 +170,14 @@ func (c *conn) serve() {
 func (c *conn) endReading(reason error) {
 	switch {
 	case errors.Is(reason, errFlush):
-		c.out.end() // the writer sends what is there
+		c.out.close() // the writer sends what is there
 	case c.out.tooSlow():
 		c.close(errSlow)
 	default:
 		c.close(reason)
 	}
 	if c.store != nil {
-		c.store.order.leave(c)
+		c.store.publisher.leave(c)
 	}
 	c.srv.memory.shrink(&c.r.memory, 0)
 	c.endTransaction()
@@ -212,13 +212,13 @@ func (c *conn) writeError(err error) error {
 // spawn runs f in a goroutine that the end of the connection waits for.
 func (c *conn) spawn(method string, f func()) {
 	c.group.Go(func() {
-		defer c.guard(method)
+		defer c.recoverPanic(method)
 		f()
 	})
 }
 
-// guard turns a panic, a bug, into the end of this connection only.
-func (c *conn) guard(method string) {
+// recoverPanic turns a panic, a bug, into the end of this connection only.
+func (c *conn) recoverPanic(method string) {
 	if p := recover(); p != nil {
 		c.logger().Error("bug: method panicked", "method", method, "reason", fmt.Sprint(p), "stack", string(debug.Stack()))
 		c.close(fmt.Errorf("%s failed", method))
@@ -227,17 +227,17 @@ func (c *conn) guard(method string) {
 
 // read does the handshake and reads calls.
 func (c *conn) read() error {
-	greet := sync.OnceValue(c.greet)
+	handshake := sync.OnceValue(c.sendHandshake)
 	if c.srv.cfg.Fresh != nil {
-		c.spawn(zeowire.Register, func() { c.greetWhenFresh(greet) })
-	} else if err := greet(); err != nil {
+		c.spawn(zeowire.Register, func() { c.handshakeWhenLeader(handshake) })
+	} else if err := handshake(); err != nil {
 		return err
 	}
 	in := bufio.NewReaderSize(c.nc, 16<<10)
 	frames := zeowire.NewFrameReader(in, zeowire.MaxHandshake)
 	body, err := frames.Next()
 	if err == nil {
-		err = greet() // some speak first, to ask how the server is
+		err = handshake() // some speak first, to ask how the server is
 	}
 	if err != nil {
 		return err
@@ -249,9 +249,9 @@ func (c *conn) read() error {
 	if answer.RUOK {
 		return c.ruok()
 	}
-	c.encoding, c.old = answer.Encoding, answer.Old
+	c.encoding, c.legacy = answer.Encoding, answer.Old
 	c.out.setEncoding(answer.Encoding)
-	frames.SetLimit(maxUnregistered)
+	frames.SetLimit(maxUnregisteredFrame)
 	first := c.encoding
 	if first == zeowire.Pickle { // or Pickle2: the first message tells
 		first = zeowire.Pickle2
@@ -278,19 +278,19 @@ func (c *conn) logger() *slog.Logger {
 	return l
 }
 
-// isLost tells whether a client has gone away, in whatever way.
-func isLost(reason error) bool {
+// isDisconnect tells whether a client has gone away, in whatever way.
+func isDisconnect(reason error) bool {
 	return errors.Is(reason, io.ErrUnexpectedEOF) || errors.Is(reason, syscall.ECONNRESET) || errors.Is(reason, syscall.EPIPE) ||
 		errors.Is(reason, net.ErrClosed)
 }
 
-func (c *conn) logEnd(reason error) {
+func (c *conn) logClose(reason error) {
 	switch {
-	case errors.Is(reason, errSlow), errors.Is(reason, errTimeout), errors.Is(reason, errDisorder), errors.Is(reason, errTooLong), errors.Is(reason, errFull):
+	case errors.Is(reason, errSlow), errors.Is(reason, errTimeout), errors.Is(reason, errOutOfOrder), errors.Is(reason, errTooLong), errors.Is(reason, errTooManyConns):
 		c.logger().Warn("client dropped", "reason", reason.Error())
 	case reason == nil, errors.Is(reason, io.EOF), errors.Is(reason, errServerClosed), errors.Is(reason, context.Canceled), errors.Is(reason, errFlush):
 		c.logger().Debug("client disconnected")
-	case c.store == nil && isLost(reason): // a probe that wants to know whether somebody listens
+	case c.store == nil && isDisconnect(reason): // a probe that wants to know whether somebody listens
 		c.logger().Debug("client disconnected", "reason", reason.Error())
 	default:
 		c.logger().Info("client disconnected", "reason", reason.Error())

@@ -13,11 +13,11 @@ import (
 // recordCursor remembers where record_iternext is: clients ask for one record after
 // the other, each time with the oid that they were told is next.
 type recordCursor struct {
-	began time.Time
-	last  storage.TID // published when it began
-	next  storage.Record
-	pull  func() (storage.Record, error, bool)
-	stop  func()
+	created time.Time
+	last    storage.TID // published when it began
+	next    storage.Record
+	pull    func() (storage.Record, error, bool)
+	stop    func()
 }
 
 // cursorAge is for how long a cursor goes on beside commits: a new one costs more than a
@@ -39,12 +39,12 @@ func (c *conn) recordIternext(k call, args *arguments) error {
 	if args.err != nil {
 		return args.err
 	}
-	return c.slow.add(k.method, func() {
-		k.replyLatest(func() (latest, error) { return c.nextCurrent(from, first) })
+	return c.slowLane.add(k.method, func() {
+		k.replyLatest(func() (latestReply, error) { return c.nextCurrent(from, first) })
 	})
 }
 
-func (c *conn) nextCurrent(from storage.OID, first bool) (latest, error) {
+func (c *conn) nextCurrent(from storage.OID, first bool) (latestReply, error) {
 	cur, err := c.takeCursor(from, first)
 	if cur == nil && err == nil {
 		if cur, err = c.newCursor(from); cur == nil && err == nil {
@@ -52,18 +52,18 @@ func (c *conn) nextCurrent(from storage.OID, first bool) (latest, error) {
 		}
 	}
 	if err != nil {
-		return latest{}, err
+		return latestReply{}, err
 	}
 	rec := cur.next
 	next, err, ok := cur.pull()
 	if err != nil {
 		cur.close()
-		return latest{}, err
+		return latestReply{}, err
 	}
 	if !ok {
 		cur.close()
 		if cur, err = c.newerCursor(cur.last, rec.OID); err != nil {
-			return latest{}, err
+			return latestReply{}, err
 		}
 	} else {
 		cur.next = next
@@ -72,13 +72,13 @@ func (c *conn) nextCurrent(from storage.OID, first bool) (latest, error) {
 	if c.iterators.cursor = cur; cur != nil {
 		after = zeowire.OID(cur.next.OID)
 	}
-	return latest{zeowire.Tuple(zeowire.OID(rec.OID), zeowire.TID(rec.TID), zeowire.Bytes(rec.Data), after), rec.OID, rec.TID}, nil
+	return latestReply{zeowire.Tuple(zeowire.OID(rec.OID), zeowire.TID(rec.TID), zeowire.Bytes(rec.Data), after), rec.OID, rec.TID}, nil
 }
 
 // newerCursor returns one that goes on after an oid with what was committed since last, nil
 // if there is nothing.
 func (c *conn) newerCursor(last storage.TID, after storage.OID) (*recordCursor, error) {
-	if last == c.store.order.lastTID() || after == math.MaxUint64 {
+	if last == c.store.publisher.lastTID() || after == math.MaxUint64 {
 		return nil, nil
 	}
 	return c.newCursor(after + 1)
@@ -91,15 +91,15 @@ func (c *conn) takeCursor(from storage.OID, first bool) (*recordCursor, error) {
 	if cur == nil {
 		return nil, nil
 	}
-	changed := cur.last != c.store.order.lastTID()
-	if first || cur.next.OID != from || changed && c.srv.cfg.Clock().Sub(cur.began) >= cursorAge {
+	changed := cur.last != c.store.publisher.lastTID()
+	if first || cur.next.OID != from || changed && c.srv.cfg.Clock().Sub(cur.created) >= cursorAge {
 		cur.close()
 		return nil, nil
 	}
 	if !changed {
 		return cur, nil
 	}
-	rev, err := c.store.storage.LoadBefore(c.dead, from, storage.MaxTID) // it was read a call ago
+	rev, err := c.store.storage.LoadBefore(c.ctx, from, storage.MaxTID) // it was read a call ago
 	if err == nil {
 		cur.next.Data, cur.next.TID = rev.Data, rev.Serial
 		return cur, nil
@@ -117,8 +117,8 @@ func (c *conn) newCursor(from storage.OID) (*recordCursor, error) {
 	if err != nil {
 		return nil, err
 	}
-	cur := &recordCursor{began: c.srv.cfg.Clock(), last: c.store.order.lastTID()}
-	cur.pull, cur.stop = iter.Pull2(records.CurrentRecords(c.dead, from))
+	cur := &recordCursor{created: c.srv.cfg.Clock(), last: c.store.publisher.lastTID()}
+	cur.pull, cur.stop = iter.Pull2(records.CurrentRecords(c.ctx, from))
 	rec, err, ok := cur.pull()
 	if err != nil || !ok {
 		cur.close()

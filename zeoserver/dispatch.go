@@ -15,20 +15,20 @@ type call struct {
 	id     zeowire.ID
 	async  bool
 	method string
-	// current wants a revision without its end, see fromOld.
+	// current wants a revision without its end, see translateLegacy.
 	current bool
 }
 
 // exception is the reply to a call that failed.
 func (k call) exception(e *zeowire.Exception) zeowire.Message {
-	if k.c.old != "" {
+	if k.c.legacy != "" {
 		return zeowire.ValueReply(k.id, e.Raised())
 	}
 	return zeowire.ErrorReply(k.id, e)
 }
 
-// loaded writes the reply to a load.
-func (k call) loaded(w *zeowire.Writer, rev *storage.Revision) error {
+// encodeRevision writes the reply to a load.
+func (k call) encodeRevision(w *zeowire.Writer, rev *storage.Revision) error {
 	if !k.current {
 		return w.LoadReply(k.id, rev.Data, rev.Serial, rev.Next)
 	}
@@ -56,21 +56,21 @@ func (k call) replyNow(v zeowire.Value) {
 	k.c.flushDirect()
 }
 
-// replyAsReader is reply for the reader, which sends it when it has read all that has come: to wake
+// replyFromReader is reply for the reader, which sends it when it has read all that has come: to wake
 // the writer costs more than to write.
-func (k call) replyAsReader(v zeowire.Value) {
+func (k call) replyFromReader(v zeowire.Value) {
 	if !k.async {
 		k.send(zeowire.ValueReply(k.id, v), k.c.out.sendUnflushed)
 		k.c.r.unsent = true
 	}
 }
 
-// replyWhenRoom is reply for answers that may be large and many: it waits while the
+// replyThrottled is reply for answers that may be large and many: it waits while the
 // client does not read.
-func (k call) replyWhenRoom(v zeowire.Value) {
+func (k call) replyThrottled(v zeowire.Value) {
 	if !k.async {
 		k.send(zeowire.ValueReply(k.id, v), func(encode func(*zeowire.Writer) error) (bool, error) {
-			return k.c.out.sendWhenRoom(k.c.out.forAnswers(), encode)
+			return k.c.out.sendWhenBelow(k.c.out.replyLimit(), encode)
 		})
 	}
 }
@@ -78,15 +78,15 @@ func (k call) replyWhenRoom(v zeowire.Value) {
 // fail answers with an exception. A call without reply has no other way to fail than
 // with its connection.
 func (k call) fail(err error) {
-	if k.c.mayHaveMoved(err) {
-		k.c.unlessMoved(err, time.Now(), func() { k.failNow(err) })
+	if k.c.mayHaveFailedOver(err) {
+		k.c.ifStillLeader(err, time.Now(), func() { k.failNow(err) })
 		return
 	}
 	k.failNow(err)
 }
 
 func (k call) failNow(err error) {
-	if !expected(err) {
+	if !isExpected(err) {
 		k.c.logger().Error("call failed", "method", k.method, "storage", k.c.storageName(), "err", err)
 	}
 	if k.async {
@@ -102,7 +102,7 @@ func (k call) finish(v zeowire.Value, err error) {
 		k.fail(err)
 		return
 	}
-	k.replyWhenRoom(v)
+	k.replyThrottled(v)
 }
 
 func (k call) send(m zeowire.Message, send func(func(*zeowire.Writer) error) (bool, error)) {
@@ -212,8 +212,8 @@ func lookupRead(name string) (method, bool) {
 // dispatch runs a call. An error ends the connection.
 func (c *conn) dispatch(m zeowire.Message) error {
 	current := false
-	if c.old != "" {
-		done, alone, err := c.fromOld(&m)
+	if c.legacy != "" {
+		done, alone, err := c.translateLegacy(&m)
 		if done || err != nil {
 			return err
 		}
@@ -229,7 +229,7 @@ func (c *conn) dispatch(m zeowire.Message) error {
 		entry, ok = method{2, 2, (*conn).register}, c.store == nil
 	}
 	if !ok {
-		return fmt.Errorf("%w: %.40q", errMethod, m.Name)
+		return fmt.Errorf("%w: %.40q", errUnknownMethod, m.Name)
 	}
 	k := call{c: c, id: m.ID, async: m.Flag == zeowire.Async, method: m.Name, current: current}
 	items, _ := m.Args.Items()
@@ -243,7 +243,7 @@ func (c *conn) dispatch(m zeowire.Message) error {
 	if err == nil {
 		return nil
 	}
-	if c.dead.Err() != nil || errors.Is(err, errHandedOver) {
+	if c.ctx.Err() != nil || errors.Is(err, errHandedOver) {
 		return err
 	}
 	k.fail(err)

@@ -68,7 +68,7 @@ func undoError(e *storage.UndoError, object bool) *zeowire.Exception {
 
 // undoError is what a client gets of a vote that failed so. The object in the way may
 // be the root object, oid 0, which e does not tell from none; the log does.
-func (st *served) undoError(ctx context.Context, e *storage.UndoError) *zeowire.Exception {
+func (st *servedStorage) undoError(ctx context.Context, e *storage.UndoError) *zeowire.Exception {
 	if e.OID != 0 {
 		return undoError(e, true)
 	}
@@ -96,9 +96,9 @@ func assertionError(text string) *zeowire.Exception {
 	return zeowire.NewException(zeowire.ClassAssertionError, zeowire.Text(text))
 }
 
-// expected tells errors that are answers to what the client asked, and are not worth
+// isExpected tells errors that are answers to what the client asked, and are not worth
 // a line in the log.
-func expected(err error) bool {
+func isExpected(err error) bool {
 	if e, ok := errors.AsType[*zeowire.Exception](err); ok {
 		return e.Class != zeowire.ClassStorage
 	}

@@ -16,35 +16,35 @@ func (c *conn) tpcFinish(k call, args *arguments) error {
 	if c.readOnly {
 		return zeowire.ReadOnlyError()
 	}
-	t := c.current()
+	t := c.currentTxn()
 	if t == nil || !t.id.Equal(args.at(0)) {
 		k.reply(zeowire.None())
 		return nil
 	}
-	switch t.is() {
+	switch t.currentState() {
 	case staging, resolving:
 		return assertionError("finished called wo lock")
 	}
-	if err := c.acquire(c.ends); err != nil {
+	if err := c.acquire(c.endSlots); err != nil {
 		return err
 	}
 	c.txn = nil // the next one may begin
-	c.finish.add(k.method, func() {
-		defer func() { <-c.ends }()
+	c.finisher.add(k.method, func() {
+		defer func() { <-c.endSlots }()
 		defer t.settle() // both without effect but after a panic
 		defer t.release()
 		<-t.done
 		t.mu.Lock()
 		t.stopTimerLocked()
 		state := t.state
-		if state == voted || state == promised {
+		if state == voted || state == earlyVoted {
 			t.state = finishing
 		}
 		t.mu.Unlock()
 		switch state {
-		case promised:
-			if err := t.keepPromise(c.srv.waits); err != nil {
-				t.breakPromise(err)
+		case earlyVoted:
+			if err := t.redeemEarlyVote(c.srv.drainCtx); err != nil {
+				t.failEarlyVote(err)
 				return
 			}
 			t.finish(k)
@@ -65,13 +65,13 @@ func (c *conn) tpcFinish(k call, args *arguments) error {
 func (t *txn) finish(k call) {
 	c, st := t.c, t.c.store
 	oids := slices.Concat(t.changed, t.vote.Changed)
-	st.turn.pass(t.place, oids)
-	ctx := context.WithoutCancel(c.dead)
+	st.commits.handOver(t.entry, oids)
+	ctx := context.WithoutCancel(c.ctx)
 	tid, err := t.tx.Finish(ctx)
 	if err != nil {
 		c.logger().Error("commit outcome is unknown", "storage", st.name, "err", err)
-		t.lostFinish(ctx)
-		c.loseOutcome(err)
+		t.publishIfCommitted(ctx)
+		c.closeInDoubt(err)
 		t.release()
 		t.settle()
 		return
@@ -82,7 +82,7 @@ func (t *txn) finish(k call) {
 	ticket := t.ticket
 	t.ticket = nil
 	t.release()
-	st.order.finished(ticket, tid, oids, func(w *zeowire.Writer) error {
+	st.publisher.finished(ticket, tid, oids, func(w *zeowire.Writer) error {
 		if err := w.Message(info); err != nil || k.async {
 			return err
 		}
@@ -92,18 +92,18 @@ func (t *txn) finish(k call) {
 	c.flushDirect()
 	t.settle()
 	if stale {
-		st.size(c.dead)
+		st.size(c.ctx)
 	}
 }
 
-// lostFinish looks whether a transaction whose finish failed is there, so that the
+// publishIfCommitted looks whether a transaction whose finish failed is there, so that the
 // other clients are told. Notifiers tell of it themselves.
-func (t *txn) lostFinish(ctx context.Context) {
+func (t *txn) publishIfCommitted(ctx context.Context) {
 	st := t.c.store
 	if _, err := storage.Can[storage.Notifier](st.storage); err == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, abortTime)
+	ctx, cancel := context.WithTimeout(ctx, abortTimeout)
 	defer cancel()
 	last, err := st.storage.LastTID(ctx)
 	if err != nil || last <= t.vote.Last {
@@ -111,7 +111,7 @@ func (t *txn) lostFinish(ctx context.Context) {
 	}
 	ticket := t.ticket
 	t.ticket = nil
-	st.order.finished(ticket, last, append(t.changed, t.vote.Changed...), nil)
+	st.publisher.finished(ticket, last, append(t.changed, t.vote.Changed...), nil)
 }
 
 // tpcAbort aborts, of an unknown transaction it answers None.
@@ -119,25 +119,25 @@ func (c *conn) tpcAbort(k call, args *arguments) error {
 	if c.readOnly {
 		return zeowire.ReadOnlyError()
 	}
-	t := c.current()
+	t := c.currentTxn()
 	if t == nil || !t.id.Equal(args.at(0)) {
 		k.reply(zeowire.None())
 		return nil
 	}
-	if t.is() == staging {
+	if t.currentState() == staging {
 		c.store.stats.aborts.Add(1)
 		c.txn = nil
 		t.release()
 		k.reply(zeowire.None())
 		return nil
 	}
-	if err := c.acquire(c.ends); err != nil {
+	if err := c.acquire(c.endSlots); err != nil {
 		return err
 	}
 	c.store.stats.aborts.Add(1)
 	c.txn = nil
 	c.spawn(k.method, func() {
-		defer func() { <-c.ends }()
+		defer func() { <-c.endSlots }()
 		t.abort()
 		k.reply(zeowire.None())
 		t.settle()
@@ -174,10 +174,10 @@ func (t *txn) release() {
 		}
 	}
 	if t.ticket != nil {
-		st.order.dropped(t.ticket)
+		st.publisher.dropped(t.ticket)
 	}
-	if t.place != nil {
-		st.turn.end(t.place)
+	if t.entry != nil {
+		st.commits.remove(t.entry)
 	}
 	t.log.close()
 	st.stats.active.Add(-1)
@@ -194,7 +194,7 @@ func (t *txn) settle() {
 	t.settled = true
 	t.mu.Unlock()
 	if !settled && t.c.committing.Add(-1) == 0 && t.c.srv.isStopping() {
-		t.c.leave()
+		t.c.closeGracefully()
 	}
 }
 
@@ -206,7 +206,7 @@ func (c *conn) endTransaction() {
 		return
 	}
 	c.txn = nil
-	if t.is() != ended {
+	if t.currentState() != ended {
 		c.store.stats.aborts.Add(1)
 		t.abort()
 	}

@@ -20,13 +20,13 @@ import (
 // such a client is kept waiting, without a greeting. Meanwhile it tries the other addresses;
 // once it was greeted it would not, as it registers with one server at a time.
 
-var errNotFresh = errors.New("this server may no longer be the leader")
+var errNotLeader = errors.New("this server may no longer be the leader")
 
-// greetAgain is the pause between two questions for a client that waits for its greeting.
-const greetAgain = 200 * time.Millisecond
+// leaderPollInterval is the pause between two questions for a client that waits for its greeting.
+const leaderPollInterval = 200 * time.Millisecond
 
-// greet sends the greeting. From then on the client has its time to register.
-func (c *conn) greet() error {
+// sendHandshake sends the greeting. From then on the client has its time to register.
+func (c *conn) sendHandshake() error {
 	if err := c.nc.SetReadDeadline(time.Now().Add(c.srv.cfg.HandshakeTimeout)); err != nil {
 		return err
 	}
@@ -34,86 +34,86 @@ func (c *conn) greet() error {
 	return nil
 }
 
-// greetWhenFresh greets as soon as the answer to a registration would be right.
-func (c *conn) greetWhenFresh(greet func() error) {
-	for c.srv.cfg.Fresh(c.dead) != nil {
+// handshakeWhenLeader greets as soon as the answer to a registration would be right.
+func (c *conn) handshakeWhenLeader(handshake func() error) {
+	for c.srv.cfg.Fresh(c.ctx) != nil {
 		select {
-		case <-time.After(greetAgain):
-		case <-c.dead.Done():
+		case <-time.After(leaderPollInterval):
+		case <-c.ctx.Done():
 			return
 		}
 	}
-	if err := greet(); err != nil {
+	if err := handshake(); err != nil {
 		c.close(err)
 	}
 }
 
-// fresh tells whether this server still answers for the newest state. If not the connection ends.
+// confirmLeader tells whether this server still answers for the newest state. If not the connection ends.
 // It may wait.
-func (c *conn) fresh() bool {
+func (c *conn) confirmLeader() bool {
 	if c.srv.cfg.Fresh == nil {
 		return true
 	}
-	ctx, cancel := context.WithTimeout(c.dead, c.srv.cfg.HandshakeTimeout)
+	ctx, cancel := context.WithTimeout(c.ctx, c.srv.cfg.HandshakeTimeout)
 	defer cancel()
 	if err := c.srv.cfg.Fresh(ctx); err != nil {
-		c.close(fmt.Errorf("%w: %w", errNotFresh, err))
+		c.close(fmt.Errorf("%w: %w", errNotLeader, err))
 		return false
 	}
 	return true
 }
 
-// mayHaveMoved tells whether a call has failed because another host serves the storage now. Such a call
+// mayHaveFailedOver tells whether a call has failed because another host serves the storage now. Such a call
 // has no answer but the end of its connection, after which applications try again, as they do not after
 // an error of the storage.
-func (c *conn) mayHaveMoved(err error) bool {
-	if isDeposed(err) {
+func (c *conn) mayHaveFailedOver(err error) bool {
+	if isFenced(err) {
 		return true
 	}
 	// A mirror loses its members to the next leader, and then has too few.
-	_, few := errors.AsType[*storage.UnavailableError](err)
-	return few && c.srv.cfg.Fresh != nil && c.srv.cfg.Fresh(c.srv.ended) != nil
+	_, unavailable := errors.AsType[*storage.UnavailableError](err)
+	return unavailable && c.srv.cfg.Fresh != nil && c.srv.cfg.Fresh(c.srv.expiredCtx) != nil
 }
 
-func isDeposed(err error) bool {
-	_, deposed := errors.AsType[*storage.DeposedError](err)
-	return deposed
+func isFenced(err error) bool {
+	_, fenced := errors.AsType[*storage.DeposedError](err)
+	return fenced
 }
 
-// unlessMoved calls stays if it turns out that this server is still the right one, although a call has failed with err. Else
+// ifStillLeader calls stays if it turns out that this server is still the right one, although a call has failed with err. Else
 // the connection's end is left to whoever closes this server, who is about to learn of it: the client
 // would come back at once while it still listens, be dropped without a greeting, and not try this
 // address again for as long as it waits for others.
-func (c *conn) unlessMoved(err error, since time.Time, stays func()) {
-	time.AfterFunc(greetAgain, func() {
+func (c *conn) ifStillLeader(err error, since time.Time, then func()) {
+	time.AfterFunc(leaderPollInterval, func() {
 		switch {
-		case c.dead.Err() != nil:
-		case !isDeposed(err) && c.srv.cfg.Fresh(c.srv.ended) == nil:
-			stays()
+		case c.ctx.Err() != nil:
+		case !isFenced(err) && c.srv.cfg.Fresh(c.srv.expiredCtx) == nil:
+			then()
 		case time.Since(since) > c.srv.cfg.HandshakeTimeout:
 			c.close(err)
 		default:
-			c.unlessMoved(err, since, stays)
+			c.ifStillLeader(err, since, then)
 		}
 	})
 }
 
-// loseOutcome ends the connection of a client whose transaction was to finish, and failed: it takes that for an
+// closeInDoubt ends the connection of a client whose transaction was to finish, and failed: it takes that for an
 // outcome that it does not know.
-func (c *conn) loseOutcome(err error) {
-	if c.srv.cfg.Fresh == nil || !isDeposed(err) && c.srv.cfg.Fresh(c.srv.ended) == nil {
+func (c *conn) closeInDoubt(err error) {
+	if c.srv.cfg.Fresh == nil || !isFenced(err) && c.srv.cfg.Fresh(c.srv.expiredCtx) == nil {
 		c.close(err)
 		return
 	}
-	c.unlessMoved(err, time.Now(), func() { c.close(err) })
+	c.ifStillLeader(err, time.Now(), func() { c.close(err) })
 }
 
-// newest answers a question about the newest state. It is for the reader, which does not wait:
+// replyAsLeader answers a question about the newest state. It is for the reader, which does not wait:
 // as a rule nobody needs to be asked. What answer returns, if anything, takes long.
-func (c *conn) newest(k call, answer func() (rest func())) error {
-	if f := c.srv.cfg.Fresh; f != nil && f(c.srv.ended) != nil {
-		return c.slow.add(k.method, func() {
-			if !c.fresh() {
+func (c *conn) replyAsLeader(k call, answer func() (rest func())) error {
+	if f := c.srv.cfg.Fresh; f != nil && f(c.srv.expiredCtx) != nil {
+		return c.slowLane.add(k.method, func() {
+			if !c.confirmLeader() {
 				return
 			}
 			if rest := answer(); rest != nil {
@@ -122,7 +122,7 @@ func (c *conn) newest(k call, answer func() (rest func())) error {
 		})
 	}
 	if rest := answer(); rest != nil {
-		return c.slow.add(k.method, rest)
+		return c.slowLane.add(k.method, rest)
 	}
 	return nil
 }

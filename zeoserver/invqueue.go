@@ -11,9 +11,9 @@ import (
 
 // invalidationQueue remembers the last transactions.
 type invalidationQueue struct {
-	size int
-	most int // of objects in all entries
-	oids int // in all entries
+	size    int
+	maxOIDs int // of objects in all entries
+	oids    int // in all entries
 	// base is the tid after which nothing is missing; valid if known.
 	base    storage.TID
 	known   bool
@@ -25,14 +25,14 @@ type invalidationQueue struct {
 // while nothing is published. Who missed more is better off with an empty cache.
 const maxQueueOIDs = 1 << 20
 
-func newQueue(size int) invalidationQueue {
-	return invalidationQueue{size: size, most: maxQueueOIDs}
+func newInvalidationQueue(size int) invalidationQueue {
+	return invalidationQueue{size: size, maxOIDs: maxQueueOIDs}
 }
 
 func (q *invalidationQueue) add(tid storage.TID, oids []storage.OID) {
 	q.entries = append(q.entries, storage.Invalidation{TID: tid, OIDs: oids})
 	q.oids += len(oids)
-	for len(q.entries) > q.size || q.oids > q.most {
+	for len(q.entries) > q.size || q.oids > q.maxOIDs {
 		// As ZEO does it, a client that has seen the oldest remembered transaction
 		// is served; so is one that has seen the one that is forgotten now.
 		q.base, q.known = q.entries[0].TID, true
@@ -67,11 +67,11 @@ func (q *invalidationQueue) since(tid storage.TID) (oids []storage.OID, ok bool)
 	return slices.Compact(oids), true
 }
 
-// refillTime bounds how long a server looks for the last transactions when it starts. Where
+// refillTimeout bounds how long a server looks for the last transactions when it starts. Where
 // another one has served until now clients wait for this one, and lack few: then it is less.
 const (
-	refillTime     = 10 * time.Second
-	takeOverRefill = 2 * time.Second
+	refillTimeout         = 10 * time.Second
+	failoverRefillTimeout = 2 * time.Second
 )
 
 // firstWindow and windowGrowth are the times before the end at which refill looks. A log
@@ -96,7 +96,7 @@ func (q *invalidationQueue) refill(ctx context.Context, s storage.Storage, last 
 		if window < 100*365*24*time.Hour && window > 0 {
 			from = storage.TIDFromTime(last.Time().Add(-window))
 		}
-		found := invalidationQueue{size: q.size, most: q.most, base: from, known: true}
+		found := invalidationQueue{size: q.size, maxOIDs: q.maxOIDs, base: from, known: true}
 		if from > 0 {
 			found.base = from - 1
 		}

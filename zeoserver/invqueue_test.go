@@ -13,7 +13,7 @@ import (
 
 func TestTheInvalidationQueueIsBoundedInObjects(t *testing.T) {
 	t.Parallel()
-	q := invalidationQueue{size: 100, most: 10}
+	q := invalidationQueue{size: 100, maxOIDs: 10}
 	q.reset(1)
 	add := func(tid storage.TID, n int) {
 		oids := make([]storage.OID, n)
@@ -47,7 +47,7 @@ func TestTheInvalidationQueueIsBoundedInObjects(t *testing.T) {
 // transactions theirs may be one of those.
 func TestNothingIsKnownSinceWhatTheLogHasNot(t *testing.T) {
 	t.Parallel()
-	q := newQueue(100)
+	q := newInvalidationQueue(100)
 	q.reset(10)
 	q.add(20, []storage.OID{1})
 	q.add(30, []storage.OID{2})
@@ -107,15 +107,15 @@ func TestRefillReadsLittleOfABusyLog(t *testing.T) {
 			}
 			tids = append(tids, tid)
 		}
-		q := newQueue(size)
+		q := newInvalidationQueue(size)
 		if err := q.refill(t.Context(), s, tid); err != nil {
 			t.Fatal(err)
 		}
 		if oids, ok := q.since(tids[n-size]); !ok || len(oids) != 1 || len(q.entries) != size {
 			t.Errorf("%v apart: since the oldest it says %v, %v, with %d entries", apart, oids, ok, len(q.entries))
 		}
-		if most := 2 * windowGrowth * size; s.read > most {
-			t.Errorf("%v apart: it has read %d transactions for %d, at most %d expected", apart, s.read, size, most)
+		if limit := 2 * windowGrowth * size; s.read > limit {
+			t.Errorf("%v apart: it has read %d transactions for %d, at most %d expected", apart, s.read, size, limit)
 		}
 	}
 }
@@ -162,9 +162,9 @@ func TestTakingOverDoesNotWaitForALongLog(t *testing.T) {
 				}
 			}
 			cfg := Config{Storages: map[string]storage.Storage{"1": s}}
-			want := refillTime
+			want := refillTimeout
 			if takesOver {
-				want, cfg.Fresh = takeOverRefill, func(context.Context) error { return nil }
+				want, cfg.Fresh = failoverRefillTimeout, func(context.Context) error { return nil }
 			}
 			begun := time.Now()
 			server, err := New(cfg)

@@ -23,14 +23,14 @@ const (
 // iterators are those of a connection. They belong to its slow lane, and to the end
 // of the connection after it.
 type iterators struct {
-	memory *memory // of all connections
+	memory *memoryBudget // of all connections
 	next   int64
 	all    map[int64]*iterator
 	live   []*iterator // the one that was used last is the last one
 	cursor *recordCursor
 }
 
-func (it *iterators) init(m *memory) { it.memory, it.all = m, make(map[int64]*iterator) }
+func (it *iterators) init(m *memoryBudget) { it.memory, it.all = m, make(map[int64]*iterator) }
 
 func (it *iterators) close() {
 	for id := range it.all {
@@ -44,12 +44,12 @@ func (it *iterators) drop(id int64) {
 	if i, ok := it.all[id]; ok {
 		it.park(i)
 		delete(it.all, id)
-		it.memory.take(-iteratorCost)
+		it.memory.charge(-iteratorCost)
 	}
 }
 
 func (it *iterators) add(i *iterator) (int64, error) {
-	if !it.memory.try(iteratorCost) {
+	if !it.memory.tryCharge(iteratorCost) {
 		return 0, storageError(fmt.Errorf("cannot open more than %d iterators: client-memory allows %d bytes", len(it.all), it.memory.limit))
 	}
 	id := it.next
@@ -65,8 +65,8 @@ type iterator struct {
 	records       bool
 	from, through storage.TID
 	last          storage.TID // of the transaction that was returned last, if any
-	any           bool
-	passed        int // records that were returned
+	started       bool
+	returned      int // records that were returned
 
 	// Nil while it is parked; the second pair also before the first record.
 	pull       func() (*storage.Transaction, error, bool)
@@ -87,18 +87,18 @@ func (it *iterators) park(i *iterator) {
 	i.pull, i.stop, i.pullRecord, i.stopRecord = nil, nil, nil, nil
 }
 
-// use has i ready to go on.
-func (c *conn) use(i *iterator) {
+// resume has i ready to go on.
+func (c *conn) resume(i *iterator) {
 	it := &c.iterators
 	if i.pull == nil {
 		if len(it.live) == maxLive {
 			it.park(it.live[0])
 		}
 		from := i.from
-		if i.any {
+		if i.started {
 			from = i.last + 1
 		}
-		i.pull, i.stop = iter.Pull2(c.store.storage.Iterate(c.dead, from, i.through))
+		i.pull, i.stop = iter.Pull2(c.store.storage.Iterate(c.ctx, from, i.through))
 	} else {
 		it.live = slices.DeleteFunc(it.live, func(other *iterator) bool { return other == i })
 	}
@@ -110,7 +110,7 @@ func (c *conn) iteratorStart(k call, args *arguments) error {
 	if args.err != nil {
 		return args.err
 	}
-	return c.slow.add(k.method, func() {
+	return c.slowLane.add(k.method, func() {
 		id, err := c.iterators.add(&iterator{from: from, through: through})
 		k.finish(zeowire.Int(id), err)
 	})
@@ -121,7 +121,7 @@ func (c *conn) iteratorNext(k call, args *arguments) error {
 	if args.err != nil {
 		return args.err
 	}
-	return c.slow.add(k.method, func() { k.finish(c.nextTransaction(id)) })
+	return c.slowLane.add(k.method, func() { k.finish(c.nextTransaction(id)) })
 }
 
 func (c *conn) nextTransaction(id int64) (zeowire.Value, error) {
@@ -132,20 +132,20 @@ func (c *conn) nextTransaction(id int64) (zeowire.Value, error) {
 	if it.records {
 		return zeowire.Value{}, zeowire.NewException(zeowire.ClassAttributeError, zeowire.Text("not a transaction iterator"))
 	}
-	if it.any && it.last == storage.MaxTID {
+	if it.started && it.last == storage.MaxTID {
 		c.iterators.drop(id)
 		return zeowire.None(), nil
 	}
-	c.use(it)
+	c.resume(it)
 	txn, err, ok := it.pull()
 	if err != nil || !ok {
 		c.iterators.drop(id)
 		return zeowire.None(), err
 	}
-	it.last, it.any = txn.TID, true
+	it.last, it.started = txn.TID, true
 	return zeowire.Tuple(
 		zeowire.TID(txn.TID), zeowire.Text(string(rune(cmp.Or(txn.Status, storage.StatusNormal)))),
-		zeowire.Bytes(txn.User), zeowire.Bytes(txn.Description), c.iterated(txn.Meta),
+		zeowire.Bytes(txn.User), zeowire.Bytes(txn.Description), c.iteratorExtension(txn.Meta),
 	), nil
 }
 
@@ -154,7 +154,7 @@ func (c *conn) iteratorRecordStart(k call, args *arguments) error {
 	if args.err != nil {
 		return args.err
 	}
-	return c.slow.add(k.method, func() {
+	return c.slowLane.add(k.method, func() {
 		rid, err := c.startRecords(id, tid)
 		k.finish(zeowire.Int(rid), err)
 	})
@@ -162,7 +162,7 @@ func (c *conn) iteratorRecordStart(k call, args *arguments) error {
 
 func (c *conn) startRecords(id int64, tid storage.TID) (int64, error) {
 	it, ok := c.iterators.all[id]
-	if !ok || it.records || !it.any {
+	if !ok || it.records || !it.started {
 		return 0, zeowire.KeyError(zeowire.Int(id))
 	}
 	if it.last != tid {
@@ -177,7 +177,7 @@ func (c *conn) iteratorRecordNext(k call, args *arguments) error {
 	if args.err != nil {
 		return args.err
 	}
-	return c.slow.add(k.method, func() { k.finish(c.nextRecord(id)) })
+	return c.slowLane.add(k.method, func() { k.finish(c.nextRecord(id)) })
 }
 
 func (c *conn) nextRecord(id int64) (zeowire.Value, error) {
@@ -203,7 +203,7 @@ func (c *conn) nextRecord(id int64) (zeowire.Value, error) {
 // pullRecord returns the next record of r. False: there is none, or its transaction was
 // packed away meanwhile.
 func (c *conn) pullRecord(r *iterator) (rec storage.Record, err error, ok bool) {
-	c.use(r)
+	c.resume(r)
 	skip := 0
 	if r.pullRecord == nil {
 		txn, err, ok := r.pull()
@@ -211,14 +211,14 @@ func (c *conn) pullRecord(r *iterator) (rec storage.Record, err error, ok bool) 
 			return rec, err, false
 		}
 		r.pullRecord, r.stopRecord = iter.Pull2(txn.Records)
-		skip = r.passed
+		skip = r.returned
 	}
 	for ; skip >= 0; skip-- {
 		if rec, err, ok = r.pullRecord(); err != nil || !ok {
 			return rec, err, false
 		}
 	}
-	r.passed++
+	r.returned++
 	return rec, nil, true
 }
 
@@ -226,7 +226,7 @@ func (c *conn) pullRecord(r *iterator) (rec storage.Record, err error, ok bool) 
 func (c *conn) iteratorGC(k call, args *arguments) error {
 	items, ok := args.at(0).Items()
 	if !ok {
-		args.wrong(0, "a list")
+		args.typeError(0, "a list")
 		return args.err
 	}
 	ids := make([]int64, 0, len(items))
@@ -236,11 +236,11 @@ func (c *conn) iteratorGC(k call, args *arguments) error {
 		}
 	}
 	// The list may be long: there is one in memory.
-	if err := c.acquire(c.gc); err != nil {
+	if err := c.acquire(c.gcSlot); err != nil {
 		return err
 	}
-	return c.slow.add(k.method, func() {
-		defer func() { <-c.gc }()
+	return c.slowLane.add(k.method, func() {
+		defer func() { <-c.gcSlot }()
 		for _, id := range ids {
 			c.iterators.drop(id)
 		}

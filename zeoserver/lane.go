@@ -28,39 +28,39 @@ func (l *lane) add(method string, run func()) error {
 	if !l.started {
 		l.started = true
 		l.jobs = make(chan job, laneLength)
-		l.c.group.Go(func() { l.c.work(l.jobs) })
+		l.c.group.Go(func() { l.c.runJobs(l.jobs) })
 	}
 	select {
 	case l.jobs <- job{method, run}:
 		return nil
-	case <-l.c.dead.Done():
-		return context.Cause(l.c.dead)
+	case <-l.c.ctx.Done():
+		return context.Cause(l.c.ctx)
 	}
 }
 
-// work runs jobs until the connection ends.
-func (c *conn) work(jobs <-chan job) {
+// runJobs runs jobs until the connection ends.
+func (c *conn) runJobs(jobs <-chan job) {
 	for {
 		select {
 		case j := <-jobs:
-			c.do(j)
-		case <-c.dead.Done():
+			c.runJob(j)
+		case <-c.ctx.Done():
 			return
 		}
 	}
 }
 
-func (c *conn) do(j job) {
-	defer c.guard(j.method)
+func (c *conn) runJob(j job) {
+	defer c.recoverPanic(j.method)
 	j.run()
 }
 
 // finisher runs each call at once, as spawn does. One of its goroutines stays for later calls, since a
 // new one has to grow its stack first, which is a twentieth of the work for a commit.
 type finisher struct {
-	c     *conn
-	stays atomic.Bool
-	jobs  chan job // taken by the one that stays, while it is free
+	c        *conn
+	resident atomic.Bool
+	jobs     chan job // taken by the one that stays, while it is free
 }
 
 func (f *finisher) init(c *conn) { f.c, f.jobs = c, make(chan job) }
@@ -70,10 +70,10 @@ func (f *finisher) add(method string, run func()) {
 	case f.jobs <- job{method, run}:
 	default:
 		f.c.group.Go(func() {
-			f.c.do(job{method, run})
+			f.c.runJob(job{method, run})
 			run = nil // the closure would keep its transaction for as long as the goroutine stays
-			if !f.stays.Swap(true) {
-				f.c.work(f.jobs)
+			if !f.resident.Swap(true) {
+				f.c.runJobs(f.jobs)
 			}
 		})
 	}

@@ -5,8 +5,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// latest is a reply that describes the latest revision of an object.
-type latest struct {
+// latestReply is a reply that describes the latest revision of an object.
+type latestReply struct {
 	value  zeowire.Value
 	oid    storage.OID
 	serial storage.TID // of that revision
@@ -18,7 +18,7 @@ type latest struct {
 //
 // After maxReloads stale results getTid answers with the newest tid that the client was sent.
 // Other calls send the last result, so that a constantly changing object cannot starve them.
-func (k call) replyLatest(read func() (latest, error)) {
+func (k call) replyLatest(read func() (latestReply, error)) {
 	out := &k.c.out
 	mark := out.beginLoad()
 	for try := 0; ; try++ {
@@ -31,7 +31,7 @@ func (k call) replyLatest(read func() (latest, error)) {
 			k.fail(err)
 			return
 		}
-		sent := k.sendUnlessStale(&reply, func(r *recent) bool {
+		sent := k.sendUnlessStale(&reply, func(r *recentPublications) bool {
 			tid, known := r.changedLocked(mark, got.oid, got.serial)
 			if try < maxReloads {
 				mark = r.seq
@@ -51,19 +51,19 @@ func (k call) replyLatest(read func() (latest, error)) {
 // sendUnlessStale queues reply and ends the load that beginLoad began, unless stale returns true.
 // stale runs under the same hold of the outbox's lock, so no invalidation can come between the
 // check and the reply; it may replace the reply. The result is false if the caller must retry.
-func (k call) sendUnlessStale(reply *zeowire.Message, stale func(*recent) bool) bool {
+func (k call) sendUnlessStale(reply *zeowire.Message, stale func(*recentPublications) bool) bool {
 	o := &k.c.out
-	o.lockForRoom(o.forAnswers(), 0)
-	if !o.ended && stale(&o.recent) {
+	o.lockWhenBelow(o.replyLimit(), 0)
+	if !o.closed && stale(&o.recent) {
 		o.mu.Unlock()
 		return false
 	}
 	o.endLoadLocked()
 	var err error
-	if !o.ended && !k.async {
+	if !o.closed && !k.async {
 		err = o.queue.Message(*reply)
-		o.countLocked()
-		o.more.Signal()
+		o.accountLocked()
+		o.hasWork.Signal()
 	}
 	o.mu.Unlock()
 	if err != nil {

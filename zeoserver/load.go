@@ -8,8 +8,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// slot waits until another call of this connection may run beside the reader.
-func (c *conn) slot() error {
+// acquireSlot waits until another call of this connection may run beside the reader.
+func (c *conn) acquireSlot() error {
 	select {
 	case c.slots <- struct{}{}:
 		return nil
@@ -22,12 +22,12 @@ func (c *conn) slot() error {
 
 // concurrently runs f beside the reader and answers with what it returns.
 func (c *conn) concurrently(k call, f func(ctx context.Context) (zeowire.Value, error)) error {
-	if err := c.slot(); err != nil {
+	if err := c.acquireSlot(); err != nil {
 		return err
 	}
 	c.spawn(k.method, func() {
 		defer func() { <-c.slots }()
-		k.finish(f(c.dead))
+		k.finish(f(c.ctx))
 	})
 	return nil
 }
@@ -39,25 +39,25 @@ func (c *conn) loadBefore(k call, args *arguments) error {
 		return args.err
 	}
 	c.store.stats.loads.Add(1)
-	if err := c.slot(); err != nil {
+	if err := c.acquireSlot(); err != nil {
 		return err
 	}
 	return c.load(k, oid, before)
 }
 
-// loadBeside runs a load beside the reader.
-func (c *conn) loadBeside(k call, oid storage.OID, before storage.TID) {
-	c.r.beside--
+// loadConcurrently runs a load beside the reader.
+func (c *conn) loadConcurrently(k call, oid storage.OID, before storage.TID) {
+	c.r.concurrentLeft--
 	c.wakeWriter()
-	c.group.Go(func() { c.guardedLoad(k, oid, before, false) })
+	c.group.Go(func() { c.runLoad(k, oid, before, false) })
 }
 
-// guardedLoad is load for one who has a slot.
-func (c *conn) guardedLoad(k call, oid storage.OID, before storage.TID, here bool) {
-	defer c.guard(zeowire.LoadBefore)
+// runLoad is load for one who has a slot.
+func (c *conn) runLoad(k call, oid storage.OID, before storage.TID, inReader bool) {
+	defer c.recoverPanic(zeowire.LoadBefore)
 	mark := c.out.beginLoad()
-	rev, err := c.store.storage.LoadBefore(c.dead, oid, before)
-	c.answerLoad(k, mark, oid, before, here, rev, err)
+	rev, err := c.store.storage.LoadBefore(c.ctx, oid, before)
+	c.replyToLoad(k, mark, oid, before, inReader, rev, err)
 	<-c.slots
 }
 
@@ -65,32 +65,32 @@ func (c *conn) guardedLoad(k call, oid storage.OID, before storage.TID, here boo
 // Then the client gets what was current a moment ago, with its end.
 const maxReloads = 16
 
-// answerLoad replies to a load with what the storage answered, see order.go, or loads
+// replyToLoad replies to a load with what the storage answered, see order.go, or loads
 // again. Here means that the caller is the reader, which sends the reply itself.
-func (c *conn) answerLoad(k call, mark uint64, oid storage.OID, before storage.TID, here bool, rev storage.Revision, err error) {
+func (c *conn) replyToLoad(k call, mark uint64, oid storage.OID, before storage.TID, inReader bool, rev storage.Revision, err error) {
 	asOf := before
 	for try := 0; ; try++ {
 		if err != nil {
 			if c.loadFailed(k, mark, oid, before, err, try) {
 				return
 			}
-			mark, asOf = c.out.remark(before)
+			mark, asOf = c.out.retryMark(before)
 		} else {
-			c.out.lockForRoom(c.out.forAnswers(), max(len(rev.Data), 1))
-			if c.out.ended || c.out.settleLocked(mark, oid, before, &rev, try) {
+			c.out.lockWhenBelow(c.out.replyLimit(), max(len(rev.Data), 1))
+			if c.out.closed || c.out.reconcileLocked(mark, oid, before, &rev, try) {
 				break
 			}
-			mark, asOf = c.out.remarkLocked(before)
+			mark, asOf = c.out.retryMarkLocked(before)
 			c.out.mu.Unlock()
 		}
-		rev, err = c.store.storage.LoadBefore(c.dead, oid, asOf)
+		rev, err = c.store.storage.LoadBefore(c.ctx, oid, asOf)
 	}
 	c.out.endLoadLocked()
-	if !c.out.ended && !k.async {
-		err = k.loaded(c.out.queue, &rev)
-		c.out.countLocked()
-		if !here || c.out.queue.Len() >= writeStep {
-			c.out.more.Signal()
+	if !c.out.closed && !k.async {
+		err = k.encodeRevision(c.out.queue, &rev)
+		c.out.accountLocked()
+		if !inReader || c.out.queue.Len() >= writeStep {
+			c.out.hasWork.Signal()
 		}
 	}
 	c.out.mu.Unlock()
@@ -99,14 +99,14 @@ func (c *conn) answerLoad(k call, mark uint64, oid storage.OID, before storage.T
 	}
 }
 
-// settleLocked gives a revision that was current the end that it has got since the load
+// reconcileLocked gives a revision that was current the end that it has got since the load
 // began, and takes away one that the client was not told of yet. False: it must be loaded
 // again.
-func (o *outbox) settleLocked(mark uint64, oid storage.OID, before storage.TID, rev *storage.Revision, try int) bool {
-	if try < maxReloads && rev.Serial > o.told && o.untoldLocked(rev.Serial) {
+func (o *outbox) reconcileLocked(mark uint64, oid storage.OID, before storage.TID, rev *storage.Revision, try int) bool {
+	if try < maxReloads && rev.Serial > o.published && o.unpublishedLocked(rev.Serial) {
 		return false
 	}
-	if rev.Next > o.told && o.untoldLocked(rev.Next) {
+	if rev.Next > o.published && o.unpublishedLocked(rev.Next) {
 		rev.Next = 0
 		return true
 	}
@@ -134,7 +134,7 @@ func (c *conn) loadFailed(k call, mark uint64, oid storage.OID, before storage.T
 	if missing.Later && !k.current {
 		reply = zeowire.ValueReply(k.id, zeowire.None()) // as ZEO answers, if the object is younger
 	}
-	return k.sendUnlessStale(&reply, func(r *recent) bool {
+	return k.sendUnlessStale(&reply, func(r *recentPublications) bool {
 		tid, known := r.changedLocked(mark, oid, 0)
 		return !known || (tid != 0 && tid < before && try < maxReloads)
 	})
@@ -146,16 +146,16 @@ func notFound(err error) (*storage.NotFoundError, bool) {
 	return missing, ok && storage.Classify(err) == storage.ClassAnswer
 }
 
-// remark is the mark for another try of the same load, and the time for which to ask.
-func (o *outbox) remark(before storage.TID) (mark uint64, asOf storage.TID) {
+// retryMark is the mark for another try of the same load, and the time for which to ask.
+func (o *outbox) retryMark(before storage.TID) (mark uint64, asOf storage.TID) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return o.remarkLocked(before)
+	return o.retryMarkLocked(before)
 }
 
-func (o *outbox) remarkLocked(before storage.TID) (mark uint64, asOf storage.TID) {
-	if o.order.notified || o.order.unpublished.Load() > 0 {
-		before = min(before, o.told+1)
+func (o *outbox) retryMarkLocked(before storage.TID) (mark uint64, asOf storage.TID) {
+	if o.publisher.subscribed || o.publisher.unpublished.Load() > 0 {
+		before = min(before, o.published+1)
 	}
 	return o.recent.seq, before
 }
@@ -177,14 +177,14 @@ func (c *conn) getTID(k call, args *arguments) error {
 	if args.err != nil {
 		return args.err
 	}
-	if err := c.slot(); err != nil {
+	if err := c.acquireSlot(); err != nil {
 		return err
 	}
 	c.spawn(k.method, func() {
 		defer func() { <-c.slots }()
-		k.replyLatest(func() (latest, error) {
-			rev, err := c.store.storage.LoadBefore(c.dead, oid, storage.MaxTID)
-			return latest{zeowire.TID(rev.Serial), oid, rev.Serial}, err
+		k.replyLatest(func() (latestReply, error) {
+			rev, err := c.store.storage.LoadBefore(c.ctx, oid, storage.MaxTID)
+			return latestReply{zeowire.TID(rev.Serial), oid, rev.Serial}, err
 		})
 	})
 	return nil

@@ -32,7 +32,7 @@ func (l logMonitor) Clear(kind string) { l.logger.Info("warning cleared", "kind"
 
 // lockWatch raises and clears WarningCommitLock. Its timer runs only while votes wait.
 type lockWatch struct {
-	turn   *turn
+	queue  *commitQueue
 	health health.Monitor
 	timer  *time.Timer
 	armed  atomic.Bool
@@ -42,8 +42,8 @@ type lockWatch struct {
 	stopped bool
 }
 
-func (w *lockWatch) start(q *turn, monitor health.Monitor) {
-	w.turn, w.health = q, monitor
+func (w *lockWatch) start(q *commitQueue, monitor health.Monitor) {
+	w.queue, w.health = q, monitor
 	w.timer = time.AfterFunc(lockWarnAfter, w.check)
 	w.timer.Stop()
 }
@@ -62,11 +62,11 @@ func (w *lockWatch) check() {
 		return
 	}
 	w.armed.Store(false)
-	waiting, holder, since := w.turn.state()
+	waiting, holder, since := w.queue.state()
 	if waiting > 0 {
 		w.arm()
 	}
-	if waiting == 0 || holder == nil || w.turn.clock().Sub(since) < lockWarnAfter {
+	if waiting == 0 || holder == nil || w.queue.clock().Sub(since) < lockWarnAfter {
 		w.clearLocked()
 		return
 	}

@@ -7,10 +7,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// loseAfter has the system give up a client that takes nothing of what was sent to it for so long. While
+// setUserTimeout has the system give up a client that takes nothing of what was sent to it for so long. While
 // something is on its way no keep-alive is sent, and the system would try for a quarter of an hour: a client
 // whose machine is lost would keep its turn until then.
-func loseAfter(nc *net.TCPConn, limit time.Duration) {
+func setUserTimeout(nc *net.TCPConn, limit time.Duration) {
 	raw, err := nc.SyscallConn()
 	if err != nil {
 		return

@@ -7,5 +7,5 @@ import (
 	"time"
 )
 
-// loseAfter is for Linux.
-func loseAfter(*net.TCPConn, time.Duration) {}
+// setUserTimeout does nothing: only Linux has TCP_USER_TIMEOUT.
+func setUserTimeout(*net.TCPConn, time.Duration) {}

@@ -7,42 +7,42 @@ import (
 	"sync/atomic"
 )
 
-// memory is what all connections together hold: large messages that have arrived in part,
+// memoryBudget is what all connections together hold: large messages that have arrived in part,
 // what transactions stage, and what waits to be sent. Small amounts of each connection are
 // not counted. Who can do without memory asks with try, and uses a file; who cannot either
 // waits, as the readers of large messages do, or takes it: then the others do with less. One
 // reader at a time may exceed the limit, so that a message of any size gets through, and
 // readers that have each got a part of what they need do not wait for each other.
-type memory struct {
+type memoryBudget struct {
 	limit int64
 	used  atomic.Int64 // changed under mu
 
 	mu        sync.Mutex // guards the fields below
-	exceeding *share
+	overdrawn *memoryShare
 	waiting   []*memoryWaiter
 }
 
-// share is what one reader has. It is used by one goroutine at a time.
-type share struct{ held int64 }
+// memoryShare is what one reader has. It is used by one goroutine at a time.
+type memoryShare struct{ held int64 }
 
 type memoryWaiter struct {
-	share *share
-	more  int64
-	got   chan struct{}
+	share   *memoryShare
+	more    int64
+	granted chan struct{}
 }
 
-// uncounted is what a connection may hold of each kind that is not counted, and
+// unaccountedBytes is what a connection may hold of each kind that is not counted, and
 // memoryStep how much is taken at a time.
 const (
-	uncounted  = 64 << 10
-	memoryStep = 256 << 10
+	unaccountedBytes = 64 << 10
+	memoryStep       = 256 << 10
 )
 
-// tight tells that there is no memory left.
-func (m *memory) tight() bool { return m.used.Load() >= m.limit }
+// exhausted tells that there is no memory left.
+func (m *memoryBudget) exhausted() bool { return m.used.Load() >= m.limit }
 
-// take takes or, if n is negative, gives back.
-func (m *memory) take(n int64) {
+// charge takes or, if n is negative, gives back.
+func (m *memoryBudget) charge(n int64) {
 	if n == 0 {
 		return
 	}
@@ -52,8 +52,8 @@ func (m *memory) take(n int64) {
 	m.grantLocked()
 }
 
-// try takes n, if there is so much.
-func (m *memory) try(n int64) bool {
+// tryCharge takes n, if there is so much.
+func (m *memoryBudget) tryCharge(n int64) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.used.Load()+n > m.limit {
@@ -64,7 +64,7 @@ func (m *memory) try(n int64) bool {
 }
 
 // grow waits until s may hold size. An error is why ctx ended.
-func (m *memory) grow(ctx context.Context, s *share, size int64) error {
+func (m *memoryBudget) grow(ctx context.Context, s *memoryShare, size int64) error {
 	if size <= s.held {
 		return nil
 	}
@@ -74,7 +74,7 @@ func (m *memory) grow(ctx context.Context, s *share, size int64) error {
 	m.grantLocked()
 	m.mu.Unlock()
 	select {
-	case <-w.got:
+	case <-w.granted:
 		return nil
 	case <-ctx.Done():
 	}
@@ -87,13 +87,13 @@ func (m *memory) grow(ctx context.Context, s *share, size int64) error {
 }
 
 // add notes that s holds n more.
-func (m *memory) add(s *share, n int64) {
-	m.take(n)
+func (m *memoryBudget) add(s *memoryShare, n int64) {
+	m.charge(n)
 	s.held += n
 }
 
 // shrink gives back what s has above size.
-func (m *memory) shrink(s *share, size int64) {
+func (m *memoryBudget) shrink(s *memoryShare, size int64) {
 	if s.held == 0 {
 		return
 	}
@@ -101,24 +101,24 @@ func (m *memory) shrink(s *share, size int64) {
 	defer m.mu.Unlock()
 	m.used.Add(min(size-s.held, 0))
 	s.held = min(size, s.held)
-	if m.exceeding == s {
-		m.exceeding = nil
+	if m.overdrawn == s {
+		m.overdrawn = nil
 	}
 	m.grantLocked()
 }
 
 // grantLocked gives those who wait what they need: who exceeds the limit, and in turn.
-func (m *memory) grantLocked() {
+func (m *memoryBudget) grantLocked() {
 	m.waiting = slices.DeleteFunc(m.waiting, func(w *memoryWaiter) bool {
-		if m.used.Load()+w.more > m.limit && m.exceeding != w.share {
-			if m.exceeding != nil {
+		if m.used.Load()+w.more > m.limit && m.overdrawn != w.share {
+			if m.overdrawn != nil {
 				return false
 			}
-			m.exceeding = w.share
+			m.overdrawn = w.share
 		}
 		m.used.Add(w.more)
 		w.share.held += w.more
-		close(w.got)
+		close(w.granted)
 		return true
 	})
 }

@@ -28,20 +28,20 @@ import (
 // others who use the storage beside the server can make a third one needed.
 const maxMerges = 10
 
-// conflicts merges the transaction's conflicts, first being the one that the storage named.
+// resolveConflicts merges the transaction's conflicts, first being the one that the storage named.
 // It returns those that are left to the client, which resolves them at one go. Nobody else
 // votes meanwhile, so what is current stays so, unless the storage has other users. When they
 // exceed the send buffer, the rest comes with the next vote.
-func (t *txn) conflicts(ctx context.Context, first *storage.ConflictError) (left []zeowire.Value, err error) {
+func (t *txn) resolveConflicts(ctx context.Context, first *storage.ConflictError) (left []zeowire.Value, err error) {
 	cfg := &t.c.srv.cfg
-	final, err := t.log.final()
+	final, err := t.log.lastStores()
 	if err != nil {
 		return nil, err
 	}
 	if _, ok := final[first.OID]; !ok { // a deletion
 		return nil, conflictOf(first, nil)
 	}
-	if err := t.c.store.order.landed(ctx); err != nil {
+	if err := t.c.store.publisher.awaitPending(ctx); err != nil {
 		return nil, err
 	}
 	size := 0
@@ -69,7 +69,7 @@ func (t *txn) conflicts(ctx context.Context, first *storage.ConflictError) (left
 				return err
 			}
 		}
-		if !t.c.resolves() {
+		if !t.c.resolvesConflicts() {
 			return conflictOf(&conflict, o.data)
 		}
 		size += len(o.data)
@@ -80,7 +80,7 @@ func (t *txn) conflicts(ctx context.Context, first *storage.ConflictError) (left
 		))
 		return nil
 	}
-	if t.c.resolves() {
+	if t.c.resolvesConflicts() {
 		err := t.log.each(settle)
 		return left, err
 	}
@@ -101,7 +101,7 @@ func (t *txn) conflicts(ctx context.Context, first *storage.ConflictError) (left
 
 // merge merges a store with the current revision of its object, if it can.
 func (t *txn) merge(ctx context.Context, o *op, current storage.Revision) (bool, error) {
-	if t.meta.TID != 0 || len(t.log.blobs) > 0 && !t.log.again { // files of blobs are gone with the first vote
+	if t.meta.TID != 0 || len(t.log.blobs) > 0 && !t.log.keepBlobs { // files of blobs are gone with the first vote
 		return false, nil
 	}
 	old, err := storage.LoadSerial(ctx, t.c.store.storage, o.oid, o.serial)
@@ -117,7 +117,7 @@ func (t *txn) merge(ctx context.Context, o *op, current storage.Revision) (bool,
 		return false, nil
 	}
 	if err := t.log.add(op{kind: opStore, oid: o.oid, serial: current.Serial}, data); err != nil {
-		return false, keepError(err)
+		return false, bufferError(err)
 	}
 	t.merged = append(t.merged, o.oid)
 	t.c.store.stats.resolved.Add(1)

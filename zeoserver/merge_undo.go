@@ -17,10 +17,10 @@ const (
 	maxUndone = 10_000
 )
 
-// changes are those of one object that are to be undone, in this order.
-type changes struct {
-	oid storage.OID
-	by  []storage.TID
+// objectChanges are those of one object that are to be undone, in this order.
+type objectChanges struct {
+	oid  storage.OID
+	tids []storage.TID
 }
 
 // mergeUndo is for undos that the storage refuses, as a later transaction has changed
@@ -35,7 +35,7 @@ func (t *txn) mergeUndo(ctx context.Context, refused *storage.UndoError) (bool, 
 		return false, nil
 	}
 	st := t.c.store
-	if err := st.order.landed(ctx); err != nil {
+	if err := st.publisher.awaitPending(ctx); err != nil {
 		return false, err
 	}
 	no := func(oid storage.OID, reason error) (bool, error) {
@@ -43,7 +43,7 @@ func (t *txn) mergeUndo(ctx context.Context, refused *storage.UndoError) (bool, 
 		return false, nil
 	}
 	if len(undone) == 1 { // first the one in the way: the others are not looked at in vain
-		if _, err := st.without(ctx, changes{refused.OID, undone}); err != nil {
+		if _, err := st.revert(ctx, objectChanges{refused.OID, undone}); err != nil {
 			return no(refused.OID, err)
 		}
 	}
@@ -53,17 +53,17 @@ func (t *txn) mergeUndo(ctx context.Context, refused *storage.UndoError) (bool, 
 	}
 	t.log.ops = nil // if it cannot be merged the transaction has failed
 	for _, object := range objects {
-		o, err := st.without(ctx, object)
+		o, err := st.revert(ctx, object)
 		if err != nil {
 			return no(object.oid, err)
 		}
 		if err := t.log.add(o, o.data); err != nil {
-			return false, keepError(err)
+			return false, bufferError(err)
 		}
 		t.merged = append(t.merged, object.oid)
 	}
 	for _, tid := range undone {
-		if err := t.isUndoable(ctx, tid, refused.Reason); err != nil {
+		if err := t.checkUndoable(ctx, tid, refused.Reason); err != nil {
 			return no(refused.OID, err)
 		}
 	}
@@ -87,11 +87,11 @@ func (l *opLog) undone() []storage.TID {
 	return undone
 }
 
-// isUndoable has the storage vote on the undo of a transaction alone: it accepts that, or refuses
+// checkUndoable has the storage vote on the undo of a transaction alone: it accepts that, or refuses
 // it for the same reason as before. A pack may have removed what was there before the
 // transaction, on some members of a mirror, while it was looked for: an object that was changed
 // would pass for one that was created. After a pack the storage refuses for another reason.
-func (t *txn) isUndoable(ctx context.Context, tid storage.TID, reason string) error {
+func (t *txn) checkUndoable(ctx context.Context, tid storage.TID, reason string) error {
 	tx, err := t.c.store.storage.Begin(ctx, t.meta)
 	if err != nil {
 		return err
@@ -108,8 +108,8 @@ func (t *txn) isUndoable(ctx context.Context, tid storage.TID, reason string) er
 }
 
 // changesOf lists the objects that transactions have changed.
-func (st *served) changesOf(ctx context.Context, undone []storage.TID) ([]changes, error) {
-	var objects []changes
+func (st *servedStorage) changesOf(ctx context.Context, undone []storage.TID) ([]objectChanges, error) {
+	var objects []objectChanges
 	at := make(map[storage.OID]int)
 	n := 0
 	for _, tid := range undone {
@@ -136,9 +136,9 @@ func (st *served) changesOf(ctx context.Context, undone []storage.TID) ([]change
 				if !ok {
 					i = len(objects)
 					at[rec.OID] = i
-					objects = append(objects, changes{oid: rec.OID})
+					objects = append(objects, objectChanges{oid: rec.OID})
 				}
-				objects[i].by = append(objects[i].by, tid)
+				objects[i].tids = append(objects[i].tids, tid)
 			}
 		}
 	}
@@ -148,14 +148,14 @@ func (st *served) changesOf(ctx context.Context, undone []storage.TID) ([]change
 	return objects, nil
 }
 
-// without returns the operation that takes changes out of their object, or why there is none.
-func (st *served) without(ctx context.Context, c changes) (op, error) {
+// revert returns the operation that takes changes out of their object, or why there is none.
+func (st *servedStorage) revert(ctx context.Context, c objectChanges) (op, error) {
 	current, err := st.storage.LoadBefore(ctx, c.oid, storage.MaxTID)
 	if err != nil {
 		return op{}, err
 	}
 	o := op{kind: opStore, oid: c.oid, serial: current.Serial, data: current.Data}
-	for _, tid := range c.by {
+	for _, tid := range c.tids {
 		if o.kind == opDelete {
 			return op{}, errors.New("the object's creation is undone before its other changes")
 		}

@@ -15,7 +15,7 @@ import (
 //	exceptions      are values, see zeowire's Raised
 //	loadEx          loads the current revision, and is answered without its end
 //	vote            is answered after a call that names each stored object with its serial
-//	                (voteOld): the tid must be known by then, or the client loads all of them again
+//	                (replyLegacyVote): the tid must be known by then, or the client loads all of them again
 //	conflicts       that merge.go leaves are errors: these clients cannot resolve any
 //	verify          asks for each cached object whether it is current, before endZeoVerify
 //	versions        a feature that was given up: 3.8 has an argument for it, always empty,
@@ -24,16 +24,16 @@ import (
 
 // The protocols that first had something, as zeowire.OldProtocols names them.
 const (
-	withoutVersions = "309"
-	withUndo        = "310"
+	protocolWithoutVersions = "309"
+	protocolWithUndo        = "310"
 )
 
 // hasVersions tells whether the client has arguments for versions.
-func (c *conn) hasVersions() bool { return c.old != "" && c.old < withoutVersions }
+func (c *conn) hasVersions() bool { return c.legacy != "" && c.legacy < protocolWithoutVersions }
 
-// fromOld answers a call of an old client, or makes of it the one of protocol 5 that does the
+// translateLegacy answers a call of an old client, or makes of it the one of protocol 5 that does the
 // same. current says that it wants a revision without its end.
-func (c *conn) fromOld(m *zeowire.Message) (done, current bool, err error) {
+func (c *conn) translateLegacy(m *zeowire.Message) (done, current bool, err error) {
 	k := call{c: c, id: m.ID, async: m.Flag == zeowire.Async, method: m.Name}
 	if m.Name == "getAuthProtocol" { // none
 		k.reply(zeowire.None())
@@ -61,9 +61,9 @@ func (c *conn) fromOld(m *zeowire.Message) (done, current bool, err error) {
 		m.Name, m.Args = zeowire.LoadBefore, zeowire.Tuple(given.at(0), zeowire.TID(storage.MaxTID))
 		return false, true, nil
 	case "verify":
-		return true, false, c.verifyOld(k, given)
+		return true, false, c.verifyLegacy(k, given)
 	case "endZeoVerify":
-		return true, false, c.slow.add(k.method, func() {
+		return true, false, c.slowLane.add(k.method, func() {
 			c.sendPart(zeowire.AsyncCall("endVerify"))
 			k.reply(zeowire.None())
 		})
@@ -77,7 +77,7 @@ func (c *conn) fromOld(m *zeowire.Message) (done, current bool, err error) {
 		k.reply(zeowire.Text(""))
 		return true, false, nil
 	case zeowire.UndoInfo, zeowire.UndoLog:
-		if c.old < withUndo {
+		if c.legacy < protocolWithUndo {
 			k.reply(zeowire.Tuple())
 			return true, false, nil
 		}
@@ -105,9 +105,9 @@ func versionArgument(method string) int {
 	return 0
 }
 
-// verifyOld tells the client if an object that it has in its cache is not current. Thousands may
+// verifyLegacy tells the client if an object that it has in its cache is not current. Thousands may
 // be asked for at a time: they are answered in order, and the lane bounds how many wait.
-func (c *conn) verifyOld(k call, args *arguments) error {
+func (c *conn) verifyLegacy(k call, args *arguments) error {
 	at := 1
 	if c.hasVersions() {
 		at = 2
@@ -116,8 +116,8 @@ func (c *conn) verifyOld(k call, args *arguments) error {
 	if args.err != nil {
 		return args.err
 	}
-	return c.slow.add(k.method, func() {
-		rev, err := c.store.storage.LoadBefore(c.dead, oid, storage.MaxTID)
+	return c.slowLane.add(k.method, func() {
+		rev, err := c.store.storage.LoadBefore(c.ctx, oid, storage.MaxTID)
 		if err != nil || rev.Serial != serial {
 			changed := zeowire.OID(oid)
 			if c.hasVersions() {
@@ -129,8 +129,8 @@ func (c *conn) verifyOld(k call, args *arguments) error {
 	})
 }
 
-// changed lists objects as the client is told of them.
-func (c *conn) changed(oids []storage.OID) zeowire.Value {
+// changedList lists objects as the client is told of them.
+func (c *conn) changedList(oids []storage.OID) zeowire.Value {
 	if !c.hasVersions() {
 		return oidList(oids)
 	}
@@ -141,30 +141,30 @@ func (c *conn) changed(oids []storage.OID) zeowire.Value {
 	return zeowire.List(items...)
 }
 
-// invalidation writes the call that tells the client of a transaction.
-func (c *conn) invalidation(w *zeowire.Writer, tid storage.TID, oids []storage.OID) error {
+// encodeInvalidation writes the call that tells the client of a transaction.
+func (c *conn) encodeInvalidation(w *zeowire.Writer, tid storage.TID, oids []storage.OID) error {
 	if c.hasVersions() {
-		return w.Message(zeowire.AsyncCall(zeowire.InvalidateTransaction, zeowire.TID(tid), c.changed(oids)))
+		return w.Message(zeowire.AsyncCall(zeowire.InvalidateTransaction, zeowire.TID(tid), c.changedList(oids)))
 	}
 	return w.InvalidateTransaction(tid, oids)
 }
 
-// remade is the serial of an object whose data the server has made, or does not know the serial
+// resolvedSerial is the serial of an object whose data the server has made, or does not know the serial
 // of: the client loads it again.
-const remade = "rs"
+const resolvedSerial = "rs"
 
-// maxNews is how long the vote of an old client waits for what others have committed through
+// legacyPublishTimeout is how long the vote of an old client waits for what others have committed through
 // another server: storages tell of it within moments.
-const maxNews = 5 * time.Second
+const legacyPublishTimeout = 5 * time.Second
 
-// voteOld answers the vote of an old client. What it stored has the serial that Finish returns.
+// replyLegacyVote answers the vote of an old client. What it stored has the serial that Finish returns.
 //
 // The client has to be told of all earlier transactions first. While it waits for the answer to
 // its tpc_finish it holds a lock that it needs to take in what it is told: it would never read
 // the answer behind it.
-func (t *txn) voteOld(ctx context.Context, k call) {
+func (t *txn) replyLegacyVote(ctx context.Context, k call) {
 	t.mu.Lock()
-	vote, before := t.vote, t.ticket.before
+	vote, before := t.vote, t.ticket.previous
 	t.mu.Unlock()
 	if before != nil {
 		select {
@@ -172,7 +172,7 @@ func (t *txn) voteOld(ctx context.Context, k call) {
 		case <-ctx.Done():
 		}
 	}
-	t.c.store.order.reached(ctx, vote.Last, maxNews)
+	t.c.store.publisher.awaitTID(ctx, vote.Last, legacyPublishTimeout)
 	seen := make(map[storage.OID]bool, len(t.changed)+len(vote.Changed))
 	var serials []zeowire.Value
 	add := func(oids []storage.OID, serial zeowire.Value) {
@@ -183,22 +183,22 @@ func (t *txn) voteOld(ctx context.Context, k call) {
 			}
 		}
 	}
-	add(vote.Changed, zeowire.Bytes([]byte(remade)))
+	add(vote.Changed, zeowire.Bytes([]byte(resolvedSerial)))
 	if vote.TID != 0 {
 		add(t.changed, zeowire.TID(vote.TID))
 	} else {
-		add(t.changed, zeowire.Bytes([]byte(remade)))
+		add(t.changed, zeowire.Bytes([]byte(resolvedSerial)))
 	}
 	t.c.sendSerials(serials)
 	k.replyNow(zeowire.None())
 }
 
-// conflictOld tells an old client of a conflict so that it forgets its copy of the object; it then
+// replyLegacyConflict tells an old client of a conflict so that it forgets its copy of the object; it then
 // aborts. False: err is no conflict.
-func (c *conn) conflictOld(ctx context.Context, k call, err error) bool {
+func (c *conn) replyLegacyConflict(ctx context.Context, k call, err error) bool {
 	e := exceptionOf(err)
 	conflict, ok := e.Conflict()
-	if c.old == "" || !ok || ctx.Err() != nil {
+	if c.legacy == "" || !ok || ctx.Err() != nil {
 		return false
 	}
 	c.sendSerials([]zeowire.Value{zeowire.Tuple(zeowire.OID(conflict.OID), e.Instance())})

@@ -28,7 +28,7 @@ const (
 // op is one staged operation.
 type op struct {
 	kind   opKind
-	none   bool   // of opRestore: there is no data
+	noData bool   // of opRestore: there is no data
 	blob   uint32 // of opBlob: index of the file in opLog.blobs, plus 1
 	oid    storage.OID
 	serial storage.TID
@@ -40,15 +40,15 @@ type op struct {
 // bytes, the further ones go to a temporary file, in the same order; blobs have files
 // of their own. It is used by one goroutine at a time.
 type opLog struct {
-	memory int64   // bytes left in memory
-	shared *memory // of all connections
-	booked int64   // of shared
-	used   int64   // in memory
-	temp   tempDirs
-	again  bool     // the files may be needed for another vote
-	ops    []op     // the first ones
-	blobs  []string // paths of files that are the log's
-	taken  takenBlobs
+	memoryLeft int64         // bytes left in memory
+	budget     *memoryBudget // of all connections
+	charged    int64         // of shared
+	used       int64         // in memory
+	temp       tempDirs
+	keepBlobs  bool     // the files may be needed for another vote
+	ops        []op     // the first ones
+	blobs      []string // paths of files that are the log's
+	prestaged  prestagedBlobs
 
 	file    *os.File // the others, nil if there are none
 	writer  *bufio.Writer
@@ -64,8 +64,8 @@ const (
 
 // add appends o with a copy of data.
 func (l *opLog) add(o op, data []byte) error {
-	l.memory -= int64(len(data)) + opCost
-	if l.file == nil && l.memory >= 0 && l.reserve(int64(len(data))+opCost) {
+	l.memoryLeft -= int64(len(data)) + opCost
+	if l.file == nil && l.memoryLeft >= 0 && l.reserve(int64(len(data))+opCost) {
 		o.data = bytes.Clone(data)
 		l.ops = append(l.ops, o)
 		return nil
@@ -77,15 +77,15 @@ func (l *opLog) add(o op, data []byte) error {
 // reserve tells whether n more bytes may be in memory.
 func (l *opLog) reserve(n int64) bool {
 	l.used += n
-	more := max(l.used-uncounted-l.booked, 0)
+	more := max(l.used-unaccountedBytes-l.charged, 0)
 	if more == 0 {
 		return true
 	}
 	more = max(more, memoryStep)
-	if !l.shared.try(more) {
+	if !l.budget.tryCharge(more) {
 		return false
 	}
-	l.booked += more
+	l.charged += more
 	return true
 }
 
@@ -108,7 +108,7 @@ func (l *opLog) spill(o *op) error {
 	}
 	b := make([]byte, 0, opHeader)
 	b = append(b, byte(o.kind), 0)
-	if o.none {
+	if o.noData {
 		b[1] = 1
 	}
 	b = binary.BigEndian.AppendUint32(b, o.blob)
@@ -160,7 +160,7 @@ func readOp(r *bufio.Reader) (*op, error) {
 		return nil, err
 	}
 	o := &op{
-		kind: opKind(b[0]), none: b[1] != 0, blob: binary.BigEndian.Uint32(b[2:]),
+		kind: opKind(b[0]), noData: b[1] != 0, blob: binary.BigEndian.Uint32(b[2:]),
 		oid:    storage.OID(binary.BigEndian.Uint64(b[6:])),
 		serial: storage.TID(binary.BigEndian.Uint64(b[14:])),
 		prev:   storage.TID(binary.BigEndian.Uint64(b[22:])),
@@ -172,7 +172,7 @@ func readOp(r *bufio.Reader) (*op, error) {
 
 // close removes the files.
 func (l *opLog) close() {
-	l.taken.release()
+	l.prestaged.release()
 	for _, path := range l.blobs {
 		os.Remove(path)
 	}
@@ -180,8 +180,8 @@ func (l *opLog) close() {
 		l.file.Close()
 		os.Remove(l.file.Name())
 	}
-	l.shared.take(-l.booked)
-	*l = opLog{shared: l.shared}
+	l.budget.charge(-l.charged)
+	*l = opLog{budget: l.budget}
 }
 
 // lastStore is the last store of an object.
@@ -190,9 +190,9 @@ type lastStore struct {
 	blob  uint32
 }
 
-// final returns the last store of each object. A plain store that follows a blob is a
+// lastStores returns the last store of each object. A plain store that follows a blob is a
 // resolution, or a new state, of the blob's record: it keeps the blob.
-func (l *opLog) final() (map[storage.OID]lastStore, error) {
+func (l *opLog) lastStores() (map[storage.OID]lastStore, error) {
 	final := make(map[storage.OID]lastStore, len(l.ops))
 	err := l.each(func(i int, o *op) error {
 		if o.kind == opStore || o.kind == opBlob {
@@ -209,7 +209,7 @@ func (l *opLog) final() (map[storage.OID]lastStore, error) {
 func (l *opLog) replay(ctx context.Context, tx storage.Txn, again bool) (changed []storage.OID, err error) {
 	var final map[storage.OID]lastStore
 	if again || len(l.blobs) > 0 {
-		if final, err = l.final(); err != nil {
+		if final, err = l.lastStores(); err != nil {
 			return nil, err
 		}
 	}
@@ -246,7 +246,7 @@ func (l *opLog) stage(ctx context.Context, tx storage.Txn, o *op, blob uint32) e
 		return storage.Undo(ctx, tx, o.prev)
 	}
 	rec := storage.Record{OID: o.oid, TID: o.serial, Data: o.data, DataTID: o.prev}
-	if o.none {
+	if o.noData {
 		rec.Data = nil
 	}
 	return tx.Restore(ctx, rec)
@@ -260,16 +260,16 @@ type blobMover interface {
 }
 
 func (l *opLog) stageBlob(ctx context.Context, tx storage.Txn, o *op, blob int) error {
-	if taken := l.taken.of[blob]; taken != nil {
+	if taken := l.prestaged.byIndex[blob]; taken != nil {
 		if r, err := taken.Open(ctx); err == nil {
 			return errors.Join(storage.StoreBlob(ctx, tx, o.oid, o.serial, o.data, r), r.Close())
 		}
 	}
 	path := l.blobs[blob]
-	if err := isOwnFile(path); err != nil { // a shared one may have been exchanged since
+	if err := checkRegularFile(path); err != nil { // a shared one may have been exchanged since
 		return err
 	}
-	if mover, ok := tx.(blobMover); ok && !l.again {
+	if mover, ok := tx.(blobMover); ok && !l.keepBlobs {
 		return mover.MoveBlob(ctx, o.oid, o.serial, o.data, path)
 	}
 	f, err := os.Open(path)

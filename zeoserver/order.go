@@ -54,15 +54,15 @@ type ticket struct {
 	oids      []storage.OID
 	reply     func(w *zeowire.Writer) error // to the committer
 	published chan struct{}                 // closed when t has left the order
-	before    chan struct{}                 // published of the last one before it that may have to wait; nil: there was none
-	late      *time.Timer                   // runs while it waits for a notification, else nil
+	previous  chan struct{}                 // published of the last one before it that may have to wait; nil: there was none
+	timer     *time.Timer                   // runs while it waits for a notification, else nil
 	overdue   bool                          // it has waited long enough
 }
 
-// order publishes the transactions of one storage.
-type order struct {
-	onDisorder func(tid, last storage.TID)
-	notified   bool // the storage tells of foreign transactions
+// publisher publishes the transactions of one storage.
+type publisher struct {
+	onOutOfOrder func(tid, last storage.TID)
+	subscribed   bool // the storage tells of foreign transactions
 
 	unpublished atomic.Int64 // length of pending
 
@@ -73,18 +73,18 @@ type order struct {
 	conns   []*conn     // the first one that joined comes first
 	queue   invalidationQueue
 	scratch [4]zeowire.Writer
-	teller  teller
+	flusher flusher
 }
 
-func newOrder(queueSize int) *order {
-	o := &order{queue: newQueue(queueSize)}
+func newPublisher(queueSize int) *publisher {
+	o := &publisher{queue: newInvalidationQueue(queueSize)}
 	o.scratch[0].Encoding, o.scratch[1].Encoding, o.scratch[2].Encoding = zeowire.Pickle, zeowire.Msgpack, zeowire.Pickle2
 	o.scratch[3].Encoding = zeowire.Pickle2 // for those with versions
 	return o
 }
 
 // join has c take part, and answers its registration with the last published tid.
-func (o *order) join(c *conn, k call) {
+func (o *publisher) join(c *conn, k call) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.conns = append(o.conns, c)
@@ -92,7 +92,7 @@ func (o *order) join(c *conn, k call) {
 	k.reply(zeowire.TID(o.last))
 }
 
-func (o *order) leave(c *conn) {
+func (o *publisher) leave(c *conn) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if i := slices.Index(o.conns, c); i >= 0 {
@@ -100,20 +100,20 @@ func (o *order) leave(c *conn) {
 	}
 }
 
-func (o *order) connections() int {
+func (o *publisher) connections() int {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return len(o.conns)
 }
 
-func (o *order) lastTID() storage.TID {
+func (o *publisher) lastTID() storage.TID {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.last
 }
 
-// all returns the connections of now.
-func (o *order) all() []*conn {
+// allConns returns the connections of now.
+func (o *publisher) allConns() []*conn {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return slices.Clone(o.conns)
@@ -121,13 +121,13 @@ func (o *order) all() []*conn {
 
 // voted gives the next ticket. The storage's commit lock is held, and after is the
 // last tid under it.
-func (o *order) voted(c *conn, after storage.TID) *ticket {
+func (o *publisher) voted(c *conn, after storage.TID) *ticket {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	t := &ticket{after: after, conn: c, published: make(chan struct{})}
 	for _, earlier := range o.pending {
 		if earlier.published != nil { // else it is foreign, and goes with the one before it
-			t.before = earlier.published
+			t.previous = earlier.published
 		}
 	}
 	o.pending = append(o.pending, t)
@@ -135,9 +135,9 @@ func (o *order) voted(c *conn, after storage.TID) *ticket {
 	return t
 }
 
-// landed waits until what has voted before is published. The caller has the turn, so that
+// awaitPending waits until what has voted before is published. The caller has the turn, so that
 // all of it is finishing; what it changed can be loaded then.
-func (o *order) landed(ctx context.Context) error {
+func (o *publisher) awaitPending(ctx context.Context) error {
 	o.mu.Lock()
 	var last chan struct{}
 	for _, t := range o.pending {
@@ -157,12 +157,12 @@ func (o *order) landed(ctx context.Context) error {
 	}
 }
 
-// reached waits, for a time, until clients were told of all up to tid: what others commit beside
+// awaitTID waits, for a time, until clients were told of all up to tid: what others commit beside
 // the server comes late.
-func (o *order) reached(ctx context.Context, tid storage.TID, most time.Duration) {
-	ctx, cancel := context.WithTimeout(ctx, most)
+func (o *publisher) awaitTID(ctx context.Context, tid storage.TID, limit time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	ticker := time.NewTicker(most / 500)
+	ticker := time.NewTicker(limit / 500)
 	defer ticker.Stop()
 	for o.lastTID() < tid {
 		select {
@@ -175,7 +175,7 @@ func (o *order) reached(ctx context.Context, tid storage.TID, most time.Duration
 
 // finished publishes t, now or after those before it; reply is then appended to the
 // committer's outbox, which the caller flushes when t is published. The oids may repeat and are the order's from now on.
-func (o *order) finished(t *ticket, tid storage.TID, oids []storage.OID, reply func(*zeowire.Writer) error) {
+func (o *publisher) finished(t *ticket, tid storage.TID, oids []storage.OID, reply func(*zeowire.Writer) error) {
 	slices.Sort(oids)
 	oids = slices.Compact(oids)
 	o.mu.Lock()
@@ -185,7 +185,7 @@ func (o *order) finished(t *ticket, tid storage.TID, oids []storage.OID, reply f
 }
 
 // dropped gives t back: nothing was committed, or nobody knows.
-func (o *order) dropped(t *ticket) {
+func (o *publisher) dropped(t *ticket) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	t.done = true
@@ -193,7 +193,7 @@ func (o *order) dropped(t *ticket) {
 }
 
 // foreign publishes a transaction of another user of the storage.
-func (o *order) foreign(inv storage.Invalidation) {
+func (o *publisher) foreign(inv storage.Invalidation) {
 	oids := slices.Clone(inv.OIDs)
 	slices.Sort(oids)
 	o.mu.Lock()
@@ -215,10 +215,10 @@ func (o *order) foreign(inv storage.Invalidation) {
 	o.publishReadyLocked()
 }
 
-func (o *order) publishReadyLocked() {
+func (o *publisher) publishReadyLocked() {
 	for len(o.pending) > 0 && o.pending[0].done {
 		t := o.pending[0]
-		if o.awaitsLocked(t) {
+		if o.mustWaitLocked(t) {
 			return
 		}
 		o.pending[0] = nil
@@ -236,20 +236,20 @@ func (o *order) publishReadyLocked() {
 	o.unpublished.Store(int64(len(o.pending)))
 }
 
-// lateNotification is how long a commit waits for the notification of an earlier one.
-const lateNotification = 3 * time.Second
+// notificationTimeout is how long a commit waits for the notification of an earlier one.
+const notificationTimeout = 3 * time.Second
 
-// awaitsLocked tells whether a foreign transaction before t is still to be notified
+// mustWaitLocked tells whether a foreign transaction before t is still to be notified
 // of. A storage that reads it from its server's log tells of it a little later.
-func (o *order) awaitsLocked(t *ticket) bool {
-	if !o.notified || t.conn == nil || t.tid == 0 || t.after <= o.last || t.overdue {
-		if t.late != nil {
-			t.late.Stop()
+func (o *publisher) mustWaitLocked(t *ticket) bool {
+	if !o.subscribed || t.conn == nil || t.tid == 0 || t.after <= o.last || t.overdue {
+		if t.timer != nil {
+			t.timer.Stop()
 		}
 		return false
 	}
-	if t.late == nil {
-		t.late = time.AfterFunc(lateNotification, func() {
+	if t.timer == nil {
+		t.timer = time.AfterFunc(notificationTimeout, func() {
 			o.mu.Lock()
 			defer o.mu.Unlock()
 			t.overdue = true
@@ -259,12 +259,12 @@ func (o *order) awaitsLocked(t *ticket) bool {
 	return true
 }
 
-func (o *order) publishLocked(t *ticket) {
+func (o *publisher) publishLocked(t *ticket) {
 	if t.tid <= o.last && t.conn == nil && o.queue.has(t.tid) {
 		return // notified of twice, or one of ours
 	}
 	if t.tid <= o.last {
-		o.disorderLocked(t)
+		o.outOfOrderLocked(t)
 		return
 	}
 	o.last = t.tid
@@ -276,11 +276,11 @@ func (o *order) publishLocked(t *ticket) {
 }
 
 // invalidateLocked tells all connections but one.
-func (o *order) invalidateLocked(tid storage.TID, oids []storage.OID, but *conn) {
+func (o *publisher) invalidateLocked(tid storage.TID, oids []storage.OID, except *conn) {
 	var frames [4]func(*zeowire.Writer) error // made once for all clients of a kind
-	told := false
+	notified := false
 	for _, c := range o.conns {
-		if c == but {
+		if c == except {
 			continue
 		}
 		i := 0
@@ -295,7 +295,7 @@ func (o *order) invalidateLocked(tid storage.TID, oids []storage.OID, but *conn)
 		if frames[i] == nil {
 			w := &o.scratch[i]
 			w.Reset()
-			if err := c.invalidation(w, tid, oids); err != nil {
+			if err := c.encodeInvalidation(w, tid, oids); err != nil {
 				c.close(err)
 				continue
 			}
@@ -303,31 +303,31 @@ func (o *order) invalidateLocked(tid storage.TID, oids []storage.OID, but *conn)
 			frames[i] = func(w *zeowire.Writer) error { return w.Raw(body) }
 		}
 		c.out.publish(tid, oids, frames[i])
-		told = true
+		notified = true
 	}
-	if told {
-		o.tellLocked()
+	if notified {
+		o.scheduleFlushLocked()
 	}
 }
 
-// disorderLocked is for a transaction that a storage told of too late. Clients come
+// outOfOrderLocked is for a transaction that a storage told of too late. Clients come
 // back and verify their caches; but one whose cache is as new as the storage would
 // find nothing to do, and keep the objects of t as they were. So the objects are said
 // to have changed with the last transaction, which is the earliest that can be said.
-func (o *order) disorderLocked(t *ticket) {
-	if o.onDisorder != nil {
-		o.onDisorder(t.tid, o.last)
+func (o *publisher) outOfOrderLocked(t *ticket) {
+	if o.onOutOfOrder != nil {
+		o.onOutOfOrder(t.tid, o.last)
 	}
 	o.queue.reset(o.last)
 	o.invalidateLocked(o.last, t.oids, nil)
 	for _, c := range o.conns {
-		c.closeAfterFlush(errDisorder)
+		c.closeAfterFlush(errOutOfOrder)
 	}
 }
 
 // started publishes what became known while the end of the log was looked up: early
 // held it back. What the log had already, which ended at last, is left out.
-func (o *order) started(early *ticket, last storage.TID, queue invalidationQueue) {
+func (o *publisher) started(early *ticket, last storage.TID, queue invalidationQueue) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.first, o.last, o.queue = last, last, queue
@@ -341,8 +341,8 @@ func (o *order) started(early *ticket, last storage.TID, queue invalidationQueue
 	o.publishReadyLocked()
 }
 
-// answer runs f while nothing is published.
-func (o *order) answer(f func(*order)) {
+// withLock runs f while nothing is published.
+func (o *publisher) withLock(f func(*publisher)) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	f(o)

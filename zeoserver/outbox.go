@@ -23,34 +23,34 @@ const writeStep = 256 << 10
 // client, or whoever has brought replies, as far as the system takes it without waiting. Those who can wait, the
 // answers to what the client asked for, wait for room; for what cannot wait see backlog.go.
 type outbox struct {
-	limit  int           // bytes, see backlog.go
-	memory *memory       // of all connections
-	direct *netio.Direct // of who writes; nil: only those who may wait can write
-	cut    func()        // ends the connection of a client that is too slow; it takes no locks
+	limit       int           // bytes, see backlog.go
+	memory      *memoryBudget // of all connections
+	direct      *netio.Direct // of who writes; nil: only those who may wait can write
+	closeSocket func()        // ends the connection of a client that is too slow; it takes no locks
 
-	mu      sync.Mutex // guards the fields below; never held while writing
-	more    sync.Cond  // there is something to write, or the end
-	room    sync.Cond  // something was written, or the end
-	queue   *zeowire.Writer
-	spare   *zeowire.Writer // nil while somebody writes
-	rest    *zeowire.Writer // what the writer is to go on with; spare is nil then
-	sent    int             // bytes of rest that are written
-	writing int             // bytes that were taken for writing
-	waiters int             // of room
-	held    int             // bytes of answers that wait for room
-	counted int             // bytes that memory was told of
-	ended   bool
-	slow    bool
-	recent  recent
-	order   *order      // of the storage, once registered
-	told    storage.TID // the last publication
+	mu        sync.Mutex // guards the fields below; never held while writing
+	hasWork   sync.Cond  // there is something to write, or the end
+	hasSpace  sync.Cond  // something was written, or the end
+	queue     *zeowire.Writer
+	spare     *zeowire.Writer // nil while somebody writes
+	partial   *zeowire.Writer // what the writer is to go on with; spare is nil then
+	sent      int             // bytes of rest that are written
+	writing   int             // bytes that were taken for writing
+	waiters   int             // of room
+	blocked   int             // bytes of answers that wait for room
+	accounted int             // bytes that memory was told of
+	closed    bool
+	slow      bool
+	recent    recentPublications
+	publisher *publisher  // of the storage, once registered
+	published storage.TID // the last publication
 
 	backlogs backlogs
 }
 
-func (o *outbox) init(limit int, memory *memory, direct *netio.Direct, cut func()) {
-	o.limit, o.memory, o.direct, o.cut = limit, memory, direct, cut
-	o.more.L, o.room.L = &o.mu, &o.mu
+func (o *outbox) init(limit int, memory *memoryBudget, direct *netio.Direct, cut func()) {
+	o.limit, o.memory, o.direct, o.closeSocket = limit, memory, direct, cut
+	o.hasWork.L, o.hasSpace.L = &o.mu, &o.mu
 	// Handshakes are raw frames, the same in both encodings.
 	o.queue = &zeowire.Writer{Encoding: zeowire.Pickle}
 	o.spare = &zeowire.Writer{Encoding: zeowire.Pickle}
@@ -78,66 +78,66 @@ func (o *outbox) send(encode func(w *zeowire.Writer) error) (bool, error) {
 func (o *outbox) sendUnflushed(encode func(w *zeowire.Writer) error) (bool, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.ended {
+	if o.closed {
 		return false, nil
 	}
 	return true, o.replyLocked(encode)
 }
 
-// lockForRoom locks mu when no more than most bytes wait, or the connection has ended. An
+// lockWhenBelow locks mu when no more than most bytes wait, or the connection has ended. An
 // answer that has size bytes already counts while it waits.
-func (o *outbox) lockForRoom(most, size int) {
+func (o *outbox) lockWhenBelow(limit, size int) {
 	o.mu.Lock()
-	if o.ended || o.queue.Len()+o.writing <= most && (size > 0 || o.held <= o.limit) {
+	if o.closed || o.queue.Len()+o.writing <= limit && (size > 0 || o.blocked <= o.limit) {
 		return
 	}
-	o.held += size
-	o.memory.take(int64(size))
-	for !o.ended && (o.queue.Len()+o.writing > most || size == 0 && o.held > o.limit) {
-		o.more.Signal() // the reader may have left it unsent
+	o.blocked += size
+	o.memory.charge(int64(size))
+	for !o.closed && (o.queue.Len()+o.writing > limit || size == 0 && o.blocked > o.limit) {
+		o.hasWork.Signal() // the reader may have left it unsent
 		o.waiters++
-		o.room.Wait()
+		o.hasSpace.Wait()
 		o.waiters--
 	}
-	o.held -= size
-	o.memory.take(-int64(size))
+	o.blocked -= size
+	o.memory.charge(-int64(size))
 }
 
-// forAnswers is how much may wait before an answer that can wait: the rest of the
+// replyLimit is how much may wait before an answer that can wait: the rest of the
 // limit is for what cannot.
-func (o *outbox) forAnswers() int { return o.most() / 4 }
+func (o *outbox) replyLimit() int { return o.currentLimit() / 4 }
 
-// sendWhenRoom is send for those who can wait until no more than most bytes do.
-func (o *outbox) sendWhenRoom(most int, encode func(w *zeowire.Writer) error) (bool, error) {
-	o.lockForRoom(min(most, o.forAnswers()), 0)
+// sendWhenBelow is send for those who can wait until no more than most bytes do.
+func (o *outbox) sendWhenBelow(limit int, encode func(w *zeowire.Writer) error) (bool, error) {
+	o.lockWhenBelow(min(limit, o.replyLimit()), 0)
 	defer o.mu.Unlock()
-	if o.ended {
+	if o.closed {
 		return false, nil
 	}
 	err := encode(o.queue)
-	o.countLocked()
-	o.more.Signal()
+	o.accountLocked()
+	o.hasWork.Signal()
 	return true, err
 }
 
-// end stops taking more. The writer writes what is there, and ends.
-func (o *outbox) end() {
+// close stops taking more. The writer writes what is there, and ends.
+func (o *outbox) close() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.endLocked()
+	o.closeLocked()
 }
 
-func (o *outbox) endLocked() {
-	o.ended = true
-	o.more.Broadcast()
-	o.room.Broadcast()
+func (o *outbox) closeLocked() {
+	o.closed = true
+	o.hasWork.Broadcast()
+	o.hasSpace.Broadcast()
 }
 
 // wake has the writer send what is there.
 func (o *outbox) wake() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.more.Signal()
+	o.hasWork.Signal()
 }
 
 // write is the writer: it returns after end, or when the client cannot be written to.
@@ -160,7 +160,7 @@ func (o *outbox) flush(nc net.Conn, timeout time.Duration) error {
 		return o.flushDirect()
 	}
 	o.mu.Lock()
-	if o.queue.Len() == 0 || o.spare == nil || o.ended {
+	if o.queue.Len() == 0 || o.spare == nil || o.closed {
 		o.mu.Unlock()
 		return nil
 	}
@@ -172,12 +172,12 @@ func (o *outbox) flush(nc net.Conn, timeout time.Duration) error {
 // flushDirect writes what is there as far as that is possible without waiting.
 func (o *outbox) flushDirect() error {
 	o.mu.Lock()
-	if o.queue.Len() == 0 || o.spare == nil || o.ended { // whoever writes goes on with it
+	if o.queue.Len() == 0 || o.spare == nil || o.closed { // whoever writes goes on with it
 		o.mu.Unlock()
 		return nil
 	}
 	if o.direct == nil {
-		o.more.Signal()
+		o.hasWork.Signal()
 		o.mu.Unlock()
 		return nil
 	}
@@ -187,11 +187,11 @@ func (o *outbox) flushDirect() error {
 	if err == nil && n < w.Len() {
 		o.mu.Lock()
 		defer o.mu.Unlock()
-		o.rest, o.sent = w, n
+		o.partial, o.sent = w, n
 		if n > 0 {
 			o.progressLocked()
 		}
-		o.more.Signal()
+		o.hasWork.Signal()
 		return nil
 	}
 	return o.putBack(w, err)
@@ -205,19 +205,19 @@ func (o *outbox) putBack(w *zeowire.Writer, err error) error {
 	w.Encoding = o.queue.Encoding
 	o.spare, o.writing = w, 0
 	o.backlogs.writing = backlog{}
-	if o.counted > 0 {
-		o.recountLocked()
+	if o.accounted > 0 {
+		o.reaccountLocked()
 	}
 	if err != nil {
-		o.endLocked()
+		o.closeLocked()
 	} else {
 		o.progressLocked()
 	}
 	if o.waiters > 0 {
-		o.room.Broadcast()
+		o.hasSpace.Broadcast()
 	}
-	if o.queue.Len() > 0 || o.ended {
-		o.more.Signal() // if it was not the writer who wrote
+	if o.queue.Len() > 0 || o.closed {
+		o.hasWork.Signal() // if it was not the writer who wrote
 	}
 	if o.slow {
 		return errSlow
@@ -231,15 +231,15 @@ func (o *outbox) take() (w *zeowire.Writer, written int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for waited := false; ; {
-		for o.rest == nil && (o.queue.Len() == 0 || o.spare == nil) {
-			if o.ended && o.spare != nil {
+		for o.partial == nil && (o.queue.Len() == 0 || o.spare == nil) {
+			if o.closed && o.spare != nil {
 				return nil, 0
 			}
-			o.more.Wait()
+			o.hasWork.Wait()
 			waited = true
 		}
-		if w := o.rest; w != nil {
-			o.rest = nil
+		if w := o.partial; w != nil {
+			o.partial = nil
 			return w, o.sent
 		}
 		if !waited {
@@ -259,7 +259,7 @@ func (o *outbox) takeLocked() *zeowire.Writer {
 	w := o.queue
 	o.queue, o.spare = o.spare, nil
 	o.writing = w.Len()
-	o.backlogs.taken()
+	o.backlogs.startWrite()
 	return w
 }
 

@@ -13,11 +13,11 @@ import (
 func (c *conn) pack(k call, args *arguments) error {
 	seconds, ok := args.at(0).Float()
 	if !ok {
-		args.wrong(0, "a time")
+		args.typeError(0, "a time")
 	}
 	wait := true
 	if len(args.items) > 1 {
-		wait = args.truth(1)
+		wait = args.bool(1)
 	}
 	if args.err != nil {
 		return args.err
@@ -27,7 +27,7 @@ func (c *conn) pack(k call, args *arguments) error {
 	}
 	through := storage.TIDFromTime(timeOf(seconds))
 	if wait {
-		if err := c.slot(); err != nil {
+		if err := c.acquireSlot(); err != nil {
 			return err
 		}
 		c.spawn(k.method, func() {
@@ -40,7 +40,7 @@ func (c *conn) pack(k call, args *arguments) error {
 		})
 		return nil
 	}
-	if err := c.srv.packLater(c, through); err != nil {
+	if err := c.srv.packInBackground(c, through); err != nil {
 		return err
 	}
 	k.reply(zeowire.None())
@@ -57,44 +57,44 @@ func timeOf(seconds float64) time.Time {
 
 // pack packs, and tells all connections of the new size. It goes on when the client
 // goes away; the end of the server ends it.
-func (s *Server) pack(st *served, through storage.TID) error {
+func (s *Server) pack(st *servedStorage, through storage.TID) error {
 	p, err := storage.Can[storage.Packer](st.storage)
 	if err != nil {
 		return err
 	}
 	s.cfg.Logger.Info("pack started", "storage", st.name, "tid", through.String())
-	if err := p.Pack(s.dead, storage.PackOptions{Through: through, GC: true}); err != nil {
+	if err := p.Pack(s.ctx, storage.PackOptions{Through: through, GC: true}); err != nil {
 		return err
 	}
 	s.cfg.Logger.Info("pack finished", "storage", st.name, "tid", through.String())
 	s.warnOfFutureTIDs(st, through)
-	info := sizeInfo(st.size(s.dead))
-	for _, c := range st.order.all() {
-		c.out.sendNews(func(w *zeowire.Writer) error { return w.Message(info) })
+	info := sizeInfo(st.size(s.ctx))
+	for _, c := range st.publisher.allConns() {
+		c.out.push(func(w *zeowire.Writer) error { return w.Message(info) })
 	}
 	return nil
 }
 
 // warnOfFutureTIDs logs why a pack has kept all recent history, if the clock was once ahead. The ZEO protocol
 // cannot report that to the client.
-func (s *Server) warnOfFutureTIDs(st *served, through storage.TID) {
+func (s *Server) warnOfFutureTIDs(st *servedStorage, through storage.TID) {
 	const slack = 5 * time.Minute // tids are reserved in advance
-	last, err := st.storage.LastTID(s.dead)
+	last, err := st.storage.LastTID(s.ctx)
 	if err == nil && last > max(through, storage.TIDFromTime(time.Now().Add(slack))) {
 		s.cfg.Logger.Warn("pack kept transactions dated in the future", "storage", st.name, "last_tid", last.String(), "last_time", last.Time(),
 			"hint", "a clock was ahead in the past, and transaction ids never decrease; pack to last_time or later with zeoraid pack -to or a negative zeopack -d")
 	}
 }
 
-// packLater packs in a goroutine that the end of the server waits for.
-func (s *Server) packLater(c *conn, through storage.TID) error {
+// packInBackground packs in a goroutine that the end of the server waits for.
+func (s *Server) packInBackground(c *conn, through storage.TID) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.stopping {
 		return errServerClosed
 	}
 	if s.packs >= maxPacks {
-		return storageError(errBusy)
+		return storageError(errTooManyPacks)
 	}
 	s.packs++
 	st := c.store

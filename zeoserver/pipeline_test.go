@@ -70,11 +70,11 @@ func TestTheLastTransactionBehindAVote(t *testing.T) {
 		if first.ID == asked && time.Since(sent) < moment {
 			t.Fatal("the last tid was told before the vote")
 		}
-		told := c.reply(vote, asked)
+		notified := c.reply(vote, asked)
 		if first.ID == asked {
-			told = first
+			notified = first
 		}
-		if got, _ := told.Args.TID(); got != last {
+		if got, _ := notified.Args.TID(); got != last {
 			t.Fatalf("the last tid is %v, want %v", got, last)
 		}
 		last, _ = c.must("tpc_finish", number(txn)).TID()

@@ -18,45 +18,45 @@ import (
 // one of its objects, so no conflict can arise (rule A1). Storage faults can still fail the finish.
 
 const (
-	// maxPromised bounds the objects of a transaction with a promise: others wait while each is looked up.
-	maxPromised = 64
-	// maxPromisedMeta bounds its metadata.
-	maxPromisedMeta = 4 << 10
+	// maxEarlyVoteOps bounds the objects of a transaction with a promise: others wait while each is looked up.
+	maxEarlyVoteOps = 64
+	// maxEarlyVoteMeta bounds its metadata.
+	maxEarlyVoteMeta = 4 << 10
 	// recordCost is more than a record takes beside its data.
 	recordCost = 64
-	// maxNoted bounds the objects that are noted of a transaction that is finishing. While one with more
+	// maxTrackedOIDs bounds the objects that are noted of a transaction that is finishing. While one with more
 	// does so there are no promises.
-	maxNoted = 4096
+	maxTrackedOIDs = 4096
 )
 
-// promises are what clients were told of votes that have not taken place. It is guarded by its turn's mutex.
-type promises struct {
-	storage  storage.Storage
-	foretell storage.Foreteller // the storage; nil: there are no promises
-	logger   *slog.Logger
-	broken   bool // a promise was not kept, and no vote has succeeded since that had none
+// earlyVotes are what clients were told of votes that have not taken place. It is guarded by its turn's mutex.
+type earlyVotes struct {
+	storage      storage.Storage
+	prevalidator storage.Foreteller // the storage; nil: there are no promises
+	logger       *slog.Logger
+	suspended    bool // a promise was not kept, and no vote has succeeded since that had none
 
-	open    map[*conn]*place
-	size    int64               // of what they store
-	checked map[storage.OID]int // how many of open check an object
-	changed map[storage.OID]int // how many transactions change it that have a promise or are finishing
-	many    int                 // how many are finishing with too many objects to note
+	open      map[*conn]*queueEntry
+	size      int64               // of what they store
+	checked   map[storage.OID]int // how many of open check an object
+	changed   map[storage.OID]int // how many transactions change it that have a promise or are finishing
+	untracked int                 // how many are finishing with too many objects to note
 }
 
-func newPromises(s storage.Storage, cfg *Config) promises {
-	foretell, ok := s.(storage.Foreteller)
+func newEarlyVotes(s storage.Storage, cfg *Config) earlyVotes {
+	prevalidator, ok := s.(storage.Foreteller)
 	if !ok || !cfg.EarlyVotes {
-		return promises{}
+		return earlyVotes{}
 	}
-	return promises{
-		storage: s, foretell: foretell, logger: cfg.Logger, open: make(map[*conn]*place),
+	return earlyVotes{
+		storage: s, prevalidator: prevalidator, logger: cfg.Logger, open: make(map[*conn]*queueEntry),
 		checked: make(map[storage.OID]int), changed: make(map[storage.OID]int),
 	}
 }
 
-// give gives p a promise, if that is possible.
-func (s *promises) give(p *place) bool {
-	if s.foretell == nil || s.broken || len(p.plans) == 0 || s.many > 0 || s.open[p.conn] != nil {
+// grant gives p a promise, if that is possible.
+func (s *earlyVotes) grant(p *queueEntry) bool {
+	if s.prevalidator == nil || s.suspended || len(p.plans) == 0 || s.untracked > 0 || s.open[p.conn] != nil {
 		return false
 	}
 	for _, o := range p.plans {
@@ -64,8 +64,8 @@ func (s *promises) give(p *place) bool {
 			return false
 		}
 	}
-	packs := s.foretell.Packs() // before: one may begin at any time
-	if !s.ask(p) {
+	packs := s.prevalidator.Packs() // before: one may begin at any time
+	if !s.prevalidate(p) {
 		return false
 	}
 	s.open[p.conn] = p
@@ -82,19 +82,19 @@ func (s *promises) give(p *place) bool {
 	return true
 }
 
-// ask asks the storage. A panic there, which is a bug, must not end whoever has made way for p.
-func (s *promises) ask(p *place) (yes bool) {
+// prevalidate asks the storage. A panic there, which is a bug, must not end whoever has made way for p.
+func (s *earlyVotes) prevalidate(p *queueEntry) (yes bool) {
 	defer func() {
 		if r := recover(); r != nil {
 			s.logger.Error("bug: Foretell panicked; early votes are disabled", "reason", fmt.Sprint(r), "stack", string(debug.Stack()))
-			s.foretell, yes = nil, false
+			s.prevalidator, yes = nil, false
 		}
 	}()
-	return s.foretell.Foretell(s.storage, p.plans, s.size+p.size)
+	return s.prevalidator.Foretell(s.storage, p.plans, s.size+p.size)
 }
 
-// keep is for a promise that was kept, as p has voted, or is not needed any more.
-func (s *promises) keep(p *place) {
+// redeem is for a promise that was kept, as p has voted, or is not needed any more.
+func (s *earlyVotes) redeem(p *queueEntry) {
 	if s.open[p.conn] != p {
 		return
 	}
@@ -102,19 +102,19 @@ func (s *promises) keep(p *place) {
 	s.size -= p.size
 	for _, o := range p.plans {
 		if o.Check {
-			lower(s.checked, o.OID)
+			decrement(s.checked, o.OID)
 		}
 	}
 }
 
-// note is for one that finishes without a promise.
-func (s *promises) note(p *place, changed []storage.OID) {
-	s.broken = false
-	if s.foretell == nil {
+// track is for one that finishes without a promise.
+func (s *earlyVotes) track(p *queueEntry, changed []storage.OID) {
+	s.suspended = false
+	if s.prevalidator == nil {
 		return
 	}
-	if p.many = len(changed) > maxNoted; p.many {
-		s.many++
+	if p.untracked = len(changed) > maxTrackedOIDs; p.untracked {
+		s.untracked++
 		return
 	}
 	p.changes = slices.Clone(changed)
@@ -123,26 +123,26 @@ func (s *promises) note(p *place, changed []storage.OID) {
 	}
 }
 
-// forget follows the end of p.
-func (s *promises) forget(p *place) {
-	if p.many {
-		s.many--
+// untrack follows the end of p.
+func (s *earlyVotes) untrack(p *queueEntry) {
+	if p.untracked {
+		s.untracked--
 	}
 	for _, oid := range p.changes {
-		lower(s.changed, oid)
+		decrement(s.changed, oid)
 	}
-	p.changes, p.many = nil, false
+	p.changes, p.untracked = nil, false
 }
 
-// lower counts an object down.
-func lower(counts map[storage.OID]int, oid storage.OID) {
+// decrement counts an object down.
+func decrement(counts map[storage.OID]int, oid storage.OID) {
 	if counts[oid]--; counts[oid] == 0 {
 		delete(counts, oid)
 	}
 }
 
 // oldest returns the longest-standing open early vote, or nil if there is none.
-func (s *promises) oldest() (first *place) {
+func (s *earlyVotes) oldest() (first *queueEntry) {
 	for _, p := range s.open {
 		if first == nil || p.since.Before(first.since) {
 			first = p
@@ -151,14 +151,14 @@ func (s *promises) oldest() (first *place) {
 	return first
 }
 
-// plan returns the place of a transaction that begins to vote, with what a promise needs to know of it. Old
+// newQueueEntry returns the place of a transaction that begins to vote, with what a promise needs to know of it. Old
 // clients want to know the tid with the answer, and those that choose theirs, as mirrors do, what was
 // the last one before it.
-func (t *txn) plan() *place {
-	p := &place{conn: t.c, ready: len(t.log.blobs) == 0}
+func (t *txn) newQueueEntry() *queueEntry {
+	p := &queueEntry{conn: t.c, ready: len(t.log.blobs) == 0}
 	meta := len(t.meta.User) + len(t.meta.Description) + len(t.meta.Extension)
-	if t.c.old != "" || t.c.alone || t.meta.TID != 0 || t.meta.Status != storage.StatusNormal || meta > maxPromisedMeta ||
-		t.log.file != nil || len(t.log.ops) > maxPromised || t.c.store.order.lastTID() == 0 {
+	if t.c.legacy != "" || t.c.exclusive || t.meta.TID != 0 || t.meta.Status != storage.StatusNormal || meta > maxEarlyVoteMeta ||
+		t.log.file != nil || len(t.log.ops) > maxEarlyVoteOps || t.c.store.publisher.lastTID() == 0 {
 		return p
 	}
 	plans := make([]storage.Plan, len(t.log.ops))
@@ -175,16 +175,16 @@ func (t *txn) plan() *place {
 	return p
 }
 
-// keepPromise has the storage vote as was foretold. A pack may have removed an object meanwhile that t has
+// redeemEarlyVote has the storage vote as was foretold. A pack may have removed an object meanwhile that t has
 // checked, and which nobody has changed: then it is not checked again. But what t refers to must be there.
-func (t *txn) keepPromise(ctx context.Context) error {
+func (t *txn) redeemEarlyVote(ctx context.Context) error {
 	err := t.voteOnce(ctx)
 	if _, packed := errors.AsType[*storage.NotFoundError](err); packed {
 		t.log.ops = slices.DeleteFunc(t.log.ops, func(o op) bool { return o.kind == opCheck })
 		err = t.voteOnce(ctx)
 	}
-	if err == nil && t.c.store.turn.packedSince(t.place) {
-		if err = t.refersToWhatIsThere(ctx); err != nil {
+	if err == nil && t.c.store.commits.packedSince(t.entry) {
+		if err = t.checkReferences(ctx); err != nil {
 			err = errors.Join(err, abort(t.tx))
 			t.tx = nil
 		}
@@ -194,19 +194,19 @@ func (t *txn) keepPromise(ctx context.Context) error {
 
 // packedSince tells whether a pack may have removed objects since p got its promise. It stays so while the
 // storage's commit lock is held.
-func (q *turn) packedSince(p *place) bool {
+func (q *commitQueue) packedSince(p *queueEntry) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.promises.foretell == nil { // it has panicked since
+	if q.early.prevalidator == nil { // it has panicked since
 		return true
 	}
-	now := q.promises.foretell.Packs()
+	now := q.early.prevalidator.Packs()
 	return now == 0 || now != p.packs
 }
 
-// refersToWhatIsThere returns an error if an object is gone that t links (rule A5). What its objects have referred to
+// checkReferences returns an error if an object is gone that t links (rule A5). What its objects have referred to
 // before may have been missing for years.
-func (t *txn) refersToWhatIsThere(ctx context.Context) error {
+func (t *txn) checkReferences(ctx context.Context) error {
 	s := t.c.store.storage
 	own := make(map[storage.OID]bool)
 	var refs []storage.OID
@@ -240,12 +240,12 @@ func (t *txn) refersToWhatIsThere(ctx context.Context) error {
 	return nil
 }
 
-// breakPromise ends a client whose transaction cannot vote although it was told that it can. Those after it vote
+// failEarlyVote ends a client whose transaction cannot vote although it was told that it can. Those after it vote
 // before they are answered, so that they are told what is wrong.
-func (t *txn) breakPromise(err error) {
-	if t.c.srv.waits.Err() == nil { // else the server ends
-		t.c.store.turn.distrust()
+func (t *txn) failEarlyVote(err error) {
+	if t.c.srv.drainCtx.Err() == nil { // else the server ends
+		t.c.store.commits.suspendEarlyVotes()
 		t.c.logger().Error("vote failed after a successful early vote", "storage", t.c.store.name, "err", err)
 	}
-	t.c.loseOutcome(err)
+	t.c.closeInDoubt(err)
 }

@@ -34,16 +34,16 @@ import (
 
 const (
 	// slowLoad is a load that takes some times what waking a goroutine costs. When those
-	// that come one after the other have taken slowLoads, the next ones run beside the
-	// reader: minBeside, twice as many each time that the try after them is slow, too, and
-	// at most maxBeside.
-	slowLoad  = 100 * time.Microsecond
-	slowLoads = time.Millisecond
-	minBeside = 32
-	maxBeside = 4096
-	// maxAlone is how many may run beside the reader, one after the other, without another
+	// that come one after the other have taken slowLoadTotal, the next ones run beside the
+	// reader: minConcurrentRun, twice as many each time that the try after them is slow, too, and
+	// at most maxConcurrentRun.
+	slowLoad         = 100 * time.Microsecond
+	slowLoadTotal    = time.Millisecond
+	minConcurrentRun = 32
+	maxConcurrentRun = 4096
+	// maxSoloLoads is how many may run beside the reader, one after the other, without another
 	// load under way.
-	maxAlone = 3
+	maxSoloLoads = 3
 )
 
 // errHandedOver ends a reader that was late: another one goes on.
@@ -51,17 +51,17 @@ var errHandedOver = errors.New("another goroutine reads")
 
 // reader is what belongs to the reader, and is handed over with the reading.
 type reader struct {
-	in         *bufio.Reader
-	frames     *zeowire.FrameReader
-	decoder    zeowire.Decoder
-	registered bool
-	slowFor    time.Duration        // what the last loads took, if all of them were slow
-	beside     int                  // how many of the next loads run beside the reader
-	lastBeside int                  // how many these were at the last slow load, 0 after a quick one
-	alone      int                  // how many of them had no other load beside them
-	unsent     bool                 // replies are in the outbox that the writer was not told of
-	held       []storage.LoadSender // of loads that were begun and are to be sent
-	memory     share                // of the last message, if it was large
+	in             *bufio.Reader
+	frames         *zeowire.FrameReader
+	decoder        zeowire.Decoder
+	registered     bool
+	slowFor        time.Duration        // what the last loads took, if all of them were slow
+	concurrentLeft int                  // how many of the next loads run beside the reader
+	concurrentRun  int                  // how many these were at the last slow load, 0 after a quick one
+	soloLoads      int                  // how many of them had no other load beside them
+	unsent         bool                 // replies are in the outbox that the writer was not told of
+	held           []storage.LoadSender // of loads that were begun and are to be sent
+	memory         memoryShare          // of the last message, if it was large
 }
 
 // hold has the load sent with those that are read after it.
@@ -82,27 +82,27 @@ func (r *reader) sendHeld() {
 	}
 }
 
-// took learns from a load how long they take.
-func (r *reader) took(d time.Duration) {
+// observeLoad learns from a load how long they take.
+func (r *reader) observeLoad(d time.Duration) {
 	if d <= slowLoad {
-		r.slowFor, r.lastBeside = 0, 0
+		r.slowFor, r.concurrentRun = 0, 0
 		return
 	}
 	r.slowFor += d
-	if r.slowFor > slowLoads || r.lastBeside > 0 {
-		r.slow()
+	if r.slowFor > slowLoadTotal || r.concurrentRun > 0 {
+		r.goConcurrent()
 	}
 }
 
-// slow has the next loads run beside the reader.
-func (r *reader) slow() {
-	r.lastBeside = min(max(2*r.lastBeside, minBeside), maxBeside)
-	r.beside = r.lastBeside
+// goConcurrent has the next loads run beside the reader.
+func (r *reader) goConcurrent() {
+	r.concurrentRun = min(max(2*r.concurrentRun, minConcurrentRun), maxConcurrentRun)
+	r.concurrentLeft = r.concurrentRun
 }
 
-// look is called when the watchdog has found the reader late.
-func (c *conn) look() {
-	if c.watch.leave(c.watch.late.Load()) {
+// onStall is called when the watchdog has found the reader late.
+func (c *conn) onStall() {
+	if c.watch.leave(c.watch.stalled.Load()) {
 		c.handOver()
 	}
 }
@@ -110,12 +110,12 @@ func (c *conn) look() {
 // handOver starts another reader. The late one is in the group or is serve itself, which
 // waits for the end of the last one.
 func (c *conn) handOver() {
-	c.r.slow()
+	c.r.goConcurrent()
 	c.wakeWriter()
 	c.group.Go(func() {
 		if err := c.readCalls(); !errors.Is(err, errHandedOver) {
 			c.endReading(err)
-			close(c.readEnd)
+			close(c.readerDone)
 		}
 	})
 }
@@ -131,7 +131,7 @@ func (c *conn) readCalls() (err error) {
 			if c.r.registered {
 				c.store.watchdog.remove(&c.watch)
 			}
-			defer c.guard(zeowire.LoadBefore)
+			defer c.recoverPanic(zeowire.LoadBefore)
 			c.r.sendHeld()
 		}
 	}()
@@ -145,13 +145,13 @@ func (c *conn) readCalls() (err error) {
 			}
 		}
 		if c.r.memory.held > 0 {
-			if err := c.forgetLarge(); err != nil {
+			if err := c.releaseLarge(); err != nil {
 				return err
 			}
 		}
 		body, err := c.r.frames.Next()
 		if tooLong, ok := errors.AsType[*zeowire.FrameError](err); ok && c.r.registered {
-			if err := c.refuseLong(tooLong); err != nil {
+			if err := c.rejectOversized(tooLong); err != nil {
 				return err
 			}
 			continue
@@ -164,9 +164,9 @@ func (c *conn) readCalls() (err error) {
 			return err
 		}
 		if c.r.decoder.Encoding != c.encoding {
-			c.learnDialect(m.Python2())
+			c.detectPython2(m.Python2())
 		}
-		if n := c.r.decoder.Size(); n > uncounted {
+		if n := c.r.decoder.Size(); n > unaccountedBytes {
 			c.srv.memory.add(&c.r.memory, int64(n))
 		}
 		if n, ok := m.ID.Int(); ok && n == zeowire.KeepAliveID {
@@ -198,8 +198,8 @@ func (c *conn) readCalls() (err error) {
 	}
 }
 
-// learnDialect is for the first message, which tells whether the client is one of Python 2.
-func (c *conn) learnDialect(python2 bool) {
+// detectPython2 is for the first message, which tells whether the client is one of Python 2.
+func (c *conn) detectPython2(python2 bool) {
 	if python2 {
 		c.encoding = zeowire.Pickle2
 		c.out.setEncoding(zeowire.Pickle2)
@@ -210,23 +210,23 @@ func (c *conn) learnDialect(python2 bool) {
 // receiveLarge is called while a large message is read: it waits for the memory, and bounds
 // the time in which the next part of it comes.
 func (c *conn) receiveLarge(size int64) error {
-	if err := c.srv.memory.grow(c.dead, &c.r.memory, size); err != nil {
+	if err := c.srv.memory.grow(c.ctx, &c.r.memory, size); err != nil {
 		return err
 	}
 	return c.nc.SetReadDeadline(time.Now().Add(c.srv.cfg.WriteTimeout))
 }
 
-// keepMessage is the largest buffer of a message that is kept for the next one.
-const keepMessage = 1 << 20
+// maxRetainedFrame is the largest buffer of a message that is kept for the next one.
+const maxRetainedFrame = 1 << 20
 
-// forgetLarge gives back what the last message took, when it is done with.
-func (c *conn) forgetLarge() error {
-	most := keepMessage
-	if c.srv.memory.tight() {
-		most = uncounted
+// releaseLarge gives back what the last message took, when it is done with.
+func (c *conn) releaseLarge() error {
+	limit := maxRetainedFrame
+	if c.srv.memory.exhausted() {
+		limit = unaccountedBytes
 	}
 	c.r.decoder.Trim()
-	c.srv.memory.shrink(&c.r.memory, int64(c.r.frames.Trim(most)))
+	c.srv.memory.shrink(&c.r.memory, int64(c.r.frames.Trim(limit)))
 	return c.nc.SetReadDeadline(time.Time{})
 }
 
@@ -239,9 +239,9 @@ func (c *conn) wakeWriter() {
 // flush sends what the reader has left unsent.
 func (c *conn) flush() error {
 	c.r.unsent = false
-	turn := c.store.watchdog.enter(&c.watch)
+	seq := c.store.watchdog.enter(&c.watch)
 	err := c.out.flush(c.nc, c.srv.cfg.WriteTimeout)
-	late := !c.watch.leave(turn)
+	late := !c.watch.leave(seq)
 	if err != nil {
 		c.close(c.writeError(err))
 	}
@@ -251,17 +251,17 @@ func (c *conn) flush() error {
 	return err
 }
 
-// nextBeside tells whether the next load runs beside the reader. Alone: no other load is under way.
-func (r *reader) nextBeside(alone bool) bool {
-	if r.beside == 0 {
+// nextIsConcurrent tells whether the next load runs beside the reader. Alone: no other load is under way.
+func (r *reader) nextIsConcurrent(alone bool) bool {
+	if r.concurrentLeft == 0 {
 		return false
 	}
 	if !alone {
-		r.alone = 0
-	} else if r.alone++; r.alone > maxAlone {
-		r.alone, r.slowFor, r.beside, r.lastBeside = 0, 0, 0, 0
+		r.soloLoads = 0
+	} else if r.soloLoads++; r.soloLoads > maxSoloLoads {
+		r.soloLoads, r.slowFor, r.concurrentLeft, r.concurrentRun = 0, 0, 0, 0
 	}
-	return r.beside > 0
+	return r.concurrentLeft > 0
 }
 
 // load starts a load, or runs it, in the reader's goroutine or beside it.
@@ -271,18 +271,18 @@ func (c *conn) load(k call, oid storage.OID, before storage.TID) error {
 		return nil
 	}
 	c.r.sendHeld()
-	if c.r.nextBeside(len(c.slots) == 1) {
-		c.loadBeside(k, oid, before)
+	if c.r.nextIsConcurrent(len(c.slots) == 1) {
+		c.loadConcurrently(k, oid, before)
 		return nil
 	}
 	start := time.Now()
-	turn := c.store.watchdog.enter(&c.watch)
-	c.guardedLoad(k, oid, before, true)
-	if !c.watch.leave(turn) {
+	seq := c.store.watchdog.enter(&c.watch)
+	c.runLoad(k, oid, before, true)
+	if !c.watch.leave(seq) {
 		c.out.wake()
 		return errHandedOver
 	}
 	c.r.unsent = true
-	c.r.took(time.Since(start))
+	c.r.observeLoad(time.Since(start))
 	return nil
 }

@@ -10,12 +10,12 @@ import (
 
 // How an outbox knows what was published since a load began: invariant 3 of order.go.
 
-// recent is what an outbox remembers of publications, while loads are under way.
-type recent struct {
-	seq   uint64 // publications so far
-	loads int    // under way
-	cut   uint64 // publications up to this one are forgotten
-	pubs  []publication
+// recentPublications is what an outbox remembers of publications, while loads are under way.
+type recentPublications struct {
+	seq       uint64 // publications so far
+	loads     int    // under way
+	forgotten uint64 // publications up to this one are forgotten
+	pubs      []publication
 }
 
 type publication struct {
@@ -33,12 +33,12 @@ func (o *outbox) publish(tid storage.TID, oids []storage.OID, encode func(*zeowi
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if encode != nil {
-		if ok, err := o.newsLocked(encode); !ok || err != nil {
-			o.endLocked()
+		if ok, err := o.pushLocked(encode); !ok || err != nil {
+			o.closeLocked()
 			return
 		}
 	}
-	o.told = tid
+	o.published = tid
 	r := &o.recent
 	r.seq++
 	if r.loads == 0 {
@@ -46,7 +46,7 @@ func (o *outbox) publish(tid storage.TID, oids []storage.OID, encode func(*zeowi
 	}
 	if len(r.pubs) == maxRecent {
 		n := copy(r.pubs, r.pubs[maxRecent/2:])
-		r.cut = r.pubs[0].seq - 1
+		r.forgotten = r.pubs[0].seq - 1
 		clear(r.pubs[n:])
 		r.pubs = r.pubs[:n]
 	}
@@ -54,21 +54,21 @@ func (o *outbox) publish(tid storage.TID, oids []storage.OID, encode func(*zeowi
 }
 
 // join has the loads of this connection answered as of what ord has published. Its mu is held.
-func (o *outbox) join(ord *order) {
+func (o *outbox) join(ord *publisher) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.order, o.told = ord, ord.last
+	o.publisher, o.published = ord, ord.last
 }
 
-// untoldLocked tells whether a transaction is still to be published on this connection.
-func (o *outbox) untoldLocked(tid storage.TID) bool {
-	return tid > o.told && (o.order.notified || o.order.unpublished.Load() > 0)
+// unpublishedLocked tells whether a transaction is still to be published on this connection.
+func (o *outbox) unpublishedLocked(tid storage.TID) bool {
+	return tid > o.published && (o.publisher.subscribed || o.publisher.unpublished.Load() > 0)
 }
 
 // beginLoad returns the mark of a load that asks the storage from now on, when there
 // is room for its answer. Each is followed by one endLoadLocked.
 func (o *outbox) beginLoad() (mark uint64) {
-	o.lockForRoom(o.forAnswers(), 0)
+	o.lockWhenBelow(o.replyLimit(), 0)
 	defer o.mu.Unlock()
 	o.recent.loads++
 	return o.recent.seq
@@ -91,11 +91,11 @@ func (o *outbox) endLoadLocked() {
 
 // changedLocked returns the first publication after mark that changed oid after
 // serial, 0 if there is none. known is false if it cannot be told.
-func (r *recent) changedLocked(mark uint64, oid storage.OID, serial storage.TID) (tid storage.TID, known bool) {
+func (r *recentPublications) changedLocked(mark uint64, oid storage.OID, serial storage.TID) (tid storage.TID, known bool) {
 	if mark == r.seq {
 		return 0, true
 	}
-	if mark < r.cut {
+	if mark < r.forgotten {
 		return 0, false
 	}
 	i, _ := slices.BinarySearchFunc(r.pubs, mark+1, func(p publication, seq uint64) int { return cmp.Compare(p.seq, seq) })

@@ -12,49 +12,49 @@ import (
 // refuses the transaction instead, and its vote says why. A client that does not keep to the
 // protocol loses its connection.
 
-// refuse has the vote fail with err. What the transaction holds is given back now. It is for
+// reject has the vote fail with err. What the transaction holds is given back now. It is for
 // the reader, while the transaction is staging or resolving.
-func (t *txn) refuse(err error) {
-	if t.refusal != nil {
+func (t *txn) reject(err error) {
+	if t.rejection != nil {
 		return
 	}
-	t.refusal = err
+	t.rejection = err
 	t.log.close()
 	t.c.logger().Warn("transaction rejected", "storage", t.c.store.name, "err", err)
 }
 
-// refuseCall answers a call of t that failed: t is refused, and a call that wants an answer
+// rejectCall answers a call of t that failed: t is refused, and a call that wants an answer
 // gets the error, too.
-func (t *txn) refuseCall(k call, err error) error {
-	t.refuse(err)
+func (t *txn) rejectCall(k call, err error) error {
+	t.reject(err)
 	if k.async {
 		return nil
 	}
 	return err
 }
 
-// voteRefused ends a transaction that was refused, and says why; the log has it already. It is
+// voteRejected ends a transaction that was refused, and says why; the log has it already. It is
 // for the reader.
-func (t *txn) voteRefused(k call) error {
+func (t *txn) voteRejected(k call) error {
 	t.c.store.stats.aborts.Add(1)
 	t.c.txn = nil
 	t.release()
 	t.settle()
 	if k.async {
-		return t.refusal
+		return t.rejection
 	}
-	k.send(k.exception(exceptionOf(t.refusal)), t.c.out.send)
+	k.send(k.exception(exceptionOf(t.rejection)), t.c.out.send)
 	return nil
 }
 
-// refuseLong reads over a message that is too long. If a transaction is being written, it is
+// rejectOversized reads over a message that is too long. If a transaction is being written, it is
 // its record.
-func (c *conn) refuseLong(e *zeowire.FrameError) error {
+func (c *conn) rejectOversized(e *zeowire.FrameError) error {
 	err := fmt.Errorf("message of %d bytes is too large: max-message-size allows %d", e.Length, e.Limit)
-	t := c.current()
-	if t == nil || !t.takes() {
+	t := c.currentTxn()
+	if t == nil || !t.acceptsOps() {
 		return errors.Join(errTooLong, err)
 	}
-	t.refuse(err)
+	t.reject(err)
 	return c.r.frames.Skip(e)
 }

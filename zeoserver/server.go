@@ -16,20 +16,20 @@ import (
 // maxPacks is how many packs may run that no client waits for.
 const maxPacks = 4
 
-var errBusy = errors.New("too many packs in progress")
+var errTooManyPacks = errors.New("too many packs in progress")
 
 // Server serves the storages of a [Config] to ZEO clients. It is safe for
 // concurrent use.
 type Server struct {
-	cfg    Config             // immutable
-	served map[string]*served // immutable
-	start  time.Time
-	memory memory
-	ended  context.Context // has ended: for questions that must not wait
-	dead   context.Context // ends with the server: packs
-	kill   context.CancelFunc
-	waits  context.Context // ends with Close, or when Shutdown has no time left: what must not be broken off before
-	giveUp context.CancelFunc
+	cfg         Config                    // immutable
+	served      map[string]*servedStorage // immutable
+	start       time.Time
+	memory      memoryBudget
+	expiredCtx  context.Context // has ended: for questions that must not wait
+	ctx         context.Context // ends with the server: packs
+	cancel      context.CancelFunc
+	drainCtx    context.Context // ends with Close, or when Shutdown has no time left: what must not be broken off before
+	cancelDrain context.CancelFunc
 
 	mu        sync.Mutex // guards the fields below
 	listeners map[net.Listener]bool
@@ -48,21 +48,21 @@ func New(cfg Config) (*Server, error) {
 		return nil, err
 	}
 	s := &Server{
-		cfg: cfg.withDefaults(), served: make(map[string]*served),
+		cfg: cfg.withDefaults(), served: make(map[string]*servedStorage),
 		listeners: make(map[net.Listener]bool), conns: make(map[*conn]bool),
 	}
 	s.start = s.cfg.Clock()
 	s.memory.limit = s.cfg.MemoryBytes
-	s.dead, s.kill = context.WithCancel(context.Background())
-	s.waits, s.giveUp = context.WithCancel(context.Background())
+	s.ctx, s.cancel = context.WithCancel(context.Background())
+	s.drainCtx, s.cancelDrain = context.WithCancel(context.Background())
 	var end context.CancelFunc
-	s.ended, end = context.WithCancel(context.Background())
+	s.expiredCtx, end = context.WithCancel(context.Background())
 	end()
 	for name, store := range s.cfg.Storages {
 		st, err := serveStorage(context.Background(), name, store, &s.cfg)
 		if err != nil {
-			s.kill()
-			s.giveUp()
+			s.cancel()
+			s.cancelDrain()
 			s.unsubscribe()
 			return nil, err
 		}
@@ -104,7 +104,7 @@ func (s *Server) Serve(l net.Listener) error {
 		}
 		// Out of file descriptors, mostly: others will be closed.
 		s.cfg.Logger.Warn("cannot accept a connection", "err", err)
-		if retry.Wait(s.dead) != nil {
+		if retry.Wait(s.ctx) != nil {
 			return nil
 		}
 	}
@@ -137,27 +137,27 @@ func (s *Server) isStopping() bool {
 	return s.stopping
 }
 
-// tellFull is how many connections above the limit are told why they are refused, at a time.
-const tellFull = 16
+// maxRejecting is how many connections above the limit are told why they are refused, at a time.
+const maxRejecting = 16
 
 // admit starts a connection, or refuses it if there are too many or scarce reports a shortage of
 // file descriptors. Where possible the registration fails with the reason, so that the client
 // logs it. ended is closed when the connection has ended.
-func (s *Server) admit(nc net.Conn, scarce error) (ended chan struct{}) {
+func (s *Server) admit(nc net.Conn, fdErr error) (ended chan struct{}) {
 	keepAlive(nc, s.cfg.WriteTimeout)
 	c := newConn(s, nc)
 	ended = make(chan struct{})
-	closeNow := scarce != nil && fdlimit.Check(fdlimit.Refusal) != nil
+	closeNow := fdErr != nil && fdlimit.Check(fdlimit.Refusal) != nil
 	s.mu.Lock()
-	if n := len(s.conns); n >= s.cfg.MaxConnections || scarce != nil {
-		c.refused = fmt.Errorf("%w: max-connections allows %d", errFull, s.cfg.MaxConnections)
-		if scarce != nil {
-			c.refused = fmt.Errorf("%w: %w", errFull, scarce)
+	if n := len(s.conns); n >= s.cfg.MaxConnections || fdErr != nil {
+		c.rejection = fmt.Errorf("%w: max-connections allows %d", errTooManyConns, s.cfg.MaxConnections)
+		if fdErr != nil {
+			c.rejection = fmt.Errorf("%w: %w", errTooManyConns, fdErr)
 		}
-		if closeNow || n-tellFull >= s.cfg.MaxConnections || s.stopping {
+		if closeNow || n-maxRejecting >= s.cfg.MaxConnections || s.stopping {
 			s.mu.Unlock()
-			c.close(c.refused)
-			c.logEnd(c.refused)
+			c.close(c.rejection)
+			c.logClose(c.rejection)
 			close(ended)
 			return ended
 		}
@@ -184,7 +184,7 @@ func (s *Server) admit(nc net.Conn, scarce error) (ended chan struct{}) {
 func keepAlive(nc net.Conn, limit time.Duration) {
 	if t, ok := withoutTLS(nc).(*net.TCPConn); ok {
 		t.SetKeepAlive(true)
-		loseAfter(t, limit)
+		setUserTimeout(t, limit)
 		t.SetNoDelay(true)
 	}
 }
@@ -230,15 +230,15 @@ func (s *Server) Close() error {
 	return nil
 }
 
-// flushTime is how long Shutdown waits for a client that does not read its last answers.
-const flushTime = 2 * time.Second
+// flushTimeout is how long Shutdown waits for a client that does not read its last answers.
+const flushTimeout = 2 * time.Second
 
 // stop closes the listeners and the connections; with wait, those that are committing
 // are left to themselves until they have done so.
 func (s *Server) stop(wait bool) {
-	s.kill()
+	s.cancel()
 	if !wait {
-		s.giveUp()
+		s.cancelDrain()
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -251,8 +251,8 @@ func (s *Server) stop(wait bool) {
 		case !wait:
 			c.close(errServerClosed)
 		case c.committing.Load() == 0:
-			c.leave() // it may have committed a moment ago
-			time.AfterFunc(flushTime, c.cut)
+			c.closeGracefully() // it may have committed a moment ago
+			time.AfterFunc(flushTimeout, c.closeSocket)
 		}
 	}
 }

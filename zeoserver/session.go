@@ -19,16 +19,16 @@ import (
 // register chooses the storage. Both refusals leave the connection open: a client
 // that may fall back registers again, for reading.
 func (c *conn) register(k call, args *arguments) error {
-	name, readOnly := args.text(0), args.truth(1)
+	name, readOnly := args.text(0), args.bool(1)
 	if args.err != nil {
 		return args.err
 	}
-	if !c.fresh() { // the reader may wait: the client does
-		return context.Cause(c.dead)
+	if !c.confirmLeader() { // the reader may wait: the client does
+		return context.Cause(c.ctx)
 	}
-	if c.refused != nil {
-		k.send(k.exception(storageError(c.refused)), c.out.send)
-		c.closeAfterFlush(c.refused)
+	if c.rejection != nil {
+		k.send(k.exception(storageError(c.rejection)), c.out.send)
+		c.closeAfterFlush(c.rejection)
 		return nil
 	}
 	st, ok := c.srv.served[name]
@@ -37,37 +37,37 @@ func (c *conn) register(k call, args *arguments) error {
 		c.logger().Warn("client refused", "reason", err)
 		return zeowire.ValueError(err)
 	}
-	if !readOnly && (c.readOnly || st.isReadOnly(c.dead, c.srv.cfg.HandshakeTimeout)) {
+	if !readOnly && (c.readOnly || st.isReadOnly(c.ctx, c.srv.cfg.HandshakeTimeout)) {
 		return zeowire.ReadOnlyError()
 	}
-	if err := c.foreignData(st); err != "" {
+	if err := c.pythonMismatch(st); err != "" {
 		c.logger().Error("client refused", "reason", err)
 		return zeowire.NewException(zeowire.ClassStorage, zeowire.Text(err))
 	}
 	c.readOnly = c.readOnly || readOnly
 	c.store = st
-	st.order.join(c, k)
+	st.publisher.join(c, k)
 	c.logger().Debug("client registered", "storage", name, "readonly", c.readOnly, "encoding", c.encoding.String())
 	return nil
 }
 
-// pickles is the encoding of what the client, or its kind, pickles.
-func (c *conn) pickles() zeowire.Encoding {
+// pickleEncoding is the encoding of what the client, or its kind, pickles.
+func (c *conn) pickleEncoding() zeowire.Encoding {
 	if c.encoding == zeowire.Pickle2 {
 		return zeowire.Pickle2
 	}
 	return zeowire.Pickle
 }
 
-// resolves tells whether the client resolves conflicts.
-func (c *conn) resolves() bool { return c.srv.cfg.ClientConflictResolution && c.old == "" }
+// resolvesConflicts tells whether the client resolves conflicts.
+func (c *conn) resolvesConflicts() bool { return c.srv.cfg.ClientConflictResolution && c.legacy == "" }
 
-// foreignData says why the client cannot use the storage: the texts of Python 2 are bytes to
+// pythonMismatch says why the client cannot use the storage: the texts of Python 2 are bytes to
 // Python 3, and the pickles of Python 3 cannot be read by Python 2. Who is the first to write
 // decides what a new database is.
-func (c *conn) foreignData(st *served) string {
+func (c *conn) pythonMismatch(st *servedStorage) string {
 	switch python2 := c.encoding == zeowire.Pickle2; {
-	case !python2 && st.holdsPython2() && st.order.lastTID() != 0 && !c.srv.cfg.AllowPython2:
+	case !python2 && st.holdsPython2() && st.publisher.lastTID() != 0 && !c.srv.cfg.AllowPython2:
 		return python2Refusal(st.name)
 	case python2 && st.holdsPython3():
 		return fmt.Sprintf("storage %s is a Python 3 database, which Python 2 clients cannot read", st.name)
@@ -95,7 +95,7 @@ func (c *conn) getInfo(k call, args *arguments) error {
 		st := c.store
 		objects, bytes := st.size(ctx)
 		can := func(capability reflect.Type) bool { return storage.Supports(st.storage, capability) }
-		undo := can(reflect.TypeFor[storage.Undoer]()) && (c.old == "" || c.old >= withUndo)
+		undo := can(reflect.TypeFor[storage.Undoer]()) && (c.legacy == "" || c.legacy >= protocolWithUndo)
 		records := can(reflect.TypeFor[storage.RecordIterator]())
 		var interfaces []zeowire.Value
 		provides := func(module, name string, does bool) {
@@ -121,19 +121,19 @@ func (c *conn) getInfo(k call, args *arguments) error {
 			zeowire.Entry("interfaces", zeowire.Tuple(interfaces...)),
 			zeowire.Entry("raidstorage", zeowire.Bool(true)),
 		}
-		if c.old != "" {
+		if c.legacy != "" {
 			info = append(info, zeowire.Entry("supportsVersions", zeowire.Bool(false)), zeowire.Entry("extensionMethods", zeowire.Dict()))
 		}
 		return zeowire.Dict(info...), nil
 	}
-	if c.old != "" { // it is sure then that its cache was verified, see fromOld
-		return c.slow.add(k.method, func() { k.finish(answer(c.dead)) })
+	if c.legacy != "" { // it is sure then that its cache was verified, see translateLegacy
+		return c.slowLane.add(k.method, func() { k.finish(answer(c.ctx)) })
 	}
 	return c.concurrently(k, answer)
 }
 
-// voteFirst is how long lastTransaction waits for a vote of its connection.
-const voteFirst = 100 * time.Millisecond
+// lastTIDVoteWait is how long lastTransaction waits for a vote of its connection.
+const lastTIDVoteWait = 100 * time.Millisecond
 
 // lastTransaction that was sent behind a vote is answered after it, as by Python's server,
 // which votes at once: so one who asks for the last tid under the lock, far away, need not
@@ -144,34 +144,34 @@ const voteFirst = 100 * time.Millisecond
 // as a history takes. There is one at a time, however often a client asks.
 func (c *conn) lastTransaction(k call, _ *arguments) error {
 	answer := func() (rest func()) {
-		c.store.order.answer(func(o *order) { k.reply(zeowire.TID(o.last)) })
+		c.store.publisher.withLock(func(o *publisher) { k.reply(zeowire.TID(o.last)) })
 		return nil
 	}
-	t := c.current()
+	t := c.currentTxn()
 	if t != nil { // it wants to know what it builds on, so nobody is to commit between its vote and its finish
-		c.alone = true
+		c.exclusive = true
 	}
-	if t == nil || !t.await() {
-		return c.newest(k, answer)
+	if t == nil || !t.beginAwaitLast() {
+		return c.replyAsLeader(k, answer)
 	}
-	if err := c.acquire(c.ends); err != nil { // many transactions may be given up meanwhile
+	if err := c.acquire(c.endSlots); err != nil { // many transactions may be given up meanwhile
 		return err
 	}
 	c.spawn(k.method, func() {
-		defer func() { <-c.ends }()
+		defer func() { <-c.endSlots }()
 		t.awaitLast()
-		if c.fresh() {
+		if c.confirmLeader() {
 			answer()
 		}
 	})
 	return nil
 }
 
-// await tells whether the last tid has to wait for t. If so, awaitLast follows.
-func (t *txn) await() bool {
+// beginAwaitLast tells whether the last tid has to wait for t. If so, awaitLast follows.
+func (t *txn) beginAwaitLast() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.awaited || t.state != voting && (t.state != voted || t.before == nil) {
+	if t.awaited || t.state != voting && (t.state != voted || t.previous == nil) {
 		return false
 	}
 	t.awaited = true
@@ -181,9 +181,9 @@ func (t *txn) await() bool {
 // awaitLast waits for the vote, not for long, and for what is before it in the order: that
 // is finishing.
 func (t *txn) awaitLast() {
-	timer := time.NewTimer(voteFirst)
+	timer := time.NewTimer(lastTIDVoteWait)
 	defer timer.Stop()
-	dead := t.c.dead.Done()
+	dead := t.c.ctx.Done()
 	t.mu.Lock()
 	done := t.done
 	t.mu.Unlock()
@@ -193,7 +193,7 @@ func (t *txn) awaitLast() {
 	case <-dead:
 	}
 	t.mu.Lock()
-	before := t.before
+	before := t.previous
 	t.mu.Unlock()
 	if before != nil {
 		select {
@@ -213,14 +213,14 @@ func (c *conn) getInvalidations(k call, args *arguments) error {
 	if args.err != nil {
 		return args.err
 	}
-	return c.newest(k, func() (rest func()) {
+	return c.replyAsLeader(k, func() (rest func()) {
 		var through storage.TID
 		answered := false
-		c.store.order.answer(func(o *order) {
+		c.store.publisher.withLock(func(o *publisher) {
 			through = o.last
 			if oids, ok := o.queue.since(tid); ok {
 				answered = true
-				k.reply(zeowire.Tuple(zeowire.TID(max(tid, through)), c.changed(oids)))
+				k.reply(zeowire.Tuple(zeowire.TID(max(tid, through)), c.changedList(oids)))
 			}
 		})
 		if answered {
@@ -243,7 +243,7 @@ func (c *conn) invalidationsOfLog(tid, through storage.TID) (zeowire.Value, erro
 	seen := make(map[storage.OID]bool)
 	var oids []storage.OID
 	known := tid == 0
-	for txn, err := range c.store.storage.Iterate(c.dead, tid, through) {
+	for txn, err := range c.store.storage.Iterate(c.ctx, tid, through) {
 		if err != nil {
 			return zeowire.Value{}, err
 		}
@@ -269,7 +269,7 @@ func (c *conn) invalidationsOfLog(tid, through storage.TID) (zeowire.Value, erro
 	if !known {
 		return zeowire.None(), nil // the log ends before it
 	}
-	return zeowire.Tuple(zeowire.TID(through), c.changed(oids)), nil
+	return zeowire.Tuple(zeowire.TID(through), c.changedList(oids)), nil
 }
 
 func oidList(oids []storage.OID) zeowire.Value {
@@ -313,7 +313,7 @@ func printable(s string) string {
 }
 
 func (c *conn) ping(k call, args *arguments) error {
-	return c.newest(k, func() (rest func()) {
+	return c.replyAsLeader(k, func() (rest func()) {
 		k.reply(zeowire.None())
 		return nil
 	})

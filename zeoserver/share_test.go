@@ -11,16 +11,16 @@ import (
 func TestOneReaderAtATimeExceedsTheMemory(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		m := &memory{limit: 10}
-		var a, b, c, d share
-		grown := make(map[*share]bool)
-		grow := func(s *share, size int64) {
+		m := &memoryBudget{limit: 10}
+		var a, b, c, d memoryShare
+		grown := make(map[*memoryShare]bool)
+		grow := func(s *memoryShare, size int64) {
 			if err := m.grow(t.Context(), s, size); err != nil {
 				t.Error(err)
 			}
 			grown[s] = true
 		}
-		is := func(s *share, name string, want bool) {
+		is := func(s *memoryShare, name string, want bool) {
 			t.Helper()
 			synctest.Wait()
 			if grown[s] != want {
@@ -34,12 +34,12 @@ func TestOneReaderAtATimeExceedsTheMemory(t *testing.T) {
 		go grow(&d, 1)
 		is(&d, "d", false)
 		grow(&b, 100) // goes on
-		if m.try(1) || !m.tight() {
+		if m.tryCharge(1) || !m.exhausted() {
 			t.Error("there is memory left")
 		}
 		gone, cancel := context.WithCancelCause(t.Context())
 		cancel(errSlow)
-		if err := m.grow(gone, new(share), 8); !errors.Is(err, errSlow) {
+		if err := m.grow(gone, new(memoryShare), 8); !errors.Is(err, errSlow) {
 			t.Errorf("who is gone gets memory: %v", err)
 		}
 		m.shrink(&b, 0)

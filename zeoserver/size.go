@@ -15,28 +15,28 @@ import (
 // clients are told what was known a moment ago.
 
 const (
-	sizeTime  = 5 * time.Second       // bounds one question
-	quickSize = 30 * time.Microsecond // what one takes that every commit may ask
-	waitSize  = 20 * time.Millisecond // bounds a question that a commit waits for
-	sizeAge   = time.Second           // of what is told, if it takes longer
-	sizeTries = 8                     // the quickest of so many counts, as any may be disturbed
+	sizeTimeout       = 5 * time.Second       // bounds one question
+	fastSizeLatency   = 30 * time.Microsecond // what one takes that every commit may ask
+	commitSizeTimeout = 20 * time.Millisecond // bounds a question that a commit waits for
+	maxSizeAge        = time.Second           // of what is told, if it takes longer
+	sizeSamples       = 8                     // the quickest of so many counts, as any may be disturbed
 )
 
-// sizes is what is known of a storage's size.
-type sizes struct {
-	mu     sync.Mutex // guards the fields below
-	known  [2]int64   // objects, bytes
-	asked  time.Time  // when known was
-	took   [sizeTries]time.Duration
-	number int // of questions
+// sizeCache is what is known of a storage's size.
+type sizeCache struct {
+	mu        sync.Mutex // guards the fields below
+	known     [2]int64   // objects, bytes
+	updated   time.Time  // when known was
+	latencies [sizeSamples]time.Duration
+	queries   int // of questions
 }
 
 // size asks for the number of objects and the bytes of the storage, 0 if unknown.
-func (st *served) size(ctx context.Context) (objects, bytes int64) {
-	return st.sizeWithin(ctx, sizeTime)
+func (st *servedStorage) size(ctx context.Context) (objects, bytes int64) {
+	return st.sizeWithin(ctx, sizeTimeout)
 }
 
-func (st *served) sizeWithin(ctx context.Context, limit time.Duration) (objects, bytes int64) {
+func (st *servedStorage) sizeWithin(ctx context.Context, limit time.Duration) (objects, bytes int64) {
 	sizer, err := storage.Can[storage.Sizer](st.storage)
 	if err != nil {
 		return 0, 0
@@ -49,9 +49,9 @@ func (st *served) sizeWithin(ctx context.Context, limit time.Duration) (objects,
 	s := &st.sizes
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.took[s.number%sizeTries] = end.Sub(start)
-	s.number++
-	s.asked = end
+	s.latencies[s.queries%sizeSamples] = end.Sub(start)
+	s.queries++
+	s.updated = end
 	if err == nil {
 		s.known = [2]int64{objects, bytes}
 	}
@@ -60,15 +60,15 @@ func (st *served) sizeWithin(ctx context.Context, limit time.Duration) (objects,
 
 // recentSize is what commits tell. If it is old, stale says that it is time to ask,
 // when the client has its answer.
-func (st *served) recentSize(ctx context.Context) (objects, bytes int64, stale bool) {
+func (st *servedStorage) recentSize(ctx context.Context) (objects, bytes int64, stale bool) {
 	s := &st.sizes
 	s.mu.Lock()
-	if s.number >= sizeTries && slices.Min(s.took[:]) > quickSize { // before, chance may have slowed all
+	if s.queries >= sizeSamples && slices.Min(s.latencies[:]) > fastSizeLatency { // before, chance may have slowed all
 		defer s.mu.Unlock()
-		return s.known[0], s.known[1], time.Since(s.asked) > sizeAge
+		return s.known[0], s.known[1], time.Since(s.updated) > maxSizeAge
 	}
 	s.mu.Unlock()
-	objects, bytes = st.sizeWithin(ctx, waitSize)
+	objects, bytes = st.sizeWithin(ctx, commitSizeTimeout)
 	return objects, bytes, false
 }
 

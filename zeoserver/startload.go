@@ -36,28 +36,28 @@ func (c *conn) startLoad(k call, oid storage.OID, before storage.TID) (held stor
 // connection, which does not wait for it; then there is nothing to do.
 func (l *startedLoad) Loaded(rev storage.Revision, err error) {
 	c := l.k.c
-	defer c.guard(zeowire.LoadBefore)
+	defer c.recoverPanic(zeowire.LoadBefore)
 	o := &c.out
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if !o.ended && (err != nil || o.queue.Len()+o.writing > o.forAnswers() || !o.settleLocked(l.mark, l.oid, l.before, &rev, 0)) {
+	if !o.closed && (err != nil || o.queue.Len()+o.writing > o.replyLimit() || !o.reconcileLocked(l.mark, l.oid, l.before, &rev, 0)) {
 		// While the outbox is open, the end of the connection has not begun to wait.
 		c.group.Go(func() {
-			defer c.guard(zeowire.LoadBefore)
-			c.answerLoad(l.k, l.mark, l.oid, l.before, false, rev, err)
+			defer c.recoverPanic(zeowire.LoadBefore)
+			c.replyToLoad(l.k, l.mark, l.oid, l.before, false, rev, err)
 			<-c.slots
 		})
 		return
 	}
 	o.endLoadLocked()
-	if !o.ended && !l.k.async {
-		err := l.k.loaded(o.queue, &rev)
-		o.countLocked()
+	if !o.closed && !l.k.async {
+		err := l.k.encodeRevision(o.queue, &rev)
+		o.accountLocked()
 		if err != nil { // it is longer than a frame can be
 			err = o.queue.Message(l.k.exception(exceptionOf(err)))
 		}
 		if err != nil {
-			o.endLocked()
+			o.closeLocked()
 		}
 	}
 	<-c.slots

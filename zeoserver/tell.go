@@ -16,59 +16,59 @@ import (
 // for its client.
 
 const (
-	// tellPause is the pause before some clients are told. To be told of something costs server and
+	// flushInterval is the pause before some clients are told. To be told of something costs server and
 	// client a quarter of that time together, on a slow machine.
-	tellPause = time.Millisecond
-	// tellClients is how many there are for each pause, if it has not to be more.
-	tellClients = 20
-	// tellPauses is how many pauses a round has at most, and so bounds how much later
+	flushInterval = time.Millisecond
+	// clientsPerFlush is how many there are for each pause, if it has not to be more.
+	clientsPerFlush = 20
+	// maxFlushesPerRound is how many pauses a round has at most, and so bounds how much later
 	// clients hear of a commit.
-	tellPauses = 10
+	maxFlushesPerRound = 10
 )
 
-// teller writes to the connections of an order; its mu guards the fields.
-type teller struct {
-	news    bool           // was appended since the last round began
+// flusher writes to the connections of an order; its mu guards the fields.
+type flusher struct {
+	dirty   bool           // was appended since the last round began
 	running bool           // the goroutine
 	group   sync.WaitGroup // of the goroutine
 }
 
-// tellLocked has the connections told of what was appended to their outboxes.
-func (o *order) tellLocked() {
-	o.teller.news = true
-	if !o.teller.running {
-		o.teller.running = true
-		o.teller.group.Go(o.tell)
+// scheduleFlushLocked has the connections told of what was appended to their outboxes.
+func (o *publisher) scheduleFlushLocked() {
+	o.flusher.dirty = true
+	if !o.flusher.running {
+		o.flusher.running = true
+		o.flusher.group.Go(o.flushRounds)
 	}
 }
 
-func (o *order) tell() {
-	conns := o.toTell(nil)
+func (o *publisher) flushRounds() {
+	conns := o.nextRound(nil)
 	for _, c := range conns {
 		c.flushDirect()
 	}
 	for len(conns) > 0 {
-		pauses := min(max(len(conns)/tellClients, 1), tellPauses)
-		some := (len(conns) + pauses - 1) / pauses
+		pauses := min(max(len(conns)/clientsPerFlush, 1), maxFlushesPerRound)
+		perFlush := (len(conns) + pauses - 1) / pauses
 		for i, c := range conns {
-			if i%some == 0 {
-				<-time.After(tellPause)
+			if i%perFlush == 0 {
+				<-time.After(flushInterval)
 			}
 			c.flushDirect()
 		}
 		clear(conns)
-		conns = o.toTell(conns[:0])
+		conns = o.nextRound(conns[:0])
 	}
 }
 
-// toTell appends the connections of the next round to conns; none if there is no news. They
+// nextRound appends the connections of the next round to conns; none if there is no news. They
 // have the same order each time, so that none waits for longer than a round.
-func (o *order) toTell(conns []*conn) []*conn {
+func (o *publisher) nextRound(conns []*conn) []*conn {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.teller.news {
+	if o.flusher.dirty {
 		conns = append(conns, o.conns...)
 	}
-	o.teller.news, o.teller.running = false, len(conns) > 0
+	o.flusher.dirty, o.flusher.running = false, len(conns) > 0
 	return conns
 }

@@ -14,17 +14,17 @@ import (
 func TestUploadsUseTheFirstDirectoryThatThereIs(t *testing.T) {
 	t.Parallel()
 	root := t.TempDir()
-	lost, here := filepath.Join(root, "lost", "tmp"), filepath.Join(root, "tmp")
+	lost, inReader := filepath.Join(root, "lost", "tmp"), filepath.Join(root, "tmp")
 	srv := serve(t, zeoserver.Config{
 		TempDir:  filepath.Join(root, "none", "none"),
-		TempDirs: map[string][]string{"1": {lost, here}},
+		TempDirs: map[string][]string{"1": {lost, inReader}},
 	})
 	c := srv.connect(t)
 	c.tpcBegin(1)
 	c.queue("storeBlobStart")
 	c.queue("storeBlobChunk", data("blob"))
 	c.must("ping")
-	if files, err := os.ReadDir(here); err != nil || len(files) != 1 {
+	if files, err := os.ReadDir(inReader); err != nil || len(files) != 1 {
 		t.Errorf("%v %v in the directory that there is", files, err)
 	}
 	if _, err := os.Stat(filepath.Dir(lost)); err == nil {

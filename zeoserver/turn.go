@@ -9,7 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// turn decides which transaction of a storage commits next: first come, first served.
+// commitQueue decides which transaction of a storage commits next: first come, first served.
 //
 // Who has the turn votes, and his client decides. The turn is handed over when the finish begins: the
 // next one then waits in the storage's own Vote, which lets it in as soon as it can, so that transactions
@@ -22,34 +22,34 @@ import (
 //
 // One whose blobs are being copied, see blob_take.go, keeps its place, and lets others pass but
 // for those of its connection.
-type turn struct {
+type commitQueue struct {
 	clock func() time.Time
 	watch lockWatch
 
-	mu       sync.Mutex // guards the fields below
-	holder   *place
-	waiting  []*place
-	promises promises
+	mu      sync.Mutex // guards the fields below
+	holder  *queueEntry
+	waiting []*queueEntry
+	early   earlyVotes
 }
 
-// place is that of a transaction, from its vote to its end.
-type place struct {
-	conn     *conn
-	got      chan struct{} // closed when it has the turn, or a promise
-	plans    []storage.Plan
-	size     int64  // of what it stores
-	ready    bool   // guarded by turn.mu, as all below
-	promised bool   // set before got is closed, and not changed then
-	packs    uint64 // what the storage's Packs was before its promise
-	since    time.Time
-	changes  []storage.OID // as promises knows them
-	many     bool          // they are too many to be there
+// queueEntry is that of a transaction, from its vote to its end.
+type queueEntry struct {
+	conn      *conn
+	granted   chan struct{} // closed when it has the turn, or a promise
+	plans     []storage.Plan
+	size      int64  // of what it stores
+	ready     bool   // guarded by turn.mu, as all below
+	early     bool   // set before got is closed, and not changed then
+	packs     uint64 // what the storage's Packs was before its promise
+	since     time.Time
+	changes   []storage.OID // as promises knows them
+	untracked bool          // they are too many to be there
 }
 
-// has tells whether the transaction has its turn, or a promise.
-func (p *place) has() bool {
+// isGranted tells whether the transaction has its turn, or a promise.
+func (p *queueEntry) isGranted() bool {
 	select {
-	case <-p.got:
+	case <-p.granted:
 		return true
 	default:
 		return false
@@ -59,103 +59,103 @@ func (p *place) has() bool {
 // join takes the next place in the queue. It does not wait: the reader of a connection
 // calls it, so that transactions that come one after the other vote in this order. It
 // is followed by wait. One that is not ready lets others pass until then.
-func (q *turn) join(p *place) {
-	p.got = make(chan struct{})
+func (q *commitQueue) join(p *queueEntry) {
+	p.granted = make(chan struct{})
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.waiting = append(q.waiting, p)
-	q.nextLocked()
+	q.admitLocked()
 	if len(q.waiting) > 0 {
 		q.watch.arm()
 	}
 }
 
 // wait waits until p, which is ready, has the turn or a promise. An error is ctx's.
-func (q *turn) wait(ctx context.Context, p *place) error {
-	if p.has() {
+func (q *commitQueue) wait(ctx context.Context, p *queueEntry) error {
+	if p.isGranted() {
 		return nil
 	}
 	q.mu.Lock()
 	if !p.ready {
 		p.ready = true
-		q.nextLocked()
+		q.admitLocked()
 	}
 	q.mu.Unlock()
 	select {
-	case <-p.got:
+	case <-p.granted:
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 }
 
-// pass follows the vote of p, as its finish begins: the next one may vote. changed are the
+// handOver follows the vote of p, as its finish begins: the next one may vote. changed are the
 // objects that others cannot have until p has ended.
-func (q *turn) pass(p *place, changed []storage.OID) {
+func (q *commitQueue) handOver(p *queueEntry, changed []storage.OID) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if p.promised {
-		q.promises.keep(p)
+	if p.early {
+		q.early.redeem(p)
 	} else {
-		q.promises.note(p, changed)
+		q.early.track(p, changed)
 	}
-	q.freeLocked(p)
+	q.releaseLocked(p)
 }
 
-// end follows the end of p, whatever it has.
-func (q *turn) end(p *place) {
+// remove follows the end of p, whatever it has.
+func (q *commitQueue) remove(p *queueEntry) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.promises.keep(p)
-	q.promises.forget(p)
-	q.freeLocked(p)
+	q.early.redeem(p)
+	q.early.untrack(p)
+	q.releaseLocked(p)
 }
 
-// distrust follows a promise that could not be kept: there are no others until a vote has succeeded.
-func (q *turn) distrust() {
+// suspendEarlyVotes follows a promise that could not be kept: there are no others until a vote has succeeded.
+func (q *commitQueue) suspendEarlyVotes() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.promises.broken = true
+	q.early.suspended = true
 }
 
-func (q *turn) freeLocked(p *place) {
+func (q *commitQueue) releaseLocked(p *queueEntry) {
 	if q.holder == p {
 		q.holder = nil
 	} else if i := slices.Index(q.waiting, p); i >= 0 { // others of its connection may have waited for it
 		q.waiting = slices.Delete(q.waiting, i, i+1)
 	}
-	q.nextLocked()
+	q.admitLocked()
 }
 
-// nextLocked lets in who can come now: all that get a promise, up to the first one that needs the turn.
+// admitLocked lets in who can come now: all that get a promise, up to the first one that needs the turn.
 // Nobody comes who is not ready, or behind one of his connection.
-func (q *turn) nextLocked() {
+func (q *commitQueue) admitLocked() {
 	for i := 0; q.holder == nil && i < len(q.waiting); {
 		p := q.waiting[i]
-		if !p.ready || slices.ContainsFunc(q.waiting[:i], func(before *place) bool { return before.conn == p.conn }) {
+		if !p.ready || slices.ContainsFunc(q.waiting[:i], func(before *queueEntry) bool { return before.conn == p.conn }) {
 			i++
 			continue
 		}
-		if p.promised = q.promises.give(p); !p.promised {
-			if len(q.promises.open) > 0 {
+		if p.early = q.early.grant(p); !p.early {
+			if len(q.early.open) > 0 {
 				return
 			}
 			q.holder = p
 		}
 		q.waiting = slices.Delete(q.waiting, i, i+1)
 		p.since = q.clock()
-		close(p.got)
+		close(p.granted)
 	}
 }
 
 // state returns how many votes wait, and which connection has held the lock since when. An
 // early vote counts as holding it while others wait. holder is nil if the lock is free.
-func (q *turn) state() (waiting int, holder *conn, since time.Time) {
+func (q *commitQueue) state() (waiting int, holder *conn, since time.Time) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	p := q.holder
 	if p == nil && len(q.waiting) > 0 {
-		p = q.promises.oldest()
+		p = q.early.oldest()
 	}
 	if p == nil {
 		return len(q.waiting), nil, time.Time{}

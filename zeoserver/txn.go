@@ -15,11 +15,11 @@ import (
 type txnState uint8
 
 const (
-	staging   txnState = iota // operations are collected
-	voting                    // a goroutine waits for its turn, or votes
-	resolving                 // the vote was answered with conflicts; the turn is kept
-	voted                     // the storage's commit lock is held
-	promised                  // the vote was answered, and takes place when the client finishes
+	staging    txnState = iota // operations are collected
+	voting                     // a goroutine waits for its turn, or votes
+	resolving                  // the vote was answered with conflicts; the turn is kept
+	voted                      // the storage's commit lock is held
+	earlyVoted                 // the vote was answered, and takes place when the client finishes
 	finishing
 	ended
 )
@@ -31,19 +31,19 @@ type txn struct {
 	id   zeowire.Value // as the client calls it
 	meta storage.Meta
 	log  opLog // the reader's while staging or resolving, else the goroutine's that votes or ends
-	// refusal is why the vote will fail, see refuse.go; the reader's.
-	refusal error
-	place   *place // nil before the vote
+	// rejection is why the vote will fail, see refuse.go; the reader's.
+	rejection error
+	entry     *queueEntry // nil before the vote
 
-	mu      sync.Mutex // guards the fields below
-	state   txnState
-	cancel  context.CancelFunc // of the vote under way
-	done    chan struct{}      // closed when the last vote was answered
-	before  chan struct{}      // once voted, closed when the transactions before it are published; may be nil
-	awaited bool               // lastTransaction waits for done, or before
-	timer   *time.Timer        // of the transaction timeout
-	timers  int                // goes up when it is stopped: it may be about to fire
-	settled bool
+	mu       sync.Mutex // guards the fields below
+	state    txnState
+	cancel   context.CancelFunc // of the vote under way
+	done     chan struct{}      // closed when the last vote was answered
+	previous chan struct{}      // once voted, closed when the transactions before it are published; may be nil
+	awaited  bool               // lastTransaction waits for done, or before
+	timer    *time.Timer        // of the transaction timeout
+	timerGen int                // goes up when it is stopped: it may be about to fire
+	settled  bool
 
 	// Of the goroutine that votes, then of the one that ends the transaction.
 	votes   int
@@ -54,33 +54,33 @@ type txn struct {
 	ticket  *ticket
 }
 
-func (t *txn) is() txnState {
+func (t *txn) currentState() txnState {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.state
 }
 
-// takes tells whether operations can be added. After a vote there is none to come that
+// acceptsOps tells whether operations can be added. After a vote there is none to come that
 // would see them, so they are dropped, as ZEO does.
-func (t *txn) takes() bool {
-	s := t.is()
+func (t *txn) acceptsOps() bool {
+	s := t.currentState()
 	return s == staging || s == resolving
 }
 
-// current returns the connection's transaction, nil if there is none any more.
-func (c *conn) current() *txn {
-	if c.txn != nil && c.txn.is() == ended {
+// currentTxn returns the connection's transaction, nil if there is none any more.
+func (c *conn) currentTxn() *txn {
+	if c.txn != nil && c.txn.currentState() == ended {
 		c.txn = nil
 	}
 	return c.txn
 }
 
-// check returns the transaction that a call names.
-func (c *conn) check(id zeowire.Value) (*txn, error) {
+// txnByID returns the transaction that a call names.
+func (c *conn) txnByID(id zeowire.Value) (*txn, error) {
 	if c.readOnly {
 		return nil, zeowire.ReadOnlyError()
 	}
-	t := c.current()
+	t := c.currentTxn()
 	if t == nil {
 		return nil, zeowire.StorageTransactionError(zeowire.None(), id.Clone())
 	}
@@ -95,7 +95,7 @@ func (c *conn) tpcBegin(k call, args *arguments) error {
 		return zeowire.ReadOnlyError()
 	}
 	id := args.at(0)
-	if t := c.current(); t != nil {
+	if t := c.currentTxn(); t != nil {
 		if !t.id.Equal(id) {
 			return zeowire.NewException(zeowire.ClassStorageTxn,
 				zeowire.Text("Multiple simultaneous tpc_begin requests from one client."))
@@ -106,25 +106,25 @@ func (c *conn) tpcBegin(k call, args *arguments) error {
 	if pickled, err := zeowire.AppendPickle(nil, id); err != nil || len(pickled) > maxTxnID {
 		return zeowire.ValueError("transaction id is too long")
 	}
-	if err := c.foreignData(c.store); err != "" { // somebody else was the first to write
+	if err := c.pythonMismatch(c.store); err != "" { // somebody else was the first to write
 		return zeowire.NewException(zeowire.ClassStorage, zeowire.Text(err))
 	}
-	meta, refusal := metaOf(args, c.pickles())
+	meta, rejection := metaOf(args, c.pickleEncoding())
 	if args.err != nil {
 		return args.err
 	}
 	cfg := &c.srv.cfg
-	c.txn = &txn{c: c, id: id.Clone(), meta: meta, log: opLog{memory: cfg.StageMemoryBytes, shared: &c.srv.memory, temp: c.store.temp, again: cfg.ClientConflictResolution}}
+	c.txn = &txn{c: c, id: id.Clone(), meta: meta, log: opLog{memoryLeft: cfg.StageMemoryBytes, budget: &c.srv.memory, temp: c.store.temp, keepBlobs: cfg.ClientConflictResolution}}
 	c.store.stats.active.Add(1)
-	if refusal != nil {
-		return c.txn.refuseCall(k, refusal)
+	if rejection != nil {
+		return c.txn.rejectCall(k, rejection)
 	}
 	k.reply(zeowire.None())
 	return nil
 }
 
-// keepError is the error of a transaction that cannot be kept until its vote.
-func keepError(err error) error {
+// bufferError is the error of a transaction that cannot be kept until its vote.
+func bufferError(err error) error {
 	return fmt.Errorf("the server cannot buffer the transaction until its vote: %w", err)
 }
 
@@ -151,7 +151,7 @@ func metaOf(args *arguments, enc zeowire.Encoding) (storage.Meta, error) {
 	if args.has(5) {
 		status := args.text(5)
 		if len(status) != 1 {
-			args.wrong(5, "a transaction status")
+			args.typeError(5, "a transaction status")
 		} else {
 			meta.Status = storage.TxnStatus(status[0])
 		}
@@ -159,7 +159,7 @@ func metaOf(args *arguments, enc zeowire.Encoding) (storage.Meta, error) {
 	pairs, ok := args.at(3).Pairs()
 	pickled, isPickled := args.at(3).Bytes() // as ZODB takes it, too
 	if args.has(3) && !ok && !isPickled {
-		args.wrong(3, "a dict")
+		args.typeError(3, "a dict")
 	}
 	if args.err != nil {
 		return storage.Meta{}, args.err
@@ -182,7 +182,7 @@ func metaOf(args *arguments, enc zeowire.Encoding) (storage.Meta, error) {
 
 // stage appends an operation to the transaction that id names.
 func (c *conn) stage(k call, id zeowire.Value, o op, data []byte) error {
-	t, err := c.check(id)
+	t, err := c.txnByID(id)
 	if err != nil {
 		return err
 	}
@@ -190,9 +190,9 @@ func (c *conn) stage(k call, id zeowire.Value, o op, data []byte) error {
 	case opStore, opDelete, opRestore:
 		c.store.stats.stores.Add(1)
 	}
-	if t.takes() && t.refusal == nil {
+	if t.acceptsOps() && t.rejection == nil {
 		if err := t.log.add(o, data); err != nil {
-			return t.refuseCall(k, keepError(err))
+			return t.rejectCall(k, bufferError(err))
 		}
 	}
 	k.reply(zeowire.None())
@@ -225,9 +225,9 @@ func (c *conn) deleteObject(k call, args *arguments) error {
 }
 
 func (c *conn) restoreA(k call, args *arguments) error {
-	o := op{kind: opRestore, oid: args.oid(0), serial: args.tid(1), none: !args.has(2), prev: args.tidOr(3, 0)}
+	o := op{kind: opRestore, oid: args.oid(0), serial: args.tid(1), noData: !args.has(2), prev: args.tidOr(3, 0)}
 	var data []byte
-	if !o.none {
+	if !o.noData {
 		data = args.bytes(2)
 	}
 	if args.err != nil {

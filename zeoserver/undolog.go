@@ -25,9 +25,9 @@ func (c *conn) extension(meta storage.Meta) zeowire.Value {
 	return v
 }
 
-// sendable is an extension as every client reads it: one value that ZEO's client does not
+// portableExtension is an extension as every client reads it: one value that ZEO's client does not
 // know would cost a whole process its connection.
-func (c *conn) sendable(dict zeowire.Value) zeowire.Value {
+func (c *conn) portableExtension(dict zeowire.Value) zeowire.Value {
 	if dict.ReadBy(c.encoding, false) {
 		return dict
 	}
@@ -45,13 +45,13 @@ func (c *conn) sendable(dict zeowire.Value) zeowire.Value {
 	return zeowire.Dict(pairs...)
 }
 
-// iterated is the extension of a transaction that is iterated over, perhaps to be copied.
-func (c *conn) iterated(meta storage.Meta) zeowire.Value {
+// iteratorExtension is the extension of a transaction that is iterated over, perhaps to be copied.
+func (c *conn) iteratorExtension(meta storage.Meta) zeowire.Value {
 	dict := c.extension(meta)
 	if dict.ReadBy(c.encoding, false) {
 		return dict
 	}
-	pairs, _ := c.sendable(dict).Pairs()
+	pairs, _ := c.portableExtension(dict).Pairs()
 	whole := append(slices.Clone(pairs), zeowire.Text(zeowire.WholeExtension), zeowire.Bytes(meta.Extension))
 	return zeowire.DictOf(whole)
 }
@@ -59,7 +59,7 @@ func (c *conn) iterated(meta storage.Meta) zeowire.Value {
 // describe makes the dict of an undo log or a history: ext, then the entries.
 // override says whether an extension's key wins over ours, as in undo logs.
 func (c *conn) describe(meta storage.Meta, override bool, own ...zeowire.Pair) zeowire.Value {
-	dict := c.sendable(c.extension(meta))
+	dict := c.portableExtension(c.extension(meta))
 	ext, _ := dict.Pairs()
 	if len(ext) == 0 {
 		return zeowire.Dict(own...)
@@ -91,17 +91,17 @@ func (c *conn) history(k call, args *arguments) error {
 	if args.err != nil {
 		return args.err
 	}
-	return c.slow.add(k.method, func() {
-		k.replyLatest(func() (latest, error) { return c.listHistory(oid, int(min(max(size, 0), maxHistory))) })
+	return c.slowLane.add(k.method, func() {
+		k.replyLatest(func() (latestReply, error) { return c.listHistory(oid, int(min(max(size, 0), maxHistory))) })
 	})
 }
 
-func (c *conn) listHistory(oid storage.OID, limit int) (latest, error) {
+func (c *conn) listHistory(oid storage.OID, limit int) (latestReply, error) {
 	h, err := storage.Can[storage.Historian](c.store.storage)
 	if err != nil {
-		return latest{}, err
+		return latestReply{}, err
 	}
-	infos, err := h.History(c.dead, oid, limit)
+	infos, err := h.History(c.ctx, oid, limit)
 	items := make([]zeowire.Value, 0, len(infos))
 	var serial storage.TID
 	for _, i := range infos {
@@ -114,7 +114,7 @@ func (c *conn) listHistory(oid storage.OID, limit int) (latest, error) {
 			zeowire.Entry("size", zeowire.Int(i.Size)),
 		))
 	}
-	return latest{zeowire.List(items...), oid, serial}, err
+	return latestReply{zeowire.List(items...), oid, serial}, err
 }
 
 // maxSpec bounds the specification of an undo log, which is a dict of a few texts.
@@ -128,13 +128,13 @@ const maxHistory = 1 << 16
 func (c *conn) undoInfo(k call, args *arguments) error {
 	first, last := max(args.int(0), 0), args.int(1)
 	if _, ok := args.at(2).Pairs(); !ok && args.has(2) {
-		args.wrong(2, "a dict")
+		args.typeError(2, "a dict")
 	}
 	if args.err != nil {
 		return args.err
 	}
 	// Many calls may wait in the lane: as a pickle a specification takes least.
-	enc := c.pickles()
+	enc := c.pickleEncoding()
 	spec, err := zeowire.AppendPickleAs(enc, nil, args.at(2))
 	if err != nil {
 		return err
@@ -146,10 +146,10 @@ func (c *conn) undoInfo(k call, args *arguments) error {
 	if last < 0 {
 		limit = -last
 	}
-	return c.slow.add(k.method, func() {
+	return c.slowLane.add(k.method, func() {
 		u, err := storage.Can[storage.Undoer](c.store.storage)
 		if err != nil { // as ZEO answers for a storage that cannot undo
-			k.replyWhenRoom(zeowire.Tuple())
+			k.replyThrottled(zeowire.Tuple())
 			return
 		}
 		v, err := (&zeowire.Decoder{Encoding: enc}).Value(spec)
@@ -158,7 +158,7 @@ func (c *conn) undoInfo(k call, args *arguments) error {
 			return
 		}
 		pairs, _ := v.Pairs()
-		k.finish(c.listUndo(c.dead, u, int(min(first, math.MaxInt32)), int(min(max(limit, 0), maxHistory)), pairs))
+		k.finish(c.listUndo(c.ctx, u, int(min(first, math.MaxInt32)), int(min(max(limit, 0), maxHistory)), pairs))
 	})
 }
 

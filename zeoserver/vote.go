@@ -24,18 +24,18 @@ import (
 // overtaken again and again. Its next vote replays the log from the start.
 
 func (c *conn) vote(k call, args *arguments) error {
-	t, err := c.check(args.at(0))
+	t, err := c.txnByID(args.at(0))
 	if err != nil {
 		return err
 	}
-	if u := c.upload; u != nil && u.from == t && t.refusal == nil && t.takes() {
-		t.refusal = keepError(errors.New("incomplete blob upload"))
+	if u := c.upload; u != nil && u.txn == t && t.rejection == nil && t.acceptsOps() {
+		t.rejection = bufferError(errors.New("incomplete blob upload"))
 	}
-	if t.refusal != nil && t.takes() {
-		return t.voteRefused(k)
+	if t.rejection != nil && t.acceptsOps() {
+		return t.voteRejected(k)
 	}
 	if c.srv.isStopping() && c.committing.Load() == 0 {
-		c.leave()
+		c.closeGracefully()
 		return nil
 	}
 	t.mu.Lock()
@@ -45,22 +45,22 @@ func (c *conn) vote(k call, args *arguments) error {
 		return zeowire.StorageTransactionError(zeowire.None(), args.at(0).Clone())
 	case voting:
 		return zeowire.NewException(zeowire.ClassStorageTxn, zeowire.Text("Already voting (waiting)"))
-	case voted, promised:
+	case voted, earlyVoted:
 		return zeowire.NewException(zeowire.ClassStorageTxn, zeowire.Text("Already voting (locked)"))
 	}
 	t.stopTimerLocked()
-	ctx, cancel := context.WithCancel(c.dead)
+	ctx, cancel := context.WithCancel(c.ctx)
 	t.cancel, t.done, t.awaited = cancel, make(chan struct{}), false
 	first := t.state == staging // else it has the turn already
 	if first {
 		c.committing.Add(1)
-		t.place = t.plan()
-		c.store.turn.join(t.place)
-		if t.place.has() && t.place.promised {
+		t.entry = t.newQueueEntry()
+		c.store.commits.join(t.entry)
+		if t.entry.isGranted() && t.entry.early {
 			cancel()
 			close(t.done)
-			t.answeredLocked(promised)
-			k.replyAsReader(oidList(nil))
+			t.awaitClientLocked(earlyVoted)
+			k.replyFromReader(oidList(nil))
 			return nil
 		}
 	}
@@ -73,11 +73,11 @@ func (c *conn) vote(k call, args *arguments) error {
 	return nil
 }
 
-// answeredLocked begins the time that the client has until it finishes.
-func (t *txn) answeredLocked(now txnState) {
+// awaitClientLocked begins the time that the client has until it finishes.
+func (t *txn) awaitClientLocked(now txnState) {
 	t.state = now
 	if limit := t.c.srv.cfg.TransactionTimeout; limit > 0 {
-		of := t.timers
+		of := t.timerGen
 		t.timer = time.AfterFunc(limit, func() { t.timeout(of) })
 	}
 }
@@ -88,7 +88,7 @@ func (t *txn) runVote(ctx context.Context, k call, first bool) {
 	conflicts, err := t.tryVote(ctx, first)
 	if err != nil {
 		t.release()
-		if !t.c.conflictOld(ctx, k, err) {
+		if !t.c.replyLegacyConflict(ctx, k, err) {
 			k.fail(err)
 		}
 		t.settle()
@@ -99,17 +99,17 @@ func (t *txn) runVote(ctx context.Context, k call, first bool) {
 	now := voted
 	switch {
 	case t.ticket != nil:
-		t.before = t.ticket.before
+		t.previous = t.ticket.previous
 	case conflicts == nil:
-		now = promised
+		now = earlyVoted
 	default:
 		now = resolving
 		answer = zeowire.List(conflicts...)
 	}
-	t.answeredLocked(now)
+	t.awaitClientLocked(now)
 	t.mu.Unlock()
-	if t.c.old != "" {
-		t.voteOld(ctx, k)
+	if t.c.legacy != "" {
+		t.replyLegacyVote(ctx, k)
 		return
 	}
 	k.replyNow(answer)
@@ -118,7 +118,7 @@ func (t *txn) runVote(ctx context.Context, k call, first bool) {
 // timeout drops a client that holds the lock for too long, unless its timer was stopped.
 func (t *txn) timeout(of int) {
 	t.mu.Lock()
-	late := t.timers == of && (t.state == voted || t.state == promised || t.state == resolving)
+	late := t.timerGen == of && (t.state == voted || t.state == earlyVoted || t.state == resolving)
 	t.mu.Unlock()
 	if late {
 		t.c.close(errTimeout)
@@ -126,7 +126,7 @@ func (t *txn) timeout(of int) {
 }
 
 func (t *txn) stopTimerLocked() {
-	t.timers++
+	t.timerGen++
 	if t.timer != nil {
 		t.timer.Stop()
 		t.timer = nil
@@ -137,11 +137,11 @@ func (t *txn) stopTimerLocked() {
 // in t. There is none if it has got a promise.
 func (t *txn) tryVote(ctx context.Context, first bool) (conflicts []zeowire.Value, err error) {
 	if first {
-		t.takeBlobs(ctx)
-		if err := t.c.store.turn.wait(ctx, t.place); err != nil {
+		t.prestageBlobs(ctx)
+		if err := t.c.store.commits.wait(ctx, t.entry); err != nil {
 			return nil, zeowire.NewException(zeowire.ClassStorageTxn, zeowire.Text("the transaction was aborted"))
 		}
-		if t.place.promised {
+		if t.entry.early {
 			return nil, nil
 		}
 	}
@@ -150,9 +150,9 @@ func (t *txn) tryVote(ctx context.Context, first bool) (conflicts []zeowire.Valu
 		if err == nil {
 			return nil, nil
 		}
-		conflicts, refusal := t.refused(ctx, err)
-		if refusal != nil || len(conflicts) > 0 {
-			return conflicts, refusal
+		conflicts, rejection := t.handleVoteError(ctx, err)
+		if rejection != nil || len(conflicts) > 0 {
+			return conflicts, rejection
 		}
 		if n == maxMerges {
 			return nil, err
@@ -163,13 +163,13 @@ func (t *txn) tryVote(ctx context.Context, first bool) (conflicts []zeowire.Valu
 // voteOnce has the storage vote, and keeps its vote in t.
 func (t *txn) voteOnce(ctx context.Context) error {
 	st := t.c.store
-	if st.order.lastTID() == 0 && st.tellsPython() {
-		if err := t.mayBeFirst(ctx); err != nil {
+	if st.publisher.lastTID() == 0 && st.reportsPython() {
+		if err := t.checkFirstWriter(ctx); err != nil {
 			return err
 		}
 	}
 	t.votes++
-	t.meta.Foretold = t.place.promised
+	t.meta.Foretold = t.entry.early
 	tx, err := st.storage.Begin(ctx, t.meta)
 	if err != nil {
 		return err
@@ -179,30 +179,30 @@ func (t *txn) voteOnce(ctx context.Context) error {
 	}
 	if err == nil {
 		t.tx = tx
-		t.ticket = st.order.voted(t.c, t.vote.Last)
+		t.ticket = st.publisher.voted(t.c, t.vote.Last)
 		t.vote.Changed = t.withMerged(t.vote.Changed)
 		return nil
 	}
-	if abortErr := abort(tx); abortErr != nil && expected(err) {
+	if abortErr := abort(tx); abortErr != nil && isExpected(err) {
 		t.c.logger().Warn("cannot abort rejected transaction", "storage", st.name, "err", abortErr)
 	}
 	return err
 }
 
-// mayBeFirst refuses a transaction if another one has just decided whose database it is.
-func (t *txn) mayBeFirst(ctx context.Context) error {
-	if err := t.c.store.order.landed(ctx); err != nil {
+// checkFirstWriter refuses a transaction if another one has just decided whose database it is.
+func (t *txn) checkFirstWriter(ctx context.Context) error {
+	if err := t.c.store.publisher.awaitPending(ctx); err != nil {
 		return err
 	}
-	if err := t.c.foreignData(t.c.store); err != "" {
+	if err := t.c.pythonMismatch(t.c.store); err != "" {
 		return zeowire.NewException(zeowire.ClassStorage, zeowire.Text(err))
 	}
 	return nil
 }
 
-// refused counts conflicts, and says what the client gets of a vote that failed: the
+// handleVoteError counts conflicts, and says what the client gets of a vote that failed: the
 // conflicts that it may resolve, or an error. Neither: all were merged, so vote again.
-func (t *txn) refused(ctx context.Context, err error) ([]zeowire.Value, error) {
+func (t *txn) handleVoteError(ctx context.Context, err error) ([]zeowire.Value, error) {
 	if storage.Classify(err) != storage.ClassAnswer {
 		return nil, err
 	}
@@ -219,7 +219,7 @@ func (t *txn) refused(ctx context.Context, err error) ([]zeowire.Value, error) {
 	if !ok {
 		return nil, err
 	}
-	left, err := t.conflicts(ctx, conflict)
+	left, err := t.resolveConflicts(ctx, conflict)
 	if err != nil || len(left) > 0 {
 		t.c.store.stats.conflicts.Add(1)
 	}

@@ -7,10 +7,10 @@ import (
 )
 
 // watched returns a watch whose watchdog tells when it has found it late.
-func watched(d *watchdog) (w *watch, late chan time.Time) {
-	w, late = new(watch), make(chan time.Time, 10)
+func watched(d *watchdog) (w *readerWatch, late chan time.Time) {
+	w, late = new(readerWatch), make(chan time.Time, 10)
 	w.timer = time.AfterFunc(time.Hour, func() {
-		if w.leave(w.late.Load()) {
+		if w.leave(w.stalled.Load()) {
 			late <- time.Now()
 		}
 	})
@@ -20,12 +20,12 @@ func watched(d *watchdog) (w *watch, late chan time.Time) {
 }
 
 // quick makes short turns for a time, in which nobody must be found late.
-func quick(t *testing.T, d *watchdog, w *watch, length time.Duration) {
+func quick(t *testing.T, d *watchdog, w *readerWatch, length time.Duration) {
 	t.Helper()
 	for begun := time.Now(); time.Since(begun) < length; {
-		turn := d.enter(w)
+		seq := d.enter(w)
 		time.Sleep(time.Millisecond)
-		if !w.leave(turn) {
+		if !w.leave(seq) {
 			t.Fatal("a quick one was taken for late")
 		}
 	}
@@ -41,17 +41,17 @@ func TestWhoIsLateIsFoundSoon(t *testing.T) {
 		d.remove(others) // another takes its place
 		for _, before := range []time.Duration{0, 10 * time.Millisecond, 10 * time.Second} {
 			quick(t, &d, last, before)
-			turn, begun := d.enter(w), time.Now()
-			if took := (<-late).Sub(begun); took < shortTick || took > 2*longTick {
+			seq, begun := d.enter(w), time.Now()
+			if took := (<-late).Sub(begun); took < minStallTick || took > 2*maxStallTick {
 				t.Errorf("found after %v", took)
 			}
-			if w.leave(turn) {
+			if w.leave(seq) {
 				t.Error("it goes on reading")
 			}
 		}
 		// Who hangs is looked for more often.
-		turn, begun := d.enter(w), time.Now()
-		if took := (<-late).Sub(begun); took > 3*shortTick || w.leave(turn) {
+		seq, begun := d.enter(w), time.Now()
+		if took := (<-late).Sub(begun); took > 3*minStallTick || w.leave(seq) {
 			t.Errorf("the next one after %v", took)
 		}
 	})
@@ -67,7 +67,7 @@ func TestTheWatchdogRestsWithItsReaders(t *testing.T) {
 			if !d.awake.Load() {
 				t.Error("it sleeps while somebody reads")
 			}
-			time.Sleep(2*longTick + 1)
+			time.Sleep(2*maxStallTick + 1)
 			if d.awake.Load() {
 				t.Error("it looks at readers who do nothing")
 			}

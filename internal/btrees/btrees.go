@@ -24,21 +24,21 @@ import (
 type Conflict int
 
 const (
-	conflictNext       Conflict = 0  // one of them split the bucket, or removed its neighbour
-	conflictValues     Conflict = 1  // both changed the value of a key
-	conflictDelChange  Conflict = 2  // new deleted a key whose value the committed one changed
-	conflictChangeDel  Conflict = 3  // the reverse
-	conflictInserts    Conflict = 4  // both inserted a key, or deleted one, among the old ones
-	conflictDeletes    Conflict = 5  // both deleted a key
-	conflictAppends    Conflict = 6  // both inserted a key behind the old ones
-	conflictNewCut     Conflict = 7  // new deleted the last keys, and the committed one changed them
-	conflictCommitCut  Conflict = 8  // the reverse
-	conflictCuts       Conflict = 9  // both deleted the last keys
-	conflictTree       Conflict = 11 // a tree with several buckets
-	conflictEmptied    Conflict = 12 // one of them is empty, and so was taken out of its tree
-	conflictFirstGone  Conflict = 13 // the first key was deleted: the parent may depend on it
-	numberOfConflicts           = 14
-	conflictNotLearned          = "unknown"
+	conflictNext      Conflict = 0  // one of them split the bucket, or removed its neighbour
+	conflictValues    Conflict = 1  // both changed the value of a key
+	conflictDelChange Conflict = 2  // new deleted a key whose value the committed one changed
+	conflictChangeDel Conflict = 3  // the reverse
+	conflictInserts   Conflict = 4  // both inserted a key, or deleted one, among the old ones
+	conflictDeletes   Conflict = 5  // both deleted a key
+	conflictAppends   Conflict = 6  // both inserted a key behind the old ones
+	conflictNewCut    Conflict = 7  // new deleted the last keys, and the committed one changed them
+	conflictCommitCut Conflict = 8  // the reverse
+	conflictCuts      Conflict = 9  // both deleted the last keys
+	conflictTree      Conflict = 11 // a tree with several buckets
+	conflictEmptied   Conflict = 12 // one of them is empty, and so was taken out of its tree
+	conflictFirstGone Conflict = 13 // the first key was deleted: the parent may depend on it
+	numberOfConflicts          = 14
+	conflictUnknown            = "unknown"
 )
 
 var conflictNames = [numberOfConflicts]string{
@@ -51,15 +51,15 @@ var conflictNames = [numberOfConflicts]string{
 }
 
 func (c Conflict) Error() string {
-	name := conflictNotLearned
+	name := conflictUnknown
 	if c >= 0 && int(c) < len(conflictNames) && conflictNames[c] != "" {
 		name = conflictNames[c]
 	}
 	return fmt.Sprintf("cannot merge changes: %s (BTrees reason %d)", name, int(c))
 }
 
-// errUnlike is for values whose order or equality is not certain, whatever Python makes of them.
-var errUnlike = errors.New("values cannot be compared reliably")
+// errIncomparable is for values whose order or equality is not certain, whatever Python makes of them.
+var errIncomparable = errors.New("values cannot be compared reliably")
 
 // Merge returns the record of an object that a transaction has read as old and wants to
 // write as updated, while committed was stored by another one. An error says why there is

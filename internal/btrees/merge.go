@@ -5,9 +5,9 @@ import "errors"
 // merger goes through three buckets at a time, in the order of their keys, as
 // bucket_merge in MergeTemplate.c. What it allows, and what not, is explained there.
 type merger struct {
-	set                bool
-	old, committed, up *bucket // up is what the transaction wants to write
-	out                []*value
+	set                     bool
+	old, committed, updated *bucket // up is what the transaction wants to write
+	out                     []*value
 }
 
 func mergeBuckets(c class, old, committed, updated *bucket) (*value, error) {
@@ -24,7 +24,7 @@ func mergeBuckets(c class, old, committed, updated *bucket) (*value, error) {
 	if len(committed.keys) == 0 || len(updated.keys) == 0 {
 		return nil, conflictEmptied
 	}
-	m := &merger{set: c.isSet(), old: old, committed: committed, up: updated}
+	m := &merger{set: c.isSet(), old: old, committed: committed, updated: updated}
 	for !old.done() && !committed.done() && !updated.done() {
 		if err := m.step(); err != nil {
 			return nil, err
@@ -45,7 +45,7 @@ func mergeBuckets(c class, old, committed, updated *bucket) (*value, error) {
 
 // step merges the next key while all three have one.
 func (m *merger) step() error {
-	old, com, up := m.old, m.committed, m.up
+	old, com, up := m.old, m.committed, m.updated
 	toCommitted, err := compare(old.key(), com.key())
 	if err != nil {
 		return err
@@ -88,13 +88,13 @@ func (m *merger) step() error {
 
 // inAll merges a key that is in all three: one of them may have changed its value.
 func (m *merger) inAll() error {
-	from := m.up
+	from := m.updated
 	same, err := m.sameValue(m.committed)
 	if err != nil {
 		return err
 	}
 	if !same {
-		if same, err = m.sameValue(m.up); err != nil {
+		if same, err = m.sameValue(m.updated); err != nil {
 			return err
 		}
 		if !same {
@@ -102,7 +102,7 @@ func (m *merger) inAll() error {
 		}
 		from = m.committed
 	}
-	for _, b := range [3]*bucket{m.old, m.committed, m.up} {
+	for _, b := range [3]*bucket{m.old, m.committed, m.updated} {
 		if b == from {
 			m.take(b)
 		} else {
@@ -147,15 +147,15 @@ func (m *merger) take(b *bucket) {
 
 // rest merges what is left when one of the three has come to its end.
 func (m *merger) rest() error {
-	for !m.committed.done() && !m.up.done() { // both inserted behind the old ones
-		order, err := compare(m.committed.key(), m.up.key())
+	for !m.committed.done() && !m.updated.done() { // both inserted behind the old ones
+		order, err := compare(m.committed.key(), m.updated.key())
 		switch {
 		case err != nil:
 			return err
 		case order == 0:
 			return conflictAppends
 		case order > 0:
-			m.take(m.up)
+			m.take(m.updated)
 		default:
 			m.take(m.committed)
 		}
@@ -163,13 +163,13 @@ func (m *merger) rest() error {
 	if err := m.cut(m.committed, conflictNewCut); err != nil {
 		return err
 	}
-	if err := m.cut(m.up, conflictCommitCut); err != nil {
+	if err := m.cut(m.updated, conflictCommitCut); err != nil {
 		return err
 	}
 	if !m.old.done() {
 		return conflictCuts
 	}
-	for _, b := range [2]*bucket{m.committed, m.up} {
+	for _, b := range [2]*bucket{m.committed, m.updated} {
 		for !b.done() {
 			m.take(b)
 		}

@@ -71,7 +71,7 @@ func (v *value) number() *big.Int {
 }
 
 // compare returns the order of two keys or values as BTrees' C code finds it: None comes
-// before all others. errUnlike if the order is not certain.
+// before all others. errIncomparable if the order is not certain.
 func compare(a, b *value) (int, error) {
 	if a.kind == kindNone || b.kind == kindNone {
 		return cmp.Compare(notNone(a), notNone(b)), nil
@@ -87,7 +87,7 @@ func notNone(v *value) int {
 }
 
 // order compares as Python's < and == do. What Python 2 and 3 see in different ways is
-// errUnlike, as is what only one of them can compare.
+// errIncomparable, as is what only one of them can compare.
 func order(a, b *value) (int, error) {
 	isNumber := func(v *value) bool { return v.kind == kindInt || v.kind == kindBool }
 	switch {
@@ -98,18 +98,18 @@ func order(a, b *value) (int, error) {
 		return cmp.Compare(a.int, b.int), nil
 	case a.kind == kindText && b.kind == kindString || a.kind == kindString && b.kind == kindText:
 		if !isASCII(a.text) || !isASCII(b.text) {
-			return 0, errUnlike
+			return 0, errIncomparable
 		}
 		return bytes.Compare(a.text, b.text), nil
 	case a.kind != b.kind:
-		return 0, errUnlike
+		return 0, errIncomparable
 	}
 	switch a.kind {
 	case kindNone:
 		return 0, nil
 	case kindFloat:
 		if a.float != a.float || b.float != b.float {
-			return 0, errUnlike
+			return 0, errIncomparable
 		}
 		return cmp.Compare(a.float, b.float), nil
 	case kindText, kindBytes, kindString: // UTF-8 is in the order of the code points
@@ -126,7 +126,7 @@ func order(a, b *value) (int, error) {
 			return 0, nil
 		}
 	}
-	return 0, errUnlike // two objects may be equal, or have an order: their classes know
+	return 0, errIncomparable // two objects may be equal, or have an order: their classes know
 }
 
 func isASCII(b []byte) bool {

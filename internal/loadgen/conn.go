@@ -35,15 +35,15 @@ const (
 	maxBuffer = 64 << 20
 	// frameHeader is the length before each message.
 	frameHeader = 4
-	// dialsAtOnce are as many as servers take at a time: others wait in the system's queue.
-	dialsAtOnce = 16
+	// maxConcurrentDials are as many as servers take at a time: others wait in the system's queue.
+	maxConcurrentDials = 16
 )
 
 // connect opens n connections and has each made ready.
 func connect(ctx context.Context, target Target, n int, ready func(i int, c *conn) error) ([]*conn, error) {
 	conns := make([]*conn, n)
 	group, dialing := errgroup.WithContext(ctx)
-	group.SetLimit(dialsAtOnce)
+	group.SetLimit(maxConcurrentDials)
 	for i := range conns {
 		group.Go(func() error {
 			c, err := dial(dialing, target)
@@ -79,14 +79,14 @@ func dial(ctx context.Context, target Target) (*conn, error) {
 	if strings.Contains(target.Address, "/") {
 		network = "unix"
 	}
-	d := net.Dialer{Timeout: target.patience()}
+	d := net.Dialer{Timeout: target.timeout()}
 	nc, err := d.DialContext(ctx, network, target.Address)
 	if err != nil {
 		return nil, err
 	}
 	c := &conn{net: nc, in: make([]byte, buffer)}
 	defer context.AfterFunc(ctx, c.close)()
-	if err := c.register(target, time.Now().Add(target.patience())); err != nil {
+	if err := c.register(target, time.Now().Add(target.timeout())); err != nil {
 		c.close()
 		return nil, c.at(target, err)
 	}
@@ -124,7 +124,7 @@ func (c *conn) until(t time.Time) error { return c.net.SetDeadline(t) }
 // at says where an error comes from.
 func (c *conn) at(target Target, err error) error {
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		err = &SilentError{For: target.patience()}
+		err = &SilentError{For: target.timeout()}
 	}
 	if err != nil {
 		err = fmt.Errorf("%s: %w", target.Address, err)
@@ -147,7 +147,7 @@ func (c *conn) flush() error {
 // call sends what was written and a call, and waits for its reply. The reply's memory
 // is valid until the next one is read.
 func (c *conn) call(name string, args ...zeowire.Value) (zeowire.Value, error) {
-	id, err := c.ask(name, args...)
+	id, err := c.request(name, args...)
 	if err == nil {
 		err = c.flush()
 	}
@@ -174,8 +174,8 @@ func wrap(name string, err error) error {
 	return err
 }
 
-// ask writes a call with a new id.
-func (c *conn) ask(name string, args ...zeowire.Value) (zeowire.ID, error) {
+// request writes a call with a new id.
+func (c *conn) request(name string, args ...zeowire.Value) (zeowire.ID, error) {
 	c.calls++
 	id := zeowire.IntID(c.calls)
 	return id, c.out.Message(zeowire.Call(id, name, args...))

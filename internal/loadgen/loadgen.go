@@ -29,7 +29,7 @@ type Target struct {
 	Patience time.Duration
 }
 
-func (t Target) patience() time.Duration { return cmp.Or(t.Patience, 10*time.Second) }
+func (t Target) timeout() time.Duration { return cmp.Or(t.Patience, 10*time.Second) }
 
 // Work is what is measured. With a Writes of 0 each connection loads; otherwise each
 // commits transactions of so many objects, one after the other.
@@ -73,7 +73,7 @@ func Populate(ctx context.Context, target Target, n, recordBytes int) (*Objects,
 	objects := &Objects{}
 	for len(objects.oids) < n {
 		w := newWriter(c, recordBytes)
-		if err := c.until(time.Now().Add(target.patience())); err != nil {
+		if err := c.until(time.Now().Add(target.timeout())); err != nil {
 			return nil, err
 		}
 		if err := w.own(min(batch, n-len(objects.oids))); err != nil {

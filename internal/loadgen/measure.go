@@ -17,19 +17,19 @@ func measure(ctx context.Context, target Target, clients []client, d time.Durati
 	}
 	own, _ := ProcessorTime(os.Getpid()) // where it cannot be had, 0 says so
 	start := time.Now()
-	err = drive(ctx, clients, start.Add(d), start.Add(d+target.patience()))
+	err = drive(ctx, clients, start.Add(d), start.Add(d+target.timeout()))
 	now := time.Now()
 	switch {
 	case ctx.Err() != nil:
 		return Result{}, ctx.Err()
 	case errors.Is(err, os.ErrDeadlineExceeded): // slow or silent: summary tells
 		for _, c := range clients {
-			c.giveUp(now)
+			c.abandon(now)
 		}
 	case err != nil:
 		return Result{}, fmt.Errorf("%s: %w", target.Address, err)
 	}
-	r, err := summary(clients, start, start.Add(d), now, target.patience())
+	r, err := summary(clients, start, start.Add(d), now, target.timeout())
 	if err != nil {
 		return r, fmt.Errorf("%s: %w", target.Address, err)
 	}

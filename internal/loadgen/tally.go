@@ -25,7 +25,7 @@ func (t *tally) begin(place int, now time.Time) {
 // end counts the end of the operation in a place.
 func (t *tally) end(place int, now time.Time) {
 	if t.step = max(t.step, 1); t.operations%t.step == 0 {
-		t.took(now.Sub(t.begun[place]))
+		t.observe(now.Sub(t.begun[place]))
 	}
 	t.begun[place] = time.Time{}
 	t.waiting--
@@ -33,17 +33,17 @@ func (t *tally) end(place int, now time.Time) {
 	t.last = now
 }
 
-// giveUp has those count that have no answer.
-func (t *tally) giveUp(now time.Time) {
+// abandon has those count that have no answer.
+func (t *tally) abandon(now time.Time) {
 	for _, start := range t.begun {
 		if !start.IsZero() {
-			t.took(now.Sub(start))
+			t.observe(now.Sub(start))
 		}
 	}
 }
 
-// took takes note of a latency. If there are too many, each second one has to do.
-func (t *tally) took(d time.Duration) {
+// observe takes note of a latency. If there are too many, each second one has to do.
+func (t *tally) observe(d time.Duration) {
 	if len(t.latencies) == maxLatencies {
 		for i := range maxLatencies / 2 {
 			t.latencies[i] = t.latencies[2*i]

@@ -184,7 +184,7 @@ func (w *writer) answer(_ zeowire.ID, v zeowire.Value, now time.Time, more bool)
 		return w.proceed()
 	case voting:
 		w.phase = finishing
-		_, err := w.ask(zeowire.TPCFinish, zeowire.Int(w.txns))
+		_, err := w.request(zeowire.TPCFinish, zeowire.Int(w.txns))
 		return err
 	}
 	tid, ok := v.TID()
@@ -213,6 +213,6 @@ func (w *writer) store() error {
 			return err
 		}
 	}
-	_, err := w.ask(zeowire.Vote, txn)
+	_, err := w.request(zeowire.Vote, txn)
 	return err
 }

@@ -9,8 +9,8 @@ import (
 
 const supported = true
 
-// shortCall is the most that a raw call copies. For its time the garbage collector waits.
-const shortCall = 64 << 10
+// maxRawCall is the most that a raw call copies. For its time the garbage collector waits.
+const maxRawCall = 64 << 10
 
 // The calls here do not block, so Go's scheduler is not told of them. If it is, while
 // nothing else runs, it wakes a thread that looks every 20 microseconds whether the call
@@ -18,11 +18,11 @@ const shortCall = 64 << 10
 // is on its way to read the answer.
 
 func write(fd uintptr, b []byte) (int, error) {
-	return raw(syscall.SYS_WRITE, fd, b[:min(len(b), shortCall)])
+	return raw(syscall.SYS_WRITE, fd, b[:min(len(b), maxRawCall)])
 }
 
 func read(fd uintptr, b []byte) (int, error) {
-	return raw(syscall.SYS_READ, fd, b[:min(len(b), shortCall)])
+	return raw(syscall.SYS_READ, fd, b[:min(len(b), maxRawCall)])
 }
 
 // raw makes a call with a buffer that is not empty.

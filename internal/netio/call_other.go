@@ -10,4 +10,4 @@ func write(uintptr, []byte) (int, error) { return 0, errors.ErrUnsupported }
 
 func read(uintptr, []byte) (int, error) { return 0, errors.ErrUnsupported }
 
-func verdict(error) (none, again bool) { return false, false }
+func classify(error) (none, again bool) { return false, false }

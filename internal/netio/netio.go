@@ -68,7 +68,7 @@ func (d *Direct) write(fd uintptr) bool {
 			d.n += n
 			continue
 		}
-		if full, again := verdict(err); again {
+		if full, again := classify(err); again {
 			continue
 		} else if err != nil && !full {
 			d.err = err
@@ -121,7 +121,7 @@ func (r *reader) Read(b []byte) (int, error) {
 func (r *reader) read(fd uintptr) bool {
 	for {
 		n, err := read(fd, r.b)
-		none, again := verdict(err)
+		none, again := classify(err)
 		if again {
 			continue
 		}

@@ -4,8 +4,8 @@ package netio
 
 import "syscall"
 
-// verdict tells whether an error says that the system takes or has no more now, or that
+// classify tells whether an error says that the system takes or has no more now, or that
 // the call is to be made again.
-func verdict(err error) (none, again bool) {
+func classify(err error) (none, again bool) {
 	return err == syscall.EAGAIN, err == syscall.EINTR
 }

@@ -96,7 +96,7 @@ func (m *machine) fail(reason string) *Error { return &Error{Offset: m.op, Reaso
 func (m *machine) run() (value, error) {
 	m.stack, m.marks = m.stack[:0], m.marks[:0]
 	for {
-		m.sprint()
+		m.runFast()
 		m.op = m.pos
 		if m.pos >= len(m.record) {
 			return value{}, m.fail("the record ends within a pickle")

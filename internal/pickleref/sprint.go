@@ -7,10 +7,10 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// sprint runs the opcodes that nearly all of a record consists of, as step does, but
+// runFast runs the opcodes that nearly all of a record consists of, as step does, but
 // in one loop. It stops before the first one that is another, or that needs more
 // room, or with which something is wrong: run lets step do that one.
-func (m *machine) sprint() {
+func (m *machine) runFast() {
 	rec, pos, stack, floor := m.record, m.pos, m.stack, m.floor()
 	defer func() { m.pos, m.stack = pos, stack }()
 	for pos < len(rec) {
@@ -24,7 +24,7 @@ func (m *machine) sprint() {
 				}
 				index = int(rec[pos+1])
 			}
-			if n <= floor || !m.quickPut(index, stack[n-1]) {
+			if n <= floor || !m.fastPut(index, stack[n-1]) {
 				return
 			}
 		case pickle.BinGet:
@@ -47,7 +47,7 @@ func (m *machine) sprint() {
 			stack[n-2] = m.tuple(stack[n-2:])
 			stack = stack[:n-1]
 		case pickle.BinPersID:
-			if n-1 < floor || !m.quickReference(stack[n-1]) {
+			if n-1 < floor || !m.fastReference(stack[n-1]) {
 				return
 			}
 			stack[n-1] = value{}
@@ -72,8 +72,8 @@ func (m *machine) sprint() {
 	}
 }
 
-// quickPut is put for an index that is in use or the next one.
-func (m *machine) quickPut(index int, v value) bool {
+// fastPut is put for an index that is in use or the next one.
+func (m *machine) fastPut(index int, v value) bool {
 	v.set = true
 	switch {
 	case index > len(m.memo):
@@ -89,8 +89,8 @@ func (m *machine) quickPut(index int, v value) bool {
 	return true
 }
 
-// quickReference notes a reference of one of the usual forms.
-func (m *machine) quickReference(id value) bool {
+// fastReference notes a reference of one of the usual forms.
+func (m *machine) fastReference(id value) bool {
 	if id.kind == kindTuple {
 		id = m.nodes[id.start].first
 	}

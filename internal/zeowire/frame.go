@@ -17,9 +17,9 @@ const (
 	firstRead = 64 << 10
 	// largeStep is how much of a large frame is read at a time.
 	largeStep = 256 << 10
-	// keepBuffer is the largest buffer that is kept for the next frame: one big blob
+	// maxRetainedBuffer is the largest buffer that is kept for the next frame: one big blob
 	// chunk or record must not cost memory as long as the connection lives.
-	keepBuffer = 1 << 20
+	maxRetainedBuffer = 1 << 20
 )
 
 // FrameReader reads frames. It is used by one goroutine at a time.
@@ -74,7 +74,7 @@ func (f *FrameReader) Next() ([]byte, error) {
 	if length > f.limit {
 		return nil, &FrameError{Length: length, Limit: f.limit}
 	}
-	if cap(f.buf) > keepBuffer && length <= keepBuffer {
+	if cap(f.buf) > maxRetainedBuffer && length <= maxRetainedBuffer {
 		f.buf = nil
 	}
 	if int64(cap(f.buf)) < length && length <= firstRead {
@@ -105,7 +105,7 @@ func (f *FrameReader) fill(length int64) error {
 		if len(buf) == cap(buf) {
 			// At most twice what is there, and never more than the frame needs.
 			size := min(length, max(firstRead, 2*int64(len(buf))))
-			if err := f.step(size, int64(len(buf))+size); err != nil {
+			if err := f.notifyLarge(size, int64(len(buf))+size); err != nil {
 				return err
 			}
 			grown := make([]byte, len(buf), size)
@@ -113,7 +113,7 @@ func (f *FrameReader) fill(length int64) error {
 			buf = grown
 		}
 		n := min(length, int64(cap(buf)), int64(len(buf))+largeStep)
-		if err := f.step(length, int64(cap(buf))); err != nil {
+		if err := f.notifyLarge(length, int64(cap(buf))); err != nil {
 			return err
 		}
 		if _, err := io.ReadFull(f.r, buf[len(buf):n]); err != nil {
@@ -136,8 +136,8 @@ func FrameBuffered(r *bufio.Reader) bool {
 	return err == nil && int64(r.Buffered()-frameHeader) >= int64(binary.BigEndian.Uint32(header))
 }
 
-// step tells of a body of length bytes, at least, for which held bytes are needed.
-func (f *FrameReader) step(length, held int64) error {
+// notifyLarge tells of a body of length bytes, at least, for which held bytes are needed.
+func (f *FrameReader) notifyLarge(length, held int64) error {
 	if f.large == nil || length <= firstRead {
 		return nil
 	}

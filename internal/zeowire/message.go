@@ -190,11 +190,11 @@ type Decoder struct {
 }
 
 const (
-	defaultDepth = 64
-	maximumDepth = 1000
-	defaultItems = 1 << 20
-	defaultBytes = 1 << 30
-	keepArena    = 1 << 10 // items of the last message, above which the memory is not reused
+	defaultDepth     = 64
+	maximumDepth     = 1000
+	defaultItems     = 1 << 20
+	defaultBytes     = 1 << 30
+	maxRetainedArena = 1 << 10 // items of the last message, above which the memory is not reused
 )
 
 // Message decodes the body of a frame. Args share the body's memory and the
@@ -247,7 +247,7 @@ func (d *Decoder) Size() int { return cap(d.arena) * int(unsafe.Sizeof(Value{}))
 
 // Trim forgets the last message, if it had many values.
 func (d *Decoder) Trim() {
-	if cap(d.arena) > keepArena {
+	if cap(d.arena) > maxRetainedArena {
 		d.arena = nil
 	}
 }
@@ -256,14 +256,14 @@ func (d *Decoder) fail(offset int, reason string) error {
 	return &DecodeError{Encoding: d.Encoding, Offset: offset, Reason: reason}
 }
 
-// room returns n Values of the arena, as a slice that cannot grow into others.
-func (d *Decoder) room(n int) []Value {
+// alloc returns n Values of the arena, as a slice that cannot grow into others.
+func (d *Decoder) alloc(n int) []Value {
 	if n == 0 {
 		return nil
 	}
 	if cap(d.arena)-len(d.arena) < n {
 		// Slices of the old one stay valid.
-		d.arena = make([]Value, 0, max(n, min(2*cap(d.arena), keepArena), 32))
+		d.arena = make([]Value, 0, max(n, min(2*cap(d.arena), maxRetainedArena), 32))
 	}
 	start := len(d.arena)
 	d.arena = d.arena[:start+n]

@@ -13,13 +13,13 @@ type unpacker struct {
 	pos      int
 	maxDepth int
 	left     int   // values that may still come
-	promised int   // values that the containers under way still need
+	pending  int   // values that the containers under way still need
 	leftData int64 // bytes of text and bytes that may still come
 }
 
 func (d *Decoder) unpackAll(body []byte) (Value, error) {
 	u := unpacker{
-		d: d, body: body, maxDepth: d.depthLimit(), promised: 1,
+		d: d, body: body, maxDepth: d.depthLimit(), pending: 1,
 		left: orDefault(d.MaxItems, defaultItems), leftData: orDefault(d.MaxBytes, defaultBytes),
 	}
 	v, err := u.value(0)
@@ -31,7 +31,7 @@ func (d *Decoder) unpackAll(body []byte) (Value, error) {
 
 func (u *unpacker) value(depth int) (Value, error) {
 	start := u.pos
-	u.promised--
+	u.pending--
 	if u.left--; u.left < 0 {
 		return Value{}, u.d.fail(start, "too many values")
 	}
@@ -114,17 +114,17 @@ func (u *unpacker) container(kind Kind, count uint32, start, depth int) (Value, 
 	}
 	// Every value has at least a byte. So what all containers under way promise costs
 	// no more memory than the message is worth, however they are nested.
-	if n+int64(u.promised) > int64(len(u.body)-u.pos) {
+	if n+int64(u.pending) > int64(len(u.body)-u.pos) {
 		return Value{}, u.d.fail(start, "item count exceeds the remaining bytes")
 	}
-	if n+int64(u.promised) > int64(u.left) {
+	if n+int64(u.pending) > int64(u.left) {
 		return Value{}, u.d.fail(start, "too many values")
 	}
 	if depth >= u.maxDepth {
 		return Value{}, u.d.fail(start, "nested too deeply")
 	}
-	u.promised += int(n)
-	items := u.d.room(int(n))
+	u.pending += int(n)
+	items := u.d.alloc(int(n))
 	for i := range items {
 		at := u.pos
 		v, err := u.value(depth + 1)

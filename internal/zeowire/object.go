@@ -38,8 +38,8 @@ func dataClass(path string) (string, bool) {
 	return "", false
 }
 
-// changeable tells whether an object can be changed, so that it is no key of a dict.
-func (v Value) changeable() bool {
+// mutable tells whether an object can be changed, so that it is no key of a dict.
+func (v Value) mutable() bool {
 	return string(v.data) == "builtins.set" || string(v.data) == "builtins.bytearray"
 }
 

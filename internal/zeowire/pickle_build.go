@@ -59,7 +59,7 @@ func (m *pickleMachine) collect(n int, c *cost, classes bool) ([]Value, error) {
 		return nil, nil
 	}
 	entries := m.stack[len(m.stack)-n:]
-	items := m.d.room(n)
+	items := m.d.alloc(n)
 	for i := range entries {
 		e := &entries[i]
 		if e.object != 0 {

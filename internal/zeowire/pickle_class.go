@@ -31,8 +31,8 @@ const (
 	globalData          // a class of plain data, see object.go
 )
 
-// class does what concerns classes.
-func (m *pickleMachine) class(op byte, arg []byte) error {
+// classOp does what concerns classes.
+func (m *pickleMachine) classOp(op byte, arg []byte) error {
 	switch op {
 	case pickle.Global:
 		module, name, _ := bytes.Cut(arg, []byte("\n"))
@@ -155,7 +155,7 @@ func (m *pickleMachine) callDict(args entry) error {
 	if len(args.v.items) > 1 || pairs.kind != KindList && pairs.kind != KindTuple {
 		return m.fail("dict argument is not a sequence of pairs")
 	}
-	if m.called += len(pairs.items); m.called > len(m.body) {
+	if m.dictPairs += len(pairs.items); m.dictPairs > len(m.body) {
 		return m.fail("decoding work limit exceeded")
 	}
 	// The arguments, the pairs, and what is in a pair: a dict is two levels less.

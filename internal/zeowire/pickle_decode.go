@@ -20,19 +20,19 @@ import (
 
 // pickleMachine is the state for one pickle; its memory is used again.
 type pickleMachine struct {
-	d        *Decoder
-	body     []byte
-	pos      int
-	op       int // offset of the current opcode
-	maxDepth int
-	maxItems int
-	maxBytes int64
-	work     int // what was moved about, see add
-	called   int // pairs of which dicts were made, see callDict
-	stack    []entry
-	marks    []int // heights of the stack
-	memo     map[uint64]entry
-	objects  []object
+	d         *Decoder
+	body      []byte
+	pos       int
+	op        int // offset of the current opcode
+	maxDepth  int
+	maxItems  int
+	maxBytes  int64
+	work      int // what was moved about, see add
+	dictPairs int // pairs of which dicts were made, see callDict
+	stack     []entry
+	marks     []int // heights of the stack
+	memo      map[uint64]entry
+	objects   []object
 }
 
 // entry is a value on the stack or in the memo.
@@ -57,7 +57,7 @@ type object struct {
 
 func (d *Decoder) unpickle(body []byte) (Value, error) {
 	m := &d.pickle
-	m.d, m.body, m.pos, m.op, m.work, m.called = d, body, 0, 0, 0, 0
+	m.d, m.body, m.pos, m.op, m.work, m.dictPairs = d, body, 0, 0, 0, 0
 	m.maxDepth = d.depthLimit()
 	m.maxItems = orDefault(d.MaxItems, defaultItems)
 	m.maxBytes = orDefault(d.MaxBytes, defaultBytes)
@@ -72,20 +72,20 @@ func (d *Decoder) unpickle(body []byte) (Value, error) {
 	return v, nil
 }
 
-// keepStack is how many entries are kept for the next pickle. They are cleared, or they
+// maxRetainedStack is how many entries are kept for the next pickle. They are cleared, or they
 // would hold on to the frames of old messages.
-const keepStack = 128
+const maxRetainedStack = 128
 
 // release forgets the pickle, and memory that only a large one needs.
 func (m *pickleMachine) release() {
 	m.body = nil
-	if cap(m.stack) > keepStack || cap(m.marks) > keepStack {
+	if cap(m.stack) > maxRetainedStack || cap(m.marks) > maxRetainedStack {
 		m.stack, m.marks = nil, nil
 	}
-	if len(m.memo) > keepStack {
+	if len(m.memo) > maxRetainedStack {
 		m.memo = nil
 	}
-	if cap(m.objects) > keepStack {
+	if cap(m.objects) > maxRetainedStack {
 		m.objects = nil
 	}
 	clear(m.stack[:cap(m.stack)])
@@ -164,13 +164,13 @@ func (m *pickleMachine) step(op byte, arg []byte) error {
 	case pickle.Append, pickle.Appends, pickle.SetItem, pickle.SetItems:
 		return m.extend(op)
 	case pickle.Get, pickle.BinGet, pickle.LongBinGet, pickle.Put, pickle.BinPut, pickle.LongBinPut, pickle.Memoize:
-		return m.remember(op, arg)
+		return m.memoOp(op, arg)
 	case pickle.Global, pickle.StackGlobal, pickle.Reduce, pickle.NewObj, pickle.Build:
-		return m.class(op, arg)
+		return m.classOp(op, arg)
 	case pickle.Int, pickle.Long, pickle.Float, pickle.String, pickle.Unicode, pickle.BinString, pickle.ShortBinString:
-		return m.old(op, arg)
+		return m.textOp(op, arg)
 	case pickle.Proto, pickle.Frame, pickle.Pop, pickle.Dup:
-		return m.administer(op, arg)
+		return m.controlOp(op, arg)
 	}
 	return m.fail("unsupported opcode")
 }
@@ -178,8 +178,8 @@ func (m *pickleMachine) step(op byte, arg []byte) error {
 // maxProtocol is the highest pickle protocol that a message may use.
 const maxProtocol = 4
 
-// administer executes the opcodes that create no value.
-func (m *pickleMachine) administer(op byte, arg []byte) error {
+// controlOp executes the opcodes that create no value.
+func (m *pickleMachine) controlOp(op byte, arg []byte) error {
 	switch op {
 	case pickle.Proto:
 		if arg[0] > maxProtocol {
@@ -255,8 +255,8 @@ func (m *pickleMachine) popMark() (int, error) {
 	return height, nil
 }
 
-// remember does what concerns the memo.
-func (m *pickleMachine) remember(op byte, arg []byte) error {
+// memoOp does what concerns the memo.
+func (m *pickleMachine) memoOp(op byte, arg []byte) error {
 	var key uint64
 	switch op {
 	case pickle.Memoize:
@@ -291,8 +291,8 @@ func (m *pickleMachine) remember(op byte, arg []byte) error {
 	return nil
 }
 
-// old does the opcodes that newer protocols have others for.
-func (m *pickleMachine) old(op byte, arg []byte) error {
+// textOp does the opcodes that newer protocols have others for.
+func (m *pickleMachine) textOp(op byte, arg []byte) error {
 	switch op {
 	case pickle.BinString, pickle.ShortBinString:
 		return m.ascii(arg)

@@ -65,8 +65,8 @@ func (e *pickleEncoder) id(id ID) {
 	case idInt:
 		e.dst = appendPickleInt(e.dst, int64(id.n))
 	case idPair:
-		e.eight(id.n)
-		e.eight(id.m)
+		e.bytes8(id.n)
+		e.bytes8(id.m)
 		e.dst = append(e.dst, pickle.Tuple2)
 	default:
 		e.value(id.value(), 1)
@@ -287,8 +287,8 @@ func appendPickleBytesHeader(dst []byte, n int) []byte {
 	return binary.LittleEndian.AppendUint32(append(dst, pickle.BinBytes), uint32(n))
 }
 
-// eight writes an oid or a tid.
-func (e *pickleEncoder) eight(v uint64) {
+// bytes8 writes an oid or a tid.
+func (e *pickleEncoder) bytes8(v uint64) {
 	op := byte(pickle.ShortBinBytes)
 	if e.python2 {
 		op = pickle.ShortBinString

@@ -140,12 +140,12 @@ func (v Value) Text() (string, bool) {
 	return string(v.data), true
 }
 
-// bytesToo tells whether v is bytes, or may be.
-func (v Value) bytesToo() bool { return v.kind == KindBytes || v.kind == KindText && v.num == isStr }
+// isBytesLike tells whether v is bytes, or may be.
+func (v Value) isBytesLike() bool { return v.kind == KindBytes || v.kind == KindText && v.num == isStr }
 
 // Bytes returns a bytes object, never nil if ok. It is shared.
 func (v Value) Bytes() (b []byte, ok bool) {
-	if !v.bytesToo() {
+	if !v.isBytesLike() {
 		return nil, false
 	}
 	if v.data == nil {
@@ -156,7 +156,7 @@ func (v Value) Bytes() (b []byte, ok bool) {
 
 // OID returns the oid that 8 bytes are.
 func (v Value) OID() (storage.OID, bool) {
-	if !v.bytesToo() || len(v.data) != 8 {
+	if !v.isBytesLike() || len(v.data) != 8 {
 		return 0, false
 	}
 	oid, err := storage.OIDFromBytes(v.data)
@@ -221,7 +221,7 @@ func (v Value) hashable() bool {
 	case KindList, KindDict, KindException, KindPrefix, kindGlobal:
 		return false
 	case KindObject:
-		return !v.changeable()
+		return !v.mutable()
 	}
 	return true
 }

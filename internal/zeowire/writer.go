@@ -25,7 +25,7 @@ func (w *Writer) Len() int { return len(w.buf) }
 
 // Reset drops the frames, and the buffer too if one large frame has blown it up.
 func (w *Writer) Reset() {
-	if cap(w.buf) > keepBuffer {
+	if cap(w.buf) > maxRetainedBuffer {
 		w.buf = nil
 	}
 	w.buf = w.buf[:0]
@@ -76,8 +76,8 @@ func (w *Writer) LoadBefore(id ID, oid storage.OID, tid storage.TID) error {
 	p.bool(false)
 	p.text(LoadBefore)
 	p.tuple(2)
-	p.eight(uint64(oid))
-	p.eight(uint64(tid))
+	p.bytes8(uint64(oid))
+	p.bytes8(uint64(tid))
 	p.endTuple(2)
 	return w.end(&p)
 }
@@ -94,11 +94,11 @@ func (w *Writer) LoadReply(id ID, data []byte, serial, end storage.TID) error {
 	p.text(Reply)
 	p.tuple(3)
 	p.bytes(data)
-	p.eight(uint64(serial))
+	p.bytes8(uint64(serial))
 	if end == 0 {
 		p.none()
 	} else {
-		p.eight(uint64(end))
+		p.bytes8(uint64(end))
 	}
 	p.endTuple(3)
 	return w.end(&p)
@@ -115,8 +115,8 @@ func (w *Writer) StoreA(oid storage.OID, serial storage.TID, data []byte, txn in
 	p.bool(true)
 	p.text(StoreA)
 	p.tuple(4)
-	p.eight(uint64(oid))
-	p.eight(uint64(serial))
+	p.bytes8(uint64(oid))
+	p.bytes8(uint64(serial))
 	p.bytes(data)
 	p.int(txn)
 	p.endTuple(4)
@@ -133,7 +133,7 @@ func (w *Writer) InvalidateTransaction(tid storage.TID, oids []storage.OID) erro
 	p.bool(true)
 	p.text(InvalidateTransaction)
 	p.tuple(2)
-	p.eight(uint64(tid))
+	p.bytes8(uint64(tid))
 	p.oids(oids)
 	p.endTuple(2)
 	return w.end(&p)
@@ -271,8 +271,8 @@ func (p *appender) bytes(b []byte) {
 	p.dst = append(p.dst, b...)
 }
 
-// eight appends an oid or a tid.
-func (p *appender) eight(v uint64) {
+// bytes8 appends an oid or a tid.
+func (p *appender) bytes8(v uint64) {
 	switch {
 	case p.python2:
 		p.dst = append(p.dst, pickle.ShortBinString, 8)
@@ -289,13 +289,13 @@ func (p *appender) oids(oids []storage.OID) {
 	if !p.pickle {
 		p.dst = appendMsgpackArrayHeader(p.dst, len(oids))
 		for _, oid := range oids {
-			p.eight(uint64(oid))
+			p.bytes8(uint64(oid))
 		}
 		return
 	}
 	p.dst = append(p.dst, pickle.EmptyList)
 	if len(oids) == 1 {
-		p.eight(uint64(oids[0]))
+		p.bytes8(uint64(oids[0]))
 		p.dst = append(p.dst, pickle.Append)
 		return
 	}
@@ -303,7 +303,7 @@ func (p *appender) oids(oids []storage.OID) {
 		n := min(len(oids), batch)
 		p.dst = append(p.dst, pickle.Mark)
 		for _, oid := range oids[:n] {
-			p.eight(uint64(oid))
+			p.bytes8(uint64(oid))
 		}
 		p.dst = append(p.dst, pickle.Appends)
 		oids = oids[n:]
