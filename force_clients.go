@@ -5,7 +5,7 @@ import "github.com/zeoraid/raidstorage/internal/backoff"
 // Clients keep caches, and some of them know transactions that Force has given up. ZEO's client refuses a
 // server that ends before what it has seen: it would be locked out until somebody else commits, and if all are
 // like that then nobody can. So a start that obeys Force makes a transaction that is later than all there ever
-// were. What changed since is for the server to say (zeoserver/invqueue.go).
+// were. What changed since is for the server to say (zeoserver/invalidations.go).
 
 const forcedDescription = "after a forced start: the root object is written again, unchanged"
 

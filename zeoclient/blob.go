@@ -15,7 +15,7 @@ import (
 
 // Blobs are never whole in memory: on their way they are in temporary files, whose
 // names are removed as soon as they are open. For directories that are shared with the
-// server see shared.go.
+// server see blob_shared.go.
 
 // blobChunk is how much of a blob goes into a message, as ZEO does it.
 const blobChunk = 59000
@@ -95,54 +95,6 @@ func (r *contextReader) Read(p []byte) (n int, err error) {
 		r.err = err
 	}
 	return n, err
-}
-
-// upload sends a record with its blob. Once begun it must be ended, whatever happens:
-// the server waits for the end, also of a transaction that is aborted then.
-func (t *txn) upload(ctx context.Context, o *op) error {
-	if t.s.shared != nil {
-		return t.storeSharedBlob(ctx, o)
-	}
-	if err := t.c.send(ctx, asyncCall(zeowire.StoreBlobStart)); err != nil {
-		return err
-	}
-	broken := t.uploadChunks(ctx, o)
-	err := t.endBlob(o)
-	if broken != nil {
-		return broken
-	}
-	return err
-}
-
-// endBlob gives the transaction the blob that was sent last.
-func (t *txn) endBlob(o *op) error {
-	return t.c.post(asyncCall(zeowire.StoreBlobEnd, zeowire.OID(o.oid), zeowire.TID(o.tid), zeowire.Bytes(o.data), zeowire.Int(t.id)))
-}
-
-func (t *txn) uploadChunks(ctx context.Context, o *op) error {
-	var content io.Reader
-	if o.upload != nil {
-		content = o.upload.blob.Reader()
-	} else {
-		content = io.NewSectionReader(o.blob, 0, 1<<62)
-	}
-	chunk := make([]byte, blobChunk)
-	for {
-		n, err := readFull(content, chunk)
-		if n > 0 {
-			if err := t.c.send(ctx, func(w *zeowire.Writer) error {
-				return w.Message(zeowire.AsyncCall(zeowire.StoreBlobChunk, zeowire.Bytes(chunk[:n])))
-			}); err != nil {
-				return err
-			}
-		}
-		if err == io.EOF {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-	}
 }
 
 // OpenBlob implements [storage.BlobLoader]. With a shared blob directory it

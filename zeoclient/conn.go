@@ -4,6 +4,8 @@ import (
 	"bufio"
 	"bytes"
 	"context"
+	"errors"
+	"io"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -15,7 +17,7 @@ import (
 )
 
 // A connection has two goroutines. The writer writes what callers cannot write at once
-// themselves, see write.go. The reader decodes messages and completes calls. What must
+// themselves, see writer.go. The reader decodes messages and completes calls. What must
 // happen in the order of the server's messages (the cache, the notifications, the
 // last tid seen) happens in the reader: a reply is taken there, not by its caller.
 
@@ -77,7 +79,7 @@ type conn struct {
 	lastContact   atomic.Int64  // when the last one came, in ns since 1970
 	expectedInfos atomic.Int64  // messages with sizes that finishes of ours will cause
 	seen          atomic.Uint64 // the greatest tid of the reader's stream; set by the reader only
-	dropsBlobs    atomic.Bool   // the server has no place for a blob without a transaction, see blob_take.go
+	dropsBlobs    atomic.Bool   // the server has no place for a blob without a transaction, see blob_upload.go
 	frameRetained bool          // the current frame is left to take; the reader's
 	cacheEpoch    uint64        // of the cache, when the connection was made; the reader's
 	// preRegisterTID is the last transaction that the server told of before it answered register;
@@ -85,12 +87,12 @@ type conn struct {
 	preRegisterTID storage.TID
 	registered     bool
 	in             *bufio.Reader        // what the reader reads
-	unflushed      []storage.LoadAnswer // answered, see startload.go; the reader's
+	unflushed      []storage.LoadAnswer // answered, see load.go; the reader's
 
 	mu        sync.Mutex // guards the fields below
 	calls     map[int64]*call
 	downloads map[blobKey]*download
-	output                      // see write.go
+	output                      // see writer.go
 	watchdog  *pausetimer.Timer // of started loads; nil: there are none
 	idle      chan struct{}     // closed when no call waits any more; nil: nobody wants to know
 	slowCalls int               // calls with work under way, also those that were given up
@@ -278,4 +280,142 @@ func (c *conn) retain(b []byte) []byte {
 		return b
 	}
 	return bytes.Clone(b)
+}
+
+// A connection that has failed is closed at once. One that is not needed any more ends
+// gently: its calls end, the server is told that nothing more comes, and what it still
+// sends is read to the end, within a second. If it were closed while the server sends,
+// sizes after a pack for example, the system would reset it, which Python's server logs
+// as an error; and operators look at errors.
+
+// failure returns why the connection ended, nil if it has not.
+func (c *conn) failure() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.err
+}
+
+// fail ends the connection and all its calls.
+func (c *conn) fail(err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.failLocked(err)
+}
+
+func (c *conn) failLocked(err error) {
+	if c.terminateLocked(err) {
+		_ = c.raw.Close() // it is over anyway, and err says why
+	}
+}
+
+// terminateLocked ends all calls. False means that the connection has ended before.
+func (c *conn) terminateLocked(err error) bool {
+	if c.err != nil {
+		return false
+	}
+	if v, ok := errors.AsType[violation](err); ok {
+		err = &ProtocolError{Server: c.server, Reason: string(v)}
+	}
+	if _, typed := errors.AsType[*ProtocolError](err); !typed && !errors.Is(err, storage.ErrClosed) {
+		err = &DisconnectedError{Server: c.server, Err: err}
+	}
+	c.err = err
+	var loads []*startedLoad
+	for _, k := range c.calls {
+		if k.load != nil {
+			loads = append(loads, k.load)
+			continue
+		}
+		k.err = err
+		close(k.done)
+	}
+	if len(loads) > 0 {
+		c.wg.Go(func() { failLoads(loads, err) })
+	}
+	if c.watchdog != nil {
+		c.watchdog.Stop()
+	}
+	for _, d := range c.downloads {
+		d.end(err)
+	}
+	c.calls, c.downloads = nil, nil
+	close(c.done)
+	return true
+}
+
+// isClosed tells whether the connection has ended.
+func (c *conn) isClosed() bool {
+	select {
+	case <-c.done:
+		return true
+	default:
+		return false
+	}
+}
+
+// spawn runs f in a goroutine that close waits for, unless the connection has ended.
+func (c *conn) spawn(f func()) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.err != nil {
+		return false
+	}
+	c.wg.Go(f)
+	return true
+}
+
+// close ends the connection gently and waits for its goroutines. It may be called again,
+// and after fail.
+func (c *conn) close(err error) {
+	c.mu.Lock()
+	first := c.terminateLocked(err)
+	c.mu.Unlock()
+	if first {
+		limit := time.AfterFunc(c.closeTimeout, func() { _ = c.raw.Close() })
+		defer limit.Stop()
+		half, ok := c.nc.(interface{ CloseWrite() error }) // of TLS, too: it says goodbye
+		if !ok || half.CloseWrite() != nil {
+			_ = c.raw.Close()
+		}
+	}
+	c.wg.Wait() // the reader's end is that of what the server sends
+	_ = c.raw.Close()
+}
+
+// discardInput reads what the server still sends, for the reader of a connection that ends.
+func (c *conn) discardInput() {
+	_, _ = io.Copy(io.Discard, c.nc) // close bounds it
+}
+
+// heartbeatsPerTimeout is how often, within Options.SilenceTimeout, a connection is looked at and the server
+// asked for a sign.
+const heartbeatsPerTimeout = 3
+
+// heartbeat ends the connection when the server is silent for too long. Only looks count, not time:
+// a process that was stopped for a while finds what came meanwhile.
+func (c *conn) heartbeat(timeout time.Duration) {
+	ticker := time.NewTicker(timeout / heartbeatsPerTimeout)
+	defer ticker.Stop()
+	var last uint64
+	for silent := 0; ; silent++ {
+		if now := c.received.Load() + c.chunksWritten.Load(); now != last {
+			last, silent = now, 0
+		}
+		if silent == heartbeatsPerTimeout {
+			c.fail(&TimeoutError{Server: c.server, Call: "heartbeat", After: timeout})
+			return
+		}
+		ping := c.newCall(zeowire.Ping, nil)
+		err := c.post(func(w *zeowire.Writer) error {
+			return ping.encode(w)
+		}, ping)
+		if err != nil {
+			return // it has ended
+		}
+		select {
+		case <-c.done:
+			return
+		case <-ticker.C:
+		}
+	}
 }

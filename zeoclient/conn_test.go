@@ -5,11 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/seeded"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -407,4 +410,136 @@ func TestWhatCouldBeStoredCanBeRead(t *testing.T) {
 	if !errors.Is(err, io.ErrUnexpectedEOF) {
 		t.Errorf("instead of a message that breaks off there is %v", err)
 	}
+}
+
+// TestCloseHearsTheServerOut closes a storage while the server has much to send: the
+// server sees the end of what the client sends, none of its writes fails, and Close has
+// waited for the end. The transaction that is voting, and the call under way, end at once.
+func TestCloseHearsTheServerOut(t *testing.T) {
+	t.Parallel()
+	f := startFake(t)
+	type parting struct{ read, write error }
+	parted := make(chan parting, 1)
+	callEnded := make(chan error, 1)
+	asked := make(chan struct{})
+	chunk := string(make([]byte, 64<<10))
+	f.atEnd = func(c *fakeConn, err error) {
+		p := parting{read: err, write: <-callEnded}
+		if errors.Is(p.write, storage.ErrClosed) {
+			p.write = nil
+		}
+		for range 100 { // more than the system takes without somebody who reads
+			if p.write == nil {
+				c.w.Reset()
+				_ = c.w.Message(zeowire.AsyncCall(zeowire.Info, zeowire.Text(chunk)))
+				_, p.write = c.nc.Write(c.w.Bytes())
+			}
+		}
+		parted <- p
+	}
+	f.setHook(func(_ *fakeConn, m zeowire.Message) bool {
+		if m.Name == zeowire.LastTransaction {
+			close(asked)
+			return true
+		}
+		return false
+	})
+	s, err := Open(bounded(t), Options{Addresses: []string{f.address}, closeTimeout: time.Minute})
+	if err != nil {
+		t.Fatal(err)
+	}
+	go func() {
+		_, err := s.LastTID(bounded(t))
+		callEnded <- err
+	}()
+	<-asked
+	if err := s.Close(); err != nil {
+		t.Error(err)
+	}
+	select {
+	case p := <-parted:
+		if p.read != io.EOF || p.write != nil {
+			t.Errorf("the server read %v, and its writes ended with %v", p.read, p.write)
+		}
+	default:
+		t.Error("Close did not wait for what the server sends")
+	}
+}
+
+// TestCloseDoesNotWaitForEver closes a storage whose server does not close its end.
+func TestCloseDoesNotWaitForEver(t *testing.T) {
+	t.Parallel()
+	f := startFake(t)
+	left := make(chan struct{})
+	defer close(left)
+	f.atEnd = func(*fakeConn, error) { <-left }
+	s, err := Open(bounded(t), Options{Addresses: []string{f.address}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	defer cancel()
+	closed := make(chan error, 2)
+	for range 2 { // both wait
+		go func() { closed <- s.Close() }()
+	}
+	for range 2 {
+		select {
+		case err := <-closed:
+			if err != nil {
+				t.Error(err)
+			}
+		case <-ctx.Done():
+			t.Fatal("Close waits for the server")
+		}
+	}
+}
+
+// TestCutsAndCancelsAtRandom uses one storage in all ways at the same time, while calls
+// are cancelled and connections cut at any moment. Nothing may hang, panic or leak,
+// and in the end the storage works.
+func TestCutsAndCancelsAtRandom(t *testing.T) {
+	t.Parallel()
+	seed := seeded.Seed(t)
+	f := startFake(t)
+	s := connectTo(t, f, func(o *Options) { o.CacheBytes, o.CallTimeout = 1<<20, 5*time.Second })
+	defer s.Subscribe(func(storage.Invalidation) {})()
+	var mu sync.Mutex
+	random := rand.New(rand.NewPCG(seed, 0))
+	f.setHook(func(c *fakeConn, _ zeowire.Message) bool {
+		mu.Lock()
+		defer mu.Unlock()
+		if random.IntN(200) == 0 {
+			_ = c.nc.Close()
+			return true
+		}
+		return false
+	})
+	var wg sync.WaitGroup
+	for worker := range 6 {
+		wg.Go(func() {
+			random := rand.New(rand.NewPCG(seed, uint64(worker)+1))
+			for range 40 {
+				ctx, cancel := context.WithCancel(bounded(t))
+				if random.IntN(2) == 0 {
+					ctx, cancel = context.WithTimeout(ctx, time.Duration(random.IntN(3000))*time.Microsecond)
+				}
+				err := workload(ctx, s)
+				if err != nil && storage.Classify(err) != storage.ClassFailure {
+					t.Errorf("%v is no failure", err)
+				}
+				cancel()
+			}
+		})
+	}
+	wg.Wait()
+	f.setHook(nil)
+	until(t, "reconnection", func() bool {
+		err := workload(bounded(t), s)
+		if _, previous := errors.AsType[*BehindError](err); previous {
+			t.Fatal(err)
+		}
+		return err == nil
+	})
+	until(t, "the release of the server's iterators", func() bool { return f.iterators() == 0 })
 }

@@ -1,7 +1,10 @@
 package zeoclient
 
 import (
+	"errors"
 	"fmt"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/zeowire"
@@ -102,3 +105,43 @@ func (e *exceptionError) Error() string { return e.exc.Error() }
 type violation string
 
 func (v violation) Error() string { return string(v) }
+
+// mapError turns the error of a call into one of the contract, unless the caller knows
+// better what an exception means.
+func (c *conn) mapError(name string, err error) error {
+	e, ok := errors.AsType[*exceptionError](err)
+	if !ok {
+		return err
+	}
+	if e.exc.Class == zeowire.ClassReadOnly {
+		return &storage.ReadOnlyError{Storage: c.server, Reason: "the server rejects writes"}
+	}
+	return &ServerError{Server: c.server, Call: name, Class: e.exc.Class, State: e.exc.State().String()}
+}
+
+// asException returns the exception that err is, of one of the classes.
+func asException(err error, classes ...string) (*zeowire.Exception, bool) {
+	if e, ok := errors.AsType[*exceptionError](err); ok && slices.Contains(classes, e.exc.Class) {
+		return e.exc, true
+	}
+	return nil, false
+}
+
+// isNotFound reports whether err is the server's exception for a missing object or revision.
+func isNotFound(err error) bool {
+	_, ok := asException(err, zeowire.ClassPOSKey, zeowire.ClassKeyError)
+	return ok
+}
+
+// connectErrors is what several addresses, or ways to register, came to.
+type connectErrors []error
+
+func (e connectErrors) Error() string {
+	lines := make([]string, len(e))
+	for i, err := range e {
+		lines[i] = err.Error()
+	}
+	return strings.Join(lines, "; ")
+}
+
+func (e connectErrors) Unwrap() []error { return e }

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -184,5 +185,184 @@ func compareServers(t testing.TB, servers map[string]*runzeo, atLeast int) {
 	}
 	if diff := cmp.Diff(logs[0], logs[1]); diff != "" {
 		t.Errorf("the servers differ (-1 +2):\n%s", diff)
+	}
+}
+
+// mirrorOf opens a mirror of servers, which the test's end closes.
+func mirrorOf(t testing.TB, servers map[string]*runzeo, change func(*raidstorage.Config)) *raidstorage.Mirror {
+	t.Helper()
+	cfg := raidstorage.Config{StateDir: t.TempDir(), TempDir: t.TempDir()}
+	for _, name := range []string{"1", "2"} {
+		opts := zeoclient.Options{Addresses: []string{servers[name].address}, TempDir: t.TempDir()}
+		cfg.Backends = append(cfg.Backends, storage.Backend{Name: name, Open: func(ctx context.Context) (storage.Storage, error) {
+			return zeoclient.Open(ctx, opts)
+		}})
+	}
+	if change != nil {
+		change(&cfg)
+	}
+	m, err := raidstorage.Open(t.Context(), cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := m.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+	return m
+}
+
+// waitState waits, without asking the members for anything, until one is in a state.
+func waitState(t testing.TB, m *raidstorage.Mirror, name string, want raidstorage.State) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	events := m.Watch(ctx)
+	for {
+		for _, b := range m.Status().Backends {
+			if b.Name == name && b.State == want {
+				return
+			}
+		}
+		if _, ok := <-events; !ok {
+			t.Fatalf("%s is not %v: %+v", name, want, m.Status().Backends)
+		}
+	}
+}
+
+// TestAServerThatComesBackEmptyInIdleTime: it is away for so short a time that no call fails.
+func TestAServerThatComesBackEmptyInIdleTime(t *testing.T) {
+	t.Parallel()
+	dirs := map[string]string{"1": shortDir(t), "2": shortDir(t)}
+	servers := map[string]*runzeo{"1": startRunzeo(t, dirs["1"], 1, ""), "2": startRunzeo(t, dirs["2"], 1, "")}
+	m := mirrorOf(t, servers, func(cfg *raidstorage.Config) { cfg.AutoRecover = raidstorage.AutoRecoverOff })
+	for n := range 20 {
+		storagetest.Commit(t, m, map[storage.OID]string{storage.OID(n): storagetest.Pickled("x")})
+	}
+	servers["2"].kill()
+	empty(t, dirs["2"])
+	servers["2"] = startRunzeo(t, dirs["2"], 1, "")
+	waitState(t, m, "2", raidstorage.StateFailed)
+	if err := m.Recover(t.Context(), "2"); err != nil {
+		t.Fatal(err)
+	}
+	compareServers(t, servers, 20)
+}
+
+// TestAnOldClientWritesToOneServerInIdleTime: as in a migration in which some clients still
+// have the address of the old server.
+func TestAnOldClientWritesToOneServerInIdleTime(t *testing.T) {
+	t.Parallel()
+	servers := map[string]*runzeo{"1": startRunzeo(t, shortDir(t), 1, ""), "2": startRunzeo(t, shortDir(t), 1, "")}
+	m := mirrorOf(t, servers, nil)
+	storagetest.Commit(t, m, map[storage.OID]string{1: storagetest.Pickled("ours")})
+	old := open(t, zeoclient.Options{Addresses: []string{servers["2"].address}, TempDir: t.TempDir()})
+	storagetest.Commit(t, old, map[storage.OID]string{1: storagetest.Pickled("foreign")})
+	if err := old.Close(); err != nil {
+		t.Error(err)
+	}
+	waitState(t, m, "2", raidstorage.StateFailed)
+}
+
+// TestALargeCommitMayTakeLongerThanTheTimeouts: a Python server answers nothing while it
+// stores the objects of a transaction.
+func TestALargeCommitMayTakeLongerThanTheTimeouts(t *testing.T) {
+	t.Parallel()
+	servers := map[string]*runzeo{"1": startRunzeo(t, shortDir(t), 1, ""), "2": startRunzeo(t, shortDir(t), 1, "")}
+	const short = 300 * time.Millisecond // the server needs seconds for this many objects
+	m := mirrorOf(t, servers, func(cfg *raidstorage.Config) {
+		cfg.Timeouts = raidstorage.Timeouts{Vote: short, Finish: short}
+		for i, name := range []string{"1", "2"} {
+			opts := zeoclient.Options{Addresses: []string{servers[name].address}, TempDir: t.TempDir(), CallTimeout: short}
+			cfg.Backends[i].Open = func(ctx context.Context) (storage.Storage, error) { return zeoclient.Open(ctx, opts) }
+		}
+	})
+	storagetest.Transact(t, m, storage.Meta{}, func(txn storage.Txn) error {
+		for oid := range storage.OID(30_000) {
+			if err := txn.Store(t.Context(), oid, 0, []byte(storagetest.Pickled("one of many"))); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if in := m.Status().Membership.InSync; len(in) != 2 {
+		t.Errorf("in sync are %v: %s", in, m.Status().Reason)
+	}
+}
+
+// TestAServerThatHangsIsOutAfterAFewSeconds: the connection stays, and nobody answers.
+func TestAServerThatHangsIsOutAfterAFewSeconds(t *testing.T) {
+	t.Parallel()
+	servers := map[string]*runzeo{"1": startRunzeo(t, shortDir(t), 1, ""), "2": startRunzeo(t, shortDir(t), 1, "")}
+	m := mirrorOf(t, servers, nil)
+	storagetest.Commit(t, m, map[storage.OID]string{1: storagetest.Pickled("before")})
+	if err := servers["2"].cmd.Process.Signal(syscall.SIGSTOP); err != nil {
+		t.Fatal(err)
+	}
+	start := time.Now()
+	storagetest.Commit(t, m, map[storage.OID]string{2: storagetest.Pickled("after")})
+	if took := time.Since(start); took > 20*time.Second { // 30 s are the default deadline
+		t.Errorf("the commit took %v", took)
+	}
+	if in := m.Status().Membership.InSync; len(in) != 1 {
+		t.Errorf("in sync are %v", in)
+	}
+}
+
+// TestAServerOfAMappingStorageIsRefusedAtTheStart: it would join, and fail every vote.
+func TestAServerOfAMappingStorageIsRefusedAtTheStart(t *testing.T) {
+	t.Parallel()
+	server := startRunzeoAs(t, shortDir(t), 1, "", "-c", `import sys
+open(sys.argv[-1], "a").write("<mappingstorage mapping>\n</mappingstorage>\n<demostorage demo>\n</demostorage>\n")
+from ZEO.runzeo import main
+main()`)
+	for _, section := range []string{"mapping", "demo"} {
+		cfg := raidstorage.Config{StateDir: t.TempDir(), Timeouts: raidstorage.Timeouts{Open: 5 * time.Second}}
+		for _, name := range []string{"1", section} {
+			opts := zeoclient.Options{Addresses: []string{server.address}, Storage: name, TempDir: t.TempDir()}
+			cfg.Backends = append(cfg.Backends, storage.Backend{Name: "member " + name, Open: func(ctx context.Context) (storage.Storage, error) {
+				return zeoclient.Open(ctx, opts)
+			}})
+		}
+		m, err := raidstorage.Open(t.Context(), cfg)
+		if err == nil {
+			t.Errorf("a mirror with a %sstorage has started", section)
+			_ = m.Close()
+		} else if !strings.Contains(err.Error(), "member "+section) || !strings.Contains(err.Error(), "cannot be a mirror backend") {
+			t.Errorf("the error is %v", err)
+		}
+	}
+}
+
+// TestServersThatAreAllSilentAreKept: that is the load of this machine, or the network.
+func TestServersThatAreAllSilentAreKept(t *testing.T) {
+	t.Parallel()
+	servers := map[string]*runzeo{"1": startRunzeo(t, shortDir(t), 1, ""), "2": startRunzeo(t, shortDir(t), 1, "")}
+	m := mirrorOf(t, servers, nil)
+	storagetest.Commit(t, m, map[storage.OID]string{1: storagetest.Pickled("before")})
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	events := m.Watch(ctx)
+	signal := func(s syscall.Signal) {
+		for _, server := range servers {
+			if err := server.cmd.Process.Signal(s); err != nil {
+				t.Error(err)
+			}
+		}
+	}
+	signal(syscall.SIGSTOP)
+	for reported := map[string]bool{}; len(reported) < 2; {
+		e, ok := <-events
+		if !ok || e.Kind == raidstorage.EventState && e.To != raidstorage.StateInSync {
+			signal(syscall.SIGCONT)
+			t.Fatalf("told %v, %+v", reported, e)
+		}
+		reported[e.Backend] = e.Kind == raidstorage.EventState
+	}
+	signal(syscall.SIGCONT)
+	storagetest.Commit(t, m, map[storage.OID]string{2: storagetest.Pickled("after")})
+	if in := m.Status().Membership.InSync; len(in) != 2 {
+		t.Errorf("in sync are %v", in)
 	}
 }

@@ -2,9 +2,7 @@ package zeoclient
 
 import (
 	"context"
-	"errors"
 	"reflect"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -261,31 +259,4 @@ func (s *Storage) advanceSeen(tid storage.TID) {
 	s.mu.Lock()
 	s.seen = max(s.seen, tid)
 	s.mu.Unlock()
-}
-
-// mapError turns the error of a call into one of the contract, unless the caller knows
-// better what an exception means.
-func (c *conn) mapError(name string, err error) error {
-	e, ok := errors.AsType[*exceptionError](err)
-	if !ok {
-		return err
-	}
-	if e.exc.Class == zeowire.ClassReadOnly {
-		return &storage.ReadOnlyError{Storage: c.server, Reason: "the server rejects writes"}
-	}
-	return &ServerError{Server: c.server, Call: name, Class: e.exc.Class, State: e.exc.State().String()}
-}
-
-// asException returns the exception that err is, of one of the classes.
-func asException(err error, classes ...string) (*zeowire.Exception, bool) {
-	if e, ok := errors.AsType[*exceptionError](err); ok && slices.Contains(classes, e.exc.Class) {
-		return e.exc, true
-	}
-	return nil, false
-}
-
-// isNotFound reports whether err is the server's exception for a missing object or revision.
-func isNotFound(err error) bool {
-	_, ok := asException(err, zeowire.ClassPOSKey, zeowire.ClassKeyError)
-	return ok
 }

@@ -2,16 +2,22 @@ package zeoserver_test
 
 import (
 	"context"
+	"errors"
 	"io"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 	"testing/iotest"
 	"testing/synctest"
 
+	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/storagetest"
+	"github.com/zeoraid/raidstorage/zeoclient"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -123,5 +129,190 @@ func TestABlobThatBreaksOffIsNotPutBeforeTheNext(t *testing.T) {
 	c.queue("storeBlobEnd", oid(2), tid(0), data("record"), number(1))
 	if _, refused := c.call("vote", number(1)); refused == nil {
 		t.Error("the transaction was accepted")
+	}
+}
+
+// While the storage copies an upload others commit. What its client sends behind it is
+// committed behind it.
+func TestAnUploadHoldsUpNobody(t *testing.T) {
+	t.Parallel()
+	for name, resolve := range map[string]bool{"clients resolve conflicts": true, "they do not": false} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			dir := t.TempDir()
+			file, err := filestorage.Open(t.Context(), filepath.Join(dir, "Data.fs"), filestorage.Options{BlobDir: filepath.Join(dir, "blobs")})
+			if err != nil {
+				t.Fatal(err)
+			}
+			slow := storagetest.Faulty(file)
+			srv := serve(t, zeoserver.Config{ClientConflictResolution: resolve, Storages: map[string]storage.Storage{"1": slow}})
+			uploader, other := srv.connect(t), srv.connect(t)
+			slow.Inject(storagetest.Fault{Call: storagetest.CallTakeBlobs, Kind: storagetest.Hang})
+
+			uploader.tpcBegin(1)
+			uploader.storeBlob(1, 1, 0, "record", []byte("large"))
+			uploader.send("vote", number(1))
+			upload := uploader.send("tpc_finish", number(1))
+			uploader.stage(2, write{2, 0, "behind it"})
+			uploader.send("vote", number(2))
+			behind := uploader.send("tpc_finish", number(2))
+			uploader.flush()
+			if err := slow.WaitFor(t.Context(), storagetest.CallTakeBlobs, 1); err != nil {
+				t.Fatal(err)
+			}
+			before := other.commit(write{3, 0, "small"})
+			slow.Release()
+			first, _ := uploader.reply(upload).Args.TID()
+			second, _ := uploader.reply(behind).Args.TID()
+			if before >= first || first >= second {
+				t.Errorf("the small transaction is %v, the upload %v, what came behind it %v", before, first, second)
+			}
+			blob, err := file.OpenBlob(t.Context(), 1, first)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer blob.Close()
+			if got, err := io.ReadAll(blob); string(got) != "large" || err != nil {
+				t.Errorf("the blob is %q, %v", got, err)
+			}
+		})
+	}
+}
+
+// A client sends many transactions with blobs behind each other, more than a storage takes before their
+// turn. None waits for one behind it.
+func TestTransactionsWithBlobsInARow(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	file, err := filestorage.Open(t.Context(), filepath.Join(dir, "Data.fs"), filestorage.Options{BlobDir: filepath.Join(dir, "blobs")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	below := serve(t, zeoserver.Config{Storages: map[string]storage.Storage{"1": file}})
+	remote, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{below.addr}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := serve(t, zeoserver.Config{Storages: map[string]storage.Storage{"1": remote}}).connect(t)
+	id := int64(0)
+	for range 20 {
+		var ends []zeowire.ID
+		for range 14 {
+			id++
+			c.tpcBegin(id)
+			c.storeBlob(id, uint64(id), 0, "record", []byte("blob"))
+			c.send("vote", number(id))
+			ends = append(ends, c.send("tpc_finish", number(id)))
+		}
+		c.flush()
+		for _, k := range ends {
+			c.reply(k)
+		}
+	}
+	if last, err := file.LastTID(t.Context()); err != nil || last == 0 {
+		t.Errorf("the last transaction is %v (%v)", last, err)
+	}
+}
+
+// A client that shares the blob directory of a file puts its blob there itself: it
+// becomes the revision's blob, or is removed with the transaction.
+func TestBlobsOfASharedDirectory(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	s, err := filestorage.Open(context.Background(), filepath.Join(dir, "Data.fs"), filestorage.Options{BlobDir: filepath.Join(dir, "blobs")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := serve(t, zeoserver.Config{Storages: map[string]storage.Storage{"1": s}}).connect(t)
+	folder, err := s.BlobFolder(1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	stage := func(txn int64, name string) string {
+		t.Helper()
+		path := filepath.Join(folder, name)
+		if err := errors.Join(os.MkdirAll(folder, 0o700), os.WriteFile(path, []byte(name), 0o600)); err != nil {
+			t.Fatal(err)
+		}
+		c.tpcBegin(txn)
+		c.queue("storea", oid(1), tid(0), data(emptyRecord), number(txn))
+		c.queue("storeBlobShared", oid(1), tid(0), data(emptyRecord), text(name), number(txn))
+		return path
+	}
+
+	aborted := stage(1, "one.tmp-")
+	c.must("tpc_abort", number(1))
+	if _, err := os.Stat(aborted); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("the file of the aborted transaction stays: %v", err)
+	}
+	kept := stage(2, "two.tmp")
+	before, err := os.Stat(kept)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.must("vote", number(2))
+	v := c.must("tpc_finish", number(2))
+	serial, _ := v.TID()
+	if got := c.loadBlob(1, serial); string(got) != "two.tmp" {
+		t.Errorf("the blob is %q", got)
+	}
+	path, err := s.BlobPath(t.Context(), 1, serial)
+	if err != nil || filepath.Dir(path) != folder {
+		t.Errorf("the blob is at %s (%v), want it in %s", path, err, folder)
+	}
+	if _, err := os.Stat(kept); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("the client's name is left: %v", err)
+	}
+	if after, err := os.Stat(path); err != nil || !os.SameFile(before, after) {
+		t.Errorf("the file was copied (%v)", err)
+	}
+
+	c.tpcBegin(3)
+	for _, name := range []string{"", "../x.tmp", "x/y.tmp", `x\y.tmp`, "x.tmp\x00", filepath.Base(path), "x.tmp--"} {
+		c.fails(zeowire.ClassValueError, "storeBlobShared", oid(1), tid(0), data(emptyRecord), text(name), number(3))
+	}
+}
+
+// TestUploadsUseTheFirstDirectoryThatThereIs, and make no folder on a disk that is not
+// mounted.
+func TestUploadsUseTheFirstDirectoryThatThereIs(t *testing.T) {
+	t.Parallel()
+	root := t.TempDir()
+	lost, inReader := filepath.Join(root, "lost", "tmp"), filepath.Join(root, "tmp")
+	srv := serve(t, zeoserver.Config{
+		TempDir:  filepath.Join(root, "none", "none"),
+		TempDirs: map[string][]string{"1": {lost, inReader}},
+	})
+	c := srv.connect(t)
+	c.tpcBegin(1)
+	c.queue("storeBlobStart")
+	c.queue("storeBlobChunk", data("blob"))
+	c.must("ping")
+	if files, err := os.ReadDir(inReader); err != nil || len(files) != 1 {
+		t.Errorf("%v %v in the directory that there is", files, err)
+	}
+	if _, err := os.Stat(filepath.Dir(lost)); err == nil {
+		t.Error("a directory was made where a disk may come")
+	}
+	c.queue("storeBlobEnd", oid(1), tid(0), data("record"), number(1))
+	c.must("vote", number(1))
+	serial, _ := c.must("tpc_finish", number(1)).TID()
+	if got := c.loadBlob(1, serial); string(got) != "blob" {
+		t.Errorf("got %q", got)
+	}
+}
+
+func TestReadOnlyClientsPackUnlessTheyAreKeptFromIt(t *testing.T) {
+	t.Parallel()
+	for _, refuse := range []bool{false, true} {
+		srv := serve(t, zeoserver.Config{RefuseReadOnlyPack: refuse})
+		srv.connect(t).must("pack", zeowire.Float(0), zeowire.Bool(true))
+		c := srv.dial(t, zeowire.Pickle)
+		c.must("register", text("1"), zeowire.Bool(true))
+		if refuse {
+			c.fails(zeowire.ClassReadOnly, "pack", zeowire.Float(0), zeowire.Bool(true))
+		} else {
+			c.must("pack", zeowire.Float(0), zeowire.Bool(true))
+		}
 	}
 }

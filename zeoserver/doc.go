@@ -52,15 +52,15 @@
 //	server.go     listeners, connections and shutdown
 //	conn.go       a connection's reader, writer and teardown
 //	dispatch.go   the method table
-//	order.go      the message ordering that keeps client caches consistent
-//	recent.go     how loads preserve that ordering
-//	tell.go       when invalidations are sent
-//	turn.go       the commit queue
-//	promise.go    early votes; see Config.EarlyVotes
-//	txn.go        staging a transaction; continued in vote.go and finish.go
-//	merge.go      conflict resolution; merge_undo.go for undo
-//	refuse.go     transactions that cannot be buffered
-//	backlog.go    slow clients
-//	fresh.go      protection against stale reads after a failover
+//	publish.go      the message ordering that keeps client caches consistent
+//	publish.go     how loads preserve that ordering
+//	publish.go       when invalidations are sent
+//	commit_queue.go       the commit queue
+//	early_vote.go    early votes; see Config.EarlyVotes
+//	txn.go        staging a transaction; continued in commit.go and commit.go
+//	conflict.go      conflict resolution; conflict.go for undo
+//	txn.go     transactions that cannot be buffered
+//	outbox.go    slow clients
+//	failover.go      protection against stale reads after a failover
 //	exceptions.go the mapping from errors to Python exceptions
 package zeoserver

@@ -65,7 +65,7 @@ func (c *conn) runLoad(k call, oid storage.OID, before storage.TID, inReader boo
 // Then the client gets what was current a moment ago, with its end.
 const maxReloads = 16
 
-// replyToLoad replies to a load with what the storage answered, see order.go, or loads
+// replyToLoad replies to a load with what the storage answered, see publish.go, or loads
 // again. Here means that the caller is the reader, which sends the reply itself.
 func (c *conn) replyToLoad(k call, mark uint64, oid storage.OID, before storage.TID, inReader bool, rev storage.Revision, err error) {
 	asOf := before
@@ -188,4 +188,132 @@ func (c *conn) getTID(k call, args *arguments) error {
 		})
 	})
 	return nil
+}
+
+// startedLoad is a load that the storage, a storage.LoadStarter, answers when it can:
+// no goroutine waits for it. Its reply is appended to the outbox by whoever brings the
+// answer, under the outbox's lock, as publish.go wants it; what cannot be done without
+// waiting goes on in a goroutine: to load again, to wait for room, to answer an error.
+type startedLoad struct {
+	k      call
+	oid    storage.OID
+	before storage.TID
+	mark   uint64
+}
+
+// startLoad begins a load for which there is a slot. False: the storage would have to
+// wait.
+func (c *conn) startLoad(k call, oid storage.OID, before storage.TID) (held storage.LoadSender, begun bool) {
+	starter := c.store.starter
+	if starter == nil {
+		return nil, false
+	}
+	mark := c.out.beginLoad()
+	held, begun = starter.StartLoad(oid, before, &startedLoad{k, oid, before, mark})
+	if begun {
+		return held, true
+	}
+	c.out.endLoad()
+	return nil, false
+}
+
+// Loaded implements storage.LoadAnswer. It may be called after the end of the
+// connection, which does not wait for it; then there is nothing to do.
+func (l *startedLoad) Loaded(rev storage.Revision, err error) {
+	c := l.k.c
+	defer c.recoverPanic(zeowire.LoadBefore)
+	o := &c.out
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if !o.closed && (err != nil || o.queue.Len()+o.writing > o.replyLimit() || !o.reconcileLocked(l.mark, l.oid, l.before, &rev, 0)) {
+		// While the outbox is open, the end of the connection has not begun to wait.
+		c.group.Go(func() {
+			defer c.recoverPanic(zeowire.LoadBefore)
+			c.replyToLoad(l.k, l.mark, l.oid, l.before, false, rev, err)
+			<-c.slots
+		})
+		return
+	}
+	o.endLoadLocked()
+	if !o.closed && !l.k.async {
+		err := l.k.encodeRevision(o.queue, &rev)
+		o.accountLocked()
+		if err != nil { // it is longer than a frame can be
+			err = o.queue.Message(l.k.exception(exceptionOf(err)))
+		}
+		if err != nil {
+			o.closeLocked()
+		}
+	}
+	<-c.slots
+}
+
+// Flush implements storage.LoadAnswer.
+func (l *startedLoad) Flush() { l.k.c.flushDirect() }
+
+// latestReply is a reply that describes the latest revision of an object.
+type latestReply struct {
+	value  zeowire.Value
+	oid    storage.OID
+	serial storage.TID // of that revision
+}
+
+// replyLatest replies with the result of read. If the client was sent a newer tid for the object
+// while read ran, the result is stale and read runs again (invariant 3 in publish.go). With a
+// *storage.NotFoundError, read must still name the object.
+//
+// After maxReloads stale results getTid answers with the newest tid that the client was sent.
+// Other calls send the last result, so that a constantly changing object cannot starve them.
+func (k call) replyLatest(read func() (latestReply, error)) {
+	out := &k.c.out
+	mark := out.beginLoad()
+	for try := 0; ; try++ {
+		got, err := read()
+		reply := zeowire.ValueReply(k.id, got.value)
+		if _, missing := notFound(err); missing && !k.async {
+			reply = k.exception(exceptionOf(err))
+		} else if err != nil {
+			out.endLoad()
+			k.fail(err)
+			return
+		}
+		sent := k.sendUnlessStale(&reply, func(r *recentPublications) bool {
+			tid, known := r.changedLocked(mark, got.oid, got.serial)
+			if try < maxReloads {
+				mark = r.seq
+				return tid != 0 || !known
+			}
+			for ; tid != 0 && k.method == zeowire.GetTID; tid, _ = r.changedLocked(mark, got.oid, tid) {
+				reply = zeowire.ValueReply(k.id, zeowire.TID(tid))
+			}
+			return false
+		})
+		if sent {
+			return
+		}
+	}
+}
+
+// sendUnlessStale queues reply and ends the load that beginLoad began, unless stale returns true.
+// stale runs under the same hold of the outbox's lock, so no invalidation can come between the
+// check and the reply; it may replace the reply. The result is false if the caller must retry.
+func (k call) sendUnlessStale(reply *zeowire.Message, stale func(*recentPublications) bool) bool {
+	o := &k.c.out
+	o.lockWhenBelow(o.replyLimit(), 0)
+	if !o.closed && stale(&o.recent) {
+		o.mu.Unlock()
+		return false
+	}
+	o.endLoadLocked()
+	var err error
+	if !o.closed && !k.async {
+		err = o.queue.Message(*reply)
+		o.accountLocked()
+		o.hasWork.Signal()
+	}
+	o.mu.Unlock()
+	if err != nil {
+		k.send(*reply, o.send) // fails again, and reports that the reply cannot be encoded
+	}
+	return true
 }

@@ -45,10 +45,10 @@ func starters() []string {
 		"etcd/health.go check",                                      // waits itself
 		"door/door.go Serve",                                        // waits itself
 		"door/door.go accept",                                       // Serve waits
-		"door/watch.go find",                                        // waits itself
-		"door/watch.go stay",                                        // waits itself
-		"door/relay.go bring",                                       // waits itself
-		"door/relay.go hear",                                        // ear.stop waits
+		"door/leader.go findLeader",                                 // waits itself
+		"door/leader.go monitor",                                    // waits itself
+		"door/relay.go relay",                                       // waits itself
+		"door/relay.go startReadAhead",                              // readAhead.stop waits
 		"config/blob_dir.go recordNewBlobDirs",                      // waits itself
 		"config/term.go Stands",                                     // waits itself
 		"config/temporary_storage.go openTemporary",                 // selfPacking.Close waits
@@ -60,21 +60,21 @@ func starters() []string {
 		"internal/loadgen/drive_other.go drive",                     // waits itself
 		"internal/loadgen/conn.go connect",                          // waits itself
 		"internal/loadgen/idle.go Listen",                           // Idle.Close waits
-		"zeoclient/end.go endLocked",                                // conn.close waits
-		"zeoclient/end.go spawn",                                    // conn.close waits
-		"zeoclient/startload.go watchLoads",                         // conn.close waits
+		"zeoclient/conn.go terminateLocked",                         // conn.close waits
+		"zeoclient/conn.go spawn",                                   // conn.close waits
+		"zeoclient/load.go watchLoads",                              // conn.close waits
 		"zeoclient/dial.go connect",                                 // conn.close waits
 		"zeoclient/storage.go Open",                                 // Storage.Close waits
 		"zeoserver/conn.go serve",                                   // waits itself
 		"zeoserver/conn.go spawn",                                   // conn.serve waits
-		"zeoserver/lane.go add",                                     // conn.serve waits
-		"zeoserver/load.go loadBeside",                              // conn.serve waits
-		"zeoserver/pack.go packLater",                               // Server.Close waits
+		"zeoserver/conn.go add",                                     // conn.serve waits
+		"zeoserver/load.go loadConcurrently",                        // conn.serve waits
+		"zeoserver/pack.go packInBackground",                        // Server.Close waits
 		"zeoserver/reader.go handOver",                              // conn.serve waits
 		"zeoserver/server.go admit",                                 // Server.Close waits
-		"zeoserver/startload.go Loaded",                             // conn.serve waits
+		"zeoserver/load.go Loaded",                                  // conn.serve waits
 		"zeoserver/server.go Shutdown",                              // waits itself
-		"zeoserver/tell.go tellLocked",                              // Server.Close waits
+		"zeoserver/publish.go scheduleFlushLocked",                  // Server.Close waits
 		"filestorage/blob_sweep.go startSweeping",                   // Storage.Close waits
 		"filestorage/foretell.go isThere",                           // Storage.Close waits
 		"filestorage/indexsave.go askForSaveLocked",                 // Storage.Close waits

@@ -263,7 +263,7 @@ func inBubbles() []string {
 		"internal/mirrortests/recovery_interrupted_test.go", "internal/mirrortest/platter.go",
 		"histories/memory_end_test.go", "histories/memory_faults_test.go",
 		"histories/site_events_test.go", "histories/site_pack_test.go",
-		"zeoclient/check_test.go", "zeoclient/reconnect_test.go"}
+		"zeoclient/reconnect_test.go"}
 }
 
 // TestNoSleep: what waits for time to pass is slow, or fails on a slow machine.

@@ -1,0 +1,130 @@
+package zeoclient
+
+import (
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// TestMetadataMayHaveTheNamesOfTheUndoLog: Python's file storage puts what an application has said of a
+// transaction over its own entries, whatever it is.
+func TestMetadataMayHaveTheNamesOfTheUndoLog(t *testing.T) {
+	t.Parallel()
+	f := startFake(t)
+	s := connectTo(t, f, nil)
+	entry := func(id, user, description, size zeowire.Value) zeowire.Value {
+		return zeowire.Dict(zeowire.Entry("id", id), zeowire.Entry("time", zeowire.Text("late")), zeowire.Entry("user_name", user),
+			zeowire.Entry("description", description), zeowire.Entry("size", size))
+	}
+	id, text := zeowire.UndoID(7), zeowire.Text("text")
+	f.setHook(func(c *fakeConn, m zeowire.Message) bool {
+		if m.Name == zeowire.UndoLog {
+			c.reply(m, zeowire.List(entry(id, zeowire.Int(1), zeowire.Int(2), text), entry(text, text, text, zeowire.Int(3)), entry(id, text, text, zeowire.Int(3))))
+		}
+		return m.Name == zeowire.UndoLog
+	})
+	log, err := s.UndoLog(bounded(t), 0, 3, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i := range log {
+		log[i].Extension, log[i].Status = nil, 0
+	}
+	u := []byte("text")
+	want := []storage.TxnInfo{
+		{Meta: storage.Meta{TID: 7, User: []byte{}, Description: []byte{}}}, {Meta: storage.Meta{User: u, Description: u}, Size: 3}, {Meta: storage.Meta{TID: 7, User: u, Description: u}, Size: 3},
+	}
+	if diff := cmp.Diff(want, log); diff != "" {
+		t.Errorf("the undo log is another one (-want +got):\n%s", diff)
+	}
+	if err := s.Check(bounded(t)); err != nil {
+		t.Errorf("the connection was lost: %v", err)
+	}
+}
+
+// TestASearchInALongUndoLogEnds: the server goes through the log from its end each time, so that it must
+// not be asked for equal parts.
+func TestASearchInALongUndoLogEnds(t *testing.T) {
+	t.Parallel()
+	const all = 100_000
+	f := startFake(t)
+	s := connectTo(t, f, nil)
+	seen := int64(0) // by the server
+	f.setHook(func(c *fakeConn, m zeowire.Message) bool {
+		if m.Name != zeowire.UndoLog {
+			return false
+		}
+		args, _ := m.Args.Items()
+		first, _ := args[0].Int()
+		count, _ := args[1].Int()
+		end := min(first-count, all)
+		seen += end
+		var entries []zeowire.Value
+		for n := first; n < end; n++ {
+			entries = append(entries, zeowire.Dict(zeowire.Entry("id", zeowire.UndoID(storage.TID(all-n)))))
+		}
+		c.reply(m, zeowire.List(entries...))
+		return true
+	})
+	next := storage.TID(all)
+	log, err := s.UndoLog(bounded(t), 0, 20, func(i storage.TxnInfo) bool {
+		if i.TID != next {
+			t.Fatalf("transaction %v comes, want %v", i.TID, next)
+		}
+		next--
+		return i.TID == 1
+	})
+	if err != nil || len(log) != 1 {
+		t.Errorf("%d transactions are found, %v", len(log), err)
+	}
+	if seen > 10*all {
+		t.Errorf("the server went over %d transactions for %d", seen, all)
+	}
+}
+
+// TestACopyOfAnUndoDoesNotSendTheServerThroughItsLog: Python's server looks for the transaction whose
+// data an undo repeats from the end of its file on, for each object anew, and answers nobody
+// meanwhile. What is long ago is sent as data instead.
+func TestACopyOfAnUndoDoesNotSendTheServerThroughItsLog(t *testing.T) {
+	t.Parallel()
+	f := startFake(t)
+	f.log = []fakeTxn{{10, []fakeRecord{{1, []byte("old")}, {2, []byte("old")}}}}
+	s := connectTo(t, f, nil)
+	from := make(chan storage.TID, 10)
+	f.setHook(func(_ *fakeConn, m zeowire.Message) bool {
+		if m.Name == zeowire.RestoreA {
+			args, _ := m.Args.Items()
+			tid, _ := args[3].TID()
+			from <- tid
+		}
+		return false
+	})
+	restore := func(tid storage.TID, r storage.Record) storage.TID {
+		t.Helper()
+		txn, err := s.Begin(bounded(t), storage.Meta{TID: tid})
+		if err != nil {
+			t.Fatal(err)
+		}
+		r.TID = tid
+		if err := txn.Restore(bounded(t), r); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := txn.Vote(bounded(t)); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := txn.Finish(bounded(t)); err != nil {
+			t.Fatal(err)
+		}
+		return <-from
+	}
+	restore(20, storage.Record{OID: 3, Data: []byte("new")})
+	if got := restore(30, storage.Record{OID: 3, Data: []byte("new"), DataTID: 20}); got != 20 {
+		t.Errorf("what was just copied is sent with %v", got)
+	}
+	if got := restore(40, storage.Record{OID: 1, Data: []byte("old"), DataTID: 10}); got != 0 {
+		t.Errorf("what is long ago is looked for: %v", got)
+	}
+}

@@ -1,0 +1,134 @@
+package zeoserver
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestLoadsRunBesideTheReaderIfTheStorageIsSlow(t *testing.T) {
+	t.Parallel()
+	const quick, slow, long = slowLoad / 10, 2 * slowLoad, 10 * slowLoadTotal
+	for _, c := range []struct {
+		name string
+		took []time.Duration
+		want bool
+	}{
+		{"all were quick", []time.Duration{quick, quick, quick, quick, quick, quick, quick, quick}, false},
+		{"one waited for a processor", []time.Duration{quick, slow, quick}, false},
+		{"now and then one waited", []time.Duration{slow, slow, quick, slow, slow, quick, slow, slow, quick, slow, slow}, false},
+		{"all are slow", []time.Duration{slow, slow, slow, slow, slow, slow}, true},
+		{"one took very long", []time.Duration{quick, long}, true},
+	} {
+		var r reader
+		for _, d := range c.took {
+			r.observeLoad(d)
+		}
+		if got := r.nextIsConcurrent(false); got != c.want {
+			t.Errorf("%s: the next one runs beside the reader: %v", c.name, got)
+		}
+	}
+}
+
+func TestLoadsRunBesideTheReaderOnlyIfThereAreOthers(t *testing.T) {
+	t.Parallel()
+	beside := func(r *reader, loads int, alone bool) (n int) {
+		for range loads {
+			if r.nextIsConcurrent(alone) {
+				n++
+				r.concurrentLeft-- // as loadConcurrently does
+			}
+		}
+		return n
+	}
+	var r reader
+	r.observeLoad(2 * slowLoadTotal)
+	if n := beside(&r, 10*minConcurrentRun, false); n != minConcurrentRun {
+		t.Errorf("%d of several at a time, want %d", n, minConcurrentRun)
+	}
+	r.observeLoad(2 * slowLoad) // the try after them
+	if n := beside(&r, 10*minConcurrentRun, false); n != 2*minConcurrentRun {
+		t.Errorf("%d of several at a time after a second slow one, want %d", n, 2*minConcurrentRun)
+	}
+	r.observeLoad(2 * slowLoad)
+	if n := beside(&r, 10*minConcurrentRun, true); n != maxSoloLoads {
+		t.Errorf("%d of a client that asks for one after the other, want %d", n, maxSoloLoads)
+	}
+	r.observeLoad(2 * slowLoad)
+	if r.nextIsConcurrent(false) {
+		t.Error("what was learned before counts still")
+	}
+}
+
+// watched returns a watch whose watchdog tells when it has found it late.
+func watched(d *watchdog) (w *readerWatch, late chan time.Time) {
+	w, late = new(readerWatch), make(chan time.Time, 10)
+	w.timer = time.AfterFunc(time.Hour, func() {
+		if w.leave(w.stalled.Load()) {
+			late <- time.Now()
+		}
+	})
+	w.timer.Stop()
+	d.add(w)
+	return w, late
+}
+
+// quick makes short turns for a time, in which nobody must be found late.
+func quick(t *testing.T, d *watchdog, w *readerWatch, length time.Duration) {
+	t.Helper()
+	for begun := time.Now(); time.Since(begun) < length; {
+		seq := d.enter(w)
+		time.Sleep(time.Millisecond)
+		if !w.leave(seq) {
+			t.Fatal("a quick one was taken for late")
+		}
+	}
+}
+
+func TestWhoIsLateIsFoundSoon(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var d watchdog
+		others, _ := watched(&d)
+		w, late := watched(&d)
+		last, _ := watched(&d)
+		d.remove(others) // another takes its place
+		for _, before := range []time.Duration{0, 10 * time.Millisecond, 10 * time.Second} {
+			quick(t, &d, last, before)
+			seq, begun := d.enter(w), time.Now()
+			if took := (<-late).Sub(begun); took < minStallTick || took > 2*maxStallTick {
+				t.Errorf("found after %v", took)
+			}
+			if w.leave(seq) {
+				t.Error("it goes on reading")
+			}
+		}
+		// Who hangs is looked for more often.
+		seq, begun := d.enter(w), time.Now()
+		if took := (<-late).Sub(begun); took > 3*minStallTick || w.leave(seq) {
+			t.Errorf("the next one after %v", took)
+		}
+	})
+}
+
+func TestTheWatchdogRestsWithItsReaders(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var d watchdog
+		w, _ := watched(&d)
+		for range 3 {
+			quick(t, &d, w, 100*time.Millisecond)
+			if !d.awake.Load() {
+				t.Error("it sleeps while somebody reads")
+			}
+			time.Sleep(2*maxStallTick + 1)
+			if d.awake.Load() {
+				t.Error("it looks at readers who do nothing")
+			}
+		}
+		d.remove(w)
+		if len(d.watched) > 0 {
+			t.Error("one who has gone is watched")
+		}
+	})
+}
