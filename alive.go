@@ -133,29 +133,7 @@ func (s *session) found(err error) {
 		return
 	}
 	busy := late(err) && !s.othersLive()
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if s.b.session != s || s.dead.Load() || s.b.state != StateInSync {
-		return
-	}
-	reason := ""
-	if err != nil {
-		if !busy && !(s.onlyCopyLocked() && (s.remote == nil || late(err))) {
-			s.faultLocked(err)
-			return
-		}
-		reason = "kept in sync because no better copy exists: " + err.Error()
-	}
-	if reason == s.b.reason {
-		return
-	}
-	if s.b.reason = reason; err != nil {
-		s.b.faults.Add(1)
-		e := Event{Kind: EventState, Time: m.now(), Backend: s.b.cfg.Name, From: StateInSync, To: StateInSync,
-			Reason: reason, Condition: m.conditionLocked()}
-		s.b.noteLocked(e)
-		m.tell(e)
-	}
+	s.applyProbe(err, busy, s.remote == nil || late(err))
 }
 
 // othersLive tells whether another member in sync gives signs of life. If none does, that a call
@@ -164,12 +142,6 @@ func (s *session) othersLive() bool {
 	return slices.ContainsFunc(s.m.view.Load().sessions, func(o *session) bool {
 		return o != s && (o.remote == nil || time.Since(o.remote.Heard()) < limits.Silence)
 	})
-}
-
-// onlyCopyLocked tells whether s is the last one that serves. The caller holds m.mu.
-func (s *session) onlyCopyLocked() bool {
-	all := s.m.view.Load().sessions
-	return len(all) == 1 && all[0] == s
 }
 
 // late tells whether err says that something took too long, and no more.

@@ -45,8 +45,8 @@ type tidSource struct {
 	mark atomic.Uint64 // reserved up to and including it; likewise
 	// spared is when a reservation has last failed that was not needed yet.
 	spared time.Time
-	// failing is why no tid can be reserved, without which there is no commit; guarded by Mirror.mu.
-	failing error
+	// failing is why no tid can be reserved, without which there is no commit.
+	failing atomicError
 	// reserved is what was reserved before the start: last is that until one was given.
 	reserved TID
 	// term is there if the register is of one, and ahead reserves instead of mark.
@@ -95,20 +95,11 @@ func (t *tidSource) reserve(ctx context.Context, floor, step TID) (Marks, error)
 	if err != nil && ctx.Err() != nil {
 		return from, err // the caller has given up
 	}
-	if t.fails(err) {
+	if before := t.failing.swap(err); err != nil && before == nil {
 		t.m.cfg.Logger.Error("membership store failed; commits are blocked", "err", err)
 		t.m.run(t.awaitRegister)
 	}
 	return from, err
-}
-
-// fails notes whether tids can be reserved, and tells whether they could before.
-func (t *tidSource) fails(err error) (news bool) {
-	t.m.mu.Lock()
-	defer t.m.mu.Unlock()
-	news = err != nil && t.failing == nil
-	t.failing = err
-	return news
 }
 
 // awaitRegister asks the register, which writes then, until it works.
@@ -116,7 +107,7 @@ func (t *tidSource) awaitRegister() {
 	attempts := t.m.newBackoff()
 	for attempts.Wait(t.m.ctx) == nil {
 		if _, err := t.m.reserve(t.m.ctx, Marks{}, Marks{}); err == nil {
-			t.fails(nil)
+			t.failing.swap(nil)
 			return
 		}
 	}

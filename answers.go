@@ -326,9 +326,7 @@ func (b *ballot) adjudicate(ctx context.Context, sessions []*session, err *Contr
 		// one, so that it refuses what others would do: nobody is wrong, nothing is done.
 		return refusal
 	}
-	m.mu.Lock()
-	m.doubts.stopped = err
-	m.mu.Unlock()
+	m.doubts.stopped.Store(err)
 	m.cfg.Logger.Error("commits stopped until a backend is disabled", "err", err)
 	return err
 }

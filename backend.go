@@ -10,14 +10,10 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/opening"
 )
-
-// historyLength is how many of a backend's state changes and repairs Status shows.
-const historyLength = 20
 
 // backend is one member while the mirror runs. Its supervisor goroutine (see
 // supervise.go) opens, recovers and closes its storage.
@@ -35,41 +31,7 @@ type backend struct {
 	retryNow                                             atomic.Bool  // set by Mirror.Retry: the supervisor resets its backoff
 	storages                                             atomic.Int32 // that are open, are being opened, or could not be closed yet
 
-	// The fields below are guarded by Mirror.mu.
-	state     State
-	role      MemberRole // changed with the commit slot held, too
-	bandwidth int64      // of following, in bytes a second, 0 for no bound
-	reason    string
-	since     time.Time
-	session   *session // nil while the storage is closed
-	lastTID   TID
-	droppedAt int64     // Mirror.committed when it left, -1 if it never was in sync here
-	blobs     BlobPlace // see blobs_beside.go
-	refused   bool      // its storage can never be a member: waiting does not help
-	parked    bool      // a recovery would fail again until an operator does something
-	apart     bool      // parked because it was packed apart: or until a pack ends
-	recovery  *RecoveryProgress
-	disabled  int           // how often an operator took it out
-	released  chan struct{} // see awaitClosed; nil: nobody waits
-	// cancelRecovery ends the recovery, or the step of following, that is under way, and the
-	// opening before it. nil if there was none.
-	cancelRecovery context.CancelFunc
-	outSince       time.Time // since when it is not in sync, by the time package; zero: it is
-	standsFor      *backend  // whose place it is about to take, as a spare; nil: nobody's
-	notBefore      time.Time // when it may be tried again, as a spare
-	spareRetries   backoff.Backoff
-	pack           *packAt // what it waits for that follows; nil: nothing
-	lag            lag
-	history        []Event
-}
-
-func newBackend(m *Mirror, cfg Backend, reason string) *backend {
-	return &backend{
-		m: m, cfg: cfg, since: m.now(), droppedAt: -1, reason: reason,
-		role: MemberRole{Configured: cfg.Role, Actual: cfg.Role}, bandwidth: cfg.Bandwidth, outSince: time.Now(),
-		kick: make(chan struct{}, 1), requests: make(chan *recoverRequest),
-		spareRetries: m.newBackoff(), left: make(chan struct{}), ended: make(chan struct{}),
-	}
+	backendState // guarded by Mirror.mu; accessed only in backend_state.go
 }
 
 // hasLeft tells whether a Change took b out.
@@ -92,6 +54,7 @@ type session struct {
 	timely  Storage     // storage with a deadline per step, for all reads but client loads
 	starter LoadStarter // the storage, if it is one; else nil
 	remote  Remote      // likewise
+	blobs   BlobPlace   // where the storage had its blobs when it was opened
 	started startedLoads
 	calls   chan job // what the worker goroutine makes, one after the other
 	waits   chan job // what the other one waits for: finishes that were started
@@ -124,6 +87,7 @@ func (b *backend) newSession(storage Storage) *session {
 		idle:   make(chan struct{}),
 		waited: make(chan struct{}),
 	}
+	s.blobs = placeOf(storage)
 	s.releases = semaphore.NewWeighted(allReleases)
 	s.starter, _ = Can[LoadStarter](storage)
 	s.remote, _ = Can[Remote](storage)
@@ -227,10 +191,6 @@ func (b *backend) open(parent context.Context) (*session, error) {
 		if o.err != nil {
 			return nil, &BackendError{Backend: b.cfg.Name, Op: "open", Err: o.err}
 		}
-		place := placeOf(o.storage)
-		m.mu.Lock()
-		b.blobs = place
-		m.mu.Unlock()
 		s := b.newSession(o.storage)
 		s.cancel = func() {}
 		if n, err := Can[Notifier](o.storage); err == nil {
@@ -302,65 +262,6 @@ func (s *session) close() error {
 	}
 }
 
-// setState applies event to b, and tells of it. The caller holds m.mu.
-func (b *backend) setStateLocked(event healthEvent, reason string) bool {
-	m := b.m
-	to, ok := b.state.on(event)
-	if !ok {
-		return false
-	}
-	from := b.state
-	b.state, b.reason, b.since = to, reason, m.cfg.Clock()
-	switch to {
-	case StateInSync, StateFollowing:
-		b.reason, b.parked, b.apart, b.recovery = "", false, false, nil
-	case StateRecovering:
-		b.reason = reason
-	}
-	if to != StateDisabled {
-		b.releaseLocked()
-	}
-	if from == StateInSync {
-		b.lastTID = m.view.Load().last
-		b.droppedAt = m.committed.Load()
-	}
-	b.noteOutLocked()
-	e := Event{Kind: EventState, Time: b.since, Backend: b.cfg.Name, From: from, To: to, Reason: reason,
-		Condition: m.conditionLocked()}
-	b.noteLocked(e)
-	m.tell(e)
-	if from == StateInSync && to == StateDisabled { // an operator has chosen between differing backends
-		m.clearWarningLocked(WarningDamage, "")
-	}
-	return true
-}
-
-// outLocked has nothing more asked of b, which the record does not name any more. The caller
-// holds m.mu, and publishes the view.
-func (b *backend) outLocked(event healthEvent, reason string) {
-	if b.session != nil {
-		b.session.dead.Store(true)
-	}
-	b.setStateLocked(event, reason)
-	b.wake()
-}
-
-// noteLocked adds e to the history. The caller holds Mirror.mu.
-func (b *backend) noteLocked(e Event) {
-	b.history = append(b.history, e)
-	if len(b.history) > historyLength {
-		b.history = b.history[1:]
-	}
-}
-
-// fault notes that a call to s failed or gave an answer that must be wrong. From
-// now on nothing is asked of s; the supervisor sees to the rest.
-func (s *session) fault(reason error) {
-	s.m.mu.Lock()
-	defer s.m.mu.Unlock()
-	s.faultLocked(reason)
-}
-
 // faultOfRead is fault for a read, which may have begun when there were more: that the
 // last one that is left fails is its caller's. A Remote that is late may be busy. One that
 // gave no sign for most of that time hangs, and a commit would wait for it once more.
@@ -368,43 +269,13 @@ func (s *session) faultOfRead(reason error) {
 	if s.remote != nil && late(reason) && (time.Since(s.remote.Heard()) < s.m.tuned().Timeouts.Read/2 || !s.othersLive()) {
 		return
 	}
-	s.m.mu.Lock()
-	defer s.m.mu.Unlock()
-	if !s.onlyCopyLocked() {
-		s.faultLocked(reason)
-	}
-}
-
-func (s *session) faultLocked(reason error) {
-	s.b.faults.Add(1)
-	if s.b.session != s || !s.dead.CompareAndSwap(false, true) {
-		return // an old session, or known already
-	}
-	if !s.b.setStateLocked(eventFault, reason.Error()) {
-		if s.b.state == StateFailed { // at start-up, before it was ever in sync: the record tells why
-			s.b.reason = reason.Error()
-		}
-		return // its supervisor is at it, and waits between its attempts
-	}
-	s.m.publishLocked(s.m.view.Load().last)
-	s.b.wake()
-}
-
-// endRecovery ends the recovery, or the step of following, that is under way.
-func (b *backend) endRecovery() {
-	b.m.mu.Lock()
-	defer b.m.mu.Unlock()
-	if b.cancelRecovery != nil {
-		b.cancelRecovery()
-	}
+	s.faultUnlessLast(reason)
 }
 
 // wakeAll has all supervisors look.
 func (m *Mirror) wakeAll() {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for _, b := range m.backends {
-		b.wake()
+	for _, snap := range m.snapshots() {
+		snap.backend.wake()
 	}
 }
 

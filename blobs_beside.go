@@ -28,14 +28,12 @@ const partly = "some blobs are elsewhere"
 // lacksBlobs tells whether b, which record tells of, has another place for its blobs than that
 // in which they were whole. Where none is known, a used one is trusted.
 func (b *backend) lacksBlobs(record *Membership) bool {
-	b.m.mu.Lock()
-	defer b.m.mu.Unlock()
-	return b.lacksBlobsLocked(record)
+	return b.snapshot().lacksBlobs(record)
 }
 
-func (b *backend) lacksBlobsLocked(record *Membership) bool {
-	known := record.BlobPlaces[b.cfg.Name]
-	return b.blobs.ID != "" && (known == "" && b.blobs.Missed || known != "" && known != b.blobs.ID)
+func (s snapshot) lacksBlobs(record *Membership) bool {
+	known := record.BlobPlaces[s.name]
+	return s.blobs.ID != "" && (known == "" && s.blobs.Missed || known != "" && known != s.blobs.ID)
 }
 
 // lacksBlobsOf tells whether b, which was in sync, lacks blobs that one of the others has. Where
@@ -46,35 +44,30 @@ func (b *backend) lacksBlobsOf(others []tail) bool {
 	})
 }
 
-// wholeNeededLocked tells whether b is to be compared as a whole, by record.
-func (b *backend) wholeNeededLocked(record *Membership) bool {
-	name := b.cfg.Name
-	unknown := b.blobs.ID != "" && record.BlobPlaces[name] == "" // it may have been opened before, and made the place a used one
-	return slices.Contains(record.Damaged, name) || slices.Contains(record.New, name) || unknown || b.lacksBlobsLocked(record)
+// needsFullComparison reports whether the backend's entire log must be compared before it is used.
+func (s snapshot) needsFullComparison() bool {
+	record := s.record
+	unknown := s.blobs.ID != "" && record.BlobPlaces[s.name] == "" // an earlier open may have made the place look used
+	return slices.Contains(record.Damaged, s.name) || slices.Contains(record.New, s.name) || unknown || s.lacksBlobs(record)
 }
 
 // keepBlobPlace notes that b has its blobs in the place that it has now.
 func (b *backend) keepBlobPlace(next *Membership) {
-	b.m.mu.Lock()
-	defer b.m.mu.Unlock()
-	next.setBlobPlace(b.cfg.Name, b.blobs.ID)
+	next.setBlobPlace(b.cfg.Name, b.snapshot().blobs.ID)
 }
 
 // knowBlobs does so for those in sync that are open, where nobody has said it for next.
 func (l *ledger) knowBlobs(next *Membership) {
-	m := l.m
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	used := slices.ContainsFunc(m.backends, func(b *backend) bool { return b.blobs.Used })
-	for _, b := range m.backends {
-		name := b.cfg.Name
-		known := l.current().BlobPlaces[name]
+	all := l.m.snapshots()
+	used := slices.ContainsFunc(all, func(s snapshot) bool { return s.blobs.Used })
+	for _, s := range all {
+		known := s.record.BlobPlaces[s.name]
 		switch {
-		case b.session == nil || !slices.Contains(next.InSync, name) || next.BlobPlaces[name] != known:
-		case b.lacksBlobsLocked(next) && (known != "" || used): // else there may never have been any
-			next.setBlobPlace(name, partly)
+		case s.session == nil || !slices.Contains(next.InSync, s.name) || next.BlobPlaces[s.name] != known:
+		case s.lacksBlobs(next) && (known != "" || used): // else there may never have been any
+			next.setBlobPlace(s.name, partly)
 		default:
-			next.setBlobPlace(name, b.blobs.ID)
+			next.setBlobPlace(s.name, s.blobs.ID)
 		}
 	}
 }
@@ -101,12 +94,10 @@ func (m *Mirror) lackBlobsOfOthers() map[string]string {
 	if !slices.ContainsFunc(record.InSync, func(name string) bool { place := record.BlobPlaces[name]; return place != "" && place != partly }) {
 		return nil
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
 	lacking := make(map[string]string)
-	for _, b := range m.backends {
-		if name := b.cfg.Name; record.BlobPlaces[name] == partly && slices.Contains(record.InSync, name) {
-			lacking[name] = b.blobs.ID
+	for _, s := range m.snapshots() {
+		if record.BlobPlaces[s.name] == partly && slices.Contains(record.InSync, s.name) {
+			lacking[s.name] = s.blobs.ID
 		}
 	}
 	return lacking

@@ -76,7 +76,8 @@ func (m *Mirror) settingsLocked() Change {
 	t := m.tuned()
 	c := Change{WriteQuorum: t.WriteQuorum, StartQuorum: t.StartQuorum, CountStale: t.CountStale, ReadPolicy: t.ReadPolicy, Timeouts: t.Timeouts}
 	for _, b := range m.backends {
-		c.Backends = append(c.Backends, Backend{Name: b.cfg.Name, Role: b.role.Configured, Bandwidth: b.bandwidth})
+		snap := b.snapshotLocked()
+		c.Backends = append(c.Backends, Backend{Name: snap.name, Role: snap.role.Configured, Bandwidth: snap.bandwidth})
 	}
 	return c
 }
@@ -86,7 +87,7 @@ func (m *Mirror) settingsLocked() Change {
 func (m *Mirror) Plan(c Change) (Difference, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.closed {
+	if m.view.Load().closed {
 		return Difference{}, ErrClosed
 	}
 	p, err := m.planLocked(c)
@@ -195,9 +196,7 @@ func (m *Mirror) change(ctx context.Context, noWait bool, edit func(Change) (Cha
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(m.ctx, cancel)()
-	m.mu.Lock()
-	first, err := m.editLocked(edit) // what is invalid need not wait
-	m.mu.Unlock()
+	first, err := m.planEdit(edit) // an invalid change need not wait
 	if err != nil {
 		return err
 	}
@@ -212,7 +211,10 @@ func (m *Mirror) change(ctx context.Context, noWait bool, edit func(Change) (Cha
 	return m.awaitLeft(ctx, gone)
 }
 
-func (m *Mirror) editLocked(edit func(Change) (Change, error)) (*changePlan, error) {
+// planEdit plans the change that edit makes to the current settings.
+func (m *Mirror) planEdit(edit func(Change) (Change, error)) (*changePlan, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	c, err := edit(m.settingsLocked())
 	if err != nil {
 		return nil, err
@@ -231,10 +233,8 @@ func (m *Mirror) changeAlone(ctx context.Context, noWait bool, first *changePlan
 		return nil, err
 	}
 	defer m.pipeline.unlock()
-	m.mu.Lock()
-	p, err := m.editLocked(edit)
-	stopped := m.doubts.stopped
-	m.mu.Unlock()
+	p, err := m.planEdit(edit)
+	stopped := m.doubts.stopped.Load()
 	switch {
 	case err != nil:
 		return nil, err
@@ -315,31 +315,7 @@ func (p *changePlan) record(now Membership, t time.Time) Membership {
 // apply puts in force what the record says. The commit slot is held.
 func (p *changePlan) apply() {
 	m := p.m
-	m.mu.Lock()
-	m.backends = p.backends
-	m.warnings = slices.DeleteFunc(m.warnings, m.orphanedLocked)
-	m.tuning.Store(p.tuning)
-	for _, b := range p.gone {
-		if b.session != nil {
-			b.session.dead.Store(true) // its supervisor closes it
-		}
-		b.setStateLocked(eventDisabled, "removed from the mirror")
-		if b.cancelRecovery != nil {
-			b.cancelRecovery()
-		}
-		close(b.left)
-	}
-	for b, role := range p.roles {
-		b.setRoleLocked(role, fmt.Sprintf("role changed to %v", role.Actual))
-	}
-	for b, rate := range p.rates {
-		b.bandwidth = rate
-	}
-	p.succeedLocked()
-	m.publishLocked(m.view.Load().last)
-	m.tell(Event{Kind: EventChange, Time: m.now(), Reason: p.diff.String(), Epoch: m.ledger.current().Epoch,
-		InSync: slices.Clone(m.ledger.current().InSync), Condition: m.conditionLocked()})
-	m.mu.Unlock()
+	m.reconfigure(p)
 	for _, b := range p.gone {
 		m.run(b.closedAtLast(m))
 	}

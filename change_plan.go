@@ -150,8 +150,12 @@ func (m *Mirror) planLocked(c Change) (*changePlan, error) {
 			p.stays(old, b)
 			continue
 		}
-		fresh := newBackend(m, b, "newly added; needs a resync")
-		if old != nil && succeedsLocked(old, b, c.InPlace) {
+		reason := "newly added; needs a resync"
+		if old != nil {
+			reason = "storage replaced; the new storage needs a resync"
+		}
+		fresh := newBackend(m, b, reason)
+		if old != nil && canSucceed(old.snapshotLocked(), b, c.InPlace) {
 			p.diff.Replaced, p.diff.Staying = append(p.diff.Replaced, b.Name), append(p.diff.Staying, b.Name)
 			p.successors = append(p.successors, &successor{old: old, fresh: fresh, turn: make(chan struct{}, 1), done: make(chan struct{})})
 			p.backends = append(p.backends, old)
@@ -163,7 +167,6 @@ func (m *Mirror) planLocked(c Change) (*changePlan, error) {
 			p.diff.Replaced = append(p.diff.Replaced, b.Name)
 			p.gone = append(p.gone, old)
 			fresh.replaces = old
-			fresh.reason = "storage replaced; the new storage needs a resync"
 		}
 		p.backends, p.fresh = append(p.backends, fresh), append(p.fresh, fresh)
 	}
@@ -181,14 +184,15 @@ func (m *Mirror) planLocked(c Change) (*changePlan, error) {
 
 // stays notes what changes of a backend that stays. mu is held.
 func (p *changePlan) stays(old *backend, wanted Backend) {
-	if from := old.role.Configured; from != wanted.Role {
+	snap := old.snapshotLocked()
+	if from := snap.role.Configured; from != wanted.Role {
 		p.roles[old] = MemberRole{Configured: wanted.Role, Actual: wanted.Role}
 		p.diff.Roles = append(p.diff.Roles, SettingChange{old.cfg.Name, from.String(), wanted.Role.String()})
 	}
-	if old.bandwidth != wanted.Bandwidth {
+	if snap.bandwidth != wanted.Bandwidth {
 		p.rates[old] = wanted.Bandwidth
 		p.diff.Settings = append(p.diff.Settings, SettingChange{"bandwidth of backend " + old.cfg.Name,
-			fmt.Sprint(old.bandwidth), fmt.Sprint(wanted.Bandwidth)})
+			fmt.Sprint(snap.bandwidth), fmt.Sprint(wanted.Bandwidth)})
 	}
 }
 
@@ -276,7 +280,7 @@ func (p *changePlan) need(now *tuning) (n int, look bool) {
 func (p *changePlan) stayingLocked() (n int) {
 	ceases := p.ceases()
 	for _, b := range p.backends {
-		if !slices.Contains(ceases, b) && b.state == StateInSync && b.session != nil && !b.session.dead.Load() {
+		if !slices.Contains(ceases, b) && b.snapshotLocked().serving() {
 			n++
 		}
 	}

@@ -27,9 +27,6 @@ import (
 	"time"
 )
 
-// successors are the new storages on their way, guarded by Mirror.mu.
-type successors struct{ all []*successor } // replaced, never changed in place
-
 // successor is a new storage on its way to take the place of a backend.
 type successor struct {
 	old, fresh *backend
@@ -37,58 +34,22 @@ type successor struct {
 	done       chan struct{} // closed, with Mirror.mu held, when it is in sync or given up
 	err        error         // why it was given up; valid once done is closed
 	compared   bool          // what it holds was compared as a whole; by who has the turn
-	reason     string        // why it is not in sync yet; guarded by Mirror.mu
 	inPlace    bool          // it was given up, as the old one had to be closed first; valid once done is closed
 }
 
-// succeedsLocked tells whether b can take the place of old while that one serves. mu is held.
-func succeedsLocked(old *backend, b Backend, inPlace []string) bool {
-	return old.state == StateInSync && old.session != nil && !old.session.dead.Load() &&
-		old.role == MemberRole{} && b.Role == RoleFull &&
-		old.cfg.Identity != "" && b.Identity != "" && old.cfg.Identity != b.Identity && !slices.Contains(inPlace, b.Name)
+// canSucceed reports whether b can be resynced to replace old while old keeps serving.
+func canSucceed(old snapshot, b Backend, inPlace []string) bool {
+	identity := old.backend.cfg.Identity
+	return old.serving() && old.role == MemberRole{} && b.Role == RoleFull &&
+		identity != "" && b.Identity != "" && identity != b.Identity && !slices.Contains(inPlace, b.Name)
 }
 
-// countsLocked tells whether b may serve, so that it is kept until its new storage is in sync.
-func (b *backend) countsLocked() bool {
-	return b.state != StateDisabled && b.role.Actual == RoleFull
-}
+// mayServe reports whether the backend is worth keeping until its successor is in sync.
+func (s backendState) mayServe() bool { return s.state != StateDisabled && s.role.Actual == RoleFull }
 
-// succeedLocked begins what a change has decided, and ends what it has overtaken. mu is held.
-func (p *changePlan) succeedLocked() {
-	m := p.m
-	x := &m.successors
-	for _, s := range x.all {
-		if slices.Contains(p.gone, s.old) || slices.ContainsFunc(p.successors, func(n *successor) bool { return n.old == s.old }) {
-			x.giveUpLocked(s, &InvalidError{Op: "replace", Reason: fmt.Sprintf("backend %s was reconfigured during the operation", s.old.cfg.Name)})
-		}
-	}
-	for _, s := range p.successors {
-		x.all = append(slices.Clone(x.all), s)
-		if m.cfg.AutoRecover == AutoRecoverOn {
-			s.reason = "resync in progress"
-			m.run(func() { s.run() })
-		} else {
-			s.reason = "waiting for an operator to run recover"
-		}
-	}
-}
-
-func (x *successors) giveUpLocked(s *successor, err error) {
-	x.all = slices.DeleteFunc(slices.Clone(x.all), func(o *successor) bool { return o == s })
-	s.err = err
-	close(s.done)
-	if s.fresh.cancelRecovery != nil {
-		s.fresh.cancelRecovery()
-	}
-}
-
-// of returns what is to take the place of a backend, nil if nothing is.
-func (x *successors) of(name string) *successor {
-	i := slices.IndexFunc(x.all, func(s *successor) bool { return s.old.cfg.Name == name })
-	if i < 0 {
-		return nil
-	}
-	return x.all[i]
+// reconfiguredError is the result of a replacement that a later change has superseded.
+func reconfiguredError(name string) error {
+	return &InvalidError{Op: "replace", Reason: fmt.Sprintf("backend %s was reconfigured during the operation", name)}
 }
 
 // run goes on until s is in sync, or an operator is needed.
@@ -96,16 +57,11 @@ func (s *successor) run() {
 	m := s.fresh.m
 	attempts := m.newBackoff()
 	for {
-		m.mu.Lock()
-		serves, disabled := s.old.countsLocked(), s.old.state == StateDisabled
-		if disabled {
-			s.reason = "the backend is disabled"
-		}
-		m.mu.Unlock()
-		if disabled {
+		old := s.suspendIfDisabled()
+		if old.state == StateDisabled {
 			return // Recover goes on
 		}
-		if !serves {
+		if !old.mayServe() {
 			if err := s.makeWay(m.ctx, false); err == nil {
 				return // its supervisor goes on
 			}
@@ -120,7 +76,7 @@ func (s *successor) run() {
 		default:
 		}
 		m.cfg.Logger.Warn("replacement storage is not in sync yet; keeping the current storage", "backend", s.old.cfg.Name, "err", err)
-		if isA[*DivergedError](err) || isA[*DifferenceError](err) {
+		if needsOperator(err) {
 			return // Recover tries again
 		}
 		timer := time.NewTimer(attempts.Next())
@@ -155,11 +111,6 @@ func (s *successor) bringIn(ctx context.Context, opts RecoverOptions) error {
 		default:
 		}
 		interrupted, err := s.fill(ctx, opts)
-		if err != nil {
-			m.mu.Lock()
-			s.reason = err.Error()
-			m.mu.Unlock()
-		}
 		if err != nil && s.lockedByOld(err) {
 			if err := s.makeWay(ctx, opts.NoWait); err != nil {
 				return err
@@ -185,38 +136,30 @@ func (s *successor) fill(ctx context.Context, opts RecoverOptions) (interrupted 
 		cancel()
 	}}, opts.NoWait)
 	if err != nil {
+		s.resyncFailed(err)
 		return false, err
 	}
 	defer m.exclusion.leave(shared)
-	m.mu.Lock()
-	s.fresh.cancelRecovery = cancel
-	s.fresh.state = StateRecovering
-	s.fresh.recovery = &RecoveryProgress{Backend: name, Phase: PhaseCompare, Started: m.now(), TransactionsToDo: -1, BytesToDo: -1}
-	m.mu.Unlock()
+	if !s.startResync(cancel) { // the change that it waited for has ended it
+		return true, s.err
+	}
 	defer func() {
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		if err != nil { // else it has its supervisor
+		if err != nil { // otherwise its supervisor has taken over
 			interrupted = gaveWay.Load()
-			s.fresh.cancelRecovery, s.fresh.recovery = nil, nil
+			s.resyncFailed(err)
 		}
 	}()
-	target, err := s.fresh.open(ctx)
+	target, err := s.fresh.connect(ctx)
 	if err != nil {
 		return false, err
 	}
-	m.mu.Lock()
-	s.fresh.session = target // so that its faults are noted
-	m.mu.Unlock()
 	opts.Full = opts.Full || !s.compared
 	r := &recovery{m: m, b: s.fresh, target: target, opts: opts}
 	r.as.place = func(ctx context.Context, last TID) error { return s.takePlace(ctx, r, last) }
 	if err = r.run(ctx); err != nil {
 		// Only this process has written to it since, and it has the blobs that it lacked.
 		s.compared = s.compared || r.last != 0 && len(r.found.LostBlobs) == 0
-		m.mu.Lock()
-		s.fresh.session = nil
-		m.mu.Unlock()
+		s.fresh.detach(true)
 		err = errors.Join(err, target.close())
 	}
 	return false, err
@@ -226,13 +169,10 @@ func (s *successor) fill(ctx context.Context, opts RecoverOptions) (interrupted 
 func (s *successor) takePlace(ctx context.Context, r *recovery, last TID) error {
 	m := s.fresh.m
 	name := s.old.cfg.Name
-	m.mu.Lock()
 	backends := slices.Clone(m.backends)
 	i := slices.Index(backends, s.old)
-	disabled := s.old.state == StateDisabled
-	m.mu.Unlock()
 	switch {
-	case i < 0 || disabled:
+	case i < 0 || s.old.snapshot().state == StateDisabled:
 		return &InvalidError{Op: "replace", Reason: fmt.Sprintf("backend %s was disabled or removed during the operation", name)}
 	case r.target.dead.Load():
 		return fmt.Errorf("replacement storage failed during the resync")
@@ -257,20 +197,7 @@ func (s *successor) takePlace(ctx context.Context, r *recovery, last TID) error 
 	if err := m.ledger.change(ctx, next); err != nil {
 		return err
 	}
-	m.mu.Lock()
-	m.backends, s.fresh.cancelRecovery = backends, nil
-	if s.old.session != nil {
-		s.old.session.dead.Store(true) // its supervisor closes it
-	}
-	s.old.state = StateDisabled // no event: the name is in sync before and after
-	if s.old.cancelRecovery != nil {
-		s.old.cancelRecovery()
-	}
-	close(s.old.left)
-	s.fresh.setStateLocked(eventConfirmed, "replaced the previous storage")
-	m.publishLocked(last)
-	m.successors.giveUpLocked(s, nil)
-	m.mu.Unlock()
+	s.swap(backends, last)
 	m.run(s.old.closedAtLast(m))
 	m.run(s.fresh.supervised(m))
 	return nil
@@ -286,9 +213,7 @@ type lockedFile interface {
 // present one, which has it locked. If another process has the file, the present storage is
 // not to be given up for it.
 func (s *successor) lockedByOld(err error) bool {
-	s.fresh.m.mu.Lock()
-	old := s.old.session
-	s.fresh.m.mu.Unlock()
+	old := s.old.snapshot().session
 	locked, ok := errors.AsType[lockedFile](err)
 	if old == nil || !ok {
 		return false
@@ -306,8 +231,8 @@ func (s *successor) makeWay(ctx context.Context, noWait bool) error {
 	name := s.old.cfg.Name
 	s.fresh.m.cfg.Logger.Info("closing backend storage to replace it in place", "backend", name)
 	return s.fresh.m.change(ctx, noWait, func(c Change) (Change, error) {
-		if s.fresh.m.successors.of(name) != s {
-			return c, &InvalidError{Op: "replace", Reason: fmt.Sprintf("backend %s was reconfigured during the operation", name)}
+		if s.old.snapshotLocked().successor != s {
+			return c, reconfiguredError(name)
 		}
 		i, err := c.find("replace", name)
 		if err == nil {

@@ -58,14 +58,7 @@ func (t *mirrorTxn) Vote(ctx context.Context) (Vote, error) {
 		t.end()
 		return Vote{}, err
 	}
-	t.m.mu.Lock()
-	closed := t.m.closed
-	if !closed { // else Close has looked for a voted transaction already
-		t.m.pipeline.voted = t
-		t.state.Store(txnVoted)
-	}
-	t.m.mu.Unlock()
-	if closed {
+	if !t.m.pipeline.setVoted(t) {
 		t.m.abortAll(ctx, t.voters)
 		t.m.pipeline.unlock()
 		t.end()
@@ -114,10 +107,7 @@ func (t *mirrorTxn) vote(ctx context.Context) (Vote, error) {
 // whether another one may succeed.
 func (t *mirrorTxn) voteOnce(ctx context.Context, before *flight) (v Vote, again bool, err error) {
 	m := t.m
-	m.mu.Lock()
-	stopped := m.doubts.stopped
-	m.mu.Unlock()
-	if stopped != nil {
+	if stopped := m.doubts.stopped.Load(); stopped != nil {
 		return Vote{}, false, stopped
 	}
 	view := m.view.Load()

@@ -73,16 +73,6 @@ func (t *mirrorTxn) invalidation() Invalidation {
 	return Invalidation{TID: t.meta.TID, OIDs: slices.Compact(oids)}
 }
 
-// endVoted aborts a voted transaction whose owner did not end it before Close.
-func (p *pipeline) endVoted() {
-	p.m.mu.Lock()
-	t := p.voted
-	p.m.mu.Unlock()
-	if t != nil {
-		t.Abort(context.Background()) // bounded by Timeouts.Finish; a no-op if it has ended
-	}
-}
-
 // finish carries out steps C5 to C8. If t is not in flight yet, as f, it holds the commit slot, and
 // frees it. ended is called with the outcome before a later transaction ends.
 func (m *Mirror) finish(ctx context.Context, t *mirrorTxn, f *flight, ended func(error)) error {
@@ -163,15 +153,6 @@ func (m *Mirror) conclude(ctx context.Context, t *mirrorTxn, errs []error) error
 	m.committed.Add(1)
 	m.ledger.keepMark(t)
 	m.weigh(t)
-	m.mu.Lock()
-	m.advanceLocked(tid)
-	m.mu.Unlock()
+	m.advance(tid)
 	return nil
-}
-
-// advanceLocked makes tid visible to the readers of the present view.
-func (m *Mirror) advanceLocked(tid TID) {
-	old := m.view.Load()
-	m.view.Store(&view{last: tid, sessions: old.sessions, closed: old.closed})
-	m.wakeFollowersLocked()
 }

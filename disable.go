@@ -35,9 +35,7 @@ func (m *Mirror) disable(ctx context.Context, b *backend, reason string) error {
 	if b.hasLeft() {
 		return &InvalidError{Op: "disable", Reason: fmt.Sprintf("backend %q was removed", name)}
 	}
-	m.mu.Lock()
-	stopped := m.doubts.stopped
-	m.mu.Unlock()
+	stopped := m.doubts.stopped.Load()
 	if m.doubts.unresolved != nil && stopped == nil {
 		if err := m.doubts.resolve(ctx); err != nil {
 			return err
@@ -63,20 +61,7 @@ func (m *Mirror) disable(ctx context.Context, b *backend, reason string) error {
 	if err := m.ledger.set(context.WithoutCancel(ctx), next); err != nil {
 		return err
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if settles {
-		m.doubts.stopped = nil
-	}
-	b.disabled++
-	if b.released == nil {
-		b.released = make(chan struct{})
-	}
-	b.outLocked(eventDisabled, reason)
-	if b.cancelRecovery != nil {
-		b.cancelRecovery()
-	}
-	m.publishLocked(m.view.Load().last)
+	b.becomeDisabled(reason, settles)
 	return nil
 }
 
@@ -85,9 +70,7 @@ func (m *Mirror) disable(ctx context.Context, b *backend, reason string) error {
 func (b *backend) awaitClosed(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, b.m.tuned().Timeouts.Open)
 	defer cancel()
-	b.m.mu.Lock()
-	released := b.released
-	b.m.mu.Unlock()
+	released := b.snapshot().released
 	if released == nil {
 		return
 	}
@@ -95,13 +78,5 @@ func (b *backend) awaitClosed(ctx context.Context) {
 	case <-released:
 	case <-b.ended:
 	case <-ctx.Done():
-	}
-}
-
-// releaseLocked ends the wait of those who have disabled b: it is closed, or is wanted again.
-func (b *backend) releaseLocked() {
-	if b.released != nil {
-		close(b.released)
-		b.released = nil
 	}
 }

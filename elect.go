@@ -46,7 +46,7 @@ func (c copyOf) end() TID {
 func (st *starting) lookAt(ctx context.Context, inSync []string) (in, out []copyOf) {
 	m, closedAt := st.m, st.m.ledger.closedAt
 	for _, b := range m.full() {
-		s := b.session
+		s := b.snapshot().session
 		if s == nil || s.dead.Load() {
 			continue
 		}
@@ -141,9 +141,7 @@ func (st *starting) leaves(next *Membership, c copyOf, reason string) {
 	if c.not != otherBlobs {
 		st.m.ledger.seen[c.s.b] = c.end()
 	}
-	st.m.mu.Lock()
-	defer st.m.mu.Unlock()
-	c.s.b.reason = reason
+	c.s.b.setReason(reason)
 }
 
 // holdsMore tells whether the end of c is not in the log of keep. Where keep was packed since,
@@ -229,9 +227,7 @@ func (st *starting) writtenByOthers(ctx context.Context, c, keep copyOf, whole [
 			"which cannot be determined because the other backends were packed since; recover it with rollback to overwrite it, "+
 			"or restart with -force %s if it is a backup that you want to restore", when(c.end()), name)
 		m.cfg.Logger.Warn("backend will not be resynced automatically", "backend", name, "storage", c.s.storage.Name(), "reason", reason)
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		c.s.b.reason = reason
+		c.s.b.setReason(reason)
 	}
 	return own, err
 }

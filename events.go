@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 )
@@ -215,24 +216,47 @@ func (q *eventQueue) deliver() {
 	}
 }
 
-// tell tells the watchers, and queues an event for the log; it may be called with m.mu held. It is
-// logged by a goroutine so that loggers cannot deadlock with the caller's locks.
-func (m *Mirror) tell(e Event) {
+// emit publishes e. If e names a backend of the mirror, it gets that backend's state.
+func (m *Mirror) emit(e Event) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if b := m.backendNamedLocked(e.Backend); b != nil {
+		b.emitLocked(e)
+	} else {
+		m.emitLocked(e)
+	}
+}
+
+// emitLocked adds the mirror's condition and, if it is unset, the time to e. It sends the result
+// to the watchers, queues it for the log and returns it. Mirror.mu orders events like the changes
+// that they report. A separate goroutine logs them, so that a logger cannot cause a deadlock.
+func (m *Mirror) emitLocked(e Event) Event {
+	if e.Time.IsZero() {
+		e.Time = m.now()
+	}
+	e.Condition, _, _ = m.conditionLocked()
 	q := &m.events
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.watchers.send(e)
 	if e.Kind == EventRecovery || e.Kind == EventPack {
-		return // progress is for watchers only
+		return e // progress is for watchers only
 	}
 	q.waiting = append(q.waiting, e)
 	if !q.busy {
 		q.busy = m.run(q.deliver)
 	}
+	return e
 }
 
 // Events and invalidations are handed on in the order in which they happened, by
 // whoever comes first: no goroutine is needed, and none waits for another.
+
+// subscribers are the active subscriptions to invalidations.
+type subscribers struct {
+	mu  sync.Mutex
+	all []*subscriber // replaced, never modified
+}
 
 // subscriber is one Subscribe.
 type subscriber struct {
@@ -245,13 +269,14 @@ type subscriber struct {
 // and transactions of other clients of the backends.
 func (m *Mirror) Subscribe(notify func(Invalidation)) (cancel func()) {
 	s := &subscriber{notify: notify}
-	m.mu.Lock()
-	m.subscribers[s] = true
-	m.mu.Unlock()
+	subs := &m.subscribers
+	subs.mu.Lock()
+	defer subs.mu.Unlock()
+	subs.all = append(slices.Clip(subs.all), s)
 	return func() {
-		m.mu.Lock()
-		delete(m.subscribers, s)
-		m.mu.Unlock()
+		subs.mu.Lock()
+		subs.all = slices.DeleteFunc(slices.Clone(subs.all), func(o *subscriber) bool { return o == s })
+		subs.mu.Unlock()
 		s.mu.Lock()
 		s.notify = nil
 		s.mu.Unlock()
@@ -260,12 +285,9 @@ func (m *Mirror) Subscribe(notify func(Invalidation)) (cancel func()) {
 
 // notify tells the subscribers. The commit slot is held, which keeps tid order.
 func (m *Mirror) notify(inv Invalidation) {
-	m.mu.Lock()
-	all := make([]*subscriber, 0, len(m.subscribers))
-	for s := range m.subscribers {
-		all = append(all, s)
-	}
-	m.mu.Unlock()
+	m.subscribers.mu.Lock()
+	all := m.subscribers.all
+	m.subscribers.mu.Unlock()
 	for _, s := range all {
 		s.mu.Lock()
 		if s.notify != nil {

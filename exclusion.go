@@ -51,12 +51,7 @@ func (x *exclusion) progress(update func(*PackProgress) (tell bool)) {
 	}
 }
 
-func (x *exclusion) tellLocked() {
-	m := x.m
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.tell(Event{Kind: EventPack, Time: m.now(), Condition: m.conditionLocked(), Pack: x.pack})
-}
+func (x *exclusion) tellLocked() { x.m.emit(Event{Kind: EventPack, Pack: x.pack}) }
 
 // exclusive begins a pack: when it returns nil none of the others runs, and none
 // begins until end is called.
@@ -123,7 +118,7 @@ func (x *exclusion) beginChange(ctx context.Context, noWait bool, gone []*backen
 				}
 			}
 			for _, b := range gone {
-				b.endRecovery()
+				b.interrupt()
 			}
 		}
 		err := x.awaitLocked(ctx)

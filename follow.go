@@ -60,7 +60,7 @@ func (f *follower) step() (more bool, err error) {
 		return false, err
 	}
 	// One that is not following lost its role for a moment, while its storage stayed open.
-	if state, _ := b.stateNow(); f.session != s || state != StateFollowing {
+	if f.session != s || b.snapshot().state != StateFollowing {
 		if err := f.compare(ctx, s, RecoverOptions{}); err != nil {
 			return false, f.failed(ctx, s, err)
 		}
@@ -87,11 +87,10 @@ func (f *follower) step() (more bool, err error) {
 	return true, nil
 }
 
-// wanted is wanted for a step of following; nil if b does not follow.
+// following starts a task of replication. The context is nil if the backend is not to follow.
 func (f *follower) following(parent context.Context) (context.Context, context.CancelFunc) {
-	b := f.b
-	return b.wanted(parent, func() bool {
-		return b.role.Actual == RoleAsync && (b.state == StateFailed || b.state == StateFollowing)
+	return f.b.startTask(parent, func(s backendState) bool {
+		return s.role.Actual == RoleAsync && (s.state == StateFailed || s.state == StateFollowing)
 	})
 }
 
@@ -99,12 +98,11 @@ func (f *follower) following(parent context.Context) (context.Context, context.C
 func (f *follower) compare(ctx context.Context, s *session, opts RecoverOptions) error {
 	b := f.b
 	m := b.m
-	m.mu.Lock()
-	opts.Full = opts.Full || b.wholeNeededLocked(m.ledger.current())
+	snap := b.snapshot()
+	opts.Full = opts.Full || snap.needsFullComparison()
 	fresh := opts.Full
-	horizon := m.ledger.current().PackHorizon
-	r := &recovery{m: m, b: b, target: s, opts: opts, differed: b.apart}
-	m.mu.Unlock()
+	horizon := snap.record.PackHorizon
+	r := &recovery{m: m, b: b, target: s, opts: opts, differed: snap.apart}
 	err := r.findSources(ctx)
 	if err == nil {
 		err = r.compare(ctx)
@@ -124,14 +122,7 @@ func (f *follower) compare(ctx context.Context, s *session, opts RecoverOptions)
 		}
 	}
 	f.session, f.last, f.from = s, r.last, r
-	f.countLag(ctx, r)
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	b.lastTID = r.last
-	b.caughtUpLocked()
-	if b.state == StateFailed && b.role.Actual == RoleAsync { // else it was disabled, follows already, or is to be recovered
-		b.setStateLocked(eventFollows, "following from "+r.last.String())
-	}
+	b.becomeFollowing(r.last, f.countLag(ctx, r))
 	return nil
 }
 
@@ -139,8 +130,8 @@ func (f *follower) compare(ctx context.Context, s *session, opts RecoverOptions)
 func (f *follower) again(ctx context.Context, r *recoverRequest) error {
 	b := f.b
 	opts := r.opts
-	if state, _ := b.stateNow(); state == StateDisabled {
-		if err := b.enable(ctx, r, (*backend).toBeComparedLocked); err != nil {
+	if b.snapshot().state == StateDisabled {
+		if err := b.enable(ctx, r, b.becomeEnabled); err != nil {
 			return err
 		}
 	}
@@ -149,9 +140,7 @@ func (f *follower) again(ctx context.Context, r *recoverRequest) error {
 		return &InvalidError{Op: r.op, Reason: fmt.Sprintf("backend %s is no longer following", b.cfg.Name)}
 	}
 	defer cancel()
-	b.m.mu.Lock()
-	b.parked = false
-	b.m.mu.Unlock()
+	b.unpark()
 	s, err := b.ensureOpen(ctx)
 	if err != nil || f.session == s && !opts.Full && !opts.Rollback {
 		return err
@@ -195,14 +184,11 @@ func (f *follower) amend(ctx context.Context, reason string, edit func(next *Mem
 // through returns up to where b may be given the log: the visible tid, or the cut
 // of a pack that waits for it.
 func (f *follower) through() (TID, *packAt) {
-	b := f.b
-	b.m.mu.Lock()
-	defer b.m.mu.Unlock()
-	last := b.m.view.Load().last
-	if p := b.pack; p != nil {
-		return min(last, p.cut), p
+	snap := f.b.snapshot()
+	if p := snap.pack; p != nil {
+		return min(snap.view.last, p.cut), p
 	}
-	return last, nil
+	return snap.view.last, nil
 }
 
 // read reads the next transactions from a backend in sync, from such as were packed
@@ -277,19 +263,11 @@ func (f *follower) failed(ctx context.Context, s *session, err error) error {
 	if ctx.Err() != nil {
 		return nil // it is not to follow any more, or the mirror closes
 	}
-	refused := isA[*DivergedError](err) || isA[*DifferenceError](err)
 	if isA[*UnavailableError](err) || isA[*BusyError](err) || errors.Is(err, errPackedApart) {
 		return f.waits(ctx, err)
 	}
-	b.m.mu.Lock()
-	b.faults.Add(1)
-	s.dead.Store(true)
-	if !b.setStateLocked(eventFault, err.Error()) && b.state == StateFailed {
-		b.reason = err.Error()
-	}
-	b.parked, b.apart = refused, isA[*DifferenceError](err)
-	b.m.mu.Unlock()
-	if refused {
+	s.replicationFailed(err)
+	if needsOperator(err) {
 		b.m.cfg.Logger.Error("async replication failed", "backend", b.cfg.Name, "err", err)
 	}
 	b.close()
@@ -301,8 +279,6 @@ func (f *follower) waits(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return nil
 	}
-	f.b.m.mu.Lock()
-	defer f.b.m.mu.Unlock()
-	f.b.reason = err.Error()
+	f.b.setReason(err.Error())
 	return err
 }

@@ -41,21 +41,14 @@ type packAt struct {
 // packFollowers has those that follow packed when they reach the cut. The commit slot is
 // held, so that none is past it.
 func (p *packing) packFollowers() {
-	m := p.m
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for _, b := range m.backends {
-		if b.role.Actual != RoleAsync {
-			continue
-		}
-		before := slices.Contains(p.before, b.cfg.Name)
-		b.pack = &packAt{
+	p.m.schedulePacks(func(name string, last TID) *packAt {
+		before := slices.Contains(p.before, name)
+		return &packAt{
 			opts: PackOptions{Through: p.through, GC: p.opts.GC, Garbage: p.garbage},
-			cut:  p.cut, decided: p.decided, behind: b.lastTID < p.through, before: before, earlier: before && p.through < p.lastHorizon,
+			cut:  p.cut, decided: p.decided, behind: last < p.through, before: before, earlier: before && p.through < p.lastHorizon,
 			apart: p.apart,
 		}
-		b.wake()
-	}
+	})
 }
 
 // pack packs b, which has reached the cut. What fails is tried no more: the
@@ -67,11 +60,7 @@ func (f *follower) pack(ctx context.Context, s *session, p *packAt) {
 	if ctx.Err() != nil && err != nil {
 		return // it is not to follow any more
 	}
-	m.mu.Lock()
-	if b.pack == p {
-		b.pack = nil
-	}
-	m.mu.Unlock()
+	b.unschedulePack(p)
 	if err == nil && done {
 		err = f.notePacked(ctx)
 	}
@@ -168,13 +157,7 @@ func (f *follower) alignWith(ctx context.Context, r *recovery, source *session, 
 
 // followedByOthers tells whether a backend follows that packs by its own decision.
 func (m *Mirror) followedByOthers() bool {
-	m.mu.Lock()
-	var sessions []*session
-	for _, b := range m.backends {
-		if b.role.Actual == RoleAsync && b.session != nil {
-			sessions = append(sessions, b.session)
-		}
-	}
-	m.mu.Unlock()
-	return slices.ContainsFunc(sessions, func(s *session) bool { return !native(s) })
+	return slices.ContainsFunc(m.snapshots(), func(s snapshot) bool {
+		return s.role.Actual == RoleAsync && s.session != nil && !native(s.session)
+	})
 }

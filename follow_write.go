@@ -2,7 +2,6 @@ package raidstorage
 
 import (
 	"context"
-	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/logcopy"
@@ -12,9 +11,7 @@ import (
 // is durable there.
 func (f *follower) writeBatch(ctx context.Context, batch []*spooled) error {
 	m := f.b.m
-	m.mu.Lock()
-	f.pace.Rate = f.b.bandwidth
-	m.mu.Unlock()
+	f.pace.Rate = f.b.snapshot().bandwidth
 	w := logcopy.NewWriter(f.session.storage, len(batch) > 1)
 	defer func() {
 		if w.Pending() > 0 {
@@ -62,13 +59,7 @@ func (f *follower) wrote(durable []*spooled) {
 		weight += one.weight
 	}
 	f.last = durable[len(durable)-1].meta.TID
-	b.commits.Add(transactions)
-	b.m.mu.Lock()
-	defer b.m.mu.Unlock()
-	b.lastTID, b.reason = f.last, ""
-	b.lag.transactions -= transactions
-	b.lag.bytes -= weight
-	b.caughtUpLocked()
+	b.replicated(f.last, transactions, weight)
 }
 
 // lag is how far a backend that follows is behind, counted from what was committed since
@@ -80,49 +71,31 @@ type lag struct {
 
 // weigh counts the bytes of a commit, if somebody follows.
 func (m *Mirror) weigh(t *mirrorTxn) {
-	if slices.ContainsFunc(m.backends, func(b *backend) bool { return b.role.Actual == RoleAsync }) {
+	if m.hasAsync() {
 		m.weighed.Add(t.weight())
 	}
 }
 
-// wakeFollowersLocked tells those that follow that there may be more. One that failed
-// waits for its next attempt: each commit would be one. The caller holds mu.
-func (m *Mirror) wakeFollowersLocked() {
-	for _, b := range m.backends {
-		if b.role.Actual == RoleAsync && b.state == StateFollowing {
-			b.wake()
-		}
-	}
-}
-
 // countLag finds out how far b is behind, as far as that is quick.
-func (f *follower) countLag(ctx context.Context, r *recovery) {
+func (f *follower) countLag(ctx context.Context, r *recovery) lag {
 	m := f.b.m
 	l := lag{transactions: -m.committed.Load(), bytes: -m.weighed.Load()}
 	if source, err := r.source(); err == nil {
 		size, complete := source.measure(ctx, r.last+1, m.view.Load().last)
 		l = lag{known: complete, transactions: l.transactions + size.transactions, bytes: l.bytes + size.bytes}
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	f.b.lag = l
+	return l
 }
 
-// caughtUpLocked notes that b has everything, if it has. The caller holds mu.
-func (b *backend) caughtUpLocked() {
-	if b.lastTID >= b.m.view.Load().last {
-		b.lag = lag{known: true, transactions: -b.m.committed.Load(), bytes: -b.m.weighed.Load()}
-	}
-}
-
-// lagLocked returns how many transactions, and about how many bytes, b lacks; -1 while
-// that is not known.
-func (b *backend) lagLocked(last TID) (transactions, bytes int64) {
+// backlog returns how many transactions, and about how many bytes, an asynchronous backend lacks.
+// Both are -1 while that is unknown.
+func (s snapshot) backlog() (transactions, bytes int64) {
 	switch {
-	case b.lastTID >= last:
+	case s.lastTID >= s.view.last:
 		return 0, 0
-	case !b.lag.known:
+	case !s.lag.known:
 		return -1, -1
 	}
-	return max(1, b.lag.transactions+b.m.committed.Load()), max(0, b.lag.bytes+b.m.weighed.Load())
+	m := s.backend.m
+	return max(1, s.lag.transactions+m.committed.Load()), max(0, s.lag.bytes+m.weighed.Load())
 }

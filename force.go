@@ -132,7 +132,7 @@ func (st *starting) forced(ctx context.Context, force []string) (Membership, err
 	next := m.ledger.current().next(m.now(), fmt.Sprintf("start, forced by the operator to trust %s; previously in sync: %s",
 		strings.Join(force, ", "), strings.Join(m.ledger.current().InSync, ", ")))
 	for _, b := range m.backends {
-		if slices.Contains(force, b.cfg.Name) && (b.session == nil || b.session.dead.Load()) {
+		if slices.Contains(force, b.cfg.Name) && !b.snapshot().connected() {
 			return next, st.refuse(ctx, fmt.Errorf("cannot open forced backend %s", b.cfg.Name))
 		}
 	}
@@ -196,12 +196,10 @@ func (m Membership) givenUp(ctx context.Context, s Storage, l *Landmark) (reason
 // promoteForced makes those that Force names full: an asynchronous copy may be all that
 // is left.
 func (st *starting) promoteForced() {
-	m := st.m
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for _, b := range m.backends {
-		if slices.Contains(m.cfg.Force, b.cfg.Name) {
-			b.role.Actual = RoleFull
+	st.m.assumeRoles(func(name string, role MemberRole) Role {
+		if slices.Contains(st.m.cfg.Force, name) {
+			return RoleFull
 		}
-	}
+		return role.Actual
+	})
 }

@@ -52,10 +52,11 @@ func (st *starting) adoptHistory(ctx context.Context, next *Membership, forced [
 // replica of source. Other databases are left alone.
 func (st *starting) overruleReplicas(ctx context.Context, next *Membership, source *session) error {
 	for _, b := range st.m.full() {
-		if b.session == nil || !b.notForced() {
+		s := b.snapshot().session
+		if s == nil || !b.notForced() {
 			continue
 		}
-		c, err := compare.LastCommon(ctx, b.session.timely, source.timely, MaxTID, false)
+		c, err := compare.LastCommon(ctx, s.timely, source.timely, MaxTID, false)
 		if err != nil {
 			return &BackendError{Backend: b.cfg.Name, Op: "compare", Err: err}
 		}

@@ -10,7 +10,7 @@ import (
 // validate the plans.
 func (m *Mirror) Foretell(voter Storage, plans []Plan, size int64) bool {
 	v := m.view.Load()
-	if voter != Storage(m) || len(v.sessions) < m.tuned().WriteQuorum || m.doubts.open.Load() || !m.tids.near() || m.stopped() {
+	if voter != Storage(m) || len(v.sessions) < m.tuned().WriteQuorum || m.doubts.open.Load() || !m.tids.near() || m.doubts.stopped.Load() != nil {
 		return false
 	}
 	if slices.ContainsFunc(plans, func(p Plan) bool { return p.OID == 0 }) && m.packsByOthers(v) {

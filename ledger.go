@@ -72,18 +72,16 @@ func (l *ledger) moveEpoch(ctx context.Context, reason string) error {
 		next.Lock, next.Unfinished = nil, nil
 	}
 	// If the change was one of the configuration, it has not come into force.
-	m.mu.Lock()
-	for _, b := range m.backends {
-		if name := b.cfg.Name; b.state == StateDisabled && !slices.Contains(next.Disabled, name) {
-			next.Disabled = append(next.Disabled, name)
+	for _, s := range m.snapshots() {
+		if s.state == StateDisabled && !slices.Contains(next.Disabled, s.name) {
+			next.Disabled = append(next.Disabled, s.name)
 		}
 	}
-	m.mu.Unlock()
 	next.fit(m.backends, nil)
 	if err := l.set(ctx, next); err != nil {
 		return err
 	}
-	l.adopt(reason)
+	m.excludeUnlisted(reason)
 	return nil
 }
 
@@ -96,25 +94,6 @@ func (l *ledger) load(ctx context.Context) (Membership, error) {
 		return Membership{}, fmt.Errorf("membership record: %w", err)
 	}
 	return record, nil
-}
-
-// adopt makes the states agree with a record that was read: a change whose answer
-// was lost may have taken backends out.
-func (l *ledger) adopt(reason string) {
-	m := l.m
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for _, b := range m.backends {
-		if slices.Contains(l.current().InSync, b.cfg.Name) || b.state != StateInSync && b.state != StateSuspect {
-			continue
-		}
-		event := eventDropped
-		if slices.Contains(l.current().Disabled, b.cfg.Name) {
-			event = eventDisabled
-		}
-		b.outLocked(event, cmp.Or(b.reason, reason))
-	}
-	m.publishLocked(m.view.Load().last)
 }
 
 // set stores next and relies on it only when that is certain.
@@ -133,12 +112,7 @@ func (l *ledger) set(ctx context.Context, next Membership) error {
 	l.epochLost = false
 	clear(l.doubtful)
 	maps.DeleteFunc(l.seen, func(b *backend, _ TID) bool { return slices.Contains(next.InSync, b.cfg.Name) }) // each commit moves their ends
-	m.mu.Lock()
-	l.record.Store(&next)
-	e := Event{Kind: EventMembership, Time: next.Time, Reason: next.Reason, Epoch: next.Epoch,
-		InSync: slices.Clone(next.InSync), Condition: m.conditionLocked()}
-	m.mu.Unlock()
-	m.tell(e)
+	m.publishRecord(&next)
 	return nil
 }
 
@@ -165,12 +139,7 @@ func (l *ledger) drop(ctx context.Context, backends []*backend, reason string) e
 	if err := l.set(ctx, next); err != nil {
 		return err
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for _, b := range backends {
-		b.outLocked(eventDropped, cmp.Or(b.reason, reason))
-	}
-	m.publishLocked(m.view.Load().last)
+	m.exclude(backends, func(_, current string) string { return cmp.Or(current, reason) })
 	return nil
 }
 
@@ -217,13 +186,10 @@ func (l *ledger) dropDamaged(ctx context.Context, backends []*backend, reason fu
 	if err := l.set(ctx, next); err != nil {
 		return err
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
 	for _, b := range backends {
 		b.faults.Add(1)
-		b.outLocked(eventDropped, reason(b.cfg.Name))
 	}
-	m.publishLocked(m.view.Load().last)
+	m.exclude(backends, func(name, _ string) string { return reason(name) })
 	return nil
 }
 

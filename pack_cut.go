@@ -202,7 +202,7 @@ func (p *packing) end(ctx context.Context, c *packComparison) error {
 	if err != nil {
 		errs = multi.Append(errs, unavailable(err))
 	}
-	defer m.unpark() // those that are degraded here have no recovery behind them yet
+	defer m.unparkAfterPack() // those that are degraded here have no recovery behind them yet
 	for _, s := range p.sessions {
 		lack := c.lacks[s]
 		if lack == nil {

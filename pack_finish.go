@@ -68,21 +68,4 @@ func isFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EFBIG)
 }
 
-func (m *Mirror) unfinished() *UnfinishedPack {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.ledger.current().Unfinished
-}
-
-// unpark lets those be recovered again that were refused because they were packed apart
-// from the others: a pack may have changed that.
-func (m *Mirror) unpark() {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for _, b := range m.backends {
-		if b.apart {
-			b.apart, b.parked = false, false
-			b.wake()
-		}
-	}
-}
+func (m *Mirror) unfinished() *UnfinishedPack { return m.ledger.current().Unfinished }

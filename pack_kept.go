@@ -214,7 +214,5 @@ func (p *packing) linkedAgain(linked []OID) error {
 
 // follows tells whether a backend follows.
 func (m *Mirror) follows() bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return slices.ContainsFunc(m.backends, func(b *backend) bool { return b.role.Actual == RoleAsync })
+	return slices.ContainsFunc(m.snapshots(), func(s snapshot) bool { return s.role.Actual == RoleAsync })
 }

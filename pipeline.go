@@ -186,6 +186,29 @@ func (p *pipeline) beforeVoted() *flight {
 	return nil
 }
 
+// setVoted marks t as voted. It reports false if the mirror has closed: Close may already have
+// looked for a voted transaction, so the caller must abort t.
+func (p *pipeline) setVoted(t *mirrorTxn) bool {
+	p.m.mu.Lock()
+	defer p.m.mu.Unlock()
+	if p.m.view.Load().closed {
+		return false
+	}
+	p.voted = t
+	t.state.Store(txnVoted)
+	return true
+}
+
+// endVoted aborts a voted transaction that its owner did not end before Close.
+func (p *pipeline) endVoted() {
+	p.m.mu.Lock()
+	t := p.voted
+	p.m.mu.Unlock()
+	if t != nil {
+		t.Abort(context.Background()) // bounded by Timeouts.Finish; a no-op if it has ended
+	}
+}
+
 // inFrontOf makes ready for a vote of t. It returns the one in flight that it follows,
 // or nil if nothing is in flight. The commit slot is held.
 func (p *pipeline) inFrontOf(ctx context.Context, t *mirrorTxn) (*flight, error) {

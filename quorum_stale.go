@@ -29,17 +29,13 @@ func (st *starting) floor(inSync []string) int {
 // resyncable returns the open sessions of the backends outside inSync that are being
 // resynced or, at startup, are about to be. The caller holds the commit slot.
 func (m *Mirror) resyncable(inSync []string) (sessions []*session) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	disabled := m.ledger.current().Disabled
-	for _, b := range m.backends {
-		name, s := b.cfg.Name, b.session
-		if s == nil || s.dead.Load() || slices.Contains(inSync, name) || slices.Contains(disabled, name) {
+	for _, s := range m.snapshots() {
+		if !s.connected() || slices.Contains(inSync, s.name) || slices.Contains(s.record.Disabled, s.name) {
 			continue
 		}
-		_, doubtful := m.ledger.doubtful[b]
-		if b.state == StateRecovering || !m.started && b.role.Actual == RoleFull && !doubtful {
-			sessions = append(sessions, s)
+		_, doubtful := m.ledger.doubtful[s.backend]
+		if s.state == StateRecovering || !m.started && s.role.Actual == RoleFull && !doubtful {
+			sessions = append(sessions, s.session)
 		}
 	}
 	return sessions

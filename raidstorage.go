@@ -19,11 +19,17 @@ import (
 
 // Mirror is a [Storage] that keeps a full replica on each of several backends. Use [Open] to
 // create one.
-//
-// Internally, locks are acquired in this order: the commit slot, the locks of exclusion and
-// throttle, then mu. The mirror never calls a backend, membership store, logger or callback
-// while it holds one of the last three.
 type Mirror struct {
+	// Lock order, outermost first:
+	//
+	//  1. the commit slot (pipeline.slot)
+	//  2. exclusion.mu, throttle.mu or blobWarningMu
+	//  3. mu
+	//  4. events.mu, subscribers.mu, scrubbing.mu and routines.mu
+	//
+	// The locks of levels 2 to 4 guard memory only. They are never held during a call to a backend,
+	// the membership store, a logger or a subscriber.
+
 	healthLink // for package zeoserver
 
 	cfg      Config          // immutable after Open, with all defaults; see tuned for what Change changes
@@ -56,17 +62,19 @@ type Mirror struct {
 	throttle  throttle  // makes commits wait for a recovery
 
 	verifier      *verify.Verifier
-	blobWarningMu sync.Mutex // orders the updates of WarningBlobsMissing; acquired before mu
+	blobWarningMu sync.Mutex // orders the updates of WarningBlobsMissing
 
 	joined chan struct{} // gets a value, if it has none, as a backend has joined
 	ended  chan struct{} // closed when Close is through
 
-	mu          sync.Mutex // guards the fields below and those that say so
-	closed      bool
-	successors  successors
-	scrubbing   ScrubStatus // of the scrub, as far as it changes
-	subscribers map[*subscriber]bool
-	warnings    []Warning // active, oldest first
+	subscribers subscribers
+	scrubbing   scrubProgress
+
+	// mu guards the state of all backends (backend_state.go), the transactions in the pipeline and
+	// the warnings. It is also held to replace the view or the membership record and to emit an
+	// event, so that a snapshot, a Status and an event each describe a single instant.
+	mu       sync.Mutex
+	warnings []Warning // active, oldest first
 }
 
 // view is what a read goes by: the visible tid and the backends that have applied
@@ -104,10 +112,9 @@ func Open(ctx context.Context, cfg Config) (*Mirror, error) {
 		return nil, err
 	}
 	m := &Mirror{
-		cfg:         cfg.withDefaults(),
-		subscribers: make(map[*subscriber]bool),
-		joined:      make(chan struct{}, 1),
-		ended:       make(chan struct{}),
+		cfg:    cfg.withDefaults(),
+		joined: make(chan struct{}, 1),
+		ended:  make(chan struct{}),
 	}
 	m.healthLink = health.LinkTo(healthMonitor{m})
 	m.ctx, m.stop = context.WithCancel(context.Background())
@@ -150,11 +157,9 @@ func Open(ctx context.Context, cfg Config) (*Mirror, error) {
 // until the first has completed.
 func (m *Mirror) Close() error {
 	m.mu.Lock()
-	already := m.closed
-	m.closed = true
-	m.view.Store(&view{last: m.view.Load().last, closed: true})
+	old := m.view.Swap(&view{last: m.view.Load().last, closed: true})
 	m.mu.Unlock()
-	if already {
+	if old.closed {
 		<-m.ended
 		return nil
 	}
@@ -164,24 +169,20 @@ func (m *Mirror) Close() error {
 	m.pipeline.slot <- struct{}{} // what holds it now ends within the timeouts
 	m.pipeline.landed(context.Background())
 	m.ledger.noteAtLast()
-	var errs *multierror.Error
 	var wg sync.WaitGroup
-	for _, b := range m.backends {
-		m.mu.Lock()
-		s := b.session
-		b.session = nil
-		m.mu.Unlock()
-		if s != nil {
-			wg.Go(func() {
-				if err := s.close(); err != nil {
-					m.mu.Lock()
-					errs = multi.Append(errs, err)
-					m.mu.Unlock()
-				}
-			})
+	closeErrs := make([]error, len(m.backends))
+	for i, b := range m.backends {
+		if s := b.detach(true); s != nil {
+			wg.Go(func() { closeErrs[i] = s.close() })
 		}
 	}
 	wg.Wait()
+	var errs *multierror.Error
+	for _, err := range closeErrs {
+		if err != nil {
+			errs = multi.Append(errs, err)
+		}
+	}
 	if !m.routines.wait(m.tuned().Timeouts.Open) {
 		errs = multi.Append(errs, fmt.Errorf("a backend call is hanging: %w", context.DeadlineExceeded))
 	}
@@ -198,17 +199,22 @@ func (m *Mirror) run(f func()) bool { return m.routines.start(f) }
 
 func (p *pipeline) unlock() { <-p.slot }
 
-// publishLocked makes last the visible tid, and the in-sync sessions those that
-// serve it. The caller holds m.mu.
-func (m *Mirror) publishLocked(last TID) {
-	v := &view{last: last, closed: m.closed}
-	for _, b := range m.backends {
-		if b.state == StateInSync && b.session != nil && !b.session.dead.Load() {
-			v.sessions = append(v.sessions, b.session)
-		}
-	}
-	m.view.Store(v)
+// advance makes the acknowledged transaction tid visible, on the same backends as before.
+func (m *Mirror) advance(tid TID) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	old := m.view.Load()
+	m.view.Store(&view{last: tid, sessions: old.sessions, closed: old.closed})
 	m.wakeFollowersLocked()
+}
+
+// publishRecord makes record, which the membership store has confirmed, the current one.
+func (m *Mirror) publishRecord(record *Membership) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.ledger.record.Store(record)
+	m.emitLocked(Event{Kind: EventMembership, Time: record.Time, Reason: record.Reason, Epoch: record.Epoch,
+		InSync: slices.Clone(record.InSync)})
 }
 
 // Name returns [Config.Name].

@@ -71,12 +71,10 @@ func (m *Mirror) ask(ctx context.Context, r recoverRequest, name string) error {
 	if b == nil {
 		return &InvalidError{Op: r.op, Reason: fmt.Sprintf("unknown backend %q", name)}
 	}
-	m.mu.Lock()
-	r.disabled = b.disabled
-	next, serves := m.successors.of(name), b.countsLocked()
-	m.mu.Unlock()
-	if next != nil && !r.promote { // what is to be in sync is its new storage
-		if !serves {
+	snap := b.snapshot()
+	r.disabled = snap.disabled
+	if next := snap.successor; next != nil && !r.promote { // what is to be in sync is its new storage
+		if !snap.mayServe() {
 			if err := next.makeWay(ctx, r.opts.NoWait); err != nil {
 				return err
 			}
@@ -110,7 +108,7 @@ func (m *Mirror) Recoveries() []RecoveryProgress {
 // see readmit.
 func (b *backend) recover(ctx context.Context, opts RecoverOptions, as entry) (err error) {
 	m := b.m
-	ctx, cancel := b.wanted(ctx, func() bool { return b.state != StateDisabled })
+	ctx, cancel := b.startTask(ctx, func(s backendState) bool { return s.state != StateDisabled })
 	if ctx == nil {
 		return &InvalidError{Op: "recover", Reason: fmt.Sprintf("backend %s was disabled or removed during the operation", b.cfg.Name)}
 	}
@@ -124,20 +122,11 @@ func (b *backend) recover(ctx context.Context, opts RecoverOptions, as entry) (e
 		return err
 	}
 	defer m.exclusion.leave(shared)
-	m.mu.Lock()
-	if !as.promotes && b.role.Actual != RoleFull || as.instead != nil && b.role.Actual != RoleSpare { // it has another role since its storage was opened
-		role := b.role.Actual
-		m.mu.Unlock()
-		return &InvalidError{Op: "recover", Reason: fmt.Sprintf("backend %s is now %v", b.cfg.Name, role)}
+	snap, err := b.becomeRecovering(as)
+	if err != nil {
+		return err
 	}
-	if b.hasLeft() || b.state == StateDisabled || !b.setStateLocked(eventRecoveryStarted, "recovery") {
-		state := b.state
-		m.mu.Unlock()
-		return &InvalidError{Op: "recover", Reason: fmt.Sprintf("backend %s is %v", b.cfg.Name, state)}
-	}
-	opts.Full = opts.Full || b.wholeNeededLocked(m.ledger.current())
-	b.recovery = &RecoveryProgress{Backend: b.cfg.Name, Phase: PhaseCompare, Started: m.now(), TransactionsToDo: -1, BytesToDo: -1}
-	m.mu.Unlock()
+	opts.Full = opts.Full || snap.needsFullComparison()
 	m.exclusion.giveWay()
 	r := &recovery{m: m, b: b, target: s, opts: opts, as: as}
 	if err = r.run(ctx); r.confirmed() {
@@ -146,14 +135,7 @@ func (b *backend) recover(ctx context.Context, opts RecoverOptions, as entry) (e
 	if diverged := isA[*DivergedError](err); diverged || err != nil && r.compared {
 		s.told(ctx, diverged)
 	}
-	m.mu.Lock()
-	b.cancelRecovery, b.recovery = nil, nil
-	if err != nil {
-		b.setStateLocked(eventRecoveryEnded, "recovery: "+err.Error())
-		b.apart = isA[*DifferenceError](err)
-		b.parked = b.apart || isA[*DivergedError](err)
-	}
-	m.mu.Unlock()
+	b.endRecovery(err)
 	// What failed may be the target's connection, it may have become read-only, and a
 	// diverged disk may be replaced: the next attempt opens it anew.
 	if err != nil {
@@ -212,8 +194,7 @@ func (r *recovery) run(ctx context.Context) error {
 // confirmed reports whether the target is in sync already. If the reply to an earlier join was
 // lost, the membership record may name it, and then resolving that doubt confirms it (M4).
 func (r *recovery) confirmed() bool {
-	state, _ := r.b.stateNow()
-	return r.as.place == nil && state == StateInSync
+	return r.as.place == nil && r.b.snapshot().state == StateInSync
 }
 
 // runFrom goes through the steps with sources that were packed alike.

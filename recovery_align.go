@@ -32,8 +32,6 @@ import (
 // its log fits.
 func (r *recovery) mustAlign() bool {
 	m := r.m
-	m.mu.Lock()
-	defer m.mu.Unlock()
 	unpacked := slices.Contains(m.ledger.current().Unpacked, r.b.cfg.Name)
 	return !r.aligned && !r.empty && (r.opts.Full || r.uneven || unpacked || r.found.TargetHorizon != r.found.SourceHorizon)
 }
@@ -47,9 +45,7 @@ func (r *recovery) align(ctx context.Context) error {
 	}
 	even := r.sources.chosen.even
 	m := r.m
-	m.mu.Lock()
 	horizon := max(r.found.SourceHorizon, m.ledger.current().PackHorizon)
-	m.mu.Unlock()
 	horizon = min(horizon, r.last)
 	exact, through := native(r.target), horizon
 	if !exact { // it must not drop the last transaction

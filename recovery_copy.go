@@ -35,9 +35,7 @@ func (r *recovery) copyThrough(ctx context.Context, through TID, each time.Durat
 	lost := new(verify.BlobList)
 	defer func() {
 		r.m.ledger.addLost(lost)
-		r.m.mu.Lock()
-		defer r.m.mu.Unlock()
-		r.b.lastTID = max(r.b.lastTID, r.last) // see knownLast
+		r.b.raiseLastTID(r.last) // see knownLast
 	}()
 	for r.last < through {
 		source, err := r.source()
@@ -131,14 +129,12 @@ func (r *recovery) refills() bool { return r.last < r.record().Reached[r.b.cfg.N
 // knownLast returns up to which transaction b may have got the log of the mirror; MaxTID where
 // that is not known.
 func (b *backend) knownLast() TID {
-	m := b.m
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	left, ok := m.ledger.current().Left[b.cfg.Name]
-	if !ok || slices.Contains(m.ledger.current().New, b.cfg.Name) {
+	snap := b.snapshot()
+	left, ok := snap.record.Left[snap.name]
+	if !ok || slices.Contains(snap.record.New, snap.name) {
 		return MaxTID
 	}
-	return max(left, b.lastTID)
+	return max(left, snap.lastTID)
 }
 
 // copyChunk copies up to a chunk from one source.

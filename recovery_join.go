@@ -119,9 +119,9 @@ func (r *recovery) roles() map[*backend]MemberRole {
 	if !r.as.promotes {
 		return nil
 	}
-	roles := map[*backend]MemberRole{r.b: {Configured: r.b.role.Configured, Actual: RoleFull}}
+	roles := map[*backend]MemberRole{r.b: {Configured: r.b.snapshot().role.Configured, Actual: RoleFull}}
 	if o := r.as.instead; o != nil {
-		roles[o] = MemberRole{Configured: o.role.Configured, Actual: RoleSpare}
+		roles[o] = MemberRole{Configured: o.snapshot().role.Configured, Actual: RoleSpare}
 	}
 	return roles
 }
@@ -154,18 +154,15 @@ func (r *recovery) enter(ctx context.Context, last TID) error {
 	if err := r.stillNeeded(); err != nil {
 		return err
 	}
-	if !r.as.promotes && r.b.role.Actual != RoleFull { // it was demoted since: only full ones count
-		return fmt.Errorf("%s is now %v: %w", name, r.b.role.Actual, context.Canceled)
+	if role := r.b.snapshot().role.Actual; !r.as.promotes && role != RoleFull { // it was demoted since: only full ones count
+		return fmt.Errorf("%s is now %v: %w", name, role, context.Canceled)
 	}
 	roles := r.roles()
 	if o := r.as.instead; o != nil {
 		next.Reason = fmt.Sprintf("%s replaces %s", name, o.cfg.Name)
 	}
 	next.Roles = rolesOf(m.backends, roles)
-	m.mu.Lock()
-	state := r.b.state
-	m.mu.Unlock()
-	if state != StateRecovering {
+	if state := r.b.snapshot().state; state != StateRecovering {
 		return fmt.Errorf("the backend is %v", state) // an operator disabled it meanwhile
 	}
 	if r.target.dead.Load() {
@@ -178,19 +175,6 @@ func (r *recovery) enter(ctx context.Context, last TID) error {
 	if err := write(ctx, next); err != nil {
 		return err
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if role, ok := roles[r.b]; ok {
-		r.b.role, r.b.pack = role, nil
-	}
-	if o := r.as.instead; o != nil {
-		o.setRoleLocked(roles[o], fmt.Sprintf("replaced by %s: %s", name, o.reason))
-	}
-	r.b.setStateLocked(eventConfirmed, "recovered")
-	if r.target.dead.Load() { // while the record was written
-		r.b.setStateLocked(eventFault, "backend failed while joining the in-sync set")
-		r.b.wake()
-	}
-	m.publishLocked(last)
+	r.b.becomeInSync(r.target, last, roles)
 	return nil
 }

@@ -52,26 +52,19 @@ const progressEvery = 100 * time.Millisecond
 
 // progress updates what Status shows and tells watchers now and then.
 func (r *recovery) progress(always bool, update func(*RecoveryProgress)) {
-	m := r.m
-	now := m.now()
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	p := r.b.recovery
-	if p == nil {
-		return
-	}
-	update(p)
-	if seconds := now.Sub(p.Started).Seconds(); seconds > 0 {
-		p.Rate = float64(p.Bytes) / seconds
-		if p.Transactions > 0 && p.TransactionsToDo > 0 {
-			p.Left = time.Duration(seconds / float64(p.Transactions) * float64(p.TransactionsToDo) * float64(time.Second))
+	now := r.m.now()
+	r.b.updateProgress(now, func(p *RecoveryProgress) bool {
+		update(p)
+		if seconds := now.Sub(p.Started).Seconds(); seconds > 0 {
+			p.Rate = float64(p.Bytes) / seconds
+			if p.Transactions > 0 && p.TransactionsToDo > 0 {
+				p.Left = time.Duration(seconds / float64(p.Transactions) * float64(p.TransactionsToDo) * float64(time.Second))
+			}
 		}
-	}
-	if !always && now.Sub(r.told) < progressEvery {
-		return
-	}
-	r.told = now
-	told := *p
-	m.tell(Event{Kind: EventRecovery, Time: now, Backend: r.b.cfg.Name, From: r.b.state, To: r.b.state,
-		Condition: m.conditionLocked(), Recovery: &told})
+		if !always && now.Sub(r.told) < progressEvery {
+			return false
+		}
+		r.told = now
+		return true
+	})
 }

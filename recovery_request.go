@@ -11,11 +11,7 @@ import (
 func (b *backend) requestRecovery(ctx context.Context, r recoverRequest) error {
 	r.ctx, r.done = ctx, make(chan error, 1)
 	if r.promote {
-		b.m.mu.Lock()
-		if b.state == StateFollowing && b.cancelRecovery != nil {
-			b.cancelRecovery() // a step of following that may take long
-		}
-		b.m.mu.Unlock()
+		b.interrupt(StateFollowing) // a step of replication may take long
 	}
 	select {
 	case b.requests <- &r:
@@ -49,18 +45,18 @@ func (b *backend) serve(r *recoverRequest, f *follower) error {
 	ctx, cancel := context.WithCancel(r.ctx)
 	defer cancel()
 	defer context.AfterFunc(b.m.ctx, cancel)()
-	if state, _ := b.stateNow(); state == StateSuspect {
+	if b.snapshot().state == StateSuspect {
 		if err := b.settleSuspect(true); err != nil {
 			return err
 		}
 	}
-	if state, _ := b.stateNow(); state == StateInSync {
+	if b.snapshot().state == StateInSync {
 		if err := b.confirm(ctx); err != nil {
 			return err
 		}
 	}
-	state, _ := b.stateNow()
-	role := b.roleNow()
+	snap := b.snapshot()
+	state, role := snap.state, snap.role.Actual
 	switch {
 	case state == StateInSync:
 		return nil
@@ -85,10 +81,9 @@ func (b *backend) confirm(ctx context.Context) error {
 		return err
 	}
 	defer m.pipeline.unlock()
-	m.mu.Lock()
-	s, last := b.session, m.view.Load().last
-	m.mu.Unlock()
-	if s == nil || s.dead.Load() {
+	snap := b.snapshot()
+	s, last := snap.session, snap.view.last
+	if !snap.connected() {
 		return m.doubts.resolve(ctx)
 	}
 	reason, err := onWorker(ctx, m, "inspect", s, func(ctx context.Context) (string, error) {
@@ -117,7 +112,7 @@ func (b *backend) readmit(ctx context.Context, r *recoverRequest) error {
 	if err := m.exclusion.busy("recover " + b.cfg.Name); err != nil {
 		return err
 	}
-	opening, cancel := b.wanted(ctx, func() bool { return b.disabled == r.disabled })
+	opening, cancel := b.startTask(ctx, func(s backendState) bool { return s.disabled == r.disabled })
 	if opening == nil {
 		return b.overtaken(r)
 	}
@@ -125,14 +120,12 @@ func (b *backend) readmit(ctx context.Context, r *recoverRequest) error {
 	if _, err := b.ensureOpen(opening); err != nil {
 		return cmp.Or(b.overtaken(r), err)
 	}
-	return b.enable(ctx, r, (*backend).toBeComparedLocked)
+	return b.enable(ctx, r, b.becomeEnabled)
 }
 
 // overtaken returns an error if an operator has disabled b since r was made, or taken it out.
 func (b *backend) overtaken(r *recoverRequest) error {
-	b.m.mu.Lock()
-	defer b.m.mu.Unlock()
-	if b.disabled == r.disabled && !b.hasLeft() {
+	if b.snapshot().disabled == r.disabled && !b.hasLeft() {
 		return nil
 	}
 	return &InvalidError{Op: r.op, Reason: fmt.Sprintf("backend %s was disabled or removed during the operation", b.cfg.Name)}
@@ -141,7 +134,7 @@ func (b *backend) overtaken(r *recoverRequest) error {
 // enable takes out of the record that b is disabled, and gives it another state before
 // anybody else can change the record. An operator who has disabled it since it was asked
 // for wants something else.
-func (b *backend) enable(ctx context.Context, r *recoverRequest, stateLocked func(*backend)) error {
+func (b *backend) enable(ctx context.Context, r *recoverRequest, transition func()) error {
 	m := b.m
 	if err := m.pipeline.hold(ctx); err != nil {
 		return err
@@ -158,14 +151,6 @@ func (b *backend) enable(ctx context.Context, r *recoverRequest, stateLocked fun
 	if err := m.ledger.set(context.WithoutCancel(ctx), next); err != nil {
 		return err
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	stateLocked(b)
+	transition()
 	return nil
-}
-
-// toBeComparedLocked has a backend that was disabled wait for a recovery, or to follow.
-func (b *backend) toBeComparedLocked() {
-	b.setStateLocked(eventRecoveryStarted, "requested by an operator")
-	b.setStateLocked(eventRecoveryEnded, "re-enabled by an operator; resync pending")
 }

@@ -51,9 +51,7 @@ func (r *recovery) findSources(ctx context.Context) error {
 			last = &BackendError{Backend: s.b.cfg.Name, Op: "iterate", Err: err}
 			continue // it is asked again in the next round
 		}
-		r.m.mu.Lock()
 		even := !slices.Contains(r.m.ledger.current().Unpacked, s.b.cfg.Name)
-		r.m.mu.Unlock()
 		if r.sources.known == nil {
 			r.sources.known = make(map[*session]packedAs)
 		}

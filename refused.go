@@ -76,13 +76,14 @@ func (st *starting) trust(c copyOf) int {
 // standing says how the record and the world see b.
 func (b *backend) standing() string {
 	m := b.m
-	s, reason := b.session, b.reasonNow()
+	snap, reason := b.snapshot(), b.reasonNow()
+	s, role := snap.session, snap.role.Actual
 	inSync := slices.Contains(m.ledger.current().InSync, b.cfg.Name)
 	switch {
-	case b.role.Actual != RoleFull && inSync:
-		return fmt.Sprintf("recorded as in sync, but now configured as %v", b.role.Actual)
-	case b.role.Actual != RoleFull:
-		return fmt.Sprintf("%v, so not in sync and possibly missing acknowledged transactions", b.role.Actual)
+	case role != RoleFull && inSync:
+		return fmt.Sprintf("recorded as in sync, but now configured as %v", role)
+	case role != RoleFull:
+		return fmt.Sprintf("%v, so not in sync and possibly missing acknowledged transactions", role)
 	case inSync && b.exchanged():
 		return fmt.Sprintf("recorded as in sync with storage %s, but now configured with %s", m.ledger.current().Identities[b.cfg.Name], b.cfg.Identity)
 	case inSync && (s == nil || s.dead.Load()):
@@ -141,8 +142,8 @@ func (st *starting) describeAll(ctx context.Context) (texts map[string]string, f
 	ctx, cancel := context.WithTimeout(ctx, describeFor)
 	defer cancel()
 	var copies []copyOf
-	for _, b := range st.m.backends {
-		if s := b.session; s != nil && !s.dead.Load() {
+	for _, snap := range st.m.snapshots() {
+		if s := snap.session; snap.connected() {
 			if last, err := lastOf(ctx, s); err == nil {
 				copies = append(copies, copyOf{s: s, last: last})
 			}
@@ -196,8 +197,8 @@ func countQuickly(ctx context.Context, s *session) string {
 
 // place says for people where a backend's storage is.
 func (b *backend) place() string {
-	if b.session != nil {
-		return b.session.storage.Name()
+	if s := b.snapshot().session; s != nil {
+		return s.storage.Name()
 	}
 	return cmp.Or(b.cfg.Identity, "its storage")
 }

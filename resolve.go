@@ -50,15 +50,11 @@ type doubts struct {
 	foreign atomic.Bool // a backend told of a transaction that this mirror did not make
 	open    atomic.Bool // unresolved was set and nobody may come to settle it
 
-	stopped *ContradictionError // why commits are stopped until an operator decides (rule C4); guarded by Mirror.mu
-	failing error               // why resolve has failed, and nothing is committed before it succeeds; guarded by Mirror.mu
-}
-
-// stopped tells whether commits are until an operator decides.
-func (m *Mirror) stopped() bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.doubts.stopped != nil
+	// stopped is why commits are stopped until an operator decides (rule C4). failing is why the
+	// last resolve failed; nothing commits until one succeeds. Both change with the commit slot
+	// held, and are cleared by the transition that repairs the backends' states.
+	stopped atomic.Pointer[ContradictionError]
+	failing atomicError
 }
 
 // resolve settles what is in doubt. On an error m.unresolved stays set and nothing
@@ -80,9 +76,7 @@ func (d *doubts) resolve(ctx context.Context) error {
 // fails has Status tell of err, if it is one, until resolve succeeds.
 func (d *doubts) fails(ctx context.Context, err error) error {
 	if err != nil && ctx.Err() == nil {
-		d.m.mu.Lock()
-		d.failing = err
-		d.m.mu.Unlock()
+		d.failing.swap(err)
 	}
 	return err
 }
@@ -153,7 +147,7 @@ func (d *doubts) stillWhole(ctx context.Context, tails []tail) (whole []tail, la
 	}
 	for _, t := range tails {
 		s := t.voter.session
-		if state, _ := s.b.stateNow(); !m.started || state == StateInSync {
+		if !m.started || s.b.snapshot().state == StateInSync {
 			whole = append(whole, t)
 			continue
 		}
@@ -228,7 +222,9 @@ func (d *doubts) rollForward(ctx context.Context, tails, behind []tail) error {
 func (d *doubts) settled(ctx context.Context, tails []tail) error {
 	m := d.m
 	last := tails[0].last
-	for _, t := range tails {
+	sessions := make([]*session, len(tails))
+	for i, t := range tails {
+		sessions[i] = t.voter.session
 		m.oids.raise(t.oid)
 	}
 	if err := m.tids.claim(ctx, last); err != nil {
@@ -242,15 +238,7 @@ func (d *doubts) settled(ctx context.Context, tails []tail) error {
 	clear(d.tids)
 	d.open.Store(false)
 	m.committed.Add(int64(len(news)))
-	m.mu.Lock()
-	d.failing = nil
-	for _, t := range tails {
-		if !t.voter.session.dead.Load() { // else a read has failed meanwhile
-			t.voter.session.b.setStateLocked(eventConfirmed, "complete")
-		}
-	}
-	m.publishLocked(last)
-	m.mu.Unlock()
+	m.confirmInSync(sessions, last)
 	for _, inv := range news {
 		m.notify(inv)
 	}
@@ -294,9 +282,7 @@ func (m *Mirror) reasons(backends []*backend) error {
 
 // reasonNow says why b is not there, without its name, which most errors of it have.
 func (b *backend) reasonNow() string {
-	b.m.mu.Lock()
-	defer b.m.mu.Unlock()
-	return strings.TrimPrefix(b.reason, "backend "+b.cfg.Name+": ")
+	return strings.TrimPrefix(b.snapshot().reason, "backend "+b.cfg.Name+": ")
 }
 
 // add notes that tid may be on some backends and not on others: nothing is

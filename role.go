@@ -3,8 +3,6 @@ package raidstorage
 import (
 	"context"
 	"fmt"
-	"slices"
-	"time"
 )
 
 // What a backend is to its mirror. The role that counts is the one in the membership
@@ -21,14 +19,13 @@ type MemberRole struct {
 // plain tells whether the record need not mention it.
 func (r MemberRole) plain() bool { return r == MemberRole{} }
 
-// assumeRoles gives each backend the role that the record has for it, if the
-// configuration is still the one that the record knows. Nothing runs beside it.
-func (m *Mirror) assumeRoles(record Membership) {
-	for _, b := range m.backends {
-		if known, ok := record.Roles[b.cfg.Name]; ok && known.Configured == b.role.Configured {
-			b.role.Actual = known.Actual
-		}
+// roleOf returns the actual role of a backend at startup: the recorded one, unless the configured
+// role has changed since the record was written.
+func (m Membership) roleOf(name string, role MemberRole) Role {
+	if known, ok := m.Roles[name]; ok && known.Configured == role.Configured {
+		return known.Actual
 	}
+	return role.Actual
 }
 
 // rolesOf returns the roles as the record has them.
@@ -37,7 +34,7 @@ func rolesOf(backends []*backend, changed map[*backend]MemberRole) map[string]Me
 	for _, b := range backends {
 		role, ok := changed[b]
 		if !ok {
-			role = b.role
+			role = b.snapshot().role
 		}
 		if role.plain() {
 			continue
@@ -52,18 +49,6 @@ func rolesOf(backends []*backend, changed map[*backend]MemberRole) map[string]Me
 
 // isFull tells whether the record has a member take part in commits.
 func (m Membership) isFull(name string) bool { return m.Roles[name].Actual == RoleFull }
-
-// full returns those whose role is full. The commit slot, or mu, is held.
-func (m *Mirror) full() []*backend {
-	return slices.DeleteFunc(slices.Clone(m.backends), func(b *backend) bool { return b.role.Actual != RoleFull })
-}
-
-// roleNow returns what b is now.
-func (b *backend) roleNow() Role {
-	b.m.mu.Lock()
-	defer b.m.mu.Unlock()
-	return b.role.Actual
-}
 
 // Promote makes a backend full through a recovery, whose last step changes the record
 // once: the role and the place in the in-sync set together. Demote is one change of the
@@ -98,13 +83,11 @@ func (m *Mirror) Demote(ctx context.Context, name string) error {
 		return err
 	}
 	defer m.pipeline.unlock()
-	m.mu.Lock()
-	stopped := m.doubts.stopped
-	m.mu.Unlock()
+	role, stopped := b.snapshot().role, m.doubts.stopped.Load()
 	switch {
 	case b.hasLeft():
 		return &InvalidError{Op: "demote", Reason: fmt.Sprintf("backend %q was removed", name)}
-	case b.role.Actual != RoleFull:
+	case role.Actual != RoleFull:
 		return nil
 	case stopped != nil:
 		return stopped
@@ -122,62 +105,17 @@ func (m *Mirror) Demote(ctx context.Context, name string) error {
 		return err
 	}
 	to := RoleAsync
-	if b.role.Configured == RoleSpare {
+	if role.Configured == RoleSpare {
 		to = RoleSpare
 	}
 	next := m.ledger.current().next(m.now(), fmt.Sprintf("%s demoted to %v", name, to))
 	next.InSync = withoutNames(next.InSync, name)
-	role := map[*backend]MemberRole{b: {Configured: b.role.Configured, Actual: to}}
-	next.Roles = rolesOf(m.backends, role)
-	if err := m.setRoles(context.WithoutCancel(ctx), next, role); err != nil {
+	role.Actual = to
+	next.Roles = rolesOf(m.backends, map[*backend]MemberRole{b: role})
+	if err := m.ledger.change(context.WithoutCancel(ctx), next); err != nil {
 		return err
 	}
+	b.setRole(role)
 	m.cfg.Logger.Info("backend role changed", "backend", name, "role", to.String())
 	return nil
-}
-
-// setRoles writes next and relies on it, or leaves everything as it was. The commit slot
-// is held.
-func (m *Mirror) setRoles(ctx context.Context, next Membership, roles map[*backend]MemberRole) error {
-	if err := m.ledger.change(ctx, next); err != nil {
-		return err
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for b, role := range roles {
-		b.setRoleLocked(role, fmt.Sprintf("role changed to %v", role.Actual))
-	}
-	m.publishLocked(m.view.Load().last)
-	return nil
-}
-
-// setRoleLocked gives b another role, with which it is not in sync. The caller holds the
-// commit slot and mu, has written the record, and publishes the view.
-func (b *backend) setRoleLocked(role MemberRole, reason string) {
-	if b.role == role {
-		return
-	}
-	from := b.role.Actual
-	b.role = role
-	if from == role.Actual {
-		return
-	}
-	b.parked, b.pack = false, nil
-	if role.Actual == RoleFull {
-		b.outSince = time.Now() // the time of spares counts from here
-	}
-	if b.cancelRecovery != nil {
-		b.cancelRecovery()
-	}
-	switch live := b.state == StateInSync && b.session != nil && !b.session.dead.Load(); {
-	case b.state == StateDisabled:
-	case role.Actual == RoleSpare:
-		b.setStateLocked(eventStandsBy, reason)
-	case role.Actual == RoleAsync && live:
-		b.setStateLocked(eventFollows, reason)
-		b.caughtUpLocked()
-	default:
-		b.setStateLocked(eventDropped, reason)
-	}
-	b.wake()
 }

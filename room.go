@@ -3,7 +3,6 @@ package raidstorage
 import (
 	"context"
 	"fmt"
-	"slices"
 )
 
 // AskRoom returns the disk usage of the named backend. It uses [RoomTeller], and falls back
@@ -13,18 +12,12 @@ import (
 // AskRoom returns an [*InvalidError] for an unknown name. Other errors are a
 // [*BackendError], which wraps [ErrClosed] while the backend's storage is not open.
 func (m *Mirror) AskRoom(ctx context.Context, name string, countBlobs bool) (Room, error) {
-	m.mu.Lock()
-	i := slices.IndexFunc(m.backends, func(b *backend) bool { return b.cfg.Name == name })
-	var s *session
-	if i >= 0 {
-		s = m.backends[i].session
-	}
-	m.mu.Unlock()
-	if i < 0 {
+	b := m.backendNamed(name)
+	if b == nil {
 		return Room{}, &InvalidError{Op: "room", Reason: fmt.Sprintf("unknown backend %q", name)}
 	}
 	err := ErrClosed
-	if s != nil {
+	if s := b.snapshot().session; s != nil {
 		var room Room
 		if room, err = roomOf(ctx, s.storage, countBlobs); err == nil {
 			return room, nil
@@ -67,25 +60,4 @@ func (m *Mirror) Room(ctx context.Context, countBlobs bool) (Room, error) {
 		}
 	}
 	return all, nil
-}
-
-// TellRoom raises or clears the [WarningDiskLow] of a backend. Package monitor calls it. The
-// change is logged, added to the backend's history, and sent to watchers as an [EventRoom]
-// instead of an [EventWarning].
-func (m *Mirror) TellRoom(name string, low bool, reason string) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if low {
-		m.storeWarningLocked(Warning{Kind: WarningDiskLow, Backend: name, Message: reason})
-	} else if i := m.warningIndexLocked(WarningDiskLow, name); i >= 0 {
-		m.warnings = slices.Delete(m.warnings, i, i+1)
-	}
-	for _, b := range m.backends {
-		if b.cfg.Name == name {
-			e := Event{Kind: EventRoom, Time: m.cfg.Clock(), Backend: name, From: b.state, To: b.state,
-				Reason: reason, LowRoom: low, Condition: m.conditionLocked()}
-			b.noteLocked(e)
-			m.tell(e)
-		}
-	}
 }

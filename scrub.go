@@ -17,6 +17,7 @@ import (
 	"encoding/json"
 	"log/slog"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
@@ -67,6 +68,12 @@ type ScrubStatus struct {
 	Bytes    int64 `json:"bytes"`
 	Findings int64 `json:"findings"`
 	Repaired int64 `json:"repaired"`
+}
+
+// scrubProgress holds the part of a ScrubStatus that changes.
+type scrubProgress struct {
+	mu     sync.Mutex
+	status ScrubStatus
 }
 
 // scrubNote is the note in the register that says how far the scrub is.
@@ -197,24 +204,22 @@ func (s *scrubber) run() error {
 		}
 	})
 	s.save()
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.tell(Event{Kind: EventScrub, Time: report.Ended, Condition: m.conditionLocked(), Scrub: &report})
+	m.emit(Event{Kind: EventScrub, Time: report.Ended, Scrub: &report})
 	return nil
 }
 
 // sawAll tells whether a run has compared all full backends to their ends.
 func (s *scrubber) sawAll(report VerifyReport) bool {
-	s.m.mu.Lock()
-	defer s.m.mu.Unlock()
-	return len(report.Unread) == 0 && !slices.ContainsFunc(s.m.full(), func(b *backend) bool { return !slices.Contains(report.Backends, b.cfg.Name) })
+	return len(report.Unread) == 0 && !slices.ContainsFunc(s.m.snapshots(), func(b snapshot) bool {
+		return b.role.Actual == RoleFull && !slices.Contains(report.Backends, b.name)
+	})
 }
 
 // status changes what Status shows.
 func (s *scrubber) status(change func(*ScrubStatus)) {
-	s.m.mu.Lock()
-	defer s.m.mu.Unlock()
-	change(&s.m.scrubbing)
+	s.m.scrubbing.mu.Lock()
+	defer s.m.scrubbing.mu.Unlock()
+	change(&s.m.scrubbing.status)
 }
 
 // checkpoint publishes the progress of the current run, and saves its report if that is due. The
@@ -279,10 +284,12 @@ func (s *scrubber) write(state scrubState) {
 	}
 }
 
-// scrubStatusLocked returns what Status shows, nil if there is no scrub, and none has begun without
+// scrubStatus returns what Status shows, nil if there is no scrub, and none has begun without
 // Scrub.Interval.
-func (m *Mirror) scrubStatusLocked() *ScrubStatus {
-	s := m.scrubbing
+func (m *Mirror) scrubStatus() *ScrubStatus {
+	m.scrubbing.mu.Lock()
+	s := m.scrubbing.status
+	m.scrubbing.mu.Unlock()
 	if m.cfg.Scrub.Interval == 0 && s.Running == nil && s.Last == nil {
 		return nil
 	}

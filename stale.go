@@ -41,17 +41,16 @@ func (s *staleStorage) at(ctx context.Context) (*session, TID, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, 0, err
 	}
-	s.m.mu.Lock()
-	defer s.m.mu.Unlock()
-	switch b := s.b; {
-	case s.m.closed:
+	snap := s.b.snapshot()
+	switch {
+	case snap.view.closed:
 		return nil, 0, ErrClosed
-	case b.role.Actual != RoleAsync:
-		return nil, 0, &UnavailableError{Err: fmt.Errorf("backend %s is %v, not async", b.cfg.Name, b.role.Actual)}
-	case b.session == nil || b.session.dead.Load() || b.state != StateFollowing:
-		return nil, 0, &UnavailableError{Err: fmt.Errorf("backend %s is %v: %s", b.cfg.Name, b.state, b.reason)}
+	case snap.role.Actual != RoleAsync:
+		return nil, 0, &UnavailableError{Err: fmt.Errorf("backend %s is %v, not async", snap.name, snap.role.Actual)}
+	case !snap.connected() || snap.state != StateFollowing:
+		return nil, 0, &UnavailableError{Err: fmt.Errorf("backend %s is %v: %s", snap.name, snap.state, snap.reason)}
 	}
-	return s.b.session, s.b.lastTID, nil
+	return snap.session, snap.lastTID, nil
 }
 
 // failed names the backend in a failure.

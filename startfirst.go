@@ -15,7 +15,7 @@ import (
 func (st *starting) first(ctx context.Context) error {
 	m := st.m
 	st.promoteForced()
-	away := slices.ContainsFunc(m.full(), func(b *backend) bool { return b.session == nil && !b.notForced() })
+	away := slices.ContainsFunc(m.full(), func(b *backend) bool { return b.snapshot().session == nil && !b.notForced() })
 	source, err := st.newest(ctx)
 	if err != nil {
 		return err
@@ -29,10 +29,10 @@ func (st *starting) first(ctx context.Context) error {
 	next.Forced = st.force()
 	equal := make([]bool, len(m.backends))
 	group, groupCtx := errgroup.WithContext(ctx)
-	for i, b := range m.backends {
-		if b.session != nil && b.role.Actual == RoleFull {
+	for i, snap := range m.snapshots() {
+		if snap.session != nil && snap.role.Actual == RoleFull {
 			group.Go(func() (err error) {
-				equal[i], err = st.equalToSource(groupCtx, b.session, source)
+				equal[i], err = st.equalToSource(groupCtx, snap.session, source)
 				return err
 			})
 		}
@@ -79,15 +79,16 @@ func (st *starting) newest(ctx context.Context) (*session, error) {
 	var source *session
 	var newest TID
 	for _, b := range st.m.full() {
-		if b.notForced() || b.session == nil {
+		s := b.snapshot().session
+		if b.notForced() || s == nil {
 			continue
 		}
-		last, err := b.session.timely.LastTID(ctx)
+		last, err := s.timely.LastTID(ctx)
 		if err != nil {
 			return nil, &BackendError{Backend: b.cfg.Name, Op: "last tid", Err: err}
 		}
 		if source == nil || last > newest || last == newest && source.b.lacksBlobs(st.m.ledger.current()) && !b.lacksBlobs(st.m.ledger.current()) {
-			source, newest = b.session, last
+			source, newest = s, last
 		}
 	}
 	return source, nil

@@ -126,8 +126,9 @@ func (o *openers) hasInSync() bool {
 // begin opens those that are neither open nor being opened.
 func (o *openers) begin(ctx context.Context) {
 	m := o.m
-	for _, b := range m.backends {
-		if b.session != nil || o.underWay[b] || b.role.Actual != RoleFull && !slices.Contains(m.cfg.Force, b.cfg.Name) {
+	for _, snap := range m.snapshots() {
+		b := snap.backend
+		if snap.session != nil || o.underWay[b] || snap.role.Actual != RoleFull && !slices.Contains(m.cfg.Force, b.cfg.Name) {
 			continue
 		}
 		o.underWay[b] = true
@@ -142,37 +143,38 @@ func (o *openers) begin(ctx context.Context) {
 // end notes how an attempt ended.
 func (o *openers) end(a opened) {
 	delete(o.underWay, a.b)
-	o.m.mu.Lock()
-	defer o.m.mu.Unlock()
-	if a.b.session, a.b.reason = a.session, notOpened; a.err != nil {
-		o.failed[a.b] = true
-		a.b.reason = a.err.Error()
-		if o.over {
-			a.b.reason = takesLong
-			return
-		}
-		a.b.faults.Add(1)
+	if a.err == nil {
+		a.b.attach(a.session, notOpened) // the mirror cannot close before Open returns
+		return
 	}
+	o.failed[a.b] = true
+	if o.over {
+		a.b.setReason(takesLong)
+		return
+	}
+	a.b.setReason(a.err.Error())
+	a.b.faults.Add(1)
 }
 
 // namedInSync tells whether the record names b.
 func (b *backend) namedInSync() bool {
-	return slices.Contains(b.m.ledger.current().InSync, b.cfg.Name) && b.role.Actual == RoleFull
+	return slices.Contains(b.m.ledger.current().InSync, b.cfg.Name) && b.snapshot().role.Actual == RoleFull
 }
 
 // awaited returns those that are not open yet, if fewer than enough of those in sync are.
 func (st *starting) awaited(enough int) (away []*backend) {
 	m := st.m
 	there, forced := 0, m.ledger.current().Epoch > 0 && st.obeysForce()
-	for _, b := range m.backends {
-		needed := m.ledger.current().Epoch == 0 && b.role.Actual == RoleFull && !b.notForced() ||
+	for _, snap := range m.snapshots() {
+		b := snap.backend
+		needed := m.ledger.current().Epoch == 0 && snap.role.Actual == RoleFull && !b.notForced() ||
 			b.namedInSync()
 		if forced {
 			needed = !b.notForced()
 		}
 		switch {
-		case !needed, b.refused: // for the latter waiting does not help
-		case b.session == nil:
+		case !needed:
+		case snap.session == nil:
 			away = append(away, b)
 		default:
 			there++

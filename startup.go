@@ -32,7 +32,7 @@ func (st *starting) run(ctx context.Context) error {
 	}
 	record = record.renamed(m.backends)
 	m.ledger.record.Store(&record)
-	m.assumeRoles(record)
+	m.assumeRoles(record.roleOf)
 	from, err := m.reserve(ctx, Marks{}, Marks{})
 	if err != nil {
 		return fmt.Errorf("membership record: %w", err)
@@ -57,7 +57,7 @@ func (st *starting) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	st.failRest()
+	m.setInitialStates()
 	m.started = true
 	m.oids.prepare()
 	m.ledger.servesLog()
@@ -131,23 +131,4 @@ func (m *Mirror) names() []string {
 		names[i] = b.cfg.Name
 	}
 	return names
-}
-
-// failRest gives every backend that the record does not name its state and reason.
-func (st *starting) failRest() {
-	m := st.m
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for _, b := range m.backends {
-		if slices.Contains(m.ledger.current().Disabled, b.cfg.Name) {
-			b.state, b.reason = StateDisabled, "disabled by an operator before startup"
-		} else if b.role.Actual == RoleSpare {
-			b.state, b.reason = StateStandby, ""
-		} else if b.role.Actual == RoleAsync {
-			b.reason = "not reached yet"
-		} else if b.state == StateFailed && b.session != nil && b.reason == notOpened {
-			b.reason = "not in sync: missing transactions or not listed in the membership record"
-		}
-		b.since = m.now()
-	}
 }

@@ -1,7 +1,9 @@
 package raidstorage
 
 import (
+	"cmp"
 	"slices"
+	"sync/atomic"
 	"time"
 )
 
@@ -70,11 +72,11 @@ func (m *Mirror) Status() Status {
 	packing, catchUp := m.exclusion.packing(), m.throttle.status()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	last := m.view.Load().last
+	condition, stopped, blocked := m.conditionLocked()
 	s := Status{
 		Name:        m.cfg.Name,
-		Condition:   m.conditionLocked(),
-		LastTID:     last,
+		Condition:   condition,
+		LastTID:     m.view.Load().last,
 		WriteQuorum: m.tuned().WriteQuorum,
 		Membership:  m.ledger.current().next(m.ledger.current().Time, m.ledger.current().Reason), // a copy that shares nothing
 	}
@@ -83,16 +85,16 @@ func (m *Mirror) Status() Status {
 	s.Warnings = append(s.Warnings, m.warnings...)
 	s.Pack = packing
 	s.CatchUp = catchUp
-	s.Scrub = m.scrubStatusLocked()
-	if m.doubts.stopped != nil {
-		s.Reason = m.doubts.stopped.Error()
-	} else if blocked := m.blockedLocked(); blocked != nil {
+	s.Scrub = m.scrubStatus()
+	if stopped != nil {
+		s.Reason = stopped.Error()
+	} else if blocked != nil {
 		s.Blocked = blocked.Error()
 		s.Reason = "commits are blocked: " + s.Blocked
 	}
 	for _, b := range m.backends {
-		bs := b.statusLocked(last)
-		if bs.Reason != "" && m.doubts.stopped == nil && bs.Role == RoleFull {
+		bs := b.statusLocked()
+		if bs.Reason != "" && stopped == nil && bs.Role == RoleFull {
 			if s.Reason != "" {
 				s.Reason += "; "
 			}
@@ -103,14 +105,16 @@ func (m *Mirror) Status() Status {
 	return s
 }
 
-func (b *backend) statusLocked(last TID) BackendStatus {
+func (b *backend) statusLocked() BackendStatus {
+	snap := b.snapshotLocked()
+	last := snap.view.last
 	s := BackendStatus{
 		Name: b.cfg.Name, Place: b.cfg.Place,
-		Role: b.role.Actual, Configured: b.role.Configured,
-		State:   b.state,
-		Reason:  b.reason,
-		Since:   b.since,
-		LastTID: b.lastTID,
+		Role: snap.role.Actual, Configured: snap.role.Configured,
+		State:   snap.state,
+		Reason:  snap.reason,
+		Since:   snap.since,
+		LastTID: snap.lastTID,
 		Latency: time.Duration(b.latency.Load()),
 		Counters: Counters{
 			Loads:      b.loads.Load(),
@@ -119,32 +123,30 @@ func (b *backend) statusLocked(last TID) BackendStatus {
 			Faults:     b.faults.Load(),
 			Repairs:    b.repairs.Load(),
 		},
-		History: slices.Clone(b.history),
+		History:   slices.Clone(snap.history),
+		Successor: snap.successorReason,
 	}
-	next := b.m.successors.of(b.cfg.Name)
-	if next != nil {
-		s.Successor = next.reason
-	}
-	if b.state == StateInSync {
+	if snap.state == StateInSync {
 		s.LastTID = last
-		if next != nil && next.fresh.recovery != nil {
-			progress := *next.fresh.recovery
-			s.Recovery = &progress // of the storage that is to take its place
+		if snap.successor != nil {
+			if p := snap.successor.fresh.snapshotLocked().recovery; p != nil {
+				s.Recovery = new(*p) // of the storage that is to replace it
+			}
 		}
 		return s
 	}
 	s.LagTransactions, s.LagBytes = -1, -1
 	switch {
-	case b.role.Actual == RoleAsync:
-		s.LagTransactions, s.LagBytes = b.lagLocked(last)
-	case b.droppedAt >= 0:
-		s.LagTransactions = b.m.committed.Load() - b.droppedAt
+	case snap.role.Actual == RoleAsync:
+		s.LagTransactions, s.LagBytes = snap.backlog()
+	case snap.droppedAt >= 0:
+		s.LagTransactions = b.m.committed.Load() - snap.droppedAt
 	}
 	if s.LastTID != 0 && last > s.LastTID {
 		s.Lag = last.Time().Sub(s.LastTID.Time())
 	}
-	if b.recovery != nil {
-		progress := *b.recovery
+	if snap.recovery != nil {
+		progress := *snap.recovery
 		s.Recovery = &progress
 		s.LagTransactions, s.LagBytes = leftToCopy(&progress, last)
 	}
@@ -164,27 +166,28 @@ func leftToCopy(p *RecoveryProgress, last TID) (transactions, bytes int64) {
 	return p.TransactionsToDo, p.BytesToDo
 }
 
-// blockedLocked returns Status.Blocked as an error, nil if there is no such reason.
-func (m *Mirror) blockedLocked() error {
-	inSync := 0
-	for _, b := range m.full() {
-		if b.state == StateInSync {
-			inSync++
-		}
+// conditionLocked returns the mirror's condition, and the reasons other than a missing quorum for
+// which commits fail: they may be stopped until an operator decides, or blocked for now.
+func (m *Mirror) conditionLocked() (c Condition, stopped *ContradictionError, blocked error) {
+	states, quorum := m.fullStatesLocked(), m.tuned().WriteQuorum
+	if condition(states, quorum, false) != Failed { // the quorum is in sync
+		blocked = cmp.Or(m.doubts.failing.load(), m.tids.failing.load())
 	}
-	switch {
-	case inSync < m.tuned().WriteQuorum:
-		return nil // which says enough
-	case m.doubts.failing != nil:
-		return m.doubts.failing
-	}
-	return m.tids.failing
+	stopped = m.doubts.stopped.Load()
+	return condition(states, quorum, stopped != nil || blocked != nil), stopped, blocked
 }
 
-func (m *Mirror) conditionLocked() Condition {
-	var states []State
-	for _, b := range m.full() {
-		states = append(states, b.state)
+// atomicError is an error that may be read and replaced concurrently. Its zero value holds nil.
+type atomicError struct{ p atomic.Pointer[error] }
+
+func (a *atomicError) load() error { return derefError(a.p.Load()) }
+
+// swap stores err and returns the previous error.
+func (a *atomicError) swap(err error) error { return derefError(a.p.Swap(&err)) }
+
+func derefError(p *error) error {
+	if p == nil {
+		return nil
 	}
-	return condition(states, m.tuned().WriteQuorum, m.doubts.stopped != nil || m.blockedLocked() != nil)
+	return *p
 }

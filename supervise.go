@@ -43,38 +43,36 @@ func (b *backend) supervise() {
 		if b.retryNow.Swap(false) {
 			attempts.Shorten()
 		}
-		if b.roleNow() != RoleAsync {
+		snap := b.snapshot()
+		if snap.role.Actual != RoleAsync {
 			*f = follower{b: b} // what it knew is not kept: others write there now
 		}
 		var err error
 		more := false
 		var again time.Duration
-		switch state, parked := b.stateNow(); {
-		case state != StateDisabled && b.roleNow() == RoleAsync:
-			if !parked {
+		switch state := snap.state; {
+		case state != StateDisabled && snap.role.Actual == RoleAsync:
+			if !snap.parked {
 				more, err = f.step()
 			}
-		case state != StateDisabled && b.roleNow() == RoleSpare:
+		case state != StateDisabled && snap.role.Actual == RoleSpare:
 			again, err = b.spare()
 		case state == StateSuspect:
 			err = b.settleSuspect(attempts.Current() > 0)
-		case state == StateFailed && m.cfg.AutoRecover == AutoRecoverOn && !parked:
+		case snap.recoversAutomatically():
 			if err = b.recover(m.ctx, RecoverOptions{}, entry{}); err != nil && !m.closing() {
 				m.cfg.Logger.Info("recovery failed", "backend", b.cfg.Name, "err", err)
 			}
 		case state == StateDisabled:
 			err = b.close()
-			m.mu.Lock()
-			b.releaseLocked()
-			m.mu.Unlock()
+			b.release()
 			attempts.Reset()
-		case state == StateFailed:
-			err = b.closeIfDead()
+		case state == StateFailed && !snap.connected():
+			err = b.close()
 		case state == StateInSync:
 			err = m.doubts.settle()
 		}
-		if state, parked := b.stateNow(); err == nil && b.roleNow() == RoleFull && (state == StateSuspect ||
-			state == StateFailed && m.cfg.AutoRecover == AutoRecoverOn && !parked) {
+		if snap = b.snapshot(); err == nil && snap.role.Actual == RoleFull && (snap.state == StateSuspect || snap.recoversAutomatically()) {
 			attempts.Reset()
 			continue // it moved on to a state in which there is something to do
 		}
@@ -85,6 +83,11 @@ func (b *backend) supervise() {
 		}
 		b.idle(f, max(attempts.Current(), again), more && err == nil)
 	}
+}
+
+// recoversAutomatically reports whether the backend has failed and needs no operator to recover.
+func (s snapshot) recoversAutomatically() bool {
+	return s.state == StateFailed && !s.parked && s.backend.m.cfg.AutoRecover == AutoRecoverOn
 }
 
 // Retry cancels the retry backoff of a failed backend, so that it is reopened and resynced now.
@@ -102,7 +105,7 @@ func (m *Mirror) Retry(name string) {
 func (b *backend) idle(f *follower, pause time.Duration, more bool) {
 	serve := func(r *recoverRequest) {
 		err := b.serve(r, f)
-		if b.roleNow() != RoleAsync {
+		if b.snapshot().role.Actual != RoleAsync {
 			*f = follower{b: b} // before whoever asked can give it that role again
 		}
 		r.done <- err
@@ -131,34 +134,10 @@ func (b *backend) idle(f *follower, pause time.Duration, more bool) {
 	}
 }
 
-func (b *backend) stateNow() (State, bool) {
-	b.m.mu.Lock()
-	defer b.m.mu.Unlock()
-	return b.state, b.parked
-}
-
-// closeIfDead lets go of a storage that failed and that nobody is to open again.
-func (b *backend) closeIfDead() error {
-	b.m.mu.Lock()
-	dead := b.session != nil && b.session.dead.Load()
-	b.m.mu.Unlock()
-	if dead {
-		return b.close()
-	}
-	return nil
-}
-
 // close closes b's storage, if it is open.
 func (b *backend) close() error {
 	m := b.m
-	m.mu.Lock()
-	s := b.session
-	if s != nil && s.b.state != StateInSync {
-		b.session = nil
-	} else {
-		s = nil
-	}
-	m.mu.Unlock()
+	s := b.detach(false)
 	if s == nil {
 		return nil
 	}
@@ -168,47 +147,29 @@ func (b *backend) close() error {
 	return nil
 }
 
-// wanted returns a context that ends with the parent, and when b is disabled, leaves or gets
-// another role: nobody waits then until a long file was read. It is nil if still, which is
-// asked with m.mu held, says that b is not wanted already.
-func (b *backend) wanted(parent context.Context, still func() bool) (context.Context, context.CancelFunc) {
-	b.m.mu.Lock()
-	defer b.m.mu.Unlock()
-	if b.hasLeft() || !still() {
-		return nil, nil
-	}
-	ctx, cancel := context.WithCancel(parent)
-	b.cancelRecovery = cancel
-	return ctx, cancel
-}
-
 // ensureOpen opens b's storage, a dead session's anew.
 func (b *backend) ensureOpen(ctx context.Context) (*session, error) {
-	m := b.m
-	m.mu.Lock()
-	s := b.session
-	ctx = m.ledger.current().expecting(ctx, b)
-	m.mu.Unlock()
-	if s != nil && !s.dead.Load() {
-		return s, nil
+	snap := b.snapshot()
+	if snap.connected() {
+		return snap.session, nil
 	}
 	if err := b.close(); err != nil {
 		return nil, err
 	}
+	return b.connect(snap.record.expecting(ctx, b))
+}
+
+// connect opens the storage of b and makes it b's session. A failure becomes b's reason.
+func (b *backend) connect(ctx context.Context) (*session, error) {
 	s, err := b.open(ctx)
-	m.mu.Lock()
-	closed := m.closed
-	switch {
-	case err == nil && !closed:
-		b.session = s
-	case err != nil && b.state != StateDisabled:
-		b.reason = err.Error()
+	if err != nil {
+		b.setReason(err.Error())
+		return nil, err
 	}
-	m.mu.Unlock()
-	if closed && err == nil { // Close has gone by already
+	if !b.attach(s, "") {
 		return nil, errors.Join(ErrClosed, s.close())
 	}
-	return s, err
+	return s, nil
 }
 
 // settleSuspect brings a backend that failed while the record names it out of the
@@ -217,7 +178,7 @@ func (b *backend) ensureOpen(ctx context.Context) (*session, error) {
 func (b *backend) settleSuspect(reopen bool) error {
 	m := b.m
 	if reopen {
-		ctx, cancel := b.wanted(m.ctx, func() bool { return b.state == StateSuspect })
+		ctx, cancel := b.startTask(m.ctx, func(s backendState) bool { return s.state == StateSuspect })
 		if ctx == nil {
 			return nil
 		}
@@ -230,7 +191,7 @@ func (b *backend) settleSuspect(reopen bool) error {
 		return err
 	}
 	defer m.pipeline.unlock()
-	if state, _ := b.stateNow(); state != StateSuspect {
+	if b.snapshot().state != StateSuspect {
 		return nil // a commit dropped it meanwhile
 	}
 	return m.doubts.resolve(m.ctx)
@@ -238,20 +199,9 @@ func (b *backend) settleSuspect(reopen bool) error {
 
 // foreign is told of transactions that others made at a backend. It must not wait.
 func (s *session) foreign(inv Invalidation) {
-	if inv.TID <= s.m.view.Load().last || s.dead.Load() || s.b.roleNow() != RoleFull {
+	if inv.TID <= s.m.view.Load().last || s.dead.Load() || s.b.snapshot().role.Actual != RoleFull {
 		return
 	}
 	s.m.doubts.foreign.Store(true)
 	s.b.wake()
-}
-
-func (m *Mirror) backendNamed(name string) *backend {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for _, b := range m.backends {
-		if b.cfg.Name == name {
-			return b
-		}
-	}
-	return nil
 }

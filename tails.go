@@ -51,15 +51,13 @@ func (l *ledger) tails(next *Membership, given TID) map[string]Tail {
 // members returns the live sessions of the backends that the record names, and the
 // backends that have none.
 func (m *Mirror) members() (live []*session, dead []*backend) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for _, b := range m.backends {
+	for _, s := range m.snapshots() {
 		switch {
-		case !slices.Contains(m.ledger.current().InSync, b.cfg.Name):
-		case b.session == nil || b.session.dead.Load():
-			dead = append(dead, b)
+		case !slices.Contains(s.record.InSync, s.name):
+		case s.connected():
+			live = append(live, s.session)
 		default:
-			live = append(live, b.session)
+			dead = append(dead, s.backend)
 		}
 	}
 	return live, dead

@@ -212,16 +212,8 @@ func (th *throttle) tellSlowsLocked(slows bool) {
 		return
 	}
 	th.slows = slows
-	s, m := th.statusLocked(), th.m
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	e := Event{Kind: EventCatchUp, Time: m.now(), Backend: s.Backend, Condition: m.conditionLocked(), CatchUp: &s}
-	for _, b := range m.backends {
-		if b.cfg.Name == s.Backend {
-			e.From, e.To = b.state, b.state
-		}
-	}
-	m.tell(e)
+	s := th.statusLocked()
+	th.m.emit(Event{Kind: EventCatchUp, Backend: s.Backend, CatchUp: &s})
 }
 
 func (th *throttle) status() CatchUpStatus {

@@ -79,13 +79,11 @@ func (e mirrorEnv) Background(ctx context.Context, operation string, yield func(
 
 func (e mirrorEnv) BlobReplicas(serving []verify.Replica, tid TID) (replicas []verify.Replica, complete bool) {
 	replicas, complete = slices.Clone(serving), true
-	e.m.mu.Lock()
-	defer e.m.mu.Unlock()
-	for _, b := range e.m.backends {
+	for _, s := range e.m.snapshots() {
 		switch {
-		case b.role.Actual == RoleSpare || slices.Contains(serving, verify.Replica(b.session)):
-		case b.state == StateFollowing && b.session != nil && b.lastTID >= tid:
-			replicas = append(replicas, b.session)
+		case s.role.Actual == RoleSpare || slices.Contains(serving, verify.Replica(s.session)):
+		case s.state == StateFollowing && s.session != nil && s.lastTID >= tid:
+			replicas = append(replicas, s.session)
 		default:
 			complete = false
 		}
@@ -101,11 +99,9 @@ func (e mirrorEnv) UpdateLostBlobs(ctx context.Context, edit func(*verify.BlobLi
 
 // notIn returns the names of the backends that do not serve v.
 func (m *Mirror) notIn(v *view) (names []string) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for _, b := range m.backends {
-		if !slices.ContainsFunc(v.sessions, func(s *session) bool { return s.b == b }) {
-			names = append(names, b.cfg.Name)
+	for _, snap := range m.snapshots() {
+		if !slices.ContainsFunc(v.sessions, func(s *session) bool { return s.b == snap.backend }) {
+			names = append(names, snap.name)
 		}
 	}
 	return names
@@ -161,15 +157,9 @@ func (l lockedMirror) MarkDamaged(ctx context.Context, name, reason string) erro
 
 func (l lockedMirror) Repaired(name, reason string) {
 	m := l.m
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for _, b := range m.backends {
-		if b.cfg.Name == name {
-			b.repairs.Add(1)
-			e := Event{Kind: EventRepair, Time: m.cfg.Clock(), Backend: name, From: b.state, To: b.state, Reason: reason, Condition: m.conditionLocked()}
-			b.noteLocked(e)
-			m.tell(e)
-		}
+	if b := m.backendNamed(name); b != nil {
+		b.repairs.Add(1)
+		m.emit(Event{Kind: EventRepair, Backend: name, Reason: reason})
 	}
 }
 

@@ -65,10 +65,6 @@ func (w Warning) log(l *slog.Logger, cleared bool) {
 func (m *Mirror) SetWarning(w Warning) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.setWarningLocked(w)
-}
-
-func (m *Mirror) setWarningLocked(w Warning) {
 	if m.storeWarningLocked(w) {
 		m.publishWarningLocked(m.warnings[len(m.warnings)-1], false)
 	}
@@ -92,7 +88,7 @@ func (m *Mirror) storeWarningLocked(w Warning) bool {
 
 // orphanedLocked reports whether w is about a backend that the mirror does not have.
 func (m *Mirror) orphanedLocked(w Warning) bool {
-	return w.Backend != "" && !slices.ContainsFunc(m.backends, func(b *backend) bool { return b.cfg.Name == w.Backend })
+	return w.Backend != "" && m.backendNamedLocked(w.Backend) == nil
 }
 
 // ClearWarning clears the warning with this kind and backend, if it is active.
@@ -110,13 +106,28 @@ func (m *Mirror) clearWarningLocked(kind, backend string) {
 	}
 }
 
+// TellRoom raises or clears the [WarningDiskLow] of a backend. Package monitor calls it. The
+// change is logged, added to the backend's history, and sent to watchers as an [EventRoom]
+// instead of an [EventWarning].
+func (m *Mirror) TellRoom(name string, low bool, reason string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if low {
+		m.storeWarningLocked(Warning{Kind: WarningDiskLow, Backend: name, Message: reason})
+	} else if i := m.warningIndexLocked(WarningDiskLow, name); i >= 0 {
+		m.warnings = slices.Delete(m.warnings, i, i+1)
+	}
+	if b := m.backendNamedLocked(name); b != nil {
+		b.emitLocked(Event{Kind: EventRoom, Reason: reason, LowRoom: low})
+	}
+}
+
 func (m *Mirror) warningIndexLocked(kind, backend string) int {
 	return slices.IndexFunc(m.warnings, func(w Warning) bool { return w.Kind == kind && w.Backend == backend })
 }
 
 func (m *Mirror) publishWarningLocked(w Warning, cleared bool) {
-	m.tell(Event{Kind: EventWarning, Time: m.now(), Condition: m.conditionLocked(),
-		Backend: w.Backend, Reason: w.Message, Warning: &w, Cleared: cleared})
+	m.emitLocked(Event{Kind: EventWarning, Backend: w.Backend, Reason: w.Message, Warning: &w, Cleared: cleared})
 }
 
 // healthLink is embedded under this name to keep the field unexported.

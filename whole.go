@@ -276,9 +276,7 @@ func (k *mark) latestLocked() *Landmark {
 // note has the register keep the mark. What fails is tried again after a later commit.
 func (l *ledger) note(ctx context.Context, noter Noter, end TID) {
 	m := l.m
-	m.mu.Lock()
 	n := Note{Epoch: l.current().Epoch, End: end}
-	m.mu.Unlock()
 	if last := l.mark.latest(); last != nil {
 		n.Last = *last
 		err := deadline.Do(ctx, deadline.Policy{Timeout: m.tuned().Timeouts.Register}, func(ctx context.Context) error { return noter.Note(ctx, n) })

@@ -2,6 +2,7 @@ package mirrortests
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -161,4 +162,43 @@ func TestV10AReplacementThatWasInterruptedByARestart(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A resync that waits for a change must not use a storage that this change has superseded.
+func TestV10ASupersededReplacementIsNotUsed(t *testing.T) {
+	t.Parallel()
+	succeeding(t, raidstorage.AutoRecoverOff, func(t *testing.T, w *world, m *raidstorage.Mirror, next raidstorage.Backend) {
+		ctx := t.Context()
+		if err := m.Replace(ctx, "b2", next); err != nil {
+			t.Fatal(err)
+		}
+		txn, err := m.Begin(ctx, raidstorage.Meta{})
+		if err == nil {
+			_, err = txn.Vote(ctx) // delays the second replacement
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		replaced, recovered := make(chan error, 1), make(chan error, 1)
+		next.Identity = "another disk"
+		go func() { replaced <- m.Replace(ctx, "b2", next) }()
+		synctest.Wait()
+		go func() { recovered <- m.Recover(ctx, "b2") }()
+		synctest.Wait()
+		if err := errors.Join(txn.Abort(ctx), <-replaced); err != nil {
+			t.Fatal(err)
+		}
+		if err := <-recovered; !errors.As(err, new(*raidstorage.InvalidError)) {
+			t.Errorf("resync of the superseded storage returned %v, want an *InvalidError", err)
+		}
+		if got := w.Record().Identities["b2"]; got != "disk of b2" {
+			t.Errorf("b2 is %q before the second replacement was resynced", got)
+		}
+		if err := m.Recover(ctx, "b2"); err != nil {
+			t.Fatal(err)
+		}
+		if got := w.Record().Identities["b2"]; got != next.Identity {
+			t.Errorf("b2 is %q, want %q", got, next.Identity)
+		}
+	})
 }
