@@ -1,0 +1,124 @@
+package rules
+
+import (
+	"go/ast"
+	"go/importer"
+	"go/parser"
+	"go/token"
+	"go/types"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// stateOwner is the only file that accesses the state embedded in a backend.
+const stateOwner = "backend_state.go"
+
+// lockUsers returns the files that may use Mirror.mu. Other files need a snapshot or a transition
+// in stateOwner instead.
+func lockUsers() []string {
+	return []string{
+		stateOwner,
+		"raidstorage.go", // replaces the view and the membership record
+		"pipeline.go",    // transactions in flight
+		"change.go",      // plans a change against one consistent state
+		"status.go",
+		"events.go",
+		"warning.go",
+	}
+}
+
+// TestBackendStateHasOneOwner checks who uses Mirror.mu and the backend state that it guards.
+func TestBackendStateHasOneOwner(t *testing.T) {
+	t.Parallel()
+	fset, mirror, selections := checkRoot(t)
+	field := func(typeName, name string) types.Object {
+		typ := mirror.Scope().Lookup(typeName)
+		if typ == nil {
+			t.Fatalf("the root package has no type %s", typeName)
+		}
+		f, _, _ := types.LookupFieldOrMethod(typ.Type(), true, mirror, name)
+		if f == nil {
+			t.Fatalf("%s has no field %s", typeName, name)
+		}
+		return f
+	}
+	for f, allowed := range map[types.Object][]string{
+		field("Mirror", "mu"):            lockUsers(),
+		field("backend", "backendState"): {stateOwner},
+	} {
+		used := make(map[string]bool)
+		for expr, sel := range selections {
+			if !selects(sel, f) {
+				continue
+			}
+			at := fset.Position(expr.Pos())
+			file := filepath.Base(at.Filename)
+			if used[file] = true; !slices.Contains(allowed, file) {
+				t.Errorf("%s:%d: %s is allowed only in %v", file, at.Line, types.ExprString(expr), allowed)
+			}
+		}
+		for _, file := range allowed {
+			if !used[file] {
+				t.Errorf("%s is on the list and does not use %s", file, f.Name())
+			}
+		}
+	}
+}
+
+// selects reports whether sel selects field, or a field or method that is promoted through it.
+func selects(sel *types.Selection, field types.Object) bool {
+	typ := sel.Recv()
+	path := sel.Index()
+	for _, i := range path[:len(path)-1] {
+		if p, ok := typ.Underlying().(*types.Pointer); ok {
+			typ = p.Elem()
+		}
+		embedded := typ.Underlying().(*types.Struct).Field(i)
+		if embedded == field {
+			return true
+		}
+		typ = embedded.Type()
+	}
+	return sel.Obj() == field
+}
+
+// checkRoot type-checks the root package without its tests, and returns its selector expressions.
+func checkRoot(t *testing.T) (*token.FileSet, *types.Package, map[*ast.SelectorExpr]*types.Selection) {
+	t.Helper()
+	all := packages(t)
+	p := all[slices.IndexFunc(all, func(p pkg) bool { return p.name == "" })]
+	list := slices.Concat([]string{"list", "-export", "-deps", "-f", "{{.ImportPath}} {{.Export}}"}, p.Imports)
+	cmd := exec.CommandContext(t.Context(), "go", list...)
+	cmd.Dir, cmd.Stderr = root, t.Output()
+	out, err := cmd.Output()
+	if err != nil {
+		t.Fatalf("go list: %v", err)
+	}
+	exports := make(map[string]string)
+	for line := range strings.Lines(string(out)) {
+		path, file, _ := strings.Cut(strings.TrimSpace(line), " ")
+		exports[path] = file
+	}
+	fset := token.NewFileSet()
+	var files []*ast.File
+	for _, base := range p.GoFiles {
+		f, err := parser.ParseFile(fset, filepath.Join(p.Dir, base), nil, parser.SkipObjectResolution)
+		if err != nil {
+			t.Fatal(err)
+		}
+		files = append(files, f)
+	}
+	open := func(path string) (io.ReadCloser, error) { return os.Open(exports[path]) }
+	config := types.Config{Importer: importer.ForCompiler(fset, "gc", open)}
+	info := types.Info{Selections: make(map[*ast.SelectorExpr]*types.Selection)}
+	checked, err := config.Check(modulePath, fset, files, &info)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return fset, checked, info.Selections
+}
