@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"cmp"
 	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"io"
@@ -263,7 +264,8 @@ func TestUserLogsIn(t *testing.T) {
 	if hosts, err := s.Hosts(t.Context()); len(hosts) != 1 || err != nil {
 		t.Errorf("%v attend (%v)", hosts, err)
 	}
-	awaitWarning(t, s, "") // the health check needs no more than the rights on the cluster's keys
+	awaitWarning(t, s, "")       // the health check needs no more than the rights on the cluster's keys
+	_, _ = x509.SystemCertPool() // on a busy machine, the first load takes longer than a request may
 	for want, change := range map[string]func(*etcd.Options){
 		"user name is empty":            func(o *etcd.Options) { o.User, o.Password = "", "" },
 		"invalid user ID or password":   func(o *etcd.Options) { o.Password = "hidden" },
