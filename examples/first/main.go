@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"log"
 	"os"
-	"path/filepath"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
@@ -21,20 +20,13 @@ func main() {
 
 // run keeps everything in dir. In production, each backend has its own disk.
 func run(ctx context.Context, dir string) error {
-	if err := errors.Join(os.MkdirAll(filepath.Join(dir, "left"), 0o755), os.MkdirAll(filepath.Join(dir, "right"), 0o755)); err != nil {
+	if err := errors.Join(os.MkdirAll(dir+"/left", 0o755), os.MkdirAll(dir+"/right", 0o755)); err != nil {
 		return err
 	}
-	cfg := raidstorage.Config{StateDir: filepath.Join(dir, "state")}
-	for _, name := range []string{"left", "right"} {
-		path := filepath.Join(dir, name, "Data.fs")
-		cfg.Backends = append(cfg.Backends, raidstorage.Backend{
-			Name: name,
-			Open: func(ctx context.Context) (raidstorage.Storage, error) {
-				return filestorage.Open(ctx, path, filestorage.Options{})
-			},
-		})
-	}
-	mirror, err := raidstorage.Open(ctx, cfg)
+	mirror, err := raidstorage.Open(ctx, raidstorage.Config{StateDir: dir + "/state", Backends: []raidstorage.Backend{
+		filestorage.Backend("left", dir+"/left/Data.fs", filestorage.Options{}),
+		filestorage.Backend("right", dir+"/right/Data.fs", filestorage.Options{}),
+	}})
 	if err != nil {
 		return err
 	}
@@ -44,23 +36,14 @@ func run(ctx context.Context, dir string) error {
 	if err != nil {
 		return err
 	}
-	txn, err := mirror.Begin(ctx, raidstorage.Meta{User: []byte("me")})
-	if err != nil {
-		return err
-	}
-	defer txn.Abort(ctx) // has no effect after Finish
-	if err := txn.Store(ctx, oids[0], 0, []byte("hello")); err != nil {
-		return err
-	}
-	if _, err := txn.Vote(ctx); err != nil {
-		return err
-	}
-	tid, err := txn.Finish(ctx)
+	tid, err := raidstorage.Update(ctx, mirror, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+		return txn.Store(ctx, oids[0], 0, []byte("hello"))
+	})
 	if err != nil {
 		return err
 	}
 
-	revision, err := mirror.LoadBefore(ctx, oids[0], raidstorage.MaxTID)
+	revision, err := raidstorage.Load(ctx, mirror, oids[0])
 	if err != nil {
 		return err
 	}

@@ -7,19 +7,15 @@ package testdouble
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"fmt"
 
 	"github.com/zeoraid/raidstorage"
 )
 
-// attempts limits how often a transfer is retried after a conflict.
-const attempts = 10
-
 // Balance returns the balance of an account, or a [*raidstorage.NotFoundError]
 // if the account does not exist.
 func Balance(ctx context.Context, s raidstorage.Storage, account raidstorage.OID) (uint64, error) {
-	rev, err := s.LoadBefore(ctx, account, raidstorage.MaxTID)
+	rev, err := raidstorage.Load(ctx, s, account)
 	if err != nil {
 		return 0, err
 	}
@@ -34,40 +30,17 @@ func Transfer(ctx context.Context, s raidstorage.Storage, from, to raidstorage.O
 		_, err := Balance(ctx, s, from)
 		return err
 	}
-	var err error
-	for range attempts {
-		err = transferOnce(ctx, s, from, to, amount)
-		if unknown, ok := errors.AsType[*raidstorage.OutcomeUnknownError](err); ok {
-			return resolve(ctx, s, from, unknown)
-		}
-		if _, conflict := errors.AsType[*raidstorage.ConflictError](err); !conflict {
+	_, err := raidstorage.Update(ctx, s, raidstorage.Meta{Description: []byte("transfer")}, func(txn raidstorage.Txn) error {
+		if err := change(ctx, s, txn, from, amount, 0); err != nil {
 			return err
 		}
-	}
-	return fmt.Errorf("transfer failed after %d attempts: %w", attempts, err)
-}
-
-func transferOnce(ctx context.Context, s raidstorage.Storage, from, to raidstorage.OID, amount uint64) error {
-	txn, err := s.Begin(ctx, raidstorage.Meta{Description: []byte("transfer")})
-	if err != nil {
-		return err
-	}
-	defer txn.Abort(context.WithoutCancel(ctx)) // has no effect after Finish
-	if err := change(ctx, s, txn, from, amount, 0); err != nil {
-		return err
-	}
-	if err := change(ctx, s, txn, to, 0, amount); err != nil {
-		return err
-	}
-	if _, err := txn.Vote(ctx); err != nil {
-		return err
-	}
-	_, err = txn.Finish(ctx)
+		return change(ctx, s, txn, to, 0, amount)
+	})
 	return err
 }
 
 func change(ctx context.Context, s raidstorage.Storage, txn raidstorage.Txn, account raidstorage.OID, take, give uint64) error {
-	rev, err := s.LoadBefore(ctx, account, raidstorage.MaxTID)
+	rev, err := raidstorage.Load(ctx, s, account)
 	if err != nil {
 		return err
 	}
@@ -79,25 +52,6 @@ func change(ctx context.Context, s raidstorage.Storage, txn raidstorage.Txn, acc
 		return fmt.Errorf("account %v has a balance of %d, needs %d", account, balance, take)
 	}
 	return txn.Store(ctx, account, rev.Serial, encode(balance-take+give))
-}
-
-// resolve determines whether a transfer was committed. A mirror settles
-// in-doubt transactions before the next vote, so resolve votes an empty
-// transaction and then looks for the revision.
-func resolve(ctx context.Context, s raidstorage.Storage, account raidstorage.OID, unknown *raidstorage.OutcomeUnknownError) error {
-	txn, err := s.Begin(ctx, raidstorage.Meta{})
-	if err != nil {
-		return errors.Join(unknown, err)
-	}
-	_, err = txn.Vote(ctx)
-	if err := errors.Join(err, txn.Abort(context.WithoutCancel(ctx))); err != nil {
-		return errors.Join(unknown, err)
-	}
-	_, err = raidstorage.LoadSerial(ctx, s, account, unknown.TID)
-	if _, ok := errors.AsType[*raidstorage.NotFoundError](err); ok {
-		return fmt.Errorf("the transfer was not committed: %w", unknown.Err)
-	}
-	return err
 }
 
 func encode(balance uint64) []byte { return binary.BigEndian.AppendUint64(nil, balance) }

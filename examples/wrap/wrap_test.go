@@ -20,7 +20,7 @@ import (
 
 // passedOn are the optional interfaces that a Compressed has if the storage below
 // it has them.
-const passedOn = storagetest.Undoer | storagetest.Historian | storagetest.Notifier | storagetest.Truncater
+const passedOn = storagetest.Undoer | storagetest.Historian | storagetest.BlobLoader | storagetest.Notifier | storagetest.Truncater
 
 // TestCompressedConforms runs the whole contract over the wrapper: this is all that
 // a storage of your own needs, too.
@@ -122,24 +122,7 @@ func open(t *testing.T, storages ...raidstorage.Storage) *raidstorage.Mirror {
 // store sets an object, whatever it was before.
 func store(t *testing.T, s raidstorage.Storage, oid raidstorage.OID, data string) {
 	t.Helper()
-	ctx := t.Context()
-	rev, err := s.LoadBefore(ctx, oid, raidstorage.MaxTID)
-	if _, ok := errors.AsType[*raidstorage.NotFoundError](err); err != nil && !ok {
-		t.Fatal(err)
-	}
-	txn, err := s.Begin(ctx, raidstorage.Meta{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := txn.Store(ctx, oid, rev.Serial, []byte(data)); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := txn.Vote(ctx); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := txn.Finish(ctx); err != nil {
-		t.Fatal(err)
-	}
+	storagetest.Commit(t, s, map[raidstorage.OID]string{oid: data})
 }
 
 func log(t *testing.T, s raidstorage.Storage) []storagetest.LogTransaction {
