@@ -3,20 +3,20 @@
 // storages or other mirrors. Each backend holds a full replica, so the data survives
 // the loss of all backends but one.
 //
-//	m, err := raidstorage.Open(ctx, raidstorage.Config{
+//	mirror, err := raidstorage.Open(ctx, raidstorage.Config{
 //		StateDir: "/var/lib/app/state",
 //		Backends: []raidstorage.Backend{
-//			{Name: "one", Open: func(ctx context.Context) (raidstorage.Storage, error) {
-//				return filestorage.Open(ctx, "/disk1/Data.fs", filestorage.Options{})
-//			}},
-//			{Name: "two", Open: func(ctx context.Context) (raidstorage.Storage, error) {
-//				return filestorage.Open(ctx, "/disk2/Data.fs", filestorage.Options{})
-//			}},
+//			filestorage.Backend("one", "/disk1/Data.fs", filestorage.Options{}),
+//			filestorage.Backend("two", "/disk2/Data.fs", filestorage.Options{}),
 //		},
 //	})
 //
 // A Mirror implements [Storage], so an application that works with a single backend
-// also works with a mirror.
+// also works with a mirror. [Load] reads an object, and [Update] commits a transaction.
+//
+// Package [storage] defines and documents the contract: [storage.Storage], [storage.Txn],
+// identifiers, errors and the optional interfaces. This package has aliases for them, so that
+// an application needs only one import. docs/library.md is a guide with code.
 //
 // # Guarantees
 //
@@ -53,7 +53,8 @@
 //
 // # ZODB equivalents
 //
-//	Storage.LoadBefore     loadBefore; with MaxTID: load
+//	Load                   load
+//	Storage.LoadBefore     loadBefore
 //	LoadSerial             loadSerial
 //	Storage.LastTID        lastTransaction
 //	Storage.NewOIDs        new_oid
@@ -79,21 +80,16 @@
 // Unlike in ZODB, no lock is taken before [Txn.Vote], and a storage never resolves
 // conflicts.
 //
-// # Writing a backend
+// # Backends
 //
-// Implement [Storage], [Txn] and any optional interfaces that apply, and test the result
-// with storagetest.Run. That suite checks the full contract of Storage and Txn, and of
-// each optional interface for which storagetest defines a Capability.
-//
-// A storage that wraps another should forward optional interfaces through [Can], and
-// implement [Wrapper] so that it does not advertise interfaces that the wrapped storage
-// lacks.
+// Packages filestorage, zeoclient and memstorage each have a function Backend. To write a
+// backend, or to wrap one, see package [storage]. A mirror offers an optional feature, such as
+// undo or packing, only while all its in-sync backends do.
 //
 // # Testing with a mirror
 //
-// Package memstorage provides an in-memory backend, [MemoryRegister] is an in-memory
-// membership store, and storagetest.Faulty is a backend that fails on demand. See
-// examples/testdouble.
+// storagetest.NewMirror opens an in-memory mirror whose backends fail on demand, and
+// [Mirror.WaitFor] waits until it has recovered. See examples/testdouble.
 //
 // # Reading the code
 //

@@ -18,7 +18,7 @@ import (
 //
 // The backend's Identity consists of path and opts.BlobDir as given, and a mirror does not trust a
 // backend whose identity has changed. To be able to move a database, use relative paths or set
-// Identity yourself.
+// Identity yourself. (zeoraid records paths relative to the state directory.)
 func Backend(name, path string, opts Options) storage.Backend {
 	identity := "file " + filepath.ToSlash(filepath.Clean(path))
 	if opts.BlobDir != "" {

@@ -29,7 +29,7 @@ type Forwarder struct {
 }
 
 // Supports implements [Wrapper]. It reports whether Inner supports the optional interface.
-// Override it to hide an interface, or to add one that Inner may lack.
+// Override it to hide an interface from [Can], or to add one that Inner may lack.
 func (f Forwarder) Supports(capability reflect.Type) bool {
 	return capability == reflect.TypeFor[Wrapper]() || Supports(f.Inner, capability)
 }

@@ -1,5 +1,13 @@
-// Package storagetest provides a conformance suite and fault injection for
-// implementations of [storage.Storage].
+// Package storagetest provides a test mirror, fault injection, and a conformance
+// suite for implementations of [storage.Storage].
+//
+// [NewMirror] opens an in-memory mirror for testing an application against failures:
+//
+//	m := storagetest.NewMirror(t, "a", "b")
+//	m.Fail("b")
+//	// Use m as the application's storage.
+//	m.Heal("b")
+//	err := m.WaitFor(t.Context(), raidstorage.Optimal)
 //
 // [Run] tests a backend, wrapper or mirror against the storage contract:
 //

@@ -35,6 +35,21 @@ func ExampleNewMirror() {
 	// written during the outage <nil>
 }
 
+// TestOutage is quoted in docs/library.md.
+func TestOutage(t *testing.T) {
+	m := storagetest.NewMirror(t, "a", "b")
+	m.Fail("b")
+	storagetest.Commit(t, m, map[storage.OID]string{1: "written during the outage"})
+	m.Heal("b")
+	if err := m.WaitFor(t.Context(), raidstorage.Optimal); err != nil {
+		t.Fatal(err)
+	}
+	report, err := m.Verify(t.Context(), raidstorage.VerifyOptions{})
+	if err != nil || report.Findings != 0 {
+		t.Fatalf("Verify returned %+v, %v", report, err)
+	}
+}
+
 // This example makes the second load fail.
 func ExampleFaulty() {
 	s := storagetest.Faulty(memstorage.New("example"))

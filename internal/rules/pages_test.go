@@ -39,13 +39,27 @@ func TestReadmeCommandsAreRun(t *testing.T) {
 	}
 }
 
-// TestReadmeProgram checks that the README's Go code is an excerpt of examples/first, which has a test.
-func TestReadmeProgram(t *testing.T) {
+// TestGoCodeIsQuoted checks that the Go code of the README and the library guide is quoted from
+// examples that the tests run. Indentation is ignored.
+func TestGoCodeIsQuoted(t *testing.T) {
 	t.Parallel()
-	excerpts := blocks(read(t, "README.md"), "go")
-	example := strings.ReplaceAll(read(t, "examples/first/main.go"), "\n\t", "\n")
-	if len(excerpts) != 1 || !strings.Contains(example, "\n"+excerpts[0]+"\n") {
-		t.Error("the README's Go code is not an excerpt of examples/first/main.go")
+	unindent := func(code string) string { return "\n" + strings.ReplaceAll(code, "\t", "") + "\n" }
+	var examples string
+	for _, s := range sources(t) {
+		if strings.HasPrefix(s.name, "examples/") || strings.HasPrefix(filepath.Base(s.name), "example_") {
+			examples += unindent(read(t, s.name))
+		}
+	}
+	for page, source := range map[string]string{"README.md": unindent(read(t, "examples/first/main.go")), "docs/library.md": examples} {
+		excerpts := blocks(read(t, page), "go")
+		if len(excerpts) == 0 {
+			t.Errorf("%s has no Go code", page)
+		}
+		for _, excerpt := range excerpts {
+			if !strings.Contains(source, unindent(excerpt)) {
+				t.Errorf("%s has Go code that is not in its examples:\n%s", page, excerpt)
+			}
+		}
 	}
 }
 
@@ -67,8 +81,9 @@ func pages(t *testing.T) []string {
 func TestLinks(t *testing.T) {
 	t.Parallel()
 	reached := make(map[string]bool)
+	goCode := regexp.MustCompile("(?s)```go.*?```") // calls of generic functions look like links
 	for _, name := range pages(t) {
-		for _, part := range strings.Split(read(t, name), "](")[1:] {
+		for _, part := range strings.Split(goCode.ReplaceAllString(read(t, name), ""), "](")[1:] {
 			target, _, _ := strings.Cut(part, ")")
 			file, anchor, _ := strings.Cut(target, "#")
 			target = filepath.Join(filepath.Dir(name), cmp.Or(file, filepath.Base(name)))
