@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/blobdir"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
 // A blob directory holds one file for each revision with a blob, as Python's ZODB.blob
@@ -265,7 +266,7 @@ func (d *blobDir) ownLike(path string) error {
 	if err != nil {
 		return ignoreMissing(err) // it is just being made
 	}
-	return giveTo(path, info)
+	return osfile.ChownLike(path, info)
 }
 
 // syncPath makes the names in the directory at path durable.
@@ -277,7 +278,7 @@ func (d *blobDir) syncPath(path string) error {
 	if err != nil {
 		return err
 	}
-	err = ignoreUnsupportedSync(d.syncFile(dir))
+	err = osfile.IgnoreUnsupportedSync(d.syncFile(dir))
 	return errors.Join(err, dir.Close())
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/blobdir"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
 // The layout marker is a hidden file that copies often lose, after which Python writes "lawn" into a
@@ -77,7 +78,7 @@ func (s *Storage) settleLayout(ctx context.Context) error {
 // adopt moves a blob from the other layout. Its new name is durable before the old one is removed.
 func (d *blobDir) adopt(other *blobDir, name blobName) error {
 	from, to := other.file(name.oid, name.tid), d.file(name.oid, name.tid)
-	if err := d.place(name.oid, func() error { return d.link(realPath(from), to) }); err != nil {
+	if err := d.place(name.oid, func() error { return d.link(osfile.RealPath(from), to) }); err != nil {
 		return err
 	}
 	if err := d.syncPath(filepath.Dir(to)); err != nil {

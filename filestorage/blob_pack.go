@@ -11,6 +11,7 @@ import (
 	"syscall"
 
 	"github.com/zeoraid/raidstorage/internal/blobdir"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
 // removeBlobs is the last step of a pack: it removes the blobs of revisions that the
@@ -203,7 +204,7 @@ func (d *blobDir) makeOld(empty bool) (bool, error) {
 			err = d.ownLike(old.path)
 		}
 	}
-	if isDenied(err) {
+	if osfile.IsDenied(err) {
 		return false, nil
 	}
 	if err == nil && made {
@@ -268,7 +269,7 @@ func (d *blobDir) keepBlobs(ctx context.Context, path string, names []blobName) 
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		from, to := realPath(d.file(name.oid, name.tid)), kept.file(name.oid, name.tid)
+		from, to := osfile.RealPath(d.file(name.oid, name.tid)), kept.file(name.oid, name.tid)
 		if _, err := os.Lstat(from); errors.Is(err, fs.ErrNotExist) {
 			continue // it was missing before
 		}

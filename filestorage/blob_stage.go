@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 )
 
@@ -238,7 +239,7 @@ func (p *pending) installBlob(ctx context.Context, r *pendingRecord) error {
 	p.installed = append(p.installed, blobName{r.oid, p.tid})
 	if err := d.syncPath(filepath.Dir(final)); err != nil {
 		err = s.ioError("vote: move blob into place", err)
-		if !isFull(err) { // the next sync may say that all is well, and it is not
+		if !osfile.IsFull(err) { // the next sync may say that all is well, and it is not
 			s.fail("blob fsync failed", err)
 		}
 		return err

@@ -10,6 +10,7 @@ import (
 	"syscall"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
 // A blob is staged in tmp and renamed into place. Where a symbolic link leads a part of the tree to
@@ -43,7 +44,7 @@ func (d *blobDir) stagingDir(oid raidstorage.OID) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if info, err := os.Stat(dir); err == nil && !sameDevice(temp, info) {
+	if info, err := os.Stat(dir); err == nil && !osfile.SameDevice(temp, info) {
 		return dir, nil
 	}
 	return d.temp(), nil

@@ -6,6 +6,8 @@ import (
 	"os"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/oidindex"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
 // Kinds of findings, see Finding.Kind.
@@ -141,7 +143,7 @@ func Check(ctx context.Context, path string, opts InspectOptions) (report *Repor
 	if ok, err := in.magic(); !ok {
 		return &in.report, err
 	}
-	c := &checker{inspection: in, index: newIndex(), pointers: newIndex(), unloadable: newIndex(),
+	c := &checker{inspection: in, index: oidindex.New(), pointers: oidindex.New(), unloadable: oidindex.New(),
 		saved: saved, savedEnd: savedEnd, blobs: blobs}
 	if !opts.Live {
 		if c.temps, err = dataTemps(path); err != nil {
@@ -152,7 +154,7 @@ func Check(ctx context.Context, path string, opts InspectOptions) (report *Repor
 		}
 	}
 	switch {
-	case errors.Is(indexErr, errOldIndex):
+	case errors.Is(indexErr, oidindex.ErrOldFormat):
 		c.warn(Finding{Kind: kindIndex, Offset: -1, Text: "the index file is unusable, so the next open scans the whole data file: " + indexErr.Error()})
 	case indexErr != nil:
 		c.found(Finding{Kind: kindIndex, Offset: -1, Text: "the index file cannot be read: " + indexErr.Error()})
@@ -164,7 +166,7 @@ func Check(ctx context.Context, path string, opts InspectOptions) (report *Repor
 	if err := c.structure(ctx); err != nil {
 		return &in.report, err
 	}
-	in.report.Objects = int64(c.index.count)
+	in.report.Objects = int64(c.index.Len())
 	last := c.last
 	if c.passes > 1 {
 		if err := c.resolvePointers(ctx); err != nil {
@@ -244,7 +246,7 @@ func (in *inspection) changed(p *piece, findings int64) (bool, error) {
 // magic tells whether the file is a FileStorage; if it is not, that is a finding.
 func (in *inspection) magic() (bool, error) {
 	b := make([]byte, min(magicLen, in.end))
-	if err := readFull(in.f, b, 0); err != nil {
+	if err := osfile.ReadFull(in.f, b, 0); err != nil {
 		return false, err
 	}
 	switch {

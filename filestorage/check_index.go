@@ -7,11 +7,12 @@ import (
 	"os"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/oidindex"
 )
 
 // readIndexFile reads the index file of the storage at path: no index if there is
 // none.
-func readIndexFile(path string) (x *index, end int64, err error) {
+func readIndexFile(path string) (x *oidindex.Index, end int64, err error) {
 	f, err := os.Open(path + indexSuffix)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, 0, nil
@@ -24,7 +25,7 @@ func readIndexFile(path string) (x *index, end int64, err error) {
 	if err != nil {
 		return nil, 0, err
 	}
-	return readIndex(f, info.Size())
+	return oidindex.Read(f, info.Size(), stepsMarkLen)
 }
 
 // maxIndexFindings bounds how many objects are named that the index file has
@@ -49,19 +50,19 @@ func (c *checker) compareIndex(pos int64) {
 		}
 	}
 	n := 0
-	c.saved.sort()
-	for e := range c.saved.from(0) {
-		if at := c.index.get(e.oid); at != e.pos {
+	c.saved.Sort()
+	for e := range c.saved.From(0) {
+		if at := c.index.Get(e.OID); at != e.Pos {
 			if n++; n <= maxIndexFindings {
-				found(e.oid, at, fmt.Sprintf("the index file has the object at offset %d, but its current record is at offset %d", e.pos, at))
+				found(e.OID, at, fmt.Sprintf("the index file has the object at offset %d, but its current record is at offset %d", e.Pos, at))
 			}
 		}
 	}
-	c.index.sort()
-	for e := range c.index.from(0) {
-		if c.saved.get(e.oid) == 0 {
+	c.index.Sort()
+	for e := range c.index.From(0) {
+		if c.saved.Get(e.OID) == 0 {
 			if n++; n <= maxIndexFindings {
-				found(e.oid, e.pos, "the object is missing from the index file")
+				found(e.OID, e.Pos, "the object is missing from the index file")
 			}
 		}
 	}

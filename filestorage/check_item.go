@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
 // item is a part of a transaction: a record, or bytes that are none.
@@ -159,11 +160,12 @@ func (w *walker) extentOf(ctx context.Context, it *item, p *piece, size, back ui
 func (w *walker) endsPickle(first, second int64) (bool, error) {
 	var b [2]byte
 	for i, end := range []int64{first, second} {
-		if err := readFull(w.w.r, b[i:i+1], end-1); err != nil {
+		if err := osfile.ReadFull(w.w.r, b[i:i+1], end-1); err != nil {
 			return false, err
 		}
 	}
-	return b[0] == opStop || b[1] != opStop, nil
+	const stop = '.' // the opcode that ends a pickle
+	return b[0] == stop || b[1] != stop, nil
 }
 
 // nextOrEnd is nextRecord, or the end of p.
@@ -188,7 +190,7 @@ func (w *walker) itemFinding(it *item, p *piece, kind, text string) {
 func (w *walker) headerAt(pos int64, oid raidstorage.OID, tid raidstorage.TID) (recordHeader, string, error) {
 	var buf [maxRecordHeaderLen]byte
 	b := buf[:min(maxRecordHeaderLen, max(0, w.end-pos))]
-	if err := readFull(w.w.r, b, pos); err != nil {
+	if err := osfile.ReadFull(w.w.r, b, pos); err != nil {
 		return recordHeader{}, "", err
 	}
 	rec, bad := parseRecordHeader(b, pos, w.end-trailerLen)
@@ -199,7 +201,7 @@ func (w *walker) headerAt(pos int64, oid raidstorage.OID, tid raidstorage.TID) (
 		return rec, fmt.Sprintf("the target record belongs to object %v", rec.oid), nil
 	}
 	var head [txnHeaderLen]byte
-	if err := readFull(w.w.r, head[:], rec.txn); err != nil {
+	if err := osfile.ReadFull(w.w.r, head[:], rec.txn); err != nil {
 		return rec, "", err
 	}
 	// One of the two may be damaged in that transaction.

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 )
 
@@ -15,10 +16,10 @@ import (
 // second one reads the data, which may refer to objects that come later in the file.
 type checker struct {
 	*inspection
-	index      *index // the current records
-	pointers   *index // those of them that have no data of their own
-	unloadable *index // objects that cannot be loaded, with a reason as their position
-	saved      *index // of the index file; nil if there is none
+	index      *oidindex.Index // the current records
+	pointers   *oidindex.Index // those of them that have no data of their own
+	unloadable *oidindex.Index // objects that cannot be loaded, with a reason as their position
+	saved      *oidindex.Index // of the index file; nil if there is none
 	savedEnd   int64
 	compared   bool // saved was compared with index
 	blobs      *blobCheck
@@ -85,12 +86,12 @@ func (c *checker) records(ctx context.Context, p *piece) error {
 		c.report.Records++
 		c.blobs.use(it.recordHeader)
 		err = c.pointersOf(&it, p)
-		c.index.set(it.oid, it.pos)
+		c.index.Set(it.oid, it.pos)
 		switch {
 		case it.size == 0:
-			c.pointers.set(it.oid, it.pos)
-		case c.pointers.count > 0:
-			c.pointers.remove(it.oid)
+			c.pointers.Set(it.oid, it.pos)
+		case c.pointers.Len() > 0:
+			c.pointers.Remove(it.oid)
 		}
 	}
 	return err
@@ -105,7 +106,7 @@ func (c *checker) pointersOf(it *item, p *piece) error {
 		}
 		if !ok {
 			c.itemFinding(it, p, kindPrevious, fmt.Sprintf("previous-record pointer is %d, expected %d",
-				it.prev, c.index.get(it.oid)))
+				it.prev, c.index.Get(it.oid)))
 		}
 	}
 	if it.back == 0 {
@@ -123,7 +124,7 @@ func (c *checker) pointersOf(it *item, p *piece) error {
 // writes: the object's last record, 0 where a pack wrote it. Several records of an
 // object in one transaction may all point to the one before.
 func (c *checker) goodPrevious(it *item, p *piece) (bool, error) {
-	cur := c.index.get(it.oid)
+	cur := c.index.Get(it.oid)
 	if it.prev == cur || it.prev == 0 && p.status == raidstorage.StatusPacked {
 		return true, nil
 	}
@@ -142,25 +143,25 @@ func (c *checker) goodPrevious(it *item, p *piece) (bool, error) {
 // resolvePointers finds the objects that cannot be loaded: deleted ones, those whose
 // creation was undone, and those whose data the pointers do not reach.
 func (c *checker) resolvePointers(ctx context.Context) error {
-	c.pointers.sort()
-	for e := range c.pointers.from(0) {
+	c.pointers.Sort()
+	for e := range c.pointers.From(0) {
 		rec, bad, err := c.current(ctx, e)
 		if err != nil {
 			return err
 		}
 		switch {
 		case bad != "":
-			c.unloadable.set(e.oid, reasonBroken)
+			c.unloadable.Set(e.OID, reasonBroken)
 		case rec.size == 0:
-			c.unloadable.set(e.oid, reasonUndone)
+			c.unloadable.Set(e.OID, reasonUndone)
 		}
 	}
 	return nil
 }
 
 // current returns the record with the data of the record at e.
-func (c *checker) current(ctx context.Context, e entry) (recordHeader, string, error) {
-	rec, bad, err := c.headerAt(e.pos, e.oid, raidstorage.MaxTID)
+func (c *checker) current(ctx context.Context, e oidindex.Entry) (recordHeader, string, error) {
+	rec, bad, err := c.headerAt(e.Pos, e.OID, raidstorage.MaxTID)
 	if bad != "" || err != nil {
 		return rec, bad, err
 	}
@@ -203,7 +204,7 @@ func (c *checker) contents(ctx context.Context) error {
 // content checks what a record holds: its own data, and, if it is current or may be
 // a blob's, the data that it points to.
 func (c *checker) content(ctx context.Context, it *item, p *piece) error {
-	current := c.index.get(it.oid) == it.pos
+	current := c.index.Get(it.oid) == it.pos
 	rec := it.recordHeader
 	if it.size == 0 {
 		if it.badBack || it.back == 0 || !current && c.opts.BlobFile == nil {
@@ -260,11 +261,11 @@ func (c *checker) dangling(it *item, p *piece) {
 	for _, ref := range slices.Compact(c.refs) {
 		text := ""
 		switch {
-		case c.index.get(ref) == 0:
+		case c.index.Get(ref) == 0:
 			text = "does not exist"
-		case c.unloadable.get(ref) == reasonUndone:
+		case c.unloadable.Get(ref) == reasonUndone:
 			text = "was deleted or had its creation undone"
-		case c.unloadable.get(ref) == reasonBroken:
+		case c.unloadable.Get(ref) == reasonBroken:
 			text = "cannot be loaded"
 		default:
 			continue

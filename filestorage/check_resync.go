@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
 // resync returns the position of the first whole transaction at or after from, -1 if
@@ -90,7 +91,7 @@ func (w *walker) verify(pos int64) (bool, error) {
 		return false, nil
 	}
 	var buf [txnHeaderLen]byte
-	if err := readFull(w.w.r, buf[:], pos); err != nil {
+	if err := osfile.ReadFull(w.w.r, buf[:], pos); err != nil {
 		return false, err
 	}
 	h, bad := parseTxnHeader(buf[:], pos, w.end)
@@ -106,7 +107,7 @@ func readNear(look *window, b []byte, off int64) error {
 		copy(b, look.buf[off-look.off:])
 		return nil
 	}
-	return readFull(look.r, b, off)
+	return osfile.ReadFull(look.r, b, off)
 }
 
 // nextRecord returns the position of the first flawless record of the transaction p

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
 // The walker reads a file that may be damaged anywhere. The scanner that opens files
@@ -191,7 +192,7 @@ func (w *walker) glance(off int64, n int) ([]byte, error) {
 		return w.w.at(off, n)
 	}
 	b := w.small[:n]
-	return b, readFull(w.w.r, b, off)
+	return b, osfile.ReadFull(w.w.r, b, off)
 }
 
 // judge looks at status and tid of a transaction whose extent is known.
@@ -299,5 +300,5 @@ func (w *walker) aside(b []byte, off int64) ([]byte, error) {
 	if off >= w.w.off && off+int64(len(b)) <= w.w.off+int64(w.w.n) {
 		return w.w.at(off, len(b))
 	}
-	return b, readFull(w.w.r, b, off)
+	return b, osfile.ReadFull(w.w.r, b, off)
 }

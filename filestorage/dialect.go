@@ -1,6 +1,9 @@
 package filestorage
 
-import "github.com/zeoraid/raidstorage"
+import (
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/osfile"
+)
 
 var _ raidstorage.Python2Holder = (*Storage)(nil)
 
@@ -11,7 +14,7 @@ func (s *Storage) Python2() bool { return s.python2.Load() }
 // readDialect reads which Python can open the file, for op.
 func (s *Storage) readDialect(op string) error {
 	var m [magicLen]byte
-	if err := readFull(s.f, m[:], 0); err != nil {
+	if err := osfile.ReadFull(s.f, m[:], 0); err != nil {
 		return s.ioError(op, err)
 	}
 	if string(m[:]) != magic && string(m[:]) != magicPython2 {

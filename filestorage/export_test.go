@@ -3,10 +3,12 @@ package filestorage
 import (
 	"context"
 	"io"
-	"iter"
+	"os"
 	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/oidindex"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
 // File is what fault tests wrap.
@@ -27,25 +29,25 @@ const SpillAfter = spillAfter
 
 // ReadIndex reads an index file and returns its entries.
 func ReadIndex(r io.Reader, size int64) (entries map[uint64]int64, end int64, err error) {
-	x, end, err := readIndex(r, size)
+	x, end, err := oidindex.Read(r, size, stepsMarkLen)
 	if err != nil {
 		return nil, 0, err
 	}
 	entries = make(map[uint64]int64)
-	for e := range x.from(0) {
-		entries[uint64(e.oid)] = e.pos
+	for e := range x.From(0) {
+		entries[uint64(e.OID)] = e.Pos
 	}
 	return entries, end, nil
 }
 
 // WriteIndex writes an index file of the entries.
 func WriteIndex(w io.Writer, entries map[uint64]int64, end int64) error {
-	x := newIndex()
+	x := oidindex.New()
 	for oid, pos := range entries {
-		x.set(raidstorage.OID(oid), pos)
+		x.Set(raidstorage.OID(oid), pos)
 	}
-	x.sort()
-	return writeIndex(w, x.from(0), end, false)
+	x.Sort()
+	return oidindex.Write(w, x.From(0), end, false)
 }
 
 // FailingFile fails all writes, truncations and syncs from call number At on,
@@ -98,51 +100,6 @@ func (f *FailingFile) Sync() error {
 	return f.File.Sync()
 }
 
-// Index lends the index to tests.
-type Index struct{ x *index }
-
-// NewIndex returns an empty index.
-func NewIndex() Index { return Index{newIndex()} }
-
-// Set is index.set.
-func (x Index) Set(oid raidstorage.OID, pos int64) { x.x.set(oid, pos) }
-
-// Get is index.get.
-func (x Index) Get(oid raidstorage.OID) int64 { return x.x.get(oid) }
-
-// Remove is index.remove.
-func (x Index) Remove(oid raidstorage.OID) { x.x.remove(oid) }
-
-// Len is index.count.
-func (x Index) Len() int { return x.x.count }
-
-// From is index.from.
-func (x Index) From(oid raidstorage.OID) iter.Seq2[raidstorage.OID, int64] {
-	x.x.sort()
-	return func(yield func(raidstorage.OID, int64) bool) {
-		for e := range x.x.from(oid) {
-			if !yield(e.oid, e.pos) {
-				return
-			}
-		}
-	}
-}
-
-// Write is writeIndex.
-func (x Index) Write(w io.Writer, end int64) error {
-	x.x.sort()
-	return writeIndex(w, x.x.from(0), end, false)
-}
-
-// LoadIndex is readIndex.
-func LoadIndex(r io.Reader, size int64) (Index, error) {
-	x, _, err := readIndex(r, size)
-	if err != nil {
-		x = newIndex()
-	}
-	return Index{x}, err
-}
-
 // SaveIndexNow is what the saver does when it is asked to.
 func SaveIndexNow(s *Storage) (int64, error) { return s.saveWhileUsed() }
 
@@ -151,7 +108,7 @@ func Mapped(s *Storage) bool { return s.f.mapped.Load() != nil }
 
 // ShortenMapping makes the mapping end at size.
 func ShortenMapping(s *Storage, size int) {
-	b, err := mapFile(s.f.file.(osFile).File, int64(size))
+	b, err := osfile.Map(s.f.file.(diskFile).File, int64(size))
 	if err == nil {
 		s.f.maps = append(s.f.maps, b)
 		s.f.mapped.Store(&b)
@@ -208,3 +165,24 @@ func RoomLeft(s *Storage) int64 {
 	defer s.kept.mu.Unlock()
 	return s.kept.size
 }
+
+// ExplainNoSpace is what I/O errors pass through, on a file system with so many free inodes.
+func ExplainNoSpace(err error, free int64) error {
+	return explainNoSpace(err, func(string) (int64, int64) { return free, 1000 })
+}
+
+// SetBlobSync replaces what makes files and directories of blobs durable. The storage
+// must not be in use.
+func SetBlobSync(s *Storage, sync func(*os.File) error) { s.blobs.syncFile = sync }
+
+// CopyBlob is what gives a blob another name where the file system has no links.
+func CopyBlob(s *Storage, from, to string) error { return s.blobs.copyFile(from, to) }
+
+// DirOps is what Pack does with names.
+type DirOps = dirOps
+
+// OSDir is the file system.
+func OSDir() DirOps { return osDir{} }
+
+// SetDir puts a file system in the place of the real one.
+func (s *Storage) SetDir(dir DirOps) { s.dir = dir }

@@ -11,6 +11,7 @@ import (
 	"sync"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/seal"
 )
 
@@ -25,38 +26,24 @@ type file interface {
 	Close() error
 }
 
-// osFile is an *os.File that syncs no more than data and length, see datasync.
-type osFile struct{ *os.File }
+// diskFile is an *os.File that syncs no more than data and length, see osfile.Datasync.
+type diskFile struct{ *os.File }
 
-func (f osFile) Sync() error { return datasync(f.File) }
+func (f diskFile) Sync() error { return osfile.Datasync(f.File) }
 
 // Close also unlocks what lockData has locked: a process that this one is just starting may
 // still have a copy of the descriptor.
-func (f osFile) Close() error {
-	_ = funlock(f.File) // closing does it, too
+func (f diskFile) Close() error {
+	_ = osfile.Unlock(f.File) // closing does it, too
 	return f.File.Close()
 }
 
-// readFull reads exactly len(b) bytes at off; less is an error.
-func readFull(r io.ReaderAt, b []byte, off int64) error {
-	n, err := r.ReadAt(b, off)
-	if n == len(b) {
-		return nil
+// readCached fills b from offset off if that needs no disk access, and reports whether it did.
+func readCached(f file, b []byte, off int64) bool {
+	if f, ok := f.(diskFile); ok {
+		return osfile.ReadCached(f.File, b, off)
 	}
-	if err == nil || errors.Is(err, io.EOF) {
-		err = io.ErrUnexpectedEOF
-	}
-	return err
-}
-
-// syncDir makes the names in path's directory durable.
-func syncDir(path string) error {
-	dir, err := os.Open(filepath.Dir(path))
-	if err != nil {
-		return err
-	}
-	err = dir.Sync()
-	return errors.Join(ignoreUnsupportedSync(err), dir.Close())
+	return osfile.ReadFull(f, b, off) == nil // a test's file
 }
 
 // maxSiblings bounds the search for a free name.
@@ -65,7 +52,7 @@ const maxSiblings = 1 << 20
 // newSibling creates the first file path.suffixN that is not there yet.
 func newSibling(path, suffix string) (*os.File, error) {
 	for i := range maxSiblings {
-		f, err := createLike(fmt.Sprintf("%s.%s%d", path, suffix, i), os.O_RDWR|os.O_EXCL, path)
+		f, err := osfile.CreateLike(fmt.Sprintf("%s.%s%d", path, suffix, i), os.O_RDWR|os.O_EXCL, path)
 		if !errors.Is(err, fs.ErrExist) {
 			return f, err
 		}
@@ -114,7 +101,7 @@ func (w *window) read(b []byte, off int64) error {
 	case len(b) == 0:
 		return nil
 	case len(b) >= windowSize/2:
-		return readFull(w.r, b, off)
+		return osfile.ReadFull(w.r, b, off)
 	}
 	part, err := w.at(off, len(b))
 	copy(b, part)
@@ -134,7 +121,7 @@ func (w *window) fill(off int64, n int) error {
 		start = max(0, off+int64(n)-int64(len(w.buf)))
 	}
 	size := int(min(int64(len(w.buf)), w.end-start))
-	if err := readFull(w.r, w.buf[:size], start); err != nil {
+	if err := osfile.ReadFull(w.r, w.buf[:size], start); err != nil {
 		return err
 	}
 	w.off, w.n = start, size

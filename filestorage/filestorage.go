@@ -33,6 +33,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/oidindex"
 )
 
 // What a Storage is, besides a raidstorage.Storage.
@@ -153,9 +154,9 @@ type Storage struct {
 	// mended counts the blobs that were put in place for earlier transactions.
 	mended atomic.Uint64
 
-	mu     sync.RWMutex // guards the fields below; never held across I/O
-	index  *index       // of the finished transactions
-	end    int64        // of the last finished transaction; more bytes are of the queue and a voted one
+	mu     sync.RWMutex    // guards the fields below; never held across I/O
+	index  *oidindex.Index // of the finished transactions
+	end    int64           // of the last finished transaction; more bytes are of the queue and a voted one
 	last   raidstorage.TID
 	packed struct { // with what the last pack has left the file, see lastLocked
 		end  int64
@@ -267,7 +268,7 @@ func (s *Storage) Size(ctx context.Context) (objects, bytes int64, err error) {
 	if s.closed {
 		return 0, 0, raidstorage.ErrClosed
 	}
-	return int64(s.index.count), s.end, nil
+	return int64(s.index.Len()), s.end, nil
 }
 
 // Close saves the index and closes the storage. It implements [raidstorage.Storage].

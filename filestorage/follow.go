@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/oidindex"
 )
 
 // Follow updates a read-only storage with the transactions that another process, Go or Python,
@@ -61,7 +62,7 @@ func isCorrupt(err error) bool {
 
 // catchUp reads what was appended. The caller holds following.
 func (s *Storage) catchUp(ctx context.Context) error {
-	f, ok := s.f.file.(osFile)
+	f, ok := s.f.file.(diskFile)
 	if !ok {
 		return nil
 	}
@@ -86,7 +87,7 @@ func (s *Storage) catchUp(ctx context.Context) error {
 	case size <= s.end:
 		return nil
 	}
-	sc := &scanner{s: s, index: newIndex(), last: s.last, steps: s.f.stepsAfter(s.last), w: window{r: f, end: size}}
+	sc := &scanner{s: s, index: oidindex.New(), last: s.last, steps: s.f.stepsAfter(s.last), w: window{r: f, end: size}}
 	end, _, err := sc.scan(ctx, s.end)
 	if err == nil && s.end == magicLen && end > magicLen {
 		err = s.readDialect("follow") // the first transaction has decided it
@@ -96,13 +97,13 @@ func (s *Storage) catchUp(ctx context.Context) error {
 	}
 	s.f.extend(end)
 	s.f.keepSteps(sc.steps)
-	sc.index.sort()
+	sc.index.Sort()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for e := range sc.index.from(0) {
-		s.index.set(e.oid, e.pos)
+	for e := range sc.index.From(0) {
+		s.index.Set(e.OID, e.Pos)
 	}
-	s.end, s.last, s.oids = end, sc.last, s.index.highestGiven()
+	s.end, s.last, s.oids = end, sc.last, s.index.HighestGiven()
 	return nil
 }
 
@@ -131,7 +132,7 @@ func (s *Storage) reload(ctx context.Context, cut bool) error {
 	}
 	s.log.Info("data file was replaced or truncated; reloading it", "backend", s.path, "tid", next.last)
 	s.replace(next.f, func() {
-		s.index, s.end, s.last, s.oids = next.index, next.end, next.last, next.index.highestGiven()
+		s.index, s.end, s.last, s.oids = next.index, next.end, next.last, next.index.HighestGiven()
 		if cut {
 			s.cuts.Add(1)
 		}

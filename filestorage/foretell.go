@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
 var _ raidstorage.Foreteller = (*Storage)(nil)
@@ -48,7 +49,7 @@ func (s *Storage) Packs() uint64 { return s.packs.Load() + 1 }
 
 // headerAtOnce reads the header of a record, if that needs no disk.
 func (v *view) headerAtOnce(pos int64, buf []byte) (recordHeader, bool) {
-	if pos+recordHeaderLen > v.end || !readAtOnce(v.src.file, buf, pos) {
+	if pos+recordHeaderLen > v.end || !readCached(v.src.file, buf, pos) {
 		return recordHeader{}, false
 	}
 	h, bad := parseRecordHeader(buf, pos, v.end)
@@ -105,7 +106,7 @@ func (k *keptRoom) isThere(s *Storage) bool {
 
 // takeRoom makes the file, on the disk of path. Its bytes are random, as some file systems store others in less room.
 func takeRoom(path string) (*os.File, error) {
-	if free, _, err := diskRoom(filepath.Dir(path)); err == nil && free < spareBytes {
+	if free, _, err := osfile.DiskSpace(filepath.Dir(path)); err == nil && free < spareBytes {
 		return nil, syscall.ENOSPC
 	}
 	name := path + ".room"

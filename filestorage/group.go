@@ -117,7 +117,7 @@ func (s *Storage) enqueue(p *pending) (wait *pending, err error) {
 func (s *Storage) showLocked(p *pending) {
 	for i := range p.records {
 		oid, pos := p.records[i].oid, p.records[i].pos
-		s.index.set(oid, pos)
+		s.index.Set(oid, pos)
 		if s.queuedAt[oid] == pos { // else a later one of the queue changes it again
 			delete(s.queuedAt, oid)
 		}

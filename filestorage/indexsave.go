@@ -3,11 +3,10 @@ package filestorage
 import (
 	"context"
 	"errors"
-	"hash/crc32"
-	"io"
 	"iter"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/oidindex"
 )
 
 // How the index file is saved while the storage is used.
@@ -45,39 +44,10 @@ const (
 	saveTransactions = 10_000
 	// saveBatch is how many entries the saver takes at a time with mu held.
 	saveBatch = 2048
-	// maxChanges bounds the memory of changes, about 64 MB.
-	maxChanges = 1 << 20
 )
 
 // errStale says that what was to be saved is of no use any more.
 var errStale = errors.New("transactions were truncated or packed, or too many objects changed, while the index was being saved")
-
-// changes is where the objects were that have changed since it was made, so that the
-// index as it was then can be read while it changes. The storage's mu guards it.
-type changes struct {
-	before map[raidstorage.OID]int64 // 0 for those that were not there
-	lost   bool                      // whether there were too many, or an object was removed
-}
-
-// note keeps where oid was, unless it has changed before.
-func (c *changes) note(oid raidstorage.OID, before int64) {
-	if _, again := c.before[oid]; again || c.lost {
-		return
-	}
-	if len(c.before) == maxChanges {
-		c.before, c.lost = nil, true
-		return
-	}
-	c.before[oid] = before
-}
-
-// undo returns e as it was, and false if it was not there.
-func (c *changes) undo(e entry) (entry, bool) {
-	if before, changed := c.before[e.oid]; changed {
-		e.pos = before
-	}
-	return e, e.pos != 0
-}
 
 // startSaving makes the saver work. It may be time at once, after a crash.
 func (s *Storage) startSaving() {
@@ -96,7 +66,7 @@ func (s *Storage) askForSaveLocked() {
 	size := s.end - max(s.saved, s.tried)
 	due := size >= s.saveAfter
 	if s.saveAfter == 0 {
-		due = (size >= defaultSaveAfter || s.unsaved >= saveTransactions) && size >= bucketEntry*int64(s.index.count)
+		due = (size >= defaultSaveAfter || s.unsaved >= saveTransactions) && size >= oidindex.EntrySize*int64(s.index.Len())
 	}
 	if !due {
 		return
@@ -130,7 +100,7 @@ func (s *Storage) saveIndexes() {
 
 // moment is what is saved.
 type moment struct {
-	index *index
+	index *oidindex.Index
 	end   int64
 	cuts  uint64
 }
@@ -144,7 +114,7 @@ func (s *Storage) saveWhileUsed() (int64, error) {
 	defer s.endMoment(m)
 	temp := s.path + indexTemp
 	var failed error
-	err = s.writeIndexFile(s.entriesOf(m, &failed), m.end)
+	err = s.writeIndexFile(indexTemp, s.entriesOf(m, &failed), m.end)
 	if err == nil && failed == nil {
 		failed = s.placeIndexOf(m)
 	}
@@ -181,14 +151,14 @@ func (s *Storage) tryMoment() (*moment, error) {
 		return nil, nil
 	}
 	s.tried, s.unsaved = s.end, 0
-	s.index.changes = &changes{before: make(map[raidstorage.OID]int64)}
+	s.index.BeginSnapshot()
 	return &moment{s.index, s.end, s.cuts.Load()}, nil
 }
 
 func (s *Storage) endMoment(m *moment) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	m.index.changes = nil
+	m.index.EndSnapshot()
 }
 
 // staleLocked returns why the moment cannot be saved, if so.
@@ -196,7 +166,7 @@ func (s *Storage) staleLocked(m *moment) error {
 	switch {
 	case s.closed:
 		return raidstorage.ErrClosed
-	case s.index != m.index || s.cuts.Load() != m.cuts || m.index.changes.lost:
+	case s.index != m.index || s.cuts.Load() != m.cuts || m.index.SnapshotLost():
 		return errStale
 	}
 	return nil
@@ -204,9 +174,9 @@ func (s *Storage) staleLocked(m *moment) error {
 
 // entriesOf yields the entries of the index at the moment, in order. It sets failed if
 // they are not all.
-func (s *Storage) entriesOf(m *moment, failed *error) iter.Seq[entry] {
-	return func(yield func(entry) bool) {
-		batch := make([]entry, 0, saveBatch)
+func (s *Storage) entriesOf(m *moment, failed *error) iter.Seq[oidindex.Entry] {
+	return func(yield func(oidindex.Entry) bool) {
+		batch := make([]oidindex.Entry, 0, saveBatch)
 		for next, more := raidstorage.OID(0), true; more; {
 			var err error
 			if batch, next, more, err = s.takeEntries(m, next, batch[:0]); err != nil {
@@ -224,12 +194,12 @@ func (s *Storage) entriesOf(m *moment, failed *error) iter.Seq[entry] {
 
 // takeEntries appends entries of the moment with oid ≥ from, and returns from where to
 // go on, if there are more.
-func (s *Storage) takeEntries(m *moment, from raidstorage.OID, batch []entry) (_ []entry, next raidstorage.OID, more bool, err error) {
+func (s *Storage) takeEntries(m *moment, from raidstorage.OID, batch []oidindex.Entry) (_ []oidindex.Entry, next raidstorage.OID, more bool, err error) {
 	s.mu.RLock()
-	for !m.index.ordered {
+	for !m.index.Sorted() {
 		s.mu.RUnlock()
 		s.mu.Lock()
-		m.index.sort()
+		m.index.Sort()
 		s.mu.Unlock()
 		s.mu.RLock()
 	}
@@ -238,12 +208,12 @@ func (s *Storage) takeEntries(m *moment, from raidstorage.OID, batch []entry) (_
 		return nil, 0, false, err
 	}
 	n := 0
-	for e := range m.index.from(from) {
+	for e := range m.index.From(from) {
 		if n == saveBatch {
-			return batch, e.oid, true, nil
+			return batch, e.OID, true, nil
 		}
 		n++
-		if was, there := m.index.changes.undo(e); there {
+		if was, there := m.index.AtSnapshot(e); there {
 			batch = append(batch, was)
 		}
 	}
@@ -276,13 +246,13 @@ func (s *Storage) holdNames() (release func()) {
 }
 
 // writeIndexFile writes the file that becomes the index file, and syncs it.
-func (s *Storage) writeIndexFile(entries iter.Seq[entry], end int64) error {
-	f, err := s.dir.Create(s.path + indexTemp)
+func (s *Storage) writeIndexFile(suffix string, entries iter.Seq[oidindex.Entry], end int64) error {
+	f, err := s.dir.Create(s.path + suffix)
 	if err != nil {
 		return err
 	}
 	w := newVector(f).start(0)
-	if err = s.writeSummed(w, entries, end); err == nil {
+	if err = oidindex.WriteSummed(w, entries, end, s.python2.Load(), s.stepsTrailer); err == nil {
 		err = w.Flush()
 	}
 	if err == nil && s.sync {
@@ -291,23 +261,11 @@ func (s *Storage) writeIndexFile(entries iter.Seq[entry], end int64) error {
 	return errors.Join(err, f.Close())
 }
 
-// writeSummed writes all that is in the index file.
-func (s *Storage) writeSummed(w io.Writer, entries iter.Seq[entry], end int64) error {
-	sum := crc32.New(crc32.MakeTable(crc32.Castagnoli))
-	if err := writeIndex(io.MultiWriter(w, sum), entries, end, s.python2.Load()); err != nil {
-		return err
-	}
-	steps := s.appendSteps(nil)
-	_, _ = sum.Write(steps) // it does not fail
-	_, err := w.Write(append(sum.Sum([]byte(sumMark)), steps...))
-	return err
-}
-
 // saveIndex writes the index of all finished transactions. It is called while
 // nobody else uses the storage.
 func (s *Storage) saveIndex() error {
-	s.index.sort()
-	err := s.writeIndexFile(s.index.from(0), s.end)
+	s.index.Sort()
+	err := s.writeIndexFile(indexTemp, s.index.From(0), s.end)
 	if err == nil {
 		err = s.dir.Rename(s.path+indexTemp, s.path+indexSuffix)
 	}

@@ -6,6 +6,8 @@ import (
 	"os"
 	"strings"
 	"syscall"
+
+	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
 // lockSuffix is that of the lock file beside a data file.
@@ -31,11 +33,11 @@ func (e *LockedError) LockedFile() string { return strings.TrimSuffix(e.Path, lo
 // file beside the data. The file stays when the lock is released: removing it would
 // let two processes lock two files of the same name. A new one is as the file at like.
 func lockFile(path, like string) (*os.File, error) {
-	f, err := createLike(path, os.O_RDWR, like)
+	f, err := osfile.CreateLike(path, os.O_RDWR, like)
 	if err != nil {
 		return nil, err
 	}
-	if err := flock(f); err != nil {
+	if err := osfile.Lock(f); err != nil {
 		_ = f.Close() // nothing was written to it
 		if errors.Is(err, syscall.EWOULDBLOCK) {
 			return nil, &LockedError{Path: path, Err: err}
@@ -58,7 +60,7 @@ func lockFile(path, like string) (*os.File, error) {
 // work as before; where the file system has no locks, the lock file must do. So it must where
 // a lock keeps others from reading, as on SMB shares: backups, and Check, read beside us.
 func lockData(f *os.File) error {
-	err := flock(f)
+	err := osfile.Lock(f)
 	if errors.Is(err, syscall.EWOULDBLOCK) {
 		return &LockedError{Path: f.Name(), Err: err}
 	}
@@ -71,11 +73,11 @@ func lockData(f *os.File) error {
 	}
 	defer reader.Close()
 	if _, err := reader.Read(make([]byte, 1)); errors.Is(err, syscall.EACCES) {
-		return funlock(f)
+		return osfile.Unlock(f)
 	}
 	return nil
 }
 
 // unlockFile releases the lock. Closing the file alone would leave it locked while a
 // process that this one is just starting still has a copy of the descriptor.
-func unlockFile(f *os.File) error { return errors.Join(funlock(f), f.Close()) }
+func unlockFile(f *os.File) error { return errors.Join(osfile.Unlock(f), f.Close()) }

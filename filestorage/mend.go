@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/internal/seal"
 )
@@ -79,7 +80,7 @@ func (s *Storage) MendRecord(ctx context.Context, oid raidstorage.OID, tid raids
 	case rec.size != int64(len(damaged)):
 		return "", &raidstorage.InvalidError{Op: "repair record", Reason: "the stored record has a different length"}
 	}
-	if err := readFull(s.f.file, now, rec.data()); err != nil {
+	if err := osfile.ReadFull(s.f.file, now, rec.data()); err != nil {
 		return "", s.ioError("repair record: read", err)
 	}
 	if !bytes.Equal(now, damaged) {
@@ -194,7 +195,7 @@ func (s *Storage) patch(n *mendNote) error {
 		return err
 	}
 	got := make([]byte, len(n.good))
-	if err := readFull(s.f.file, got, n.data()); err != nil {
+	if err := osfile.ReadFull(s.f.file, got, n.data()); err != nil {
 		return fmt.Errorf("read back: %w", err)
 	}
 	if !bytes.Equal(got, n.good) {
@@ -245,7 +246,7 @@ func (s *Storage) writeNote(n *mendNote) error {
 		err = f.Sync()
 	}
 	if err = errors.Join(err, f.Close()); err == nil {
-		err = syncDir(s.path)
+		err = osfile.SyncParent(s.path)
 	}
 	if err != nil { // nothing was patched
 		return errors.Join(err, os.Remove(f.Name()))
@@ -286,7 +287,7 @@ func (s *Storage) keepNote(kept string) error {
 	if err := os.Rename(s.path+mendingSuffix, kept); err != nil {
 		return err
 	}
-	return syncDir(s.path)
+	return osfile.SyncParent(s.path)
 }
 
 // finishMending ends what a crash interrupted. Open calls it, with the file locked. What
@@ -376,7 +377,7 @@ func (s *Storage) mendState(n *mendNote) (int, error) {
 		return mendOther, nil
 	}
 	b := make([]byte, end-n.offset)
-	if err := readFull(s.f.file, b, n.offset); err != nil {
+	if err := osfile.ReadFull(s.f.file, b, n.offset); err != nil {
 		return 0, err
 	}
 	rec, bad := parseRecordHeader(b, n.offset, s.end)

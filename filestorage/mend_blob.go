@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/blobdir"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
 // A blob is mended in two steps. StageBlob takes as long as it takes, and holds no lock:
@@ -27,7 +28,7 @@ const damagedBlobs = "damaged"
 
 // stampOf identifies a file and its contents, as far as the system knows of changes.
 func stampOf(info fs.FileInfo) string {
-	return fmt.Sprintf("%d bytes, changed %d%s", info.Size(), info.ModTime().UnixNano(), identityOf(info))
+	return fmt.Sprintf("%d bytes, changed %d%s", info.Size(), info.ModTime().UnixNano(), osfile.Identity(info))
 }
 
 // stamp returns the stamp of the file at path, "" if it is missing in a blob directory

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/oidindex"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
 // Open opens or creates the FileStorage at path. If the last write was interrupted, Open
@@ -92,7 +94,7 @@ func newStorage(path string, opts Options) *Storage {
 		real: path, dir: osDir{path}, dropOld: opts.PackDropOld, settleAfter: settleAfter,
 		saveAfter: opts.SaveIndexAfter, saveDue: make(chan struct{}, 1), naming: make(chan struct{}, 1),
 		spills: make(map[*spill]struct{}), replaced: make(map[*source]struct{}), queuedAt: make(map[raidstorage.OID]int64),
-		index: newIndex(), end: magicLen, tail: magicLen,
+		index: oidindex.New(), end: magicLen, tail: magicLen,
 	}
 	if s.clock == nil {
 		s.clock = time.Now
@@ -119,8 +121,8 @@ func (s *Storage) openFile(ctx context.Context, opts Options, wrap func(file) fi
 	if err != nil {
 		return err
 	}
-	s.real = realPath(s.path)
-	s.attach(wrap(osFile{f}))
+	s.real = osfile.RealPath(s.path)
+	s.attach(wrap(diskFile{f}))
 	if !s.readOnly {
 		if err := lockData(f); err != nil {
 			return err
@@ -145,7 +147,7 @@ func (s *Storage) attach(f file) {
 // empty, or new, and then some of its bytes may never have reached the disk.
 func (s *Storage) begin(size int64) error {
 	b := make([]byte, size)
-	if err := readFull(s.f, b, 0); err != nil {
+	if err := osfile.ReadFull(s.f, b, 0); err != nil {
 		return s.ioError("open", err)
 	}
 	if string(b) == magic || string(b) == magicPython2 {
@@ -174,7 +176,7 @@ func (s *Storage) syncCreated() error {
 	if err := s.f.Sync(); err != nil {
 		return s.ioError("create", err)
 	}
-	if err := syncDir(s.real); err != nil {
+	if err := osfile.SyncParent(s.real); err != nil {
 		return s.ioError("create", err)
 	}
 	return nil
@@ -244,14 +246,14 @@ func (s *Storage) load(ctx context.Context, size int64) error {
 // readLog reads the index file, if it is one of this file, and what it does not cover of the
 // first size bytes. It returns what is torn there, nil if nothing is.
 func (s *Storage) readLog(ctx context.Context, size int64) (*scanner, *flaw, error) {
-	s.index, s.end, s.last, s.saved = newIndex(), magicLen, 0, 0
+	s.index, s.end, s.last, s.saved = oidindex.New(), magicLen, 0, 0
 	s.loadIndex(ctx, size)
 	sc := &scanner{s: s, index: s.index, last: s.last, steps: s.f.stepsAfter(s.last), from: s.end, w: window{r: s.f.file, end: size}}
 	end, tear, err := sc.scan(ctx, s.end)
 	if err != nil {
 		return nil, nil, err
 	}
-	s.end, s.last, s.oids = end, sc.last, s.index.highestGiven()
+	s.end, s.last, s.oids = end, sc.last, s.index.HighestGiven()
 	return sc, tear, nil
 }
 
@@ -326,12 +328,12 @@ func (s *Storage) useIndex(ctx context.Context, f *os.File, size int64) error {
 	if err != nil {
 		return err
 	}
-	x, end, err := readIndex(f, info.Size())
+	x, end, err := oidindex.Read(f, info.Size(), stepsMarkLen)
 	if err != nil {
 		return err
 	}
 	if end > size {
-		return fmt.Errorf("%w: the index ends at offset %d, the data file at %d", errIndex, end, size)
+		return fmt.Errorf("%w: the index ends at offset %d, the data file at %d", oidindex.ErrInvalid, end, size)
 	}
 	known, err := s.learnSteps(ctx, f, info.Size(), end)
 	if err != nil {
@@ -359,7 +361,7 @@ const (
 // sane tells whether x can be the index of the file up to end: the last transactions
 // before it are there as the index says, one that has records at least, as in ZODB's
 // _check_sanity, and a sample of the objects is. It returns the last tid.
-func (s *Storage) sane(x *index, end int64) (raidstorage.TID, error) {
+func (s *Storage) sane(x *oidindex.Index, end int64) (raidstorage.TID, error) {
 	var last raidstorage.TID
 	w := &window{r: s.f.file, end: end, back: true}
 	seen := make(map[raidstorage.OID]struct{})
@@ -372,13 +374,13 @@ func (s *Storage) sane(x *index, end int64) (raidstorage.TID, error) {
 			if len(seen) > 0 {
 				break // the index has nothing to do with it
 			}
-			return 0, fmt.Errorf("%w: no transaction ends at %d: %v", errIndex, pos, bad)
+			return 0, fmt.Errorf("%w: no transaction ends at %d: %v", oidindex.ErrInvalid, pos, bad)
 		}
 		if pos == end {
 			last = h.tid
 		}
 		if h.tid > last && s.f.steps.Load() == nil {
-			return 0, fmt.Errorf("%w: transaction %v is later than the last one, %v", errIndex, h.tid, last)
+			return 0, fmt.Errorf("%w: transaction %v is later than the last one, %v", oidindex.ErrInvalid, h.tid, last)
 		}
 		pos = h.pos
 		if h.status == statusUndone {
@@ -388,15 +390,15 @@ func (s *Storage) sane(x *index, end int64) (raidstorage.TID, error) {
 			return 0, err
 		}
 	}
-	if len(seen) == 0 && x.count > 0 {
-		return 0, fmt.Errorf("%w: the index has objects, but the data file has none", errIndex)
+	if len(seen) == 0 && x.Len() > 0 {
+		return 0, fmt.Errorf("%w: the index has objects, but the data file has none", oidindex.ErrInvalid)
 	}
 	return last, s.saneSample(x, end, last)
 }
 
 // saneTransaction compares the index with the transaction h, but for the objects seen
 // in later ones, and adds those of this one.
-func (s *Storage) saneTransaction(x *index, h txnHeader, seen map[raidstorage.OID]struct{}) error {
+func (s *Storage) saneTransaction(x *oidindex.Index, h txnHeader, seen map[raidstorage.OID]struct{}) error {
 	w := &window{r: s.f.file, end: h.next()}
 	var here []raidstorage.OID
 	for pos, n := h.records(), 0; pos < h.end() && n < saneRecords; n++ {
@@ -405,12 +407,12 @@ func (s *Storage) saneTransaction(x *index, h txnHeader, seen map[raidstorage.OI
 			return err
 		}
 		if bad != nil {
-			return fmt.Errorf("%w: %v", errIndex, bad)
+			return fmt.Errorf("%w: %v", oidindex.ErrInvalid, bad)
 		}
 		// A later position is that of a second record of the object.
-		at := x.get(rec.oid)
+		at := x.Get(rec.oid)
 		if _, later := seen[rec.oid]; !later && (at < pos || at >= h.end()) {
-			return fmt.Errorf("%w: object %v is at %d, not at %d", errIndex, rec.oid, pos, at)
+			return fmt.Errorf("%w: object %v is at %d, not at %d", oidindex.ErrInvalid, rec.oid, pos, at)
 		}
 		here = append(here, rec.oid)
 		pos = rec.next()
@@ -424,15 +426,15 @@ func (s *Storage) saneTransaction(x *index, h txnHeader, seen map[raidstorage.OI
 // saneSample looks whether objects are where the index says: all of them in a small
 // one, some of pages evenly spread in a large one. The index of a log whose tids step back is
 // of no use unless it says so, see steps.go.
-func (s *Storage) saneSample(x *index, end int64, last raidstorage.TID) error {
+func (s *Storage) saneSample(x *oidindex.Index, end int64, last raidstorage.TID) error {
 	v, buf := s.committerView(end), make([]byte, maxRecordHeaderLen)
-	for e := range x.sample(saneObjects) {
-		h, _, err := v.recordAt(e.pos, end, e.oid, buf)
+	for e := range x.Sample(saneObjects) {
+		h, _, err := v.recordAt(e.Pos, end, e.OID, buf)
 		if err != nil {
-			return fmt.Errorf("%w: %w", errIndex, err)
+			return fmt.Errorf("%w: %w", oidindex.ErrInvalid, err)
 		}
 		if h.tid > last && s.f.steps.Load() == nil {
-			return fmt.Errorf("%w: object %v has a later transaction than the last one, %v", errIndex, e.oid, h.tid)
+			return fmt.Errorf("%w: object %v has a later transaction than the last one, %v", oidindex.ErrInvalid, e.OID, h.tid)
 		}
 	}
 	return nil

@@ -1,7 +1,6 @@
 package filestorage
 
 import (
-	"io/fs"
 	"os"
 	"path/filepath"
 )
@@ -29,38 +28,4 @@ func createByUmask(path string, opts Options) error {
 	}
 	d := blobDir{path: filepath.Clean(opts.BlobDir), sync: opts.Durability == Sync, syncFile: (*os.File).Sync}
 	return d.makeDir(d.path, 0o777)
-}
-
-// createLike makes a file, with flags besides os.O_CREATE, that may be read and written by
-// whom the one at like may be, and belongs to its owner: what a pack or a tool run by root
-// leaves must not keep the server out. If there is none at like, it is for its owner alone.
-func createLike(path string, flags int, like string) (*os.File, error) {
-	info, err := os.Stat(like)
-	mode := fs.FileMode(ownFile)
-	if err == nil {
-		mode = info.Mode().Perm()
-	}
-	_, missing := os.Lstat(path)
-	f, err := os.OpenFile(path, flags|os.O_CREATE, ownFile)
-	if err != nil || info == nil || missing == nil {
-		return f, err
-	}
-	if err := f.Chmod(mode); err != nil && !isDenied(err) {
-		_ = f.Close() // it is empty
-		return nil, err
-	}
-	return f, giveTo(path, info)
-}
-
-// realPath returns the path of the file that path names, which may be a symbolic link.
-func realPath(path string) string {
-	info, err := os.Lstat(path)
-	if err != nil || info.Mode()&fs.ModeSymlink == 0 {
-		return path
-	}
-	real, err := filepath.EvalSymlinks(path)
-	if err != nil {
-		return path
-	}
-	return real
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/oidindex"
 )
 
 // How a pack goes, and why it can stop anywhere:
@@ -119,10 +120,10 @@ type packer struct {
 	w       window // reads it from front to back
 	earlier window // reads what records point back to
 
-	packPos  int64  // of the first transaction after the pack time
-	unpacked bool   // whether a transaction before it has another status than packed
-	cur      *index // of the records that were current then; while they are copied, see copyPacked
-	marks    *marks // the reachable ones of those, with gc
+	packPos  int64           // of the first transaction after the pack time
+	unpacked bool            // whether a transaction before it has another status than packed
+	cur      *oidindex.Index // of the records that were current then; while they are copied, see copyPacked
+	marks    *oidindex.Marks // the reachable ones of those, with gc
 	markers  []*marker
 	// kept has the records before packPos that later ones point back to and that
 	// stay, and their positions in the new file as soon as they are there.
@@ -140,12 +141,12 @@ type packer struct {
 	// are that it repeats, by their places in the old file.
 	changing bool
 	sources  map[int64]bool
-	sealed   []byte  // the header of the transaction being copied, if it has a seal
-	index    *index  // of the new file; made of cur, which is nil then
-	newPack  int64   // where the copy of what is before packPos ends
-	shifts   []shift // of what is after packPos
-	entries  []entry // of the transaction being copied
-	indexed  int64   // what the saved index of the new file covers
+	sealed   []byte           // the header of the transaction being copied, if it has a seal
+	index    *oidindex.Index  // of the new file; made of cur, which is nil then
+	newPack  int64            // where the copy of what is before packPos ends
+	shifts   []shift          // of what is after packPos
+	entries  []oidindex.Entry // of the transaction being copied
+	indexed  int64            // what the saved index of the new file covers
 
 	rollbacks bool // whether the blobs of rolled-back transactions are removed, too
 
@@ -164,7 +165,7 @@ func (s *Storage) newPacker(ctx context.Context, opts raidstorage.PackOptions) (
 	if err := s.writableLocked(); err != nil {
 		return nil, err
 	}
-	if s.index.count == 0 {
+	if s.index.Len() == 0 {
 		return nil, nil
 	}
 	p := &packer{
@@ -247,16 +248,16 @@ func (p *packer) read() (nothing bool, err error) {
 func (p *packer) startMarks() error {
 	switch {
 	case p.decided && len(p.garbage) > 0:
-		p.marks = newMarks(p.cur)
-		p.marks.addAllBut(p.garbage)
+		p.marks = oidindex.NewMarks(p.cur)
+		p.marks.AddAllBut(p.garbage)
 	case p.gc && p.doubtful != nil:
 		return p.s.corrupt(p.doubtful)
-	case p.gc && p.cur.count > 0:
-		if p.cur.get(0) == 0 {
+	case p.gc && p.cur.Len() > 0:
+		if p.cur.Get(0) == 0 {
 			return &raidstorage.InvalidError{Op: "pack", Reason: "there was no root object at the pack time, so all objects would be garbage"}
 		}
-		p.marks = newMarks(p.cur)
-		p.marks.add(0)
+		p.marks = oidindex.NewMarks(p.cur)
+		p.marks.Add(0)
 	}
 	return nil
 }

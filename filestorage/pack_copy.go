@@ -7,6 +7,8 @@ import (
 	"sort"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/oidindex"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/seal"
 )
 
@@ -35,34 +37,13 @@ func (p *packer) copyToPackTime() error {
 	p.newPack = p.out.pos()
 	p.shifts = append(p.shifts[:0], shift{p.packPos, p.newPack - p.packPos})
 	if p.marks != nil {
-		p.cur.intersect(p.marks)
+		p.cur.Retain(p.marks)
 	}
 	for _, e := range p.entries {
-		p.cur.set(e.oid, e.pos)
+		p.cur.Set(e.OID, e.Pos)
 	}
 	p.index, p.cur = p.cur, nil
 	return err
-}
-
-// intersect forgets the objects that are not reachable.
-func (x *index) intersect(m *marks) {
-	x.count = 0
-	for key, p := range x.pages {
-		reached, kept, rank := m.pages[key].reached, 0, 0
-		for word, present := range p.present {
-			for ; present != 0; present &= present - 1 {
-				if reached[word]&present&-present != 0 {
-					copy(p.packed[kept*posBytes:][:posBytes], p.packed[rank*posBytes:])
-					kept++
-				}
-				rank++
-			}
-			p.present[word] &= reached[word]
-		}
-		p.packed = p.packed[:kept*posBytes]
-		x.count += kept
-	}
-	x.count += x.sparse.filter(m.has)
 }
 
 // copyPacked copies what stays of a transaction up to the pack time, if anything. The
@@ -92,12 +73,12 @@ func (p *packer) copyPacked(h txnHeader) error {
 			}
 		}
 		switch {
-		case p.marks != nil && !p.marks.has(rec.oid):
-			p.entries = append(p.entries, entry{rec.oid, pos}) // stays for a later record only
-		case p.cur.get(rec.oid) == rec.pos:
-			p.cur.set(rec.oid, pos)
-		case p.cur.get(rec.oid) == 0: // an undone creation, which a later record repeats
-			p.entries = append(p.entries, entry{rec.oid, pos})
+		case p.marks != nil && !p.marks.Has(rec.oid):
+			p.entries = append(p.entries, oidindex.Entry{OID: rec.oid, Pos: pos}) // stays for a later record only
+		case p.cur.Get(rec.oid) == rec.pos:
+			p.cur.Set(rec.oid, pos)
+		case p.cur.Get(rec.oid) == 0: // an undone creation, which a later record repeats
+			p.entries = append(p.entries, oidindex.Entry{OID: rec.oid, Pos: pos})
 		}
 		return p.copyRecord(recordHeader{oid: rec.oid, tid: rec.tid, txn: newTxn, size: source.size}, source)
 	})
@@ -207,7 +188,7 @@ func (p *packer) copyLater(pos, to int64) error {
 		// Only now: two records of one object have the same previous one, as in
 		// Python's files.
 		for _, e := range p.entries {
-			p.index.set(e.oid, e.pos)
+			p.index.Set(e.OID, e.Pos)
 		}
 		return true, nil
 	})
@@ -216,8 +197,8 @@ func (p *packer) copyLater(pos, to int64) error {
 
 func (p *packer) copyLaterRecord(rec recordHeader, newTxn int64) error {
 	pos := p.out.pos()
-	p.entries = append(p.entries, entry{rec.oid, pos})
-	moved := recordHeader{oid: rec.oid, tid: rec.tid, prev: p.index.get(rec.oid), txn: newTxn, size: rec.size}
+	p.entries = append(p.entries, oidindex.Entry{OID: rec.oid, Pos: pos})
+	moved := recordHeader{oid: rec.oid, tid: rec.tid, prev: p.index.Get(rec.oid), txn: newTxn, size: rec.size}
 	source := rec
 	if rec.size == 0 && rec.back != 0 {
 		if moved.back = p.moved(rec.back); moved.back == 0 {
@@ -289,10 +270,10 @@ func (p *packer) settleRecord(rec recordHeader) error {
 	}
 	// An object may have two records in a transaction, if several undos concern it.
 	a, b := make([]byte, source.size), make([]byte, source.size)
-	if err := readFull(p.f, a, source.data()); err != nil {
+	if err := osfile.ReadFull(p.f, a, source.data()); err != nil {
 		return p.s.ioError("read", err)
 	}
-	if err := readFull(p.out.f, b, copied.data()); err != nil {
+	if err := osfile.ReadFull(p.out.f, b, copied.data()); err != nil {
 		return p.s.ioError("pack: read", err)
 	}
 	if bytes.Equal(a, b) {
@@ -304,7 +285,7 @@ func (p *packer) settleRecord(rec recordHeader) error {
 // newPacked returns where the new file has the record of oid that was current at the
 // pack time: the first one of its chain.
 func (p *packer) newPacked(oid raidstorage.OID) (int64, error) {
-	pos := p.index.get(oid)
+	pos := p.index.Get(oid)
 	for pos >= p.newPack {
 		h, err := p.recordIn(p.out.f, pos, p.out.pos())
 		if err != nil {
@@ -319,7 +300,7 @@ func (p *packer) newPacked(oid raidstorage.OID) (int64, error) {
 func (p *packer) recordIn(r io.ReaderAt, pos, end int64) (recordHeader, error) {
 	var buf [maxRecordHeaderLen]byte
 	b := buf[:min(maxRecordHeaderLen, end-pos)]
-	if err := readFull(r, b, pos); err != nil {
+	if err := osfile.ReadFull(r, b, pos); err != nil {
 		return recordHeader{}, p.s.ioError("pack: read", err)
 	}
 	h, bad := parseRecordHeader(b, pos, end)

@@ -105,7 +105,7 @@ func (e *estimate) packed(h txnHeader) (length int64, err error) {
 
 // drop counts a record that goes.
 func (e *estimate) drop(rec recordHeader) error {
-	garbage := e.marks != nil && e.cur.get(rec.oid) == rec.pos && !e.marks.has(rec.oid) && !e.repeated[rec.oid]
+	garbage := e.marks != nil && e.cur.Get(rec.oid) == rec.pos && !e.marks.Has(rec.oid) && !e.repeated[rec.oid]
 	var data []byte
 	source, err := e.dataSource(rec)
 	if _, damaged := errors.AsType[*raidstorage.CorruptError](err); damaged {

@@ -65,7 +65,7 @@ func (p *packer) find(decide func(context.Context) error) ([]raidstorage.OID, er
 		if err := p.reach(); err != nil {
 			return nil, err
 		}
-		p.later.then = p.marks.followedAll()
+		p.later.then = p.marks.CloneFollowed()
 	}
 	read := func(from int64) error {
 		if err := p.readLater(from); err != nil || p.marks == nil {
@@ -107,5 +107,5 @@ func (p *packer) find(decide func(context.Context) error) ([]raidstorage.OID, er
 	if p.marks == nil {
 		return nil, nil
 	}
-	return p.marks.unreached(p.repeated), nil
+	return p.marks.Unmarked(p.repeated), nil
 }

@@ -2,12 +2,13 @@ package filestorage
 
 import (
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/oidindex"
 )
 
 // readToPackTime reads the headers of all that is not later than the pack time.
 func (p *packer) readToPackTime() error {
 	p.rewind()
-	p.cur = newIndex()
+	p.cur = oidindex.New()
 	end, err := p.endOfPackTime()
 	if err != nil {
 		return err
@@ -26,9 +27,9 @@ func (p *packer) readToPackTime() error {
 		}
 		return true, p.records(h, func(rec recordHeader) error {
 			if rec.size != 0 || rec.back != 0 {
-				p.cur.set(rec.oid, rec.pos)
+				p.cur.Set(rec.oid, rec.pos)
 			} else {
-				p.cur.remove(rec.oid)
+				p.cur.Remove(rec.oid)
 			}
 			return nil
 		})
@@ -77,7 +78,7 @@ func (p *packer) packedLater() (bool, error) {
 // records it repeats and, with gc, what it refers to. In the end p.kept and p.marks
 // have the roots of what must stay.
 func (p *packer) readLater(pos int64) error {
-	var batch []entry
+	var batch []oidindex.Entry
 	_, err := p.transactions(pos, p.end, func(h txnHeader) (bool, error) {
 		if h.status == statusUndone {
 			return true, nil
@@ -92,14 +93,14 @@ func (p *packer) readLater(pos int64) error {
 					p.repeated[rec.oid] = true
 				}
 				if p.later != nil {
-					p.later.repeats = append(p.later.repeats, entry{rec.oid, rec.back})
+					p.later.repeats = append(p.later.repeats, oidindex.Entry{OID: rec.oid, Pos: rec.back})
 				}
 			}
 			if p.marks == nil || p.decided || rec.size == 0 && (rec.back == 0 || rec.back >= p.packPos) {
 				return nil // has no references, or has those of a later record
 			}
-			batch = append(batch, entry{rec.oid, rec.pos})
-			if len(batch) < markBatch {
+			batch = append(batch, oidindex.Entry{OID: rec.oid, Pos: rec.pos})
+			if len(batch) < oidindex.MarkBatch {
 				return nil
 			}
 			err := p.follow(batch)
@@ -120,15 +121,15 @@ func (p *packer) repeats(rec recordHeader) bool {
 	if rec.size != 0 || rec.back == 0 || rec.back >= p.packPos {
 		return false
 	}
-	if p.decided && p.marks != nil && !p.marks.has(rec.oid) {
+	if p.decided && p.marks != nil && !p.marks.Has(rec.oid) {
 		return false
 	}
-	return p.gc || p.cur != nil && p.cur.get(rec.oid) == rec.back
+	return p.gc || p.cur != nil && p.cur.Get(rec.oid) == rec.back
 }
 
 // stays tells whether rec, before the pack time, is copied.
 func (p *packer) stays(rec recordHeader) bool {
-	if p.cur.get(rec.oid) == rec.pos && (p.marks == nil || p.marks.has(rec.oid)) {
+	if p.cur.Get(rec.oid) == rec.pos && (p.marks == nil || p.marks.Has(rec.oid)) {
 		return true
 	}
 	if len(p.kept) == 0 {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/oidindex"
 )
 
 // A staged pack is a Pack (pack.go) that stops before step 4 and waits: Data.fs.pack is
@@ -80,15 +81,15 @@ func (p *packer) garbageFinder() *packer {
 	}
 	f := &packer{
 		s: p.s, ctx: p.ctx, through: p.through, gc: true, finding: true, src: p.src, f: p.f, cuts: p.cuts, last: p.last,
-		packPos: p.packPos, cur: newIndex(), kept: make(map[int64]int64), repeated: make(map[raidstorage.OID]bool),
+		packPos: p.packPos, cur: oidindex.New(), kept: make(map[int64]int64), repeated: make(map[raidstorage.OID]bool),
 		w: window{r: p.f, buf: make([]byte, packBuffer)}, earlier: window{r: p.f},
 	}
 	for _, oid := range p.garbage {
-		if pos := p.cur.get(oid); pos != 0 {
-			f.cur.set(oid, pos)
+		if pos := p.cur.Get(oid); pos != 0 {
+			f.cur.Set(oid, pos)
 		}
 	}
-	f.marks = newMarks(f.cur)
+	f.marks = oidindex.NewMarks(f.cur)
 	f.grow(p.packPos)
 	return f
 }
@@ -181,12 +182,12 @@ func (p *packer) findRelinked(after raidstorage.TID, decide func(context.Context
 func (p *packer) linked(garbage []raidstorage.OID) (oids []raidstorage.OID) {
 	if garbage == nil {
 		garbage = slices.Collect(maps.Keys(p.repeated))
-		if p.marks.count > 0 {
+		if p.marks.Len() > 0 {
 			return make([]raidstorage.OID, 1)
 		}
 	}
 	for _, oid := range garbage {
-		if p.cur.get(oid) != 0 && (p.marks.has(oid) || p.repeated[oid]) {
+		if p.cur.Get(oid) != 0 && (p.marks.Has(oid) || p.repeated[oid]) {
 			oids = append(oids, oid)
 		}
 	}

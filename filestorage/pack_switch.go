@@ -5,6 +5,8 @@ import (
 	"io/fs"
 	"os"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
 // Suffixes of the files that a pack makes, as Python names them.
@@ -30,17 +32,17 @@ type dirOps interface {
 type osDir struct{ like string }
 
 func (d osDir) Create(path string) (file, error) {
-	f, err := createLike(path, os.O_RDWR|os.O_TRUNC, d.like)
+	f, err := osfile.CreateLike(path, os.O_RDWR|os.O_TRUNC, d.like)
 	if err != nil {
 		return nil, err
 	}
-	return osFile{f}, nil
+	return diskFile{f}, nil
 }
 
 func (osDir) Remove(path string) error     { return os.Remove(path) }
 func (osDir) Link(old, new string) error   { return os.Link(old, new) }
 func (osDir) Rename(old, new string) error { return os.Rename(old, new) }
-func (osDir) SyncDir(path string) error    { return syncDir(path) }
+func (osDir) SyncDir(path string) error    { return osfile.SyncParent(path) }
 
 // maxRounds and smallRest say when what is committed meanwhile is copied with the
 // commit lock held: if it is little, or if commits come faster than they are copied.
@@ -136,7 +138,9 @@ func (p *packer) catchUp() (again bool, err error) {
 	if err := p.out.flush(s.sync); err != nil {
 		return false, p.outError(err)
 	}
-	if err := p.saveIndex(); err != nil {
+	p.index.Sort()
+	p.indexed = p.out.pos()
+	if err := s.writeIndexFile(packIndexTemp, p.index.From(0), p.indexed); err != nil {
 		return false, s.ioError("pack: save the index", err)
 	}
 	return false, nil
@@ -180,11 +184,11 @@ func (p *packer) copyRest(end int64) (again bool, err error) {
 	}
 	p.grow(end)
 	if p.marks != nil {
-		known := p.marks.count
+		known := p.marks.Len()
 		if err := p.readLater(from); err != nil {
 			return false, err
 		}
-		if p.marks.count != known {
+		if p.marks.Len() != known {
 			return true, nil
 		}
 	}
@@ -192,24 +196,6 @@ func (p *packer) copyRest(end int64) (again bool, err error) {
 		return false, p.outError(err)
 	}
 	return false, p.outError(p.copyLater(from, end))
-}
-
-// saveIndex writes the index of the new file as it is now.
-func (p *packer) saveIndex() (err error) {
-	f, err := p.s.dir.Create(p.s.path + packIndexTemp)
-	if err != nil {
-		return err
-	}
-	p.index.sort()
-	w := newVector(f).start(0)
-	if err = p.s.writeSummed(w, p.index.from(0), p.out.pos()); err == nil {
-		err = w.Flush()
-	}
-	if err == nil && p.s.sync {
-		err = f.Sync()
-	}
-	p.indexed = p.out.pos()
-	return errors.Join(err, f.Close())
 }
 
 // switchFiles puts the new file in the place of the old one. The caller holds the
@@ -234,7 +220,7 @@ func (p *packer) switchFiles() error {
 	if err = s.dir.SyncDir(s.path); err == nil && s.real != s.path {
 		err = s.dir.SyncDir(s.real)
 	}
-	if f, ok := p.out.f.(osFile); ok && err == nil {
+	if f, ok := p.out.f.(diskFile); ok && err == nil {
 		err = lockData(f.File)
 	}
 	if err == nil {
@@ -255,7 +241,7 @@ func (p *packer) switchFiles() error {
 		s.fail("the rename of the packed file may not be durable", err)
 	}
 	end := p.out.pos()
-	p.index.sort()
+	p.index.Sort()
 	next := newSource(p.out.f)
 	next.steps.Store(p.src.steps.Load()) // what was packed away does no harm there
 	last, _ := tidBefore(p.out.f, end)   // what cannot be read is told by the next Check

@@ -13,6 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/blobdir"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
 var (
@@ -69,7 +70,7 @@ func (s *Storage) Check(ctx context.Context) error {
 	if s.blobs != nil && !s.blobs.isThere() {
 		return fmt.Errorf("storage %s: the blob directory %s is missing or its disk is not mounted", s.path, s.blobs.path)
 	}
-	if s.blobs != nil && !s.readOnly && onReadOnlyDisk(filepath.Join(s.blobs.path, blobdir.Marker)) {
+	if s.blobs != nil && !s.readOnly && osfile.OnReadOnlyDisk(filepath.Join(s.blobs.path, blobdir.Marker)) {
 		return s.ioError("check", &fs.PathError{Op: "write", Path: s.blobs.path, Err: syscall.EROFS})
 	}
 	return nil
@@ -81,7 +82,7 @@ func (s *Storage) isNamed() (bool, error) {
 	src := s.pinLocked()
 	s.mu.Unlock()
 	defer s.unpin(src)
-	f, ok := src.file.(osFile)
+	f, ok := src.file.(diskFile)
 	if !ok {
 		return true, nil
 	}
@@ -199,28 +200,17 @@ func isThere(path string) bool {
 	return err == nil
 }
 
-// readFirst returns the first bytes of the file at path.
-func readFirst(path string) ([]byte, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	b := make([]byte, magicLen)
-	err = readFull(f, b, 0)
-	return b, errors.Join(err, f.Close())
-}
-
 // reachesDisk reads the beginning of the file from its disk, and looks whether that can be
 // written.
 func (s *Storage) reachesDisk() error {
-	b, err := readPastCache(s.path)
+	b, err := osfile.ReadUncached(s.path, magicLen)
 	if err != nil {
 		return err
 	}
 	if m := string(b); m != magic && m != magicPython2 {
 		return fmt.Errorf("the file is no longer a FileStorage file: it starts with %q", b)
 	}
-	if !s.readOnly && onReadOnlyDisk(s.path) {
+	if !s.readOnly && osfile.OnReadOnlyDisk(s.path) {
 		return &fs.PathError{Op: "check", Path: s.path, Err: syscall.EROFS}
 	}
 	return nil

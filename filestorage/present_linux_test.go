@@ -3,7 +3,6 @@ package filestorage_test
 import (
 	"errors"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -11,27 +10,6 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage"
 )
-
-// After an error, ext4 in Linux 6.12 and later refuses writes while statfs reports it as writable.
-func TestAReadOnlyFileSystemIsDetectedWithoutItsFlag(t *testing.T) {
-	t.Parallel()
-	path := filepath.Join(t.TempDir(), "Data.fs")
-	write(t, path, []byte("data"))
-	if filestorage.RefusesWrites(path, os.OpenFile) || string(read(t, path)) != "data" {
-		t.Error("a writable file is reported as read-only, or was changed")
-	}
-	for errno, want := range map[syscall.Errno]bool{syscall.EROFS: true, syscall.EACCES: false, syscall.EMFILE: false} {
-		got := filestorage.RefusesWrites(path, func(name string, flag int, mode os.FileMode) (*os.File, error) {
-			if flag&syscall.O_ACCMODE == os.O_RDONLY {
-				return os.OpenFile(name, flag, mode)
-			}
-			return nil, &fs.PathError{Op: "open", Path: name, Err: errno}
-		})
-		if got != want {
-			t.Errorf("with %v: read-only is %v", errno, got)
-		}
-	}
-}
 
 func TestRoomReportsInodes(t *testing.T) {
 	t.Parallel()

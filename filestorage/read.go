@@ -3,13 +3,12 @@ package filestorage
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"fmt"
-	"io"
 	"iter"
 	"slices"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
 // readSize is what one read of a record asks for: most records of a ZODB are
@@ -55,7 +54,7 @@ func (s *Storage) locate(oid raidstorage.OID, sc *scratch) (int64, view, error) 
 	}
 	v := s.viewLocked()
 	v.src.calls[sc.shard].Add(1)
-	pos := s.index.get(oid)
+	pos := s.index.Get(oid)
 	s.mu.RUnlock()
 	return pos, v, nil
 }
@@ -124,7 +123,7 @@ func (v *view) recordAt(pos, end int64, oid raidstorage.OID, buf []byte) (record
 		n, err = v.src.ReadAt(b, pos)
 	}
 	if n < recordHeaderLen {
-		return recordHeader{}, nil, v.s.ioError("read", shortRead(err))
+		return recordHeader{}, nil, v.s.ioError("read", osfile.ShortRead(err))
 	}
 	h, bad := parseRecordHeader(b[:n], pos, end)
 	if bad == nil && h.oid != oid {
@@ -152,12 +151,12 @@ func (v *view) dataOf(ctx context.Context, h recordHeader, b, buf []byte) ([]byt
 		data = make([]byte, h.size)
 		n := copy(data, b)
 		if m, _, err := v.src.peek(data[n:], h.data()+int64(n)); n+m < len(data) {
-			return nil, v.s.ioError("read", shortRead(err))
+			return nil, v.s.ioError("read", osfile.ShortRead(err))
 		}
 	}
 	// No pickle ends with 0, but a mapping does where the file was cut.
 	if data[len(data)-1] == 0 {
-		if err := readFull(v.src, data, h.data()); err != nil {
+		if err := osfile.ReadFull(v.src, data, h.data()); err != nil {
 			return nil, v.s.ioError("read", err)
 		}
 	}
@@ -170,7 +169,7 @@ func (v *view) bytesAt(h recordHeader) ([]byte, error) {
 		return nil, nil
 	}
 	data := make([]byte, h.size)
-	if err := readFull(v.src, data, h.data()); err != nil {
+	if err := osfile.ReadFull(v.src, data, h.data()); err != nil {
 		return nil, v.s.ioError("read", err)
 	}
 	return data, nil
@@ -191,16 +190,9 @@ func (v *view) source(ctx context.Context, h recordHeader, b, buf []byte) (recor
 	return h, b, nil
 }
 
-func shortRead(err error) error {
-	if err == nil || errors.Is(err, io.EOF) {
-		return io.ErrUnexpectedEOF
-	}
-	return err
-}
-
 // ioError says which storage an operation failed on.
 func (s *Storage) ioError(op string, err error) error {
-	return fmt.Errorf("storage %s: %s: %w", s.path, op, explainNoSpace(err, diskInodes))
+	return fmt.Errorf("storage %s: %s: %w", s.path, op, explainNoSpace(err, osfile.DiskInodes))
 }
 
 // batch is how many objects CurrentRecords looks up at a time.
@@ -244,10 +236,10 @@ const maxOID = ^raidstorage.OID(0)
 // oidsFrom appends up to batch oids ≥ from, in order.
 func (s *Storage) oidsFrom(from raidstorage.OID, oids []raidstorage.OID) ([]raidstorage.OID, error) {
 	s.mu.RLock()
-	for !s.index.ordered { // seldom: new oids mostly come in order
+	for !s.index.Sorted() { // seldom: new oids mostly come in order
 		s.mu.RUnlock()
 		s.mu.Lock()
-		s.index.sort()
+		s.index.Sort()
 		s.mu.Unlock()
 		s.mu.RLock()
 	}
@@ -255,8 +247,8 @@ func (s *Storage) oidsFrom(from raidstorage.OID, oids []raidstorage.OID) ([]raid
 	if s.closed {
 		return nil, raidstorage.ErrClosed
 	}
-	for e := range s.index.from(from) {
-		if oids = append(oids, e.oid); len(oids) == batch {
+	for e := range s.index.From(from) {
+		if oids = append(oids, e.OID); len(oids) == batch {
 			break
 		}
 	}

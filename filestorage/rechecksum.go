@@ -9,6 +9,7 @@ import (
 	"os"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/seal"
 )
 
@@ -34,7 +35,7 @@ func Rechecksum(ctx context.Context, path, fresh string, opts InspectOptions) (r
 	if err != nil {
 		return 0, err
 	}
-	defer func() { err = errors.Join(err, osFile{f}.Close()) }()
+	defer func() { err = errors.Join(err, diskFile{f}.Close()) }()
 	if err := lockData(f); err != nil { // the copy would lack later commits
 		return 0, err
 	}
@@ -42,13 +43,13 @@ func Rechecksum(ctx context.Context, path, fresh string, opts InspectOptions) (r
 	if err != nil {
 		return 0, err
 	}
-	out, err := createLike(fresh, os.O_RDWR|os.O_EXCL, path)
+	out, err := osfile.CreateLike(fresh, os.O_RDWR|os.O_EXCL, path)
 	if err != nil {
 		return 0, err
 	}
 	err = copyWithChecksums(ctx, out, f, size, wrong)
 	if err = errors.Join(err, out.Close()); err == nil {
-		err = syncDir(fresh)
+		err = osfile.SyncParent(fresh)
 	}
 	if err != nil {
 		return 0, errors.Join(err, os.Remove(fresh))

@@ -8,6 +8,8 @@ import (
 	"os"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/oidindex"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
 // A write that never ended leaves a transaction at the end of the file that is
@@ -31,12 +33,12 @@ type Repair struct {
 // scanner reads transactions and puts their records into an index.
 type scanner struct {
 	s       *Storage
-	index   *index
+	index   *oidindex.Index
 	last    raidstorage.TID
 	steps   steps
 	w       window
-	from    int64   // where it began
-	entries []entry // of the transaction being read
+	from    int64            // where it began
+	entries []oidindex.Entry // of the transaction being read
 	// Before finishing, transactions with status 'c' are finished ones, whose status is
 	// to be as; finished lists those that were met.
 	finishing int64
@@ -141,14 +143,14 @@ func (sc *scanner) transaction(pos int64) (txnHeader, *flaw, error) {
 		if bad != nil || err != nil {
 			return h, bad, err
 		}
-		sc.entries = append(sc.entries, entry{rec.oid, pos})
+		sc.entries = append(sc.entries, oidindex.Entry{OID: rec.oid, Pos: pos})
 		pos = rec.next()
 	}
 	sc.last = h.tid
 	sc.steps.add(h.tid)
 	if h.status != statusUndone {
 		for _, e := range sc.entries {
-			sc.index.set(e.oid, e.pos)
+			sc.index.Set(e.OID, e.Pos)
 		}
 	}
 	return h, nil, nil
@@ -243,14 +245,14 @@ func (sc *scanner) whole(b []byte, pos int64) (txnHeader, bool, error) {
 		return h, false, nil
 	}
 	var buf [maxRecordHeaderLen]byte
-	if err := readFull(sc.w.r, buf[:trailerLen], h.end()); err != nil {
+	if err := osfile.ReadFull(sc.w.r, buf[:trailerLen], h.end()); err != nil {
 		return h, false, sc.s.ioError("read", err)
 	}
 	if binary.BigEndian.Uint64(buf[:]) != uint64(h.length) {
 		return h, false, nil
 	}
 	n := min(maxRecordHeaderLen, h.end()-h.records())
-	if err := readFull(sc.w.r, buf[:n], h.records()); err != nil {
+	if err := osfile.ReadFull(sc.w.r, buf[:n], h.records()); err != nil {
 		return h, false, sc.s.ioError("read", err)
 	}
 	rec, bad := parseRecordHeader(buf[:n], h.records(), h.end())
@@ -264,7 +266,7 @@ func (s *Storage) repair(tear *flaw, size int64) error {
 	if !s.readOnly {
 		var err error
 		r.Kept, err = s.keepBytes(s.end, size)
-		if isFull(err) {
+		if osfile.IsFull(err) {
 			// Who is to make room needs the storage, and nobody was told that such a transaction is there.
 			w := window{r: s.f.file, end: size}
 			if h, _, _ := w.header(s.end); h.status == statusCheckpoint {
@@ -299,7 +301,7 @@ func (s *Storage) keepBytes(off, end int64) (string, error) {
 		err = f.Sync()
 	}
 	if err = errors.Join(err, f.Close()); err == nil {
-		err = syncDir(s.path)
+		err = osfile.SyncParent(s.path)
 	}
 	if err != nil {
 		return "", errors.Join(err, os.Remove(f.Name()))

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
 var _ raidstorage.RoomTeller = (*Storage)(nil)
@@ -29,13 +30,13 @@ func (s *Storage) Room(ctx context.Context, countBlobs bool) (raidstorage.Room, 
 	} else {
 		paths = append(paths, s.blobs.path)
 	}
-	if err := leastRoom(&room, paths, diskRoom); err != nil {
+	if err := leastRoom(&room, paths, osfile.DiskSpace); err != nil {
 		return raidstorage.Room{}, err
 	}
 	if path, err := filepath.Abs(room.Path); err == nil && room.Path != "" {
 		room.Path = path // who reads it may be in another folder
 	}
-	fewestInodes(&room, paths, diskInodes)
+	fewestInodes(&room, paths, osfile.DiskInodes)
 	if countBlobs && s.blobs != nil {
 		room.Blobs, err = s.blobs.bytes(ctx)
 	}

@@ -9,6 +9,8 @@ import (
 	"os"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/oidindex"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 )
 
@@ -67,22 +69,22 @@ func Recover(ctx context.Context, damaged, fresh string, opts InspectOptions) (r
 	if err != nil {
 		return nil, err
 	}
-	out, err := createLike(fresh, os.O_RDWR|os.O_EXCL, damaged)
+	out, err := osfile.CreateLike(fresh, os.O_RDWR|os.O_EXCL, damaged)
 	if err != nil {
 		return nil, errors.Join(err, blobs.remove())
 	}
-	s := &salvager{inspection: in, out: out, b: bufio.NewWriterSize(out, 256<<10), index: newIndex(), blobs: blobs}
+	s := &salvager{inspection: in, out: out, b: bufio.NewWriterSize(out, 256<<10), index: oidindex.New(), blobs: blobs}
 	err = s.run(ctx)
 	if err == nil {
 		err = out.Sync()
 	}
 	if err = errors.Join(err, out.Close()); err == nil {
-		err = syncDir(fresh)
+		err = osfile.SyncParent(fresh)
 	}
 	if err != nil {
 		err = errors.Join(err, os.Remove(fresh), blobs.remove())
 	}
-	in.report.Objects = int64(s.index.count)
+	in.report.Objects = int64(s.index.Len())
 	return &in.report, err
 }
 
@@ -91,8 +93,8 @@ type salvager struct {
 	*inspection
 	out      *os.File
 	b        *bufio.Writer
-	at       int64  // where the next byte goes
-	index    *index // of the new file
+	at       int64           // where the next byte goes
+	index    *oidindex.Index // of the new file
 	wrote    raidstorage.TID
 	greatest raidstorage.TID // that was written
 	moved    []moved
@@ -104,11 +106,11 @@ type salvager struct {
 	txn        txnHeader // as it will be
 	oldPos     int64     // of the transaction in the old file
 	lostBefore int64
-	undo       []entry // where the objects were before
-	undoMove   []moved // the last of moved before, if there was one
-	undoLen    int     // how many there were
-	kept       int     // records that were copied
-	dropped    int     // records that were not
+	undo       []oidindex.Entry // where the objects were before
+	undoMove   []moved          // the last of moved before, if there was one
+	undoLen    int              // how many there were
+	kept       int              // records that were copied
+	dropped    int              // records that were not
 
 	pickles pickleref.Scanner
 	refs    []raidstorage.OID
@@ -129,7 +131,7 @@ func (s *salvager) run(ctx context.Context) error {
 	var start [magicLen]byte
 	copy(start[:], magic)
 	if ok {
-		if err := readFull(s.f, start[:], 0); err != nil {
+		if err := osfile.ReadFull(s.f, start[:], 0); err != nil {
 			return err
 		}
 	}
@@ -226,7 +228,7 @@ func (s *salvager) nextTID(pos int64) (raidstorage.TID, error) {
 		return raidstorage.MaxTID, nil
 	}
 	var b [txnHeaderLen]byte
-	if err := readFull(s.f, b[:], pos); err != nil {
+	if err := osfile.ReadFull(s.f, b[:], pos); err != nil {
 		return 0, err
 	}
 	h, bad := parseTxnHeader(b[:], pos, s.end)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/blobdir"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 )
 
@@ -57,7 +58,7 @@ func newBlobSalvage(opts *InspectOptions) (*blobSalvage, error) {
 	}
 	var err error
 	if old, missing := os.Stat(opts.BlobDir); missing == nil { // whoever uses that is to use this one
-		err = errors.Join(os.Chmod(opts.FreshBlobDir, old.Mode().Perm()), giveTo(opts.FreshBlobDir, old))
+		err = errors.Join(os.Chmod(opts.FreshBlobDir, old.Mode().Perm()), osfile.ChownLike(opts.FreshBlobDir, old))
 	}
 	if err == nil {
 		err = b.open(opts.FreshBlobDir, lawn)
@@ -100,7 +101,7 @@ func (s *salvager) blobOf(ctx context.Context, it *item) error {
 			}
 			_, err := os.Stat(path)
 			if err == nil {
-				b.pending = append(b.pending, salvagedBlob{blobName: name, from: realPath(path)})
+				b.pending = append(b.pending, salvagedBlob{blobName: name, from: osfile.RealPath(path)})
 				return nil
 			}
 			if !errors.Is(err, fs.ErrNotExist) {

@@ -8,6 +8,7 @@ import (
 	"sort"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 )
 
@@ -121,11 +122,11 @@ func (s *salvager) takeBack() error {
 		s.lose(Finding{Offset: s.oldPos, Length: s.txn.length + trailerLen, TID: s.txn.tid, Text: "a damaged transaction"})
 	}
 	for _, e := range slices.Backward(s.undo) {
-		s.loseObject(recordHeader{pos: s.oldPos, oid: e.oid, tid: s.txn.tid}, "a revision of the object, in a damaged transaction")
-		if e.pos == 0 {
-			s.index.remove(e.oid)
+		s.loseObject(recordHeader{pos: s.oldPos, oid: e.OID, tid: s.txn.tid}, "a revision of the object, in a damaged transaction")
+		if e.Pos == 0 {
+			s.index.Remove(e.OID)
 		} else {
-			s.index.set(e.oid, e.pos)
+			s.index.Set(e.OID, e.Pos)
 		}
 	}
 	s.moved = append(s.moved[:s.undoLen-len(s.undoMove)], s.undoMove...)
@@ -135,7 +136,7 @@ func (s *salvager) takeBack() error {
 
 // record copies a record of the old file, if its data can be read.
 func (s *salvager) record(ctx context.Context, it *item) error {
-	rec := recordHeader{pos: s.at, oid: it.oid, tid: s.txn.tid, prev: s.index.get(it.oid), txn: s.txn.pos, size: it.size}
+	rec := recordHeader{pos: s.at, oid: it.oid, tid: s.txn.tid, prev: s.index.Get(it.oid), txn: s.txn.pos, size: it.size}
 	if it.prev == 0 && s.txn.status == raidstorage.StatusPacked {
 		rec.prev = 0 // as packing leaves it
 	}
@@ -177,8 +178,8 @@ func (s *salvager) record(ctx context.Context, it *item) error {
 		}
 	}
 	s.kept++
-	s.undo = append(s.undo, entry{rec.oid, s.index.get(rec.oid)})
-	s.index.set(rec.oid, rec.pos)
+	s.undo = append(s.undo, oidindex.Entry{OID: rec.oid, Pos: s.index.Get(rec.oid)})
+	s.index.Set(rec.oid, rec.pos)
 	s.note(it.pos, it.next, rec.pos)
 	return nil
 }

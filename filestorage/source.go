@@ -5,6 +5,8 @@ import (
 	"runtime/debug"
 	"sync"
 	"sync/atomic"
+
+	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
 // source is the file that a storage reads: Data.fs as it is now, or, while a reader
@@ -21,7 +23,7 @@ type source struct {
 	growing sync.Mutex             // guards maps and unable
 	maps    [][]byte               // all are kept until close: a reader may be at an old one
 	unable  bool                   // whether mapping has failed
-	syncer  syncer
+	syncer  osfile.Syncer
 	marks   landmarks
 	steps   atomic.Pointer[steps] // nil: the tids rise
 
@@ -46,7 +48,7 @@ const mapAhead = 1 << 30
 
 // extend makes the mapping reach end, if it can.
 func (src *source) extend(end int64) {
-	f, ok := src.file.(osFile)
+	f, ok := src.file.(diskFile)
 	if m := src.mapped.Load(); !ok || m != nil && int64(len(*m)) >= end {
 		return
 	}
@@ -55,7 +57,7 @@ func (src *source) extend(end int64) {
 	if m := src.mapped.Load(); src.unable || m != nil && int64(len(*m)) >= end {
 		return
 	}
-	b, err := mapFile(f.File, max(2*end, end+mapAhead))
+	b, err := osfile.Map(f.File, max(2*end, end+mapAhead))
 	if err != nil {
 		src.unable = true
 		return
@@ -104,19 +106,19 @@ func guarded(read func() (*flaw, error)) (bad *flaw, ok bool, err error) {
 
 // syncBeside is Sync for when others have something to do meanwhile.
 func (src *source) syncBeside() error {
-	if f, ok := src.file.(osFile); ok {
-		return src.syncer.sync(f.File)
+	if f, ok := src.file.(diskFile); ok {
+		return src.syncer.Sync(f.File)
 	}
 	return src.Sync()
 }
 
 // close unmaps and closes the file. Nobody uses it any more.
 func (src *source) close() error {
-	src.syncer.close()
+	src.syncer.Close()
 	src.mapped.Store(nil)
 	var errs []error
 	for _, m := range src.maps {
-		errs = append(errs, unmapFile(m))
+		errs = append(errs, osfile.Unmap(m))
 	}
 	src.maps = nil
 	return errors.Join(append(errs, src.file.Close())...)
@@ -172,8 +174,8 @@ func (s *Storage) unpin(src *source) {
 func (s *Storage) replace(next *source, take func()) {
 	s.mu.Lock()
 	old := s.f
-	if f, ok := old.file.(osFile); ok {
-		_ = funlock(f.File) // it may be opened as a storage of its own now
+	if f, ok := old.file.(diskFile); ok {
+		_ = osfile.Unlock(f.File) // it may be opened as a storage of its own now
 	}
 	s.f, old.retired = next, true
 	s.writer = newVector(next)

@@ -9,6 +9,8 @@ import (
 	"os"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/oidindex"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
 // A log whose tids step back.
@@ -145,7 +147,7 @@ func (s *Storage) learnSteps(ctx context.Context, f *os.File, size, end int64) (
 			break // damage that the index hides
 		}
 		if w.renumbered(h) {
-			return false, fmt.Errorf("%w: the records of transaction %v have an earlier id", errIndex, h.tid)
+			return false, fmt.Errorf("%w: the records of transaction %v have an earlier id", oidindex.ErrInvalid, h.tid)
 		}
 		st.add(h.tid)
 		pos = h.next()
@@ -175,11 +177,11 @@ const (
 )
 
 // appendSteps appends what is known.
-func (s *Storage) appendSteps(b []byte) []byte {
+func (s *Storage) stepsTrailer() []byte {
 	s.mu.RLock()
 	st := s.f.stepsAfter(0)
 	s.mu.RUnlock()
-	b = append(b, stepsMark...)
+	b := []byte(stepsMark)
 	for _, tid := range []raidstorage.TID{st.least, st.peak, st.greatest} {
 		b = binary.BigEndian.AppendUint64(b, uint64(tid))
 	}
@@ -192,7 +194,7 @@ func readSteps(f *os.File, size int64) (st steps, found bool, err error) {
 		return st, false, nil
 	}
 	var b [stepsMarkLen]byte
-	if err := readFull(f, b[:], size-int64(stepsMarkLen)); err != nil {
+	if err := osfile.ReadFull(f, b[:], size-int64(stepsMarkLen)); err != nil {
 		return st, false, err
 	}
 	at := func(i int) raidstorage.TID {

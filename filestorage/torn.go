@@ -6,6 +6,7 @@ import (
 	"os"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
 // What a power failure leaves of the last transactions (rule G7).
@@ -153,12 +154,12 @@ func (s *Storage) indexedEnd(size int64) int64 {
 		return 0
 	}
 	agreed := false
-	x.sort()
-	for e := range x.from(0) {
-		if e.pos >= s.end {
+	x.Sort()
+	for e := range x.From(0) {
+		if e.Pos >= s.end {
 			continue
 		}
-		if agreed = s.index.get(e.oid) == e.pos; !agreed {
+		if agreed = s.index.Get(e.OID) == e.Pos; !agreed {
 			return 0
 		}
 	}
@@ -180,7 +181,7 @@ func (s *Storage) writeAgain(from, to int64) error {
 	buf := make([]byte, min(to-from, 1<<20))
 	for from < to {
 		b := buf[:min(to-from, int64(len(buf)))]
-		if err := readFull(s.f.file, b, from); err != nil {
+		if err := osfile.ReadFull(s.f.file, b, from); err != nil {
 			return s.ioError("open", err)
 		}
 		if _, err := s.f.WriteAt(b, from); err != nil {

@@ -7,6 +7,8 @@ import (
 	"os"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/oidindex"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
 // TruncateAfter removes the transactions after tid. It implements [raidstorage.Truncater]. The
@@ -133,16 +135,16 @@ func (s *Storage) indexWithout(r *logReader, pos int64) (func(), error) {
 	return func() {
 		for oid, at := range before {
 			if at == 0 {
-				s.index.remove(oid)
+				s.index.Remove(oid)
 			} else {
-				s.index.set(oid, at)
+				s.index.Set(oid, at)
 			}
 		}
 	}, nil
 }
 
 func (s *Storage) indexFromScratch(ctx context.Context, pos int64) (func(), error) {
-	sc := &scanner{s: s, index: newIndex(), w: window{r: s.f.file, end: pos}}
+	sc := &scanner{s: s, index: oidindex.New(), w: window{r: s.f.file, end: pos}}
 	_, tear, err := sc.scan(ctx, magicLen)
 	if err == nil && tear != nil {
 		err = s.corrupt(tear)
@@ -169,7 +171,7 @@ func (s *Storage) keepTransactions(ctx context.Context, from raidstorage.TID) (s
 		return "", nil, s.ioError("back up the truncated transactions", err)
 	}
 	out := newStorage(f.Name(), Options{Durability: NoSync, Clock: s.clock})
-	out.attach(osFile{f})
+	out.attach(diskFile{f})
 	err = out.begin(0)
 	var blobs []blobName
 	if err == nil {
@@ -182,7 +184,7 @@ func (s *Storage) keepTransactions(ctx context.Context, from raidstorage.TID) (s
 		err = f.Sync()
 	}
 	if err = errors.Join(err, f.Close()); err == nil {
-		err = syncDir(s.path)
+		err = osfile.SyncParent(s.path)
 	}
 	if err != nil {
 		return "", nil, s.ioError("back up the truncated transactions", errors.Join(err, os.Remove(f.Name())))

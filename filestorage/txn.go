@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/seal"
 )
 
@@ -207,7 +208,7 @@ func (t *txn) bytes(p payload) ([]byte, error) {
 		return p.data, nil
 	}
 	data := make([]byte, p.size)
-	if err := readFull(t.spill.f, data, p.at); err != nil {
+	if err := osfile.ReadFull(t.spill.f, data, p.at); err != nil {
 		return nil, t.s.ioError("read staged data", err)
 	}
 	return data, nil

@@ -18,7 +18,7 @@ func (s *Storage) stateOf(ctx context.Context, oid raidstorage.OID) (objectState
 	s.mu.RLock()
 	pos, queued := s.queuedAt[oid]
 	if !queued {
-		pos = s.index.get(oid)
+		pos = s.index.Get(oid)
 	}
 	end := s.tail
 	s.mu.RUnlock()

@@ -7,9 +7,10 @@ import (
 	"errors"
 	"io"
 	"slices"
-	"syscall"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/oidindex"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/seal"
 )
 
@@ -80,7 +81,7 @@ func (t *txn) vote(ctx context.Context) (raidstorage.Vote, error) {
 		if err == nil {
 			err = s.writePending(ctx, p)
 		}
-		for err != nil && isFull(err) && t.meta.Foretold && s.kept.give(p.next-p.pos) {
+		for err != nil && osfile.IsFull(err) && t.meta.Foretold && s.kept.give(p.next-p.pos) {
 			p.proves = false // rule G1: its first part was cut off
 			err = s.writePending(ctx, p)
 		}
@@ -278,7 +279,7 @@ func (p *pending) layOut() error {
 		r := &p.records[i]
 		r.pos, r.tid, r.txn = pos, p.tid, p.pos
 		pos = r.next()
-		if pos > maxPos {
+		if pos > oidindex.MaxPos {
 			return &raidstorage.InvalidError{Op: "vote", Reason: "the file would exceed 256 TiB"}
 		}
 	}
@@ -321,10 +322,10 @@ func (s *Storage) writePending(ctx context.Context, p *pending) error {
 		if err = s.setVoted(p); err == nil {
 			return nil
 		}
-	} else if (ctx.Err() == nil || !errors.Is(err, ctx.Err())) && !isFull(err) {
+	} else if (ctx.Err() == nil || !errors.Is(err, ctx.Err())) && !osfile.IsFull(err) {
 		s.fail("writing a transaction failed", err)
 	}
-	if cut := s.rollBack(); cut != nil && isFull(err) {
+	if cut := s.rollBack(); cut != nil && osfile.IsFull(err) {
 		err = errors.Join(err, cut)
 	}
 	return err
@@ -345,12 +346,6 @@ func (s *Storage) setVoted(p *pending) error {
 		}
 	}
 	return nil
-}
-
-// isFull tells whether a write failed for want of space only: nothing is wrong then
-// with what was written before, and the next transaction may fit.
-func isFull(err error) bool {
-	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EFBIG)
 }
 
 func (s *Storage) write(ctx context.Context, p *pending) error {

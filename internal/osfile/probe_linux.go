@@ -1,18 +1,22 @@
-package filestorage
+package osfile
 
 import (
 	"errors"
+	"fmt"
+	"io/fs"
 	"os"
 	"syscall"
+
+	"golang.org/x/sys/unix"
 )
 
-// readPastCache returns the first bytes of the file at path, from the disk if the file system
+// ReadUncached returns the first bytes of the file at path, from the disk if the file system
 // can do so: the cache has them even if the disk is gone.
-func readPastCache(path string) ([]byte, error) {
+func ReadUncached(path string, size int) ([]byte, error) {
 	const block = 4096 // what direct reads must be aligned to
 	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_DIRECT, 0)
 	if errors.Is(err, syscall.EINVAL) {
-		return readFirst(path)
+		return readPrefix(path, size)
 	}
 	if err != nil {
 		return nil, err
@@ -25,17 +29,17 @@ func readPastCache(path string) ([]byte, error) {
 	defer func() { _ = syscall.Munmap(b) }() // memory only
 	n, err := f.ReadAt(b, 0)
 	if errors.Is(err, syscall.EINVAL) {
-		return readFirst(path)
+		return readPrefix(path, size)
 	}
-	if n < magicLen {
-		return nil, shortRead(err)
+	if n < size {
+		return nil, ShortRead(err)
 	}
-	return append([]byte(nil), b[:magicLen]...), nil
+	return append([]byte(nil), b[:size]...), nil
 }
 
-// onReadOnlyDisk reports whether the file system of the file at path refuses writes, as it does
+// OnReadOnlyDisk reports whether the file system of the file at path refuses writes, as it does
 // after an I/O error.
-func onReadOnlyDisk(path string) bool { return refusesWrites(path, os.OpenFile) }
+func OnReadOnlyDisk(path string) bool { return refusesWrites(path, os.OpenFile) }
 
 func refusesWrites(path string, open func(string, int, os.FileMode) (*os.File, error)) bool {
 	const readOnly = 1 // ST_RDONLY
@@ -50,4 +54,20 @@ func refusesWrites(path string, open func(string, int, os.FileMode) (*os.File, e
 		_ = f.Close() // nothing was written
 	}
 	return errors.Is(err, syscall.EROFS)
+}
+
+// Identity tells a file from another one, and when anything about it was changed.
+func Identity(info fs.FileInfo) string {
+	st, ok := info.Sys().(*syscall.Stat_t)
+	if !ok {
+		return ""
+	}
+	return fmt.Sprintf(", file %d:%d, %d.%09d", st.Dev, st.Ino, st.Ctim.Sec, st.Ctim.Nsec)
+}
+
+// ReadCached fills b from offset off if the page cache has the bytes, and reports whether it did.
+// It never waits for the disk.
+func ReadCached(f *os.File, b []byte, off int64) bool {
+	n, err := unix.Preadv2(int(f.Fd()), [][]byte{b}, off, unix.RWF_NOWAIT)
+	return err == nil && n == len(b)
 }

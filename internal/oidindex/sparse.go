@@ -1,4 +1,4 @@
-package filestorage
+package oidindex
 
 import (
 	"encoding/binary"
@@ -187,17 +187,17 @@ func (s *sparse) from(first raidstorage.OID) sparseCursor {
 }
 
 // next returns the next entry with an oid of a page before limit, and goes on.
-func (k *sparseCursor) next(limit uint64) (entry, bool) {
+func (k *sparseCursor) next(limit uint64) (Entry, bool) {
 	for k.c < len(k.s.chunks) && k.i*sparseEntry >= len(k.s.chunks[k.c]) {
 		k.c, k.i = k.c+1, 0
 	}
 	if k.c == len(k.s.chunks) {
-		return entry{}, false
+		return Entry{}, false
 	}
 	chunk := k.s.chunks[k.c]
-	e := entry{sparseOID(chunk, k.i), sparsePos(chunk, k.i)}
-	if uint64(e.oid)>>pageBits >= limit {
-		return entry{}, false
+	e := Entry{sparseOID(chunk, k.i), sparsePos(chunk, k.i)}
+	if uint64(e.OID)>>pageBits >= limit {
+		return Entry{}, false
 	}
 	k.i++
 	return e, true

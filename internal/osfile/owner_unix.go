@@ -1,6 +1,6 @@
 //go:build darwin || dragonfly || freebsd || illumos || linux || netbsd || openbsd
 
-package filestorage
+package osfile
 
 import (
 	"errors"
@@ -9,8 +9,8 @@ import (
 	"syscall"
 )
 
-// giveTo gives what is at path the owner and group of like, if this process is root's, or else the group, if it may.
-func giveTo(path string, like fs.FileInfo) error {
+// ChownLike gives what is at path the owner and group of like, if this process is root's, or else the group, if it may.
+func ChownLike(path string, like fs.FileInfo) error {
 	st, ok := like.Sys().(*syscall.Stat_t)
 	if !ok || st.Uid == 0 && st.Gid == 0 {
 		return nil
@@ -19,20 +19,20 @@ func giveTo(path string, like fs.FileInfo) error {
 		_ = os.Lchown(path, -1, int(st.Gid)) // only if the user belongs to it
 		return nil
 	}
-	if err := os.Lchown(path, int(st.Uid), int(st.Gid)); err != nil && !isDenied(err) {
+	if err := os.Lchown(path, int(st.Uid), int(st.Gid)); err != nil && !IsDenied(err) {
 		return err
 	}
 	return nil
 }
 
-// sameDevice reports whether two files are on one file system.
-func sameDevice(a, b fs.FileInfo) bool {
+// SameDevice reports whether two files are on one file system.
+func SameDevice(a, b fs.FileInfo) bool {
 	x, okX := a.Sys().(*syscall.Stat_t)
 	y, okY := b.Sys().(*syscall.Stat_t)
 	return !okX || !okY || x.Dev == y.Dev
 }
 
-// isDenied tells whether the file system knows no such permissions, or keeps root out.
-func isDenied(err error) bool {
+// IsDenied tells whether the file system knows no such permissions, or keeps root out.
+func IsDenied(err error) bool {
 	return errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.ENOTSUP) || errors.Is(err, syscall.EROFS)
 }

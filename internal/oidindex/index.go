@@ -1,4 +1,7 @@
-package filestorage
+// Package oidindex maps oids to record positions in a FileStorage. It provides the compact
+// in-memory [Index], its file format, which is that of ZODB's fsIndex, and the [Marks] with which a
+// pack tracks reachable objects.
+package oidindex
 
 import (
 	"iter"
@@ -9,11 +12,11 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// index maps oids to the positions of their current records. It takes about 6.5
+// Index maps oids to the positions of their current records. It takes about 6.5
 // bytes for each of many adjacent oids, as ZODB's databases have them: a map would
 // take six times that. Of oids far from each other it takes 16 bytes. Its owner guards
 // it.
-type index struct {
+type Index struct {
 	pages   map[uint64]*page // by oid / pageSize
 	keys    []uint64         // of pages
 	ordered bool             // whether keys are in ascending order
@@ -28,8 +31,10 @@ const (
 	pageSize = 1 << pageBits
 	minPage  = 8 // adjacent oids from which on they get a page
 	posBytes = 6 // as in ZODB's fsIndex: files of up to 256 TiB
-	maxPos   = 1<<(8*posBytes) - 1
 )
+
+// MaxPos is the highest position that an index can hold.
+const MaxPos = 1<<(8*posBytes) - 1
 
 // page holds the positions of those of pageSize adjacent oids that are there, one
 // after the other, in oid order.
@@ -38,10 +43,14 @@ type page struct {
 	packed  []byte // posBytes each, big-endian
 }
 
-func newIndex() *index { return &index{pages: make(map[uint64]*page), ordered: true} }
+// New returns an empty index.
+func New() *Index { return &Index{pages: make(map[uint64]*page), ordered: true} }
 
-// get returns the position of oid's record, 0 if there is none.
-func (x *index) get(oid raidstorage.OID) int64 {
+// Len returns the number of objects.
+func (x *Index) Len() int { return x.count }
+
+// Get returns the position of oid's record, 0 if there is none.
+func (x *Index) Get(oid raidstorage.OID) int64 {
 	p := x.pages[uint64(oid)>>pageBits]
 	if p == nil {
 		return x.sparse.get(oid)
@@ -53,10 +62,10 @@ func (x *index) get(oid raidstorage.OID) int64 {
 	return getPos(p.packed[rank*posBytes:])
 }
 
-// set makes pos, 1 to maxPos, the position of oid's record.
-func (x *index) set(oid raidstorage.OID, pos int64) {
+// Set makes pos, 1 to MaxPos, the position of oid's record.
+func (x *Index) Set(oid raidstorage.OID, pos int64) {
 	if x.changes != nil {
-		x.changes.note(oid, x.get(oid))
+		x.changes.note(oid, x.Get(oid))
 	}
 	x.highest = max(x.highest, oid)
 	p := x.pages[uint64(oid)>>pageBits]
@@ -77,23 +86,23 @@ func (x *index) set(oid raidstorage.OID, pos int64) {
 	x.count += (len(p.packed) - before) / posBytes
 }
 
-// highestGiven is the highest oid ever set, but for those that leave no greater ones.
+// HighestGiven is the highest oid ever set, but for those that leave no greater ones.
 // It may sort the index.
-func (x *index) highestGiven() (highest raidstorage.OID) {
+func (x *Index) HighestGiven() (highest raidstorage.OID) {
 	if x.highest <= raidstorage.MaxGivenOID {
 		return x.highest
 	}
-	x.sort()
-	for e := range x.from(0) {
-		if e.oid > raidstorage.MaxGivenOID {
+	x.Sort()
+	for e := range x.From(0) {
+		if e.OID > raidstorage.MaxGivenOID {
 			break
 		}
-		highest = e.oid
+		highest = e.OID
 	}
 	return highest
 }
 
-func (x *index) addPage(key uint64, p *page) {
+func (x *Index) addPage(key uint64, p *page) {
 	if n := len(x.keys); n > 0 && x.keys[n-1] > key {
 		x.ordered = false
 	}
@@ -113,7 +122,7 @@ func (p *page) set(oid raidstorage.OID, pos int64) {
 // addBucket adds the entries of one bucket of an index file, of oids greater than
 // all that are there: base plus the 2-byte suffixes. It refuses, with false, what is
 // out of order and positions outside of lowest to highest.
-func (x *index) addBucket(base raidstorage.OID, suffixes, positions []byte, lowest, highest int64) bool {
+func (x *Index) addBucket(base raidstorage.OID, suffixes, positions []byte, lowest, highest int64) bool {
 	n, last := len(suffixes)/suffixLen, -1
 	for i := 0; i < n; {
 		key, first := suffixes[i*suffixLen], i
@@ -145,8 +154,8 @@ func (x *index) addBucket(base raidstorage.OID, suffixes, positions []byte, lowe
 	return true
 }
 
-// remove forgets oid.
-func (x *index) remove(oid raidstorage.OID) {
+// Remove forgets oid.
+func (x *Index) Remove(oid raidstorage.OID) {
 	if x.changes != nil {
 		x.changes.lost = true // where it was would not be found any more
 	}
@@ -164,23 +173,26 @@ func (x *index) remove(oid raidstorage.OID) {
 	}
 }
 
-// entry is an oid and the position of its record.
-type entry struct {
-	oid raidstorage.OID
-	pos int64
+// Entry is an oid and the position of its record.
+type Entry struct {
+	OID raidstorage.OID
+	Pos int64
 }
 
-// sort puts the keys in order, which from needs. It changes the index.
-func (x *index) sort() {
+// Sorted reports whether From can be called without calling Sort first.
+func (x *Index) Sorted() bool { return x.ordered }
+
+// Sort puts the keys in order, which from needs. It changes the index.
+func (x *Index) Sort() {
 	if !x.ordered {
 		slices.Sort(x.keys)
 		x.ordered = true
 	}
 }
 
-// from yields the entries with oid ≥ first in order. Call sort before.
-func (x *index) from(first raidstorage.OID) iter.Seq[entry] {
-	return func(yield func(entry) bool) {
+// From yields the entries with oid ≥ first in order. Call sort before.
+func (x *Index) From(first raidstorage.OID) iter.Seq[Entry] {
+	return func(yield func(Entry) bool) {
 		at, _ := slices.BinarySearch(x.keys, uint64(first)>>pageBits)
 		others := x.sparse.from(first)
 		for _, key := range x.keys[at:] {
@@ -193,7 +205,7 @@ func (x *index) from(first raidstorage.OID) iter.Seq[entry] {
 			for word, present := range p.present {
 				for ; present != 0; present &= present - 1 {
 					oid := raidstorage.OID(key<<pageBits | uint64(word*64+bits.TrailingZeros64(present)))
-					if oid >= first && !yield(entry{oid, getPos(p.packed[rank*posBytes:])}) {
+					if oid >= first && !yield(Entry{oid, getPos(p.packed[rank*posBytes:])}) {
 						return
 					}
 					rank++
@@ -208,10 +220,10 @@ func (x *index) from(first raidstorage.OID) iter.Seq[entry] {
 	}
 }
 
-// sample yields about n entries, evenly spread over the oids: all of a small index.
+// Sample yields about n entries, evenly spread over the oids: all of a small index.
 // Call sort before.
-func (x *index) sample(n int) iter.Seq[entry] {
-	return func(yield func(entry) bool) {
+func (x *Index) Sample(n int) iter.Seq[Entry] {
+	return func(yield func(Entry) bool) {
 		spans := len(x.keys) + len(x.sparse.firsts)
 		each := max(1, n/max(1, spans))
 		for i := 0; i < spans; i += max(1, spans/n) {
@@ -222,7 +234,7 @@ func (x *index) sample(n int) iter.Seq[entry] {
 				page = x.sparse.firsts[i-len(x.keys)]
 			}
 			left := each
-			for e := range x.from(raidstorage.OID(page << pageBits)) {
+			for e := range x.From(raidstorage.OID(page << pageBits)) {
 				if left == 0 {
 					break
 				}

@@ -1,4 +1,4 @@
-package filestorage_test
+package osfile
 
 import (
 	"errors"
@@ -6,8 +6,6 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
-
-	"github.com/zeoraid/raidstorage/filestorage"
 )
 
 func TestSyncWithoutAThread(t *testing.T) {
@@ -17,7 +15,7 @@ func TestSyncWithoutAThread(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	s := filestorage.NewSyncer()
+	s := new(Syncer)
 	defer s.Close()
 	for range 3 {
 		if _, err := f.WriteString("x"); err != nil {
@@ -27,7 +25,7 @@ func TestSyncWithoutAThread(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	if !s.Beside() {
+	if s.queue == 0 {
 		t.Error("a thread waits for the disk, although Linux can do it without")
 	}
 	r, w, err := os.Pipe() // has nothing to sync, as a file system may that knows no such call

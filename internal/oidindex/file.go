@@ -1,10 +1,11 @@
-package filestorage
+package oidindex
 
 import (
 	"bufio"
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io"
 	"iter"
 
@@ -40,29 +41,40 @@ const (
 	opBinPut      = 'q'
 	opLongBinPut  = 'r'
 
-	prefixLen   = 6
-	suffixLen   = 2
-	bucketBits  = 8 * suffixLen
-	bucketEntry = suffixLen + posBytes
-	maxBucket   = (1 << bucketBits) * bucketEntry
+	prefixLen  = 6
+	suffixLen  = 2
+	bucketBits = 8 * suffixLen
+	maxBucket  = (1 << bucketBits) * EntrySize
+
+	// A data file begins with 4 bytes of magic, and its first record follows a transaction header.
+	magicLen       = 4
+	firstRecordPos = magicLen + 23
 )
 
-// errIndex says that an index file is not usable; it is rebuilt then.
-var errIndex = errors.New("the index is not valid for this data file")
+// EntrySize is the number of bytes that an object takes in an index file.
+const EntrySize = suffixLen + posBytes
 
-// errOldIndex says that the index file is one dictionary, as ZODB before 3.10 wrote it.
-var errOldIndex = errors.New("the index was written by ZODB older than 3.10")
+// addSum continues a CRC-32C.
+func addSum(sum uint32, b []byte) uint32 {
+	return crc32.Update(sum, crc32.MakeTable(crc32.Castagnoli), b) // the table is built only once
+}
 
-// writeIndex writes the entries, in the order of oids, of an index that is complete up
+// ErrInvalid says that an index file is not usable; it is rebuilt then.
+var ErrInvalid = errors.New("the index is not valid for this data file")
+
+// ErrOldFormat says that the index file is one dictionary, as ZODB before 3.10 wrote it.
+var ErrOldFormat = errors.New("the index was written by ZODB older than 3.10")
+
+// Write writes the entries, in the order of oids, of an index that is complete up
 // to position end. Of a file of Python 2 its strings are those of Python 2: where ZODB 4 and 5.1 have read
 // others they write calls instead.
-func writeIndex(w io.Writer, entries iter.Seq[entry], end int64, python2 bool) error {
+func Write(w io.Writer, entries iter.Seq[Entry], end int64, python2 bool) error {
 	b := bufio.NewWriterSize(w, 64<<10)
 	scratch := appendPickledInt([]byte{opProto, 3}, end)
 	b.Write(append(scratch, opStop)) // a bufio.Writer keeps the error for Flush
-	var bucket []entry
+	var bucket []Entry
 	for e := range entries {
-		if len(bucket) > 0 && bucket[0].oid>>bucketBits != e.oid>>bucketBits {
+		if len(bucket) > 0 && bucket[0].OID>>bucketBits != e.OID>>bucketBits {
 			scratch = appendBucket(scratch[:0], bucket, python2)
 			b.Write(scratch)
 			bucket = bucket[:0]
@@ -74,6 +86,19 @@ func writeIndex(w io.Writer, entries iter.Seq[entry], end int64, python2 bool) e
 	}
 	b.Write([]byte{opProto, 3, opNone, opStop})
 	return b.Flush()
+}
+
+// WriteSummed is like Write, but appends a checksum and the caller's trailer, which Python does not
+// read. It calls trailer after it has consumed entries.
+func WriteSummed(w io.Writer, entries iter.Seq[Entry], end int64, python2 bool, trailer func() []byte) error {
+	sum := crc32.New(crc32.MakeTable(crc32.Castagnoli))
+	if err := Write(io.MultiWriter(w, sum), entries, end, python2); err != nil {
+		return err
+	}
+	b := trailer()
+	_, _ = sum.Write(b) // a hash never fails
+	_, err := w.Write(append(sum.Sum([]byte(sumMark)), b...))
+	return err
 }
 
 func appendPickledInt(b []byte, v int64) []byte {
@@ -95,55 +120,55 @@ func appendPickledInt(b []byte, v int64) []byte {
 }
 
 // appendBucket appends the pickle of one bucket; all its oids have one prefix.
-func appendBucket(b []byte, bucket []entry, python2 bool) []byte {
+func appendBucket(b []byte, bucket []Entry, python2 bool) []byte {
 	short, long := byte(opShortBytes), byte(opBytes)
 	if python2 {
 		short, long = opShortString, opString
 	}
-	prefix := bucket[0].oid.Bytes()
+	prefix := bucket[0].OID.Bytes()
 	b = append(b, opProto, 3, short, prefixLen)
 	b = append(b, prefix[:prefixLen]...)
-	if n := len(bucket) * bucketEntry; n < 256 {
+	if n := len(bucket) * EntrySize; n < 256 {
 		b = append(b, short, byte(n))
 	} else {
 		b = binary.LittleEndian.AppendUint32(append(b, long), uint32(n))
 	}
 	for _, e := range bucket {
-		b = binary.BigEndian.AppendUint16(b, uint16(e.oid))
+		b = binary.BigEndian.AppendUint16(b, uint16(e.OID))
 	}
 	for _, e := range bucket {
 		at := len(b)
 		b = append(b, make([]byte, posBytes)...)
-		putPos(b[at:], e.pos)
+		putPos(b[at:], e.Pos)
 	}
 	return append(b, opTuple2, opStop)
 }
 
-// readIndex reads an index file of size bytes. It returns the index and the
+// Read reads an index file of size bytes. It returns the index and the
 // position up to which it is complete. Each position is checked to be one before
 // that. Any error says that the file is of no use.
-func readIndex(r io.Reader, size int64) (*index, int64, error) {
+func Read(r io.Reader, size int64, trailerLen int) (*Index, int64, error) {
 	p := &indexReader{r: bufio.NewReaderSize(r, 64<<10), left: size}
 	end, err := p.position()
 	if err != nil {
 		return nil, 0, err
 	}
-	x := newIndex()
+	x := New()
 	for {
 		prefix, entries, err := p.bucket()
 		if err != nil {
 			return nil, 0, err
 		}
 		if prefix == nil {
-			return x, end, p.checkSum()
+			return x, end, p.checkSum(trailerLen)
 		}
 		var wide [8]byte
 		copy(wide[:], prefix)
 		base := raidstorage.OID(binary.BigEndian.Uint64(wide[:]))
-		suffixes, positions := entries[:len(entries)/bucketEntry*suffixLen], entries[len(entries)/bucketEntry*suffixLen:]
+		suffixes, positions := entries[:len(entries)/EntrySize*suffixLen], entries[len(entries)/EntrySize*suffixLen:]
 		inOrder := x.count == 0 || base > x.highest
 		if !inOrder || !x.addBucket(base, suffixes, positions, firstRecordPos, end-1) {
-			return nil, 0, fmt.Errorf("%w: the entries at oid %v are not in order", errIndex, base)
+			return nil, 0, fmt.Errorf("%w: the entries at oid %v are not in order", ErrInvalid, base)
 		}
 	}
 }
@@ -168,13 +193,13 @@ func (p *indexReader) byte() (byte, error) {
 const sumMark = "sum:"
 
 // checkSum reads what follows the index. Python wrote none.
-func (p *indexReader) checkSum() error {
-	rest, err := io.ReadAll(io.LimitReader(p.r, int64(len(sumMark)+4+stepsMarkLen)))
+func (p *indexReader) checkSum(trailerLen int) error {
+	rest, err := io.ReadAll(io.LimitReader(p.r, int64(len(sumMark)+4+trailerLen)))
 	if err != nil || len(rest) < len(sumMark)+4 || string(rest[:len(sumMark)]) != sumMark {
 		return err
 	}
 	if rest = rest[len(sumMark):]; addSum(p.sum, rest[4:]) != binary.BigEndian.Uint32(rest) {
-		return fmt.Errorf("%w: index checksum mismatch", errIndex)
+		return fmt.Errorf("%w: index checksum mismatch", ErrInvalid)
 	}
 	return nil
 }
@@ -182,7 +207,7 @@ func (p *indexReader) checkSum() error {
 func (p *indexReader) expect(want ...byte) error {
 	for _, w := range want {
 		if b, err := p.byte(); err != nil || b != w {
-			return fmt.Errorf("%w: opcode %#x instead of %#x (%v)", errIndex, b, w, err)
+			return fmt.Errorf("%w: opcode %#x instead of %#x (%v)", ErrInvalid, b, w, err)
 		}
 	}
 	return nil
@@ -236,13 +261,13 @@ func (p *indexReader) position() (int64, error) {
 	case opLong1:
 		n, err := p.byte()
 		if err != nil || n < 1 || n > 8 {
-			return 0, fmt.Errorf("%w: number of %d bytes", errIndex, n)
+			return 0, fmt.Errorf("%w: number of %d bytes", ErrInvalid, n)
 		}
 		width = int(n)
 	case opEmptyDict, opGlobal:
-		return 0, errOldIndex
+		return 0, ErrOldFormat
 	default:
-		return 0, fmt.Errorf("%w: opcode %#x instead of a number", errIndex, op)
+		return 0, fmt.Errorf("%w: opcode %#x instead of a number", ErrInvalid, op)
 	}
 	v, err := p.little(width)
 	if err != nil {
@@ -253,19 +278,19 @@ func (p *indexReader) position() (int64, error) {
 
 // checked returns the position v at the end of its pickle.
 func (p *indexReader) checked(v uint64) (int64, error) {
-	if v < magicLen || v > maxPos {
-		return 0, fmt.Errorf("%w: position %d", errIndex, v)
+	if v < magicLen || v > MaxPos {
+		return 0, fmt.Errorf("%w: position %d", ErrInvalid, v)
 	}
 	op, err := p.afterMemo()
 	if err != nil || op != opStop {
-		return 0, fmt.Errorf("%w: opcode %#x after the position (%v)", errIndex, op, err)
+		return 0, fmt.Errorf("%w: opcode %#x after the position (%v)", ErrInvalid, op, err)
 	}
 	return int64(v), nil
 }
 
 // decimal reads a number as Python 2 wrote large ones.
 func (p *indexReader) decimal() (v uint64, err error) {
-	const maxDigits = 16 // of maxPos, and more
+	const maxDigits = 16 // of MaxPos, and more
 	for range maxDigits + len("L\n") {
 		b, err := p.byte()
 		switch {
@@ -273,13 +298,13 @@ func (p *indexReader) decimal() (v uint64, err error) {
 			return 0, err
 		case b == '\n':
 			return v, nil
-		case b >= '0' && b <= '9' && v <= maxPos:
+		case b >= '0' && b <= '9' && v <= MaxPos:
 			v = 10*v + uint64(b-'0')
 		case b != 'L':
-			return 0, fmt.Errorf("%w: %q in a number", errIndex, b)
+			return 0, fmt.Errorf("%w: %q in a number", ErrInvalid, b)
 		}
 	}
-	return 0, fmt.Errorf("%w: number is too long", errIndex)
+	return 0, fmt.Errorf("%w: number is too long", ErrInvalid)
 }
 
 // afterMemo returns the next opcode, but for those that only remember what was read.
@@ -318,7 +343,7 @@ func (p *indexReader) bucket() (prefix, entries []byte, err error) {
 		return nil, nil, err
 	}
 	if len(short) != prefixLen {
-		return nil, nil, fmt.Errorf("%w: prefix of %d bytes", errIndex, len(short))
+		return nil, nil, fmt.Errorf("%w: prefix of %d bytes", ErrInvalid, len(short))
 	}
 	prefix = append(make([]byte, 0, prefixLen), short...) // the buffer is reused below
 	if op, err = p.afterMemo(); err != nil {
@@ -328,14 +353,14 @@ func (p *indexReader) bucket() (prefix, entries []byte, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	if len(entries) == 0 || len(entries)%bucketEntry != 0 {
-		return nil, nil, fmt.Errorf("%w: bucket of %d bytes", errIndex, len(entries))
+	if len(entries) == 0 || len(entries)%EntrySize != 0 {
+		return nil, nil, fmt.Errorf("%w: bucket of %d bytes", ErrInvalid, len(entries))
 	}
 	if op, err = p.afterMemo(); err == nil && op == end {
 		op, err = p.afterMemo()
 	}
 	if err != nil || op != opStop {
-		return nil, nil, fmt.Errorf("%w: opcode %#x at the end of a bucket (%v)", errIndex, op, err)
+		return nil, nil, fmt.Errorf("%w: opcode %#x at the end of a bucket (%v)", ErrInvalid, op, err)
 	}
 	return prefix, entries, nil
 }
@@ -348,14 +373,14 @@ func (p *indexReader) bytes(op byte, maxBytes int) ([]byte, error) {
 		width = 1
 	case opBytes, opString:
 	default:
-		return nil, fmt.Errorf("%w: opcode %#x instead of a byte string", errIndex, op)
+		return nil, fmt.Errorf("%w: opcode %#x instead of a byte string", ErrInvalid, op)
 	}
 	n, err := p.little(width)
 	if err != nil {
 		return nil, err
 	}
 	if n > uint64(maxBytes) || int64(n) > p.left {
-		return nil, fmt.Errorf("%w: byte string of %d bytes", errIndex, n)
+		return nil, fmt.Errorf("%w: byte string of %d bytes", ErrInvalid, n)
 	}
 	if uint64(cap(p.buf)) < n {
 		p.buf = make([]byte, n)

@@ -1,6 +1,6 @@
 //go:build !(darwin || dragonfly || freebsd || illumos || linux || netbsd || openbsd)
 
-package filestorage
+package osfile
 
 import (
 	"os"
@@ -8,10 +8,10 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// flock refuses: without a lock that Python respects two writers could meet.
-func flock(*os.File) error {
+// Lock refuses: without a lock that Python respects two writers could meet.
+func Lock(*os.File) error {
 	return &raidstorage.UnsupportedError{Capability: "file locking"}
 }
 
-// funlock has nothing to release.
-func funlock(*os.File) error { return nil }
+// Unlock has nothing to release.
+func Unlock(*os.File) error { return nil }

@@ -2,7 +2,7 @@
 
 // One goroutine fills millions of entries here: the race detector would need a minute, and has nothing to find.
 
-package filestorage_test
+package oidindex
 
 import (
 	"bytes"
@@ -11,7 +11,6 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/filestorage"
 )
 
 // indexShape is a way in which oids come, and how many bytes of memory the index may
@@ -54,9 +53,9 @@ func heap() uint64 {
 }
 
 // fillIndex returns an index of n oids, and the bytes that it holds for each.
-func fillIndex(n uint64, shape indexShape) (x filestorage.Index, each float64) {
+func fillIndex(n uint64, shape indexShape) (x *Index, each float64) {
 	before := heap()
-	x = filestorage.NewIndex()
+	x = New()
 	for i := range n {
 		x.Set(shape.oid(i), int64(100+i))
 	}
@@ -79,15 +78,19 @@ func TestTheIndexIsSmall(t *testing.T) {
 			}
 		}
 		var file bytes.Buffer
-		if err := x.Write(&file, 1<<40); err != nil {
+		x.Sort()
+		if err := Write(&file, x.From(0), 1<<40, false); err != nil {
 			t.Fatal(err)
 		}
 		runtime.KeepAlive(x)
-		x = filestorage.Index{}
+		x = nil
 		before := heap()
-		x, err := filestorage.LoadIndex(bytes.NewReader(file.Bytes()), int64(file.Len()))
-		if err != nil || x.Len() != objects {
-			t.Fatalf("%s: %d objects, %v", shape.name, x.Len(), err)
+		x, _, err := Read(bytes.NewReader(file.Bytes()), int64(file.Len()), 0)
+		if err != nil {
+			t.Fatalf("%s: %v", shape.name, err)
+		}
+		if x.Len() != objects {
+			t.Fatalf("%s: %d objects", shape.name, x.Len())
 		}
 		loaded := float64(heap()-before) / objects
 		t.Logf("%-20s %5.2f bytes for an object, %5.2f after loading", shape.name, built, loaded)

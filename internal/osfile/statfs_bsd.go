@@ -1,6 +1,6 @@
 //go:build darwin || freebsd
 
-package filestorage
+package osfile
 
 import "syscall"
 

@@ -1,0 +1,245 @@
+package oidindex
+
+import (
+	"maps"
+	"math/bits"
+	"slices"
+	"sync/atomic"
+
+	"github.com/zeoraid/raidstorage"
+)
+
+// Marks says which of the objects of an index are reachable: three bits for each
+// object. It does not need the index any more. Many goroutines may mark and ask.
+type Marks struct {
+	pages map[uint64]*markPage
+	keys  []uint64 // of pages, in order
+	// queue are objects with references still to be followed. When it is full the
+	// bits alone tell, and overflow is set.
+	queue    []raidstorage.OID
+	overflow bool
+	count    int // of those that are reached
+}
+
+type markPage struct {
+	present  [pageSize / 64]uint64 // in the index; never changed
+	reached  [pageSize / 64]uint64 // changed atomically
+	followed [pageSize / 64]uint64 // by one goroutine
+}
+
+// Bounds of memory. A long chain of objects goes from hand to hand in queue; a
+// broad tree overflows it, and sweeping over the bits is cheap then.
+const (
+	maxQueue  = 1 << 15
+	MarkBatch = 1 << 15 // objects whose records are read in the order of the file
+)
+
+// NewMarks returns marks for the objects of x, with none of them marked.
+func NewMarks(x *Index) *Marks {
+	m := &Marks{pages: make(map[uint64]*markPage, len(x.pages))}
+	for key, p := range x.pages {
+		m.pages[key] = &markPage{present: p.present}
+	}
+	for oid := range x.sparse.all() {
+		p := m.pages[uint64(oid)>>pageBits]
+		if p == nil {
+			p = new(markPage)
+			m.pages[uint64(oid)>>pageBits] = p
+		}
+		p.present[uint8(oid)/64] |= 1 << (uint8(oid) % 64)
+	}
+	m.keys = slices.Sorted(maps.Keys(m.pages))
+	return m
+}
+
+// Has reports whether oid is marked.
+func (m *Marks) Has(oid raidstorage.OID) bool {
+	p := m.pages[uint64(oid)>>pageBits]
+	return p != nil && p.reached[uint8(oid)/64]&(1<<(uint8(oid)%64)) != 0
+}
+
+// Add marks an object, from the goroutine that owns m.
+func (m *Marks) Add(oid raidstorage.OID) {
+	v := Marker{marks: m}
+	v.Mark(oid)
+	m.Merge(&v)
+}
+
+// AddAllBut marks all objects but those in garbage, with nothing to follow.
+func (m *Marks) AddAllBut(garbage []raidstorage.OID) {
+	for _, p := range m.pages {
+		p.reached = p.present
+	}
+	for _, oid := range garbage {
+		if p := m.pages[uint64(oid)>>pageBits]; p != nil {
+			p.reached[uint8(oid)/64] &^= 1 << (uint8(oid) % 64)
+		}
+	}
+}
+
+// Unmarked returns the objects that are not marked, in order.
+func (m *Marks) Unmarked(spare map[raidstorage.OID]bool) (oids []raidstorage.OID) {
+	for _, key := range m.keys {
+		p := m.pages[key]
+		for word, present := range p.present {
+			for left := present &^ p.reached[word]; left != 0; left &= left - 1 {
+				oid := raidstorage.OID(key<<pageBits | uint64(word*64+bits.TrailingZeros64(left)))
+				if !spare[oid] {
+					oids = append(oids, oid)
+				}
+			}
+		}
+	}
+	return oids
+}
+
+// Merge takes over what a marker has found.
+func (m *Marks) Merge(v *Marker) {
+	room := maxQueue - len(m.queue)
+	if len(v.queue) > room || v.overflow {
+		m.overflow = true
+	}
+	m.queue = append(m.queue, v.queue[:min(room, len(v.queue))]...)
+	m.count += v.marked
+	v.queue, v.overflow, v.marked = v.queue[:0], false, 0
+}
+
+// Next appends up to MarkBatch objects that are marked and were not followed yet,
+// with their places in the index.
+func (m *Marks) Next(batch []Entry, x *Index) []Entry {
+	if len(m.queue) == 0 && m.overflow {
+		m.sweep()
+	}
+	n := max(0, len(m.queue)-MarkBatch)
+	for _, oid := range m.queue[n:] {
+		p, bit := m.pages[uint64(oid)>>pageBits], uint64(1)<<(uint8(oid)%64)
+		if p.followed[uint8(oid)/64]&bit != 0 {
+			continue // a sweep had found it before
+		}
+		p.followed[uint8(oid)/64] |= bit
+		batch = append(batch, Entry{oid, x.Get(oid)})
+	}
+	m.queue = m.queue[:n]
+	return batch
+}
+
+// sweep fills queue from the bits.
+func (m *Marks) sweep() {
+	m.overflow = false
+	for _, key := range m.keys {
+		p := m.pages[key]
+		for word, reached := range p.reached {
+			for left := reached &^ p.followed[word]; left != 0; left &= left - 1 {
+				if len(m.queue) == maxQueue {
+					m.overflow = true
+					return
+				}
+				m.queue = append(m.queue, raidstorage.OID(key<<pageBits|uint64(word*64+bits.TrailingZeros64(left))))
+			}
+		}
+	}
+}
+
+// Len returns the number of objects that Add and Merge have marked.
+func (m *Marks) Len() int { return m.count }
+
+// Pending reports whether Next may have more objects to return.
+func (m *Marks) Pending() bool { return len(m.queue) > 0 || m.overflow }
+
+// CloneFollowed returns a copy of m in which nothing is left to follow.
+func (m *Marks) CloneFollowed() *Marks {
+	c := &Marks{pages: make(map[uint64]*markPage, len(m.pages)), keys: m.keys, count: m.count}
+	for key, p := range m.pages {
+		c.pages[key] = &markPage{present: p.present, reached: p.reached, followed: p.reached}
+	}
+	return c
+}
+
+// AddLeaf marks an object, if the index has it, with nothing to follow.
+func (m *Marks) AddLeaf(oid raidstorage.OID) {
+	if p := m.pages[uint64(oid)>>pageBits]; p != nil {
+		word, bit := uint8(oid)/64, uint64(1)<<(uint8(oid)%64)&p.present[uint8(oid)/64]
+		p.reached[word] |= bit
+		p.followed[word] |= bit
+	}
+}
+
+// AddedSince returns, in order, the objects that are marked, or in also, and not in earlier, a
+// copy of m as it was once.
+func (m *Marks) AddedSince(earlier *Marks, also map[raidstorage.OID]bool) []raidstorage.OID {
+	more := &Marks{pages: make(map[uint64]*markPage), keys: m.keys}
+	for key, p := range m.pages {
+		e := &markPage{reached: earlier.pages[key].reached}
+		for word := range p.present { // unreached returns what is present and not reached
+			e.present[word] = p.reached[word] &^ e.reached[word]
+		}
+		more.pages[key] = e
+	}
+	for oid := range also {
+		if p := m.pages[uint64(oid)>>pageBits]; p != nil && !earlier.Has(oid) {
+			more.pages[uint64(oid)>>pageBits].present[uint8(oid)/64] |= 1 << (uint8(oid) % 64) & p.present[uint8(oid)/64]
+		}
+	}
+	return more.Unmarked(nil)
+}
+
+// Retain forgets the objects that are not reachable.
+func (x *Index) Retain(m *Marks) {
+	x.count = 0
+	for key, p := range x.pages {
+		reached, kept, rank := m.pages[key].reached, 0, 0
+		for word, present := range p.present {
+			for ; present != 0; present &= present - 1 {
+				if reached[word]&present&-present != 0 {
+					copy(p.packed[kept*posBytes:][:posBytes], p.packed[rank*posBytes:])
+					kept++
+				}
+				rank++
+			}
+			p.present[word] &= reached[word]
+		}
+		p.packed = p.packed[:kept*posBytes]
+		x.count += kept
+	}
+	x.count += x.sparse.filter(m.Has)
+}
+
+// Marker marks objects on behalf of one goroutine. Several markers may work on the same Marks
+// concurrently; [Marks.Merge] collects their results afterwards.
+type Marker struct {
+	marks    *Marks
+	queue    []raidstorage.OID
+	overflow bool
+	marked   int
+	// near is the page of the last object, because references often go to adjacent oids.
+	near    *markPage
+	nearKey uint64
+}
+
+// Marker returns a new marker for m.
+func (m *Marks) Marker() *Marker { return &Marker{marks: m} }
+
+// Mark marks oid as reachable, if the index has it.
+func (v *Marker) Mark(oid raidstorage.OID) {
+	key := uint64(oid) >> pageBits
+	if v.near == nil || v.nearKey != key {
+		p := v.marks.pages[key]
+		if p == nil {
+			return // dangling, or not there yet at the pack time
+		}
+		v.near, v.nearKey = p, key
+	}
+	word, bit := uint8(oid)/64, uint64(1)<<(uint8(oid)%64)
+	if v.near.present[word]&bit == 0 || atomic.LoadUint64(&v.near.reached[word])&bit != 0 {
+		return
+	}
+	if atomic.OrUint64(&v.near.reached[word], bit)&bit != 0 {
+		return
+	}
+	v.marked++
+	if len(v.queue) == maxQueue {
+		v.overflow = true
+		return
+	}
+	v.queue = append(v.queue, oid)
+}

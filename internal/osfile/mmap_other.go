@@ -1,0 +1,14 @@
+//go:build !darwin && !freebsd && !linux
+
+package osfile
+
+import (
+	"errors"
+	"os"
+)
+
+// Map is not for this system: all reads are system calls.
+func Map(*os.File, int64) ([]byte, error) { return nil, errors.ErrUnsupported }
+
+// Unmap does nothing on this platform.
+func Unmap([]byte) error { return nil }

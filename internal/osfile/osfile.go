@@ -1,0 +1,92 @@
+// Package osfile wraps the platform-specific file operations of filestorage: fsync, advisory locks,
+// memory mappings, ownership and disk probes. Where a platform lacks an operation, the function
+// documents its fallback.
+package osfile
+
+import (
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"syscall"
+)
+
+// SyncParent makes the names in path's directory durable.
+func SyncParent(path string) error {
+	dir, err := os.Open(filepath.Dir(path))
+	if err != nil {
+		return err
+	}
+	err = dir.Sync()
+	return errors.Join(IgnoreUnsupportedSync(err), dir.Close())
+}
+
+// CreateLike makes a file, with flags besides os.O_CREATE, that may be read and written by
+// whom the one at like may be, and belongs to its owner: what a pack or a tool run by root
+// leaves must not keep the server out. If there is none at like, it is for its owner alone.
+func CreateLike(path string, flags int, like string) (*os.File, error) {
+	const private = 0o600
+	info, err := os.Stat(like)
+	mode := fs.FileMode(private)
+	if err == nil {
+		mode = info.Mode().Perm()
+	}
+	_, missing := os.Lstat(path)
+	f, err := os.OpenFile(path, flags|os.O_CREATE, private)
+	if err != nil || info == nil || missing == nil {
+		return f, err
+	}
+	if err := f.Chmod(mode); err != nil && !IsDenied(err) {
+		_ = f.Close() // it is empty
+		return nil, err
+	}
+	return f, ChownLike(path, info)
+}
+
+// RealPath returns the path of the file that path names, which may be a symbolic link.
+func RealPath(path string) string {
+	info, err := os.Lstat(path)
+	if err != nil || info.Mode()&fs.ModeSymlink == 0 {
+		return path
+	}
+	real, err := filepath.EvalSymlinks(path)
+	if err != nil {
+		return path
+	}
+	return real
+}
+
+// IsFull tells whether a write failed for want of space only: nothing is wrong then
+// with what was written before, and the next transaction may fit.
+func IsFull(err error) bool {
+	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EFBIG)
+}
+
+// readPrefix returns the first n bytes of the file at path.
+func readPrefix(path string, n int) ([]byte, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	b := make([]byte, n)
+	err = ReadFull(f, b, 0)
+	return b, errors.Join(err, f.Close())
+}
+
+// ShortRead returns the error for a read that returned too few bytes.
+func ShortRead(err error) error {
+	if err == nil || errors.Is(err, io.EOF) {
+		return io.ErrUnexpectedEOF
+	}
+	return err
+}
+
+// ReadFull reads exactly len(b) bytes at off; less is an error.
+func ReadFull(r io.ReaderAt, b []byte, off int64) error {
+	n, err := r.ReadAt(b, off)
+	if n == len(b) {
+		return nil
+	}
+	return ShortRead(err)
+}

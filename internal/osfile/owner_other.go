@@ -1,0 +1,14 @@
+//go:build !(darwin || dragonfly || freebsd || illumos || linux || netbsd || openbsd)
+
+package osfile
+
+import "io/fs"
+
+// ChownLike does nothing on this platform.
+func ChownLike(string, fs.FileInfo) error { return nil }
+
+// IsDenied reports true for every error, because this platform has no Unix permissions.
+func IsDenied(error) bool { return true }
+
+// SameDevice assumes that all files are on one file system.
+func SameDevice(_, _ fs.FileInfo) bool { return true }

@@ -1,0 +1,21 @@
+//go:build !linux
+
+package osfile
+
+import (
+	"io/fs"
+	"os"
+)
+
+// ReadUncached returns the first size bytes of the file at path. This platform may serve them from
+// the page cache.
+func ReadUncached(path string, size int) ([]byte, error) { return readPrefix(path, size) }
+
+// OnReadOnlyDisk always reports false on this platform.
+func OnReadOnlyDisk(string) bool { return false }
+
+// Identity would tell a file from another one.
+func Identity(fs.FileInfo) string { return "" }
+
+// ReadCached always reports false, because any read may wait for the disk on this platform.
+func ReadCached(*os.File, []byte, int64) bool { return false }

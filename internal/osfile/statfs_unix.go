@@ -1,0 +1,26 @@
+//go:build darwin || freebsd || linux
+
+package osfile
+
+import "syscall"
+
+// DiskSpace returns the bytes that are free to any user on the disk of path, and those that
+// it has in all.
+func DiskSpace(path string) (free, disk int64, err error) {
+	var st syscall.Statfs_t
+	if err := syscall.Statfs(path, &st); err != nil {
+		return 0, 0, err
+	}
+	// Bavail is below 0 on BSD where only root has room left.
+	return max(0, int64(st.Bavail)) * blockSize(&st), int64(st.Blocks) * blockSize(&st), nil
+}
+
+// DiskInodes returns the free and total inodes of the file system of path. The total is 0 if it
+// is unknown or unlimited, as on btrfs.
+func DiskInodes(path string) (free, total int64) {
+	var st syscall.Statfs_t
+	if syscall.Statfs(path, &st) != nil || int64(st.Files) < 0 || int64(st.Ffree) < 0 {
+		return 0, 0
+	}
+	return int64(st.Ffree), int64(st.Files)
+}

@@ -1,0 +1,126 @@
+package osfile
+
+import (
+	"errors"
+	"os"
+	"syscall"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// Datasync makes the file's data and length durable, but not its times: flipping
+// a status byte costs no journal commit of the file system that way.
+func Datasync(f *os.File) error {
+	for {
+		err := syscall.Fdatasync(int(f.Fd()))
+		if !errors.Is(err, syscall.EINTR) {
+			return os.NewSyscallError("fdatasync", err)
+		}
+	}
+}
+
+// IgnoreUnsupportedSync drops the error of file systems that sync no directories.
+func IgnoreUnsupportedSync(err error) error {
+	if errors.Is(err, syscall.EINVAL) {
+		return nil
+	}
+	return err
+}
+
+// Syncer makes a file durable as Datasync does, while the kernel and no thread of ours waits for
+// the disk. For Go a thread in fdatasync has a processor, for a while at least: on a machine with
+// two, a sync of two files holds up whatever else could be done meanwhile.
+//
+// It uses the kernel's older asynchronous calls (io_submit), since many containers forbid io_uring.
+// Where the kernel or the file system has none, Datasync does it. It is for one goroutine at a time.
+type Syncer struct {
+	tried   bool     // whether open was called
+	queue   uintptr  // the kernel's, for one call; 0 if there is none
+	event   *os.File // an eventfd, which can be read once the call has ended
+	eventFD uint32   // the descriptor of ended
+}
+
+// iocb is a struct iocb of linux/aio_abi.h.
+type iocb struct {
+	_       uint64
+	_       [2]uint32
+	opcode  uint16
+	_       int16
+	fd      uint32
+	_       [3]uint64
+	_       uint64
+	flags   uint32
+	eventFD uint32
+}
+
+// ioEvent is a struct io_event.
+type ioEvent struct {
+	_      [2]uint64
+	result int64
+	_      int64
+}
+
+const (
+	ioFdatasync   = 3 // IOCB_CMD_FDSYNC
+	ioFlagEventFD = 1 // IOCB_FLAG_RESFD
+)
+
+// Sync makes the data and length of f durable.
+func (s *Syncer) Sync(f *os.File) error {
+	if !s.tried {
+		s.tried = true
+		s.open()
+	}
+	if s.queue == 0 {
+		return Datasync(f)
+	}
+	call := &iocb{opcode: ioFdatasync, fd: uint32(f.Fd()), flags: ioFlagEventFD, eventFD: s.eventFD}
+	if n, _, _ := unix.Syscall(unix.SYS_IO_SUBMIT, s.queue, 1, uintptr(unsafe.Pointer(&call))); n != 1 {
+		s.Close() // the file system cannot
+		return Datasync(f)
+	}
+	return os.NewSyscallError("fdatasync", s.wait())
+}
+
+// wait returns what became of the call that was submitted.
+func (s *Syncer) wait() error {
+	var count [8]byte
+	if _, err := s.event.Read(count[:]); err != nil {
+		return err
+	}
+	for {
+		var event ioEvent
+		n, _, errno := unix.Syscall6(unix.SYS_IO_GETEVENTS, s.queue, 1, 1, uintptr(unsafe.Pointer(&event)), 0, 0)
+		switch {
+		case n == 1 && event.result == 0:
+			return nil
+		case n == 1:
+			return syscall.Errno(-event.result)
+		case errno != unix.EINTR:
+			return errno
+		}
+	}
+}
+
+func (s *Syncer) open() {
+	fd, err := unix.Eventfd(0, unix.EFD_NONBLOCK|unix.EFD_CLOEXEC)
+	if err != nil {
+		return
+	}
+	s.event, s.eventFD = os.NewFile(uintptr(fd), "eventfd"), uint32(fd)
+	if _, _, errno := unix.Syscall(unix.SYS_IO_SETUP, 1, uintptr(unsafe.Pointer(&s.queue)), 0); errno != 0 {
+		s.queue = 0
+		s.event.Close()
+	}
+}
+
+// close frees what the Syncer has. It takes the kernel some milliseconds.
+func (s *Syncer) Close() {
+	if s.queue == 0 {
+		return
+	}
+	_, _, _ = unix.Syscall(unix.SYS_IO_DESTROY, s.queue, 0, 0) // nothing is in it
+	s.queue = 0
+	s.event.Close()
+}
