@@ -2,12 +2,9 @@ package filestorage
 
 import (
 	"context"
-	"errors"
 	"io"
-	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
@@ -59,10 +56,7 @@ func (s *Storage) BlobFolder(oid raidstorage.OID) (string, error) {
 // wrote. The caller must not modify the file, and a pack may remove it. BlobPath returns a
 // [*raidstorage.NotFoundError] if there is no such blob. It corresponds to ZODB's loadBlob.
 func (s *Storage) BlobPath(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) (string, error) {
-	if err := ctx.Err(); err != nil {
-		return "", err
-	}
-	if err := s.enter(); err != nil {
+	if err := s.enterContext(ctx); err != nil {
 		return "", err
 	}
 	defer s.calls.Done()
@@ -93,12 +87,8 @@ func (s *Storage) logHas(ctx context.Context, oid raidstorage.OID, serial raidst
 		return false, err
 	}
 	defer r.close()
-	pos, err := r.exact(serial)
-	if err != nil || pos == 0 {
-		return false, err
-	}
-	records, err := r.lastRecords(pos)
-	return slices.ContainsFunc(records, func(rec recordHeader) bool { return rec.oid == oid }), err
+	rec, err := r.findRecord(oid, serial)
+	return rec.pos != 0, err
 }
 
 // hasRevision tells whether transaction serial is finished and wrote oid.
@@ -140,7 +130,7 @@ func (s *Storage) openBlobFile(path string, oid raidstorage.OID, serial raidstor
 }
 
 func (s *Storage) blobError(err error, oid raidstorage.OID, serial raidstorage.TID) error {
-	if errors.Is(err, fs.ErrNotExist) {
+	if isMissing(err) {
 		return &raidstorage.NotFoundError{OID: oid, Serial: serial}
 	}
 	return s.ioError("open blob", err)
@@ -161,17 +151,14 @@ func (s *Storage) attachBlob(rec *raidstorage.Record, known *blobSurvey) error {
 	path := s.blobs.file(oid, tid)
 	if !isBlob {
 		if _, err := os.Lstat(path); err != nil {
-			if errors.Is(err, fs.ErrNotExist) {
+			if isMissing(err) {
 				return nil
 			}
 			return s.ioError("stat blob", err)
 		}
 	}
 	rec.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) {
-		if err := ctx.Err(); err != nil {
-			return nil, err
-		}
-		if err := s.enter(); err != nil {
+		if err := s.enterContext(ctx); err != nil {
 			return nil, err
 		}
 		defer s.calls.Done()

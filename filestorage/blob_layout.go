@@ -59,7 +59,7 @@ type blobDir struct {
 func openBlobDir(path string, readOnly, sync bool) (*blobDir, error) {
 	path = filepath.Clean(path) // names beside it are made by appending
 	layout, marked, err := blobdir.LayoutOf(path)
-	if err != nil && (readOnly || !errors.Is(err, fs.ErrNotExist)) {
+	if err != nil && (readOnly || !isMissing(err)) {
 		return nil, err
 	}
 	isNew := false
@@ -238,7 +238,7 @@ func (d *blobDir) makeOIDDir(oid raidstorage.OID) (string, error) {
 // directory, whose permissions decide, the umask is enough.
 func (d *blobDir) makeDir(path string, mode fs.FileMode) error {
 	err := os.Mkdir(path, mode)
-	if errors.Is(err, fs.ErrNotExist) {
+	if isMissing(err) {
 		if err := d.makeDir(filepath.Dir(path), mode); err != nil {
 			return err
 		}
@@ -294,7 +294,7 @@ func (d *blobDir) removeEmpty(oid raidstorage.OID) {
 }
 
 func ignoreMissing(err error) error {
-	if errors.Is(err, fs.ErrNotExist) {
+	if isMissing(err) {
 		return nil
 	}
 	return err

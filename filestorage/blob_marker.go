@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/blobdir"
@@ -77,11 +76,8 @@ func (s *Storage) settleLayout(ctx context.Context) error {
 
 // adopt moves a blob from the other layout. Its new name is durable before the old one is removed.
 func (d *blobDir) adopt(other *blobDir, name blobName) error {
-	from, to := other.file(name.oid, name.tid), d.file(name.oid, name.tid)
-	if err := d.place(name.oid, func() error { return d.link(osfile.RealPath(from), to) }); err != nil {
-		return err
-	}
-	if err := d.syncPath(filepath.Dir(to)); err != nil {
+	from := other.file(name.oid, name.tid)
+	if err := d.linkDurably(osfile.RealPath(from), name); err != nil {
 		return err
 	}
 	if err := os.Remove(from); err != nil {

@@ -47,10 +47,8 @@ func (b *neededBlobs) remove(places []int, keep bool) (n int, err error) {
 		return 0, err
 	}
 	defer func() { <-s.commit }()
-	s.mu.RLock()
-	err = s.writableLocked() // after a failed sync the next open may find transactions that the log lacks now
-	s.mu.RUnlock()
-	if err != nil {
+	// After a failed fsync, the next open may find transactions that the log lacks now.
+	if err := s.writable(); err != nil {
 		return 0, err
 	}
 	if err := b.catchUp(); err != nil {

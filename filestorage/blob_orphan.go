@@ -2,8 +2,6 @@ package filestorage
 
 import (
 	"context"
-	"errors"
-	"io/fs"
 	"os"
 	"path/filepath"
 
@@ -16,7 +14,7 @@ import (
 func (p *pending) removeOrphan(ctx context.Context, r *pendingRecord) error {
 	s := p.t.s
 	path := s.blobs.file(r.oid, p.tid)
-	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
+	if _, err := os.Lstat(path); isMissing(err) {
 		return nil // nearly always
 	}
 	if lost, err := p.isBlob(ctx, r); lost || err != nil {

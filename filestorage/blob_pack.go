@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -166,15 +165,7 @@ func (r *logReader) markBlobs(pos int64, names []blobName, marks []bool) error {
 			return err
 		}
 		err = r.step(func() (*flaw, error) {
-			for pos := h.records(); pos < h.end(); {
-				rec, bad, err := r.w.record(pos, h)
-				if bad != nil || err != nil {
-					return bad, err
-				}
-				mark(names, marks, rec)
-				pos = rec.next()
-			}
-			return nil, nil
+			return r.w.eachRecord(h, func(rec recordHeader) { mark(names, marks, rec) })
 		})
 		if err != nil {
 			return err
@@ -248,7 +239,7 @@ func (d *blobDir) discard(name blobName, needed, keep bool) error {
 	if needed {
 		return nil
 	}
-	if err := os.Remove(from); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := ignoreMissing(os.Remove(from)); err != nil {
 		return err
 	}
 	d.removeEmpty(name.oid)
@@ -269,15 +260,11 @@ func (d *blobDir) keepBlobs(ctx context.Context, path string, names []blobName) 
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		from, to := osfile.RealPath(d.file(name.oid, name.tid)), kept.file(name.oid, name.tid)
-		if _, err := os.Lstat(from); errors.Is(err, fs.ErrNotExist) {
+		from := osfile.RealPath(d.file(name.oid, name.tid))
+		if _, err := os.Lstat(from); isMissing(err) {
 			continue // it was missing before
 		}
-		err := kept.place(name.oid, func() error { return kept.link(from, to) })
-		if err == nil {
-			err = kept.syncPath(filepath.Dir(to))
-		}
-		if err != nil {
+		if err := kept.linkDurably(from, name); err != nil {
 			return err
 		}
 	}

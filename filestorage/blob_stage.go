@@ -88,10 +88,7 @@ func (t *txn) copyIn(ctx context.Context, op string, oid raidstorage.OID, blob i
 
 // createBlob makes a file for a blob of oid, and the directory where it is to go.
 func (t *txn) createBlob(ctx context.Context, oid raidstorage.OID) (*os.File, error) {
-	if err := ctx.Err(); err != nil {
-		return nil, err
-	}
-	if err := t.s.enter(); err != nil {
+	if err := t.s.enterContext(ctx); err != nil {
 		return nil, err
 	}
 	defer t.s.calls.Done()
@@ -151,7 +148,7 @@ func (t *txn) syncBlob(oid raidstorage.OID, f *os.File) error {
 	defer t.s.calls.Done()
 	const write, read = 0o222, 0o444
 	dir, err := os.Stat(filepath.Join(t.s.blobs.path, t.s.blobs.oidDir(oid)))
-	if errors.Is(err, fs.ErrNotExist) { // a pack has removed it, as it is empty
+	if isMissing(err) { // a pack has removed it, as it is empty
 		dir, err = os.Stat(t.s.blobs.path)
 	}
 	if err == nil {
@@ -178,9 +175,7 @@ func (t *txn) dropBlobs() {
 		if b.installed {
 			continue
 		}
-		if err := ignoreMissing(os.Remove(b.temp)); err != nil {
-			t.s.log.Warn("failed to remove temporary blob file", "backend", t.s.path, "err", err)
-		}
+		t.s.removeTempBlob(b.temp)
 	}
 	t.blobs = nil
 }
@@ -255,7 +250,7 @@ const placeAttempts = 10
 func (d *blobDir) place(oid raidstorage.OID, f func() error) error {
 	var err error
 	for range placeAttempts {
-		if err = f(); !errors.Is(err, fs.ErrNotExist) {
+		if err = f(); !isMissing(err) {
 			return err
 		}
 		if _, err := d.makeOIDDir(oid); err != nil {
@@ -263,6 +258,15 @@ func (d *blobDir) place(oid raidstorage.OID, f func() error) error {
 		}
 	}
 	return err
+}
+
+// linkDurably makes the file at from the blob with the given name, and fsyncs its directory.
+func (d *blobDir) linkDurably(from string, name blobName) error {
+	to := d.file(name.oid, name.tid)
+	if err := d.place(name.oid, func() error { return d.link(from, to) }); err != nil {
+		return err
+	}
+	return d.syncPath(filepath.Dir(to))
 }
 
 // link gives the blob at from the name to as well. Where the file system has no such
@@ -274,7 +278,7 @@ func (d *blobDir) link(from, to string) error {
 			err = os.Link(from, to)
 		}
 	}
-	if err == nil || errors.Is(err, fs.ErrNotExist) {
+	if err == nil || isMissing(err) {
 		return err
 	}
 	return d.copyFile(from, to)
@@ -324,7 +328,7 @@ func (p *pending) earlierBlob(ctx context.Context, r *pendingRecord) (string, er
 		if _, err = os.Lstat(path); err == nil {
 			return path, nil
 		}
-		if !errors.Is(err, fs.ErrNotExist) {
+		if !isMissing(err) {
 			return "", s.ioError("vote: look up the earlier blob", err)
 		}
 		if state.back == 0 {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 
 	"github.com/zeoraid/raidstorage"
@@ -97,7 +96,7 @@ func (s *Storage) swept() error {
 
 // startSweeping finishes in the background what a pack left. Open calls it.
 func (s *Storage) startSweeping() {
-	if _, err := os.Lstat(s.path + unsweptSuffix); err != nil {
+	if !isThere(s.path + unsweptSuffix) {
 		return
 	}
 	s.calls.Go(func() { // ends soon when the storage is closed
@@ -113,11 +112,11 @@ func (s *Storage) startSweeping() {
 // sweepRest removes the blobs that an interrupted pack should have removed. The caller holds
 // packing.
 func (s *Storage) sweepRest(ctx context.Context) {
-	if _, err := os.Lstat(s.path + unsweptSuffix); err != nil || s.blobs == nil {
+	if !isThere(s.path+unsweptSuffix) || s.blobs == nil {
 		return
 	}
 	n, err := s.sweepAfter(ctx, s.real+oldSuffix)
-	if err == nil || errors.Is(err, fs.ErrNotExist) {
+	if err == nil || isMissing(err) {
 		err = s.swept()
 	}
 	if err != nil {

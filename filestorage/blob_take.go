@@ -108,9 +108,7 @@ func (b *takenBlob) Release() {
 		return // Close has removed it
 	}
 	defer b.s.calls.Done()
-	if err := ignoreMissing(os.Remove(b.path)); err != nil {
-		b.s.log.Warn("failed to remove temporary blob file", "backend", b.s.path, "err", err)
-	}
+	b.s.removeTempBlob(b.path)
 }
 
 // takenReader reads a blob that was taken.

@@ -79,6 +79,13 @@ func (d *blobDir) move(from, to string) error {
 	return nil
 }
 
+// removeTempBlob removes a staged blob. A failure is only logged, because the next open retries.
+func (s *Storage) removeTempBlob(path string) {
+	if err := ignoreMissing(os.Remove(path)); err != nil {
+		s.log.Warn("failed to remove temporary blob file", "backend", s.path, "err", err)
+	}
+}
+
 // removeTemps removes our files in tmp that a crash, or Close, left. The caller holds the lock of the
 // data file, so they are not in use. Python's stay: a client that shares the directory may be using them.
 func (d *blobDir) removeTemps() error {

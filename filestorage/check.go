@@ -179,6 +179,16 @@ func Check(ctx context.Context, path string, opts InspectOptions) (report *Repor
 	return &in.report, c.leftovers(ctx, last)
 }
 
+// checkAbsent returns an error if a data file or an index file exists at path.
+func checkAbsent(op, path string) error {
+	for _, name := range []string{path, path + indexSuffix} {
+		if _, err := os.Lstat(name); !isMissing(err) {
+			return errors.Join(&raidstorage.InvalidError{Op: op, Reason: name + " already exists"}, err)
+		}
+	}
+	return nil
+}
+
 // inspection is what Check, Dump and Recover have in common.
 type inspection struct {
 	walker
@@ -188,6 +198,7 @@ type inspection struct {
 	passes int64  // how often the file is read
 	told   int64  // where Progress was called last, over all passes
 	sums   window // for the bytes of whole transactions
+	data   []byte // filled by load
 }
 
 // inspect opens the file at path.
@@ -208,6 +219,15 @@ func inspect(path string, opts InspectOptions) (*inspection, error) {
 	return in, nil
 }
 
+// load reads the first n bytes of the data of rec into in.data.
+func (in *inspection) load(rec recordHeader, n int64) error {
+	if n > int64(cap(in.data)) {
+		in.data = make([]byte, n)
+	}
+	in.data = in.data[:n]
+	return in.w.read(in.data, rec.data())
+}
+
 // tell counts a finding and passes it on.
 func (in *inspection) tell(f Finding) {
 	if f.Warning {
@@ -222,11 +242,8 @@ func (in *inspection) tell(f Finding) {
 
 // warn counts a warning and passes it on.
 func (in *inspection) warn(f Finding) {
-	in.report.Warnings++
 	f.Warning = true
-	if in.opts.Found != nil {
-		in.opts.Found(f)
-	}
+	in.tell(f)
 }
 
 // changed tells whether the seal of p, if it has one, shows damage that nothing else has shown: findings is how many there were before p.

@@ -2,9 +2,7 @@ package filestorage
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 
@@ -55,7 +53,7 @@ func (d *blobDir) temps() (paths []string, err error) {
 	marker := filepath.Join(d.path, blobdir.Marker+blobTempSuffix)
 	if _, err := os.Lstat(marker); err == nil {
 		paths = append(paths, marker)
-	} else if !errors.Is(err, fs.ErrNotExist) {
+	} else if !isMissing(err) {
 		return nil, err
 	}
 	return paths, nil
@@ -68,7 +66,7 @@ func dataTemps(path string) (paths []string, err error) {
 		switch _, err := os.Lstat(path + suffix); {
 		case err == nil:
 			paths = append(paths, path+suffix)
-		case !errors.Is(err, fs.ErrNotExist):
+		case !isMissing(err):
 			return nil, err
 		}
 	}
@@ -104,7 +102,7 @@ func (c *checker) leftovers(ctx context.Context, last raidstorage.TID) error {
 			return err
 		}
 		path := b.dir.file(name.oid, name.tid)
-		if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
+		if _, err := os.Lstat(path); isMissing(err) {
 			continue // its transaction was aborted meanwhile, or a pack removed it
 		}
 		c.warn(Finding{Kind: kindOrphan, Offset: -1, OID: name.oid, Object: true, TID: name.tid,

@@ -3,7 +3,6 @@ package filestorage
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 
 	"github.com/zeoraid/raidstorage"
@@ -14,7 +13,7 @@ import (
 // none.
 func readIndexFile(path string) (x *oidindex.Index, end int64, err error) {
 	f, err := os.Open(path + indexSuffix)
-	if errors.Is(err, fs.ErrNotExist) {
+	if isMissing(err) {
 		return nil, 0, nil
 	}
 	if err != nil {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/pickle"
 )
 
 // item is a part of a transaction: a record, or bytes that are none.
@@ -164,8 +165,7 @@ func (w *walker) endsPickle(first, second int64) (bool, error) {
 			return false, err
 		}
 	}
-	const stop = '.' // the opcode that ends a pickle
-	return b[0] == stop || b[1] != stop, nil
+	return b[0] == pickle.Stop || b[1] != pickle.Stop, nil
 }
 
 // nextOrEnd is nextRecord, or the end of p.

@@ -27,7 +27,6 @@ type checker struct {
 
 	pickles pickleref.Scanner
 	refs    []raidstorage.OID
-	data    []byte
 }
 
 // Reasons in unloadable. 0 is for objects that are not there.
@@ -219,7 +218,7 @@ func (c *checker) content(ctx context.Context, it *item, p *piece) error {
 	if rec.size > maxData {
 		return nil
 	}
-	err := c.load(rec)
+	err := c.load(rec, rec.size)
 	if err != nil {
 		return err
 	}
@@ -244,16 +243,6 @@ func (c *checker) content(ctx context.Context, it *item, p *piece) error {
 
 // maxData is the longest data that are looked at; pickleref reads no longer ones.
 const maxData = 1 << 30
-
-// load reads the data of rec into c.data.
-func (c *checker) load(rec recordHeader) error {
-	n := int(rec.size)
-	if n > cap(c.data) {
-		c.data = make([]byte, n)
-	}
-	c.data = c.data[:n]
-	return c.w.read(c.data, rec.data())
-}
 
 // dangling reports the references in c.refs to objects that cannot be loaded.
 func (c *checker) dangling(it *item, p *piece) {

@@ -91,18 +91,6 @@ func (w *walker) lose(p *piece, next int64, tail bool) {
 	}
 }
 
-// lenientHeader reads a header without judging it.
-func lenientHeader(b []byte, pos int64) (h txnHeader, length uint64) {
-	return txnHeader{
-		pos:     pos,
-		tid:     raidstorage.TID(binary.BigEndian.Uint64(b)),
-		status:  raidstorage.TxnStatus(b[statusOffset]),
-		userLen: int(binary.BigEndian.Uint16(b[17:])),
-		descLen: int(binary.BigEndian.Uint16(b[19:])),
-		extLen:  int(binary.BigEndian.Uint16(b[21:])),
-	}, binary.BigEndian.Uint64(b[8:])
-}
-
 // extent finds out where the transaction ends, whose header says length, and tells
 // whether it could.
 func (w *walker) extent(ctx context.Context, p *piece, length uint64) (bool, error) {
@@ -275,11 +263,10 @@ func (w *walker) outlier(h txnHeader) (bool, error) {
 	}
 	for pos, i := h.next(), 0; i < most && w.end-pos >= minTxnLen; i++ {
 		var b [txnHeaderLen]byte
-		part, err := w.aside(b[:], pos)
-		if err != nil {
+		if err := readNear(&w.w, b[:], pos); err != nil {
 			return false, err
 		}
-		next, bad := parseTxnHeader(part, pos, w.end)
+		next, bad := parseTxnHeader(b[:], pos, w.end)
 		if bad != nil {
 			break
 		}
@@ -293,12 +280,4 @@ func (w *walker) outlier(h txnHeader) (bool, error) {
 		pos = next.next()
 	}
 	return between > after, nil
-}
-
-// aside fills b from off without moving the window.
-func (w *walker) aside(b []byte, off int64) ([]byte, error) {
-	if off >= w.w.off && off+int64(len(b)) <= w.w.off+int64(w.w.n) {
-		return w.w.at(off, len(b))
-	}
-	return b, osfile.ReadFull(w.w.r, b, off)
 }

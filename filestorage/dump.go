@@ -60,8 +60,7 @@ func Dump(ctx context.Context, path string, out io.Writer, opts InspectOptions) 
 // dumper writes lines. A bufio.Writer keeps its error for Flush.
 type dumper struct {
 	*inspection
-	out  *bufio.Writer
-	data []byte
+	out *bufio.Writer
 }
 
 // dumped is a line in JSON.
@@ -142,14 +141,10 @@ const maxClass = 4 << 10
 func (d *dumper) record(it *item) error {
 	class := ""
 	if !d.opts.Opaque && it.size > 0 {
-		n := int(min(it.size, maxClass))
-		if cap(d.data) < n {
-			d.data = make([]byte, maxClass)
-		}
-		if err := d.w.read(d.data[:n], it.data()); err != nil {
+		if err := d.load(it.recordHeader, min(it.size, maxClass)); err != nil {
 			return err
 		}
-		if module, name, err := pickleref.Class(d.data[:n]); err == nil {
+		if module, name, err := pickleref.Class(d.data); err == nil {
 			class = module + "." + name
 		}
 	}

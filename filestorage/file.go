@@ -209,14 +209,21 @@ func (w *window) complete(pos int64) (txnHeader, *flaw, error) {
 	if bad, err = w.trailer(h); bad != nil || err != nil {
 		return h, bad, err
 	}
+	bad, err = w.eachRecord(h, func(recordHeader) {})
+	return h, bad, err
+}
+
+// eachRecord calls visit for each record of the transaction h. It stops at the first invalid one.
+func (w *window) eachRecord(h txnHeader, visit func(recordHeader)) (*flaw, error) {
 	for pos := h.records(); pos < h.end(); {
 		rec, bad, err := w.record(pos, h)
 		if bad != nil || err != nil {
-			return h, bad, err
+			return bad, err
 		}
+		visit(rec)
 		pos = rec.next()
 	}
-	return h, nil, nil
+	return nil, nil
 }
 
 // before returns the header of the transaction that ends at pos, found by its

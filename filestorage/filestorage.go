@@ -345,6 +345,13 @@ func (s *Storage) release() error {
 	return errors.Join(errs...)
 }
 
+// writable is writableLocked for a caller that does not hold mu.
+func (s *Storage) writable() error {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.writableLocked()
+}
+
 // writableLocked returns why nothing can be written, nil if it can.
 func (s *Storage) writableLocked() error {
 	switch {
@@ -367,6 +374,14 @@ func (s *Storage) enter() error {
 	}
 	s.calls.Add(1)
 	return nil
+}
+
+// enterContext is like enter, but fails if ctx is done.
+func (s *Storage) enterContext(ctx context.Context) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	return s.enter()
 }
 
 // fail makes the storage read-only. The first reason stays.

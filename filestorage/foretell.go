@@ -2,8 +2,6 @@ package filestorage
 
 import (
 	"crypto/rand"
-	"errors"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"sync"
@@ -39,9 +37,7 @@ func (s *Storage) Foretell(voter raidstorage.Storage, plans []raidstorage.Plan, 
 			return false
 		}
 	}
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return s.writableLocked() == nil
+	return s.writable() == nil
 }
 
 // Packs returns a value that changes after every pack. It implements [raidstorage.Foreteller].
@@ -110,7 +106,7 @@ func takeRoom(path string) (*os.File, error) {
 		return nil, syscall.ENOSPC
 	}
 	name := path + ".room"
-	if err := os.Remove(name); err != nil && !errors.Is(err, fs.ErrNotExist) { // one that was killed here has left it
+	if err := ignoreMissing(os.Remove(name)); err != nil { // one that was killed here has left it
 		return nil, err
 	}
 	f, err := os.OpenFile(name, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)

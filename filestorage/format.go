@@ -77,18 +77,22 @@ func (h txnHeader) records() int64 { return h.pos + h.headerLen() }
 func (h txnHeader) end() int64     { return h.pos + h.length }
 func (h txnHeader) next() int64    { return h.pos + h.length + trailerLen }
 
-// parseTxnHeader reads the header at pos from b, of at least txnHeaderLen bytes.
-// The transaction must end at or before fileEnd.
-func parseTxnHeader(b []byte, pos, fileEnd int64) (txnHeader, *flaw) {
-	h := txnHeader{
+// lenientHeader reads a header without judging it.
+func lenientHeader(b []byte, pos int64) (h txnHeader, length uint64) {
+	return txnHeader{
 		pos:     pos,
 		tid:     raidstorage.TID(binary.BigEndian.Uint64(b)),
 		status:  raidstorage.TxnStatus(b[statusOffset]),
 		userLen: int(binary.BigEndian.Uint16(b[17:])),
 		descLen: int(binary.BigEndian.Uint16(b[19:])),
 		extLen:  int(binary.BigEndian.Uint16(b[21:])),
-	}
-	length := binary.BigEndian.Uint64(b[8:])
+	}, binary.BigEndian.Uint64(b[8:])
+}
+
+// parseTxnHeader reads the header at pos from b, of at least txnHeaderLen bytes.
+// The transaction must end at or before fileEnd.
+func parseTxnHeader(b []byte, pos, fileEnd int64) (txnHeader, *flaw) {
+	h, length := lenientHeader(b, pos)
 	switch {
 	case length > uint64(fileEnd) || pos+int64(length)+trailerLen > fileEnd:
 		return h, &flaw{pos: pos, tid: h.tid, tear: true, reason: "transaction extends beyond the end of the file"}
@@ -130,13 +134,16 @@ type recordHeader struct {
 	back int64 // position of the record with the data, 0 if there is none
 }
 
-// length is that of the whole record.
-func (h recordHeader) length() int64 {
-	if h.size == 0 {
-		return recordHeaderLen + pointerLen
+// recordLen is the length of a record with its data, or with a pointer if it has none.
+func recordLen(size int64) int64 {
+	if size == 0 {
+		return maxRecordHeaderLen
 	}
-	return recordHeaderLen + h.size
+	return recordHeaderLen + size
 }
+
+// length is that of the whole record.
+func (h recordHeader) length() int64 { return recordLen(h.size) }
 
 func (h recordHeader) data() int64 { return h.pos + recordHeaderLen }
 func (h recordHeader) next() int64 { return h.pos + h.length() }

@@ -259,9 +259,7 @@ func (s *Storage) Flush(ctx context.Context) error {
 		return err
 	}
 	defer func() { <-s.commit }()
-	s.mu.RLock()
-	err := s.writableLocked()
-	s.mu.RUnlock()
+	err := s.writable()
 	if err != nil || s.sync {
 		return err
 	}

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"os"
 	"time"
 
@@ -131,10 +130,7 @@ func (s *Storage) beginMending(ctx context.Context) (end func(), err error) {
 		<-s.packing
 		s.calls.Done()
 	}
-	s.mu.RLock()
-	err = s.writableLocked()
-	s.mu.RUnlock()
-	if err != nil {
+	if err := s.writable(); err != nil {
 		end()
 		return nil, err
 	}
@@ -149,34 +145,9 @@ func (s *Storage) recordIn(ctx context.Context, oid raidstorage.OID, tid raidsto
 	}
 	defer r.close()
 	r.unmapped = true
-	missing := &raidstorage.NotFoundError{OID: oid, Serial: tid}
-	pos, err := r.find(tid)
-	if err != nil {
-		return recordHeader{}, err
-	}
-	if pos >= r.end {
-		return recordHeader{}, missing
-	}
-	var found recordHeader
-	err = r.step(func() (*flaw, error) {
-		h, bad, err := r.w.header(pos)
-		if bad != nil || err != nil || h.tid != tid {
-			return bad, err
-		}
-		for pos := h.records(); pos < h.end(); {
-			rec, bad, err := r.w.record(pos, h)
-			if bad != nil || err != nil {
-				return bad, err
-			}
-			if rec.oid == oid {
-				found = rec
-			}
-			pos = rec.next()
-		}
-		return nil, nil
-	})
+	found, err := r.findRecord(oid, tid)
 	if err == nil && found.pos == 0 {
-		err = missing
+		err = &raidstorage.NotFoundError{OID: oid, Serial: tid}
 	}
 	return found, err
 }
@@ -269,7 +240,7 @@ func (s *Storage) noteWaits() error {
 func (s *Storage) freeName() (string, error) {
 	for i := range maxKept {
 		kept := fmt.Sprintf("%s%s%d", s.path, damagedSuffix, i)
-		if _, err := os.Lstat(kept); errors.Is(err, fs.ErrNotExist) {
+		if _, err := os.Lstat(kept); isMissing(err) {
 			return kept, nil
 		} else if err != nil {
 			return "", s.ioError("repair record: choose a backup file name", err)
@@ -294,7 +265,7 @@ func (s *Storage) keepNote(kept string) error {
 // cannot be done is told, and stays as it is.
 func (s *Storage) finishMending() {
 	n, err := s.readNote()
-	if errors.Is(err, fs.ErrNotExist) {
+	if isMissing(err) {
 		return
 	}
 	outcome, kept, again := "", s.path+mendingSuffix, false

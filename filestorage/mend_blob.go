@@ -40,7 +40,7 @@ func (d *blobDir) stamp(path string) (string, error) {
 		return "", &raidstorage.InvalidError{Op: "stat blob", Reason: path + " is not a regular file"}
 	case err == nil:
 		return stampOf(info), nil
-	case !errors.Is(err, fs.ErrNotExist):
+	case !isMissing(err):
 		return "", err
 	}
 	// A directory that is not mounted lacks all of them.
@@ -53,10 +53,7 @@ func (d *blobDir) stamp(path string) (string, error) {
 // BlobStamp returns a string that identifies the current state of a blob file, so that a
 // repair can detect concurrent changes. It implements [raidstorage.Mender].
 func (s *Storage) BlobStamp(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID) (string, error) {
-	if err := ctx.Err(); err != nil {
-		return "", err
-	}
-	if err := s.enter(); err != nil {
+	if err := s.enterContext(ctx); err != nil {
 		return "", err
 	}
 	defer s.calls.Done()
@@ -175,9 +172,7 @@ func (m *stagedMend) Discard() {
 		return // the next open removes it
 	}
 	defer m.s.calls.Done()
-	if err := ignoreMissing(os.Remove(m.temp)); err != nil {
-		m.s.log.Warn("failed to remove temporary blob file", "backend", m.s.path, "err", err)
-	}
+	m.s.removeTempBlob(m.temp)
 }
 
 // keepDamaged gives a blob a second name, durably, under which it is kept.

@@ -311,7 +311,7 @@ func (s *Storage) settleEnd(finished []txnHeader, solid int64) error {
 // bytes: it sets index, end, last and saved.
 func (s *Storage) loadIndex(ctx context.Context, size int64) {
 	f, err := os.Open(s.path + indexSuffix)
-	if errors.Is(err, fs.ErrNotExist) {
+	if isMissing(err) {
 		return
 	}
 	if err == nil {

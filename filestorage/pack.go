@@ -85,10 +85,7 @@ func (s *Storage) Pack(ctx context.Context, opts raidstorage.PackOptions) error 
 
 // enterPack makes this call the only one that packs.
 func (s *Storage) enterPack(ctx context.Context) (leave func(), err error) {
-	if err := ctx.Err(); err != nil {
-		return nil, err
-	}
-	if err := s.enter(); err != nil {
+	if err := s.enterContext(ctx); err != nil {
 		return nil, err
 	}
 	select {

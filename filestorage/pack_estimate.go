@@ -139,11 +139,3 @@ func (e *estimate) later(rec recordHeader) error {
 	}
 	return err
 }
-
-// recordLen is the length of a record with its data, or with a pointer if it has none.
-func recordLen(size int64) int64 {
-	if size == 0 {
-		return maxRecordHeaderLen
-	}
-	return recordHeaderLen + size
-}

@@ -76,18 +76,13 @@ func (p *packer) find(decide func(context.Context) error) ([]raidstorage.OID, er
 	if err := read(p.packPos); err != nil {
 		return nil, err
 	}
-	end := func() int64 {
-		p.s.mu.RLock()
-		defer p.s.mu.RUnlock()
-		return p.s.settledLocked()
-	}
 	rest := func(to int64) error {
 		from := p.end
 		p.grow(to)
 		return read(from)
 	}
 	for range maxRounds {
-		now := end()
+		now := p.settledEnd()
 		if now-p.end <= smallRest {
 			break
 		}
@@ -98,7 +93,7 @@ func (p *packer) find(decide func(context.Context) error) ([]raidstorage.OID, er
 	if err := decide(p.ctx); err != nil {
 		return nil, &decideError{err}
 	}
-	if err := rest(end()); err != nil {
+	if err := rest(p.settledEnd()); err != nil {
 		return nil, err
 	}
 	if p.s.cuts.Load() != p.cuts {

@@ -96,10 +96,7 @@ func (p *packer) garbageFinder() *packer {
 
 // enter begins a call: Close waits for its end. p is nil if there is nothing to pack.
 func (t *stagedPack) enter(ctx context.Context) (p *packer, leave func(), err error) {
-	if err := ctx.Err(); err != nil {
-		return nil, nil, err
-	}
-	if err := t.s.enter(); err != nil {
+	if err := t.s.enterContext(ctx); err != nil {
 		return nil, nil, err
 	}
 	if t.ended {

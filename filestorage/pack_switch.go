@@ -2,7 +2,6 @@ package filestorage
 
 import (
 	"errors"
-	"io/fs"
 	"os"
 	"time"
 
@@ -123,9 +122,7 @@ func (p *packer) outError(err error) error {
 func (p *packer) catchUp() (again bool, err error) {
 	s := p.s
 	for range maxRounds {
-		s.mu.RLock()
-		end := s.settledLocked()
-		s.mu.RUnlock()
+		end := p.settledEnd()
 		if end-p.end <= smallRest {
 			break
 		}
@@ -139,10 +136,10 @@ func (p *packer) catchUp() (again bool, err error) {
 		return false, p.outError(err)
 	}
 	p.index.Sort()
-	p.indexed = p.out.pos()
-	if err := s.writeIndexFile(packIndexTemp, p.index.From(0), p.indexed); err != nil {
+	if err := s.writeIndexFile(packIndexTemp, p.index.From(0), p.out.pos()); err != nil {
 		return false, s.ioError("pack: save the index", err)
 	}
+	p.indexed = p.out.pos()
 	return false, nil
 }
 
@@ -297,12 +294,7 @@ func (p *packer) remove(suffix string) error { return removeIfThere(p.s.dir, p.s
 // removeReal is remove for what lies beside the data file itself, if the path is a link.
 func (p *packer) removeReal(suffix string) error { return removeIfThere(p.s.dir, p.s.real+suffix) }
 
-func removeIfThere(dir dirOps, path string) error {
-	if err := dir.Remove(path); !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
-}
+func removeIfThere(dir dirOps, path string) error { return ignoreMissing(dir.Remove(path)) }
 
 // keepNewerPack renames Data.fs.pack if it holds transactions that the data file lacks. It is then
 // no leftover of this file, which was deleted or replaced since, and may be their only copy.

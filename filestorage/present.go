@@ -35,10 +35,7 @@ func (s *Storage) BlobPlace() (p raidstorage.BlobPlace) {
 // [raidstorage.Checker]. If the file was renamed, removed or replaced, or its end has changed,
 // the storage refuses further writes, because they would be lost.
 func (s *Storage) Check(ctx context.Context) error {
-	if err := ctx.Err(); err != nil {
-		return err
-	}
-	if err := s.enter(); err != nil {
+	if err := s.enterContext(ctx); err != nil {
 		return err
 	}
 	defer s.calls.Done()

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"os"
 
 	"github.com/zeoraid/raidstorage"
@@ -26,10 +25,8 @@ import (
 // [Recover] for such a file. It returns a [*LockedError] if a [Storage] has the file open for
 // writing. After an error, fresh does not exist.
 func Rechecksum(ctx context.Context, path, fresh string, opts InspectOptions) (recomputed int64, err error) {
-	for _, name := range []string{fresh, fresh + indexSuffix} {
-		if _, err := os.Lstat(name); !errors.Is(err, fs.ErrNotExist) {
-			return 0, errors.Join(&raidstorage.InvalidError{Op: "rechecksum", Reason: name + " already exists"}, err)
-		}
+	if err := checkAbsent("rechecksum", fresh); err != nil {
+		return 0, err
 	}
 	f, err := os.Open(path)
 	if err != nil {

@@ -149,13 +149,11 @@ func (w *window) fitsReordered(h txnHeader, want uint32) (bool, error) {
 		return false, err
 	}
 	var records [][]byte
-	for pos := h.records(); pos < h.end(); {
-		rec, bad, err := w.record(pos, h)
-		if bad != nil || err != nil {
-			return false, err
-		}
-		records = append(records, b[pos-h.pos:rec.next()-h.pos])
-		pos = rec.next()
+	bad, err := w.eachRecord(h, func(rec recordHeader) {
+		records = append(records, b[rec.pos-h.pos:rec.next()-h.pos])
+	})
+	if bad != nil || err != nil {
+		return false, err
 	}
 	var fits func(sum uint32, rest [][]byte) bool
 	fits = func(sum uint32, rest [][]byte) bool {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 
 	"github.com/zeoraid/raidstorage"
@@ -55,10 +54,8 @@ func Recover(ctx context.Context, damaged, fresh string, opts InspectOptions) (r
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, in.f.Close()) }()
-	for _, path := range []string{fresh, fresh + indexSuffix} {
-		if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
-			return nil, errors.Join(&raidstorage.InvalidError{Op: "recover", Reason: path + " already exists"}, err)
-		}
+	if err := checkAbsent("recover", fresh); err != nil {
+		return nil, err
 	}
 	lock, err := lockFile(fresh+lockSuffix, damaged)
 	if err != nil {
@@ -114,7 +111,6 @@ type salvager struct {
 
 	pickles pickleref.Scanner
 	refs    []raidstorage.OID
-	data    []byte
 }
 
 const outOfOrder = "a transaction with an out-of-order id"

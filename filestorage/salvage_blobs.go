@@ -5,7 +5,6 @@ import (
 	"errors"
 	"io/fs"
 	"os"
-	"path/filepath"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/blobdir"
@@ -104,7 +103,7 @@ func (s *salvager) blobOf(ctx context.Context, it *item) error {
 				b.pending = append(b.pending, salvagedBlob{blobName: name, from: osfile.RealPath(path)})
 				return nil
 			}
-			if !errors.Is(err, fs.ErrNotExist) {
+			if !isMissing(err) {
 				return err
 			}
 		}
@@ -125,11 +124,7 @@ func (s *salvager) isBlob(ctx context.Context, it *item) (bool, error) {
 	if bad != "" || err != nil || source.size == 0 || source.size > maxBlobRecord {
 		return false, err
 	}
-	if int(source.size) > cap(s.data) {
-		s.data = make([]byte, source.size)
-	}
-	s.data = s.data[:source.size]
-	if err := s.w.read(s.data, source.data()); err != nil {
+	if err := s.load(source, source.size); err != nil {
 		return false, err
 	}
 	return pickleref.IsBlob(s.data), nil
@@ -140,17 +135,12 @@ func (s *salvager) takeBlobs() error {
 	if s.blobs == nil {
 		return nil
 	}
-	d := s.blobs.fresh
 	for _, b := range s.blobs.pending {
 		if b.from == "" {
 			s.found(b.missing)
 			continue
 		}
-		to := d.file(b.oid, b.tid)
-		if err := d.place(b.oid, func() error { return d.link(b.from, to) }); err != nil {
-			return err
-		}
-		if err := d.syncPath(filepath.Dir(to)); err != nil {
+		if err := s.blobs.fresh.linkDurably(b.from, b.blobName); err != nil {
 			return err
 		}
 		s.report.Blobs++

@@ -222,11 +222,7 @@ func (s *salvager) readable(rec recordHeader) (bool, error) {
 	if rec.size > maxData {
 		return true, nil
 	}
-	if int(rec.size) > cap(s.data) {
-		s.data = make([]byte, rec.size)
-	}
-	s.data = s.data[:rec.size]
-	if err := s.w.read(s.data, rec.data()); err != nil || s.opts.Opaque || pickleref.Encoded(s.data) {
+	if err := s.load(rec, rec.size); err != nil || s.opts.Opaque || pickleref.Encoded(s.data) {
 		return err == nil, err
 	}
 	var err error

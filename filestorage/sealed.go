@@ -171,18 +171,15 @@ func (w *window) provenWith(h txnHeader, found seal.Seal, with *raidstorage.Reco
 // replace those of the object's record; ok is false if there is no such record of that length.
 func (w *window) sumOfRecords(h txnHeader, with *raidstorage.Record) (sum uint32, ok bool, err error) {
 	at := int64(-1)
-	for pos := h.records(); with != nil && pos < h.end(); {
-		rec, bad, err := w.record(pos, h)
-		if bad != nil || err != nil {
+	if with != nil {
+		bad, err := w.eachRecord(h, func(rec recordHeader) {
+			if rec.oid == with.OID && rec.size == int64(len(with.Data)) {
+				at = rec.data()
+			}
+		})
+		if bad != nil || err != nil || at < 0 {
 			return 0, false, err
 		}
-		if rec.oid == with.OID && rec.size == int64(len(with.Data)) {
-			at = rec.data()
-		}
-		pos = rec.next()
-	}
-	if with != nil && at < 0 {
-		return 0, false, nil
 	}
 	for pos := h.records(); pos < h.next(); {
 		b, err := w.at(pos, int(min(h.next()-pos, windowSize)))

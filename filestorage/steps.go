@@ -3,9 +3,7 @@ package filestorage
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 
 	"github.com/zeoraid/raidstorage"
@@ -262,7 +260,7 @@ func (s *Storage) coverSteps(ctx context.Context) error {
 	if st.greatest <= s.last {
 		return removeIfThere(s.dir, s.path+copyingSuffix)
 	}
-	if _, err := os.Lstat(s.path + copyingSuffix); !errors.Is(err, fs.ErrNotExist) {
+	if _, err := os.Lstat(s.path + copyingSuffix); !isMissing(err) {
 		s.copying = true
 		return err
 	}

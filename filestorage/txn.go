@@ -164,10 +164,7 @@ func (t *txn) stage(ctx context.Context, op string, c change, data []byte) error
 	if t.state != stateOpen {
 		return &raidstorage.TxnStateError{Op: op, State: t.state.String()}
 	}
-	if err := ctx.Err(); err != nil {
-		return err
-	}
-	if err := t.s.enter(); err != nil {
+	if err := t.s.enterContext(ctx); err != nil {
 		return err
 	}
 	defer t.s.calls.Done()

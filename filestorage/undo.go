@@ -2,6 +2,7 @@ package filestorage
 
 import (
 	"context"
+	"slices"
 
 	"github.com/zeoraid/raidstorage"
 )
@@ -67,19 +68,25 @@ func (s *Storage) revisionOf(ctx context.Context, oid raidstorage.OID, pos int64
 		return objectState{}, err
 	}
 	defer r.close()
-	if pos, err = r.exact(tid); err != nil || pos == 0 {
+	h, err := r.findRecord(oid, tid)
+	if err != nil || h.pos == 0 {
 		return objectState{}, err
+	}
+	return s.stateAt(ctx, oid, h.pos, end)
+}
+
+// findRecord returns the last record of oid in transaction tid. It searches the log, not the index.
+// The position of the result is 0 if there is no such record.
+func (r *logReader) findRecord(oid raidstorage.OID, tid raidstorage.TID) (found recordHeader, err error) {
+	pos, err := r.exact(tid)
+	if err != nil || pos == 0 {
+		return found, err
 	}
 	records, err := r.lastRecords(pos)
-	if err != nil {
-		return objectState{}, err
+	if i := slices.IndexFunc(records, func(h recordHeader) bool { return h.oid == oid }); i >= 0 {
+		found = records[i]
 	}
-	for _, h := range records {
-		if h.oid == oid {
-			return s.stateAt(ctx, oid, h.pos, end)
-		}
-	}
-	return objectState{}, nil
+	return found, err
 }
 
 // exact returns the position of transaction tid, 0 if it is not there.

@@ -10,6 +10,7 @@ import (
 	"iter"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/pickle"
 )
 
 // The index file is a series of pickles, as ZODB/fsIndex.py's save writes them:
@@ -20,27 +21,6 @@ import (
 // Only the few opcodes that this shape needs are understood; nothing is executed
 // and nothing is allocated that the file does not fill.
 const (
-	opProto       = 0x80
-	opLong1       = 0x8a
-	opTuple2      = 0x86
-	opStop        = '.'
-	opNone        = 'N'
-	opBinInt      = 'J'
-	opBinInt1     = 'K'
-	opBinInt2     = 'M'
-	opShortBytes  = 'C'
-	opBytes       = 'B'
-	opShortString = 'U' // this and the following: Python 2
-	opString      = 'T'
-	opLong        = 'L' // decimal digits, perhaps an L, and a newline
-	opInt         = 'I' // the same without an L: what has more than 31 bits, on 64-bit systems
-	opEmptyDict   = '}' // this and the following: before ZODB 3.10
-	opGlobal      = 'c'
-	opMark        = '('
-	opTuple       = 't'
-	opBinPut      = 'q'
-	opLongBinPut  = 'r'
-
 	prefixLen  = 6
 	suffixLen  = 2
 	bucketBits = 8 * suffixLen
@@ -70,8 +50,8 @@ var ErrOldFormat = errors.New("the index was written by ZODB older than 3.10")
 // others they write calls instead.
 func Write(w io.Writer, entries iter.Seq[Entry], end int64, python2 bool) error {
 	b := bufio.NewWriterSize(w, 64<<10)
-	scratch := appendPickledInt([]byte{opProto, 3}, end)
-	b.Write(append(scratch, opStop)) // a bufio.Writer keeps the error for Flush
+	scratch := appendPickledInt([]byte{pickle.Proto, 3}, end)
+	b.Write(append(scratch, pickle.Stop)) // a bufio.Writer keeps the error for Flush
 	var bucket []Entry
 	for e := range entries {
 		if len(bucket) > 0 && bucket[0].OID>>bucketBits != e.OID>>bucketBits {
@@ -84,7 +64,7 @@ func Write(w io.Writer, entries iter.Seq[Entry], end int64, python2 bool) error 
 	if len(bucket) > 0 {
 		b.Write(appendBucket(scratch[:0], bucket, python2))
 	}
-	b.Write([]byte{opProto, 3, opNone, opStop})
+	b.Write([]byte{pickle.Proto, 3, pickle.None, pickle.Stop})
 	return b.Flush()
 }
 
@@ -104,11 +84,11 @@ func WriteSummed(w io.Writer, entries iter.Seq[Entry], end int64, python2 bool, 
 func appendPickledInt(b []byte, v int64) []byte {
 	switch {
 	case v < 1<<8:
-		return append(b, opBinInt1, byte(v))
+		return append(b, pickle.BinInt1, byte(v))
 	case v < 1<<16:
-		return binary.LittleEndian.AppendUint16(append(b, opBinInt2), uint16(v))
+		return binary.LittleEndian.AppendUint16(append(b, pickle.BinInt2), uint16(v))
 	case v < 1<<31:
-		return binary.LittleEndian.AppendUint32(append(b, opBinInt), uint32(v))
+		return binary.LittleEndian.AppendUint32(append(b, pickle.BinInt), uint32(v))
 	}
 	var le [8]byte
 	binary.LittleEndian.PutUint64(le[:], uint64(v))
@@ -116,17 +96,17 @@ func appendPickledInt(b []byte, v int64) []byte {
 	for le[n-1] == 0 && le[n-2] < 0x80 { // as short as keeps the sign bit clear
 		n--
 	}
-	return append(append(b, opLong1, byte(n)), le[:n]...)
+	return append(append(b, pickle.Long1, byte(n)), le[:n]...)
 }
 
 // appendBucket appends the pickle of one bucket; all its oids have one prefix.
 func appendBucket(b []byte, bucket []Entry, python2 bool) []byte {
-	short, long := byte(opShortBytes), byte(opBytes)
+	short, long := byte(pickle.ShortBinBytes), byte(pickle.BinBytes)
 	if python2 {
-		short, long = opShortString, opString
+		short, long = pickle.ShortBinString, pickle.BinString
 	}
 	prefix := bucket[0].OID.Bytes()
-	b = append(b, opProto, 3, short, prefixLen)
+	b = append(b, pickle.Proto, 3, short, prefixLen)
 	b = append(b, prefix[:prefixLen]...)
 	if n := len(bucket) * EntrySize; n < 256 {
 		b = append(b, short, byte(n))
@@ -141,7 +121,7 @@ func appendBucket(b []byte, bucket []Entry, python2 bool) []byte {
 		b = append(b, make([]byte, posBytes)...)
 		putPos(b[at:], e.Pos)
 	}
-	return append(b, opTuple2, opStop)
+	return append(b, pickle.Tuple2, pickle.Stop)
 }
 
 // Read reads an index file of size bytes. It returns the index and the
@@ -229,7 +209,7 @@ func (p *indexReader) little(n int) (uint64, error) {
 // proto reads the beginning of a pickle, up to its first operation.
 func (p *indexReader) proto() (byte, error) {
 	op, err := p.byte()
-	if err != nil || op != opProto {
+	if err != nil || op != pickle.Proto {
 		return op, err // protocols 0 and 1 have no header
 	}
 	if _, err := p.byte(); err != nil {
@@ -246,25 +226,25 @@ func (p *indexReader) position() (int64, error) {
 	}
 	width := 0
 	switch op {
-	case opInt, opLong:
+	case pickle.Int, pickle.Long:
 		v, err := p.decimal()
 		if err != nil {
 			return 0, err
 		}
 		return p.checked(v)
-	case opBinInt1:
+	case pickle.BinInt1:
 		width = 1
-	case opBinInt2:
+	case pickle.BinInt2:
 		width = 2
-	case opBinInt:
+	case pickle.BinInt:
 		width = 4
-	case opLong1:
+	case pickle.Long1:
 		n, err := p.byte()
 		if err != nil || n < 1 || n > 8 {
 			return 0, fmt.Errorf("%w: number of %d bytes", ErrInvalid, n)
 		}
 		width = int(n)
-	case opEmptyDict, opGlobal:
+	case pickle.EmptyDict, pickle.Global:
 		return 0, ErrOldFormat
 	default:
 		return 0, fmt.Errorf("%w: opcode %#x instead of a number", ErrInvalid, op)
@@ -282,7 +262,7 @@ func (p *indexReader) checked(v uint64) (int64, error) {
 		return 0, fmt.Errorf("%w: position %d", ErrInvalid, v)
 	}
 	op, err := p.afterMemo()
-	if err != nil || op != opStop {
+	if err != nil || op != pickle.Stop {
 		return 0, fmt.Errorf("%w: opcode %#x after the position (%v)", ErrInvalid, op, err)
 	}
 	return int64(v), nil
@@ -311,7 +291,7 @@ func (p *indexReader) decimal() (v uint64, err error) {
 func (p *indexReader) afterMemo() (byte, error) {
 	for {
 		op, err := p.byte()
-		width := map[byte]int{opBinPut: 1, opLongBinPut: 4}[op]
+		width := map[byte]int{pickle.BinPut: 1, pickle.LongBinPut: 4}[op]
 		if err != nil || width == 0 {
 			return op, err
 		}
@@ -328,12 +308,12 @@ func (p *indexReader) bucket() (prefix, entries []byte, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	if op == opNone {
-		return nil, nil, p.expect(opStop)
+	if op == pickle.None {
+		return nil, nil, p.expect(pickle.Stop)
 	}
-	end := byte(opTuple2)
-	if op == opMark {
-		end = opTuple
+	end := byte(pickle.Tuple2)
+	if op == pickle.Mark {
+		end = pickle.Tuple
 		if op, err = p.byte(); err != nil {
 			return nil, nil, err
 		}
@@ -359,7 +339,7 @@ func (p *indexReader) bucket() (prefix, entries []byte, err error) {
 	if op, err = p.afterMemo(); err == nil && op == end {
 		op, err = p.afterMemo()
 	}
-	if err != nil || op != opStop {
+	if err != nil || op != pickle.Stop {
 		return nil, nil, fmt.Errorf("%w: opcode %#x at the end of a bucket (%v)", ErrInvalid, op, err)
 	}
 	return prefix, entries, nil
@@ -369,9 +349,9 @@ func (p *indexReader) bucket() (prefix, entries []byte, err error) {
 func (p *indexReader) bytes(op byte, maxBytes int) ([]byte, error) {
 	width := 4
 	switch op {
-	case opShortBytes, opShortString:
+	case pickle.ShortBinBytes, pickle.ShortBinString:
 		width = 1
-	case opBytes, opString:
+	case pickle.BinBytes, pickle.BinString:
 	default:
 		return nil, fmt.Errorf("%w: opcode %#x instead of a byte string", ErrInvalid, op)
 	}
