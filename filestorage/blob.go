@@ -70,7 +70,7 @@ func (s *Storage) BlobPath(ctx context.Context, oid raidstorage.OID, serial raid
 	}
 	found, err := s.hasRevision(ctx, oid, serial)
 	if err == nil && !found {
-		found, err = s.logHas(ctx, oid, serial)
+		found, err = s.hasRecord(ctx, oid, serial)
 	}
 	if err == nil && !found {
 		err = &raidstorage.NotFoundError{OID: oid, Serial: serial}
@@ -78,10 +78,10 @@ func (s *Storage) BlobPath(ctx context.Context, oid raidstorage.OID, serial raid
 	return path, err
 }
 
-// logHas tells whether transaction serial is in the log with a record of oid. A pack keeps
+// hasRecord tells whether transaction serial is in the log with a record of oid. A pack keeps
 // a record that a later one repeats, but not among the object's revisions; who copies the
 // log wants its blob all the same.
-func (s *Storage) logHas(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) (bool, error) {
+func (s *Storage) hasRecord(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) (bool, error) {
 	r, err := s.newLogReader(ctx)
 	if err != nil {
 		return false, err
@@ -110,7 +110,7 @@ func (s *Storage) hasRevision(ctx context.Context, oid raidstorage.OID, serial r
 func (v *view) hasRevision(ctx context.Context, oid raidstorage.OID, pos int64, serial raidstorage.TID, sc *scratch) (bool, error) {
 	for pos != 0 {
 		h, _, err := v.recordAt(pos, v.end, oid, sc.buf[:maxRecordHeaderLen])
-		if err != nil || h.tid == serial || h.tid < serial && !v.src.steps.Load().among(serial) {
+		if err != nil || h.tid == serial || h.tid < serial && !v.src.order.Load().affects(serial) {
 			return err == nil && h.tid == serial, err
 		}
 		if err := ctx.Err(); err != nil {
@@ -139,7 +139,7 @@ func (s *Storage) blobError(err error, oid raidstorage.OID, serial raidstorage.T
 // attachBlob sets rec.OpenBlob if the record has a blob: if its file is there, whatever
 // its class, or if its class says so. Then a file that is missing is an error when it
 // is opened, not a record without a blob, which a copy would make of it unnoticed.
-func (s *Storage) attachBlob(rec *raidstorage.Record, known *blobSurvey) error {
+func (s *Storage) attachBlob(rec *raidstorage.Record, known *blobFilter) error {
 	if s.blobs == nil || rec.Data == nil {
 		return nil
 	}
@@ -167,37 +167,37 @@ func (s *Storage) attachBlob(rec *raidstorage.Record, known *blobSurvey) error {
 	return nil
 }
 
-// blobSurvey spares a reader of the log most questions for files that are not there:
+// blobFilter spares a reader of the log most questions for files that are not there:
 // for each stretch of 256 oids it keeps which of them have a directory. What it
 // reads of transactions that were finished before cannot have one that came later.
 // It is for one goroutine. nil knows nothing.
-type blobSurvey struct {
-	dir       *blobDir
-	stretches map[raidstorage.OID]*[256 / 8]byte
+type blobFilter struct {
+	dir    *blobDir
+	ranges map[raidstorage.OID]*[256 / 8]byte
 }
 
-// maxSurvey bounds the memory of a survey to some MB.
-const maxSurvey = 1 << 15
+// maxFilterRanges bounds the memory of a survey to some MB.
+const maxFilterRanges = 1 << 15
 
-func newBlobSurvey(dir *blobDir) *blobSurvey {
+func newBlobFilter(dir *blobDir) *blobFilter {
 	if dir == nil || dir.isLawn() { // a lawn may be one large directory
 		return nil
 	}
-	return &blobSurvey{dir: dir, stretches: make(map[raidstorage.OID]*[256 / 8]byte)}
+	return &blobFilter{dir: dir, ranges: make(map[raidstorage.OID]*[256 / 8]byte)}
 }
 
 // mayHave returns false only if oid has no blobs.
-func (b *blobSurvey) mayHave(oid raidstorage.OID) bool {
+func (b *blobFilter) mayHave(oid raidstorage.OID) bool {
 	if b == nil {
 		return true
 	}
-	stretch, known := b.stretches[oid>>8]
+	stretch, known := b.ranges[oid>>8]
 	if !known {
 		entries, err := os.ReadDir(filepath.Dir(filepath.Join(b.dir.path, b.dir.oidDir(oid))))
 		if ignoreMissing(err) != nil {
 			return true // asking for the file tells what is wrong
 		}
-		if err != nil && !b.dir.isThere() {
+		if err != nil && !b.dir.isPresent() {
 			return true // and is asked for again
 		}
 		if len(entries) > 0 {
@@ -208,27 +208,27 @@ func (b *blobSurvey) mayHave(oid raidstorage.OID) bool {
 				stretch[low/8] |= 1 << (low % 8)
 			}
 		}
-		if len(b.stretches) >= maxSurvey {
-			clear(b.stretches)
+		if len(b.ranges) >= maxFilterRanges {
+			clear(b.ranges)
 		}
-		b.stretches[oid>>8] = stretch
+		b.ranges[oid>>8] = stretch
 	}
 	low := byte(oid)
 	return stretch != nil && stretch[low/8]&(1<<(low%8)) != 0
 }
 
 // add notes that oid is about to get a directory.
-func (b *blobSurvey) add(oid raidstorage.OID) {
+func (b *blobFilter) add(oid raidstorage.OID) {
 	if b == nil {
 		return
 	}
-	stretch, known := b.stretches[oid>>8]
+	stretch, known := b.ranges[oid>>8]
 	if !known {
 		return // it will be looked for
 	}
 	if stretch == nil {
 		stretch = new([256 / 8]byte)
-		b.stretches[oid>>8] = stretch
+		b.ranges[oid>>8] = stretch
 	}
 	low := byte(oid)
 	stretch[low/8] |= 1 << (low % 8)

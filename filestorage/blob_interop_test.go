@@ -98,7 +98,7 @@ func TestPythonAndGoTakeTurnsAtBlobs(t *testing.T) {
 			t.Parallel()
 			path := filepath.Join(t.TempDir(), "Data.fs")
 			prepare(t, path+".blobs")
-			steps := []struct {
+			order := []struct {
 				name string
 				run  func()
 			}{
@@ -117,7 +117,7 @@ func TestPythonAndGoTakeTurnsAtBlobs(t *testing.T) {
 				{"Python undoes that", func() { blobScript(t, "undo", path) }},
 				{"Go changes again", func() { changeBlobs(t, path) }},
 			}
-			for _, step := range steps {
+			for _, step := range order {
 				step.run()
 				wantSameBlobs(t, path, step.name)
 			}

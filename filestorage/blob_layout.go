@@ -46,9 +46,9 @@ type blobDir struct {
 	session string
 	// wrongMarker and mixed are what detectLayout found.
 	wrongMarker, mixed bool
-	// making is held by the one who makes directories: who finds one made may rely on
+	// mkdirLock is held by the one who makes directories: who finds one made may rely on
 	// its being durable.
-	making chan struct{}
+	mkdirLock chan struct{}
 	// syncFile makes a file, or the names in a directory, durable. Tests put others in
 	// its place.
 	syncFile func(*os.File) error
@@ -68,23 +68,23 @@ func openBlobDir(path string, readOnly, sync bool) (*blobDir, error) {
 			return nil, err
 		}
 	}
-	d := &blobDir{path: path, layout: layout, isNew: isNew, sync: sync, making: make(chan struct{}, 1), syncFile: (*os.File).Sync}
+	d := &blobDir{path: path, layout: layout, isNew: isNew, sync: sync, mkdirLock: make(chan struct{}, 1), syncFile: (*os.File).Sync}
 	d.wrongMarker = d.detectLayout() && marked
 	if d.id, err = d.readID(); err != nil || readOnly {
 		return d, err
 	}
 	d.session = rand.Text()[:8]
-	if err := d.makeDir(path, ownDir); err != nil {
+	if err := d.makeDir(path, privateDir); err != nil {
 		return nil, err
 	}
 	if !marked || d.wrongMarker { // before tmp, which would make an unmarked directory look like a lawn
-		if err := d.mark(blobdir.Marker, d.layout); err != nil {
+		if err := d.writeMarker(blobdir.Marker, d.layout); err != nil {
 			return nil, err
 		}
 	}
 	if d.id == "" {
 		id := rand.Text()
-		if err := d.mark(blobIDFile, id); err != nil {
+		if err := d.writeMarker(blobIDFile, id); err != nil {
 			return nil, err
 		}
 		d.id = id
@@ -92,14 +92,14 @@ func openBlobDir(path string, readOnly, sync bool) (*blobDir, error) {
 	if err := d.makeDir(d.temp(), 0o777); err != nil {
 		return nil, err
 	}
-	if err := d.syncPath(filepath.Dir(path)); err != nil { // a crash may have come before that
+	if err := d.syncDir(filepath.Dir(path)); err != nil { // a crash may have come before that
 		return nil, err
 	}
 	return d, d.removeTemps()
 }
 
-// mark writes a hidden file, in one step: an empty marker would make Python fail.
-func (d *blobDir) mark(name, content string) error {
+// writeMarker writes a hidden file, in one step: an empty marker would make Python fail.
+func (d *blobDir) writeMarker(name, content string) error {
 	f, err := os.OpenFile(filepath.Join(d.path, name+blobTempSuffix), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o666)
 	if err != nil {
 		return err
@@ -108,13 +108,13 @@ func (d *blobDir) mark(name, content string) error {
 	if err == nil && d.sync {
 		err = d.syncFile(f)
 	}
-	if err = errors.Join(err, f.Close(), d.ownLike(f.Name())); err == nil {
+	if err = errors.Join(err, f.Close(), d.chown(f.Name())); err == nil {
 		err = os.Rename(f.Name(), filepath.Join(d.path, name))
 	}
 	if err != nil {
 		return errors.Join(err, os.Remove(f.Name()))
 	}
-	return d.syncPath(d.path)
+	return d.syncDir(d.path)
 }
 
 func (d *blobDir) isLawn() bool { return d.layout == blobdir.Lawn }
@@ -125,9 +125,9 @@ func (d *blobDir) readID() (string, error) {
 	return string(bytes.TrimSpace(b)), ignoreMissing(err)
 }
 
-// isThere tells whether the directory is there: what it is mounted on may be gone for a
+// isPresent tells whether the directory is there: what it is mounted on may be gone for a
 // while, or another one have come over it.
-func (d *blobDir) isThere() bool {
+func (d *blobDir) isPresent() bool {
 	if d.id != "" {
 		id, err := d.readID()
 		return err == nil && id == d.id
@@ -198,7 +198,7 @@ func (d *blobDir) walk(dir string, oid raidstorage.OID, levels int, yield func(b
 			continue
 		}
 		part, ok := parseShortHex(name)
-		if !ok || !leadsToDir(dir, e) || !d.isLawn() && part > 0xff {
+		if !ok || !isDirOrDirLink(dir, e) || !d.isLawn() && part > 0xff {
 			continue
 		}
 		if !d.walk(filepath.Join(dir, name), oid<<8|raidstorage.OID(part), levels-1, yield) {
@@ -208,8 +208,8 @@ func (d *blobDir) walk(dir string, oid raidstorage.OID, levels int, yield func(b
 	return true
 }
 
-// leadsToDir reports whether the entry of dir is a directory or a symbolic link to one.
-func leadsToDir(dir string, e fs.DirEntry) bool {
+// isDirOrDirLink reports whether the entry of dir is a directory or a symbolic link to one.
+func isDirOrDirLink(dir string, e fs.DirEntry) bool {
 	if e.Type() != fs.ModeSymlink {
 		return e.IsDir()
 	}
@@ -221,15 +221,15 @@ func leadsToDir(dir string, e fs.DirEntry) bool {
 func (d *blobDir) mode() fs.FileMode {
 	info, err := os.Stat(d.path)
 	if err != nil {
-		return ownDir
+		return privateDir
 	}
-	return info.Mode().Perm() | ownDir
+	return info.Mode().Perm() | privateDir
 }
 
 // makeOIDDir makes the directory for oid's blobs, durably, and returns its path.
 func (d *blobDir) makeOIDDir(oid raidstorage.OID) (string, error) {
-	d.making <- struct{}{}
-	defer func() { <-d.making }()
+	d.mkdirLock <- struct{}{}
+	defer func() { <-d.mkdirLock }()
 	path := filepath.Join(d.path, d.oidDir(oid))
 	return path, d.makeDir(path, 0o777)
 }
@@ -248,17 +248,17 @@ func (d *blobDir) makeDir(path string, mode fs.FileMode) error {
 		return nil
 	}
 	if err == nil && path != d.path {
-		err = d.ownLike(path)
+		err = d.chown(path)
 	}
 	if err != nil {
 		return err
 	}
-	return d.syncPath(filepath.Dir(path))
+	return d.syncDir(filepath.Dir(path))
 }
 
-// ownLike gives what root has made at path to the owner of the blob directory, who may be the
+// chown gives what root has made at path to the owner of the blob directory, who may be the
 // one to go on here.
-func (d *blobDir) ownLike(path string) error {
+func (d *blobDir) chown(path string) error {
 	if os.Geteuid() != 0 {
 		return nil
 	}
@@ -269,8 +269,8 @@ func (d *blobDir) ownLike(path string) error {
 	return osfile.ChownLike(path, info)
 }
 
-// syncPath makes the names in the directory at path durable.
-func (d *blobDir) syncPath(path string) error {
+// syncDir makes the names in the directory at path durable.
+func (d *blobDir) syncDir(path string) error {
 	if !d.sync {
 		return nil
 	}

@@ -43,9 +43,9 @@ func (d *blobDir) detectLayout() bool {
 	return !d.mixed
 }
 
-// settleLayout logs a wrong marker. If blobs were written under it, so that both layouts have some, it
+// unifyLayout logs a wrong marker. If blobs were written under it, so that both layouts have some, it
 // moves the others to where the marker says; an interrupted move continues at the next open.
-func (s *Storage) settleLayout(ctx context.Context) error {
+func (s *Storage) unifyLayout(ctx context.Context) error {
 	d := s.blobs
 	if d.wrongMarker {
 		s.log.Warn("blob layout marker does not match the files; using the layout of the files", "backend", s.path, "directory", d.path, "layout", d.layout)
@@ -60,7 +60,7 @@ func (s *Storage) settleLayout(ctx context.Context) error {
 	other, moved := d.otherLayout(), 0
 	for name, err := range other.all() {
 		raidstorage.StillOpening(ctx)
-		if err = errors.Join(err, ctx.Err()); err == nil && !isThere(d.file(name.oid, name.tid)) {
+		if err = errors.Join(err, ctx.Err()); err == nil && !exists(d.file(name.oid, name.tid)) {
 			err = d.adopt(other, name)
 			moved++
 		}

@@ -22,7 +22,7 @@ func (p *pending) removeOrphan(ctx context.Context, r *pendingRecord) error {
 	}
 	err := os.Remove(path)
 	if err == nil {
-		err = s.blobs.syncPath(filepath.Dir(path))
+		err = s.blobs.syncDir(filepath.Dir(path))
 	}
 	if err != nil {
 		return s.ioError("vote: remove orphaned blob", err)

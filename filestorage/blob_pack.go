@@ -24,7 +24,7 @@ import (
 func (p *packer) removeBlobs() error {
 	s := p.s
 	switched := p.out != nil && p.out.adopted
-	if s.blobs == nil || !switched && (!p.rollbacks || p.packPos <= magicLen || s.cuts.Load() != p.cuts) {
+	if s.blobs == nil || !switched && (!p.rollbacks || p.packPos <= magicLen || s.truncations.Load() != p.truncations) {
 		return nil
 	}
 	names, err := s.blobs.list(p.ctx)
@@ -34,7 +34,7 @@ func (p *packer) removeBlobs() error {
 	if _, err := p.sweep(names, switched, !s.dropOld); err != nil || !switched {
 		return err
 	}
-	if err := s.swept(); err != nil {
+	if err := s.finishSweep(); err != nil {
 		return s.ioError("pack: remove the old file", err)
 	}
 	return nil
@@ -45,7 +45,7 @@ func (p *packer) removeBlobs() error {
 // keep has them kept in BlobDir.old, if that can be.
 func (p *packer) sweep(names []blobName, switched, keep bool) (n int, err error) {
 	s := p.s
-	before, needed := make([]bool, len(names)), neededBlobs{names: names, marks: make([]bool, len(names)), pos: magicLen}
+	before, needed := make([]bool, len(names)), liveBlobs{names: names, marks: make([]bool, len(names)), pos: magicLen}
 	if len(names) > 0 { // else both files need not be read
 		if switched {
 			if err := p.markBefore(names, before); err != nil {
@@ -81,7 +81,7 @@ func (p *packer) sweep(names []blobName, switched, keep bool) (n int, err error)
 			return 0, err
 		}
 	}
-	for some := range slices.Chunk(gone, removedAtOnce) {
+	for some := range slices.Chunk(gone, blobRemoveBatch) {
 		removed, err := needed.remove(some, keep)
 		if n += removed; err != nil {
 			return n, err
@@ -108,7 +108,7 @@ func (s *Storage) makeOldBlobs(empty bool) (bool, error) {
 // linkOld gives blobs that stay a second name in BlobDir.old.
 func (p *packer) linkOld(names []blobName, stay []int) error {
 	for _, i := range stay {
-		if err := p.alive(); err != nil {
+		if err := p.interrupted(); err != nil {
 			return err
 		}
 		if err := p.s.blobs.discard(names[i], true, true); err != nil {
@@ -138,8 +138,8 @@ func compareNames(a, b blobName) int {
 	return cmp.Or(cmp.Compare(a.oid, b.oid), cmp.Compare(a.tid, b.tid))
 }
 
-// mark sets marks[i] if names[i] is that of the record.
-func mark(names []blobName, marks []bool, rec recordHeader) {
+// markBlob sets marks[i] if names[i] is that of the record.
+func markBlob(names []blobName, marks []bool, rec recordHeader) {
 	if i, found := slices.BinarySearchFunc(names, blobName{rec.oid, rec.tid}, compareNames); found {
 		marks[i] = true
 	}
@@ -150,7 +150,7 @@ func (p *packer) markBefore(names []blobName, marks []bool) error {
 	p.rewind()
 	_, err := p.transactions(magicLen, p.end, func(h txnHeader) (bool, error) {
 		return true, p.records(h, func(rec recordHeader) error {
-			mark(names, marks, rec)
+			markBlob(names, marks, rec)
 			return nil
 		})
 	})
@@ -164,8 +164,8 @@ func (r *logReader) markBlobs(pos int64, names []blobName, marks []bool) error {
 		if err != nil {
 			return err
 		}
-		err = r.step(func() (*flaw, error) {
-			return r.w.eachRecord(h, func(rec recordHeader) { mark(names, marks, rec) })
+		err = r.step(func() (*defect, error) {
+			return r.w.eachRecord(h, func(rec recordHeader) { markBlob(names, marks, rec) })
 		})
 		if err != nil {
 			return err
@@ -177,7 +177,7 @@ func (r *logReader) markBlobs(pos int64, names []blobName, marks []bool) error {
 
 // old is where what a pack removes is kept.
 func (d *blobDir) old() *blobDir {
-	return &blobDir{path: d.path + oldSuffix, layout: d.layout, sync: d.sync, making: make(chan struct{}, 1), syncFile: d.syncFile}
+	return &blobDir{path: d.path + oldSuffix, layout: d.layout, sync: d.sync, mkdirLock: make(chan struct{}, 1), syncFile: d.syncFile}
 }
 
 // makeOld makes the directory for what a pack removes; empty removes what is there of the
@@ -189,17 +189,17 @@ func (d *blobDir) makeOld(empty bool) (bool, error) {
 	if empty {
 		err = os.RemoveAll(old.path)
 	}
-	made := !isThere(old.path)
+	made := !exists(old.path)
 	if err == nil && made {
 		if err = os.Mkdir(old.path, d.mode()); err == nil {
-			err = d.ownLike(old.path)
+			err = d.chown(old.path)
 		}
 	}
 	if osfile.IsDenied(err) {
 		return false, nil
 	}
 	if err == nil && made {
-		err = old.mark(blobdir.Marker, old.layout)
+		err = old.writeMarker(blobdir.Marker, old.layout)
 	}
 	if err != nil {
 		return false, err
@@ -246,9 +246,9 @@ func (d *blobDir) discard(name blobName, needed, keep bool) error {
 	return nil
 }
 
-// keepBlobs makes blobs that are about to be removed a part of the blob directory at
+// backUpBlobs makes blobs that are about to be removed a part of the blob directory at
 // path as well, which it makes.
-func (d *blobDir) keepBlobs(ctx context.Context, path string, names []blobName) error {
+func (d *blobDir) backUpBlobs(ctx context.Context, path string, names []blobName) error {
 	if err := d.makeDir(path, d.mode()); err != nil { // by d, for its owner
 		return err
 	}

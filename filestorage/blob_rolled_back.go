@@ -19,7 +19,7 @@ const maxRollbacks = 16
 // ownsBlobDir reports whether blobs that the log lacks may be judged by it: not while it is an
 // unfinished copy, or another file than the one that an interrupted pack left.
 func (s *Storage) ownsBlobDir() bool {
-	return !isThere(s.path+unsweptSuffix) && !isThere(s.path+copyingSuffix)
+	return !exists(s.path+unsweptSuffix) && !exists(s.path+copyingSuffix)
 }
 
 // rolledBack returns those of the blobs at the indexes unknown in names, of which the log has no

@@ -53,10 +53,10 @@ func (t *txn) stageBlob(ctx context.Context, op string, c change, data []byte, b
 	if t.state != stateOpen {
 		return &raidstorage.TxnStateError{Op: op, State: t.state.String()}
 	}
-	path, linked := t.linkTaken(blob)
+	path, linked := t.linkPrestaged(blob)
 	if !linked {
 		var err error
-		if path, err = t.copyIn(ctx, op, c.oid, blob); err != nil {
+		if path, err = t.copyToTemp(ctx, op, c.oid, blob); err != nil {
 			return err
 		}
 	}
@@ -68,8 +68,8 @@ func (t *txn) stageBlob(ctx context.Context, op string, c change, data []byte, b
 	return nil
 }
 
-// copyIn makes a durable temporary copy of a blob, and returns its path.
-func (t *txn) copyIn(ctx context.Context, op string, oid raidstorage.OID, blob io.Reader) (string, error) {
+// copyToTemp makes a durable temporary copy of a blob, and returns its path.
+func (t *txn) copyToTemp(ctx context.Context, op string, oid raidstorage.OID, blob io.Reader) (string, error) {
 	f, err := t.createBlob(ctx, oid)
 	if err != nil {
 		return "", err
@@ -158,7 +158,7 @@ func (t *txn) syncBlob(oid raidstorage.OID, f *os.File) error {
 		}
 	}
 	if err == nil {
-		err = t.s.blobs.ownLike(f.Name())
+		err = t.s.blobs.chown(f.Name())
 	}
 	if err == nil && t.s.blobs.sync {
 		err = t.s.blobs.syncFile(f)
@@ -216,15 +216,15 @@ func (p *pending) installBlob(ctx context.Context, r *pendingRecord) error {
 		}
 	}
 	if place == nil {
-		if !p.t.chosen {
+		if !p.t.explicitTID {
 			return nil // no file can have a tid that is made now
 		}
-		if !s.placed.mayHave(r.oid) {
+		if !s.orphanFilter.mayHave(r.oid) {
 			return nil
 		}
 		return p.removeOrphan(ctx, r)
 	}
-	s.placed.add(r.oid)
+	s.orphanFilter.add(r.oid)
 	if err := d.place(r.oid, place); err != nil {
 		return s.ioError("vote: move blob into place", err)
 	}
@@ -232,7 +232,7 @@ func (p *pending) installBlob(ctx context.Context, r *pendingRecord) error {
 		r.blob.installed = true
 	}
 	p.installed = append(p.installed, blobName{r.oid, p.tid})
-	if err := d.syncPath(filepath.Dir(final)); err != nil {
+	if err := d.syncDir(filepath.Dir(final)); err != nil {
 		err = s.ioError("vote: move blob into place", err)
 		if !osfile.IsFull(err) { // the next sync may say that all is well, and it is not
 			s.fail("blob fsync failed", err)
@@ -266,7 +266,7 @@ func (d *blobDir) linkDurably(from string, name blobName) error {
 	if err := d.place(name.oid, func() error { return d.link(from, to) }); err != nil {
 		return err
 	}
-	return d.syncPath(filepath.Dir(to))
+	return d.syncDir(filepath.Dir(to))
 }
 
 // link gives the blob at from the name to as well. Where the file system has no such
@@ -300,7 +300,7 @@ func (d *blobDir) copyFile(from, to string) error {
 		info, err = in.Stat()
 	}
 	if err == nil {
-		err = errors.Join(out.Chmod(info.Mode().Perm()), d.ownLike(out.Name()))
+		err = errors.Join(out.Chmod(info.Mode().Perm()), d.chown(out.Name()))
 	}
 	if err == nil && d.sync {
 		err = d.syncFile(out)
@@ -332,7 +332,7 @@ func (p *pending) earlierBlob(ctx context.Context, r *pendingRecord) (string, er
 			return "", s.ioError("vote: look up the earlier blob", err)
 		}
 		if state.back == 0 {
-			return "", p.mustBeNoBlob(r.undone, state)
+			return "", p.checkNotBlob(r.undone, state)
 		}
 		pos = state.back
 	}
@@ -341,8 +341,8 @@ func (p *pending) earlierBlob(ctx context.Context, r *pendingRecord) (string, er
 // maxBlobRecord is longer than the record of any blob: it is its class and no state.
 const maxBlobRecord = 1 << 10
 
-// mustBeNoBlob returns an error if the revision is that of a blob by its class.
-func (p *pending) mustBeNoBlob(undone raidstorage.TID, state objectState) error {
+// checkNotBlob returns an error if the revision is that of a blob by its class.
+func (p *pending) checkNotBlob(undone raidstorage.TID, state objectState) error {
 	if state.size > maxBlobRecord {
 		return nil
 	}

@@ -20,14 +20,14 @@ import (
 // recovery brings it, and the Open or pack after that cleans up.
 const unsweptSuffix = ".unswept"
 
-// noteUnswept says that the blobs of the old file are to be removed. The packed one has no other
+// writeSweepMarker says that the blobs of the old file are to be removed. The packed one has no other
 // name yet than that of a pack.
-func (s *Storage) noteUnswept() error {
+func (s *Storage) writeSweepMarker() error {
 	f, err := s.dir.Create(s.path + unsweptSuffix)
 	if err != nil {
 		return err
 	}
-	if last, err := lastIn(s.real + packSuffix); err == nil {
+	if last, err := lastTIDOf(s.realPath + packSuffix); err == nil {
 		_, _ = f.WriteAt([]byte(last.String()), 0) // an empty note nearly always does, too: a full disk is to be packed
 	}
 	return f.Close()
@@ -44,11 +44,11 @@ func (s *Storage) lastPacked() (raidstorage.TID, error) {
 	if last, err := raidstorage.ParseTID(string(note)); err == nil {
 		return last, nil
 	}
-	return lastIn(s.real + oldSuffix)
+	return lastTIDOf(s.realPath + oldSuffix)
 }
 
-// lastIn returns the last transaction of the data file at path.
-func lastIn(path string) (last raidstorage.TID, err error) {
+// lastTIDOf returns the last transaction of the data file at path.
+func lastTIDOf(path string) (last raidstorage.TID, err error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return 0, err
@@ -66,8 +66,8 @@ func lastIn(path string) (last raidstorage.TID, err error) {
 	return h.tid, err
 }
 
-// mustHavePacked returns an error unless the log has what the interrupted pack has left.
-func (s *Storage) mustHavePacked(ctx context.Context) error {
+// checkPackedLog returns an error unless the log has what the interrupted pack has left.
+func (s *Storage) checkPackedLog(ctx context.Context) error {
 	last, err := s.lastPacked()
 	if err != nil {
 		return err
@@ -84,40 +84,40 @@ func (s *Storage) mustHavePacked(ctx context.Context) error {
 	return err
 }
 
-// swept says that they are.
-func (s *Storage) swept() error {
+// finishSweep says that they are.
+func (s *Storage) finishSweep() error {
 	if s.dropOld {
-		if err := removeIfThere(s.dir, s.real+oldSuffix); err != nil {
+		if err := removeIfExists(s.dir, s.realPath+oldSuffix); err != nil {
 			return err
 		}
 	}
-	return removeIfThere(s.dir, s.path+unsweptSuffix)
+	return removeIfExists(s.dir, s.path+unsweptSuffix)
 }
 
-// startSweeping finishes in the background what a pack left. Open calls it.
-func (s *Storage) startSweeping() {
-	if !isThere(s.path + unsweptSuffix) {
+// startSweep finishes in the background what a pack left. Open calls it.
+func (s *Storage) startSweep() {
+	if !exists(s.path + unsweptSuffix) {
 		return
 	}
 	s.calls.Go(func() { // ends soon when the storage is closed
 		select {
 		case s.packing <- struct{}{}:
 			defer func() { <-s.packing }()
-			s.sweepRest(context.Background())
+			s.resumeSweep(context.Background())
 		case <-s.closing:
 		}
 	})
 }
 
-// sweepRest removes the blobs that an interrupted pack should have removed. The caller holds
+// resumeSweep removes the blobs that an interrupted pack should have removed. The caller holds
 // packing.
-func (s *Storage) sweepRest(ctx context.Context) {
-	if !isThere(s.path+unsweptSuffix) || s.blobs == nil {
+func (s *Storage) resumeSweep(ctx context.Context) {
+	if !exists(s.path+unsweptSuffix) || s.blobs == nil {
 		return
 	}
-	n, err := s.sweepAfter(ctx, s.real+oldSuffix)
+	n, err := s.sweepOldFile(ctx, s.realPath+oldSuffix)
 	if err == nil || isMissing(err) {
-		err = s.swept()
+		err = s.finishSweep()
 	}
 	if err != nil {
 		s.log.Warn("failed to remove blobs left by a pack", "backend", s.path, "err", err)
@@ -126,14 +126,14 @@ func (s *Storage) sweepRest(ctx context.Context) {
 	s.log.Info("removed blobs left by an interrupted pack", "backend", s.path, "blobs", n)
 }
 
-// sweepAfter removes the blobs that only the file at old has, and returns how many they were.
-func (s *Storage) sweepAfter(ctx context.Context, old string) (n int, err error) {
+// sweepOldFile removes the blobs that only the file at old has, and returns how many they were.
+func (s *Storage) sweepOldFile(ctx context.Context, old string) (n int, err error) {
 	f, err := os.Open(old)
 	if err != nil {
 		return 0, err
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
-	if err := s.mustHavePacked(ctx); err != nil {
+	if err := s.checkPackedLog(ctx); err != nil {
 		return 0, err
 	}
 	info, err := f.Stat()

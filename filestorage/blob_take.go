@@ -15,9 +15,9 @@ import (
 
 var _ raidstorage.BlobTaker = (*Storage)(nil)
 
-// takenBlob is a blob in tmp, durable already, that belongs to no transaction. In place of a copy
+// prestagedBlob is a blob in tmp, durable already, that belongs to no transaction. In place of a copy
 // (see blob.go) those that store it give its file another name, which is theirs.
-type takenBlob struct {
+type prestagedBlob struct {
 	s    *Storage
 	path string
 }
@@ -35,9 +35,9 @@ func (s *Storage) TakeBlobs(ctx context.Context, blobs []raidstorage.NewBlob) ([
 	}
 	all := make([]raidstorage.TakenBlob, len(blobs))
 	for i, b := range blobs {
-		path, err := t.takeFile(b)
+		path, err := t.linkFile(b)
 		if err != nil { // it is on another file system, say
-			path, err = t.copyIn(ctx, "take blob", b.OID, b.Reader())
+			path, err = t.copyToTemp(ctx, "take blob", b.OID, b.Reader())
 		}
 		if err != nil {
 			for _, taken := range all[:i] {
@@ -45,13 +45,13 @@ func (s *Storage) TakeBlobs(ctx context.Context, blobs []raidstorage.NewBlob) ([
 			}
 			return nil, err
 		}
-		all[i] = &takenBlob{s, path}
+		all[i] = &prestagedBlob{s, path}
 	}
 	return all, nil
 }
 
-// takeFile gives the file of a blob a name in tmp, and makes it durable.
-func (t *txn) takeFile(b raidstorage.NewBlob) (string, error) {
+// linkFile gives the file of a blob a name in tmp, and makes it durable.
+func (t *txn) linkFile(b raidstorage.NewBlob) (string, error) {
 	if b.Path == "" {
 		return "", fs.ErrNotExist
 	}
@@ -94,16 +94,16 @@ func (t *txn) link(from, dir string) (string, error) {
 }
 
 // Open implements raidstorage.TakenBlob.
-func (b *takenBlob) Open(context.Context) (io.ReadCloser, error) {
+func (b *prestagedBlob) Open(context.Context) (io.ReadCloser, error) {
 	f, err := os.Open(b.path)
 	if err != nil {
 		return nil, b.s.ioError("open staged blob", err)
 	}
-	return &takenReader{f, b}, nil
+	return &prestagedReader{f, b}, nil
 }
 
 // Release implements raidstorage.TakenBlob.
-func (b *takenBlob) Release() {
+func (b *prestagedBlob) Release() {
 	if b.s.enter() != nil {
 		return // Close has removed it
 	}
@@ -111,19 +111,19 @@ func (b *takenBlob) Release() {
 	b.s.removeTempBlob(b.path)
 }
 
-// takenReader reads a blob that was taken.
-type takenReader struct {
+// prestagedReader reads a blob that was taken.
+type prestagedReader struct {
 	*os.File
-	of *takenBlob
+	blob *prestagedBlob
 }
 
-// linkTaken gives a blob that this storage has taken a name in tmp for the transaction. Where
+// linkPrestaged gives a blob that this storage has taken a name in tmp for the transaction. Where
 // the file system has no such links it is copied, as others are: false.
-func (t *txn) linkTaken(blob io.Reader) (path string, linked bool) {
-	r, ok := blob.(*takenReader)
-	if !ok || r.of.s != t.s {
+func (t *txn) linkPrestaged(blob io.Reader) (path string, linked bool) {
+	r, ok := blob.(*prestagedReader)
+	if !ok || r.blob.s != t.s {
 		return "", false
 	}
-	path, err := t.link(r.of.path, filepath.Dir(r.of.path))
+	path, err := t.link(r.blob.path, filepath.Dir(r.blob.path))
 	return path, err == nil
 }

@@ -30,7 +30,7 @@ func isTemp(name string) bool {
 func (d *blobDir) stagingDir(oid raidstorage.OID) (string, error) {
 	temp, err := os.Stat(d.temp())
 	if isMissing(err) {
-		if !d.isThere() {
+		if !d.isPresent() {
 			return "", fmt.Errorf("the blob directory is missing or its disk is not mounted: %w", err)
 		}
 		if err = d.makeDir(d.temp(), 0o777); err == nil {

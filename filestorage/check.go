@@ -140,7 +140,7 @@ func Check(ctx context.Context, path string, opts InspectOptions) (report *Repor
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, in.f.Close()) }()
-	if ok, err := in.magic(); !ok {
+	if ok, err := in.checkMagic(); !ok {
 		return &in.report, err
 	}
 	c := &checker{inspection: in, index: oidindex.New(), pointers: oidindex.New(), unloadable: oidindex.New(),
@@ -163,7 +163,7 @@ func Check(ctx context.Context, path string, opts InspectOptions) (report *Repor
 	if opts.Opaque && opts.BlobFile == nil {
 		c.passes = 1
 	}
-	if err := c.structure(ctx); err != nil {
+	if err := c.checkStructure(ctx); err != nil {
 		return &in.report, err
 	}
 	in.report.Objects = int64(c.index.Len())
@@ -172,11 +172,11 @@ func Check(ctx context.Context, path string, opts InspectOptions) (report *Repor
 		if err := c.resolvePointers(ctx); err != nil {
 			return &in.report, err
 		}
-		if err := c.contents(ctx); err != nil {
+		if err := c.checkContents(ctx); err != nil {
 			return &in.report, err
 		}
 	}
-	return &in.report, c.leftovers(ctx, last)
+	return &in.report, c.reportLeftovers(ctx, last)
 }
 
 // checkAbsent returns an error if a data file or an index file exists at path.
@@ -192,13 +192,13 @@ func checkAbsent(op, path string) error {
 // inspection is what Check, Dump and Recover have in common.
 type inspection struct {
 	walker
-	f      *os.File
-	opts   InspectOptions
-	report Report
-	passes int64  // how often the file is read
-	told   int64  // where Progress was called last, over all passes
-	sums   window // for the bytes of whole transactions
-	data   []byte // filled by load
+	f        *os.File
+	opts     InspectOptions
+	report   Report
+	passes   int64  // how often the file is read
+	reported int64  // where Progress was called last, over all passes
+	sums     window // for the bytes of whole transactions
+	data     []byte // filled by load
 }
 
 // inspect opens the file at path.
@@ -215,7 +215,7 @@ func inspect(path string, opts InspectOptions) (*inspection, error) {
 		return nil, errors.Join(err, f.Close())
 	}
 	in := &inspection{f: f, opts: opts, report: Report{Size: info.Size()}, passes: 1}
-	in.walker = walker{w: window{r: f, end: info.Size()}, end: info.Size(), live: opts.Live, found: in.tell}
+	in.walker = walker{w: window{r: f, end: info.Size()}, end: info.Size(), live: opts.Live, found: in.emit}
 	return in, nil
 }
 
@@ -228,8 +228,8 @@ func (in *inspection) load(rec recordHeader, n int64) error {
 	return in.w.read(in.data, rec.data())
 }
 
-// tell counts a finding and passes it on.
-func (in *inspection) tell(f Finding) {
+// emit counts a finding and passes it on.
+func (in *inspection) emit(f Finding) {
 	if f.Warning {
 		in.report.Warnings++
 	} else {
@@ -243,25 +243,25 @@ func (in *inspection) tell(f Finding) {
 // warn counts a warning and passes it on.
 func (in *inspection) warn(f Finding) {
 	f.Warning = true
-	in.tell(f)
+	in.emit(f)
 }
 
-// changed tells whether the seal of p, if it has one, shows damage that nothing else has shown: findings is how many there were before p.
-func (in *inspection) changed(p *piece, findings int64) (bool, error) {
+// checksumMismatch tells whether the seal of p, if it has one, shows damage that nothing else has shown: findings is how many there were before p.
+func (in *inspection) checksumMismatch(p *segment, findings int64) (bool, error) {
 	if p.damaged || in.report.Findings > findings {
 		return false, nil
 	}
 	in.sums.r, in.sums.end = in.w.r, in.w.end
-	_, sealed, right, err := in.sums.judge(p.txnHeader)
-	if !sealed || right || err != nil {
+	_, hasSum, right, err := in.sums.verifyChecksum(p.txnHeader)
+	if !hasSum || right || err != nil {
 		return false, err
 	}
 	in.found(Finding{Kind: kindChecksum, Offset: p.pos, Length: p.next - p.pos, TID: p.tid, Text: "transaction checksum mismatch"})
 	return true, nil
 }
 
-// magic tells whether the file is a FileStorage; if it is not, that is a finding.
-func (in *inspection) magic() (bool, error) {
+// checkMagic tells whether the file is a FileStorage; if it is not, that is a finding.
+func (in *inspection) checkMagic() (bool, error) {
 	b := make([]byte, min(magicLen, in.end))
 	if err := osfile.ReadFull(in.f, b, 0); err != nil {
 		return false, err
@@ -283,8 +283,8 @@ const progressStep = 1 << 20
 // progress tells that pass, counted from 0, has come to pos.
 func (in *inspection) progress(pass, pos int64) {
 	done := pass*in.end + pos
-	if in.opts.Progress != nil && (done-in.told >= progressStep || pos == in.end) {
-		in.told = done
+	if in.opts.Progress != nil && (done-in.reported >= progressStep || pos == in.end) {
+		in.reported = done
 		in.opts.Progress(done, in.passes*in.end)
 	}
 }

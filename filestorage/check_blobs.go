@@ -76,13 +76,13 @@ func dataTemps(path string) (paths []string, err error) {
 // use notes that rec has data, which may be those of a blob.
 func (b *blobCheck) use(rec recordHeader) {
 	if b != nil && (rec.size > 0 || rec.back != 0) {
-		mark(b.names, b.used, rec)
+		markBlob(b.names, b.used, rec)
 	}
 }
 
-// leftovers reports, as warnings, the files that belong to nothing. last is the tid of
+// reportLeftovers reports, as warnings, the files that belong to nothing. last is the tid of
 // the last transaction.
-func (c *checker) leftovers(ctx context.Context, last raidstorage.TID) error {
+func (c *checker) reportLeftovers(ctx context.Context, last raidstorage.TID) error {
 	for _, path := range c.temps {
 		c.warn(Finding{Kind: kindTemporary, Offset: -1, Text: "leftover temporary file: " + path})
 	}

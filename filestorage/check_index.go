@@ -24,7 +24,7 @@ func readIndexFile(path string) (x *oidindex.Index, end int64, err error) {
 	if err != nil {
 		return nil, 0, err
 	}
-	return oidindex.Read(f, info.Size(), stepsMarkLen)
+	return oidindex.Read(f, info.Size(), tidOrderLen)
 }
 
 // maxIndexFindings bounds how many objects are named that the index file has

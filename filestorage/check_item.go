@@ -10,8 +10,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/pickle"
 )
 
-// item is a part of a transaction: a record, or bytes that are none.
-type item struct {
+// recordSpan is a part of a transaction: a record, or bytes that are none.
+type recordSpan struct {
 	recordHeader
 	next    int64 // where the next item begins
 	garbage bool  // the bytes up to next are no record
@@ -20,8 +20,8 @@ type item struct {
 	badBack bool  // likewise back
 }
 
-// firstItem returns where the records of p begin.
-func (w *walker) firstItem(ctx context.Context, p *piece) (int64, error) {
+// firstSpan returns where the records of p begin.
+func (w *walker) firstSpan(ctx context.Context, p *segment) (int64, error) {
 	if p.records() <= p.end() {
 		ok, err := w.plausible(p.records(), p)
 		if ok || err != nil {
@@ -42,14 +42,14 @@ func (w *walker) firstItem(ctx context.Context, p *piece) (int64, error) {
 }
 
 // plausible tells whether a record of p begins at pos, or p ends there.
-func (w *walker) plausible(pos int64, p *piece) (bool, error) {
+func (w *walker) plausible(pos int64, p *segment) (bool, error) {
 	if pos == p.end() {
 		return true, nil
 	}
 	if p.end()-pos < recordHeaderLen+1 {
 		return false, nil
 	}
-	b, err := w.glance(pos, recordHeaderLen)
+	b, err := w.peek(pos, recordHeaderLen)
 	if err != nil {
 		return false, err
 	}
@@ -57,9 +57,9 @@ func (w *walker) plausible(pos int64, p *piece) (bool, error) {
 	return p.tid != 0 && binary.BigEndian.Uint64(b[8:]) == uint64(p.tid) || binary.BigEndian.Uint64(b[24:]) == uint64(p.pos), nil
 }
 
-// item reads what is at pos, which is before the end of p.
-func (w *walker) item(ctx context.Context, pos int64, p *piece) (item, error) {
-	it := item{recordHeader: recordHeader{pos: pos}}
+// span reads what is at pos, which is before the end of p.
+func (w *walker) span(ctx context.Context, pos int64, p *segment) (recordSpan, error) {
+	it := recordSpan{recordHeader: recordHeader{pos: pos}}
 	if err := ctx.Err(); err != nil {
 		return it, err
 	}
@@ -70,41 +70,41 @@ func (w *walker) item(ctx context.Context, pos int64, p *piece) (item, error) {
 	if !ok {
 		it.garbage = true
 		it.next, err = w.nextOrEnd(ctx, pos+1, p)
-		w.itemFinding(&it, p, kindRecord, "bytes in the transaction do not form a valid record")
+		w.reportSpan(&it, p, kindRecord, "bytes in the transaction do not form a valid record")
 		return it, err
 	}
 	n := int(min(maxRecordHeaderLen, p.end()-pos))
-	b, err := w.glance(pos, n)
+	b, err := w.peek(pos, n)
 	if err != nil {
 		return it, err
 	}
-	back, wrong := w.fields(&it, b)
+	back, wrong := w.decodeFields(&it, b)
 	size := binary.BigEndian.Uint64(b[34:])
-	if err := w.extentOf(ctx, &it, p, size, back); err != nil {
+	if err := w.recordExtent(ctx, &it, p, size, back); err != nil {
 		return it, err
 	}
 	for _, f := range wrong {
-		w.itemFinding(&it, p, f.Kind, f.Text)
+		w.reportSpan(&it, p, f.Kind, f.Text)
 	}
 	switch {
 	case it.txn != p.pos:
-		w.itemFinding(&it, p, kindRecord, fmt.Sprintf("record points to a transaction at offset %d, but is in the transaction at offset %d", it.txn, p.pos))
+		w.reportSpan(&it, p, kindRecord, fmt.Sprintf("record points to a transaction at offset %d, but is in the transaction at offset %d", it.txn, p.pos))
 	case it.tid != p.tid:
-		w.itemFinding(&it, p, kindTID, fmt.Sprintf("record has tid %v, but its transaction has tid %v", it.tid, p.tid))
+		w.reportSpan(&it, p, kindTID, fmt.Sprintf("record has tid %v, but its transaction has tid %v", it.tid, p.tid))
 	}
 	if it.size == 0 {
 		if pointsBack(back, pos) {
 			it.back = int64(back)
 		} else {
 			it.badBack = true
-			w.itemFinding(&it, p, kindBack, "back pointer does not point to an earlier record")
+			w.reportSpan(&it, p, kindBack, "back pointer does not point to an earlier record")
 		}
 	}
 	return it, nil
 }
 
-// fields reads those fields that do not matter for the record's extent.
-func (w *walker) fields(it *item, b []byte) (back uint64, wrong []Finding) {
+// decodeFields reads those fields that do not matter for the record's extent.
+func (w *walker) decodeFields(it *recordSpan, b []byte) (back uint64, wrong []Finding) {
 	it.oid = raidstorage.OID(binary.BigEndian.Uint64(b))
 	it.tid = raidstorage.TID(binary.BigEndian.Uint64(b[8:]))
 	it.txn = int64(binary.BigEndian.Uint64(b[24:]))
@@ -123,9 +123,9 @@ func (w *walker) fields(it *item, b []byte) (back uint64, wrong []Finding) {
 	return back, wrong
 }
 
-// extentOf finds out where the record ends whose header says size, with the 8 bytes
+// recordExtent finds out where the record ends whose header says size, with the 8 bytes
 // back after it.
-func (w *walker) extentOf(ctx context.Context, it *item, p *piece, size, back uint64) error {
+func (w *walker) recordExtent(ctx context.Context, it *recordSpan, p *segment, size, back uint64) error {
 	left := p.end() - it.data()
 	fits := size <= uint64(left) && (size > 0 || left >= pointerLen)
 	if fits {
@@ -152,7 +152,7 @@ func (w *walker) extentOf(ctx context.Context, it *item, p *piece, size, back ui
 		}
 	}
 	it.resized, it.next, it.size = true, next, next-it.data()
-	w.itemFinding(it, p, kindLength, "invalid record data length")
+	w.reportSpan(it, p, kindLength, "invalid record data length")
 	return nil
 }
 
@@ -169,7 +169,7 @@ func (w *walker) endsPickle(first, second int64) (bool, error) {
 }
 
 // nextOrEnd is nextRecord, or the end of p.
-func (w *walker) nextOrEnd(ctx context.Context, from int64, p *piece) (int64, error) {
+func (w *walker) nextOrEnd(ctx context.Context, from int64, p *segment) (int64, error) {
 	next, err := w.nextRecord(ctx, from, p)
 	if next < 0 {
 		next = p.end()
@@ -177,7 +177,7 @@ func (w *walker) nextOrEnd(ctx context.Context, from int64, p *piece) (int64, er
 	return next, err
 }
 
-func (w *walker) itemFinding(it *item, p *piece, kind, text string) {
+func (w *walker) reportSpan(it *recordSpan, p *segment, kind, text string) {
 	f := Finding{Kind: kind, Offset: it.pos, Length: it.next - it.pos, TID: p.tid, Text: text}
 	if !it.garbage {
 		f.OID, f.Object = it.oid, true
@@ -205,7 +205,7 @@ func (w *walker) headerAt(pos int64, oid raidstorage.OID, tid raidstorage.TID) (
 		return rec, "", err
 	}
 	// One of the two may be damaged in that transaction.
-	h, length := lenientHeader(head[:], rec.txn)
+	h, length := decodeTxnHeader(head[:], rec.txn)
 	switch {
 	case rec.tid > tid && h.tid != rec.tid: // else the tids step back, see steps.go
 		return rec, "the target record has a later tid", nil

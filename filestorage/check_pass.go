@@ -35,8 +35,8 @@ const (
 	reasonBroken
 )
 
-// structure is the first pass.
-func (c *checker) structure(ctx context.Context) error {
+// checkStructure is the first pass.
+func (c *checker) checkStructure(ctx context.Context) error {
 	for pos := int64(magicLen); pos < c.end; {
 		if pos >= c.savedEnd {
 			c.compareIndex(pos)
@@ -46,16 +46,16 @@ func (c *checker) structure(ctx context.Context) error {
 			return err
 		}
 		switch {
-		case !p.whole:
+		case !p.complete:
 			c.report.LostBytes += p.next - p.pos
 		case p.tail:
 		default:
 			c.report.Transactions++
 			before := c.report.Findings
-			if err := c.records(ctx, &p); err != nil {
+			if err := c.checkRecords(ctx, &p); err != nil {
 				return err
 			}
-			if _, err := c.changed(&p, before); err != nil {
+			if _, err := c.checksumMismatch(&p, before); err != nil {
 				return err
 			}
 		}
@@ -66,15 +66,15 @@ func (c *checker) structure(ctx context.Context) error {
 	return nil
 }
 
-// records checks the records of p and enters them into the index.
-func (c *checker) records(ctx context.Context, p *piece) error {
+// checkRecords checks the records of p and enters them into the index.
+func (c *checker) checkRecords(ctx context.Context, p *segment) error {
 	if p.status == statusUndone {
 		return nil // all readers pass over it
 	}
-	pos, err := c.firstItem(ctx, p)
+	pos, err := c.firstSpan(ctx, p)
 	for err == nil && pos < p.end() {
-		var it item
-		if it, err = c.item(ctx, pos, p); err != nil {
+		var it recordSpan
+		if it, err = c.span(ctx, pos, p); err != nil {
 			break
 		}
 		pos = it.next
@@ -84,7 +84,7 @@ func (c *checker) records(ctx context.Context, p *piece) error {
 		}
 		c.report.Records++
 		c.blobs.use(it.recordHeader)
-		err = c.pointersOf(&it, p)
+		err = c.checkPointers(&it, p)
 		c.index.Set(it.oid, it.pos)
 		switch {
 		case it.size == 0:
@@ -96,15 +96,15 @@ func (c *checker) records(ctx context.Context, p *piece) error {
 	return err
 }
 
-// pointersOf checks where the record points.
-func (c *checker) pointersOf(it *item, p *piece) error {
+// checkPointers checks where the record points.
+func (c *checker) checkPointers(it *recordSpan, p *segment) error {
 	if !it.badPrev {
-		ok, err := c.goodPrevious(it, p)
+		ok, err := c.validPrevious(it, p)
 		if err != nil {
 			return err
 		}
 		if !ok {
-			c.itemFinding(it, p, kindPrevious, fmt.Sprintf("previous-record pointer is %d, expected %d",
+			c.reportSpan(it, p, kindPrevious, fmt.Sprintf("previous-record pointer is %d, expected %d",
 				it.prev, c.index.Get(it.oid)))
 		}
 	}
@@ -113,16 +113,16 @@ func (c *checker) pointersOf(it *item, p *piece) error {
 	}
 	_, bad, err := c.headerAt(it.back, it.oid, it.tid)
 	if bad != "" {
-		c.itemFinding(it, p, kindBack, fmt.Sprintf("back pointer to %d: %s", it.back, bad))
+		c.reportSpan(it, p, kindBack, fmt.Sprintf("back pointer to %d: %s", it.back, bad))
 		it.badBack = true
 	}
 	return err
 }
 
-// goodPrevious tells whether the pointer to the previous record is what a FileStorage
+// validPrevious tells whether the pointer to the previous record is what a FileStorage
 // writes: the object's last record, 0 where a pack wrote it. Several records of an
 // object in one transaction may all point to the one before.
-func (c *checker) goodPrevious(it *item, p *piece) (bool, error) {
+func (c *checker) validPrevious(it *recordSpan, p *segment) (bool, error) {
 	cur := c.index.Get(it.oid)
 	if it.prev == cur || it.prev == 0 && p.status == raidstorage.StatusPacked {
 		return true, nil
@@ -167,10 +167,10 @@ func (c *checker) current(ctx context.Context, e oidindex.Entry) (recordHeader, 
 	return c.dataOf(ctx, rec)
 }
 
-// contents is the second pass.
-func (c *checker) contents(ctx context.Context) error {
+// checkContents is the second pass.
+func (c *checker) checkContents(ctx context.Context) error {
 	c.last = 0
-	tell := c.found
+	emit := c.found
 	silent := func(Finding) {} // the first pass has told what the walker finds
 	for pos := int64(magicLen); pos < c.end; {
 		c.found = silent
@@ -178,14 +178,14 @@ func (c *checker) contents(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if p.whole && !p.tail && p.status != statusUndone {
-			at, err := c.firstItem(ctx, &p)
+		if p.complete && !p.tail && p.status != statusUndone {
+			at, err := c.firstSpan(ctx, &p)
 			for err == nil && at < p.end() {
-				var it item
+				var it recordSpan
 				c.found = silent
-				if it, err = c.item(ctx, at, &p); err == nil && !it.garbage {
-					c.found = tell
-					err = c.content(ctx, &it, &p)
+				if it, err = c.span(ctx, at, &p); err == nil && !it.garbage {
+					c.found = emit
+					err = c.checkContent(ctx, &it, &p)
 				}
 				at = it.next
 			}
@@ -196,13 +196,13 @@ func (c *checker) contents(ctx context.Context) error {
 		pos = p.next
 		c.progress(1, pos)
 	}
-	c.found = tell
+	c.found = emit
 	return nil
 }
 
-// content checks what a record holds: its own data, and, if it is current or may be
+// checkContent checks what a record holds: its own data, and, if it is current or may be
 // a blob's, the data that it points to.
-func (c *checker) content(ctx context.Context, it *item, p *piece) error {
+func (c *checker) checkContent(ctx context.Context, it *recordSpan, p *segment) error {
 	current := c.index.Get(it.oid) == it.pos
 	rec := it.recordHeader
 	if it.size == 0 {
@@ -215,7 +215,7 @@ func (c *checker) content(ctx context.Context, it *item, p *piece) error {
 			return err
 		}
 	}
-	if rec.size > maxData {
+	if rec.size > maxInspectedData {
 		return nil
 	}
 	err := c.load(rec, rec.size)
@@ -226,26 +226,26 @@ func (c *checker) content(ctx context.Context, it *item, p *piece) error {
 		c.refs, err = c.pickles.References(c.refs[:0], c.data)
 		switch {
 		case err == nil && current:
-			c.dangling(it, p)
+			c.reportDangling(it, p)
 		case err != nil && it.size > 0:
-			c.itemFinding(it, p, kindPickle, err.Error())
+			c.reportSpan(it, p, kindPickle, err.Error())
 		}
 	}
 	if c.opts.BlobFile != nil && pickleref.IsBlob(c.data) {
 		if path := c.opts.BlobFile(it.oid, it.tid); path != "" {
 			if _, err := os.Stat(path); err != nil {
-				c.itemFinding(it, p, kindBlob, "blob file is missing: "+err.Error())
+				c.reportSpan(it, p, kindBlob, "blob file is missing: "+err.Error())
 			}
 		}
 	}
 	return nil
 }
 
-// maxData is the longest data that are looked at; pickleref reads no longer ones.
-const maxData = 1 << 30
+// maxInspectedData is the longest data that are looked at; pickleref reads no longer ones.
+const maxInspectedData = 1 << 30
 
-// dangling reports the references in c.refs to objects that cannot be loaded.
-func (c *checker) dangling(it *item, p *piece) {
+// reportDangling reports the references in c.refs to objects that cannot be loaded.
+func (c *checker) reportDangling(it *recordSpan, p *segment) {
 	slices.Sort(c.refs)
 	for _, ref := range slices.Compact(c.refs) {
 		text := ""
@@ -259,6 +259,6 @@ func (c *checker) dangling(it *item, p *piece) {
 		default:
 			continue
 		}
-		c.itemFinding(it, p, kindDangling, fmt.Sprintf("refers to object %v, which %s", ref, text))
+		c.reportSpan(it, p, kindDangling, fmt.Sprintf("refers to object %v, which %s", ref, text))
 	}
 }

@@ -24,14 +24,14 @@ func (w *walker) resync(ctx context.Context, from int64) (int64, error) {
 			return 0, err
 		}
 		for i := 0; i+txnHeaderLen <= len(b) && i < step; i++ {
-			if !mayBegin(b[i:]) || isUndecided(b[i:]) {
+			if !mayBeTxnHeader(b[i:]) || isUndecided(b[i:]) {
 				continue
 			}
 			h, bad := parseTxnHeader(b[i:], from+int64(i), w.end)
 			if bad != nil {
 				continue
 			}
-			whole, err := w.wholeAt(h, &look)
+			whole, err := w.isComplete(h, &look)
 			if whole || err != nil {
 				return h.pos, err
 			}
@@ -40,17 +40,17 @@ func (w *walker) resync(ctx context.Context, from int64) (int64, error) {
 	return -1, nil
 }
 
-// maxEmpty bounds the transactions without records that are passed over to find one
+// maxEmptyTxns bounds the transactions without records that are passed over to find one
 // that has some.
-const maxEmpty = 32
+const maxEmptyTxns = 32
 
-// wholeAt tells whether h is the header of a transaction: both lengths are the same,
+// isComplete tells whether h is the header of a transaction: both lengths are the same,
 // and its first record points to it. One without records proves too little: such are
 // counted only if one with records, or the end of the file, comes next.
-func (w *walker) wholeAt(h txnHeader, look *window) (bool, error) {
+func (w *walker) isComplete(h txnHeader, look *window) (bool, error) {
 	var buf [maxRecordHeaderLen]byte
-	for last, i := w.last, 0; i < maxEmpty; i++ {
-		if err := readNear(look, buf[:trailerLen], h.end()); err != nil {
+	for last, i := w.last, 0; i < maxEmptyTxns; i++ {
+		if err := readBuffered(look, buf[:trailerLen], h.end()); err != nil {
 			return false, err
 		}
 		if binary.BigEndian.Uint64(buf[:]) != uint64(h.length) {
@@ -58,7 +58,7 @@ func (w *walker) wholeAt(h txnHeader, look *window) (bool, error) {
 		}
 		if h.records() < h.end() {
 			part := buf[:min(maxRecordHeaderLen, h.end()-h.records())]
-			if err := readNear(look, part, h.records()); err != nil {
+			if err := readBuffered(look, part, h.records()); err != nil {
 				return false, err
 			}
 			rec, bad := parseRecordHeader(part, h.records(), h.end())
@@ -73,7 +73,7 @@ func (w *walker) wholeAt(h txnHeader, look *window) (bool, error) {
 		if w.end-h.next() < minTxnLen {
 			return false, nil
 		}
-		if err := readNear(look, buf[:txnHeaderLen], h.next()); err != nil {
+		if err := readBuffered(look, buf[:txnHeaderLen], h.next()); err != nil {
 			return false, err
 		}
 		next, bad := parseTxnHeader(buf[:], h.next(), w.end)
@@ -85,8 +85,8 @@ func (w *walker) wholeAt(h txnHeader, look *window) (bool, error) {
 	return false, nil
 }
 
-// verify tells whether a whole transaction begins at pos.
-func (w *walker) verify(pos int64) (bool, error) {
+// completeAt tells whether a whole transaction begins at pos.
+func (w *walker) completeAt(pos int64) (bool, error) {
 	if w.end-pos < minTxnLen {
 		return false, nil
 	}
@@ -98,11 +98,11 @@ func (w *walker) verify(pos int64) (bool, error) {
 	if bad != nil {
 		return false, nil
 	}
-	return w.wholeAt(h, &window{r: w.w.r, end: w.end})
+	return w.isComplete(h, &window{r: w.w.r, end: w.end})
 }
 
-// readNear fills b from off, from the window if it is there, without moving it.
-func readNear(look *window, b []byte, off int64) error {
+// readBuffered fills b from off, from the window if it is there, without moving it.
+func readBuffered(look *window, b []byte, off int64) error {
 	if off >= look.off && off+int64(len(b)) <= look.off+int64(look.n) {
 		copy(b, look.buf[off-look.off:])
 		return nil
@@ -113,7 +113,7 @@ func readNear(look *window, b []byte, off int64) error {
 // nextRecord returns the position of the first flawless record of the transaction p
 // at or after from, -1 if there is none. Records hold the position of their
 // transaction, which is what it looks for.
-func (w *walker) nextRecord(ctx context.Context, from int64, p *piece) (int64, error) {
+func (w *walker) nextRecord(ctx context.Context, from int64, p *segment) (int64, error) {
 	const txnOffset = 24 // of that position in a record
 	var want [8]byte
 	binary.BigEndian.PutUint64(want[:], uint64(p.pos))
@@ -136,7 +136,7 @@ func (w *walker) nextRecord(ctx context.Context, from int64, p *piece) (int64, e
 			pos := from + int64(i-txnOffset)
 			var head [maxRecordHeaderLen]byte
 			part := head[:min(maxRecordHeaderLen, p.end()-pos)]
-			if err := readNear(&look, part, pos); err != nil {
+			if err := readBuffered(&look, part, pos); err != nil {
 				return 0, err
 			}
 			if rec, bad := parseRecordHeader(part, pos, p.end()); bad == nil && rec.txn == p.pos {
@@ -151,10 +151,10 @@ func (w *walker) nextRecord(ctx context.Context, from int64, p *piece) (int64, e
 	return -1, nil
 }
 
-// strays yields records in lost bytes, from pos to end, until yield returns false.
+// strayRecords yields records in lost bytes, from pos to end, until yield returns false.
 // They must point to a place among the lost bytes before them, where their
 // transaction began.
-func (w *walker) strays(ctx context.Context, pos, end int64, yield func(recordHeader) (bool, error)) error {
+func (w *walker) strayRecords(ctx context.Context, pos, end int64, yield func(recordHeader) (bool, error)) error {
 	look := window{r: w.w.r, end: w.end}
 	start := pos
 	for n := 0; end-pos > recordHeaderLen; n++ {

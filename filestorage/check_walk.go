@@ -33,12 +33,12 @@ type walker struct {
 	small [maxRecordHeaderLen]byte // for what is not in the window
 }
 
-// piece is a part of the file: a transaction, or bytes that are none.
-type piece struct {
+// segment is a part of the file: a transaction, or bytes that are none.
+type segment struct {
 	txnHeader
-	next    int64 // where the next piece begins
-	whole   bool  // it is a transaction, else lost bytes
-	inOrder bool  // its tid is what was written, or is later than all before and fits those after
+	next     int64 // where the next piece begins
+	complete bool  // it is a transaction, else lost bytes
+	inOrder  bool  // its tid is what was written, or is later than all before and fits those after
 	// tail is true for lost bytes, and for an unfinished transaction, that no whole
 	// transaction follows: most likely a write that never ended.
 	tail    bool
@@ -47,21 +47,21 @@ type piece struct {
 }
 
 // next reads the piece at pos, which is before the end.
-func (w *walker) next(ctx context.Context, pos int64) (piece, error) {
-	p := piece{txnHeader: txnHeader{pos: pos}}
+func (w *walker) next(ctx context.Context, pos int64) (segment, error) {
+	p := segment{txnHeader: txnHeader{pos: pos}}
 	if err := ctx.Err(); err != nil {
 		return p, err
 	}
 	if w.end-pos < minTxnLen {
-		w.lose(&p, w.end, true)
+		w.markLost(&p, w.end, true)
 		return p, nil
 	}
-	b, err := w.glance(pos, txnHeaderLen)
+	b, err := w.peek(pos, txnHeaderLen)
 	if err != nil {
 		return p, err
 	}
 	var length uint64
-	p.txnHeader, length = lenientHeader(b, pos)
+	p.txnHeader, length = decodeTxnHeader(b, pos)
 	known, err := w.extent(ctx, &p, length)
 	if err != nil {
 		return p, err
@@ -69,16 +69,16 @@ func (w *walker) next(ctx context.Context, pos int64) (piece, error) {
 	if !known {
 		next, err := w.resync(ctx, pos+1)
 		if err == nil {
-			w.lose(&p, max(next, 0), next < 0)
+			w.markLost(&p, max(next, 0), next < 0)
 		}
 		return p, err
 	}
-	p.whole, p.next = true, p.txnHeader.next()
-	return p, w.judge(ctx, &p)
+	p.complete, p.next = true, p.txnHeader.next()
+	return p, w.checkHeader(ctx, &p)
 }
 
-// lose makes p lost bytes up to next, or, as tail, up to the end.
-func (w *walker) lose(p *piece, next int64, tail bool) {
+// markLost makes p lost bytes up to next, or, as tail, up to the end.
+func (w *walker) markLost(p *segment, next int64, tail bool) {
 	p.next, p.tail, p.damaged = next, tail, true
 	f := Finding{Kind: kindLength, Offset: p.pos, TID: p.tid, Text: "no complete transaction between this offset and the next transaction"}
 	if tail {
@@ -93,7 +93,7 @@ func (w *walker) lose(p *piece, next int64, tail bool) {
 
 // extent finds out where the transaction ends, whose header says length, and tells
 // whether it could.
-func (w *walker) extent(ctx context.Context, p *piece, length uint64) (bool, error) {
+func (w *walker) extent(ctx context.Context, p *segment, length uint64) (bool, error) {
 	fits := length >= uint64(minTxnLen-trailerLen) && length <= uint64(w.end-p.pos-trailerLen)
 	if fits {
 		p.length = int64(length)
@@ -107,7 +107,7 @@ func (w *walker) extent(ctx context.Context, p *piece, length uint64) (bool, err
 		p.damaged = true
 		w.found(Finding{Kind: kindLength, Offset: p.pos, TID: p.tid, Text: text})
 	}
-	q, err := w.chain(ctx, p.txnHeader)
+	q, err := w.recordsEnd(ctx, p.txnHeader)
 	if err != nil {
 		return false, err
 	}
@@ -127,7 +127,7 @@ func (w *walker) extent(ctx context.Context, p *piece, length uint64) (bool, err
 		}
 	}
 	if fits && p.headerLen() <= p.length && p.txnHeader.next() < w.end {
-		follows, err := w.verify(p.txnHeader.next())
+		follows, err := w.completeAt(p.txnHeader.next())
 		if follows {
 			wrong("wrong length in the transaction trailer")
 		}
@@ -141,12 +141,12 @@ func (w *walker) trailerIs(off int64, length uint64) (bool, error) {
 	if off+trailerLen > w.end {
 		return false, nil
 	}
-	b, err := w.glance(off, trailerLen)
+	b, err := w.peek(off, trailerLen)
 	return err == nil && binary.BigEndian.Uint64(b) == length, err
 }
 
-// chain follows the records of the transaction and returns where the last one ends.
-func (w *walker) chain(ctx context.Context, h txnHeader) (int64, error) {
+// recordsEnd follows the records of the transaction and returns where the last one ends.
+func (w *walker) recordsEnd(ctx context.Context, h txnHeader) (int64, error) {
 	for q, n := h.records(), 0; ; n++ {
 		if n%1024 == 1023 && ctx.Err() != nil {
 			return 0, ctx.Err()
@@ -165,7 +165,7 @@ func (w *walker) recordOf(pos, end, txn int64) (recordHeader, bool, error) {
 	if end-pos < maxRecordHeaderLen-pointerLen+1 {
 		return recordHeader{}, false, nil
 	}
-	b, err := w.glance(pos, int(min(maxRecordHeaderLen, end-pos)))
+	b, err := w.peek(pos, int(min(maxRecordHeaderLen, end-pos)))
 	if err != nil {
 		return recordHeader{}, false, err
 	}
@@ -173,9 +173,9 @@ func (w *walker) recordOf(pos, end, txn int64) (recordHeader, bool, error) {
 	return rec, bad == nil && rec.txn == txn, nil
 }
 
-// glance returns n ≤ maxRecordHeaderLen bytes at off, valid until the next call. It
+// peek returns n ≤ maxRecordHeaderLen bytes at off, valid until the next call. It
 // moves the window only onwards.
-func (w *walker) glance(off int64, n int) ([]byte, error) {
+func (w *walker) peek(off int64, n int) ([]byte, error) {
 	if off >= w.w.off {
 		return w.w.at(off, n)
 	}
@@ -183,8 +183,8 @@ func (w *walker) glance(off int64, n int) ([]byte, error) {
 	return b, osfile.ReadFull(w.w.r, b, off)
 }
 
-// judge looks at status and tid of a transaction whose extent is known.
-func (w *walker) judge(ctx context.Context, p *piece) error {
+// checkHeader looks at status and tid of a transaction whose extent is known.
+func (w *walker) checkHeader(ctx context.Context, p *segment) error {
 	flaw := func(kind, text string) {
 		p.damaged = true
 		w.found(Finding{Kind: kind, Offset: p.pos, Length: p.next - p.pos, TID: p.tid, Text: text})
@@ -231,7 +231,7 @@ func (w *walker) judge(ctx context.Context, p *piece) error {
 		flaw(kindTID, fmt.Sprintf("transaction id is not later than the preceding id %v", w.last))
 		return nil
 	}
-	outlier, err := w.outlier(p.txnHeader)
+	outlier, err := w.isOutlier(p.txnHeader)
 	if err != nil {
 		return err
 	}
@@ -245,7 +245,7 @@ func (w *walker) judge(ctx context.Context, p *piece) error {
 
 // recordsAgree tells whether the first record of p has its tid: then that is what was
 // written, in order or not.
-func (w *walker) recordsAgree(p *piece) (bool, error) {
+func (w *walker) recordsAgree(p *segment) (bool, error) {
 	rec, ok, err := w.recordOf(p.records(), p.end(), p.pos)
 	return ok && rec.tid == p.tid, err
 }
@@ -253,17 +253,17 @@ func (w *walker) recordsAgree(p *piece) (bool, error) {
 // lookahead is how many following transactions decide on a tid.
 const lookahead = 8
 
-// outlier tells whether more of the following tids are between the last one and h's
+// isOutlier tells whether more of the following tids are between the last one and h's
 // than after h's. Without records it is the next one that decides, so that the copy which
 // Recover makes is judged as it was made, see salvager.settle.
-func (w *walker) outlier(h txnHeader) (bool, error) {
+func (w *walker) isOutlier(h txnHeader) (bool, error) {
 	between, after, most := 0, 0, lookahead
 	if h.records() == h.end() {
 		most = 1
 	}
 	for pos, i := h.next(), 0; i < most && w.end-pos >= minTxnLen; i++ {
 		var b [txnHeaderLen]byte
-		if err := readNear(&w.w, b[:], pos); err != nil {
+		if err := readBuffered(&w.w, b[:], pos); err != nil {
 			return false, err
 		}
 		next, bad := parseTxnHeader(b[:], pos, w.end)

@@ -168,9 +168,9 @@ func (tr *crashTrial) examine(im image, told *promises, more bool) error {
 
 // explain adds the operations before the crash.
 func (tr *crashTrial) explain(i int, err error) error {
-	const shown = 60
+	const published = 60
 	var b strings.Builder
-	for n := max(0, i-shown); n <= i; n++ {
+	for n := max(0, i-published); n <= i; n++ {
 		fmt.Fprintf(&b, "  %d %v\n", n, tr.ops[n])
 	}
 	return fmt.Errorf("%w\nthe operations before:\n%s", err, b.String())

@@ -127,8 +127,8 @@ func crashSteps(ctx context.Context) []step {
 // were acknowledged, and the one under way as a whole or not at all.
 func TestNoPowerFailureLosesOrTearsATransaction(t *testing.T) {
 	t.Parallel()
-	steps := crashSteps(t.Context())
-	states := crashStates(t, steps)
+	order := crashSteps(t.Context())
+	states := crashStates(t, order)
 	dir, n := t.TempDir(), 0
 	allowed, now := states[:1], "open"
 	d := &disk{check: func(call string, image []byte) {
@@ -152,7 +152,7 @@ func TestNoPowerFailureLosesOrTearsATransaction(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for i, step := range steps {
+	for i, step := range order {
 		now, allowed = step.name, states[i:i+2]
 		if err := step.run(s); err != nil {
 			t.Fatal(err)
@@ -167,11 +167,11 @@ func TestNoPowerFailureLosesOrTearsATransaction(t *testing.T) {
 }
 
 // crashStates returns what the file holds before the first step and after each.
-func crashStates(t *testing.T, steps []step) []string {
+func crashStates(t *testing.T, order []step) []string {
 	t.Helper()
 	s := temp(t)
 	states := []string{mustDump(t, s)}
-	for _, step := range steps {
+	for _, step := range order {
 		if err := step.run(s); err != nil {
 			t.Fatal(err)
 		}

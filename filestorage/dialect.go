@@ -11,23 +11,23 @@ var _ raidstorage.Python2Holder = (*Storage)(nil)
 // refuses to open it. It implements [raidstorage.Python2Holder].
 func (s *Storage) Python2() bool { return s.python2.Load() }
 
-// readDialect reads which Python can open the file, for op.
-func (s *Storage) readDialect(op string) error {
+// readMagic reads which Python can open the file, for op.
+func (s *Storage) readMagic(op string) error {
 	var m [magicLen]byte
 	if err := osfile.ReadFull(s.f, m[:], 0); err != nil {
 		return s.ioError(op, err)
 	}
 	if string(m[:]) != magic && string(m[:]) != magicPython2 {
-		return s.corrupt(&flaw{reason: "not a FileStorage file"})
+		return s.corrupt(&defect{reason: "not a FileStorage file"})
 	}
 	s.python2.Store(string(m[:]) == magicPython2)
 	return nil
 }
 
-// takeDialect has the first transaction of an empty file decide which Python can open it, so
+// adoptMagic has the first transaction of an empty file decide which Python can open it, so
 // that a copy of a database of Python 2 is one. The caller holds the commit lock; the sync
 // that makes the transaction durable comes after it.
-func (s *Storage) takeDialect(p *pending) error {
+func (s *Storage) adoptMagic(p *pending) error {
 	python2 := p.t.meta.Python2
 	if p.pos != magicLen || python2 == s.python2.Load() {
 		return nil

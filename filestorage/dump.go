@@ -35,10 +35,10 @@ func Dump(ctx context.Context, path string, out io.Writer, opts InspectOptions) 
 	d := &dumper{inspection: in, out: bufio.NewWriterSize(out, 64<<10)}
 	defer func() { err = errors.Join(err, d.out.Flush()) }()
 	in.found = func(f Finding) {
-		in.tell(f)
+		in.emit(f)
 		d.finding(f)
 	}
-	if ok, err := in.magic(); !ok {
+	if ok, err := in.checkMagic(); !ok {
 		return &in.report, err
 	}
 	for pos := int64(magicLen); pos < in.end; {
@@ -46,7 +46,7 @@ func Dump(ctx context.Context, path string, out io.Writer, opts InspectOptions) 
 		if err != nil {
 			return &in.report, err
 		}
-		if !p.whole {
+		if !p.complete {
 			in.report.LostBytes += p.next - p.pos
 		} else if err := d.transaction(ctx, &p); err != nil {
 			return &in.report, err
@@ -63,8 +63,8 @@ type dumper struct {
 	out *bufio.Writer
 }
 
-// dumped is a line in JSON.
-type dumped struct {
+// dumpLine is a line in JSON.
+type dumpLine struct {
 	Type        string `json:"type"`
 	Kind        string `json:"kind,omitempty"`
 	Offset      int64  `json:"offset"`
@@ -85,7 +85,7 @@ type dumped struct {
 }
 
 // line writes l in JSON, or else what human writes.
-func (d *dumper) line(l dumped, human func(io.Writer)) {
+func (d *dumper) line(l dumpLine, human func(io.Writer)) {
 	if !d.opts.JSON {
 		human(d.out)
 		return
@@ -97,9 +97,9 @@ func (d *dumper) line(l dumped, human func(io.Writer)) {
 	_, _ = d.out.Write(append(plaintext.JSON(b), '\n')) // Flush tells
 }
 
-func (d *dumper) transaction(ctx context.Context, p *piece) error {
+func (d *dumper) transaction(ctx context.Context, p *segment) error {
 	d.report.Transactions++
-	start, err := d.firstItem(ctx, p)
+	start, err := d.firstSpan(ctx, p)
 	if err != nil {
 		return err
 	}
@@ -110,7 +110,7 @@ func (d *dumper) transaction(ctx context.Context, p *piece) error {
 		}
 	}
 	at := p.tid.Time().Format(time.RFC3339Nano)
-	d.line(dumped{
+	d.line(dumpLine{
 		Type: "transaction", Offset: p.pos, TID: p.tid.String(), Time: at, Length: p.length, Status: string(rune(p.status)),
 		User: string(meta.User), Description: string(meta.Description), Extension: meta.Extension,
 	}, func(w io.Writer) {
@@ -118,7 +118,7 @@ func (d *dumper) transaction(ctx context.Context, p *piece) error {
 			p.tid, p.pos, at, p.length, byte(p.status), meta.User, meta.Description, len(meta.Extension))
 	})
 	for pos := start; pos < p.end(); {
-		it, err := d.item(ctx, pos, p)
+		it, err := d.span(ctx, pos, p)
 		if err != nil {
 			return err
 		}
@@ -135,13 +135,13 @@ func (d *dumper) transaction(ctx context.Context, p *piece) error {
 	return nil
 }
 
-// maxClass is how much of a record is read to find its class, which comes first.
-const maxClass = 4 << 10
+// maxClassPrefix is how much of a record is read to find its class, which comes first.
+const maxClassPrefix = 4 << 10
 
-func (d *dumper) record(it *item) error {
+func (d *dumper) record(it *recordSpan) error {
 	class := ""
 	if !d.opts.Opaque && it.size > 0 {
-		if err := d.load(it.recordHeader, min(it.size, maxClass)); err != nil {
+		if err := d.load(it.recordHeader, min(it.size, maxClassPrefix)); err != nil {
 			return err
 		}
 		if module, name, err := pickleref.Class(d.data); err == nil {
@@ -149,7 +149,7 @@ func (d *dumper) record(it *item) error {
 		}
 	}
 	gone := it.size == 0 && it.back == 0 && !it.badBack
-	d.line(dumped{
+	d.line(dumpLine{
 		Type: "record", Offset: it.pos, OID: it.oid.String(), TID: it.tid.String(), Size: it.size,
 		Class: class, Previous: it.prev, Back: it.back, Deleted: gone,
 	}, func(w io.Writer) {
@@ -171,7 +171,7 @@ func (d *dumper) record(it *item) error {
 }
 
 func (d *dumper) finding(f Finding) {
-	l := dumped{Type: "damage", Kind: f.Kind, Offset: f.Offset, Length: f.Length, Text: f.Text}
+	l := dumpLine{Type: "damage", Kind: f.Kind, Offset: f.Offset, Length: f.Length, Text: f.Text}
 	if f.TID != 0 {
 		l.TID = f.TID.String()
 	}

@@ -21,7 +21,7 @@ func OpenWith(ctx context.Context, path string, opts Options, wrap func(File) Fi
 
 // LeastRoom has room tell of the disk that has least left.
 func LeastRoom(room *raidstorage.Room, paths []string, ask func(path string) (free, disk int64, err error)) error {
-	return leastRoom(room, paths, ask)
+	return leastFreeSpace(room, paths, ask)
 }
 
 // SpillAfter is how much of a transaction stays in memory.
@@ -29,7 +29,7 @@ const SpillAfter = spillAfter
 
 // ReadIndex reads an index file and returns its entries.
 func ReadIndex(r io.Reader, size int64) (entries map[uint64]int64, end int64, err error) {
-	x, end, err := oidindex.Read(r, size, stepsMarkLen)
+	x, end, err := oidindex.Read(r, size, tidOrderLen)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -101,7 +101,7 @@ func (f *FailingFile) Sync() error {
 }
 
 // SaveIndexNow is what the saver does when it is asked to.
-func SaveIndexNow(s *Storage) (int64, error) { return s.saveWhileUsed() }
+func SaveIndexNow(s *Storage) (int64, error) { return s.saveSnapshot() }
 
 // Mapped tells whether the storage reads through a mapping.
 func Mapped(s *Storage) bool { return s.f.mapped.Load() != nil }
@@ -126,7 +126,7 @@ func Queued(s *Storage) int {
 func SetSettleAfter(s *Storage, n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.settleAfter = n
+	s.flushAfter = n
 }
 
 // What bounds the rounds.
@@ -136,34 +136,36 @@ const (
 )
 
 // Landmarks are the landmarks of a file.
-type Landmarks struct{ l landmarks }
+type Landmarks struct{ l seekIndex }
 
 // What bounds them.
 const (
-	MaxLandmarks   = maxLandmarks
-	LandmarksApart = landmarksApart
+	MaxLandmarks   = maxSeekPoints
+	LandmarksApart = seekSpacing
 )
 
-func (l *Landmarks) Reader() int                                   { return l.l.reader() }
-func (l *Landmarks) Note(tid raidstorage.TID, pos int64, cuts int) { l.l.note(tid, pos, cuts) }
-func (l *Landmarks) Cut(pos int64)                                 { l.l.cut(pos) }
-func (l *Landmarks) Len() int                                      { return len(l.l.points) }
+func (l *Landmarks) Reader() int { return l.l.generation() }
+func (l *Landmarks) Note(tid raidstorage.TID, pos int64, truncations int) {
+	l.l.add(tid, pos, truncations)
+}
+func (l *Landmarks) Cut(pos int64) { l.l.truncate(pos) }
+func (l *Landmarks) Len() int      { return len(l.l.points) }
 func (l *Landmarks) Around(from raidstorage.TID, start, end int64) (front, back int64) {
 	return l.l.around(from, start, end)
 }
 
 // KeepsRoom tells whether there is room for foretold transactions, after the attempt to get it has ended.
 func KeepsRoom(s *Storage) bool {
-	s.kept.isThere(s)
+	s.reserve.ready(s)
 	s.calls.Wait()
-	return s.kept.isThere(s)
+	return s.reserve.ready(s)
 }
 
 // RoomLeft is how much of it there is now.
 func RoomLeft(s *Storage) int64 {
-	s.kept.mu.Lock()
-	defer s.kept.mu.Unlock()
-	return s.kept.size
+	s.reserve.mu.Lock()
+	defer s.reserve.mu.Unlock()
+	return s.reserve.size
 }
 
 // ExplainNoSpace is what I/O errors pass through, on a file system with so many free inodes.

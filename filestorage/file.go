@@ -46,12 +46,12 @@ func readCached(f file, b []byte, off int64) bool {
 	return osfile.ReadFull(f, b, off) == nil // a test's file
 }
 
-// maxSiblings bounds the search for a free name.
-const maxSiblings = 1 << 20
+// maxNumbered bounds the search for a free name.
+const maxNumbered = 1 << 20
 
-// newSibling creates the first file path.suffixN that is not there yet.
-func newSibling(path, suffix string) (*os.File, error) {
-	for i := range maxSiblings {
+// createNumbered creates the first file path.suffixN that is not there yet.
+func createNumbered(path, suffix string) (*os.File, error) {
+	for i := range maxNumbered {
 		f, err := osfile.CreateLike(fmt.Sprintf("%s.%s%d", path, suffix, i), os.O_RDWR|os.O_EXCL, path)
 		if !errors.Is(err, fs.ErrExist) {
 			return f, err
@@ -129,9 +129,9 @@ func (w *window) fill(off int64, n int) error {
 }
 
 // header reads the header of the transaction at pos.
-func (w *window) header(pos int64) (txnHeader, *flaw, error) {
+func (w *window) header(pos int64) (txnHeader, *defect, error) {
 	if pos+txnHeaderLen > w.end {
-		return txnHeader{pos: pos}, &flaw{pos: pos, tear: true, reason: "transaction header is incomplete"}, nil
+		return txnHeader{pos: pos}, &defect{pos: pos, torn: true, reason: "transaction header is incomplete"}, nil
 	}
 	b, err := w.at(pos, txnHeaderLen)
 	if err != nil {
@@ -164,11 +164,11 @@ func clip(b []byte) []byte {
 	return b[:len(b):len(b)]
 }
 
-// anotherTID names the way out of what is no damage, see renumbered.
-const anotherTID = `record tid differs from its transaction's tid, as in a ZODB copy of a file with out-of-order tids; run "zeoraid fs recover" to write a copy with matching tids`
+// reasonTIDMismatch names the way out of what is no damage, see renumbered.
+const reasonTIDMismatch = `record tid differs from its transaction's tid, as in a ZODB copy of a file with out-of-order tids; run "zeoraid fs recover" to write a copy with matching tids`
 
 // record reads the header of the record at pos in the transaction with header h.
-func (w *window) record(pos int64, h txnHeader) (recordHeader, *flaw, error) {
+func (w *window) record(pos int64, h txnHeader) (recordHeader, *defect, error) {
 	b, err := w.at(pos, int(max(0, min(maxRecordHeaderLen, h.end()-pos))))
 	if err != nil {
 		return recordHeader{}, nil, err
@@ -177,31 +177,31 @@ func (w *window) record(pos int64, h txnHeader) (recordHeader, *flaw, error) {
 	switch {
 	case bad != nil:
 	case rec.txn != h.pos:
-		bad = &flaw{pos: pos, oid: rec.oid, tid: rec.tid, reason: "record does not point to its transaction"}
+		bad = &defect{pos: pos, oid: rec.oid, tid: rec.tid, reason: "record does not point to its transaction"}
 	case rec.tid != h.tid:
-		bad = &flaw{pos: pos, oid: rec.oid, tid: rec.tid, reason: anotherTID}
+		bad = &defect{pos: pos, oid: rec.oid, tid: rec.tid, reason: reasonTIDMismatch}
 	}
 	if bad != nil && allZero(b) {
-		bad.tear = true // never written: the file system had made the file longer already
+		bad.torn = true // never written: the file system had made the file longer already
 	}
 	return rec, bad, nil
 }
 
 // trailer checks the length at the end of the transaction.
-func (w *window) trailer(h txnHeader) (*flaw, error) {
+func (w *window) trailer(h txnHeader) (*defect, error) {
 	b, err := w.at(h.end(), trailerLen)
 	if err != nil {
 		return nil, err
 	}
 	if binary.BigEndian.Uint64(b) != uint64(h.length) {
-		return &flaw{pos: h.pos, tid: h.tid, tear: true, reason: "transaction header and trailer lengths differ"}, nil
+		return &defect{pos: h.pos, tid: h.tid, torn: true, reason: "transaction header and trailer lengths differ"}, nil
 	}
 	return nil, nil
 }
 
 // complete returns the header of the transaction at pos, a flaw unless all of it is
 // there.
-func (w *window) complete(pos int64) (txnHeader, *flaw, error) {
+func (w *window) complete(pos int64) (txnHeader, *defect, error) {
 	h, bad, err := w.header(pos)
 	if bad != nil || err != nil {
 		return h, bad, err
@@ -214,7 +214,7 @@ func (w *window) complete(pos int64) (txnHeader, *flaw, error) {
 }
 
 // eachRecord calls visit for each record of the transaction h. It stops at the first invalid one.
-func (w *window) eachRecord(h txnHeader, visit func(recordHeader)) (*flaw, error) {
+func (w *window) eachRecord(h txnHeader, visit func(recordHeader)) (*defect, error) {
 	for pos := h.records(); pos < h.end(); {
 		rec, bad, err := w.record(pos, h)
 		if bad != nil || err != nil {
@@ -228,18 +228,18 @@ func (w *window) eachRecord(h txnHeader, visit func(recordHeader)) (*flaw, error
 
 // before returns the header of the transaction that ends at pos, found by its
 // trailing length.
-func (w *window) before(pos int64) (txnHeader, *flaw, error) {
+func (w *window) before(pos int64) (txnHeader, *defect, error) {
 	b, err := w.at(pos-trailerLen, trailerLen)
 	if err != nil {
 		return txnHeader{}, nil, err
 	}
 	length := binary.BigEndian.Uint64(b)
 	if length > uint64(pos-magicLen-trailerLen) {
-		return txnHeader{}, &flaw{pos: pos - trailerLen, reason: "transaction trailer length exceeds the file size"}, nil
+		return txnHeader{}, &defect{pos: pos - trailerLen, reason: "transaction trailer length exceeds the file size"}, nil
 	}
 	h, bad, err := w.header(pos - trailerLen - int64(length))
 	if bad == nil && err == nil && uint64(h.length) != length {
-		bad = &flaw{pos: h.pos, tid: h.tid, reason: "transaction header and trailer lengths differ"}
+		bad = &defect{pos: h.pos, tid: h.tid, reason: "transaction header and trailer lengths differ"}
 	}
 	return h, bad, err
 }

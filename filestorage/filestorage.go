@@ -103,7 +103,7 @@ type Options struct {
 // Its internal locks are acquired in the order commit, syncing, naming, mu.
 type Storage struct {
 	path     string
-	real     string // of the data file, if path is a symbolic link, which stays one
+	realPath string // of the data file, if path is a symbolic link, which stays one
 	readOnly bool
 	sync     bool
 	clock    func() time.Time
@@ -114,30 +114,30 @@ type Storage struct {
 	repaired *Repair
 
 	// commit is held from a transaction's vote to its end: one slot.
-	commit  chan struct{}
-	writer  *vector       // of the transaction that holds commit, reused
-	placed  *blobSurvey   // what removeOrphan goes by; of who holds commit, too
-	copying bool          // whether the log is an unfinished copy, see copyingSuffix; likewise
-	packing chan struct{} // held by Pack: one slot
-	staged  *stagedPack   // guarded by packing, and by Close when no call is under way any more
-	dir     dirOps        // what Pack does with names
-	dropOld bool
+	commit       chan struct{}
+	writer       *offsetWriter // of the transaction that holds commit, reused
+	orphanFilter *blobFilter   // what removeOrphan goes by; of who holds commit, too
+	copying      bool          // whether the log is an unfinished copy, see copyingSuffix; likewise
+	packing      chan struct{} // held by Pack: one slot
+	staged       *stagedPack   // guarded by packing, and by Close when no call is under way any more
+	dir          dirOps        // what Pack does with names
+	dropOld      bool
 	// blobsMissed: see raidstorage.BlobPlace.
 	blobsMissed bool
 	closing     chan struct{} // closed by Close, for those who wait for commit
 	syncing     chan struct{} // held by the one who works the queue off: one slot
-	crowded     bool          // whether others committed during the last sync of the queue; guarded by syncing
-	regulars    regulars      // see gather.go; guarded by syncing
+	contended   bool          // whether others committed during the last sync of the queue; guarded by syncing
+	delay       delayPolicy   // see gather.go; guarded by syncing
 
-	kept keptRoom
+	reserve spaceReserve
 
-	settleAfter int // the constant, but for tests
+	flushAfter int // the constant, but for tests
 
 	// What the index is saved with, see indexsave.go.
 	saveAfter int64
 	saver     sync.WaitGroup
 	saveDue   chan struct{} // tells the saver that there is something to do: one slot
-	naming    chan struct{} // held while the index file becomes another one: one slot
+	renaming  chan struct{} // held while the index file becomes another one: one slot
 
 	following   chan struct{} // held by Follow: one slot
 	subscribers subscribers
@@ -146,13 +146,13 @@ type Storage struct {
 	nextShard atomic.Uint32
 	python2   atomic.Bool    // whether the file has the magic of Python 2
 	calls     sync.WaitGroup // calls under way that no source counts; Add only with mu held and closed false, or within a call
-	// cuts counts the truncations. A reader that sees it change may have read bytes
+	// truncations counts the truncations. A reader that sees it change may have read bytes
 	// that are not part of the file any more, and reads again.
-	cuts atomic.Uint64
+	truncations atomic.Uint64
 	// packs counts those that have put another file in place, with the commit lock held.
 	packs atomic.Uint64
-	// mended counts the blobs that were put in place for earlier transactions.
-	mended atomic.Uint64
+	// blobRepairs counts the blobs that were put in place for earlier transactions.
+	blobRepairs atomic.Uint64
 
 	mu     sync.RWMutex    // guards the fields below; never held across I/O
 	index  *oidindex.Index // of the finished transactions
@@ -162,24 +162,24 @@ type Storage struct {
 		end  int64
 		last raidstorage.TID
 	}
-	oids     raidstorage.OID      // the highest oid given out or stored, up to MaxGivenOID
-	saved    int64                // where the index file ends, 0 if there is none
-	saves    bool                 // whether the index is saved by more than Close
-	saving   bool                 // whether the saver was started
-	tried    int64                // up to where it was to be saved the last time
-	unsaved  int                  // how many transactions were shown since then
-	voted    *txn                 // the transaction that holds commit
-	replaced map[*source]struct{} // files that iterators still read
+	highestOID   raidstorage.OID      // the highest oid given out or stored, up to MaxGivenOID
+	savedEnd     int64                // where the index file ends, 0 if there is none
+	autosave     bool                 // whether the index is saved by more than Close
+	saverStarted bool                 // whether the saver was started
+	attemptedEnd int64                // up to where it was to be saved the last time
+	unsaved      int                  // how many transactions were shown since then
+	voted        *txn                 // the transaction that holds commit
+	replaced     map[*source]struct{} // files that iterators still read
 	// What Finish has taken but the disk may not have, see group.go.
 	queue     []*pending
-	settling  bool                      // whether somebody works it off in the background
+	flushing  bool                      // whether somebody works it off in the background
 	synced    int                       // how many at its beginning are synced, but for their status
-	company   company                   // see gather.go
+	target    batchTarget               // see gather.go
 	queuedAt  map[raidstorage.OID]int64 // records that are in it and not shown
-	unsettled []unsettled               // those of it that are shown
+	deferred  []deferredStatus          // those of it that are shown
 	tail      int64                     // where it ends: end if it is empty
 	tailTID   raidstorage.TID           // of its last transaction: last if it is empty
-	seals     seals
+	checksums checksumState
 
 	spills   map[*spill]struct{}
 	broken   string // why nothing can be written any more
@@ -246,13 +246,13 @@ func (s *Storage) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error)
 	if err := s.writableLocked(); err != nil {
 		return nil, err
 	}
-	if raidstorage.OID(n) > raidstorage.MaxGivenOID-s.oids {
+	if raidstorage.OID(n) > raidstorage.MaxGivenOID-s.highestOID {
 		return nil, &raidstorage.InvalidError{Op: "new oids", Reason: "the oid space is exhausted"}
 	}
 	oids := make([]raidstorage.OID, n)
 	for i := range oids {
-		s.oids++
-		oids[i] = s.oids
+		s.highestOID++
+		oids[i] = s.highestOID
 	}
 	return oids, nil
 }
@@ -300,7 +300,7 @@ func (s *Storage) Close() error {
 // release gives everything back, whatever fails on the way.
 func (s *Storage) release() error {
 	var errs []error
-	s.kept.close()
+	s.reserve.close()
 	for sp := range s.spills {
 		errs = append(errs, sp.close())
 	}
@@ -321,8 +321,8 @@ func (s *Storage) release() error {
 		// A durable index of data that is not would be found out at open, but
 		// then the whole file would be read.
 		errs = append(errs, s.f.Sync())
-		if s.saved != s.end && errors.Join(errs...) == nil {
-			named, err := s.isNamed()
+		if s.savedEnd != s.end && errors.Join(errs...) == nil {
+			named, err := s.pathMatches()
 			if err == nil && named {
 				end, last := s.lastLocked()
 				named, err = endsWith(s.f.file, end, last)
@@ -398,12 +398,12 @@ func (s *Storage) fail(reason string, err error) {
 }
 
 // corrupt makes a flaw the error that callers see.
-func (s *Storage) corrupt(f *flaw) error {
+func (s *Storage) corrupt(f *defect) error {
 	return &raidstorage.CorruptError{Storage: s.path, Offset: f.pos, OID: f.oid, TID: f.tid, Reason: f.reason}
 }
 
-// check joins the two ways in which reading can fail.
-func (s *Storage) check(f *flaw, err error) error {
+// readError joins the two ways in which reading can fail.
+func (s *Storage) readError(f *defect, err error) error {
 	switch {
 	case err != nil:
 		return s.ioError("read", err)

@@ -41,7 +41,7 @@ func (t *txn) StartFinish(context.Context) (wait func(context.Context) error, er
 	if s.sync {
 		last, err = s.enqueue(p)
 	} else {
-		err = s.commitNow(p)
+		err = s.commitUnsynced(p)
 	}
 	t.end()
 	if err != nil {

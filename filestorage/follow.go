@@ -50,7 +50,7 @@ func (s *Storage) Follow(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return s.tell(ctx, before)
+	return s.notify(ctx, before)
 }
 
 const followAttempts = 3
@@ -87,23 +87,23 @@ func (s *Storage) catchUp(ctx context.Context) error {
 	case size <= s.end:
 		return nil
 	}
-	sc := &scanner{s: s, index: oidindex.New(), last: s.last, steps: s.f.stepsAfter(s.last), w: window{r: f, end: size}}
+	sc := &scanner{s: s, index: oidindex.New(), last: s.last, order: s.f.orderAfter(s.last), w: window{r: f, end: size}}
 	end, _, err := sc.scan(ctx, s.end)
 	if err == nil && s.end == magicLen && end > magicLen {
-		err = s.readDialect("follow") // the first transaction has decided it
+		err = s.readMagic("follow") // the first transaction has decided it
 	}
 	if err != nil {
 		return err
 	}
 	s.f.extend(end)
-	s.f.keepSteps(sc.steps)
+	s.f.setOrder(sc.order)
 	sc.index.Sort()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for e := range sc.index.From(0) {
 		s.index.Set(e.OID, e.Pos)
 	}
-	s.end, s.last, s.oids = end, sc.last, s.index.HighestGiven()
+	s.end, s.last, s.highestOID = end, sc.last, s.index.HighestGiven()
 	return nil
 }
 
@@ -132,19 +132,19 @@ func (s *Storage) reload(ctx context.Context, cut bool) error {
 	}
 	s.log.Info("data file was replaced or truncated; reloading it", "backend", s.path, "tid", next.last)
 	s.replace(next.f, func() {
-		s.index, s.end, s.last, s.oids = next.index, next.end, next.last, next.index.HighestGiven()
+		s.index, s.end, s.last, s.highestOID = next.index, next.end, next.last, next.index.HighestGiven()
 		if cut {
-			s.cuts.Add(1)
+			s.truncations.Add(1)
 		}
 		s.python2.Store(next.python2.Load())
 	})
 	return nil
 }
 
-// tell calls the subscribers for the transactions after tid. The caller holds
+// notify calls the subscribers for the transactions after tid. The caller holds
 // following, so that they come in order.
-func (s *Storage) tell(ctx context.Context, after raidstorage.TID) error {
-	if s.last <= after || s.subscribers.none() {
+func (s *Storage) notify(ctx context.Context, after raidstorage.TID) error {
+	if s.last <= after || s.subscribers.empty() {
 		return nil
 	}
 	r, err := s.newLogReader(ctx)
@@ -217,7 +217,7 @@ func (b *subscribers) add(notify func(raidstorage.Invalidation)) (cancel func())
 	}
 }
 
-func (b *subscribers) none() bool {
+func (b *subscribers) empty() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return len(b.all) == 0

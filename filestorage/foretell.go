@@ -17,7 +17,7 @@ var _ raidstorage.Foreteller = (*Storage)(nil)
 // Foretell pre-validates a vote. It implements [raidstorage.Foreteller]. If it returns true,
 // Vote accepts the transaction.
 func (s *Storage) Foretell(voter raidstorage.Storage, plans []raidstorage.Plan, size int64) bool {
-	if voter != raidstorage.Storage(s) || s.readOnly || size > maxForetold || !s.kept.isThere(s) {
+	if voter != raidstorage.Storage(s) || s.readOnly || size > maxEarlyVoteBytes || !s.reserve.ready(s) {
 		return false
 	}
 	sc := s.scratch()
@@ -29,7 +29,7 @@ func (s *Storage) Foretell(voter raidstorage.Storage, plans []raidstorage.Plan, 
 		}
 		fits := pos == 0 && !p.Check && raidstorage.CheckStoredOID(p.OID, p.Serial) == nil
 		if pos != 0 {
-			h, ok := v.headerAtOnce(pos, sc.buf[:recordHeaderLen])
+			h, ok := v.cachedHeader(pos, sc.buf[:recordHeaderLen])
 			// Without data it is a deletion or an undo, which Vote looks into.
 			fits = ok && h.oid == p.OID && h.tid == p.Serial && h.size > 0
 		}
@@ -43,8 +43,8 @@ func (s *Storage) Foretell(voter raidstorage.Storage, plans []raidstorage.Plan, 
 // Packs returns a value that changes after every pack. It implements [raidstorage.Foreteller].
 func (s *Storage) Packs() uint64 { return s.packs.Load() + 1 }
 
-// headerAtOnce reads the header of a record, if that needs no disk.
-func (v *view) headerAtOnce(pos int64, buf []byte) (recordHeader, bool) {
+// cachedHeader reads the header of a record, if that needs no disk.
+func (v *view) cachedHeader(pos int64, buf []byte) (recordHeader, bool) {
 	if pos+recordHeaderLen > v.end || !readCached(v.src.file, buf, pos) {
 		return recordHeader{}, false
 	}
@@ -53,56 +53,56 @@ func (v *view) headerAtOnce(pos int64, buf []byte) (recordHeader, bool) {
 }
 
 const (
-	// maxForetold is how much may be foretold and not committed yet, in bytes of records.
-	maxForetold = 1 << 20
-	// keptBytes are more, for what a file system needs itself.
-	keptBytes = 2 * maxForetold
-	// giveMore is that for one transaction.
-	giveMore = 8 << 10
-	// spareBytes must be free beside it: where the disk is nearly full the last room is for all commits.
-	spareBytes = 16 * keptBytes
-	// keepAgain is how long nothing is foretold after there was no room.
-	keepAgain = 10 * time.Second
+	// maxEarlyVoteBytes is how much may be foretold and not committed yet, in bytes of records.
+	maxEarlyVoteBytes = 1 << 20
+	// reserveBytes are more, for what a file system needs itself.
+	reserveBytes = 2 * maxEarlyVoteBytes
+	// reserveOverhead is that for one transaction.
+	reserveOverhead = 8 << 10
+	// minFreeBytes must be free beside it: where the disk is nearly full the last room is for all commits.
+	minFreeBytes = 16 * reserveBytes
+	// reserveRetry is how long nothing is foretold after there was no room.
+	reserveRetry = 10 * time.Second
 )
 
-// keptRoom is a file without a name that takes room on the disk, so that foretold transactions can be
+// spaceReserve is a file without a name that takes room on the disk, so that foretold transactions can be
 // written when the disk is full (rule A3).
-type keptRoom struct {
-	mu    sync.Mutex // guards the fields below
-	f     *os.File   // nil: there is none
-	size  int64
-	tried time.Time // when it was last begun to be made
+type spaceReserve struct {
+	mu        sync.Mutex // guards the fields below
+	f         *os.File   // nil: there is none
+	size      int64
+	attempted time.Time // when it was last begun to be made
 }
 
-// isThere tells whether all of the room is there. If not, it is made in the background.
-func (k *keptRoom) isThere(s *Storage) bool {
+// ready tells whether all of the room is there. If not, it is made in the background.
+func (k *spaceReserve) ready(s *Storage) bool {
 	if !k.mu.TryLock() {
 		return false // some is given away, which may take as long as the disk does
 	}
 	defer k.mu.Unlock()
-	if k.size == keptBytes {
+	if k.size == reserveBytes {
 		return true
 	}
-	if now := time.Now(); now.Sub(k.tried) > keepAgain && s.enter() == nil {
-		k.tried = now
+	if now := time.Now(); now.Sub(k.attempted) > reserveRetry && s.enter() == nil {
+		k.attempted = now
 		go func() {
 			defer s.calls.Done()
-			f, err := takeRoom(s.real)
+			f, err := createReserve(s.realPath)
 			if err != nil {
 				return // the disk is full, or nearly
 			}
 			k.mu.Lock()
 			defer k.mu.Unlock()
 			k.closeLocked()
-			k.f, k.size = f, keptBytes
+			k.f, k.size = f, reserveBytes
 		}()
 	}
 	return false
 }
 
-// takeRoom makes the file, on the disk of path. Its bytes are random, as some file systems store others in less room.
-func takeRoom(path string) (*os.File, error) {
-	if free, _, err := osfile.DiskSpace(filepath.Dir(path)); err == nil && free < spareBytes {
+// createReserve makes the file, on the disk of path. Its bytes are random, as some file systems store others in less room.
+func createReserve(path string) (*os.File, error) {
+	if free, _, err := osfile.DiskSpace(filepath.Dir(path)); err == nil && free < minFreeBytes {
 		return nil, syscall.ENOSPC
 	}
 	name := path + ".room"
@@ -113,7 +113,7 @@ func takeRoom(path string) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	b := make([]byte, keptBytes)
+	b := make([]byte, reserveBytes)
 	_, _ = rand.Read(b) // it does not fail
 	err = os.Remove(name)
 	if err == nil {
@@ -129,24 +129,24 @@ func takeRoom(path string) (*os.File, error) {
 	return f, nil
 }
 
-// give frees as much as a transaction of size bytes needs, and leaves the rest to others. False: nothing was left.
-func (k *keptRoom) give(size int64) bool {
+// release frees as much as a transaction of size bytes needs, and leaves the rest to others. False: nothing was left.
+func (k *spaceReserve) release(size int64) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.size == 0 {
 		return false
 	}
-	k.size, k.tried = max(0, k.size-size-giveMore), time.Now()
+	k.size, k.attempted = max(0, k.size-size-reserveOverhead), time.Now()
 	return k.f.Truncate(k.size) == nil
 }
 
-func (k *keptRoom) close() {
+func (k *spaceReserve) close() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.closeLocked()
 }
 
-func (k *keptRoom) closeLocked() {
+func (k *spaceReserve) closeLocked() {
 	if k.f != nil {
 		_ = k.f.Close() // its bytes are of no use to anybody
 	}

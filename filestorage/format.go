@@ -44,20 +44,20 @@ const (
 	statusUndone = raidstorage.TxnStatus('u')
 )
 
-// flaw is a place where the bytes are not what the format says.
-type flaw struct {
+// defect is a place where the bytes are not what the format says.
+type defect struct {
 	pos    int64
 	oid    raidstorage.OID
 	tid    raidstorage.TID
 	reason string
-	// tear is true if a write that never ended explains it: bytes that are missing
+	// torn is true if a write that never ended explains it: bytes that are missing
 	// or were never written. Else written bytes have changed.
-	tear bool
+	torn bool
 	// undecided is true if nothing is wrong but that the transaction was not finished.
 	undecided bool
 }
 
-func (f *flaw) Error() string { return fmt.Sprintf("at offset %d: %s", f.pos, f.reason) }
+func (f *defect) Error() string { return fmt.Sprintf("at offset %d: %s", f.pos, f.reason) }
 
 // txnHeader is the fixed part of a transaction, with its place.
 type txnHeader struct {
@@ -77,8 +77,8 @@ func (h txnHeader) records() int64 { return h.pos + h.headerLen() }
 func (h txnHeader) end() int64     { return h.pos + h.length }
 func (h txnHeader) next() int64    { return h.pos + h.length + trailerLen }
 
-// lenientHeader reads a header without judging it.
-func lenientHeader(b []byte, pos int64) (h txnHeader, length uint64) {
+// decodeTxnHeader reads a header without judging it.
+func decodeTxnHeader(b []byte, pos int64) (h txnHeader, length uint64) {
 	return txnHeader{
 		pos:     pos,
 		tid:     raidstorage.TID(binary.BigEndian.Uint64(b)),
@@ -91,23 +91,23 @@ func lenientHeader(b []byte, pos int64) (h txnHeader, length uint64) {
 
 // parseTxnHeader reads the header at pos from b, of at least txnHeaderLen bytes.
 // The transaction must end at or before fileEnd.
-func parseTxnHeader(b []byte, pos, fileEnd int64) (txnHeader, *flaw) {
-	h, length := lenientHeader(b, pos)
+func parseTxnHeader(b []byte, pos, fileEnd int64) (txnHeader, *defect) {
+	h, length := decodeTxnHeader(b, pos)
 	switch {
 	case length > uint64(fileEnd) || pos+int64(length)+trailerLen > fileEnd:
-		return h, &flaw{pos: pos, tid: h.tid, tear: true, reason: "transaction extends beyond the end of the file"}
+		return h, &defect{pos: pos, tid: h.tid, torn: true, reason: "transaction extends beyond the end of the file"}
 	case int64(length) < h.headerLen():
-		return h, &flaw{pos: pos, tid: h.tid, tear: true, reason: "transaction is shorter than its header"}
+		return h, &defect{pos: pos, tid: h.tid, torn: true, reason: "transaction is shorter than its header"}
 	}
 	h.length = int64(length)
 	if h.tid == 0 || h.tid > raidstorage.MaxTID {
-		return h, &flaw{pos: pos, tid: h.tid, reason: "invalid transaction id"}
+		return h, &defect{pos: pos, tid: h.tid, reason: "invalid transaction id"}
 	}
 	switch h.status {
 	case raidstorage.StatusNormal, raidstorage.StatusPacked, statusUndone, statusCheckpoint:
 		return h, nil
 	}
-	return h, &flaw{pos: pos, tid: h.tid, reason: fmt.Sprintf("transaction status is %q", byte(h.status))}
+	return h, &defect{pos: pos, tid: h.tid, reason: fmt.Sprintf("transaction status is %q", byte(h.status))}
 }
 
 // appendTxnHeader appends the header and the metadata of a transaction.
@@ -154,9 +154,9 @@ const maxRecordHeaderLen = recordHeaderLen + pointerLen
 // parseRecordHeader reads the header at pos, and the back pointer if there is one,
 // from b. The record must end at or before end. Pointers must point backwards,
 // which also makes every chain of them end.
-func parseRecordHeader(b []byte, pos, end int64) (recordHeader, *flaw) {
+func parseRecordHeader(b []byte, pos, end int64) (recordHeader, *defect) {
 	if len(b) < recordHeaderLen || pos+recordHeaderLen+1 > end {
-		return recordHeader{pos: pos}, &flaw{pos: pos, reason: "record header extends beyond its transaction"}
+		return recordHeader{pos: pos}, &defect{pos: pos, reason: "record header extends beyond its transaction"}
 	}
 	h := recordHeader{
 		pos: pos,
@@ -165,8 +165,8 @@ func parseRecordHeader(b []byte, pos, end int64) (recordHeader, *flaw) {
 	}
 	prev, txn := binary.BigEndian.Uint64(b[16:]), binary.BigEndian.Uint64(b[24:])
 	version, size := binary.BigEndian.Uint16(b[32:]), binary.BigEndian.Uint64(b[34:])
-	bad := func(reason string) (recordHeader, *flaw) {
-		return h, &flaw{pos: pos, oid: h.oid, tid: h.tid, reason: reason}
+	bad := func(reason string) (recordHeader, *defect) {
+		return h, &defect{pos: pos, oid: h.oid, tid: h.tid, reason: reason}
 	}
 	switch {
 	case version != 0:

@@ -16,71 +16,71 @@ import (
 // if still others came during the sync: after each such time twice as many rounds do without.
 
 const (
-	// patience is for how many syncs' time a round waits. With less, eight committers on a fast disk
-	// and a slow processor do not all come in time. maxPatience bounds it, however slow the disk is.
-	patience    = 5
-	maxPatience = 10 * time.Millisecond
-	// maxRest is how many rounds do not wait after one that did so in vain, at most.
-	maxRest = 1024
-	// trusted is after how many waits in a row that were of use the earlier ones are forgotten.
-	trusted = 8
+	// delayFactor is for how many syncs' time a round waits. With less, eight committers on a fast disk
+	// and a slow processor do not all come in time. maxDelay bounds it, however slow the disk is.
+	delayFactor = 5
+	maxDelay    = 10 * time.Millisecond
+	// maxBackoffRounds is how many rounds do not wait after one that did so in vain, at most.
+	maxBackoffRounds = 1024
+	// backoffResetStreak is after how many waits in a row that were of use the earlier ones are forgotten.
+	backoffResetStreak = 8
 )
 
-// regulars is what the last rounds tell of the committers. It is guarded by Storage.syncing.
-type regulars struct {
+// delayPolicy is what the last rounds tell of the committers. It is guarded by Storage.syncing.
+type delayPolicy struct {
 	counts [4]int           // how many waited when a sync ended
 	took   [4]time.Duration // that sync
 	next   int              // in both
 
-	came           int // for how many this round has waited; 0 if it has not, or in vain
-	rest, lastRest int // rounds that do not wait: from now on, and after the last wait in vain
-	streak         int // waits of use since then
+	awaited       int // for how many this round has waited; 0 if it has not, or in vain
+	skip, backoff int // rounds that do not wait: from now on, and after the last wait in vain
+	streak        int // waits of use since then
 }
 
-// saw follows a sync.
-func (r *regulars) saw(waiting int, took time.Duration) {
+// observe follows a sync.
+func (r *delayPolicy) observe(waiting int, took time.Duration) {
 	r.counts[r.next], r.took[r.next] = waiting, took
 	r.next = (r.next + 1) % len(r.counts)
 	switch {
-	case r.came == 0:
-	case waiting > r.came:
-		r.inVain()
+	case r.awaited == 0:
+	case waiting > r.awaited:
+		r.backOff()
 	default:
-		if r.streak++; r.streak >= trusted {
-			r.lastRest = 0
+		if r.streak++; r.streak >= backoffResetStreak {
+			r.backoff = 0
 		}
 	}
-	r.came = 0
+	r.awaited = 0
 }
 
 // expect returns for how many this round waits, and how long.
-func (r *regulars) expect() (int, time.Duration) {
-	if r.rest > 0 {
-		r.rest--
+func (r *delayPolicy) expect() (int, time.Duration) {
+	if r.skip > 0 {
+		r.skip--
 		return 0, 0
 	}
 	var sum time.Duration
 	for _, d := range r.took {
 		sum += d
 	}
-	return slices.Max(r.counts[:]), min(patience*sum/time.Duration(len(r.took)), maxPatience)
+	return slices.Max(r.counts[:]), min(delayFactor*sum/time.Duration(len(r.took)), maxDelay)
 }
 
-func (r *regulars) inVain() {
-	r.lastRest = min(2*r.lastRest+1, maxRest)
-	r.rest, r.streak = r.lastRest, 0
+func (r *delayPolicy) backOff() {
+	r.backoff = min(2*r.backoff+1, maxBackoffRounds)
+	r.skip, r.streak = r.backoff, 0
 }
 
-// company is what a round waits for.
-type company struct {
-	of    int           // how many
-	there chan struct{} // closed when they are; nil: no round waits
+// batchTarget is what a round waits for.
+type batchTarget struct {
+	size    int           // how many
+	reached chan struct{} // closed when they are; nil: no round waits
 }
 
-// gather returns when the next round is to begin. The caller holds syncing.
-func (s *Storage) gather() {
-	want, most := s.regulars.expect()
-	there := s.invite(want)
+// delayRound returns when the next round is to begin. The caller holds syncing.
+func (s *Storage) delayRound() {
+	want, most := s.delay.expect()
+	there := s.setTarget(want)
 	if there == nil {
 		s.yield()
 		return
@@ -89,42 +89,42 @@ func (s *Storage) gather() {
 	defer timer.Stop()
 	select {
 	case <-there:
-		s.regulars.came = want
+		s.delay.awaited = want
 	case <-timer.C:
-		clear(s.regulars.counts[:]) // they may be gone
-		s.regulars.inVain()
+		clear(s.delay.counts[:]) // they may be gone
+		s.delay.backOff()
 	}
 }
 
-// invite returns what is closed when want committers wait; nil if they do already, or
+// setTarget returns what is closed when want committers wait; nil if they do already, or
 // if some have waited for a sync before.
-func (s *Storage) invite(want int) <-chan struct{} {
+func (s *Storage) setTarget(want int) <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.company = company{}
+	s.target = batchTarget{}
 	if n := s.waitingLocked(); n > 0 && n < want && s.synced == 0 {
-		s.company = company{want, make(chan struct{})}
+		s.target = batchTarget{want, make(chan struct{})}
 	}
-	return s.company.there
+	return s.target.reached
 }
 
-// arrivedLocked follows a transaction that was put into the queue.
-func (s *Storage) arrivedLocked() {
-	if s.company.there != nil && s.waitingLocked() >= s.company.of {
-		close(s.company.there)
-		s.company = company{}
+// signalTargetLocked follows a transaction that was put into the queue.
+func (s *Storage) signalTargetLocked() {
+	if s.target.reached != nil && s.waitingLocked() >= s.target.size {
+		close(s.target.reached)
+		s.target = batchTarget{}
 	}
 }
 
 // waitingLocked returns how many transactions are in the queue, but for deferred ones.
-func (s *Storage) waitingLocked() int { return len(s.queue) - len(s.unsettled) }
+func (s *Storage) waitingLocked() int { return len(s.queue) - len(s.deferred) }
 
 // yield lets those who are about to put a transaction into the queue do so.
 // It is over at once if there is nobody; who has voted may be waiting for a client, and
 // is not waited for.
 func (s *Storage) yield() {
 	var start time.Time
-	for n, idle := s.unsynced(), 0; n > 0 && idle < gatherIdle; {
+	for n, idle := s.unsynced(), 0; n > 0 && idle < maxIdleYields; {
 		runtime.Gosched() // whoever can run goes first
 		now := s.unsynced()
 		if now <= n {
@@ -134,16 +134,16 @@ func (s *Storage) yield() {
 		n, idle = now, 0
 		if start.IsZero() {
 			start = time.Now()
-		} else if time.Since(start) > maxGather {
+		} else if time.Since(start) > maxYieldTime {
 			return
 		}
 	}
 }
 
 const (
-	gatherIdle = 8
-	// maxGather is short beside a sync.
-	maxGather = 100 * time.Microsecond
+	maxIdleYields = 8
+	// maxYieldTime is short beside a sync.
+	maxYieldTime = 100 * time.Microsecond
 )
 
 // unsynced returns how many transactions of the queue wait for their first sync.

@@ -78,8 +78,8 @@ const (
 	maxDeferredBytes = 64 << 20
 )
 
-// unsettled is a finished transaction whose status in the file is 'c' still.
-type unsettled struct {
+// deferredStatus is a finished transaction whose status in the file is 'c' still.
+type deferredStatus struct {
 	pos    int64
 	status raidstorage.TxnStatus
 }
@@ -98,23 +98,23 @@ func (s *Storage) enqueue(p *pending) (wait *pending, err error) {
 		return nil, err // the queue before it has failed
 	}
 	// Not before those that it follows.
-	p.shown = p.t.meta.Deferred && s.end == s.tail
+	p.published = p.t.meta.Deferred && s.end == s.tail
 	s.queue = append(s.queue, p)
-	s.tail, s.tailTID, s.seals.last = p.next, p.tid, p.sealed
-	if !p.shown {
+	s.tail, s.tailTID, s.checksums.last = p.next, p.tid, p.checksummed
+	if !p.published {
 		for i := range p.records {
 			s.queuedAt[p.records[i].oid] = p.records[i].pos
 		}
-		s.arrivedLocked()
+		s.signalTargetLocked()
 		return p, nil
 	}
-	s.unsettled = append(s.unsettled, unsettled{p.pos, p.status})
-	s.showLocked(p)
-	return s.settleLocked(p), nil
+	s.deferred = append(s.deferred, deferredStatus{p.pos, p.status})
+	s.publishLocked(p)
+	return s.scheduleFlushLocked(p), nil
 }
 
-// showLocked makes a transaction visible.
-func (s *Storage) showLocked(p *pending) {
+// publishLocked makes a transaction visible.
+func (s *Storage) publishLocked(p *pending) {
 	for i := range p.records {
 		oid, pos := p.records[i].oid, p.records[i].pos
 		s.index.Set(oid, pos)
@@ -124,7 +124,7 @@ func (s *Storage) showLocked(p *pending) {
 	}
 	s.end, s.last = p.next, p.tid
 	s.unsaved++
-	s.askForSaveLocked()
+	s.requestSaveLocked()
 }
 
 // await waits until p is through the queue and returns how that went. Whoever waits
@@ -154,29 +154,29 @@ func (s *Storage) await(ctx context.Context, p *pending) error {
 
 // round is one round. The caller holds syncing, and the queue is not empty.
 func (s *Storage) round() {
-	s.gather()
+	s.delayRound()
 	began := time.Now()
 	s.mu.RLock()
-	batch, n, cuts := s.queue[:s.batchLocked()], len(s.queue), s.seals.cuts
+	batch, n, truncations := s.queue[:s.batchLocked()], len(s.queue), s.checksums.truncations
 	s.mu.RUnlock()
-	if err := s.settle(batch); err != nil {
+	if err := s.syncBatch(batch); err != nil {
 		s.failQueue(err)
 		return
 	}
 	s.mu.Lock()
-	s.crowded = s.voted != nil || len(s.queue) > n
-	s.regulars.saw(s.waitingLocked(), time.Since(began))
+	s.contended = s.voted != nil || len(s.queue) > n
+	s.delay.observe(s.waitingLocked(), time.Since(began))
 	for _, p := range batch {
-		if p.shown {
-			s.unsettled = s.unsettled[1:]
+		if p.published {
+			s.deferred = s.deferred[1:]
 		} else {
-			s.showLocked(p)
+			s.publishLocked(p)
 		}
-		s.seals.solid = p.next
+		s.checksums.durableEnd = p.next
 	}
 	s.queue = s.queue[len(batch):]
 	s.synced = n - len(batch)
-	s.seals.synced = cuts
+	s.checksums.synced = truncations
 	s.mu.Unlock()
 	for _, p := range batch {
 		close(p.done)
@@ -187,22 +187,22 @@ func (s *Storage) round() {
 // status in this round, by rules G1 and G3.
 func (s *Storage) batchLocked() int {
 	n := 0
-	for n < len(s.queue) && n < maxBatch && s.queue[n].status == s.queue[0].status && (n < s.synced || s.queue[n].proves) {
+	for n < len(s.queue) && n < maxBatch && s.queue[n].status == s.queue[0].status && (n < s.synced || s.queue[n].singleSync) {
 		n++
 	}
 	return n
 }
 
-// settle writes the statuses and syncs.
-func (s *Storage) settle(batch []*pending) error {
+// syncBatch writes the statuses and syncs.
+func (s *Storage) syncBatch(batch []*pending) error {
 	for _, p := range batch {
 		if _, err := s.f.WriteAt([]byte{byte(p.status)}, p.pos+statusOffset); err != nil {
 			return s.ioError("finish", err)
 		}
 	}
 	sync := s.f.Sync
-	if s.crowded {
-		sync = s.f.syncBeside
+	if s.contended {
+		sync = s.f.syncAsync
 	}
 	if err := sync(); err != nil {
 		return s.ioError("finish: fsync", err)
@@ -255,7 +255,7 @@ func (s *Storage) Flush(ctx context.Context) error {
 		return err
 	}
 	defer s.calls.Done()
-	if err := s.lockCommit(ctx); err != nil { // has emptied the queue
+	if err := s.lockDrained(ctx); err != nil { // has emptied the queue
 		return err
 	}
 	defer func() { <-s.commit }()
@@ -271,9 +271,9 @@ func (s *Storage) Flush(ctx context.Context) error {
 	return nil
 }
 
-// commitNow finishes the voted transaction of a storage that does not sync, and
+// commitUnsynced finishes the voted transaction of a storage that does not sync, and
 // shows it. The caller holds the commit lock.
-func (s *Storage) commitNow(p *pending) error {
+func (s *Storage) commitUnsynced(p *pending) error {
 	if _, err := s.f.WriteAt([]byte{byte(p.status)}, p.pos+statusOffset); err != nil {
 		err = s.ioError("finish", err)
 		s.fail("transaction finish failed", err)
@@ -282,7 +282,7 @@ func (s *Storage) commitNow(p *pending) error {
 	s.f.extend(p.next)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.showLocked(p)
+	s.publishLocked(p)
 	s.tail, s.tailTID = p.next, p.tid
 	return nil
 }

@@ -55,23 +55,23 @@ func (v *view) history(ctx context.Context, oid raidstorage.OID, pos int64, limi
 
 // metaAt reads the metadata of the transaction at pos.
 func (v *view) metaAt(pos int64) (raidstorage.Meta, error) {
-	meta, err := v.metaNow(pos)
+	meta, err := v.rawMeta(pos)
 	if err != nil || meta.Status != statusCheckpoint {
 		return meta, err
 	}
 	v.s.mu.RLock()
-	meta.Status = finalStatus(v.s.unsettled, pos)
+	meta.Status = finalStatus(v.s.deferred, pos)
 	v.s.mu.RUnlock()
 	if meta.Status == statusCheckpoint { // it got its status after it was read
-		return v.metaNow(pos)
+		return v.rawMeta(pos)
 	}
 	return meta, nil
 }
 
-func (v *view) metaNow(pos int64) (raidstorage.Meta, error) {
+func (v *view) rawMeta(pos int64) (raidstorage.Meta, error) {
 	w := &window{r: v.src, end: v.end, buf: make([]byte, metaWindow)}
 	h, bad, err := w.header(pos)
-	if err := v.s.check(bad, err); err != nil {
+	if err := v.s.readError(bad, err); err != nil {
 		return raidstorage.Meta{}, err
 	}
 	meta, err := w.meta(h)

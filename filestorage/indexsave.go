@@ -11,7 +11,7 @@ import (
 
 // How the index file is saved while the storage is used.
 //
-// One goroutine, saveIndexes, writes it whenever enough was committed since. Commits
+// One goroutine, saveLoop, writes it whenever enough was committed since. Commits
 // and reads go on meanwhile. What is written is the index of one moment, of which two
 // things matter:
 //
@@ -46,24 +46,24 @@ const (
 	saveBatch = 2048
 )
 
-// errStale says that what was to be saved is of no use any more.
-var errStale = errors.New("transactions were truncated or packed, or too many objects changed, while the index was being saved")
+// errStaleSnapshot says that what was to be saved is of no use any more.
+var errStaleSnapshot = errors.New("transactions were truncated or packed, or too many objects changed, while the index was being saved")
 
-// startSaving makes the saver work. It may be time at once, after a crash.
-func (s *Storage) startSaving() {
+// startAutosave makes the saver work. It may be time at once, after a crash.
+func (s *Storage) startAutosave() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.saves = s.saveAfter >= 0
-	s.askForSaveLocked()
+	s.autosave = s.saveAfter >= 0
+	s.requestSaveLocked()
 }
 
-// askForSaveLocked wakes the saver if it is time, and starts it if there is none. Close
+// requestSaveLocked wakes the saver if it is time, and starts it if there is none. Close
 // ends it and waits.
-func (s *Storage) askForSaveLocked() {
-	if !s.saves || s.closed {
+func (s *Storage) requestSaveLocked() {
+	if !s.autosave || s.closed {
 		return
 	}
-	size := s.end - max(s.saved, s.tried)
+	size := s.end - max(s.savedEnd, s.attemptedEnd)
 	due := size >= s.saveAfter
 	if s.saveAfter == 0 {
 		due = (size >= defaultSaveAfter || s.unsaved >= saveTransactions) && size >= oidindex.EntrySize*int64(s.index.Len())
@@ -71,9 +71,9 @@ func (s *Storage) askForSaveLocked() {
 	if !due {
 		return
 	}
-	if !s.saving {
-		s.saving = true
-		s.saver.Go(s.saveIndexes)
+	if !s.saverStarted {
+		s.saverStarted = true
+		s.saver.Go(s.saveLoop)
 	}
 	select {
 	case s.saveDue <- struct{}{}:
@@ -81,15 +81,15 @@ func (s *Storage) askForSaveLocked() {
 	}
 }
 
-// saveIndexes saves the index whenever it is asked to, until Close.
-func (s *Storage) saveIndexes() {
+// saveLoop saves the index whenever it is asked to, until Close.
+func (s *Storage) saveLoop() {
 	for {
 		select {
 		case <-s.closing:
 			return
 		case <-s.saveDue:
 		}
-		end, err := s.saveWhileUsed()
+		end, err := s.saveSnapshot()
 		if err == nil {
 			s.log.Debug("saved the index", "backend", s.path, "offset", end)
 		} else if !errors.Is(err, raidstorage.ErrClosed) {
@@ -98,88 +98,88 @@ func (s *Storage) saveIndexes() {
 	}
 }
 
-// moment is what is saved.
-type moment struct {
-	index *oidindex.Index
-	end   int64
-	cuts  uint64
+// indexSnapshot is what is saved.
+type indexSnapshot struct {
+	index       *oidindex.Index
+	end         int64
+	truncations uint64
 }
 
-// saveWhileUsed saves the index of now, and returns up to where.
-func (s *Storage) saveWhileUsed() (int64, error) {
-	m, err := s.beginMoment()
+// saveSnapshot saves the index of now, and returns up to where.
+func (s *Storage) saveSnapshot() (int64, error) {
+	m, err := s.beginSnapshot()
 	if err != nil {
 		return 0, err
 	}
-	defer s.endMoment(m)
+	defer s.endSnapshot(m)
 	temp := s.path + indexTemp
 	var failed error
-	err = s.writeIndexFile(indexTemp, s.entriesOf(m, &failed), m.end)
+	err = s.writeIndexFile(indexTemp, s.snapshotEntries(m, &failed), m.end)
 	if err == nil && failed == nil {
-		failed = s.placeIndexOf(m)
+		failed = s.installIndex(m)
 	}
 	if err = errors.Join(err, failed); err != nil {
-		return 0, errors.Join(err, removeIfThere(s.dir, temp))
+		return 0, errors.Join(err, removeIfExists(s.dir, temp))
 	}
 	return m.end, nil
 }
 
-// beginMoment notes changes from now on; endMoment ends that. There is one at a time.
-func (s *Storage) beginMoment() (*moment, error) {
-	if m, err := s.tryMoment(); m != nil || err != nil {
+// beginSnapshot notes changes from now on; endSnapshot ends that. There is one at a time.
+func (s *Storage) beginSnapshot() (*indexSnapshot, error) {
+	if m, err := s.trySnapshot(); m != nil || err != nil {
 		return m, err
 	}
 	// Deferred transactions are not on the disk yet: X2.
-	if err := s.lockCommit(context.Background()); err != nil { // Close ends it
+	if err := s.lockDrained(context.Background()); err != nil { // Close ends it
 		return nil, err
 	}
 	defer func() { <-s.commit }()
-	m, err := s.tryMoment()
+	m, err := s.trySnapshot()
 	if m == nil && err == nil {
-		err = errStale
+		err = errStaleSnapshot
 	}
 	return m, err
 }
 
-func (s *Storage) tryMoment() (*moment, error) {
+func (s *Storage) trySnapshot() (*indexSnapshot, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err := s.writableLocked(); err != nil {
 		return nil, err
 	}
-	if len(s.unsettled) > 0 {
+	if len(s.deferred) > 0 {
 		return nil, nil
 	}
-	s.tried, s.unsaved = s.end, 0
+	s.attemptedEnd, s.unsaved = s.end, 0
 	s.index.BeginSnapshot()
-	return &moment{s.index, s.end, s.cuts.Load()}, nil
+	return &indexSnapshot{s.index, s.end, s.truncations.Load()}, nil
 }
 
-func (s *Storage) endMoment(m *moment) {
+func (s *Storage) endSnapshot(m *indexSnapshot) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	m.index.EndSnapshot()
 }
 
 // staleLocked returns why the moment cannot be saved, if so.
-func (s *Storage) staleLocked(m *moment) error {
+func (s *Storage) staleLocked(m *indexSnapshot) error {
 	switch {
 	case s.closed:
 		return raidstorage.ErrClosed
-	case s.index != m.index || s.cuts.Load() != m.cuts || m.index.SnapshotLost():
-		return errStale
+	case s.index != m.index || s.truncations.Load() != m.truncations || m.index.SnapshotLost():
+		return errStaleSnapshot
 	}
 	return nil
 }
 
-// entriesOf yields the entries of the index at the moment, in order. It sets failed if
+// snapshotEntries yields the entries of the index at the moment, in order. It sets failed if
 // they are not all.
-func (s *Storage) entriesOf(m *moment, failed *error) iter.Seq[oidindex.Entry] {
+func (s *Storage) snapshotEntries(m *indexSnapshot, failed *error) iter.Seq[oidindex.Entry] {
 	return func(yield func(oidindex.Entry) bool) {
 		batch := make([]oidindex.Entry, 0, saveBatch)
 		for next, more := raidstorage.OID(0), true; more; {
 			var err error
-			if batch, next, more, err = s.takeEntries(m, next, batch[:0]); err != nil {
+			if batch, next, more, err = s.nextEntries(m, next, batch[:0]); err != nil {
 				*failed = err
 				return
 			}
@@ -192,9 +192,9 @@ func (s *Storage) entriesOf(m *moment, failed *error) iter.Seq[oidindex.Entry] {
 	}
 }
 
-// takeEntries appends entries of the moment with oid ≥ from, and returns from where to
+// nextEntries appends entries of the moment with oid ≥ from, and returns from where to
 // go on, if there are more.
-func (s *Storage) takeEntries(m *moment, from raidstorage.OID, batch []oidindex.Entry) (_ []oidindex.Entry, next raidstorage.OID, more bool, err error) {
+func (s *Storage) nextEntries(m *indexSnapshot, from raidstorage.OID, batch []oidindex.Entry) (_ []oidindex.Entry, next raidstorage.OID, more bool, err error) {
 	s.mu.RLock()
 	for !m.index.Sorted() {
 		s.mu.RUnlock()
@@ -220,9 +220,9 @@ func (s *Storage) takeEntries(m *moment, from raidstorage.OID, batch []oidindex.
 	return batch, 0, false, nil
 }
 
-// placeIndexOf gives the file that was written its name, unless it is stale: X3.
-func (s *Storage) placeIndexOf(m *moment) error {
-	defer s.holdNames()()
+// installIndex gives the file that was written its name, unless it is stale: X3.
+func (s *Storage) installIndex(m *indexSnapshot) error {
+	defer s.lockRenames()()
 	s.mu.RLock()
 	err := s.staleLocked(m)
 	s.mu.RUnlock()
@@ -233,16 +233,16 @@ func (s *Storage) placeIndexOf(m *moment) error {
 		return err
 	}
 	s.mu.Lock()
-	s.saved = m.end
+	s.savedEnd = m.end
 	s.mu.Unlock()
 	return nil
 }
 
-// holdNames waits until nobody else changes what the index file is, and returns the
+// lockRenames waits until nobody else changes what the index file is, and returns the
 // function that ends this. Whoever holds it does little.
-func (s *Storage) holdNames() (release func()) {
-	s.naming <- struct{}{}
-	return func() { <-s.naming }
+func (s *Storage) lockRenames() (release func()) {
+	s.renaming <- struct{}{}
+	return func() { <-s.renaming }
 }
 
 // writeIndexFile writes the file that becomes the index file, and syncs it.
@@ -251,8 +251,8 @@ func (s *Storage) writeIndexFile(suffix string, entries iter.Seq[oidindex.Entry]
 	if err != nil {
 		return err
 	}
-	w := newVector(f).start(0)
-	if err = oidindex.WriteSummed(w, entries, end, s.python2.Load(), s.stepsTrailer); err == nil {
+	w := newOffsetWriter(f).start(0)
+	if err = oidindex.WriteSummed(w, entries, end, s.python2.Load(), s.tidOrderTrailer); err == nil {
 		err = w.Flush()
 	}
 	if err == nil && s.sync {
@@ -270,8 +270,8 @@ func (s *Storage) saveIndex() error {
 		err = s.dir.Rename(s.path+indexTemp, s.path+indexSuffix)
 	}
 	if err != nil {
-		return errors.Join(err, removeIfThere(s.dir, s.path+indexTemp))
+		return errors.Join(err, removeIfExists(s.dir, s.path+indexTemp))
 	}
-	s.saved = s.end
+	s.savedEnd = s.end
 	return nil
 }

@@ -44,29 +44,29 @@ type logReader struct {
 	s   *Storage
 	ctx context.Context // of the one call that it serves
 	view
-	last      raidstorage.TID
-	unsettled []unsettled
-	w         window
-	tail      window               // read backwards
-	batch     []raidstorage.Record // memory for readBatch
-	slab      []byte               // for the data of the next small records
-	blobs     *blobSurvey
-	unmapped  bool // whether the mapping is not to be trusted
-	marks     int  // for landmarks.note
-	noted     [2]int64
+	last     raidstorage.TID
+	deferred []deferredStatus
+	w        window
+	tail     window               // read backwards
+	batch    []raidstorage.Record // memory for readBatch
+	slab     []byte               // for the data of the next small records
+	blobs    *blobFilter
+	unmapped bool // whether the mapping is not to be trusted
+	seekGen  int  // for landmarks.note
+	noted    [2]int64
 }
 
-// pass notes the transaction with header h as a landmark, if it is far from the last one
+// addSeekPoint notes the transaction with header h as a landmark, if it is far from the last one
 // that was noted in that direction: 0 for forwards, 1 for backwards.
-func (r *logReader) pass(h txnHeader, direction int) {
-	if r.src.steps.Load() != nil {
+func (r *logReader) addSeekPoint(h txnHeader, direction int) {
+	if r.src.order.Load() != nil {
 		return // places do not rise with the tids
 	}
-	if d := h.pos - r.noted[direction]; d < landmarksApart && d > -landmarksApart {
+	if d := h.pos - r.noted[direction]; d < seekSpacing && d > -seekSpacing {
 		return
 	}
 	r.noted[direction] = h.pos
-	r.src.marks.note(h.tid, h.pos, r.marks)
+	r.src.seeks.add(h.tid, h.pos, r.seekGen)
 }
 
 // newLogReader pins the file that is read: close ends that.
@@ -82,9 +82,9 @@ func (s *Storage) newLogReader(ctx context.Context) (*logReader, error) {
 	src := s.pinLocked()
 	v := s.viewLocked()
 	return &logReader{
-		s: s, ctx: ctx, view: v, last: s.last, unsettled: s.unsettled,
+		s: s, ctx: ctx, view: v, last: s.last, deferred: s.deferred,
 		w: window{r: src.file, end: v.end}, tail: window{r: src.file, end: v.end, back: true},
-		blobs: newBlobSurvey(s.blobs), marks: src.marks.reader(),
+		blobs: newBlobFilter(s.blobs), seekGen: src.seeks.generation(),
 	}, nil
 }
 
@@ -92,7 +92,7 @@ func (r *logReader) close() { r.s.unpin(r.src) }
 
 // step runs read, one short piece of work on the file, unless the storage was
 // closed or truncated or the context has ended. It may run it twice.
-func (r *logReader) step(read func() (*flaw, error)) error {
+func (r *logReader) step(read func() (*defect, error)) error {
 	if err := r.ctx.Err(); err != nil {
 		return err
 	}
@@ -101,22 +101,22 @@ func (r *logReader) step(read func() (*flaw, error)) error {
 	}
 	defer r.s.calls.Done()
 	bad, err := r.mapped(read)
-	if r.s.cuts.Load() != r.cuts {
+	if r.s.truncations.Load() != r.truncations {
 		r.s.mu.RLock()
 		defer r.s.mu.RUnlock()
 		return &raidstorage.TIDOrderError{TID: r.last, Last: r.s.last}
 	}
-	return r.s.check(bad, err)
+	return r.s.readError(bad, err)
 }
 
 // mapped runs read on the mapping of the file, if there is one: that spares a copy, a
 // fifth of the time. If it finds anything wrong, it runs it again with system calls,
 // which know what is.
-func (r *logReader) mapped(read func() (*flaw, error)) (*flaw, error) {
+func (r *logReader) mapped(read func() (*defect, error)) (*defect, error) {
 	if m := r.src.mapped.Load(); m != nil && !r.unmapped {
 		r.w.m = (*m)[:min(int64(len(*m)), r.end)]
 		r.tail.m = r.w.m
-		bad, ok, err := guarded(read)
+		bad, ok, err := guardFaults(read)
 		if r.w.m, r.tail.m = nil, nil; ok && bad == nil && err == nil {
 			return nil, nil
 		}
@@ -127,9 +127,9 @@ func (r *logReader) mapped(read func() (*flaw, error)) (*flaw, error) {
 
 // header reads the header of the transaction at pos.
 func (r *logReader) header(pos int64) (h txnHeader, err error) {
-	err = r.step(func() (bad *flaw, err error) {
+	err = r.step(func() (bad *defect, err error) {
 		h, bad, err = r.w.header(pos)
-		r.final(&h)
+		r.resolveStatus(&h)
 		return bad, err
 	})
 	return h, err
@@ -137,9 +137,9 @@ func (r *logReader) header(pos int64) (h txnHeader, err error) {
 
 // before reads the header of the transaction that ends at pos.
 func (r *logReader) before(pos int64) (h txnHeader, err error) {
-	err = r.step(func() (bad *flaw, err error) {
+	err = r.step(func() (bad *defect, err error) {
 		h, bad, err = r.tail.before(pos)
-		r.final(&h)
+		r.resolveStatus(&h)
 		return bad, err
 	})
 	return h, err
@@ -149,23 +149,23 @@ func (r *logReader) before(pos int64) (h txnHeader, err error) {
 // end. It walks from both ends at the same time, or from the landmarks around it, so
 // that it takes no longer than twice the way from the nearer one.
 func (r *logReader) find(from raidstorage.TID) (int64, error) {
-	st := r.src.steps.Load()
-	if st.among(from) {
-		return r.findAmongSteps(from)
+	st := r.src.order.Load()
+	if st.affects(from) {
+		return r.findUnordered(from)
 	}
 	if from > r.last {
 		return r.end, nil
 	}
 	front, back := int64(magicLen), r.end
 	if st == nil {
-		front, back = r.src.marks.around(from, magicLen, r.end)
+		front, back = r.src.seeks.around(from, magicLen, r.end)
 	}
 	for front < back {
 		h, err := r.header(front)
 		if err != nil {
 			return 0, err
 		}
-		r.pass(h, 0)
+		r.addSeekPoint(h, 0)
 		if h.tid >= from {
 			return front, nil
 		}
@@ -176,7 +176,7 @@ func (r *logReader) find(from raidstorage.TID) (int64, error) {
 		if h, err = r.before(back); err != nil {
 			return 0, err
 		}
-		r.pass(h, 1)
+		r.addSeekPoint(h, 1)
 		if h.tid < from {
 			return back, nil
 		}
@@ -189,28 +189,28 @@ func (r *logReader) find(from raidstorage.TID) (int64, error) {
 func (r *logReader) transaction(pos int64) (txn *raidstorage.Transaction, next int64, err error) {
 	var h txnHeader
 	var meta raidstorage.Meta
-	err = r.step(func() (bad *flaw, err error) {
+	err = r.step(func() (bad *defect, err error) {
 		if h, bad, err = r.w.header(pos); bad != nil || err != nil {
 			return bad, err
 		}
-		if r.final(&h); h.status == statusCheckpoint {
-			return &flaw{pos: pos, tid: h.tid, reason: "unfinished transaction before the end of the file"}, nil
+		if r.resolveStatus(&h); h.status == statusCheckpoint {
+			return &defect{pos: pos, tid: h.tid, reason: "unfinished transaction before the end of the file"}, nil
 		}
 		if meta, err = r.w.meta(h); err != nil {
 			return nil, err
 		}
 		meta.Status = h.status
-		return r.uncut(h)
+		return r.checkMapped(h)
 	})
 	if err != nil {
 		return nil, 0, err
 	}
-	st := r.src.steps.Load()
+	st := r.src.order.Load()
 	if h.tid > r.last && st == nil {
-		return nil, 0, r.s.corrupt(&flaw{pos: h.pos, tid: h.tid, reason: "transaction id is later than that of the last transaction"})
+		return nil, 0, r.s.corrupt(&defect{pos: h.pos, tid: h.tid, reason: "transaction id is later than that of the last transaction"})
 	}
-	meta.StepsBack, meta.Python2 = st.among(h.tid), r.s.python2.Load()
-	r.pass(h, 0)
+	meta.StepsBack, meta.Python2 = st.affects(h.tid), r.s.python2.Load()
+	r.addSeekPoint(h, 0)
 	return &raidstorage.Transaction{Meta: meta, Records: r.records(h)}, h.next(), nil
 }
 
@@ -239,7 +239,7 @@ func (r *logReader) records(h txnHeader) iter.Seq2[raidstorage.Record, error] {
 				return
 			}
 		}
-		err := r.step(func() (*flaw, error) { return r.w.trailer(h) })
+		err := r.step(func() (*defect, error) { return r.w.trailer(h) })
 		if err != nil {
 			yield(raidstorage.Record{}, err)
 		}
@@ -258,7 +258,7 @@ const (
 // the next one is. With an error, they are those before it.
 func (r *logReader) readBatch(batch []raidstorage.Record, pos int64, h txnHeader) ([]raidstorage.Record, int64, error) {
 	have, from := len(batch), pos
-	err := r.step(func() (*flaw, error) {
+	err := r.step(func() (*defect, error) {
 		batch, pos = batch[:have], from
 		for start := pos; pos < h.end() && pos-start < batchBytes && len(batch) < batchRecords; {
 			rec, bad, err := r.w.record(pos, h)
@@ -271,7 +271,7 @@ func (r *logReader) readBatch(batch []raidstorage.Record, pos int64, h txnHeader
 			}
 			batch, pos = append(batch, out), rec.next()
 		}
-		return r.uncut(h)
+		return r.checkMapped(h)
 	})
 	if _, cut := errors.AsType[*raidstorage.TIDOrderError](err); cut {
 		batch = batch[:0] // they may be others than those that were there
@@ -279,10 +279,10 @@ func (r *logReader) readBatch(batch []raidstorage.Record, pos int64, h txnHeader
 	return batch, pos, err
 }
 
-// uncut returns a flaw if what was read from the mapping, of the transaction with
+// checkMapped returns a flaw if what was read from the mapping, of the transaction with
 // header h, may be wrong: where somebody cuts the file, the rest of the last page reads
 // as 0. It is right if, after that, the transaction still has its end.
-func (r *logReader) uncut(h txnHeader) (*flaw, error) {
+func (r *logReader) checkMapped(h txnHeader) (*defect, error) {
 	if r.w.m == nil {
 		return nil, nil
 	}
@@ -308,22 +308,22 @@ func (r *logReader) fill(out *raidstorage.Record, rec recordHeader) error {
 	case rec.back != 0:
 		sc := r.s.scratch()
 		defer r.s.scratches.Put(sc)
-		return r.repeat(r.ctx, out, rec, r.bufferOf(sc))
+		return r.resolveBack(r.ctx, out, rec, r.bufferOf(sc))
 	}
 	return nil
 }
 
-// final gives h the status that it has for readers: in the file it may be 'c' still.
-func (r *logReader) final(h *txnHeader) {
+// resolveStatus gives h the status that it has for readers: in the file it may be 'c' still.
+func (r *logReader) resolveStatus(h *txnHeader) {
 	if h.status == statusCheckpoint {
-		h.status = finalStatus(r.unsettled, h.pos)
+		h.status = finalStatus(r.deferred, h.pos)
 	}
 }
 
 // finalStatus returns the status that the transaction at pos will have in the file,
 // 'c' if it is not one of those that are finished.
-func finalStatus(all []unsettled, pos int64) raidstorage.TxnStatus {
-	i, found := slices.BinarySearchFunc(all, pos, func(u unsettled, pos int64) int { return cmp.Compare(u.pos, pos) })
+func finalStatus(all []deferredStatus, pos int64) raidstorage.TxnStatus {
+	i, found := slices.BinarySearchFunc(all, pos, func(u deferredStatus, pos int64) int { return cmp.Compare(u.pos, pos) })
 	if !found {
 		return statusCheckpoint
 	}

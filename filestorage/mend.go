@@ -25,7 +25,7 @@ import (
 //  2. The bytes that differ are written and synced. If the transaction was as it had been written, so
 //     that others have overruled its checksum, that is made void first.
 //  3. The note is renamed to Data.fs.damaged0, or the next free number, and stays: it
-//     is where the old bytes can be found. There are maxKept of them at most; then
+//     is where the old bytes can be found. There are maxBackups of them at most; then
 //     nothing is mended until somebody looks at the disk and removes them.
 //
 // A crash before the note is whole leaves the old record, one after step 2 the new one.
@@ -41,10 +41,10 @@ import (
 var _ raidstorage.Mender = (*Storage)(nil)
 
 const (
-	mendingSuffix = ".mending"
+	journalSuffix = ".mending"
 	damagedSuffix = ".damaged"
-	// maxKept is how many damaged records, and how many damaged blobs, are kept.
-	maxKept = 100
+	// maxBackups is how many damaged records, and how many damaged blobs, are kept.
+	maxBackups = 100
 )
 
 // CheckRecord reports whether record is well formed, that is, consists of two pickles. It
@@ -60,15 +60,15 @@ func (s *Storage) MendRecord(ctx context.Context, oid raidstorage.OID, tid raids
 	if len(good) == 0 || len(damaged) != len(good) || bytes.Equal(damaged, good) {
 		return "", &raidstorage.InvalidError{Op: "repair record", Reason: "the damaged and the correct data must differ and have the same length"}
 	}
-	end, err := s.beginMending(ctx)
+	end, err := s.beginRepair(ctx)
 	if err != nil {
 		return "", err
 	}
 	defer end()
-	if err := s.noteWaits(); err != nil {
+	if err := s.checkNoJournal(); err != nil {
 		return "", err
 	}
-	rec, err := s.recordIn(ctx, oid, tid)
+	rec, err := s.findRecord(ctx, oid, tid)
 	if err != nil {
 		return "", err
 	}
@@ -85,20 +85,20 @@ func (s *Storage) MendRecord(ctx context.Context, oid raidstorage.OID, tid raids
 	if !bytes.Equal(now, damaged) {
 		return "", &raidstorage.InvalidError{Op: "repair record", Reason: "the record has changed since it was read"}
 	}
-	kept, err := s.freeName()
+	kept, err := s.nextBackupName()
 	if err != nil {
 		return "", err
 	}
 	if err := ctx.Err(); err != nil {
 		return "", err
 	}
-	n := mendNote{oid: oid, tid: tid, offset: rec.pos, damaged: damaged, good: good}
-	if err := s.writeNote(&n); err != nil {
+	n := repairJournal{oid: oid, tid: tid, offset: rec.pos, damaged: damaged, good: good}
+	if err := s.writeJournal(&n); err != nil {
 		return "", s.ioError("repair record: write the repair journal", err)
 	}
 	err = s.patch(&n)
 	if err == nil {
-		err = s.keepNote(kept)
+		err = s.archiveJournal(kept)
 	}
 	if err != nil { // the note tells the next open what to do
 		s.fail("record repair failed", err)
@@ -108,9 +108,9 @@ func (s *Storage) MendRecord(ctx context.Context, oid raidstorage.OID, tid raids
 	return kept, nil
 }
 
-// beginMending makes sure that nothing else is written, or replaces the file, until end
+// beginRepair makes sure that nothing else is written, or replaces the file, until end
 // is called, and that Close waits for that.
-func (s *Storage) beginMending(ctx context.Context) (end func(), err error) {
+func (s *Storage) beginRepair(ctx context.Context) (end func(), err error) {
 	if err := s.enter(); err != nil {
 		return nil, err
 	}
@@ -120,7 +120,7 @@ func (s *Storage) beginMending(ctx context.Context) (end func(), err error) {
 		s.calls.Done()
 		return nil, &raidstorage.BusyError{Op: "repair", Holder: "pack", Since: time.Now()}
 	}
-	if err := s.lockCommit(ctx); err != nil {
+	if err := s.lockDrained(ctx); err != nil {
 		<-s.packing
 		s.calls.Done()
 		return nil, err
@@ -137,8 +137,8 @@ func (s *Storage) beginMending(ctx context.Context) (end func(), err error) {
 	return end, nil
 }
 
-// recordIn finds the last record of oid in transaction tid by the log, not by the index.
-func (s *Storage) recordIn(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID) (recordHeader, error) {
+// findRecord finds the last record of oid in transaction tid by the log, not by the index.
+func (s *Storage) findRecord(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID) (recordHeader, error) {
 	r, err := s.newLogReader(ctx)
 	if err != nil {
 		return recordHeader{}, err
@@ -153,8 +153,8 @@ func (s *Storage) recordIn(ctx context.Context, oid raidstorage.OID, tid raidsto
 }
 
 // patch does step 2, and reads back what it wrote.
-func (s *Storage) patch(n *mendNote) error {
-	if err := s.overrule(n); err != nil {
+func (s *Storage) patch(n *repairJournal) error {
+	if err := s.voidChecksum(n); err != nil {
 		return err
 	}
 	first, last := n.span()
@@ -175,9 +175,9 @@ func (s *Storage) patch(n *mendNote) error {
 	return nil
 }
 
-// overrule makes the checksum of the transaction of the record void, unless it is right with the good data:
+// voidChecksum makes the checksum of the transaction of the record void, unless it is right with the good data:
 // a wrong one would have the next open take the transaction for torn.
-func (s *Storage) overrule(n *mendNote) error {
+func (s *Storage) voidChecksum(n *repairJournal) error {
 	w := window{r: s.f.file, end: s.end}
 	b, err := w.at(n.offset, recordHeaderLen)
 	if err != nil {
@@ -187,15 +187,15 @@ func (s *Storage) overrule(n *mendNote) error {
 	if bad != nil || err != nil {
 		return err
 	}
-	found, sealed, err := w.sealOf(h)
-	if !sealed || err != nil {
+	found, hasSum, err := w.footer(h)
+	if !hasSum || err != nil {
 		return err
 	}
-	if right, err := w.provenWith(h, found, &raidstorage.Record{OID: n.oid, Data: n.good}); right || err != nil {
+	if right, err := w.checksumMatchesWith(h, found, &raidstorage.Record{OID: n.oid, Data: n.good}); right || err != nil {
 		return err
 	}
 	s.mu.Lock()
-	s.seals.last = false // rule G1 of group.go
+	s.checksums.last = false // rule G1 of group.go
 	s.mu.Unlock()
 	if _, err := s.f.WriteAt(make([]byte, seal.PosLen), h.records()-seal.Len+seal.PosOffset); err != nil {
 		return err
@@ -203,13 +203,13 @@ func (s *Storage) overrule(n *mendNote) error {
 	return s.f.Sync()
 }
 
-// writeNote does step 1.
-func (s *Storage) writeNote(n *mendNote) error {
+// writeJournal does step 1.
+func (s *Storage) writeJournal(n *repairJournal) error {
 	info, err := os.Stat(s.path)
 	if err != nil {
 		return err
 	}
-	f, err := os.OpenFile(s.path+mendingSuffix, os.O_WRONLY|os.O_CREATE|os.O_EXCL, info.Mode().Perm())
+	f, err := os.OpenFile(s.path+journalSuffix, os.O_WRONLY|os.O_CREATE|os.O_EXCL, info.Mode().Perm())
 	if err != nil {
 		return err
 	}
@@ -225,20 +225,20 @@ func (s *Storage) writeNote(n *mendNote) error {
 	return nil
 }
 
-// noteWaits refuses to repair anything before the next open has tried again what a note of
+// checkNoJournal refuses to repair anything before the next open has tried again what a note of
 // an earlier repair tells of.
-func (s *Storage) noteWaits() error {
-	path := s.path + mendingSuffix
+func (s *Storage) checkNoJournal() error {
+	path := s.path + journalSuffix
 	info, err := os.Lstat(path)
 	if err != nil {
-		return nil // writeNote tells, if it is not that there is none
+		return nil // writeJournal tells, if it is not that there is none
 	}
 	return &raidstorage.BusyError{Op: "repair record", Holder: "repair", Since: info.ModTime(), Reason: "reopen the storage to retry the unfinished repair recorded in " + path}
 }
 
-// freeName returns where the next note is to be kept.
-func (s *Storage) freeName() (string, error) {
-	for i := range maxKept {
+// nextBackupName returns where the next note is to be kept.
+func (s *Storage) nextBackupName() (string, error) {
+	for i := range maxBackups {
 		kept := fmt.Sprintf("%s%s%d", s.path, damagedSuffix, i)
 		if _, err := os.Lstat(kept); isMissing(err) {
 			return kept, nil
@@ -246,41 +246,41 @@ func (s *Storage) freeName() (string, error) {
 			return "", s.ioError("repair record: choose a backup file name", err)
 		}
 	}
-	return "", tooManyKept(s.path + damagedSuffix + "0")
+	return "", tooManyBackups(s.path + damagedSuffix + "0")
 }
 
-func tooManyKept(path string) error {
-	return &raidstorage.InvalidError{Op: "repair", Reason: fmt.Sprintf("%d backups of damaged data exist, such as %s, so the disk may be failing; check the disk first, then move or delete the backups, which hold only the damaged data from before each repair and nothing that is in use", maxKept, path)}
+func tooManyBackups(path string) error {
+	return &raidstorage.InvalidError{Op: "repair", Reason: fmt.Sprintf("%d backups of damaged data exist, such as %s, so the disk may be failing; check the disk first, then move or delete the backups, which hold only the damaged data from before each repair and nothing that is in use", maxBackups, path)}
 }
 
-// keepNote does step 3.
-func (s *Storage) keepNote(kept string) error {
-	if err := os.Rename(s.path+mendingSuffix, kept); err != nil {
+// archiveJournal does step 3.
+func (s *Storage) archiveJournal(kept string) error {
+	if err := os.Rename(s.path+journalSuffix, kept); err != nil {
 		return err
 	}
 	return osfile.SyncParent(s.path)
 }
 
-// finishMending ends what a crash interrupted. Open calls it, with the file locked. What
+// recoverJournal ends what a crash interrupted. Open calls it, with the file locked. What
 // cannot be done is told, and stays as it is.
-func (s *Storage) finishMending() {
-	n, err := s.readNote()
+func (s *Storage) recoverJournal() {
+	n, err := s.readJournal()
 	if isMissing(err) {
 		return
 	}
-	outcome, kept, again := "", s.path+mendingSuffix, false
+	outcome, kept, again := "", s.path+journalSuffix, false
 	switch {
 	case err != nil:
 		outcome = "record left unchanged: the repair journal is unusable: " + err.Error()
 	case s.readOnly:
 		outcome = "the next open for writing completes the repair"
 	default:
-		outcome, again = s.endMending(n)
+		outcome, again = s.replayJournal(n)
 	}
 	if !s.readOnly && !again {
-		free, err := s.freeName()
+		free, err := s.nextBackupName()
 		if err == nil {
-			err = s.keepNote(free)
+			err = s.archiveJournal(free)
 		}
 		if err == nil {
 			kept = free
@@ -291,45 +291,45 @@ func (s *Storage) finishMending() {
 	s.log.Warn("found a record repair interrupted by a crash", "backend", s.path, "oid", n.oid, "tid", n.tid, "kept", kept, "outcome", outcome)
 }
 
-// endMending writes a record again of which a part may be written, and tells what came
+// replayJournal writes a record again of which a part may be written, and tells what came
 // of it, and whether the next open has to try again.
-func (s *Storage) endMending(n *mendNote) (outcome string, again bool) {
-	state, err := s.mendState(n)
-	if err == nil && state == mendPartly {
+func (s *Storage) replayJournal(n *repairJournal) (outcome string, again bool) {
+	state, err := s.repairState(n)
+	if err == nil && state == repairPartial {
 		err = s.patch(n)
 	}
 	switch {
 	case err != nil:
 		return "repair failed and will be retried at the next open: " + err.Error(), true
-	case state == mendOther:
+	case state == repairSuperseded:
 		return "record left unchanged: it was modified after the repair began", false
 	}
 	return "repair completed", false
 }
 
-// readNote reads the note that a crash left. It never returns nil.
-func (s *Storage) readNote() (*mendNote, error) {
-	none := &mendNote{}
-	info, err := os.Lstat(s.path + mendingSuffix)
+// readJournal reads the note that a crash left. It never returns nil.
+func (s *Storage) readJournal() (*repairJournal, error) {
+	none := &repairJournal{}
+	info, err := os.Lstat(s.path + journalSuffix)
 	if err != nil {
 		return none, err
 	}
 	if !info.Mode().IsRegular() { // to open a pipe would wait for somebody
 		return none, errors.New("not a regular file")
 	}
-	f, err := os.Open(s.path + mendingSuffix)
+	f, err := os.Open(s.path + journalSuffix)
 	if err != nil {
 		return none, err
 	}
 	defer f.Close()
-	if info.Size() > noteHeadMax+2*s.end {
+	if info.Size() > maxJournalHeader+2*s.end {
 		return none, errors.New("the journal is longer than the data file")
 	}
 	b, err := io.ReadAll(io.LimitReader(f, info.Size()))
 	if err != nil {
 		return none, err
 	}
-	if n, ok := parseNote(b); ok {
+	if n, ok := parseJournal(b); ok {
 		return n, nil
 	}
 	return none, errors.New("the journal is incomplete, so the repair had not written anything")
@@ -337,15 +337,15 @@ func (s *Storage) readNote() (*mendNote, error) {
 
 // How much of a note is done.
 const (
-	mendPartly = iota // or nothing
-	mendDone
-	mendOther // the record is another one, or neither as it was nor as it is to be
+	repairPartial = iota // or nothing
+	repairDone
+	repairSuperseded // the record is another one, or neither as it was nor as it is to be
 )
 
-func (s *Storage) mendState(n *mendNote) (int, error) {
+func (s *Storage) repairState(n *repairJournal) (int, error) {
 	end := n.data() + int64(len(n.good))
 	if n.offset < magicLen+txnHeaderLen || n.offset > s.end || end > s.end {
-		return mendOther, nil
+		return repairSuperseded, nil
 	}
 	b := make([]byte, end-n.offset)
 	if err := osfile.ReadFull(s.f.file, b, n.offset); err != nil {
@@ -353,16 +353,16 @@ func (s *Storage) mendState(n *mendNote) (int, error) {
 	}
 	rec, bad := parseRecordHeader(b, n.offset, s.end)
 	if bad != nil || rec.oid != n.oid || rec.tid != n.tid || rec.size != int64(len(n.good)) {
-		return mendOther, nil
+		return repairSuperseded, nil
 	}
 	now := b[recordHeaderLen:]
 	if bytes.Equal(now, n.good) {
-		return mendDone, nil
+		return repairDone, nil
 	}
 	for i, c := range now {
 		if c != n.good[i] && c != n.damaged[i] {
-			return mendOther, nil
+			return repairSuperseded, nil
 		}
 	}
-	return mendPartly, nil
+	return repairPartial, nil
 }

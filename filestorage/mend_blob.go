@@ -22,9 +22,9 @@ import (
 // durably, and then the new file the name of the damaged one. A crash leaves the one or
 // the other. Whether a file is still the one that was looked at is told by its stamp.
 
-// damagedBlobs is the directory of what is kept, maxKept files at most. As tmp, it is
+// damagedBlobDir is the directory of what is kept, maxBackups files at most. As tmp, it is
 // no blob's, to Python and to us.
-const damagedBlobs = "damaged"
+const damagedBlobDir = "damaged"
 
 // stampOf identifies a file and its contents, as far as the system knows of changes.
 func stampOf(info fs.FileInfo) string {
@@ -67,8 +67,8 @@ func (s *Storage) BlobStamp(ctx context.Context, oid raidstorage.OID, tid raidst
 	return stamp, nil
 }
 
-// stagedMend implements raidstorage.BlobMend.
-type stagedMend struct {
+// blobRepair implements raidstorage.BlobMend.
+type blobRepair struct {
 	s     *Storage
 	oid   raidstorage.OID
 	tid   raidstorage.TID
@@ -87,7 +87,7 @@ func (s *Storage) StageBlob(ctx context.Context, oid raidstorage.OID, tid raidst
 	if err != nil {
 		return nil, err
 	}
-	m := &stagedMend{s: s, oid: oid, tid: tid, temp: f.Name()}
+	m := &blobRepair{s: s, oid: oid, tid: tid, temp: f.Name()}
 	if err = t.copyBlob(ctx, oid, f, blob); err == nil {
 		err = t.syncBlob(oid, f)
 	}
@@ -102,7 +102,7 @@ func (s *Storage) StageBlob(ctx context.Context, oid raidstorage.OID, tid raidst
 }
 
 // check reads what was staged.
-func (m *stagedMend) check(ctx context.Context, good raidstorage.BlobSum) error {
+func (m *blobRepair) check(ctx context.Context, good raidstorage.BlobSum) error {
 	f, err := os.Open(m.temp)
 	if err != nil {
 		return m.s.ioError("repair blob", err)
@@ -124,14 +124,14 @@ func (m *stagedMend) check(ctx context.Context, good raidstorage.BlobSum) error 
 }
 
 // Place implements raidstorage.BlobMend.
-func (m *stagedMend) Place(ctx context.Context, damaged string) (kept string, err error) {
+func (m *blobRepair) Place(ctx context.Context, damaged string) (kept string, err error) {
 	s, d := m.s, m.s.blobs
-	end, err := s.beginMending(ctx)
+	end, err := s.beginRepair(ctx)
 	if err != nil {
 		return "", err
 	}
 	defer end()
-	if _, err := s.recordIn(ctx, m.oid, m.tid); err != nil {
+	if _, err := s.findRecord(ctx, m.oid, m.tid); err != nil {
 		return "", err
 	}
 	final := d.file(m.oid, m.tid)
@@ -147,15 +147,15 @@ func (m *stagedMend) Place(ctx context.Context, damaged string) (kept string, er
 		return "", err
 	}
 	if damaged != "" {
-		if kept, err = d.keepDamaged(final, m.oid, m.tid); err != nil {
+		if kept, err = d.backUpDamaged(final, m.oid, m.tid); err != nil {
 			return "", s.ioError("repair blob: back up the damaged file", err)
 		}
 	}
-	s.placed.add(m.oid)
+	s.orphanFilter.add(m.oid)
 	err = d.place(m.oid, func() error { return d.move(m.temp, final) })
-	s.mended.Add(1)
+	s.blobRepairs.Add(1)
 	if err == nil {
-		err = d.syncPath(filepath.Dir(final))
+		err = d.syncDir(filepath.Dir(final))
 	}
 	if err != nil {
 		err = s.ioError("repair blob", err)
@@ -167,7 +167,7 @@ func (m *stagedMend) Place(ctx context.Context, damaged string) (kept string, er
 }
 
 // Discard implements raidstorage.BlobMend.
-func (m *stagedMend) Discard() {
+func (m *blobRepair) Discard() {
 	if m.s.enter() != nil {
 		return // the next open removes it
 	}
@@ -175,9 +175,9 @@ func (m *stagedMend) Discard() {
 	m.s.removeTempBlob(m.temp)
 }
 
-// keepDamaged gives a blob a second name, durably, under which it is kept.
-func (d *blobDir) keepDamaged(path string, oid raidstorage.OID, tid raidstorage.TID) (string, error) {
-	dir := filepath.Join(d.path, damagedBlobs)
+// backUpDamaged gives a blob a second name, durably, under which it is kept.
+func (d *blobDir) backUpDamaged(path string, oid raidstorage.OID, tid raidstorage.TID) (string, error) {
+	dir := filepath.Join(d.path, damagedBlobDir)
 	if err := d.makeDir(dir, 0o777); err != nil {
 		return "", err
 	}
@@ -185,10 +185,10 @@ func (d *blobDir) keepDamaged(path string, oid raidstorage.OID, tid raidstorage.
 	if err != nil {
 		return "", err
 	}
-	for i := 0; len(entries) < maxKept; i++ {
+	for i := 0; len(entries) < maxBackups; i++ {
 		kept := filepath.Join(dir, fmt.Sprintf("%v-%v.%d", oid, tid, i))
 		err := os.Link(path, kept)
-		if isThere(kept) && err != nil && i < maxKept {
+		if exists(kept) && err != nil && i < maxBackups {
 			continue
 		}
 		if errors.Is(err, syscall.EXDEV) {
@@ -197,7 +197,7 @@ func (d *blobDir) keepDamaged(path string, oid raidstorage.OID, tid raidstorage.
 		if err != nil {
 			return "", err
 		}
-		return kept, d.syncPath(dir)
+		return kept, d.syncDir(dir)
 	}
-	return "", tooManyKept(filepath.Join(dir, "*"))
+	return "", tooManyBackups(filepath.Join(dir, "*"))
 }

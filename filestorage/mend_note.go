@@ -8,10 +8,10 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// mendNote is what a record held and what it is to hold. Its file is readable for
+// repairJournal is what a record held and what it is to hold. Its file is readable for
 // people: a few lines, an empty one, the damaged bytes, the good bytes, and a SHA-256 of
 // all that.
-type mendNote struct {
+type repairJournal struct {
 	oid     raidstorage.OID
 	tid     raidstorage.TID
 	offset  int64 // of the record
@@ -20,15 +20,15 @@ type mendNote struct {
 }
 
 const (
-	noteFormat = "A damaged record of a FileStorage. Its data of then and the data of now follow.\n" +
+	journalFormat = "A damaged record of a FileStorage. Its data of then and the data of now follow.\n" +
 		"oid %016x\ntid %016x\noffset %d\nlength %d\nthen SHA-256 %x\nnow SHA-256 %x\n\n"
-	noteHeadMax = 1 << 10
+	maxJournalHeader = 1 << 10
 )
 
-func (n *mendNote) data() int64 { return n.offset + recordHeaderLen }
+func (n *repairJournal) data() int64 { return n.offset + recordHeaderLen }
 
 // span returns where the bytes that differ begin and end.
-func (n *mendNote) span() (first, last int) {
+func (n *repairJournal) span() (first, last int) {
 	for n.damaged[first] == n.good[first] {
 		first++
 	}
@@ -39,19 +39,19 @@ func (n *mendNote) span() (first, last int) {
 	return first, last
 }
 
-func (n *mendNote) head() string {
-	return fmt.Sprintf(noteFormat, uint64(n.oid), uint64(n.tid), n.offset, len(n.good), sha256.Sum256(n.damaged), sha256.Sum256(n.good))
+func (n *repairJournal) header() string {
+	return fmt.Sprintf(journalFormat, uint64(n.oid), uint64(n.tid), n.offset, len(n.good), sha256.Sum256(n.damaged), sha256.Sum256(n.good))
 }
 
-func (n *mendNote) bytes() []byte {
-	b := append([]byte(n.head()), n.damaged...)
+func (n *repairJournal) bytes() []byte {
+	b := append([]byte(n.header()), n.damaged...)
 	b = append(b, n.good...)
 	sum := sha256.Sum256(b)
 	return append(b, sum[:]...)
 }
 
-// parseNote reads what bytes wrote. It returns false unless all of it is there.
-func parseNote(b []byte) (*mendNote, bool) {
+// parseJournal reads what bytes wrote. It returns false unless all of it is there.
+func parseJournal(b []byte) (*repairJournal, bool) {
 	if len(b) < sha256.Size {
 		return nil, false
 	}
@@ -59,7 +59,7 @@ func parseNote(b []byte) (*mendNote, bool) {
 	if want := sha256.Sum256(all); !bytes.Equal(sum, want[:]) {
 		return nil, false
 	}
-	end := bytes.Index(all[:min(len(all), noteHeadMax)], []byte("\n\n"))
+	end := bytes.Index(all[:min(len(all), maxJournalHeader)], []byte("\n\n"))
 	if end < 0 {
 		return nil, false
 	}
@@ -67,8 +67,8 @@ func parseNote(b []byte) (*mendNote, bool) {
 	var oid, tid uint64
 	var length int
 	var then, now []byte
-	n := &mendNote{}
-	if _, err := fmt.Sscanf(string(head), noteFormat, &oid, &tid, &n.offset, &length, &then, &now); err != nil {
+	n := &repairJournal{}
+	if _, err := fmt.Sscanf(string(head), journalFormat, &oid, &tid, &n.offset, &length, &then, &now); err != nil {
 		return nil, false
 	}
 	if length < 1 || len(rest)%2 != 0 || len(rest)/2 != length {
@@ -76,5 +76,5 @@ func parseNote(b []byte) (*mendNote, bool) {
 	}
 	n.oid, n.tid = raidstorage.OID(oid), raidstorage.TID(tid)
 	n.damaged, n.good = rest[:length], rest[length:]
-	return n, n.head() == string(head)
+	return n, n.header() == string(head)
 }

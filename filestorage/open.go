@@ -32,14 +32,14 @@ func openWith(ctx context.Context, path string, opts Options, wrap func(file) fi
 	}
 	// Before the lock, so that nothing is left beside a mistyped path.
 	_, err := os.Stat(path)
-	if isMissing(err) && isThere(path+oldSuffix) && isThere(path+packSuffix) {
+	if isMissing(err) && exists(path+oldSuffix) && exists(path+packSuffix) {
 		return nil, fmt.Errorf("%w: a Python process was killed while finishing a pack, and the database is in %s; rename that file to %s, or move it away to create a new database", err, path+oldSuffix, path)
 	}
 	if err != nil && (opts.MustExist || opts.ReadOnly) {
 		return nil, err
 	}
 	if opts.UseUmask && !opts.ReadOnly {
-		if err := createByUmask(path, opts); err != nil {
+		if err := createWithUmask(path, opts); err != nil {
 			return nil, err
 		}
 	}
@@ -51,26 +51,26 @@ func openWith(ctx context.Context, path string, opts Options, wrap func(file) fi
 	}
 	err = s.openFile(ctx, opts, wrap)
 	if err == nil && !opts.ReadOnly {
-		err = s.clearPack()
+		err = s.removePackLeftovers()
 	}
 	if err == nil {
-		s.finishMending()
+		s.recoverJournal()
 	}
 	if err == nil && opts.BlobDir != "" {
 		s.blobs, err = openBlobDir(opts.BlobDir, s.readOnly, s.sync)
-		s.placed = newBlobSurvey(s.blobs)
+		s.orphanFilter = newBlobFilter(s.blobs)
 		s.blobsMissed = err == nil && s.blobs.isNew && s.tail > magicLen
 		if err == nil {
-			err = s.settleLayout(ctx)
+			err = s.unifyLayout(ctx)
 		}
 	}
 	if err == nil {
 		if s.readOnly {
 			return s, nil
 		}
-		s.startSaving()
-		s.startSweeping()
-		if err := s.coverSteps(ctx); err != nil {
+		s.startAutosave()
+		s.startSweep()
+		if err := s.appendCoveringTxn(ctx); err != nil {
 			return nil, errors.Join(err, s.Close())
 		}
 		return s, nil
@@ -91,8 +91,8 @@ func newStorage(path string, opts Options) *Storage {
 		path: path, readOnly: opts.ReadOnly, sync: opts.Durability == Sync, clock: opts.Clock, log: opts.Logger,
 		commit: make(chan struct{}, 1), syncing: make(chan struct{}, 1), following: make(chan struct{}, 1),
 		packing: make(chan struct{}, 1), closing: make(chan struct{}), done: make(chan struct{}),
-		real: path, dir: osDir{path}, dropOld: opts.PackDropOld, settleAfter: settleAfter,
-		saveAfter: opts.SaveIndexAfter, saveDue: make(chan struct{}, 1), naming: make(chan struct{}, 1),
+		realPath: path, dir: osDir{path}, dropOld: opts.PackDropOld, flushAfter: flushAfter,
+		saveAfter: opts.SaveIndexAfter, saveDue: make(chan struct{}, 1), renaming: make(chan struct{}, 1),
 		spills: make(map[*spill]struct{}), replaced: make(map[*source]struct{}), queuedAt: make(map[raidstorage.OID]int64),
 		index: oidindex.New(), end: magicLen, tail: magicLen,
 	}
@@ -113,7 +113,7 @@ func (s *Storage) openFile(ctx context.Context, opts Options, wrap func(file) fi
 	if s.readOnly {
 		flags = os.O_RDONLY
 	}
-	mode := fs.FileMode(ownFile)
+	mode := fs.FileMode(privateFile)
 	if opts.UseUmask {
 		mode = 0o666
 	}
@@ -121,7 +121,7 @@ func (s *Storage) openFile(ctx context.Context, opts Options, wrap func(file) fi
 	if err != nil {
 		return err
 	}
-	s.real = osfile.RealPath(s.path)
+	s.realPath = osfile.RealPath(s.path)
 	s.attach(wrap(diskFile{f}))
 	if !s.readOnly {
 		if err := lockData(f); err != nil {
@@ -135,17 +135,17 @@ func (s *Storage) openFile(ctx context.Context, opts Options, wrap func(file) fi
 	if size := info.Size(); size > magicLen {
 		return s.load(ctx, size)
 	}
-	return s.begin(info.Size())
+	return s.initEmpty(info.Size())
 }
 
 func (s *Storage) attach(f file) {
 	s.f = newSource(f)
-	s.writer = newVector(f)
+	s.writer = newOffsetWriter(f)
 }
 
-// begin makes a file of at most magicLen bytes an empty storage. Such a file is
+// initEmpty makes a file of at most magicLen bytes an empty storage. Such a file is
 // empty, or new, and then some of its bytes may never have reached the disk.
-func (s *Storage) begin(size int64) error {
+func (s *Storage) initEmpty(size int64) error {
 	b := make([]byte, size)
 	if err := osfile.ReadFull(s.f, b, 0); err != nil {
 		return s.ioError("open", err)
@@ -156,7 +156,7 @@ func (s *Storage) begin(size int64) error {
 	}
 	for i, c := range b {
 		if c != 0 && c != magic[i] {
-			return s.corrupt(&flaw{reason: "not a FileStorage file"})
+			return s.corrupt(&defect{reason: "not a FileStorage file"})
 		}
 	}
 	if s.readOnly {
@@ -176,7 +176,7 @@ func (s *Storage) syncCreated() error {
 	if err := s.f.Sync(); err != nil {
 		return s.ioError("create", err)
 	}
-	if err := osfile.SyncParent(s.real); err != nil {
+	if err := osfile.SyncParent(s.realPath); err != nil {
 		return s.ioError("create", err)
 	}
 	return nil
@@ -185,24 +185,24 @@ func (s *Storage) syncCreated() error {
 // load reads a file of size bytes: the index file, if it is one of this file, and
 // what it does not cover.
 func (s *Storage) load(ctx context.Context, size int64) error {
-	if err := s.readDialect("open"); err != nil {
+	if err := s.readMagic("open"); err != nil {
 		return err
 	}
 	sc, tear, err := s.readLog(ctx, size)
 	if err != nil {
 		return err
 	}
-	solid, err := s.durableBefore(size)
+	durableEnd, err := s.durableBefore(size)
 	if err != nil {
 		return err
 	}
-	solid, torn, err := s.tornIn(ctx, max(sc.from, solid), s.end)
+	durableEnd, torn, err := s.findTorn(ctx, max(sc.from, durableEnd), s.end)
 	if err != nil {
 		return err
 	}
 	rewritten := false
 	if torn != nil {
-		if rewritten, err = s.judgeMismatches(ctx, sc.from, solid, torn); err != nil {
+		if rewritten, err = s.classifyMismatches(ctx, sc.from, durableEnd, torn); err != nil {
 			return err
 		}
 	}
@@ -214,20 +214,20 @@ func (s *Storage) load(ctx context.Context, size int64) error {
 			tear = torn
 		}
 	}
-	indexed := s.saved != 0 && !rewritten // a later Open must not mistake rewritten transactions for a tear
+	indexed := s.savedEnd != 0 && !rewritten // a later Open must not mistake rewritten transactions for a tear
 	if tear != nil {
-		if err := s.mustBeInFlight(sc, tear, size); err != nil {
+		if err := s.checkInFlight(sc, tear, size); err != nil {
 			return err
 		}
-		if err := s.repair(tear, size); err != nil {
+		if err := s.truncateTorn(tear, size); err != nil {
 			return err
 		}
 	}
-	if err := s.settleEnd(sc.finished, solid); err != nil {
+	if err := s.syncTail(sc.finished, durableEnd); err != nil {
 		return err
 	}
 	s.tail, s.tailTID = s.end, s.last
-	s.f.keepSteps(sc.steps)
+	s.f.setOrder(sc.order)
 	s.f.extend(s.end)
 	if s.last > raidstorage.MaxGivenTID {
 		s.log.Error("commits are impossible: the last transaction id is too large", "hint", `run "zeoraid fs recover" to write a copy that accepts commits`, "backend", s.path, "tid", s.last)
@@ -245,38 +245,38 @@ func (s *Storage) load(ctx context.Context, size int64) error {
 
 // readLog reads the index file, if it is one of this file, and what it does not cover of the
 // first size bytes. It returns what is torn there, nil if nothing is.
-func (s *Storage) readLog(ctx context.Context, size int64) (*scanner, *flaw, error) {
-	s.index, s.end, s.last, s.saved = oidindex.New(), magicLen, 0, 0
+func (s *Storage) readLog(ctx context.Context, size int64) (*scanner, *defect, error) {
+	s.index, s.end, s.last, s.savedEnd = oidindex.New(), magicLen, 0, 0
 	s.loadIndex(ctx, size)
-	sc := &scanner{s: s, index: s.index, last: s.last, steps: s.f.stepsAfter(s.last), from: s.end, w: window{r: s.f.file, end: size}}
-	end, tear, err := sc.scan(ctx, s.end)
+	sc := &scanner{s: s, index: s.index, last: s.last, order: s.f.orderAfter(s.last), from: s.end, w: window{r: s.f.file, end: size}}
+	end, torn, err := sc.scan(ctx, s.end)
 	if err != nil {
 		return nil, nil, err
 	}
-	s.end, s.last, s.oids = end, sc.last, s.index.HighestGiven()
-	return sc, tear, nil
+	s.end, s.last, s.highestOID = end, sc.last, s.index.HighestGiven()
+	return sc, torn, nil
 }
 
 const (
-	// settleIndexed is how many transactions settleEnd makes durable although they are in
+	// rewriteIndexed is how many transactions syncTail makes durable although they are in
 	// the index file, which is written when they are: the disk may have been another one.
-	settleIndexed = 64
-	settleWindow  = 4 << 10
+	rewriteIndexed = 64
+	rewriteWindow  = 4 << 10
 )
 
-// settleEnd makes the last transactions durable. If the sync of their Finish failed,
+// syncTail makes the last transactions durable. If the sync of their Finish failed,
 // their statuses may be on their way to the disk still, or, on systems that forget what
 // they could not write, only in memory; another commit must not build on that. The same
 // goes for all that lies behind solid; the other bytes were synced before the statuses were
 // written (rule G1 of group.go). It
 // also writes the statuses of those that the scan has finished.
-func (s *Storage) settleEnd(finished []txnHeader, solid int64) error {
+func (s *Storage) syncTail(finished []txnHeader, durableEnd int64) error {
 	if s.readOnly || s.end == magicLen || !s.sync && len(finished) == 0 {
 		return nil
 	}
-	w := &window{r: s.f.file, end: s.end, back: true, buf: make([]byte, settleWindow)}
+	w := &window{r: s.f.file, end: s.end, back: true, buf: make([]byte, rewriteWindow)}
 	var last []txnHeader
-	for pos := s.end; pos > magicLen && len(last) < maxBatch && (pos > s.saved || len(last) < settleIndexed); {
+	for pos := s.end; pos > magicLen && len(last) < maxBatch && (pos > s.savedEnd || len(last) < rewriteIndexed); {
 		h, bad, err := w.before(pos)
 		if err != nil {
 			return s.ioError("open", err)
@@ -290,8 +290,8 @@ func (s *Storage) settleEnd(finished []txnHeader, solid int64) error {
 		pos = h.pos
 	}
 	slices.Reverse(last)
-	if s.sync && solid < s.end {
-		if err := s.writeAgain(solid, s.end); err != nil {
+	if s.sync && durableEnd < s.end {
+		if err := s.rewriteRange(durableEnd, s.end); err != nil {
 			return err
 		}
 	}
@@ -303,7 +303,7 @@ func (s *Storage) settleEnd(finished []txnHeader, solid int64) error {
 	if err := s.f.Sync(); err != nil {
 		return s.ioError("open: fsync", err)
 	}
-	s.seals.solid = s.end
+	s.checksums.durableEnd = s.end
 	return nil
 }
 
@@ -328,49 +328,49 @@ func (s *Storage) useIndex(ctx context.Context, f *os.File, size int64) error {
 	if err != nil {
 		return err
 	}
-	x, end, err := oidindex.Read(f, info.Size(), stepsMarkLen)
+	x, end, err := oidindex.Read(f, info.Size(), tidOrderLen)
 	if err != nil {
 		return err
 	}
 	if end > size {
 		return fmt.Errorf("%w: the index ends at offset %d, the data file at %d", oidindex.ErrInvalid, end, size)
 	}
-	known, err := s.learnSteps(ctx, f, info.Size(), end)
+	known, err := s.loadTIDOrder(ctx, f, info.Size(), end)
 	if err != nil {
 		return err
 	}
-	last, err := s.sane(x, end)
+	last, err := s.validateIndex(x, end)
 	if err != nil {
 		return err
 	}
-	s.index, s.end, s.last, s.saved = x, end, last, end
+	s.index, s.end, s.last, s.savedEnd = x, end, last, end
 	if !known {
-		s.saved = 0 // so that it is saved at once, and the next open does not read everything again
+		s.savedEnd = 0 // so that it is saved at once, and the next open does not read everything again
 	}
 	return nil
 }
 
 // How much of the file is compared with an index that was read.
 const (
-	saneTransactions = 1000
-	saneRecords      = 1000 // of one transaction
-	saneEnough       = 256  // records after which no other transaction is compared
-	saneObjects      = 256
+	validateTransactions = 1000
+	validateRecords      = 1000 // of one transaction
+	validateEnough       = 256  // records after which no other transaction is compared
+	validateObjects      = 256
 )
 
-// sane tells whether x can be the index of the file up to end: the last transactions
+// validateIndex tells whether x can be the index of the file up to end: the last transactions
 // before it are there as the index says, one that has records at least, as in ZODB's
 // _check_sanity, and a sample of the objects is. It returns the last tid.
-func (s *Storage) sane(x *oidindex.Index, end int64) (raidstorage.TID, error) {
+func (s *Storage) validateIndex(x *oidindex.Index, end int64) (raidstorage.TID, error) {
 	var last raidstorage.TID
 	w := &window{r: s.f.file, end: end, back: true}
 	seen := make(map[raidstorage.OID]struct{})
-	for pos, n := end, 0; pos > magicLen && len(seen) < saneEnough; n++ {
+	for pos, n := end, 0; pos > magicLen && len(seen) < validateEnough; n++ {
 		h, bad, err := w.before(pos)
 		if err != nil {
 			return 0, err
 		}
-		if bad != nil || n == saneTransactions || h.status == statusCheckpoint {
+		if bad != nil || n == validateTransactions || h.status == statusCheckpoint {
 			if len(seen) > 0 {
 				break // the index has nothing to do with it
 			}
@@ -379,29 +379,29 @@ func (s *Storage) sane(x *oidindex.Index, end int64) (raidstorage.TID, error) {
 		if pos == end {
 			last = h.tid
 		}
-		if h.tid > last && s.f.steps.Load() == nil {
+		if h.tid > last && s.f.order.Load() == nil {
 			return 0, fmt.Errorf("%w: transaction %v is later than the last one, %v", oidindex.ErrInvalid, h.tid, last)
 		}
 		pos = h.pos
 		if h.status == statusUndone {
 			continue // has nothing to compare
 		}
-		if err := s.saneTransaction(x, h, seen); err != nil {
+		if err := s.validateTransaction(x, h, seen); err != nil {
 			return 0, err
 		}
 	}
 	if len(seen) == 0 && x.Len() > 0 {
 		return 0, fmt.Errorf("%w: the index has objects, but the data file has none", oidindex.ErrInvalid)
 	}
-	return last, s.saneSample(x, end, last)
+	return last, s.validateSample(x, end, last)
 }
 
-// saneTransaction compares the index with the transaction h, but for the objects seen
+// validateTransaction compares the index with the transaction h, but for the objects seen
 // in later ones, and adds those of this one.
-func (s *Storage) saneTransaction(x *oidindex.Index, h txnHeader, seen map[raidstorage.OID]struct{}) error {
+func (s *Storage) validateTransaction(x *oidindex.Index, h txnHeader, seen map[raidstorage.OID]struct{}) error {
 	w := &window{r: s.f.file, end: h.next()}
 	var here []raidstorage.OID
-	for pos, n := h.records(), 0; pos < h.end() && n < saneRecords; n++ {
+	for pos, n := h.records(), 0; pos < h.end() && n < validateRecords; n++ {
 		rec, bad, err := w.record(pos, h)
 		if err != nil {
 			return err
@@ -423,17 +423,17 @@ func (s *Storage) saneTransaction(x *oidindex.Index, h txnHeader, seen map[raids
 	return nil
 }
 
-// saneSample looks whether objects are where the index says: all of them in a small
+// validateSample looks whether objects are where the index says: all of them in a small
 // one, some of pages evenly spread in a large one. The index of a log whose tids step back is
 // of no use unless it says so, see steps.go.
-func (s *Storage) saneSample(x *oidindex.Index, end int64, last raidstorage.TID) error {
+func (s *Storage) validateSample(x *oidindex.Index, end int64, last raidstorage.TID) error {
 	v, buf := s.committerView(end), make([]byte, maxRecordHeaderLen)
-	for e := range x.Sample(saneObjects) {
+	for e := range x.Sample(validateObjects) {
 		h, _, err := v.recordAt(e.Pos, end, e.OID, buf)
 		if err != nil {
 			return fmt.Errorf("%w: %w", oidindex.ErrInvalid, err)
 		}
-		if h.tid > last && s.f.steps.Load() == nil {
+		if h.tid > last && s.f.order.Load() == nil {
 			return fmt.Errorf("%w: object %v has a later transaction than the last one, %v", oidindex.ErrInvalid, e.OID, h.tid)
 		}
 	}

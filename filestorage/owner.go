@@ -7,14 +7,14 @@ import (
 
 // Permissions of what is new. What is made beside a data file gets those of that file.
 const (
-	ownFile = 0o600
-	ownDir  = 0o700
+	privateFile = 0o600
+	privateDir  = 0o700
 )
 
-// createByUmask creates the lock file and the blob directory of a storage, if they are missing, with
+// createWithUmask creates the lock file and the blob directory of a storage, if they are missing, with
 // the permissions that the umask leaves. See Options.UseUmask.
-func createByUmask(path string, opts Options) error {
-	if !isThere(path) { // else the lock file gets the permissions of the data file
+func createWithUmask(path string, opts Options) error {
+	if !exists(path) { // else the lock file gets the permissions of the data file
 		f, err := os.OpenFile(path+lockSuffix, os.O_RDWR|os.O_CREATE, 0o666)
 		if err != nil {
 			return err

@@ -65,7 +65,7 @@ func (s *Storage) Pack(ctx context.Context, opts raidstorage.PackOptions) error 
 	}
 	defer leave()
 	start := time.Now()
-	s.sweepRest(ctx)
+	s.resumeSweep(ctx)
 	p, err := s.newPacker(ctx, opts)
 	if p == nil || err != nil {
 		return err
@@ -73,7 +73,7 @@ func (s *Storage) Pack(ctx context.Context, opts raidstorage.PackOptions) error 
 	defer s.unpin(p.src)
 	p.rollbacks = s.ownsBlobDir()
 	if err := p.pack(); err != nil {
-		return p.because(err)
+		return p.explain(err)
 	}
 	if err := p.removeBlobs(); err != nil { // the file is packed all the same
 		return err
@@ -102,48 +102,48 @@ func (s *Storage) enterPack(ctx context.Context) (leave func(), err error) {
 
 // packer is one run of Pack.
 type packer struct {
-	s       *Storage
-	ctx     context.Context
-	through raidstorage.TID
-	gc      bool
-	garbage []raidstorage.OID // what to drop, if decided
-	decided bool
-	finding bool        // only finds out what is garbage
-	src     *source     // what is packed
-	f       io.ReaderAt // its file
-	cuts    uint64      // see Storage.cuts
-	last    raidstorage.TID
-	end     int64  // of what is known of the file
-	w       window // reads it from front to back
-	earlier window // reads what records point back to
+	s           *Storage
+	ctx         context.Context
+	through     raidstorage.TID
+	gc          bool
+	garbage     []raidstorage.OID // what to drop, if decided
+	decided     bool
+	finding     bool        // only finds out what is garbage
+	src         *source     // what is packed
+	f           io.ReaderAt // its file
+	truncations uint64      // see Storage.cuts
+	last        raidstorage.TID
+	end         int64  // of what is known of the file
+	w           window // reads it from front to back
+	earlier     window // reads what records point back to
 
 	packPos  int64           // of the first transaction after the pack time
 	unpacked bool            // whether a transaction before it has another status than packed
 	cur      *oidindex.Index // of the records that were current then; while they are copied, see copyPacked
 	marks    *oidindex.Marks // the reachable ones of those, with gc
-	markers  []*marker
+	tracers  []*tracer
 	// kept has the records before packPos that later ones point back to and that
 	// stay, and their positions in the new file as soon as they are there.
 	kept map[int64]int64
 	// repeated are the objects that kept is about, while finding and estimating.
 	repeated map[raidstorage.OID]bool
-	later    *keptLater // see FindKept; nil: nobody asks
-	doubtful *flaw      // the first transaction up to the pack time that has changed, see pack_changed.go
+	later    *laterRefs // see FindKept; nil: nobody asks
+	mismatch *defect    // the first transaction up to the pack time that has changed, see pack_changed.go
 
-	out     *packOut
+	out     *packWriter
 	sums    window // for the checksums of what is copied
 	copying int64  // where the transaction being copied is in the old file
 	copied  bool   // whether the one being copied is not known to be as it was committed
-	// changing tells whether the one being copied is known not to be so, and sources whether those
+	// damaged tells whether the one being copied is known not to be so, and sources whether those
 	// are that it repeats, by their places in the old file.
-	changing bool
-	sources  map[int64]bool
-	sealed   []byte           // the header of the transaction being copied, if it has a seal
-	index    *oidindex.Index  // of the new file; made of cur, which is nil then
-	newPack  int64            // where the copy of what is before packPos ends
-	shifts   []shift          // of what is after packPos
-	entries  []oidindex.Entry // of the transaction being copied
-	indexed  int64            // what the saved index of the new file covers
+	damaged        bool
+	damagedSources map[int64]bool
+	header         []byte           // the header of the transaction being copied, if it has a seal
+	index          *oidindex.Index  // of the new file; made of cur, which is nil then
+	newPackPos     int64            // where the copy of what is before packPos ends
+	shifts         []shift          // of what is after packPos
+	entries        []oidindex.Entry // of the transaction being copied
+	indexed        int64            // what the saved index of the new file covers
 
 	rollbacks bool // whether the blobs of rolled-back transactions are removed, too
 
@@ -152,8 +152,8 @@ type packer struct {
 	locked        time.Duration
 }
 
-// maxAttempts bounds how often what is committed meanwhile makes a pack begin again.
-const maxAttempts = 4
+// maxPackAttempts bounds how often what is committed meanwhile makes a pack begin again.
+const maxPackAttempts = 4
 
 // newPacker returns nil if there is nothing that a pack could do.
 func (s *Storage) newPacker(ctx context.Context, opts raidstorage.PackOptions) (*packer, error) {
@@ -166,21 +166,21 @@ func (s *Storage) newPacker(ctx context.Context, opts raidstorage.PackOptions) (
 		return nil, nil
 	}
 	p := &packer{
-		s: s, ctx: ctx, through: opts.Through, gc: opts.GC && !opts.Decided, garbage: opts.Garbage, decided: opts.Decided, src: s.pinLocked(), cuts: s.cuts.Load(), last: s.last,
+		s: s, ctx: ctx, through: opts.Through, gc: opts.GC && !opts.Decided, garbage: opts.Garbage, decided: opts.Decided, src: s.pinLocked(), truncations: s.truncations.Load(), last: s.last,
 		kept: make(map[int64]int64), before: s.end,
 	}
 	p.f = p.src.file // long reads are no faster through a mapping
 	p.w = window{r: p.f, buf: make([]byte, packBuffer)}
 	p.earlier = window{r: p.f}
-	p.grow(s.settledLocked())
+	p.grow(s.stableEndLocked())
 	return p, nil
 }
 
-// settledLocked is the end of what the file has for certain: not of deferred
+// stableEndLocked is the end of what the file has for certain: not of deferred
 // transactions, which readers see but whose status is 'c' still.
-func (s *Storage) settledLocked() int64 {
-	if len(s.unsettled) > 0 {
-		return s.unsettled[0].pos
+func (s *Storage) stableEndLocked() int64 {
+	if len(s.deferred) > 0 {
+		return s.deferred[0].pos
 	}
 	return s.end
 }
@@ -199,14 +199,14 @@ func (p *packer) pack() error {
 	if nothing, err := p.read(); nothing || err != nil {
 		return err
 	}
-	for range maxAttempts {
+	for range maxPackAttempts {
 		if p.cur == nil { // became the index of the file that was of no use
 			if err := p.readToPackTime(); err != nil {
 				return err
 			}
 		}
 		if p.marks != nil && !p.decided {
-			if err := p.reach(); err != nil {
+			if err := p.markReachable(); err != nil {
 				return err
 			}
 		}
@@ -224,7 +224,7 @@ func (p *packer) read() (nothing bool, err error) {
 		return false, err
 	}
 	if p.packPos == magicLen {
-		p.finish("no transactions before the pack time")
+		p.leaveUnchanged("no transactions before the pack time")
 		return true, nil
 	}
 	redundant, err := p.redundant()
@@ -232,7 +232,7 @@ func (p *packer) read() (nothing bool, err error) {
 		return false, err
 	}
 	if redundant && len(p.garbage) == 0 {
-		p.finish("redundant: already packed to this time or later, or nothing was committed since")
+		p.leaveUnchanged("redundant: already packed to this time or later, or nothing was committed since")
 		return true, nil
 	}
 	if err := p.startMarks(); err != nil {
@@ -247,8 +247,8 @@ func (p *packer) startMarks() error {
 	case p.decided && len(p.garbage) > 0:
 		p.marks = oidindex.NewMarks(p.cur)
 		p.marks.AddAllBut(p.garbage)
-	case p.gc && p.doubtful != nil:
-		return p.s.corrupt(p.doubtful)
+	case p.gc && p.mismatch != nil:
+		return p.s.corrupt(p.mismatch)
 	case p.gc && p.cur.Len() > 0:
 		if p.cur.Get(0) == 0 {
 			return &raidstorage.InvalidError{Op: "pack", Reason: "there was no root object at the pack time, so all objects would be garbage"}
@@ -259,13 +259,13 @@ func (p *packer) startMarks() error {
 	return nil
 }
 
-// finish notes an end that left the file as it was.
-func (p *packer) finish(outcome string) {
+// leaveUnchanged notes an end that left the file as it was.
+func (p *packer) leaveUnchanged(outcome string) {
 	p.outcome, p.after = outcome, p.before
 }
 
-// alive returns why the pack must not go on.
-func (p *packer) alive() error {
+// interrupted returns why the pack must not go on.
+func (p *packer) interrupted() error {
 	select {
 	case <-p.s.closing:
 		return raidstorage.ErrClosed
@@ -274,11 +274,11 @@ func (p *packer) alive() error {
 	}
 }
 
-// because returns what made the pack fail with err: bytes that a truncation took
+// explain returns what made the pack fail with err: bytes that a truncation took
 // away are no damage.
-func (p *packer) because(err error) error {
+func (p *packer) explain(err error) error {
 	s := p.s
-	if s.cuts.Load() == p.cuts || p.out != nil && p.out.adopted {
+	if s.truncations.Load() == p.truncations || p.out != nil && p.out.adopted {
 		return err
 	}
 	s.mu.RLock()
@@ -290,22 +290,22 @@ func (p *packer) because(err error) error {
 // or to is reached, and returns where that was.
 func (p *packer) transactions(pos, to int64, visit func(txnHeader) (bool, error)) (int64, error) {
 	for pos < to {
-		if err := p.alive(); err != nil {
+		if err := p.interrupted(); err != nil {
 			return 0, err
 		}
 		h, bad, err := p.w.header(pos)
-		if err := p.s.check(bad, err); err != nil {
+		if err := p.s.readError(bad, err); err != nil {
 			return 0, err
 		}
 		if h.status == statusCheckpoint {
-			return 0, p.s.corrupt(&flaw{pos: pos, tid: h.tid, reason: "unfinished transaction before the end of the file"})
+			return 0, p.s.corrupt(&defect{pos: pos, tid: h.tid, reason: "unfinished transaction before the end of the file"})
 		}
 		more, err := visit(h)
 		if !more || err != nil {
 			return pos, err
 		}
 		bad, err = p.w.trailer(h)
-		if err := p.s.check(bad, err); err != nil {
+		if err := p.s.readError(bad, err); err != nil {
 			return 0, err
 		}
 		pos = h.next()
@@ -318,11 +318,11 @@ func (p *packer) records(h txnHeader, visit func(recordHeader) error) error {
 	const often = 4096
 	for pos, n := h.records(), 1; pos < h.end(); n++ {
 		rec, bad, err := p.w.record(pos, h)
-		if err := p.s.check(bad, err); err != nil {
+		if err := p.s.readError(bad, err); err != nil {
 			return err
 		}
 		if n%often == 0 {
-			if err := p.alive(); err != nil {
+			if err := p.interrupted(); err != nil {
 				return err
 			}
 		}
@@ -343,7 +343,7 @@ func (p *packer) dataSource(rec recordHeader) (recordHeader, error) {
 			return rec, err
 		}
 		if next.oid != rec.oid {
-			return rec, p.s.corrupt(&flaw{pos: rec.back, oid: rec.oid, tid: next.tid, reason: "expected a record of this object, found a record of another object"})
+			return rec, p.s.corrupt(&defect{pos: rec.back, oid: rec.oid, tid: next.tid, reason: "expected a record of this object, found a record of another object"})
 		}
 		rec = next
 	}

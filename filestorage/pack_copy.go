@@ -16,8 +16,8 @@ import (
 // later in the new file. It changes where a pointer becomes the data itself.
 type shift struct{ from, by int64 }
 
-// copyPiece is the most that is copied at a time of a long record.
-const copyPiece = packBuffer / 4
+// copyChunk is the most that is copied at a time of a long record.
+const copyChunk = packBuffer / 4
 
 // copyToPackTime writes what stays of the transactions up to the pack time. Its
 // records have no pointers: neither to previous ones, which are gone, nor to data.
@@ -34,8 +34,8 @@ func (p *packer) copyToPackTime() error {
 		}
 		return true, p.copyPacked(h)
 	})
-	p.newPack = p.out.pos()
-	p.shifts = append(p.shifts[:0], shift{p.packPos, p.newPack - p.packPos})
+	p.newPackPos = p.out.pos()
+	p.shifts = append(p.shifts[:0], shift{p.packPos, p.newPackPos - p.packPos})
 	if p.marks != nil {
 		p.cur.Retain(p.marks)
 	}
@@ -53,7 +53,7 @@ func (p *packer) copyToPackTime() error {
 func (p *packer) copyPacked(h txnHeader) error {
 	var newTxn int64
 	err := p.records(h, func(rec recordHeader) error {
-		if !p.stays(rec) {
+		if !p.keeps(rec) {
 			return nil
 		}
 		if newTxn == 0 {
@@ -105,15 +105,15 @@ func (p *packer) copyHeader(h txnHeader, status raidstorage.TxnStatus) (int64, e
 	if status != h.status {
 		p.out.patch(pos+statusOffset, []byte{byte(status)})
 	}
-	p.sealed = p.sealed[:0]
+	p.header = p.header[:0]
 	if _, ok := seal.Read(b[len(b)-h.extLen:]); ok {
-		p.sealed = append(p.sealed, b...)
-		p.sealed[statusOffset] = byte(status)
-		found, sealed, right, err := p.summing().judge(h)
+		p.header = append(p.header, b...)
+		p.header[statusOffset] = byte(status)
+		found, hasSum, right, err := p.checksumWindow().verifyChecksum(h)
 		if err != nil {
 			return 0, p.s.ioError("read", err)
 		}
-		p.copied, p.changing = !sealed || found.Copied, sealed && !right
+		p.copied, p.damaged = !hasSum || found.Copied, hasSum && !right
 	}
 	p.out.sum = 0
 	return pos, p.out.failed()
@@ -128,16 +128,16 @@ func (p *packer) endTxn(h txnHeader, pos int64) {
 	if length != h.length {
 		p.out.patch(pos+8, b[:])
 	}
-	if n := len(p.sealed); n > 0 {
-		copy(p.sealed[8:], b[:])
-		packed := raidstorage.TxnStatus(p.sealed[statusOffset]) == raidstorage.StatusPacked
+	if n := len(p.header); n > 0 {
+		copy(p.header[8:], b[:])
+		packed := raidstorage.TxnStatus(p.header[statusOffset]) == raidstorage.StatusPacked
 		sum := p.out.sum
-		if p.changing {
+		if p.damaged {
 			sum = ^sum // what has changed on the disk must not pass for what was committed
 		}
 		// All before it is durable when the file gets its name.
-		closeSeal(p.sealed, seal.Seal{Pos: pos, Length: uint32(length), Packed: packed, Copied: p.copied, Solid: pos}, sum)
-		p.out.patch(pos+int64(n-seal.Len), p.sealed[n-seal.Len:])
+		writeFooter(p.header, seal.Seal{Pos: pos, Length: uint32(length), Packed: packed, Copied: p.copied, Solid: pos}, sum)
+		p.out.patch(pos+int64(n-seal.Len), p.header[n-seal.Len:])
 	}
 }
 
@@ -145,16 +145,16 @@ func (p *packer) endTxn(h txnHeader, pos int64) {
 func (p *packer) copyRecord(rec recordHeader, source recordHeader) error {
 	var b [maxRecordHeaderLen]byte
 	p.out.write(appendRecordHeader(b[:0], &rec))
-	if rec.size > 0 && source.txn != p.copying && len(p.sealed) > 0 {
+	if rec.size > 0 && source.txn != p.copying && len(p.header) > 0 {
 		// The checksum of the transaction says nothing about what a record repeats of another one.
-		changed, err := p.spoiled(source.txn)
+		changed, err := p.sourceDamaged(source.txn)
 		if err != nil {
 			return err
 		}
-		p.copied, p.changing = true, p.changing || changed
+		p.copied, p.damaged = true, p.damaged || changed
 	}
 	for done := int64(0); done < rec.size; {
-		n := min(rec.size-done, copyPiece)
+		n := min(rec.size-done, copyChunk)
 		w := &p.w
 		if source.pos < w.off {
 			w = &p.earlier // the data that a pointer points to: do not move away for it
@@ -228,9 +228,9 @@ func (p *packer) moved(pos int64) int64 {
 	return pos + p.shifts[i].by
 }
 
-// settle finds the records before the pack time that the transactions from pos on
+// resolveBackPointers finds the records before the pack time that the transactions from pos on
 // repeat, which were committed when the copy of those was written already.
-func (p *packer) settle(pos int64) error {
+func (p *packer) resolveBackPointers(pos int64) error {
 	flushed := false
 	_, err := p.transactions(pos, p.end, func(h txnHeader) (bool, error) {
 		return true, p.records(h, func(rec recordHeader) error {
@@ -243,16 +243,16 @@ func (p *packer) settle(pos int64) error {
 				}
 				flushed = true
 			}
-			return p.settleRecord(rec)
+			return p.resolveBackPointer(rec)
 		})
 	})
 	return err
 }
 
-// settleRecord finds in the new file what rec repeats, if that was current at the
+// resolveBackPointer finds in the new file what rec repeats, if that was current at the
 // pack time and has been copied.
-func (p *packer) settleRecord(rec recordHeader) error {
-	pos, err := p.newPacked(rec.oid)
+func (p *packer) resolveBackPointer(rec recordHeader) error {
+	pos, err := p.packedPos(rec.oid)
 	if pos == 0 || err != nil {
 		return err
 	}
@@ -260,7 +260,7 @@ func (p *packer) settleRecord(rec recordHeader) error {
 	if err != nil {
 		return err
 	}
-	copied, err := p.recordIn(p.out.f, pos, p.newPack)
+	copied, err := p.recordIn(p.out.f, pos, p.newPackPos)
 	if err != nil || copied.tid != old.tid {
 		return err
 	}
@@ -282,11 +282,11 @@ func (p *packer) settleRecord(rec recordHeader) error {
 	return nil
 }
 
-// newPacked returns where the new file has the record of oid that was current at the
+// packedPos returns where the new file has the record of oid that was current at the
 // pack time: the first one of its chain.
-func (p *packer) newPacked(oid raidstorage.OID) (int64, error) {
+func (p *packer) packedPos(oid raidstorage.OID) (int64, error) {
 	pos := p.index.Get(oid)
-	for pos >= p.newPack {
+	for pos >= p.newPackPos {
 		h, err := p.recordIn(p.out.f, pos, p.out.pos())
 		if err != nil {
 			return 0, err
@@ -304,5 +304,5 @@ func (p *packer) recordIn(r io.ReaderAt, pos, end int64) (recordHeader, error) {
 		return recordHeader{}, p.s.ioError("pack: read", err)
 	}
 	h, bad := parseRecordHeader(b, pos, end)
-	return h, p.s.check(bad, nil)
+	return h, p.s.readError(bad, nil)
 }

@@ -32,18 +32,18 @@ func (s *Storage) EstimatePack(ctx context.Context, opts raidstorage.PackOptions
 	p.repeated = make(map[raidstorage.OID]bool)
 	nothing, err := p.read()
 	if err == nil && !nothing && p.marks != nil && !p.decided {
-		err = p.reach()
+		err = p.markReachable()
 	}
 	e := estimate{packer: p}
 	if err == nil && !nothing {
-		nothing, err = e.make()
+		nothing, err = e.run()
 	}
-	if err == nil && s.cuts.Load() != p.cuts {
-		err = errCut
+	if err == nil && s.truncations.Load() != p.truncations {
+		err = errTruncated
 	}
 	switch {
 	case err != nil:
-		return none, p.because(err)
+		return none, p.explain(err)
 	case nothing:
 		return none, nil
 	}
@@ -57,8 +57,8 @@ type estimate struct {
 	freed int64
 }
 
-// make tells whether there is nothing to free, as copyAll does.
-func (e *estimate) make() (nothing bool, err error) {
+// run tells whether there is nothing to free, as copyAll does.
+func (e *estimate) run() (nothing bool, err error) {
 	newPack := int64(magicLen)
 	e.rewind()
 	_, err = e.transactions(magicLen, e.packPos, func(h txnHeader) (bool, error) {
@@ -83,7 +83,7 @@ func (e *estimate) make() (nothing bool, err error) {
 func (e *estimate) packed(h txnHeader) (length int64, err error) {
 	stays := e.decided && h.next() == e.packPos // see raidstorage.PackOptions
 	err = e.records(h, func(rec recordHeader) error {
-		if !e.stays(rec) {
+		if !e.keeps(rec) {
 			return e.drop(rec)
 		}
 		source, err := e.dataSource(rec)

@@ -17,7 +17,7 @@ func (s *Storage) FindGarbage(ctx context.Context, through raidstorage.TID, deci
 }
 
 // findGarbage finds what later alone keeps, too, unless later is nil.
-func (s *Storage) findGarbage(ctx context.Context, through raidstorage.TID, decide func(context.Context) error, later *keptLater) (garbage, kept []raidstorage.OID, err error) {
+func (s *Storage) findGarbage(ctx context.Context, through raidstorage.TID, decide func(context.Context) error, later *laterRefs) (garbage, kept []raidstorage.OID, err error) {
 	leave, err := s.enterPack(ctx)
 	if err != nil {
 		return nil, nil, err
@@ -40,7 +40,7 @@ func (s *Storage) findGarbage(ctx context.Context, through raidstorage.TID, deci
 		kept, err = p.keptByLater()
 	}
 	if err != nil {
-		return nil, nil, p.because(err)
+		return nil, nil, p.explain(err)
 	}
 	return garbage, kept, nil
 }
@@ -62,16 +62,16 @@ func (p *packer) find(decide func(context.Context) error) ([]raidstorage.OID, er
 		return nil, err
 	}
 	if p.later != nil && p.marks != nil {
-		if err := p.reach(); err != nil {
+		if err := p.markReachable(); err != nil {
 			return nil, err
 		}
-		p.later.then = p.marks.CloneFollowed()
+		p.later.atPackTime = p.marks.CloneFollowed()
 	}
 	read := func(from int64) error {
 		if err := p.readLater(from); err != nil || p.marks == nil {
 			return err
 		}
-		return p.reach()
+		return p.markReachable()
 	}
 	if err := read(p.packPos); err != nil {
 		return nil, err
@@ -81,9 +81,9 @@ func (p *packer) find(decide func(context.Context) error) ([]raidstorage.OID, er
 		p.grow(to)
 		return read(from)
 	}
-	for range maxRounds {
-		now := p.settledEnd()
-		if now-p.end <= smallRest {
+	for range maxCatchUpRounds {
+		now := p.stableEnd()
+		if now-p.end <= smallBacklog {
 			break
 		}
 		if err := rest(now); err != nil {
@@ -93,11 +93,11 @@ func (p *packer) find(decide func(context.Context) error) ([]raidstorage.OID, er
 	if err := decide(p.ctx); err != nil {
 		return nil, &decideError{err}
 	}
-	if err := rest(p.settledEnd()); err != nil {
+	if err := rest(p.stableEnd()); err != nil {
 		return nil, err
 	}
-	if p.s.cuts.Load() != p.cuts {
-		return nil, errCut
+	if p.s.truncations.Load() != p.truncations {
+		return nil, errTruncated
 	}
 	if p.marks == nil {
 		return nil, nil

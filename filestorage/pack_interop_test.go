@@ -55,11 +55,11 @@ type packTally struct {
 func packAsPython(t *testing.T, dir string, tally *packTally) {
 	t.Helper()
 	path := filepath.Join(dir, "Data.fs")
-	steps := strings.Split(strings.TrimSpace(string(read(t, filepath.Join(dir, "plan")))), "\n")
+	order := strings.Split(strings.TrimSpace(string(read(t, filepath.Join(dir, "plan")))), "\n")
 	asPlain := true // whether Python's own packs have made the same file so far
-	for i, line := range steps {
-		shown, gc, _ := strings.Cut(line, " ")
-		through, err := raidstorage.ParseTID(shown)
+	for i, line := range order {
+		published, gc, _ := strings.Cut(line, " ")
+		through, err := raidstorage.ParseTID(published)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -24,23 +24,23 @@ var _ raidstorage.KeptFinder = (*Storage)(nil)
 // [raidstorage.KeptFinder]. It reads the log once and needs 6 more bits of memory per object
 // than FindGarbage.
 func (s *Storage) FindKept(ctx context.Context, through raidstorage.TID, decide func(context.Context) error) (garbage, kept []raidstorage.OID, err error) {
-	return s.findGarbage(ctx, through, decide, new(keptLater))
+	return s.findGarbage(ctx, through, decide, new(laterRefs))
 }
 
-// keptLater is what a packer needs to know for keptByLater.
-type keptLater struct {
-	then    *oidindex.Marks  // what could be reached at the pack time
-	repeats []oidindex.Entry // records after the pack time that repeat one before it, in order
+// laterRefs is what a packer needs to know for keptByLater.
+type laterRefs struct {
+	atPackTime *oidindex.Marks  // what could be reached at the pack time
+	repeats    []oidindex.Entry // records after the pack time that repeat one before it, in order
 }
 
 // keptByLater returns, in ascending order, the objects whose revision of the pack time is
 // kept, and would not be by Python. p.marks has all that is reached; it is replaced.
 func (p *packer) keptByLater() ([]raidstorage.OID, error) {
-	kept := p.marks.AddedSince(p.later.then, p.repeated)
+	kept := p.marks.AddedSince(p.later.atPackTime, p.repeated)
 	if len(kept) == 0 {
 		return nil, nil
 	}
-	stay, err := p.asPython()
+	stay, err := p.markLikePython()
 	if err != nil {
 		return nil, err
 	}
@@ -52,10 +52,10 @@ func (p *packer) keptByLater() ([]raidstorage.OID, error) {
 	}), nil
 }
 
-// asPython marks what Python reaches. Of the objects in stay those revisions stay, which
+// markLikePython marks what Python reaches. Of the objects in stay those revisions stay, which
 // may not be the one of the pack time.
-func (p *packer) asPython() (stay map[raidstorage.OID][]int64, err error) {
-	then := p.later.then
+func (p *packer) markLikePython() (stay map[raidstorage.OID][]int64, err error) {
+	then := p.later.atPackTime
 	stay = make(map[raidstorage.OID][]int64)
 	repeated := make(map[oidindex.Entry]bool)
 	var roots []oidindex.Entry
@@ -75,11 +75,11 @@ func (p *packer) asPython() (stay map[raidstorage.OID][]int64, err error) {
 	for oid := range maps.Keys(stay) {
 		then.AddLeaf(oid)
 	}
-	p.marks, p.markers = then, nil
+	p.marks, p.tracers = then, nil
 	for batch := range slices.Chunk(roots, oidindex.MarkBatch) {
-		if err := p.follow(batch); err != nil {
+		if err := p.trace(batch); err != nil {
 			return nil, err
 		}
 	}
-	return stay, p.reach()
+	return stay, p.markReachable()
 }

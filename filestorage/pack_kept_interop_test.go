@@ -52,10 +52,10 @@ type keptTally struct {
 func keptAsPython(t *testing.T, dir string, tally *keptTally) {
 	t.Helper()
 	before := filepath.Join(dir, "Data.fs")
-	steps := strings.Split(strings.TrimSpace(string(read(t, filepath.Join(dir, "plan")))), "\n")
-	for i, line := range steps {
-		shown, gc, _ := strings.Cut(line, " ")
-		through, err := raidstorage.ParseTID(shown)
+	order := strings.Split(strings.TrimSpace(string(read(t, filepath.Join(dir, "plan")))), "\n")
+	for i, line := range order {
+		published, gc, _ := strings.Cut(line, " ")
+		through, err := raidstorage.ParseTID(published)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -14,8 +14,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 )
 
-// marker follows references for one goroutine.
-type marker struct {
+// tracer follows references for one goroutine.
+type tracer struct {
 	*oidindex.Marker
 	p *packer
 
@@ -25,8 +25,8 @@ type marker struct {
 	long []byte // of a record that exceeds it
 }
 
-// reach follows references until there are no more.
-func (p *packer) reach() error {
+// markReachable follows references until there are no more.
+func (p *packer) markReachable() error {
 	batch := make([]oidindex.Entry, 0, oidindex.MarkBatch)
 	for {
 		batch = p.marks.Next(batch[:0], p.cur)
@@ -36,26 +36,26 @@ func (p *packer) reach() error {
 			}
 			continue
 		}
-		if err := p.follow(batch); err != nil {
+		if err := p.trace(batch); err != nil {
 			return err
 		}
 	}
 }
 
-// follow marks what the records at the places of batch refer to. It puts batch in
+// trace marks what the records at the places of batch refer to. It puts batch in
 // the order of the file, which is read in long stretches, on all processors.
-func (p *packer) follow(batch []oidindex.Entry) error {
+func (p *packer) trace(batch []oidindex.Entry) error {
 	const worthwhile = 512 // records for a goroutine of their own
 	slices.SortFunc(batch, func(a, b oidindex.Entry) int { return cmp.Compare(a.Pos, b.Pos) })
-	n := max(1, min(runtime.GOMAXPROCS(0), maxMarkers, len(batch)/worthwhile))
-	for len(p.markers) < n {
-		p.markers = append(p.markers, &marker{Marker: p.marks.Marker(), p: p})
+	n := max(1, min(runtime.GOMAXPROCS(0), maxTracers, len(batch)/worthwhile))
+	for len(p.tracers) < n {
+		p.tracers = append(p.tracers, &tracer{Marker: p.marks.Marker(), p: p})
 	}
 	errs := make([]error, n)
 	var wg sync.WaitGroup
 	for i := range n {
 		part := batch[i*len(batch)/n : (i+1)*len(batch)/n]
-		work := func() { errs[i] = p.markers[i].follow(part) }
+		work := func() { errs[i] = p.tracers[i].trace(part) }
 		if i == n-1 {
 			work()
 		} else {
@@ -63,27 +63,27 @@ func (p *packer) follow(batch []oidindex.Entry) error {
 		}
 	}
 	wg.Wait()
-	for _, v := range p.markers[:n] {
+	for _, v := range p.tracers[:n] {
 		p.marks.Merge(v.Marker)
 	}
 	return errors.Join(errs...)
 }
 
 const (
-	maxMarkers = 8
+	maxTracers = 8
 	// recordGuess is how much is read of a record whose length is not known yet.
 	recordGuess = 4 << 10
 	// maxGap is what is read for nothing rather than by another call.
 	maxGap = 16 << 10
 )
 
-// follow marks what the records refer to; they are in the order of the file.
-func (v *marker) follow(batch []oidindex.Entry) error {
+// trace marks what the records refer to; they are in the order of the file.
+func (v *tracer) trace(batch []oidindex.Entry) error {
 	if v.buf == nil {
 		v.buf = make([]byte, packBuffer)
 	}
 	for len(batch) > 0 {
-		if err := v.p.alive(); err != nil {
+		if err := v.p.interrupted(); err != nil {
 			return err
 		}
 		start, end, n := batch[0].Pos, batch[0].Pos, 0
@@ -106,10 +106,10 @@ func (v *marker) follow(batch []oidindex.Entry) error {
 }
 
 // references marks what the record at e, which begins with b, refers to.
-func (v *marker) references(e oidindex.Entry, b []byte) error {
+func (v *tracer) references(e oidindex.Entry, b []byte) error {
 	rec, bad := parseRecordHeader(b, e.Pos, v.p.end)
 	if bad == nil && rec.oid != e.OID {
-		bad = &flaw{pos: e.Pos, oid: e.OID, tid: rec.tid, reason: "expected a record of this object, found a record of another object"}
+		bad = &defect{pos: e.Pos, oid: e.OID, tid: rec.tid, reason: "expected a record of this object, found a record of another object"}
 	}
 	if bad != nil {
 		return v.p.s.corrupt(bad)
@@ -128,7 +128,7 @@ func (v *marker) references(e oidindex.Entry, b []byte) error {
 		return &encodedError{raidstorage.CorruptError{Storage: v.p.s.path, Offset: e.Pos, OID: rec.oid, TID: rec.tid, Reason: "the record is encrypted or encoded"}}
 	}
 	if v.refs, err = v.scan.References(v.refs[:0], data); err != nil {
-		return v.p.s.corrupt(&flaw{pos: e.Pos, oid: rec.oid, tid: rec.tid, reason: "cannot read the record's references: " + err.Error()})
+		return v.p.s.corrupt(&defect{pos: e.Pos, oid: rec.oid, tid: rec.tid, reason: "cannot read the record's references: " + err.Error()})
 	}
 	for _, oid := range v.refs {
 		v.Mark(oid)
@@ -149,7 +149,7 @@ func (e *encodedError) Unwrap() error { return &e.cause }
 
 // read reads the data of a record that is not in the stretch at hand. The result is
 // valid until the next call.
-func (v *marker) read(rec recordHeader) ([]byte, error) {
+func (v *tracer) read(rec recordHeader) ([]byte, error) {
 	const keep = 1 << 20 // a longer buffer is for one record
 	b := v.long
 	if int64(cap(b)) < rec.size {

@@ -13,12 +13,12 @@ func (p *packer) readToPackTime() error {
 	if err != nil {
 		return err
 	}
-	rises := p.src.steps.Load() == nil
+	rises := p.src.order.Load() == nil
 	p.packPos, err = p.transactions(magicLen, end, func(h txnHeader) (bool, error) {
 		if rises && h.tid > p.through {
 			return false, nil
 		}
-		if err := p.doubt(h); err != nil {
+		if err := p.recordMismatch(h); err != nil {
 			return false, err
 		}
 		p.unpacked = p.unpacked || h.status != raidstorage.StatusPacked
@@ -42,7 +42,7 @@ func (p *packer) readToPackTime() error {
 // committed earlier, whatever their tids say, and one with a tid from the future does not keep
 // all that follow it from being packed.
 func (p *packer) endOfPackTime() (int64, error) {
-	if p.src.steps.Load() == nil {
+	if p.src.order.Load() == nil {
 		return p.end, nil
 	}
 	end := int64(magicLen)
@@ -71,7 +71,7 @@ func (p *packer) packedLater() (bool, error) {
 		return false, nil
 	}
 	h, bad, err := p.w.header(p.packPos)
-	return h.status == raidstorage.StatusPacked, p.s.check(bad, err)
+	return h.status == raidstorage.StatusPacked, p.s.readError(bad, err)
 }
 
 // readLater reads what was written after the pack time, from pos on: which earlier
@@ -83,7 +83,7 @@ func (p *packer) readLater(pos int64) error {
 		if h.status == statusUndone {
 			return true, nil
 		}
-		if err := p.trust(h); err != nil {
+		if err := p.requireChecksum(h); err != nil {
 			return false, err
 		}
 		return true, p.records(h, func(rec recordHeader) error {
@@ -103,7 +103,7 @@ func (p *packer) readLater(pos int64) error {
 			if len(batch) < oidindex.MarkBatch {
 				return nil
 			}
-			err := p.follow(batch)
+			err := p.trace(batch)
 			batch = batch[:0]
 			return err
 		})
@@ -111,7 +111,7 @@ func (p *packer) readLater(pos int64) error {
 	if err != nil || p.marks == nil || p.decided {
 		return err
 	}
-	return p.follow(batch)
+	return p.trace(batch)
 }
 
 // repeats tells whether rec, after the pack time, points to a record before it that
@@ -127,8 +127,8 @@ func (p *packer) repeats(rec recordHeader) bool {
 	return p.gc || p.cur != nil && p.cur.Get(rec.oid) == rec.back
 }
 
-// stays tells whether rec, before the pack time, is copied.
-func (p *packer) stays(rec recordHeader) bool {
+// keeps tells whether rec, before the pack time, is copied.
+func (p *packer) keeps(rec recordHeader) bool {
 	if p.cur.Get(rec.oid) == rec.pos && (p.marks == nil || p.marks.Has(rec.oid)) {
 		return true
 	}

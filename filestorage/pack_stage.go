@@ -20,15 +20,15 @@ import (
 // stagedPack implements raidstorage.StagedPack. It holds Storage.packing from StagePack on
 // until release.
 type stagedPack struct {
-	s     *Storage
-	opts  raidstorage.PackOptions
-	start time.Time
-	p     *packer // nil: there are no objects
-	found *packer // looks for garbage that is linked again; nil: there is no garbage
-	ready bool    // whether p has a new file, else there is nothing to pack
-	near  bool    // CatchUp was called
-	done  bool    // Switch has succeeded, perhaps with nothing to do
-	ended bool
+	s        *Storage
+	opts     raidstorage.PackOptions
+	start    time.Time
+	p        *packer // nil: there are no objects
+	finder   *packer // looks for garbage that is linked again; nil: there is no garbage
+	ready    bool    // whether p has a new file, else there is nothing to pack
+	caughtUp bool    // CatchUp was called
+	done     bool    // Switch has succeeded, perhaps with nothing to do
+	ended    bool
 }
 
 // StagePack prepares a pack without switching to the packed file. It implements
@@ -52,7 +52,7 @@ func (s *Storage) StagePack(ctx context.Context, opts raidstorage.PackOptions) (
 }
 
 func (t *stagedPack) stage(ctx context.Context) error {
-	t.s.sweepRest(ctx)
+	t.s.resumeSweep(ctx)
 	p, err := t.s.newPacker(ctx, t.opts)
 	if p == nil || err != nil {
 		return err
@@ -60,11 +60,11 @@ func (t *stagedPack) stage(ctx context.Context) error {
 	t.p, p.rollbacks = p, t.s.ownsBlobDir()
 	nothing, err := p.read()
 	if err == nil && !nothing {
-		t.found = p.garbageFinder()
+		t.finder = p.garbageFinder()
 		nothing, err = p.copyAll()
 	}
 	if err != nil {
-		return p.because(err)
+		return p.explain(err)
 	}
 	if nothing {
 		p.discard()
@@ -80,7 +80,7 @@ func (p *packer) garbageFinder() *packer {
 		return nil
 	}
 	f := &packer{
-		s: p.s, ctx: p.ctx, through: p.through, gc: true, finding: true, src: p.src, f: p.f, cuts: p.cuts, last: p.last,
+		s: p.s, ctx: p.ctx, through: p.through, gc: true, finding: true, src: p.src, f: p.f, truncations: p.truncations, last: p.last,
 		packPos: p.packPos, cur: oidindex.New(), kept: make(map[int64]int64), repeated: make(map[raidstorage.OID]bool),
 		w: window{r: p.f, buf: make([]byte, packBuffer)}, earlier: window{r: p.f},
 	}
@@ -117,18 +117,18 @@ func (t *stagedPack) Relinked(ctx context.Context, after raidstorage.TID, decide
 		return nil, err
 	}
 	defer leave()
-	if t.found == nil {
+	if t.finder == nil {
 		return nil, decide(ctx)
 	}
-	t.found.ctx = ctx
-	err = t.found.findRelinked(after, decide)
+	t.finder.ctx = ctx
+	err = t.finder.findRelinked(after, decide)
 	if failed, ok := errors.AsType[*decideError](err); ok {
 		return nil, failed.err
 	}
 	if err != nil {
-		return nil, t.found.because(err)
+		return nil, t.finder.explain(err)
 	}
-	return t.found.linked(t.opts.Garbage), nil
+	return t.finder.linked(t.opts.Garbage), nil
 }
 
 // findRelinked reads what is later than after, and calls decide unless garbage is linked
@@ -140,19 +140,19 @@ func (p *packer) findRelinked(after raidstorage.TID, decide func(context.Context
 		if err := p.readLater(from); err != nil {
 			return err
 		}
-		return p.reach()
+		return p.markReachable()
 	}
 	if p.end == p.packPos { // the first time
-		p.grow(p.settledEnd())
+		p.grow(p.stableEnd())
 		pos, err := p.transactions(p.packPos, p.end, func(h txnHeader) (bool, error) { return h.tid <= after, nil })
 		if err != nil {
 			return err
 		}
 		p.grow(pos)
 	}
-	for range maxRounds {
-		now := p.settledEnd()
-		little := now-p.end <= smallRest
+	for range maxCatchUpRounds {
+		now := p.stableEnd()
+		little := now-p.end <= smallBacklog
 		if err := read(now); err != nil {
 			return err
 		}
@@ -166,11 +166,11 @@ func (p *packer) findRelinked(after raidstorage.TID, decide func(context.Context
 	if err := decide(p.ctx); err != nil {
 		return &decideError{err}
 	}
-	if err := read(p.settledEnd()); err != nil {
+	if err := read(p.stableEnd()); err != nil {
 		return err
 	}
-	if p.s.cuts.Load() != p.cuts {
-		return errCut
+	if p.s.truncations.Load() != p.truncations {
+		return errTruncated
 	}
 	return nil
 }
@@ -191,11 +191,11 @@ func (p *packer) linked(garbage []raidstorage.OID) (oids []raidstorage.OID) {
 	return oids
 }
 
-// settledEnd is settledLocked.
-func (p *packer) settledEnd() int64 {
+// stableEnd is stableEndLocked.
+func (p *packer) stableEnd() int64 {
 	p.s.mu.RLock()
 	defer p.s.mu.RUnlock()
-	return p.s.settledLocked()
+	return p.s.stableEndLocked()
 }
 
 // CatchUp implements raidstorage.StagedPack.
@@ -213,9 +213,9 @@ func (t *stagedPack) CatchUp(ctx context.Context) error {
 
 func (t *stagedPack) catchUp(p *packer) error {
 	if _, err := p.catchUp(); err != nil { // what is decided is not begun again
-		return p.because(err)
+		return p.explain(err)
 	}
-	t.near = true
+	t.caughtUp = true
 	return nil
 }
 
@@ -228,13 +228,13 @@ func (t *stagedPack) Switch(ctx context.Context) error {
 	}
 	defer leave()
 	if p != nil {
-		if !t.near {
+		if !t.caughtUp {
 			if err := t.catchUp(p); err != nil {
 				return err
 			}
 		}
 		if _, err := p.switchOver(); err != nil {
-			return p.because(err)
+			return p.explain(err)
 		}
 		t.s.log.Info("packed", "backend", t.s.path, "tid", t.opts.Through, "garbage", len(t.opts.Garbage), "outcome", p.outcome,
 			"bytes_before", p.before, "bytes", p.after, "duration", time.Since(t.start), "commits_waited", p.locked)

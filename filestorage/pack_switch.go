@@ -43,11 +43,11 @@ func (osDir) Link(old, new string) error   { return os.Link(old, new) }
 func (osDir) Rename(old, new string) error { return os.Rename(old, new) }
 func (osDir) SyncDir(path string) error    { return osfile.SyncParent(path) }
 
-// maxRounds and smallRest say when what is committed meanwhile is copied with the
+// maxCatchUpRounds and smallBacklog say when what is committed meanwhile is copied with the
 // commit lock held: if it is little, or if commits come faster than they are copied.
 const (
-	maxRounds = 16
-	smallRest = 1 << 20
+	maxCatchUpRounds = 16
+	smallBacklog     = 1 << 20
 )
 
 // rewrite writes the new file and switches to it. It returns true if a transaction
@@ -88,30 +88,30 @@ func (p *packer) copyAll() (nothing bool, err error) {
 	if err := p.removeReal(oldSuffix); err != nil {
 		return false, s.ioError("pack: remove the old file", err)
 	}
-	f, err := s.dir.Create(s.real + packSuffix)
+	f, err := s.dir.Create(s.realPath + packSuffix)
 	if err != nil {
 		return false, s.ioError("pack: create", err)
 	}
-	p.out, p.index = newPackOut(f, s.sync), nil
+	p.out, p.index = newPackWriter(f, s.sync), nil
 	for pos := range p.kept {
 		p.kept[pos] = 0
 	}
 	p.rewind()
 	if err := p.copyToPackTime(); err != nil {
-		return false, p.outError(err)
+		return false, p.writeError(err)
 	}
-	if p.newPack == p.packPos {
-		p.finish("nothing to free")
-		return true, p.outError(p.out.failed())
+	if p.newPackPos == p.packPos {
+		p.leaveUnchanged("nothing to free")
+		return true, p.writeError(p.out.failed())
 	}
-	return false, p.outError(p.copyLater(p.packPos, p.end))
+	return false, p.writeError(p.copyLater(p.packPos, p.end))
 }
 
 // rewind makes the window read from the beginning again.
 func (p *packer) rewind() { p.w.off, p.w.n = 0, 0 }
 
-// outError says which storage the error of a write is about.
-func (p *packer) outError(err error) error {
+// writeError says which storage the error of a write is about.
+func (p *packer) writeError(err error) error {
 	if err != nil && err == p.out.failed() {
 		return p.s.ioError("pack: write", err)
 	}
@@ -121,19 +121,19 @@ func (p *packer) outError(err error) error {
 // catchUp copies what was committed since, but for little.
 func (p *packer) catchUp() (again bool, err error) {
 	s := p.s
-	for range maxRounds {
-		end := p.settledEnd()
-		if end-p.end <= smallRest {
+	for range maxCatchUpRounds {
+		end := p.stableEnd()
+		if end-p.end <= smallBacklog {
 			break
 		}
-		if again, err := p.copyRest(end); again || err != nil {
+		if again, err := p.copyBacklog(end); again || err != nil {
 			return again, err
 		}
 	}
 	// So that syncing takes the less while committers wait, and the index file less
 	// still: it may end earlier than the data.
 	if err := p.out.flush(s.sync); err != nil {
-		return false, p.outError(err)
+		return false, p.writeError(err)
 	}
 	p.index.Sort()
 	if err := s.writeIndexFile(packIndexTemp, p.index.From(0), p.out.pos()); err != nil {
@@ -146,7 +146,7 @@ func (p *packer) catchUp() (again bool, err error) {
 // switchOver copies the rest with the commit lock held, and switches.
 func (p *packer) switchOver() (again bool, err error) {
 	s := p.s
-	if err := s.lockCommit(p.ctx); err != nil {
+	if err := s.lockDrained(p.ctx); err != nil {
 		return false, err
 	}
 	defer func() { <-s.commit }()
@@ -158,23 +158,23 @@ func (p *packer) switchOver() (again bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	if again, err := p.copyRest(end); again || err != nil {
+	if again, err := p.copyBacklog(end); again || err != nil {
 		return again, err
 	}
 	if err := p.out.flush(s.sync); err != nil {
-		return false, p.outError(err)
+		return false, p.writeError(err)
 	}
-	if s.cuts.Load() != p.cuts {
-		return false, errCut
+	if s.truncations.Load() != p.truncations {
+		return false, errTruncated
 	}
 	return false, p.switchFiles()
 }
 
-// errCut never leaves Pack: see packer.because.
-var errCut = errors.New("transactions were truncated")
+// errTruncated never leaves Pack: see packer.because.
+var errTruncated = errors.New("transactions were truncated")
 
-// copyRest copies the transactions from p.end on to end.
-func (p *packer) copyRest(end int64) (again bool, err error) {
+// copyBacklog copies the transactions from p.end on to end.
+func (p *packer) copyBacklog(end int64) (again bool, err error) {
 	from := p.end
 	if from == end {
 		return false, nil
@@ -189,39 +189,39 @@ func (p *packer) copyRest(end int64) (again bool, err error) {
 			return true, nil
 		}
 	}
-	if err := p.settle(from); err != nil {
-		return false, p.outError(err)
+	if err := p.resolveBackPointers(from); err != nil {
+		return false, p.writeError(err)
 	}
-	return false, p.outError(p.copyLater(from, end))
+	return false, p.writeError(p.copyLater(from, end))
 }
 
 // switchFiles puts the new file in the place of the old one. The caller holds the
 // commit lock.
 func (p *packer) switchFiles() error {
 	s := p.s
-	defer s.holdNames()()                                // see X3 in indexsave.go
-	if named, err := s.isNamed(); !named || err != nil { // the new file would go over another one
-		return errors.Join(err, s.lostName())
+	defer s.lockRenames()()                                  // see X3 in indexsave.go
+	if named, err := s.pathMatches(); !named || err != nil { // the new file would go over another one
+		return errors.Join(err, s.failReplaced())
 	}
 	// An index of the old file could look right beside the new one.
 	if err := p.remove(indexSuffix); err != nil {
 		return s.ioError("pack: remove the index", err)
 	}
 	s.mu.Lock()
-	s.saved, s.tried = 0, 0
+	s.savedEnd, s.attemptedEnd = 0, 0
 	s.mu.Unlock()
 	kept, err := p.keepOld()
 	if err != nil {
 		return err
 	}
-	if err = s.dir.SyncDir(s.path); err == nil && s.real != s.path {
-		err = s.dir.SyncDir(s.real)
+	if err = s.dir.SyncDir(s.path); err == nil && s.realPath != s.path {
+		err = s.dir.SyncDir(s.realPath)
 	}
 	if f, ok := p.out.f.(diskFile); ok && err == nil {
 		err = lockData(f.File)
 	}
 	if err == nil {
-		err = s.dir.Rename(s.real+packSuffix, s.real)
+		err = s.dir.Rename(s.realPath+packSuffix, s.realPath)
 	}
 	if err != nil {
 		if kept {
@@ -232,7 +232,7 @@ func (p *packer) switchFiles() error {
 	}
 	// The new file has the name now, so it must be the one that is written to.
 	p.out.adopted = true
-	err = s.dir.SyncDir(s.real)
+	err = s.dir.SyncDir(s.realPath)
 	if err != nil {
 		err = s.ioError("pack: switch", err)
 		s.fail("the rename of the packed file may not be durable", err)
@@ -240,16 +240,16 @@ func (p *packer) switchFiles() error {
 	end := p.out.pos()
 	p.index.Sort()
 	next := newSource(p.out.f)
-	next.steps.Store(p.src.steps.Load()) // what was packed away does no harm there
+	next.order.Store(p.src.order.Load()) // what was packed away does no harm there
 	last, _ := tidBefore(p.out.f, end)   // what cannot be read is told by the next Check
 	s.replace(next, func() {
-		s.index, s.end, s.tail, s.seals = p.index, end, end, seals{solid: end}
+		s.index, s.end, s.tail, s.checksums = p.index, end, end, checksumState{durableEnd: end}
 		s.packed.end, s.packed.last = end, last
 	})
 	s.packs.Add(1)
 	p.outcome, p.after = "packed", end
 	if err == nil {
-		p.placeIndex()
+		p.installIndex()
 	}
 	return err
 }
@@ -261,7 +261,7 @@ func (p *packer) keepOld() (kept bool, err error) {
 	if s.dropOld && s.blobs == nil {
 		return false, nil
 	}
-	err = s.dir.Link(s.real, s.real+oldSuffix)
+	err = s.dir.Link(s.realPath, s.realPath+oldSuffix)
 	switch {
 	case err != nil && s.dropOld:
 		return false, nil // a crash may leave blobs behind where the file system has no links
@@ -270,44 +270,44 @@ func (p *packer) keepOld() (kept bool, err error) {
 	case s.blobs == nil:
 		return true, nil
 	}
-	if err = s.noteUnswept(); err != nil {
+	if err = s.writeSweepMarker(); err != nil {
 		return true, s.ioError("pack: record the blobs to remove", errors.Join(err, p.removeReal(oldSuffix)))
 	}
 	return true, nil
 }
 
-// placeIndex gives the index of the new file its name.
-func (p *packer) placeIndex() {
+// installIndex gives the index of the new file its name.
+func (p *packer) installIndex() {
 	s := p.s
 	if err := s.dir.Rename(s.path+packIndexTemp, s.path+indexSuffix); err != nil {
 		s.log.Warn("failed to save the index", "backend", s.path, "err", err)
 		return
 	}
 	s.mu.Lock()
-	s.saved = p.indexed
+	s.savedEnd = p.indexed
 	s.mu.Unlock()
 }
 
 // remove removes the file with a suffix, if it is there.
-func (p *packer) remove(suffix string) error { return removeIfThere(p.s.dir, p.s.path+suffix) }
+func (p *packer) remove(suffix string) error { return removeIfExists(p.s.dir, p.s.path+suffix) }
 
 // removeReal is remove for what lies beside the data file itself, if the path is a link.
-func (p *packer) removeReal(suffix string) error { return removeIfThere(p.s.dir, p.s.real+suffix) }
+func (p *packer) removeReal(suffix string) error { return removeIfExists(p.s.dir, p.s.realPath+suffix) }
 
-func removeIfThere(dir dirOps, path string) error { return ignoreMissing(dir.Remove(path)) }
+func removeIfExists(dir dirOps, path string) error { return ignoreMissing(dir.Remove(path)) }
 
 // keepNewerPack renames Data.fs.pack if it holds transactions that the data file lacks. It is then
 // no leftover of this file, which was deleted or replaced since, and may be their only copy.
 func (s *Storage) keepNewerPack() error {
-	path := s.real + packSuffix
+	path := s.realPath + packSuffix
 	info, err := os.Lstat(path)
 	if err != nil || !info.Mode().IsRegular() || info.Size() <= magicLen {
 		return nil
 	}
-	if last, err := lastIn(path); s.end > magicLen && (err != nil || last <= s.f.greatestTID(s.last)) {
+	if last, err := lastTIDOf(path); s.end > magicLen && (err != nil || last <= s.f.greatestTID(s.last)) {
 		return nil
 	}
-	kept, err := newSibling(s.real, "pack")
+	kept, err := createNumbered(s.realPath, "pack")
 	if err != nil {
 		return err
 	}
@@ -318,14 +318,14 @@ func (s *Storage) keepNewerPack() error {
 	return nil
 }
 
-// clearPack removes what a pack left that a crash ended: files that nobody needs, and
+// removePackLeftovers removes what a pack left that a crash ended: files that nobody needs, and
 // a second name of Data.fs itself. It is called by Open, with the lock file locked.
-func (s *Storage) clearPack() error {
+func (s *Storage) removePackLeftovers() error {
 	if err := s.keepNewerPack(); err != nil {
 		return err
 	}
-	for _, path := range []string{s.real + packSuffix, s.path + packIndexTemp} {
-		if err := removeIfThere(s.dir, path); err != nil {
+	for _, path := range []string{s.realPath + packSuffix, s.path + packIndexTemp} {
+		if err := removeIfExists(s.dir, path); err != nil {
 			return err
 		}
 	}
@@ -333,8 +333,8 @@ func (s *Storage) clearPack() error {
 	if err != nil {
 		return err
 	}
-	if old, err := os.Lstat(s.real + oldSuffix); err == nil && os.SameFile(data, old) {
-		return errors.Join(removeIfThere(s.dir, s.real+oldSuffix), removeIfThere(s.dir, s.path+unsweptSuffix))
+	if old, err := os.Lstat(s.realPath + oldSuffix); err == nil && os.SameFile(data, old) {
+		return errors.Join(removeIfExists(s.dir, s.realPath+oldSuffix), removeIfExists(s.dir, s.path+unsweptSuffix))
 	}
 	return nil
 }

@@ -39,13 +39,13 @@ func (s *Storage) Check(ctx context.Context) error {
 		return err
 	}
 	defer s.calls.Done()
-	named, err := s.isNamed()
+	named, err := s.pathMatches()
 	if err == nil && !named {
 		// A pack may be giving the name to its new file.
 		select {
-		case s.naming <- struct{}{}:
-			named, err = s.isNamed()
-			<-s.naming
+		case s.renaming <- struct{}{}:
+			named, err = s.pathMatches()
+			<-s.renaming
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -54,17 +54,17 @@ func (s *Storage) Check(ctx context.Context) error {
 		return s.ioError("check", err)
 	}
 	if !named {
-		return s.lostName()
+		return s.failReplaced()
 	}
-	if ends, err := s.endsInPlace(); err != nil {
+	if ends, err := s.tailIntact(); err != nil {
 		return s.ioError("check", err)
 	} else if !ends {
-		return s.overwritten()
+		return s.failOverwritten()
 	}
-	if err := s.reachesDisk(); err != nil {
+	if err := s.probeDisk(); err != nil {
 		return s.ioError("check", err)
 	}
-	if s.blobs != nil && !s.blobs.isThere() {
+	if s.blobs != nil && !s.blobs.isPresent() {
 		return fmt.Errorf("storage %s: the blob directory %s is missing or its disk is not mounted", s.path, s.blobs.path)
 	}
 	if s.blobs != nil && !s.readOnly && osfile.OnReadOnlyDisk(filepath.Join(s.blobs.path, blobdir.Marker)) {
@@ -73,8 +73,8 @@ func (s *Storage) Check(ctx context.Context) error {
 	return nil
 }
 
-// isNamed tells whether the path names the open file.
-func (s *Storage) isNamed() (bool, error) {
+// pathMatches tells whether the path names the open file.
+func (s *Storage) pathMatches() (bool, error) {
 	s.mu.Lock()
 	src := s.pinLocked()
 	s.mu.Unlock()
@@ -94,8 +94,8 @@ func (s *Storage) isNamed() (bool, error) {
 	return err == nil && os.SameFile(open, there), err
 }
 
-// lostName makes the storage read-only and returns why.
-func (s *Storage) lostName() error {
+// failReplaced makes the storage read-only and returns why.
+func (s *Storage) failReplaced() error {
 	err := fmt.Errorf("%s was renamed, removed or replaced while it was open: this server still has the old file open and no longer writes to it", s.path)
 	if !s.readOnly {
 		s.fail("the path no longer refers to the open data file", err)
@@ -103,17 +103,17 @@ func (s *Storage) lostName() error {
 	return err
 }
 
-// endsInPlace tells whether the last transaction is where it was written. It is not if somebody has emptied the open file,
+// tailIntact tells whether the last transaction is where it was written. It is not if somebody has emptied the open file,
 // or copied a backup over it: then commits would go behind a hole.
-func (s *Storage) endsInPlace() (bool, error) {
+func (s *Storage) tailIntact() (bool, error) {
 	for {
 		s.mu.Lock()
-		src, cuts := s.pinLocked(), s.cuts.Load()
+		src, truncations := s.pinLocked(), s.truncations.Load()
 		end, last := s.lastLocked()
 		s.mu.Unlock()
 		ends, err := endsWith(src.file, end, last)
 		s.mu.RLock()
-		moved := s.f != src || s.cuts.Load() != cuts // by a pack, or TruncateAfter
+		moved := s.f != src || s.truncations.Load() != truncations // by a pack, or TruncateAfter
 		s.mu.RUnlock()
 		s.unpin(src)
 		if ends || !moved {
@@ -159,8 +159,8 @@ func tidBefore(f io.ReaderAt, end int64) (raidstorage.TID, error) {
 	return raidstorage.TID(binary.BigEndian.Uint64(b)), err
 }
 
-// overwritten makes the storage read-only and returns why.
-func (s *Storage) overwritten() error {
+// failOverwritten makes the storage read-only and returns why.
+func (s *Storage) failOverwritten() error {
 	err := fmt.Errorf("%s was emptied or overwritten while it was open: this server no longer writes to it", s.path)
 	if !s.readOnly {
 		s.fail("the data file no longer ends with the last transaction", err)
@@ -168,23 +168,23 @@ func (s *Storage) overwritten() error {
 	return err
 }
 
-// mustBeNamed fails a vote if the file was removed, replaced or overwritten, because the commit
+// checkFileIntact fails a vote if the file was removed, replaced or overwritten, because the commit
 // would be lost. The caller holds the commit lock, so no pack changes the name.
-func (s *Storage) mustBeNamed() error {
-	named, err := s.isNamed()
+func (s *Storage) checkFileIntact() error {
+	named, err := s.pathMatches()
 	switch {
 	case err != nil:
 		return s.ioError("vote", err)
 	case !named:
-		_ = s.lostName()
+		_ = s.failReplaced()
 		return &raidstorage.ReadOnlyError{Storage: s.path, Reason: "the file was renamed, removed or replaced while it was open"}
 	}
-	ends, err := s.endsInPlace()
+	ends, err := s.tailIntact()
 	switch {
 	case err != nil:
 		return s.ioError("vote", err)
 	case !ends:
-		_ = s.overwritten()
+		_ = s.failOverwritten()
 		return &raidstorage.ReadOnlyError{Storage: s.path, Reason: "the file was emptied or overwritten while it was open"}
 	}
 	return nil
@@ -192,14 +192,14 @@ func (s *Storage) mustBeNamed() error {
 
 func isMissing(err error) bool { return errors.Is(err, fs.ErrNotExist) }
 
-func isThere(path string) bool {
+func exists(path string) bool {
 	_, err := os.Lstat(path)
 	return err == nil
 }
 
-// reachesDisk reads the beginning of the file from its disk, and looks whether that can be
+// probeDisk reads the beginning of the file from its disk, and looks whether that can be
 // written.
-func (s *Storage) reachesDisk() error {
+func (s *Storage) probeDisk() error {
 	b, err := osfile.ReadUncached(s.path, magicLen)
 	if err != nil {
 		return err

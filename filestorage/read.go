@@ -19,10 +19,10 @@ const readSize = 2 << 10
 // file that they are in. Reads on one that enter or locate returned are counted, and
 // leave ends them.
 type view struct {
-	s    *Storage
-	src  *source
-	end  int64
-	cuts uint64
+	s           *Storage
+	src         *source
+	end         int64
+	truncations uint64
 }
 
 // LoadBefore returns the last revision of oid written before the given tid. It implements
@@ -59,12 +59,12 @@ func (s *Storage) locate(oid raidstorage.OID, sc *scratch) (int64, view, error) 
 	return pos, v, nil
 }
 
-func (s *Storage) viewLocked() view { return view{s, s.f, s.end, s.cuts.Load()} }
+func (s *Storage) viewLocked() view { return view{s, s.f, s.end, s.truncations.Load()} }
 
 // leave ends what locate began. It returns true if transactions were cut off
 // meanwhile: then what was read may be wrong.
 func (v *view) leave(sc *scratch) (again bool) {
-	again = v.s.cuts.Load() != v.cuts
+	again = v.s.truncations.Load() != v.truncations
 	v.src.calls[sc.shard].Done()
 	return again
 }
@@ -114,7 +114,7 @@ func (v *view) bufferOf(sc *scratch) []byte {
 // fits into buf; that part of buf is returned.
 func (v *view) recordAt(pos, end int64, oid raidstorage.OID, buf []byte) (recordHeader, []byte, error) {
 	if pos+recordHeaderLen > end {
-		return recordHeader{}, nil, v.s.corrupt(&flaw{pos: pos, oid: oid, reason: "record pointer is beyond the end of the file"})
+		return recordHeader{}, nil, v.s.corrupt(&defect{pos: pos, oid: oid, reason: "record pointer is beyond the end of the file"})
 	}
 	b := buf[:min(int64(len(buf)), end-pos)]
 	n, certain, err := v.src.peek(b, pos)
@@ -127,7 +127,7 @@ func (v *view) recordAt(pos, end int64, oid raidstorage.OID, buf []byte) (record
 	}
 	h, bad := parseRecordHeader(b[:n], pos, end)
 	if bad == nil && h.oid != oid {
-		bad = &flaw{pos: pos, oid: oid, tid: h.tid, reason: fmt.Sprintf("expected a record of this object, found a record of object %v", h.oid)}
+		bad = &defect{pos: pos, oid: oid, tid: h.tid, reason: fmt.Sprintf("expected a record of this object, found a record of object %v", h.oid)}
 	}
 	if bad != nil {
 		return recordHeader{}, nil, v.s.corrupt(bad)
@@ -195,15 +195,15 @@ func (s *Storage) ioError(op string, err error) error {
 	return fmt.Errorf("storage %s: %s: %w", s.path, op, explainNoSpace(err, osfile.DiskInodes))
 }
 
-// batch is how many objects CurrentRecords looks up at a time.
-const batch = 256
+// oidBatch is how many objects CurrentRecords looks up at a time.
+const oidBatch = 256
 
 // CurrentRecords yields the current record of each object, starting at oid from. It implements
 // [raidstorage.RecordIterator].
 func (s *Storage) CurrentRecords(ctx context.Context, from raidstorage.OID) iter.Seq2[raidstorage.Record, error] {
 	return func(yield func(raidstorage.Record, error) bool) {
-		oids := make([]raidstorage.OID, 0, batch)
-		known := s.surveyForRecords()
+		oids := make([]raidstorage.OID, 0, oidBatch)
+		known := s.newRecordFilter()
 		for {
 			var err error
 			if oids, err = s.oidsFrom(from, oids[:0]); err != nil {
@@ -223,10 +223,10 @@ func (s *Storage) CurrentRecords(ctx context.Context, from raidstorage.OID) iter
 					return
 				}
 			}
-			if len(oids) < batch || oids[batch-1] == maxOID {
+			if len(oids) < oidBatch || oids[oidBatch-1] == maxOID {
 				return
 			}
-			from = oids[batch-1] + 1
+			from = oids[oidBatch-1] + 1
 		}
 	}
 }
@@ -248,39 +248,39 @@ func (s *Storage) oidsFrom(from raidstorage.OID, oids []raidstorage.OID) ([]raid
 		return nil, raidstorage.ErrClosed
 	}
 	for e := range s.index.From(from) {
-		if oids = append(oids, e.OID); len(oids) == batch {
+		if oids = append(oids, e.OID); len(oids) == oidBatch {
 			break
 		}
 	}
 	return oids, nil
 }
 
-// recordSurvey is a survey for records that may be later than it.
-type recordSurvey struct {
-	s      *Storage
-	survey *blobSurvey
-	last   raidstorage.TID // when it was made
-	cuts   uint64
-	mended uint64
-	few    int // records before it is worth a look at the directory
+// recordFilter is a survey for records that may be later than it.
+type recordFilter struct {
+	s           *Storage
+	filter      *blobFilter
+	last        raidstorage.TID // when it was made
+	truncations uint64
+	blobRepairs uint64
+	skip        int // records before it is worth a look at the directory
 }
 
-func (s *Storage) surveyForRecords() recordSurvey {
+func (s *Storage) newRecordFilter() recordFilter {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return recordSurvey{s, newBlobSurvey(s.blobs), s.last, s.cuts.Load(), s.mended.Load(), surveyAfter}
+	return recordFilter{s, newBlobFilter(s.blobs), s.last, s.truncations.Load(), s.blobRepairs.Load(), filterAfter}
 }
 
-// surveyAfter is for callers that want a few records only.
-const surveyAfter = 8
+// filterAfter is for callers that want a few records only.
+const filterAfter = 8
 
 // of returns what is known of a record's blob, nil if it is later, or may be.
-func (r *recordSurvey) of(rec *raidstorage.Record) *blobSurvey {
-	r.few--
-	if r.few >= 0 || rec.TID > r.last || r.s.cuts.Load() != r.cuts || r.s.mended.Load() != r.mended {
+func (r *recordFilter) of(rec *raidstorage.Record) *blobFilter {
+	r.skip--
+	if r.skip >= 0 || rec.TID > r.last || r.s.truncations.Load() != r.truncations || r.s.blobRepairs.Load() != r.blobRepairs {
 		return nil
 	}
-	return r.survey
+	return r.filter
 }
 
 // current returns the current record of oid, without its blob, and with nil Data if it is
@@ -316,16 +316,16 @@ func (v *view) export(ctx context.Context, oid raidstorage.OID, pos int64, sc *s
 	}
 	rec.TID = h.tid
 	if h.back != 0 {
-		err = v.repeat(ctx, &rec, h, buf)
+		err = v.resolveBack(ctx, &rec, h, buf)
 		return rec, err
 	}
 	rec.Data, err = v.dataOf(ctx, h, b, buf)
 	return rec, err
 }
 
-// repeat fills in what h, which has a back pointer, repeats. Like ZODB's iterators
+// resolveBack fills in what h, which has a back pointer, repeats. Like ZODB's iterators
 // it names the transaction that h points to, not the one at the end of a chain.
-func (v *view) repeat(ctx context.Context, rec *raidstorage.Record, h recordHeader, buf []byte) error {
+func (v *view) resolveBack(ctx context.Context, rec *raidstorage.Record, h recordHeader, buf []byte) error {
 	first, b, err := v.recordAt(h.back, h.pos, h.oid, buf)
 	if err != nil {
 		return err

@@ -114,7 +114,7 @@ func copyWithChecksums(ctx context.Context, out, in *os.File, size int64, offset
 		}
 		found, _ := seal.Read(header)
 		found.Copied = true
-		closeSeal(header, found, sum)
+		writeFooter(header, found, sum)
 		if _, err := out.WriteAt(header, pos); err != nil {
 			return err
 		}

@@ -35,41 +35,41 @@ type scanner struct {
 	s       *Storage
 	index   *oidindex.Index
 	last    raidstorage.TID
-	steps   steps
+	order   tidOrder
 	w       window
 	from    int64            // where it began
 	entries []oidindex.Entry // of the transaction being read
 	// Before finishing, transactions with status 'c' are finished ones, whose status is
 	// to be as; finished lists those that were met.
-	finishing int64
-	as        raidstorage.TxnStatus
-	finished  []txnHeader
+	finishBefore int64
+	finishStatus raidstorage.TxnStatus
+	finished     []txnHeader
 }
 
-// progress is that of Open through the file: who waits for it is to know that it goes on.
-type progress struct {
+// openProgress is that of Open through the file: who waits for it is to know that it goes on.
+type openProgress struct {
 	ctx  context.Context // of the one call that it serves
 	next int64           // where the next sign is due
 }
 
-// signApart is how far signs are apart.
-const signApart = 1 << 20
+// progressInterval is how far signs are apart.
+const progressInterval = 1 << 20
 
 // at says where Open is. An error means that it is to end.
-func (p *progress) at(pos int64) error {
+func (p *openProgress) at(pos int64) error {
 	if pos >= p.next {
 		raidstorage.StillOpening(p.ctx)
-		p.next = pos + signApart
+		p.next = pos + progressInterval
 	}
 	return p.ctx.Err()
 }
 
 // scan reads from pos, where a transaction begins, to the end. It returns where the
 // last whole transaction ends, and what is torn there, nil if nothing is.
-func (sc *scanner) scan(ctx context.Context, pos int64) (int64, *flaw, error) {
-	pace := progress{ctx: ctx}
+func (sc *scanner) scan(ctx context.Context, pos int64) (int64, *defect, error) {
+	progress := openProgress{ctx: ctx}
 	for pos < sc.w.end {
-		if err := pace.at(pos); err != nil {
+		if err := progress.at(pos); err != nil {
 			return 0, nil, err
 		}
 		h, bad, err := sc.transaction(pos)
@@ -80,16 +80,16 @@ func (sc *scanner) scan(ctx context.Context, pos int64) (int64, *flaw, error) {
 			pos = h.next()
 			continue
 		}
-		if !bad.tear {
-			if bad.tear, err = sc.mayBeTorn(pos); err != nil {
+		if !bad.torn {
+			if bad.torn, err = sc.mayBeTorn(pos); err != nil {
 				return 0, nil, sc.s.ioError("read", err)
 			}
 		}
-		if !bad.tear {
+		if !bad.torn {
 			return 0, nil, sc.s.corrupt(bad)
 		}
-		if h.status == statusCheckpoint && pos >= sc.finishing {
-			found, err := sc.finishes(ctx, pos)
+		if h.status == statusCheckpoint && pos >= sc.finishBefore {
+			found, err := sc.findFinished(ctx, pos)
 			switch {
 			case err != nil:
 				return 0, nil, err
@@ -99,7 +99,7 @@ func (sc *scanner) scan(ctx context.Context, pos int64) (int64, *flaw, error) {
 				continue
 			}
 		}
-		follows, err := sc.wholeAfter(ctx, pos, bad.undecided)
+		follows, err := sc.durableAfter(ctx, pos, bad.undecided)
 		if err != nil {
 			return 0, nil, err
 		}
@@ -113,14 +113,14 @@ func (sc *scanner) scan(ctx context.Context, pos int64) (int64, *flaw, error) {
 }
 
 // transaction reads the one at pos and enters its records, if all of it is right.
-func (sc *scanner) transaction(pos int64) (txnHeader, *flaw, error) {
+func (sc *scanner) transaction(pos int64) (txnHeader, *defect, error) {
 	h, bad, err := sc.w.header(pos)
 	if bad != nil && (h.status == statusCheckpoint || h.status == 0) {
 		// Never finished, or a part of the header was never written: it may lie in two
 		// sectors.
-		bad.tear = true
+		bad.torn = true
 	}
-	if err != nil || bad != nil && bad.tear {
+	if err != nil || bad != nil && bad.torn {
 		return h, bad, err
 	}
 	// The trailer comes first: if it is missing, what else is wrong was torn too.
@@ -130,11 +130,11 @@ func (sc *scanner) transaction(pos int64) (txnHeader, *flaw, error) {
 		return h, torn, err
 	case bad != nil:
 		return h, bad, nil
-	case h.status == statusCheckpoint && pos >= sc.finishing:
-		return h, &flaw{pos: pos, tid: h.tid, tear: true, undecided: true, reason: "transaction was not finished"}, nil
+	case h.status == statusCheckpoint && pos >= sc.finishBefore:
+		return h, &defect{pos: pos, tid: h.tid, torn: true, undecided: true, reason: "transaction was not finished"}, nil
 	}
 	if h.status == statusCheckpoint {
-		h.status = sc.as
+		h.status = sc.finishStatus
 		sc.finished = append(sc.finished, h)
 	}
 	sc.entries = sc.entries[:0]
@@ -147,7 +147,7 @@ func (sc *scanner) transaction(pos int64) (txnHeader, *flaw, error) {
 		pos = rec.next()
 	}
 	sc.last = h.tid
-	sc.steps.add(h.tid)
+	sc.order.add(h.tid)
 	if h.status != statusUndone {
 		for _, e := range sc.entries {
 			sc.index.Set(e.OID, e.Pos)
@@ -156,24 +156,24 @@ func (sc *scanner) transaction(pos int64) (txnHeader, *flaw, error) {
 	return h, nil, nil
 }
 
-// finishes tells whether the transactions with status 'c' from pos on were part of a
+// findFinished tells whether the transactions with status 'c' from pos on were part of a
 // round of statuses that the power failure cut short: whether a finished transaction
 // follows them directly, see rules G1 to G3 of group.go. A round has at most maxBatch
 // statuses, so where more transactions follow, a byte of a finished one has changed.
-func (sc *scanner) finishes(ctx context.Context, pos int64) (bool, error) {
+func (sc *scanner) findFinished(ctx context.Context, pos int64) (bool, error) {
 	w := window{r: sc.w.r, end: sc.w.end}
 	through, last := pos, sc.last
 	var as raidstorage.TxnStatus
-	pace := progress{ctx: ctx}
+	progress := openProgress{ctx: ctx}
 	for n := 0; pos < w.end; n++ {
-		if err := pace.at(pos); err != nil {
+		if err := progress.at(pos); err != nil {
 			return false, err
 		}
 		h, bad, err := w.complete(pos)
 		if err != nil {
 			return false, sc.s.ioError("read", err)
 		}
-		if bad != nil || h.tid <= last && sc.steps.least == 0 {
+		if bad != nil || h.tid <= last && sc.order.least == 0 {
 			break
 		}
 		if h.status != statusCheckpoint {
@@ -187,22 +187,22 @@ func (sc *scanner) finishes(ctx context.Context, pos int64) (bool, error) {
 	if as == 0 {
 		return false, nil
 	}
-	sc.finishing, sc.as = through, as
+	sc.finishBefore, sc.finishStatus = through, as
 	return true, nil
 }
 
-// wholeAfter tells whether a whole transaction begins anywhere after pos that shows that what is at
+// durableAfter tells whether a whole transaction begins anywhere after pos that shows that what is at
 // pos was durable. A record
 // holds the position of its transaction, so data that only looks like one, such as
 // a FileStorage inside an object, is not taken for it. Behind an undecided transaction, others that are
 // undecided show nothing: a file that is copied while it is written may have the first one as it was before
 // its status, and the next one as it was later.
-func (sc *scanner) wholeAfter(ctx context.Context, pos int64, undecided bool) (bool, error) {
+func (sc *scanner) durableAfter(ctx context.Context, pos int64, undecided bool) (bool, error) {
 	const step = windowSize - txnHeaderLen
 	w := window{r: sc.w.r, end: sc.w.end}
-	pace := progress{ctx: ctx}
+	progress := openProgress{ctx: ctx}
 	for from := pos + 1; from+minTxnLen <= w.end; from += step {
-		if err := pace.at(from); err != nil {
+		if err := progress.at(from); err != nil {
 			return false, err
 		}
 		b, err := w.at(from, int(min(windowSize, w.end-from)))
@@ -210,12 +210,12 @@ func (sc *scanner) wholeAfter(ctx context.Context, pos int64, undecided bool) (b
 			return false, sc.s.ioError("read", err)
 		}
 		for i := 0; i+txnHeaderLen <= len(b) && i < step; i++ {
-			if !mayBegin(b[i:]) || undecided && isUndecided(b[i:]) {
+			if !mayBeTxnHeader(b[i:]) || undecided && isUndecided(b[i:]) {
 				continue
 			}
-			h, whole, err := sc.whole(b[i:], from+int64(i))
+			h, whole, err := sc.isComplete(b[i:], from+int64(i))
 			if whole && err == nil {
-				whole, err = sc.proves(h, pos)
+				whole, err = sc.provesDurable(h, pos)
 			}
 			if whole || err != nil {
 				return whole, err
@@ -225,8 +225,8 @@ func (sc *scanner) wholeAfter(ctx context.Context, pos int64, undecided bool) (b
 	return false, nil
 }
 
-// mayBegin is a quick look at whether a transaction header can begin at b[0].
-func mayBegin(b []byte) bool {
+// mayBeTxnHeader is a quick look at whether a transaction header can begin at b[0].
+func mayBeTxnHeader(b []byte) bool {
 	switch raidstorage.TxnStatus(b[statusOffset]) {
 	case raidstorage.StatusNormal, raidstorage.StatusPacked, statusUndone, statusCheckpoint:
 		return b[8] == 0 && b[9] == 0 // lengths have at most 48 bits
@@ -237,9 +237,9 @@ func mayBegin(b []byte) bool {
 // isUndecided tells whether the transaction whose header begins at b[0] was not finished.
 func isUndecided(b []byte) bool { return raidstorage.TxnStatus(b[statusOffset]) == statusCheckpoint }
 
-// whole tells whether the transaction with header b at pos is complete, at least
+// isComplete tells whether the transaction with header b at pos is complete, at least
 // as far as its lengths and its first record show.
-func (sc *scanner) whole(b []byte, pos int64) (txnHeader, bool, error) {
+func (sc *scanner) isComplete(b []byte, pos int64) (txnHeader, bool, error) {
 	h, bad := parseTxnHeader(b, pos, sc.w.end)
 	if bad != nil || h.records() == h.end() {
 		return h, false, nil
@@ -259,13 +259,13 @@ func (sc *scanner) whole(b []byte, pos int64) (txnHeader, bool, error) {
 	return h, bad == nil && rec.txn == pos && rec.tid == h.tid, nil
 }
 
-// repair cuts off what is torn at s.end, in a file of size bytes, and keeps it in a
+// truncateTorn cuts off what is torn at s.end, in a file of size bytes, and keeps it in a
 // file beside. A read-only storage only notes it.
-func (s *Storage) repair(tear *flaw, size int64) error {
-	r := &Repair{Offset: s.end, Bytes: size - s.end, Reason: tear.reason}
+func (s *Storage) truncateTorn(torn *defect, size int64) error {
+	r := &Repair{Offset: s.end, Bytes: size - s.end, Reason: torn.reason}
 	if !s.readOnly {
 		var err error
-		r.Kept, err = s.keepBytes(s.end, size)
+		r.Kept, err = s.backUpBytes(s.end, size)
 		if osfile.IsFull(err) {
 			// Who is to make room needs the storage, and nobody was told that such a transaction is there.
 			w := window{r: s.f.file, end: size}
@@ -289,10 +289,10 @@ func (s *Storage) repair(tear *flaw, size int64) error {
 	return nil
 }
 
-// keepBytes copies the bytes from off to end into a new file, durably, and returns
+// backUpBytes copies the bytes from off to end into a new file, durably, and returns
 // its path.
-func (s *Storage) keepBytes(off, end int64) (string, error) {
-	f, err := newSibling(s.path, "torn")
+func (s *Storage) backUpBytes(off, end int64) (string, error) {
+	f, err := createNumbered(s.path, "torn")
 	if err != nil {
 		return "", err
 	}

@@ -96,7 +96,7 @@ func TestTransactionsThatWereNotFinishedAreCut(t *testing.T) {
 	t.Parallel()
 	content, ends, dumps := history(t)
 	begin := ends[2]
-	for name, tear := range map[string]func(b []byte) []byte{
+	for name, torn := range map[string]func(b []byte) []byte{
 		"voted":                   func(b []byte) []byte { b[begin+16] = 'c'; return b },
 		"all zero":                func(b []byte) []byte { clear(b[begin:]); return b },
 		"the end zero":            func(b []byte) []byte { clear(b[len(b)-20:]); return b },
@@ -113,7 +113,7 @@ func TestTransactionsThatWereNotFinishedAreCut(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			reopen(t, tear(bytes.Clone(content)), begin, dumps[2])
+			reopen(t, torn(bytes.Clone(content)), begin, dumps[2])
 		})
 	}
 }

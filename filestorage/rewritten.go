@@ -40,37 +40,37 @@ type mismatch struct {
 // reorderable reports whether the transaction looks as a tool that sorts records leaves it.
 func (m mismatch) reorderable() bool { return m.sorted && !m.damaged }
 
-// judgeMismatches decides about the log from offset from to s.end, which is durable up to solid, and
+// classifyMismatches decides about the log from offset from to s.end, which is durable up to solid, and
 // in which torn is the first later transaction with a wrong checksum. It reports whether the log is
 // intact; if not, it is to be cut at torn. An error refuses the file.
-func (s *Storage) judgeMismatches(ctx context.Context, from, solid int64, torn *flaw) (intact bool, err error) {
+func (s *Storage) classifyMismatches(ctx context.Context, from, durableEnd int64, torn *defect) (intact bool, err error) {
 	w := window{r: s.f.file, end: s.end}
-	pace := progress{ctx: ctx}
-	var first *flaw
+	progress := openProgress{ctx: ctx}
+	var first *defect
 	wrong, durable := 0, 0
 	reordered, explained := false, true
 	for pos := from; pos < s.end; {
-		if err := pace.at(pos); err != nil {
+		if err := progress.at(pos); err != nil {
 			return false, err
 		}
 		h, bad, err := w.header(pos)
-		if err := s.check(bad, err); err != nil {
+		if err := s.readError(bad, err); err != nil {
 			return false, err
 		}
 		pos = h.next()
-		found, sealed, right, err := w.judge(h)
+		found, hasSum, right, err := w.verifyChecksum(h)
 		if err != nil {
 			return false, s.ioError("read", err)
 		}
-		if !sealed || right || s.isBeingMended(h) {
+		if !hasSum || right || s.isBeingRepaired(h) {
 			continue
 		}
-		m, err := w.describeMismatch(h, h.pos < solid)
+		m, err := w.describeMismatch(h, h.pos < durableEnd)
 		if err != nil {
 			return false, s.ioError("read", err)
 		}
 		if wrong++; first == nil {
-			first = &flaw{pos: h.pos, tid: h.tid}
+			first = &defect{pos: h.pos, tid: h.tid}
 		}
 		switch {
 		case h.pos < torn.pos:
@@ -81,7 +81,7 @@ func (s *Storage) judgeMismatches(ctx context.Context, from, solid int64, torn *
 			return false, nil
 		case m.records <= maxPermuted && h.length <= maxPermutedBytes:
 			if reordered, err = w.fitsReordered(h, found.Sum); !reordered || err != nil {
-				return false, s.check(nil, err)
+				return false, s.readError(nil, err)
 			}
 			continue
 		case m.damaged:
@@ -125,7 +125,7 @@ func (w *window) describeMismatch(h txnHeader, durable bool) (mismatch, error) {
 		}
 		m.sorted = m.sorted && rec.oid >= previous.oid
 		previous, pos = rec, rec.next()
-		if rec.size == 0 || rec.size > maxData || m.damaged {
+		if rec.size == 0 || rec.size > maxInspectedData || m.damaged {
 			continue
 		}
 		data = slices.Grow(data[:0], int(rec.size))[:rec.size]

@@ -24,13 +24,13 @@ func (s *Storage) Room(ctx context.Context, countBlobs bool) (raidstorage.Room, 
 		return raidstorage.Room{}, err
 	}
 	room := raidstorage.Room{Data: data, Blobs: -1, Free: -1, Disk: -1}
-	paths := []string{s.real}
+	paths := []string{s.realPath}
 	if s.blobs == nil {
 		room.Blobs = 0
 	} else {
 		paths = append(paths, s.blobs.path)
 	}
-	if err := leastRoom(&room, paths, osfile.DiskSpace); err != nil {
+	if err := leastFreeSpace(&room, paths, osfile.DiskSpace); err != nil {
 		return raidstorage.Room{}, err
 	}
 	if path, err := filepath.Abs(room.Path); err == nil && room.Path != "" {
@@ -38,13 +38,13 @@ func (s *Storage) Room(ctx context.Context, countBlobs bool) (raidstorage.Room, 
 	}
 	fewestInodes(&room, paths, osfile.DiskInodes)
 	if countBlobs && s.blobs != nil {
-		room.Blobs, err = s.blobs.bytes(ctx)
+		room.Blobs, err = s.blobs.totalSize(ctx)
 	}
 	return room, err
 }
 
-// leastRoom has room tell of the disk that has least left, of those of the paths.
-func leastRoom(room *raidstorage.Room, paths []string, ask func(path string) (free, disk int64, err error)) error {
+// leastFreeSpace has room tell of the disk that has least left, of those of the paths.
+func leastFreeSpace(room *raidstorage.Room, paths []string, ask func(path string) (free, disk int64, err error)) error {
 	for _, path := range paths {
 		free, disk, err := ask(path)
 		if errors.Is(err, errors.ErrUnsupported) {
@@ -87,14 +87,14 @@ func explainNoSpace(err error, count func(path string) (free, total int64)) erro
 }
 
 // Counting blobs looks at each file, which may be millions on a slow disk that serves others:
-// after countFor the disk is theirs for countPause times as long.
+// after countSlice the disk is theirs for countPause times as long.
 const (
-	countFor   = 10 * time.Millisecond
+	countSlice = 10 * time.Millisecond
 	countPause = 4
 )
 
-// bytes returns what all blobs take. Those that go meanwhile do not count.
-func (d *blobDir) bytes(ctx context.Context) (total int64, err error) {
+// totalSize returns what all blobs take. Those that go meanwhile do not count.
+func (d *blobDir) totalSize(ctx context.Context) (total int64, err error) {
 	start := time.Now()
 	for name, err := range d.all() {
 		if err == nil {
@@ -103,7 +103,7 @@ func (d *blobDir) bytes(ctx context.Context) (total int64, err error) {
 		if err != nil {
 			return 0, err
 		}
-		if took := time.Since(start); took > countFor {
+		if took := time.Since(start); took > countSlice {
 			select {
 			case <-time.After(countPause * took):
 			case <-ctx.Done():

@@ -88,23 +88,23 @@ func Recover(ctx context.Context, damaged, fresh string, opts InspectOptions) (r
 // salvager writes the new file.
 type salvager struct {
 	*inspection
-	out      *os.File
-	b        *bufio.Writer
-	at       int64           // where the next byte goes
-	index    *oidindex.Index // of the new file
-	wrote    raidstorage.TID
-	greatest raidstorage.TID // that was written
-	moved    []moved
-	gap      bool // something was left out since the last of moved
-	bare     []bare
-	blobs    *blobSalvage
+	out         *os.File
+	b           *bufio.Writer
+	at          int64           // where the next byte goes
+	index       *oidindex.Index // of the new file
+	lastWritten raidstorage.TID
+	greatest    raidstorage.TID // that was written
+	moved       []movedRange
+	gap         bool // something was left out since the last of moved
+	empty       []emptyTxn
+	blobs       *blobSalvage
 
 	// Of the transaction being written:
 	txn        txnHeader // as it will be
 	oldPos     int64     // of the transaction in the old file
 	lostBefore int64
 	undo       []oidindex.Entry // where the objects were before
-	undoMove   []moved          // the last of moved before, if there was one
+	undoMove   []movedRange     // the last of moved before, if there was one
 	undoLen    int              // how many there were
 	kept       int              // records that were copied
 	dropped    int              // records that were not
@@ -113,14 +113,14 @@ type salvager struct {
 	refs    []raidstorage.OID
 }
 
-const outOfOrder = "a transaction with an out-of-order id"
+const reasonOutOfOrder = "a transaction with an out-of-order id"
 
-// moved is a range of the old file whose records have gone to where they were plus
+// movedRange is a range of the old file whose records have gone to where they were plus
 // delta.
-type moved struct{ from, to, delta int64 }
+type movedRange struct{ from, to, delta int64 }
 
 func (s *salvager) run(ctx context.Context) error {
-	ok, err := s.magic()
+	ok, err := s.checkMagic()
 	if err != nil {
 		return err
 	}
@@ -135,7 +135,7 @@ func (s *salvager) run(ctx context.Context) error {
 	for pos := int64(magicLen); pos < s.end; {
 		p, err := s.walker.next(ctx, pos)
 		if err == nil {
-			err = s.piece(ctx, &p)
+			err = s.segment(ctx, &p)
 		}
 		if err != nil {
 			return err
@@ -149,17 +149,17 @@ func (s *salvager) run(ctx context.Context) error {
 	return s.b.Flush()
 }
 
-func (s *salvager) piece(ctx context.Context, p *piece) error {
+func (s *salvager) segment(ctx context.Context, p *segment) error {
 	switch {
-	case !p.whole:
-		return s.ruins(ctx, p)
+	case !p.complete:
+		return s.salvageStrays(ctx, p)
 	case p.tail:
-		return s.leave(ctx, p, "an unfinished transaction")
+		return s.skip(ctx, p, "an unfinished transaction")
 	case p.status == statusUndone:
 		s.gap = true // readers pass over it, and so does the copy
 		return nil
 	}
-	start, err := s.firstItem(ctx, p)
+	start, err := s.firstSpan(ctx, p)
 	if err != nil {
 		return err
 	}
@@ -168,7 +168,7 @@ func (s *salvager) piece(ctx context.Context, p *piece) error {
 		return err
 	}
 	if tid == 0 {
-		return s.leave(ctx, p, outOfOrder)
+		return s.skip(ctx, p, reasonOutOfOrder)
 	}
 	if tid > raidstorage.MaxGivenTID {
 		tid = s.greatest + 1
@@ -179,14 +179,14 @@ func (s *salvager) piece(ctx context.Context, p *piece) error {
 }
 
 // tidOf returns the tid that the copy of p gets, 0 if none fits.
-func (s *salvager) tidOf(ctx context.Context, p *piece, start int64) (raidstorage.TID, error) {
-	tell := s.found
+func (s *salvager) tidOf(ctx context.Context, p *segment, start int64) (raidstorage.TID, error) {
+	emit := s.found
 	s.found = func(Finding) {} // they are told when the records are copied
-	defer func() { s.found = tell }()
+	defer func() { s.found = emit }()
 	var agreed raidstorage.TID
 	n := 0
 	for pos := start; pos < p.end(); n++ {
-		it, err := s.item(ctx, pos, p)
+		it, err := s.span(ctx, pos, p)
 		if err != nil {
 			return 0, err
 		}
@@ -207,9 +207,9 @@ func (s *salvager) tidOf(ctx context.Context, p *piece, start int64) (raidstorag
 	if err != nil {
 		return 0, err
 	}
-	header := p.inOrder && p.tid > s.wrote
+	header := p.inOrder && p.tid > s.lastWritten
 	switch {
-	case agreed > s.wrote && agreed < next && (!header || n > 1):
+	case agreed > s.lastWritten && agreed < next && (!header || n > 1):
 		s.last = agreed
 		return agreed, nil
 	case header:
@@ -234,17 +234,17 @@ func (s *salvager) nextTID(pos int64) (raidstorage.TID, error) {
 	return h.tid, nil
 }
 
-// leave does not copy p.
-func (s *salvager) leave(ctx context.Context, p *piece, what string) error {
+// skip does not copy p.
+func (s *salvager) skip(ctx context.Context, p *segment, what string) error {
 	s.lose(Finding{Offset: p.pos, Length: p.next - p.pos, TID: p.tid, Text: what})
-	tell := s.found
+	emit := s.found
 	s.found = func(Finding) {}
-	defer func() { s.found = tell }()
-	pos, err := s.firstItem(ctx, p)
+	defer func() { s.found = emit }()
+	pos, err := s.firstSpan(ctx, p)
 	for err == nil && pos < p.end() {
-		var it item
-		if it, err = s.item(ctx, pos, p); err == nil && !it.garbage {
-			s.found = tell
+		var it recordSpan
+		if it, err = s.span(ctx, pos, p); err == nil && !it.garbage {
+			s.found = emit
 			s.loseObject(it.recordHeader, "a revision of the object, in "+what)
 			s.found = func(Finding) {}
 		}
@@ -268,7 +268,7 @@ func (s *salvager) loseObject(rec recordHeader, text string) {
 }
 
 // transaction copies p.
-func (s *salvager) transaction(ctx context.Context, p *piece, start int64, tid raidstorage.TID) error {
+func (s *salvager) transaction(ctx context.Context, p *segment, start int64, tid raidstorage.TID) error {
 	var meta raidstorage.Meta
 	if p.badMeta {
 		s.lose(Finding{Offset: p.pos + txnHeaderLen, Length: max(0, start-p.pos-txnHeaderLen), TID: tid,
@@ -288,7 +288,7 @@ func (s *salvager) transaction(ctx context.Context, p *piece, start int64, tid r
 		s.dropped++
 	}
 	for pos := start; pos < p.end(); {
-		it, err := s.item(ctx, pos, p)
+		it, err := s.span(ctx, pos, p)
 		if err != nil {
 			return err
 		}
@@ -302,7 +302,7 @@ func (s *salvager) transaction(ctx context.Context, p *piece, start int64, tid r
 			return err
 		}
 	}
-	changed, err := s.changed(p, before)
+	changed, err := s.checksumMismatch(p, before)
 	if err != nil {
 		return err
 	}
@@ -312,8 +312,8 @@ func (s *salvager) transaction(ctx context.Context, p *piece, start int64, tid r
 	return s.finish()
 }
 
-// ruins copies the records that are among lost bytes, of one transaction or more.
-func (s *salvager) ruins(ctx context.Context, p *piece) error {
+// salvageStrays copies the records that are among lost bytes, of one transaction or more.
+func (s *salvager) salvageStrays(ctx context.Context, p *segment) error {
 	// The header is believed only if the first record agrees with it.
 	var meta raidstorage.Meta
 	rec, ok, err := s.recordOf(p.records(), p.next, p.pos)
@@ -330,7 +330,7 @@ func (s *salvager) ruins(ctx context.Context, p *piece) error {
 		return err
 	}
 	copied, open, lost := int64(0), false, s.report.LostBytes
-	err = s.strays(ctx, p.pos, p.next, func(rec recordHeader) (bool, error) {
+	err = s.strayRecords(ctx, p.pos, p.next, func(rec recordHeader) (bool, error) {
 		if !open || rec.txn != s.oldPos {
 			if open {
 				open = false
@@ -338,7 +338,7 @@ func (s *salvager) ruins(ctx context.Context, p *piece) error {
 					return false, err
 				}
 			}
-			if p.tail || s.opts.WholeOnly || rec.tid <= s.wrote || rec.tid >= limit {
+			if p.tail || s.opts.WholeOnly || rec.tid <= s.lastWritten || rec.tid >= limit {
 				s.loseObject(rec, "a revision of the object")
 				return true, nil
 			}
@@ -356,7 +356,7 @@ func (s *salvager) ruins(ctx context.Context, p *piece) error {
 			return true, nil
 		}
 		before := s.kept
-		err := s.record(ctx, &item{recordHeader: rec, next: rec.next()})
+		err := s.record(ctx, &recordSpan{recordHeader: rec, next: rec.next()})
 		if s.kept > before {
 			copied += rec.length()
 		}

@@ -15,7 +15,7 @@ import (
 // blobSalvage takes blobs over to a new directory.
 type blobSalvage struct {
 	file    func(raidstorage.OID, raidstorage.TID) string // where a blob was
-	survey  *blobSurvey
+	filter  *blobFilter
 	fresh   *blobDir
 	pending []salvagedBlob // of the transaction being written
 }
@@ -44,12 +44,12 @@ func newBlobSalvage(opts *InspectOptions) (*blobSalvage, error) {
 		if err != nil {
 			return nil, err
 		}
-		b.file, b.survey, lawn = old.file, newBlobSurvey(old), old.isLawn()
+		b.file, b.filter, lawn = old.file, newBlobFilter(old), old.isLawn()
 	}
 	if b.file == nil {
 		return nil, invalid("no source blob directory was given")
 	}
-	if err := os.Mkdir(opts.FreshBlobDir, ownDir); err != nil {
+	if err := os.Mkdir(opts.FreshBlobDir, privateDir); err != nil {
 		if errors.Is(err, fs.ErrExist) {
 			err = errors.Join(invalid(opts.FreshBlobDir+" already exists"), err)
 		}
@@ -71,7 +71,7 @@ func newBlobSalvage(opts *InspectOptions) (*blobSalvage, error) {
 func (b *blobSalvage) open(path string, lawn bool) (err error) {
 	if lawn {
 		d := blobDir{path: path, sync: true, syncFile: (*os.File).Sync}
-		if err := d.mark(blobdir.Marker, blobdir.Lawn); err != nil {
+		if err := d.writeMarker(blobdir.Marker, blobdir.Lawn); err != nil {
 			return err
 		}
 	}
@@ -89,10 +89,10 @@ func (b *blobSalvage) remove() error {
 
 // blobOf looks for the blob of a record that was copied. Its file is named after the
 // transaction; if the two differ, the record may know its name better.
-func (s *salvager) blobOf(ctx context.Context, it *item) error {
+func (s *salvager) blobOf(ctx context.Context, it *recordSpan) error {
 	b := s.blobs
 	name := blobName{it.oid, s.txn.tid}
-	if b.survey.mayHave(it.oid) {
+	if b.filter.mayHave(it.oid) {
 		for _, tid := range []raidstorage.TID{s.txn.tid, it.tid} {
 			path := b.file(it.oid, tid)
 			if path == "" {
@@ -119,7 +119,7 @@ func (s *salvager) blobOf(ctx context.Context, it *item) error {
 }
 
 // isBlob tells whether the class of the record is that of blobs.
-func (s *salvager) isBlob(ctx context.Context, it *item) (bool, error) {
+func (s *salvager) isBlob(ctx context.Context, it *recordSpan) (bool, error) {
 	source, bad, err := s.dataOf(ctx, it.recordHeader)
 	if bad != "" || err != nil || source.size == 0 || source.size > maxBlobRecord {
 		return false, err
@@ -130,8 +130,8 @@ func (s *salvager) isBlob(ctx context.Context, it *item) (bool, error) {
 	return pickleref.IsBlob(s.data), nil
 }
 
-// takeBlobs puts the blobs of a transaction that was written into the new directory.
-func (s *salvager) takeBlobs() error {
+// linkBlobs puts the blobs of a transaction that was written into the new directory.
+func (s *salvager) linkBlobs() error {
 	if s.blobs == nil {
 		return nil
 	}

@@ -18,38 +18,38 @@ func (s *salvager) write(b []byte) {
 	s.at += int64(len(b))
 }
 
-// bare is a transaction without records that was written after the last one with some.
+// emptyTxn is a transaction without records that was written after the last one with some.
 // Nothing but its neighbours tells whether its id is right, and damage may have hidden them.
-type bare struct {
+type emptyTxn struct {
 	old             txnHeader
 	at              int64 // in the new file
 	wrote, greatest raidstorage.TID
 }
 
-// settle takes those of s.bare back that a transaction with this tid, which comes now, shows
+// dropOutOfOrder takes those of s.bare back that a transaction with this tid, which comes now, shows
 // to be out of order.
-func (s *salvager) settle(tid raidstorage.TID) error {
-	if len(s.bare) == 0 || tid <= s.bare[0].wrote {
+func (s *salvager) dropOutOfOrder(tid raidstorage.TID) error {
+	if len(s.empty) == 0 || tid <= s.empty[0].wrote {
 		return nil
 	}
-	i := slices.IndexFunc(s.bare, func(b bare) bool { return b.old.tid >= tid })
+	i := slices.IndexFunc(s.empty, func(b emptyTxn) bool { return b.old.tid >= tid })
 	if i < 0 {
 		return nil
 	}
-	s.wrote, s.greatest = s.bare[i].wrote, s.bare[i].greatest
-	if err := s.cut(s.bare[i].at); err != nil {
+	s.lastWritten, s.greatest = s.empty[i].wrote, s.empty[i].greatest
+	if err := s.truncate(s.empty[i].at); err != nil {
 		return err
 	}
-	for _, b := range s.bare[i:] {
+	for _, b := range s.empty[i:] {
 		s.report.Transactions--
-		s.lose(Finding{Offset: b.old.pos, Length: b.old.next() - b.old.pos, TID: b.old.tid, Text: outOfOrder})
+		s.lose(Finding{Offset: b.old.pos, Length: b.old.next() - b.old.pos, TID: b.old.tid, Text: reasonOutOfOrder})
 	}
-	s.bare = s.bare[:i]
+	s.empty = s.empty[:i]
 	return nil
 }
 
-// cut ends the new file at at.
-func (s *salvager) cut(at int64) error {
+// truncate ends the new file at at.
+func (s *salvager) truncate(at int64) error {
 	if err := s.b.Flush(); err != nil {
 		return err
 	}
@@ -63,7 +63,7 @@ func (s *salvager) cut(at int64) error {
 
 // begin writes the header of a transaction that was old in the old file.
 func (s *salvager) begin(old txnHeader, meta *raidstorage.Meta) error {
-	if err := s.settle(meta.TID); err != nil {
+	if err := s.dropOutOfOrder(meta.TID); err != nil {
 		return err
 	}
 	switch old.status {
@@ -88,21 +88,21 @@ func (s *salvager) begin(old txnHeader, meta *raidstorage.Meta) error {
 // finish ends the transaction, or takes it back if nothing is left of it.
 func (s *salvager) finish() error {
 	if s.dropped > 0 && (s.kept == 0 || s.opts.WholeOnly) {
-		return s.takeBack()
+		return s.rollBack()
 	}
 	length := s.at - s.txn.pos
 	s.write(appendLength(nil, length))
 	if s.kept > 0 {
-		s.bare = s.bare[:0]
+		s.empty = s.empty[:0]
 	} else {
 		old := s.txn
 		old.pos = s.oldPos
-		s.bare = append(s.bare, bare{old, s.txn.pos, s.wrote, s.greatest})
+		s.empty = append(s.empty, emptyTxn{old, s.txn.pos, s.lastWritten, s.greatest})
 	}
-	s.wrote, s.greatest = s.txn.tid, max(s.greatest, s.txn.tid)
+	s.lastWritten, s.greatest = s.txn.tid, max(s.greatest, s.txn.tid)
 	s.report.Transactions++
 	s.report.Records += int64(s.kept)
-	if err := s.takeBlobs(); err != nil {
+	if err := s.linkBlobs(); err != nil {
 		return err
 	}
 	if length == s.txn.length {
@@ -115,8 +115,8 @@ func (s *salvager) finish() error {
 	return err
 }
 
-// takeBack undoes begin and all since.
-func (s *salvager) takeBack() error {
+// rollBack undoes begin and all since.
+func (s *salvager) rollBack() error {
 	if s.txn.length > 0 {
 		s.report.LostBytes = s.lostBefore // what is in it was counted by itself
 		s.lose(Finding{Offset: s.oldPos, Length: s.txn.length + trailerLen, TID: s.txn.tid, Text: "a damaged transaction"})
@@ -131,11 +131,11 @@ func (s *salvager) takeBack() error {
 	}
 	s.moved = append(s.moved[:s.undoLen-len(s.undoMove)], s.undoMove...)
 	s.gap = true
-	return s.cut(s.txn.pos)
+	return s.truncate(s.txn.pos)
 }
 
 // record copies a record of the old file, if its data can be read.
-func (s *salvager) record(ctx context.Context, it *item) error {
+func (s *salvager) record(ctx context.Context, it *recordSpan) error {
 	rec := recordHeader{pos: s.at, oid: it.oid, tid: s.txn.tid, prev: s.index.Get(it.oid), txn: s.txn.pos, size: it.size}
 	if it.prev == 0 && s.txn.status == raidstorage.StatusPacked {
 		rec.prev = 0 // as packing leaves it
@@ -180,14 +180,14 @@ func (s *salvager) record(ctx context.Context, it *item) error {
 	s.kept++
 	s.undo = append(s.undo, oidindex.Entry{OID: rec.oid, Pos: s.index.Get(rec.oid)})
 	s.index.Set(rec.oid, rec.pos)
-	s.note(it.pos, it.next, rec.pos)
+	s.recordMove(it.pos, it.next, rec.pos)
 	return nil
 }
 
 // pointer returns what becomes of a record's back pointer: a pointer into the new
 // file, or, if what it pointed to was not copied, the record with the data in the old
 // one, with size 0 if there are none. Its pos is 0 if they are lost.
-func (s *salvager) pointer(ctx context.Context, it *item) (back int64, source recordHeader, err error) {
+func (s *salvager) pointer(ctx context.Context, it *recordSpan) (back int64, source recordHeader, err error) {
 	if it.badBack {
 		return 0, recordHeader{}, nil
 	}
@@ -219,7 +219,7 @@ func (s *salvager) pointer(ctx context.Context, it *item) (back int64, source re
 // too long to look at are believed.
 func (s *salvager) readable(rec recordHeader) (bool, error) {
 	s.data = s.data[:0]
-	if rec.size > maxData {
+	if rec.size > maxInspectedData {
 		return true, nil
 	}
 	if err := s.load(rec, rec.size); err != nil || s.opts.Opaque || pickleref.Encoded(s.data) {
@@ -245,13 +245,13 @@ func (s *salvager) copyData(rec recordHeader) error {
 	return err
 }
 
-// note remembers that the record at from, which ends at to, went to pos.
-func (s *salvager) note(from, to, pos int64) {
+// recordMove remembers that the record at from, which ends at to, went to pos.
+func (s *salvager) recordMove(from, to, pos int64) {
 	if n := len(s.moved); n > 0 && !s.gap && s.moved[n-1].delta == pos-from && s.moved[n-1].to <= from {
 		s.moved[n-1].to = to
 		return
 	}
-	s.moved = append(s.moved, moved{from, to, pos - from})
+	s.moved = append(s.moved, movedRange{from, to, pos - from})
 	s.gap = false
 }
 

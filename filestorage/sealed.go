@@ -9,46 +9,46 @@ import (
 	"github.com/zeoraid/raidstorage/internal/seal"
 )
 
-// maxSealedMeta bounds the metadata of a transaction that gets a seal: so all of it is in the
+// maxChecksummedMeta bounds the metadata of a transaction that gets a seal: so all of it is in the
 // first of the writes that make the transaction.
-const maxSealedMeta = 8 << 10
+const maxChecksummedMeta = 8 << 10
 
 // addSum goes on with a sum.
 func addSum(sum uint32, b []byte) uint32 {
 	return crc32.Update(sum, crc32.MakeTable(crc32.Castagnoli), b) // makes the table once
 }
 
-// seals is what the next transaction's seal depends on.
-type seals struct {
-	solid  int64 // up to where all is finished and durable, as far as it is known; 0: not known
-	last   bool  // whether the last transaction of the queue, or of the file, has a seal
-	cuts   int   // how often a voted transaction was cut off
-	synced int   // how many of these were durable when the last sync began
+// checksumState is what the next transaction's seal depends on.
+type checksumState struct {
+	durableEnd  int64 // up to where all is finished and durable, as far as it is known; 0: not known
+	last        bool  // whether the last transaction of the queue, or of the file, has a seal
+	truncations int   // how often a voted transaction was cut off
+	synced      int   // how many of these were durable when the last sync began
 }
 
-// sealing is seals as a vote finds them.
-type sealing struct {
-	seals
-	does bool // whether this storage seals at all
+// checksumPolicy is seals as a vote finds them.
+type checksumPolicy struct {
+	checksumState
+	enabled bool // whether this storage seals at all
 }
 
-// sealingLocked: who does not sync promises nothing, and its files are what Python's are, byte for byte.
-func (s *Storage) sealingLocked() sealing { return sealing{s.seals, s.sync} }
+// checksumPolicyLocked: who does not sync promises nothing, and its files are what Python's are, byte for byte.
+func (s *Storage) checksumPolicyLocked() checksumPolicy { return checksumPolicy{s.checksums, s.sync} }
 
-// giveSeal gives the transaction its seal, if it can have one.
-func (p *pending) giveSeal(now sealing) {
+// addFooter gives the transaction its seal, if it can have one.
+func (p *pending) addFooter(now checksumPolicy) {
 	meta := &p.t.meta
 	p.extension = meta.Extension
 	at := len(meta.User) + len(meta.Description)
-	if !now.does || p.t.spill != nil || at+len(meta.Extension) > maxSealedMeta {
+	if !now.enabled || p.t.spill != nil || at+len(meta.Extension) > maxChecksummedMeta {
 		return
 	}
 	copied := p.t.has(func(c change) bool { return c.kind == kindRestore })
 	packed := p.status == raidstorage.StatusPacked
-	p.seal = seal.Seal{Pos: p.pos, Solid: now.solid, Packed: packed, Copied: copied || packed}
-	p.extension = seal.Extend(meta.Extension, p.pos+txnHeaderLen+int64(at), p.seal)
-	p.sealed = true
-	p.proves = now.last && now.cuts == now.synced && !packed
+	p.footer = seal.Seal{Pos: p.pos, Solid: now.durableEnd, Packed: packed, Copied: copied || packed}
+	p.extension = seal.Extend(meta.Extension, p.pos+txnHeaderLen+int64(at), p.footer)
+	p.checksummed = true
+	p.singleSync = now.last && now.truncations == now.synced && !packed
 }
 
 // header returns the header and the metadata as they are written. The records are laid out.
@@ -56,7 +56,7 @@ func (p *pending) header() []byte {
 	meta, length := p.t.meta, p.next-trailerLen-p.pos
 	meta.Extension = p.extension
 	b := appendTxnHeader(nil, statusCheckpoint, length, &meta)
-	if !p.sealed {
+	if !p.checksummed {
 		return b
 	}
 	var scratch [maxRecordHeaderLen]byte
@@ -67,13 +67,13 @@ func (p *pending) header() []byte {
 		sum = addSum(sum, r.body.data)
 	}
 	sum = addSum(sum, appendLength(scratch[:0], length))
-	p.seal.Length = uint32(length)
-	closeSeal(b, p.seal, sum)
+	p.footer.Length = uint32(length)
+	writeFooter(b, p.footer, sum)
 	return b
 }
 
-// closeSeal writes s, with its sum, at the end of header. sum is that of what follows.
-func closeSeal(header []byte, s seal.Seal, sum uint32) {
+// writeFooter writes s, with its sum, at the end of header. sum is that of what follows.
+func writeFooter(header []byte, s seal.Seal, sum uint32) {
 	seal.Set(header, s)
 	s.Sum = sumOfHeader(sum, header)
 	seal.Set(header, s)
@@ -104,17 +104,17 @@ func (s *Storage) Prove(ctx context.Context, tid raidstorage.TID, with *raidstor
 		return raidstorage.ProofNone, err
 	}
 	proof := raidstorage.ProofNone
-	err = r.step(func() (*flaw, error) {
+	err = r.step(func() (*defect, error) {
 		proof = raidstorage.ProofNone
 		h, bad, err := r.w.header(pos)
 		if bad != nil || err != nil || h.tid != tid {
 			return bad, err
 		}
-		found, sealed, err := r.w.sealOf(h)
-		if err != nil || !sealed {
+		found, hasSum, err := r.w.footer(h)
+		if err != nil || !hasSum {
 			return nil, err
 		}
-		right, err := r.w.provenWith(h, found, with)
+		right, err := r.w.checksumMatchesWith(h, found, with)
 		switch {
 		case !right:
 			proof = raidstorage.ProofWrong
@@ -126,9 +126,9 @@ func (s *Storage) Prove(ctx context.Context, tid raidstorage.TID, with *raidstor
 	return proof, err
 }
 
-// sealOf returns the seal of the transaction h if it has one that counts: a transaction that was
+// footer returns the seal of the transaction h if it has one that counts: a transaction that was
 // copied here by others, or packed, has not.
-func (w *window) sealOf(h txnHeader) (seal.Seal, bool, error) {
+func (w *window) footer(h txnHeader) (seal.Seal, bool, error) {
 	if h.extLen < seal.Len || h.status == statusUndone || h.records() > w.end {
 		return seal.Seal{}, false, nil
 	}
@@ -141,21 +141,21 @@ func (w *window) sealOf(h txnHeader) (seal.Seal, bool, error) {
 	return found, ok && found.Pos == h.pos && found.Length == uint32(h.length) && found.Packed == packed, nil
 }
 
-// judge returns the seal of the transaction h, if it has one that counts, and whether h is as it was written.
-func (w *window) judge(h txnHeader) (found seal.Seal, sealed, right bool, err error) {
-	if found, sealed, err = w.sealOf(h); err == nil && sealed {
-		right, err = w.proven(h, found)
+// verifyChecksum returns the seal of the transaction h, if it has one that counts, and whether h is as it was written.
+func (w *window) verifyChecksum(h txnHeader) (found seal.Seal, hasSum, right bool, err error) {
+	if found, hasSum, err = w.footer(h); err == nil && hasSum {
+		right, err = w.checksumMatches(h, found)
 	}
-	return found, sealed, right, err
+	return found, hasSum, right, err
 }
 
-// proven tells whether the transaction h, which has the seal, is as it was written.
-func (w *window) proven(h txnHeader, found seal.Seal) (bool, error) {
-	return w.provenWith(h, found, nil)
+// checksumMatches tells whether the transaction h, which has the seal, is as it was written.
+func (w *window) checksumMatches(h txnHeader, found seal.Seal) (bool, error) {
+	return w.checksumMatchesWith(h, found, nil)
 }
 
-// provenWith is proven for the transaction as it would be with other data in a record.
-func (w *window) provenWith(h txnHeader, found seal.Seal, with *raidstorage.Record) (bool, error) {
+// checksumMatchesWith is proven for the transaction as it would be with other data in a record.
+func (w *window) checksumMatchesWith(h txnHeader, found seal.Seal, with *raidstorage.Record) (bool, error) {
 	sum, ok, err := w.sumOfRecords(h, with)
 	if !ok || err != nil {
 		return false, err

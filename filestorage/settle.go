@@ -8,21 +8,21 @@ package filestorage
 // crash, and the queue takes no more than some 100 bytes of memory for each.
 
 const (
-	// settleAfter and settleAfterBytes are how many deferred transactions, or bytes of
+	// flushAfter and flushAfterBytes are how many deferred transactions, or bytes of
 	// them, that are not synced yet are worth a round.
-	settleAfter      = 256
-	settleAfterBytes = 4 << 20
+	flushAfter      = 256
+	flushAfterBytes = 4 << 20
 )
 
-// settleLocked sees to it that the queue, which ends with the deferred transaction p, is
+// scheduleFlushLocked sees to it that the queue, which ends with the deferred transaction p, is
 // worked off, and returns the one that is to be waited for before another one comes;
 // nil if none is. The call that it is part of has begun with enter. mu is held.
-func (s *Storage) settleLocked(p *pending) (wait *pending) {
+func (s *Storage) scheduleFlushLocked(p *pending) (wait *pending) {
 	// It is shown, and written.
-	p.records, p.at = nil, nil
-	if !s.settling && s.worthSettlingLocked() {
-		s.settling = true
-		s.calls.Go(s.settleDeferred) // ends when the queue is empty, whoever waits
+	p.records, p.byOID = nil, nil
+	if !s.flushing && s.shouldFlushLocked() {
+		s.flushing = true
+		s.calls.Go(s.flushDeferred) // ends when the queue is empty, whoever waits
 	}
 	if len(s.queue) >= maxDeferred || p.next-s.queue[0].pos >= maxDeferredBytes {
 		return s.queue[0]
@@ -30,20 +30,20 @@ func (s *Storage) settleLocked(p *pending) (wait *pending) {
 	return nil
 }
 
-// worthSettlingLocked tells whether a round has enough to do: statuses that can be
+// shouldFlushLocked tells whether a round has enough to do: statuses that can be
 // written, or many transactions to sync.
-func (s *Storage) worthSettlingLocked() bool {
+func (s *Storage) shouldFlushLocked() bool {
 	n := len(s.queue)
-	return s.synced > 0 || n-s.synced >= s.settleAfter || n > s.synced && s.tail-s.queue[s.synced].pos >= settleAfterBytes
+	return s.synced > 0 || n-s.synced >= s.flushAfter || n > s.synced && s.tail-s.queue[s.synced].pos >= flushAfterBytes
 }
 
-// settleDeferred works rounds off as long as they are worth it.
-func (s *Storage) settleDeferred() {
+// flushDeferred works rounds off as long as they are worth it.
+func (s *Storage) flushDeferred() {
 	s.syncing <- struct{}{} // whoever has it gives it back after some syncs
 	defer func() { <-s.syncing }()
 	for {
 		s.mu.Lock()
-		if s.settling = s.worthSettlingLocked(); !s.settling {
+		if s.flushing = s.shouldFlushLocked(); !s.flushing {
 			s.mu.Unlock()
 			return
 		}

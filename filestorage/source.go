@@ -19,13 +19,13 @@ import (
 // is used: it also knows what is wrong.
 type source struct {
 	file
-	mapped  atomic.Pointer[[]byte] // the newest of maps
-	growing sync.Mutex             // guards maps and unable
-	maps    [][]byte               // all are kept until close: a reader may be at an old one
-	unable  bool                   // whether mapping has failed
-	syncer  osfile.Syncer
-	marks   landmarks
-	steps   atomic.Pointer[steps] // nil: the tids rise
+	mapped    atomic.Pointer[[]byte] // the newest of maps
+	growing   sync.Mutex             // guards maps and unable
+	maps      [][]byte               // all are kept until close: a reader may be at an old one
+	mapFailed bool                   // whether mapping has failed
+	syncer    osfile.Syncer
+	seeks     seekIndex
+	order     atomic.Pointer[tidOrder] // nil: the tids rise
 
 	// calls counts the reads under way, each in one of several places, since two
 	// processors that count in one place wait for each other.
@@ -54,12 +54,12 @@ func (src *source) extend(end int64) {
 	}
 	src.growing.Lock()
 	defer src.growing.Unlock()
-	if m := src.mapped.Load(); src.unable || m != nil && int64(len(*m)) >= end {
+	if m := src.mapped.Load(); src.mapFailed || m != nil && int64(len(*m)) >= end {
 		return
 	}
 	b, err := osfile.Map(f.File, max(2*end, end+mapAhead))
 	if err != nil {
-		src.unable = true
+		src.mapFailed = true
 		return
 	}
 	src.maps = append(src.maps, b)
@@ -81,15 +81,15 @@ func (src *source) peek(b []byte, off int64) (n int, certain bool, err error) {
 // for an error of the disk or because somebody cut the file. Of the last page of a
 // file that was cut, all bytes behind its end read as 0, and that is no error.
 func copyMapped(dst, mapped []byte) (ok bool) {
-	_, ok, _ = guarded(func() (*flaw, error) {
+	_, ok, _ = guardFaults(func() (*defect, error) {
 		copy(dst, mapped[:len(dst)])
 		return nil, nil
 	})
 	return ok
 }
 
-// guarded runs read, which reads a mapping; see copyMapped for ok.
-func guarded(read func() (*flaw, error)) (bad *flaw, ok bool, err error) {
+// guardFaults runs read, which reads a mapping; see copyMapped for ok.
+func guardFaults(read func() (*defect, error)) (bad *defect, ok bool, err error) {
 	before := debug.SetPanicOnFault(true)
 	defer func() {
 		debug.SetPanicOnFault(before)
@@ -104,8 +104,8 @@ func guarded(read func() (*flaw, error)) (bad *flaw, ok bool, err error) {
 	return bad, true, err
 }
 
-// syncBeside is Sync for when others have something to do meanwhile.
-func (src *source) syncBeside() error {
+// syncAsync is Sync for when others have something to do meanwhile.
+func (src *source) syncAsync() error {
 	if f, ok := src.file.(diskFile); ok {
 		return src.syncer.Sync(f.File)
 	}
@@ -170,7 +170,7 @@ func (s *Storage) unpin(src *source) {
 // replace makes next the file of the storage; take, called with mu held, sets what
 // else changes with it: index, end, last, and tail and tailTID. Readers that are at the
 // old file finish there, on the positions of the old index, and iterators too. The
-// caller holds the commit lock, see lockCommit, or, in a read-only storage, following.
+// caller holds the commit lock, see lockDrained, or, in a read-only storage, following.
 func (s *Storage) replace(next *source, take func()) {
 	s.mu.Lock()
 	old := s.f
@@ -178,7 +178,7 @@ func (s *Storage) replace(next *source, take func()) {
 		_ = osfile.Unlock(f.File) // it may be opened as a storage of its own now
 	}
 	s.f, old.retired = next, true
-	s.writer = newVector(next)
+	s.writer = newOffsetWriter(next)
 	take()
 	s.f.extend(s.end)
 	unused := old.pins == 0

@@ -27,14 +27,14 @@ import (
 //     a copy has the same log.
 //
 // steps is what is known of the tids of such a file.
-type steps struct {
+type tidOrder struct {
 	least    raidstorage.TID // of the transactions that step back; 0: none does
 	peak     raidstorage.TID // the greatest one before the last of those
 	greatest raidstorage.TID // of all
 }
 
 // add notes the next transaction of the file.
-func (st *steps) add(tid raidstorage.TID) {
+func (st *tidOrder) add(tid raidstorage.TID) {
 	if tid <= st.greatest {
 		if st.least == 0 {
 			st.least = tid
@@ -44,43 +44,43 @@ func (st *steps) add(tid raidstorage.TID) {
 	st.greatest = max(st.greatest, tid)
 }
 
-// among tells whether tid, or the one before it, may be out of order: where all tids are
+// affects tells whether tid, or the one before it, may be out of order: where all tids are
 // less, or greater, the log rises.
-func (st *steps) among(tid raidstorage.TID) bool {
+func (st *tidOrder) affects(tid raidstorage.TID) bool {
 	return st != nil && tid >= st.least && tid <= st.peak+1
 }
 
-// stepsAfter is what scanner.steps begins with, when the last transaction was last.
-func (src *source) stepsAfter(last raidstorage.TID) steps {
-	st := steps{greatest: last}
-	if known := src.steps.Load(); known != nil {
+// orderAfter is what scanner.steps begins with, when the last transaction was last.
+func (src *source) orderAfter(last raidstorage.TID) tidOrder {
+	st := tidOrder{greatest: last}
+	if known := src.order.Load(); known != nil {
 		st = *known
 		st.greatest = max(st.greatest, last) // it is noted at steps only, and tids rise since
 	}
 	return st
 }
 
-// keepSteps notes st if there is anything to note.
-func (src *source) keepSteps(st steps) {
+// setOrder notes st if there is anything to note.
+func (src *source) setOrder(st tidOrder) {
 	if st.least != 0 {
-		src.steps.Store(&st)
+		src.order.Store(&st)
 	}
 }
 
 // greatestTID returns the greatest tid up to the transaction last, the last one.
 func (src *source) greatestTID(last raidstorage.TID) raidstorage.TID {
-	if st := src.steps.Load(); st != nil {
+	if st := src.order.Load(); st != nil {
 		return max(last, st.greatest)
 	}
 	return last
 }
 
-// stepsBefore is what there is to note when the file ends at pos: what is cut off must not forbid what comes in its place.
-func (r *logReader) stepsBefore(pos int64) (*steps, error) {
-	if r.src.steps.Load() == nil {
+// tidOrderBefore is what there is to note when the file ends at pos: what is cut off must not forbid what comes in its place.
+func (r *logReader) tidOrderBefore(pos int64) (*tidOrder, error) {
+	if r.src.order.Load() == nil {
 		return nil, nil
 	}
-	var st steps
+	var st tidOrder
 	for at := int64(magicLen); at < pos; {
 		h, err := r.header(at)
 		if err != nil {
@@ -95,9 +95,9 @@ func (r *logReader) stepsBefore(pos int64) (*steps, error) {
 	return &st, nil
 }
 
-// findAmongSteps is find where tids do not rise: the place after transaction from-1, else
+// findUnordered is find where tids do not rise: the place after transaction from-1, else
 // that of from, else that of the first one that is later.
-func (r *logReader) findAmongSteps(from raidstorage.TID) (int64, error) {
+func (r *logReader) findUnordered(from raidstorage.TID) (int64, error) {
 	exact, later := int64(-1), int64(-1)
 	for pos := int64(magicLen); pos < r.end; {
 		h, err := r.header(pos)
@@ -123,21 +123,21 @@ func (r *logReader) findAmongSteps(from raidstorage.TID) (int64, error) {
 	return r.end, nil
 }
 
-// learnSteps finds out whether the tids before end step back: from the index file f of size
+// loadTIDOrder finds out whether the tids before end step back: from the index file f of size
 // bytes, or, where Python wrote that, which says nothing of it, from all transactions. That
 // takes the longer the longer the file is, but a copy that was begun cannot be gone on with,
 // and a new tid not be chosen, without it. known tells whether the index file said it.
-func (s *Storage) learnSteps(ctx context.Context, f *os.File, size, end int64) (known bool, err error) {
-	st, known, err := readSteps(f, size)
+func (s *Storage) loadTIDOrder(ctx context.Context, f *os.File, size, end int64) (known bool, err error) {
+	st, known, err := readTIDOrder(f, size)
 	if err != nil {
 		return false, err
 	}
 	if !known && end > defaultSaveAfter {
 		s.log.Info("scanning all transaction ids: the index does not record whether they are in order", "backend", s.path, "bytes", end)
 	}
-	w, pace := window{r: s.f.file, end: end}, progress{ctx: ctx}
+	w, progress := window{r: s.f.file, end: end}, openProgress{ctx: ctx}
 	for pos := int64(magicLen); !known && pos < end; {
-		if err := pace.at(pos); err != nil {
+		if err := progress.at(pos); err != nil {
 			return false, err
 		}
 		h, bad, err := w.header(pos)
@@ -150,7 +150,7 @@ func (s *Storage) learnSteps(ctx context.Context, f *os.File, size, end int64) (
 		st.add(h.tid)
 		pos = h.next()
 	}
-	s.f.keepSteps(st)
+	s.f.setOrder(st)
 	return known, nil
 }
 
@@ -167,40 +167,40 @@ func (w *window) renumbered(h txnHeader) bool {
 
 // An index file ends with this, after what Python reads.
 const (
-	stepsMark    = "tids that step back:2"
-	stepsMarkLen = len(stepsMark) + 3*8
-	// oldStepsMark is what earlier versions wrote in its place. Their copies may lack a peak, so
+	tidOrderMark = "tids that step back:2"
+	tidOrderLen  = len(tidOrderMark) + 3*8
+	// oldTIDOrderMark is what earlier versions wrote in its place. Their copies may lack a peak, so
 	// it is believed only where it says that all tids rise.
-	oldStepsMark = "tids that step back: "
+	oldTIDOrderMark = "tids that step back: "
 )
 
 // appendSteps appends what is known.
-func (s *Storage) stepsTrailer() []byte {
+func (s *Storage) tidOrderTrailer() []byte {
 	s.mu.RLock()
-	st := s.f.stepsAfter(0)
+	st := s.f.orderAfter(0)
 	s.mu.RUnlock()
-	b := []byte(stepsMark)
+	b := []byte(tidOrderMark)
 	for _, tid := range []raidstorage.TID{st.least, st.peak, st.greatest} {
 		b = binary.BigEndian.AppendUint64(b, uint64(tid))
 	}
 	return b
 }
 
-// readSteps reads what appendSteps wrote at the end of the index file, of size bytes.
-func readSteps(f *os.File, size int64) (st steps, found bool, err error) {
-	if size < int64(stepsMarkLen) {
+// readTIDOrder reads what appendSteps wrote at the end of the index file, of size bytes.
+func readTIDOrder(f *os.File, size int64) (st tidOrder, found bool, err error) {
+	if size < int64(tidOrderLen) {
 		return st, false, nil
 	}
-	var b [stepsMarkLen]byte
-	if err := osfile.ReadFull(f, b[:], size-int64(stepsMarkLen)); err != nil {
+	var b [tidOrderLen]byte
+	if err := osfile.ReadFull(f, b[:], size-int64(tidOrderLen)); err != nil {
 		return st, false, err
 	}
 	at := func(i int) raidstorage.TID {
-		return raidstorage.TID(binary.BigEndian.Uint64(b[len(stepsMark)+8*i:]))
+		return raidstorage.TID(binary.BigEndian.Uint64(b[len(tidOrderMark)+8*i:]))
 	}
-	switch mark := string(b[:len(stepsMark)]); {
-	case mark == stepsMark, mark == oldStepsMark && at(0) == 0:
-		return steps{least: at(0), peak: at(1), greatest: at(2)}, true, nil
+	switch mark := string(b[:len(tidOrderMark)]); {
+	case mark == tidOrderMark, mark == oldTIDOrderMark && at(0) == 0:
+		return tidOrder{least: at(0), peak: at(1), greatest: at(2)}, true, nil
 	}
 	return st, false, nil
 }
@@ -209,8 +209,8 @@ func readSteps(f *os.File, size int64) (st steps, found bool, err error) {
 // whose tids step back: what the copy lacks comes next, not a transaction of ours.
 const copyingSuffix = ".copying"
 
-// noteCopying makes that file. The caller holds the commit lock.
-func (s *Storage) noteCopying() error {
+// writeCopyMarker makes that file. The caller holds the commit lock.
+func (s *Storage) writeCopyMarker() error {
 	if s.copying {
 		return nil
 	}
@@ -233,7 +233,7 @@ func (s *Storage) noteCopying() error {
 func (t *txn) chooseTID(last raidstorage.TID) error {
 	s := t.s
 	greatest := s.f.greatestTID(last)
-	if !t.chosen {
+	if !t.explicitTID {
 		t.meta.TID = raidstorage.NextTID(s.clock(), greatest)
 	}
 	switch {
@@ -241,24 +241,24 @@ func (t *txn) chooseTID(last raidstorage.TID) error {
 	case t.meta.TID > greatest:
 		return nil
 	case t.meta.StepsBack:
-		st := s.f.stepsAfter(last)
+		st := s.f.orderAfter(last)
 		st.add(t.meta.TID)
-		s.f.keepSteps(st)
-		return s.noteCopying()
+		s.f.setOrder(st)
+		return s.writeCopyMarker()
 	}
 	return &raidstorage.TIDOrderError{TID: t.meta.TID, Last: greatest}
 }
 
-// coverSteps ends a log whose last tid is not its greatest with an empty transaction that
+// appendCoveringTxn ends a log whose last tid is not its greatest with an empty transaction that
 // is later than all. Storages with the same log get the same one, packed or not; one that ends
 // earlier, such as an old backup, gets another one, for it must not pass for the whole log.
-func (s *Storage) coverSteps(ctx context.Context) error {
-	st := s.f.steps.Load()
+func (s *Storage) appendCoveringTxn(ctx context.Context) error {
+	st := s.f.order.Load()
 	if st == nil {
 		return nil
 	}
 	if st.greatest <= s.last {
-		return removeIfThere(s.dir, s.path+copyingSuffix)
+		return removeIfExists(s.dir, s.path+copyingSuffix)
 	}
 	if _, err := os.Lstat(s.path + copyingSuffix); !isMissing(err) {
 		s.copying = true

@@ -38,27 +38,27 @@ func (sc *scanner) mayBeTorn(pos int64) (bool, error) {
 	if err != nil || bad != nil {
 		return false, err
 	}
-	_, sealed, err := w.sealOf(h)
-	return sealed, err
+	_, hasSum, err := w.footer(h)
+	return hasSum, err
 }
 
-// proves tells whether the whole transaction h, which follows what is wrong at pos, shows that this was durable.
-func (sc *scanner) proves(h txnHeader, pos int64) (bool, error) {
+// provesDurable tells whether the whole transaction h, which follows what is wrong at pos, shows that this was durable.
+func (sc *scanner) provesDurable(h txnHeader, pos int64) (bool, error) {
 	w := window{r: sc.w.r, end: sc.w.end, buf: make([]byte, maxRecordHeaderLen)}
-	found, sealed, err := w.sealOf(h)
+	found, hasSum, err := w.footer(h)
 	if err != nil {
 		return false, err
 	}
 	if h.status == raidstorage.StatusPacked {
 		return true, nil
 	}
-	return sealed && found.Solid > pos || !sealed && h.status != statusCheckpoint, nil
+	return hasSum && found.Solid > pos || !hasSum && h.status != statusCheckpoint, nil
 }
 
-// tornIn looks at the transactions from the end of the file back to what is known to be durable, which is
+// findTorn looks at the transactions from the end of the file back to what is known to be durable, which is
 // everything up to from at least. It returns up to where that is, and the first one whose
 // bytes are not as they were written, nil if there is none.
-func (s *Storage) tornIn(ctx context.Context, from, end int64) (solid int64, tear *flaw, err error) {
+func (s *Storage) findTorn(ctx context.Context, from, end int64) (durableEnd int64, torn *defect, err error) {
 	w := window{r: s.f.file, end: end, back: true}
 	data := window{r: s.f.file, end: end}
 	for pos := end; pos > from; {
@@ -71,26 +71,26 @@ func (s *Storage) tornIn(ctx context.Context, from, end int64) (solid int64, tea
 			return 0, nil, s.ioError("read", err)
 		}
 		if bad != nil {
-			return pos, tear, nil
+			return pos, torn, nil
 		}
-		found, sealed, err := w.sealOf(h)
+		found, hasSum, err := w.footer(h)
 		if err != nil {
 			return 0, nil, s.ioError("read", err)
 		}
-		if !sealed || h.status == raidstorage.StatusPacked {
-			return pos, tear, nil
+		if !hasSum || h.status == raidstorage.StatusPacked {
+			return pos, torn, nil
 		}
-		right, err := data.proven(h, found)
+		right, err := data.checksumMatches(h, found)
 		if err != nil {
 			return 0, nil, s.ioError("read", err)
 		}
 		from = max(from, min(found.Solid, h.pos))
-		if !right && !s.isBeingMended(h) {
-			tear = &flaw{pos: h.pos, tid: h.tid, tear: true, reason: "transaction was only partially written"}
+		if !right && !s.isBeingRepaired(h) {
+			torn = &defect{pos: h.pos, tid: h.tid, torn: true, reason: "transaction was only partially written"}
 		}
 		pos = h.pos
 	}
-	return from, tear, nil
+	return from, torn, nil
 }
 
 // durableBefore returns up to where the log is durable according to the seal of the incomplete
@@ -104,18 +104,18 @@ func (s *Storage) durableBefore(size int64) (int64, error) {
 	if err != nil {
 		return 0, s.ioError("read", err)
 	}
-	h, length := lenientHeader(b, s.end)
+	h, length := decodeTxnHeader(b, s.end)
 	h.length = int64(length)
-	found, sealed, err := w.sealOf(h)
-	if !sealed || err != nil {
-		return 0, s.check(nil, err)
+	found, hasSum, err := w.footer(h)
+	if !hasSum || err != nil {
+		return 0, s.readError(nil, err)
 	}
 	return min(found.Solid, s.end), nil
 }
 
-// mustBeInFlight returns an error if the bytes from s.end to size, which tear makes unusable, are
+// checkInFlight returns an error if the bytes from s.end to size, which tear makes unusable, are
 // more than a crash can have left (rule G7).
-func (s *Storage) mustBeInFlight(sc *scanner, tear *flaw, size int64) error {
+func (s *Storage) checkInFlight(sc *scanner, torn *defect, size int64) error {
 	w := window{r: s.f.file, end: size}
 	h, bad, err := w.header(s.end)
 	if err != nil {
@@ -137,7 +137,7 @@ func (s *Storage) mustBeInFlight(sc *scanner, tear *flaw, size int64) error {
 	} else {
 		return nil
 	}
-	refused := *tear
+	refused := *torn
 	refused.reason += ", which a crash does not explain: " + why + `; the file was not changed; run "zeoraid fs recover" to copy the readable data`
 	return s.corrupt(&refused)
 }
@@ -146,7 +146,7 @@ func (s *Storage) mustBeInFlight(sc *scanner, tear *flaw, size int64) error {
 // file of size bytes: it agrees with the log up to s.end. Otherwise it returns 0. The index that lies
 // beside a restored backup reaches beyond the file or disagrees with it.
 func (s *Storage) indexedEnd(size int64) int64 {
-	if info, err := os.Stat(s.path + indexSuffix); s.saved != 0 || err != nil || !info.Mode().IsRegular() {
+	if info, err := os.Stat(s.path + indexSuffix); s.savedEnd != 0 || err != nil || !info.Mode().IsRegular() {
 		return 0
 	}
 	x, end, err := readIndexFile(s.path)
@@ -169,15 +169,15 @@ func (s *Storage) indexedEnd(size int64) int64 {
 	return end
 }
 
-// isBeingMended tells whether a crash interrupted the mending of a record of h, see mend.go.
-func (s *Storage) isBeingMended(h txnHeader) bool {
-	note, err := s.readNote()
+// isBeingRepaired tells whether a crash interrupted the mending of a record of h, see mend.go.
+func (s *Storage) isBeingRepaired(h txnHeader) bool {
+	note, err := s.readJournal()
 	return err == nil && note.offset > h.pos && note.offset < h.next()
 }
 
-// writeAgain writes what lies between two offsets once more. If the sync of a Finish failed, the
+// rewriteRange writes what lies between two offsets once more. If the sync of a Finish failed, the
 // system may show what never reaches the disk, and no commit must build on that.
-func (s *Storage) writeAgain(from, to int64) error {
+func (s *Storage) rewriteRange(from, to int64) error {
 	buf := make([]byte, min(to-from, 1<<20))
 	for from < to {
 		b := buf[:min(to-from, int64(len(buf)))]

@@ -21,7 +21,7 @@ func (s *Storage) TruncateAfter(ctx context.Context, tid, last raidstorage.TID) 
 		return err
 	}
 	defer s.calls.Done()
-	if err := s.lockCommit(ctx); err != nil {
+	if err := s.lockDrained(ctx); err != nil {
 		return err
 	}
 	defer func() { <-s.commit }()
@@ -45,21 +45,21 @@ func (s *Storage) TruncateAfter(ctx context.Context, tid, last raidstorage.TID) 
 	if err != nil {
 		return err
 	}
-	kept, blobs, err := s.keepTransactions(ctx, tid+1)
+	kept, blobs, err := s.backUpTransactions(ctx, tid+1)
 	if err != nil {
 		return err
 	}
 	s.log.Warn("truncating transactions", "backend", s.path, "tid", tid, "last", last, "kept", kept)
-	if err := s.cut(r, pos); err != nil {
+	if err := s.truncateAt(r, pos); err != nil {
 		return err
 	}
 	s.dropBlobs(blobs)
 	return nil
 }
 
-// cut ends the file at pos, where a transaction begins. The caller holds the commit
+// truncateAt ends the file at pos, where a transaction begins. The caller holds the commit
 // lock and has kept what follows.
-func (s *Storage) cut(r *logReader, pos int64) error {
+func (s *Storage) truncateAt(r *logReader, pos int64) error {
 	var last raidstorage.TID
 	if pos > magicLen {
 		h, err := r.before(pos)
@@ -72,26 +72,26 @@ func (s *Storage) cut(r *logReader, pos int64) error {
 	if err != nil {
 		return err
 	}
-	steps, err := r.stepsBefore(pos)
+	order, err := r.tidOrderBefore(pos)
 	if err != nil {
 		return err
 	}
 	// The index file must go first: transactions that come later could make it
 	// look right again, although objects have moved.
-	release := s.holdNames()
+	release := s.lockRenames()
 	if err := s.removeIndex(); err != nil {
 		release()
 		return s.ioError("truncate", err)
 	}
 	s.mu.Lock()
 	change()
-	s.end, s.last, s.saved, s.tried = pos, last, 0, 0
+	s.end, s.last, s.savedEnd, s.attemptedEnd = pos, last, 0, 0
 	s.tail, s.tailTID = pos, last
-	s.seals = seals{solid: pos}
+	s.checksums = checksumState{durableEnd: pos}
 	s.packed.end = 0
-	s.cuts.Add(1)
-	s.f.marks.cut(pos)
-	s.f.steps.Store(steps)
+	s.truncations.Add(1)
+	s.f.seeks.truncate(pos)
+	s.f.order.Store(order)
 	s.mu.Unlock()
 	release()
 	if err := s.f.Truncate(pos); err != nil {
@@ -126,7 +126,7 @@ func (s *Storage) indexWithout(r *logReader, pos int64) (func(), error) {
 			}
 			if rec.prev >= pos || rec.prev == 0 && h.status == raidstorage.StatusPacked {
 				// Packing does not keep these pointers; the records before tell.
-				return s.indexFromScratch(r.ctx, pos)
+				return s.rebuildIndex(r.ctx, pos)
 			}
 			before[rec.oid] = rec.prev
 		}
@@ -143,42 +143,42 @@ func (s *Storage) indexWithout(r *logReader, pos int64) (func(), error) {
 	}, nil
 }
 
-func (s *Storage) indexFromScratch(ctx context.Context, pos int64) (func(), error) {
+func (s *Storage) rebuildIndex(ctx context.Context, pos int64) (func(), error) {
 	sc := &scanner{s: s, index: oidindex.New(), w: window{r: s.f.file, end: pos}}
-	_, tear, err := sc.scan(ctx, magicLen)
-	if err == nil && tear != nil {
-		err = s.corrupt(tear)
+	_, torn, err := sc.scan(ctx, magicLen)
+	if err == nil && torn != nil {
+		err = s.corrupt(torn)
 	}
 	return func() { s.index = sc.index }, err
 }
 
 func (s *Storage) removeIndex() error {
-	if err := removeIfThere(s.dir, s.path+indexSuffix); err != nil {
+	if err := removeIfExists(s.dir, s.path+indexSuffix); err != nil {
 		return err
 	}
 	return s.dir.SyncDir(s.path) // even if it was not there: that may not be on the disk
 
 }
 
-// keptBlobsSuffix is that of the blob directory of transactions that were cut off.
-const keptBlobsSuffix = ".blobs"
+// backupBlobsSuffix is that of the blob directory of transactions that were cut off.
+const backupBlobsSuffix = ".blobs"
 
-// keepTransactions copies the transactions from tid on into a new FileStorage, and
+// backUpTransactions copies the transactions from tid on into a new FileStorage, and
 // their blobs into its blob directory, durably, and returns its path and the blobs.
-func (s *Storage) keepTransactions(ctx context.Context, from raidstorage.TID) (string, []blobName, error) {
-	f, err := newSibling(s.path, "tr")
+func (s *Storage) backUpTransactions(ctx context.Context, from raidstorage.TID) (string, []blobName, error) {
+	f, err := createNumbered(s.path, "tr")
 	if err != nil {
 		return "", nil, s.ioError("back up the truncated transactions", err)
 	}
 	out := newStorage(f.Name(), Options{Durability: NoSync, Clock: s.clock})
 	out.attach(diskFile{f})
-	err = out.begin(0)
+	err = out.initEmpty(0)
 	var blobs []blobName
 	if err == nil {
 		blobs, err = s.copyTo(ctx, out, from)
 	}
 	if err == nil && len(blobs) > 0 {
-		err = s.blobs.keepBlobs(ctx, f.Name()+keptBlobsSuffix, blobs)
+		err = s.blobs.backUpBlobs(ctx, f.Name()+backupBlobsSuffix, blobs)
 	}
 	if err == nil {
 		err = f.Sync()

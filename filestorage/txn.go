@@ -16,15 +16,15 @@ const spillAfter = 32 << 20
 // txn implements raidstorage.UndoTxn and raidstorage.FinishStarter. Only the caller that owns it uses it; Close
 // of the storage ends it by refusing all later calls.
 type txn struct {
-	s        *Storage
-	meta     raidstorage.Meta
-	chosen   bool // whether the caller chose the tid
-	state    txnState
-	changes  []change
-	inMemory int64
-	spill    *spill
-	blobs    []*stagedBlob
-	pending  *pending // what the vote wrote
+	s           *Storage
+	meta        raidstorage.Meta
+	explicitTID bool // whether the caller chose the tid
+	state       txnState
+	changes     []change
+	inMemory    int64
+	spill       *spill
+	blobs       []*stagedBlob
+	pending     *pending // what the vote wrote
 }
 
 var _ raidstorage.UndoTxn = (*txn)(nil)
@@ -82,7 +82,7 @@ func (s *Storage) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage
 		meta.Status = raidstorage.StatusNormal
 	}
 	meta.Extension = seal.Strip(meta.Extension) // Python copies it with the rest
-	if reason := metaFault(&meta); reason != "" {
+	if reason := invalidMeta(&meta); reason != "" {
 		return nil, &raidstorage.InvalidError{Op: "begin", Reason: reason}
 	}
 	if err := raidstorage.CheckGivenTID(meta.TID); err != nil {
@@ -93,14 +93,14 @@ func (s *Storage) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage
 	if err := s.writableLocked(); err != nil {
 		return nil, err
 	}
-	t := &txn{s: s, meta: meta, chosen: meta.TID != 0}
+	t := &txn{s: s, meta: meta, explicitTID: meta.TID != 0}
 	if s.blobs != nil {
 		return blobTxn{t}, nil
 	}
 	return t, nil
 }
 
-func metaFault(meta *raidstorage.Meta) string {
+func invalidMeta(meta *raidstorage.Meta) string {
 	switch {
 	case len(meta.User) > raidstorage.MaxMetaBytes:
 		return "the user name is too long"
@@ -147,7 +147,7 @@ func (t *txn) Restore(ctx context.Context, record raidstorage.Record) error {
 		return &raidstorage.TxnStateError{Op: "restore", State: t.state.String()}
 	case record.OpenBlob != nil && t.s.blobs == nil:
 		return &raidstorage.UnsupportedError{Storage: t.s.path, Capability: "BlobTxn"}
-	case !t.chosen || record.TID != t.meta.TID:
+	case !t.explicitTID || record.TID != t.meta.TID:
 		return &raidstorage.InvalidError{Op: "restore", Reason: "the record's tid does not match the transaction"}
 	case record.Data != nil && len(record.Data) == 0:
 		return &raidstorage.InvalidError{Op: "restore", Reason: "record data is empty"}
@@ -172,16 +172,16 @@ func (t *txn) stage(ctx context.Context, op string, c change, data []byte) error
 	if t.inMemory+c.size <= spillAfter {
 		c.data = data
 		t.inMemory += c.size
-	} else if err := t.spillOver(&c, data); err != nil {
+	} else if err := t.spillData(&c, data); err != nil {
 		return err
 	}
 	t.changes = append(t.changes, c)
 	return nil
 }
 
-// spillOver writes data to the spill file. A failure leaves the change unstaged,
+// spillData writes data to the spill file. A failure leaves the change unstaged,
 // and the data file is untouched.
-func (t *txn) spillOver(c *change, data []byte) error {
+func (t *txn) spillData(c *change, data []byte) error {
 	if t.spill == nil {
 		sp, err := newSpill(t.s.path)
 		if err != nil {

@@ -56,7 +56,7 @@ func (s *Storage) revisionOf(ctx context.Context, oid raidstorage.OID, pos int64
 		if err != nil || state.tid == tid {
 			return state, err
 		}
-		if state.tid < tid && !s.f.steps.Load().among(tid) {
+		if state.tid < tid && !s.f.order.Load().affects(tid) {
 			return objectState{}, nil
 		}
 		pos = state.prev
@@ -113,7 +113,7 @@ func (r *logReader) lastRecords(pos int64) ([]recordHeader, error) {
 	var records []recordHeader
 	at := make(map[raidstorage.OID]int)
 	for pos := h.records(); pos < h.end(); {
-		err := r.step(func() (*flaw, error) {
+		err := r.step(func() (*defect, error) {
 			rec, bad, err := r.w.record(pos, h)
 			if bad != nil || err != nil {
 				return bad, err
@@ -179,7 +179,7 @@ func (p *pending) unchangedSince(ctx context.Context, cur objectState, target re
 	if cur.pos == 0 {
 		return false, nil
 	}
-	i, staged := p.at[target.oid]
+	i, staged := p.byOID[target.oid]
 	if !staged && (cur.pos == target.pos || cur.back == target.pos) {
 		return true, nil
 	}
@@ -229,7 +229,7 @@ func (r *logReader) undoable(tid raidstorage.TID) (int64, error) {
 		switch {
 		case h.status == raidstorage.StatusPacked:
 			return 0, &raidstorage.UndoError{TID: tid, Reason: "it is packed"}
-		case h.tid < tid && !r.src.steps.Load().among(tid):
+		case h.tid < tid && !r.src.order.Load().affects(tid):
 			return 0, &raidstorage.UndoError{TID: tid, Reason: "there is no such transaction"}
 		case h.tid == tid && h.status == raidstorage.StatusNormal:
 			return h.pos, nil
@@ -280,13 +280,13 @@ func (s *Storage) UndoLog(ctx context.Context, skip, limit int, match func(raids
 }
 
 func (r *logReader) info(h txnHeader) (info raidstorage.TxnInfo, err error) {
-	err = r.step(func() (*flaw, error) {
+	err = r.step(func() (*defect, error) {
 		var err error
 		if info.Meta, err = r.tail.meta(h); err != nil {
 			return nil, err
 		}
 		info.Status = h.status
-		return r.uncut(h)
+		return r.checkMapped(h)
 	})
 	info.Size = h.length - int64(h.extLen-len(info.Extension)) // without the seal, as on the other copies
 	return info, err

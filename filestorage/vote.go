@@ -24,17 +24,17 @@ type pending struct {
 	next    int64 // where it ends
 	tid     raidstorage.TID
 	records []pendingRecord
-	at      map[raidstorage.OID]int // in records
+	byOID   map[raidstorage.OID]int // in records
 	changed []raidstorage.OID
 	// installed are the blobs that Vote has put in place and that an abort removes.
-	installed []blobName
-	shown     bool          // whether readers see it although it is in the queue
-	done      chan struct{} // closed when it is through the queue
-	err       error         // how it failed; set before done is closed
-	extension []byte        // as it is written: with a seal, if sealed
-	sealed    bool
-	seal      seal.Seal
-	proves    bool // rule G1: its seal proves it, so that its status need not wait for a sync
+	installed   []blobName
+	published   bool          // whether readers see it although it is in the queue
+	done        chan struct{} // closed when it is through the queue
+	err         error         // how it failed; set before done is closed
+	extension   []byte        // as it is written: with a seal, if sealed
+	checksummed bool
+	footer      seal.Seal
+	singleSync  bool // rule G1: its seal proves it, so that its status need not wait for a sync
 }
 
 type pendingRecord struct {
@@ -63,12 +63,12 @@ func (t *txn) Vote(ctx context.Context) (raidstorage.Vote, error) {
 
 func (t *txn) vote(ctx context.Context) (raidstorage.Vote, error) {
 	s := t.s
-	lock := s.lockVote
+	lock := s.lockCommit
 	switch {
 	case t.has(func(c change) bool { return c.kind == kindUndo }):
-		lock = s.lockCommit
+		lock = s.lockDrained
 	case t.has(func(c change) bool { return c.kind == kindRestore && c.tid != 0 }):
-		lock = s.lockShown
+		lock = s.lockPublished
 	}
 	if err := lock(ctx); err != nil {
 		return raidstorage.Vote{}, err
@@ -76,13 +76,13 @@ func (t *txn) vote(ctx context.Context) (raidstorage.Vote, error) {
 	p, last, err := t.prepare(ctx)
 	if err == nil {
 		if err = p.installBlobs(ctx); err == nil {
-			err = s.takeDialect(p)
+			err = s.adoptMagic(p)
 		}
 		if err == nil {
 			err = s.writePending(ctx, p)
 		}
-		for err != nil && osfile.IsFull(err) && t.meta.Foretold && s.kept.give(p.next-p.pos) {
-			p.proves = false // rule G1: its first part was cut off
+		for err != nil && osfile.IsFull(err) && t.meta.Foretold && s.reserve.release(p.next-p.pos) {
+			p.singleSync = false // rule G1: its first part was cut off
 			err = s.writePending(ctx, p)
 		}
 		if err != nil {
@@ -99,8 +99,8 @@ func (t *txn) vote(ctx context.Context) (raidstorage.Vote, error) {
 
 func (t *txn) has(is func(change) bool) bool { return slices.ContainsFunc(t.changes, is) }
 
-// lockVote waits for the commit lock; those who wait get it in turn.
-func (s *Storage) lockVote(ctx context.Context) error {
+// lockCommit waits for the commit lock; those who wait get it in turn.
+func (s *Storage) lockCommit(ctx context.Context) error {
 	if err := ctx.Err(); err != nil { // else select could choose the lock
 		return err
 	}
@@ -119,26 +119,26 @@ func (s *Storage) lockVote(ctx context.Context) error {
 	}
 }
 
-// lockShown waits for the commit lock and until the log shows all that was queued: what a
+// lockPublished waits for the commit lock and until the log shows all that was queued: what a
 // transaction repeats is looked for there. Deferred ones are shown at once, so a recovery
 // does not wait for a sync here.
-func (s *Storage) lockShown(ctx context.Context) error {
-	if err := s.lockVote(ctx); err != nil {
+func (s *Storage) lockPublished(ctx context.Context) error {
+	if err := s.lockCommit(ctx); err != nil {
 		return err
 	}
 	s.mu.RLock()
-	shown := s.end == s.tail
+	published := s.end == s.tail
 	s.mu.RUnlock()
-	if shown {
+	if published {
 		return nil
 	}
 	return s.drainLocked(ctx)
 }
 
-// lockCommit waits for the commit lock and until the queue is empty: then the file
+// lockDrained waits for the commit lock and until the queue is empty: then the file
 // ends with the last committed transaction, and nobody else writes to it.
-func (s *Storage) lockCommit(ctx context.Context) error {
-	if err := s.lockVote(ctx); err != nil {
+func (s *Storage) lockDrained(ctx context.Context) error {
+	if err := s.lockCommit(ctx); err != nil {
 		return err
 	}
 	return s.drainLocked(ctx)
@@ -161,12 +161,12 @@ func (t *txn) prepare(ctx context.Context) (*pending, raidstorage.TID, error) {
 	s := t.s
 	s.mu.RLock()
 	err, pos, last := s.writableLocked(), s.tail, s.tailTID
-	before := s.sealingLocked()
+	before := s.checksumPolicyLocked()
 	s.mu.RUnlock()
 	if err != nil {
 		return nil, 0, err
 	}
-	if err := s.mustBeNamed(); err != nil {
+	if err := s.checkFileIntact(); err != nil {
 		return nil, 0, err
 	}
 	if err := t.chooseTID(last); err != nil {
@@ -174,7 +174,7 @@ func (t *txn) prepare(ctx context.Context) (*pending, raidstorage.TID, error) {
 	}
 	p := &pending{
 		t: t, pos: pos, tid: t.meta.TID, status: t.meta.Status, done: make(chan struct{}),
-		at: make(map[raidstorage.OID]int, len(t.changes)), records: make([]pendingRecord, 0, len(t.changes)),
+		byOID: make(map[raidstorage.OID]int, len(t.changes)), records: make([]pendingRecord, 0, len(t.changes)),
 	}
 	for i := range t.changes {
 		if err := ctx.Err(); err != nil {
@@ -186,7 +186,7 @@ func (t *txn) prepare(ctx context.Context) (*pending, raidstorage.TID, error) {
 	}
 	slices.Sort(p.changed)
 	p.changed = slices.Compact(p.changed)
-	p.giveSeal(before)
+	p.addFooter(before)
 	if err := p.layOut(); err != nil {
 		return nil, 0, err
 	}
@@ -229,11 +229,11 @@ func (p *pending) apply(ctx context.Context, c *change) error {
 
 // put adds a record; it replaces an earlier one of the same object.
 func (p *pending) put(r pendingRecord) {
-	if i, again := p.at[r.oid]; again {
+	if i, again := p.byOID[r.oid]; again {
 		p.records[i] = r
 		return
 	}
-	p.at[r.oid] = len(p.records)
+	p.byOID[r.oid] = len(p.records)
 	p.records = append(p.records, r)
 }
 
@@ -287,28 +287,28 @@ func (p *pending) layOut() error {
 	return nil
 }
 
-// vector writes a stretch of a file from a position on.
-type vector struct {
+// offsetWriter writes a stretch of a file from a position on.
+type offsetWriter struct {
 	f   io.WriterAt
 	off int64
 	w   *bufio.Writer
 }
 
-func newVector(f io.WriterAt) *vector {
-	v := &vector{f: f}
+func newOffsetWriter(f io.WriterAt) *offsetWriter {
+	v := &offsetWriter{f: f}
 	v.w = bufio.NewWriterSize(v, windowSize)
 	return v
 }
 
 // Write is for the bufio.Writer only.
-func (v *vector) Write(b []byte) (int, error) {
+func (v *offsetWriter) Write(b []byte) (int, error) {
 	n, err := v.f.WriteAt(b, v.off)
 	v.off += int64(n)
 	return n, err
 }
 
 // start begins a new stretch at off.
-func (v *vector) start(off int64) *bufio.Writer {
+func (v *offsetWriter) start(off int64) *bufio.Writer {
 	v.off = off
 	v.w.Reset(v)
 	return v.w
@@ -342,7 +342,7 @@ func (s *Storage) setVoted(p *pending) error {
 	s.voted = p.t
 	for i := range p.records {
 		if oid := p.records[i].oid; oid <= raidstorage.MaxGivenOID {
-			s.oids = max(s.oids, oid)
+			s.highestOID = max(s.highestOID, oid)
 		}
 	}
 	return nil
@@ -394,7 +394,7 @@ func (s *Storage) rollBack() error {
 	s.mu.RUnlock()
 	err := s.f.Truncate(end)
 	s.mu.Lock()
-	s.seals.cuts++ // only now: a sync that has begun before does not cover it
+	s.checksums.truncations++ // only now: a sync that has begun before does not cover it
 	s.mu.Unlock()
 	if err != nil {
 		err = s.ioError("abort", err)
