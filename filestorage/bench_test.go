@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // fill commits n objects of size bytes each, perTxn in a transaction.
@@ -17,12 +17,12 @@ func fill(tb testing.TB, s *filestorage.Storage, n, perTxn, size int) {
 	tb.Helper()
 	data := bytes.Repeat([]byte{'x'}, size)
 	for first := 1; first <= n; first += perTxn {
-		txn, err := s.Begin(tb.Context(), raidstorage.Meta{})
+		txn, err := s.Begin(tb.Context(), storage.Meta{})
 		if err != nil {
 			tb.Fatal(err)
 		}
 		for oid := first; oid < first+perTxn && oid <= n; oid++ {
-			if err := txn.Store(tb.Context(), raidstorage.OID(oid), 0, data); err != nil {
+			if err := txn.Store(tb.Context(), storage.OID(oid), 0, data); err != nil {
 				tb.Fatal(err)
 			}
 		}
@@ -30,7 +30,7 @@ func fill(tb testing.TB, s *filestorage.Storage, n, perTxn, size int) {
 	}
 }
 
-func finish(tb testing.TB, txn raidstorage.Txn) raidstorage.TID {
+func finish(tb testing.TB, txn storage.Txn) storage.TID {
 	tb.Helper()
 	if _, err := txn.Vote(tb.Context()); err != nil {
 		tb.Fatal(err)
@@ -72,8 +72,8 @@ func BenchmarkLoadBefore(b *testing.B) {
 			b.ReportAllocs()
 			b.ResetTimer()
 			for b.Loop() {
-				oid := raidstorage.OID(1 + r.IntN(benchObjects))
-				if _, err := s.LoadBefore(ctx, oid, raidstorage.MaxTID); err != nil {
+				oid := storage.OID(1 + r.IntN(benchObjects))
+				if _, err := s.LoadBefore(ctx, oid, storage.MaxTID); err != nil {
 					b.Fatal(err)
 				}
 			}
@@ -88,7 +88,7 @@ func BenchmarkLoadBeforeParallel(b *testing.B) {
 	b.RunParallel(func(pb *testing.PB) {
 		r := rand.New(rand.NewPCG(1, 2))
 		for pb.Next() {
-			if _, err := s.LoadBefore(ctx, raidstorage.OID(1+r.IntN(benchObjects)), raidstorage.MaxTID); err != nil {
+			if _, err := s.LoadBefore(ctx, storage.OID(1+r.IntN(benchObjects)), storage.MaxTID); err != nil {
 				b.Error(err)
 				return
 			}
@@ -104,16 +104,16 @@ func BenchmarkCommit(b *testing.B) {
 				// As a mirror's backends are: with a blob directory, and tids that it chooses.
 				path := filepath.Join(b.TempDir(), "Data.fs")
 				s := openFor(b, path, filestorage.Options{Durability: durability, BlobDir: path + ".blobs"})
-				var serial raidstorage.TID
+				var serial storage.TID
 				b.ReportAllocs()
 				b.ResetTimer()
 				for b.Loop() {
-					txn, err := s.Begin(b.Context(), raidstorage.Meta{TID: serial + 1})
+					txn, err := s.Begin(b.Context(), storage.Meta{TID: serial + 1})
 					if err != nil {
 						b.Fatal(err)
 					}
 					for oid := range n {
-						if err := txn.Store(b.Context(), raidstorage.OID(oid), serial, data); err != nil {
+						if err := txn.Store(b.Context(), storage.OID(oid), serial, data); err != nil {
 							b.Fatal(err)
 						}
 					}
@@ -131,7 +131,7 @@ func BenchmarkIterate(b *testing.B) {
 	b.ResetTimer()
 	for b.Loop() {
 		n := 0
-		for t, err := range s.Iterate(b.Context(), 0, raidstorage.MaxTID) {
+		for t, err := range s.Iterate(b.Context(), 0, storage.MaxTID) {
 			if err != nil {
 				b.Fatal(err)
 			}

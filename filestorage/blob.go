@@ -6,8 +6,8 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // How a blob is committed with its transaction.
@@ -26,14 +26,14 @@ import (
 // files never change. Python, which copies it, cannot tell.
 
 var (
-	_ raidstorage.BlobLoader = (*Storage)(nil)
-	_ raidstorage.BlobTxn    = blobTxn{}
-	_ raidstorage.UndoTxn    = blobTxn{}
+	_ storage.BlobLoader = (*Storage)(nil)
+	_ storage.BlobTxn    = blobTxn{}
+	_ storage.UndoTxn    = blobTxn{}
 )
 
-// OpenBlob opens the blob of a revision for reading. It implements [raidstorage.BlobLoader].
+// OpenBlob opens the blob of a revision for reading. It implements [storage.BlobLoader].
 // The returned reader stays valid after the storage is closed or packed.
-func (s *Storage) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) (io.ReadCloser, error) {
+func (s *Storage) OpenBlob(ctx context.Context, oid storage.OID, serial storage.TID) (io.ReadCloser, error) {
 	path, err := s.BlobPath(ctx, oid, serial)
 	if err != nil {
 		return nil, err
@@ -43,25 +43,25 @@ func (s *Storage) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raid
 
 // BlobFolder returns the directory for the blobs of oid, whether or not it exists. Programs
 // that share the blob directory place new blob files there; see [BlobMover]. It returns a
-// [*raidstorage.UnsupportedError] if the storage has no blob directory. It corresponds to
+// [*storage.UnsupportedError] if the storage has no blob directory. It corresponds to
 // ZODB's FilesystemHelper.getPathForOID.
-func (s *Storage) BlobFolder(oid raidstorage.OID) (string, error) {
+func (s *Storage) BlobFolder(oid storage.OID) (string, error) {
 	if s.blobs == nil {
-		return "", &raidstorage.UnsupportedError{Storage: s.path, Capability: "BlobLoader"}
+		return "", &storage.UnsupportedError{Storage: s.path, Capability: "BlobLoader"}
 	}
 	return filepath.Dir(s.blobs.file(oid, 1)), nil
 }
 
 // BlobPath returns the path of the blob file for the revision of oid that transaction serial
 // wrote. The caller must not modify the file, and a pack may remove it. BlobPath returns a
-// [*raidstorage.NotFoundError] if there is no such blob. It corresponds to ZODB's loadBlob.
-func (s *Storage) BlobPath(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) (string, error) {
+// [*storage.NotFoundError] if there is no such blob. It corresponds to ZODB's loadBlob.
+func (s *Storage) BlobPath(ctx context.Context, oid storage.OID, serial storage.TID) (string, error) {
 	if err := s.enterContext(ctx); err != nil {
 		return "", err
 	}
 	defer s.calls.Done()
 	if s.blobs == nil {
-		return "", &raidstorage.UnsupportedError{Storage: s.path, Capability: "BlobLoader"}
+		return "", &storage.UnsupportedError{Storage: s.path, Capability: "BlobLoader"}
 	}
 	// First the file: it is the cheaper question.
 	path := s.blobs.file(oid, serial)
@@ -73,7 +73,7 @@ func (s *Storage) BlobPath(ctx context.Context, oid raidstorage.OID, serial raid
 		found, err = s.hasRecord(ctx, oid, serial)
 	}
 	if err == nil && !found {
-		err = &raidstorage.NotFoundError{OID: oid, Serial: serial}
+		err = &storage.NotFoundError{OID: oid, Serial: serial}
 	}
 	return path, err
 }
@@ -81,7 +81,7 @@ func (s *Storage) BlobPath(ctx context.Context, oid raidstorage.OID, serial raid
 // hasRecord tells whether transaction serial is in the log with a record of oid. A pack keeps
 // a record that a later one repeats, but not among the object's revisions; who copies the
 // log wants its blob all the same.
-func (s *Storage) hasRecord(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) (bool, error) {
+func (s *Storage) hasRecord(ctx context.Context, oid storage.OID, serial storage.TID) (bool, error) {
 	r, err := s.newLogReader(ctx)
 	if err != nil {
 		return false, err
@@ -92,7 +92,7 @@ func (s *Storage) hasRecord(ctx context.Context, oid raidstorage.OID, serial rai
 }
 
 // hasRevision tells whether transaction serial is finished and wrote oid.
-func (s *Storage) hasRevision(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) (bool, error) {
+func (s *Storage) hasRevision(ctx context.Context, oid storage.OID, serial storage.TID) (bool, error) {
 	sc := s.scratch()
 	defer s.scratches.Put(sc)
 	for {
@@ -107,7 +107,7 @@ func (s *Storage) hasRevision(ctx context.Context, oid raidstorage.OID, serial r
 	}
 }
 
-func (v *view) hasRevision(ctx context.Context, oid raidstorage.OID, pos int64, serial raidstorage.TID, sc *scratch) (bool, error) {
+func (v *view) hasRevision(ctx context.Context, oid storage.OID, pos int64, serial storage.TID, sc *scratch) (bool, error) {
 	for pos != 0 {
 		h, _, err := v.recordAt(pos, v.end, oid, sc.buf[:maxRecordHeaderLen])
 		if err != nil || h.tid == serial || h.tid < serial && !v.src.order.Load().affects(serial) {
@@ -121,7 +121,7 @@ func (v *view) hasRevision(ctx context.Context, oid raidstorage.OID, pos int64, 
 	return false, nil
 }
 
-func (s *Storage) openBlobFile(path string, oid raidstorage.OID, serial raidstorage.TID) (io.ReadCloser, error) {
+func (s *Storage) openBlobFile(path string, oid storage.OID, serial storage.TID) (io.ReadCloser, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, s.blobError(err, oid, serial)
@@ -129,9 +129,9 @@ func (s *Storage) openBlobFile(path string, oid raidstorage.OID, serial raidstor
 	return f, nil
 }
 
-func (s *Storage) blobError(err error, oid raidstorage.OID, serial raidstorage.TID) error {
+func (s *Storage) blobError(err error, oid storage.OID, serial storage.TID) error {
 	if isMissing(err) {
-		return &raidstorage.NotFoundError{OID: oid, Serial: serial}
+		return &storage.NotFoundError{OID: oid, Serial: serial}
 	}
 	return s.ioError("open blob", err)
 }
@@ -139,7 +139,7 @@ func (s *Storage) blobError(err error, oid raidstorage.OID, serial raidstorage.T
 // attachBlob sets rec.OpenBlob if the record has a blob: if its file is there, whatever
 // its class, or if its class says so. Then a file that is missing is an error when it
 // is opened, not a record without a blob, which a copy would make of it unnoticed.
-func (s *Storage) attachBlob(rec *raidstorage.Record, known *blobFilter) error {
+func (s *Storage) attachBlob(rec *storage.Record, known *blobFilter) error {
 	if s.blobs == nil || rec.Data == nil {
 		return nil
 	}
@@ -173,7 +173,7 @@ func (s *Storage) attachBlob(rec *raidstorage.Record, known *blobFilter) error {
 // It is for one goroutine. nil knows nothing.
 type blobFilter struct {
 	dir    *blobDir
-	ranges map[raidstorage.OID]*[256 / 8]byte
+	ranges map[storage.OID]*[256 / 8]byte
 }
 
 // maxFilterRanges bounds the memory of a survey to some MB.
@@ -183,11 +183,11 @@ func newBlobFilter(dir *blobDir) *blobFilter {
 	if dir == nil || dir.isLawn() { // a lawn may be one large directory
 		return nil
 	}
-	return &blobFilter{dir: dir, ranges: make(map[raidstorage.OID]*[256 / 8]byte)}
+	return &blobFilter{dir: dir, ranges: make(map[storage.OID]*[256 / 8]byte)}
 }
 
 // mayHave returns false only if oid has no blobs.
-func (b *blobFilter) mayHave(oid raidstorage.OID) bool {
+func (b *blobFilter) mayHave(oid storage.OID) bool {
 	if b == nil {
 		return true
 	}
@@ -218,7 +218,7 @@ func (b *blobFilter) mayHave(oid raidstorage.OID) bool {
 }
 
 // add notes that oid is about to get a directory.
-func (b *blobFilter) add(oid raidstorage.OID) {
+func (b *blobFilter) add(oid storage.OID) {
 	if b == nil {
 		return
 	}

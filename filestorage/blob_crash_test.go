@@ -16,9 +16,9 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // blobDisk is what of a blob directory survives a power failure for certain: the
@@ -139,7 +139,7 @@ func checkBlobs(path string) (blobs int, err error) {
 		return 0, err
 	}
 	defer s.Close()
-	for txn, err := range s.Iterate(ctx, 0, raidstorage.MaxTID) {
+	for txn, err := range s.Iterate(ctx, 0, storage.MaxTID) {
 		if err != nil {
 			return blobs, err
 		}
@@ -167,8 +167,8 @@ func TestNoPowerFailureLosesABlobOfATransaction(t *testing.T) {
 	random := rand.New(rand.NewPCG(seeded.Seed(t), 0))
 	dir, images, blobs := t.TempDir(), 0, 0
 	disk := &blobDisk{}
-	file := &powerDisk{random: random, acked: make(map[raidstorage.TID]bool), images: 1}
-	file.check = func(image []byte, _ map[raidstorage.TID]bool) {
+	file := &powerDisk{random: random, acked: make(map[storage.TID]bool), images: 1}
+	file.check = func(image []byte, _ map[storage.TID]bool) {
 		if disk.dir == "" {
 			return // it is being created
 		}
@@ -198,20 +198,20 @@ func TestNoPowerFailureLosesABlobOfATransaction(t *testing.T) {
 	}
 	s = disk.openOn(t, path, func(f filestorage.File) filestorage.File { file.File = f; return file })
 	defer s.Close()
-	serials := make(map[raidstorage.OID]raidstorage.TID)
+	serials := make(map[storage.OID]storage.TID)
 	for range 20 {
-		oid := raidstorage.OID(random.IntN(4))
+		oid := storage.OID(random.IntN(4))
 		content := strings.NewReader(blobContent(random))
-		last := commit(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
-			return raidstorage.StoreBlob(t.Context(), txn, oid, serials[oid], []byte(blobRecord), content)
+		last := commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
+			return storage.StoreBlob(t.Context(), txn, oid, serials[oid], []byte(blobRecord), content)
 		})
 		serials[oid] = last
 		switch random.IntN(4) {
 		case 0:
 			serials[oid] = undoTxn(t, s, last)
 		case 1:
-			txn := begin(t, s, raidstorage.Meta{})
-			err := raidstorage.StoreBlob(t.Context(), txn, oid, last, []byte(blobRecord), strings.NewReader("-1:aborted"))
+			txn := begin(t, s, storage.Meta{})
+			err := storage.StoreBlob(t.Context(), txn, oid, last, []byte(blobRecord), strings.NewReader("-1:aborted"))
 			if err == nil {
 				_, err = txn.Vote(t.Context())
 			}
@@ -247,7 +247,7 @@ func TestNoFailedSyncCommitsABlob(t *testing.T) {
 				t.Errorf("sync %d: %v, want %v", n, err, cause)
 			}
 			if err := commitBlob(t.Context(), s, 3); err != nil {
-				refused := wantErr[*raidstorage.ReadOnlyError](t, err)
+				refused := wantErr[*storage.ReadOnlyError](t, err)
 				if errors.Is(cause, syscall.ENOSPC) {
 					t.Errorf("sync %d: a full disk made the storage read-only: %v", n, refused)
 				}
@@ -270,13 +270,13 @@ func TestNoFailedSyncCommitsABlob(t *testing.T) {
 	}
 }
 
-func commitBlob(ctx context.Context, s *filestorage.Storage, oid raidstorage.OID) (err error) {
-	txn, err := s.Begin(ctx, raidstorage.Meta{})
+func commitBlob(ctx context.Context, s *filestorage.Storage, oid storage.OID) (err error) {
+	txn, err := s.Begin(ctx, storage.Meta{})
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, txn.Abort(ctx)) }()
-	if err := raidstorage.StoreBlob(ctx, txn, oid, 0, []byte(blobRecord), strings.NewReader("3:new")); err != nil {
+	if err := storage.StoreBlob(ctx, txn, oid, 0, []byte(blobRecord), strings.NewReader("3:new")); err != nil {
 		return err
 	}
 	if _, err := txn.Vote(ctx); err != nil {

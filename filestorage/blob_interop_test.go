@@ -13,8 +13,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // blobScript runs testdata/blob.py and returns what it printed.
@@ -34,7 +34,7 @@ func blobScript(t testing.TB, command, path string) string {
 func goBlobs(t testing.TB, s *filestorage.Storage) string {
 	t.Helper()
 	var b strings.Builder
-	for txn, err := range s.Iterate(t.Context(), 0, raidstorage.MaxTID) {
+	for txn, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -71,7 +71,7 @@ func wantSameBlobs(t testing.TB, path, when string) {
 func changeBlobs(t testing.TB, path string) {
 	t.Helper()
 	s := openBlobs(t, path, filestorage.Options{})
-	var oids []raidstorage.OID
+	var oids []storage.OID
 	for rec, err := range s.CurrentRecords(t.Context(), 0) {
 		if err != nil {
 			t.Fatal(err)
@@ -80,7 +80,7 @@ func changeBlobs(t testing.TB, path string) {
 			oids = append(oids, rec.OID)
 		}
 	}
-	var last raidstorage.TID
+	var last storage.TID
 	for _, oid := range oids {
 		last = putBlob(t, s, oid, fmt.Sprintf("changed by Go: %v", oid))
 	}
@@ -130,7 +130,7 @@ func TestPythonAndGoTakeTurnsAtBlobs(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if err := errors.Join(s.Pack(t.Context(), raidstorage.PackOptions{Through: last, GC: true}), s.Close()); err != nil {
+			if err := errors.Join(s.Pack(t.Context(), storage.PackOptions{Through: last, GC: true}), s.Close()); err != nil {
 				t.Fatal(err)
 			}
 			wantSameBlobs(t, twin, "Go packs")

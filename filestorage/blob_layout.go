@@ -10,9 +10,9 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/blobdir"
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // A blob directory holds one file for each revision with a blob, as Python's ZODB.blob
@@ -140,14 +140,14 @@ func (d *blobDir) temp() string { return filepath.Join(d.path, blobTempDir) }
 
 // oidDir returns the path of the directory with oid's blobs, relative to the blob
 // directory.
-func (d *blobDir) oidDir(oid raidstorage.OID) string { return blobdir.Folder(d.layout, oid) }
+func (d *blobDir) oidDir(oid storage.OID) string { return blobdir.Folder(d.layout, oid) }
 
 // file returns the path of the blob of the revision of oid that tid wrote.
-func (d *blobDir) file(oid raidstorage.OID, tid raidstorage.TID) string {
+func (d *blobDir) file(oid storage.OID, tid storage.TID) string {
 	return filepath.Join(d.path, d.relative(oid, tid))
 }
 
-func (d *blobDir) relative(oid raidstorage.OID, tid raidstorage.TID) string {
+func (d *blobDir) relative(oid storage.OID, tid storage.TID) string {
 	return blobdir.File(d.layout, oid, tid)
 }
 
@@ -158,14 +158,14 @@ func parseShortHex(s string) (v uint64, ok bool) {
 	if !ok || len(digits) == 0 || len(digits) > 16 {
 		return 0, false
 	}
-	id, err := raidstorage.ParseTID(digits)
+	id, err := storage.ParseTID(digits)
 	return uint64(id), err == nil && blobdir.ShortHex(id.Bytes()) == s
 }
 
 // blobName identifies a blob file.
 type blobName struct {
-	oid raidstorage.OID
-	tid raidstorage.TID
+	oid storage.OID
+	tid storage.TID
 }
 
 // all yields the blob files, in no certain order. Those that come or go meanwhile may
@@ -181,7 +181,7 @@ func (d *blobDir) all() iter.Seq2[blobName, error] {
 
 // walk yields what is in dir, which is levels above its blobs and stands for the
 // beginning oid of their oids.
-func (d *blobDir) walk(dir string, oid raidstorage.OID, levels int, yield func(blobName, error) bool) bool {
+func (d *blobDir) walk(dir string, oid storage.OID, levels int, yield func(blobName, error) bool) bool {
 	entries, err := os.ReadDir(dir)
 	if ignoreMissing(err) != nil {
 		yield(blobName{}, err)
@@ -192,7 +192,7 @@ func (d *blobDir) walk(dir string, oid raidstorage.OID, levels int, yield func(b
 		if levels == 0 {
 			d.removeIfStale(dir, e)
 			short, blob := strings.CutSuffix(name, blobdir.Suffix)
-			if tid, ok := parseShortHex(short); ok && blob && !yield(blobName{oid, raidstorage.TID(tid)}, nil) {
+			if tid, ok := parseShortHex(short); ok && blob && !yield(blobName{oid, storage.TID(tid)}, nil) {
 				return false
 			}
 			continue
@@ -201,7 +201,7 @@ func (d *blobDir) walk(dir string, oid raidstorage.OID, levels int, yield func(b
 		if !ok || !isDirOrDirLink(dir, e) || !d.isLawn() && part > 0xff {
 			continue
 		}
-		if !d.walk(filepath.Join(dir, name), oid<<8|raidstorage.OID(part), levels-1, yield) {
+		if !d.walk(filepath.Join(dir, name), oid<<8|storage.OID(part), levels-1, yield) {
 			return false
 		}
 	}
@@ -227,7 +227,7 @@ func (d *blobDir) mode() fs.FileMode {
 }
 
 // makeOIDDir makes the directory for oid's blobs, durably, and returns its path.
-func (d *blobDir) makeOIDDir(oid raidstorage.OID) (string, error) {
+func (d *blobDir) makeOIDDir(oid storage.OID) (string, error) {
 	d.mkdirLock <- struct{}{}
 	defer func() { <-d.mkdirLock }()
 	path := filepath.Join(d.path, d.oidDir(oid))
@@ -284,7 +284,7 @@ func (d *blobDir) syncDir(path string) error {
 
 // removeEmpty removes the directories of oid that hold nothing. Whoever is about to
 // put a blob into one finds it missing and makes it again.
-func (d *blobDir) removeEmpty(oid raidstorage.OID) {
+func (d *blobDir) removeEmpty(oid storage.OID) {
 	for rel := d.oidDir(oid); rel != "."; rel = filepath.Dir(rel) {
 		path := filepath.Join(d.path, rel)
 		if info, err := os.Lstat(path); err != nil || !info.IsDir() || os.Remove(path) != nil { // gone, a link to what may hold others, or not empty

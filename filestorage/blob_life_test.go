@@ -11,8 +11,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 func TestOpenRemovesOnlyOurTemporaryBlobs(t *testing.T) {
@@ -32,23 +32,23 @@ func TestOpenRemovesOnlyOurTemporaryBlobs(t *testing.T) {
 // However a transaction ends without being committed, no file stays.
 func TestWhatIsNotCommittedLeavesNoBlob(t *testing.T) {
 	t.Parallel()
-	vote := func(t *testing.T, txn raidstorage.Txn) {
+	vote := func(t *testing.T, txn storage.Txn) {
 		if _, err := txn.Vote(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}
-	for name, end := range map[string]func(*testing.T, *filestorage.Storage, raidstorage.Txn){
-		"abort":            func(t *testing.T, _ *filestorage.Storage, txn raidstorage.Txn) { mustAbort(t, txn) },
-		"abort after vote": func(t *testing.T, _ *filestorage.Storage, txn raidstorage.Txn) { vote(t, txn); mustAbort(t, txn) },
-		"close":            func(*testing.T, *filestorage.Storage, raidstorage.Txn) {},
-		"close after vote": func(t *testing.T, _ *filestorage.Storage, txn raidstorage.Txn) { vote(t, txn) },
-		"failed vote": func(t *testing.T, s *filestorage.Storage, txn raidstorage.Txn) {
+	for name, end := range map[string]func(*testing.T, *filestorage.Storage, storage.Txn){
+		"abort":            func(t *testing.T, _ *filestorage.Storage, txn storage.Txn) { mustAbort(t, txn) },
+		"abort after vote": func(t *testing.T, _ *filestorage.Storage, txn storage.Txn) { vote(t, txn); mustAbort(t, txn) },
+		"close":            func(*testing.T, *filestorage.Storage, storage.Txn) {},
+		"close after vote": func(t *testing.T, _ *filestorage.Storage, txn storage.Txn) { vote(t, txn) },
+		"failed vote": func(t *testing.T, s *filestorage.Storage, txn storage.Txn) {
 			put(t, s, 2, "later")
 			if err := txn.CheckCurrent(t.Context(), 2, 1); err != nil {
 				t.Fatal(err)
 			}
 			_, err := txn.Vote(t.Context())
-			wantErr[*raidstorage.ReadConflictError](t, err)
+			wantErr[*storage.ReadConflictError](t, err)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -59,14 +59,14 @@ func TestWhatIsNotCommittedLeavesNoBlob(t *testing.T) {
 			putBlob(t, s, 3, "three")
 			undoable := putBlob(t, s, 3, "tre")
 			want := filesIn(t, dir)
-			txn := begin(t, s, raidstorage.Meta{})
+			txn := begin(t, s, storage.Meta{})
 			for _, content := range []string{"replaced", "never"} {
-				err := raidstorage.StoreBlob(t.Context(), txn, 1, kept, []byte(blobRecord), strings.NewReader(content))
+				err := storage.StoreBlob(t.Context(), txn, 1, kept, []byte(blobRecord), strings.NewReader(content))
 				if err != nil {
 					t.Fatal(err)
 				}
 			}
-			if err := raidstorage.Undo(t.Context(), txn, undoable); err != nil {
+			if err := storage.Undo(t.Context(), txn, undoable); err != nil {
 				t.Fatal(err)
 			}
 			end(t, s, txn)
@@ -80,7 +80,7 @@ func TestWhatIsNotCommittedLeavesNoBlob(t *testing.T) {
 	}
 }
 
-func mustAbort(t testing.TB, txn raidstorage.Txn) {
+func mustAbort(t testing.TB, txn storage.Txn) {
 	t.Helper()
 	if err := txn.Abort(t.Context()); err != nil {
 		t.Fatal(err)
@@ -90,11 +90,11 @@ func mustAbort(t testing.TB, txn raidstorage.Txn) {
 func TestTheLastBlobOfAnObjectCounts(t *testing.T) {
 	t.Parallel()
 	s, dir := tempBlobs(t, filestorage.Options{})
-	tid := commit(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+	tid := commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
 		return errors.Join(
-			raidstorage.StoreBlob(t.Context(), txn, 1, 0, []byte(blobRecord), strings.NewReader("first")),
-			raidstorage.StoreBlob(t.Context(), txn, 1, 0, []byte(blobRecord), strings.NewReader("last")),
-			raidstorage.StoreBlob(t.Context(), txn, 2, 0, []byte(blobRecord), strings.NewReader("replaced")),
+			storage.StoreBlob(t.Context(), txn, 1, 0, []byte(blobRecord), strings.NewReader("first")),
+			storage.StoreBlob(t.Context(), txn, 1, 0, []byte(blobRecord), strings.NewReader("last")),
+			storage.StoreBlob(t.Context(), txn, 2, 0, []byte(blobRecord), strings.NewReader("replaced")),
 			txn.Store(t.Context(), 2, 0, []byte("no blob")))
 	})
 	wantBlob(t, s, 1, tid, "last")
@@ -107,7 +107,7 @@ func TestTheLastBlobOfAnObjectCounts(t *testing.T) {
 // openers returns for each record of the log what opening its blob gives.
 func openers(t testing.TB, s *filestorage.Storage) (all []string) {
 	t.Helper()
-	for txn, err := range s.Iterate(t.Context(), 0, raidstorage.MaxTID) {
+	for txn, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -121,13 +121,13 @@ func openers(t testing.TB, s *filestorage.Storage) (all []string) {
 	return all
 }
 
-func opened(t testing.TB, rec raidstorage.Record) string {
+func opened(t testing.TB, rec storage.Record) string {
 	t.Helper()
 	if rec.OpenBlob == nil {
 		return "-"
 	}
 	content, err := readAll(rec.OpenBlob(t.Context()))
-	if missing, ok := errors.AsType[*raidstorage.NotFoundError](err); ok && missing.OID == rec.OID && missing.Serial == rec.TID {
+	if missing, ok := errors.AsType[*storage.NotFoundError](err); ok && missing.OID == rec.OID && missing.Serial == rec.TID {
 		return "missing"
 	}
 	if err != nil {
@@ -147,8 +147,8 @@ func TestIterationOpensBlobsAndTellsOfMissingOnes(t *testing.T) {
 			putBlob(t, s, 1, "one")
 			put(t, s, 2, "plain")
 			put(t, s, 1<<40, "far")
-			commit(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error { // not the class of a blob
-				return raidstorage.StoreBlob(t.Context(), txn, 3, 0, []byte("any"), strings.NewReader("three"))
+			commit(t, s, storage.Meta{}, func(txn storage.Txn) error { // not the class of a blob
+				return storage.StoreBlob(t.Context(), txn, 3, 0, []byte("any"), strings.NewReader("three"))
 			})
 			lost := putBlob(t, s, 4, "four")
 			lostPath, err := s.BlobPath(t.Context(), 4, lost)
@@ -172,12 +172,12 @@ func TestIterationOpensBlobsAndTellsOfMissingOnes(t *testing.T) {
 			wantBlob(t, s, 1, undone, "one")
 			wantNoBlob(t, s, 4, lost)
 			changed := putBlob(t, s, 4, "quattro")
-			txn := begin(t, s, raidstorage.Meta{})
-			if err := raidstorage.Undo(t.Context(), txn, changed); err != nil {
+			txn := begin(t, s, storage.Meta{})
+			if err := storage.Undo(t.Context(), txn, changed); err != nil {
 				t.Fatal(err)
 			}
 			_, err = txn.Vote(t.Context())
-			if refused := wantErr[*raidstorage.UndoError](t, err); refused.TID != changed || refused.OID != 4 {
+			if refused := wantErr[*storage.UndoError](t, err); refused.TID != changed || refused.OID != 4 {
 				t.Errorf("undo to a missing blob: %v", refused)
 			}
 		})
@@ -196,12 +196,12 @@ func TestBlobsThatACrashLeftAreNotSeen(t *testing.T) {
 		name := filepath.Join(dir, bushyPath(oid, later))
 		mkdir(t, filepath.Dir(name))
 		write(t, name, []byte("orphan"))
-		wantNoBlob(t, s, raidstorage.OID(oid), later)
+		wantNoBlob(t, s, storage.OID(oid), later)
 	}
-	commit(t, s, raidstorage.Meta{TID: later}, func(txn raidstorage.Txn) error {
+	commit(t, s, storage.Meta{TID: later}, func(txn storage.Txn) error {
 		return errors.Join(
-			txn.Restore(t.Context(), raidstorage.Record{OID: 1, TID: later, Data: []byte(blobRecord), OpenBlob: blobOf("right")}),
-			txn.Restore(t.Context(), raidstorage.Record{OID: 2, TID: later, Data: []byte("plain")}))
+			txn.Restore(t.Context(), storage.Record{OID: 1, TID: later, Data: []byte(blobRecord), OpenBlob: blobOf("right")}),
+			txn.Restore(t.Context(), storage.Record{OID: 2, TID: later, Data: []byte("plain")}))
 	})
 	if diff := cmp.Diff(openers(t, s), []string{"one", "-", "right", "-"}); diff != "" {
 		t.Error(diff)
@@ -219,13 +219,13 @@ func TestOrphansOfObjectsThatGotABlobMeanwhileAreNotSeen(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "Data.fs")
 			prepare(t, path+".blobs")
 			s := openBlobs(t, path, filestorage.Options{})
-			restore := func(oid raidstorage.OID, tid raidstorage.TID) {
+			restore := func(oid storage.OID, tid storage.TID) {
 				t.Helper()
-				commit(t, s, raidstorage.Meta{TID: tid}, func(txn raidstorage.Txn) error {
-					return txn.Restore(t.Context(), raidstorage.Record{OID: oid, TID: tid, Data: []byte("plain")})
+				commit(t, s, storage.Meta{TID: tid}, func(txn storage.Txn) error {
+					return txn.Restore(t.Context(), storage.Record{OID: oid, TID: tid, Data: []byte("plain")})
 				})
 			}
-			orphan := func(oid raidstorage.OID, tid raidstorage.TID) {
+			orphan := func(oid storage.OID, tid storage.TID) {
 				t.Helper()
 				folder, err := s.BlobFolder(oid)
 				if err != nil {
@@ -237,8 +237,8 @@ func TestOrphansOfObjectsThatGotABlobMeanwhileAreNotSeen(t *testing.T) {
 			restore(1, first+1<<20) // no object of this stretch has a directory
 			first = putBlob(t, s, 2, "two")
 			putBlob(t, s, 3, "three")
-			for i, oid := range []raidstorage.OID{2, 3} {
-				later := first + raidstorage.TID(i+1)<<40
+			for i, oid := range []storage.OID{2, 3} {
+				later := first + storage.TID(i+1)<<40
 				orphan(oid, later)
 				restore(oid, later)
 				wantNoBlob(t, s, oid, later)
@@ -271,10 +271,10 @@ func TestOrphansUnderAMountThatWasGoneAreNotSeen(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	restore := func(oid raidstorage.OID, tid raidstorage.TID) {
+	restore := func(oid storage.OID, tid storage.TID) {
 		t.Helper()
-		commit(t, s, raidstorage.Meta{TID: tid}, func(txn raidstorage.Txn) error {
-			return txn.Restore(t.Context(), raidstorage.Record{OID: oid, TID: tid, Data: []byte("plain")})
+		commit(t, s, storage.Meta{TID: tid}, func(txn storage.Txn) error {
+			return txn.Restore(t.Context(), storage.Record{OID: oid, TID: tid, Data: []byte("plain")})
 		})
 	}
 	move(dir, dir+".gone")
@@ -291,7 +291,7 @@ func TestCurrentRecordsSeeBlobsThatComeMeanwhile(t *testing.T) {
 	s, _ := tempBlobs(t, filestorage.Options{})
 	const objects, at = 20, 15 // so many that the directory is looked at
 	want := slices.Repeat([]string{"-"}, objects)
-	for oid := range raidstorage.OID(objects) {
+	for oid := range storage.OID(objects) {
 		put(t, s, oid, "plain")
 	}
 	var got []string
@@ -303,8 +303,8 @@ func TestCurrentRecordsSeeBlobsThatComeMeanwhile(t *testing.T) {
 			continue
 		}
 		serial := serialOf(t, s, at) // of a class that does not tell
-		commit(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
-			return raidstorage.StoreBlob(t.Context(), txn, at, serial, []byte("plain"), strings.NewReader("later"))
+		commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
+			return storage.StoreBlob(t.Context(), txn, at, serial, []byte("plain"), strings.NewReader("later"))
 		})
 	}
 	if want[at] = "later"; !cmp.Equal(got, want) {
@@ -317,12 +317,12 @@ func TestCurrentRecordsSeeBlobsThatAreMendedMeanwhile(t *testing.T) {
 	t.Parallel()
 	s, dir := tempBlobs(t, filestorage.Options{})
 	const objects, at = 20, 15
-	for oid := range raidstorage.OID(objects) {
-		tid := commit(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+	for oid := range storage.OID(objects) {
+		tid := commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
 			if oid != at {
 				return txn.Store(t.Context(), oid, 0, []byte("plain"))
 			}
-			return raidstorage.StoreBlob(t.Context(), txn, oid, 0, []byte("plain"), strings.NewReader("blob"))
+			return storage.StoreBlob(t.Context(), txn, oid, 0, []byte("plain"), strings.NewReader("blob"))
 		})
 		if oid == at {
 			if err := os.RemoveAll(filepath.Dir(filepath.Join(dir, bushyPath(at, tid)))); err != nil {
@@ -371,11 +371,11 @@ func TestTruncationKeepsTheBlobsBesideWhatItCuts(t *testing.T) {
 	if diff := cmp.Diff(openers(t, kept), []string{"two", "other", "-"}); diff != "" {
 		t.Error(diff)
 	}
-	for txn, err := range kept.Iterate(t.Context(), 0, raidstorage.MaxTID) { // and back again
+	for txn, err := range kept.Iterate(t.Context(), 0, storage.MaxTID) { // and back again
 		if err != nil {
 			t.Fatal(err)
 		}
-		commit(t, s, txn.Meta, func(to raidstorage.Txn) error {
+		commit(t, s, txn.Meta, func(to storage.Txn) error {
 			for rec, err := range txn.Records {
 				if err := errors.Join(err, to.Restore(t.Context(), rec)); err != nil {
 					return err
@@ -404,7 +404,7 @@ func TestPackMovesBlobsToTheOldDirectoryOrRemovesThem(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := s.Pack(t.Context(), raidstorage.PackOptions{Through: second, GC: true}); err != nil {
+		if err := s.Pack(t.Context(), storage.PackOptions{Through: second, GC: true}); err != nil {
 			t.Fatal(err)
 		}
 		if got, err := readAll(open, nil); got != "garbage" {

@@ -7,8 +7,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // moveBehindLink moves what is at path elsewhere, and leaves a link to it, which is relative, as people make them.
@@ -39,7 +39,7 @@ func TestBlobsBehindALinkStayWhenOneIsCutOff(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		other := raidstorage.OID(0x01_05_06)
+		other := storage.OID(0x01_05_06)
 		if name == "lawn" {
 			other = 0x01_02_03
 		} else {
@@ -59,7 +59,7 @@ func TestRecoverCopiesBlobsBehindLinks(t *testing.T) {
 	t.Parallel()
 	s, dir := tempBlobs(t, filestorage.Options{})
 	tid, gone := putBlob(t, s, 1, "content"), putBlob(t, s, 2, "gone")
-	for oid, tid := range map[raidstorage.OID]raidstorage.TID{1: tid, 2: gone} {
+	for oid, tid := range map[storage.OID]storage.TID{1: tid, 2: gone} {
 		path, err := s.BlobPath(t.Context(), oid, tid)
 		if err != nil {
 			t.Fatal(err)

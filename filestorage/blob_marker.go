@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/blobdir"
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // The layout marker is a hidden file that copies often lose, after which Python writes "lawn" into a
@@ -59,7 +59,7 @@ func (s *Storage) unifyLayout(ctx context.Context) error {
 	}
 	other, moved := d.otherLayout(), 0
 	for name, err := range other.all() {
-		raidstorage.StillOpening(ctx)
+		storage.StillOpening(ctx)
 		if err = errors.Join(err, ctx.Err()); err == nil && !exists(d.file(name.oid, name.tid)) {
 			err = d.adopt(other, name)
 			moved++

@@ -6,9 +6,9 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/blobdir"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 func TestBlobsAreServedDespiteAWrongLayoutMarker(t *testing.T) {
@@ -26,7 +26,7 @@ func TestBlobsAreServedDespiteAWrongLayoutMarker(t *testing.T) {
 		mkdir(t, dir)
 		write(t, marker, []byte(c.layout))
 		s := openBlobs(t, path, filestorage.Options{Durability: filestorage.NoSync})
-		tids := []raidstorage.TID{putBlob(t, s, 0, "blob"), putBlob(t, s, 1, "blob"), putBlob(t, s, 2, "blob")}
+		tids := []storage.TID{putBlob(t, s, 0, "blob"), putBlob(t, s, 1, "blob"), putBlob(t, s, 2, "blob")}
 		if err := errors.Join(s.Close(), os.Remove(marker), os.Remove(filepath.Join(dir, ".raidstorage-id"))); err != nil {
 			t.Fatal(err)
 		}
@@ -41,7 +41,7 @@ func TestBlobsAreServedDespiteAWrongLayoutMarker(t *testing.T) {
 		for _, readOnly := range []bool{!c.mixed, false} {
 			s := openBlobs(t, path, filestorage.Options{ReadOnly: readOnly})
 			for oid, tid := range tids {
-				wantBlob(t, s, raidstorage.OID(oid), tid, "blob")
+				wantBlob(t, s, storage.OID(oid), tid, "blob")
 			}
 			if err := errors.Join(s.Check(t.Context()), s.Close()); err != nil {
 				t.Errorf("%+v: %v", c, err)

@@ -5,34 +5,34 @@ import (
 	"errors"
 	"os"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // BlobMover stores a blob by moving an existing file. The transactions of a [Storage] that has
 // a blob directory implement it.
 type BlobMover interface {
-	raidstorage.BlobTxn
+	storage.BlobTxn
 	// MoveBlob is like StoreBlob, but takes the blob from the file at path. The file is moved
 	// instead of copied if it is on the same file system as the blob directory. It corresponds to
 	// ZODB's storeBlob.
 	//
 	// After a successful call the transaction owns the file: the file must not be written again,
 	// and it is removed if the transaction aborts. After an error the file is still at path.
-	// MoveBlob returns a [*raidstorage.InvalidError] if path is not a regular file.
-	MoveBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID, data []byte, path string) error
+	// MoveBlob returns a [*storage.InvalidError] if path is not a regular file.
+	MoveBlob(ctx context.Context, oid storage.OID, serial storage.TID, data []byte, path string) error
 }
 
 var _ BlobMover = blobTxn{}
 
 // MoveBlob implements BlobMover.
-func (t blobTxn) MoveBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID, data []byte, path string) error {
+func (t blobTxn) MoveBlob(ctx context.Context, oid storage.OID, serial storage.TID, data []byte, path string) error {
 	if t.state != stateOpen {
-		return &raidstorage.TxnStateError{Op: "move blob", State: t.state.String()}
+		return &storage.TxnStateError{Op: "move blob", State: t.state.String()}
 	}
 	if len(data) == 0 {
-		return &raidstorage.InvalidError{Op: "move blob", Reason: "record data is empty"}
+		return &storage.InvalidError{Op: "move blob", Reason: "record data is empty"}
 	}
-	if err := raidstorage.CheckStoredOID(oid, serial); err != nil {
+	if err := storage.CheckStoredOID(oid, serial); err != nil {
 		return err
 	}
 	info, err := os.Lstat(path)
@@ -40,7 +40,7 @@ func (t blobTxn) MoveBlob(ctx context.Context, oid raidstorage.OID, serial raids
 		return err
 	}
 	if !info.Mode().IsRegular() {
-		return &raidstorage.InvalidError{Op: "move blob", Reason: path + " is not a regular file"}
+		return &storage.InvalidError{Op: "move blob", Reason: path + " is not a regular file"}
 	}
 	f, err := t.createBlob(ctx, oid) // for its name
 	if err != nil {
@@ -65,7 +65,7 @@ func (t blobTxn) MoveBlob(ctx context.Context, oid raidstorage.OID, serial raids
 	return nil
 }
 
-func (t blobTxn) syncMoved(oid raidstorage.OID, temp string) error {
+func (t blobTxn) syncMoved(oid storage.OID, temp string) error {
 	f, err := os.Open(temp)
 	if err != nil {
 		return err
@@ -73,7 +73,7 @@ func (t blobTxn) syncMoved(oid raidstorage.OID, temp string) error {
 	return errors.Join(t.syncBlob(oid, f), f.Close())
 }
 
-func (t blobTxn) copyAndRemove(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID, data []byte, path string) error {
+func (t blobTxn) copyAndRemove(ctx context.Context, oid storage.OID, serial storage.TID, data []byte, path string) error {
 	f, err := os.Open(path)
 	if err != nil {
 		return err

@@ -7,11 +7,11 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
-func mover(t *testing.T, txn raidstorage.Txn) filestorage.BlobMover {
+func mover(t *testing.T, txn storage.Txn) filestorage.BlobMover {
 	t.Helper()
 	m, ok := txn.(filestorage.BlobMover)
 	if !ok {
@@ -29,7 +29,7 @@ func TestAFileIsMovedIntoTheBlobDirectory(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	tid := commit(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+	tid := commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
 		return mover(t, txn).MoveBlob(t.Context(), 1, 0, []byte(blobRecord), path)
 	})
 	wantBlob(t, s, 1, tid, "moved")
@@ -52,10 +52,10 @@ func TestAFileThatIsNotStoredStaysWhereItWas(t *testing.T) {
 	folder := t.TempDir()
 	path := filepath.Join(folder, "upload")
 	write(t, path, []byte("stays"))
-	txn := mover(t, begin(t, s, raidstorage.Meta{}))
+	txn := mover(t, begin(t, s, storage.Meta{}))
 	for _, wrong := range []struct{ data, path string }{{"", path}, {blobRecord, folder}} {
 		err := txn.MoveBlob(t.Context(), 1, 0, []byte(wrong.data), wrong.path)
-		wantErr[*raidstorage.InvalidError](t, err)
+		wantErr[*storage.InvalidError](t, err)
 	}
 	broken := errors.New("broken disk")
 	filestorage.SetBlobSync(s, func(f *os.File) error {
@@ -69,7 +69,7 @@ func TestAFileThatIsNotStoredStaysWhereItWas(t *testing.T) {
 	}
 	mustAbort(t, txn)
 	if err := txn.MoveBlob(t.Context(), 1, 0, []byte(blobRecord), path); err != nil {
-		wantErr[*raidstorage.TxnStateError](t, err)
+		wantErr[*storage.TxnStateError](t, err)
 	}
 	info, err := os.Stat(path)
 	if err != nil || info.Mode().Perm()&0o200 == 0 {

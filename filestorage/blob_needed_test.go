@@ -9,8 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -99,12 +99,12 @@ func sweepBesideARecovery(t *testing.T, durability filestorage.Durability, reads
 }
 
 // bringBack restores the transaction, and pauses between its vote and its finish.
-func bringBack(ctx context.Context, s *filestorage.Storage, tid raidstorage.TID, pause time.Duration) (wait func(context.Context) error, err error) {
-	txn, err := s.Begin(ctx, raidstorage.Meta{TID: tid})
+func bringBack(ctx context.Context, s *filestorage.Storage, tid storage.TID, pause time.Duration) (wait func(context.Context) error, err error) {
+	txn, err := s.Begin(ctx, storage.Meta{TID: tid})
 	if err != nil {
 		return nil, err
 	}
-	err = txn.Restore(ctx, raidstorage.Record{OID: 2, TID: tid, Data: []byte(blobRecord), OpenBlob: blobOf("the same again")})
+	err = txn.Restore(ctx, storage.Record{OID: 2, TID: tid, Data: []byte(blobRecord), OpenBlob: blobOf("the same again")})
 	if err == nil {
 		_, err = txn.Vote(ctx)
 	}
@@ -112,7 +112,7 @@ func bringBack(ctx context.Context, s *filestorage.Storage, tid raidstorage.TID,
 		return nil, errors.Join(err, txn.Abort(ctx))
 	}
 	time.Sleep(pause) // simulated
-	return txn.(raidstorage.FinishStarter).StartFinish(ctx)
+	return txn.(storage.FinishStarter).StartFinish(ctx)
 }
 
 func rename(t testing.TB, from, to string) {

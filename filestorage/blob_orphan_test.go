@@ -4,8 +4,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // A recovery that fills a new data file brings a record without its blob, as the others have lost that.
@@ -18,9 +18,9 @@ func TestTheLastCopyOfABlobStays(t *testing.T) {
 	mkdir(t, filepath.Dir(filepath.Join(dir, bushyPath(1, one))))
 	write(t, filepath.Join(dir, bushyPath(1, one)), []byte("one"))
 	write(t, filepath.Join(dir, bushyPath(1, two)), []byte("two"))
-	for _, rec := range []raidstorage.Record{{TID: one}, {TID: two, DataTID: one}} {
+	for _, rec := range []storage.Record{{TID: one}, {TID: two, DataTID: one}} {
 		rec.OID, rec.Data = 1, []byte(blobRecord)
-		commit(t, s, raidstorage.Meta{TID: rec.TID}, func(txn raidstorage.Txn) error { return txn.Restore(t.Context(), rec) })
+		commit(t, s, storage.Meta{TID: rec.TID}, func(txn storage.Txn) error { return txn.Restore(t.Context(), rec) })
 	}
 	wantBlob(t, s, 1, one, "one")
 	wantBlob(t, s, 1, two, "two")

@@ -7,8 +7,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -24,27 +24,27 @@ func TestBlobOfARepeatedRevision(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	storagetest.Commit(t, s, map[raidstorage.OID]string{0: storagetest.Pickled("root", 1)})
+	storagetest.Commit(t, s, map[storage.OID]string{0: storagetest.Pickled("root", 1)})
 	record := strings.Replace(storagetest.Pickled("blob"), "cpersistent.mapping\nPersistentMapping\n", "cZODB.blob\nBlob\n", 1)
-	put := func(serial raidstorage.TID, content string) raidstorage.TID {
-		return storagetest.Transact(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
-			return raidstorage.StoreBlob(ctx, txn, 1, serial, []byte(record+content), strings.NewReader(content))
+	put := func(serial storage.TID, content string) storage.TID {
+		return storagetest.Transact(t, s, storage.Meta{}, func(txn storage.Txn) error {
+			return storage.StoreBlob(ctx, txn, 1, serial, []byte(record+content), strings.NewReader(content))
 		})
 	}
-	undo := func(tid raidstorage.TID) raidstorage.TID {
-		return storagetest.Transact(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error { return raidstorage.Undo(ctx, txn, tid) })
+	undo := func(tid storage.TID) storage.TID {
+		return storagetest.Transact(t, s, storage.Meta{}, func(txn storage.Txn) error { return storage.Undo(ctx, txn, tid) })
 	}
 	second := put(put(0, "first"), "second")
 	undone := undo(second)
 	again := undo(undone)
-	if err := s.Pack(ctx, raidstorage.PackOptions{Through: undone, GC: true}); err != nil {
+	if err := s.Pack(ctx, storage.PackOptions{Through: undone, GC: true}); err != nil {
 		t.Fatal(err)
 	}
 	log, err := storagetest.Log(ctx, s)
 	if err != nil {
 		t.Fatal(err)
 	}
-	got := map[raidstorage.TID]string{}
+	got := map[storage.TID]string{}
 	for _, txn := range log {
 		for _, rec := range txn.Records {
 			if !rec.HasBlob {
@@ -57,7 +57,7 @@ func TestBlobOfARepeatedRevision(t *testing.T) {
 			got[rec.TID] = blob
 		}
 	}
-	if diff := cmp.Diff(map[raidstorage.TID]string{second: "second", undone: "first", again: "second"}, got); diff != "" {
+	if diff := cmp.Diff(map[storage.TID]string{second: "second", undone: "first", again: "second"}, got); diff != "" {
 		t.Errorf("blobs (-want +got):\n%s", diff)
 	}
 	if _, err := s.OpenBlob(ctx, 0, again); err == nil {

@@ -3,7 +3,7 @@ package filestorage
 import (
 	"slices"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Restoring an older Data.fs leaves the blobs of later transactions behind, as does a crash during a
@@ -28,15 +28,15 @@ func (p *packer) rolledBack(names []blobName, unknown []int) ([]int, error) {
 	if !p.rollbacks || len(unknown) == 0 {
 		return nil, nil
 	}
-	tids := make([]raidstorage.TID, len(unknown))
+	tids := make([]storage.TID, len(unknown))
 	for i, at := range unknown {
 		tids[i] = names[at].tid
 	}
 	slices.Sort(tids)
 	tids = slices.Compact(tids)
-	logged := make(map[raidstorage.TID]bool)
+	logged := make(map[storage.TID]bool)
 	borders := make(map[int]bool) // places in tids at which a transaction of the log lies between two
-	first := raidstorage.MaxTID
+	first := storage.MaxTID
 	p.rewind()
 	_, err := p.transactions(magicLen, p.end, func(h txnHeader) (bool, error) {
 		first = min(first, h.tid)

@@ -7,13 +7,13 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // restored returns a storage with one blob whose data file was restored from a backup, which rolled
 // back two transactions with blobs.
-func restored(t *testing.T, opts filestorage.Options) (s *filestorage.Storage, dir string, kept raidstorage.TID) {
+func restored(t *testing.T, opts filestorage.Options) (s *filestorage.Storage, dir string, kept storage.TID) {
 	t.Helper()
 	s, dir = tempBlobs(t, opts)
 	put(t, s, 0, "root")
@@ -28,9 +28,9 @@ func restored(t *testing.T, opts filestorage.Options) (s *filestorage.Storage, d
 	return openBlobs(t, s.Name(), opts), dir, kept
 }
 
-func stagedPackTo(t *testing.T, s *filestorage.Storage, through raidstorage.TID, switches bool) {
+func stagedPackTo(t *testing.T, s *filestorage.Storage, through storage.TID, switches bool) {
 	t.Helper()
-	staged, err := s.StagePack(t.Context(), raidstorage.PackOptions{Through: through, Decided: true})
+	staged, err := s.StagePack(t.Context(), storage.PackOptions{Through: through, Decided: true})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -95,8 +95,8 @@ func TestAPackKeepsTheBlobOfACommitInProgress(t *testing.T) {
 	var finish onLog
 	s, _ := tempBlobs(t, filestorage.Options{Logger: slog.New(slog.NewTextHandler(&finish, nil))})
 	last := putBlob(t, s, 1, "one")
-	txn := begin(t, s, raidstorage.Meta{})
-	if err := raidstorage.StoreBlob(t.Context(), txn, 2, 0, []byte(blobRecord), strings.NewReader("two")); err != nil {
+	txn := begin(t, s, storage.Meta{})
+	if err := storage.StoreBlob(t.Context(), txn, 2, 0, []byte(blobRecord), strings.NewReader("two")); err != nil {
 		t.Fatal(err)
 	}
 	vote, err := txn.Vote(t.Context())

@@ -9,13 +9,13 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // blobTxn is a transaction of a storage with blobs. It implements
-// raidstorage.UndoTxn and raidstorage.BlobTxn.
+// storage.UndoTxn and storage.BlobTxn.
 type blobTxn struct{ *txn }
 
 // stagedBlob is a blob that waits for the vote, durable already.
@@ -24,22 +24,22 @@ type stagedBlob struct {
 	installed bool   // whether it has its final name now
 }
 
-// StoreBlob implements raidstorage.BlobTxn. The blob is never in memory as a whole.
+// StoreBlob implements storage.BlobTxn. The blob is never in memory as a whole.
 // If it cannot be read, or does not fit on the disk, nothing is staged.
-func (t blobTxn) StoreBlob(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID, data []byte, blob io.Reader) error {
+func (t blobTxn) StoreBlob(ctx context.Context, oid storage.OID, serial storage.TID, data []byte, blob io.Reader) error {
 	if len(data) == 0 {
-		return &raidstorage.InvalidError{Op: "store blob", Reason: "record data is empty"}
+		return &storage.InvalidError{Op: "store blob", Reason: "record data is empty"}
 	}
-	if err := raidstorage.CheckStoredOID(oid, serial); err != nil {
+	if err := storage.CheckStoredOID(oid, serial); err != nil {
 		return err
 	}
 	return t.stageBlob(ctx, "store blob", change{kind: kindStore, oid: oid, tid: serial}, data, blob)
 }
 
 // restoreBlob stages a restored record with a blob.
-func (t *txn) restoreBlob(ctx context.Context, c change, record *raidstorage.Record) error {
+func (t *txn) restoreBlob(ctx context.Context, c change, record *storage.Record) error {
 	if record.Data == nil {
-		return &raidstorage.InvalidError{Op: "restore", Reason: "a record without data cannot have a blob"}
+		return &storage.InvalidError{Op: "restore", Reason: "a record without data cannot have a blob"}
 	}
 	blob, err := record.OpenBlob(ctx)
 	if err != nil {
@@ -51,7 +51,7 @@ func (t *txn) restoreBlob(ctx context.Context, c change, record *raidstorage.Rec
 
 func (t *txn) stageBlob(ctx context.Context, op string, c change, data []byte, blob io.Reader) error {
 	if t.state != stateOpen {
-		return &raidstorage.TxnStateError{Op: op, State: t.state.String()}
+		return &storage.TxnStateError{Op: op, State: t.state.String()}
 	}
 	path, linked := t.linkPrestaged(blob)
 	if !linked {
@@ -69,7 +69,7 @@ func (t *txn) stageBlob(ctx context.Context, op string, c change, data []byte, b
 }
 
 // copyToTemp makes a durable temporary copy of a blob, and returns its path.
-func (t *txn) copyToTemp(ctx context.Context, op string, oid raidstorage.OID, blob io.Reader) (string, error) {
+func (t *txn) copyToTemp(ctx context.Context, op string, oid storage.OID, blob io.Reader) (string, error) {
 	f, err := t.createBlob(ctx, oid)
 	if err != nil {
 		return "", err
@@ -87,7 +87,7 @@ func (t *txn) copyToTemp(ctx context.Context, op string, oid raidstorage.OID, bl
 }
 
 // createBlob makes a file for a blob of oid, and the directory where it is to go.
-func (t *txn) createBlob(ctx context.Context, oid raidstorage.OID) (*os.File, error) {
+func (t *txn) createBlob(ctx context.Context, oid storage.OID) (*os.File, error) {
 	if err := t.s.enterContext(ctx); err != nil {
 		return nil, err
 	}
@@ -104,7 +104,7 @@ const maxEmptyReads = 100
 
 // copyBlob copies blob to f. Close of the storage does not wait for the reader, which
 // is the caller's.
-func (t *txn) copyBlob(ctx context.Context, oid raidstorage.OID, f *os.File, blob io.Reader) error {
+func (t *txn) copyBlob(ctx context.Context, oid storage.OID, f *os.File, blob io.Reader) error {
 	buf := make([]byte, windowSize)
 	for empty := 0; ; {
 		if err := ctx.Err(); err != nil {
@@ -141,7 +141,7 @@ func (t *txn) writeBlob(f *os.File, b []byte) error {
 
 // syncBlob gives f the permissions that Python gives a blob, those for reading of the
 // directory and none for writing, and makes it durable.
-func (t *txn) syncBlob(oid raidstorage.OID, f *os.File) error {
+func (t *txn) syncBlob(oid storage.OID, f *os.File) error {
 	if err := t.s.enter(); err != nil {
 		return err
 	}
@@ -247,7 +247,7 @@ const placeAttempts = 10
 
 // place calls f, which puts a file into oid's directory. A pack removes empty
 // directories at the same time.
-func (d *blobDir) place(oid raidstorage.OID, f func() error) error {
+func (d *blobDir) place(oid storage.OID, f func() error) error {
 	var err error
 	for range placeAttempts {
 		if err = f(); !isMissing(err) {
@@ -342,14 +342,14 @@ func (p *pending) earlierBlob(ctx context.Context, r *pendingRecord) (string, er
 const maxBlobRecord = 1 << 10
 
 // checkNotBlob returns an error if the revision is that of a blob by its class.
-func (p *pending) checkNotBlob(undone raidstorage.TID, state objectState) error {
+func (p *pending) checkNotBlob(undone storage.TID, state objectState) error {
 	if state.size > maxBlobRecord {
 		return nil
 	}
 	v := p.t.s.committerView(p.pos)
 	data, err := v.bytesAt(state.recordHeader)
 	if err == nil && pickleref.IsBlob(data) {
-		return &raidstorage.UndoError{TID: undone, OID: state.oid, Reason: "the blob to restore is missing"}
+		return &storage.UndoError{TID: undone, OID: state.oid, Reason: "the blob to restore is missing"}
 	}
 	return err
 }

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"testing/iotest"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // bytesOf returns n pseudo-random bytes.
@@ -29,15 +29,15 @@ func TestALargeBlobIsNeverInMemory(t *testing.T) {
 	}
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
-	tid := commit(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
-		return raidstorage.StoreBlob(t.Context(), txn, 1, 0, []byte(blobRecord), bytesOf(size))
+	tid := commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
+		return storage.StoreBlob(t.Context(), txn, 1, 0, []byte(blobRecord), bytesOf(size))
 	})
 	undone := undoTxn(t, s, putBlob(t, s, 1, "small"))
-	for txn, err := range s.Iterate(t.Context(), 0, raidstorage.MaxTID) {
+	for txn, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		commit(t, other, txn.Meta, func(to raidstorage.Txn) error {
+		commit(t, other, txn.Meta, func(to storage.Txn) error {
 			for rec, err := range txn.Records {
 				if err := errors.Join(err, to.Restore(t.Context(), rec)); err != nil {
 					return err
@@ -48,7 +48,7 @@ func TestALargeBlobIsNeverInMemory(t *testing.T) {
 	}
 	for _, read := range []struct {
 		s   *filestorage.Storage
-		tid raidstorage.TID
+		tid storage.TID
 	}{{s, tid}, {other, tid}, {s, undone}, {other, undone}} {
 		blob, err := read.s.OpenBlob(t.Context(), 1, read.tid)
 		if err != nil {
@@ -70,7 +70,7 @@ func TestAReaderThatFailsLeavesTheTransactionUsable(t *testing.T) {
 	t.Parallel()
 	s, dir := tempBlobs(t, filestorage.Options{})
 	broken := errors.New("broken reader")
-	txn := begin(t, s, raidstorage.Meta{})
+	txn := begin(t, s, storage.Meta{})
 	for _, test := range []struct {
 		blob io.Reader
 		want error
@@ -78,12 +78,12 @@ func TestAReaderThatFailsLeavesTheTransactionUsable(t *testing.T) {
 		{io.MultiReader(strings.NewReader("half"), iotest.ErrReader(broken)), broken},
 		{endless{}, io.ErrNoProgress},
 	} {
-		err := raidstorage.StoreBlob(t.Context(), txn, 1, 0, []byte(blobRecord), test.blob)
+		err := storage.StoreBlob(t.Context(), txn, 1, 0, []byte(blobRecord), test.blob)
 		if !errors.Is(err, test.want) {
 			t.Errorf("StoreBlob returned %v, want %v", err, test.want)
 		}
 	}
-	if err := raidstorage.StoreBlob(t.Context(), txn, 2, 0, []byte(blobRecord), iotest.DataErrReader(strings.NewReader("whole"))); err != nil {
+	if err := storage.StoreBlob(t.Context(), txn, 2, 0, []byte(blobRecord), iotest.DataErrReader(strings.NewReader("whole"))); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := txn.Vote(t.Context()); err != nil {
@@ -120,16 +120,16 @@ func TestCloseDoesNotWaitForAReader(t *testing.T) {
 	s, dir := tempBlobs(t, filestorage.Options{})
 	r := waitingReader{make(chan struct{}), make(chan struct{})}
 	done := make(chan error)
-	txn := begin(t, s, raidstorage.Meta{})
+	txn := begin(t, s, storage.Meta{})
 	go func() {
-		done <- raidstorage.StoreBlob(t.Context(), txn, 1, 0, []byte(blobRecord), r)
+		done <- storage.StoreBlob(t.Context(), txn, 1, 0, []byte(blobRecord), r)
 	}()
 	<-r.waits
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
 	close(r.goOn)
-	if err := <-done; !errors.Is(err, raidstorage.ErrClosed) {
+	if err := <-done; !errors.Is(err, storage.ErrClosed) {
 		t.Errorf("StoreBlob returned %v", err)
 	}
 	if got := filesIn(t, dir); len(got) != 1 {

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // A pack removes blobs when its file is in place already. If it is interrupted there, nobody
@@ -36,19 +36,19 @@ func (s *Storage) writeSweepMarker() error {
 // lastPacked returns the last transaction of the file that the interrupted pack has made. Where the
 // note does not tell, as those of earlier versions, it is taken to be that of the old file: the pack has
 // dropped it only if all of it was garbage.
-func (s *Storage) lastPacked() (raidstorage.TID, error) {
+func (s *Storage) lastPacked() (storage.TID, error) {
 	note, err := os.ReadFile(s.path + unsweptSuffix)
 	if err != nil {
 		return 0, err
 	}
-	if last, err := raidstorage.ParseTID(string(note)); err == nil {
+	if last, err := storage.ParseTID(string(note)); err == nil {
 		return last, nil
 	}
 	return lastTIDOf(s.realPath + oldSuffix)
 }
 
 // lastTIDOf returns the last transaction of the data file at path.
-func lastTIDOf(path string) (last raidstorage.TID, err error) {
+func lastTIDOf(path string) (last storage.TID, err error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return 0, err

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -35,11 +35,11 @@ func countBlobs(t testing.TB, dir string) (n int) {
 
 // rewriteBlobs writes each of three blobs twice, so that a pack to the returned tid removes
 // three.
-func rewriteBlobs(t testing.TB, s *filestorage.Storage) (last raidstorage.TID) {
+func rewriteBlobs(t testing.TB, s *filestorage.Storage) (last storage.TID) {
 	t.Helper()
 	put(t, s, 0, storagetest.Pickled("root", 1, 2, 3))
 	for _, content := range []string{"old", "new"} {
-		for oid := range raidstorage.OID(3) {
+		for oid := range storage.OID(3) {
 			last = putBlob(t, s, oid+1, content)
 		}
 	}
@@ -60,11 +60,11 @@ func (d killedAfterSwitch) Rename(old, new string) error {
 }
 
 // interruptPack packs s up to a transaction, and is killed when the packed file has its name.
-func interruptPack(t testing.TB, s *filestorage.Storage, through raidstorage.TID) {
+func interruptPack(t testing.TB, s *filestorage.Storage, through storage.TID) {
 	t.Helper()
 	ctx, kill := context.WithCancel(t.Context())
 	s.SetDir(killedAfterSwitch{filestorage.OSDir(), kill})
-	if err := s.Pack(ctx, raidstorage.PackOptions{Through: through, GC: true}); !errors.Is(err, context.Canceled) {
+	if err := s.Pack(ctx, storage.PackOptions{Through: through, GC: true}); !errors.Is(err, context.Canceled) {
 		t.Fatalf("Pack: %v", err)
 	}
 	if err := s.Close(); err != nil {
@@ -75,7 +75,7 @@ func interruptPack(t testing.TB, s *filestorage.Storage, through raidstorage.TID
 // sweep waits for what Open does in the background, and has a pack do it that has nothing else to do.
 func sweep(t testing.TB, s *filestorage.Storage) {
 	t.Helper()
-	if err := s.Pack(t.Context(), raidstorage.PackOptions{Through: 1}); err != nil {
+	if err := s.Pack(t.Context(), storage.PackOptions{Through: 1}); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -93,13 +93,13 @@ func TestAPackThatWasInterruptedLeavesNoBlobs(t *testing.T) {
 			t.Fatalf("%d blobs after the kill, want all 6", n)
 		}
 		s = openFor(t, path, opts)
-		if err := s.Pack(t.Context(), raidstorage.PackOptions{Through: last, GC: true}); err != nil {
+		if err := s.Pack(t.Context(), storage.PackOptions{Through: last, GC: true}); err != nil {
 			t.Fatal(err)
 		}
 		if n := countBlobs(t, opts.BlobDir); n != 3 {
 			t.Errorf("dropOld=%v: %d blobs, want 3", dropOld, n)
 		}
-		for oid := range raidstorage.OID(3) {
+		for oid := range storage.OID(3) {
 			if got, err := readAll(s.OpenBlob(t.Context(), oid+1, serialOf(t, s, oid+1))); got != "new" || err != nil {
 				t.Errorf("blob %v is %q (%v)", oid+1, got, err)
 			}
@@ -186,7 +186,7 @@ func TestPackWithBlobsOnAnotherVolume(t *testing.T) {
 	s := openFor(t, filepath.Join(dir, "Data.fs"), opts)
 	for range 2 {
 		last := rewriteBlobs(t, s)
-		if err := s.Pack(t.Context(), raidstorage.PackOptions{Through: last, GC: true}); err != nil {
+		if err := s.Pack(t.Context(), storage.PackOptions{Through: last, GC: true}); err != nil {
 			t.Fatal(err)
 		}
 		if n := countBlobs(t, opts.BlobDir); n != 3 {
@@ -210,7 +210,7 @@ func TestASymbolicLinkStaysOne(t *testing.T) {
 	last := put(t, s, 0, storagetest.Pickled("new"))
 	before := len(read(t, path))
 	for range 2 {
-		if err := s.Pack(t.Context(), raidstorage.PackOptions{Through: last, GC: true}); err != nil {
+		if err := s.Pack(t.Context(), storage.PackOptions{Through: last, GC: true}); err != nil {
 			t.Fatal(err)
 		}
 		last = put(t, s, 0, storagetest.Pickled("newer"))
@@ -249,7 +249,7 @@ func TestWhatIsNewBelongsToItsOwnerAlone(t *testing.T) {
 	if err := os.Chmod(path, 0o640); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.Pack(t.Context(), raidstorage.PackOptions{Through: last, GC: true}); err != nil {
+	if err := s.Pack(t.Context(), storage.PackOptions{Through: last, GC: true}); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.Close(); err != nil {

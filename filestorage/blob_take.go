@@ -10,10 +10,10 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
-var _ raidstorage.BlobTaker = (*Storage)(nil)
+var _ storage.BlobTaker = (*Storage)(nil)
 
 // prestagedBlob is a blob in tmp, durable already, that belongs to no transaction. In place of a copy
 // (see blob.go) those that store it give its file another name, which is theirs.
@@ -23,17 +23,17 @@ type prestagedBlob struct {
 }
 
 // TakeBlobs stages blobs ahead of the transaction that stores them. It implements
-// [raidstorage.BlobTaker].
-func (s *Storage) TakeBlobs(ctx context.Context, blobs []raidstorage.NewBlob) ([]raidstorage.TakenBlob, error) {
-	txn, err := s.Begin(ctx, raidstorage.Meta{}) // it takes no lock
+// [storage.BlobTaker].
+func (s *Storage) TakeBlobs(ctx context.Context, blobs []storage.NewBlob) ([]storage.TakenBlob, error) {
+	txn, err := s.Begin(ctx, storage.Meta{}) // it takes no lock
 	if err != nil {
 		return nil, err
 	}
 	t, ok := txn.(blobTxn)
 	if !ok {
-		return nil, &raidstorage.UnsupportedError{Storage: s.path, Capability: "BlobTaker"}
+		return nil, &storage.UnsupportedError{Storage: s.path, Capability: "BlobTaker"}
 	}
-	all := make([]raidstorage.TakenBlob, len(blobs))
+	all := make([]storage.TakenBlob, len(blobs))
 	for i, b := range blobs {
 		path, err := t.linkFile(b)
 		if err != nil { // it is on another file system, say
@@ -51,7 +51,7 @@ func (s *Storage) TakeBlobs(ctx context.Context, blobs []raidstorage.NewBlob) ([
 }
 
 // linkFile gives the file of a blob a name in tmp, and makes it durable.
-func (t *txn) linkFile(b raidstorage.NewBlob) (string, error) {
+func (t *txn) linkFile(b storage.NewBlob) (string, error) {
 	if b.Path == "" {
 		return "", fs.ErrNotExist
 	}
@@ -93,7 +93,7 @@ func (t *txn) link(from, dir string) (string, error) {
 	return path, nil
 }
 
-// Open implements raidstorage.TakenBlob.
+// Open implements storage.TakenBlob.
 func (b *prestagedBlob) Open(context.Context) (io.ReadCloser, error) {
 	f, err := os.Open(b.path)
 	if err != nil {
@@ -102,7 +102,7 @@ func (b *prestagedBlob) Open(context.Context) (io.ReadCloser, error) {
 	return &prestagedReader{f, b}, nil
 }
 
-// Release implements raidstorage.TakenBlob.
+// Release implements storage.TakenBlob.
 func (b *prestagedBlob) Release() {
 	if b.s.enter() != nil {
 		return // Close has removed it

@@ -9,13 +9,13 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
-func take(t *testing.T, s *filestorage.Storage, oid raidstorage.OID, content string) raidstorage.TakenBlob {
+func take(t *testing.T, s *filestorage.Storage, oid storage.OID, content string) storage.TakenBlob {
 	t.Helper()
-	all, err := s.TakeBlobs(t.Context(), []raidstorage.NewBlob{{OID: oid, Bytes: io.NewSectionReader(strings.NewReader(content), 0, int64(len(content)))}})
+	all, err := s.TakeBlobs(t.Context(), []storage.NewBlob{{OID: oid, Bytes: io.NewSectionReader(strings.NewReader(content), 0, int64(len(content)))}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -28,15 +28,15 @@ func TestATakenBlobIsStored(t *testing.T) {
 	s, dir := tempBlobs(t, filestorage.Options{})
 	other, _ := tempBlobs(t, filestorage.Options{})
 	taken := take(t, s, 1, "content")
-	var tids []raidstorage.TID
+	var tids []storage.TID
 	for _, s := range []*filestorage.Storage{s, other, s} {
-		tid := commit(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+		tid := commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
 			blob, err := taken.Open(t.Context())
 			if err != nil {
 				return err
 			}
 			defer blob.Close()
-			return raidstorage.StoreBlob(t.Context(), txn, 1, serialOf(t, s, 1), []byte(blobRecord), blob)
+			return storage.StoreBlob(t.Context(), txn, 1, serialOf(t, s, 1), []byte(blobRecord), blob)
 		})
 		if got, err := readAll(s.OpenBlob(t.Context(), 1, tid)); got != "content" || err != nil {
 			t.Errorf("the blob is %q, %v", got, err)

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // A blob is staged in tmp and renamed into place. Where a symbolic link leads a part of the tree to
@@ -27,7 +27,7 @@ func isTemp(name string) bool {
 
 // stagingDir makes the directory of oid and returns where its next blob is staged. It recreates tmp,
 // which cleanup jobs remove, unless the blob directory itself is gone.
-func (d *blobDir) stagingDir(oid raidstorage.OID) (string, error) {
+func (d *blobDir) stagingDir(oid storage.OID) (string, error) {
 	temp, err := os.Stat(d.temp())
 	if isMissing(err) {
 		if !d.isPresent() {
@@ -51,7 +51,7 @@ func (d *blobDir) stagingDir(oid raidstorage.OID) (string, error) {
 }
 
 // createTemp creates the file in which a blob of oid is staged.
-func (d *blobDir) createTemp(oid raidstorage.OID) (f *os.File, err error) {
+func (d *blobDir) createTemp(oid storage.OID) (f *os.File, err error) {
 	for range placeAttempts {
 		var dir string
 		if dir, err = d.stagingDir(oid); err != nil {

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // otherFileSystem returns a directory on another file system than t.TempDir, where the system has one.
@@ -37,13 +37,13 @@ func TestBlobsBehindALinkToAnotherFileSystem(t *testing.T) {
 	taken := take(t, s, 2, "taken")
 	upload := filepath.Join(dir, "tmp", "upload")
 	write(t, upload, []byte("moved"))
-	last := commit(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+	last := commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
 		r, err := taken.Open(t.Context())
 		if err != nil {
 			return err
 		}
 		return errors.Join(
-			raidstorage.StoreBlob(t.Context(), txn, 2, 0, []byte(blobRecord), r), r.Close(),
+			storage.StoreBlob(t.Context(), txn, 2, 0, []byte(blobRecord), r), r.Close(),
 			mover(t, txn).MoveBlob(t.Context(), 3, 0, []byte(blobRecord), upload))
 	})
 	taken.Release()
@@ -67,8 +67,8 @@ func TestBlobsBehindALinkToAnotherFileSystem(t *testing.T) {
 
 	// A crash left one temporary file; another one belongs to an open transaction.
 	write(t, filepath.Join(dir, filepath.Dir(bushyPath(1, first)), "raidstorage-1234.tmp"), nil)
-	next := commit(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
-		err := raidstorage.StoreBlob(t.Context(), txn, 5, 0, []byte(blobRecord), strings.NewReader("staged"))
+	next := commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
+		err := storage.StoreBlob(t.Context(), txn, 5, 0, []byte(blobRecord), strings.NewReader("staged"))
 		pack(t, s, last, false)
 		return err
 	})
@@ -96,7 +96,7 @@ func TestTheTemporaryBlobDirectoryIsRecreated(t *testing.T) {
 	// An unmounted disk looks alike, and nothing may be written beneath its mount point.
 	rename(t, dir, dir+".away")
 	mkdir(t, dir)
-	err := raidstorage.StoreBlob(t.Context(), begin(t, s, raidstorage.Meta{}), 3, 0, []byte(blobRecord), strings.NewReader("three"))
+	err := storage.StoreBlob(t.Context(), begin(t, s, storage.Meta{}), 3, 0, []byte(blobRecord), strings.NewReader("three"))
 	if err == nil {
 		t.Error("a blob was stored beneath the mount point")
 	}

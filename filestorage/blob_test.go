@@ -13,15 +13,15 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
 // blobFixture is a fixture of storages with blobs, whose blob directory is made by
 // prepare.
 func blobFixture(prepare func(t testing.TB, dir string)) storagetest.Fixture {
-	again := func(t testing.TB, s raidstorage.Storage, opts filestorage.Options) raidstorage.Storage {
+	again := func(t testing.TB, s storage.Storage, opts filestorage.Options) storage.Storage {
 		t.Helper()
 		if err := s.Close(); err != nil {
 			t.Fatal(err)
@@ -30,17 +30,17 @@ func blobFixture(prepare func(t testing.TB, dir string)) storagetest.Fixture {
 		return openBlobs(t, s.Name(), opts)
 	}
 	f := fixture(filestorage.NoSync)
-	f.Open = func(t testing.TB) raidstorage.Storage {
+	f.Open = func(t testing.TB) storage.Storage {
 		t.Helper()
 		path := filepath.Join(t.TempDir(), "Data.fs")
 		prepare(t, path+".blobs")
 		return openBlobs(t, path, filestorage.Options{Durability: filestorage.NoSync})
 	}
-	f.Reopen = func(t testing.TB, s raidstorage.Storage) raidstorage.Storage {
+	f.Reopen = func(t testing.TB, s storage.Storage) storage.Storage {
 		t.Helper()
 		return again(t, s, filestorage.Options{MustExist: true})
 	}
-	f.ReadOnly = func(t testing.TB, s raidstorage.Storage) raidstorage.Storage {
+	f.ReadOnly = func(t testing.TB, s storage.Storage) storage.Storage {
 		t.Helper()
 		return again(t, s, filestorage.Options{ReadOnly: true})
 	}
@@ -77,11 +77,11 @@ func mkdir(t testing.TB, path string) {
 // blobRecord is what ZODB stores for a blob.
 const blobRecord = "\x80\x03cZODB.blob\nBlob\nq\x00.\x80\x03N."
 
-func putBlob(t testing.TB, s *filestorage.Storage, oid raidstorage.OID, content string) raidstorage.TID {
+func putBlob(t testing.TB, s *filestorage.Storage, oid storage.OID, content string) storage.TID {
 	t.Helper()
 	serial := serialOf(t, s, oid)
-	return commit(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
-		return raidstorage.StoreBlob(t.Context(), txn, oid, serial, []byte(blobRecord), strings.NewReader(content))
+	return commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
+		return storage.StoreBlob(t.Context(), txn, oid, serial, []byte(blobRecord), strings.NewReader(content))
 	})
 }
 
@@ -93,7 +93,7 @@ func readAll(r io.ReadCloser, err error) (string, error) {
 	return string(b), errors.Join(err, r.Close())
 }
 
-func wantBlob(t testing.TB, s *filestorage.Storage, oid raidstorage.OID, tid raidstorage.TID, want string) {
+func wantBlob(t testing.TB, s *filestorage.Storage, oid storage.OID, tid storage.TID, want string) {
 	t.Helper()
 	got, err := readAll(s.OpenBlob(t.Context(), oid, tid))
 	if err != nil || got != want {
@@ -101,10 +101,10 @@ func wantBlob(t testing.TB, s *filestorage.Storage, oid raidstorage.OID, tid rai
 	}
 }
 
-func wantNoBlob(t testing.TB, s *filestorage.Storage, oid raidstorage.OID, tid raidstorage.TID) {
+func wantNoBlob(t testing.TB, s *filestorage.Storage, oid storage.OID, tid storage.TID) {
 	t.Helper()
 	_, err := readAll(s.OpenBlob(t.Context(), oid, tid))
-	wantErr[*raidstorage.NotFoundError](t, err)
+	wantErr[*storage.NotFoundError](t, err)
 }
 
 // filesIn returns the files under dir, relative to it, but for the one with its id.
@@ -124,7 +124,7 @@ func filesIn(t testing.TB, dir string) (names []string) {
 }
 
 // bushyPath is where a bushy directory has a blob, by the documentation of ZODB.
-func bushyPath(oid byte, tid raidstorage.TID) string {
+func bushyPath(oid byte, tid storage.TID) string {
 	digits := strings.TrimLeft(tid.String(), "0")
 	if len(digits)%2 == 1 {
 		digits = "0" + digits
@@ -172,8 +172,8 @@ func TestTheLayoutIsChosenAsPythonDoes(t *testing.T) {
 				}
 			}
 			s := openBlobs(t, path, filestorage.Options{Durability: filestorage.NoSync})
-			commit(t, s, raidstorage.Meta{TID: 0x03f1}, func(txn raidstorage.Txn) error {
-				return raidstorage.StoreBlob(t.Context(), txn, 0x12ab, 0, []byte("x"), strings.NewReader("blob"))
+			commit(t, s, storage.Meta{TID: 0x03f1}, func(txn storage.Txn) error {
+				return storage.StoreBlob(t.Context(), txn, 0x12ab, 0, []byte("x"), strings.NewReader("blob"))
 			})
 			marker, err := os.ReadFile(path + ".blobs/.layout")
 			if got := strings.TrimSpace(string(marker)); got != test.want {
@@ -202,20 +202,20 @@ func TestAnUnknownLayoutIsRefused(t *testing.T) {
 	for _, marker := range []string{"", "meadow"} {
 		write(t, path+".blobs/.layout", []byte(marker))
 		_, err := filestorage.Open(t.Context(), path, filestorage.Options{BlobDir: path + ".blobs"})
-		wantErr[*raidstorage.InvalidError](t, err)
+		wantErr[*storage.InvalidError](t, err)
 	}
 }
 
 func TestWithoutABlobDirThereAreNoBlobs(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
-	_, err := raidstorage.Can[raidstorage.BlobLoader](s)
-	wantErr[*raidstorage.UnsupportedError](t, err)
+	_, err := storage.Can[storage.BlobLoader](s)
+	wantErr[*storage.UnsupportedError](t, err)
 	_, err = s.OpenBlob(t.Context(), 1, 1)
-	wantErr[*raidstorage.UnsupportedError](t, err)
-	txn := begin(t, s, raidstorage.Meta{})
-	err = raidstorage.StoreBlob(t.Context(), txn, 1, 0, []byte("x"), strings.NewReader(""))
-	wantErr[*raidstorage.UnsupportedError](t, err)
+	wantErr[*storage.UnsupportedError](t, err)
+	txn := begin(t, s, storage.Meta{})
+	err = storage.StoreBlob(t.Context(), txn, 1, 0, []byte("x"), strings.NewReader(""))
+	wantErr[*storage.UnsupportedError](t, err)
 }
 
 func TestReadOnlyNeedsTheBlobDirAndChangesNothing(t *testing.T) {

@@ -5,9 +5,9 @@ import (
 	"errors"
 	"os"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Kinds of findings, see Finding.Kind.
@@ -57,8 +57,8 @@ type Finding struct {
 	Kind   string
 	Offset int64 // byte offset in the file; -1 if the finding has no position
 	Length int64 // number of affected bytes; 0 if not applicable
-	TID    raidstorage.TID
-	OID    raidstorage.OID // affected object; valid only if Object is true
+	TID    storage.TID
+	OID    storage.OID // affected object; valid only if Object is true
 	Object bool
 	// Warning is true if the finding is harmless and the database is intact, as with files left
 	// behind by a crash.
@@ -86,7 +86,7 @@ type InspectOptions struct {
 	BlobDir string
 	// BlobFile returns the expected path of a revision's blob file. Set it if the blobs are stored
 	// outside a standard blob directory.
-	BlobFile func(raidstorage.OID, raidstorage.TID) string
+	BlobFile func(storage.OID, storage.TID) string
 	// FreshBlobDir is the directory in which [Recover] places the blobs from BlobDir or BlobFile.
 	// It must not exist yet.
 	FreshBlobDir string
@@ -183,7 +183,7 @@ func Check(ctx context.Context, path string, opts InspectOptions) (report *Repor
 func checkAbsent(op, path string) error {
 	for _, name := range []string{path, path + indexSuffix} {
 		if _, err := os.Lstat(name); !isMissing(err) {
-			return errors.Join(&raidstorage.InvalidError{Op: op, Reason: name + " already exists"}, err)
+			return errors.Join(&storage.InvalidError{Op: op, Reason: name + " already exists"}, err)
 		}
 	}
 	return nil
@@ -209,7 +209,7 @@ func inspect(path string, opts InspectOptions) (*inspection, error) {
 	}
 	info, err := f.Stat()
 	if err == nil && info.IsDir() {
-		err = &raidstorage.InvalidError{Op: "inspect", Reason: path + " is a directory"}
+		err = &storage.InvalidError{Op: "inspect", Reason: path + " is a directory"}
 	}
 	if err != nil {
 		return nil, errors.Join(err, f.Close())

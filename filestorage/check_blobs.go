@@ -6,8 +6,8 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/blobdir"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // blobCheck looks for files in a blob directory that belong to nothing in the log. A
@@ -82,7 +82,7 @@ func (b *blobCheck) use(rec recordHeader) {
 
 // reportLeftovers reports, as warnings, the files that belong to nothing. last is the tid of
 // the last transaction.
-func (c *checker) reportLeftovers(ctx context.Context, last raidstorage.TID) error {
+func (c *checker) reportLeftovers(ctx context.Context, last storage.TID) error {
 	for _, path := range c.temps {
 		c.warn(Finding{Kind: kindTemporary, Offset: -1, Text: "leftover temporary file: " + path})
 	}

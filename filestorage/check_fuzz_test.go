@@ -9,9 +9,9 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // small returns a small file with a bit of everything: the fuzzer is slow on large ones.
@@ -22,7 +22,7 @@ func small(f *testing.F) []byte {
 	put(f, s, 2, record("N"))
 	put(f, s, 0, record("C\x08\x00\x00\x00\x00\x00\x00\x00\x02Q"))
 	undoTxn(f, s, put(f, s, 2, record("K\x01")))
-	commit(f, s, raidstorage.Meta{User: []byte("u"), Description: []byte("nothing")}, func(raidstorage.Txn) error { return nil })
+	commit(f, s, storage.Meta{User: []byte("u"), Description: []byte("nothing")}, func(storage.Txn) error { return nil })
 	undoTxn(f, s, put(f, s, 3, record("K\x02")))
 	return read(f, s.Name())
 }
@@ -102,7 +102,7 @@ func recoverAny(t *testing.T, content []byte) {
 	for _, opts := range []filestorage.InspectOptions{{}, {WholeOnly: true}, {Opaque: true}} {
 		fresh, all, _, err := salvage(t, path, opts)
 		if err != nil {
-			if _, ok := errors.AsType[*raidstorage.InvalidError](err); !ok {
+			if _, ok := errors.AsType[*storage.InvalidError](err); !ok {
 				t.Fatal(err)
 			}
 			continue
@@ -159,9 +159,9 @@ func TestRandomDamage(t *testing.T) {
 	}
 }
 
-func transactionsIn(t testing.TB, s raidstorage.Storage) (tids []raidstorage.TID) {
+func transactionsIn(t testing.TB, s storage.Storage) (tids []storage.TID) {
 	t.Helper()
-	for txn, err := range s.Iterate(t.Context(), 0, raidstorage.MaxTID) {
+	for txn, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // readIndexFile reads the index file of the storage at path: no index if there is
@@ -38,7 +38,7 @@ func (c *checker) compareIndex(pos int64) {
 		return
 	}
 	c.compared = true
-	found := func(oid raidstorage.OID, at int64, text string) {
+	found := func(oid storage.OID, at int64, text string) {
 		c.found(Finding{Kind: kindIndex, Offset: at, OID: oid, Object: true, Text: text})
 	}
 	if pos != c.savedEnd {

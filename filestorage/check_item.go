@@ -5,9 +5,9 @@ import (
 	"encoding/binary"
 	"fmt"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/pickle"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // recordSpan is a part of a transaction: a record, or bytes that are none.
@@ -105,8 +105,8 @@ func (w *walker) span(ctx context.Context, pos int64, p *segment) (recordSpan, e
 
 // decodeFields reads those fields that do not matter for the record's extent.
 func (w *walker) decodeFields(it *recordSpan, b []byte) (back uint64, wrong []Finding) {
-	it.oid = raidstorage.OID(binary.BigEndian.Uint64(b))
-	it.tid = raidstorage.TID(binary.BigEndian.Uint64(b[8:]))
+	it.oid = storage.OID(binary.BigEndian.Uint64(b))
+	it.tid = storage.TID(binary.BigEndian.Uint64(b[8:]))
 	it.txn = int64(binary.BigEndian.Uint64(b[24:]))
 	if prev := binary.BigEndian.Uint64(b[16:]); pointsBack(prev, it.pos) {
 		it.prev = int64(prev)
@@ -187,7 +187,7 @@ func (w *walker) reportSpan(it *recordSpan, p *segment, kind, text string) {
 
 // headerAt reads the record at pos, of which nothing is known but that a record of
 // oid, not later than tid, points to it. The text says what is wrong with it.
-func (w *walker) headerAt(pos int64, oid raidstorage.OID, tid raidstorage.TID) (recordHeader, string, error) {
+func (w *walker) headerAt(pos int64, oid storage.OID, tid storage.TID) (recordHeader, string, error) {
 	var buf [maxRecordHeaderLen]byte
 	b := buf[:min(maxRecordHeaderLen, max(0, w.end-pos))]
 	if err := osfile.ReadFull(w.w.r, b, pos); err != nil {

@@ -6,9 +6,9 @@ import (
 	"os"
 	"slices"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // checker reads the file twice. The first pass looks at the structure and learns
@@ -26,7 +26,7 @@ type checker struct {
 	temps      []string // temporary files beside the data file
 
 	pickles pickleref.Scanner
-	refs    []raidstorage.OID
+	refs    []storage.OID
 }
 
 // Reasons in unloadable. 0 is for objects that are not there.
@@ -124,11 +124,11 @@ func (c *checker) checkPointers(it *recordSpan, p *segment) error {
 // object in one transaction may all point to the one before.
 func (c *checker) validPrevious(it *recordSpan, p *segment) (bool, error) {
 	cur := c.index.Get(it.oid)
-	if it.prev == cur || it.prev == 0 && p.status == raidstorage.StatusPacked {
+	if it.prev == cur || it.prev == 0 && p.status == storage.StatusPacked {
 		return true, nil
 	}
 	for cur > p.pos && it.prev < cur { // within the transaction
-		rec, bad, err := c.headerAt(cur, it.oid, raidstorage.MaxTID)
+		rec, bad, err := c.headerAt(cur, it.oid, storage.MaxTID)
 		if bad != "" || err != nil {
 			return false, err
 		}
@@ -160,7 +160,7 @@ func (c *checker) resolvePointers(ctx context.Context) error {
 
 // current returns the record with the data of the record at e.
 func (c *checker) current(ctx context.Context, e oidindex.Entry) (recordHeader, string, error) {
-	rec, bad, err := c.headerAt(e.Pos, e.OID, raidstorage.MaxTID)
+	rec, bad, err := c.headerAt(e.Pos, e.OID, storage.MaxTID)
 	if bad != "" || err != nil {
 		return rec, bad, err
 	}

@@ -5,8 +5,8 @@ import (
 	"context"
 	"encoding/binary"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // resync returns the position of the first whole transaction at or after from, -1 if
@@ -171,7 +171,7 @@ func (w *walker) strayRecords(ctx context.Context, pos, end int64, yield func(re
 			continue
 		}
 		rec, bad := parseRecordHeader(b, pos, end)
-		if bad != nil || rec.tid == 0 || rec.tid > raidstorage.MaxTID {
+		if bad != nil || rec.tid == 0 || rec.tid > storage.MaxTID {
 			pos++
 			continue
 		}

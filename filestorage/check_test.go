@@ -13,8 +13,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // check runs Check and returns the findings.
@@ -74,7 +74,7 @@ func TestCheckFindsNothingInWhatPythonAndGoWrote(t *testing.T) {
 	if all, _ := check(t, ours.Name(), filestorage.InspectOptions{Opaque: true}); len(all) > 0 {
 		t.Errorf("what Go wrote: %v", all)
 	}
-	txn := begin(t, ours, raidstorage.Meta{})
+	txn := begin(t, ours, storage.Meta{})
 	if err := txn.Store(t.Context(), 3, 0, []byte("three")); err != nil {
 		t.Fatal(err)
 	}
@@ -184,19 +184,19 @@ func TestCheckFindsMissingBlobs(t *testing.T) {
 	undone := put(t, s, 2, "\x80\x03cx\ny\nq\x00.\x80\x03N.")
 	again := undoTxn(t, s, undone) // repeats the blob's record
 	dir := t.TempDir()
-	name := func(oid raidstorage.OID, tid raidstorage.TID) string {
+	name := func(oid storage.OID, tid storage.TID) string {
 		return filepath.Join(dir, fmt.Sprint(oid, "-", tid))
 	}
 	write(t, name(1, there), []byte("blob"))
 	all, _ := check(t, path, filestorage.InspectOptions{BlobFile: name})
-	var got []raidstorage.TID
+	var got []storage.TID
 	for _, f := range all {
 		if f.Kind != "blob" || !f.Object || f.OID != 2 {
 			t.Errorf("%+v", f)
 		}
 		got = append(got, f.TID)
 	}
-	if diff := cmp.Diff(got, []raidstorage.TID{gone, again}); diff != "" {
+	if diff := cmp.Diff(got, []storage.TID{gone, again}); diff != "" {
 		t.Errorf("(-got +want):\n%s", diff)
 	}
 }
@@ -207,7 +207,7 @@ func TestCheckThatCannotTellIsAnError(t *testing.T) {
 		t.Errorf("a missing file: %v", err)
 	}
 	_, err := filestorage.Check(t.Context(), t.TempDir(), filestorage.InspectOptions{})
-	wantErr[*raidstorage.InvalidError](t, err)
+	wantErr[*storage.InvalidError](t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, err := filestorage.Check(ctx, place(t, "tree.fs", ""), filestorage.InspectOptions{}); !errors.Is(err, context.Canceled) {

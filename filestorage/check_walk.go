@@ -5,8 +5,8 @@ import (
 	"encoding/binary"
 	"fmt"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // The walker reads a file that may be damaged anywhere. The scanner that opens files
@@ -26,9 +26,9 @@ import (
 // walker reads pieces of a file, and records of pieces. It is for one goroutine.
 type walker struct {
 	w     window
-	end   int64           // of the file when it was opened
-	last  raidstorage.TID // of the last transaction in order
-	live  bool            // see InspectOptions.Live
+	end   int64       // of the file when it was opened
+	last  storage.TID // of the last transaction in order
+	live  bool        // see InspectOptions.Live
 	found func(Finding)
 	small [maxRecordHeaderLen]byte // for what is not in the window
 }
@@ -190,7 +190,7 @@ func (w *walker) checkHeader(ctx context.Context, p *segment) error {
 		w.found(Finding{Kind: kind, Offset: p.pos, Length: p.next - p.pos, TID: p.tid, Text: text})
 	}
 	switch p.status {
-	case raidstorage.StatusNormal, raidstorage.StatusPacked, statusUndone:
+	case storage.StatusNormal, storage.StatusPacked, statusUndone:
 	case statusCheckpoint:
 		next, err := w.resync(ctx, p.next)
 		if err != nil {
@@ -208,10 +208,10 @@ func (w *walker) checkHeader(ctx context.Context, p *segment) error {
 		flaw(kindStatus, fmt.Sprintf("transaction status is %q", byte(p.status)))
 	}
 	switch {
-	case p.tid == 0 || p.tid > raidstorage.MaxTID:
+	case p.tid == 0 || p.tid > storage.MaxTID:
 		flaw(kindTID, "invalid transaction id")
 		return nil
-	case p.tid > raidstorage.MaxGivenTID:
+	case p.tid > storage.MaxGivenTID:
 		flaw(kindTID, `transaction id is too large to allow later commits; "zeoraid fs recover" assigns a new id in its copy`)
 		return nil
 	}

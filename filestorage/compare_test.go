@@ -19,8 +19,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // This measures Python's FileStorage and ours on the same file, in turn, and prints a
@@ -180,7 +180,7 @@ func scanTime(t *testing.T, path string) float64 {
 
 func iterateRate(t *testing.T, s *filestorage.Storage) float64 {
 	start, n := time.Now(), 0
-	for txn, err := range s.Iterate(t.Context(), 0, raidstorage.MaxTID) {
+	for txn, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -202,7 +202,7 @@ func loadRate(t *testing.T, s *filestorage.Storage, readers int) float64 {
 		wg.Go(func() {
 			r, ctx := rand.New(rand.NewPCG(7, uint64(i))), t.Context()
 			for range loads / readers {
-				if _, err := s.LoadBefore(ctx, raidstorage.OID(r.IntN(compareObjects)), raidstorage.MaxTID); err != nil {
+				if _, err := s.LoadBefore(ctx, storage.OID(r.IntN(compareObjects)), storage.MaxTID); err != nil {
 					t.Error(err)
 					return
 				}
@@ -224,9 +224,9 @@ func commitRate(t *testing.T, path string, committers int) float64 {
 	var wg sync.WaitGroup
 	for i := range committers {
 		wg.Go(func() {
-			var serial raidstorage.TID
+			var serial storage.TID
 			for range each {
-				tid, err := commitOne(t.Context(), s, raidstorage.OID(i), serial)
+				tid, err := commitOne(t.Context(), s, storage.OID(i), serial)
 				if err != nil {
 					t.Error(err)
 					return
@@ -243,8 +243,8 @@ func commitRate(t *testing.T, path string, committers int) float64 {
 	return rate
 }
 
-func commitOne(ctx context.Context, s raidstorage.Storage, oid raidstorage.OID, serial raidstorage.TID) (raidstorage.TID, error) {
-	txn, err := s.Begin(ctx, raidstorage.Meta{})
+func commitOne(ctx context.Context, s storage.Storage, oid storage.OID, serial storage.TID) (storage.TID, error) {
+	txn, err := s.Begin(ctx, storage.Meta{})
 	if err != nil {
 		return 0, err
 	}

@@ -14,8 +14,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -103,9 +103,9 @@ type fullRun struct {
 }
 
 // commit makes n transactions, one after the other, until one fails.
-func (r *fullRun) commit(name string, oid raidstorage.OID, n int) {
+func (r *fullRun) commit(name string, oid storage.OID, n int) {
 	for i := range n {
-		if err := r.one(fmt.Sprintf("%s-%d", name, i), oid+raidstorage.OID(i)); err != nil {
+		if err := r.one(fmt.Sprintf("%s-%d", name, i), oid+storage.OID(i)); err != nil {
 			r.mu.Lock()
 			r.errs = append(r.errs, err)
 			r.mu.Unlock()
@@ -114,9 +114,9 @@ func (r *fullRun) commit(name string, oid raidstorage.OID, n int) {
 	}
 }
 
-func (r *fullRun) one(name string, oid raidstorage.OID) error {
+func (r *fullRun) one(name string, oid storage.OID) error {
 	ctx := context.Background()
-	txn, err := r.s.Begin(ctx, raidstorage.Meta{Description: []byte(name)})
+	txn, err := r.s.Begin(ctx, storage.Meta{Description: []byte(name)})
 	if err != nil {
 		return err
 	}
@@ -159,13 +159,13 @@ func (r *fullRun) intact(log []loggedTxn) error {
 // storage works on, if need be after it was opened again.
 func TestAFullOrBrokenDiskLosesNothing(t *testing.T) {
 	t.Parallel()
-	loads := map[string]func(r *fullRun, through raidstorage.TID){
-		"one committer":   func(r *fullRun, _ raidstorage.TID) { r.commit("one", 100, 6) },
-		"four committers": func(r *fullRun, _ raidstorage.TID) { r.four() },
-		"pack": func(r *fullRun, through raidstorage.TID) {
+	loads := map[string]func(r *fullRun, through storage.TID){
+		"one committer":   func(r *fullRun, _ storage.TID) { r.commit("one", 100, 6) },
+		"four committers": func(r *fullRun, _ storage.TID) { r.four() },
+		"pack": func(r *fullRun, through storage.TID) {
 			var wg sync.WaitGroup
 			wg.Go(func() { r.commit("meanwhile", 100, 3) })
-			err := r.s.Pack(context.Background(), raidstorage.PackOptions{Through: through})
+			err := r.s.Pack(context.Background(), storage.PackOptions{Through: through})
 			wg.Wait()
 			if err != nil {
 				r.errs = append(r.errs, err)
@@ -194,13 +194,13 @@ func TestAFullOrBrokenDiskLosesNothing(t *testing.T) {
 func (r *fullRun) four() {
 	var wg sync.WaitGroup
 	for i := range 4 {
-		wg.Go(func() { r.commit(fmt.Sprintf("c%d", i), raidstorage.OID(100+10*i), 4) })
+		wg.Go(func() { r.commit(fmt.Sprintf("c%d", i), storage.OID(100+10*i), 4) })
 	}
 	wg.Wait()
 }
 
 // failCall fails call n of the load. It returns false if there are fewer.
-func failCall(t *testing.T, d *fullDisk, n int, load func(*fullRun, raidstorage.TID)) bool {
+func failCall(t *testing.T, d *fullDisk, n int, load func(*fullRun, storage.TID)) bool {
 	dir := memoryDir(t)
 	defer os.RemoveAll(dir)
 	store := crashStore{dir: dir}
@@ -232,7 +232,7 @@ func failCall(t *testing.T, d *fullDisk, n int, load func(*fullRun, raidstorage.
 		t.Errorf("%s: %v", name, err)
 	}
 	if err := r.one("works on", 500); err != nil {
-		wantErr[*raidstorage.ReadOnlyError](t, err)
+		wantErr[*storage.ReadOnlyError](t, err)
 		_ = s.Close() // it repeats why
 	} else if err := s.Close(); err != nil {
 		t.Errorf("%s: close: %v", name, err)

@@ -12,9 +12,9 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // powerDisk is a disk for several goroutines. When the power fails, any part of what
@@ -26,8 +26,8 @@ type powerDisk struct {
 	durable  []byte
 	unsynced []diskWrite
 	images   int // at most this many for each call
-	check    func(image []byte, acked map[raidstorage.TID]bool)
-	acked    map[raidstorage.TID]bool // what was acknowledged, in time order with the calls
+	check    func(image []byte, acked map[storage.TID]bool)
+	acked    map[storage.TID]bool // what was acknowledged, in time order with the calls
 }
 
 const sectorSize = 512
@@ -67,7 +67,7 @@ func (d *powerDisk) Sync() error {
 	return err
 }
 
-func (d *powerDisk) ack(tid raidstorage.TID) {
+func (d *powerDisk) ack(tid storage.TID) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.acked[tid] = true
@@ -95,8 +95,8 @@ func (d *powerDisk) losePower() {
 
 // crashed is what an image held.
 type crashed struct {
-	tids  []raidstorage.TID
-	acked map[raidstorage.TID]bool
+	tids  []storage.TID
+	acked map[storage.TID]bool
 }
 
 // Several commit and abort at the same time. Whatever the disk holds when the power
@@ -106,8 +106,8 @@ func TestNoPowerFailureLosesOrTearsSharedCommits(t *testing.T) {
 	seed := seeded.Seed(t) // the goroutines' order is not in it
 	dir, n := t.TempDir(), 0
 	var states []crashed
-	d := &powerDisk{random: rand.New(rand.NewPCG(seed, 0)), acked: make(map[raidstorage.TID]bool)}
-	d.check = func(image []byte, acked map[raidstorage.TID]bool) {
+	d := &powerDisk{random: rand.New(rand.NewPCG(seed, 0)), acked: make(map[storage.TID]bool)}
+	d.check = func(image []byte, acked map[storage.TID]bool) {
 		n++
 		path := filepath.Join(dir, fmt.Sprintf("crash%d.fs", n))
 		write(t, path, image)
@@ -156,20 +156,20 @@ func TestNoPowerFailureLosesOrTearsSharedCommits(t *testing.T) {
 }
 
 func commitAndAbort(t *testing.T, s *filestorage.Storage, d *powerDisk, committer int, r *rand.Rand) {
-	var serial raidstorage.TID
+	var serial storage.TID
 	for range 15 {
 		ctx := context.Background()
 		deferred := r.IntN(4) == 0
-		txn, err := s.Begin(ctx, raidstorage.Meta{Deferred: deferred})
+		txn, err := s.Begin(ctx, storage.Meta{Deferred: deferred})
 		if err != nil {
 			t.Error(err)
 			return
 		}
 		data := bytes.Repeat([]byte{byte('a' + committer)}, 1+r.IntN(1+r.IntN(3000)))
-		if err := txn.Store(ctx, raidstorage.OID(committer), serial, data); err != nil {
+		if err := txn.Store(ctx, storage.OID(committer), serial, data); err != nil {
 			t.Error(err)
 		}
-		if err := txn.Store(ctx, raidstorage.OID(100+committer), serial, data); err != nil {
+		if err := txn.Store(ctx, storage.OID(100+committer), serial, data); err != nil {
 			t.Error(err)
 		}
 		if _, err := txn.Vote(ctx); err != nil {
@@ -194,15 +194,15 @@ func commitAndAbort(t *testing.T, s *filestorage.Storage, d *powerDisk, committe
 
 // wholeTIDs opens a file after a crash and returns its transactions, all of whose
 // records must be whole.
-func wholeTIDs(path string) ([]raidstorage.TID, error) {
+func wholeTIDs(path string) ([]storage.TID, error) {
 	ctx := context.Background()
 	s, err := filestorage.Open(ctx, path, filestorage.Options{Durability: filestorage.NoSync})
 	if err != nil {
 		return nil, err
 	}
 	defer s.Close()
-	var tids []raidstorage.TID
-	for txn, err := range s.Iterate(ctx, 0, raidstorage.MaxTID) {
+	var tids []storage.TID
+	for txn, err := range s.Iterate(ctx, 0, storage.MaxTID) {
 		if err != nil {
 			return tids, err
 		}

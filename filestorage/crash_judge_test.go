@@ -16,8 +16,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -91,7 +91,7 @@ func (c crashStore) clean() error {
 		}
 	}}
 	if c.opts.BlobDir != "" {
-		opts.BlobFile = func(oid raidstorage.OID, tid raidstorage.TID) string {
+		opts.BlobFile = func(oid storage.OID, tid storage.TID) string {
 			var b strings.Builder
 			for _, part := range oid.Bytes() {
 				fmt.Fprintf(&b, "0x%02x/", part)
@@ -115,7 +115,7 @@ func (c crashStore) goesOn() error {
 	if s.Repaired() != nil {
 		return errors.New("open again: it is repaired a second time")
 	}
-	txn, err := s.Begin(ctx, raidstorage.Meta{})
+	txn, err := s.Begin(ctx, storage.Meta{})
 	if err != nil {
 		return err
 	}
@@ -139,8 +139,8 @@ func (c crashStore) goesOn() error {
 func logOf(s *filestorage.Storage) ([]loggedTxn, error) {
 	ctx := context.Background()
 	var log []loggedTxn
-	current := make(map[raidstorage.OID]raidstorage.Record)
-	for txn, err := range s.Iterate(ctx, 0, raidstorage.MaxTID) {
+	current := make(map[storage.OID]storage.Record)
+	for txn, err := range s.Iterate(ctx, 0, storage.MaxTID) {
 		if err != nil {
 			return log, fmt.Errorf("iterate: %w", err)
 		}
@@ -165,7 +165,7 @@ func logOf(s *filestorage.Storage) ([]loggedTxn, error) {
 	return log, loadsAgree(ctx, s, current)
 }
 
-func addBlob(ctx context.Context, w io.Writer, rec raidstorage.Record) error {
+func addBlob(ctx context.Context, w io.Writer, rec storage.Record) error {
 	blob, err := rec.OpenBlob(ctx)
 	if err != nil {
 		return fmt.Errorf("blob of %v in %v: %w", rec.OID, rec.TID, err)
@@ -175,10 +175,10 @@ func addBlob(ctx context.Context, w io.Writer, rec raidstorage.Record) error {
 	return errors.Join(err, blob.Close())
 }
 
-func loadsAgree(ctx context.Context, s *filestorage.Storage, current map[raidstorage.OID]raidstorage.Record) error {
+func loadsAgree(ctx context.Context, s *filestorage.Storage, current map[storage.OID]storage.Record) error {
 	for oid, rec := range current {
-		rev, err := s.LoadBefore(ctx, oid, raidstorage.MaxTID)
-		_, missing := errors.AsType[*raidstorage.NotFoundError](err)
+		rev, err := s.LoadBefore(ctx, oid, storage.MaxTID)
+		_, missing := errors.AsType[*storage.NotFoundError](err)
 		switch {
 		case missing && rec.Data == nil:
 		case err != nil:

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // startedTxn is a finish that was started.
@@ -35,11 +35,11 @@ func (w *crashWork) starts() {
 		})
 	}
 	const n, unawaited = 30, 3
-	var last raidstorage.TID
+	var last storage.TID
 	for i := range n {
-		last = raidstorage.NextTID(time.Now(), last)
+		last = storage.NextTID(time.Now(), last)
 		st := startedTxn{name: fmt.Sprintf("%s-%d", c.name, i)}
-		txn, err := s.Begin(ctx, raidstorage.Meta{TID: last, Description: []byte(st.name), User: []byte("campaign")})
+		txn, err := s.Begin(ctx, storage.Meta{TID: last, Description: []byte(st.name), User: []byte("campaign")})
 		w.must(err)
 		c.n, c.changed = i, nil
 		c.store(txn)
@@ -50,7 +50,7 @@ func (w *crashWork) starts() {
 			continue
 		}
 		w.mark("finish", st.name)
-		st.wait, err = txn.(raidstorage.FinishStarter).StartFinish(ctx)
+		st.wait, err = txn.(storage.FinishStarter).StartFinish(ctx)
 		w.must(err)
 		for _, oid := range c.changed {
 			c.serials[oid] = last

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // disk is a file on a disk that loses power: what was not synced may be there or
@@ -90,15 +90,15 @@ type step struct {
 }
 
 func crashSteps(ctx context.Context) []step {
-	store := func(tid raidstorage.TID, size int, end func(txn raidstorage.Txn) error) func(*filestorage.Storage) error {
+	store := func(tid storage.TID, size int, end func(txn storage.Txn) error) func(*filestorage.Storage) error {
 		return func(s *filestorage.Storage) error {
-			txn, err := s.Begin(ctx, raidstorage.Meta{TID: tid})
+			txn, err := s.Begin(ctx, storage.Meta{TID: tid})
 			if err != nil {
 				return err
 			}
 			defer func() { _ = txn.Abort(ctx) }()
-			for oid := range raidstorage.OID(3) {
-				rec := raidstorage.Record{OID: oid, TID: tid, Data: bytes.Repeat([]byte{byte(tid)}, size)}
+			for oid := range storage.OID(3) {
+				rec := storage.Record{OID: oid, TID: tid, Data: bytes.Repeat([]byte{byte(tid)}, size)}
 				if err := txn.Restore(ctx, rec); err != nil {
 					return err
 				}
@@ -109,8 +109,8 @@ func crashSteps(ctx context.Context) []step {
 			return end(txn)
 		}
 	}
-	finish := func(txn raidstorage.Txn) error { _, err := txn.Finish(ctx); return err }
-	abort := func(txn raidstorage.Txn) error { return txn.Abort(ctx) }
+	finish := func(txn storage.Txn) error { _, err := txn.Finish(ctx); return err }
+	abort := func(txn storage.Txn) error { return txn.Abort(ctx) }
 	return []step{
 		{"commit 100", store(100, 10, finish)},
 		{"commit 101, larger than the write buffer", store(101, 200_000, finish)},

@@ -17,8 +17,8 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -149,33 +149,33 @@ type committer struct {
 	w        *crashWork
 	s        *filestorage.Storage
 	name     string
-	first    raidstorage.OID // of its objects
+	first    storage.OID // of its objects
 	blobs    bool
 	r        *rand.Rand
-	serials  map[raidstorage.OID]raidstorage.TID
-	deleted  map[raidstorage.OID]bool
-	undoable raidstorage.TID // its last transaction, if that can be undone
-	changed  []raidstorage.OID
+	serials  map[storage.OID]storage.TID
+	deleted  map[storage.OID]bool
+	undoable storage.TID // its last transaction, if that can be undone
+	changed  []storage.OID
 	deferred []string // transactions that may not be durable yet
 	n        int
 }
 
 func (w *crashWork) committer(s *filestorage.Storage, number int) *committer {
-	return &committer{w: w, s: s, name: fmt.Sprintf("c%d", number), first: raidstorage.OID(16 + 8*number),
-		r: rand.New(rand.NewPCG(w.seed, uint64(number))), serials: make(map[raidstorage.OID]raidstorage.TID), deleted: make(map[raidstorage.OID]bool)}
+	return &committer{w: w, s: s, name: fmt.Sprintf("c%d", number), first: storage.OID(16 + 8*number),
+		r: rand.New(rand.NewPCG(w.seed, uint64(number))), serials: make(map[storage.OID]storage.TID), deleted: make(map[storage.OID]bool)}
 }
 
 // transaction makes a transaction of what stage stages, and tells the record of it.
-func (c *committer) transaction(deferred, abort bool, stage func(txn raidstorage.Txn)) raidstorage.TID {
+func (c *committer) transaction(deferred, abort bool, stage func(txn storage.Txn)) storage.TID {
 	ctx := context.Background()
 	c.n++
 	name := fmt.Sprintf("%s-%d", c.name, c.n)
 	user := strings.Repeat("campaign ", 1+c.r.IntN(1+c.r.IntN(120))) // now and then it fills sectors of its own
-	txn, err := c.s.Begin(ctx, raidstorage.Meta{Description: []byte(name), User: []byte(user), Deferred: deferred})
+	txn, err := c.s.Begin(ctx, storage.Meta{Description: []byte(name), User: []byte(user), Deferred: deferred})
 	c.w.must(err)
 	stage(txn)
 	_, err = txn.Vote(ctx)
-	if undo, ok := errors.AsType[*raidstorage.UndoError](err); ok && uint64(undo.TID) <= c.w.packing.Load() {
+	if undo, ok := errors.AsType[*storage.UndoError](err); ok && uint64(undo.TID) <= c.w.packing.Load() {
 		err, abort = nil, true
 	}
 	c.w.must(err)
@@ -209,8 +209,8 @@ func (c *committer) work(n int) {
 			c.transaction(false, true, c.store)
 			c.undoable = 0
 		case kind <= 2 && c.undoable != 0:
-			tid := c.transaction(false, false, func(txn raidstorage.Txn) {
-				c.w.must(raidstorage.Undo(context.Background(), txn, c.undoable))
+			tid := c.transaction(false, false, func(txn storage.Txn) {
+				c.w.must(storage.Undo(context.Background(), txn, c.undoable))
 			})
 			for _, oid := range c.changed {
 				if tid != 0 {
@@ -236,19 +236,19 @@ func (c *committer) work(n int) {
 // remove deletes an object that the last transaction stored.
 func (c *committer) remove() {
 	oid := c.changed[0]
-	c.serials[oid] = c.transaction(false, false, func(txn raidstorage.Txn) {
+	c.serials[oid] = c.transaction(false, false, func(txn storage.Txn) {
 		c.w.must(txn.Delete(context.Background(), oid, c.serials[oid]))
 	})
 	c.undoable = 0
 }
 
 // store stages up to four objects, small ones and some of several sectors.
-func (c *committer) store(txn raidstorage.Txn) {
+func (c *committer) store(txn storage.Txn) {
 	ctx := context.Background()
 	for range 1 + c.r.IntN(4) {
-		oid := c.first + raidstorage.OID(c.r.IntN(5))
+		oid := c.first + storage.OID(c.r.IntN(5))
 		text := strings.Repeat(fmt.Sprintf("%s-%d ", c.name, c.n), 1+c.r.IntN(1+c.r.IntN(300)))
-		if blob, ok := txn.(raidstorage.BlobTxn); ok && c.blobs && oid%2 == 0 {
+		if blob, ok := txn.(storage.BlobTxn); ok && c.blobs && oid%2 == 0 {
 			c.w.must(blob.StoreBlob(ctx, oid, c.serials[oid], []byte(blobPickle), strings.NewReader(text)))
 		} else {
 			c.w.must(txn.Store(ctx, oid, c.serials[oid], []byte(storagetest.Pickled(text))))
@@ -314,7 +314,7 @@ func (w *crashWork) packs() {
 		w.must(err)
 		c.work(2)
 		w.packing.Store(uint64(through))
-		w.must(s.Pack(context.Background(), raidstorage.PackOptions{Through: through, GC: w.seed%2 == 0}))
+		w.must(s.Pack(context.Background(), storage.PackOptions{Through: through, GC: w.seed%2 == 0}))
 	}
 	wg.Wait()
 	c.work(2)
@@ -325,9 +325,9 @@ func (w *crashWork) packs() {
 // garbage, and revisions that are not current.
 func (w *crashWork) packable(c *committer) {
 	ctx := context.Background()
-	serials := make(map[raidstorage.OID]raidstorage.TID)
-	put := func(oid raidstorage.OID, text string, refs ...raidstorage.OID) {
-		serials[oid] = c.transaction(false, false, func(txn raidstorage.Txn) {
+	serials := make(map[storage.OID]storage.TID)
+	put := func(oid storage.OID, text string, refs ...storage.OID) {
+		serials[oid] = c.transaction(false, false, func(txn storage.Txn) {
 			w.must(txn.Store(ctx, oid, serials[oid], []byte(storagetest.Pickled(text, refs...))))
 		})
 	}
@@ -337,7 +337,7 @@ func (w *crashWork) packable(c *committer) {
 	put(3, strings.Repeat("garbage ", 200))
 	put(1, strings.Repeat("one again ", 100))
 	put(2, "two again", 1)
-	c.transaction(false, false, func(txn raidstorage.Txn) { w.must(raidstorage.Undo(ctx, txn, serials[2])) })
+	c.transaction(false, false, func(txn storage.Txn) { w.must(storage.Undo(ctx, txn, serials[2])) })
 }
 
 // blobs commits blobs, and with odd seeds packs them as well.
@@ -351,7 +351,7 @@ func (w *crashWork) blobs() {
 		w.must(err)
 		c.blobs = true
 		c.work(2)
-		w.must(s.Pack(context.Background(), raidstorage.PackOptions{Through: through, GC: true}))
+		w.must(s.Pack(context.Background(), storage.PackOptions{Through: through, GC: true}))
 		c.work(2)
 	}
 	w.must(s.Close())

@@ -1,14 +1,14 @@
 package filestorage
 
 import (
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
-var _ raidstorage.Python2Holder = (*Storage)(nil)
+var _ storage.Python2Holder = (*Storage)(nil)
 
 // Python2 reports whether Python 2 wrote the file, in which case Python 3's FileStorage
-// refuses to open it. It implements [raidstorage.Python2Holder].
+// refuses to open it. It implements [storage.Python2Holder].
 func (s *Storage) Python2() bool { return s.python2.Load() }
 
 // readMagic reads which Python can open the file, for op.

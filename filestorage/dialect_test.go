@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 func TestACopyOfADatabaseOfPython2IsOne(t *testing.T) {
@@ -25,8 +25,8 @@ func TestACopyOfADatabaseOfPython2IsOne(t *testing.T) {
 		if got, want := read(t, path)[:4], golden(t, name)[:4]; !bytes.Equal(got, want) {
 			t.Errorf("the copy of %s begins with %q, want %q", name, got, want)
 		}
-		for _, s := range []raidstorage.Storage{source, openFor(t, path, filestorage.Options{})} {
-			if got := raidstorage.HoldsPython2(s); got != (name == "python2.fs") {
+		for _, s := range []storage.Storage{source, openFor(t, path, filestorage.Options{})} {
+			if got := storage.HoldsPython2(s); got != (name == "python2.fs") {
 				t.Errorf("%s of %s: Python 2 is %v", s.Name(), name, got)
 			}
 		}

@@ -9,9 +9,9 @@ import (
 	"io"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Dump writes the contents of the FileStorage at path to out in file order, with one line for
@@ -103,7 +103,7 @@ func (d *dumper) transaction(ctx context.Context, p *segment) error {
 	if err != nil {
 		return err
 	}
-	meta := raidstorage.Meta{TID: p.tid, Status: p.status}
+	meta := storage.Meta{TID: p.tid, Status: p.status}
 	if p.records() <= p.end() && !p.badMeta {
 		if meta, err = d.w.meta(p.txnHeader); err != nil {
 			return err

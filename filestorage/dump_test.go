@@ -8,16 +8,16 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // dump writes all transactions and revisions as testdata/fs.py does, with records
 // of the same revisions in both.
-func dump(ctx context.Context, s raidstorage.Storage) (string, error) {
+func dump(ctx context.Context, s storage.Storage) (string, error) {
 	var b strings.Builder
-	var revisions []raidstorage.Record
-	for t, err := range s.Iterate(ctx, 0, raidstorage.MaxTID) {
+	var revisions []storage.Record
+	for t, err := range s.Iterate(ctx, 0, storage.MaxTID) {
 		if err != nil {
 			return b.String(), err
 		}
@@ -31,11 +31,11 @@ func dump(ctx context.Context, s raidstorage.Storage) (string, error) {
 				from = r.DataTID.String()
 			}
 			fmt.Fprintf(&b, "R %v %v %s %s\n", r.OID, r.TID, orDash(r.Data), from)
-			revisions = append(revisions, raidstorage.Record{OID: r.OID, TID: r.TID})
+			revisions = append(revisions, storage.Record{OID: r.OID, TID: r.TID})
 		}
 	}
 	for _, r := range revisions {
-		for _, before := range []raidstorage.TID{r.TID + 1, r.TID} {
+		for _, before := range []storage.TID{r.TID + 1, r.TID} {
 			if err := dumpLoad(ctx, &b, s, r.OID, before); err != nil {
 				return b.String(), err
 			}
@@ -44,9 +44,9 @@ func dump(ctx context.Context, s raidstorage.Storage) (string, error) {
 	return b.String(), nil
 }
 
-func dumpLoad(ctx context.Context, b *strings.Builder, s raidstorage.Storage, oid raidstorage.OID, before raidstorage.TID) error {
+func dumpLoad(ctx context.Context, b *strings.Builder, s storage.Storage, oid storage.OID, before storage.TID) error {
 	rev, err := s.LoadBefore(ctx, oid, before)
-	notFound, missing := errors.AsType[*raidstorage.NotFoundError](err)
+	notFound, missing := errors.AsType[*storage.NotFoundError](err)
 	switch {
 	case missing && notFound.Later:
 		fmt.Fprintf(b, "L %v %v later\n", oid, before)
@@ -67,7 +67,7 @@ func orDash(b []byte) string {
 	return hex.EncodeToString(b)
 }
 
-func mustDump(t testing.TB, s raidstorage.Storage) string {
+func mustDump(t testing.TB, s storage.Storage) string {
 	t.Helper()
 	d, err := dump(t.Context(), s)
 	if err != nil {
@@ -83,7 +83,7 @@ func dumpFile(t testing.TB, path string) string {
 }
 
 // begin begins a transaction that is aborted in the end.
-func begin(t testing.TB, s raidstorage.Storage, meta raidstorage.Meta) raidstorage.Txn {
+func begin(t testing.TB, s storage.Storage, meta storage.Meta) storage.Txn {
 	t.Helper()
 	txn, err := s.Begin(t.Context(), meta)
 	if err != nil {
@@ -94,7 +94,7 @@ func begin(t testing.TB, s raidstorage.Storage, meta raidstorage.Meta) raidstora
 }
 
 // commit commits what stage stages.
-func commit(t testing.TB, s raidstorage.Storage, meta raidstorage.Meta, stage func(txn raidstorage.Txn) error) raidstorage.TID {
+func commit(t testing.TB, s storage.Storage, meta storage.Meta, stage func(txn storage.Txn) error) storage.TID {
 	t.Helper()
 	txn := begin(t, s, meta)
 	if err := stage(txn); err != nil {
@@ -104,25 +104,25 @@ func commit(t testing.TB, s raidstorage.Storage, meta raidstorage.Meta, stage fu
 }
 
 // put stores data as the new revision of oid.
-func put(t testing.TB, s raidstorage.Storage, oid raidstorage.OID, data string) raidstorage.TID {
+func put(t testing.TB, s storage.Storage, oid storage.OID, data string) storage.TID {
 	t.Helper()
-	return commit(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+	return commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
 		return txn.Store(t.Context(), oid, serialOf(t, s, oid), []byte(data))
 	})
 }
 
-func serialOf(t testing.TB, s raidstorage.Storage, oid raidstorage.OID) raidstorage.TID {
+func serialOf(t testing.TB, s storage.Storage, oid storage.OID) storage.TID {
 	t.Helper()
-	rev, err := s.LoadBefore(t.Context(), oid, raidstorage.MaxTID)
-	if _, missing := errors.AsType[*raidstorage.NotFoundError](err); err != nil && !missing {
+	rev, err := s.LoadBefore(t.Context(), oid, storage.MaxTID)
+	if _, missing := errors.AsType[*storage.NotFoundError](err); err != nil && !missing {
 		t.Fatal(err)
 	}
 	return rev.Serial
 }
 
-func undoTxn(t testing.TB, s raidstorage.Storage, tid raidstorage.TID) raidstorage.TID {
+func undoTxn(t testing.TB, s storage.Storage, tid storage.TID) storage.TID {
 	t.Helper()
-	return commit(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
-		return raidstorage.Undo(t.Context(), txn, tid)
+	return commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
+		return storage.Undo(t.Context(), txn, tid)
 	})
 }

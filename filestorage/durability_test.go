@@ -8,8 +8,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Python packed the file, so that the revisions of object 4 are no chain: the one
@@ -26,8 +26,8 @@ func TestRestoreIntoAPackedFileFindsWhatTheRecordRepeats(t *testing.T) {
 		t.Fatal(err)
 	}
 	const tid = 0x03fb7b0900000000
-	commit(t, s, raidstorage.Meta{TID: tid}, func(txn raidstorage.Txn) error {
-		return txn.Restore(t.Context(), raidstorage.Record{OID: 4, TID: tid, Data: []byte("four"), DataTID: 0x03fb7b0100000000})
+	commit(t, s, storage.Meta{TID: tid}, func(txn storage.Txn) error {
+		return txn.Restore(t.Context(), storage.Record{OID: 4, TID: tid, Data: []byte("four"), DataTID: 0x03fb7b0100000000})
 	})
 	if got := repeats(t, s)["0000000000000004@03fb7b0900000000"]; got != want || want == "" {
 		t.Errorf("the restored record repeats %q, want %q", got, want)
@@ -94,7 +94,7 @@ func TestAFailedVoteLeavesTheFileAsItWas(t *testing.T) {
 	put(t, s, 1, "one")
 	want := read(t, path)
 	plan.FailNext()
-	_, err = commitErr(t, s, func(txn raidstorage.Txn) error { return txn.Store(t.Context(), 2, 0, []byte("two")) })
+	_, err = commitErr(t, s, func(txn storage.Txn) error { return txn.Store(t.Context(), 2, 0, []byte("two")) })
 	if !errors.Is(err, syscall.ENOSPC) {
 		t.Errorf("the vote returns %v, want ENOSPC", err)
 	}

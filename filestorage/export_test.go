@@ -6,9 +6,9 @@ import (
 	"os"
 	"sync/atomic"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // File is what fault tests wrap.
@@ -20,7 +20,7 @@ func OpenWith(ctx context.Context, path string, opts Options, wrap func(File) Fi
 }
 
 // LeastRoom has room tell of the disk that has least left.
-func LeastRoom(room *raidstorage.Room, paths []string, ask func(path string) (free, disk int64, err error)) error {
+func LeastRoom(room *storage.Room, paths []string, ask func(path string) (free, disk int64, err error)) error {
 	return leastFreeSpace(room, paths, ask)
 }
 
@@ -44,7 +44,7 @@ func ReadIndex(r io.Reader, size int64) (entries map[uint64]int64, end int64, er
 func WriteIndex(w io.Writer, entries map[uint64]int64, end int64) error {
 	x := oidindex.New()
 	for oid, pos := range entries {
-		x.Set(raidstorage.OID(oid), pos)
+		x.Set(storage.OID(oid), pos)
 	}
 	x.Sort()
 	return oidindex.Write(w, x.From(0), end, false)
@@ -145,12 +145,12 @@ const (
 )
 
 func (l *Landmarks) Reader() int { return l.l.generation() }
-func (l *Landmarks) Note(tid raidstorage.TID, pos int64, truncations int) {
+func (l *Landmarks) Note(tid storage.TID, pos int64, truncations int) {
 	l.l.add(tid, pos, truncations)
 }
 func (l *Landmarks) Cut(pos int64) { l.l.truncate(pos) }
 func (l *Landmarks) Len() int      { return len(l.l.points) }
-func (l *Landmarks) Around(from raidstorage.TID, start, end int64) (front, back int64) {
+func (l *Landmarks) Around(from storage.TID, start, end int64) (front, back int64) {
 	return l.l.around(from, start, end)
 }
 

@@ -9,8 +9,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // outcome is what may be in the file after a fault.
@@ -27,14 +27,14 @@ func workload(t *testing.T, s *filestorage.Storage) (outcome, error) {
 	neither := func(string) bool { return false }
 	var first string
 	for i := range 3 {
-		tid := raidstorage.TID(100 + i)
+		tid := storage.TID(100 + i)
 		out.or = neither
-		txn, err := s.Begin(ctx, raidstorage.Meta{TID: tid})
+		txn, err := s.Begin(ctx, storage.Meta{TID: tid})
 		if err != nil {
 			return out, err
 		}
 		defer func() { _ = txn.Abort(ctx) }()
-		if err := txn.Restore(ctx, raidstorage.Record{OID: 1, TID: tid, Data: fmt.Append(nil, i)}); err != nil {
+		if err := txn.Restore(ctx, storage.Record{OID: 1, TID: tid, Data: fmt.Append(nil, i)}); err != nil {
 			return out, err
 		}
 		if _, err := txn.Vote(ctx); err != nil {
@@ -115,11 +115,11 @@ func wantBroken(t *testing.T, name string, s *filestorage.Storage, err error) {
 	if err == nil {
 		return
 	}
-	_, err = s.Begin(context.Background(), raidstorage.Meta{})
-	if errors.Is(err, raidstorage.ErrClosed) {
+	_, err = s.Begin(context.Background(), storage.Meta{})
+	if errors.Is(err, storage.ErrClosed) {
 		return
 	}
-	if refused := wantErr[*raidstorage.ReadOnlyError](t, err); !strings.Contains(refused.Reason, "broken disk") {
+	if refused := wantErr[*storage.ReadOnlyError](t, err); !strings.Contains(refused.Reason, "broken disk") {
 		t.Errorf("%s: %v does not say why", name, refused)
 	}
 }
@@ -137,7 +137,7 @@ func TestAFailedFinishHasAnUnknownOutcome(t *testing.T) {
 	}
 	defer s.Close()
 	tid := put(t, s, 1, "one")
-	txn := begin(t, s, raidstorage.Meta{})
+	txn := begin(t, s, storage.Meta{})
 	if err := txn.Store(t.Context(), 1, tid, []byte("two")); err != nil {
 		t.Fatal(err)
 	}
@@ -146,7 +146,7 @@ func TestAFailedFinishHasAnUnknownOutcome(t *testing.T) {
 	}
 	plan.At = 0 // from here on
 	_, err = txn.Finish(t.Context())
-	unknown := wantErr[*raidstorage.OutcomeUnknownError](t, err)
+	unknown := wantErr[*storage.OutcomeUnknownError](t, err)
 	if !errors.Is(unknown, syscall.ENOSPC) {
 		t.Errorf("%v does not say why", unknown)
 	}

@@ -10,9 +10,9 @@ import (
 	"path/filepath"
 	"sync"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/seal"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // file is what the storage needs of its open file. Tests put failing ones in
@@ -57,7 +57,7 @@ func createNumbered(path, suffix string) (*os.File, error) {
 			return f, err
 		}
 	}
-	return nil, &raidstorage.InvalidError{Op: "keep " + suffix, Reason: "too many files with this suffix exist"}
+	return nil, &storage.InvalidError{Op: "keep " + suffix, Reason: "too many files with this suffix exist"}
 }
 
 // window reads a part of a file through a buffer that it moves along. It is for
@@ -142,12 +142,12 @@ func (w *window) header(pos int64) (txnHeader, *defect, error) {
 }
 
 // meta reads the metadata of the transaction with header h into new memory.
-func (w *window) meta(h txnHeader) (raidstorage.Meta, error) {
+func (w *window) meta(h txnHeader) (storage.Meta, error) {
 	b, err := w.at(h.pos, int(h.headerLen()))
 	if err != nil {
-		return raidstorage.Meta{}, err
+		return storage.Meta{}, err
 	}
-	m := raidstorage.Meta{TID: h.tid, Status: h.status}
+	m := storage.Meta{TID: h.tid, Status: h.status}
 	if rest := append([]byte(nil), b[txnHeaderLen:]...); len(rest) > 0 {
 		u, d := h.userLen, h.userLen+h.descLen
 		m.User, m.Description, m.Extension = clip(rest[:u]), clip(rest[u:d]), seal.Strip(clip(rest[d:]))

@@ -32,21 +32,21 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
-// What a Storage is, besides a raidstorage.Storage.
+// What a Storage is, besides a storage.Storage.
 var (
-	_ raidstorage.Storage        = (*Storage)(nil)
-	_ raidstorage.Undoer         = (*Storage)(nil)
-	_ raidstorage.Historian      = (*Storage)(nil)
-	_ raidstorage.RecordIterator = (*Storage)(nil)
-	_ raidstorage.Truncater      = (*Storage)(nil)
-	_ raidstorage.Sizer          = (*Storage)(nil)
-	_ raidstorage.Packer         = (*Storage)(nil)
-	_ raidstorage.Flusher        = (*Storage)(nil)
-	_ raidstorage.Notifier       = (*Storage)(nil) // if it is read-only
+	_ storage.Storage        = (*Storage)(nil)
+	_ storage.Undoer         = (*Storage)(nil)
+	_ storage.Historian      = (*Storage)(nil)
+	_ storage.RecordIterator = (*Storage)(nil)
+	_ storage.Truncater      = (*Storage)(nil)
+	_ storage.Sizer          = (*Storage)(nil)
+	_ storage.Packer         = (*Storage)(nil)
+	_ storage.Flusher        = (*Storage)(nil)
+	_ storage.Notifier       = (*Storage)(nil) // if it is read-only
 )
 
 // Durability selects what Finish waits for.
@@ -98,7 +98,7 @@ type Options struct {
 	Logger *slog.Logger
 }
 
-// Storage is an open Data.fs. It implements [raidstorage.Storage].
+// Storage is an open Data.fs. It implements [storage.Storage].
 //
 // Its internal locks are acquired in the order commit, syncing, naming, mu.
 type Storage struct {
@@ -122,7 +122,7 @@ type Storage struct {
 	staged       *stagedPack   // guarded by packing, and by Close when no call is under way any more
 	dir          dirOps        // what Pack does with names
 	dropOld      bool
-	// blobsMissed: see raidstorage.BlobPlace.
+	// blobsMissed: see storage.BlobPlace.
 	blobsMissed bool
 	closing     chan struct{} // closed by Close, for those who wait for commit
 	syncing     chan struct{} // held by the one who works the queue off: one slot
@@ -157,12 +157,12 @@ type Storage struct {
 	mu     sync.RWMutex    // guards the fields below; never held across I/O
 	index  *oidindex.Index // of the finished transactions
 	end    int64           // of the last finished transaction; more bytes are of the queue and a voted one
-	last   raidstorage.TID
+	last   storage.TID
 	packed struct { // with what the last pack has left the file, see lastLocked
 		end  int64
-		last raidstorage.TID
+		last storage.TID
 	}
-	highestOID   raidstorage.OID      // the highest oid given out or stored, up to MaxGivenOID
+	highestOID   storage.OID          // the highest oid given out or stored, up to MaxGivenOID
 	savedEnd     int64                // where the index file ends, 0 if there is none
 	autosave     bool                 // whether the index is saved by more than Close
 	saverStarted bool                 // whether the saver was started
@@ -172,13 +172,13 @@ type Storage struct {
 	replaced     map[*source]struct{} // files that iterators still read
 	// What Finish has taken but the disk may not have, see group.go.
 	queue     []*pending
-	flushing  bool                      // whether somebody works it off in the background
-	synced    int                       // how many at its beginning are synced, but for their status
-	target    batchTarget               // see gather.go
-	queuedAt  map[raidstorage.OID]int64 // records that are in it and not shown
-	deferred  []deferredStatus          // those of it that are shown
-	tail      int64                     // where it ends: end if it is empty
-	tailTID   raidstorage.TID           // of its last transaction: last if it is empty
+	flushing  bool                  // whether somebody works it off in the background
+	synced    int                   // how many at its beginning are synced, but for their status
+	target    batchTarget           // see gather.go
+	queuedAt  map[storage.OID]int64 // records that are in it and not shown
+	deferred  []deferredStatus      // those of it that are shown
+	tail      int64                 // where it ends: end if it is empty
+	tailTID   storage.TID           // of its last transaction: last if it is empty
 	checksums checksumState
 
 	spills   map[*spill]struct{}
@@ -196,10 +196,10 @@ func (s *Storage) Name() string { return s.path }
 func (s *Storage) Repaired() *Repair { return s.repaired }
 
 // LastTID returns the id of the last committed transaction. It implements
-// [raidstorage.Storage]. While a voted transaction holds the commit lock, LastTID waits for
+// [storage.Storage]. While a voted transaction holds the commit lock, LastTID waits for
 // the earlier transactions to become durable, so the result always equals that transaction's
 // Vote.Last.
-func (s *Storage) LastTID(ctx context.Context) (raidstorage.TID, error) {
+func (s *Storage) LastTID(ctx context.Context) (storage.TID, error) {
 	if err := ctx.Err(); err != nil {
 		return 0, err
 	}
@@ -217,11 +217,11 @@ func (s *Storage) LastTID(ctx context.Context) (raidstorage.TID, error) {
 }
 
 // lastTID returns the last tid and the transaction that LastTID waits for.
-func (s *Storage) lastTID() (last raidstorage.TID, before *pending, err error) {
+func (s *Storage) lastTID() (last storage.TID, before *pending, err error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if s.closed {
-		return 0, nil, raidstorage.ErrClosed
+		return 0, nil, storage.ErrClosed
 	}
 	if s.voted != nil && s.last != s.tailTID {
 		before = s.queue[len(s.queue)-1]
@@ -232,24 +232,24 @@ func (s *Storage) lastTID() (last raidstorage.TID, before *pending, err error) {
 	return s.last, before, nil
 }
 
-// NewOIDs allocates n unused oids. It implements [raidstorage.Storage].
-func (s *Storage) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error) {
+// NewOIDs allocates n unused oids. It implements [storage.Storage].
+func (s *Storage) NewOIDs(ctx context.Context, n int) ([]storage.OID, error) {
 	const maxOIDs = 1 << 20 // bounds the answer
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
 	if n < 1 || n > maxOIDs {
-		return nil, &raidstorage.InvalidError{Op: "new oids", Reason: "the count must be between 1 and 1048576"}
+		return nil, &storage.InvalidError{Op: "new oids", Reason: "the count must be between 1 and 1048576"}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err := s.writableLocked(); err != nil {
 		return nil, err
 	}
-	if raidstorage.OID(n) > raidstorage.MaxGivenOID-s.highestOID {
-		return nil, &raidstorage.InvalidError{Op: "new oids", Reason: "the oid space is exhausted"}
+	if storage.OID(n) > storage.MaxGivenOID-s.highestOID {
+		return nil, &storage.InvalidError{Op: "new oids", Reason: "the oid space is exhausted"}
 	}
-	oids := make([]raidstorage.OID, n)
+	oids := make([]storage.OID, n)
 	for i := range oids {
 		s.highestOID++
 		oids[i] = s.highestOID
@@ -257,7 +257,7 @@ func (s *Storage) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error)
 	return oids, nil
 }
 
-// Size returns the number of objects and the size in bytes. It implements [raidstorage.Sizer].
+// Size returns the number of objects and the size in bytes. It implements [storage.Sizer].
 // As with ZODB's __len__, deleted objects are counted until a pack removes them.
 func (s *Storage) Size(ctx context.Context) (objects, bytes int64, err error) {
 	if err := ctx.Err(); err != nil {
@@ -266,12 +266,12 @@ func (s *Storage) Size(ctx context.Context) (objects, bytes int64, err error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if s.closed {
-		return 0, 0, raidstorage.ErrClosed
+		return 0, 0, storage.ErrClosed
 	}
 	return int64(s.index.Len()), s.end, nil
 }
 
-// Close saves the index and closes the storage. It implements [raidstorage.Storage].
+// Close saves the index and closes the storage. It implements [storage.Storage].
 func (s *Storage) Close() error {
 	s.mu.Lock()
 	if s.closed {
@@ -316,7 +316,7 @@ func (s *Storage) release() error {
 	}
 	if sound {
 		if s.broken != "" {
-			errs = append(errs, &raidstorage.ReadOnlyError{Storage: s.path, Reason: s.broken})
+			errs = append(errs, &storage.ReadOnlyError{Storage: s.path, Reason: s.broken})
 		}
 		// A durable index of data that is not would be found out at open, but
 		// then the whole file would be read.
@@ -356,11 +356,11 @@ func (s *Storage) writable() error {
 func (s *Storage) writableLocked() error {
 	switch {
 	case s.closed:
-		return raidstorage.ErrClosed
+		return storage.ErrClosed
 	case s.readOnly:
-		return &raidstorage.ReadOnlyError{Storage: s.path}
+		return &storage.ReadOnlyError{Storage: s.path}
 	case s.broken != "":
-		return &raidstorage.ReadOnlyError{Storage: s.path, Reason: s.broken}
+		return &storage.ReadOnlyError{Storage: s.path, Reason: s.broken}
 	}
 	return nil
 }
@@ -370,7 +370,7 @@ func (s *Storage) enter() error {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if s.closed {
-		return raidstorage.ErrClosed
+		return storage.ErrClosed
 	}
 	s.calls.Add(1)
 	return nil
@@ -399,7 +399,7 @@ func (s *Storage) fail(reason string, err error) {
 
 // corrupt makes a flaw the error that callers see.
 func (s *Storage) corrupt(f *defect) error {
-	return &raidstorage.CorruptError{Storage: s.path, Offset: f.pos, OID: f.oid, TID: f.tid, Reason: f.reason}
+	return &storage.CorruptError{Storage: s.path, Offset: f.pos, OID: f.oid, TID: f.tid, Reason: f.reason}
 }
 
 // readError joins the two ways in which reading can fail.

@@ -3,18 +3,18 @@ package filestorage
 import (
 	"context"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 var (
-	_ raidstorage.FinishStarter = (*txn)(nil)
-	_ raidstorage.FinishStarter = blobTxn{}
+	_ storage.FinishStarter = (*txn)(nil)
+	_ storage.FinishStarter = blobTxn{}
 )
 
-// Finish implements raidstorage.Txn. It frees the commit lock as soon as the
+// Finish implements storage.Txn. It frees the commit lock as soon as the
 // transaction is in the queue, and waits for the disk only, so ctx plays no part: once
 // it has begun, the outcome must not depend on the caller's patience.
-func (t *txn) Finish(ctx context.Context) (raidstorage.TID, error) {
+func (t *txn) Finish(ctx context.Context) (storage.TID, error) {
 	tid := t.meta.TID
 	wait, err := t.StartFinish(ctx)
 	if err == nil {
@@ -26,10 +26,10 @@ func (t *txn) Finish(ctx context.Context) (raidstorage.TID, error) {
 	return tid, nil
 }
 
-// StartFinish implements raidstorage.FinishStarter: the transaction is in the queue.
+// StartFinish implements storage.FinishStarter: the transaction is in the queue.
 func (t *txn) StartFinish(context.Context) (wait func(context.Context) error, err error) {
 	if t.state != stateVoted {
-		return nil, &raidstorage.TxnStateError{Op: "finish", State: t.state.String()}
+		return nil, &storage.TxnStateError{Op: "finish", State: t.state.String()}
 	}
 	if err := t.s.enter(); err != nil {
 		return nil, err // Close has aborted it
@@ -45,7 +45,7 @@ func (t *txn) StartFinish(context.Context) (wait func(context.Context) error, er
 	}
 	t.end()
 	if err != nil {
-		return nil, &raidstorage.OutcomeUnknownError{TID: tid, Err: err}
+		return nil, &storage.OutcomeUnknownError{TID: tid, Err: err}
 	}
 	if last == nil {
 		return func(context.Context) error { return nil }, nil
@@ -53,7 +53,7 @@ func (t *txn) StartFinish(context.Context) (wait func(context.Context) error, er
 	return func(ctx context.Context) error {
 		err := s.awaitQueued(ctx, last)
 		if err != nil && ctx.Err() == nil {
-			err = &raidstorage.OutcomeUnknownError{TID: tid, Err: err}
+			err = &storage.OutcomeUnknownError{TID: tid, Err: err}
 		}
 		return err
 	}, nil

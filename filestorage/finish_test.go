@@ -9,19 +9,19 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // started votes on data for oid and starts the finish.
-func started(t *testing.T, s raidstorage.Storage, oid raidstorage.OID, data string) (wait func(context.Context) error, vote raidstorage.Vote) {
+func started(t *testing.T, s storage.Storage, oid storage.OID, data string) (wait func(context.Context) error, vote storage.Vote) {
 	t.Helper()
 	txn, vote := voted(t, s, oid, 0, data)
-	wait, err := txn.(raidstorage.FinishStarter).StartFinish(t.Context())
+	wait, err := txn.(storage.FinishStarter).StartFinish(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, again := errors.AsType[*raidstorage.TxnStateError](second(txn.Finish(t.Context()))); !again {
+	if _, again := errors.AsType[*storage.TxnStateError](second(txn.Finish(t.Context()))); !again {
 		t.Error("it can be finished again")
 	}
 	if err := txn.Abort(t.Context()); err != nil {
@@ -52,7 +52,7 @@ func TestStartedFinishesShareTheirSyncs(t *testing.T) {
 	if err := <-done; !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v, want Canceled", err)
 	}
-	if _, err := s.LoadBefore(t.Context(), 2, raidstorage.MaxTID); err == nil {
+	if _, err := s.LoadBefore(t.Context(), 2, storage.MaxTID); err == nil {
 		t.Error("object 2 is there before it is durable")
 	}
 	g.pass <- nil
@@ -65,7 +65,7 @@ func TestStartedFinishesShareTheirSyncs(t *testing.T) {
 	if n := g.syncs.Load() - before; n != 1 {
 		t.Errorf("%d syncs, want 1", n)
 	}
-	for oid, want := range map[raidstorage.OID]string{2: "a", 3: "b", 4: "c"} {
+	for oid, want := range map[storage.OID]string{2: "a", 3: "b", 4: "c"} {
 		if got := current(t, s, oid); got != want {
 			t.Errorf("object %v is %q, want %q", oid, got, want)
 		}
@@ -84,11 +84,11 @@ func TestAFailedSyncFailsAllThatWereStarted(t *testing.T) {
 	three, _ := voted(t, s, 4, 0, "c")
 	g.pass <- syscall.EIO
 	for _, err := range []error{<-done, two(t.Context())} {
-		if unknown, ok := errors.AsType[*raidstorage.OutcomeUnknownError](err); !ok || !errors.Is(unknown.Err, syscall.EIO) {
+		if unknown, ok := errors.AsType[*storage.OutcomeUnknownError](err); !ok || !errors.Is(unknown.Err, syscall.EIO) {
 			t.Errorf("got %v, want an unknown outcome because of EIO", err)
 		}
 	}
-	if _, err := three.(raidstorage.FinishStarter).StartFinish(t.Context()); err == nil {
+	if _, err := three.(storage.FinishStarter).StartFinish(t.Context()); err == nil {
 		t.Error("a finish starts after one that failed")
 	}
 	g.open.Store(true)
@@ -136,7 +136,7 @@ func TestCloseEndsStartedFinishesOfAFailedStorage(t *testing.T) {
 	}
 	wait, _ := started(t, s, 2, "a")
 	failing.FailNext()
-	txn := begin(t, s, raidstorage.Meta{})
+	txn := begin(t, s, storage.Meta{})
 	if err := txn.Store(t.Context(), 3, 0, []byte("b")); err != nil {
 		t.Fatal(err)
 	}

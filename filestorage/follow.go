@@ -7,8 +7,8 @@ import (
 	"reflect"
 	"sync"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Follow updates a read-only storage with the transactions that another process, Go or Python,
@@ -19,14 +19,14 @@ import (
 // If a pack has replaced the file, or the file was truncated, Follow reloads the storage as
 // Open does. Readers and iterators that are using the old file finish on that file.
 //
-// Follow returns a [*raidstorage.InvalidError] if the storage is not read-only. After a
-// [*raidstorage.CorruptError] the storage is unchanged.
+// Follow returns a [*storage.InvalidError] if the storage is not read-only. After a
+// [*storage.CorruptError] the storage is unchanged.
 func (s *Storage) Follow(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
 	if !s.readOnly {
-		return &raidstorage.InvalidError{Op: "follow", Reason: "the storage is open for writing, so no other process can commit to it"}
+		return &storage.InvalidError{Op: "follow", Reason: "the storage is open for writing, so no other process can commit to it"}
 	}
 	if err := s.enter(); err != nil {
 		return err
@@ -37,7 +37,7 @@ func (s *Storage) Follow(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-s.closing:
-		return raidstorage.ErrClosed
+		return storage.ErrClosed
 	}
 	defer func() { <-s.following }()
 	before := s.last // only Follow changes it
@@ -56,7 +56,7 @@ func (s *Storage) Follow(ctx context.Context) error {
 const followAttempts = 3
 
 func isCorrupt(err error) bool {
-	_, ok := errors.AsType[*raidstorage.CorruptError](err)
+	_, ok := errors.AsType[*storage.CorruptError](err)
 	return ok
 }
 
@@ -143,7 +143,7 @@ func (s *Storage) reload(ctx context.Context, cut bool) error {
 
 // notify calls the subscribers for the transactions after tid. The caller holds
 // following, so that they come in order.
-func (s *Storage) notify(ctx context.Context, after raidstorage.TID) error {
+func (s *Storage) notify(ctx context.Context, after storage.TID) error {
 	if s.last <= after || s.subscribers.empty() {
 		return nil
 	}
@@ -165,7 +165,7 @@ func (s *Storage) notify(ctx context.Context, after raidstorage.TID) error {
 		if pos = h.next(); h.status == statusUndone {
 			continue
 		}
-		inv := raidstorage.Invalidation{TID: h.tid, OIDs: make([]raidstorage.OID, len(records))}
+		inv := storage.Invalidation{TID: h.tid, OIDs: make([]storage.OID, len(records))}
 		for i := range records {
 			inv.OIDs[i] = records[i].oid
 		}
@@ -175,20 +175,20 @@ func (s *Storage) notify(ctx context.Context, after raidstorage.TID) error {
 }
 
 // Subscribe registers notify, which [Storage.Follow] calls for commits by other processes. It
-// implements [raidstorage.Notifier] for a read-only storage. No other process can change a
+// implements [storage.Notifier] for a read-only storage. No other process can change a
 // storage that is open for writing.
-func (s *Storage) Subscribe(notify func(raidstorage.Invalidation)) (cancel func()) {
+func (s *Storage) Subscribe(notify func(storage.Invalidation)) (cancel func()) {
 	return s.subscribers.add(notify)
 }
 
 // Supports reports whether the storage provides an optional interface. It implements
-// [raidstorage.Wrapper]. Only a read-only storage is a [raidstorage.Notifier], and only a
-// storage with a BlobDir is a [raidstorage.BlobLoader].
+// [storage.Wrapper]. Only a read-only storage is a [storage.Notifier], and only a
+// storage with a BlobDir is a [storage.BlobLoader].
 func (s *Storage) Supports(capability reflect.Type) bool {
 	switch capability {
-	case reflect.TypeFor[raidstorage.Notifier]():
+	case reflect.TypeFor[storage.Notifier]():
 		return s.readOnly
-	case reflect.TypeFor[raidstorage.BlobLoader](), reflect.TypeFor[raidstorage.BlobTaker]():
+	case reflect.TypeFor[storage.BlobLoader](), reflect.TypeFor[storage.BlobTaker]():
 		return s.blobs != nil
 	}
 	return true
@@ -198,14 +198,14 @@ func (s *Storage) Supports(capability reflect.Type) bool {
 type subscribers struct {
 	mu   sync.Mutex // held during the calls, so that cancel can wait for them
 	next int
-	all  map[int]func(raidstorage.Invalidation)
+	all  map[int]func(storage.Invalidation)
 }
 
-func (b *subscribers) add(notify func(raidstorage.Invalidation)) (cancel func()) {
+func (b *subscribers) add(notify func(storage.Invalidation)) (cancel func()) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.all == nil {
-		b.all = make(map[int]func(raidstorage.Invalidation))
+		b.all = make(map[int]func(storage.Invalidation))
 	}
 	id := b.next
 	b.next++
@@ -223,7 +223,7 @@ func (b *subscribers) empty() bool {
 	return len(b.all) == 0
 }
 
-func (b *subscribers) call(inv raidstorage.Invalidation) {
+func (b *subscribers) call(inv storage.Invalidation) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, notify := range b.all {

@@ -11,8 +11,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Python commits in another process, all the time that Go follows, and packs.
@@ -33,12 +33,12 @@ func TestFollowBesidePython(t *testing.T) {
 	}
 	answers := bufio.NewReader(out)
 	ask := func(line string) { fmt.Fprintln(in, line) }
-	answer := func() raidstorage.TID {
+	answer := func() storage.TID {
 		line, err := answers.ReadString('\n')
 		if err != nil {
 			t.Fatal(err)
 		}
-		tid, err := raidstorage.ParseTID(strings.TrimSpace(line))
+		tid, err := storage.ParseTID(strings.TrimSpace(line))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -47,11 +47,11 @@ func TestFollowBesidePython(t *testing.T) {
 	ask("3")
 	last := answer()
 	s := openFor(t, path, filestorage.Options{ReadOnly: true})
-	var told []raidstorage.TID
-	defer s.Subscribe(func(inv raidstorage.Invalidation) { told = append(told, inv.TID) })()
+	var told []storage.TID
+	defer s.Subscribe(func(inv storage.Invalidation) { told = append(told, inv.TID) })()
 	for range 3 {
 		ask("300")
-		done := make(chan raidstorage.TID, 1)
+		done := make(chan storage.TID, 1)
 		go func() { done <- answer() }()
 		for running := true; running; {
 			select {
@@ -87,7 +87,7 @@ func TestFollowBesidePython(t *testing.T) {
 }
 
 // wantFollowed compares what the storage shows with the file opened now.
-func wantFollowed(t *testing.T, s *filestorage.Storage, last raidstorage.TID) {
+func wantFollowed(t *testing.T, s *filestorage.Storage, last storage.TID) {
 	t.Helper()
 	if tid, err := s.LastTID(t.Context()); err != nil || tid != last {
 		t.Errorf("the last is %v (%v), Python's %v", tid, err, last)

@@ -9,8 +9,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // followed returns a storage, and one that follows it.
@@ -37,15 +37,15 @@ func wantSame(t *testing.T, r, w *filestorage.Storage) {
 func TestFollowShowsWhatAWriterAppends(t *testing.T) {
 	t.Parallel()
 	w, r := followed(t)
-	var got []raidstorage.Invalidation
-	n, err := raidstorage.Can[raidstorage.Notifier](r)
+	var got []storage.Invalidation
+	n, err := storage.Can[storage.Notifier](r)
 	if err != nil {
 		t.Fatal(err)
 	}
-	cancel := n.Subscribe(func(inv raidstorage.Invalidation) { got = append(got, inv) })
+	cancel := n.Subscribe(func(inv storage.Invalidation) { got = append(got, inv) })
 	follow(t, r)
 	a := put(t, w, 1, "one")
-	b := commit(t, w, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+	b := commit(t, w, storage.Meta{}, func(txn storage.Txn) error {
 		if err := txn.Store(t.Context(), 2, 0, []byte("two")); err != nil {
 			return err
 		}
@@ -56,7 +56,7 @@ func TestFollowShowsWhatAWriterAppends(t *testing.T) {
 	}
 	follow(t, r)
 	wantSame(t, r, w)
-	want := []raidstorage.Invalidation{{TID: a, OIDs: []raidstorage.OID{1}}, {TID: b, OIDs: []raidstorage.OID{2, 3}}}
+	want := []storage.Invalidation{{TID: a, OIDs: []storage.OID{1}}, {TID: b, OIDs: []storage.OID{2, 3}}}
 	if diff := cmp.Diff(got, want); diff != "" {
 		t.Errorf("invalidations (-got +want):\n%s", diff)
 	}
@@ -82,11 +82,11 @@ func TestFollowLearnsWhichPythonWasFirst(t *testing.T) {
 	t.Parallel()
 	for _, python2 := range []bool{false, true} {
 		w, r := followed(t)
-		commit(t, w, raidstorage.Meta{Python2: python2}, func(txn raidstorage.Txn) error {
+		commit(t, w, storage.Meta{Python2: python2}, func(txn storage.Txn) error {
 			return txn.Store(t.Context(), 0, 0, []byte("root"))
 		})
 		follow(t, r)
-		if got := raidstorage.HoldsPython2(r); got != python2 {
+		if got := storage.HoldsPython2(r); got != python2 {
 			t.Errorf("Python 2 is %v, want %v", got, python2)
 		}
 	}
@@ -95,9 +95,9 @@ func TestFollowLearnsWhichPythonWasFirst(t *testing.T) {
 func TestOnlyAReadOnlyStorageFollows(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
-	wantErr[*raidstorage.InvalidError](t, s.Follow(t.Context()))
-	_, err := raidstorage.Can[raidstorage.Notifier](s)
-	wantErr[*raidstorage.UnsupportedError](t, err)
+	wantErr[*storage.InvalidError](t, s.Follow(t.Context()))
+	_, err := storage.Can[storage.Notifier](s)
+	wantErr[*storage.UnsupportedError](t, err)
 }
 
 // The writer cuts transactions off and commits others, shorter or longer ones.
@@ -126,8 +126,8 @@ func TestFollowNoticesAnotherFile(t *testing.T) {
 	first := put(t, w, 1, "one")
 	second := put(t, w, 2, "two")
 	follow(t, r)
-	var seen []raidstorage.TID
-	for txn, err := range r.Iterate(t.Context(), 0, raidstorage.MaxTID) {
+	var seen []storage.TID
+	for txn, err := range r.Iterate(t.Context(), 0, storage.MaxTID) {
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -141,7 +141,7 @@ func TestFollowNoticesAnotherFile(t *testing.T) {
 			wantSame(t, r, other)
 		}
 	}
-	if diff := cmp.Diff(seen, []raidstorage.TID{first, second}); diff != "" {
+	if diff := cmp.Diff(seen, []storage.TID{first, second}); diff != "" {
 		t.Errorf("iterated (-got +want):\n%s", diff)
 	}
 	if got := current(t, r, 7); got != "seven" {
@@ -159,7 +159,7 @@ func TestFollowWhileOthersReadAndWrite(t *testing.T) {
 	for committer := range 3 {
 		wg.Go(func() {
 			for range 30 {
-				put(t, w, raidstorage.OID(committer), "some data")
+				put(t, w, storage.OID(committer), "some data")
 			}
 		})
 	}
@@ -179,8 +179,8 @@ func TestFollowWhileOthersReadAndWrite(t *testing.T) {
 				t.Error(err)
 				return
 			}
-			n := raidstorage.TID(0)
-			for txn, err := range r.Iterate(context.Background(), 0, raidstorage.MaxTID) {
+			n := storage.TID(0)
+			for txn, err := range r.Iterate(context.Background(), 0, storage.MaxTID) {
 				if err != nil {
 					t.Error(err)
 					return

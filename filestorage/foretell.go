@@ -8,16 +8,16 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
-var _ raidstorage.Foreteller = (*Storage)(nil)
+var _ storage.Foreteller = (*Storage)(nil)
 
-// Foretell pre-validates a vote. It implements [raidstorage.Foreteller]. If it returns true,
+// Foretell pre-validates a vote. It implements [storage.Foreteller]. If it returns true,
 // Vote accepts the transaction.
-func (s *Storage) Foretell(voter raidstorage.Storage, plans []raidstorage.Plan, size int64) bool {
-	if voter != raidstorage.Storage(s) || s.readOnly || size > maxEarlyVoteBytes || !s.reserve.ready(s) {
+func (s *Storage) Foretell(voter storage.Storage, plans []storage.Plan, size int64) bool {
+	if voter != storage.Storage(s) || s.readOnly || size > maxEarlyVoteBytes || !s.reserve.ready(s) {
 		return false
 	}
 	sc := s.scratch()
@@ -27,7 +27,7 @@ func (s *Storage) Foretell(voter raidstorage.Storage, plans []raidstorage.Plan, 
 		if err != nil {
 			return false
 		}
-		fits := pos == 0 && !p.Check && raidstorage.CheckStoredOID(p.OID, p.Serial) == nil
+		fits := pos == 0 && !p.Check && storage.CheckStoredOID(p.OID, p.Serial) == nil
 		if pos != 0 {
 			h, ok := v.cachedHeader(pos, sc.buf[:recordHeaderLen])
 			// Without data it is a deletion or an undo, which Vote looks into.
@@ -40,7 +40,7 @@ func (s *Storage) Foretell(voter raidstorage.Storage, plans []raidstorage.Plan, 
 	return s.writable() == nil
 }
 
-// Packs returns a value that changes after every pack. It implements [raidstorage.Foreteller].
+// Packs returns a value that changes after every pack. It implements [storage.Foreteller].
 func (s *Storage) Packs() uint64 { return s.packs.Load() + 1 }
 
 // cachedHeader reads the header of a record, if that needs no disk.

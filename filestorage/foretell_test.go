@@ -8,8 +8,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // stingyDisk has room for nothing but what the storage gives back, which others take if it is not used.
@@ -68,13 +68,13 @@ func TestWhatWasForetoldFitsOnAFullDisk(t *testing.T) {
 	if got := roomsOf(t, data); len(got) != 1 || !strings.HasSuffix(got[0], " (deleted)") {
 		t.Errorf("the room is kept by %q", got)
 	}
-	plans := []raidstorage.Plan{{OID: 2}}
+	plans := []storage.Plan{{OID: 2}}
 	if !s.Foretell(s, plans, 1<<20) || s.Foretell(s, plans, 1<<20+1) {
 		t.Error("a megabyte is foretold, and no more than that")
 	}
 	disk.left, disk.s, disk.cuts = filestorage.RoomLeft(s), s, 0
-	commit := func(oid raidstorage.OID, foretold bool) error {
-		txn, err := s.Begin(t.Context(), raidstorage.Meta{Foretold: foretold})
+	commit := func(oid storage.OID, foretold bool) error {
+		txn, err := s.Begin(t.Context(), storage.Meta{Foretold: foretold})
 		if err != nil {
 			return err
 		}
@@ -94,7 +94,7 @@ func TestWhatWasForetoldFitsOnAFullDisk(t *testing.T) {
 		t.Errorf("what was not foretold got the kept room: %v", err)
 	}
 	again := 0
-	for oid := range raidstorage.OID(10) {
+	for oid := range storage.OID(10) {
 		if err := commit(10+oid, true); err != nil {
 			t.Errorf("what was foretold: %v", err)
 		}

@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // The format of ZODB/FileStorage/format.py. A file is 4 bytes of magic and then
@@ -30,25 +30,25 @@ const (
 	trailerLen      = 8
 	pointerLen      = 8
 	minTxnLen       = txnHeaderLen + trailerLen
-	maxTxnHeaderLen = txnHeaderLen + 3*raidstorage.MaxMetaBytes
+	maxTxnHeaderLen = txnHeaderLen + 3*storage.MaxMetaBytes
 	firstRecordPos  = magicLen + txnHeaderLen
 	statusOffset    = 16 // of the status byte in a transaction
 )
 
-// Statuses that only the file knows: raidstorage.TxnStatus has the others.
+// Statuses that only the file knows: storage.TxnStatus has the others.
 const (
 	// statusCheckpoint marks a transaction that has voted but not finished.
-	statusCheckpoint = raidstorage.TxnStatus('c')
+	statusCheckpoint = storage.TxnStatus('c')
 	// statusUndone marks a transaction that ancient ZODBs undid in place: all
 	// readers pass over it.
-	statusUndone = raidstorage.TxnStatus('u')
+	statusUndone = storage.TxnStatus('u')
 )
 
 // defect is a place where the bytes are not what the format says.
 type defect struct {
 	pos    int64
-	oid    raidstorage.OID
-	tid    raidstorage.TID
+	oid    storage.OID
+	tid    storage.TID
 	reason string
 	// torn is true if a write that never ended explains it: bytes that are missing
 	// or were never written. Else written bytes have changed.
@@ -62,9 +62,9 @@ func (f *defect) Error() string { return fmt.Sprintf("at offset %d: %s", f.pos, 
 // txnHeader is the fixed part of a transaction, with its place.
 type txnHeader struct {
 	pos                      int64
-	tid                      raidstorage.TID
+	tid                      storage.TID
 	length                   int64 // without the trailer
-	status                   raidstorage.TxnStatus
+	status                   storage.TxnStatus
 	userLen, descLen, extLen int
 }
 
@@ -81,8 +81,8 @@ func (h txnHeader) next() int64    { return h.pos + h.length + trailerLen }
 func decodeTxnHeader(b []byte, pos int64) (h txnHeader, length uint64) {
 	return txnHeader{
 		pos:     pos,
-		tid:     raidstorage.TID(binary.BigEndian.Uint64(b)),
-		status:  raidstorage.TxnStatus(b[statusOffset]),
+		tid:     storage.TID(binary.BigEndian.Uint64(b)),
+		status:  storage.TxnStatus(b[statusOffset]),
 		userLen: int(binary.BigEndian.Uint16(b[17:])),
 		descLen: int(binary.BigEndian.Uint16(b[19:])),
 		extLen:  int(binary.BigEndian.Uint16(b[21:])),
@@ -100,18 +100,18 @@ func parseTxnHeader(b []byte, pos, fileEnd int64) (txnHeader, *defect) {
 		return h, &defect{pos: pos, tid: h.tid, torn: true, reason: "transaction is shorter than its header"}
 	}
 	h.length = int64(length)
-	if h.tid == 0 || h.tid > raidstorage.MaxTID {
+	if h.tid == 0 || h.tid > storage.MaxTID {
 		return h, &defect{pos: pos, tid: h.tid, reason: "invalid transaction id"}
 	}
 	switch h.status {
-	case raidstorage.StatusNormal, raidstorage.StatusPacked, statusUndone, statusCheckpoint:
+	case storage.StatusNormal, storage.StatusPacked, statusUndone, statusCheckpoint:
 		return h, nil
 	}
 	return h, &defect{pos: pos, tid: h.tid, reason: fmt.Sprintf("transaction status is %q", byte(h.status))}
 }
 
 // appendTxnHeader appends the header and the metadata of a transaction.
-func appendTxnHeader(b []byte, status raidstorage.TxnStatus, length int64, meta *raidstorage.Meta) []byte {
+func appendTxnHeader(b []byte, status storage.TxnStatus, length int64, meta *storage.Meta) []byte {
 	b = binary.BigEndian.AppendUint64(b, uint64(meta.TID))
 	b = binary.BigEndian.AppendUint64(b, uint64(length))
 	b = append(b, byte(status))
@@ -126,8 +126,8 @@ func appendTxnHeader(b []byte, status raidstorage.TxnStatus, length int64, meta 
 // recordHeader is a record without its data, with its place.
 type recordHeader struct {
 	pos  int64
-	oid  raidstorage.OID
-	tid  raidstorage.TID
+	oid  storage.OID
+	tid  storage.TID
 	prev int64 // position of the object's previous record, 0 for none
 	txn  int64 // position of the transaction
 	size int64 // of the data, 0 if there is a back pointer instead
@@ -160,8 +160,8 @@ func parseRecordHeader(b []byte, pos, end int64) (recordHeader, *defect) {
 	}
 	h := recordHeader{
 		pos: pos,
-		oid: raidstorage.OID(binary.BigEndian.Uint64(b)),
-		tid: raidstorage.TID(binary.BigEndian.Uint64(b[8:])),
+		oid: storage.OID(binary.BigEndian.Uint64(b)),
+		tid: storage.TID(binary.BigEndian.Uint64(b[8:])),
 	}
 	prev, txn := binary.BigEndian.Uint64(b[16:]), binary.BigEndian.Uint64(b[24:])
 	version, size := binary.BigEndian.Uint16(b[32:]), binary.BigEndian.Uint64(b[34:])

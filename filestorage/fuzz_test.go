@@ -8,9 +8,9 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // FuzzOpen opens any bytes as a file: it must open or say why not, and what it
@@ -63,7 +63,7 @@ func openAndDump(ctx context.Context, path string, opts filestorage.Options) (st
 
 func wantRefusal(t *testing.T, err error) {
 	t.Helper()
-	if _, ok := errors.AsType[*raidstorage.CorruptError](err); !ok {
+	if _, ok := errors.AsType[*storage.CorruptError](err); !ok {
 		t.Fatalf("%v (%T) is not a *CorruptError", err, err)
 	}
 }

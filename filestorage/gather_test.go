@@ -9,9 +9,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // syncTime is simulated, as all time here.
@@ -20,8 +20,8 @@ const syncTime = 2 * time.Millisecond
 // pacedDisk is a file whose syncs take syncTime, with the storage that has it.
 type pacedDisk struct {
 	filestorage.File
-	storage *filestorage.Storage
-	oids    atomic.Uint64
+	store *filestorage.Storage
+	oids  atomic.Uint64
 }
 
 func (d *pacedDisk) Sync() error {
@@ -34,7 +34,7 @@ func onPacedDisk(t *testing.T, test func(*testing.T, *pacedDisk)) {
 	synctest.Test(t, func(t *testing.T) {
 		d := &pacedDisk{}
 		var err error
-		d.storage, err = filestorage.OpenWith(t.Context(), filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{},
+		d.store, err = filestorage.OpenWith(t.Context(), filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{},
 			func(f filestorage.File) filestorage.File {
 				d.File = f
 				return d
@@ -42,7 +42,7 @@ func onPacedDisk(t *testing.T, test func(*testing.T, *pacedDisk)) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer d.storage.Close()
+		defer d.store.Close()
 		d.commit(t) // the first one of a file takes two syncs
 		test(t, d)
 	})
@@ -51,9 +51,9 @@ func onPacedDisk(t *testing.T, test func(*testing.T, *pacedDisk)) {
 // commit commits a new object, and returns how long that took.
 func (d *pacedDisk) commit(t *testing.T) time.Duration {
 	began := time.Now()
-	txn, err := d.storage.Begin(t.Context(), raidstorage.Meta{})
+	txn, err := d.store.Begin(t.Context(), storage.Meta{})
 	if err == nil {
-		err = txn.Store(t.Context(), raidstorage.OID(d.oids.Add(1)), 0, []byte("x"))
+		err = txn.Store(t.Context(), storage.OID(d.oids.Add(1)), 0, []byte("x"))
 	}
 	if err == nil {
 		_, err = txn.Vote(t.Context())

@@ -10,8 +10,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // The golden files are what Python's FileStorage wrote:
@@ -127,10 +127,10 @@ func TestRestoringAPackedFileKeepsWhatRecordsRepeat(t *testing.T) {
 }
 
 // repeats returns the DataTID of each last record of an object in a transaction.
-func repeats(t testing.TB, s raidstorage.Storage) map[string]string {
+func repeats(t testing.TB, s storage.Storage) map[string]string {
 	t.Helper()
 	all := map[string]string{}
-	for txn, err := range s.Iterate(t.Context(), 0, raidstorage.MaxTID) {
+	for txn, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -147,13 +147,13 @@ func repeats(t testing.TB, s raidstorage.Storage) map[string]string {
 	return all
 }
 
-func copyAll(t testing.TB, from, to raidstorage.Storage) {
+func copyAll(t testing.TB, from, to storage.Storage) {
 	t.Helper()
-	for txn, err := range from.Iterate(t.Context(), 0, raidstorage.MaxTID) {
+	for txn, err := range from.Iterate(t.Context(), 0, storage.MaxTID) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		commit(t, to, txn.Meta, func(out raidstorage.Txn) error {
+		commit(t, to, txn.Meta, func(out storage.Txn) error {
 			for r, err := range txn.Records {
 				if err != nil {
 					return err
@@ -183,15 +183,15 @@ func TestUndoAndCommitGoOnInWhatPythonWrote(t *testing.T) {
 		t.Errorf("after undoing the last undo object 1 is %q, want %q", got, "changed")
 	}
 	put(t, s, 9, "nine")
-	_, err = commitErr(t, s, func(txn raidstorage.Txn) error { return raidstorage.Undo(t.Context(), txn, 0x03fb7b0700000000) })
-	if _, ok := errors.AsType[*raidstorage.UndoError](err); !ok {
+	_, err = commitErr(t, s, func(txn storage.Txn) error { return storage.Undo(t.Context(), txn, 0x03fb7b0700000000) })
+	if _, ok := errors.AsType[*storage.UndoError](err); !ok {
 		t.Errorf("undoing a packed transaction gives %v, want *UndoError", err)
 	}
 }
 
-func current(t testing.TB, s raidstorage.Storage, oid raidstorage.OID) string {
+func current(t testing.TB, s storage.Storage, oid storage.OID) string {
 	t.Helper()
-	rev, err := s.LoadBefore(t.Context(), oid, raidstorage.MaxTID)
+	rev, err := s.LoadBefore(t.Context(), oid, storage.MaxTID)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -199,9 +199,9 @@ func current(t testing.TB, s raidstorage.Storage, oid raidstorage.OID) string {
 }
 
 // commitErr is commit for what may fail.
-func commitErr(t testing.TB, s raidstorage.Storage, stage func(txn raidstorage.Txn) error) (raidstorage.TID, error) {
+func commitErr(t testing.TB, s storage.Storage, stage func(txn storage.Txn) error) (storage.TID, error) {
 	t.Helper()
-	txn, err := s.Begin(t.Context(), raidstorage.Meta{})
+	txn, err := s.Begin(t.Context(), storage.Meta{})
 	if err != nil {
 		return 0, err
 	}

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // How commits share syncs.
@@ -81,7 +81,7 @@ const (
 // deferredStatus is a finished transaction whose status in the file is 'c' still.
 type deferredStatus struct {
 	pos    int64
-	status raidstorage.TxnStatus
+	status storage.TxnStatus
 }
 
 // enqueue puts the voted transaction into the queue. The caller holds the commit
@@ -249,7 +249,7 @@ func (s *Storage) drain(ctx context.Context) error {
 }
 
 // Flush waits until the finished transactions are durable. It implements
-// [raidstorage.Flusher].
+// [storage.Flusher].
 func (s *Storage) Flush(ctx context.Context) error {
 	if err := s.enter(); err != nil {
 		return err

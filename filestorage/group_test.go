@@ -12,8 +12,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // gate is a file whose syncs wait, and may fail.
@@ -38,12 +38,12 @@ func (g *gate) Sync() error {
 }
 
 // gated returns a storage with object 1 in it; after that, syncs wait.
-func gated(t *testing.T) (*filestorage.Storage, *gate, raidstorage.TID) {
+func gated(t *testing.T) (*filestorage.Storage, *gate, storage.TID) {
 	t.Helper()
 	return gatedWith(t, filestorage.Options{})
 }
 
-func gatedWith(t *testing.T, opts filestorage.Options) (*filestorage.Storage, *gate, raidstorage.TID) {
+func gatedWith(t *testing.T, opts filestorage.Options) (*filestorage.Storage, *gate, storage.TID) {
 	t.Helper()
 	g := &gate{reached: make(chan struct{}), pass: make(chan error)}
 	g.open.Store(true)
@@ -63,9 +63,9 @@ func gatedWith(t *testing.T, opts filestorage.Options) (*filestorage.Storage, *g
 	return s, g, tid
 }
 
-func voted(t *testing.T, s raidstorage.Storage, oid raidstorage.OID, serial raidstorage.TID, data string) (raidstorage.Txn, raidstorage.Vote) {
+func voted(t *testing.T, s storage.Storage, oid storage.OID, serial storage.TID, data string) (storage.Txn, storage.Vote) {
 	t.Helper()
-	txn := begin(t, s, raidstorage.Meta{})
+	txn := begin(t, s, storage.Meta{})
 	if err := txn.Store(t.Context(), oid, serial, []byte(data)); err != nil {
 		t.Fatal(err)
 	}
@@ -78,11 +78,11 @@ func voted(t *testing.T, s raidstorage.Storage, oid raidstorage.OID, serial raid
 
 // finished is what Finish returned.
 type finished struct {
-	tid raidstorage.TID
+	tid storage.TID
 	err error
 }
 
-func finishLater(t *testing.T, txn raidstorage.Txn) <-chan finished {
+func finishLater(t *testing.T, txn storage.Txn) <-chan finished {
 	t.Helper()
 	c := make(chan finished, 1)
 	go func() {
@@ -103,7 +103,7 @@ func TestAVoteOverlapsTheSyncBefore(t *testing.T) {
 		t.Errorf("object 1 is %q before it is durable", got)
 	}
 	// LastTID must be the same all the time that b has the lock, so it waits for a.
-	last := make(chan raidstorage.TID, 1)
+	last := make(chan storage.TID, 1)
 	go func() {
 		tid, err := s.LastTID(context.Background())
 		if err != nil {
@@ -144,12 +144,12 @@ func TestAQueuedTransactionIsCurrentForTheNextVote(t *testing.T) {
 	a, _ := voted(t, s, 1, first, "a")
 	aDone := finishLater(t, a)
 	<-g.reached
-	late := begin(t, s, raidstorage.Meta{})
+	late := begin(t, s, storage.Meta{})
 	if err := late.Store(t.Context(), 1, first, []byte("late")); err != nil {
 		t.Fatal(err)
 	}
 	_, err := late.Vote(t.Context())
-	conflict := wantErr[*raidstorage.ConflictError](t, err)
+	conflict := wantErr[*storage.ConflictError](t, err)
 	c, vote := voted(t, s, 1, conflict.Committed, "c")
 	if vote.Last != conflict.Committed {
 		t.Errorf("Vote.Last is %v, the conflict was with %v", vote.Last, conflict.Committed)
@@ -195,7 +195,7 @@ func TestAFailedSyncFailsAllThatWait(t *testing.T) {
 			g.pass <- nil
 			<-g.reached
 		}
-		for oid := raidstorage.OID(2); oid < 5; oid++ {
+		for oid := storage.OID(2); oid < 5; oid++ {
 			txn, _ := voted(t, s, oid, 0, "b")
 			done = append(done, finishLater(t, txn))
 			wantQueued(t, s, len(done))
@@ -204,15 +204,15 @@ func TestAFailedSyncFailsAllThatWait(t *testing.T) {
 		g.open.Store(true)
 		g.pass <- syscall.EIO
 		for _, c := range done {
-			unknown := wantErr[*raidstorage.OutcomeUnknownError](t, (<-c).err)
+			unknown := wantErr[*storage.OutcomeUnknownError](t, (<-c).err)
 			if !errors.Is(unknown, syscall.EIO) {
 				t.Errorf("%v does not say why", unknown)
 			}
 		}
 		_, err := last.Finish(t.Context())
-		wantErr[*raidstorage.OutcomeUnknownError](t, err)
-		_, err = s.Begin(t.Context(), raidstorage.Meta{})
-		if refused := wantErr[*raidstorage.ReadOnlyError](t, err); !strings.Contains(refused.Reason, "input/output") {
+		wantErr[*storage.OutcomeUnknownError](t, err)
+		_, err = s.Begin(t.Context(), storage.Meta{})
+		if refused := wantErr[*storage.ReadOnlyError](t, err); !strings.Contains(refused.Reason, "input/output") {
 			t.Errorf("%v does not say why", refused)
 		}
 		if got := mustDump(t, s); got != want {
@@ -231,7 +231,7 @@ func TestAFailedSyncFailsAllThatWait(t *testing.T) {
 }
 
 // abortVoted has a voted transaction cut off.
-func abortVoted(t *testing.T, s raidstorage.Storage) {
+func abortVoted(t *testing.T, s storage.Storage) {
 	t.Helper()
 	txn, _ := voted(t, s, 99, 0, "aborted")
 	if err := txn.Abort(t.Context()); err != nil {
@@ -259,11 +259,11 @@ func TestManyCommittersShareSyncs(t *testing.T) {
 	var wg sync.WaitGroup
 	for i := range committers {
 		wg.Go(func() {
-			var serial raidstorage.TID
+			var serial storage.TID
 			for n := range each {
-				txn, err := s.Begin(context.Background(), raidstorage.Meta{})
+				txn, err := s.Begin(context.Background(), storage.Meta{})
 				if err == nil {
-					err = txn.Store(context.Background(), raidstorage.OID(100+i), serial, fmt.Append(nil, n))
+					err = txn.Store(context.Background(), storage.OID(100+i), serial, fmt.Append(nil, n))
 				}
 				if err == nil {
 					_, err = txn.Vote(context.Background())
@@ -275,7 +275,7 @@ func TestManyCommittersShareSyncs(t *testing.T) {
 					t.Error(err)
 					return
 				}
-				rev, err := s.LoadBefore(context.Background(), raidstorage.OID(100+i), raidstorage.MaxTID)
+				rev, err := s.LoadBefore(context.Background(), storage.OID(100+i), storage.MaxTID)
 				if err != nil || rev.Serial != serial {
 					t.Errorf("%v is read as %v (%v)", serial, rev.Serial, err)
 				}
@@ -287,7 +287,7 @@ func TestManyCommittersShareSyncs(t *testing.T) {
 		t.Errorf("%d syncs for %d transactions", syncs, committers*each)
 	}
 	n := 0
-	for _, err := range s.Iterate(t.Context(), 0, raidstorage.MaxTID) {
+	for _, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -302,15 +302,15 @@ func TestManyCommittersShareSyncs(t *testing.T) {
 func TestDeferredTransactionsAreDurableAfterFlush(t *testing.T) {
 	t.Parallel()
 	s, g, _ := gated(t)
-	tid := raidstorage.TID(1) << 60
-	for i := range raidstorage.TID(5) {
-		status := raidstorage.StatusPacked
+	tid := storage.TID(1) << 60
+	for i := range storage.TID(5) {
+		status := storage.StatusPacked
 		if i > 2 {
-			status = raidstorage.StatusNormal
+			status = storage.StatusNormal
 		}
-		meta := raidstorage.Meta{TID: tid + i, Status: status, Deferred: true}
-		commit(t, s, meta, func(txn raidstorage.Txn) error { // no sync waits
-			return txn.Restore(t.Context(), raidstorage.Record{OID: 5, TID: tid + i, Data: fmt.Append(nil, i)})
+		meta := storage.Meta{TID: tid + i, Status: status, Deferred: true}
+		commit(t, s, meta, func(txn storage.Txn) error { // no sync waits
+			return txn.Restore(t.Context(), storage.Record{OID: 5, TID: tid + i, Data: fmt.Append(nil, i)})
 		})
 	}
 	want := mustDump(t, s)
@@ -318,7 +318,7 @@ func TestDeferredTransactionsAreDurableAfterFlush(t *testing.T) {
 		t.Errorf("the last is %v (%v)", last, err)
 	}
 	infos, err := s.History(t.Context(), 5, 10)
-	if err != nil || len(infos) != 5 || infos[0].Status != raidstorage.StatusNormal || infos[4].Status != raidstorage.StatusPacked {
+	if err != nil || len(infos) != 5 || infos[0].Status != storage.StatusNormal || infos[4].Status != storage.StatusPacked {
 		t.Errorf("the history is %+v (%v)", infos, err)
 	}
 	g.open.Store(true)

@@ -3,14 +3,14 @@ package filestorage
 import (
 	"context"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // History returns the transactions that changed oid, newest first. It implements
-// [raidstorage.Historian].
-func (s *Storage) History(ctx context.Context, oid raidstorage.OID, limit int) ([]raidstorage.TxnInfo, error) {
+// [storage.Historian].
+func (s *Storage) History(ctx context.Context, oid storage.OID, limit int) ([]storage.TxnInfo, error) {
 	if limit < 0 {
-		return nil, &raidstorage.InvalidError{Op: "history", Reason: "limit is negative"}
+		return nil, &storage.InvalidError{Op: "history", Reason: "limit is negative"}
 	}
 	if err := ctx.Err(); err != nil {
 		return nil, err
@@ -29,12 +29,12 @@ func (s *Storage) History(ctx context.Context, oid raidstorage.OID, limit int) (
 	}
 }
 
-func (v *view) history(ctx context.Context, oid raidstorage.OID, pos int64, limit int, sc *scratch) ([]raidstorage.TxnInfo, error) {
+func (v *view) history(ctx context.Context, oid storage.OID, pos int64, limit int, sc *scratch) ([]storage.TxnInfo, error) {
 	if pos == 0 {
-		return nil, &raidstorage.NotFoundError{OID: oid}
+		return nil, &storage.NotFoundError{OID: oid}
 	}
 	buf := v.bufferOf(sc)
-	infos := make([]raidstorage.TxnInfo, 0, min(limit, 16))
+	infos := make([]storage.TxnInfo, 0, min(limit, 16))
 	for pos != 0 && len(infos) < limit {
 		if err := ctx.Err(); err != nil {
 			return nil, err
@@ -47,14 +47,14 @@ func (v *view) history(ctx context.Context, oid raidstorage.OID, pos int64, limi
 		if err != nil {
 			return nil, err
 		}
-		infos = append(infos, raidstorage.TxnInfo{Meta: meta, Size: h.size})
+		infos = append(infos, storage.TxnInfo{Meta: meta, Size: h.size})
 		pos = h.prev
 	}
 	return infos, nil
 }
 
 // metaAt reads the metadata of the transaction at pos.
-func (v *view) metaAt(pos int64) (raidstorage.Meta, error) {
+func (v *view) metaAt(pos int64) (storage.Meta, error) {
 	meta, err := v.rawMeta(pos)
 	if err != nil || meta.Status != statusCheckpoint {
 		return meta, err
@@ -68,15 +68,15 @@ func (v *view) metaAt(pos int64) (raidstorage.Meta, error) {
 	return meta, nil
 }
 
-func (v *view) rawMeta(pos int64) (raidstorage.Meta, error) {
+func (v *view) rawMeta(pos int64) (storage.Meta, error) {
 	w := &window{r: v.src, end: v.end, buf: make([]byte, metaWindow)}
 	h, bad, err := w.header(pos)
 	if err := v.s.readError(bad, err); err != nil {
-		return raidstorage.Meta{}, err
+		return storage.Meta{}, err
 	}
 	meta, err := w.meta(h)
 	if err != nil {
-		return raidstorage.Meta{}, v.s.ioError("read", err)
+		return storage.Meta{}, v.s.ioError("read", err)
 	}
 	return meta, nil
 }

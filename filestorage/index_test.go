@@ -6,8 +6,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // TestAnIndexInWhichAByteHasChangedIsIgnored, also if it is too long to be compared with the file: an object would be gone, or
@@ -17,9 +17,9 @@ func TestAnIndexInWhichAByteHasChangedIsIgnored(t *testing.T) {
 	const objects = 5000
 	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{Durability: filestorage.NoSync})
 	for first := 0; first < objects; first += objects / 5 {
-		commit(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+		commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
 			for i := range objects / 5 {
-				if err := txn.Store(t.Context(), raidstorage.OID(first+i), 0, []byte("x")); err != nil {
+				if err := txn.Store(t.Context(), storage.OID(first+i), 0, []byte("x")); err != nil {
 					return err
 				}
 			}

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"iter"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // How the index file is saved while the storage is used.
@@ -92,7 +92,7 @@ func (s *Storage) saveLoop() {
 		end, err := s.saveSnapshot()
 		if err == nil {
 			s.log.Debug("saved the index", "backend", s.path, "offset", end)
-		} else if !errors.Is(err, raidstorage.ErrClosed) {
+		} else if !errors.Is(err, storage.ErrClosed) {
 			s.log.Warn("failed to save the index", "backend", s.path, "err", err)
 		}
 	}
@@ -165,7 +165,7 @@ func (s *Storage) endSnapshot(m *indexSnapshot) {
 func (s *Storage) staleLocked(m *indexSnapshot) error {
 	switch {
 	case s.closed:
-		return raidstorage.ErrClosed
+		return storage.ErrClosed
 	case s.index != m.index || s.truncations.Load() != m.truncations || m.index.SnapshotLost():
 		return errStaleSnapshot
 	}
@@ -177,7 +177,7 @@ func (s *Storage) staleLocked(m *indexSnapshot) error {
 func (s *Storage) snapshotEntries(m *indexSnapshot, failed *error) iter.Seq[oidindex.Entry] {
 	return func(yield func(oidindex.Entry) bool) {
 		batch := make([]oidindex.Entry, 0, saveBatch)
-		for next, more := raidstorage.OID(0), true; more; {
+		for next, more := storage.OID(0), true; more; {
 			var err error
 			if batch, next, more, err = s.nextEntries(m, next, batch[:0]); err != nil {
 				*failed = err
@@ -194,7 +194,7 @@ func (s *Storage) snapshotEntries(m *indexSnapshot, failed *error) iter.Seq[oidi
 
 // nextEntries appends entries of the moment with oid ≥ from, and returns from where to
 // go on, if there are more.
-func (s *Storage) nextEntries(m *indexSnapshot, from raidstorage.OID, batch []oidindex.Entry) (_ []oidindex.Entry, next raidstorage.OID, more bool, err error) {
+func (s *Storage) nextEntries(m *indexSnapshot, from storage.OID, batch []oidindex.Entry) (_ []oidindex.Entry, next storage.OID, more bool, err error) {
 	s.mu.RLock()
 	for !m.index.Sorted() {
 		s.mu.RUnlock()

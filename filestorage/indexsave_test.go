@@ -15,8 +15,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // onSave is a log handler that calls a function, from the saver's goroutine, each time
@@ -80,7 +80,7 @@ func TestAfterAKillOnlyTheTailIsScanned(t *testing.T) {
 	s := savingStorage(t, 3_000_000, func(_ string, end int64) { ends <- end })
 	fill(t, s, 4000, 100, 1000)
 	end := <-ends
-	for oid := range raidstorage.OID(3) {
+	for oid := range storage.OID(3) {
 		put(t, s, 10_000+oid, "the tail")
 	}
 	left := abandon(t, s.Name())
@@ -144,18 +144,18 @@ func TestSavedIndexesAreThoseOfOneMoment(t *testing.T) {
 	for c := range committers {
 		wg.Go(func() {
 			random := rand.New(rand.NewPCG(seed, uint64(c)))
-			serials := make(map[raidstorage.OID]raidstorage.TID)
+			serials := make(map[storage.OID]storage.TID)
 			for range each {
-				oid := raidstorage.OID(c) << 40
+				oid := storage.OID(c) << 40
 				switch random.IntN(3) {
 				case 0:
-					oid += raidstorage.OID(random.IntN(100))
+					oid += storage.OID(random.IntN(100))
 				case 1:
-					oid |= raidstorage.OID(random.Uint64N(1 << 40))
+					oid |= storage.OID(random.Uint64N(1 << 40))
 				case 2:
-					oid += raidstorage.OID(len(serials)) << 20
+					oid += storage.OID(len(serials)) << 20
 				}
-				tid, err := commitErr(t, s, func(txn raidstorage.Txn) error {
+				tid, err := commitErr(t, s, func(txn storage.Txn) error {
 					return txn.Store(t.Context(), oid, serials[oid], fmt.Appendf(nil, "%d", random.Uint64()))
 				})
 				if err != nil {
@@ -167,13 +167,13 @@ func TestSavedIndexesAreThoseOfOneMoment(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	for serial := raidstorage.TID(0); ; { // until the saver has been there often enough
+	for serial := storage.TID(0); ; { // until the saver has been there often enough
 		select {
 		case <-enough:
 			return
 		default:
 		}
-		tid, err := commitErr(t, s, func(txn raidstorage.Txn) error {
+		tid, err := commitErr(t, s, func(txn storage.Txn) error {
 			return txn.Store(t.Context(), 1<<50, serial, []byte("more"))
 		})
 		if err != nil {
@@ -223,12 +223,12 @@ func TestAnIndexHasNoTransactionThatIsNotOnTheDisk(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
 	first := put(t, s, 1, "one")
-	for i := range raidstorage.OID(5) {
-		commit(t, s, raidstorage.Meta{Deferred: true}, func(txn raidstorage.Txn) error {
+	for i := range storage.OID(5) {
+		commit(t, s, storage.Meta{Deferred: true}, func(txn storage.Txn) error {
 			return txn.Store(t.Context(), 10+i, 0, []byte("deferred"))
 		})
 	}
-	commit(t, s, raidstorage.Meta{Deferred: true}, func(txn raidstorage.Txn) error {
+	commit(t, s, storage.Meta{Deferred: true}, func(txn storage.Txn) error {
 		return txn.Store(t.Context(), 1, first, []byte("deferred"))
 	})
 	end, err := filestorage.SaveIndexNow(s)
@@ -257,21 +257,21 @@ func (d *meanwhileDir) Create(path string) (filestorage.File, error) {
 
 func TestAnIndexOfWhatWasReplacedMeanwhileIsNotKept(t *testing.T) {
 	t.Parallel()
-	for name, change := range map[string]func(t *testing.T, s *filestorage.Storage, first, last raidstorage.TID){
-		"cut": func(t *testing.T, s *filestorage.Storage, first, last raidstorage.TID) {
+	for name, change := range map[string]func(t *testing.T, s *filestorage.Storage, first, last storage.TID){
+		"cut": func(t *testing.T, s *filestorage.Storage, first, last storage.TID) {
 			if err := s.TruncateAfter(t.Context(), first, last); err != nil {
 				t.Error(err)
 			}
 		},
-		"cut, and others committed": func(t *testing.T, s *filestorage.Storage, first, last raidstorage.TID) {
+		"cut, and others committed": func(t *testing.T, s *filestorage.Storage, first, last storage.TID) {
 			if err := s.TruncateAfter(t.Context(), first, last); err != nil {
 				t.Error(err)
 			}
 			put(t, s, 3, "3")
 			put(t, s, 4, "4")
 		},
-		"packed": func(t *testing.T, s *filestorage.Storage, _, _ raidstorage.TID) {
-			if err := s.Pack(t.Context(), raidstorage.PackOptions{Through: raidstorage.MaxTID}); err != nil {
+		"packed": func(t *testing.T, s *filestorage.Storage, _, _ storage.TID) {
+			if err := s.Pack(t.Context(), storage.PackOptions{Through: storage.MaxTID}); err != nil {
 				t.Error(err)
 			}
 		},
@@ -354,10 +354,10 @@ func TestAFailedSaveHurtsNobody(t *testing.T) {
 func TestAnIndexWithAWrongPositionIsRebuilt(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
-	for oid := range raidstorage.OID(100) {
+	for oid := range storage.OID(100) {
 		put(t, s, oid, "first")
 	}
-	for oid := range raidstorage.OID(60) {
+	for oid := range storage.OID(60) {
 		put(t, s, oid, "second")
 	}
 	want := mustDump(t, s)

@@ -14,8 +14,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // script runs testdata/fs.py and returns what it printed.
@@ -42,9 +42,9 @@ func pythonDump(t testing.TB, path string) (indexUsed bool, d string) {
 func writeAllSorts(t testing.TB, path string) {
 	t.Helper()
 	s := openFor(t, path, filestorage.Options{})
-	meta := raidstorage.Meta{User: []byte("jim"), Description: []byte("all sorts"), Extension: []byte("\x80\x03}q\x00.")}
-	first := commit(t, s, meta, func(txn raidstorage.Txn) error {
-		for oid := range raidstorage.OID(300) { // more than one page of the index
+	meta := storage.Meta{User: []byte("jim"), Description: []byte("all sorts"), Extension: []byte("\x80\x03}q\x00.")}
+	first := commit(t, s, meta, func(txn storage.Txn) error {
+		for oid := range storage.OID(300) { // more than one page of the index
 			if err := txn.Store(t.Context(), oid, 0, fmt.Appendf(nil, "object %d", oid)); err != nil {
 				return err
 			}
@@ -57,15 +57,15 @@ func writeAllSorts(t testing.TB, path string) {
 	undoTxn(t, s, undone)
 	created := put(t, s, 1000, "thousand")
 	undoTxn(t, s, created)
-	commit(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error { return txn.Delete(t.Context(), 2, first) })
-	commit(t, s, raidstorage.Meta{}, func(raidstorage.Txn) error { return nil })
+	commit(t, s, storage.Meta{}, func(txn storage.Txn) error { return txn.Delete(t.Context(), 2, first) })
+	commit(t, s, storage.Meta{}, func(storage.Txn) error { return nil })
 	last, err := s.LastTID(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
 	tid := last + 1<<32
-	commit(t, s, raidstorage.Meta{TID: tid}, func(txn raidstorage.Txn) error {
-		for _, r := range []raidstorage.Record{
+	commit(t, s, storage.Meta{TID: tid}, func(txn storage.Txn) error {
+		for _, r := range []storage.Record{
 			{OID: 1, TID: tid, Data: []byte("one"), DataTID: undone},
 			{OID: 3, TID: tid, Data: []byte("not the data of that transaction"), DataTID: first},
 			{OID: 4, TID: tid},
@@ -76,7 +76,7 @@ func writeAllSorts(t testing.TB, path string) {
 		}
 		return nil
 	})
-	b := begin(t, s, raidstorage.Meta{}) // an aborted one leaves nothing
+	b := begin(t, s, storage.Meta{}) // an aborted one leaves nothing
 	if err := b.Store(t.Context(), 5000, 0, []byte("aborted")); err != nil {
 		t.Fatal(err)
 	}

@@ -7,15 +7,15 @@ import (
 	"iter"
 	"slices"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Iterate yields transactions in file order. It implements [raidstorage.Storage]. If
+// Iterate yields transactions in file order. It implements [storage.Storage]. If
 // [Storage.TruncateAfter] removes transactions concurrently, the iteration ends with a
-// [*raidstorage.TIDOrderError], because transactions already yielded may no longer be in the
+// [*storage.TIDOrderError], because transactions already yielded may no longer be in the
 // file.
-func (s *Storage) Iterate(ctx context.Context, from, through raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
-	return func(yield func(*raidstorage.Transaction, error) bool) {
+func (s *Storage) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
+	return func(yield func(*storage.Transaction, error) bool) {
 		r, err := s.newLogReader(ctx)
 		if err != nil {
 			yield(nil, err)
@@ -24,7 +24,7 @@ func (s *Storage) Iterate(ctx context.Context, from, through raidstorage.TID) it
 		defer r.close()
 		pos, err := r.find(from)
 		for err == nil && pos < r.end {
-			var txn *raidstorage.Transaction
+			var txn *storage.Transaction
 			if txn, pos, err = r.transaction(pos); err != nil || txn.TID > through {
 				break
 			}
@@ -44,12 +44,12 @@ type logReader struct {
 	s   *Storage
 	ctx context.Context // of the one call that it serves
 	view
-	last     raidstorage.TID
+	last     storage.TID
 	deferred []deferredStatus
 	w        window
-	tail     window               // read backwards
-	batch    []raidstorage.Record // memory for readBatch
-	slab     []byte               // for the data of the next small records
+	tail     window           // read backwards
+	batch    []storage.Record // memory for readBatch
+	slab     []byte           // for the data of the next small records
 	blobs    *blobFilter
 	unmapped bool // whether the mapping is not to be trusted
 	seekGen  int  // for landmarks.note
@@ -77,7 +77,7 @@ func (s *Storage) newLogReader(ctx context.Context) (*logReader, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
-		return nil, raidstorage.ErrClosed
+		return nil, storage.ErrClosed
 	}
 	src := s.pinLocked()
 	v := s.viewLocked()
@@ -104,7 +104,7 @@ func (r *logReader) step(read func() (*defect, error)) error {
 	if r.s.truncations.Load() != r.truncations {
 		r.s.mu.RLock()
 		defer r.s.mu.RUnlock()
-		return &raidstorage.TIDOrderError{TID: r.last, Last: r.s.last}
+		return &storage.TIDOrderError{TID: r.last, Last: r.s.last}
 	}
 	return r.s.readError(bad, err)
 }
@@ -148,7 +148,7 @@ func (r *logReader) before(pos int64) (h txnHeader, err error) {
 // find returns the position of the first transaction with a tid ≥ from, or the
 // end. It walks from both ends at the same time, or from the landmarks around it, so
 // that it takes no longer than twice the way from the nearer one.
-func (r *logReader) find(from raidstorage.TID) (int64, error) {
+func (r *logReader) find(from storage.TID) (int64, error) {
 	st := r.src.order.Load()
 	if st.affects(from) {
 		return r.findUnordered(from)
@@ -186,9 +186,9 @@ func (r *logReader) find(from raidstorage.TID) (int64, error) {
 }
 
 // transaction reads the one at pos and returns it with the position of the next.
-func (r *logReader) transaction(pos int64) (txn *raidstorage.Transaction, next int64, err error) {
+func (r *logReader) transaction(pos int64) (txn *storage.Transaction, next int64, err error) {
 	var h txnHeader
-	var meta raidstorage.Meta
+	var meta storage.Meta
 	err = r.step(func() (bad *defect, err error) {
 		if h, bad, err = r.w.header(pos); bad != nil || err != nil {
 			return bad, err
@@ -211,14 +211,14 @@ func (r *logReader) transaction(pos int64) (txn *raidstorage.Transaction, next i
 	}
 	meta.StepsBack, meta.Python2 = st.affects(h.tid), r.s.python2.Load()
 	r.addSeekPoint(h, 0)
-	return &raidstorage.Transaction{Meta: meta, Records: r.records(h)}, h.next(), nil
+	return &storage.Transaction{Meta: meta, Records: r.records(h)}, h.next(), nil
 }
 
 // records yields the records of the transaction with header h, and at their end
 // checks that the transaction ends there. It reads some of them at a time, in memory
 // that they share: single allocations and steps would take a third of the time.
-func (r *logReader) records(h txnHeader) iter.Seq2[raidstorage.Record, error] {
-	return func(yield func(raidstorage.Record, error) bool) {
+func (r *logReader) records(h txnHeader) iter.Seq2[storage.Record, error] {
+	return func(yield func(storage.Record, error) bool) {
 		batch := r.batch
 		r.batch = nil // a range within this one takes memory of its own
 		defer func() { r.batch = batch }()
@@ -227,7 +227,7 @@ func (r *logReader) records(h txnHeader) iter.Seq2[raidstorage.Record, error] {
 			batch, pos, err = r.readBatch(batch[:0], pos, h)
 			for i := range batch {
 				if err := r.s.attachBlob(&batch[i], r.blobs); err != nil {
-					yield(raidstorage.Record{}, err)
+					yield(storage.Record{}, err)
 					return
 				}
 				if !yield(batch[i], nil) {
@@ -235,13 +235,13 @@ func (r *logReader) records(h txnHeader) iter.Seq2[raidstorage.Record, error] {
 				}
 			}
 			if err != nil {
-				yield(raidstorage.Record{}, err)
+				yield(storage.Record{}, err)
 				return
 			}
 		}
 		err := r.step(func() (*defect, error) { return r.w.trailer(h) })
 		if err != nil {
-			yield(raidstorage.Record{}, err)
+			yield(storage.Record{}, err)
 		}
 	}
 }
@@ -256,7 +256,7 @@ const (
 
 // readBatch appends the records from pos on to batch, some of them, and returns where
 // the next one is. With an error, they are those before it.
-func (r *logReader) readBatch(batch []raidstorage.Record, pos int64, h txnHeader) ([]raidstorage.Record, int64, error) {
+func (r *logReader) readBatch(batch []storage.Record, pos int64, h txnHeader) ([]storage.Record, int64, error) {
 	have, from := len(batch), pos
 	err := r.step(func() (*defect, error) {
 		batch, pos = batch[:have], from
@@ -265,7 +265,7 @@ func (r *logReader) readBatch(batch []raidstorage.Record, pos int64, h txnHeader
 			if bad != nil || err != nil {
 				return bad, err
 			}
-			out := raidstorage.Record{OID: rec.oid, TID: rec.tid}
+			out := storage.Record{OID: rec.oid, TID: rec.tid}
 			if err := r.fill(&out, rec); err != nil {
 				return nil, err
 			}
@@ -273,7 +273,7 @@ func (r *logReader) readBatch(batch []raidstorage.Record, pos int64, h txnHeader
 		}
 		return r.checkMapped(h)
 	})
-	if _, cut := errors.AsType[*raidstorage.TIDOrderError](err); cut {
+	if _, cut := errors.AsType[*storage.TIDOrderError](err); cut {
 		batch = batch[:0] // they may be others than those that were there
 	}
 	return batch, pos, err
@@ -290,7 +290,7 @@ func (r *logReader) checkMapped(h txnHeader) (*defect, error) {
 }
 
 // fill reads the data of rec into out.
-func (r *logReader) fill(out *raidstorage.Record, rec recordHeader) error {
+func (r *logReader) fill(out *storage.Record, rec recordHeader) error {
 	switch {
 	case rec.size > slabSize/4 && rec.next() <= int64(len(r.w.m)):
 		out.Data = slices.Clip(append([]byte(nil), r.w.m[rec.data():rec.next()]...)) // spares clearing it first
@@ -322,7 +322,7 @@ func (r *logReader) resolveStatus(h *txnHeader) {
 
 // finalStatus returns the status that the transaction at pos will have in the file,
 // 'c' if it is not one of those that are finished.
-func finalStatus(all []deferredStatus, pos int64) raidstorage.TxnStatus {
+func finalStatus(all []deferredStatus, pos int64) storage.TxnStatus {
 	i, found := slices.BinarySearchFunc(all, pos, func(u deferredStatus, pos int64) int { return cmp.Compare(u.pos, pos) })
 	if !found {
 		return statusCheckpoint

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // seekIndex are places in a file at which transactions begin, some way apart. Whoever
@@ -20,7 +20,7 @@ type seekIndex struct {
 }
 
 type seekPoint struct {
-	tid raidstorage.TID
+	tid storage.TID
 	pos int64
 }
 
@@ -37,7 +37,7 @@ func (l *seekIndex) generation() (truncations int) {
 }
 
 // add notes that the transaction tid begins at pos, unless that is close to another one.
-func (l *seekIndex) add(tid raidstorage.TID, pos int64, truncations int) {
+func (l *seekIndex) add(tid storage.TID, pos int64, truncations int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.spacing = max(l.spacing, seekSpacing)
@@ -65,14 +65,14 @@ func (l *seekIndex) add(tid raidstorage.TID, pos int64, truncations int) {
 	})
 }
 
-func (l *seekIndex) searchLocked(tid raidstorage.TID) (i int, found bool) {
-	return slices.BinarySearchFunc(l.points, tid, func(p seekPoint, tid raidstorage.TID) int { return cmp.Compare(p.tid, tid) })
+func (l *seekIndex) searchLocked(tid storage.TID) (i int, found bool) {
+	return slices.BinarySearchFunc(l.points, tid, func(p seekPoint, tid storage.TID) int { return cmp.Compare(p.tid, tid) })
 }
 
 // around returns where to look for the first transaction with a tid ≥ from: it begins at
 // front or later, and at back if it does not before. start and end are the first and the
 // last place that there are.
-func (l *seekIndex) around(from raidstorage.TID, start, end int64) (front, back int64) {
+func (l *seekIndex) around(from storage.TID, start, end int64) (front, back int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	i, _ := l.searchLocked(from)

@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // countedReads is a file that counts the bytes that are read from it.
@@ -23,20 +23,20 @@ func (f *countedReads) ReadAt(b []byte, off int64) (int, error) {
 	return n, err
 }
 
-const markedBase = raidstorage.TID(1) << 62
+const markedBase = storage.TID(1) << 62
 
 // restoreSized appends a transaction with one object of a size.
-func restoreSized(t testing.TB, s raidstorage.Storage, tid raidstorage.TID, size int) {
+func restoreSized(t testing.TB, s storage.Storage, tid storage.TID, size int) {
 	t.Helper()
-	commit(t, s, raidstorage.Meta{TID: tid}, func(txn raidstorage.Txn) error {
-		return txn.Restore(t.Context(), raidstorage.Record{OID: raidstorage.OID(tid), TID: tid, Data: bytes.Repeat([]byte{'x'}, size)})
+	commit(t, s, storage.Meta{TID: tid}, func(txn storage.Txn) error {
+		return txn.Restore(t.Context(), storage.Record{OID: storage.OID(tid), TID: tid, Data: bytes.Repeat([]byte{'x'}, size)})
 	})
 }
 
 // firstFrom returns the first transaction from a tid on, 0 if there is none.
-func firstFrom(t testing.TB, s raidstorage.Storage, from raidstorage.TID) raidstorage.TID {
+func firstFrom(t testing.TB, s storage.Storage, from storage.TID) storage.TID {
 	t.Helper()
-	for txn, err := range s.Iterate(t.Context(), from, raidstorage.MaxTID) {
+	for txn, err := range s.Iterate(t.Context(), from, storage.MaxTID) {
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -59,13 +59,13 @@ func TestATransactionIsFoundFromOneThatWasPassedNearby(t *testing.T) {
 	}
 	defer s.Close()
 	const transactions = 600
-	for n := range raidstorage.TID(transactions) {
+	for n := range storage.TID(transactions) {
 		restoreSized(t, s, markedBase+n, 10_000)
 	}
 	if last := firstFrom(t, s, markedBase+transactions-1); last != markedBase+transactions-1 {
 		t.Fatalf("the last is %v", last)
 	}
-	for from := range raidstorage.TID(transactions) { // in parts
+	for from := range storage.TID(transactions) { // in parts
 		before := f.n.Load()
 		if got := firstFrom(t, s, markedBase+from); got != markedBase+from {
 			t.Fatalf("found %v, not %v", got, markedBase+from)
@@ -81,10 +81,10 @@ func TestTransactionsAreFoundInAFileThatWasCut(t *testing.T) {
 	t.Parallel()
 	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{Durability: filestorage.NoSync})
 	random := rand.New(rand.NewPCG(1, 2))
-	next, tids := markedBase, []raidstorage.TID(nil)
+	next, tids := markedBase, []storage.TID(nil)
 	for range 6 {
 		for range 60 {
-			next += 1 + raidstorage.TID(random.IntN(3))
+			next += 1 + storage.TID(random.IntN(3))
 			restoreSized(t, s, next, 1+random.IntN(30_000))
 			tids = append(tids, next)
 		}
@@ -119,12 +119,12 @@ func TestLandmarksAreBounded(t *testing.T) {
 	random := rand.New(rand.NewPCG(3, 4))
 	order := random.Perm(n) // transaction i begins at i·apart
 	for _, i := range order {
-		l.Note(raidstorage.TID(2*i+2), int64(i)*apart, 0)
+		l.Note(storage.TID(2*i+2), int64(i)*apart, 0)
 	}
 	if l.Len() >= filestorage.MaxLandmarks || l.Len() < filestorage.MaxLandmarks/8 {
 		t.Errorf("there are %d", l.Len())
 	}
-	check := func(from raidstorage.TID, count int) {
+	check := func(from storage.TID, count int) {
 		t.Helper()
 		want := int64(min((int(from)-1)/2, count)) * apart // the first with a tid ≥ from begins here
 		front, back := l.Around(from, 0, int64(count)*apart)
@@ -133,15 +133,15 @@ func TestLandmarksAreBounded(t *testing.T) {
 		}
 	}
 	for range 10_000 {
-		check(raidstorage.TID(1+random.IntN(2*n)), n)
+		check(storage.TID(1+random.IntN(2*n)), n)
 	}
 	before := l.Reader()
 	l.Cut(n / 2 * apart)
-	l.Note(raidstorage.TID(2*n+2), int64(n)*apart, before) // by one who has read what is gone
+	l.Note(storage.TID(2*n+2), int64(n)*apart, before) // by one who has read what is gone
 	if _, back := l.Around(2*n, 0, 1<<50); back != 1<<50 {
 		t.Errorf("there is a landmark at %d, in a file that was cut", back)
 	}
 	for range 1000 {
-		check(raidstorage.TID(1+random.IntN(2*n)), n/2)
+		check(storage.TID(1+random.IntN(2*n)), n/2)
 	}
 }

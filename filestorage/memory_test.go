@@ -13,9 +13,9 @@ import (
 	gocmp "github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -29,7 +29,7 @@ func TestMemoryAnswersAsAFileDoes(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		p := &twins{t: t, rng: rand.New(rand.NewPCG(seed, 0)), storages: []raidstorage.Storage{file, memstorage.New("memory")}, tids: []raidstorage.TID{1 << 60}}
+		p := &twins{t: t, rng: rand.New(rand.NewPCG(seed, 0)), storages: []storage.Storage{file, memstorage.New("memory")}, tids: []storage.TID{1 << 60}}
 		for range transactions {
 			p.transaction()
 			p.compare()
@@ -47,8 +47,8 @@ func TestMemoryAnswersAsAFileDoes(t *testing.T) {
 type twins struct {
 	t        *testing.T
 	rng      *rand.Rand
-	storages []raidstorage.Storage
-	tids     []raidstorage.TID // some that are in the log, and others
+	storages []storage.Storage
+	tids     []storage.TID // some that are in the log, and others
 	history  []string
 }
 
@@ -61,46 +61,46 @@ func (p *twins) transaction() {
 	tid := p.tids[len(p.tids)-1] + 10
 	type call struct {
 		what string
-		make func(txn raidstorage.Txn) error
+		make func(txn storage.Txn) error
 	}
 	var calls []call
 	undoes := p.rng.IntN(4) == 0
 	for range p.rng.IntN(4) + 1 {
-		oid := raidstorage.OID(p.rng.IntN(objects))
+		oid := storage.OID(p.rng.IntN(objects))
 		some := p.tids[p.rng.IntN(len(p.tids))]
 		serial := some
-		if history, err := p.storages[0].(raidstorage.Historian).History(ctx, oid, 1); err != nil {
+		if history, err := p.storages[0].(storage.Historian).History(ctx, oid, 1); err != nil {
 			serial = 0
 		} else if p.rng.IntN(8) > 0 {
 			serial = history[0].TID
 		}
-		data := []byte(storagetest.Pickled(fmt.Sprint("text ", p.rng.IntN(3)), raidstorage.OID(p.rng.IntN(objects))))
+		data := []byte(storagetest.Pickled(fmt.Sprint("text ", p.rng.IntN(3)), storage.OID(p.rng.IntN(objects))))
 		c := []call{
-			{fmt.Sprintf("store %v %v", oid, serial), func(txn raidstorage.Txn) error { return txn.Store(ctx, oid, serial, data) }},
-			{fmt.Sprintf("store %v %v", oid, serial), func(txn raidstorage.Txn) error { return txn.Store(ctx, oid, serial, data) }},
-			{fmt.Sprintf("delete %v %v", oid, serial), func(txn raidstorage.Txn) error { return txn.Delete(ctx, oid, serial) }},
-			{fmt.Sprintf("check %v %v", oid, serial), func(txn raidstorage.Txn) error { return txn.CheckCurrent(ctx, oid, serial) }},
-			{fmt.Sprintf("restore %v of %v", oid, some), func(txn raidstorage.Txn) error {
-				return txn.Restore(ctx, raidstorage.Record{OID: oid, TID: tid, Data: data, DataTID: some})
+			{fmt.Sprintf("store %v %v", oid, serial), func(txn storage.Txn) error { return txn.Store(ctx, oid, serial, data) }},
+			{fmt.Sprintf("store %v %v", oid, serial), func(txn storage.Txn) error { return txn.Store(ctx, oid, serial, data) }},
+			{fmt.Sprintf("delete %v %v", oid, serial), func(txn storage.Txn) error { return txn.Delete(ctx, oid, serial) }},
+			{fmt.Sprintf("check %v %v", oid, serial), func(txn storage.Txn) error { return txn.CheckCurrent(ctx, oid, serial) }},
+			{fmt.Sprintf("restore %v of %v", oid, some), func(txn storage.Txn) error {
+				return txn.Restore(ctx, storage.Record{OID: oid, TID: tid, Data: data, DataTID: some})
 			}},
-			{fmt.Sprintf("restore %v deleted", oid), func(txn raidstorage.Txn) error {
-				return txn.Restore(ctx, raidstorage.Record{OID: oid, TID: tid})
+			{fmt.Sprintf("restore %v deleted", oid), func(txn storage.Txn) error {
+				return txn.Restore(ctx, storage.Record{OID: oid, TID: tid})
 			}},
-			{fmt.Sprintf("restore %v empty", oid), func(txn raidstorage.Txn) error {
-				return txn.Restore(ctx, raidstorage.Record{OID: oid, TID: tid, Data: []byte{}})
+			{fmt.Sprintf("restore %v empty", oid), func(txn storage.Txn) error {
+				return txn.Restore(ctx, storage.Record{OID: oid, TID: tid, Data: []byte{}})
 			}},
-			{fmt.Sprintf("store %v empty", oid), func(txn raidstorage.Txn) error { return txn.Store(ctx, oid, serial, []byte{}) }},
+			{fmt.Sprintf("store %v empty", oid), func(txn storage.Txn) error { return txn.Store(ctx, oid, serial, []byte{}) }},
 		}[p.rng.IntN(8)]
 		if undoes {
-			c = call{fmt.Sprintf("undo %v", some), func(txn raidstorage.Txn) error { return raidstorage.Undo(ctx, txn, some) }}
+			c = call{fmt.Sprintf("undo %v", some), func(txn storage.Txn) error { return storage.Undo(ctx, txn, some) }}
 		}
 		calls = append(calls, c)
 		p.history = append(p.history, c.what)
 	}
 	finishes := p.rng.IntN(8) > 0
 	p.history = append(p.history, fmt.Sprint("finish ", finishes))
-	p.same("the transaction", func(s raidstorage.Storage) (any, error) {
-		txn, err := s.Begin(ctx, raidstorage.Meta{TID: tid, User: []byte("u")})
+	p.same("the transaction", func(s storage.Storage) (any, error) {
+		txn, err := s.Begin(ctx, storage.Meta{TID: tid, User: []byte("u")})
 		if err != nil {
 			return nil, err
 		}
@@ -122,19 +122,19 @@ func (p *twins) transaction() {
 // compare compares all that both tell.
 func (p *twins) compare() {
 	ctx := context.Background()
-	p.same("the log", func(s raidstorage.Storage) (any, error) {
+	p.same("the log", func(s storage.Storage) (any, error) {
 		log, err := storagetest.Log(ctx, s)
 		for _, txn := range log {
 			slices.SortFunc(txn.Records, func(a, b storagetest.LogRecord) int { return cmp.Compare(a.OID, b.OID) })
 		}
 		return log, err
 	})
-	p.same("the undo log", func(s raidstorage.Storage) (any, error) {
-		return s.(raidstorage.Undoer).UndoLog(ctx, 0, 100, nil)
+	p.same("the undo log", func(s storage.Storage) (any, error) {
+		return s.(storage.Undoer).UndoLog(ctx, 0, 100, nil)
 	})
-	p.same("the current records", func(s raidstorage.Storage) (any, error) {
+	p.same("the current records", func(s storage.Storage) (any, error) {
 		var all []string
-		for r, err := range s.(raidstorage.RecordIterator).CurrentRecords(ctx, 0) {
+		for r, err := range s.(storage.RecordIterator).CurrentRecords(ctx, 0) {
 			if err != nil {
 				return nil, err
 			}
@@ -142,12 +142,12 @@ func (p *twins) compare() {
 		}
 		return all, nil
 	})
-	for oid := range raidstorage.OID(objects) {
-		p.same(fmt.Sprint("the history of ", oid), func(s raidstorage.Storage) (any, error) {
-			return s.(raidstorage.Historian).History(ctx, oid, 100)
+	for oid := range storage.OID(objects) {
+		p.same(fmt.Sprint("the history of ", oid), func(s storage.Storage) (any, error) {
+			return s.(storage.Historian).History(ctx, oid, 100)
 		})
-		for _, tid := range append(p.tids, raidstorage.MaxTID) {
-			p.same(fmt.Sprint("object ", oid, " before ", tid), func(s raidstorage.Storage) (any, error) {
+		for _, tid := range append(p.tids, storage.MaxTID) {
+			p.same(fmt.Sprint("object ", oid, " before ", tid), func(s storage.Storage) (any, error) {
 				rev, err := s.LoadBefore(ctx, oid, tid)
 				return fmt.Sprintf("%q %v %v", rev.Data, rev.Serial, rev.Next), err
 			})
@@ -156,7 +156,7 @@ func (p *twins) compare() {
 }
 
 // same asks both.
-func (p *twins) same(what string, ask func(raidstorage.Storage) (any, error)) {
+func (p *twins) same(what string, ask func(storage.Storage) (any, error)) {
 	p.t.Helper()
 	var answers []any
 	for _, s := range p.storages {
@@ -173,10 +173,10 @@ func (p *twins) same(what string, ask func(raidstorage.Storage) (any, error)) {
 
 // answerOf is what a program can tell of an error: not its words.
 func answerOf(err error) string {
-	if e, ok := errors.AsType[*raidstorage.UndoError](err); ok {
+	if e, ok := errors.AsType[*storage.UndoError](err); ok {
 		return fmt.Sprint("undo refused ", e.TID, e.OID)
 	}
-	if _, ok := errors.AsType[*raidstorage.InvalidError](err); ok {
+	if _, ok := errors.AsType[*storage.InvalidError](err); ok {
 		return "invalid"
 	}
 	return fmt.Sprintf("%T %+v", err, err)

@@ -10,10 +10,10 @@ import (
 	"os"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/internal/seal"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Mending puts the data of a record right that has changed on the disk. The record is
@@ -38,7 +38,7 @@ import (
 //
 // No other bytes of the file are written by this but those of that checksum, and never the index.
 
-var _ raidstorage.Mender = (*Storage)(nil)
+var _ storage.Mender = (*Storage)(nil)
 
 const (
 	journalSuffix = ".mending"
@@ -48,17 +48,17 @@ const (
 )
 
 // CheckRecord reports whether record is well formed, that is, consists of two pickles. It
-// implements [raidstorage.Mender].
+// implements [storage.Mender].
 func (s *Storage) CheckRecord(record []byte) (whole bool, err error) {
 	rest, err := pickleref.Check(record)
 	return err == nil && rest == 0, err
 }
 
 // MendRecord repairs a damaged record in place and returns the path of a backup of the damaged
-// data. It implements [raidstorage.Mender].
-func (s *Storage) MendRecord(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID, damaged, good []byte) (string, error) {
+// data. It implements [storage.Mender].
+func (s *Storage) MendRecord(ctx context.Context, oid storage.OID, tid storage.TID, damaged, good []byte) (string, error) {
 	if len(good) == 0 || len(damaged) != len(good) || bytes.Equal(damaged, good) {
-		return "", &raidstorage.InvalidError{Op: "repair record", Reason: "the damaged and the correct data must differ and have the same length"}
+		return "", &storage.InvalidError{Op: "repair record", Reason: "the damaged and the correct data must differ and have the same length"}
 	}
 	end, err := s.beginRepair(ctx)
 	if err != nil {
@@ -75,15 +75,15 @@ func (s *Storage) MendRecord(ctx context.Context, oid raidstorage.OID, tid raids
 	now := make([]byte, len(damaged))
 	switch {
 	case rec.size == 0:
-		return "", &raidstorage.InvalidError{Op: "repair record", Reason: "the record has no data of its own"}
+		return "", &storage.InvalidError{Op: "repair record", Reason: "the record has no data of its own"}
 	case rec.size != int64(len(damaged)):
-		return "", &raidstorage.InvalidError{Op: "repair record", Reason: "the stored record has a different length"}
+		return "", &storage.InvalidError{Op: "repair record", Reason: "the stored record has a different length"}
 	}
 	if err := osfile.ReadFull(s.f.file, now, rec.data()); err != nil {
 		return "", s.ioError("repair record: read", err)
 	}
 	if !bytes.Equal(now, damaged) {
-		return "", &raidstorage.InvalidError{Op: "repair record", Reason: "the record has changed since it was read"}
+		return "", &storage.InvalidError{Op: "repair record", Reason: "the record has changed since it was read"}
 	}
 	kept, err := s.nextBackupName()
 	if err != nil {
@@ -118,7 +118,7 @@ func (s *Storage) beginRepair(ctx context.Context) (end func(), err error) {
 	case s.packing <- struct{}{}:
 	default:
 		s.calls.Done()
-		return nil, &raidstorage.BusyError{Op: "repair", Holder: "pack", Since: time.Now()}
+		return nil, &storage.BusyError{Op: "repair", Holder: "pack", Since: time.Now()}
 	}
 	if err := s.lockDrained(ctx); err != nil {
 		<-s.packing
@@ -138,7 +138,7 @@ func (s *Storage) beginRepair(ctx context.Context) (end func(), err error) {
 }
 
 // findRecord finds the last record of oid in transaction tid by the log, not by the index.
-func (s *Storage) findRecord(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID) (recordHeader, error) {
+func (s *Storage) findRecord(ctx context.Context, oid storage.OID, tid storage.TID) (recordHeader, error) {
 	r, err := s.newLogReader(ctx)
 	if err != nil {
 		return recordHeader{}, err
@@ -147,7 +147,7 @@ func (s *Storage) findRecord(ctx context.Context, oid raidstorage.OID, tid raids
 	r.unmapped = true
 	found, err := r.findRecord(oid, tid)
 	if err == nil && found.pos == 0 {
-		err = &raidstorage.NotFoundError{OID: oid, Serial: tid}
+		err = &storage.NotFoundError{OID: oid, Serial: tid}
 	}
 	return found, err
 }
@@ -191,7 +191,7 @@ func (s *Storage) voidChecksum(n *repairJournal) error {
 	if !hasSum || err != nil {
 		return err
 	}
-	if right, err := w.checksumMatchesWith(h, found, &raidstorage.Record{OID: n.oid, Data: n.good}); right || err != nil {
+	if right, err := w.checksumMatchesWith(h, found, &storage.Record{OID: n.oid, Data: n.good}); right || err != nil {
 		return err
 	}
 	s.mu.Lock()
@@ -233,7 +233,7 @@ func (s *Storage) checkNoJournal() error {
 	if err != nil {
 		return nil // writeJournal tells, if it is not that there is none
 	}
-	return &raidstorage.BusyError{Op: "repair record", Holder: "repair", Since: info.ModTime(), Reason: "reopen the storage to retry the unfinished repair recorded in " + path}
+	return &storage.BusyError{Op: "repair record", Holder: "repair", Since: info.ModTime(), Reason: "reopen the storage to retry the unfinished repair recorded in " + path}
 }
 
 // nextBackupName returns where the next note is to be kept.
@@ -250,7 +250,7 @@ func (s *Storage) nextBackupName() (string, error) {
 }
 
 func tooManyBackups(path string) error {
-	return &raidstorage.InvalidError{Op: "repair", Reason: fmt.Sprintf("%d backups of damaged data exist, such as %s, so the disk may be failing; check the disk first, then move or delete the backups, which hold only the damaged data from before each repair and nothing that is in use", maxBackups, path)}
+	return &storage.InvalidError{Op: "repair", Reason: fmt.Sprintf("%d backups of damaged data exist, such as %s, so the disk may be failing; check the disk first, then move or delete the backups, which hold only the damaged data from before each repair and nothing that is in use", maxBackups, path)}
 }
 
 // archiveJournal does step 3.

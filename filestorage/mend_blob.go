@@ -10,9 +10,9 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/blobdir"
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // A blob is mended in two steps. StageBlob takes as long as it takes, and holds no lock:
@@ -37,7 +37,7 @@ func (d *blobDir) stamp(path string) (string, error) {
 	info, err := os.Lstat(path)
 	switch {
 	case err == nil && !info.Mode().IsRegular():
-		return "", &raidstorage.InvalidError{Op: "stat blob", Reason: path + " is not a regular file"}
+		return "", &storage.InvalidError{Op: "stat blob", Reason: path + " is not a regular file"}
 	case err == nil:
 		return stampOf(info), nil
 	case !isMissing(err):
@@ -51,14 +51,14 @@ func (d *blobDir) stamp(path string) (string, error) {
 }
 
 // BlobStamp returns a string that identifies the current state of a blob file, so that a
-// repair can detect concurrent changes. It implements [raidstorage.Mender].
-func (s *Storage) BlobStamp(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID) (string, error) {
+// repair can detect concurrent changes. It implements [storage.Mender].
+func (s *Storage) BlobStamp(ctx context.Context, oid storage.OID, tid storage.TID) (string, error) {
 	if err := s.enterContext(ctx); err != nil {
 		return "", err
 	}
 	defer s.calls.Done()
 	if s.blobs == nil {
-		return "", &raidstorage.UnsupportedError{Storage: s.path, Capability: "BlobLoader"}
+		return "", &storage.UnsupportedError{Storage: s.path, Capability: "BlobLoader"}
 	}
 	stamp, err := s.blobs.stamp(s.blobs.file(oid, tid))
 	if err != nil {
@@ -67,20 +67,20 @@ func (s *Storage) BlobStamp(ctx context.Context, oid raidstorage.OID, tid raidst
 	return stamp, nil
 }
 
-// blobRepair implements raidstorage.BlobMend.
+// blobRepair implements storage.BlobMend.
 type blobRepair struct {
 	s     *Storage
-	oid   raidstorage.OID
-	tid   raidstorage.TID
+	oid   storage.OID
+	tid   storage.TID
 	temp  string
 	stamp string // of temp, when it was read
 }
 
 // StageBlob copies the replacement for a damaged blob to a temporary file. It implements
-// [raidstorage.Mender].
-func (s *Storage) StageBlob(ctx context.Context, oid raidstorage.OID, tid raidstorage.TID, good raidstorage.BlobSum, blob io.Reader) (raidstorage.BlobMend, error) {
+// [storage.Mender].
+func (s *Storage) StageBlob(ctx context.Context, oid storage.OID, tid storage.TID, good storage.BlobSum, blob io.Reader) (storage.BlobMend, error) {
 	if s.blobs == nil {
-		return nil, &raidstorage.UnsupportedError{Storage: s.path, Capability: "BlobLoader"}
+		return nil, &storage.UnsupportedError{Storage: s.path, Capability: "BlobLoader"}
 	}
 	t := &txn{s: s} // it stages a blob as a transaction does
 	f, err := t.createBlob(ctx, oid)
@@ -102,18 +102,18 @@ func (s *Storage) StageBlob(ctx context.Context, oid raidstorage.OID, tid raidst
 }
 
 // check reads what was staged.
-func (m *blobRepair) check(ctx context.Context, good raidstorage.BlobSum) error {
+func (m *blobRepair) check(ctx context.Context, good storage.BlobSum) error {
 	f, err := os.Open(m.temp)
 	if err != nil {
 		return m.s.ioError("repair blob", err)
 	}
 	defer f.Close()
-	got, err := raidstorage.SumBlob(ctx, f)
+	got, err := storage.SumBlob(ctx, f)
 	if err != nil {
 		return m.s.ioError("repair blob: read the staged copy", err)
 	}
 	if got != good {
-		return &raidstorage.InvalidError{Op: "repair blob", Reason: "the staged copy does not match the expected size and checksum"}
+		return &storage.InvalidError{Op: "repair blob", Reason: "the staged copy does not match the expected size and checksum"}
 	}
 	info, err := f.Stat()
 	if err != nil {
@@ -123,7 +123,7 @@ func (m *blobRepair) check(ctx context.Context, good raidstorage.BlobSum) error 
 	return nil
 }
 
-// Place implements raidstorage.BlobMend.
+// Place implements storage.BlobMend.
 func (m *blobRepair) Place(ctx context.Context, damaged string) (kept string, err error) {
 	s, d := m.s, m.s.blobs
 	end, err := s.beginRepair(ctx)
@@ -140,7 +140,7 @@ func (m *blobRepair) Place(ctx context.Context, damaged string) (kept string, er
 		case err != nil:
 			return "", s.ioError("repair blob", err)
 		case now != want:
-			return "", &raidstorage.InvalidError{Op: "repair blob", Reason: path + " changed during the repair"}
+			return "", &storage.InvalidError{Op: "repair blob", Reason: path + " changed during the repair"}
 		}
 	}
 	if err := ctx.Err(); err != nil {
@@ -166,7 +166,7 @@ func (m *blobRepair) Place(ctx context.Context, damaged string) (kept string, er
 	return kept, nil
 }
 
-// Discard implements raidstorage.BlobMend.
+// Discard implements storage.BlobMend.
 func (m *blobRepair) Discard() {
 	if m.s.enter() != nil {
 		return // the next open removes it
@@ -176,7 +176,7 @@ func (m *blobRepair) Discard() {
 }
 
 // backUpDamaged gives a blob a second name, durably, under which it is kept.
-func (d *blobDir) backUpDamaged(path string, oid raidstorage.OID, tid raidstorage.TID) (string, error) {
+func (d *blobDir) backUpDamaged(path string, oid storage.OID, tid storage.TID) (string, error) {
 	dir := filepath.Join(d.path, damagedBlobDir)
 	if err := d.makeDir(dir, 0o777); err != nil {
 		return "", err

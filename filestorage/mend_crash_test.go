@@ -13,8 +13,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -25,11 +25,11 @@ func (w *crashWork) mends() {
 	c := w.committer(s, 0)
 	text := strings.Repeat("the right data, ", 200)
 	c.transaction(false, false, c.store)
-	record := c.transaction(false, false, func(txn raidstorage.Txn) {
+	record := c.transaction(false, false, func(txn storage.Txn) {
 		w.must(txn.Store(ctx, 1, 0, []byte(storagetest.Pickled(text))))
-		w.must(txn.(raidstorage.BlobTxn).StoreBlob(ctx, 2, 0, []byte(blobPickle), strings.NewReader("the right blob")))
+		w.must(txn.(storage.BlobTxn).StoreBlob(ctx, 2, 0, []byte(blobPickle), strings.NewReader("the right blob")))
 	})
-	c.transaction(false, false, func(txn raidstorage.Txn) {
+	c.transaction(false, false, func(txn storage.Txn) {
 		w.must(txn.Store(ctx, 3, 0, []byte(storagetest.Pickled("after"))))
 	})
 	blob, err := s.BlobPath(ctx, 2, record)
@@ -49,7 +49,7 @@ func (w *crashWork) mends() {
 	w.must(os.Chmod(blob, 0o600))
 	w.overwrite(blob, "right", "wrong")
 	w.mark("rotten", "blob")
-	good, err := raidstorage.SumBlob(ctx, strings.NewReader("the right blob"))
+	good, err := storage.SumBlob(ctx, strings.NewReader("the right blob"))
 	w.must(err)
 	stamp, err := s.BlobStamp(ctx, 2, record)
 	w.must(err)

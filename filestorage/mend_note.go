@@ -5,15 +5,15 @@ import (
 	"crypto/sha256"
 	"fmt"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // repairJournal is what a record held and what it is to hold. Its file is readable for
 // people: a few lines, an empty one, the damaged bytes, the good bytes, and a SHA-256 of
 // all that.
 type repairJournal struct {
-	oid     raidstorage.OID
-	tid     raidstorage.TID
+	oid     storage.OID
+	tid     storage.TID
 	offset  int64 // of the record
 	damaged []byte
 	good    []byte
@@ -74,7 +74,7 @@ func parseJournal(b []byte) (*repairJournal, bool) {
 	if length < 1 || len(rest)%2 != 0 || len(rest)/2 != length {
 		return nil, false
 	}
-	n.oid, n.tid = raidstorage.OID(oid), raidstorage.TID(tid)
+	n.oid, n.tid = storage.OID(oid), storage.TID(tid)
 	n.damaged, n.good = rest[:length], rest[length:]
 	return n, n.header() == string(head)
 }

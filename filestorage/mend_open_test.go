@@ -10,8 +10,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -72,7 +72,7 @@ func TestNoNoteKeepsAFileFromBeingOpened(t *testing.T) {
 				t.Fatal(err)
 			}
 			for i := range 400 { // so that nothing else reads the place
-				put(t, s, raidstorage.OID(10+i), storagetest.Pickled(strings.Repeat("later ", 100)))
+				put(t, s, storage.OID(10+i), storagetest.Pickled(strings.Repeat("later ", 100)))
 			}
 			if err := s.Close(); err != nil {
 				t.Fatal(err)
@@ -96,13 +96,13 @@ func TestNoNoteKeepsAFileFromBeingOpened(t *testing.T) {
 			}
 			put(t, s, 4, storagetest.Pickled("it goes on"))
 			if _, err := os.Lstat(r.path + ".mending"); err == nil && c.note == nil { // one at a time
-				other, err := s.LoadBefore(t.Context(), 10, raidstorage.MaxTID)
+				other, err := s.LoadBefore(t.Context(), 10, storage.MaxTID)
 				if err != nil {
 					t.Fatal(err)
 				}
 				good := append(slices.Clone(other.Data[:len(other.Data)-1]), '#')
 				_, err = s.MendRecord(t.Context(), 10, other.Serial, other.Data, good)
-				wantErr[*raidstorage.BusyError](t, err)
+				wantErr[*storage.BusyError](t, err)
 			}
 			if err := s.Close(); err != nil {
 				t.Error(err)
@@ -124,15 +124,15 @@ func TestMendingEndsWhenTooMuchIsKept(t *testing.T) {
 	before := read(t, r.path)
 	s := openFor(t, r.path, filestorage.Options{})
 	_, err := r.mend(s)
-	if wantErr[*raidstorage.InvalidError](t, err); !strings.Contains(err.Error(), "move or delete the backups") {
+	if wantErr[*storage.InvalidError](t, err); !strings.Contains(err.Error(), "move or delete the backups") {
 		t.Error(err)
 	}
 	r.wantFile(before)
 
 	path, dir := filepath.Join(t.TempDir(), "Data.fs"), filepath.Join(t.TempDir(), "blobs")
 	b := openFor(t, path, filestorage.Options{BlobDir: dir})
-	tid := storagetest.Transact(t, b, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
-		return txn.(raidstorage.BlobTxn).StoreBlob(t.Context(), 1, 0, []byte(blobPickle), strings.NewReader("blob"))
+	tid := storagetest.Transact(t, b, storage.Meta{}, func(txn storage.Txn) error {
+		return txn.(storage.BlobTxn).StoreBlob(t.Context(), 1, 0, []byte(blobPickle), strings.NewReader("blob"))
 	})
 	file, err := b.BlobPath(t.Context(), 1, tid)
 	if err != nil {
@@ -154,7 +154,7 @@ func TestMendingEndsWhenTooMuchIsKept(t *testing.T) {
 		case i < 100 && (err != nil || string(read(t, kept)) != fmt.Sprint("bxob", i)):
 			t.Fatalf("%d: %v, kept %s", i, err, kept)
 		case i == 100:
-			wantErr[*raidstorage.InvalidError](t, err)
+			wantErr[*storage.InvalidError](t, err)
 		}
 	}
 	if got := read(t, file); string(got) != "bxob100" {
@@ -168,12 +168,12 @@ func TestMendRecordRefusesWhileThereIsAPack(t *testing.T) {
 	r := rot(t, rotBit(7))
 	before := read(t, r.path)
 	s := openFor(t, r.path, filestorage.Options{})
-	staged, err := s.StagePack(t.Context(), raidstorage.PackOptions{Through: r.tid, Decided: true})
+	staged, err := s.StagePack(t.Context(), storage.PackOptions{Through: r.tid, Decided: true})
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, err = r.mend(s)
-	wantErr[*raidstorage.BusyError](t, err)
+	wantErr[*storage.BusyError](t, err)
 	if !bytes.Equal(read(t, r.path), before) {
 		t.Error("it was mended")
 	}

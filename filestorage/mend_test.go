@@ -12,8 +12,8 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -22,8 +22,8 @@ type rotten struct {
 	t             *testing.T
 	path          string
 	sound         []byte // the file as it was
-	oid           raidstorage.OID
-	tid           raidstorage.TID
+	oid           storage.OID
+	tid           storage.TID
 	at            int // of the record's data in the file
 	damaged, good []byte
 }
@@ -124,12 +124,12 @@ func TestMendRecordRefusesWhatIsNotAsItWas(t *testing.T) {
 	before := read(t, r.path)
 	other := bytes.Clone(r.damaged)
 	other[9] ^= 1
-	invalid := func(err error) bool { _, ok := errors.AsType[*raidstorage.InvalidError](err); return ok }
-	missing := func(err error) bool { _, ok := errors.AsType[*raidstorage.NotFoundError](err); return ok }
+	invalid := func(err error) bool { _, ok := errors.AsType[*storage.InvalidError](err); return ok }
+	missing := func(err error) bool { _, ok := errors.AsType[*storage.NotFoundError](err); return ok }
 	after := []byte(storagetest.Pickled("after"))
 	for name, c := range map[string]struct {
-		oid           raidstorage.OID
-		tid           raidstorage.TID
+		oid           storage.OID
+		tid           storage.TID
 		damaged, good []byte
 		want          func(error) bool
 	}{
@@ -140,7 +140,7 @@ func TestMendRecordRefusesWhatIsNotAsItWas(t *testing.T) {
 		"nothing":                   {2, r.tid, nil, nil, invalid},
 		"no such object there":      {1, r.tid, r.damaged, r.good, missing},
 		"no such transaction":       {2, r.tid + 1, r.damaged, r.good, missing},
-		"after the last":            {2, raidstorage.MaxTID, r.damaged, r.good, missing},
+		"after the last":            {2, storage.MaxTID, r.damaged, r.good, missing},
 		"it repeats an earlier one": {3, repeats, after, bytes.ToUpper(after), invalid},
 	} {
 		if _, err := s.MendRecord(t.Context(), c.oid, c.tid, c.damaged, c.good); !c.want(err) {
@@ -154,11 +154,11 @@ func TestMendRecordRefusesWhatIsNotAsItWas(t *testing.T) {
 	}
 	reader := openFor(t, r.path, filestorage.Options{ReadOnly: true})
 	_, err := r.mend(reader)
-	wantErr[*raidstorage.ReadOnlyError](t, err)
+	wantErr[*storage.ReadOnlyError](t, err)
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := r.mend(s); !errors.Is(err, raidstorage.ErrClosed) {
+	if _, err := r.mend(s); !errors.Is(err, storage.ErrClosed) {
 		t.Errorf("a closed storage: %v", err)
 	}
 	r.wantFile(before)
@@ -263,7 +263,7 @@ func TestMendRecordOnAFailingDisk(t *testing.T) {
 			t.Fatalf("fault %d is not told", n)
 		}
 		_, err = s.NewOIDs(t.Context(), 1)
-		wantErr[*raidstorage.ReadOnlyError](t, err)
+		wantErr[*storage.ReadOnlyError](t, err)
 		_ = s.Close()
 		s = openFor(t, r.path, filestorage.Options{})
 		if rev, err := s.LoadBefore(t.Context(), 2, r.tid+1); err != nil || !bytes.Equal(rev.Data, r.good) {
@@ -276,9 +276,9 @@ func TestMendRecordOnAFailingDisk(t *testing.T) {
 	}
 }
 
-func blobSum(t *testing.T, content string) raidstorage.BlobSum {
+func blobSum(t *testing.T, content string) storage.BlobSum {
 	t.Helper()
-	sum, err := raidstorage.SumBlob(t.Context(), strings.NewReader(content))
+	sum, err := storage.SumBlob(t.Context(), strings.NewReader(content))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -317,8 +317,8 @@ func TestMendBlob(t *testing.T) {
 			t.Parallel()
 			path, dir := filepath.Join(t.TempDir(), "Data.fs"), filepath.Join(t.TempDir(), "blobs")
 			s := openFor(t, path, filestorage.Options{BlobDir: dir})
-			tid := storagetest.Transact(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
-				return txn.(raidstorage.BlobTxn).StoreBlob(t.Context(), 1, 0, []byte(record), strings.NewReader("blob"))
+			tid := storagetest.Transact(t, s, storage.Meta{}, func(txn storage.Txn) error {
+				return txn.(storage.BlobTxn).StoreBlob(t.Context(), 1, 0, []byte(record), strings.NewReader("blob"))
 			})
 			file, err := s.BlobPath(t.Context(), 1, tid)
 			if err != nil {
@@ -378,8 +378,8 @@ func TestMendBlobNeedsItsDirectory(t *testing.T) {
 	t.Parallel()
 	path, dir := filepath.Join(t.TempDir(), "Data.fs"), filepath.Join(t.TempDir(), "blobs")
 	s := openFor(t, path, filestorage.Options{BlobDir: dir})
-	tid := storagetest.Transact(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
-		return txn.(raidstorage.BlobTxn).StoreBlob(t.Context(), 1, 0, []byte("record"), strings.NewReader("blob"))
+	tid := storagetest.Transact(t, s, storage.Meta{}, func(txn storage.Txn) error {
+		return txn.(storage.BlobTxn).StoreBlob(t.Context(), 1, 0, []byte("record"), strings.NewReader("blob"))
 	})
 	if err := os.Rename(dir, dir+".away"); err != nil {
 		t.Fatal(err)

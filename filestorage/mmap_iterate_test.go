@@ -6,8 +6,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Somebody cuts the file during an iteration, which reads the mapping: it ends with an
@@ -30,7 +30,7 @@ func TestAFileCutDuringAnIterationGivesAnError(t *testing.T) {
 		write(t, path, content)
 		s := openFor(t, path, filestorage.Options{ReadOnly: true})
 		n, failed := 0, error(nil)
-		for txn, err := range s.Iterate(t.Context(), 0, raidstorage.MaxTID) {
+		for txn, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {
 			if failed = err; err != nil {
 				break
 			}
@@ -48,7 +48,7 @@ func TestAFileCutDuringAnIterationGivesAnError(t *testing.T) {
 				}
 			}
 		}
-		if most := cut / (size + 42); failed == nil || raidstorage.Classify(failed) != raidstorage.ClassFailure || n > most || n < cut/(size+100)-1 {
+		if most := cut / (size + 42); failed == nil || storage.Classify(failed) != storage.ClassFailure || n > most || n < cut/(size+100)-1 {
 			t.Errorf("cut at %d: %d records, %v", cut, n, failed)
 		}
 	}
@@ -62,7 +62,7 @@ func TestIterationBeyondTheMapping(t *testing.T) {
 	fill(t, s, 100, 3, 1000)
 	for range 2 {
 		n := 0
-		for txn, err := range s.Iterate(t.Context(), 0, raidstorage.MaxTID) {
+		for txn, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -7,8 +7,8 @@ import (
 	"runtime"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Somebody cuts the file while it is mapped: reading a page behind its end is a
@@ -35,10 +35,10 @@ func TestAFileCutByOthersGivesErrors(t *testing.T) {
 		}
 		want := bytes.Repeat([]byte{'x'}, size)
 		check := func() (wrong int) {
-			for oid := raidstorage.OID(1); oid <= objects; oid++ {
-				rev, err := s.LoadBefore(t.Context(), oid, raidstorage.MaxTID)
+			for oid := storage.OID(1); oid <= objects; oid++ {
+				rev, err := s.LoadBefore(t.Context(), oid, storage.MaxTID)
 				switch {
-				case err != nil && raidstorage.Classify(err) == raidstorage.ClassFailure:
+				case err != nil && storage.Classify(err) == storage.ClassFailure:
 					wrong++
 				case err != nil:
 					t.Fatalf("cut at %d: object %v: %v", cut, oid, err)
@@ -67,7 +67,7 @@ func TestALoadAllocatesOnce(t *testing.T) {
 		put(t, s, 1, string(bytes.Repeat([]byte{'x'}, size)))
 		ctx := t.Context()
 		n := testing.AllocsPerRun(1000, func() {
-			if _, err := s.LoadBefore(ctx, 1, raidstorage.MaxTID); err != nil {
+			if _, err := s.LoadBefore(ctx, 1, storage.MaxTID); err != nil {
 				t.Error(err)
 			}
 		})
@@ -82,8 +82,8 @@ func TestDataMayEndWithZero(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
 	for i, data := range []string{"\x00", "a\x00", string(make([]byte, 5000)), string(make([]byte, 100))} {
-		put(t, s, raidstorage.OID(i), data)
-		if got := current(t, s, raidstorage.OID(i)); got != data {
+		put(t, s, storage.OID(i), data)
+		if got := current(t, s, storage.OID(i)); got != data {
 			t.Errorf("%q is read as %q", data, got)
 		}
 	}
@@ -96,7 +96,7 @@ func TestAMappingGrowsWithTheFile(t *testing.T) {
 	s := openFor(t, path, filestorage.Options{Durability: filestorage.NoSync})
 	filestorage.ShortenMapping(s, 5000)
 	fill(t, s, 100, 1, 1000)
-	for oid := raidstorage.OID(1); oid <= 100; oid++ {
+	for oid := storage.OID(1); oid <= 100; oid++ {
 		if got := current(t, s, oid); len(got) != 1000 {
 			t.Errorf("object %v has %d bytes", oid, len(got))
 		}

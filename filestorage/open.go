@@ -10,9 +10,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Open opens or creates the FileStorage at path. If the last write was interrupted, Open
@@ -20,7 +20,7 @@ import (
 // whole file, which ctx can cancel.
 //
 // Open returns a [*LockedError] if another process has the file open for writing, and a
-// [*raidstorage.CorruptError] for damage that a torn write does not explain.
+// [*storage.CorruptError] for damage that a torn write does not explain.
 func Open(ctx context.Context, path string, opts Options) (*Storage, error) {
 	return openWith(ctx, path, opts, func(f file) file { return f })
 }
@@ -28,7 +28,7 @@ func Open(ctx context.Context, path string, opts Options) (*Storage, error) {
 // openWith is Open with a file that tests can wrap.
 func openWith(ctx context.Context, path string, opts Options, wrap func(file) file) (*Storage, error) {
 	if opts.Durability != Sync && opts.Durability != NoSync {
-		return nil, &raidstorage.InvalidError{Op: "open", Reason: fmt.Sprintf("unknown durability %d", opts.Durability)}
+		return nil, &storage.InvalidError{Op: "open", Reason: fmt.Sprintf("unknown durability %d", opts.Durability)}
 	}
 	// Before the lock, so that nothing is left beside a mistyped path.
 	_, err := os.Stat(path)
@@ -93,7 +93,7 @@ func newStorage(path string, opts Options) *Storage {
 		packing: make(chan struct{}, 1), closing: make(chan struct{}), done: make(chan struct{}),
 		realPath: path, dir: osDir{path}, dropOld: opts.PackDropOld, flushAfter: flushAfter,
 		saveAfter: opts.SaveIndexAfter, saveDue: make(chan struct{}, 1), renaming: make(chan struct{}, 1),
-		spills: make(map[*spill]struct{}), replaced: make(map[*source]struct{}), queuedAt: make(map[raidstorage.OID]int64),
+		spills: make(map[*spill]struct{}), replaced: make(map[*source]struct{}), queuedAt: make(map[storage.OID]int64),
 		index: oidindex.New(), end: magicLen, tail: magicLen,
 	}
 	if s.clock == nil {
@@ -229,9 +229,9 @@ func (s *Storage) load(ctx context.Context, size int64) error {
 	s.tail, s.tailTID = s.end, s.last
 	s.f.setOrder(sc.order)
 	s.f.extend(s.end)
-	if s.last > raidstorage.MaxGivenTID {
+	if s.last > storage.MaxGivenTID {
 		s.log.Error("commits are impossible: the last transaction id is too large", "hint", `run "zeoraid fs recover" to write a copy that accepts commits`, "backend", s.path, "tid", s.last)
-	} else if now := raidstorage.TIDFromTime(s.clock()); s.last > now {
+	} else if now := storage.TIDFromTime(s.clock()); s.last > now {
 		s.log.Warn("last transaction id is in the future", "backend", s.path, "tid", s.last)
 	}
 	if !indexed && !s.readOnly && s.end > magicLen {
@@ -361,10 +361,10 @@ const (
 // validateIndex tells whether x can be the index of the file up to end: the last transactions
 // before it are there as the index says, one that has records at least, as in ZODB's
 // _check_sanity, and a sample of the objects is. It returns the last tid.
-func (s *Storage) validateIndex(x *oidindex.Index, end int64) (raidstorage.TID, error) {
-	var last raidstorage.TID
+func (s *Storage) validateIndex(x *oidindex.Index, end int64) (storage.TID, error) {
+	var last storage.TID
 	w := &window{r: s.f.file, end: end, back: true}
-	seen := make(map[raidstorage.OID]struct{})
+	seen := make(map[storage.OID]struct{})
 	for pos, n := end, 0; pos > magicLen && len(seen) < validateEnough; n++ {
 		h, bad, err := w.before(pos)
 		if err != nil {
@@ -398,9 +398,9 @@ func (s *Storage) validateIndex(x *oidindex.Index, end int64) (raidstorage.TID, 
 
 // validateTransaction compares the index with the transaction h, but for the objects seen
 // in later ones, and adds those of this one.
-func (s *Storage) validateTransaction(x *oidindex.Index, h txnHeader, seen map[raidstorage.OID]struct{}) error {
+func (s *Storage) validateTransaction(x *oidindex.Index, h txnHeader, seen map[storage.OID]struct{}) error {
 	w := &window{r: s.f.file, end: h.next()}
-	var here []raidstorage.OID
+	var here []storage.OID
 	for pos, n := h.records(), 0; pos < h.end() && n < validateRecords; n++ {
 		rec, bad, err := w.record(pos, h)
 		if err != nil {
@@ -426,7 +426,7 @@ func (s *Storage) validateTransaction(x *oidindex.Index, h txnHeader, seen map[r
 // validateSample looks whether objects are where the index says: all of them in a small
 // one, some of pages evenly spread in a large one. The index of a log whose tids step back is
 // of no use unless it says so, see steps.go.
-func (s *Storage) validateSample(x *oidindex.Index, end int64, last raidstorage.TID) error {
+func (s *Storage) validateSample(x *oidindex.Index, end int64, last storage.TID) error {
 	v, buf := s.committerView(end), make([]byte, maxRecordHeaderLen)
 	for e := range x.Sample(validateObjects) {
 		h, _, err := v.recordAt(e.Pos, end, e.OID, buf)

@@ -13,8 +13,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 func wantErr[E error](t testing.TB, err error) E {
@@ -66,7 +66,7 @@ func TestOpenRefusesWhatItCannotServe(t *testing.T) {
 		t.Errorf("a refused open left %v (%v)", names, err)
 	}
 	_, err := filestorage.Open(t.Context(), missing, filestorage.Options{Durability: 7})
-	wantErr[*raidstorage.InvalidError](t, err)
+	wantErr[*storage.InvalidError](t, err)
 	for _, content := range []string{"GIF89a", "F", "FS29", "FS", "x"} {
 		path := filepath.Join(t.TempDir(), "Data.fs")
 		write(t, path, []byte(content))
@@ -77,7 +77,7 @@ func TestOpenRefusesWhatItCannotServe(t *testing.T) {
 			}
 			continue
 		}
-		wantErr[*raidstorage.CorruptError](t, err)
+		wantErr[*storage.CorruptError](t, err)
 		if got := string(read(t, path)); got != content {
 			t.Errorf("%q became %q", content, got)
 		}
@@ -105,7 +105,7 @@ func TestReadOnlyOpenChangesNothing(t *testing.T) {
 		write(t, path, content)
 		s := openFor(t, path, filestorage.Options{ReadOnly: true})
 		_, err := s.NewOIDs(t.Context(), 1)
-		wantErr[*raidstorage.ReadOnlyError](t, err)
+		wantErr[*storage.ReadOnlyError](t, err)
 		if repair := s.Repaired(); (repair != nil) != (name == "torn") || repair != nil && repair.Kept != "" {
 			t.Errorf("%s: Repaired = %+v", name, repair)
 		}
@@ -125,7 +125,7 @@ func TestCloseSavesAnIndexThatTheNextOpenUses(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	s := openFor(t, path, filestorage.Options{})
-	for oid := range raidstorage.OID(20) {
+	for oid := range storage.OID(20) {
 		put(t, s, oid*1000, "x")
 	}
 	want := mustDump(t, s)
@@ -147,7 +147,7 @@ func TestCloseSavesAnIndexThatTheNextOpenUses(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err = filestorage.Open(t.Context(), path, filestorage.Options{})
-	if corrupt := wantErr[*raidstorage.CorruptError](t, err); corrupt.Offset != 4 {
+	if corrupt := wantErr[*storage.CorruptError](t, err); corrupt.Offset != 4 {
 		t.Errorf("the flaw is at %d, want 4", corrupt.Offset)
 	}
 	content[4+16] = ' '

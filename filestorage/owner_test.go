@@ -7,8 +7,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // TestWhatRootMakesIsTheOwners: a server or a pack that root ran must leave nothing that keeps
@@ -40,7 +40,7 @@ func TestWhatRootMakesIsTheOwners(t *testing.T) {
 	each(func(path string) error { return os.Lchown(path, owner, -1) })
 	s := openFor(t, path, filestorage.Options{BlobDir: blobs})
 	last := rewriteBlobs(t, s)
-	if err := s.Pack(t.Context(), raidstorage.PackOptions{Through: last, GC: true}); err != nil {
+	if err := s.Pack(t.Context(), storage.PackOptions{Through: last, GC: true}); err != nil {
 		t.Fatal(err)
 	}
 	if n := countBlobs(t, blobs+".old"); n != 6 {

@@ -5,8 +5,8 @@ import (
 	"io"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // How a pack goes, and why it can stop anywhere:
@@ -31,7 +31,7 @@ import (
 // durable, else a crash could bring the old file back without that commit.
 
 // Pack removes old revisions and, with opts.GC, unreachable objects. It implements
-// [raidstorage.Packer] and follows the rules of Python's FileStorage: packing the same log to
+// [storage.Packer] and follows the rules of Python's FileStorage: packing the same log to
 // the same time produces the same file, byte for byte, apart from checksums.
 //
 // A pack that would free nothing leaves the file unchanged, including the status of its
@@ -46,19 +46,19 @@ import (
 //   - A record after the pack time that reuses the data of a dropped revision receives its
 //     own copy of the data. With opts.GC the reused revision is kept, as in Python.
 //
-// If the caller has decided the garbage set (see [raidstorage.PackOptions]), those objects are
+// If the caller has decided the garbage set (see [storage.PackOptions]), those objects are
 // dropped even if Python would consider the pack redundant. The last transaction up to the
 // pack time is then kept, even if it has no records left.
 //
-// With opts.GC, Pack returns a [*raidstorage.InvalidError] if there are objects but no root
-// object, because all of them would be garbage, and a [*raidstorage.CorruptError] if a
-// transaction fails its checksum. It returns a [*raidstorage.TIDOrderError] if
+// With opts.GC, Pack returns a [*storage.InvalidError] if there are objects but no root
+// object, because all of them would be garbage, and a [*storage.CorruptError] if a
+// transaction fails its checksum. It returns a [*storage.TIDOrderError] if
 // [Storage.TruncateAfter] removes transactions concurrently.
 //
 // A second Pack waits for the first to complete. Commits wait only during the switch to the
 // new file, and the length of that pause is logged. Pack needs about 7 bytes of additional
 // memory per object, plus a few MiB.
-func (s *Storage) Pack(ctx context.Context, opts raidstorage.PackOptions) error {
+func (s *Storage) Pack(ctx context.Context, opts storage.PackOptions) error {
 	leave, err := s.enterPack(ctx)
 	if err != nil {
 		return err
@@ -94,7 +94,7 @@ func (s *Storage) enterPack(ctx context.Context) (leave func(), err error) {
 	case <-ctx.Done():
 		err = ctx.Err()
 	case <-s.closing:
-		err = raidstorage.ErrClosed
+		err = storage.ErrClosed
 	}
 	s.calls.Done()
 	return nil, err
@@ -104,15 +104,15 @@ func (s *Storage) enterPack(ctx context.Context) (leave func(), err error) {
 type packer struct {
 	s           *Storage
 	ctx         context.Context
-	through     raidstorage.TID
+	through     storage.TID
 	gc          bool
-	garbage     []raidstorage.OID // what to drop, if decided
+	garbage     []storage.OID // what to drop, if decided
 	decided     bool
 	finding     bool        // only finds out what is garbage
 	src         *source     // what is packed
 	f           io.ReaderAt // its file
 	truncations uint64      // see Storage.cuts
-	last        raidstorage.TID
+	last        storage.TID
 	end         int64  // of what is known of the file
 	w           window // reads it from front to back
 	earlier     window // reads what records point back to
@@ -126,7 +126,7 @@ type packer struct {
 	// stay, and their positions in the new file as soon as they are there.
 	kept map[int64]int64
 	// repeated are the objects that kept is about, while finding and estimating.
-	repeated map[raidstorage.OID]bool
+	repeated map[storage.OID]bool
 	later    *laterRefs // see FindKept; nil: nobody asks
 	mismatch *defect    // the first transaction up to the pack time that has changed, see pack_changed.go
 
@@ -156,7 +156,7 @@ type packer struct {
 const maxPackAttempts = 4
 
 // newPacker returns nil if there is nothing that a pack could do.
-func (s *Storage) newPacker(ctx context.Context, opts raidstorage.PackOptions) (*packer, error) {
+func (s *Storage) newPacker(ctx context.Context, opts storage.PackOptions) (*packer, error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if err := s.writableLocked(); err != nil {
@@ -215,7 +215,7 @@ func (p *packer) pack() error {
 			return err
 		}
 	}
-	return &raidstorage.InvalidError{Op: "pack", Reason: "unreachable objects keep being referenced again during the pack; pack to an earlier time"}
+	return &storage.InvalidError{Op: "pack", Reason: "unreachable objects keep being referenced again during the pack; pack to an earlier time"}
 }
 
 // read reads the log as far as it is known, and tells whether there is nothing to pack.
@@ -251,7 +251,7 @@ func (p *packer) startMarks() error {
 		return p.s.corrupt(p.mismatch)
 	case p.gc && p.cur.Len() > 0:
 		if p.cur.Get(0) == 0 {
-			return &raidstorage.InvalidError{Op: "pack", Reason: "there was no root object at the pack time, so all objects would be garbage"}
+			return &storage.InvalidError{Op: "pack", Reason: "there was no root object at the pack time, so all objects would be garbage"}
 		}
 		p.marks = oidindex.NewMarks(p.cur)
 		p.marks.Add(0)
@@ -268,7 +268,7 @@ func (p *packer) leaveUnchanged(outcome string) {
 func (p *packer) interrupted() error {
 	select {
 	case <-p.s.closing:
-		return raidstorage.ErrClosed
+		return storage.ErrClosed
 	default:
 		return p.ctx.Err()
 	}
@@ -283,7 +283,7 @@ func (p *packer) explain(err error) error {
 	}
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return &raidstorage.TIDOrderError{TID: p.last, Last: s.last}
+	return &storage.TIDOrderError{TID: p.last, Last: s.last}
 }
 
 // transactions calls visit for each transaction from pos on, until it returns false

@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // fillTree makes the file of n objects that the comparisons with Python pack: each
@@ -22,14 +22,14 @@ func fillTree(tb testing.TB, path string, n int) {
 		tb.Fatal(err)
 	}
 	random := rand.New(rand.NewPCG(1, 2))
-	serials := make([]raidstorage.TID, n)
+	serials := make([]storage.TID, n)
 	store := func(oids []int) {
-		txn, err := s.Begin(tb.Context(), raidstorage.Meta{})
+		txn, err := s.Begin(tb.Context(), storage.Meta{})
 		if err != nil {
 			tb.Fatal(err)
 		}
 		for _, oid := range oids {
-			if err := txn.Store(tb.Context(), raidstorage.OID(oid), serials[oid], treeRecord(random, oid, n)); err != nil {
+			if err := txn.Store(tb.Context(), storage.OID(oid), serials[oid], treeRecord(random, oid, n)); err != nil {
 				tb.Fatal(err)
 			}
 		}
@@ -110,7 +110,7 @@ func BenchmarkPack(b *testing.B) {
 			b.Fatal(err)
 		}
 		b.StartTimer()
-		if err := s.Pack(b.Context(), raidstorage.PackOptions{Through: raidstorage.MaxTID, GC: true}); err != nil {
+		if err := s.Pack(b.Context(), storage.PackOptions{Through: storage.MaxTID, GC: true}); err != nil {
 			b.Fatal(err)
 		}
 		b.StopTimer()

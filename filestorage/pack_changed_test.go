@@ -10,14 +10,14 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
 // rottenFile returns a storage whose root refers to object 7, or did so before one bit at a place has changed. The root
 // was written after early, and is longer than what is read at a time if long.
-func rottenFile(t *testing.T, long bool, rot func(content []byte) int) (s *filestorage.Storage, early raidstorage.TID) {
+func rottenFile(t *testing.T, long bool, rot func(content []byte) int) (s *filestorage.Storage, early storage.TID) {
 	t.Helper()
 	s = openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
 	text := "root"
@@ -68,12 +68,12 @@ func TestWhatHasChangedDoesNotDecideWhatIsGarbage(t *testing.T) {
 				}
 				s, through := rottenFile(t, long, rot)
 				if !later {
-					through = raidstorage.MaxTID
+					through = storage.MaxTID
 				}
 				want := read(t, s.Name())
 				_, findErr := s.FindGarbage(t.Context(), through, func(context.Context) error { return nil })
-				for call, err := range map[string]error{"FindGarbage": findErr, "Pack": s.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})} {
-					if _, ok := errors.AsType[*raidstorage.CorruptError](err); !ok {
+				for call, err := range map[string]error{"FindGarbage": findErr, "Pack": s.Pack(t.Context(), storage.PackOptions{Through: through, GC: true})} {
+					if _, ok := errors.AsType[*storage.CorruptError](err); !ok {
 						t.Errorf("%s has changed (later %v, long %v): %s returns %v", what, later, long, call, err)
 					}
 				}
@@ -91,7 +91,7 @@ func TestRelinkedDoesNotGoByWhatHasChanged(t *testing.T) {
 	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
 	put(t, s, 0, storagetest.Pickled("root"))
 	through := put(t, s, 7, storagetest.Pickled("garbage"))
-	staged, err := s.StagePack(t.Context(), raidstorage.PackOptions{Through: through, Decided: true, Garbage: []raidstorage.OID{7}})
+	staged, err := s.StagePack(t.Context(), storage.PackOptions{Through: through, Decided: true, Garbage: []storage.OID{7}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -103,7 +103,7 @@ func TestRelinkedDoesNotGoByWhatHasChanged(t *testing.T) {
 	put(t, s, 0, storagetest.Pickled("root", 7))
 	rotAt(t, s.Name(), aReference)
 	linked, err := staged.Relinked(t.Context(), through, func(context.Context) error { return nil })
-	if _, ok := errors.AsType[*raidstorage.CorruptError](err); !ok {
+	if _, ok := errors.AsType[*storage.CorruptError](err); !ok {
 		t.Errorf("linked again are %v, %v", linked, err)
 	}
 }
@@ -116,20 +116,20 @@ func TestAPackDoesNotMakeChecksumsRight(t *testing.T) {
 		s, _ := rottenFile(t, false, aReference)
 		if undone {
 			tid := put(t, s, 0, storagetest.Pickled("a mistake"))
-			commit(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error { return raidstorage.Undo(t.Context(), txn, tid) })
+			commit(t, s, storage.Meta{}, func(txn storage.Txn) error { return storage.Undo(t.Context(), txn, tid) })
 		}
 		for n := range 2 {
 			put(t, s, 8, storagetest.Pickled(fmt.Sprint("goes on ", n)))
-			if err := s.Pack(t.Context(), raidstorage.PackOptions{Through: raidstorage.MaxTID}); err != nil {
+			if err := s.Pack(t.Context(), storage.PackOptions{Through: storage.MaxTID}); err != nil {
 				t.Fatal(err)
 			}
-			err := s.Pack(t.Context(), raidstorage.PackOptions{Through: raidstorage.MaxTID, GC: true})
+			err := s.Pack(t.Context(), storage.PackOptions{Through: storage.MaxTID, GC: true})
 			if err != nil {
 				t.Fatalf("a pack that is redundant: %v", err)
 			}
 			put(t, s, 8, storagetest.Pickled("more"))
-			err = s.Pack(t.Context(), raidstorage.PackOptions{Through: raidstorage.MaxTID, GC: true})
-			if _, ok := errors.AsType[*raidstorage.CorruptError](err); !ok {
+			err = s.Pack(t.Context(), storage.PackOptions{Through: storage.MaxTID, GC: true})
+			if _, ok := errors.AsType[*storage.CorruptError](err); !ok {
 				t.Errorf("undone %v, after %d packs: %v", undone, n+1, err)
 			}
 		}

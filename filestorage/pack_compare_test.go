@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // packed is what a pack took, in a process of its own.
@@ -82,7 +82,7 @@ func TestPackForComparison(t *testing.T) {
 		t.Fatal(err)
 	}
 	before, start := peakMemory(t), time.Now()
-	if err := s.Pack(t.Context(), raidstorage.PackOptions{Through: raidstorage.MaxTID, GC: true}); err != nil {
+	if err := s.Pack(t.Context(), storage.PackOptions{Through: storage.MaxTID, GC: true}); err != nil {
 		t.Fatal(err)
 	}
 	fmt.Println(time.Since(start).Seconds(), before, peakMemory(t))

@@ -6,10 +6,10 @@ import (
 	"io"
 	"sort"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/seal"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // shift says that records at from and later, until the next shift, are by bytes
@@ -58,7 +58,7 @@ func (p *packer) copyPacked(h txnHeader) error {
 		}
 		if newTxn == 0 {
 			var err error
-			if newTxn, err = p.copyHeader(h, raidstorage.StatusPacked); err != nil {
+			if newTxn, err = p.copyHeader(h, storage.StatusPacked); err != nil {
 				return err
 			}
 		}
@@ -83,7 +83,7 @@ func (p *packer) copyPacked(h txnHeader) error {
 		return p.copyRecord(recordHeader{oid: rec.oid, tid: rec.tid, txn: newTxn, size: source.size}, source)
 	})
 	if err == nil && newTxn == 0 && p.decided && h.next() == p.packPos {
-		newTxn, err = p.copyHeader(h, raidstorage.StatusPacked) // see raidstorage.PackOptions
+		newTxn, err = p.copyHeader(h, storage.StatusPacked) // see storage.PackOptions
 	}
 	if err != nil || newTxn == 0 {
 		return err
@@ -94,7 +94,7 @@ func (p *packer) copyPacked(h txnHeader) error {
 
 // copyHeader writes the header of a transaction, with its old length, and returns
 // where.
-func (p *packer) copyHeader(h txnHeader, status raidstorage.TxnStatus) (int64, error) {
+func (p *packer) copyHeader(h txnHeader, status storage.TxnStatus) (int64, error) {
 	b, err := p.w.at(h.pos, int(h.headerLen()))
 	if err != nil {
 		return 0, p.s.ioError("read", err)
@@ -130,7 +130,7 @@ func (p *packer) endTxn(h txnHeader, pos int64) {
 	}
 	if n := len(p.header); n > 0 {
 		copy(p.header[8:], b[:])
-		packed := raidstorage.TxnStatus(p.header[statusOffset]) == raidstorage.StatusPacked
+		packed := storage.TxnStatus(p.header[statusOffset]) == storage.StatusPacked
 		sum := p.out.sum
 		if p.damaged {
 			sum = ^sum // what has changed on the disk must not pass for what was committed
@@ -284,7 +284,7 @@ func (p *packer) resolveBackPointer(rec recordHeader) error {
 
 // packedPos returns where the new file has the record of oid that was current at the
 // pack time: the first one of its chain.
-func (p *packer) packedPos(oid raidstorage.OID) (int64, error) {
+func (p *packer) packedPos(oid storage.OID) (int64, error) {
 	pos := p.index.Get(oid)
 	for pos >= p.newPackPos {
 		h, err := p.recordIn(p.out.f, pos, p.out.pos())

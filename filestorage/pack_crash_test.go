@@ -13,8 +13,8 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -205,10 +205,10 @@ func (d *powerDir) losePower(call string) {
 
 // packable makes a database in which a pack has something of everything to do, and
 // returns the pack time.
-func packable(t *testing.T, s *filestorage.Storage) raidstorage.TID {
+func packable(t *testing.T, s *filestorage.Storage) storage.TID {
 	t.Helper()
 	put(t, s, 0, storagetest.Pickled("root", 1, 2, 10, 11, 12, 13, 14, 15))
-	for oid := range raidstorage.OID(6) { // more than one buffer full
+	for oid := range storage.OID(6) { // more than one buffer full
 		put(t, s, 10+oid, storagetest.Pickled(string(bytes.Repeat([]byte("long "), 12_000))))
 	}
 	put(t, s, 1, storagetest.Pickled("one"))
@@ -229,8 +229,8 @@ func TestNoPowerFailureDuringAPackHarmsTheDatabase(t *testing.T) {
 	for _, drop := range []bool{false, true} {
 		t.Run(fmt.Sprintf("drop=%v", drop), func(t *testing.T) {
 			t.Parallel()
-			losePowerWhilePacking(t, filestorage.Options{PackDropOld: drop}, func(s *filestorage.Storage, through raidstorage.TID, _ func(string)) error {
-				return s.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})
+			losePowerWhilePacking(t, filestorage.Options{PackDropOld: drop}, func(s *filestorage.Storage, through storage.TID, _ func(string)) error {
+				return s.Pack(t.Context(), storage.PackOptions{Through: through, GC: true})
 			})
 		})
 	}
@@ -242,8 +242,8 @@ func TestNoPowerFailureDuringAStagedPackHarmsTheDatabase(t *testing.T) {
 	for _, drop := range []bool{false, true} {
 		t.Run(fmt.Sprintf("drop=%v", drop), func(t *testing.T) {
 			t.Parallel()
-			losePowerWhilePacking(t, filestorage.Options{PackDropOld: drop}, func(s *filestorage.Storage, through raidstorage.TID, between func(string)) error {
-				staged, err := s.StagePack(t.Context(), raidstorage.PackOptions{Through: through, Decided: true, Garbage: []raidstorage.OID{3, 4}})
+			losePowerWhilePacking(t, filestorage.Options{PackDropOld: drop}, func(s *filestorage.Storage, through storage.TID, between func(string)) error {
+				staged, err := s.StagePack(t.Context(), storage.PackOptions{Through: through, Decided: true, Garbage: []storage.OID{3, 4}})
 				if err != nil {
 					return err
 				}
@@ -269,20 +269,20 @@ func TestNoPowerFailureDuringAStagedPackHarmsTheDatabase(t *testing.T) {
 // database as it was.
 func TestNoPowerFailureAtTheEndOfAStagedPackHarmsTheDatabase(t *testing.T) {
 	t.Parallel()
-	losePowerWhilePacking(t, filestorage.Options{}, func(s *filestorage.Storage, through raidstorage.TID, _ func(string)) error {
-		staged, err := s.StagePack(t.Context(), raidstorage.PackOptions{Through: through, Decided: true, Garbage: []raidstorage.OID{3, 4}})
+	losePowerWhilePacking(t, filestorage.Options{}, func(s *filestorage.Storage, through storage.TID, _ func(string)) error {
+		staged, err := s.StagePack(t.Context(), storage.PackOptions{Through: through, Decided: true, Garbage: []storage.OID{3, 4}})
 		if err != nil {
 			return err
 		}
 		if err := errors.Join(staged.CatchUp(t.Context()), staged.End(t.Context())); err != nil {
 			return err
 		}
-		return s.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})
+		return s.Pack(t.Context(), storage.PackOptions{Through: through, GC: true})
 	})
 }
 
 // losePowerWhilePacking loses power at every call of pack, and where it calls between.
-func losePowerWhilePacking(t *testing.T, opts filestorage.Options, pack func(s *filestorage.Storage, through raidstorage.TID, between func(string)) error) {
+func losePowerWhilePacking(t *testing.T, opts filestorage.Options, pack func(s *filestorage.Storage, through storage.TID, between func(string)) error) {
 	dir := t.TempDir()
 	path, scratch := filepath.Join(dir, "Data.fs"), filepath.Join(dir, "crashed")
 	setUp := openFor(t, path, filestorage.Options{})
@@ -354,7 +354,7 @@ func losePowerWhilePacking(t *testing.T, opts filestorage.Options, pack func(s *
 
 // packedAndNot returns what the database holds with the first commits of texts, for
 // each number of them, and last with all of them and packed.
-func packedAndNot(t *testing.T, data []byte, through raidstorage.TID, texts ...string) []string {
+func packedAndNot(t *testing.T, data []byte, through storage.TID, texts ...string) []string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	write(t, path, data)
@@ -364,7 +364,7 @@ func packedAndNot(t *testing.T, data []byte, through raidstorage.TID, texts ...s
 		put(t, s, 2, storagetest.Pickled("committed meanwhile: "+text, 1))
 		states = append(states, liveOf(t, s))
 	}
-	if err := s.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true}); err != nil {
+	if err := s.Pack(t.Context(), storage.PackOptions{Through: through, GC: true}); err != nil {
 		t.Fatal(err)
 	}
 	return append(states, liveOf(t, s))

@@ -4,21 +4,21 @@ import (
 	"context"
 	"errors"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/packtally"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
-var _ raidstorage.PackEstimator = (*Storage)(nil)
+var _ storage.PackEstimator = (*Storage)(nil)
 
 // EstimatePack computes what [Storage.Pack] would remove, without writing anything. It
-// implements [raidstorage.PackEstimator] and needs as much memory as Pack.
+// implements [storage.PackEstimator] and needs as much memory as Pack.
 //
 // The Bytes field of the result is the amount by which Data.fs would shrink. Records of
 // transactions with status 'u', which are invisible to readers, count only toward Bytes. All
 // fields are zero if Pack would leave the file unchanged.
-func (s *Storage) EstimatePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.PackEstimate, error) {
-	none := raidstorage.PackEstimate{Through: opts.Through}
+func (s *Storage) EstimatePack(ctx context.Context, opts storage.PackOptions) (storage.PackEstimate, error) {
+	none := storage.PackEstimate{Through: opts.Through}
 	leave, err := s.enterPack(ctx)
 	if err != nil {
 		return none, err
@@ -29,7 +29,7 @@ func (s *Storage) EstimatePack(ctx context.Context, opts raidstorage.PackOptions
 		return none, err
 	}
 	defer s.unpin(p.src)
-	p.repeated = make(map[raidstorage.OID]bool)
+	p.repeated = make(map[storage.OID]bool)
 	nothing, err := p.read()
 	if err == nil && !nothing && p.marks != nil && !p.decided {
 		err = p.markReachable()
@@ -81,7 +81,7 @@ func (e *estimate) run() (nothing bool, err error) {
 
 // packed returns how long a transaction up to the pack time becomes, 0 if it goes.
 func (e *estimate) packed(h txnHeader) (length int64, err error) {
-	stays := e.decided && h.next() == e.packPos // see raidstorage.PackOptions
+	stays := e.decided && h.next() == e.packPos // see storage.PackOptions
 	err = e.records(h, func(rec recordHeader) error {
 		if !e.keeps(rec) {
 			return e.drop(rec)
@@ -108,7 +108,7 @@ func (e *estimate) drop(rec recordHeader) error {
 	garbage := e.marks != nil && e.cur.Get(rec.oid) == rec.pos && !e.marks.Has(rec.oid) && !e.repeated[rec.oid]
 	var data []byte
 	source, err := e.dataSource(rec)
-	if _, damaged := errors.AsType[*raidstorage.CorruptError](err); damaged {
+	if _, damaged := errors.AsType[*storage.CorruptError](err); damaged {
 		source.size, data = 0, []byte{} // which does not stop a pack either
 	} else if err != nil {
 		return err

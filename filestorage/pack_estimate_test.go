@@ -12,30 +12,30 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
 // estimated is what the tests of estimates need of a storage.
 type estimated interface {
-	raidstorage.Storage
-	raidstorage.PackEstimator
-	raidstorage.GarbageFinder
-	raidstorage.Sizer
+	storage.Storage
+	storage.PackEstimator
+	storage.GarbageFinder
+	storage.Sizer
 }
 
 // measured is what a storage holds, for comparing before and after a pack.
 type measured struct {
 	objects, records, size int64
-	early                  map[raidstorage.OID]bool // objects with a record up to the pack time that is data
+	early                  map[storage.OID]bool // objects with a record up to the pack time that is data
 }
 
-func measure(t *testing.T, s estimated, through raidstorage.TID) measured {
+func measure(t *testing.T, s estimated, through storage.TID) measured {
 	t.Helper()
-	m := measured{early: map[raidstorage.OID]bool{}}
-	for txn, err := range s.Iterate(t.Context(), 0, raidstorage.MaxTID) {
+	m := measured{early: map[storage.OID]bool{}}
+	for txn, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -64,10 +64,10 @@ func measure(t *testing.T, s estimated, through raidstorage.TID) measured {
 }
 
 // randomHistory commits the same to all, and returns the tids.
-func randomHistory(t *testing.T, r *rand.Rand, all []estimated) (tids []raidstorage.TID) {
+func randomHistory(t *testing.T, r *rand.Rand, all []estimated) (tids []storage.TID) {
 	t.Helper()
-	try := func(s estimated, tid raidstorage.TID, stage func(raidstorage.Txn) error) bool {
-		txn, err := s.Begin(t.Context(), raidstorage.Meta{TID: tid, Description: []byte(strings.Repeat("d", int(tid%9)))})
+	try := func(s estimated, tid storage.TID, stage func(storage.Txn) error) bool {
+		txn, err := s.Begin(t.Context(), storage.Meta{TID: tid, Description: []byte(strings.Repeat("d", int(tid%9)))})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -79,35 +79,35 @@ func randomHistory(t *testing.T, r *rand.Rand, all []estimated) (tids []raidstor
 		}
 		return err == nil
 	}
-	tid := raidstorage.TID(1 << 40)
+	tid := storage.TID(1 << 40)
 	for range 12 + r.IntN(25) {
 		tid++
-		undone := raidstorage.TID(0)
+		undone := storage.TID(0)
 		if len(tids) > 1 && r.IntN(3) == 0 {
 			undone = tids[max(1, len(tids)-1-r.IntN(3))]
 		}
-		removed := raidstorage.OID(0)
+		removed := storage.OID(0)
 		if r.IntN(6) == 0 {
-			removed = raidstorage.OID(1 + r.IntN(6))
+			removed = storage.OID(1 + r.IntN(6))
 		}
-		objects := map[raidstorage.OID]string{}
+		objects := map[storage.OID]string{}
 		for range 1 + r.IntN(3) {
-			oid := raidstorage.OID(r.IntN(7))
+			oid := storage.OID(r.IntN(7))
 			if len(tids) == 0 {
 				oid = 0
 			}
-			var refs []raidstorage.OID
+			var refs []storage.OID
 			for range r.IntN(3) {
-				refs = append(refs, raidstorage.OID(1+r.IntN(6)))
+				refs = append(refs, storage.OID(1+r.IntN(6)))
 			}
 			objects[oid] = storagetest.Pickled(strings.Repeat("x", r.IntN(300))+fmt.Sprint(tid), refs...)
 		}
 		done := 0
 		for _, s := range all {
-			if try(s, tid, func(txn raidstorage.Txn) (err error) {
+			if try(s, tid, func(txn storage.Txn) (err error) {
 				switch {
 				case undone != 0:
-					return raidstorage.Undo(t.Context(), txn, undone)
+					return storage.Undo(t.Context(), txn, undone)
 				case removed != 0:
 					return txn.Delete(t.Context(), removed, serialOf(t, s, removed))
 				}
@@ -140,7 +140,7 @@ func TestEstimateIsWhatThePackDrops(t *testing.T) {
 		both := []estimated{mem, file}
 		tids := randomHistory(t, r, both)
 		for round := range 2 {
-			opts := raidstorage.PackOptions{Through: tids[r.IntN(len(tids))], GC: r.IntN(3) > 0}
+			opts := storage.PackOptions{Through: tids[r.IntN(len(tids))], GC: r.IntN(3) > 0}
 			decided := r.IntN(2) == 0
 			for _, s := range both {
 				o := opts
@@ -178,7 +178,7 @@ func TestEstimateIsWhatThePackDrops(t *testing.T) {
 				} else if data < 0 || e.Objects+e.Revisions == 0 && data != 0 {
 					t.Fatalf("seed %d: %+v", seed, e)
 				}
-				var sum raidstorage.PackClass
+				var sum storage.PackClass
 				for _, c := range e.Classes {
 					sum.Objects, sum.Revisions, sum.Bytes = sum.Objects+c.Objects, sum.Revisions+c.Revisions, sum.Bytes+c.Bytes
 				}
@@ -201,8 +201,8 @@ func TestEstimateTellsTheClasses(t *testing.T) {
 	t.Parallel()
 	const blob = "\x80\x03cZODB.blob\nBlob\n.\x80\x03N."
 	for _, s := range []estimated{memstorage.New("memory"), temp(t)} {
-		put := func(oid raidstorage.OID, data string) raidstorage.TID {
-			return commit(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+		put := func(oid storage.OID, data string) storage.TID {
+			return commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
 				return txn.Store(t.Context(), oid, serialOf(t, s, oid), []byte(data))
 			})
 		}
@@ -215,9 +215,9 @@ func TestEstimateTellsTheClasses(t *testing.T) {
 		put(5, "no pickle")                                             //
 		put(6, "\x80\x03c"+strings.Repeat("long", 1<<20)+"\nName\n.N.") // no name of a class
 		removed := put(7, storagetest.Pickled("removed"))
-		commit(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error { return txn.Delete(t.Context(), 7, removed) })
+		commit(t, s, storage.Meta{}, func(txn storage.Txn) error { return txn.Delete(t.Context(), 7, removed) })
 		through := put(8, storagetest.Pickled("garbage, but kept as the last one"))
-		e, err := s.EstimatePack(t.Context(), raidstorage.PackOptions{Through: through, Decided: true, Garbage: []raidstorage.OID{1, 2, 3, 4, 5, 6}})
+		e, err := s.EstimatePack(t.Context(), storage.PackOptions{Through: through, Decided: true, Garbage: []storage.OID{1, 2, 3, 4, 5, 6}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -225,11 +225,11 @@ func TestEstimateTellsTheClasses(t *testing.T) {
 			e.Classes[i].Bytes = min(e.Classes[i].Bytes, 1000)
 		}
 		mapping := int64(len(storagetest.Pickled("the root as it was")) + len(storagetest.Pickled("removed")))
-		want := []raidstorage.PackClass{
-			{Class: raidstorage.PackClassUnknown, Objects: 4, Bytes: 1000},
+		want := []storage.PackClass{
+			{Class: storage.PackClassUnknown, Objects: 4, Bytes: 1000},
 			{Class: "persistent.mapping.PersistentMapping", Revisions: 2, Bytes: mapping},
 			{Class: "ZODB.blob.Blob", Objects: 2, Bytes: int64(2 * len(blob))},
-			{Class: raidstorage.PackClassDeletion, Revisions: 1},
+			{Class: storage.PackClassDeletion, Revisions: 1},
 		}
 		if diff := cmp.Diff(want, e.Classes); diff != "" {
 			t.Errorf("%T (-want +got):\n%s", s, diff)
@@ -256,7 +256,7 @@ func TestEstimateOfAFileOfPython(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	opts := raidstorage.PackOptions{Through: last, Decided: true}
+	opts := storage.PackOptions{Through: last, Decided: true}
 	for rec, err := range s.CurrentRecords(t.Context(), 1) {
 		if err != nil {
 			t.Fatal(err)
@@ -274,7 +274,7 @@ func TestEstimateOfAFileOfPython(t *testing.T) {
 	if after := measure(t, s, last); e.Objects+e.Revisions != before.records-after.records || e.Bytes != before.size-after.size {
 		t.Errorf("%+v, but %d records and %d bytes have gone", e, before.records-after.records, before.size-after.size)
 	}
-	if !slices.ContainsFunc(e.Classes, func(c raidstorage.PackClass) bool { return strings.HasPrefix(c.Class, "persistent.") }) {
+	if !slices.ContainsFunc(e.Classes, func(c storage.PackClass) bool { return strings.HasPrefix(c.Class, "persistent.") }) {
 		t.Errorf("the classes are %+v", e.Classes)
 	}
 }

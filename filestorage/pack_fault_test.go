@@ -8,8 +8,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -102,7 +102,7 @@ func TestNoFaultDuringAPackHarmsTheDatabase(t *testing.T) {
 			before := mustDump(t, s)
 			d := &failingDir{DirOps: filestorage.OSDir(), at: n, err: fault}
 			s.SetDir(d)
-			opts := raidstorage.PackOptions{Through: through, GC: true}
+			opts := storage.PackOptions{Through: through, GC: true}
 			err := s.Pack(t.Context(), opts)
 			d.calls.Store(n + 1) // no more
 			call, fired := d.what.Load().(string)
@@ -118,7 +118,7 @@ func TestNoFaultDuringAPackHarmsTheDatabase(t *testing.T) {
 }
 
 // faultDuringPack checks what is left of s after its pack returned err.
-func faultDuringPack(t *testing.T, name string, s *filestorage.Storage, before string, opts raidstorage.PackOptions, err, fault error) {
+func faultDuringPack(t *testing.T, name string, s *filestorage.Storage, before string, opts storage.PackOptions, err, fault error) {
 	t.Helper()
 	after := mustDump(t, s)
 	switch {
@@ -128,8 +128,8 @@ func faultDuringPack(t *testing.T, name string, s *filestorage.Storage, before s
 	case err == nil:
 		t.Errorf("%s: the pack returns nothing and has done nothing", name)
 	}
-	if _, beginErr := s.Begin(t.Context(), raidstorage.Meta{}); beginErr != nil {
-		wantErr[*raidstorage.ReadOnlyError](t, beginErr)
+	if _, beginErr := s.Begin(t.Context(), storage.Meta{}); beginErr != nil {
+		wantErr[*storage.ReadOnlyError](t, beginErr)
 		if after == before {
 			t.Errorf("%s: read-only, though the file is what it was", name)
 		}

@@ -4,26 +4,26 @@ import (
 	"context"
 	"errors"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // FindGarbage returns the objects that are garbage under the rules of [Storage.Pack]. It
-// implements [raidstorage.GarbageFinder]. It reads concurrent commits in rounds, so that
-// little remains to be read after decide is called. It returns a [*raidstorage.TIDOrderError]
+// implements [storage.GarbageFinder]. It reads concurrent commits in rounds, so that
+// little remains to be read after decide is called. It returns a [*storage.TIDOrderError]
 // if transactions are truncated concurrently.
-func (s *Storage) FindGarbage(ctx context.Context, through raidstorage.TID, decide func(context.Context) error) ([]raidstorage.OID, error) {
+func (s *Storage) FindGarbage(ctx context.Context, through storage.TID, decide func(context.Context) error) ([]storage.OID, error) {
 	garbage, _, err := s.findGarbage(ctx, through, decide, nil)
 	return garbage, err
 }
 
 // findGarbage finds what later alone keeps, too, unless later is nil.
-func (s *Storage) findGarbage(ctx context.Context, through raidstorage.TID, decide func(context.Context) error, later *laterRefs) (garbage, kept []raidstorage.OID, err error) {
+func (s *Storage) findGarbage(ctx context.Context, through storage.TID, decide func(context.Context) error, later *laterRefs) (garbage, kept []storage.OID, err error) {
 	leave, err := s.enterPack(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
 	defer leave()
-	p, err := s.newPacker(ctx, raidstorage.PackOptions{Through: through, GC: true})
+	p, err := s.newPacker(ctx, storage.PackOptions{Through: through, GC: true})
 	if err != nil {
 		return nil, nil, err
 	}
@@ -31,7 +31,7 @@ func (s *Storage) findGarbage(ctx context.Context, through raidstorage.TID, deci
 		return nil, nil, decide(ctx)
 	}
 	defer s.unpin(p.src)
-	p.finding, p.repeated, p.later = true, make(map[raidstorage.OID]bool), later
+	p.finding, p.repeated, p.later = true, make(map[storage.OID]bool), later
 	garbage, err = p.find(decide)
 	if failed, ok := errors.AsType[*decideError](err); ok {
 		return nil, nil, failed.err
@@ -50,7 +50,7 @@ type decideError struct{ err error }
 
 func (e *decideError) Error() string { return e.err.Error() }
 
-func (p *packer) find(decide func(context.Context) error) ([]raidstorage.OID, error) {
+func (p *packer) find(decide func(context.Context) error) ([]storage.OID, error) {
 	if err := p.readToPackTime(); err != nil {
 		return nil, err
 	}

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -20,7 +20,7 @@ func TestTheFileIsSoundWhenItsLastTransactionIsEmpty(t *testing.T) {
 	s := openFor(t, path, filestorage.Options{})
 	put(t, s, 0, storagetest.Pickled("root"))
 	last := put(t, s, 1, storagetest.Pickled("garbage"))
-	if err := s.Pack(t.Context(), raidstorage.PackOptions{Through: last, Decided: true, Garbage: []raidstorage.OID{1}}); err != nil {
+	if err := s.Pack(t.Context(), storage.PackOptions{Through: last, Decided: true, Garbage: []storage.OID{1}}); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.Close(); err != nil {
@@ -46,26 +46,26 @@ func TestDecidedGarbageIsNotSparedByALaterLink(t *testing.T) {
 	put(t, s, 1, storagetest.Pickled("child"))
 	cut := put(t, s, 0, storagetest.Pickled("root without a child"))
 	hooked(s, func() { undoTxn(t, s, cut) })
-	if err := s.Pack(t.Context(), raidstorage.PackOptions{Through: cut, Decided: true, Garbage: []raidstorage.OID{1}}); err != nil {
+	if err := s.Pack(t.Context(), storage.PackOptions{Through: cut, Decided: true, Garbage: []storage.OID{1}}); err != nil {
 		t.Fatal(err)
 	}
 	if got := current(t, s, 0); got != storagetest.Pickled("root", 1) {
 		t.Errorf("the root is %q", got)
 	}
-	_, err := s.LoadBefore(t.Context(), 1, raidstorage.MaxTID)
-	wantErr[*raidstorage.NotFoundError](t, err)
+	_, err := s.LoadBefore(t.Context(), 1, storage.MaxTID)
+	wantErr[*storage.NotFoundError](t, err)
 }
 
 // Memory and file decide alike, and make the same log of the decision.
 func TestMemoryAndFileDecideAlike(t *testing.T) {
 	t.Parallel()
 	mem, file := memstorage.New("memory"), temp(t)
-	both := []raidstorage.Storage{mem, file}
-	tid := raidstorage.TID(1 << 40)
-	write := func(objects map[raidstorage.OID]string) raidstorage.TID {
+	both := []storage.Storage{mem, file}
+	tid := storage.TID(1 << 40)
+	write := func(objects map[storage.OID]string) storage.TID {
 		tid++
 		for _, s := range both {
-			commit(t, s, raidstorage.Meta{TID: tid}, func(txn raidstorage.Txn) (err error) {
+			commit(t, s, storage.Meta{TID: tid}, func(txn storage.Txn) (err error) {
 				for oid, data := range objects {
 					err = errors.Join(err, txn.Store(t.Context(), oid, serialOf(t, s, oid), []byte(data)))
 				}
@@ -74,17 +74,17 @@ func TestMemoryAndFileDecideAlike(t *testing.T) {
 		}
 		return tid
 	}
-	undo := func(which raidstorage.TID) {
+	undo := func(which storage.TID) {
 		tid++
 		for _, s := range both {
-			commit(t, s, raidstorage.Meta{TID: tid}, func(txn raidstorage.Txn) error { return raidstorage.Undo(t.Context(), txn, which) })
+			commit(t, s, storage.Meta{TID: tid}, func(txn storage.Txn) error { return storage.Undo(t.Context(), txn, which) })
 		}
 	}
-	write(map[raidstorage.OID]string{0: storagetest.Pickled("root", 1, 5), 1: storagetest.Pickled("child", 2), 2: storagetest.Pickled("grandchild")})
-	write(map[raidstorage.OID]string{3: storagetest.Pickled("garbage", 4), 4: storagetest.Pickled("below garbage"), 5: storagetest.Pickled("leaf")})
-	unlink := write(map[raidstorage.OID]string{0: storagetest.Pickled("root"), 3: storagetest.Pickled("garbage again", 4)})
-	through := write(map[raidstorage.OID]string{1: storagetest.Pickled("unlinked child", 2)})
-	write(map[raidstorage.OID]string{3: storagetest.Pickled("written again later")})
+	write(map[storage.OID]string{0: storagetest.Pickled("root", 1, 5), 1: storagetest.Pickled("child", 2), 2: storagetest.Pickled("grandchild")})
+	write(map[storage.OID]string{3: storagetest.Pickled("garbage", 4), 4: storagetest.Pickled("below garbage"), 5: storagetest.Pickled("leaf")})
+	unlink := write(map[storage.OID]string{0: storagetest.Pickled("root"), 3: storagetest.Pickled("garbage again", 4)})
+	through := write(map[storage.OID]string{1: storagetest.Pickled("unlinked child", 2)})
+	write(map[storage.OID]string{3: storagetest.Pickled("written again later")})
 	undo(unlink + 1) // a later record that repeats an earlier one
 	decide := func(context.Context) error { return nil }
 	inMemory, err := mem.FindGarbage(t.Context(), through, decide)
@@ -96,9 +96,9 @@ func TestMemoryAndFileDecideAlike(t *testing.T) {
 		t.Fatalf("in memory %v is garbage, in the file %v, %v", inMemory, inFile, err)
 	}
 	for _, s := range both {
-		finder, err := raidstorage.Can[raidstorage.GarbageFinder](s)
+		finder, err := storage.Can[storage.GarbageFinder](s)
 		if err == nil {
-			err = finder.Pack(t.Context(), raidstorage.PackOptions{Through: through, Decided: true, Garbage: inFile})
+			err = finder.Pack(t.Context(), storage.PackOptions{Through: through, Decided: true, Garbage: inFile})
 		}
 		if err != nil {
 			t.Fatal(err)

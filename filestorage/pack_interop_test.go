@@ -11,9 +11,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Random histories: cycles, undone and deleted objects, weak references and ones to
@@ -59,11 +59,11 @@ func packAsPython(t *testing.T, dir string, tally *packTally) {
 	asPlain := true // whether Python's own packs have made the same file so far
 	for i, line := range order {
 		published, gc, _ := strings.Cut(line, " ")
-		through, err := raidstorage.ParseTID(published)
+		through, err := storage.ParseTID(published)
 		if err != nil {
 			t.Fatal(err)
 		}
-		opts := raidstorage.PackOptions{Through: through, GC: gc == "1"}
+		opts := storage.PackOptions{Through: through, GC: gc == "1"}
 		before := read(t, path)
 		s := openFor(t, path, filestorage.Options{Durability: filestorage.NoSync})
 		log := readLog(t, s)
@@ -71,7 +71,7 @@ func packAsPython(t *testing.T, dir string, tally *packTally) {
 			if _, err := os.Stat(filepath.Join(dir, fmt.Sprintf("%d.keep.fs", i+1))); err == nil {
 				t.Errorf("%s: pack %d (%+v): %v", dir, i+1, opts, err)
 			}
-			wantErr[*raidstorage.InvalidError](t, err) // there was no root
+			wantErr[*storage.InvalidError](t, err) // there was no root
 			return
 		}
 		checkPacked(t, fmt.Sprintf("%s: pack %d (%+v)", dir, i+1, opts), log, readLog(t, s), opts)

@@ -5,8 +5,8 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // What Python's pack would drop of what Pack keeps (fspack.py of ZODB, findReachable).
@@ -17,13 +17,13 @@ import (
 // could not be reached is taken as reached from then on, though it is the repeated revision
 // that stays, and not the current one: whatever else leads to it is not followed.
 
-var _ raidstorage.KeptFinder = (*Storage)(nil)
+var _ storage.KeptFinder = (*Storage)(nil)
 
 // FindKept is like [Storage.FindGarbage], but also returns the objects that are kept only
 // because later records need them, and that Python would drop. It implements
-// [raidstorage.KeptFinder]. It reads the log once and needs 6 more bits of memory per object
+// [storage.KeptFinder]. It reads the log once and needs 6 more bits of memory per object
 // than FindGarbage.
-func (s *Storage) FindKept(ctx context.Context, through raidstorage.TID, decide func(context.Context) error) (garbage, kept []raidstorage.OID, err error) {
+func (s *Storage) FindKept(ctx context.Context, through storage.TID, decide func(context.Context) error) (garbage, kept []storage.OID, err error) {
 	return s.findGarbage(ctx, through, decide, new(laterRefs))
 }
 
@@ -35,7 +35,7 @@ type laterRefs struct {
 
 // keptByLater returns, in ascending order, the objects whose revision of the pack time is
 // kept, and would not be by Python. p.marks has all that is reached; it is replaced.
-func (p *packer) keptByLater() ([]raidstorage.OID, error) {
+func (p *packer) keptByLater() ([]storage.OID, error) {
 	kept := p.marks.AddedSince(p.later.atPackTime, p.repeated)
 	if len(kept) == 0 {
 		return nil, nil
@@ -44,7 +44,7 @@ func (p *packer) keptByLater() ([]raidstorage.OID, error) {
 	if err != nil {
 		return nil, err
 	}
-	return slices.DeleteFunc(kept, func(oid raidstorage.OID) bool {
+	return slices.DeleteFunc(kept, func(oid storage.OID) bool {
 		if repeated, ok := stay[oid]; ok {
 			return slices.Contains(repeated, p.cur.Get(oid))
 		}
@@ -54,9 +54,9 @@ func (p *packer) keptByLater() ([]raidstorage.OID, error) {
 
 // markLikePython marks what Python reaches. Of the objects in stay those revisions stay, which
 // may not be the one of the pack time.
-func (p *packer) markLikePython() (stay map[raidstorage.OID][]int64, err error) {
+func (p *packer) markLikePython() (stay map[storage.OID][]int64, err error) {
 	then := p.later.atPackTime
-	stay = make(map[raidstorage.OID][]int64)
+	stay = make(map[storage.OID][]int64)
 	repeated := make(map[oidindex.Entry]bool)
 	var roots []oidindex.Entry
 	for _, e := range p.later.repeats {

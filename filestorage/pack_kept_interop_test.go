@@ -14,10 +14,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/seeded"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Random histories, with undos: what a pack by FindKept's garbage leaves of the pack time
@@ -55,7 +55,7 @@ func keptAsPython(t *testing.T, dir string, tally *keptTally) {
 	order := strings.Split(strings.TrimSpace(string(read(t, filepath.Join(dir, "plan")))), "\n")
 	for i, line := range order {
 		published, gc, _ := strings.Cut(line, " ")
-		through, err := raidstorage.ParseTID(published)
+		through, err := storage.ParseTID(published)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -70,7 +70,7 @@ func keptAsPython(t *testing.T, dir string, tally *keptTally) {
 	}
 }
 
-func keptInStep(t *testing.T, name, before, after string, through raidstorage.TID, tally *keptTally) {
+func keptInStep(t *testing.T, name, before, after string, through storage.TID, tally *keptTally) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	if err := os.WriteFile(path, read(t, before), 0o666); err != nil {
@@ -80,7 +80,7 @@ func keptInStep(t *testing.T, name, before, after string, through raidstorage.TI
 	defer s.Close()
 	log, python := readLog(t, s), fileLog(t, after)
 	if reflect.DeepEqual(stripPointers(log), stripPointers(python)) && !slices.ContainsFunc(log, func(txn logTxn) bool {
-		return txn.Meta.TID <= through && txn.Meta.Status != raidstorage.StatusPacked
+		return txn.Meta.TID <= through && txn.Meta.Status != storage.StatusPacked
 	}) {
 		return // redundant
 	}
@@ -95,10 +95,10 @@ func keptInStep(t *testing.T, name, before, after string, through raidstorage.TI
 	if err != nil {
 		t.Errorf("%s: in memory: %v", name, err)
 	}
-	if err := s.Pack(t.Context(), raidstorage.PackOptions{Through: through, Decided: true, Garbage: garbage}); err != nil {
+	if err := s.Pack(t.Context(), storage.PackOptions{Through: through, Decided: true, Garbage: garbage}); err != nil {
 		t.Fatal(err)
 	}
-	ours, theirs, later, empty := map[raidstorage.OID]raidstorage.TID{}, map[revisionID]bool{}, map[raidstorage.OID]bool{}, map[raidstorage.OID]bool{}
+	ours, theirs, later, empty := map[storage.OID]storage.TID{}, map[revisionID]bool{}, map[storage.OID]bool{}, map[storage.OID]bool{}
 	for _, txn := range python {
 		for _, rec := range txn.Records {
 			theirs[revisionID{rec.OID, rec.TID}] = true
@@ -113,7 +113,7 @@ func keptInStep(t *testing.T, name, before, after string, through raidstorage.TI
 			}
 		}
 	}
-	var want []raidstorage.OID
+	var want []storage.OID
 	for oid, tid := range ours {
 		if !theirs[revisionID{oid, tid}] {
 			want = append(want, oid)
@@ -133,7 +133,7 @@ func keptInStep(t *testing.T, name, before, after string, through raidstorage.TI
 	if len(want) > 0 {
 		tally.kept++
 	}
-	if slices.ContainsFunc(want, func(oid raidstorage.OID) bool { return later[oid] }) {
+	if slices.ContainsFunc(want, func(oid storage.OID) bool { return later[oid] }) {
 		tally.later++
 	}
 	if len(keptInMemory) > len(want) {
@@ -154,7 +154,7 @@ func memoryWith(t *testing.T, log []logTxn) *memstorage.Storage {
 	t.Helper()
 	s := memstorage.New("memory")
 	for _, txn := range log {
-		commit(t, s, txn.Meta, func(to raidstorage.Txn) (err error) {
+		commit(t, s, txn.Meta, func(to storage.Txn) (err error) {
 			for _, rec := range txn.Records {
 				err = errors.Join(err, to.Restore(t.Context(), rec))
 			}

@@ -3,20 +3,20 @@ package filestorage_test
 import (
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // logTxn is a transaction of a log in memory.
 type logTxn struct {
-	Meta    raidstorage.Meta
-	Records []raidstorage.Record
+	Meta    storage.Meta
+	Records []storage.Record
 }
 
 func readLog(tb testing.TB, s *filestorage.Storage) []logTxn {
 	tb.Helper()
 	var log []logTxn
-	for txn, err := range s.Iterate(tb.Context(), 0, raidstorage.MaxTID) {
+	for txn, err := range s.Iterate(tb.Context(), 0, storage.MaxTID) {
 		if err != nil {
 			tb.Fatal(err)
 		}

@@ -8,10 +8,10 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // tracer follows references for one goroutine.
@@ -20,7 +20,7 @@ type tracer struct {
 	p *packer
 
 	scan pickleref.Scanner
-	refs []raidstorage.OID
+	refs []storage.OID
 	buf  []byte // of a stretch of the file
 	long []byte // of a record that exceeds it
 }
@@ -125,7 +125,7 @@ func (v *tracer) references(e oidindex.Entry, b []byte) error {
 		return v.p.s.ioError("read", err)
 	}
 	if pickleref.Encoded(data) {
-		return &encodedError{raidstorage.CorruptError{Storage: v.p.s.path, Offset: e.Pos, OID: rec.oid, TID: rec.tid, Reason: "the record is encrypted or encoded"}}
+		return &encodedError{storage.CorruptError{Storage: v.p.s.path, Offset: e.Pos, OID: rec.oid, TID: rec.tid, Reason: "the record is encrypted or encoded"}}
 	}
 	if v.refs, err = v.scan.References(v.refs[:0], data); err != nil {
 		return v.p.s.corrupt(&defect{pos: e.Pos, oid: rec.oid, tid: rec.tid, reason: "cannot read the record's references: " + err.Error()})
@@ -137,8 +137,8 @@ func (v *tracer) references(e oidindex.Entry, b []byte) error {
 }
 
 // encodedError reports a record that the client has encrypted. It wraps the error that
-// raidstorage.Packer specifies for unreadable references, without calling the storage damaged.
-type encodedError struct{ cause raidstorage.CorruptError }
+// storage.Packer specifies for unreadable references, without calling the storage damaged.
+type encodedError struct{ cause storage.CorruptError }
 
 func (e *encodedError) Error() string {
 	return fmt.Sprintf("storage %s: cannot collect garbage: the client has encrypted or encoded the record of object %v; "+

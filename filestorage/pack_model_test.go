@@ -7,13 +7,13 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // checkPacked checks a packed log against the one before by the words of the
 // contract, without knowing how Pack works.
-func checkPacked(t *testing.T, name string, before, after []logTxn, opts raidstorage.PackOptions) {
+func checkPacked(t *testing.T, name string, before, after []logTxn, opts storage.PackOptions) {
 	t.Helper()
 	if reflect.DeepEqual(stripPointers(before), stripPointers(after)) {
 		return // nothing to free, or redundant
@@ -33,7 +33,7 @@ func checkPacked(t *testing.T, name string, before, after []logTxn, opts raidsto
 	}
 	must, may := packModel(before[:nb], before[nb:], opts.GC)
 	for _, txn := range after[:na] {
-		if txn.Meta.Status != raidstorage.StatusPacked || len(txn.Records) == 0 {
+		if txn.Meta.Status != storage.StatusPacked || len(txn.Records) == 0 {
 			t.Errorf("%s: transaction %v has status %q and %d records", name, txn.Meta.TID, txn.Meta.Status, len(txn.Records))
 		}
 		for _, rec := range txn.Records {
@@ -54,15 +54,15 @@ func checkPacked(t *testing.T, name string, before, after []logTxn, opts raidsto
 }
 
 type revisionID struct {
-	oid raidstorage.OID
-	tid raidstorage.TID
+	oid storage.OID
+	tid storage.TID
 }
 
 // packModel returns the revisions that must stay, and those that may, for the sake
 // of later records that repeat them.
 func packModel(early, later []logTxn, gc bool) (must, may map[revisionID]string) {
-	current := map[raidstorage.OID]raidstorage.Record{}
-	all := map[revisionID]raidstorage.Record{}
+	current := map[storage.OID]storage.Record{}
+	all := map[revisionID]storage.Record{}
 	for _, txn := range early {
 		for _, rec := range txn.Records {
 			current[rec.OID] = rec
@@ -70,8 +70,8 @@ func packModel(early, later []logTxn, gc bool) (must, may map[revisionID]string)
 		}
 	}
 	must, may = map[revisionID]string{}, map[revisionID]string{}
-	reached := map[raidstorage.OID]bool{}
-	todo := []raidstorage.OID{0}
+	reached := map[storage.OID]bool{}
+	todo := []storage.OID{0}
 	if !gc {
 		for oid := range current {
 			todo = append(todo, oid)

@@ -1,8 +1,8 @@
 package filestorage
 
 import (
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // readToPackTime reads the headers of all that is not later than the pack time.
@@ -21,7 +21,7 @@ func (p *packer) readToPackTime() error {
 		if err := p.recordMismatch(h); err != nil {
 			return false, err
 		}
-		p.unpacked = p.unpacked || h.status != raidstorage.StatusPacked
+		p.unpacked = p.unpacked || h.status != storage.StatusPacked
 		if h.status == statusUndone {
 			return true, nil // no reader sees it; Python would bring it back
 		}
@@ -71,7 +71,7 @@ func (p *packer) packedLater() (bool, error) {
 		return false, nil
 	}
 	h, bad, err := p.w.header(p.packPos)
-	return h.status == raidstorage.StatusPacked, p.s.readError(bad, err)
+	return h.status == storage.StatusPacked, p.s.readError(bad, err)
 }
 
 // readLater reads what was written after the pack time, from pos on: which earlier

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // A staged pack is a Pack (pack.go) that stops before step 4 and waits: Data.fs.pack is
@@ -17,11 +17,11 @@ import (
 // first steps took for garbage, and what transactions refer to since, is told by Relinked,
 // which does steps 1 and 2 for the garbage alone.
 
-// stagedPack implements raidstorage.StagedPack. It holds Storage.packing from StagePack on
+// stagedPack implements storage.StagedPack. It holds Storage.packing from StagePack on
 // until release.
 type stagedPack struct {
 	s        *Storage
-	opts     raidstorage.PackOptions
+	opts     storage.PackOptions
 	start    time.Time
 	p        *packer // nil: there are no objects
 	finder   *packer // looks for garbage that is linked again; nil: there is no garbage
@@ -32,11 +32,11 @@ type stagedPack struct {
 }
 
 // StagePack prepares a pack without switching to the packed file. It implements
-// [raidstorage.StagedPacker]. It returns a [*raidstorage.InvalidError] if opts.Decided is not
+// [storage.StagedPacker]. It returns a [*storage.InvalidError] if opts.Decided is not
 // set.
-func (s *Storage) StagePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.StagedPack, error) {
+func (s *Storage) StagePack(ctx context.Context, opts storage.PackOptions) (storage.StagedPack, error) {
 	if !opts.Decided {
-		return nil, &raidstorage.InvalidError{Op: "stage pack", Reason: "the garbage set has not been decided (PackOptions.Decided)"}
+		return nil, &storage.InvalidError{Op: "stage pack", Reason: "the garbage set has not been decided (PackOptions.Decided)"}
 	}
 	if _, err := s.enterPack(ctx); err != nil {
 		return nil, err
@@ -81,7 +81,7 @@ func (p *packer) garbageFinder() *packer {
 	}
 	f := &packer{
 		s: p.s, ctx: p.ctx, through: p.through, gc: true, finding: true, src: p.src, f: p.f, truncations: p.truncations, last: p.last,
-		packPos: p.packPos, cur: oidindex.New(), kept: make(map[int64]int64), repeated: make(map[raidstorage.OID]bool),
+		packPos: p.packPos, cur: oidindex.New(), kept: make(map[int64]int64), repeated: make(map[storage.OID]bool),
 		w: window{r: p.f, buf: make([]byte, packBuffer)}, earlier: window{r: p.f},
 	}
 	for _, oid := range p.garbage {
@@ -101,7 +101,7 @@ func (t *stagedPack) enter(ctx context.Context) (p *packer, leave func(), err er
 	}
 	if t.ended {
 		t.s.calls.Done()
-		return nil, nil, &raidstorage.InvalidError{Op: "staged pack", Reason: "the pack has already ended"}
+		return nil, nil, &storage.InvalidError{Op: "staged pack", Reason: "the pack has already ended"}
 	}
 	if t.ready {
 		p = t.p
@@ -110,8 +110,8 @@ func (t *stagedPack) enter(ctx context.Context) (p *packer, leave func(), err er
 	return p, t.s.calls.Done, nil
 }
 
-// Relinked implements raidstorage.StagedPack.
-func (t *stagedPack) Relinked(ctx context.Context, after raidstorage.TID, decide func(context.Context) error) ([]raidstorage.OID, error) {
+// Relinked implements storage.StagedPack.
+func (t *stagedPack) Relinked(ctx context.Context, after storage.TID, decide func(context.Context) error) ([]storage.OID, error) {
 	_, leave, err := t.enter(ctx)
 	if err != nil {
 		return nil, err
@@ -133,7 +133,7 @@ func (t *stagedPack) Relinked(ctx context.Context, after raidstorage.TID, decide
 
 // findRelinked reads what is later than after, and calls decide unless garbage is linked
 // there.
-func (p *packer) findRelinked(after raidstorage.TID, decide func(context.Context) error) error {
+func (p *packer) findRelinked(after storage.TID, decide func(context.Context) error) error {
 	read := func(to int64) error {
 		from := p.end
 		p.grow(to)
@@ -176,11 +176,11 @@ func (p *packer) findRelinked(after raidstorage.TID, decide func(context.Context
 }
 
 // linked returns those of the garbage that are linked, in order; for nil some of them.
-func (p *packer) linked(garbage []raidstorage.OID) (oids []raidstorage.OID) {
+func (p *packer) linked(garbage []storage.OID) (oids []storage.OID) {
 	if garbage == nil {
 		garbage = slices.Collect(maps.Keys(p.repeated))
 		if p.marks.Len() > 0 {
-			return make([]raidstorage.OID, 1)
+			return make([]storage.OID, 1)
 		}
 	}
 	for _, oid := range garbage {
@@ -198,7 +198,7 @@ func (p *packer) stableEnd() int64 {
 	return p.s.stableEndLocked()
 }
 
-// CatchUp implements raidstorage.StagedPack.
+// CatchUp implements storage.StagedPack.
 func (t *stagedPack) CatchUp(ctx context.Context) error {
 	p, leave, err := t.enter(ctx)
 	if err != nil {
@@ -219,7 +219,7 @@ func (t *stagedPack) catchUp(p *packer) error {
 	return nil
 }
 
-// Switch implements raidstorage.StagedPack. *raidstorage.TIDOrderError says that
+// Switch implements storage.StagedPack. *storage.TIDOrderError says that
 // TruncateAfter cut transactions off meanwhile.
 func (t *stagedPack) Switch(ctx context.Context) error {
 	p, leave, err := t.enter(ctx)
@@ -243,7 +243,7 @@ func (t *stagedPack) Switch(ctx context.Context) error {
 	return nil
 }
 
-// End implements raidstorage.StagedPack.
+// End implements storage.StagedPack.
 func (t *stagedPack) End(ctx context.Context) error {
 	if t.s.enter() != nil { // Close has released it, or does
 		return nil

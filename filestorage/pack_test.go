@@ -10,8 +10,8 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -33,9 +33,9 @@ func hooked(s *filestorage.Storage, meanwhile func()) {
 	s.SetDir(&hookDir{DirOps: filestorage.OSDir(), meanwhile: meanwhile})
 }
 
-func pack(t *testing.T, s *filestorage.Storage, through raidstorage.TID, gc bool) {
+func pack(t *testing.T, s *filestorage.Storage, through storage.TID, gc bool) {
 	t.Helper()
-	if err := s.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: gc}); err != nil {
+	if err := s.Pack(t.Context(), storage.PackOptions{Through: through, GC: gc}); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -53,12 +53,12 @@ func TestGarbageLinkedAgainDuringAPackStays(t *testing.T) {
 	hooked(s, func() { undoTxn(t, s, cut) })
 	pack(t, s, cut, true)
 	for oid, want := range []string{storagetest.Pickled("root", 1), storagetest.Pickled("child", 2), storagetest.Pickled("grandchild")} {
-		if got := current(t, s, raidstorage.OID(oid)); got != want {
+		if got := current(t, s, storage.OID(oid)); got != want {
 			t.Errorf("object %d is %q, want %q", oid, got, want)
 		}
 	}
-	_, err := s.LoadBefore(t.Context(), 3, raidstorage.MaxTID)
-	wantErr[*raidstorage.NotFoundError](t, err)
+	_, err := s.LoadBefore(t.Context(), 3, storage.MaxTID)
+	wantErr[*storage.NotFoundError](t, err)
 }
 
 // What the undo repeats was current at the pack time: the pointer stays one.
@@ -69,10 +69,10 @@ func TestPointersCommittedDuringAPackStay(t *testing.T) {
 		put(t, s, 0, storagetest.Pickled("root", 1))
 		put(t, s, 1, storagetest.Pickled("garbage revision"))
 		through := put(t, s, 1, storagetest.Pickled("kept revision"))
-		var undo raidstorage.TID
+		var undo storage.TID
 		hooked(s, func() { undo = undoTxn(t, s, put(t, s, 1, storagetest.Pickled("undone"))) })
 		pack(t, s, through, gc)
-		key := fmt.Sprintf("%v@%v", raidstorage.OID(1), undo)
+		key := fmt.Sprintf("%v@%v", storage.OID(1), undo)
 		if got := repeats(t, s)[key]; got != through.String() {
 			t.Errorf("gc %v: the record that undoes repeats %q, want %v", gc, got, through)
 		}
@@ -89,12 +89,12 @@ func TestADroppedRevisionThatALaterRecordRepeatsIsCopied(t *testing.T) {
 	again := undoTxn(t, s, undo)
 	put(t, s, 1, storagetest.Pickled("last"))
 	pack(t, s, changed, false)
-	data, err := raidstorage.LoadSerial(t.Context(), s, 1, undo)
+	data, err := storage.LoadSerial(t.Context(), s, 1, undo)
 	if err != nil || string(data) != storagetest.Pickled("original") {
 		t.Errorf("the record that undoes has %q, %v", data, err)
 	}
 	// The records after the longer one have moved by another distance.
-	data, err = raidstorage.LoadSerial(t.Context(), s, 1, again)
+	data, err = storage.LoadSerial(t.Context(), s, 1, again)
 	if err != nil || string(data) != storagetest.Pickled("changed") {
 		t.Errorf("the record that undoes the undo has %q, %v", data, err)
 	}
@@ -105,7 +105,7 @@ func TestPackEndsWithItsContextAndWithTheStorage(t *testing.T) {
 	s := temp(t)
 	through := packable(t, s)
 	before := mustDump(t, s)
-	opts := raidstorage.PackOptions{Through: through, GC: true}
+	opts := storage.PackOptions{Through: through, GC: true}
 	ctx, cancel := context.WithCancel(t.Context())
 	hooked(s, cancel)
 	if err := s.Pack(ctx, opts); !errors.Is(err, context.Canceled) {
@@ -123,7 +123,7 @@ func TestPackEndsWithItsContextAndWithTheStorage(t *testing.T) {
 			}
 		}
 	})
-	if err := s.Pack(t.Context(), opts); !errors.Is(err, raidstorage.ErrClosed) {
+	if err := s.Pack(t.Context(), opts); !errors.Is(err, storage.ErrClosed) {
 		t.Fatalf("a pack returns %v when the storage is closed", err)
 	}
 	if err := <-closed; err != nil {
@@ -138,7 +138,7 @@ func TestASecondPackWaits(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
 	through := packable(t, s)
-	opts := raidstorage.PackOptions{Through: through, GC: true}
+	opts := storage.PackOptions{Through: through, GC: true}
 	second := make(chan error, 1)
 	hooked(s, func() {
 		ctx, cancel := context.WithCancel(t.Context())
@@ -169,8 +169,8 @@ func TestATruncationDuringAPackEndsIt(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	err = s.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})
-	wantErr[*raidstorage.TIDOrderError](t, err)
+	err = s.Pack(t.Context(), storage.PackOptions{Through: through, GC: true})
+	wantErr[*storage.TIDOrderError](t, err)
 	want := mustDump(t, s)
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
@@ -185,8 +185,8 @@ func TestGarbageCollectionNeedsARoot(t *testing.T) {
 	s := temp(t)
 	tid := put(t, s, 1, storagetest.Pickled("no root"))
 	want := mustDump(t, s)
-	err := s.Pack(t.Context(), raidstorage.PackOptions{Through: tid, GC: true})
-	wantErr[*raidstorage.InvalidError](t, err)
+	err := s.Pack(t.Context(), storage.PackOptions{Through: tid, GC: true})
+	wantErr[*storage.InvalidError](t, err)
 	if got := mustDump(t, s); got != want {
 		t.Errorf("the pack changed the database:\n%s", got)
 	}
@@ -200,7 +200,7 @@ func TestAReadOnlyStorageIsNotPacked(t *testing.T) {
 		t.Fatal(err)
 	}
 	r := openFor(t, s.Name(), filestorage.Options{ReadOnly: true})
-	wantErr[*raidstorage.ReadOnlyError](t, r.Pack(t.Context(), raidstorage.PackOptions{Through: through}))
+	wantErr[*storage.ReadOnlyError](t, r.Pack(t.Context(), storage.PackOptions{Through: through}))
 }
 
 func TestTheOldFileIsKeptUnlessItIsNotWanted(t *testing.T) {
@@ -271,18 +271,18 @@ func TestPackUnderLoad(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
 	put(t, s, 0, storagetest.Pickled("root", 1, 2, 3))
-	for oid := range raidstorage.OID(3) {
+	for oid := range storage.OID(3) {
 		put(t, s, oid+1, storagetest.Pickled("0"))
 	}
 	const commits = 100
 	var writers, others sync.WaitGroup
 	done := make(chan struct{})
-	for oid := range raidstorage.OID(3) {
+	for oid := range storage.OID(3) {
 		serial := serialOf(t, s, oid+1)
 		writers.Go(func() {
 			for i := range commits {
 				var err error
-				serial, err = commitErr(t, s, func(txn raidstorage.Txn) error {
+				serial, err = commitErr(t, s, func(txn storage.Txn) error {
 					return txn.Store(t.Context(), oid+1, serial, []byte(storagetest.Pickled(fmt.Sprint(i))))
 				})
 				if err != nil {
@@ -308,7 +308,7 @@ func TestPackUnderLoad(t *testing.T) {
 		pack(t, s, last, n%2 == 0)
 	}
 	others.Wait()
-	for oid := range raidstorage.OID(3) {
+	for oid := range storage.OID(3) {
 		if got := current(t, s, oid+1); got != storagetest.Pickled(fmt.Sprint(commits-1)) {
 			t.Errorf("object %v is %q", oid+1, got)
 		}
@@ -329,8 +329,8 @@ func loadUnderPack(t *testing.T, s *filestorage.Storage, done chan struct{}) {
 			return
 		default:
 		}
-		for oid := range raidstorage.OID(4) {
-			if _, err := s.LoadBefore(t.Context(), oid, raidstorage.MaxTID); err != nil {
+		for oid := range storage.OID(4) {
+			if _, err := s.LoadBefore(t.Context(), oid, storage.MaxTID); err != nil {
 				t.Errorf("load of %v: %v", oid, err)
 				return
 			}
@@ -345,7 +345,7 @@ func iterateUnderPack(t *testing.T, s *filestorage.Storage, done chan struct{}) 
 			return
 		default:
 		}
-		for txn, err := range s.Iterate(t.Context(), 0, raidstorage.MaxTID) {
+		for txn, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {
 			if err != nil {
 				t.Errorf("iterate: %v", err)
 				return

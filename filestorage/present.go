@@ -11,28 +11,28 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/blobdir"
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 var (
-	_ raidstorage.Checker     = (*Storage)(nil)
-	_ raidstorage.BlobsBeside = (*Storage)(nil)
+	_ storage.Checker     = (*Storage)(nil)
+	_ storage.BlobsBeside = (*Storage)(nil)
 )
 
 // BlobPlace returns the location of the blob directory. It implements
-// [raidstorage.BlobsBeside].
-func (s *Storage) BlobPlace() (p raidstorage.BlobPlace) {
+// [storage.BlobsBeside].
+func (s *Storage) BlobPlace() (p storage.BlobPlace) {
 	if s.blobs != nil {
-		p = raidstorage.BlobPlace{ID: s.blobs.id, Used: !s.blobs.isNew, Missed: s.blobsMissed}
+		p = storage.BlobPlace{ID: s.blobs.id, Used: !s.blobs.isNew, Missed: s.blobsMissed}
 	}
 	return p
 }
 
 // Check verifies that the path still refers to the open file, that the file still ends as
 // expected, and that its disk and the blob directory are still present. It implements
-// [raidstorage.Checker]. If the file was renamed, removed or replaced, or its end has changed,
+// [storage.Checker]. If the file was renamed, removed or replaced, or its end has changed,
 // the storage refuses further writes, because they would be lost.
 func (s *Storage) Check(ctx context.Context) error {
 	if err := s.enterContext(ctx); err != nil {
@@ -123,7 +123,7 @@ func (s *Storage) tailIntact() (bool, error) {
 }
 
 // lastLocked returns where the file ends, and with which transaction: a pack may have dropped what LastTID still tells.
-func (s *Storage) lastLocked() (end int64, last raidstorage.TID) {
+func (s *Storage) lastLocked() (end int64, last storage.TID) {
 	if s.end == s.packed.end {
 		return s.end, s.packed.last
 	}
@@ -131,7 +131,7 @@ func (s *Storage) lastLocked() (end int64, last raidstorage.TID) {
 }
 
 // endsWith tells whether a file has transaction last before end.
-func endsWith(f io.ReaderAt, end int64, last raidstorage.TID) (bool, error) {
+func endsWith(f io.ReaderAt, end int64, last storage.TID) (bool, error) {
 	if last == 0 {
 		return true, nil
 	}
@@ -143,7 +143,7 @@ func endsWith(f io.ReaderAt, end int64, last raidstorage.TID) (bool, error) {
 }
 
 // tidBefore returns the transaction that ends at end, or 0 if none does.
-func tidBefore(f io.ReaderAt, end int64) (raidstorage.TID, error) {
+func tidBefore(f io.ReaderAt, end int64) (storage.TID, error) {
 	if end <= magicLen {
 		return 0, nil
 	}
@@ -156,7 +156,7 @@ func tidBefore(f io.ReaderAt, end int64) (raidstorage.TID, error) {
 		return 0, nil
 	}
 	_, err := f.ReadAt(b, start)
-	return raidstorage.TID(binary.BigEndian.Uint64(b)), err
+	return storage.TID(binary.BigEndian.Uint64(b)), err
 }
 
 // failOverwritten makes the storage read-only and returns why.
@@ -177,7 +177,7 @@ func (s *Storage) checkFileIntact() error {
 		return s.ioError("vote", err)
 	case !named:
 		_ = s.failReplaced()
-		return &raidstorage.ReadOnlyError{Storage: s.path, Reason: "the file was renamed, removed or replaced while it was open"}
+		return &storage.ReadOnlyError{Storage: s.path, Reason: "the file was renamed, removed or replaced while it was open"}
 	}
 	ends, err := s.tailIntact()
 	switch {
@@ -185,7 +185,7 @@ func (s *Storage) checkFileIntact() error {
 		return s.ioError("vote", err)
 	case !ends:
 		_ = s.failOverwritten()
-		return &raidstorage.ReadOnlyError{Storage: s.path, Reason: "the file was emptied or overwritten while it was open"}
+		return &storage.ReadOnlyError{Storage: s.path, Reason: "the file was emptied or overwritten while it was open"}
 	}
 	return nil
 }

@@ -7,8 +7,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -31,7 +31,7 @@ func TestPythonsToolsWorkBesideALockedFile(t *testing.T) {
 		run("-m", "ZODB.scripts.repozo", "-B", "-F", "-r", t.TempDir(), "-f", path) // it names backups by the second
 	}
 	tools()
-	if err := s.Pack(t.Context(), raidstorage.PackOptions{Through: last, GC: true}); err != nil {
+	if err := s.Pack(t.Context(), storage.PackOptions{Through: last, GC: true}); err != nil {
 		t.Fatal(err)
 	}
 	tools()

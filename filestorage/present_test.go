@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -39,8 +39,8 @@ func TestCheckTellsThatTheFileLostItsName(t *testing.T) {
 			if err := s.Check(t.Context()); err == nil || !strings.Contains(err.Error(), path+" was renamed, removed or replaced") {
 				t.Errorf("Check: %v", err)
 			}
-			_, err := s.Begin(t.Context(), raidstorage.Meta{})
-			wantErr[*raidstorage.ReadOnlyError](t, err)
+			_, err := s.Begin(t.Context(), storage.Meta{})
+			wantErr[*storage.ReadOnlyError](t, err)
 			if err := s.Close(); err != nil {
 				t.Error(err)
 			}
@@ -82,13 +82,13 @@ func TestNothingIsWrittenToAFileThatWasOverwritten(t *testing.T) {
 						t.Errorf("Check: %v", err)
 					}
 				}
-				txn, err := s.Begin(t.Context(), raidstorage.Meta{})
+				txn, err := s.Begin(t.Context(), storage.Meta{})
 				if err == nil {
 					if err = txn.Store(t.Context(), 5, 0, []byte("x")); err == nil {
 						_, err = txn.Vote(t.Context())
 					}
 				}
-				wantErr[*raidstorage.ReadOnlyError](t, err)
+				wantErr[*storage.ReadOnlyError](t, err)
 				if err := s.Close(); err != nil {
 					t.Error(err)
 				}
@@ -144,7 +144,7 @@ func TestAPackIsNoLoss(t *testing.T) {
 	for range 20 {
 		put(t, s, 0, storagetest.Pickled("old"))
 		last := put(t, s, 0, storagetest.Pickled("new"))
-		if err := s.Pack(t.Context(), raidstorage.PackOptions{Through: last, GC: true}); err != nil {
+		if err := s.Pack(t.Context(), storage.PackOptions{Through: last, GC: true}); err != nil {
 			t.Error(err)
 		}
 	}
@@ -162,7 +162,7 @@ func TestAPackThatDropsTheLastTransactionIsNoLoss(t *testing.T) {
 	s := openFor(t, path, filestorage.Options{})
 	put(t, s, 0, storagetest.Pickled("root"))
 	last := put(t, s, 5, storagetest.Pickled("garbage"))
-	if err := s.Pack(t.Context(), raidstorage.PackOptions{Through: last, GC: true}); err != nil {
+	if err := s.Pack(t.Context(), storage.PackOptions{Through: last, GC: true}); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.Check(t.Context()); err != nil {
@@ -188,7 +188,7 @@ func TestOneWriterWithoutALockFile(t *testing.T) {
 	for _, packed := range []bool{false, true} {
 		if packed {
 			put(t, s, 0, storagetest.Pickled("new"))
-			if err := s.Pack(t.Context(), raidstorage.PackOptions{Through: last + 1<<40, GC: true}); err != nil {
+			if err := s.Pack(t.Context(), storage.PackOptions{Through: last + 1<<40, GC: true}); err != nil {
 				t.Fatal(err)
 			}
 		}

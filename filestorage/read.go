@@ -7,8 +7,8 @@ import (
 	"iter"
 	"slices"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // readSize is what one read of a record asks for: most records of a ZODB are
@@ -26,17 +26,17 @@ type view struct {
 }
 
 // LoadBefore returns the last revision of oid written before the given tid. It implements
-// [raidstorage.Storage] and holds no lock while it reads.
-func (s *Storage) LoadBefore(ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
+// [storage.Storage] and holds no lock while it reads.
+func (s *Storage) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
 	if err := ctx.Err(); err != nil {
-		return raidstorage.Revision{}, err
+		return storage.Revision{}, err
 	}
 	sc := s.scratch()
 	defer s.scratches.Put(sc)
 	for {
 		pos, v, err := s.locate(oid, sc)
 		if err != nil {
-			return raidstorage.Revision{}, err
+			return storage.Revision{}, err
 		}
 		rev, err := v.revisionBefore(ctx, oid, pos, before, sc)
 		if !v.leave(sc) {
@@ -46,11 +46,11 @@ func (s *Storage) LoadBefore(ctx context.Context, oid raidstorage.OID, before ra
 }
 
 // locate begins a read and returns where oid's current record is.
-func (s *Storage) locate(oid raidstorage.OID, sc *scratch) (int64, view, error) {
+func (s *Storage) locate(oid storage.OID, sc *scratch) (int64, view, error) {
 	s.mu.RLock()
 	if s.closed {
 		s.mu.RUnlock()
-		return 0, view{}, raidstorage.ErrClosed
+		return 0, view{}, storage.ErrClosed
 	}
 	v := s.viewLocked()
 	v.src.calls[sc.shard].Add(1)
@@ -70,32 +70,32 @@ func (v *view) leave(sc *scratch) (again bool) {
 }
 
 // revisionBefore follows the object's records back from the one at pos.
-func (v *view) revisionBefore(ctx context.Context, oid raidstorage.OID, pos int64, before raidstorage.TID, sc *scratch) (raidstorage.Revision, error) {
+func (v *view) revisionBefore(ctx context.Context, oid storage.OID, pos int64, before storage.TID, sc *scratch) (storage.Revision, error) {
 	if pos == 0 {
-		return raidstorage.Revision{}, &raidstorage.NotFoundError{OID: oid}
+		return storage.Revision{}, &storage.NotFoundError{OID: oid}
 	}
 	buf := v.bufferOf(sc)
-	var next raidstorage.TID
+	var next storage.TID
 	for {
 		h, b, err := v.recordAt(pos, v.end, oid, buf)
 		if err != nil {
-			return raidstorage.Revision{}, err
+			return storage.Revision{}, err
 		}
 		if h.tid < before {
 			data, err := v.dataOf(ctx, h, b, buf)
 			if err == nil && data == nil {
-				err = &raidstorage.NotFoundError{OID: oid}
+				err = &storage.NotFoundError{OID: oid}
 			}
 			if err != nil {
-				return raidstorage.Revision{}, err
+				return storage.Revision{}, err
 			}
-			return raidstorage.Revision{Data: data, Serial: h.tid, Next: next}, nil
+			return storage.Revision{Data: data, Serial: h.tid, Next: next}, nil
 		}
 		if h.prev == 0 {
-			return raidstorage.Revision{}, &raidstorage.NotFoundError{OID: oid, Later: true}
+			return storage.Revision{}, &storage.NotFoundError{OID: oid, Later: true}
 		}
 		if err := ctx.Err(); err != nil {
-			return raidstorage.Revision{}, err
+			return storage.Revision{}, err
 		}
 		pos, next = h.prev, h.tid
 	}
@@ -112,7 +112,7 @@ func (v *view) bufferOf(sc *scratch) []byte {
 
 // recordAt reads the record of oid at pos, below end, with as much of its data as
 // fits into buf; that part of buf is returned.
-func (v *view) recordAt(pos, end int64, oid raidstorage.OID, buf []byte) (recordHeader, []byte, error) {
+func (v *view) recordAt(pos, end int64, oid storage.OID, buf []byte) (recordHeader, []byte, error) {
 	if pos+recordHeaderLen > end {
 		return recordHeader{}, nil, v.s.corrupt(&defect{pos: pos, oid: oid, reason: "record pointer is beyond the end of the file"})
 	}
@@ -199,15 +199,15 @@ func (s *Storage) ioError(op string, err error) error {
 const oidBatch = 256
 
 // CurrentRecords yields the current record of each object, starting at oid from. It implements
-// [raidstorage.RecordIterator].
-func (s *Storage) CurrentRecords(ctx context.Context, from raidstorage.OID) iter.Seq2[raidstorage.Record, error] {
-	return func(yield func(raidstorage.Record, error) bool) {
-		oids := make([]raidstorage.OID, 0, oidBatch)
+// [storage.RecordIterator].
+func (s *Storage) CurrentRecords(ctx context.Context, from storage.OID) iter.Seq2[storage.Record, error] {
+	return func(yield func(storage.Record, error) bool) {
+		oids := make([]storage.OID, 0, oidBatch)
 		known := s.newRecordFilter()
 		for {
 			var err error
 			if oids, err = s.oidsFrom(from, oids[:0]); err != nil {
-				yield(raidstorage.Record{}, err)
+				yield(storage.Record{}, err)
 				return
 			}
 			for _, oid := range oids {
@@ -216,7 +216,7 @@ func (s *Storage) CurrentRecords(ctx context.Context, from raidstorage.OID) iter
 					err = s.attachBlob(&rec, known.of(&rec))
 				}
 				if err != nil {
-					yield(raidstorage.Record{}, err)
+					yield(storage.Record{}, err)
 					return
 				}
 				if rec.Data != nil && !yield(rec, nil) {
@@ -231,10 +231,10 @@ func (s *Storage) CurrentRecords(ctx context.Context, from raidstorage.OID) iter
 	}
 }
 
-const maxOID = ^raidstorage.OID(0)
+const maxOID = ^storage.OID(0)
 
 // oidsFrom appends up to batch oids ≥ from, in order.
-func (s *Storage) oidsFrom(from raidstorage.OID, oids []raidstorage.OID) ([]raidstorage.OID, error) {
+func (s *Storage) oidsFrom(from storage.OID, oids []storage.OID) ([]storage.OID, error) {
 	s.mu.RLock()
 	for !s.index.Sorted() { // seldom: new oids mostly come in order
 		s.mu.RUnlock()
@@ -245,7 +245,7 @@ func (s *Storage) oidsFrom(from raidstorage.OID, oids []raidstorage.OID) ([]raid
 	}
 	defer s.mu.RUnlock()
 	if s.closed {
-		return nil, raidstorage.ErrClosed
+		return nil, storage.ErrClosed
 	}
 	for e := range s.index.From(from) {
 		if oids = append(oids, e.OID); len(oids) == oidBatch {
@@ -259,7 +259,7 @@ func (s *Storage) oidsFrom(from raidstorage.OID, oids []raidstorage.OID) ([]raid
 type recordFilter struct {
 	s           *Storage
 	filter      *blobFilter
-	last        raidstorage.TID // when it was made
+	last        storage.TID // when it was made
 	truncations uint64
 	blobRepairs uint64
 	skip        int // records before it is worth a look at the directory
@@ -275,7 +275,7 @@ func (s *Storage) newRecordFilter() recordFilter {
 const filterAfter = 8
 
 // of returns what is known of a record's blob, nil if it is later, or may be.
-func (r *recordFilter) of(rec *raidstorage.Record) *blobFilter {
+func (r *recordFilter) of(rec *storage.Record) *blobFilter {
 	r.skip--
 	if r.skip >= 0 || rec.TID > r.last || r.s.truncations.Load() != r.truncations || r.s.blobRepairs.Load() != r.blobRepairs {
 		return nil
@@ -285,16 +285,16 @@ func (r *recordFilter) of(rec *raidstorage.Record) *blobFilter {
 
 // current returns the current record of oid, without its blob, and with nil Data if it is
 // deleted or gone.
-func (s *Storage) current(ctx context.Context, oid raidstorage.OID) (raidstorage.Record, error) {
+func (s *Storage) current(ctx context.Context, oid storage.OID) (storage.Record, error) {
 	sc := s.scratch()
 	defer s.scratches.Put(sc)
 	for {
 		if err := ctx.Err(); err != nil {
-			return raidstorage.Record{}, err
+			return storage.Record{}, err
 		}
 		pos, v, err := s.locate(oid, sc)
 		if err != nil {
-			return raidstorage.Record{}, err
+			return storage.Record{}, err
 		}
 		rec, err := v.export(ctx, oid, pos, sc)
 		if !v.leave(sc) {
@@ -304,8 +304,8 @@ func (s *Storage) current(ctx context.Context, oid raidstorage.OID) (raidstorage
 }
 
 // export reads the record of oid at pos as callers see it.
-func (v *view) export(ctx context.Context, oid raidstorage.OID, pos int64, sc *scratch) (raidstorage.Record, error) {
-	rec := raidstorage.Record{OID: oid}
+func (v *view) export(ctx context.Context, oid storage.OID, pos int64, sc *scratch) (storage.Record, error) {
+	rec := storage.Record{OID: oid}
 	if pos == 0 {
 		return rec, nil
 	}
@@ -325,7 +325,7 @@ func (v *view) export(ctx context.Context, oid raidstorage.OID, pos int64, sc *s
 
 // resolveBack fills in what h, which has a back pointer, repeats. Like ZODB's iterators
 // it names the transaction that h points to, not the one at the end of a chain.
-func (v *view) resolveBack(ctx context.Context, rec *raidstorage.Record, h recordHeader, buf []byte) error {
+func (v *view) resolveBack(ctx context.Context, rec *storage.Record, h recordHeader, buf []byte) error {
 	first, b, err := v.recordAt(h.back, h.pos, h.oid, buf)
 	if err != nil {
 		return err

@@ -7,9 +7,9 @@ import (
 	"io"
 	"os"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/seal"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Rechecksum copies the FileStorage at path to fresh, which must not exist, recomputes the
@@ -21,7 +21,7 @@ import (
 // but verification does not accept them as evidence of what was committed.
 //
 // Rechecksum first runs [Check]. If the transactions have problems other than checksum
-// mismatches, it passes them to opts.Found and returns a [*raidstorage.InvalidError]; use
+// mismatches, it passes them to opts.Found and returns a [*storage.InvalidError]; use
 // [Recover] for such a file. It returns a [*LockedError] if a [Storage] has the file open for
 // writing. After an error, fresh does not exist.
 func Rechecksum(ctx context.Context, path, fresh string, opts InspectOptions) (recomputed int64, err error) {
@@ -75,7 +75,7 @@ func wrongChecksums(ctx context.Context, path string, opts InspectOptions) (offs
 		return nil, 0, err
 	}
 	if damage > 0 {
-		return nil, 0, &raidstorage.InvalidError{Op: "rechecksum",
+		return nil, 0, &storage.InvalidError{Op: "rechecksum",
 			Reason: fmt.Sprintf(`%s has %d finding(s) other than checksum mismatches; run "zeoraid fs recover" to copy the readable data`, path, damage)}
 	}
 	return offsets, report.Size, nil

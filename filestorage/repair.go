@@ -7,9 +7,9 @@ import (
 	"io"
 	"os"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // A write that never ended leaves a transaction at the end of the file that is
@@ -34,7 +34,7 @@ type Repair struct {
 type scanner struct {
 	s       *Storage
 	index   *oidindex.Index
-	last    raidstorage.TID
+	last    storage.TID
 	order   tidOrder
 	w       window
 	from    int64            // where it began
@@ -42,7 +42,7 @@ type scanner struct {
 	// Before finishing, transactions with status 'c' are finished ones, whose status is
 	// to be as; finished lists those that were met.
 	finishBefore int64
-	finishStatus raidstorage.TxnStatus
+	finishStatus storage.TxnStatus
 	finished     []txnHeader
 }
 
@@ -58,7 +58,7 @@ const progressInterval = 1 << 20
 // at says where Open is. An error means that it is to end.
 func (p *openProgress) at(pos int64) error {
 	if pos >= p.next {
-		raidstorage.StillOpening(p.ctx)
+		storage.StillOpening(p.ctx)
 		p.next = pos + progressInterval
 	}
 	return p.ctx.Err()
@@ -163,7 +163,7 @@ func (sc *scanner) transaction(pos int64) (txnHeader, *defect, error) {
 func (sc *scanner) findFinished(ctx context.Context, pos int64) (bool, error) {
 	w := window{r: sc.w.r, end: sc.w.end}
 	through, last := pos, sc.last
-	var as raidstorage.TxnStatus
+	var as storage.TxnStatus
 	progress := openProgress{ctx: ctx}
 	for n := 0; pos < w.end; n++ {
 		if err := progress.at(pos); err != nil {
@@ -227,15 +227,15 @@ func (sc *scanner) durableAfter(ctx context.Context, pos int64, undecided bool) 
 
 // mayBeTxnHeader is a quick look at whether a transaction header can begin at b[0].
 func mayBeTxnHeader(b []byte) bool {
-	switch raidstorage.TxnStatus(b[statusOffset]) {
-	case raidstorage.StatusNormal, raidstorage.StatusPacked, statusUndone, statusCheckpoint:
+	switch storage.TxnStatus(b[statusOffset]) {
+	case storage.StatusNormal, storage.StatusPacked, statusUndone, statusCheckpoint:
 		return b[8] == 0 && b[9] == 0 // lengths have at most 48 bits
 	}
 	return false
 }
 
 // isUndecided tells whether the transaction whose header begins at b[0] was not finished.
-func isUndecided(b []byte) bool { return raidstorage.TxnStatus(b[statusOffset]) == statusCheckpoint }
+func isUndecided(b []byte) bool { return storage.TxnStatus(b[statusOffset]) == statusCheckpoint }
 
 // isComplete tells whether the transaction with header b at pos is complete, at least
 // as far as its lengths and its first record show.

@@ -12,8 +12,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // history makes a file of three transactions. ends are where they end, dumps what
@@ -34,8 +34,8 @@ func history(t *testing.T) (content []byte, ends []int, dumps []string) {
 	note()
 	changed := put(t, s, 1, "one again")
 	note()
-	commit(t, s, raidstorage.Meta{User: []byte("u"), Description: []byte("d")}, func(txn raidstorage.Txn) error {
-		if err := raidstorage.Undo(t.Context(), txn, changed); err != nil {
+	commit(t, s, storage.Meta{User: []byte("u"), Description: []byte("d")}, func(txn storage.Txn) error {
+		if err := storage.Undo(t.Context(), txn, changed); err != nil {
 			return err
 		}
 		return txn.Store(t.Context(), 2, 0, []byte("two"))
@@ -154,7 +154,7 @@ func TestDamageIsNotCut(t *testing.T) {
 			write(t, path, b)
 			for _, readOnly := range []bool{false, true} {
 				_, err := filestorage.Open(t.Context(), path, filestorage.Options{ReadOnly: readOnly})
-				corrupt := wantErr[*raidstorage.CorruptError](t, err)
+				corrupt := wantErr[*storage.CorruptError](t, err)
 				if corrupt.Offset != int64(c.offset) || corrupt.Storage != path {
 					t.Errorf("%v, want offset %d", corrupt, c.offset)
 				}
@@ -283,7 +283,7 @@ func TestAStatusThatChangedIsNotCut(t *testing.T) {
 	}
 	for _, readOnly := range []bool{false, true} {
 		_, err := filestorage.Open(t.Context(), path, filestorage.Options{ReadOnly: readOnly})
-		wantErr[*raidstorage.CorruptError](t, err)
+		wantErr[*storage.CorruptError](t, err)
 	}
 	if !bytes.Equal(read(t, path), b) {
 		t.Error("the file was changed")

@@ -12,8 +12,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -22,16 +22,16 @@ import (
 func roundTripped(t *testing.T, prefix string, sizes ...int) []byte {
 	t.Helper()
 	s := unindexed(t)
-	next := raidstorage.OID(0)
+	next := storage.OID(0)
 	for _, n := range sizes {
-		commit(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) (err error) {
-			for i := range raidstorage.OID(n) {
-				oid := next + raidstorage.OID(n) - 1 - i
+		commit(t, s, storage.Meta{}, func(txn storage.Txn) (err error) {
+			for i := range storage.OID(n) {
+				oid := next + storage.OID(n) - 1 - i
 				err = errors.Join(err, txn.Store(t.Context(), oid, 0, []byte(prefix+storagetest.Pickled(fmt.Sprintf("object %d;", oid)))))
 			}
 			return err
 		})
-		next += raidstorage.OID(n)
+		next += storage.OID(n)
 	}
 	b := read(t, s.Name())
 	for pos := 4; pos < len(b); {
@@ -64,7 +64,7 @@ func wantRefused(t *testing.T, path, advice string) {
 		defer s.Close()
 		t.Fatalf("the file was opened; cut off: %+v", s.Repaired())
 	}
-	if corrupt := wantErr[*raidstorage.CorruptError](t, err); !strings.Contains(corrupt.Reason, advice) {
+	if corrupt := wantErr[*storage.CorruptError](t, err); !strings.Contains(corrupt.Reason, advice) {
 		t.Errorf("the error lacks %q: %v", advice, err)
 	}
 	if !bytes.Equal(read(t, path), before) {
@@ -112,7 +112,7 @@ func TestWrongChecksumsThatNoCrashExplainsAreRefused(t *testing.T) {
 			if len(tids) != 3 {
 				t.Fatalf("the copy has %d transactions, want 3", len(tids))
 			}
-			if proof, err := s.Prove(t.Context(), tids[2], nil); proof != raidstorage.ProofNone || err != nil {
+			if proof, err := s.Prove(t.Context(), tids[2], nil); proof != storage.ProofNone || err != nil {
 				t.Errorf("a recomputed checksum gives proof %v, %v", proof, err)
 			}
 		})
@@ -122,11 +122,11 @@ func TestWrongChecksumsThatNoCrashExplainsAreRefused(t *testing.T) {
 // A torn transaction whose records happen to be sorted is still cut off without an operator.
 func TestATornTransactionWithSortedRecordsIsCut(t *testing.T) {
 	t.Parallel()
-	for _, records := range []raidstorage.OID{3, 20} {
+	for _, records := range []storage.OID{3, 20} {
 		s := unindexed(t)
 		put(t, s, 0, storagetest.Pickled("root"))
 		durable := len(read(t, s.Name()))
-		commit(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) (err error) {
+		commit(t, s, storage.Meta{}, func(txn storage.Txn) (err error) {
 			for oid := range records {
 				err = errors.Join(err, txn.Store(t.Context(), oid+1, 0, []byte(storagetest.Pickled(strings.Repeat("x", 2000)))))
 			}
@@ -146,8 +146,8 @@ func TestATransactionWithATornDescriptionIsCut(t *testing.T) {
 	s := unindexed(t)
 	put(t, s, 0, storagetest.Pickled("root"))
 	durable := len(read(t, s.Name()))
-	commit(t, s, raidstorage.Meta{Description: bytes.Repeat([]byte("/plone/page\n"), 200)}, func(txn raidstorage.Txn) (err error) {
-		for oid := range raidstorage.OID(20) {
+	commit(t, s, storage.Meta{Description: bytes.Repeat([]byte("/plone/page\n"), 200)}, func(txn storage.Txn) (err error) {
+		for oid := range storage.OID(20) {
 			err = errors.Join(err, txn.Store(t.Context(), oid+1, 0, []byte(storagetest.Pickled("new"))))
 		}
 		return err
@@ -163,7 +163,7 @@ func TestAPackOfAReorderedFileNamesTheRemedy(t *testing.T) {
 	t.Parallel()
 	path := fileWith(t, roundTripped(t, "", 3, 3))
 	s := openFor(t, path, filestorage.Options{})
-	all := raidstorage.PackOptions{Through: raidstorage.MaxTID, GC: true}
+	all := storage.PackOptions{Through: storage.MaxTID, GC: true}
 	if err := s.Pack(t.Context(), all); err == nil || !strings.Contains(err.Error(), "zeoraid fs rechecksum") {
 		t.Errorf("Pack: %v", err)
 	}
@@ -185,14 +185,14 @@ func TestRechecksumNeitherHidesDamageNorOverwrites(t *testing.T) {
 	content := roundTripped(t, "", 3, 3)
 	path := fileWith(t, content)
 	_, err := filestorage.Rechecksum(t.Context(), path, path, filestorage.InspectOptions{})
-	if wantErr[*raidstorage.InvalidError](t, err); !bytes.Equal(read(t, path), content) {
+	if wantErr[*storage.InvalidError](t, err); !bytes.Equal(read(t, path), content) {
 		t.Error("the file was overwritten")
 	}
 	content[len(content)-9] = 0 // the end of the last pickle
 	path = fileWith(t, content)
 	wantRefused(t, path, "a crash does not explain")
 	_, err = filestorage.Rechecksum(t.Context(), path, path+".new", filestorage.InspectOptions{})
-	wantErr[*raidstorage.InvalidError](t, err)
+	wantErr[*storage.InvalidError](t, err)
 	if _, err := os.Lstat(path + ".new"); err == nil {
 		t.Error("a copy was left")
 	}
@@ -223,7 +223,7 @@ func TestAZeroedEndThatWasDurableIsRefused(t *testing.T) {
 			t.Parallel()
 			path := filepath.Join(t.TempDir(), "Data.fs")
 			s := openFor(t, path, filestorage.Options{Durability: durability})
-			for oid := range raidstorage.OID(6) {
+			for oid := range storage.OID(6) {
 				put(t, s, oid, fmt.Sprintf("object %d", oid))
 			}
 			if err := s.Close(); err != nil {
@@ -262,7 +262,7 @@ func TestEncryptedRecordsAreNotDamage(t *testing.T) {
 	s := temp(t)
 	put(t, s, 0, ".e\x93\x11 old")
 	last := put(t, s, 0, ".e\x93\x11 new")
-	err := s.Pack(t.Context(), raidstorage.PackOptions{Through: last, GC: true})
+	err := s.Pack(t.Context(), storage.PackOptions{Through: last, GC: true})
 	if err == nil || !strings.Contains(err.Error(), "pack-gc false") || strings.Contains(err.Error(), "damaged") {
 		t.Errorf("Pack: %v", err)
 	}
@@ -285,7 +285,7 @@ func TestAPackWithoutHardLinksNamesTheConfigurationKey(t *testing.T) {
 	s := temp(t)
 	put(t, s, 0, "old")
 	s.SetDir(withoutHardLinks{filestorage.OSDir()})
-	err := s.Pack(t.Context(), raidstorage.PackOptions{Through: put(t, s, 0, "new")})
+	err := s.Pack(t.Context(), storage.PackOptions{Through: put(t, s, 0, "new")})
 	if err == nil || !strings.Contains(err.Error(), "pack-keep-old false") {
 		t.Errorf("Pack: %v", err)
 	}

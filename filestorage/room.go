@@ -10,20 +10,20 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
-var _ raidstorage.RoomTeller = (*Storage)(nil)
+var _ storage.RoomTeller = (*Storage)(nil)
 
-// Room returns the disk usage and free space. It implements [raidstorage.RoomTeller]. Close
+// Room returns the disk usage and free space. It implements [storage.RoomTeller]. Close
 // does not wait for a call to Room, so that a hung disk cannot block it.
-func (s *Storage) Room(ctx context.Context, countBlobs bool) (raidstorage.Room, error) {
+func (s *Storage) Room(ctx context.Context, countBlobs bool) (storage.Room, error) {
 	_, data, err := s.Size(ctx)
 	if err != nil {
-		return raidstorage.Room{}, err
+		return storage.Room{}, err
 	}
-	room := raidstorage.Room{Data: data, Blobs: -1, Free: -1, Disk: -1}
+	room := storage.Room{Data: data, Blobs: -1, Free: -1, Disk: -1}
 	paths := []string{s.realPath}
 	if s.blobs == nil {
 		room.Blobs = 0
@@ -31,7 +31,7 @@ func (s *Storage) Room(ctx context.Context, countBlobs bool) (raidstorage.Room, 
 		paths = append(paths, s.blobs.path)
 	}
 	if err := leastFreeSpace(&room, paths, osfile.DiskSpace); err != nil {
-		return raidstorage.Room{}, err
+		return storage.Room{}, err
 	}
 	if path, err := filepath.Abs(room.Path); err == nil && room.Path != "" {
 		room.Path = path // who reads it may be in another folder
@@ -44,7 +44,7 @@ func (s *Storage) Room(ctx context.Context, countBlobs bool) (raidstorage.Room, 
 }
 
 // leastFreeSpace has room tell of the disk that has least left, of those of the paths.
-func leastFreeSpace(room *raidstorage.Room, paths []string, ask func(path string) (free, disk int64, err error)) error {
+func leastFreeSpace(room *storage.Room, paths []string, ask func(path string) (free, disk int64, err error)) error {
 	for _, path := range paths {
 		free, disk, err := ask(path)
 		if errors.Is(err, errors.ErrUnsupported) {
@@ -61,7 +61,7 @@ func leastFreeSpace(room *raidstorage.Room, paths []string, ask func(path string
 }
 
 // fewestInodes fills in the inode counts of the file system that has the fewest free inodes.
-func fewestInodes(room *raidstorage.Room, paths []string, count func(path string) (free, total int64)) {
+func fewestInodes(room *storage.Room, paths []string, count func(path string) (free, total int64)) {
 	for _, path := range paths {
 		if free, total := count(path); total > 0 && (room.Inodes == 0 || free < room.FreeInodes) {
 			if abs, err := filepath.Abs(path); err == nil {

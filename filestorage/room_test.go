@@ -8,8 +8,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 func TestRoom(t *testing.T) {
@@ -20,8 +20,8 @@ func TestRoom(t *testing.T) {
 	if err := os.WriteFile(blob, make([]byte, 12345), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	for oid := range raidstorage.OID(3) {
-		txn, err := s.Begin(t.Context(), raidstorage.Meta{})
+	for oid := range storage.OID(3) {
+		txn, err := s.Begin(t.Context(), storage.Meta{})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -29,7 +29,7 @@ func TestRoom(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		err = errors.Join(raidstorage.StoreBlob(t.Context(), txn, oid, 0, []byte("record"), f), f.Close())
+		err = errors.Join(storage.StoreBlob(t.Context(), txn, oid, 0, []byte("record"), f), f.Close())
 		if err == nil {
 			_, err = txn.Vote(t.Context())
 		}
@@ -54,7 +54,7 @@ func TestRoom(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.Room(t.Context(), false); !errors.Is(err, raidstorage.ErrClosed) {
+	if _, err := s.Room(t.Context(), false); !errors.Is(err, storage.ErrClosed) {
 		t.Errorf("after Close: %v", err)
 	}
 }
@@ -65,11 +65,11 @@ func TestRoomIsThatOfTheFullestDisk(t *testing.T) {
 	disks := map[string][2]int64{"data": {50, 100}, "blobs": {20, 1000}}
 	ask := func(path string) (free, disk int64, err error) { return disks[path][0], disks[path][1], nil }
 	for _, paths := range [][]string{{"data", "blobs"}, {"blobs", "data"}} {
-		got := raidstorage.Room{Free: -1}
+		got := storage.Room{Free: -1}
 		if err := filestorage.LeastRoom(&got, paths, ask); err != nil {
 			t.Fatal(err)
 		}
-		if diff := cmp.Diff(got, raidstorage.Room{Free: 20, Disk: 1000, Path: "blobs"}); diff != "" {
+		if diff := cmp.Diff(got, storage.Room{Free: 20, Disk: 1000, Path: "blobs"}); diff != "" {
 			t.Errorf("of %v (got, want):\n%s", paths, diff)
 		}
 	}

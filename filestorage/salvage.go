@@ -7,10 +7,10 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Recover copies the readable contents of the FileStorage at damaged to a new FileStorage at
@@ -32,7 +32,7 @@ import (
 //     Otherwise a transaction with an out-of-order id is lost, unless its records agree on
 //     an id that is in order. For a transaction without records, the order of the copy decides.
 //   - A transaction whose id is too large to allow later commits (see
-//     [raidstorage.MaxGivenTID]) receives the next id after the preceding transactions, with
+//     [storage.MaxGivenTID]) receives the next id after the preceding transactions, with
 //     a finding of kind "tid".
 //   - Pointers, lengths and statuses are corrected.
 //   - With opts.FreshBlobDir, the blobs of the copied records are placed in that directory.
@@ -45,7 +45,7 @@ import (
 // that were already dangling. The damaged file and its blobs are not modified.
 //
 // After an error, Recover leaves nothing at fresh or opts.FreshBlobDir. It returns a
-// [*raidstorage.InvalidError] if either already exists, if only one of the two blob
+// [*storage.InvalidError] if either already exists, if only one of the two blob
 // directories is given, or if damaged has neither a transaction nor a FileStorage header. It
 // returns a [*LockedError] if another process is writing fresh.
 func Recover(ctx context.Context, damaged, fresh string, opts InspectOptions) (report *Report, err error) {
@@ -92,8 +92,8 @@ type salvager struct {
 	b           *bufio.Writer
 	at          int64           // where the next byte goes
 	index       *oidindex.Index // of the new file
-	lastWritten raidstorage.TID
-	greatest    raidstorage.TID // that was written
+	lastWritten storage.TID
+	greatest    storage.TID // that was written
 	moved       []movedRange
 	gap         bool // something was left out since the last of moved
 	empty       []emptyTxn
@@ -110,7 +110,7 @@ type salvager struct {
 	dropped    int              // records that were not
 
 	pickles pickleref.Scanner
-	refs    []raidstorage.OID
+	refs    []storage.OID
 }
 
 const reasonOutOfOrder = "a transaction with an out-of-order id"
@@ -144,7 +144,7 @@ func (s *salvager) run(ctx context.Context) error {
 		s.progress(0, pos)
 	}
 	if !ok && s.report.Transactions == 0 {
-		return &raidstorage.InvalidError{Op: "recover", Reason: s.f.Name() + " contains no transactions"}
+		return &storage.InvalidError{Op: "recover", Reason: s.f.Name() + " contains no transactions"}
 	}
 	return s.b.Flush()
 }
@@ -170,7 +170,7 @@ func (s *salvager) segment(ctx context.Context, p *segment) error {
 	if tid == 0 {
 		return s.skip(ctx, p, reasonOutOfOrder)
 	}
-	if tid > raidstorage.MaxGivenTID {
+	if tid > storage.MaxGivenTID {
 		tid = s.greatest + 1
 		s.found(Finding{Kind: kindTID, Offset: p.pos, Length: p.next - p.pos, TID: p.tid,
 			Text: fmt.Sprintf("transaction id is too large to allow later commits; its id in the copy is %v", tid)})
@@ -179,11 +179,11 @@ func (s *salvager) segment(ctx context.Context, p *segment) error {
 }
 
 // tidOf returns the tid that the copy of p gets, 0 if none fits.
-func (s *salvager) tidOf(ctx context.Context, p *segment, start int64) (raidstorage.TID, error) {
+func (s *salvager) tidOf(ctx context.Context, p *segment, start int64) (storage.TID, error) {
 	emit := s.found
 	s.found = func(Finding) {} // they are told when the records are copied
 	defer func() { s.found = emit }()
-	var agreed raidstorage.TID
+	var agreed storage.TID
 	n := 0
 	for pos := start; pos < p.end(); n++ {
 		it, err := s.span(ctx, pos, p)
@@ -194,7 +194,7 @@ func (s *salvager) tidOf(ctx context.Context, p *segment, start int64) (raidstor
 		if it.garbage {
 			continue
 		}
-		if n == 0 && it.tid == p.tid && (p.inOrder || p.tid > raidstorage.MaxGivenTID && it.txn == p.pos) {
+		if n == 0 && it.tid == p.tid && (p.inOrder || p.tid > storage.MaxGivenTID && it.txn == p.pos) {
 			return p.tid, nil // the usual case
 		}
 		if agreed != 0 && agreed != it.tid {
@@ -219,9 +219,9 @@ func (s *salvager) tidOf(ctx context.Context, p *segment, start int64) (raidstor
 }
 
 // nextTID returns the tid of the transaction at pos, MaxTID if there is none.
-func (s *salvager) nextTID(pos int64) (raidstorage.TID, error) {
+func (s *salvager) nextTID(pos int64) (storage.TID, error) {
 	if s.end-pos < minTxnLen {
-		return raidstorage.MaxTID, nil
+		return storage.MaxTID, nil
 	}
 	var b [txnHeaderLen]byte
 	if err := osfile.ReadFull(s.f, b[:], pos); err != nil {
@@ -229,7 +229,7 @@ func (s *salvager) nextTID(pos int64) (raidstorage.TID, error) {
 	}
 	h, bad := parseTxnHeader(b[:], pos, s.end)
 	if bad != nil {
-		return raidstorage.MaxTID, nil
+		return storage.MaxTID, nil
 	}
 	return h.tid, nil
 }
@@ -268,8 +268,8 @@ func (s *salvager) loseObject(rec recordHeader, text string) {
 }
 
 // transaction copies p.
-func (s *salvager) transaction(ctx context.Context, p *segment, start int64, tid raidstorage.TID) error {
-	var meta raidstorage.Meta
+func (s *salvager) transaction(ctx context.Context, p *segment, start int64, tid storage.TID) error {
+	var meta storage.Meta
 	if p.badMeta {
 		s.lose(Finding{Offset: p.pos + txnHeaderLen, Length: max(0, start-p.pos-txnHeaderLen), TID: tid,
 			Text: "user, description and extension of the transaction"})
@@ -315,7 +315,7 @@ func (s *salvager) transaction(ctx context.Context, p *segment, start int64, tid
 // salvageStrays copies the records that are among lost bytes, of one transaction or more.
 func (s *salvager) salvageStrays(ctx context.Context, p *segment) error {
 	// The header is believed only if the first record agrees with it.
-	var meta raidstorage.Meta
+	var meta storage.Meta
 	rec, ok, err := s.recordOf(p.records(), p.next, p.pos)
 	if err != nil {
 		return err
@@ -342,7 +342,7 @@ func (s *salvager) salvageStrays(ctx context.Context, p *segment) error {
 				s.loseObject(rec, "a revision of the object")
 				return true, nil
 			}
-			m := raidstorage.Meta{TID: rec.tid}
+			m := storage.Meta{TID: rec.tid}
 			if rec.tid == meta.TID && rec.txn == p.pos {
 				m = meta
 			}

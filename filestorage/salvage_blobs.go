@@ -6,15 +6,15 @@ import (
 	"io/fs"
 	"os"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/blobdir"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // blobSalvage takes blobs over to a new directory.
 type blobSalvage struct {
-	file    func(raidstorage.OID, raidstorage.TID) string // where a blob was
+	file    func(storage.OID, storage.TID) string // where a blob was
 	filter  *blobFilter
 	fresh   *blobDir
 	pending []salvagedBlob // of the transaction being written
@@ -33,7 +33,7 @@ func newBlobSalvage(opts *InspectOptions) (*blobSalvage, error) {
 	if opts.FreshBlobDir == "" && opts.BlobDir == "" && opts.BlobFile == nil {
 		return nil, nil
 	}
-	invalid := func(reason string) error { return &raidstorage.InvalidError{Op: "recover", Reason: reason} }
+	invalid := func(reason string) error { return &storage.InvalidError{Op: "recover", Reason: reason} }
 	if opts.FreshBlobDir == "" {
 		return nil, invalid("no blob directory was given for the new file")
 	}
@@ -93,7 +93,7 @@ func (s *salvager) blobOf(ctx context.Context, it *recordSpan) error {
 	b := s.blobs
 	name := blobName{it.oid, s.txn.tid}
 	if b.filter.mayHave(it.oid) {
-		for _, tid := range []raidstorage.TID{s.txn.tid, it.tid} {
+		for _, tid := range []storage.TID{s.txn.tid, it.tid} {
 			path := b.file(it.oid, tid)
 			if path == "" {
 				return nil

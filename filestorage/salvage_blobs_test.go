@@ -8,14 +8,14 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // blobDatabase makes a database with blobs, closed, of the layout that prepare makes:
 // object 1 has two revisions, the second of which was undone, object 2 is no blob, and
 // the blob of object 3 is missing.
-func blobDatabase(t testing.TB, prepare func(t testing.TB, dir string)) (path string, tids []raidstorage.TID) {
+func blobDatabase(t testing.TB, prepare func(t testing.TB, dir string)) (path string, tids []storage.TID) {
 	t.Helper()
 	path = filepath.Join(t.TempDir(), "Data.fs")
 	if prepare != nil {
@@ -93,8 +93,8 @@ func TestRecoverLeavesBlobsOfLostTransactions(t *testing.T) {
 }
 
 // bushy returns the function that names the blobs in a bushy directory.
-func bushy(dir string) func(raidstorage.OID, raidstorage.TID) string {
-	return func(oid raidstorage.OID, tid raidstorage.TID) string {
+func bushy(dir string) func(storage.OID, storage.TID) string {
+	return func(oid storage.OID, tid storage.TID) string {
 		return filepath.Join(dir, bushyPath(byte(oid), tid))
 	}
 }
@@ -108,7 +108,7 @@ func TestRecoverNeedsBothBlobDirectories(t *testing.T) {
 		"one is in use": {BlobDir: path + ".blobs", FreshBlobDir: t.TempDir()},
 	} {
 		fresh, _, _, err := salvage(t, path, opts)
-		wantErr[*raidstorage.InvalidError](t, err)
+		wantErr[*storage.InvalidError](t, err)
 		if _, err := os.Stat(fresh); err == nil {
 			t.Errorf("%s: there is a new file", name)
 		}
@@ -118,7 +118,7 @@ func TestRecoverNeedsBothBlobDirectories(t *testing.T) {
 	write(t, none, []byte("none"))
 	blobs := filepath.Join(t.TempDir(), "fresh")
 	_, _, _, err := salvage(t, none, filestorage.InspectOptions{BlobDir: path + ".blobs", FreshBlobDir: blobs})
-	wantErr[*raidstorage.InvalidError](t, err)
+	wantErr[*storage.InvalidError](t, err)
 	if _, err := os.Stat(blobs); err == nil {
 		t.Error("the directory was left")
 	}

@@ -13,8 +13,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -29,11 +29,11 @@ func salvage(t testing.TB, path string, opts filestorage.InspectOptions) (string
 }
 
 // transactionsOf returns each transaction of a file, by its tid.
-func transactionsOf(t testing.TB, path string) (tids []raidstorage.TID, all map[raidstorage.TID]string) {
+func transactionsOf(t testing.TB, path string) (tids []storage.TID, all map[storage.TID]string) {
 	t.Helper()
 	s := openFor(t, path, filestorage.Options{ReadOnly: true})
-	all = map[raidstorage.TID]string{}
-	for txn, err := range s.Iterate(t.Context(), 0, raidstorage.MaxTID) {
+	all = map[storage.TID]string{}
+	for txn, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -83,7 +83,7 @@ func TestRecoverKeepsAllTransactionsOutsideTheDamage(t *testing.T) {
 				before := read(t, path)
 				fresh, all, report, err := salvage(t, path, filestorage.InspectOptions{WholeOnly: whole})
 				if d.none {
-					wantErr[*raidstorage.InvalidError](t, err)
+					wantErr[*storage.InvalidError](t, err)
 					if _, err := os.Stat(fresh); !errors.Is(err, fs.ErrNotExist) {
 						t.Errorf("something is left: %v", err)
 					}
@@ -212,7 +212,7 @@ func TestRecoverRefuses(t *testing.T) {
 	for _, there := range []string{fresh + ".index", fresh} {
 		write(t, there, []byte("precious"))
 		_, err := filestorage.Recover(t.Context(), path, fresh, filestorage.InspectOptions{})
-		wantErr[*raidstorage.InvalidError](t, err)
+		wantErr[*storage.InvalidError](t, err)
 		if string(read(t, there)) != "precious" {
 			t.Error("it was overwritten")
 		}
@@ -235,7 +235,7 @@ func TestRecoverTellsOfDamageThatOnlyAChecksumShows(t *testing.T) {
 	}
 	damaged := filepath.Join(t.TempDir(), "Data.fs")
 	write(t, damaged, []byte(strings.Replace(string(read(t, s.Name())), "salary: 1000", "salary: 9000", 1)))
-	for whole, want := range map[bool][]raidstorage.TID{false: {first, second}, true: {second}} {
+	for whole, want := range map[bool][]storage.TID{false: {first, second}, true: {second}} {
 		fresh, all, report, err := salvage(t, damaged, filestorage.InspectOptions{WholeOnly: whole})
 		if err != nil || report.Findings == 0 || all[0].Kind != "checksum" || all[0].TID != first {
 			t.Errorf("whole=%v: found %+v (%v)", whole, all, err)

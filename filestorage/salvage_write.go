@@ -7,9 +7,9 @@ import (
 	"slices"
 	"sort"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // write appends b to the new file; the bufio.Writer keeps its error for Flush.
@@ -23,12 +23,12 @@ func (s *salvager) write(b []byte) {
 type emptyTxn struct {
 	old             txnHeader
 	at              int64 // in the new file
-	wrote, greatest raidstorage.TID
+	wrote, greatest storage.TID
 }
 
 // dropOutOfOrder takes those of s.bare back that a transaction with this tid, which comes now, shows
 // to be out of order.
-func (s *salvager) dropOutOfOrder(tid raidstorage.TID) error {
+func (s *salvager) dropOutOfOrder(tid storage.TID) error {
 	if len(s.empty) == 0 || tid <= s.empty[0].wrote {
 		return nil
 	}
@@ -62,15 +62,15 @@ func (s *salvager) truncate(at int64) error {
 }
 
 // begin writes the header of a transaction that was old in the old file.
-func (s *salvager) begin(old txnHeader, meta *raidstorage.Meta) error {
+func (s *salvager) begin(old txnHeader, meta *storage.Meta) error {
 	if err := s.dropOutOfOrder(meta.TID); err != nil {
 		return err
 	}
 	switch old.status {
-	case raidstorage.StatusNormal, raidstorage.StatusPacked:
+	case storage.StatusNormal, storage.StatusPacked:
 		meta.Status = old.status
 	default:
-		meta.Status = raidstorage.StatusNormal
+		meta.Status = storage.StatusNormal
 	}
 	s.lostBefore = s.report.LostBytes
 	length := old.length - int64(old.extLen-len(meta.Extension)) // the copy has no seals
@@ -137,7 +137,7 @@ func (s *salvager) rollBack() error {
 // record copies a record of the old file, if its data can be read.
 func (s *salvager) record(ctx context.Context, it *recordSpan) error {
 	rec := recordHeader{pos: s.at, oid: it.oid, tid: s.txn.tid, prev: s.index.Get(it.oid), txn: s.txn.pos, size: it.size}
-	if it.prev == 0 && s.txn.status == raidstorage.StatusPacked {
+	if it.prev == 0 && s.txn.status == storage.StatusPacked {
 		rec.prev = 0 // as packing leaves it
 	}
 	if to := s.movedTo(it.prev); to != 0 && to != rec.prev && rec.prev < s.txn.pos {

@@ -5,8 +5,8 @@ import (
 	"hash/crc32"
 	"slices"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/seal"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // maxChecksummedMeta bounds the metadata of a transaction that gets a seal: so all of it is in the
@@ -44,7 +44,7 @@ func (p *pending) addFooter(now checksumPolicy) {
 		return
 	}
 	copied := p.t.has(func(c change) bool { return c.kind == kindRestore })
-	packed := p.status == raidstorage.StatusPacked
+	packed := p.status == storage.StatusPacked
 	p.footer = seal.Seal{Pos: p.pos, Solid: now.durableEnd, Packed: packed, Copied: copied || packed}
 	p.extension = seal.Extend(meta.Extension, p.pos+txnHeaderLen+int64(at), p.footer)
 	p.checksummed = true
@@ -87,25 +87,25 @@ func sumOfHeader(sum uint32, header []byte) uint32 {
 	return addSum(sum, header[len(header)-1:])
 }
 
-var _ raidstorage.Prover = (*Storage)(nil)
+var _ storage.Prover = (*Storage)(nil)
 
 // Prove verifies the checksum of transaction tid. If with is not nil, its data stands in for
 // that of the last record of the same object in the transaction. Prove implements
-// [raidstorage.Prover].
-func (s *Storage) Prove(ctx context.Context, tid raidstorage.TID, with *raidstorage.Record) (raidstorage.Proof, error) {
+// [storage.Prover].
+func (s *Storage) Prove(ctx context.Context, tid storage.TID, with *storage.Record) (storage.Proof, error) {
 	r, err := s.newLogReader(ctx)
 	if err != nil {
-		return raidstorage.ProofNone, err
+		return storage.ProofNone, err
 	}
 	defer r.close()
 	r.unmapped = true
 	pos, err := r.find(tid)
 	if err != nil || pos >= r.end {
-		return raidstorage.ProofNone, err
+		return storage.ProofNone, err
 	}
-	proof := raidstorage.ProofNone
+	proof := storage.ProofNone
 	err = r.step(func() (*defect, error) {
-		proof = raidstorage.ProofNone
+		proof = storage.ProofNone
 		h, bad, err := r.w.header(pos)
 		if bad != nil || err != nil || h.tid != tid {
 			return bad, err
@@ -117,9 +117,9 @@ func (s *Storage) Prove(ctx context.Context, tid raidstorage.TID, with *raidstor
 		right, err := r.w.checksumMatchesWith(h, found, with)
 		switch {
 		case !right:
-			proof = raidstorage.ProofWrong
+			proof = storage.ProofWrong
 		case !found.Copied:
-			proof = raidstorage.ProofRight
+			proof = storage.ProofRight
 		}
 		return nil, err
 	})
@@ -137,7 +137,7 @@ func (w *window) footer(h txnHeader) (seal.Seal, bool, error) {
 		return seal.Seal{}, false, err
 	}
 	found, ok := seal.Read(b)
-	packed := h.status == raidstorage.StatusPacked || h.status == statusCheckpoint && found.Packed
+	packed := h.status == storage.StatusPacked || h.status == statusCheckpoint && found.Packed
 	return found, ok && found.Pos == h.pos && found.Length == uint32(h.length) && found.Packed == packed, nil
 }
 
@@ -155,7 +155,7 @@ func (w *window) checksumMatches(h txnHeader, found seal.Seal) (bool, error) {
 }
 
 // checksumMatchesWith is proven for the transaction as it would be with other data in a record.
-func (w *window) checksumMatchesWith(h txnHeader, found seal.Seal, with *raidstorage.Record) (bool, error) {
+func (w *window) checksumMatchesWith(h txnHeader, found seal.Seal, with *storage.Record) (bool, error) {
 	sum, ok, err := w.sumOfRecords(h, with)
 	if !ok || err != nil {
 		return false, err
@@ -169,7 +169,7 @@ func (w *window) checksumMatchesWith(h txnHeader, found seal.Seal, with *raidsto
 
 // sumOfRecords returns the checksum of all that follows the header of h. If with is not nil, its data
 // replace those of the object's record; ok is false if there is no such record of that length.
-func (w *window) sumOfRecords(h txnHeader, with *raidstorage.Record) (sum uint32, ok bool, err error) {
+func (w *window) sumOfRecords(h txnHeader, with *storage.Record) (sum uint32, ok bool, err error) {
 	at := int64(-1)
 	if with != nil {
 		bad, err := w.eachRecord(h, func(rec recordHeader) {

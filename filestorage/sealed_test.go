@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -19,7 +19,7 @@ func sealedFile(t *testing.T) (path string, content []byte) {
 	t.Helper()
 	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{SaveIndexAfter: -1})
 	for oid, data := range []string{"the first of all", "one in the middle", "the last of them"} {
-		put(t, s, raidstorage.OID(oid), data)
+		put(t, s, storage.OID(oid), data)
 	}
 	path = filepath.Join(t.TempDir(), "Data.fs")
 	return path, read(t, s.Name())
@@ -38,7 +38,7 @@ func TestOnlyWhatMayBeTornIsCutOff(t *testing.T) {
 		write(t, path, content)
 		s := openFor(t, path, filestorage.Options{})
 		n := 0
-		for _, err := range s.Iterate(t.Context(), 0, raidstorage.MaxTID) {
+		for _, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -59,9 +59,9 @@ func TestOnlyWhatMayBeTornIsCutOff(t *testing.T) {
 func TestPackedTransactionsAreNotTorn(t *testing.T) {
 	t.Parallel()
 	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{SaveIndexAfter: -1})
-	for tid := raidstorage.TID(100); tid < 103; tid++ {
-		commit(t, s, raidstorage.Meta{TID: tid, Status: raidstorage.StatusPacked}, func(txn raidstorage.Txn) error {
-			return txn.Restore(t.Context(), raidstorage.Record{OID: 1, TID: tid, Data: fmt.Appendf(nil, "revision %d", tid)})
+	for tid := storage.TID(100); tid < 103; tid++ {
+		commit(t, s, storage.Meta{TID: tid, Status: storage.StatusPacked}, func(txn storage.Txn) error {
+			return txn.Restore(t.Context(), storage.Record{OID: 1, TID: tid, Data: fmt.Appendf(nil, "revision %d", tid)})
 		})
 	}
 	content := read(t, s.Name())
@@ -70,7 +70,7 @@ func TestPackedTransactionsAreNotTorn(t *testing.T) {
 	write(t, path, content)
 	if again := openFor(t, path, filestorage.Options{}); again.Repaired() != nil {
 		t.Errorf("it was cut off: %+v", again.Repaired())
-	} else if proof, err := again.Prove(t.Context(), 102, nil); err != nil || proof != raidstorage.ProofWrong {
+	} else if proof, err := again.Prove(t.Context(), 102, nil); err != nil || proof != storage.ProofWrong {
 		t.Errorf("its proof is %v (%v)", proof, err)
 	}
 }
@@ -81,8 +81,8 @@ func TestExtensionsComeBackAsTheyWere(t *testing.T) {
 	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
 	var want []string
 	for _, ext := range []string{"", "}.", "}q\x00U\x01aK\x01s.", strings.Repeat("long ", 13_107)} {
-		commit(t, s, raidstorage.Meta{Extension: []byte(ext)}, func(txn raidstorage.Txn) error {
-			return txn.Store(t.Context(), raidstorage.OID(len(want)), 0, []byte("data"))
+		commit(t, s, storage.Meta{Extension: []byte(ext)}, func(txn storage.Txn) error {
+			return txn.Store(t.Context(), storage.OID(len(want)), 0, []byte("data"))
 		})
 		want = append(want, ext)
 	}
@@ -91,7 +91,7 @@ func TestExtensionsComeBackAsTheyWere(t *testing.T) {
 		t.Fatalf("the undo log has %d transactions (%v)", len(infos), err)
 	}
 	i := 0
-	for txn, err := range s.Iterate(t.Context(), 0, raidstorage.MaxTID) {
+	for txn, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -137,10 +137,10 @@ func TestWhenTheDataIsSyncedFirst(t *testing.T) {
 func TestPackedTransactionsHaveChecksums(t *testing.T) {
 	t.Parallel()
 	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
-	var tids []raidstorage.TID
+	var tids []storage.TID
 	for n := range 6 {
-		tids = append(tids, commit(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
-			err := txn.Store(t.Context(), raidstorage.OID(n), 0, []byte(storagetest.Pickled(fmt.Sprint("object ", n))))
+		tids = append(tids, commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
+			err := txn.Store(t.Context(), storage.OID(n), 0, []byte(storagetest.Pickled(fmt.Sprint("object ", n))))
 			if n == 2 {
 				err = errors.Join(err, txn.Store(t.Context(), 0, tids[0], []byte(storagetest.Pickled("the first one, again"))))
 			}
@@ -148,7 +148,7 @@ func TestPackedTransactionsHaveChecksums(t *testing.T) {
 		}))
 	}
 	size := len(read(t, s.Name()))
-	if err := s.Pack(t.Context(), raidstorage.PackOptions{Through: tids[3]}); err != nil {
+	if err := s.Pack(t.Context(), storage.PackOptions{Through: tids[3]}); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.Close(); err != nil {
@@ -178,17 +178,17 @@ func TestAMendedRecordThatWasRightHasNoChecksum(t *testing.T) {
 	was, now := []byte(storagetest.Pickled("one text")), []byte(storagetest.Pickled("two text"))
 	tid := put(t, s, 1, string(was))
 	put(t, s, 2, storagetest.Pickled("another"))
-	for _, want := range []raidstorage.Proof{raidstorage.ProofRight, raidstorage.ProofNone} {
+	for _, want := range []storage.Proof{storage.ProofRight, storage.ProofNone} {
 		if proof, err := s.Prove(t.Context(), tid, nil); err != nil || proof != want {
 			t.Errorf("the proof is %v (%v), want %v", proof, err, want)
 		}
-		if want == raidstorage.ProofRight {
+		if want == storage.ProofRight {
 			if _, err := s.MendRecord(t.Context(), 1, tid, was, now); err != nil {
 				t.Fatal(err)
 			}
 		}
 	}
-	for txn, err := range s.Iterate(t.Context(), 0, raidstorage.MaxTID) {
+	for txn, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {
 		if err != nil || len(txn.Extension) > 0 {
 			t.Errorf("%v has the extension %q (%v)", txn.TID, txn.Extension, err)
 		}

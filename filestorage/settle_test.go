@@ -11,16 +11,16 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // deferOne makes a deferred transaction of one object.
-func deferOne(t testing.TB, s raidstorage.Storage, n int) {
+func deferOne(t testing.TB, s storage.Storage, n int) {
 	t.Helper()
-	tid := raidstorage.TID(1)<<62 + raidstorage.TID(n)
-	commit(t, s, raidstorage.Meta{TID: tid, Deferred: true}, func(txn raidstorage.Txn) error {
-		return txn.Restore(context.Background(), raidstorage.Record{OID: raidstorage.OID(n), TID: tid, Data: fmt.Append(nil, "object ", n)})
+	tid := storage.TID(1)<<62 + storage.TID(n)
+	commit(t, s, storage.Meta{TID: tid, Deferred: true}, func(txn storage.Txn) error {
+		return txn.Restore(context.Background(), storage.Record{OID: storage.OID(n), TID: tid, Data: fmt.Append(nil, "object ", n)})
 	})
 }
 
@@ -30,16 +30,16 @@ func TestDeferredTransactionsAreRepeatedWithoutASync(t *testing.T) {
 	t.Parallel()
 	s, _, first := gated(t)
 	one, two := first+10, first+20
-	restore := func(tid, of raidstorage.TID, data string) {
+	restore := func(tid, of storage.TID, data string) {
 		t.Helper()
-		commit(t, s, raidstorage.Meta{TID: tid, Deferred: true}, func(txn raidstorage.Txn) error {
-			return txn.Restore(t.Context(), raidstorage.Record{OID: 9, TID: tid, Data: []byte(data), DataTID: of})
+		commit(t, s, storage.Meta{TID: tid, Deferred: true}, func(txn storage.Txn) error {
+			return txn.Restore(t.Context(), storage.Record{OID: 9, TID: tid, Data: []byte(data), DataTID: of})
 		})
 	}
 	restore(one, 0, "nine")
 	restore(one+1, 0, "other")
 	restore(two, one, "nine")
-	var repeated []raidstorage.TID
+	var repeated []storage.TID
 	for txn, err := range s.Iterate(t.Context(), one, two) {
 		if err != nil {
 			t.Fatal(err)
@@ -51,7 +51,7 @@ func TestDeferredTransactionsAreRepeatedWithoutASync(t *testing.T) {
 			repeated = append(repeated, rec.DataTID)
 		}
 	}
-	if diff := cmp.Diff(repeated, []raidstorage.TID{0, 0, one}); diff != "" {
+	if diff := cmp.Diff(repeated, []storage.TID{0, 0, one}); diff != "" {
 		t.Error(diff)
 	}
 }
@@ -102,9 +102,9 @@ func TestASyncThatFailsInTheBackgroundIsTold(t *testing.T) {
 	}
 	<-g.reached
 	g.pass <- errors.New("the disk is gone")
-	wantErr[*raidstorage.ReadOnlyError](t, s.Flush(t.Context()))
-	_, err := s.Begin(t.Context(), raidstorage.Meta{})
-	wantErr[*raidstorage.ReadOnlyError](t, err)
+	wantErr[*storage.ReadOnlyError](t, s.Flush(t.Context()))
+	_, err := s.Begin(t.Context(), storage.Meta{})
+	wantErr[*storage.ReadOnlyError](t, err)
 }
 
 // A status byte that rots to 'c' looks like one that was not written yet among those of
@@ -139,7 +139,7 @@ func TestARottenStatusIsPartOfTheLastRoundOnly(t *testing.T) {
 		switch {
 		case damage:
 			t.Logf("%d transactions follow the rotten one", following)
-			wantErr[*raidstorage.CorruptError](t, err)
+			wantErr[*storage.CorruptError](t, err)
 			continue
 		case err != nil:
 			t.Errorf("%d transactions follow the rotten one: %v", following, err)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -37,7 +38,7 @@ func TestALongFileIsOpenedHoweverLongItTakes(t *testing.T) {
 			t.Parallel()
 			long := temp(t)
 			for i := range 500 {
-				put(t, long, raidstorage.OID(i), storagetest.Pickled(string(bytes.Repeat([]byte("x"), 8<<10))))
+				put(t, long, storage.OID(i), storagetest.Pickled(string(bytes.Repeat([]byte("x"), 8<<10))))
 			}
 			if err := long.Close(); err != nil {
 				t.Fatal(err)
@@ -58,7 +59,7 @@ func TestALongFileIsOpenedHoweverLongItTakes(t *testing.T) {
 				began := time.Now()
 				m, err := raidstorage.Open(t.Context(), raidstorage.Config{
 					Membership: &raidstorage.MemoryRegister{}, Timeouts: raidstorage.Timeouts{Open: 20 * time.Second},
-					Backends: []raidstorage.Backend{{Name: "a", Open: func(ctx context.Context) (raidstorage.Storage, error) {
+					Backends: []storage.Backend{{Name: "a", Open: func(ctx context.Context) (storage.Storage, error) {
 						return filestorage.OpenWith(ctx, path, filestorage.Options{Durability: filestorage.NoSync},
 							func(f filestorage.File) filestorage.File { return &slowFile{File: f} })
 					}}},

@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // A log whose tids step back.
@@ -28,13 +28,13 @@ import (
 //
 // steps is what is known of the tids of such a file.
 type tidOrder struct {
-	least    raidstorage.TID // of the transactions that step back; 0: none does
-	peak     raidstorage.TID // the greatest one before the last of those
-	greatest raidstorage.TID // of all
+	least    storage.TID // of the transactions that step back; 0: none does
+	peak     storage.TID // the greatest one before the last of those
+	greatest storage.TID // of all
 }
 
 // add notes the next transaction of the file.
-func (st *tidOrder) add(tid raidstorage.TID) {
+func (st *tidOrder) add(tid storage.TID) {
 	if tid <= st.greatest {
 		if st.least == 0 {
 			st.least = tid
@@ -46,12 +46,12 @@ func (st *tidOrder) add(tid raidstorage.TID) {
 
 // affects tells whether tid, or the one before it, may be out of order: where all tids are
 // less, or greater, the log rises.
-func (st *tidOrder) affects(tid raidstorage.TID) bool {
+func (st *tidOrder) affects(tid storage.TID) bool {
 	return st != nil && tid >= st.least && tid <= st.peak+1
 }
 
 // orderAfter is what scanner.steps begins with, when the last transaction was last.
-func (src *source) orderAfter(last raidstorage.TID) tidOrder {
+func (src *source) orderAfter(last storage.TID) tidOrder {
 	st := tidOrder{greatest: last}
 	if known := src.order.Load(); known != nil {
 		st = *known
@@ -68,7 +68,7 @@ func (src *source) setOrder(st tidOrder) {
 }
 
 // greatestTID returns the greatest tid up to the transaction last, the last one.
-func (src *source) greatestTID(last raidstorage.TID) raidstorage.TID {
+func (src *source) greatestTID(last storage.TID) storage.TID {
 	if st := src.order.Load(); st != nil {
 		return max(last, st.greatest)
 	}
@@ -97,7 +97,7 @@ func (r *logReader) tidOrderBefore(pos int64) (*tidOrder, error) {
 
 // findUnordered is find where tids do not rise: the place after transaction from-1, else
 // that of from, else that of the first one that is later.
-func (r *logReader) findUnordered(from raidstorage.TID) (int64, error) {
+func (r *logReader) findUnordered(from storage.TID) (int64, error) {
 	exact, later := int64(-1), int64(-1)
 	for pos := int64(magicLen); pos < r.end; {
 		h, err := r.header(pos)
@@ -180,7 +180,7 @@ func (s *Storage) tidOrderTrailer() []byte {
 	st := s.f.orderAfter(0)
 	s.mu.RUnlock()
 	b := []byte(tidOrderMark)
-	for _, tid := range []raidstorage.TID{st.least, st.peak, st.greatest} {
+	for _, tid := range []storage.TID{st.least, st.peak, st.greatest} {
 		b = binary.BigEndian.AppendUint64(b, uint64(tid))
 	}
 	return b
@@ -195,8 +195,8 @@ func readTIDOrder(f *os.File, size int64) (st tidOrder, found bool, err error) {
 	if err := osfile.ReadFull(f, b[:], size-int64(tidOrderLen)); err != nil {
 		return st, false, err
 	}
-	at := func(i int) raidstorage.TID {
-		return raidstorage.TID(binary.BigEndian.Uint64(b[len(tidOrderMark)+8*i:]))
+	at := func(i int) storage.TID {
+		return storage.TID(binary.BigEndian.Uint64(b[len(tidOrderMark)+8*i:]))
 	}
 	switch mark := string(b[:len(tidOrderMark)]); {
 	case mark == tidOrderMark, mark == oldTIDOrderMark && at(0) == 0:
@@ -230,14 +230,14 @@ func (s *Storage) writeCopyMarker() error {
 
 // chooseTID gives the transaction its tid, or checks the one that it was given. The last
 // one of the log is last.
-func (t *txn) chooseTID(last raidstorage.TID) error {
+func (t *txn) chooseTID(last storage.TID) error {
 	s := t.s
 	greatest := s.f.greatestTID(last)
 	if !t.explicitTID {
-		t.meta.TID = raidstorage.NextTID(s.clock(), greatest)
+		t.meta.TID = storage.NextTID(s.clock(), greatest)
 	}
 	switch {
-	case t.meta.TID >= raidstorage.MaxTID:
+	case t.meta.TID >= storage.MaxTID:
 	case t.meta.TID > greatest:
 		return nil
 	case t.meta.StepsBack:
@@ -246,7 +246,7 @@ func (t *txn) chooseTID(last raidstorage.TID) error {
 		s.f.setOrder(st)
 		return s.writeCopyMarker()
 	}
-	return &raidstorage.TIDOrderError{TID: t.meta.TID, Last: greatest}
+	return &storage.TIDOrderError{TID: t.meta.TID, Last: greatest}
 }
 
 // appendCoveringTxn ends a log whose last tid is not its greatest with an empty transaction that
@@ -266,7 +266,7 @@ func (s *Storage) appendCoveringTxn(ctx context.Context) error {
 	}
 	s.log.Warn("transaction ids are out of order; appending an empty transaction with a later id", "backend", s.path,
 		"last", s.last, "greatest", st.greatest)
-	txn, err := s.Begin(ctx, raidstorage.Meta{TID: st.greatest + 1,
+	txn, err := s.Begin(ctx, storage.Meta{TID: st.greatest + 1,
 		Description: fmt.Appendf(nil, "the ids of transactions step back before this one, which follows %v and is later than all", s.last)})
 	if err != nil {
 		return err

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // stepsInPython runs a command of steps.py and returns the lines that it prints.
@@ -29,7 +29,7 @@ func TestAWayOutOfACopyThatPythonMadeOfStepsBack(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	stepsInPython(t, "copy", path)
 	_, err := filestorage.Open(t.Context(), path+".copy", filestorage.Options{})
-	wantErr[*raidstorage.CorruptError](t, err)
+	wantErr[*storage.CorruptError](t, err)
 	fresh, _, report, err := salvage(t, path+".copy", filestorage.InspectOptions{Opaque: true})
 	if err != nil || report.Objects != 6 || report.LostBytes != 0 {
 		t.Fatalf("Recover: %+v (%v)", report, err)
@@ -54,7 +54,7 @@ func TestPythonAndWeServeTheSameFileWhoseTIDsStepBack(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i, line := range lines {
-		oid := raidstorage.OID(i + 1)
+		oid := storage.OID(i + 1)
 		rev, err := s.LoadBefore(t.Context(), oid, last+1)
 		if want := fmt.Sprint(i+1, " ", rev.Serial); err != nil || !strings.HasPrefix(line, want) {
 			t.Errorf("object %v: %v (%v), in Python %s", oid, rev.Serial, err, line)

@@ -14,8 +14,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -23,7 +23,7 @@ const day = 24 * time.Hour
 
 // steppingFile writes a file in which a clock was a year ahead for one transaction, and
 // returns its path and the tids in the order of the file.
-func steppingFile(t testing.TB) (string, []raidstorage.TID) {
+func steppingFile(t testing.TB) (string, []storage.TID) {
 	t.Helper()
 	s, tids := steppingCopy(t, 0, 0, 365*day, 0, 0, 0)
 	if err := s.Close(); err != nil {
@@ -37,17 +37,17 @@ func steppingFile(t testing.TB) (string, []raidstorage.TID) {
 // steppingCopy returns a copy of a log with a transaction a minute, at each of which the clock was
 // ahead by so much, and the tids. Each transaction changes object 0 and makes one of its own, 1 for
 // the first transaction.
-func steppingCopy(t testing.TB, ahead ...time.Duration) (*filestorage.Storage, []raidstorage.TID) {
+func steppingCopy(t testing.TB, ahead ...time.Duration) (*filestorage.Storage, []storage.TID) {
 	t.Helper()
 	now := time.Now().Add(-time.Hour)
 	s := temp(t)
-	var tids []raidstorage.TID
+	var tids []storage.TID
 	for i, ahead := range ahead {
-		tid := raidstorage.TIDFromTime(now.Add(time.Duration(i)*time.Minute + ahead))
+		tid := storage.TIDFromTime(now.Add(time.Duration(i)*time.Minute + ahead))
 		tids = append(tids, tid)
-		commit(t, s, raidstorage.Meta{TID: tid, StepsBack: true, Description: fmt.Append(nil, "transaction ", i)}, func(txn raidstorage.Txn) error {
-			for _, oid := range []raidstorage.OID{0, raidstorage.OID(i + 1)} {
-				rec := raidstorage.Record{OID: oid, TID: tid, Data: []byte(storagetest.Pickled(fmt.Sprint(i), 1, 2, 3, 4, 5, 6))}
+		commit(t, s, storage.Meta{TID: tid, StepsBack: true, Description: fmt.Append(nil, "transaction ", i)}, func(txn storage.Txn) error {
+			for _, oid := range []storage.OID{0, storage.OID(i + 1)} {
+				rec := storage.Record{OID: oid, TID: tid, Data: []byte(storagetest.Pickled(fmt.Sprint(i), 1, 2, 3, 4, 5, 6))}
 				if err := txn.Restore(t.Context(), rec); err != nil {
 					return err
 				}
@@ -59,14 +59,14 @@ func steppingCopy(t testing.TB, ahead ...time.Duration) (*filestorage.Storage, [
 }
 
 // wantSteps checks that s has all of it, and returns the last tid.
-func wantSteps(t testing.TB, s raidstorage.Storage, tids []raidstorage.TID) raidstorage.TID {
+func wantSteps(t testing.TB, s storage.Storage, tids []storage.TID) storage.TID {
 	t.Helper()
 	last, err := s.LastTID(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	var got []raidstorage.TID
-	for txn, err := range s.Iterate(t.Context(), 0, raidstorage.MaxTID) {
+	var got []storage.TID
+	for txn, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -79,7 +79,7 @@ func wantSteps(t testing.TB, s raidstorage.Storage, tids []raidstorage.TID) raid
 		t.Errorf("iterated %v, want %v first", got, tids)
 	}
 	for i, tid := range tids {
-		rev, err := s.LoadBefore(t.Context(), raidstorage.OID(i+1), last+1)
+		rev, err := s.LoadBefore(t.Context(), storage.OID(i+1), last+1)
 		if err != nil || rev.Serial != tid {
 			t.Errorf("object %d: serial %v, want %v (%v)", i+1, rev.Serial, tid, err)
 		}
@@ -171,7 +171,7 @@ func TestACopyOfALogThatStepsBackGoesOnWhereItStopped(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			commit(t, target, txn.Meta, func(out raidstorage.Txn) error {
+			commit(t, target, txn.Meta, func(out storage.Txn) error {
 				for r, err := range txn.Records {
 					if err := errors.Join(err, out.Restore(t.Context(), r)); err != nil {
 						return err
@@ -202,8 +202,8 @@ func TestACopyKnowsEachPeakOfItsLog(t *testing.T) {
 	s, tids := steppingCopy(t, 0, 365*day, 0, 0, 400*day, 0, 0)
 	for _, when := range []string{"copied", "opened again"} {
 		for i, tid := range tids {
-			var got []raidstorage.TID
-			for txn, err := range s.Iterate(t.Context(), tid+1, raidstorage.MaxTID) {
+			var got []storage.TID
+			for txn, err := range s.Iterate(t.Context(), tid+1, storage.MaxTID) {
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -221,14 +221,14 @@ func TestACopyKnowsEachPeakOfItsLog(t *testing.T) {
 }
 
 // withOldMark returns the index with what earlier versions wrote at its end.
-func withOldMark(t testing.TB, index []byte, least, peak, greatest raidstorage.TID) []byte {
+func withOldMark(t testing.TB, index []byte, least, peak, greatest storage.TID) []byte {
 	t.Helper()
 	at := bytes.Index(index, []byte("sum:")) // they wrote none
 	if at < 0 || !bytes.Contains(index[at:], []byte("tids that step back")) {
 		t.Fatal("the index does not tell of steps back")
 	}
 	b := append(index[:at:at], "tids that step back: "...)
-	for _, tid := range []raidstorage.TID{least, peak, greatest} {
+	for _, tid := range []storage.TID{least, peak, greatest} {
 		b = binary.BigEndian.AppendUint64(b, uint64(tid))
 	}
 	return b
@@ -282,11 +282,11 @@ func TestStepsBackAreNoDamage(t *testing.T) {
 	}
 	s := openFor(t, fresh, filestorage.Options{})
 	last := wantSteps(t, s, tids)
-	if err := s.Pack(t.Context(), raidstorage.PackOptions{Through: tids[4], GC: true}); err != nil {
+	if err := s.Pack(t.Context(), storage.PackOptions{Through: tids[4], GC: true}); err != nil {
 		t.Fatal(err)
 	}
 	for i := range tids {
-		rev, err := s.LoadBefore(t.Context(), raidstorage.OID(i+1), last+1)
+		rev, err := s.LoadBefore(t.Context(), storage.OID(i+1), last+1)
 		if err != nil || rev.Serial != tids[i] {
 			t.Errorf("packed: object %d has serial %v, want %v (%v)", i+1, rev.Serial, tids[i], err)
 		}
@@ -309,7 +309,7 @@ func TestATIDThatLeavesNoLaterOnesHasAWayBack(t *testing.T) {
 		t.Fatal(err)
 	}
 	data := string(read(t, s.Name()))
-	for i, far := range []raidstorage.TID{raidstorage.MaxTID - 1, 1<<64 - 2} {
+	for i, far := range []storage.TID{storage.MaxTID - 1, 1<<64 - 2} {
 		old, b := second.Bytes(), far.Bytes()
 		bad, fresh := filepath.Join(t.TempDir(), "Data.fs"), filepath.Join(t.TempDir(), "Data.fs")
 		write(t, bad, []byte(strings.ReplaceAll(data, string(old[:]), string(b[:]))))
@@ -319,11 +319,11 @@ func TestATIDThatLeavesNoLaterOnesHasAWayBack(t *testing.T) {
 			t.Fatalf("Recover found %v (%v)", found, err)
 		}
 		r := openFor(t, fresh, filestorage.Options{})
-		rev, err := r.LoadBefore(t.Context(), 2, raidstorage.MaxTID)
+		rev, err := r.LoadBefore(t.Context(), 2, storage.MaxTID)
 		if err != nil || rev.Serial != first+1 {
 			t.Errorf("%d: the object has serial %v, want %v (%v)", i, rev.Serial, first+1, err)
 		}
-		if tid := put(t, r, 3, storagetest.Pickled("three")); tid > raidstorage.TIDFromTime(time.Now().Add(time.Hour)) {
+		if tid := put(t, r, 3, storagetest.Pickled("three")); tid > storage.TIDFromTime(time.Now().Add(time.Hour)) {
 			t.Errorf("the next tid is %v", tid)
 		}
 	}
@@ -335,9 +335,9 @@ func copiedByZODB(t testing.TB) (path string, objects int) {
 	t.Helper()
 	s, tids := steppingCopy(t, 0, day, 0, 2*day)
 	objects = 300
-	commit(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+	commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
 		for i := range objects {
-			if err := txn.Store(t.Context(), raidstorage.OID(100+i), 0, []byte(storagetest.Pickled("x"))); err != nil {
+			if err := txn.Store(t.Context(), storage.OID(100+i), 0, []byte(storagetest.Pickled("x"))); err != nil {
 				return err
 			}
 		}
@@ -364,7 +364,7 @@ func TestAFileThatZODBHasRenumberedIsRefusedAtOnce(t *testing.T) {
 		if err == nil {
 			t.Fatalf("it is opened (%v)", s.Close())
 		}
-		wantErr[*raidstorage.CorruptError](t, err)
+		wantErr[*storage.CorruptError](t, err)
 		if !strings.Contains(err.Error(), "zeoraid fs recover") {
 			t.Errorf("no way out is named: %v", err)
 		}
@@ -384,11 +384,11 @@ func TestStepsBackInALongFileAreFound(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
 	now := time.Now().Add(-time.Hour)
-	at := func(ahead time.Duration, objects int, data []byte) raidstorage.TID {
-		tid := raidstorage.TIDFromTime(now.Add(ahead))
-		return commit(t, s, raidstorage.Meta{TID: tid, StepsBack: true}, func(txn raidstorage.Txn) error {
+	at := func(ahead time.Duration, objects int, data []byte) storage.TID {
+		tid := storage.TIDFromTime(now.Add(ahead))
+		return commit(t, s, storage.Meta{TID: tid, StepsBack: true}, func(txn storage.Txn) error {
 			for i := range objects {
-				if err := txn.Restore(t.Context(), raidstorage.Record{OID: raidstorage.OID(i), TID: tid, Data: data}); err != nil {
+				if err := txn.Restore(t.Context(), storage.Record{OID: storage.OID(i), TID: tid, Data: data}); err != nil {
 					return err
 				}
 			}
@@ -407,8 +407,8 @@ func TestStepsBackInALongFileAreFound(t *testing.T) {
 	}
 	index := read(t, s.Name()+".index")
 	write(t, path+".index", index[:bytes.Index(index, []byte("sum:"))])
-	all := func(s raidstorage.Storage) (n int, err error) {
-		for _, err := range s.Iterate(t.Context(), 0, raidstorage.MaxTID) {
+	all := func(s storage.Storage) (n int, err error) {
+		for _, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {
 			if err != nil {
 				return n, err
 			}
@@ -420,7 +420,7 @@ func TestStepsBackInALongFileAreFound(t *testing.T) {
 	if n, err := all(first); n != 4 || err != nil {
 		t.Errorf("%d transactions (%v), want 3 and the one that covers them", n, err)
 	}
-	for txn, err := range first.Iterate(t.Context(), future+1, raidstorage.MaxTID) {
+	for txn, err := range first.Iterate(t.Context(), future+1, storage.MaxTID) {
 		if err != nil || txn.TID > future {
 			t.Errorf("a copy that has got as far as %v goes on with %v (%v), not with the next one", future, txn, err)
 		}
@@ -450,8 +450,8 @@ func TestACopyWhoseTIDsStepBackCanBeRolledBack(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	commit(t, s, raidstorage.Meta{TID: common + 1}, func(txn raidstorage.Txn) error {
-		return txn.Restore(t.Context(), raidstorage.Record{OID: 100, TID: common + 1, Data: []byte("of the others")})
+	commit(t, s, storage.Meta{TID: common + 1}, func(txn storage.Txn) error {
+		return txn.Restore(t.Context(), storage.Record{OID: 100, TID: common + 1, Data: []byte("of the others")})
 	})
 	if got := current(t, s, 100); got != "of the others" {
 		t.Errorf("the object is %q", got)

@@ -6,15 +6,15 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 func fixture(durability filestorage.Durability) storagetest.Fixture {
-	open := func(t testing.TB, path string, opts filestorage.Options) raidstorage.Storage {
+	open := func(t testing.TB, path string, opts filestorage.Options) storage.Storage {
 		t.Helper()
 		opts.Durability = durability
 		s, err := filestorage.Open(t.Context(), path, opts)
@@ -23,7 +23,7 @@ func fixture(durability filestorage.Durability) storagetest.Fixture {
 		}
 		return s
 	}
-	again := func(t testing.TB, s raidstorage.Storage, opts filestorage.Options) raidstorage.Storage {
+	again := func(t testing.TB, s storage.Storage, opts filestorage.Options) storage.Storage {
 		t.Helper()
 		if err := s.Close(); err != nil {
 			t.Fatal(err)
@@ -31,13 +31,13 @@ func fixture(durability filestorage.Durability) storagetest.Fixture {
 		return open(t, s.Name(), opts)
 	}
 	return storagetest.Fixture{
-		Open: func(t testing.TB) raidstorage.Storage {
+		Open: func(t testing.TB) storage.Storage {
 			return open(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
 		},
-		Reopen: func(t testing.TB, s raidstorage.Storage) raidstorage.Storage {
+		Reopen: func(t testing.TB, s storage.Storage) storage.Storage {
 			return again(t, s, filestorage.Options{MustExist: true})
 		},
-		ReadOnly: func(t testing.TB, s raidstorage.Storage) raidstorage.Storage {
+		ReadOnly: func(t testing.TB, s storage.Storage) storage.Storage {
 			return again(t, s, filestorage.Options{ReadOnly: true})
 		},
 		Capabilities: storagetest.Packer | storagetest.GarbageFinder | storagetest.StagedPacker | storagetest.PackEstimator | storagetest.KeptFinder | storagetest.Undoer | storagetest.Historian | storagetest.Truncater | storagetest.Sizer |

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // What a power failure leaves of the last transactions (rule G7).
@@ -49,7 +49,7 @@ func (sc *scanner) provesDurable(h txnHeader, pos int64) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	if h.status == raidstorage.StatusPacked {
+	if h.status == storage.StatusPacked {
 		return true, nil
 	}
 	return hasSum && found.Solid > pos || !hasSum && h.status != statusCheckpoint, nil
@@ -62,7 +62,7 @@ func (s *Storage) findTorn(ctx context.Context, from, end int64) (durableEnd int
 	w := window{r: s.f.file, end: end, back: true}
 	data := window{r: s.f.file, end: end}
 	for pos := end; pos > from; {
-		raidstorage.StillOpening(ctx)
+		storage.StillOpening(ctx)
 		if err := ctx.Err(); err != nil {
 			return 0, nil, err
 		}
@@ -77,7 +77,7 @@ func (s *Storage) findTorn(ctx context.Context, from, end int64) (durableEnd int
 		if err != nil {
 			return 0, nil, s.ioError("read", err)
 		}
-		if !hasSum || h.status == raidstorage.StatusPacked {
+		if !hasSum || h.status == storage.StatusPacked {
 			return pos, torn, nil
 		}
 		right, err := data.checksumMatches(h, found)

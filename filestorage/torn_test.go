@@ -9,8 +9,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // unindexed opens a storage whose copies have no index, as after a kill.
@@ -56,7 +56,7 @@ func TestALiveCheckBetweenSyncs(t *testing.T) {
 	s, g, first := gated(t)
 	var ends []<-chan finished
 	for i, data := range []string{"a", "b", "c"} {
-		txn, _ := voted(t, s, raidstorage.OID(i+1), map[bool]raidstorage.TID{true: first}[i == 0], data)
+		txn, _ := voted(t, s, storage.OID(i+1), map[bool]storage.TID{true: first}[i == 0], data)
 		ends = append(ends, finishLater(t, txn))
 		if i == 0 {
 			<-g.reached
@@ -103,16 +103,16 @@ func TestATransactionThatWasMendedIsNotTorn(t *testing.T) {
 // What a file ends with after a cut, or a pack, is durable: if it changes later that is damage.
 func TestWhatWasCutOrPackedIsNotTorn(t *testing.T) {
 	t.Parallel()
-	for name, change := range map[string]func(context.Context, *filestorage.Storage, []raidstorage.TID) error{
-		"cut": func(ctx context.Context, s *filestorage.Storage, tids []raidstorage.TID) error {
+	for name, change := range map[string]func(context.Context, *filestorage.Storage, []storage.TID) error{
+		"cut": func(ctx context.Context, s *filestorage.Storage, tids []storage.TID) error {
 			return s.TruncateAfter(ctx, tids[1], tids[2])
 		},
-		"pack": func(ctx context.Context, s *filestorage.Storage, tids []raidstorage.TID) error {
-			return s.Pack(ctx, raidstorage.PackOptions{Through: tids[0]})
+		"pack": func(ctx context.Context, s *filestorage.Storage, tids []storage.TID) error {
+			return s.Pack(ctx, storage.PackOptions{Through: tids[0]})
 		},
 	} {
 		s := unindexed(t)
-		tids := []raidstorage.TID{put(t, s, 1, "one"), put(t, s, 2, "the second"), put(t, s, 3, "three")}
+		tids := []storage.TID{put(t, s, 1, "one"), put(t, s, 2, "the second"), put(t, s, 3, "three")}
 		if err := change(t.Context(), s, tids); err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}

@@ -6,17 +6,17 @@ import (
 	"math"
 	"os"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
-// TruncateAfter removes the transactions after tid. It implements [raidstorage.Truncater]. The
+// TruncateAfter removes the transactions after tid. It implements [storage.Truncater]. The
 // removed transactions are saved in a separate FileStorage, Data.fs.tr0 or the next free
 // number, which can be opened, iterated and restored from. Saved records that reuse data of
 // retained transactions receive their own copy of the data. The blobs of the removed
 // transactions are moved to a blob directory next to that file, such as Data.fs.tr0.blobs.
-func (s *Storage) TruncateAfter(ctx context.Context, tid, last raidstorage.TID) error {
+func (s *Storage) TruncateAfter(ctx context.Context, tid, last storage.TID) error {
 	if err := s.enter(); err != nil {
 		return err
 	}
@@ -32,7 +32,7 @@ func (s *Storage) TruncateAfter(ctx context.Context, tid, last raidstorage.TID) 
 	case err != nil:
 		return err
 	case now != last:
-		return &raidstorage.TIDOrderError{TID: last, Last: now}
+		return &storage.TIDOrderError{TID: last, Last: now}
 	case tid >= last:
 		return nil
 	}
@@ -60,7 +60,7 @@ func (s *Storage) TruncateAfter(ctx context.Context, tid, last raidstorage.TID) 
 // truncateAt ends the file at pos, where a transaction begins. The caller holds the commit
 // lock and has kept what follows.
 func (s *Storage) truncateAt(r *logReader, pos int64) error {
-	var last raidstorage.TID
+	var last storage.TID
 	if pos > magicLen {
 		h, err := r.before(pos)
 		if err != nil {
@@ -110,7 +110,7 @@ func (s *Storage) truncateAt(r *logReader, pos int64) error {
 // indexWithout returns a function that makes the index what it was when the file
 // ended at pos. It is to be called with mu held.
 func (s *Storage) indexWithout(r *logReader, pos int64) (func(), error) {
-	before := make(map[raidstorage.OID]int64) // where the objects were at pos
+	before := make(map[storage.OID]int64) // where the objects were at pos
 	for at := pos; at < r.end; {
 		h, err := r.header(at)
 		if err != nil {
@@ -124,7 +124,7 @@ func (s *Storage) indexWithout(r *logReader, pos int64) (func(), error) {
 			if _, later := before[rec.oid]; later || h.status == statusUndone {
 				continue
 			}
-			if rec.prev >= pos || rec.prev == 0 && h.status == raidstorage.StatusPacked {
+			if rec.prev >= pos || rec.prev == 0 && h.status == storage.StatusPacked {
 				// Packing does not keep these pointers; the records before tell.
 				return s.rebuildIndex(r.ctx, pos)
 			}
@@ -165,7 +165,7 @@ const backupBlobsSuffix = ".blobs"
 
 // backUpTransactions copies the transactions from tid on into a new FileStorage, and
 // their blobs into its blob directory, durably, and returns its path and the blobs.
-func (s *Storage) backUpTransactions(ctx context.Context, from raidstorage.TID) (string, []blobName, error) {
+func (s *Storage) backUpTransactions(ctx context.Context, from storage.TID) (string, []blobName, error) {
 	f, err := createNumbered(s.path, "tr")
 	if err != nil {
 		return "", nil, s.ioError("back up the truncated transactions", err)
@@ -194,7 +194,7 @@ func (s *Storage) backUpTransactions(ctx context.Context, from raidstorage.TID) 
 
 // copyTo restores the transactions from tid on in out, and returns which of their
 // records have blobs.
-func (s *Storage) copyTo(ctx context.Context, out *Storage, from raidstorage.TID) (blobs []blobName, err error) {
+func (s *Storage) copyTo(ctx context.Context, out *Storage, from storage.TID) (blobs []blobName, err error) {
 	for t, err := range s.Iterate(ctx, from, math.MaxUint64) {
 		if err != nil {
 			return nil, err
@@ -206,7 +206,7 @@ func (s *Storage) copyTo(ctx context.Context, out *Storage, from raidstorage.TID
 	return blobs, nil
 }
 
-func copyTransaction(ctx context.Context, out *Storage, t *raidstorage.Transaction, blobs *[]blobName) (err error) {
+func copyTransaction(ctx context.Context, out *Storage, t *storage.Transaction, blobs *[]blobName) (err error) {
 	txn, err := out.Begin(ctx, t.Meta)
 	if err != nil {
 		return err

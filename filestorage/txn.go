@@ -4,20 +4,20 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/seal"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // spillAfter is how many bytes of data a transaction keeps in memory; the data of
 // later changes go to a temporary file until the vote.
 const spillAfter = 32 << 20
 
-// txn implements raidstorage.UndoTxn and raidstorage.FinishStarter. Only the caller that owns it uses it; Close
+// txn implements storage.UndoTxn and storage.FinishStarter. Only the caller that owns it uses it; Close
 // of the storage ends it by refusing all later calls.
 type txn struct {
 	s           *Storage
-	meta        raidstorage.Meta
+	meta        storage.Meta
 	explicitTID bool // whether the caller chose the tid
 	state       txnState
 	changes     []change
@@ -27,7 +27,7 @@ type txn struct {
 	pending     *pending // what the vote wrote
 }
 
-var _ raidstorage.UndoTxn = (*txn)(nil)
+var _ storage.UndoTxn = (*txn)(nil)
 
 type txnState int
 
@@ -60,9 +60,9 @@ const (
 // change is one staged call.
 type change struct {
 	kind changeKind
-	oid  raidstorage.OID
-	tid  raidstorage.TID // the serial that was read, the DataTID of a restored record, the tid to undo
-	blob *stagedBlob     // nil if there is none
+	oid  storage.OID
+	tid  storage.TID // the serial that was read, the DataTID of a restored record, the tid to undo
+	blob *stagedBlob // nil if there is none
 	payload
 }
 
@@ -73,19 +73,19 @@ type payload struct {
 	at   int64 // in the spill file, if data is nil and size is not 0
 }
 
-// Begin starts a transaction. It implements [raidstorage.Storage].
-func (s *Storage) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
+// Begin starts a transaction. It implements [storage.Storage].
+func (s *Storage) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
 	if meta.Status == 0 {
-		meta.Status = raidstorage.StatusNormal
+		meta.Status = storage.StatusNormal
 	}
 	meta.Extension = seal.Strip(meta.Extension) // Python copies it with the rest
 	if reason := invalidMeta(&meta); reason != "" {
-		return nil, &raidstorage.InvalidError{Op: "begin", Reason: reason}
+		return nil, &storage.InvalidError{Op: "begin", Reason: reason}
 	}
-	if err := raidstorage.CheckGivenTID(meta.TID); err != nil {
+	if err := storage.CheckGivenTID(meta.TID); err != nil {
 		return nil, err
 	}
 	s.mu.RLock()
@@ -100,57 +100,57 @@ func (s *Storage) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage
 	return t, nil
 }
 
-func invalidMeta(meta *raidstorage.Meta) string {
+func invalidMeta(meta *storage.Meta) string {
 	switch {
-	case len(meta.User) > raidstorage.MaxMetaBytes:
+	case len(meta.User) > storage.MaxMetaBytes:
 		return "the user name is too long"
-	case len(meta.Description) > raidstorage.MaxMetaBytes:
+	case len(meta.Description) > storage.MaxMetaBytes:
 		return "the description is too long"
-	case len(meta.Extension) > raidstorage.MaxMetaBytes:
+	case len(meta.Extension) > storage.MaxMetaBytes:
 		return "the extension is too long"
-	case meta.Status != raidstorage.StatusNormal && meta.Status != raidstorage.StatusPacked:
+	case meta.Status != storage.StatusNormal && meta.Status != storage.StatusPacked:
 		return fmt.Sprintf("unknown status %q", byte(meta.Status))
 	}
 	return ""
 }
 
-// Store implements raidstorage.Txn.
-func (t *txn) Store(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID, data []byte) error {
+// Store implements storage.Txn.
+func (t *txn) Store(ctx context.Context, oid storage.OID, serial storage.TID, data []byte) error {
 	if len(data) == 0 {
-		return &raidstorage.InvalidError{Op: "store", Reason: "record data is empty"}
+		return &storage.InvalidError{Op: "store", Reason: "record data is empty"}
 	}
-	if err := raidstorage.CheckStoredOID(oid, serial); err != nil {
+	if err := storage.CheckStoredOID(oid, serial); err != nil {
 		return err
 	}
 	return t.stage(ctx, "store", change{kind: kindStore, oid: oid, tid: serial}, data)
 }
 
-// Delete implements raidstorage.Txn.
-func (t *txn) Delete(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) error {
+// Delete implements storage.Txn.
+func (t *txn) Delete(ctx context.Context, oid storage.OID, serial storage.TID) error {
 	return t.stage(ctx, "delete", change{kind: kindDelete, oid: oid, tid: serial}, nil)
 }
 
-// CheckCurrent implements raidstorage.Txn.
-func (t *txn) CheckCurrent(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID) error {
+// CheckCurrent implements storage.Txn.
+func (t *txn) CheckCurrent(ctx context.Context, oid storage.OID, serial storage.TID) error {
 	return t.stage(ctx, "check current", change{kind: kindCheck, oid: oid, tid: serial}, nil)
 }
 
-// Undo implements raidstorage.UndoTxn.
-func (t *txn) Undo(ctx context.Context, tid raidstorage.TID) error {
+// Undo implements storage.UndoTxn.
+func (t *txn) Undo(ctx context.Context, tid storage.TID) error {
 	return t.stage(ctx, "undo", change{kind: kindUndo, tid: tid}, nil)
 }
 
-// Restore implements raidstorage.Txn.
-func (t *txn) Restore(ctx context.Context, record raidstorage.Record) error {
+// Restore implements storage.Txn.
+func (t *txn) Restore(ctx context.Context, record storage.Record) error {
 	switch {
 	case t.state != stateOpen:
-		return &raidstorage.TxnStateError{Op: "restore", State: t.state.String()}
+		return &storage.TxnStateError{Op: "restore", State: t.state.String()}
 	case record.OpenBlob != nil && t.s.blobs == nil:
-		return &raidstorage.UnsupportedError{Storage: t.s.path, Capability: "BlobTxn"}
+		return &storage.UnsupportedError{Storage: t.s.path, Capability: "BlobTxn"}
 	case !t.explicitTID || record.TID != t.meta.TID:
-		return &raidstorage.InvalidError{Op: "restore", Reason: "the record's tid does not match the transaction"}
+		return &storage.InvalidError{Op: "restore", Reason: "the record's tid does not match the transaction"}
 	case record.Data != nil && len(record.Data) == 0:
-		return &raidstorage.InvalidError{Op: "restore", Reason: "record data is empty"}
+		return &storage.InvalidError{Op: "restore", Reason: "record data is empty"}
 	}
 	c := change{kind: kindRestore, oid: record.OID, tid: record.DataTID}
 	if record.OpenBlob != nil {
@@ -162,7 +162,7 @@ func (t *txn) Restore(ctx context.Context, record raidstorage.Record) error {
 // stage keeps a change for the vote.
 func (t *txn) stage(ctx context.Context, op string, c change, data []byte) error {
 	if t.state != stateOpen {
-		return &raidstorage.TxnStateError{Op: op, State: t.state.String()}
+		return &storage.TxnStateError{Op: op, State: t.state.String()}
 	}
 	if err := t.s.enterContext(ctx); err != nil {
 		return err
@@ -211,7 +211,7 @@ func (t *txn) bytes(p payload) ([]byte, error) {
 	return data, nil
 }
 
-// Abort implements raidstorage.Txn. Like Finish it waits for the disk only.
+// Abort implements storage.Txn. Like Finish it waits for the disk only.
 func (t *txn) Abort(context.Context) error {
 	if t.state == stateEnded {
 		return nil

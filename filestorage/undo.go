@@ -4,7 +4,7 @@ import (
 	"context"
 	"slices"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // objectState is a record of an object and where its data is.
@@ -15,7 +15,7 @@ type objectState struct {
 
 // stateOf returns the state of oid that the next transaction finds, that is, with
 // the queued ones. The caller holds the commit lock.
-func (s *Storage) stateOf(ctx context.Context, oid raidstorage.OID) (objectState, error) {
+func (s *Storage) stateOf(ctx context.Context, oid storage.OID) (objectState, error) {
 	s.mu.RLock()
 	pos, queued := s.queuedAt[oid]
 	if !queued {
@@ -33,7 +33,7 @@ func (s *Storage) stateOf(ctx context.Context, oid raidstorage.OID) (objectState
 // cannot change.
 func (s *Storage) committerView(end int64) view { return view{s: s, src: s.f, end: end} }
 
-func (s *Storage) stateAt(ctx context.Context, oid raidstorage.OID, pos, end int64) (objectState, error) {
+func (s *Storage) stateAt(ctx context.Context, oid storage.OID, pos, end int64) (objectState, error) {
 	sc := s.scratch()
 	defer s.scratches.Put(sc)
 	v, buf := s.committerView(end), sc.buf[:maxRecordHeaderLen]
@@ -47,7 +47,7 @@ func (s *Storage) stateAt(ctx context.Context, oid raidstorage.OID, pos, end int
 
 // revisionOf returns the revision of oid that transaction tid wrote, none if it is
 // not here. pos is that of the current record.
-func (s *Storage) revisionOf(ctx context.Context, oid raidstorage.OID, pos int64, tid raidstorage.TID, end int64) (objectState, error) {
+func (s *Storage) revisionOf(ctx context.Context, oid storage.OID, pos int64, tid storage.TID, end int64) (objectState, error) {
 	for pos != 0 {
 		if err := ctx.Err(); err != nil {
 			return objectState{}, err
@@ -77,7 +77,7 @@ func (s *Storage) revisionOf(ctx context.Context, oid raidstorage.OID, pos int64
 
 // findRecord returns the last record of oid in transaction tid. It searches the log, not the index.
 // The position of the result is 0 if there is no such record.
-func (r *logReader) findRecord(oid raidstorage.OID, tid raidstorage.TID) (found recordHeader, err error) {
+func (r *logReader) findRecord(oid storage.OID, tid storage.TID) (found recordHeader, err error) {
 	pos, err := r.exact(tid)
 	if err != nil || pos == 0 {
 		return found, err
@@ -90,7 +90,7 @@ func (r *logReader) findRecord(oid raidstorage.OID, tid raidstorage.TID) (found 
 }
 
 // exact returns the position of transaction tid, 0 if it is not there.
-func (r *logReader) exact(tid raidstorage.TID) (int64, error) {
+func (r *logReader) exact(tid storage.TID) (int64, error) {
 	pos, err := r.find(tid)
 	if err != nil || pos >= r.end {
 		return 0, err
@@ -111,7 +111,7 @@ func (r *logReader) lastRecords(pos int64) ([]recordHeader, error) {
 		return nil, err
 	}
 	var records []recordHeader
-	at := make(map[raidstorage.OID]int)
+	at := make(map[storage.OID]int)
 	for pos := h.records(); pos < h.end(); {
 		err := r.step(func() (*defect, error) {
 			rec, bad, err := r.w.record(pos, h)
@@ -136,7 +136,7 @@ func (r *logReader) lastRecords(pos int64) ([]recordHeader, error) {
 
 // undo adds the records that undo transaction tid, by the rules of Python's
 // _transactionalUndoRecord, without its resolution of conflicts.
-func (p *pending) undo(ctx context.Context, tid raidstorage.TID) error {
+func (p *pending) undo(ctx context.Context, tid storage.TID) error {
 	r, err := p.t.s.newLogReader(ctx)
 	if err != nil {
 		return err
@@ -161,7 +161,7 @@ func (p *pending) undo(ctx context.Context, tid raidstorage.TID) error {
 			return err
 		}
 		if !same {
-			return &raidstorage.UndoError{TID: tid, OID: oid, Reason: "a later transaction changed the object"}
+			return &storage.UndoError{TID: tid, OID: oid, Reason: "a later transaction changed the object"}
 		}
 		// The state before is the previous record; without one, the creation is
 		// undone, and the pointer is 0.
@@ -218,7 +218,7 @@ func (p *pending) unchangedSince(ctx context.Context, cur objectState, target re
 
 // undoable returns the position of transaction tid, an *UndoError if it is not
 // there or packed.
-func (r *logReader) undoable(tid raidstorage.TID) (int64, error) {
+func (r *logReader) undoable(tid storage.TID) (int64, error) {
 	// A pack may have gone over it: then it or a later one is StatusPacked. So the
 	// way is back from the end, as Python goes.
 	for pos := r.end; pos > magicLen; {
@@ -227,41 +227,41 @@ func (r *logReader) undoable(tid raidstorage.TID) (int64, error) {
 			return 0, err
 		}
 		switch {
-		case h.status == raidstorage.StatusPacked:
-			return 0, &raidstorage.UndoError{TID: tid, Reason: "it is packed"}
+		case h.status == storage.StatusPacked:
+			return 0, &storage.UndoError{TID: tid, Reason: "it is packed"}
 		case h.tid < tid && !r.src.order.Load().affects(tid):
-			return 0, &raidstorage.UndoError{TID: tid, Reason: "there is no such transaction"}
-		case h.tid == tid && h.status == raidstorage.StatusNormal:
+			return 0, &storage.UndoError{TID: tid, Reason: "there is no such transaction"}
+		case h.tid == tid && h.status == storage.StatusNormal:
 			return h.pos, nil
 		}
 		pos = h.pos
 	}
-	return 0, &raidstorage.UndoError{TID: tid, Reason: "there is no such transaction"}
+	return 0, &storage.UndoError{TID: tid, Reason: "there is no such transaction"}
 }
 
 // UndoLog lists the transactions that can be undone, newest first. It implements
-// [raidstorage.Undoer]. The list stops at the first packed transaction, because all earlier
+// [storage.Undoer]. The list stops at the first packed transaction, because all earlier
 // transactions are packed too.
-func (s *Storage) UndoLog(ctx context.Context, skip, limit int, match func(raidstorage.TxnInfo) bool) ([]raidstorage.TxnInfo, error) {
+func (s *Storage) UndoLog(ctx context.Context, skip, limit int, match func(storage.TxnInfo) bool) ([]storage.TxnInfo, error) {
 	if skip < 0 || limit < 0 {
-		return nil, &raidstorage.InvalidError{Op: "undo log", Reason: "skip and limit must not be negative"}
+		return nil, &storage.InvalidError{Op: "undo log", Reason: "skip and limit must not be negative"}
 	}
 	r, err := s.newLogReader(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer r.close()
-	var infos []raidstorage.TxnInfo
+	var infos []storage.TxnInfo
 	for pos := r.end; pos > magicLen && len(infos) < limit; {
 		h, err := r.before(pos)
 		if err != nil {
 			return nil, err
 		}
 		pos = h.pos
-		if h.status == raidstorage.StatusPacked {
+		if h.status == storage.StatusPacked {
 			break
 		}
-		if h.status != raidstorage.StatusNormal {
+		if h.status != storage.StatusNormal {
 			continue
 		}
 		info, err := r.info(h)
@@ -279,7 +279,7 @@ func (s *Storage) UndoLog(ctx context.Context, skip, limit int, match func(raids
 	return infos, nil
 }
 
-func (r *logReader) info(h txnHeader) (info raidstorage.TxnInfo, err error) {
+func (r *logReader) info(h txnHeader) (info storage.TxnInfo, err error) {
 	err = r.step(func() (*defect, error) {
 		var err error
 		if info.Meta, err = r.tail.meta(h); err != nil {

@@ -8,10 +8,10 @@ import (
 	"io"
 	"slices"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/seal"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // pending is a transaction on its way into the file: the records that Vote writes
@@ -19,13 +19,13 @@ import (
 // owns it, later whoever works the queue off.
 type pending struct {
 	t       *txn
-	status  raidstorage.TxnStatus
+	status  storage.TxnStatus
 	pos     int64 // where the transaction begins: the end of the last one
 	next    int64 // where it ends
-	tid     raidstorage.TID
+	tid     storage.TID
 	records []pendingRecord
-	byOID   map[raidstorage.OID]int // in records
-	changed []raidstorage.OID
+	byOID   map[storage.OID]int // in records
+	changed []storage.OID
 	// installed are the blobs that Vote has put in place and that an abort removes.
 	installed   []blobName
 	published   bool          // whether readers see it although it is in the queue
@@ -40,18 +40,18 @@ type pending struct {
 type pendingRecord struct {
 	recordHeader
 	body   payload
-	blob   *stagedBlob     // nil if it brings none along
-	undone raidstorage.TID // what it undoes: it gets the blob of the record that back points to
+	blob   *stagedBlob // nil if it brings none along
+	undone storage.TID // what it undoes: it gets the blob of the record that back points to
 }
 
-// Vote implements raidstorage.Txn.
-func (t *txn) Vote(ctx context.Context) (raidstorage.Vote, error) {
+// Vote implements storage.Txn.
+func (t *txn) Vote(ctx context.Context) (storage.Vote, error) {
 	if t.state != stateOpen {
-		return raidstorage.Vote{}, &raidstorage.TxnStateError{Op: "vote", State: t.state.String()}
+		return storage.Vote{}, &storage.TxnStateError{Op: "vote", State: t.state.String()}
 	}
 	if err := t.s.enter(); err != nil {
 		t.state = stateEnded
-		return raidstorage.Vote{}, err
+		return storage.Vote{}, err
 	}
 	defer t.s.calls.Done()
 	vote, err := t.vote(ctx)
@@ -61,7 +61,7 @@ func (t *txn) Vote(ctx context.Context) (raidstorage.Vote, error) {
 	return vote, err
 }
 
-func (t *txn) vote(ctx context.Context) (raidstorage.Vote, error) {
+func (t *txn) vote(ctx context.Context) (storage.Vote, error) {
 	s := t.s
 	lock := s.lockCommit
 	switch {
@@ -71,7 +71,7 @@ func (t *txn) vote(ctx context.Context) (raidstorage.Vote, error) {
 		lock = s.lockPublished
 	}
 	if err := lock(ctx); err != nil {
-		return raidstorage.Vote{}, err
+		return storage.Vote{}, err
 	}
 	p, last, err := t.prepare(ctx)
 	if err == nil {
@@ -91,10 +91,10 @@ func (t *txn) vote(ctx context.Context) (raidstorage.Vote, error) {
 	}
 	if err != nil {
 		<-s.commit
-		return raidstorage.Vote{}, err
+		return storage.Vote{}, err
 	}
 	t.state, t.pending = stateVoted, p
-	return raidstorage.Vote{Changed: p.changed, Last: last, TID: p.tid}, nil
+	return storage.Vote{Changed: p.changed, Last: last, TID: p.tid}, nil
 }
 
 func (t *txn) has(is func(change) bool) bool { return slices.ContainsFunc(t.changes, is) }
@@ -115,7 +115,7 @@ func (s *Storage) lockCommit(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-s.closing:
-		return raidstorage.ErrClosed
+		return storage.ErrClosed
 	}
 }
 
@@ -157,7 +157,7 @@ func (s *Storage) drainLocked(ctx context.Context) error {
 
 // prepare checks the staged changes against the transactions before and lays out
 // the records.
-func (t *txn) prepare(ctx context.Context) (*pending, raidstorage.TID, error) {
+func (t *txn) prepare(ctx context.Context) (*pending, storage.TID, error) {
 	s := t.s
 	s.mu.RLock()
 	err, pos, last := s.writableLocked(), s.tail, s.tailTID
@@ -174,7 +174,7 @@ func (t *txn) prepare(ctx context.Context) (*pending, raidstorage.TID, error) {
 	}
 	p := &pending{
 		t: t, pos: pos, tid: t.meta.TID, status: t.meta.Status, done: make(chan struct{}),
-		byOID: make(map[raidstorage.OID]int, len(t.changes)), records: make([]pendingRecord, 0, len(t.changes)),
+		byOID: make(map[storage.OID]int, len(t.changes)), records: make([]pendingRecord, 0, len(t.changes)),
 	}
 	for i := range t.changes {
 		if err := ctx.Err(); err != nil {
@@ -206,17 +206,17 @@ func (p *pending) apply(ctx context.Context, c *change) error {
 	switch c.kind {
 	case kindStore:
 		if cur.pos != 0 && cur.tid != c.tid {
-			return &raidstorage.ConflictError{OID: c.oid, Committed: cur.tid, Read: c.tid}
+			return &storage.ConflictError{OID: c.oid, Committed: cur.tid, Read: c.tid}
 		}
 	case kindDelete, kindCheck:
 		if missing && (c.kind == kindCheck || cur.pos == 0) { // what is deleted may be deleted again
-			return &raidstorage.NotFoundError{OID: c.oid}
+			return &storage.NotFoundError{OID: c.oid}
 		}
 		if cur.tid != c.tid && c.kind == kindDelete {
-			return &raidstorage.ConflictError{OID: c.oid, Committed: cur.tid, Read: c.tid}
+			return &storage.ConflictError{OID: c.oid, Committed: cur.tid, Read: c.tid}
 		}
 		if cur.tid != c.tid {
-			return &raidstorage.ReadConflictError{OID: c.oid, Committed: cur.tid, Read: c.tid}
+			return &storage.ReadConflictError{OID: c.oid, Committed: cur.tid, Read: c.tid}
 		}
 	case kindRestore:
 		return p.restore(ctx, cur, c)
@@ -280,7 +280,7 @@ func (p *pending) layOut() error {
 		r.pos, r.tid, r.txn = pos, p.tid, p.pos
 		pos = r.next()
 		if pos > oidindex.MaxPos {
-			return &raidstorage.InvalidError{Op: "vote", Reason: "the file would exceed 256 TiB"}
+			return &storage.InvalidError{Op: "vote", Reason: "the file would exceed 256 TiB"}
 		}
 	}
 	p.next = pos + trailerLen
@@ -337,11 +337,11 @@ func (s *Storage) setVoted(p *pending) error {
 	defer s.mu.Unlock()
 	if s.broken != "" {
 		// The queue has failed meanwhile, and the file was cut before this one.
-		return &raidstorage.ReadOnlyError{Storage: s.path, Reason: s.broken}
+		return &storage.ReadOnlyError{Storage: s.path, Reason: s.broken}
 	}
 	s.voted = p.t
 	for i := range p.records {
-		if oid := p.records[i].oid; oid <= raidstorage.MaxGivenOID {
+		if oid := p.records[i].oid; oid <= storage.MaxGivenOID {
 			s.highestOID = max(s.highestOID, oid)
 		}
 	}

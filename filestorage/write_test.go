@@ -16,8 +16,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 func temp(t testing.TB) *filestorage.Storage {
@@ -30,26 +30,26 @@ func TestLargeTransactionsGoThroughATemporaryFile(t *testing.T) {
 	s := temp(t)
 	const size = filestorage.SpillAfter/4 + 1
 	large := func(i int) []byte { return bytes.Repeat([]byte{byte('a' + i)}, size) }
-	commit(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+	commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
 		for i := range 8 {
-			if err := txn.Store(t.Context(), raidstorage.OID(i), 0, large(i)); err != nil {
+			if err := txn.Store(t.Context(), storage.OID(i), 0, large(i)); err != nil {
 				return err
 			}
 		}
 		return nil
 	})
-	aborted := begin(t, s, raidstorage.Meta{})
+	aborted := begin(t, s, storage.Meta{})
 	for i := range 8 {
-		if err := aborted.Store(t.Context(), raidstorage.OID(100+i), 0, large(i)); err != nil {
+		if err := aborted.Store(t.Context(), storage.OID(100+i), 0, large(i)); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for i := range 8 {
-		if got := current(t, s, raidstorage.OID(i)); got != string(large(i)) {
+		if got := current(t, s, storage.OID(i)); got != string(large(i)) {
 			t.Errorf("object %d is wrong: %d bytes", i, len(got))
 		}
 	}
-	for _, err := range s.Iterate(t.Context(), 0, raidstorage.MaxTID) {
+	for _, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -68,18 +68,18 @@ func TestLargeTransactionsGoThroughATemporaryFile(t *testing.T) {
 func TestIterateFindsEachBeginning(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
-	var tids []raidstorage.TID
+	var tids []storage.TID
 	for i := range 50 {
-		tids = append(tids, put(t, s, raidstorage.OID(i%3), strings.Repeat("x", 1+i*i*7)))
+		tids = append(tids, put(t, s, storage.OID(i%3), strings.Repeat("x", 1+i*i*7)))
 	}
 	for i, from := range tids {
-		for _, first := range []raidstorage.TID{from - 1, from, from + 1} {
+		for _, first := range []storage.TID{from - 1, from, from + 1} {
 			want := tids[i:]
 			if first > from {
 				want = tids[i+1:]
 			}
-			var got []raidstorage.TID
-			for txn, err := range s.Iterate(t.Context(), first, raidstorage.MaxTID) {
+			var got []storage.TID
+			for txn, err := range s.Iterate(t.Context(), first, storage.MaxTID) {
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -161,7 +161,7 @@ func TestReadsDuringTruncationsAreRight(t *testing.T) {
 	for range 2 {
 		wg.Go(func() {
 			for ctx.Err() == nil {
-				rev, err := s.LoadBefore(context.Background(), 1, raidstorage.MaxTID)
+				rev, err := s.LoadBefore(context.Background(), 1, storage.MaxTID)
 				if err != nil || string(rev.Data) != "stays" && !strings.HasPrefix(string(rev.Data), "goes") {
 					t.Errorf("object 1 is %q (%v)", rev.Data, err)
 					return
@@ -171,7 +171,7 @@ func TestReadsDuringTruncationsAreRight(t *testing.T) {
 		wg.Go(func() {
 			for ctx.Err() == nil {
 				_, err := dump(context.Background(), s)
-				if _, cut := errors.AsType[*raidstorage.TIDOrderError](err); err != nil && !cut {
+				if _, cut := errors.AsType[*storage.TIDOrderError](err); err != nil && !cut {
 					t.Error(err)
 					return
 				}
@@ -198,8 +198,8 @@ func TestOneTransactionUndoesSeveral(t *testing.T) {
 	put(t, s, 1, "one")
 	a := put(t, s, 1, "a")
 	b := put(t, s, 1, "b")
-	both := commit(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
-		return errors.Join(raidstorage.Undo(t.Context(), txn, b), raidstorage.Undo(t.Context(), txn, a))
+	both := commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
+		return errors.Join(storage.Undo(t.Context(), txn, b), storage.Undo(t.Context(), txn, a))
 	})
 	if got := current(t, s, 1); got != "one" {
 		t.Errorf("object 1 is %q, want %q", got, "one")
@@ -208,8 +208,8 @@ func TestOneTransactionUndoesSeveral(t *testing.T) {
 	if got := current(t, s, 1); got != "b" {
 		t.Errorf("object 1 is %q, want %q", got, "b")
 	}
-	_, err := commitErr(t, s, func(txn raidstorage.Txn) error { return raidstorage.Undo(t.Context(), txn, a) })
-	if refused := wantErr[*raidstorage.UndoError](t, err); refused.OID != 1 || refused.TID != a {
+	_, err := commitErr(t, s, func(txn storage.Txn) error { return storage.Undo(t.Context(), txn, a) })
+	if refused := wantErr[*storage.UndoError](t, err); refused.OID != 1 || refused.TID != a {
 		t.Errorf("%v, want object 1 and %v", refused, a)
 	}
 	// The same data again, though not the same record: Python undoes that too.
@@ -226,7 +226,7 @@ func TestCloseAbortsWhatIsVoted(t *testing.T) {
 	s := openFor(t, path, filestorage.Options{})
 	put(t, s, 1, "one")
 	want := read(t, path)
-	txn := begin(t, s, raidstorage.Meta{})
+	txn := begin(t, s, storage.Meta{})
 	if err := txn.Store(t.Context(), 2, 0, []byte("two")); err != nil {
 		t.Fatal(err)
 	}
@@ -236,7 +236,7 @@ func TestCloseAbortsWhatIsVoted(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := txn.Finish(t.Context()); !errors.Is(err, raidstorage.ErrClosed) {
+	if _, err := txn.Finish(t.Context()); !errors.Is(err, storage.ErrClosed) {
 		t.Errorf("Finish = %v, want ErrClosed", err)
 	}
 	if !bytes.Equal(read(t, path), want) {
@@ -252,7 +252,7 @@ func TestAVotedTransactionDoesNotSurviveACrash(t *testing.T) {
 	s := openFor(t, path, filestorage.Options{})
 	put(t, s, 1, "one")
 	want := mustDump(t, s)
-	txn := begin(t, s, raidstorage.Meta{})
+	txn := begin(t, s, storage.Meta{})
 	if err := txn.Store(t.Context(), 2, 0, []byte("two")); err != nil {
 		t.Fatal(err)
 	}
@@ -273,10 +273,10 @@ func TestGreatestOIDIsNoEnd(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	s := openFor(t, path, filestorage.Options{})
 	put(t, s, 7, "a usual one")
-	tid := raidstorage.TIDFromTime(time.Now().Add(time.Hour))
-	txn, err := s.Begin(t.Context(), raidstorage.Meta{TID: tid})
+	tid := storage.TIDFromTime(time.Now().Add(time.Hour))
+	txn, err := s.Begin(t.Context(), storage.Meta{TID: tid})
 	if err == nil {
-		err = txn.Restore(t.Context(), raidstorage.Record{OID: math.MaxUint64, TID: tid, Data: []byte("the last one")})
+		err = txn.Restore(t.Context(), storage.Record{OID: math.MaxUint64, TID: tid, Data: []byte("the last one")})
 	}
 	if err == nil {
 		_, err = txn.Vote(t.Context())
@@ -315,8 +315,8 @@ func TestOIDsInAnyOrderAreListedInOrder(t *testing.T) {
 	s := temp(t)
 	var want []string
 	for i := range 600 {
-		put(t, s, raidstorage.OID(i*7919%600*100), fmt.Sprint(i))
-		want = append(want, raidstorage.OID(i*100).String())
+		put(t, s, storage.OID(i*7919%600*100), fmt.Sprint(i))
+		want = append(want, storage.OID(i*100).String())
 	}
 	var got []string
 	for r, err := range s.CurrentRecords(t.Context(), 0) {

@@ -10,8 +10,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -19,13 +19,13 @@ import (
 // testdata/zodb-tests.txt names for each of its cases what does.
 
 // wantGone checks that oid cannot be loaded.
-func wantGone(t testing.TB, s raidstorage.Storage, oid raidstorage.OID) {
+func wantGone(t testing.TB, s storage.Storage, oid storage.OID) {
 	t.Helper()
-	_, err := s.LoadBefore(t.Context(), oid, raidstorage.MaxTID)
-	wantErr[*raidstorage.NotFoundError](t, err)
+	_, err := s.LoadBefore(t.Context(), oid, storage.MaxTID)
+	wantErr[*storage.NotFoundError](t, err)
 }
 
-func wantCurrent(t testing.TB, s raidstorage.Storage, oid raidstorage.OID, want string) {
+func wantCurrent(t testing.TB, s storage.Storage, oid storage.OID, want string) {
 	t.Helper()
 	if got := current(t, s, oid); got != want {
 		t.Errorf("object %v is %q, want %q", oid, got, want)
@@ -54,7 +54,7 @@ func TestAnUndoneCreationIsIteratedWithoutData(t *testing.T) {
 	created := put(t, s, 1, "one")
 	gone := undoTxn(t, s, created)
 	n := 0
-	for txn, err := range s.Iterate(t.Context(), gone, raidstorage.MaxTID) {
+	for txn, err := range s.Iterate(t.Context(), gone, storage.MaxTID) {
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -76,7 +76,7 @@ func TestUndoingTheLastUndoAgainAndAgainAndPackingToEachTime(t *testing.T) {
 	put(t, s, 1, storagetest.Pickled("first"))
 	put(t, s, 2, storagetest.Pickled("other"))
 	last := put(t, s, 1, storagetest.Pickled("second"))
-	var times []raidstorage.TID
+	var times []storage.TID
 	for i := range 10 {
 		last = undoTxn(t, s, last)
 		times = append(times, last)
@@ -96,18 +96,18 @@ func TestPackingToTimesAroundAnUndoneDeletion(t *testing.T) {
 	all := func() {
 		t.Helper()
 		wantCurrent(t, s, 0, storagetest.Pickled("root", 1, 2, 3))
-		for oid := range raidstorage.OID(3) {
+		for oid := range storage.OID(3) {
 			wantCurrent(t, s, oid+1, storagetest.Pickled("child"))
 		}
 	}
-	for oid := range raidstorage.OID(3) {
+	for oid := range storage.OID(3) {
 		put(t, s, oid+1, storagetest.Pickled("child"))
 	}
 	created := put(t, s, 0, storagetest.Pickled("root", 1, 2, 3))
 	deleted := put(t, s, 0, storagetest.Pickled("root", 1, 3))
 	undone := undoTxn(t, s, deleted)
 	all()
-	for _, through := range []raidstorage.TID{created, deleted, undone} {
+	for _, through := range []storage.TID{created, deleted, undone} {
 		pack(t, s, through, true)
 		all()
 	}
@@ -156,18 +156,18 @@ func TestAnUndoOfAChangeAfterAnUndoOfSeveralIsCopied(t *testing.T) {
 	s, to := temp(t), temp(t)
 	put(t, s, 1, "zero")
 	put(t, s, 2, "zero")
-	one := commit(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+	one := commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
 		if err := txn.Store(t.Context(), 2, serialOf(t, s, 2), []byte("one")); err != nil {
 			return err
 		}
 		return txn.Store(t.Context(), 1, serialOf(t, s, 1), []byte("one"))
 	})
 	two := put(t, s, 1, "two")
-	commit(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
-		if err := raidstorage.Undo(t.Context(), txn, two); err != nil {
+	commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
+		if err := storage.Undo(t.Context(), txn, two); err != nil {
 			return err
 		}
-		return raidstorage.Undo(t.Context(), txn, one)
+		return storage.Undo(t.Context(), txn, one)
 	})
 	undoTxn(t, s, put(t, s, 1, "three"))
 	wantCurrent(t, s, 1, "zero")
@@ -184,18 +184,18 @@ func TestTIDsThatFollowEachOtherDirectly(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
 	const first = 1 << 58
-	for i := range raidstorage.TID(3) {
-		commit(t, s, raidstorage.Meta{TID: first + i}, func(txn raidstorage.Txn) error {
+	for i := range storage.TID(3) {
+		commit(t, s, storage.Meta{TID: first + i}, func(txn storage.Txn) error {
 			return txn.Store(t.Context(), 1, serialOf(t, s, 1), []byte{'a' + byte(i)})
 		})
 	}
-	for i := range raidstorage.TID(3) {
+	for i := range storage.TID(3) {
 		rev, err := s.LoadBefore(t.Context(), 1, first+i+1)
 		next := first + i + 1
 		if i == 2 {
 			next = 0
 		}
-		if want := (raidstorage.Revision{Data: []byte{'a' + byte(i)}, Serial: first + i, Next: next}); err != nil || !cmp.Equal(rev, want) {
+		if want := (storage.Revision{Data: []byte{'a' + byte(i)}, Serial: first + i, Next: next}); err != nil || !cmp.Equal(rev, want) {
 			t.Errorf("%+v, %v, want %+v", rev, err, want)
 		}
 	}
@@ -206,7 +206,7 @@ func TestAnAbortedTransactionIsNotReadInPlaceOfTheNext(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
 	serial := put(t, s, 0, "new")
-	txn := begin(t, s, raidstorage.Meta{})
+	txn := begin(t, s, storage.Meta{})
 	if err := txn.Store(t.Context(), 0, serial, []byte("foo")); err != nil {
 		t.Fatal(err)
 	}
@@ -244,7 +244,7 @@ func TestAPackOfADamagedFileFailsAndChangesNothing(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	wantErr[*raidstorage.CorruptError](t, s.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true}))
+	wantErr[*storage.CorruptError](t, s.Pack(t.Context(), storage.PackOptions{Through: through, GC: true}))
 	wantCurrent(t, s, 0, storagetest.Pickled("again"))
 	if !bytes.Equal(read(t, path), b) {
 		t.Error("the pack changed the file")
@@ -260,11 +260,11 @@ func TestPackKeepsABlobWithTwoRecordsInOneTransaction(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	s := openBlobs(t, path, filestorage.Options{Durability: filestorage.NoSync})
 	put(t, s, 0, storagetest.Pickled("root", 1))
-	tid := commit(t, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+	tid := commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
 		if err := txn.Store(t.Context(), 2, 0, []byte(blobRecord)); err != nil {
 			return err
 		}
-		return raidstorage.StoreBlob(t.Context(), txn, 1, 0, []byte(blobRecord), strings.NewReader("content"))
+		return storage.StoreBlob(t.Context(), txn, 1, 0, []byte(blobRecord), strings.NewReader("content"))
 	})
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
@@ -340,7 +340,7 @@ func TestPackToATimeInTheFuture(t *testing.T) {
 	last := put(t, s, 1, storagetest.Pickled("second"))
 	pack(t, s, last+1<<44, true) // some days
 	wantCurrent(t, s, 1, storagetest.Pickled("second"))
-	if _, err := raidstorage.LoadSerial(t.Context(), s, 1, old); err == nil {
+	if _, err := storage.LoadSerial(t.Context(), s, 1, old); err == nil {
 		t.Error("the old revision is there")
 	}
 	put(t, s, 1, storagetest.Pickled("third"))

@@ -14,7 +14,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 const (
@@ -32,13 +32,13 @@ const (
 // auto_layout_select, and whether the marker says so. One without a marker is a lawn for
 // Python; but the marker is a hidden file, which gets lost where a directory is copied by
 // "cp blobs/*", so what only bushy ones have counts here. With fs.ErrNotExist it is
-// the one that a new directory gets. *raidstorage.InvalidError for an unknown layout.
+// the one that a new directory gets. *storage.InvalidError for an unknown layout.
 func LayoutOf(path string) (layout string, marked bool, err error) {
 	b, err := os.ReadFile(filepath.Join(path, Marker))
 	if err == nil {
 		layout = string(bytes.TrimSpace(b))
 		if layout != Bushy && layout != Lawn {
-			return "", true, &raidstorage.InvalidError{Op: "open blob directory " + path, Reason: fmt.Sprintf("unknown layout %q", layout)}
+			return "", true, &storage.InvalidError{Op: "open blob directory " + path, Reason: fmt.Sprintf("unknown layout %q", layout)}
 		}
 		return layout, true, nil
 	}
@@ -79,7 +79,7 @@ func isEmpty(path string) (bool, error) {
 
 // Folder returns the path of the directory with oid's blobs, relative to the blob
 // directory.
-func Folder(layout string, oid raidstorage.OID) string {
+func Folder(layout string, oid storage.OID) string {
 	b := oid.Bytes()
 	if layout == Lawn {
 		return ShortHex(b)
@@ -96,7 +96,7 @@ func Folder(layout string, oid raidstorage.OID) string {
 }
 
 // File returns the path of the blob of the revision of oid that tid wrote, likewise.
-func File(layout string, oid raidstorage.OID, tid raidstorage.TID) string {
+func File(layout string, oid storage.OID, tid storage.TID) string {
 	return filepath.Join(Folder(layout, oid), ShortHex(tid.Bytes())+Suffix)
 }
 

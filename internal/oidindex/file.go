@@ -9,8 +9,8 @@ import (
 	"io"
 	"iter"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/pickle"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // The index file is a series of pickles, as ZODB/fsIndex.py's save writes them:
@@ -144,7 +144,7 @@ func Read(r io.Reader, size int64, trailerLen int) (*Index, int64, error) {
 		}
 		var wide [8]byte
 		copy(wide[:], prefix)
-		base := raidstorage.OID(binary.BigEndian.Uint64(wide[:]))
+		base := storage.OID(binary.BigEndian.Uint64(wide[:]))
 		suffixes, positions := entries[:len(entries)/EntrySize*suffixLen], entries[len(entries)/EntrySize*suffixLen:]
 		inOrder := x.count == 0 || base > x.highest
 		if !inOrder || !x.addBucket(base, suffixes, positions, firstRecordPos, end-1) {

@@ -9,7 +9,7 @@ import (
 	"math/bits"
 	"slices"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Index maps oids to the positions of their current records. It takes about 6.5
@@ -22,8 +22,8 @@ type Index struct {
 	ordered bool             // whether keys are in ascending order
 	sparse  sparse           // what no page is worth its memory for
 	count   int
-	highest raidstorage.OID // the highest oid ever set
-	changes *changes        // nil unless somebody needs the index as it was
+	highest storage.OID // the highest oid ever set
+	changes *changes    // nil unless somebody needs the index as it was
 }
 
 const (
@@ -50,7 +50,7 @@ func New() *Index { return &Index{pages: make(map[uint64]*page), ordered: true} 
 func (x *Index) Len() int { return x.count }
 
 // Get returns the position of oid's record, 0 if there is none.
-func (x *Index) Get(oid raidstorage.OID) int64 {
+func (x *Index) Get(oid storage.OID) int64 {
 	p := x.pages[uint64(oid)>>pageBits]
 	if p == nil {
 		return x.sparse.get(oid)
@@ -63,7 +63,7 @@ func (x *Index) Get(oid raidstorage.OID) int64 {
 }
 
 // Set makes pos, 1 to MaxPos, the position of oid's record.
-func (x *Index) Set(oid raidstorage.OID, pos int64) {
+func (x *Index) Set(oid storage.OID, pos int64) {
 	if x.changes != nil {
 		x.changes.note(oid, x.Get(oid))
 	}
@@ -88,13 +88,13 @@ func (x *Index) Set(oid raidstorage.OID, pos int64) {
 
 // HighestGiven is the highest oid ever set, but for those that leave no greater ones.
 // It may sort the index.
-func (x *Index) HighestGiven() (highest raidstorage.OID) {
-	if x.highest <= raidstorage.MaxGivenOID {
+func (x *Index) HighestGiven() (highest storage.OID) {
+	if x.highest <= storage.MaxGivenOID {
 		return x.highest
 	}
 	x.Sort()
 	for e := range x.From(0) {
-		if e.OID > raidstorage.MaxGivenOID {
+		if e.OID > storage.MaxGivenOID {
 			break
 		}
 		highest = e.OID
@@ -111,7 +111,7 @@ func (x *Index) addPage(key uint64, p *page) {
 }
 
 // set makes pos the position of oid, which belongs to the page.
-func (p *page) set(oid raidstorage.OID, pos int64) {
+func (p *page) set(oid storage.OID, pos int64) {
 	rank, ok := p.rank(uint8(oid))
 	if !ok {
 		p.insert(uint8(oid), rank)
@@ -122,7 +122,7 @@ func (p *page) set(oid raidstorage.OID, pos int64) {
 // addBucket adds the entries of one bucket of an index file, of oids greater than
 // all that are there: base plus the 2-byte suffixes. It refuses, with false, what is
 // out of order and positions outside of lowest to highest.
-func (x *Index) addBucket(base raidstorage.OID, suffixes, positions []byte, lowest, highest int64) bool {
+func (x *Index) addBucket(base storage.OID, suffixes, positions []byte, lowest, highest int64) bool {
 	n, last := len(suffixes)/suffixLen, -1
 	for i := 0; i < n; {
 		key, first := suffixes[i*suffixLen], i
@@ -136,7 +136,7 @@ func (x *Index) addBucket(base raidstorage.OID, suffixes, positions []byte, lowe
 		}
 		if i-first < minPage {
 			for j := first; j < i; j++ {
-				oid := base | raidstorage.OID(key)<<8 | raidstorage.OID(suffixes[j*suffixLen+1])
+				oid := base | storage.OID(key)<<8 | storage.OID(suffixes[j*suffixLen+1])
 				x.sparse.set(oid, getPos(positions[j*posBytes:]))
 			}
 			continue
@@ -150,12 +150,12 @@ func (x *Index) addBucket(base raidstorage.OID, suffixes, positions []byte, lowe
 		x.addPage(uint64(base)>>pageBits|uint64(key), p)
 	}
 	x.count += n
-	x.highest = base | raidstorage.OID(last)
+	x.highest = base | storage.OID(last)
 	return true
 }
 
 // Remove forgets oid.
-func (x *Index) Remove(oid raidstorage.OID) {
+func (x *Index) Remove(oid storage.OID) {
 	if x.changes != nil {
 		x.changes.lost = true // where it was would not be found any more
 	}
@@ -175,7 +175,7 @@ func (x *Index) Remove(oid raidstorage.OID) {
 
 // Entry is an oid and the position of its record.
 type Entry struct {
-	OID raidstorage.OID
+	OID storage.OID
 	Pos int64
 }
 
@@ -191,7 +191,7 @@ func (x *Index) Sort() {
 }
 
 // From yields the entries with oid ≥ first in order. Call sort before.
-func (x *Index) From(first raidstorage.OID) iter.Seq[Entry] {
+func (x *Index) From(first storage.OID) iter.Seq[Entry] {
 	return func(yield func(Entry) bool) {
 		at, _ := slices.BinarySearch(x.keys, uint64(first)>>pageBits)
 		others := x.sparse.from(first)
@@ -204,7 +204,7 @@ func (x *Index) From(first raidstorage.OID) iter.Seq[Entry] {
 			p, rank := x.pages[key], 0
 			for word, present := range p.present {
 				for ; present != 0; present &= present - 1 {
-					oid := raidstorage.OID(key<<pageBits | uint64(word*64+bits.TrailingZeros64(present)))
+					oid := storage.OID(key<<pageBits | uint64(word*64+bits.TrailingZeros64(present)))
 					if oid >= first && !yield(Entry{oid, getPos(p.packed[rank*posBytes:])}) {
 						return
 					}
@@ -234,7 +234,7 @@ func (x *Index) Sample(n int) iter.Seq[Entry] {
 				page = x.sparse.firsts[i-len(x.keys)]
 			}
 			left := each
-			for e := range x.From(raidstorage.OID(page << pageBits)) {
+			for e := range x.From(storage.OID(page << pageBits)) {
 				if left == 0 {
 					break
 				}

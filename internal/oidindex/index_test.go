@@ -11,8 +11,8 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // golden returns an index file that Python wrote.
@@ -28,7 +28,7 @@ func golden(t testing.TB, name string) []byte {
 func indexOf(entries map[uint64]int64) *Index {
 	x := New()
 	for oid, pos := range entries {
-		x.Set(raidstorage.OID(oid), pos)
+		x.Set(storage.OID(oid), pos)
 	}
 	x.Sort()
 	return x
@@ -103,10 +103,10 @@ func TestIndexEndsOfAllWidths(t *testing.T) {
 func TestIndexAgreesWithAMap(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
-		x, model := New(), map[raidstorage.OID]int64{}
+		x, model := New(), map[storage.OID]int64{}
 		shift := rapid.SampledFrom([]int{0, 4, 6, 40}).Draw(t, "shift") // few or many of a page
 		for range rapid.IntRange(0, 3000).Draw(t, "steps") {
-			oid := raidstorage.OID(rapid.Uint64Range(0, 5000).Draw(t, "oid")) << shift
+			oid := storage.OID(rapid.Uint64Range(0, 5000).Draw(t, "oid")) << shift
 			if rapid.IntRange(0, 3).Draw(t, "what") == 0 {
 				x.Remove(oid)
 				delete(model, oid)
@@ -116,13 +116,13 @@ func TestIndexAgreesWithAMap(t *testing.T) {
 			x.Set(oid, pos)
 			model[oid] = pos
 		}
-		for oid := range raidstorage.OID(5001) {
+		for oid := range storage.OID(5001) {
 			oid <<= shift
 			if got := x.Get(oid); got != model[oid] {
 				t.Fatalf("oid %v is at %d, want %d", oid, got, model[oid])
 			}
 		}
-		from := raidstorage.OID(rapid.Uint64Range(0, 5000).Draw(t, "from")) << shift
+		from := storage.OID(rapid.Uint64Range(0, 5000).Draw(t, "from")) << shift
 		all, last := 0, from
 		x.Sort()
 		for e := range x.From(from) {
@@ -220,14 +220,14 @@ func TestMarksReturnEachObjectOnce(t *testing.T) {
 	const objects = 3 * maxQueue // marking half of them overflows the queue
 	x, want := New(), make(map[uint64]int64)
 	for i := range uint64(objects) {
-		x.Set(raidstorage.OID(i), int64(100+i))
+		x.Set(storage.OID(i), int64(100+i))
 	}
 	x.Set(1<<40, 99) // in the sparse part
 	m := NewMarks(x)
 	marker := m.Marker()
 	for i := uint64(0); i < objects; i += 2 {
-		marker.Mark(raidstorage.OID(i))
-		marker.Mark(raidstorage.OID(i))
+		marker.Mark(storage.OID(i))
+		marker.Mark(storage.OID(i))
 		want[i] = int64(100 + i)
 	}
 	marker.Mark(1 << 50) // dangling

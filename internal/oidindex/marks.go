@@ -6,7 +6,7 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Marks says which of the objects of an index are reachable: three bits for each
@@ -16,7 +16,7 @@ type Marks struct {
 	keys  []uint64 // of pages, in order
 	// queue are objects with references still to be followed. When it is full the
 	// bits alone tell, and overflow is set.
-	queue    []raidstorage.OID
+	queue    []storage.OID
 	overflow bool
 	count    int // of those that are reached
 }
@@ -53,20 +53,20 @@ func NewMarks(x *Index) *Marks {
 }
 
 // Has reports whether oid is marked.
-func (m *Marks) Has(oid raidstorage.OID) bool {
+func (m *Marks) Has(oid storage.OID) bool {
 	p := m.pages[uint64(oid)>>pageBits]
 	return p != nil && p.reached[uint8(oid)/64]&(1<<(uint8(oid)%64)) != 0
 }
 
 // Add marks an object, from the goroutine that owns m.
-func (m *Marks) Add(oid raidstorage.OID) {
+func (m *Marks) Add(oid storage.OID) {
 	v := Marker{marks: m}
 	v.Mark(oid)
 	m.Merge(&v)
 }
 
 // AddAllBut marks all objects but those in garbage, with nothing to follow.
-func (m *Marks) AddAllBut(garbage []raidstorage.OID) {
+func (m *Marks) AddAllBut(garbage []storage.OID) {
 	for _, p := range m.pages {
 		p.reached = p.present
 	}
@@ -78,12 +78,12 @@ func (m *Marks) AddAllBut(garbage []raidstorage.OID) {
 }
 
 // Unmarked returns the objects that are not marked, in order.
-func (m *Marks) Unmarked(spare map[raidstorage.OID]bool) (oids []raidstorage.OID) {
+func (m *Marks) Unmarked(spare map[storage.OID]bool) (oids []storage.OID) {
 	for _, key := range m.keys {
 		p := m.pages[key]
 		for word, present := range p.present {
 			for left := present &^ p.reached[word]; left != 0; left &= left - 1 {
-				oid := raidstorage.OID(key<<pageBits | uint64(word*64+bits.TrailingZeros64(left)))
+				oid := storage.OID(key<<pageBits | uint64(word*64+bits.TrailingZeros64(left)))
 				if !spare[oid] {
 					oids = append(oids, oid)
 				}
@@ -134,7 +134,7 @@ func (m *Marks) sweep() {
 					m.overflow = true
 					return
 				}
-				m.queue = append(m.queue, raidstorage.OID(key<<pageBits|uint64(word*64+bits.TrailingZeros64(left))))
+				m.queue = append(m.queue, storage.OID(key<<pageBits|uint64(word*64+bits.TrailingZeros64(left))))
 			}
 		}
 	}
@@ -156,7 +156,7 @@ func (m *Marks) CloneFollowed() *Marks {
 }
 
 // AddLeaf marks an object, if the index has it, with nothing to follow.
-func (m *Marks) AddLeaf(oid raidstorage.OID) {
+func (m *Marks) AddLeaf(oid storage.OID) {
 	if p := m.pages[uint64(oid)>>pageBits]; p != nil {
 		word, bit := uint8(oid)/64, uint64(1)<<(uint8(oid)%64)&p.present[uint8(oid)/64]
 		p.reached[word] |= bit
@@ -166,7 +166,7 @@ func (m *Marks) AddLeaf(oid raidstorage.OID) {
 
 // AddedSince returns, in order, the objects that are marked, or in also, and not in earlier, a
 // copy of m as it was once.
-func (m *Marks) AddedSince(earlier *Marks, also map[raidstorage.OID]bool) []raidstorage.OID {
+func (m *Marks) AddedSince(earlier *Marks, also map[storage.OID]bool) []storage.OID {
 	more := &Marks{pages: make(map[uint64]*markPage), keys: m.keys}
 	for key, p := range m.pages {
 		e := &markPage{reached: earlier.pages[key].reached}
@@ -208,7 +208,7 @@ func (x *Index) Retain(m *Marks) {
 // concurrently; [Marks.Merge] collects their results afterwards.
 type Marker struct {
 	marks    *Marks
-	queue    []raidstorage.OID
+	queue    []storage.OID
 	overflow bool
 	marked   int
 	// near is the page of the last object, because references often go to adjacent oids.
@@ -220,7 +220,7 @@ type Marker struct {
 func (m *Marks) Marker() *Marker { return &Marker{marks: m} }
 
 // Mark marks oid as reachable, if the index has it.
-func (v *Marker) Mark(oid raidstorage.OID) {
+func (v *Marker) Mark(oid storage.OID) {
 	key := uint64(oid) >> pageBits
 	if v.near == nil || v.nearKey != key {
 		p := v.marks.pages[key]

@@ -10,7 +10,7 @@ import (
 	"runtime"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // indexShape is a way in which oids come, and how many bytes of memory the index may
@@ -18,7 +18,7 @@ import (
 type indexShape struct {
 	name  string
 	bound float64
-	oid   func(i uint64) raidstorage.OID
+	oid   func(i uint64) storage.OID
 }
 
 // scatter is a bijection, so that no oid comes twice.
@@ -32,15 +32,15 @@ func scatter(i uint64) uint64 {
 
 func indexShapes(n uint64) []indexShape {
 	return []indexShape{
-		{"dense, in order", 10, func(i uint64) raidstorage.OID { return raidstorage.OID(i) }},
-		{"dense, in any order", 10, func(i uint64) raidstorage.OID {
-			return raidstorage.OID((i * 7_368_787) % n) // a prime that does not divide n
+		{"dense, in order", 10, func(i uint64) storage.OID { return storage.OID(i) }},
+		{"dense, in any order", 10, func(i uint64) storage.OID {
+			return storage.OID((i * 7_368_787) % n) // a prime that does not divide n
 		}},
-		{"random, 64 bits", 24, func(i uint64) raidstorage.OID { return raidstorage.OID(scatter(i)) }},
-		{"random, in order", 24, func(i uint64) raidstorage.OID { return raidstorage.OID(i * ((1<<64 - 1) / n)) }},
-		{"one in 50", 24, func(i uint64) raidstorage.OID { return raidstorage.OID(i * 50) }},
-		{"one in 25", 24, func(i uint64) raidstorage.OID { return raidstorage.OID(i * 25) }},
-		{"runs of 20", 24, func(i uint64) raidstorage.OID { return raidstorage.OID(scatter(i/20)<<8 | i%20) }},
+		{"random, 64 bits", 24, func(i uint64) storage.OID { return storage.OID(scatter(i)) }},
+		{"random, in order", 24, func(i uint64) storage.OID { return storage.OID(i * ((1<<64 - 1) / n)) }},
+		{"one in 50", 24, func(i uint64) storage.OID { return storage.OID(i * 50) }},
+		{"one in 25", 24, func(i uint64) storage.OID { return storage.OID(i * 25) }},
+		{"runs of 20", 24, func(i uint64) storage.OID { return storage.OID(scatter(i/20)<<8 | i%20) }},
 	}
 }
 

@@ -1,6 +1,6 @@
 package oidindex
 
-import "github.com/zeoraid/raidstorage"
+import "github.com/zeoraid/raidstorage/storage"
 
 // maxChanges bounds the memory of a snapshot to about 64 MB.
 const maxChanges = 1 << 20
@@ -8,12 +8,12 @@ const maxChanges = 1 << 20
 // changes is where the objects were that have changed since it was made, so that the
 // index as it was then can be read while it changes. The storage's mu guards it.
 type changes struct {
-	before map[raidstorage.OID]int64 // 0 for those that were not there
-	lost   bool                      // whether there were too many, or an object was removed
+	before map[storage.OID]int64 // 0 for those that were not there
+	lost   bool                  // whether there were too many, or an object was removed
 }
 
 // note keeps where oid was, unless it has changed before.
-func (c *changes) note(oid raidstorage.OID, before int64) {
+func (c *changes) note(oid storage.OID, before int64) {
 	if _, again := c.before[oid]; again || c.lost {
 		return
 	}
@@ -26,7 +26,7 @@ func (c *changes) note(oid raidstorage.OID, before int64) {
 
 // BeginSnapshot starts recording changes, so that AtSnapshot can reconstruct the current state
 // while the index is updated. There is at most one snapshot at a time.
-func (x *Index) BeginSnapshot() { x.changes = &changes{before: make(map[raidstorage.OID]int64)} }
+func (x *Index) BeginSnapshot() { x.changes = &changes{before: make(map[storage.OID]int64)} }
 
 // EndSnapshot stops recording changes.
 func (x *Index) EndSnapshot() { x.changes = nil }

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"sort"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // sparse holds the positions of oids that have few neighbours, in oid order: about 16
@@ -23,14 +23,14 @@ const (
 	chunkEntries = 512
 )
 
-func sparseOID(chunk []byte, i int) raidstorage.OID {
-	return raidstorage.OID(binary.BigEndian.Uint64(chunk[i*sparseEntry:]))
+func sparseOID(chunk []byte, i int) storage.OID {
+	return storage.OID(binary.BigEndian.Uint64(chunk[i*sparseEntry:]))
 }
 
 func sparsePos(chunk []byte, i int) int64 { return getPos(chunk[i*sparseEntry+8:]) }
 
 // find returns in which chunk oid is or would be, where there, and whether it is.
-func (s *sparse) find(oid raidstorage.OID) (c, i int, ok bool) {
+func (s *sparse) find(oid storage.OID) (c, i int, ok bool) {
 	if len(s.chunks) == 0 {
 		return 0, 0, false
 	}
@@ -45,7 +45,7 @@ func (s *sparse) find(oid raidstorage.OID) (c, i int, ok bool) {
 	return c, i, i < n && sparseOID(chunk, i) == oid
 }
 
-func (s *sparse) get(oid raidstorage.OID) int64 {
+func (s *sparse) get(oid storage.OID) int64 {
 	if c, i, ok := s.find(oid); ok {
 		return sparsePos(s.chunks[c], i)
 	}
@@ -53,7 +53,7 @@ func (s *sparse) get(oid raidstorage.OID) int64 {
 }
 
 // set returns whether oid was new, and how many oids of its page there are now.
-func (s *sparse) set(oid raidstorage.OID, pos int64) (added bool, ofPage int) {
+func (s *sparse) set(oid storage.OID, pos int64) (added bool, ofPage int) {
 	if len(s.chunks) == 0 {
 		s.firsts, s.chunks = []uint64{0}, [][]byte{nil}
 	}
@@ -78,7 +78,7 @@ func (s *sparse) page(c, i int) (from, to int) {
 }
 
 // insert makes room for oid at entry i of chunk c, and returns where that is then.
-func (s *sparse) insert(c, i int, oid raidstorage.OID) (int, int) {
+func (s *sparse) insert(c, i int, oid storage.OID) (int, int) {
 	if n := len(s.chunks[c]) / sparseEntry; n >= chunkEntries {
 		at := s.boundary(c, i, oid)
 		if at > 0 {
@@ -103,7 +103,7 @@ func (s *sparse) insert(c, i int, oid raidstorage.OID) (int, int) {
 
 // boundary returns at which entry a full chunk is split, between two pages, to insert
 // oid at i: in the middle, or at its end if oid comes behind it. 0 is never one.
-func (s *sparse) boundary(c, i int, oid raidstorage.OID) int {
+func (s *sparse) boundary(c, i int, oid storage.OID) int {
 	chunk := s.chunks[c]
 	n := len(chunk) / sparseEntry
 	if i == n && sparseOID(chunk, n-1)>>pageBits != oid>>pageBits {
@@ -115,7 +115,7 @@ func (s *sparse) boundary(c, i int, oid raidstorage.OID) int {
 
 // split moves the entries of chunk c from at on into a chunk behind it; oid, if they
 // are none, is going to be its first.
-func (s *sparse) split(c, at int, oid raidstorage.OID) {
+func (s *sparse) split(c, at int, oid storage.OID) {
 	chunk := s.chunks[c]
 	if at < len(chunk)/sparseEntry {
 		oid = sparseOID(chunk, at)
@@ -127,7 +127,7 @@ func (s *sparse) split(c, at int, oid raidstorage.OID) {
 
 // take removes the entries of the page that oid, which is there, belongs to, and
 // yields them.
-func (s *sparse) take(oid raidstorage.OID, yield func(raidstorage.OID, int64)) {
+func (s *sparse) take(oid storage.OID, yield func(storage.OID, int64)) {
 	c, i, _ := s.find(oid)
 	from, to := s.page(c, i)
 	for i := from; i < to; i++ {
@@ -137,7 +137,7 @@ func (s *sparse) take(oid raidstorage.OID, yield func(raidstorage.OID, int64)) {
 }
 
 // remove forgets oid, and returns whether it was there.
-func (s *sparse) remove(oid raidstorage.OID) bool {
+func (s *sparse) remove(oid storage.OID) bool {
 	c, i, ok := s.find(oid)
 	if ok {
 		s.chunks[c] = slices.Delete(s.chunks[c], i*sparseEntry, (i+1)*sparseEntry)
@@ -146,8 +146,8 @@ func (s *sparse) remove(oid raidstorage.OID) bool {
 }
 
 // all yields the oids in order.
-func (s *sparse) all() iter.Seq[raidstorage.OID] {
-	return func(yield func(raidstorage.OID) bool) {
+func (s *sparse) all() iter.Seq[storage.OID] {
+	return func(yield func(storage.OID) bool) {
 		for _, chunk := range s.chunks {
 			for i := range len(chunk) / sparseEntry {
 				if !yield(sparseOID(chunk, i)) {
@@ -159,7 +159,7 @@ func (s *sparse) all() iter.Seq[raidstorage.OID] {
 }
 
 // filter forgets the oids that keep does not name, and returns how many stay.
-func (s *sparse) filter(keep func(raidstorage.OID) bool) (n int) {
+func (s *sparse) filter(keep func(storage.OID) bool) (n int) {
 	for c, chunk := range s.chunks {
 		kept := 0
 		for i := range len(chunk) / sparseEntry {
@@ -181,7 +181,7 @@ type sparseCursor struct {
 }
 
 // from returns a cursor at the first entry with oid ≥ first.
-func (s *sparse) from(first raidstorage.OID) sparseCursor {
+func (s *sparse) from(first storage.OID) sparseCursor {
 	c, i, _ := s.find(first)
 	return sparseCursor{s, c, i}
 }

@@ -5,12 +5,12 @@ package osfile
 import (
 	"os"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Lock refuses: without a lock that Python respects two writers could meet.
 func Lock(*os.File) error {
-	return &raidstorage.UnsupportedError{Capability: "file locking"}
+	return &storage.UnsupportedError{Capability: "file locking"}
 }
 
 // Unlock has nothing to release.

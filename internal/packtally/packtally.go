@@ -1,24 +1,24 @@
 // Package packtally adds up what a pack would drop, for storages that implement
-// raidstorage.PackEstimator.
+// storage.PackEstimator.
 package packtally
 
 import (
 	"cmp"
 	"slices"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // maxTracked bounds the classes that are told apart, as hostile records may each name
-// another one: about 2 MiB. What comes after so many goes to raidstorage.PackClassOther.
+// another one: about 2 MiB. What comes after so many goes to storage.PackClassOther.
 const maxTracked = 1 << 12
 
 // Tally adds up records. The zero value is empty. It is for one goroutine.
 type Tally struct {
-	sum     raidstorage.PackEstimate
-	classes map[string]*raidstorage.PackClass
-	other   raidstorage.PackClass
+	sum     storage.PackEstimate
+	classes map[string]*storage.PackClass
+	other   storage.PackClass
 }
 
 // Drop counts a record that goes. garbage tells that it is the last one of an object of
@@ -38,11 +38,11 @@ func (t *Tally) Drop(garbage bool, size int64, record []byte) {
 	class.Bytes += size
 }
 
-func (t *Tally) class(record []byte) *raidstorage.PackClass {
-	name := raidstorage.PackClassDeletion
+func (t *Tally) class(record []byte) *storage.PackClass {
+	name := storage.PackClassDeletion
 	if record != nil {
 		if name = pickleref.ClassName(record); name == "" {
-			name = raidstorage.PackClassUnknown
+			name = storage.PackClassUnknown
 		}
 	}
 	class := t.classes[name]
@@ -52,32 +52,32 @@ func (t *Tally) class(record []byte) *raidstorage.PackClass {
 	case len(t.classes) >= maxTracked:
 		return &t.other
 	case t.classes == nil:
-		t.classes = make(map[string]*raidstorage.PackClass)
+		t.classes = make(map[string]*storage.PackClass)
 	}
-	class = &raidstorage.PackClass{Class: name}
+	class = &storage.PackClass{Class: name}
 	t.classes[name] = class
 	return class
 }
 
 // Estimate returns the sums, for a pack to through by which the storage becomes smaller by
 // bytes.
-func (t *Tally) Estimate(through raidstorage.TID, bytes int64) raidstorage.PackEstimate {
+func (t *Tally) Estimate(through storage.TID, bytes int64) storage.PackEstimate {
 	e := t.sum
 	e.Through, e.Bytes = through, bytes
 	for _, class := range t.classes {
 		e.Classes = append(e.Classes, *class)
 	}
-	slices.SortFunc(e.Classes, func(a, b raidstorage.PackClass) int {
+	slices.SortFunc(e.Classes, func(a, b storage.PackClass) int {
 		return cmp.Or(cmp.Compare(b.Bytes, a.Bytes), cmp.Compare(a.Class, b.Class))
 	})
 	other := t.other
-	other.Class = raidstorage.PackClassOther
-	for _, class := range e.Classes[min(len(e.Classes), raidstorage.MaxPackClasses):] {
+	other.Class = storage.PackClassOther
+	for _, class := range e.Classes[min(len(e.Classes), storage.MaxPackClasses):] {
 		other.Objects += class.Objects
 		other.Revisions += class.Revisions
 		other.Bytes += class.Bytes
 	}
-	e.Classes = slices.Clip(e.Classes[:min(len(e.Classes), raidstorage.MaxPackClasses)])
+	e.Classes = slices.Clip(e.Classes[:min(len(e.Classes), storage.MaxPackClasses)])
 	if other.Objects+other.Revisions > 0 {
 		e.Classes = append(e.Classes, other)
 	}

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // However many classes hostile records name, the answer is bounded, names the largest
@@ -24,17 +24,17 @@ func TestManyClassesAreBounded(t *testing.T) {
 		t.Errorf("%d classes are told apart", len(tally.classes))
 	}
 	e := tally.Estimate(5, 6)
-	if len(e.Classes) != raidstorage.MaxPackClasses+1 || e.Through != 5 || e.Bytes != 6 {
+	if len(e.Classes) != storage.MaxPackClasses+1 || e.Through != 5 || e.Bytes != 6 {
 		t.Fatalf("%d classes, %+v", len(e.Classes), e)
 	}
-	if first := e.Classes[0]; first != (raidstorage.PackClass{Class: "m.C7", Revisions: 1, Bytes: 50}) {
+	if first := e.Classes[0]; first != (storage.PackClass{Class: "m.C7", Revisions: 1, Bytes: 50}) {
 		t.Errorf("the first class is %+v", first)
 	}
 	var records, bytes int64
 	for _, c := range e.Classes {
 		records, bytes = records+c.Objects+c.Revisions, bytes+c.Bytes
 	}
-	if last := e.Classes[raidstorage.MaxPackClasses]; last.Class != raidstorage.PackClassOther || records != n || bytes != n+49 {
+	if last := e.Classes[storage.MaxPackClasses]; last.Class != storage.PackClassOther || records != n || bytes != n+49 {
 		t.Errorf("the last class is %+v, all add up to %d records and %d bytes", last, records, bytes)
 	}
 }
