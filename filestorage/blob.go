@@ -20,7 +20,7 @@ import (
 //
 // A crash before the status is on the disk leaves a file without its transaction.
 // Nobody sees it: OpenBlob looks for the revision first. If the same tid comes again, as it
-// may in a mirror, the vote of that transaction removes it, see blob_orphan.go.
+// may in a mirror, the vote of that transaction removes it, see blob_vote.go.
 //
 // Undo gives the earlier blob a second name, the one of the new revision: committed
 // files never change. Python, which copies it, cannot tell.

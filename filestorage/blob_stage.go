@@ -2,15 +2,17 @@ package filestorage
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
+	"syscall"
 
 	"github.com/zeoraid/raidstorage/internal/osfile"
-	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -180,188 +182,290 @@ func (t *txn) dropBlobs() {
 	t.blobs = nil
 }
 
-// installBlobs puts the blobs of the transaction in place, durably. The caller holds
-// the commit lock.
-func (p *pending) installBlobs(ctx context.Context) error {
-	if p.t.s.blobs == nil {
-		return nil
-	}
-	for i := range p.records {
-		if err := ctx.Err(); err != nil {
-			return err
-		}
-		if err := p.installBlob(ctx, &p.records[i]); err != nil {
-			return err
-		}
-	}
-	return nil
+// BlobMover stores a blob by moving an existing file. The transactions of a [Storage] that has
+// a blob directory implement it.
+type BlobMover interface {
+	storage.BlobTxn
+	// MoveBlob is like StoreBlob, but takes the blob from the file at path. The file is moved
+	// instead of copied if it is on the same file system as the blob directory. It corresponds to
+	// ZODB's storeBlob.
+	//
+	// After a successful call the transaction owns the file: the file must not be written again,
+	// and it is removed if the transaction aborts. After an error the file is still at path.
+	// MoveBlob returns a [*storage.InvalidError] if path is not a regular file.
+	MoveBlob(ctx context.Context, oid storage.OID, serial storage.TID, data []byte, path string) error
 }
 
-func (p *pending) installBlob(ctx context.Context, r *pendingRecord) error {
-	s, d := p.t.s, p.t.s.blobs
-	var final string
-	var place func() error
-	switch {
-	case r.blob != nil:
-		final = d.file(r.oid, p.tid)
-		place = func() error { return d.move(r.blob.temp, final) }
-	case r.undone != 0 && r.back != 0:
-		from, err := p.earlierBlob(ctx, r)
-		if err != nil {
-			return err
-		}
-		if from != "" {
-			final = d.file(r.oid, p.tid)
-			place = func() error { return d.link(from, final) }
-		}
+var _ BlobMover = blobTxn{}
+
+// MoveBlob implements BlobMover.
+func (t blobTxn) MoveBlob(ctx context.Context, oid storage.OID, serial storage.TID, data []byte, path string) error {
+	if t.state != stateOpen {
+		return &storage.TxnStateError{Op: "move blob", State: t.state.String()}
 	}
-	if place == nil {
-		if !p.t.explicitTID {
-			return nil // no file can have a tid that is made now
-		}
-		if !s.orphanFilter.mayHave(r.oid) {
-			return nil
-		}
-		return p.removeOrphan(ctx, r)
+	if len(data) == 0 {
+		return &storage.InvalidError{Op: "move blob", Reason: "record data is empty"}
 	}
-	s.orphanFilter.add(r.oid)
-	if err := d.place(r.oid, place); err != nil {
-		return s.ioError("vote: move blob into place", err)
-	}
-	if r.blob != nil {
-		r.blob.installed = true
-	}
-	p.installed = append(p.installed, blobName{r.oid, p.tid})
-	if err := d.syncDir(filepath.Dir(final)); err != nil {
-		err = s.ioError("vote: move blob into place", err)
-		if !osfile.IsFull(err) { // the next sync may say that all is well, and it is not
-			s.fail("blob fsync failed", err)
-		}
+	if err := storage.CheckStoredOID(oid, serial); err != nil {
 		return err
 	}
+	info, err := os.Lstat(path)
+	if err != nil {
+		return err
+	}
+	if !info.Mode().IsRegular() {
+		return &storage.InvalidError{Op: "move blob", Reason: path + " is not a regular file"}
+	}
+	f, err := t.createBlob(ctx, oid) // for its name
+	if err != nil {
+		return err
+	}
+	temp := f.Name()
+	err = f.Close()
+	if err == nil {
+		err = os.Rename(path, temp)
+	}
+	if err != nil { // on another file system
+		return errors.Join(ignoreMissing(os.Remove(temp)), t.copyAndRemove(ctx, oid, serial, data, path))
+	}
+	c := change{kind: kindStore, oid: oid, tid: serial, blob: &stagedBlob{temp: temp}}
+	if err = t.syncMoved(oid, temp); err == nil {
+		err = t.stage(ctx, "move blob", c, data)
+	}
+	if err != nil {
+		return errors.Join(err, os.Rename(temp, path), os.Chmod(path, info.Mode().Perm()))
+	}
+	t.blobs = append(t.blobs, c.blob)
 	return nil
 }
 
-// placeAttempts bounds how often a directory is made again that a pack has just removed.
-const placeAttempts = 10
+func (t blobTxn) syncMoved(oid storage.OID, temp string) error {
+	f, err := os.Open(temp)
+	if err != nil {
+		return err
+	}
+	return errors.Join(t.syncBlob(oid, f), f.Close())
+}
 
-// place calls f, which puts a file into oid's directory. A pack removes empty
-// directories at the same time.
-func (d *blobDir) place(oid storage.OID, f func() error) error {
-	var err error
+func (t blobTxn) copyAndRemove(ctx context.Context, oid storage.OID, serial storage.TID, data []byte, path string) error {
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	err = t.StoreBlob(ctx, oid, serial, data, f)
+	if err = errors.Join(err, f.Close()); err != nil {
+		return err
+	}
+	if err := os.Remove(path); err != nil {
+		t.s.log.Warn("failed to remove the source file of a copied blob", "backend", t.s.path, "oid", oid, "err", err)
+	}
+	return nil
+}
+
+var _ storage.BlobTaker = (*Storage)(nil)
+
+// prestagedBlob is a blob in tmp, durable already, that belongs to no transaction. In place of a copy
+// (see blob.go) those that store it give its file another name, which is theirs.
+type prestagedBlob struct {
+	s    *Storage
+	path string
+}
+
+// TakeBlobs stages blobs ahead of the transaction that stores them. It implements
+// [storage.BlobTaker].
+func (s *Storage) TakeBlobs(ctx context.Context, blobs []storage.NewBlob) ([]storage.TakenBlob, error) {
+	txn, err := s.Begin(ctx, storage.Meta{}) // it takes no lock
+	if err != nil {
+		return nil, err
+	}
+	t, ok := txn.(blobTxn)
+	if !ok {
+		return nil, &storage.UnsupportedError{Storage: s.path, Capability: "BlobTaker"}
+	}
+	all := make([]storage.TakenBlob, len(blobs))
+	for i, b := range blobs {
+		path, err := t.linkFile(b)
+		if err != nil { // it is on another file system, say
+			path, err = t.copyToTemp(ctx, "take blob", b.OID, b.Reader())
+		}
+		if err != nil {
+			for _, taken := range all[:i] {
+				taken.Release()
+			}
+			return nil, err
+		}
+		all[i] = &prestagedBlob{s, path}
+	}
+	return all, nil
+}
+
+// linkFile gives the file of a blob a name in tmp, and makes it durable.
+func (t *txn) linkFile(b storage.NewBlob) (string, error) {
+	if b.Path == "" {
+		return "", fs.ErrNotExist
+	}
+	dir, err := t.s.blobs.stagingDir(b.OID)
+	if err != nil {
+		return "", err
+	}
+	path, err := t.link(b.Path, dir)
+	if err != nil {
+		return "", err
+	}
+	f, err := os.Open(path)
+	if err == nil {
+		err = errors.Join(t.syncBlob(b.OID, f), f.Close())
+	}
+	if err != nil {
+		return "", errors.Join(err, os.Remove(path))
+	}
+	return path, nil
+}
+
+// link gives a file a temporary name in dir.
+func (t *txn) link(from, dir string) (string, error) {
+	if err := t.s.enter(); err != nil {
+		return "", err
+	}
+	defer t.s.calls.Done()
+	path := filepath.Join(dir, t.s.blobs.tempPrefix()+rand.Text()+blobTempSuffix)
+	if err := os.Link(from, path); err != nil {
+		return "", err
+	}
+	info, err := os.Lstat(path)
+	if err == nil && !info.Mode().IsRegular() { // where clients share the directory it may be anything
+		err = fmt.Errorf("%q is not a regular file", from)
+	}
+	if err != nil {
+		return "", errors.Join(err, os.Remove(path))
+	}
+	return path, nil
+}
+
+// Open implements storage.TakenBlob.
+func (b *prestagedBlob) Open(context.Context) (io.ReadCloser, error) {
+	f, err := os.Open(b.path)
+	if err != nil {
+		return nil, b.s.ioError("open staged blob", err)
+	}
+	return &prestagedReader{f, b}, nil
+}
+
+// Release implements storage.TakenBlob.
+func (b *prestagedBlob) Release() {
+	if b.s.enter() != nil {
+		return // Close has removed it
+	}
+	defer b.s.calls.Done()
+	b.s.removeTempBlob(b.path)
+}
+
+// prestagedReader reads a blob that was taken.
+type prestagedReader struct {
+	*os.File
+	blob *prestagedBlob
+}
+
+// linkPrestaged gives a blob that this storage has taken a name in tmp for the transaction. Where
+// the file system has no such links it is copied, as others are: false.
+func (t *txn) linkPrestaged(blob io.Reader) (path string, linked bool) {
+	r, ok := blob.(*prestagedReader)
+	if !ok || r.blob.s != t.s {
+		return "", false
+	}
+	path, err := t.link(r.blob.path, filepath.Dir(r.blob.path))
+	return path, err == nil
+}
+
+// A blob is staged in tmp and renamed into place. Where a symbolic link leads a part of the tree to
+// another file system, it is staged in its object's directory instead, so that the vote still only
+// renames it. The names of temporary files contain the session, which lets a pack remove those that
+// a crash left there.
+
+// tempPrefix begins the names of the temporary files of this session.
+func (d *blobDir) tempPrefix() string { return blobTempPrefix + d.session }
+
+func isTemp(name string) bool {
+	return strings.HasPrefix(name, blobTempPrefix) && strings.HasSuffix(name, blobTempSuffix)
+}
+
+// stagingDir makes the directory of oid and returns where its next blob is staged. It recreates tmp,
+// which cleanup jobs remove, unless the blob directory itself is gone.
+func (d *blobDir) stagingDir(oid storage.OID) (string, error) {
+	temp, err := os.Stat(d.temp())
+	if isMissing(err) {
+		if !d.isPresent() {
+			return "", fmt.Errorf("the blob directory is missing or its disk is not mounted: %w", err)
+		}
+		if err = d.makeDir(d.temp(), 0o777); err == nil {
+			temp, err = os.Stat(d.temp())
+		}
+	}
+	if err != nil {
+		return "", err
+	}
+	dir, err := d.makeOIDDir(oid)
+	if err != nil {
+		return "", err
+	}
+	if info, err := os.Stat(dir); err == nil && !osfile.SameDevice(temp, info) {
+		return dir, nil
+	}
+	return d.temp(), nil
+}
+
+// createTemp creates the file in which a blob of oid is staged.
+func (d *blobDir) createTemp(oid storage.OID) (f *os.File, err error) {
 	for range placeAttempts {
-		if err = f(); !isMissing(err) {
-			return err
+		var dir string
+		if dir, err = d.stagingDir(oid); err != nil {
+			return nil, err
 		}
-		if _, err := d.makeOIDDir(oid); err != nil {
-			return err
-		}
-	}
-	return err
-}
-
-// linkDurably makes the file at from the blob with the given name, and fsyncs its directory.
-func (d *blobDir) linkDurably(from string, name blobName) error {
-	to := d.file(name.oid, name.tid)
-	if err := d.place(name.oid, func() error { return d.link(from, to) }); err != nil {
-		return err
-	}
-	return d.syncDir(filepath.Dir(to))
-}
-
-// link gives the blob at from the name to as well. Where the file system has no such
-// links, or not for this file, to becomes a copy.
-func (d *blobDir) link(from, to string) error {
-	err := os.Link(from, to)
-	if errors.Is(err, fs.ErrExist) { // left by a crash
-		if err = os.Remove(to); err == nil {
-			err = os.Link(from, to)
+		// A pack may have removed the empty directory meanwhile.
+		if f, err = os.CreateTemp(dir, d.tempPrefix()+"*"+blobTempSuffix); !isMissing(err) {
+			break
 		}
 	}
-	if err == nil || isMissing(err) {
-		return err
-	}
-	return d.copyFile(from, to)
+	return f, err
 }
 
-// copyFile makes to a durable copy of the blob at from; its name is not durable.
-func (d *blobDir) copyFile(from, to string) error {
-	in, err := os.Open(from)
-	if err != nil {
+// move renames a staged blob, or copies it where a mount boundary prevents that. Bind mounts of one
+// device are such a boundary, which stagingDir cannot see. The new name is not durable yet.
+func (d *blobDir) move(from, to string) error {
+	err := os.Rename(from, to)
+	if !errors.Is(err, syscall.EXDEV) {
 		return err
 	}
-	out, err := os.CreateTemp(filepath.Dir(to), d.tempPrefix()+"*"+blobTempSuffix) // tmp may be on another file system
-	if err != nil {
-		return errors.Join(err, in.Close())
+	if err := d.copyFile(from, to); err != nil {
+		return err
 	}
-	_, err = io.Copy(out, in)
-	var info fs.FileInfo
-	if err == nil {
-		info, err = in.Stat()
-	}
-	if err == nil {
-		err = errors.Join(out.Chmod(info.Mode().Perm()), d.chown(out.Name()))
-	}
-	if err == nil && d.sync {
-		err = d.syncFile(out)
-	}
-	if err = errors.Join(err, out.Close(), in.Close()); err == nil {
-		err = os.Rename(out.Name(), to)
-	}
-	if err != nil {
-		return errors.Join(err, os.Remove(out.Name()))
-	}
+	_ = os.Remove(from) // the next open or pack removes it otherwise
 	return nil
 }
 
-// earlierBlob returns the path of the blob that undoing brings back: that of the
-// record that r points to, or of the one that this one repeats, and so on. Empty if
-// the object was no blob then; an *UndoError if its blob is missing.
-func (p *pending) earlierBlob(ctx context.Context, r *pendingRecord) (string, error) {
-	s := p.t.s
-	for pos := r.back; ; {
-		state, err := s.stateAt(ctx, r.oid, pos, p.pos)
-		if err != nil {
-			return "", err
-		}
-		path := s.blobs.file(r.oid, state.tid)
-		if _, err = os.Lstat(path); err == nil {
-			return path, nil
-		}
-		if !isMissing(err) {
-			return "", s.ioError("vote: look up the earlier blob", err)
-		}
-		if state.back == 0 {
-			return "", p.checkNotBlob(r.undone, state)
-		}
-		pos = state.back
+// removeTempBlob removes a staged blob. A failure is only logged, because the next open retries.
+func (s *Storage) removeTempBlob(path string) {
+	if err := ignoreMissing(os.Remove(path)); err != nil {
+		s.log.Warn("failed to remove temporary blob file", "backend", s.path, "err", err)
 	}
 }
 
-// maxBlobRecord is longer than the record of any blob: it is its class and no state.
-const maxBlobRecord = 1 << 10
-
-// checkNotBlob returns an error if the revision is that of a blob by its class.
-func (p *pending) checkNotBlob(undone storage.TID, state objectState) error {
-	if state.size > maxBlobRecord {
-		return nil
-	}
-	v := p.t.s.committerView(p.pos)
-	data, err := v.bytesAt(state.recordHeader)
-	if err == nil && pickleref.IsBlob(data) {
-		return &storage.UndoError{TID: undone, OID: state.oid, Reason: "the blob to restore is missing"}
-	}
-	return err
-}
-
-// removeInstalled removes the blobs of a transaction that is not committed. What
-// cannot be removed is in nobody's way.
-func (p *pending) removeInstalled() {
-	d := p.t.s.blobs
-	for _, b := range p.installed {
-		if err := ignoreMissing(os.Remove(d.file(b.oid, b.tid))); err != nil {
-			p.t.s.log.Warn("failed to remove the blob of an aborted transaction", "backend", p.t.s.path, "oid", b.oid, "tid", b.tid, "err", err)
+// removeTemps removes our files in tmp that a crash, or Close, left. The caller holds the lock of the
+// data file, so they are not in use. Python's stay: a client that shares the directory may be using them.
+func (d *blobDir) removeTemps() error {
+	entries, err := os.ReadDir(d.temp())
+	errs := []error{ignoreMissing(err)}
+	for _, e := range entries {
+		if isTemp(e.Name()) {
+			errs = append(errs, ignoreMissing(os.Remove(filepath.Join(d.temp(), e.Name()))))
 		}
 	}
-	p.installed = nil
+	return errors.Join(errs...)
+}
+
+// removeIfStale removes the entry of an object's directory if it is a temporary file of an earlier session.
+func (d *blobDir) removeIfStale(dir string, e fs.DirEntry) {
+	if d.session != "" && isTemp(e.Name()) && !strings.HasPrefix(e.Name(), d.tempPrefix()) {
+		_ = os.Remove(filepath.Join(dir, e.Name())) // it only wastes space
+	}
 }

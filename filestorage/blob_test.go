@@ -14,6 +14,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/blobdir"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -245,3 +246,216 @@ func TestReadOnlyNeedsTheBlobDirAndChangesNothing(t *testing.T) {
 
 // blobPickle is the record of a blob: its class and no state.
 const blobPickle = "\x80\x03cZODB.blob\nBlob\n.\x80\x03N."
+
+// TestBlobOfARepeatedRevision: a revision that a pack keeps only because a later undo
+// repeats it is in the log, with its blob, which who asks by oid and tid must get: a
+// recovery from a server does.
+func TestBlobOfARepeatedRevision(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	dir := t.TempDir()
+	s, err := filestorage.Open(ctx, filepath.Join(dir, "Data.fs"), filestorage.Options{BlobDir: filepath.Join(dir, "blobs")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	storagetest.Commit(t, s, map[storage.OID]string{0: storagetest.Pickled("root", 1)})
+	record := strings.Replace(storagetest.Pickled("blob"), "cpersistent.mapping\nPersistentMapping\n", "cZODB.blob\nBlob\n", 1)
+	put := func(serial storage.TID, content string) storage.TID {
+		return storagetest.Transact(t, s, storage.Meta{}, func(txn storage.Txn) error {
+			return storage.StoreBlob(ctx, txn, 1, serial, []byte(record+content), strings.NewReader(content))
+		})
+	}
+	undo := func(tid storage.TID) storage.TID {
+		return storagetest.Transact(t, s, storage.Meta{}, func(txn storage.Txn) error { return storage.Undo(ctx, txn, tid) })
+	}
+	second := put(put(0, "first"), "second")
+	undone := undo(second)
+	again := undo(undone)
+	if err := s.Pack(ctx, storage.PackOptions{Through: undone, GC: true}); err != nil {
+		t.Fatal(err)
+	}
+	log, err := storagetest.Log(ctx, s)
+	if err != nil {
+		t.Fatal(err)
+	}
+	got := map[storage.TID]string{}
+	for _, txn := range log {
+		for _, rec := range txn.Records {
+			if !rec.HasBlob {
+				continue
+			}
+			blob, err := readAll(s.OpenBlob(ctx, rec.OID, rec.TID))
+			if err != nil {
+				t.Errorf("the blob of %v, %v, which the log has: %v", rec.OID, rec.TID, err)
+			}
+			got[rec.TID] = blob
+		}
+	}
+	if diff := cmp.Diff(map[storage.TID]string{second: "second", undone: "first", again: "second"}, got); diff != "" {
+		t.Errorf("blobs (-want +got):\n%s", diff)
+	}
+	if _, err := s.OpenBlob(ctx, 0, again); err == nil {
+		t.Error("the root has a blob")
+	}
+}
+
+// A recovery that fills a new data file brings a record without its blob, as the others have lost that.
+// The directory still has it. The same goes for a record that repeats an earlier one.
+func TestTheLastCopyOfABlobStays(t *testing.T) {
+	t.Parallel()
+	s, dir := tempBlobs(t, filestorage.Options{})
+	first := put(t, s, 9, "plain")
+	one, two := first+1<<40, first+2<<40
+	mkdir(t, filepath.Dir(filepath.Join(dir, bushyPath(1, one))))
+	write(t, filepath.Join(dir, bushyPath(1, one)), []byte("one"))
+	write(t, filepath.Join(dir, bushyPath(1, two)), []byte("two"))
+	for _, rec := range []storage.Record{{TID: one}, {TID: two, DataTID: one}} {
+		rec.OID, rec.Data = 1, []byte(blobRecord)
+		commit(t, s, storage.Meta{TID: rec.TID}, func(txn storage.Txn) error { return txn.Restore(t.Context(), rec) })
+	}
+	wantBlob(t, s, 1, one, "one")
+	wantBlob(t, s, 1, two, "two")
+}
+
+func TestBlobsAreServedDespiteAWrongLayoutMarker(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		layout, marker, want string
+		mixed                bool // a blob was written under the wrong marker
+	}{
+		{"bushy", "lawn", "bushy", false}, {"lawn", "bushy", "lawn", false}, {"bushy", "", "bushy", false}, {"lawn", "", "lawn", false},
+		{"bushy", "lawn", "lawn", true}, {"lawn", "bushy", "bushy", true},
+	} {
+		path := filepath.Join(t.TempDir(), "Data.fs")
+		dir := path + ".blobs"
+		marker := filepath.Join(dir, blobdir.Marker)
+		mkdir(t, dir)
+		write(t, marker, []byte(c.layout))
+		s := openBlobs(t, path, filestorage.Options{Durability: filestorage.NoSync})
+		tids := []storage.TID{putBlob(t, s, 0, "blob"), putBlob(t, s, 1, "blob"), putBlob(t, s, 2, "blob")}
+		if err := errors.Join(s.Close(), os.Remove(marker), os.Remove(filepath.Join(dir, ".raidstorage-id"))); err != nil {
+			t.Fatal(err)
+		}
+		if c.marker != "" {
+			write(t, marker, []byte(c.marker))
+		}
+		if c.mixed {
+			to := filepath.Join(dir, blobdir.File(c.marker, 2, tids[2]))
+			mkdir(t, filepath.Dir(to))
+			rename(t, filepath.Join(dir, blobdir.File(c.layout, 2, tids[2])), to)
+		}
+		for _, readOnly := range []bool{!c.mixed, false} {
+			s := openBlobs(t, path, filestorage.Options{ReadOnly: readOnly})
+			for oid, tid := range tids {
+				wantBlob(t, s, storage.OID(oid), tid, "blob")
+			}
+			if err := errors.Join(s.Check(t.Context()), s.Close()); err != nil {
+				t.Errorf("%+v: %v", c, err)
+			}
+		}
+		if got, n := string(read(t, marker)), countBlobs(t, dir); got != c.want || n != 3 {
+			t.Errorf("%+v: marker %q, %d blobs", c, got, n)
+		}
+	}
+}
+
+// moveBehindLink moves what is at path elsewhere, and leaves a link to it, which is relative, as people make them.
+func moveBehindLink(t testing.TB, path string) {
+	t.Helper()
+	elsewhere := filepath.Join(t.TempDir(), "moved")
+	err := os.Rename(path, elsewhere)
+	if err == nil {
+		elsewhere, err = filepath.Rel(filepath.Dir(path), elsewhere)
+	}
+	if err == nil {
+		err = os.Symlink(elsewhere, path)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// A part of the blobs was moved to another disk. Cutting off a transaction must not take the link away that leads there.
+func TestBlobsBehindALinkStayWhenOneIsCutOff(t *testing.T) {
+	t.Parallel()
+	for name, prepare := range map[string]func(testing.TB, string){"bushy": func(testing.TB, string) {}, "lawn": lawn} {
+		path := filepath.Join(t.TempDir(), "Data.fs")
+		prepare(t, path+".blobs")
+		s := openBlobs(t, path, filestorage.Options{})
+		first := putBlob(t, s, 0x01_02_03, "stays")
+		folder, err := s.BlobFolder(0x01_02_03)
+		if err != nil {
+			t.Fatal(err)
+		}
+		other := storage.OID(0x01_05_06)
+		if name == "lawn" {
+			other = 0x01_02_03
+		} else {
+			folder = filepath.Dir(filepath.Dir(folder))
+		}
+		moveBehindLink(t, folder)
+		last := putBlob(t, s, other, "goes")
+		if err := s.TruncateAfter(t.Context(), first, last); err != nil {
+			t.Fatal(err)
+		}
+		wantBlob(t, s, 0x01_02_03, first, "stays")
+	}
+}
+
+// A blob that was moved to another disk is copied, not the link: that leads nowhere from the new directory.
+func TestRecoverCopiesBlobsBehindLinks(t *testing.T) {
+	t.Parallel()
+	s, dir := tempBlobs(t, filestorage.Options{})
+	tid, gone := putBlob(t, s, 1, "content"), putBlob(t, s, 2, "gone")
+	for oid, tid := range map[storage.OID]storage.TID{1: tid, 2: gone} {
+		path, err := s.BlobPath(t.Context(), oid, tid)
+		if err != nil {
+			t.Fatal(err)
+		}
+		moveBehindLink(t, path)
+		if oid == 2 {
+			if path, err = filepath.EvalSymlinks(path); err == nil {
+				err = os.Remove(path)
+			}
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	blobs := filepath.Join(t.TempDir(), "deeper", "fresh")
+	mkdir(t, filepath.Dir(blobs))
+	fresh, all, report, err := salvage(t, s.Name(), filestorage.InspectOptions{BlobDir: dir, FreshBlobDir: blobs})
+	if err != nil || report.Blobs != 1 || len(all) != 1 || all[0].Kind != "blob" || all[0].OID != 2 {
+		t.Errorf("%+v, %+v (%v)", all, report, err)
+	}
+	wantBlob(t, openFor(t, fresh, filestorage.Options{BlobDir: blobs}), 1, tid, "content")
+}
+
+// A site has moved a blob to another disk, and left a link. While that disk is not mounted the link is all there is of it.
+func TestWhatIsCutOffKeepsALinkToADiskThatIsAway(t *testing.T) {
+	t.Parallel()
+	s, _ := tempBlobs(t, filestorage.Options{})
+	first, last := putBlob(t, s, 1, "here"), putBlob(t, s, 2, "elsewhere")
+	path, err := s.BlobPath(t.Context(), 2, last)
+	if err != nil {
+		t.Fatal(err)
+	}
+	away := filepath.Join(t.TempDir(), "not mounted", "blob")
+	if err := errors.Join(os.Remove(path), os.Symlink(away, path), s.TruncateAfter(t.Context(), first, last)); err != nil {
+		t.Fatal(err)
+	}
+	kept := 0
+	err = filepath.WalkDir(s.Name()+".tr0.blobs", func(path string, _ fs.DirEntry, err error) error {
+		if to, _ := os.Readlink(path); to == away {
+			kept++
+		}
+		return err
+	})
+	if err != nil || kept != 1 {
+		t.Errorf("%d links are kept, error %v", kept, err)
+	}
+}

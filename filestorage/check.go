@@ -3,113 +3,16 @@ package filestorage
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
+	"path/filepath"
+	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/blobdir"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
-	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )
-
-// Kinds of findings, see Finding.Kind.
-const (
-	kindMagic      = "magic"
-	kindTruncated  = "truncated"
-	kindUnfinished = "unfinished"
-	kindLength     = "length"
-	kindStatus     = "status"
-	kindTID        = "tid"
-	kindRecord     = "record"
-	kindChecksum   = "checksum"
-	kindPrevious   = "previous"
-	kindBack       = "back"
-	kindIndex      = "index"
-	kindPickle     = "pickle"
-	kindDangling   = "dangling"
-	kindBlob       = "blob"
-	kindOrphan     = "orphan"
-	kindTemporary  = "temporary"
-	kindLost       = "lost"
-)
-
-// Finding describes a problem found in a FileStorage.
-type Finding struct {
-	// Kind classifies the finding for programs. It is one of:
-	//
-	//	magic       the file is not a FileStorage
-	//	truncated   the file ends inside a transaction, or with bytes that do not form one
-	//	unfinished  the last transaction was voted but not finished
-	//	length      two lengths disagree with each other or with the data they enclose
-	//	status      a transaction has an invalid status
-	//	tid         the tid of a transaction or record is out of order or invalid (a warning
-	//	            if it was written that way, because such a file is usable)
-	//	record      bytes in a transaction do not form one of its records
-	//	checksum    a transaction fails its checksum but shows no other damage
-	//	previous    a pointer to the object's previous record is wrong
-	//	back        a pointer to the record that holds the data is wrong
-	//	index       the index file does not match the data file (a warning if ZODB older
-	//	            than 3.10 wrote it)
-	//	pickle      a record's data is not two pickles
-	//	dangling    a current record refers to an object that cannot be loaded
-	//	blob        a blob file is missing
-	//	orphan      a blob file belongs to no revision (a warning)
-	//	temporary   a temporary file was left behind (a warning)
-	//	lost        Recover did not copy this data
-	Kind   string
-	Offset int64 // byte offset in the file; -1 if the finding has no position
-	Length int64 // number of affected bytes; 0 if not applicable
-	TID    storage.TID
-	OID    storage.OID // affected object; valid only if Object is true
-	Object bool
-	// Warning is true if the finding is harmless and the database is intact, as with files left
-	// behind by a crash.
-	Warning bool
-	Text    string // human-readable description
-}
-
-// InspectOptions configures [Check], [Dump] and [Recover]. The zero value is ready to use. The
-// callbacks run one at a time on the calling goroutine.
-type InspectOptions struct {
-	// Found is called with each finding in the order of discovery, and may retain it. If Found is
-	// nil, findings are only counted.
-	Found func(Finding)
-	// Progress, if not nil, is called periodically with the number of bytes read so far and the
-	// total number to read.
-	Progress func(done, total int64)
-	// Opaque declares that record data is not pickled, so its contents are not inspected.
-	Opaque bool
-	// Live declares that another process may be writing the file. An unfinished transaction at the
-	// end of the file is then not reported.
-	Live bool
-	// BlobDir is the blob directory, as in [Options]. If both BlobDir and BlobFile are unset,
-	// blobs are not checked. [Check] also lists the directory to find orphaned files, which takes
-	// 24 bytes of memory per blob.
-	BlobDir string
-	// BlobFile returns the expected path of a revision's blob file. Set it if the blobs are stored
-	// outside a standard blob directory.
-	BlobFile func(storage.OID, storage.TID) string
-	// FreshBlobDir is the directory in which [Recover] places the blobs from BlobDir or BlobFile.
-	// It must not exist yet.
-	FreshBlobDir string
-	// WholeOnly restricts [Recover] to intact transactions. By default Recover also copies the
-	// readable records of damaged transactions.
-	WholeOnly bool
-	// JSON makes [Dump] write one JSON object per line.
-	JSON bool
-}
-
-// Report summarizes a run of [Check], [Dump] or [Recover].
-type Report struct {
-	Size         int64 // file size in bytes
-	Transactions int64 // complete transactions; for Recover, transactions written
-	Records      int64 // records in those transactions
-	Objects      int64 // objects that have a record
-	Findings     int64 // number of findings, excluding warnings
-	Warnings     int64
-	Blobs        int64 // blobs that Recover linked or copied
-	// LostBytes is the number of bytes that could not be parsed as part of a transaction or, for
-	// [Recover], that were not copied.
-	LostBytes int64
-}
 
 // Check verifies the FileStorage at path and reports each problem to opts.Found. It covers
 // everything that Python's fstest and fsrefs check, and also the index file, the
@@ -179,112 +82,399 @@ func Check(ctx context.Context, path string, opts InspectOptions) (report *Repor
 	return &in.report, c.reportLeftovers(ctx, last)
 }
 
-// checkAbsent returns an error if a data file or an index file exists at path.
-func checkAbsent(op, path string) error {
-	for _, name := range []string{path, path + indexSuffix} {
-		if _, err := os.Lstat(name); !isMissing(err) {
-			return errors.Join(&storage.InvalidError{Op: op, Reason: name + " already exists"}, err)
+// checker reads the file twice. The first pass looks at the structure and learns
+// where the current record of each object is, and which objects cannot be loaded. The
+// second one reads the data, which may refer to objects that come later in the file.
+type checker struct {
+	*inspection
+	index      *oidindex.Index // the current records
+	pointers   *oidindex.Index // those of them that have no data of their own
+	unloadable *oidindex.Index // objects that cannot be loaded, with a reason as their position
+	saved      *oidindex.Index // of the index file; nil if there is none
+	savedEnd   int64
+	compared   bool // saved was compared with index
+	blobs      *blobCheck
+	temps      []string // temporary files beside the data file
+
+	pickles pickleref.Scanner
+	refs    []storage.OID
+}
+
+// Reasons in unloadable. 0 is for objects that are not there.
+const (
+	reasonUndone = iota + 1
+	reasonBroken
+)
+
+// checkStructure is the first pass.
+func (c *checker) checkStructure(ctx context.Context) error {
+	for pos := int64(magicLen); pos < c.end; {
+		if pos >= c.savedEnd {
+			c.compareIndex(pos)
+		}
+		p, err := c.walker.next(ctx, pos)
+		if err != nil {
+			return err
+		}
+		switch {
+		case !p.complete:
+			c.report.LostBytes += p.next - p.pos
+		case p.tail:
+		default:
+			c.report.Transactions++
+			before := c.report.Findings
+			if err := c.checkRecords(ctx, &p); err != nil {
+				return err
+			}
+			if _, err := c.checksumMismatch(&p, before); err != nil {
+				return err
+			}
+		}
+		pos = p.next
+		c.progress(0, pos)
+	}
+	c.compareIndex(c.end)
+	return nil
+}
+
+// checkRecords checks the records of p and enters them into the index.
+func (c *checker) checkRecords(ctx context.Context, p *segment) error {
+	if p.status == statusUndone {
+		return nil // all readers pass over it
+	}
+	pos, err := c.firstSpan(ctx, p)
+	for err == nil && pos < p.end() {
+		var it recordSpan
+		if it, err = c.span(ctx, pos, p); err != nil {
+			break
+		}
+		pos = it.next
+		if it.garbage {
+			c.report.LostBytes += it.next - it.pos
+			continue
+		}
+		c.report.Records++
+		c.blobs.use(it.recordHeader)
+		err = c.checkPointers(&it, p)
+		c.index.Set(it.oid, it.pos)
+		switch {
+		case it.size == 0:
+			c.pointers.Set(it.oid, it.pos)
+		case c.pointers.Len() > 0:
+			c.pointers.Remove(it.oid)
+		}
+	}
+	return err
+}
+
+// checkPointers checks where the record points.
+func (c *checker) checkPointers(it *recordSpan, p *segment) error {
+	if !it.badPrev {
+		ok, err := c.validPrevious(it, p)
+		if err != nil {
+			return err
+		}
+		if !ok {
+			c.reportSpan(it, p, kindPrevious, fmt.Sprintf("previous-record pointer is %d, expected %d",
+				it.prev, c.index.Get(it.oid)))
+		}
+	}
+	if it.back == 0 {
+		return nil
+	}
+	_, bad, err := c.headerAt(it.back, it.oid, it.tid)
+	if bad != "" {
+		c.reportSpan(it, p, kindBack, fmt.Sprintf("back pointer to %d: %s", it.back, bad))
+		it.badBack = true
+	}
+	return err
+}
+
+// validPrevious tells whether the pointer to the previous record is what a FileStorage
+// writes: the object's last record, 0 where a pack wrote it. Several records of an
+// object in one transaction may all point to the one before.
+func (c *checker) validPrevious(it *recordSpan, p *segment) (bool, error) {
+	cur := c.index.Get(it.oid)
+	if it.prev == cur || it.prev == 0 && p.status == storage.StatusPacked {
+		return true, nil
+	}
+	for cur > p.pos && it.prev < cur { // within the transaction
+		rec, bad, err := c.headerAt(cur, it.oid, storage.MaxTID)
+		if bad != "" || err != nil {
+			return false, err
+		}
+		if cur = rec.prev; it.prev == cur {
+			return true, nil
+		}
+	}
+	return false, nil
+}
+
+// resolvePointers finds the objects that cannot be loaded: deleted ones, those whose
+// creation was undone, and those whose data the pointers do not reach.
+func (c *checker) resolvePointers(ctx context.Context) error {
+	c.pointers.Sort()
+	for e := range c.pointers.From(0) {
+		rec, bad, err := c.current(ctx, e)
+		if err != nil {
+			return err
+		}
+		switch {
+		case bad != "":
+			c.unloadable.Set(e.OID, reasonBroken)
+		case rec.size == 0:
+			c.unloadable.Set(e.OID, reasonUndone)
 		}
 	}
 	return nil
 }
 
-// inspection is what Check, Dump and Recover have in common.
-type inspection struct {
-	walker
-	f        *os.File
-	opts     InspectOptions
-	report   Report
-	passes   int64  // how often the file is read
-	reported int64  // where Progress was called last, over all passes
-	sums     window // for the bytes of whole transactions
-	data     []byte // filled by load
+// current returns the record with the data of the record at e.
+func (c *checker) current(ctx context.Context, e oidindex.Entry) (recordHeader, string, error) {
+	rec, bad, err := c.headerAt(e.Pos, e.OID, storage.MaxTID)
+	if bad != "" || err != nil {
+		return rec, bad, err
+	}
+	return c.dataOf(ctx, rec)
 }
 
-// inspect opens the file at path.
-func inspect(path string, opts InspectOptions) (*inspection, error) {
-	f, err := os.Open(path)
+// checkContents is the second pass.
+func (c *checker) checkContents(ctx context.Context) error {
+	c.last = 0
+	emit := c.found
+	silent := func(Finding) {} // the first pass has told what the walker finds
+	for pos := int64(magicLen); pos < c.end; {
+		c.found = silent
+		p, err := c.walker.next(ctx, pos)
+		if err != nil {
+			return err
+		}
+		if p.complete && !p.tail && p.status != statusUndone {
+			at, err := c.firstSpan(ctx, &p)
+			for err == nil && at < p.end() {
+				var it recordSpan
+				c.found = silent
+				if it, err = c.span(ctx, at, &p); err == nil && !it.garbage {
+					c.found = emit
+					err = c.checkContent(ctx, &it, &p)
+				}
+				at = it.next
+			}
+			if err != nil {
+				return err
+			}
+		}
+		pos = p.next
+		c.progress(1, pos)
+	}
+	c.found = emit
+	return nil
+}
+
+// checkContent checks what a record holds: its own data, and, if it is current or may be
+// a blob's, the data that it points to.
+func (c *checker) checkContent(ctx context.Context, it *recordSpan, p *segment) error {
+	current := c.index.Get(it.oid) == it.pos
+	rec := it.recordHeader
+	if it.size == 0 {
+		if it.badBack || it.back == 0 || !current && c.opts.BlobFile == nil {
+			return nil
+		}
+		var bad string
+		var err error
+		if rec, bad, err = c.dataOf(ctx, rec); bad != "" || err != nil || rec.size == 0 {
+			return err
+		}
+	}
+	if rec.size > maxInspectedData {
+		return nil
+	}
+	err := c.load(rec, rec.size)
+	if err != nil {
+		return err
+	}
+	if !c.opts.Opaque && !pickleref.Encoded(c.data) {
+		c.refs, err = c.pickles.References(c.refs[:0], c.data)
+		switch {
+		case err == nil && current:
+			c.reportDangling(it, p)
+		case err != nil && it.size > 0:
+			c.reportSpan(it, p, kindPickle, err.Error())
+		}
+	}
+	if c.opts.BlobFile != nil && pickleref.IsBlob(c.data) {
+		if path := c.opts.BlobFile(it.oid, it.tid); path != "" {
+			if _, err := os.Stat(path); err != nil {
+				c.reportSpan(it, p, kindBlob, "blob file is missing: "+err.Error())
+			}
+		}
+	}
+	return nil
+}
+
+// maxInspectedData is the longest data that are looked at; pickleref reads no longer ones.
+const maxInspectedData = 1 << 30
+
+// reportDangling reports the references in c.refs to objects that cannot be loaded.
+func (c *checker) reportDangling(it *recordSpan, p *segment) {
+	slices.Sort(c.refs)
+	for _, ref := range slices.Compact(c.refs) {
+		text := ""
+		switch {
+		case c.index.Get(ref) == 0:
+			text = "does not exist"
+		case c.unloadable.Get(ref) == reasonUndone:
+			text = "was deleted or had its creation undone"
+		case c.unloadable.Get(ref) == reasonBroken:
+			text = "cannot be loaded"
+		default:
+			continue
+		}
+		c.reportSpan(it, p, kindDangling, fmt.Sprintf("refers to object %v, which %s", ref, text))
+	}
+}
+
+// maxIndexFindings bounds how many objects are named that the index file has
+// elsewhere: if it is that of another file, these may be all.
+const maxIndexFindings = 100
+
+// compareIndex compares the index file with the index of all before pos, where a
+// transaction begins. It does so once, at the first pos that the file covers.
+func (c *checker) compareIndex(pos int64) {
+	if c.saved == nil || c.compared {
+		return
+	}
+	c.compared = true
+	found := func(oid storage.OID, at int64, text string) {
+		c.found(Finding{Kind: kindIndex, Offset: at, OID: oid, Object: true, Text: text})
+	}
+	if pos != c.savedEnd {
+		c.found(Finding{Kind: kindIndex, Offset: c.savedEnd, Text: fmt.Sprintf("the index file ends at offset %d, which is not a transaction boundary", c.savedEnd)})
+		if pos < c.savedEnd {
+			c.saved = nil
+			return // it is that of a longer file
+		}
+	}
+	n := 0
+	c.saved.Sort()
+	for e := range c.saved.From(0) {
+		if at := c.index.Get(e.OID); at != e.Pos {
+			if n++; n <= maxIndexFindings {
+				found(e.OID, at, fmt.Sprintf("the index file has the object at offset %d, but its current record is at offset %d", e.Pos, at))
+			}
+		}
+	}
+	c.index.Sort()
+	for e := range c.index.From(0) {
+		if c.saved.Get(e.OID) == 0 {
+			if n++; n <= maxIndexFindings {
+				found(e.OID, e.Pos, "the object is missing from the index file")
+			}
+		}
+	}
+	if n > maxIndexFindings {
+		c.found(Finding{Kind: kindIndex, Offset: -1, Text: fmt.Sprintf("the index file is wrong for %d more objects", n-maxIndexFindings)})
+	}
+	c.saved = nil // its memory can go
+}
+
+// blobCheck looks for files in a blob directory that belong to nothing in the log. A
+// crash leaves some, see blob.go, and they are in nobody's way; but who finds many,
+// or old ones, may want to know. The directory is listed before the log is read: what
+// comes later belongs to a transaction that comes later.
+type blobCheck struct {
+	dir   *blobDir
+	names []blobName // in order
+	used  []bool
+	temps []string // paths
+}
+
+// listBlobs lists the blob directory at path. live says that others may be at work in
+// it, and so that temporary files are theirs.
+func listBlobs(ctx context.Context, path string, live bool) (*blobCheck, error) {
+	dir, err := openBlobDir(path, true, false)
 	if err != nil {
 		return nil, err
 	}
-	info, err := f.Stat()
-	if err == nil && info.IsDir() {
-		err = &storage.InvalidError{Op: "inspect", Reason: path + " is a directory"}
+	b := &blobCheck{dir: dir}
+	if !live {
+		if b.temps, err = dir.temps(); err != nil {
+			return nil, err
+		}
 	}
-	if err != nil {
-		return nil, errors.Join(err, f.Close())
+	if b.names, err = dir.list(ctx); err != nil {
+		return nil, err
 	}
-	in := &inspection{f: f, opts: opts, report: Report{Size: info.Size()}, passes: 1}
-	in.walker = walker{w: window{r: f, end: info.Size()}, end: info.Size(), live: opts.Live, found: in.emit}
-	return in, nil
+	b.used = make([]bool, len(b.names))
+	return b, nil
 }
 
-// load reads the first n bytes of the data of rec into in.data.
-func (in *inspection) load(rec recordHeader, n int64) error {
-	if n > int64(cap(in.data)) {
-		in.data = make([]byte, n)
+// temps returns the paths of the temporary files of the directory, Python's too.
+func (d *blobDir) temps() (paths []string, err error) {
+	entries, err := os.ReadDir(d.temp())
+	if ignoreMissing(err) != nil {
+		return nil, err
 	}
-	in.data = in.data[:n]
-	return in.w.read(in.data, rec.data())
+	for _, e := range entries {
+		paths = append(paths, filepath.Join(d.temp(), e.Name()))
+	}
+	marker := filepath.Join(d.path, blobdir.Marker+blobTempSuffix)
+	if _, err := os.Lstat(marker); err == nil {
+		paths = append(paths, marker)
+	} else if !isMissing(err) {
+		return nil, err
+	}
+	return paths, nil
 }
 
-// emit counts a finding and passes it on.
-func (in *inspection) emit(f Finding) {
-	if f.Warning {
-		in.report.Warnings++
-	} else {
-		in.report.Findings++
+// dataTemps returns the paths of the files beside the data file at path that a pack or
+// a save of the index makes and that a crash may leave.
+func dataTemps(path string) (paths []string, err error) {
+	for _, suffix := range []string{packSuffix, packIndexTemp, indexTemp} {
+		switch _, err := os.Lstat(path + suffix); {
+		case err == nil:
+			paths = append(paths, path+suffix)
+		case !isMissing(err):
+			return nil, err
+		}
 	}
-	if in.opts.Found != nil {
-		in.opts.Found(f)
+	return paths, nil
+}
+
+// use notes that rec has data, which may be those of a blob.
+func (b *blobCheck) use(rec recordHeader) {
+	if b != nil && (rec.size > 0 || rec.back != 0) {
+		markBlob(b.names, b.used, rec)
 	}
 }
 
-// warn counts a warning and passes it on.
-func (in *inspection) warn(f Finding) {
-	f.Warning = true
-	in.emit(f)
-}
-
-// checksumMismatch tells whether the seal of p, if it has one, shows damage that nothing else has shown: findings is how many there were before p.
-func (in *inspection) checksumMismatch(p *segment, findings int64) (bool, error) {
-	if p.damaged || in.report.Findings > findings {
-		return false, nil
+// reportLeftovers reports, as warnings, the files that belong to nothing. last is the tid of
+// the last transaction.
+func (c *checker) reportLeftovers(ctx context.Context, last storage.TID) error {
+	for _, path := range c.temps {
+		c.warn(Finding{Kind: kindTemporary, Offset: -1, Text: "leftover temporary file: " + path})
 	}
-	in.sums.r, in.sums.end = in.w.r, in.w.end
-	_, hasSum, right, err := in.sums.verifyChecksum(p.txnHeader)
-	if !hasSum || right || err != nil {
-		return false, err
+	b := c.blobs
+	if b == nil {
+		return nil
 	}
-	in.found(Finding{Kind: kindChecksum, Offset: p.pos, Length: p.next - p.pos, TID: p.tid, Text: "transaction checksum mismatch"})
-	return true, nil
-}
-
-// checkMagic tells whether the file is a FileStorage; if it is not, that is a finding.
-func (in *inspection) checkMagic() (bool, error) {
-	b := make([]byte, min(magicLen, in.end))
-	if err := osfile.ReadFull(in.f, b, 0); err != nil {
-		return false, err
+	reason := "no record with data exists for this oid and tid"
+	if c.report.LostBytes > 0 {
+		reason += "; the record may be in the damaged part of the file"
 	}
-	switch {
-	case string(b) == magic, string(b) == magicPython2:
-		return true, nil
-	case len(b) == 0:
-		in.found(Finding{Kind: kindMagic, Text: "the file is empty"})
-	default:
-		in.found(Finding{Kind: kindMagic, Length: magicLen, Text: "the file does not start with a FileStorage header"})
+	for i, name := range b.names {
+		if b.used[i] || c.opts.Live && name.tid > last {
+			continue
+		}
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		path := b.dir.file(name.oid, name.tid)
+		if _, err := os.Lstat(path); isMissing(err) {
+			continue // its transaction was aborted meanwhile, or a pack removed it
+		}
+		c.warn(Finding{Kind: kindOrphan, Offset: -1, OID: name.oid, Object: true, TID: name.tid,
+			Text: fmt.Sprintf("orphaned blob file %s: %s", path, reason)})
 	}
-	return false, nil
-}
-
-// progressStep is how many bytes are read between two calls of Progress.
-const progressStep = 1 << 20
-
-// progress tells that pass, counted from 0, has come to pos.
-func (in *inspection) progress(pass, pos int64) {
-	done := pass*in.end + pos
-	if in.opts.Progress != nil && (done-in.reported >= progressStep || pos == in.end) {
-		in.reported = done
-		in.opts.Progress(done, in.passes*in.end)
-	}
+	return nil
 }

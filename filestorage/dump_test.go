@@ -1,6 +1,7 @@
 package filestorage_test
 
 import (
+	"bytes"
 	"context"
 	"encoding/hex"
 	"errors"
@@ -125,4 +126,24 @@ func undoTxn(t testing.TB, s storage.Storage, tid storage.TID) storage.TID {
 	return commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
 		return storage.Undo(t.Context(), txn, tid)
 	})
+}
+
+// TestAClassNameForgesNoLine: whoever may store objects chooses the names of their classes.
+func TestAClassNameForgesNoLine(t *testing.T) {
+	t.Parallel()
+	s := temp(t)
+	module := "a\x1b[2J\u0085"
+	put(t, s, 1, "\x80\x02X"+string(rune(len(module)))+"\x00\x00\x00"+module+"X\x08\x00\x00\x00b\n! dama\x93.N.")
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	for _, json := range []bool{false, true} {
+		var out bytes.Buffer
+		if _, err := filestorage.Dump(t.Context(), s.Name(), &out, filestorage.InspectOptions{JSON: json}); err != nil {
+			t.Fatal(err)
+		}
+		if !strings.Contains(out.String(), "dama") || strings.ContainsAny(out.String(), "\x1b\u0085") || strings.Contains(out.String(), "\n!") {
+			t.Errorf("json=%v: %q", json, out.String())
+		}
+	}
 }

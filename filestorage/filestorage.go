@@ -26,6 +26,7 @@ package filestorage
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"sync"
@@ -33,6 +34,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/oidindex"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -127,13 +129,13 @@ type Storage struct {
 	closing     chan struct{} // closed by Close, for those who wait for commit
 	syncing     chan struct{} // held by the one who works the queue off: one slot
 	contended   bool          // whether others committed during the last sync of the queue; guarded by syncing
-	delay       delayPolicy   // see gather.go; guarded by syncing
+	delay       delayPolicy   // see groupcommit.go; guarded by syncing
 
 	reserve spaceReserve
 
 	flushAfter int // the constant, but for tests
 
-	// What the index is saved with, see indexsave.go.
+	// What the index is saved with, see index.go.
 	saveAfter int64
 	saver     sync.WaitGroup
 	saveDue   chan struct{} // tells the saver that there is something to do: one slot
@@ -170,11 +172,11 @@ type Storage struct {
 	unsaved      int                  // how many transactions were shown since then
 	voted        *txn                 // the transaction that holds commit
 	replaced     map[*source]struct{} // files that iterators still read
-	// What Finish has taken but the disk may not have, see group.go.
+	// What Finish has taken but the disk may not have, see groupcommit.go.
 	queue     []*pending
 	flushing  bool                  // whether somebody works it off in the background
 	synced    int                   // how many at its beginning are synced, but for their status
-	target    batchTarget           // see gather.go
+	target    batchTarget           // see groupcommit.go
 	queuedAt  map[storage.OID]int64 // records that are in it and not shown
 	deferred  []deferredStatus      // those of it that are shown
 	tail      int64                 // where it ends: end if it is empty
@@ -411,4 +413,9 @@ func (s *Storage) readError(f *defect, err error) error {
 		return s.corrupt(f)
 	}
 	return nil
+}
+
+// ioError says which storage an operation failed on.
+func (s *Storage) ioError(op string, err error) error {
+	return fmt.Errorf("storage %s: %s: %w", s.path, op, explainNoSpace(err, osfile.DiskInodes))
 }

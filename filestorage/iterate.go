@@ -6,6 +6,7 @@ import (
 	"errors"
 	"iter"
 	"slices"
+	"sync"
 
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -328,4 +329,149 @@ func finalStatus(all []deferredStatus, pos int64) storage.TxnStatus {
 		return statusCheckpoint
 	}
 	return all[i].status
+}
+
+// findRecord returns the last record of oid in transaction tid. It searches the log, not the index.
+// The position of the result is 0 if there is no such record.
+func (r *logReader) findRecord(oid storage.OID, tid storage.TID) (found recordHeader, err error) {
+	pos, err := r.exact(tid)
+	if err != nil || pos == 0 {
+		return found, err
+	}
+	records, err := r.lastRecords(pos)
+	if i := slices.IndexFunc(records, func(h recordHeader) bool { return h.oid == oid }); i >= 0 {
+		found = records[i]
+	}
+	return found, err
+}
+
+// exact returns the position of transaction tid, 0 if it is not there.
+func (r *logReader) exact(tid storage.TID) (int64, error) {
+	pos, err := r.find(tid)
+	if err != nil || pos >= r.end {
+		return 0, err
+	}
+	h, err := r.header(pos)
+	if err != nil || h.tid != tid {
+		return 0, err
+	}
+	return pos, nil
+}
+
+// lastRecords returns the records of the transaction at pos, one for each object.
+// Python writes more than one for an object that several undos of one transaction
+// concern; the last counts.
+func (r *logReader) lastRecords(pos int64) ([]recordHeader, error) {
+	h, err := r.header(pos)
+	if err != nil {
+		return nil, err
+	}
+	var records []recordHeader
+	at := make(map[storage.OID]int)
+	for pos := h.records(); pos < h.end(); {
+		err := r.step(func() (*defect, error) {
+			rec, bad, err := r.w.record(pos, h)
+			if bad != nil || err != nil {
+				return bad, err
+			}
+			if i, again := at[rec.oid]; again {
+				records[i] = rec
+			} else {
+				at[rec.oid] = len(records)
+				records = append(records, rec)
+			}
+			pos = rec.next()
+			return nil, nil
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	return records, nil
+}
+
+// seekIndex are places in a file at which transactions begin, some way apart. Whoever
+// walks over the file notes them, so that the next one who looks for a tid walks from the
+// nearest one: a recovery that reads a log in parts does not walk over all of it again
+// for each of them. They take no more than maxSeekPoints times 16 bytes.
+type seekIndex struct {
+	mu      sync.Mutex
+	points  []seekPoint // in order, at least apart bytes from each other
+	spacing int64
+	gen     int // how often the file was cut: a reader from before that notes nothing
+}
+
+type seekPoint struct {
+	tid storage.TID
+	pos int64
+}
+
+const (
+	maxSeekPoints = 16 << 10
+	seekSpacing   = 64 << 10 // at first; twice as much each time that there are too many
+)
+
+// generation returns what note is to be given by one who reads the file as it is now.
+func (l *seekIndex) generation() (truncations int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.gen
+}
+
+// add notes that the transaction tid begins at pos, unless that is close to another one.
+func (l *seekIndex) add(tid storage.TID, pos int64, truncations int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.spacing = max(l.spacing, seekSpacing)
+	i, found := l.searchLocked(tid)
+	switch {
+	case found || l.gen != truncations:
+		return
+	case i > 0 && pos-l.points[i-1].pos < l.spacing:
+		return
+	case i < len(l.points) && l.points[i].pos-pos < l.spacing:
+		return
+	}
+	l.points = slices.Insert(l.points, i, seekPoint{tid, pos})
+	if len(l.points) < maxSeekPoints {
+		return
+	}
+	l.spacing *= 2
+	last := int64(-l.spacing)
+	l.points = slices.DeleteFunc(l.points, func(p seekPoint) bool {
+		if p.pos-last < l.spacing {
+			return true
+		}
+		last = p.pos
+		return false
+	})
+}
+
+func (l *seekIndex) searchLocked(tid storage.TID) (i int, found bool) {
+	return slices.BinarySearchFunc(l.points, tid, func(p seekPoint, tid storage.TID) int { return cmp.Compare(p.tid, tid) })
+}
+
+// around returns where to look for the first transaction with a tid ≥ from: it begins at
+// front or later, and at back if it does not before. start and end are the first and the
+// last place that there are.
+func (l *seekIndex) around(from storage.TID, start, end int64) (front, back int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	i, _ := l.searchLocked(from)
+	front, back = start, end
+	if i > 0 {
+		front = min(l.points[i-1].pos, end)
+	}
+	if i < len(l.points) {
+		back = min(l.points[i].pos, end)
+	}
+	return front, back
+}
+
+// truncate forgets those from pos on, where the file is about to end.
+func (l *seekIndex) truncate(pos int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.gen++
+	l.points = slices.DeleteFunc(l.points, func(p seekPoint) bool { return p.pos >= pos })
 }

@@ -7,7 +7,10 @@ import (
 	"io/fs"
 	"log/slog"
 	"os"
+	"path/filepath"
 	"slices"
+	"strings"
+	"syscall"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/oidindex"
@@ -268,7 +271,7 @@ const (
 // their statuses may be on their way to the disk still, or, on systems that forget what
 // they could not write, only in memory; another commit must not build on that. The same
 // goes for all that lies behind solid; the other bytes were synced before the statuses were
-// written (rule G1 of group.go). It
+// written (rule G1 of groupcommit.go). It
 // also writes the statuses of those that the scan has finished.
 func (s *Storage) syncTail(finished []txnHeader, durableEnd int64) error {
 	if s.readOnly || s.end == magicLen || !s.sync && len(finished) == 0 {
@@ -307,141 +310,131 @@ func (s *Storage) syncTail(finished []txnHeader, durableEnd int64) error {
 	return nil
 }
 
-// loadIndex takes over the index file, if there is one that fits the file of size
-// bytes: it sets index, end, last and saved.
-func (s *Storage) loadIndex(ctx context.Context, size int64) {
-	f, err := os.Open(s.path + indexSuffix)
-	if isMissing(err) {
-		return
-	}
-	if err == nil {
-		err = s.useIndex(ctx, f, size)
-		_ = f.Close() // it was only read
-	}
-	if err != nil {
-		s.log.Warn("ignoring the index and scanning the whole data file", "backend", s.path, "reason", err)
-	}
-}
-
-func (s *Storage) useIndex(ctx context.Context, f *os.File, size int64) error {
-	info, err := f.Stat()
-	if err != nil {
-		return err
-	}
-	x, end, err := oidindex.Read(f, info.Size(), tidOrderLen)
-	if err != nil {
-		return err
-	}
-	if end > size {
-		return fmt.Errorf("%w: the index ends at offset %d, the data file at %d", oidindex.ErrInvalid, end, size)
-	}
-	known, err := s.loadTIDOrder(ctx, f, info.Size(), end)
-	if err != nil {
-		return err
-	}
-	last, err := s.validateIndex(x, end)
-	if err != nil {
-		return err
-	}
-	s.index, s.end, s.last, s.savedEnd = x, end, last, end
-	if !known {
-		s.savedEnd = 0 // so that it is saved at once, and the next open does not read everything again
-	}
-	return nil
-}
-
-// How much of the file is compared with an index that was read.
-const (
-	validateTransactions = 1000
-	validateRecords      = 1000 // of one transaction
-	validateEnough       = 256  // records after which no other transaction is compared
-	validateObjects      = 256
-)
-
-// validateIndex tells whether x can be the index of the file up to end: the last transactions
-// before it are there as the index says, one that has records at least, as in ZODB's
-// _check_sanity, and a sample of the objects is. It returns the last tid.
-func (s *Storage) validateIndex(x *oidindex.Index, end int64) (storage.TID, error) {
-	var last storage.TID
-	w := &window{r: s.f.file, end: end, back: true}
-	seen := make(map[storage.OID]struct{})
-	for pos, n := end, 0; pos > magicLen && len(seen) < validateEnough; n++ {
-		h, bad, err := w.before(pos)
-		if err != nil {
-			return 0, err
-		}
-		if bad != nil || n == validateTransactions || h.status == statusCheckpoint {
-			if len(seen) > 0 {
-				break // the index has nothing to do with it
-			}
-			return 0, fmt.Errorf("%w: no transaction ends at %d: %v", oidindex.ErrInvalid, pos, bad)
-		}
-		if pos == end {
-			last = h.tid
-		}
-		if h.tid > last && s.f.order.Load() == nil {
-			return 0, fmt.Errorf("%w: transaction %v is later than the last one, %v", oidindex.ErrInvalid, h.tid, last)
-		}
-		pos = h.pos
-		if h.status == statusUndone {
-			continue // has nothing to compare
-		}
-		if err := s.validateTransaction(x, h, seen); err != nil {
-			return 0, err
-		}
-	}
-	if len(seen) == 0 && x.Len() > 0 {
-		return 0, fmt.Errorf("%w: the index has objects, but the data file has none", oidindex.ErrInvalid)
-	}
-	return last, s.validateSample(x, end, last)
-}
-
-// validateTransaction compares the index with the transaction h, but for the objects seen
-// in later ones, and adds those of this one.
-func (s *Storage) validateTransaction(x *oidindex.Index, h txnHeader, seen map[storage.OID]struct{}) error {
-	w := &window{r: s.f.file, end: h.next()}
-	var here []storage.OID
-	for pos, n := h.records(), 0; pos < h.end() && n < validateRecords; n++ {
-		rec, bad, err := w.record(pos, h)
+// createWithUmask creates the lock file and the blob directory of a storage, if they are missing, with
+// the permissions that the umask leaves. See Options.UseUmask.
+func createWithUmask(path string, opts Options) error {
+	if !exists(path) { // else the lock file gets the permissions of the data file
+		f, err := os.OpenFile(path+lockSuffix, os.O_RDWR|os.O_CREATE, 0o666)
 		if err != nil {
 			return err
 		}
-		if bad != nil {
-			return fmt.Errorf("%w: %v", oidindex.ErrInvalid, bad)
+		if err := f.Close(); err != nil {
+			return err
 		}
-		// A later position is that of a second record of the object.
-		at := x.Get(rec.oid)
-		if _, later := seen[rec.oid]; !later && (at < pos || at >= h.end()) {
-			return fmt.Errorf("%w: object %v is at %d, not at %d", oidindex.ErrInvalid, rec.oid, pos, at)
-		}
-		here = append(here, rec.oid)
-		pos = rec.next()
 	}
-	for _, oid := range here {
-		seen[oid] = struct{}{}
+	if opts.BlobDir == "" {
+		return nil
+	}
+	d := blobDir{path: filepath.Clean(opts.BlobDir), sync: opts.Durability == Sync, syncFile: (*os.File).Sync}
+	return d.makeDir(d.path, 0o777)
+}
+
+var _ storage.Python2Holder = (*Storage)(nil)
+
+// Python2 reports whether Python 2 wrote the file, in which case Python 3's FileStorage
+// refuses to open it. It implements [storage.Python2Holder].
+func (s *Storage) Python2() bool { return s.python2.Load() }
+
+// readMagic reads which Python can open the file, for op.
+func (s *Storage) readMagic(op string) error {
+	var m [magicLen]byte
+	if err := osfile.ReadFull(s.f, m[:], 0); err != nil {
+		return s.ioError(op, err)
+	}
+	if string(m[:]) != magic && string(m[:]) != magicPython2 {
+		return s.corrupt(&defect{reason: "not a FileStorage file"})
+	}
+	s.python2.Store(string(m[:]) == magicPython2)
+	return nil
+}
+
+// adoptMagic has the first transaction of an empty file decide which Python can open it, so
+// that a copy of a database of Python 2 is one. The caller holds the commit lock; the sync
+// that makes the transaction durable comes after it.
+func (s *Storage) adoptMagic(p *pending) error {
+	python2 := p.t.meta.Python2
+	if p.pos != magicLen || python2 == s.python2.Load() {
+		return nil
+	}
+	m := magic
+	if python2 {
+		m = magicPython2
+	}
+	if _, err := s.f.WriteAt([]byte(m), 0); err != nil {
+		return s.ioError("vote", err)
+	}
+	s.python2.Store(python2)
+	return nil
+}
+
+// lockSuffix is that of the lock file beside a data file.
+const lockSuffix = ".lock"
+
+// LockedError indicates that the file is already open for writing, either in another process
+// (Python or Go) or by another [Storage] in this process.
+type LockedError struct {
+	Path string // the lock file, or the data file if that file itself is locked
+	Err  error  // underlying system error
+}
+
+func (e *LockedError) Error() string {
+	return fmt.Sprintf("%s is locked: another process has the storage open (%v)", e.Path, e.Err)
+}
+
+func (e *LockedError) Unwrap() error { return e.Err }
+
+// LockedFile returns the path of the data file.
+func (e *LockedError) LockedFile() string { return strings.TrimSuffix(e.Path, lockSuffix) }
+
+// lockFile takes the lock that Python's zc.lockfile takes: an exclusive flock on a
+// file beside the data. The file stays when the lock is released: removing it would
+// let two processes lock two files of the same name. A new one is as the file at like.
+func lockFile(path, like string) (*os.File, error) {
+	f, err := osfile.CreateLike(path, os.O_RDWR, like)
+	if err != nil {
+		return nil, err
+	}
+	if err := osfile.Lock(f); err != nil {
+		_ = f.Close() // nothing was written to it
+		if errors.Is(err, syscall.EWOULDBLOCK) {
+			return nil, &LockedError{Path: path, Err: err}
+		}
+		return nil, err
+	}
+	content := fmt.Sprintf(" %d\n", os.Getpid())
+	if _, err = f.WriteAt([]byte(content), 0); err == nil {
+		err = f.Truncate(int64(len(content)))
+	}
+	if err != nil {
+		_ = f.Close() // the first error is the one to report
+		return nil, err
+	}
+	return f, nil
+}
+
+// lockData locks the data file itself, too: somebody may have removed the lock file while a
+// server had the storage open. Python takes no notice of that lock, so its readers and tools
+// work as before; where the file system has no locks, the lock file must do. So it must where
+// a lock keeps others from reading, as on SMB shares: backups, and Check, read beside us.
+func lockData(f *os.File) error {
+	err := osfile.Lock(f)
+	if errors.Is(err, syscall.EWOULDBLOCK) {
+		return &LockedError{Path: f.Name(), Err: err}
+	}
+	if err != nil {
+		return nil
+	}
+	reader, err := os.Open(f.Name())
+	if err != nil {
+		return nil // not the lock's doing, and opening it again is for others to judge
+	}
+	defer reader.Close()
+	if _, err := reader.Read(make([]byte, 1)); errors.Is(err, syscall.EACCES) {
+		return osfile.Unlock(f)
 	}
 	return nil
 }
 
-// validateSample looks whether objects are where the index says: all of them in a small
-// one, some of pages evenly spread in a large one. The index of a log whose tids step back is
-// of no use unless it says so, see steps.go.
-func (s *Storage) validateSample(x *oidindex.Index, end int64, last storage.TID) error {
-	v, buf := s.committerView(end), make([]byte, maxRecordHeaderLen)
-	for e := range x.Sample(validateObjects) {
-		h, _, err := v.recordAt(e.Pos, end, e.OID, buf)
-		if err != nil {
-			return fmt.Errorf("%w: %w", oidindex.ErrInvalid, err)
-		}
-		if h.tid > last && s.f.order.Load() == nil {
-			return fmt.Errorf("%w: object %v has a later transaction than the last one, %v", oidindex.ErrInvalid, e.OID, h.tid)
-		}
-	}
-	return nil
-}
-
-// Suffixes of the files beside the data.
-const (
-	indexSuffix = ".index"
-	indexTemp   = ".index.index_tmp" // the name that Python uses
-)
+// unlockFile releases the lock. Closing the file alone would leave it locked while a
+// process that this one is just starting still has a copy of the descriptor.
+func unlockFile(f *os.File) error { return errors.Join(osfile.Unlock(f), f.Close()) }

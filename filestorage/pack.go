@@ -13,7 +13,7 @@ import (
 //
 //  1. Read the log up to the pack time: where was each object then (pack_scan.go)?
 //  2. With garbage collection, follow the references from the root object and from
-//     all that was written later (pack_mark.go).
+//     all that was written later (pack_scan.go).
 //  3. Write what stays to Data.fs.pack, then all that came after the pack time,
 //     with its pointers moved (pack_copy.go). Readers and committers go on; what
 //     they commit meanwhile is copied in further rounds, until little is left.
@@ -128,7 +128,7 @@ type packer struct {
 	// repeated are the objects that kept is about, while finding and estimating.
 	repeated map[storage.OID]bool
 	later    *laterRefs // see FindKept; nil: nobody asks
-	mismatch *defect    // the first transaction up to the pack time that has changed, see pack_changed.go
+	mismatch *defect    // the first transaction up to the pack time that has changed, see pack_scan.go
 
 	out     *packWriter
 	sums    window // for the checksums of what is copied
@@ -349,3 +349,13 @@ func (p *packer) dataSource(rec recordHeader) (recordHeader, error) {
 	}
 	return rec, nil
 }
+
+// stableEnd is stableEndLocked.
+func (p *packer) stableEnd() int64 {
+	p.s.mu.RLock()
+	defer p.s.mu.RUnlock()
+	return p.s.stableEndLocked()
+}
+
+// rewind makes the window read from the beginning again.
+func (p *packer) rewind() { p.w.off, p.w.n = 0, 0 }

@@ -191,13 +191,6 @@ func (p *packer) linked(garbage []storage.OID) (oids []storage.OID) {
 	return oids
 }
 
-// stableEnd is stableEndLocked.
-func (p *packer) stableEnd() int64 {
-	p.s.mu.RLock()
-	defer p.s.mu.RUnlock()
-	return p.s.stableEndLocked()
-}
-
 // CatchUp implements storage.StagedPack.
 func (t *stagedPack) CatchUp(ctx context.Context) error {
 	p, leave, err := t.enter(ctx)

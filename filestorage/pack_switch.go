@@ -4,8 +4,6 @@ import (
 	"errors"
 	"os"
 	"time"
-
-	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
 // Suffixes of the files that a pack makes, as Python names them.
@@ -15,33 +13,6 @@ const (
 	// packIndexTemp is the index of the packed file before that is in place.
 	packIndexTemp = ".pack.index"
 )
-
-// dirOps is what a pack does with names. Tests put failing ones in its place.
-type dirOps interface {
-	// Create makes an empty file for reading and writing, over one that is there.
-	Create(path string) (file, error)
-	Remove(path string) error
-	Link(old, new string) error
-	Rename(old, new string) error
-	// SyncDir makes the names in path's directory durable.
-	SyncDir(path string) error
-}
-
-// osDir is the file system. What it makes is as the file at like.
-type osDir struct{ like string }
-
-func (d osDir) Create(path string) (file, error) {
-	f, err := osfile.CreateLike(path, os.O_RDWR|os.O_TRUNC, d.like)
-	if err != nil {
-		return nil, err
-	}
-	return diskFile{f}, nil
-}
-
-func (osDir) Remove(path string) error     { return os.Remove(path) }
-func (osDir) Link(old, new string) error   { return os.Link(old, new) }
-func (osDir) Rename(old, new string) error { return os.Rename(old, new) }
-func (osDir) SyncDir(path string) error    { return osfile.SyncParent(path) }
 
 // maxCatchUpRounds and smallBacklog say when what is committed meanwhile is copied with the
 // commit lock held: if it is little, or if commits come faster than they are copied.
@@ -106,9 +77,6 @@ func (p *packer) copyAll() (nothing bool, err error) {
 	}
 	return false, p.writeError(p.copyLater(p.packPos, p.end))
 }
-
-// rewind makes the window read from the beginning again.
-func (p *packer) rewind() { p.w.off, p.w.n = 0, 0 }
 
 // writeError says which storage the error of a write is about.
 func (p *packer) writeError(err error) error {
@@ -199,7 +167,7 @@ func (p *packer) copyBacklog(end int64) (again bool, err error) {
 // commit lock.
 func (p *packer) switchFiles() error {
 	s := p.s
-	defer s.lockRenames()()                                  // see X3 in indexsave.go
+	defer s.lockRenames()()                                  // see X3 in index.go
 	if named, err := s.pathMatches(); !named || err != nil { // the new file would go over another one
 		return errors.Join(err, s.failReplaced())
 	}
@@ -293,8 +261,6 @@ func (p *packer) remove(suffix string) error { return removeIfExists(p.s.dir, p.
 
 // removeReal is remove for what lies beside the data file itself, if the path is a link.
 func (p *packer) removeReal(suffix string) error { return removeIfExists(p.s.dir, p.s.realPath+suffix) }
-
-func removeIfExists(dir dirOps, path string) error { return ignoreMissing(dir.Remove(path)) }
 
 // keepNewerPack renames Data.fs.pack if it holds transactions that the data file lacks. It is then
 // no leftover of this file, which was deleted or replaced since, and may be their only copy.

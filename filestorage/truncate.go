@@ -230,3 +230,38 @@ func copyTransaction(ctx context.Context, out *Storage, t *storage.Transaction, 
 	_, err = txn.Finish(ctx)
 	return err
 }
+
+// backUpBlobs makes blobs that are about to be removed a part of the blob directory at
+// path as well, which it makes.
+func (d *blobDir) backUpBlobs(ctx context.Context, path string, names []blobName) error {
+	if err := d.makeDir(path, d.mode()); err != nil { // by d, for its owner
+		return err
+	}
+	kept, err := openBlobDir(path, false, d.sync)
+	if err != nil {
+		return err
+	}
+	for _, name := range names {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		from := osfile.RealPath(d.file(name.oid, name.tid))
+		if _, err := os.Lstat(from); isMissing(err) {
+			continue // it was missing before
+		}
+		if err := kept.linkDurably(from, name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// dropBlobs removes blobs whose transactions are not in the file any more. What cannot be
+// removed is in nobody's way.
+func (s *Storage) dropBlobs(names []blobName) {
+	for _, name := range names {
+		if err := s.blobs.discard(name, false, false); err != nil {
+			s.log.Warn("failed to remove the blob of a truncated transaction", "backend", s.path, "oid", name.oid, "tid", name.tid, "err", err)
+		}
+	}
+}

@@ -2,7 +2,6 @@ package filestorage
 
 import (
 	"context"
-	"slices"
 
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -73,65 +72,6 @@ func (s *Storage) revisionOf(ctx context.Context, oid storage.OID, pos int64, ti
 		return objectState{}, err
 	}
 	return s.stateAt(ctx, oid, h.pos, end)
-}
-
-// findRecord returns the last record of oid in transaction tid. It searches the log, not the index.
-// The position of the result is 0 if there is no such record.
-func (r *logReader) findRecord(oid storage.OID, tid storage.TID) (found recordHeader, err error) {
-	pos, err := r.exact(tid)
-	if err != nil || pos == 0 {
-		return found, err
-	}
-	records, err := r.lastRecords(pos)
-	if i := slices.IndexFunc(records, func(h recordHeader) bool { return h.oid == oid }); i >= 0 {
-		found = records[i]
-	}
-	return found, err
-}
-
-// exact returns the position of transaction tid, 0 if it is not there.
-func (r *logReader) exact(tid storage.TID) (int64, error) {
-	pos, err := r.find(tid)
-	if err != nil || pos >= r.end {
-		return 0, err
-	}
-	h, err := r.header(pos)
-	if err != nil || h.tid != tid {
-		return 0, err
-	}
-	return pos, nil
-}
-
-// lastRecords returns the records of the transaction at pos, one for each object.
-// Python writes more than one for an object that several undos of one transaction
-// concern; the last counts.
-func (r *logReader) lastRecords(pos int64) ([]recordHeader, error) {
-	h, err := r.header(pos)
-	if err != nil {
-		return nil, err
-	}
-	var records []recordHeader
-	at := make(map[storage.OID]int)
-	for pos := h.records(); pos < h.end(); {
-		err := r.step(func() (*defect, error) {
-			rec, bad, err := r.w.record(pos, h)
-			if bad != nil || err != nil {
-				return bad, err
-			}
-			if i, again := at[rec.oid]; again {
-				records[i] = rec
-			} else {
-				at[rec.oid] = len(records)
-				records = append(records, rec)
-			}
-			pos = rec.next()
-			return nil, nil
-		})
-		if err != nil {
-			return nil, err
-		}
-	}
-	return records, nil
 }
 
 // undo adds the records that undo transaction tid, by the rules of Python's

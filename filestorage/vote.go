@@ -1,7 +1,6 @@
 package filestorage
 
 import (
-	"bufio"
 	"bytes"
 	"context"
 	"errors"
@@ -287,35 +286,8 @@ func (p *pending) layOut() error {
 	return nil
 }
 
-// offsetWriter writes a stretch of a file from a position on.
-type offsetWriter struct {
-	f   io.WriterAt
-	off int64
-	w   *bufio.Writer
-}
-
-func newOffsetWriter(f io.WriterAt) *offsetWriter {
-	v := &offsetWriter{f: f}
-	v.w = bufio.NewWriterSize(v, windowSize)
-	return v
-}
-
-// Write is for the bufio.Writer only.
-func (v *offsetWriter) Write(b []byte) (int, error) {
-	n, err := v.f.WriteAt(b, v.off)
-	v.off += int64(n)
-	return n, err
-}
-
-// start begins a new stretch at off.
-func (v *offsetWriter) start(off int64) *bufio.Writer {
-	v.off = off
-	v.w.Reset(v)
-	return v.w
-}
-
 // writePending writes the transaction with status 'c' behind the last one; it is
-// synced after Finish, see group.go. Whatever goes wrong, the file ends where it did.
+// synced after Finish, see groupcommit.go. Whatever goes wrong, the file ends where it did.
 func (s *Storage) writePending(ctx context.Context, p *pending) error {
 	err := s.write(ctx, p)
 	if err == nil {
@@ -387,7 +359,7 @@ func (t *txn) copyTo(w io.Writer, p payload) error {
 }
 
 // rollBack removes the voted transaction from the file, up to the queued ones. If the machine stops before
-// that is durable, the next open removes it: its status is 'c'. See also rule G1 of group.go.
+// that is durable, the next open removes it: its status is 'c'. See also rule G1 of groupcommit.go.
 func (s *Storage) rollBack() error {
 	s.mu.RLock()
 	end := s.tail

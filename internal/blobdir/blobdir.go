@@ -1,6 +1,6 @@
 // Package blobdir knows how Python's ZODB.blob lays out the files of blobs, for those who
 // keep them and for those who share the directory of a server. See the comment in
-// filestorage/blob_layout.go.
+// filestorage/blobdir.go.
 package blobdir
 
 import (

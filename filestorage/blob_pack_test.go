@@ -1,0 +1,505 @@
+package filestorage_test
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// countBlobs returns how many blobs are in a directory.
+func countBlobs(t testing.TB, dir string) (n int) {
+	t.Helper()
+	dir, err := filepath.EvalSymlinks(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	err = filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
+		if strings.HasSuffix(path, ".blob") {
+			n++
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return n
+}
+
+// rewriteBlobs writes each of three blobs twice, so that a pack to the returned tid removes
+// three.
+func rewriteBlobs(t testing.TB, s *filestorage.Storage) (last storage.TID) {
+	t.Helper()
+	put(t, s, 0, storagetest.Pickled("root", 1, 2, 3))
+	for _, content := range []string{"old", "new"} {
+		for oid := range storage.OID(3) {
+			last = putBlob(t, s, oid+1, content)
+		}
+	}
+	return last
+}
+
+// killedAfterSwitch ends a context when the packed file has its name.
+type killedAfterSwitch struct {
+	filestorage.DirOps
+	kill func()
+}
+
+func (d killedAfterSwitch) Rename(old, new string) error {
+	if strings.HasSuffix(old, ".pack") {
+		defer d.kill()
+	}
+	return d.DirOps.Rename(old, new)
+}
+
+// interruptPack packs s up to a transaction, and is killed when the packed file has its name.
+func interruptPack(t testing.TB, s *filestorage.Storage, through storage.TID) {
+	t.Helper()
+	ctx, kill := context.WithCancel(t.Context())
+	s.SetDir(killedAfterSwitch{filestorage.OSDir(), kill})
+	if err := s.Pack(ctx, storage.PackOptions{Through: through, GC: true}); !errors.Is(err, context.Canceled) {
+		t.Fatalf("Pack: %v", err)
+	}
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// sweep waits for what Open does in the background, and has a pack do it that has nothing else to do.
+func sweep(t testing.TB, s *filestorage.Storage) {
+	t.Helper()
+	if err := s.Pack(t.Context(), storage.PackOptions{Through: 1}); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestAPackThatWasInterruptedLeavesNoBlobs(t *testing.T) {
+	t.Parallel()
+	for _, dropOld := range []bool{false, true} {
+		dir := t.TempDir()
+		opts := filestorage.Options{BlobDir: filepath.Join(dir, "blobs"), PackDropOld: dropOld}
+		path := filepath.Join(dir, "Data.fs")
+		s := openFor(t, path, opts)
+		last := rewriteBlobs(t, s)
+		interruptPack(t, s, last)
+		if n := countBlobs(t, opts.BlobDir); n != 6 {
+			t.Fatalf("%d blobs after the kill, want all 6", n)
+		}
+		s = openFor(t, path, opts)
+		if err := s.Pack(t.Context(), storage.PackOptions{Through: last, GC: true}); err != nil {
+			t.Fatal(err)
+		}
+		if n := countBlobs(t, opts.BlobDir); n != 3 {
+			t.Errorf("dropOld=%v: %d blobs, want 3", dropOld, n)
+		}
+		for oid := range storage.OID(3) {
+			if got, err := readAll(s.OpenBlob(t.Context(), oid+1, serialOf(t, s, oid+1))); got != "new" || err != nil {
+				t.Errorf("blob %v is %q (%v)", oid+1, got, err)
+			}
+		}
+		for _, rest := range []string{".unswept", ".pack"} {
+			if _, err := os.Lstat(path + rest); err == nil {
+				t.Errorf("%s is left", rest)
+			}
+		}
+		if _, err := os.Lstat(path + ".old"); (err == nil) == dropOld {
+			t.Errorf("dropOld=%v: the old file: %v", dropOld, err)
+		}
+	}
+}
+
+// A pack was interrupted, and then the data file became another one. The blobs that this does not know, and
+// the file that was packed, may be all that is left. When the log is whole again they go.
+func TestAnInterruptedPackRemovesNothingBesideAnotherFile(t *testing.T) {
+	t.Parallel()
+	for _, other := range []string{"a new one", "a backup"} {
+		for _, note := range []string{"of this version", "of an earlier one"} {
+			t.Run(other+", note "+note, func(t *testing.T) {
+				t.Parallel()
+				path := filepath.Join(t.TempDir(), "Data.fs")
+				s := openBlobs(t, path, filestorage.Options{PackDropOld: true})
+				rewriteBlobs(t, s)
+				backup := read(t, path)
+				interruptPack(t, s, putBlob(t, s, 1, "newest"))
+				packed := read(t, path)
+				if note == "of an earlier one" {
+					write(t, path+".unswept", nil)
+				}
+				become := func(data []byte) *filestorage.Storage {
+					t.Helper()
+					if err := errors.Join(os.Remove(path), os.Remove(path+".index")); err != nil {
+						t.Fatal(err)
+					}
+					write(t, path, data)
+					s := openBlobs(t, path, filestorage.Options{PackDropOld: true})
+					sweep(t, s)
+					return s
+				}
+				if other == "a new one" {
+					backup = nil
+				}
+				s = become(backup)
+				if n := countBlobs(t, path+".blobs"); n != 7 {
+					t.Errorf("%d blobs beside another file, want all 7", n)
+				}
+				if _, err := os.Stat(path + ".old"); err != nil {
+					t.Error(err)
+				}
+				put(t, s, 9, "so that there is an index")
+				if err := s.Close(); err != nil {
+					t.Fatal(err)
+				}
+				become(packed)
+				if n := countBlobs(t, path+".blobs"); n != 3 {
+					t.Errorf("%d blobs beside the packed file, want 3", n)
+				}
+				for _, rest := range []string{".unswept", ".old"} {
+					if _, err := os.Stat(path + rest); err == nil {
+						t.Errorf("%s is left", rest)
+					}
+				}
+			})
+		}
+	}
+}
+
+// TestPackWithBlobsOnAnotherVolume: every container has it so.
+func TestPackWithBlobsOnAnotherVolume(t *testing.T) {
+	t.Parallel()
+	volume, err := os.MkdirTemp("/dev/shm", "blobs-")
+	if err != nil {
+		volume = t.TempDir() // no other one here: then the old blobs are kept
+	}
+	t.Cleanup(func() { _ = os.RemoveAll(volume) })
+	dir := t.TempDir()
+	opts := filestorage.Options{BlobDir: filepath.Join(dir, "blobs")}
+	if err := os.Symlink(volume, opts.BlobDir); err != nil {
+		t.Fatal(err)
+	}
+	s := openFor(t, filepath.Join(dir, "Data.fs"), opts)
+	for range 2 {
+		last := rewriteBlobs(t, s)
+		if err := s.Pack(t.Context(), storage.PackOptions{Through: last, GC: true}); err != nil {
+			t.Fatal(err)
+		}
+		if n := countBlobs(t, opts.BlobDir); n != 3 {
+			t.Errorf("%d blobs after the pack, want 3", n)
+		}
+		if err := s.Check(t.Context()); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
+// TestASymbolicLinkStaysOne: a Data.fs often lies on another disk.
+func TestASymbolicLinkStaysOne(t *testing.T) {
+	t.Parallel()
+	real, path := filepath.Join(t.TempDir(), "zodb.fs"), filepath.Join(t.TempDir(), "Data.fs")
+	if err := os.Symlink(real, path); err != nil {
+		t.Fatal(err)
+	}
+	s := openFor(t, path, filestorage.Options{})
+	put(t, s, 0, storagetest.Pickled("old"))
+	last := put(t, s, 0, storagetest.Pickled("new"))
+	before := len(read(t, path))
+	for range 2 {
+		if err := s.Pack(t.Context(), storage.PackOptions{Through: last, GC: true}); err != nil {
+			t.Fatal(err)
+		}
+		last = put(t, s, 0, storagetest.Pickled("newer"))
+	}
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	if to, err := os.Readlink(path); to != real || err != nil {
+		t.Errorf("the link goes to %q (%v)", to, err)
+	}
+	if string(read(t, real)) != string(read(t, path)) || len(read(t, real+".old")) == before {
+		t.Error("the file that the link names was not packed")
+	}
+	if got := current(t, openFor(t, path, filestorage.Options{}), 0); got != storagetest.Pickled("newer") {
+		t.Errorf("the object is %q", got)
+	}
+}
+
+func TestWhatIsNewBelongsToItsOwnerAlone(t *testing.T) {
+	t.Parallel()
+	perm := func(path string) fs.FileMode {
+		info, err := os.Stat(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return info.Mode().Perm()
+	}
+	dir := t.TempDir()
+	path, blobs := filepath.Join(dir, "Data.fs"), filepath.Join(dir, "var", "blobs")
+	s := openFor(t, path, filestorage.Options{BlobDir: blobs})
+	last := rewriteBlobs(t, s)
+	if got := []fs.FileMode{perm(path), perm(path + ".lock"), perm(blobs), perm(filepath.Dir(blobs))}; got[0] != 0o600 || got[1] != 0o600 || got[2] != 0o700 || got[3] != 0o700 {
+		t.Errorf("data, lock, blobs and their parent have %v", got)
+	}
+	// A site that lets another user read it keeps it so.
+	if err := os.Chmod(path, 0o640); err != nil {
+		t.Fatal(err)
+	}
+	if err := s.Pack(t.Context(), storage.PackOptions{Through: last, GC: true}); err != nil {
+		t.Fatal(err)
+	}
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	fresh := filepath.Join(dir, "fresh.fs")
+	if _, err := filestorage.Recover(t.Context(), path, fresh, filestorage.InspectOptions{}); err != nil {
+		t.Fatal(err)
+	}
+	for _, file := range []string{path, path + ".index", path + ".old", fresh} {
+		if got := perm(file); got != 0o640 {
+			t.Errorf("%s has %v, want that of the data", file, got)
+		}
+	}
+}
+
+// interruptedFile calls hook after one of its reads: the one after as many as left says.
+type interruptedFile struct {
+	filestorage.File
+	left int
+	hook func()
+}
+
+func (f *interruptedFile) ReadAt(b []byte, off int64) (int, error) {
+	n, err := f.File.ReadAt(b, off)
+	if hook := f.hook; hook != nil {
+		if f.left--; f.left < 0 {
+			f.hook = nil
+			hook()
+		}
+	}
+	return n, err
+}
+
+// A recovery brings a transaction back that the pack had dropped, at each moment of the sweep. Its
+// finish has begun, and nobody waits for it yet; or it has only voted when the sweep comes to its blob.
+func TestASweepLeavesWhatARecoveryBringsBack(t *testing.T) {
+	t.Parallel()
+	for _, durability := range []filestorage.Durability{filestorage.Sync, filestorage.NoSync} {
+		for _, pause := range []time.Duration{0, time.Minute} {
+			fired := true
+			for n := 0; fired; n++ {
+				synctest.Test(t, func(t *testing.T) { fired = sweepBesideARecovery(t, durability, n, pause) })
+			}
+		}
+	}
+}
+
+func sweepBesideARecovery(t *testing.T, durability filestorage.Durability, reads int, pause time.Duration) (fired bool) {
+	path := filepath.Join(t.TempDir(), "Data.fs")
+	opts := filestorage.Options{BlobDir: path + ".blobs", Durability: durability}
+	s := openFor(t, path, opts)
+	put(t, s, 0, storagetest.Pickled("root", 1))
+	putBlob(t, s, 1, "one")
+	dropped := putBlob(t, s, 2, "garbage, to this storage")
+	interruptPack(t, s, dropped)
+
+	// Open is not to sweep before the test can look.
+	rename(t, path+".unswept", path+".later")
+	f := &interruptedFile{left: reads}
+	s, err := filestorage.OpenWith(t.Context(), path, opts, func(file filestorage.File) filestorage.File {
+		f.File = file
+		return f
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	rename(t, path+".later", path+".unswept")
+
+	var wait func(context.Context) error
+	var failed error
+	started := make(chan struct{})
+	f.hook = func() {
+		fired = true
+		go func() {
+			defer close(started)
+			wait, failed = bringBack(t.Context(), s, dropped, pause)
+		}()
+		synctest.Wait() // it is through, or pauses, or waits for the sweep
+	}
+	sweep(t, s)
+	f.hook = nil
+	if !fired {
+		wantNoBlob(t, s, 2, dropped)
+		if n := countBlobs(t, opts.BlobDir); n != 1 {
+			t.Errorf("%d blobs are left, want 1", n)
+		}
+		return false
+	}
+	if <-started; failed == nil {
+		failed = wait(t.Context())
+	}
+	if failed != nil {
+		t.Fatal(failed)
+	}
+	wantBlob(t, s, 2, dropped, "the same again")
+	return true
+}
+
+// bringBack restores the transaction, and pauses between its vote and its finish.
+func bringBack(ctx context.Context, s *filestorage.Storage, tid storage.TID, pause time.Duration) (wait func(context.Context) error, err error) {
+	txn, err := s.Begin(ctx, storage.Meta{TID: tid})
+	if err != nil {
+		return nil, err
+	}
+	err = txn.Restore(ctx, storage.Record{OID: 2, TID: tid, Data: []byte(blobRecord), OpenBlob: blobOf("the same again")})
+	if err == nil {
+		_, err = txn.Vote(ctx)
+	}
+	if err != nil {
+		return nil, errors.Join(err, txn.Abort(ctx))
+	}
+	time.Sleep(pause) // simulated
+	return txn.(storage.FinishStarter).StartFinish(ctx)
+}
+
+func rename(t testing.TB, from, to string) {
+	t.Helper()
+	if err := os.Rename(from, to); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// restored returns a storage with one blob whose data file was restored from a backup, which rolled
+// back two transactions with blobs.
+func restored(t *testing.T, opts filestorage.Options) (s *filestorage.Storage, dir string, kept storage.TID) {
+	t.Helper()
+	s, dir = tempBlobs(t, opts)
+	put(t, s, 0, "root")
+	kept = putBlob(t, s, 1, "kept")
+	backup := read(t, s.Name())
+	putBlob(t, s, 1, "rolled back")
+	putBlob(t, s, 2, "rolled back")
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	write(t, s.Name(), backup)
+	return openBlobs(t, s.Name(), opts), dir, kept
+}
+
+func stagedPackTo(t *testing.T, s *filestorage.Storage, through storage.TID, switches bool) {
+	t.Helper()
+	staged, err := s.StagePack(t.Context(), storage.PackOptions{Through: through, Decided: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if switches {
+		err = staged.Switch(t.Context())
+	}
+	if err := errors.Join(err, staged.End(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestAPackRemovesBlobsOfRolledBackTransactions(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct{ staged, frees, dropOld bool }{{false, false, false}, {false, true, true}, {true, false, true}, {true, true, false}} {
+		s, dir, kept := restored(t, filestorage.Options{PackDropOld: c.dropOld})
+		through := kept
+		if c.frees {
+			through = put(t, s, 0, "root again")
+		}
+		if c.staged {
+			stagedPackTo(t, s, through, true)
+		} else {
+			pack(t, s, through, false)
+		}
+		if n := countBlobs(t, dir); n != 1 {
+			t.Errorf("%+v: %d blobs, want 1", c, n)
+		}
+		wantBlob(t, s, 1, kept, "kept")
+		if !c.dropOld && countBlobs(t, dir+".old") < 2 {
+			t.Errorf("%+v: the removed blobs were not kept", c)
+		}
+	}
+}
+
+func TestRolledBackBlobsOutliveAnEarlierOrAbandonedPack(t *testing.T) {
+	t.Parallel()
+	s, dir, kept := restored(t, filestorage.Options{})
+	last := put(t, s, 0, "root again")
+	pack(t, s, kept, false)
+	stagedPackTo(t, s, last, false)
+	if n := countBlobs(t, dir); n != 3 {
+		t.Errorf("%d blobs, want 3", n)
+	}
+}
+
+// onLog calls do when a log line contains text.
+type onLog struct {
+	text string
+	do   func()
+}
+
+func (l *onLog) Write(line []byte) (int, error) {
+	if l.do != nil && strings.Contains(string(line), l.text) {
+		l.do()
+	}
+	return len(line), nil
+}
+
+// Until its transaction is finished, the blob of a vote looks as if it had been rolled back.
+func TestAPackKeepsTheBlobOfACommitInProgress(t *testing.T) {
+	t.Parallel()
+	var finish onLog
+	s, _ := tempBlobs(t, filestorage.Options{Logger: slog.New(slog.NewTextHandler(&finish, nil))})
+	last := putBlob(t, s, 1, "one")
+	txn := begin(t, s, storage.Meta{})
+	if err := storage.StoreBlob(t.Context(), txn, 2, 0, []byte(blobRecord), strings.NewReader("two")); err != nil {
+		t.Fatal(err)
+	}
+	vote, err := txn.Vote(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	finish = onLog{"rolled-back", func() {
+		if _, err := txn.Finish(t.Context()); err != nil {
+			t.Error(err)
+		}
+	}}
+	pack(t, s, last, false)
+	wantBlob(t, s, 2, vote.TID, "two")
+}
+
+func TestAPackKeepsTheBlobsOfAnotherDatabase(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		ownBlob bool
+		rounds  int
+	}{"interleaved commits": {true, 20}, "no blob of its own": {false, 2}} {
+		opts := filestorage.Options{Durability: filestorage.NoSync, PackDropOld: true}
+		s, dir := tempBlobs(t, opts)
+		opts.BlobDir = dir
+		other := openFor(t, filepath.Join(t.TempDir(), "Other.fs"), opts)
+		want := c.rounds
+		if c.ownBlob {
+			putBlob(t, s, 1, "own")
+			want++
+		}
+		for range c.rounds {
+			put(t, s, 0, "root")
+			putBlob(t, other, 2, "foreign")
+		}
+		pack(t, s, put(t, s, 0, "root"), false)
+		if n := countBlobs(t, dir); n != want {
+			t.Errorf("%s: %d blobs, want %d", name, n, want)
+		}
+	}
+}

@@ -1,0 +1,165 @@
+package filestorage
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+
+	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// installBlobs puts the blobs of the transaction in place, durably. The caller holds
+// the commit lock.
+func (p *pending) installBlobs(ctx context.Context) error {
+	if p.t.s.blobs == nil {
+		return nil
+	}
+	for i := range p.records {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		if err := p.installBlob(ctx, &p.records[i]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (p *pending) installBlob(ctx context.Context, r *pendingRecord) error {
+	s, d := p.t.s, p.t.s.blobs
+	var final string
+	var place func() error
+	switch {
+	case r.blob != nil:
+		final = d.file(r.oid, p.tid)
+		place = func() error { return d.move(r.blob.temp, final) }
+	case r.undone != 0 && r.back != 0:
+		from, err := p.earlierBlob(ctx, r)
+		if err != nil {
+			return err
+		}
+		if from != "" {
+			final = d.file(r.oid, p.tid)
+			place = func() error { return d.link(from, final) }
+		}
+	}
+	if place == nil {
+		if !p.t.explicitTID {
+			return nil // no file can have a tid that is made now
+		}
+		if !s.orphanFilter.mayHave(r.oid) {
+			return nil
+		}
+		return p.removeOrphan(ctx, r)
+	}
+	s.orphanFilter.add(r.oid)
+	if err := d.place(r.oid, place); err != nil {
+		return s.ioError("vote: move blob into place", err)
+	}
+	if r.blob != nil {
+		r.blob.installed = true
+	}
+	p.installed = append(p.installed, blobName{r.oid, p.tid})
+	if err := d.syncDir(filepath.Dir(final)); err != nil {
+		err = s.ioError("vote: move blob into place", err)
+		if !osfile.IsFull(err) { // the next sync may say that all is well, and it is not
+			s.fail("blob fsync failed", err)
+		}
+		return err
+	}
+	return nil
+}
+
+// earlierBlob returns the path of the blob that undoing brings back: that of the
+// record that r points to, or of the one that this one repeats, and so on. Empty if
+// the object was no blob then; an *UndoError if its blob is missing.
+func (p *pending) earlierBlob(ctx context.Context, r *pendingRecord) (string, error) {
+	s := p.t.s
+	for pos := r.back; ; {
+		state, err := s.stateAt(ctx, r.oid, pos, p.pos)
+		if err != nil {
+			return "", err
+		}
+		path := s.blobs.file(r.oid, state.tid)
+		if _, err = os.Lstat(path); err == nil {
+			return path, nil
+		}
+		if !isMissing(err) {
+			return "", s.ioError("vote: look up the earlier blob", err)
+		}
+		if state.back == 0 {
+			return "", p.checkNotBlob(r.undone, state)
+		}
+		pos = state.back
+	}
+}
+
+// maxBlobRecord is longer than the record of any blob: it is its class and no state.
+const maxBlobRecord = 1 << 10
+
+// checkNotBlob returns an error if the revision is that of a blob by its class.
+func (p *pending) checkNotBlob(undone storage.TID, state objectState) error {
+	if state.size > maxBlobRecord {
+		return nil
+	}
+	v := p.t.s.committerView(p.pos)
+	data, err := v.bytesAt(state.recordHeader)
+	if err == nil && pickleref.IsBlob(data) {
+		return &storage.UndoError{TID: undone, OID: state.oid, Reason: "the blob to restore is missing"}
+	}
+	return err
+}
+
+// removeInstalled removes the blobs of a transaction that is not committed. What
+// cannot be removed is in nobody's way.
+func (p *pending) removeInstalled() {
+	d := p.t.s.blobs
+	for _, b := range p.installed {
+		if err := ignoreMissing(os.Remove(d.file(b.oid, b.tid))); err != nil {
+			p.t.s.log.Warn("failed to remove the blob of an aborted transaction", "backend", p.t.s.path, "oid", b.oid, "tid", b.tid, "err", err)
+		}
+	}
+	p.installed = nil
+}
+
+// removeOrphan removes a file that a transaction with this tid left, which was never
+// committed, so that it does not become part of the one that is. The blob of a record that comes
+// without it, as others have lost it, is none: it may be the last copy.
+func (p *pending) removeOrphan(ctx context.Context, r *pendingRecord) error {
+	s := p.t.s
+	path := s.blobs.file(r.oid, p.tid)
+	if _, err := os.Lstat(path); isMissing(err) {
+		return nil // nearly always
+	}
+	if lost, err := p.isBlob(ctx, r); lost || err != nil {
+		return err
+	}
+	err := os.Remove(path)
+	if err == nil {
+		err = s.blobs.syncDir(filepath.Dir(path))
+	}
+	if err != nil {
+		return s.ioError("vote: remove orphaned blob", err)
+	}
+	return nil
+}
+
+// isBlob tells whether the class of the record is that of blobs.
+func (p *pending) isBlob(ctx context.Context, r *pendingRecord) (bool, error) {
+	if r.size > maxBlobRecord {
+		return false, nil
+	}
+	if r.back == 0 {
+		data, err := p.t.bytes(r.body)
+		return err == nil && pickleref.IsBlob(data), err
+	}
+	state, err := p.t.s.stateAt(ctx, r.oid, r.back, p.pos)
+	if err != nil || state.source.size > maxBlobRecord {
+		return false, err
+	}
+	v := p.t.s.committerView(p.pos)
+	data, err := v.bytesAt(state.source)
+	return err == nil && pickleref.IsBlob(data), err
+}

@@ -1,0 +1,467 @@
+package filestorage
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"iter"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/zeoraid/raidstorage/internal/blobdir"
+	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// A blob directory holds one file for each revision with a blob, as Python's ZODB.blob
+// lays them out:
+//
+//	.layout                              the word "bushy" or "lawn", no newline
+//	.raidstorage-id                      tells this directory from all others; Python has none
+//	tmp/                                 files that are not part of a transaction yet
+//	0x00/0x00/.../0x00/0x2a/0x03f1.blob  bushy: one level for each byte of the oid
+//	0x2a/0x03f1.blob                     lawn: one level for each oid
+//
+// In names of files, and of directories in a lawn, an oid or tid has no leading zero
+// bytes. Files are never changed once they have their name: they are written in tmp,
+// made durable, and renamed. Python marks them read-only, and so does this package.
+const (
+	blobTempDir = "tmp"
+	// Our files in tmp are told from those of Python by their names.
+	blobTempPrefix = "raidstorage-"
+	blobTempSuffix = ".tmp"
+	blobIDFile     = ".raidstorage-id"
+)
+
+// blobDir is an open blob directory. All methods may be called from any goroutine.
+type blobDir struct {
+	path   string
+	layout string // blobdir's
+	id     string // what the file with that name says; "" if there is none, which a read-only one has not made
+	isNew  bool   // it was never used before it was opened
+	sync   bool
+	// session distinguishes the temporary files of this open from older ones; empty if read-only.
+	session string
+	// wrongMarker and mixed are what detectLayout found.
+	wrongMarker, mixed bool
+	// mkdirLock is held by the one who makes directories: who finds one made may rely on
+	// its being durable.
+	mkdirLock chan struct{}
+	// syncFile makes a file, or the names in a directory, durable. Tests put others in
+	// its place.
+	syncFile func(*os.File) error
+}
+
+// openBlobDir opens the blob directory at path, or makes it. A read-only one must
+// exist and is not changed.
+func openBlobDir(path string, readOnly, sync bool) (*blobDir, error) {
+	path = filepath.Clean(path) // names beside it are made by appending
+	layout, marked, err := blobdir.LayoutOf(path)
+	if err != nil && (readOnly || !isMissing(err)) {
+		return nil, err
+	}
+	isNew := false
+	if !marked {
+		if isNew, err = blobdir.IsNew(path); err != nil {
+			return nil, err
+		}
+	}
+	d := &blobDir{path: path, layout: layout, isNew: isNew, sync: sync, mkdirLock: make(chan struct{}, 1), syncFile: (*os.File).Sync}
+	d.wrongMarker = d.detectLayout() && marked
+	if d.id, err = d.readID(); err != nil || readOnly {
+		return d, err
+	}
+	d.session = rand.Text()[:8]
+	if err := d.makeDir(path, privateDir); err != nil {
+		return nil, err
+	}
+	if !marked || d.wrongMarker { // before tmp, which would make an unmarked directory look like a lawn
+		if err := d.writeMarker(blobdir.Marker, d.layout); err != nil {
+			return nil, err
+		}
+	}
+	if d.id == "" {
+		id := rand.Text()
+		if err := d.writeMarker(blobIDFile, id); err != nil {
+			return nil, err
+		}
+		d.id = id
+	}
+	if err := d.makeDir(d.temp(), 0o777); err != nil {
+		return nil, err
+	}
+	if err := d.syncDir(filepath.Dir(path)); err != nil { // a crash may have come before that
+		return nil, err
+	}
+	return d, d.removeTemps()
+}
+
+// writeMarker writes a hidden file, in one step: an empty marker would make Python fail.
+func (d *blobDir) writeMarker(name, content string) error {
+	f, err := os.OpenFile(filepath.Join(d.path, name+blobTempSuffix), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o666)
+	if err != nil {
+		return err
+	}
+	_, err = f.WriteString(content)
+	if err == nil && d.sync {
+		err = d.syncFile(f)
+	}
+	if err = errors.Join(err, f.Close(), d.chown(f.Name())); err == nil {
+		err = os.Rename(f.Name(), filepath.Join(d.path, name))
+	}
+	if err != nil {
+		return errors.Join(err, os.Remove(f.Name()))
+	}
+	return d.syncDir(d.path)
+}
+
+func (d *blobDir) isLawn() bool { return d.layout == blobdir.Lawn }
+
+// readID returns the directory's id, "" if it has none.
+func (d *blobDir) readID() (string, error) {
+	b, err := os.ReadFile(filepath.Join(d.path, blobIDFile))
+	return string(bytes.TrimSpace(b)), ignoreMissing(err)
+}
+
+// isPresent tells whether the directory is there: what it is mounted on may be gone for a
+// while, or another one have come over it.
+func (d *blobDir) isPresent() bool {
+	if d.id != "" {
+		id, err := d.readID()
+		return err == nil && id == d.id
+	}
+	unused, err := blobdir.IsNew(d.path)
+	return err == nil && !unused
+}
+
+func (d *blobDir) temp() string { return filepath.Join(d.path, blobTempDir) }
+
+// oidDir returns the path of the directory with oid's blobs, relative to the blob
+// directory.
+func (d *blobDir) oidDir(oid storage.OID) string { return blobdir.Folder(d.layout, oid) }
+
+// file returns the path of the blob of the revision of oid that tid wrote.
+func (d *blobDir) file(oid storage.OID, tid storage.TID) string {
+	return filepath.Join(d.path, d.relative(oid, tid))
+}
+
+func (d *blobDir) relative(oid storage.OID, tid storage.TID) string {
+	return blobdir.File(d.layout, oid, tid)
+}
+
+// parseShortHex reads what blobdir.ShortHex wrote, strictly: another spelling would be
+// another file.
+func parseShortHex(s string) (v uint64, ok bool) {
+	digits, ok := strings.CutPrefix(s, "0x")
+	if !ok || len(digits) == 0 || len(digits) > 16 {
+		return 0, false
+	}
+	id, err := storage.ParseTID(digits)
+	return uint64(id), err == nil && blobdir.ShortHex(id.Bytes()) == s
+}
+
+// blobName identifies a blob file.
+type blobName struct {
+	oid storage.OID
+	tid storage.TID
+}
+
+// all yields the blob files, in no certain order. Those that come or go meanwhile may
+// be left out. After an error it stops. What has another name than a blob is passed
+// over; stale temporary files are removed. Symbolic links to directories are followed.
+func (d *blobDir) all() iter.Seq2[blobName, error] {
+	levels := 8
+	if d.isLawn() {
+		levels = 1
+	}
+	return func(yield func(blobName, error) bool) { d.walk(d.path, 0, levels, yield) }
+}
+
+// walk yields what is in dir, which is levels above its blobs and stands for the
+// beginning oid of their oids.
+func (d *blobDir) walk(dir string, oid storage.OID, levels int, yield func(blobName, error) bool) bool {
+	entries, err := os.ReadDir(dir)
+	if ignoreMissing(err) != nil {
+		yield(blobName{}, err)
+		return false
+	}
+	for _, e := range entries {
+		name := e.Name()
+		if levels == 0 {
+			d.removeIfStale(dir, e)
+			short, blob := strings.CutSuffix(name, blobdir.Suffix)
+			if tid, ok := parseShortHex(short); ok && blob && !yield(blobName{oid, storage.TID(tid)}, nil) {
+				return false
+			}
+			continue
+		}
+		part, ok := parseShortHex(name)
+		if !ok || !isDirOrDirLink(dir, e) || !d.isLawn() && part > 0xff {
+			continue
+		}
+		if !d.walk(filepath.Join(dir, name), oid<<8|storage.OID(part), levels-1, yield) {
+			return false
+		}
+	}
+	return true
+}
+
+// isDirOrDirLink reports whether the entry of dir is a directory or a symbolic link to one.
+func isDirOrDirLink(dir string, e fs.DirEntry) bool {
+	if e.Type() != fs.ModeSymlink {
+		return e.IsDir()
+	}
+	info, err := os.Stat(filepath.Join(dir, e.Name()))
+	return err == nil && info.IsDir()
+}
+
+// mode returns the permissions of the blob directory, which those that are made beside it get.
+func (d *blobDir) mode() fs.FileMode {
+	info, err := os.Stat(d.path)
+	if err != nil {
+		return privateDir
+	}
+	return info.Mode().Perm() | privateDir
+}
+
+// makeOIDDir makes the directory for oid's blobs, durably, and returns its path.
+func (d *blobDir) makeOIDDir(oid storage.OID) (string, error) {
+	d.mkdirLock <- struct{}{}
+	defer func() { <-d.mkdirLock }()
+	path := filepath.Join(d.path, d.oidDir(oid))
+	return path, d.makeDir(path, 0o777)
+}
+
+// makeDir makes path and what is missing above it, and their names durable. Within the blob
+// directory, whose permissions decide, the umask is enough.
+func (d *blobDir) makeDir(path string, mode fs.FileMode) error {
+	err := os.Mkdir(path, mode)
+	if isMissing(err) {
+		if err := d.makeDir(filepath.Dir(path), mode); err != nil {
+			return err
+		}
+		err = os.Mkdir(path, mode)
+	}
+	if errors.Is(err, fs.ErrExist) {
+		return nil
+	}
+	if err == nil && path != d.path {
+		err = d.chown(path)
+	}
+	if err != nil {
+		return err
+	}
+	return d.syncDir(filepath.Dir(path))
+}
+
+// chown gives what root has made at path to the owner of the blob directory, who may be the
+// one to go on here.
+func (d *blobDir) chown(path string) error {
+	if os.Geteuid() != 0 {
+		return nil
+	}
+	info, err := os.Stat(d.path)
+	if err != nil {
+		return ignoreMissing(err) // it is just being made
+	}
+	return osfile.ChownLike(path, info)
+}
+
+// syncDir makes the names in the directory at path durable.
+func (d *blobDir) syncDir(path string) error {
+	if !d.sync {
+		return nil
+	}
+	dir, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	err = osfile.IgnoreUnsupportedSync(d.syncFile(dir))
+	return errors.Join(err, dir.Close())
+}
+
+// removeEmpty removes the directories of oid that hold nothing. Whoever is about to
+// put a blob into one finds it missing and makes it again.
+func (d *blobDir) removeEmpty(oid storage.OID) {
+	for rel := d.oidDir(oid); rel != "."; rel = filepath.Dir(rel) {
+		path := filepath.Join(d.path, rel)
+		if info, err := os.Lstat(path); err != nil || !info.IsDir() || os.Remove(path) != nil { // gone, a link to what may hold others, or not empty
+			return
+		}
+	}
+}
+
+// The layout marker is a hidden file that copies often lose, after which Python writes "lawn" into a
+// bushy directory. Trusting it would make every blob look lost, so the files decide.
+
+// otherLayout returns a read-only view of the directory in the layout that it is not believed to have.
+func (d *blobDir) otherLayout() *blobDir {
+	if d.isLawn() {
+		return &blobDir{path: d.path, layout: blobdir.Bushy}
+	}
+	return &blobDir{path: d.path, layout: blobdir.Lawn}
+}
+
+// hasBlobs reports whether a blob is found in the layout of d.
+func (d *blobDir) hasBlobs() bool {
+	for _, err := range d.all() {
+		return err == nil
+	}
+	return false
+}
+
+// detectLayout switches to the other layout if only that has blobs, and reports whether it did. It
+// notes if both have some.
+func (d *blobDir) detectLayout() bool {
+	other := d.otherLayout()
+	if !other.hasBlobs() {
+		return false
+	}
+	if d.mixed = d.hasBlobs(); !d.mixed {
+		d.layout = other.layout
+	}
+	return !d.mixed
+}
+
+// unifyLayout logs a wrong marker. If blobs were written under it, so that both layouts have some, it
+// moves the others to where the marker says; an interrupted move continues at the next open.
+func (s *Storage) unifyLayout(ctx context.Context) error {
+	d := s.blobs
+	if d.wrongMarker {
+		s.log.Warn("blob layout marker does not match the files; using the layout of the files", "backend", s.path, "directory", d.path, "layout", d.layout)
+	}
+	if !d.mixed {
+		return nil
+	}
+	if s.readOnly {
+		s.log.Warn("blob directory has files in both layouts; serving only one layout until it is opened for writing", "backend", s.path, "directory", d.path, "layout", d.layout)
+		return nil
+	}
+	other, moved := d.otherLayout(), 0
+	for name, err := range other.all() {
+		storage.StillOpening(ctx)
+		if err = errors.Join(err, ctx.Err()); err == nil && !exists(d.file(name.oid, name.tid)) {
+			err = d.adopt(other, name)
+			moved++
+		}
+		if err != nil {
+			return fmt.Errorf("blob directory %s has files in both layouts: move them to layout %s: %w", d.path, d.layout, err)
+		}
+	}
+	if moved > 0 {
+		s.log.Warn("blob directory had files in both layouts; moved them to one layout", "backend", s.path, "directory", d.path, "layout", d.layout, "blobs", moved)
+	}
+	return nil
+}
+
+// adopt moves a blob from the other layout. Its new name is durable before the old one is removed.
+func (d *blobDir) adopt(other *blobDir, name blobName) error {
+	from := other.file(name.oid, name.tid)
+	if err := d.linkDurably(osfile.RealPath(from), name); err != nil {
+		return err
+	}
+	if err := os.Remove(from); err != nil {
+		return err
+	}
+	other.removeEmpty(name.oid)
+	return nil
+}
+
+// placeAttempts bounds how often a directory is made again that a pack has just removed.
+const placeAttempts = 10
+
+// place calls f, which puts a file into oid's directory. A pack removes empty
+// directories at the same time.
+func (d *blobDir) place(oid storage.OID, f func() error) error {
+	var err error
+	for range placeAttempts {
+		if err = f(); !isMissing(err) {
+			return err
+		}
+		if _, err := d.makeOIDDir(oid); err != nil {
+			return err
+		}
+	}
+	return err
+}
+
+// linkDurably makes the file at from the blob with the given name, and fsyncs its directory.
+func (d *blobDir) linkDurably(from string, name blobName) error {
+	to := d.file(name.oid, name.tid)
+	if err := d.place(name.oid, func() error { return d.link(from, to) }); err != nil {
+		return err
+	}
+	return d.syncDir(filepath.Dir(to))
+}
+
+// link gives the blob at from the name to as well. Where the file system has no such
+// links, or not for this file, to becomes a copy.
+func (d *blobDir) link(from, to string) error {
+	err := os.Link(from, to)
+	if errors.Is(err, fs.ErrExist) { // left by a crash
+		if err = os.Remove(to); err == nil {
+			err = os.Link(from, to)
+		}
+	}
+	if err == nil || isMissing(err) {
+		return err
+	}
+	return d.copyFile(from, to)
+}
+
+// copyFile makes to a durable copy of the blob at from; its name is not durable.
+func (d *blobDir) copyFile(from, to string) error {
+	in, err := os.Open(from)
+	if err != nil {
+		return err
+	}
+	out, err := os.CreateTemp(filepath.Dir(to), d.tempPrefix()+"*"+blobTempSuffix) // tmp may be on another file system
+	if err != nil {
+		return errors.Join(err, in.Close())
+	}
+	_, err = io.Copy(out, in)
+	var info fs.FileInfo
+	if err == nil {
+		info, err = in.Stat()
+	}
+	if err == nil {
+		err = errors.Join(out.Chmod(info.Mode().Perm()), d.chown(out.Name()))
+	}
+	if err == nil && d.sync {
+		err = d.syncFile(out)
+	}
+	if err = errors.Join(err, out.Close(), in.Close()); err == nil {
+		err = os.Rename(out.Name(), to)
+	}
+	if err != nil {
+		return errors.Join(err, os.Remove(out.Name()))
+	}
+	return nil
+}
+
+// list returns all blobs, in order of oid and tid.
+func (d *blobDir) list(ctx context.Context) ([]blobName, error) {
+	var names []blobName
+	for name, err := range d.all() {
+		if err == nil {
+			err = ctx.Err()
+		}
+		if err != nil {
+			return nil, err
+		}
+		names = append(names, name)
+	}
+	slices.SortFunc(names, compareNames)
+	return names, nil
+}
+
+func compareNames(a, b blobName) int {
+	return cmp.Or(cmp.Compare(a.oid, b.oid), cmp.Compare(a.tid, b.tid))
+}

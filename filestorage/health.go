@@ -1,0 +1,207 @@
+package filestorage
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"syscall"
+
+	"github.com/zeoraid/raidstorage/internal/blobdir"
+	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+var (
+	_ storage.Checker     = (*Storage)(nil)
+	_ storage.BlobsBeside = (*Storage)(nil)
+)
+
+// BlobPlace returns the location of the blob directory. It implements
+// [storage.BlobsBeside].
+func (s *Storage) BlobPlace() (p storage.BlobPlace) {
+	if s.blobs != nil {
+		p = storage.BlobPlace{ID: s.blobs.id, Used: !s.blobs.isNew, Missed: s.blobsMissed}
+	}
+	return p
+}
+
+// Check verifies that the path still refers to the open file, that the file still ends as
+// expected, and that its disk and the blob directory are still present. It implements
+// [storage.Checker]. If the file was renamed, removed or replaced, or its end has changed,
+// the storage refuses further writes, because they would be lost.
+func (s *Storage) Check(ctx context.Context) error {
+	if err := s.enterContext(ctx); err != nil {
+		return err
+	}
+	defer s.calls.Done()
+	named, err := s.pathMatches()
+	if err == nil && !named {
+		// A pack may be giving the name to its new file.
+		select {
+		case s.renaming <- struct{}{}:
+			named, err = s.pathMatches()
+			<-s.renaming
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	if err != nil {
+		return s.ioError("check", err)
+	}
+	if !named {
+		return s.failReplaced()
+	}
+	if ends, err := s.tailIntact(); err != nil {
+		return s.ioError("check", err)
+	} else if !ends {
+		return s.failOverwritten()
+	}
+	if err := s.probeDisk(); err != nil {
+		return s.ioError("check", err)
+	}
+	if s.blobs != nil && !s.blobs.isPresent() {
+		return fmt.Errorf("storage %s: the blob directory %s is missing or its disk is not mounted", s.path, s.blobs.path)
+	}
+	if s.blobs != nil && !s.readOnly && osfile.OnReadOnlyDisk(filepath.Join(s.blobs.path, blobdir.Marker)) {
+		return s.ioError("check", &fs.PathError{Op: "write", Path: s.blobs.path, Err: syscall.EROFS})
+	}
+	return nil
+}
+
+// pathMatches tells whether the path names the open file.
+func (s *Storage) pathMatches() (bool, error) {
+	s.mu.Lock()
+	src := s.pinLocked()
+	s.mu.Unlock()
+	defer s.unpin(src)
+	f, ok := src.file.(diskFile)
+	if !ok {
+		return true, nil
+	}
+	open, err := f.Stat()
+	if err != nil {
+		return false, err
+	}
+	there, err := os.Stat(s.path)
+	if isMissing(err) {
+		return false, nil
+	}
+	return err == nil && os.SameFile(open, there), err
+}
+
+// failReplaced makes the storage read-only and returns why.
+func (s *Storage) failReplaced() error {
+	err := fmt.Errorf("%s was renamed, removed or replaced while it was open: this server still has the old file open and no longer writes to it", s.path)
+	if !s.readOnly {
+		s.fail("the path no longer refers to the open data file", err)
+	}
+	return err
+}
+
+// tailIntact tells whether the last transaction is where it was written. It is not if somebody has emptied the open file,
+// or copied a backup over it: then commits would go behind a hole.
+func (s *Storage) tailIntact() (bool, error) {
+	for {
+		s.mu.Lock()
+		src, truncations := s.pinLocked(), s.truncations.Load()
+		end, last := s.lastLocked()
+		s.mu.Unlock()
+		ends, err := endsWith(src.file, end, last)
+		s.mu.RLock()
+		moved := s.f != src || s.truncations.Load() != truncations // by a pack, or TruncateAfter
+		s.mu.RUnlock()
+		s.unpin(src)
+		if ends || !moved {
+			return ends, err
+		}
+	}
+}
+
+// lastLocked returns where the file ends, and with which transaction: a pack may have dropped what LastTID still tells.
+func (s *Storage) lastLocked() (end int64, last storage.TID) {
+	if s.end == s.packed.end {
+		return s.end, s.packed.last
+	}
+	return s.end, s.last
+}
+
+// endsWith tells whether a file has transaction last before end.
+func endsWith(f io.ReaderAt, end int64, last storage.TID) (bool, error) {
+	if last == 0 {
+		return true, nil
+	}
+	tid, err := tidBefore(f, end)
+	if errors.Is(err, io.EOF) {
+		return false, nil
+	}
+	return tid == last, err
+}
+
+// tidBefore returns the transaction that ends at end, or 0 if none does.
+func tidBefore(f io.ReaderAt, end int64) (storage.TID, error) {
+	if end <= magicLen {
+		return 0, nil
+	}
+	b := make([]byte, 8)
+	if _, err := f.ReadAt(b, end-trailerLen); err != nil {
+		return 0, err
+	}
+	start := end - trailerLen - int64(binary.BigEndian.Uint64(b))
+	if start < magicLen || start >= end {
+		return 0, nil
+	}
+	_, err := f.ReadAt(b, start)
+	return storage.TID(binary.BigEndian.Uint64(b)), err
+}
+
+// failOverwritten makes the storage read-only and returns why.
+func (s *Storage) failOverwritten() error {
+	err := fmt.Errorf("%s was emptied or overwritten while it was open: this server no longer writes to it", s.path)
+	if !s.readOnly {
+		s.fail("the data file no longer ends with the last transaction", err)
+	}
+	return err
+}
+
+// checkFileIntact fails a vote if the file was removed, replaced or overwritten, because the commit
+// would be lost. The caller holds the commit lock, so no pack changes the name.
+func (s *Storage) checkFileIntact() error {
+	named, err := s.pathMatches()
+	switch {
+	case err != nil:
+		return s.ioError("vote", err)
+	case !named:
+		_ = s.failReplaced()
+		return &storage.ReadOnlyError{Storage: s.path, Reason: "the file was renamed, removed or replaced while it was open"}
+	}
+	ends, err := s.tailIntact()
+	switch {
+	case err != nil:
+		return s.ioError("vote", err)
+	case !ends:
+		_ = s.failOverwritten()
+		return &storage.ReadOnlyError{Storage: s.path, Reason: "the file was emptied or overwritten while it was open"}
+	}
+	return nil
+}
+
+// probeDisk reads the beginning of the file from its disk, and looks whether that can be
+// written.
+func (s *Storage) probeDisk() error {
+	b, err := osfile.ReadUncached(s.path, magicLen)
+	if err != nil {
+		return err
+	}
+	if m := string(b); m != magic && m != magicPython2 {
+		return fmt.Errorf("the file is no longer a FileStorage file: it starts with %q", b)
+	}
+	if !s.readOnly && osfile.OnReadOnlyDisk(s.path) {
+		return &fs.PathError{Op: "check", Path: s.path, Err: syscall.EROFS}
+	}
+	return nil
+}

@@ -1,0 +1,220 @@
+package filestorage
+
+import (
+	"errors"
+	"os"
+
+	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Kinds of findings, see Finding.Kind.
+const (
+	kindMagic      = "magic"
+	kindTruncated  = "truncated"
+	kindUnfinished = "unfinished"
+	kindLength     = "length"
+	kindStatus     = "status"
+	kindTID        = "tid"
+	kindRecord     = "record"
+	kindChecksum   = "checksum"
+	kindPrevious   = "previous"
+	kindBack       = "back"
+	kindIndex      = "index"
+	kindPickle     = "pickle"
+	kindDangling   = "dangling"
+	kindBlob       = "blob"
+	kindOrphan     = "orphan"
+	kindTemporary  = "temporary"
+	kindLost       = "lost"
+)
+
+// Finding describes a problem found in a FileStorage.
+type Finding struct {
+	// Kind classifies the finding for programs. It is one of:
+	//
+	//	magic       the file is not a FileStorage
+	//	truncated   the file ends inside a transaction, or with bytes that do not form one
+	//	unfinished  the last transaction was voted but not finished
+	//	length      two lengths disagree with each other or with the data they enclose
+	//	status      a transaction has an invalid status
+	//	tid         the tid of a transaction or record is out of order or invalid (a warning
+	//	            if it was written that way, because such a file is usable)
+	//	record      bytes in a transaction do not form one of its records
+	//	checksum    a transaction fails its checksum but shows no other damage
+	//	previous    a pointer to the object's previous record is wrong
+	//	back        a pointer to the record that holds the data is wrong
+	//	index       the index file does not match the data file (a warning if ZODB older
+	//	            than 3.10 wrote it)
+	//	pickle      a record's data is not two pickles
+	//	dangling    a current record refers to an object that cannot be loaded
+	//	blob        a blob file is missing
+	//	orphan      a blob file belongs to no revision (a warning)
+	//	temporary   a temporary file was left behind (a warning)
+	//	lost        Recover did not copy this data
+	Kind   string
+	Offset int64 // byte offset in the file; -1 if the finding has no position
+	Length int64 // number of affected bytes; 0 if not applicable
+	TID    storage.TID
+	OID    storage.OID // affected object; valid only if Object is true
+	Object bool
+	// Warning is true if the finding is harmless and the database is intact, as with files left
+	// behind by a crash.
+	Warning bool
+	Text    string // human-readable description
+}
+
+// InspectOptions configures [Check], [Dump] and [Recover]. The zero value is ready to use. The
+// callbacks run one at a time on the calling goroutine.
+type InspectOptions struct {
+	// Found is called with each finding in the order of discovery, and may retain it. If Found is
+	// nil, findings are only counted.
+	Found func(Finding)
+	// Progress, if not nil, is called periodically with the number of bytes read so far and the
+	// total number to read.
+	Progress func(done, total int64)
+	// Opaque declares that record data is not pickled, so its contents are not inspected.
+	Opaque bool
+	// Live declares that another process may be writing the file. An unfinished transaction at the
+	// end of the file is then not reported.
+	Live bool
+	// BlobDir is the blob directory, as in [Options]. If both BlobDir and BlobFile are unset,
+	// blobs are not checked. [Check] also lists the directory to find orphaned files, which takes
+	// 24 bytes of memory per blob.
+	BlobDir string
+	// BlobFile returns the expected path of a revision's blob file. Set it if the blobs are stored
+	// outside a standard blob directory.
+	BlobFile func(storage.OID, storage.TID) string
+	// FreshBlobDir is the directory in which [Recover] places the blobs from BlobDir or BlobFile.
+	// It must not exist yet.
+	FreshBlobDir string
+	// WholeOnly restricts [Recover] to intact transactions. By default Recover also copies the
+	// readable records of damaged transactions.
+	WholeOnly bool
+	// JSON makes [Dump] write one JSON object per line.
+	JSON bool
+}
+
+// Report summarizes a run of [Check], [Dump] or [Recover].
+type Report struct {
+	Size         int64 // file size in bytes
+	Transactions int64 // complete transactions; for Recover, transactions written
+	Records      int64 // records in those transactions
+	Objects      int64 // objects that have a record
+	Findings     int64 // number of findings, excluding warnings
+	Warnings     int64
+	Blobs        int64 // blobs that Recover linked or copied
+	// LostBytes is the number of bytes that could not be parsed as part of a transaction or, for
+	// [Recover], that were not copied.
+	LostBytes int64
+}
+
+// checkAbsent returns an error if a data file or an index file exists at path.
+func checkAbsent(op, path string) error {
+	for _, name := range []string{path, path + indexSuffix} {
+		if _, err := os.Lstat(name); !isMissing(err) {
+			return errors.Join(&storage.InvalidError{Op: op, Reason: name + " already exists"}, err)
+		}
+	}
+	return nil
+}
+
+// inspection is what Check, Dump and Recover have in common.
+type inspection struct {
+	walker
+	f        *os.File
+	opts     InspectOptions
+	report   Report
+	passes   int64  // how often the file is read
+	reported int64  // where Progress was called last, over all passes
+	sums     window // for the bytes of whole transactions
+	data     []byte // filled by load
+}
+
+// inspect opens the file at path.
+func inspect(path string, opts InspectOptions) (*inspection, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	info, err := f.Stat()
+	if err == nil && info.IsDir() {
+		err = &storage.InvalidError{Op: "inspect", Reason: path + " is a directory"}
+	}
+	if err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	in := &inspection{f: f, opts: opts, report: Report{Size: info.Size()}, passes: 1}
+	in.walker = walker{w: window{r: f, end: info.Size()}, end: info.Size(), live: opts.Live, found: in.emit}
+	return in, nil
+}
+
+// load reads the first n bytes of the data of rec into in.data.
+func (in *inspection) load(rec recordHeader, n int64) error {
+	if n > int64(cap(in.data)) {
+		in.data = make([]byte, n)
+	}
+	in.data = in.data[:n]
+	return in.w.read(in.data, rec.data())
+}
+
+// emit counts a finding and passes it on.
+func (in *inspection) emit(f Finding) {
+	if f.Warning {
+		in.report.Warnings++
+	} else {
+		in.report.Findings++
+	}
+	if in.opts.Found != nil {
+		in.opts.Found(f)
+	}
+}
+
+// warn counts a warning and passes it on.
+func (in *inspection) warn(f Finding) {
+	f.Warning = true
+	in.emit(f)
+}
+
+// checksumMismatch tells whether the seal of p, if it has one, shows damage that nothing else has shown: findings is how many there were before p.
+func (in *inspection) checksumMismatch(p *segment, findings int64) (bool, error) {
+	if p.damaged || in.report.Findings > findings {
+		return false, nil
+	}
+	in.sums.r, in.sums.end = in.w.r, in.w.end
+	_, hasSum, right, err := in.sums.verifyChecksum(p.txnHeader)
+	if !hasSum || right || err != nil {
+		return false, err
+	}
+	in.found(Finding{Kind: kindChecksum, Offset: p.pos, Length: p.next - p.pos, TID: p.tid, Text: "transaction checksum mismatch"})
+	return true, nil
+}
+
+// checkMagic tells whether the file is a FileStorage; if it is not, that is a finding.
+func (in *inspection) checkMagic() (bool, error) {
+	b := make([]byte, min(magicLen, in.end))
+	if err := osfile.ReadFull(in.f, b, 0); err != nil {
+		return false, err
+	}
+	switch {
+	case string(b) == magic, string(b) == magicPython2:
+		return true, nil
+	case len(b) == 0:
+		in.found(Finding{Kind: kindMagic, Text: "the file is empty"})
+	default:
+		in.found(Finding{Kind: kindMagic, Length: magicLen, Text: "the file does not start with a FileStorage header"})
+	}
+	return false, nil
+}
+
+// progressStep is how many bytes are read between two calls of Progress.
+const progressStep = 1 << 20
+
+// progress tells that pass, counted from 0, has come to pos.
+func (in *inspection) progress(pass, pos int64) {
+	done := pass*in.end + pos
+	if in.opts.Progress != nil && (done-in.reported >= progressStep || pos == in.end) {
+		in.reported = done
+		in.opts.Progress(done, in.passes*in.end)
+	}
+}

@@ -1,0 +1,235 @@
+package filestorage_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// A transaction whose records are all gone is a sound part of the file.
+func TestTheFileIsSoundWhenItsLastTransactionIsEmpty(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "Data.fs")
+	s := openFor(t, path, filestorage.Options{})
+	put(t, s, 0, storagetest.Pickled("root"))
+	last := put(t, s, 1, storagetest.Pickled("garbage"))
+	if err := s.Pack(t.Context(), storage.PackOptions{Through: last, Decided: true, Garbage: []storage.OID{1}}); err != nil {
+		t.Fatal(err)
+	}
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	report, err := filestorage.Check(t.Context(), path, filestorage.InspectOptions{})
+	if err != nil || report.Findings != 0 {
+		t.Errorf("the check says %+v, %v", report, err)
+	}
+	s = openFor(t, path, filestorage.Options{})
+	if got, err := s.LastTID(t.Context()); got != last || err != nil {
+		t.Errorf("LastTID = %v, %v, want %v", got, err, last)
+	}
+	put(t, s, 1, storagetest.Pickled("goes on"))
+}
+
+// What another storage decided is dropped, though a transaction that was committed
+// meanwhile, or repeats it, would spare it.
+func TestDecidedGarbageIsNotSparedByALaterLink(t *testing.T) {
+	t.Parallel()
+	s := temp(t)
+	put(t, s, 0, storagetest.Pickled("root", 1))
+	put(t, s, 1, storagetest.Pickled("child"))
+	cut := put(t, s, 0, storagetest.Pickled("root without a child"))
+	hooked(s, func() { undoTxn(t, s, cut) })
+	if err := s.Pack(t.Context(), storage.PackOptions{Through: cut, Decided: true, Garbage: []storage.OID{1}}); err != nil {
+		t.Fatal(err)
+	}
+	if got := current(t, s, 0); got != storagetest.Pickled("root", 1) {
+		t.Errorf("the root is %q", got)
+	}
+	_, err := s.LoadBefore(t.Context(), 1, storage.MaxTID)
+	wantErr[*storage.NotFoundError](t, err)
+}
+
+// Memory and file decide alike, and make the same log of the decision.
+func TestMemoryAndFileDecideAlike(t *testing.T) {
+	t.Parallel()
+	mem, file := memstorage.New("memory"), temp(t)
+	both := []storage.Storage{mem, file}
+	tid := storage.TID(1 << 40)
+	write := func(objects map[storage.OID]string) storage.TID {
+		tid++
+		for _, s := range both {
+			commit(t, s, storage.Meta{TID: tid}, func(txn storage.Txn) (err error) {
+				for oid, data := range objects {
+					err = errors.Join(err, txn.Store(t.Context(), oid, serialOf(t, s, oid), []byte(data)))
+				}
+				return err
+			})
+		}
+		return tid
+	}
+	undo := func(which storage.TID) {
+		tid++
+		for _, s := range both {
+			commit(t, s, storage.Meta{TID: tid}, func(txn storage.Txn) error { return storage.Undo(t.Context(), txn, which) })
+		}
+	}
+	write(map[storage.OID]string{0: storagetest.Pickled("root", 1, 5), 1: storagetest.Pickled("child", 2), 2: storagetest.Pickled("grandchild")})
+	write(map[storage.OID]string{3: storagetest.Pickled("garbage", 4), 4: storagetest.Pickled("below garbage"), 5: storagetest.Pickled("leaf")})
+	unlink := write(map[storage.OID]string{0: storagetest.Pickled("root"), 3: storagetest.Pickled("garbage again", 4)})
+	through := write(map[storage.OID]string{1: storagetest.Pickled("unlinked child", 2)})
+	write(map[storage.OID]string{3: storagetest.Pickled("written again later")})
+	undo(unlink + 1) // a later record that repeats an earlier one
+	decide := func(context.Context) error { return nil }
+	inMemory, err := mem.FindGarbage(t.Context(), through, decide)
+	if err != nil {
+		t.Fatal(err)
+	}
+	inFile, err := file.FindGarbage(t.Context(), through, decide)
+	if err != nil || !slices.Equal(inMemory, inFile) || len(inFile) == 0 {
+		t.Fatalf("in memory %v is garbage, in the file %v, %v", inMemory, inFile, err)
+	}
+	for _, s := range both {
+		finder, err := storage.Can[storage.GarbageFinder](s)
+		if err == nil {
+			err = finder.Pack(t.Context(), storage.PackOptions{Through: through, Decided: true, Garbage: inFile})
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	if m, f := mustDump(t, mem), mustDump(t, file); m != f {
+		t.Errorf("memory:\n%s\nfile:\n%s", m, f)
+	}
+}
+
+// rottenFile returns a storage whose root refers to object 7, or did so before one bit at a place has changed. The root
+// was written after early, and is longer than what is read at a time if long.
+func rottenFile(t *testing.T, long bool, rot func(content []byte) int) (s *filestorage.Storage, early storage.TID) {
+	t.Helper()
+	s = openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
+	text := "root"
+	if long {
+		text = strings.Repeat("root ", 100_000)
+	}
+	put(t, s, 7, storagetest.Pickled("in use"))
+	put(t, s, 0, storagetest.Pickled("the first root"))
+	early = put(t, s, 9, storagetest.Pickled("garbage"))
+	put(t, s, 0, storagetest.Pickled(text, 7))
+	put(t, s, 8, storagetest.Pickled("the last one"))
+	rotAt(t, s.Name(), rot)
+	return s, early
+}
+
+// rotAt changes one bit of a file, at a place in its content.
+func rotAt(t *testing.T, path string, place func(content []byte) int) {
+	t.Helper()
+	content := read(t, path)
+	at := place(content)
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
+	if err == nil {
+		_, err = f.WriteAt([]byte{content[at] ^ 0x40}, int64(at))
+		err = errors.Join(err, f.Close())
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// aReference is where the last byte of the last root's reference is, and anOID that of its own object id.
+func aReference(content []byte) int {
+	return bytes.LastIndex(content, []byte("\x00\x00\x00\x00\x00\x00\x00\x07")) + 7
+}
+
+func anOID(content []byte) int {
+	return bytes.LastIndex(content, []byte(storagetest.Pickled("root", 7))) - 42 + 7
+}
+
+// A reference, or the object id of a record, that has changed on the disk is no proof that an object is garbage.
+func TestWhatHasChangedDoesNotDecideWhatIsGarbage(t *testing.T) {
+	t.Parallel()
+	for what, rot := range map[string]func([]byte) int{"a reference": aReference, "an object id": anOID} {
+		for _, later := range []bool{false, true} { // whether the root was written after the pack time
+			for _, long := range []bool{false, true} {
+				if long && what != "a reference" {
+					continue
+				}
+				s, through := rottenFile(t, long, rot)
+				if !later {
+					through = storage.MaxTID
+				}
+				want := read(t, s.Name())
+				_, findErr := s.FindGarbage(t.Context(), through, func(context.Context) error { return nil })
+				for call, err := range map[string]error{"FindGarbage": findErr, "Pack": s.Pack(t.Context(), storage.PackOptions{Through: through, GC: true})} {
+					if _, ok := errors.AsType[*storage.CorruptError](err); !ok {
+						t.Errorf("%s has changed (later %v, long %v): %s returns %v", what, later, long, call, err)
+					}
+				}
+				if !bytes.Equal(read(t, s.Name()), want) {
+					t.Errorf("%s has changed (later %v, long %v): the file was packed", what, later, long)
+				}
+			}
+		}
+	}
+}
+
+// What is committed while a pack is prepared may link garbage again: that has to be whole, too.
+func TestRelinkedDoesNotGoByWhatHasChanged(t *testing.T) {
+	t.Parallel()
+	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
+	put(t, s, 0, storagetest.Pickled("root"))
+	through := put(t, s, 7, storagetest.Pickled("garbage"))
+	staged, err := s.StagePack(t.Context(), storage.PackOptions{Through: through, Decided: true, Garbage: []storage.OID{7}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() {
+		if err := staged.End(t.Context()); err != nil {
+			t.Error(err)
+		}
+	}()
+	put(t, s, 0, storagetest.Pickled("root", 7))
+	rotAt(t, s.Name(), aReference)
+	linked, err := staged.Relinked(t.Context(), through, func(context.Context) error { return nil })
+	if _, ok := errors.AsType[*storage.CorruptError](err); !ok {
+		t.Errorf("linked again are %v, %v", linked, err)
+	}
+}
+
+// A pack that does not have to find garbage goes on, and what it copies is as doubtful as before: also where
+// an undo repeats it, and the transaction that had it is gone.
+func TestAPackDoesNotMakeChecksumsRight(t *testing.T) {
+	t.Parallel()
+	for _, undone := range []bool{false, true} {
+		s, _ := rottenFile(t, false, aReference)
+		if undone {
+			tid := put(t, s, 0, storagetest.Pickled("a mistake"))
+			commit(t, s, storage.Meta{}, func(txn storage.Txn) error { return storage.Undo(t.Context(), txn, tid) })
+		}
+		for n := range 2 {
+			put(t, s, 8, storagetest.Pickled(fmt.Sprint("goes on ", n)))
+			if err := s.Pack(t.Context(), storage.PackOptions{Through: storage.MaxTID}); err != nil {
+				t.Fatal(err)
+			}
+			err := s.Pack(t.Context(), storage.PackOptions{Through: storage.MaxTID, GC: true})
+			if err != nil {
+				t.Fatalf("a pack that is redundant: %v", err)
+			}
+			put(t, s, 8, storagetest.Pickled("more"))
+			err = s.Pack(t.Context(), storage.PackOptions{Through: storage.MaxTID, GC: true})
+			if _, ok := errors.AsType[*storage.CorruptError](err); !ok {
+				t.Errorf("undone %v, after %d packs: %v", undone, n+1, err)
+			}
+		}
+	}
+}

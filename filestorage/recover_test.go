@@ -1,0 +1,394 @@
+package filestorage_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// salvage runs Recover and returns the new file's path and the findings.
+func salvage(t testing.TB, path string, opts filestorage.InspectOptions) (string, []filestorage.Finding, *filestorage.Report, error) {
+	t.Helper()
+	var all []filestorage.Finding
+	opts.Found = func(f filestorage.Finding) { all = append(all, f) }
+	fresh := filepath.Join(t.TempDir(), "Fresh.fs")
+	report, err := filestorage.Recover(t.Context(), path, fresh, opts)
+	return fresh, all, report, err
+}
+
+// transactionsOf returns each transaction of a file, by its tid.
+func transactionsOf(t testing.TB, path string) (tids []storage.TID, all map[storage.TID]string) {
+	t.Helper()
+	s := openFor(t, path, filestorage.Options{ReadOnly: true})
+	all = map[storage.TID]string{}
+	for txn, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {
+		if err != nil {
+			t.Fatal(err)
+		}
+		var b strings.Builder
+		fmt.Fprintf(&b, "%v %q %q %q %q\n", txn.TID, byte(txn.Status), txn.User, txn.Description, txn.Extension)
+		for r, err := range txn.Records {
+			if err != nil {
+				t.Fatal(err)
+			}
+			fmt.Fprintf(&b, "%v %v %q\n", r.OID, r.TID, r.Data)
+		}
+		tids, all[txn.TID] = append(tids, txn.TID), b.String()
+	}
+	return tids, all
+}
+
+func TestRecoverOfAWholeFileIsACopy(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{"tree.fs", "undone.fs", "python2.fs"} {
+		fresh, all, report, err := salvage(t, place(t, name, ""), filestorage.InspectOptions{Opaque: name != "tree.fs"})
+		if err != nil || len(all) > 0 || report.LostBytes != 0 {
+			t.Errorf("%s: %v, %+v, %v", name, all, report, err)
+		}
+		if string(read(t, fresh)) != string(golden(t, name)) {
+			t.Errorf("%s: the copy differs", name)
+		}
+	}
+	// Python's two records of an object in one transaction point to the same one.
+	from := place(t, "packed.fs", "")
+	fresh, all, _, err := salvage(t, from, filestorage.InspectOptions{Opaque: true})
+	if err != nil || len(all) > 0 {
+		t.Errorf("%v, %v", all, err)
+	}
+	if diff := cmp.Diff(dumpFile(t, fresh), dumpFile(t, from)); diff != "" {
+		t.Errorf("(-copy +original):\n%s", diff)
+	}
+}
+
+func TestRecoverKeepsAllTransactionsOutsideTheDamage(t *testing.T) {
+	t.Parallel()
+	tids, want := transactionsOf(t, place(t, "tree.fs", ""))
+	for _, whole := range []bool{false, true} {
+		for _, d := range damages() {
+			t.Run(fmt.Sprintf("%s, whole=%v", d.name, whole), func(t *testing.T) {
+				t.Parallel()
+				path := d.place(t)
+				before := read(t, path)
+				fresh, all, report, err := salvage(t, path, filestorage.InspectOptions{WholeOnly: whole})
+				if d.none {
+					wantErr[*storage.InvalidError](t, err)
+					if _, err := os.Stat(fresh); !errors.Is(err, fs.ErrNotExist) {
+						t.Errorf("something is left: %v", err)
+					}
+					return
+				}
+				if err != nil {
+					t.Fatal(err)
+				}
+				if string(read(t, path)) != string(before) {
+					t.Error("the damaged file changed")
+				}
+				_, got := transactionsOf(t, fresh)
+				if report.Transactions != int64(len(got)) {
+					t.Errorf("the report counts %d transactions, there are %d", report.Transactions, len(got))
+				}
+				for i, tid := range tids {
+					hit := slices.Contains(d.hit, i+1)
+					if !hit && got[tid] != want[tid] {
+						t.Errorf("transaction %d (-got +want):\n%s\n%v", i+1, cmp.Diff(got[tid], want[tid]), all)
+					}
+					// What only references tell is for Check to find.
+					if hit && got[tid] != want[tid] && len(all) == 0 && d.kinds[0] != "dangling" {
+						t.Errorf("transaction %d is not what it was, and nothing was said", i+1)
+					}
+					delete(got, tid)
+				}
+				for tid := range got {
+					t.Errorf("there is a transaction %v that never was", tid)
+				}
+				after, _ := check(t, fresh, filestorage.InspectOptions{})
+				for _, f := range after {
+					if f.Kind != "dangling" || len(d.hit) == 0 {
+						t.Errorf("the new file has %+v", f)
+					}
+				}
+			})
+		}
+	}
+}
+
+func TestRecoverNamesWhatIsLost(t *testing.T) {
+	t.Parallel()
+	lost := func(name string, opts filestorage.InspectOptions) (bytes int64, objects []string) {
+		i := slices.IndexFunc(damages(), func(d damage) bool { return d.name == name })
+		_, all, report, err := salvage(t, damages()[i].place(t), opts)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, f := range all {
+			if f.Kind == "lost" && f.Object {
+				objects = append(objects, fmt.Sprintf("%d@%d", f.OID, f.TID>>32&0xff))
+			}
+		}
+		return report.LostBytes, objects
+	}
+	for _, c := range []struct {
+		name    string
+		whole   bool
+		bytes   int64
+		objects []string
+	}{
+		{"pickle of zeros", false, 42 + 3111, []string{"5@10"}},
+		{"pickle of zeros", true, 3565, []string{"5@10", "6@10", "2@10"}},
+		{"status c at the end", false, 3700, []string{"2@15", "5@15", "11@15"}},
+		{"back pointer ahead", false, 0, []string{"1@4"}},
+		{"back pointer to what is damaged", false, 42 + 183, []string{"1@4"}},
+		{"two transactions of zeros", false, 3565 + 3592, nil},
+		{"tid earlier, of no record", false, 44, nil},
+		{"header", false, 0, nil},
+	} {
+		if c.name == "header" {
+			c.name, c.bytes = "a header of zeros", 3619-(42+163)-(42+3165)-(42+103)
+		}
+		bytes, objects := lost(c.name, filestorage.InspectOptions{WholeOnly: c.whole})
+		slices.Sort(objects)
+		slices.Sort(c.objects)
+		if bytes != c.bytes {
+			t.Errorf("%s: %d bytes lost, want %d", c.name, bytes, c.bytes)
+		}
+		if diff := cmp.Diff(objects, c.objects); diff != "" {
+			t.Errorf("%s: objects (-got +want):\n%s", c.name, diff)
+		}
+	}
+}
+
+// Back pointers follow records that have moved, and what they repeat is copied if the
+// record itself is not.
+func TestRecoverMovesPointers(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "Data.fs")
+	s := openFor(t, path, filestorage.Options{Durability: filestorage.NoSync})
+	put(t, s, 9, strings.Repeat("in the way", 1000))
+	put(t, s, 1, "one")
+	undoTxn(t, s, put(t, s, 1, "changed"))
+	put(t, s, 2, "two")
+	undoTxn(t, s, put(t, s, 2, "changed"))
+	b := read(t, path)
+	p := placesOf(b)
+	clear(b[p.txn[1]:p.txn[2]])            // all that follows moves
+	put64(b, p.txn[5], 0x03fb7b0000000000) // out of order in its header,
+	put64(b, p.records[5][0]+inRecTID, 5)  // and in its record: lost, but readable
+	damaged := filepath.Join(t.TempDir(), "Data.fs")
+	write(t, damaged, b)
+	fresh, all, _, err := salvage(t, damaged, filestorage.InspectOptions{Opaque: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	r := openFor(t, fresh, filestorage.Options{ReadOnly: true})
+	if one, two := current(t, r, 1), current(t, r, 2); one != "one" || two != "two" {
+		t.Errorf("objects are %q and %q: %v", one, two, all)
+	}
+}
+
+func TestRecoverRefuses(t *testing.T) {
+	t.Parallel()
+	path := place(t, "tree.fs", "")
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	fresh := filepath.Join(t.TempDir(), "Fresh.fs")
+	if _, err := filestorage.Recover(ctx, path, fresh, filestorage.InspectOptions{}); !errors.Is(err, context.Canceled) {
+		t.Errorf("an ended context: %v", err)
+	}
+	if _, err := os.Stat(fresh); !errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("something is left: %v", err)
+	}
+	for _, there := range []string{fresh + ".index", fresh} {
+		write(t, there, []byte("precious"))
+		_, err := filestorage.Recover(t.Context(), path, fresh, filestorage.InspectOptions{})
+		wantErr[*storage.InvalidError](t, err)
+		if string(read(t, there)) != "precious" {
+			t.Error("it was overwritten")
+		}
+		if err := os.Remove(there); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, err := filestorage.Recover(t.Context(), path+"x", fresh, filestorage.InspectOptions{}); !errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("a missing file: %v", err)
+	}
+}
+
+// A byte that has changed within a text leaves a pickle, and the copy has no checksums: whoever is not told now will never be.
+func TestRecoverTellsOfDamageThatOnlyAChecksumShows(t *testing.T) {
+	t.Parallel()
+	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
+	first, second := put(t, s, 1, storagetest.Pickled("salary: 1000")), put(t, s, 2, storagetest.Pickled("another"))
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	damaged := filepath.Join(t.TempDir(), "Data.fs")
+	write(t, damaged, []byte(strings.Replace(string(read(t, s.Name())), "salary: 1000", "salary: 9000", 1)))
+	for whole, want := range map[bool][]storage.TID{false: {first, second}, true: {second}} {
+		fresh, all, report, err := salvage(t, damaged, filestorage.InspectOptions{WholeOnly: whole})
+		if err != nil || report.Findings == 0 || all[0].Kind != "checksum" || all[0].TID != first {
+			t.Errorf("whole=%v: found %+v (%v)", whole, all, err)
+		}
+		if got, _ := transactionsOf(t, fresh); !slices.Equal(got, want) {
+			t.Errorf("whole=%v: copied %v, want %v", whole, got, want)
+		}
+	}
+}
+
+// blobDatabase makes a database with blobs, closed, of the layout that prepare makes:
+// object 1 has two revisions, the second of which was undone, object 2 is no blob, and
+// the blob of object 3 is missing.
+func blobDatabase(t testing.TB, prepare func(t testing.TB, dir string)) (path string, tids []storage.TID) {
+	t.Helper()
+	path = filepath.Join(t.TempDir(), "Data.fs")
+	if prepare != nil {
+		prepare(t, path+".blobs")
+	}
+	s := openBlobs(t, path, filestorage.Options{Durability: filestorage.NoSync})
+	tids = append(tids, putBlob(t, s, 1, "first"), putBlob(t, s, 1, "second"))
+	tids = append(tids, undoTxn(t, s, tids[1]), put(t, s, 2, "\x80\x03cx\ny\nq\x00.\x80\x03N."), putBlob(t, s, 3, "missing"))
+	missing, err := s.BlobPath(t.Context(), 3, tids[4])
+	if err == nil {
+		err = os.Remove(missing)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	return path, tids
+}
+
+func TestRecoverTakesBlobsOver(t *testing.T) {
+	t.Parallel()
+	for name, prepare := range map[string]func(testing.TB, string){"bushy": nil, "lawn": lawn} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			path, tids := blobDatabase(t, prepare)
+			blobs := filepath.Join(t.TempDir(), "fresh")
+			fresh, all, report, err := salvage(t, path, filestorage.InspectOptions{BlobDir: path + ".blobs", FreshBlobDir: blobs})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if len(all) != 1 || all[0].Kind != "blob" || all[0].OID != 3 || all[0].TID != tids[4] || report.Blobs != 3 {
+				t.Errorf("%+v, %+v", all, report)
+			}
+			if layout := string(read(t, filepath.Join(blobs, ".layout"))); layout != name {
+				t.Errorf("the layout is %q", layout)
+			}
+			if diff := cmp.Diff(read(t, fresh), read(t, path)); diff != "" {
+				t.Errorf("the copy differs:\n%s", diff)
+			}
+			s := openFor(t, fresh, filestorage.Options{BlobDir: blobs})
+			wantBlob(t, s, 1, tids[0], "first")
+			wantBlob(t, s, 1, tids[1], "second")
+			wantBlob(t, s, 1, tids[2], "first")
+			wantNoBlob(t, s, 3, tids[4])
+			after, rest := check(t, fresh, filestorage.InspectOptions{BlobDir: blobs})
+			if len(after) != 1 || after[0].Kind != "blob" || rest.Warnings != 0 {
+				t.Errorf("Check of the copy: %+v", after)
+			}
+		})
+	}
+}
+
+// The blobs of transactions that are not copied are not either, and those of copied
+// ones are.
+func TestRecoverLeavesBlobsOfLostTransactions(t *testing.T) {
+	t.Parallel()
+	path, tids := blobDatabase(t, nil)
+	b := read(t, path)
+	at := strings.Index(string(b), blobRecord) + len(blobRecord)
+	at += strings.Index(string(b[at:]), blobRecord)
+	copy(b[at:], "no pickle")
+	write(t, path, b)
+	blobs := filepath.Join(t.TempDir(), "fresh")
+	opts := filestorage.InspectOptions{BlobFile: bushy(path + ".blobs"), FreshBlobDir: blobs}
+	fresh, _, report, err := salvage(t, path, opts)
+	if err != nil || report.Blobs != 2 {
+		t.Errorf("%+v, %v", report, err)
+	}
+	s := openFor(t, fresh, filestorage.Options{BlobDir: blobs})
+	wantBlob(t, s, 1, tids[0], "first")
+	wantNoBlob(t, s, 1, tids[1])
+	wantBlob(t, s, 1, tids[2], "first")
+}
+
+// bushy returns the function that names the blobs in a bushy directory.
+func bushy(dir string) func(storage.OID, storage.TID) string {
+	return func(oid storage.OID, tid storage.TID) string {
+		return filepath.Join(dir, bushyPath(byte(oid), tid))
+	}
+}
+
+func TestRecoverNeedsBothBlobDirectories(t *testing.T) {
+	t.Parallel()
+	path, _ := blobDatabase(t, nil)
+	for name, opts := range map[string]filestorage.InspectOptions{
+		"no new one":    {BlobDir: path + ".blobs"},
+		"no old one":    {FreshBlobDir: filepath.Join(t.TempDir(), "fresh")},
+		"one is in use": {BlobDir: path + ".blobs", FreshBlobDir: t.TempDir()},
+	} {
+		fresh, _, _, err := salvage(t, path, opts)
+		wantErr[*storage.InvalidError](t, err)
+		if _, err := os.Stat(fresh); err == nil {
+			t.Errorf("%s: there is a new file", name)
+		}
+	}
+	// What is no FileStorage leaves no directory.
+	none := filepath.Join(t.TempDir(), "none")
+	write(t, none, []byte("none"))
+	blobs := filepath.Join(t.TempDir(), "fresh")
+	_, _, _, err := salvage(t, none, filestorage.InspectOptions{BlobDir: path + ".blobs", FreshBlobDir: blobs})
+	wantErr[*storage.InvalidError](t, err)
+	if _, err := os.Stat(blobs); err == nil {
+		t.Error("the directory was left")
+	}
+}
+
+func TestCheckWarnsOfBlobsThatBelongToNothing(t *testing.T) {
+	t.Parallel()
+	path, tids := blobDatabase(t, nil)
+	dir := path + ".blobs"
+	for _, name := range []string{bushyPath(1, 5), bushyPath(9, tids[0]), bushyPath(2, tids[4]+1), "tmp/raidstorage-1.tmp", "tmp/BUCpython"} {
+		mkdir(t, filepath.Dir(filepath.Join(dir, name)))
+		write(t, filepath.Join(dir, name), []byte("x"))
+	}
+	write(t, path+".pack", []byte("x"))
+	names := func(live bool) (got []string) {
+		all, report := checkAll(t, path, filestorage.InspectOptions{BlobDir: dir, Live: live})
+		for _, f := range all {
+			if f.Warning {
+				_, name, _ := strings.Cut(f.Text, path)
+				name, _, _ = strings.Cut(name, ":")
+				got = append(got, f.Kind+" "+name)
+			}
+		}
+		if report.Findings != 1 || report.Warnings != int64(len(got)) { // the one is the missing blob
+			t.Errorf("%+v", report)
+		}
+		return got
+	}
+	want := []string{
+		"temporary .pack", "temporary .blobs/tmp/BUCpython", "temporary .blobs/tmp/raidstorage-1.tmp",
+		"orphan .blobs/" + bushyPath(1, 5), "orphan .blobs/" + bushyPath(2, tids[4]+1), "orphan .blobs/" + bushyPath(9, tids[0]),
+	}
+	if diff := cmp.Diff(names(false), want); diff != "" {
+		t.Errorf("(-got +want):\n%s", diff)
+	}
+	if diff := cmp.Diff(names(true), []string{want[3], want[5]}); diff != "" {
+		t.Errorf("live (-got +want):\n%s", diff)
+	}
+}

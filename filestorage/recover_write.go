@@ -1,0 +1,408 @@
+package filestorage
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"slices"
+	"sort"
+
+	"github.com/zeoraid/raidstorage/internal/blobdir"
+	"github.com/zeoraid/raidstorage/internal/oidindex"
+	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// write appends b to the new file; the bufio.Writer keeps its error for Flush.
+func (s *salvager) write(b []byte) {
+	_, _ = s.b.Write(b)
+	s.at += int64(len(b))
+}
+
+// emptyTxn is a transaction without records that was written after the last one with some.
+// Nothing but its neighbours tells whether its id is right, and damage may have hidden them.
+type emptyTxn struct {
+	old             txnHeader
+	at              int64 // in the new file
+	wrote, greatest storage.TID
+}
+
+// dropOutOfOrder takes those of s.bare back that a transaction with this tid, which comes now, shows
+// to be out of order.
+func (s *salvager) dropOutOfOrder(tid storage.TID) error {
+	if len(s.empty) == 0 || tid <= s.empty[0].wrote {
+		return nil
+	}
+	i := slices.IndexFunc(s.empty, func(b emptyTxn) bool { return b.old.tid >= tid })
+	if i < 0 {
+		return nil
+	}
+	s.lastWritten, s.greatest = s.empty[i].wrote, s.empty[i].greatest
+	if err := s.truncate(s.empty[i].at); err != nil {
+		return err
+	}
+	for _, b := range s.empty[i:] {
+		s.report.Transactions--
+		s.lose(Finding{Offset: b.old.pos, Length: b.old.next() - b.old.pos, TID: b.old.tid, Text: reasonOutOfOrder})
+	}
+	s.empty = s.empty[:i]
+	return nil
+}
+
+// truncate ends the new file at at.
+func (s *salvager) truncate(at int64) error {
+	if err := s.b.Flush(); err != nil {
+		return err
+	}
+	s.at = at
+	if err := s.out.Truncate(at); err != nil {
+		return err
+	}
+	_, err := s.out.Seek(at, io.SeekStart)
+	return err
+}
+
+// begin writes the header of a transaction that was old in the old file.
+func (s *salvager) begin(old txnHeader, meta *storage.Meta) error {
+	if err := s.dropOutOfOrder(meta.TID); err != nil {
+		return err
+	}
+	switch old.status {
+	case storage.StatusNormal, storage.StatusPacked:
+		meta.Status = old.status
+	default:
+		meta.Status = storage.StatusNormal
+	}
+	s.lostBefore = s.report.LostBytes
+	length := old.length - int64(old.extLen-len(meta.Extension)) // the copy has no seals
+	s.txn = txnHeader{pos: s.at, tid: meta.TID, status: meta.Status, length: length}
+	s.oldPos = old.pos
+	s.undo, s.undoMove, s.kept, s.dropped = s.undo[:0], slices.Clone(s.moved[max(0, len(s.moved)-1):]), 0, 0
+	s.undoLen = len(s.moved)
+	if s.blobs != nil {
+		s.blobs.pending = s.blobs.pending[:0]
+	}
+	s.write(appendTxnHeader(nil, meta.Status, length, meta))
+	return nil
+}
+
+// finish ends the transaction, or takes it back if nothing is left of it.
+func (s *salvager) finish() error {
+	if s.dropped > 0 && (s.kept == 0 || s.opts.WholeOnly) {
+		return s.rollBack()
+	}
+	length := s.at - s.txn.pos
+	s.write(appendLength(nil, length))
+	if s.kept > 0 {
+		s.empty = s.empty[:0]
+	} else {
+		old := s.txn
+		old.pos = s.oldPos
+		s.empty = append(s.empty, emptyTxn{old, s.txn.pos, s.lastWritten, s.greatest})
+	}
+	s.lastWritten, s.greatest = s.txn.tid, max(s.greatest, s.txn.tid)
+	s.report.Transactions++
+	s.report.Records += int64(s.kept)
+	if err := s.linkBlobs(); err != nil {
+		return err
+	}
+	if length == s.txn.length {
+		return nil
+	}
+	if err := s.b.Flush(); err != nil {
+		return err
+	}
+	_, err := s.out.WriteAt(binary.BigEndian.AppendUint64(nil, uint64(length)), s.txn.pos+8)
+	return err
+}
+
+// rollBack undoes begin and all since.
+func (s *salvager) rollBack() error {
+	if s.txn.length > 0 {
+		s.report.LostBytes = s.lostBefore // what is in it was counted by itself
+		s.lose(Finding{Offset: s.oldPos, Length: s.txn.length + trailerLen, TID: s.txn.tid, Text: "a damaged transaction"})
+	}
+	for _, e := range slices.Backward(s.undo) {
+		s.loseObject(recordHeader{pos: s.oldPos, oid: e.OID, tid: s.txn.tid}, "a revision of the object, in a damaged transaction")
+		if e.Pos == 0 {
+			s.index.Remove(e.OID)
+		} else {
+			s.index.Set(e.OID, e.Pos)
+		}
+	}
+	s.moved = append(s.moved[:s.undoLen-len(s.undoMove)], s.undoMove...)
+	s.gap = true
+	return s.truncate(s.txn.pos)
+}
+
+// record copies a record of the old file, if its data can be read.
+func (s *salvager) record(ctx context.Context, it *recordSpan) error {
+	rec := recordHeader{pos: s.at, oid: it.oid, tid: s.txn.tid, prev: s.index.Get(it.oid), txn: s.txn.pos, size: it.size}
+	if it.prev == 0 && s.txn.status == storage.StatusPacked {
+		rec.prev = 0 // as packing leaves it
+	}
+	if to := s.movedTo(it.prev); to != 0 && to != rec.prev && rec.prev < s.txn.pos {
+		s.found(Finding{Kind: kindPrevious, Offset: it.pos, Length: it.length(), TID: it.tid, OID: it.oid, Object: true,
+			Text: "previous-record pointer is wrong, or the record belongs to another object"})
+	}
+	source := it.recordHeader
+	switch {
+	case it.size > 0:
+		ok, err := s.readable(source)
+		if err != nil {
+			return err
+		}
+		if !ok {
+			s.dropped++
+			s.report.LostBytes += it.length()
+			s.loseObject(it.recordHeader, "a revision of the object: its data is not a valid pair of pickles")
+			return nil
+		}
+	case it.back != 0 || it.badBack:
+		var err error
+		if rec.back, source, err = s.pointer(ctx, it); err != nil {
+			return err
+		}
+		if rec.size = source.size; rec.back == 0 && rec.size == 0 && source.pos == 0 {
+			s.loseObject(it.recordHeader, "the object's data, which this record reuses from a lost record: the object no longer exists")
+		}
+	}
+	s.write(appendRecordHeader(nil, &rec))
+	if rec.size > 0 {
+		if err := s.copyData(source); err != nil {
+			return err
+		}
+	}
+	if s.blobs != nil && (rec.size > 0 || rec.back != 0) {
+		if err := s.blobOf(ctx, it); err != nil {
+			return err
+		}
+	}
+	s.kept++
+	s.undo = append(s.undo, oidindex.Entry{OID: rec.oid, Pos: s.index.Get(rec.oid)})
+	s.index.Set(rec.oid, rec.pos)
+	s.recordMove(it.pos, it.next, rec.pos)
+	return nil
+}
+
+// pointer returns what becomes of a record's back pointer: a pointer into the new
+// file, or, if what it pointed to was not copied, the record with the data in the old
+// one, with size 0 if there are none. Its pos is 0 if they are lost.
+func (s *salvager) pointer(ctx context.Context, it *recordSpan) (back int64, source recordHeader, err error) {
+	if it.badBack {
+		return 0, recordHeader{}, nil
+	}
+	_, bad, err := s.headerAt(it.back, it.oid, it.tid)
+	if err != nil {
+		return 0, recordHeader{}, err
+	}
+	if bad != "" {
+		s.found(Finding{Kind: kindBack, Offset: it.pos, TID: it.tid, OID: it.oid, Object: true, Text: bad})
+		return 0, recordHeader{}, nil
+	}
+	if to := s.movedTo(it.back); to != 0 {
+		return to, recordHeader{}, nil
+	}
+	source, bad, err = s.dataOf(ctx, it.recordHeader)
+	if bad != "" || err != nil {
+		return 0, recordHeader{}, err
+	}
+	if source.size > 0 {
+		ok, err := s.readable(source)
+		if !ok || err != nil {
+			return 0, recordHeader{}, err
+		}
+	}
+	return 0, source, nil
+}
+
+// readable tells whether the data of rec are pickles, and leaves them in s.data. Data
+// too long to look at are believed.
+func (s *salvager) readable(rec recordHeader) (bool, error) {
+	s.data = s.data[:0]
+	if rec.size > maxInspectedData {
+		return true, nil
+	}
+	if err := s.load(rec, rec.size); err != nil || s.opts.Opaque || pickleref.Encoded(s.data) {
+		return err == nil, err
+	}
+	var err error
+	s.refs, err = s.pickles.References(s.refs[:0], s.data)
+	return err == nil, nil
+}
+
+// copyData writes the data of rec, which readable has left in s.data if they are not
+// too long.
+func (s *salvager) copyData(rec recordHeader) error {
+	if len(s.data) > 0 {
+		s.write(s.data)
+		return nil
+	}
+	n, err := io.Copy(s.b, io.NewSectionReader(s.f, rec.data(), rec.size))
+	s.at += n
+	if err == nil && n != rec.size {
+		err = io.ErrUnexpectedEOF
+	}
+	return err
+}
+
+// recordMove remembers that the record at from, which ends at to, went to pos.
+func (s *salvager) recordMove(from, to, pos int64) {
+	if n := len(s.moved); n > 0 && !s.gap && s.moved[n-1].delta == pos-from && s.moved[n-1].to <= from {
+		s.moved[n-1].to = to
+		return
+	}
+	s.moved = append(s.moved, movedRange{from, to, pos - from})
+	s.gap = false
+}
+
+// movedTo returns where the record at pos of the old file is in the new one, 0 if it
+// was not copied.
+func (s *salvager) movedTo(pos int64) int64 {
+	i := sort.Search(len(s.moved), func(i int) bool { return s.moved[i].to > pos })
+	if i == len(s.moved) || pos < s.moved[i].from {
+		return 0
+	}
+	return pos + s.moved[i].delta
+}
+
+// blobSalvage takes blobs over to a new directory.
+type blobSalvage struct {
+	file    func(storage.OID, storage.TID) string // where a blob was
+	filter  *blobFilter
+	fresh   *blobDir
+	pending []salvagedBlob // of the transaction being written
+}
+
+// salvagedBlob is a blob of a record that is copied.
+type salvagedBlob struct {
+	blobName
+	from    string // empty if it is missing
+	missing Finding
+}
+
+// newBlobSalvage makes the directory that opts names, with the layout of the old one;
+// nil if there are no blobs to look for.
+func newBlobSalvage(opts *InspectOptions) (*blobSalvage, error) {
+	if opts.FreshBlobDir == "" && opts.BlobDir == "" && opts.BlobFile == nil {
+		return nil, nil
+	}
+	invalid := func(reason string) error { return &storage.InvalidError{Op: "recover", Reason: reason} }
+	if opts.FreshBlobDir == "" {
+		return nil, invalid("no blob directory was given for the new file")
+	}
+	b := &blobSalvage{file: opts.BlobFile}
+	lawn := false
+	if opts.BlobDir != "" {
+		old, err := openBlobDir(opts.BlobDir, true, false)
+		if err != nil {
+			return nil, err
+		}
+		b.file, b.filter, lawn = old.file, newBlobFilter(old), old.isLawn()
+	}
+	if b.file == nil {
+		return nil, invalid("no source blob directory was given")
+	}
+	if err := os.Mkdir(opts.FreshBlobDir, privateDir); err != nil {
+		if errors.Is(err, fs.ErrExist) {
+			err = errors.Join(invalid(opts.FreshBlobDir+" already exists"), err)
+		}
+		return nil, err
+	}
+	var err error
+	if old, missing := os.Stat(opts.BlobDir); missing == nil { // whoever uses that is to use this one
+		err = errors.Join(os.Chmod(opts.FreshBlobDir, old.Mode().Perm()), osfile.ChownLike(opts.FreshBlobDir, old))
+	}
+	if err == nil {
+		err = b.open(opts.FreshBlobDir, lawn)
+	}
+	if err != nil {
+		return nil, errors.Join(err, os.RemoveAll(opts.FreshBlobDir))
+	}
+	return b, nil
+}
+
+func (b *blobSalvage) open(path string, lawn bool) (err error) {
+	if lawn {
+		d := blobDir{path: path, sync: true, syncFile: (*os.File).Sync}
+		if err := d.writeMarker(blobdir.Marker, blobdir.Lawn); err != nil {
+			return err
+		}
+	}
+	b.fresh, err = openBlobDir(path, false, true)
+	return err
+}
+
+// remove removes the new directory, after an error.
+func (b *blobSalvage) remove() error {
+	if b == nil {
+		return nil
+	}
+	return os.RemoveAll(b.fresh.path)
+}
+
+// blobOf looks for the blob of a record that was copied. Its file is named after the
+// transaction; if the two differ, the record may know its name better.
+func (s *salvager) blobOf(ctx context.Context, it *recordSpan) error {
+	b := s.blobs
+	name := blobName{it.oid, s.txn.tid}
+	if b.filter.mayHave(it.oid) {
+		for _, tid := range []storage.TID{s.txn.tid, it.tid} {
+			path := b.file(it.oid, tid)
+			if path == "" {
+				return nil
+			}
+			_, err := os.Stat(path)
+			if err == nil {
+				b.pending = append(b.pending, salvagedBlob{blobName: name, from: osfile.RealPath(path)})
+				return nil
+			}
+			if !isMissing(err) {
+				return err
+			}
+		}
+	}
+	is, err := s.isBlob(ctx, it)
+	if is {
+		b.pending = append(b.pending, salvagedBlob{blobName: name, missing: Finding{
+			Kind: kindBlob, Offset: it.pos, TID: s.txn.tid, OID: it.oid, Object: true,
+			Text: "blob file is missing; the record was copied without it",
+		}})
+	}
+	return err
+}
+
+// isBlob tells whether the class of the record is that of blobs.
+func (s *salvager) isBlob(ctx context.Context, it *recordSpan) (bool, error) {
+	source, bad, err := s.dataOf(ctx, it.recordHeader)
+	if bad != "" || err != nil || source.size == 0 || source.size > maxBlobRecord {
+		return false, err
+	}
+	if err := s.load(source, source.size); err != nil {
+		return false, err
+	}
+	return pickleref.IsBlob(s.data), nil
+}
+
+// linkBlobs puts the blobs of a transaction that was written into the new directory.
+func (s *salvager) linkBlobs() error {
+	if s.blobs == nil {
+		return nil
+	}
+	for _, b := range s.blobs.pending {
+		if b.from == "" {
+			s.found(b.missing)
+			continue
+		}
+		if err := s.blobs.fresh.linkDurably(b.from, b.blobName); err != nil {
+			return err
+		}
+		s.report.Blobs++
+	}
+	s.blobs.pending = s.blobs.pending[:0]
+	return nil
+}

@@ -1,0 +1,680 @@
+package filestorage
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"fmt"
+
+	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/pickle"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// The walker reads a file that may be damaged anywhere. The scanner that opens files
+// stops at the first flaw; the walker tells what is wrong and goes on. What it relies
+// on is said twice or more in the format:
+//
+//   - A transaction's length stands at its beginning and at its end. If they differ,
+//     the records decide which is right: each holds the position of its transaction.
+//   - If no end can be found that way, the bytes up to the next whole transaction are
+//     lost: one whose lengths agree and whose first record points to it.
+//   - A tid stands in the header and in every record. Of tids that do not rise, those
+//     of the following transactions decide which is out of place.
+//
+// Each step takes time in proportion to the bytes that it goes over, and none goes
+// over the same bytes more than a few times, whatever the file holds.
+
+// walker reads pieces of a file, and records of pieces. It is for one goroutine.
+type walker struct {
+	w     window
+	end   int64       // of the file when it was opened
+	last  storage.TID // of the last transaction in order
+	live  bool        // see InspectOptions.Live
+	found func(Finding)
+	small [maxRecordHeaderLen]byte // for what is not in the window
+}
+
+// segment is a part of the file: a transaction, or bytes that are none.
+type segment struct {
+	txnHeader
+	next     int64 // where the next piece begins
+	complete bool  // it is a transaction, else lost bytes
+	inOrder  bool  // its tid is what was written, or is later than all before and fits those after
+	// tail is true for lost bytes, and for an unfinished transaction, that no whole
+	// transaction follows: most likely a write that never ended.
+	tail    bool
+	damaged bool // there was a finding in the header or trailer
+	badMeta bool // the lengths of user, description and extension are wrong
+}
+
+// next reads the piece at pos, which is before the end.
+func (w *walker) next(ctx context.Context, pos int64) (segment, error) {
+	p := segment{txnHeader: txnHeader{pos: pos}}
+	if err := ctx.Err(); err != nil {
+		return p, err
+	}
+	if w.end-pos < minTxnLen {
+		w.markLost(&p, w.end, true)
+		return p, nil
+	}
+	b, err := w.peek(pos, txnHeaderLen)
+	if err != nil {
+		return p, err
+	}
+	var length uint64
+	p.txnHeader, length = decodeTxnHeader(b, pos)
+	known, err := w.extent(ctx, &p, length)
+	if err != nil {
+		return p, err
+	}
+	if !known {
+		next, err := w.resync(ctx, pos+1)
+		if err == nil {
+			w.markLost(&p, max(next, 0), next < 0)
+		}
+		return p, err
+	}
+	p.complete, p.next = true, p.txnHeader.next()
+	return p, w.checkHeader(ctx, &p)
+}
+
+// markLost makes p lost bytes up to next, or, as tail, up to the end.
+func (w *walker) markLost(p *segment, next int64, tail bool) {
+	p.next, p.tail, p.damaged = next, tail, true
+	f := Finding{Kind: kindLength, Offset: p.pos, TID: p.tid, Text: "no complete transaction between this offset and the next transaction"}
+	if tail {
+		p.next = w.end
+		f.Kind, f.Text = kindTruncated, "the file ends with bytes that do not form a complete transaction"
+	}
+	f.Length = p.next - p.pos
+	if !tail || !w.live {
+		w.found(f)
+	}
+}
+
+// extent finds out where the transaction ends, whose header says length, and tells
+// whether it could.
+func (w *walker) extent(ctx context.Context, p *segment, length uint64) (bool, error) {
+	fits := length >= uint64(minTxnLen-trailerLen) && length <= uint64(w.end-p.pos-trailerLen)
+	if fits {
+		p.length = int64(length)
+		same, err := w.trailerIs(p.pos+p.length, length)
+		if same || err != nil {
+			// A header that claims more metadata than fits has wrong lengths of that.
+			return same, err
+		}
+	}
+	wrong := func(text string) {
+		p.damaged = true
+		w.found(Finding{Kind: kindLength, Offset: p.pos, TID: p.tid, Text: text})
+	}
+	q, err := w.recordsEnd(ctx, p.txnHeader)
+	if err != nil {
+		return false, err
+	}
+	if q > p.records() {
+		if fits && q == p.pos+p.length {
+			wrong("wrong length in the transaction trailer")
+			return true, nil
+		}
+		same, err := w.trailerIs(q, uint64(q-p.pos))
+		if err != nil {
+			return false, err
+		}
+		if same {
+			p.length = q - p.pos
+			wrong("wrong length in the transaction header")
+			return true, nil
+		}
+	}
+	if fits && p.headerLen() <= p.length && p.txnHeader.next() < w.end {
+		follows, err := w.completeAt(p.txnHeader.next())
+		if follows {
+			wrong("wrong length in the transaction trailer")
+		}
+		return follows, err
+	}
+	return false, nil
+}
+
+// trailerIs tells whether the 8 bytes at off are length.
+func (w *walker) trailerIs(off int64, length uint64) (bool, error) {
+	if off+trailerLen > w.end {
+		return false, nil
+	}
+	b, err := w.peek(off, trailerLen)
+	return err == nil && binary.BigEndian.Uint64(b) == length, err
+}
+
+// recordsEnd follows the records of the transaction and returns where the last one ends.
+func (w *walker) recordsEnd(ctx context.Context, h txnHeader) (int64, error) {
+	for q, n := h.records(), 0; ; n++ {
+		if n%1024 == 1023 && ctx.Err() != nil {
+			return 0, ctx.Err()
+		}
+		rec, ok, err := w.recordOf(q, w.end-trailerLen, h.pos)
+		if !ok || err != nil {
+			return q, err
+		}
+		q = rec.next()
+	}
+}
+
+// recordOf reads the record at pos, which must end at or before end, and tells
+// whether it is a flawless one of the transaction at txn.
+func (w *walker) recordOf(pos, end, txn int64) (recordHeader, bool, error) {
+	if end-pos < maxRecordHeaderLen-pointerLen+1 {
+		return recordHeader{}, false, nil
+	}
+	b, err := w.peek(pos, int(min(maxRecordHeaderLen, end-pos)))
+	if err != nil {
+		return recordHeader{}, false, err
+	}
+	rec, bad := parseRecordHeader(b, pos, end)
+	return rec, bad == nil && rec.txn == txn, nil
+}
+
+// peek returns n ≤ maxRecordHeaderLen bytes at off, valid until the next call. It
+// moves the window only onwards.
+func (w *walker) peek(off int64, n int) ([]byte, error) {
+	if off >= w.w.off {
+		return w.w.at(off, n)
+	}
+	b := w.small[:n]
+	return b, osfile.ReadFull(w.w.r, b, off)
+}
+
+// checkHeader looks at status and tid of a transaction whose extent is known.
+func (w *walker) checkHeader(ctx context.Context, p *segment) error {
+	flaw := func(kind, text string) {
+		p.damaged = true
+		w.found(Finding{Kind: kind, Offset: p.pos, Length: p.next - p.pos, TID: p.tid, Text: text})
+	}
+	switch p.status {
+	case storage.StatusNormal, storage.StatusPacked, statusUndone:
+	case statusCheckpoint:
+		next, err := w.resync(ctx, p.next)
+		if err != nil {
+			return err
+		}
+		if next < 0 {
+			p.tail, p.next = true, w.end
+			if p.damaged = true; !w.live {
+				flaw(kindUnfinished, "the transaction was voted but not finished; the next open for writing removes it")
+			}
+			return nil
+		}
+		flaw(kindStatus, "unfinished transaction is followed by other transactions")
+	default:
+		flaw(kindStatus, fmt.Sprintf("transaction status is %q", byte(p.status)))
+	}
+	switch {
+	case p.tid == 0 || p.tid > storage.MaxTID:
+		flaw(kindTID, "invalid transaction id")
+		return nil
+	case p.tid > storage.MaxGivenTID:
+		flaw(kindTID, `transaction id is too large to allow later commits; "zeoraid fs recover" assigns a new id in its copy`)
+		return nil
+	}
+	genuine, err := w.recordsAgree(p)
+	if err != nil {
+		return err
+	}
+	if genuine {
+		if p.tid <= w.last {
+			w.found(Finding{Kind: kindTID, Offset: p.pos, Length: p.next - p.pos, TID: p.tid, Warning: true,
+				Text: fmt.Sprintf("transaction id is not later than the preceding id %v: a clock was wrong, or the transaction was copied", w.last)})
+		}
+		p.inOrder, w.last = true, p.tid
+		return nil
+	}
+	if p.tid <= w.last {
+		flaw(kindTID, fmt.Sprintf("transaction id is not later than the preceding id %v", w.last))
+		return nil
+	}
+	outlier, err := w.isOutlier(p.txnHeader)
+	if err != nil {
+		return err
+	}
+	if outlier {
+		flaw(kindTID, "transaction id is later than the ids of the following transactions")
+		return nil
+	}
+	p.inOrder, w.last = true, p.tid
+	return nil
+}
+
+// recordsAgree tells whether the first record of p has its tid: then that is what was
+// written, in order or not.
+func (w *walker) recordsAgree(p *segment) (bool, error) {
+	rec, ok, err := w.recordOf(p.records(), p.end(), p.pos)
+	return ok && rec.tid == p.tid, err
+}
+
+// lookahead is how many following transactions decide on a tid.
+const lookahead = 8
+
+// isOutlier tells whether more of the following tids are between the last one and h's
+// than after h's. Without records it is the next one that decides, so that the copy which
+// Recover makes is judged as it was made, see salvager.settle.
+func (w *walker) isOutlier(h txnHeader) (bool, error) {
+	between, after, most := 0, 0, lookahead
+	if h.records() == h.end() {
+		most = 1
+	}
+	for pos, i := h.next(), 0; i < most && w.end-pos >= minTxnLen; i++ {
+		var b [txnHeaderLen]byte
+		if err := readBuffered(&w.w, b[:], pos); err != nil {
+			return false, err
+		}
+		next, bad := parseTxnHeader(b[:], pos, w.end)
+		if bad != nil {
+			break
+		}
+		if next.tid <= h.tid {
+			if next.tid > w.last {
+				between++
+			}
+		} else if after++; i == 0 {
+			return false, nil // the usual case
+		}
+		pos = next.next()
+	}
+	return between > after, nil
+}
+
+// resync returns the position of the first whole transaction at or after from, -1 if
+// there is none. Those that are not finished do not count: several of them may be on their way to the disk
+// when a file is looked at.
+func (w *walker) resync(ctx context.Context, from int64) (int64, error) {
+	const step = windowSize - txnHeaderLen
+	look := window{r: w.w.r, end: w.end}
+	for ; w.end-from >= minTxnLen; from += step {
+		if err := ctx.Err(); err != nil {
+			return 0, err
+		}
+		b, err := look.at(from, int(min(windowSize, w.end-from)))
+		if err != nil {
+			return 0, err
+		}
+		for i := 0; i+txnHeaderLen <= len(b) && i < step; i++ {
+			if !mayBeTxnHeader(b[i:]) || isUndecided(b[i:]) {
+				continue
+			}
+			h, bad := parseTxnHeader(b[i:], from+int64(i), w.end)
+			if bad != nil {
+				continue
+			}
+			whole, err := w.isComplete(h, &look)
+			if whole || err != nil {
+				return h.pos, err
+			}
+		}
+	}
+	return -1, nil
+}
+
+// maxEmptyTxns bounds the transactions without records that are passed over to find one
+// that has some.
+const maxEmptyTxns = 32
+
+// isComplete tells whether h is the header of a transaction: both lengths are the same,
+// and its first record points to it. One without records proves too little: such are
+// counted only if one with records, or the end of the file, comes next.
+func (w *walker) isComplete(h txnHeader, look *window) (bool, error) {
+	var buf [maxRecordHeaderLen]byte
+	for last, i := w.last, 0; i < maxEmptyTxns; i++ {
+		if err := readBuffered(look, buf[:trailerLen], h.end()); err != nil {
+			return false, err
+		}
+		if binary.BigEndian.Uint64(buf[:]) != uint64(h.length) {
+			return false, nil
+		}
+		if h.records() < h.end() {
+			part := buf[:min(maxRecordHeaderLen, h.end()-h.records())]
+			if err := readBuffered(look, part, h.records()); err != nil {
+				return false, err
+			}
+			rec, bad := parseRecordHeader(part, h.records(), h.end())
+			return bad == nil && rec.txn == h.pos && rec.tid == h.tid, nil
+		}
+		if h.tid <= last {
+			return false, nil
+		}
+		if h.next() == w.end {
+			return true, nil
+		}
+		if w.end-h.next() < minTxnLen {
+			return false, nil
+		}
+		if err := readBuffered(look, buf[:txnHeaderLen], h.next()); err != nil {
+			return false, err
+		}
+		next, bad := parseTxnHeader(buf[:], h.next(), w.end)
+		if bad != nil {
+			return false, nil
+		}
+		last, h = h.tid, next
+	}
+	return false, nil
+}
+
+// completeAt tells whether a whole transaction begins at pos.
+func (w *walker) completeAt(pos int64) (bool, error) {
+	if w.end-pos < minTxnLen {
+		return false, nil
+	}
+	var buf [txnHeaderLen]byte
+	if err := osfile.ReadFull(w.w.r, buf[:], pos); err != nil {
+		return false, err
+	}
+	h, bad := parseTxnHeader(buf[:], pos, w.end)
+	if bad != nil {
+		return false, nil
+	}
+	return w.isComplete(h, &window{r: w.w.r, end: w.end})
+}
+
+// readBuffered fills b from off, from the window if it is there, without moving it.
+func readBuffered(look *window, b []byte, off int64) error {
+	if off >= look.off && off+int64(len(b)) <= look.off+int64(look.n) {
+		copy(b, look.buf[off-look.off:])
+		return nil
+	}
+	return osfile.ReadFull(look.r, b, off)
+}
+
+// nextRecord returns the position of the first flawless record of the transaction p
+// at or after from, -1 if there is none. Records hold the position of their
+// transaction, which is what it looks for.
+func (w *walker) nextRecord(ctx context.Context, from int64, p *segment) (int64, error) {
+	const txnOffset = 24 // of that position in a record
+	var want [8]byte
+	binary.BigEndian.PutUint64(want[:], uint64(p.pos))
+	look := window{r: w.w.r, end: p.end()}
+	for p.end()-from > recordHeaderLen {
+		if err := ctx.Err(); err != nil {
+			return 0, err
+		}
+		n := int(min(windowSize, p.end()-from))
+		b, err := look.at(from, n)
+		if err != nil {
+			return 0, err
+		}
+		for i := txnOffset; ; i++ {
+			hit := bytes.Index(b[i:], want[:])
+			if hit < 0 {
+				break
+			}
+			i += hit
+			pos := from + int64(i-txnOffset)
+			var head [maxRecordHeaderLen]byte
+			part := head[:min(maxRecordHeaderLen, p.end()-pos)]
+			if err := readBuffered(&look, part, pos); err != nil {
+				return 0, err
+			}
+			if rec, bad := parseRecordHeader(part, pos, p.end()); bad == nil && rec.txn == p.pos {
+				return pos, nil
+			}
+		}
+		if n < windowSize {
+			break
+		}
+		from += windowSize - txnOffset - int64(len(want)) + 1
+	}
+	return -1, nil
+}
+
+// strayRecords yields records in lost bytes, from pos to end, until yield returns false.
+// They must point to a place among the lost bytes before them, where their
+// transaction began.
+func (w *walker) strayRecords(ctx context.Context, pos, end int64, yield func(recordHeader) (bool, error)) error {
+	look := window{r: w.w.r, end: w.end}
+	start := pos
+	for n := 0; end-pos > recordHeaderLen; n++ {
+		if n%windowSize == 0 && ctx.Err() != nil {
+			return ctx.Err()
+		}
+		b, err := look.at(pos, int(min(maxRecordHeaderLen, end-pos)))
+		if err != nil {
+			return err
+		}
+		txn := binary.BigEndian.Uint64(b[24:])
+		if txn < uint64(start) || txn >= uint64(pos) {
+			pos++
+			continue
+		}
+		rec, bad := parseRecordHeader(b, pos, end)
+		if bad != nil || rec.tid == 0 || rec.tid > storage.MaxTID {
+			pos++
+			continue
+		}
+		if more, err := yield(rec); !more || err != nil {
+			return err
+		}
+		pos = rec.next()
+	}
+	return nil
+}
+
+// recordSpan is a part of a transaction: a record, or bytes that are none.
+type recordSpan struct {
+	recordHeader
+	next    int64 // where the next item begins
+	garbage bool  // the bytes up to next are no record
+	resized bool  // the length of the data was wrong, size is what is there
+	badPrev bool  // prev is 0 because it did not point backwards
+	badBack bool  // likewise back
+}
+
+// firstSpan returns where the records of p begin.
+func (w *walker) firstSpan(ctx context.Context, p *segment) (int64, error) {
+	if p.records() <= p.end() {
+		ok, err := w.plausible(p.records(), p)
+		if ok || err != nil {
+			return p.records(), err
+		}
+	}
+	// The metadata may have another length than the header says.
+	pos, err := w.nextRecord(ctx, p.pos+txnHeaderLen, p)
+	if err != nil || p.records() <= p.end() && (pos < 0 || pos == p.records()) {
+		return p.records(), err
+	}
+	p.damaged, p.badMeta = true, true
+	w.found(Finding{Kind: kindLength, Offset: p.pos, TID: p.tid, Text: "invalid user, description or extension length"})
+	if pos < 0 {
+		return p.end(), nil
+	}
+	return pos, nil
+}
+
+// plausible tells whether a record of p begins at pos, or p ends there.
+func (w *walker) plausible(pos int64, p *segment) (bool, error) {
+	if pos == p.end() {
+		return true, nil
+	}
+	if p.end()-pos < recordHeaderLen+1 {
+		return false, nil
+	}
+	b, err := w.peek(pos, recordHeaderLen)
+	if err != nil {
+		return false, err
+	}
+	// One of the two may be damaged.
+	return p.tid != 0 && binary.BigEndian.Uint64(b[8:]) == uint64(p.tid) || binary.BigEndian.Uint64(b[24:]) == uint64(p.pos), nil
+}
+
+// span reads what is at pos, which is before the end of p.
+func (w *walker) span(ctx context.Context, pos int64, p *segment) (recordSpan, error) {
+	it := recordSpan{recordHeader: recordHeader{pos: pos}}
+	if err := ctx.Err(); err != nil {
+		return it, err
+	}
+	ok, err := w.plausible(pos, p)
+	if err != nil {
+		return it, err
+	}
+	if !ok {
+		it.garbage = true
+		it.next, err = w.nextOrEnd(ctx, pos+1, p)
+		w.reportSpan(&it, p, kindRecord, "bytes in the transaction do not form a valid record")
+		return it, err
+	}
+	n := int(min(maxRecordHeaderLen, p.end()-pos))
+	b, err := w.peek(pos, n)
+	if err != nil {
+		return it, err
+	}
+	back, wrong := w.decodeFields(&it, b)
+	size := binary.BigEndian.Uint64(b[34:])
+	if err := w.recordExtent(ctx, &it, p, size, back); err != nil {
+		return it, err
+	}
+	for _, f := range wrong {
+		w.reportSpan(&it, p, f.Kind, f.Text)
+	}
+	switch {
+	case it.txn != p.pos:
+		w.reportSpan(&it, p, kindRecord, fmt.Sprintf("record points to a transaction at offset %d, but is in the transaction at offset %d", it.txn, p.pos))
+	case it.tid != p.tid:
+		w.reportSpan(&it, p, kindTID, fmt.Sprintf("record has tid %v, but its transaction has tid %v", it.tid, p.tid))
+	}
+	if it.size == 0 {
+		if pointsBack(back, pos) {
+			it.back = int64(back)
+		} else {
+			it.badBack = true
+			w.reportSpan(&it, p, kindBack, "back pointer does not point to an earlier record")
+		}
+	}
+	return it, nil
+}
+
+// decodeFields reads those fields that do not matter for the record's extent.
+func (w *walker) decodeFields(it *recordSpan, b []byte) (back uint64, wrong []Finding) {
+	it.oid = storage.OID(binary.BigEndian.Uint64(b))
+	it.tid = storage.TID(binary.BigEndian.Uint64(b[8:]))
+	it.txn = int64(binary.BigEndian.Uint64(b[24:]))
+	if prev := binary.BigEndian.Uint64(b[16:]); pointsBack(prev, it.pos) {
+		it.prev = int64(prev)
+	} else {
+		it.badPrev = true
+		wrong = append(wrong, Finding{Kind: kindPrevious, Text: "previous-record pointer does not point to an earlier record"})
+	}
+	if binary.BigEndian.Uint16(b[32:]) != 0 {
+		wrong = append(wrong, Finding{Kind: kindRecord, Text: "record belongs to a version; ZODB 3.9 removed support for versions"})
+	}
+	if len(b) == maxRecordHeaderLen {
+		back = binary.BigEndian.Uint64(b[recordHeaderLen:])
+	}
+	return back, wrong
+}
+
+// recordExtent finds out where the record ends whose header says size, with the 8 bytes
+// back after it.
+func (w *walker) recordExtent(ctx context.Context, it *recordSpan, p *segment, size, back uint64) error {
+	left := p.end() - it.data()
+	fits := size <= uint64(left) && (size > 0 || left >= pointerLen)
+	if fits {
+		it.size = int64(size)
+		it.next = it.recordHeader.next()
+		if ok, err := w.plausible(it.next, p); ok || err != nil {
+			return err
+		}
+	}
+	next, err := w.nextOrEnd(ctx, it.data()+1, p)
+	if err != nil {
+		return err
+	}
+	if fits && next > it.next {
+		// Either size is wrong, or what follows is no record.
+		keep := pointsBack(back, it.pos)
+		if size > 0 {
+			if keep, err = w.endsPickle(it.next, next); err != nil {
+				return err
+			}
+		}
+		if keep {
+			return nil
+		}
+	}
+	it.resized, it.next, it.size = true, next, next-it.data()
+	w.reportSpan(it, p, kindLength, "invalid record data length")
+	return nil
+}
+
+// endsPickle tells which of two places is more likely the end of data: the first
+// one, unless only the second one follows the end of a pickle.
+func (w *walker) endsPickle(first, second int64) (bool, error) {
+	var b [2]byte
+	for i, end := range []int64{first, second} {
+		if err := osfile.ReadFull(w.w.r, b[i:i+1], end-1); err != nil {
+			return false, err
+		}
+	}
+	return b[0] == pickle.Stop || b[1] != pickle.Stop, nil
+}
+
+// nextOrEnd is nextRecord, or the end of p.
+func (w *walker) nextOrEnd(ctx context.Context, from int64, p *segment) (int64, error) {
+	next, err := w.nextRecord(ctx, from, p)
+	if next < 0 {
+		next = p.end()
+	}
+	return next, err
+}
+
+func (w *walker) reportSpan(it *recordSpan, p *segment, kind, text string) {
+	f := Finding{Kind: kind, Offset: it.pos, Length: it.next - it.pos, TID: p.tid, Text: text}
+	if !it.garbage {
+		f.OID, f.Object = it.oid, true
+	}
+	w.found(f)
+}
+
+// headerAt reads the record at pos, of which nothing is known but that a record of
+// oid, not later than tid, points to it. The text says what is wrong with it.
+func (w *walker) headerAt(pos int64, oid storage.OID, tid storage.TID) (recordHeader, string, error) {
+	var buf [maxRecordHeaderLen]byte
+	b := buf[:min(maxRecordHeaderLen, max(0, w.end-pos))]
+	if err := osfile.ReadFull(w.w.r, b, pos); err != nil {
+		return recordHeader{}, "", err
+	}
+	rec, bad := parseRecordHeader(b, pos, w.end-trailerLen)
+	switch {
+	case bad != nil:
+		return rec, "the target is not a record: " + bad.reason, nil
+	case rec.oid != oid:
+		return rec, fmt.Sprintf("the target record belongs to object %v", rec.oid), nil
+	}
+	var head [txnHeaderLen]byte
+	if err := osfile.ReadFull(w.w.r, head[:], rec.txn); err != nil {
+		return rec, "", err
+	}
+	// One of the two may be damaged in that transaction.
+	h, length := decodeTxnHeader(head[:], rec.txn)
+	switch {
+	case rec.tid > tid && h.tid != rec.tid: // else the tids step back, see tidorder.go
+		return rec, "the target record has a later tid", nil
+	case h.tid != rec.tid && uint64(rec.next()-rec.txn) > length:
+		return rec, "the target record is not in the transaction that it points to", nil
+	}
+	return rec, "", nil
+}
+
+// dataOf follows the back pointers from rec to the record with the data, the one
+// with size 0 and back 0 for a deletion. The text says what is wrong on the way.
+func (w *walker) dataOf(ctx context.Context, rec recordHeader) (recordHeader, string, error) {
+	for n := 0; rec.size == 0 && rec.back != 0; n++ {
+		if n%1024 == 1023 && ctx.Err() != nil {
+			return rec, "", ctx.Err()
+		}
+		to, bad, err := w.headerAt(rec.back, rec.oid, rec.tid)
+		if bad != "" || err != nil {
+			return rec, bad, err
+		}
+		rec = to
+	}
+	return rec, "", nil
+}

@@ -1,0 +1,203 @@
+package filestorage
+
+import (
+	"encoding/binary"
+	"io"
+
+	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/seal"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// window reads a part of a file through a buffer that it moves along. It is for
+// one goroutine.
+type window struct {
+	r    io.ReaderAt
+	end  int64 // nothing is read from here on
+	back bool  // whether one walks backwards: then the buffer lies before what was asked
+	buf  []byte
+	off  int64 // of buf[:n] in the file
+	n    int
+	m    []byte // a mapping of the file, below end, to use instead of r; nil if there is none
+}
+
+const windowSize = 64 << 10
+
+// at returns n bytes at off, valid until the next call.
+func (w *window) at(off int64, n int) ([]byte, error) {
+	if off >= 0 && off <= int64(len(w.m)-n) {
+		return w.m[off:][:n:n], nil
+	}
+	if off < w.off || off+int64(n) > w.off+int64(w.n) {
+		if err := w.fill(off, n); err != nil {
+			return nil, err
+		}
+	}
+	return w.buf[off-w.off:][:n], nil
+}
+
+// read fills b from off: through the buffer what is in it or small, the rest past it.
+func (w *window) read(b []byte, off int64) error {
+	if off >= 0 && off <= int64(len(w.m)-len(b)) {
+		copy(b, w.m[off:])
+		return nil
+	}
+	if off >= w.off && off < w.off+int64(w.n) {
+		n := copy(b, w.buf[off-w.off:w.n])
+		b, off = b[n:], off+int64(n)
+	}
+	switch {
+	case len(b) == 0:
+		return nil
+	case len(b) >= windowSize/2:
+		return osfile.ReadFull(w.r, b, off)
+	}
+	part, err := w.at(off, len(b))
+	copy(b, part)
+	return err
+}
+
+func (w *window) fill(off int64, n int) error {
+	if off < 0 || off+int64(n) > w.end {
+		return io.ErrUnexpectedEOF
+	}
+	if n > len(w.buf) {
+		w.buf = make([]byte, max(n, windowSize))
+	}
+	w.n = 0
+	start := off
+	if w.back {
+		start = max(0, off+int64(n)-int64(len(w.buf)))
+	}
+	size := int(min(int64(len(w.buf)), w.end-start))
+	if err := osfile.ReadFull(w.r, w.buf[:size], start); err != nil {
+		return err
+	}
+	w.off, w.n = start, size
+	return nil
+}
+
+// header reads the header of the transaction at pos.
+func (w *window) header(pos int64) (txnHeader, *defect, error) {
+	if pos+txnHeaderLen > w.end {
+		return txnHeader{pos: pos}, &defect{pos: pos, torn: true, reason: "transaction header is incomplete"}, nil
+	}
+	b, err := w.at(pos, txnHeaderLen)
+	if err != nil {
+		return txnHeader{}, nil, err
+	}
+	h, bad := parseTxnHeader(b, pos, w.end)
+	return h, bad, nil
+}
+
+// meta reads the metadata of the transaction with header h into new memory.
+func (w *window) meta(h txnHeader) (storage.Meta, error) {
+	b, err := w.at(h.pos, int(h.headerLen()))
+	if err != nil {
+		return storage.Meta{}, err
+	}
+	m := storage.Meta{TID: h.tid, Status: h.status}
+	if rest := append([]byte(nil), b[txnHeaderLen:]...); len(rest) > 0 {
+		u, d := h.userLen, h.userLen+h.descLen
+		m.User, m.Description, m.Extension = clip(rest[:u]), clip(rest[u:d]), seal.Strip(clip(rest[d:]))
+	}
+	return m, nil
+}
+
+// clip returns b without spare capacity, so that appending to it copies; nil for
+// an empty one.
+func clip(b []byte) []byte {
+	if len(b) == 0 {
+		return nil
+	}
+	return b[:len(b):len(b)]
+}
+
+// reasonTIDMismatch names the way out of what is no damage, see renumbered.
+const reasonTIDMismatch = `record tid differs from its transaction's tid, as in a ZODB copy of a file with out-of-order tids; run "zeoraid fs recover" to write a copy with matching tids`
+
+// record reads the header of the record at pos in the transaction with header h.
+func (w *window) record(pos int64, h txnHeader) (recordHeader, *defect, error) {
+	b, err := w.at(pos, int(max(0, min(maxRecordHeaderLen, h.end()-pos))))
+	if err != nil {
+		return recordHeader{}, nil, err
+	}
+	rec, bad := parseRecordHeader(b, pos, h.end())
+	switch {
+	case bad != nil:
+	case rec.txn != h.pos:
+		bad = &defect{pos: pos, oid: rec.oid, tid: rec.tid, reason: "record does not point to its transaction"}
+	case rec.tid != h.tid:
+		bad = &defect{pos: pos, oid: rec.oid, tid: rec.tid, reason: reasonTIDMismatch}
+	}
+	if bad != nil && allZero(b) {
+		bad.torn = true // never written: the file system had made the file longer already
+	}
+	return rec, bad, nil
+}
+
+// trailer checks the length at the end of the transaction.
+func (w *window) trailer(h txnHeader) (*defect, error) {
+	b, err := w.at(h.end(), trailerLen)
+	if err != nil {
+		return nil, err
+	}
+	if binary.BigEndian.Uint64(b) != uint64(h.length) {
+		return &defect{pos: h.pos, tid: h.tid, torn: true, reason: "transaction header and trailer lengths differ"}, nil
+	}
+	return nil, nil
+}
+
+// complete returns the header of the transaction at pos, a flaw unless all of it is
+// there.
+func (w *window) complete(pos int64) (txnHeader, *defect, error) {
+	h, bad, err := w.header(pos)
+	if bad != nil || err != nil {
+		return h, bad, err
+	}
+	if bad, err = w.trailer(h); bad != nil || err != nil {
+		return h, bad, err
+	}
+	bad, err = w.eachRecord(h, func(recordHeader) {})
+	return h, bad, err
+}
+
+// eachRecord calls visit for each record of the transaction h. It stops at the first invalid one.
+func (w *window) eachRecord(h txnHeader, visit func(recordHeader)) (*defect, error) {
+	for pos := h.records(); pos < h.end(); {
+		rec, bad, err := w.record(pos, h)
+		if bad != nil || err != nil {
+			return bad, err
+		}
+		visit(rec)
+		pos = rec.next()
+	}
+	return nil, nil
+}
+
+// before returns the header of the transaction that ends at pos, found by its
+// trailing length.
+func (w *window) before(pos int64) (txnHeader, *defect, error) {
+	b, err := w.at(pos-trailerLen, trailerLen)
+	if err != nil {
+		return txnHeader{}, nil, err
+	}
+	length := binary.BigEndian.Uint64(b)
+	if length > uint64(pos-magicLen-trailerLen) {
+		return txnHeader{}, &defect{pos: pos - trailerLen, reason: "transaction trailer length exceeds the file size"}, nil
+	}
+	h, bad, err := w.header(pos - trailerLen - int64(length))
+	if bad == nil && err == nil && uint64(h.length) != length {
+		bad = &defect{pos: h.pos, tid: h.tid, reason: "transaction header and trailer lengths differ"}
+	}
+	return h, bad, err
+}
+
+func allZero(b []byte) bool {
+	for _, c := range b {
+		if c != 0 {
+			return false
+		}
+	}
+	return true
+}
