@@ -45,7 +45,7 @@ func (p *pending) addFooter(now checksumPolicy) {
 	}
 	copied := p.t.has(func(c change) bool { return c.kind == kindRestore })
 	packed := p.status == storage.StatusPacked
-	p.footer = seal.Seal{Pos: p.pos, Solid: now.durableEnd, Packed: packed, Copied: copied || packed}
+	p.footer = seal.Seal{Pos: p.pos, DurableEnd: now.durableEnd, Packed: packed, Copied: copied || packed}
 	p.extension = seal.Extend(meta.Extension, p.pos+txnHeaderLen+int64(at), p.footer)
 	p.checksummed = true
 	p.singleSync = now.last && now.truncations == now.synced && !packed

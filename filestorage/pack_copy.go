@@ -138,7 +138,7 @@ func (p *packer) endTxn(h txnHeader, pos int64) {
 			sum = ^sum // what has changed on the disk must not pass for what was committed
 		}
 		// All before it is durable when the file gets its name.
-		writeFooter(p.header, seal.Seal{Pos: pos, Length: uint32(length), Packed: packed, Copied: p.copied, Solid: pos}, sum)
+		writeFooter(p.header, seal.Seal{Pos: pos, Length: uint32(length), Packed: packed, Copied: p.copied, DurableEnd: pos}, sum)
 		p.out.patch(pos+int64(n-seal.Len), p.header[n-seal.Len:])
 	}
 }

@@ -58,7 +58,7 @@ func (sc *scanner) provesDurable(h txnHeader, pos int64) (bool, error) {
 	if h.status == storage.StatusPacked {
 		return true, nil
 	}
-	return hasSum && found.Solid > pos || !hasSum && h.status != statusCheckpoint, nil
+	return hasSum && found.DurableEnd > pos || !hasSum && h.status != statusCheckpoint, nil
 }
 
 // findTorn looks at the transactions from the end of the file back to what is known to be durable, which is
@@ -90,7 +90,7 @@ func (s *Storage) findTorn(ctx context.Context, from, end int64) (durableEnd int
 		if err != nil {
 			return 0, nil, s.ioError("read", err)
 		}
-		from = max(from, min(found.Solid, h.pos))
+		from = max(from, min(found.DurableEnd, h.pos))
 		if !right && !s.isBeingRepaired(h) {
 			torn = &defect{pos: h.pos, tid: h.tid, torn: true, reason: "transaction was only partially written"}
 		}
@@ -116,7 +116,7 @@ func (s *Storage) durableBefore(size int64) (int64, error) {
 	if !hasSum || err != nil {
 		return 0, s.readError(nil, err)
 	}
-	return min(found.Solid, s.end), nil
+	return min(found.DurableEnd, s.end), nil
 }
 
 // checkInFlight returns an error if the bytes from s.end to size, which tear makes unusable, are

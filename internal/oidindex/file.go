@@ -193,8 +193,8 @@ func (p *indexReader) expect(want ...byte) error {
 	return nil
 }
 
-// little reads an unsigned little-endian number of n ≤ 8 bytes.
-func (p *indexReader) little(n int) (uint64, error) {
+// littleEndian reads an unsigned little-endian number of n ≤ 8 bytes.
+func (p *indexReader) littleEndian(n int) (uint64, error) {
 	var v uint64
 	for i := range n {
 		b, err := p.byte()
@@ -231,7 +231,7 @@ func (p *indexReader) position() (int64, error) {
 		if err != nil {
 			return 0, err
 		}
-		return p.checked(v)
+		return p.endPosition(v)
 	case pickle.BinInt1:
 		width = 1
 	case pickle.BinInt2:
@@ -249,15 +249,15 @@ func (p *indexReader) position() (int64, error) {
 	default:
 		return 0, fmt.Errorf("%w: opcode %#x instead of a number", ErrInvalid, op)
 	}
-	v, err := p.little(width)
+	v, err := p.littleEndian(width)
 	if err != nil {
 		return 0, err
 	}
-	return p.checked(v)
+	return p.endPosition(v)
 }
 
-// checked returns the position v at the end of its pickle.
-func (p *indexReader) checked(v uint64) (int64, error) {
+// endPosition returns the position v at the end of its pickle.
+func (p *indexReader) endPosition(v uint64) (int64, error) {
 	if v < magicLen || v > MaxPos {
 		return 0, fmt.Errorf("%w: position %d", ErrInvalid, v)
 	}
@@ -295,7 +295,7 @@ func (p *indexReader) afterMemo() (byte, error) {
 		if err != nil || width == 0 {
 			return op, err
 		}
-		if _, err := p.little(width); err != nil {
+		if _, err := p.littleEndian(width); err != nil {
 			return 0, err
 		}
 	}
@@ -355,7 +355,7 @@ func (p *indexReader) bytes(op byte, maxBytes int) ([]byte, error) {
 	default:
 		return nil, fmt.Errorf("%w: opcode %#x instead of a byte string", ErrInvalid, op)
 	}
-	n, err := p.little(width)
+	n, err := p.littleEndian(width)
 	if err != nil {
 		return nil, err
 	}

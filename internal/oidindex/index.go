@@ -65,7 +65,7 @@ func (x *Index) Get(oid storage.OID) int64 {
 // Set makes pos, 1 to MaxPos, the position of oid's record.
 func (x *Index) Set(oid storage.OID, pos int64) {
 	if x.changes != nil {
-		x.changes.note(oid, x.Get(oid))
+		x.changes.record(oid, x.Get(oid))
 	}
 	x.highest = max(x.highest, oid)
 	p := x.pages[uint64(oid)>>pageBits]

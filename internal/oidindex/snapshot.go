@@ -12,8 +12,8 @@ type changes struct {
 	lost   bool                  // whether there were too many, or an object was removed
 }
 
-// note keeps where oid was, unless it has changed before.
-func (c *changes) note(oid storage.OID, before int64) {
+// record keeps where oid was, unless it has changed before.
+func (c *changes) record(oid storage.OID, before int64) {
 	if _, again := c.before[oid]; again || c.lost {
 		return
 	}

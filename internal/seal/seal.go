@@ -31,10 +31,10 @@ const (
 	SumFromEnd = Len - sumOffset
 	// sector is what a disk writes as a whole, or not at all.
 	sector = 512
-	// beside are the bytes behind a seal that are in its sector: a record has its tid there.
-	beside = 16
+	// sectorSlack are the bytes behind a seal that are in its sector: a record has its tid there.
+	sectorSlack = 16
 	// MaxGrowth is how much longer than the client's an extension becomes at most.
-	MaxGrowth = len(empty) + Len + beside + Len
+	MaxGrowth = len(empty) + Len + sectorSlack + Len
 	empty     = "}." // the pickle of an empty dictionary
 
 	flagSeal  = 0x80 // no pickle ends with such a byte: the last one is "."
@@ -51,9 +51,9 @@ type Seal struct {
 	Packed bool
 	// Copied says that the transaction came from another storage, or from an earlier state of the file, and
 	// may have been damaged there.
-	Copied bool
-	Solid  int64  // all before it in the file was finished and durable when the transaction was written
-	Sum    uint32 // of the transaction without its status and without the sum
+	Copied     bool
+	DurableEnd int64  // all before it in the file was finished and durable when the transaction was written
+	Sum        uint32 // of the transaction without its status and without the sum
 }
 
 // Extend returns the extension with a seal whose sum is to come, see SetSum. The extension begins at
@@ -67,7 +67,7 @@ func Extend(extension []byte, at int64, s Seal) []byte {
 		b = append(b, empty...)
 		flags |= flagEmpty
 	}
-	if in := (at + int64(len(b))) % sector; in > sector-Len-beside {
+	if in := (at + int64(len(b))) % sector; in > sector-Len-sectorSlack {
 		zeros := sector - in
 		b = append(b, make([]byte, zeros)...)
 		flags |= byte(zeros)
@@ -91,7 +91,7 @@ func Set(b []byte, s Seal) {
 	to = append(append(to[:0], mark...), status)
 	to = append(to, uint48(s.Pos)...)
 	to = binary.BigEndian.AppendUint32(to, s.Length)
-	to = append(to, uint48(s.Solid)...)
+	to = append(to, uint48(s.DurableEnd)...)
 	binary.BigEndian.AppendUint32(to, s.Sum)
 }
 
@@ -104,11 +104,11 @@ func Read(extension []byte) (Seal, bool) {
 		return Seal{}, false
 	}
 	s := Seal{
-		Pos:    int64(binary.BigEndian.Uint64(b[2:]) & (1<<48 - 1)),
-		Length: binary.BigEndian.Uint32(b[10:]),
-		Solid:  int64(binary.BigEndian.Uint64(b[12:]) & (1<<48 - 1)),
-		Sum:    binary.BigEndian.Uint32(b[sumOffset:]),
-		Copied: b[len(mark)]&copied != 0,
+		Pos:        int64(binary.BigEndian.Uint64(b[2:]) & (1<<48 - 1)),
+		Length:     binary.BigEndian.Uint32(b[10:]),
+		DurableEnd: int64(binary.BigEndian.Uint64(b[12:]) & (1<<48 - 1)),
+		Sum:        binary.BigEndian.Uint32(b[sumOffset:]),
+		Copied:     b[len(mark)]&copied != 0,
 	}
 	status := b[len(mark)] &^ copied
 	s.Packed = status == statusPacked

@@ -13,7 +13,7 @@ func TestSealedExtensions(t *testing.T) {
 	given := [][]byte{nil, []byte("}."), []byte("}q\x00U\x01aK\x01s."), bytes.Repeat([]byte("x"), 700), {0, 0, 0}, {0x80}}
 	for _, ext := range given {
 		for at := int64(27); at < 27+1100; at++ {
-			want := seal.Seal{Pos: at - 23, Solid: 1<<48 - 1 - at, Length: uint32(at) * 99, Packed: at%2 == 0, Copied: at%3 == 0}
+			want := seal.Seal{Pos: at - 23, DurableEnd: 1<<48 - 1 - at, Length: uint32(at) * 99, Packed: at%2 == 0, Copied: at%3 == 0}
 			b := seal.Extend(ext, at, want)
 			if len(b) > len(ext)+seal.MaxGrowth {
 				t.Fatalf("%q at %d grows by %d bytes", ext, at, len(b)-len(ext))

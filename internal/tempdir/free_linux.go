@@ -9,7 +9,7 @@ import (
 func space(f *os.File) (free, size uint64) {
 	var disk syscall.Statfs_t
 	if err := syscall.Fstatfs(int(f.Fd()), &disk); err != nil {
-		return enough, enough
+		return ampleFree, ampleFree
 	}
 	block := disk.Frsize // some file systems have another size for transfers
 	if block <= 0 {

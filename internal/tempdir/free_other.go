@@ -4,4 +4,4 @@ package tempdir
 
 import "os"
 
-func space(*os.File) (free, size uint64) { return enough, enough }
+func space(*os.File) (free, size uint64) { return ampleFree, ampleFree }

@@ -22,8 +22,8 @@ func (d *Disks) Probe(dirs []string, wasFull bool) error {
 	return d.probe(dirs, wasFull, createIn)
 }
 
-func (d *Disks) probe(dirs []string, wasFull bool, in func(dir, pattern string) (made, error)) error {
-	m, err := d.create(dirs, ".zeoraid-probe-*", func(dir, pattern string) (made, error) {
+func (d *Disks) probe(dirs []string, wasFull bool, in func(dir, pattern string) (tempFile, error)) error {
+	m, err := d.create(dirs, ".zeoraid-probe-*", func(dir, pattern string) (tempFile, error) {
 		m, err := in(dir, pattern)
 		if err != nil {
 			return m, probeError(dir, err)
@@ -34,7 +34,7 @@ func (d *Disks) probe(dirs []string, wasFull bool, in func(dir, pattern string) 
 		if wasFull {
 			need *= 2
 		}
-		result := made{free: m.free}
+		result := tempFile{free: m.free}
 		if m.free < need {
 			result.fault = fmt.Errorf("the disk of %s is full", filepath.Clean(dir))
 		} else if err != nil {

@@ -15,15 +15,15 @@ func TestProbe(t *testing.T) {
 		wasFull, fail bool
 		want          string
 	}{
-		"enough space":           {free: minFree, size: enough},
-		"nearly full":            {free: minFree - 1, size: enough, want: full},
-		"barely freed":           {free: minFree, size: enough, wasFull: true, want: full},
-		"freed":                  {free: 2 * minFree, size: enough, wasFull: true},
+		"enough space":           {free: minFree, size: ampleFree},
+		"nearly full":            {free: minFree - 1, size: ampleFree, want: full},
+		"barely freed":           {free: minFree, size: ampleFree, wasFull: true, want: full},
+		"freed":                  {free: 2 * minFree, size: ampleFree, wasFull: true},
 		"a small, empty disk":    {free: minFree / 2, size: minFree / 2},
-		"the write itself fails": {free: enough, size: enough, fail: true, want: "write in " + dir + ": file already closed"},
+		"the write itself fails": {free: ampleFree, size: ampleFree, fail: true, want: "write in " + dir + ": file already closed"},
 	} {
 		got := ""
-		if err := new(Disks).probe([]string{dir}, test.wasFull, func(dir, pattern string) (made, error) {
+		if err := new(Disks).probe([]string{dir}, test.wasFull, func(dir, pattern string) (tempFile, error) {
 			m, err := createIn(dir, pattern)
 			if m.free, m.size = test.free, test.size; test.fail {
 				m.file.Close()

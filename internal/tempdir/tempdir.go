@@ -13,26 +13,26 @@ import (
 )
 
 const (
-	// patience is how long a disk may take to make a file.
-	patience = 5 * time.Second
-	// enough is what a disk has free that is not passed over. How long the file will be is not known.
-	enough = 1 << 30
+	// createTimeout is how long a disk may take to make a file.
+	createTimeout = 5 * time.Second
+	// ampleFree is what a disk has free that is not passed over. How long the file will be is not known.
+	ampleFree = 1 << 30
 )
 
 // Disks remembers which disks do not answer. The zero value is ready.
 type Disks struct {
 	mu   sync.Mutex
-	owed map[string]int // files that were not waited for any longer, by their directories
+	hung map[string]int // files that were not waited for any longer, by their directories
 }
 
-// made is a new file, or the result of a probe, with the free space and the size of its disk.
-type made struct {
+// tempFile is a new file, or the result of a probe, with the free space and the size of its disk.
+type tempFile struct {
 	file       *os.File // nil for a probe
 	fault      error    // why a probe could not write its file
 	free, size uint64
 }
 
-func (m made) discard() {
+func (m tempFile) discard() {
 	if m.file == nil {
 		return
 	}
@@ -48,15 +48,15 @@ func (d *Disks) Create(dirs []string, pattern string) (*os.File, error) {
 	return m.file, err
 }
 
-func (d *Disks) create(dirs []string, pattern string, in func(dir, pattern string) (made, error)) (made, error) {
+func (d *Disks) create(dirs []string, pattern string, in func(dir, pattern string) (tempFile, error)) (tempFile, error) {
 	var errs []error
-	var first *made
+	var first *tempFile
 	for _, dir := range dirs {
-		m, err := d.inTime(dir, func() (made, error) { return in(dir, pattern) })
+		m, err := d.withTimeout(dir, func() (tempFile, error) { return in(dir, pattern) })
 		switch {
 		case err != nil:
 			errs = append(errs, err)
-		case m.free >= enough:
+		case m.free >= ampleFree:
 			if first != nil {
 				first.discard()
 			}
@@ -70,29 +70,29 @@ func (d *Disks) create(dirs []string, pattern string, in func(dir, pattern strin
 	if first != nil {
 		return *first, nil
 	}
-	return made{}, errors.Join(errs...)
+	return tempFile{}, errors.Join(errs...)
 }
 
-func createIn(dir, pattern string) (made, error) {
+func createIn(dir, pattern string) (tempFile, error) {
 	f, err := portablefs.CreateTemp(dir, pattern)
 	if errors.Is(err, os.ErrNotExist) && os.Mkdir(dir, 0o700) == nil {
 		f, err = portablefs.CreateTemp(dir, pattern)
 	}
 	if err != nil {
-		return made{}, err
+		return tempFile{}, err
 	}
 	free, size := space(f)
-	return made{file: f, free: free, size: size}, nil
+	return tempFile{file: f, free: free, size: size}, nil
 }
 
-// inTime returns what do makes in dir, if that does not take too long.
-func (d *Disks) inTime(dir string, do func() (made, error)) (made, error) {
-	silent := fmt.Errorf("the disk of %s is not responding", dir)
-	if d.owes(dir, 0) {
-		return made{}, silent
+// withTimeout returns what do makes in dir, if that does not take too long.
+func (d *Disks) withTimeout(dir string, do func() (tempFile, error)) (tempFile, error) {
+	notResponding := fmt.Errorf("the disk of %s is not responding", dir)
+	if d.addHung(dir, 0) {
+		return tempFile{}, notResponding
 	}
 	type result struct {
-		made
+		tempFile
 		err error
 	}
 	done, late := make(chan result), make(chan struct{})
@@ -104,30 +104,30 @@ func (d *Disks) inTime(dir string, do func() (made, error)) (made, error) {
 			if err == nil {
 				m.discard()
 			}
-			d.owes(dir, -1)
+			d.addHung(dir, -1)
 		}
 	}()
-	timer := time.NewTimer(patience)
+	timer := time.NewTimer(createTimeout)
 	defer timer.Stop()
 	select {
 	case r := <-done:
-		return r.made, r.err
+		return r.tempFile, r.err
 	case <-timer.C:
-		d.owes(dir, 1)
+		d.addHung(dir, 1)
 		close(late)
-		return made{}, silent
+		return tempFile{}, notResponding
 	}
 }
 
-// owes changes how many files a directory still owes, and tells whether it owes some.
-func (d *Disks) owes(dir string, more int) bool {
+// addHung changes how many files a directory still owes, and tells whether it owes some.
+func (d *Disks) addHung(dir string, more int) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.owed == nil {
-		d.owed = make(map[string]int)
+	if d.hung == nil {
+		d.hung = make(map[string]int)
 	}
-	if d.owed[dir] += more; d.owed[dir] == 0 {
-		delete(d.owed, dir)
+	if d.hung[dir] += more; d.hung[dir] == 0 {
+		delete(d.hung, dir)
 	}
-	return d.owed[dir] > 0
+	return d.hung[dir] > 0
 }

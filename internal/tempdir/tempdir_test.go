@@ -15,7 +15,7 @@ func TestADiskThatHangsIsWaitedForOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var disks Disks
 		answers := make(chan struct{})
-		slow := func(dir, pattern string) (made, error) {
+		slow := func(dir, pattern string) (tempFile, error) {
 			<-answers
 			return createIn(dir, pattern)
 		}
@@ -25,7 +25,7 @@ func TestADiskThatHangsIsWaitedForOnce(t *testing.T) {
 				t.Errorf("%s was made", m.file.Name())
 			}
 		}
-		if took := time.Since(began); took != patience {
+		if took := time.Since(began); took != createTimeout {
 			t.Errorf("they waited for %v", took)
 		}
 		close(answers)
@@ -49,9 +49,9 @@ func TestADiskThatIsFullIsPassedOver(t *testing.T) {
 		free []uint64
 		want string
 	}{
-		{[]uint64{enough, enough}, "0"},
-		{[]uint64{enough - 1, 0, enough}, "2"},
-		{[]uint64{0, enough - 1}, "0"},
+		{[]uint64{ampleFree, ampleFree}, "0"},
+		{[]uint64{ampleFree - 1, 0, ampleFree}, "2"},
+		{[]uint64{0, ampleFree - 1}, "0"},
 	} {
 		free := make(map[string]uint64)
 		var dirs []string
@@ -59,7 +59,7 @@ func TestADiskThatIsFullIsPassedOver(t *testing.T) {
 			dir := filepath.Join(root, string(rune('0'+i)))
 			dirs, free[dir] = append(dirs, dir), n
 		}
-		m, err := new(Disks).create(dirs, "x-*", func(dir, pattern string) (made, error) {
+		m, err := new(Disks).create(dirs, "x-*", func(dir, pattern string) (tempFile, error) {
 			m, err := createIn(dir, pattern)
 			m.free = free[dir]
 			return m, err
