@@ -10,20 +10,19 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// How a blob is committed with its transaction.
+// A blob is committed with its transaction in these steps:
 //
-//  1. StoreBlob copies it into a file in tmp and makes that durable.
-//  2. Vote, when the tid is known, renames the file to its final name and makes the
-//     name durable, before the transaction is written. So a transaction on the disk
-//     proves that its blobs are there.
-//  3. Abort, and a Vote that fails, remove the file again.
+//   1. StoreBlob copies the blob to a file in tmp and fsyncs it.
+//   2. Vote, which knows the tid, renames the file to its final name and fsyncs the directory before
+//      it writes the transaction. A transaction on disk therefore implies that its blobs are durable.
+//   3. Abort, or a failed Vote, removes the file.
 //
-// A crash before the status is on the disk leaves a file without its transaction.
-// Nobody sees it: OpenBlob looks for the revision first. If the same tid comes again, as it
-// may in a mirror, the vote of that transaction removes it, see blob_vote.go.
+// A crash before the status is durable leaves an orphaned file. It is invisible, because OpenBlob
+// also looks up the revision. If the same tid is used again, which can happen in a mirror, the vote
+// of that transaction removes the file; see removeOrphan.
 //
-// Undo gives the earlier blob a second name, the one of the new revision: committed
-// files never change. Python, which copies it, cannot tell.
+// Undo hard-links the earlier blob to the name of the new revision. Committed files never change,
+// so this is equivalent to the copy that Python makes.
 
 var (
 	_ storage.BlobLoader = (*Storage)(nil)
@@ -63,7 +62,7 @@ func (s *Storage) BlobPath(ctx context.Context, oid storage.OID, serial storage.
 	if s.blobs == nil {
 		return "", &storage.UnsupportedError{Storage: s.path, Capability: "BlobLoader"}
 	}
-	// First the file: it is the cheaper question.
+	// Check the file first, which is cheaper than finding the revision.
 	path := s.blobs.file(oid, serial)
 	if _, err := os.Lstat(path); err != nil {
 		return "", s.blobError(err, oid, serial)
@@ -78,9 +77,9 @@ func (s *Storage) BlobPath(ctx context.Context, oid storage.OID, serial storage.
 	return path, err
 }
 
-// hasRecord tells whether transaction serial is in the log with a record of oid. A pack keeps
-// a record that a later one repeats, but not among the object's revisions; who copies the
-// log wants its blob all the same.
+// hasRecord reports whether transaction serial is in the log and has a record of oid. A pack keeps
+// a record that a later back pointer refers to, but drops it from the object's revision chain. A
+// copy of the log still needs its blob.
 func (s *Storage) hasRecord(ctx context.Context, oid storage.OID, serial storage.TID) (bool, error) {
 	r, err := s.newLogReader(ctx)
 	if err != nil {
@@ -91,7 +90,7 @@ func (s *Storage) hasRecord(ctx context.Context, oid storage.OID, serial storage
 	return rec.pos != 0, err
 }
 
-// hasRevision tells whether transaction serial is finished and wrote oid.
+// hasRevision reports whether transaction serial is committed and wrote oid.
 func (s *Storage) hasRevision(ctx context.Context, oid storage.OID, serial storage.TID) (bool, error) {
 	sc := s.scratch()
 	defer s.scratches.Put(sc)
@@ -136,9 +135,9 @@ func (s *Storage) blobError(err error, oid storage.OID, serial storage.TID) erro
 	return s.ioError("open blob", err)
 }
 
-// attachBlob sets rec.OpenBlob if the record has a blob: if its file is there, whatever
-// its class, or if its class says so. Then a file that is missing is an error when it
-// is opened, not a record without a blob, which a copy would make of it unnoticed.
+// attachBlob sets rec.OpenBlob if the record has a blob file or is of the blob class. In the second
+// case a missing file causes an error when it is opened, so that a copy cannot silently drop the
+// blob.
 func (s *Storage) attachBlob(rec *storage.Record, known *blobFilter) error {
 	if s.blobs == nil || rec.Data == nil {
 		return nil
@@ -167,20 +166,20 @@ func (s *Storage) attachBlob(rec *storage.Record, known *blobFilter) error {
 	return nil
 }
 
-// blobFilter spares a reader of the log most questions for files that are not there:
-// for each stretch of 256 oids it keeps which of them have a directory. What it
-// reads of transactions that were finished before cannot have one that came later.
-// It is for one goroutine. nil knows nothing.
+// blobFilter saves a log reader most lookups of files that do not exist. For each range of 256
+// oids, it caches which oids have a directory. The cache is valid for all transactions that were
+// committed before it was created. A blobFilter is not safe for concurrent use. A nil filter
+// excludes nothing.
 type blobFilter struct {
 	dir    *blobDir
 	ranges map[storage.OID]*[256 / 8]byte
 }
 
-// maxFilterRanges bounds the memory of a survey to some MB.
+// maxFilterRanges bounds the memory of a blobFilter to a few MB.
 const maxFilterRanges = 1 << 15
 
 func newBlobFilter(dir *blobDir) *blobFilter {
-	if dir == nil || dir.isLawn() { // a lawn may be one large directory
+	if dir == nil || dir.isLawn() { // a lawn may be one huge directory
 		return nil
 	}
 	return &blobFilter{dir: dir, ranges: make(map[storage.OID]*[256 / 8]byte)}
@@ -195,10 +194,10 @@ func (b *blobFilter) mayHave(oid storage.OID) bool {
 	if !known {
 		entries, err := os.ReadDir(filepath.Dir(filepath.Join(b.dir.path, b.dir.oidDir(oid))))
 		if ignoreMissing(err) != nil {
-			return true // asking for the file tells what is wrong
+			return true // the file lookup reports the error
 		}
 		if err != nil && !b.dir.isPresent() {
-			return true // and is asked for again
+			return true // not cached, because the directory may return
 		}
 		if len(entries) > 0 {
 			stretch = new([256 / 8]byte)
@@ -217,14 +216,14 @@ func (b *blobFilter) mayHave(oid storage.OID) bool {
 	return stretch != nil && stretch[low/8]&(1<<(low%8)) != 0
 }
 
-// add notes that oid is about to get a directory.
+// add records that oid is about to get a directory.
 func (b *blobFilter) add(oid storage.OID) {
 	if b == nil {
 		return
 	}
 	stretch, known := b.ranges[oid>>8]
 	if !known {
-		return // it will be looked for
+		return // mayHave will read the directory
 	}
 	if stretch == nil {
 		stretch = new([256 / 8]byte)

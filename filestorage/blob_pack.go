@@ -14,14 +14,13 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// removeBlobs is the last step of a pack: it removes the blobs of revisions that the
-// file had before and has no more. If the old file is kept, they are moved to
-// BlobDir.old, where the others get a second name, as in Python, so that the old file
-// and that directory are what the database was.
+// removeBlobs is the last step of a pack. It removes the blobs of the revisions that the pack has
+// dropped. If the old file is kept, they are moved to BlobDir.old and the remaining blobs are
+// hard-linked there, as in Python, so that the old file and that directory form the old database.
 //
-// If it is interrupted the next Open goes on, see blob_pack.go. Of the blobs that belong to
-// neither file it removes only those of rolled-back transactions, see blob_pack.go; it does
-// so even if the file had nothing to free.
+// If removeBlobs is interrupted, the next Open resumes it; see unsweptSuffix. Of the blobs that
+// belong to neither file, it removes only those of rolled-back transactions (see maxRollbacks), and
+// does so even if the pack freed nothing.
 func (p *packer) removeBlobs() error {
 	s := p.s
 	switched := p.out != nil && p.out.adopted
@@ -41,13 +40,13 @@ func (p *packer) removeBlobs() error {
 	return nil
 }
 
-// sweep removes those of the blobs that the storage no longer needs, and returns how many they
-// were. switched says that p reads the file as it was before a pack, not the storage's own.
-// keep has them kept in BlobDir.old, if that can be.
+// sweep removes the blobs among names that the storage no longer needs, and returns their number.
+// If switched is set, p reads the pre-pack file instead of the current one. If keep is set, the
+// blobs are moved to BlobDir.old where possible.
 func (p *packer) sweep(names []blobName, switched, keep bool) (n int, err error) {
 	s := p.s
 	before, needed := make([]bool, len(names)), liveBlobs{names: names, marks: make([]bool, len(names)), pos: magicLen}
-	if len(names) > 0 { // else both files need not be read
+	if len(names) > 0 { // otherwise neither file has to be read
 		if switched {
 			if err := p.markBefore(names, before); err != nil {
 				return 0, err
@@ -94,7 +93,7 @@ func (p *packer) sweep(names []blobName, switched, keep bool) (n int, err error)
 	return n, err
 }
 
-// makeOldBlobs makes BlobDir.old, and returns false if nothing can be kept there.
+// makeOldBlobs creates BlobDir.old and reports whether blobs can be kept there.
 func (s *Storage) makeOldBlobs(empty bool) (bool, error) {
 	can, err := s.blobs.makeOld(empty)
 	if err != nil {
@@ -106,7 +105,7 @@ func (s *Storage) makeOldBlobs(empty bool) (bool, error) {
 	return can, nil
 }
 
-// linkOld gives blobs that stay a second name in BlobDir.old.
+// linkOld hard-links the remaining blobs into BlobDir.old.
 func (p *packer) linkOld(names []blobName, stay []int) error {
 	for _, i := range stay {
 		if err := p.interrupted(); err != nil {
@@ -119,14 +118,14 @@ func (p *packer) linkOld(names []blobName, stay []int) error {
 	return nil
 }
 
-// markBlob sets marks[i] if names[i] is that of the record.
+// markBlob sets marks[i] if names[i] belongs to rec.
 func markBlob(names []blobName, marks []bool, rec recordHeader) {
 	if i, found := slices.BinarySearchFunc(names, blobName{rec.oid, rec.tid}, compareNames); found {
 		marks[i] = true
 	}
 }
 
-// markBefore marks the blobs whose records are in the file that was packed.
+// markBefore marks the blobs whose records are in the pre-pack file.
 func (p *packer) markBefore(names []blobName, marks []bool) error {
 	p.rewind()
 	_, err := p.transactions(magicLen, p.end, func(h txnHeader) (bool, error) {
@@ -138,7 +137,7 @@ func (p *packer) markBefore(names []blobName, marks []bool) error {
 	return err
 }
 
-// markBlobs marks the blobs whose records are in the log from pos on.
+// markBlobs marks the blobs whose records are in the log at or after pos.
 func (r *logReader) markBlobs(pos int64, names []blobName, marks []bool) error {
 	for pos < r.end {
 		h, err := r.header(pos)
@@ -156,14 +155,14 @@ func (r *logReader) markBlobs(pos int64, names []blobName, marks []bool) error {
 	return nil
 }
 
-// old is where what a pack removes is kept.
+// old returns the directory that keeps the blobs that a pack removes.
 func (d *blobDir) old() *blobDir {
 	return &blobDir{path: d.path + oldSuffix, layout: d.layout, sync: d.sync, mkdirLock: make(chan struct{}, 1), syncFile: d.syncFile}
 }
 
-// makeOld makes the directory for what a pack removes; empty removes what is there of the
-// pack before. It returns false if nothing can be moved there, as the blob directory is a
-// volume of its own: copies would take as much again of another disk, perhaps a small one.
+// makeOld creates the directory for the blobs that a pack removes. If empty is set, it first
+// deletes those of the previous pack. It returns false if the blob directory is a separate volume:
+// the blobs would have to be copied, which could fill another, possibly small, disk.
 func (d *blobDir) makeOld(empty bool) (bool, error) {
 	old := d.old()
 	var err error
@@ -195,14 +194,14 @@ func (d *blobDir) makeOld(empty bool) (bool, error) {
 	return false, err
 }
 
-// discard removes a blob that is not needed any more; keep has it moved to the old
-// directory, and one that is needed linked there. Blobs on another file system are not
-// kept, for the reason that makeOld gives.
+// discard removes a blob unless it is needed. If keep is set, it moves the blob to the old
+// directory instead, or links it there if it is needed. Blobs on another file system are not kept;
+// see makeOld.
 func (d *blobDir) discard(name blobName, needed, keep bool) error {
 	from := d.file(name.oid, name.tid)
 	if keep {
 		old := d.old()
-		old.sync = false // a crash may take what was to go
+		old.sync = false // a crash may lose these discarded blobs
 		to := old.file(name.oid, name.tid)
 		if err := old.makeDir(filepath.Dir(to), 0o777); err != nil {
 			return err
@@ -227,21 +226,22 @@ func (d *blobDir) discard(name blobName, needed, keep bool) error {
 	return nil
 }
 
-// liveBlobs tells which of some blobs the log has, as far as it has read the log. A blob that
-// nobody needed may be needed again: a recovery brings back transactions that the file had before.
-// They put their blobs in place with the commit lock held, so whoever removes one asks again with it held.
+// liveBlobs tracks which of a set of blobs the log refers to. An unused blob can become live again,
+// because a recovery restores transactions that the file had before. Votes install blobs under the
+// commit lock, so a blob is checked again under that lock before it is removed.
 type liveBlobs struct {
 	r     *logReader
-	names []blobName // in order of oid and tid
+	names []blobName // sorted by oid and tid
 	marks []bool
-	pos   int64 // up to where the log was read
+	pos   int64 // end of the part of the log that has been read
 }
 
-// blobRemoveBatch is how many blobs are removed while commits wait: for about a millisecond.
+// blobRemoveBatch is the number of blobs removed under the commit lock at a time, which takes about
+// a millisecond.
 const blobRemoveBatch = 16
 
-// catchUp reads what came into the log since, and what waits for the disk. An error, if
-// transactions were cut off.
+// catchUp reads the transactions that were added since the last call, including queued ones. It
+// fails if the log was truncated.
 func (b *liveBlobs) catchUp() error {
 	s, r := b.r.s, b.r
 	s.mu.RLock()
@@ -263,10 +263,10 @@ func (b *liveBlobs) catchUp() error {
 	return nil
 }
 
-// remove removes those of the blobs, given by their places in names, that are still not needed,
-// and returns how many they were. keep is that of discard.
+// remove removes the blobs at the given indexes of names if they are still unused, and returns
+// their number. See discard for keep.
 func (b *liveBlobs) remove(places []int, keep bool) (n int, err error) {
-	if err := b.catchUp(); err != nil { // so that little is left to read while commits wait
+	if err := b.catchUp(); err != nil { // leaves little to read under the commit lock
 		return 0, err
 	}
 	s := b.r.s
@@ -302,14 +302,14 @@ func (b *liveBlobs) remove(places []int, keep bool) (n int, err error) {
 // database that shares the directory fills most of them.
 const maxRollbacks = 16
 
-// ownsBlobDir reports whether blobs that the log lacks may be judged by it: not while it is an
-// unfinished copy, or another file than the one that an interrupted pack left.
+// ownsBlobDir reports whether the log may decide about blobs that it does not refer to. It may not
+// while it is an unfinished copy, or while the sweep of an interrupted pack is pending.
 func (s *Storage) ownsBlobDir() bool {
 	return !exists(s.path+unsweptSuffix) && !exists(s.path+copyingSuffix)
 }
 
-// rolledBack returns those of the blobs at the indexes unknown in names, of which the log has no
-// records, that belong to rolled-back transactions.
+// rolledBack filters unknown, the indexes in names of blobs without a record, down to the blobs of
+// rolled-back transactions.
 func (p *packer) rolledBack(names []blobName, unknown []int) ([]int, error) {
 	if !p.rollbacks || len(unknown) == 0 {
 		return nil, nil
@@ -321,7 +321,7 @@ func (p *packer) rolledBack(names []blobName, unknown []int) ([]int, error) {
 	slices.Sort(tids)
 	tids = slices.Compact(tids)
 	logged := make(map[storage.TID]bool)
-	borders := make(map[int]bool) // places in tids at which a transaction of the log lies between two
+	borders := make(map[int]bool) // indexes in tids that follow a logged transaction
 	first := storage.MaxTID
 	p.rewind()
 	_, err := p.transactions(magicLen, p.end, func(h txnHeader) (bool, error) {
@@ -351,33 +351,33 @@ func (p *packer) rolledBack(names []blobName, unknown []int) ([]int, error) {
 	return gone, nil
 }
 
-// A pack removes blobs when its file is in place already. If it is interrupted there, nobody
-// would know any more which blobs are of no use. So from before the switch until they are
-// removed there is a file Data.fs.unswept, and the old file is kept, whatever the options say.
-// The next Open, or pack, finishes the work with it.
+// A pack removes blobs after the packed file is in place. If it is interrupted then, only the old
+// file shows which blobs are obsolete. The marker Data.fs.unswept therefore exists from before the
+// switch until the blobs are removed, and the old file is kept that long regardless of the options.
+// The next Open or pack completes the sweep.
 //
-// By then the data file may be another one: a new one, which a recovery fills, or one from a backup. What
-// its log does not know may be all that is left of something. So the note holds the last transaction
-// of the packed file, and nothing is removed, the old file neither, while the log lacks that. A
-// recovery brings it, and the Open or pack after that cleans up.
+// By then, the data file may have been replaced by a backup, or by a new file that a recovery is
+// filling. Blobs that its log lacks may be the only remaining copies. The marker therefore holds
+// the last tid of the packed file, and neither blobs nor the old file are removed while the log
+// lacks that transaction. Once a recovery has restored it, the next Open or pack cleans up.
 const unsweptSuffix = ".unswept"
 
-// writeSweepMarker says that the blobs of the old file are to be removed. The packed one has no other
-// name yet than that of a pack.
+// writeSweepMarker records that the blobs of the old file must be swept. The packed file is still
+// named Data.fs.pack.
 func (s *Storage) writeSweepMarker() error {
 	f, err := s.dir.Create(s.path + unsweptSuffix)
 	if err != nil {
 		return err
 	}
 	if last, err := lastTIDOf(s.realPath + packSuffix); err == nil {
-		_, _ = f.WriteAt([]byte(last.String()), 0) // an empty note nearly always does, too: a full disk is to be packed
+		_, _ = f.WriteAt([]byte(last.String()), 0) // optional, so that a full disk can be packed
 	}
 	return f.Close()
 }
 
-// lastPacked returns the last transaction of the file that the interrupted pack has made. Where the
-// note does not tell, as those of earlier versions, it is taken to be that of the old file: the pack has
-// dropped it only if all of it was garbage.
+// lastPacked returns the last tid of the file that the interrupted pack wrote. If the marker is
+// empty, as in earlier versions, it returns the last tid of the old file. The two differ only if
+// that whole transaction was garbage.
 func (s *Storage) lastPacked() (storage.TID, error) {
 	note, err := os.ReadFile(s.path + unsweptSuffix)
 	if err != nil {
@@ -389,7 +389,7 @@ func (s *Storage) lastPacked() (storage.TID, error) {
 	return lastTIDOf(s.realPath + oldSuffix)
 }
 
-// lastTIDOf returns the last transaction of the data file at path.
+// lastTIDOf returns the last tid of the data file at path.
 func lastTIDOf(path string) (last storage.TID, err error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -408,7 +408,7 @@ func lastTIDOf(path string) (last storage.TID, err error) {
 	return h.tid, err
 }
 
-// checkPackedLog returns an error unless the log has what the interrupted pack has left.
+// checkPackedLog returns an error unless the log contains the result of the interrupted pack.
 func (s *Storage) checkPackedLog(ctx context.Context) error {
 	last, err := s.lastPacked()
 	if err != nil {
@@ -426,7 +426,7 @@ func (s *Storage) checkPackedLog(ctx context.Context) error {
 	return err
 }
 
-// finishSweep says that they are.
+// finishSweep removes the sweep marker, and the old file unless it is to be kept.
 func (s *Storage) finishSweep() error {
 	if s.dropOld {
 		if err := removeIfExists(s.dir, s.realPath+oldSuffix); err != nil {
@@ -436,12 +436,12 @@ func (s *Storage) finishSweep() error {
 	return removeIfExists(s.dir, s.path+unsweptSuffix)
 }
 
-// startSweep finishes in the background what a pack left. Open calls it.
+// startSweep resumes the sweep of an interrupted pack in the background.
 func (s *Storage) startSweep() {
 	if !exists(s.path + unsweptSuffix) {
 		return
 	}
-	s.calls.Go(func() { // ends soon when the storage is closed
+	s.calls.Go(func() { // returns soon after Close is called
 		select {
 		case s.packing <- struct{}{}:
 			defer func() { <-s.packing }()
@@ -451,8 +451,7 @@ func (s *Storage) startSweep() {
 	})
 }
 
-// resumeSweep removes the blobs that an interrupted pack should have removed. The caller holds
-// packing.
+// resumeSweep removes the blobs that an interrupted pack left behind. The caller holds s.packing.
 func (s *Storage) resumeSweep(ctx context.Context) {
 	if !exists(s.path+unsweptSuffix) || s.blobs == nil {
 		return
@@ -468,7 +467,7 @@ func (s *Storage) resumeSweep(ctx context.Context) {
 	s.log.Info("removed blobs left by an interrupted pack", "backend", s.path, "blobs", n)
 }
 
-// sweepOldFile removes the blobs that only the file at old has, and returns how many they were.
+// sweepOldFile removes the blobs that only the file at old refers to, and returns their number.
 func (s *Storage) sweepOldFile(ctx context.Context, old string) (n int, err error) {
 	f, err := os.Open(old)
 	if err != nil {

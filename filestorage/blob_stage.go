@@ -16,18 +16,18 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// blobTxn is a transaction of a storage with blobs. It implements
-// storage.UndoTxn and storage.BlobTxn.
+// blobTxn is a transaction of a storage that has a blob directory. It implements storage.UndoTxn
+// and storage.BlobTxn.
 type blobTxn struct{ *txn }
 
-// stagedBlob is a blob that waits for the vote, durable already.
+// stagedBlob is a durable temporary file that waits for the vote.
 type stagedBlob struct {
-	temp      string // the path of the file
-	installed bool   // whether it has its final name now
+	temp      string // path of the file
+	installed bool   // whether the file has its final name
 }
 
-// StoreBlob implements storage.BlobTxn. The blob is never in memory as a whole.
-// If it cannot be read, or does not fit on the disk, nothing is staged.
+// StoreBlob implements storage.BlobTxn. It streams the blob to disk. If the blob cannot be read or
+// does not fit, nothing is staged.
 func (t blobTxn) StoreBlob(ctx context.Context, oid storage.OID, serial storage.TID, data []byte, blob io.Reader) error {
 	if len(data) == 0 {
 		return &storage.InvalidError{Op: "store blob", Reason: "record data is empty"}
@@ -88,7 +88,7 @@ func (t *txn) copyToTemp(ctx context.Context, op string, oid storage.OID, blob i
 	return f.Name(), nil
 }
 
-// createBlob makes a file for a blob of oid, and the directory where it is to go.
+// createBlob creates a temporary file for a blob of oid, and the object's directory.
 func (t *txn) createBlob(ctx context.Context, oid storage.OID) (*os.File, error) {
 	if err := t.s.enterContext(ctx); err != nil {
 		return nil, err
@@ -101,11 +101,11 @@ func (t *txn) createBlob(ctx context.Context, oid storage.OID) (*os.File, error)
 	return f, nil
 }
 
-// maxEmptyReads is how often in a row a reader may return nothing.
+// maxEmptyReads bounds the consecutive reads that may return neither data nor an error.
 const maxEmptyReads = 100
 
-// copyBlob copies blob to f. Close of the storage does not wait for the reader, which
-// is the caller's.
+// copyBlob copies blob to f. Storage.Close does not wait for the reader, which belongs to the
+// caller and may block.
 func (t *txn) copyBlob(ctx context.Context, oid storage.OID, f *os.File, blob io.Reader) error {
 	buf := make([]byte, windowSize)
 	for empty := 0; ; {
@@ -141,8 +141,8 @@ func (t *txn) writeBlob(f *os.File, b []byte) error {
 	return nil
 }
 
-// syncBlob gives f the permissions that Python gives a blob, those for reading of the
-// directory and none for writing, and makes it durable.
+// syncBlob fsyncs f and gives it the permissions that Python uses for blobs: the read permissions
+// of its directory, and no write permission.
 func (t *txn) syncBlob(oid storage.OID, f *os.File) error {
 	if err := t.s.enter(); err != nil {
 		return err
@@ -150,7 +150,7 @@ func (t *txn) syncBlob(oid storage.OID, f *os.File) error {
 	defer t.s.calls.Done()
 	const write, read = 0o222, 0o444
 	dir, err := os.Stat(filepath.Join(t.s.blobs.path, t.s.blobs.oidDir(oid)))
-	if isMissing(err) { // a pack has removed it, as it is empty
+	if isMissing(err) { // a pack has removed the empty directory
 		dir, err = os.Stat(t.s.blobs.path)
 	}
 	if err == nil {
@@ -171,7 +171,7 @@ func (t *txn) syncBlob(oid storage.OID, f *os.File) error {
 	return nil
 }
 
-// dropBlobs removes what was staged and not used.
+// dropBlobs removes the staged blobs that were not installed.
 func (t *txn) dropBlobs() {
 	for _, b := range t.blobs {
 		if b.installed {
@@ -216,7 +216,7 @@ func (t blobTxn) MoveBlob(ctx context.Context, oid storage.OID, serial storage.T
 	if !info.Mode().IsRegular() {
 		return &storage.InvalidError{Op: "move blob", Reason: path + " is not a regular file"}
 	}
-	f, err := t.createBlob(ctx, oid) // for its name
+	f, err := t.createBlob(ctx, oid) // reserves a name
 	if err != nil {
 		return err
 	}
@@ -225,7 +225,7 @@ func (t blobTxn) MoveBlob(ctx context.Context, oid storage.OID, serial storage.T
 	if err == nil {
 		err = os.Rename(path, temp)
 	}
-	if err != nil { // on another file system
+	if err != nil { // probably on another file system
 		return errors.Join(ignoreMissing(os.Remove(temp)), t.copyAndRemove(ctx, oid, serial, data, path))
 	}
 	c := change{kind: kindStore, oid: oid, tid: serial, blob: &stagedBlob{temp: temp}}
@@ -264,8 +264,8 @@ func (t blobTxn) copyAndRemove(ctx context.Context, oid storage.OID, serial stor
 
 var _ storage.BlobTaker = (*Storage)(nil)
 
-// prestagedBlob is a blob in tmp, durable already, that belongs to no transaction. In place of a copy
-// (see blob.go) those that store it give its file another name, which is theirs.
+// prestagedBlob is a durable temporary file that belongs to no transaction. A transaction that
+// stores it creates its own hard link instead of a copy.
 type prestagedBlob struct {
 	s    *Storage
 	path string
@@ -274,7 +274,7 @@ type prestagedBlob struct {
 // TakeBlobs stages blobs ahead of the transaction that stores them. It implements
 // [storage.BlobTaker].
 func (s *Storage) TakeBlobs(ctx context.Context, blobs []storage.NewBlob) ([]storage.TakenBlob, error) {
-	txn, err := s.Begin(ctx, storage.Meta{}) // it takes no lock
+	txn, err := s.Begin(ctx, storage.Meta{}) // takes no lock
 	if err != nil {
 		return nil, err
 	}
@@ -285,7 +285,7 @@ func (s *Storage) TakeBlobs(ctx context.Context, blobs []storage.NewBlob) ([]sto
 	all := make([]storage.TakenBlob, len(blobs))
 	for i, b := range blobs {
 		path, err := t.linkFile(b)
-		if err != nil { // it is on another file system, say
+		if err != nil { // for example, on another file system
 			path, err = t.copyToTemp(ctx, "take blob", b.OID, b.Reader())
 		}
 		if err != nil {
@@ -299,7 +299,7 @@ func (s *Storage) TakeBlobs(ctx context.Context, blobs []storage.NewBlob) ([]sto
 	return all, nil
 }
 
-// linkFile gives the file of a blob a name in tmp, and makes it durable.
+// linkFile hard-links the file of b into the staging directory and fsyncs it.
 func (t *txn) linkFile(b storage.NewBlob) (string, error) {
 	if b.Path == "" {
 		return "", fs.ErrNotExist
@@ -322,7 +322,7 @@ func (t *txn) linkFile(b storage.NewBlob) (string, error) {
 	return path, nil
 }
 
-// link gives a file a temporary name in dir.
+// link hard-links a file to a temporary name in dir.
 func (t *txn) link(from, dir string) (string, error) {
 	if err := t.s.enter(); err != nil {
 		return "", err
@@ -333,7 +333,7 @@ func (t *txn) link(from, dir string) (string, error) {
 		return "", err
 	}
 	info, err := os.Lstat(path)
-	if err == nil && !info.Mode().IsRegular() { // where clients share the directory it may be anything
+	if err == nil && !info.Mode().IsRegular() { // clients may share the directory
 		err = fmt.Errorf("%q is not a regular file", from)
 	}
 	if err != nil {
@@ -360,14 +360,15 @@ func (b *prestagedBlob) Release() {
 	b.s.removeTempBlob(b.path)
 }
 
-// prestagedReader reads a blob that was taken.
+// prestagedReader reads a prestagedBlob, and lets a transaction recognize it.
 type prestagedReader struct {
 	*os.File
 	blob *prestagedBlob
 }
 
-// linkPrestaged gives a blob that this storage has taken a name in tmp for the transaction. Where
-// the file system has no such links it is copied, as others are: false.
+// linkPrestaged hard-links a blob that this storage has prestaged to a temporary name for the
+// transaction. It returns false for other blobs and if linking fails; the caller then copies the
+// blob.
 func (t *txn) linkPrestaged(blob io.Reader) (path string, linked bool) {
 	r, ok := blob.(*prestagedReader)
 	if !ok || r.blob.s != t.s {
@@ -382,15 +383,15 @@ func (t *txn) linkPrestaged(blob io.Reader) (path string, linked bool) {
 // renames it. The names of temporary files contain the session, which lets a pack remove those that
 // a crash left there.
 
-// tempPrefix begins the names of the temporary files of this session.
+// tempPrefix returns the name prefix of this session's temporary files.
 func (d *blobDir) tempPrefix() string { return blobTempPrefix + d.session }
 
 func isTemp(name string) bool {
 	return strings.HasPrefix(name, blobTempPrefix) && strings.HasSuffix(name, blobTempSuffix)
 }
 
-// stagingDir makes the directory of oid and returns where its next blob is staged. It recreates tmp,
-// which cleanup jobs remove, unless the blob directory itself is gone.
+// stagingDir creates the directory of oid and returns where its next blob is staged. It recreates
+// tmp, which cleanup jobs remove, unless the blob directory itself is gone.
 func (d *blobDir) stagingDir(oid storage.OID) (string, error) {
 	temp, err := os.Stat(d.temp())
 	if isMissing(err) {
@@ -450,8 +451,9 @@ func (s *Storage) removeTempBlob(path string) {
 	}
 }
 
-// removeTemps removes our files in tmp that a crash, or Close, left. The caller holds the lock of the
-// data file, so they are not in use. Python's stay: a client that shares the directory may be using them.
+// removeTemps removes this package's files from tmp. The caller holds the lock of the data file, so
+// they are not in use. Python's files stay, because a client that shares the directory may be using
+// them.
 func (d *blobDir) removeTemps() error {
 	entries, err := os.ReadDir(d.temp())
 	errs := []error{ignoreMissing(err)}
@@ -463,7 +465,8 @@ func (d *blobDir) removeTemps() error {
 	return errors.Join(errs...)
 }
 
-// removeIfStale removes the entry of an object's directory if it is a temporary file of an earlier session.
+// removeIfStale removes the entry of an object's directory if it is a temporary file of an earlier
+// session.
 func (d *blobDir) removeIfStale(dir string, e fs.DirEntry) {
 	if d.session != "" && isTemp(e.Name()) && !strings.HasPrefix(e.Name(), d.tempPrefix()) {
 		_ = os.Remove(filepath.Join(dir, e.Name())) // it only wastes space

@@ -10,8 +10,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// installBlobs puts the blobs of the transaction in place, durably. The caller holds
-// the commit lock.
+// installBlobs durably gives the transaction's blobs their final names. The caller holds the commit
+// lock.
 func (p *pending) installBlobs(ctx context.Context) error {
 	if p.t.s.blobs == nil {
 		return nil
@@ -47,7 +47,7 @@ func (p *pending) installBlob(ctx context.Context, r *pendingRecord) error {
 	}
 	if place == nil {
 		if !p.t.explicitTID {
-			return nil // no file can have a tid that is made now
+			return nil // no orphan can have a newly generated tid
 		}
 		if !s.orphanFilter.mayHave(r.oid) {
 			return nil
@@ -64,7 +64,7 @@ func (p *pending) installBlob(ctx context.Context, r *pendingRecord) error {
 	p.installed = append(p.installed, blobName{r.oid, p.tid})
 	if err := d.syncDir(filepath.Dir(final)); err != nil {
 		err = s.ioError("vote: move blob into place", err)
-		if !osfile.IsFull(err) { // the next sync may say that all is well, and it is not
+		if !osfile.IsFull(err) { // a later fsync could falsely report success
 			s.fail("blob fsync failed", err)
 		}
 		return err
@@ -72,9 +72,9 @@ func (p *pending) installBlob(ctx context.Context, r *pendingRecord) error {
 	return nil
 }
 
-// earlierBlob returns the path of the blob that undoing brings back: that of the
-// record that r points to, or of the one that this one repeats, and so on. Empty if
-// the object was no blob then; an *UndoError if its blob is missing.
+// earlierBlob returns the path of the blob that the undo record r restores, following back pointers
+// until it finds a file. It returns "" if that revision was not a blob, and an *UndoError if its
+// file is missing.
 func (p *pending) earlierBlob(ctx context.Context, r *pendingRecord) (string, error) {
 	s := p.t.s
 	for pos := r.back; ; {
@@ -96,10 +96,10 @@ func (p *pending) earlierBlob(ctx context.Context, r *pendingRecord) (string, er
 	}
 }
 
-// maxBlobRecord is longer than the record of any blob: it is its class and no state.
+// maxBlobRecord exceeds the length of any blob's record, which holds a class and no state.
 const maxBlobRecord = 1 << 10
 
-// checkNotBlob returns an error if the revision is that of a blob by its class.
+// checkNotBlob returns an *UndoError if the revision is of the blob class.
 func (p *pending) checkNotBlob(undone storage.TID, state objectState) error {
 	if state.size > maxBlobRecord {
 		return nil
@@ -112,8 +112,8 @@ func (p *pending) checkNotBlob(undone storage.TID, state objectState) error {
 	return err
 }
 
-// removeInstalled removes the blobs of a transaction that is not committed. What
-// cannot be removed is in nobody's way.
+// removeInstalled removes the blobs of an uncommitted transaction. A failure is only logged,
+// because orphaned files are harmless.
 func (p *pending) removeInstalled() {
 	d := p.t.s.blobs
 	for _, b := range p.installed {
@@ -124,14 +124,14 @@ func (p *pending) removeInstalled() {
 	p.installed = nil
 }
 
-// removeOrphan removes a file that a transaction with this tid left, which was never
-// committed, so that it does not become part of the one that is. The blob of a record that comes
-// without it, as others have lost it, is none: it may be the last copy.
+// removeOrphan removes a file left by an uncommitted transaction with the same tid, so that the
+// file does not become part of this transaction. If the record is of the blob class, the file
+// stays: the other replicas have lost the blob, and this may be the last copy.
 func (p *pending) removeOrphan(ctx context.Context, r *pendingRecord) error {
 	s := p.t.s
 	path := s.blobs.file(r.oid, p.tid)
 	if _, err := os.Lstat(path); isMissing(err) {
-		return nil // nearly always
+		return nil // the usual case
 	}
 	if lost, err := p.isBlob(ctx, r); lost || err != nil {
 		return err
@@ -146,7 +146,7 @@ func (p *pending) removeOrphan(ctx context.Context, r *pendingRecord) error {
 	return nil
 }
 
-// isBlob tells whether the class of the record is that of blobs.
+// isBlob reports whether the record is of the blob class.
 func (p *pending) isBlob(ctx context.Context, r *pendingRecord) (bool, error) {
 	if r.size > maxBlobRecord {
 		return false, nil

@@ -20,49 +20,47 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// A blob directory holds one file for each revision with a blob, as Python's ZODB.blob
-// lays them out:
+// A blob directory holds one file for each revision with a blob, in the layout of Python's
+// ZODB.blob:
 //
-//	.layout                              the word "bushy" or "lawn", no newline
-//	.raidstorage-id                      tells this directory from all others; Python has none
+//	.layout                              the word "bushy" or "lawn", without a newline
+//	.raidstorage-id                      unique id of the directory; Python does not write it
 //	tmp/                                 files that are not part of a transaction yet
 //	0x00/0x00/.../0x00/0x2a/0x03f1.blob  bushy: one level for each byte of the oid
-//	0x2a/0x03f1.blob                     lawn: one level for each oid
+//	0x2a/0x03f1.blob                     lawn: one directory for each oid
 //
-// In names of files, and of directories in a lawn, an oid or tid has no leading zero
-// bytes. Files are never changed once they have their name: they are written in tmp,
-// made durable, and renamed. Python marks them read-only, and so does this package.
+// Tids in file names, and oids in a lawn, omit leading zero bytes. A file is written in tmp,
+// fsynced and renamed, and never changes afterwards. As in Python, it is read-only.
 const (
 	blobTempDir = "tmp"
-	// Our files in tmp are told from those of Python by their names.
+	// The prefix distinguishes this package's temporary files from Python's.
 	blobTempPrefix = "raidstorage-"
 	blobTempSuffix = ".tmp"
 	blobIDFile     = ".raidstorage-id"
 )
 
-// blobDir is an open blob directory. All methods may be called from any goroutine.
+// blobDir is an open blob directory. It is safe for concurrent use.
 type blobDir struct {
 	path   string
-	layout string // blobdir's
-	id     string // what the file with that name says; "" if there is none, which a read-only one has not made
-	isNew  bool   // it was never used before it was opened
+	layout string // blobdir.Bushy or blobdir.Lawn
+	id     string // content of blobIDFile; may be empty if read-only
+	isNew  bool   // whether the directory was unused before this open
 	sync   bool
 	// session distinguishes the temporary files of this open from older ones; empty if read-only.
 	session string
-	// wrongMarker and mixed are what detectLayout found.
+	// wrongMarker and mixed are the results of detectLayout.
 	wrongMarker, mixed bool
-	// mkdirLock is held by the one who makes directories: who finds one made may rely on
-	// its being durable.
+	// mkdirLock is held while object directories are created, so that an existing directory is
+	// known to be durable.
 	mkdirLock chan struct{}
-	// syncFile makes a file, or the names in a directory, durable. Tests put others in
-	// its place.
+	// syncFile fsyncs a file or directory. Tests replace it.
 	syncFile func(*os.File) error
 }
 
-// openBlobDir opens the blob directory at path, or makes it. A read-only one must
-// exist and is not changed.
+// openBlobDir opens or creates the blob directory at path. A read-only directory must exist and is
+// not modified.
 func openBlobDir(path string, readOnly, sync bool) (*blobDir, error) {
-	path = filepath.Clean(path) // names beside it are made by appending
+	path = filepath.Clean(path) // sibling names are formed by appending a suffix
 	layout, marked, err := blobdir.LayoutOf(path)
 	if err != nil && (readOnly || !isMissing(err)) {
 		return nil, err
@@ -82,7 +80,7 @@ func openBlobDir(path string, readOnly, sync bool) (*blobDir, error) {
 	if err := d.makeDir(path, privateDir); err != nil {
 		return nil, err
 	}
-	if !marked || d.wrongMarker { // before tmp, which would make an unmarked directory look like a lawn
+	if !marked || d.wrongMarker { // first: unmarked, tmp would look like a lawn
 		if err := d.writeMarker(blobdir.Marker, d.layout); err != nil {
 			return nil, err
 		}
@@ -97,13 +95,13 @@ func openBlobDir(path string, readOnly, sync bool) (*blobDir, error) {
 	if err := d.makeDir(d.temp(), 0o777); err != nil {
 		return nil, err
 	}
-	if err := d.syncDir(filepath.Dir(path)); err != nil { // a crash may have come before that
+	if err := d.syncDir(filepath.Dir(path)); err != nil { // an earlier open may have crashed
 		return nil, err
 	}
 	return d, d.removeTemps()
 }
 
-// writeMarker writes a hidden file, in one step: an empty marker would make Python fail.
+// writeMarker writes a hidden file atomically, because an empty marker would make Python fail.
 func (d *blobDir) writeMarker(name, content string) error {
 	f, err := os.OpenFile(filepath.Join(d.path, name+blobTempSuffix), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o666)
 	if err != nil {
@@ -124,14 +122,14 @@ func (d *blobDir) writeMarker(name, content string) error {
 
 func (d *blobDir) isLawn() bool { return d.layout == blobdir.Lawn }
 
-// readID returns the directory's id, "" if it has none.
+// readID returns the directory's id, or "" if it has none.
 func (d *blobDir) readID() (string, error) {
 	b, err := os.ReadFile(filepath.Join(d.path, blobIDFile))
 	return string(bytes.TrimSpace(b)), ignoreMissing(err)
 }
 
-// isPresent tells whether the directory is there: what it is mounted on may be gone for a
-// while, or another one have come over it.
+// isPresent reports whether the path still refers to this directory. Its file system may have been
+// unmounted, or another one mounted over it.
 func (d *blobDir) isPresent() bool {
 	if d.id != "" {
 		id, err := d.readID()
@@ -143,8 +141,7 @@ func (d *blobDir) isPresent() bool {
 
 func (d *blobDir) temp() string { return filepath.Join(d.path, blobTempDir) }
 
-// oidDir returns the path of the directory with oid's blobs, relative to the blob
-// directory.
+// oidDir returns the directory of oid's blobs, relative to the blob directory.
 func (d *blobDir) oidDir(oid storage.OID) string { return blobdir.Folder(d.layout, oid) }
 
 // file returns the path of the blob of the revision of oid that tid wrote.
@@ -156,8 +153,8 @@ func (d *blobDir) relative(oid storage.OID, tid storage.TID) string {
 	return blobdir.File(d.layout, oid, tid)
 }
 
-// parseShortHex reads what blobdir.ShortHex wrote, strictly: another spelling would be
-// another file.
+// parseShortHex parses the output of blobdir.ShortHex. It rejects other spellings, which would name
+// different files.
 func parseShortHex(s string) (v uint64, ok bool) {
 	digits, ok := strings.CutPrefix(s, "0x")
 	if !ok || len(digits) == 0 || len(digits) > 16 {
@@ -173,9 +170,9 @@ type blobName struct {
 	tid storage.TID
 }
 
-// all yields the blob files, in no certain order. Those that come or go meanwhile may
-// be left out. After an error it stops. What has another name than a blob is passed
-// over; stale temporary files are removed. Symbolic links to directories are followed.
+// all yields the blob files in no particular order, and stops after an error. It may miss files
+// that are added or removed concurrently. It follows symbolic links to directories, skips other
+// files, and removes stale temporary files.
 func (d *blobDir) all() iter.Seq2[blobName, error] {
 	levels := 8
 	if d.isLawn() {
@@ -184,8 +181,8 @@ func (d *blobDir) all() iter.Seq2[blobName, error] {
 	return func(yield func(blobName, error) bool) { d.walk(d.path, 0, levels, yield) }
 }
 
-// walk yields what is in dir, which is levels above its blobs and stands for the
-// beginning oid of their oids.
+// walk yields the blobs that are the given number of levels below dir. oid is the oid prefix that
+// dir represents.
 func (d *blobDir) walk(dir string, oid storage.OID, levels int, yield func(blobName, error) bool) bool {
 	entries, err := os.ReadDir(dir)
 	if ignoreMissing(err) != nil {
@@ -222,7 +219,7 @@ func isDirOrDirLink(dir string, e fs.DirEntry) bool {
 	return err == nil && info.IsDir()
 }
 
-// mode returns the permissions of the blob directory, which those that are made beside it get.
+// mode returns the permissions of the blob directory, which sibling directories inherit.
 func (d *blobDir) mode() fs.FileMode {
 	info, err := os.Stat(d.path)
 	if err != nil {
@@ -231,7 +228,7 @@ func (d *blobDir) mode() fs.FileMode {
 	return info.Mode().Perm() | privateDir
 }
 
-// makeOIDDir makes the directory for oid's blobs, durably, and returns its path.
+// makeOIDDir durably creates the directory for oid's blobs and returns its path.
 func (d *blobDir) makeOIDDir(oid storage.OID) (string, error) {
 	d.mkdirLock <- struct{}{}
 	defer func() { <-d.mkdirLock }()
@@ -239,8 +236,8 @@ func (d *blobDir) makeOIDDir(oid storage.OID) (string, error) {
 	return path, d.makeDir(path, 0o777)
 }
 
-// makeDir makes path and what is missing above it, and their names durable. Within the blob
-// directory, whose permissions decide, the umask is enough.
+// makeDir durably creates path and its missing parents. Subdirectories can rely on the umask,
+// because the permissions of the blob directory control access.
 func (d *blobDir) makeDir(path string, mode fs.FileMode) error {
 	err := os.Mkdir(path, mode)
 	if isMissing(err) {
@@ -261,20 +258,20 @@ func (d *blobDir) makeDir(path string, mode fs.FileMode) error {
 	return d.syncDir(filepath.Dir(path))
 }
 
-// chown gives what root has made at path to the owner of the blob directory, who may be the
-// one to go on here.
+// chown transfers a file that root has created to the owner of the blob directory, so that the
+// owner can still use it.
 func (d *blobDir) chown(path string) error {
 	if os.Geteuid() != 0 {
 		return nil
 	}
 	info, err := os.Stat(d.path)
 	if err != nil {
-		return ignoreMissing(err) // it is just being made
+		return ignoreMissing(err) // the blob directory is just being created
 	}
 	return osfile.ChownLike(path, info)
 }
 
-// syncDir makes the names in the directory at path durable.
+// syncDir fsyncs the directory at path.
 func (d *blobDir) syncDir(path string) error {
 	if !d.sync {
 		return nil
@@ -287,12 +284,11 @@ func (d *blobDir) syncDir(path string) error {
 	return errors.Join(err, dir.Close())
 }
 
-// removeEmpty removes the directories of oid that hold nothing. Whoever is about to
-// put a blob into one finds it missing and makes it again.
+// removeEmpty removes the empty directories of oid. A concurrent vote recreates them; see place.
 func (d *blobDir) removeEmpty(oid storage.OID) {
 	for rel := d.oidDir(oid); rel != "."; rel = filepath.Dir(rel) {
 		path := filepath.Join(d.path, rel)
-		if info, err := os.Lstat(path); err != nil || !info.IsDir() || os.Remove(path) != nil { // gone, a link to what may hold others, or not empty
+		if info, err := os.Lstat(path); err != nil || !info.IsDir() || os.Remove(path) != nil { // missing, a symlink, or not empty
 			return
 		}
 	}
@@ -301,7 +297,7 @@ func (d *blobDir) removeEmpty(oid storage.OID) {
 // The layout marker is a hidden file that copies often lose, after which Python writes "lawn" into a
 // bushy directory. Trusting it would make every blob look lost, so the files decide.
 
-// otherLayout returns a read-only view of the directory in the layout that it is not believed to have.
+// otherLayout returns a read-only view of the directory in the other layout.
 func (d *blobDir) otherLayout() *blobDir {
 	if d.isLawn() {
 		return &blobDir{path: d.path, layout: blobdir.Bushy}
@@ -317,8 +313,8 @@ func (d *blobDir) hasBlobs() bool {
 	return false
 }
 
-// detectLayout switches to the other layout if only that has blobs, and reports whether it did. It
-// notes if both have some.
+// detectLayout switches to the other layout if only that one has blobs, and reports whether it did.
+// It sets d.mixed if both layouts have blobs.
 func (d *blobDir) detectLayout() bool {
 	other := d.otherLayout()
 	if !other.hasBlobs() {
@@ -330,8 +326,8 @@ func (d *blobDir) detectLayout() bool {
 	return !d.mixed
 }
 
-// unifyLayout logs a wrong marker. If blobs were written under it, so that both layouts have some, it
-// moves the others to where the marker says; an interrupted move continues at the next open.
+// unifyLayout logs a wrong marker. If both layouts have blobs, it moves them all to the layout that
+// the marker names. An interrupted move continues at the next open.
 func (s *Storage) unifyLayout(ctx context.Context) error {
 	d := s.blobs
 	if d.wrongMarker {
@@ -374,11 +370,11 @@ func (d *blobDir) adopt(other *blobDir, name blobName) error {
 	return nil
 }
 
-// placeAttempts bounds how often a directory is made again that a pack has just removed.
+// placeAttempts bounds how often a directory is recreated after a pack has removed it.
 const placeAttempts = 10
 
-// place calls f, which puts a file into oid's directory. A pack removes empty
-// directories at the same time.
+// place calls f, which puts a file into oid's directory. It creates the directory and retries if it
+// is missing, because a concurrent pack removes empty directories.
 func (d *blobDir) place(oid storage.OID, f func() error) error {
 	var err error
 	for range placeAttempts {
@@ -401,8 +397,8 @@ func (d *blobDir) linkDurably(from string, name blobName) error {
 	return d.syncDir(filepath.Dir(to))
 }
 
-// link gives the blob at from the name to as well. Where the file system has no such
-// links, or not for this file, to becomes a copy.
+// link hard-links the blob at from to the path to. If the file system cannot link it, link copies
+// it.
 func (d *blobDir) link(from, to string) error {
 	err := os.Link(from, to)
 	if errors.Is(err, fs.ErrExist) { // left by a crash
@@ -416,7 +412,7 @@ func (d *blobDir) link(from, to string) error {
 	return d.copyFile(from, to)
 }
 
-// copyFile makes to a durable copy of the blob at from; its name is not durable.
+// copyFile copies the blob at from to the path to. The content is durable, but the name is not yet.
 func (d *blobDir) copyFile(from, to string) error {
 	in, err := os.Open(from)
 	if err != nil {
@@ -446,7 +442,7 @@ func (d *blobDir) copyFile(from, to string) error {
 	return nil
 }
 
-// list returns all blobs, in order of oid and tid.
+// list returns all blobs, sorted by oid and tid.
 func (d *blobDir) list(ctx context.Context) ([]blobName, error) {
 	var names []blobName
 	for name, err := range d.all() {

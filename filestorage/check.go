@@ -28,8 +28,7 @@ import (
 // ctx was done. The report then covers the part that was checked. A file that is not a
 // FileStorage produces a finding, not an error.
 func Check(ctx context.Context, path string, opts InspectOptions) (report *Report, err error) {
-	// The index comes before the size: one that is saved meanwhile would reach
-	// beyond it.
+	// Read the index before the file size, because an index saved later could extend beyond it.
 	saved, savedEnd, indexErr := readIndexFile(path)
 	var blobs *blobCheck
 	if opts.BlobDir != "" {
@@ -82,25 +81,24 @@ func Check(ctx context.Context, path string, opts InspectOptions) (report *Repor
 	return &in.report, c.reportLeftovers(ctx, last)
 }
 
-// checker reads the file twice. The first pass looks at the structure and learns
-// where the current record of each object is, and which objects cannot be loaded. The
-// second one reads the data, which may refer to objects that come later in the file.
+// checker reads the file twice. The first pass checks the structure and finds each object's current
+// record. The second pass checks the data, which may refer to objects later in the file.
 type checker struct {
 	*inspection
-	index      *oidindex.Index // the current records
-	pointers   *oidindex.Index // those of them that have no data of their own
-	unloadable *oidindex.Index // objects that cannot be loaded, with a reason as their position
-	saved      *oidindex.Index // of the index file; nil if there is none
+	index      *oidindex.Index // current records
+	pointers   *oidindex.Index // current records without data of their own
+	unloadable *oidindex.Index // objects that cannot be loaded; the position is a reason
+	saved      *oidindex.Index // from the index file; nil if there is none
 	savedEnd   int64
-	compared   bool // saved was compared with index
+	compared   bool // whether saved has been compared with index
 	blobs      *blobCheck
-	temps      []string // temporary files beside the data file
+	temps      []string // temporary files next to the data file
 
 	pickles pickleref.Scanner
 	refs    []storage.OID
 }
 
-// Reasons in unloadable. 0 is for objects that are not there.
+// Reasons in checker.unloadable. Zero means that the object is not listed.
 const (
 	reasonUndone = iota + 1
 	reasonBroken
@@ -137,10 +135,10 @@ func (c *checker) checkStructure(ctx context.Context) error {
 	return nil
 }
 
-// checkRecords checks the records of p and enters them into the index.
+// checkRecords checks the records of p and adds them to the index.
 func (c *checker) checkRecords(ctx context.Context, p *segment) error {
 	if p.status == statusUndone {
-		return nil // all readers pass over it
+		return nil // invisible to readers
 	}
 	pos, err := c.firstSpan(ctx, p)
 	for err == nil && pos < p.end() {
@@ -167,7 +165,7 @@ func (c *checker) checkRecords(ctx context.Context, p *segment) error {
 	return err
 }
 
-// checkPointers checks where the record points.
+// checkPointers checks the record's previous-record pointer and back pointer.
 func (c *checker) checkPointers(it *recordSpan, p *segment) error {
 	if !it.badPrev {
 		ok, err := c.validPrevious(it, p)
@@ -190,9 +188,9 @@ func (c *checker) checkPointers(it *recordSpan, p *segment) error {
 	return err
 }
 
-// validPrevious tells whether the pointer to the previous record is what a FileStorage
-// writes: the object's last record, 0 where a pack wrote it. Several records of an
-// object in one transaction may all point to the one before.
+// validPrevious reports whether the previous-record pointer is one that a FileStorage writes: the
+// object's last record, or 0 after a pack. If a transaction has several records of an object, all
+// may point to the same earlier record.
 func (c *checker) validPrevious(it *recordSpan, p *segment) (bool, error) {
 	cur := c.index.Get(it.oid)
 	if it.prev == cur || it.prev == 0 && p.status == storage.StatusPacked {
@@ -210,8 +208,8 @@ func (c *checker) validPrevious(it *recordSpan, p *segment) (bool, error) {
 	return false, nil
 }
 
-// resolvePointers finds the objects that cannot be loaded: deleted ones, those whose
-// creation was undone, and those whose data the pointers do not reach.
+// resolvePointers finds the objects that cannot be loaded, because they were deleted, their
+// creation was undone, or their back pointers are broken.
 func (c *checker) resolvePointers(ctx context.Context) error {
 	c.pointers.Sort()
 	for e := range c.pointers.From(0) {
@@ -229,7 +227,7 @@ func (c *checker) resolvePointers(ctx context.Context) error {
 	return nil
 }
 
-// current returns the record with the data of the record at e.
+// current returns the record that holds the data of the record at e.
 func (c *checker) current(ctx context.Context, e oidindex.Entry) (recordHeader, string, error) {
 	rec, bad, err := c.headerAt(e.Pos, e.OID, storage.MaxTID)
 	if bad != "" || err != nil {
@@ -242,7 +240,7 @@ func (c *checker) current(ctx context.Context, e oidindex.Entry) (recordHeader, 
 func (c *checker) checkContents(ctx context.Context) error {
 	c.last = 0
 	emit := c.found
-	silent := func(Finding) {} // the first pass has told what the walker finds
+	silent := func(Finding) {} // the first pass has reported the walker's findings
 	for pos := int64(magicLen); pos < c.end; {
 		c.found = silent
 		p, err := c.walker.next(ctx, pos)
@@ -271,8 +269,8 @@ func (c *checker) checkContents(ctx context.Context) error {
 	return nil
 }
 
-// checkContent checks what a record holds: its own data, and, if it is current or may be
-// a blob's, the data that it points to.
+// checkContent checks a record's data. It follows a back pointer only if the record is current or
+// may belong to a blob.
 func (c *checker) checkContent(ctx context.Context, it *recordSpan, p *segment) error {
 	current := c.index.Get(it.oid) == it.pos
 	rec := it.recordHeader
@@ -312,7 +310,7 @@ func (c *checker) checkContent(ctx context.Context, it *recordSpan, p *segment) 
 	return nil
 }
 
-// maxInspectedData is the longest data that are looked at; pickleref reads no longer ones.
+// maxInspectedData is the longest record data that is inspected. It is the limit of pickleref.
 const maxInspectedData = 1 << 30
 
 // reportDangling reports the references in c.refs to objects that cannot be loaded.
@@ -334,12 +332,12 @@ func (c *checker) reportDangling(it *recordSpan, p *segment) {
 	}
 }
 
-// maxIndexFindings bounds how many objects are named that the index file has
-// elsewhere: if it is that of another file, these may be all.
+// maxIndexFindings bounds the number of wrong index entries that are reported individually. If the
+// index belongs to another file, all entries may be wrong.
 const maxIndexFindings = 100
 
-// compareIndex compares the index file with the index of all before pos, where a
-// transaction begins. It does so once, at the first pos that the file covers.
+// compareIndex compares the index file with the index of the transactions before pos. Only the
+// first call has an effect.
 func (c *checker) compareIndex(pos int64) {
 	if c.saved == nil || c.compared {
 		return
@@ -352,7 +350,7 @@ func (c *checker) compareIndex(pos int64) {
 		c.found(Finding{Kind: kindIndex, Offset: c.savedEnd, Text: fmt.Sprintf("the index file ends at offset %d, which is not a transaction boundary", c.savedEnd)})
 		if pos < c.savedEnd {
 			c.saved = nil
-			return // it is that of a longer file
+			return // the index belongs to a longer file
 		}
 	}
 	n := 0
@@ -375,22 +373,21 @@ func (c *checker) compareIndex(pos int64) {
 	if n > maxIndexFindings {
 		c.found(Finding{Kind: kindIndex, Offset: -1, Text: fmt.Sprintf("the index file is wrong for %d more objects", n-maxIndexFindings)})
 	}
-	c.saved = nil // its memory can go
+	c.saved = nil // release the memory
 }
 
-// blobCheck looks for files in a blob directory that belong to nothing in the log. A
-// crash leaves some, see blob.go, and they are in nobody's way; but who finds many,
-// or old ones, may want to know. The directory is listed before the log is read: what
-// comes later belongs to a transaction that comes later.
+// blobCheck finds orphaned files in a blob directory. A crash leaves a few harmless ones (see
+// blob.go), but many or old orphans may indicate a problem. The directory is listed before the log
+// is read, so that the blobs of later transactions are not mistaken for orphans.
 type blobCheck struct {
 	dir   *blobDir
-	names []blobName // in order
+	names []blobName // sorted
 	used  []bool
-	temps []string // paths
+	temps []string // paths of temporary files
 }
 
-// listBlobs lists the blob directory at path. live says that others may be at work in
-// it, and so that temporary files are theirs.
+// listBlobs lists the blob directory at path. If live is set, temporary files may be in use and are
+// ignored.
 func listBlobs(ctx context.Context, path string, live bool) (*blobCheck, error) {
 	dir, err := openBlobDir(path, true, false)
 	if err != nil {
@@ -409,7 +406,7 @@ func listBlobs(ctx context.Context, path string, live bool) (*blobCheck, error) 
 	return b, nil
 }
 
-// temps returns the paths of the temporary files of the directory, Python's too.
+// temps returns the paths of the directory's temporary files, including Python's.
 func (d *blobDir) temps() (paths []string, err error) {
 	entries, err := os.ReadDir(d.temp())
 	if ignoreMissing(err) != nil {
@@ -427,8 +424,8 @@ func (d *blobDir) temps() (paths []string, err error) {
 	return paths, nil
 }
 
-// dataTemps returns the paths of the files beside the data file at path that a pack or
-// a save of the index makes and that a crash may leave.
+// dataTemps returns the temporary files of a pack or an index save that exist next to the data file
+// at path.
 func dataTemps(path string) (paths []string, err error) {
 	for _, suffix := range []string{packSuffix, packIndexTemp, indexTemp} {
 		switch _, err := os.Lstat(path + suffix); {
@@ -441,15 +438,14 @@ func dataTemps(path string) (paths []string, err error) {
 	return paths, nil
 }
 
-// use notes that rec has data, which may be those of a blob.
+// use marks the blob of rec as used, unless rec is a deletion.
 func (b *blobCheck) use(rec recordHeader) {
 	if b != nil && (rec.size > 0 || rec.back != 0) {
 		markBlob(b.names, b.used, rec)
 	}
 }
 
-// reportLeftovers reports, as warnings, the files that belong to nothing. last is the tid of
-// the last transaction.
+// reportLeftovers warns about temporary and orphaned files. last is the log's last tid.
 func (c *checker) reportLeftovers(ctx context.Context, last storage.TID) error {
 	for _, path := range c.temps {
 		c.warn(Finding{Kind: kindTemporary, Offset: -1, Text: "leftover temporary file: " + path})
@@ -471,7 +467,7 @@ func (c *checker) reportLeftovers(ctx context.Context, last storage.TID) error {
 		}
 		path := b.dir.file(name.oid, name.tid)
 		if _, err := os.Lstat(path); isMissing(err) {
-			continue // its transaction was aborted meanwhile, or a pack removed it
+			continue // removed meanwhile by an abort or a pack
 		}
 		c.warn(Finding{Kind: kindOrphan, Offset: -1, OID: name.oid, Object: true, TID: name.tid,
 			Text: fmt.Sprintf("orphaned blob file %s: %s", path, reason)})

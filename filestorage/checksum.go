@@ -9,33 +9,35 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// maxChecksummedMeta bounds the metadata of a transaction that gets a seal: so all of it is in the
-// first of the writes that make the transaction.
+// maxChecksummedMeta bounds the metadata of a checksummed transaction, so that its whole header is
+// part of the first write.
 const maxChecksummedMeta = 8 << 10
 
-// addSum goes on with a sum.
+// addSum continues a CRC-32C.
 func addSum(sum uint32, b []byte) uint32 {
-	return crc32.Update(sum, crc32.MakeTable(crc32.Castagnoli), b) // makes the table once
+	return crc32.Update(sum, crc32.MakeTable(crc32.Castagnoli), b) // the table is built only once
 }
 
-// checksumState is what the next transaction's seal depends on.
+// checksumState is the state on which the next transaction's checksum footer depends; see package
+// seal.
 type checksumState struct {
-	durableEnd  int64 // up to where all is finished and durable, as far as it is known; 0: not known
-	last        bool  // whether the last transaction of the queue, or of the file, has a seal
-	truncations int   // how often a voted transaction was cut off
-	synced      int   // how many of these were durable when the last sync began
+	durableEnd  int64 // end of the prefix known to be finished and durable; 0 if unknown
+	last        bool  // whether the last transaction in the queue or file has a checksum
+	truncations int   // number of voted transactions that were truncated
+	synced      int   // number of those truncations that an fsync has covered
 }
 
-// checksumPolicy is seals as a vote finds them.
+// checksumPolicy is the checksumState at the start of a vote.
 type checksumPolicy struct {
 	checksumState
-	enabled bool // whether this storage seals at all
+	enabled bool // whether this storage writes checksums
 }
 
-// checksumPolicyLocked: who does not sync promises nothing, and its files are what Python's are, byte for byte.
+// checksumPolicyLocked returns the policy for the next vote. A NoSync storage guarantees no
+// durability and writes no checksums, so its files match Python's byte for byte.
 func (s *Storage) checksumPolicyLocked() checksumPolicy { return checksumPolicy{s.checksums, s.sync} }
 
-// addFooter gives the transaction its seal, if it can have one.
+// addFooter adds a checksum footer to the transaction's extension, if it can have one.
 func (p *pending) addFooter(now checksumPolicy) {
 	meta := &p.t.meta
 	p.extension = meta.Extension
@@ -51,7 +53,7 @@ func (p *pending) addFooter(now checksumPolicy) {
 	p.singleSync = now.last && now.truncations == now.synced && !packed
 }
 
-// header returns the header and the metadata as they are written. The records are laid out.
+// header returns the header and metadata as they are written. The records must have been laid out.
 func (p *pending) header() []byte {
 	meta, length := p.t.meta, p.next-trailerLen-p.pos
 	meta.Extension = p.extension
@@ -72,15 +74,16 @@ func (p *pending) header() []byte {
 	return b
 }
 
-// writeFooter writes s, with its sum, at the end of header. sum is that of what follows.
+// writeFooter writes s and the final checksum at the end of header. sum covers the bytes that
+// follow the header.
 func writeFooter(header []byte, s seal.Seal, sum uint32) {
 	seal.Set(header, s)
 	s.Sum = sumOfHeader(sum, header)
 	seal.Set(header, s)
 }
 
-// sumOfHeader adds a header that ends with a seal to the sum of what follows it. The status
-// changes later, and the sum itself is not known yet.
+// sumOfHeader adds a header that ends with a footer to sum. It skips the status, which changes
+// later, and the checksum field itself.
 func sumOfHeader(sum uint32, header []byte) uint32 {
 	sum = addSum(sum, header[:statusOffset])
 	sum = addSum(sum, header[statusOffset+1:len(header)-seal.SumFromEnd])
@@ -126,8 +129,8 @@ func (s *Storage) Prove(ctx context.Context, tid storage.TID, with *storage.Reco
 	return proof, err
 }
 
-// footer returns the seal of the transaction h if it has one that counts: a transaction that was
-// copied here by others, or packed, has not.
+// footer returns the checksum footer of the transaction h and reports whether it applies. It does
+// not apply after another program has moved or packed the transaction.
 func (w *window) footer(h txnHeader) (seal.Seal, bool, error) {
 	if h.extLen < seal.Len || h.status == statusUndone || h.records() > w.end {
 		return seal.Seal{}, false, nil
@@ -141,7 +144,8 @@ func (w *window) footer(h txnHeader) (seal.Seal, bool, error) {
 	return found, ok && found.Pos == h.pos && found.Length == uint32(h.length) && found.Packed == packed, nil
 }
 
-// verifyChecksum returns the seal of the transaction h, if it has one that counts, and whether h is as it was written.
+// verifyChecksum returns the footer of the transaction h, whether it applies, and whether the
+// checksum matches.
 func (w *window) verifyChecksum(h txnHeader) (found seal.Seal, hasSum, right bool, err error) {
 	if found, hasSum, err = w.footer(h); err == nil && hasSum {
 		right, err = w.checksumMatches(h, found)
@@ -149,12 +153,12 @@ func (w *window) verifyChecksum(h txnHeader) (found seal.Seal, hasSum, right boo
 	return found, hasSum, right, err
 }
 
-// checksumMatches tells whether the transaction h, which has the seal, is as it was written.
+// checksumMatches reports whether the transaction h matches the checksum in its footer.
 func (w *window) checksumMatches(h txnHeader, found seal.Seal) (bool, error) {
 	return w.checksumMatchesWith(h, found, nil)
 }
 
-// checksumMatchesWith is proven for the transaction as it would be with other data in a record.
+// checksumMatchesWith is like checksumMatches, but substitutes the data of one record.
 func (w *window) checksumMatchesWith(h txnHeader, found seal.Seal, with *storage.Record) (bool, error) {
 	sum, ok, err := w.sumOfRecords(h, with)
 	if !ok || err != nil {
@@ -167,8 +171,9 @@ func (w *window) checksumMatchesWith(h txnHeader, found seal.Seal, with *storage
 	return sumOfHeader(sum, b) == found.Sum, nil
 }
 
-// sumOfRecords returns the checksum of all that follows the header of h. If with is not nil, its data
-// replace those of the object's record; ok is false if there is no such record of that length.
+// sumOfRecords returns the checksum of all bytes that follow the header of h. If with is not nil,
+// its data replaces that of the object's record, and ok is false if there is no such record of that
+// length.
 func (w *window) sumOfRecords(h txnHeader, with *storage.Record) (sum uint32, ok bool, err error) {
 	at := int64(-1)
 	if with != nil {

@@ -34,7 +34,7 @@ func (s *Storage) Room(ctx context.Context, countBlobs bool) (storage.Room, erro
 		return storage.Room{}, err
 	}
 	if path, err := filepath.Abs(room.Path); err == nil && room.Path != "" {
-		room.Path = path // who reads it may be in another folder
+		room.Path = path // the reader may have another working directory
 	}
 	fewestInodes(&room, paths, osfile.DiskInodes)
 	if countBlobs && s.blobs != nil {
@@ -43,7 +43,7 @@ func (s *Storage) Room(ctx context.Context, countBlobs bool) (storage.Room, erro
 	return room, err
 }
 
-// leastFreeSpace has room tell of the disk that has least left, of those of the paths.
+// leastFreeSpace fills in the figures of the file system that has the least free space.
 func leastFreeSpace(room *storage.Room, paths []string, ask func(path string) (free, disk int64, err error)) error {
 	for _, path := range paths {
 		free, disk, err := ask(path)
@@ -86,14 +86,14 @@ func explainNoSpace(err error, count func(path string) (free, total int64)) erro
 	return err
 }
 
-// Counting blobs looks at each file, which may be millions on a slow disk that serves others:
-// after countSlice the disk is theirs for countPause times as long.
+// Measuring blobs stats every file, and there may be millions on a slow, shared disk. After each
+// countSlice of work, totalSize pauses countPause times as long.
 const (
 	countSlice = 10 * time.Millisecond
 	countPause = 4
 )
 
-// totalSize returns what all blobs take. Those that go meanwhile do not count.
+// totalSize returns the size of all blobs, ignoring those that are removed concurrently.
 func (d *blobDir) totalSize(ctx context.Context) (total int64, err error) {
 	start := time.Now()
 	for name, err := range d.all() {

@@ -57,13 +57,13 @@ func Dump(ctx context.Context, path string, out io.Writer, opts InspectOptions) 
 	return &in.report, nil
 }
 
-// dumper writes lines. A bufio.Writer keeps its error for Flush.
+// dumper writes the output of Dump. Write errors are reported by out.Flush.
 type dumper struct {
 	*inspection
 	out *bufio.Writer
 }
 
-// dumpLine is a line in JSON.
+// dumpLine is one line of JSON output.
 type dumpLine struct {
 	Type        string `json:"type"`
 	Kind        string `json:"kind,omitempty"`
@@ -84,7 +84,7 @@ type dumpLine struct {
 	Text        string `json:"text,omitempty"`
 }
 
-// line writes l in JSON, or else what human writes.
+// line writes l in JSON mode, and otherwise calls human.
 func (d *dumper) line(l dumpLine, human func(io.Writer)) {
 	if !d.opts.JSON {
 		human(d.out)
@@ -94,7 +94,7 @@ func (d *dumper) line(l dumpLine, human func(io.Writer)) {
 	if err != nil {
 		b = fmt.Appendf(nil, `{"type":"damage","text":%q}`, err)
 	}
-	_, _ = d.out.Write(append(plaintext.JSON(b), '\n')) // Flush tells
+	_, _ = d.out.Write(append(plaintext.JSON(b), '\n')) // Flush reports errors
 }
 
 func (d *dumper) transaction(ctx context.Context, p *segment) error {
@@ -135,7 +135,7 @@ func (d *dumper) transaction(ctx context.Context, p *segment) error {
 	return nil
 }
 
-// maxClassPrefix is how much of a record is read to find its class, which comes first.
+// maxClassPrefix is the number of bytes read to find a record's class, which comes first.
 const maxClassPrefix = 4 << 10
 
 func (d *dumper) record(it *recordSpan) error {

@@ -30,7 +30,7 @@ func (s *Storage) Foretell(voter storage.Storage, plans []storage.Plan, size int
 		fits := pos == 0 && !p.Check && storage.CheckStoredOID(p.OID, p.Serial) == nil
 		if pos != 0 {
 			h, ok := v.cachedHeader(pos, sc.buf[:recordHeaderLen])
-			// Without data it is a deletion or an undo, which Vote looks into.
+			// A record without data is a deletion or an undo, which only Vote can check.
 			fits = ok && h.oid == p.OID && h.tid == p.Serial && h.size > 0
 		}
 		if v.leave(sc) || !fits {
@@ -43,7 +43,7 @@ func (s *Storage) Foretell(voter storage.Storage, plans []storage.Plan, size int
 // Packs returns a value that changes after every pack. It implements [storage.Foreteller].
 func (s *Storage) Packs() uint64 { return s.packs.Load() + 1 }
 
-// cachedHeader reads the header of a record, if that needs no disk.
+// cachedHeader reads a record header if that needs no disk access.
 func (v *view) cachedHeader(pos int64, buf []byte) (recordHeader, bool) {
 	if pos+recordHeaderLen > v.end || !readCached(v.src.file, buf, pos) {
 		return recordHeader{}, false
@@ -53,31 +53,32 @@ func (v *view) cachedHeader(pos int64, buf []byte) (recordHeader, bool) {
 }
 
 const (
-	// maxEarlyVoteBytes is how much may be foretold and not committed yet, in bytes of records.
+	// maxEarlyVoteBytes bounds the record bytes of early-voted, uncommitted transactions.
 	maxEarlyVoteBytes = 1 << 20
-	// reserveBytes are more, for what a file system needs itself.
+	// reserveBytes is the size of the reserve, including a margin for the file system.
 	reserveBytes = 2 * maxEarlyVoteBytes
-	// reserveOverhead is that for one transaction.
+	// reserveOverhead is that margin for one transaction.
 	reserveOverhead = 8 << 10
-	// minFreeBytes must be free beside it: where the disk is nearly full the last room is for all commits.
+	// minFreeBytes is the free space required to create the reserve. The last space on a nearly
+	// full disk is left to ordinary commits.
 	minFreeBytes = 16 * reserveBytes
-	// reserveRetry is how long nothing is foretold after there was no room.
+	// reserveRetry is the delay before a missing or depleted reserve is created again.
 	reserveRetry = 10 * time.Second
 )
 
-// spaceReserve is a file without a name that takes room on the disk, so that foretold transactions can be
+// spaceReserve is an unlinked file that holds disk space, so that early-voted transactions can be
 // written when the disk is full (rule A3).
 type spaceReserve struct {
 	mu        sync.Mutex // guards the fields below
-	f         *os.File   // nil: there is none
+	f         *os.File   // nil if there is no reserve
 	size      int64
-	attempted time.Time // when it was last begun to be made
+	attempted time.Time // time of the last creation attempt or release
 }
 
-// ready tells whether all of the room is there. If not, it is made in the background.
+// ready reports whether the reserve is complete. If it is not, ready creates it in the background.
 func (k *spaceReserve) ready(s *Storage) bool {
 	if !k.mu.TryLock() {
-		return false // some is given away, which may take as long as the disk does
+		return false // a release is in progress and may wait for the disk
 	}
 	defer k.mu.Unlock()
 	if k.size == reserveBytes {
@@ -89,7 +90,7 @@ func (k *spaceReserve) ready(s *Storage) bool {
 			defer s.calls.Done()
 			f, err := createReserve(s.realPath)
 			if err != nil {
-				return // the disk is full, or nearly
+				return // the disk is full or nearly full
 			}
 			k.mu.Lock()
 			defer k.mu.Unlock()
@@ -100,13 +101,14 @@ func (k *spaceReserve) ready(s *Storage) bool {
 	return false
 }
 
-// createReserve makes the file, on the disk of path. Its bytes are random, as some file systems store others in less room.
+// createReserve creates the reserve next to path. The content is random, so that the file system
+// cannot compress it.
 func createReserve(path string) (*os.File, error) {
 	if free, _, err := osfile.DiskSpace(filepath.Dir(path)); err == nil && free < minFreeBytes {
 		return nil, syscall.ENOSPC
 	}
 	name := path + ".room"
-	if err := ignoreMissing(os.Remove(name)); err != nil { // one that was killed here has left it
+	if err := ignoreMissing(os.Remove(name)); err != nil { // left by a crash
 		return nil, err
 	}
 	f, err := os.OpenFile(name, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
@@ -114,13 +116,13 @@ func createReserve(path string) (*os.File, error) {
 		return nil, err
 	}
 	b := make([]byte, reserveBytes)
-	_, _ = rand.Read(b) // it does not fail
+	_, _ = rand.Read(b) // never fails
 	err = os.Remove(name)
 	if err == nil {
 		_, err = f.Write(b)
 	}
 	if err == nil {
-		err = f.Sync() // only now it is certain that the disk has it
+		err = f.Sync() // forces the allocation
 	}
 	if err != nil {
 		f.Close()
@@ -129,7 +131,8 @@ func createReserve(path string) (*os.File, error) {
 	return f, nil
 }
 
-// release frees as much as a transaction of size bytes needs, and leaves the rest to others. False: nothing was left.
+// release frees enough of the reserve for a transaction of size bytes. It returns false if nothing
+// could be freed.
 func (k *spaceReserve) release(size int64) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -148,7 +151,7 @@ func (k *spaceReserve) close() {
 
 func (k *spaceReserve) closeLocked() {
 	if k.f != nil {
-		_ = k.f.Close() // its bytes are of no use to anybody
+		_ = k.f.Close() // the content is not needed
 	}
 	k.f, k.size = nil, 0
 }

@@ -12,26 +12,25 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// file is what the storage needs of its open file. Tests put failing ones in
-// its place.
+// file is an open data file. Tests substitute implementations that inject faults.
 type file interface {
 	io.ReaderAt
 	io.WriterAt
 	Truncate(size int64) error
-	// Sync makes all that was written durable, and the file's length.
+	// Sync makes the file's data and length durable.
 	Sync() error
 	Close() error
 }
 
-// diskFile is an *os.File that syncs no more than data and length, see osfile.Datasync.
+// diskFile is an *os.File whose Sync uses fdatasync.
 type diskFile struct{ *os.File }
 
 func (f diskFile) Sync() error { return osfile.Datasync(f.File) }
 
-// Close also unlocks what lockData has locked: a process that this one is just starting may
-// still have a copy of the descriptor.
+// Close also releases the lock of lockData explicitly, because a child process that is being
+// started may hold a copy of the descriptor.
 func (f diskFile) Close() error {
-	_ = osfile.Unlock(f.File) // closing does it, too
+	_ = osfile.Unlock(f.File) // closing normally releases it too
 	return f.File.Close()
 }
 
@@ -46,7 +45,7 @@ func readCached(f file, b []byte, off int64) bool {
 // maxNumbered bounds the search for a free name.
 const maxNumbered = 1 << 20
 
-// createNumbered creates the first file path.suffixN that is not there yet.
+// createNumbered creates the first file path.suffixN that does not exist yet.
 func createNumbered(path, suffix string) (*os.File, error) {
 	for i := range maxNumbered {
 		f, err := osfile.CreateLike(fmt.Sprintf("%s.%s%d", path, suffix, i), os.O_RDWR|os.O_EXCL, path)
@@ -57,7 +56,7 @@ func createNumbered(path, suffix string) (*os.File, error) {
 	return nil, &storage.InvalidError{Op: "keep " + suffix, Reason: "too many files with this suffix exist"}
 }
 
-// offsetWriter writes a stretch of a file from a position on.
+// offsetWriter writes sequentially to a file through a reusable buffer.
 type offsetWriter struct {
 	f   io.WriterAt
 	off int64
@@ -70,32 +69,33 @@ func newOffsetWriter(f io.WriterAt) *offsetWriter {
 	return v
 }
 
-// Write is for the bufio.Writer only.
+// Write is called only by the bufio.Writer.
 func (v *offsetWriter) Write(b []byte) (int, error) {
 	n, err := v.f.WriteAt(b, v.off)
 	v.off += int64(n)
 	return n, err
 }
 
-// start begins a new stretch at off.
+// start returns the buffered writer, reset to offset off.
 func (v *offsetWriter) start(off int64) *bufio.Writer {
 	v.off = off
 	v.w.Reset(v)
 	return v.w
 }
 
-// dirOps is what a pack does with names. Tests put failing ones in its place.
+// dirOps holds the directory operations of packs and index saves. Tests substitute implementations
+// that inject faults.
 type dirOps interface {
-	// Create makes an empty file for reading and writing, over one that is there.
+	// Create creates or truncates a file for reading and writing.
 	Create(path string) (file, error)
 	Remove(path string) error
 	Link(old, new string) error
 	Rename(old, new string) error
-	// SyncDir makes the names in path's directory durable.
+	// SyncDir fsyncs the directory that contains path.
 	SyncDir(path string) error
 }
 
-// osDir is the file system. What it makes is as the file at like.
+// osDir is the real file system. New files get the owner and permissions of the file at like.
 type osDir struct{ like string }
 
 func (d osDir) Create(path string) (file, error) {
@@ -130,7 +130,7 @@ func ignoreMissing(err error) error {
 	return err
 }
 
-// Permissions of what is new. What is made beside a data file gets those of that file.
+// Default permissions. Files next to an existing data file inherit its permissions instead.
 const (
 	privateFile = 0o600
 	privateDir  = 0o700

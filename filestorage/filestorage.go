@@ -38,7 +38,6 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// What a Storage is, besides a storage.Storage.
 var (
 	_ storage.Storage        = (*Storage)(nil)
 	_ storage.Undoer         = (*Storage)(nil)
@@ -48,7 +47,7 @@ var (
 	_ storage.Sizer          = (*Storage)(nil)
 	_ storage.Packer         = (*Storage)(nil)
 	_ storage.Flusher        = (*Storage)(nil)
-	_ storage.Notifier       = (*Storage)(nil) // if it is read-only
+	_ storage.Notifier       = (*Storage)(nil) // only if read-only
 )
 
 // Durability selects what Finish waits for.
@@ -102,92 +101,93 @@ type Options struct {
 
 // Storage is an open Data.fs. It implements [storage.Storage].
 //
-// Its internal locks are acquired in the order commit, syncing, naming, mu.
+// Its internal locks are acquired in the order commit, syncing, renaming, mu.
 type Storage struct {
 	path     string
-	realPath string // of the data file, if path is a symbolic link, which stays one
+	realPath string // path with a symbolic link resolved, so that a pack keeps the link
 	readOnly bool
 	sync     bool
 	clock    func() time.Time
 	log      *slog.Logger
 	f        *source  // replaced only with commit and mu held
 	lock     *os.File // nil if read-only
-	blobs    *blobDir // nil if the storage has none
+	blobs    *blobDir // nil if there is no blob directory
 	repaired *Repair
 
-	// commit is held from a transaction's vote to its end: one slot.
+	// commit is the commit lock, held from a transaction's vote to its finish or abort. Like the
+	// other locks that are held across I/O, it is a channel with one slot.
 	commit       chan struct{}
-	writer       *offsetWriter // of the transaction that holds commit, reused
-	orphanFilter *blobFilter   // what removeOrphan goes by; of who holds commit, too
-	copying      bool          // whether the log is an unfinished copy, see copyingSuffix; likewise
-	packing      chan struct{} // held by Pack: one slot
-	staged       *stagedPack   // guarded by packing, and by Close when no call is under way any more
-	dir          dirOps        // what Pack does with names
+	writer       *offsetWriter // guarded by commit
+	orphanFilter *blobFilter   // for removeOrphan; guarded by commit
+	copying      bool          // see copyingSuffix; guarded by commit
+	packing      chan struct{} // lock held during a pack or a repair
+	staged       *stagedPack   // guarded by packing; Close uses it after all calls have returned
+	dir          dirOps
 	dropOld      bool
-	// blobsMissed: see storage.BlobPlace.
+	// blobsMissed is the Missed field of storage.BlobPlace.
 	blobsMissed bool
-	closing     chan struct{} // closed by Close, for those who wait for commit
-	syncing     chan struct{} // held by the one who works the queue off: one slot
-	contended   bool          // whether others committed during the last sync of the queue; guarded by syncing
-	delay       delayPolicy   // see groupcommit.go; guarded by syncing
+	closing     chan struct{} // closed by Close, to wake goroutines that wait for a lock
+	syncing     chan struct{} // lock held by the goroutine that runs group commit rounds
+	contended   bool          // whether other commits overlapped the last fsync; guarded by syncing
+	delay       delayPolicy   // guarded by syncing
 
 	reserve spaceReserve
 
-	flushAfter int // the constant, but for tests
+	flushAfter int // the constant flushAfter; tests change it
 
-	// What the index is saved with, see index.go.
+	// Index saving; see index.go.
 	saveAfter int64
 	saver     sync.WaitGroup
-	saveDue   chan struct{} // tells the saver that there is something to do: one slot
-	renaming  chan struct{} // held while the index file becomes another one: one slot
+	saveDue   chan struct{} // wakes the saver
+	renaming  chan struct{} // lock held while the index file is replaced or removed
 
-	following   chan struct{} // held by Follow: one slot
+	following   chan struct{} // lock held by Follow
 	subscribers subscribers
 
 	scratches sync.Pool // of *scratch
 	nextShard atomic.Uint32
-	python2   atomic.Bool    // whether the file has the magic of Python 2
-	calls     sync.WaitGroup // calls under way that no source counts; Add only with mu held and closed false, or within a call
-	// truncations counts the truncations. A reader that sees it change may have read bytes
-	// that are not part of the file any more, and reads again.
+	python2   atomic.Bool    // whether the file has Python 2's magic
+	calls     sync.WaitGroup // calls in progress, except reads that source counts; see enter
+	// truncations counts the truncations of committed transactions. A reader that sees it change
+	// may have read bytes that are no longer part of the file, and must read again.
 	truncations atomic.Uint64
-	// packs counts those that have put another file in place, with the commit lock held.
+	// packs counts the packs that have replaced the file. It changes under the commit lock.
 	packs atomic.Uint64
-	// blobRepairs counts the blobs that were put in place for earlier transactions.
+	// blobRepairs counts the blobs that were installed for earlier transactions.
 	blobRepairs atomic.Uint64
 
 	mu     sync.RWMutex    // guards the fields below; never held across I/O
-	index  *oidindex.Index // of the finished transactions
-	end    int64           // of the last finished transaction; more bytes are of the queue and a voted one
+	index  *oidindex.Index // covers the published transactions
+	end    int64           // end of the published transactions; queued and voted ones follow
 	last   storage.TID
-	packed struct { // with what the last pack has left the file, see lastLocked
+	packed struct { // end and last tid of the file after the last pack; see lastLocked
 		end  int64
 		last storage.TID
 	}
-	highestOID   storage.OID          // the highest oid given out or stored, up to MaxGivenOID
-	savedEnd     int64                // where the index file ends, 0 if there is none
-	autosave     bool                 // whether the index is saved by more than Close
-	saverStarted bool                 // whether the saver was started
-	attemptedEnd int64                // up to where it was to be saved the last time
-	unsaved      int                  // how many transactions were shown since then
+	highestOID   storage.OID // highest oid allocated or stored, up to MaxGivenOID
+	savedEnd     int64       // position that the index file covers; 0 if there is none
+	autosave     bool        // whether the index is saved in the background
+	saverStarted bool
+	attemptedEnd int64                // position of the last save attempt
+	unsaved      int                  // transactions published since that attempt
 	voted        *txn                 // the transaction that holds commit
-	replaced     map[*source]struct{} // files that iterators still read
-	// What Finish has taken but the disk may not have, see groupcommit.go.
+	replaced     map[*source]struct{} // replaced files that iterators still read
+	// queue holds the finished transactions that may not be durable yet; see groupcommit.go.
 	queue     []*pending
-	flushing  bool                  // whether somebody works it off in the background
-	synced    int                   // how many at its beginning are synced, but for their status
-	target    batchTarget           // see groupcommit.go
-	queuedAt  map[storage.OID]int64 // records that are in it and not shown
-	deferred  []deferredStatus      // those of it that are shown
-	tail      int64                 // where it ends: end if it is empty
-	tailTID   storage.TID           // of its last transaction: last if it is empty
+	flushing  bool // whether flushDeferred is running
+	synced    int  // length of the queue prefix that is durable except for its statuses
+	target    batchTarget
+	queuedAt  map[storage.OID]int64 // positions of queued, unpublished records
+	deferred  []deferredStatus      // queued transactions that are already published
+	tail      int64                 // end of the queue; equals end if it is empty
+	tailTID   storage.TID           // last tid of the queue; equals last if it is empty
 	checksums checksumState
 
 	spills   map[*spill]struct{}
-	broken   string // why nothing can be written any more
+	broken   string // why the storage has become read-only
 	closed   bool
 	closeErr error
-	done     chan struct{} // closed when Close is through
+	done     chan struct{} // closed when Close has completed
 }
 
 // Name returns the path that was passed to [Open].
@@ -228,7 +228,7 @@ func (s *Storage) lastTID() (last storage.TID, before *pending, err error) {
 	if s.voted != nil && s.last != s.tailTID {
 		before = s.queue[len(s.queue)-1]
 	}
-	if s.readOnly { // nothing that covers the steps can be appended
+	if s.readOnly { // a read-only storage cannot call appendCoveringTxn
 		return s.f.greatestTID(s.last), before, nil
 	}
 	return s.last, before, nil
@@ -236,7 +236,7 @@ func (s *Storage) lastTID() (last storage.TID, before *pending, err error) {
 
 // NewOIDs allocates n unused oids. It implements [storage.Storage].
 func (s *Storage) NewOIDs(ctx context.Context, n int) ([]storage.OID, error) {
-	const maxOIDs = 1 << 20 // bounds the answer
+	const maxOIDs = 1 << 20 // bounds the size of the result
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
@@ -288,18 +288,18 @@ func (s *Storage) Close() error {
 	if s.staged != nil {
 		s.staged.release()
 	}
-	s.saver.Wait() // nobody starts one any more
+	s.saver.Wait() // no new saver can start
 	s.f.wait()
 	for src := range s.replaced {
 		src.wait()
 	}
-	// From here on nobody else uses the storage: all calls are refused.
+	// From here on, Close has exclusive access, because all calls are refused.
 	defer close(s.done)
 	s.closeErr = s.release()
 	return s.closeErr
 }
 
-// release gives everything back, whatever fails on the way.
+// release frees all resources, continuing after errors.
 func (s *Storage) release() error {
 	var errs []error
 	s.reserve.close()
@@ -311,8 +311,8 @@ func (s *Storage) release() error {
 		errs = append(errs, s.f.Truncate(s.tail))
 		s.voted.pending.removeInstalled()
 	}
-	// Deferred ones, and those that were started and are not waited for yet: whatever
-	// else has failed since, somebody may wait for them to the end.
+	// Complete deferred transactions and started finishes even if the storage has failed, because a
+	// caller may wait for them.
 	for len(s.queue) > 0 {
 		s.round()
 	}
@@ -320,8 +320,8 @@ func (s *Storage) release() error {
 		if s.broken != "" {
 			errs = append(errs, &storage.ReadOnlyError{Storage: s.path, Reason: s.broken})
 		}
-		// A durable index of data that is not would be found out at open, but
-		// then the whole file would be read.
+		// Sync before the index is saved. Open would reject an index that is ahead of the data, and
+		// scan the whole file.
 		errs = append(errs, s.f.Sync())
 		if s.savedEnd != s.end && errors.Join(errs...) == nil {
 			named, err := s.pathMatches()
@@ -329,13 +329,13 @@ func (s *Storage) release() error {
 				end, last := s.lastLocked()
 				named, err = endsWith(s.f.file, end, last)
 			}
-			if named || err != nil { // else another file would get it
+			if named || err != nil { // otherwise the index would be paired with another file
 				errs = append(errs, s.saveIndex())
 			}
 		}
 	}
 	if !s.readOnly && s.blobs != nil {
-		errs = append(errs, s.blobs.removeTemps()) // those of open transactions
+		errs = append(errs, s.blobs.removeTemps()) // left by open transactions
 	}
 	for src := range s.replaced {
 		errs = append(errs, src.close())
@@ -354,7 +354,7 @@ func (s *Storage) writable() error {
 	return s.writableLocked()
 }
 
-// writableLocked returns why nothing can be written, nil if it can.
+// writableLocked returns an error if the storage cannot be written.
 func (s *Storage) writableLocked() error {
 	switch {
 	case s.closed:
@@ -367,7 +367,8 @@ func (s *Storage) writableLocked() error {
 	return nil
 }
 
-// enter begins a call that Close must wait for; s.calls.Done ends it.
+// enter begins a call that Close must wait for. The caller ends it with s.calls.Done. Only enter,
+// or a call that has entered, may add to s.calls.
 func (s *Storage) enter() error {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -386,7 +387,7 @@ func (s *Storage) enterContext(ctx context.Context) error {
 	return s.enter()
 }
 
-// fail makes the storage read-only. The first reason stays.
+// fail makes the storage read-only. Only the first reason is kept.
 func (s *Storage) fail(reason string, err error) {
 	s.mu.Lock()
 	first := s.broken == ""
@@ -399,12 +400,12 @@ func (s *Storage) fail(reason string, err error) {
 	}
 }
 
-// corrupt makes a flaw the error that callers see.
+// corrupt converts a defect to a *storage.CorruptError.
 func (s *Storage) corrupt(f *defect) error {
 	return &storage.CorruptError{Storage: s.path, Offset: f.pos, OID: f.oid, TID: f.tid, Reason: f.reason}
 }
 
-// readError joins the two ways in which reading can fail.
+// readError converts the outcome of a read, an I/O error or a defect, to one error.
 func (s *Storage) readError(f *defect, err error) error {
 	switch {
 	case err != nil:
@@ -415,7 +416,7 @@ func (s *Storage) readError(f *defect, err error) error {
 	return nil
 }
 
-// ioError says which storage an operation failed on.
+// ioError adds the storage and the operation to err.
 func (s *Storage) ioError(op string, err error) error {
 	return fmt.Errorf("storage %s: %s: %w", s.path, op, explainNoSpace(err, osfile.DiskInodes))
 }

@@ -42,8 +42,8 @@ func (s *Storage) Follow(ctx context.Context) error {
 	defer func() { <-s.following }()
 	before := s.last // only Follow changes it
 	err := s.catchUp(ctx)
-	// The writer goes on meanwhile: what looks damaged may be a transaction of which
-	// one part was read before, and another after it was finished.
+	// The writer runs concurrently, so apparent damage may be a transaction that was finished while
+	// it was being read.
 	for n := 0; n < followAttempts && isCorrupt(err); n++ {
 		err = s.catchUp(ctx)
 	}
@@ -60,7 +60,7 @@ func isCorrupt(err error) bool {
 	return ok
 }
 
-// catchUp reads what was appended. The caller holds following.
+// catchUp reads the appended transactions. The caller holds s.following.
 func (s *Storage) catchUp(ctx context.Context) error {
 	f, ok := s.f.file.(diskFile)
 	if !ok {
@@ -90,7 +90,7 @@ func (s *Storage) catchUp(ctx context.Context) error {
 	sc := &scanner{s: s, index: oidindex.New(), last: s.last, order: s.f.orderAfter(s.last), w: window{r: f, end: size}}
 	end, _, err := sc.scan(ctx, s.end)
 	if err == nil && s.end == magicLen && end > magicLen {
-		err = s.readMagic("follow") // the first transaction has decided it
+		err = s.readMagic("follow") // the first transaction sets the magic
 	}
 	if err != nil {
 		return err
@@ -107,7 +107,7 @@ func (s *Storage) catchUp(ctx context.Context) error {
 	return nil
 }
 
-// endsAsBefore tells whether the last transaction that was read is where it was.
+// endsAsBefore reports whether the last transaction that was read is still in place.
 func (s *Storage) endsAsBefore(size int64) (bool, error) {
 	if s.end == magicLen || size < s.end {
 		return s.end == magicLen, nil
@@ -120,8 +120,8 @@ func (s *Storage) endsAsBefore(size int64) (bool, error) {
 	return bad == nil && h.tid == s.last, nil
 }
 
-// reload opens the file at the path anew. cut tells that it is the same file: readers
-// may have read what is not there any more.
+// reload reopens the file at s.path. If cut is set, it is the same file after a truncation, so
+// concurrent readers must retry.
 func (s *Storage) reload(ctx context.Context, cut bool) error {
 	next := newStorage(s.path, Options{ReadOnly: true, Clock: s.clock, Logger: s.log})
 	if err := next.openFile(ctx, Options{ReadOnly: true}, func(f file) file { return f }); err != nil {
@@ -141,8 +141,8 @@ func (s *Storage) reload(ctx context.Context, cut bool) error {
 	return nil
 }
 
-// notify calls the subscribers for the transactions after tid. The caller holds
-// following, so that they come in order.
+// notify calls the subscribers for each transaction later than after. The caller holds s.following,
+// which keeps the notifications in order.
 func (s *Storage) notify(ctx context.Context, after storage.TID) error {
 	if s.last <= after || s.subscribers.empty() {
 		return nil
@@ -194,7 +194,7 @@ func (s *Storage) Supports(capability reflect.Type) bool {
 	return true
 }
 
-// subscribers are those whom Follow tells.
+// subscribers holds the callbacks that Follow notifies.
 type subscribers struct {
 	mu   sync.Mutex // held during the calls, so that cancel can wait for them
 	next int

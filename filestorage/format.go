@@ -7,24 +7,21 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// The format of ZODB/FileStorage/format.py. A file is 4 bytes of magic and then
-// transactions, one after the other, all numbers big-endian:
+// The file format is that of ZODB/FileStorage/format.py: 4 bytes of magic, followed by
+// transactions. All numbers are big-endian, and field sizes are in bytes.
 //
-//	transaction   tid 8, length 8, status 1, lengths of user, description and
-//	              extension 2 each, user, description, extension, records,
-//	              length again 8 (so that one can walk backwards)
-//	record        oid 8, tid 8, position of the object's previous record 8,
-//	              position of the transaction 8, zero 2 (once a version's length),
-//	              length of the data 8, data; with length 0 instead of data the
-//	              position of the record that holds it, 0 for an object deleted or
-//	              whose creation was undone
+//	transaction   tid 8, length 8, status 1, lengths of user, description and extension 2 each,
+//	              user, description, extension, records, length again 8 (for reading backwards)
+//	record        oid 8, tid 8, position of the object's previous record 8, position of the
+//	              transaction 8, zero 2 (formerly a version's length), data length 8, data
 //
-// The length of a transaction does not count its last 8 bytes. This file knows
-// bytes only: it does no I/O.
+// A record with data length 0 holds a back pointer instead: the position of the record with the
+// data, or 0 if the object was deleted or its creation undone. A transaction's length excludes its
+// last 8 bytes. This file only encodes and decodes; it does no I/O.
 const (
 	magicLen        = 4
-	magic           = "FS30" // what Python 3 writes and reads
-	magicPython2    = "FS21" // what Python 2 wrote: the same, but for the pickles in it
+	magic           = "FS30" // written by Python 3
+	magicPython2    = "FS21" // written by Python 2; only the pickles differ
 	txnHeaderLen    = 23
 	recordHeaderLen = 42
 	trailerLen      = 8
@@ -32,34 +29,33 @@ const (
 	minTxnLen       = txnHeaderLen + trailerLen
 	maxTxnHeaderLen = txnHeaderLen + 3*storage.MaxMetaBytes
 	firstRecordPos  = magicLen + txnHeaderLen
-	statusOffset    = 16 // of the status byte in a transaction
+	statusOffset    = 16 // offset of the status byte in a transaction
 )
 
-// Statuses that only the file knows: storage.TxnStatus has the others.
+// Statuses that occur only in the file. Package storage defines the others.
 const (
 	// statusCheckpoint marks a transaction that has voted but not finished.
 	statusCheckpoint = storage.TxnStatus('c')
-	// statusUndone marks a transaction that ancient ZODBs undid in place: all
-	// readers pass over it.
+	// statusUndone marks a transaction that an ancient ZODB undid in place. Readers skip it.
 	statusUndone = storage.TxnStatus('u')
 )
 
-// defect is a place where the bytes are not what the format says.
+// defect describes bytes that violate the format.
 type defect struct {
 	pos    int64
 	oid    storage.OID
 	tid    storage.TID
 	reason string
-	// torn is true if a write that never ended explains it: bytes that are missing
-	// or were never written. Else written bytes have changed.
+	// torn is true if an interrupted write explains the defect, because bytes are missing or were
+	// never written. Otherwise written bytes have changed.
 	torn bool
-	// undecided is true if nothing is wrong but that the transaction was not finished.
+	// undecided is true if the transaction is intact but was not finished.
 	undecided bool
 }
 
 func (f *defect) Error() string { return fmt.Sprintf("at offset %d: %s", f.pos, f.reason) }
 
-// txnHeader is the fixed part of a transaction, with its place.
+// txnHeader is the fixed-size part of a transaction, with its position.
 type txnHeader struct {
 	pos                      int64
 	tid                      storage.TID
@@ -68,7 +64,7 @@ type txnHeader struct {
 	userLen, descLen, extLen int
 }
 
-// headerLen is where the records begin, from the beginning of the transaction.
+// headerLen returns the length of the header including the metadata.
 func (h txnHeader) headerLen() int64 {
 	return txnHeaderLen + int64(h.userLen) + int64(h.descLen) + int64(h.extLen)
 }
@@ -77,7 +73,7 @@ func (h txnHeader) records() int64 { return h.pos + h.headerLen() }
 func (h txnHeader) end() int64     { return h.pos + h.length }
 func (h txnHeader) next() int64    { return h.pos + h.length + trailerLen }
 
-// decodeTxnHeader reads a header without judging it.
+// decodeTxnHeader decodes a header without validating it.
 func decodeTxnHeader(b []byte, pos int64) (h txnHeader, length uint64) {
 	return txnHeader{
 		pos:     pos,
@@ -89,8 +85,8 @@ func decodeTxnHeader(b []byte, pos int64) (h txnHeader, length uint64) {
 	}, binary.BigEndian.Uint64(b[8:])
 }
 
-// parseTxnHeader reads the header at pos from b, of at least txnHeaderLen bytes.
-// The transaction must end at or before fileEnd.
+// parseTxnHeader decodes and validates the header at pos from b, which has at least txnHeaderLen
+// bytes. The transaction must end at or before fileEnd.
 func parseTxnHeader(b []byte, pos, fileEnd int64) (txnHeader, *defect) {
 	h, length := decodeTxnHeader(b, pos)
 	switch {
@@ -123,18 +119,19 @@ func appendTxnHeader(b []byte, status storage.TxnStatus, length int64, meta *sto
 	return append(b, meta.Extension...)
 }
 
-// recordHeader is a record without its data, with its place.
+// recordHeader is a record without its data, with its position.
 type recordHeader struct {
 	pos  int64
 	oid  storage.OID
 	tid  storage.TID
 	prev int64 // position of the object's previous record, 0 for none
 	txn  int64 // position of the transaction
-	size int64 // of the data, 0 if there is a back pointer instead
+	size int64 // data length; 0 if the record has a back pointer instead
 	back int64 // position of the record with the data, 0 if there is none
 }
 
-// recordLen is the length of a record with its data, or with a pointer if it has none.
+// recordLen returns the length of a record with size bytes of data, or with a back pointer if size
+// is 0.
 func recordLen(size int64) int64 {
 	if size == 0 {
 		return maxRecordHeaderLen
@@ -142,18 +139,18 @@ func recordLen(size int64) int64 {
 	return recordHeaderLen + size
 }
 
-// length is that of the whole record.
+// length returns the length of the whole record.
 func (h recordHeader) length() int64 { return recordLen(h.size) }
 
 func (h recordHeader) data() int64 { return h.pos + recordHeaderLen }
 func (h recordHeader) next() int64 { return h.pos + h.length() }
 
-// maxRecordHeaderLen is the most that parseRecordHeader looks at.
+// maxRecordHeaderLen is the most that parseRecordHeader reads.
 const maxRecordHeaderLen = recordHeaderLen + pointerLen
 
-// parseRecordHeader reads the header at pos, and the back pointer if there is one,
-// from b. The record must end at or before end. Pointers must point backwards,
-// which also makes every chain of them end.
+// parseRecordHeader decodes and validates the header at pos, including any back pointer, from b.
+// The record must end at or before end. Pointers must point backwards, which guarantees that every
+// chain ends.
 func parseRecordHeader(b []byte, pos, end int64) (recordHeader, *defect) {
 	if len(b) < recordHeaderLen || pos+recordHeaderLen+1 > end {
 		return recordHeader{pos: pos}, &defect{pos: pos, reason: "record header extends beyond its transaction"}
@@ -193,12 +190,12 @@ func parseRecordHeader(b []byte, pos, end int64) (recordHeader, *defect) {
 	return h, nil
 }
 
-// pointsBack tells whether p is 0 or can be an earlier record than the one at pos.
+// pointsBack reports whether p is 0 or a possible position of a record before pos.
 func pointsBack(p uint64, pos int64) bool {
 	return p == 0 || p >= firstRecordPos && p < uint64(pos) && p+recordHeaderLen < uint64(pos)
 }
 
-// appendRecordHeader appends the header of h and, if there is no data, the pointer.
+// appendRecordHeader appends h, including the back pointer if the record has no data.
 func appendRecordHeader(b []byte, h *recordHeader) []byte {
 	b = binary.BigEndian.AppendUint64(b, uint64(h.oid))
 	b = binary.BigEndian.AppendUint64(b, uint64(h.tid))

@@ -9,97 +9,87 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// How commits share syncs.
+// Group commit.
 //
-// A transaction is written by Vote with status 'c', behind the last one, and is not
-// synced. StartFinish, the first half of Finish, puts it into the queue and frees the
-// commit lock; then it is waited for. So the
-// next transaction is checked and written while this one is on its way to the disk.
-// One of those who wait works the queue off in rounds, each with one sync (groupcommit.go
-// says when one begins):
+// Vote appends a transaction with status 'c' and does not fsync it. StartFinish, the first half of
+// Finish, queues it and releases the commit lock, so the next transaction is checked and written
+// while this one becomes durable. One of the waiting goroutines processes the queue in rounds, each
+// with one fsync (delayRound decides when a round starts):
 //
-//  1. Overwrite the status of the transactions at the front of the queue.
-//  2. Sync.
-//  3. Those of step 1 are committed: show them to readers, in order and each as a
-//     whole, and let their Finish return.
+//   1. Overwrite the status of the transactions at the front of the queue.
+//   2. Fsync.
+//   3. Those transactions are now committed. Publish them atomically and in order, and let their
+//      Finish return.
 //
-// The disk may write the sector with the status before one within the data of a record. So
-// transactions have a checksum, their seal (internal/seal), which tells Open what is torn, see
-// torn.go. Some cannot have one, or it would not do: their status waits for the round after
-// the one that has synced the rest of them.
+// The disk may write the sector with the status before a sector with record data. Transactions
+// therefore carry a checksum (package seal), with which Open detects torn writes; see torn.go. If a
+// transaction has no checksum, or rule G1 forbids relying on it, its status is written in the round
+// after the one that made its data durable.
 //
-// Syncs that need not change the file's length take half the time on ext4, so it could be made longer in
-// advance, with a header of status 'c' behind the last transaction, where ZODB stops reading. But
-// whoever copies the file meanwhile, as with cp, tar or rsync --append, would get zeros where later reads
-// find transactions: a backup without what was acknowledged between. A journal
-// beside the file, overwritten in place, would need less time for its sync;
-// but after a power failure the file alone, which is what Python and copies
-// of it see, would not hold all that was acknowledged.
+// Two faster designs were rejected. On ext4, an fsync that does not change the file's length takes
+// half the time, so the file could be preallocated, with a 'c' header at which ZODB stops reading.
+// But a concurrent copy (cp, tar, rsync --append) would read zeros where transactions appear later,
+// and the backup would lack acknowledged commits. A separate journal, overwritten in place, would
+// also sync faster. But after a power failure the data file, which is all that Python and backups
+// see, would lack acknowledged commits.
 //
-// Rules, with what depends on them:
+// The rules:
 //
-//   - G1 A transaction's status is overwritten in the round that syncs the rest of it only if it has
-//     a seal, and the one before it has, and no voted transaction was cut off since
-//     the last sync. Any other's is overwritten after a sync that began when it and all before
-//     it were written. So Open can tell what is torn: behind a sealed one anything may be,
-//     unless a later one proves that it was durable; what the disk holds of one that was cut off
-//     is never taken for a part of the log.
-//   - G2 The disk may write the statuses of one round in any order, and so leave a
-//     'c' before a finished transaction when the power fails. Open finishes such a
-//     transaction, see scanner.finishes, if its seal is right. None of the round was
-//     acknowledged, so any beginning of it may be what a crash leaves, but not a part
-//     from the middle. Python would cut the file at the 'c', which is a beginning too.
-//   - G3 All transactions of a round get the same status, so that Open knows what
-//     to make of the 'c'.
-//   - G4 The transactions of the queue have been decided on, but for the disk: the
-//     next one's vote reads them as current (queuedAt, tail), and its Vote.Last is
-//     the last of them. When a sync fails, all of them fail, and nothing can be
-//     committed any more until the file is opened again: no transaction is ever
-//     built on one that failed.
-//   - G5 LastTID is the last transaction that is committed. It must not change while
-//     a voted transaction holds the commit lock, although the queue before that is
-//     worked off: so LastTID waits for the queue then, and always returns that
-//     transaction's Vote.Last.
-//   - G6 A finish that was started (StartFinish) is in the queue like one that waits
-//     already. It is worked off by the first who waits for it or for a later one, or by
-//     Close; rounds take transactions from the front only, so a durable one proves that
-//     those started before it are, too.
+//   - G1: A status is written in the round that syncs the transaction's data only if the transaction
+//     and its predecessor have checksums, and no voted transaction was truncated since the last
+//     fsync. Otherwise it is written after an fsync that began when the transaction and all earlier
+//     ones had been written. This lets Open identify torn data: anything after a checksummed
+//     transaction may be torn unless a later one proves that it was durable, and remnants of a
+//     truncated transaction are never taken for part of the log.
+//   - G2: The disk may write a round's statuses in any order, so a power failure can leave a 'c'
+//     before a finished transaction. Open finishes such a transaction if its checksum matches; see
+//     scanner.findFinished. Nothing in the round was acknowledged, so any prefix of it may survive,
+//     but there must be no gap. Python truncates at the 'c', which also leaves a prefix.
+//   - G3: All transactions of a round get the same status, so that Open knows what replaces the 'c'.
+//   - G4: Queued transactions are decided unless the disk fails. The next vote treats them as current
+//     (queuedAt, tail), and its Vote.Last is the last of them. If an fsync fails, they all fail, and
+//     nothing commits until the file is reopened, so no transaction builds on a failed one.
+//   - G5: LastTID is the last committed transaction. It must not change while a voted transaction
+//     holds the commit lock, although the queue is still being processed. LastTID therefore waits
+//     for the queue in that case, and always returns that transaction's Vote.Last.
+//   - G6: A started finish is queued whether or not anything waits for it. It is completed by the
+//     first goroutine that waits for it or for a later transaction, or by Close. Rounds take
+//     transactions only from the front, so a durable transaction implies that all earlier ones are.
 //
-// A deferred transaction (Meta.Deferred) is shown to readers when it is put into the
-// queue; the queue is worked off by the next Finish that waits, by Flush, or in the
-// background, see groupcommit.go. Only such a transaction is ever read with status 'c', see
-// unsettled.
+// A deferred transaction (Meta.Deferred) is published when it is queued. It becomes durable with
+// the next Finish that waits, with Flush, or in the background; see flushDeferred. Only deferred
+// transactions are ever read with status 'c'; see deferredStatus.
 
 const (
-	// maxBatch bounds how many statuses are overwritten in one round. If as many
-	// transactions or more follow one with status 'c' it was finished before, and has
-	// changed since, see scanner.finishes.
+	// maxBatch bounds the number of statuses written in one round. A 'c' that is followed by this
+	// many transactions or more must therefore be damage; see scanner.findFinished.
 	maxBatch = 1024
 	// maxDeferred and maxDeferredBytes bound the deferred transactions in the queue.
 	maxDeferred      = 2 * maxBatch
 	maxDeferredBytes = 64 << 20
 )
 
-// deferredStatus is a finished transaction whose status in the file is 'c' still.
+// deferredStatus is the final status of a published transaction whose status in the file is still
+// 'c'.
 type deferredStatus struct {
 	pos    int64
 	status storage.TxnStatus
 }
 
-// enqueue puts the voted transaction into the queue. The caller holds the commit
-// lock. Once it is there it may be committed, whatever Finish returns. wait is the
-// transaction to wait for, nil if there is none.
+// enqueue queues the voted transaction. The caller holds the commit lock. From then on the
+// transaction may commit, whatever Finish returns. The result is the transaction to wait for, or
+// nil.
 func (s *Storage) enqueue(p *pending) (wait *pending, err error) {
 	for i := range p.records {
-		p.records[i].body = payload{} // it is written
+		p.records[i].body = payload{} // already written
 	}
 	s.f.extend(p.next)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err := s.writableLocked(); err != nil {
-		return nil, err // the queue before it has failed
+		return nil, err // an earlier round has failed
 	}
-	// Not before those that it follows.
+	// A deferred transaction must not become visible before its predecessors.
 	p.published = p.t.meta.Deferred && s.end == s.tail
 	s.queue = append(s.queue, p)
 	s.tail, s.tailTID, s.checksums.last = p.next, p.tid, p.checksummed
@@ -115,12 +105,12 @@ func (s *Storage) enqueue(p *pending) (wait *pending, err error) {
 	return s.scheduleFlushLocked(p), nil
 }
 
-// publishLocked makes a transaction visible.
+// publishLocked makes a transaction visible to readers.
 func (s *Storage) publishLocked(p *pending) {
 	for i := range p.records {
 		oid, pos := p.records[i].oid, p.records[i].pos
 		s.index.Set(oid, pos)
-		if s.queuedAt[oid] == pos { // else a later one of the queue changes it again
+		if s.queuedAt[oid] == pos { // otherwise a later queued transaction changes it again
 			delete(s.queuedAt, oid)
 		}
 	}
@@ -129,12 +119,12 @@ func (s *Storage) publishLocked(p *pending) {
 	s.requestSaveLocked()
 }
 
-// await waits until p is through the queue and returns how that went. Whoever waits
-// and finds nobody working does the work. ctx ends only the waiting.
+// await waits until p has left the queue and returns its outcome. If no other goroutine is running
+// rounds, the caller runs them. ctx cancels only the wait.
 func (s *Storage) await(ctx context.Context, p *pending) error {
 	select {
 	case s.syncing <- struct{}{}:
-	default: // only who waits asks ctx for a channel
+	default: // ctx.Done may allocate, so avoid it on the fast path
 		select {
 		case <-p.done:
 			return p.err
@@ -154,7 +144,7 @@ func (s *Storage) await(ctx context.Context, p *pending) error {
 	}
 }
 
-// round is one round. The caller holds syncing, and the queue is not empty.
+// round runs one group commit round. The caller holds s.syncing, and the queue is not empty.
 func (s *Storage) round() {
 	s.delayRound()
 	began := time.Now()
@@ -185,8 +175,8 @@ func (s *Storage) round() {
 	}
 }
 
-// batchLocked returns how many transactions at the beginning of the queue get their
-// status in this round, by rules G1 and G3.
+// batchLocked returns the number of transactions at the front of the queue that get their status in
+// this round (rules G1 and G3).
 func (s *Storage) batchLocked() int {
 	n := 0
 	for n < len(s.queue) && n < maxBatch && s.queue[n].status == s.queue[0].status && (n < s.synced || s.queue[n].singleSync) {
@@ -195,7 +185,7 @@ func (s *Storage) batchLocked() int {
 	return n
 }
 
-// syncBatch writes the statuses and syncs.
+// syncBatch writes the statuses of batch and fsyncs the file.
 func (s *Storage) syncBatch(batch []*pending) error {
 	for _, p := range batch {
 		if _, err := s.f.WriteAt([]byte{byte(p.status)}, p.pos+statusOffset); err != nil {
@@ -212,13 +202,12 @@ func (s *Storage) syncBatch(batch []*pending) error {
 	return nil
 }
 
-// failQueue ends all transactions of the queue. What the system holds in memory and
-// what is on the disk may differ now, and it may say that the next sync is fine
-// although these bytes are lost. So nothing is written any more, but for an attempt
-// to cut the failed transactions off: their outcome is unknown, and if the cut
-// reaches the disk, the next open finds none of them.
+// failQueue fails all queued transactions and makes the storage read-only. The page cache and the
+// disk may now differ, and a later fsync may succeed although these bytes are lost. The only
+// further write is an attempt to truncate the failed transactions. Their outcome is unknown: if the
+// truncation reaches the disk, the next open does not find them.
 func (s *Storage) failQueue(err error) {
-	s.fail("transaction fsync failed", err) // first, so that none is added
+	s.fail("transaction fsync failed", err) // first, so that nothing more is queued
 	s.mu.Lock()
 	failed := s.queue
 	s.queue, s.synced = nil, 0
@@ -235,8 +224,8 @@ func (s *Storage) failQueue(err error) {
 	}
 }
 
-// drain waits until all transactions in the queue are committed, or have failed. The
-// caller holds the commit lock, so that no others come.
+// drain waits until all queued transactions have committed or failed. The caller holds the commit
+// lock, so none are added.
 func (s *Storage) drain(ctx context.Context) error {
 	s.mu.RLock()
 	var last *pending
@@ -257,7 +246,7 @@ func (s *Storage) Flush(ctx context.Context) error {
 		return err
 	}
 	defer s.calls.Done()
-	if err := s.lockDrained(ctx); err != nil { // has emptied the queue
+	if err := s.lockDrained(ctx); err != nil { // empties the queue
 		return err
 	}
 	defer func() { <-s.commit }()
@@ -273,8 +262,8 @@ func (s *Storage) Flush(ctx context.Context) error {
 	return nil
 }
 
-// commitUnsynced finishes the voted transaction of a storage that does not sync, and
-// shows it. The caller holds the commit lock.
+// commitUnsynced finishes and publishes the voted transaction of a NoSync storage. The caller holds
+// the commit lock.
 func (s *Storage) commitUnsynced(p *pending) error {
 	if _, err := s.f.WriteAt([]byte{byte(p.status)}, p.pos+statusOffset); err != nil {
 		err = s.ioError("finish", err)
@@ -289,29 +278,27 @@ func (s *Storage) commitUnsynced(p *pending) error {
 	return nil
 }
 
-// Deferred transactions, such as those of a recovery, are worked off in the background
-// while later ones come: so reading them, writing them and syncing them go on at the same
-// time. The rounds are those of groupcommit.go. Nobody waits for one of them, but whoever adds
-// a transaction to a queue that is too long waits until its first ones are settled, so
-// that no more than maxDeferred transactions, or maxDeferredBytes, can be lost to a
-// crash, and the queue takes no more than some 100 bytes of memory for each.
+// Deferred transactions, such as those of a recovery, are flushed in the background, so that
+// reading, writing and syncing overlap. Their committer waits only if the queue is too long, until
+// its front is durable. A crash therefore loses at most maxDeferred transactions or
+// maxDeferredBytes, and the queue needs only a few hundred bytes per transaction.
 
 const (
-	// flushAfter and flushAfterBytes are how many deferred transactions, or bytes of
-	// them, that are not synced yet are worth a round.
+	// flushAfter and flushAfterBytes are the number and size of unsynced deferred transactions that
+	// start a background round.
 	flushAfter      = 256
 	flushAfterBytes = 4 << 20
 )
 
-// scheduleFlushLocked sees to it that the queue, which ends with the deferred transaction p, is
-// worked off, and returns the one that is to be waited for before another one comes;
-// nil if none is. The call that it is part of has begun with enter. mu is held.
+// scheduleFlushLocked starts a background flush if one is due after the deferred transaction p was
+// queued. It returns the transaction that the committer must wait for, or nil. The caller has
+// called enter.
 func (s *Storage) scheduleFlushLocked(p *pending) (wait *pending) {
-	// It is shown, and written.
+	// The transaction is written and published, so its records are no longer needed.
 	p.records, p.byOID = nil, nil
 	if !s.flushing && s.shouldFlushLocked() {
 		s.flushing = true
-		s.calls.Go(s.flushDeferred) // ends when the queue is empty, whoever waits
+		s.calls.Go(s.flushDeferred) // returns when no round is due
 	}
 	if len(s.queue) >= maxDeferred || p.next-s.queue[0].pos >= maxDeferredBytes {
 		return s.queue[0]
@@ -319,16 +306,16 @@ func (s *Storage) scheduleFlushLocked(p *pending) (wait *pending) {
 	return nil
 }
 
-// shouldFlushLocked tells whether a round has enough to do: statuses that can be
-// written, or many transactions to sync.
+// shouldFlushLocked reports whether a background round is due, because statuses can be written or
+// enough transactions are unsynced.
 func (s *Storage) shouldFlushLocked() bool {
 	n := len(s.queue)
 	return s.synced > 0 || n-s.synced >= s.flushAfter || n > s.synced && s.tail-s.queue[s.synced].pos >= flushAfterBytes
 }
 
-// flushDeferred works rounds off as long as they are worth it.
+// flushDeferred runs rounds for as long as they are due.
 func (s *Storage) flushDeferred() {
-	s.syncing <- struct{}{} // whoever has it gives it back after some syncs
+	s.syncing <- struct{}{} // the holder releases it after a few fsyncs
 	defer func() { <-s.syncing }()
 	for {
 		s.mu.Lock()
@@ -341,38 +328,40 @@ func (s *Storage) flushDeferred() {
 	}
 }
 
-// When a round of groupcommit.go begins. Only speed depends on it.
+// The commit delay affects only performance.
 //
-// A sync for one transaction takes as long as for many. Committers that were answered together
-// and commit again at once come back one shortly after the other. If the first one began a
-// sync, the others would wait for it and then for their own. So a round waits until as many are
-// there as were lately, for a few syncs' time at most. One who is alone never waits. Where
-// commits come as chance has it, waiting only delays them. It was in vain if they did not come, or
-// if still others came during the sync: after each such time twice as many rounds do without.
+// An fsync takes as long for one transaction as for many. Committers that were acknowledged
+// together tend to return in quick succession. If the first started an fsync at once, the others
+// would wait for it and then for their own. A round therefore waits until as many committers are
+// queued as in recent rounds, for at most a few fsync durations. A lone committer never waits. If
+// commits arrive at random, waiting only adds latency. A wait counts as wasted if the committers
+// did not arrive, or if more arrived during the fsync. Each wasted wait doubles the number of
+// following rounds that do not wait.
 
 const (
-	// delayFactor is for how many syncs' time a round waits. With less, eight committers on a fast disk
-	// and a slow processor do not all come in time. maxDelay bounds it, however slow the disk is.
+	// delayFactor is the longest delay as a multiple of the fsync duration. With a smaller factor,
+	// eight committers on a fast disk and a slow processor do not all arrive in time. maxDelay
+	// bounds the delay on slow disks.
 	delayFactor = 5
 	maxDelay    = 10 * time.Millisecond
-	// maxBackoffRounds is how many rounds do not wait after one that did so in vain, at most.
+	// maxBackoffRounds bounds the number of rounds that skip the delay after a wasted wait.
 	maxBackoffRounds = 1024
-	// backoffResetStreak is after how many waits in a row that were of use the earlier ones are forgotten.
+	// backoffResetStreak is the number of consecutive useful waits that resets the backoff.
 	backoffResetStreak = 8
 )
 
-// delayPolicy is what the last rounds tell of the committers. It is guarded by Storage.syncing.
+// delayPolicy derives the commit delay from recent rounds. It is guarded by Storage.syncing.
 type delayPolicy struct {
-	counts [4]int           // how many waited when a sync ended
-	took   [4]time.Duration // that sync
-	next   int              // in both
+	counts [4]int           // committers that were waiting when each fsync ended
+	took   [4]time.Duration // duration of each fsync
+	next   int              // next index in counts and took
 
-	awaited       int // for how many this round has waited; 0 if it has not, or in vain
-	skip, backoff int // rounds that do not wait: from now on, and after the last wait in vain
-	streak        int // waits of use since then
+	awaited       int // committers that this round waited for successfully, or 0
+	skip, backoff int // rounds left that skip the delay, and their initial number
+	streak        int // useful waits since the last wasted one
 }
 
-// observe follows a sync.
+// observe records the result of an fsync.
 func (r *delayPolicy) observe(waiting int, took time.Duration) {
 	r.counts[r.next], r.took[r.next] = waiting, took
 	r.next = (r.next + 1) % len(r.counts)
@@ -388,7 +377,7 @@ func (r *delayPolicy) observe(waiting int, took time.Duration) {
 	r.awaited = 0
 }
 
-// expect returns for how many this round waits, and how long.
+// expect returns the number of committers that this round waits for, and the longest delay.
 func (r *delayPolicy) expect() (int, time.Duration) {
 	if r.skip > 0 {
 		r.skip--
@@ -406,13 +395,13 @@ func (r *delayPolicy) backOff() {
 	r.skip, r.streak = r.backoff, 0
 }
 
-// batchTarget is what a round waits for.
+// batchTarget is the batch size that a delayed round waits for.
 type batchTarget struct {
-	size    int           // how many
-	reached chan struct{} // closed when they are; nil: no round waits
+	size    int
+	reached chan struct{} // closed when size is reached; nil if no round waits
 }
 
-// delayRound returns when the next round is to begin. The caller holds syncing.
+// delayRound returns when the next round should start. The caller holds s.syncing.
 func (s *Storage) delayRound() {
 	want, most := s.delay.expect()
 	there := s.setTarget(want)
@@ -426,13 +415,13 @@ func (s *Storage) delayRound() {
 	case <-there:
 		s.delay.awaited = want
 	case <-timer.C:
-		clear(s.delay.counts[:]) // they may be gone
+		clear(s.delay.counts[:]) // the committers may have left
 		s.delay.backOff()
 	}
 }
 
-// setTarget returns what is closed when want committers wait; nil if they do already, or
-// if some have waited for a sync before.
+// setTarget returns a channel that is closed when want committers are waiting. It returns nil if
+// they already are, or if some have already waited for one fsync.
 func (s *Storage) setTarget(want int) <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -443,7 +432,7 @@ func (s *Storage) setTarget(want int) <-chan struct{} {
 	return s.target.reached
 }
 
-// signalTargetLocked follows a transaction that was put into the queue.
+// signalTargetLocked wakes a delayed round if its batch is complete.
 func (s *Storage) signalTargetLocked() {
 	if s.target.reached != nil && s.waitingLocked() >= s.target.size {
 		close(s.target.reached)
@@ -451,16 +440,15 @@ func (s *Storage) signalTargetLocked() {
 	}
 }
 
-// waitingLocked returns how many transactions are in the queue, but for deferred ones.
+// waitingLocked returns the number of queued transactions that are not deferred.
 func (s *Storage) waitingLocked() int { return len(s.queue) - len(s.deferred) }
 
-// yield lets those who are about to put a transaction into the queue do so.
-// It is over at once if there is nobody; who has voted may be waiting for a client, and
-// is not waited for.
+// yield lets runnable committers queue their transactions, and returns at once if there are none.
+// It does not wait for a voted transaction, which may be waiting for its client.
 func (s *Storage) yield() {
 	var start time.Time
 	for n, idle := s.unsynced(), 0; n > 0 && idle < maxIdleYields; {
-		runtime.Gosched() // whoever can run goes first
+		runtime.Gosched()
 		now := s.unsynced()
 		if now <= n {
 			idle++
@@ -477,11 +465,11 @@ func (s *Storage) yield() {
 
 const (
 	maxIdleYields = 8
-	// maxYieldTime is short beside a sync.
+	// maxYieldTime is short compared with an fsync.
 	maxYieldTime = 100 * time.Microsecond
 )
 
-// unsynced returns how many transactions of the queue wait for their first sync.
+// unsynced returns the number of queued transactions that wait for their first fsync.
 func (s *Storage) unsynced() int {
 	s.mu.RLock()
 	defer s.mu.RUnlock()

@@ -41,7 +41,7 @@ func (s *Storage) Check(ctx context.Context) error {
 	defer s.calls.Done()
 	named, err := s.pathMatches()
 	if err == nil && !named {
-		// A pack may be giving the name to its new file.
+		// A pack may be renaming its new file into place.
 		select {
 		case s.renaming <- struct{}{}:
 			named, err = s.pathMatches()
@@ -73,7 +73,7 @@ func (s *Storage) Check(ctx context.Context) error {
 	return nil
 }
 
-// pathMatches tells whether the path names the open file.
+// pathMatches reports whether s.path still refers to the open file.
 func (s *Storage) pathMatches() (bool, error) {
 	s.mu.Lock()
 	src := s.pinLocked()
@@ -94,7 +94,7 @@ func (s *Storage) pathMatches() (bool, error) {
 	return err == nil && os.SameFile(open, there), err
 }
 
-// failReplaced makes the storage read-only and returns why.
+// failReplaced makes the storage read-only because its file was replaced, and returns the error.
 func (s *Storage) failReplaced() error {
 	err := fmt.Errorf("%s was renamed, removed or replaced while it was open: this server still has the old file open and no longer writes to it", s.path)
 	if !s.readOnly {
@@ -103,8 +103,9 @@ func (s *Storage) failReplaced() error {
 	return err
 }
 
-// tailIntact tells whether the last transaction is where it was written. It is not if somebody has emptied the open file,
-// or copied a backup over it: then commits would go behind a hole.
+// tailIntact reports whether the last transaction is still where it was written. It is not if the
+// open file was emptied or overwritten with a backup, in which case commits would be written after
+// a hole.
 func (s *Storage) tailIntact() (bool, error) {
 	for {
 		s.mu.Lock()
@@ -113,7 +114,7 @@ func (s *Storage) tailIntact() (bool, error) {
 		s.mu.Unlock()
 		ends, err := endsWith(src.file, end, last)
 		s.mu.RLock()
-		moved := s.f != src || s.truncations.Load() != truncations // by a pack, or TruncateAfter
+		moved := s.f != src || s.truncations.Load() != truncations // by a pack or TruncateAfter
 		s.mu.RUnlock()
 		s.unpin(src)
 		if ends || !moved {
@@ -122,7 +123,8 @@ func (s *Storage) tailIntact() (bool, error) {
 	}
 }
 
-// lastLocked returns where the file ends, and with which transaction: a pack may have dropped what LastTID still tells.
+// lastLocked returns the end of the file and the tid of the transaction that ends there. This
+// differs from LastTID if a pack has dropped the last transaction.
 func (s *Storage) lastLocked() (end int64, last storage.TID) {
 	if s.end == s.packed.end {
 		return s.end, s.packed.last
@@ -130,7 +132,7 @@ func (s *Storage) lastLocked() (end int64, last storage.TID) {
 	return s.end, s.last
 }
 
-// endsWith tells whether a file has transaction last before end.
+// endsWith reports whether transaction last ends at offset end of f.
 func endsWith(f io.ReaderAt, end int64, last storage.TID) (bool, error) {
 	if last == 0 {
 		return true, nil
@@ -142,7 +144,7 @@ func endsWith(f io.ReaderAt, end int64, last storage.TID) (bool, error) {
 	return tid == last, err
 }
 
-// tidBefore returns the transaction that ends at end, or 0 if none does.
+// tidBefore returns the tid of the transaction that ends at end, or 0 if there is none.
 func tidBefore(f io.ReaderAt, end int64) (storage.TID, error) {
 	if end <= magicLen {
 		return 0, nil
@@ -159,7 +161,8 @@ func tidBefore(f io.ReaderAt, end int64) (storage.TID, error) {
 	return storage.TID(binary.BigEndian.Uint64(b)), err
 }
 
-// failOverwritten makes the storage read-only and returns why.
+// failOverwritten makes the storage read-only because its file was overwritten, and returns the
+// error.
 func (s *Storage) failOverwritten() error {
 	err := fmt.Errorf("%s was emptied or overwritten while it was open: this server no longer writes to it", s.path)
 	if !s.readOnly {
@@ -169,7 +172,7 @@ func (s *Storage) failOverwritten() error {
 }
 
 // checkFileIntact fails a vote if the file was removed, replaced or overwritten, because the commit
-// would be lost. The caller holds the commit lock, so no pack changes the name.
+// would be lost. The caller holds the commit lock, so no pack renames the file.
 func (s *Storage) checkFileIntact() error {
 	named, err := s.pathMatches()
 	switch {
@@ -190,8 +193,8 @@ func (s *Storage) checkFileIntact() error {
 	return nil
 }
 
-// probeDisk reads the beginning of the file from its disk, and looks whether that can be
-// written.
+// probeDisk reads the file's magic past the page cache, and checks that the file system is
+// writable.
 func (s *Storage) probeDisk() error {
 	b, err := osfile.ReadUncached(s.path, magicLen)
 	if err != nil {

@@ -11,8 +11,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// loadIndex takes over the index file, if there is one that fits the file of size
-// bytes: it sets index, end, last and saved.
+// loadIndex loads the index file if it matches the data file of size bytes. It then sets s.index,
+// s.end, s.last and s.savedEnd.
 func (s *Storage) loadIndex(ctx context.Context, size int64) {
 	f, err := os.Open(s.path + indexSuffix)
 	if isMissing(err) {
@@ -20,7 +20,7 @@ func (s *Storage) loadIndex(ctx context.Context, size int64) {
 	}
 	if err == nil {
 		err = s.useIndex(ctx, f, size)
-		_ = f.Close() // it was only read
+		_ = f.Close() // only read
 	}
 	if err != nil {
 		s.log.Warn("ignoring the index and scanning the whole data file", "backend", s.path, "reason", err)
@@ -49,22 +49,22 @@ func (s *Storage) useIndex(ctx context.Context, f *os.File, size int64) error {
 	}
 	s.index, s.end, s.last, s.savedEnd = x, end, last, end
 	if !known {
-		s.savedEnd = 0 // so that it is saved at once, and the next open does not read everything again
+		s.savedEnd = 0 // save it at once, so that the next open need not scan the tids
 	}
 	return nil
 }
 
-// How much of the file is compared with an index that was read.
+// Limits on how much of the data file is compared with a loaded index.
 const (
 	validateTransactions = 1000
-	validateRecords      = 1000 // of one transaction
-	validateEnough       = 256  // records after which no other transaction is compared
+	validateRecords      = 1000 // per transaction
+	validateEnough       = 256  // objects after which no further transaction is compared
 	validateObjects      = 256
 )
 
-// validateIndex tells whether x can be the index of the file up to end: the last transactions
-// before it are there as the index says, one that has records at least, as in ZODB's
-// _check_sanity, and a sample of the objects is. It returns the last tid.
+// validateIndex checks that x can be the index of the file up to end, and returns the last tid.
+// Like ZODB's _check_sanity, it compares the last transactions, including at least one with
+// records. It also compares a sample of the objects.
 func (s *Storage) validateIndex(x *oidindex.Index, end int64) (storage.TID, error) {
 	var last storage.TID
 	w := &window{r: s.f.file, end: end, back: true}
@@ -76,7 +76,7 @@ func (s *Storage) validateIndex(x *oidindex.Index, end int64) (storage.TID, erro
 		}
 		if bad != nil || n == validateTransactions || h.status == statusCheckpoint {
 			if len(seen) > 0 {
-				break // the index has nothing to do with it
+				break // not the fault of the index
 			}
 			return 0, fmt.Errorf("%w: no transaction ends at %d: %v", oidindex.ErrInvalid, pos, bad)
 		}
@@ -88,7 +88,7 @@ func (s *Storage) validateIndex(x *oidindex.Index, end int64) (storage.TID, erro
 		}
 		pos = h.pos
 		if h.status == statusUndone {
-			continue // has nothing to compare
+			continue // not indexed
 		}
 		if err := s.validateTransaction(x, h, seen); err != nil {
 			return 0, err
@@ -100,8 +100,8 @@ func (s *Storage) validateIndex(x *oidindex.Index, end int64) (storage.TID, erro
 	return last, s.validateSample(x, end, last)
 }
 
-// validateTransaction compares the index with the transaction h, but for the objects seen
-// in later ones, and adds those of this one.
+// validateTransaction compares the index with the transaction h, skipping the objects seen in later
+// transactions. It adds the objects of h to seen.
 func (s *Storage) validateTransaction(x *oidindex.Index, h txnHeader, seen map[storage.OID]struct{}) error {
 	w := &window{r: s.f.file, end: h.next()}
 	var here []storage.OID
@@ -113,7 +113,7 @@ func (s *Storage) validateTransaction(x *oidindex.Index, h txnHeader, seen map[s
 		if bad != nil {
 			return fmt.Errorf("%w: %v", oidindex.ErrInvalid, bad)
 		}
-		// A later position is that of a second record of the object.
+		// A later position within h belongs to a second record of the object.
 		at := x.Get(rec.oid)
 		if _, later := seen[rec.oid]; !later && (at < pos || at >= h.end()) {
 			return fmt.Errorf("%w: object %v is at %d, not at %d", oidindex.ErrInvalid, rec.oid, pos, at)
@@ -127,9 +127,9 @@ func (s *Storage) validateTransaction(x *oidindex.Index, h txnHeader, seen map[s
 	return nil
 }
 
-// validateSample looks whether objects are where the index says: all of them in a small
-// one, some of pages evenly spread in a large one. The index of a log whose tids step back is
-// of no use unless it says so, see tidorder.go.
+// validateSample checks the positions of all objects in a small index, or of an even sample in a
+// large one. An index of a log with out-of-order tids is usable only if it records that; see
+// tidorder.go.
 func (s *Storage) validateSample(x *oidindex.Index, end int64, last storage.TID) error {
 	v, buf := s.committerView(end), make([]byte, maxRecordHeaderLen)
 	for e := range x.Sample(validateObjects) {
@@ -144,14 +144,13 @@ func (s *Storage) validateSample(x *oidindex.Index, end int64, last storage.TID)
 	return nil
 }
 
-// Suffixes of the files beside the data.
+// Suffixes of the index files.
 const (
 	indexSuffix = ".index"
 	indexTemp   = ".index.index_tmp" // the name that Python uses
 )
 
-// readIndexFile reads the index file of the storage at path: no index if there is
-// none.
+// readIndexFile reads the index file of the storage at path. It returns nil if there is none.
 func readIndexFile(path string) (x *oidindex.Index, end int64, err error) {
 	f, err := os.Open(path + indexSuffix)
 	if isMissing(err) {
@@ -168,47 +167,44 @@ func readIndexFile(path string) (x *oidindex.Index, end int64, err error) {
 	return oidindex.Read(f, info.Size(), tidOrderLen)
 }
 
-// How the index file is saved while the storage is used.
+// Saving the index while the storage is in use.
 //
-// One goroutine, saveLoop, writes it whenever enough was committed since. Commits
-// and reads go on meanwhile. What is written is the index of one moment, of which two
-// things matter:
+// One goroutine, saveLoop, writes the index file whenever enough has been committed. Commits and
+// reads continue meanwhile. It writes a snapshot with two properties:
 //
-//   - X1 It has the objects as they were at one position of the log, end, and says
-//     so. An entry of a later transaction would be wrong, although Open reads the log
-//     from end on again: if that transaction is lost in a crash, which a deferred one
-//     may be, another may be written where it was. Python refuses such a file, too. So
-//     the index notes where objects were before they change, see changes, and the
-//     saver, which takes a few thousand entries at a time with mu held, undoes that.
-//   - X2 All before end is on the disk for good: the moment is one at which no
-//     transaction is shown that is not settled. So a crash cannot make the log shorter
-//     than the index.
+//   - X1: The snapshot has the objects exactly as they were at one log position, which the file
+//     records. An entry of a later transaction would be wrong, although Open scans the log from that
+//     position: a deferred transaction can be lost in a crash, and another one written in its place.
+//     Python rejects such a file too. The index therefore records the old positions of changed
+//     objects, and the saver, which copies a few thousand entries at a time under mu, restores them.
+//   - X2: Everything before that position is durable, because the snapshot is taken when no deferred
+//     transaction is queued. A crash therefore cannot leave the log shorter than the index.
 //
-// The file is written under another name, synced, and renamed. A crash leaves the one
-// before or the new one, both of which are right:
+// The file is written under a temporary name, fsynced and renamed. A crash leaves the old or the
+// new file, and both are valid:
 //
-//   - X3 An index file is right as long as nothing before its end is cut off or moved.
-//     TruncateAfter and Pack, which do that, remove it first, for good; naming is held
-//     from there until the storage has changed, and by the saver while it looks whether
-//     that has happened and renames. So no file of the time before comes after.
+//   - X3: An index file stays valid until data before its position is truncated or moved.
+//     TruncateAfter and Pack remove it durably first, and hold s.renaming from then until the storage
+//     has changed. The saver holds the same lock while it checks for such a change and renames, so a
+//     stale index never appears afterwards.
 //
-// Whatever fails here is logged: the next open takes longer then.
+// Failures are only logged, because they merely slow down the next open.
 
 const (
-	// defaultSaveAfter is how much of the log Open has to read at most, or about what
-	// the index itself takes, if that is more.
+	// defaultSaveAfter bounds the bytes that Open scans after a crash, unless the index file itself
+	// is larger.
 	defaultSaveAfter = 64 << 20
-	// saveTransactions is how many transactions are worth a save, if they are longer
-	// than the index.
+	// saveTransactions is the number of transactions that trigger a save, provided that they are
+	// larger than the index file.
 	saveTransactions = 10_000
-	// saveBatch is how many entries the saver takes at a time with mu held.
+	// saveBatch is the number of entries that the saver copies at a time under mu.
 	saveBatch = 2048
 )
 
-// errStaleSnapshot says that what was to be saved is of no use any more.
+// errStaleSnapshot indicates that a snapshot became invalid before it was saved.
 var errStaleSnapshot = errors.New("transactions were truncated or packed, or too many objects changed, while the index was being saved")
 
-// startAutosave makes the saver work. It may be time at once, after a crash.
+// startAutosave enables background saves. After a crash, one may be due at once.
 func (s *Storage) startAutosave() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -216,8 +212,8 @@ func (s *Storage) startAutosave() {
 	s.requestSaveLocked()
 }
 
-// requestSaveLocked wakes the saver if it is time, and starts it if there is none. Close
-// ends it and waits.
+// requestSaveLocked wakes the saver if a save is due, and starts it if necessary. Close stops the
+// saver and waits for it.
 func (s *Storage) requestSaveLocked() {
 	if !s.autosave || s.closed {
 		return
@@ -236,11 +232,11 @@ func (s *Storage) requestSaveLocked() {
 	}
 	select {
 	case s.saveDue <- struct{}{}:
-	default: // it is awake
+	default: // already requested
 	}
 }
 
-// saveLoop saves the index whenever it is asked to, until Close.
+// saveLoop saves the index on request until the storage is closed.
 func (s *Storage) saveLoop() {
 	for {
 		select {
@@ -257,14 +253,14 @@ func (s *Storage) saveLoop() {
 	}
 }
 
-// indexSnapshot is what is saved.
+// indexSnapshot identifies the state of the index that is being saved.
 type indexSnapshot struct {
 	index       *oidindex.Index
 	end         int64
 	truncations uint64
 }
 
-// saveSnapshot saves the index of now, and returns up to where.
+// saveSnapshot saves the current index and returns the position that it covers.
 func (s *Storage) saveSnapshot() (int64, error) {
 	m, err := s.beginSnapshot()
 	if err != nil {
@@ -283,13 +279,13 @@ func (s *Storage) saveSnapshot() (int64, error) {
 	return m.end, nil
 }
 
-// beginSnapshot notes changes from now on; endSnapshot ends that. There is one at a time.
+// beginSnapshot takes a snapshot, which endSnapshot releases. There is at most one at a time.
 func (s *Storage) beginSnapshot() (*indexSnapshot, error) {
 	if m, err := s.trySnapshot(); m != nil || err != nil {
 		return m, err
 	}
-	// Deferred transactions are not on the disk yet: X2.
-	if err := s.lockDrained(context.Background()); err != nil { // Close ends it
+	// Wait until the deferred transactions are durable (X2).
+	if err := s.lockDrained(context.Background()); err != nil { // Close cancels it
 		return nil, err
 	}
 	defer func() { <-s.commit }()
@@ -320,7 +316,7 @@ func (s *Storage) endSnapshot(m *indexSnapshot) {
 	m.index.EndSnapshot()
 }
 
-// staleLocked returns why the moment cannot be saved, if so.
+// staleLocked returns an error if the snapshot can no longer be saved.
 func (s *Storage) staleLocked(m *indexSnapshot) error {
 	switch {
 	case s.closed:
@@ -331,8 +327,7 @@ func (s *Storage) staleLocked(m *indexSnapshot) error {
 	return nil
 }
 
-// snapshotEntries yields the entries of the index at the moment, in order. It sets failed if
-// they are not all.
+// snapshotEntries yields the entries of the snapshot in order. It sets *failed if it stops early.
 func (s *Storage) snapshotEntries(m *indexSnapshot, failed *error) iter.Seq[oidindex.Entry] {
 	return func(yield func(oidindex.Entry) bool) {
 		batch := make([]oidindex.Entry, 0, saveBatch)
@@ -351,8 +346,8 @@ func (s *Storage) snapshotEntries(m *indexSnapshot, failed *error) iter.Seq[oidi
 	}
 }
 
-// nextEntries appends entries of the moment with oid ≥ from, and returns from where to
-// go on, if there are more.
+// nextEntries appends a batch of snapshot entries with oid ≥ from. If there are more, it also
+// returns the oid at which to continue.
 func (s *Storage) nextEntries(m *indexSnapshot, from storage.OID, batch []oidindex.Entry) (_ []oidindex.Entry, next storage.OID, more bool, err error) {
 	s.mu.RLock()
 	for !m.index.Sorted() {
@@ -379,7 +374,7 @@ func (s *Storage) nextEntries(m *indexSnapshot, from storage.OID, batch []oidind
 	return batch, 0, false, nil
 }
 
-// installIndex gives the file that was written its name, unless it is stale: X3.
+// installIndex renames the written index file into place, unless the snapshot is stale (X3).
 func (s *Storage) installIndex(m *indexSnapshot) error {
 	defer s.lockRenames()()
 	s.mu.RLock()
@@ -397,14 +392,14 @@ func (s *Storage) installIndex(m *indexSnapshot) error {
 	return nil
 }
 
-// lockRenames waits until nobody else changes what the index file is, and returns the
-// function that ends this. Whoever holds it does little.
+// lockRenames acquires s.renaming, which is only held briefly, and returns the function that
+// releases it.
 func (s *Storage) lockRenames() (release func()) {
 	s.renaming <- struct{}{}
 	return func() { <-s.renaming }
 }
 
-// writeIndexFile writes the file that becomes the index file, and syncs it.
+// writeIndexFile writes and fsyncs an index file under the given temporary suffix.
 func (s *Storage) writeIndexFile(suffix string, entries iter.Seq[oidindex.Entry], end int64) error {
 	f, err := s.dir.Create(s.path + suffix)
 	if err != nil {
@@ -420,8 +415,8 @@ func (s *Storage) writeIndexFile(suffix string, entries iter.Seq[oidindex.Entry]
 	return errors.Join(err, f.Close())
 }
 
-// saveIndex writes the index of all finished transactions. It is called while
-// nobody else uses the storage.
+// saveIndex saves the index of all committed transactions. The caller has exclusive access to the
+// storage.
 func (s *Storage) saveIndex() error {
 	s.index.Sort()
 	err := s.writeIndexFile(indexTemp, s.index.From(0), s.end)

@@ -8,7 +8,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Kinds of findings, see Finding.Kind.
+// Values of Finding.Kind.
 const (
 	kindMagic      = "magic"
 	kindTruncated  = "truncated"
@@ -119,15 +119,15 @@ func checkAbsent(op, path string) error {
 	return nil
 }
 
-// inspection is what Check, Dump and Recover have in common.
+// inspection is the state that Check, Dump and Recover share.
 type inspection struct {
 	walker
 	f        *os.File
 	opts     InspectOptions
 	report   Report
-	passes   int64  // how often the file is read
-	reported int64  // where Progress was called last, over all passes
-	sums     window // for the bytes of whole transactions
+	passes   int64  // number of times that the file is read
+	reported int64  // last value passed to Progress
+	sums     window // reads transactions for their checksums
 	data     []byte // filled by load
 }
 
@@ -158,7 +158,7 @@ func (in *inspection) load(rec recordHeader, n int64) error {
 	return in.w.read(in.data, rec.data())
 }
 
-// emit counts a finding and passes it on.
+// emit counts a finding and passes it to opts.Found.
 func (in *inspection) emit(f Finding) {
 	if f.Warning {
 		in.report.Warnings++
@@ -170,13 +170,14 @@ func (in *inspection) emit(f Finding) {
 	}
 }
 
-// warn counts a warning and passes it on.
+// warn emits f as a warning.
 func (in *inspection) warn(f Finding) {
 	f.Warning = true
 	in.emit(f)
 }
 
-// checksumMismatch tells whether the seal of p, if it has one, shows damage that nothing else has shown: findings is how many there were before p.
+// checksumMismatch reports a finding and returns true if p fails its checksum but shows no other
+// damage. findings is the number of findings before p.
 func (in *inspection) checksumMismatch(p *segment, findings int64) (bool, error) {
 	if p.damaged || in.report.Findings > findings {
 		return false, nil
@@ -190,7 +191,7 @@ func (in *inspection) checksumMismatch(p *segment, findings int64) (bool, error)
 	return true, nil
 }
 
-// checkMagic tells whether the file is a FileStorage; if it is not, that is a finding.
+// checkMagic reports whether the file is a FileStorage, and emits a finding if it is not.
 func (in *inspection) checkMagic() (bool, error) {
 	b := make([]byte, min(magicLen, in.end))
 	if err := osfile.ReadFull(in.f, b, 0); err != nil {
@@ -207,10 +208,10 @@ func (in *inspection) checkMagic() (bool, error) {
 	return false, nil
 }
 
-// progressStep is how many bytes are read between two calls of Progress.
+// progressStep is the number of bytes between two calls of Progress.
 const progressStep = 1 << 20
 
-// progress tells that pass, counted from 0, has come to pos.
+// progress reports that the given pass, counted from 0, has reached pos.
 func (in *inspection) progress(pass, pos int64) {
 	done := pass*in.end + pos
 	if in.opts.Progress != nil && (done-in.reported >= progressStep || pos == in.end) {

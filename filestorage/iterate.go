@@ -39,29 +39,29 @@ func (s *Storage) Iterate(ctx context.Context, from, through storage.TID) iter.S
 	}
 }
 
-// logReader reads the transactions that were finished when it was made. It is for
-// one goroutine. Close of the storage does not wait for it, but for each step.
+// logReader reads the transactions that were published when it was created. It is not safe for
+// concurrent use. Storage.Close waits for its current step, but not for the reader itself.
 type logReader struct {
 	s   *Storage
-	ctx context.Context // of the one call that it serves
+	ctx context.Context // of the single call that the reader serves
 	view
 	last     storage.TID
 	deferred []deferredStatus
 	w        window
-	tail     window           // read backwards
-	batch    []storage.Record // memory for readBatch
-	slab     []byte           // for the data of the next small records
+	tail     window           // reads backwards
+	batch    []storage.Record // reused by readBatch
+	slab     []byte           // memory for the data of the next small records
 	blobs    *blobFilter
-	unmapped bool // whether the mapping is not to be trusted
-	seekGen  int  // for landmarks.note
+	unmapped bool // whether to bypass the memory mapping
+	seekGen  int  // generation for seekIndex.add
 	noted    [2]int64
 }
 
-// addSeekPoint notes the transaction with header h as a landmark, if it is far from the last one
-// that was noted in that direction: 0 for forwards, 1 for backwards.
+// addSeekPoint adds the transaction h to the seek index, unless it is close to the last one added
+// in the same direction: 0 for forwards, 1 for backwards.
 func (r *logReader) addSeekPoint(h txnHeader, direction int) {
 	if r.src.order.Load() != nil {
-		return // places do not rise with the tids
+		return // tids do not increase with the position
 	}
 	if d := h.pos - r.noted[direction]; d < seekSpacing && d > -seekSpacing {
 		return
@@ -70,7 +70,7 @@ func (r *logReader) addSeekPoint(h txnHeader, direction int) {
 	r.src.seeks.add(h.tid, h.pos, r.seekGen)
 }
 
-// newLogReader pins the file that is read: close ends that.
+// newLogReader returns a reader that pins the current file until it is closed.
 func (s *Storage) newLogReader(ctx context.Context) (*logReader, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
@@ -91,8 +91,8 @@ func (s *Storage) newLogReader(ctx context.Context) (*logReader, error) {
 
 func (r *logReader) close() { r.s.unpin(r.src) }
 
-// step runs read, one short piece of work on the file, unless the storage was
-// closed or truncated or the context has ended. It may run it twice.
+// step runs read, a short operation on the file, unless the storage is closed or truncated or the
+// context is done. It may run read twice.
 func (r *logReader) step(read func() (*defect, error)) error {
 	if err := r.ctx.Err(); err != nil {
 		return err
@@ -110,9 +110,8 @@ func (r *logReader) step(read func() (*defect, error)) error {
 	return r.s.readError(bad, err)
 }
 
-// mapped runs read on the mapping of the file, if there is one: that spares a copy, a
-// fifth of the time. If it finds anything wrong, it runs it again with system calls,
-// which know what is.
+// mapped runs read on the memory mapping if there is one, which avoids a copy and saves a fifth of
+// the time. After any failure it runs read again with system calls, whose results are reliable.
 func (r *logReader) mapped(read func() (*defect, error)) (*defect, error) {
 	if m := r.src.mapped.Load(); m != nil && !r.unmapped {
 		r.w.m = (*m)[:min(int64(len(*m)), r.end)]
@@ -146,9 +145,9 @@ func (r *logReader) before(pos int64) (h txnHeader, err error) {
 	return h, err
 }
 
-// find returns the position of the first transaction with a tid ≥ from, or the
-// end. It walks from both ends at the same time, or from the landmarks around it, so
-// that it takes no longer than twice the way from the nearer one.
+// find returns the position of the first transaction with a tid ≥ from, or the end of the log. It
+// searches from both ends, or from the surrounding seek points, so it reads at most twice the
+// distance from the nearer one.
 func (r *logReader) find(from storage.TID) (int64, error) {
 	st := r.src.order.Load()
 	if st.affects(from) {
@@ -186,7 +185,7 @@ func (r *logReader) find(from storage.TID) (int64, error) {
 	return back, nil
 }
 
-// transaction reads the one at pos and returns it with the position of the next.
+// transaction returns the transaction at pos and the position of the next one.
 func (r *logReader) transaction(pos int64) (txn *storage.Transaction, next int64, err error) {
 	var h txnHeader
 	var meta storage.Meta
@@ -215,13 +214,12 @@ func (r *logReader) transaction(pos int64) (txn *storage.Transaction, next int64
 	return &storage.Transaction{Meta: meta, Records: r.records(h)}, h.next(), nil
 }
 
-// records yields the records of the transaction with header h, and at their end
-// checks that the transaction ends there. It reads some of them at a time, in memory
-// that they share: single allocations and steps would take a third of the time.
+// records yields the records of the transaction h, and then checks its trailer. It reads records in
+// batches that share memory, because separate allocations and steps would take a third of the time.
 func (r *logReader) records(h txnHeader) iter.Seq2[storage.Record, error] {
 	return func(yield func(storage.Record, error) bool) {
 		batch := r.batch
-		r.batch = nil // a range within this one takes memory of its own
+		r.batch = nil // a nested iteration allocates its own
 		defer func() { r.batch = batch }()
 		for pos := h.records(); pos < h.end(); {
 			var err error
@@ -247,16 +245,16 @@ func (r *logReader) records(h txnHeader) iter.Seq2[storage.Record, error] {
 	}
 }
 
-// How much readBatch reads at most, and what records share. Whoever keeps the data of
-// one record keeps slabSize bytes at most.
+// Limits of readBatch. Small records share a slab, so retaining one record's data retains at most
+// slabSize bytes.
 const (
 	batchRecords = 64
 	batchBytes   = 64 << 10
 	slabSize     = 4 << 10
 )
 
-// readBatch appends the records from pos on to batch, some of them, and returns where
-// the next one is. With an error, they are those before it.
+// readBatch appends some of the records from pos on to batch, and returns the position of the next
+// one. After an error, batch holds the records that precede it.
 func (r *logReader) readBatch(batch []storage.Record, pos int64, h txnHeader) ([]storage.Record, int64, error) {
 	have, from := len(batch), pos
 	err := r.step(func() (*defect, error) {
@@ -275,14 +273,14 @@ func (r *logReader) readBatch(batch []storage.Record, pos int64, h txnHeader) ([
 		return r.checkMapped(h)
 	})
 	if _, cut := errors.AsType[*storage.TIDOrderError](err); cut {
-		batch = batch[:0] // they may be others than those that were there
+		batch = batch[:0] // they may belong to a different transaction
 	}
 	return batch, pos, err
 }
 
-// checkMapped returns a flaw if what was read from the mapping, of the transaction with
-// header h, may be wrong: where somebody cuts the file, the rest of the last page reads
-// as 0. It is right if, after that, the transaction still has its end.
+// checkMapped returns a defect if what was read from the mapping for the transaction h may be
+// wrong. After a truncation, the rest of the last page reads as zeros. The data is valid if the
+// trailer is still intact afterwards.
 func (r *logReader) checkMapped(h txnHeader) (*defect, error) {
 	if r.w.m == nil {
 		return nil, nil
@@ -294,7 +292,7 @@ func (r *logReader) checkMapped(h txnHeader) (*defect, error) {
 func (r *logReader) fill(out *storage.Record, rec recordHeader) error {
 	switch {
 	case rec.size > slabSize/4 && rec.next() <= int64(len(r.w.m)):
-		out.Data = slices.Clip(append([]byte(nil), r.w.m[rec.data():rec.next()]...)) // spares clearing it first
+		out.Data = slices.Clip(append([]byte(nil), r.w.m[rec.data():rec.next()]...)) // avoids zeroing
 		return nil
 	case rec.size > slabSize/4:
 		out.Data = make([]byte, rec.size)
@@ -314,15 +312,16 @@ func (r *logReader) fill(out *storage.Record, rec recordHeader) error {
 	return nil
 }
 
-// resolveStatus gives h the status that it has for readers: in the file it may be 'c' still.
+// resolveStatus gives h the status that readers see. A deferred transaction may still have 'c' in
+// the file.
 func (r *logReader) resolveStatus(h *txnHeader) {
 	if h.status == statusCheckpoint {
 		h.status = finalStatus(r.deferred, h.pos)
 	}
 }
 
-// finalStatus returns the status that the transaction at pos will have in the file,
-// 'c' if it is not one of those that are finished.
+// finalStatus returns the status that the deferred transaction at pos will get, or 'c' if there is
+// no such transaction.
 func finalStatus(all []deferredStatus, pos int64) storage.TxnStatus {
 	i, found := slices.BinarySearchFunc(all, pos, func(u deferredStatus, pos int64) int { return cmp.Compare(u.pos, pos) })
 	if !found {
@@ -345,7 +344,7 @@ func (r *logReader) findRecord(oid storage.OID, tid storage.TID) (found recordHe
 	return found, err
 }
 
-// exact returns the position of transaction tid, 0 if it is not there.
+// exact returns the position of transaction tid, or 0 if it does not exist.
 func (r *logReader) exact(tid storage.TID) (int64, error) {
 	pos, err := r.find(tid)
 	if err != nil || pos >= r.end {
@@ -358,9 +357,8 @@ func (r *logReader) exact(tid storage.TID) (int64, error) {
 	return pos, nil
 }
 
-// lastRecords returns the records of the transaction at pos, one for each object.
-// Python writes more than one for an object that several undos of one transaction
-// concern; the last counts.
+// lastRecords returns the last record of each object in the transaction at pos. Python writes
+// several records for an object if one transaction undoes several of its changes.
 func (r *logReader) lastRecords(pos int64) ([]recordHeader, error) {
 	h, err := r.header(pos)
 	if err != nil {
@@ -390,15 +388,14 @@ func (r *logReader) lastRecords(pos int64) ([]recordHeader, error) {
 	return records, nil
 }
 
-// seekIndex are places in a file at which transactions begin, some way apart. Whoever
-// walks over the file notes them, so that the next one who looks for a tid walks from the
-// nearest one: a recovery that reads a log in parts does not walk over all of it again
-// for each of them. They take no more than maxSeekPoints times 16 bytes.
+// seekIndex is a sparse map from tids to positions. Readers add points as they pass them, and later
+// searches start from the nearest one, so a recovery that reads the log in parts does not rescan it
+// for each part. It holds at most maxSeekPoints points of 16 bytes.
 type seekIndex struct {
 	mu      sync.Mutex
-	points  []seekPoint // in order, at least apart bytes from each other
+	points  []seekPoint // sorted, at least spacing bytes apart
 	spacing int64
-	gen     int // how often the file was cut: a reader from before that notes nothing
+	gen     int // number of truncations; older readers cannot add points
 }
 
 type seekPoint struct {
@@ -408,17 +405,17 @@ type seekPoint struct {
 
 const (
 	maxSeekPoints = 16 << 10
-	seekSpacing   = 64 << 10 // at first; twice as much each time that there are too many
+	seekSpacing   = 64 << 10 // initial spacing; doubled whenever the index is full
 )
 
-// generation returns what note is to be given by one who reads the file as it is now.
+// generation returns the value that a reader of the current file passes to add.
 func (l *seekIndex) generation() (truncations int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.gen
 }
 
-// add notes that the transaction tid begins at pos, unless that is close to another one.
+// add records that transaction tid begins at pos, unless another point is close.
 func (l *seekIndex) add(tid storage.TID, pos int64, truncations int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -451,9 +448,8 @@ func (l *seekIndex) searchLocked(tid storage.TID) (i int, found bool) {
 	return slices.BinarySearchFunc(l.points, tid, func(p seekPoint, tid storage.TID) int { return cmp.Compare(p.tid, tid) })
 }
 
-// around returns where to look for the first transaction with a tid ≥ from: it begins at
-// front or later, and at back if it does not before. start and end are the first and the
-// last place that there are.
+// around narrows the range from start to end in which to search for the first transaction with a
+// tid ≥ from. That transaction begins between front and back, inclusive.
 func (l *seekIndex) around(from storage.TID, start, end int64) (front, back int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -468,7 +464,7 @@ func (l *seekIndex) around(from storage.TID, start, end int64) (front, back int6
 	return front, back
 }
 
-// truncate forgets those from pos on, where the file is about to end.
+// truncate drops the points at or after pos, where the file is about to be truncated.
 func (l *seekIndex) truncate(pos int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -28,12 +28,12 @@ func Open(ctx context.Context, path string, opts Options) (*Storage, error) {
 	return openWith(ctx, path, opts, func(f file) file { return f })
 }
 
-// openWith is Open with a file that tests can wrap.
+// openWith is like Open, but lets tests wrap the file.
 func openWith(ctx context.Context, path string, opts Options, wrap func(file) file) (*Storage, error) {
 	if opts.Durability != Sync && opts.Durability != NoSync {
 		return nil, &storage.InvalidError{Op: "open", Reason: fmt.Sprintf("unknown durability %d", opts.Durability)}
 	}
-	// Before the lock, so that nothing is left beside a mistyped path.
+	// Check before locking, so that a mistyped path leaves no lock file.
 	_, err := os.Stat(path)
 	if isMissing(err) && exists(path+oldSuffix) && exists(path+packSuffix) {
 		return nil, fmt.Errorf("%w: a Python process was killed while finishing a pack, and the database is in %s; rename that file to %s, or move it away to create a new database", err, path+oldSuffix, path)
@@ -88,7 +88,7 @@ func openWith(ctx context.Context, path string, opts Options, wrap func(file) fi
 	return nil, errors.Join(errs...)
 }
 
-// newStorage returns a storage without its file.
+// newStorage returns a storage that has no file yet.
 func newStorage(path string, opts Options) *Storage {
 	s := &Storage{
 		path: path, readOnly: opts.ReadOnly, sync: opts.Durability == Sync, clock: opts.Clock, log: opts.Logger,
@@ -146,8 +146,8 @@ func (s *Storage) attach(f file) {
 	s.writer = newOffsetWriter(f)
 }
 
-// initEmpty makes a file of at most magicLen bytes an empty storage. Such a file is
-// empty, or new, and then some of its bytes may never have reached the disk.
+// initEmpty initializes a file of at most magicLen bytes. Such a file is either an empty storage or
+// a new one whose magic may not have reached the disk completely.
 func (s *Storage) initEmpty(size int64) error {
 	b := make([]byte, size)
 	if err := osfile.ReadFull(s.f, b, 0); err != nil {
@@ -185,8 +185,8 @@ func (s *Storage) syncCreated() error {
 	return nil
 }
 
-// load reads a file of size bytes: the index file, if it is one of this file, and
-// what it does not cover.
+// load loads the index file if it is valid, scans the rest of the file of size bytes, and truncates
+// a torn tail.
 func (s *Storage) load(ctx context.Context, size int64) error {
 	if err := s.readMagic("open"); err != nil {
 		return err
@@ -209,7 +209,7 @@ func (s *Storage) load(ctx context.Context, size int64) error {
 			return err
 		}
 	}
-	if torn != nil && !rewritten { // it is in the index already, with what follows it
+	if torn != nil && !rewritten { // already indexed, so scan again without it
 		if sc, tear, err = s.readLog(ctx, torn.pos); err != nil {
 			return err
 		}
@@ -217,7 +217,7 @@ func (s *Storage) load(ctx context.Context, size int64) error {
 			tear = torn
 		}
 	}
-	indexed := s.savedEnd != 0 && !rewritten // a later Open must not mistake rewritten transactions for a tear
+	indexed := s.savedEnd != 0 && !rewritten // keeps a later Open from taking reordered records for torn
 	if tear != nil {
 		if err := s.checkInFlight(sc, tear, size); err != nil {
 			return err
@@ -239,15 +239,15 @@ func (s *Storage) load(ctx context.Context, size int64) error {
 	}
 	if !indexed && !s.readOnly && s.end > magicLen {
 		if err := s.saveIndex(); err != nil {
-			// It would only make the next open slow.
+			// The only consequence is a slower next open.
 			s.log.Warn("failed to save the index", "backend", s.path, "err", err)
 		}
 	}
 	return nil
 }
 
-// readLog reads the index file, if it is one of this file, and what it does not cover of the
-// first size bytes. It returns what is torn there, nil if nothing is.
+// readLog loads the index file if it is valid, and scans the rest of the first size bytes. It
+// returns the defect of a torn tail, or nil.
 func (s *Storage) readLog(ctx context.Context, size int64) (*scanner, *defect, error) {
 	s.index, s.end, s.last, s.savedEnd = oidindex.New(), magicLen, 0, 0
 	s.loadIndex(ctx, size)
@@ -261,18 +261,17 @@ func (s *Storage) readLog(ctx context.Context, size int64) (*scanner, *defect, e
 }
 
 const (
-	// rewriteIndexed is how many transactions syncTail makes durable although they are in
-	// the index file, which is written when they are: the disk may have been another one.
+	// rewriteIndexed is the number of statuses that syncTail rewrites even if the index file covers
+	// them. The index implies that they were durable, but perhaps on another disk.
 	rewriteIndexed = 64
 	rewriteWindow  = 4 << 10
 )
 
-// syncTail makes the last transactions durable. If the sync of their Finish failed,
-// their statuses may be on their way to the disk still, or, on systems that forget what
-// they could not write, only in memory; another commit must not build on that. The same
-// goes for all that lies behind solid; the other bytes were synced before the statuses were
-// written (rule G1 of groupcommit.go). It
-// also writes the statuses of those that the scan has finished.
+// syncTail makes the last transactions durable. If the fsync of their Finish failed, their statuses
+// may not have reached the disk, and on systems that forget failed writes they never will. No
+// commit may build on that state. The same applies to all data after durableEnd; earlier data was
+// synced before its statuses were written (rule G1). syncTail also writes the statuses of the
+// transactions that the scan has finished.
 func (s *Storage) syncTail(finished []txnHeader, durableEnd int64) error {
 	if s.readOnly || s.end == magicLen || !s.sync && len(finished) == 0 {
 		return nil
@@ -285,7 +284,7 @@ func (s *Storage) syncTail(finished []txnHeader, durableEnd int64) error {
 			return s.ioError("open", err)
 		}
 		if bad != nil {
-			break // damage that the index hides from the scan
+			break // damage in the indexed part, which the scan skipped
 		}
 		if h.status != statusCheckpoint {
 			last = append(last, h)
@@ -310,10 +309,10 @@ func (s *Storage) syncTail(finished []txnHeader, durableEnd int64) error {
 	return nil
 }
 
-// createWithUmask creates the lock file and the blob directory of a storage, if they are missing, with
-// the permissions that the umask leaves. See Options.UseUmask.
+// createWithUmask creates a missing lock file and blob directory with the permissions that the
+// umask allows. See Options.UseUmask.
 func createWithUmask(path string, opts Options) error {
-	if !exists(path) { // else the lock file gets the permissions of the data file
+	if !exists(path) { // otherwise the lock file inherits the data file's permissions
 		f, err := os.OpenFile(path+lockSuffix, os.O_RDWR|os.O_CREATE, 0o666)
 		if err != nil {
 			return err
@@ -335,7 +334,8 @@ var _ storage.Python2Holder = (*Storage)(nil)
 // refuses to open it. It implements [storage.Python2Holder].
 func (s *Storage) Python2() bool { return s.python2.Load() }
 
-// readMagic reads which Python can open the file, for op.
+// readMagic reads the magic, which determines the Python version that can open the file. op names
+// the operation in errors.
 func (s *Storage) readMagic(op string) error {
 	var m [magicLen]byte
 	if err := osfile.ReadFull(s.f, m[:], 0); err != nil {
@@ -348,9 +348,9 @@ func (s *Storage) readMagic(op string) error {
 	return nil
 }
 
-// adoptMagic has the first transaction of an empty file decide which Python can open it, so
-// that a copy of a database of Python 2 is one. The caller holds the commit lock; the sync
-// that makes the transaction durable comes after it.
+// adoptMagic lets the first transaction of an empty file set the magic, so that a copy of a Python
+// 2 database is a Python 2 database. The caller holds the commit lock. The transaction's fsync also
+// covers the magic.
 func (s *Storage) adoptMagic(p *pending) error {
 	python2 := p.t.meta.Python2
 	if p.pos != magicLen || python2 == s.python2.Load() {
@@ -367,7 +367,7 @@ func (s *Storage) adoptMagic(p *pending) error {
 	return nil
 }
 
-// lockSuffix is that of the lock file beside a data file.
+// lockSuffix is the suffix of the lock file.
 const lockSuffix = ".lock"
 
 // LockedError indicates that the file is already open for writing, either in another process
@@ -386,16 +386,16 @@ func (e *LockedError) Unwrap() error { return e.Err }
 // LockedFile returns the path of the data file.
 func (e *LockedError) LockedFile() string { return strings.TrimSuffix(e.Path, lockSuffix) }
 
-// lockFile takes the lock that Python's zc.lockfile takes: an exclusive flock on a
-// file beside the data. The file stays when the lock is released: removing it would
-// let two processes lock two files of the same name. A new one is as the file at like.
+// lockFile takes the same lock as Python's zc.lockfile: an exclusive flock on the lock file. The
+// file is never removed, because two processes could then lock different files of the same name. A
+// new lock file gets the owner and permissions of the file at like.
 func lockFile(path, like string) (*os.File, error) {
 	f, err := osfile.CreateLike(path, os.O_RDWR, like)
 	if err != nil {
 		return nil, err
 	}
 	if err := osfile.Lock(f); err != nil {
-		_ = f.Close() // nothing was written to it
+		_ = f.Close() // nothing was written
 		if errors.Is(err, syscall.EWOULDBLOCK) {
 			return nil, &LockedError{Path: path, Err: err}
 		}
@@ -406,16 +406,16 @@ func lockFile(path, like string) (*os.File, error) {
 		err = f.Truncate(int64(len(content)))
 	}
 	if err != nil {
-		_ = f.Close() // the first error is the one to report
+		_ = f.Close() // report the first error
 		return nil, err
 	}
 	return f, nil
 }
 
-// lockData locks the data file itself, too: somebody may have removed the lock file while a
-// server had the storage open. Python takes no notice of that lock, so its readers and tools
-// work as before; where the file system has no locks, the lock file must do. So it must where
-// a lock keeps others from reading, as on SMB shares: backups, and Check, read beside us.
+// lockData also locks the data file itself, in case the lock file is removed while the storage is
+// open. Python ignores this lock, so its readers and tools are unaffected. The lock is skipped if
+// the file system does not support it, or if it would block readers such as backups and Check, as
+// on SMB shares.
 func lockData(f *os.File) error {
 	err := osfile.Lock(f)
 	if errors.Is(err, syscall.EWOULDBLOCK) {
@@ -426,7 +426,7 @@ func lockData(f *os.File) error {
 	}
 	reader, err := os.Open(f.Name())
 	if err != nil {
-		return nil // not the lock's doing, and opening it again is for others to judge
+		return nil // not caused by the lock
 	}
 	defer reader.Close()
 	if _, err := reader.Read(make([]byte, 1)); errors.Is(err, syscall.EACCES) {
@@ -435,6 +435,6 @@ func lockData(f *os.File) error {
 	return nil
 }
 
-// unlockFile releases the lock. Closing the file alone would leave it locked while a
-// process that this one is just starting still has a copy of the descriptor.
+// unlockFile releases the lock and closes f. Closing alone is not enough while a child process that
+// is being started holds a copy of the descriptor.
 func unlockFile(f *os.File) error { return errors.Join(osfile.Unlock(f), f.Close()) }

@@ -9,26 +9,25 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// How a pack goes, and why it can stop anywhere:
+// A pack has these steps, and can be interrupted at any point:
 //
-//  1. Read the log up to the pack time: where was each object then (pack_scan.go)?
-//  2. With garbage collection, follow the references from the root object and from
-//     all that was written later (pack_scan.go).
-//  3. Write what stays to Data.fs.pack, then all that came after the pack time,
-//     with its pointers moved (pack_copy.go). Readers and committers go on; what
-//     they commit meanwhile is copied in further rounds, until little is left.
-//  4. Take the commit lock, copy that little, sync Data.fs.pack.
-//  5. Remove Data.fs.index and Data.fs.old, link Data.fs to Data.fs.old, sync the
-//     directory. A whole Data.fs is there all the time: Python renames it away
-//     first, and a crash then leaves none.
-//  6. Rename Data.fs.pack to Data.fs, sync the directory, go on with the new file,
-//     release the lock (pack_switch.go).
-//  7. Remove the blobs of the revisions that are gone or were rolled back (blob_pack.go).
+//   1. Read the log up to the pack time to find each object's current record (pack_scan.go).
+//   2. With garbage collection, follow the references from the root object and from all later
+//      records (pack_scan.go).
+//   3. Write the retained records to Data.fs.pack, followed by all later transactions with adjusted
+//      pointers (pack_copy.go). Reads and commits continue. New commits are copied in further rounds
+//      until the backlog is small.
+//   4. Acquire the commit lock, copy the backlog and fsync Data.fs.pack.
+//   5. Remove Data.fs.index and Data.fs.old, hard-link Data.fs to Data.fs.old, and fsync the
+//      directory. A complete Data.fs exists throughout. Python renames it instead, so that a crash
+//      can leave none.
+//   6. Rename Data.fs.pack to Data.fs, fsync the directory, switch to the new file and release the
+//      commit lock (pack_switch.go).
+//   7. Remove the blobs of dropped and rolled-back revisions (blob_pack.go).
 //
-// Before the rename of step 6 the database is what it was, after it it is packed.
-// Data.fs.pack is of no use to anybody before that: the next open removes it.
-// No commit may be acknowledged between the rename and the sync that makes it
-// durable, else a crash could bring the old file back without that commit.
+// The rename in step 6 is the commit point. Before it, the database is unchanged, and the next open
+// removes Data.fs.pack. No commit may be acknowledged between the rename and the directory fsync,
+// because a crash could restore the old file without that commit.
 
 // Pack removes old revisions and, with opts.GC, unreachable objects. It implements
 // [storage.Packer] and follows the rules of Python's FileStorage: packing the same log to
@@ -75,7 +74,7 @@ func (s *Storage) Pack(ctx context.Context, opts storage.PackOptions) error {
 	if err := p.pack(); err != nil {
 		return p.explain(err)
 	}
-	if err := p.removeBlobs(); err != nil { // the file is packed all the same
+	if err := p.removeBlobs(); err != nil { // the file is packed regardless
 		return err
 	}
 	s.log.Info("packed", "backend", s.path, "tid", opts.Through, "gc", opts.GC, "outcome", p.outcome,
@@ -83,7 +82,7 @@ func (s *Storage) Pack(ctx context.Context, opts storage.PackOptions) error {
 	return nil
 }
 
-// enterPack makes this call the only one that packs.
+// enterPack begins a call and acquires s.packing. leave undoes both.
 func (s *Storage) enterPack(ctx context.Context) (leave func(), err error) {
 	if err := s.enterContext(ctx); err != nil {
 		return nil, err
@@ -100,62 +99,62 @@ func (s *Storage) enterPack(ctx context.Context) (leave func(), err error) {
 	return nil, err
 }
 
-// packer is one run of Pack.
+// packer is the state of one pack.
 type packer struct {
 	s           *Storage
 	ctx         context.Context
 	through     storage.TID
 	gc          bool
-	garbage     []storage.OID // what to drop, if decided
+	garbage     []storage.OID // objects to drop, if decided is set
 	decided     bool
-	finding     bool        // only finds out what is garbage
-	src         *source     // what is packed
-	f           io.ReaderAt // its file
-	truncations uint64      // see Storage.cuts
+	finding     bool        // whether the run only finds garbage
+	src         *source     // the file being packed
+	f           io.ReaderAt // reads src without the mapping
+	truncations uint64      // Storage.truncations at the start
 	last        storage.TID
-	end         int64  // of what is known of the file
-	w           window // reads it from front to back
-	earlier     window // reads what records point back to
+	end         int64  // end of the known part of the file
+	w           window // reads the file sequentially
+	earlier     window // reads the targets of back pointers
 
-	packPos  int64           // of the first transaction after the pack time
-	unpacked bool            // whether a transaction before it has another status than packed
-	cur      *oidindex.Index // of the records that were current then; while they are copied, see copyPacked
-	marks    *oidindex.Marks // the reachable ones of those, with gc
+	packPos  int64           // position of the first transaction after the pack time
+	unpacked bool            // whether a transaction before packPos is not packed yet
+	cur      *oidindex.Index // records that were current at the pack time; see also copyPacked
+	marks    *oidindex.Marks // reachable objects of cur; nil if nothing is collected
 	tracers  []*tracer
-	// kept has the records before packPos that later ones point back to and that
-	// stay, and their positions in the new file as soon as they are there.
+	// kept holds the retained records before packPos that later back pointers refer to. It maps
+	// their old positions to their new ones, or to 0 until they are copied.
 	kept map[int64]int64
-	// repeated are the objects that kept is about, while finding and estimating.
+	// repeated holds the objects of the records in kept. It is set only when finding or estimating.
 	repeated map[storage.OID]bool
-	later    *laterRefs // see FindKept; nil: nobody asks
-	mismatch *defect    // the first transaction up to the pack time that has changed, see pack_scan.go
+	later    *laterRefs // nil except in FindKept
+	mismatch *defect    // first checksum mismatch up to the pack time
 
 	out     *packWriter
-	sums    window // for the checksums of what is copied
-	copying int64  // where the transaction being copied is in the old file
-	copied  bool   // whether the one being copied is not known to be as it was committed
-	// damaged tells whether the one being copied is known not to be so, and sources whether those
-	// are that it repeats, by their places in the old file.
+	sums    window // reads transactions for their checksums
+	copying int64  // old position of the transaction being copied
+	copied  bool   // whether that transaction is not known to be as it was committed
+	// damaged is true if that transaction is known to have changed on disk. damagedSources caches
+	// the same for the targets of back pointers, by their transactions' old positions.
 	damaged        bool
 	damagedSources map[int64]bool
-	header         []byte           // the header of the transaction being copied, if it has a seal
-	index          *oidindex.Index  // of the new file; made of cur, which is nil then
-	newPackPos     int64            // where the copy of what is before packPos ends
-	shifts         []shift          // of what is after packPos
-	entries        []oidindex.Entry // of the transaction being copied
-	indexed        int64            // what the saved index of the new file covers
+	header         []byte           // header of the transaction being copied, if it has a checksum
+	index          *oidindex.Index  // index of the new file; converted from cur, which becomes nil
+	newPackPos     int64            // position in the new file that corresponds to packPos
+	shifts         []shift          // displacements of the records after packPos
+	entries        []oidindex.Entry // records of the transaction being copied
+	indexed        int64            // position that the new file's saved index covers
 
-	rollbacks bool // whether the blobs of rolled-back transactions are removed, too
+	rollbacks bool // whether to remove the blobs of rolled-back transactions
 
 	outcome       string
 	before, after int64
 	locked        time.Duration
 }
 
-// maxPackAttempts bounds how often what is committed meanwhile makes a pack begin again.
+// maxPackAttempts bounds how often concurrent commits can restart a pack.
 const maxPackAttempts = 4
 
-// newPacker returns nil if there is nothing that a pack could do.
+// newPacker returns nil if the storage has no objects.
 func (s *Storage) newPacker(ctx context.Context, opts storage.PackOptions) (*packer, error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -176,8 +175,8 @@ func (s *Storage) newPacker(ctx context.Context, opts storage.PackOptions) (*pac
 	return p, nil
 }
 
-// stableEndLocked is the end of what the file has for certain: not of deferred
-// transactions, which readers see but whose status is 'c' still.
+// stableEndLocked returns the end of the transactions whose status is final in the file. It
+// excludes deferred transactions, which are visible but still have status 'c'.
 func (s *Storage) stableEndLocked() int64 {
 	if len(s.deferred) > 0 {
 		return s.deferred[0].pos
@@ -185,14 +184,14 @@ func (s *Storage) stableEndLocked() int64 {
 	return s.end
 }
 
-// grow takes note that the file has transactions up to end.
+// grow extends the known part of the file to end.
 func (p *packer) grow(end int64) {
 	p.end = end
 	p.w.end, p.earlier.end = end, end
 	p.w.n = 0
 }
 
-// packBuffer is how much is read and written at a time.
+// packBuffer is the size of a pack's reads and writes.
 const packBuffer = 256 << 10
 
 func (p *packer) pack() error {
@@ -200,7 +199,7 @@ func (p *packer) pack() error {
 		return err
 	}
 	for range maxPackAttempts {
-		if p.cur == nil { // became the index of the file that was of no use
+		if p.cur == nil { // consumed by the previous attempt
 			if err := p.readToPackTime(); err != nil {
 				return err
 			}
@@ -218,7 +217,7 @@ func (p *packer) pack() error {
 	return &storage.InvalidError{Op: "pack", Reason: "unreachable objects keep being referenced again during the pack; pack to an earlier time"}
 }
 
-// read reads the log as far as it is known, and tells whether there is nothing to pack.
+// read scans the known part of the log and reports whether there is nothing to pack.
 func (p *packer) read() (nothing bool, err error) {
 	if err := p.readToPackTime(); err != nil {
 		return false, err
@@ -241,7 +240,7 @@ func (p *packer) read() (nothing bool, err error) {
 	return false, p.readLater(p.packPos)
 }
 
-// startMarks marks the root object, or all that is not decided to be garbage.
+// startMarks marks the root object or, if the garbage is decided, all other objects.
 func (p *packer) startMarks() error {
 	switch {
 	case p.decided && len(p.garbage) > 0:
@@ -259,12 +258,12 @@ func (p *packer) startMarks() error {
 	return nil
 }
 
-// leaveUnchanged notes an end that left the file as it was.
+// leaveUnchanged records an outcome that leaves the file unchanged.
 func (p *packer) leaveUnchanged(outcome string) {
 	p.outcome, p.after = outcome, p.before
 }
 
-// interrupted returns why the pack must not go on.
+// interrupted returns an error if the storage is closing or the context is done.
 func (p *packer) interrupted() error {
 	select {
 	case <-p.s.closing:
@@ -274,8 +273,8 @@ func (p *packer) interrupted() error {
 	}
 }
 
-// explain returns what made the pack fail with err: bytes that a truncation took
-// away are no damage.
+// explain returns the cause of the failure err. After a concurrent truncation, that is the
+// truncation, and not the apparent damage.
 func (p *packer) explain(err error) error {
 	s := p.s
 	if s.truncations.Load() == p.truncations || p.out != nil && p.out.adopted {
@@ -286,8 +285,8 @@ func (p *packer) explain(err error) error {
 	return &storage.TIDOrderError{TID: p.last, Last: s.last}
 }
 
-// transactions calls visit for each transaction from pos on, until it returns false
-// or to is reached, and returns where that was.
+// transactions calls visit for each transaction from pos up to to, until visit returns false. It
+// returns the position at which it stopped.
 func (p *packer) transactions(pos, to int64, visit func(txnHeader) (bool, error)) (int64, error) {
 	for pos < to {
 		if err := p.interrupted(); err != nil {
@@ -334,8 +333,8 @@ func (p *packer) records(h txnHeader, visit func(recordHeader) error) error {
 	return nil
 }
 
-// dataSource follows back pointers to the record that has the data; its size is 0 if
-// there is none.
+// dataSource follows back pointers to the record that holds the data. The size of the result is 0
+// for a deletion.
 func (p *packer) dataSource(rec recordHeader) (recordHeader, error) {
 	for rec.size == 0 && rec.back != 0 {
 		next, err := p.recordIn(p.f, rec.back, rec.pos)
@@ -350,12 +349,12 @@ func (p *packer) dataSource(rec recordHeader) (recordHeader, error) {
 	return rec, nil
 }
 
-// stableEnd is stableEndLocked.
+// stableEnd is Storage.stableEndLocked for a caller that does not hold mu.
 func (p *packer) stableEnd() int64 {
 	p.s.mu.RLock()
 	defer p.s.mu.RUnlock()
 	return p.s.stableEndLocked()
 }
 
-// rewind makes the window read from the beginning again.
+// rewind resets the window to the beginning of the file.
 func (p *packer) rewind() { p.w.off, p.w.n = 0, 0 }

@@ -14,15 +14,15 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// shift says that records at from and later, until the next shift, are by bytes
-// later in the new file. It changes where a pointer becomes the data itself.
+// shift moves the records from position from up to the next shift by the given number of bytes. A
+// new shift begins where a back pointer is replaced by data.
 type shift struct{ from, by int64 }
 
-// copyChunk is the most that is copied at a time of a long record.
+// copyChunk is the most that is copied of a long record at a time.
 const copyChunk = packBuffer / 4
 
-// copyToPackTime writes what stays of the transactions up to the pack time. Its
-// records have no pointers: neither to previous ones, which are gone, nor to data.
+// copyToPackTime writes the retained records up to the pack time. The copies have neither
+// previous-record pointers nor back pointers.
 func (p *packer) copyToPackTime() error {
 	b, err := p.w.at(0, magicLen)
 	if err != nil {
@@ -48,10 +48,9 @@ func (p *packer) copyToPackTime() error {
 	return err
 }
 
-// copyPacked copies what stays of a transaction up to the pack time, if anything. The
-// index of the records that were current becomes that of the new file on the way: a
-// record that was current is the object's last one here, so its old place is not
-// needed any more.
+// copyPacked copies the retained records, if any, of a transaction before the pack time. It
+// converts p.cur in place to the index of the new file. That is safe because a current record is
+// the object's last one before the pack time, so its old position is not needed again.
 func (p *packer) copyPacked(h txnHeader) error {
 	var newTxn int64
 	err := p.records(h, func(rec recordHeader) error {
@@ -76,10 +75,10 @@ func (p *packer) copyPacked(h txnHeader) error {
 		}
 		switch {
 		case p.marks != nil && !p.marks.Has(rec.oid):
-			p.entries = append(p.entries, oidindex.Entry{OID: rec.oid, Pos: pos}) // stays for a later record only
+			p.entries = append(p.entries, oidindex.Entry{OID: rec.oid, Pos: pos}) // kept only for a back pointer
 		case p.cur.Get(rec.oid) == rec.pos:
 			p.cur.Set(rec.oid, pos)
-		case p.cur.Get(rec.oid) == 0: // an undone creation, which a later record repeats
+		case p.cur.Get(rec.oid) == 0: // an undone creation that a later back pointer refers to
 			p.entries = append(p.entries, oidindex.Entry{OID: rec.oid, Pos: pos})
 		}
 		return p.copyRecord(recordHeader{oid: rec.oid, tid: rec.tid, txn: newTxn, size: source.size}, source)
@@ -94,8 +93,7 @@ func (p *packer) copyPacked(h txnHeader) error {
 	return nil
 }
 
-// copyHeader writes the header of a transaction, with its old length, and returns
-// where.
+// copyHeader writes the header of a transaction with its old length, and returns its new position.
 func (p *packer) copyHeader(h txnHeader, status storage.TxnStatus) (int64, error) {
 	b, err := p.w.at(h.pos, int(h.headerLen()))
 	if err != nil {
@@ -121,7 +119,8 @@ func (p *packer) copyHeader(h txnHeader, status storage.TxnStatus) (int64, error
 	return pos, p.out.failed()
 }
 
-// endTxn writes the length of the transaction that began at pos, as it is now.
+// endTxn writes the trailer of the transaction that begins at pos in the new file, and corrects its
+// length and checksum.
 func (p *packer) endTxn(h txnHeader, pos int64) {
 	var b [trailerLen]byte
 	length := p.out.pos() - pos
@@ -135,20 +134,20 @@ func (p *packer) endTxn(h txnHeader, pos int64) {
 		packed := storage.TxnStatus(p.header[statusOffset]) == storage.StatusPacked
 		sum := p.out.sum
 		if p.damaged {
-			sum = ^sum // what has changed on the disk must not pass for what was committed
+			sum = ^sum // damaged data must not get a valid checksum
 		}
-		// All before it is durable when the file gets its name.
+		// Everything before pos is durable by the time that the file is renamed.
 		writeFooter(p.header, seal.Seal{Pos: pos, Length: uint32(length), Packed: packed, Copied: p.copied, DurableEnd: pos}, sum)
 		p.out.patch(pos+int64(n-seal.Len), p.header[n-seal.Len:])
 	}
 }
 
-// copyRecord writes a record with the data of source, if it has any.
+// copyRecord writes rec, followed by the data of source if there is any.
 func (p *packer) copyRecord(rec recordHeader, source recordHeader) error {
 	var b [maxRecordHeaderLen]byte
 	p.out.write(appendRecordHeader(b[:0], &rec))
 	if rec.size > 0 && source.txn != p.copying && len(p.header) > 0 {
-		// The checksum of the transaction says nothing about what a record repeats of another one.
+		// This transaction's checksum does not cover data that comes from another transaction.
 		changed, err := p.sourceDamaged(source.txn)
 		if err != nil {
 			return err
@@ -159,7 +158,7 @@ func (p *packer) copyRecord(rec recordHeader, source recordHeader) error {
 		n := min(rec.size-done, copyChunk)
 		w := &p.w
 		if source.pos < w.off {
-			w = &p.earlier // the data that a pointer points to: do not move away for it
+			w = &p.earlier // keep the sequential window in place
 		}
 		piece, err := w.at(source.data()+done, int(n))
 		if err != nil {
@@ -171,8 +170,7 @@ func (p *packer) copyRecord(rec recordHeader, source recordHeader) error {
 	return p.out.failed()
 }
 
-// copyLater copies the transactions from pos to to, all of which are later than the
-// pack time.
+// copyLater copies the transactions from pos up to to, which are all after the pack time.
 func (p *packer) copyLater(pos, to int64) error {
 	_, err := p.transactions(pos, to, func(h txnHeader) (bool, error) {
 		newTxn, err := p.copyHeader(h, h.status)
@@ -187,8 +185,8 @@ func (p *packer) copyLater(pos, to int64) error {
 		if h.status == statusUndone {
 			return true, nil
 		}
-		// Only now: two records of one object have the same previous one, as in
-		// Python's files.
+		// Update the index only now, so that two records of one object get the same previous
+		// record, as in Python.
 		for _, e := range p.entries {
 			p.index.Set(e.OID, e.Pos)
 		}
@@ -220,8 +218,7 @@ func (p *packer) copyLaterRecord(rec recordHeader, newTxn int64) error {
 	return nil
 }
 
-// moved returns where the record at pos is in the new file, 0 if it has been
-// dropped.
+// moved returns the new position of the record at pos, or 0 if it was dropped.
 func (p *packer) moved(pos int64) int64 {
 	if pos < p.packPos {
 		return p.kept[pos]
@@ -230,8 +227,9 @@ func (p *packer) moved(pos int64) int64 {
 	return pos + p.shifts[i].by
 }
 
-// resolveBackPointers finds the records before the pack time that the transactions from pos on
-// repeat, which were committed when the copy of those was written already.
+// resolveBackPointers finds the new positions of the records before the pack time that the
+// transactions from pos on point back to. These transactions were committed after those records had
+// been copied.
 func (p *packer) resolveBackPointers(pos int64) error {
 	flushed := false
 	_, err := p.transactions(pos, p.end, func(h txnHeader) (bool, error) {
@@ -251,8 +249,8 @@ func (p *packer) resolveBackPointers(pos int64) error {
 	return err
 }
 
-// resolveBackPointer finds in the new file what rec repeats, if that was current at the
-// pack time and has been copied.
+// resolveBackPointer finds the target of rec's back pointer in the new file, if it was current at
+// the pack time and has been copied.
 func (p *packer) resolveBackPointer(rec recordHeader) error {
 	pos, err := p.packedPos(rec.oid)
 	if pos == 0 || err != nil {
@@ -270,7 +268,7 @@ func (p *packer) resolveBackPointer(rec recordHeader) error {
 	if err != nil || copied.size != source.size {
 		return err
 	}
-	// An object may have two records in a transaction, if several undos concern it.
+	// Compare the data, because several undos can give an object two records in one transaction.
 	a, b := make([]byte, source.size), make([]byte, source.size)
 	if err := osfile.ReadFull(p.f, a, source.data()); err != nil {
 		return p.s.ioError("read", err)
@@ -284,8 +282,8 @@ func (p *packer) resolveBackPointer(rec recordHeader) error {
 	return nil
 }
 
-// packedPos returns where the new file has the record of oid that was current at the
-// pack time: the first one of its chain.
+// packedPos returns the new position of the record of oid that was current at the pack time, which
+// is the oldest in its chain.
 func (p *packer) packedPos(oid storage.OID) (int64, error) {
 	pos := p.index.Get(oid)
 	for pos >= p.newPackPos {
@@ -298,7 +296,8 @@ func (p *packer) packedPos(oid storage.OID) (int64, error) {
 	return pos, nil
 }
 
-// recordIn reads the header of the record at pos, below end, in one of the files.
+// recordIn reads the header of the record at pos in the old or the new file. The record must end at
+// or before end.
 func (p *packer) recordIn(r io.ReaderAt, pos, end int64) (recordHeader, error) {
 	var buf [maxRecordHeaderLen]byte
 	b := buf[:min(maxRecordHeaderLen, end-pos)]
@@ -309,35 +308,35 @@ func (p *packer) recordIn(r io.ReaderAt, pos, end int64) (recordHeader, error) {
 	return h, p.s.readError(bad, nil)
 }
 
-// packWriter writes a new file from front to back. Another goroutine does the writing,
-// and syncs now and then, so that little is left to sync while committers wait.
+// packWriter writes a new file sequentially. A background goroutine does the writes and fsyncs
+// periodically, so that little remains to be synced under the commit lock.
 type packWriter struct {
 	f    file
 	sync bool
-	off  int64  // of buf in the file
-	buf  []byte // not handed over yet
-	sum  uint32 // of what was written since it was set to 0
+	off  int64  // file offset of buf
+	buf  []byte // bytes not submitted yet
+	sum  uint32 // checksum of the bytes written since it was reset
 	free chan []byte
 	todo chan writeOp
-	done sync.WaitGroup // the goroutine, which ends when todo is closed
+	done sync.WaitGroup // waits for the goroutine, which exits when todo is closed
 	err  atomic.Pointer[error]
 	// adopted is set when the storage has taken over f.
 	adopted bool
-	stopped bool // stop was called
+	stopped bool // whether stop was called
 }
 
-// writeOp is what the goroutine is to do next.
+// writeOp is a request to the goroutine.
 type writeOp struct {
 	off   int64
 	b     []byte
-	reuse bool // b goes back to free
+	reuse bool // whether to return b to the free list
 	sync  bool
-	reply chan error // where to say that all so far is done, nil if nobody asks
+	reply chan error // if not nil, receives the result of all requests so far
 }
 
 const (
 	writeBuffers = 4
-	// syncEvery is how many bytes the goroutine leaves to the system's memory.
+	// syncEvery is the number of bytes written between two fsyncs.
 	syncEvery = 32 << 20
 )
 
@@ -351,7 +350,7 @@ func newPackWriter(f file, sync bool) *packWriter {
 	return o
 }
 
-// run does what todo says. After an error it does nothing more.
+// run executes the requests. After an error, it only recycles buffers and replies.
 func (o *packWriter) run() {
 	unsynced := 0
 	for op := range o.todo {
@@ -376,8 +375,8 @@ func (o *packWriter) run() {
 	}
 }
 
-// failed returns the first error of a write or sync. write and patch do not: those
-// who call them look now and then.
+// failed returns the first write or fsync error. Callers poll it, because write and patch return no
+// errors.
 func (o *packWriter) failed() error {
 	if err := o.err.Load(); err != nil {
 		return *err
@@ -385,16 +384,16 @@ func (o *packWriter) failed() error {
 	return nil
 }
 
-// pos is where the next byte goes.
+// pos returns the offset of the next byte.
 func (o *packWriter) pos() int64 { return o.off + int64(len(o.buf)) }
 
-// write appends b, which is the caller's again afterwards.
+// write appends b and does not retain it.
 func (o *packWriter) write(b []byte) {
 	o.sum = addSum(o.sum, b)
 	for len(b) > cap(o.buf)-len(o.buf) {
 		n := 0
 		if len(b) > cap(o.buf) {
-			n = cap(o.buf) - len(o.buf) // long: fill up; else keep together what may be patched
+			n = cap(o.buf) - len(o.buf) // split only long data; short data may be patched
 		}
 		o.buf = append(o.buf, b[:n]...)
 		b = b[n:]
@@ -409,7 +408,7 @@ func (o *packWriter) submit() {
 	o.buf = <-o.free
 }
 
-// patch writes b over what was written in one piece at pos.
+// patch overwrites bytes at pos that a single call of write has appended.
 func (o *packWriter) patch(pos int64, b []byte) {
 	if pos >= o.off {
 		copy(o.buf[pos-o.off:], b)
@@ -418,7 +417,7 @@ func (o *packWriter) patch(pos int64, b []byte) {
 	o.todo <- writeOp{off: pos, b: append([]byte(nil), b...)}
 }
 
-// flush waits until all is in the file and, with sync, on the disk.
+// flush waits until everything is written and, if sync is set, durable.
 func (o *packWriter) flush(sync bool) error {
 	o.submit()
 	answer := make(chan error, 1)
@@ -426,7 +425,7 @@ func (o *packWriter) flush(sync bool) error {
 	return <-answer
 }
 
-// stop ends the goroutine; the file stays open. Nothing may be called afterwards.
+// stop stops the goroutine and leaves the file open. Nothing may be written afterwards.
 func (o *packWriter) stop() {
 	o.stopped = true
 	close(o.todo)

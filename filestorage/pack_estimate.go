@@ -50,14 +50,14 @@ func (s *Storage) EstimatePack(ctx context.Context, opts storage.PackOptions) (s
 	return e.tally.Estimate(opts.Through, e.freed), nil
 }
 
-// estimate goes the way of copyToPackTime and copyLater.
+// estimate simulates copyToPackTime and copyLater.
 type estimate struct {
 	*packer
 	tally packtally.Tally
 	freed int64
 }
 
-// run tells whether there is nothing to free, as copyAll does.
+// run computes the estimate. Like copyAll, it reports whether there is nothing to free.
 func (e *estimate) run() (nothing bool, err error) {
 	newPack := int64(magicLen)
 	e.rewind()
@@ -79,7 +79,7 @@ func (e *estimate) run() (nothing bool, err error) {
 	return false, err
 }
 
-// packed returns how long a transaction up to the pack time becomes, 0 if it goes.
+// packed returns the new length of a transaction before the pack time, or 0 if it is dropped.
 func (e *estimate) packed(h txnHeader) (length int64, err error) {
 	stays := e.decided && h.next() == e.packPos // see storage.PackOptions
 	err = e.records(h, func(rec recordHeader) error {
@@ -91,7 +91,7 @@ func (e *estimate) packed(h txnHeader) (length int64, err error) {
 			return err
 		}
 		if _, later := e.kept[rec.pos]; later {
-			e.kept[rec.pos] = rec.pos // it has a place in the new file
+			e.kept[rec.pos] = rec.pos // any nonzero position marks it as copied
 		}
 		stays = true
 		length += recordLen(source.size)
@@ -103,13 +103,13 @@ func (e *estimate) packed(h txnHeader) (length int64, err error) {
 	return h.headerLen() + length + trailerLen, err
 }
 
-// drop counts a record that goes.
+// drop counts a dropped record.
 func (e *estimate) drop(rec recordHeader) error {
 	garbage := e.marks != nil && e.cur.Get(rec.oid) == rec.pos && !e.marks.Has(rec.oid) && !e.repeated[rec.oid]
 	var data []byte
 	source, err := e.dataSource(rec)
 	if _, damaged := errors.AsType[*storage.CorruptError](err); damaged {
-		source.size, data = 0, []byte{} // which does not stop a pack either
+		source.size, data = 0, []byte{} // this would not stop a pack either
 	} else if err != nil {
 		return err
 	}
@@ -127,8 +127,8 @@ func (e *estimate) drop(rec recordHeader) error {
 	return nil
 }
 
-// later takes in a record after the pack time: it gets the data that it repeats if that
-// goes.
+// later accounts for a record after the pack time, which grows if the target of its back pointer is
+// dropped.
 func (e *estimate) later(rec recordHeader) error {
 	if rec.size != 0 || rec.back == 0 || rec.back >= e.packPos || e.kept[rec.back] != 0 {
 		return nil

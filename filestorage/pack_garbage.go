@@ -19,7 +19,7 @@ func (s *Storage) FindGarbage(ctx context.Context, through storage.TID, decide f
 	return garbage, err
 }
 
-// findGarbage finds what later alone keeps, too, unless later is nil.
+// findGarbage implements FindGarbage and, if later is not nil, FindKept.
 func (s *Storage) findGarbage(ctx context.Context, through storage.TID, decide func(context.Context) error, later *laterRefs) (garbage, kept []storage.OID, err error) {
 	leave, err := s.enterPack(ctx)
 	if err != nil {
@@ -48,7 +48,7 @@ func (s *Storage) findGarbage(ctx context.Context, through storage.TID, decide f
 	return garbage, kept, nil
 }
 
-// decideError is what the caller's function returned.
+// decideError wraps an error from the caller's decide function.
 type decideError struct{ err error }
 
 func (e *decideError) Error() string { return e.err.Error() }
@@ -58,7 +58,7 @@ func (p *packer) find(decide func(context.Context) error) ([]storage.OID, error)
 		return nil, err
 	}
 	late, err := p.packedLater()
-	if err == nil && !late { // else what led to an object then may be gone
+	if err == nil && !late { // a later pack may have removed references
 		err = p.startMarks()
 	}
 	if err != nil {
@@ -108,13 +108,12 @@ func (p *packer) find(decide func(context.Context) error) ([]storage.OID, error)
 	return p.marks.Unmarked(p.repeated), nil
 }
 
-// What Python's pack would drop of what Pack keeps (fspack.py of ZODB, findReachable).
-// Python follows the references from the root object as of the pack time. Of what was
-// written later it looks at back pointers to before the pack time alone, one after the
-// other: the revision that they repeat stays, and its references are followed if the
-// object could be reached already, or has had such a back pointer before. An object that
-// could not be reached is taken as reached from then on, though it is the repeated revision
-// that stays, and not the current one: whatever else leads to it is not followed.
+// FindKept models Python's pack (findReachable in ZODB's fspack.py), which drops some objects that
+// Pack keeps. Python follows references from the root object as of the pack time. Of the later
+// records, it considers only back pointers to before the pack time, in order. It keeps each target
+// revision, and follows its references if the object was already reachable or had such a back
+// pointer before. An unreachable object counts as reached from then on, although Python keeps the
+// target revision instead of the current one, and other references to it are no longer followed.
 
 var _ storage.KeptFinder = (*Storage)(nil)
 
@@ -126,14 +125,14 @@ func (s *Storage) FindKept(ctx context.Context, through storage.TID, decide func
 	return s.findGarbage(ctx, through, decide, new(laterRefs))
 }
 
-// laterRefs is what a packer needs to know for keptByLater.
+// laterRefs collects the input of keptByLater.
 type laterRefs struct {
-	atPackTime *oidindex.Marks  // what could be reached at the pack time
-	repeats    []oidindex.Entry // records after the pack time that repeat one before it, in order
+	atPackTime *oidindex.Marks  // objects reachable at the pack time
+	repeats    []oidindex.Entry // targets of later back pointers, in log order
 }
 
-// keptByLater returns, in ascending order, the objects whose revision of the pack time is
-// kept, and would not be by Python. p.marks has all that is reached; it is replaced.
+// keptByLater returns, in ascending order, the objects whose revision at the pack time Pack keeps
+// and Python would drop. p.marks must hold all reachable objects, and is replaced.
 func (p *packer) keptByLater() ([]storage.OID, error) {
 	kept := p.marks.AddedSince(p.later.atPackTime, p.repeated)
 	if len(kept) == 0 {
@@ -151,8 +150,8 @@ func (p *packer) keptByLater() ([]storage.OID, error) {
 	}), nil
 }
 
-// markLikePython marks what Python reaches. Of the objects in stay those revisions stay, which
-// may not be the one of the pack time.
+// markLikePython marks the objects that Python reaches. For the objects in stay, Python keeps the
+// listed revisions, which may not include the one that was current at the pack time.
 func (p *packer) markLikePython() (stay map[storage.OID][]int64, err error) {
 	then := p.later.atPackTime
 	stay = make(map[storage.OID][]int64)

@@ -14,7 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// readToPackTime reads the headers of all that is not later than the pack time.
+// readToPackTime indexes the records up to the pack time, and sets p.packPos.
 func (p *packer) readToPackTime() error {
 	p.rewind()
 	p.cur = oidindex.New()
@@ -32,7 +32,7 @@ func (p *packer) readToPackTime() error {
 		}
 		p.unpacked = p.unpacked || h.status != storage.StatusPacked
 		if h.status == statusUndone {
-			return true, nil // no reader sees it; Python would bring it back
+			return true, nil // invisible to readers; Python would resurrect it
 		}
 		return true, p.records(h, func(rec recordHeader) error {
 			if rec.size != 0 || rec.back != 0 {
@@ -46,10 +46,10 @@ func (p *packer) readToPackTime() error {
 	return err
 }
 
-// endOfPackTime returns the end of what must be read to find the pack time. Where the tids
-// step back that is the end of the last transaction that is not later: those before it were
-// committed earlier, whatever their tids say, and one with a tid from the future does not keep
-// all that follow it from being packed.
+// endOfPackTime returns how far the log must be read to find the pack time. If tids are out of
+// order, this is the end of the last transaction that is not after the pack time. Transactions
+// before it were committed earlier, whatever their tids, so one tid from the future does not keep
+// all later transactions from being packed.
 func (p *packer) endOfPackTime() (int64, error) {
 	if p.src.order.Load() == nil {
 		return p.end, nil
@@ -65,8 +65,8 @@ func (p *packer) endOfPackTime() (int64, error) {
 	return end, err
 }
 
-// redundant tells whether all before packPos is packed and what follows too, or
-// nothing follows: by the same rule as Python's buildPackIndex.
+// redundant reports whether everything before packPos is packed, and what follows is packed too or
+// empty. Python's buildPackIndex uses the same rule.
 func (p *packer) redundant() (bool, error) {
 	if p.packPos == p.end {
 		return !p.unpacked, nil
@@ -74,7 +74,7 @@ func (p *packer) redundant() (bool, error) {
 	return p.packedLater()
 }
 
-// packedLater tells whether the log was packed to a later time.
+// packedLater reports whether the log was already packed to a later time.
 func (p *packer) packedLater() (bool, error) {
 	if p.unpacked || p.packPos == p.end {
 		return false, nil
@@ -83,9 +83,9 @@ func (p *packer) packedLater() (bool, error) {
 	return h.status == storage.StatusPacked, p.s.readError(bad, err)
 }
 
-// readLater reads what was written after the pack time, from pos on: which earlier
-// records it repeats and, with gc, what it refers to. In the end p.kept and p.marks
-// have the roots of what must stay.
+// readLater reads the transactions after the pack time, starting at pos. It adds the targets of
+// their back pointers to p.kept and, with garbage collection, the objects that they refer to to
+// p.marks.
 func (p *packer) readLater(pos int64) error {
 	var batch []oidindex.Entry
 	_, err := p.transactions(pos, p.end, func(h txnHeader) (bool, error) {
@@ -97,7 +97,7 @@ func (p *packer) readLater(pos int64) error {
 		}
 		return true, p.records(h, func(rec recordHeader) error {
 			if p.repeats(rec) {
-				p.kept[rec.back] += 0 // its place may be known already
+				p.kept[rec.back] += 0 // keep a position that is already known
 				if p.repeated != nil {
 					p.repeated[rec.oid] = true
 				}
@@ -106,7 +106,7 @@ func (p *packer) readLater(pos int64) error {
 				}
 			}
 			if p.marks == nil || p.decided || rec.size == 0 && (rec.back == 0 || rec.back >= p.packPos) {
-				return nil // has no references, or has those of a later record
+				return nil // no references, or those of another record after the pack time
 			}
 			batch = append(batch, oidindex.Entry{OID: rec.oid, Pos: rec.pos})
 			if len(batch) < oidindex.MarkBatch {
@@ -123,9 +123,9 @@ func (p *packer) readLater(pos int64) error {
 	return p.trace(batch)
 }
 
-// repeats tells whether rec, after the pack time, points to a record before it that
-// stays: Python keeps all of those if it collects garbage, else those only that
-// were current.
+// repeats reports whether rec, which is after the pack time, points back to a retained record
+// before it. With garbage collection Python keeps all such targets, and otherwise only current
+// ones.
 func (p *packer) repeats(rec recordHeader) bool {
 	if rec.size != 0 || rec.back == 0 || rec.back >= p.packPos {
 		return false
@@ -136,7 +136,7 @@ func (p *packer) repeats(rec recordHeader) bool {
 	return p.gc || p.cur != nil && p.cur.Get(rec.oid) == rec.back
 }
 
-// keeps tells whether rec, before the pack time, is copied.
+// keeps reports whether rec, which is before the pack time, is copied.
 func (p *packer) keeps(rec recordHeader) bool {
 	if p.cur.Get(rec.oid) == rec.pos && (p.marks == nil || p.marks.Has(rec.oid)) {
 		return true
@@ -148,24 +148,23 @@ func (p *packer) keeps(rec recordHeader) bool {
 	return ok
 }
 
-// What has changed on the disk since it was written must not decide what is garbage: the objects
-// that it referred to would go, in a mirror from the sound copies, too. The checksum of a transaction
-// (checksum.go) tells (rule K8).
+// Data that has changed on disk must not decide what is garbage (rule K8). The objects that it used
+// to refer to would be dropped, in a mirror from the healthy replicas too.
 //
-// Who finds the garbage looks at the checksums of all transactions, not only of those whose references
-// it follows: where a record has lost its object id an older revision, with other references, seems
-// to be the current one. One that is wrong keeps it from finding any.
+// A pack that determines the garbage therefore verifies the checksums of all transactions, and
+// fails at any mismatch. Verifying only the transactions that it traces would not suffice: if a
+// record's oid is damaged, an older revision with other references appears to be current.
 //
-// Who is told what is garbage copies what has changed as it is. A checksum that was wrong is wrong in the
-// new file, too, else the next pack might go by it.
+// A pack that is given the garbage copies damaged data unchanged. A wrong checksum stays wrong in
+// the new file, so that the next pack does not trust the data.
 
-// verifyChecksum returns what is wrong with the transaction h, nil if its checksum is right or it has none.
-// p.w is at h, and reads its records next.
+// verifyChecksum returns a defect if the transaction h has a checksum that does not match. p.w is
+// positioned at h and reads its records next.
 func (p *packer) verifyChecksum(h txnHeader) (*defect, error) {
 	w := &p.w
 	if length := h.next() - h.pos; length > int64(len(w.buf)) {
 		w = p.checksumWindow()
-	} else if _, err := w.at(h.pos, int(length)); err != nil { // all of it at once
+	} else if _, err := w.at(h.pos, int(length)); err != nil { // buffer the whole transaction
 		return nil, p.s.ioError("read", err)
 	}
 	_, hasSum, right, err := w.verifyChecksum(h)
@@ -176,13 +175,14 @@ func (p *packer) verifyChecksum(h txnHeader) (*defect, error) {
 		`If the disk has damaged it, run "zeoraid verify -repair". ` + rechecksumHint(p.s.path)}, nil
 }
 
-// checksumWindow returns the window for the checksums of what is not read from front to back.
+// checksumWindow returns a window for verifying checksums without moving p.w.
 func (p *packer) checksumWindow() *window {
 	p.sums.r, p.sums.end = p.f, p.end
 	return &p.sums
 }
 
-// recordMismatch notes the first transaction up to the pack time that has changed, if there is garbage to be found.
+// recordMismatch records the first checksum mismatch up to the pack time, if this pack determines
+// the garbage.
 func (p *packer) recordMismatch(h txnHeader) (err error) {
 	if p.gc && p.marks == nil && p.mismatch == nil {
 		p.mismatch, err = p.verifyChecksum(h)
@@ -190,8 +190,8 @@ func (p *packer) recordMismatch(h txnHeader) (err error) {
 	return err
 }
 
-// requireChecksum returns an error if the transaction h, after the pack time, has changed and is to tell what
-// is garbage.
+// requireChecksum returns an error if the transaction h, which is after the pack time, fails its
+// checksum and this pack determines the garbage.
 func (p *packer) requireChecksum(h txnHeader) error {
 	if p.marks == nil || p.decided {
 		return nil
@@ -203,7 +203,8 @@ func (p *packer) requireChecksum(h txnHeader) error {
 	return err
 }
 
-// sourceDamaged tells whether the transaction at pos, whose data another one repeats, has changed.
+// sourceDamaged reports whether the transaction at pos, the target of a back pointer, has changed
+// on disk.
 func (p *packer) sourceDamaged(pos int64) (bool, error) {
 	if changed, known := p.damagedSources[pos]; known {
 		return changed, nil
@@ -226,18 +227,18 @@ func (p *packer) sourceDamaged(pos int64) (bool, error) {
 	return changed, nil
 }
 
-// tracer follows references for one goroutine.
+// tracer follows references on behalf of one goroutine.
 type tracer struct {
 	*oidindex.Marker
 	p *packer
 
 	scan pickleref.Scanner
 	refs []storage.OID
-	buf  []byte // of a stretch of the file
-	long []byte // of a record that exceeds it
+	buf  []byte // holds a range of the file
+	long []byte // holds a record that does not fit in buf
 }
 
-// markReachable follows references until there are no more.
+// markReachable follows references until all reachable objects are marked.
 func (p *packer) markReachable() error {
 	batch := make([]oidindex.Entry, 0, oidindex.MarkBatch)
 	for {
@@ -254,10 +255,10 @@ func (p *packer) markReachable() error {
 	}
 }
 
-// trace marks what the records at the places of batch refer to. It puts batch in
-// the order of the file, which is read in long stretches, on all processors.
+// trace marks the objects that the records in batch refer to. It sorts batch by position, so that
+// the file is read in long ranges, and uses several goroutines.
 func (p *packer) trace(batch []oidindex.Entry) error {
-	const worthwhile = 512 // records for a goroutine of their own
+	const worthwhile = 512 // records that justify another goroutine
 	slices.SortFunc(batch, func(a, b oidindex.Entry) int { return cmp.Compare(a.Pos, b.Pos) })
 	n := max(1, min(runtime.GOMAXPROCS(0), maxTracers, len(batch)/worthwhile))
 	for len(p.tracers) < n {
@@ -283,13 +284,13 @@ func (p *packer) trace(batch []oidindex.Entry) error {
 
 const (
 	maxTracers = 8
-	// recordGuess is how much is read of a record whose length is not known yet.
+	// recordGuess is the number of bytes read for a record of unknown length.
 	recordGuess = 4 << 10
-	// maxGap is what is read for nothing rather than by another call.
+	// maxGap is the largest gap that is read instead of issuing another system call.
 	maxGap = 16 << 10
 )
 
-// trace marks what the records refer to; they are in the order of the file.
+// trace marks the objects that the records in batch refer to. batch is sorted by position.
 func (v *tracer) trace(batch []oidindex.Entry) error {
 	if v.buf == nil {
 		v.buf = make([]byte, packBuffer)
@@ -317,7 +318,7 @@ func (v *tracer) trace(batch []oidindex.Entry) error {
 	return nil
 }
 
-// references marks what the record at e, which begins with b, refers to.
+// references marks the objects that the record at e refers to. b holds the start of the record.
 func (v *tracer) references(e oidindex.Entry, b []byte) error {
 	rec, bad := parseRecordHeader(b, e.Pos, v.p.end)
 	if bad == nil && rec.oid != e.OID {
@@ -359,10 +360,9 @@ func (e *encodedError) Error() string {
 
 func (e *encodedError) Unwrap() error { return &e.cause }
 
-// read reads the data of a record that is not in the stretch at hand. The result is
-// valid until the next call.
+// read reads the data of a record that is not in v.buf. The result is valid until the next call.
 func (v *tracer) read(rec recordHeader) ([]byte, error) {
-	const keep = 1 << 20 // a longer buffer is for one record
+	const keep = 1 << 20 // longer buffers are not retained
 	b := v.long
 	if int64(cap(b)) < rec.size {
 		b = make([]byte, rec.size)

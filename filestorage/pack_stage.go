@@ -11,23 +11,21 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// A staged pack is a Pack (pack.go) that stops before step 4 and waits: Data.fs.pack is
-// there, has nearly all, and is of no use to anybody yet, so that the next open removes
-// it. Switch is step 4 to 6, and End step 7, or the removal of Data.fs.pack. What the
-// first steps took for garbage, and what transactions refer to since, is told by Relinked,
-// which does steps 1 and 2 for the garbage alone.
+// A staged pack is a pack (see pack.go) that pauses before step 4. Data.fs.pack is then nearly
+// complete, but the next open would still remove it. Switch performs steps 4 to 6. End performs
+// step 7, or removes Data.fs.pack. Relinked repeats steps 1 and 2 for the garbage alone, to find
+// the garbage objects that later transactions refer to.
 
-// stagedPack implements storage.StagedPack. It holds Storage.packing from StagePack on
-// until release.
+// stagedPack implements storage.StagedPack. It holds Storage.packing from StagePack until release.
 type stagedPack struct {
 	s        *Storage
 	opts     storage.PackOptions
 	start    time.Time
-	p        *packer // nil: there are no objects
-	finder   *packer // looks for garbage that is linked again; nil: there is no garbage
-	ready    bool    // whether p has a new file, else there is nothing to pack
-	caughtUp bool    // CatchUp was called
-	done     bool    // Switch has succeeded, perhaps with nothing to do
+	p        *packer // nil if the storage has no objects
+	finder   *packer // finds relinked garbage; nil if there is no garbage
+	ready    bool    // whether p has written a new file
+	caughtUp bool    // whether CatchUp has succeeded
+	done     bool    // whether Switch has succeeded, perhaps with nothing to do
 	ended    bool
 }
 
@@ -41,7 +39,7 @@ func (s *Storage) StagePack(ctx context.Context, opts storage.PackOptions) (stor
 	if _, err := s.enterPack(ctx); err != nil {
 		return nil, err
 	}
-	defer s.calls.Done() // the slot stays taken
+	defer s.calls.Done() // s.packing stays held
 	t := &stagedPack{s: s, opts: opts, start: time.Now()}
 	s.staged = t
 	if err := t.stage(ctx); err != nil {
@@ -73,8 +71,8 @@ func (t *stagedPack) stage(ctx context.Context) error {
 	return nil
 }
 
-// garbageFinder returns a packer that finds out which of p's garbage is linked later. Its
-// index has the garbage alone.
+// garbageFinder returns a packer that finds later references to p's garbage. Its index holds only
+// the garbage.
 func (p *packer) garbageFinder() *packer {
 	if len(p.garbage) == 0 {
 		return nil
@@ -94,7 +92,7 @@ func (p *packer) garbageFinder() *packer {
 	return f
 }
 
-// enter begins a call: Close waits for its end. p is nil if there is nothing to pack.
+// enter begins a call that Close waits for. p is nil if there is nothing to pack.
 func (t *stagedPack) enter(ctx context.Context) (p *packer, leave func(), err error) {
 	if err := t.s.enterContext(ctx); err != nil {
 		return nil, nil, err
@@ -131,8 +129,8 @@ func (t *stagedPack) Relinked(ctx context.Context, after storage.TID, decide fun
 	return t.finder.linked(t.opts.Garbage), nil
 }
 
-// findRelinked reads what is later than after, and calls decide unless garbage is linked
-// there.
+// findRelinked reads the transactions later than after, and calls decide unless they refer to
+// garbage.
 func (p *packer) findRelinked(after storage.TID, decide func(context.Context) error) error {
 	read := func(to int64) error {
 		from := p.end
@@ -142,7 +140,7 @@ func (p *packer) findRelinked(after storage.TID, decide func(context.Context) er
 		}
 		return p.markReachable()
 	}
-	if p.end == p.packPos { // the first time
+	if p.end == p.packPos { // first call
 		p.grow(p.stableEnd())
 		pos, err := p.transactions(p.packPos, p.end, func(h txnHeader) (bool, error) { return h.tid <= after, nil })
 		if err != nil {
@@ -175,7 +173,8 @@ func (p *packer) findRelinked(after storage.TID, decide func(context.Context) er
 	return nil
 }
 
-// linked returns those of the garbage that are linked, in order; for nil some of them.
+// linked returns the objects in garbage that are referenced again, in the same order. If garbage is
+// nil, the result only shows by its length whether there are any.
 func (p *packer) linked(garbage []storage.OID) (oids []storage.OID) {
 	if garbage == nil {
 		garbage = slices.Collect(maps.Keys(p.repeated))
@@ -205,15 +204,15 @@ func (t *stagedPack) CatchUp(ctx context.Context) error {
 }
 
 func (t *stagedPack) catchUp(p *packer) error {
-	if _, err := p.catchUp(); err != nil { // what is decided is not begun again
+	if _, err := p.catchUp(); err != nil { // a pack with decided garbage never restarts
 		return p.explain(err)
 	}
 	t.caughtUp = true
 	return nil
 }
 
-// Switch implements storage.StagedPack. *storage.TIDOrderError says that
-// TruncateAfter cut transactions off meanwhile.
+// Switch implements storage.StagedPack. It returns a *storage.TIDOrderError if TruncateAfter has
+// removed transactions in the meantime.
 func (t *stagedPack) Switch(ctx context.Context) error {
 	p, leave, err := t.enter(ctx)
 	if err != nil {
@@ -238,7 +237,7 @@ func (t *stagedPack) Switch(ctx context.Context) error {
 
 // End implements storage.StagedPack.
 func (t *stagedPack) End(ctx context.Context) error {
-	if t.s.enter() != nil { // Close has released it, or does
+	if t.s.enter() != nil { // Close releases the pack
 		return nil
 	}
 	defer t.s.calls.Done()
@@ -254,7 +253,7 @@ func (t *stagedPack) End(ctx context.Context) error {
 	return err
 }
 
-// release gives everything back. It is called within a call, or by Close.
+// release frees the pack's resources. It runs within a call or in Close.
 func (t *stagedPack) release() {
 	t.ended = true
 	if t.p != nil {

@@ -6,24 +6,23 @@ import (
 	"time"
 )
 
-// Suffixes of the files that a pack makes, as Python names them.
+// Suffixes of a pack's files. The first two are the same as in Python.
 const (
 	packSuffix = ".pack"
 	oldSuffix  = ".old"
-	// packIndexTemp is the index of the packed file before that is in place.
+	// packIndexTemp is the suffix of the packed file's index before the switch.
 	packIndexTemp = ".pack.index"
 )
 
-// maxCatchUpRounds and smallBacklog say when what is committed meanwhile is copied with the
-// commit lock held: if it is little, or if commits come faster than they are copied.
+// Concurrent commits are copied without the commit lock until at most smallBacklog bytes remain.
+// maxCatchUpRounds bounds this if commits arrive faster than they are copied.
 const (
 	maxCatchUpRounds = 16
 	smallBacklog     = 1 << 20
 )
 
-// rewrite writes the new file and switches to it. It returns true if a transaction
-// that was committed meanwhile refers to what was not copied: then the pack must
-// begin again, with that marked.
+// rewrite writes the new file and switches to it. It returns true if a concurrent commit refers to
+// an object that was not copied. The pack must then restart with that object marked.
 func (p *packer) rewrite() (again bool, err error) {
 	defer p.discard()
 	if nothing, err := p.copyAll(); nothing || err != nil {
@@ -35,8 +34,7 @@ func (p *packer) rewrite() (again bool, err error) {
 	return p.switchOver()
 }
 
-// discard ends the writing of the new file, and removes it unless it has become the
-// storage's.
+// discard stops the writer, and removes the new file unless the storage has adopted it.
 func (p *packer) discard() {
 	if p.out == nil || p.out.stopped {
 		return
@@ -45,17 +43,17 @@ func (p *packer) discard() {
 	if p.out.adopted {
 		return
 	}
-	// It is of no use: whatever goes wrong now, the next open removes it.
+	// Errors are harmless, because the next open removes these files.
 	_ = p.out.f.Close()
 	_ = p.removeReal(packSuffix)
 	_ = p.remove(packIndexTemp)
 }
 
-// copyAll writes the new file as far as the log is known, and tells whether there is
-// nothing to free.
+// copyAll copies the known part of the log to the new file, and reports whether there is nothing to
+// free.
 func (p *packer) copyAll() (nothing bool, err error) {
 	s := p.s
-	// Python frees the space first, too.
+	// Free the space first, as Python does.
 	if err := p.removeReal(oldSuffix); err != nil {
 		return false, s.ioError("pack: remove the old file", err)
 	}
@@ -78,7 +76,7 @@ func (p *packer) copyAll() (nothing bool, err error) {
 	return false, p.writeError(p.copyLater(p.packPos, p.end))
 }
 
-// writeError says which storage the error of a write is about.
+// writeError adds the storage's name to an error of the pack writer.
 func (p *packer) writeError(err error) error {
 	if err != nil && err == p.out.failed() {
 		return p.s.ioError("pack: write", err)
@@ -86,7 +84,7 @@ func (p *packer) writeError(err error) error {
 	return err
 }
 
-// catchUp copies what was committed since, but for little.
+// catchUp copies concurrent commits until the backlog is small, and saves the new index.
 func (p *packer) catchUp() (again bool, err error) {
 	s := p.s
 	for range maxCatchUpRounds {
@@ -98,8 +96,8 @@ func (p *packer) catchUp() (again bool, err error) {
 			return again, err
 		}
 	}
-	// So that syncing takes the less while committers wait, and the index file less
-	// still: it may end earlier than the data.
+	// Sync now, so that little remains to be synced under the commit lock. The index is not saved
+	// again then, because it may end before the data.
 	if err := p.out.flush(s.sync); err != nil {
 		return false, p.writeError(err)
 	}
@@ -111,7 +109,7 @@ func (p *packer) catchUp() (again bool, err error) {
 	return false, nil
 }
 
-// switchOver copies the rest with the commit lock held, and switches.
+// switchOver copies the backlog under the commit lock and switches to the new file.
 func (p *packer) switchOver() (again bool, err error) {
 	s := p.s
 	if err := s.lockDrained(p.ctx); err != nil {
@@ -138,10 +136,10 @@ func (p *packer) switchOver() (again bool, err error) {
 	return false, p.switchFiles()
 }
 
-// errTruncated never leaves Pack: see packer.because.
+// errTruncated is internal to a pack: packer.explain replaces it.
 var errTruncated = errors.New("transactions were truncated")
 
-// copyBacklog copies the transactions from p.end on to end.
+// copyBacklog copies the transactions from p.end up to end.
 func (p *packer) copyBacklog(end int64) (again bool, err error) {
 	from := p.end
 	if from == end {
@@ -163,15 +161,14 @@ func (p *packer) copyBacklog(end int64) (again bool, err error) {
 	return false, p.writeError(p.copyLater(from, end))
 }
 
-// switchFiles puts the new file in the place of the old one. The caller holds the
-// commit lock.
+// switchFiles replaces the old file with the new one. The caller holds the commit lock.
 func (p *packer) switchFiles() error {
 	s := p.s
 	defer s.lockRenames()()                                  // see X3 in index.go
-	if named, err := s.pathMatches(); !named || err != nil { // the new file would go over another one
+	if named, err := s.pathMatches(); !named || err != nil { // do not overwrite an unrelated file
 		return errors.Join(err, s.failReplaced())
 	}
-	// An index of the old file could look right beside the new one.
+	// The old index could appear valid for the new file.
 	if err := p.remove(indexSuffix); err != nil {
 		return s.ioError("pack: remove the index", err)
 	}
@@ -193,12 +190,12 @@ func (p *packer) switchFiles() error {
 	}
 	if err != nil {
 		if kept {
-			_ = p.removeReal(oldSuffix) // another name of the file that stays
+			_ = p.removeReal(oldSuffix) // only a second link to the data file
 			_ = p.remove(unsweptSuffix)
 		}
 		return s.ioError("pack: switch", err)
 	}
-	// The new file has the name now, so it must be the one that is written to.
+	// The new file has the name now, so all further writes must go to it.
 	p.out.adopted = true
 	err = s.dir.SyncDir(s.realPath)
 	if err != nil {
@@ -208,8 +205,8 @@ func (p *packer) switchFiles() error {
 	end := p.out.pos()
 	p.index.Sort()
 	next := newSource(p.out.f)
-	next.order.Store(p.src.order.Load()) // what was packed away does no harm there
-	last, _ := tidBefore(p.out.f, end)   // what cannot be read is told by the next Check
+	next.order.Store(p.src.order.Load()) // may still cover dropped transactions, which is harmless
+	last, _ := tidBefore(p.out.f, end)   // the next Check reports a read error
 	s.replace(next, func() {
 		s.index, s.end, s.tail, s.checksums = p.index, end, end, checksumState{durableEnd: end}
 		s.packed.end, s.packed.last = end, last
@@ -222,8 +219,8 @@ func (p *packer) switchFiles() error {
 	return err
 }
 
-// keepOld gives the old file another name, if it is to be kept, or needed to tell which
-// blobs to remove.
+// keepOld hard-links the old file to Data.fs.old if it is to be kept, or is needed to sweep the
+// blobs.
 func (p *packer) keepOld() (kept bool, err error) {
 	s := p.s
 	if s.dropOld && s.blobs == nil {
@@ -232,7 +229,7 @@ func (p *packer) keepOld() (kept bool, err error) {
 	err = s.dir.Link(s.realPath, s.realPath+oldSuffix)
 	switch {
 	case err != nil && s.dropOld:
-		return false, nil // a crash may leave blobs behind where the file system has no links
+		return false, nil // without hard links, a crash may leave obsolete blobs
 	case err != nil:
 		return false, s.ioError("pack: keep the old file as a hard link (set pack-keep-old false to pack without it)", err)
 	case s.blobs == nil:
@@ -244,7 +241,7 @@ func (p *packer) keepOld() (kept bool, err error) {
 	return true, nil
 }
 
-// installIndex gives the index of the new file its name.
+// installIndex renames the new file's index into place.
 func (p *packer) installIndex() {
 	s := p.s
 	if err := s.dir.Rename(s.path+packIndexTemp, s.path+indexSuffix); err != nil {
@@ -256,14 +253,14 @@ func (p *packer) installIndex() {
 	s.mu.Unlock()
 }
 
-// remove removes the file with a suffix, if it is there.
+// remove removes the file with the given suffix, if it exists.
 func (p *packer) remove(suffix string) error { return removeIfExists(p.s.dir, p.s.path+suffix) }
 
-// removeReal is remove for what lies beside the data file itself, if the path is a link.
+// removeReal is like remove, but appends the suffix to the path with a symbolic link resolved.
 func (p *packer) removeReal(suffix string) error { return removeIfExists(p.s.dir, p.s.realPath+suffix) }
 
-// keepNewerPack renames Data.fs.pack if it holds transactions that the data file lacks. It is then
-// no leftover of this file, which was deleted or replaced since, and may be their only copy.
+// keepNewerPack renames Data.fs.pack if it holds transactions that the data file lacks. The data
+// file was then deleted or replaced after the pack, and Data.fs.pack may be their only copy.
 func (s *Storage) keepNewerPack() error {
 	path := s.realPath + packSuffix
 	info, err := os.Lstat(path)
@@ -284,8 +281,8 @@ func (s *Storage) keepNewerPack() error {
 	return nil
 }
 
-// removePackLeftovers removes what a pack left that a crash ended: files that nobody needs, and
-// a second name of Data.fs itself. It is called by Open, with the lock file locked.
+// removePackLeftovers removes the temporary files of an interrupted pack, and Data.fs.old if it is
+// only a second link to Data.fs. The caller holds the lock file.
 func (s *Storage) removePackLeftovers() error {
 	if err := s.keepNewerPack(); err != nil {
 		return err

@@ -11,13 +11,12 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// readSize is what one read of a record asks for: most records of a ZODB are
-// smaller, so header and data come with one system call.
+// readSize is the size of the first read of a record. Most ZODB records are smaller, so one system
+// call returns both header and data.
 const readSize = 2 << 10
 
-// view is a moment of the storage: all transactions that were finished then, and the
-// file that they are in. Reads on one that enter or locate returned are counted, and
-// leave ends them.
+// view is a snapshot of the storage: the published transactions and the file that holds them. A
+// view that locate returns counts as a read in progress until leave is called.
 type view struct {
 	s           *Storage
 	src         *source
@@ -45,7 +44,7 @@ func (s *Storage) LoadBefore(ctx context.Context, oid storage.OID, before storag
 	}
 }
 
-// locate begins a read and returns where oid's current record is.
+// locate begins a read and returns the position of oid's current record.
 func (s *Storage) locate(oid storage.OID, sc *scratch) (int64, view, error) {
 	s.mu.RLock()
 	if s.closed {
@@ -61,15 +60,15 @@ func (s *Storage) locate(oid storage.OID, sc *scratch) (int64, view, error) {
 
 func (s *Storage) viewLocked() view { return view{s, s.f, s.end, s.truncations.Load()} }
 
-// leave ends what locate began. It returns true if transactions were cut off
-// meanwhile: then what was read may be wrong.
+// leave ends a read. It returns true if the file was truncated meanwhile, in which case the read
+// must be repeated.
 func (v *view) leave(sc *scratch) (again bool) {
 	again = v.s.truncations.Load() != v.truncations
 	v.src.calls[sc.shard].Done()
 	return again
 }
 
-// revisionBefore follows the object's records back from the one at pos.
+// revisionBefore follows the object's revision chain from the record at pos.
 func (v *view) revisionBefore(ctx context.Context, oid storage.OID, pos int64, before storage.TID, sc *scratch) (storage.Revision, error) {
 	if pos == 0 {
 		return storage.Revision{}, &storage.NotFoundError{OID: oid}
@@ -101,8 +100,8 @@ func (v *view) revisionBefore(ctx context.Context, oid storage.OID, pos int64, b
 	}
 }
 
-// bufferOf returns the part of sc.buf that a read of a record is to fill: less where
-// the rest of a long one can be copied from a mapping.
+// bufferOf returns the part of sc.buf to read a record into. With a mapping, only the header is
+// read first, because the data can be copied directly.
 func (v *view) bufferOf(sc *scratch) []byte {
 	if v.src.mapped.Load() != nil {
 		return sc.buf[:maxRecordHeaderLen]
@@ -110,8 +109,8 @@ func (v *view) bufferOf(sc *scratch) []byte {
 	return sc.buf
 }
 
-// recordAt reads the record of oid at pos, below end, with as much of its data as
-// fits into buf; that part of buf is returned.
+// recordAt reads the record of oid at pos, which must end at or before end. It also returns as much
+// of the data as fits into buf.
 func (v *view) recordAt(pos, end int64, oid storage.OID, buf []byte) (recordHeader, []byte, error) {
 	if pos+recordHeaderLen > end {
 		return recordHeader{}, nil, v.s.corrupt(&defect{pos: pos, oid: oid, reason: "record pointer is beyond the end of the file"})
@@ -119,7 +118,7 @@ func (v *view) recordAt(pos, end int64, oid storage.OID, buf []byte) (recordHead
 	b := buf[:min(int64(len(buf)), end-pos)]
 	n, certain, err := v.src.peek(b, pos)
 	if err == nil && !certain && getSize(b) == 0 {
-		// Seldom: it has no data, or the file was cut before the size.
+		// Rare: the record has no data, or the file was truncated before the size field.
 		n, err = v.src.ReadAt(b, pos)
 	}
 	if n < recordHeaderLen {
@@ -137,8 +136,8 @@ func (v *view) recordAt(pos, end int64, oid storage.OID, buf []byte) (recordHead
 
 func getSize(header []byte) uint64 { return binary.BigEndian.Uint64(header[recordHeaderLen-8:]) }
 
-// dataOf returns the data of the record h in new memory, nil for a deletion. b is
-// the beginning of the data, as recordAt left it in buf.
+// dataOf returns a copy of the data of the record h, or nil for a deletion. b is the start of the
+// data, as recordAt left it in buf.
 func (v *view) dataOf(ctx context.Context, h recordHeader, b, buf []byte) ([]byte, error) {
 	h, b, err := v.source(ctx, h, b, buf)
 	if err != nil || h.size == 0 {
@@ -146,7 +145,7 @@ func (v *view) dataOf(ctx context.Context, h recordHeader, b, buf []byte) ([]byt
 	}
 	var data []byte
 	if int64(len(b)) >= h.size {
-		data = slices.Clip(append([]byte(nil), b[:h.size]...)) // spares clearing it first
+		data = slices.Clip(append([]byte(nil), b[:h.size]...)) // avoids zeroing
 	} else {
 		data = make([]byte, h.size)
 		n := copy(data, b)
@@ -154,7 +153,7 @@ func (v *view) dataOf(ctx context.Context, h recordHeader, b, buf []byte) ([]byt
 			return nil, v.s.ioError("read", osfile.ShortRead(err))
 		}
 	}
-	// No pickle ends with 0, but a mapping does where the file was cut.
+	// No pickle ends with a zero, but the mapping of a truncated file does.
 	if data[len(data)-1] == 0 {
 		if err := osfile.ReadFull(v.src, data, h.data()); err != nil {
 			return nil, v.s.ioError("read", err)
@@ -163,7 +162,7 @@ func (v *view) dataOf(ctx context.Context, h recordHeader, b, buf []byte) ([]byt
 	return data, nil
 }
 
-// bytesAt returns the data of the record h, nil for a deletion.
+// bytesAt returns the data of the record h, or nil for a deletion.
 func (v *view) bytesAt(h recordHeader) ([]byte, error) {
 	if h.size == 0 {
 		return nil, nil
@@ -175,8 +174,8 @@ func (v *view) bytesAt(h recordHeader) ([]byte, error) {
 	return data, nil
 }
 
-// source follows back pointers to the record that has data, or deletes: its size
-// is 0 then. Every pointer points backwards, so the chain ends.
+// source follows back pointers to the record that holds the data, or to a deletion, whose size is
+// 0. The chain ends because every pointer points backwards.
 func (v *view) source(ctx context.Context, h recordHeader, b, buf []byte) (recordHeader, []byte, error) {
 	for h.size == 0 && h.back != 0 {
 		if err := ctx.Err(); err != nil {
@@ -190,7 +189,7 @@ func (v *view) source(ctx context.Context, h recordHeader, b, buf []byte) (recor
 	return h, b, nil
 }
 
-// oidBatch is how many objects CurrentRecords looks up at a time.
+// oidBatch is the number of oids that CurrentRecords looks up at a time.
 const oidBatch = 256
 
 // CurrentRecords yields the current record of each object, starting at oid from. It implements
@@ -228,10 +227,10 @@ func (s *Storage) CurrentRecords(ctx context.Context, from storage.OID) iter.Seq
 
 const maxOID = ^storage.OID(0)
 
-// oidsFrom appends up to batch oids ≥ from, in order.
+// oidsFrom appends up to oidBatch oids ≥ from, in order.
 func (s *Storage) oidsFrom(from storage.OID, oids []storage.OID) ([]storage.OID, error) {
 	s.mu.RLock()
-	for !s.index.Sorted() { // seldom: new oids mostly come in order
+	for !s.index.Sorted() { // rare, because new oids mostly arrive in order
 		s.mu.RUnlock()
 		s.mu.Lock()
 		s.index.Sort()
@@ -250,14 +249,14 @@ func (s *Storage) oidsFrom(from storage.OID, oids []storage.OID) ([]storage.OID,
 	return oids, nil
 }
 
-// recordFilter is a survey for records that may be later than it.
+// recordFilter guards a blobFilter against records that are newer than it.
 type recordFilter struct {
 	s           *Storage
 	filter      *blobFilter
-	last        storage.TID // when it was made
+	last        storage.TID // last tid when the filter was created
 	truncations uint64
 	blobRepairs uint64
-	skip        int // records before it is worth a look at the directory
+	skip        int // records left before reading directories pays off
 }
 
 func (s *Storage) newRecordFilter() recordFilter {
@@ -266,10 +265,10 @@ func (s *Storage) newRecordFilter() recordFilter {
 	return recordFilter{s, newBlobFilter(s.blobs), s.last, s.truncations.Load(), s.blobRepairs.Load(), filterAfter}
 }
 
-// filterAfter is for callers that want a few records only.
+// filterAfter saves callers that want only a few records from reading directories.
 const filterAfter = 8
 
-// of returns what is known of a record's blob, nil if it is later, or may be.
+// of returns the filter that applies to rec, or nil if the filter may be outdated.
 func (r *recordFilter) of(rec *storage.Record) *blobFilter {
 	r.skip--
 	if r.skip >= 0 || rec.TID > r.last || r.s.truncations.Load() != r.truncations || r.s.blobRepairs.Load() != r.blobRepairs {
@@ -278,8 +277,8 @@ func (r *recordFilter) of(rec *storage.Record) *blobFilter {
 	return r.filter
 }
 
-// current returns the current record of oid, without its blob, and with nil Data if it is
-// deleted or gone.
+// current returns the current record of oid without its blob. Data is nil if the object is deleted
+// or does not exist.
 func (s *Storage) current(ctx context.Context, oid storage.OID) (storage.Record, error) {
 	sc := s.scratch()
 	defer s.scratches.Put(sc)
@@ -298,7 +297,7 @@ func (s *Storage) current(ctx context.Context, oid storage.OID) (storage.Record,
 	}
 }
 
-// export reads the record of oid at pos as callers see it.
+// export reads the record of oid at pos into a storage.Record.
 func (v *view) export(ctx context.Context, oid storage.OID, pos int64, sc *scratch) (storage.Record, error) {
 	rec := storage.Record{OID: oid}
 	if pos == 0 {
@@ -318,8 +317,8 @@ func (v *view) export(ctx context.Context, oid storage.OID, pos int64, sc *scrat
 	return rec, err
 }
 
-// resolveBack fills in what h, which has a back pointer, repeats. Like ZODB's iterators
-// it names the transaction that h points to, not the one at the end of a chain.
+// resolveBack fills in the data that the back pointer of h refers to. As in ZODB's iterators,
+// DataTID is the tid of the direct target, not of the end of the chain.
 func (v *view) resolveBack(ctx context.Context, rec *storage.Record, h recordHeader, buf []byte) error {
 	first, b, err := v.recordAt(h.back, h.pos, h.oid, buf)
 	if err != nil {
@@ -387,7 +386,7 @@ func (v *view) metaAt(pos int64) (storage.Meta, error) {
 	v.s.mu.RLock()
 	meta.Status = finalStatus(v.s.deferred, pos)
 	v.s.mu.RUnlock()
-	if meta.Status == statusCheckpoint { // it got its status after it was read
+	if meta.Status == statusCheckpoint { // the status was written after the first read
 		return v.rawMeta(pos)
 	}
 	return meta, nil
@@ -406,5 +405,5 @@ func (v *view) rawMeta(pos int64) (storage.Meta, error) {
 	return meta, nil
 }
 
-// metaWindow is what reading a transaction's metadata asks for: most are shorter.
+// metaWindow is the read size for a transaction's metadata, which is usually shorter.
 const metaWindow = 512

@@ -69,7 +69,7 @@ func wrongChecksums(ctx context.Context, path string, opts InspectOptions) (offs
 			}
 		}
 	}
-	// Live: an unfinished last transaction is copied as it is, and the next Open removes it.
+	// With Live, an unfinished last transaction is copied unchanged, and the next Open removes it.
 	report, err := Check(ctx, path, InspectOptions{Found: found, Progress: opts.Progress, Opaque: opts.Opaque, Live: true})
 	if err != nil {
 		return nil, 0, err

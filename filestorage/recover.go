@@ -85,29 +85,29 @@ func Recover(ctx context.Context, damaged, fresh string, opts InspectOptions) (r
 	return &in.report, err
 }
 
-// salvager writes the new file.
+// salvager is the state of one Recover.
 type salvager struct {
 	*inspection
 	out         *os.File
 	b           *bufio.Writer
-	at          int64           // where the next byte goes
-	index       *oidindex.Index // of the new file
+	at          int64           // offset of the next byte in the new file
+	index       *oidindex.Index // index of the new file
 	lastWritten storage.TID
-	greatest    storage.TID // that was written
+	greatest    storage.TID // greatest tid written
 	moved       []movedRange
-	gap         bool // something was left out since the last of moved
+	gap         bool // whether something was skipped since the last element of moved
 	empty       []emptyTxn
 	blobs       *blobSalvage
 
-	// Of the transaction being written:
-	txn        txnHeader // as it will be
-	oldPos     int64     // of the transaction in the old file
+	// State of the transaction being written:
+	txn        txnHeader // its new header
+	oldPos     int64     // its position in the old file
 	lostBefore int64
-	undo       []oidindex.Entry // where the objects were before
-	undoMove   []movedRange     // the last of moved before, if there was one
-	undoLen    int              // how many there were
-	kept       int              // records that were copied
-	dropped    int              // records that were not
+	undo       []oidindex.Entry // previous positions of its objects
+	undoMove   []movedRange     // the last element of moved, if any, before it began
+	undoLen    int              // the length of moved before it began
+	kept       int              // records copied
+	dropped    int              // records dropped
 
 	pickles pickleref.Scanner
 	refs    []storage.OID
@@ -115,8 +115,7 @@ type salvager struct {
 
 const reasonOutOfOrder = "a transaction with an out-of-order id"
 
-// movedRange is a range of the old file whose records have gone to where they were plus
-// delta.
+// movedRange is a range of the old file whose records were copied with a displacement of delta.
 type movedRange struct{ from, to, delta int64 }
 
 func (s *salvager) run(ctx context.Context) error {
@@ -156,7 +155,7 @@ func (s *salvager) segment(ctx context.Context, p *segment) error {
 	case p.tail:
 		return s.skip(ctx, p, "an unfinished transaction")
 	case p.status == statusUndone:
-		s.gap = true // readers pass over it, and so does the copy
+		s.gap = true // invisible to readers, so not copied
 		return nil
 	}
 	start, err := s.firstSpan(ctx, p)
@@ -178,10 +177,10 @@ func (s *salvager) segment(ctx context.Context, p *segment) error {
 	return s.transaction(ctx, p, start, tid)
 }
 
-// tidOf returns the tid that the copy of p gets, 0 if none fits.
+// tidOf returns the tid for the copy of p, or 0 if none fits.
 func (s *salvager) tidOf(ctx context.Context, p *segment, start int64) (storage.TID, error) {
 	emit := s.found
-	s.found = func(Finding) {} // they are told when the records are copied
+	s.found = func(Finding) {} // findings are reported when the records are copied
 	defer func() { s.found = emit }()
 	var agreed storage.TID
 	n := 0
@@ -218,7 +217,7 @@ func (s *salvager) tidOf(ctx context.Context, p *segment, start int64) (storage.
 	return 0, nil
 }
 
-// nextTID returns the tid of the transaction at pos, MaxTID if there is none.
+// nextTID returns the tid of the transaction at pos, or MaxTID if there is none.
 func (s *salvager) nextTID(pos int64) (storage.TID, error) {
 	if s.end-pos < minTxnLen {
 		return storage.MaxTID, nil
@@ -234,7 +233,7 @@ func (s *salvager) nextTID(pos int64) (storage.TID, error) {
 	return h.tid, nil
 }
 
-// skip does not copy p.
+// skip reports p and its records as lost.
 func (s *salvager) skip(ctx context.Context, p *segment, what string) error {
 	s.lose(Finding{Offset: p.pos, Length: p.next - p.pos, TID: p.tid, Text: what})
 	emit := s.found
@@ -261,7 +260,7 @@ func (s *salvager) lose(f Finding) {
 	s.found(f)
 }
 
-// loseObject reports an object among bytes that are reported as well.
+// loseObject reports a lost revision whose bytes are accounted for separately.
 func (s *salvager) loseObject(rec recordHeader, text string) {
 	s.gap = true
 	s.found(Finding{Kind: kindLost, Offset: rec.pos, TID: rec.tid, OID: rec.oid, Object: true, Text: text})
@@ -312,9 +311,10 @@ func (s *salvager) transaction(ctx context.Context, p *segment, start int64, tid
 	return s.finish()
 }
 
-// salvageStrays copies the records that are among lost bytes, of one transaction or more.
+// salvageStrays copies the intact records within a damaged region, which may span several
+// transactions.
 func (s *salvager) salvageStrays(ctx context.Context, p *segment) error {
-	// The header is believed only if the first record agrees with it.
+	// Trust the header only if the first record agrees with it.
 	var meta storage.Meta
 	rec, ok, err := s.recordOf(p.records(), p.next, p.pos)
 	if err != nil {
@@ -374,7 +374,7 @@ func (s *salvager) salvageStrays(ctx context.Context, p *segment) error {
 	if copied > 0 {
 		text += fmt.Sprintf("; %d bytes of records were copied from them", copied)
 	}
-	s.report.LostBytes = lost - copied // single records in it may have been counted
+	s.report.LostBytes = lost - copied // avoid counting individual records twice
 	s.lose(Finding{Offset: p.pos, Length: p.next - p.pos, TID: meta.TID, Text: text})
 	return nil
 }

@@ -17,22 +17,22 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// write appends b to the new file; the bufio.Writer keeps its error for Flush.
+// write appends b to the new file. Errors are reported by Flush.
 func (s *salvager) write(b []byte) {
 	_, _ = s.b.Write(b)
 	s.at += int64(len(b))
 }
 
-// emptyTxn is a transaction without records that was written after the last one with some.
-// Nothing but its neighbours tells whether its id is right, and damage may have hidden them.
+// emptyTxn is a transaction without records that was written after the last one with records. Only
+// its neighbors show whether its tid is valid, and damage may have hidden them.
 type emptyTxn struct {
 	old             txnHeader
-	at              int64 // in the new file
+	at              int64 // position in the new file
 	wrote, greatest storage.TID
 }
 
-// dropOutOfOrder takes those of s.bare back that a transaction with this tid, which comes now, shows
-// to be out of order.
+// dropOutOfOrder removes the trailing empty transactions that are out of order relative to the next
+// transaction, tid.
 func (s *salvager) dropOutOfOrder(tid storage.TID) error {
 	if len(s.empty) == 0 || tid <= s.empty[0].wrote {
 		return nil
@@ -53,7 +53,7 @@ func (s *salvager) dropOutOfOrder(tid storage.TID) error {
 	return nil
 }
 
-// truncate ends the new file at at.
+// truncate truncates the new file at offset at.
 func (s *salvager) truncate(at int64) error {
 	if err := s.b.Flush(); err != nil {
 		return err
@@ -66,7 +66,7 @@ func (s *salvager) truncate(at int64) error {
 	return err
 }
 
-// begin writes the header of a transaction that was old in the old file.
+// begin writes the header of a transaction whose header in the old file was old.
 func (s *salvager) begin(old txnHeader, meta *storage.Meta) error {
 	if err := s.dropOutOfOrder(meta.TID); err != nil {
 		return err
@@ -78,7 +78,7 @@ func (s *salvager) begin(old txnHeader, meta *storage.Meta) error {
 		meta.Status = storage.StatusNormal
 	}
 	s.lostBefore = s.report.LostBytes
-	length := old.length - int64(old.extLen-len(meta.Extension)) // the copy has no seals
+	length := old.length - int64(old.extLen-len(meta.Extension)) // the copy has no checksums
 	s.txn = txnHeader{pos: s.at, tid: meta.TID, status: meta.Status, length: length}
 	s.oldPos = old.pos
 	s.undo, s.undoMove, s.kept, s.dropped = s.undo[:0], slices.Clone(s.moved[max(0, len(s.moved)-1):]), 0, 0
@@ -90,7 +90,7 @@ func (s *salvager) begin(old txnHeader, meta *storage.Meta) error {
 	return nil
 }
 
-// finish ends the transaction, or takes it back if nothing is left of it.
+// finish completes the transaction, or rolls it back if too little of it was readable.
 func (s *salvager) finish() error {
 	if s.dropped > 0 && (s.kept == 0 || s.opts.WholeOnly) {
 		return s.rollBack()
@@ -120,10 +120,10 @@ func (s *salvager) finish() error {
 	return err
 }
 
-// rollBack undoes begin and all since.
+// rollBack removes the transaction being written.
 func (s *salvager) rollBack() error {
 	if s.txn.length > 0 {
-		s.report.LostBytes = s.lostBefore // what is in it was counted by itself
+		s.report.LostBytes = s.lostBefore // avoid counting its parts twice
 		s.lose(Finding{Offset: s.oldPos, Length: s.txn.length + trailerLen, TID: s.txn.tid, Text: "a damaged transaction"})
 	}
 	for _, e := range slices.Backward(s.undo) {
@@ -139,11 +139,11 @@ func (s *salvager) rollBack() error {
 	return s.truncate(s.txn.pos)
 }
 
-// record copies a record of the old file, if its data can be read.
+// record copies a record of the old file if its data is readable.
 func (s *salvager) record(ctx context.Context, it *recordSpan) error {
 	rec := recordHeader{pos: s.at, oid: it.oid, tid: s.txn.tid, prev: s.index.Get(it.oid), txn: s.txn.pos, size: it.size}
 	if it.prev == 0 && s.txn.status == storage.StatusPacked {
-		rec.prev = 0 // as packing leaves it
+		rec.prev = 0 // as a pack writes it
 	}
 	if to := s.movedTo(it.prev); to != 0 && to != rec.prev && rec.prev < s.txn.pos {
 		s.found(Finding{Kind: kindPrevious, Offset: it.pos, Length: it.length(), TID: it.tid, OID: it.oid, Object: true,
@@ -189,9 +189,9 @@ func (s *salvager) record(ctx context.Context, it *recordSpan) error {
 	return nil
 }
 
-// pointer returns what becomes of a record's back pointer: a pointer into the new
-// file, or, if what it pointed to was not copied, the record with the data in the old
-// one, with size 0 if there are none. Its pos is 0 if they are lost.
+// pointer translates a record's back pointer. If the target was copied, it returns the new
+// position. Otherwise it returns the old record that holds the data, whose size is 0 for a deletion
+// and whose position is 0 if the data is lost.
 func (s *salvager) pointer(ctx context.Context, it *recordSpan) (back int64, source recordHeader, err error) {
 	if it.badBack {
 		return 0, recordHeader{}, nil
@@ -220,8 +220,8 @@ func (s *salvager) pointer(ctx context.Context, it *recordSpan) (back int64, sou
 	return 0, source, nil
 }
 
-// readable tells whether the data of rec are pickles, and leaves them in s.data. Data
-// too long to look at are believed.
+// readable loads the data of rec into s.data and reports whether it consists of valid pickles. Data
+// that is too long to inspect is accepted without being loaded.
 func (s *salvager) readable(rec recordHeader) (bool, error) {
 	s.data = s.data[:0]
 	if rec.size > maxInspectedData {
@@ -235,8 +235,7 @@ func (s *salvager) readable(rec recordHeader) (bool, error) {
 	return err == nil, nil
 }
 
-// copyData writes the data of rec, which readable has left in s.data if they are not
-// too long.
+// copyData writes the data of rec, from s.data if readable has loaded it.
 func (s *salvager) copyData(rec recordHeader) error {
 	if len(s.data) > 0 {
 		s.write(s.data)
@@ -250,7 +249,7 @@ func (s *salvager) copyData(rec recordHeader) error {
 	return err
 }
 
-// recordMove remembers that the record at from, which ends at to, went to pos.
+// recordMove remembers that the record between from and to was copied to pos.
 func (s *salvager) recordMove(from, to, pos int64) {
 	if n := len(s.moved); n > 0 && !s.gap && s.moved[n-1].delta == pos-from && s.moved[n-1].to <= from {
 		s.moved[n-1].to = to
@@ -260,8 +259,7 @@ func (s *salvager) recordMove(from, to, pos int64) {
 	s.gap = false
 }
 
-// movedTo returns where the record at pos of the old file is in the new one, 0 if it
-// was not copied.
+// movedTo returns the new position of the record at pos, or 0 if it was not copied.
 func (s *salvager) movedTo(pos int64) int64 {
 	i := sort.Search(len(s.moved), func(i int) bool { return s.moved[i].to > pos })
 	if i == len(s.moved) || pos < s.moved[i].from {
@@ -270,23 +268,23 @@ func (s *salvager) movedTo(pos int64) int64 {
 	return pos + s.moved[i].delta
 }
 
-// blobSalvage takes blobs over to a new directory.
+// blobSalvage transfers blobs to a new directory.
 type blobSalvage struct {
-	file    func(storage.OID, storage.TID) string // where a blob was
+	file    func(storage.OID, storage.TID) string // returns the old path of a blob
 	filter  *blobFilter
 	fresh   *blobDir
-	pending []salvagedBlob // of the transaction being written
+	pending []salvagedBlob // blobs of the transaction being written
 }
 
-// salvagedBlob is a blob of a record that is copied.
+// salvagedBlob is the blob of a copied record.
 type salvagedBlob struct {
 	blobName
-	from    string // empty if it is missing
+	from    string // empty if the blob is missing
 	missing Finding
 }
 
-// newBlobSalvage makes the directory that opts names, with the layout of the old one;
-// nil if there are no blobs to look for.
+// newBlobSalvage creates opts.FreshBlobDir with the layout of the old directory. It returns nil if
+// opts names no blobs.
 func newBlobSalvage(opts *InspectOptions) (*blobSalvage, error) {
 	if opts.FreshBlobDir == "" && opts.BlobDir == "" && opts.BlobFile == nil {
 		return nil, nil
@@ -314,7 +312,7 @@ func newBlobSalvage(opts *InspectOptions) (*blobSalvage, error) {
 		return nil, err
 	}
 	var err error
-	if old, missing := os.Stat(opts.BlobDir); missing == nil { // whoever uses that is to use this one
+	if old, missing := os.Stat(opts.BlobDir); missing == nil { // keep the owner and permissions
 		err = errors.Join(os.Chmod(opts.FreshBlobDir, old.Mode().Perm()), osfile.ChownLike(opts.FreshBlobDir, old))
 	}
 	if err == nil {
@@ -337,7 +335,7 @@ func (b *blobSalvage) open(path string, lawn bool) (err error) {
 	return err
 }
 
-// remove removes the new directory, after an error.
+// remove removes the new directory after an error.
 func (b *blobSalvage) remove() error {
 	if b == nil {
 		return nil
@@ -345,8 +343,8 @@ func (b *blobSalvage) remove() error {
 	return os.RemoveAll(b.fresh.path)
 }
 
-// blobOf looks for the blob of a record that was copied. Its file is named after the
-// transaction; if the two differ, the record may know its name better.
+// blobOf finds the blob of a copied record. The file is normally named after the transaction's tid,
+// but the record's tid is tried too, in case they differ.
 func (s *salvager) blobOf(ctx context.Context, it *recordSpan) error {
 	b := s.blobs
 	name := blobName{it.oid, s.txn.tid}
@@ -376,7 +374,7 @@ func (s *salvager) blobOf(ctx context.Context, it *recordSpan) error {
 	return err
 }
 
-// isBlob tells whether the class of the record is that of blobs.
+// isBlob reports whether the record is of the blob class.
 func (s *salvager) isBlob(ctx context.Context, it *recordSpan) (bool, error) {
 	source, bad, err := s.dataOf(ctx, it.recordHeader)
 	if bad != "" || err != nil || source.size == 0 || source.size > maxBlobRecord {
@@ -388,7 +386,7 @@ func (s *salvager) isBlob(ctx context.Context, it *recordSpan) (bool, error) {
 	return pickleref.IsBlob(s.data), nil
 }
 
-// linkBlobs puts the blobs of a transaction that was written into the new directory.
+// linkBlobs links the blobs of a completed transaction into the new directory.
 func (s *salvager) linkBlobs() error {
 	if s.blobs == nil {
 		return nil

@@ -17,34 +17,32 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Mending puts the data of a record right that has changed on the disk. The record is
-// overwritten in place, so a crash may leave a part of it as it was and a part as it is
-// to be. Therefore:
+// A repair restores record data that has changed on disk. The record is overwritten in place, so a
+// crash can leave a mixture of old and new bytes. A journal makes this safe:
 //
-//  1. A note with the old and the new bytes is written as Data.fs.mending and synced,
-//     with its name.
-//  2. The bytes that differ are written and synced. If the transaction was as it had been written, so
-//     that others have overruled its checksum, that is made void first.
-//  3. The note is renamed to Data.fs.damaged0, or the next free number, and stays: it
-//     is where the old bytes can be found. There are maxBackups of them at most; then
-//     nothing is mended until somebody looks at the disk and removes them.
+//   1. The old and new bytes are written to the journal, Data.fs.mending. The journal and its
+//      directory are fsynced.
+//   2. The differing bytes are written and fsynced. If the transaction's checksum would not match the
+//      new data, because the other replicas have outvoted it, the checksum is voided first.
+//   3. The journal is renamed to Data.fs.damaged0, or the next free number, and remains as a backup
+//      of the old bytes. Once there are maxBackups backups, repairs are refused until an operator has
+//      checked the disk and removed them.
 //
-// A crash before the note is whole leaves the old record, one after step 2 the new one.
-// In between the next open for writing finds the note: if each byte of the record is the
-// old or the new one, as a crash leaves them, it writes the new ones again; else it was
-// changed by others since, or cannot be read, and stays as it is. No note keeps a file
-// from being opened: a record that stays damaged is one that a verification finds again.
-// Python does not know the note: while Data.fs.mending is there, open the file with this
-// package first.
+// A crash before step 1 completes leaves the old record, and a crash after step 2 the new one. In
+// between, the next open for writing finds the journal. If every byte of the record is either old
+// or new, it writes the new bytes again. Otherwise the record has been modified since, or is
+// unreadable, and is left alone. A journal never prevents an open, because verification finds a
+// still damaged record again. Python ignores the journal, so while Data.fs.mending exists, the file
+// must first be opened with this package.
 //
-// No other bytes of the file are written by this but those of that checksum, and never the index.
+// A repair writes nothing but the record's data and the checksum footer, and never the index.
 
 var _ storage.Mender = (*Storage)(nil)
 
 const (
 	journalSuffix = ".mending"
 	damagedSuffix = ".damaged"
-	// maxBackups is how many damaged records, and how many damaged blobs, are kept.
+	// maxBackups bounds the backups of damaged records and, separately, of damaged blobs.
 	maxBackups = 100
 )
 
@@ -101,7 +99,7 @@ func (s *Storage) MendRecord(ctx context.Context, oid storage.OID, tid storage.T
 	if err == nil {
 		err = s.archiveJournal(kept)
 	}
-	if err != nil { // the note tells the next open what to do
+	if err != nil { // the next open replays the journal
 		s.fail("record repair failed", err)
 		return "", s.ioError("repair record", err)
 	}
@@ -109,8 +107,7 @@ func (s *Storage) MendRecord(ctx context.Context, oid storage.OID, tid storage.T
 	return kept, nil
 }
 
-// beginRepair makes sure that nothing else is written, or replaces the file, until end
-// is called, and that Close waits for that.
+// beginRepair excludes commits and packs, and makes Close wait, until end is called.
 func (s *Storage) beginRepair(ctx context.Context) (end func(), err error) {
 	if err := s.enter(); err != nil {
 		return nil, err
@@ -138,7 +135,8 @@ func (s *Storage) beginRepair(ctx context.Context) (end func(), err error) {
 	return end, nil
 }
 
-// findRecord finds the last record of oid in transaction tid by the log, not by the index.
+// findRecord returns the last record of oid in transaction tid, or a *storage.NotFoundError. It
+// uses neither the index nor the mapping.
 func (s *Storage) findRecord(ctx context.Context, oid storage.OID, tid storage.TID) (recordHeader, error) {
 	r, err := s.newLogReader(ctx)
 	if err != nil {
@@ -153,7 +151,7 @@ func (s *Storage) findRecord(ctx context.Context, oid storage.OID, tid storage.T
 	return found, err
 }
 
-// patch does step 2, and reads back what it wrote.
+// patch performs step 2 and verifies the result by reading it back.
 func (s *Storage) patch(n *repairJournal) error {
 	if err := s.voidChecksum(n); err != nil {
 		return err
@@ -176,8 +174,8 @@ func (s *Storage) patch(n *repairJournal) error {
 	return nil
 }
 
-// voidChecksum makes the checksum of the transaction of the record void, unless it is right with the good data:
-// a wrong one would have the next open take the transaction for torn.
+// voidChecksum voids the checksum of the record's transaction unless it matches the good data. A
+// mismatch would make the next open treat the transaction as torn.
 func (s *Storage) voidChecksum(n *repairJournal) error {
 	w := window{r: s.f.file, end: s.end}
 	b, err := w.at(n.offset, recordHeaderLen)
@@ -196,7 +194,7 @@ func (s *Storage) voidChecksum(n *repairJournal) error {
 		return err
 	}
 	s.mu.Lock()
-	s.checksums.last = false // rule G1 of groupcommit.go
+	s.checksums.last = false // rule G1
 	s.mu.Unlock()
 	if _, err := s.f.WriteAt(make([]byte, seal.PosLen), h.records()-seal.Len+seal.PosOffset); err != nil {
 		return err
@@ -204,7 +202,7 @@ func (s *Storage) voidChecksum(n *repairJournal) error {
 	return s.f.Sync()
 }
 
-// writeJournal does step 1.
+// writeJournal performs step 1.
 func (s *Storage) writeJournal(n *repairJournal) error {
 	info, err := os.Stat(s.path)
 	if err != nil {
@@ -226,18 +224,17 @@ func (s *Storage) writeJournal(n *repairJournal) error {
 	return nil
 }
 
-// checkNoJournal refuses to repair anything before the next open has tried again what a note of
-// an earlier repair tells of.
+// checkNoJournal refuses a repair while the journal of an earlier one awaits the next open.
 func (s *Storage) checkNoJournal() error {
 	path := s.path + journalSuffix
 	info, err := os.Lstat(path)
 	if err != nil {
-		return nil // writeJournal tells, if it is not that there is none
+		return nil // writeJournal reports other errors
 	}
 	return &storage.BusyError{Op: "repair record", Holder: "repair", Since: info.ModTime(), Reason: "reopen the storage to retry the unfinished repair recorded in " + path}
 }
 
-// nextBackupName returns where the next note is to be kept.
+// nextBackupName returns the path under which the next journal is archived.
 func (s *Storage) nextBackupName() (string, error) {
 	for i := range maxBackups {
 		kept := fmt.Sprintf("%s%s%d", s.path, damagedSuffix, i)
@@ -254,7 +251,7 @@ func tooManyBackups(path string) error {
 	return &storage.InvalidError{Op: "repair", Reason: fmt.Sprintf("%d backups of damaged data exist, such as %s, so the disk may be failing; check the disk first, then move or delete the backups, which hold only the damaged data from before each repair and nothing that is in use", maxBackups, path)}
 }
 
-// archiveJournal does step 3.
+// archiveJournal performs step 3.
 func (s *Storage) archiveJournal(kept string) error {
 	if err := os.Rename(s.path+journalSuffix, kept); err != nil {
 		return err
@@ -262,8 +259,8 @@ func (s *Storage) archiveJournal(kept string) error {
 	return osfile.SyncParent(s.path)
 }
 
-// recoverJournal ends what a crash interrupted. Open calls it, with the file locked. What
-// cannot be done is told, and stays as it is.
+// recoverJournal completes a repair that a crash interrupted. Open calls it with the file locked.
+// It logs the outcome, and leaves unchanged what it cannot repair.
 func (s *Storage) recoverJournal() {
 	n, err := s.readJournal()
 	if isMissing(err) {
@@ -292,8 +289,8 @@ func (s *Storage) recoverJournal() {
 	s.log.Warn("found a record repair interrupted by a crash", "backend", s.path, "oid", n.oid, "tid", n.tid, "kept", kept, "outcome", outcome)
 }
 
-// replayJournal writes a record again of which a part may be written, and tells what came
-// of it, and whether the next open has to try again.
+// replayJournal rewrites a partially repaired record. It describes the outcome and reports whether
+// the next open must retry.
 func (s *Storage) replayJournal(n *repairJournal) (outcome string, again bool) {
 	state, err := s.repairState(n)
 	if err == nil && state == repairPartial {
@@ -308,14 +305,14 @@ func (s *Storage) replayJournal(n *repairJournal) (outcome string, again bool) {
 	return "repair completed", false
 }
 
-// readJournal reads the note that a crash left. It never returns nil.
+// readJournal reads the journal that a crash left. The result is not nil even after an error.
 func (s *Storage) readJournal() (*repairJournal, error) {
 	none := &repairJournal{}
 	info, err := os.Lstat(s.path + journalSuffix)
 	if err != nil {
 		return none, err
 	}
-	if !info.Mode().IsRegular() { // to open a pipe would wait for somebody
+	if !info.Mode().IsRegular() { // opening a pipe would block
 		return none, errors.New("not a regular file")
 	}
 	f, err := os.Open(s.path + journalSuffix)
@@ -336,11 +333,11 @@ func (s *Storage) readJournal() (*repairJournal, error) {
 	return none, errors.New("the journal is incomplete, so the repair had not written anything")
 }
 
-// How much of a note is done.
+// States of a journaled record.
 const (
-	repairPartial = iota // or nothing
+	repairPartial = iota // partially repaired, or not at all
 	repairDone
-	repairSuperseded // the record is another one, or neither as it was nor as it is to be
+	repairSuperseded // a different record, or modified since the repair began
 )
 
 func (s *Storage) repairState(n *repairJournal) (int, error) {
@@ -368,13 +365,12 @@ func (s *Storage) repairState(n *repairJournal) (int, error) {
 	return repairPartial, nil
 }
 
-// repairJournal is what a record held and what it is to hold. Its file is readable for
-// people: a few lines, an empty one, the damaged bytes, the good bytes, and a SHA-256 of
-// all that.
+// repairJournal holds the old and new data of a record. Its file has a human-readable header, an
+// empty line, the damaged bytes, the good bytes, and a SHA-256 of all of these.
 type repairJournal struct {
 	oid     storage.OID
 	tid     storage.TID
-	offset  int64 // of the record
+	offset  int64 // position of the record
 	damaged []byte
 	good    []byte
 }
@@ -387,7 +383,7 @@ const (
 
 func (n *repairJournal) data() int64 { return n.offset + recordHeaderLen }
 
-// span returns where the bytes that differ begin and end.
+// span returns the range that contains all differing bytes.
 func (n *repairJournal) span() (first, last int) {
 	for n.damaged[first] == n.good[first] {
 		first++
@@ -410,7 +406,7 @@ func (n *repairJournal) bytes() []byte {
 	return append(b, sum[:]...)
 }
 
-// parseJournal reads what bytes wrote. It returns false unless all of it is there.
+// parseJournal decodes the output of bytes. It returns false unless the journal is complete.
 func parseJournal(b []byte) (*repairJournal, bool) {
 	if len(b) < sha256.Size {
 		return nil, false

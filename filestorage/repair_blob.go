@@ -15,24 +15,23 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// A blob is mended in two steps. StageBlob takes as long as it takes, and holds no lock:
-// it copies the good blob into tmp, makes it durable, and reads it again. Place holds the
-// commit lock for a few calls that do not depend on the blob's length: it gives the
-// damaged file a second name in the directory "damaged" within the blob directory,
-// durably, and then the new file the name of the damaged one. A crash leaves the one or
-// the other. Whether a file is still the one that was looked at is told by its stamp.
+// A blob is repaired in two steps. StageBlob holds no lock while it copies the good blob to tmp,
+// fsyncs it and reads it back. Place holds the commit lock for a few system calls, independent of
+// the blob's size: it durably links the damaged file into the subdirectory "damaged", and then
+// renames the new file over it. A crash leaves either the old or the new file. Stamps detect files
+// that have changed in between.
 
-// damagedBlobDir is the directory of what is kept, maxBackups files at most. As tmp, it is
-// no blob's, to Python and to us.
+// damagedBlobDir is the subdirectory for at most maxBackups damaged blobs. Like tmp, it is not an
+// object directory to either Python or this package.
 const damagedBlobDir = "damaged"
 
-// stampOf identifies a file and its contents, as far as the system knows of changes.
+// stampOf identifies a file and its version by its metadata.
 func stampOf(info fs.FileInfo) string {
 	return fmt.Sprintf("%d bytes, changed %d%s", info.Size(), info.ModTime().UnixNano(), osfile.Identity(info))
 }
 
-// stamp returns the stamp of the file at path, "" if it is missing in a blob directory
-// that is there.
+// stamp returns the stamp of the file at path, or "" if the file is missing but the blob directory
+// is present.
 func (d *blobDir) stamp(path string) (string, error) {
 	info, err := os.Lstat(path)
 	switch {
@@ -43,7 +42,7 @@ func (d *blobDir) stamp(path string) (string, error) {
 	case !isMissing(err):
 		return "", err
 	}
-	// A directory that is not mounted lacks all of them.
+	// In an unmounted directory, every file is missing.
 	if _, err := os.Stat(filepath.Join(d.path, blobdir.Marker)); err != nil {
 		return "", fmt.Errorf("the blob directory is missing: %w", err)
 	}
@@ -73,7 +72,7 @@ type blobRepair struct {
 	oid   storage.OID
 	tid   storage.TID
 	temp  string
-	stamp string // of temp, when it was read
+	stamp string // stamp of temp when it was verified
 }
 
 // StageBlob copies the replacement for a damaged blob to a temporary file. It implements
@@ -82,7 +81,7 @@ func (s *Storage) StageBlob(ctx context.Context, oid storage.OID, tid storage.TI
 	if s.blobs == nil {
 		return nil, &storage.UnsupportedError{Storage: s.path, Capability: "BlobLoader"}
 	}
-	t := &txn{s: s} // it stages a blob as a transaction does
+	t := &txn{s: s} // reuses the staging code of transactions
 	f, err := t.createBlob(ctx, oid)
 	if err != nil {
 		return nil, err
@@ -101,7 +100,7 @@ func (s *Storage) StageBlob(ctx context.Context, oid storage.OID, tid storage.TI
 	return m, nil
 }
 
-// check reads what was staged.
+// check verifies the staged copy.
 func (m *blobRepair) check(ctx context.Context, good storage.BlobSum) error {
 	f, err := os.Open(m.temp)
 	if err != nil {
@@ -175,7 +174,8 @@ func (m *blobRepair) Discard() {
 	m.s.removeTempBlob(m.temp)
 }
 
-// backUpDamaged gives a blob a second name, durably, under which it is kept.
+// backUpDamaged durably links or copies a damaged blob into damagedBlobDir, and returns the new
+// path.
 func (d *blobDir) backUpDamaged(path string, oid storage.OID, tid storage.TID) (string, error) {
 	dir := filepath.Join(d.path, damagedBlobDir)
 	if err := d.makeDir(dir, 0o777); err != nil {

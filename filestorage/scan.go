@@ -9,41 +9,40 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// A write that never ended leaves a transaction at the end of the file that is
-// incomplete, or has status 'c', or has places that were never written. Cutting it
-// off, with those of the same round that may follow it, loses nothing that was ever
-// acknowledged. Changed bytes are another thing: what was acknowledged may come after them.
-// ZODB's read_index cuts the file at the first
-// transaction that seems to extend beyond its end, or has status 'c', and so may
-// lose all that follows. Here the file is cut only if nothing that follows shows that what is
-// wrong was durable before, see torn.go, and what is cut is kept.
+// An interrupted write leaves a last transaction that is incomplete, has status 'c', or has
+// unwritten sectors. Truncating it, along with later transactions of the same round, loses nothing
+// that was acknowledged. Corruption is different, because acknowledged transactions may follow it.
+// ZODB's read_index truncates at the first transaction that has status 'c' or appears to extend
+// beyond the file, and can lose everything after it. This package truncates only if no later data
+// shows that the defect was once durable (see torn.go), and it backs up what it removes.
 
-// scanner reads transactions and puts their records into an index.
+// scanner reads transactions and adds their records to an index.
 type scanner struct {
 	s       *Storage
 	index   *oidindex.Index
 	last    storage.TID
 	order   tidOrder
 	w       window
-	from    int64            // where it began
-	entries []oidindex.Entry // of the transaction being read
-	// Before finishing, transactions with status 'c' are finished ones, whose status is
-	// to be as; finished lists those that were met.
+	from    int64            // position at which the scan began
+	entries []oidindex.Entry // records of the transaction being read
+	// Transactions with status 'c' before finishBefore count as finished with finishStatus (rule
+	// G2). finished lists them.
 	finishBefore int64
 	finishStatus storage.TxnStatus
 	finished     []txnHeader
 }
 
-// openProgress is that of Open through the file: who waits for it is to know that it goes on.
+// openProgress reports the progress of Open, so that a watchdog can distinguish a long scan from a
+// hang.
 type openProgress struct {
-	ctx  context.Context // of the one call that it serves
-	next int64           // where the next sign is due
+	ctx  context.Context // of the single call that it serves
+	next int64           // position at which the next report is due
 }
 
-// progressInterval is how far signs are apart.
+// progressInterval is the number of bytes between two progress reports.
 const progressInterval = 1 << 20
 
-// at says where Open is. An error means that it is to end.
+// at reports that Open has reached pos. It returns an error if Open was canceled.
 func (p *openProgress) at(pos int64) error {
 	if pos >= p.next {
 		storage.StillOpening(p.ctx)
@@ -52,8 +51,8 @@ func (p *openProgress) at(pos int64) error {
 	return p.ctx.Err()
 }
 
-// scan reads from pos, where a transaction begins, to the end. It returns where the
-// last whole transaction ends, and what is torn there, nil if nothing is.
+// scan reads from the transaction at pos to the end of the file. It returns the end of the last
+// complete transaction, and the defect of the torn tail, if there is one.
 func (sc *scanner) scan(ctx context.Context, pos int64) (int64, *defect, error) {
 	progress := openProgress{ctx: ctx}
 	for pos < sc.w.end {
@@ -82,7 +81,7 @@ func (sc *scanner) scan(ctx context.Context, pos int64) (int64, *defect, error) 
 			case err != nil:
 				return 0, nil, err
 			case found && sc.s.readOnly:
-				return pos, bad, nil // for the writer to finish
+				return pos, bad, nil // left for a writer to finish
 			case found:
 				continue
 			}
@@ -100,18 +99,18 @@ func (sc *scanner) scan(ctx context.Context, pos int64) (int64, *defect, error) 
 	return pos, nil, nil
 }
 
-// transaction reads the one at pos and enters its records, if all of it is right.
+// transaction reads the transaction at pos and, if it is valid, indexes its records.
 func (sc *scanner) transaction(pos int64) (txnHeader, *defect, error) {
 	h, bad, err := sc.w.header(pos)
 	if bad != nil && (h.status == statusCheckpoint || h.status == 0) {
-		// Never finished, or a part of the header was never written: it may lie in two
-		// sectors.
+		// The transaction was not finished, or its header spans two sectors of which one was not
+		// written.
 		bad.torn = true
 	}
 	if err != nil || bad != nil && bad.torn {
 		return h, bad, err
 	}
-	// The trailer comes first: if it is missing, what else is wrong was torn too.
+	// Check the trailer first: if it is missing, any other defect is a torn write too.
 	torn, err := sc.w.trailer(h)
 	switch {
 	case err != nil || torn != nil:
@@ -144,10 +143,10 @@ func (sc *scanner) transaction(pos int64) (txnHeader, *defect, error) {
 	return h, nil, nil
 }
 
-// findFinished tells whether the transactions with status 'c' from pos on were part of a
-// round of statuses that the power failure cut short: whether a finished transaction
-// follows them directly, see rules G1 to G3 of groupcommit.go. A round has at most maxBatch
-// statuses, so where more transactions follow, a byte of a finished one has changed.
+// findFinished reports whether the transactions with status 'c' from pos on belong to a round that
+// a power failure interrupted, which is the case if a finished transaction directly follows them
+// (rules G1 to G3). A round writes at most maxBatch statuses, so if more transactions follow, the
+// 'c' is a corrupted status.
 func (sc *scanner) findFinished(ctx context.Context, pos int64) (bool, error) {
 	w := window{r: sc.w.r, end: sc.w.end}
 	through, last := pos, sc.last
@@ -179,12 +178,11 @@ func (sc *scanner) findFinished(ctx context.Context, pos int64) (bool, error) {
 	return true, nil
 }
 
-// durableAfter tells whether a whole transaction begins anywhere after pos that shows that what is at
-// pos was durable. A record
-// holds the position of its transaction, so data that only looks like one, such as
-// a FileStorage inside an object, is not taken for it. Behind an undecided transaction, others that are
-// undecided show nothing: a file that is copied while it is written may have the first one as it was before
-// its status, and the next one as it was later.
+// durableAfter reports whether a complete transaction anywhere after pos proves that the data at
+// pos was durable. Records hold the position of their transaction, so data that merely resembles
+// one, such as a FileStorage stored in an object, does not count. After an undecided transaction,
+// other undecided ones prove nothing: a copy of a live file may have the first from before its
+// status was written, and the next from a later time.
 func (sc *scanner) durableAfter(ctx context.Context, pos int64, undecided bool) (bool, error) {
 	const step = windowSize - txnHeaderLen
 	w := window{r: sc.w.r, end: sc.w.end}
@@ -213,7 +211,7 @@ func (sc *scanner) durableAfter(ctx context.Context, pos int64, undecided bool) 
 	return false, nil
 }
 
-// mayBeTxnHeader is a quick look at whether a transaction header can begin at b[0].
+// mayBeTxnHeader is a cheap test of whether a transaction header can begin at b[0].
 func mayBeTxnHeader(b []byte) bool {
 	switch storage.TxnStatus(b[statusOffset]) {
 	case storage.StatusNormal, storage.StatusPacked, statusUndone, statusCheckpoint:
@@ -222,11 +220,11 @@ func mayBeTxnHeader(b []byte) bool {
 	return false
 }
 
-// isUndecided tells whether the transaction whose header begins at b[0] was not finished.
+// isUndecided reports whether the transaction header at b[0] has status 'c'.
 func isUndecided(b []byte) bool { return storage.TxnStatus(b[statusOffset]) == statusCheckpoint }
 
-// isComplete tells whether the transaction with header b at pos is complete, at least
-// as far as its lengths and its first record show.
+// isComplete reports whether the transaction with header b at pos is complete, judging by its
+// lengths and its first record.
 func (sc *scanner) isComplete(b []byte, pos int64) (txnHeader, bool, error) {
 	h, bad := parseTxnHeader(b, pos, sc.w.end)
 	if bad != nil || h.records() == h.end() {

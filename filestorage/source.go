@@ -9,44 +9,42 @@ import (
 	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
-// source is the file that a storage reads: Data.fs as it is now, or, while a reader
-// still needs it, as it was before it was replaced.
+// source is a data file that readers use: the current Data.fs, or a replaced one that a reader
+// still needs.
 //
-// Small reads are copies from a mapping of the file, which spares the system call,
-// two thirds of the time of a load. A mapping reaches beyond the end of the file, so
-// that it seldom has to be made again when the file grows; nothing beyond the end is
-// ever read. Where the system cannot map, or a page cannot be read, the system call
-// is used: it also knows what is wrong.
+// Small reads copy from a memory mapping, which avoids a system call that takes two thirds of the
+// time of a load. The mapping extends beyond the end of the file, so that growth rarely requires a
+// new one; nothing beyond the end is read. If the platform cannot map files or a page is
+// unreadable, the read falls back to a system call, which also returns the real error.
 type source struct {
 	file
-	mapped    atomic.Pointer[[]byte] // the newest of maps
-	growing   sync.Mutex             // guards maps and unable
-	maps      [][]byte               // all are kept until close: a reader may be at an old one
-	mapFailed bool                   // whether mapping has failed
+	mapped    atomic.Pointer[[]byte] // newest element of maps
+	growing   sync.Mutex             // guards maps and mapFailed
+	maps      [][]byte               // kept until close, because readers may use old mappings
+	mapFailed bool
 	syncer    osfile.Syncer
 	seeks     seekIndex
-	order     atomic.Pointer[tidOrder] // nil: the tids rise
+	order     atomic.Pointer[tidOrder] // nil if all tids increase
 
-	// calls counts the reads under way, each in one of several places, since two
-	// processors that count in one place wait for each other.
+	// calls counts the reads in progress. It is sharded to avoid contention between processors.
 	calls [shards]shard
-	// Guarded by the storage's mu:
-	pins    int  // iterators that read it
-	retired bool // whether it was replaced
+	// Guarded by Storage.mu:
+	pins    int  // number of iterators and packs that use the file
+	retired bool // whether the file was replaced
 }
 
 const shards = 16
 
 type shard struct {
 	sync.WaitGroup
-	_ [112]byte // so that no two of them share a cache line
+	_ [112]byte // prevents false sharing
 }
 
-// mapAhead is how far beyond the end of the file a mapping reaches at least. It
-// takes addresses, not memory.
+// mapAhead is the minimum distance that a mapping extends beyond the end of the file. It uses
+// address space, not memory.
 const mapAhead = 1 << 30
 
-// extend makes the mapping reach end, if it can.
+// extend makes the mapping cover the file up to end, if possible.
 func (src *source) extend(end int64) {
 	f, ok := src.file.(diskFile)
 	if m := src.mapped.Load(); !ok || m != nil && int64(len(*m)) >= end {
@@ -66,8 +64,8 @@ func (src *source) extend(end int64) {
 	src.mapped.Store(&b)
 }
 
-// peek is ReadAt for what lies below the end of the last transaction. If certain is
-// false, bytes that are 0 may be something else in the file.
+// peek is like ReadAt for data before the end of the last transaction. If certain is false, zero
+// bytes may be artifacts of a truncated mapping.
 func (src *source) peek(b []byte, off int64) (n int, certain bool, err error) {
 	m := src.mapped.Load()
 	if m != nil && off >= 0 && off <= int64(len(*m)-len(b)) && copyMapped(b, (*m)[off:]) {
@@ -77,9 +75,9 @@ func (src *source) peek(b []byte, off int64) (n int, certain bool, err error) {
 	return n, true, err
 }
 
-// copyMapped fills dst from a mapping. It returns false if a page could not be read,
-// for an error of the disk or because somebody cut the file. Of the last page of a
-// file that was cut, all bytes behind its end read as 0, and that is no error.
+// copyMapped fills dst from a mapping. It returns false if a page is unreadable because of a disk
+// error or a truncation. The remainder of a truncated file's last page reads as zeros without an
+// error.
 func copyMapped(dst, mapped []byte) (ok bool) {
 	_, ok, _ = guardFaults(func() (*defect, error) {
 		copy(dst, mapped[:len(dst)])
@@ -88,14 +86,14 @@ func copyMapped(dst, mapped []byte) (ok bool) {
 	return ok
 }
 
-// guardFaults runs read, which reads a mapping; see copyMapped for ok.
+// guardFaults runs read, which accesses a mapping. ok is false if the access faulted.
 func guardFaults(read func() (*defect, error)) (bad *defect, ok bool, err error) {
 	before := debug.SetPanicOnFault(true)
 	defer func() {
 		debug.SetPanicOnFault(before)
 		if fault := recover(); fault != nil {
 			if _, isFault := fault.(interface{ Addr() uintptr }); !isFault {
-				panic(fault) // not by reading the mapping
+				panic(fault) // not a memory fault
 			}
 			ok = false
 		}
@@ -104,7 +102,7 @@ func guardFaults(read func() (*defect, error)) (bad *defect, ok bool, err error)
 	return bad, true, err
 }
 
-// syncAsync is Sync for when others have something to do meanwhile.
+// syncAsync is like Sync, but leaves the thread to other goroutines while it waits.
 func (src *source) syncAsync() error {
 	if f, ok := src.file.(diskFile); ok {
 		return src.syncer.Sync(f.File)
@@ -112,7 +110,7 @@ func (src *source) syncAsync() error {
 	return src.Sync()
 }
 
-// close unmaps and closes the file. Nobody uses it any more.
+// close unmaps and closes the file, which must no longer be in use.
 func (src *source) close() error {
 	src.syncer.Close()
 	src.mapped.Store(nil)
@@ -124,7 +122,7 @@ func (src *source) close() error {
 	return errors.Join(append(errs, src.file.Close())...)
 }
 
-// wait waits for the reads under way. No other may begin.
+// wait waits for the reads in progress. No new read may begin.
 func (src *source) wait() {
 	for i := range src.calls {
 		src.calls[i].Wait()
@@ -134,10 +132,10 @@ func (src *source) wait() {
 // scratch is the memory of one read.
 type scratch struct {
 	buf   []byte
-	shard int // where the read is counted: the pool keeps the goroutines of a processor together
+	shard int // index in source.calls; the pool keeps it local to a processor
 }
 
-// scratch returns memory for a read, to be put back into s.scratches.
+// scratch returns memory for one read. The caller returns it to s.scratches.
 func (s *Storage) scratch() *scratch {
 	if sc, ok := s.scratches.Get().(*scratch); ok {
 		return sc
@@ -145,14 +143,13 @@ func (s *Storage) scratch() *scratch {
 	return &scratch{buf: make([]byte, readSize), shard: int(s.nextShard.Add(1) % shards)}
 }
 
-// pin returns the current source, which stays open until unpin, but not longer than
-// the storage. The caller holds mu.
+// pinLocked returns the current source, which stays open until unpin or Storage.Close.
 func (s *Storage) pinLocked() *source {
 	s.f.pins++
 	return s.f
 }
 
-// unpin ends the use of a source. The last one to leave a replaced source closes it.
+// unpin releases a pinned source. It closes a replaced source that is no longer in use.
 func (s *Storage) unpin(src *source) {
 	s.mu.Lock()
 	src.pins--
@@ -163,19 +160,19 @@ func (s *Storage) unpin(src *source) {
 	s.mu.Unlock()
 	if last {
 		src.wait()
-		_ = src.close() // it was only read
+		_ = src.close() // only read
 	}
 }
 
-// replace makes next the file of the storage; take, called with mu held, sets what
-// else changes with it: index, end, last, and tail and tailTID. Readers that are at the
-// old file finish there, on the positions of the old index, and iterators too. The
-// caller holds the commit lock, see lockDrained, or, in a read-only storage, following.
+// replace makes next the storage's file. It calls take under mu to update the dependent fields:
+// index, end, last, tail and tailTID. Readers and iterators of the old file finish there, with
+// positions from the old index. The caller holds the commit lock through lockDrained or, in a
+// read-only storage, s.following.
 func (s *Storage) replace(next *source, take func()) {
 	s.mu.Lock()
 	old := s.f
 	if f, ok := old.file.(diskFile); ok {
-		_ = osfile.Unlock(f.File) // it may be opened as a storage of its own now
+		_ = osfile.Unlock(f.File) // the old file may now be opened as a separate storage
 	}
 	s.f, old.retired = next, true
 	s.writer = newOffsetWriter(next)

@@ -11,29 +11,27 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// A log whose tids step back.
+// tidOrder describes a log with out-of-order tids.
 //
-// Tids rise in a log, and all that compares logs relies on it. But a clock that was wrong
-// for a while, or a script that copied transactions with their ids, leaves files in which a
-// transaction has an earlier tid than one before it. Python serves them, and so does this
-// package, as they are: no id that a client or a copy may know is changed. For that
+// Tids normally increase, and all log comparison relies on that. But a wrong clock, or a script
+// that copied transactions with their ids, can leave a transaction with a lower tid than an earlier
+// one. Python serves such files, and so does this package, without changing any id that a client or
+// a replica may know:
 //
-//   - an object's current revision is its last one in the file, whatever the tids say;
-//   - LastTID must be later than all there are, since clients ask for what is before the
-//     next one. So the first open for writing appends an empty transaction that is;
-//   - Iterate goes by places in the file: from = t+1 means all after transaction t, which
-//     is the same where tids rise. So a copy can go on where it was interrupted;
-//   - Iterate sets Meta.StepsBack, with which another FileStorage takes such a transaction:
-//     a copy has the same log.
-//
-// steps is what is known of the tids of such a file.
+//   - An object's current revision is its last one in the file, regardless of tids.
+//   - LastTID must be the greatest tid, because clients load revisions before its successor. The
+//     first open for writing therefore appends an empty transaction with a greater tid.
+//   - Iterate follows file order: from = t+1 means everything after transaction t, which is
+//     equivalent if tids increase. An interrupted copy can therefore resume.
+//   - Iterate sets Meta.StepsBack, which makes another FileStorage accept such a transaction, so
+//     that a copy has the same log.
 type tidOrder struct {
-	least    storage.TID // of the transactions that step back; 0: none does
-	peak     storage.TID // the greatest one before the last of those
-	greatest storage.TID // of all
+	least    storage.TID // least out-of-order tid; 0 if there is none
+	peak     storage.TID // greatest tid before the last out-of-order transaction
+	greatest storage.TID // greatest tid in the log
 }
 
-// add notes the next transaction of the file.
+// add records the next transaction of the file.
 func (st *tidOrder) add(tid storage.TID) {
 	if tid <= st.greatest {
 		if st.least == 0 {
@@ -44,30 +42,30 @@ func (st *tidOrder) add(tid storage.TID) {
 	st.greatest = max(st.greatest, tid)
 }
 
-// affects tells whether tid, or the one before it, may be out of order: where all tids are
-// less, or greater, the log rises.
+// affects reports whether tid or its predecessor lies in the range in which tids may be out of
+// order.
 func (st *tidOrder) affects(tid storage.TID) bool {
 	return st != nil && tid >= st.least && tid <= st.peak+1
 }
 
-// orderAfter is what scanner.steps begins with, when the last transaction was last.
+// orderAfter returns the state from which to continue after the transaction last.
 func (src *source) orderAfter(last storage.TID) tidOrder {
 	st := tidOrder{greatest: last}
 	if known := src.order.Load(); known != nil {
 		st = *known
-		st.greatest = max(st.greatest, last) // it is noted at steps only, and tids rise since
+		st.greatest = max(st.greatest, last) // st is stored only at out-of-order tids
 	}
 	return st
 }
 
-// setOrder notes st if there is anything to note.
+// setOrder stores st if it has out-of-order tids.
 func (src *source) setOrder(st tidOrder) {
 	if st.least != 0 {
 		src.order.Store(&st)
 	}
 }
 
-// greatestTID returns the greatest tid up to the transaction last, the last one.
+// greatestTID returns the greatest tid of the log, whose last transaction is last.
 func (src *source) greatestTID(last storage.TID) storage.TID {
 	if st := src.order.Load(); st != nil {
 		return max(last, st.greatest)
@@ -75,7 +73,8 @@ func (src *source) greatestTID(last storage.TID) storage.TID {
 	return last
 }
 
-// tidOrderBefore is what there is to note when the file ends at pos: what is cut off must not forbid what comes in its place.
+// tidOrderBefore returns the state for the file truncated at pos, so that truncated transactions do
+// not restrict the tids of their replacements.
 func (r *logReader) tidOrderBefore(pos int64) (*tidOrder, error) {
 	if r.src.order.Load() == nil {
 		return nil, nil
@@ -95,8 +94,8 @@ func (r *logReader) tidOrderBefore(pos int64) (*tidOrder, error) {
 	return &st, nil
 }
 
-// findUnordered is find where tids do not rise: the place after transaction from-1, else
-// that of from, else that of the first one that is later.
+// findUnordered implements find for out-of-order tids. It returns the position after transaction
+// from-1, or else that of transaction from, or else that of the first greater tid.
 func (r *logReader) findUnordered(from storage.TID) (int64, error) {
 	exact, later := int64(-1), int64(-1)
 	for pos := int64(magicLen); pos < r.end; {
@@ -123,10 +122,10 @@ func (r *logReader) findUnordered(from storage.TID) (int64, error) {
 	return r.end, nil
 }
 
-// loadTIDOrder finds out whether the tids before end step back: from the index file f of size
-// bytes, or, where Python wrote that, which says nothing of it, from all transactions. That
-// takes the longer the longer the file is, but a copy that was begun cannot be gone on with,
-// and a new tid not be chosen, without it. known tells whether the index file said it.
+// loadTIDOrder determines whether the tids before end are out of order. It reads that from the
+// index file f of size bytes, and then reports known. Python's index lacks the information, so all
+// transaction headers are scanned instead. That is slow for a large file, but necessary to resume a
+// copy or choose a new tid.
 func (s *Storage) loadTIDOrder(ctx context.Context, f *os.File, size, end int64) (known bool, err error) {
 	st, known, err := readTIDOrder(f, size)
 	if err != nil {
@@ -142,7 +141,7 @@ func (s *Storage) loadTIDOrder(ctx context.Context, f *os.File, size, end int64)
 		}
 		h, bad, err := w.header(pos)
 		if err != nil || bad != nil {
-			break // damage that the index hides
+			break // damage in the indexed part
 		}
 		if w.renumbered(h) {
 			return false, fmt.Errorf("%w: the records of transaction %v have an earlier id", oidindex.ErrInvalid, h.tid)
@@ -154,9 +153,9 @@ func (s *Storage) loadTIDOrder(ctx context.Context, f *os.File, size, end int64)
 	return known, nil
 }
 
-// renumbered tells whether the transaction h stepped back in a log that ZODB has copied: it has a
-// new, later tid there, and its records keep theirs. Such a file is refused, as no copy can be
-// made of it, and nothing but an index would let it be opened.
+// renumbered reports whether h is an out-of-order transaction that ZODB has copied: the header has
+// a new, later tid, but the records keep the old one. Such a file is refused, because it cannot be
+// replicated and could only be opened with an index.
 func (w *window) renumbered(h txnHeader) bool {
 	if h.records() == h.end() {
 		return false
@@ -165,16 +164,16 @@ func (w *window) renumbered(h txnHeader) bool {
 	return err == nil && rec.txn == h.pos && rec.tid < h.tid
 }
 
-// An index file ends with this, after what Python reads.
+// The index file ends with this trailer, which Python does not read.
 const (
 	tidOrderMark = "tids that step back:2"
 	tidOrderLen  = len(tidOrderMark) + 3*8
-	// oldTIDOrderMark is what earlier versions wrote in its place. Their copies may lack a peak, so
-	// it is believed only where it says that all tids rise.
+	// oldTIDOrderMark is the mark of earlier versions. Their copies may lack the peak, so it is
+	// trusted only if it says that all tids increase.
 	oldTIDOrderMark = "tids that step back: "
 )
 
-// appendSteps appends what is known.
+// tidOrderTrailer returns the trailer for the index file.
 func (s *Storage) tidOrderTrailer() []byte {
 	s.mu.RLock()
 	st := s.f.orderAfter(0)
@@ -186,7 +185,7 @@ func (s *Storage) tidOrderTrailer() []byte {
 	return b
 }
 
-// readTIDOrder reads what appendSteps wrote at the end of the index file, of size bytes.
+// readTIDOrder reads the trailer of an index file of size bytes.
 func readTIDOrder(f *os.File, size int64) (st tidOrder, found bool, err error) {
 	if size < int64(tidOrderLen) {
 		return st, false, nil
@@ -205,11 +204,12 @@ func readTIDOrder(f *os.File, size int64) (st tidOrder, found bool, err error) {
 	return st, false, nil
 }
 
-// copyingSuffix is that of a file that is there while the log is an unfinished copy of one
-// whose tids step back: what the copy lacks comes next, not a transaction of ours.
+// copyingSuffix names a marker file that exists while the log is an unfinished copy of a log with
+// out-of-order tids. The rest of the copy must come next, so Open does not append a covering
+// transaction.
 const copyingSuffix = ".copying"
 
-// writeCopyMarker makes that file. The caller holds the commit lock.
+// writeCopyMarker creates that marker file. The caller holds the commit lock.
 func (s *Storage) writeCopyMarker() error {
 	if s.copying {
 		return nil
@@ -228,8 +228,8 @@ func (s *Storage) writeCopyMarker() error {
 	return nil
 }
 
-// chooseTID gives the transaction its tid, or checks the one that it was given. The last
-// one of the log is last.
+// chooseTID assigns the transaction's tid, or validates an explicit one. last is the last tid of
+// the log.
 func (t *txn) chooseTID(last storage.TID) error {
 	s := t.s
 	greatest := s.f.greatestTID(last)
@@ -249,9 +249,10 @@ func (t *txn) chooseTID(last storage.TID) error {
 	return &storage.TIDOrderError{TID: t.meta.TID, Last: greatest}
 }
 
-// appendCoveringTxn ends a log whose last tid is not its greatest with an empty transaction that
-// is later than all. Storages with the same log get the same one, packed or not; one that ends
-// earlier, such as an old backup, gets another one, for it must not pass for the whole log.
+// appendCoveringTxn appends an empty transaction with the greatest tid to a log whose last tid is
+// not its greatest. Storages with the same log get an identical transaction, whether packed or not.
+// A shorter log, such as an old backup, gets a different one, so that it cannot pass for the whole
+// log.
 func (s *Storage) appendCoveringTxn(ctx context.Context) error {
 	st := s.f.order.Load()
 	if st == nil {

@@ -15,26 +15,25 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// What a power failure leaves of the last transactions (rule G7).
+// Torn writes after a power failure (rule G7).
 //
-// All that the last sync did not cover may be torn, also transactions whose status says that
-// they are finished (rule G1 of groupcommit.go); nobody was told that they are. What an earlier sync covered
-// is never torn: if it is not as it was written it is damaged, and to be mended, not to
-// be cut off. Three things tell where that begins, and Open needs to read no more than the last
-// transactions for it:
+// Everything that the last fsync did not cover may be torn, even transactions with a finished
+// status (rule G1), none of which were acknowledged. Data that an earlier fsync covered is never
+// torn. If it has changed, it is damaged and must be repaired, not truncated. Open finds the
+// boundary from the last transactions alone, with three kinds of evidence:
 //
-//   - the index file, which never covers more than what is durable;
-//   - a seal says up to where the file was durable when its transaction was written. A disk writes
-//     a seal atomically, so this holds even if the rest of that transaction is torn;
-//   - a finished transaction without a seal, or with the status of a packed one, was synced
-//     before it was finished, with all that lies before it.
+//   - The index file covers only durable data.
+//   - A checksum footer records how far the file was durable when its transaction was written. The
+//     disk writes a footer atomically, so this holds even if the rest of the transaction is torn.
+//   - A finished transaction that has no checksum, or is packed, was synced with all its predecessors
+//     before its status was written.
 //
-// What has changed on the disk in the last round of a file that was not closed looks torn, and is
-// cut off, too, with what follows it. What is cut off is kept beside the file, and other copies
-// have it. torn.go handles wrong checksums that no crash has caused.
+// If the file was not closed, corruption in the last round is indistinguishable from a torn write,
+// and is truncated with everything after it. The truncated bytes are backed up, and other replicas
+// have them. classifyMismatches handles checksum mismatches that no crash has caused.
 
-// mayBeTorn tells whether what is wrong at pos may be what a crash left of a transaction whose
-// status is written already. If something later proves that it was durable the caller finds that.
+// mayBeTorn reports whether the defect at pos can be a torn transaction whose status was already
+// written. The caller checks whether later data proves that it was durable.
 func (sc *scanner) mayBeTorn(pos int64) (bool, error) {
 	if pos <= magicLen {
 		return false, nil
@@ -48,7 +47,8 @@ func (sc *scanner) mayBeTorn(pos int64) (bool, error) {
 	return hasSum, err
 }
 
-// provesDurable tells whether the whole transaction h, which follows what is wrong at pos, shows that this was durable.
+// provesDurable reports whether the complete transaction h proves that the earlier data at pos was
+// durable.
 func (sc *scanner) provesDurable(h txnHeader, pos int64) (bool, error) {
 	w := window{r: sc.w.r, end: sc.w.end, buf: make([]byte, maxRecordHeaderLen)}
 	found, hasSum, err := w.footer(h)
@@ -61,9 +61,9 @@ func (sc *scanner) provesDurable(h txnHeader, pos int64) (bool, error) {
 	return hasSum && found.DurableEnd > pos || !hasSum && h.status != statusCheckpoint, nil
 }
 
-// findTorn looks at the transactions from the end of the file back to what is known to be durable, which is
-// everything up to from at least. It returns up to where that is, and the first one whose
-// bytes are not as they were written, nil if there is none.
+// findTorn verifies transactions backwards from end until it reaches data that is known to be
+// durable, which includes everything before from. It returns that boundary and the first
+// transaction with a checksum mismatch, or nil.
 func (s *Storage) findTorn(ctx context.Context, from, end int64) (durableEnd int64, torn *defect, err error) {
 	w := window{r: s.f.file, end: end, back: true}
 	data := window{r: s.f.file, end: end}
@@ -99,8 +99,8 @@ func (s *Storage) findTorn(ctx context.Context, from, end int64) (durableEnd int
 	return from, torn, nil
 }
 
-// durableBefore returns up to where the log is durable according to the seal of the incomplete
-// transaction at s.end, in a file of size bytes; 0 if that has no readable seal.
+// durableBefore returns how far the log is durable according to the footer of the incomplete
+// transaction at s.end, in a file of size bytes. It returns 0 if there is no readable footer.
 func (s *Storage) durableBefore(size int64) (int64, error) {
 	if size-s.end < txnHeaderLen {
 		return 0, nil
@@ -119,8 +119,8 @@ func (s *Storage) durableBefore(size int64) (int64, error) {
 	return min(found.DurableEnd, s.end), nil
 }
 
-// checkInFlight returns an error if the bytes from s.end to size, which tear makes unusable, are
-// more than a crash can have left (rule G7).
+// checkInFlight returns an error if a crash cannot explain the defective bytes from s.end to size
+// (rule G7).
 func (s *Storage) checkInFlight(sc *scanner, torn *defect, size int64) error {
 	w := window{r: s.f.file, end: size}
 	h, bad, err := w.header(s.end)
@@ -128,7 +128,7 @@ func (s *Storage) checkInFlight(sc *scanner, torn *defect, size int64) error {
 		return s.ioError("read", err)
 	}
 	if h.status == statusCheckpoint {
-		return nil // never acknowledged; a copy of a live file may have it although its index is newer
+		return nil // never acknowledged; a copy of a live file may have it despite a newer index
 	}
 	grouped, err := sc.mayBeTorn(s.end)
 	if err != nil {
@@ -148,9 +148,9 @@ func (s *Storage) checkInFlight(sc *scanner, torn *defect, size int64) error {
 	return s.corrupt(&refused)
 }
 
-// indexedEnd returns where the index file ends if Open has rejected it although it belongs to this
-// file of size bytes: it agrees with the log up to s.end. Otherwise it returns 0. The index that lies
-// beside a restored backup reaches beyond the file or disagrees with it.
+// indexedEnd returns the position that the index file covers if Open has rejected the index
+// although it belongs to this file, that is, it agrees with the log up to s.end. Otherwise it
+// returns 0. A stale index next to a restored backup extends beyond size or disagrees with the log.
 func (s *Storage) indexedEnd(size int64) int64 {
 	if info, err := os.Stat(s.path + indexSuffix); s.savedEnd != 0 || err != nil || !info.Mode().IsRegular() {
 		return 0
@@ -175,14 +175,14 @@ func (s *Storage) indexedEnd(size int64) int64 {
 	return end
 }
 
-// isBeingRepaired tells whether a crash interrupted the mending of a record of h, see repair.go.
+// isBeingRepaired reports whether a crash interrupted the repair of a record of h; see repair.go.
 func (s *Storage) isBeingRepaired(h txnHeader) bool {
 	note, err := s.readJournal()
 	return err == nil && note.offset > h.pos && note.offset < h.next()
 }
 
-// rewriteRange writes what lies between two offsets once more. If the sync of a Finish failed, the
-// system may show what never reaches the disk, and no commit must build on that.
+// rewriteRange writes the bytes between two offsets again. After a failed fsync, the page cache may
+// hold data that never reaches the disk, and no commit may build on it.
 func (s *Storage) rewriteRange(from, to int64) error {
 	buf := make([]byte, min(to-from, 1<<20))
 	for from < to {
@@ -203,19 +203,20 @@ func (s *Storage) rewriteRange(from, to int64) error {
 type Repair struct {
 	Offset int64  // truncation point: the end of the last retained transaction
 	Bytes  int64  // number of bytes removed
-	Kept   string // path of the backup of those bytes; empty if the storage is read-only, or if the disk is full and they were never committed
+	Kept   string // path of their backup; empty if read-only, or if the disk is full and they were never committed
 	Reason string // why the bytes were invalid
 }
 
-// truncateTorn cuts off what is torn at s.end, in a file of size bytes, and keeps it in a
-// file beside. A read-only storage only notes it.
+// truncateTorn backs up and truncates the torn tail from s.end to size. A read-only storage only
+// records it.
 func (s *Storage) truncateTorn(torn *defect, size int64) error {
 	r := &Repair{Offset: s.end, Bytes: size - s.end, Reason: torn.reason}
 	if !s.readOnly {
 		var err error
 		r.Kept, err = s.backUpBytes(s.end, size)
 		if osfile.IsFull(err) {
-			// Who is to make room needs the storage, and nobody was told that such a transaction is there.
+			// Skip the backup of an unacknowledged transaction, because the operator needs the
+			// storage to free space.
 			w := window{r: s.f.file, end: size}
 			if h, _, _ := w.header(s.end); h.status == statusCheckpoint {
 				err = nil
@@ -237,8 +238,7 @@ func (s *Storage) truncateTorn(torn *defect, size int64) error {
 	return nil
 }
 
-// backUpBytes copies the bytes from off to end into a new file, durably, and returns
-// its path.
+// backUpBytes durably copies the bytes from off to end to a new file, and returns its path.
 func (s *Storage) backUpBytes(off, end int64) (string, error) {
 	f, err := createNumbered(s.path, "torn")
 	if err != nil {
@@ -257,16 +257,16 @@ func (s *Storage) backUpBytes(off, end int64) (string, error) {
 	return f.Name(), nil
 }
 
-// A wrong checksum at the end of a file is not always a torn write. A tool that copies transactions
-// keeps their extensions, and so their checksums, but may write the records in another order:
-// RelStorage sorts them by oid. Positions and lengths stay, so the checksums look applicable and are
-// wrong. Before Open cuts a transaction off for its checksum alone, it examines all transactions that
-// the index does not cover (rule G8):
+// A checksum mismatch at the end of a file is not always a torn write. A tool that copies
+// transactions keeps their extensions, and with them the checksums, but may reorder the records:
+// RelStorage sorts them by oid. Positions and lengths stay the same, so the checksums appear to
+// apply but do not match. Before Open truncates a transaction for its checksum alone, it examines
+// all transactions that the index does not cover (rule G8):
 //
-//   - It serves the whole file if reordering is shown to have happened and explains every mismatch.
-//     It is shown by a durable transaction with sorted records and a wrong checksum, which no crash
-//     produces, or by an order of the records that fits the checksum.
-//   - It cuts if all mismatches can have been in flight and reordering is ruled out for the first.
+//   - It serves the whole file if reordering is proven and explains every mismatch. The proof is a
+//     durable transaction with sorted records and a mismatch, which no crash produces, or an order of
+//     the records that matches the checksum.
+//   - It truncates if all mismatches can have been in flight and reordering is ruled out for the first.
 //   - Otherwise it refuses the file and changes nothing. See [Rechecksum].
 
 const (
@@ -280,16 +280,16 @@ const (
 type mismatch struct {
 	records int
 	sorted  bool // the records are in oid order
-	damaged bool // a record is malformed or, unless it is durable, it contains a sector of zeros
+	damaged bool // a record is malformed, or a non-durable transaction has a zeroed sector
 	encoded bool // a record is encrypted, so that its data cannot be validated
 }
 
-// reorderable reports whether the transaction looks as a tool that sorts records leaves it.
+// reorderable reports whether a tool that sorts records can have produced the transaction.
 func (m mismatch) reorderable() bool { return m.sorted && !m.damaged }
 
-// classifyMismatches decides about the log from offset from to s.end, which is durable up to solid, and
-// in which torn is the first later transaction with a wrong checksum. It reports whether the log is
-// intact; if not, it is to be cut at torn. An error refuses the file.
+// classifyMismatches examines the log between from and s.end. The log is durable up to durableEnd,
+// and torn is the first later transaction with a mismatch. The result reports whether the log is
+// intact; if not, it must be truncated at torn. An error means that the file is refused.
 func (s *Storage) classifyMismatches(ctx context.Context, from, durableEnd int64, torn *defect) (intact bool, err error) {
 	w := window{r: s.f.file, end: s.end}
 	progress := openProgress{ctx: ctx}

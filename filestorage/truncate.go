@@ -57,8 +57,8 @@ func (s *Storage) TruncateAfter(ctx context.Context, tid, last storage.TID) erro
 	return nil
 }
 
-// truncateAt ends the file at pos, where a transaction begins. The caller holds the commit
-// lock and has kept what follows.
+// truncateAt truncates the file at the transaction boundary pos. The caller holds the commit lock
+// and has backed up the rest.
 func (s *Storage) truncateAt(r *logReader, pos int64) error {
 	var last storage.TID
 	if pos > magicLen {
@@ -76,8 +76,8 @@ func (s *Storage) truncateAt(r *logReader, pos int64) error {
 	if err != nil {
 		return err
 	}
-	// The index file must go first: transactions that come later could make it
-	// look right again, although objects have moved.
+	// Remove the index file first. Later transactions could make it appear valid again, although
+	// objects have moved.
 	release := s.lockRenames()
 	if err := s.removeIndex(); err != nil {
 		release()
@@ -107,10 +107,10 @@ func (s *Storage) truncateAt(r *logReader, pos int64) error {
 	return nil
 }
 
-// indexWithout returns a function that makes the index what it was when the file
-// ended at pos. It is to be called with mu held.
+// indexWithout returns a function that reverts the index to its state at pos. The function must be
+// called under mu.
 func (s *Storage) indexWithout(r *logReader, pos int64) (func(), error) {
-	before := make(map[storage.OID]int64) // where the objects were at pos
+	before := make(map[storage.OID]int64) // positions of the objects at pos
 	for at := pos; at < r.end; {
 		h, err := r.header(at)
 		if err != nil {
@@ -125,7 +125,7 @@ func (s *Storage) indexWithout(r *logReader, pos int64) (func(), error) {
 				continue
 			}
 			if rec.prev >= pos || rec.prev == 0 && h.status == storage.StatusPacked {
-				// Packing does not keep these pointers; the records before tell.
+				// A pack does not preserve these pointers, so the earlier records must be scanned.
 				return s.rebuildIndex(r.ctx, pos)
 			}
 			before[rec.oid] = rec.prev
@@ -156,15 +156,15 @@ func (s *Storage) removeIndex() error {
 	if err := removeIfExists(s.dir, s.path+indexSuffix); err != nil {
 		return err
 	}
-	return s.dir.SyncDir(s.path) // even if it was not there: that may not be on the disk
+	return s.dir.SyncDir(s.path) // even if it was missing, since that may not be durable
 
 }
 
-// backupBlobsSuffix is that of the blob directory of transactions that were cut off.
+// backupBlobsSuffix is the suffix of the blob directory for truncated transactions.
 const backupBlobsSuffix = ".blobs"
 
-// backUpTransactions copies the transactions from tid on into a new FileStorage, and
-// their blobs into its blob directory, durably, and returns its path and the blobs.
+// backUpTransactions durably copies the transactions starting at from, with their blobs, to a new
+// FileStorage. It returns the path of that storage and the blobs.
 func (s *Storage) backUpTransactions(ctx context.Context, from storage.TID) (string, []blobName, error) {
 	f, err := createNumbered(s.path, "tr")
 	if err != nil {
@@ -192,8 +192,7 @@ func (s *Storage) backUpTransactions(ctx context.Context, from storage.TID) (str
 	return f.Name(), blobs, nil
 }
 
-// copyTo restores the transactions from tid on in out, and returns which of their
-// records have blobs.
+// copyTo restores the transactions starting at from into out, and returns their blobs.
 func (s *Storage) copyTo(ctx context.Context, out *Storage, from storage.TID) (blobs []blobName, err error) {
 	for t, err := range s.Iterate(ctx, from, math.MaxUint64) {
 		if err != nil {
@@ -231,10 +230,9 @@ func copyTransaction(ctx context.Context, out *Storage, t *storage.Transaction, 
 	return err
 }
 
-// backUpBlobs makes blobs that are about to be removed a part of the blob directory at
-// path as well, which it makes.
+// backUpBlobs creates a blob directory at path and links the named blobs into it.
 func (d *blobDir) backUpBlobs(ctx context.Context, path string, names []blobName) error {
-	if err := d.makeDir(path, d.mode()); err != nil { // by d, for its owner
+	if err := d.makeDir(path, d.mode()); err != nil { // through d, to get its owner
 		return err
 	}
 	kept, err := openBlobDir(path, false, d.sync)
@@ -247,7 +245,7 @@ func (d *blobDir) backUpBlobs(ctx context.Context, path string, names []blobName
 		}
 		from := osfile.RealPath(d.file(name.oid, name.tid))
 		if _, err := os.Lstat(from); isMissing(err) {
-			continue // it was missing before
+			continue // already missing
 		}
 		if err := kept.linkDurably(from, name); err != nil {
 			return err
@@ -256,8 +254,8 @@ func (d *blobDir) backUpBlobs(ctx context.Context, path string, names []blobName
 	return nil
 }
 
-// dropBlobs removes blobs whose transactions are not in the file any more. What cannot be
-// removed is in nobody's way.
+// dropBlobs removes the blobs of truncated transactions. A failure is only logged, because orphaned
+// files are harmless.
 func (s *Storage) dropBlobs(names []blobName) {
 	for _, name := range names {
 		if err := s.blobs.discard(name, false, false); err != nil {

@@ -13,12 +13,12 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// spillAfter is how many bytes of data a transaction keeps in memory; the data of
-// later changes go to a temporary file until the vote.
+// spillAfter is the number of data bytes that a transaction keeps in memory. Further data goes to a
+// temporary file until the vote.
 const spillAfter = 32 << 20
 
-// txn implements storage.UndoTxn and storage.FinishStarter. Only the caller that owns it uses it; Close
-// of the storage ends it by refusing all later calls.
+// txn implements storage.UndoTxn and storage.FinishStarter. It is not safe for concurrent use.
+// Storage.Close aborts it by refusing all later calls.
 type txn struct {
 	s           *Storage
 	meta        storage.Meta
@@ -28,7 +28,7 @@ type txn struct {
 	inMemory    int64
 	spill       *spill
 	blobs       []*stagedBlob
-	pending     *pending // what the vote wrote
+	pending     *pending // set by the vote
 }
 
 var _ storage.UndoTxn = (*txn)(nil)
@@ -65,16 +65,16 @@ const (
 type change struct {
 	kind changeKind
 	oid  storage.OID
-	tid  storage.TID // the serial that was read, the DataTID of a restored record, the tid to undo
+	tid  storage.TID // the serial that was read, a restored record's DataTID, or the tid to undo
 	blob *stagedBlob // nil if there is none
 	payload
 }
 
-// payload is a record's data: in memory, or in the transaction's spill file.
+// payload is a record's data, either in memory or in the transaction's spill file.
 type payload struct {
 	data []byte
 	size int64
-	at   int64 // in the spill file, if data is nil and size is not 0
+	at   int64 // offset in the spill file, if data is nil and size is not 0
 }
 
 // Begin starts a transaction. It implements [storage.Storage].
@@ -85,7 +85,7 @@ func (s *Storage) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, er
 	if meta.Status == 0 {
 		meta.Status = storage.StatusNormal
 	}
-	meta.Extension = seal.Strip(meta.Extension) // Python copies it with the rest
+	meta.Extension = seal.Strip(meta.Extension) // Python copies the checksum footer with the extension
 	if reason := invalidMeta(&meta); reason != "" {
 		return nil, &storage.InvalidError{Op: "begin", Reason: reason}
 	}
@@ -163,7 +163,7 @@ func (t *txn) Restore(ctx context.Context, record storage.Record) error {
 	return t.stage(ctx, "restore", c, record.Data)
 }
 
-// stage keeps a change for the vote.
+// stage buffers a change until the vote.
 func (t *txn) stage(ctx context.Context, op string, c change, data []byte) error {
 	if t.state != stateOpen {
 		return &storage.TxnStateError{Op: op, State: t.state.String()}
@@ -203,7 +203,7 @@ func (t *txn) spillData(c *change, data []byte) error {
 	return nil
 }
 
-// bytes returns p's data, read if it was spilled.
+// bytes returns the data of p, reading it from the spill file if necessary.
 func (t *txn) bytes(p payload) ([]byte, error) {
 	if p.data != nil || p.size == 0 {
 		return p.data, nil
@@ -215,7 +215,7 @@ func (t *txn) bytes(p payload) ([]byte, error) {
 	return data, nil
 }
 
-// Abort implements storage.Txn. Like Finish it waits for the disk only.
+// Abort implements storage.Txn. Like Finish, it waits only for the disk and ignores the context.
 func (t *txn) Abort(context.Context) error {
 	if t.state == stateEnded {
 		return nil
@@ -232,11 +232,10 @@ func (t *txn) Abort(context.Context) error {
 	return t.s.rollBack()
 }
 
-// end gives back what the transaction holds. The call that it is part of has begun
-// with enter.
+// end releases the transaction's resources, including the commit lock. The caller has called enter.
 func (t *txn) end() {
 	if t.state == stateVoted {
-		t.pending.removeInstalled() // before another with the same tid can vote
+		t.pending.removeInstalled() // before another transaction with the same tid can vote
 		t.s.mu.Lock()
 		t.s.voted = nil
 		t.s.mu.Unlock()
@@ -249,7 +248,7 @@ func (t *txn) end() {
 		t.s.mu.Lock()
 		delete(t.s.spills, t.spill)
 		t.s.mu.Unlock()
-		_ = t.spill.close() // it has no name and nobody needs its bytes any more
+		_ = t.spill.close() // the file is unlinked and no longer needed
 		t.spill = nil
 	}
 }
@@ -259,9 +258,9 @@ var (
 	_ storage.FinishStarter = blobTxn{}
 )
 
-// Finish implements storage.Txn. It frees the commit lock as soon as the
-// transaction is in the queue, and waits for the disk only, so ctx plays no part: once
-// it has begun, the outcome must not depend on the caller's patience.
+// Finish implements storage.Txn. It releases the commit lock as soon as the transaction is queued,
+// and then waits only for the disk. It ignores ctx, because the outcome of a started finish must
+// not depend on cancellation.
 func (t *txn) Finish(ctx context.Context) (storage.TID, error) {
 	tid := t.meta.TID
 	wait, err := t.StartFinish(ctx)
@@ -274,7 +273,7 @@ func (t *txn) Finish(ctx context.Context) (storage.TID, error) {
 	return tid, nil
 }
 
-// StartFinish implements storage.FinishStarter: the transaction is in the queue.
+// StartFinish implements storage.FinishStarter. It queues the transaction.
 func (t *txn) StartFinish(context.Context) (wait func(context.Context) error, err error) {
 	if t.state != stateVoted {
 		return nil, &storage.TxnStateError{Op: "finish", State: t.state.String()}
@@ -284,8 +283,8 @@ func (t *txn) StartFinish(context.Context) (wait func(context.Context) error, er
 	}
 	defer t.s.calls.Done()
 	s, p, tid := t.s, t.pending, t.meta.TID
-	p.installed = nil // whatever happens now, the transaction may be committed
-	var last *pending // the one to wait for
+	p.installed = nil // from here on, the transaction may commit
+	var last *pending // the transaction to wait for
 	if s.sync {
 		last, err = s.enqueue(p)
 	} else {
@@ -307,8 +306,8 @@ func (t *txn) StartFinish(context.Context) (wait func(context.Context) error, er
 	}, nil
 }
 
-// awaitQueued is await for a call that has not begun with enter. Close works the queue
-// off itself.
+// awaitQueued is like await for a caller that has not called enter. If the storage is closing, it
+// waits for Close to process the queue.
 func (s *Storage) awaitQueued(ctx context.Context, p *pending) error {
 	if s.enter() == nil {
 		defer s.calls.Done()
@@ -322,8 +321,8 @@ func (s *Storage) awaitQueued(ctx context.Context, p *pending) error {
 	}
 }
 
-// spill is a temporary file for the data of a transaction too large for memory. It
-// has no name, so that nothing of it outlives the process.
+// spill is a temporary file for the data of a large transaction. It is unlinked, so it does not
+// outlive the process.
 type spill struct {
 	f    *os.File
 	size int64
@@ -342,7 +341,7 @@ func newSpill(path string) (*spill, error) {
 	return &spill{f: f}, nil
 }
 
-// add appends data and returns where it is.
+// add appends data and returns its offset.
 func (s *spill) add(data []byte) (int64, error) {
 	at := s.size
 	if _, err := s.f.WriteAt(data, at); err != nil {

@@ -6,14 +6,14 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// objectState is a record of an object and where its data is.
+// objectState is a revision of an object and the location of its data.
 type objectState struct {
-	recordHeader              // of the revision; pos 0 if there is none
-	source       recordHeader // the record with the data; size 0 for a deletion
+	recordHeader              // the revision; pos is 0 if there is none
+	source       recordHeader // the record with the data; size is 0 for a deletion
 }
 
-// stateOf returns the state of oid that the next transaction finds, that is, with
-// the queued ones. The caller holds the commit lock.
+// stateOf returns the state of oid that the next transaction sees, which includes queued
+// transactions (rule G4). The caller holds the commit lock.
 func (s *Storage) stateOf(ctx context.Context, oid storage.OID) (objectState, error) {
 	s.mu.RLock()
 	pos, queued := s.queuedAt[oid]
@@ -28,8 +28,8 @@ func (s *Storage) stateOf(ctx context.Context, oid storage.OID) (objectState, er
 	return s.stateAt(ctx, oid, pos, end)
 }
 
-// committerView is what the holder of the commit lock reads: up to end, the file
-// cannot change.
+// committerView returns a view for the holder of the commit lock, under which the file cannot
+// change before end.
 func (s *Storage) committerView(end int64) view { return view{s: s, src: s.f, end: end} }
 
 func (s *Storage) stateAt(ctx context.Context, oid storage.OID, pos, end int64) (objectState, error) {
@@ -44,8 +44,8 @@ func (s *Storage) stateAt(ctx context.Context, oid storage.OID, pos, end int64) 
 	return objectState{h, source}, err
 }
 
-// revisionOf returns the revision of oid that transaction tid wrote, none if it is
-// not here. pos is that of the current record.
+// revisionOf returns the revision of oid that transaction tid wrote, or the zero state if there is
+// none. pos is the position of the current record.
 func (s *Storage) revisionOf(ctx context.Context, oid storage.OID, pos int64, tid storage.TID, end int64) (objectState, error) {
 	for pos != 0 {
 		if err := ctx.Err(); err != nil {
@@ -60,8 +60,7 @@ func (s *Storage) revisionOf(ctx context.Context, oid storage.OID, pos int64, ti
 		}
 		pos = state.prev
 	}
-	// Packing cuts the chain of an object's revisions, but may keep an older one
-	// that a later record points back to.
+	// A pack cuts the revision chain, but may keep an older record for a later back pointer.
 	r, err := s.newLogReader(ctx)
 	if err != nil {
 		return objectState{}, err
@@ -74,8 +73,8 @@ func (s *Storage) revisionOf(ctx context.Context, oid storage.OID, pos int64, ti
 	return s.stateAt(ctx, oid, h.pos, end)
 }
 
-// undo adds the records that undo transaction tid, by the rules of Python's
-// _transactionalUndoRecord, without its resolution of conflicts.
+// undo adds the records that undo transaction tid. It follows Python's _transactionalUndoRecord,
+// but does not resolve conflicts.
 func (p *pending) undo(ctx context.Context, tid storage.TID) error {
 	r, err := p.t.s.newLogReader(ctx)
 	if err != nil {
@@ -103,17 +102,16 @@ func (p *pending) undo(ctx context.Context, tid storage.TID) error {
 		if !same {
 			return &storage.UndoError{TID: tid, OID: oid, Reason: "a later transaction changed the object"}
 		}
-		// The state before is the previous record; without one, the creation is
-		// undone, and the pointer is 0.
+		// Point back to the previous record. A pointer of 0 undoes the creation.
 		p.put(pendingRecord{recordHeader: recordHeader{oid: oid, prev: cur.pos, back: target.prev}, undone: tid})
 		p.changed = append(p.changed, oid)
 	}
 	return nil
 }
 
-// unchangedSince tells whether the object's state, as this transaction makes it or
-// else as it is current, is that of the record target, which is to be undone: the
-// record itself, a repetition of it, or one with the same data.
+// unchangedSince reports whether the object is still in the state of target, the record to undo.
+// That holds if its latest record, staged or committed, is target, points back to it, or has the
+// same data.
 func (p *pending) unchangedSince(ctx context.Context, cur objectState, target recordHeader) (bool, error) {
 	s := p.t.s
 	if cur.pos == 0 {
@@ -128,7 +126,7 @@ func (p *pending) unchangedSince(ctx context.Context, cur objectState, target re
 	}
 	undone, err := s.stateAt(ctx, target.oid, target.pos, p.pos)
 	if err != nil || undone.source.size == 0 {
-		return false, err // a deletion: whether the object lived in between is unknown
+		return false, err // a deletion: the object may have existed in between
 	}
 	if staged && p.records[i].size != 0 {
 		return p.sameData(undone, p.records[i].body)
@@ -156,11 +154,10 @@ func (p *pending) unchangedSince(ctx context.Context, cur objectState, target re
 	return p.sameData(undone, payload{data: data, size: int64(len(data))})
 }
 
-// undoable returns the position of transaction tid, an *UndoError if it is not
-// there or packed.
+// undoable returns the position of transaction tid, or an *UndoError if it is missing or packed.
 func (r *logReader) undoable(tid storage.TID) (int64, error) {
-	// A pack may have gone over it: then it or a later one is StatusPacked. So the
-	// way is back from the end, as Python goes.
+	// Search backwards, as Python does: if a pack has covered the transaction, it or a later one
+	// has StatusPacked.
 	for pos := r.end; pos > magicLen; {
 		h, err := r.before(pos)
 		if err != nil {
@@ -228,6 +225,6 @@ func (r *logReader) info(h txnHeader) (info storage.TxnInfo, err error) {
 		info.Status = h.status
 		return r.checkMapped(h)
 	})
-	info.Size = h.length - int64(h.extLen-len(info.Extension)) // without the seal, as on the other copies
+	info.Size = h.length - int64(h.extLen-len(info.Extension)) // without the footer, to match other replicas
 	return info, err
 }

@@ -13,34 +13,33 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// pending is a transaction on its way into the file: the records that Vote writes
-// and whose positions are shown when it is committed. Whoever holds the commit lock
-// owns it, later whoever works the queue off.
+// pending is a transaction between vote and commit. It belongs first to the holder of the commit
+// lock, and then to the goroutine that processes the queue.
 type pending struct {
 	t       *txn
 	status  storage.TxnStatus
-	pos     int64 // where the transaction begins: the end of the last one
-	next    int64 // where it ends
+	pos     int64 // start of the transaction
+	next    int64 // end of the transaction
 	tid     storage.TID
 	records []pendingRecord
-	byOID   map[storage.OID]int // in records
+	byOID   map[storage.OID]int // indexes in records
 	changed []storage.OID
-	// installed are the blobs that Vote has put in place and that an abort removes.
+	// installed lists the blobs that Vote has renamed into place and that an abort removes.
 	installed   []blobName
-	published   bool          // whether readers see it although it is in the queue
-	done        chan struct{} // closed when it is through the queue
-	err         error         // how it failed; set before done is closed
-	extension   []byte        // as it is written: with a seal, if sealed
+	published   bool          // whether readers see it while it is still queued
+	done        chan struct{} // closed when it leaves the queue
+	err         error         // the outcome; set before done is closed
+	extension   []byte        // as written, including any checksum footer
 	checksummed bool
 	footer      seal.Seal
-	singleSync  bool // rule G1: its seal proves it, so that its status need not wait for a sync
+	singleSync  bool // whether one fsync may cover both data and status (rule G1)
 }
 
 type pendingRecord struct {
 	recordHeader
 	body   payload
-	blob   *stagedBlob // nil if it brings none along
-	undone storage.TID // what it undoes: it gets the blob of the record that back points to
+	blob   *stagedBlob // nil if the record has no new blob
+	undone storage.TID // the undone transaction; the record gets the blob of its back pointer's target
 }
 
 // Vote implements storage.Txn.
@@ -81,7 +80,7 @@ func (t *txn) vote(ctx context.Context) (storage.Vote, error) {
 			err = s.writePending(ctx, p)
 		}
 		for err != nil && osfile.IsFull(err) && t.meta.Foretold && s.reserve.release(p.next-p.pos) {
-			p.singleSync = false // rule G1: its first part was cut off
+			p.singleSync = false // rule G1: a partial write was truncated
 			err = s.writePending(ctx, p)
 		}
 		if err != nil {
@@ -98,15 +97,15 @@ func (t *txn) vote(ctx context.Context) (storage.Vote, error) {
 
 func (t *txn) has(is func(change) bool) bool { return slices.ContainsFunc(t.changes, is) }
 
-// lockCommit waits for the commit lock; those who wait get it in turn.
+// lockCommit acquires the commit lock. Waiters are served in FIFO order.
 func (s *Storage) lockCommit(ctx context.Context) error {
-	if err := ctx.Err(); err != nil { // else select could choose the lock
+	if err := ctx.Err(); err != nil { // otherwise select could still choose the lock
 		return err
 	}
 	select {
 	case s.commit <- struct{}{}:
 		return nil
-	default: // only who waits asks ctx for a channel, which it may have to make first
+	default: // ctx.Done may allocate, so avoid it on the fast path
 	}
 	select {
 	case s.commit <- struct{}{}:
@@ -118,9 +117,9 @@ func (s *Storage) lockCommit(ctx context.Context) error {
 	}
 }
 
-// lockPublished waits for the commit lock and until the log shows all that was queued: what a
-// transaction repeats is looked for there. Deferred ones are shown at once, so a recovery
-// does not wait for a sync here.
+// lockPublished acquires the commit lock and waits until all queued transactions are published,
+// because the targets of back pointers are looked up in the published log. Deferred transactions
+// are published at once, so a recovery does not wait for an fsync here.
 func (s *Storage) lockPublished(ctx context.Context) error {
 	if err := s.lockCommit(ctx); err != nil {
 		return err
@@ -134,8 +133,8 @@ func (s *Storage) lockPublished(ctx context.Context) error {
 	return s.drainLocked(ctx)
 }
 
-// lockDrained waits for the commit lock and until the queue is empty: then the file
-// ends with the last committed transaction, and nobody else writes to it.
+// lockDrained acquires the commit lock and waits until the queue is empty. The file then ends with
+// the last committed transaction, and the caller is its only writer.
 func (s *Storage) lockDrained(ctx context.Context) error {
 	if err := s.lockCommit(ctx); err != nil {
 		return err
@@ -143,9 +142,10 @@ func (s *Storage) lockDrained(ctx context.Context) error {
 	return s.drainLocked(ctx)
 }
 
-// drainLocked is drain for one who has just got the commit lock. An error frees it.
+// drainLocked drains the queue for a caller that has just acquired the commit lock. It releases the
+// lock if it returns an error.
 func (s *Storage) drainLocked(ctx context.Context) error {
-	// Transactions that fail are not the caller's; it finds the storage read-only.
+	// A failure belongs to other transactions. The caller will find the storage read-only.
 	_ = s.drain(ctx)
 	if err := ctx.Err(); err != nil {
 		<-s.commit
@@ -154,8 +154,7 @@ func (s *Storage) drainLocked(ctx context.Context) error {
 	return nil
 }
 
-// prepare checks the staged changes against the transactions before and lays out
-// the records.
+// prepare validates the staged changes against earlier transactions, and lays out the records.
 func (t *txn) prepare(ctx context.Context) (*pending, storage.TID, error) {
 	s := t.s
 	s.mu.RLock()
@@ -192,7 +191,7 @@ func (t *txn) prepare(ctx context.Context) (*pending, storage.TID, error) {
 	return p, last, nil
 }
 
-// apply checks one change and adds the records that it makes.
+// apply validates one change and adds its records.
 func (p *pending) apply(ctx context.Context, c *change) error {
 	if c.kind == kindUndo {
 		return p.undo(ctx, c.tid)
@@ -208,7 +207,7 @@ func (p *pending) apply(ctx context.Context, c *change) error {
 			return &storage.ConflictError{OID: c.oid, Committed: cur.tid, Read: c.tid}
 		}
 	case kindDelete, kindCheck:
-		if missing && (c.kind == kindCheck || cur.pos == 0) { // what is deleted may be deleted again
+		if missing && (c.kind == kindCheck || cur.pos == 0) { // a deleted object may be deleted again
 			return &storage.NotFoundError{OID: c.oid}
 		}
 		if cur.tid != c.tid && c.kind == kindDelete {
@@ -226,7 +225,7 @@ func (p *pending) apply(ctx context.Context, c *change) error {
 	return nil
 }
 
-// put adds a record; it replaces an earlier one of the same object.
+// put adds a record, replacing an earlier one of the same object.
 func (p *pending) put(r pendingRecord) {
 	if i, again := p.byOID[r.oid]; again {
 		p.records[i] = r
@@ -236,8 +235,8 @@ func (p *pending) put(r pendingRecord) {
 	p.records = append(p.records, r)
 }
 
-// restore adds a restored record: a back pointer if transaction c.tid has the same
-// data here, so that what was an undo can itself be undone as in the original.
+// restore adds a restored record. It uses a back pointer if transaction c.tid has the same data in
+// this file, so that a restored undo can be undone as in the original.
 func (p *pending) restore(ctx context.Context, cur objectState, c *change) error {
 	r := pendingRecord{recordHeader: recordHeader{oid: c.oid, prev: cur.pos, size: c.size}, body: c.payload, blob: c.blob}
 	if c.tid != 0 && c.size != 0 && cur.pos != 0 {
@@ -259,7 +258,7 @@ func (p *pending) restore(ctx context.Context, cur objectState, c *change) error
 	return nil
 }
 
-// sameData tells whether the revision has the data of the payload.
+// sameData reports whether rev has the same data as other.
 func (p *pending) sameData(rev objectState, other payload) (bool, error) {
 	data, err := p.t.bytes(other)
 	if err != nil {
@@ -270,7 +269,7 @@ func (p *pending) sameData(rev objectState, other payload) (bool, error) {
 	return bytes.Equal(data, here), err
 }
 
-// layOut gives each record its place.
+// layOut assigns a position to each record.
 func (p *pending) layOut() error {
 	meta := &p.t.meta
 	pos := p.pos + txnHeaderLen + int64(len(meta.User)+len(meta.Description)+len(p.extension))
@@ -286,8 +285,8 @@ func (p *pending) layOut() error {
 	return nil
 }
 
-// writePending writes the transaction with status 'c' behind the last one; it is
-// synced after Finish, see groupcommit.go. Whatever goes wrong, the file ends where it did.
+// writePending appends the transaction with status 'c'. It is fsynced after Finish; see
+// groupcommit.go. After an error, the partial write is truncated.
 func (s *Storage) writePending(ctx context.Context, p *pending) error {
 	err := s.write(ctx, p)
 	if err == nil {
@@ -303,12 +302,12 @@ func (s *Storage) writePending(ctx context.Context, p *pending) error {
 	return err
 }
 
-// setVoted notes that the transaction is written and holds the commit lock.
+// setVoted records that the transaction is written and holds the commit lock.
 func (s *Storage) setVoted(p *pending) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.broken != "" {
-		// The queue has failed meanwhile, and the file was cut before this one.
+		// The queue has failed meanwhile, and the file was truncated before this transaction.
 		return &storage.ReadOnlyError{Storage: s.path, Reason: s.broken}
 	}
 	s.voted = p.t
@@ -358,15 +357,16 @@ func (t *txn) copyTo(w io.Writer, p payload) error {
 	return err
 }
 
-// rollBack removes the voted transaction from the file, up to the queued ones. If the machine stops before
-// that is durable, the next open removes it: its status is 'c'. See also rule G1 of groupcommit.go.
+// rollBack truncates the voted transaction from the file. If the machine crashes before the
+// truncation is durable, the next open removes the transaction, because its status is 'c'. See also
+// rule G1.
 func (s *Storage) rollBack() error {
 	s.mu.RLock()
 	end := s.tail
 	s.mu.RUnlock()
 	err := s.f.Truncate(end)
 	s.mu.Lock()
-	s.checksums.truncations++ // only now: a sync that has begun before does not cover it
+	s.checksums.truncations++ // only now: an fsync that began earlier does not cover it
 	s.mu.Unlock()
 	if err != nil {
 		err = s.ioError("abort", err)

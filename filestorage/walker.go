@@ -11,44 +11,44 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// The walker reads a file that may be damaged anywhere. The scanner that opens files
-// stops at the first flaw; the walker tells what is wrong and goes on. What it relies
-// on is said twice or more in the format:
+// The walker reads a file that may be damaged anywhere. Unlike the scanner that Open uses, it
+// reports each defect and continues. It relies on the redundancy of the format:
 //
-//   - A transaction's length stands at its beginning and at its end. If they differ,
-//     the records decide which is right: each holds the position of its transaction.
-//   - If no end can be found that way, the bytes up to the next whole transaction are
-//     lost: one whose lengths agree and whose first record points to it.
-//   - A tid stands in the header and in every record. Of tids that do not rise, those
-//     of the following transactions decide which is out of place.
+//   - A transaction's length is stored at both ends. If the two differ, the records decide, because
+//     each holds the position of its transaction.
+//   - If that yields no end, the bytes up to the next complete transaction are lost. A transaction is
+//     complete if its lengths agree and its first record points to it.
+//   - The tid is stored in the header and in every record. If tids do not increase, the following
+//     transactions decide which one is wrong.
 //
-// Each step takes time in proportion to the bytes that it goes over, and none goes
-// over the same bytes more than a few times, whatever the file holds.
+// The running time is linear for any input: each step is proportional to the bytes that it covers,
+// and no byte is covered more than a few times.
 
-// walker reads pieces of a file, and records of pieces. It is for one goroutine.
+// walker splits a file into segments, and segments into record spans. It is not safe for concurrent
+// use.
 type walker struct {
 	w     window
-	end   int64       // of the file when it was opened
-	last  storage.TID // of the last transaction in order
+	end   int64       // size of the file when it was opened
+	last  storage.TID // last tid that was in order
 	live  bool        // see InspectOptions.Live
 	found func(Finding)
-	small [maxRecordHeaderLen]byte // for what is not in the window
+	small [maxRecordHeaderLen]byte // buffer for reads before the window
 }
 
-// segment is a part of the file: a transaction, or bytes that are none.
+// segment is a part of the file: a transaction or a damaged region.
 type segment struct {
 	txnHeader
-	next     int64 // where the next piece begins
-	complete bool  // it is a transaction, else lost bytes
-	inOrder  bool  // its tid is what was written, or is later than all before and fits those after
-	// tail is true for lost bytes, and for an unfinished transaction, that no whole
-	// transaction follows: most likely a write that never ended.
+	next     int64 // start of the next segment
+	complete bool  // whether it is a transaction
+	inOrder  bool  // whether its records confirm its tid, or the tid fits its neighbors
+	// tail is true for a damaged region or an unfinished transaction that no complete transaction
+	// follows. It is probably an interrupted write.
 	tail    bool
-	damaged bool // there was a finding in the header or trailer
-	badMeta bool // the lengths of user, description and extension are wrong
+	damaged bool // whether the header or trailer had a finding
+	badMeta bool // whether the metadata lengths are wrong
 }
 
-// next reads the piece at pos, which is before the end.
+// next reads the segment at pos, which is before the end of the file.
 func (w *walker) next(ctx context.Context, pos int64) (segment, error) {
 	p := segment{txnHeader: txnHeader{pos: pos}}
 	if err := ctx.Err(); err != nil {
@@ -79,7 +79,8 @@ func (w *walker) next(ctx context.Context, pos int64) (segment, error) {
 	return p, w.checkHeader(ctx, &p)
 }
 
-// markLost makes p lost bytes up to next, or, as tail, up to the end.
+// markLost makes p a damaged region that extends to next or, if tail is set, to the end of the
+// file.
 func (w *walker) markLost(p *segment, next int64, tail bool) {
 	p.next, p.tail, p.damaged = next, tail, true
 	f := Finding{Kind: kindLength, Offset: p.pos, TID: p.tid, Text: "no complete transaction between this offset and the next transaction"}
@@ -93,15 +94,15 @@ func (w *walker) markLost(p *segment, next int64, tail bool) {
 	}
 }
 
-// extent finds out where the transaction ends, whose header says length, and tells
-// whether it could.
+// extent determines the end of a transaction whose header claims length, and reports whether it
+// succeeded.
 func (w *walker) extent(ctx context.Context, p *segment, length uint64) (bool, error) {
 	fits := length >= uint64(minTxnLen-trailerLen) && length <= uint64(w.end-p.pos-trailerLen)
 	if fits {
 		p.length = int64(length)
 		same, err := w.trailerIs(p.pos+p.length, length)
 		if same || err != nil {
-			// A header that claims more metadata than fits has wrong lengths of that.
+			// If the metadata does not fit, firstSpan reports its lengths as wrong.
 			return same, err
 		}
 	}
@@ -138,7 +139,7 @@ func (w *walker) extent(ctx context.Context, p *segment, length uint64) (bool, e
 	return false, nil
 }
 
-// trailerIs tells whether the 8 bytes at off are length.
+// trailerIs reports whether the 8 bytes at off equal length.
 func (w *walker) trailerIs(off int64, length uint64) (bool, error) {
 	if off+trailerLen > w.end {
 		return false, nil
@@ -147,7 +148,7 @@ func (w *walker) trailerIs(off int64, length uint64) (bool, error) {
 	return err == nil && binary.BigEndian.Uint64(b) == length, err
 }
 
-// recordsEnd follows the records of the transaction and returns where the last one ends.
+// recordsEnd follows the transaction's records and returns the end of the last one.
 func (w *walker) recordsEnd(ctx context.Context, h txnHeader) (int64, error) {
 	for q, n := h.records(), 0; ; n++ {
 		if n%1024 == 1023 && ctx.Err() != nil {
@@ -161,8 +162,8 @@ func (w *walker) recordsEnd(ctx context.Context, h txnHeader) (int64, error) {
 	}
 }
 
-// recordOf reads the record at pos, which must end at or before end, and tells
-// whether it is a flawless one of the transaction at txn.
+// recordOf reads the record at pos, which must end at or before end. It reports whether this is a
+// valid record of the transaction at txn.
 func (w *walker) recordOf(pos, end, txn int64) (recordHeader, bool, error) {
 	if end-pos < maxRecordHeaderLen-pointerLen+1 {
 		return recordHeader{}, false, nil
@@ -175,8 +176,8 @@ func (w *walker) recordOf(pos, end, txn int64) (recordHeader, bool, error) {
 	return rec, bad == nil && rec.txn == txn, nil
 }
 
-// peek returns n ≤ maxRecordHeaderLen bytes at off, valid until the next call. It
-// moves the window only onwards.
+// peek returns n ≤ maxRecordHeaderLen bytes at off, valid until the next call. It never moves the
+// window backwards.
 func (w *walker) peek(off int64, n int) ([]byte, error) {
 	if off >= w.w.off {
 		return w.w.at(off, n)
@@ -185,7 +186,7 @@ func (w *walker) peek(off int64, n int) ([]byte, error) {
 	return b, osfile.ReadFull(w.w.r, b, off)
 }
 
-// checkHeader looks at status and tid of a transaction whose extent is known.
+// checkHeader checks the status and tid of a transaction whose extent is known.
 func (w *walker) checkHeader(ctx context.Context, p *segment) error {
 	flaw := func(kind, text string) {
 		p.damaged = true
@@ -245,19 +246,19 @@ func (w *walker) checkHeader(ctx context.Context, p *segment) error {
 	return nil
 }
 
-// recordsAgree tells whether the first record of p has its tid: then that is what was
-// written, in order or not.
+// recordsAgree reports whether the first record of p has the same tid as the header. The tid is
+// then genuine, even if it is out of order.
 func (w *walker) recordsAgree(p *segment) (bool, error) {
 	rec, ok, err := w.recordOf(p.records(), p.end(), p.pos)
 	return ok && rec.tid == p.tid, err
 }
 
-// lookahead is how many following transactions decide on a tid.
+// lookahead is the number of following transactions that isOutlier considers.
 const lookahead = 8
 
-// isOutlier tells whether more of the following tids are between the last one and h's
-// than after h's. Without records it is the next one that decides, so that the copy which
-// Recover makes is judged as it was made, see salvager.settle.
+// isOutlier reports whether more of the following tids lie between the last tid and h's than after
+// h's. For a transaction without records, only the next tid counts, so that Check judges a copy as
+// Recover did; see salvager.dropOutOfOrder.
 func (w *walker) isOutlier(h txnHeader) (bool, error) {
 	between, after, most := 0, 0, lookahead
 	if h.records() == h.end() {
@@ -284,9 +285,8 @@ func (w *walker) isOutlier(h txnHeader) (bool, error) {
 	return between > after, nil
 }
 
-// resync returns the position of the first whole transaction at or after from, -1 if
-// there is none. Those that are not finished do not count: several of them may be on their way to the disk
-// when a file is looked at.
+// resync returns the position of the first complete transaction at or after from, or -1 if there is
+// none. Unfinished transactions do not count, because several may be in flight in a live file.
 func (w *walker) resync(ctx context.Context, from int64) (int64, error) {
 	const step = windowSize - txnHeaderLen
 	look := window{r: w.w.r, end: w.end}
@@ -315,13 +315,13 @@ func (w *walker) resync(ctx context.Context, from int64) (int64, error) {
 	return -1, nil
 }
 
-// maxEmptyTxns bounds the transactions without records that are passed over to find one
-// that has some.
+// maxEmptyTxns bounds the number of empty transactions that isComplete skips to find one with
+// records.
 const maxEmptyTxns = 32
 
-// isComplete tells whether h is the header of a transaction: both lengths are the same,
-// and its first record points to it. One without records proves too little: such are
-// counted only if one with records, or the end of the file, comes next.
+// isComplete reports whether h is the header of a transaction whose lengths agree and whose first
+// record points to it. An empty transaction is weak evidence, and counts only if a transaction with
+// records or the end of the file follows.
 func (w *walker) isComplete(h txnHeader, look *window) (bool, error) {
 	var buf [maxRecordHeaderLen]byte
 	for last, i := w.last, 0; i < maxEmptyTxns; i++ {
@@ -360,7 +360,7 @@ func (w *walker) isComplete(h txnHeader, look *window) (bool, error) {
 	return false, nil
 }
 
-// completeAt tells whether a whole transaction begins at pos.
+// completeAt reports whether a complete transaction begins at pos.
 func (w *walker) completeAt(pos int64) (bool, error) {
 	if w.end-pos < minTxnLen {
 		return false, nil
@@ -376,7 +376,8 @@ func (w *walker) completeAt(pos int64) (bool, error) {
 	return w.isComplete(h, &window{r: w.w.r, end: w.end})
 }
 
-// readBuffered fills b from off, from the window if it is there, without moving it.
+// readBuffered fills b from offset off, using the window's buffer if possible, without moving the
+// window.
 func readBuffered(look *window, b []byte, off int64) error {
 	if off >= look.off && off+int64(len(b)) <= look.off+int64(look.n) {
 		copy(b, look.buf[off-look.off:])
@@ -385,11 +386,10 @@ func readBuffered(look *window, b []byte, off int64) error {
 	return osfile.ReadFull(look.r, b, off)
 }
 
-// nextRecord returns the position of the first flawless record of the transaction p
-// at or after from, -1 if there is none. Records hold the position of their
-// transaction, which is what it looks for.
+// nextRecord returns the position of the first valid record of p at or after from, or -1 if there
+// is none. It searches for the transaction's position, which every record holds.
 func (w *walker) nextRecord(ctx context.Context, from int64, p *segment) (int64, error) {
-	const txnOffset = 24 // of that position in a record
+	const txnOffset = 24 // offset of that position in a record
 	var want [8]byte
 	binary.BigEndian.PutUint64(want[:], uint64(p.pos))
 	look := window{r: w.w.r, end: p.end()}
@@ -426,9 +426,8 @@ func (w *walker) nextRecord(ctx context.Context, from int64, p *segment) (int64,
 	return -1, nil
 }
 
-// strayRecords yields records in lost bytes, from pos to end, until yield returns false.
-// They must point to a place among the lost bytes before them, where their
-// transaction began.
+// strayRecords yields the records in the damaged region from pos to end, until yield returns false.
+// A record counts only if its transaction pointer refers to an earlier position in the region.
 func (w *walker) strayRecords(ctx context.Context, pos, end int64, yield func(recordHeader) (bool, error)) error {
 	look := window{r: w.w.r, end: w.end}
 	start := pos
@@ -458,17 +457,17 @@ func (w *walker) strayRecords(ctx context.Context, pos, end int64, yield func(re
 	return nil
 }
 
-// recordSpan is a part of a transaction: a record, or bytes that are none.
+// recordSpan is a part of a transaction: a record or invalid bytes.
 type recordSpan struct {
 	recordHeader
-	next    int64 // where the next item begins
-	garbage bool  // the bytes up to next are no record
-	resized bool  // the length of the data was wrong, size is what is there
-	badPrev bool  // prev is 0 because it did not point backwards
-	badBack bool  // likewise back
+	next    int64 // start of the next span
+	garbage bool  // whether the bytes are not a record
+	resized bool  // whether size was corrected
+	badPrev bool  // whether prev was invalid and is set to 0
+	badBack bool  // whether back was invalid and is set to 0
 }
 
-// firstSpan returns where the records of p begin.
+// firstSpan returns the position of the first record of p.
 func (w *walker) firstSpan(ctx context.Context, p *segment) (int64, error) {
 	if p.records() <= p.end() {
 		ok, err := w.plausible(p.records(), p)
@@ -476,7 +475,7 @@ func (w *walker) firstSpan(ctx context.Context, p *segment) (int64, error) {
 			return p.records(), err
 		}
 	}
-	// The metadata may have another length than the header says.
+	// The metadata lengths in the header may be wrong.
 	pos, err := w.nextRecord(ctx, p.pos+txnHeaderLen, p)
 	if err != nil || p.records() <= p.end() && (pos < 0 || pos == p.records()) {
 		return p.records(), err
@@ -489,7 +488,7 @@ func (w *walker) firstSpan(ctx context.Context, p *segment) (int64, error) {
 	return pos, nil
 }
 
-// plausible tells whether a record of p begins at pos, or p ends there.
+// plausible reports whether a record of p begins at pos, or p ends there.
 func (w *walker) plausible(pos int64, p *segment) (bool, error) {
 	if pos == p.end() {
 		return true, nil
@@ -501,11 +500,11 @@ func (w *walker) plausible(pos int64, p *segment) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	// One of the two may be damaged.
+	// Either field may be damaged.
 	return p.tid != 0 && binary.BigEndian.Uint64(b[8:]) == uint64(p.tid) || binary.BigEndian.Uint64(b[24:]) == uint64(p.pos), nil
 }
 
-// span reads what is at pos, which is before the end of p.
+// span reads the span at pos, which is before the end of p.
 func (w *walker) span(ctx context.Context, pos int64, p *segment) (recordSpan, error) {
 	it := recordSpan{recordHeader: recordHeader{pos: pos}}
 	if err := ctx.Err(); err != nil {
@@ -551,7 +550,7 @@ func (w *walker) span(ctx context.Context, pos int64, p *segment) (recordSpan, e
 	return it, nil
 }
 
-// decodeFields reads those fields that do not matter for the record's extent.
+// decodeFields decodes the fields that do not affect the record's extent.
 func (w *walker) decodeFields(it *recordSpan, b []byte) (back uint64, wrong []Finding) {
 	it.oid = storage.OID(binary.BigEndian.Uint64(b))
 	it.tid = storage.TID(binary.BigEndian.Uint64(b[8:]))
@@ -571,8 +570,8 @@ func (w *walker) decodeFields(it *recordSpan, b []byte) (back uint64, wrong []Fi
 	return back, wrong
 }
 
-// recordExtent finds out where the record ends whose header says size, with the 8 bytes
-// back after it.
+// recordExtent determines the end of a record whose header claims size and is followed by the 8
+// bytes in back.
 func (w *walker) recordExtent(ctx context.Context, it *recordSpan, p *segment, size, back uint64) error {
 	left := p.end() - it.data()
 	fits := size <= uint64(left) && (size > 0 || left >= pointerLen)
@@ -588,7 +587,7 @@ func (w *walker) recordExtent(ctx context.Context, it *recordSpan, p *segment, s
 		return err
 	}
 	if fits && next > it.next {
-		// Either size is wrong, or what follows is no record.
+		// Either size is wrong, or the following bytes are not a record.
 		keep := pointsBack(back, it.pos)
 		if size > 0 {
 			if keep, err = w.endsPickle(it.next, next); err != nil {
@@ -604,8 +603,8 @@ func (w *walker) recordExtent(ctx context.Context, it *recordSpan, p *segment, s
 	return nil
 }
 
-// endsPickle tells which of two places is more likely the end of data: the first
-// one, unless only the second one follows the end of a pickle.
+// endsPickle reports whether first is the more likely end of a record's data. It is, unless only
+// second follows the end of a pickle.
 func (w *walker) endsPickle(first, second int64) (bool, error) {
 	var b [2]byte
 	for i, end := range []int64{first, second} {
@@ -616,7 +615,7 @@ func (w *walker) endsPickle(first, second int64) (bool, error) {
 	return b[0] == pickle.Stop || b[1] != pickle.Stop, nil
 }
 
-// nextOrEnd is nextRecord, or the end of p.
+// nextOrEnd is like nextRecord, but returns the end of p if there is no record.
 func (w *walker) nextOrEnd(ctx context.Context, from int64, p *segment) (int64, error) {
 	next, err := w.nextRecord(ctx, from, p)
 	if next < 0 {
@@ -633,8 +632,8 @@ func (w *walker) reportSpan(it *recordSpan, p *segment, kind, text string) {
 	w.found(f)
 }
 
-// headerAt reads the record at pos, of which nothing is known but that a record of
-// oid, not later than tid, points to it. The text says what is wrong with it.
+// headerAt reads the target of a pointer in a record of oid with the given tid. If the target is
+// invalid, the string describes why.
 func (w *walker) headerAt(pos int64, oid storage.OID, tid storage.TID) (recordHeader, string, error) {
 	var buf [maxRecordHeaderLen]byte
 	b := buf[:min(maxRecordHeaderLen, max(0, w.end-pos))]
@@ -652,10 +651,10 @@ func (w *walker) headerAt(pos int64, oid storage.OID, tid storage.TID) (recordHe
 	if err := osfile.ReadFull(w.w.r, head[:], rec.txn); err != nil {
 		return rec, "", err
 	}
-	// One of the two may be damaged in that transaction.
+	// Either the header or the record may be damaged.
 	h, length := decodeTxnHeader(head[:], rec.txn)
 	switch {
-	case rec.tid > tid && h.tid != rec.tid: // else the tids step back, see tidorder.go
+	case rec.tid > tid && h.tid != rec.tid: // otherwise the tids are merely out of order
 		return rec, "the target record has a later tid", nil
 	case h.tid != rec.tid && uint64(rec.next()-rec.txn) > length:
 		return rec, "the target record is not in the transaction that it points to", nil
@@ -663,8 +662,8 @@ func (w *walker) headerAt(pos int64, oid storage.OID, tid storage.TID) (recordHe
 	return rec, "", nil
 }
 
-// dataOf follows the back pointers from rec to the record with the data, the one
-// with size 0 and back 0 for a deletion. The text says what is wrong on the way.
+// dataOf follows back pointers from rec to the record that holds the data, or to a deletion, whose
+// size and back pointer are 0. If the chain is broken, the string describes why.
 func (w *walker) dataOf(ctx context.Context, rec recordHeader) (recordHeader, string, error) {
 	for n := 0; rec.size == 0 && rec.back != 0; n++ {
 		if n%1024 == 1023 && ctx.Err() != nil {

@@ -9,16 +9,15 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// window reads a part of a file through a buffer that it moves along. It is for
-// one goroutine.
+// window reads a file through a sliding buffer. It is not safe for concurrent use.
 type window struct {
 	r    io.ReaderAt
-	end  int64 // nothing is read from here on
-	back bool  // whether one walks backwards: then the buffer lies before what was asked
+	end  int64 // limit of all reads
+	back bool  // whether to buffer the bytes before a read, for reading backwards
 	buf  []byte
-	off  int64 // of buf[:n] in the file
+	off  int64 // file offset of buf[:n]
 	n    int
-	m    []byte // a mapping of the file, below end, to use instead of r; nil if there is none
+	m    []byte // if not nil, a mapping of the file up to at most end, used instead of r
 }
 
 const windowSize = 64 << 10
@@ -36,7 +35,7 @@ func (w *window) at(off int64, n int) ([]byte, error) {
 	return w.buf[off-w.off:][:n], nil
 }
 
-// read fills b from off: through the buffer what is in it or small, the rest past it.
+// read fills b from offset off. Large reads bypass the buffer.
 func (w *window) read(b []byte, off int64) error {
 	if off >= 0 && off <= int64(len(w.m)-len(b)) {
 		copy(b, w.m[off:])
@@ -90,7 +89,7 @@ func (w *window) header(pos int64) (txnHeader, *defect, error) {
 	return h, bad, nil
 }
 
-// meta reads the metadata of the transaction with header h into new memory.
+// meta returns a copy of the metadata of the transaction h.
 func (w *window) meta(h txnHeader) (storage.Meta, error) {
 	b, err := w.at(h.pos, int(h.headerLen()))
 	if err != nil {
@@ -104,8 +103,7 @@ func (w *window) meta(h txnHeader) (storage.Meta, error) {
 	return m, nil
 }
 
-// clip returns b without spare capacity, so that appending to it copies; nil for
-// an empty one.
+// clip returns b without spare capacity, or nil if b is empty.
 func clip(b []byte) []byte {
 	if len(b) == 0 {
 		return nil
@@ -113,7 +111,7 @@ func clip(b []byte) []byte {
 	return b[:len(b):len(b)]
 }
 
-// reasonTIDMismatch names the way out of what is no damage, see renumbered.
+// reasonTIDMismatch includes advice, because ZODB itself produces such files; see renumbered.
 const reasonTIDMismatch = `record tid differs from its transaction's tid, as in a ZODB copy of a file with out-of-order tids; run "zeoraid fs recover" to write a copy with matching tids`
 
 // record reads the header of the record at pos in the transaction with header h.
@@ -131,7 +129,7 @@ func (w *window) record(pos int64, h txnHeader) (recordHeader, *defect, error) {
 		bad = &defect{pos: pos, oid: rec.oid, tid: rec.tid, reason: reasonTIDMismatch}
 	}
 	if bad != nil && allZero(b) {
-		bad.torn = true // never written: the file system had made the file longer already
+		bad.torn = true // the file was extended, but these bytes were never written
 	}
 	return rec, bad, nil
 }
@@ -148,8 +146,8 @@ func (w *window) trailer(h txnHeader) (*defect, error) {
 	return nil, nil
 }
 
-// complete returns the header of the transaction at pos, a flaw unless all of it is
-// there.
+// complete returns the header of the transaction at pos, and a defect unless its trailer and all
+// its record headers are valid.
 func (w *window) complete(pos int64) (txnHeader, *defect, error) {
 	h, bad, err := w.header(pos)
 	if bad != nil || err != nil {
@@ -175,8 +173,7 @@ func (w *window) eachRecord(h txnHeader, visit func(recordHeader)) (*defect, err
 	return nil, nil
 }
 
-// before returns the header of the transaction that ends at pos, found by its
-// trailing length.
+// before returns the header of the transaction that ends at pos, using its trailer.
 func (w *window) before(pos int64) (txnHeader, *defect, error) {
 	b, err := w.at(pos-trailerLen, trailerLen)
 	if err != nil {

@@ -1,6 +1,5 @@
-// Package blobdir knows how Python's ZODB.blob lays out the files of blobs, for those who
-// keep them and for those who share the directory of a server. See the comment in
-// filestorage/blobdir.go.
+// Package blobdir implements the directory layouts of Python's ZODB.blob, for storages and for
+// clients that share a server's blob directory. filestorage/blobdir.go describes the layouts.
 package blobdir
 
 import (
@@ -18,21 +17,21 @@ import (
 )
 
 const (
-	// Marker is the file with the name of the layout.
+	// Marker is the file that names the layout.
 	Marker = ".layout"
 	// Bushy has a directory level for each byte of an oid.
 	Bushy = "bushy"
 	// Lawn has one directory for each oid.
 	Lawn = "lawn"
-	// Suffix ends the names of blobs.
+	// Suffix is the extension of blob files.
 	Suffix = ".blob"
 )
 
-// LayoutOf finds out the layout of the directory at path, by the rules of Python's
-// auto_layout_select, and whether the marker says so. One without a marker is a lawn for
-// Python; but the marker is a hidden file, which gets lost where a directory is copied by
-// "cp blobs/*", so what only bushy ones have counts here. With fs.ErrNotExist it is
-// the one that a new directory gets. *storage.InvalidError for an unknown layout.
+// LayoutOf returns the layout of the directory at path, and whether a marker names it. It follows
+// Python's auto_layout_select, which treats an unmarked directory as a lawn. But "cp blobs/*" loses
+// the hidden marker, so LayoutOf also recognizes a bushy directory by its structure. With
+// fs.ErrNotExist, it returns the layout for a new directory. An unknown layout is a
+// *storage.InvalidError.
 func LayoutOf(path string) (layout string, marked bool, err error) {
 	b, err := os.ReadFile(filepath.Join(path, Marker))
 	if err == nil {
@@ -46,17 +45,16 @@ func LayoutOf(path string) (layout string, marked bool, err error) {
 		return "", false, err
 	}
 	if info, err := os.Stat(filepath.Join(path, "0x00", "0x00")); err == nil && info.IsDir() {
-		return Bushy, false, nil // in a lawn there are only files below an oid
+		return Bushy, false, nil // a lawn has only files below an oid
 	}
 	empty, err := isEmpty(path)
 	if empty || err != nil {
 		return Bushy, false, err
 	}
-	return Lawn, false, nil // it is older than the marker
+	return Lawn, false, nil // the directory predates markers
 }
 
-// IsNew tells whether the directory at path is not there, or was never used: what is mounted
-// there may be missing.
+// IsNew reports whether the directory at path is missing or unused, as an unmounted mount point is.
 func IsNew(path string) (bool, error) {
 	if _, err := os.Lstat(filepath.Join(path, Marker)); !errors.Is(err, fs.ErrNotExist) {
 		return false, err
@@ -68,8 +66,7 @@ func IsNew(path string) (bool, error) {
 	return empty, err
 }
 
-// isEmpty tells whether there is nothing in the directory but hidden files, and what a new
-// volume has.
+// isEmpty reports whether the directory holds only hidden files and lost+found.
 func isEmpty(path string) (bool, error) {
 	entries, err := os.ReadDir(path)
 	return !slices.ContainsFunc(entries, func(e fs.DirEntry) bool {
@@ -77,8 +74,7 @@ func isEmpty(path string) (bool, error) {
 	}), err
 }
 
-// Folder returns the path of the directory with oid's blobs, relative to the blob
-// directory.
+// Folder returns the directory of oid's blobs, relative to the blob directory.
 func Folder(layout string, oid storage.OID) string {
 	b := oid.Bytes()
 	if layout == Lawn {
@@ -95,12 +91,13 @@ func Folder(layout string, oid storage.OID) string {
 	return string(name)
 }
 
-// File returns the path of the blob of the revision of oid that tid wrote, likewise.
+// File returns the path of a revision's blob, relative to the blob directory.
 func File(layout string, oid storage.OID, tid storage.TID) string {
 	return filepath.Join(Folder(layout, oid), ShortHex(tid.Bytes())+Suffix)
 }
 
-// ShortHex is Python's oid_repr: without leading zero bytes, but for the last.
+// ShortHex formats an id like Python's oid_repr: it omits leading zero bytes, but keeps at least
+// one byte.
 func ShortHex(b [8]byte) string {
 	digits := b[:]
 	for len(digits) > 1 && digits[0] == 0 {

@@ -13,13 +13,13 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// The index file is a series of pickles, as ZODB/fsIndex.py's save writes them:
-// the position up to which the index is complete, then for each 6-byte prefix of
-// oids a pair of the prefix and a byte string, then None. The byte string holds the
-// 2-byte ends of the oids, in order, and after them their 6-byte positions.
+// The index file is a series of pickles, as written by save in ZODB/fsIndex.py: the log position
+// that the index covers, one bucket for each 6-byte oid prefix, and None. A bucket is a pair of the
+// prefix and a byte string, which holds the sorted 2-byte oid suffixes followed by their 6-byte
+// positions.
 //
-// Only the few opcodes that this shape needs are understood; nothing is executed
-// and nothing is allocated that the file does not fill.
+// The reader accepts only the opcodes that this structure needs. It executes nothing, and allocates
+// no more than the file's content justifies.
 const (
 	prefixLen  = 6
 	suffixLen  = 2
@@ -39,15 +39,15 @@ func addSum(sum uint32, b []byte) uint32 {
 	return crc32.Update(sum, crc32.MakeTable(crc32.Castagnoli), b) // the table is built only once
 }
 
-// ErrInvalid says that an index file is not usable; it is rebuilt then.
+// ErrInvalid indicates that an index file is unusable and must be rebuilt.
 var ErrInvalid = errors.New("the index is not valid for this data file")
 
-// ErrOldFormat says that the index file is one dictionary, as ZODB before 3.10 wrote it.
+// ErrOldFormat indicates that an index file is a single dictionary, as before ZODB 3.10.
 var ErrOldFormat = errors.New("the index was written by ZODB older than 3.10")
 
-// Write writes the entries, in the order of oids, of an index that is complete up
-// to position end. Of a file of Python 2 its strings are those of Python 2: where ZODB 4 and 5.1 have read
-// others they write calls instead.
+// Write writes an index file that covers the log up to end. The entries must be sorted by oid. If
+// python2 is set, it writes Python 2 strings: after reading other strings, ZODB 4 and 5.1 would
+// save them as calls.
 func Write(w io.Writer, entries iter.Seq[Entry], end int64, python2 bool) error {
 	b := bufio.NewWriterSize(w, 64<<10)
 	scratch := appendPickledInt([]byte{pickle.Proto, 3}, end)
@@ -93,13 +93,13 @@ func appendPickledInt(b []byte, v int64) []byte {
 	var le [8]byte
 	binary.LittleEndian.PutUint64(le[:], uint64(v))
 	n := 8
-	for le[n-1] == 0 && le[n-2] < 0x80 { // as short as keeps the sign bit clear
+	for le[n-1] == 0 && le[n-2] < 0x80 { // shortest form with a clear sign bit
 		n--
 	}
 	return append(append(b, pickle.Long1, byte(n)), le[:n]...)
 }
 
-// appendBucket appends the pickle of one bucket; all its oids have one prefix.
+// appendBucket appends the pickle of one bucket, whose oids share a prefix.
 func appendBucket(b []byte, bucket []Entry, python2 bool) []byte {
 	short, long := byte(pickle.ShortBinBytes), byte(pickle.BinBytes)
 	if python2 {
@@ -124,9 +124,10 @@ func appendBucket(b []byte, bucket []Entry, python2 bool) []byte {
 	return append(b, pickle.Tuple2, pickle.Stop)
 }
 
-// Read reads an index file of size bytes. It returns the index and the
-// position up to which it is complete. Each position is checked to be one before
-// that. Any error says that the file is of no use.
+// Read reads an index file of size bytes, and returns the index and the log position that it
+// covers. It checks that all entries lie before that position. If [WriteSummed] wrote the file with
+// a trailer of trailerLen bytes, Read also verifies the checksum. Any error means that the file is
+// unusable.
 func Read(r io.Reader, size int64, trailerLen int) (*Index, int64, error) {
 	p := &indexReader{r: bufio.NewReaderSize(r, 64<<10), left: size}
 	end, err := p.position()
@@ -153,12 +154,12 @@ func Read(r io.Reader, size int64, trailerLen int) (*Index, int64, error) {
 	}
 }
 
-// indexReader reads the opcodes of an index file.
+// indexReader decodes the opcodes of an index file.
 type indexReader struct {
 	r    *bufio.Reader
-	left int64  // bytes that can still come
-	sum  uint32 // of those that came
-	buf  []byte // of the last byte string, reused
+	left int64  // bytes remaining
+	sum  uint32 // checksum of the bytes read
+	buf  []byte // holds the last byte string
 }
 
 func (p *indexReader) byte() (byte, error) {
@@ -168,11 +169,11 @@ func (p *indexReader) byte() (byte, error) {
 	return b, err
 }
 
-// sumMark is what follows the index in a file that we have written, where Python reads no more: then comes the
-// checksum of all that is before and behind both.
+// sumMark follows the pickles, where Python stops reading. After it come a checksum and the
+// trailer. The checksum covers the pickles and the trailer.
 const sumMark = "sum:"
 
-// checkSum reads what follows the index. Python wrote none.
+// checkSum verifies the checksum, if there is one. Python writes none.
 func (p *indexReader) checkSum(trailerLen int) error {
 	rest, err := io.ReadAll(io.LimitReader(p.r, int64(len(sumMark)+4+trailerLen)))
 	if err != nil || len(rest) < len(sumMark)+4 || string(rest[:len(sumMark)]) != sumMark {
@@ -206,7 +207,7 @@ func (p *indexReader) littleEndian(n int) (uint64, error) {
 	return v, nil
 }
 
-// proto reads the beginning of a pickle, up to its first operation.
+// proto skips the protocol header of a pickle and returns its first opcode.
 func (p *indexReader) proto() (byte, error) {
 	op, err := p.byte()
 	if err != nil || op != pickle.Proto {
@@ -256,7 +257,7 @@ func (p *indexReader) position() (int64, error) {
 	return p.endPosition(v)
 }
 
-// endPosition returns the position v at the end of its pickle.
+// endPosition validates the position v and reads the end of its pickle.
 func (p *indexReader) endPosition(v uint64) (int64, error) {
 	if v < magicLen || v > MaxPos {
 		return 0, fmt.Errorf("%w: position %d", ErrInvalid, v)
@@ -268,9 +269,9 @@ func (p *indexReader) endPosition(v uint64) (int64, error) {
 	return int64(v), nil
 }
 
-// decimal reads a number as Python 2 wrote large ones.
+// decimal reads a number in the text form that Python 2 uses for large values.
 func (p *indexReader) decimal() (v uint64, err error) {
-	const maxDigits = 16 // of MaxPos, and more
+	const maxDigits = 16 // more than MaxPos has
 	for range maxDigits + len("L\n") {
 		b, err := p.byte()
 		switch {
@@ -287,7 +288,7 @@ func (p *indexReader) decimal() (v uint64, err error) {
 	return 0, fmt.Errorf("%w: number is too long", ErrInvalid)
 }
 
-// afterMemo returns the next opcode, but for those that only remember what was read.
+// afterMemo returns the next opcode that is not a memo operation.
 func (p *indexReader) afterMemo() (byte, error) {
 	for {
 		op, err := p.byte()
@@ -301,8 +302,8 @@ func (p *indexReader) afterMemo() (byte, error) {
 	}
 }
 
-// bucket reads a pair of prefix and entries, valid until the next call, or the
-// final None: a nil prefix.
+// bucket reads the next bucket, which is valid until the next call. It returns a nil prefix for the
+// final None.
 func (p *indexReader) bucket() (prefix, entries []byte, err error) {
 	op, err := p.proto()
 	if err != nil {
@@ -345,7 +346,7 @@ func (p *indexReader) bucket() (prefix, entries []byte, err error) {
 	return prefix, entries, nil
 }
 
-// bytes reads the byte string that op begins, of at most maxBytes.
+// bytes reads a byte string of at most maxBytes, whose opcode op has been read.
 func (p *indexReader) bytes(op byte, maxBytes int) ([]byte, error) {
 	width := 4
 	switch op {

@@ -12,32 +12,30 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Index maps oids to the positions of their current records. It takes about 6.5
-// bytes for each of many adjacent oids, as ZODB's databases have them: a map would
-// take six times that. Of oids far from each other it takes 16 bytes. Its owner guards
-// it.
+// Index maps oids to the positions of their current records. It needs about 6.5 bytes per object
+// for dense oids, which are typical of ZODB, where a map would need six times as much. Isolated
+// oids need 16 bytes. Concurrent reads are safe, but changes require exclusive access.
 type Index struct {
-	pages   map[uint64]*page // by oid / pageSize
-	keys    []uint64         // of pages
+	pages   map[uint64]*page // keyed by oid / pageSize
+	keys    []uint64         // keys of pages
 	ordered bool             // whether keys are in ascending order
-	sparse  sparse           // what no page is worth its memory for
+	sparse  sparse           // oids too isolated to justify a page
 	count   int
 	highest storage.OID // the highest oid ever set
-	changes *changes    // nil unless somebody needs the index as it was
+	changes *changes    // nil unless a snapshot is active
 }
 
 const (
 	pageBits = 8
 	pageSize = 1 << pageBits
-	minPage  = 8 // adjacent oids from which on they get a page
+	minPage  = 8 // number of nearby oids that justifies a page
 	posBytes = 6 // as in ZODB's fsIndex: files of up to 256 TiB
 )
 
 // MaxPos is the highest position that an index can hold.
 const MaxPos = 1<<(8*posBytes) - 1
 
-// page holds the positions of those of pageSize adjacent oids that are there, one
-// after the other, in oid order.
+// page holds the positions for a range of pageSize oids, packed in oid order.
 type page struct {
 	present [pageSize / 64]uint64
 	packed  []byte // posBytes each, big-endian
@@ -49,7 +47,7 @@ func New() *Index { return &Index{pages: make(map[uint64]*page), ordered: true} 
 // Len returns the number of objects.
 func (x *Index) Len() int { return x.count }
 
-// Get returns the position of oid's record, 0 if there is none.
+// Get returns the position of oid's record, or 0 if there is none.
 func (x *Index) Get(oid storage.OID) int64 {
 	p := x.pages[uint64(oid)>>pageBits]
 	if p == nil {
@@ -62,7 +60,7 @@ func (x *Index) Get(oid storage.OID) int64 {
 	return getPos(p.packed[rank*posBytes:])
 }
 
-// Set makes pos, 1 to MaxPos, the position of oid's record.
+// Set sets the position of oid's record, which must be between 1 and MaxPos.
 func (x *Index) Set(oid storage.OID, pos int64) {
 	if x.changes != nil {
 		x.changes.record(oid, x.Get(oid))
@@ -86,8 +84,8 @@ func (x *Index) Set(oid storage.OID, pos int64) {
 	x.count += (len(p.packed) - before) / posBytes
 }
 
-// HighestGiven is the highest oid ever set, but for those that leave no greater ones.
-// It may sort the index.
+// HighestGiven returns the highest oid ever set, ignoring those above storage.MaxGivenOID. It may
+// sort the index.
 func (x *Index) HighestGiven() (highest storage.OID) {
 	if x.highest <= storage.MaxGivenOID {
 		return x.highest
@@ -110,7 +108,7 @@ func (x *Index) addPage(key uint64, p *page) {
 	x.keys = append(x.keys, key)
 }
 
-// set makes pos the position of oid, which belongs to the page.
+// set sets the position of oid, which belongs to the page.
 func (p *page) set(oid storage.OID, pos int64) {
 	rank, ok := p.rank(uint8(oid))
 	if !ok {
@@ -119,9 +117,9 @@ func (p *page) set(oid storage.OID, pos int64) {
 	putPos(p.packed[rank*posBytes:], pos)
 }
 
-// addBucket adds the entries of one bucket of an index file, of oids greater than
-// all that are there: base plus the 2-byte suffixes. It refuses, with false, what is
-// out of order and positions outside of lowest to highest.
+// addBucket adds one bucket of an index file. Its oids, base plus the 2-byte suffixes, must exceed
+// all existing ones. It returns false if they are out of order, or if a position is not between
+// lowest and highest.
 func (x *Index) addBucket(base storage.OID, suffixes, positions []byte, lowest, highest int64) bool {
 	n, last := len(suffixes)/suffixLen, -1
 	for i := 0; i < n; {
@@ -154,10 +152,10 @@ func (x *Index) addBucket(base storage.OID, suffixes, positions []byte, lowest, 
 	return true
 }
 
-// Remove forgets oid.
+// Remove removes oid.
 func (x *Index) Remove(oid storage.OID) {
 	if x.changes != nil {
-		x.changes.lost = true // where it was would not be found any more
+		x.changes.lost = true // a snapshot finds only objects that still exist
 	}
 	p := x.pages[uint64(oid)>>pageBits]
 	if p == nil {
@@ -182,7 +180,7 @@ type Entry struct {
 // Sorted reports whether From can be called without calling Sort first.
 func (x *Index) Sorted() bool { return x.ordered }
 
-// Sort puts the keys in order, which from needs. It changes the index.
+// Sort prepares the index for From and Sample. It counts as a change.
 func (x *Index) Sort() {
 	if !x.ordered {
 		slices.Sort(x.keys)
@@ -190,7 +188,7 @@ func (x *Index) Sort() {
 	}
 }
 
-// From yields the entries with oid ≥ first in order. Call sort before.
+// From yields the entries with oid ≥ first in order. The index must be sorted.
 func (x *Index) From(first storage.OID) iter.Seq[Entry] {
 	return func(yield func(Entry) bool) {
 		at, _ := slices.BinarySearch(x.keys, uint64(first)>>pageBits)
@@ -220,8 +218,8 @@ func (x *Index) From(first storage.OID) iter.Seq[Entry] {
 	}
 }
 
-// Sample yields about n entries, evenly spread over the oids: all of a small index.
-// Call sort before.
+// Sample yields about n entries, spread evenly over the oids, or all entries of a small index. The
+// index must be sorted.
 func (x *Index) Sample(n int) iter.Seq[Entry] {
 	return func(yield func(Entry) bool) {
 		spans := len(x.keys) + len(x.sparse.firsts)
@@ -246,7 +244,7 @@ func (x *Index) Sample(n int) iter.Seq[Entry] {
 	}
 }
 
-// rank returns how many oids of the page come before low, and whether low is there.
+// rank returns the number of oids in the page before low, and whether low is present.
 func (p *page) rank(low uint8) (int, bool) {
 	word, bit := int(low/64), low%64
 	rank := bits.OnesCount64(p.present[word] & (1<<bit - 1))

@@ -9,29 +9,29 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Marks says which of the objects of an index are reachable: three bits for each
-// object. It does not need the index any more. Many goroutines may mark and ask.
+// Marks records which objects of an index are reachable, in three bits per object. It does not
+// retain the index. Its methods are for one goroutine; a [Marker] marks concurrently.
 type Marks struct {
 	pages map[uint64]*markPage
-	keys  []uint64 // of pages, in order
-	// queue are objects with references still to be followed. When it is full the
-	// bits alone tell, and overflow is set.
+	keys  []uint64 // sorted keys of pages
+	// queue holds marked objects whose references have not been followed yet. When it is full,
+	// overflow is set, and sweep finds further objects in the bitmaps.
 	queue    []storage.OID
 	overflow bool
-	count    int // of those that are reached
+	count    int // number of marked objects
 }
 
 type markPage struct {
-	present  [pageSize / 64]uint64 // in the index; never changed
-	reached  [pageSize / 64]uint64 // changed atomically
-	followed [pageSize / 64]uint64 // by one goroutine
+	present  [pageSize / 64]uint64 // objects in the index; immutable
+	reached  [pageSize / 64]uint64 // updated atomically
+	followed [pageSize / 64]uint64 // updated by one goroutine
 }
 
-// Bounds of memory. A long chain of objects goes from hand to hand in queue; a
-// broad tree overflows it, and sweeping over the bits is cheap then.
+// Memory limits. A long chain of objects passes through the queue one at a time. A broad tree
+// overflows it, but then sweeping the bitmaps is cheap.
 const (
 	maxQueue  = 1 << 15
-	MarkBatch = 1 << 15 // objects whose records are read in the order of the file
+	MarkBatch = 1 << 15 // MarkBatch is the most objects that Next returns.
 )
 
 // NewMarks returns marks for the objects of x, with none of them marked.
@@ -58,14 +58,14 @@ func (m *Marks) Has(oid storage.OID) bool {
 	return p != nil && p.reached[uint8(oid)/64]&(1<<(uint8(oid)%64)) != 0
 }
 
-// Add marks an object, from the goroutine that owns m.
+// Add marks oid, if the index has it.
 func (m *Marks) Add(oid storage.OID) {
 	v := Marker{marks: m}
 	v.Mark(oid)
 	m.Merge(&v)
 }
 
-// AddAllBut marks all objects but those in garbage, with nothing to follow.
+// AddAllBut marks all objects except garbage, without queuing them.
 func (m *Marks) AddAllBut(garbage []storage.OID) {
 	for _, p := range m.pages {
 		p.reached = p.present
@@ -77,7 +77,7 @@ func (m *Marks) AddAllBut(garbage []storage.OID) {
 	}
 }
 
-// Unmarked returns the objects that are not marked, in order.
+// Unmarked returns the objects that are neither marked nor in spare, in order.
 func (m *Marks) Unmarked(spare map[storage.OID]bool) (oids []storage.OID) {
 	for _, key := range m.keys {
 		p := m.pages[key]
@@ -93,7 +93,7 @@ func (m *Marks) Unmarked(spare map[storage.OID]bool) (oids []storage.OID) {
 	return oids
 }
 
-// Merge takes over what a marker has found.
+// Merge queues the objects that v has marked, and resets v.
 func (m *Marks) Merge(v *Marker) {
 	room := maxQueue - len(m.queue)
 	if len(v.queue) > room || v.overflow {
@@ -104,8 +104,8 @@ func (m *Marks) Merge(v *Marker) {
 	v.queue, v.overflow, v.marked = v.queue[:0], false, 0
 }
 
-// Next appends up to MarkBatch objects that are marked and were not followed yet,
-// with their places in the index.
+// Next appends up to MarkBatch marked objects that it has not returned before, with their positions
+// in x.
 func (m *Marks) Next(batch []Entry, x *Index) []Entry {
 	if len(m.queue) == 0 && m.overflow {
 		m.sweep()
@@ -114,7 +114,7 @@ func (m *Marks) Next(batch []Entry, x *Index) []Entry {
 	for _, oid := range m.queue[n:] {
 		p, bit := m.pages[uint64(oid)>>pageBits], uint64(1)<<(uint8(oid)%64)
 		if p.followed[uint8(oid)/64]&bit != 0 {
-			continue // a sweep had found it before
+			continue // already found by a sweep
 		}
 		p.followed[uint8(oid)/64] |= bit
 		batch = append(batch, Entry{oid, x.Get(oid)})
@@ -123,7 +123,7 @@ func (m *Marks) Next(batch []Entry, x *Index) []Entry {
 	return batch
 }
 
-// sweep fills queue from the bits.
+// sweep refills the queue from the bitmaps.
 func (m *Marks) sweep() {
 	m.overflow = false
 	for _, key := range m.keys {
@@ -146,7 +146,7 @@ func (m *Marks) Len() int { return m.count }
 // Pending reports whether Next may have more objects to return.
 func (m *Marks) Pending() bool { return len(m.queue) > 0 || m.overflow }
 
-// CloneFollowed returns a copy of m in which nothing is left to follow.
+// CloneFollowed returns a copy of m in which all marked objects count as followed.
 func (m *Marks) CloneFollowed() *Marks {
 	c := &Marks{pages: make(map[uint64]*markPage, len(m.pages)), keys: m.keys, count: m.count}
 	for key, p := range m.pages {
@@ -155,7 +155,7 @@ func (m *Marks) CloneFollowed() *Marks {
 	return c
 }
 
-// AddLeaf marks an object, if the index has it, with nothing to follow.
+// AddLeaf marks oid, if the index has it, and keeps Next from returning it.
 func (m *Marks) AddLeaf(oid storage.OID) {
 	if p := m.pages[uint64(oid)>>pageBits]; p != nil {
 		word, bit := uint8(oid)/64, uint64(1)<<(uint8(oid)%64)&p.present[uint8(oid)/64]
@@ -164,13 +164,13 @@ func (m *Marks) AddLeaf(oid storage.OID) {
 	}
 }
 
-// AddedSince returns, in order, the objects that are marked, or in also, and not in earlier, a
-// copy of m as it was once.
+// AddedSince returns, in order, the objects that are marked or in also, but are not marked in
+// earlier, which is an older copy of m.
 func (m *Marks) AddedSince(earlier *Marks, also map[storage.OID]bool) []storage.OID {
 	more := &Marks{pages: make(map[uint64]*markPage), keys: m.keys}
 	for key, p := range m.pages {
 		e := &markPage{reached: earlier.pages[key].reached}
-		for word := range p.present { // unreached returns what is present and not reached
+		for word := range p.present { // Unmarked returns what is present and not reached
 			e.present[word] = p.reached[word] &^ e.reached[word]
 		}
 		more.pages[key] = e
@@ -183,7 +183,7 @@ func (m *Marks) AddedSince(earlier *Marks, also map[storage.OID]bool) []storage.
 	return more.Unmarked(nil)
 }
 
-// Retain forgets the objects that are not reachable.
+// Retain removes the objects that are not marked in m.
 func (x *Index) Retain(m *Marks) {
 	x.count = 0
 	for key, p := range x.pages {
@@ -225,7 +225,7 @@ func (v *Marker) Mark(oid storage.OID) {
 	if v.near == nil || v.nearKey != key {
 		p := v.marks.pages[key]
 		if p == nil {
-			return // dangling, or not there yet at the pack time
+			return // dangling, or created after the pack time
 		}
 		v.near, v.nearKey = p, key
 	}

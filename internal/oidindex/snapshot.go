@@ -5,14 +5,13 @@ import "github.com/zeoraid/raidstorage/storage"
 // maxChanges bounds the memory of a snapshot to about 64 MB.
 const maxChanges = 1 << 20
 
-// changes is where the objects were that have changed since it was made, so that the
-// index as it was then can be read while it changes. The storage's mu guards it.
+// changes holds the old positions of the objects that have changed since a snapshot began.
 type changes struct {
-	before map[storage.OID]int64 // 0 for those that were not there
-	lost   bool                  // whether there were too many, or an object was removed
+	before map[storage.OID]int64 // 0 for objects that did not exist
+	lost   bool                  // whether too many objects changed, or one was removed
 }
 
-// record keeps where oid was, unless it has changed before.
+// record saves the old position of oid, unless it has changed before.
 func (c *changes) record(oid storage.OID, before int64) {
 	if _, again := c.before[oid]; again || c.lost {
 		return

@@ -9,17 +9,17 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// sparse holds the positions of oids that have few neighbours, in oid order: about 16
-// bytes for each, where a page for itself would take 150. All oids of one page are in
-// one chunk.
+// sparse holds the positions of isolated oids in oid order. It needs about 16 bytes per oid, where
+// a separate page would need 150. All oids of one page are in the same chunk.
 type sparse struct {
-	firsts []uint64 // for each chunk the first page that belongs there; the first is 0
-	chunks [][]byte // of sparseEntry bytes for each oid: oid and position, big-endian
+	firsts []uint64 // first page of each chunk; firsts[0] is 0
+	chunks [][]byte // sparseEntry bytes per oid: oid and position, big-endian
 }
 
 const (
 	sparseEntry = 8 + posBytes
-	// chunkEntries bounds what an insertion moves. A chunk has at most minPage more.
+	// chunkEntries bounds the entries that an insertion moves. A chunk exceeds it by at most
+	// minPage.
 	chunkEntries = 512
 )
 
@@ -29,7 +29,7 @@ func sparseOID(chunk []byte, i int) storage.OID {
 
 func sparsePos(chunk []byte, i int) int64 { return getPos(chunk[i*sparseEntry+8:]) }
 
-// find returns in which chunk oid is or would be, where there, and whether it is.
+// find returns the chunk and index at which oid is or would be, and whether it is present.
 func (s *sparse) find(oid storage.OID) (c, i int, ok bool) {
 	if len(s.chunks) == 0 {
 		return 0, 0, false
@@ -52,7 +52,7 @@ func (s *sparse) get(oid storage.OID) int64 {
 	return 0
 }
 
-// set returns whether oid was new, and how many oids of its page there are now.
+// set sets the position of oid. It returns whether oid is new, and the number of oids in its page.
 func (s *sparse) set(oid storage.OID, pos int64) (added bool, ofPage int) {
 	if len(s.chunks) == 0 {
 		s.firsts, s.chunks = []uint64{0}, [][]byte{nil}
@@ -66,7 +66,7 @@ func (s *sparse) set(oid storage.OID, pos int64) (added bool, ofPage int) {
 	return !ok, to - from
 }
 
-// page returns from which entry to which before the i-th they are of the same page.
+// page returns the half-open range of the entries of chunk c that share the page of entry i.
 func (s *sparse) page(c, i int) (from, to int) {
 	chunk := s.chunks[c]
 	n, page := len(chunk)/sparseEntry, sparseOID(chunk, i)>>pageBits
@@ -77,7 +77,7 @@ func (s *sparse) page(c, i int) (from, to int) {
 	return from, to
 }
 
-// insert makes room for oid at entry i of chunk c, and returns where that is then.
+// insert inserts oid at entry i of chunk c, and returns its location after a possible split.
 func (s *sparse) insert(c, i int, oid storage.OID) (int, int) {
 	if n := len(s.chunks[c]) / sparseEntry; n >= chunkEntries {
 		at := s.boundary(c, i, oid)
@@ -91,7 +91,7 @@ func (s *sparse) insert(c, i int, oid storage.OID) (int, int) {
 	old := s.chunks[c]
 	chunk, at := old, i*sparseEntry
 	if cap(old)-len(old) < sparseEntry {
-		// Little slack: there may be many chunks.
+		// Leave little slack, because there may be many chunks.
 		chunk = append(make([]byte, 0, len(old)+max(len(old)/8, 2*sparseEntry)), old[:at]...)
 	}
 	chunk = chunk[:len(old)+sparseEntry]
@@ -101,20 +101,20 @@ func (s *sparse) insert(c, i int, oid storage.OID) (int, int) {
 	return c, i
 }
 
-// boundary returns at which entry a full chunk is split, between two pages, to insert
-// oid at i: in the middle, or at its end if oid comes behind it. 0 is never one.
+// boundary returns the page boundary at which a full chunk is split to insert oid at i: the middle,
+// or the end if oid belongs to a later page. The result 0 means that there is none.
 func (s *sparse) boundary(c, i int, oid storage.OID) int {
 	chunk := s.chunks[c]
 	n := len(chunk) / sparseEntry
 	if i == n && sparseOID(chunk, n-1)>>pageBits != oid>>pageBits {
-		return n // as oids that come in order always do
+		return n // the usual case for ascending oids
 	}
 	from, _ := s.page(c, n/2)
 	return from
 }
 
-// split moves the entries of chunk c from at on into a chunk behind it; oid, if they
-// are none, is going to be its first.
+// split moves the entries of chunk c, starting with entry at, to a new chunk after it. If there are
+// none, oid will be the new chunk's first entry.
 func (s *sparse) split(c, at int, oid storage.OID) {
 	chunk := s.chunks[c]
 	if at < len(chunk)/sparseEntry {
@@ -125,8 +125,7 @@ func (s *sparse) split(c, at int, oid storage.OID) {
 	s.chunks[c] = slices.Clone(chunk[:at*sparseEntry])
 }
 
-// take removes the entries of the page that oid, which is there, belongs to, and
-// yields them.
+// take removes and yields the entries of the page of oid, which must be present.
 func (s *sparse) take(oid storage.OID, yield func(storage.OID, int64)) {
 	c, i, _ := s.find(oid)
 	from, to := s.page(c, i)
@@ -136,7 +135,7 @@ func (s *sparse) take(oid storage.OID, yield func(storage.OID, int64)) {
 	s.chunks[c] = slices.Delete(s.chunks[c], from*sparseEntry, to*sparseEntry)
 }
 
-// remove forgets oid, and returns whether it was there.
+// remove removes oid and reports whether it was present.
 func (s *sparse) remove(oid storage.OID) bool {
 	c, i, ok := s.find(oid)
 	if ok {
@@ -158,7 +157,7 @@ func (s *sparse) all() iter.Seq[storage.OID] {
 	}
 }
 
-// filter forgets the oids that keep does not name, and returns how many stay.
+// filter removes the oids for which keep returns false, and returns the number of remaining ones.
 func (s *sparse) filter(keep func(storage.OID) bool) (n int) {
 	for c, chunk := range s.chunks {
 		kept := 0
@@ -174,7 +173,7 @@ func (s *sparse) filter(keep func(storage.OID) bool) (n int) {
 	return n
 }
 
-// sparseCursor walks through the entries in order.
+// sparseCursor iterates over the entries in order.
 type sparseCursor struct {
 	s    *sparse
 	c, i int
@@ -186,7 +185,7 @@ func (s *sparse) from(first storage.OID) sparseCursor {
 	return sparseCursor{s, c, i}
 }
 
-// next returns the next entry with an oid of a page before limit, and goes on.
+// next returns the next entry and advances, provided that the entry's page is before limit.
 func (k *sparseCursor) next(limit uint64) (Entry, bool) {
 	for k.c < len(k.s.chunks) && k.i*sparseEntry >= len(k.s.chunks[k.c]) {
 		k.c, k.i = k.c+1, 0

@@ -8,7 +8,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Lock refuses: without a lock that Python respects two writers could meet.
+// Lock always fails on this platform. Without a lock that Python respects, two processes could
+// write the same file.
 func Lock(*os.File) error {
 	return &storage.UnsupportedError{Capability: "file locking"}
 }

@@ -7,7 +7,7 @@ import (
 	"os"
 )
 
-// Map is not for this system: all reads are system calls.
+// Map returns errors.ErrUnsupported on this platform.
 func Map(*os.File, int64) ([]byte, error) { return nil, errors.ErrUnsupported }
 
 // Unmap does nothing on this platform.

@@ -8,9 +8,8 @@ import (
 	"syscall"
 )
 
-// Map maps size bytes of f for reading, beyond the end of the file too: what is
-// written there later shows in the mapping. These systems keep one copy of a file
-// in memory, so that a mapping always shows what WriteAt has written.
+// Map maps size bytes of f for reading. The mapping may extend beyond the end of the file. These
+// platforms have a unified page cache, so it always reflects later writes.
 func Map(f *os.File, size int64) ([]byte, error) {
 	if size > math.MaxInt {
 		return nil, syscall.ENOMEM // a 32-bit system

@@ -12,7 +12,7 @@ import (
 	"syscall"
 )
 
-// SyncParent makes the names in path's directory durable.
+// SyncParent fsyncs the directory that contains path.
 func SyncParent(path string) error {
 	dir, err := os.Open(filepath.Dir(path))
 	if err != nil {
@@ -22,9 +22,9 @@ func SyncParent(path string) error {
 	return errors.Join(IgnoreUnsupportedSync(err), dir.Close())
 }
 
-// CreateLike makes a file, with flags besides os.O_CREATE, that may be read and written by
-// whom the one at like may be, and belongs to its owner: what a pack or a tool run by root
-// leaves must not keep the server out. If there is none at like, it is for its owner alone.
+// CreateLike opens path with flags and os.O_CREATE. A new file gets the owner and permissions of
+// the file at like, so that a tool run as root does not lock the server out. If like does not
+// exist, only the owner has access.
 func CreateLike(path string, flags int, like string) (*os.File, error) {
 	const private = 0o600
 	info, err := os.Stat(like)
@@ -38,13 +38,14 @@ func CreateLike(path string, flags int, like string) (*os.File, error) {
 		return f, err
 	}
 	if err := f.Chmod(mode); err != nil && !IsDenied(err) {
-		_ = f.Close() // it is empty
+		_ = f.Close() // nothing was written
 		return nil, err
 	}
 	return f, ChownLike(path, info)
 }
 
-// RealPath returns the path of the file that path names, which may be a symbolic link.
+// RealPath resolves path if it is a symbolic link. It returns path unchanged otherwise, or on an
+// error.
 func RealPath(path string) string {
 	info, err := os.Lstat(path)
 	if err != nil || info.Mode()&fs.ModeSymlink == 0 {
@@ -57,8 +58,8 @@ func RealPath(path string) string {
 	return real
 }
 
-// IsFull tells whether a write failed for want of space only: nothing is wrong then
-// with what was written before, and the next transaction may fit.
+// IsFull reports whether a write failed only for lack of space. Earlier writes are then intact, and
+// a later one may succeed.
 func IsFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EFBIG)
 }
@@ -82,7 +83,7 @@ func ShortRead(err error) error {
 	return err
 }
 
-// ReadFull reads exactly len(b) bytes at off; less is an error.
+// ReadFull reads exactly len(b) bytes at offset off, or returns an error.
 func ReadFull(r io.ReaderAt, b []byte, off int64) error {
 	n, err := r.ReadAt(b, off)
 	if n == len(b) {

@@ -9,14 +9,15 @@ import (
 	"syscall"
 )
 
-// ChownLike gives what is at path the owner and group of like, if this process is root's, or else the group, if it may.
+// ChownLike gives the file at path the owner and group of like. A process that is not root changes
+// only the group, if it is permitted to.
 func ChownLike(path string, like fs.FileInfo) error {
 	st, ok := like.Sys().(*syscall.Stat_t)
 	if !ok || st.Uid == 0 && st.Gid == 0 {
 		return nil
 	}
 	if os.Geteuid() != 0 {
-		_ = os.Lchown(path, -1, int(st.Gid)) // only if the user belongs to it
+		_ = os.Lchown(path, -1, int(st.Gid)) // fails unless the user is in the group
 		return nil
 	}
 	if err := os.Lchown(path, int(st.Uid), int(st.Gid)); err != nil && !IsDenied(err) {
@@ -32,7 +33,8 @@ func SameDevice(a, b fs.FileInfo) bool {
 	return !okX || !okY || x.Dev == y.Dev
 }
 
-// IsDenied tells whether the file system knows no such permissions, or keeps root out.
+// IsDenied reports whether err means that the file system does not support or permit an operation,
+// as with root squashing.
 func IsDenied(err error) bool {
 	return errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.ENOTSUP) || errors.Is(err, syscall.EROFS)
 }

@@ -10,10 +10,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ReadUncached returns the first bytes of the file at path, from the disk if the file system
-// can do so: the cache has them even if the disk is gone.
+// ReadUncached returns the first size bytes of the file at path, at most 4096. It bypasses the page
+// cache if the file system allows it, because the cache survives the loss of the disk.
 func ReadUncached(path string, size int) ([]byte, error) {
-	const block = 4096 // what direct reads must be aligned to
+	const block = 4096 // alignment of direct reads
 	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_DIRECT, 0)
 	if errors.Is(err, syscall.EINVAL) {
 		return readPrefix(path, size)
@@ -21,12 +21,12 @@ func ReadUncached(path string, size int) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer func() { _ = f.Close() }() // it was only read
+	defer func() { _ = f.Close() }() // only read
 	b, err := syscall.Mmap(-1, 0, block, syscall.PROT_READ|syscall.PROT_WRITE, syscall.MAP_ANON|syscall.MAP_PRIVATE)
 	if err != nil {
 		return nil, os.NewSyscallError("mmap", err)
 	}
-	defer func() { _ = syscall.Munmap(b) }() // memory only
+	defer func() { _ = syscall.Munmap(b) }() // anonymous memory
 	n, err := f.ReadAt(b, 0)
 	if errors.Is(err, syscall.EINVAL) {
 		return readPrefix(path, size)
@@ -56,7 +56,8 @@ func refusesWrites(path string, open func(string, int, os.FileMode) (*os.File, e
 	return errors.Is(err, syscall.EROFS)
 }
 
-// Identity tells a file from another one, and when anything about it was changed.
+// Identity returns a string with the file's device, inode and change time, for detecting that a
+// file was replaced or modified.
 func Identity(info fs.FileInfo) string {
 	st, ok := info.Sys().(*syscall.Stat_t)
 	if !ok {

@@ -14,7 +14,7 @@ func ReadUncached(path string, size int) ([]byte, error) { return readPrefix(pat
 // OnReadOnlyDisk always reports false on this platform.
 func OnReadOnlyDisk(string) bool { return false }
 
-// Identity would tell a file from another one.
+// Identity returns "" on this platform.
 func Identity(fs.FileInfo) string { return "" }
 
 // ReadCached always reports false, because any read may wait for the disk on this platform.

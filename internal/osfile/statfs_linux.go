@@ -2,7 +2,7 @@ package osfile
 
 import "syscall"
 
-// blockSize is what blocks are counted in: some file systems have another size for transfers.
+// blockSize returns the unit of the block counts, which may differ from the transfer size.
 func blockSize(st *syscall.Statfs_t) int64 {
 	if st.Frsize > 0 {
 		return int64(st.Frsize)

@@ -4,14 +4,14 @@ package osfile
 
 import "syscall"
 
-// DiskSpace returns the bytes that are free to any user on the disk of path, and those that
-// it has in all.
+// DiskSpace returns the bytes available to unprivileged users on the file system of path, and its
+// total size.
 func DiskSpace(path string) (free, disk int64, err error) {
 	var st syscall.Statfs_t
 	if err := syscall.Statfs(path, &st); err != nil {
 		return 0, 0, err
 	}
-	// Bavail is below 0 on BSD where only root has room left.
+	// On BSD, Bavail is negative when only root's reserve is left.
 	return max(0, int64(st.Bavail)) * blockSize(&st), int64(st.Blocks) * blockSize(&st), nil
 }
 

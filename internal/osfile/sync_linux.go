@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Datasync makes the file's data and length durable, but not its times: flipping
-// a status byte costs no journal commit of the file system that way.
+// Datasync makes the file's data and length durable, but not its timestamps, so that overwriting a
+// status byte needs no journal commit in the file system.
 func Datasync(f *os.File) error {
 	for {
 		err := syscall.Fdatasync(int(f.Fd()))
@@ -20,7 +20,7 @@ func Datasync(f *os.File) error {
 	}
 }
 
-// IgnoreUnsupportedSync drops the error of file systems that sync no directories.
+// IgnoreUnsupportedSync drops the error of a file system that cannot fsync directories.
 func IgnoreUnsupportedSync(err error) error {
 	if errors.Is(err, syscall.EINVAL) {
 		return nil
@@ -28,17 +28,18 @@ func IgnoreUnsupportedSync(err error) error {
 	return err
 }
 
-// Syncer makes a file durable as Datasync does, while the kernel and no thread of ours waits for
-// the disk. For Go a thread in fdatasync has a processor, for a while at least: on a machine with
-// two, a sync of two files holds up whatever else could be done meanwhile.
+// Syncer performs Datasync without blocking a thread. A thread in fdatasync holds on to a Go
+// processor for a while, so on a machine with two processors, syncing two files stalls all other
+// work.
 //
-// It uses the kernel's older asynchronous calls (io_submit), since many containers forbid io_uring.
-// Where the kernel or the file system has none, Datasync does it. It is for one goroutine at a time.
+// Syncer uses Linux AIO (io_submit), because many containers forbid io_uring. It falls back to
+// Datasync if the kernel or file system lacks support. The zero value is ready to use. It is not
+// safe for concurrent use.
 type Syncer struct {
 	tried   bool     // whether open was called
-	queue   uintptr  // the kernel's, for one call; 0 if there is none
-	event   *os.File // an eventfd, which can be read once the call has ended
-	eventFD uint32   // the descriptor of ended
+	queue   uintptr  // AIO context for one request; 0 if there is none
+	event   *os.File // eventfd that becomes readable when the request completes
+	eventFD uint32   // descriptor of event
 }
 
 // iocb is a struct iocb of linux/aio_abi.h.
@@ -77,13 +78,13 @@ func (s *Syncer) Sync(f *os.File) error {
 	}
 	call := &iocb{opcode: ioFdatasync, fd: uint32(f.Fd()), flags: ioFlagEventFD, eventFD: s.eventFD}
 	if n, _, _ := unix.Syscall(unix.SYS_IO_SUBMIT, s.queue, 1, uintptr(unsafe.Pointer(&call))); n != 1 {
-		s.Close() // the file system cannot
+		s.Close() // the file system does not support it
 		return Datasync(f)
 	}
 	return os.NewSyscallError("fdatasync", s.wait())
 }
 
-// wait returns what became of the call that was submitted.
+// wait waits for the submitted request and returns its result.
 func (s *Syncer) wait() error {
 	var count [8]byte
 	if _, err := s.event.Read(count[:]); err != nil {
@@ -115,12 +116,12 @@ func (s *Syncer) open() {
 	}
 }
 
-// close frees what the Syncer has. It takes the kernel some milliseconds.
+// Close releases the AIO context, which takes the kernel a few milliseconds.
 func (s *Syncer) Close() {
 	if s.queue == 0 {
 		return
 	}
-	_, _, _ = unix.Syscall(unix.SYS_IO_DESTROY, s.queue, 0, 0) // nothing is in it
+	_, _, _ = unix.Syscall(unix.SYS_IO_DESTROY, s.queue, 0, 0) // no request is pending
 	s.queue = 0
 	s.event.Close()
 }

@@ -10,7 +10,7 @@ import (
 // Datasync makes the file durable.
 func Datasync(f *os.File) error { return f.Sync() }
 
-// IgnoreUnsupportedSync drops the error of systems that sync no directories.
+// IgnoreUnsupportedSync drops the error of a directory fsync on Windows, which does not support it.
 func IgnoreUnsupportedSync(err error) error {
 	if runtime.GOOS == "windows" {
 		return nil
@@ -18,7 +18,7 @@ func IgnoreUnsupportedSync(err error) error {
 	return err
 }
 
-// Syncer makes a file durable.
+// Syncer calls Datasync, because this platform has no asynchronous fsync.
 type Syncer struct{}
 
 // Sync calls Datasync.

@@ -1,4 +1,4 @@
-// Package packtally adds up what a pack would drop, for storages that implement
+// Package packtally sums up the records that a pack would drop, for storages that implement
 // storage.PackEstimator.
 package packtally
 
@@ -10,20 +10,20 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// maxTracked bounds the classes that are told apart, as hostile records may each name
-// another one: about 2 MiB. What comes after so many goes to storage.PackClassOther.
+// maxTracked bounds the distinct classes to about 2 MiB, because hostile records can each name
+// another class. Further classes count as storage.PackClassOther.
 const maxTracked = 1 << 12
 
-// Tally adds up records. The zero value is empty. It is for one goroutine.
+// Tally sums up records. The zero value is empty. It is not safe for concurrent use.
 type Tally struct {
 	sum     storage.PackEstimate
 	classes map[string]*storage.PackClass
 	other   storage.PackClass
 }
 
-// Drop counts a record that goes. garbage tells that it is the last one of an object of
-// which nothing stays; size is that of its own data in bytes; record is its data, the
-// first pickleref.MaxClassPickle bytes are enough, nil if it has none.
+// Drop counts a dropped record. garbage is true if it is the last record of an object that is
+// dropped entirely. size is the length of the record's own data. record is the data, or nil for a
+// deletion; its first pickleref.MaxClassPickle bytes suffice.
 func (t *Tally) Drop(garbage bool, size int64, record []byte) {
 	class := t.class(record)
 	if garbage {
@@ -59,8 +59,7 @@ func (t *Tally) class(record []byte) *storage.PackClass {
 	return class
 }
 
-// Estimate returns the sums, for a pack to through by which the storage becomes smaller by
-// bytes.
+// Estimate returns the totals for a pack to through that shrinks the storage by the given bytes.
 func (t *Tally) Estimate(through storage.TID, bytes int64) storage.PackEstimate {
 	e := t.sum
 	e.Through, e.Bytes = through, bytes

@@ -1,15 +1,13 @@
-// Package seal has the checksum that a transaction of a FileStorage carries. The format
-// has no place for one. But the extension of a transaction is a pickled dictionary, and whoever
-// reads a pickle takes no notice of what follows its end: neither Python 2 nor Python 3 does. So
-// the extension is, on the disk,
+// Package seal encodes the checksum footer of a FileStorage transaction. The file format has no
+// field for a checksum. But a transaction's extension is a pickled dictionary, and both Python 2
+// and Python 3 ignore bytes after the end of a pickle. On disk, the extension therefore consists
+// of:
 //
-//	what the client gave     or an empty dictionary, if it gave nothing
-//	zeros                    see Extend
-//	mark 4, position 6, length 4, solid 6, sum 4, flags 1
+//	the client's extension   or an empty dictionary, if there was none
+//	zero padding             see Extend
+//	the footer               mark 4, position 6, length 4, durable end 6, sum 4, flags 1
 //
-// and the seal is its last line.
-//
-// Nobody but the file shows it: [Strip] removes it wherever an extension is handed on.
+// The footer exists only in the file: [Strip] removes it wherever an extension is passed on.
 package seal
 
 import (
@@ -21,44 +19,44 @@ const (
 	mark         = "\xf5RS"
 	statusPlain  = '1'
 	statusPacked = 'p'
-	copied       = 0x80 // added to the status
-	// Len is the length of a seal.
+	copied       = 0x80 // flag in the status byte
+	// Len is the length of a footer.
 	Len       = 4 + 6 + 4 + 6 + 4 + 1
 	sumOffset = 4 + 6 + 4 + 6
-	// PosOffset and PosLen are where a seal has the position. One of 0 makes it void.
+	// PosOffset and PosLen locate the position in a footer. A position of 0 voids the footer.
 	PosOffset, PosLen = 4, 6
-	// SumFromEnd is how far before the end of a header the sum begins.
+	// SumFromEnd is the distance from the start of the sum to the end of the footer.
 	SumFromEnd = Len - sumOffset
-	// sector is what a disk writes as a whole, or not at all.
+	// sector is the unit that a disk writes atomically.
 	sector = 512
-	// sectorSlack are the bytes behind a seal that are in its sector: a record has its tid there.
+	// sectorSlack is the number of bytes after a footer that share its sector. They include the
+	// first record's tid.
 	sectorSlack = 16
-	// MaxGrowth is how much longer than the client's an extension becomes at most.
+	// MaxGrowth is the most that Extend adds to an extension.
 	MaxGrowth = len(empty) + Len + sectorSlack + Len
 	empty     = "}." // the pickle of an empty dictionary
 
-	flagSeal  = 0x80 // no pickle ends with such a byte: the last one is "."
+	flagSeal  = 0x80 // no pickle ends with such a byte, because the last one is "."
 	flagEmpty = 0x40 // the client gave no extension
-	flagZeros = 0x3f // how many zeros there are
+	flagZeros = 0x3f // mask for the length of the padding
 )
 
-// Seal is what the checksum covers, and what was known when it was written. If the transaction lies
-// elsewhere, has another length, or has been packed since, then Python has packed the file, and
-// the seal tells nothing.
+// Seal is a decoded checksum footer. If the transaction's position, length or packed status differs
+// from the footer's, Python has packed the file and the footer no longer applies.
 type Seal struct {
-	Pos    int64  // where the transaction begins
-	Length uint32 // of the transaction, as its header has it; the low 32 bits
+	Pos    int64  // position of the transaction
+	Length uint32 // low 32 bits of the length in the transaction's header
 	Packed bool
-	// Copied says that the transaction came from another storage, or from an earlier state of the file, and
-	// may have been damaged there.
+	// Copied is true if the transaction came from another storage or an earlier state of the file,
+	// where it may already have been damaged.
 	Copied     bool
-	DurableEnd int64  // all before it in the file was finished and durable when the transaction was written
-	Sum        uint32 // of the transaction without its status and without the sum
+	DurableEnd int64  // end of the finished, durable prefix when the transaction was written
+	Sum        uint32 // CRC-32C of the transaction, excluding its status and this field
 }
 
-// Extend returns the extension with a seal whose sum is to come, see SetSum. The extension begins at
-// the position at of the file. The seal lies in one sector, together with the beginning of what
-// follows it: if the disk has lost it, that is lost, too, and the transaction is seen to be torn.
+// Extend returns the extension with the footer s appended; [Set] fills in the sum later. at is the
+// extension's offset in the file. Padding keeps the footer in one sector with the start of the
+// following data, so that if the sector is lost, the transaction is recognizably torn.
 func Extend(extension []byte, at int64, s Seal) []byte {
 	flags := byte(flagSeal)
 	b := make([]byte, 0, len(extension)+MaxGrowth)
@@ -78,7 +76,7 @@ func Extend(extension []byte, at int64, s Seal) []byte {
 	return b
 }
 
-// Set replaces the seal at the end of b.
+// Set replaces the footer at the end of b.
 func Set(b []byte, s Seal) {
 	to := b[len(b)-Len : len(b)-1 : len(b)-1]
 	status := byte(statusPlain)
@@ -97,7 +95,7 @@ func Set(b []byte, s Seal) {
 
 func uint48(n int64) []byte { return binary.BigEndian.AppendUint64(nil, uint64(n))[2:] }
 
-// Read returns the seal at the end of an extension, false if there is none.
+// Read returns the footer at the end of an extension, and whether there is one.
 func Read(extension []byte) (Seal, bool) {
 	b := extension[max(0, len(extension)-Len):]
 	if len(b) < Len || b[Len-1]&flagSeal == 0 {
@@ -124,7 +122,7 @@ func Strip(extension []byte) []byte {
 	zeros := int(flags & flagZeros)
 	rest := extension[:len(extension)-Len]
 	if len(rest) < zeros || len(bytes.Trim(rest[len(rest)-zeros:], "\x00")) > 0 {
-		return extension // not one of ours
+		return extension // not a footer
 	}
 	rest = rest[:len(rest)-zeros]
 	if flags&flagEmpty != 0 {

@@ -1,5 +1,5 @@
-// Package tempdir makes temporary files on the disks of members, of which one may hang or be full: what all others wait
-// for must not depend on it.
+// Package tempdir creates temporary files on the backends' disks. Any one disk may hang or be full,
+// so work that all backends wait for must not depend on it.
 package tempdir
 
 import (
@@ -13,16 +13,17 @@ import (
 )
 
 const (
-	// createTimeout is how long a disk may take to make a file.
+	// createTimeout bounds the time that a disk may take to create a file.
 	createTimeout = 5 * time.Second
-	// ampleFree is what a disk has free that is not passed over. How long the file will be is not known.
+	// ampleFree is the free space above which a disk is used without trying others. The size of the
+	// file is not known in advance.
 	ampleFree = 1 << 30
 )
 
-// Disks remembers which disks do not answer. The zero value is ready.
+// Disks remembers which disks are hung. The zero value is ready to use.
 type Disks struct {
 	mu   sync.Mutex
-	hung map[string]int // files that were not waited for any longer, by their directories
+	hung map[string]int // number of timed-out calls still running, by directory
 }
 
 // tempFile is a new file, or the result of a probe, with the free space and the size of its disk.
@@ -40,9 +41,10 @@ func (m tempFile) discard() {
 	_ = os.Remove(m.file.Name())
 }
 
-// Create makes a file in the first of dirs that can be used, as os.CreateTemp does: one whose disk is nearly full only if
-// all others are. The last element of a directory is made if it is missing. A disk that does not answer is waited for for
-// some seconds, and from then on not at all until it has answered.
+// Create creates a file like os.CreateTemp in the first usable directory of dirs. It uses a nearly
+// full disk only if all others are nearly full too. It creates the last element of a directory if
+// it is missing. A disk that does not respond within a few seconds is skipped until it has
+// responded.
 func (d *Disks) Create(dirs []string, pattern string) (*os.File, error) {
 	m, err := d.create(dirs, pattern, createIn)
 	return m.file, err
@@ -85,7 +87,7 @@ func createIn(dir, pattern string) (tempFile, error) {
 	return tempFile{file: f, free: free, size: size}, nil
 }
 
-// withTimeout returns what do makes in dir, if that does not take too long.
+// withTimeout runs do, which accesses dir, and abandons it after createTimeout.
 func (d *Disks) withTimeout(dir string, do func() (tempFile, error)) (tempFile, error) {
 	notResponding := fmt.Errorf("the disk of %s is not responding", dir)
 	if d.addHung(dir, 0) {
@@ -119,7 +121,7 @@ func (d *Disks) withTimeout(dir string, do func() (tempFile, error)) (tempFile, 
 	}
 }
 
-// addHung changes how many files a directory still owes, and tells whether it owes some.
+// addHung adds more to the number of timed-out calls in dir, and reports whether there are any.
 func (d *Disks) addHung(dir string, more int) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
