@@ -54,7 +54,7 @@ func starters() []string {
 		"config/temporary_storage.go openTemporary",                 // selfPacking.Close waits
 		"config/listen.go mergeListeners",                           // mergedListener.Close waits
 		"config/tempdir.go withDiskTimeout",                         // it ends when the disk answers
-		"internal/tempdir/tempdir.go inTime",                        // it ends when the disk answers
+		"internal/tempdir/tempdir.go withTimeout",                   // it ends when the disk answers
 		"monitor/monitor.go newMonitor",                             // Monitor.Close waits
 		"internal/loadgen/drive_linux.go drive",                     // waits itself
 		"internal/loadgen/drive_other.go drive",                     // waits itself
@@ -75,12 +75,12 @@ func starters() []string {
 		"zeoserver/load.go Loaded",                                  // conn.serve waits
 		"zeoserver/server.go Shutdown",                              // waits itself
 		"zeoserver/publish.go scheduleFlushLocked",                  // Server.Close waits
-		"filestorage/blob_sweep.go startSweeping",                   // Storage.Close waits
-		"filestorage/foretell.go isThere",                           // Storage.Close waits
-		"filestorage/indexsave.go askForSaveLocked",                 // Storage.Close waits
-		"filestorage/pack_mark.go follow",                           // waits itself
-		"filestorage/settle.go settleLocked",                        // Storage.Close waits
-		"filestorage/pack_out.go newPackOut",                        // packOut.stop waits; Pack always calls it
+		"filestorage/blob_pack.go startSweep",                       // Storage.Close waits
+		"filestorage/earlyvote.go ready",                            // Storage.Close waits
+		"filestorage/index.go requestSaveLocked",                    // Storage.Close waits
+		"filestorage/pack_scan.go trace",                            // waits itself
+		"filestorage/groupcommit.go scheduleFlushLocked",            // Storage.Close waits
+		"filestorage/pack_copy.go newPackWriter",                    // packWriter.stop waits; Pack always calls it
 	}
 }
 
