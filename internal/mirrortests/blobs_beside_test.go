@@ -315,11 +315,11 @@ func TestWhoServedWithoutBlobsGetsThemFromWhoComesBack(t *testing.T) {
 		}
 		d.cfg.AutoRecover, d.cfg.RetryMin, d.cfg.RetryMax = raidstorage.AutoRecoverOn, time.Second, time.Minute
 		m = mirrortest.Open(t, d.cfg)
-		time.Sleep(time.Hour) // simulated
+		time.Sleep(5 * d.cfg.RetryMax) // simulated
 		wantStates(t, m, "b1")
 		away.Store(false)
 		for range 2 {
-			time.Sleep(time.Hour) // simulated
+			time.Sleep(5 * d.cfg.RetryMax) // simulated
 			wantStates(t, m, "b1", "b2")
 			for i, tid := range tids {
 				wantBlob(t, d.storage("b1"), raidstorage.OID(20+i), tid)
@@ -354,10 +354,10 @@ func TestTheFirstComparisonWaitsForWhoIsAway(t *testing.T) {
 		wantStates(t, m, "b1", "b2")
 		away.Store(true)
 		d.faulty("b2").CutOff()
-		time.Sleep(time.Hour) // simulated
+		time.Sleep(5 * d.cfg.RetryMax) // simulated
 		wantStates(t, m, "b1")
 		away.Store(false)
-		time.Sleep(time.Hour) // simulated
+		time.Sleep(5 * d.cfg.RetryMax) // simulated
 		wantStates(t, m, "b1", "b2")
 		wantBlob(t, d.storage("b2"), 20, tids[0])
 	})

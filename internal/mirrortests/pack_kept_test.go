@@ -100,6 +100,7 @@ func TestAPackThatOthersDecideOtherwiseIsRefused(t *testing.T) {
 		}, 11, 1},
 	} {
 		t.Run(c.what, func(t *testing.T) {
+			t.Parallel()
 			mixed(t, func(t *testing.T, w *world) {
 				m := w.Start()
 				w.MustCommit(m, 0, storagetest.Pickled("root", 10))

@@ -42,12 +42,13 @@ func TestEmptyBackendGetsEverything(t *testing.T) {
 // Only what is missing is copied, with the tail compared and not the history.
 func TestRecoveryIsIncremental(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
+		skip := w.skippingClock()
 		m := w.Start()
 		w.Fill(m, 300)
 		if err := m.Disable(t.Context(), "b2", "test"); err != nil {
 			t.Fatal(err)
 		}
-		<-time.After(24 * time.Hour) // simulated: the history is a day old
+		skip(24 * time.Hour) // the history is a day old
 		w.Fill(m, 20)
 		source := w.Backend("b1")
 		before := count(source, storagetest.CallNext)
@@ -168,7 +169,7 @@ func TestDivergedBackendIsNamedWithTheFirstDifference(t *testing.T) {
 		if !ok || diverged.Backend != "b2" || diverged.Common != common || diverged.First != intruder {
 			t.Fatalf("got %v, want a *DivergedError of b2, common %v, first %v", err, common, intruder)
 		}
-		<-time.After(24 * time.Hour) // simulated: nothing is done about it by itself
+		<-time.After(time.Hour) // simulated: nothing is done about it by itself
 		if got, reason := mirrortest.State(m, "b2"); got != raidstorage.StateFailed || !strings.Contains(reason, intruder.String()) {
 			t.Errorf("b2 is %v (%s)", got, reason)
 		}
@@ -192,6 +193,7 @@ func mustLoad(t *testing.T, s raidstorage.Storage, oid raidstorage.OID) []byte {
 // A transaction of the history that differs is found only when asked for.
 func TestFullComparisonFindsAnOldDifference(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
+		skip := w.skippingClock()
 		m := w.Start()
 		w.Fill(m, 30)
 		if err := m.Disable(t.Context(), "b2", "test"); err != nil {
@@ -207,7 +209,7 @@ func TestFullComparisonFindsAnOldDifference(t *testing.T) {
 			storagetest.Transact(t, changed, meta, func(to raidstorage.Txn) error { return restoreAll(t.Context(), to, w, i) })
 		}
 		w.Disks[1] = changed
-		<-time.After(24 * time.Hour)
+		skip(24 * time.Hour)
 		w.Fill(m, 3)
 		err := m.RecoverWith(t.Context(), "b2", raidstorage.RecoverOptions{Full: true})
 		diverged, ok := errors.AsType[*raidstorage.DivergedError](err)
@@ -267,4 +269,12 @@ func TestRecoveryCopiesWhileCommitsGoOn(t *testing.T) {
 			t.Error(diff)
 		}
 	})
+}
+
+// skippingClock gives the mirror a clock that skip advances. Unlike simulated waiting, skipping
+// does not run the health checks of the time in between.
+func (w *world) skippingClock() (skip func(time.Duration)) {
+	var skipped atomic.Int64
+	w.Config.Clock = func() time.Time { return time.Now().Add(time.Duration(skipped.Load())) }
+	return func(d time.Duration) { skipped.Add(int64(d)) }
 }

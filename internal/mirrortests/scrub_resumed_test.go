@@ -3,6 +3,8 @@ package mirrortests
 import (
 	"context"
 	"errors"
+	"os"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -29,9 +31,12 @@ func TestAScrubThatGoesOnDoesNotSayThatBlobsAreBack(t *testing.T) {
 		}
 		m.Close()
 		d.cfg.AutoRecover, d.cfg.RetryMin, d.cfg.RetryMax = raidstorage.AutoRecoverOn, time.Second, time.Minute
-		d.cfg.Scrub = raidstorage.Scrub{Interval: 3 * time.Hour, BytesPerSecond: 100}
+		d.cfg.Scrub = raidstorage.Scrub{Interval: 10 * time.Minute, BytesPerSecond: 1000}
 		m = mirrortest.Open(t, d.cfg)
-		time.Sleep(3*time.Hour + 200*time.Second) // simulated: the scrub is past the blobs
+		time.Sleep(d.cfg.Scrub.Interval + 20*time.Second) // simulated
+		if p := scrub(t, m).Running; p == nil || p.TID <= tids[1] {
+			t.Fatalf("the scrub should be running and past the blobs, but is at %+v", p)
+		}
 		m.Close()
 		d.loseAllBlobs(0)
 		second, away := d.cfg.Backends[1].Open, new(atomic.Bool)
@@ -46,7 +51,7 @@ func TestAScrubThatGoesOnDoesNotSayThatBlobsAreBack(t *testing.T) {
 		time.Sleep(10 * time.Second) // simulated
 		wantStates(t, m, "b1")
 		away.Store(false)
-		time.Sleep(time.Hour) // simulated
+		time.Sleep(d.cfg.Scrub.Interval / 2) // simulated: the next periodic run is not due yet
 		wantStates(t, m, "b1", "b2")
 		for i, tid := range tids {
 			wantBlob(t, d.storage("b1"), raidstorage.OID(20+i), tid)
@@ -56,10 +61,10 @@ func TestAScrubThatGoesOnDoesNotSayThatBlobsAreBack(t *testing.T) {
 
 func TestAScrubThatWasSwitchedOffDoesNotGoOn(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
-		w.scrubbed(time.Hour, 1000)
+		w.scrubbed(time.Minute, 1000)
 		m := w.Start()
 		w.large(m, 200)
-		<-time.After(time.Hour + 50*time.Second)
+		<-time.After(time.Minute + 50*time.Second)
 		m.Close()
 		w.Config.Scrub = raidstorage.Scrub{}
 		w.Config.AutoRecover = raidstorage.AutoRecoverOff
@@ -97,7 +102,7 @@ func TestAFirstComparisonEnds(t *testing.T) {
 			return s, err
 		}
 		m = mirrortest.Open(t, d.cfg)
-		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Hour) // simulated
+		ctx, cancel := context.WithTimeout(t.Context(), 20*d.cfg.RetryMax) // simulated
 		defer cancel()
 		runs := 0
 		for e := range m.Watch(ctx) {
@@ -106,7 +111,37 @@ func TestAFirstComparisonEnds(t *testing.T) {
 			}
 		}
 		if runs < 1 || runs > 5 {
-			t.Errorf("it was compared %d times in three hours", runs)
+			t.Errorf("it was compared %d times in twenty minutes", runs)
+		}
+	})
+}
+
+func TestScrubKeepsItsFindingsAcrossACrash(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		w.scrubbed(time.Minute, 1000)
+		m := w.Start()
+		w.large(m, 200)
+		m.Close()
+		w.forge(1, 2, func(txn *storagetest.LogTransaction) { txn.Records[0].Data += " rotten" })
+		m = w.Start()
+		<-time.After(time.Minute + 100*time.Second) // simulated: the scrub has saved a checkpoint
+		synctest.Wait()
+		crashed := t.TempDir()
+		if err := os.CopyFS(crashed, os.DirFS(w.Config.StateDir)); err != nil {
+			t.Fatal(err)
+		}
+		m.Close()
+		w.Config.StateDir = crashed
+		m = w.Start()
+		synctest.Wait()
+		if p := scrub(t, m).Running; p == nil || p.Transactions < 10 {
+			t.Fatalf("after the crash the scrub is at %+v", p)
+		}
+		if report := scrubRuns(t, m, 1); report.Findings != 2 || len(report.Listed) != 2 {
+			t.Errorf("got %d findings, of which %d are listed; want 2 of each", report.Findings, len(report.Listed))
+		}
+		if !slices.ContainsFunc(m.Status().Warnings, func(w raidstorage.Warning) bool { return w.Kind == raidstorage.WarningDamage }) {
+			t.Error("there is no warning about the damage")
 		}
 	})
 }

@@ -54,16 +54,17 @@ func (w *world) large(m *raidstorage.Mirror, n int) {
 
 func TestScrubComparesAgainAndAgain(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
-		w.scrubbed(24*time.Hour, 0)
+		const interval = 10 * time.Minute
+		w.scrubbed(interval, 0)
 		m := w.Start()
 		w.large(m, 20)
 		synctest.Wait() // it has begun to wait for its time
-		if s := scrub(t, m); s.Running != nil || s.Next.IsZero() || s.Last != nil || s.Interval != 24*time.Hour || s.BytesPerSecond != 10<<20 {
+		if s := scrub(t, m); s.Running != nil || s.Next.IsZero() || s.Last != nil || s.Interval != interval || s.BytesPerSecond != 10<<20 {
 			t.Errorf("at first: %+v", s)
 		}
 		begun := time.Now()
 		first := scrubRuns(t, m, 1)
-		if took := time.Since(begun); took < 24*time.Hour || took > 25*time.Hour {
+		if took := time.Since(begun); took < interval || took > interval+10*time.Second {
 			t.Errorf("the first run ended after %v", took)
 		}
 		if first.Findings != 0 || first.Transactions != 20 || first.Objects != 7 || first.Bytes < 27*1000 || len(first.Backends) != 2 {
@@ -73,7 +74,7 @@ func TestScrubComparesAgainAndAgain(t *testing.T) {
 		if second := scrubRuns(t, m, 2); second.Transactions != 21 {
 			t.Errorf("the report is %+v", second)
 		}
-		if s := scrub(t, m); s.Bytes < 2*27*1000 || s.Findings != 0 || s.Running != nil || time.Until(s.Next) > 24*time.Hour {
+		if s := scrub(t, m); s.Bytes < 2*27*1000 || s.Findings != 0 || s.Running != nil || time.Until(s.Next) > interval {
 			t.Errorf("in the end: %+v", s)
 		}
 	})

@@ -136,29 +136,31 @@ func TestRepairOfAMissingBlobNeedsAMajorityWhileOneIsAway(t *testing.T) {
 // A blob that hangs costs its deadline and holds up no commit.
 func TestRepairOfBlobsHasADeadline(t *testing.T) {
 	t.Parallel()
-	d := newDisks(t, 3)
-	d.cfg.Timeouts.Read = 2 * time.Second
-	m := d.fill()
-	d.hurtBy(func() { d.rewriteBlob(1, "what the blob hXlds") })
-	n := 0
-	d.hurtBlobs("b1", func(ctx context.Context) error {
-		if n++; n != 4 { // the copy is made
-			return nil
-		}
-		for i := range raidstorage.OID(5) {
-			if _, err := mirrortest.Commit(m, 20+i, storagetest.Pickled("meanwhile")); err != nil {
-				t.Error(err)
+	synctest.Test(t, func(t *testing.T) {
+		d := newDisks(t, 3)
+		d.cfg.Timeouts.Read = 2 * time.Second
+		m := d.fill()
+		d.hurtBy(func() { d.rewriteBlob(1, "what the blob hXlds") })
+		n := 0
+		d.hurtBlobs("b1", func(ctx context.Context) error {
+			if n++; n != 4 { // the copy is made
+				return nil
 			}
+			for i := range raidstorage.OID(5) {
+				if _, err := mirrortest.Commit(m, 20+i, storagetest.Pickled("meanwhile")); err != nil {
+					t.Error(err)
+				}
+			}
+			<-ctx.Done()
+			return ctx.Err()
+		})
+		begun := time.Now()
+		report := d.repair()
+		if took := time.Since(begun); took > 20*time.Second || report.Repaired != 0 || !slices.Equal(report.Degraded, []string{"b2"}) || n != 4 {
+			t.Errorf("after %v and %d reads the report is %+v", took, n, report)
 		}
-		<-ctx.Done()
-		return ctx.Err()
+		d.wantDamaged("b2")
 	})
-	begun := time.Now()
-	report := d.repair()
-	if took := time.Since(begun); took > 20*time.Second || report.Repaired != 0 || !slices.Equal(report.Degraded, []string{"b2"}) || n != 4 {
-		t.Errorf("after %v and %d reads the report is %+v", took, n, report)
-	}
-	d.wantDamaged("b2")
 }
 
 // A verification gives up on records when many could not be judged, but not on blobs that are lost.

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
@@ -125,43 +126,45 @@ func TestRepairIsNotForReportsOnly(t *testing.T) {
 // backend was opened again it writes nothing any more.
 func TestRepairOfAnOldSessionWritesNothing(t *testing.T) {
 	t.Parallel()
-	d := newDisks(t, 3)
-	d.cfg.Timeouts.Vote, d.cfg.Timeouts.Open = 3*time.Second, 5*time.Second
-	m := d.fill()
-	d.rot(1, "another object", 3, "#")
-	old := d.faulty("b2")
-	old.Inject(storagetest.Fault{Call: storagetest.CallMend, Kind: storagetest.HangHard})
-	report := d.repair()
-	if report.Repaired != 0 || len(report.Listed) == 0 {
-		t.Errorf("the report is %+v", report)
-	}
-	if _, err := mirrortest.Commit(m, 9, storagetest.Pickled("it goes on")); err != nil {
-		t.Fatal(err)
-	}
-	hurt := d.all(1)
-	d.m.Close() // gives up the old session
-	second := mirrortest.Open(t, d.cfg)
-	old.Release()
-	if err := old.WaitIdle(t.Context(), storagetest.CallMend); err != nil {
-		t.Fatal(err)
-	}
-	mends := 0
-	for _, c := range old.Calls() {
-		if c.Call != storagetest.CallMend {
-			continue
+	synctest.Test(t, func(t *testing.T) {
+		d := newDisks(t, 3)
+		d.cfg.Timeouts.Vote, d.cfg.Timeouts.Open = 3*time.Second, 5*time.Second
+		m := d.fill()
+		d.rot(1, "another object", 3, "#")
+		old := d.faulty("b2")
+		old.Inject(storagetest.Fault{Call: storagetest.CallMend, Kind: storagetest.HangHard})
+		report := d.repair()
+		if report.Repaired != 0 || len(report.Listed) == 0 {
+			t.Errorf("the report is %+v", report)
 		}
-		mends++
-		if !errors.Is(c.Err, raidstorage.ErrClosed) {
-			t.Errorf("the old repair ended with %v", c.Err)
+		if _, err := mirrortest.Commit(m, 9, storagetest.Pickled("it goes on")); err != nil {
+			t.Fatal(err)
 		}
-	}
-	if mends == 0 {
-		t.Error("there was no old repair")
-	}
-	if !bytes.Equal(hurt[d.file(1)], d.all(1)[d.file(1)]) {
-		t.Error("the old repair has written")
-	}
-	second.Close()
+		hurt := d.all(1)
+		d.m.Close() // gives up the old session
+		second := mirrortest.Open(t, d.cfg)
+		old.Release()
+		if err := old.WaitIdle(t.Context(), storagetest.CallMend); err != nil {
+			t.Fatal(err)
+		}
+		mends := 0
+		for _, c := range old.Calls() {
+			if c.Call != storagetest.CallMend {
+				continue
+			}
+			mends++
+			if !errors.Is(c.Err, raidstorage.ErrClosed) {
+				t.Errorf("the old repair ended with %v", c.Err)
+			}
+		}
+		if mends == 0 {
+			t.Error("there was no old repair")
+		}
+		if !bytes.Equal(hurt[d.file(1)], d.all(1)[d.file(1)]) {
+			t.Error("the old repair has written")
+		}
+		second.Close()
+	})
 }
 
 // The scrub repairs while there are commits and packs, and they while it repairs.
