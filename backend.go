@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"runtime/debug"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -16,7 +18,7 @@ import (
 )
 
 // backend is one member while the mirror runs. Its supervisor goroutine (see
-// supervise.go) opens, recovers and closes its storage.
+// backend.go) opens, recovers and closes its storage.
 type backend struct {
 	m   *Mirror
 	cfg Backend
@@ -438,4 +440,420 @@ func condition(states []State, quorum int, stopped bool) Condition {
 		return Recovering
 	}
 	return Degraded
+}
+
+// supervised is the goroutine of one backend. It ends when the mirror closes or the
+// backend leaves it.
+func (b *backend) supervised(m *Mirror) func() {
+	return func() {
+		defer close(b.ended)
+		if b.replaces != nil {
+			<-b.replaces.ended // its waits have bounds
+			b.replaces = nil
+		}
+		b.supervise()
+		if b.hasLeft() {
+			b.close()
+		}
+	}
+}
+
+// supervise does, whatever the state of b, what leads out of it.
+//
+//	suspect     close the storage; take it out of the record, or, where the mirror
+//	            cannot do without it, open it again and see whether it is complete
+//	failed      open it and recover it, with growing pauses (AutoRecover)
+//	disabled    close it
+//	async       one step of following, see async.go
+//	spare       close it, or put it in the place of one that failed, see role.go
+//	in sync     settle what is in doubt, if anything is
+func (b *backend) supervise() {
+	m := b.m
+	attempts := m.newBackoff()
+	f := &follower{b: b}
+	for m.ctx.Err() == nil && !b.hasLeft() {
+		select {
+		case <-b.kick: // what it tells of is looked at now
+		default:
+		}
+		if b.retryNow.Swap(false) {
+			attempts.Shorten()
+		}
+		snap := b.snapshot()
+		if snap.role.Actual != RoleAsync {
+			*f = follower{b: b} // what it knew is not kept: others write there now
+		}
+		var err error
+		more := false
+		var again time.Duration
+		switch state := snap.state; {
+		case state != StateDisabled && snap.role.Actual == RoleAsync:
+			if !snap.parked {
+				more, err = f.step()
+			}
+		case state != StateDisabled && snap.role.Actual == RoleSpare:
+			again, err = b.spare()
+		case state == StateSuspect:
+			err = b.settleSuspect(attempts.Current() > 0)
+		case snap.recoversAutomatically():
+			if err = b.recover(m.ctx, RecoverOptions{}, entry{}); err != nil && !m.closing() {
+				m.cfg.Logger.Info("recovery failed", "backend", b.cfg.Name, "err", err)
+			}
+		case state == StateDisabled:
+			err = b.close()
+			b.release()
+			attempts.Reset()
+		case state == StateFailed && !snap.connected():
+			err = b.close()
+		case state == StateInSync:
+			err = m.doubts.settle()
+		}
+		if snap = b.snapshot(); err == nil && snap.role.Actual == RoleFull && (snap.state == StateSuspect || snap.recoversAutomatically()) {
+			attempts.Reset()
+			continue // it moved on to a state in which there is something to do
+		}
+		if err == nil {
+			attempts.Reset()
+		} else {
+			attempts.Next()
+		}
+		b.idle(f, max(attempts.Current(), again), more && err == nil)
+	}
+}
+
+// recoversAutomatically reports whether the backend has failed and needs no operator to recover.
+func (s snapshot) recoversAutomatically() bool {
+	return s.state == StateFailed && !s.parked && s.backend.m.cfg.AutoRecover == AutoRecoverOn
+}
+
+// Retry cancels the retry backoff of a failed backend, so that it is reopened and resynced now.
+// Call it when the cause of the failure is known to be gone. It does not wait, and it has no
+// effect on a backend that is unknown, in sync, disabled or waiting for an operator.
+func (m *Mirror) Retry(name string) {
+	if b := m.backendNamed(name); b != nil {
+		b.retryNow.Store(true)
+		b.wake()
+	}
+}
+
+// idle waits for something to do: a kick, a request, or the end of the pause. With more
+// it only looks for a request.
+func (b *backend) idle(f *follower, pause time.Duration, more bool) {
+	serve := func(r *recoverRequest) {
+		err := b.serve(r, f)
+		if b.snapshot().role.Actual != RoleAsync {
+			*f = follower{b: b} // before whoever asked can give it that role again
+		}
+		r.done <- err
+	}
+	if more {
+		select {
+		case r := <-b.requests:
+			serve(r)
+		default:
+		}
+		return
+	}
+	var after <-chan time.Time
+	if pause > 0 {
+		timer := time.NewTimer(pause)
+		defer timer.Stop()
+		after = timer.C
+	}
+	select {
+	case <-b.kick:
+	case <-after:
+	case r := <-b.requests:
+		serve(r)
+	case <-b.left:
+	case <-b.m.ctx.Done():
+	}
+}
+
+// close closes b's storage, if it is open.
+func (b *backend) close() error {
+	m := b.m
+	s := b.detach(false)
+	if s == nil {
+		return nil
+	}
+	if err := s.close(); err != nil {
+		m.cfg.Logger.Warn("backend was not closed properly", "backend", b.cfg.Name, "err", err)
+	}
+	return nil
+}
+
+// ensureOpen opens b's storage, a dead session's anew.
+func (b *backend) ensureOpen(ctx context.Context) (*session, error) {
+	snap := b.snapshot()
+	if snap.connected() {
+		return snap.session, nil
+	}
+	if err := b.close(); err != nil {
+		return nil, err
+	}
+	return b.connect(snap.record.expecting(ctx, b))
+}
+
+// connect opens the storage of b and makes it b's session. A failure becomes b's reason.
+func (b *backend) connect(ctx context.Context) (*session, error) {
+	s, err := b.open(ctx)
+	if err != nil {
+		b.setReason(err.Error())
+		return nil, err
+	}
+	if !b.attach(s, "") {
+		return nil, errors.Join(ErrClosed, s.close())
+	}
+	return s, nil
+}
+
+// settleSuspect brings a backend that failed while the record names it out of the
+// record, or back. reopen is false at the first attempt: first the others go on
+// without it, and a transaction that has voted there may end.
+func (b *backend) settleSuspect(reopen bool) error {
+	m := b.m
+	if reopen {
+		ctx, cancel := b.startTask(m.ctx, func(s backendState) bool { return s.state == StateSuspect })
+		if ctx == nil {
+			return nil
+		}
+		defer cancel()
+		if _, err := b.ensureOpen(ctx); err != nil {
+			return err
+		}
+	}
+	if err := m.pipeline.lock(m.ctx); err != nil {
+		return err
+	}
+	defer m.pipeline.unlock()
+	if b.snapshot().state != StateSuspect {
+		return nil // a commit dropped it meanwhile
+	}
+	return m.doubts.resolve(m.ctx)
+}
+
+// foreign is told of transactions that others made at a backend. It must not wait.
+func (s *session) foreign(inv Invalidation) {
+	if inv.TID <= s.m.view.Load().last || s.dead.Load() || s.b.snapshot().role.Actual != RoleFull {
+		return
+	}
+	s.m.doubts.foreign.Store(true)
+	s.b.wake()
+}
+
+// Signs of life. A member that is lost while nobody commits or reads would count as a
+// copy until somebody needs it, and one that comes back empty would not be noticed at
+// all. So each session has a goroutine that looks at it every few seconds:
+//
+//	Check      if the storage is a Checker: is it still what was opened?
+//	LastTID    is its last transaction the mirror's? A commit tells that as well
+//
+// It holds no lock, and no worker: a member that is busy answers late, and is not
+// disturbed. Who fails is dropped as by any other fault, with two exceptions. A slow answer
+// drops nobody if the others give no sign either: a slow copy is better than none. And the
+// last copy, unless it is Remote, is kept open: a file that was removed lives as long as it is
+// open, and what is at its path now is another one. That is told, and looked at again.
+
+const (
+	// checkEvery is how often a member is looked at.
+	checkEvery = 2 * time.Second
+	// checkWithin is how long a Check may take, which promises to take less. It is longer where
+	// commits wait longer, or a disk that stalls would be out for the check instead.
+	checkWithin = 10 * time.Second
+)
+
+// lookAfter is the goroutine of a session that looks for signs of life.
+func (s *session) lookAfter() {
+	ticker := time.NewTicker(checkEvery)
+	defer ticker.Stop()
+	commits := s.b.commits.Load()
+	for !s.dead.Load() {
+		select {
+		case <-ticker.C:
+		case <-s.quit:
+			return
+		case <-s.m.ctx.Done():
+			return
+		}
+		if !s.serves() {
+			continue
+		}
+		before := commits
+		commits = s.b.commits.Load()
+		err := s.checkUp()
+		if err == nil && commits == before {
+			err = s.checkEnd()
+		}
+		s.found(err)
+	}
+}
+
+// serves tells whether s is that of a member in sync.
+func (s *session) serves() bool { return slices.Contains(s.m.view.Load().sessions, s) }
+
+// probe makes a health check call to s, which may ignore its context. Unless patient is set, a
+// timeout is reported to found at once, but nothing more is asked until the call has returned.
+func probe[T any](s *session, op string, timeout time.Duration, patient bool, fn func(context.Context) (T, error)) (T, error) {
+	wrap := func(err error) error {
+		if errors.Is(err, context.DeadlineExceeded) {
+			err = fmt.Errorf("no heartbeat for %v: %w", timeout, err)
+		}
+		return &BackendError{Backend: s.b.cfg.Name, Op: op, Err: err}
+	}
+	return deadline.Call(s.m.ctx, deadline.Policy{Timeout: timeout}, func(ctx context.Context) (T, error) {
+		reported := make(chan struct{})
+		stop := context.AfterFunc(ctx, func() {
+			defer close(reported)
+			if !patient {
+				s.found(wrap(ctx.Err()))
+			}
+		})
+		value, err := fn(ctx)
+		if !stop() {
+			<-reported
+			err = ctx.Err()
+		}
+		if err != nil {
+			err = wrap(err)
+		}
+		return value, err
+	})
+}
+
+// checkUp asks s whether it still is what was opened, if it can tell.
+func (s *session) checkUp() error {
+	c, err := Can[Checker](s.storage)
+	if err != nil {
+		return nil
+	}
+	timeouts := s.m.tuned().Timeouts
+	within := max(checkWithin, silenceOf(max(timeouts.Vote, timeouts.Finish)))
+	_, err = probe(s, "check", within, false, func(ctx context.Context) (struct{}, error) { return struct{}{}, c.Check(ctx) })
+	return err
+}
+
+// checkEnd compares the last transaction of s with the mirror's.
+func (s *session) checkEnd() error {
+	m := s.m
+	seen := m.view.Load().last
+	patient := Supports(s.storage, reflect.TypeFor[Checker]()) // it has just said that it lives
+	last, err := probe(s, "last tid", m.tuned().Timeouts.Read, patient, s.storage.LastTID)
+	switch {
+	case patient && late(err):
+		return nil
+	case err != nil || s.dead.Load() || m.closing():
+		return err
+	case last < seen:
+		return &BackendError{Backend: s.b.cfg.Name, Op: "last tid",
+			Err: fmt.Errorf("log ends at %v, before the last acknowledged transaction %v: the backend lost transactions or holds a different database", last, seen)}
+	case len(m.pipeline.slot) > 0 || m.pipeline.youngest() != nil || m.doubts.open.Load():
+		return nil // one of ours may be under way
+	case last > m.view.Load().last: // read last: now it has all that were under way when s answered
+		m.doubts.foreign.Store(true)
+		s.b.wake()
+	}
+	return nil
+}
+
+// found does what follows from a look at s.
+func (s *session) found(err error) {
+	m := s.m
+	if m.closing() || err != nil && (Classify(err) != ClassFailure || errors.Is(err, ErrClosed)) {
+		return
+	}
+	busy := late(err) && !s.othersLive()
+	s.applyProbe(err, busy, s.remote == nil || late(err))
+}
+
+// othersLive tells whether another member in sync gives signs of life. If none does, that a call
+// is late is the load of this machine, or the network.
+func (s *session) othersLive() bool {
+	return slices.ContainsFunc(s.m.view.Load().sessions, func(o *session) bool {
+		return o != s && (o.remote == nil || time.Since(o.remote.Heard()) < limits.Silence)
+	})
+}
+
+// late tells whether err says that something took too long, and no more.
+func late(err error) bool {
+	timeout, ok := errors.AsType[interface {
+		error
+		Timeout() bool
+	}](err)
+	return ok && timeout.Timeout()
+}
+
+// Disable takes a backend out of service until [Mirror.Recover] is called for it, even
+// across restarts. The mirror makes no further calls to the backend and closes its storage.
+// Disable waits for the close for at most [Timeouts.Open], or until ctx is done. Commits
+// continue meanwhile.
+//
+// Disable returns an [*InvalidError] for an unknown name, and an [*UnavailableError] if
+// fewer than WriteQuorum backends would stay in sync. If commits have stopped because this
+// backend contradicts another, one remaining in-sync backend is enough.
+func (m *Mirror) Disable(ctx context.Context, name, reason string) error {
+	b := m.backendNamed(name)
+	if b == nil {
+		return &InvalidError{Op: "disable", Reason: fmt.Sprintf("unknown backend %q", name)}
+	}
+	if err := m.disable(ctx, b, reason); err != nil {
+		return err
+	}
+	b.awaitClosed(ctx)
+	return nil
+}
+
+func (m *Mirror) disable(ctx context.Context, b *backend, reason string) error {
+	name := b.cfg.Name
+	if err := m.pipeline.lock(ctx); err != nil {
+		return err
+	}
+	defer m.pipeline.unlock()
+	if b.hasLeft() {
+		return &InvalidError{Op: "disable", Reason: fmt.Sprintf("backend %q was removed", name)}
+	}
+	stopped := m.doubts.stopped.Load()
+	if m.doubts.unresolved != nil && stopped == nil {
+		if err := m.doubts.resolve(ctx); err != nil {
+			return err
+		}
+	}
+	next := m.ledger.current().next(m.now(), fmt.Sprintf("%s disabled: %s", name, reason))
+	next.InSync = withoutNames(next.InSync, name)
+	if !slices.Contains(next.Disabled, name) {
+		next.Disabled = append(next.Disabled, name)
+	}
+	// An operator who settles a contradiction chooses between copies.
+	quorum, settles := m.tuned().WriteQuorum, false
+	if stopped != nil {
+		if _, settles = stopped.Answers[name]; settles {
+			quorum = 1
+		}
+	}
+	if slices.Contains(m.ledger.current().InSync, name) {
+		if err := m.checkStaying(ctx, []*backend{b}, quorum); err != nil {
+			return err
+		}
+	}
+	if err := m.ledger.set(context.WithoutCancel(ctx), next); err != nil {
+		return err
+	}
+	b.becomeDisabled(reason, settles)
+	return nil
+}
+
+// awaitClosed waits until the supervisor of b, which was disabled, has closed its storage. One that
+// hangs is disabled all the same, and the supervisor tells of it.
+func (b *backend) awaitClosed(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, b.m.tuned().Timeouts.Open)
+	defer cancel()
+	released := b.snapshot().released
+	if released == nil {
+		return
+	}
+	select {
+	case <-released:
+	case <-b.ended:
+	case <-ctx.Done():
+	}
 }

@@ -9,9 +9,11 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/hashicorp/go-multierror"
 
+	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/health"
 	"github.com/zeoraid/raidstorage/internal/multi"
 	"github.com/zeoraid/raidstorage/internal/verify"
@@ -55,7 +57,7 @@ type Mirror struct {
 	committed atomic.Int64         // transactions that became visible here
 	turn      atomic.Uint64        // of round-robin reads
 	weighed   atomic.Int64         // bytes of those, while backends follow
-	taking    atomic.Int64         // bytes of blobs on their way to backends, see blob_take.go
+	taking    atomic.Int64         // bytes of blobs on their way to backends, see blob.go
 	packs     packCount            // changed with the commit slot held, or while none holds it that was foretold
 
 	exclusion exclusion // of packs, changes, recoveries and verifications
@@ -281,4 +283,60 @@ func newMirrorID() string {
 	var b [16]byte
 	rand.Read(b[:]) // never fails, by its documentation
 	return fmt.Sprintf("%x", b)
+}
+
+// newBackoff returns the configured backoff between attempts.
+func (m *Mirror) newBackoff() backoff.Backoff {
+	return backoff.Backoff{Min: m.cfg.RetryMin, Max: m.cfg.RetryMax}
+}
+
+// routines counts goroutines. Unlike a WaitGroup it may be asked to start one while,
+// or after, somebody waits for all.
+type routines struct {
+	mu      sync.Mutex // guards the fields below
+	running int
+	idle    chan struct{} // made by wait: closed when none runs, and none will
+}
+
+func (r *routines) start(f func()) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.idle != nil {
+		return false
+	}
+	r.running++
+	go func() {
+		defer r.end()
+		f()
+	}()
+	return true
+}
+
+func (r *routines) end() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.running--; r.running == 0 && r.idle != nil {
+		close(r.idle)
+	}
+}
+
+// wait tells whether all have ended within the timeout. None is started any more.
+func (r *routines) wait(timeout time.Duration) bool {
+	r.mu.Lock()
+	if r.idle == nil {
+		r.idle = make(chan struct{})
+		if r.running == 0 {
+			close(r.idle)
+		}
+	}
+	idle := r.idle
+	r.mu.Unlock()
+	timer := time.NewTimer(timeout)
+	defer timer.Stop()
+	select {
+	case <-idle:
+		return true
+	case <-timer.C:
+		return false
+	}
 }

@@ -1,9 +1,12 @@
 package raidstorage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"sync"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/compare"
@@ -16,7 +19,7 @@ import (
 //
 //	compare  find the last transaction that the target has in common with the
 //	         backends in sync, by content; roll back or refuse what it has after that
-//	         (recovery_rollback.go)
+//	         (recovery_align.go)
 //	copy     append what is missing, each transaction as it is, on condition that
 //	         the target still ends at its predecessor; round after round, as the
 //	         log grows meanwhile
@@ -344,4 +347,384 @@ func (s *session) measure(ctx context.Context, from, through TID) (size logSize,
 		size.unsized = size.unsized || txn.Size <= 0
 	}
 	return size, true
+}
+
+// requestRecovery asks b's supervisor and waits for its answer.
+func (b *backend) requestRecovery(ctx context.Context, r recoverRequest) error {
+	r.ctx, r.done = ctx, make(chan error, 1)
+	if r.promote {
+		b.interrupt(StateFollowing) // a step of replication may take long
+	}
+	select {
+	case b.requests <- &r:
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-b.left:
+		return &InvalidError{Op: r.op, Reason: fmt.Sprintf("backend %q was removed", b.cfg.Name)}
+	case <-b.m.ctx.Done():
+		return ErrClosed
+	}
+	select {
+	case err := <-r.done:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// recoverRequest asks a supervisor for a recovery.
+type recoverRequest struct {
+	op       string
+	promote  bool // to full
+	disabled int  // backend.disabled when it was asked for
+	ctx      context.Context
+	opts     RecoverOptions
+	done     chan error
+}
+
+// serve carries out a request, on the supervisor.
+func (b *backend) serve(r *recoverRequest, f *follower) error {
+	ctx, cancel := context.WithCancel(r.ctx)
+	defer cancel()
+	defer context.AfterFunc(b.m.ctx, cancel)()
+	if b.snapshot().state == StateSuspect {
+		if err := b.settleSuspect(true); err != nil {
+			return err
+		}
+	}
+	if b.snapshot().state == StateInSync {
+		if err := b.confirm(ctx); err != nil {
+			return err
+		}
+	}
+	snap := b.snapshot()
+	state, role := snap.state, snap.role.Actual
+	switch {
+	case state == StateInSync:
+		return nil
+	case role == RoleAsync && !r.promote:
+		return f.again(ctx, r)
+	case role == RoleSpare && !r.promote:
+		return b.standBy(ctx, r)
+	}
+	if state == StateDisabled {
+		if err := b.readmit(ctx, r); err != nil {
+			return err
+		}
+	}
+	return b.recover(ctx, r.opts, entry{promotes: role != RoleFull})
+}
+
+// confirm makes sure that b, which is in sync, holds the log that it is believed to hold. If
+// not it leaves the record, provided that others do.
+func (b *backend) confirm(ctx context.Context) error {
+	m := b.m
+	if err := m.pipeline.hold(ctx); err != nil {
+		return err
+	}
+	defer m.pipeline.unlock()
+	snap := b.snapshot()
+	s, last := snap.session, snap.view.last
+	if !snap.connected() {
+		return m.doubts.resolve(ctx)
+	}
+	reason, err := onWorker(ctx, m, "inspect", s, func(ctx context.Context) (string, error) {
+		end, err := s.timely.LastTID(ctx)
+		if err == nil && end != last {
+			return fmt.Sprintf("%s ends at %v, expected %v", s.storage.Name(), end, last), nil
+		}
+		if err != nil {
+			return "", err
+		}
+		return m.ledger.current().lacks(ctx, s.timely, m.ledger.current().Last)
+	})
+	if err == nil && reason == "" || ctx.Err() != nil {
+		return ctx.Err()
+	}
+	if reason != "" {
+		s.fault(errors.New(reason))
+	}
+	return m.doubts.resolve(ctx)
+}
+
+// readmit ends that b is disabled, now that an operator wants it back and it answers: a
+// restart that comes before it is in sync goes on with the recovery.
+func (b *backend) readmit(ctx context.Context, r *recoverRequest) error {
+	m := b.m
+	if err := m.exclusion.busy("recover " + b.cfg.Name); err != nil {
+		return err
+	}
+	opening, cancel := b.startTask(ctx, func(s backendState) bool { return s.disabled == r.disabled })
+	if opening == nil {
+		return b.overtaken(r)
+	}
+	defer cancel()
+	if _, err := b.ensureOpen(opening); err != nil {
+		return cmp.Or(b.overtaken(r), err)
+	}
+	return b.enable(ctx, r, b.becomeEnabled)
+}
+
+// overtaken returns an error if an operator has disabled b since r was made, or taken it out.
+func (b *backend) overtaken(r *recoverRequest) error {
+	if b.snapshot().disabled == r.disabled && !b.hasLeft() {
+		return nil
+	}
+	return &InvalidError{Op: r.op, Reason: fmt.Sprintf("backend %s was disabled or removed during the operation", b.cfg.Name)}
+}
+
+// enable takes out of the record that b is disabled, and gives it another state before
+// anybody else can change the record. An operator who has disabled it since it was asked
+// for wants something else.
+func (b *backend) enable(ctx context.Context, r *recoverRequest, transition func()) error {
+	m := b.m
+	if err := m.pipeline.hold(ctx); err != nil {
+		return err
+	}
+	defer m.pipeline.unlock()
+	if err := b.overtaken(r); err != nil {
+		return err
+	}
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	next := m.ledger.current().next(m.now(), b.cfg.Name+" re-enabled")
+	next.Disabled = withoutNames(next.Disabled, b.cfg.Name)
+	if err := m.ledger.set(context.WithoutCancel(ctx), next); err != nil {
+		return err
+	}
+	transition()
+	return nil
+}
+
+// RecoveryPhase is a phase of a resync.
+type RecoveryPhase string
+
+// The phases of a resync, in order.
+const (
+	PhaseCompare RecoveryPhase = "compare"
+	PhaseCopy    RecoveryPhase = "copy"
+	PhaseAlign   RecoveryPhase = "align"
+	PhaseJoin    RecoveryPhase = "join"
+)
+
+// RecoveryProgress describes the progress of a resync.
+type RecoveryProgress struct {
+	Backend string        `json:"backend"`
+	Phase   RecoveryPhase `json:"phase"`
+	Started time.Time     `json:"started"`
+	TID     TID           `json:"tid"`    // the last transaction copied
+	Target  TID           `json:"target"` // the last transaction to copy, as currently known
+	// Transactions and Bytes count the work done. TransactionsToDo and BytesToDo count the
+	// remaining work, and are -1 until it is known.
+	Transactions     int64 `json:"transactions"`
+	Bytes            int64 `json:"bytes"`
+	TransactionsToDo int64 `json:"transactions_to_do"`
+	BytesToDo        int64 `json:"bytes_to_do"`
+	// Rate is the copy rate in bytes per second, and Left is the estimated remaining time.
+	// They are 0 while unknown.
+	Rate float64       `json:"rate"`
+	Left time.Duration `json:"left_ns"`
+}
+
+// String describes the progress in one line.
+func (p *RecoveryProgress) String() string {
+	s := fmt.Sprintf("%s: %d transactions, %d bytes copied up to %v", p.Phase, p.Transactions, p.Bytes, p.TID)
+	if p.TransactionsToDo >= 0 {
+		s += fmt.Sprintf(", %d remaining", p.TransactionsToDo)
+	}
+	if p.Left > 0 {
+		s += fmt.Sprintf(", %v left", p.Left.Round(time.Second))
+	}
+	return s
+}
+
+// progressEvery is the shortest time between two progress events of a recovery.
+const progressEvery = 100 * time.Millisecond
+
+// progress updates what Status shows and tells watchers now and then.
+func (r *recovery) progress(always bool, update func(*RecoveryProgress)) {
+	now := r.m.now()
+	r.b.updateProgress(now, func(p *RecoveryProgress) bool {
+		update(p)
+		if seconds := now.Sub(p.Started).Seconds(); seconds > 0 {
+			p.Rate = float64(p.Bytes) / seconds
+			if p.Transactions > 0 && p.TransactionsToDo > 0 {
+				p.Left = time.Duration(seconds / float64(p.Transactions) * float64(p.TransactionsToDo) * float64(time.Second))
+			}
+		}
+		if !always && now.Sub(r.told) < progressEvery {
+			return false
+		}
+		r.told = now
+		return true
+	})
+}
+
+// join takes the target into the mirror, with the commit slot held: no commit of
+// this front-end is under way. joined is false if too much had to be copied first.
+func (r *recovery) join(ctx context.Context) (joined bool, err error) {
+	m := r.m
+	if err := m.canChange(ctx); err != nil {
+		return false, err
+	}
+	if err := m.pipeline.hold(ctx); err != nil {
+		return false, err
+	}
+	free := sync.OnceFunc(m.pipeline.unlock)
+	defer free()
+	last := m.view.Load().last
+	source, err := r.source()
+	if err != nil {
+		return false, err
+	}
+	left, err := onWorker(ctx, m, "count", source, func(ctx context.Context) (left int, err error) {
+		for _, err := range source.timely.Iterate(ctx, r.last+1, last) {
+			if left++; err != nil || left > limits.JoinLag {
+				return left, err
+			}
+		}
+		return left, nil
+	})
+	if err != nil || left > limits.JoinLag {
+		return false, err
+	}
+	r.progress(true, func(p *RecoveryProgress) { p.Phase, p.Target = PhaseJoin, last })
+	if err := r.announceHeld(ctx, last); err != nil {
+		return false, err
+	}
+	if inTime, err := r.copyLast(ctx, last, free); err != nil || !inTime {
+		return false, err
+	}
+	if !r.aligned && !r.empty {
+		same, err := r.sameCount(ctx)
+		if err != nil || !same {
+			r.uneven = true
+			return false, err
+		}
+	}
+	if err := r.sameEnd(ctx, source, last); err != nil {
+		return false, err
+	}
+	if err := r.enter(context.WithoutCancel(ctx), last); err != nil {
+		return true, err
+	}
+	select {
+	case m.joined <- struct{}{}:
+	default:
+	}
+	return true, nil
+}
+
+// copyWithin is the least time that the last copy has, however short MaxDelay is: a disk must
+// sync in it.
+const copyWithin = time.Second
+
+// copyLast copies up to last. What takes too long for commits to wait, such as a large blob,
+// it copies to its end after it has freed the slot; then it returns false.
+func (r *recovery) copyLast(ctx context.Context, last TID, free func()) (inTime bool, err error) {
+	timer := time.AfterFunc(max(r.m.cfg.CatchUp.MaxDelay, copyWithin), free)
+	_, err = onWorker(ctx, r.m, "join", r.target, func(ctx context.Context) (int, error) {
+		return r.copyThrough(ctx, last, r.m.tuned().Timeouts.Vote)
+	})
+	inTime = timer.Stop()
+	r.late = r.late || !inTime
+	return inTime, err
+}
+
+// sameEnd compares the ends by identity (V8), under the target's lock.
+func (r *recovery) sameEnd(ctx context.Context, source *session, last TID) error {
+	want, err := onWorker(ctx, r.m, "compare", source, func(ctx context.Context) (compare.Digest, error) {
+		d, _, err := compare.DigestAt(ctx, source.timely, last)
+		return d, err
+	})
+	if err != nil {
+		return err
+	}
+	tails, _ := r.m.lockAll(ctx, []*session{r.target})
+	if len(tails) == 0 {
+		return fmt.Errorf("resync target is not responding")
+	}
+	defer r.m.abortAll(ctx, []voter{tails[0].voter})
+	if last <= max(r.found.TargetHorizon, r.found.SourceHorizon, r.m.ledger.current().PackHorizon) {
+		want = tails[0].digest // a pack may have dropped records of it; it was compared above
+	}
+	if tails[0].last != last || tails[0].digest != want {
+		return fmt.Errorf("resync target ends at %v, but the other backends end at %v", tails[0].last, last)
+	}
+	r.m.oids.raise(tails[0].oid) // C9
+	return nil
+}
+
+// entry says how a target enters. The zero value is for a full one that comes back.
+type entry struct {
+	promotes bool     // it becomes full
+	instead  *backend // and this one, which is out, a spare; nil: none
+	// place, if not nil, takes it in, in another way than as the member that it is.
+	place func(ctx context.Context, last TID) error
+}
+
+// roles returns the roles that change as the target enters.
+func (r *recovery) roles() map[*backend]MemberRole {
+	if !r.as.promotes {
+		return nil
+	}
+	roles := map[*backend]MemberRole{r.b: {Configured: r.b.snapshot().role.Configured, Actual: RoleFull}}
+	if o := r.as.instead; o != nil {
+		roles[o] = MemberRole{Configured: o.snapshot().role.Configured, Actual: RoleSpare}
+	}
+	return roles
+}
+
+// enter writes the record, then counts on the target.
+func (r *recovery) enter(ctx context.Context, last TID) error {
+	if r.as.place != nil {
+		return r.as.place(ctx, last)
+	}
+	m, name := r.m, r.b.cfg.Name
+	if !r.opts.Full && slices.Contains(m.ledger.current().Damaged, name) {
+		return fmt.Errorf("verification found damage during the resync: a full comparison is required")
+	}
+	next := m.ledger.current().next(m.now(), name+" recovered")
+	next.Disabled = withoutNames(next.Disabled, name)
+	next.Unpacked = withoutNames(next.Unpacked, name)
+	if r.unpacked {
+		next.Unpacked = append(next.Unpacked, name)
+	}
+	next.Damaged = withoutNames(next.Damaged, name)
+	next.New = withoutNames(next.New, name)
+	next.PackHorizon = max(next.PackHorizon, r.found.TargetHorizon)
+	r.b.keepBlobPlace(&next)
+	if !slices.Contains(next.InSync, name) {
+		next.InSync = append(next.InSync, name)
+	}
+	if r.collected {
+		next.notePackedAlone(r.found.TargetHorizon)
+	}
+	if err := r.stillNeeded(); err != nil {
+		return err
+	}
+	if role := r.b.snapshot().role.Actual; !r.as.promotes && role != RoleFull { // it was demoted since: only full ones count
+		return fmt.Errorf("%s is now %v: %w", name, role, context.Canceled)
+	}
+	roles := r.roles()
+	if o := r.as.instead; o != nil {
+		next.Reason = fmt.Sprintf("%s replaces %s", name, o.cfg.Name)
+	}
+	next.Roles = rolesOf(m.backends, roles)
+	if state := r.b.snapshot().state; state != StateRecovering {
+		return fmt.Errorf("the backend is %v", state) // an operator disabled it meanwhile
+	}
+	if r.target.dead.Load() {
+		return fmt.Errorf("backend failed during the operation") // as it freed its commit lock
+	}
+	write := m.ledger.set
+	if len(roles) > 0 {
+		write = m.ledger.change
+	}
+	if err := write(ctx, next); err != nil {
+		return err
+	}
+	r.b.becomeInSync(r.target, last, roles)
+	return nil
 }

@@ -5,14 +5,19 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/deadline"
 )
 
 // notOpened is a backend's reason before anybody has looked at it.
 const notOpened = "not opened yet"
 
-// starting is a start of the mirror, which decides what it goes on with: startopen.go opens the
-// backends, startfirst.go makes the first record, elect.go finds who is whole where there is
-// one, force.go obeys an operator, and refused.go says why nothing is served.
+// starting is a start of the mirror, which decides what it goes on with: startup.go opens the
+// backends, startup.go makes the first record, startup_select.go finds who is whole where there is
+// one, startup_force.go obeys an operator, and startup_select.go says why nothing is served.
 type starting struct{ m *Mirror }
 
 // run opens the backends and decides which are whole (docs/rules.md, S1-S4).
@@ -131,4 +136,372 @@ func (m *Mirror) names() []string {
 		names[i] = b.cfg.Name
 	}
 	return names
+}
+
+// The backends are opened at a start, all at once. One that makes progress takes as long as
+// it takes. One that fails is opened again and again, for Timeouts.Open, as long as the start
+// needs it: when a machine boots, disks and other servers may come later. After that time
+// nobody is waited for whom the start can do without, such as one that reads a long file as
+// its index is lost: its supervisor opens it later. But those in sync are waited for twice
+// as long as the others took: after an upgrade all files may be read, and one copy must not have
+// to begin anew, and be recovered, for a few seconds.
+
+// openPause is between two attempts to open backends that a start needs.
+const openPause = 500 * time.Millisecond
+
+// takesLong is the reason of those that the start did not wait for.
+const takesLong = "backend is slow to open; startup did not wait for it"
+
+// openers are the attempts to open backends that are under way.
+type openers struct {
+	m        *Mirror
+	underWay map[*backend]bool
+	failed   map[*backend]bool // who has failed at least once
+	ended    chan opened
+	over     bool // those that are under way are cancelled
+}
+
+// opened is how one attempt ended.
+type opened struct {
+	b       *backend
+	session *session
+	err     error
+}
+
+// open opens the full backends, and those that Force names; who cannot be opened keeps
+// the reason. needed tells whom the start would be refused without. It returns those that
+// it has not waited for.
+func (st *starting) open(parent context.Context, needed func() []*backend) (left []*backend) {
+	ctx, cancel := context.WithCancel(parent)
+	defer cancel()
+	o := &openers{m: st.m, underWay: make(map[*backend]bool), failed: make(map[*backend]bool), ended: make(chan opened)}
+	o.begin(ctx)
+	o.await(ctx, needed)
+	cancel()
+	o.over = true
+	for b := range o.underWay {
+		left = append(left, b)
+	}
+	for len(o.underWay) > 0 {
+		a := <-o.ended
+		o.end(a)
+		if a.err != nil && parent.Err() == nil {
+			st.m.cfg.Logger.Warn(takesLong, "backend", a.b.cfg.Name)
+		}
+	}
+	return left
+}
+
+// await waits until all have ended, or only those are left that are not needed any more.
+func (o *openers) await(ctx context.Context, needed func() []*backend) {
+	timeout := o.m.tuned().Timeouts.Open
+	long := time.NewTimer(timeout)
+	defer long.Stop()
+	isLong, told := false, false
+	began, enough := time.Now(), time.Duration(-1) // after which none was away
+	until := time.Now().Add(timeout)               // those that fail are opened again
+	var again <-chan time.Time
+	for {
+		away := needed()
+		coming := slices.ContainsFunc(away, func(b *backend) bool { return o.underWay[b] })
+		switch {
+		case len(away) == 0 && len(o.underWay) == 0:
+			return
+		case len(away) == 0:
+			if enough < 0 {
+				enough = time.Since(began)
+			}
+			rest := 2*enough - time.Since(began)
+			if isLong && (rest <= 0 || !o.hasInSync()) {
+				return
+			}
+			if isLong {
+				isLong = false
+				long.Reset(rest)
+			}
+		case len(away) > 0 && !coming && time.Until(until) <= 0:
+			return
+		}
+		if again == nil && slices.ContainsFunc(away, func(b *backend) bool { return !o.underWay[b] }) {
+			if !told {
+				o.m.cfg.Logger.Warn("waiting for backends required for startup", "for", timeout, "err", o.m.reasons(away))
+			}
+			told, again = true, time.After(openPause)
+		}
+		select {
+		case a := <-o.ended:
+			if a.err != nil && !o.failed[a.b] {
+				until = time.Now().Add(timeout) // it may have waited for what was not there yet
+			}
+			o.end(a)
+		case <-again:
+			again = nil
+			o.begin(ctx)
+		case <-long.C:
+			isLong = true
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// hasInSync tells whether a backend that the record names is being opened.
+func (o *openers) hasInSync() bool {
+	for b := range o.underWay {
+		if b.namedInSync() {
+			return true
+		}
+	}
+	return false
+}
+
+// begin opens those that are neither open nor being opened.
+func (o *openers) begin(ctx context.Context) {
+	m := o.m
+	for _, snap := range m.snapshots() {
+		b := snap.backend
+		if snap.session != nil || o.underWay[b] || snap.role.Actual != RoleFull && !slices.Contains(m.cfg.Force, b.cfg.Name) {
+			continue
+		}
+		o.underWay[b] = true
+		expecting := m.ledger.current().expecting(ctx, b)
+		go func() {
+			s, err := b.open(expecting)
+			o.ended <- opened{b, s, err}
+		}()
+	}
+}
+
+// end notes how an attempt ended.
+func (o *openers) end(a opened) {
+	delete(o.underWay, a.b)
+	if a.err == nil {
+		a.b.attach(a.session, notOpened) // the mirror cannot close before Open returns
+		return
+	}
+	o.failed[a.b] = true
+	if o.over {
+		a.b.setReason(takesLong)
+		return
+	}
+	a.b.setReason(a.err.Error())
+	a.b.faults.Add(1)
+}
+
+// namedInSync tells whether the record names b.
+func (b *backend) namedInSync() bool {
+	return slices.Contains(b.m.ledger.current().InSync, b.cfg.Name) && b.snapshot().role.Actual == RoleFull
+}
+
+// awaited returns those that are not open yet, if fewer than enough of those in sync are.
+func (st *starting) awaited(enough int) (away []*backend) {
+	m := st.m
+	there, forced := 0, m.ledger.current().Epoch > 0 && st.obeysForce()
+	for _, snap := range m.snapshots() {
+		b := snap.backend
+		needed := m.ledger.current().Epoch == 0 && snap.role.Actual == RoleFull && !b.notForced() ||
+			b.namedInSync()
+		if forced {
+			needed = !b.notForced()
+		}
+		switch {
+		case !needed:
+		case snap.session == nil:
+			away = append(away, b)
+		default:
+			there++
+		}
+	}
+	if m.ledger.current().Epoch > 0 && !forced && there >= enough {
+		return nil
+	}
+	return away
+}
+
+// first makes the first record (S3): all full backends are there, and those that
+// are not equal to the newest are a beginning of it.
+func (st *starting) first(ctx context.Context) error {
+	m := st.m
+	st.promoteForced()
+	away := slices.ContainsFunc(m.full(), func(b *backend) bool { return b.snapshot().session == nil && !b.notForced() })
+	source, err := st.newest(ctx)
+	if err != nil {
+		return err
+	}
+	if away || source == nil {
+		return st.refuseFirst(ctx, "all backends must be reachable at the first start: check that each disk is mounted and each server is running", nil)
+	}
+	next := Membership{Mirror: newMirrorID()}.next(m.now(), "first start")
+	next.Members = m.names() // none of them is new: they are compared here
+	next.fit(m.backends, nil)
+	next.Forced = st.force()
+	equal := make([]bool, len(m.backends))
+	group, groupCtx := errgroup.WithContext(ctx)
+	for i, snap := range m.snapshots() {
+		if snap.session != nil && snap.role.Actual == RoleFull {
+			group.Go(func() (err error) {
+				equal[i], err = st.equalToSource(groupCtx, snap.session, source)
+				return err
+			})
+		}
+	}
+	if err := group.Wait(); isA[*DivergedError](err) {
+		return st.refuseFirst(ctx, "the backends do not share one transaction log; an operator must choose one", err)
+	} else if err != nil {
+		return err
+	}
+	for i, b := range m.backends {
+		if equal[i] {
+			next.InSync = append(next.InSync, b.cfg.Name)
+		}
+	}
+	if err := st.overruleReplicas(ctx, &next, source); err != nil {
+		return err
+	}
+	log := copyOf{s: source}
+	if log.last, err = lastOf(ctx, source); err == nil {
+		next.Last = log.last // all in sync are equal to it
+		err = st.landmarks(ctx, &next, nil, log)
+	}
+	if err != nil {
+		return err
+	}
+	if err := m.ledger.set(ctx, next); err != nil {
+		return err
+	}
+	if err := m.doubts.resolve(ctx); err != nil {
+		return st.refuse(ctx, err)
+	}
+	m.ledger.madeByHand = len(next.InSync) > 1 && log.last != nil
+	return nil
+}
+
+// notForced tells whether Force names others than b.
+func (b *backend) notForced() bool {
+	return len(b.m.cfg.Force) > 0 && !slices.Contains(b.m.cfg.Force, b.cfg.Name)
+}
+
+// newest returns the backend to start from: the one with the greatest last tid, of
+// those that Force names if it names any.
+func (st *starting) newest(ctx context.Context) (*session, error) {
+	var source *session
+	var newest TID
+	for _, b := range st.m.full() {
+		s := b.snapshot().session
+		if b.notForced() || s == nil {
+			continue
+		}
+		last, err := s.timely.LastTID(ctx)
+		if err != nil {
+			return nil, &BackendError{Backend: b.cfg.Name, Op: "last tid", Err: err}
+		}
+		if source == nil || last > newest || last == newest && source.b.lacksBlobs(st.m.ledger.current()) && !b.lacksBlobs(st.m.ledger.current()) {
+			source, newest = s, last
+		}
+	}
+	return source, nil
+}
+
+// equalToSource tells whether s holds the same log as source. A shorter one that is
+// a beginning of it is not equal, and no error; with Force anything goes, since a
+// recovery will look again.
+func (st *starting) equalToSource(ctx context.Context, s, source *session) (bool, error) {
+	if s == source {
+		return true, nil
+	}
+	end, err := source.timely.LastTID(ctx)
+	if err != nil {
+		return false, &BackendError{Backend: source.b.cfg.Name, Op: "last tid", Err: err}
+	}
+	c, err := compare.LastCommon(ctx, s.timely, source.timely, end, false)
+	if err != nil {
+		return false, &BackendError{Backend: s.b.cfg.Name, Op: "compare", Err: err}
+	}
+	apart := c.Shared == 0 && !c.Empty && c.Last != 0 // a pack has left nothing in common
+	switch {
+	case (c.Extra > 0 || apart) && s.b.notForced():
+		return false, nil
+	case c.Extra > 0:
+		return false, &DivergedError{Backend: s.b.cfg.Name, Common: c.Last, First: c.First}
+	case apart:
+		return false, &DivergedError{Backend: s.b.cfg.Name, First: c.Last}
+	}
+	// Packed apart: a recovery will compare their objects (V1).
+	if c.TargetHorizon != c.SourceHorizon || !st.sameSize(ctx, s, source) {
+		return false, nil
+	}
+	return c.First == 0 && !s.b.notForced() && (!s.b.lacksBlobs(st.m.ledger.current()) || source.b.lacksBlobs(st.m.ledger.current())), nil
+}
+
+// sameSize tells whether two storages have the same number of objects, as far as they
+// know.
+func (st *starting) sameSize(ctx context.Context, sessions ...*session) bool {
+	var counts []int64
+	for _, s := range sessions {
+		if sizer, err := Can[Sizer](s.storage); err == nil {
+			if n, err := deadline.Call(ctx, deadline.Policy{Timeout: st.m.readTimeout()}, func(ctx context.Context) (int64, error) {
+				n, _, err := sizer.Size(ctx)
+				return n, err
+			}); err == nil {
+				counts = append(counts, n)
+			}
+		}
+	}
+	return len(counts) < len(sessions) || slices.Min(counts) == slices.Max(counts)
+}
+
+// With Config.CountStale, stale backends that are reachable count toward the start quorum
+// (docs/rules.md, S14). Every backend in the membership record has all acknowledged commits, so
+// one of them is enough to resync the others, and commits still wait for the write quorum.
+//
+// The quorum is not simply lowered to one: a leader that is cut off from all other hosts would
+// then shrink the record to its own backend, and the others could not take over.
+
+// floorWith is floor when the given number of stale backends is reachable.
+func (m *Mirror) floorWith(stale int) int {
+	t := m.tuned()
+	if !t.CountStale {
+		return m.floor()
+	}
+	return max(1, min(m.floor(), t.StartQuorum-stale))
+}
+
+// floor is how many of the backends in inSync a start needs.
+func (st *starting) floor(inSync []string) int {
+	return st.m.floorWith(len(st.m.resyncable(inSync)))
+}
+
+// resyncable returns the open sessions of the backends outside inSync that are being
+// resynced or, at startup, are about to be. The caller holds the commit slot.
+func (m *Mirror) resyncable(inSync []string) (sessions []*session) {
+	for _, s := range m.snapshots() {
+		if !s.connected() || slices.Contains(inSync, s.name) || slices.Contains(s.record.Disabled, s.name) {
+			continue
+		}
+		_, doubtful := m.ledger.doubtful[s.backend]
+		if s.state == StateRecovering || !m.started && s.role.Actual == RoleFull && !doubtful {
+			sessions = append(sessions, s.session)
+		}
+	}
+	return sessions
+}
+
+// respondingStale counts the resyncable backends that respond now. An open session is not
+// enough: the partition that cut off the in-sync backends may have cut it off too.
+func (m *Mirror) respondingStale(ctx context.Context) (n int) {
+	if !m.tuned().CountStale {
+		return 0
+	}
+	for _, s := range m.resyncable(m.ledger.current().InSync) {
+		if s.remote == nil {
+			n++
+			continue
+		}
+		bounded, cancel := context.WithTimeout(ctx, checkWithin)
+		if s.remote.Check(bounded) == nil {
+			n++
+		}
+		cancel()
+	}
+	return n
 }

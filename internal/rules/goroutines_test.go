@@ -11,11 +11,11 @@ import (
 // test suite and of examples. Whoever adds one says who waits for its end.
 func starters() []string {
 	return []string{
-		"pace.go start",           // Mirror.run: Close waits
-		"raidstorage.go Close",    // waits itself
-		"pack_steps.go switchAll", // waits itself
-		"startopen.go begin",      // open waits
-		"startfirst.go first",     // waits itself
+		"raidstorage.go start",     // Mirror.run: Close waits
+		"raidstorage.go Close",     // waits itself
+		"pack_staged.go switchAll", // waits itself
+		"startup.go begin",         // open waits
+		"startup.go first",         // waits itself
 
 		"admin/jobs.go startJob",                                    // Server.Shutdown waits
 		"admin/page_history.go startRecording",                      // Server.Shutdown waits

@@ -25,10 +25,9 @@ func lockUsers() []string {
 		stateOwner,
 		"raidstorage.go", // replaces the view and the membership record
 		"pipeline.go",    // transactions in flight
-		"change.go",      // plans a change against one consistent state
+		"reconfigure.go", // plans a change against one consistent state
 		"status.go",
 		"events.go",
-		"warning.go",
 	}
 }
 

@@ -1,5 +1,20 @@
 package raidstorage
 
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/go-multierror"
+
+	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/multi"
+)
+
 // A pack of native backends in two steps (rule K2), where all of them are StagedPackers:
 //
 //	find      one backend reads what is garbage at the pack time; commits go on
@@ -17,21 +32,6 @@ package raidstorage
 // Crash points. Before the record of the cut no backend has changed, and what was prepared
 // is removed when it is opened. Between the first and the last switch some are packed, and
 // no commit was made since the cut.
-
-import (
-	"context"
-	"errors"
-	"fmt"
-	"slices"
-	"sync"
-	"time"
-
-	"github.com/hashicorp/go-multierror"
-
-	"github.com/zeoraid/raidstorage/internal/compare"
-	"github.com/zeoraid/raidstorage/internal/deadline"
-	"github.com/zeoraid/raidstorage/internal/multi"
-)
 
 // maxPrepares bounds how often garbage that is linked again makes all prepare anew.
 const maxPrepares = 4
@@ -371,4 +371,43 @@ func mayDecide(v *view, s *session) error {
 		return nil
 	}
 	return errors.New("backend is no longer in sync")
+}
+
+// oneCall makes one call of a staged pack at a time: a call that was given up, as a disk
+// hangs, may still be at it when the pack is to end.
+type oneCall struct {
+	slot   chan struct{} // one
+	staged StagedPack
+}
+
+func newOneCall(staged StagedPack) *oneCall { return &oneCall{make(chan struct{}, 1), staged} }
+
+// busy tells whether a call that was given up is still at it: others have ended before
+// their caller goes on.
+func (o *oneCall) busy() bool { return len(o.slot) > 0 }
+
+// lock takes the slot until the function that it returns is called.
+func (o *oneCall) lock() (unlock func()) {
+	o.slot <- struct{}{}
+	return func() { <-o.slot }
+}
+
+func (o *oneCall) Relinked(ctx context.Context, after TID, decide func(context.Context) error) ([]OID, error) {
+	defer o.lock()()
+	return o.staged.Relinked(ctx, after, decide)
+}
+
+func (o *oneCall) CatchUp(ctx context.Context) error {
+	defer o.lock()()
+	return o.staged.CatchUp(ctx)
+}
+
+func (o *oneCall) Switch(ctx context.Context) error {
+	defer o.lock()()
+	return o.staged.Switch(ctx)
+}
+
+func (o *oneCall) End(ctx context.Context) error {
+	defer o.lock()()
+	return o.staged.End(ctx)
 }

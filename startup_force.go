@@ -1,16 +1,5 @@
 package raidstorage
 
-// Force: an operator says whose log is the log. It counts also where the start would not
-// have been refused, so that a backup that was restored in one copy can be made the truth.
-// What the others hold beyond it is given up: a recovery cuts it off, and keeps it beside
-// their storages. Where that is not enough they get a full resync (recovery_rollback.go).
-//
-// It counts once: left in a unit file it must not bring back a copy that has been overtaken
-// since. So the record keeps the names (Membership.Forced and Obeyed), whatever others are forced
-// later, until a start has none. Where hosts lead by turns a start has none, too, when it is that of
-// another host. There the record never forgets, and each host knows whether it was started without
-// (Config.ForceAgain).
-
 import (
 	"cmp"
 	"context"
@@ -19,8 +8,20 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/compare"
 )
+
+// Force: an operator says whose log is the log. It counts also where the start would not
+// have been refused, so that a backup that was restored in one copy can be made the truth.
+// What the others hold beyond it is given up: a recovery cuts it off, and keeps it beside
+// their storages. Where that is not enough they get a full resync (recovery_align.go).
+//
+// It counts once: left in a unit file it must not bring back a copy that has been overtaken
+// since. So the record keeps the names (Membership.Forced and Obeyed), whatever others are forced
+// later, until a start has none. Where hosts lead by turns a start has none, too, when it is that of
+// another host. There the record never forgets, and each host knows whether it was started without
+// (Config.ForceAgain).
 
 // again goes by what the operator forces, or by the record.
 func (st *starting) again(ctx context.Context) error {
@@ -202,4 +203,119 @@ func (st *starting) promoteForced() {
 		}
 		return role.Actual
 	})
+}
+
+// The membership record also describes the history of the log: how far it was packed, which
+// pack is to be finished, which blobs are lost. A forced start may choose a log with another
+// history, such as a backup from before the last pack.
+
+// packedTo returns the last packed transaction of c.
+func (st *starting) packedTo(ctx context.Context, c copyOf) (TID, error) {
+	return onWorker(ctx, st.m, "inspect", c.s, func(ctx context.Context) (TID, error) { return compare.PackHorizon(ctx, c.s.timely) })
+}
+
+// adoptHistory makes next describe the forced copies, of which keep is the longest, and
+// returns how far keep was packed. Finishing an interrupted pack, or packing other backends to
+// the old horizon, would destroy the history that the operator has just restored.
+func (st *starting) adoptHistory(ctx context.Context, next *Membership, forced []copyOf, keep copyOf) (TID, error) {
+	horizon, err := st.packedTo(ctx, keep)
+	if err != nil {
+		return 0, err
+	}
+	furthest, even := horizon, true
+	for _, c := range forced {
+		if c.s == keep.s {
+			continue
+		}
+		other, err := st.packedTo(ctx, c)
+		if err != nil {
+			return 0, err
+		}
+		furthest, even = max(furthest, other), even && other == horizon && st.sameSize(ctx, c.s, keep.s)
+	}
+	next.PackHorizon, next.Unfinished = min(next.PackHorizon, furthest), nil
+	if next.PackHorizon == 0 { // there is no pack that a backend can have missed
+		next.Unpacked = nil
+	}
+	for _, c := range forced {
+		if next.Unpacked = withoutNames(next.Unpacked, c.name()); !even {
+			next.Unpacked = append(next.Unpacked, c.name())
+		}
+	}
+	next.LostBlobs = publicLostBlobs(next.LostBlobs.internal().Through(keep.end()))
+	return horizon, nil
+}
+
+// overruleReplicas applies Force to a first start, as when the state directory was lost with
+// the database. Without a record, only a transaction in common proves that a backend is a
+// replica of source. Other databases are left alone.
+func (st *starting) overruleReplicas(ctx context.Context, next *Membership, source *session) error {
+	for _, b := range st.m.full() {
+		s := b.snapshot().session
+		if s == nil || !b.notForced() {
+			continue
+		}
+		c, err := compare.LastCommon(ctx, s.timely, source.timely, MaxTID, false)
+		if err != nil {
+			return &BackendError{Backend: b.cfg.Name, Op: "compare", Err: err}
+		}
+		if c.Shared > 0 && (c.Extra > 0 || c.TargetHorizon > c.SourceHorizon) {
+			made(&next.Overruled)
+			next.Overruled[b.cfg.Name] = c.End
+		}
+	}
+	return nil
+}
+
+// Clients keep caches, and some of them know transactions that Force has given up. ZEO's client refuses a
+// server that ends before what it has seen: it would be locked out until somebody else commits, and if all are
+// like that then nobody can. So a start that obeys Force makes a transaction that is later than all there ever
+// were. What changed since is for the server to say (zeoserver/invalidations.go).
+
+const forcedDescription = "after a forced start: the root object is written again, unchanged"
+
+// endsBeforeGivenUp tells whether an earlier start has obeyed Force, and that transaction is still to be made.
+func (m *Mirror) endsBeforeGivenUp() bool {
+	for _, given := range m.ledger.current().Overruled {
+		if given >= m.view.Load().last {
+			return true
+		}
+	}
+	return false
+}
+
+// passGivenUp makes that transaction, in the background if it cannot be made now.
+func (m *Mirror) passGivenUp() {
+	if !m.renewRoot() {
+		m.run(func() {
+			attempts := m.newBackoff()
+			for m.awaitWriteQuorum() && !m.renewRoot() && attempts.Wait(m.ctx) == nil {
+			}
+		})
+	}
+}
+
+// awaitWriteQuorum waits until enough backends are in sync for a commit, and returns false if
+// the mirror closes first. A backoff that grew during a long resync would lock clients out
+// for minutes after it.
+func (m *Mirror) awaitWriteQuorum() bool {
+	for len(m.view.Load().sessions) < m.tuned().WriteQuorum {
+		if backoff.Sleep(m.ctx, lookAgain) != nil {
+			return false
+		}
+	}
+	return true
+}
+
+// renewRoot tells whether a later transaction is there now, or is not needed: an empty database has none.
+func (m *Mirror) renewRoot() bool {
+	if m.committed.Load() > 0 {
+		return true
+	}
+	_, err := m.writeRootAgain(m.ctx, forcedDescription)
+	if err != nil && !isA[*NotFoundError](err) && !m.closing() {
+		m.cfg.Logger.Warn("clients that saw discarded transactions cannot connect until the next commit", "err", err)
+		return false
+	}
+	return true
 }

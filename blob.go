@@ -2,13 +2,86 @@ package raidstorage
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"io"
 	"math"
+	"os"
 	"reflect"
+	"sync"
 
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/portablefs"
 	"github.com/zeoraid/raidstorage/internal/spoolio"
 )
+
+// blobSpool holds a blob in a temporary file, to be read several times at once.
+type blobSpool struct {
+	file   *os.File // nil: it belongs to somebody else
+	bytes  *io.SectionReader
+	copies *blobCopies // nil: no backend has one yet
+}
+
+// spoolStep is how much of a blob is copied before its context is asked again. It is more than a
+// buffer, as the system copies between files by itself.
+const spoolStep = 1 << 20
+
+func newBlobSpool(ctx context.Context, dir string, blob io.Reader) (*blobSpool, error) {
+	f, err := tempFile(dir)
+	if err != nil {
+		return nil, err
+	}
+	var n int64
+	for err == nil {
+		if err = ctx.Err(); err == nil {
+			var more int64
+			more, err = io.CopyN(f, blob, spoolStep)
+			n += more
+		}
+	}
+	if err != io.EOF {
+		return nil, errors.Join(fmt.Errorf("spool blob: %w", err), f.Close())
+	}
+	return &blobSpool{file: f, bytes: io.NewSectionReader(f, 0, n)}, nil
+}
+
+// openBlobSpool is a spool of the file at path.
+func openBlobSpool(path string) (*blobSpool, error) {
+	info, err := os.Lstat(path)
+	if err != nil {
+		return nil, err
+	}
+	if !info.Mode().IsRegular() { // to open another may wait
+		return nil, &InvalidError{Op: "move blob", Reason: path + " is not a regular file"}
+	}
+	f, err := portablefs.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	if info, err = f.Stat(); err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	return &blobSpool{file: f, bytes: io.NewSectionReader(f, 0, info.Size())}, nil
+}
+
+// close gives back what belongs to the spool.
+func (b *blobSpool) close() error {
+	if b.file == nil {
+		return nil
+	}
+	b.copies.release()
+	return b.file.Close()
+}
+
+// openFor returns the blob for a transaction of s.
+func (b *blobSpool) openFor(ctx context.Context, s *session) (io.ReadCloser, error) {
+	if taken := b.copies.at(s); taken != nil {
+		if blob, err := taken.Open(ctx); err == nil { // else it is copied once more
+			return blob, nil
+		}
+	}
+	return io.NopCloser(&spoolio.Reader{Bytes: b.bytes}), nil
+}
 
 // Blobs are on the backends before the transaction that stores them takes the commit slot:
 // the copy of a large one would hold up everybody else's commits (C1). What is copied so belongs
@@ -185,3 +258,93 @@ type takenReader struct {
 
 // Close implements io.Closer.
 func (r *takenReader) Close() error { return nil }
+
+// sharedBlob is a blob as its reader has it, whichever backend it comes from. Where one cannot read on, as a
+// disk has a bad spot, the next one does: who reads may be half through, and a ZEO client cannot begin again.
+type sharedBlob struct {
+	ctx    context.Context
+	from   *session
+	others []*session // not tried yet
+	oid    OID
+	tid    TID
+	passed int64 // bytes that were read
+
+	mu     sync.Mutex // guards the fields below: Close may come while somebody reads
+	blob   io.ReadCloser
+	closed bool
+}
+
+func (b *sharedBlob) now() (blob io.ReadCloser, closed bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.blob, b.closed
+}
+
+// Read implements io.Reader.
+func (b *sharedBlob) Read(p []byte) (int, error) {
+	blob, _ := b.now()
+	n, err := blob.Read(p)
+	b.passed += int64(n)
+	if err == nil || errors.Is(err, io.EOF) || b.ctx.Err() != nil {
+		return n, err
+	}
+	if _, closed := b.now(); closed {
+		return n, err
+	}
+	b.from.b.loadErrors.Add(1)
+	b.from.m.cfg.Logger.Warn("blob read failed midway", "backend", b.from.b.cfg.Name, "oid", b.oid, "tid", b.tid, "err", err)
+	switch {
+	case !b.next():
+		return n, err
+	case n > 0:
+		return n, nil
+	}
+	return b.Read(p)
+}
+
+// next goes on with another backend.
+func (b *sharedBlob) next() bool {
+	for len(b.others) > 0 {
+		s := b.others[0]
+		b.others = b.others[1:]
+		blob, err := openBlob(b.ctx, s, b.oid, b.tid)
+		if err != nil {
+			continue
+		}
+		if _, err := io.CopyN(io.Discard, blob, b.passed); err != nil {
+			_ = blob.Close() // it was read only
+			continue
+		}
+		return b.goOn(s, blob)
+	}
+	return false
+}
+
+// goOn has blob, of s, read from now on, unless nobody wants more.
+func (b *sharedBlob) goOn(s *session, blob io.ReadCloser) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.closed {
+		_ = blob.Close() // it was read only
+		return false
+	}
+	_ = b.blob.Close() // likewise
+	b.blob, b.from = blob, s
+	return true
+}
+
+// Close implements io.Closer.
+func (b *sharedBlob) Close() error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.closed = true
+	return b.blob.Close()
+}
+
+func openBlob(ctx context.Context, s *session, oid OID, tid TID) (io.ReadCloser, error) {
+	blobs, err := Can[BlobLoader](s.storage)
+	if err != nil {
+		return nil, err
+	}
+	return blobs.OpenBlob(ctx, oid, tid)
+}

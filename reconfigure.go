@@ -1,0 +1,885 @@
+package raidstorage
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+)
+
+// A change of the configuration while the mirror runs. It is refused as a whole, or
+// made as a whole, in this order:
+//
+//	alone    no pack, recovery or verification runs beside it (V6)
+//	slot     the commit slot is held: no transaction is between vote and finish, so
+//	         each one goes by one quorum and one set of backends
+//	settle   what is in doubt is resolved
+//	check    those in sync that stay answer under their commit locks, are equal, and
+//	         are as many as the new quorums ask for (C4, M2)
+//	record   one compare-and-set: who leaves or is replaced leaves the in-sync set, the
+//	         new ones are members, and not in sync (S4)
+//	apply    in memory, where nothing can fail: the quorums, the backends, the readers'
+//	         view; then the storages of those that left are closed
+//
+// A healthy backend that is replaced leaves only when the new storage is in sync: see
+// reconfigure.go.
+//
+// A new backend starts as failed and comes in by an ordinary recovery, which compares it
+// as a whole (Membership.New): nothing that it holds is trusted, whatever its name.
+//
+// Crash points. Before the record was written nothing has happened: the old
+// configuration opens as ever, and with the new one those not in sync by the record are
+// recovered, as at any start with an edited configuration. After it those that leave are
+// not in sync: with the new configuration the rest opens; with the old one the rest opens
+// too, and what had left is recovered, unless none of those in sync is what the record says
+// (Backend.Identity): then it is refused. If the answer to the compare-and-set is lost the
+// old configuration stays in force: the old record is written again, which also keeps the
+// lost one from coming later. If that fails as well, moveEpoch makes the record fit when
+// the register is back: a backend that it does not call in sync any more is recovered.
+
+// Change is the argument of [Mirror.Change]. It holds the settings that can be changed at
+// run time, with the same meanings and defaults as in [Config]. [Mirror.Settings] returns
+// the current values.
+type Change struct {
+	// Backends lists all backends after the change, in order.
+	//
+	// An entry with a nil Open keeps the existing backend and sets its Bandwidth. If the
+	// entry's Role equals the backend's configured role, the backend keeps its actual role;
+	// otherwise it takes the new Role. An entry with an Open adds a backend, or replaces the
+	// backend of the same name.
+	Backends                 []Backend
+	WriteQuorum, StartQuorum int
+	CountStale               bool
+	ReadPolicy               ReadPolicy
+	// Timeouts apply to operations that start after the change.
+	Timeouts Timeouts
+	// InPlace names the backends whose new storage cannot be open at the same time as the
+	// current storage, such as the same file with different options. The current storage is
+	// closed first. A backend is also replaced in place if Identity does not distinguish the
+	// two storages, or if the new storage's file turns out to be locked by the current
+	// storage.
+	InPlace []string
+	// NoWait makes the change fail with a [*BusyError] instead of waiting for a pack, a
+	// verification, another change, or the resync of a backend that remains.
+	NoWait bool
+}
+
+// Settings returns the current settings, with all defaults filled in. Applying the result
+// with [Mirror.Change] changes nothing.
+func (m *Mirror) Settings() Change {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.settingsLocked()
+}
+
+func (m *Mirror) settingsLocked() Change {
+	t := m.tuned()
+	c := Change{WriteQuorum: t.WriteQuorum, StartQuorum: t.StartQuorum, CountStale: t.CountStale, ReadPolicy: t.ReadPolicy, Timeouts: t.Timeouts}
+	for _, b := range m.backends {
+		snap := b.snapshotLocked()
+		c.Backends = append(c.Backends, Backend{Name: snap.name, Role: snap.role.Configured, Bandwidth: snap.bandwidth})
+	}
+	return c
+}
+
+// Plan is a dry run of [Mirror.Change]. It returns what c would change, and the error with
+// which Change would currently reject c.
+func (m *Mirror) Plan(c Change) (Difference, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.view.Load().closed {
+		return Difference{}, ErrClosed
+	}
+	p, err := m.planLocked(c)
+	if err != nil {
+		return Difference{}, err
+	}
+	return p.diff, p.checkLocked()
+}
+
+// Change applies c atomically: after an error, the old configuration remains in effect. A
+// change is mutually exclusive with packs, resyncs and verifications, and waits for them
+// unless c.NoWait is set. The resync of a backend that c removes is canceled.
+//
+// A new or replaced backend counts toward the quorums only after it has been resynced,
+// either automatically (see [Config.AutoRecover]) or by [Mirror.Recover]. Until then, the
+// old storage of an in-sync backend stays in sync, provided that both storages can be open
+// at once; see [Change.InPlace].
+//
+// Change returns an [*InvalidError] if c is invalid, a [*BusyError] as described for
+// [Change.NoWait], and a [*ContradictionError] while commits are stopped. It returns an
+// [*UnavailableError] if the membership store does not respond, or if fewer backends would
+// stay in sync than the new quorums require. The quorum check does not apply to a change
+// that removes no backend from the in-sync set and raises no quorum.
+func (m *Mirror) Change(ctx context.Context, c Change) error {
+	return m.change(ctx, c.NoWait, func(Change) (Change, error) { return c, nil })
+}
+
+// Add appends a backend to the mirror and leaves the quorums unchanged. Errors are the same
+// as for [Mirror.Change].
+func (m *Mirror) Add(ctx context.Context, b Backend) error {
+	return m.change(ctx, false, func(c Change) (Change, error) {
+		if slices.ContainsFunc(c.Backends, func(o Backend) bool { return o.Name == b.Name }) {
+			return c, &InvalidError{Op: "add", Reason: fmt.Sprintf("backend %q already exists", b.Name)}
+		}
+		c.Backends = append(c.Backends, b)
+		return c, nil
+	})
+}
+
+// Remove removes a backend from the mirror and closes its storage. It leaves the quorums
+// unchanged. Errors are the same as for [Mirror.Change].
+func (m *Mirror) Remove(ctx context.Context, name string) error {
+	return m.change(ctx, false, func(c Change) (Change, error) {
+		i, err := c.find("remove", name)
+		if err == nil {
+			c.Backends = slices.Delete(c.Backends, i, i+1)
+		}
+		return c, err
+	})
+}
+
+// Replace replaces the named backend with b and closes the old storage. b may have the same
+// name, which is the default if b.Name is empty. If the name is the same and Identity
+// distinguishes the two storages, an in-sync old storage stays in sync until b is in sync.
+// See [Mirror.Change] for details and errors.
+func (m *Mirror) Replace(ctx context.Context, name string, b Backend) error {
+	fill(&b.Name, name)
+	return m.change(ctx, false, func(c Change) (Change, error) {
+		i, err := c.find("replace", name)
+		if err == nil && b.Open == nil {
+			err = &InvalidError{Op: "replace", Reason: fmt.Sprintf("backend %q has no Open function", b.Name)}
+		}
+		if err == nil {
+			c.Backends[i] = b
+		}
+		return c, err
+	})
+}
+
+// SetQuorum changes the write quorum and the start quorum. A value of 0 selects the default.
+// Errors are the same as for [Mirror.Change].
+func (m *Mirror) SetQuorum(ctx context.Context, write, start int) error {
+	return m.change(ctx, false, func(c Change) (Change, error) {
+		c.WriteQuorum, c.StartQuorum = write, start
+		return c, nil
+	})
+}
+
+// SetReadPolicy changes how the mirror chooses the backend for a read. Errors are the same
+// as for [Mirror.Change].
+func (m *Mirror) SetReadPolicy(ctx context.Context, policy ReadPolicy) error {
+	return m.change(ctx, false, func(c Change) (Change, error) {
+		c.ReadPolicy = policy
+		return c, nil
+	})
+}
+
+// find returns the index of a backend.
+func (c Change) find(op, name string) (int, error) {
+	i := slices.IndexFunc(c.Backends, func(b Backend) bool { return b.Name == name })
+	if i < 0 {
+		return 0, &InvalidError{Op: op, Reason: fmt.Sprintf("unknown backend %q", name)}
+	}
+	return i, nil
+}
+
+// change carries out what edit makes of the settings in force. edit is called more than
+// once, with mu held.
+func (m *Mirror) change(ctx context.Context, noWait bool, edit func(Change) (Change, error)) error {
+	if m.view.Load().closed {
+		return ErrClosed
+	}
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(m.ctx, cancel)()
+	first, err := m.planEdit(edit) // an invalid change need not wait
+	if err != nil {
+		return err
+	}
+	gone, err := m.changeAlone(ctx, noWait, first, edit)
+	switch {
+	case m.closing():
+		return ErrClosed
+	case err != nil:
+		m.cfg.Logger.Warn("configuration change failed", "difference", first.diff.String(), "err", err)
+		return err
+	}
+	return m.awaitLeft(ctx, gone)
+}
+
+// planEdit plans the change that edit makes to the current settings.
+func (m *Mirror) planEdit(edit func(Change) (Change, error)) (*changePlan, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	c, err := edit(m.settingsLocked())
+	if err != nil {
+		return nil, err
+	}
+	return m.planLocked(c)
+}
+
+// changeAlone makes the change when nothing runs that it excludes, and returns those
+// that have left.
+func (m *Mirror) changeAlone(ctx context.Context, noWait bool, first *changePlan, edit func(Change) (Change, error)) ([]*backend, error) {
+	if err := m.exclusion.beginChange(ctx, noWait, first.gone); err != nil {
+		return nil, err
+	}
+	defer m.exclusion.end()
+	if err := m.pipeline.lock(ctx); err != nil {
+		return nil, err
+	}
+	defer m.pipeline.unlock()
+	p, err := m.planEdit(edit)
+	stopped := m.doubts.stopped.Load()
+	switch {
+	case err != nil:
+		return nil, err
+	case p.diff.Empty():
+		return nil, nil
+	case stopped != nil:
+		return nil, stopped
+	}
+	old := m.tuned()
+	if err := p.decide(ctx); err != nil {
+		m.tuning.Store(old)
+		return nil, err
+	}
+	p.apply()
+	return p.gone, nil
+}
+
+// decide goes as far as the record. The commit slot is held.
+func (p *changePlan) decide(ctx context.Context) error {
+	m := p.m
+	old := m.tuned()
+	need, _ := p.need(old)
+	if m.doubts.unresolved != nil || !m.covers(m.view.Load()) {
+		// A lower StartQuorum is the way out of too few; here it must hold already.
+		if p.tuning.StartQuorum < old.StartQuorum && p.liveStaying() >= need {
+			lower := *old
+			lower.StartQuorum = p.tuning.StartQuorum
+			m.tuning.Store(&lower)
+		}
+		if err := m.doubts.resolve(ctx); err != nil {
+			return err
+		}
+	}
+	m.mu.Lock()
+	p.leaving(*m.ledger.current()) // it may have turned out to name others
+	err := p.checkLocked()
+	m.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	if _, look := p.need(old); look {
+		if err := m.checkStaying(ctx, p.ceases(), need); err != nil {
+			if few, ok := err.(*UnavailableError); ok {
+				return tooFew(p, few.InSync, few.Need, few.Err)
+			}
+			return err
+		}
+	}
+	if !p.diff.members() {
+		return ctx.Err()
+	}
+	ctx = context.WithoutCancel(ctx)
+	next := p.record(*m.ledger.current(), m.now())
+	return m.ledger.change(ctx, next)
+}
+
+// liveStaying counts the backends of the record that stay and can be asked.
+func (p *changePlan) liveStaying() int {
+	live, _ := p.m.members()
+	ceases := p.ceases()
+	return len(slices.DeleteFunc(live, func(s *session) bool { return slices.Contains(ceases, s.b) }))
+}
+
+// record returns the record that says what p changes.
+func (p *changePlan) record(now Membership, t time.Time) Membership {
+	next := now.next(t, "change: "+p.diff.String())
+	gone := func(name string) bool {
+		return slices.ContainsFunc(p.gone, func(b *backend) bool { return b.cfg.Name == name })
+	}
+	for _, list := range []*[]string{&next.Members, &next.InSync, &next.Disabled, &next.Unpacked, &next.Damaged, &next.New} {
+		*list = slices.DeleteFunc(*list, gone)
+	}
+	next.forget(gone)
+	next.fit(p.backends, p.roles)
+	return next
+}
+
+// apply puts in force what the record says. The commit slot is held.
+func (p *changePlan) apply() {
+	m := p.m
+	m.reconfigure(p)
+	for _, b := range p.gone {
+		m.run(b.closedAtLast(m))
+	}
+	for _, b := range p.fresh {
+		m.run(b.supervised(m))
+	}
+}
+
+// closedAtLast closes the storage of one that left if its supervisor did not see that,
+// having ended with the mirror while the record was written: Close does not know it.
+func (b *backend) closedAtLast(m *Mirror) func() {
+	return func() {
+		<-b.ended
+		b.close()
+	}
+}
+
+// awaitLeft waits until the storages of those that left are closed. The change is in
+// force: one that hangs is told to the log.
+func (m *Mirror) awaitLeft(ctx context.Context, gone []*backend) error {
+	timer := time.NewTimer(2 * m.tuned().Timeouts.Open)
+	defer timer.Stop()
+	for _, b := range gone {
+		select {
+		case <-b.ended:
+			continue
+		case <-timer.C:
+		case <-ctx.Done():
+		}
+		m.cfg.Logger.Warn("storage of removed backend is not closed yet", "backend", b.cfg.Name)
+		return nil
+	}
+	return nil
+}
+
+// tuning is the part of a Config, besides the backends, that Change changes.
+type tuning struct {
+	WriteQuorum, StartQuorum int
+	CountStale               bool
+	ReadPolicy               ReadPolicy
+	Timeouts                 Timeouts
+}
+
+// tuning returns that part of a configuration with all defaults.
+func (c Config) tuning() *tuning {
+	return &tuning{WriteQuorum: c.WriteQuorum, StartQuorum: c.StartQuorum, CountStale: c.CountStale, ReadPolicy: c.ReadPolicy, Timeouts: c.Timeouts}
+}
+
+// tuned returns the tuning in force. It changes only while the commit slot is held.
+func (m *Mirror) tuned() *tuning { return m.tuning.Load() }
+
+var readPolicyNames = [...]string{"round robin", "least latency", "primary first"}
+
+// String returns the name of the policy, as shown by tools.
+func (p ReadPolicy) String() string {
+	if p < 0 || int(p) >= len(readPolicyNames) {
+		return fmt.Sprintf("ReadPolicy(%d)", int(p))
+	}
+	return readPolicyNames[p]
+}
+
+// Difference describes the effect of a [Change]. Backend names are listed in the requested
+// order.
+type Difference struct {
+	Added    []string `json:"added,omitempty"`
+	Removed  []string `json:"removed,omitempty"`
+	Replaced []string `json:"replaced,omitempty"` // same name, different storage
+	// Staying names the replaced backends whose old storage stays in sync until the new
+	// storage is in sync.
+	Staying []string `json:"staying,omitempty"`
+	// Order is the new order of all backends. It is set only if the relative order of the
+	// remaining backends changes.
+	Order    []string        `json:"order,omitempty"`
+	Settings []SettingChange `json:"settings,omitempty"`
+	// Roles lists changes to the configured roles of the remaining backends.
+	Roles []SettingChange `json:"roles,omitempty"`
+	// Leaving names the in-sync backends that leave the in-sync set or cease to be full
+	// backends, and so no longer count as replicas.
+	Leaving []string `json:"leaving,omitempty"`
+}
+
+// SettingChange describes the change of one setting, formatted for display.
+type SettingChange struct {
+	Name string `json:"name"`
+	From string `json:"from"`
+	To   string `json:"to"`
+}
+
+// Empty reports whether nothing changes.
+func (d Difference) Empty() bool { return len(d.Lines()) == 0 }
+
+// members tells whether backends come or go.
+func (d Difference) members() bool {
+	return len(d.Added)+len(d.Removed)+len(d.Replaced)+len(d.Roles) > 0
+}
+
+// Lines describes the difference, one item per line.
+func (d Difference) Lines() []string {
+	var lines []string
+	tell := func(what string, names []string) {
+		for _, name := range names {
+			line := what + " backend " + name
+			if slices.Contains(d.Leaving, name) {
+				line += ", which is in sync"
+			}
+			if slices.Contains(d.Staying, name) {
+				line += ", whose current storage stays in sync until the new one has caught up"
+			}
+			lines = append(lines, line)
+		}
+	}
+	tell("add", d.Added)
+	tell("remove", d.Removed)
+	tell("replace", d.Replaced)
+	if len(d.Order) > 0 {
+		lines = append(lines, "order backends as "+strings.Join(d.Order, ", "))
+	}
+	for _, r := range d.Roles {
+		line := fmt.Sprintf("role of backend %s from %s to %s", r.Name, r.From, r.To)
+		if slices.Contains(d.Leaving, r.Name) {
+			line += ", which is in sync"
+		}
+		lines = append(lines, line)
+	}
+	for _, s := range d.Settings {
+		lines = append(lines, fmt.Sprintf("%s from %s to %s", s.Name, s.From, s.To))
+	}
+	return lines
+}
+
+// String describes the difference in one line.
+func (d Difference) String() string {
+	if d.Empty() {
+		return "no difference"
+	}
+	return strings.Join(d.Lines(), "; ")
+}
+
+// changePlan is what a Change leads to.
+type changePlan struct {
+	m        *Mirror
+	diff     Difference
+	tuning   *tuning
+	backends []*backend              // all members afterwards
+	fresh    []*backend              // those of them that were not there
+	gone     []*backend              // those that leave, the replaced ones too
+	roles    map[*backend]MemberRole // of those that stay and are configured as something else
+	rates    map[*backend]int64      // the new bandwidths of those that stay
+	// successors take the places of backends later.
+	successors []*successor
+}
+
+// planLocked compares c with what is in force. It begins nothing. The caller holds m.mu.
+func (m *Mirror) planLocked(c Change) (*changePlan, error) {
+	cfg := m.cfg
+	cfg.Backends = slices.Clone(c.Backends)
+	cfg.WriteQuorum, cfg.StartQuorum, cfg.ReadPolicy, cfg.Timeouts = c.WriteQuorum, c.StartQuorum, c.ReadPolicy, c.Timeouts
+	cfg.CountStale, cfg.Force = c.CountStale, nil
+	present := make(map[string]*backend)
+	for _, b := range m.backends {
+		present[b.cfg.Name] = b
+	}
+	for i, b := range cfg.Backends {
+		if old := present[b.Name]; b.Open == nil && old != nil {
+			cfg.Backends[i].Open = old.cfg.Open // for Validate
+		}
+	}
+	if err := cfg.Validate(); err != nil {
+		return nil, err
+	}
+	p := &changePlan{m: m, tuning: cfg.withDefaults().tuning(), roles: make(map[*backend]MemberRole), rates: make(map[*backend]int64)}
+	for _, b := range c.Backends {
+		old := present[b.Name]
+		if old != nil && b.Open == nil {
+			p.backends = append(p.backends, old)
+			p.stays(old, b)
+			continue
+		}
+		reason := "newly added; needs a resync"
+		if old != nil {
+			reason = "storage replaced; the new storage needs a resync"
+		}
+		fresh := newBackend(m, b, reason)
+		if old != nil && canSucceed(old.snapshotLocked(), b, c.InPlace) {
+			p.diff.Replaced, p.diff.Staying = append(p.diff.Replaced, b.Name), append(p.diff.Staying, b.Name)
+			p.successors = append(p.successors, &successor{old: old, fresh: fresh, turn: make(chan struct{}, 1), done: make(chan struct{})})
+			p.backends = append(p.backends, old)
+			continue
+		}
+		if old == nil {
+			p.diff.Added = append(p.diff.Added, b.Name)
+		} else {
+			p.diff.Replaced = append(p.diff.Replaced, b.Name)
+			p.gone = append(p.gone, old)
+			fresh.replaces = old
+		}
+		p.backends, p.fresh = append(p.backends, fresh), append(p.fresh, fresh)
+	}
+	for _, b := range m.backends {
+		if !slices.ContainsFunc(c.Backends, func(w Backend) bool { return w.Name == b.cfg.Name }) {
+			p.diff.Removed = append(p.diff.Removed, b.cfg.Name)
+			p.gone = append(p.gone, b)
+		}
+	}
+	p.leaving(*m.ledger.current())
+	p.diff.Order = m.orderLocked(p.backends)
+	p.diff.Settings = append(p.diff.Settings, differences(*m.tuned(), *p.tuning)...)
+	return p, nil
+}
+
+// stays notes what changes of a backend that stays. mu is held.
+func (p *changePlan) stays(old *backend, wanted Backend) {
+	snap := old.snapshotLocked()
+	if from := snap.role.Configured; from != wanted.Role {
+		p.roles[old] = MemberRole{Configured: wanted.Role, Actual: wanted.Role}
+		p.diff.Roles = append(p.diff.Roles, SettingChange{old.cfg.Name, from.String(), wanted.Role.String()})
+	}
+	if snap.bandwidth != wanted.Bandwidth {
+		p.rates[old] = wanted.Bandwidth
+		p.diff.Settings = append(p.diff.Settings, SettingChange{"bandwidth of backend " + old.cfg.Name,
+			fmt.Sprint(snap.bandwidth), fmt.Sprint(wanted.Bandwidth)})
+	}
+}
+
+// ceases lists those that go, and those that stay and will not be full.
+func (p *changePlan) ceases() []*backend {
+	all := slices.Clone(p.gone)
+	for b, role := range p.roles {
+		if role.Actual != RoleFull {
+			all = append(all, b)
+		}
+	}
+	return all
+}
+
+// leaving lists those that go, or cease to be full, and are in sync by the record.
+func (p *changePlan) leaving(record Membership) {
+	p.diff.Leaving = nil
+	for _, b := range p.ceases() {
+		if slices.Contains(record.InSync, b.cfg.Name) {
+			p.diff.Leaving = append(p.diff.Leaving, b.cfg.Name)
+		}
+	}
+}
+
+// orderLocked returns the names of wanted if those that are there now have another
+// order among themselves.
+func (m *Mirror) orderLocked(wanted []*backend) []string {
+	index := func(name string) int {
+		return slices.IndexFunc(m.backends, func(b *backend) bool { return b.cfg.Name == name })
+	}
+	names := make([]string, len(wanted))
+	last, moved := -1, false
+	for i, b := range wanted {
+		names[i] = b.cfg.Name
+		if at := index(b.cfg.Name); at >= 0 {
+			moved = moved || at < last
+			last = at
+		}
+	}
+	if !moved {
+		return nil
+	}
+	return names
+}
+
+// differences lists the settings that differ.
+func differences(from, to tuning) []SettingChange {
+	var all []SettingChange
+	note := func(name string, from, to any) {
+		if from != to {
+			all = append(all, SettingChange{name, fmt.Sprint(from), fmt.Sprint(to)})
+		}
+	}
+	note("write quorum", from.WriteQuorum, to.WriteQuorum)
+	note("start quorum", from.StartQuorum, to.StartQuorum)
+	note("count stale backends", from.CountStale, to.CountStale)
+	note("read policy", from.ReadPolicy, to.ReadPolicy)
+	for _, t := range []struct {
+		name     string
+		from, to time.Duration
+	}{
+		{"open", from.Timeouts.Open, to.Timeouts.Open},
+		{"vote", from.Timeouts.Vote, to.Timeouts.Vote},
+		{"finish", from.Timeouts.Finish, to.Timeouts.Finish},
+		{"read", from.Timeouts.Read, to.Timeouts.Read},
+		{"register", from.Timeouts.Register, to.Timeouts.Register},
+		{"pack settle", from.Timeouts.PackSettle, to.Timeouts.PackSettle},
+		{"pack", from.Timeouts.Pack, to.Timeouts.Pack},
+	} {
+		note(t.name+" timeout", t.from, t.to)
+	}
+	return all
+}
+
+// need is how many backends in sync must stay, and whether the change is one that must
+// look: one which takes none out, and asks for no more than before, makes nothing worse,
+// and may be the way out of too few.
+func (p *changePlan) need(now *tuning) (n int, look bool) {
+	t := p.tuning
+	return max(1, t.WriteQuorum, t.StartQuorum),
+		len(p.diff.Leaving) > 0 || t.WriteQuorum > now.WriteQuorum || t.StartQuorum > now.StartQuorum
+}
+
+// stayingLocked counts the backends in sync that answer and stay. The caller holds m.mu.
+func (p *changePlan) stayingLocked() (n int) {
+	ceases := p.ceases()
+	for _, b := range p.backends {
+		if !slices.Contains(ceases, b) && b.snapshotLocked().serving() {
+			n++
+		}
+	}
+	return n
+}
+
+// checkLocked refuses a plan that would leave too few, as far as that is known.
+func (p *changePlan) checkLocked() error {
+	need, look := p.need(p.m.tuned())
+	if n := p.stayingLocked(); look && n < need {
+		return tooFew(p, n, need, nil)
+	}
+	return nil
+}
+
+func tooFew(p *changePlan, n, need int, err error) error {
+	reason := fmt.Errorf("change refused (%v): too few backends would remain in sync", p.diff)
+	if err != nil {
+		reason = fmt.Errorf("%w: %w", reason, err)
+	}
+	return &UnavailableError{InSync: n, Need: need, Err: reason}
+}
+
+// Replacing a healthy backend. The mirror would be one copy short for as long as the new
+// storage is filled, which may be hours. So the present storage stays in sync, and serves,
+// until the new one is (V10):
+//
+//	copy    the new storage is compared and filled as in a recovery, but it is no member yet
+//	swap    with the commit slot held and both equal: one change of the record makes the new
+//	        storage the member of that name, in sync; then the present one is closed
+//
+// That needs two storages that can be open side by side: Backend.Identity tells them apart,
+// and Change.InPlace names those for which it is not so. Where the new one turns out to be the
+// file of the present one, makeWay closes that first. A change of the configuration interrupts the
+// copy, which goes on after it; packs wait, as for a recovery.
+//
+// Crash points. Before the swap the record knows the present storage, by its identity, and the
+// configuration has the new one already: at the next start that is a member which was replaced
+// while the mirror was down, and it is recovered. After the swap it is what the record says.
+
+// successor is a new storage on its way to take the place of a backend.
+type successor struct {
+	old, fresh *backend
+	turn       chan struct{} // one slot: taken by who copies
+	done       chan struct{} // closed, with Mirror.mu held, when it is in sync or given up
+	err        error         // why it was given up; valid once done is closed
+	compared   bool          // what it holds was compared as a whole; by who has the turn
+	inPlace    bool          // it was given up, as the old one had to be closed first; valid once done is closed
+}
+
+// canSucceed reports whether b can be resynced to replace old while old keeps serving.
+func canSucceed(old snapshot, b Backend, inPlace []string) bool {
+	identity := old.backend.cfg.Identity
+	return old.serving() && old.role == MemberRole{} && b.Role == RoleFull &&
+		identity != "" && b.Identity != "" && identity != b.Identity && !slices.Contains(inPlace, b.Name)
+}
+
+// mayServe reports whether the backend is worth keeping until its successor is in sync.
+func (s backendState) mayServe() bool { return s.state != StateDisabled && s.role.Actual == RoleFull }
+
+// reconfiguredError is the result of a replacement that a later change has superseded.
+func reconfiguredError(name string) error {
+	return &InvalidError{Op: "replace", Reason: fmt.Sprintf("backend %s was reconfigured during the operation", name)}
+}
+
+// run goes on until s is in sync, or an operator is needed.
+func (s *successor) run() {
+	m := s.fresh.m
+	attempts := m.newBackoff()
+	for {
+		old := s.suspendIfDisabled()
+		if old.state == StateDisabled {
+			return // Recover goes on
+		}
+		if !old.mayServe() {
+			if err := s.makeWay(m.ctx, false); err == nil {
+				return // its supervisor goes on
+			}
+		}
+		err := s.bringIn(m.ctx, RecoverOptions{})
+		if err == nil || m.closing() {
+			return
+		}
+		select {
+		case <-s.done:
+			return
+		default:
+		}
+		m.cfg.Logger.Warn("replacement storage is not in sync yet; keeping the current storage", "backend", s.old.cfg.Name, "err", err)
+		if needsOperator(err) {
+			return // Recover tries again
+		}
+		timer := time.NewTimer(attempts.Next())
+		select {
+		case <-timer.C:
+		case <-s.done:
+		case <-m.ctx.Done():
+		}
+		timer.Stop()
+	}
+}
+
+// bringIn fills the new storage and has it take its place. What interrupts it, such as a pack,
+// it waits for.
+func (s *successor) bringIn(ctx context.Context, opts RecoverOptions) error {
+	m := s.fresh.m
+	select {
+	case s.turn <- struct{}{}:
+		defer func() { <-s.turn }()
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-m.ctx.Done():
+		return ErrClosed
+	}
+	for {
+		select {
+		case <-s.done:
+			if s.inPlace {
+				return m.RecoverWith(ctx, s.old.cfg.Name, opts)
+			}
+			return s.err
+		default:
+		}
+		interrupted, err := s.fill(ctx, opts)
+		if err != nil && s.lockedByOld(err) {
+			if err := s.makeWay(ctx, opts.NoWait); err != nil {
+				return err
+			}
+			continue
+		}
+		if !interrupted || ctx.Err() != nil || m.closing() {
+			return err
+		}
+	}
+}
+
+// fill is one attempt. interrupted tells that it gave way.
+func (s *successor) fill(ctx context.Context, opts RecoverOptions) (interrupted bool, err error) {
+	m := s.fresh.m
+	name := s.old.cfg.Name
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(m.ctx, cancel)()
+	var gaveWay atomic.Bool
+	shared, err := m.exclusion.share(ctx, "recover "+name, sharer{what: "recovery of " + name, of: s.fresh, toChange: func() {
+		gaveWay.Store(true)
+		cancel()
+	}}, opts.NoWait)
+	if err != nil {
+		s.resyncFailed(err)
+		return false, err
+	}
+	defer m.exclusion.leave(shared)
+	if !s.startResync(cancel) { // the change that it waited for has ended it
+		return true, s.err
+	}
+	defer func() {
+		if err != nil { // otherwise its supervisor has taken over
+			interrupted = gaveWay.Load()
+			s.resyncFailed(err)
+		}
+	}()
+	target, err := s.fresh.connect(ctx)
+	if err != nil {
+		return false, err
+	}
+	opts.Full = opts.Full || !s.compared
+	r := &recovery{m: m, b: s.fresh, target: target, opts: opts}
+	r.as.place = func(ctx context.Context, last TID) error { return s.takePlace(ctx, r, last) }
+	if err = r.run(ctx); err != nil {
+		// Only this process has written to it since, and it has the blobs that it lacked.
+		s.compared = s.compared || r.last != 0 && len(r.found.LostBlobs) == 0
+		s.fresh.detach(true)
+		err = errors.Join(err, target.close())
+	}
+	return false, err
+}
+
+// takePlace makes the new storage the member. Both are equal, and the commit slot is held.
+func (s *successor) takePlace(ctx context.Context, r *recovery, last TID) error {
+	m := s.fresh.m
+	name := s.old.cfg.Name
+	backends := slices.Clone(m.backends)
+	i := slices.Index(backends, s.old)
+	switch {
+	case i < 0 || s.old.snapshot().state == StateDisabled:
+		return &InvalidError{Op: "replace", Reason: fmt.Sprintf("backend %s was disabled or removed during the operation", name)}
+	case r.target.dead.Load():
+		return fmt.Errorf("replacement storage failed during the resync")
+	}
+	backends[i] = s.fresh
+	next := m.ledger.current().next(m.now(), "replacement storage of "+name+" is in sync and active")
+	for _, list := range []*[]string{&next.Unpacked, &next.Damaged, &next.New} {
+		*list = slices.DeleteFunc(*list, func(n string) bool { return n == name })
+	}
+	if r.unpacked {
+		next.Unpacked = append(next.Unpacked, name)
+	}
+	if !slices.Contains(next.InSync, name) {
+		next.InSync = append(next.InSync, name)
+	}
+	next.PackHorizon = max(next.PackHorizon, r.found.TargetHorizon)
+	if r.collected {
+		next.notePackedAlone(r.found.TargetHorizon)
+	}
+	next.fit(backends, nil)
+	s.fresh.keepBlobPlace(&next)
+	if err := m.ledger.change(ctx, next); err != nil {
+		return err
+	}
+	s.swap(backends, last)
+	m.run(s.old.closedAtLast(m))
+	m.run(s.fresh.supervised(m))
+	return nil
+}
+
+// lockedFile is the error of a storage whose file somebody has open.
+type lockedFile interface {
+	error
+	LockedFile() string // its path
+}
+
+// lockedByOld tells whether the new storage could not be opened because it is the file of the
+// present one, which has it locked. If another process has the file, the present storage is
+// not to be given up for it.
+func (s *successor) lockedByOld(err error) bool {
+	old := s.old.snapshot().session
+	locked, ok := errors.AsType[lockedFile](err)
+	if old == nil || !ok {
+		return false
+	}
+	file, err := os.Stat(locked.LockedFile())
+	if err != nil {
+		return false
+	}
+	mine, err := os.Stat(old.storage.Name())
+	return err == nil && os.SameFile(file, mine)
+}
+
+// makeWay closes the present storage for the new one, as Change.InPlace does. It ends s.
+func (s *successor) makeWay(ctx context.Context, noWait bool) error {
+	name := s.old.cfg.Name
+	s.fresh.m.cfg.Logger.Info("closing backend storage to replace it in place", "backend", name)
+	return s.fresh.m.change(ctx, noWait, func(c Change) (Change, error) {
+		if s.old.snapshotLocked().successor != s {
+			return c, reconfiguredError(name)
+		}
+		i, err := c.find("replace", name)
+		if err == nil {
+			c.Backends[i], c.InPlace, s.inPlace = s.fresh.cfg, []string{name}, true
+		}
+		return c, err
+	})
+}
