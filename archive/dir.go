@@ -1,0 +1,277 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"iter"
+	"os"
+	"path"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/portablefs"
+)
+
+const (
+	dirTemp       = ".tmp"         // holds incomplete files; not a valid key
+	dirTempMaxAge = 24 * time.Hour // an older incomplete file was left by a crash
+)
+
+// Dir returns a [Store] that keeps each object as a file below the directory root. [Init]
+// creates the directory if necessary. Files are accessible only to the owner of root, and are
+// never overwritten.
+func Dir(root string) Store { return &dirStore{root: filepath.Clean(root)} }
+
+type dirStore struct {
+	root    string
+	mounted atomic.Bool // the header has been seen
+	sweep   sync.Once
+}
+
+func (d *dirStore) Name() string { return d.root }
+
+// file returns the path of key. Keys are read from archives, so they are checked here.
+func (d *dirStore) file(key string) (string, error) {
+	for name := range strings.SplitSeq(key, "/") {
+		if !validName(name) {
+			return "", fmt.Errorf("invalid object key %q", key)
+		}
+	}
+	return filepath.Join(d.root, filepath.FromSlash(key)), nil
+}
+
+func validName(name string) bool {
+	return name != "" && name[0] != '.' && !strings.ContainsFunc(name, func(r rune) bool {
+		return !('a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || r == '-' || r == '.')
+	})
+}
+
+// check fails if the header has disappeared. The mount point of an unmounted disk is an empty
+// directory, which would accept writes that are hidden once the disk is back.
+func (d *dirStore) check(ctx context.Context) error {
+	if d.mounted.Load() {
+		if _, err := os.Stat(filepath.Join(d.root, headerKey)); err != nil {
+			return fmt.Errorf("archive directory is unavailable or its disk is not mounted: %v", err)
+		}
+	}
+	return ctx.Err()
+}
+
+func (d *dirStore) Put(ctx context.Context, key string, body io.Reader, size int64) error {
+	file, err := d.file(key)
+	if err != nil {
+		return err
+	}
+	if err := d.check(ctx); err != nil {
+		return err
+	}
+	if key == headerKey {
+		if err := os.MkdirAll(d.root, 0o700); err != nil {
+			return err
+		}
+		if err := osfile.SyncParent(d.root); err != nil && !errors.Is(err, fs.ErrPermission) {
+			return err
+		}
+	}
+	owner, err := os.Stat(d.root)
+	if err != nil {
+		return err
+	}
+	temp, err := d.writeTemp(ctx, owner, body, size)
+	if err != nil {
+		return fmt.Errorf("write %s: %w", file, err)
+	}
+	defer os.Remove(temp)
+	// Delete removes empty directories, possibly between the two steps.
+	for range 3 {
+		if err = d.mkdirs(path.Dir(key), owner); err == nil {
+			err = linkNew(temp, file)
+		}
+		if !errors.Is(err, fs.ErrNotExist) {
+			break
+		}
+	}
+	if err != nil && !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	// Sync every level, also for an existing file: its creator may not have done so.
+	for dir := key; dir != "."; {
+		dir = path.Dir(dir)
+		if err := portablefs.SyncDir(filepath.Join(d.root, dir)); osfile.IgnoreUnsupportedSync(err) != nil {
+			return err
+		}
+	}
+	return err
+}
+
+// writeTemp writes body to a durable temporary file, and returns its path.
+func (d *dirStore) writeTemp(ctx context.Context, owner fs.FileInfo, body io.Reader, size int64) (string, error) {
+	if err := d.mkdirs(dirTemp, owner); err != nil {
+		return "", err
+	}
+	dir := filepath.Join(d.root, dirTemp)
+	d.sweep.Do(func() { removeOlder(dir, dirTempMaxAge) })
+	f, err := os.CreateTemp(dir, "put-")
+	if err != nil {
+		return "", err
+	}
+	_ = osfile.ChownLike(f.Name(), owner) // so that a command run as root does not lock the server out
+	n, err := io.Copy(f, contextReader{ctx, io.LimitReader(body, size)})
+	if err == nil && n != size {
+		err = io.ErrUnexpectedEOF
+	}
+	if err == nil {
+		err = f.Sync()
+	}
+	if err = errors.Join(err, f.Close()); err != nil {
+		os.Remove(f.Name())
+		return "", err
+	}
+	return f.Name(), nil
+}
+
+// removeOlder removes the entries of dir that have not changed for age, as far as possible.
+func removeOlder(dir string, age time.Duration) {
+	entries, _ := os.ReadDir(dir)
+	for _, e := range entries {
+		if info, err := e.Info(); err == nil && time.Since(info.ModTime()) > age {
+			os.Remove(filepath.Join(dir, e.Name()))
+		}
+	}
+}
+
+// mkdirs creates dir and its parents below the root, but never the root itself.
+func (d *dirStore) mkdirs(dir string, owner fs.FileInfo) error {
+	at := d.root
+	for name := range strings.SplitSeq(dir, "/") {
+		at = filepath.Join(at, name)
+		if err := os.Mkdir(at, 0o700); err == nil {
+			_ = osfile.ChownLike(at, owner)
+		} else if !errors.Is(err, fs.ErrExist) {
+			return err
+		}
+	}
+	return nil
+}
+
+// linkNew gives the file at temp the name file, which must not exist.
+func linkNew(temp, file string) error {
+	err := os.Link(temp, file)
+	if err == nil || errors.Is(err, fs.ErrExist) || errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	// Some file systems have no hard links. Writers never share a key, so the check suffices.
+	if _, err := os.Lstat(file); err == nil {
+		return &fs.PathError{Op: "create", Path: file, Err: fs.ErrExist}
+	}
+	return os.Rename(temp, file)
+}
+
+func (d *dirStore) Get(ctx context.Context, key string) (io.ReadCloser, error) {
+	file, err := d.file(key)
+	if err != nil {
+		return nil, err
+	}
+	if err := d.check(ctx); err != nil {
+		return nil, err
+	}
+	f, err := portablefs.Open(file)
+	if err != nil {
+		return nil, err
+	}
+	if key == headerKey {
+		d.mounted.Store(true)
+	}
+	return readCloser{contextReader{ctx, f}, f}, nil
+}
+
+func (d *dirStore) List(ctx context.Context, prefix string) iter.Seq2[Object, error] {
+	return func(yield func(Object, error) bool) {
+		err := d.check(ctx)
+		if err == nil && prefix != "" {
+			_, err = d.file(strings.TrimSuffix(prefix, "/"))
+		}
+		if err != nil {
+			yield(Object{}, err)
+			return
+		}
+		d.walk(ctx, prefix, yield)
+	}
+}
+
+// walk yields the files below prefix, and reports whether to continue. It follows symbolic
+// links, so that an operator can move a subdirectory to another disk.
+func (d *dirStore) walk(ctx context.Context, prefix string, yield func(Object, error) bool) bool {
+	entries, err := os.ReadDir(filepath.Join(d.root, prefix))
+	if errors.Is(err, fs.ErrNotExist) {
+		return true
+	}
+	if err = errors.Join(err, ctx.Err()); err != nil {
+		yield(Object{}, err)
+		return false
+	}
+	for _, e := range entries {
+		if !validName(e.Name()) {
+			continue
+		}
+		key := prefix + e.Name()
+		info, err := os.Stat(filepath.Join(d.root, key))
+		switch {
+		case errors.Is(err, fs.ErrNotExist): // deleted since
+		case err != nil:
+			yield(Object{}, err)
+			return false
+		case info.IsDir():
+			if !d.walk(ctx, key+"/", yield) {
+				return false
+			}
+		case !yield(Object{Key: key, Size: info.Size(), Modified: info.ModTime()}, nil):
+			return false
+		}
+	}
+	return true
+}
+
+func (d *dirStore) Delete(ctx context.Context, key string) error {
+	file, err := d.file(key)
+	if err != nil {
+		return err
+	}
+	if err := d.check(ctx); err != nil {
+		return err
+	}
+	if err := os.Remove(file); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if dir := filepath.Dir(file); strings.Count(key, "/") > 1 {
+		if info, err := os.Lstat(dir); err == nil && info.IsDir() {
+			os.Remove(dir) // succeeds only if it is empty
+		}
+	}
+	return nil
+}
+
+// contextReader is a reader that fails once its context is done.
+type contextReader struct {
+	ctx context.Context
+	r   io.Reader
+}
+
+func (r contextReader) Read(p []byte) (int, error) {
+	if err := r.ctx.Err(); err != nil {
+		return 0, err
+	}
+	return r.r.Read(p)
+}
+
+type readCloser struct {
+	io.Reader
+	io.Closer
+}
