@@ -51,7 +51,7 @@ type site struct {
 	*simulation
 	random *rand.Rand
 	dir    string
-	disks  []*mirrortest.Platter
+	disks  []*mirrortest.Disk
 	ports  []pipeListener // of the hosts that lend them
 	hosts  []*host
 
@@ -72,7 +72,7 @@ type commit struct {
 func (s *site) play() {
 	var ports []func()
 	for i := range 2 {
-		s.disks = append(s.disks, mirrortest.NewPlatter(fmt.Sprint("disk", i), s.random.Uint64()))
+		s.disks = append(s.disks, mirrortest.NewDisk(fmt.Sprint("disk", i), s.random.Uint64()))
 		s.exporters = append(s.exporters, cluster.NewLender(s.disks[i].Open))
 		s.ports = append(s.ports, make(pipeListener))
 		ports = append(ports, s.serve(i))
@@ -82,7 +82,7 @@ func (s *site) play() {
 	}
 	for range 15 {
 		slow := time.Duration(s.random.IntN(300)) * time.Millisecond
-		s.disks[s.random.IntN(len(s.disks))].Hurt(func(t *mirrortest.PlatterTrouble) { t.SlowSync = slow })
+		s.disks[s.random.IntN(len(s.disks))].Inject(func(t *mirrortest.DiskFaults) { t.SlowSync = slow })
 		s.randomEvent()
 		s.advance(time.Duration(s.random.IntN(4000)) * time.Millisecond)
 	}

@@ -81,7 +81,7 @@ func (p *packRun) play() {
 	}
 	if i := p.rng.IntN(4); i < 3 && i != p.file {
 		p.own = mirrortest.Name(i)
-		p.MakeSelfish(p.own)
+		p.MakeZEOLike(p.own)
 		p.note("%s collects its garbage itself", mirrortest.Name(i))
 	}
 	p.note("on a file: %d", p.file)

@@ -31,7 +31,7 @@ const pipelineObjects = 6
 type pipeRun struct {
 	rng   *rand.Rand // of the goroutine that runs it
 	cfg   raidstorage.Config
-	disks []*mirrortest.Platter
+	disks []*mirrortest.Disk
 	reg   *mirrortest.Register
 	m     *raidstorage.Mirror
 
@@ -77,7 +77,7 @@ func newPipeRun(seed uint64) *pipeRun {
 	}
 	r.cfg.StartQuorum = 1 + rng.IntN(r.cfg.WriteQuorum)
 	for i := range n {
-		d := mirrortest.NewPlatter(mirrortest.Name(i), seed+uint64(i)<<40)
+		d := mirrortest.NewDisk(mirrortest.Name(i), seed+uint64(i)<<40)
 		r.disks = append(r.disks, d)
 		r.cfg.Backends = append(r.cfg.Backends, raidstorage.Backend{Name: d.Name, Open: d.Open})
 	}
@@ -223,7 +223,7 @@ func (r *pipeRun) harm() {
 	d := r.disks[r.rng.IntN(len(r.disks))]
 	what := r.rng.IntN(10)
 	r.note("harm %d to %s", what, d.Name)
-	d.Hurt(func(next *mirrortest.PlatterTrouble) {
+	d.Inject(func(next *mirrortest.DiskFaults) {
 		switch what {
 		case 0, 1:
 			next.FailSync = true

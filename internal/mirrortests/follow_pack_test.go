@@ -30,7 +30,7 @@ func TestAFollowerIsPackedAtTheCut(t *testing.T) {
 			t.Run(map[bool]string{false: "by the same set, ", true: "by its own decision, "}[own]+what, func(t *testing.T) {
 				following(t, 2, func(t *testing.T, w *world, async string) {
 					if own {
-						w.MakeSelfish(async)
+						w.MakeZEOLike(async)
 					}
 					m := w.Start()
 					w.MustCommit(m, 0, storagetest.Pickled("root", 1))
@@ -130,7 +130,7 @@ func (w *world) wantObjectsAlike(names ...string) {
 // would be no garbage to its own collection.
 func TestAFollowerIsHeldAtTheCut(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, async string) {
-		w.MakeSelfish(async)
+		w.MakeZEOLike(async)
 		m := w.Start()
 		through := w.tree(m)[2]
 		time.Sleep(time.Second)

@@ -55,7 +55,7 @@ func TestNoWriteOfTheRootIsForetoldWherePacksMakeOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := foretelling(t, 3)
 		w.Config.Backends[2].Role = raidstorage.RoleAsync
-		w.MakeSelfish("b3")
+		w.MakeZEOLike("b3")
 		m := w.Start()
 		root, other := w.MustCommit(m, 0, "root"), w.MustCommit(m, 1, "x")
 		synctest.Wait() // the third one follows

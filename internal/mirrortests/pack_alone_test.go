@@ -12,7 +12,7 @@ import (
 // While somebody else packs the server of a backend the mirror's pack waits for it.
 func TestAPackWaitsForOneThatSomebodyElseHasBegun(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
-		w.MakeSelfish("b1", "b2")
+		w.MakeZEOLike("b1", "b2")
 		m := w.Start()
 		w.tree(m)
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallPack, Kind: storagetest.Fail, Times: 3,
@@ -31,7 +31,7 @@ func TestAPackWaitsForOneThatSomebodyElseHasBegun(t *testing.T) {
 // the others have: it stays in sync, and the next pack makes them equal.
 func TestK7WhoWasPackedAloneStaysInSync(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
-		w.MakeSelfish("b1", "b2")
+		w.MakeZEOLike("b1", "b2")
 		m := w.Start()
 		tids := w.tree(m)
 		w.MustCommit(m, 2, storagetest.Pickled("deleted later"))

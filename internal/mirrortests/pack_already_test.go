@@ -178,7 +178,7 @@ func TestVerifyOfGarbageThatAPackHasLeftBehind(t *testing.T) {
 // revision of it than b2 and b4.
 func (w *world) leftBehind() *raidstorage.Mirror {
 	w.T.Helper()
-	w.MakeSelfish("b2", "b3", "b4")
+	w.MakeZEOLike("b2", "b3", "b4")
 	w.Config.WriteQuorum, w.Config.StartQuorum = 1, 1
 	w.Config.AutoRecover = raidstorage.AutoRecoverOff
 	m := w.Start()

@@ -37,7 +37,7 @@ func TestK6APackDropsWhatTheLastTransactionHasDropped(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			scenario(t, 2, func(t *testing.T, w *world) {
-				w.MakeSelfish(test.selfish...)
+				w.MakeZEOLike(test.selfish...)
 				m := w.Start()
 				w.MustCommit(m, 2, storagetest.Pickled("large"))
 				w.MustCommit(m, 1, storagetest.Pickled("folder", 2))

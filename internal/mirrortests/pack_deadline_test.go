@@ -19,7 +19,7 @@ import (
 // ownCollector makes a world with b2 as a backend that collects its garbage itself, and
 // a mirror with something to pack.
 func (w *world) ownCollector() (m *raidstorage.Mirror, through raidstorage.TID) {
-	w.MakeSelfish("b2")
+	w.MakeZEOLike("b2")
 	w.Config.Timeouts.Pack = time.Minute
 	m = w.Start()
 	through = w.tree(m)[2]
@@ -219,7 +219,7 @@ func TestComparisonKeepsToItsRate(t *testing.T) {
 func TestBackendThatAloneHadPackedComesBackAfterTheNextPack(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
-		w.MakeSelfish("b3")
+		w.MakeZEOLike("b3")
 		m := w.Start()
 		w.tree(m)
 		<-time.After(time.Second) // simulated

@@ -95,7 +95,7 @@ func TestDryRunNeedsANativeBackend(t *testing.T) {
 	}{{"one", []string{"b1"}}, {"none", []string{"b1", "b2"}}} {
 		t.Run(c.name, func(t *testing.T) {
 			scenario(t, 2, func(t *testing.T, w *world) {
-				w.MakeSelfish(c.selfish...)
+				w.MakeZEOLike(c.selfish...)
 				m := w.Start()
 				through := w.tree(m)[2]
 				e, err := m.EstimatePack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})

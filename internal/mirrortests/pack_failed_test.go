@@ -37,7 +37,7 @@ func TestFailedPackIsReportedAndTheBackendStaysInSync(t *testing.T) {
 // if only they know what they dropped.
 func TestK4FailedPackOfOwnCollectorsDegradesNobody(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
-		w.MakeSelfish("b1", "b2")
+		w.MakeZEOLike("b1", "b2")
 		m := w.Start()
 		through := w.tree(m)[2]
 		<-time.After(time.Second) // simulated
@@ -81,7 +81,7 @@ func TestOwnCollectorComesBackWhileGarbageIsFound(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.StartQuorum, w.Config.WriteQuorum = 2, 2
 		w.Config.RetryMin, w.Config.RetryMax = time.Second, time.Second
-		w.MakeSelfish("b2")
+		w.MakeZEOLike("b2")
 		m := w.Start()
 		w.tree(m)
 		w.SetDown(true, "b2")

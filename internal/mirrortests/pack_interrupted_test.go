@@ -243,7 +243,7 @@ func TestPackIsComparedAfterTheProcessDied(t *testing.T) {
 func TestBackendThatPackedWhenTheProcessDiedComesBack(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
-		w.MakeSelfish("b3")
+		w.MakeZEOLike("b3")
 		m := w.Start()
 		w.tree(m)
 		<-time.After(time.Second) // simulated

@@ -25,7 +25,7 @@ func mixed(t *testing.T, f func(t *testing.T, w *world)) {
 					w.packsInOneStep()
 					w.makeOneStepSelfish("b2")
 				} else {
-					w.MakeSelfish("b2")
+					w.MakeZEOLike("b2")
 				}
 				w.Config.WriteQuorum, w.Config.StartQuorum = 2, 2
 				f(t, w)
@@ -45,7 +45,7 @@ func (w *world) makeOneStepSelfish(names ...string) {
 					if err != nil {
 						return nil, err
 					}
-					return mirrortest.Selfish{FaultyStorage: s.(oneStep).FaultyStorage}, nil
+					return mirrortest.ZEOLike{FaultyStorage: s.(oneStep).FaultyStorage}, nil
 				}
 			}
 		}
@@ -134,7 +134,7 @@ func TestGarbageLinkedAgainWhileBothKindsArePacked(t *testing.T) {
 		for _, now := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s, to now: %v", call, now), func(t *testing.T) {
 				scenario(t, 2, func(t *testing.T, w *world) {
-					w.MakeSelfish("b2")
+					w.MakeZEOLike("b2")
 					w.Config.WriteQuorum, w.Config.StartQuorum = 2, 2
 					m := w.Start()
 					through := w.tree(m)[2]
@@ -201,7 +201,7 @@ func (s withoutKept) Supports(capability reflect.Type) bool {
 // If no native backend can tell what the others would drop nothing is packed.
 func TestAPackOfBothKindsNeedsOneThatCanTell(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
-		w.MakeSelfish("b3")
+		w.MakeZEOLike("b3")
 		open := w.Config.Backends[1].Open
 		for i := range w.Config.Backends[:2] {
 			open := w.Config.Backends[i].Open
@@ -236,7 +236,7 @@ func TestAFollowerThatWouldDropMoreIsNotPacked(t *testing.T) {
 	for _, call := range []storagetest.Call{"", storagetest.CallStagePack} {
 		t.Run(string(call), func(t *testing.T) {
 			following(t, 2, func(t *testing.T, w *world, async string) {
-				w.MakeSelfish(async)
+				w.MakeZEOLike(async)
 				m := w.Start()
 				through := w.tree(m)[2]
 				w.MustCommit(m, 40, storagetest.Pickled("garbage, too"))
@@ -270,7 +270,7 @@ func TestAFollowerThatWouldDropMoreIsNotPacked(t *testing.T) {
 // ever: an operator's pack to a later time ends it.
 func TestAnInterruptedPackThatIsRefusedIsLeftToTheOperator(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
-		w.MakeSelfish("b2")
+		w.MakeZEOLike("b2")
 		w.Config.WriteQuorum, w.Config.StartQuorum = 2, 2
 		m := w.Start()
 		through := w.tree(m)[2]
@@ -327,7 +327,7 @@ func (s slowToTell) FindKept(ctx context.Context, through raidstorage.TID, decid
 // while the garbage is found nobody waits for it.
 func TestAPackOfBothKindsWaitsForOneThatIsSlowToTell(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
-		w.MakeSelfish("b2")
+		w.MakeZEOLike("b2")
 		open := w.Config.Backends[0].Open
 		w.Config.Backends[0].Open = func(ctx context.Context) (raidstorage.Storage, error) {
 			s, err := open(ctx)
@@ -350,7 +350,7 @@ func TestAPackOfBothKindsWaitsForOneThatIsSlowToTell(t *testing.T) {
 // without it.
 func TestAnInterruptedPackThatOneHasMadeAndIsRefused(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
-		w.MakeSelfish("b3")
+		w.MakeZEOLike("b3")
 		w.Config.WriteQuorum, w.Config.StartQuorum = 2, 2
 		m := w.Start()
 		through := w.tree(m)[2]

@@ -154,7 +154,7 @@ func TestK3OwnCollectorsStartUnderTheCommitLock(t *testing.T) {
 	for _, names := range [][]string{{"b1", "b2"}, {"b2"}} {
 		t.Run(fmt.Sprint(names), func(t *testing.T) {
 			scenario(t, 2, func(t *testing.T, w *world) {
-				w.MakeSelfish(names...)
+				w.MakeZEOLike(names...)
 				m := w.Start()
 				w.tree(m)
 				<-time.After(time.Second) // simulated

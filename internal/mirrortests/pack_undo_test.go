@@ -95,7 +95,7 @@ func TestAPackFollowsUndosAsOthersDo(t *testing.T) {
 // have followed before: the garbage is found anew.
 func TestAnUndoWhileBothKindsArePrepared(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
-		w.MakeSelfish("b2")
+		w.MakeZEOLike("b2")
 		w.Config.WriteQuorum, w.Config.StartQuorum = 2, 2
 		m := w.Start()
 		w.MustCommit(m, 21, storagetest.Pickled("grandchild"))
@@ -123,7 +123,7 @@ func TestAnUndoWhileBothKindsArePrepared(t *testing.T) {
 // Undos in each attempt do not make a pack fail: the last attempt refuses them.
 func TestUndosInEachAttemptOfAPackOfBothKinds(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
-		w.MakeSelfish("b2")
+		w.MakeZEOLike("b2")
 		w.Config.WriteQuorum, w.Config.StartQuorum = 2, 2
 		m := w.Start()
 		w.tree(m)
@@ -167,7 +167,7 @@ func TestUndosInEachAttemptOfAPackOfBothKinds(t *testing.T) {
 // An undo that is given up after its vote has changed nothing, and is in no pack's way.
 func TestAnUndoThatWasGivenUpIsInNoPacksWay(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
-		w.MakeSelfish("b2")
+		w.MakeZEOLike("b2")
 		w.Config.WriteQuorum, w.Config.StartQuorum = 2, 2
 		m := w.Start()
 		w.tree(m)

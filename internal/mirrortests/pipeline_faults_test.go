@@ -136,7 +136,7 @@ func TestAllThatWasInFlightIsRolledForward(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		cfg := raidstorage.Config{Membership: &mirrortest.Register{}, WriteQuorum: 2, StartQuorum: 2, RetryMin: time.Second}
-		disks := []*mirrortest.Platter{mirrortest.NewPlatter("b1", 1), mirrortest.NewPlatter("b2", 2)}
+		disks := []*mirrortest.Disk{mirrortest.NewDisk("b1", 1), mirrortest.NewDisk("b2", 2)}
 		for _, d := range disks {
 			cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: d.Name, Open: d.Open})
 		}
@@ -146,7 +146,7 @@ func TestAllThatWasInFlightIsRolledForward(t *testing.T) {
 		if _, err := mirrortest.Commit(m, 9, "x"); err != nil {
 			t.Fatal(err)
 		}
-		disks[1].Hurt(func(next *mirrortest.PlatterTrouble) {
+		disks[1].Inject(func(next *mirrortest.DiskFaults) {
 			next.SlowSync, next.FailSync, next.KeepNothing = time.Second, true, true
 		})
 		flights := []*flying{fly(t, m, 1, "a"), fly(t, m, 2, "b"), fly(t, m, 3, "c")}

@@ -56,7 +56,7 @@ func TestV1SourcePackedLater(t *testing.T) {
 			t.Run(fmt.Sprintf("%s, own collector %v", name, own), func(t *testing.T) {
 				scenario(t, 2, func(t *testing.T, w *world) {
 					if own {
-						w.MakeSelfish("b2")
+						w.MakeZEOLike("b2")
 					}
 					m, tids := w.apart()
 					later := w.MustCommit(m, 1, storagetest.Pickled("child, missed"))
@@ -216,7 +216,7 @@ func TestV1TargetMissedADeletionThatWasPackedAndUndone(t *testing.T) {
 		t.Run(fmt.Sprintf("own collector %v", own), func(t *testing.T) {
 			scenario(t, 2, func(t *testing.T, w *world) {
 				if own {
-					w.MakeSelfish("b2")
+					w.MakeZEOLike("b2")
 				}
 				m, tids := w.apart()
 				deleted := storagetest.Transact(t, m, raidstorage.Meta{}, func(txn raidstorage.Txn) error {

@@ -25,7 +25,7 @@ func eachKind(t *testing.T, f func(t *testing.T, w *world)) {
 			scenarioIn(t, 2, func(t *testing.T, w *world) {
 				w.Config.AutoRecover = raidstorage.AutoRecoverOn
 				if zeo {
-					w.MakeSelfish("b1", "b2")
+					w.MakeZEOLike("b1", "b2")
 				}
 				f(t, w)
 			})
@@ -175,7 +175,7 @@ func TestK7TwoThatWerePackedAloneAreRecovered(t *testing.T) {
 				w.Config.AutoRecover = raidstorage.AutoRecoverOn
 				w.Config.WriteQuorum, w.Config.StartQuorum = 1, 1
 				if zeo {
-					w.MakeSelfish("b1", "b2", "b3")
+					w.MakeZEOLike("b1", "b2", "b3")
 				}
 				m := w.Start()
 				w.tree(m)

@@ -32,7 +32,7 @@ func TestPropertySessions(t *testing.T) {
 	acknowledged, deposed := 0, 0
 	for seed := first; seed < first+count && !t.Failed(); seed++ {
 		synctest.Test(t, func(t *testing.T) {
-			s := &schedule{T: t, random: rand.New(rand.NewPCG(seed, 0)), disk: mirrortest.NewPlatter("disk", seed), after: make(map[written]raidstorage.TID)}
+			s := &schedule{T: t, random: rand.New(rand.NewPCG(seed, 0)), disk: mirrortest.NewDisk("disk", seed), after: make(map[written]raidstorage.TID)}
 			s.exporter = remote.NewExporter(s.disk.Open)
 			s.calls = make(pipeListener)
 			s.play()
@@ -51,7 +51,7 @@ func TestPropertySessions(t *testing.T) {
 // schedule is one history.
 type schedule struct {
 	*testing.T
-	disk    *mirrortest.Platter
+	disk    *mirrortest.Disk
 	calls   pipeListener // of leaders on other hosts
 	leaders sync.WaitGroup
 
@@ -93,7 +93,7 @@ func (s *schedule) play() {
 			}
 		case 1:
 			slow, fails := time.Duration(s.intN(50))*time.Millisecond, s.intN(4)
-			s.disk.Hurt(func(t *mirrortest.PlatterTrouble) {
+			s.disk.Inject(func(t *mirrortest.DiskFaults) {
 				t.SlowSync, t.FailStart, t.FailSync = slow, fails == 0, fails == 1
 			})
 		default:

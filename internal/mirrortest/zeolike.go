@@ -9,18 +9,18 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// Selfish is a backend with a garbage collection of its own only, by the rule of Python's
+// ZEOLike is a backend with a garbage collection of its own only, by the rule of Python's
 // FileStorage, as ZEO servers are.
-type Selfish struct{ *storagetest.FaultyStorage }
+type ZEOLike struct{ *storagetest.FaultyStorage }
 
 // Supports hides what ZEO's protocol has no words for.
-func (s Selfish) Supports(capability reflect.Type) bool {
+func (s ZEOLike) Supports(capability reflect.Type) bool {
 	return !hides[raidstorage.GarbageFinder](capability) && s.FaultyStorage.Supports(capability)
 }
 
 // Pack refuses what ZEO's protocol cannot ask for. It drops what only later transactions
 // keep, too.
-func (s Selfish) Pack(ctx context.Context, opts raidstorage.PackOptions) error {
+func (s ZEOLike) Pack(ctx context.Context, opts raidstorage.PackOptions) error {
 	if !opts.GC || opts.Decided {
 		return &raidstorage.UnsupportedError{Storage: s.Name(), Capability: "Packer without garbage collection"}
 	}
@@ -32,8 +32,8 @@ func (s Selfish) Pack(ctx context.Context, opts raidstorage.PackOptions) error {
 	return s.FaultyStorage.Pack(ctx, raidstorage.PackOptions{Through: opts.Through, Decided: true, Garbage: garbage})
 }
 
-// MakeSelfish makes backends selfish.
-func (w *World) MakeSelfish(names ...string) {
+// MakeZEOLike makes the named backends [ZEOLike].
+func (w *World) MakeZEOLike(names ...string) {
 	for i := range w.Config.Backends {
 		if b := &w.Config.Backends[i]; slices.Contains(names, b.Name) {
 			open := b.Open
@@ -42,7 +42,7 @@ func (w *World) MakeSelfish(names ...string) {
 				if err != nil {
 					return nil, err
 				}
-				return Selfish{s.(*storagetest.FaultyStorage)}, nil
+				return ZEOLike{s.(*storagetest.FaultyStorage)}, nil
 			}
 		}
 	}

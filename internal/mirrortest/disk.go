@@ -1,0 +1,224 @@
+package mirrortest
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/memstorage"
+)
+
+var errDisk = errors.New("injected disk failure")
+
+// Disk is a disk whose transactions are durable some time after their finish was
+// started: a sync serves all that were started before it. What is not durable may be
+// lost, from some transaction on, whenever it is opened again. Its time is simulated: it is for
+// tests in a bubble of testing/synctest.
+type Disk struct {
+	Name string
+
+	mu       sync.Mutex // guards the fields below; never held while time passes
+	rng      *rand.Rand
+	store    *memstorage.Storage
+	handle   *memstorage.Storage
+	open     int // counts the openings
+	down     bool
+	durable  raidstorage.TID // all up to it are
+	syncing  chan struct{}   // closed when the sync under way ends; nil if there is none
+	maxBatch int             // the most transactions that one sync made durable
+	faults   DiskFaults
+}
+
+// DiskFaults is what is to happen next to a disk, once each.
+type DiskFaults struct {
+	SlowSync, SlowStart            time.Duration
+	FailSync, FailStart, LoseStart bool
+	KeepNothing                    bool // at the next opening
+	Broken                         bool // nothing works until it is opened again
+}
+
+// Inject changes what is to happen next.
+func (d *Disk) Inject(change func(*DiskFaults)) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	change(&d.faults)
+}
+
+// Counts returns how often the disk was opened, and the most transactions that one sync
+// made durable.
+func (d *Disk) Counts() (opened, shared int) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.open, d.maxBatch
+}
+
+// NewDisk returns an empty disk. The seed chooses what it loses.
+func NewDisk(name string, seed uint64) *Disk {
+	return &Disk{Name: name, rng: rand.New(rand.NewPCG(seed, 0x9147)), store: memstorage.New(name)}
+}
+
+// TIDs lists the log.
+func (d *Disk) TIDs() (tids []raidstorage.TID) {
+	for txn, err := range d.store.Another("witness").Iterate(context.Background(), 1, raidstorage.MaxTID) {
+		if err != nil {
+			panic(err) // a memory does not fail
+		}
+		tids = append(tids, txn.TID)
+	}
+	return tids
+}
+
+// Open is a backend's opener: some beginning of what was not durable is still there.
+func (d *Disk) Open(context.Context) (raidstorage.Storage, error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.down {
+		return nil, errDisk
+	}
+	if d.handle != nil {
+		d.handle.Close()
+	}
+	kept, stop := d.durable, d.faults.KeepNothing
+	var last raidstorage.TID
+	for _, tid := range d.TIDs() {
+		if last = tid; tid > d.durable && !stop {
+			if stop = d.rng.IntN(3) == 0; !stop {
+				kept = tid
+			}
+		}
+	}
+	if last > kept {
+		if err := d.store.TruncateAfter(context.Background(), kept, last); err != nil {
+			return nil, err
+		}
+	}
+	d.open++
+	d.durable, d.faults.Broken, d.syncing, d.faults.KeepNothing = kept, false, nil, false
+	d.handle = d.store.Another(d.Name)
+	return diskStorage{d.handle, d, d.open}, nil
+}
+
+// Fail is a power failure: nothing works until it is opened again, which fails too while it is
+// down.
+func (d *Disk) Fail(down bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.down, d.faults.Broken = down, true
+	if d.handle != nil {
+		d.handle.Close()
+	}
+}
+
+// diskStorage is one opening of a disk. It has no optional interfaces but what
+// recovery wants.
+type diskStorage struct {
+	raidstorage.Storage
+	d    *Disk
+	open int
+}
+
+func (s diskStorage) TruncateAfter(ctx context.Context, tid, last raidstorage.TID) error {
+	return s.Storage.(raidstorage.Truncater).TruncateAfter(ctx, tid, last)
+}
+
+func (s diskStorage) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
+	txn, err := s.Storage.Begin(ctx, meta)
+	if err != nil {
+		return nil, err
+	}
+	return &diskTxn{Txn: txn, s: s}, nil
+}
+
+// diskTxn is a raidstorage.FinishStarter.
+type diskTxn struct {
+	raidstorage.Txn
+	s diskStorage
+}
+
+func (t *diskTxn) Finish(ctx context.Context) (raidstorage.TID, error) {
+	tid, err := t.start(ctx)
+	if err == nil {
+		err = t.s.d.await(ctx, t.s.open, tid)
+	}
+	return tid, err
+}
+
+func (t *diskTxn) StartFinish(ctx context.Context) (func(context.Context) error, error) {
+	tid, err := t.start(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return func(ctx context.Context) error { return t.s.d.await(ctx, t.s.open, tid) }, nil
+}
+
+func (t *diskTxn) start(ctx context.Context) (raidstorage.TID, error) {
+	d := t.s.d
+	d.mu.Lock()
+	slow, fail, lose := d.faults.SlowStart, d.faults.FailStart, d.faults.LoseStart
+	d.faults.SlowStart, d.faults.FailStart, d.faults.LoseStart = 0, false, false
+	d.mu.Unlock()
+	time.Sleep(slow) // whatever the context says
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if fail || d.faults.Broken || d.open != t.s.open {
+		return 0, errors.Join(errDisk, t.Abort(ctx))
+	}
+	tid, err := t.Txn.Finish(ctx)
+	if err == nil && lose {
+		err = errDisk
+	}
+	return tid, err
+}
+
+// await waits until tid is durable; who finds no sync under way makes one.
+func (d *Disk) await(ctx context.Context, open int, tid raidstorage.TID) error {
+	for {
+		d.mu.Lock()
+		switch {
+		case d.open != open || d.faults.Broken:
+			d.mu.Unlock()
+			return errDisk
+		case d.durable >= tid:
+			d.mu.Unlock()
+			return nil
+		case d.syncing != nil:
+			busy := d.syncing
+			d.mu.Unlock()
+			select {
+			case <-busy:
+			case <-ctx.Done():
+				return ctx.Err()
+			}
+			continue
+		}
+		done := make(chan struct{})
+		d.syncing = done
+		all := d.TIDs()
+		slow := d.faults.SlowSync + time.Duration(1+d.rng.IntN(5))*time.Millisecond
+		d.faults.SlowSync = 0
+		d.mu.Unlock()
+		time.Sleep(slow)
+		d.mu.Lock()
+		if d.open == open {
+			d.syncing = nil
+			if d.faults.FailSync {
+				d.faults.FailSync, d.faults.Broken = false, true
+			}
+			if !d.faults.Broken {
+				n := 0
+				for _, t := range all {
+					if t > d.durable {
+						d.durable = t
+						n++
+					}
+				}
+				d.maxBatch = max(d.maxBatch, n)
+			}
+		}
+		d.mu.Unlock()
+		close(done)
+	}
+}
