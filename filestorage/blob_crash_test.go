@@ -199,7 +199,7 @@ func TestNoPowerFailureLosesABlobOfATransaction(t *testing.T) {
 	s = disk.openOn(t, path, func(f filestorage.File) filestorage.File { file.File = f; return file })
 	defer s.Close()
 	serials := make(map[storage.OID]storage.TID)
-	for range 20 {
+	for range sized(20, 8) {
 		oid := storage.OID(random.IntN(4))
 		content := strings.NewReader(blobContent(random))
 		last := commit(t, s, storage.Meta{}, func(txn storage.Txn) error {

@@ -31,26 +31,30 @@ func small(f *testing.F) []byte {
 func seeds(f *testing.F) {
 	f.Helper()
 	b := small(f)
-	p := placesOf(b)
-	seeded.Add(f, 200, b)
+	p, sample := placesOf(b), sampler(f, 5)
+	seeded.Add(f, sized(200, 15), b)
 	f.Add(b[:len(b)-20])
 	f.Add(append(bytes.Clone(b), b[p.txn[2]:]...))
 	for n := 1; n < len(p.txn)-1; n++ {
 		for at := 1; at < 23; at += 4 {
 			c := bytes.Clone(b)
 			c[p.txn[n]+at] ^= 0x12
-			f.Add(c)
+			if sample() {
+				f.Add(c)
+			}
 		}
 		for _, rec := range p.records[n] {
 			for at := 3; at < 50; at += 4 {
 				c := bytes.Clone(b)
 				c[rec+at] ^= 3
-				f.Add(c)
+				if sample() {
+					f.Add(c)
+				}
 			}
 		}
 	}
 	for _, name := range []string{"undone.fs", "packed.fs"} {
-		seeded.Add(f, 100, golden(f, name))
+		seeded.Add(f, sized(100, 5), golden(f, name))
 	}
 }
 
@@ -132,7 +136,7 @@ func TestRandomDamage(t *testing.T) {
 	r := rand.New(rand.NewPCG(seeded.Seed(t), 0))
 	whole := golden(t, "tree.fs")
 	txns := placesOf(whole).txn[1:]
-	for range 100 {
+	for range sized(100, 15) {
 		b := bytes.Clone(whole)
 		for range r.IntN(4) {
 			b[txns[r.IntN(len(txns)-1)]+r.IntN(8)] ^= 1 << r.IntN(8)

@@ -20,7 +20,6 @@ import (
 )
 
 const (
-	envStates = "RAIDSTORAGE_CRASH_STATES" // how many crash states of each workload
 	envReplay = "RAIDSTORAGE_CRASH_REPLAY" // a record that a failure kept; with the workload and the seed
 	// statesPerRecord is after how many states another run of the workload is recorded.
 	statesPerRecord = 500
@@ -36,6 +35,7 @@ type crashTrial struct {
 	dir      string // in memory, for the states
 	seen     map[[sha256.Size]byte][]loggedTxn
 	states   int
+	sample   func() bool // selects the states that play examines; nil selects all
 }
 
 // memoryDir returns a directory in memory where the system has one.
@@ -131,6 +131,9 @@ func (tr *crashTrial) play(states int) error {
 			} else if op.Kind == "mark" {
 				told.finishing[name] = true
 			}
+			if tr.sample != nil && !tr.sample() {
+				continue
+			}
 			r := rand.New(rand.NewPCG(tr.seed, uint64(pass)<<32|uint64(i)))
 			if err := tr.examine(p.sample(r), told, r.IntN(4) == 0); err != nil {
 				return fmt.Errorf("pass %d, after operation %d: %w", pass, i, tr.explain(i, err))
@@ -184,7 +187,7 @@ func TestCrashCampaign(t *testing.T) {
 		replay(t, kept)
 		return
 	}
-	states, seed := int(seeded.Number(t, envStates, 1000)), seeded.Number(t, envSeed, 1)
+	states, seed := int(seeded.Number(t, envStates, 60)), seeded.Number(t, envSeed, 1)
 	for name, load := range crashWorkloads() {
 		if load.own {
 			continue
@@ -200,7 +203,8 @@ func TestCrashCampaign(t *testing.T) {
 					own := 0
 					for n := seed + uint64(part); own*parts < states && !t.Failed(); n += parts {
 						tr := record(t, name, n)
-						if err := tr.play(statesPerRecord); err != nil {
+						tr.sample = sampler(t, 8)
+						if err := tr.play(sized(statesPerRecord, states/parts)); err != nil {
 							tr.fail(t, err)
 						}
 						own += tr.states
@@ -322,7 +326,11 @@ func plantedBugs() []plantedBug {
 // The campaign must notice mistakes.
 func TestCrashCampaignNoticesPlantedBugs(t *testing.T) {
 	t.Parallel()
+	sample := sampler(t, 3)
 	for _, bug := range plantedBugs() {
+		if !sample() {
+			continue
+		}
 		t.Run(bug.name, func(t *testing.T) {
 			t.Parallel()
 			const records = 10

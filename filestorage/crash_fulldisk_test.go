@@ -173,13 +173,14 @@ func TestAFullOrBrokenDiskLosesNothing(t *testing.T) {
 		},
 	}
 	for name, load := range loads {
-		for _, cause := range []error{syscall.ENOSPC, syscall.EIO} {
-			for _, stays := range []bool{false, true} {
+		for i, cause := range []error{syscall.ENOSPC, syscall.EIO} {
+			for j, stays := range []bool{false, true} {
 				t.Run(fmt.Sprintf("%s, %v, stays %v", name, cause, stays), func(t *testing.T) {
 					t.Parallel()
-					n := 0
+					step := sized(1, 4) // by default, the four variants take turns
+					n := (2*i + j) % step
 					for failCall(t, &fullDisk{DirOps: filestorage.OSDir(), cause: cause, stays: stays, at: -1}, n, load) {
-						n++
+						n += step
 					}
 					if n < 10 {
 						t.Errorf("only %d calls", n)

@@ -157,7 +157,7 @@ func TestNoPowerFailureLosesOrTearsSharedCommits(t *testing.T) {
 
 func commitAndAbort(t *testing.T, s *filestorage.Storage, d *powerDisk, committer int, r *rand.Rand) {
 	var serial storage.TID
-	for range 15 {
+	for range sized(15, 6) {
 		ctx := context.Background()
 		deferred := r.IntN(4) == 0
 		txn, err := s.Begin(ctx, storage.Meta{Deferred: deferred})

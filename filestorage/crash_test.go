@@ -131,7 +131,11 @@ func TestNoPowerFailureLosesOrTearsATransaction(t *testing.T) {
 	states := crashStates(t, order)
 	dir, n := t.TempDir(), 0
 	allowed, now := states[:1], "open"
+	sample := sampler(t, 5)
 	d := &disk{check: func(call string, image []byte) {
+		if !sample() {
+			return
+		}
 		n++
 		path := filepath.Join(dir, fmt.Sprintf("crash%d.fs", n))
 		write(t, path, image)

@@ -18,7 +18,7 @@ import (
 func FuzzOpen(f *testing.F) {
 	for _, name := range []string{"undone.fs", "packed.fs", "python2.fs"} {
 		whole := golden(f, name)
-		seeded.Add(f, 400, whole)
+		seeded.Add(f, sized(400, 30), whole)
 		f.Add(whole[:len(whole)-3])
 		f.Add(append(bytes.Clone(whole), make([]byte, 100)...))
 	}

@@ -369,7 +369,11 @@ func TestAnIndexWithAWrongPositionIsRebuilt(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	sample := sampler(t, 8)
 	for oid := range uint64(100) {
+		if !sample() {
+			continue
+		}
 		pos := entries[oid]
 		for _, wrong := range []int64{entries[(oid+1)%100], pos - 1, 27, end - 1} {
 			if wrong == pos {

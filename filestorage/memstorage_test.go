@@ -23,8 +23,8 @@ import (
 // answers in production. Both get the same random transactions.
 func TestMemoryAnswersAsAFileDoes(t *testing.T) {
 	t.Parallel()
-	const seeds, transactions = 20, 20
-	for seed := range uint64(seeds) {
+	const transactions = 20
+	for seed := range uint64(sized(20, 8)) {
 		file, err := filestorage.Open(t.Context(), filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{Durability: filestorage.NoSync})
 		if err != nil {
 			t.Fatal(err)

@@ -3,9 +3,9 @@ package filestorage_test
 import (
 	"bytes"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
+	"hash/maphash"
 	"maps"
 	"os"
 	"path/filepath"
@@ -27,12 +27,13 @@ type powerDir struct {
 	check func(call string, names map[string][]byte)
 	after func(call string) // what else happens after a call, without the lock
 
-	mu      sync.Mutex
-	durable map[string]*inode
-	now     map[string]*inode
-	pending []nameOp
-	seen    map[[sha256.Size]byte]bool
-	images  int
+	mu       sync.Mutex
+	durable  map[string]*inode
+	now      map[string]*inode
+	pending  []nameOp
+	seen     map[string]bool
+	hashSeed maphash.Seed
+	images   int
 }
 
 // inode is a file, whatever its names.
@@ -152,10 +153,11 @@ func (n *inode) Sync() error {
 // contents are some of what can be on the disk of the file: nothing that is not
 // synced, all, all but the last write, the last one only, and half of it.
 func (n *inode) contents(kind int) []byte {
-	image, unsynced := slices.Clone(n.disk.durable), n.disk.unsynced
+	unsynced := n.disk.unsynced
 	if len(unsynced) == 0 || kind == 0 {
-		return image
+		return n.disk.durable
 	}
+	image := slices.Clone(n.disk.durable)
 	last := unsynced[len(unsynced)-1]
 	if kind < 3 {
 		for _, w := range unsynced[:len(unsynced)-1] {
@@ -180,6 +182,12 @@ func (d *powerDir) losePower(call string) {
 	if d.check == nil {
 		return
 	}
+	type version struct {
+		node *inode
+		kind int
+	}
+	// The sets of names share the files, so each version of a file is built and hashed once.
+	contents, sums := make(map[version][]byte), make(map[version]uint64)
 	for set := range 1 << len(d.pending) {
 		names := maps.Clone(d.durable)
 		for i, op := range d.pending {
@@ -188,13 +196,17 @@ func (d *powerDir) losePower(call string) {
 			}
 		}
 		for kind := range contentKinds {
-			image, sum := make(map[string][]byte), sha256.New()
+			image, key := make(map[string][]byte), ""
 			for _, name := range slices.Sorted(maps.Keys(names)) {
-				image[name] = names[name].contents(kind)
-				fmt.Fprintf(sum, "%s %d\n", name, len(image[name]))
-				sum.Write(image[name])
+				v := version{names[name], kind}
+				if _, ok := contents[v]; !ok {
+					contents[v] = v.node.contents(kind)
+					sums[v] = maphash.Bytes(d.hashSeed, contents[v])
+				}
+				image[name] = contents[v]
+				key += fmt.Sprintf("%s %x\n", name, sums[v])
 			}
-			if key := [sha256.Size]byte(sum.Sum(nil)); !d.seen[key] {
+			if !d.seen[key] {
 				d.seen[key] = true
 				d.images++
 				d.check(fmt.Sprintf("%s, names %b, contents %d", call, set, kind), image)
@@ -290,7 +302,7 @@ func losePowerWhilePacking(t *testing.T, opts filestorage.Options, pack func(s *
 	if err := setUp.Close(); err != nil {
 		t.Fatal(err)
 	}
-	d := &powerDir{DirOps: filestorage.OSDir(), t: t, seen: make(map[[sha256.Size]byte]bool)}
+	d := &powerDir{DirOps: filestorage.OSDir(), t: t, seen: make(map[string]bool), hashSeed: maphash.MakeSeed()}
 	node := func(name string) *inode {
 		return &inode{dir: d, name: name, disk: disk{durable: read(t, filepath.Join(dir, name))}}
 	}
@@ -320,8 +332,11 @@ func losePowerWhilePacking(t *testing.T, opts filestorage.Options, pack func(s *
 	}
 	unpacked, oldIndex := len(read(t, path)), read(t, path+".index")
 	allowed := packedAndNot(t, read(t, path), through, "one", "two")
+	sample := sampler(t, 3)
 	d.check = func(call string, names map[string][]byte) {
-		checkImage(t, scratch, call, names, allowed[atLeast:])
+		if sample() {
+			checkImage(t, scratch, call, names, allowed[atLeast:])
+		}
 		if len(names["Data.fs"]) < unpacked && bytes.Equal(names["Data.fs.index"], oldIndex) {
 			t.Errorf("%s: the packed file has the index of the old one", call)
 		}

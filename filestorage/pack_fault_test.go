@@ -94,8 +94,9 @@ func (f *failingPart) Sync() error {
 // is nothing written any more.
 func TestNoFaultDuringAPackHarmsTheDatabase(t *testing.T) {
 	t.Parallel()
-	for _, fault := range []error{syscall.ENOSPC, syscall.EIO} {
-		for n := int64(0); ; n++ {
+	step := int64(sized(1, 2)) // by default, the two faults take turns
+	for i, fault := range []error{syscall.ENOSPC, syscall.EIO} {
+		for n := int64(i) % step; ; n += step {
 			path := filepath.Join(t.TempDir(), "Data.fs")
 			s := openFor(t, path, filestorage.Options{})
 			through := packable(t, s)

@@ -77,7 +77,7 @@ func (w *crashWork) overwrite(path, from, to string) {
 // blob as they were or as they are to be, and afterwards nothing else than the latter.
 func TestCrashWhileMending(t *testing.T) {
 	t.Parallel()
-	states, seed := int(seeded.Number(t, envStates, 400)), seeded.Number(t, envSeed, 1)
+	states, seed := int(seeded.Number(t, envStates, 150)), seeded.Number(t, envSeed, 1)
 	tr := record(t, "mend", seed)
 	mixed, err := tr.playMending(states)
 	if err != nil {

@@ -8,6 +8,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -167,6 +168,7 @@ func TestReadsDuringTruncationsAreRight(t *testing.T) {
 					t.Errorf("object 1 is %q (%v)", rev.Data, err)
 					return
 				}
+				runtime.Gosched() // otherwise the writer waits for preemption after each fsync
 			}
 		})
 		wg.Go(func() {
@@ -176,6 +178,7 @@ func TestReadsDuringTruncationsAreRight(t *testing.T) {
 					t.Error(err)
 					return
 				}
+				runtime.Gosched()
 			}
 		})
 	}

@@ -7,6 +7,7 @@ package oidindex
 import (
 	"bytes"
 	"math/rand/v2"
+	"os"
 	"runtime"
 	"testing"
 
@@ -64,10 +65,13 @@ func fillIndex(n uint64, shape indexShape) (x *Index, each float64) {
 
 // Not parallel: it measures the memory of the process.
 func TestTheIndexIsSmall(t *testing.T) {
-	const objects = 1_000_000
+	objects := uint64(100_000)
+	if os.Getenv("RAIDSTORAGE_CRASH_STATES") != "" { // selects the full size, as in filestorage
+		objects = 1_000_000
+	}
 	for _, shape := range indexShapes(objects) {
 		x, built := fillIndex(objects, shape)
-		if x.Len() != objects {
+		if uint64(x.Len()) != objects {
 			t.Fatalf("%s: %d objects", shape.name, x.Len())
 		}
 		random := rand.New(rand.NewPCG(1, 2))
@@ -89,10 +93,10 @@ func TestTheIndexIsSmall(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", shape.name, err)
 		}
-		if x.Len() != objects {
+		if uint64(x.Len()) != objects {
 			t.Fatalf("%s: %d objects", shape.name, x.Len())
 		}
-		loaded := float64(heap()-before) / objects
+		loaded := float64(heap()-before) / float64(objects)
 		t.Logf("%-20s %5.2f bytes for an object, %5.2f after loading", shape.name, built, loaded)
 		if built > shape.bound || loaded > shape.bound {
 			t.Errorf("%s: %.2f bytes for an object, %.2f after loading, want %.0f at most", shape.name, built, loaded, shape.bound)
