@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -368,6 +369,7 @@ func readSnapshots(ctx, done context.Context, s storage.Storage) error {
 		if seen[tid], err = readPair(ctx, s, tid); err != nil {
 			return err
 		}
+		runtime.Gosched() // otherwise a writer waits for preemption after each fsync
 	}
 	for tid, mark := range seen {
 		again, err := readPair(ctx, s, tid)
