@@ -75,28 +75,28 @@ const (
 type Server struct {
 	cfg            Config // immutable after New
 	handler        http.Handler
-	mux            http.Handler           // what handler guards, but for what another server answers
+	mux            http.Handler           // the routes, without the middleware and forwarding of handler
 	termServer     atomic.Pointer[Server] // see Lead
 	http           *http.Server
 	registry       *prometheus.Registry
 	assets         *assets
-	histories      map[string]*history // of the mirrors, by name
-	host           string              // this machine, for who has several pages open
+	histories      map[string]*history // by mirror name
+	host           string              // the machine's name, shown on the status page
 	started        time.Time
-	sampleInterval time.Duration // how often numbers are recorded
+	sampleInterval time.Duration
 	verifier       verifier
 	conns          *connections
-	postSlots      chan struct{} // one for each POST, which may take long
-	readSlots      chan struct{} // one for each other request
+	postSlots      chan struct{} // semaphore for POST requests, which may take long
+	readSlots      chan struct{} // semaphore for all other requests
 
-	ctx  context.Context // ends with Shutdown: of all operations
+	ctx  context.Context // parent of all operations; cancelled by Shutdown
 	stop context.CancelFunc
 
 	mu        sync.Mutex // guards the fields below
 	closing   bool
-	recording bool // the records are being kept
+	recording bool // startRecording has run
 	jobs      map[jobKey]*job
-	running   sync.WaitGroup // of the jobs; added to with mu held and closing false
+	running   sync.WaitGroup // jobs and recorders; added to only with mu held and closing false
 }
 
 // New returns a Server that is not serving yet; call [Server.Serve] or use [Server.Handler]. It
@@ -135,7 +135,7 @@ func New(cfg Config) (*Server, error) {
 	for name := range cfg.Mirrors {
 		s.histories[name] = new(history)
 	}
-	s.host, _ = os.Hostname() // who has none does without
+	s.host, _ = os.Hostname() // the page works without it
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	if err := s.registerMetrics(); err != nil {
 		s.stop()
@@ -198,11 +198,10 @@ func (s *Server) Shutdown(ctx context.Context) error {
 			return errors.Join(err, fmt.Errorf("admin: %s of mirror %s is still running: %w", j.key.op, j.key.mirror, ctx.Err()))
 		}
 	}
-	s.running.Wait() // their goroutines are at their last line
+	s.running.Wait() // the goroutines are about to exit
 	return err
 }
 
-// routes makes the handler.
 func (s *Server) routes() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /{$}", s.servePage)
@@ -224,7 +223,7 @@ func (s *Server) routes() http.Handler {
 
 func (s *Server) serveHealthz(w http.ResponseWriter, r *http.Request) { fmt.Fprintln(w, "ok") }
 
-// serveReadyz tells whether every mirror takes commits, and this host is the one to ask.
+// serveReadyz responds with 200 if this host is serving and every mirror accepts commits.
 func (s *Server) serveReadyz(w http.ResponseWriter, r *http.Request) {
 	s.mu.Lock()
 	closing := s.closing

@@ -20,11 +20,11 @@ import (
 // DefaultURL is the default admin address of zeoraid serve.
 const DefaultURL = "http://127.0.0.1:8180"
 
-// Limits of answers.
+// Limits of responses.
 const (
 	maxLine              = 1 << 20
 	maxStatus            = 64 << 20
-	defaultClientTimeout = 60 * time.Second // without a line: the server sends one every few seconds
+	defaultClientTimeout = 60 * time.Second // per line; the server sends one every few seconds
 )
 
 // Client calls the admin API of a [Server]. It may be copied, and is safe for concurrent use.
@@ -134,10 +134,11 @@ func (c Client) do(ctx context.Context, path string, q Request, progress func(Me
 	return last, nil
 }
 
-// errTimeout ends a request whose server says nothing any more.
+// errTimeout cancels a request whose server has stopped responding.
 var errTimeout = errors.New("timed out waiting for a response")
 
-// roundTrip makes a request and has read the answer; alive tells that the server lives.
+// roundTrip sends a request and passes the response to read, which calls alive to restart the
+// timeout.
 func (c Client) roundTrip(ctx context.Context, method, path string, body []byte, read func(r *http.Response, alive func()) error) error {
 	base, limit := cmp.Or(c.URL, DefaultURL), cmp.Or(c.Patience, defaultClientTimeout)
 	requestCtx, cancel := context.WithCancelCause(ctx)
@@ -181,26 +182,26 @@ func (c Client) roundTrip(ctx context.Context, method, path string, body []byte,
 	return sniff.explain(ctx, base, at, err)
 }
 
-// responseError is what an answer that is no status says.
+// responseError converts an error response to an error.
 func responseError(r *http.Response) error {
 	var m Message
-	text, _ := io.ReadAll(io.LimitReader(r.Body, maxLine)) // what there is
+	text, _ := io.ReadAll(io.LimitReader(r.Body, maxLine)) // use whatever was read
 	if json.Unmarshal(text, &m) == nil && m.Failure != nil {
 		return m.Failure
 	}
 	return &wrongServerError{server: describeWebServer(r)}
 }
 
-// target is where a Client asks.
+// target is a parsed admin address.
 type target struct {
 	url    *url.URL
-	socket string // the path of a Unix socket, "" for others
+	socket string // the path of a Unix socket, or "" for TCP
 }
 
-// targetHint says what a Client takes.
+// targetHint describes the syntax of an admin address.
 const targetHint = "specify the admin address as HOST:PORT, as PORT for this machine, or as the path of a Unix socket"
 
-// parseTarget reads a Client's URL.
+// parseTarget parses [Client.URL].
 func parseTarget(s string) (target, error) {
 	if path, ok := strings.CutPrefix(s, "unix:"); ok {
 		return socketTarget(strings.TrimPrefix(path, "//"))

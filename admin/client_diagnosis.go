@@ -16,20 +16,20 @@ import (
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
-// maxPrefix is how much of an answer tells who gave it.
+// maxPrefix is how many bytes of a response suffice to identify its protocol.
 const maxPrefix = 16
 
-// greetingTimeout is how long somebody who speaks first may take.
+// greetingTimeout bounds the wait for a server that speaks first.
 const greetingTimeout = time.Second
 
-// sniffer dials, and remembers how the answer began, so that a Client can say what answered
-// in a control's place.
+// sniffer is a dialer that records the first bytes of the response, so that a Client can report
+// which kind of server is listening at a wrong address.
 type sniffer struct {
-	socket string // to dial instead, if not ""
+	socket string // if not empty, the Unix socket to dial instead
 
 	mu     sync.Mutex // guards the fields below
 	prefix []byte
-	redial func(context.Context) (net.Conn, error) // dials again what was reached
+	redial func(context.Context) (net.Conn, error) // dials the same address again; nil until a dial has succeeded
 }
 
 func (e *sniffer) dial(ctx context.Context, network, address string) (net.Conn, error) {
@@ -47,30 +47,31 @@ func (e *sniffer) dial(ctx context.Context, network, address string) (net.Conn, 
 	return &sniffedConn{Conn: conn, sniffer: e, requested: make(chan struct{})}, nil
 }
 
-// responsePrefix returns how the answer began. Where there was none, who is there may speak first
-// and have hung up on the request: then it listens without one.
+// responsePrefix returns the first bytes of the response. If there were none, the server may be one
+// that speaks first and has disconnected on seeing the request. responsePrefix then reconnects and
+// only listens.
 func (e *sniffer) responsePrefix(ctx context.Context) []byte {
 	e.mu.Lock()
-	prefix, reached := e.prefix, e.redial
+	prefix, redial := e.prefix, e.redial
 	e.mu.Unlock()
-	if len(prefix) > 0 || reached == nil {
+	if len(prefix) > 0 || redial == nil {
 		return prefix
 	}
 	ctx, cancel := context.WithTimeout(ctx, greetingTimeout)
 	defer cancel()
-	conn, err := reached(ctx)
+	conn, err := redial(ctx)
 	if err != nil {
 		return nil
 	}
 	defer conn.Close()
 	conn.SetReadDeadline(time.Now().Add(greetingTimeout))
-	prefix = make([]byte, 6) // a ZEO server's announcement
+	prefix = make([]byte, 6) // the start of a ZEO handshake
 	n, _ := io.ReadFull(conn, prefix)
 	return prefix[:n]
 }
 
-// sniffedConn gives nothing to read before the request: an answer that comes by itself, as
-// a ZEO server's, net/http would write to the log.
+// sniffedConn records the start of the response. It blocks reads until the request is written,
+// because net/http would log an unsolicited response, such as a ZEO handshake.
 type sniffedConn struct {
 	net.Conn
 	sniffer   *sniffer
@@ -94,20 +95,20 @@ func (c *sniffedConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	c.sniffer.mu.Lock()
 	defer c.sniffer.mu.Unlock()
-	if usage := maxPrefix - len(c.sniffer.prefix); usage > 0 {
-		c.sniffer.prefix = append(c.sniffer.prefix, b[:min(n, usage)]...)
+	if free := maxPrefix - len(c.sniffer.prefix); free > 0 {
+		c.sniffer.prefix = append(c.sniffer.prefix, b[:min(n, free)]...)
 	}
 	return n, err
 }
 
-// wrongServerError says that somebody answered who is no Server.
+// wrongServerError reports that the address belongs to something other than a [Server].
 type wrongServerError struct{ server string }
 
 func (e *wrongServerError) Error() string {
 	return "the address belongs to " + e.server + ", not to a zeoraid admin API"
 }
 
-// describeWebServer says what is known of a web server that is no Server.
+// describeWebServer describes a foreign web server by its response.
 func describeWebServer(r *http.Response) string {
 	text := r.Status
 	if name := r.Header.Get("Server"); name != "" {
@@ -122,7 +123,7 @@ const (
 	hintWrongAddress = "the admin API has a separate address; pass the admin address from the \"ready\" line of zeoraid serve to -admin"
 )
 
-// explain says why a Client got no answer, and what can be done.
+// explain converts the error of a request to an UnreachableError with a hint.
 func (e *sniffer) explain(ctx context.Context, base string, at target, err error) error {
 	u := &UnreachableError{URL: base, Err: err}
 	failure, refused := errors.AsType[*Failure](err)
@@ -135,7 +136,7 @@ func (e *sniffer) explain(ctx context.Context, base string, at target, err error
 		u.Hint = failure.Hint
 	case isZEO(first):
 		u.Err, u.Hint = &wrongServerError{"a ZEO server"}, hintWrongAddress
-	case bytes.HasPrefix(first, []byte{0x15, 3}): // an alert
+	case bytes.HasPrefix(first, []byte{0x15, 3}): // a TLS alert record
 		u.Err, u.Hint = &wrongServerError{"a TLS server"}, hintWrongAddress
 	case isA[*wrongServerError](err):
 		u.Hint = hintWrongAddress
@@ -153,7 +154,7 @@ func (e *sniffer) explain(ctx context.Context, base string, at target, err error
 	return u
 }
 
-// isZEO tells whether an answer begins as a ZEO server's: with its version, in a frame.
+// isZEO reports whether first starts a ZEO handshake: a frame with the protocol version.
 func isZEO(first []byte) bool {
 	if len(first) < 6 || !bytes.HasPrefix(first, []byte{0, 0, 0}) || int(first[3]) > zeowire.MaxHandshake {
 		return false

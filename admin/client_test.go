@@ -115,9 +115,9 @@ func TestClientSaysWhoAnswers(t *testing.T) {
 		"nobody":            {gone.Addr().String(), "connection refused", "that zeoraid serve is running"},
 	} {
 		client := admin.Client{URL: c.url}
-		_, request := client.Status(t.Context())
+		_, statusErr := client.Status(t.Context())
 		_, done := client.Do(t.Context(), "m", admin.OpPack, admin.Request{}, nil)
-		for _, err := range []error{request, done} {
+		for _, err := range []error{statusErr, done} {
 			u, ok := errors.AsType[*admin.UnreachableError](err)
 			if !ok || !strings.Contains(u.Error(), c.cause) || !strings.Contains(u.Hint, c.hint) || strings.Contains(u.Error(), "\x1b") {
 				t.Errorf("%s: %v", name, err)

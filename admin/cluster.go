@@ -9,9 +9,9 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 )
 
-// A host of a cluster has a Server that answers all the time, without mirrors, and for each term that
-// it leads another one with those of the term, which Lead has answer. While another host leads, what
-// is asked is passed on to that one (cluster_pass.go).
+// A cluster host has one permanent Server without mirrors. For each term in which the host leads,
+// it creates a second Server with that term's mirrors, to which the first delegates (see Lead). On
+// a standby, requests are forwarded to the leader (forward.go).
 
 // ClusterMember is the cluster host on which a [Server] runs. [*cluster.Runner] implements it.
 type ClusterMember interface {
@@ -64,7 +64,7 @@ type ClusterHost struct {
 	Fault    string `json:"fault,omitempty"`
 }
 
-// The states of a ClusterHost that are no cluster.Role.
+// Values of ClusterHost.State other than those of cluster.Role.
 const (
 	otherConfiguration = "other configuration"
 	neverLeads         = "never leads"
@@ -80,7 +80,7 @@ func (s *Server) Lead(other *Server) {
 	s.termServer.Store(other)
 }
 
-// clusterStatus tells how the cluster is, nil if there is none.
+// clusterStatus returns the status of the cluster, or nil if there is none.
 func (s *Server) clusterStatus() *Cluster {
 	if s.cfg.Cluster == nil {
 		return nil
@@ -121,15 +121,16 @@ func (s *Server) clusterStatus() *Cluster {
 	return v
 }
 
-// etcdWarning says what to see to before etcd fails, "" if nothing.
+// etcdWarning returns a problem that must be fixed before etcd fails, or "".
 func (s *Server) etcdWarning() string {
-	if w, ok := s.cfg.Cluster.(interface{ Warning() string }); ok { // a *cluster.Runner has it
+	if w, ok := s.cfg.Cluster.(interface{ Warning() string }); ok { // implemented by *cluster.Runner
 		return w.Warning()
 	}
 	return ""
 }
 
-// notReadyReason tells why this host does not serve, "" if it does or is in no cluster.
+// notReadyReason explains why this cluster host is not serving. It returns "" on the leader and on
+// a standalone server.
 func (s *Server) notReadyReason() string {
 	if s.cfg.Cluster == nil {
 		return ""

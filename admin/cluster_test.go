@@ -356,8 +356,8 @@ func TestNobodyIsForcedToLeadWhileEtcdIsOut(t *testing.T) {
 	t.Parallel()
 	h := newHosts(t)
 	out := cluster.Status{Role: cluster.NoLeader, Reason: "it is not known who leads: connection refused", Err: "attend: connection refused"}
-	for _, authenticated := range []string{"", "two"} { // who has led until then
-		out.Leader.Name = authenticated
+	for _, previous := range []string{"", "two"} { // who has led until then
+		out.Leader.Name = previous
 		h.members["one"].becomes(out)
 		end, err := h.client("one").ForceLead(t.Context(), "", nil)
 		if err != nil || end.Failure == nil || end.Failure.Text != "no leader: "+out.Reason || !strings.Contains(end.Failure.Hint, "requires etcd: restore it") {
@@ -371,13 +371,13 @@ func TestNobodyIsForcedToLeadWhileEtcdIsOut(t *testing.T) {
 
 func TestStandbyReportsTheServingLeaderWhileEtcdHasNoQuorum(t *testing.T) {
 	t.Parallel()
-	term, noLeader := string(cluster.Leads), string(cluster.NoLeader)
+	leads, noLeader := string(cluster.Leads), string(cluster.NoLeader)
 	for name, test := range map[string]struct {
 		leader   *admin.Cluster // nil if it is unreachable
 		wantHost string
 	}{
-		"leader serves":           {&admin.Cluster{Host: "one", Role: term, Error: "timeout", EtcdWarning: "no quorum"}, "one"},
-		"only standby is cut off": {&admin.Cluster{Host: "one", Role: term, EtcdWarning: "a member is down"}, "two"},
+		"leader serves":           {&admin.Cluster{Host: "one", Role: leads, Error: "timeout", EtcdWarning: "no quorum"}, "one"},
+		"only standby is cut off": {&admin.Cluster{Host: "one", Role: leads, EtcdWarning: "a member is down"}, "two"},
 		"leader has stepped down": {&admin.Cluster{Host: "one", Role: noLeader, Error: "timeout", EtcdWarning: "no quorum"}, "two"},
 		"leader is dead":          {nil, "two"},
 	} {

@@ -10,20 +10,20 @@ import (
 	"github.com/zeoraid/raidstorage/internal/fdlimit"
 )
 
-// connections bounds how many there are. Who opens many, or sends half a request, keeps
-// nobody out: where there are too many, the one that has waited longest for the rest of a
-// request is closed, or for the next one.
+// connections limits the number of open connections. At the limit, it closes the connection that
+// has waited longest for a complete request, so that a client with many idle or slow connections
+// cannot lock others out.
 type connections struct {
 	limit int
 
 	mu   sync.Mutex // guards the fields below
 	all  map[net.Conn]*connection
-	idle *list.List // of *connection: those without a whole request, the longest first
+	idle *list.List // of *connection without a complete request, oldest first
 }
 
 type connection struct {
 	net.Conn
-	element *list.Element // in waiting, nil while a request is answered
+	element *list.Element // in idle; nil while a request is being handled
 }
 
 func newConnections(limit int) *connections {
@@ -32,7 +32,7 @@ func newConnections(limit int) *connections {
 
 type connectionKey struct{}
 
-// opened is for http.Server.ConnContext.
+// opened implements http.Server.ConnContext.
 func (c *connections) opened(ctx context.Context, conn net.Conn) context.Context {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -40,7 +40,7 @@ func (c *connections) opened(ctx context.Context, conn net.Conn) context.Context
 		if longest := c.idle.Front(); longest != nil {
 			c.closeLocked(longest.Value.(*connection))
 		} else {
-			conn.Close() // all are being answered; what reads it next tells the server
+			conn.Close() // all connections are active; the server notices at its next read
 			return ctx
 		}
 	}
@@ -50,7 +50,7 @@ func (c *connections) opened(ctx context.Context, conn net.Conn) context.Context
 	return context.WithValue(ctx, connectionKey{}, v)
 }
 
-// state is for http.Server.ConnState.
+// state implements http.Server.ConnState.
 func (c *connections) state(conn net.Conn, state http.ConnState) {
 	if state != http.StateClosed && state != http.StateHijacked {
 		return
@@ -62,11 +62,11 @@ func (c *connections) state(conn net.Conn, state http.ConnState) {
 	}
 }
 
-// markActive tells that the request of ctx has come whole and is being answered, until done
-// is called.
+// markActive protects the connection of a fully received request from being closed, until done is
+// called.
 func (c *connections) markActive(ctx context.Context) (done func()) {
 	v, ours := ctx.Value(connectionKey{}).(*connection)
-	if !ours { // a server of the caller's own
+	if !ours { // the request came through Server.Handler
 		return func() {}
 	}
 	c.mu.Lock()
@@ -86,7 +86,7 @@ func (c *connections) markActive(ctx context.Context) (done func()) {
 
 func (c *connections) closeLocked(v *connection) {
 	c.removeLocked(v)
-	v.Close() // nobody is to be told: it never asked for anything
+	v.Close() // it has no request to respond to
 }
 
 func (c *connections) removeLocked(v *connection) {

@@ -14,18 +14,18 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 )
 
-// forwardedByHeader names the host that has passed a request on. Such a request goes no further: two hosts may each
-// take the other for the one that leads.
+// forwardedByHeader names the host that has forwarded a request. Such a request is not forwarded
+// again, because two hosts may each take the other for the leader.
 const forwardedByHeader = "Zeoraid-Passed-By"
 
-// Bounds of what is passed on. The answer to an operation begins at once, and may take long then.
+// Timeouts of forwarding. The response to an operation starts at once, but may then take long.
 const (
 	forwardDialTimeout     = 2 * time.Second
-	forwardResponseTimeout = 5 * time.Second // less than the verbs wait
+	forwardResponseTimeout = 5 * time.Second // shorter than the timeout of the commands
 )
 
-// route has those answer who can: the server of the term while this host leads, and the host that
-// leads while this one stands by.
+// route sends a request to the term's server on the leader, and forwards it on a standby.
+// Monitoring requests are never forwarded.
 func (s *Server) route(own http.Handler) http.Handler {
 	if s.cfg.Cluster == nil {
 		return own
@@ -33,7 +33,7 @@ func (s *Server) route(own http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		term := s.termServer.Load()
 		switch {
-		case r.URL.Path == forceLeadPath, term != nil && r.URL.Path == leadPath: // a server of a term ends with it
+		case r.URL.Path == forceLeadPath, term != nil && r.URL.Path == leadPath: // a leadership transfer shuts the term's server down
 			own.ServeHTTP(w, r)
 		case term != nil:
 			term.mux.ServeHTTP(w, r)
@@ -45,21 +45,22 @@ func (s *Server) route(own http.Handler) http.Handler {
 	})
 }
 
-// forward asks the host that leads. If that cannot be, the own handler tells what is known here.
+// forward sends a request to the leader. If that fails, it rejects a POST, and lets own respond to
+// other requests with this host's view.
 func (s *Server) forward(w http.ResponseWriter, r *http.Request, own http.Handler) {
 	st := s.cfg.Cluster.Status()
 	var why Failure
-	switch vc := r.Header.Get(forwardedByHeader); {
-	case vc != "":
-		why = Failure{Kind: KindUnavailable, Text: fmt.Sprintf("host %s is not the leader, but host %s forwarded the request to it", s.cfg.Host, vc), Hint: "retry in a moment"}
-	case st.Role == cluster.Leads: // and has nothing to answer with any more
+	switch sender := r.Header.Get(forwardedByHeader); {
+	case sender != "":
+		why = Failure{Kind: KindUnavailable, Text: fmt.Sprintf("host %s is not the leader, but host %s forwarded the request to it", s.cfg.Host, sender), Hint: "retry in a moment"}
+	case st.Role == cluster.Leads: // the term's server is already gone
 		why = Failure{Kind: KindUnavailable, Text: "host " + s.cfg.Host + " is stepping down as leader", Hint: "retry when zeoraid status shows a new leader"}
 	case st.Role != cluster.StandsBy:
 		if s.relayDuringOutage(w, r, st) {
 			return
 		}
 		why = Failure{Kind: KindUnavailable, Text: s.notReadyReason(), Hint: "retry when zeoraid status shows a leader"}
-	case st.Leader.Name == s.cfg.Host: // by the seat, for the time of the lease
+	case st.Leader.Name == s.cfg.Host: // the leader lock names this host until the lease expires
 		why = Failure{Kind: KindUnavailable, Text: "this host's term has ended, and no other host has taken over yet", Hint: "retry when zeoraid status shows a leader"}
 	case st.Leader.Admin == "":
 		why = Failure{Kind: KindUnavailable, Text: "host " + oneLine(st.Leader.Name) + " leads, but its admin API is not reachable from other hosts",
@@ -85,38 +86,38 @@ func (s *Server) forward(w http.ResponseWriter, r *http.Request, own http.Handle
 	own.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), notForwardedKey{}, why.Text)))
 }
 
-// notForwardedKey is of why the leader's control was not asked.
+// notForwardedKey is the context key for the reason why a request was not forwarded.
 type notForwardedKey struct{}
 
-// proxyTo passes a request on. An error says that nothing was answered yet.
+// proxyTo forwards a request to leader. If it returns an error, nothing has been written to w.
 func (s *Server) proxyTo(w http.ResponseWriter, r *http.Request, leader cluster.Leader) (failed error) {
 	at, err := parseTarget(leader.Admin)
 	if err != nil || at.socket != "" {
 		return errors.Join(err, errors.New("the leader has no admin address that other hosts can reach"))
 	}
-	if r.Method == http.MethodPost { // its body has come, and the answer may take long
-		http.NewResponseController(w).SetReadDeadline(time.Time{}) // recorders of tests have none
+	if r.Method == http.MethodPost { // the body is buffered, and the response may take long
+		http.NewResponseController(w).SetReadDeadline(time.Time{}) // test recorders have no deadlines
 	} else {
 		r = r.WithContext(r.Context())
-		r.Body, r.ContentLength, r.TransferEncoding = http.NoBody, 0, nil // it means nothing, and may never come
+		r.Body, r.ContentLength, r.TransferEncoding = http.NoBody, 0, nil // a body is meaningless here, and may never arrive
 	}
 	transport := &http.Transport{DialContext: (&net.Dialer{Timeout: forwardDialTimeout}).DialContext, ResponseHeaderTimeout: forwardResponseTimeout}
 	defer transport.CloseIdleConnections()
 	proxy := httputil.ReverseProxy{
 		Transport:     transport,
-		FlushInterval: -1, // progress is shown as it comes
+		FlushInterval: -1, // stream the progress
 		ErrorLog:      slog.NewLogLogger(s.cfg.Logger.Handler(), slog.LevelDebug),
 		Rewrite: func(p *httputil.ProxyRequest) {
 			p.SetURL(at.url)
 			p.Out.Header.Set(forwardedByHeader, s.cfg.Host)
-			// Whether a page may ask was looked at here, where the browser sees one site.
+			// This host has already checked the origin, which the leader would see as foreign.
 			for _, h := range []string{"Origin", "Referer", "Sec-Fetch-Site", "Sec-Fetch-Mode", "Sec-Fetch-Dest"} {
 				p.Out.Header.Del(h)
 			}
 		},
 		ModifyResponse: func(a *http.Response) error {
 			for h := range w.Header() {
-				a.Header.Del(h) // else it stands there twice
+				a.Header.Del(h) // avoid duplicate headers
 			}
 			return nil
 		},
@@ -126,7 +127,7 @@ func (s *Server) proxyTo(w http.ResponseWriter, r *http.Request, leader cluster.
 	return failed
 }
 
-// deadlineWriter gives a client time for each part of an answer, as request.send does.
+// deadlineWriter renews the write deadline for each write, as request.send does.
 type deadlineWriter struct {
 	http.ResponseWriter
 	s *Server

@@ -8,35 +8,34 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// jobKey names an operation: one of each runs at a time.
+// jobKey identifies an operation. At most one job per key runs at a time.
 type jobKey struct {
 	op              Op
 	mirror, backend string
 }
 
-// job is an operation under way.
+// job is an operation in progress.
 type job struct {
 	key      jobKey
 	request  Request
 	started  time.Time
-	progress chan Message // of a verification: the latest one
+	progress chan Message // one slot: the latest progress message of a verification
 	done     chan struct{}
 
-	mu           sync.Mutex // guards the next two
-	latestVerify *Verify    // the latest progress of a verification
-	firstTID     TID        // where it began
+	mu           sync.Mutex // guards the next two fields
+	latestVerify *Verify
+	firstTID     TID // the first transaction that the verification has reported
 
-	// Set before done is closed.
-	err    error
-	report *Report
-	// difference is of a reload.
+	// The results are set before done is closed.
+	err        error
+	report     *Report
 	difference []string
 	estimate   *Estimate // of a pack's dry run
 	freed      *int64    // of a pack
 }
 
-// startJob begins a job that ends with ctx and with Shutdown, or returns the one of the
-// same key that is under way, joined then. run sets the job's result.
+// startJob starts a job that is cancelled by ctx and by Shutdown. If a job with the same key is
+// running, it returns that job with joined set. run must store the results in the job.
 func (s *Server) startJob(ctx context.Context, key jobKey, request Request, run func(ctx context.Context, j *job)) (j *job, joined bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -63,15 +62,15 @@ func (s *Server) startJob(ctx context.Context, key jobKey, request Request, run 
 	return j, false, nil
 }
 
-// verifyProgress returns how far a verification is, nil before it tells, and the first transaction
-// that it told of.
+// verifyProgress returns the latest progress of a verification, or nil if there is none yet, and
+// the first transaction that it has reported.
 func (j *job) verifyProgress() (latest *Verify, first TID) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return j.latestVerify, j.firstTID
 }
 
-// publish replaces the message that the follower of j gets next.
+// publish makes m the next progress message of j, replacing an unread one.
 func (j *job) publish(m Message) {
 	j.mu.Lock()
 	if j.latestVerify = m.Verify; j.firstTID == 0 && m.Verify != nil {
@@ -84,7 +83,7 @@ func (j *job) publish(m Message) {
 			return
 		default:
 		}
-		select { // it was not taken: forget it
+		select { // drop the unread message
 		case <-j.progress:
 		default:
 		}

@@ -11,20 +11,21 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 )
 
-// Bounds of a hand-over: for votes in flight, and then until the next host has taken the seat.
+// Timeouts of a leadership transfer: for the whole transfer, including votes in flight, and for the
+// next host to acquire the leader lock.
 const (
 	transferTimeout = 2 * time.Minute
 	electionTimeout = 30 * time.Second
 	pollInterval    = 100 * time.Millisecond
 )
 
-// Where a host is asked to hand over, and to lead itself whatever the others hold.
+// Paths of the requests for a leadership transfer and for a forced takeover.
 const (
 	leadPath      = "/lead"
 	forceLeadPath = "/lead/here"
 )
 
-// lead has another host lead.
+// lead transfers the leadership to another host.
 func (s *Server) lead(q *request) {
 	if s.cfg.Cluster == nil {
 		reject(q.w, http.StatusNotImplemented, noCluster())
@@ -50,9 +51,10 @@ func noCluster() Failure {
 	return Failure{Kind: KindUnsupported, Text: "this server is not part of a cluster"}
 }
 
-// awaitLeader waits until a host leads that is the right one. This one may take over for long, as it has to read
-// a copy whole; the cluster gives up what makes no progress. If settled, which may be nil, reports that a
-// wrong host is there to stay, led fails at once.
+// awaitLeader waits until a wanted host is the leader. The timeout is suspended while this host is
+// taking over, which can require reading a whole backend; the cluster abandons a takeover that
+// makes no progress. awaitLeader fails at once if settled, which may be nil, reports that another
+// host will remain the leader.
 func (s *Server) awaitLeader(ctx context.Context, wanted func(name string) bool, settled func(context.Context, cluster.Leader) bool) error {
 	late := time.NewTimer(electionTimeout)
 	defer late.Stop()
@@ -60,7 +62,7 @@ func (s *Server) awaitLeader(ctx context.Context, wanted func(name string) bool,
 	defer ticker.Stop()
 	for {
 		st := s.cfg.Cluster.Status()
-		// The seat may still name this host for a term that is over.
+		// The leader lock may still name this host for a term that has ended.
 		if wanted(st.Leader.Name) && (st.Leader.Name != s.cfg.Host || st.Role == cluster.Leads) {
 			return nil
 		}

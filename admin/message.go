@@ -54,7 +54,7 @@ type Request struct {
 
 // String returns the request as JSON, for logging.
 func (r Request) String() string {
-	b, _ := json.Marshal(r) // strings and numbers: it can
+	b, _ := json.Marshal(r) // cannot fail for strings and numbers
 	return string(b)
 }
 
@@ -64,7 +64,7 @@ const (
 	maxDays   = 36500
 )
 
-// validate returns what is wrong with a request for op, "" for nothing.
+// validate returns the reason why r is invalid for op, or "".
 func (r Request) validate(op Op) string {
 	backend := op == OpRecover || op == OpDisable || op == OpPromote || op == OpDemote
 	switch {
@@ -167,7 +167,7 @@ const (
 	KindFailed      Kind = "failed"      // any other failure
 )
 
-// failureOf returns what is told of err, nil for nil.
+// failureOf classifies err and adds a hint. It returns nil for nil.
 func failureOf(err error) *Failure {
 	if err == nil {
 		return nil
@@ -211,14 +211,14 @@ func isA[E error](err error) bool {
 	return ok
 }
 
-// encode returns v as a line of JSON: with the exact text of what others wrote, and
-// nothing in it that a terminal obeys.
+// encode returns v as a line of JSON that preserves untrusted text exactly and is safe to print on
+// a terminal.
 func encode(v any) ([]byte, error) {
 	b, err := json.Marshal(v)
 	return append(plaintext.JSON(b), '\n'), err
 }
 
-// writeJSON writes v as JSON. A client that has gone is no fault.
+// writeJSON writes v as JSON. It ignores write errors, which mean that the client has disconnected.
 func writeJSON(w io.Writer, v any) {
 	if b, err := encode(v); err == nil {
 		w.Write(b)

@@ -35,7 +35,7 @@ func (s *Server) metrics() http.Handler {
 	return promhttp.HandlerFor(s.registry, promhttp.HandlerOpts{MaxRequestsInFlight: 4})
 }
 
-// metric is one number of a T; ok is false while there is none.
+// metric derives one value from a T. The metric is absent while ok is false.
 type metric[T any] struct {
 	desc  *prometheus.Desc
 	kind  prometheus.ValueType
@@ -56,8 +56,8 @@ func collect[T any](ch chan<- prometheus.Metric, metrics []metric[T], from T, la
 	}
 }
 
-// collector makes the metrics from what Status says at the moment of a scrape, so that
-// the two agree. It is immutable.
+// collector derives the metrics from the status at the time of a scrape, so that the two agree. It
+// is immutable.
 type collector struct {
 	s         *Server
 	condition *prometheus.Desc
@@ -146,9 +146,8 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	}
 }
 
-// labelValue is a name as a label takes it: one that is not in UTF-8 would end the
-// process, at each scrape, and one with characters that cannot be shown could be more than
-// text where it is.
+// labelValue quotes a name that is not printable UTF-8. Invalid UTF-8 would panic at each scrape,
+// and control characters are unsafe wherever the label is displayed.
 func labelValue(name string) string {
 	if utf8.ValidString(name) && plaintext.Line(name) == name {
 		return name
@@ -163,7 +162,6 @@ func boolValue(yes bool) float64 {
 	return 0
 }
 
-// unixSeconds returns a moment as Prometheus has it.
 func unixSeconds(t time.Time) float64 { return float64(t.UnixMicro()) / 1e6 }
 
 func mirrorMetrics() []metric[raidstorage.Status] {
@@ -331,7 +329,7 @@ func servedMetrics(clock func() time.Time) []metric[zeoserver.Status] {
 	}
 }
 
-// clusterMetrics are of the host that is scraped. Without a cluster there are none.
+// clusterMetrics returns the metrics of a cluster host. A standalone server does not have them.
 func clusterMetrics() []metric[cluster.Status] {
 	def := func(kind prometheus.ValueType, name, help string, value func(cluster.Status) float64) metric[cluster.Status] {
 		return metric[cluster.Status]{prometheus.NewDesc("zeoraid_"+name, help, nil, nil), kind,

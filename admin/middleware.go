@@ -13,19 +13,18 @@ import (
 	"strings"
 )
 
-// contentSecurityPolicy lets the page load its own files from here, and ask here, and nothing else. No page
-// of another site may have it in a frame, where its buttons could be made to look like
-// something else.
+// contentSecurityPolicy restricts the page to resources and requests of its own origin. It also
+// forbids framing, to prevent clickjacking.
 const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 
-// guard lets those requests through that may come, have come whole, and find a free
-// slot.
+// guard is the middleware of all routes. It sets the security headers, checks the token and the
+// origin, buffers the body, and limits concurrent requests.
 func (s *Server) guard(mux http.Handler) http.Handler {
 	crossOrigin := http.NewCrossOriginProtection()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		rc := http.NewResponseController(w)
-		rc.SetWriteDeadline(s.writeDeadline()) // recorders of tests have none
+		rc.SetWriteDeadline(s.writeDeadline()) // test recorders have no deadlines
 		h := w.Header()
 		h.Set("X-Content-Type-Options", "nosniff")
 		h.Set("Cache-Control", "no-store")
@@ -34,7 +33,7 @@ func (s *Server) guard(mux http.Handler) http.Handler {
 		h.Set("Content-Security-Policy", contentSecurityPolicy)
 		authenticated := s.authenticated(r)
 		if r.Method == http.MethodPost && s.cfg.Token != "" && !authenticated {
-			reject(w, http.StatusUnauthorized, tokenFailure(r)) // the page asks for it then, also behind a proxy
+			reject(w, http.StatusUnauthorized, tokenFailure(r)) // makes the page prompt for the token, also behind a proxy
 			return
 		}
 		if f := checkOrigin(r, crossOrigin, authenticated); f != nil {
@@ -62,12 +61,15 @@ func (s *Server) guard(mux http.Handler) http.Handler {
 	})
 }
 
-// checkOrigin says why a request comes from a page of another site, nil if it does not.
-// http.CrossOriginProtection cannot tell whether a name was pointed here by somebody
-// else (DNS rebinding); what has no such name is sure. So is who brings the token: a page of
-// another site has none, and a browser would not let it send one before the control had agreed,
-// which it never does. Browsers get to a Unix socket through an SSH tunnel. A single word, such as
-// the machine's own name, is nobody's to point elsewhere.
+// checkOrigin rejects a request that a page of another site may have caused, and returns nil
+// otherwise.
+//
+// http.CrossOriginProtection cannot detect DNS rebinding, so on a loopback address the Host header
+// must be an IP address or a name without a dot, which another site cannot control. The same
+// applies to a Unix socket, which browsers reach through SSH tunnels.
+//
+// An authenticated request is exempt from the origin checks. Another site does not have the token,
+// and a browser would send it only after a CORS preflight, which this server never grants.
 func checkOrigin(r *http.Request, crossOrigin *http.CrossOriginProtection, authenticated bool) *Failure {
 	if !isIPOrLocalhost(r.Host) && strings.Contains(r.Host, ".") && (onLoopback(r) || onSocket(r)) && !isMonitoring(r) {
 		return &Failure{Kind: KindForbidden, Text: fmt.Sprintf("the admin API does not accept the host name %q", r.Host),
@@ -88,13 +90,13 @@ func checkOrigin(r *http.Request, crossOrigin *http.CrossOriginProtection, authe
 	return nil
 }
 
-// isMonitoring tells whether a request is one of those that released monitoring sends by any name. Their
-// answers hold numbers and names of backends, and change nothing.
+// isMonitoring reports whether r is a monitoring request. Those accept any host name, as in
+// released versions. They change nothing, and reveal only numbers and backend names.
 func isMonitoring(r *http.Request) bool {
 	return r.Method != http.MethodPost && (r.URL.Path == "/healthz" || r.URL.Path == "/readyz" || r.URL.Path == "/metrics")
 }
 
-// authenticated tells whether a request brings the token. It takes the same time for each wrong one.
+// authenticated reports whether r carries the token. The comparison takes constant time.
 func (s *Server) authenticated(r *http.Request) bool {
 	token, bearer := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
 	got, want := sha256.Sum256([]byte(token)), sha256.Sum256([]byte(s.cfg.Token))
@@ -109,8 +111,8 @@ func tokenFailure(r *http.Request) Failure {
 	return f
 }
 
-// onLoopback tells whether a request came to an address that only this machine has. What has no
-// address is no connection.
+// onLoopback reports whether r has arrived at a loopback address. It is false for a request without
+// a connection.
 func onLoopback(r *http.Request) bool {
 	switch at := r.Context().Value(http.LocalAddrContextKey).(type) {
 	case *net.TCPAddr:
@@ -121,8 +123,8 @@ func onLoopback(r *http.Request) bool {
 	return true // such as a pipe
 }
 
-// isIPOrLocalhost tells whether host, with a port or without, is an IP address or localhost. Old
-// clients that are no browsers send none.
+// isIPOrLocalhost reports whether host, with or without a port, is an IP address or localhost. It
+// also accepts an empty host, which only old clients other than browsers send.
 func isIPOrLocalhost(host string) bool {
 	u, err := url.Parse("http://" + host)
 	if err != nil {
@@ -133,8 +135,8 @@ func isIPOrLocalhost(host string) bool {
 	return err == nil || name == "localhost" || host == ""
 }
 
-// bufferBody reads the body, so that half a request takes nobody's slot. If it returns false
-// the request is answered, or its client has gone.
+// bufferBody reads the whole body, so that an incomplete request cannot hold a slot. If it returns
+// false, it has rejected the request.
 func (s *Server) bufferBody(w http.ResponseWriter, r *http.Request) bool {
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxBody))
 	http.NewResponseController(w).SetWriteDeadline(s.writeDeadline()) // reading may have taken longer

@@ -19,7 +19,7 @@ func (s *Server) promote(q *request) {
 	s.resync(q, q.backend+" is now a full backend and in sync", func(ctx context.Context) error { return q.mirror.Promote(ctx, q.backend) })
 }
 
-// resync follows what recovers a backend.
+// resync runs an operation that resyncs a backend. done is its success message.
 func (s *Server) resync(q *request, done string, run func(context.Context) error) {
 	events := q.mirror.Watch(q.ctx)
 	j, ok := q.begin(s.ctx, func(ctx context.Context, j *job) { j.err = run(ctx) })
@@ -69,11 +69,11 @@ func roleOf(m *raidstorage.Mirror, backend string) raidstorage.Role {
 	return raidstorage.RoleFull
 }
 
-// reloadTimeout is the longest time for a reload: for a commit under way, and the locks and
-// the register of a mirror.
+// reloadTimeout bounds a reload, which waits for a commit in progress, the mirror's locks and the
+// membership store.
 const reloadTimeout = 5 * time.Minute
 
-// reload asks whoever made the Server.
+// reload runs [Config.Reload].
 func (s *Server) reload(q *request) {
 	if s.cfg.Reload == nil {
 		reject(q.w, http.StatusNotImplemented, Failure{Kind: KindUnsupported, Text: "this server has no configuration to reload"})

@@ -30,7 +30,7 @@ func (s *Server) pack(q *request) {
 			return
 		}
 		if _, after, err := q.mirror.Size(ctx); err == nil {
-			freed := max(0, before-after) // commits went on
+			freed := max(0, before-after) // concurrent commits may have added data
 			j.freed = &freed
 		}
 	})
@@ -103,7 +103,7 @@ func estimateOf(p raidstorage.PackEstimate) *Estimate {
 	return e
 }
 
-// estimate answers a pack's dry run, which ends with its client.
+// estimate runs the dry run of a pack. It is cancelled when its client disconnects.
 func (s *Server) estimate(q *request, opts raidstorage.PackOptions) {
 	j, ok := q.begin(q.ctx, func(ctx context.Context, j *job) {
 		p, err := q.mirror.EstimatePack(ctx, opts)

@@ -18,11 +18,11 @@ import (
 //go:embed page
 var pageFiles embed.FS
 
-// assets are the files of the page: its template, and what a browser loads with it.
+// assets holds the template and the static files of the status page.
 type assets struct {
 	page  *template.Template
-	files map[string][]byte // by the last part of their path
-	build string            // tells these files from those of another version
+	files map[string][]byte // by base name
+	build string            // a hash of the files, which changes with the version
 }
 
 func newAssets() (*assets, error) {
@@ -44,13 +44,13 @@ func newAssets() (*assets, error) {
 	a.page, err = template.New("page").Funcs(template.FuncMap{
 		"plain": plain, "size": plaintext.Size, "grouped": groupDigits, "lines": func(s []string) string { return strings.Join(s, "\n") },
 	}).Parse(string(a.files["page.html"]))
-	delete(a.files, "page.html") // it is none to load
+	delete(a.files, "page.html") // the template is not served as a file
 	return a, err
 }
 
-// servePage shows the status to people.
+// servePage renders the status page.
 func (s *Server) servePage(w http.ResponseWriter, r *http.Request) {
-	s.startRecording() // for who has no Serve
+	s.startRecording() // in case only Handler is used
 	var b bytes.Buffer
 	if err := s.assets.page.Execute(&b, s.view(r)); err != nil {
 		s.cfg.Logger.Error("rendering the status page failed", "err", err)
@@ -58,10 +58,9 @@ func (s *Server) servePage(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
-	w.Write(b.Bytes()) // who has gone needs none
+	w.Write(b.Bytes()) // an error means that the client has disconnected
 }
 
-// serveAsset serves what the page loads.
 func (s *Server) serveAsset(w http.ResponseWriter, r *http.Request) {
 	name := r.PathValue("file")
 	b, ok := s.assets.files[name]
@@ -72,17 +71,16 @@ func (s *Server) serveAsset(w http.ResponseWriter, r *http.Request) {
 	http.ServeContent(w, r, name, s.started, bytes.NewReader(b))
 }
 
-// viewContext is what the page shows a mirror by, besides its status.
+// viewContext holds what the view of a mirror needs besides its status.
 type viewContext struct {
 	access   access
-	flags    string                     // with which the commands reach the mirror
-	verdict  *Report                    // the last one that tells whether the copies differ, nil for none
-	diverged map[string]raidstorage.TID // the members that hold what the others lack
+	flags    string                     // the flags with which suggested commands reach the mirror
+	verdict  *Report                    // the last conclusive verification, or nil
+	diverged map[string]raidstorage.TID // backends with transactions that the others lack
 }
 
-// accessFor tells what the buttons need that who asked may see. A control that other machines reach
-// lets nobody act from its page unless there is a token: who opens it there need not be an
-// operator.
+// accessFor returns what the page may offer to the sender of r. Without a token, the page is
+// read-only for other machines, whose users need not be operators.
 func (s *Server) accessFor(r *http.Request) access {
 	switch {
 	case s.cfg.Token != "":
@@ -93,7 +91,8 @@ func (s *Server) accessFor(r *http.Request) access {
 	return accessReadOnly
 }
 
-// flagsFor returns the flags with which a command reaches m, one of some mirrors, where r has come.
+// flagsFor returns the flags with which a command reaches m at the address that received r. mirrors
+// is the number of mirrors on the server.
 func flagsFor(r *http.Request, m Mirror, mirrors int) (flags string) {
 	at := ""
 	switch a := r.Context().Value(http.LocalAddrContextKey).(type) {

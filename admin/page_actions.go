@@ -8,24 +8,24 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// action is a button, and what is asked before it acts.
+// action is a button with its confirmation dialog.
 type action struct {
 	Op        Op
-	Mirror    string // the exact names, as in a URL: only text, whatever they hold
+	Mirror    string // Mirror and Backend are the exact names, escaped for a URL
 	Backend   string
 	Label     string
-	AriaLabel string // the label with the name, for who hears it
-	Purpose   string // what it is good for, where the button does not stand beside its reason
+	AriaLabel string // Label with the name, for screen readers
+	Purpose   string // shown next to a button that has no other context
 	Question  string
-	Effects   []string // what it will do, and what that means
-	Fields    string   // what else can be said: reason, days, blobs
-	Dangerous bool     // it takes away safety, or data
+	Effects   []string // what the operation does, and its consequences
+	Fields    string   // the dialog's input field: reason, days or blobs
+	Dangerous bool     // the operation reduces redundancy or discards data
 }
 
-// ID tells the button from the others, also in the next page.
+// ID identifies the button across refreshes of the page.
 func (a action) ID() string { return fmt.Sprintf("%s %s %s", a.Op, a.Mirror, a.Backend) }
 
-// backendActions are those that the mirror would not refuse as it is now.
+// backendActions returns the operations on b that the mirror would currently accept.
 func backendActions(m Mirror, b Backend) (all []action) {
 	add := func(a action) {
 		a.Mirror, a.Backend, a.AriaLabel = url.PathEscape(m.Name), url.PathEscape(b.Name), a.Label+" "+plain(b.Name)
@@ -55,7 +55,7 @@ func backendActions(m Mirror, b Backend) (all []action) {
 	return all
 }
 
-// mirrorActions are those that are about all copies.
+// mirrorActions returns the operations on the whole mirror that it would currently accept.
 func mirrorActions(m Mirror) (all []action) {
 	stopped := contradictory(m)
 	if m.Condition == raidstorage.Failed.String() && !stopped {
@@ -77,8 +77,8 @@ func mirrorActions(m Mirror) (all []action) {
 	return all
 }
 
-// canWithdraw tells whether the mirror lets b go: enough others must be in sync, and where b ceases
-// to be a full one enough full ones must be left.
+// canWithdraw reports whether the mirror would let b be disabled or, if role is set, demoted.
+// Enough other backends must be in sync, and a demotion must leave enough full backends.
 func canWithdraw(m Mirror, b Backend, role bool) bool {
 	full, live := 0, 0
 	for _, other := range m.Backends {
@@ -92,12 +92,13 @@ func canWithdraw(m Mirror, b Backend, role bool) bool {
 	}
 	need := max(1, m.WriteQuorum)
 	if !role && contradictory(m) {
-		need = 1 // to take one out is to choose between them
+		need = 1 // disabling a backend resolves the contradiction
 	}
 	return (!role || full >= need) && (live >= need || !slices.Contains(m.Membership.InSync, b.Name))
 }
 
-// withdrawalEffects says what it means that b is not in sync any more, if it is now.
+// withdrawalEffects describes the consequences of removing b from the in-sync set. It returns nil
+// if b is not in sync.
 func withdrawalEffects(m Mirror, b Backend) []string {
 	var left []string
 	for _, name := range m.Membership.InSync {

@@ -68,18 +68,18 @@ func newSite(t *testing.T, cfg admin.Config, names ...string) *site {
 			t.Error(err)
 		}
 	})
-	usage, err := monitor.New(monitor.Config{Mirror: s.mirror})
+	mon, err := monitor.New(monitor.Config{Mirror: s.mirror})
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { usage.Close() })
+	t.Cleanup(func() { mon.Close() })
 	clients, err := zeoserver.New(zeoserver.Config{Storages: map[string]raidstorage.Storage{"main": s.mirror}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { clients.Close() })
 	s.cfg.Mirrors, s.cfg.Server = map[string]*raidstorage.Mirror{"main": s.mirror}, clients.Status
-	s.cfg.Monitors = map[string]*monitor.Monitor{"main": usage}
+	s.cfg.Monitors = map[string]*monitor.Monitor{"main": mon}
 	s.serve("127.0.0.1:0")
 	return s
 }

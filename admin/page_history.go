@@ -11,33 +11,33 @@ import (
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
-// What the page shows of the time before it was opened is kept in memory: numbers of the last
-// hour, and what happened.
+// The Server keeps the samples of the last hour and the recent events in memory, for the status
+// page.
 const (
 	defaultSampleInterval = 10 * time.Second
 	maxSamples            = int(time.Hour / defaultSampleInterval)
 )
 
-// sample is what a mirror did between two moments.
+// sample is the activity of a mirror during one interval.
 type sample struct {
 	at             time.Time
-	commits, loads float64 // a second
+	commits, loads float64 // per second
 	backends       []backendSample
 }
 
 type backendSample struct {
 	name    string
-	latency time.Duration // of reads; 0 while not known
-	lag     time.Duration // -1 while not known
+	latency time.Duration // of reads; 0 if unknown
+	lag     time.Duration // -1 if unknown
 }
 
-// history is what is kept of one mirror.
+// history holds the samples and events of one mirror.
 type history struct {
 	mu          sync.Mutex  // guards the fields below
-	samples     []sample    // the oldest first, at most maxSamples
-	events      []pageEvent // the oldest first, at most maxEvents
-	packed      bool        // the end of a pack was noted since the last sample
-	lastVerdict *Report     // the last verification that could tell whether the copies are the same
+	samples     []sample    // oldest first, at most maxSamples
+	events      []pageEvent // oldest first, at most maxEvents
+	packed      bool        // recordJob has recorded a pack since the last sample
+	lastVerdict *Report     // the last conclusive verification
 }
 
 func (r *history) addSample(v sample) {
@@ -50,14 +50,15 @@ func (r *history) addSample(v sample) {
 	r.samples = append(r.samples, v)
 }
 
-// snapshot returns copies of what is kept: nobody writes to what is in them.
+// snapshot returns copies of the samples and events. Their elements are immutable.
 func (r *history) snapshot() ([]sample, []pageEvent) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return append([]sample(nil), r.samples...), append([]pageEvent(nil), r.events...)
 }
 
-// startRecording begins to keep records of all mirrors, unless that was begun. It ends with Shutdown.
+// startRecording starts recording the history of all mirrors until Shutdown. Further calls do
+// nothing.
 func (s *Server) startRecording() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -71,7 +72,7 @@ func (s *Server) startRecording() {
 	}
 }
 
-// recordHistory takes a sample now and then, and notes what happens, until the events end.
+// recordHistory records the samples and events of a mirror until events is closed.
 func (s *Server) recordHistory(name string, m *raidstorage.Mirror, events <-chan raidstorage.Event) {
 	r := s.histories[name]
 	ticker := time.NewTicker(s.sampleInterval)
@@ -96,7 +97,8 @@ func (s *Server) recordHistory(name string, m *raidstorage.Mirror, events <-chan
 	}
 }
 
-// sampleOf compares two moments. A commit is made by all that are in sync, a load by one.
+// sampleOf computes a sample from two statuses. Every in-sync backend counts a commit, but only one
+// counts a load.
 func sampleOf(before, now raidstorage.Status, at time.Time, took time.Duration) sample {
 	v := sample{at: at}
 	old := make(map[string]raidstorage.Counters)
@@ -105,14 +107,14 @@ func sampleOf(before, now raidstorage.Status, at time.Time, took time.Duration) 
 	}
 	var commits, loads int64
 	for _, b := range now.Backends {
-		// Where one was replaced its successor counts from 0.
+		// The counters of a replaced backend restart at 0.
 		if b.Role == raidstorage.RoleFull {
 			commits = max(commits, b.Counters.Commits-old[b.Name].Commits)
 		}
 		loads += max(0, b.Counters.Loads-old[b.Name].Loads)
 		c := backendSample{name: b.Name, latency: b.Latency, lag: b.Lag}
 		if b.State != raidstorage.StateInSync {
-			c.latency = 0 // nobody reads from it
+			c.latency = 0 // it serves no reads
 		}
 		if b.LastTID == 0 && b.LagTransactions != 0 {
 			c.lag = -1
@@ -125,8 +127,8 @@ func sampleOf(before, now raidstorage.Status, at time.Time, took time.Duration) 
 	return v
 }
 
-// series are the samples of a mirror as the page's script draws them: one number for each
-// moment, null where none is known.
+// series holds the samples of a mirror in the form that the page's script plots: one value per
+// time, or null if it is unknown.
 type series struct {
 	Times    []int64         `json:"times"` // in milliseconds of Unix time
 	Commits  []float64       `json:"commits"`
@@ -145,7 +147,7 @@ func seriesOf(samples []sample) series {
 	if len(samples) == 0 {
 		return v
 	}
-	place := make(map[string]int) // those of now; who has left is of no interest any more
+	place := make(map[string]int) // only the current backends are plotted
 	for i, c := range samples[len(samples)-1].backends {
 		place[c.name] = i
 		v.Backends = append(v.Backends, backendSeries{Name: plain(c.name), Latency: make([]*float64, len(samples)), Lag: make([]*float64, len(samples))})
@@ -168,10 +170,10 @@ func seriesOf(samples []sample) series {
 	return v
 }
 
-// round keeps three digits behind the point, which is more than a chart shows.
+// round keeps three decimal places, which is more than a chart shows.
 func round(v float64) float64 { return float64(int64(v*1000+0.5)) / 1000 }
 
-// serveSeries answers with the series of all mirrors, by name.
+// serveSeries responds with the series of all mirrors, by name.
 func (s *Server) serveSeries(w http.ResponseWriter, r *http.Request) {
 	all := make(map[string]series)
 	for name, r := range s.histories {
@@ -182,19 +184,19 @@ func (s *Server) serveSeries(w http.ResponseWriter, r *http.Request) {
 	writeJSON(w, all)
 }
 
-// maxEvents is how much of what happened to a mirror is kept, maxEventsShown how much of that, and of
-// what its backends tell, the page shows.
+// maxEvents bounds the events that are kept per mirror. maxEventsShown bounds those on the page,
+// including the state changes of backends.
 const (
 	maxEvents      = 50
 	maxEventsShown = 12
 )
 
-// pageEvent is something that happened, in words.
+// pageEvent is an entry in the page's list of recent events.
 type pageEvent struct {
 	At    time.Time
 	Tone  tone
 	Text  string
-	Times int // how often it happened in a row, At being the last time
+	Times int // number of consecutive occurrences; At is the last one
 }
 
 func (r *history) addEvent(at time.Time, t tone, text string) {
@@ -207,7 +209,7 @@ func (r *history) addEvent(at time.Time, t tone, text string) {
 	r.events = append(r.events, pageEvent{At: at, Tone: t, Text: plain(text), Times: 1})
 }
 
-// observe notes what no backend's history tells.
+// observe records the events that are not part of a backend's own history.
 func (r *history) observe(e raidstorage.Event) {
 	switch e.Kind {
 	case raidstorage.EventChange:
@@ -231,7 +233,7 @@ func (r *history) observe(e raidstorage.Event) {
 	}
 }
 
-// addVerification notes what a verification found.
+// addVerification records the result of a verification.
 func (r *history) addVerification(at time.Time, how string, report *Report) {
 	r.updateVerdict(report)
 	t, text := toneOK, report.verdict()
@@ -246,8 +248,9 @@ func (r *history) addVerification(at time.Time, how string, report *Report) {
 	r.addEvent(at, t, how+": "+text)
 }
 
-// updateVerdict keeps a report that tells whether the copies differ, and returns the latest that does.
-// One that had nothing to compare, or could not read all, does not make an earlier one untrue.
+// updateVerdict stores report if it is conclusive, and returns the latest conclusive report. A
+// verification that had nothing to compare, or could not read everything, does not supersede an
+// earlier result.
 func (r *history) updateVerdict(report *Report) *Report {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -256,14 +259,14 @@ func (r *history) updateVerdict(report *Report) *Report {
 	}
 	if f := report.differences(); f != nil && f.Kind == KindDifferent || f == nil && !report.Alone() {
 		short := *report
-		short.Listed = nil // may be long
+		short.Listed = nil // the list may be long
 		r.lastVerdict = &short
 	}
 	return r.lastVerdict
 }
 
-// verdictFor returns the last report that tells whether the copies of m differ, nil if there is none.
-// That of the background may be older than this process.
+// verdictFor returns the latest conclusive verification of m, or nil. That may be a scrub from
+// before this process started.
 func (r *history) verdictFor(m Mirror) *Report {
 	if m.Scrub == nil {
 		return r.updateVerdict(nil)
@@ -271,8 +274,8 @@ func (r *history) verdictFor(m Mirror) *Report {
 	return r.updateVerdict(m.Scrub.Last)
 }
 
-// foundDifferences tells whether a verification found that copies hold different things. Files that all of
-// them lack are told of where the membership names them.
+// foundDifferences reports whether the backends differ. Blobs that are missing on all backends do
+// not count: they are reported from the membership record.
 func (r *Report) foundDifferences() bool {
 	if r == nil || r.onlyLost() {
 		return false
@@ -281,7 +284,7 @@ func (r *Report) foundDifferences() bool {
 	return f != nil && f.Kind == KindDifferent
 }
 
-// detectClientPack notes a pack that a client of the database asked for.
+// detectClientPack records a pack that a ZEO client has requested.
 func (r *history) detectClientPack(before, now raidstorage.Status, at time.Time) {
 	r.mu.Lock()
 	recorded := r.packed
@@ -292,15 +295,14 @@ func (r *history) detectClientPack(before, now raidstorage.Status, at time.Time)
 	}
 }
 
-// isPacking tells whether a pack is under way that the control was asked for.
+// isPacking reports whether a pack that the admin API has started is in progress.
 func (s *Server) isPacking(mirror string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.jobs[jobKey{OpPack, mirror, ""}] != nil
 }
 
-// recordJob notes what came of an operation that the control was asked for, where no backend's
-// history tells it.
+// recordJob records the outcome of an admin operation, unless a backend's history shows it.
 func (s *Server) recordJob(j *job) {
 	r := s.histories[j.key.mirror]
 	if r == nil || j.request.DryRun {
@@ -334,8 +336,8 @@ func (s *Server) recordJob(j *job) {
 	}
 }
 
-// recentEvents tells the latest of what happened, the newest first: what was noted, and the changes of
-// the backends' states.
+// recentEvents merges the recorded events with the state changes of the backends, and returns the
+// latest ones, newest first.
 func recentEvents(m Mirror, events []pageEvent) []pageEvent {
 	all := slices.Clone(events)
 	for _, b := range m.Backends {
@@ -345,8 +347,8 @@ func recentEvents(m Mirror, events []pageEvent) []pageEvent {
 	return all[:min(len(all), maxEventsShown)]
 }
 
-// stateEvents tells the history of a backend, without what goes without saying: that a doubt came
-// before a failure, and a try before its end. What repeats itself is told once.
+// stateEvents converts the history of a backend. It omits the state suspect before a failure and
+// the start of a resync, and merges repetitions.
 func stateEvents(b Backend) (all []pageEvent) {
 	for i, c := range b.History {
 		last := i == len(b.History)-1
@@ -371,7 +373,7 @@ func describeChange(name string, c Change) (tone, string) {
 	why := trimReason(name, c.Reason)
 	name = plain(name)
 	switch {
-	case c.From == c.To, c.To == recovering: // a repair, which was noted; a try, whose end tells more
+	case c.From == c.To, c.To == recovering: // a repair is recorded separately; a resync is shown by its outcome
 		return "", ""
 	case c.To == failed && c.Reason == reenabledReason:
 		return "", ""

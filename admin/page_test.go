@@ -415,17 +415,17 @@ func TestPageWarnsBeforeADiskIsFull(t *testing.T) {
 	}
 	defer m.Close()
 	events := m.Watch(t.Context())
-	usage, err := monitor.New(monitor.Config{Mirror: m, LeastFree: 1 << 60})
+	mon, err := monitor.New(monitor.Config{Mirror: m, LeastFree: 1 << 60})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer usage.Close()
+	defer mon.Close()
 	for e := range events {
 		if e.Kind == raidstorage.EventRoom {
 			break
 		}
 	}
-	server, err := admin.New(admin.Config{Mirrors: map[string]*raidstorage.Mirror{"main": m}, Monitors: map[string]*monitor.Monitor{"main": usage}})
+	server, err := admin.New(admin.Config{Mirrors: map[string]*raidstorage.Mirror{"main": m}, Monitors: map[string]*monitor.Monitor{"main": mon}})
 	if err != nil {
 		t.Fatal(err)
 	}

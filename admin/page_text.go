@@ -11,7 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
-// headline says how a mirror is, and what that means for who works with the site.
+// headline summarizes the condition of a mirror, and what it means for the site's users.
 func headline(m Mirror) (t tone, head, lead string) {
 	var full, others []Backend
 	var synced []string
@@ -57,8 +57,8 @@ func headline(m Mirror) (t tone, head, lead string) {
 	return toneBad, "Commits are failing", lead
 }
 
-// contradictory tells whether commits have stopped although enough copies are in sync: they gave
-// different answers, and nothing tells which is right.
+// contradictory reports whether commits are failing although enough backends are in sync. That
+// happens when backends disagree and there is no evidence which one is right.
 func contradictory(m Mirror) bool {
 	synced := 0
 	for _, b := range m.Backends {
@@ -69,15 +69,15 @@ func contradictory(m Mirror) bool {
 	return m.Condition == raidstorage.Failed.String() && m.Blocked == "" && synced >= max(1, m.WriteQuorum)
 }
 
-// resolutionHint says what ends a contradiction.
+// resolutionHint explains how to resolve a contradiction.
 func resolutionHint(m Mirror) string {
 	if len(m.Membership.InSync) > 1 {
 		return "Verify the backends, then disable the faulty one."
 	}
-	return "Disable the faulty backend, then recover it." // a verification has found it
+	return "Disable the faulty backend, then recover it." // a verification has identified it
 }
 
-// describeProblems says which backends do not do what they are for, the worst first.
+// describeProblems lists the backends that are out of service, worst first.
 func describeProblems(all []Backend) string {
 	var parts []string
 	for _, v := range [...]struct {
@@ -107,7 +107,7 @@ func describeRedundancy(synced []string) string {
 	return fmt.Sprintf("All %d backends hold every commit.", len(synced))
 }
 
-// notesOf tells what else an operator must know.
+// notesOf returns the notes below the headline of a mirror.
 func notesOf(m Mirror, vc viewContext) (all []string) {
 	for _, w := range pageWarnings(m) {
 		note := capitalize(plain(w.String())) + "."
@@ -151,10 +151,10 @@ func pageWarnings(m Mirror) []raidstorage.Warning {
 	})
 }
 
-// plain is text of others, for people.
+// plain makes untrusted text safe to display.
 func plain(s string) string { return plaintext.Line(s) }
 
-// trimReason is why something is so with a backend, without what is said already where it is shown.
+// trimReason removes the prefixes of a backend's reason that its place on the page makes redundant.
 func trimReason(backend, s string) string {
 	s = strings.TrimPrefix(s, "recovery: ")
 	return plain(strings.TrimPrefix(s, "backend "+backend+": "))
@@ -174,7 +174,7 @@ func are(n int) string {
 	return "are"
 }
 
-// joinNames joins names as a sentence does.
+// joinNames formats names as "a, b and c".
 func joinNames(names []string) string {
 	if n := len(names); n > 1 {
 		return strings.Join(names[:n-1], ", ") + " and " + names[n-1]
@@ -189,8 +189,7 @@ func plural(n int64, one, many string) string {
 	return groupDigits(n) + " " + many
 }
 
-// groupDigits writes a number with a thin space between thousands, which no language reads as a
-// point.
+// groupDigits separates thousands with a thin space, which no locale reads as a decimal point.
 func groupDigits(n int64) string {
 	digits := strconv.FormatInt(n, 10)
 	var parts []string
@@ -213,7 +212,7 @@ func formatRate(perSecond float64) string {
 	return groupDigits(int64(perSecond + 0.5))
 }
 
-// formatDuration is a time for people: in the one unit that matters.
+// formatDuration formats d in its most significant unit.
 func formatDuration(d time.Duration) string {
 	switch {
 	case d < time.Minute:

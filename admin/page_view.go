@@ -12,21 +12,22 @@ import (
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
-// The page is made here, in words, from the Status that programs get too: the script only puts
-// the new page in the old one's place, and who has no script sees the same.
+// The page is rendered on the server from the same Status that API clients get. Its script only
+// swaps in the new page, so a browser without JavaScript shows the same content.
 
-// tone is how good something is. The page has a sign for each beside the colour.
+// tone is the severity of an item. Its value names a CSS class and an icon, so that colour is not
+// the only indicator.
 type tone string
 
 const (
 	toneOK      tone = "well"
-	toneNeutral tone = "calm" // neither good nor bad
-	toneBusy    tone = "work" // something is being done about it
+	toneNeutral tone = "calm"
+	toneBusy    tone = "work" // a resync or takeover is in progress
 	toneWarn    tone = "warn"
 	toneBad     tone = "bad"
 )
 
-// The states of a backend, as Backend.State has them.
+// Values of Backend.State.
 const (
 	failed     = "failed"
 	inSync     = "in sync"
@@ -37,43 +38,43 @@ const (
 	standby    = "standby"
 )
 
-// pageView is what the template gets.
+// pageView is the data of the page template.
 type pageView struct {
 	Host    string
-	Build   string // of the page's files: another one needs the whole page again
+	Build   string // the script reloads the whole page when this changes
 	Time    time.Time
 	Title   string
 	Tone    tone
 	Access  access
 	Mirrors []mirrorView
 	Served  []Served
-	Cluster *clusterView // nil: there is none
+	Cluster *clusterView // nil on a standalone server
 }
 
-// clusterView tells who serves the mirrors.
+// clusterView describes the leader and the hosts.
 type clusterView struct {
 	Tone  tone
 	Head  string
 	Lead  string
-	Notes []string // what else an operator must know
+	Notes []string
 	Hosts []ClusterHost
 }
 
-// access says what the buttons of the page need.
+// access determines whether the page offers operations, and whether they need the token.
 type access string
 
 const (
 	accessOpen     access = "freely"
 	accessToken    access = "token"
-	accessReadOnly access = "never" // it only shows
+	accessReadOnly access = "never"
 )
 
 type mirrorView struct {
 	Name      string
-	Condition string // the word that the commands have
+	Condition string // as the commands print it
 	Tone      tone
-	Head      string // how it is, in a few words
-	Lead      string // what that means
+	Head      string // the headline
+	Lead      string // the sentence below the headline
 	Notes     []string
 	Backends  []backendView
 	Tasks     []taskView
@@ -82,38 +83,38 @@ type mirrorView struct {
 	Now       *latestView
 }
 
-// latestView has the latest numbers, which the charts go on from.
+// latestView holds the latest values of the charts.
 type latestView struct{ Commits, Loads, Latency, Lag string }
 
 type backendView struct {
 	Backend
-	Label   string // its name as text
+	Label   string // the printable name
 	Where   string
 	Size    string
 	Free    string
 	Tone    tone
-	Kind    string // what it is for, if it is no full copy
+	Kind    string // the role, unless it is full
 	Behind  string
 	Why     string
 	Next    string
-	Command string // to type then, where there is no button
+	Command string // the command for Next, if there is no button for it
 	Work    *taskView
 	Actions []action
 }
 
-// taskView is something under way.
+// taskView describes an operation in progress.
 type taskView struct {
 	Title string
 	Text  string
-	Part  float64 // how much is done, 0 to 1; -1 where that cannot be known
-	Left  string  // the time, "" where that cannot be known
+	Part  float64 // the fraction done, or -1 if unknown
+	Left  string  // the remaining time, or "" if unknown
 	Since time.Time
 }
 
-// Percent is for people.
+// Percent returns Part as a percentage.
 func (w taskView) Percent() int { return int(100 * w.Part) }
 
-// view makes the page.
+// view returns the data of the page for r.
 func (s *Server) view(r *http.Request) pageView {
 	st, access := s.statusFor(r), s.accessFor(r)
 	v := pageView{Host: plain(s.host), Build: s.assets.build, Time: st.Time, Tone: toneOK, Access: access, Served: st.Servers}
@@ -226,7 +227,7 @@ func mirrorViewOf(m Mirror, vc viewContext) mirrorView {
 
 func backendViewOf(m Mirror, b Backend, vc viewContext) backendView {
 	v := backendView{Backend: b, Label: plain(b.Name), Where: plain(b.Place), Tone: toneOf(b), Behind: describeLag(b)}
-	open := b.State == inSync || b.State == recovering || b.State == following // else that was another time
+	open := b.State == inSync || b.State == recovering || b.State == following // otherwise the sizes are stale
 	if open && b.SizeBytes >= 0 {
 		v.Size = plaintext.Size(b.SizeBytes)
 	}
@@ -268,7 +269,7 @@ func backendViewOf(m Mirror, b Backend, vc viewContext) backendView {
 // mayBeLost is raidstorage.BackendStatus.MayBeLost.
 func mayBeLost(b Backend) bool { return b.State == inSync && b.Reason != "" }
 
-// describeRole says what a backend is for, if it is no full copy.
+// describeRole names a role in a sentence. It returns "" for a full backend.
 func describeRole(role string) string {
 	switch role {
 	case raidstorage.RoleAsync.String():
@@ -293,7 +294,7 @@ func toneOf(b Backend) tone {
 	return toneBad
 }
 
-// describeLag tells what a backend lacks.
+// describeLag describes how far a backend is behind.
 func describeLag(b Backend) string {
 	switch {
 	case b.State == inSync, b.LagTransactions == 0 && b.State != standby:
@@ -310,7 +311,7 @@ func describeLag(b Backend) string {
 	return fmt.Sprintf("%s, %s", plural(b.LagTransactions, "commit", "commits"), formatDuration(b.Lag))
 }
 
-// nextStep says what a person can do about a backend, "" for nothing.
+// nextStep returns advice for the operator about a backend, or "".
 func nextStep(b Backend, level access) string {
 	then := "click Recover."
 	if level == accessReadOnly {
@@ -360,8 +361,8 @@ func latestViewOf(samples []sample) *latestView {
 	return v
 }
 
-// recoveryTask tells how far a recovery is. Bytes tell more than transactions, which are of all
-// sizes; storages that do not know sizes count as 0 bytes.
+// recoveryTask describes the progress of a resync. It prefers bytes, because transactions vary in
+// size. Storages that do not report sizes count as 0 bytes.
 func recoveryTask(r Recovery) taskView {
 	w := taskView{Title: "Resyncing", Since: r.Started, Part: -1}
 	switch raidstorage.RecoveryPhase(r.Phase) {
@@ -392,7 +393,7 @@ func recoveryTask(r Recovery) taskView {
 	return w
 }
 
-// packTask tells at which step a pack is. How long one takes only the storages know.
+// packTask describes the phase of a pack. Its remaining time is unknown.
 func packTask(m Mirror) taskView {
 	p := m.Pack
 	w := taskView{Title: "Packing", Since: p.Started, Part: -1}
@@ -417,9 +418,9 @@ func packTask(m Mirror) taskView {
 	return w
 }
 
-// verifyTask tells how far a verification is. It first compares the transactions, whose time
-// tells how many are left if the first one's is known, then the objects, which nobody has
-// counted.
+// verifyTask describes the progress of a verification. The fraction of the first step is estimated
+// from the transactions' times, if first is known. The second step compares objects, whose number
+// is unknown.
 func verifyTask(title string, v Verify, first TID, since time.Time) taskView {
 	w := taskView{Title: title, Since: since, Part: -1}
 	if v.Phase == string(raidstorage.VerifyObjects) {
@@ -436,7 +437,7 @@ func verifyTask(title string, v Verify, first TID, since time.Time) taskView {
 	return w
 }
 
-// verifications returns those that somebody has asked for and that are under way.
+// verifications returns the running verifications of m that the admin API has started.
 func (s *Server) verifications(m Mirror) (all []taskView) {
 	for _, j := range s.allJobs() {
 		if j.key.op != OpVerify || j.key.mirror != m.Name {

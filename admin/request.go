@@ -17,14 +17,14 @@ import (
 	"github.com/zeoraid/raidstorage/internal/nearest"
 )
 
-// Pauses of operations.
+// Timing of operations.
 const (
-	heartbeatInterval = 5 * time.Second // the longest time without a line
-	backgroundAfter   = time.Second     // how long a recovery that nobody waits for may take to be refused
-	withdrawTimeout   = time.Minute     // the longest time for a commit under way
+	heartbeatInterval = 5 * time.Second // the maximum time between two lines of a response
+	backgroundAfter   = time.Second     // how long a resync without Wait is watched for an early failure
+	withdrawTimeout   = time.Minute     // covers a commit in progress
 )
 
-// request is a POST that is being answered. It belongs to its handler's goroutine.
+// request is a POST that is being handled. Only its handler's goroutine uses it.
 type request struct {
 	s            *Server
 	w            http.ResponseWriter
@@ -32,14 +32,14 @@ type request struct {
 	ctx          context.Context // of the client's request
 	op           Op
 	name         string              // of the mirror
-	mirror       *raidstorage.Mirror // nil for what is of the whole server
+	mirror       *raidstorage.Mirror // nil for an operation on the whole server
 	body         Request
 	backend      string
 	packProgress *Pack  // the latest progress of a pack
 	hint         string // for the last message, if the operation succeeds
 }
 
-// servePost checks a POST and runs its operation.
+// servePost validates a POST and runs its operation.
 func (s *Server) servePost(w http.ResponseWriter, r *http.Request, op Op, run func(*request)) {
 	rc := http.NewResponseController(w)
 	if kind, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type")); kind != "application/json" {
@@ -55,8 +55,8 @@ func (s *Server) servePost(w http.ResponseWriter, r *http.Request, op Op, run fu
 		reject(w, http.StatusBadRequest, Failure{Kind: KindInvalid, Text: oneLine(err.Error())})
 		return
 	}
-	if wrong := q.body.validate(op); wrong != "" {
-		reject(w, http.StatusBadRequest, Failure{Kind: KindInvalid, Text: wrong})
+	if reason := q.body.validate(op); reason != "" {
+		reject(w, http.StatusBadRequest, Failure{Kind: KindInvalid, Text: reason})
 		return
 	}
 	if q.backend = q.body.Backend; q.backend != "" {
@@ -66,13 +66,13 @@ func (s *Server) servePost(w http.ResponseWriter, r *http.Request, op Op, run fu
 			return
 		}
 	}
-	// From here on the answer may take long: what limits reading a request would end it.
+	// The response may take long, and the read deadline would cancel it.
 	rc.SetReadDeadline(time.Time{})
 	s.cfg.Logger.Info("admin operation requested", "op", string(op), "mirror", q.name, "request", q.body.String(), "from", r.RemoteAddr)
 	run(q)
 }
 
-// decode reads the one JSON object that is the body.
+// decode parses the body, which must be a single JSON object.
 func decode(r *http.Request, into *Request) error {
 	d := json.NewDecoder(r.Body)
 	d.DisallowUnknownFields()
@@ -96,7 +96,7 @@ func backendNames(m *raidstorage.Mirror) []string {
 	return names
 }
 
-// reject answers a request of which nothing was begun.
+// reject responds with a failure to a request whose operation has not started.
 func reject(w http.ResponseWriter, status int, f Failure) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
@@ -105,12 +105,12 @@ func reject(w http.ResponseWriter, status int, f Failure) {
 
 func (s *Server) writeDeadline() time.Time { return time.Now().Add(s.cfg.WriteTimeout) }
 
-// begin starts the operation, or joins the one that is under way if it is the same, and
-// writes the first line. If it returns false the request is answered.
+// begin starts the operation, or joins an identical one that is in progress, and sends the first
+// line. If it returns false, the request is finished.
 func (q *request) begin(ctx context.Context, run func(context.Context, *job)) (*job, bool) {
 	op := q.op
 	if op == OpPack && q.body.DryRun {
-		op = "pack dry run" // is not in the way of a pack
+		op = "pack dry run" // a separate key, so that it does not block a pack
 	}
 	j, joined, err := q.s.startJob(ctx, jobKey{op, q.name, q.backend}, q.body, run)
 	if err != nil {
@@ -119,8 +119,8 @@ func (q *request) begin(ctx context.Context, run func(context.Context, *job)) (*
 	}
 	same := j.request
 	same.Wait = q.body.Wait
-	// A verification or dry run ends with its client, and a reload has read the file already, which
-	// may have been edited since.
+	// A verification or dry run cannot be joined, because it is cancelled with its client. Nor can
+	// a reload: the file may have been edited since that read it.
 	if joined && (same != q.body || q.op == OpVerify || q.op == OpReload || q.body.DryRun) {
 		reject(q.w, http.StatusConflict, Failure{Kind: KindBusy, Text: fmt.Sprintf("another %s is in progress", op), Hint: "retry when it has finished"})
 		return nil, false
@@ -136,8 +136,7 @@ func (q *request) begin(ctx context.Context, run func(context.Context, *job)) (*
 	return j, q.send(Message{Type: TypeBegin, Text: text, Joined: joined}) == nil
 }
 
-// stream sends the progress of a job until it has ended, enough comes, or the client
-// does not read.
+// stream sends the progress of a job until the job ends, detach fires or the client stops reading.
 func (q *request) stream(j *job, events <-chan raidstorage.Event, detach <-chan time.Time, done string) {
 	ticker := time.NewTicker(heartbeatInterval)
 	defer ticker.Stop()
@@ -147,7 +146,7 @@ func (q *request) stream(j *job, events <-chan raidstorage.Event, detach <-chan 
 		select {
 		case e, ok := <-events:
 			if !ok {
-				events = nil // the mirror closes, or the client has gone
+				events = nil // the mirror is closing, or the client has disconnected
 				continue
 			}
 			m, ours := q.message(e)
@@ -203,7 +202,7 @@ func (q *request) result(j *job, done string) Message {
 	return end
 }
 
-// drain sends the progress that was there before the end.
+// drain sends the progress that was queued when the job ended.
 func (q *request) drain(events <-chan raidstorage.Event, j *job) {
 	for {
 		select {
@@ -224,7 +223,7 @@ func (q *request) drain(events <-chan raidstorage.Event, j *job) {
 	}
 }
 
-// message returns what an event tells of the operation, if it does.
+// message converts an event to a progress message, and reports whether it concerns the operation.
 func (q *request) message(e raidstorage.Event) (Message, bool) {
 	m := Message{Type: TypeProgress, Text: oneLine(e.String()), Missed: e.Missed, Time: e.Time}
 	switch {
@@ -241,7 +240,7 @@ func (q *request) message(e raidstorage.Event) (Message, bool) {
 	return m, true
 }
 
-// send writes a line. A client that does not read it in time gets no more.
+// send writes one line. It fails if the client does not read it within the write timeout.
 func (q *request) send(m Message) error {
 	m.Op, m.Mirror, m.Backend = q.op, q.name, q.backend
 	if m.Time.IsZero() {
@@ -251,12 +250,12 @@ func (q *request) send(m Message) error {
 	if err != nil {
 		return err
 	}
-	q.rc.SetWriteDeadline(q.s.writeDeadline()) // recorders of tests have none
+	q.rc.SetWriteDeadline(q.s.writeDeadline()) // test recorders have no deadlines
 	if _, err := q.w.Write(b); err != nil {
 		return err
 	}
 	return q.rc.Flush()
 }
 
-// mirrorNames returns the names in order.
+// mirrorNames returns the sorted names of the mirrors.
 func (s *Server) mirrorNames() []string { return slices.Sorted(maps.Keys(s.cfg.Mirrors)) }

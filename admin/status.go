@@ -15,8 +15,8 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// The types here are those of raidstorage as the control's JSON has them: with tids as
-// the 16 hex digits that logs show, which no reader rounds, and able to be read again.
+// These types are the JSON forms of those in package raidstorage. They encode tids as the 16 hex
+// digits that the log shows, which no JSON parser rounds, and they can be decoded again.
 
 // TID is a transaction id that is encoded in JSON as 16 hex digits.
 type TID raidstorage.TID
@@ -119,7 +119,7 @@ type Backend struct {
 	History     []Change  `json:"history"` // oldest first
 }
 
-// Change is an entry in a backend's history. Purpose an entry that is not a state change, From equals
+// Change is an entry in a backend's history. For an entry that is not a state change, From equals
 // To.
 type Change struct {
 	Kind   string    `json:"kind"` // a [raidstorage.EventKind]: state, repair or room
@@ -290,13 +290,13 @@ func backendOf(b raidstorage.BackendStatus, usage monitor.Room) Backend {
 	return v
 }
 
-// hintLowSpace is what to do while a disk is not full yet.
+// hintLowSpace is the advice for a disk that is nearly full.
 const hintLowSpace = "delete unneeded files, such as a Data.fs.old from an earlier pack, or enlarge the disk; if it fills up, the mirror continues without this backend, and if all disks fill up, commits fail"
 
-// hintLastCopy is what to do about a last copy that may be lost.
+// hintLastCopy is the advice for a faulty backend that is the last one in sync.
 const hintLastCopy = "recover or add another backend before you stop the server: stopping it may lose the data on this backend"
 
-// hintFor says what an operator can do about a backend, "" if nothing.
+// hintFor returns advice for the operator about a backend, or "".
 func hintFor(b raidstorage.BackendStatus) string {
 	if b.Role != raidstorage.RoleFull && b.State == raidstorage.StateFailed {
 		return "the mirror retries automatically; check that its server or disk is available, then run: zeoraid recover " + plaintext.Typed(b.Name)
@@ -339,8 +339,8 @@ func packOf(p *raidstorage.PackProgress) *Pack {
 	}
 }
 
-// oneLine is for reasons and texts, which are one line each. All else that others wrote
-// stays as it is, and who shows it makes it safe (plaintext).
+// oneLine collapses the white space in a reason or message. It does not escape anything: code that
+// displays the text must use package plaintext.
 func oneLine(s string) string { return strings.Join(strings.Fields(s), " ") }
 
 // LostBlobs is the JSON form of [raidstorage.LostBlobs]. It describes blobs whose records exist but

@@ -73,7 +73,7 @@ func (o *OID) UnmarshalText(b []byte) error {
 	return err
 }
 
-// verifier compares the backends of a mirror, and tells how far it is.
+// verifier is the type of verifyMirror, which tests replace.
 type verifier func(ctx context.Context, m *raidstorage.Mirror, q Request, progress func(Verify)) (*Report, error)
 
 func (s *Server) verify(q *request) {
@@ -126,7 +126,7 @@ func scrubOf(st *raidstorage.ScrubStatus) *Scrub {
 // backend is correct.
 func (r *Report) Alone() bool { return len(r.Backends) < 2 }
 
-// verdict says what a verification without differences means.
+// verdict summarizes a verification that has left no differences.
 func (r *Report) verdict() string {
 	text := "the backends are identical: " + strings.Join(r.Backends, ", ")
 	switch {
@@ -144,12 +144,13 @@ func (r *Report) verdict() string {
 	return text
 }
 
-// onlyLost tells whether all that was found is files of blobs that no backend has.
+// onlyLost reports whether all findings are blobs that are missing on every backend.
 func (r *Report) onlyLost() bool {
 	return r.LostBlobs != nil && r.LostBlobs.Count*int64(len(r.Backends)) >= r.Findings
 }
 
-// differences says that a verification found some, nil if it did not.
+// differences returns a failure if the verification has left differences or was incomplete, and nil
+// otherwise.
 func (r *Report) differences() *Failure {
 	if r.Findings == r.Repaired && len(r.Unread) > 0 {
 		f := &Failure{Kind: KindFailed, Text: "not all backends could be compared"}
@@ -178,8 +179,7 @@ func (r *Report) differences() *Failure {
 	return f
 }
 
-// verifyMirror is Mirror.Verify. The report is nil if the verification did not come to
-// its end.
+// verifyMirror runs Mirror.Verify. The report is nil if the verification did not complete.
 func verifyMirror(ctx context.Context, m *raidstorage.Mirror, q Request, progress func(Verify)) (*Report, error) {
 	r, err := m.Verify(ctx, raidstorage.VerifyOptions{
 		Blobs: q.Blobs, Repair: q.Repair, KeepAll: q.KeepAll, BytesPerSecond: q.BytesPerSecond,
@@ -203,7 +203,7 @@ func reportOf(r raidstorage.VerifyReport) *Report {
 		}
 		b, err := encode(finding)
 		if size += len(b); err != nil || size > maxLine/2 {
-			break // a line of the answer has a bound; Findings counts all
+			break // a response line is limited to maxLine; Findings still counts all
 		}
 		report.Listed = append(report.Listed, finding)
 	}

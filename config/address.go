@@ -43,7 +43,7 @@ func parseAdminAddress(s string) (Address, error) {
 	return parseAddress(s, "127.0.0.1")
 }
 
-// parseAddress reads an address whose host is defaultHost if it has none.
+// parseAddress parses an address whose host defaults to defaultHost.
 func parseAddress(s, defaultHost string) (Address, error) {
 	if s == "" {
 		return Address{}, fmt.Errorf("the address is empty")
@@ -75,7 +75,7 @@ func splitAddress(s string) (host string, port int, err error) {
 	switch {
 	case bracketed:
 		host = inner
-	case strings.Contains(host, ":"): // IPv6; its last part is no port
+	case strings.Contains(host, ":"): // an IPv6 address without a port
 		host, text = s, ""
 		if inner, ok := trimBrackets(s); ok {
 			host = inner
@@ -92,7 +92,7 @@ func splitAddress(s string) (host string, port int, err error) {
 	return host, port, err
 }
 
-// hasPort tells whether a valid address says its port, which may be 0.
+// hasPort reports whether a valid address has an explicit port, which may be 0.
 func hasPort(s string) bool {
 	if _, err := parseInt(s); err == nil {
 		return true

@@ -16,11 +16,11 @@ import (
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
-// How a server that was alone becomes a host of a cluster. Its record of who is in sync, and the marks of the
-// ids that it gave, are in its state directory, and go to etcd. They are renamed there, so that no start
-// takes them for the latest again: neither of this host, nor of a server that is alone.
+// Adoption turns a standalone server into a host of a cluster. Its membership record and its
+// high-water marks move from the state directory to etcd. The local files are then renamed, so that
+// neither this host nor a standalone server can mistake them for the current state.
 
-// adoptedSuffix is what the names of the files end with that were moved to etcd.
+// adoptedSuffix is appended to the names of the files that were moved to etcd.
 const adoptedSuffix = ".adopted"
 
 // RecordHereError reports that a state directory contains the membership record of a standalone server. A
@@ -59,7 +59,7 @@ func (c *Config) WasAdopted() error {
 	return &raidstorage.InvalidError{Op: "adopt", Reason: fmt.Sprintf("no membership record of a standalone server in %s; set state-dir in <raidstorage> to the directory that server used, or omit -adopt on a new host", strings.Join(dirs, ", "))}
 }
 
-// wasHost tells whether the state directory is of a host of a cluster.
+// wasHost reports whether the state directory belongs to a cluster host.
 func (m *Mirror) wasHost() bool {
 	return pathExists(filepath.Join(m.StateDir, "seen.json")) || pathExists(filepath.Join(m.StateDir, "membership.json"+adoptedSuffix))
 }
@@ -89,24 +89,25 @@ func (c *Config) Adopt(ctx context.Context, mirror string, to raidstorage.Regist
 	if err != nil {
 		return err
 	}
-	there, err := to.Load(ctx)
+	stored, err := to.Load(ctx)
 	if err != nil {
 		return err
 	}
 	switch {
-	case there.Epoch > 0 && there.Mirror != record.Mirror:
+	case stored.Epoch > 0 && stored.Mirror != record.Mirror:
 		return &raidstorage.InvalidError{Op: "adopt", Reason: fmt.Sprintf("the cluster already has a different mirror named %s; if the membership record in %s is obsolete, move that directory away; if the cluster's record is obsolete, rename the cluster, as in <cluster new>, and move the state directories of its other hosts away", mirror, plaintext.Line(m.StateDir))}
-	case there.Epoch == 0 || strings.HasPrefix(there.Reason, movedReason):
-		// Who leads changes the record first. So nobody has led by one that was moved, and this server may
-		// have gone on alone since then.
-		if err := standalone.moveRecord(ctx, record, there.Epoch+1, from, to, c.Cluster.Self); err != nil {
+	case stored.Epoch == 0 || strings.HasPrefix(stored.Reason, movedReason):
+		// A leader first changes the record. So if it still has movedReason, no host has led with
+		// it, and this server may have continued standalone since the earlier attempt.
+		if err := standalone.moveRecord(ctx, record, stored.Epoch+1, from, to, c.Cluster.Self); err != nil {
 			return err
 		}
 	}
 	return m.retireRecord()
 }
 
-// standalone is the mirror with the members that a server alone on this host can have had.
+// standalone returns the mirror with only the backends that a standalone server on host can have
+// had.
 func (m *Mirror) standalone(host string) *Mirror {
 	v := *m
 	v.Members = nil
@@ -119,12 +120,13 @@ func (m *Mirror) standalone(host string) *Mirror {
 	return &v
 }
 
-// movedReason begins the reason of a record that was moved.
+// movedReason starts the Reason of a record that was moved.
 const movedReason = "moved to the cluster"
 
-// moveRecord gives the record of m, which is alone, to a register of the cluster as that of an epoch.
+// moveRecord stores the record of the standalone mirror m in the cluster's membership store, with
+// the given epoch.
 func (m *Mirror) moveRecord(ctx context.Context, record raidstorage.Membership, epoch uint64, from *raidstorage.FileRegister, to raidstorage.Register, host string) error {
-	// What was noted counts for its epoch only, and epochs begin again.
+	// A checkpoint is valid only for its epoch, and epochs restart in the cluster.
 	if note, err := from.Noted(ctx); err != nil {
 		return err
 	} else if note.Epoch == record.Epoch && note.Last.TID > 0 {
@@ -137,7 +139,7 @@ func (m *Mirror) moveRecord(ctx context.Context, record raidstorage.Membership, 
 	if err != nil {
 		return err
 	}
-	if _, err := to.Reserve(ctx, marks, raidstorage.Marks{}); err != nil { // first: a record needs its marks
+	if _, err := to.Reserve(ctx, marks, raidstorage.Marks{}); err != nil { // a record must not exist without its marks
 		return err
 	}
 	record.Reason = fmt.Sprintf("%s, at epoch %d", movedReason, record.Epoch)
@@ -145,11 +147,12 @@ func (m *Mirror) moveRecord(ctx context.Context, record raidstorage.Membership, 
 	return to.CompareAndSet(ctx, record)
 }
 
-// translateIdentities has record call the members of m what the cluster calls them. At least one that is whole must be
-// where it was: else no host could lead, as all would have other storages than the record knows.
+// translateIdentities rewrites the identities in record to those that the cluster uses. At least
+// one in-sync backend must still have its recorded identity. Otherwise no host could lead, because
+// the record would match none of the storages.
 func (m *Mirror) translateIdentities(record *raidstorage.Membership, host string) error {
 	record.Identities = maps.Clone(record.Identities)
-	found := len(record.InSync) == 0
+	canLead := len(record.InSync) == 0
 	var others []string
 	for _, v := range m.Members {
 		was, now := record.Identities[v.Name], identity(v, m.StateDir)
@@ -160,13 +163,13 @@ func (m *Mirror) translateIdentities(record *raidstorage.Membership, host string
 			}
 			continue
 		}
-		found = found || inSync
+		canLead = canLead || inSync
 		if was != "" {
 			v.Host = host
 			record.Identities[v.Name] = identity(v, "")
 		}
 	}
-	if found {
+	if canLead {
 		return nil
 	}
 	if len(others) == 0 {
@@ -176,8 +179,8 @@ func (m *Mirror) translateIdentities(record *raidstorage.Membership, host string
 		plaintext.Line(m.StateDir), strings.Join(others, "; "))}
 }
 
-// retireRecord renames the files of a record that the cluster has. The record goes last: by it a start knows that
-// this is not done.
+// retireRecord renames the files of a record that the cluster now holds. The membership record goes
+// last, because its presence shows the next start that adoption is incomplete.
 func (m *Mirror) retireRecord() error {
 	for _, name := range []string{"marks.json", "acknowledged.json", "membership.json"} {
 		path := filepath.Join(m.StateDir, name)
@@ -192,8 +195,8 @@ func (m *Mirror) retireRecord() error {
 	return errors.Join(dir.Sync(), dir.Close())
 }
 
-// checkStandalone refuses to serve a mirror alone that a cluster serves, as this machine was a host of it: an old
-// configuration file, or unit, would have both take commits.
+// checkStandalone refuses to serve a mirror standalone on a machine that was a cluster host. With
+// an outdated configuration file or unit, this server and the cluster would both accept commits.
 func (m *Mirror) checkStandalone() error {
 	if !m.wasHost() || hasRecord(m.StateDir) {
 		return nil

@@ -20,9 +20,9 @@ import (
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
-// recordNewBlobDirs has the mirror's record know the blob directories that files got since it was
-// written, if no blob was ever stored. Such a file is the same storage, and as whole as
-// before; but by its identity the mirror would take it for another one.
+// recordNewBlobDirs updates the membership record for file storages that were given a blob
+// directory, provided that no blob was ever stored. Such a backend is as up to date as before, but
+// its identity has changed, so the mirror would take it for another storage.
 func (m *Mirror) recordNewBlobDirs(ctx context.Context, logger *slog.Logger) (err error) {
 	r, err := raidstorage.OpenFileRegister(m.StateDir)
 	if err != nil {
@@ -42,7 +42,7 @@ func (m *Mirror) recordNewBlobDirs(ctx context.Context, logger *slog.Logger) (er
 	for i, v := range got {
 		wg.Go(func() {
 			err := createBlobDir(ctx, v.Kind.(*FileStorage))
-			if created[i] = err == nil; err != nil { // the others can do without it
+			if created[i] = err == nil; err != nil { // the mirror can start without this backend
 				logger.Warn("cannot create blob directory", "backend", v.Name, "err", err)
 			}
 		})
@@ -58,7 +58,7 @@ func (m *Mirror) recordNewBlobDirs(ctx context.Context, logger *slog.Logger) (er
 			record.Reason += " " + v.Name
 		}
 	}
-	// What was noted counts for this epoch only.
+	// A checkpoint is valid only for the current epoch.
 	if note, err := r.Noted(ctx); err != nil {
 		return fmt.Errorf("membership record: %w", err)
 	} else if note.Epoch == record.Epoch && note.Last.TID > 0 {
@@ -73,7 +73,8 @@ func (m *Mirror) recordNewBlobDirs(ctx context.Context, logger *slog.Logger) (er
 	return nil
 }
 
-// backendsWithNewBlobDir returns the members whose files are those that the record knows, without blobs.
+// backendsWithNewBlobDir returns the backends whose recorded identity is the same file without a
+// blob directory.
 func (m *Mirror) backendsWithNewBlobDir(record raidstorage.Membership) []Storage {
 	return slices.DeleteFunc(slices.Clone(m.Members), func(v Storage) bool {
 		f, ok := v.Kind.(*FileStorage)
@@ -86,12 +87,13 @@ func (m *Mirror) backendsWithNewBlobDir(record raidstorage.Membership) []Storage
 	})
 }
 
-// mayHaveBlobs tells whether a member has a blob, or the disk with its blobs may be missing.
+// mayHaveBlobs reports whether a backend has a blob, or may have blobs on a disk that is not
+// mounted.
 func (m *Mirror) mayHaveBlobs(record raidstorage.Membership) bool {
 	return slices.ContainsFunc(m.Members, func(v Storage) bool {
 		f, ok := v.Kind.(*FileStorage)
 		if !ok {
-			return true // a server may have some
+			return true // the blobs of a ZEO server cannot be inspected
 		}
 		if f.BlobDir == "" {
 			return false
@@ -105,7 +107,7 @@ func (m *Mirror) mayHaveBlobs(record raidstorage.Membership) bool {
 	})
 }
 
-// hasBlob tells whether there may be a blob in dir. What is behind a link is taken for one.
+// hasBlob reports whether dir may contain a blob. A symbolic link counts as one.
 func hasBlob(dir string) bool {
 	found := false
 	err := fs.WalkDir(os.DirFS(dir), ".", func(path string, d fs.DirEntry, err error) error {
@@ -118,7 +120,7 @@ func hasBlob(dir string) bool {
 	return found || err != nil && !errors.Is(err, fs.ErrNotExist)
 }
 
-// createBlobDir makes the blob directory of a file that is there: opening it does.
+// createBlobDir creates the blob directory of an existing file by opening the storage.
 func createBlobDir(ctx context.Context, f *FileStorage) error {
 	s, err := filestorage.Open(ctx, f.Path, filestorage.Options{MustExist: true, BlobDir: f.BlobDir, UseUmask: f.UseUmask})
 	if err != nil {
@@ -127,11 +129,11 @@ func createBlobDir(ctx context.Context, f *FileStorage) error {
 	return s.Close()
 }
 
-// checkBlobDir says what to do if the directory of the blobs is not the one that it was: a disk
-// is not mounted. A storage cannot tell, as it takes a new directory where it had none.
+// checkBlobDir fails if an existing file has a missing or empty blob directory, which suggests an
+// unmounted disk. The storage itself would silently initialize a new directory.
 func (f *FileStorage) checkBlobDir() error {
 	if _, err := os.Stat(f.Path); err != nil || f.BlobDir == "" {
-		return nil // opening the file says it
+		return nil // opening the file reports the error
 	}
 	missing, err := blobdir.IsNew(f.BlobDir)
 	if err != nil || !missing {
@@ -141,8 +143,8 @@ func (f *FileStorage) checkBlobDir() error {
 		f.BlobDir, plaintext.Typed(f.BlobDir), plaintext.Typed(filepath.Join(f.BlobDir, blobdir.Marker)))
 }
 
-// checkBlobSettings refuses file storages without blobs beside some that have them: the first blob
-// would put them out of the mirror, long after the start.
+// checkBlobSettings rejects a mirror in which only some file storages have a blob directory. The
+// first blob would degrade the others, long after startup.
 func (m *Mirror) checkBlobSettings() error {
 	with := ""
 	for _, v := range m.Members {

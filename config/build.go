@@ -11,17 +11,17 @@ import (
 	"strings"
 )
 
-// builder makes a Config of what the parser read.
+// builder converts the parsed sections to a Config.
 type builder struct {
 	l           *loader
 	warnings    faults
 	config      *Config
 	claims      map[string]Pos // directories and files that only one storage may use
 	mirrored    bool           // whether there is a <raidstorage>
-	mirrorDepth int            // how many <raidstorage> are around what is being read
-	relative    bool           // whether one of them is relative to the working directory
-	current     *Storage       // what is being read
-	hasRun      bool           // whether the <raidstorage> around it has run before
+	mirrorDepth int            // number of <raidstorage> sections around the current section
+	relative    bool           // whether a claimed path is relative to the working directory
+	current     *Storage       // the storage that is being read
+	hasRun      bool           // whether the enclosing <raidstorage> has a membership record
 }
 
 // build reads the whole file.
@@ -59,7 +59,7 @@ func (b *builder) build(root *node) {
 	if n := s.only("admin"); n != nil {
 		c.Admin = b.admin(n)
 	}
-	// An unknown section may have been meant as one; that is reported by end.
+	// An unknown section may be a mistyped storage; end reports it.
 	unknown := slices.ContainsFunc(root.subs, func(n *node) bool { return !s.taken[n] })
 	if len(storages) == 0 && !unknown {
 		s.fault(root.pos, "there is no storage to serve; add a section such as <filestorage> or <raidstorage>")
@@ -67,7 +67,7 @@ func (b *builder) build(root *node) {
 	s.end()
 }
 
-// nameUnnamed calls the storage without a name "1", as ZEO does.
+// nameUnnamed gives a storage without a name the name "1", as ZEO does.
 func (b *builder) nameUnnamed() {
 	all := b.config.Storages
 	for i := range all {
@@ -84,10 +84,10 @@ func (b *builder) nameUnnamed() {
 	}
 }
 
-// queueKey is looked for twice: its default depends on whether there is a cluster.
+// queueKey is the key whose default depends on whether there is a cluster.
 const queueKey = "invalidation-queue-size"
 
-// minMessageSize is above every record that ZODB makes without much data in it.
+// minMessageSize exceeds the size of any ordinary ZODB record.
 const minMessageSize = 1 << 20
 
 func (b *builder) server(n *node) Server {
@@ -95,7 +95,7 @@ func (b *builder) server(n *node) Server {
 	defer s.end()
 	v := Server{InvalidationQueueSize: defaultQueueSize}
 	s.require("address")
-	for _, e := range s.all("address") { // ZEO takes one only
+	for _, e := range s.all("address") { // ZEO accepts only one
 		if e.bad {
 			continue
 		}
@@ -111,24 +111,25 @@ func (b *builder) server(n *node) Server {
 	}
 	s.boolean("read-only", &v.ReadOnly)
 	if pos := s.integer(queueKey, &v.InvalidationQueueSize, 0, 10_000_000); v.InvalidationQueueSize == 0 {
-		// ZEO takes it, and then its server fails at the first commit.
+		// ZEO accepts 0, and then fails at the first commit.
 		v.InvalidationQueueSize = defaultQueueSize
 		b.warnings.add(pos, "invalidation-queue-size has no effect: 0 would disable the queue, which clients need; the default is used", "")
 	}
 	s.duration("invalidation-age", &v.InvalidationAge, parseAge, 0, maxDuration)
 	if pos, given := s.duration("transaction-timeout", &v.TransactionTimeout, parseInterval, 0, maxDuration); given && v.TransactionTimeout == 0 {
-		// ZEO takes it, and then closes the connection of whoever commits.
+		// ZEO accepts 0, and then disconnects every client that commits.
 		b.warnings.add(pos, "transaction-timeout has no effect: 0 would abort every commit; no timeout is used", "")
 	}
-	// ZEO's default is off, as its server resolves conflicts with the classes that it
-	// has. Ours has none: without the clients no counter of a BTree could be changed twice.
+	// ZEO's default is off, because its server can import classes and resolve conflicts itself.
+	// This server cannot, so it needs the clients to resolve conflicts, such as those on the
+	// counter of a BTree.
 	v.ClientConflictResolution = true
 	s.boolean("client-conflict-resolution", &v.ClientConflictResolution)
 	if _, given := s.boolean("msgpack", &v.Msgpack); !given {
-		env, _ := b.l.getenv("ZEO_MSGPACK") // any text, as in ZEO
+		env, _ := b.l.getenv("ZEO_MSGPACK") // any non-empty value, as in ZEO
 		v.Msgpack = env != ""
 	}
-	if b.mirrored { // its disk may be that of a member, which the mirror can do without
+	if b.mirrored { // it may be on the disk of a backend that the mirror can start without
 		b.optionalDirPath(s, "pid-filename", &v.PIDFile)
 	} else {
 		s.path("pid-filename", &v.PIDFile)
@@ -173,7 +174,7 @@ func (b *builder) tls(n *node, server bool) *TLS {
 	if given && slices.Contains([]string{"DYNAMIC", "SIGNED", "-"}, v.Authenticate) {
 		s.fault(pos, "authenticate: %s is not supported; name a file or directory of certificates", v.Authenticate)
 	}
-	if len(b.l.faults.all) == before { // what the files hold is checked now, as ZEO does
+	if len(b.l.faults.all) == before { // check the files' contents now, as ZEO does
 		if _, err := v.config(server); err != nil {
 			message := err.Error()
 			for _, e := range s.keys {
@@ -189,8 +190,8 @@ func (b *builder) tls(n *node, server bool) *TLS {
 	return v
 }
 
-// checkKey warns of a private key that every user of the machine can read: whoever has it
-// is the server, or may do all that a client may.
+// checkKey warns about a world-readable private key, with which any local user could impersonate
+// the server or a client.
 func (b *builder) checkKey(s *section, v *TLS) {
 	if path := cmp.Or(v.Key, v.Certificate); worldReadable(path) {
 		b.warnings.add(s.pos, fmt.Sprintf("%s: the private key is world-readable; run: chmod o= %s", s.title(), path), "")
@@ -238,8 +239,8 @@ func useUmask(storages []Storage) {
 	}
 }
 
-// runner reads zdaemon's section. Only as whom the server runs has a meaning: a service
-// manager starts it. Paths are not looked at, for the programs need not be here.
+// runner reads zdaemon's section. Only user and umask have an effect, because a service manager
+// starts the server. Paths are not checked, since the programs need not be installed.
 func (b *builder) runner(n *node) Runner {
 	s := b.section(n)
 	defer s.end()
@@ -273,7 +274,7 @@ func (b *builder) runner(n *node) Runner {
 	return v
 }
 
-// parseOctal reads what Python's int(text, 8) takes, but no sign.
+// parseOctal parses like Python's int(text, 8), but accepts no sign.
 func parseOctal(text string) (fs.FileMode, error) {
 	text = strings.TrimPrefix(lower(strip(text)), "0o")
 	n, err := strconv.ParseUint(text, 8, 32)

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// Bounds of a cluster. etcd gives no lease under 2 s.
+// Limits of a cluster. etcd grants no lease shorter than 2 s.
 const (
 	minLease     = 2 * time.Second
 	maxLease     = time.Minute
@@ -21,12 +21,13 @@ const (
 	maxName      = 64
 	maxPriority  = 1000
 
-	// clusterQueueSize is the default of invalidation-queue-size: clients that come to another host, some
-	// time after the first one was lost, should not drop their caches.
+	// clusterQueueSize is the default of invalidation-queue-size in a cluster. It is large, so that
+	// clients that reconnect some time after a failover need not drop their caches.
 	clusterQueueSize = 10_000
 )
 
-// cluster reads a <cluster>. It comes before the storages, whose members name its hosts.
+// cluster reads a <cluster>. It must run before the storages are read, because backends refer to
+// its hosts.
 func (b *builder) cluster(n *node) *Cluster {
 	s := b.section(n)
 	defer s.end()
@@ -111,7 +112,7 @@ func etcdTLS(s *section, v *Etcd) {
 	}
 }
 
-// host reads a <host>; before are those that were read.
+// host reads a <host>. before holds the hosts that precede it.
 func (b *builder) host(n *node, before []Host) Host {
 	s := b.section(n)
 	defer s.end()
@@ -141,7 +142,7 @@ func (b *builder) host(n *node, before []Host) Host {
 	return v
 }
 
-// parseAdvertised reads an address at which other machines reach this one.
+// parseAdvertised parses an address that other machines must be able to connect to.
 func parseAdvertised(text string) (Address, error) {
 	a, err := parseAddress(text, "")
 	if err != nil {
@@ -154,7 +155,8 @@ func parseAdvertised(text string) (Address, error) {
 	return a, nil
 }
 
-// localHost finds out which host this is: somebody says it, or an address does.
+// localHost returns the name of this host, from the options, the environment or the machine's
+// addresses.
 func (b *builder) localHost(pos Pos, v *Cluster) string {
 	name, what := lower(b.l.host), "-host"
 	if name == "" {
@@ -171,8 +173,8 @@ func (b *builder) localHost(pos Pos, v *Cluster) string {
 	return name
 }
 
-// checkName refuses what is no single word of the usual characters: it is a part of keys, and of lines
-// that hosts say to each other.
+// checkName rejects a name that is not a single plain word. Names are embedded in etcd keys and in
+// lines of the cluster protocol.
 func (b *builder) checkName(pos Pos, what, name string) {
 	odd := func(r rune) bool {
 		return !('a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || strings.ContainsRune("-_.", r))
@@ -182,7 +184,7 @@ func (b *builder) checkName(pos Pos, what, name string) {
 	}
 }
 
-// backendHost reads which host has a member.
+// backendHost reads the key host of a backend.
 func (b *builder) backendHost(s *section) {
 	v := b.current
 	if b.config.Cluster == nil {
@@ -204,13 +206,13 @@ func (b *builder) backendHost(s *section) {
 	}
 }
 
-// onOtherHost tells whether what is being read is on another host than this one, or may be.
+// onOtherHost reports whether the current storage is, or may be, on another host.
 func (b *builder) onOtherHost() bool {
 	return b.config.Cluster != nil && b.mirrorDepth > 0 && b.current.Host != b.config.Cluster.Self
 }
 
-// requireAbsolute refuses a path that is not the same on each host, as all read one file, and a member is
-// known by its path.
+// requireAbsolute rejects a relative path in a cluster. All hosts read the same file, and a path is
+// part of a backend's identity, so it must mean the same on each host.
 func (b *builder) requireAbsolute(s *section, key string) {
 	if b.config.Cluster == nil || b.mirrorDepth == 0 {
 		return
@@ -222,7 +224,8 @@ func (b *builder) requireAbsolute(s *section, key string) {
 	}
 }
 
-// checkExportable tells whether a section can be a member that its host lends to who leads.
+// checkExportable reports whether a section can be a backend here, and records a fault if not. In a
+// cluster, its host must be able to export it to the leader.
 func (b *builder) checkExportable(n *node) bool {
 	kinds := []string{"filestorage", "zeoclient", "clientstorage", "mappingstorage"}
 	if b.config.Cluster == nil || slices.Contains(kinds, n.typ) {
@@ -232,7 +235,7 @@ func (b *builder) checkExportable(n *node) bool {
 	return false
 }
 
-// checkCluster refuses what cannot be served by several hosts.
+// checkCluster rejects storages that a cluster cannot serve.
 func (b *builder) checkCluster(n *node) {
 	if n == nil {
 		return

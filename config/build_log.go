@@ -12,7 +12,7 @@ import (
 func (b *builder) log(n *node) Log {
 	s := b.section(n)
 	defer s.end()
-	if n.typ == "logger" { // of a <runner>
+	if n.typ == "logger" { // in a <runner>
 		s.ignore("name", "there is only one log", nil)
 		s.ignore("propagate", "there is only one log", isBool)
 	}
@@ -78,7 +78,7 @@ func (b *builder) syslog(n *node) SyslogTarget {
 	return v
 }
 
-// ignoredFormat are keys of all handlers.
+// ignoredFormat accepts the formatting keys that all log handlers have and that have no effect.
 func (b *builder) ignoredFormat(s *section) {
 	for _, key := range []string{"dateformat", "style", "formatter"} {
 		s.ignore(key, "times are in RFC 3339, text is in UTF-8", nil)
@@ -86,7 +86,7 @@ func (b *builder) ignoredFormat(s *section) {
 	s.ignore("arbitrary-fields", "format is text or json", isBool)
 }
 
-// rotation reads when a log file is begun anew, with the rules of ZConfig's logger.
+// rotation reads the rotation settings of a log file, with the rules of ZConfig's logger.
 func (b *builder) rotation(s *section, v *LogFile) {
 	var when string
 	var interval int
@@ -114,7 +114,7 @@ func (b *builder) rotation(s *section, v *LogFile) {
 // allLevels is lower than every level that is logged.
 const allLevels = slog.LevelDebug - 4
 
-// parseLevel reads the level of a Python logger, a word or a number from 0 to 50.
+// parseLevel parses a Python log level: a name, or a number from 0 to 50.
 func parseLevel(text string) (slog.Level, error) {
 	levels := map[string]int64{
 		"critical": 50, "fatal": 50, "error": 40, "warn": 30, "warning": 30, "info": 20,
@@ -131,6 +131,6 @@ func parseLevel(text string) (slog.Level, error) {
 			return 0, err
 		}
 	}
-	// info is 20 there and 0 here, a step between words 10 and 4.
+	// Python has info at 20 with steps of 10; slog has it at 0 with steps of 4.
 	return max(allLevels, slog.Level((n-20)*4/10)), nil
 }

@@ -23,11 +23,11 @@ const (
 	maxTimeout = 24 * time.Hour
 
 	maxSpareAfter = 100 * 24 * time.Hour
-	// maxPackTimeout is for a member's part of a pack, which may be large and slow.
+	// maxPackTimeout is larger, because packing a backend can take very long.
 	maxPackTimeout = 30 * 24 * time.Hour
 )
 
-// mirror reads a <raidstorage>. scope is the path beside which its state is kept.
+// mirror reads a <raidstorage>. Its default state directory is next to the path scope.
 func (b *builder) mirror(n *node, scope string) *Mirror {
 	s := b.section(n)
 	defer s.end()
@@ -84,7 +84,7 @@ func (b *builder) mirror(n *node, scope string) *Mirror {
 	return v
 }
 
-// alerts reads what an operator is told of.
+// alerts reads the settings of the mirror's monitor.
 func (b *builder) alerts(s *section, v *Mirror) {
 	if b.mirrorDepth > 1 {
 		for _, key := range []string{"free-space-warning", "on-event"} {
@@ -92,18 +92,18 @@ func (b *builder) alerts(s *section, v *Mirror) {
 		}
 		return
 	}
-	var late error // its disk may be that of a member
+	var missingDir error // the program may be on the disk of a backend that is not mounted yet
 	pos, _ := read(s, "on-event", &v.OnEvent, func(text string) (string, error) {
 		path, err := b.l.parseProgram(text)
 		if err != nil {
-			if path, late = b.l.parsePath(text); late != nil {
+			if path, missingDir = b.l.parsePath(text); missingDir != nil {
 				return b.l.expandHome(text), nil
 			}
 		}
 		return path, err
 	})
-	if late != nil {
-		b.warnings.add(pos, fmt.Sprintf("on-event: %v", late), "")
+	if missingDir != nil {
+		b.warnings.add(pos, fmt.Sprintf("on-event: %v", missingDir), "")
 	}
 	const off = -1
 	read(s, "free-space-warning", &v.LeastFree, func(text string) (int64, error) {
@@ -118,7 +118,7 @@ func (b *builder) alerts(s *section, v *Mirror) {
 	})
 }
 
-// parseProgram takes the path of a program, or its name if it is one of the PATH.
+// parseProgram returns the absolute path of a program that is given by path or found in $PATH.
 func (l *loader) parseProgram(text string) (string, error) {
 	path, err := exec.LookPath(l.expandHome(text))
 	switch {
@@ -132,11 +132,11 @@ func (l *loader) parseProgram(text string) (string, error) {
 	return filepath.Abs(path)
 }
 
-// backendKeys reads what a member is to its mirror.
+// backendKeys reads the keys that every backend of a mirror accepts.
 func (b *builder) backendKeys(s *section) {
 	v := b.current
 	if b.mirrorDepth == 0 {
-		return // these keys are of members only
+		return // this storage is not a backend
 	}
 	b.backendHost(s)
 	read(s, "role", &v.Role, func(text string) (role raidstorage.Role, err error) {
@@ -151,15 +151,15 @@ func (b *builder) backendKeys(s *section) {
 	}
 }
 
-// Bounds of catching up. A ratio near 1 hardly ever ends a recovery, a great one lets
-// nothing be committed.
+// Limits of the catch-up settings. With a ratio near 1, a resync hardly ever completes; with a very
+// large one, commits stall.
 const (
 	minCatchUpRatio = 1.01
 	maxCatchUpRatio = 1000
 	minCatchUpDelay = time.Millisecond
 )
 
-// catchUp reads how commits are slowed for a recovery. The ratio off turns it off.
+// catchUp reads how commits are throttled during a resync.
 func catchUp(s *section, v *raidstorage.CatchUp) {
 	read(s, "catch-up-ratio", &v.Ratio, func(text string) (float64, error) {
 		if lower(text) == "off" {
@@ -186,8 +186,7 @@ const (
 	maxScrubRate     = 1 << 40
 )
 
-// scrub reads how the members are compared in the background. The interval off, or none,
-// turns it off.
+// scrub reads the settings of the background verification, which is off without an interval.
 func scrub(s *section, v *raidstorage.Scrub) {
 	s.duration("scrub-interval", &v.Interval, func(text string) (time.Duration, error) {
 		if lower(text) == "off" {
@@ -203,7 +202,8 @@ func scrub(s *section, v *raidstorage.Scrub) {
 	s.boolean("scrub-repair", &v.Repair)
 }
 
-// timeouts reads the keys of our own, and gocept.zeoraid's timeout for all of them.
+// timeouts reads the individual timeouts. gocept.zeoraid's key timeout is the default for all of
+// them.
 func (b *builder) timeouts(s *section, v *raidstorage.Timeouts) {
 	var all time.Duration
 	s.duration("timeout", &all, parseInterval, minTimeout, maxTimeout)
@@ -221,9 +221,9 @@ func (b *builder) timeouts(s *section, v *raidstorage.Timeouts) {
 	}
 }
 
-// checkBackends refuses what a mirror cannot be made of.
+// checkBackends rejects read-only backends, and backends that differ in pack-gc.
 func (b *builder) checkBackends(v *Mirror) {
-	keep, drop := "", "" // members with pack-gc off, and on
+	keep, drop := "", "" // the first backends with pack-gc off and on
 	for _, m := range v.Members {
 		fault := func(format string, args ...any) { b.l.faults.add(m.Pos, fmt.Sprintf(format, args...), "") }
 		gc := true
@@ -237,14 +237,14 @@ func (b *builder) checkBackends(v *Mirror) {
 			if k.ReadOnly || k.ReadOnlyFallback {
 				fault("backend %s: read-only or read-only-fallback is on, but a backend must be writable", quote(m.Name))
 			}
-			continue // what its server does is not known
+			continue // its server's pack-gc setting is unknown
 		}
 		if gc {
 			drop = cmp.Or(drop, m.Name)
 		} else {
 			keep = cmp.Or(keep, m.Name)
 		}
-		// A mirror decides once for all members what is garbage.
+		// A mirror determines garbage once for all backends.
 		if keep != "" && drop != "" {
 			fault("backend %s: pack-gc is off for %s and on for %s; it must be the same for all", quote(m.Name), quote(keep), quote(drop))
 			return
@@ -252,13 +252,13 @@ func (b *builder) checkBackends(v *Mirror) {
 	}
 }
 
-// parsePlainPath takes a path that is made when it does not exist.
+// parsePlainPath parses a path without checking that its directory exists.
 func (l *loader) parsePlainPath(text string) (string, error) { return l.expandHome(text), nil }
 
-// endpoint is a storage of a ZEO server, as far as names tell.
+// endpoint identifies a storage on a ZEO server, as far as addresses can.
 type endpoint struct{ server, storage, host string }
 
-// endpointOf takes all ways to say "this machine" for one.
+// endpointOf normalizes the various addresses of the local machine.
 func endpointOf(a Address, storage string) endpoint {
 	if a.Path != "" {
 		a.Path = absolute(a.Path)
@@ -268,14 +268,15 @@ func endpointOf(a Address, storage string) endpoint {
 	return endpoint{server: a.String(), storage: storage}
 }
 
-// checkEndpoints refuses what a copied line makes of a mirror: members that are one storage,
-// which would count as two copies and wait for each other at the first vote, and one that is
-// the server itself. members are those of the mirror around; nil: there is none.
+// checkEndpoints rejects two copy-and-paste mistakes: a client that connects to this server itself,
+// and two backends that are the same storage. Those would count as two replicas, and deadlock at
+// the first vote. backends holds the endpoints of the enclosing mirror, and is nil outside a
+// mirror.
 func (b *builder) checkEndpoints(storages []Storage, backends map[endpoint]Pos) {
 	for _, v := range storages {
 		if m, ok := v.Kind.(*Mirror); ok {
 			all := backends
-			if all == nil { // another mirror may have the same storages
+			if all == nil { // different mirrors may use the same storage
 				all = make(map[endpoint]Pos)
 			}
 			b.checkEndpoints(m.Members, all)
@@ -290,11 +291,11 @@ func (b *builder) checkEndpoints(storages []Storage, backends map[endpoint]Pos) 
 				b.l.faults.add(v.Pos, fmt.Sprintf("server: %s is this server's own address in <zeo>; specify the server that has the storage", quote(a.String())), "")
 			}
 		}
-		if backends == nil || len(client.Servers) != 1 { // several may be those of one that moves
+		if backends == nil || len(client.Servers) != 1 { // several addresses may belong to a server that fails over
 			continue
 		}
 		e := endpointOf(client.Servers[0], client.Storage)
-		e.host = v.Host // which reaches it, and may call it localhost
+		e.host = v.Host // "localhost" is a different machine on each host
 		if first, duplicate := backends[e]; duplicate {
 			b.l.faults.add(v.Pos, fmt.Sprintf("storage %s of the server %s is already a backend, in line %d; each backend must use a different server or storage",
 				quote(e.storage), quote(e.server), first.Line), "")
@@ -304,7 +305,7 @@ func (b *builder) checkEndpoints(storages []Storage, backends map[endpoint]Pos) 
 	}
 }
 
-// isOwnAddress tells whether the server listens on an address.
+// isOwnAddress reports whether this server listens on a.
 func (b *builder) isOwnAddress(a Address) bool {
 	return slices.ContainsFunc(b.config.Server.Addresses, func(own Address) bool {
 		return (own.Path != "" || own.Port != 0) && endpointOf(own, "") == endpointOf(a, "")

@@ -10,7 +10,8 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// storageTypes are the section types that make a storage, or that say why they do not.
+// storageTypes returns the section types of storages, including those that are rejected with an
+// explanation.
 func storageTypes() []string {
 	return []string{
 		"filestorage", "raidstorage", "zeoclient", "clientstorage", "mappingstorage", "temporarystorage", "blobstorage",
@@ -18,8 +19,8 @@ func storageTypes() []string {
 	}
 }
 
-// storage reads one storage. scope is a path beside which it may keep files of its
-// own: that of the file, or of the mirror that it is a member of.
+// storage reads one storage. It may keep its state next to the path scope, which is the
+// configuration file or the state directory of the enclosing mirror.
 func (b *builder) storage(n *node, scope string) Storage {
 	v := Storage{Name: n.name, Pos: n.pos}
 	b.current = &v
@@ -53,7 +54,7 @@ func (b *builder) storage(n *node, scope string) Storage {
 	return v
 }
 
-// fileStorage reads a <filestorage>. blobDir is that of a <blobstorage> around it.
+// fileStorage reads a <filestorage>. blobDir comes from an enclosing <blobstorage>, if any.
 func (b *builder) fileStorage(n *node, blobDir string) *FileStorage {
 	s := b.section(n)
 	defer s.end()
@@ -86,8 +87,8 @@ func (b *builder) fileStorage(n *node, blobDir string) *FileStorage {
 	return v
 }
 
-// storagePath reads a path of a file storage. The directory of a mirror's member may be
-// missing, with its disk: the mirror starts without the member then, if it can.
+// storagePath reads a path of a file storage. The directory of a backend may be missing because its
+// disk is not mounted; the mirror then starts without that backend if it can.
 func (b *builder) storagePath(s *section, key string, field *string) (Pos, bool) {
 	if b.mirrorDepth == 0 {
 		return s.path(key, field)
@@ -95,7 +96,7 @@ func (b *builder) storagePath(s *section, key string, field *string) (Pos, bool)
 	return b.optionalDirPath(s, key, field)
 }
 
-// optionalDirPath reads a path whose directory may be missing, which is only told.
+// optionalDirPath reads a path, and only warns if its directory is missing.
 func (b *builder) optionalDirPath(s *section, key string, field *string) (Pos, bool) {
 	pos, ok := read(s, key, field, b.l.parsePlainPath)
 	if ok && !b.onOtherHost() {
@@ -106,7 +107,7 @@ func (b *builder) optionalDirPath(s *section, key string, field *string) (Pos, b
 	return pos, ok
 }
 
-// blobStorage reads the old way of giving a storage blobs.
+// blobStorage reads a <blobstorage>, the legacy wrapper that adds blobs to a storage.
 func (b *builder) blobStorage(n *node) Kind {
 	s := b.section(n)
 	defer s.end()
@@ -124,7 +125,7 @@ func (b *builder) blobStorage(n *node) Kind {
 		s.fault(n.pos, "%s needs a <filestorage> in it", s.title())
 	case base.typ == "filestorage":
 		return b.fileStorage(base, dir)
-	case base.typ == "mappingstorage", base.typ == "temporarystorage": // which loses its objects, so that their blobs are of no use
+	case base.typ == "mappingstorage", base.typ == "temporarystorage": // blobs on disk would outlive their objects
 		b.warnings.add(n.pos, s.title()+" has no effect: the storage in it keeps blobs in memory, too", "")
 		return b.wrapped(base, "")
 	case base.typ == "raidstorage":
@@ -135,8 +136,8 @@ func (b *builder) blobStorage(n *node) Kind {
 	return nil
 }
 
-// demoStorage reads a storage whose changes are kept apart from its base. Where the base is
-// empty at each start the changes are all there is.
+// demoStorage reads a <demostorage>. It supports only an empty base, with which the changes storage
+// holds all data.
 func (b *builder) demoStorage(n *node, scope string) Kind {
 	s := b.section(n)
 	defer s.end()
@@ -157,8 +158,8 @@ func (b *builder) demoStorage(n *node, scope string) Kind {
 	return b.wrapped(changes, scope)
 }
 
-// zlibStorage reads the section with which zc.zlibstorage tells Python's server how to read what clients have compressed. Ours
-// always can.
+// zlibStorage reads a <serverzlibstorage>, which lets a Python server read records that clients
+// have compressed. This server always can, so only the wrapped storage matters.
 func (b *builder) zlibStorage(n *node, scope string) Kind {
 	s := b.section(n)
 	defer s.end()
@@ -171,7 +172,7 @@ func (b *builder) zlibStorage(n *node, scope string) Kind {
 	return b.wrapped(base, scope)
 }
 
-// wrapped reads a storage that stands for the one around it, also as a member of a mirror.
+// wrapped reads a storage that takes the place of its wrapper, including its role in a mirror.
 func (b *builder) wrapped(n *node, scope string) Kind {
 	outer := b.current
 	v := b.storage(n, scope)
@@ -180,7 +181,8 @@ func (b *builder) wrapped(n *node, scope string) Kind {
 	return v.Kind
 }
 
-// claim reports a file or directory that two storages would use.
+// claim registers the path of a storage, and reports it if it looks mistyped or another storage
+// uses it.
 func (b *builder) claim(pos Pos, path, what string) {
 	if path == "" {
 		return
@@ -192,12 +194,12 @@ func (b *builder) claim(pos Pos, path, what string) {
 			b.l.faults.add(pos, text, "")
 			return
 		}
-		b.warnings.add(pos, text, "") // it may have been made so, and its disk be away: the mirror can do without
+		b.warnings.add(pos, text, "") // the path may exist on an unmounted disk that the mirror can start without
 	}
 	path = absolute(path)
 	place := path
 	if b.config.Cluster != nil && b.mirrorDepth > 0 {
-		place = b.current.Host + ":" + path // each host has disks of its own
+		place = b.current.Host + ":" + path // each host has its own disks
 	}
 	if first, ok := b.claims[place]; ok {
 		b.l.faults.add(pos, fmt.Sprintf("%s %s is already used in line %d", what, quote(path), first.Line), "")
@@ -206,7 +208,7 @@ func (b *builder) claim(pos Pos, path, what string) {
 	b.claims[place] = pos
 }
 
-// client reads a <zeoclient>, ZODB's, or <clientstorage>, ZEO's: the keys of both.
+// client reads ZODB's <zeoclient> or ZEO's <clientstorage>. It accepts the keys of both.
 func (b *builder) client(n *node) *ZEOClient {
 	s := b.section(n)
 	defer s.end()
@@ -258,7 +260,7 @@ func (b *builder) client(n *node) *ZEOClient {
 	return v
 }
 
-// clientIgnored are the keys of ZEO's clients without effect.
+// clientIgnored accepts the keys of ZEO clients that have no effect.
 func (b *builder) clientIgnored(s *section) {
 	s.ignore("name", "the section's name is used", nil)
 	for _, key := range []string{"client", "var", "cache-path"} {
@@ -276,7 +278,7 @@ func (b *builder) clientIgnored(s *section) {
 	s.ignore("server-sync", "invalidations are always waited for", isBool)
 }
 
-// parseReadPolicy reads the words that logs and the documentation use.
+// parseReadPolicy parses the names that the log and the documentation use.
 func parseReadPolicy(text string) (raidstorage.ReadPolicy, error) {
 	policies := map[string]raidstorage.ReadPolicy{
 		"round-robin":   raidstorage.RoundRobin,

@@ -114,7 +114,7 @@ func (c *Cluster) Seat() (cluster.Seat, error) {
 	return etcd.New(opts)
 }
 
-// clientTLS is for connections to member ports; nil: they are plain.
+// clientTLS returns the TLS configuration for dialing cluster ports, or nil for plain TCP.
 func (c *Cluster) clientTLS() (*tls.Config, error) {
 	if c.TLS == nil {
 		return nil, nil
@@ -142,7 +142,8 @@ func (c *Config) Reached(h Host) (zeo, admin string) {
 	return zeo, admin
 }
 
-// advertised returns where others reach a listener of h.
+// advertised returns the address at which other machines reach h's listener on a, or "" if they
+// cannot.
 func (h Host) advertised(a Address) string {
 	ip, err := netip.ParseAddr(a.Host)
 	own, ownErr := netip.ParseAddr(h.Address.Host)
@@ -159,8 +160,8 @@ func (h Host) advertised(a Address) string {
 	return a.String()
 }
 
-// detectHost finds the one host whose address is of this machine and of no other: a name, or
-// an address such as 127.0.0.1, does not tell.
+// detectHost returns the only host whose address is in own, or "". It considers only global unicast
+// IP addresses, because a name or a loopback address does not identify a machine.
 func (c *Cluster) detectHost(own []net.Addr) string {
 	found := ""
 	for _, h := range c.Hosts {

@@ -15,9 +15,9 @@ import (
 	"unicode"
 )
 
-// The datatypes are ZConfig 4.3's, see its datatypes.py. Numbers are those of Python's
-// int and float: with "_" between digits and space around. Beyond 64 bits they are
-// faults, where Python goes on.
+// The datatypes follow datatypes.py of ZConfig 4.3. Numbers have the syntax of Python's int and
+// float, which allows "_" between digits and surrounding space. Unlike in Python, integers are
+// limited to 64 bits.
 
 func parseInt(s string) (int64, error) {
 	s = strings.TrimSpace(s)
@@ -32,7 +32,7 @@ func parseInt(s string) (int64, error) {
 	return n, nil
 }
 
-// digitGroups tells whether s is digits, with single "_" between them.
+// digitGroups reports whether s consists of groups of digits separated by single underscores.
 func digitGroups(s string) bool {
 	for group := range strings.SplitSeq(s, "_") {
 		if group == "" || strings.Trim(group, "0123456789") != "" {
@@ -42,11 +42,11 @@ func digitGroups(s string) bool {
 	return true
 }
 
-// parseSeconds reads a float, which must be a finite number of seconds.
+// parseSeconds parses a finite floating-point number of seconds.
 func parseSeconds(s string) (time.Duration, error) {
 	s = strings.TrimSpace(s)
 	plain := s
-	for i := 1; i < len(s)-1; i++ { // "_" stands between digits only
+	for i := 1; i < len(s)-1; i++ { // "_" is allowed only between digits
 		if s[i] == '_' && isDigit(s[i-1]) && isDigit(s[i+1]) {
 			plain = strings.ReplaceAll(s, "_", "")
 		} else if s[i] == '_' {
@@ -64,7 +64,8 @@ func parseSeconds(s string) (time.Duration, error) {
 	return time.Duration(f * float64(time.Second)), nil
 }
 
-// parseAge reads an interval, or seconds as a float of any size: what is below 0 is never, what is beyond bounds always.
+// parseAge parses an interval or a floating-point number of seconds, which it clamps to the range
+// from 0 to maxDuration.
 func parseAge(s string) (time.Duration, error) {
 	f, err := strconv.ParseFloat(strings.TrimSpace(s), 64)
 	switch {
@@ -113,7 +114,7 @@ func parseSuffixed(s string, suffixes map[string]int64) (int64, error) {
 	return n * factor, nil
 }
 
-// parseBytes is byte-size: bytes, or KB, MB, GB in powers of 1024.
+// parseBytes parses ZConfig's byte-size: bytes, or KB, MB or GB in powers of 1024.
 func parseBytes(s string) (int64, error) {
 	return parseSuffixed(s, map[string]int64{"kb": 1 << 10, "mb": 1 << 20, "gb": 1 << 30})
 }
@@ -139,8 +140,8 @@ func seconds(n int64) (time.Duration, error) {
 	return time.Duration(n) * time.Second, nil
 }
 
-// parsePath is existing-dirpath: what may not exist yet, in a directory that does. "~"
-// at the beginning is a home directory.
+// parsePath parses ZConfig's existing-dirpath: a path that need not exist, in a directory that
+// must. It expands a leading "~".
 func (l *loader) parsePath(s string) (string, error) {
 	path := l.expandHome(s)
 	i := strings.LastIndexByte(path, '/')
@@ -154,7 +155,7 @@ func (l *loader) parsePath(s string) (string, error) {
 	return path, nil
 }
 
-// missingDirError says that the directory of a path is missing.
+// missingDirError reports that the directory of a path does not exist.
 type missingDirError struct{ path string }
 
 func (e missingDirError) Error() string {
@@ -220,7 +221,7 @@ func pathAdvice(path string) string {
 		}
 	}
 	name, _, _ := strings.Cut(missing, "/")
-	entries, _ := os.ReadDir(filepath.Clean(dir)) // without them there is nothing to compare with
+	entries, _ := os.ReadDir(filepath.Clean(dir)) // on error there is nothing to compare with
 	for _, e := range entries {
 		if strings.EqualFold(e.Name(), name) && e.Name() != name {
 			return fmt.Sprintf("names are case-sensitive, and %s exists", quote(e.Name()))
@@ -244,7 +245,7 @@ func splitMissing(path string) (dir, missing string) {
 	return path[:end], path[end:]
 }
 
-// suspiciousPathMessage describes a path for which misread has returned advice.
+// suspiciousPathMessage describes a path for which pathAdvice has returned advice.
 func suspiciousPathMessage(path, advice string) string {
 	return fmt.Sprintf("%s does not exist and would be created with exactly this name; %s", quote(path), advice)
 }

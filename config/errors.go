@@ -54,17 +54,17 @@ func (e *Error) Error() string {
 
 func (e *Error) Unwrap() error { return e.Err }
 
-// maxFaults is how many faults are kept: a hostile file has one on each line.
+// maxFaults bounds the faults that are kept. A malformed file can have one on every line.
 const maxFaults = 100
 
-// faults collects what is wrong.
+// faults collects the errors or warnings of a configuration.
 type faults struct {
 	all         []Fault
-	dropped     int            // beyond maxFaults
-	missingDirs int            // those of missing directories
-	order       map[string]int // of files, as they came up
-	// secret are the places of values that have something of the environment in them. They
-	// may be passwords, and messages get into logs.
+	dropped     int            // number of faults beyond maxFaults
+	missingDirs int            // number of faults that are missing directories
+	order       map[string]int // rank of each file, by its first fault
+	// secret marks the positions of values that come from the environment. They may be passwords,
+	// and messages are logged.
 	secret map[Pos]bool
 }
 
@@ -75,8 +75,8 @@ func (fs *faults) add(pos Pos, message, hint string) {
 	fs.put(pos, message, hint)
 }
 
-// redact replaces what a message shows of a value: quoted text, numbers before "is", as
-// bounds come after it, and what an operating system says of a path.
+// redact hides the values in a message: quoted text, and numbers before "is". The numbers after
+// "is" are bounds, and stay visible.
 func redact(message string) string {
 	shown := regexp.MustCompile(`"(?:[^"\\]|\\.)*"|-?\d[^ ]*( s)? is `)
 	hidden := shown.ReplaceAllStringFunc(message, func(s string) string {
@@ -105,10 +105,10 @@ func (fs *faults) put(pos Pos, message, hint string) {
 	fs.all = append(fs.all, Fault{Pos: pos, Message: message, Hint: hint})
 }
 
-// unknown adds a fault of a word that is none of those known.
+// unknown adds a fault about an unknown word, with a suggestion from known.
 func (fs *faults) unknown(pos Pos, message, word string, known []string) {
 	hint := ""
-	if len(fs.all) < maxFaults { // else it is not shown, and finding it takes time
+	if len(fs.all) < maxFaults { // a dropped fault is not worth the search
 		hint = suggest(word, known)
 	}
 	fs.put(pos, message, hint)
@@ -126,10 +126,10 @@ func (fs *faults) sorted() []Fault {
 	return all
 }
 
-// maxQuoted is how many bytes of a file's text a message repeats.
+// maxQuoted bounds the bytes of the file that a message repeats.
 const maxQuoted = 80
 
-// quote makes text of the file safe to show.
+// quote makes text from the file safe to display.
 func quote(s string) string { return strconv.Quote(truncate(s)) }
 
 // quoteName is quote without the quotes, for names within brackets.
@@ -149,8 +149,8 @@ func truncate(s string) string {
 	return s[:n] + "..."
 }
 
-// suggest names the known name that is nearest to an unknown one, or all of them where
-// none is near.
+// suggest returns a hint with the known name that is closest to unknown, or with all names if none
+// is close.
 func suggest(unknown string, known []string) string {
 	best, bestAt := "", len(unknown)
 	if len(unknown) <= maxQuoted {

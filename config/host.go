@@ -84,7 +84,7 @@ func (c *Config) Digest() string {
 		for _, b := range m.Members {
 			backends = append(backends, fmt.Sprintf("member %q %v %q\n", b.Name, b.Role, identity(b, "")))
 		}
-		slices.Sort(backends) // their order makes no difference
+		slices.Sort(backends) // their order does not matter
 		fmt.Fprint(sum, strings.Join(backends, ""))
 	}
 	return hex.EncodeToString(sum.Sum(nil)[:8])
@@ -112,7 +112,7 @@ func (c *Config) Lend(logger *slog.Logger) (map[string]*cluster.Lender, error) {
 				return nil, err
 			}
 			dirs := tempDirs(b)
-			if i == 0 { // those of the mirror itself, once
+			if i == 0 { // one backend also cleans the mirror's own directories
 				dirs = append(dirs, m.ownTempDirs()...)
 			}
 			all[MemberName(v.Name, b.Name)] = cluster.NewLender(withCleanup(open, dirs, logger))
@@ -121,8 +121,8 @@ func (c *Config) Lend(logger *slog.Logger) (map[string]*cluster.Lender, error) {
 	return all, nil
 }
 
-// withCleanup is open, which removes what a server that was killed had left in dirs, the first time when the
-// storage is this process's alone.
+// withCleanup wraps open so that its first success removes the temporary files that a killed server
+// has left in dirs. Only then is it certain that no other process uses the storage.
 func withCleanup(open func(context.Context) (raidstorage.Storage, error), dirs []string, logger *slog.Logger) func(context.Context) (raidstorage.Storage, error) {
 	left, _ := withDiskTimeout(func() []string { return leftoverFiles(dirs) })
 	var once sync.Once
@@ -214,7 +214,7 @@ func (c *Config) DiskProbe() func() error {
 	}
 }
 
-// defaultCallTimeout is the longest of raidstorage.Timeouts by default, but for that of packs.
+// defaultCallTimeout is the largest default in raidstorage.Timeouts, apart from Pack.
 const defaultCallTimeout = 30 * time.Second
 
 // TakeOverPatience returns the takeover timeout for [cluster.Config.Patience]. A start may wait twice for

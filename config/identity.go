@@ -6,12 +6,12 @@ import (
 	"strings"
 )
 
-// identity is a member's raidstorage.Backend.Identity: what tells its storage from
-// another one of its name. Paths go from the mirror's state directory, so that a
-// database may be moved, or restored, together with its state.
+// identity returns raidstorage.Backend.Identity, which distinguishes a backend's storage from
+// another one of the same name. Paths are relative to the state directory, so that a database can
+// be moved or restored together with its state.
 //
-// In a cluster they are those of the host that has the member, as each host has a state
-// directory of its own.
+// In a cluster, where each host has its own state directory, the identity has the absolute paths
+// and the host name.
 func identity(v Storage, stateDir string) string {
 	if v.Host != "" {
 		return describeWith(v, filepath.Clean) + " on host " + v.Host
@@ -25,7 +25,7 @@ func identity(v Storage, stateDir string) string {
 	})
 }
 
-// location is a member's raidstorage.Backend.Place.
+// location returns raidstorage.Backend.Place.
 func location(v Storage) string {
 	if v.Host != "" {
 		host := v.Host
@@ -37,7 +37,7 @@ func location(v Storage) string {
 		return absolute(k.Path)
 	case *ZEOClient:
 		text := strings.Join(k.addresses(), ", ")
-		if k.Storage != "1" { // what a server has if nobody named it
+		if k.Storage != "1" { // omit the default name
 			text += " storage " + k.Storage
 		}
 		return text
@@ -45,7 +45,7 @@ func location(v Storage) string {
 	return describe(v)
 }
 
-// describe tells people what a storage is.
+// describe returns a description of a storage for messages.
 func describe(v Storage) string {
 	if v.Host != "" {
 		return identity(v, "")
@@ -69,8 +69,8 @@ func describeWith(v Storage, show func(path string) string) string {
 	return "in memory"
 }
 
-// exclusiveResources are what a storage has for itself: two that share one cannot be open together, or
-// are the same.
+// exclusiveResources returns what a storage needs for itself. Two storages that share a resource
+// are the same, or cannot be open at the same time.
 func exclusiveResources(v Storage) []string {
 	var all []string
 	switch k := v.Kind.(type) {

@@ -110,13 +110,13 @@ func (a Admin) Listen(ctx context.Context) (net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := os.Chmod(a.Address.Path, mode); err != nil { // what the umask took
+	if err := os.Chmod(a.Address.Path, mode); err != nil { // restore the bits that the umask has cleared
 		return nil, errors.Join(err, l.Close())
 	}
 	return l, nil
 }
 
-// removeStaleSocket removes a socket on which nobody listens.
+// removeStaleSocket removes a Unix socket that no process listens on.
 func removeStaleSocket(ctx context.Context, path string) error {
 	info, err := os.Lstat(path)
 	switch {
@@ -133,7 +133,7 @@ func removeStaleSocket(ctx context.Context, path string) error {
 		return errors.Join(errors.New("address already in use"), conn.Close())
 	}
 	if !errors.Is(err, syscall.ECONNREFUSED) {
-		return err // such as no permission: somebody else's socket
+		return err // for example, the socket of another user
 	}
 	return os.Remove(path)
 }

@@ -79,7 +79,7 @@ func (o *LogOutput) Close() error {
 	return errors.Join(errs...)
 }
 
-// rotatingFile is a log file that begins anew when it is long enough.
+// rotatingFile is a log file that is rotated by size.
 type rotatingFile struct {
 	cfg  LogFile
 	slot chan struct{} // one slot, held across file operations; guards the fields below
@@ -115,16 +115,16 @@ func (f *rotatingFile) Write(line []byte) (int, error) {
 	var rotated error
 	if f.cfg.MaxBytes > 0 && f.size > 0 && f.size+int64(len(line)) > f.cfg.MaxBytes {
 		if rotated = f.rotateLocked(); rotated != nil {
-			f.size = 0 // to try again at the next line would push out what is older with each of them
+			f.size = 0 // a retry at every line would quickly push out all older files
 		}
 	}
-	n, err := f.file.Write(line) // into the long file, rather than nowhere
+	n, err := f.file.Write(line) // if rotation has failed, keep writing to the old file
 	f.size += int64(n)
 	return n, errors.Join(err, rotated)
 }
 
-// rotateLocked renames the file, and those that were renamed before. When it fails the
-// file stays open.
+// rotateLocked shifts the numbered files and starts a new one. On error, the current file stays
+// open.
 func (f *rotatingFile) rotateLocked() error {
 	name := func(i int) string {
 		if i == 0 {
@@ -140,7 +140,7 @@ func (f *rotatingFile) rotateLocked() error {
 	return f.replaceLocked()
 }
 
-// replaceLocked opens the path again, and keeps the old file where that fails.
+// replaceLocked reopens the path. On error, the current file stays open.
 func (f *rotatingFile) replaceLocked() error {
 	old := f.file
 	if err := f.openLocked(); err != nil {
@@ -176,7 +176,7 @@ type SyslogTarget struct {
 	Level    slog.Level
 }
 
-// facilities are ZConfig's names.
+// facilities maps ZConfig's facility names to priorities.
 func facilities() map[string]syslog.Priority {
 	return map[string]syslog.Priority{
 		"kern": syslog.LOG_KERN, "user": syslog.LOG_USER, "mail": syslog.LOG_MAIL, "daemon": syslog.LOG_DAEMON,
@@ -187,12 +187,12 @@ func facilities() map[string]syslog.Priority {
 	}
 }
 
-// syslogConn is a connection to a system's log, made when there is something to log: that
-// log may start later than we.
+// syslogConn is a connection to syslog. It is dialed at the first message, because syslog may start
+// after this server.
 type syslogConn struct {
 	target SyslogTarget
 	mu     sync.Mutex
-	writer *syslog.Writer // nil until then; it connects again by itself
+	writer *syslog.Writer // nil before the first message; it reconnects by itself
 }
 
 func (c *syslogConn) open() (*syslog.Writer, error) {
@@ -239,7 +239,7 @@ func (s severityWriter) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// syslogHandler has a handler for each severity, as the text of a record does not tell it.
+// syslogHandler has one handler per severity, because the formatted text does not carry the level.
 type syslogHandler struct {
 	level                      slog.Level
 	debug, info, warning, fail slog.Handler
@@ -250,7 +250,7 @@ func newSyslogHandler(c *syslogConn, level slog.Level) syslogHandler {
 		return slog.NewTextHandler(io.Writer(severityWriter{c, send}), &slog.HandlerOptions{Level: level,
 			ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
 				if len(groups) == 0 && (a.Key == slog.TimeKey || a.Key == slog.LevelKey) {
-					return slog.Attr{} // the system's log has both
+					return slog.Attr{} // syslog records both itself
 				}
 				return a
 			}})

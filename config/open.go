@@ -32,7 +32,7 @@ type Opened struct {
 	Monitors map[string]*monitor.Monitor
 
 	closers []io.Closer
-	// Of a term:
+	// These fields are set only by OpenTerm.
 	backends termBackends
 	term     Term
 }
@@ -70,7 +70,7 @@ func (c *Config) Open(ctx context.Context, logger *slog.Logger) (*Opened, error)
 	return o, nil
 }
 
-// startMonitor has a mirror looked after.
+// startMonitor starts the monitor of a storage that is a mirror.
 func (o *Opened) startMonitor(name string, k *Mirror, logger *slog.Logger) error {
 	mirror, ok := o.Storages[name].(*raidstorage.Mirror)
 	if !ok {
@@ -130,8 +130,8 @@ func (o *Opened) Close() error {
 	return errors.Join(errs...)
 }
 
-// opener returns what opens a storage, for the first time or again. in is the mirror of which it is
-// a member, nil if it is none. temp are directories for blobs on their way.
+// opener returns a function that opens or reopens a storage. in is the mirror of which it is a
+// backend, or nil. temp lists directories for spooling blobs.
 func opener(v Storage, in *Mirror, logger *slog.Logger, temp []string) (func(context.Context) (raidstorage.Storage, error), error) {
 	switch k := v.Kind.(type) {
 	case *FileStorage:
@@ -169,7 +169,7 @@ func opener(v Storage, in *Mirror, logger *slog.Logger, temp []string) (func(con
 			cfg.TempDir = firstWritable(k.ownTempDirs())
 			m, err := raidstorage.Open(ctx, cfg)
 			if err != nil {
-				return nil, k.explainCorruptRecord(err) // not a nil *Mirror
+				return nil, k.explainCorruptRecord(err) // avoid a typed nil
 			}
 			return m, nil
 		}, nil
@@ -202,7 +202,7 @@ func (f *FileStorage) open(ctx context.Context, logger *slog.Logger) (raidstorag
 			}
 		}
 	}
-	if dir := filepath.Dir(f.Path); !pathExists(dir) { // else the error is about a lock file
+	if dir := filepath.Dir(f.Path); !pathExists(dir) { // filestorage would report a missing lock file instead
 		return nil, fmt.Errorf("directory %s does not exist; mount its disk or, if the disk is new, run: mkdir -p %s", dir, plaintext.Typed(dir))
 	}
 	s, err := filestorage.Open(ctx, f.Path, filestorage.Options{
@@ -220,8 +220,8 @@ func (f *FileStorage) open(ctx context.Context, logger *slog.Logger) (raidstorag
 	return s, nil
 }
 
-// explainPermission adds to an error what to do if the files are another user's: root has made the directory of a new disk, or
-// has restored a backup.
+// explainPermission adds a remedy to a permission error. The usual cause is that root has created
+// the directory on a new disk, or has restored a backup.
 func (f *FileStorage) explainPermission(err error) error {
 	if !errors.Is(err, fs.ErrPermission) {
 		return err
@@ -231,7 +231,7 @@ func (f *FileStorage) explainPermission(err error) error {
 		owner = plaintext.Typed(u.Username) + ":"
 	}
 	dir := plaintext.Typed(filepath.Dir(f.Path))
-	if !pathExists(f.Path) { // what is beneath a mount point is to stay root's
+	if !pathExists(f.Path) { // an unmounted mount point must remain root's
 		return fmt.Errorf("%w; mount its disk. If the disk is new and already mounted, the directory must belong to the server's user; as root, run: chown %s %s", err, owner, dir)
 	}
 	files := plaintext.Typed(f.Path) + "*"
@@ -246,8 +246,8 @@ func pathExists(path string) bool {
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
-// describeLockHolder says who has locked the storage at path, as far as its lock file tells: Python and
-// we write there who we are.
+// describeLockHolder names the process that has locked the storage at path. Both ZODB and
+// filestorage write their pid to the lock file.
 func describeLockHolder(path string) string {
 	text, err := os.ReadFile(path + ".lock")
 	if pid, convErr := strconv.Atoi(strings.TrimSpace(string(text))); err == nil && convErr == nil {
@@ -256,8 +256,8 @@ func describeLockHolder(path string) string {
 	return "stop the other server, or configure a different file"
 }
 
-// noGCStorage is a file storage with pack-gc false: whoever packs it, what cannot be
-// reached stays, as other databases may refer to it.
+// noGCStorage is a file storage with pack-gc off. No pack removes unreachable objects, because
+// other databases may refer to them.
 type noGCStorage struct{ *filestorage.Storage }
 
 var _ raidstorage.StagedPacker = noGCStorage{}
@@ -300,20 +300,20 @@ func (k noGCStorage) Foretell(voter raidstorage.Storage, plans []raidstorage.Pla
 	return voter == raidstorage.Storage(k) && k.Storage.Foretell(k.Storage, plans, size)
 }
 
-// FindGarbage implements raidstorage.GarbageFinder: there is none, so that a mirror of
-// such storages drops none either.
+// FindGarbage implements raidstorage.GarbageFinder. It finds none, so that a mirror of such
+// storages removes none.
 func (k noGCStorage) FindGarbage(ctx context.Context, _ raidstorage.TID, decide func(context.Context) error) ([]raidstorage.OID, error) {
 	return nil, decide(ctx)
 }
 
-// FindKept implements raidstorage.KeptFinder: as there is no garbage, nothing is kept from
-// being it.
+// FindKept implements raidstorage.KeptFinder. Without garbage collection, both results are empty.
 func (k noGCStorage) FindKept(ctx context.Context, _ raidstorage.TID, decide func(context.Context) error) (garbage, kept []raidstorage.OID, err error) {
 	return nil, nil, decide(ctx)
 }
 
-// clientOptions is what the clients of all members have in common. The mirror has deadlines for its calls: a client that gave up
-// before would take out a member that the configuration gives more time.
+// clientOptions returns the options for ZEO clients that are backends of m. Their call timeout is
+// at least as long as the mirror's timeouts; otherwise a client would fail a backend before the
+// configured time.
 func (m *Mirror) clientOptions(temp string, logger *slog.Logger) zeoclient.Options {
 	return zeoclient.Options{
 		TempDir: temp, Logger: logger,
@@ -321,7 +321,7 @@ func (m *Mirror) clientOptions(temp string, logger *slog.Logger) zeoclient.Optio
 	}
 }
 
-// open connects to the server, with what opts has besides what the section says.
+// open connects to the server. It adds the settings of the section to opts.
 func (z *ZEOClient) open(ctx context.Context, opts zeoclient.Options) (raidstorage.Storage, error) {
 	opts.Storage, opts.ReadOnly, opts.ReadOnlyFallback = z.Storage, z.ReadOnly, z.ReadOnlyFallback
 	opts.CacheBytes, opts.Label, opts.SharedBlobDir = z.CacheBytes, z.Label, z.SharedBlobDir
@@ -349,11 +349,11 @@ func (z *ZEOClient) addresses() (all []string) {
 	return all
 }
 
-// redialInterval is between two attempts to reach a server that is waited for.
+// redialInterval is the pause between the connection attempts of openWaiting.
 const redialInterval = 500 * time.Millisecond
 
-// openWaiting opens a client that is served itself: it waits for the server as long as
-// the configuration says. A member of a mirror does not: the mirror does without it.
+// openWaiting opens a client that is served directly, and waits for its server as configured.
+// Backends do not wait, because a mirror can start without them.
 func (z *ZEOClient) openWaiting(ctx context.Context, logger *slog.Logger) (raidstorage.Storage, error) {
 	if !z.Wait {
 		return z.open(ctx, zeoclient.Options{Logger: logger})
@@ -379,7 +379,7 @@ func (z *ZEOClient) openWaiting(ctx context.Context, logger *slog.Logger) (raids
 	}
 }
 
-// isPermanent tells whether waiting for a server makes no sense.
+// isPermanent reports whether retrying cannot fix a connection error.
 func isPermanent(err error) bool {
 	_, invalid := errors.AsType[*raidstorage.InvalidError](err)
 	_, readOnly := errors.AsType[*raidstorage.ReadOnlyError](err)

@@ -60,7 +60,7 @@ func Diff(old, new *Config) Difference {
 	return d
 }
 
-// compareExports refuses what would need a member that its host does not lend yet.
+// compareExports rejects changes that need a backend that its host does not export yet.
 func (d *Difference) compareExports(old, new Storage) {
 	from, ok := old.Kind.(*Mirror)
 	to, both := new.Kind.(*Mirror)
@@ -78,7 +78,7 @@ func indexOf(all []Storage, name string) int {
 	return slices.IndexFunc(all, func(v Storage) bool { return v.Name == name })
 }
 
-// compareStorage compares what is served under one name.
+// compareStorage compares two versions of a served storage.
 func (d *Difference) compareStorage(old, new Storage) {
 	if sameStorage(old, new) {
 		return
@@ -118,7 +118,7 @@ func (d *Difference) compareStorage(old, new Storage) {
 	}
 }
 
-// mirrorChanges tells what can change of a mirror.
+// mirrorChanges lists the differences that can be applied to a running mirror.
 func mirrorChanges(from, to *Mirror) []string {
 	var all []string
 	add := func(format string, args ...any) { all = append(all, fmt.Sprintf(format, args...)) }
@@ -185,7 +185,8 @@ func formatThreshold(bytes int64) string {
 	return fmt.Sprintf("%d bytes", bytes)
 }
 
-// sameStorage compares two storages but for their places in files, and what is for one start.
+// sameStorage reports whether two storages have the same settings. It ignores their positions in
+// the file, the spelling of paths, and Force.
 func sameStorage(a, b Storage) bool {
 	x, ok := a.Kind.(*Mirror)
 	y, both := b.Kind.(*Mirror)
@@ -201,7 +202,7 @@ func sameStorage(a, b Storage) bool {
 	})
 }
 
-// withAbsolutePaths is a kind with the paths of its files as absolute ones: how they are written makes no difference.
+// withAbsolutePaths returns k with absolute file paths, for comparison.
 func withAbsolutePaths(k Kind) Kind {
 	f, ok := k.(*FileStorage)
 	if !ok {
@@ -213,7 +214,6 @@ func withAbsolutePaths(k Kind) Kind {
 	return &v
 }
 
-// absoluteOrEmpty is the absolute path, and nothing where there is none.
 func absoluteOrEmpty(path string) string {
 	if path == "" {
 		return ""
@@ -260,7 +260,7 @@ func (o *Opened) Reload(ctx context.Context, old, new *Config, logger *slog.Logg
 	return d, nil
 }
 
-// change is what leads from one configuration of a mirror to this one.
+// change returns the change that turns the mirror from into m.
 func (m *Mirror) change(from *Mirror, name string, logger *slog.Logger) (raidstorage.Change, error) {
 	cfg, err := m.config(name, logger)
 	if err != nil {
@@ -268,7 +268,7 @@ func (m *Mirror) change(from *Mirror, name string, logger *slog.Logger) (raidsto
 	}
 	c := raidstorage.Change{Backends: cfg.Backends, WriteQuorum: cfg.WriteQuorum, StartQuorum: cfg.StartQuorum,
 		CountStale: m.countsStale(), ReadPolicy: cfg.ReadPolicy, Timeouts: cfg.Timeouts, NoWait: true}
-	// What is open until the members of both configurations have been replaced.
+	// These resources stay in use until the backends of both configurations have been replaced.
 	var used []string
 	for _, v := range from.Members {
 		if indexOf(m.Members, v.Name) >= 0 {
@@ -280,7 +280,7 @@ func (m *Mirror) change(from *Mirror, name string, logger *slog.Logger) (raidsto
 		switch {
 		case k < 0:
 		case sameStorage(from.Members[k], v):
-			c.Backends[i].Open = nil // stays as it is
+			c.Backends[i].Open = nil // keep the open storage
 		case slices.ContainsFunc(exclusiveResources(v), func(place string) bool { return slices.Contains(used, place) }):
 			c.InPlace = append(c.InPlace, v.Name)
 		}

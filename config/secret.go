@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// Bounds of a token. The shortest one cannot be guessed if it was made by chance.
+// Limits of a token's length. A random token of the minimum length cannot be guessed.
 const (
 	minToken = 16
 	maxToken = 1024
@@ -28,7 +28,7 @@ func ReadToken(path string) (string, error) {
 		return "", err
 	}
 	defer f.Close()
-	text, err := io.ReadAll(io.LimitReader(f, maxToken+2)) // with a line break
+	text, err := io.ReadAll(io.LimitReader(f, maxToken+2)) // allow for a line break
 	if err != nil {
 		return "", err
 	}
@@ -61,5 +61,5 @@ func ReadPassword(path string) (string, error) {
 	return password, nil
 }
 
-// maxPassword is longer than any password that is typed or made.
+// maxPassword exceeds the length of any real password.
 const maxPassword = 4096

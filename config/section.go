@@ -7,14 +7,14 @@ import (
 	"time"
 )
 
-// section takes the keys and sections of a node, one after the other; what has not
-// been asked for when end is called is unknown. So what is known is said once.
+// section reads the keys and subsections of a node. end reports everything that was not requested
+// as unknown, so the reading code is the only schema.
 type section struct {
 	*node
 	l     *loader
 	warn  *faults
-	known []string // keys that were asked for
-	types []string // section types, likewise
+	known []string // keys that were requested
+	types []string // section types that were requested
 	taken map[*node]bool
 }
 
@@ -22,7 +22,7 @@ func (b *builder) section(n *node) *section {
 	return &section{node: n, l: b.l, warn: &b.warnings, taken: make(map[*node]bool)}
 }
 
-// title is what messages call the section.
+// title returns the name of the section for messages.
 func (s *section) title() string {
 	if s.typ == "" {
 		return "the file"
@@ -49,7 +49,7 @@ func (s *section) all(key string) []entry {
 	return found
 }
 
-// one returns the entry of a key that may be there once.
+// one returns the entry of a key that may appear only once.
 func (s *section) one(key string) (entry, bool) {
 	found := s.all(key)
 	if len(found) == 0 {
@@ -68,7 +68,7 @@ func (s *section) require(key string) {
 	}
 }
 
-// read sets field to the value of a key, if it is there.
+// read parses the value of a key into field, and reports whether the key was present and valid.
 func read[T any](s *section, key string, field *T, parse func(string) (T, error)) (Pos, bool) {
 	e, ok := s.one(key)
 	if !ok {
@@ -76,7 +76,7 @@ func read[T any](s *section, key string, field *T, parse func(string) (T, error)
 	}
 	v, err := parse(e.value)
 	if err != nil {
-		if _, late := errors.AsType[missingDirError](err); late {
+		if _, missing := errors.AsType[missingDirError](err); missing {
 			s.l.faults.missingDirs++
 		}
 		s.fault(e.pos, "%s: %v", key, err)
@@ -139,14 +139,14 @@ func checkRange(n, low, high int64) error {
 	return nil
 }
 
-// reject reports a key of ZEO's that is not for us.
+// reject reports a ZEO key that this server does not support.
 func (s *section) reject(key, why string) {
 	for _, e := range s.all(key) {
 		s.fault(e.pos, "%s: %s", key, why)
 	}
 }
 
-// ignore warns of a key that has no effect. check, if it is not nil, is its datatype.
+// ignore warns about a key that has no effect. check validates its value, and may be nil.
 func (s *section) ignore(key, why string, check func(string) error) {
 	e, ok := s.one(key)
 	if !ok {
@@ -179,7 +179,7 @@ func (s *section) sections(types ...string) []*node {
 	return found
 }
 
-// only returns the one section of the given types, nil if there is none.
+// only returns the single section of the given types, or nil if there is none.
 func (s *section) only(types ...string) *node {
 	found := s.sections(types...)
 	if len(found) == 0 {
@@ -191,7 +191,7 @@ func (s *section) only(types ...string) *node {
 	return found[0]
 }
 
-// end reports what is unknown, and names that stand for two things.
+// end reports unknown keys and sections, and ambiguous names.
 func (s *section) end() {
 	for _, e := range s.keys {
 		if !slices.Contains(s.known, e.key) {
@@ -204,7 +204,7 @@ func (s *section) end() {
 			s.l.faults.unknown(n.pos, fmt.Sprintf("unknown section <%s> in %s", quoteName(n.typ), s.title()), n.typ, s.types)
 			continue
 		}
-		if n.name == "" || n.typ == "cluster" { // which may be named like its mirror
+		if n.name == "" || n.typ == "cluster" { // a cluster may have the name of its mirror
 			continue
 		}
 		if slices.Contains(s.known, n.name) {

@@ -15,8 +15,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
-// stateDir reads where a mirror keeps its record of who is in sync. scope is the path
-// beside which it is if the file does not say.
+// stateDir reads the directory of a mirror's membership record. The default is next to the path
+// scope.
 func (b *builder) stateDir(s *section, v *Mirror, scope string) {
 	pos, given := read(s, "state-dir", &v.StateDir, b.l.parsePlainPath)
 	switch {
@@ -34,11 +34,13 @@ func (b *builder) stateDir(s *section, v *Mirror, scope string) {
 	b.claim(pos, v.StateDir, "the state directory")
 }
 
-// defaultStateDir is beside the configuration file: whoever can read that has the disk with
-// the record, too, while a member's disk may be missing or die, which is when the record is
-// needed. Only what buildout makes is no place to stay: it deletes the folder of a part
-// whenever a package or an option changes, and the next start would take all members for new
-// ones. There it is in buildout's var, unless the record is in the old place already.
+// defaultStateDir returns a directory next to the configuration file. That disk is available
+// whenever the server starts, whereas a backend's disk may be missing just when the record is
+// needed.
+//
+// The exception is a buildout part: buildout deletes its directory whenever a package or an option
+// changes, and the next start would treat all backends as new. The default is then in buildout's
+// var directory, unless a record already exists in the part.
 func (b *builder) defaultStateDir(s *section, scope, name string) string {
 	beside := filepath.Join(filepath.Dir(scope), name+"-state")
 	root, part := buildoutPart(scope)
@@ -55,13 +57,13 @@ func (b *builder) defaultStateDir(s *section, scope, name string) string {
 		b.warnings.add(s.pos, fmt.Sprintf("state-dir: the membership record is in %s, which buildout deletes; when all backends are in sync, stop the server, delete that directory and restart: a new record is then created in %s",
 			quote(beside), quote(persistent)), "")
 		return beside
-	case there || pathExists(filepath.Join(root, ".installed.cfg")): // which buildout keeps there
+	case there || pathExists(filepath.Join(root, ".installed.cfg")): // this file marks a buildout root
 		return persistent
 	}
 	return beside
 }
 
-// buildoutPart tells whether path is in the folder of a part of buildout, ROOT/parts/PART.
+// buildoutPart returns ROOT and PART if path is below ROOT/parts/PART, and empty strings otherwise.
 func buildoutPart(path string) (root, part string) {
 	for dir := filepath.Dir(absolute(path)); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
 		if parts := filepath.Dir(dir); filepath.Base(parts) == "parts" {
@@ -79,9 +81,9 @@ func (m *Mirror) Away() (paths []string) {
 	}
 	r, err := raidstorage.OpenFileRegister(m.StateDir)
 	if err != nil {
-		return nil // opening the mirror says it
+		return nil // opening the mirror reports the error
 	}
-	defer r.Close() // it was only read
+	defer r.Close() // nothing was written
 	record, err := r.Load(context.Background())
 	for _, v := range m.Members {
 		if f, ok := v.Kind.(*FileStorage); ok && err == nil && record.Identities[v.Name] == identity(v, m.StateDir) && !pathExists(f.Path) && !isMountPoint(filepath.Dir(f.Path)) {
@@ -91,7 +93,7 @@ func (m *Mirror) Away() (paths []string) {
 	return paths
 }
 
-// isMountPoint tells whether dir is where a disk is mounted: a new one may be, and be empty.
+// isMountPoint reports whether a file system is mounted at dir. It may be a new, empty disk.
 func isMountPoint(dir string) bool {
 	device := func(path string) (any, bool) {
 		info, err := os.Stat(path)
@@ -109,19 +111,20 @@ func isMountPoint(dir string) bool {
 	return ok && known && here != above
 }
 
-// hasRecord tells whether there is, or may be, the record of a mirror in dir.
+// hasRecord reports whether dir has, or may have, a membership record.
 func hasRecord(dir string) bool {
 	_, err := os.Stat(filepath.Join(dir, "membership.json"))
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
-// explainCorruptRecord adds to an error what to do if it is the record that cannot be read: a first start can do without.
+// explainCorruptRecord adds a remedy to an error about a corrupt membership record: a mirror can
+// start without one.
 func (m *Mirror) explainCorruptRecord(err error) error {
 	damage, ok := errors.AsType[*raidstorage.CorruptError](err)
 	if !ok || filepath.Dir(damage.Storage) != filepath.Clean(m.StateDir) || filepath.Ext(damage.Storage) != ".json" {
 		return err
 	}
-	file := absolute(damage.Storage) // and nothing else: the databases may be beside it
+	file := absolute(damage.Storage) // move only this file: the databases may be in the same directory
 	return fmt.Errorf("%w; without a membership record, the next start compares all backends and uses the log with the latest transaction; check that all disks are mounted and all servers are running, then run: mv %s %s",
 		err, plaintext.Typed(file), plaintext.Typed(file+".damaged"))
 }

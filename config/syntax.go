@@ -14,13 +14,12 @@ import (
 	"unicode/utf8"
 )
 
-// The line syntax is that of ZConfig 4.3 (its cfgparser.py), which this file must not
-// be cleverer than: comments are whole lines, section headers are not substituted,
-// names of sections and types are in lower case whatever the file has, and what an
-// included file opens it must close. New is that reading goes on after a fault, so
-// that all are told at once.
+// The line syntax follows cfgparser.py of ZConfig 4.3, and must not accept more: comments are whole
+// lines, section headers are not substituted, section names and types are converted to lower case,
+// and an included file must close the sections that it opens. Unlike ZConfig, the parser continues
+// after a fault, so that all faults are reported at once.
 
-// node is a section as it stands in the file; the root is the file itself.
+// node is a parsed section. The root node is the file itself.
 type node struct {
 	typ, name string // in lower case; name is empty for none
 	pos       Pos
@@ -28,7 +27,7 @@ type node struct {
 	subs      []*node
 }
 
-// entry is a key with its value, substituted.
+// entry is a key with its value after substitution.
 type entry struct {
 	key   string // in lower case
 	value string
@@ -36,8 +35,8 @@ type entry struct {
 	bad   bool // the value could not be substituted, which was reported
 }
 
-// maxDepth is how deep sections may be nested: each level costs stack later. No real
-// file needs more than four.
+// maxDepth bounds the nesting of sections, and with it the recursion of the builder. Real files
+// need at most four levels.
 const maxDepth = 32
 
 // parser reads one file into the section in which it is included.
@@ -45,10 +44,10 @@ type parser struct {
 	loader  *loader
 	file    string
 	line    int
-	outer   int      // how many sections the including files have open
-	chain   []string // the files that are being read, this one last: absolute paths
+	outer   int      // number of sections that the including files have open
+	chain   []string // absolute paths of the files being read, ending with this one
 	stack   []*node  // the open sections; the first was not opened by this file
-	stop    bool     // a fault after which going on makes no sense
+	stop    bool     // a fatal fault has occurred
 	strayCR bool     // the current line has a carriage return inside it
 }
 
@@ -66,7 +65,7 @@ func (p *parser) top() *node { return p.stack[len(p.stack)-1] }
 
 // parse reads text, the contents of the file.
 func (p *parser) parse(text string) {
-	text = strings.TrimPrefix(text, "\ufeff")  // the byte order mark of an editor
+	text = strings.TrimPrefix(text, "\ufeff")  // some editors write a byte order mark
 	if !strings.Contains(rstrip(text), "\n") { // carriage returns alone end the lines; ZConfig would see one line
 		text = strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text)
 	}
@@ -87,7 +86,7 @@ func (p *parser) parse(text string) {
 	}
 }
 
-// check refuses what is no text for ZConfig.
+// check reports whether text is valid UTF-8, and records a fault if not.
 func (p *parser) check(text string) bool {
 	p.line = 1
 	if !utf8.ValidString(text) {
@@ -133,14 +132,14 @@ func (p *parser) parseLine(line string) {
 	}
 }
 
-// startSection reads what stands between "<" and ">".
+// startSection parses the text between "<" and ">".
 func (p *parser) startSection(header string) {
 	header, empty := strings.CutSuffix(header, "/")
 	typ, rest := cutName(rstrip(header))
 	name, tail := cutName(lstrip(rest))
 	if typ == "" || tail != "" || rest != "" && lstrip(rest) == rest {
 		p.fault("malformed section header; expected <type> or <type name>")
-		typ = "" // whatever it is, its end will come
+		typ = "" // still match its end tag
 	}
 	if p.outer+len(p.stack) > maxDepth {
 		p.fault("sections are nested more than %d deep", maxDepth)
@@ -156,7 +155,7 @@ func (p *parser) startSection(header string) {
 	}
 }
 
-// endSection closes the innermost section, or, after a fault, the one that is meant.
+// endSection closes the innermost section. After a mismatch, it closes the section that typ names.
 func (p *parser) endSection(typ string) {
 	if len(p.stack) == 1 {
 		p.fault("</%s> closes no section", quoteName(typ))
@@ -246,13 +245,12 @@ func (p *parser) define(arg string) {
 	value, err := p.loader.substitute(raw)
 	if err != nil {
 		p.fault("%%define %s: %v", name, err)
-		value = "" // so that its use is no second fault
+		value = "" // avoid a second fault where it is used
 	}
 	defines[name], p.loader.secrets[name] = value, p.loader.secret
 }
 
-// importPackage accepts the packages whose sections are known; they are known without
-// being imported, too.
+// importPackage accepts the packages whose section types are built in. Importing them is optional.
 func (p *parser) importPackage(arg string) {
 	name, err := p.loader.substitute(arg)
 	if err != nil {
@@ -266,8 +264,8 @@ func (p *parser) importPackage(arg string) {
 	p.loader.faults.unknown(p.pos(), fmt.Sprintf("%%import of the unknown package %s", quote(name)), name, known)
 }
 
-// cutName splits after the longest beginning without space and parentheses: ZConfig's
-// names of keys, sections and types.
+// cutName splits s at the first space or parenthesis, which is where ZConfig ends the name of a
+// key, section or type.
 func cutName(s string) (name, rest string) {
 	i := strings.IndexFunc(s, func(r rune) bool { return isSpace(r) || r == '(' || r == ')' })
 	if i < 0 {
@@ -276,7 +274,7 @@ func cutName(s string) (name, rest string) {
 	return s[:i], s[i:]
 }
 
-// isBasicKey tells whether s is of ZConfig's datatype basic-key.
+// isBasicKey reports whether s has ZConfig's datatype basic-key.
 func isBasicKey(s string) bool {
 	for i, r := range []byte(s) {
 		letter := 'a' <= r|0x20 && r|0x20 <= 'z'
@@ -287,7 +285,7 @@ func isBasicKey(s string) bool {
 	return s != ""
 }
 
-// isSpace is Python's idea of white space: Unicode's and the four separators of ASCII.
+// isSpace matches Python's white space: that of Unicode, and the four ASCII separators.
 func isSpace(r rune) bool { return unicode.IsSpace(r) || 0x1c <= r && r <= 0x1f }
 
 func strip(s string) string  { return strings.TrimFunc(s, isSpace) }
@@ -295,11 +293,11 @@ func lstrip(s string) string { return strings.TrimLeftFunc(s, isSpace) }
 func rstrip(s string) string { return strings.TrimRightFunc(s, isSpace) }
 func lower(s string) string  { return strings.ToLower(s) }
 
-// Bounds of what is read: %include makes one file of many.
+// Limits of the input, including all files that %include adds.
 const (
 	maxBytes    = 1 << 20 // of all files together
 	maxFiles    = 256
-	maxIncludes = 16 // in each other
+	maxIncludes = 16 // nesting depth
 )
 
 // loader is the state that the files of one configuration share.
@@ -307,16 +305,16 @@ type loader struct {
 	getenv   func(string) (string, bool)
 	host     string            // Options.Host
 	defines  map[string]string // by name in lower case
-	secrets  map[string]bool   // which of them have something of the environment in them
-	secret   bool              // whether the last substituted text has
-	expanded int               // bytes that substitution made
+	secrets  map[string]bool   // the defines whose values come from the environment
+	secret   bool              // whether the last substitution used the environment
+	expanded int               // total bytes produced by substitution
 	bytes    int64             // read so far
 	files    int
 	faults   faults
 }
 
-// include reads another file in the place of the directive. As in ZConfig its path is
-// relative to the file that names it, and may be a URL of a file.
+// include parses another file in place of the directive. As in ZConfig, the path is relative to the
+// including file, and may be a file URL.
 func (p *parser) include(arg string) {
 	name, err := p.loader.substitute(arg)
 	if p.loader.secret {
@@ -354,7 +352,7 @@ func (p *parser) include(arg string) {
 	p.stop = sub.stop
 }
 
-// includedPath is the file that %include name in base means.
+// includedPath resolves the argument of an %include in the file base.
 func includedPath(base, name string) (string, error) {
 	scheme, rest, isURL := strings.Cut(name, "://")
 	switch {
@@ -371,7 +369,7 @@ func includedPath(base, name string) (string, error) {
 	if fragment != "" {
 		return "", fmt.Errorf("%s: a path must not contain \"#\"", quote(name+"#"+fragment))
 	}
-	// ZConfig goes by way of URLs, from which Python removes these.
+	// ZConfig converts the path to a URL, from which Python removes these characters.
 	name = strings.NewReplacer("\t", "", "\r", "", "\n", "").Replace(name)
 	if plain, err := url.PathUnescape(name); err == nil {
 		name = plain
@@ -385,8 +383,8 @@ func includedPath(base, name string) (string, error) {
 	return filepath.Join(filepath.Dir(base), name), nil
 }
 
-// absolute identifies a file; a symbolic link that makes a cycle is stopped by the
-// bounds.
+// absolute returns the absolute form of path. It does not resolve symbolic links; the input limits
+// stop an %include cycle through one.
 func absolute(path string) string {
 	abs, err := filepath.Abs(path)
 	if err != nil {
@@ -395,7 +393,7 @@ func absolute(path string) string {
 	return abs
 }
 
-// read returns the contents of a file, within the bounds.
+// read returns the contents of a file, subject to the input limits.
 func (l *loader) read(path string) (string, error) {
 	if l.files++; l.files > maxFiles {
 		return "", fmt.Errorf("more than %d files", maxFiles)
@@ -423,17 +421,15 @@ func (l *loader) read(path string) (string, error) {
 	return string(text), nil
 }
 
-// Bounds of substitution: definitions that name each other twice would double a value
-// with each line.
+// Limits of substitution. Without them, each %define could double the size of a value.
 const (
 	maxValue    = 64 << 10 // bytes of one substituted value
 	maxExpanded = 16 << 20 // bytes of all of them
 )
 
-// substitute replaces $name and ${name} by what was defined, in any case, $(NAME) by
-// the environment's, and $$ by $, as ZConfig 4.3 does (its substitution.py). What was
-// put in is not looked at again, and there are no defaults: $(NAME|default) is a fault.
-// secret is whether something of the environment is in it.
+// substitute expands $name and ${name} from the defines (ignoring case), $(NAME) from the
+// environment, and $$ to $, like substitution.py of ZConfig 4.3. Substituted text is not expanded
+// again, and $(NAME|default) is a fault. It sets l.secret if the result depends on the environment.
 func (l *loader) substitute(s string) (string, error) {
 	l.secret = false
 	if !strings.Contains(s, "$") {
@@ -504,7 +500,7 @@ func (l *loader) reference(s string) (value, rest string, err error) {
 	return value, rest, nil
 }
 
-// nameLength is the length of the name at the beginning of s.
+// nameLength returns the length of the identifier at the start of s.
 func nameLength(s string) int {
 	for i, r := range []byte(s) {
 		letter := 'a' <= r|0x20 && r|0x20 <= 'z' || r == '_'

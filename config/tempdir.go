@@ -23,19 +23,19 @@ func (c *Config) TempDirs() map[string][]string {
 	return all
 }
 
-// tempDirs are where large transactions and blobs of a storage wait, in the order of
-// preference: on the disks where they will be in the end, as the system's directory for
-// temporary files may be small, or memory. Only their last element may be missing. A
-// storage without a disk has none.
+// tempDirs returns the directories for spooling a storage's large transactions and blobs, in order
+// of preference. They are on the destination disks, because the system's temporary directory may be
+// small or in memory. Only the last element of each path may be missing. A storage without a disk
+// has none.
 func tempDirs(v Storage) []string {
 	switch k := v.Kind.(type) {
 	case *FileStorage:
 		switch {
 		case k.ReadOnly:
 		case k.BlobDir != "":
-			// ZODB's own, see its blob.py. The dot keeps others from making it: an empty
-			// directory with it, such as where a disk is not mounted, passes for one with
-			// the oldest layout.
+			// ZODB uses the same directory; see its blob.py. The trailing dot keeps callers from
+			// creating it: an otherwise empty blob directory that contains it, such as an unmounted
+			// mount point, would be taken for one with the oldest layout.
 			return []string{filepath.Join(k.BlobDir, "tmp") + "/."}
 		default:
 			return []string{filepath.Dir(k.Path)}
@@ -45,7 +45,7 @@ func tempDirs(v Storage) []string {
 		all := slices.Clone(own[:len(own)-1])
 		for _, m := range k.Members {
 			if f, ok := m.Kind.(*FileStorage); ok && f.BlobDir != "" {
-				all = append(all, tempDirs(m)...) // those with blobs
+				all = append(all, tempDirs(m)...)
 			}
 		}
 		return append(all, own[len(own)-1])
@@ -53,9 +53,10 @@ func tempDirs(v Storage) []string {
 	return nil
 }
 
-// ownTempDirs are for what has one directory for as long as it is open. It must not be a
-// member's: one dead disk would take the other members out, too. Without the state directory
-// no mirror works for long.
+// ownTempDirs returns the candidates for components that keep one temporary directory while they
+// are open. It must not be on a backend's disk, whose failure would then take out the other
+// backends too. The state directory is safe, because a mirror cannot run for long without it
+// anyway.
 func (m *Mirror) ownTempDirs() []string {
 	all := []string{filepath.Join(m.StateDir, "tmp")}
 	if m.TempDir != "" {
@@ -64,11 +65,11 @@ func (m *Mirror) ownTempDirs() []string {
 	return all
 }
 
-// firstWritable returns the first directory that can be written to now, empty for none.
+// firstWritable returns the first of dirs that is writable now, or "".
 func firstWritable(dirs []string) string {
 	const write = 2
 	for _, dir := range dirs {
-		_ = os.Mkdir(dir, 0o700) // where that fails, so does the next line
+		_ = os.Mkdir(dir, 0o700) // if this fails, so does the access check
 		if syscall.Access(dir, write) == nil {
 			return dir
 		}
@@ -76,21 +77,22 @@ func firstWritable(dirs []string) string {
 	return ""
 }
 
-// leftovers are what a server that was killed has left of a storage.
+// leftovers are the temporary files that a killed server has left for a storage.
 type leftovers struct {
 	files []string
-	lock  *os.File // is to be open as long as the storage, if it is not nil
+	lock  *os.File // if not nil, must stay open as long as the storage
 }
 
-// findLeftovers finds what was left in the directories of v. A temp-dir may be that of several mirrors: as long as one of them
-// is open its directory is locked, shared with the others, and what is in it stays.
+// findLeftovers returns the leftovers in the directories of v. Several mirrors may share a
+// temp-dir. Each holds a shared lock on it while open, and its files count as leftovers only if
+// there is no other holder.
 func findLeftovers(v Storage, dirs []string) (left leftovers) {
 	if m, ok := v.Kind.(*Mirror); ok && m.TempDir != "" {
-		_ = os.Mkdir(m.TempDir, 0o700) // as usable does
+		_ = os.Mkdir(m.TempDir, 0o700) // as in firstWritable
 		if dir, err := os.Open(m.TempDir); err == nil {
 			left.lock = dir
-			standalone := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) == nil
-			if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_SH); err != nil || !standalone {
+			unshared := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) == nil
+			if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_SH); err != nil || !unshared {
 				dirs = slices.DeleteFunc(slices.Clone(dirs), func(dir string) bool { return dir == m.TempDir })
 			}
 		}
@@ -99,12 +101,12 @@ func findLeftovers(v Storage, dirs []string) (left leftovers) {
 	return left
 }
 
-// leftoverFiles returns the files in dirs that a server leaves when it is killed. They are its
-// own until the storage, which one process alone may have, is open: then they can go.
+// leftoverFiles lists the server's temporary files in dirs. They may belong to a running server
+// until this process has opened the storage exclusively; only then may they be removed.
 func leftoverFiles(dirs []string) []string {
 	var all []string
 	for _, dir := range dirs {
-		entries, _ := os.ReadDir(dir) // a directory that is not there has none
+		entries, _ := os.ReadDir(dir) // a missing directory has no leftovers
 		for _, e := range entries {
 			for _, prefix := range []string{"zeoserver-blob-", "zeoserver-txn-", "zeoclient-"} {
 				if strings.HasPrefix(e.Name(), prefix) && e.Type() == fs.FileMode(0) {
@@ -124,8 +126,8 @@ func removeAll(paths []string) error {
 	return errors.Join(errs...)
 }
 
-// withDiskTimeout returns what do does, and whether that was before its disk passes for one that hangs. A mirror starts without
-// such a member, so nothing else may wait for it.
+// withDiskTimeout returns the result of do, or false if do takes longer than diskTimeout. A mirror
+// starts without a backend whose disk hangs, so no other step may wait for that disk.
 func withDiskTimeout[T any](do func() T) (result T, ended bool) {
 	done := make(chan T, 1)
 	go func() { done <- do() }()

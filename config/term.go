@@ -18,11 +18,12 @@ import (
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
-// leaderOpenTimeout is the default of open-timeout in a cluster: the member of a host that is lost must not
-// hold up the one that takes over. It comes back by itself.
+// leaderOpenTimeout is the default of open-timeout in a cluster. It is short, so that the backend
+// of a dead host does not delay a failover. The backend rejoins automatically later.
 const leaderOpenTimeout = 2 * time.Second
 
-// backendCacheBytes is as for any ZEO server that is a member.
+// backendCacheBytes is the client cache of a remote backend, the same as the default of a
+// <zeoclient>.
 const backendCacheBytes = 20 << 20
 
 // Term is the leadership term for which the mirrors of a cluster are opened. [*cluster.Tenure] implements
@@ -35,12 +36,12 @@ type Term interface {
 	Sent(mirror string) uint64
 }
 
-// reforcer is a Term that knows whether Mirror.Force is asked for anew: raidstorage.Config.ForceAgain.
+// reforcer is an optional interface of a Term. It supplies raidstorage.Config.ForceAgain.
 type reforcer interface{ ForcedAnew() bool }
 
-// OpenTerm opens the mirrors on the leader, as [Config.Open] does on a standalone server. It gets local
-// backends from lenders, the result of [Config.Lend], and remote backends from the cluster ports of their
-// hosts.
+// OpenTerm opens the mirrors on the leader, as [Config.Open] does on a standalone server. It gets
+// local backends from exporters, the result of [Config.Lend], and remote backends from the cluster
+// ports of their hosts.
 func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*cluster.Lender, logger *slog.Logger) (*Opened, error) {
 	o := &Opened{
 		Storages: make(map[string]raidstorage.Storage),
@@ -71,7 +72,8 @@ func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*
 	return o, nil
 }
 
-// termConfig is what a mirror is opened with in a term. o knows then which members are open.
+// termConfig returns the configuration of a mirror for a term. Its backends register with o when
+// they are opened.
 func (c *Config) termConfig(o *Opened, k *Mirror, name string, term Term, exporters map[string]*cluster.Lender, logger *slog.Logger) (raidstorage.Config, error) {
 	defer resignIfDiskHangs(term, k.ownTempDirs())()
 	cfg, err := k.config(name, logger)
@@ -111,8 +113,9 @@ func (m *Mirror) countsStale() bool {
 	return m.StartQuorum == 0 && slices.ContainsFunc(m.Members, func(v Storage) bool { return v.Host != "" })
 }
 
-// termOpener returns what gets a member for a term from the host that has it. Each time it is asked whether the
-// term is still the last one: a host that was started again knows no terms, and lends to whoever comes.
+// termOpener returns a function that opens a backend through its host's exporter. Each open
+// confirms that the term is still current, because a restarted host has forgotten all terms and
+// would export to a stale leader.
 func (c *Config) termOpener(name, host string, term Term, exporters map[string]*cluster.Lender, client zeoclient.Options) (func(context.Context) (raidstorage.Storage, error), error) {
 	if host == c.Cluster.Self {
 		exporter := exporters[name]
@@ -145,19 +148,19 @@ func (c *Config) termOpener(name, host string, term Term, exporters map[string]*
 	return func(ctx context.Context) (raidstorage.Storage, error) { return cluster.Borrow(ctx, opts) }, nil
 }
 
-// diskTimeout is how long a start, and a host that takes over, wait for directories.
+// diskTimeout is how long a start or a failover waits for a directory operation.
 const diskTimeout = 5 * time.Second
 
-// resignIfDiskHangs has the seat left to others if dirs do not answer before done is called. Where a disk hangs a
-// question to it returns when the disk does, and nobody can end it. To leave it behind, and ask again at each
-// attempt to lead, would cost a thread each time.
+// resignIfDiskHangs gives up the leadership unless done is called within diskTimeout. A call to a
+// hung disk cannot be cancelled. Abandoning it instead, and retrying in every term, would leak a
+// thread each time.
 func resignIfDiskHangs(term Term, dirs []string) (done func() bool) {
 	return time.AfterFunc(diskTimeout, func() {
 		_ = term.Notice(&cluster.StalledError{Reason: "no response from the disk that holds " + strings.Join(dirs, " or ")})
 	}).Stop
 }
 
-// termBackends are the members that the mirrors of a term have open, by the names MIRROR/MEMBER.
+// termBackends tracks the backends that the mirrors of a term have open, by MIRROR/BACKEND.
 type termBackends struct {
 	mu          sync.Mutex // guards the fields below
 	open        map[string]raidstorage.Storage
@@ -205,7 +208,7 @@ func (o *Opened) Stands(ctx context.Context) error {
 				errs[i] = fmt.Errorf("backend %s is not open", name)
 				return
 			}
-			_, errs[i] = s.LastTID(ctx) // which a host that has lent the member again does not answer
+			_, errs[i] = s.LastTID(ctx) // fails if the host has exported the backend to a later term
 		})
 	}
 	wg.Wait()

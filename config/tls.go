@@ -37,7 +37,7 @@ func (t *TLS) Files() []string {
 	return all
 }
 
-// config makes what crypto/tls needs. Both sides must show certificates, as with ZEO.
+// config returns the crypto/tls configuration. As in ZEO, both sides must present certificates.
 func (t *TLS) config(server bool) (*tls.Config, error) {
 	files, err := t.load()
 	switch {
@@ -75,8 +75,8 @@ func verifyChain(s tls.ConnectionState, roots *x509.CertPool) error {
 	return err
 }
 
-// loadCertPool reads a PEM file, or, of a directory, the files that OpenSSL looks for
-// in one: those named by the hash of their subject ("openssl rehash" makes them).
+// loadCertPool reads a PEM file or, as OpenSSL does, the files in a directory that are named by the
+// hash of their subject (see "openssl rehash").
 func loadCertPool(path string) (*x509.CertPool, error) {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -130,7 +130,7 @@ func addCertificates(pool *x509.CertPool, file string) error {
 			}
 			pool.AddCert(c)
 			found = true
-		case "X509 CRL": // to pass it over would let revoked certificates in
+		case "X509 CRL": // ignoring the list would accept revoked certificates
 			return errors.New("revocation lists are not supported")
 		}
 	}
@@ -140,9 +140,9 @@ func addCertificates(pool *x509.CertPool, file string) error {
 	return nil
 }
 
-// clientTLS makes what crypto/tls needs to reach the servers. Unlike crypto/tls, and like
-// Python's client, it takes a certificate that names its server as Common Name alone, as
-// those have that were made by hand for ZEO.
+// clientTLS returns the configuration for connections to the servers. Like Python's client, and
+// unlike crypto/tls, it accepts a certificate that has the server name only in its Common Name, as
+// is usual for hand-made ZEO certificates.
 func (z *ZEOClient) clientTLS() (*tls.Config, error) {
 	files, err := z.TLS.load()
 	if err != nil {
@@ -153,7 +153,7 @@ func (z *ZEOClient) clientTLS() (*tls.Config, error) {
 	if !z.TLS.CheckHostname {
 		return c, nil
 	}
-	var ips []string // a connection to one does not tell its name below
+	var ips []string // ConnectionState has no ServerName for an IP address
 	for _, a := range z.Servers {
 		if net.ParseIP(a.Host) != nil {
 			ips = append(ips, a.Host)
@@ -176,7 +176,7 @@ func (z *ZEOClient) clientTLS() (*tls.Config, error) {
 	return c, nil
 }
 
-// verifyName checks that a certificate is for one of the names.
+// verifyName checks that cert is valid for one of names.
 func verifyName(cert *x509.Certificate, names []string) error {
 	for _, name := range names {
 		if cert.VerifyHostname(name) == nil {

@@ -51,8 +51,8 @@ func (n News) String() string {
 	return text
 }
 
-// subject is something that has a state of which news may tell: one of the following, and of
-// which member.
+// subject is something whose state is tracked and alerted on separately. backend is empty for the
+// mirror as a whole.
 type subject struct{ kind, backend string }
 
 const (
@@ -63,14 +63,15 @@ const (
 	subjectWarning      = "warning:" // followed by its kind
 )
 
-// state is a subject's: what news of it would be, and a value that differs where that is news.
+// state is the current state of a subject. An alert is due when value differs from the last one
+// that was reported.
 type state struct {
-	value string // empty: all is well, as it is before anything was told
+	value string // empty means healthy, which is also the initial value
 	alert News
 }
 
-// resyncsAfterFailure tells whether a backend that recovers is one that had failed: none that is new, gets another
-// role, or was disabled, which somebody knows.
+// resyncsAfterFailure reports whether a recovering backend had failed. It has not if it is new, is
+// changing its role or was disabled: an operator knows about those.
 func resyncsAfterFailure(st raidstorage.Status, b raidstorage.BackendStatus) bool {
 	if b.Role != raidstorage.RoleFull {
 		return false
@@ -79,15 +80,15 @@ func resyncsAfterFailure(st raidstorage.Status, b raidstorage.BackendStatus) boo
 		if e.To == raidstorage.StateInSync || e.To == raidstorage.StateDisabled {
 			return e.To == raidstorage.StateInSync
 		}
-		if e.From == raidstorage.StateDisabled { // before this start
+		if e.From == raidstorage.StateDisabled { // it was disabled before this process started
 			return false
 		}
 	}
 	return !slices.Contains(st.Membership.New, b.Name)
 }
 
-// subjects returns how everything is. A subject of which nothing can be said now, as somebody has a
-// backend recovered, is left out. Those of the whole mirror come first.
+// subjects returns the state of all subjects, starting with the mirror itself. It omits a backend
+// whose resync an operator has started, so that its last alert stays in effect.
 func subjects(st raidstorage.Status, usage func(backend string) Room) (order []subject, states map[subject]state) {
 	states = make(map[subject]state)
 	add := func(what, backend, event, value, reason string) {
@@ -126,15 +127,15 @@ func subjects(st raidstorage.Status, usage func(backend string) Room) (order []s
 		}
 	}
 	if st.Scrub != nil && st.Scrub.Last != nil && st.Scrub.Last.Findings > 0 {
-		closing := st.Scrub.Last
-		value, reason := closing.Ended.Format(time.RFC3339Nano), fmt.Sprintf("backends differ: %d findings, %d repaired", closing.Findings, closing.Repaired)
-		if lost := closing.LostBlobs; lost != nil && lost.Count*int64(len(closing.Backends)) >= closing.Findings {
-			value, reason = lost.String(), lost.String() // the members hold the same, and there may be nothing to do: once is enough
+		last := st.Scrub.Last
+		value, reason := last.Ended.Format(time.RFC3339Nano), fmt.Sprintf("backends differ: %d findings, %d repaired", last.Findings, last.Repaired)
+		if lost := last.LostBlobs; lost != nil && lost.Count*int64(len(last.Backends)) >= last.Findings {
+			value, reason = lost.String(), lost.String() // report once: all backends match, and there may be no remedy
 		}
 		add(subjectVerification, "", VerificationFound, value, reason)
 	}
 	for _, w := range st.Warnings {
-		if w.Kind != raidstorage.WarningDiskLow { // which has events of its own
+		if w.Kind != raidstorage.WarningDiskLow { // low disk space has its own events
 			s, v := warningState(w, st.Condition.String())
 			order, states[s] = append(order, s), v
 		}

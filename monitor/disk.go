@@ -27,21 +27,21 @@ func (r Room) Size() int64 {
 	return r.Data + max(0, r.Blobs)
 }
 
-// diskState is what is known of a backend. Nobody waits for a disk: there is at most one question
-// of each kind under way, and what is shown is the last answer.
+// diskState caches the disk usage of a backend, so that no caller waits for a disk. At most one
+// query of each kind is in progress.
 type diskState struct {
 	last      Room
-	querying  bool // how much is free
-	counting  bool // the blobs
-	requery   bool // the backend has changed since that was asked
+	querying  bool // a query for free space is in progress
+	counting  bool // the blobs are being counted
+	requery   bool // the backend has changed since the current query started
 	inodesLow bool // WarningInodesLow is raised
 	nextCount time.Time
-	abandoned *int // how many questions to former storages hang
+	abandoned *int // number of hung queries to the backend's previous storages
 
 	countsQuickly bool // the last count took less than quickCount
 }
 
-// maxAbandoned bounds room.left: each may keep a thread for as long as its disk hangs.
+// maxAbandoned bounds diskState.abandoned, because each hung query may hold a thread.
 const maxAbandoned = 8
 
 // Room returns the last known disk usage of a backend. It does not block. A nil Monitor reports all
@@ -62,7 +62,7 @@ func unknownUsage() Room {
 	return Room{Room: raidstorage.Room{Data: -1, Blobs: -1, Free: -1, Disk: -1}}
 }
 
-// queryAll asks all backends that are not being asked.
+// queryAll starts queries for all backends, and forgets those that were removed.
 func (m *Monitor) queryAll() {
 	present := make(map[string]bool)
 	for _, b := range m.cfg.Mirror.Status().Backends {
@@ -78,7 +78,7 @@ func (m *Monitor) queryAll() {
 	}
 }
 
-// query begins to ask one backend.
+// query starts the queries for one backend that are due and not in progress.
 func (m *Monitor) query(name string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -102,8 +102,8 @@ func (m *Monitor) query(name string) {
 	}
 }
 
-// abandonQueries has a backend asked anew though questions are under way: it may have another storage now, and
-// they may hang with the disk of the former one.
+// abandonQueries allows new queries for a backend although some are in progress. The backend may
+// have a new storage, while those queries hang on the old disk.
 func (m *Monitor) abandonQueries(name string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -120,14 +120,15 @@ func (m *Monitor) abandonQueries(name string) {
 	m.disks[name] = &diskState{last: r.last, inodesLow: r.inodesLow, abandoned: r.abandoned}
 }
 
-// queryEndedLocked notes the end of a question, which may have been left. mu is held.
+// queryEndedLocked accounts for the end of a query that may have been abandoned.
 func (m *Monitor) queryEndedLocked(name string, r *diskState) {
 	if m.disks[name] != r {
 		*r.abandoned--
 	}
 }
 
-// recountBlobs has the next look count the blobs: of one backend, or of all if none is named.
+// recountBlobs makes the next query count the blobs of a backend, or of all backends if the name is
+// empty.
 func (m *Monitor) recountBlobs(backend string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -138,7 +139,7 @@ func (m *Monitor) recountBlobs(backend string) {
 	}
 }
 
-// queryFree asks how much is free. It may hang, and then nothing else does.
+// queryFree measures free space. It runs in its own goroutine, because it may hang.
 func (m *Monitor) queryFree(name string, r *diskState) {
 	for {
 		now, err := m.cfg.Mirror.AskRoom(m.ctx, name, false)
@@ -159,7 +160,7 @@ func (m *Monitor) queryFree(name string, r *diskState) {
 	}
 }
 
-// countBlobs counts the blobs.
+// countBlobs measures the size of the blobs, and schedules the next count.
 func (m *Monitor) countBlobs(name string, r *diskState) {
 	start := time.Now()
 	now, err := m.cfg.Mirror.AskRoom(m.ctx, name, true)
@@ -168,9 +169,9 @@ func (m *Monitor) countBlobs(name string, r *diskState) {
 	}
 	m.mu.Lock()
 	if err == nil {
-		r.last.Blobs = now.Blobs // the rest is as it was when that began
+		r.last.Blobs = now.Blobs // the other figures are stale by now
 	}
-	if !errors.Is(err, raidstorage.ErrClosed) { // else it was not open yet
+	if !errors.Is(err, raidstorage.ErrClosed) { // ErrClosed: the backend was not open yet, so retry soon
 		r.nextCount = time.Now().Add(max(m.cfg.BlobInterval, 10*time.Since(start)))
 	}
 	r.counting, r.countsQuickly = false, err == nil && time.Since(start) < quickCount
@@ -179,15 +180,15 @@ func (m *Monitor) countBlobs(name string, r *diskState) {
 	m.signalQueryDone()
 }
 
-// recordUsage notes an answer, and tells the mirror if it changes what is to be warned of.
+// recordUsage stores a measurement, and raises or clears the mirror's warnings.
 func (m *Monitor) recordUsage(name string, r *diskState, now raidstorage.Room) {
 	m.mu.Lock()
-	if m.disks[name] != r { // it is about a former storage
+	if m.disks[name] != r { // the measurement is of a previous storage
 		m.mu.Unlock()
 		return
 	}
 	if now.Blobs < 0 {
-		now.Blobs = r.last.Blobs // as they were counted last
+		now.Blobs = r.last.Blobs // keep the last count
 	}
 	was := r.last.Low != ""
 	r.last = Room{Room: now}
@@ -211,11 +212,11 @@ func (m *Monitor) recordUsage(name string, r *diskState, now raidstorage.Room) {
 	m.reportInodes(name, now, inodesLow)
 }
 
-// maxDefaultLeastFree bounds the default of Config.LeastFree: a tenth of a large disk is much.
+// maxDefaultLeastFree caps the default of Config.LeastFree for large disks.
 const maxDefaultLeastFree = 10_000_000_000
 
-// isLowLocked tells whether a backend has too little room; mu is held. What was low is so until there is a
-// tenth more than needed: else a disk at the limit would be told of again and again.
+// isLowLocked reports whether free space is below the threshold. A disk that was low must exceed
+// the threshold by a tenth, so that a disk at the limit does not cause repeated alerts.
 func (m *Monitor) isLowLocked(r raidstorage.Room, was bool) bool {
 	threshold := m.leastFree
 	if threshold == 0 {
@@ -235,7 +236,7 @@ func (m *Monitor) signalQueryDone() {
 	}
 }
 
-// querying tells whether a question is under way.
+// querying reports whether any query is in progress.
 func (m *Monitor) querying() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -286,7 +287,7 @@ func (m *Monitor) Refresh(ctx context.Context) {
 	if m == nil {
 		return
 	}
-	var pending []*bool // the flags of the queries that look is about to start
+	var pending []*bool // the flags of the queries that queryAll is about to start
 	m.mu.Lock()
 	for _, r := range m.disks {
 		if r.querying {

@@ -194,8 +194,8 @@ func TestItWarnsOnceBeforeADiskIsFull(t *testing.T) {
 			t.Errorf("it says of a %q, and of b %q", a, b)
 		}
 		history := mirror.Status().Backends[0].History
-		if closing := history[len(history)-1]; closing.Kind != raidstorage.EventRoom || !closing.LowRoom {
-			t.Errorf("the history of a ends with %+v", closing)
+		if last := history[len(history)-1]; last.Kind != raidstorage.EventRoom || !last.LowRoom {
+			t.Errorf("the history of a ends with %+v", last)
 		}
 	})
 }

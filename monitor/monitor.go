@@ -52,12 +52,12 @@ type Monitor struct {
 	cfg         Config // immutable after New
 	ctx         context.Context
 	stop        context.CancelFunc
-	programCtx  context.Context // ends when the program must have ended
+	programCtx  context.Context // outlives ctx, so that Close can deliver pending alerts
 	killProgram context.CancelFunc
-	loops       sync.WaitGroup // of the loops
-	queryDone   chan struct{}  // one slot: a question of rooms has ended
-	changed     chan struct{}  // one slot: there may be news
-	programSlot chan struct{}  // one slot, taken while the program runs
+	loops       sync.WaitGroup
+	queryDone   chan struct{} // one slot: a disk query has ended
+	changed     chan struct{} // one slot: an alert may be due
+	programSlot chan struct{} // one slot, taken while the program runs
 
 	queryEnded sync.Cond // on mu; wakes Refresh
 
@@ -70,17 +70,17 @@ type Monitor struct {
 const (
 	defaultProgramTimeout = 30 * time.Second
 	defaultSettle         = 10 * time.Second
-	// closeQueryTimeout is how long Close waits for disks that answer late.
+	// closeQueryTimeout is how long Close waits for disk queries.
 	closeQueryTimeout = time.Second
-	// closeProgramTimeout is how long Close waits for the program. The storages are still to be closed
-	// then, and those who run containers kill them after 10 s.
+	// closeProgramTimeout is how long Close waits for the program. It leaves time to close the
+	// storages within the 10 s after which container runtimes kill a process.
 	closeProgramTimeout = 5 * time.Second
 )
 
 // New starts a Monitor. It returns a [*raidstorage.InvalidError] if cfg is invalid.
 func New(cfg Config) (*Monitor, error) { return newMonitor(cfg, (*Monitor).runProgram) }
 
-// newMonitor is New with another way to call the program.
+// newMonitor is New with a replaceable function for running the program.
 func newMonitor(cfg Config, call func(*Monitor, context.Context, string, News) error) (*Monitor, error) {
 	if cfg.Mirror == nil || min(cfg.Interval, cfg.BlobInterval, cfg.ProgramTimeout, cfg.Settle) < 0 {
 		return nil, &raidstorage.InvalidError{Op: "monitor", Reason: "Mirror must be set, and durations must not be negative"}
@@ -131,7 +131,7 @@ func (m *Monitor) SetLeastFree(bytes int64) {
 	m.queryAll()
 }
 
-// wake has the teller look for news.
+// wake makes the notifier check for alerts.
 func (m *Monitor) wake() {
 	select {
 	case m.changed <- struct{}{}:
@@ -158,7 +158,7 @@ func (m *Monitor) Close() error {
 	return nil
 }
 
-// watch looks until the Monitor or the mirror closes.
+// watch queries the disks and wakes the notifier until the Monitor or the mirror is closed.
 func (m *Monitor) watch(events <-chan raidstorage.Event) {
 	ticker := time.NewTicker(m.cfg.Interval)
 	defer ticker.Stop()
@@ -170,17 +170,17 @@ func (m *Monitor) watch(events <-chan raidstorage.Event) {
 				return
 			}
 			m.handleEvent(e)
-			if e.Kind != raidstorage.EventRecovery && e.Kind != raidstorage.EventPack { // they are progress
+			if e.Kind != raidstorage.EventRecovery && e.Kind != raidstorage.EventPack { // these only report progress
 				m.wake()
 			}
 		case <-ticker.C:
 			m.queryAll()
-			m.wake() // not all that stops commits has an event
+			m.wake() // some conditions block commits without an event
 		}
 	}
 }
 
-// handleEvent looks anew where an event says that another answer is to be expected.
+// handleEvent queries the disks again after an event that may have changed their usage.
 func (m *Monitor) handleEvent(e raidstorage.Event) {
 	switch {
 	case e.Kind == raidstorage.EventChange:
@@ -193,5 +193,5 @@ func (m *Monitor) handleEvent(e raidstorage.Event) {
 	case e.To == raidstorage.StateFollowing:
 		m.abandonQueries(e.Backend)
 	}
-	m.queryAll() // the storage may be open for a moment only
+	m.queryAll() // the storage may be open only briefly
 }

@@ -13,55 +13,54 @@ import (
 	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
-// The teller goes by what is, and not by each event: it compares how everything is with what
-// it has told last. So nothing piles up behind a program that is slow, what came and went is
-// no news, and the last state is always told in the end.
+// The notifier is level-triggered: it compares the current state with the last reported state,
+// instead of queueing events. So nothing piles up behind a slow program, a transient state causes
+// no alert, and the final state is always reported.
 
 const (
-	// minBackoff is between two news of one subject. It doubles each time, up to
-	// maxBackoff, and begins anew after twice that without any: a member that fails and
-	// comes back all night is told of a few times. That the mirror as a whole has failed
-	// must not wait so long.
+	// The backoff between two alerts for one subject doubles from minBackoff to maxBackoff, and is
+	// reset after twice maxBackoff without an alert. A backend that flaps all night therefore
+	// causes only a few alerts. A failure of the whole mirror has a lower limit.
 	minBackoff       = time.Minute
 	maxBackoff       = 30 * time.Minute
 	maxMirrorBackoff = 5 * time.Minute
-	// closeSettle is how long something must be so when the mirror closes: where a whole machine
-	// ends, members go a moment before.
+	// closeSettle is how long a state must have persisted to be reported at Close. When a machine
+	// shuts down, backends fail just before the mirror is closed.
 	closeSettle = 2 * time.Second
-	// maxAttempts is how often the program is called for one thing if it fails, and again after retryAfterGivingUp: a
-	// mail server may be down for longer.
+	// maxAttempts limits the runs of a failing program for one alert. The alert is then retried
+	// after retryAfterGivingUp, because a mail server may be down for longer.
 	maxAttempts        = 5
 	retryAfterGivingUp = 24 * time.Hour
 )
 
-// undelivered is the value that was told last where that was in vain.
+// undelivered differs from every state. As delivery.reported, it forces another alert.
 const undelivered = "untold"
 
-// delivery is what is known of a subject.
+// delivery is the notifier's state for one subject.
 type delivery struct {
-	reported  string    // the value that was told last
-	changed   time.Time // since when it has another one; zero: it has not
-	lastAlert time.Time // of the last news
+	reported  string    // the last reported value
+	changed   time.Time // since when the value has differed from reported; zero if it does not
+	lastAlert time.Time
 	backoff   backoff.Backoff
-	failures  int       // of the program, since then
-	gaveUp    time.Time // when it was given up to tell told; zero: it was not
+	failures  int       // failed runs of the program for the pending alert
+	gaveUp    time.Time // when delivery of reported was given up; zero if it succeeded
 }
 
-// notifier tells one mirror's news, one after the other.
+// notifier delivers the alerts of one mirror, one at a time.
 type notifier struct {
-	settle  time.Duration // how long something must be so before it is told
+	settle  time.Duration // how long a state must persist before it is reported
 	read    func() (order []subject, states map[subject]state)
-	program func() string // who is told now; empty: nobody
+	program func() string // returns the configured program, or "" for none
 	call    func(ctx context.Context, program string, n News) error
 	log     *slog.Logger
 	poll    <-chan time.Time // triggers a read where changes are not signaled; may be nil
 
-	current    string // program, as it was looked at last
+	current    string // the last result of program
 	deliveries map[subject]*delivery
 }
 
-// checkProgram forgets what was told if there is another program: that is to know of all that is
-// wrong already, but for a verification that ended before.
+// checkProgram resets the delivery state if the program has changed, so that the new program learns
+// of all current problems. A verification that has already ended is not reported to it.
 func (t *notifier) checkProgram() {
 	program := t.program()
 	if program == t.current {
@@ -74,16 +73,16 @@ func (t *notifier) checkProgram() {
 	}
 }
 
-// next returns the first news whose time has come, or else when to look again; zero: when
-// something changes. If last is true nothing waits any more for its time.
+// next returns the first alert that is due. If there is none, wake is the time at which one becomes
+// due, or zero. While closing, alerts do not wait for their backoff.
 func (t *notifier) next(now time.Time, closing bool) (s subject, found state, due bool, wake time.Time) {
 	if t.current == "" {
 		return subject{}, state{}, false, time.Time{}
 	}
-	order, states := t.read() // of each member there is a disk
+	order, states := t.read() // every backend has a disk subject
 	for s := range t.deliveries {
 		if s.backend != "" && !slices.Contains(order, subject{subjectDisk, s.backend}) {
-			delete(t.deliveries, s) // it is no member any more
+			delete(t.deliveries, s) // the backend was removed
 		}
 	}
 	order = append(order, t.addCleared(states)...)
@@ -131,7 +130,7 @@ func (t *notifier) addCleared(states map[subject]state) (cleared []subject) {
 	return cleared
 }
 
-// notify calls the program, and notes what it has told.
+// notify runs the program for one alert, and records the outcome.
 func (t *notifier) notify(ctx context.Context, s subject, v state) {
 	err := t.call(ctx, t.current, v.alert)
 	m, now := t.deliveries[s], time.Now()
@@ -144,8 +143,8 @@ func (t *notifier) notify(ctx context.Context, s subject, v state) {
 	}
 	m.backoff.Next()
 	m.lastAlert = now
-	if errors.Is(err, errProgramBlocked) { // it was not tried: the news is never given up for that
-		m.failures = max(m.failures, 1) // and is not tried again and again when the mirror closes
+	if errors.Is(err, errProgramBlocked) { // the program did not run, so this does not count toward maxAttempts
+		m.failures = max(m.failures, 1) // prevents a busy loop while closing
 		t.log.Warn("on-event program not started", "event", v.alert.Event, "backend", v.alert.Member, "err", err)
 		return
 	}
@@ -163,14 +162,14 @@ func (t *notifier) notify(ctx context.Context, s subject, v state) {
 	}
 }
 
-// run tells until ctx ends, and then, until last ends, what is left to be told. changed says
-// that there may be news.
-func (t *notifier) run(ctx, closing context.Context, changed <-chan struct{}) {
+// run delivers alerts until ctx is done, and then the pending ones until programCtx is done.
+// changed signals that an alert may be due.
+func (t *notifier) run(ctx, programCtx context.Context, changed <-chan struct{}) {
 	for {
 		t.checkProgram()
 		s, v, due, wake := t.next(time.Now(), ctx.Err() != nil)
-		if due && closing.Err() == nil {
-			t.notify(closing, s, v)
+		if due && programCtx.Err() == nil {
+			t.notify(programCtx, s, v)
 			continue
 		}
 		if ctx.Err() != nil {

@@ -271,8 +271,8 @@ func TestAMemberThatTakesLongToComeBackIsTold(t *testing.T) {
 // TestTheLastCopyThatMayBeLostIsTold: it stays in sync, as there is no better one, though its file was removed.
 func TestTheLastCopyThatMayBeLostIsTold(t *testing.T) {
 	t.Parallel()
-	closing := raidstorage.BackendStatus{Name: "a", State: raidstorage.StateInSync, Reason: "the file was removed"}
-	if text := monitor.Member(raidstorage.Status{Backends: []raidstorage.BackendStatus{closing}}, "a"); text != "backend a has failed: the file was removed" {
+	last := raidstorage.BackendStatus{Name: "a", State: raidstorage.StateInSync, Reason: "the file was removed"}
+	if text := monitor.Member(raidstorage.Status{Backends: []raidstorage.BackendStatus{last}}, "a"); text != "backend a has failed: the file was removed" {
 		t.Errorf("it is told: %s", text)
 	}
 }

@@ -13,16 +13,15 @@ import (
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
-// maxText bounds what the program is given of texts that others wrote, and what is logged of
-// what it says, in bytes.
+// maxText bounds, in bytes, each text that is passed to the program, and the output that is logged.
 const maxText = 2000
 
-// killTimeout is how long a program that is killed may take to end. One that waits for a disk that hangs
-// may not end at all.
+// killTimeout is how long a killed program may take to exit. It may never exit if it is blocked on
+// a hung disk.
 const killTimeout = 2 * time.Second
 
-// runProgram calls the program and waits for it, at most for the time that it may take; then it is
-// killed, with the processes that it has started.
+// runProgram runs the program for an alert. After ProgramTimeout, it kills the program and its
+// child processes.
 func (m *Monitor) runProgram(ctx context.Context, program string, n News) error {
 	ctx, cancel := context.WithTimeout(ctx, m.cfg.ProgramTimeout)
 	defer cancel()
@@ -46,11 +45,11 @@ func (m *Monitor) runProgram(ctx context.Context, program string, n News) error 
 	return m.await(ctx, func() error { return runCommand(ctx, cmd, program) })
 }
 
-// errProgramBlocked says that the program was not called.
+// errProgramBlocked reports that the program was not started.
 var errProgramBlocked = errors.New("the previous run of the program is blocked on disk I/O and cannot be killed")
 
-// await returns what call returns, or gives up killTimeout after the end of ctx. As long as a call goes
-// on that was given up there is no other one.
+// await returns the result of call, or abandons it killTimeout after ctx is done. No other call
+// starts until an abandoned one has returned.
 func (m *Monitor) await(ctx context.Context, call func() error) error {
 	select {
 	case m.programSlot <- struct{}{}:
@@ -78,11 +77,11 @@ func (m *Monitor) await(ctx context.Context, call func() error) error {
 	}
 }
 
-// runCommand runs cmd, which becomes the program.
+// runCommand runs cmd, which executes program, and describes its failure.
 func runCommand(ctx context.Context, cmd *exec.Cmd, program string) error {
 	var output prefixWriter
 	cmd.Stdout, cmd.Stderr = &output, &output
-	cmd.WaitDelay = time.Second // what it has left running may go on, and is not heard any more
+	cmd.WaitDelay = time.Second // do not wait for output from processes that it leaves running
 	killProcessGroup(cmd)
 	err := cmd.Run()
 	switch {
@@ -101,7 +100,8 @@ func runCommand(ctx context.Context, cmd *exec.Cmd, program string) error {
 	return err
 }
 
-// environment is the server's, without what the service manager gave it alone.
+// environment returns the server's environment without the variables that systemd addresses to this
+// process.
 func environment() []string {
 	var env []string
 	for _, v := range os.Environ() {
@@ -115,7 +115,7 @@ func environment() []string {
 	return env
 }
 
-// safeArg is a name as an argument: no program takes it for an option, or for more than text.
+// safeArg formats a name as an argument that cannot be mistaken for an option.
 func safeArg(name string) string {
 	if strings.HasPrefix(name, "-") {
 		return strconv.Quote(name)
@@ -123,7 +123,7 @@ func safeArg(name string) string {
 	return safeText(name)
 }
 
-// safeText is one line of text: it can be a header of a mail.
+// safeText returns s as one bounded, printable line that is safe in a mail header.
 func safeText(s string) string {
 	s = plaintext.Line(s)
 	if len(s) > maxText {
@@ -132,7 +132,7 @@ func safeText(s string) string {
 	return s
 }
 
-// prefixWriter keeps the first bytes of what is written to it.
+// prefixWriter keeps the first maxText bytes that are written to it.
 type prefixWriter []byte
 
 func (b *prefixWriter) Write(p []byte) (int, error) {

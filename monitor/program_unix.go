@@ -11,22 +11,22 @@ import (
 	"syscall"
 )
 
-// shell is on the system's disk.
+// shell is assumed to be on the system disk.
 const shell = "/bin/sh"
 
-// command returns a shell that becomes the program. Go stops for its own memory management only when a
-// new process has read its program, and all of the server with it (golang/go#11155). So that must not
-// be a file on a disk that hangs, which may be what the program is called for. The shell waits for
-// that disk alone. It reads no argument as anything but text.
+// command returns a shell that executes the program. Go cannot stop the world for garbage
+// collection while a child process is between fork and exec, so an executable on a hung disk would
+// stall the whole server (golang/go#11155). That disk may be the reason for the alert. With a shell
+// in between, only the shell blocks. The shell does not interpret the arguments.
 func command(ctx context.Context, program string, args []string) *exec.Cmd {
-	if _, err := os.Stat(shell); err != nil { // a container may have none
+	if _, err := os.Stat(shell); err != nil { // a container may have no shell
 		return exec.CommandContext(ctx, program, args...)
 	}
 	return exec.CommandContext(ctx, shell, append([]string{"-c", `exec "$0" "$@"`, program}, args...)...)
 }
 
-// execError returns why the shell could not become the program, if that is what err, the end of
-// command's process, says.
+// execError returns the reason why the shell could not execute program, or nil if err, the result
+// of the shell, has another cause.
 func execError(err error, program string) error {
 	exit, ok := errors.AsType[*exec.ExitError](err)
 	if !ok || exit.ExitCode() != 126 && exit.ExitCode() != 127 {
@@ -39,7 +39,7 @@ func execError(err error, program string) error {
 	return err
 }
 
-// killProcessGroup has cmd killed with the processes that it has started.
+// killProcessGroup arranges for a cancelled cmd to be killed together with its child processes.
 func killProcessGroup(cmd *exec.Cmd) {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }

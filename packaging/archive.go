@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 )
 
-// archive makes the archive of the program for those who have no package: with the manual pages,
-// the completion and the licences, in a folder of its own.
+// archive builds the tarball for systems without a package. It has one directory with the binary,
+// the manual pages, the completion scripts and the licences.
 func (b *build) archive(arch string) (string, error) {
 	program, err := os.ReadFile(b.program("linux-"+arch, "zeoraid"))
 	if err != nil {
@@ -36,7 +36,7 @@ func (b *build) archive(arch string) (string, error) {
 	return name + ".tar.gz", b.tar(name+".tar.gz", files)
 }
 
-// tar writes files to an archive of this name. A path that ends with a slash is a directory.
+// tar writes files to the named archive. A path that ends with a slash is a directory.
 func (b *build) tar(name string, files []file) error {
 	var out bytes.Buffer
 	w := tar.NewWriter(&out)

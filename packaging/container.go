@@ -2,7 +2,7 @@ package main
 
 import "os"
 
-// container makes the context of a container: docker build and podman build take it as it is.
+// container builds the context for docker build or podman build.
 func (b *build) container() (string, error) {
 	files := []file{{"rootfs/data/", nil, 0o755}, {"rootfs/copy/", nil, 0o755}, {"rootfs/state/", nil, 0o755}, {"rootfs/var/", nil, 0o755}}
 	for path, name := range map[string]string{"Containerfile": "Containerfile", "Dockerfile": "Containerfile", "rootfs/app/etc/zeo.conf": "zeo.conf", "rootfs/etc/passwd": "passwd"} {

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// maintainer is who answers for the packages, in a page and not in a mailbox.
+// maintainer has a URL in place of the usual mail address.
 const maintainer = "raidstorage authors <https://github.com/zeoraid/raidstorage>"
 
 const debianControl = `Package: zeoraid
@@ -32,7 +32,7 @@ Description: replicated ZEO server for ZODB, Zope and Plone
  The service does not start automatically. See /etc/zeoraid/zeoraid.conf.
 `
 
-// debian makes the Debian package.
+// debian builds the Debian package.
 func (b *build) debian(arch string) (string, error) {
 	if _, err := exec.LookPath("dpkg-deb"); err != nil {
 		return "", fmt.Errorf("building a Debian package requires dpkg-deb (apt install dpkg, or brew install dpkg): %w", err)
@@ -72,12 +72,12 @@ func (b *build) debian(arch string) (string, error) {
 	return name, nil
 }
 
-// source reads a file of this folder.
+// source reads a file of the packaging directory.
 func (b *build) source(path ...string) ([]byte, error) {
 	return os.ReadFile(filepath.Join(append([]string{b.root, "packaging"}, path...)...))
 }
 
-// debianFiles are the files that the package installs.
+// debianFiles returns the files that the package installs.
 func (b *build) debianFiles(arch string) ([]file, error) {
 	program, err := os.ReadFile(b.program("linux-"+arch, "zeoraid"))
 	files := []file{{"usr/bin/zeoraid", program, 0o755}}
@@ -99,7 +99,7 @@ func (b *build) debianFiles(arch string) ([]file, error) {
 			f.path = documentPath + "changelog"
 		}
 		long := strings.HasPrefix(f.path, documentPath) && len(f.data) > 4096 && !strings.HasPrefix(f.path, documentPath+monitoring)
-		if long || strings.HasPrefix(f.path, manualPath) || strings.HasPrefix(f.path, documentPath+"changelog") { // as Debian has them
+		if long || strings.HasPrefix(f.path, manualPath) || strings.HasPrefix(f.path, documentPath+"changelog") { // Debian policy requires compression
 			data, wrong := compressed(f.data)
 			err = errors.Join(err, wrong)
 			f.path, f.data = f.path+".gz", data
@@ -109,7 +109,7 @@ func (b *build) debianFiles(arch string) ([]file, error) {
 	return files, err
 }
 
-// writeTree writes files below a new directory, with modes that no umask changes.
+// writeTree writes files below a new directory, with their modes regardless of the umask.
 func writeTree(tree string, files []file) error {
 	for _, f := range files {
 		path := filepath.Join(tree, filepath.FromSlash(f.path))

@@ -13,10 +13,10 @@ import (
 	"strings"
 )
 
-// markdownTool makes manual pages from Markdown. It is small, and what Docker and many others use.
+// markdownTool converts Markdown to manual pages. It is small and widely used.
 const markdownTool = "github.com/cpuguy83/go-md2man/v2@v2.0.7"
 
-// Where the files that accompany the program are in a system.
+// Installation paths of the documentation and the completion scripts.
 const (
 	manualPath     = "usr/share/man/"
 	bashPath       = "usr/share/bash-completion/completions/zeoraid"
@@ -27,8 +27,8 @@ const (
 	licencesOfDeps = "LICENSES-of-libraries"
 )
 
-// buildDocs makes the manual pages, the completion and the documents. The program writes what is
-// its own help, so that it is said once.
+// buildDocs builds the manual pages and the completion scripts, and collects the documents. The
+// zeoraid binary generates the parts that repeat its help.
 func (b *build) buildDocs() error {
 	program := b.program(host(), "zeoraid")
 	for _, f := range []struct {
@@ -92,19 +92,19 @@ func (b *build) add(path string, data []byte) {
 	b.text = append(b.text, file{path, data, 0o644})
 }
 
-// manual makes of the page about the configuration the source of zeoraid.conf(5). Tables become
-// lists, as a terminal is narrow, and links to other pages their texts.
+// manual converts the configuration reference to the source of zeoraid.conf(5). Tables become
+// lists, to fit a terminal, and links are replaced by their text.
 func manual(page, version string) string {
 	var out strings.Builder
 	fmt.Fprintf(&out, "%% \"ZEORAID.CONF\" \"5\" \"\" \"zeoraid %s\" \"File Formats\"\n\n# NAME\n\n"+
 		"zeoraid.conf - configuration of zeoraid serve\n\n# DESCRIPTION\n", version)
-	_, page, _ = strings.Cut(page, "\n") // its title
+	_, page, _ = strings.Cut(page, "\n") // drop the title
 	page = regexp.MustCompile(`\[([^]]*)\]\([^)]*\)`).ReplaceAllString(page, "$1")
 	var before string
 	for line := range strings.Lines(page) {
 		row, isRow := strings.CutPrefix(strings.TrimSpace(line), "| ")
 		switch {
-		case isRow && !strings.HasPrefix(before, "|"): // the head of a table
+		case isRow && !strings.HasPrefix(before, "|"): // a table header
 		case strings.HasPrefix(row, "---"):
 		case isRow:
 			cells := strings.Split(strings.ReplaceAll(strings.TrimSuffix(row, "|"), `\|`, "\x00"), "|")
@@ -122,7 +122,7 @@ func manual(page, version string) string {
 	return out.String()
 }
 
-// licences collects the texts under which the libraries in the program are given.
+// licences collects the licence texts of the modules that are linked into the binary.
 func (b *build) licences() ([]byte, error) {
 	info, err := buildinfo.ReadFile(b.program("linux-"+architectures()[0], "zeoraid"))
 	if err != nil {
@@ -160,7 +160,7 @@ func (b *build) licences() ([]byte, error) {
 	return all.Bytes(), nil
 }
 
-// compressed is data as gzip has it, without a time.
+// compressed returns data in gzip format, without a timestamp.
 func compressed(data []byte) ([]byte, error) {
 	var out bytes.Buffer
 	w, err := gzip.NewWriterLevel(&out, gzip.BestCompression)

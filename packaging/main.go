@@ -43,23 +43,23 @@ func main() {
 	}
 }
 
-// architectures are those of Linux that are built for, as Go names them, and Debian too.
+// architectures returns the Linux targets. Go and Debian use the same names for them.
 func architectures() []string { return []string{"amd64", "arm64"} }
 
-// build is one run.
+// build is the state of one run.
 type build struct {
 	ctx     context.Context
-	root    string // of a clone of the checkout
-	out     string // for what is released
-	work    string // for what it is made of; removed at the end
+	root    string // a clone of the checkout
+	out     string // directory for the artifacts
+	work    string // directory for intermediate files; removed at the end
 	time    time.Time
 	version release.Version
-	text    []file // what accompanies the program
+	text    []file // documentation and completion scripts
 }
 
 // file is a file of a package.
 type file struct {
-	path string // from the package's root, without a slash at its beginning
+	path string // relative to the root of the package
 	data []byte
 	mode os.FileMode
 }
@@ -111,8 +111,8 @@ func run(ctx context.Context, out string) (err error) {
 	return b.checksums(append(made, name))
 }
 
-// clone makes a clone of the checkout that this is run in. So a release never has what is not
-// committed, and Go finds the version also where the checkout is a worktree.
+// clone clones the current checkout. That keeps uncommitted changes out of a release, and lets Go
+// determine the version even if the checkout is a worktree.
 func (b *build) clone() error {
 	top, err := b.output("", "git", "rev-parse", "--show-toplevel")
 	if err != nil {
@@ -131,7 +131,7 @@ func (b *build) clone() error {
 	return err
 }
 
-// output runs a program in dir and returns what it writes.
+// output runs a program in dir and returns its standard output.
 func (b *build) output(dir, name string, args ...string) (string, error) {
 	cmd := exec.CommandContext(b.ctx, name, args...)
 	cmd.Dir, cmd.Stderr = dir, os.Stderr
@@ -142,12 +142,13 @@ func (b *build) output(dir, name string, args ...string) (string, error) {
 	return string(out), nil
 }
 
-// program is where the program of a platform is, once it is built.
+// program returns the path of a built binary.
 func (b *build) program(platform, name string) string { return filepath.Join(b.work, platform, name) }
 
 func host() string { return runtime.GOOS + "-" + runtime.GOARCH }
 
-// programs builds for all architectures and for this machine. Go writes the version into them.
+// programs builds the binaries for all architectures and for this machine, and reads the version
+// that Go has recorded in them.
 func (b *build) programs() error {
 	platforms := []string{host()}
 	for _, arch := range architectures() {
@@ -175,7 +176,7 @@ func (b *build) programs() error {
 	return nil
 }
 
-// checksums writes them as sha256sum does, which can check them.
+// checksums writes SHA256SUMS in the format of sha256sum.
 func (b *build) checksums(names []string) error {
 	slices.Sort(names)
 	var sums strings.Builder

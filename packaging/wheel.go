@@ -26,15 +26,14 @@ Description-Content-Type: text/markdown
 
 `
 
-// wheelTags are the platforms on which pip installs the program of an architecture. It is static,
-// so any C library will do.
+// wheelTags returns the platform tags for an architecture. The binary is static, so it works with
+// any C library.
 func wheelTags(arch string) []string {
 	machine := map[string]string{"amd64": "x86_64", "arm64": "aarch64"}[arch]
 	return []string{"manylinux_2_17_" + machine, "manylinux2014_" + machine, "musllinux_1_1_" + machine}
 }
 
-// wheel makes the package for pip: the program, which gets into the environment's bin, and the
-// recipe for buildout.
+// wheel builds the package for pip, with the binary as a script and with the buildout recipe.
 func (b *build) wheel(arch string) (string, error) {
 	version := pythonVersion(b.version)
 	info, data := "zeoraid-"+version+".dist-info/", "zeoraid-"+version+".data/"
@@ -81,7 +80,7 @@ func (b *build) wheel(arch string) (string, error) {
 	return name, b.zip(name, files, info+"RECORD")
 }
 
-// zip writes a wheel with the record of its files, which comes last.
+// zip writes a wheel, followed by the file record, which lists its contents.
 func (b *build) zip(name string, files []file, record string) error {
 	files = sorted(files)
 	var list strings.Builder

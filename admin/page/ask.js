@@ -1,18 +1,18 @@
-// The dialog that says what a button does, does it, and tells what came of it.
+// The confirmation dialog: it describes an operation, requests it and shows the result.
 
 const $ = selector => document.querySelector(selector)
 const dialog = $('#ask'), form = dialog.querySelector('form')
 const part = selector => dialog.querySelector(selector)
-const patience = 1500 // for a refusal; what takes longer is shown on the page
-const longest = 10000 // until the server takes an order
-const late = 'late' // why an order was taken back
+const patience = 1500 // how long to wait for a rejection; later results appear on the page
+const longest = 10000 // how long the server may take to accept a request
+const late = 'late' // the abort reason of a request that was not accepted in time
 let button, asking = false, look
-let place // where the button is, or was
+let place // the element that contains, or contained, the button
 let fading
-let question = 0 // counts the times that the dialog was opened
-let counting = null // ends an estimate that is being made
+let question = 0 // incremented each time the dialog opens
+let counting = null // aborts the estimate in progress
 
-// watchButtons has the dialog open for each button that acts; changed is called when one has.
+// watchButtons opens the dialog for each operation button, and calls changed after an operation.
 export function watchButtons(changed) {
 	look = changed
 	document.addEventListener('click', e => {
@@ -28,11 +28,11 @@ export function watchButtons(changed) {
 	dialog.addEventListener('close', () => {
 		asking = false
 		counting?.abort()
-		if (!button.isConnected) place.focus() // what was done took the button away
+		if (!button.isConnected) place.focus() // the operation has removed the button
 	})
 }
 
-// renewQuestion keeps what the dialog says true while it is open: the page may have changed.
+// renewQuestion updates the open dialog after the page has changed.
 export function renewQuestion() {
 	if (!asking) return
 	const now = [...document.querySelectorAll('main button[data-op]')].find(b => b.dataset.key === button.dataset.key)
@@ -67,7 +67,7 @@ function open(b) {
 
 function show(label, yes) {
 	label.hidden = !yes
-	label.querySelector('input').disabled = !yes // what is not asked for is not checked
+	label.querySelector('input').disabled = !yes // exempt hidden fields from validation
 }
 
 function says(b) {
@@ -77,7 +77,7 @@ function says(b) {
 
 function paragraphs(into, texts) {
 	texts = texts.filter(Boolean)
-	if ([...into.children].map(p => p.textContent).join('\n') === texts.join('\n')) return // it may be read aloud
+	if ([...into.children].map(p => p.textContent).join('\n') === texts.join('\n')) return // a screen reader would repeat it
 	into.replaceChildren(...texts.map(text => Object.assign(document.createElement('p'), { textContent: text })))
 }
 
@@ -86,7 +86,7 @@ function tell(tone, ...texts) {
 	paragraphs(part('.answer'), texts)
 }
 
-// The token is kept for this tab only, and where the browser keeps nothing, for this page.
+// The token is stored for this tab only or, without session storage, for this page.
 let token = ''
 try { token = sessionStorage.getItem('zeoraid-token') ?? '' } catch {}
 function keepToken(text) {
@@ -115,8 +115,8 @@ async function act() {
 		answer.then(taken)
 	})
 	const first = await Promise.race([answer, new Promise(done => setTimeout(done, patience))])
-	// Only a verification needs who asked for it. An answer that stays open keeps one of the few
-	// connections that browsers make to a server, and later orders would wait for it.
+	// Only a verification needs its client to stay connected. An open response holds one of the few
+	// connections that a browser allows per server, and would delay later requests.
 	const goesOn = first ? first.goes_on : op !== 'verify'
 	if (goesOn) order.abort()
 	look()
@@ -129,14 +129,14 @@ async function act() {
 		return tell('bad', first.failure.text, first.failure.hint)
 	}
 	if (open) dialog.close()
-	if (goesOn) return // the page shows how far it is, and what comes of it
+	if (goesOn) return // the page shows the progress and the result
 	const end = await answer
 	const text = end.pack && !end.failure ? 'old revisions were removed' : end.text
 	notice(end.failure ? 'bad' : '', [`${name}: ${text}.`, end.failure?.hint ?? end.hint].filter(Boolean).join(' '))
 	look()
 }
 
-// estimate tells what a pack would drop. The server does not pack meanwhile.
+// estimate shows what a pack would remove. The server does not pack in the meantime.
 async function estimate() {
 	if (!form.reportValidity()) return
 	const input = form.elements
@@ -172,9 +172,9 @@ function askToken() {
 	tell('bad', 'Invalid admin token.')
 }
 
-// ask sends an order and returns the last line of the answer; taken is called when the first one is
-// there. An order that is not taken soon is taken back: a browser with too many requests open sends
-// it when one of them has ended, which may be hours later.
+// ask sends a request and returns the last line of the response. It calls taken at the first line.
+// It aborts a request that is not accepted soon: a browser with too many open requests would queue
+// it, and might send it hours later.
 async function ask(path, body, order, taken) {
 	const timer = setTimeout(() => order.abort(late), longest)
 	try {
@@ -214,8 +214,8 @@ async function send(path, body, signal, taken) {
 	return { ...last, status: answer.status }
 }
 
-// notice tells what came of something. Good news go by themselves: they may not be true for long,
-// and the page has them among what happened.
+// notice shows the result of an operation. Success messages fade, because they may soon be outdated
+// and the list of recent events has them too.
 function notice(tone, text) {
 	clearTimeout(fading)
 	if (!tone) fading = setTimeout(() => { $('#told').hidden = true }, 15000)

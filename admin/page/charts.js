@@ -1,4 +1,4 @@
-// Draws the numbers of the last hour.
+// Draws the charts of the last hour.
 
 const height = 88, top = 14, bottom = 16
 const charts = {
@@ -7,7 +7,7 @@ const charts = {
 	latency: all => all.copies.map(c => ({ name: c.name, values: c.latency })),
 	lag: all => all.copies.map(c => ({ name: c.name, values: c.lag })),
 }
-const written = { // how a number is written
+const written = { // formatters by chart
 	commits: number,
 	loads: number,
 	latency: v => v < 1 ? number(v * 1000) + ' µs' : number(v) + ' ms',
@@ -51,7 +51,7 @@ function plot(figure, times, lines) {
 	point(svg, times, x, width, said)
 }
 
-// point shows the numbers of the moment under the pointer.
+// point shows the values at the time under the pointer.
 function point(svg, times, x, width, said) {
 	const at = node('path', { class: 'at' }), label = text(width, 10, '', 'end')
 	svg.append(at, label)
@@ -68,7 +68,7 @@ function point(svg, times, x, width, said) {
 	})
 }
 
-// path leaves a gap where nothing is known.
+// path leaves gaps for unknown values.
 function path(values, x, y) {
 	let d = '', open = false
 	values.forEach((v, j) => {
@@ -80,7 +80,7 @@ function path(values, x, y) {
 
 function area(values, x, y) { return `${path(values, x, y)}L${x(values.length - 1)} ${y(0)}L${x(0)} ${y(0)}Z` }
 
-// legend names the lines, each beside a piece of it.
+// legend labels each line next to a sample of it.
 function legend(lines) {
 	const all = Object.assign(document.createElement('p'), { className: 'legend' })
 	lines.forEach((l, i) => {
@@ -93,14 +93,14 @@ function legend(lines) {
 	return all
 }
 
-// ceiling is the next round number.
+// ceiling rounds v up to a round number.
 function ceiling(v) {
 	if (v <= 0) return 1
 	const unit = 10 ** Math.floor(Math.log10(v))
 	return [1, 2, 5, 10].map(n => n * unit).find(n => n >= v)
 }
 
-// roundTime is ceiling for seconds, in the unit in which they are written.
+// roundTime is ceiling for seconds, in the unit in which they are displayed.
 function roundTime(v) {
 	const unit = v <= 100 ? 1 : v <= 6000 ? 60 : 3600
 	return ceiling(v / unit) * unit

@@ -1,6 +1,6 @@
-// Keeps the page up to date, and asks before it acts. The server makes the whole page, also for
-// who has no script: here the new one is put in the old one's place, node by node, so that what is
-// focused, opened or read aloud stays.
+// Refreshes the page and wires up its buttons. The server renders the whole page, also for browsers
+// without JavaScript. This script merges each new version into the DOM node by node, which preserves
+// the focus, open details and the position of screen readers.
 import { draw } from './charts.js'
 import { watchButtons, renewQuestion } from './ask.js'
 
@@ -12,7 +12,7 @@ document.documentElement.classList.add('script')
 watchButtons(look)
 localize(document)
 look()
-// A hidden page asks for nothing. A laptop that wakes up asks at once.
+// A hidden page sends no requests. A laptop that wakes up refreshes at once.
 document.addEventListener('visibilitychange', look)
 addEventListener('pageshow', e => { if (e.persisted) look() })
 addEventListener('online', look)
@@ -25,7 +25,7 @@ async function look() {
 	try {
 		const answer = await get(location.pathname)
 		const page = new DOMParser().parseFromString(await answer.text(), 'text/html')
-		if (mine !== asked) return // somebody has asked again meanwhile
+		if (mine !== asked) return // a newer request has superseded this one
 		const main = page.querySelector('main[data-build]')
 		if (!main) throw new Error('Another service is responding at this address.')
 		if (main.dataset.build !== $('main').dataset.build && !$('dialog').open) return location.reload()
@@ -73,7 +73,7 @@ function lose(err) {
 
 function clock(t, exact) { return t.toLocaleTimeString([], { timeStyle: exact ? 'medium' : 'short' }) }
 
-// localize writes times as the reader's clock has them: today's without their date.
+// localize shows times in the local time zone, and omits the date for today.
 function localize(root) {
 	const today = new Date().toDateString()
 	for (const e of root.querySelectorAll('time')) {
@@ -84,7 +84,7 @@ function localize(root) {
 	}
 }
 
-// renew makes old the same as now. What is drawn here (data-own) stays.
+// renew updates old to match now, except for elements that this script draws (data-own).
 function renew(old, now) {
 	if (old.nodeType !== Node.ELEMENT_NODE) {
 		if (old.data !== now.data) old.data = now.data
@@ -111,7 +111,7 @@ function renew(old, now) {
 	while (at) at = drop(at)
 }
 
-// match returns the first node from at on that next is a newer state of, if there is one.
+// match returns the first node, starting at at, of which next is a newer version, if any.
 function match(at, next) {
 	for (; at; at = at.nextSibling) {
 		if (at.nodeName === next.nodeName && at.dataset?.key === next.dataset?.key && at.dataset?.chart === next.dataset?.chart) return at

@@ -16,10 +16,10 @@ import (
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
-// defaultTimeout is the default of maximum time without a response from the server.
+// defaultTimeout is the default of the flag -timeout.
 const defaultTimeout = 10 * time.Second
 
-// adminFlags are the flags of the verbs that talk to a running server.
+// adminFlags are the flags of the commands that call the admin API.
 type adminFlags struct {
 	url, mirror string
 	token       string
@@ -35,8 +35,7 @@ func (f *adminFlags) register(set *flag.FlagSet) {
 	set.StringVar(&f.mirror, "mirror", "", "`NAME` of the mirror, if the server has several")
 }
 
-// registerServer registers what tells where the server is, for verbs that are about no
-// mirror.
+// registerServer registers the flags that locate the server, without -mirror.
 func (f *adminFlags) registerServer(set *flag.FlagSet) {
 	f.adminDefaults = adminDefaults{set: set, defaultURL: admin.DefaultURL, service: serviceSocket}
 	set.StringVar(&f.url, "admin", admin.DefaultURL, "`ADDRESS` of the admin API: HOST:PORT, a local PORT, a Unix socket path or a URL.\n"+
@@ -56,7 +55,8 @@ func (f *adminFlags) client() admin.Client {
 	return admin.Client{URL: address, Patience: f.timeout, Token: f.token}
 }
 
-// repeatFlags returns the flags with which another verb reaches m, one of some mirrors of the server.
+// repeatFlags returns the flags with which a suggested command reaches m. mirrors is the number of
+// mirrors on the server.
 func (f *adminFlags) repeatFlags(m admin.Mirror, mirrors int) string {
 	flags := ""
 	add := func(name, value string) { flags += " -" + name + " " + plaintext.Typed(value) }
@@ -72,7 +72,7 @@ func (f *adminFlags) repeatFlags(m admin.Mirror, mirrors int) string {
 	return flags
 }
 
-// selectMirror returns the mirror that a verb is about.
+// selectMirror returns the mirror that -mirror names, or the only one.
 func (f *adminFlags) selectMirror(st *admin.Status) (*admin.Mirror, error) {
 	var names []string
 	for i := range st.Mirrors {
@@ -92,7 +92,7 @@ func (f *adminFlags) selectMirror(st *admin.Status) (*admin.Mirror, error) {
 	return nil, fmt.Errorf("the server has no mirror %q; available mirrors: %s", f.mirror, strings.Join(nearest.First(f.mirror, names), ", "))
 }
 
-// reportUnknown tells that nothing can be told, and returns the exit status for that.
+// reportUnknown prints an error that leaves the result unknown, and returns the exit status.
 func (e env) reportUnknown(f *adminFlags, command string, err error) int {
 	hint := ""
 	if u, ok := errors.AsType[*admin.UnreachableError](err); ok {
@@ -113,30 +113,30 @@ func (e env) reportUnknown(f *adminFlags, command string, err error) int {
 	return exitUnknown
 }
 
-// jsonFailure is the line of JSON where there is no other.
+// jsonFailure is the JSON output of a command that got no result from the server.
 type jsonFailure struct {
 	Failure admin.Failure `json:"failure"`
 }
 
-// A machine may have several sites, each with a server of its own, and one may be down. So a verb asks
-// the server that somebody has named and no other, and where nobody has named one it takes the
-// service's for that of the default address only if people see whom it asks.
+// A machine may run several servers, one of which may be down. A command therefore calls only the
+// address that the user gave. Without an address, it falls back from the default address to the
+// Debian service's socket only on a terminal, where the user sees which server responded.
 
-// adminEnvVar is the variable with the control's address for whoever names none. It is adminDisabled where
-// only -admin will do, as for a site whose configuration names no control.
+// adminEnvVar is the environment variable that overrides the default admin address. A site without
+// an admin address sets it to adminDisabled, which makes -admin mandatory.
 const adminEnvVar = "ZEORAID_ADMIN"
 
-// serviceSocket is where the service of the Debian package has its control.
+// serviceSocket is the admin address of the Debian package's service.
 const serviceSocket = "/run/zeoraid/control"
 
-// adminDefaults are for who names no control.
+// adminDefaults determine the admin address if the user gives none.
 type adminDefaults struct {
-	set        *flag.FlagSet // tells whether -admin is given; nil: it is if it is not empty
-	defaultURL string        // the address that is asked
-	service    string        // the socket of a service
+	set        *flag.FlagSet // shows whether -admin was given; if nil, a non-empty url counts as given
+	defaultURL string
+	service    string // the socket of the system service
 }
 
-// adminGiven tells whether the control is named on the command line.
+// adminGiven reports whether the admin address was given on the command line.
 func (f *adminFlags) adminGiven() bool {
 	given := f.set == nil
 	if f.set != nil {
@@ -145,7 +145,7 @@ func (f *adminFlags) adminGiven() bool {
 	return given && f.url != ""
 }
 
-// address returns where the control is, and whether somebody has said so.
+// address returns the admin address, and whether the user has chosen it.
 func (f *adminFlags) address() (address string, named bool) {
 	if f.adminGiven() {
 		return f.url, true
@@ -156,7 +156,7 @@ func (f *adminFlags) address() (address string, named bool) {
 	return f.defaultURL, false
 }
 
-// checkEnabled is the error of who asks a site that names no control, else nil.
+// checkEnabled returns an error if the site has no admin address.
 func (f *adminFlags) checkEnabled() error {
 	if address, _ := f.address(); address == adminDisabled {
 		return errors.New("no admin address is configured for this site")
@@ -164,8 +164,8 @@ func (f *adminFlags) checkEnabled() error {
 	return nil
 }
 
-// shouldTryService tells whether the service may be meant: err says that nobody listens at the default
-// address, nobody has named another one, and there is a service.
+// shouldTryService reports whether the user may have meant the system service: the default address
+// refused the connection, no other address was given, and the service's socket exists.
 func (f *adminFlags) shouldTryService(err error) bool {
 	if _, named := f.address(); named || !errors.Is(err, syscall.ECONNREFUSED) {
 		return false
@@ -174,8 +174,8 @@ func (f *adminFlags) shouldTryService(err error) bool {
 	return err == nil && info.Mode().Type() == os.ModeSocket
 }
 
-// fetchStatus asks for the status. Monitoring must not hear that all is well of another server than the one that
-// is down, so only people are told of the service instead.
+// fetchStatus fetches the server's status. It falls back to the system service only on a terminal:
+// monitoring must never get a healthy status from a server other than the one that is down.
 func (e env) fetchStatus(ctx context.Context, f *adminFlags) (*admin.Status, error) {
 	if err := f.checkEnabled(); err != nil {
 		return nil, err
@@ -185,6 +185,6 @@ func (e env) fetchStatus(ctx context.Context, f *adminFlags) (*admin.Status, err
 		return st, err
 	}
 	printLine(e.stderr, "no server at %s; showing the service at %s:", f.defaultURL, f.service)
-	f.url, f.set = f.service, nil // also for the commands that are shown
+	f.url, f.set = f.service, nil // suggested commands use it too
 	return f.client().Status(ctx)
 }

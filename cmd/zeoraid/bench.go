@@ -16,7 +16,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/loadgen"
 )
 
-// benchFlags are the flags of the verb.
 type benchFlags struct {
 	storage        *string
 	objects, bytes *int
@@ -45,7 +44,7 @@ func newBenchFlags(set *flag.FlagSet) benchFlags {
 	}
 }
 
-// Kinds of work.
+// Kinds of workloads.
 const (
 	benchLoad   = "load"
 	benchCommit = "commit"
@@ -53,13 +52,13 @@ const (
 )
 
 const (
-	// loadsPerCommit is how often a site loads for each commit, roughly.
+	// loadsPerCommit approximates the ratio of a typical site.
 	loadsPerCommit = 20
-	// maxClients is more than any server takes, and few enough for a machine to be them.
+	// maxClients exceeds what any server accepts, and one machine can still simulate that many.
 	maxClients = 10000
 )
 
-// workloads returns what is to be measured, or what is wrong with the flags.
+// workloads validates the flags and returns the workloads to measure.
 func (f benchFlags) workloads() ([]loadgen.Work, error) {
 	if *f.objects < 1 || *f.bytes < 1 || *f.time <= 0 || *f.rounds < 1 {
 		return nil, errors.New("-objects, -bytes, -time and -rounds must be positive")
@@ -104,7 +103,7 @@ func (f benchFlags) workloads() ([]loadgen.Work, error) {
 	return works, nil
 }
 
-// defaultWorkloads is what is measured unless -clients says otherwise.
+// defaultWorkloads returns the workloads for a run without -clients.
 func defaultWorkloads(bytes int, d time.Duration) []loadgen.Work {
 	works := []loadgen.Work{
 		{Connections: 1, InFlight: 1},
@@ -179,7 +178,7 @@ type benchTarget struct {
 	objects *loadgen.Objects
 }
 
-// benchAll does all the work and prints each row when it is known.
+// benchAll runs the workloads, and prints each row as soon as it is measured.
 func (e env) benchAll(ctx context.Context, flags benchFlags, targets []benchTarget, works []loadgen.Work) (err error) {
 	for _, t := range targets {
 		idle, connected, failed := loadgen.Listen(ctx, t.Target, *flags.idle)
@@ -188,12 +187,12 @@ func (e env) benchAll(ctx context.Context, flags benchFlags, targets []benchTarg
 		}
 		defer func() {
 			if failed := idle.Close(); failed != nil {
-				err = failed // it has ended the work, too
+				err = failed // this is what has cancelled the workload
 			}
 		}()
 		ctx = connected
 	}
-	show := e.benchLine // as it was before there were more columns
+	show := e.benchLine // the released format
 	switch {
 	case *flags.json:
 		show = func(row benchRow) { e.printJSON(row) }
@@ -211,8 +210,8 @@ func (e env) benchAll(ctx context.Context, flags benchFlags, targets []benchTarg
 	return nil
 }
 
-// benchOne does one kind of work on all targets, by turns so that what else the machine
-// does meanwhile concerns all of them, and keeps each one's middle round.
+// benchOne runs one workload and keeps each target's median round. It alternates between the
+// targets, so that background load on the machine affects them equally.
 func benchOne(ctx context.Context, targets []benchTarget, work loadgen.Work, rounds int) (benchRow, error) {
 	results := make([][]loadgen.Result, len(targets))
 	for range rounds {
@@ -232,7 +231,7 @@ func benchOne(ctx context.Context, targets []benchTarget, work loadgen.Work, rou
 	return newBenchRow(work, middle), nil
 }
 
-// benchRow is a line of the table: one kind of work and what came of it.
+// benchRow is the result of one workload.
 type benchRow struct {
 	Work        string  `json:"work"`
 	Connections int     `json:"connections"`
@@ -243,10 +242,10 @@ type benchRow struct {
 	PerSecond   float64 `json:"per_second"`
 	P50Micros   float64 `json:"p50_us"`
 	P99Micros   float64 `json:"p99_us"`
-	// Processor time for each operation: of the server, and of this program.
+	// CPU time per operation, of the server and of this process.
 	CPUMicros    float64 `json:"cpu_us,omitempty"`
 	OwnCPUMicros float64 `json:"own_cpu_us,omitempty"`
-	// Of the server to compare with, in the same run.
+	// Results of the peer server in the same run.
 	PeerPerSecond float64 `json:"peer_per_second,omitempty"`
 	PeerP50Micros float64 `json:"peer_p50_us,omitempty"`
 	PeerP99Micros float64 `json:"peer_p99_us,omitempty"`
@@ -254,7 +253,7 @@ type benchRow struct {
 	Ratio         float64 `json:"ratio,omitempty"`
 }
 
-// newBenchRow makes a row of what the server, and perhaps a peer, have done.
+// newBenchRow converts the results of the server and, if present, of its peer.
 func newBenchRow(work loadgen.Work, results []loadgen.Result) benchRow {
 	micros := func(d time.Duration) float64 { return float64(d.Nanoseconds()) / 1000 }
 	each := func(r loadgen.Result, d time.Duration) float64 { return micros(d) / float64(r.Operations) }
@@ -278,7 +277,7 @@ func newBenchRow(work loadgen.Work, results []loadgen.Result) benchRow {
 	return row
 }
 
-// benchLine prints a row in a line of its own.
+// benchLine prints a row in the format without a table header.
 func (e env) benchLine(row benchRow) {
 	what := fmt.Sprintf("%s, %s, %d in flight", row.Work, plural(int64(row.Connections), "connection", "connections"), row.InFlight)
 	if row.Objects > 0 {
@@ -291,7 +290,7 @@ func (e env) benchLine(row benchRow) {
 	fmt.Fprintln(e.stdout)
 }
 
-// benchTable prints the head of a table and returns what prints its rows.
+// benchTable prints the table header and returns a function that prints a row.
 func (e env) benchTable(peer bool) func(benchRow) {
 	const columns = "%-12s %7s %9s %7s %7s %7s"
 	line := func(cells, peers []any, ratio string) {
@@ -313,7 +312,8 @@ func (e env) benchTable(peer bool) func(benchRow) {
 	}
 }
 
-// formatMicros is a time for people, in three digits or so; nothing if it is not known.
+// formatMicros formats a duration with about three digits. It returns "" for 0, which means
+// unknown.
 func formatMicros(micros float64) string {
 	switch {
 	case micros == 0:

@@ -14,11 +14,10 @@ import (
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
-// candidatesCommand is what the shells' scripts ask with instead of a shell's name.
+// candidatesCommand is the hidden argument of "zeoraid completion" that the shell scripts use.
 const candidatesCommand = "candidates"
 
-// completionTimeout is how long the server may take to tell its names: somebody waits at a
-// prompt.
+// completionTimeout bounds the request for names, because a user is waiting at the prompt.
 const completionTimeout = time.Second
 
 func (e env) completion(ctx context.Context, args []string) int {
@@ -54,8 +53,7 @@ func (e env) completion(ctx context.Context, args []string) int {
 	return exitClean
 }
 
-// candidates writes what fits at the end of a command line. words are those after the command's
-// name, the last one is to be completed.
+// candidates prints the completions of the last of words, which are the arguments typed so far.
 func (e env) candidates(ctx context.Context, words []string) {
 	if len(words) == 0 {
 		words = []string{""}
@@ -70,16 +68,16 @@ func (e env) candidates(ctx context.Context, words []string) {
 	}
 }
 
-// completer finds what may follow on a command line.
+// completer collects the completions for a command line.
 type completer struct {
 	ctx    context.Context
-	word   string // as far as it is typed
+	word   string // the prefix to complete
 	values map[string]string
-	found  [][2]string // with what it is
-	files  bool        // files fit too
+	found  [][2]string // candidates with their descriptions
+	files  bool        // file names are candidates too
 }
 
-// add offers a word if it begins as what is typed. Words that a line cannot show are left out.
+// add offers word if it has the typed prefix and is printable on one line.
 func (c *completer) add(word, about string) {
 	if strings.HasPrefix(word, c.word) && plaintext.Line(word) == word && !strings.ContainsAny(word, "\t\n") {
 		about, _, _ = strings.Cut(about, "\n")
@@ -87,7 +85,7 @@ func (c *completer) add(word, about string) {
 	}
 }
 
-// line goes through the words before the one that is completed.
+// line parses the words before the cursor and collects the candidates.
 func (c *completer) line(words []string) {
 	if len(words) > 0 && words[0] == "help" {
 		words = words[1:]
@@ -155,7 +153,7 @@ func (c *completer) value(f *flag.Flag) {
 	}
 }
 
-// argument completes the argument after n others; names are those in the usage.
+// argument completes positional argument n. names lists the arguments as in the usage line.
 func (c *completer) argument(names string, n int) {
 	all := strings.Fields(names)
 	if len(all) == 0 {
@@ -199,12 +197,12 @@ func (c *completer) hosts() []admin.ClusterHost {
 	return nil
 }
 
-// status asks the server that the line names. If it does not answer there are no names: a prompt is
-// no place for errors.
+// status fetches the status from the server that the command line names. Errors yield an empty
+// status, so that they do not disturb the prompt.
 func (c *completer) status() admin.Status {
 	f := adminFlags{url: c.values["admin"], timeout: completionTimeout}
 	if path := c.values["token-file"]; path != "" {
-		f.token, _ = config.ReadToken(path) // without it the server refuses
+		f.token, _ = config.ReadToken(path) // the server rejects the request if it needs the token
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, completionTimeout)
 	defer cancel()
@@ -215,13 +213,12 @@ func (c *completer) status() admin.Status {
 	return *st
 }
 
-// The shells' own parts of the completion. Each hands the words of the line to `zeoraid
-// completion candidates`, the last one being the word under the cursor, which may be empty. It
-// gets the candidates, one a line, with a tab and an explanation; a line that begins with a tab
-// says that files fit too.
+// Each shell script passes the words of the command line to "zeoraid completion candidates". The
+// last word is the one under the cursor, and may be empty. The output has one line per candidate,
+// with a tab before its description. A line that starts with a tab requests file name completion.
 
-// A shell splits words at ":" and "=" too, and replaces the last part only; what it inserts is
-// read as code, so it is quoted.
+// Bash also splits words at ":" and "=", and replaces only the last part. It interprets what it
+// inserts, so candidates are quoted.
 const bashCompletion = `# bash completion for zeoraid
 _zeoraid() {
 	local line word before words

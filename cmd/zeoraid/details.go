@@ -14,7 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
-// historyShown is how many of a backend's latest changes details shows.
+// historyShown is the number of recent state changes that details prints for each backend.
 const historyShown = 8
 
 func (e env) details(ctx context.Context, args []string) int {
@@ -25,31 +25,31 @@ func (e env) details(ctx context.Context, args []string) int {
 		for _, m := range st.Mirrors {
 			d.mirror(m)
 		}
-		members := 0
+		backends := 0
 		for _, m := range st.Mirrors {
-			members += len(m.Backends)
+			backends += len(m.Backends)
 		}
-		d.cluster(st.Cluster, members)
+		d.cluster(st.Cluster, backends)
 		for _, s := range st.Servers {
 			d.served(s)
 		}
-		d.w.Flush() // an output that cannot be written is nobody's to tell
+		d.w.Flush() // a write error cannot be reported
 	})
 }
 
-// details writes facts in two columns.
+// details prints names and values in two columns.
 type details struct {
 	w   *tabwriter.Writer
-	now time.Time // of the server
+	now time.Time // the server's time
 }
 
-// heading begins a paragraph.
+// heading starts a paragraph.
 func (d details) heading(format string, args ...any) {
 	d.w.Flush() // columns are aligned by paragraph
 	printLine(d.w, format, args...)
 }
 
-// field writes a line, or nothing if there is no value.
+// field prints a line, unless its value is empty.
 func (d details) field(name, format string, args ...any) {
 	if value := plaintext.Line(fmt.Sprintf(format, args...)); value != "" {
 		fmt.Fprintf(d.w, "  %s\t%s\n", name, value)
@@ -89,13 +89,13 @@ func (d details) mirror(m admin.Mirror) {
 	}
 }
 
-// scrub tells of the verification in the background.
+// scrub prints the state of the background verification.
 func (d details) scrub(s *admin.Scrub) {
 	if s == nil {
 		return
 	}
 	switch r := s.Running; {
-	case r == nil && s.Next.IsZero(): // it was the only one
+	case r == nil && s.Next.IsZero(): // no further run is scheduled
 	case r == nil:
 		d.field("verification", "next run at %s", formatTime(s.Next))
 	case s.Waits != "":
@@ -201,8 +201,8 @@ func (d details) lock(s admin.Served) string {
 	return text
 }
 
-// cluster tells all about the hosts.
-func (d details) cluster(c *admin.Cluster, members int) {
+// cluster prints the leader and the state of each host.
+func (d details) cluster(c *admin.Cluster, backends int) {
 	if c == nil {
 		return
 	}
@@ -213,7 +213,7 @@ func (d details) cluster(c *admin.Cluster, members int) {
 	for _, h := range c.Hosts {
 		text := h.State
 		if h.State != "not there" {
-			text += fmt.Sprintf(", reaches %d of %s, ZEO address %s", len(h.Reaches), plural(int64(members), "backend", "backends"), h.ZEO)
+			text += fmt.Sprintf(", reaches %d of %s, ZEO address %s", len(h.Reaches), plural(int64(backends), "backend", "backends"), h.ZEO)
 			if !h.Since.IsZero() {
 				text += ", running since " + formatTime(h.Since)
 			}

@@ -15,7 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/nearest"
 )
 
-// parseFlags is set.Parse with errors that say what to type.
+// parseFlags is set.Parse with error messages that suggest a correction.
 func parseFlags(set *flag.FlagSet, args []string) error {
 	out, usage := set.Output(), set.Usage
 	values := make(map[*flag.Flag]flag.Value)
@@ -42,8 +42,8 @@ func parseFlags(set *flag.FlagSet, args []string) error {
 	return err
 }
 
-// usageError says what is wrong with the arguments. Of the usage it shows the first line only: the
-// rest would have the reason scroll away.
+// usageError prints an error in the arguments. It adds only the first line of the usage, so that
+// the error does not scroll away.
 func usageError(set *flag.FlagSet, format string, args ...any) {
 	printLine(set.Output(), "%s: %s", set.Name(), fmt.Sprintf(format, args...))
 	if line := usageLine(set); line != "" {
@@ -62,7 +62,7 @@ func usageLine(set *flag.FlagSet) string {
 	return strings.TrimSpace(line)
 }
 
-// checkArgCount tells whether there are least to most arguments, and says what is wrong if not.
+// checkArgCount reports whether there are least to most arguments, and prints a usage error if not.
 func checkArgCount(set *flag.FlagSet, args []string, least, most int) bool {
 	switch {
 	case len(args) < least:
@@ -88,8 +88,8 @@ func suggest(word string, known []string) (string, bool) {
 	return first[0], true
 }
 
-// suggestFlag names the flag that is nearest to the one at which set stopped, if there is none
-// of its name.
+// suggestFlag returns a "did you mean" clause if parsing has stopped at an unknown flag that
+// resembles a known one.
 func suggestFlag(set *flag.FlagSet, args []string) string {
 	i := len(args) - set.NArg() - 1
 	if i < 0 {
@@ -107,10 +107,10 @@ func suggestFlag(set *flag.FlagSet, args []string) string {
 	return ""
 }
 
-// explainedValue is a flag's value whose errors say what it takes.
+// explainedValue wraps a flag value so that its errors describe the expected syntax.
 type explainedValue struct{ flag.Value }
 
-// IsBoolFlag tells package flag that no value has to follow.
+// IsBoolFlag forwards the optional method of [flag.Value].
 func (v explainedValue) IsBoolFlag() bool { return isBoolFlag(v.Value) }
 
 func isBoolFlag(v flag.Value) bool {
@@ -135,7 +135,7 @@ func (v explainedValue) Set(s string) error {
 	return err
 }
 
-// newFlagSet returns an empty set of flags for a verb. Its usage ends with about.
+// newFlagSet returns an empty flag set for a command. args and about make up its usage text.
 func (e env) newFlagSet(command, args, about string) *flag.FlagSet {
 	set := flag.NewFlagSet(command, flag.ContinueOnError)
 	set.SetOutput(e.stderr)
@@ -149,14 +149,14 @@ func (e env) newFlagSet(command, args, about string) *flag.FlagSet {
 	return set
 }
 
-// parse parses args, of which least to most must be left after the flags. If it
-// returns false the verb ends with the status.
+// parse parses args, of which least to most must remain after the flags. If ok is false, the
+// command must exit with status.
 func (e env) parse(set *flag.FlagSet, args []string, least, most int) (status int, ok bool) {
 	if e.helpOnly != nil {
 		return exitClean, false
 	}
 	if slices.ContainsFunc(args, func(a string) bool { return a == "-h" || a == "-help" || a == "--help" }) {
-		set.SetOutput(e.stdout) // it was asked for
+		set.SetOutput(e.stdout) // requested help is not an error
 	}
 	err := parseFlags(set, args)
 	switch {
@@ -170,8 +170,7 @@ func (e env) parse(set *flag.FlagSet, args []string, least, most int) (status in
 	return 0, true
 }
 
-// parseMixed is parse for verbs whose flags may stand before and after the other
-// arguments, which it returns.
+// parseMixed is like parse, but also accepts flags after positional arguments, which it returns.
 func (e env) parseMixed(set *flag.FlagSet, args []string, least, most int) (rest []string, status int, ok bool) {
 	for {
 		if status, ok := e.parse(set, args, 0, len(args)); !ok {

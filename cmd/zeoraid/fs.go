@@ -14,7 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 )
 
-// fs is the verb for FileStorages.
+// fs dispatches the commands for FileStorage files.
 func (e env) fs(ctx context.Context, args []string) int {
 	return e.dispatch(ctx, "zeoraid fs", args, []subcommand{
 		{"check", "check FileStorage files for corruption", e.fsCheck},
@@ -24,7 +24,7 @@ func (e env) fs(ctx context.Context, args []string) int {
 	})
 }
 
-// fsFlags are the flags that the verbs have in common.
+// fsFlags are the flags that the fs commands share.
 type fsFlags struct {
 	json, quiet, opaque bool
 }
@@ -35,7 +35,7 @@ func (f *fsFlags) register(set *flag.FlagSet) {
 	set.BoolVar(&f.opaque, "opaque", false, "record data are not pickles: do not parse them")
 }
 
-// jsonFinding is a line of JSON: a filestorage.Finding, with the file's name.
+// jsonFinding is the JSON form of a [filestorage.Finding], with the file name.
 type jsonFinding struct {
 	Type    string `json:"type"`
 	File    string `json:"file"`
@@ -48,7 +48,7 @@ type jsonFinding struct {
 	Text    string `json:"text"`
 }
 
-// jsonSummary is the last line for a file in JSON.
+// jsonSummary is the last JSON line for a file.
 type jsonSummary struct {
 	Type         string `json:"type"`
 	File         string `json:"file"`
@@ -64,7 +64,7 @@ type jsonSummary struct {
 	Hint         string `json:"hint,omitempty"`
 }
 
-// results writes what is found in one file. A bufio.Writer keeps its error for Flush.
+// results prints the findings for one file. Write errors are reported by finish.
 type results struct {
 	env
 	out  *bufio.Writer
@@ -76,7 +76,6 @@ func (e env) newResults(file string, json bool) *results {
 	return &results{env: e, out: bufio.NewWriter(e.stdout), file: file, json: json}
 }
 
-// printFinding writes a finding.
 func (r *results) printFinding(f filestorage.Finding) {
 	l := jsonFinding{Type: "finding", File: r.file, Kind: f.Kind, Offset: f.Offset, Length: f.Length, Warning: f.Warning, Text: f.Text}
 	if f.TID != 0 {
@@ -108,10 +107,10 @@ func (r *results) printFinding(f filestorage.Finding) {
 	printLine(r.out, "%s: %s", text, f.Text)
 }
 
-func (r *results) printJSON(v any) { writeJSON(r.out, v) } // Flush tells
+func (r *results) printJSON(v any) { writeJSON(r.out, v) }
 
-// finish writes the last line for the file, and what went wrong, and returns the exit
-// status. verdict is what the text says of a report.
+// finish prints the summary for the file and any error, and returns the exit status. verdict
+// formats the summary, and may be nil.
 func (r *results) finish(report *filestorage.Report, err error, verdict func(*filestorage.Report) string) int {
 	if report == nil {
 		report = &filestorage.Report{}
@@ -136,7 +135,7 @@ func (r *results) finish(report *filestorage.Report, err error, verdict func(*fi
 		r.printHint(hintFor(err))
 	}
 	switch {
-	case report.Findings > 0: // whatever else may be
+	case report.Findings > 0: // findings take precedence over an error
 		return exitFindings
 	case err != nil:
 		return exitUnknown
@@ -162,8 +161,8 @@ func (e env) inspectFiles(ctx context.Context, paths []string, json bool, inspec
 	return status
 }
 
-// worseStatus returns the status for two files: that something is wrong outweighs that one
-// could not be looked at.
+// worseStatus combines the exit statuses for two files. Findings take precedence over an unreadable
+// file.
 func worseStatus(a, b int) int {
 	if a == exitFindings || b == exitFindings {
 		return exitFindings
@@ -176,13 +175,13 @@ type hintedError struct{ text, hint string }
 
 func (e *hintedError) Error() string { return e.text }
 
-// checkRegular says why there is no file to look into at path, nil if there is one: to open a
-// pipe would take as long as nobody writes to it.
+// checkRegular rejects a path that is not a regular file. Opening a named pipe would block until it
+// has a writer.
 func checkRegular(path string) error {
 	info, err := os.Stat(path)
 	switch {
 	case err != nil:
-		return nil // who opens it tells
+		return nil // opening the file reports the error
 	case info.IsDir():
 		return &hintedError{"is a directory", "specify the data file, usually " + filepath.Join(path, "Data.fs")}
 	case !info.Mode().IsRegular():
@@ -206,13 +205,13 @@ func checkCopyPaths(source, path string) error {
 	return &hintedError{path + " already exists", "existing files are never overwritten: specify a new path"}
 }
 
-// hintFor returns what an operator can do about err, "" if that is not known.
+// hintFor returns advice for the operator about err, or "" if there is none.
 func hintFor(err error) string {
 	_, locked := errors.AsType[*filestorage.LockedError](err)
-	typed, hinted := errors.AsType[*hintedError](err)
+	hinted, ok := errors.AsType[*hintedError](err)
 	switch {
-	case hinted:
-		return typed.hint
+	case ok:
+		return hinted.hint
 	case locked:
 		return "stop the process that has the file open, and try again"
 	case errors.Is(err, fs.ErrNotExist):
@@ -225,7 +224,6 @@ func hintFor(err error) string {
 	return ""
 }
 
-// describeContents says how much is in a file.
 func describeContents(r *filestorage.Report) string {
 	return fmt.Sprintf("%s, %s", plural(r.Transactions, "transaction", "transactions"), plural(r.Records, "record", "records"))
 }
@@ -243,7 +241,7 @@ func (e env) fsCheck(ctx context.Context, args []string) int {
 	if status, ok := e.parse(set, args, 1, math.MaxInt); !ok {
 		return status
 	}
-	if *blobs != "" && set.NArg() > 1 { // the blobs of one would belong to nothing in the others
+	if *blobs != "" && set.NArg() > 1 { // the blobs of one file would be orphans in the others
 		usageError(set, "-blob-dir applies to a single FILE; check the files one by one")
 		return exitUnknown
 	}

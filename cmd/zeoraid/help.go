@@ -12,26 +12,25 @@ import (
 	"github.com/zeoraid/raidstorage/internal/release"
 )
 
-// helpSpec is what the help of a command says: the verbs that it has, or its flags and the other
-// arguments. Completion and the manual page are made from it, so that each text is there once.
+// helpSpec is the help of a command: either its subcommands, or its flags and arguments. Completion
+// and the manual page are generated from it, so that each text exists once.
 type helpSpec struct {
 	commands []subcommand
 
-	set   *flag.FlagSet // nil if it has verbs
+	set   *flag.FlagSet // nil if the command has subcommands
 	args  string        // such as "NAME" or "FILE..."
 	about string
 }
 
-// helpOf returns the shape of the command that the words are. What follows the verbs that there
-// are is not looked at.
+// helpOf returns the help of the command that words name. It ignores any further words.
 func helpOf(words ...string) helpSpec {
 	var s helpSpec
 	e := env{stdout: io.Discard, stderr: io.Discard, now: time.Now, helpOnly: &s}
-	e.execute(context.Background(), words) // it ends before it does anything
+	e.execute(context.Background(), words) // with helpOnly set, commands return before they act
 	return s
 }
 
-// manAbout is what all verbs have in common.
+// manAbout describes what all commands have in common.
 const manAbout = "Results go to standard output, as text or, with -json, as one JSON object per line. Progress and errors go to\n" +
 	"standard error. Flags take one dash or two, and a value follows a space or \"=\"."
 
@@ -47,7 +46,7 @@ func (e env) man(_ context.Context, args []string) int {
 	return exitClean
 }
 
-// manPage makes the page in the language of man(7).
+// manPage returns the manual page in man(7) format.
 func manPage(version string) []byte {
 	p := &manWriter{}
 	p.request("TH", "ZEORAID", "1", "", "zeoraid "+version, "User Commands")
@@ -65,7 +64,7 @@ func manPage(version string) []byte {
 	return p.Bytes()
 }
 
-// manWriter is text in the language of man(7).
+// manWriter builds a document in man(7) format.
 type manWriter struct{ bytes.Buffer }
 
 // request writes a request with its arguments.
@@ -77,7 +76,7 @@ func (p *manWriter) request(name string, args ...string) {
 	p.WriteString("\n")
 }
 
-// text writes text, whose indented lines stay as they are.
+// text writes a paragraph. Indented lines are not reflowed.
 func (p *manWriter) text(s string) {
 	literal := false
 	for line := range strings.Lines(strings.TrimSpace(s)) {
@@ -92,7 +91,7 @@ func (p *manWriter) text(s string) {
 		if line == "" {
 			continue
 		}
-		p.WriteString(`\&` + escapeMan(line) + "\n") // a line that begins with a dot is no request
+		p.WriteString(`\&` + escapeMan(line) + "\n") // \& keeps a leading dot from starting a request
 	}
 	if literal {
 		p.WriteString(".fi\n")
@@ -103,7 +102,7 @@ func escapeMan(s string) string {
 	return strings.NewReplacer(`\`, `\e`, "-", `\-`).Replace(s)
 }
 
-// commands writes the help of verbs and of those below them.
+// commands writes the help of commands and, recursively, of their subcommands.
 func (p *manWriter) commands(commands []subcommand, before ...string) {
 	for _, v := range commands {
 		if v.isAlias() {

@@ -56,7 +56,7 @@ const (
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	context.AfterFunc(ctx, stop) // a second signal ends it at once
+	context.AfterFunc(ctx, stop) // a second signal kills the process
 	status := run(ctx, os.Args[1:], os.Stdout, os.Stderr)
 	stop()
 	os.Exit(status)
@@ -71,7 +71,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	return e.execute(ctx, args)
 }
 
-// execute is the command itself.
+// execute runs the top-level command.
 func (e env) execute(ctx context.Context, args []string) int {
 	if len(args) > 0 && (args[0] == "--version" || args[0] == "-version") {
 		args = append([]string{"version"}, args[1:]...)
@@ -102,16 +102,16 @@ func (e env) execute(ctx context.Context, args []string) int {
 	})
 }
 
-// env is what a verb has of the world.
+// env is the environment of a command, which tests can replace.
 type env struct {
 	stdout, stderr io.Writer
-	terminal       bool      // stderr is one
+	terminal       bool      // stderr is a terminal
 	stdin          io.Reader // where confirmations are typed; nil unless the command is interactive
 	now            func() time.Time
-	helpOnly       *helpSpec // to be filled in instead of doing anything, if not nil
+	helpOnly       *helpSpec // if not nil, a command only stores its help here
 }
 
-// subcommand is a word of the command line.
+// subcommand is an entry in a command table.
 type subcommand struct {
 	name, summary string
 	run           func(ctx context.Context, args []string) int
@@ -123,7 +123,7 @@ const aliasOf = "alias of "
 // isAlias reports whether v is such a name. Completion and the manual page do not list aliases.
 func (v subcommand) isAlias() bool { return strings.HasPrefix(v.summary, aliasOf) }
 
-// dispatch runs the verb that args begin with.
+// dispatch runs the subcommand that args[0] names, or prints help.
 func (e env) dispatch(ctx context.Context, command string, args []string, commands []subcommand) int {
 	if len(args) > 0 {
 		if i := slices.IndexFunc(commands, func(v subcommand) bool { return v.name == args[0] }); i >= 0 {
@@ -143,11 +143,11 @@ func (e env) dispatch(ctx context.Context, command string, args []string, comman
 		for _, v := range commands {
 			names = append(names, v.name)
 		}
-		meant := ""
+		suggestion := ""
 		if name, ok := suggest(args[0], names); ok {
-			meant = "; did you mean " + name + "?"
+			suggestion = "; did you mean " + name + "?"
 		}
-		printLine(e.stderr, "%s: unknown command %q%s", command, args[0], meant)
+		printLine(e.stderr, "%s: unknown command %q%s", command, args[0], suggestion)
 		if args[0] == "backup" || args[0] == "restore" {
 			e.printHint("use ZODB's repozo to make and restore backups, as with runzeo; see \"Back up and restore\" in docs/moving.md")
 		}

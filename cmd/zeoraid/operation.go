@@ -9,8 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 )
 
-// operate has the server do something and shows how far it is. It returns the exit
-// status.
+// operate runs an operation on the server, shows its progress and returns the exit status.
 func (e env) operate(ctx context.Context, f *adminFlags, op admin.Op, q admin.Request) int {
 	client := f.client()
 	st, err := client.Status(ctx)
@@ -47,11 +46,11 @@ func (e env) operate(ctx context.Context, f *adminFlags, op admin.Op, q admin.Re
 	}
 	switch {
 	case end.Failure == nil && end.Report != nil && end.Report.Alone():
-		return exitUnknown // whether it is whole cannot be told
+		return exitUnknown // a single backend cannot be verified
 	case end.Failure == nil:
 		return exitClean
 	case end.Failure.Kind == admin.KindInvalid:
-		return exitUnknown // wrong usage, though only the server could tell
+		return exitUnknown // a usage error that only the server could detect
 	}
 	return exitFindings
 }
@@ -67,7 +66,7 @@ func (e env) operateOnBackend(ctx context.Context, f *adminFlags, args []string,
 	return e.operate(ctx, f, op, *q)
 }
 
-// printResult writes what came of an operation.
+// printResult prints the last message of an operation.
 func (e env) printResult(op admin.Op, end *admin.Message) {
 	if r := end.Report; r != nil {
 		for _, finding := range r.Listed {
@@ -143,7 +142,7 @@ func (e env) demote(ctx context.Context, args []string) int {
 	return e.operateOnBackend(ctx, &f, args, admin.OpDemote, new(admin.Request))
 }
 
-// findingText is a finding's text with the time of its transaction.
+// findingText returns the text of a finding, with the time of its transaction added.
 func findingText(f admin.Finding) string {
 	if f.TID == 0 {
 		return f.Text
@@ -199,7 +198,7 @@ func (e env) reload(ctx context.Context, args []string) int {
 		if err != nil {
 			return e.reportUnknown(&f, "reload", err)
 		}
-		if !f.json && !slices.Equal(end.Difference, shown) { // not what was shown, if the file was edited meanwhile
+		if !f.json && !slices.Equal(end.Difference, shown) { // print again if the file was edited after the dry run
 			for _, line := range end.Difference {
 				printLine(e.stdout, "%s", line)
 			}

@@ -10,19 +10,19 @@ import (
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
-// printLine writes a line for people. Whatever came from elsewhere is only text in it: it makes
-// no further lines, and a terminal obeys nothing of it.
+// printLine prints one line of text. It escapes control characters, so that untrusted text can
+// neither add lines nor control the terminal.
 func printLine(w io.Writer, format string, args ...any) {
-	fmt.Fprintln(w, plaintext.Line(fmt.Sprintf(format, args...))) // an output that cannot be written is nobody's to tell
+	fmt.Fprintln(w, plaintext.Line(fmt.Sprintf(format, args...))) // a write error cannot be reported
 }
 
-// writeJSON writes v as a line for programs, with the exact text.
+// writeJSON prints v as one line of JSON, which preserves text exactly.
 func writeJSON(w io.Writer, v any) {
 	b, err := json.Marshal(v)
-	if err != nil { // strings and numbers: it cannot be
+	if err != nil { // cannot happen for strings and numbers
 		b = fmt.Appendf(nil, "%q", err.Error())
 	}
-	w.Write(append(plaintext.JSON(b), '\n')) // the same
+	w.Write(append(plaintext.JSON(b), '\n')) // a write error cannot be reported
 }
 
 // printHint prints advice for the operator, unless text is empty.
@@ -32,10 +32,9 @@ func (e env) printHint(text string) {
 	}
 }
 
-// printJSON is writeJSON to the standard output.
 func (e env) printJSON(v any) { writeJSON(e.stdout, v) }
 
-// plural returns n with its noun.
+// plural returns n with the matching form of its noun.
 func plural(n int64, one, more string) string {
 	if n == 1 {
 		return "1 " + one
@@ -47,7 +46,7 @@ func formatTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05
 
 func mib(n int64) float64 { return float64(n) / (1 << 20) }
 
-// isTerminal tells whether people look at w.
+// isTerminal reports whether w is a character device.
 func isTerminal(w io.Writer) bool {
 	f, ok := w.(*os.File)
 	if !ok {
@@ -57,7 +56,7 @@ func isTerminal(w io.Writer) bool {
 	return err == nil && info.Mode()&os.ModeCharDevice != 0
 }
 
-// formatBytes is a number of bytes for people, where small ones count too.
+// formatBytes formats a size with enough precision for small values.
 func formatBytes(n int64) string {
 	switch {
 	case n < 1<<10:
@@ -68,7 +67,7 @@ func formatBytes(n int64) string {
 	return fmt.Sprintf("%.1f MiB", mib(n))
 }
 
-// formatDuration is a time for people: in the one unit that matters.
+// formatDuration formats d in its most significant unit.
 func formatDuration(d time.Duration) string {
 	const day = 24 * time.Hour
 	switch {

@@ -44,8 +44,8 @@ func (e env) pack(ctx context.Context, args []string) int {
 	return e.operate(ctx, &f, admin.OpPack, q)
 }
 
-// packSummary tells more about a pack that was made: to which moment, how long it took, and who
-// is still to be packed.
+// packSummary describes a completed pack: its pack time, its duration, the space freed and the
+// backends that are not packed yet.
 func (f *adminFlags) packSummary(ctx context.Context, q admin.Request, end *admin.Message) string {
 	to := end.Time.Add(-end.Took - time.Duration(q.Days)*24*time.Hour)
 	if q.Through != 0 {
@@ -55,7 +55,7 @@ func (f *adminFlags) packSummary(ctx context.Context, q admin.Request, end *admi
 	if end.Freed != nil {
 		text += fmt.Sprintf("; freed %s per backend", formatBytes(*end.Freed))
 	}
-	if st, err := f.client().Status(ctx); err == nil { // what was done is done
+	if st, err := f.client().Status(ctx); err == nil { // the pack has succeeded even if this fails
 		if m, err := f.selectMirror(st); err == nil && len(m.Membership.Unpacked) > 0 {
 			text += "; not packed yet: " + strings.Join(m.Membership.Unpacked, ", ")
 		}
@@ -63,7 +63,7 @@ func (f *adminFlags) packSummary(ctx context.Context, q admin.Request, end *admi
 	return text
 }
 
-// printEstimate writes what a pack would drop, as a table.
+// printEstimate prints the result of a dry run as a table.
 func (e env) printEstimate(est *admin.Estimate) {
 	t := tabwriter.NewWriter(e.stdout, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintln(t, "garbage\trevisions\tbytes\t  class")
@@ -71,5 +71,5 @@ func (e env) printEstimate(est *admin.Estimate) {
 		fmt.Fprintf(t, "%d\t%d\t%d\t  %s\n", c.Objects, c.Revisions, c.Bytes, plaintext.Line(c.Class))
 	}
 	fmt.Fprintf(t, "%d\t%d\t%d\t  all\n", est.Objects, est.Revisions, est.ObjectBytes+est.RevisionBytes)
-	t.Flush() // an output that cannot be written is nobody's to tell
+	t.Flush() // a write error cannot be reported
 }

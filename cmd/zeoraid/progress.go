@@ -11,22 +11,22 @@ import (
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
-// How often progress is shown.
+// Minimum intervals between progress lines.
 const (
 	terminalInterval = 200 * time.Millisecond
 	logInterval      = 5 * time.Second
 )
 
-// progress shows how far long work has come: on a terminal in a line that is written
-// over, elsewhere in a line every few seconds.
+// progress shows the progress of a long operation. On a terminal it overwrites one line; otherwise
+// it prints a line every few seconds.
 type progress struct {
 	env
 	name      string
 	quiet     bool
 	start     time.Time
-	lastShown time.Time // when it was shown last
-	drawn     bool      // there is a line on the terminal
-	firstTID  admin.TID // the first transaction that a verification told of
+	lastShown time.Time
+	drawn     bool      // a line on the terminal needs clearing
+	firstTID  admin.TID // the first transaction that a verification has reported
 }
 
 func (e env) newProgress(name string, quiet bool) *progress {
@@ -34,7 +34,7 @@ func (e env) newProgress(name string, quiet bool) *progress {
 	return &progress{env: e, name: name, quiet: quiet, start: now, lastShown: now}
 }
 
-// update takes note of how far the work has come, in bytes.
+// update shows progress that is measured in bytes.
 func (p *progress) update(done, total int64) {
 	if total <= 0 {
 		return
@@ -46,7 +46,7 @@ func (p *progress) update(done, total int64) {
 	})
 }
 
-// show shows a line, unless that was done a moment ago.
+// show prints a progress line, subject to the minimum interval.
 func (p *progress) show(line func() string) {
 	pause := logInterval
 	if p.terminal {
@@ -95,7 +95,7 @@ func truncateRight(s string, width int) string {
 	return s
 }
 
-// clear clears the line on the terminal.
+// clear erases the progress line on a terminal.
 func (p *progress) clear() {
 	if p.drawn {
 		fmt.Fprint(p.stderr, "\r\x1b[K")
@@ -109,7 +109,7 @@ const (
 	maxBarWidth = 30
 )
 
-// message shows a line of the server's.
+// message shows a progress message from the server.
 func (p *progress) message(m admin.Message) {
 	switch {
 	case m.Type == admin.TypeBegin && m.Joined:
@@ -119,7 +119,7 @@ func (p *progress) message(m admin.Message) {
 	}
 }
 
-// describe says how far it is: with a bar where that is known, and people look.
+// describe formats a progress message. On a terminal it adds a bar if the fraction done is known.
 func (p *progress) describe(m admin.Message) string {
 	text := m.Text
 	if r := m.Recovery; r != nil {
@@ -144,9 +144,9 @@ func (p *progress) describe(m admin.Message) string {
 	return text
 }
 
-// recoveryProgress tells how much of a recovery is done, in bytes where the size of what is to be
-// copied is known, else in transactions; total is 0 where neither is. Storages that do not
-// tell sizes count as 0 bytes.
+// recoveryProgress returns the progress of a resync in bytes if the total size is known, and
+// otherwise in transactions. total is 0 if neither is known. Storages that do not report sizes
+// count as 0 bytes.
 func recoveryProgress(r *admin.Recovery) (done, total int64, bytes bool) {
 	switch {
 	case r.BytesToDo > 0 || r.BytesToDo == 0 && r.TransactionsToDo == 0:
@@ -157,10 +157,10 @@ func recoveryProgress(r *admin.Recovery) (done, total int64, bytes bool) {
 	return 0, 0, false
 }
 
-// fraction tells which part of the work is done. A recovery goes by bytes. A verification
-// goes by the time that the compared transactions span, and is half done when it has
-// come to the objects, whose number is not known. A pack goes by its steps, the backends
-// that are packed among them.
+// fraction estimates how much of an operation is done. A resync is measured by recoveryProgress.
+// The first half of a verification is measured by the time that the compared transactions span; the
+// number of objects in the second half is unknown. A pack is measured by its phases and by the
+// backends that are packed.
 func (p *progress) fraction(m admin.Message) (done float64, known bool) {
 	switch {
 	case m.Recovery != nil:

@@ -13,10 +13,10 @@ import (
 	"github.com/zeoraid/raidstorage/door"
 )
 
-// loopback is the host of an address that has none: a door is for the applications beside it.
+// loopback is the default host of an address, because a proxy serves the applications on its own
+// machine.
 const loopback = "127.0.0.1"
 
-// proxyFlags are the flags of door.
 type proxyFlags struct {
 	tls      config.TLS
 	logLevel slog.Level
@@ -71,7 +71,8 @@ func (e env) proxy(ctx context.Context, args []string) int {
 	return exitClean
 }
 
-// options reads the arguments. Only what cannot be used is an error: a server may come later.
+// options parses the addresses and the TLS flags. It does not contact the servers, which may start
+// later.
 func (f proxyFlags) options(addresses []string) (listen config.Address, o door.Options, err error) {
 	if listen, err = localAddress(addresses[0]); err != nil {
 		return listen, o, err
@@ -102,7 +103,7 @@ func (f proxyFlags) options(addresses []string) (listen config.Address, o door.O
 	return listen, o, nil
 }
 
-// localAddress reads an address, which is this machine's if it names no host.
+// localAddress parses an address whose host defaults to loopback.
 func localAddress(text string) (config.Address, error) {
 	a, err := config.ParseAddress(text)
 	if err != nil {

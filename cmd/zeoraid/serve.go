@@ -15,17 +15,16 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 )
 
-// adminDisabled is the value of -admin that turns the control off.
+// adminDisabled is the value of -admin that disables the admin API.
 const adminDisabled = "none"
 
-// defaultAdminAddress is where the control is served if nobody says anything else.
+// defaultAdminAddress applies if neither a flag nor the configuration file sets one.
 const defaultAdminAddress = "127.0.0.1:8180"
 
-// defaultGrace leaves time to close the storages before those who run containers, who
-// wait 10 s, lose patience.
+// defaultGrace leaves time to close the storages within the 10 s after which container runtimes
+// kill a process.
 const defaultGrace = 5 * time.Second
 
-// serveFlags are the flags of serve.
 type serveFlags struct {
 	config, data, listen, admin, storage string
 	logLevel                             slog.Level
@@ -34,7 +33,7 @@ type serveFlags struct {
 	grace                                time.Duration
 	host                                 string
 	adopt, yes                           bool
-	given                                []string // the flags that were there
+	given                                []string // the flags that were set explicitly
 }
 
 func (f *serveFlags) register(set *flag.FlagSet) {
@@ -81,11 +80,11 @@ func (e env) serve(ctx context.Context, args []string) int {
 	set.Visit(func(g *flag.Flag) { f.given = append(f.given, g.Name) })
 	cfg, err := f.load()
 	if err != nil {
-		for line := range strings.SplitSeq("zeoraid serve: "+err.Error(), "\n") { // one for each fault
+		for line := range strings.SplitSeq("zeoraid serve: "+err.Error(), "\n") { // one line per fault
 			printLine(e.stderr, "%s", line)
 		}
-		if hinted, ok := errors.AsType[*config.Error](err); ok && hinted.Late {
-			return exitFindings // so that who has started it tries again
+		if invalid, ok := errors.AsType[*config.Error](err); ok && invalid.Late {
+			return exitFindings // a disk may be mounted later, so the service manager should retry
 		}
 		return exitUnknown
 	}
@@ -128,7 +127,7 @@ func (e env) watchdog(lease string) int {
 	return exitClean
 }
 
-// load makes the configuration that the flags ask for.
+// load builds the configuration from the flags and the configuration file.
 func (f serveFlags) load() (*config.Config, error) {
 	var cfg *config.Config
 	var err error
@@ -152,7 +151,7 @@ func (f serveFlags) load() (*config.Config, error) {
 			return nil, err
 		}
 		if len(cfg.Log.Files)+len(cfg.Log.Syslogs) == 0 {
-			if cfg.Log.Level == slog.LevelInfo { // the file says nothing else
+			if cfg.Log.Level == slog.LevelInfo { // the file has not changed the default
 				cfg.Log.Level = f.logLevel
 			}
 			cfg.Log.Files = []config.LogFile{{Path: "STDERR", Level: cfg.Log.Level, JSON: f.logJSON}}
@@ -181,7 +180,7 @@ func parseAdminFlag(s string) (*config.Address, error) {
 	return &a, nil
 }
 
-// applyForce has the mirrors trust the members that -force names.
+// applyForce adds the backends that -force names to [config.Mirror.Force].
 func (f serveFlags) applyForce(cfg *config.Config) error {
 	if f.force == "" {
 		return nil

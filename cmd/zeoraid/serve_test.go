@@ -322,9 +322,9 @@ func TestServeEndsWithAVoteAndAnOperationUnderWay(t *testing.T) {
 			if ready == nil {
 				t.Fatalf("%q, exit status %d:\n%s", line, <-exit, &log)
 			}
-			for _, hinted := range [][]string{{"recover", "9"}, {"pack", "-days", "-1"}} {
-				if status := run(t.Context(), append(hinted, "-admin", ready[2]), io.Discard, io.Discard); status != exitUnknown {
-					t.Errorf("%v: exit status %d", hinted, status)
+			for _, invalid := range [][]string{{"recover", "9"}, {"pack", "-days", "-1"}} {
+				if status := run(t.Context(), append(invalid, "-admin", ready[2]), io.Discard, io.Discard); status != exitUnknown {
+					t.Errorf("%v: exit status %d", invalid, status)
 				}
 			}
 			voteWithoutFinish(t, ready[1])

@@ -14,7 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 )
 
-// healthUsage is what status and details have in common.
+// healthUsage is the help text that status and details share.
 const healthUsage = "Exit status: 0 optimal, 1 recovering or a warning, 2 degraded or failed, 3 unknown (server\n" +
 	"unreachable, no mirror, or usage error)."
 
@@ -41,8 +41,8 @@ func (e env) status(ctx context.Context, args []string) int {
 	})
 }
 
-// runHealthCommand asks for the status, shows it, and returns the exit status that the mirrors'
-// conditions mean.
+// runHealthCommand fetches the status, prints it with show, and returns the exit status for the
+// worst condition.
 func (e env) runHealthCommand(ctx context.Context, set *flag.FlagSet, args []string, command string, show func(*adminFlags, *admin.Status)) int {
 	var f adminFlags
 	f.register(set)
@@ -101,7 +101,7 @@ func needsAttention(st *admin.Status) bool {
 	return st.Cluster != nil && st.Cluster.EtcdWarning != ""
 }
 
-// severity orders the conditions; words that are not known are the worst.
+// severity ranks a condition. An unknown condition ranks worst.
 func severity(condition string) int {
 	order := []string{raidstorage.Optimal.String(), raidstorage.Recovering.String(), raidstorage.Degraded.String(), raidstorage.Failed.String()}
 	if i := slices.Index(order, condition); i >= 0 {
@@ -132,7 +132,7 @@ func conditionStatus(condition string) int {
 	return exitUnknown
 }
 
-// summaryLine is one line as Nagios takes it: the text, a bar, and the numbers.
+// summaryLine formats the status as the output of a Nagios plugin: text, "|" and performance data.
 func summaryLine(st *admin.Status) string {
 	var texts, numbers []string
 	for _, m := range st.Mirrors {
@@ -164,7 +164,7 @@ func summaryLine(st *admin.Status) string {
 		numbers = append(numbers, fmt.Sprintf("'%s_in_sync'=%d;;;0;%d", perfdataLabel(m.Name), inSync, len(full)))
 		for _, b := range m.Backends {
 			if b.Role == raidstorage.RoleAsync.String() {
-				lag := "U" // how monitoring plugins say that a number is not known
+				lag := "U" // the plugin convention for an unknown value
 				if hasLag(b) {
 					lag = fmt.Sprintf("%.3fs", b.Lag.Seconds())
 				}
@@ -178,13 +178,13 @@ func summaryLine(st *admin.Status) string {
 	return worstCondition(st.Mirrors) + ": " + strings.Join(texts, "; ") + " | " + strings.Join(numbers, " ")
 }
 
-// fullBackends returns the backends that count.
+// fullBackends returns the backends that count toward the quorum.
 func fullBackends(m admin.Mirror) []admin.Backend {
 	return slices.DeleteFunc(slices.Clone(m.Backends), func(b admin.Backend) bool { return b.Role != raidstorage.RoleFull.String() })
 }
 
-// describeLag tells how much a backend lacks. The time is not known of one that has nothing, or has
-// not been looked at.
+// describeLag describes how far a backend is behind. The time lag is unknown if the backend is
+// empty or has not been opened.
 func describeLag(b admin.Backend) string {
 	timed := hasLag(b)
 	if b.LagTransactions < 0 && !timed {
@@ -203,13 +203,13 @@ func describeLag(b admin.Backend) string {
 	return text + " behind"
 }
 
-// hasLag tells whether b.Lag is known.
+// hasLag reports whether b.Lag is known.
 func hasLag(b admin.Backend) bool { return b.LastTID != 0 || b.LagTransactions == 0 }
 
-// escapePipes keeps what it says out of the numbers, which a bar begins.
+// escapePipes replaces "|", which would start the performance data.
 func escapePipes(s string) string { return strings.ReplaceAll(s, "|", "/") }
 
-// perfdataLabel is a name as the numbers take it.
+// perfdataLabel replaces the characters that a performance data label cannot contain.
 func perfdataLabel(s string) string {
 	return strings.Map(func(r rune) rune {
 		if strings.ContainsRune("'=| ", r) {
@@ -219,8 +219,9 @@ func perfdataLabel(s string) string {
 	}, s)
 }
 
-// reportNoLeader tells that nobody has answered who serves the mirrors of a cluster. Where a host leads, and
-// only its control cannot be asked from here, how the mirrors are is not known.
+// reportNoLeader prints the status of a cluster host that has no mirrors to report, and returns the
+// exit status. The result is unknown, rather than a failure, if there is a leader whose admin API
+// is unreachable.
 func (e env) reportNoLeader(f *adminFlags, command string, st *admin.Status) int {
 	c := st.Cluster
 	if c.Role == string(cluster.StandsBy) {
@@ -238,7 +239,7 @@ func (e env) reportNoLeader(f *adminFlags, command string, st *admin.Status) int
 	return exitFindings
 }
 
-// noMirrorReason tells why the host that has answered knows of no mirror.
+// noMirrorReason explains why the responding host reports no mirror.
 func noMirrorReason(c *admin.Cluster) string {
 	switch c.Role {
 	case string(cluster.StandsBy):
@@ -256,7 +257,7 @@ func noMirrorReason(c *admin.Cluster) string {
 	return "no leader: " + c.Reason
 }
 
-// describeLeader tells in a few words who leads and who could, "" without a cluster.
+// describeLeader summarizes the leader and the standbys. It returns "" if there is no cluster.
 func describeLeader(c *admin.Cluster, now time.Time) string {
 	if c == nil {
 		return ""

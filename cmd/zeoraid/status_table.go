@@ -14,19 +14,18 @@ import (
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
-// statusTable shows people how mirrors are: a table of the members, and below it what is wrong
-// and what to type.
+// statusTable prints the status for a terminal: a table of the backends, followed by their problems
+// and the commands that fix them.
 type statusTable struct {
 	w           io.Writer
 	width       int       // of the terminal
-	now         time.Time // of the server
+	now         time.Time // the server's time
 	repeatFlags func(admin.Mirror) string
 }
 
-// columnGap is between two columns.
 const columnGap = "  "
 
-// minLocationWidth is how narrow a place may become before it says nothing any more.
+// minLocationWidth is the width below which a truncated location is useless.
 const minLocationWidth = 16
 
 func (o statusTable) mirror(m admin.Mirror) {
@@ -35,15 +34,15 @@ func (o statusTable) mirror(m admin.Mirror) {
 	o.paragraph("", fmt.Sprintf("mirror %s is %s: %d of %s in sync", m.Name, m.Condition, len(inSync), plural(int64(len(full)), "backend", "backends")))
 	fmt.Fprintln(o.w)
 	o.table(m)
-	said := false
-	if m.Condition == raidstorage.Failed.String() && len(inSync) >= max(1, m.WriteQuorum) { // the members do not tell why
+	explained := false
+	if m.Condition == raidstorage.Failed.String() && len(inSync) >= max(1, m.WriteQuorum) { // the backends' states do not explain the failure
 		o.paragraph("\n", cmp.Or(m.Blocked, m.Reason))
-		said = true
+		explained = true
 	}
 	for _, b := range m.Backends {
-		said = o.printProblem(m, b) || said
+		explained = o.printProblem(m, b) || explained
 	}
-	if !said && m.Reason != "" {
+	if !explained && m.Reason != "" {
 		o.paragraph("\n", m.Reason)
 	}
 	for _, w := range m.Warnings {
@@ -57,8 +56,7 @@ func (o statusTable) mirror(m admin.Mirror) {
 	}
 }
 
-// table shows a line for each member, or, where the terminal is too narrow for that, a line
-// for each fact.
+// table prints one row per backend. If the terminal is too narrow, it prints one line per value.
 func (o statusTable) table(m admin.Mirror) {
 	const place = 1
 	rows := [][]string{{"BACKEND", "LOCATION", "ROLE", "STATE", "LAG", "SIZE", "FREE"}}
@@ -106,27 +104,27 @@ func (o statusTable) list(rows [][]string) {
 	}
 }
 
-// printProblem says what is wrong with a member and what to do, if something is.
+// printProblem prints the problem of a backend with its remedy, and reports whether there is one.
 func (o statusTable) printProblem(m admin.Mirror, b admin.Backend) bool {
-	var hinted []string
+	var problems []string
 	switch {
 	case b.Reason == "":
-	case b.State == raidstorage.StateInSync.String(): // it may be lost, and is kept, as there is no better copy
-		hinted = append(hinted, b.Reason)
+	case b.State == raidstorage.StateInSync.String(): // it has a fault, but stays in service as the last copy
+		problems = append(problems, b.Reason)
 	default:
-		hinted = append(hinted, fmt.Sprintf("%s for %s: %s", b.State, o.outageDuration(b), b.Reason))
+		problems = append(problems, fmt.Sprintf("%s for %s: %s", b.State, o.outageDuration(b), b.Reason))
 	}
 	if b.RoomWarning != "" {
-		hinted = append(hinted, b.RoomWarning)
+		problems = append(problems, b.RoomWarning)
 	}
-	if len(hinted) == 0 {
+	if len(problems) == 0 {
 		return false
 	}
-	o.paragraph("\n", b.Name+": "+strings.Join(hinted, "; "))
+	o.paragraph("\n", b.Name+": "+strings.Join(problems, "; "))
 	if b.Hint == "" {
 		return true
 	}
-	// The command stands alone, so that it can be copied, and reaches the same server.
+	// Print the command on its own line for copying, with the flags that reach this server.
 	command := "zeoraid recover " + plaintext.Typed(b.Name)
 	if text, rest, found := strings.Cut(b.Hint, command); found {
 		o.paragraph("", text)
@@ -137,8 +135,8 @@ func (o statusTable) printProblem(m admin.Mirror, b admin.Backend) bool {
 	return true
 }
 
-// outageDuration tells for how long a member has not been well. What happened in between, such as attempts to
-// bring it back, does not count.
+// outageDuration formats how long a backend has been out of service. Failed resyncs do not reset
+// that time.
 func (o statusTable) outageDuration(b admin.Backend) string {
 	since, known := outageStart(b)
 	if !known && len(b.History) > 0 {
@@ -150,10 +148,10 @@ func (o statusTable) outageDuration(b admin.Backend) string {
 // outageStart returns when a backend last stopped working. If its history does not reach back that
 // far, known is false and since is the oldest entry.
 func outageStart(b admin.Backend) (since time.Time, known bool) {
-	well := []string{raidstorage.StateInSync.String(), raidstorage.StateFollowing.String(), raidstorage.StateStandby.String()}
+	healthy := []string{raidstorage.StateInSync.String(), raidstorage.StateFollowing.String(), raidstorage.StateStandby.String()}
 	since = b.Since
 	for _, c := range slices.Backward(b.History) {
-		if known = slices.Contains(well, c.To); known {
+		if known = slices.Contains(healthy, c.To); known {
 			break
 		}
 		since = c.Time
@@ -161,8 +159,8 @@ func outageStart(b admin.Backend) (since time.Time, known bool) {
 	return since, known
 }
 
-// paragraph writes text, with line breaks between words where the terminal ends. What goes on
-// is indented, so that no text of others looks like a line of ours.
+// paragraph prints text wrapped to the terminal. Continuation lines are indented, so that untrusted
+// text cannot imitate a line of the output.
 func (o statusTable) paragraph(before, text string) {
 	fmt.Fprint(o.w, before)
 	line, gap := "", ""
@@ -176,7 +174,8 @@ func (o statusTable) paragraph(before, text string) {
 	fmt.Fprintln(o.w, line)
 }
 
-// truncateLeft shortens a place to its last characters, which tell most.
+// truncateLeft shortens s to width by dropping its start, since the end of a path is more
+// informative.
 func truncateLeft(s string, width int) string {
 	const cut = "..."
 	if r := []rune(s); len(r) > width {
@@ -195,7 +194,7 @@ func stateCell(b admin.Backend) string {
 	return state
 }
 
-// lagCell is behind in a few characters.
+// lagCell is a short form of describeLag.
 func lagCell(b admin.Backend) string {
 	switch {
 	case b.State == raidstorage.StateInSync.String(), b.LagTransactions == 0:
@@ -210,7 +209,7 @@ func lagCell(b admin.Backend) string {
 	return "?"
 }
 
-// sizeCell is a size, "?" where it is not known, as an earlier server does not tell it.
+// sizeCell formats a size, or "?" if it is unknown. Older servers do not report sizes.
 func sizeCell(n int64, known bool) string {
 	if !known {
 		return "?"

@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// terminalWidth returns how wide the terminal w is, 0 if it is none.
+// terminalWidth returns the number of columns of w, or 0 if w is not a terminal.
 func terminalWidth(w io.Writer) int {
 	f, ok := w.(*os.File)
 	if !ok {
@@ -19,7 +19,7 @@ func terminalWidth(w io.Writer) int {
 	if err != nil {
 		return 0
 	}
-	if size.Col == 0 { // as serial lines have it
+	if size.Col == 0 { // serial lines report no size
 		return 80
 	}
 	return int(size.Col)

@@ -1,4 +1,4 @@
-// Package nearest finds what somebody meant who mistyped a name.
+// Package nearest suggests corrections for mistyped names.
 package nearest
 
 import (
@@ -6,11 +6,10 @@ import (
 	"strings"
 )
 
-// maxName bounds the work for a name that nobody typed.
+// maxName bounds the work for a name that is too long to be a typo.
 const maxName = 256
 
-// First returns known with the names first that are nearest to unknown; upper and lower
-// case are alike, and names that are as near stay in their order.
+// First returns known sorted by edit distance to unknown, ignoring case. The sort is stable.
 func First(unknown string, known []string) []string {
 	sorted := slices.Clone(known)
 	if len(unknown) > maxName {
@@ -27,8 +26,8 @@ func First(unknown string, known []string) []string {
 	return sorted
 }
 
-// Distance counts the bytes to insert, remove, change or swap with the next one to make
-// b of a. It takes time for the product of their lengths.
+// Distance returns the number of byte insertions, deletions, substitutions and adjacent
+// transpositions that turn a into b. It takes time proportional to the product of their lengths.
 func Distance(a, b string) int {
 	last, row, next := make([]int, len(b)+1), make([]int, len(b)+1), make([]int, len(b)+1)
 	for j := range row {

@@ -1,7 +1,6 @@
-// Package plaintext makes text that others wrote safe to show: names of classes, users,
-// reasons and errors may hold codes that a terminal obeys, or line breaks that forge
-// lines. Whoever writes such text for people passes it through here. What programs read
-// keeps the exact text.
+// Package plaintext makes untrusted text safe to display. Class names, user names, reasons and
+// errors may contain terminal escape sequences, or line breaks that forge lines. All human-readable
+// output passes such text through this package. Machine-readable output keeps the exact text.
 package plaintext
 
 import (
@@ -13,15 +12,14 @@ import (
 	"unicode/utf8"
 )
 
-// Line returns s as one line that a terminal only shows: a line break or tab with the
-// blanks after it becomes one blank, and whatever cannot be printed stands there as Go
-// writes it in a string, such as \x1b.
+// Line returns s as one line of printable text. A line break or tab and the spaces after it become
+// one space. Other unprintable characters are escaped as in a Go string, such as \x1b.
 func Line(s string) string {
 	if !strings.ContainsFunc(s, odd) {
 		return s
 	}
 	var b strings.Builder
-	blank := true // a line break here would add nothing
+	blank := true // whitespace here would be redundant
 	broken := false
 	for len(s) > 0 {
 		r, n := utf8.DecodeRuneInString(s)
@@ -49,11 +47,11 @@ func Line(s string) string {
 	return strings.TrimRight(b.String(), " ")
 }
 
-// odd tells whether Line changes r. Bytes that are not UTF-8 come as RuneError.
+// odd reports whether Line changes r. Invalid UTF-8 arrives as RuneError.
 func odd(r rune) bool { return r == utf8.RuneError || r != ' ' && !unicode.IsPrint(r) }
 
-// JSON returns encoded JSON that means the same and holds nothing that a terminal obeys:
-// the encoder leaves control characters beyond ASCII as they are.
+// JSON escapes the non-ASCII control characters that encoding/json leaves in encoded, so that it is
+// safe to print on a terminal. The decoded value is unchanged.
 func JSON(encoded []byte) []byte {
 	if !bytes.ContainsFunc(encoded, hidden) {
 		return encoded
@@ -63,7 +61,7 @@ func JSON(encoded []byte) []byte {
 		switch {
 		case !hidden(r):
 			out = utf8.AppendRune(out, r)
-		case r > 0xffff: // as UTF-16 has it
+		case r > 0xffff: // a UTF-16 surrogate pair
 			r -= 0x10000
 			out = fmt.Appendf(out, `\u%04x\u%04x`, 0xd800+r>>10, 0xdc00+r&0x3ff)
 		default:
@@ -75,7 +73,7 @@ func JSON(encoded []byte) []byte {
 
 func hidden(r rune) bool { return r >= 0x7f && !unicode.IsGraphic(r) }
 
-// Size is a number of bytes for people: 950 bytes, 1.3 GB, 20 GB.
+// Size formats a number of bytes, as in "950 bytes", "1.3 GB" or "20 GB".
 func Size(n int64) string {
 	units := [...]string{"bytes", "KB", "MB", "GB", "TB", "PB", "EB"}
 	v, i := float64(n), 0
@@ -89,7 +87,7 @@ func Size(n int64) string {
 	return fmt.Sprintf("%.1f %s", v, units[i])
 }
 
-// Typed is a word as it is to be typed in a shell.
+// Typed quotes word for a POSIX shell, if necessary.
 func Typed(word string) string {
 	plain := func(r rune) bool {
 		return strings.ContainsRune("/._-+:@%", r) || unicode.IsLetter(r) || unicode.IsDigit(r)

@@ -36,7 +36,7 @@ func start(root string, flags []string) error {
 	return syscall.Exec(program, append([]string{"zeoraid", "serve", "-config", filepath.Join(root, "app/etc/zeo.conf")}, flags...), os.Environ())
 }
 
-// prepare makes what a volume may lack, and sets the variables that are not there.
+// prepare creates missing directories in the volumes, and sets defaults for unset variables.
 func prepare(root string) error {
 	// data/log is for the zeo.conf of plone-zeo.
 	dirs := []string{"data/filestorage", "data/blobstorage", "data/log", "copy/filestorage", "copy/blobstorage"}
@@ -57,7 +57,7 @@ func prepare(root string) error {
 			err = fmt.Errorf("%w; the volume /%s must belong to user %d: run chown -R %[3]d:%d on its directory on the host", err, volume, os.Getuid(), os.Getgid())
 		}
 		switch {
-		case err != nil && hasRecord(os.Getenv(stateVariable)): // the mirror knows whether it can do without that disk
+		case err != nil && hasRecord(os.Getenv(stateVariable)): // the mirror decides whether it can start without that disk
 			fmt.Fprintln(os.Stderr, "start:", err)
 		case err != nil:
 			return err
@@ -75,12 +75,12 @@ func prepare(root string) error {
 	return nil
 }
 
-// stateVariable says where the record of which copy is whole is kept.
+// stateVariable names the directory of the membership record.
 const stateVariable = "ZEORAID_STATE"
 
-// stateDir is the default of stateVariable, below root: in the volume /state if there is one, as the disk of
-// the first copy may fail. A record that exists stays in force: without it a copy that is out of sync
-// would pass for whole.
+// stateDir returns the default of stateVariable, relative to root. It prefers the volume /state,
+// because the disk of the first backend may fail. An existing membership record takes precedence:
+// without it, a stale backend could be taken as in sync.
 func stateDir(root string, volume bool) (string, error) {
 	const beside, apart = "data/zeoraid-state", "state/zeoraid-state"
 	readable := func(dir string) bool {
@@ -88,7 +88,7 @@ func stateDir(root string, volume bool) (string, error) {
 		return err == nil
 	}
 	switch here, there := hasRecord(filepath.Join(root, beside)), hasRecord(filepath.Join(root, apart)); {
-	case here && there && readable(apart) && !readable(beside): // the disk of the first copy is gone
+	case here && there && readable(apart) && !readable(beside): // the disk of the first backend has failed
 		return apart, nil
 	case here && there:
 		return "", fmt.Errorf("found two membership records, in /%s and in /%s; select the current one, "+
@@ -102,13 +102,13 @@ func stateDir(root string, volume bool) (string, error) {
 	return beside, nil
 }
 
-// hasRecord tells whether there is, or may be, a record in dir.
+// hasRecord reports whether dir has, or may have, a membership record.
 func hasRecord(dir string) bool {
 	_, err := os.Stat(filepath.Join(dir, "membership.json"))
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
-// isMount tells whether something is mounted at path.
+// isMount reports whether path is a mount point.
 func isMount(path string) bool {
 	mounts, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
@@ -122,7 +122,8 @@ func isMount(path string) bool {
 	return false
 }
 
-// healthy asks the control. To speak as much HTTP as this needs takes less than a library for it.
+// healthy checks /readyz of the admin API. It speaks HTTP directly, which keeps net/http out of the
+// binary.
 func healthy(control string) error {
 	conn, err := net.DialTimeout("tcp", control, 5*time.Second)
 	if err != nil {
@@ -140,7 +141,7 @@ func healthy(control string) error {
 		return fmt.Errorf("no response from the admin API: %w", answer.Err())
 	}
 	if fields := strings.Fields(answer.Text()); len(fields) < 2 || fields[1] != "200" {
-		for answer.Scan() && answer.Text() != "" { // its head
+		for answer.Scan() && answer.Text() != "" { // skip the header
 		}
 		answer.Scan()
 		return fmt.Errorf("not ready: %q", answer.Text())
