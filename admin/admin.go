@@ -19,6 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/monitor"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -100,16 +101,16 @@ type Server struct {
 }
 
 // New returns a Server that is not serving yet; call [Server.Serve] or use [Server.Handler]. It
-// returns a [*raidstorage.InvalidError] if cfg is invalid.
+// returns a [*storage.InvalidError] if cfg is invalid.
 func New(cfg Config) (*Server, error) {
 	cfg.Mirrors, cfg.Monitors = maps.Clone(cfg.Mirrors), maps.Clone(cfg.Monitors)
 	for name, m := range cfg.Mirrors {
 		if name == "" || m == nil {
-			return nil, &raidstorage.InvalidError{Op: "admin", Reason: fmt.Sprintf("mirror %q is nil or has an empty name", name)}
+			return nil, &storage.InvalidError{Op: "admin", Reason: fmt.Sprintf("mirror %q is nil or has an empty name", name)}
 		}
 	}
 	if cfg.WriteTimeout < 0 || cfg.MaxRequests < 0 || cfg.MaxConnections < 0 {
-		return nil, &raidstorage.InvalidError{Op: "admin", Reason: "WriteTimeout, MaxRequests and MaxConnections must not be negative"}
+		return nil, &storage.InvalidError{Op: "admin", Reason: "WriteTimeout, MaxRequests and MaxConnections must not be negative"}
 	}
 	cfg.WriteTimeout = cmp.Or(cfg.WriteTimeout, 10*time.Second)
 	cfg.MaxRequests = cmp.Or(cfg.MaxRequests, 64)

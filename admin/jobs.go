@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // jobKey identifies an operation. At most one job per key runs at a time.
@@ -40,7 +40,7 @@ func (s *Server) startJob(ctx context.Context, key jobKey, request Request, run 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closing {
-		return nil, false, raidstorage.ErrClosed
+		return nil, false, storage.ErrClosed
 	}
 	if j := s.jobs[key]; j != nil {
 		return j, true, nil

@@ -7,8 +7,8 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Timeouts of a leadership transfer: for the whole transfer, including votes in flight, and for the
@@ -163,7 +163,7 @@ func (s *Server) awaitTermEnd(ctx context.Context, leader cluster.Leader, timeou
 		case late && st.Err != "":
 			return fmt.Errorf("forced takeover failed: etcd: %s", st.Err)
 		case late || s.isReady(ctx, leader):
-			return &raidstorage.InvalidError{Op: "forced takeover", Reason: "host " + oneLine(leader.Name) + " is the leader and is still alive"}
+			return &storage.InvalidError{Op: "forced takeover", Reason: "host " + oneLine(leader.Name) + " is the leader and is still alive"}
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Op is an operation of the admin API.
@@ -176,18 +177,18 @@ func failureOf(err error) *Failure {
 	switch {
 	case isA[*raidstorage.DivergedError](err):
 		f.Kind, f.Hint = KindDiverged, divergedHint(err)
-	case isA[*raidstorage.BusyError](err):
+	case isA[*storage.BusyError](err):
 		f.Kind, f.Hint = KindBusy, "retry when the other operation has finished"
-	case isA[*raidstorage.UnavailableError](err):
+	case isA[*storage.UnavailableError](err):
 		f.Kind = KindUnavailable
-		if u, _ := errors.AsType[*raidstorage.UnavailableError](err); u.Need > 0 {
+		if u, _ := errors.AsType[*storage.UnavailableError](err); u.Need > 0 {
 			f.Hint = "recover another backend first: zeoraid recover"
 		}
-	case isA[*raidstorage.InvalidError](err):
+	case isA[*storage.InvalidError](err):
 		f.Kind = KindInvalid
 	case errors.Is(err, errors.ErrUnsupported):
 		f.Kind = KindUnsupported
-	case errors.Is(err, raidstorage.ErrClosed), errors.Is(err, context.Canceled):
+	case errors.Is(err, storage.ErrClosed), errors.Is(err, context.Canceled):
 		f.Kind, f.Hint = KindClosed, "the server is shutting down; retry after it has restarted"
 	}
 	return f

@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/monitor"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -127,7 +128,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 			for state := raidstorage.StateFailed; state <= raidstorage.StateStandby; state++ {
 				ch <- prometheus.MustNewConstMetric(c.state, prometheus.GaugeValue, boolValue(state == b.State), name, b.Name, state.String())
 			}
-			for role := raidstorage.RoleFull; role <= raidstorage.RoleSpare; role++ {
+			for role := storage.RoleFull; role <= storage.RoleSpare; role++ {
 				ch <- prometheus.MustNewConstMetric(c.role, prometheus.GaugeValue, boolValue(role == b.Role), name, b.Name, role.String())
 			}
 			collect(ch, c.backend, b, name, b.Name)
@@ -197,7 +198,7 @@ func mirrorMetrics() []metric[raidstorage.Status] {
 		def("backends", "Number of backends, excluding asynchronous backends and spares.", func(s raidstorage.Status) (float64, bool) {
 			n := 0
 			for _, b := range s.Backends {
-				if b.Role == raidstorage.RoleFull {
+				if b.Role == storage.RoleFull {
 					n++
 				}
 			}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 func (s *Server) recover(q *request) {
@@ -32,7 +33,7 @@ func (s *Server) resync(q *request, done string, run func(context.Context) error
 		defer timer.Stop()
 		detach = timer.C
 	}
-	if role := roleOf(q.mirror, q.backend); q.op == OpRecover && role != raidstorage.RoleFull {
+	if role := roleOf(q.mirror, q.backend); q.op == OpRecover && role != storage.RoleFull {
 		done = fmt.Sprintf("%s is ready (role: %v)", q.backend, role)
 	}
 	q.stream(j, events, detach, done)
@@ -60,13 +61,13 @@ func (s *Server) withdraw(q *request, done string, run func(context.Context) err
 	}
 }
 
-func roleOf(m *raidstorage.Mirror, backend string) raidstorage.Role {
+func roleOf(m *raidstorage.Mirror, backend string) storage.Role {
 	for _, b := range m.Status().Backends {
 		if b.Name == backend {
 			return b.Role
 		}
 	}
-	return raidstorage.RoleFull
+	return storage.RoleFull
 }
 
 // reloadTimeout bounds a reload, which waits for a commit in progress, the mirror's locks and the

@@ -7,7 +7,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 func (s *Server) pack(q *request) {
@@ -18,7 +18,7 @@ func (s *Server) pack(q *request) {
 		return
 	}
 	q.hint = futureHint(through, last, now)
-	opts := raidstorage.PackOptions{Through: through, GC: !q.body.NoGC, CompareBytesPerSecond: q.body.BytesPerSecond}
+	opts := storage.PackOptions{Through: through, GC: !q.body.NoGC, CompareBytesPerSecond: q.body.BytesPerSecond}
 	if q.body.DryRun {
 		s.estimate(q, opts)
 		return
@@ -45,20 +45,20 @@ const clockSlack = 5 * time.Minute
 
 // packTime returns the pack time that a request asks for. last is the mirror's last transaction. A time in the
 // future is most likely a typo that would drop all history, and is refused unless the tids are in the future too.
-func packTime(r Request, last raidstorage.TID, now time.Time) (raidstorage.TID, *Failure) {
+func packTime(r Request, last storage.TID, now time.Time) (storage.TID, *Failure) {
 	if r.Through == 0 {
-		return raidstorage.TIDFromTime(now.Add(-time.Duration(r.Days) * 24 * time.Hour)), nil
+		return storage.TIDFromTime(now.Add(-time.Duration(r.Days) * 24 * time.Hour)), nil
 	}
-	if horizon := raidstorage.TIDFromTime(now.Add(clockSlack)); raidstorage.TID(r.Through) > horizon && last <= horizon {
+	if horizon := storage.TIDFromTime(now.Add(clockSlack)); storage.TID(r.Through) > horizon && last <= horizon {
 		return 0, &Failure{Kind: KindInvalid, Text: fmt.Sprintf("pack time %s is in the future", r.Through.Dated()),
 			Hint: "check the date and the time zone; the server's time is " + now.UTC().Format(time.DateTime) + " UTC"}
 	}
-	return raidstorage.TID(r.Through), nil
+	return storage.TID(r.Through), nil
 }
 
 // futureHint explains why a pack keeps all recent history if the clock was once ahead. Otherwise it returns "".
-func futureHint(through, last raidstorage.TID, now time.Time) string {
-	if through >= last || last <= raidstorage.TIDFromTime(now.Add(clockSlack)) {
+func futureHint(through, last storage.TID, now time.Time) string {
+	if through >= last || last <= storage.TIDFromTime(now.Add(clockSlack)) {
 		return ""
 	}
 	return fmt.Sprintf("the last transaction, %s, is dated in the future: a clock was once ahead, or the server's clock is behind now. "+
@@ -67,7 +67,7 @@ func futureHint(through, last raidstorage.TID, now time.Time) string {
 		TID(last).Dated(), last)
 }
 
-// Estimate is the JSON form of [raidstorage.PackEstimate]. It describes what a pack would remove.
+// Estimate is the JSON form of [storage.PackEstimate]. It describes what a pack would remove.
 type Estimate struct {
 	Through       TID             `json:"through"`
 	Objects       int64           `json:"objects"`
@@ -78,7 +78,7 @@ type Estimate struct {
 	Classes       []EstimateClass `json:"classes"` // sorted by bytes, largest first
 }
 
-// EstimateClass is the JSON form of [raidstorage.PackClass].
+// EstimateClass is the JSON form of [storage.PackClass].
 type EstimateClass struct {
 	Class     string `json:"class"`
 	Objects   int64  `json:"objects"`
@@ -92,7 +92,7 @@ func (e *Estimate) String() string {
 		e.Through.Dated(), e.Objects, e.Revisions, e.Bytes)
 }
 
-func estimateOf(p raidstorage.PackEstimate) *Estimate {
+func estimateOf(p storage.PackEstimate) *Estimate {
 	e := &Estimate{
 		Through: TID(p.Through), Objects: p.Objects, ObjectBytes: p.ObjectBytes,
 		Revisions: p.Revisions, RevisionBytes: p.RevisionBytes, Bytes: p.Bytes, Classes: []EstimateClass{},
@@ -104,7 +104,7 @@ func estimateOf(p raidstorage.PackEstimate) *Estimate {
 }
 
 // estimate runs the dry run of a pack. It is cancelled when its client disconnects.
-func (s *Server) estimate(q *request, opts raidstorage.PackOptions) {
+func (s *Server) estimate(q *request, opts storage.PackOptions) {
 	j, ok := q.begin(q.ctx, func(ctx context.Context, j *job) {
 		p, err := q.mirror.EstimatePack(ctx, opts)
 		if err == nil {

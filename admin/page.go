@@ -11,8 +11,8 @@ import (
 	"net/http"
 	"strings"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 //go:embed page
@@ -74,9 +74,9 @@ func (s *Server) serveAsset(w http.ResponseWriter, r *http.Request) {
 // viewContext holds what the view of a mirror needs besides its status.
 type viewContext struct {
 	access   access
-	flags    string                     // the flags with which suggested commands reach the mirror
-	verdict  *Report                    // the last conclusive verification, or nil
-	diverged map[string]raidstorage.TID // backends with transactions that the others lack
+	flags    string                 // the flags with which suggested commands reach the mirror
+	verdict  *Report                // the last conclusive verification, or nil
+	diverged map[string]storage.TID // backends with transactions that the others lack
 }
 
 // accessFor returns what the page may offer to the sender of r. Without a token, the page is

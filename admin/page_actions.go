@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // action is a button with its confirmation dialog.
@@ -32,7 +33,7 @@ func backendActions(m Mirror, b Backend) (all []action) {
 		all = append(all, a)
 	}
 	name := plain(b.Name)
-	full := b.Role == raidstorage.RoleFull.String()
+	full := b.Role == storage.RoleFull.String()
 	if b.State == failed || b.State == disabled {
 		add(action{Op: OpRecover, Label: "Recover", Question: fmt.Sprintf("Recover %s?", name), Effects: []string{
 			"The backend is opened, compared with the others and resynced. It rejoins the in-sync set once it has caught up.",
@@ -82,7 +83,7 @@ func mirrorActions(m Mirror) (all []action) {
 func canWithdraw(m Mirror, b Backend, role bool) bool {
 	full, live := 0, 0
 	for _, other := range m.Backends {
-		if other.Role != raidstorage.RoleFull.String() || other.Name == b.Name {
+		if other.Role != storage.RoleFull.String() || other.Name == b.Name {
 			continue
 		}
 		full++

@@ -9,6 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // The Server keeps the samples of the last hour and the recent events in memory, for the status
@@ -108,7 +109,7 @@ func sampleOf(before, now raidstorage.Status, at time.Time, took time.Duration) 
 	var commits, loads int64
 	for _, b := range now.Backends {
 		// The counters of a replaced backend restart at 0.
-		if b.Role == raidstorage.RoleFull {
+		if b.Role == storage.RoleFull {
 			commits = max(commits, b.Counters.Commits-old[b.Name].Commits)
 		}
 		loads += max(0, b.Counters.Loads-old[b.Name].Loads)
@@ -328,7 +329,7 @@ func (s *Server) recordJob(j *job) {
 		r.mu.Unlock()
 		r.addEvent(at, toneOK, text)
 		last := s.cfg.Mirrors[j.key.mirror].Status().LastTID
-		if hint := futureHint(raidstorage.TID(j.request.Through), last, at); hint != "" {
+		if hint := futureHint(storage.TID(j.request.Through), last, at); hint != "" {
 			r.addEvent(at, toneWarn, capitalize(hint))
 		}
 	case j.report != nil:

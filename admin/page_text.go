@@ -9,6 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // headline summarizes the condition of a mirror, and what it means for the site's users.
@@ -16,7 +17,7 @@ func headline(m Mirror) (t tone, head, lead string) {
 	var full, others []Backend
 	var synced []string
 	for _, b := range m.Backends {
-		if b.Role != raidstorage.RoleFull.String() {
+		if b.Role != storage.RoleFull.String() {
 			others = append(others, b)
 			continue
 		}
@@ -62,7 +63,7 @@ func headline(m Mirror) (t tone, head, lead string) {
 func contradictory(m Mirror) bool {
 	synced := 0
 	for _, b := range m.Backends {
-		if b.Role == raidstorage.RoleFull.String() && b.State == inSync {
+		if b.Role == storage.RoleFull.String() && b.State == inSync {
 			synced++
 		}
 	}

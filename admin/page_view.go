@@ -10,6 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // The page is rendered on the server from the same Status that API clients get. Its script only
@@ -272,9 +273,9 @@ func mayBeLost(b Backend) bool { return b.State == inSync && b.Reason != "" }
 // describeRole names a role in a sentence. It returns "" for a full backend.
 func describeRole(role string) string {
 	switch role {
-	case raidstorage.RoleAsync.String():
+	case storage.RoleAsync.String():
 		return "an asynchronous backend"
-	case raidstorage.RoleSpare.String():
+	case storage.RoleSpare.String():
 		return "a spare"
 	}
 	return ""

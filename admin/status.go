@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/nearest"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/monitor"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -19,26 +20,26 @@ import (
 // digits that the log shows, which no JSON parser rounds, and they can be decoded again.
 
 // TID is a transaction id that is encoded in JSON as 16 hex digits.
-type TID raidstorage.TID
+type TID storage.TID
 
 // String returns the 16 hex digits.
-func (t TID) String() string { return raidstorage.TID(t).String() }
+func (t TID) String() string { return storage.TID(t).String() }
 
 // Dated returns the hex digits followed by the time that they encode, or "none" if t is 0.
 func (t TID) Dated() string {
 	if t == 0 {
 		return "none"
 	}
-	return t.String() + " (" + raidstorage.TID(t).Time().UTC().Format("2006-01-02 15:04:05 MST") + ")"
+	return t.String() + " (" + storage.TID(t).Time().UTC().Format("2006-01-02 15:04:05 MST") + ")"
 }
 
 // MarshalText encodes t as 16 hex digits.
 func (t TID) MarshalText() ([]byte, error) { return []byte(t.String()), nil }
 
-// UnmarshalText decodes the output of [TID.MarshalText]. It returns a [*raidstorage.InvalidError]
+// UnmarshalText decodes the output of [TID.MarshalText]. It returns a [*storage.InvalidError]
 // for invalid input.
 func (t *TID) UnmarshalText(b []byte) error {
-	v, err := raidstorage.ParseTID(string(b))
+	v, err := storage.ParseTID(string(b))
 	*t = TID(v)
 	return err
 }
@@ -298,7 +299,7 @@ const hintLastCopy = "recover or add another backend before you stop the server:
 
 // hintFor returns advice for the operator about a backend, or "".
 func hintFor(b raidstorage.BackendStatus) string {
-	if b.Role != raidstorage.RoleFull && b.State == raidstorage.StateFailed {
+	if b.Role != storage.RoleFull && b.State == raidstorage.StateFailed {
 		return "the mirror retries automatically; check that its server or disk is available, then run: zeoraid recover " + plaintext.Typed(b.Name)
 	}
 	switch b.State {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Verify is the progress of a verification, the JSON form of [raidstorage.VerifyProgress].
@@ -57,18 +58,18 @@ type Finding struct {
 }
 
 // OID is an object id that is encoded in JSON as 16 hex digits.
-type OID raidstorage.OID
+type OID storage.OID
 
 // String returns the 16 hex digits.
-func (o OID) String() string { return raidstorage.OID(o).String() }
+func (o OID) String() string { return storage.OID(o).String() }
 
 // MarshalText encodes o as 16 hex digits.
 func (o OID) MarshalText() ([]byte, error) { return []byte(o.String()), nil }
 
-// UnmarshalText decodes the output of [OID.MarshalText]. It returns a [*raidstorage.InvalidError]
+// UnmarshalText decodes the output of [OID.MarshalText]. It returns a [*storage.InvalidError]
 // for invalid input.
 func (o *OID) UnmarshalText(b []byte) error {
-	v, err := raidstorage.ParseOID(string(b))
+	v, err := storage.ParseOID(string(b))
 	*o = OID(v)
 	return err
 }

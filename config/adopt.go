@@ -14,6 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Adoption turns a standalone server into a host of a cluster. Its membership record and its
@@ -56,7 +57,7 @@ func (c *Config) WasAdopted() error {
 			dirs = append(dirs, plaintext.Line(absolute(m.StateDir)))
 		}
 	}
-	return &raidstorage.InvalidError{Op: "adopt", Reason: fmt.Sprintf("no membership record of a standalone server in %s; set state-dir in <raidstorage> to the directory that server used, or omit -adopt on a new host", strings.Join(dirs, ", "))}
+	return &storage.InvalidError{Op: "adopt", Reason: fmt.Sprintf("no membership record of a standalone server in %s; set state-dir in <raidstorage> to the directory that server used, or omit -adopt on a new host", strings.Join(dirs, ", "))}
 }
 
 // wasHost reports whether the state directory belongs to a cluster host.
@@ -70,11 +71,11 @@ func (m *Mirror) wasHost() bool {
 func (c *Config) Adopt(ctx context.Context, mirror string, to raidstorage.Register, logger *slog.Logger) (err error) {
 	i := indexOf(c.Storages, mirror)
 	if i < 0 {
-		return &raidstorage.InvalidError{Op: "adopt", Reason: "there is no mirror " + mirror}
+		return &storage.InvalidError{Op: "adopt", Reason: "there is no mirror " + mirror}
 	}
 	m, ok := c.Storages[i].Kind.(*Mirror)
 	if !ok {
-		return &raidstorage.InvalidError{Op: "adopt", Reason: mirror + " is not a mirror"}
+		return &storage.InvalidError{Op: "adopt", Reason: mirror + " is not a mirror"}
 	}
 	standalone := m.standalone(c.Cluster.Self)
 	if err := standalone.recordNewBlobDirs(ctx, logger); err != nil {
@@ -95,7 +96,7 @@ func (c *Config) Adopt(ctx context.Context, mirror string, to raidstorage.Regist
 	}
 	switch {
 	case stored.Epoch > 0 && stored.Mirror != record.Mirror:
-		return &raidstorage.InvalidError{Op: "adopt", Reason: fmt.Sprintf("the cluster already has a different mirror named %s; if the membership record in %s is obsolete, move that directory away; if the cluster's record is obsolete, rename the cluster, as in <cluster new>, and move the state directories of its other hosts away", mirror, plaintext.Line(m.StateDir))}
+		return &storage.InvalidError{Op: "adopt", Reason: fmt.Sprintf("the cluster already has a different mirror named %s; if the membership record in %s is obsolete, move that directory away; if the cluster's record is obsolete, rename the cluster, as in <cluster new>, and move the state directories of its other hosts away", mirror, plaintext.Line(m.StateDir))}
 	case stored.Epoch == 0 || strings.HasPrefix(stored.Reason, movedReason):
 		// A leader first changes the record. So if it still has movedReason, no host has led with
 		// it, and this server may have continued standalone since the earlier attempt.
@@ -175,7 +176,7 @@ func (m *Mirror) translateIdentities(record *raidstorage.Membership, host string
 	if len(others) == 0 {
 		others = []string{"the in-sync backends were " + strings.Join(record.InSync, ", ")}
 	}
-	return &raidstorage.InvalidError{Op: "adopt", Reason: fmt.Sprintf("no backend of this host is in sync according to the membership record in %s: %s; configure one of them with its previous name and paths",
+	return &storage.InvalidError{Op: "adopt", Reason: fmt.Sprintf("no backend of this host is in sync according to the membership record in %s: %s; configure one of them with its previous name and paths",
 		plaintext.Line(m.StateDir), strings.Join(others, "; "))}
 }
 
@@ -202,5 +203,5 @@ func (m *Mirror) checkStandalone() error {
 		return nil
 	}
 	dir := plaintext.Line(absolute(m.StateDir))
-	return &raidstorage.InvalidError{Op: "start standalone server", Reason: fmt.Sprintf("%[1]s belongs to a host of a cluster that may be serving this mirror; use the configuration file with the <cluster> section, or, to leave the cluster permanently, stop all its hosts and run here: mv %[1]s %[1]s.cluster", dir)}
+	return &storage.InvalidError{Op: "start standalone server", Reason: fmt.Sprintf("%[1]s belongs to a host of a cluster that may be serving this mirror; use the configuration file with the <cluster> section, or, to leave the cluster permanently, stop all its hosts and run here: mv %[1]s %[1]s.cluster", dir)}
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/blobdir"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // recordNewBlobDirs updates the membership record for file storages that were given a blob
@@ -164,7 +165,7 @@ func (m *Mirror) checkBlobSettings() error {
 		}
 	}
 	if missing != nil {
-		return &raidstorage.InvalidError{Op: "configuration", Reason: strings.Join(missing, "; ")}
+		return &storage.InvalidError{Op: "configuration", Reason: strings.Join(missing, "; ")}
 	}
 	return nil
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Bounds of a mirror's timeouts.
@@ -50,7 +51,7 @@ func (b *builder) mirror(n *node, scope string) *Mirror {
 	}
 	full := 0
 	for _, m := range v.Members {
-		if m.Role == raidstorage.RoleFull {
+		if m.Role == storage.RoleFull {
 			full++
 		}
 	}
@@ -139,14 +140,14 @@ func (b *builder) backendKeys(s *section) {
 		return // this storage is not a backend
 	}
 	b.backendHost(s)
-	read(s, "role", &v.Role, func(text string) (role raidstorage.Role, err error) {
+	read(s, "role", &v.Role, func(text string) (role storage.Role, err error) {
 		if err = role.UnmarshalText([]byte(lower(text))); err != nil {
 			err = fmt.Errorf("%s is not a role; %s", quote(text), suggest(text, []string{"full", "async", "spare"}))
 		}
 		return role, err
 	})
 	s.bytes("bandwidth", &v.Bandwidth, 0, math.MaxInt64)
-	if v.Bandwidth > 0 && v.Role != raidstorage.RoleAsync {
+	if v.Bandwidth > 0 && v.Role != storage.RoleAsync {
 		s.fault(s.pos, "bandwidth: applies only to backends with role async")
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Config is a server configuration, as returned by [Load] or [Default]. The caller may modify it before
@@ -83,8 +84,8 @@ type Storage struct {
 	// Kind is a *FileStorage, *MemStorage, *TemporaryStorage, *ZEOClient or *Mirror.
 	Kind Kind
 	Pos  Pos // position of its section
-	// Role and Bandwidth apply to the backends of a mirror. See [raidstorage.Backend].
-	Role      raidstorage.Role
+	// Role and Bandwidth apply to the backends of a mirror. See [storage.Backend].
+	Role      storage.Role
 	Bandwidth int64
 	// Host names the host on which a backend is located. It is empty outside a [Cluster].
 	Host string

@@ -11,9 +11,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/tempdir"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -123,10 +123,10 @@ func (c *Config) Lend(logger *slog.Logger) (map[string]*cluster.Lender, error) {
 
 // withCleanup wraps open so that its first success removes the temporary files that a killed server
 // has left in dirs. Only then is it certain that no other process uses the storage.
-func withCleanup(open func(context.Context) (raidstorage.Storage, error), dirs []string, logger *slog.Logger) func(context.Context) (raidstorage.Storage, error) {
+func withCleanup(open func(context.Context) (storage.Storage, error), dirs []string, logger *slog.Logger) func(context.Context) (storage.Storage, error) {
 	left, _ := withDiskTimeout(func() []string { return leftoverFiles(dirs) })
 	var once sync.Once
-	return func(ctx context.Context) (raidstorage.Storage, error) {
+	return func(ctx context.Context) (storage.Storage, error) {
 		s, err := open(ctx)
 		if err == nil {
 			once.Do(func() {
@@ -177,7 +177,7 @@ const startDelay = 3 * time.Second
 func (c *Config) Candidate(h Host) cluster.Host {
 	full := slices.ContainsFunc(c.Storages, func(s Storage) bool {
 		m, ok := s.Kind.(*Mirror)
-		return ok && slices.ContainsFunc(m.Members, func(b Storage) bool { return b.Host == h.Name && b.Role == raidstorage.RoleFull })
+		return ok && slices.ContainsFunc(m.Members, func(b Storage) bool { return b.Host == h.Name && b.Role == storage.RoleFull })
 	})
 	return cluster.Host{Name: h.Name, Priority: h.Priority, Fallback: h.Priority == 0 && !full, NeverLeads: h.NeverLead}
 }

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// identity returns raidstorage.Backend.Identity, which distinguishes a backend's storage from
+// identity returns storage.Backend.Identity, which distinguishes a backend's storage from
 // another one of the same name. Paths are relative to the state directory, so that a database can
 // be moved or restored together with its state.
 //
@@ -25,7 +25,7 @@ func identity(v Storage, stateDir string) string {
 	})
 }
 
-// location returns raidstorage.Backend.Place.
+// location returns storage.Backend.Place.
 func location(v Storage) string {
 	if v.Host != "" {
 		host := v.Host

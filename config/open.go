@@ -19,13 +19,14 @@ import (
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/monitor"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
 // Opened holds the storages opened by [Config.Open] or [Config.OpenTerm].
 type Opened struct {
 	// Storages holds the storages to serve, including mirrors, by name.
-	Storages map[string]raidstorage.Storage
+	Storages map[string]storage.Storage
 	// Mirrors holds the mirrors among Storages, by name.
 	Mirrors map[string]*raidstorage.Mirror
 	// Monitors holds the monitor of each mirror, by name.
@@ -40,17 +41,17 @@ type Opened struct {
 // Open opens all storages. On error, none is left open. ctx limits only the opening. logger receives state
 // changes and may be nil.
 //
-// Open returns the errors of the storages, or a [*raidstorage.InvalidError] for a Config that [Load] would
+// Open returns the errors of the storages, or a [*storage.InvalidError] for a Config that [Load] would
 // not produce or that has a [Cluster].
 func (c *Config) Open(ctx context.Context, logger *slog.Logger) (*Opened, error) {
 	if logger == nil {
 		logger = slog.New(slog.DiscardHandler)
 	}
 	if c.Cluster != nil {
-		return nil, &raidstorage.InvalidError{Op: "configuration", Reason: "only the leader can open the mirrors of a cluster"}
+		return nil, &storage.InvalidError{Op: "configuration", Reason: "only the leader can open the mirrors of a cluster"}
 	}
 	o := &Opened{
-		Storages: make(map[string]raidstorage.Storage),
+		Storages: make(map[string]storage.Storage),
 		Mirrors:  make(map[string]*raidstorage.Mirror),
 		Monitors: make(map[string]*monitor.Monitor),
 	}
@@ -85,9 +86,9 @@ func (o *Opened) startMonitor(name string, k *Mirror, logger *slog.Logger) error
 	return nil
 }
 
-func (o *Opened) open(ctx context.Context, v Storage, logger *slog.Logger) (raidstorage.Storage, error) {
+func (o *Opened) open(ctx context.Context, v Storage, logger *slog.Logger) (storage.Storage, error) {
 	if _, duplicate := o.Storages[v.Name]; duplicate {
-		return nil, &raidstorage.InvalidError{Op: "configuration", Reason: "two storages have this name"}
+		return nil, &storage.InvalidError{Op: "configuration", Reason: "two storages have this name"}
 	}
 	if client, ok := v.Kind.(*ZEOClient); ok {
 		return client.openWaiting(ctx, logger)
@@ -113,7 +114,7 @@ func (o *Opened) open(ctx context.Context, v Storage, logger *slog.Logger) (raid
 		logger.Warn("cannot remove leftover temporary file", "err", err)
 	}
 	if f, ok := v.Kind.(*FileStorage); ok {
-		if blobs, err := raidstorage.Can[raidstorage.BlobsBeside](s); err == nil && blobs.BlobPlace().Missed {
+		if blobs, err := storage.Can[storage.BlobsBeside](s); err == nil && blobs.BlobPlace().Missed {
 			logger.Warn("blob directory was missing or empty; initialized a new one", "path", f.BlobDir,
 				"hint", "if this database has blobs, stop the server immediately and mount the disk that holds them")
 		}
@@ -132,10 +133,10 @@ func (o *Opened) Close() error {
 
 // opener returns a function that opens or reopens a storage. in is the mirror of which it is a
 // backend, or nil. temp lists directories for spooling blobs.
-func opener(v Storage, in *Mirror, logger *slog.Logger, temp []string) (func(context.Context) (raidstorage.Storage, error), error) {
+func opener(v Storage, in *Mirror, logger *slog.Logger, temp []string) (func(context.Context) (storage.Storage, error), error) {
 	switch k := v.Kind.(type) {
 	case *FileStorage:
-		return func(ctx context.Context) (raidstorage.Storage, error) {
+		return func(ctx context.Context) (storage.Storage, error) {
 			s, err := k.open(ctx, logger)
 			if err == nil && in == nil && !k.ReadOnly {
 				skipPrefetchedOIDs(ctx, s)
@@ -144,11 +145,11 @@ func opener(v Storage, in *Mirror, logger *slog.Logger, temp []string) (func(con
 		}, nil
 	case *MemStorage:
 		base := memstorage.New(v.Name) // the data outlives each handle
-		return func(context.Context) (raidstorage.Storage, error) { return base.Another(v.Name), nil }, nil
+		return func(context.Context) (storage.Storage, error) { return base.Another(v.Name), nil }, nil
 	case *TemporaryStorage:
-		return func(context.Context) (raidstorage.Storage, error) { return openTemporary(v.Name, logger), nil }, nil
+		return func(context.Context) (storage.Storage, error) { return openTemporary(v.Name, logger), nil }, nil
 	case *ZEOClient:
-		return func(ctx context.Context) (raidstorage.Storage, error) {
+		return func(ctx context.Context) (storage.Storage, error) {
 			return k.open(ctx, in.clientOptions(firstWritable(temp), logger))
 		}, nil
 	case *Mirror:
@@ -156,7 +157,7 @@ func opener(v Storage, in *Mirror, logger *slog.Logger, temp []string) (func(con
 		if err != nil {
 			return nil, err
 		}
-		return func(ctx context.Context) (raidstorage.Storage, error) {
+		return func(ctx context.Context) (storage.Storage, error) {
 			if err := k.makeStateDir(); err != nil {
 				return nil, fmt.Errorf("state-dir: %w", err)
 			}
@@ -174,19 +175,19 @@ func opener(v Storage, in *Mirror, logger *slog.Logger, temp []string) (func(con
 			return m, nil
 		}, nil
 	}
-	return nil, &raidstorage.InvalidError{Op: "configuration", Reason: fmt.Sprintf("storage %s has no kind", v.Name)}
+	return nil, &storage.InvalidError{Op: "configuration", Reason: fmt.Sprintf("storage %s has no kind", v.Name)}
 }
 
 // skipPrefetchedOIDs does for a file outside a mirror what a mirror does at its start: see
 // [raidstorage.OIDGap]. Errors are left for the first client that needs an oid.
-func skipPrefetchedOIDs(ctx context.Context, s raidstorage.Storage) {
+func skipPrefetchedOIDs(ctx context.Context, s storage.Storage) {
 	if last, err := s.LastTID(ctx); err == nil && last != 0 {
 		_, _ = s.NewOIDs(ctx, raidstorage.OIDGap)
 	}
 }
 
-func (f *FileStorage) open(ctx context.Context, logger *slog.Logger) (raidstorage.Storage, error) {
-	exists := raidstorage.MustExist(ctx)
+func (f *FileStorage) open(ctx context.Context, logger *slog.Logger) (storage.Storage, error) {
+	exists := storage.MustExist(ctx)
 	if exists {
 		if err := f.checkBlobDir(); err != nil {
 			return nil, err
@@ -260,10 +261,10 @@ func describeLockHolder(path string) string {
 // other databases may refer to them.
 type noGCStorage struct{ *filestorage.Storage }
 
-var _ raidstorage.StagedPacker = noGCStorage{}
+var _ storage.StagedPacker = noGCStorage{}
 
-// Pack implements raidstorage.Packer.
-func (k noGCStorage) Pack(ctx context.Context, opts raidstorage.PackOptions) error {
+// Pack implements storage.Packer.
+func (k noGCStorage) Pack(ctx context.Context, opts storage.PackOptions) error {
 	if err := k.rejectGarbage(opts); err != nil {
 		return err
 	}
@@ -271,43 +272,43 @@ func (k noGCStorage) Pack(ctx context.Context, opts raidstorage.PackOptions) err
 	return k.Storage.Pack(ctx, opts)
 }
 
-// StagePack implements raidstorage.StagedPacker.
-func (k noGCStorage) StagePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.StagedPack, error) {
+// StagePack implements storage.StagedPacker.
+func (k noGCStorage) StagePack(ctx context.Context, opts storage.PackOptions) (storage.StagedPack, error) {
 	if err := k.rejectGarbage(opts); err != nil {
 		return nil, err
 	}
 	return k.Storage.StagePack(ctx, opts)
 }
 
-// EstimatePack implements raidstorage.PackEstimator.
-func (k noGCStorage) EstimatePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.PackEstimate, error) {
+// EstimatePack implements storage.PackEstimator.
+func (k noGCStorage) EstimatePack(ctx context.Context, opts storage.PackOptions) (storage.PackEstimate, error) {
 	if err := k.rejectGarbage(opts); err != nil {
-		return raidstorage.PackEstimate{}, err
+		return storage.PackEstimate{}, err
 	}
 	opts.GC = false
 	return k.Storage.EstimatePack(ctx, opts)
 }
 
-func (k noGCStorage) rejectGarbage(opts raidstorage.PackOptions) error {
+func (k noGCStorage) rejectGarbage(opts storage.PackOptions) error {
 	if opts.Decided && len(opts.Garbage) > 0 {
-		return &raidstorage.InvalidError{Op: "pack", Reason: "pack-gc is off for " + k.Name()}
+		return &storage.InvalidError{Op: "pack", Reason: "pack-gc is off for " + k.Name()}
 	}
 	return nil
 }
 
-// Foretell implements raidstorage.Foreteller.
-func (k noGCStorage) Foretell(voter raidstorage.Storage, plans []raidstorage.Plan, size int64) bool {
-	return voter == raidstorage.Storage(k) && k.Storage.Foretell(k.Storage, plans, size)
+// Foretell implements storage.Foreteller.
+func (k noGCStorage) Foretell(voter storage.Storage, plans []storage.Plan, size int64) bool {
+	return voter == storage.Storage(k) && k.Storage.Foretell(k.Storage, plans, size)
 }
 
-// FindGarbage implements raidstorage.GarbageFinder. It finds none, so that a mirror of such
+// FindGarbage implements storage.GarbageFinder. It finds none, so that a mirror of such
 // storages removes none.
-func (k noGCStorage) FindGarbage(ctx context.Context, _ raidstorage.TID, decide func(context.Context) error) ([]raidstorage.OID, error) {
+func (k noGCStorage) FindGarbage(ctx context.Context, _ storage.TID, decide func(context.Context) error) ([]storage.OID, error) {
 	return nil, decide(ctx)
 }
 
-// FindKept implements raidstorage.KeptFinder. Without garbage collection, both results are empty.
-func (k noGCStorage) FindKept(ctx context.Context, _ raidstorage.TID, decide func(context.Context) error) (garbage, kept []raidstorage.OID, err error) {
+// FindKept implements storage.KeptFinder. Without garbage collection, both results are empty.
+func (k noGCStorage) FindKept(ctx context.Context, _ storage.TID, decide func(context.Context) error) (garbage, kept []storage.OID, err error) {
 	return nil, nil, decide(ctx)
 }
 
@@ -322,7 +323,7 @@ func (m *Mirror) clientOptions(temp string, logger *slog.Logger) zeoclient.Optio
 }
 
 // open connects to the server. It adds the settings of the section to opts.
-func (z *ZEOClient) open(ctx context.Context, opts zeoclient.Options) (raidstorage.Storage, error) {
+func (z *ZEOClient) open(ctx context.Context, opts zeoclient.Options) (storage.Storage, error) {
 	opts.Storage, opts.ReadOnly, opts.ReadOnlyFallback = z.Storage, z.ReadOnly, z.ReadOnlyFallback
 	opts.CacheBytes, opts.Label, opts.SharedBlobDir = z.CacheBytes, z.Label, z.SharedBlobDir
 	opts.Addresses = z.addresses()
@@ -333,7 +334,7 @@ func (z *ZEOClient) open(ctx context.Context, opts zeoclient.Options) (raidstora
 		}
 	}
 	s, err := zeoclient.Open(ctx, opts)
-	if _, refused := errors.AsType[*raidstorage.InvalidError](err); refused {
+	if _, refused := errors.AsType[*storage.InvalidError](err); refused {
 		return nil, fmt.Errorf("%w; the key storage is %q, but must name a storage section on that server", err, z.Storage)
 	}
 	if err != nil {
@@ -354,7 +355,7 @@ const redialInterval = 500 * time.Millisecond
 
 // openWaiting opens a client that is served directly, and waits for its server as configured.
 // Backends do not wait, because a mirror can start without them.
-func (z *ZEOClient) openWaiting(ctx context.Context, logger *slog.Logger) (raidstorage.Storage, error) {
+func (z *ZEOClient) openWaiting(ctx context.Context, logger *slog.Logger) (storage.Storage, error) {
 	if !z.Wait {
 		return z.open(ctx, zeoclient.Options{Logger: logger})
 	}
@@ -381,8 +382,8 @@ func (z *ZEOClient) openWaiting(ctx context.Context, logger *slog.Logger) (raids
 
 // isPermanent reports whether retrying cannot fix a connection error.
 func isPermanent(err error) bool {
-	_, invalid := errors.AsType[*raidstorage.InvalidError](err)
-	_, readOnly := errors.AsType[*raidstorage.ReadOnlyError](err)
+	_, invalid := errors.AsType[*storage.InvalidError](err)
+	_, readOnly := errors.AsType[*storage.ReadOnlyError](err)
 	return invalid || readOnly
 }
 
@@ -403,7 +404,7 @@ func (m *Mirror) config(name string, logger *slog.Logger) (raidstorage.Config, e
 		if err != nil {
 			return cfg, err
 		}
-		cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: v.Name, Open: open, Identity: identity(v, m.StateDir), Place: location(v),
+		cfg.Backends = append(cfg.Backends, storage.Backend{Name: v.Name, Open: open, Identity: identity(v, m.StateDir), Place: location(v),
 			Role: v.Role, Bandwidth: v.Bandwidth})
 	}
 	return cfg, nil

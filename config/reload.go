@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Difference describes how a new configuration would change a running server, with one line of text per
@@ -225,7 +226,7 @@ func absoluteOrEmpty(path string) string {
 // use. Either all changes are applied or none is. If dryRun is set, Reload only checks them. It always
 // returns the difference.
 //
-// Reload returns a [*raidstorage.InvalidError] that lists the changes that cannot be applied to a running
+// Reload returns a [*storage.InvalidError] that lists the changes that cannot be applied to a running
 // server. Other errors come from [raidstorage.Mirror.Change], which does not wait for a running pack,
 // resync or verification.
 func (o *Opened) Reload(ctx context.Context, old, new *Config, logger *slog.Logger, dryRun bool) (Difference, error) {
@@ -234,7 +235,7 @@ func (o *Opened) Reload(ctx context.Context, old, new *Config, logger *slog.Logg
 	}
 	d := Diff(old, new)
 	if len(d.Fixed) > 0 {
-		return d, &raidstorage.InvalidError{Op: "reload", Reason: strings.Join(d.Fixed, "; ")}
+		return d, &storage.InvalidError{Op: "reload", Reason: strings.Join(d.Fixed, "; ")}
 	}
 	if d.Mirror == "" {
 		return d, nil
@@ -243,7 +244,7 @@ func (o *Opened) Reload(ctx context.Context, old, new *Config, logger *slog.Logg
 	from, isMirror := old.Storages[indexOf(old.Storages, d.Mirror)].Kind.(*Mirror)
 	to, both := new.Storages[indexOf(new.Storages, d.Mirror)].Kind.(*Mirror)
 	if m == nil || !isMirror || !both {
-		return d, &raidstorage.InvalidError{Op: "reload", Reason: "mirror " + d.Mirror + " was not opened"}
+		return d, &storage.InvalidError{Op: "reload", Reason: "mirror " + d.Mirror + " was not opened"}
 	}
 	c, err := to.change(from, d.Mirror, logger.With("storage", d.Mirror))
 	if err != nil {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // stateDir reads the directory of a mirror's membership record. The default is next to the path
@@ -120,7 +121,7 @@ func hasRecord(dir string) bool {
 // explainCorruptRecord adds a remedy to an error about a corrupt membership record: a mirror can
 // start without one.
 func (m *Mirror) explainCorruptRecord(err error) error {
-	damage, ok := errors.AsType[*raidstorage.CorruptError](err)
+	damage, ok := errors.AsType[*storage.CorruptError](err)
 	if !ok || filepath.Dir(damage.Storage) != filepath.Clean(m.StateDir) || filepath.Ext(damage.Storage) != ".json" {
 		return err
 	}

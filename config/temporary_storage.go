@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // TemporaryStorage is a <temporarystorage> section, in which Zope keeps sessions: a database in memory that is
@@ -64,9 +64,9 @@ func openTemporary(name string, logger *slog.Logger) *selfPacking {
 // a clock that is set back does not stop it.
 func (s *selfPacking) packLoop(ctx context.Context) error {
 	var (
-		lastTID  [historySeconds + 1]raidstorage.TID // lastTID[n] was the last transaction n seconds ago
-		packed   raidstorage.TID                     // the latest pack time
-		baseline int64                               // the size with minimal history, as far as it is known
+		lastTID  [historySeconds + 1]storage.TID // lastTID[n] was the last transaction n seconds ago
+		packed   storage.TID                     // the latest pack time
+		baseline int64                           // the size with minimal history, as far as it is known
 	)
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
@@ -101,10 +101,10 @@ func (s *selfPacking) packLoop(ctx context.Context) error {
 
 // pack returns the size afterwards. If references cannot be read, as in encrypted records, it drops old
 // revisions only.
-func (s *selfPacking) pack(ctx context.Context, through raidstorage.TID) (size int64, err error) {
-	err = s.Pack(ctx, raidstorage.PackOptions{Through: through, GC: true})
-	if _, unreadable := errors.AsType[*raidstorage.CorruptError](err); unreadable {
-		err = s.Pack(ctx, raidstorage.PackOptions{Through: through})
+func (s *selfPacking) pack(ctx context.Context, through storage.TID) (size int64, err error) {
+	err = s.Pack(ctx, storage.PackOptions{Through: through, GC: true})
+	if _, unreadable := errors.AsType[*storage.CorruptError](err); unreadable {
+		err = s.Pack(ctx, storage.PackOptions{Through: through})
 	}
 	if err == nil {
 		_, size, err = s.Size(ctx)
@@ -112,7 +112,7 @@ func (s *selfPacking) pack(ctx context.Context, through raidstorage.TID) (size i
 	return size, err
 }
 
-// Close implements raidstorage.Storage.
+// Close implements storage.Storage.
 func (s *selfPacking) Close() error {
 	s.stop()
 	s.running.Wait()

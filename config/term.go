@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/monitor"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
@@ -44,16 +45,16 @@ type reforcer interface{ ForcedAnew() bool }
 // ports of their hosts.
 func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*cluster.Lender, logger *slog.Logger) (*Opened, error) {
 	o := &Opened{
-		Storages: make(map[string]raidstorage.Storage),
+		Storages: make(map[string]storage.Storage),
 		Mirrors:  make(map[string]*raidstorage.Mirror),
 		Monitors: make(map[string]*monitor.Monitor),
-		backends: termBackends{open: make(map[string]raidstorage.Storage), unreachable: make(map[string]net.Addr)},
+		backends: termBackends{open: make(map[string]storage.Storage), unreachable: make(map[string]net.Addr)},
 		term:     term,
 	}
 	for _, v := range c.Storages {
 		k, ok := v.Kind.(*Mirror)
 		if !ok {
-			return nil, errors.Join(&raidstorage.InvalidError{Op: "configuration", Reason: "storage " + v.Name + " is not a mirror"}, o.Close())
+			return nil, errors.Join(&storage.InvalidError{Op: "configuration", Reason: "storage " + v.Name + " is not a mirror"}, o.Close())
 		}
 		cfg, err := c.termConfig(o, k, v.Name, term, exporters, logger.With("storage", v.Name))
 		if err != nil {
@@ -92,7 +93,7 @@ func (c *Config) termConfig(o *Opened, k *Mirror, name string, term Term, export
 			return cfg, err
 		}
 		cfg.Backends[i].Near = v.Host == c.Cluster.Self
-		cfg.Backends[i].Open = func(ctx context.Context) (raidstorage.Storage, error) {
+		cfg.Backends[i].Open = func(ctx context.Context) (storage.Storage, error) {
 			s, err := open(ctx)
 			if v.Host != c.Cluster.Self {
 				o.backends.recordDial(backend, err)
@@ -116,13 +117,13 @@ func (m *Mirror) countsStale() bool {
 // termOpener returns a function that opens a backend through its host's exporter. Each open
 // confirms that the term is still current, because a restarted host has forgotten all terms and
 // would export to a stale leader.
-func (c *Config) termOpener(name, host string, term Term, exporters map[string]*cluster.Lender, client zeoclient.Options) (func(context.Context) (raidstorage.Storage, error), error) {
+func (c *Config) termOpener(name, host string, term Term, exporters map[string]*cluster.Lender, client zeoclient.Options) (func(context.Context) (storage.Storage, error), error) {
 	if host == c.Cluster.Self {
 		exporter := exporters[name]
 		if exporter == nil {
-			return nil, &raidstorage.InvalidError{Op: "configuration", Reason: "backend " + name + " is not exported by this host"}
+			return nil, &storage.InvalidError{Op: "configuration", Reason: "backend " + name + " is not exported by this host"}
 		}
-		return func(ctx context.Context) (raidstorage.Storage, error) {
+		return func(ctx context.Context) (storage.Storage, error) {
 			s, err := exporter.Lend(ctx, term.Number())
 			if err != nil {
 				return nil, err
@@ -135,7 +136,7 @@ func (c *Config) termOpener(name, host string, term Term, exporters map[string]*
 	}
 	i := slices.IndexFunc(c.Cluster.Hosts, func(h Host) bool { return h.Name == host })
 	if i < 0 {
-		return nil, &raidstorage.InvalidError{Op: "configuration", Reason: "there is no host " + host}
+		return nil, &storage.InvalidError{Op: "configuration", Reason: "there is no host " + host}
 	}
 	tlsConfig, err := c.Cluster.clientTLS()
 	if err != nil {
@@ -145,7 +146,7 @@ func (c *Config) termOpener(name, host string, term Term, exporters map[string]*
 	opts := cluster.BorrowOptions{
 		Address: c.Cluster.Hosts[i].Address.String(), Member: name, Host: c.Cluster.Self, Term: term.Number(), Confirm: term.Confirm, TLS: tlsConfig, Client: client,
 	}
-	return func(ctx context.Context) (raidstorage.Storage, error) { return cluster.Borrow(ctx, opts) }, nil
+	return func(ctx context.Context) (storage.Storage, error) { return cluster.Borrow(ctx, opts) }, nil
 }
 
 // diskTimeout is how long a start or a failover waits for a directory operation.
@@ -163,17 +164,17 @@ func resignIfDiskHangs(term Term, dirs []string) (done func() bool) {
 // termBackends tracks the backends that the mirrors of a term have open, by MIRROR/BACKEND.
 type termBackends struct {
 	mu          sync.Mutex // guards the fields below
-	open        map[string]raidstorage.Storage
+	open        map[string]storage.Storage
 	unreachable map[string]net.Addr // backends whose host could not be dialled, with its address
 }
 
-func (s *termBackends) set(name string, storage raidstorage.Storage) {
+func (s *termBackends) set(name string, backend storage.Storage) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.open[name] = storage
+	s.open[name] = backend
 }
 
-func (s *termBackends) get(name string) raidstorage.Storage {
+func (s *termBackends) get(name string) storage.Storage {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.open[name]

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // News is an alert for the event program. It reports a change of state since the previous alert.
@@ -73,7 +74,7 @@ type state struct {
 // resyncsAfterFailure reports whether a recovering backend had failed. It has not if it is new, is
 // changing its role or was disabled: an operator knows about those.
 func resyncsAfterFailure(st raidstorage.Status, b raidstorage.BackendStatus) bool {
-	if b.Role != raidstorage.RoleFull {
+	if b.Role != storage.RoleFull {
 		return false
 	}
 	for _, e := range slices.Backward(b.History) {

@@ -9,11 +9,12 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Room is the disk usage of a backend, as last reported by its storage.
 type Room struct {
-	raidstorage.Room
+	storage.Room
 	// Low is the low disk space warning, or empty if there is enough space.
 	Low string
 }
@@ -59,7 +60,7 @@ func (m *Monitor) Room(backend string) Room {
 }
 
 func unknownUsage() Room {
-	return Room{Room: raidstorage.Room{Data: -1, Blobs: -1, Free: -1, Disk: -1}}
+	return Room{Room: storage.Room{Data: -1, Blobs: -1, Free: -1, Disk: -1}}
 }
 
 // queryAll starts queries for all backends, and forgets those that were removed.
@@ -164,14 +165,14 @@ func (m *Monitor) queryFree(name string, r *diskState) {
 func (m *Monitor) countBlobs(name string, r *diskState) {
 	start := time.Now()
 	now, err := m.cfg.Mirror.AskRoom(m.ctx, name, true)
-	if err != nil && !errors.Is(err, raidstorage.ErrClosed) && m.ctx.Err() == nil {
+	if err != nil && !errors.Is(err, storage.ErrClosed) && m.ctx.Err() == nil {
 		m.cfg.Logger.Warn("measuring blob size failed", "backend", name, "err", err)
 	}
 	m.mu.Lock()
 	if err == nil {
 		r.last.Blobs = now.Blobs // the other figures are stale by now
 	}
-	if !errors.Is(err, raidstorage.ErrClosed) { // ErrClosed: the backend was not open yet, so retry soon
+	if !errors.Is(err, storage.ErrClosed) { // ErrClosed: the backend was not open yet, so retry soon
 		r.nextCount = time.Now().Add(max(m.cfg.BlobInterval, 10*time.Since(start)))
 	}
 	r.counting, r.countsQuickly = false, err == nil && time.Since(start) < quickCount
@@ -181,7 +182,7 @@ func (m *Monitor) countBlobs(name string, r *diskState) {
 }
 
 // recordUsage stores a measurement, and raises or clears the mirror's warnings.
-func (m *Monitor) recordUsage(name string, r *diskState, now raidstorage.Room) {
+func (m *Monitor) recordUsage(name string, r *diskState, now storage.Room) {
 	m.mu.Lock()
 	if m.disks[name] != r { // the measurement is of a previous storage
 		m.mu.Unlock()
@@ -217,7 +218,7 @@ const maxDefaultLeastFree = 10_000_000_000
 
 // isLowLocked reports whether free space is below the threshold. A disk that was low must exceed
 // the threshold by a tenth, so that a disk at the limit does not cause repeated alerts.
-func (m *Monitor) isLowLocked(r raidstorage.Room, was bool) bool {
+func (m *Monitor) isLowLocked(r storage.Room, was bool) bool {
 	threshold := m.leastFree
 	if threshold == 0 {
 		threshold = min(r.Disk/10, maxDefaultLeastFree)
@@ -255,7 +256,7 @@ const WarningInodesLow = "inodes-low"
 const maxInodeReserve = 100_000
 
 // inodesLowLocked reports whether r has too few free inodes, with the same hysteresis as isLowLocked.
-func (m *Monitor) inodesLowLocked(r raidstorage.Room, was bool) bool {
+func (m *Monitor) inodesLowLocked(r storage.Room, was bool) bool {
 	threshold := min(r.Inodes/10, maxInodeReserve)
 	if was {
 		threshold += threshold / 10
@@ -264,7 +265,7 @@ func (m *Monitor) inodesLowLocked(r raidstorage.Room, was bool) bool {
 }
 
 // reportInodes raises, updates or clears a backend's inode warning.
-func (m *Monitor) reportInodes(backend string, r raidstorage.Room, low bool) {
+func (m *Monitor) reportInodes(backend string, r storage.Room, low bool) {
 	if !low {
 		m.cfg.Mirror.ClearWarning(WarningInodesLow, backend)
 		return

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Config configures a [Monitor]. Zero values select the defaults.
@@ -77,13 +78,13 @@ const (
 	closeProgramTimeout = 5 * time.Second
 )
 
-// New starts a Monitor. It returns a [*raidstorage.InvalidError] if cfg is invalid.
+// New starts a Monitor. It returns a [*storage.InvalidError] if cfg is invalid.
 func New(cfg Config) (*Monitor, error) { return newMonitor(cfg, (*Monitor).runProgram) }
 
 // newMonitor is New with a replaceable function for running the program.
 func newMonitor(cfg Config, call func(*Monitor, context.Context, string, News) error) (*Monitor, error) {
 	if cfg.Mirror == nil || min(cfg.Interval, cfg.BlobInterval, cfg.ProgramTimeout, cfg.Settle) < 0 {
-		return nil, &raidstorage.InvalidError{Op: "monitor", Reason: "Mirror must be set, and durations must not be negative"}
+		return nil, &storage.InvalidError{Op: "monitor", Reason: "Mirror must be set, and durations must not be negative"}
 	}
 	cfg.Name = cmp.Or(cfg.Name, cfg.Mirror.Name())
 	cfg.Interval = cmp.Or(cfg.Interval, 30*time.Second)

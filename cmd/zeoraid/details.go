@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // historyShown is the number of recent state changes that details prints for each backend.
@@ -131,7 +132,7 @@ func (d details) backend(b admin.Backend) {
 	d.heading("backend %s: %s", b.Name, b.State)
 	if b.Role != b.Configured {
 		d.field("role", "%s, configured as %s", b.Role, b.Configured)
-	} else if b.Role != raidstorage.RoleFull.String() {
+	} else if b.Role != storage.RoleFull.String() {
 		d.field("role", "%s", b.Role)
 	}
 	d.field("location", "%s", b.Place)

@@ -11,8 +11,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/nearest"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // parseFlags is set.Parse with error messages that suggest a correction.
@@ -222,18 +222,18 @@ func rateFlag(into *int64, bare int64) func(string) error {
 
 // parseTimeOrTID parses a point in time: a transaction id, or an ISO 8601 date with an optional time and zone. The
 // default zone is local.
-func parseTimeOrTID(text string, local *time.Location) (raidstorage.TID, error) {
+func parseTimeOrTID(text string, local *time.Location) (storage.TID, error) {
 	text = strings.TrimSpace(text)
 	digits := strings.TrimPrefix(text, "0x")
 	// Actual tids start with 0 until the year 2400; a compact timestamp of 16 digits does not.
-	if tid, err := raidstorage.ParseTID(digits); err == nil && tid != 0 && (digits != text || digits[0] == '0') {
+	if tid, err := storage.ParseTID(digits); err == nil && tid != 0 && (digits != text || digits[0] == '0') {
 		return tid, nil
 	}
 	text = strings.Replace(strings.ToUpper(text), " UTC", "Z", 1) // as this program prints times
 	for _, clock := range []string{"", "T15:04", "T15:04:05", " 15:04", " 15:04:05"} {
 		for _, zone := range []string{"", "Z07:00", "Z0700", " Z07:00", " Z0700"} {
 			t, err := time.ParseInLocation(time.DateOnly+clock+zone, text, local)
-			if tid := raidstorage.TIDFromTime(t); err == nil && tid != 0 { // 0 would mean that no time was given
+			if tid := storage.TIDFromTime(t); err == nil && tid != 0 { // 0 would mean that no time was given
 				return tid, nil
 			}
 		}

@@ -7,9 +7,9 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 func (e env) pack(ctx context.Context, args []string) int {
@@ -49,7 +49,7 @@ func (e env) pack(ctx context.Context, args []string) int {
 func (f *adminFlags) packSummary(ctx context.Context, q admin.Request, end *admin.Message) string {
 	to := end.Time.Add(-end.Took - time.Duration(q.Days)*24*time.Hour)
 	if q.Through != 0 {
-		to = raidstorage.TID(q.Through).Time()
+		to = storage.TID(q.Through).Time()
 	}
 	text := fmt.Sprintf(" (%s), in %v", formatTime(to), end.Took.Round(time.Millisecond))
 	if end.Freed != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // healthUsage is the help text that status and details share.
@@ -150,7 +151,7 @@ func summaryLine(st *admin.Status) string {
 			if b.State != raidstorage.StateInSync.String() {
 				text += fmt.Sprintf(", %s %s", b.Name, b.State)
 			}
-			if b.Role == raidstorage.RoleAsync.String() {
+			if b.Role == storage.RoleAsync.String() {
 				text += ", " + describeLag(b)
 			}
 		}
@@ -163,7 +164,7 @@ func summaryLine(st *admin.Status) string {
 		texts = append(texts, escapePipes(text))
 		numbers = append(numbers, fmt.Sprintf("'%s_in_sync'=%d;;;0;%d", perfdataLabel(m.Name), inSync, len(full)))
 		for _, b := range m.Backends {
-			if b.Role == raidstorage.RoleAsync.String() {
+			if b.Role == storage.RoleAsync.String() {
 				lag := "U" // the plugin convention for an unknown value
 				if hasLag(b) {
 					lag = fmt.Sprintf("%.3fs", b.Lag.Seconds())
@@ -180,7 +181,7 @@ func summaryLine(st *admin.Status) string {
 
 // fullBackends returns the backends that count toward the quorum.
 func fullBackends(m admin.Mirror) []admin.Backend {
-	return slices.DeleteFunc(slices.Clone(m.Backends), func(b admin.Backend) bool { return b.Role != raidstorage.RoleFull.String() })
+	return slices.DeleteFunc(slices.Clone(m.Backends), func(b admin.Backend) bool { return b.Role != storage.RoleFull.String() })
 }
 
 // describeLag describes how far a backend is behind. The time lag is unknown if the backend is

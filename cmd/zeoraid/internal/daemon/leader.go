@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // lead implements [cluster.Config.Lead]: it serves the mirrors for one term. It listens only when
@@ -71,7 +72,7 @@ func (h *host) serveTerm(ctx context.Context, s *service, listeners []net.Listen
 			return h.ignoreTimeout(lateOperations, api.Shutdown(grace))
 		})
 	}
-	if _, fenced := errors.AsType[*raidstorage.DeposedError](context.Cause(ctx)); fenced {
+	if _, fenced := errors.AsType[*storage.DeposedError](context.Cause(ctx)); fenced {
 		return errors.Join(s.server.Close(), group.Wait()) // nothing in flight can succeed
 	}
 	return s.shutdown(grace, &group)

@@ -12,10 +12,10 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -158,7 +158,7 @@ func (r *reloader) reload(ctx context.Context, dryRun bool) ([]string, error) {
 	}
 	cfg, err := r.load()
 	if err != nil {
-		return nil, &raidstorage.InvalidError{Op: "reload", Reason: plaintext.Line(err.Error())}
+		return nil, &storage.InvalidError{Op: "reload", Reason: plaintext.Line(err.Error())}
 	}
 	if !dryRun {
 		defer systemd{r.logger}.reloading()()
