@@ -30,7 +30,8 @@ const (
 	// passIdleFactor times as long as the last pass took.
 	passInterval   = 30 * time.Second
 	passIdleFactor = 10
-	// settleTime is how long a file must be unchanged before it is copied: it may still be arriving.
+	// settleTime is how long a file must be unchanged before it is copied, because it may still be
+	// arriving.
 	settleTime = 3 * time.Second
 	// A scan of the log proceeds in batches of about this many blobs or record bytes, so that an
 	// interruption loses little work.

@@ -19,8 +19,8 @@ type BlobList struct {
 	Last  storage.TID      // the latest transaction with a blob in the set
 }
 
-// Append adds b, which must follow all blobs in the list, and returns the list. It modifies l unless
-// l is nil.
+// Append adds b, which must follow all blobs in the list, and returns the list. It modifies l
+// unless l is nil.
 func (l *BlobList) Append(b compare.BlobID) *BlobList {
 	if l == nil {
 		l = new(BlobList)

@@ -118,8 +118,8 @@ func independent(copies []blobCopy) (distinct []blobCopy) {
 	return distinct
 }
 
-// blobPolicy is the deadline of a call that reads entire blobs. The call may take as long as a pack,
-// but each step only as long as a read.
+// blobPolicy is the deadline of a call that reads entire blobs. The call may take as long as a
+// pack, but each step only as long as a read.
 func (vr *Verifier) blobPolicy() deadline.Policy {
 	p := vr.mirror.Detached(vr.mirror.PackTimeout())
 	p.Step = vr.mirror.ReadTimeout()
@@ -274,7 +274,7 @@ func (v *verification) recount(ctx context.Context, locked Locked, f *Finding, w
 // placeBlob installs the staged replacement of a wrong copy, and returns the location of the saved
 // old file. It always discards staged.
 func placeBlob(ctx context.Context, locked Locked, wrong blobCopy, staged storage.BlobMend) (saved string, err error) {
-	// The write may start late or never, so the first of the two goroutines to claim staged owns it.
+	// The write may start late or never, so the first goroutine to claim staged owns it.
 	var claimed atomic.Bool
 	defer func() {
 		if claimed.CompareAndSwap(false, true) {
