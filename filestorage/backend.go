@@ -23,9 +23,11 @@ func Backend(name, path string, opts Options) storage.Backend {
 	identity := "file " + filepath.ToSlash(filepath.Clean(path))
 	if opts.BlobDir != "" {
 		identity += " with blobs in " + filepath.ToSlash(filepath.Clean(opts.BlobDir))
-		opts.BlobDir = anchored(opts.BlobDir)
 	}
-	path = anchored(path)
+	place, err := filepath.Abs(path)
+	if err != nil {
+		place = path
+	}
 	open := func(ctx context.Context) (storage.Storage, error) {
 		opts := opts
 		if storage.MustExist(ctx) {
@@ -40,16 +42,7 @@ func Backend(name, path string, opts Options) storage.Backend {
 		}
 		return s, nil
 	}
-	return storage.Backend{Name: name, Open: open, Identity: identity, Place: path}
-}
-
-// anchored makes path absolute if it can, so that a backend reopens the same file after the
-// process has changed its working directory.
-func anchored(path string) string {
-	if abs, err := filepath.Abs(path); err == nil {
-		return abs
-	}
-	return path
+	return storage.Backend{Name: name, Open: open, Identity: identity, Place: place}
 }
 
 // requireBlobDir returns an error if the file at path exists and its blob directory is missing or
