@@ -306,15 +306,18 @@ func optionalDefects() []defect {
 	}
 }
 
-// failedSubjects runs all cases at the same time and returns the failures by
-// subject.
-func failedSubjects(t *testing.T, f storagetest.Fixture) map[string][]string {
+// failedSubjects runs the cases of the given subjects concurrently, or all cases
+// if there is none, and returns the failures by subject.
+func failedSubjects(t *testing.T, f storagetest.Fixture, subjects ...string) map[string][]string {
 	var (
 		mu     sync.Mutex
 		failed = map[string][]string{}
 		wg     sync.WaitGroup
 	)
 	for _, c := range f.Cases() {
+		if len(subjects) > 0 && !slices.Contains(subjects, c.Subject) {
+			continue
+		}
 		wg.Go(func() {
 			for _, failure := range runCase(t, c) {
 				mu.Lock()
@@ -332,7 +335,7 @@ func TestTheSuiteNoticesDefects(t *testing.T) {
 	for _, d := range slices.Concat(readDefects(), commitDefects(), optionalDefects()) {
 		t.Run(d.name, func(t *testing.T) {
 			t.Parallel()
-			failed := failedSubjects(t, brokenFixture(d.broken, 2*time.Second))
+			failed := failedSubjects(t, brokenFixture(d.broken, 2*time.Second), d.fails...)
 			for _, subject := range d.fails {
 				if len(failed[subject]) == 0 {
 					t.Errorf("no case about %q failed", subject)
