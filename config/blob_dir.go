@@ -17,7 +17,6 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/blobdir"
-	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -128,20 +127,6 @@ func createBlobDir(ctx context.Context, f *FileStorage) error {
 		return err
 	}
 	return s.Close()
-}
-
-// checkBlobDir fails if an existing file has a missing or empty blob directory, which suggests an
-// unmounted disk. The storage itself would silently initialize a new directory.
-func (f *FileStorage) checkBlobDir() error {
-	if _, err := os.Stat(f.Path); err != nil || f.BlobDir == "" {
-		return nil // opening the file reports the error
-	}
-	missing, err := blobdir.IsNew(f.BlobDir)
-	if err != nil || !missing {
-		return err
-	}
-	return fmt.Errorf("the blob directory %s is missing or empty; mount its disk or, only if its blobs are permanently lost, run: mkdir -p %s && printf bushy > %s",
-		f.BlobDir, plaintext.Typed(f.BlobDir), plaintext.Typed(filepath.Join(f.BlobDir, blobdir.Marker)))
 }
 
 // checkBlobSettings rejects a mirror in which only some file storages have a blob directory. The

@@ -187,13 +187,7 @@ func skipPrefetchedOIDs(ctx context.Context, s storage.Storage) {
 }
 
 func (f *FileStorage) open(ctx context.Context, logger *slog.Logger) (storage.Storage, error) {
-	exists := storage.MustExist(ctx)
-	if exists {
-		if err := f.checkBlobDir(); err != nil {
-			return nil, err
-		}
-	}
-	if f.MakeDirs && !exists {
+	if f.MakeDirs && !storage.MustExist(ctx) {
 		if err := makeDir(filepath.Dir(f.Path), 0o700); err != nil {
 			return nil, err
 		}
@@ -206,9 +200,9 @@ func (f *FileStorage) open(ctx context.Context, logger *slog.Logger) (storage.St
 	if dir := filepath.Dir(f.Path); !pathExists(dir) { // filestorage would report a missing lock file instead
 		return nil, fmt.Errorf("directory %s does not exist; mount its disk or, if the disk is new, run: mkdir -p %s", dir, plaintext.Typed(dir))
 	}
-	s, err := filestorage.Open(ctx, f.Path, filestorage.Options{
-		ReadOnly: f.ReadOnly, MustExist: exists, BlobDir: f.BlobDir, PackDropOld: !f.PackKeepOld, UseUmask: f.UseUmask, Logger: logger,
-	})
+	s, err := filestorage.Backend("", f.Path, filestorage.Options{
+		ReadOnly: f.ReadOnly, BlobDir: f.BlobDir, PackDropOld: !f.PackKeepOld, UseUmask: f.UseUmask, Logger: logger,
+	}).Open(ctx)
 	if _, locked := errors.AsType[*filestorage.LockedError](err); locked {
 		return nil, fmt.Errorf("%w; %s", err, describeLockHolder(f.Path))
 	}
@@ -216,7 +210,7 @@ func (f *FileStorage) open(ctx context.Context, logger *slog.Logger) (storage.St
 		return nil, f.explainPermission(err)
 	}
 	if !f.PackGC {
-		return noGCStorage{s}, nil
+		return noGCStorage{s.(*filestorage.Storage)}, nil
 	}
 	return s, nil
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Backend returns a mirror backend that opens the file at path with opts. The file's directory
+// Backend returns a mirror backend that opens a [*Storage] at path with opts. The file's directory
 // must exist. A missing file or blob directory is created, unless the mirror has recorded the
 // backend as in sync (see [storage.MustExist]), so an unmounted disk is never taken for an empty
 // database.
