@@ -16,16 +16,16 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// upload is a blob on its way in: one at a time per connection. It is no transaction's until its
-// end names one: our client sends one before.
+// upload is an incoming blob. A connection has one at a time. It belongs to no transaction until
+// storeBlobEnd names one, because package zeoclient sends a blob before its tpc_begin.
 type upload struct {
-	file   *os.File // nil once it has failed
-	err    error    // why; the transaction that the end of the upload names is refused
-	txn    *txn     // what was under way when it began, if anything: perhaps not its own transaction
-	queued int      // blobs that have begun behind it
+	file   *os.File // nil after a failure
+	err    error    // the failure, which rejects the transaction that storeBlobEnd names
+	txn    *txn     // the transaction in progress when the upload began, if any
+	queued int      // further blobs that the client has announced
 }
 
-// discard removes the file of an upload that was not completed.
+// discard removes the file of an incomplete upload.
 func (u *upload) discard() {
 	if u != nil && u.file != nil {
 		u.file.Close()
@@ -34,7 +34,7 @@ func (u *upload) discard() {
 	}
 }
 
-// fail notes that the blob cannot be kept. A call that wants an answer gets the error.
+// fail records that the blob cannot be buffered. It returns the error if k expects a reply.
 func (u *upload) fail(k call, err error) error {
 	u.discard()
 	u.err = bufferError(err)
@@ -44,8 +44,8 @@ func (u *upload) fail(k call, err error) error {
 	return u.err
 }
 
-// storeBlobStart begins a blob. ZEO 5.0 to 5.2 calls it as soon as a transaction has another one, and sends
-// what is left of those before first, in order.
+// storeBlobStart begins an upload. ZEO 5.0 to 5.2 announces each blob of a transaction immediately,
+// and then sends the rest of the earlier ones first, in order.
 func (c *conn) storeBlobStart(k call, args *arguments) error {
 	if c.readOnly {
 		return zeowire.ReadOnlyError()
@@ -56,7 +56,7 @@ func (c *conn) storeBlobStart(k call, args *arguments) error {
 		k.reply(zeowire.None())
 		return nil
 	}
-	c.upload.discard() // of a transaction that was given up in the middle of a blob
+	c.upload.discard() // left over from an aborted transaction
 	c.upload = c.newUpload(t, 0)
 	if err := c.upload.err; err != nil && !k.async {
 		return err
@@ -65,7 +65,7 @@ func (c *conn) storeBlobStart(k call, args *arguments) error {
 	return nil
 }
 
-// newUpload makes the file of the blob that comes next.
+// newUpload creates the file for the next blob.
 func (c *conn) newUpload(from *txn, more int) *upload {
 	f, err := c.store.temp.create("zeoserver-blob-*")
 	u := &upload{file: f, txn: from, queued: more}
@@ -122,7 +122,7 @@ func (c *conn) storeBlobEnd(k call, args *arguments) error {
 		u.discard()
 		return t.rejectCall(k, bufferError(err))
 	}
-	// From here on the transaction removes the file.
+	// The transaction owns the file from here on.
 	if err := t.log.addBlob(o, data, u.file.Name()); err != nil {
 		return t.rejectCall(k, bufferError(err))
 	}
@@ -130,17 +130,17 @@ func (c *conn) storeBlobEnd(k call, args *arguments) error {
 	return nil
 }
 
-// blobChunk is how much of a blob goes into a message. ZEO's server sends 59,000 bytes, which its client writes
-// to a file at once, and does not begin again after its connection has ended. Of a message that has not come as a
-// whole it writes nothing: so most blobs are not left there in part.
+// blobChunk is the size of a blob message. The Python client appends each message to a file and
+// does not start over after a disconnect, but it writes nothing of an incomplete message. With
+// chunks this large (the Python server sends 59,000 bytes), most blobs are never left half written.
 const blobChunk = 1 << 20
 
-// blobSendWindow is how much may wait to be sent before the next part of a blob: enough to
-// keep the connection busy, and little for others to wait behind.
+// blobSendWindow is how much may be queued before the next chunk of a blob is added. It keeps the
+// connection busy without delaying other replies much.
 const blobSendWindow = 512 << 10
 
-// sendBlob streams a blob: before the reply, its parts. It waits while the client
-// does not read, so that no more than the outbox is in memory.
+// sendBlob streams a blob in chunks and then replies. It blocks while the client does not read, so
+// that only the outbox is held in memory.
 func (c *conn) sendBlob(k call, args *arguments) error {
 	oid, serial := args.oid(0), args.tid(1)
 	if args.err != nil {
@@ -178,7 +178,7 @@ func (c *conn) streamBlob(ctx context.Context, oid storage.OID, serial storage.T
 	for begun := false; ; begun = true {
 		chunk.Reset()
 		_, err := io.CopyN(&chunk, blob, blobChunk)
-		end := errors.Is(err, io.EOF) // io.ReadFull takes what breaks off for the end, too
+		end := errors.Is(err, io.EOF) // io.ReadFull would also take a truncated stream for the end
 		if err != nil && !end {
 			return err
 		}
@@ -210,15 +210,15 @@ func (c *conn) sendPart(m zeowire.Message) error {
 	return err
 }
 
-// blobSharer is a storage whose blob directory clients may share: those that reach it
-// by the same path put their blobs there themselves, and read them there.
+// blobSharer is a storage whose blob directory can be shared with clients, which then read and
+// write blob files there themselves.
 type blobSharer interface {
-	// BlobFolder returns the directory of the blobs of oid, below the blob directory.
+	// BlobFolder returns the subdirectory that holds the blobs of oid.
 	BlobFolder(oid storage.OID) (string, error)
 }
 
-// storeBlobShared stores a blob that the client has put into the shared directory. A
-// mirror has none: no directory of one backend is always whole.
+// storeBlobShared stores a blob that the client has written to the shared directory. A mirror has
+// no such directory, because no single backend is always complete.
 func (c *conn) storeBlobShared(k call, args *arguments) error {
 	o := op{kind: opBlob, oid: args.oid(0), serial: args.tidOr(1, 0)}
 	data, name := args.bytes(2), args.text(3)
@@ -238,7 +238,7 @@ func (c *conn) storeBlobShared(k call, args *arguments) error {
 		return t.rejectCall(k, zeowire.NewException(zeowire.ClassUnsupported,
 			zeowire.Text("this server does not share a blob directory; set shared-blob-dir to off in the client's <zeoclient> section")))
 	}
-	if !isTemporaryName(name) { // it would be moved: it must not be another's blob
+	if !isTemporaryName(name) { // the file will be moved, so it must not be a committed blob
 		return zeowire.ValueError(name)
 	}
 	folder, err := sharer.BlobFolder(o.oid)
@@ -256,8 +256,8 @@ func (c *conn) storeBlobShared(k call, args *arguments) error {
 	return nil
 }
 
-// checkRegularFile returns an error unless path is a regular file, and no folder of blobs on the way
-// to it is a link: who opens a pipe waits for its other end, while nobody else commits.
+// checkRegularFile returns an error unless path is a regular file and none of the blob directories
+// above it is a symbolic link. Opening a named pipe would block while the commit lock is held.
 func checkRegularFile(path string) error {
 	info, err := os.Lstat(path)
 	if err == nil && !info.Mode().IsRegular() {
@@ -271,8 +271,8 @@ func checkRegularFile(path string) error {
 	return err
 }
 
-// isTemporaryName tells whether a file is named as ZEO's clients name those of blobs that
-// are not stored yet: it ends with ".tmp" and at most one character more.
+// isTemporaryName reports whether name is one that ZEO clients give to uncommitted blobs: it ends
+// with ".tmp" and at most one more character.
 func isTemporaryName(name string) bool {
 	if name == "" || strings.ContainsAny(name, "/\\\x00") {
 		return false
@@ -280,22 +280,23 @@ func isTemporaryName(name string) bool {
 	return strings.HasSuffix(name, ".tmp") || strings.HasSuffix(name[:len(name)-1], ".tmp")
 }
 
-// The storage takes the blobs of a transaction before that has the turn: while a large one is
-// copied, others commit. What it does not take is copied in the transaction's turn, and shows
-// then what is wrong. It is kept from vote to vote.
+// Blobs are prestaged: the storage copies them before their transaction takes the commit lock, so
+// that other transactions can commit during a long copy. A blob that could not be prestaged is
+// copied under the lock, which then reports the error. Prestaged blobs are reused by repeated
+// votes.
 
-// maxPrestaged is how many transactions may have blobs in a storage that are not committed. Those of
-// others are copied in their turn.
+// maxPrestaged limits the transactions with prestaged blobs in one storage. Further transactions
+// copy their blobs under the commit lock.
 const maxPrestaged = 8
 
-// prestagedBlobs are those of a transaction, by their index in its log.
+// prestagedBlobs holds the prestaged blobs of a transaction by their index in opLog.blobs.
 type prestagedBlobs struct {
 	byIndex map[int]storage.TakenBlob
-	slot    chan struct{} // nil: it has none
+	slot    chan struct{} // the semaphore of which it holds a slot, or nil
 }
 
-// prestageBlobs has the storage take the blobs, if it can. The transaction has not had the turn: who
-// has it must not wait for the others' slots.
+// prestageBlobs passes the blobs to the storage if it supports that. It must run before the
+// transaction takes the commit lock.
 func (t *txn) prestageBlobs(ctx context.Context) {
 	if len(t.log.blobs) == 0 {
 		return
@@ -310,7 +311,7 @@ func (t *txn) prestageBlobs(ctx context.Context) {
 	}
 	select {
 	case t.c.store.prestageSlots <- struct{}{}:
-	default: // to wait for one behind this in the turn would be for ever
+	default: // waiting could deadlock with a transaction that is queued behind this one
 		return
 	}
 	taken := &t.log.prestaged
@@ -327,7 +328,7 @@ func (t *txn) prestageBlobs(ctx context.Context) {
 	}
 }
 
-// newBlobs returns the blobs that replay stores, in its order, and their indexes.
+// newBlobs returns the blobs that replay will store, in that order, and their indexes in l.blobs.
 func (l *opLog) newBlobs() (blobs []storage.NewBlob, indexes []int, err error) {
 	final, err := l.lastStores()
 	if err != nil {
@@ -353,7 +354,7 @@ func (l *opLog) newBlobs() (blobs []storage.NewBlob, indexes []int, err error) {
 	return blobs, indexes, nil
 }
 
-// release gives back what the storage has taken.
+// release frees the blobs and the slot.
 func (b *prestagedBlobs) release() {
 	for _, taken := range b.byIndex {
 		taken.Release()
@@ -363,12 +364,13 @@ func (b *prestagedBlobs) release() {
 	}
 }
 
-// fileAt reads the file with this name, which is open only then: a transaction may have many.
+// fileAt is a path that is opened anew for each read, because a transaction may have more blobs
+// than the process has file descriptors.
 type fileAt string
 
 // ReadAt implements io.ReaderAt.
 func (path fileAt) ReadAt(p []byte, off int64) (int, error) {
-	if err := checkRegularFile(string(path)); err != nil { // a shared one may have been exchanged since
+	if err := checkRegularFile(string(path)); err != nil { // a client may have replaced a shared file
 		return 0, err
 	}
 	f, err := os.Open(string(path))

@@ -10,19 +10,19 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// The vote of a transaction and its end. Votes and finishes wait, so each runs in a
-// goroutine of its own; the reader goes on. What may come when is decided by the
-// transaction's state:
+// This file votes, finishes and aborts transactions. Votes and finishes block, so they run in their
+// own goroutines while the reader continues. The state of the transaction decides which call is
+// valid:
 //
 //	vote        staging, resolving -> voting -> voted | resolving | ended
-//	            staging -> promised, see early_vote.go
-//	tpc_finish  waits for a vote under way; voted | promised -> finishing -> ended
-//	tpc_abort   cancels a vote under way and waits for its end; -> ended
-//	disconnect  as tpc_abort, but for a transaction that is finishing
+//	            staging -> earlyVoted (see early_vote.go)
+//	tpc_finish  waits for a vote in progress; voted | earlyVoted -> finishing -> ended
+//	tpc_abort   cancels a vote in progress and waits for it; -> ended
+//	disconnect  like tpc_abort, unless the transaction is finishing
 //
-// A vote that fails ends the transaction. One that finds conflicts which the server cannot
-// merge (conflict.go), with ClientConflictResolution, keeps its turn: so the client that resolves them is not
-// overtaken again and again. Its next vote replays the log from the start.
+// A failed vote ends the transaction. With ClientConflictResolution, a vote that finds conflicts
+// which the server cannot merge keeps the commit lock, so that other clients cannot starve the one
+// that resolves them. Its next vote replays the operation log from the start.
 
 func (c *conn) vote(k call, args *arguments) error {
 	t, err := c.txnByID(args.at(0))
@@ -42,7 +42,7 @@ func (c *conn) vote(k call, args *arguments) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	switch t.state {
-	case ended: // the vote before, sent without waiting for its answer, failed a moment ago
+	case ended: // a pipelined earlier vote has just failed
 		return zeowire.StorageTransactionError(zeowire.None(), args.at(0).Clone())
 	case voting:
 		return zeowire.NewException(zeowire.ClassStorageTxn, zeowire.Text("Already voting (waiting)"))
@@ -52,7 +52,7 @@ func (c *conn) vote(k call, args *arguments) error {
 	t.stopTimerLocked()
 	ctx, cancel := context.WithCancel(c.ctx)
 	t.cancel, t.done, t.awaited = cancel, make(chan struct{}), false
-	first := t.state == staging // else it has the turn already
+	first := t.state == staging // otherwise it already holds the commit lock
 	if first {
 		c.committing.Add(1)
 		t.entry = t.newQueueEntry()
@@ -74,7 +74,7 @@ func (c *conn) vote(k call, args *arguments) error {
 	return nil
 }
 
-// awaitClientLocked begins the time that the client has until it finishes.
+// awaitClientLocked enters a state that waits for the client, and starts the transaction timeout.
 func (t *txn) awaitClientLocked(now txnState) {
 	t.state = now
 	if limit := t.c.srv.cfg.TransactionTimeout; limit > 0 {
@@ -83,8 +83,7 @@ func (t *txn) awaitClientLocked(now txnState) {
 	}
 }
 
-// runVote votes and answers. The state is set before the answer goes out, since the
-// client acts upon it.
+// runVote votes and replies. It sets the state first, because the client acts on the reply.
 func (t *txn) runVote(ctx context.Context, k call, first bool) {
 	conflicts, err := t.tryVote(ctx, first)
 	if err != nil {
@@ -116,7 +115,8 @@ func (t *txn) runVote(ctx context.Context, k call, first bool) {
 	k.replyNow(answer)
 }
 
-// timeout drops a client that holds the lock for too long, unless its timer was stopped.
+// timeout disconnects a client that has held the commit lock for too long. It does nothing if the
+// timer of that generation has been stopped.
 func (t *txn) timeout(of int) {
 	t.mu.Lock()
 	late := t.timerGen == of && (t.state == voted || t.state == earlyVoted || t.state == resolving)
@@ -134,8 +134,8 @@ func (t *txn) stopTimerLocked() {
 	}
 }
 
-// tryVote returns the conflicts that the client is to resolve, or nil and the vote,
-// in t. There is none if it has got a promise.
+// tryVote waits for the commit lock and votes. It returns the conflicts that the client must
+// resolve. If there are none, t holds the storage's vote, unless it was granted an early vote.
 func (t *txn) tryVote(ctx context.Context, first bool) (conflicts []zeowire.Value, err error) {
 	if first {
 		t.prestageBlobs(ctx)
@@ -161,7 +161,7 @@ func (t *txn) tryVote(ctx context.Context, first bool) (conflicts []zeowire.Valu
 	}
 }
 
-// voteOnce has the storage vote, and keeps its vote in t.
+// voteOnce replays the transaction on the storage, votes, and stores the result in t.
 func (t *txn) voteOnce(ctx context.Context) error {
 	st := t.c.store
 	if st.publisher.lastTID() == 0 && st.reportsPython() {
@@ -190,7 +190,8 @@ func (t *txn) voteOnce(ctx context.Context) error {
 	return err
 }
 
-// checkFirstWriter refuses a transaction if another one has just decided whose database it is.
+// checkFirstWriter rejects a transaction if a concurrent first commit has just given the database
+// to the other Python version.
 func (t *txn) checkFirstWriter(ctx context.Context) error {
 	if err := t.c.store.publisher.awaitPending(ctx); err != nil {
 		return err
@@ -201,8 +202,9 @@ func (t *txn) checkFirstWriter(ctx context.Context) error {
 	return nil
 }
 
-// handleVoteError counts conflicts, and says what the client gets of a vote that failed: the
-// conflicts that it may resolve, or an error. Neither: all were merged, so vote again.
+// handleVoteError counts and merges conflicts. It returns the conflicts that the client may
+// resolve, or the error for the client. If it returns neither, everything was merged and the caller
+// should vote again.
 func (t *txn) handleVoteError(ctx context.Context, err error) ([]zeowire.Value, error) {
 	if storage.Classify(err) != storage.ClassAnswer {
 		return nil, err
@@ -227,10 +229,8 @@ func (t *txn) handleVoteError(ctx context.Context, err error) ([]zeowire.Value, 
 	return left, err
 }
 
-// The end of a transaction, see commit.go.
-
-// tpcFinish finishes what has voted. Of an unknown transaction, and of one that has
-// failed, it answers None.
+// tpcFinish commits a transaction that has voted. For an unknown or failed transaction it replies
+// None.
 func (c *conn) tpcFinish(k call, args *arguments) error {
 	if c.readOnly {
 		return zeowire.ReadOnlyError()
@@ -247,10 +247,10 @@ func (c *conn) tpcFinish(k call, args *arguments) error {
 	if err := c.acquire(c.endSlots); err != nil {
 		return err
 	}
-	c.txn = nil // the next one may begin
+	c.txn = nil // the next transaction may begin
 	c.finisher.add(k.method, func() {
 		defer func() { <-c.endSlots }()
-		defer t.settle() // both without effect but after a panic
+		defer t.settle() // these two matter only after a panic
 		defer t.release()
 		<-t.done
 		t.mu.Lock()
@@ -280,7 +280,7 @@ func (c *conn) tpcFinish(k call, args *arguments) error {
 	return nil
 }
 
-// finish commits. From here on neither a disconnect nor a shutdown stops it.
+// finish commits the transaction. Neither a disconnect nor a shutdown can interrupt it.
 func (t *txn) finish(k call) {
 	c, st := t.c, t.c.store
 	oids := slices.Concat(t.changed, t.vote.Changed)
@@ -307,7 +307,7 @@ func (t *txn) finish(k call) {
 		}
 		return w.Message(zeowire.ValueReply(k.id, zeowire.TID(tid)))
 	})
-	<-ticket.published // soon: those before it are finishing, too
+	<-ticket.published // does not take long: all earlier transactions are finishing too
 	c.flushDirect()
 	t.settle()
 	if stale {
@@ -315,8 +315,8 @@ func (t *txn) finish(k call) {
 	}
 }
 
-// publishIfCommitted looks whether a transaction whose finish failed is there, so that the
-// other clients are told. Notifiers tell of it themselves.
+// publishIfCommitted checks whether a transaction was committed although its finish failed, and if
+// so invalidates its objects for the other clients. A Notifier reports such a commit itself.
 func (t *txn) publishIfCommitted(ctx context.Context) {
 	st := t.c.store
 	if _, err := storage.Can[storage.Notifier](st.storage); err == nil {
@@ -333,7 +333,7 @@ func (t *txn) publishIfCommitted(ctx context.Context) {
 	st.publisher.finished(ticket, last, append(t.changed, t.vote.Changed...), nil)
 }
 
-// tpcAbort aborts, of an unknown transaction it answers None.
+// tpcAbort aborts a transaction. For an unknown transaction it replies None.
 func (c *conn) tpcAbort(k call, args *arguments) error {
 	if c.readOnly {
 		return zeowire.ReadOnlyError()
@@ -364,7 +364,7 @@ func (c *conn) tpcAbort(k call, args *arguments) error {
 	return nil
 }
 
-// abort ends a transaction that has voted, or is voting.
+// abort ends a transaction that has voted or is voting.
 func (t *txn) abort() {
 	t.mu.Lock()
 	t.stopTimerLocked()
@@ -377,7 +377,7 @@ func (t *txn) abort() {
 	t.release()
 }
 
-// release gives back all that the transaction has, and ends it.
+// release frees all resources of the transaction and ends it.
 func (t *txn) release() {
 	t.mu.Lock()
 	state := t.state
@@ -405,8 +405,8 @@ func (t *txn) release() {
 	t.state = ended
 }
 
-// settle follows the answer that ends a transaction which has begun to vote: it is
-// what Shutdown waits for. It counts once.
+// settle records that the final reply of a transaction has been queued, which is what Shutdown
+// waits for. It has no effect before the first vote or when called again.
 func (t *txn) settle() {
 	t.mu.Lock()
 	settled := t.settled || t.done == nil
@@ -417,8 +417,7 @@ func (t *txn) settle() {
 	}
 }
 
-// endTransaction is for the end of the connection: a transaction that is not
-// finishing is aborted.
+// endTransaction aborts the transaction of a closing connection, unless it is finishing.
 func (c *conn) endTransaction() {
 	t := c.txn
 	if t == nil {

@@ -13,19 +13,19 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// commitQueue decides which transaction of a storage commits next: first come, first served.
+// commitQueue is the server's commit lock for one storage. It admits transactions in FIFO order.
 //
-// Who has the turn votes, and his client decides. The turn is handed over when the finish begins: the
-// next one then waits in the storage's own Vote, which lets it in as soon as it can, so that transactions
-// of several clients share a sync.
+// A transaction holds the lock from its vote until its finish begins. The next one then waits in
+// the storage's own Vote, which admits it as soon as possible, so that commits of several clients
+// share an fsync.
 //
-// Most need no turn. They get a promise, see early_vote.go, and several have one at a time. But those are
-// like locks that are shared: a turn begins when all promises are kept or given up, and who waits for one
-// is not passed (rule A2). Clients that write to several storages vote in the same order in all, so they do not wait
-// for each other.
+// Early votes (see early_vote.go) hold the lock in shared mode. The exclusive lock is granted only
+// when all early votes have been redeemed or aborted, and a transaction that waits for it is not
+// overtaken (rule A2). Clients that write to several storages vote in the same order in all of
+// them, so they cannot deadlock.
 //
-// One whose blobs are being copied, see blob.go, keeps its place, and lets others pass but
-// for those of its connection.
+// A transaction that is prestaging blobs keeps its position, but transactions of other connections
+// may pass it.
 type commitQueue struct {
 	clock func() time.Time
 	watch lockWatch
@@ -36,21 +36,21 @@ type commitQueue struct {
 	early   earlyVotes
 }
 
-// queueEntry is that of a transaction, from its vote to its end.
+// queueEntry represents a transaction in the queue, from its vote to its end.
 type queueEntry struct {
 	conn      *conn
-	granted   chan struct{} // closed when it has the turn, or a promise
+	granted   chan struct{} // closed when the lock or an early vote is granted
 	plans     []storage.Plan
-	size      int64  // of what it stores
-	ready     bool   // guarded by turn.mu, as all below
-	early     bool   // set before got is closed, and not changed then
-	packs     uint64 // what the storage's Packs was before its promise
+	size      int64  // estimated bytes that the transaction stores
+	ready     bool   // this and the fields below are guarded by commitQueue.mu
+	early     bool   // set before granted is closed, then immutable
+	packs     uint64 // the storage's pack counter before the early vote
 	since     time.Time
-	changes   []storage.OID // as promises knows them
-	untracked bool          // they are too many to be there
+	changes   []storage.OID // the objects counted in earlyVotes.changed
+	untracked bool          // it changes too many objects to count them
 }
 
-// isGranted tells whether the transaction has its turn, or a promise.
+// isGranted reports whether the transaction has the lock or an early vote.
 func (p *queueEntry) isGranted() bool {
 	select {
 	case <-p.granted:
@@ -60,9 +60,9 @@ func (p *queueEntry) isGranted() bool {
 	}
 }
 
-// join takes the next place in the queue. It does not wait: the reader of a connection
-// calls it, so that transactions that come one after the other vote in this order. It
-// is followed by wait. One that is not ready lets others pass until then.
+// join appends p to the queue without blocking. The reader calls it, so the transactions of a
+// connection vote in the order of their arrival. The caller must then call wait; until it does, an
+// entry that is not ready can be passed.
 func (q *commitQueue) join(p *queueEntry) {
 	p.granted = make(chan struct{})
 	q.mu.Lock()
@@ -74,7 +74,7 @@ func (q *commitQueue) join(p *queueEntry) {
 	}
 }
 
-// wait waits until p, which is ready, has the turn or a promise. An error is ctx's.
+// wait marks p as ready and blocks until it is granted or ctx is done.
 func (q *commitQueue) wait(ctx context.Context, p *queueEntry) error {
 	if p.isGranted() {
 		return nil
@@ -93,8 +93,8 @@ func (q *commitQueue) wait(ctx context.Context, p *queueEntry) error {
 	}
 }
 
-// handOver follows the vote of p, as its finish begins: the next one may vote. changed are the
-// objects that others cannot have until p has ended.
+// handOver lets the next transaction vote, because the finish of p begins. No early vote on the
+// changed objects is granted until p is removed.
 func (q *commitQueue) handOver(p *queueEntry, changed []storage.OID) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -106,7 +106,7 @@ func (q *commitQueue) handOver(p *queueEntry, changed []storage.OID) {
 	q.releaseLocked(p)
 }
 
-// remove follows the end of p, whatever it has.
+// remove releases whatever p holds when its transaction ends.
 func (q *commitQueue) remove(p *queueEntry) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -115,7 +115,8 @@ func (q *commitQueue) remove(p *queueEntry) {
 	q.releaseLocked(p)
 }
 
-// suspendEarlyVotes follows a promise that could not be kept: there are no others until a vote has succeeded.
+// suspendEarlyVotes is called when an early vote could not be redeemed. Early votes resume after a
+// real vote has succeeded.
 func (q *commitQueue) suspendEarlyVotes() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -125,14 +126,15 @@ func (q *commitQueue) suspendEarlyVotes() {
 func (q *commitQueue) releaseLocked(p *queueEntry) {
 	if q.holder == p {
 		q.holder = nil
-	} else if i := slices.Index(q.waiting, p); i >= 0 { // others of its connection may have waited for it
+	} else if i := slices.Index(q.waiting, p); i >= 0 { // may unblock later entries of its connection
 		q.waiting = slices.Delete(q.waiting, i, i+1)
 	}
 	q.admitLocked()
 }
 
-// admitLocked lets in who can come now: all that get a promise, up to the first one that needs the turn.
-// Nobody comes who is not ready, or behind one of his connection.
+// admitLocked grants early votes in queue order, up to the first entry that needs the exclusive
+// lock. It skips entries that are not ready, and those behind a waiting entry of the same
+// connection.
 func (q *commitQueue) admitLocked() {
 	for i := 0; q.holder == nil && i < len(q.waiting); {
 		p := q.waiting[i]
@@ -194,7 +196,7 @@ type lockWatch struct {
 	timer  *time.Timer
 	armed  atomic.Bool
 
-	mu      sync.Mutex // guards the fields below; taken before turn.mu
+	mu      sync.Mutex // guards the fields below; taken before commitQueue.mu
 	warned  time.Time  // when the reported client took the lock; zero without a warning
 	stopped bool
 }

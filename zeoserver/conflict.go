@@ -12,28 +12,27 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// What becomes of conflicts. Nearly all are over objects of BTrees, which the server merges
-// without their classes: it replaces the client's record in the transaction's log by the
-// merged one, written over the committed revision, and votes again. So a mirror's members
-// all get the same record. The client is told with the vote's answer, as it is of undone
-// objects, and forgets its copy.
+// This file resolves conflicts. Nearly all concern BTrees objects, which the server merges without
+// their classes: it appends the merged record to the operation log, based on the committed
+// revision, and votes again. All backends of a mirror therefore get the same record. The reply to
+// the vote lists the merged objects, as it does undone ones, and the client drops its copies.
 //
-// An undo that later changes stand in the way of is merged likewise, see conflict.go.
+// An undo that is blocked by later changes is merged in the same way.
 //
-// Where the client gives the tid it is a mirror, or makes a copy. It is told of its conflicts
-// and merges them itself, if at all: else its members might get different records.
+// A client that supplies the tid is a mirror or is copying a log. The server never merges its
+// conflicts, because the client's backends might otherwise get different records.
 //
-// What cannot be merged goes to the client, which may have the classes. The merged records
-// stay in the log until its next vote.
+// Conflicts that cannot be merged go to the client, which may have the classes. The merged records
+// stay in the log for its next vote.
 
-// maxMerges bounds the votes for one answer. The turn is kept between them, so that only
-// others who use the storage beside the server can make a third one needed.
+// maxMerges limits the votes made for one reply. The commit lock is held between them, so only a
+// writer that bypasses this server can make a third one necessary.
 const maxMerges = 10
 
-// resolveConflicts merges the transaction's conflicts, first being the one that the storage named.
-// It returns those that are left to the client, which resolves them at one go. Nobody else
-// votes meanwhile, so what is current stays so, unless the storage has other users. When they
-// exceed the send buffer, the rest comes with the next vote.
+// resolveConflicts merges the conflicts of the transaction; first is the one that the storage
+// reported. It returns the remaining conflicts, so that the client can resolve them all at once. No
+// other client votes meanwhile, so current revisions stay current unless the storage has other
+// writers. Conflicts that do not fit in the send buffer are reported by the next vote.
 func (t *txn) resolveConflicts(ctx context.Context, first *storage.ConflictError) (left []zeowire.Value, err error) {
 	cfg := &t.c.srv.cfg
 	final, err := t.log.lastStores()
@@ -51,7 +50,7 @@ func (t *txn) resolveConflicts(ctx context.Context, first *storage.ConflictError
 		if last, ok := final[o.oid]; !ok || last.index != i || size > cfg.SendBufferBytes/2 {
 			return nil
 		}
-		if o.oid != first.OID && o.serial == 0 { // new: if it is there already, the next vote says so
+		if o.oid != first.OID && o.serial == 0 { // a new object; the next vote fails if it exists
 			return nil
 		}
 		conflict := *first
@@ -86,7 +85,8 @@ func (t *txn) resolveConflicts(ctx context.Context, first *storage.ConflictError
 		err := t.log.each(settle)
 		return left, err
 	}
-	// If that one cannot be merged, the others are not looked at while nobody else can commit.
+	// Try the reported object first: if it cannot be merged, loading the others would hold the
+	// commit lock in vain.
 	for _, named := range []bool{true, false} {
 		err := t.log.each(func(i int, o *op) error {
 			if (o.oid == first.OID) != named {
@@ -101,9 +101,9 @@ func (t *txn) resolveConflicts(ctx context.Context, first *storage.ConflictError
 	return nil, nil
 }
 
-// merge merges a store with the current revision of its object, if it can.
+// merge merges a store with the current revision of its object, and reports whether it could.
 func (t *txn) merge(ctx context.Context, o *op, current storage.Revision) (bool, error) {
-	if t.meta.TID != 0 || len(t.log.blobs) > 0 && !t.log.keepBlobs { // files of blobs are gone with the first vote
+	if t.meta.TID != 0 || len(t.log.blobs) > 0 && !t.log.keepBlobs { // the first vote consumed the blob files
 		return false, nil
 	}
 	old, err := storage.LoadSerial(ctx, t.c.store.storage, o.oid, o.serial)
@@ -126,7 +126,7 @@ func (t *txn) merge(ctx context.Context, o *op, current storage.Revision) (bool,
 	return true, nil
 }
 
-// withMerged adds the merged objects to those that the storage made itself.
+// withMerged adds the merged objects to those that the storage changed itself.
 func (t *txn) withMerged(changed []storage.OID) []storage.OID {
 	if len(t.merged) == 0 {
 		return changed
@@ -136,25 +136,26 @@ func (t *txn) withMerged(changed []storage.OID) []storage.OID {
 	return slices.Compact(all)
 }
 
-// Nobody else can commit while an undo is merged. So there are bounds to how many transactions
-// it may undo, and how many changes of objects these may have if there are several.
+// An undo is merged under the commit lock, so its size is limited: maxUndos transactions and, if
+// there are several, maxUndone object changes in total.
 const (
 	maxUndos  = 100
 	maxUndone = 10_000
 )
 
-// objectChanges are those of one object that are to be undone, in this order.
+// objectChanges lists the changes of one object in the order in which they are undone.
 type objectChanges struct {
 	oid  storage.OID
 	tids []storage.TID
 }
 
-// mergeUndo is for undos that the storage refuses, as a later transaction has changed
-// refused.OID. It takes the changes of the undone transactions out of what is current, one
-// after the other, by the rules for conflicts, and has the client's transaction store that in
-// place of the undos. False if one object cannot be merged: then nothing can be undone.
+// mergeUndo handles an undo that the storage refused because a later transaction changed
+// refused.OID. It reverts the undone changes on the current revisions one by one, by the rules for
+// conflicts, and replaces the undo operations with stores of the results. It returns false if any
+// object cannot be merged, in which case nothing can be undone.
 //
-// Undos together with stores are not merged: each depends on those before.
+// A transaction that mixes undos and stores is not merged, because each operation depends on the
+// earlier ones.
 func (t *txn) mergeUndo(ctx context.Context, refused *storage.UndoError) (bool, error) {
 	undone := t.log.undone()
 	if t.meta.TID != 0 || refused.OID == 0 || len(undone) == 0 || len(undone) > maxUndos {
@@ -168,7 +169,7 @@ func (t *txn) mergeUndo(ctx context.Context, refused *storage.UndoError) (bool, 
 		t.c.logger().Debug("cannot merge undo", "storage", st.name, "tid", refused.TID.String(), "oid", oid.String(), "reason", reason)
 		return false, nil
 	}
-	if len(undone) == 1 { // first the one in the way: the others are not looked at in vain
+	if len(undone) == 1 { // try the blocking object first, to fail early
 		if _, err := st.revert(ctx, objectChanges{refused.OID, undone}); err != nil {
 			return no(refused.OID, err)
 		}
@@ -177,7 +178,7 @@ func (t *txn) mergeUndo(ctx context.Context, refused *storage.UndoError) (bool, 
 	if err != nil {
 		return no(refused.OID, err)
 	}
-	t.log.ops = nil // if it cannot be merged the transaction has failed
+	t.log.ops = nil // if a merge fails, the transaction fails anyway
 	for _, object := range objects {
 		o, err := st.revert(ctx, object)
 		if err != nil {
@@ -197,8 +198,8 @@ func (t *txn) mergeUndo(ctx context.Context, refused *storage.UndoError) (bool, 
 	return true, nil
 }
 
-// undone returns the transactions that the log undoes, in this order; none if it does
-// anything else, too.
+// undone returns the transactions that the log undoes, in order, or nil if the log has other
+// operations too.
 func (l *opLog) undone() []storage.TID {
 	if l.spilled > 0 {
 		return nil
@@ -213,10 +214,10 @@ func (l *opLog) undone() []storage.TID {
 	return undone
 }
 
-// checkUndoable has the storage vote on the undo of a transaction alone: it accepts that, or refuses
-// it for the same reason as before. A pack may have removed what was there before the
-// transaction, on some members of a mirror, while it was looked for: an object that was changed
-// would pass for one that was created. After a pack the storage refuses for another reason.
+// checkUndoable votes on the undo of tid alone. The storage must accept it, or refuse it for the
+// same reason as before. This detects a concurrent pack that removed the previous revision on some
+// backends of a mirror, which would make a changed object look newly created: after such a pack the
+// storage refuses for a different reason.
 func (t *txn) checkUndoable(ctx context.Context, tid storage.TID, reason string) error {
 	tx, err := t.c.store.storage.Begin(ctx, t.meta)
 	if err != nil {
@@ -233,13 +234,13 @@ func (t *txn) checkUndoable(ctx context.Context, tid storage.TID, reason string)
 	return err
 }
 
-// changesOf lists the objects that transactions have changed.
+// changesOf lists the objects that the given transactions changed.
 func (st *servedStorage) changesOf(ctx context.Context, undone []storage.TID) ([]objectChanges, error) {
 	var objects []objectChanges
 	at := make(map[storage.OID]int)
 	n := 0
 	for _, tid := range undone {
-		again := make(map[storage.OID]bool) // Python writes an object twice if two undos of one transaction concern it
+		again := make(map[storage.OID]bool) // Python writes an object twice if two undos affect it
 		for txn, err := range st.storage.Iterate(ctx, tid, tid) {
 			if err != nil {
 				return nil, err
@@ -274,7 +275,7 @@ func (st *servedStorage) changesOf(ctx context.Context, undone []storage.TID) ([
 	return objects, nil
 }
 
-// revert returns the operation that takes changes out of their object, or why there is none.
+// revert returns the operation that reverts the changes on the object's current revision.
 func (st *servedStorage) revert(ctx context.Context, c objectChanges) (op, error) {
 	current, err := st.storage.LoadBefore(ctx, c.oid, storage.MaxTID)
 	if err != nil {

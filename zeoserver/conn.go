@@ -19,7 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
-// Reasons why a connection ends.
+// Reasons for closing a connection.
 var (
 	errServerClosed  = errors.New("the server is closing")
 	errOutOfOrder    = errors.New("invalidations arrived out of order; the client must verify its cache")
@@ -30,51 +30,53 @@ var (
 	errAsync         = errors.New("asynchronous call failed")
 )
 
-// maxUnregisteredFrame is the longest message of a client that has not registered.
+// maxUnregisteredFrame limits the messages of a client that has not registered.
 const maxUnregisteredFrame = 4 << 10
 
-// maxEnding is how many transactions of a connection may be waiting for their end,
-// each with what it has staged, before the reader waits.
+// maxEnding limits the transactions of a connection that wait to finish or abort; then the reader
+// blocks. Otherwise a client that pipelines transactions could fill the memory while another client
+// holds the commit lock.
 const maxEnding = 16
 
-// conn is one connection. Its reader, see reader.go, reads messages and runs the short
-// methods; votes run in goroutines of their own, and what may take long in lanes. A
-// writer sends what is in the outbox.
+// conn is a client connection. Its reader (see reader.go) decodes calls and runs the short ones.
+// Votes run in their own goroutines, and other slow calls in lanes. A writer goroutine sends the
+// contents of the outbox.
 type conn struct {
 	srv    *Server
 	nc     net.Conn
 	out    outbox
-	ctx    context.Context // ends with the connection
+	ctx    context.Context // canceled when the connection closes
 	cancel context.CancelCauseFunc
 
-	group      sync.WaitGroup // all goroutines of the connection but the first reader
-	watch      readerWatch    // of the reader
-	readerDone chan struct{}  // closed when the last reader has ended, if it was not the first one
-	slots      chan struct{}  // for loads
-	endSlots   chan struct{}  // for transactions that are ending while others begin
-	gcSlot     chan struct{}  // for a list of iterators to drop
-	slowLane   lane           // iteration, history: in order
-	blobLane   lane           // one blob at a time
+	group      sync.WaitGroup // all goroutines except the first reader
+	watch      readerWatch
+	readerDone chan struct{} // closed when the last reader exits, unless that is the first
+	slots      chan struct{} // semaphore for concurrent loads
+	endSlots   chan struct{} // semaphore for transactions that are ending; see maxEnding
+	gcSlot     chan struct{} // semaphore for one list of iterators to drop
+	slowLane   lane          // iteration and history
+	blobLane   lane          // blob downloads
 	finisher   finisher
 
-	rejection error // why it may not register, set before it begins
+	rejection error // why the client may not register; set before serve
 
-	// Set by the reader, before the connection joins the order, and not changed then.
+	// The reader sets these fields before the connection joins the publisher. They are immutable
+	// afterwards.
 	encoding zeowire.Encoding
-	legacy   string // the protocol of a client from before ZEO 5, see legacy.go
+	legacy   string // the protocol version of a client older than ZEO 5; see legacy.go
 	store    *servedStorage
 	readOnly bool
 
-	// The reader's own.
+	// Only the reader uses these fields.
 	r         reader
 	txn       *txn
 	upload    *upload
-	exclusive bool // no promises for it: the client wants the turn with its votes
+	exclusive bool // the client needs the exclusive commit lock, not early votes
 
-	iterators   iterators    // the slow lane's own
+	iterators   iterators    // used only by the slow lane
 	label       atomic.Value // string
 	committing  atomic.Int32 // transactions between vote and end
-	sendingBlob atomic.Bool  // a blob is on its way to the client
+	sendingBlob atomic.Bool  // a blob download is in progress
 }
 
 func newConn(s *Server, nc net.Conn) *conn {
@@ -88,28 +90,29 @@ func newConn(s *Server, nc net.Conn) *conn {
 	c.blobLane.init(c)
 	c.finisher.init(c)
 	c.iterators.init(&s.memory)
-	c.watch.timer = time.AfterFunc(time.Hour, c.onStall) // runs when there is something to look at
+	c.watch.timer = time.AfterFunc(time.Hour, c.onStall) // the watchdog fires it
 	c.watch.timer.Stop()
 	c.label.Store("")
 	return c
 }
 
-// close ends the connection soon. It does not wait, and may be called from anywhere;
-// the first reason counts.
+// close begins to close the connection. It does not block and may be called from any goroutine. The
+// first reason is kept.
 func (c *conn) close(reason error) {
 	c.cancel(reason)
 	c.out.close()
 	c.closeSocket()
 }
 
-// closeAfterFlush is close when what is queued was sent.
+// closeAfterFlush is like close, but first sends what is queued.
 func (c *conn) closeAfterFlush(reason error) {
 	c.cancel(reason)
-	c.out.close() // the writer goes on to close
+	c.out.close() // the writer drains the outbox and closes the socket
 }
 
-// closeGracefully ends the connection as the server ends. A blob on its way is sent before, if that takes no longer than
-// flushTimeout: ZEO's client would keep the part that it has, and put all of it behind that when it asks again.
+// closeGracefully closes the connection for a shutdown. A blob download gets flushTimeout to
+// complete, because the Python client would keep a partial file and append the whole blob to it
+// when it retries.
 func (c *conn) closeGracefully() {
 	if c.sendingBlob.Load() {
 		time.AfterFunc(flushTimeout, c.closeSocket)
@@ -118,7 +121,7 @@ func (c *conn) closeGracefully() {
 	c.closeAfterFlush(errServerClosed)
 }
 
-// blobSent follows a blob.
+// blobSent ends a blob download, and closes the connection if a shutdown was waiting for it.
 func (c *conn) blobSent() {
 	c.sendingBlob.Store(false)
 	if c.srv.isStopping() && c.committing.Load() == 0 {
@@ -126,8 +129,7 @@ func (c *conn) blobSent() {
 	}
 }
 
-// closeSocket closes the connection at once: the close of a TLS connection may wait to say
-// goodbye, so it closes what is below it.
+// closeSocket closes the underlying socket, because closing a TLS connection can block.
 func (c *conn) closeSocket() { withoutTLS(c.nc).Close() }
 
 func withoutTLS(nc net.Conn) net.Conn {
@@ -147,7 +149,7 @@ func (c *conn) acquire(semaphore chan<- struct{}) error {
 	}
 }
 
-// serve is the connection's life.
+// serve runs the connection until it is closed.
 func (c *conn) serve() {
 	c.group.Go(c.write)
 	if err := c.read(); errors.Is(err, errHandedOver) {
@@ -165,12 +167,12 @@ func (c *conn) serve() {
 	c.logClose(context.Cause(c.ctx))
 }
 
-// endReading is for the last reader: nothing more comes from the client, and what it
-// holds is given back at once, although loads may still be under way.
+// endReading is called by the last reader. It releases the client's locks and memory immediately,
+// although loads may still be in progress.
 func (c *conn) endReading(reason error) {
 	switch {
 	case errors.Is(reason, errFlush):
-		c.out.close() // the writer sends what is there
+		c.out.close() // the writer drains the outbox
 	case c.out.tooSlow():
 		c.close(errSlow)
 	default:
@@ -183,7 +185,7 @@ func (c *conn) endReading(reason error) {
 	c.endTransaction()
 }
 
-// errFlush ends a connection after what is queued was sent.
+// errFlush closes a connection after its outbox has been sent.
 var errFlush = errors.New("the answer is complete")
 
 func (c *conn) write() {
@@ -194,14 +196,14 @@ func (c *conn) write() {
 	c.close(c.writeError(err))
 }
 
-// flushDirect sends what is in the outbox, as far as that is possible without waiting.
+// flushDirect sends as much of the outbox as possible without blocking.
 func (c *conn) flushDirect() {
 	if err := c.out.flushDirect(); err != nil {
 		c.close(c.writeError(err))
 	}
 }
 
-// writeError is the reason of a connection's end that a write ended with.
+// writeError converts a write error into a reason for closing the connection.
 func (c *conn) writeError(err error) error {
 	if c.out.tooSlow() || errors.Is(err, os.ErrDeadlineExceeded) {
 		return errSlow
@@ -209,7 +211,7 @@ func (c *conn) writeError(err error) error {
 	return err
 }
 
-// spawn runs f in a goroutine that the end of the connection waits for.
+// spawn runs f in a goroutine that serve waits for.
 func (c *conn) spawn(method string, f func()) {
 	c.group.Go(func() {
 		defer c.recoverPanic(method)
@@ -217,7 +219,7 @@ func (c *conn) spawn(method string, f func()) {
 	})
 }
 
-// recoverPanic turns a panic, a bug, into the end of this connection only.
+// recoverPanic confines a panic to this connection, which it closes. It must be deferred.
 func (c *conn) recoverPanic(method string) {
 	if p := recover(); p != nil {
 		c.logger().Error("bug: method panicked", "method", method, "reason", fmt.Sprint(p), "stack", string(debug.Stack()))
@@ -225,7 +227,7 @@ func (c *conn) recoverPanic(method string) {
 	}
 }
 
-// read does the handshake and reads calls.
+// read performs the handshake and then reads calls.
 func (c *conn) read() error {
 	handshake := sync.OnceValue(c.sendHandshake)
 	if c.srv.cfg.Fresh != nil {
@@ -237,7 +239,7 @@ func (c *conn) read() error {
 	frames := zeowire.NewFrameReader(in, zeowire.MaxHandshake)
 	body, err := frames.Next()
 	if err == nil {
-		err = handshake() // some speak first, to ask how the server is
+		err = handshake() // a status probe may send first
 	}
 	if err != nil {
 		return err
@@ -253,7 +255,7 @@ func (c *conn) read() error {
 	c.out.setEncoding(answer.Encoding)
 	frames.SetLimit(maxUnregisteredFrame)
 	first := c.encoding
-	if first == zeowire.Pickle { // or Pickle2: the first message tells
+	if first == zeowire.Pickle { // the first message shows whether it is Pickle2
 		first = zeowire.Pickle2
 	}
 	c.r = reader{in: in, frames: frames, decoder: zeowire.Decoder{Encoding: first, MaxDepth: 16, MaxItems: 100}}
@@ -269,7 +271,8 @@ func (c *conn) ruok() error {
 	return errFlush
 }
 
-// logger names the client. It is made when needed: most connections log little.
+// logger returns a logger that identifies the client. It is built on demand, because most
+// connections log little.
 func (c *conn) logger() *slog.Logger {
 	l := c.srv.cfg.Logger.With("client", c.nc.RemoteAddr().String())
 	if label, _ := c.label.Load().(string); label != "" {
@@ -278,7 +281,7 @@ func (c *conn) logger() *slog.Logger {
 	return l
 }
 
-// isDisconnect tells whether a client has gone away, in whatever way.
+// isDisconnect reports whether reason means that the client has gone away.
 func isDisconnect(reason error) bool {
 	return errors.Is(reason, io.ErrUnexpectedEOF) || errors.Is(reason, syscall.ECONNRESET) || errors.Is(reason, syscall.EPIPE) ||
 		errors.Is(reason, net.ErrClosed)
@@ -290,21 +293,21 @@ func (c *conn) logClose(reason error) {
 		c.logger().Warn("client dropped", "reason", reason.Error())
 	case reason == nil, errors.Is(reason, io.EOF), errors.Is(reason, errServerClosed), errors.Is(reason, context.Canceled), errors.Is(reason, errFlush):
 		c.logger().Debug("client disconnected")
-	case c.store == nil && isDisconnect(reason): // a probe that wants to know whether somebody listens
+	case c.store == nil && isDisconnect(reason): // a probe of the port
 		c.logger().Debug("client disconnected", "reason", reason.Error())
 	default:
 		c.logger().Info("client disconnected", "reason", reason.Error())
 	}
 }
 
-// laneLength is how many calls wait in a lane before the reader waits.
+// laneLength is how many calls can wait in a lane before the reader blocks.
 const laneLength = 256
 
-// lane runs calls one after the other, in the order in which they came, in a
-// goroutine that starts with the first one and ends with the connection.
+// lane runs calls sequentially in the order of their arrival. Its goroutine starts with the first
+// call and exits with the connection.
 type lane struct {
 	c       *conn
-	started bool // the reader's own
+	started bool // used only by the reader
 	jobs    chan job
 }
 
@@ -315,7 +318,7 @@ type job struct {
 
 func (l *lane) init(c *conn) { l.c = c }
 
-// add queues a call; it is for the reader.
+// add queues a call. Only the reader may call it.
 func (l *lane) add(method string, run func()) error {
 	if !l.started {
 		l.started = true
@@ -330,7 +333,7 @@ func (l *lane) add(method string, run func()) error {
 	}
 }
 
-// runJobs runs jobs until the connection ends.
+// runJobs runs jobs until the connection closes.
 func (c *conn) runJobs(jobs <-chan job) {
 	for {
 		select {
@@ -347,12 +350,12 @@ func (c *conn) runJob(j job) {
 	j.run()
 }
 
-// finisher runs each call at once, as spawn does. One of its goroutines stays for later calls, since a
-// new one has to grow its stack first, which is a twentieth of the work for a commit.
+// finisher runs each call immediately, like spawn, but keeps one goroutine for later calls. Growing
+// the stack of a new goroutine would cost 5% of a commit.
 type finisher struct {
 	c        *conn
 	resident atomic.Bool
-	jobs     chan job // taken by the one that stays, while it is free
+	jobs     chan job // received by the resident goroutine while it is idle
 }
 
 func (f *finisher) init(c *conn) { f.c, f.jobs = c, make(chan job) }
@@ -363,7 +366,7 @@ func (f *finisher) add(method string, run func()) {
 	default:
 		f.c.group.Go(func() {
 			f.c.runJob(job{method, run})
-			run = nil // the closure would keep its transaction for as long as the goroutine stays
+			run = nil // a resident goroutine must not keep the transaction alive
 			if !f.resident.Swap(true) {
 				f.c.runJobs(f.jobs)
 			}

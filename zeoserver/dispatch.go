@@ -10,17 +10,17 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// call is a call under way, as far as its answer needs it.
+// call holds what is needed to reply to a call.
 type call struct {
 	c      *conn
 	id     zeowire.ID
 	async  bool
 	method string
-	// current wants a revision without its end, see translateLegacy.
+	// current is set for a legacy load, whose reply has no end tid. See translateLegacy.
 	current bool
 }
 
-// exception is the reply to a call that failed.
+// exception returns the reply to a failed call.
 func (k call) exception(e *zeowire.Exception) zeowire.Message {
 	if k.c.legacy != "" {
 		return zeowire.ValueReply(k.id, e.Raised())
@@ -40,15 +40,15 @@ func (k call) encodeRevision(w *zeowire.Writer, rev *storage.Revision) error {
 	return w.Message(zeowire.ValueReply(k.id, zeowire.Tuple(items...)))
 }
 
-// reply answers with a value. It never waits.
+// reply queues a value as the reply. It never blocks.
 func (k call) reply(v zeowire.Value) {
 	if !k.async {
 		k.send(zeowire.ValueReply(k.id, v), k.c.out.send)
 	}
 }
 
-// replyNow is reply for a goroutine of its own, which sends it, too, as far as that is
-// possible without waiting.
+// replyNow is like reply, but also writes as much as it can without blocking. It is for calls that
+// run in their own goroutine.
 func (k call) replyNow(v zeowire.Value) {
 	if k.async {
 		return
@@ -57,8 +57,8 @@ func (k call) replyNow(v zeowire.Value) {
 	k.c.flushDirect()
 }
 
-// replyFromReader is reply for the reader, which sends it when it has read all that has come: to wake
-// the writer costs more than to write.
+// replyFromReader is like reply, but leaves the write to the reader, which flushes once its input
+// buffer is empty. Waking the writer would cost more than the write.
 func (k call) replyFromReader(v zeowire.Value) {
 	if !k.async {
 		k.send(zeowire.ValueReply(k.id, v), k.c.out.sendUnflushed)
@@ -66,7 +66,7 @@ func (k call) replyFromReader(v zeowire.Value) {
 	}
 }
 
-// replyThrottled is reply for answers that may be large and many: it waits while the
+// replyThrottled is like reply, for replies that may be large or numerous. It blocks while the
 // client does not read.
 func (k call) replyThrottled(v zeowire.Value) {
 	if !k.async {
@@ -76,8 +76,8 @@ func (k call) replyThrottled(v zeowire.Value) {
 	}
 }
 
-// fail answers with an exception. A call without reply has no other way to fail than
-// with its connection.
+// fail replies with an exception. An asynchronous call has no reply, so its failure closes the
+// connection.
 func (k call) fail(err error) {
 	if k.c.mayHaveFailedOver(err) {
 		k.c.ifStillLeader(err, time.Now(), func() { k.failNow(err) })
@@ -97,7 +97,7 @@ func (k call) failNow(err error) {
 	k.send(k.exception(exceptionOf(err)), k.c.out.send)
 }
 
-// finish is reply or fail.
+// finish replies with v, or fails with err.
 func (k call) finish(v zeowire.Value, err error) {
 	if err != nil {
 		k.fail(err)
@@ -111,7 +111,7 @@ func (k call) send(m zeowire.Message, send func(func(*zeowire.Writer) error) (bo
 	if err == nil {
 		return
 	}
-	// The value cannot be said in the client's encoding: metadata with surrogates, say.
+	// The client's encoding cannot represent the value, for example metadata with surrogates.
 	k.c.logger().Error("cannot encode reply", "method", k.method, "err", err)
 	m = k.exception(zeowire.ValueError("Couldn't pickle response"))
 	if _, err := k.c.out.send(func(w *zeowire.Writer) error { return w.Message(m) }); err != nil {
@@ -119,15 +119,15 @@ func (k call) send(m zeowire.Message, send func(func(*zeowire.Writer) error) (bo
 	}
 }
 
-// method is an entry of the table. run is called by the reader; it answers k at once
-// or later, and does not keep args. An error is the answer, too.
+// method is an entry of the method table. The reader calls run, which replies to k now or later and
+// must not retain args. An error that it returns becomes the reply.
 type method struct {
-	min, max int // arguments
+	min, max int // number of arguments
 	run      func(c *conn, k call, args *arguments) error
 }
 
-// lookup returns the method that clients call by this name. It is a switch, as a
-// table would be a mutable variable; names of the hot methods come first.
+// lookup returns the method with the given name. It is a switch because a map would be mutable
+// package state. The most frequent methods come first.
 func lookup(name string) (method, bool) {
 	switch name {
 	case zeowire.LoadBefore:
@@ -210,7 +210,7 @@ func lookupRead(name string) (method, bool) {
 	return method{}, false
 }
 
-// dispatch runs a call. An error ends the connection.
+// dispatch runs a call. An error closes the connection.
 func (c *conn) dispatch(m zeowire.Message) error {
 	current := false
 	if c.legacy != "" {
@@ -226,7 +226,7 @@ func (c *conn) dispatch(m zeowire.Message) error {
 		entry, ok = lookup(m.Name)
 	}
 	if m.Name == zeowire.Register {
-		// ZEO closes upon a second one: the name is not known any more.
+		// Like the Python server, treat a second register as an unknown method.
 		entry, ok = method{2, 2, (*conn).register}, c.store == nil
 	}
 	if !ok {
@@ -251,8 +251,8 @@ func (c *conn) dispatch(m zeowire.Message) error {
 	return nil
 }
 
-// arguments are those of one call, typed. The first wrong one makes err a TypeError;
-// what is read then is zero. They share the frame's memory.
+// arguments gives typed access to the arguments of a call. An argument of the wrong type yields the
+// zero value, and the first one sets err to a TypeError. Values alias the frame's memory.
 type arguments struct {
 	items []zeowire.Value
 	err   error
@@ -265,7 +265,7 @@ func (a *arguments) typeError(i int, want string) {
 	}
 }
 
-// at returns argument i, None if it was left out.
+// at returns argument i, or None if it was omitted.
 func (a *arguments) at(i int) zeowire.Value {
 	if i < len(a.items) {
 		return a.items[i]
@@ -292,8 +292,8 @@ func (a *arguments) id(i int, want string) uint64 {
 	return n
 }
 
-// idFromText reads an oid or tid that is a text of 8 characters, each a byte: code
-// that was written for Python 2 has literals of that type.
+// idFromText reads an oid or tid given as 8 Latin-1 characters, as in string literals of code that
+// was written for Python 2.
 func idFromText(v zeowire.Value) (n uint64, ok bool) {
 	text, ok := v.Text()
 	if !ok || utf8.RuneCountInString(text) != 8 {
@@ -308,7 +308,7 @@ func idFromText(v zeowire.Value) (n uint64, ok bool) {
 	return n, true
 }
 
-// tidOr is a tid, or def for None.
+// tidOr returns argument i as a tid, or def if it is None.
 func (a *arguments) tidOr(i int, def storage.TID) storage.TID {
 	if !a.has(i) {
 		return def
@@ -316,7 +316,8 @@ func (a *arguments) tidOr(i int, def storage.TID) storage.TID {
 	return a.tid(i)
 }
 
-// bytes are bytes, or a text as UTF-8: applications pass both as metadata.
+// bytes returns argument i as bytes. Text is encoded as UTF-8, because applications pass both types
+// as metadata.
 func (a *arguments) bytes(i int) []byte {
 	v := a.at(i)
 	if b, ok := v.Bytes(); ok {
@@ -349,7 +350,7 @@ func (a *arguments) int(i int) int64 {
 	return v
 }
 
-// intOr is an int, or def if it was left out; None is none.
+// intOr returns argument i as an int, or def if it was omitted. None is a type error.
 func (a *arguments) intOr(i int, def int64) int64 {
 	if i >= len(a.items) {
 		return def
@@ -357,7 +358,7 @@ func (a *arguments) intOr(i int, def int64) int64 {
 	return a.int(i)
 }
 
-// bool is what Python's if says of an argument, of the types that clients send.
+// bool returns the Python truth value of argument i, for the types that clients send.
 func (a *arguments) bool(i int) bool {
 	v := a.at(i)
 	if b, ok := v.Bool(); ok {

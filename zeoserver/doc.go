@@ -41,7 +41,7 @@
 //   - Deleted and restored objects are also invalidated.
 //   - If a transaction is aborted while its vote is waiting, the vote is
 //     answered with a StorageTransactionError.
-//   - A client keeps its turn to commit while it resolves conflicts.
+//   - A client keeps the commit lock while it resolves conflicts.
 //   - A client that does not read from its connection is disconnected.
 //
 // A server that is killed leaves the zeoserver-* files of incomplete uploads in
@@ -49,18 +49,19 @@
 //
 // # Source layout
 //
-//	server.go     listeners, connections and shutdown
-//	conn.go       a connection's reader, writer and teardown
-//	dispatch.go   the method table
-//	publish.go      the message ordering that keeps client caches consistent
-//	publish.go     how loads preserve that ordering
-//	publish.go       when invalidations are sent
-//	commit_queue.go       the commit queue
-//	early_vote.go    early votes; see Config.EarlyVotes
-//	txn.go        staging a transaction; continued in commit.go and commit.go
-//	conflict.go      conflict resolution; conflict.go for undo
-//	txn.go     transactions that cannot be buffered
-//	outbox.go    slow clients
+//	server.go        listeners and shutdown
+//	conn.go          a connection's goroutines and teardown
+//	reader.go        reading calls, and the watchdog for stalled readers
+//	dispatch.go      the method table, arguments and replies
+//	outbox.go        the send queue and its limits for slow clients
+//	publish.go       the message ordering that keeps client caches consistent
+//	load.go          loads, and how they preserve that ordering
+//	txn.go           staging a transaction in its oplog.go
+//	commit.go        vote, finish and abort
+//	commit_queue.go  the commit lock
+//	early_vote.go    see Config.EarlyVotes
+//	conflict.go      merging conflicts and blocked undos
 //	failover.go      protection against stale reads after a failover
-//	exceptions.go the mapping from errors to Python exceptions
+//	legacy.go        clients older than ZEO 5
+//	exceptions.go    the mapping from errors to Python exceptions
 package zeoserver

@@ -12,35 +12,38 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// With Config.EarlyVotes, a vote is answered immediately (a "promise") if the storage predicts that it will
-// succeed. The real vote runs at the finish, so the commit lock is not held across the client's round trip.
-// Until the transaction ends, no other transaction gets the exclusive commit lock or a promise to change
-// one of its objects, so no conflict can arise (rule A1). Storage faults can still fail the finish.
+// With Config.EarlyVotes, a vote is answered immediately if the storage predicts that it will
+// succeed. The real vote runs at the finish, so the storage's commit lock is not held across the
+// client's round trip. Until the transaction ends, no other transaction gets the exclusive commit
+// lock or an early vote on one of its objects, so no conflict can arise (rule A1). Storage faults
+// can still fail the finish.
 
 const (
-	// maxEarlyVoteOps bounds the objects of a transaction with a promise: others wait while each is looked up.
+	// maxEarlyVoteOps limits the operations of an early vote, because the queue is blocked while
+	// each object is looked up.
 	maxEarlyVoteOps = 64
-	// maxEarlyVoteMeta bounds its metadata.
+	// maxEarlyVoteMeta limits the metadata of an early vote, in bytes.
 	maxEarlyVoteMeta = 4 << 10
-	// recordCost is more than a record takes beside its data.
+	// recordCost is an upper bound on the overhead of a stored record.
 	recordCost = 64
-	// maxTrackedOIDs bounds the objects that are noted of a transaction that is finishing. While one with more
-	// does so there are no promises.
+	// maxTrackedOIDs limits the objects that are tracked for a finishing transaction. No early
+	// votes are granted while a larger one finishes.
 	maxTrackedOIDs = 4096
 )
 
-// earlyVotes are what clients were told of votes that have not taken place. It is guarded by its turn's mutex.
+// earlyVotes tracks the votes that were answered but have not run yet. It is guarded by
+// commitQueue.mu.
 type earlyVotes struct {
 	storage      storage.Storage
-	prevalidator storage.Foreteller // the storage; nil: there are no promises
+	prevalidator storage.Foreteller // nil if early votes are disabled
 	logger       *slog.Logger
-	suspended    bool // a promise was not kept, and no vote has succeeded since that had none
+	suspended    bool // an early vote failed, and no ordinary vote has succeeded since
 
 	open      map[*conn]*queueEntry
-	size      int64               // of what they store
-	checked   map[storage.OID]int // how many of open check an object
-	changed   map[storage.OID]int // how many transactions change it that have a promise or are finishing
-	untracked int                 // how many are finishing with too many objects to note
+	size      int64               // bytes that the open early votes will store
+	checked   map[storage.OID]int // open early votes that check each object
+	changed   map[storage.OID]int // early-voted or finishing transactions that change each object
+	untracked int                 // finishing transactions with too many objects to track
 }
 
 func newEarlyVotes(s storage.Storage, cfg *Config) earlyVotes {
@@ -54,7 +57,7 @@ func newEarlyVotes(s storage.Storage, cfg *Config) earlyVotes {
 	}
 }
 
-// grant gives p a promise, if that is possible.
+// grant gives p an early vote and reports whether that was possible.
 func (s *earlyVotes) grant(p *queueEntry) bool {
 	if s.prevalidator == nil || s.suspended || len(p.plans) == 0 || s.untracked > 0 || s.open[p.conn] != nil {
 		return false
@@ -64,7 +67,7 @@ func (s *earlyVotes) grant(p *queueEntry) bool {
 			return false
 		}
 	}
-	packs := s.prevalidator.Packs() // before: one may begin at any time
+	packs := s.prevalidator.Packs() // read first: a pack can begin at any time
 	if !s.prevalidate(p) {
 		return false
 	}
@@ -82,7 +85,8 @@ func (s *earlyVotes) grant(p *queueEntry) bool {
 	return true
 }
 
-// prevalidate asks the storage. A panic there, which is a bug, must not end whoever has made way for p.
+// prevalidate asks the storage whether the vote of p will succeed. It recovers from a panic,
+// because it may run in the goroutine of an unrelated transaction that has just left the queue.
 func (s *earlyVotes) prevalidate(p *queueEntry) (yes bool) {
 	defer func() {
 		if r := recover(); r != nil {
@@ -93,7 +97,7 @@ func (s *earlyVotes) prevalidate(p *queueEntry) (yes bool) {
 	return s.prevalidator.Foretell(s.storage, p.plans, s.size+p.size)
 }
 
-// redeem is for a promise that was kept, as p has voted, or is not needed any more.
+// redeem closes the early vote of p, if it has one, because p has really voted or was aborted.
 func (s *earlyVotes) redeem(p *queueEntry) {
 	if s.open[p.conn] != p {
 		return
@@ -107,7 +111,7 @@ func (s *earlyVotes) redeem(p *queueEntry) {
 	}
 }
 
-// track is for one that finishes without a promise.
+// track records the objects of a transaction that finishes without an early vote.
 func (s *earlyVotes) track(p *queueEntry, changed []storage.OID) {
 	s.suspended = false
 	if s.prevalidator == nil {
@@ -123,7 +127,7 @@ func (s *earlyVotes) track(p *queueEntry, changed []storage.OID) {
 	}
 }
 
-// untrack follows the end of p.
+// untrack forgets the objects of a transaction that has ended.
 func (s *earlyVotes) untrack(p *queueEntry) {
 	if p.untracked {
 		s.untracked--
@@ -134,7 +138,6 @@ func (s *earlyVotes) untrack(p *queueEntry) {
 	p.changes, p.untracked = nil, false
 }
 
-// decrement counts an object down.
 func decrement(counts map[storage.OID]int, oid storage.OID) {
 	if counts[oid]--; counts[oid] == 0 {
 		delete(counts, oid)
@@ -151,9 +154,9 @@ func (s *earlyVotes) oldest() (first *queueEntry) {
 	return first
 }
 
-// newQueueEntry returns the place of a transaction that begins to vote, with what a promise needs to know of it. Old
-// clients want to know the tid with the answer, and those that choose theirs, as mirrors do, what was
-// the last one before it.
+// newQueueEntry returns the queue entry for the first vote of t, with plans if t qualifies for an
+// early vote. Legacy clients do not qualify, because they need the tid in the reply. Nor do clients
+// that supply the tid, such as mirrors, because they need the preceding tid.
 func (t *txn) newQueueEntry() *queueEntry {
 	p := &queueEntry{conn: t.c, ready: len(t.log.blobs) == 0}
 	meta := len(t.meta.User) + len(t.meta.Description) + len(t.meta.Extension)
@@ -175,8 +178,9 @@ func (t *txn) newQueueEntry() *queueEntry {
 	return p
 }
 
-// redeemEarlyVote has the storage vote as was foretold. A pack may have removed an object meanwhile that t has
-// checked, and which nobody has changed: then it is not checked again. But what t refers to must be there.
+// redeemEarlyVote runs the real vote of an early-voted transaction. If a pack has meanwhile removed
+// an object that t only checked, the checks are dropped: no transaction can have changed those
+// objects. But the objects that t references must still exist.
 func (t *txn) redeemEarlyVote(ctx context.Context) error {
 	err := t.voteOnce(ctx)
 	if _, packed := errors.AsType[*storage.NotFoundError](err); packed {
@@ -192,20 +196,20 @@ func (t *txn) redeemEarlyVote(ctx context.Context) error {
 	return err
 }
 
-// packedSince tells whether a pack may have removed objects since p got its promise. It stays so while the
-// storage's commit lock is held.
+// packedSince reports whether a pack may have removed objects since p got its early vote. The
+// result stays valid while the storage's commit lock is held.
 func (q *commitQueue) packedSince(p *queueEntry) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.early.prevalidator == nil { // it has panicked since
+	if q.early.prevalidator == nil { // disabled after a panic
 		return true
 	}
 	now := q.early.prevalidator.Packs()
 	return now == 0 || now != p.packs
 }
 
-// checkReferences returns an error if an object is gone that t links (rule A5). What its objects have referred to
-// before may have been missing for years.
+// checkReferences returns an error if t adds a reference to a missing object (rule A5). References
+// that its objects already had are ignored, because they may have been dangling for years.
 func (t *txn) checkReferences(ctx context.Context) error {
 	s := t.c.store.storage
 	own := make(map[storage.OID]bool)
@@ -213,7 +217,7 @@ func (t *txn) checkReferences(ctx context.Context) error {
 	for i := range t.log.ops {
 		if o := &t.log.ops[i]; o.kind == opStore {
 			own[o.oid] = true
-			refs, _ = pickleref.References(refs, o.data) // of what is no pickle a pack knows nothing either
+			refs, _ = pickleref.References(refs, o.data) // a pack cannot follow invalid pickles either
 		}
 	}
 	refs = slices.DeleteFunc(refs, func(oid storage.OID) bool {
@@ -240,10 +244,10 @@ func (t *txn) checkReferences(ctx context.Context) error {
 	return nil
 }
 
-// failEarlyVote ends a client whose transaction cannot vote although it was told that it can. Those after it vote
-// before they are answered, so that they are told what is wrong.
+// failEarlyVote disconnects a client whose real vote failed after a successful early vote. Later
+// transactions vote before their reply, so that their clients see the error.
 func (t *txn) failEarlyVote(err error) {
-	if t.c.srv.drainCtx.Err() == nil { // else the server ends
+	if t.c.srv.drainCtx.Err() == nil { // otherwise the server is closing
 		t.c.store.commits.suspendEarlyVotes()
 		t.c.logger().Error("vote failed after a successful early vote", "storage", t.c.store.name, "err", err)
 	}

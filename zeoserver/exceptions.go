@@ -9,17 +9,15 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// exceptionOf returns what a client is told of an error. ZEO's client rebuilds
+// exceptionOf converts an error into the exception for a client. The Python client re-raises
 // KeyError, TypeError, ConflictError, ReadConflictError, POSKeyError, ReadOnlyError,
-// StorageTransactionError and MultipleUndoErrors; all others it shows as
-// ServerException with the class path that we choose. A StorageError is what we
-// choose for faults of the storage and for what it refuses: applications do not
-// retry on it, and the text says why. The texts are those of our errors; nothing
-// else of the server's inside is in them.
+// StorageTransactionError and MultipleUndoErrors, and wraps any other class in a ServerException.
+// Faults and refusals of the storage become StorageError, on which applications do not retry. An
+// exception reveals nothing about the server but the text of the error.
 func exceptionOf(err error) *zeowire.Exception {
 	var unavailable *storage.UnavailableError
 	switch {
-	case errors.As(err, &unavailable): // may carry answers of single backends along
+	case errors.As(err, &unavailable): // first, because it may wrap the results of single backends
 		return storageError(err)
 	case errors.Is(err, errors.ErrUnsupported):
 		return zeowire.NewException(zeowire.ClassUnsupported, zeowire.Text(err.Error()))
@@ -47,7 +45,7 @@ func exceptionOf(err error) *zeowire.Exception {
 	return storageError(err) // *TIDOrderError, *InvalidError, *TxnStateError, *CorruptError, I/O errors, ...
 }
 
-// conflictOf is exceptionOf for a conflict over data, whose class it names.
+// conflictOf is like exceptionOf for a conflict, but also names the class of the record in data.
 func conflictOf(e *storage.ConflictError, data []byte) *zeowire.Exception {
 	c := zeowire.Conflict{OID: e.OID, Committed: e.Committed, Read: e.Read}
 	if module, name, err := pickleref.Class(data); err == nil && name != "" {
@@ -56,8 +54,8 @@ func conflictOf(e *storage.ConflictError, data []byte) *zeowire.Exception {
 	return zeowire.ConflictError(c)
 }
 
-// undoError tells objects in the way, of which ZODB makes MultipleUndoErrors, from
-// transactions that cannot be undone at all.
+// undoError returns MultipleUndoErrors if an object blocks the undo, as ZODB does, and UndoError if
+// the transaction cannot be undone at all.
 func undoError(e *storage.UndoError, object bool) *zeowire.Exception {
 	failure := zeowire.UndoFailure{OID: e.OID, Reason: e.Reason}
 	if object {
@@ -66,8 +64,8 @@ func undoError(e *storage.UndoError, object bool) *zeowire.Exception {
 	return zeowire.UndoError(failure, false)
 }
 
-// undoError is what a client gets of a vote that failed so. The object in the way may
-// be the root object, oid 0, which e does not tell from none; the log does.
+// undoError returns the exception for a vote that failed with e. An e.OID of 0 means either no
+// object or the root object, so the transaction's records decide.
 func (st *servedStorage) undoError(ctx context.Context, e *storage.UndoError) *zeowire.Exception {
 	if e.OID != 0 {
 		return undoError(e, true)
@@ -96,8 +94,7 @@ func assertionError(text string) *zeowire.Exception {
 	return zeowire.NewException(zeowire.ClassAssertionError, zeowire.Text(text))
 }
 
-// isExpected tells errors that are answers to what the client asked, and are not worth
-// a line in the log.
+// isExpected reports whether err is an ordinary result of a request, which is not worth logging.
 func isExpected(err error) bool {
 	if e, ok := errors.AsType[*zeowire.Exception](err); ok {
 		return e.Class != zeowire.ClassStorage

@@ -10,22 +10,23 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Answers about the newest state, where another server may serve the same storages after this
-// one: see Config.Fresh. They are the answer to register, lastTransaction, ping and
-// getInvalidations. All else is about a state that the client names, or refused by the storage.
+// This file prevents stale reads after a failover; see Config.Fresh. Only register,
+// lastTransaction, ping and getInvalidations report the latest state. Every other call concerns a
+// state that the client names, or is fenced by the storage.
 //
-// A client that has registered and is dropped tries all its addresses again. One that has not
-// is different: ZEO's ClientStorage gives up an address that accepts it and then closes, until
-// all others have done so, too; and others that do not listen, since they stand by, never do. So
-// such a client is kept waiting, without a greeting. Meanwhile it tries the other addresses;
-// once it was greeted it would not, as it registers with one server at a time.
+// A registered client that is disconnected tries all its addresses again. An unregistered one does
+// not: ClientStorage gives up on an address that accepts and then closes the connection, until all
+// other addresses have done the same, and standbys that do not listen never do. The server
+// therefore keeps such a client waiting without a handshake. The client meanwhile tries its other
+// addresses, which it would not do after a handshake, because it registers with one server at a
+// time.
 
 var errNotLeader = errors.New("this server may no longer be the leader")
 
-// leaderPollInterval is the pause between two questions for a client that waits for its greeting.
+// leaderPollInterval is the delay between leadership checks for a waiting client.
 const leaderPollInterval = 200 * time.Millisecond
 
-// sendHandshake sends the greeting. From then on the client has its time to register.
+// sendHandshake announces the protocol and starts the timeout for registration.
 func (c *conn) sendHandshake() error {
 	if err := c.nc.SetReadDeadline(time.Now().Add(c.srv.cfg.HandshakeTimeout)); err != nil {
 		return err
@@ -34,7 +35,7 @@ func (c *conn) sendHandshake() error {
 	return nil
 }
 
-// handshakeWhenLeader greets as soon as the answer to a registration would be right.
+// handshakeWhenLeader calls handshake as soon as this server is confirmed as the leader.
 func (c *conn) handshakeWhenLeader(handshake func() error) {
 	for c.srv.cfg.Fresh(c.ctx) != nil {
 		select {
@@ -48,8 +49,8 @@ func (c *conn) handshakeWhenLeader(handshake func() error) {
 	}
 }
 
-// confirmLeader tells whether this server still answers for the newest state. If not the connection ends.
-// It may wait.
+// confirmLeader reports whether this server is still the leader, and closes the connection if it is
+// not. It may block.
 func (c *conn) confirmLeader() bool {
 	if c.srv.cfg.Fresh == nil {
 		return true
@@ -63,14 +64,14 @@ func (c *conn) confirmLeader() bool {
 	return true
 }
 
-// mayHaveFailedOver tells whether a call has failed because another host serves the storage now. Such a call
-// has no answer but the end of its connection, after which applications try again, as they do not after
-// an error of the storage.
+// mayHaveFailedOver reports whether err may mean that another host now serves the storage. Such a
+// call is answered by closing the connection: applications retry after a disconnect, but not after
+// a storage error.
 func (c *conn) mayHaveFailedOver(err error) bool {
 	if isFenced(err) {
 		return true
 	}
-	// A mirror loses its members to the next leader, and then has too few.
+	// A mirror becomes unavailable when the next leader takes its backends.
 	_, unavailable := errors.AsType[*storage.UnavailableError](err)
 	return unavailable && c.srv.cfg.Fresh != nil && c.srv.cfg.Fresh(c.srv.expiredCtx) != nil
 }
@@ -80,10 +81,10 @@ func isFenced(err error) bool {
 	return fenced
 }
 
-// ifStillLeader calls stays if it turns out that this server is still the right one, although a call has failed with err. Else
-// the connection's end is left to whoever closes this server, who is about to learn of it: the client
-// would come back at once while it still listens, be dropped without a greeting, and not try this
-// address again for as long as it waits for others.
+// ifStillLeader calls then once this server turns out to be the leader despite err. Otherwise it
+// leaves the connection open, up to the handshake timeout, for the server's owner to close when it
+// learns of the failover. A client that was disconnected earlier would reconnect while this server
+// still listens, be dropped without a handshake, and then stop trying this address.
 func (c *conn) ifStillLeader(err error, since time.Time, then func()) {
 	time.AfterFunc(leaderPollInterval, func() {
 		switch {
@@ -98,8 +99,7 @@ func (c *conn) ifStillLeader(err error, since time.Time, then func()) {
 	})
 }
 
-// closeInDoubt ends the connection of a client whose transaction was to finish, and failed: it takes that for an
-// outcome that it does not know.
+// closeInDoubt disconnects a client whose finish failed, so that it treats the outcome as unknown.
 func (c *conn) closeInDoubt(err error) {
 	if c.srv.cfg.Fresh == nil || !isFenced(err) && c.srv.cfg.Fresh(c.srv.expiredCtx) == nil {
 		c.close(err)
@@ -108,8 +108,9 @@ func (c *conn) closeInDoubt(err error) {
 	c.ifStillLeader(err, time.Now(), func() { c.close(err) })
 }
 
-// replyAsLeader answers a question about the newest state. It is for the reader, which does not wait:
-// as a rule nobody needs to be asked. What answer returns, if anything, takes long.
+// replyAsLeader runs answer, which reports the latest state, once leadership is confirmed. It does
+// not block the reader: leadership is usually certain without a round trip, and otherwise the call
+// moves to the slow lane. answer may return a slow remainder, which also runs there.
 func (c *conn) replyAsLeader(k call, answer func() (rest func())) error {
 	if f := c.srv.cfg.Fresh; f != nil && f(c.srv.expiredCtx) != nil {
 		return c.slowLane.add(k.method, func() {

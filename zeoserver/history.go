@@ -11,13 +11,13 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// extension is the dict that a transaction's pickled extension holds, empty if it is
-// none or has in it what only Python can make: ZEO's FileStorage does the same.
+// extension decodes the extension of a transaction. Like Python's FileStorage, it returns an empty
+// dict if the extension is missing or cannot be decoded.
 func (c *conn) extension(meta storage.Meta) zeowire.Value {
 	if len(meta.Extension) == 0 {
 		return zeowire.Dict()
 	}
-	v, err := (&zeowire.Decoder{Encoding: zeowire.Pickle2}).Value(meta.Extension) // by whichever Python
+	v, err := (&zeowire.Decoder{Encoding: zeowire.Pickle2}).Value(meta.Extension) // reads Python 2 and 3
 	if err != nil || v.Kind() != zeowire.KindDict {
 		c.logger().Warn("cannot decode transaction extension", "storage", c.store.name, "tid", meta.TID.String(), "err", err)
 		return zeowire.Dict()
@@ -25,8 +25,8 @@ func (c *conn) extension(meta storage.Meta) zeowire.Value {
 	return v
 }
 
-// portableExtension is an extension as every client reads it: one value that ZEO's client does not
-// know would cost a whole process its connection.
+// portableExtension replaces the values that the Python client cannot decode with their text. A
+// single such value would make the client close its connection.
 func (c *conn) portableExtension(dict zeowire.Value) zeowire.Value {
 	if dict.ReadBy(c.encoding, false) {
 		return dict
@@ -45,7 +45,8 @@ func (c *conn) portableExtension(dict zeowire.Value) zeowire.Value {
 	return zeowire.Dict(pairs...)
 }
 
-// iteratorExtension is the extension of a transaction that is iterated over, perhaps to be copied.
+// iteratorExtension returns the extension for an iterator. The caller may be copying the log, so
+// the original pickle is added if any value had to be replaced.
 func (c *conn) iteratorExtension(meta storage.Meta) zeowire.Value {
 	dict := c.extension(meta)
 	if dict.ReadBy(c.encoding, false) {
@@ -56,8 +57,8 @@ func (c *conn) iteratorExtension(meta storage.Meta) zeowire.Value {
 	return zeowire.DictOf(whole)
 }
 
-// describe makes the dict of an undo log or a history: ext, then the entries.
-// override says whether an extension's key wins over ours, as in undo logs.
+// describe returns an entry of an undo log or history: the pairs in own, followed by the extension.
+// If override is set, as for undo logs, the extension wins where both have a key.
 func (c *conn) describe(meta storage.Meta, override bool, own ...zeowire.Pair) zeowire.Value {
 	dict := c.portableExtension(c.extension(meta))
 	ext, _ := dict.Pairs()
@@ -84,7 +85,7 @@ func (c *conn) describe(meta storage.Meta, override bool, own ...zeowire.Pair) z
 
 // history lists the transactions that wrote an object.
 func (c *conn) history(k call, args *arguments) error {
-	if !args.has(0) { // ZEO's storages look it up before they look at the rest
+	if !args.has(0) { // Python's storages fail on the lookup, not on the type
 		return zeowire.NewException(zeowire.ClassPOSKey, zeowire.None())
 	}
 	oid, size := args.oid(0), args.intOr(1, 1)
@@ -117,14 +118,14 @@ func (c *conn) listHistory(oid storage.OID, limit int) (latestReply, error) {
 	return latestReply{zeowire.List(items...), oid, serial}, err
 }
 
-// maxSpec bounds the specification of an undo log, which is a dict of a few texts.
+// maxSpec limits the pickled filter of undoInfo, which is a dict of a few strings.
 const maxSpec = 16 << 10
 
-// maxHistory bounds the length of a history and of an undo log.
+// maxHistory limits the entries of a history or an undo log.
 const maxHistory = 1 << 16
 
-// undoInfo lists the transactions from first on: up to last, an index, or at most
-// -last of them.
+// undoInfo lists transactions from index first up to index last or, if last is negative, at most
+// -last of them. It also serves undoLog, which has no filter.
 func (c *conn) undoInfo(k call, args *arguments) error {
 	first, last := max(args.int(0), 0), args.int(1)
 	if _, ok := args.at(2).Pairs(); !ok && args.has(2) {
@@ -133,7 +134,7 @@ func (c *conn) undoInfo(k call, args *arguments) error {
 	if args.err != nil {
 		return args.err
 	}
-	// Many calls may wait in the lane: as a pickle a specification takes least.
+	// Many calls can wait in the lane, and the filter takes the least memory as a pickle.
 	enc := c.pickleEncoding()
 	spec, err := zeowire.AppendPickleAs(enc, nil, args.at(2))
 	if err != nil {
@@ -148,7 +149,7 @@ func (c *conn) undoInfo(k call, args *arguments) error {
 	}
 	return c.slowLane.add(k.method, func() {
 		u, err := storage.Can[storage.Undoer](c.store.storage)
-		if err != nil { // as ZEO answers for a storage that cannot undo
+		if err != nil { // the Python server's reply for a storage without undo
 			k.replyThrottled(zeowire.Tuple())
 			return
 		}
@@ -191,8 +192,7 @@ func (c *conn) undoEntry(i storage.TxnInfo) zeowire.Value {
 	)
 }
 
-// matches tells whether an entry has all items of a specification; a missing one is
-// None.
+// matches reports whether entry has all items of spec. A missing key equals None.
 func matches(entry zeowire.Value, spec []zeowire.Value) bool {
 	for i := 0; i+1 < len(spec); i += 2 {
 		name, ok := spec[i].Text()
@@ -212,8 +212,8 @@ func matches(entry zeowire.Value, spec []zeowire.Value) bool {
 	return true
 }
 
-// hasPrefix is Prefix.__eq__: the segments of the path are the first ones of what it
-// is compared with, whose last segment may have a user's name after a space.
+// hasPrefix implements ZopeUndo's Prefix.__eq__: the segments of prefix must be the first segments
+// of the path in have. The last segment of that path may end with a space and a user name.
 func hasPrefix(have zeowire.Value, prefix string) bool {
 	text, ok := have.Text()
 	if b, isBytes := have.Bytes(); isBytes {

@@ -10,20 +10,21 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// invalidationQueue remembers the last transactions.
+// invalidationQueue remembers the objects of the most recent transactions, for clients that
+// reconnect.
 type invalidationQueue struct {
 	size    int
-	maxOIDs int // of objects in all entries
-	oids    int // in all entries
-	// base is the tid after which nothing is missing; valid if known.
+	maxOIDs int // limit on oids
+	oids    int // total of all entries
+	// base is the tid after which the queue is complete. It is valid if known is set.
 	base    storage.TID
 	known   bool
 	entries []storage.Invalidation // in tid order
-	packed  storage.TID            // up to here a pack may have dropped some from the log
+	packed  storage.TID            // a pack may have removed transactions up to this tid
 }
 
-// maxQueueOIDs bounds the memory of a queue, and how long it takes to answer from it,
-// while nothing is published. Who missed more is better off with an empty cache.
+// maxQueueOIDs limits the memory of a queue, and the time for which a query blocks publications. A
+// client that missed more is better off with an empty cache.
 const maxQueueOIDs = 1 << 20
 
 func newInvalidationQueue(size int) invalidationQueue {
@@ -34,8 +35,7 @@ func (q *invalidationQueue) add(tid storage.TID, oids []storage.OID) {
 	q.entries = append(q.entries, storage.Invalidation{TID: tid, OIDs: oids})
 	q.oids += len(oids)
 	for len(q.entries) > q.size || q.oids > q.maxOIDs {
-		// As ZEO does it, a client that has seen the oldest remembered transaction
-		// is served; so is one that has seen the one that is forgotten now.
+		// A client whose last transaction is the evicted one can still be served.
 		q.base, q.known = q.entries[0].TID, true
 		q.oids -= len(q.entries[0].OIDs)
 		q.entries[0] = storage.Invalidation{}
@@ -43,20 +43,20 @@ func (q *invalidationQueue) add(tid storage.TID, oids []storage.OID) {
 	}
 }
 
-// reset forgets everything up to tid.
+// reset empties the queue, which is then complete after tid.
 func (q *invalidationQueue) reset(tid storage.TID) {
 	q.base, q.known, q.entries, q.oids = tid, true, nil, 0
 }
 
-// has tells whether a transaction is remembered.
+// has reports whether the queue contains tid.
 func (q *invalidationQueue) has(tid storage.TID) bool {
 	_, found := slices.BinarySearchFunc(q.entries, tid, func(e storage.Invalidation, tid storage.TID) int { return cmp.Compare(e.TID, tid) })
 	return found
 }
 
-// since returns the objects that changed after tid; false if that is not known, or if there is no
-// transaction tid: then the client knows one that was given up since, by an operator or with a backup, and what that
-// one changed is as it was.
+// since returns the objects that changed after tid. It returns false if the queue does not reach
+// back that far, or if there is no transaction tid. In the second case the client has seen a
+// transaction that an operator or a restore has since discarded, so its cache is unusable.
 func (q *invalidationQueue) since(tid storage.TID) (oids []storage.OID, ok bool) {
 	if !q.known || tid < q.base || tid > max(q.base, q.packed) && !q.has(tid) {
 		return nil, false
@@ -64,29 +64,28 @@ func (q *invalidationQueue) since(tid storage.TID) (oids []storage.OID, ok bool)
 	for i := len(q.entries) - 1; i >= 0 && q.entries[i].TID > tid; i-- {
 		oids = append(oids, q.entries[i].OIDs...)
 	}
-	slices.Sort(oids) // a map takes many times as long, and nobody commits meanwhile
+	slices.Sort(oids) // much faster than a map, and commits are blocked meanwhile
 	return slices.Compact(oids), true
 }
 
-// refillTimeout bounds how long a server looks for the last transactions when it starts. Where
-// another one has served until now clients wait for this one, and lack few: then it is less.
+// These timeouts limit the refill at startup. The limit is shorter after a failover, when clients
+// are waiting and have missed few transactions.
 const (
 	refillTimeout         = 10 * time.Second
 	failoverRefillTimeout = 2 * time.Second
 )
 
-// firstWindow and windowGrowth are the times before the end at which refill looks. A log
-// far away is read at a few thousand transactions a second, and with a busy one the server
-// waits for all of a window to be read: so the first one is short, and the one that is
-// long enough has not many times more than needed.
+// firstWindow and windowGrowth define the spans at the end of the log that refill reads. A remote
+// log yields only a few thousand transactions per second, and each window is read in full. The
+// first window is therefore short, and the last one is not much longer than necessary.
 const (
 	firstWindow  = time.Second
 	windowGrowth = 16
 )
 
-// refill fills the queue from the storage's log, which ends at last. Logs are read
-// forwards only, so it looks at a growing time before the end. An error leaves the
-// queue with what was found, so that it is right, if short.
+// refill fills the queue from the storage's log, which ends at last. A log can only be read
+// forwards, so refill tries growing windows before the end. After an error the queue is short but
+// correct.
 func (q *invalidationQueue) refill(ctx context.Context, s storage.Storage, last storage.TID) error {
 	q.reset(last)
 	if last == 0 {
@@ -112,7 +111,8 @@ func (q *invalidationQueue) refill(ctx context.Context, s storage.Storage, last 
 	}
 }
 
-// read adds the transactions from ≤ tid ≤ through; full tells that there were enough.
+// read adds the transactions with from ≤ tid ≤ through, and reports whether they filled the
+// queue.
 func (q *invalidationQueue) read(ctx context.Context, s storage.Storage, from, through storage.TID) (full bool, err error) {
 	for txn, err := range s.Iterate(ctx, from, through) {
 		if err != nil {
@@ -129,13 +129,13 @@ func (q *invalidationQueue) read(ctx context.Context, s storage.Storage, from, t
 		if txn.Status == storage.StatusPacked {
 			q.packed = txn.TID
 		}
-		full = full || q.base >= from // one was forgotten already
+		full = full || q.base >= from // an entry has been evicted
 	}
 	return full, nil
 }
 
-// getInvalidations is what a client with a cache asks when it comes back. It answers
-// from the queue or, within the invalidation age, from the log.
+// getInvalidations tells a reconnecting client which cached objects have changed. It uses the queue
+// or, within the invalidation age, the log.
 func (c *conn) getInvalidations(k call, args *arguments) error {
 	tid := args.tid(0)
 	if args.err != nil {
@@ -163,8 +163,8 @@ func (c *conn) getInvalidations(k call, args *arguments) error {
 	})
 }
 
-// maxLogInvalidations bounds what is looked up for a client: above that many objects
-// it is better off with an empty cache.
+// maxLogInvalidations limits the objects that are collected from the log. A client that missed more
+// is better off with an empty cache.
 const maxLogInvalidations = 1 << 20
 
 func (c *conn) invalidationsOfLog(tid, through storage.TID) (zeowire.Value, error) {
@@ -195,7 +195,7 @@ func (c *conn) invalidationsOfLog(tid, through storage.TID) (zeowire.Value, erro
 		}
 	}
 	if !known {
-		return zeowire.None(), nil // the log ends before it
+		return zeowire.None(), nil // the log ends before tid
 	}
 	return zeowire.Tuple(zeowire.TID(through), c.changedList(oids)), nil
 }

@@ -13,23 +13,23 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Python's client gives back its iterators only when it ends a transaction, so that a program
-// that reads the first record of each transaction leaves one behind for each. Therefore only
-// the last ones that were used hold anything of the storage. The others are parked: they know
-// where they are, and go on from there.
+// The Python client releases its iterators only when it ends a transaction, so a program that reads
+// the first record of each transaction leaks one iterator per transaction. Therefore only the most
+// recently used iterators hold storage resources. The others are parked: they remember their
+// position and resume from it.
 
 const (
-	maxLive      = 16  // iterators of a connection that are not parked
-	iteratorCost = 256 // bytes of one that is
+	maxLive      = 16  // unparked iterators per connection
+	iteratorCost = 256 // bytes charged for each iterator
 )
 
-// iterators are those of a connection. They belong to its slow lane, and to the end
-// of the connection after it.
+// iterators holds the iterators of a connection. Only the slow lane uses it, and serve once the
+// lane has exited.
 type iterators struct {
-	memory *memoryBudget // of all connections
+	memory *memoryBudget
 	next   int64
 	all    map[int64]*iterator
-	live   []*iterator // the one that was used last is the last one
+	live   []*iterator // least recently used first
 	cursor *recordCursor
 }
 
@@ -61,24 +61,25 @@ func (it *iterators) add(i *iterator) (int64, error) {
 	return id, nil
 }
 
-// iterator goes over the transactions from one to another, or over the records of one
-// transaction. The latter has an iteration of its own, since a Transaction is valid only as
-// long as its iterator stands still.
+// iterator iterates over a range of transactions, or over the records of one transaction. A record
+// iterator runs its own iteration on the storage, because a Transaction is valid only until its
+// iterator advances.
 type iterator struct {
 	records       bool
 	from, through storage.TID
-	last          storage.TID // of the transaction that was returned last, if any
+	last          storage.TID // the last transaction returned; valid if started
 	started       bool
-	returned      int // records that were returned
+	returned      int // number of records returned
 
-	// Nil while it is parked; the second pair also before the first record.
+	// These are nil while the iterator is parked. The second pair is also nil before the first
+	// record.
 	pull       func() (*storage.Transaction, error, bool)
 	stop       func()
 	pullRecord func() (storage.Record, error, bool)
 	stopRecord func()
 }
 
-// park gives back what i holds of the storage.
+// park releases the storage resources of i.
 func (it *iterators) park(i *iterator) {
 	if i.stopRecord != nil {
 		i.stopRecord()
@@ -90,7 +91,7 @@ func (it *iterators) park(i *iterator) {
 	i.pull, i.stop, i.pullRecord, i.stopRecord = nil, nil, nil, nil
 }
 
-// resume has i ready to go on.
+// resume unparks i and marks it as most recently used.
 func (c *conn) resume(i *iterator) {
 	it := &c.iterators
 	if i.pull == nil {
@@ -203,8 +204,8 @@ func (c *conn) nextRecord(id int64) (zeowire.Value, error) {
 	return zeowire.Tuple(zeowire.OID(rec.OID), zeowire.TID(rec.TID), data, dataTID), nil
 }
 
-// pullRecord returns the next record of r. False: there is none, or its transaction was
-// packed away meanwhile.
+// pullRecord returns the next record of r. ok is false at the end, and if the transaction has been
+// packed away.
 func (c *conn) pullRecord(r *iterator) (rec storage.Record, err error, ok bool) {
 	c.resume(r)
 	skip := 0
@@ -225,7 +226,7 @@ func (c *conn) pullRecord(r *iterator) (rec storage.Record, err error, ok bool) 
 	return rec, nil, true
 }
 
-// iteratorGC drops iterators; those that are gone already are fine.
+// iteratorGC drops iterators. It ignores unknown ids.
 func (c *conn) iteratorGC(k call, args *arguments) error {
 	items, ok := args.at(0).Items()
 	if !ok {
@@ -238,7 +239,7 @@ func (c *conn) iteratorGC(k call, args *arguments) error {
 			ids = append(ids, id)
 		}
 	}
-	// The list may be long: there is one in memory.
+	// The list can be long, so only one may wait in the lane.
 	if err := c.acquire(c.gcSlot); err != nil {
 		return err
 	}
@@ -251,18 +252,18 @@ func (c *conn) iteratorGC(k call, args *arguments) error {
 	})
 }
 
-// recordCursor remembers where record_iternext is: clients ask for one record after
-// the other, each time with the oid that they were told is next.
+// recordCursor caches the position of record_iternext. Clients request one record at a time, each
+// with the next oid from the previous reply.
 type recordCursor struct {
 	created time.Time
-	last    storage.TID // published when it began
+	last    storage.TID // the last published tid when the cursor was created
 	next    storage.Record
 	pull    func() (storage.Record, error, bool)
 	stop    func()
 }
 
-// cursorAge is for how long a cursor goes on beside commits: a new one costs more than a
-// step, but only it finds the objects that have come since.
+// cursorAge is how long a cursor is reused despite new commits. A new cursor costs more than a
+// step, but only a new one sees objects that were added since.
 const cursorAge = time.Second
 
 func (r *recordCursor) close() {
@@ -316,8 +317,8 @@ func (c *conn) nextCurrent(from storage.OID, first bool) (latestReply, error) {
 	return latestReply{zeowire.Tuple(zeowire.OID(rec.OID), zeowire.TID(rec.TID), zeowire.Bytes(rec.Data), after), rec.OID, rec.TID}, nil
 }
 
-// newerCursor returns one that goes on after an oid with what was committed since last, nil
-// if there is nothing.
+// newerCursor returns a cursor after the given oid if anything was committed since last. It returns
+// nil if there is no further object.
 func (c *conn) newerCursor(last storage.TID, after storage.OID) (*recordCursor, error) {
 	if last == c.store.publisher.lastTID() || after == math.MaxUint64 {
 		return nil, nil
@@ -325,7 +326,7 @@ func (c *conn) newerCursor(last storage.TID, after storage.OID) (*recordCursor, 
 	return c.newCursor(after + 1)
 }
 
-// takeCursor returns the cursor of the call before, nil if it is of no use now.
+// takeCursor returns the cursor of the previous call, or nil if it cannot be reused.
 func (c *conn) takeCursor(from storage.OID, first bool) (*recordCursor, error) {
 	cur := c.iterators.cursor
 	c.iterators.cursor = nil
@@ -340,7 +341,7 @@ func (c *conn) takeCursor(from storage.OID, first bool) (*recordCursor, error) {
 	if !changed {
 		return cur, nil
 	}
-	rev, err := c.store.storage.LoadBefore(c.ctx, from, storage.MaxTID) // it was read a call ago
+	rev, err := c.store.storage.LoadBefore(c.ctx, from, storage.MaxTID) // the prefetched record may be stale
 	if err == nil {
 		cur.next.Data, cur.next.TID = rev.Data, rev.Serial
 		return cur, nil
@@ -352,7 +353,7 @@ func (c *conn) takeCursor(from storage.OID, first bool) (*recordCursor, error) {
 	return nil, err
 }
 
-// newCursor returns one at the first object at or after from, nil if there is none.
+// newCursor returns a cursor at the first object at or after from, or nil if there is none.
 func (c *conn) newCursor(from storage.OID) (*recordCursor, error) {
 	records, err := storage.Can[storage.RecordIterator](c.store.storage)
 	if err != nil {

@@ -9,33 +9,34 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Clients from before ZEO 5: ZODB3 3.8, 3.9 and 3.10, and ZEO 4. They say their protocol in the
-// handshake, and their calls become those of protocol 5 here. What is different:
+// This file supports clients older than ZEO 5: ZODB3 3.8, 3.9 and 3.10, and ZEO 4. They name their
+// protocol in the handshake, and their calls are translated to protocol 5. The differences are:
 //
-//	exceptions      are values, see zeowire's Raised
-//	loadEx          loads the current revision, and is answered without its end
-//	vote            is answered after a call that names each stored object with its serial
-//	                (replyLegacyVote): the tid must be known by then, or the client loads all of them again
-//	conflicts       that conflict.go leaves are errors: these clients cannot resolve any
-//	verify          asks for each cached object whether it is current, before endZeoVerify
-//	versions        a feature that was given up: 3.8 has an argument for it, always empty,
-//	                and gets pairs with it where later ones get oids
-//	undo            before 3.10 it needs to know the objects before the vote: it is not offered
+//	exceptions  are sent as values; see zeowire.Exception.Raised
+//	loadEx      loads the current revision; the reply has no end tid
+//	vote        is preceded by a call that gives the serial of each stored object; unless
+//	            the tid is known by then, the client reloads all of them
+//	conflicts   that the server cannot merge are errors, because the client resolves none
+//	verify      checks one cached object at a time, until endZeoVerify
+//	versions    are an abandoned feature: 3.8 passes an empty version argument, and
+//	            expects (oid, version) pairs instead of oids
+//	undo        is not offered before 3.10, where it must list its objects before the vote
 
-// The protocols that first had something, as zeowire.OldProtocols names them.
+// The protocol versions that introduced a change, as named by zeowire.OldProtocols.
 const (
 	protocolWithoutVersions = "309"
 	protocolWithUndo        = "310"
 )
 
-// hasVersions tells whether the client has arguments for versions.
+// hasVersions reports whether the client passes version arguments.
 func (c *conn) hasVersions() bool { return c.legacy != "" && c.legacy < protocolWithoutVersions }
 
-// translateLegacy answers a call of an old client, or makes of it the one of protocol 5 that does the
-// same. current says that it wants a revision without its end.
+// translateLegacy either answers a call of a legacy client and sets done, or rewrites m into the
+// equivalent call of protocol 5. current is set if the client expects a revision without an end
+// tid.
 func (c *conn) translateLegacy(m *zeowire.Message) (done, current bool, err error) {
 	k := call{c: c, id: m.ID, async: m.Flag == zeowire.Async, method: m.Name}
-	if m.Name == "getAuthProtocol" { // none
+	if m.Name == "getAuthProtocol" { // there is no authentication
 		k.reply(zeowire.None())
 		return true, false, nil
 	}
@@ -44,7 +45,7 @@ func (c *conn) translateLegacy(m *zeowire.Message) (done, current bool, err erro
 	}
 	args, _ := m.Args.Items()
 	given := &arguments{items: args}
-	if c.readOnly { // ZODB3 3.10 and ZEO 4 find out at the vote
+	if c.readOnly { // ZODB3 3.10 and ZEO 4 expect the error only at the vote
 		switch m.Name {
 		case zeowire.TPCBegin, zeowire.StoreA, zeowire.CheckCurrentSerial, zeowire.DeleteObject, zeowire.UndoA, zeowire.RestoreA,
 			zeowire.StoreBlobStart, zeowire.StoreBlobChunk, zeowire.StoreBlobEnd, zeowire.StoreBlobShared:
@@ -92,7 +93,8 @@ func (c *conn) translateLegacy(m *zeowire.Message) (done, current bool, err erro
 	return false, false, nil
 }
 
-// versionArgument is where a method of 3.8 has the version; 0 where it has none.
+// versionArgument returns the index of the version argument in protocol 3.8, or 0 if the method has
+// none.
 func versionArgument(method string) int {
 	switch method {
 	case zeowire.StoreA, zeowire.StoreBlobEnd:
@@ -105,8 +107,8 @@ func versionArgument(method string) int {
 	return 0
 }
 
-// verifyLegacy tells the client if an object that it has in its cache is not current. Thousands may
-// be asked for at a time: they are answered in order, and the lane bounds how many wait.
+// verifyLegacy invalidates a cached object if it is not current. A client may send thousands of
+// these calls at once; the lane keeps them in order and limits how many wait.
 func (c *conn) verifyLegacy(k call, args *arguments) error {
 	at := 1
 	if c.hasVersions() {
@@ -129,7 +131,7 @@ func (c *conn) verifyLegacy(k call, args *arguments) error {
 	})
 }
 
-// changedList lists objects as the client is told of them.
+// changedList encodes a list of changed objects in the client's protocol.
 func (c *conn) changedList(oids []storage.OID) zeowire.Value {
 	if !c.hasVersions() {
 		return oidList(oids)
@@ -141,7 +143,7 @@ func (c *conn) changedList(oids []storage.OID) zeowire.Value {
 	return zeowire.List(items...)
 }
 
-// encodeInvalidation writes the call that tells the client of a transaction.
+// encodeInvalidation writes the invalidation of a transaction in the client's protocol.
 func (c *conn) encodeInvalidation(w *zeowire.Writer, tid storage.TID, oids []storage.OID) error {
 	if c.hasVersions() {
 		return w.Message(zeowire.AsyncCall(zeowire.InvalidateTransaction, zeowire.TID(tid), c.changedList(oids)))
@@ -149,19 +151,19 @@ func (c *conn) encodeInvalidation(w *zeowire.Writer, tid storage.TID, oids []sto
 	return w.InvalidateTransaction(tid, oids)
 }
 
-// resolvedSerial is the serial of an object whose data the server has made, or does not know the serial
-// of: the client loads it again.
+// resolvedSerial makes the client reload an object. It is sent if the server changed the data or
+// does not know the serial.
 const resolvedSerial = "rs"
 
-// legacyPublishTimeout is how long the vote of an old client waits for what others have committed through
-// another server: storages tell of it within moments.
+// legacyPublishTimeout limits how long a legacy vote waits for the notification of commits made
+// through another server. Storages normally report those within moments.
 const legacyPublishTimeout = 5 * time.Second
 
-// replyLegacyVote answers the vote of an old client. What it stored has the serial that Finish returns.
+// replyLegacyVote replies to the vote of a legacy client with the serials of the stored objects.
 //
-// The client has to be told of all earlier transactions first. While it waits for the answer to
-// its tpc_finish it holds a lock that it needs to take in what it is told: it would never read
-// the answer behind it.
+// All earlier transactions must be published first. While the client waits for tpc_finish, it holds
+// a lock that it also needs to process invalidations, so it would never read a reply that is queued
+// behind one.
 func (t *txn) replyLegacyVote(ctx context.Context, k call) {
 	t.mu.Lock()
 	vote, before := t.vote, t.ticket.previous
@@ -193,8 +195,8 @@ func (t *txn) replyLegacyVote(ctx context.Context, k call) {
 	k.replyNow(zeowire.None())
 }
 
-// replyLegacyConflict tells an old client of a conflict so that it forgets its copy of the object; it then
-// aborts. False: err is no conflict.
+// replyLegacyConflict reports a conflict to a legacy client, which drops its copy of the object and
+// aborts. It returns false, without replying, for other clients and other errors.
 func (c *conn) replyLegacyConflict(ctx context.Context, k call, err error) bool {
 	e := exceptionOf(err)
 	conflict, ok := e.Conflict()

@@ -8,7 +8,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// acquireSlot waits until another call of this connection may run beside the reader.
+// acquireSlot blocks until the connection may run another concurrent call.
 func (c *conn) acquireSlot() error {
 	select {
 	case c.slots <- struct{}{}:
@@ -20,7 +20,7 @@ func (c *conn) acquireSlot() error {
 	return c.acquire(c.slots)
 }
 
-// concurrently runs f beside the reader and answers with what it returns.
+// concurrently runs f in its own goroutine and replies with the result.
 func (c *conn) concurrently(k call, f func(ctx context.Context) (zeowire.Value, error)) error {
 	if err := c.acquireSlot(); err != nil {
 		return err
@@ -45,14 +45,14 @@ func (c *conn) loadBefore(k call, args *arguments) error {
 	return c.load(k, oid, before)
 }
 
-// loadConcurrently runs a load beside the reader.
+// loadConcurrently runs a load in its own goroutine.
 func (c *conn) loadConcurrently(k call, oid storage.OID, before storage.TID) {
 	c.r.concurrentLeft--
 	c.wakeWriter()
 	c.group.Go(func() { c.runLoad(k, oid, before, false) })
 }
 
-// runLoad is load for one who has a slot.
+// runLoad loads and replies. The caller holds a slot, which runLoad releases.
 func (c *conn) runLoad(k call, oid storage.OID, before storage.TID, inReader bool) {
 	defer c.recoverPanic(zeowire.LoadBefore)
 	mark := c.out.beginLoad()
@@ -61,12 +61,12 @@ func (c *conn) runLoad(k call, oid storage.OID, before storage.TID, inReader boo
 	<-c.slots
 }
 
-// maxReloads bounds how often an object that changes all the time is loaded again.
-// Then the client gets what was current a moment ago, with its end.
+// maxReloads limits how often a constantly changing object is reloaded. The client then gets a
+// revision that was current a moment ago, with its end tid.
 const maxReloads = 16
 
-// replyToLoad replies to a load with what the storage answered, see publish.go, or loads
-// again. Here means that the caller is the reader, which sends the reply itself.
+// replyToLoad replies with the result of a load, or reloads if the result is stale (see
+// publish.go). If inReader is set, the caller is the reader and flushes the reply itself.
 func (c *conn) replyToLoad(k call, mark uint64, oid storage.OID, before storage.TID, inReader bool, rev storage.Revision, err error) {
 	asOf := before
 	for try := 0; ; try++ {
@@ -99,9 +99,9 @@ func (c *conn) replyToLoad(k call, mark uint64, oid storage.OID, before storage.
 	}
 }
 
-// reconcileLocked gives a revision that was current the end that it has got since the load
-// began, and takes away one that the client was not told of yet. False: it must be loaded
-// again.
+// reconcileLocked adjusts rev to the publications of this connection. It sets an end tid that was
+// published during the load, and clears one that has not been published yet. It returns false if
+// the object must be reloaded.
 func (o *outbox) reconcileLocked(mark uint64, oid storage.OID, before storage.TID, rev *storage.Revision, try int) bool {
 	if try < maxReloads && rev.Serial > o.published && o.unpublishedLocked(rev.Serial) {
 		return false
@@ -111,7 +111,7 @@ func (o *outbox) reconcileLocked(mark uint64, oid storage.OID, before storage.TI
 		return true
 	}
 	if rev.Next != 0 {
-		return rev.Next >= before || try >= maxReloads // else it was loaded as of an earlier time
+		return rev.Next >= before || try >= maxReloads // otherwise it was loaded as of an earlier tid
 	}
 	tid, known := o.recent.changedLocked(mark, oid, rev.Serial)
 	if !known || (tid != 0 && tid < before && try < maxReloads) {
@@ -121,8 +121,8 @@ func (o *outbox) reconcileLocked(mark uint64, oid storage.OID, before storage.TI
 	return true
 }
 
-// loadFailed answers a load that found nothing, unless the object was created
-// meanwhile: then it returns false.
+// loadFailed replies to a failed load. It returns false instead if the object was not found but has
+// been created meanwhile.
 func (c *conn) loadFailed(k call, mark uint64, oid storage.OID, before storage.TID, err error, try int) bool {
 	missing, ok := notFound(err)
 	if !ok || k.async && !missing.Later {
@@ -132,7 +132,7 @@ func (c *conn) loadFailed(k call, mark uint64, oid storage.OID, before storage.T
 	}
 	reply := k.exception(exceptionOf(err))
 	if missing.Later && !k.current {
-		reply = zeowire.ValueReply(k.id, zeowire.None()) // as ZEO answers, if the object is younger
+		reply = zeowire.ValueReply(k.id, zeowire.None()) // ZEO's reply if the object was created later
 	}
 	return k.sendUnlessStale(&reply, func(r *recentPublications) bool {
 		tid, known := r.changedLocked(mark, oid, 0)
@@ -146,7 +146,7 @@ func notFound(err error) (*storage.NotFoundError, bool) {
 	return missing, ok && storage.Classify(err) == storage.ClassAnswer
 }
 
-// retryMark is the mark for another try of the same load, and the time for which to ask.
+// retryMark returns the mark for reloading an object, and the tid to load it before.
 func (o *outbox) retryMark(before storage.TID) (mark uint64, asOf storage.TID) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -190,10 +190,10 @@ func (c *conn) getTID(k call, args *arguments) error {
 	return nil
 }
 
-// startedLoad is a load that the storage, a storage.LoadStarter, answers when it can:
-// no goroutine waits for it. Its reply is appended to the outbox by whoever brings the
-// answer, under the outbox's lock, as publish.go wants it; what cannot be done without
-// waiting goes on in a goroutine: to load again, to wait for room, to answer an error.
+// startedLoad is a load that a storage.LoadStarter completes asynchronously, so that no goroutine
+// waits for it. The goroutine that delivers the result appends the reply under the outbox's lock,
+// as publish.go requires. Anything that could block moves to a new goroutine: reloading, waiting
+// for space, and replying with an error.
 type startedLoad struct {
 	k      call
 	oid    storage.OID
@@ -201,8 +201,8 @@ type startedLoad struct {
 	mark   uint64
 }
 
-// startLoad begins a load for which there is a slot. False: the storage would have to
-// wait.
+// startLoad starts an asynchronous load. The caller holds a slot. begun is false if the storage
+// cannot start it without blocking.
 func (c *conn) startLoad(k call, oid storage.OID, before storage.TID) (held storage.LoadSender, begun bool) {
 	starter := c.store.starter
 	if starter == nil {
@@ -217,8 +217,8 @@ func (c *conn) startLoad(k call, oid storage.OID, before storage.TID) (held stor
 	return nil, false
 }
 
-// Loaded implements storage.LoadAnswer. It may be called after the end of the
-// connection, which does not wait for it; then there is nothing to do.
+// Loaded implements [storage.LoadAnswer]. The connection does not wait for it, so it may be called
+// after the connection has closed, and then only cleans up.
 func (l *startedLoad) Loaded(rev storage.Revision, err error) {
 	c := l.k.c
 	defer c.recoverPanic(zeowire.LoadBefore)
@@ -226,7 +226,7 @@ func (l *startedLoad) Loaded(rev storage.Revision, err error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if !o.closed && (err != nil || o.queue.Len()+o.writing > o.replyLimit() || !o.reconcileLocked(l.mark, l.oid, l.before, &rev, 0)) {
-		// While the outbox is open, the end of the connection has not begun to wait.
+		// While the outbox is open, serve has not begun to wait for the group.
 		c.group.Go(func() {
 			defer c.recoverPanic(zeowire.LoadBefore)
 			c.replyToLoad(l.k, l.mark, l.oid, l.before, false, rev, err)
@@ -238,7 +238,7 @@ func (l *startedLoad) Loaded(rev storage.Revision, err error) {
 	if !o.closed && !l.k.async {
 		err := l.k.encodeRevision(o.queue, &rev)
 		o.accountLocked()
-		if err != nil { // it is longer than a frame can be
+		if err != nil { // the record does not fit in a frame
 			err = o.queue.Message(l.k.exception(exceptionOf(err)))
 		}
 		if err != nil {

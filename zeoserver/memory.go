@@ -7,12 +7,13 @@ import (
 	"sync/atomic"
 )
 
-// memoryBudget is what all connections together hold: large messages that have arrived in part,
-// what transactions stage, and what waits to be sent. Small amounts of each connection are
-// not counted. Who can do without memory asks with try, and uses a file; who cannot either
-// waits, as the readers of large messages do, or takes it: then the others do with less. One
-// reader at a time may exceed the limit, so that a message of any size gets through, and
-// readers that have each got a part of what they need do not wait for each other.
+// memoryBudget limits the memory of all connections together: partially received large messages,
+// staged transactions, and unsent replies. Small amounts per connection are not counted.
+//
+// A user that can spill to a file calls tryCharge. The reader of a large message waits in grow. A
+// user that can do neither calls charge, which leaves less for the others. One reader at a time may
+// exceed the limit, so that a message of any size gets through and readers with partial messages
+// cannot deadlock.
 type memoryBudget struct {
 	limit int64
 	used  atomic.Int64 // changed under mu
@@ -22,7 +23,7 @@ type memoryBudget struct {
 	waiting   []*memoryWaiter
 }
 
-// memoryShare is what one reader has. It is used by one goroutine at a time.
+// memoryShare is the memory charged to one reader. It is not safe for concurrent use.
 type memoryShare struct{ held int64 }
 
 type memoryWaiter struct {
@@ -31,17 +32,17 @@ type memoryWaiter struct {
 	granted chan struct{}
 }
 
-// unaccountedBytes is what a connection may hold of each kind that is not counted, and
-// memoryStep how much is taken at a time.
+// unaccountedBytes is how much of each kind a connection may hold without being charged, and
+// memoryStep is the granularity of charges.
 const (
 	unaccountedBytes = 64 << 10
 	memoryStep       = 256 << 10
 )
 
-// exhausted tells that there is no memory left.
+// exhausted reports whether the budget is used up.
 func (m *memoryBudget) exhausted() bool { return m.used.Load() >= m.limit }
 
-// charge takes or, if n is negative, gives back.
+// charge charges n bytes regardless of the limit. A negative n releases memory.
 func (m *memoryBudget) charge(n int64) {
 	if n == 0 {
 		return
@@ -52,7 +53,7 @@ func (m *memoryBudget) charge(n int64) {
 	m.grantLocked()
 }
 
-// tryCharge takes n, if there is so much.
+// tryCharge charges n bytes if they are available, and reports whether it did.
 func (m *memoryBudget) tryCharge(n int64) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -63,7 +64,7 @@ func (m *memoryBudget) tryCharge(n int64) bool {
 	return true
 }
 
-// grow waits until s may hold size. An error is why ctx ended.
+// grow blocks until s holds size bytes or ctx is done.
 func (m *memoryBudget) grow(ctx context.Context, s *memoryShare, size int64) error {
 	if size <= s.held {
 		return nil
@@ -86,13 +87,13 @@ func (m *memoryBudget) grow(ctx context.Context, s *memoryShare, size int64) err
 	return context.Cause(ctx)
 }
 
-// add notes that s holds n more.
+// add charges n more bytes to s regardless of the limit.
 func (m *memoryBudget) add(s *memoryShare, n int64) {
 	m.charge(n)
 	s.held += n
 }
 
-// shrink gives back what s has above size.
+// shrink releases what s holds above size.
 func (m *memoryBudget) shrink(s *memoryShare, size int64) {
 	if s.held == 0 {
 		return
@@ -107,7 +108,8 @@ func (m *memoryBudget) shrink(s *memoryShare, size int64) {
 	m.grantLocked()
 }
 
-// grantLocked gives those who wait what they need: who exceeds the limit, and in turn.
+// grantLocked serves the waiters in order. A waiter that does not fit is served only if no other
+// reader has overdrawn the budget.
 func (m *memoryBudget) grantLocked() {
 	m.waiting = slices.DeleteFunc(m.waiting, func(w *memoryWaiter) bool {
 		if m.used.Load()+w.more > m.limit && m.overdrawn != w.share {

@@ -13,7 +13,6 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// opKind is what a staged operation does.
 type opKind uint8
 
 const (
@@ -25,38 +24,38 @@ const (
 	opUndo
 )
 
-// op is one staged operation.
+// op is a staged operation.
 type op struct {
 	kind   opKind
-	noData bool   // of opRestore: there is no data
-	blob   uint32 // of opBlob: index of the file in opLog.blobs, plus 1
+	noData bool   // opRestore: the record is a deletion
+	blob   uint32 // opBlob: index of the file in opLog.blobs, plus 1
 	oid    storage.OID
 	serial storage.TID
-	prev   storage.TID // of opRestore: an earlier transaction with the same data; of opUndo: the transaction
+	prev   storage.TID // opRestore: an earlier transaction with the same data; opUndo: the transaction
 	data   []byte
 }
 
-// opLog holds a transaction's operations until it votes. When they exceed memory
-// bytes, the further ones go to a temporary file, in the same order; blobs have files
-// of their own. It is used by one goroutine at a time.
+// opLog buffers the operations of a transaction until it votes. Once its memory is used up, further
+// operations spill to a temporary file, in order. Each blob has a file of its own. An opLog is not
+// safe for concurrent use.
 type opLog struct {
-	memoryLeft int64         // bytes left in memory
-	budget     *memoryBudget // of all connections
-	charged    int64         // of shared
-	used       int64         // in memory
+	memoryLeft int64 // bytes until the log spills
+	budget     *memoryBudget
+	charged    int64 // bytes charged to budget
+	used       int64 // bytes in memory
 	temp       tempDirs
-	keepBlobs  bool     // the files may be needed for another vote
-	ops        []op     // the first ones
-	blobs      []string // paths of files that are the log's
+	keepBlobs  bool     // another vote may need the blob files
+	ops        []op     // the operations in memory, which come first
+	blobs      []string // paths of the blob files, which the log owns
 	prestaged  prestagedBlobs
 
-	file    *os.File // the others, nil if there are none
+	file    *os.File // the spilled operations, or nil
 	writer  *bufio.Writer
 	spilled int
 }
 
-// opHeader is an operation's length in the file, without its data; in memory it takes
-// about as much.
+// opHeader is the size of a spilled operation without its data, and opCost is its approximate size
+// in memory.
 const (
 	opHeader = 2 + 4 + 8 + 8 + 8 + 4
 	opCost   = 96
@@ -74,7 +73,7 @@ func (l *opLog) add(o op, data []byte) error {
 	return l.spill(&o)
 }
 
-// reserve tells whether n more bytes may be in memory.
+// reserve reports whether the budget allows n more bytes in memory.
 func (l *opLog) reserve(n int64) bool {
 	l.used += n
 	more := max(l.used-unaccountedBytes-l.charged, 0)
@@ -89,8 +88,7 @@ func (l *opLog) reserve(n int64) bool {
 	return true
 }
 
-// addBlob is add for a record with the blob in the file at path, which is the log's
-// from now on.
+// addBlob is like add for a record with a blob. The log takes ownership of the file at path.
 func (l *opLog) addBlob(o op, data []byte, path string) error {
 	l.blobs = append(l.blobs, path)
 	o.kind, o.blob = opBlob, uint32(len(l.blobs))
@@ -103,7 +101,7 @@ func (l *opLog) spill(o *op) error {
 		if err != nil {
 			return err
 		}
-		os.Remove(f.Name()) // where that works, nothing is left behind even by a kill
+		os.Remove(f.Name()) // so that a crash leaves nothing behind; close tries again
 		l.file, l.writer = f, bufio.NewWriterSize(f, 64<<10)
 	}
 	b := make([]byte, 0, opHeader)
@@ -126,8 +124,8 @@ func (l *opLog) spill(o *op) error {
 	return nil
 }
 
-// each calls f with all operations, in order, and their numbers. Data of those in the
-// file is new memory. What f adds is not among them.
+// each calls f with every operation and its index, in order. The data of spilled operations is
+// freshly allocated. Operations that f adds are not visited.
 func (l *opLog) each(f func(i int, o *op) error) error {
 	spilled := l.spilled
 	for i := range l.ops {
@@ -170,7 +168,7 @@ func readOp(r *bufio.Reader) (*op, error) {
 	return o, err
 }
 
-// close removes the files.
+// close removes the log's files and releases its memory.
 func (l *opLog) close() {
 	l.prestaged.release()
 	for _, path := range l.blobs {
@@ -190,8 +188,8 @@ type lastStore struct {
 	blob  uint32
 }
 
-// lastStores returns the last store of each object. A plain store that follows a blob is a
-// resolution, or a new state, of the blob's record: it keeps the blob.
+// lastStores returns the last store of each object. A plain store after a blob store is a
+// resolution or new state of the blob's record, so it keeps the blob.
 func (l *opLog) lastStores() (map[storage.OID]lastStore, error) {
 	final := make(map[storage.OID]lastStore, len(l.ops))
 	err := l.each(func(i int, o *op) error {
@@ -203,9 +201,9 @@ func (l *opLog) lastStores() (map[storage.OID]lastStore, error) {
 	return final, err
 }
 
-// replay stages all operations on tx, but of several stores of an object only the
-// last one: a client that resolved conflicts stores again, and a blob comes after a
-// store of its record. changed are the objects that are changed, but for undone ones.
+// replay stages the operations on tx and returns the changed objects, except undone ones. Of
+// several stores of one object it stages only the last: a client stores again after resolving a
+// conflict, and sends a blob after a plain store of its record.
 func (l *opLog) replay(ctx context.Context, tx storage.Txn, again bool) (changed []storage.OID, err error) {
 	var final map[storage.OID]lastStore
 	if again || len(l.blobs) > 0 {
@@ -252,9 +250,8 @@ func (l *opLog) stage(ctx context.Context, tx storage.Txn, o *op, blob uint32) e
 	return tx.Restore(ctx, rec)
 }
 
-// blobMover is a transaction that takes a file over, instead of copying it: the copy
-// of a large blob would keep others waiting for the commit lock. After an error the
-// file is where it was.
+// blobMover is a transaction that can take over a blob file instead of copying it under the commit
+// lock. After an error the file is still in place.
 type blobMover interface {
 	MoveBlob(ctx context.Context, oid storage.OID, serial storage.TID, data []byte, path string) error
 }
@@ -266,7 +263,7 @@ func (l *opLog) stageBlob(ctx context.Context, tx storage.Txn, o *op, blob int) 
 		}
 	}
 	path := l.blobs[blob]
-	if err := checkRegularFile(path); err != nil { // a shared one may have been exchanged since
+	if err := checkRegularFile(path); err != nil { // a client may have replaced a shared file
 		return err
 	}
 	if mover, ok := tx.(blobMover); ok && !l.keepBlobs {

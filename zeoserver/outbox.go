@@ -12,37 +12,37 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// errSlow drops a client that does not read what is sent to it.
+// errSlow is the reason for disconnecting a client that does not read.
 var errSlow = errors.New("the client is not reading from its connection")
 
-// writeStep is how many bytes a client must take within the write timeout.
+// writeStep is how many bytes a client must accept within the write timeout.
 const writeStep = 256 << 10
 
-// outbox is what waits to be sent on one connection. Everybody appends whole frames; one
-// goroutine takes all there is and writes it at once: the writer, which may wait for the
-// client, or whoever has brought replies, as far as the system takes it without waiting. Those who can wait, the
-// answers to what the client asked for, wait for room; for what cannot wait see outbox.go.
+// outbox is the send queue of a connection. Any goroutine may append whole frames. One goroutine at
+// a time takes the entire queue and writes it: either the writer, which may block, or the goroutine
+// that appended replies, which writes only what the socket accepts without blocking. The backlog
+// limits are described further down.
 type outbox struct {
-	limit       int           // bytes, see outbox.go
-	memory      *memoryBudget // of all connections
-	direct      *netio.Direct // of who writes; nil: only those who may wait can write
-	closeSocket func()        // ends the connection of a client that is too slow; it takes no locks
+	limit       int // Config.SendBufferBytes
+	memory      *memoryBudget
+	direct      *netio.Direct // for nonblocking writes; nil if the connection has none
+	closeSocket func()        // disconnects a slow client; takes no locks
 
 	mu        sync.Mutex // guards the fields below; never held while writing
-	hasWork   sync.Cond  // there is something to write, or the end
-	hasSpace  sync.Cond  // something was written, or the end
+	hasWork   sync.Cond  // signaled when there is something to write, and on close
+	hasSpace  sync.Cond  // signaled when something was written, and on close
 	queue     *zeowire.Writer
-	spare     *zeowire.Writer // nil while somebody writes
-	partial   *zeowire.Writer // what the writer is to go on with; spare is nil then
-	sent      int             // bytes of rest that are written
-	writing   int             // bytes that were taken for writing
-	waiters   int             // of room
-	blocked   int             // bytes of answers that wait for room
-	accounted int             // bytes that memory was told of
+	spare     *zeowire.Writer // nil during a write
+	partial   *zeowire.Writer // a partly written buffer for the writer; spare is then nil
+	sent      int             // bytes of partial that have been written
+	writing   int             // bytes taken for writing
+	waiters   int             // goroutines that wait for hasSpace
+	blocked   int             // bytes of replies that wait for space
+	accounted int             // bytes charged to memory
 	closed    bool
 	slow      bool
 	recent    recentPublications
-	publisher *publisher  // of the storage, once registered
+	publisher *publisher  // set at registration
 	published storage.TID // the last publication
 
 	backlogs backlogs
@@ -62,10 +62,10 @@ func (o *outbox) setEncoding(e zeowire.Encoding) {
 	o.queue.Encoding = e
 	if o.spare != nil {
 		o.spare.Encoding = e
-	} // else the writer has it, and takes over the encoding of the queue when it is done
+	} // otherwise putBack sets it after the write in progress
 }
 
-// send appends a short answer, without waiting. False means that the connection has ended.
+// send appends a short reply without blocking. It returns false if the outbox is closed.
 func (o *outbox) send(encode func(w *zeowire.Writer) error) (bool, error) {
 	ok, err := o.sendUnflushed(encode)
 	if ok {
@@ -74,7 +74,7 @@ func (o *outbox) send(encode func(w *zeowire.Writer) error) (bool, error) {
 	return ok, err
 }
 
-// sendUnflushed is send for one who calls flushDirect soon.
+// sendUnflushed is like send, but does not wake the writer. The caller must flush soon.
 func (o *outbox) sendUnflushed(encode func(w *zeowire.Writer) error) (bool, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -84,8 +84,8 @@ func (o *outbox) sendUnflushed(encode func(w *zeowire.Writer) error) (bool, erro
 	return true, o.replyLocked(encode)
 }
 
-// lockWhenBelow locks mu when no more than most bytes wait, or the connection has ended. An
-// answer that has size bytes already counts while it waits.
+// lockWhenBelow returns with mu held once at most limit bytes are queued or the outbox is closed.
+// size is the memory that the caller's reply already occupies, which is charged while it waits.
 func (o *outbox) lockWhenBelow(limit, size int) {
 	o.mu.Lock()
 	if o.closed || o.queue.Len()+o.writing <= limit && (size > 0 || o.blocked <= o.limit) {
@@ -94,7 +94,7 @@ func (o *outbox) lockWhenBelow(limit, size int) {
 	o.blocked += size
 	o.memory.charge(int64(size))
 	for !o.closed && (o.queue.Len()+o.writing > limit || size == 0 && o.blocked > o.limit) {
-		o.hasWork.Signal() // the reader may have left it unsent
+		o.hasWork.Signal() // the reader may have left replies unsent
 		o.waiters++
 		o.hasSpace.Wait()
 		o.waiters--
@@ -103,11 +103,11 @@ func (o *outbox) lockWhenBelow(limit, size int) {
 	o.memory.charge(-int64(size))
 }
 
-// replyLimit is how much may wait before an answer that can wait: the rest of the
-// limit is for what cannot.
+// replyLimit is how much may be queued before a large reply has to wait. The rest of the limit is
+// reserved for messages that cannot wait.
 func (o *outbox) replyLimit() int { return o.currentLimit() / 4 }
 
-// sendWhenBelow is send for those who can wait until no more than most bytes do.
+// sendWhenBelow is like send, but first waits until at most limit bytes are queued.
 func (o *outbox) sendWhenBelow(limit int, encode func(w *zeowire.Writer) error) (bool, error) {
 	o.lockWhenBelow(min(limit, o.replyLimit()), 0)
 	defer o.mu.Unlock()
@@ -120,7 +120,7 @@ func (o *outbox) sendWhenBelow(limit int, encode func(w *zeowire.Writer) error) 
 	return true, err
 }
 
-// close stops taking more. The writer writes what is there, and ends.
+// close rejects further messages. The writer drains the queue and exits.
 func (o *outbox) close() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -133,14 +133,14 @@ func (o *outbox) closeLocked() {
 	o.hasSpace.Broadcast()
 }
 
-// wake has the writer send what is there.
+// wake makes the writer send the queue.
 func (o *outbox) wake() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.hasWork.Signal()
 }
 
-// write is the writer: it returns after end, or when the client cannot be written to.
+// write is the writer's loop. It returns after close or a write error.
 func (o *outbox) write(nc net.Conn, timeout time.Duration) error {
 	for {
 		w, from := o.take()
@@ -153,8 +153,8 @@ func (o *outbox) write(nc net.Conn, timeout time.Duration) error {
 	}
 }
 
-// flush writes what is there, for the reader. What somebody else is about to write, or
-// would have to wait for, is left to them.
+// flush writes the queue on behalf of the reader. It leaves the work to a write that is already in
+// progress, and blocks only if the connection has no nonblocking writes.
 func (o *outbox) flush(nc net.Conn, timeout time.Duration) error {
 	if o.direct != nil {
 		return o.flushDirect()
@@ -169,10 +169,10 @@ func (o *outbox) flush(nc net.Conn, timeout time.Duration) error {
 	return o.putBack(w, o.writeAll(nc, w.Bytes(), timeout))
 }
 
-// flushDirect writes what is there as far as that is possible without waiting.
+// flushDirect writes as much of the queue as possible without blocking.
 func (o *outbox) flushDirect() error {
 	o.mu.Lock()
-	if o.queue.Len() == 0 || o.spare == nil || o.closed { // whoever writes goes on with it
+	if o.queue.Len() == 0 || o.spare == nil || o.closed { // a write in progress continues with the queue
 		o.mu.Unlock()
 		return nil
 	}
@@ -197,7 +197,7 @@ func (o *outbox) flushDirect() error {
 	return o.putBack(w, err)
 }
 
-// putBack gives back what was taken and written.
+// putBack returns a buffer after it has been written.
 func (o *outbox) putBack(w *zeowire.Writer, err error) error {
 	w.Reset()
 	o.mu.Lock()
@@ -217,7 +217,7 @@ func (o *outbox) putBack(w *zeowire.Writer, err error) error {
 		o.hasSpace.Broadcast()
 	}
 	if o.queue.Len() > 0 || o.closed {
-		o.hasWork.Signal() // if it was not the writer who wrote
+		o.hasWork.Signal() // the caller may not be the writer
 	}
 	if o.slow {
 		return errSlow
@@ -225,8 +225,8 @@ func (o *outbox) putBack(w *zeowire.Writer, err error) error {
 	return err
 }
 
-// take waits for something to write and takes all of it; nil at the end. The first bytes
-// may be written already.
+// take waits for data and takes all of it, or returns nil once the outbox is closed and empty. The
+// first written bytes of w have already been sent.
 func (o *outbox) take() (w *zeowire.Writer, written int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -245,9 +245,9 @@ func (o *outbox) take() (w *zeowire.Writer, written int) {
 		if !waited {
 			return o.takeLocked(), 0
 		}
-		// Loads that are running will answer in a moment: their replies share the
-		// write, which costs more than all else. Measured: 1.3 times the loads per
-		// second with 16 in flight, no difference for one.
+		// Yield so that loads in progress can add their replies to this write, which dominates the
+		// cost. This gives 1.3 times the loads per second with 16 in flight, and costs nothing with
+		// one.
 		waited = false
 		o.mu.Unlock()
 		runtime.Gosched()
@@ -263,15 +263,15 @@ func (o *outbox) takeLocked() *zeowire.Writer {
 	return w
 }
 
-// tooSlow tells whether the client was found too slow.
+// tooSlow reports whether the client exceeded its backlog.
 func (o *outbox) tooSlow() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.slow
 }
 
-// writeAll writes b in steps, each with the full time. Then there is no deadline any
-// more, which flushDirect would run into.
+// writeAll writes b in steps that each get the full timeout. It then clears the deadline, which
+// would otherwise make flushDirect fail.
 func (o *outbox) writeAll(nc net.Conn, b []byte, timeout time.Duration) error {
 	for len(b) > 0 {
 		n := min(len(b), writeStep)
@@ -287,38 +287,39 @@ func (o *outbox) writeAll(nc net.Conn, b []byte, timeout time.Duration) error {
 	return nc.SetWriteDeadline(time.Time{})
 }
 
-// How much may wait for a client that reads slowly, or not at all.
+// The backlog of a slow client is limited separately for three kinds of messages:
 //
-// What waits is of three kinds. Answers that may be large, records above all, wait for
-// room before they are appended, however large they are: they are not counted here. News,
-// which is what others commit, cannot wait: a client that takes nothing while limit bytes of
-// them come is dropped, whereas one that makes progress, with a large record on a slow line
-// say, may have many times as much before it. The largest transaction does not count: nobody
-// is too slow for it who had no time to read. Short answers are never a reason to drop
-// somebody: while limit bytes of them wait, the connection's reader reads no further call.
+//   - Large replies, above all records, wait for space before they are appended, whatever
+//     their size. They are not counted in the backlog.
+//   - Pushes, mainly invalidations, cannot wait. A client is disconnected if it accepts nothing
+//     while limit bytes of pushes arrive. A client that makes progress, for example through a
+//     large record on a slow link, may fall behind by backlogFactor times as much. The largest
+//     push is not counted, because the client has had no time to read it.
+//   - Short replies never cause a disconnect. While limit bytes of them are queued, the reader
+//     accepts no further calls.
 
-// backlogFactor is how many limits of news may wait for a client that makes progress.
+// backlogFactor multiplies the limit on pushes for a client that makes progress.
 const backlogFactor = 16
 
-// lowMemoryLimit is the limit while all connections together hold too much.
+// lowMemoryLimit caps the limit while the memory budget is exhausted.
 const lowMemoryLimit = 1 << 20
 
-// backlog is how many bytes of what waits are not answers that have waited for room.
+// backlog counts the queued bytes of pushes and of short replies.
 type backlog struct {
 	pushes, replies int
-	largest         int // of news: what one transaction has
+	largest         int // the largest single push
 }
 
-// backlogs are those of an outbox; its mu guards them.
+// backlogs is guarded by outbox.mu.
 type backlogs struct {
-	queued        backlog // in queue
-	writing       backlog // in what is being written
-	sinceProgress int     // news since the client has taken something
+	queued        backlog // in the queue
+	writing       backlog // in the buffer that is being written
+	sinceProgress int     // bytes pushed since the client last accepted data
 }
 
 func (b *backlogs) startWrite() { b.queued, b.writing = backlog{}, b.queued }
 
-// currentLimit is the limit, or much less when all connections together hold too much.
+// currentLimit returns the limit, which is much lower while the memory budget is exhausted.
 func (o *outbox) currentLimit() int {
 	if o.memory.exhausted() {
 		return min(o.limit, lowMemoryLimit)
@@ -326,7 +327,7 @@ func (o *outbox) currentLimit() int {
 	return o.limit
 }
 
-// accountLocked tells memory of what waits, in large steps. It follows each append.
+// accountLocked charges the queue to the memory budget, in large steps. It must follow each append.
 func (o *outbox) accountLocked() {
 	if o.queue.Len()+o.writing > o.accounted+memoryStep {
 		o.reaccountLocked()
@@ -342,7 +343,7 @@ func (o *outbox) reaccountLocked() {
 	o.accounted = n
 }
 
-// releaseMemory gives back what memory was told of, at the end.
+// releaseMemory returns the outbox's charge when the connection has closed.
 func (o *outbox) releaseMemory() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -350,17 +351,16 @@ func (o *outbox) releaseMemory() {
 	o.accounted = 0
 }
 
-// progressLocked notes that the client has taken something.
+// progressLocked records that the client has accepted data.
 func (o *outbox) progressLocked() { o.backlogs.sinceProgress = 0 }
 
-// progress is progressLocked for the writer, after each step.
 func (o *outbox) progress() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.progressLocked()
 }
 
-// replyLocked appends an answer that does not wait.
+// replyLocked appends a short reply.
 func (o *outbox) replyLocked(encode func(w *zeowire.Writer) error) error {
 	before := o.queue.Len()
 	err := encode(o.queue)
@@ -369,8 +369,8 @@ func (o *outbox) replyLocked(encode func(w *zeowire.Writer) error) error {
 	return err
 }
 
-// pushLocked appends what cannot wait. False means that the connection has ended, or must
-// end since the client is too slow.
+// pushLocked appends a message that cannot wait. It returns false if the outbox is closed, or if it
+// disconnects the client as too slow.
 func (o *outbox) pushLocked(encode func(w *zeowire.Writer) error) (bool, error) {
 	if o.closed {
 		return false, nil
@@ -380,7 +380,7 @@ func (o *outbox) pushLocked(encode func(w *zeowire.Writer) error) (bool, error) 
 	if b.sinceProgress-largest > limit || int64(b.queued.pushes+b.writing.pushes-largest) > backlogFactor*int64(limit) {
 		o.slow = true
 		o.closeLocked()
-		o.closeSocket() // the writer may be waiting for the client
+		o.closeSocket() // the writer may be blocked on the client
 		return false, nil
 	}
 	before := o.queue.Len()
@@ -389,14 +389,14 @@ func (o *outbox) pushLocked(encode func(w *zeowire.Writer) error) (bool, error) 
 	b.queued.pushes += n
 	b.queued.largest = max(b.queued.largest, n)
 	b.sinceProgress += n
-	if b.queued.pushes > limit/backlogFactor { // too much to wait for others, see publish.go
+	if b.queued.pushes > limit/backlogFactor { // too much to wait for the flusher's next round
 		o.hasWork.Signal()
 	}
 	o.accountLocked()
 	return true, err
 }
 
-// push appends news, and has them sent.
+// push appends a message that cannot wait, and wakes the writer.
 func (o *outbox) push(encode func(w *zeowire.Writer) error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -406,7 +406,7 @@ func (o *outbox) push(encode func(w *zeowire.Writer) error) {
 	o.hasWork.Signal()
 }
 
-// awaitReplies waits while too many short answers wait. It is for the reader.
+// awaitReplies blocks the reader while too many short replies are queued.
 func (o *outbox) awaitReplies() {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -7,9 +7,9 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// pack packs to a time, with the garbage collection that ZEO's FileStorage does.
-// Read-only clients may pack, too, unless the configuration says otherwise. The reply comes when it is done, or at once; other
-// calls of the connection go on.
+// pack packs the storage to a time, with garbage collection like Python's FileStorage. Read-only
+// clients may pack too, unless the configuration forbids it. The client chooses whether the reply
+// waits for the pack; its other calls continue either way.
 func (c *conn) pack(k call, args *arguments) error {
 	seconds, ok := args.at(0).Float()
 	if !ok {
@@ -47,16 +47,16 @@ func (c *conn) pack(k call, args *arguments) error {
 	return nil
 }
 
-// timeOf is a Python time.
+// timeOf converts a Python timestamp.
 func timeOf(seconds float64) time.Time {
-	const far = 1 << 37 // some thousand years
+	const far = 1 << 37 // a few thousand years
 	seconds = min(max(seconds, -far), far)
 	whole := int64(seconds)
 	return time.Unix(whole, int64((seconds-float64(whole))*1e9))
 }
 
-// pack packs, and tells all connections of the new size. It goes on when the client
-// goes away; the end of the server ends it.
+// pack packs a storage and sends the new size to its clients. It continues if the client
+// disconnects, and is canceled when the server stops.
 func (s *Server) pack(st *servedStorage, through storage.TID) error {
 	p, err := storage.Can[storage.Packer](st.storage)
 	if err != nil {
@@ -86,7 +86,7 @@ func (s *Server) warnOfFutureTIDs(st *servedStorage, through storage.TID) {
 	}
 }
 
-// packInBackground packs in a goroutine that the end of the server waits for.
+// packInBackground packs in a goroutine that Close waits for.
 func (s *Server) packInBackground(c *conn, through storage.TID) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

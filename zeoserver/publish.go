@@ -12,66 +12,61 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// What clients see of transactions, and in which order.
+// This file orders the messages that keep client caches consistent.
 //
-// A client keeps what it has loaded in a cache, by what it was told: a revision
-// without an end is current until an invalidation names its object. It is told of
-// transactions in two ways, by invalidateTransaction, and of its own by the reply to
-// tpc_finish. Both are a publication here. Invariants:
+// A client treats a cached revision without an end tid as current until an invalidation names its
+// object. It learns of other clients' transactions through invalidateTransaction, and of its own
+// through the reply to tpc_finish. Both are called publications here. The invariants are:
 //
-//  1. Publications are in tid order, the same on all connections. Votes get a ticket
-//     while they hold the storage's commit lock, so tickets are in the order of the
-//     tids; finishes of several clients overlap (they share a sync), but a ticket is
-//     published only after those before it. A foreign transaction, of which the
-//     storage notifies, is sorted in by the storage's last tid at each vote: while a
-//     vote holds the commit lock nobody else commits. The notification may come after
-//     the finish: what the storage had when a ticket was given is awaited, so far as
-//     it has not been published, for a while.
-//  2. Only finished transactions are published: the storage shows them already. So
-//     what is loaded after a publication contains it.
-//  3. A reply computed before a publication is not sent after it on the same
-//     connection as if nothing had happened (rule R3). A load marks the number of
-//     publications of its connection before it asks the storage; its reply is
-//     appended to the outbox under the outbox's lock, which publications take too.
-//     If one of those in between changed the object, then the revision gets that tid
-//     as its end, when the reply is about the time before, else it is loaded again.
-//     getTid, history and record_iternext are computed again, too (load.go).
-//  4. A connection takes part before register is answered, with the last published
-//     tid, so that between that tid and its first invalidation there is no gap.
+//  1. Publications are in tid order on every connection. A vote takes a ticket while it holds
+//     the storage's commit lock, so tickets are in tid order. Finishes overlap to share an
+//     fsync, but a ticket is published only after its predecessors. A foreign transaction,
+//     which the storage reports through a notification, is placed by the storage's last tid at
+//     each vote, since nothing else commits under that lock. The notification can arrive after
+//     the finish, so a ticket waits, for a limited time, until that last tid is published.
+//  2. Only finished transactions are published, so a load that begins after a publication
+//     sees it.
+//  3. A reply that was computed before a publication is not sent unchanged after it (rule R3).
+//     A load notes the connection's publication count, its mark, before it calls the storage.
+//     It appends its reply under the outbox's lock, which publications also take. If a
+//     publication in between changed the object, that tid becomes the revision's end, or the
+//     object is reloaded if the request covers that tid. getTid, history and record_iternext
+//     are recomputed too (see replyLatest).
+//  4. A connection joins before register is answered with the last published tid, so there is
+//     no gap between that tid and its first invalidation.
+//  5. Conversely, a reply is never ahead of the connection's last publication. Clients read at
+//     the last tid that they received, but their caches fail if two loads return different
+//     current revisions of an object. (Foreign commits to a storage that is not a Notifier are
+//     never published, and loads do show them.)
 //
-//  5. The reverse does not happen, either: a load is answered as of the last publication on
-//     its connection. Clients read at the last tid that they were told, but two loads of an
-//     object that have different revisions for current ones are an error to their caches.
-//     (What a storage that is no Notifier has from others is never published, and is shown.)
-//
-// Lock order: order.mu, outbox.mu. Neither is held across anything that waits.
+// Lock order: publisher.mu, then outbox.mu. Neither is held across a blocking call.
 
-// ticket is the place of a transaction in the order.
+// ticket is the position of a transaction in the publication order.
 type ticket struct {
-	after     storage.TID // last tid of the storage when it voted
-	conn      *conn       // the committer, nil for a foreign one
+	after     storage.TID // the storage's last tid at the vote
+	conn      *conn       // the committer, or nil for a foreign transaction
 	done      bool
 	tid       storage.TID // 0 if nothing was committed
 	oids      []storage.OID
-	reply     func(w *zeowire.Writer) error // to the committer
-	published chan struct{}                 // closed when t has left the order
-	previous  chan struct{}                 // published of the last one before it that may have to wait; nil: there was none
-	timer     *time.Timer                   // runs while it waits for a notification, else nil
-	overdue   bool                          // it has waited long enough
+	reply     func(w *zeowire.Writer) error // encodes the reply to the committer
+	published chan struct{}                 // closed when the ticket leaves the queue; nil if foreign
+	previous  chan struct{}                 // published of the preceding vote, or nil
+	timer     *time.Timer                   // runs while the ticket waits for a notification
+	overdue   bool                          // the timer has expired
 }
 
-// publisher publishes the transactions of one storage.
+// publisher publishes the transactions of one storage to its connections.
 type publisher struct {
 	onOutOfOrder func(tid, last storage.TID)
-	subscribed   bool // the storage tells of foreign transactions
+	subscribed   bool // the storage reports foreign transactions
 
 	unpublished atomic.Int64 // length of pending
 
 	mu      sync.Mutex // guards the fields below
 	last    storage.TID
-	first   storage.TID // last when the server started: what is notified of up to it is no news
-	pending []*ticket   // voted, and foreign ones that come after these
-	conns   []*conn     // the first one that joined comes first
+	first   storage.TID // last at startup; notifications up to it are ignored
+	pending []*ticket   // votes, and the foreign transactions queued behind them
+	conns   []*conn     // in the order in which they joined
 	queue   invalidationQueue
 	scratch [4]zeowire.Writer
 	flusher flusher
@@ -80,11 +75,11 @@ type publisher struct {
 func newPublisher(queueSize int) *publisher {
 	o := &publisher{queue: newInvalidationQueue(queueSize)}
 	o.scratch[0].Encoding, o.scratch[1].Encoding, o.scratch[2].Encoding = zeowire.Pickle, zeowire.Msgpack, zeowire.Pickle2
-	o.scratch[3].Encoding = zeowire.Pickle2 // for those with versions
+	o.scratch[3].Encoding = zeowire.Pickle2 // for legacy clients with versions
 	return o
 }
 
-// join has c take part, and answers its registration with the last published tid.
+// join adds c and answers its registration with the last published tid.
 func (o *publisher) join(c *conn, k call) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -113,21 +108,21 @@ func (o *publisher) lastTID() storage.TID {
 	return o.last
 }
 
-// allConns returns the connections of now.
+// allConns returns a snapshot of the connections.
 func (o *publisher) allConns() []*conn {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return slices.Clone(o.conns)
 }
 
-// voted gives the next ticket. The storage's commit lock is held, and after is the
-// last tid under it.
+// voted issues the next ticket. The caller holds the storage's commit lock, and after is the last
+// tid under that lock.
 func (o *publisher) voted(c *conn, after storage.TID) *ticket {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	t := &ticket{after: after, conn: c, published: make(chan struct{})}
 	for _, earlier := range o.pending {
-		if earlier.published != nil { // else it is foreign, and goes with the one before it
+		if earlier.published != nil { // a foreign ticket is published together with its predecessor
 			t.previous = earlier.published
 		}
 	}
@@ -136,8 +131,8 @@ func (o *publisher) voted(c *conn, after storage.TID) *ticket {
 	return t
 }
 
-// awaitPending waits until what has voted before is published. The caller has the turn, so that
-// all of it is finishing; what it changed can be loaded then.
+// awaitPending waits until all earlier votes are published, so that their changes can be loaded.
+// The caller holds the commit lock, so those transactions are all finishing.
 func (o *publisher) awaitPending(ctx context.Context) error {
 	o.mu.Lock()
 	var last chan struct{}
@@ -158,8 +153,8 @@ func (o *publisher) awaitPending(ctx context.Context) error {
 	}
 }
 
-// awaitTID waits, for a time, until clients were told of all up to tid: what others commit beside
-// the server comes late.
+// awaitTID waits, at most for limit, until tid is published. Notifications of foreign commits can
+// arrive late.
 func (o *publisher) awaitTID(ctx context.Context, tid storage.TID, limit time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
@@ -174,8 +169,9 @@ func (o *publisher) awaitTID(ctx context.Context, tid storage.TID, limit time.Du
 	}
 }
 
-// finished publishes t, now or after those before it; reply is then appended to the
-// committer's outbox, which the caller flushes when t is published. The oids may repeat and are the order's from now on.
+// finished publishes t as soon as its predecessors are published, and then appends reply to the
+// committer's outbox, which the caller flushes. The publisher takes ownership of oids, which may
+// contain duplicates.
 func (o *publisher) finished(t *ticket, tid storage.TID, oids []storage.OID, reply func(*zeowire.Writer) error) {
 	slices.Sort(oids)
 	oids = slices.Compact(oids)
@@ -185,7 +181,7 @@ func (o *publisher) finished(t *ticket, tid storage.TID, oids []storage.OID, rep
 	o.publishReadyLocked()
 }
 
-// dropped gives t back: nothing was committed, or nobody knows.
+// dropped cancels t because nothing was committed or the outcome is unknown.
 func (o *publisher) dropped(t *ticket) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -193,14 +189,14 @@ func (o *publisher) dropped(t *ticket) {
 	o.publishReadyLocked()
 }
 
-// foreign publishes a transaction of another user of the storage.
+// foreign publishes a transaction that did not go through this server.
 func (o *publisher) foreign(inv storage.Invalidation) {
 	oids := slices.Clone(inv.OIDs)
 	slices.Sort(oids)
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if inv.TID <= o.first || o.queue.has(inv.TID) {
-		return // it was read from the storage when the server started, or told already
+		return // read from the log at startup, or already published
 	}
 	at := 0
 	for i, t := range o.pending {
@@ -237,11 +233,11 @@ func (o *publisher) publishReadyLocked() {
 	o.unpublished.Store(int64(len(o.pending)))
 }
 
-// notificationTimeout is how long a commit waits for the notification of an earlier one.
+// notificationTimeout is how long a commit waits for the notification of an earlier commit.
 const notificationTimeout = 3 * time.Second
 
-// mustWaitLocked tells whether a foreign transaction before t is still to be notified
-// of. A storage that reads it from its server's log tells of it a little later.
+// mustWaitLocked reports whether t must wait for the notification of an earlier foreign
+// transaction. A storage that reads such transactions from a remote log reports them late.
 func (o *publisher) mustWaitLocked(t *ticket) bool {
 	if !o.subscribed || t.conn == nil || t.tid == 0 || t.after <= o.last || t.overdue {
 		if t.timer != nil {
@@ -262,7 +258,7 @@ func (o *publisher) mustWaitLocked(t *ticket) bool {
 
 func (o *publisher) publishLocked(t *ticket) {
 	if t.tid <= o.last && t.conn == nil && o.queue.has(t.tid) {
-		return // notified of twice, or one of ours
+		return // a repeated notification, or one of this server's own commit
 	}
 	if t.tid <= o.last {
 		o.outOfOrderLocked(t)
@@ -276,9 +272,9 @@ func (o *publisher) publishLocked(t *ticket) {
 	}
 }
 
-// invalidateLocked tells all connections but one.
+// invalidateLocked appends an invalidation to the outboxes of all connections but one.
 func (o *publisher) invalidateLocked(tid storage.TID, oids []storage.OID, except *conn) {
-	var frames [4]func(*zeowire.Writer) error // made once for all clients of a kind
+	var frames [4]func(*zeowire.Writer) error // encoded once for each kind of client
 	notified := false
 	for _, c := range o.conns {
 		if c == except {
@@ -311,10 +307,10 @@ func (o *publisher) invalidateLocked(tid storage.TID, oids []storage.OID, except
 	}
 }
 
-// outOfOrderLocked is for a transaction that a storage told of too late. Clients come
-// back and verify their caches; but one whose cache is as new as the storage would
-// find nothing to do, and keep the objects of t as they were. So the objects are said
-// to have changed with the last transaction, which is the earliest that can be said.
+// outOfOrderLocked handles a transaction that the storage reported too late. It disconnects all
+// clients, so that they verify their caches. But a client whose cache is at the last tid would find
+// nothing to verify and keep the stale objects. They are therefore first invalidated with the last
+// published tid, which is the earliest tid that can still be sent.
 func (o *publisher) outOfOrderLocked(t *ticket) {
 	if o.onOutOfOrder != nil {
 		o.onOutOfOrder(t.tid, o.last)
@@ -326,8 +322,8 @@ func (o *publisher) outOfOrderLocked(t *ticket) {
 	}
 }
 
-// started publishes what became known while the end of the log was looked up: early
-// held it back. What the log had already, which ended at last, is left out.
+// started completes the startup. It removes early, the ticket that held back notifications while
+// the log was read up to last, and publishes the notifications after last.
 func (o *publisher) started(early *ticket, last storage.TID, queue invalidationQueue) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -342,20 +338,19 @@ func (o *publisher) started(early *ticket, last storage.TID, queue invalidationQ
 	o.publishReadyLocked()
 }
 
-// withLock runs f while nothing is published.
+// withLock runs f while publications are blocked.
 func (o *publisher) withLock(f func(*publisher)) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	f(o)
 }
 
-// How an outbox knows what was published since a load began: invariant 3 of publish.go.
-
-// recentPublications is what an outbox remembers of publications, while loads are under way.
+// recentPublications remembers the publications of a connection while loads are in progress, for
+// invariant 3.
 type recentPublications struct {
-	seq       uint64 // publications so far
-	loads     int    // under way
-	forgotten uint64 // publications up to this one are forgotten
+	seq       uint64 // number of publications so far
+	loads     int    // number of loads in progress
+	forgotten uint64 // publications up to this number have been evicted
 	pubs      []publication
 }
 
@@ -365,11 +360,11 @@ type publication struct {
 	oids []storage.OID // sorted
 }
 
-// maxRecent bounds what is remembered for the slowest load.
+// maxRecent limits the publications that are remembered for the slowest load.
 const maxRecent = 1024
 
-// publish appends a publication. It is sent by the order's teller, or, if it is the
-// committer's own, by who finishes.
+// publish appends a publication without waking the writer. The flusher sends it or, on the
+// committer's connection, the goroutine that finishes.
 func (o *outbox) publish(tid storage.TID, oids []storage.OID, encode func(*zeowire.Writer) error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -394,20 +389,20 @@ func (o *outbox) publish(tid storage.TID, oids []storage.OID, encode func(*zeowi
 	r.pubs = append(r.pubs, publication{r.seq, tid, oids})
 }
 
-// join has the loads of this connection answered as of what ord has published. Its mu is held.
+// join makes the outbox answer loads as of the publications of ord. The caller holds ord.mu.
 func (o *outbox) join(ord *publisher) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.publisher, o.published = ord, ord.last
 }
 
-// unpublishedLocked tells whether a transaction is still to be published on this connection.
+// unpublishedLocked reports whether tid is still to be published on this connection.
 func (o *outbox) unpublishedLocked(tid storage.TID) bool {
 	return tid > o.published && (o.publisher.subscribed || o.publisher.unpublished.Load() > 0)
 }
 
-// beginLoad returns the mark of a load that asks the storage from now on, when there
-// is room for its answer. Each is followed by one endLoadLocked.
+// beginLoad waits for space for a reply, and returns the mark of a load that is about to call the
+// storage. Each call must be matched by one endLoadLocked.
 func (o *outbox) beginLoad() (mark uint64) {
 	o.lockWhenBelow(o.replyLimit(), 0)
 	defer o.mu.Unlock()
@@ -430,8 +425,8 @@ func (o *outbox) endLoadLocked() {
 	}
 }
 
-// changedLocked returns the first publication after mark that changed oid after
-// serial, 0 if there is none. known is false if it cannot be told.
+// changedLocked returns the first publication after mark that changed oid after serial, or 0 if
+// there is none. known is false if publications after mark have been evicted.
 func (r *recentPublications) changedLocked(mark uint64, oid storage.OID, serial storage.TID) (tid storage.TID, known bool) {
 	if mark == r.seq {
 		return 0, true
@@ -451,35 +446,31 @@ func (r *recentPublications) changedLocked(mark uint64, oid storage.OID, serial 
 	return 0, true
 }
 
-// When clients are told of what others commit.
-//
-// A publication is appended to the outboxes of all connections at once, see publish.go, so
-// that whatever a client asks is answered after it. But to write to hundreds of clients
-// takes longer than a commit. So one goroutine does it for all, in rounds. The first
-// publication after a while leaves at once. From then on there are pauses within each round,
-// so that commits go on beside it, and a client gets together what has come since its last
-// turn. A round in which nothing has come is the last one. An answer takes with it what waits
-// for its client.
+// A publication is appended to all outboxes at once, so that every later reply follows it. But
+// writing to hundreds of sockets takes longer than a commit, so a single goroutine, the flusher,
+// does that in rounds. The first publication after an idle period is sent immediately. Later rounds
+// contain pauses, which leave CPU time for commits and batch each client's invalidations. The
+// flusher exits after a round without new publications. A reply also flushes the publications that
+// are queued before it.
 
 const (
-	// flushInterval is the pause before some clients are told. To be told of something costs server and
-	// client a quarter of that time together, on a slow machine.
+	// flushInterval is the pause before each batch of clients. On a slow machine, one invalidation
+	// costs the server and the client together about a quarter of this.
 	flushInterval = time.Millisecond
-	// clientsPerFlush is how many there are for each pause, if it has not to be more.
+	// clientsPerFlush is the usual number of clients in a batch.
 	clientsPerFlush = 20
-	// maxFlushesPerRound is how many pauses a round has at most, and so bounds how much later
-	// clients hear of a commit.
+	// maxFlushesPerRound limits the pauses of a round, and thus the delay of an invalidation.
 	maxFlushesPerRound = 10
 )
 
-// flusher writes to the connections of an order; its mu guards the fields.
+// flusher is the state of the goroutine that sends publications. It is guarded by publisher.mu.
 type flusher struct {
-	dirty   bool           // was appended since the last round began
-	running bool           // the goroutine
-	group   sync.WaitGroup // of the goroutine
+	dirty   bool // there have been publications since the last round began
+	running bool
+	group   sync.WaitGroup
 }
 
-// scheduleFlushLocked has the connections told of what was appended to their outboxes.
+// scheduleFlushLocked makes the flusher send the publications in the outboxes.
 func (o *publisher) scheduleFlushLocked() {
 	o.flusher.dirty = true
 	if !o.flusher.running {
@@ -507,8 +498,8 @@ func (o *publisher) flushRounds() {
 	}
 }
 
-// nextRound appends the connections of the next round to conns; none if there is no news. They
-// have the same order each time, so that none waits for longer than a round.
+// nextRound appends the connections of the next round to conns, or none if nothing was published.
+// Their order is stable, so that no client waits longer than one round.
 func (o *publisher) nextRound(conns []*conn) []*conn {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -15,76 +15,72 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// How calls are read.
+// One goroutine per connection, the reader, reads calls. It runs loads itself and writes their
+// replies in one batch when its input buffer is empty, because waking another goroutine costs more
+// than a load from a file. But a load can be slow, as can a write to a client that does not read,
+// and neither may delay the votes, pings and other loads behind it. A watchdog therefore samples
+// the busy readers. If it finds one in the same operation twice, a new goroutine takes over the
+// reading, and the stalled one exits when its operation completes.
 //
-// One goroutine of a connection is its reader. It runs loads itself, and writes their
-// replies, all at once, when no other call is in its buffer: waking another goroutine
-// costs more than a load from a file. But a load may take long, and so may a write to
-// a client that does not read, and neither may hold up the calls behind it: votes,
-// pings, loads of other objects. So a watchdog, see reader.go, looks at the readers while they
-// are busy, and when it sees one at the same thing twice, another goroutine goes on reading.
-// The late one ends with what it is at: a reply needs no reader.
+// With a storage.LoadStarter, loads are asynchronous (see startedLoad) and need no watchdog.
 //
-// A storage that can begin a load and answer later, a storage.LoadStarter, is asked to:
-// then nobody waits, see load.go. Nobody watches it, as it does not wait.
-//
-// From another storage that takes a while for each load, because it is far away, say, several
-// objects are loaded at the same time, each in a goroutine of its own, for a number of
-// loads; then the reader tries again. One slow load proves nothing: where clients share the
-// processors with the server, one of a hundred waits for a processor, and goroutines would
-// make many more wait. Nor do they help a client that asks for one object after the other.
+// If the loads of any other storage are consistently slow, for example because it is remote, the
+// reader runs a number of them in separate goroutines and then measures again. One slow load is not
+// enough: where clients share the CPUs with the server, one load in a hundred waits for a CPU, and
+// extra goroutines would make that worse. Nor do goroutines help a client that has only one load in
+// flight.
 
 const (
-	// slowLoad is a load that takes some times what waking a goroutine costs. When those
-	// that come one after the other have taken slowLoadTotal, the next ones run beside the
-	// reader: minConcurrentRun, twice as many each time that the try after them is slow, too, and
-	// at most maxConcurrentRun.
+	// slowLoad is the latency above which a load is slow: several times the cost of waking a
+	// goroutine. Once consecutive slow loads have taken slowLoadTotal, the next minConcurrentRun
+	// loads run concurrently. The run doubles, up to maxConcurrentRun, whenever the load after it
+	// is slow too.
 	slowLoad         = 100 * time.Microsecond
 	slowLoadTotal    = time.Millisecond
 	minConcurrentRun = 32
 	maxConcurrentRun = 4096
-	// maxSoloLoads is how many may run beside the reader, one after the other, without another
-	// load under way.
+	// maxSoloLoads ends a concurrent run after this many consecutive loads that overlapped no other
+	// load.
 	maxSoloLoads = 3
 )
 
-// errHandedOver ends a reader that was late: another one goes on.
+// errHandedOver ends a stalled reader after another goroutine has taken over.
 var errHandedOver = errors.New("another goroutine reads")
 
-// reader is what belongs to the reader, and is handed over with the reading.
+// reader is the state of the reader goroutine. It passes to the new goroutine in a handover.
 type reader struct {
 	in             *bufio.Reader
 	frames         *zeowire.FrameReader
 	decoder        zeowire.Decoder
 	registered     bool
-	slowFor        time.Duration        // what the last loads took, if all of them were slow
-	concurrentLeft int                  // how many of the next loads run beside the reader
-	concurrentRun  int                  // how many these were at the last slow load, 0 after a quick one
-	soloLoads      int                  // how many of them had no other load beside them
-	unsent         bool                 // replies are in the outbox that the writer was not told of
-	held           []storage.LoadSender // of loads that were begun and are to be sent
-	memory         memoryShare          // of the last message, if it was large
+	slowFor        time.Duration        // total latency of the latest consecutive slow loads
+	concurrentLeft int                  // loads left in the concurrent run
+	concurrentRun  int                  // length of the last run; 0 after a fast load
+	soloLoads      int                  // consecutive loads of the run that overlapped no other
+	unsent         bool                 // the outbox has replies, and the writer was not woken
+	held           []storage.LoadSender // senders of started loads that are not sent yet
+	memory         memoryShare          // for the last message, if it was large
 }
 
-// hold has the load sent with those that are read after it.
+// hold defers sending a started load, to batch it with the loads that follow.
 func (r *reader) hold(held storage.LoadSender) {
 	if held != nil && !slices.Contains(r.held, held) {
 		r.held = append(r.held, held)
 	}
 }
 
-// sendHeld sends the loads that are held back.
+// sendHeld sends the deferred loads.
 func (r *reader) sendHeld() {
 	for len(r.held) > 0 {
 		n := len(r.held) - 1
 		held := r.held[n]
 		r.held[n] = nil
-		r.held = r.held[:n] // first, as it may panic
+		r.held = r.held[:n] // first, because SendLoads may panic
 		held.SendLoads()
 	}
 }
 
-// observeLoad learns from a load how long they take.
+// observeLoad records the latency of a load that ran in the reader.
 func (r *reader) observeLoad(d time.Duration) {
 	if d <= slowLoad {
 		r.slowFor, r.concurrentRun = 0, 0
@@ -96,21 +92,21 @@ func (r *reader) observeLoad(d time.Duration) {
 	}
 }
 
-// goConcurrent has the next loads run beside the reader.
+// goConcurrent begins a run of concurrent loads.
 func (r *reader) goConcurrent() {
 	r.concurrentRun = min(max(2*r.concurrentRun, minConcurrentRun), maxConcurrentRun)
 	r.concurrentLeft = r.concurrentRun
 }
 
-// onStall is called when the watchdog has found the reader late.
+// onStall runs when the watchdog finds the reader stalled.
 func (c *conn) onStall() {
 	if c.watch.leave(c.watch.stalled.Load()) {
 		c.handOver()
 	}
 }
 
-// handOver starts another reader. The late one is in the group or is serve itself, which
-// waits for the end of the last one.
+// handOver starts a new reader. The stalled one is either in c.group or is serve itself, which
+// waits for the last reader.
 func (c *conn) handOver() {
 	c.r.goConcurrent()
 	c.wakeWriter()
@@ -122,7 +118,7 @@ func (c *conn) handOver() {
 	})
 }
 
-// readCalls reads calls until the connection ends, or another goroutine reads.
+// readCalls reads calls until the connection closes or another goroutine takes over.
 func (c *conn) readCalls() (err error) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -174,7 +170,7 @@ func (c *conn) readCalls() (err error) {
 		if n, ok := m.ID.Int(); ok && n == zeowire.KeepAliveID {
 			continue
 		}
-		if m.Name != zeowire.LoadBefore { // other calls may wait
+		if m.Name != zeowire.LoadBefore { // other calls may block
 			c.r.sendHeld()
 			if c.r.unsent {
 				c.wakeWriter()
@@ -187,7 +183,7 @@ func (c *conn) readCalls() (err error) {
 		if !c.r.registered && c.store != nil {
 			c.r.registered = true
 			c.store.watchdog.add(&c.watch)
-			if c.r.in.Buffered() == 0 { // else it goes on as it is
+			if c.r.in.Buffered() == 0 { // Reset would discard buffered input
 				c.r.in.Reset(netio.Reader(c.nc))
 			}
 			c.r.frames.SetLimit(c.srv.cfg.MaxFrameBytes)
@@ -200,7 +196,8 @@ func (c *conn) readCalls() (err error) {
 	}
 }
 
-// detectPython2 is for the first message, which tells whether the client is one of Python 2.
+// detectPython2 settles the encoding after the first message, which shows the client's Python
+// version.
 func (c *conn) detectPython2(python2 bool) {
 	if python2 {
 		c.encoding = zeowire.Pickle2
@@ -209,8 +206,8 @@ func (c *conn) detectPython2(python2 bool) {
 	c.r.decoder.Encoding = c.encoding
 }
 
-// receiveLarge is called while a large message is read: it waits for the memory, and bounds
-// the time in which the next part of it comes.
+// receiveLarge is called repeatedly while a large message is read. It waits for memory and sets a
+// deadline for the next part.
 func (c *conn) receiveLarge(size int64) error {
 	if err := c.srv.memory.grow(c.ctx, &c.r.memory, size); err != nil {
 		return err
@@ -218,10 +215,10 @@ func (c *conn) receiveLarge(size int64) error {
 	return c.nc.SetReadDeadline(time.Now().Add(c.srv.cfg.WriteTimeout))
 }
 
-// maxRetainedFrame is the largest buffer of a message that is kept for the next one.
+// maxRetainedFrame is the largest frame buffer that is reused for the next message.
 const maxRetainedFrame = 1 << 20
 
-// releaseLarge gives back what the last message took, when it is done with.
+// releaseLarge releases the memory of the last message after it has been handled.
 func (c *conn) releaseLarge() error {
 	limit := maxRetainedFrame
 	if c.srv.memory.exhausted() {
@@ -232,13 +229,13 @@ func (c *conn) releaseLarge() error {
 	return c.nc.SetReadDeadline(time.Time{})
 }
 
-// wakeWriter has the writer send what the reader has left unsent.
+// wakeWriter hands the reader's unsent replies to the writer.
 func (c *conn) wakeWriter() {
 	c.r.unsent = false
 	c.out.wake()
 }
 
-// flush sends what the reader has left unsent.
+// flush sends the reader's unsent replies.
 func (c *conn) flush() error {
 	c.r.unsent = false
 	seq := c.store.watchdog.enter(&c.watch)
@@ -253,7 +250,8 @@ func (c *conn) flush() error {
 	return err
 }
 
-// nextIsConcurrent tells whether the next load runs beside the reader. Alone: no other load is under way.
+// nextIsConcurrent reports whether the next load runs in its own goroutine. alone means that no
+// other load is in progress.
 func (r *reader) nextIsConcurrent(alone bool) bool {
 	if r.concurrentLeft == 0 {
 		return false
@@ -266,7 +264,7 @@ func (r *reader) nextIsConcurrent(alone bool) bool {
 	return r.concurrentLeft > 0
 }
 
-// load starts a load, or runs it, in the reader's goroutine or beside it.
+// load runs a load asynchronously, in its own goroutine, or in the reader.
 func (c *conn) load(k call, oid storage.OID, before storage.TID) error {
 	if held, begun := c.startLoad(k, oid, before); begun {
 		c.r.hold(held)
@@ -289,35 +287,35 @@ func (c *conn) load(k call, oid storage.OID, before storage.TID) error {
 	return nil
 }
 
-// The watchdog looks every minStallTick after somebody was late, and more and more seldom, down
-// to every maxStallTick, while all are quick: each look wakes threads, which get in the way of
-// clients on this machine. Who is at the same thing at two looks is late.
+// The watchdog ticks every minStallTick after a stall, and backs off to maxStallTick while all
+// readers make progress, because each tick wakes threads that compete with clients on this machine.
+// A reader is stalled if it is in the same operation at two ticks.
 //
-// While a load keeps a processor busy without a system call that Go's scheduler is told of,
-// see netio, the others may wait for this timer to have the network looked at. Go's own
-// monitor does so after 10 ms.
+// A load can occupy a CPU without any system call that the Go scheduler knows of (see package
+// netio). Other connections may then depend on this timer to get the network polled; the runtime's
+// own monitor does that only after 10 ms.
 const (
 	minStallTick = 2 * time.Millisecond
 	maxStallTick = 8 * time.Millisecond
 )
 
-// readerWatch is how the watchdog sees that a reader is late.
+// readerWatch is the watchdog's view of one reader.
 type readerWatch struct {
-	seq     atomic.Uint64 // goes up when the reader begins what may take long, to an odd number, and when it ends it
-	stalled atomic.Uint64 // the turn that takes too long
-	timer   *time.Timer   // runs conn.look at once, when the watchdog says so
+	seq     atomic.Uint64 // incremented around each operation, so it is odd during one
+	stalled atomic.Uint64 // the value of seq that stalled
+	timer   *time.Timer   // runs conn.onStall when the watchdog fires it
 
-	// Guarded by the watchdog's mu.
-	index int    // in watched
-	seen  uint64 // turn at the last look
+	// These fields are guarded by watchdog.mu.
+	index int    // position in watchdog.watched
+	seen  uint64 // seq at the last tick
 }
 
-// leave ends a turn. False means that another goroutine reads now.
+// leave ends an operation. It returns false if another goroutine has taken over the reading.
 func (w *readerWatch) leave(seq uint64) bool { return w.seq.CompareAndSwap(seq, seq+1) }
 
-// watchdog is that of all readers of a storage: one timer, however many they are.
+// watchdog detects stalled readers. It uses one timer for all readers of a storage.
 type watchdog struct {
-	awake atomic.Bool // the timer runs
+	awake atomic.Bool // the timer is running
 
 	mu      sync.Mutex // guards the fields below
 	watched []*readerWatch
@@ -332,7 +330,7 @@ func (d *watchdog) add(w *readerWatch) {
 	d.watched = append(d.watched, w)
 }
 
-// remove ends what add began. After it the timer of w is left alone.
+// remove stops watching w. The watchdog does not touch w.timer afterwards.
 func (d *watchdog) remove(w *readerWatch) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -343,7 +341,7 @@ func (d *watchdog) remove(w *readerWatch) {
 	d.watched = d.watched[:last]
 }
 
-// enter is called by a reader before what may take long.
+// enter begins an operation that may stall.
 func (d *watchdog) enter(w *readerWatch) (seq uint64) {
 	seq = w.seq.Add(1)
 	if !d.awake.Load() {
@@ -360,14 +358,14 @@ func (d *watchdog) wakeLocked() {
 	}
 	if d.timer == nil {
 		d.tick = minStallTick
-		d.timer = time.AfterFunc(d.tick, d.tickFunc)
+		d.timer = time.AfterFunc(d.tick, d.onTick)
 		return
 	}
 	d.timer.Reset(d.tick)
 }
 
-// tickFunc rests when it has seen nothing new.
-func (d *watchdog) tickFunc() {
+// onTick scans the readers, and lets the timer stop if none has moved.
+func (d *watchdog) onTick() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.scanLocked() {
@@ -375,12 +373,13 @@ func (d *watchdog) tickFunc() {
 		return
 	}
 	d.awake.Store(false)
-	if d.scanLocked() { // somebody has begun just before that
+	if d.scanLocked() { // a reader entered just before awake was cleared
 		d.wakeLocked()
 	}
 }
 
-// scanLocked tells whether a reader has gone on since the last look.
+// scanLocked fires the timers of stalled readers, and reports whether any reader has moved since
+// the last tick.
 func (d *watchdog) scanLocked() (moved bool) {
 	late := false
 	for _, w := range d.watched {

@@ -13,7 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
-// maxPacks is how many packs may run that no client waits for.
+// maxPacks limits the packs that no client waits for.
 const maxPacks = 4
 
 var errTooManyPacks = errors.New("too many packs in progress")
@@ -25,17 +25,17 @@ type Server struct {
 	served      map[string]*servedStorage // immutable
 	start       time.Time
 	memory      memoryBudget
-	expiredCtx  context.Context // has ended: for questions that must not wait
-	ctx         context.Context // ends with the server: packs
+	expiredCtx  context.Context // always done; for Fresh calls that must not block
+	ctx         context.Context // canceled when the server begins to stop; for packs
 	cancel      context.CancelFunc
-	drainCtx    context.Context // ends with Close, or when Shutdown has no time left: what must not be broken off before
+	drainCtx    context.Context // canceled by Close, or when Shutdown runs out of time
 	cancelDrain context.CancelFunc
 
 	mu        sync.Mutex // guards the fields below
 	listeners map[net.Listener]bool
 	conns     map[*conn]bool
-	stopping  bool // no more listeners and connections
-	packs     int  // that nobody waits for
+	stopping  bool // no new listeners or connections are accepted
+	packs     int  // background packs in progress
 	group     sync.WaitGroup
 }
 
@@ -102,7 +102,7 @@ func (s *Server) Serve(l net.Listener) error {
 		if !errors.As(err, &temporary) || !temporary.Temporary() {
 			return err
 		}
-		// Out of file descriptors, mostly: others will be closed.
+		// Usually the process is out of file descriptors until connections close.
 		s.cfg.Logger.Warn("cannot accept a connection", "err", err)
 		if retry.Wait(s.ctx) != nil {
 			return nil
@@ -137,12 +137,13 @@ func (s *Server) isStopping() bool {
 	return s.stopping
 }
 
-// maxRejecting is how many connections above the limit are told why they are refused, at a time.
+// maxRejecting is how many connections above the limit are kept open to tell their clients why they
+// are refused.
 const maxRejecting = 16
 
-// admit starts a connection, or refuses it if there are too many or scarce reports a shortage of
-// file descriptors. Where possible the registration fails with the reason, so that the client
-// logs it. ended is closed when the connection has ended.
+// admit starts a connection, or refuses it if there are too many or fdErr reports a shortage of
+// file descriptors. Where possible the registration fails with the reason, so that the client logs
+// it. ended is closed when the connection has ended.
 func (s *Server) admit(nc net.Conn, fdErr error) (ended chan struct{}) {
 	keepAlive(nc, s.cfg.WriteTimeout)
 	c := newConn(s, nc)
@@ -180,7 +181,7 @@ func (s *Server) admit(nc net.Conn, fdErr error) (ended chan struct{}) {
 	return ended
 }
 
-// keepAlive has the system find out that a client is gone, also while something is on its way to it.
+// keepAlive makes the kernel detect a dead client, even while data is in flight to it.
 func keepAlive(nc net.Conn, limit time.Duration) {
 	if t, ok := withoutTLS(nc).(*net.TCPConn); ok {
 		t.SetKeepAlive(true)
@@ -230,11 +231,11 @@ func (s *Server) Close() error {
 	return nil
 }
 
-// flushTimeout is how long Shutdown waits for a client that does not read its last answers.
+// flushTimeout is how long Shutdown waits for a client to read its last replies.
 const flushTimeout = 2 * time.Second
 
-// stop closes the listeners and the connections; with wait, those that are committing
-// are left to themselves until they have done so.
+// stop closes the listeners and connections. If wait is set, connections that are committing close
+// themselves afterwards.
 func (s *Server) stop(wait bool) {
 	s.cancel()
 	if !wait {
@@ -251,7 +252,7 @@ func (s *Server) stop(wait bool) {
 		case !wait:
 			c.close(errServerClosed)
 		case c.committing.Load() == 0:
-			c.closeGracefully() // it may have committed a moment ago
+			c.closeGracefully() // the reply to a commit may still be queued
 			time.AfterFunc(flushTimeout, c.closeSocket)
 		}
 	}

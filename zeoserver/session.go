@@ -16,14 +16,14 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// register chooses the storage. Both refusals leave the connection open: a client
-// that may fall back registers again, for reading.
+// register selects the storage. A refusal for an unknown or read-only storage leaves the connection
+// open, because a client with read-only fallback registers again.
 func (c *conn) register(k call, args *arguments) error {
 	name, readOnly := args.text(0), args.bool(1)
 	if args.err != nil {
 		return args.err
 	}
-	if !c.confirmLeader() { // the reader may wait: the client does
+	if !c.confirmLeader() { // may block the reader, since the client is waiting anyway
 		return context.Cause(c.ctx)
 	}
 	if c.rejection != nil {
@@ -51,7 +51,7 @@ func (c *conn) register(k call, args *arguments) error {
 	return nil
 }
 
-// pickleEncoding is the encoding of what the client, or its kind, pickles.
+// pickleEncoding returns the pickle dialect of the client's Python version.
 func (c *conn) pickleEncoding() zeowire.Encoding {
 	if c.encoding == zeowire.Pickle2 {
 		return zeowire.Pickle2
@@ -59,12 +59,12 @@ func (c *conn) pickleEncoding() zeowire.Encoding {
 	return zeowire.Pickle
 }
 
-// resolvesConflicts tells whether the client resolves conflicts.
+// resolvesConflicts reports whether unmerged conflicts go to the client.
 func (c *conn) resolvesConflicts() bool { return c.srv.cfg.ClientConflictResolution && c.legacy == "" }
 
-// pythonMismatch says why the client cannot use the storage: the texts of Python 2 are bytes to
-// Python 3, and the pickles of Python 3 cannot be read by Python 2. Who is the first to write
-// decides what a new database is.
+// pythonMismatch returns why the client cannot use the storage, or "" if it can. Python 3 reads
+// Python 2 strings as bytes, and Python 2 cannot read Python 3 pickles. The first commit decides
+// the version of a new database.
 func (c *conn) pythonMismatch(st *servedStorage) string {
 	switch python2 := c.encoding == zeowire.Pickle2; {
 	case !python2 && st.holdsPython2() && st.publisher.lastTID() != 0 && !c.srv.cfg.AllowPython2:
@@ -75,7 +75,8 @@ func (c *conn) pythonMismatch(st *servedStorage) string {
 	return ""
 }
 
-// unknownStorage begins as the text of ZEO's server does, and says what a client may mean.
+// unknownStorage returns the Python server's message for an unknown storage, followed by the likely
+// alternatives.
 func (s *Server) unknownStorage(name string) string {
 	known := nearest.First(name, slices.Sorted(maps.Keys(s.served)))
 	return fmt.Sprintf("unknown storage: %s; this server has %s", printable(name[:min(len(name), maxLabel)]), strings.Join(known, ", "))
@@ -88,8 +89,8 @@ func (c *conn) storageName() string {
 	return c.store.name
 }
 
-// getInfo tells what the storage can do. ClientStorage takes on the interfaces that
-// are listed.
+// getInfo reports the capabilities of the storage. ClientStorage declares the listed interfaces as
+// its own.
 func (c *conn) getInfo(k call, args *arguments) error {
 	answer := func(ctx context.Context) (zeowire.Value, error) {
 		st := c.store
@@ -103,7 +104,7 @@ func (c *conn) getInfo(k call, args *arguments) error {
 				interfaces = append(interfaces, zeowire.Tuple(zeowire.Text(module), zeowire.Text(name)))
 			}
 		}
-		// In the order that Python's FileStorage has them.
+		// The order is that of Python's FileStorage.
 		provides("ZODB.interfaces", "IBlobStorage", can(reflect.TypeFor[storage.BlobLoader]()))
 		provides("ZODB.interfaces", "IStorageRestoreable", true)
 		provides("ZODB.interfaces", "IStorageIteration", true)
@@ -126,35 +127,36 @@ func (c *conn) getInfo(k call, args *arguments) error {
 		}
 		return zeowire.Dict(info...), nil
 	}
-	if c.legacy != "" { // it is sure then that its cache was verified, see translateLegacy
+	if c.legacy != "" { // the reply must follow the verification of the client's cache
 		return c.slowLane.add(k.method, func() { k.finish(answer(c.ctx)) })
 	}
 	return c.concurrently(k, answer)
 }
 
-// lastTIDVoteWait is how long lastTransaction waits for a vote of its connection.
+// lastTIDVoteWait is how long lastTransaction waits for a vote on the same connection.
 const lastTIDVoteWait = 100 * time.Millisecond
 
-// lastTransaction that was sent behind a vote is answered after it, as by Python's server,
-// which votes at once: so one who asks for the last tid under the lock, far away, need not
-// ask again. Not so where the vote has to wait, for others' transactions. One whose finish
-// is under way when the vote is answered counts: the answer waits until it is published.
+// lastTransaction replies with the last published tid. If it is pipelined behind a vote, it replies
+// after the vote, as the Python server does, so that a remote client gets the last tid under the
+// commit lock without another round trip. It does not wait for a vote that is queued behind other
+// transactions. It does wait until transactions that were still finishing at the vote are
+// published.
 //
-// It waits in a goroutine of its own: in the slow lane the lock would be held for as long
-// as a history takes. There is one at a time, however often a client asks.
+// The wait has its own goroutine, because in the slow lane a history could prolong the commit lock.
+// Each transaction has at most one such goroutine at a time.
 func (c *conn) lastTransaction(k call, _ *arguments) error {
 	answer := func() (rest func()) {
 		c.store.publisher.withLock(func(o *publisher) { k.reply(zeowire.TID(o.last)) })
 		return nil
 	}
 	t := c.currentTxn()
-	if t != nil { // it wants to know what it builds on, so nobody is to commit between its vote and its finish
+	if t != nil { // the client relies on this tid, so nothing may commit between its vote and finish
 		c.exclusive = true
 	}
 	if t == nil || !t.beginAwaitLast() {
 		return c.replyAsLeader(k, answer)
 	}
-	if err := c.acquire(c.endSlots); err != nil { // many transactions may be given up meanwhile
+	if err := c.acquire(c.endSlots); err != nil { // bounds the waits of aborted transactions
 		return err
 	}
 	c.spawn(k.method, func() {
@@ -167,7 +169,8 @@ func (c *conn) lastTransaction(k call, _ *arguments) error {
 	return nil
 }
 
-// beginAwaitLast tells whether the last tid has to wait for t. If so, awaitLast follows.
+// beginAwaitLast reports whether lastTransaction must wait for t. If so, the caller must call
+// awaitLast.
 func (t *txn) beginAwaitLast() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -178,8 +181,8 @@ func (t *txn) beginAwaitLast() bool {
 	return true
 }
 
-// awaitLast waits for the vote, not for long, and for what is before it in the order: that
-// is finishing.
+// awaitLast waits briefly for the vote, and then for the publication of the transactions before it,
+// which are all finishing.
 func (t *txn) awaitLast() {
 	timer := time.NewTimer(lastTIDVoteWait)
 	defer timer.Stop()
@@ -211,7 +214,7 @@ func (c *conn) serverStatus(k call, args *arguments) error {
 	return nil
 }
 
-// maxLabel bounds a label, which is in every line of the log.
+// maxLabel limits the client's label, which appears in each of its log lines.
 const maxLabel = 200
 
 func (c *conn) setClientLabel(k call, args *arguments) error {
@@ -224,8 +227,8 @@ func (c *conn) setClientLabel(k call, args *arguments) error {
 	return nil
 }
 
-// printable returns a copy of what a client has written in which nothing moves a terminal's
-// cursor or begins a line, whatever a log is written with.
+// printable escapes the control characters in a client's string, so that it cannot forge log lines
+// or control a terminal, whichever log handler is used.
 func printable(s string) string {
 	var b strings.Builder
 	for _, r := range s {
@@ -245,12 +248,13 @@ func (c *conn) ping(k call, args *arguments) error {
 	})
 }
 
-// newOID is one of ZEO's registered methods, but its storages lack it.
+// newOID fails as it does on the Python server, which registers the method but does not implement
+// it.
 func (c *conn) newOID(k call, args *arguments) error {
 	return zeowire.NewException(zeowire.ClassAttributeError, zeowire.Text("'ZEOStorage' object has no attribute 'new_oid'"))
 }
 
-// maxNewOIDs is how many oids a client gets at a time.
+// maxNewOIDs limits the oids of one new_oids call.
 const maxNewOIDs = 100
 
 func (c *conn) newOIDs(k call, args *arguments) error {

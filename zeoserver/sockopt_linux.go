@@ -7,9 +7,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// setUserTimeout has the system give up a client that takes nothing of what was sent to it for so long. While
-// something is on its way no keep-alive is sent, and the system would try for a quarter of an hour: a client
-// whose machine is lost would keep its turn until then.
+// setUserTimeout makes the kernel drop a connection whose data stays unacknowledged for limit. No
+// keep-alives are sent while data is in flight, and retransmissions last about 15 minutes, during
+// which a client on a dead machine would keep the commit lock.
 func setUserTimeout(nc *net.TCPConn, limit time.Duration) {
 	raw, err := nc.SyscallConn()
 	if err != nil {

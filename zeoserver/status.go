@@ -30,13 +30,13 @@ type Status struct {
 	Failed bool
 }
 
-// field is an entry of the dict that clients and monitoring get.
+// field is an entry of the status dict.
 type field struct {
 	name  string
 	value any // int64, float64, string, bool or nil
 }
 
-// fields has the names that ZEO's StorageStats has, and its order.
+// fields returns the entries with the names and order of ZEO's StorageStats.
 func (st Status) fields() []field {
 	var lock, alive any = nil, "stub"
 	if !st.LockedSince.IsZero() {
@@ -62,10 +62,10 @@ func (st Status) fields() []field {
 	}
 }
 
-// epoch is a time as Python has it: seconds since 1970.
+// epoch converts t to a Python timestamp.
 func epoch(t time.Time) float64 { return float64(t.UnixNano()) / 1e9 }
 
-// value is the dict of server_status.
+// value returns the reply to server_status.
 func (st Status) value() zeowire.Value {
 	var pairs []zeowire.Pair
 	for _, f := range st.fields() {
@@ -85,7 +85,7 @@ func (st Status) value() zeowire.Value {
 	return zeowire.Dict(pairs...)
 }
 
-// ruok is the JSON object that answers the ruok handshake.
+// ruok returns the JSON reply to the ruok handshake.
 func ruok(all map[string]Status) ([]byte, error) {
 	out := make(map[string]map[string]any, len(all))
 	add := func(name string, st Status) {

@@ -18,29 +18,29 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// servedStorage is one storage with what its connections share.
+// servedStorage is a storage and the state that its connections share.
 type servedStorage struct {
 	name          string
 	storage       storage.Storage
-	starter       storage.LoadStarter // the storage, if it is one; else nil
+	starter       storage.LoadStarter // nil if the storage has no asynchronous loads
 	health        health.Monitor
 	publisher     *publisher
 	commits       commitQueue
-	prestageSlots chan struct{} // a slot for each transaction with blobs in storage, see blob.go
+	prestageSlots chan struct{} // semaphore; see maxPrestaged
 	stats         stats
 	sizes         sizeCache
 	temp          tempDirs
 	watchdog      watchdog
-	unsubscribe   func() // of the subscription, nil if there is none
+	unsubscribe   func() // nil if the storage is not a Notifier
 }
 
-// stats count since the server started.
+// stats holds the counters since the server started.
 type stats struct {
 	loads, stores, commits, aborts, active, conflicts, resolved atomic.Int64
 }
 
-// serveStorage prepares s: it subscribes to its notifications before it looks where
-// the log ends, so that nothing is missed.
+// serveStorage prepares s for serving. It subscribes to notifications before it reads the last tid,
+// so that no commit is missed.
 func serveStorage(ctx context.Context, name string, s storage.Storage, cfg *Config) (*servedStorage, error) {
 	st := &servedStorage{name: name, storage: s, publisher: newPublisher(cfg.InvalidationQueueSize), commits: commitQueue{clock: cfg.Clock, early: newEarlyVotes(s, cfg)}, prestageSlots: make(chan struct{}, maxPrestaged)}
 	st.starter, _ = storage.Can[storage.LoadStarter](s)
@@ -53,7 +53,7 @@ func serveStorage(ctx context.Context, name string, s storage.Storage, cfg *Conf
 	st.publisher.onOutOfOrder = func(tid, last storage.TID) {
 		logger.Error("late invalidation; all clients must verify their caches", "tid", tid.String(), "last", last.String())
 	}
-	early := &ticket{} // holds back what is notified meanwhile
+	early := &ticket{} // holds back notifications during startup
 	st.publisher.pending = append(st.publisher.pending, early)
 	if n, err := storage.Can[storage.Notifier](s); err == nil {
 		st.publisher.subscribed = true
@@ -85,19 +85,19 @@ func serveStorage(ctx context.Context, name string, s storage.Storage, cfg *Conf
 	return st, nil
 }
 
-// holdsPython2 tells whether the records are of Python 2. Python 3's own server does not open
-// such a file.
+// holdsPython2 reports whether the database was written by Python 2. A Python 3 server would refuse
+// to open it.
 func (st *servedStorage) holdsPython2() bool {
 	h, ok := st.storage.(interface{ Python2() bool })
 	return ok && h.Python2()
 }
 
-// holdsPython3 tells whether the records are known to be of Python 3.
+// holdsPython3 reports whether the database is known to have been written by Python 3.
 func (st *servedStorage) holdsPython3() bool {
 	return st.publisher.lastTID() != 0 && !st.holdsPython2() && st.reportsPython()
 }
 
-// reportsPython tells whether the storage knows which Python wrote it.
+// reportsPython reports whether the storage knows which Python version wrote it.
 func (st *servedStorage) reportsPython() bool {
 	return storage.Supports(st.storage, reflect.TypeFor[storage.Python2Holder]())
 }
@@ -115,7 +115,7 @@ func (st *servedStorage) stop() {
 	st.publisher.flusher.group.Wait()
 }
 
-// isReadOnly asks the storage, as it may become so.
+// isReadOnly probes the storage, which can become read-only at any time.
 func (st *servedStorage) isReadOnly(ctx context.Context, limit time.Duration) bool {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
@@ -128,7 +128,7 @@ func (st *servedStorage) isReadOnly(ctx context.Context, limit time.Duration) bo
 	return false
 }
 
-// abortTimeout bounds an abort of a storage that does not answer.
+// abortTimeout limits an abort on an unresponsive storage.
 const abortTimeout = 30 * time.Second
 
 func abort(tx storage.Txn) error {
@@ -148,28 +148,27 @@ func (st *servedStorage) status(s *Server) Status {
 	}
 }
 
-// Each commit tells its client the size of the storage. A storage in this process
-// knows it at once. One behind a network asks for it, which no commit can wait for: its
-// clients are told what was known a moment ago.
+// Each commit sends the storage's size to its client. A local storage returns it immediately. A
+// remote one needs a round trip, for which a commit cannot wait, so its clients get a cached size.
 
 const (
-	sizeTimeout       = 5 * time.Second       // bounds one question
-	fastSizeLatency   = 30 * time.Microsecond // what one takes that every commit may ask
-	commitSizeTimeout = 20 * time.Millisecond // bounds a question that a commit waits for
-	maxSizeAge        = time.Second           // of what is told, if it takes longer
-	sizeSamples       = 8                     // the quickest of so many counts, as any may be disturbed
+	sizeTimeout       = 5 * time.Second       // limits a query
+	fastSizeLatency   = 30 * time.Microsecond // up to this latency, every commit queries
+	commitSizeTimeout = 20 * time.Millisecond // limits a query that a commit waits for
+	maxSizeAge        = time.Second           // age at which a cached size is refreshed
+	sizeSamples       = 8                     // the minimum of this many latencies counts
 )
 
-// sizeCache is what is known of a storage's size.
+// sizeCache holds the last known size of a storage, and the latency of recent queries.
 type sizeCache struct {
 	mu        sync.Mutex // guards the fields below
 	known     [2]int64   // objects, bytes
-	updated   time.Time  // when known was
+	updated   time.Time
 	latencies [sizeSamples]time.Duration
-	queries   int // of questions
+	queries   int
 }
 
-// size asks for the number of objects and the bytes of the storage, 0 if unknown.
+// size queries the number of objects and bytes of the storage. Both are 0 if they are unknown.
 func (st *servedStorage) size(ctx context.Context) (objects, bytes int64) {
 	return st.sizeWithin(ctx, sizeTimeout)
 }
@@ -196,12 +195,12 @@ func (st *servedStorage) sizeWithin(ctx context.Context, limit time.Duration) (o
 	return s.known[0], s.known[1]
 }
 
-// recentSize is what commits tell. If it is old, stale says that it is time to ask,
-// when the client has its answer.
+// recentSize returns the size that a commit reports. If stale is set, the caller should refresh the
+// cache after it has replied.
 func (st *servedStorage) recentSize(ctx context.Context) (objects, bytes int64, stale bool) {
 	s := &st.sizes
 	s.mu.Lock()
-	if s.queries >= sizeSamples && slices.Min(s.latencies[:]) > fastSizeLatency { // before, chance may have slowed all
+	if s.queries >= sizeSamples && slices.Min(s.latencies[:]) > fastSizeLatency { // fewer could all be outliers
 		defer s.mu.Unlock()
 		return s.known[0], s.known[1], time.Since(s.updated) > maxSizeAge
 	}
@@ -210,19 +209,20 @@ func (st *servedStorage) recentSize(ctx context.Context) (objects, bytes int64, 
 	return objects, bytes, false
 }
 
-// sizeInfo is the call info.
+// sizeInfo returns the info message that reports a size.
 func sizeInfo(objects, bytes int64) zeowire.Message {
 	return zeowire.AsyncCall(zeowire.Info,
 		zeowire.Dict(zeowire.Entry("length", zeowire.Int(objects)), zeowire.Entry("size", zeowire.Int(bytes))))
 }
 
-// tempDirs are directories for files on their way, in the order of preference. The last one is for when there is no other.
+// tempDirs lists the directories for temporary files in order of preference. The last one is a
+// fallback.
 type tempDirs struct {
 	dirs  []string
 	disks *tempdir.Disks
 }
 
-// create makes a file in the first directory where that works. The error is that of all.
+// create creates a file in the first usable directory. If there is none, it returns all errors.
 func (t tempDirs) create(pattern string) (*os.File, error) {
 	if err := fdlimit.Check(fdlimit.ClientFile); err != nil {
 		return nil, err

@@ -12,46 +12,45 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// txnState is where a client's transaction is.
+// txnState is the state of a client's transaction. See commit.go for the transitions.
 type txnState uint8
 
 const (
-	staging    txnState = iota // operations are collected
-	voting                     // a goroutine waits for its turn, or votes
-	resolving                  // the vote was answered with conflicts; the turn is kept
+	staging    txnState = iota // operations are being buffered
+	voting                     // a goroutine is waiting for the commit lock or voting
+	resolving                  // the vote returned conflicts; the commit lock is kept
 	voted                      // the storage's commit lock is held
-	earlyVoted                 // the vote was answered, and takes place when the client finishes
+	earlyVoted                 // the vote was answered, and runs at the finish
 	finishing
 	ended
 )
 
-// txn is the transaction of a connection, from tpc_begin to its end. Nothing is
-// checked before it votes.
+// txn is a client's transaction, from tpc_begin to its end. Nothing is validated before the vote.
 type txn struct {
 	c    *conn
-	id   zeowire.Value // as the client calls it
+	id   zeowire.Value // the client's id for the transaction
 	meta storage.Meta
-	log  opLog // the reader's while staging or resolving, else the goroutine's that votes or ends
-	// rejection is why the vote will fail, see txn.go; the reader's.
+	log  opLog // used by the reader while staging or resolving, otherwise by the voting or ending goroutine
+	// rejection is the error with which the vote will fail; see reject. Only the reader uses it.
 	rejection error
 	entry     *queueEntry // nil before the vote
 
 	mu       sync.Mutex // guards the fields below
 	state    txnState
-	cancel   context.CancelFunc // of the vote under way
-	done     chan struct{}      // closed when the last vote was answered
-	previous chan struct{}      // once voted, closed when the transactions before it are published; may be nil
-	awaited  bool               // lastTransaction waits for done, or before
-	timer    *time.Timer        // of the transaction timeout
-	timerGen int                // goes up when it is stopped: it may be about to fire
+	cancel   context.CancelFunc // cancels the vote in progress
+	done     chan struct{}      // closed when the latest vote has been answered
+	previous chan struct{}      // after the vote: closed when earlier transactions are published; may be nil
+	awaited  bool               // lastTransaction is waiting for done or previous
+	timer    *time.Timer        // the transaction timeout
+	timerGen int                // incremented when the timer is stopped, because it may already be firing
 	settled  bool
 
-	// Of the goroutine that votes, then of the one that ends the transaction.
+	// The voting goroutine uses these fields, and then the one that ends the transaction.
 	votes   int
-	tx      storage.Txn // of the storage, once voted
+	tx      storage.Txn // set by a successful vote
 	vote    storage.Vote
 	changed []storage.OID
-	merged  []storage.OID // whose conflicts the server has merged, in any order
+	merged  []storage.OID // objects whose conflicts the server merged, unsorted
 	ticket  *ticket
 }
 
@@ -61,14 +60,14 @@ func (t *txn) currentState() txnState {
 	return t.state
 }
 
-// acceptsOps tells whether operations can be added. After a vote there is none to come that
-// would see them, so they are dropped, as ZEO does.
+// acceptsOps reports whether operations can still be staged. Operations after the final vote are
+// dropped, as the Python server does.
 func (t *txn) acceptsOps() bool {
 	s := t.currentState()
 	return s == staging || s == resolving
 }
 
-// currentTxn returns the connection's transaction, nil if there is none any more.
+// currentTxn returns the connection's transaction, or nil if there is none or it has ended.
 func (c *conn) currentTxn() *txn {
 	if c.txn != nil && c.txn.currentState() == ended {
 		c.txn = nil
@@ -101,13 +100,13 @@ func (c *conn) tpcBegin(k call, args *arguments) error {
 			return zeowire.NewException(zeowire.ClassStorageTxn,
 				zeowire.Text("Multiple simultaneous tpc_begin requests from one client."))
 		}
-		k.reply(zeowire.None()) // a repeated one
+		k.reply(zeowire.None()) // a repeated tpc_begin
 		return nil
 	}
 	if pickled, err := zeowire.AppendPickle(nil, id); err != nil || len(pickled) > maxTxnID {
 		return zeowire.ValueError("transaction id is too long")
 	}
-	if err := c.pythonMismatch(c.store); err != "" { // somebody else was the first to write
+	if err := c.pythonMismatch(c.store); err != "" { // another client may have made the first commit
 		return zeowire.NewException(zeowire.ClassStorage, zeowire.Text(err))
 	}
 	meta, rejection := metaOf(args, c.pickleEncoding())
@@ -124,15 +123,15 @@ func (c *conn) tpcBegin(k call, args *arguments) error {
 	return nil
 }
 
-// bufferError is the error of a transaction that cannot be kept until its vote.
+// bufferError wraps an error that prevents buffering a transaction.
 func bufferError(err error) error {
 	return fmt.Errorf("the server cannot buffer the transaction until its vote: %w", err)
 }
 
 const (
 	maxTxnID = 1 << 10
-	// maxMeta bounds the user, the description and the extension. Files take 64 KiB of each;
-	// what is longer would wait in memory to be refused.
+	// maxMeta limits the user, description and extension. Files allow only 64 KiB of each, so
+	// longer values would occupy memory only to be rejected at the vote.
 	maxMeta = 1 << 20
 )
 
@@ -158,7 +157,7 @@ func metaOf(args *arguments, enc zeowire.Encoding) (storage.Meta, error) {
 		}
 	}
 	pairs, ok := args.at(3).Pairs()
-	pickled, isPickled := args.at(3).Bytes() // as ZODB takes it, too
+	pickled, isPickled := args.at(3).Bytes() // ZODB also accepts a pickled extension
 	if args.has(3) && !ok && !isPickled {
 		args.typeError(3, "a dict")
 	}
@@ -181,7 +180,7 @@ func metaOf(args *arguments, enc zeowire.Encoding) (storage.Meta, error) {
 	return meta, nil
 }
 
-// stage appends an operation to the transaction that id names.
+// stage appends an operation to the transaction with the given id.
 func (c *conn) stage(k call, id zeowire.Value, o op, data []byte) error {
 	t, err := c.txnByID(id)
 	if err != nil {
@@ -237,7 +236,7 @@ func (c *conn) restoreA(k call, args *arguments) error {
 	return c.stage(k, args.at(4), o, data)
 }
 
-// undoA names the transaction to undo as undoLog does.
+// undoA stages an undo. The transaction to undo is given by its id in the undo log.
 func (c *conn) undoA(k call, args *arguments) error {
 	tid, ok := zeowire.ParseUndoID(args.bytes(0))
 	if args.err != nil {
@@ -249,13 +248,12 @@ func (c *conn) undoA(k call, args *arguments) error {
 	return c.stage(k, args.at(1), op{kind: opUndo, prev: tid}, nil)
 }
 
-// Most calls of a transaction want no answer, so none can tell a client what is wrong: with
-// ZEO's server it loses its connection, and everybody who shares it. Here what cannot be kept
-// refuses the transaction instead, and its vote says why. A client that does not keep to the
-// protocol loses its connection.
+// Most calls of a transaction are asynchronous and cannot report an error. The Python server closes
+// the connection instead, which affects every thread that shares it. This server rejects only the
+// transaction, and its vote reports the reason. Protocol violations still close the connection.
 
-// reject has the vote fail with err. What the transaction holds is given back now. It is for
-// the reader, while the transaction is staging or resolving.
+// reject makes the vote fail with err, and releases the transaction's buffers immediately. Only the
+// reader may call it, while the transaction is staging or resolving.
 func (t *txn) reject(err error) {
 	if t.rejection != nil {
 		return
@@ -265,8 +263,7 @@ func (t *txn) reject(err error) {
 	t.c.logger().Warn("transaction rejected", "storage", t.c.store.name, "err", err)
 }
 
-// rejectCall answers a call of t that failed: t is refused, and a call that wants an answer
-// gets the error, too.
+// rejectCall rejects t because k failed. It returns err if k expects a reply.
 func (t *txn) rejectCall(k call, err error) error {
 	t.reject(err)
 	if k.async {
@@ -275,8 +272,8 @@ func (t *txn) rejectCall(k call, err error) error {
 	return err
 }
 
-// voteRejected ends a transaction that was refused, and says why; the log has it already. It is
-// for the reader.
+// voteRejected ends a rejected transaction and replies with the reason, which reject has already
+// logged. Only the reader may call it.
 func (t *txn) voteRejected(k call) error {
 	t.c.store.stats.aborts.Add(1)
 	t.c.txn = nil
@@ -289,8 +286,8 @@ func (t *txn) voteRejected(k call) error {
 	return nil
 }
 
-// rejectOversized reads over a message that is too long. If a transaction is being written, it is
-// its record.
+// rejectOversized skips a message that is too long. It assumes that the message is a record of the
+// transaction being staged, and rejects that. Without such a transaction it returns an error.
 func (c *conn) rejectOversized(e *zeowire.FrameError) error {
 	err := fmt.Errorf("message of %d bytes is too large: max-message-size allows %d", e.Length, e.Limit)
 	t := c.currentTxn()
