@@ -65,19 +65,19 @@ func (o Options) Validate() error {
 	return errors.Join(errs...)
 }
 
-// proxy is one that is open.
+// proxy is the state of a running Serve.
 type proxy struct {
 	Options
 
 	mu      sync.Mutex
-	leader  *leader       // nil while nobody is known to lead
-	changed chan struct{} // closed when leader is another one
+	leader  *leader       // nil while no leader is known
+	changed chan struct{} // closed when leader changes
 }
 
-// leader is a server that leads, or did a moment ago.
+// leader is a server that is, or just was, the leader.
 type leader struct {
 	server     string
-	lost       context.Context // ends when clients are to leave it, with the reason as its cause
+	lost       context.Context // canceled, with the reason, to disconnect its clients
 	disconnect context.CancelCauseFunc
 }
 
@@ -112,8 +112,8 @@ func Serve(ctx context.Context, l net.Listener, o Options) error {
 	return d.accept(ctx, l, &running)
 }
 
-// accept lets clients in. Above the limit they stay in the system's queue: a client that was let
-// in and then dropped would take that for a server that refuses it.
+// accept accepts clients. Above the limit they wait in the listen queue, because a client that is
+// accepted and then dropped treats that as a refusal.
 func (d *proxy) accept(ctx context.Context, l net.Listener, running *sync.WaitGroup) error {
 	slots := make(chan struct{}, d.MaxClients)
 	for {
@@ -143,14 +143,14 @@ func (d *proxy) accept(ctx context.Context, l net.Listener, running *sync.WaitGr
 		if !errors.As(err, &temporary) || !temporary.Temporary() {
 			return err
 		}
-		d.Logger.Warn("cannot accept a client", "err", err) // out of file descriptors, mostly
+		d.Logger.Warn("cannot accept a client", "err", err) // usually a shortage of file descriptors
 		if backoff.Sleep(ctx, time.Second) != nil {
 			return nil
 		}
 	}
 }
 
-// network is that of an address.
+// network returns the network of an address.
 func network(address string) string {
 	if strings.Contains(address, "/") {
 		return "unix"
@@ -158,14 +158,14 @@ func network(address string) string {
 	return "tcp"
 }
 
-// currentLeader returns the server that leads, or nil and what is closed when that changes.
+// currentLeader returns the leader, or nil, and a channel that is closed when that changes.
 func (d *proxy) currentLeader() (*leader, <-chan struct{}) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.leader, d.changed
 }
 
-// setLeader makes l the one that new clients are brought to; nil: they wait.
+// setLeader directs new clients to l. If l is nil, they wait.
 func (d *proxy) setLeader(l *leader) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

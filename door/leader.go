@@ -15,19 +15,19 @@ import (
 )
 
 const (
-	// responseTimeout is how long a server may say nothing.
+	// responseTimeout is how long a server may stay silent.
 	responseTimeout = 3 * time.Second
-	// pingInterval is the pause between two questions.
+	// pingInterval is the delay between health checks.
 	pingInterval = 500 * time.Millisecond
-	// retryInterval is the pause before a server that cannot be reached is tried again.
+	// retryInterval is the delay before an unreachable server is tried again.
 	retryInterval = 250 * time.Millisecond
 )
 
 var errUnresponsive = errors.New("the server does not respond")
 
-// trackLeader looks for the server that leads, again and again, until ctx ends.
+// trackLeader finds and monitors one leader after another until ctx is done.
 func (d *proxy) trackLeader(ctx context.Context) {
-	var last *leader // its clients may still be there
+	var last *leader // may still have clients
 	for {
 		server := d.findLeader(ctx)
 		if server == "" {
@@ -50,7 +50,7 @@ func (d *proxy) trackLeader(ctx context.Context) {
 			return
 		}
 		if closedByPeer(err) {
-			// It ends its clients' connections by itself, when their commits have ended.
+			// The server closes its clients' connections itself, once their commits have ended.
 			d.Logger.Info("server closed the connection", "server", server, "reason", err)
 			backoff.Sleep(ctx, retryInterval)
 			continue
@@ -61,8 +61,8 @@ func (d *proxy) trackLeader(ctx context.Context) {
 	}
 }
 
-// closedByPeer tells whether the other end's system has told of the end, so that all clients
-// notice theirs, too.
+// closedByPeer reports whether err came from the server's kernel, in which case the clients notice
+// the loss without the proxy's help.
 func closedByPeer(err error) bool {
 	for _, want := range []error{io.EOF, io.ErrUnexpectedEOF, syscall.ECONNRESET, syscall.ECONNREFUSED, syscall.EPIPE} {
 		if errors.Is(err, want) {
@@ -72,7 +72,8 @@ func closedByPeer(err error) bool {
 	return false
 }
 
-// findLeader returns the first server that greets: only who leads does. "" when ctx has ended.
+// findLeader returns the first server that sends a handshake, which only the leader does. It
+// returns "" when ctx is done.
 func (d *proxy) findLeader(ctx context.Context) string {
 	ctx, cancel := context.WithCancel(ctx)
 	found := make(chan string, len(d.Servers))
@@ -119,7 +120,7 @@ func (d *proxy) findLeader(ctx context.Context) string {
 	}
 }
 
-// monitor returns when the server has ended the door's connection, or is silent.
+// monitor pings the server until it closes the connection or stops responding.
 func (d *proxy) monitor(ctx context.Context, server string) error {
 	l, err := d.register(ctx, server)
 	if errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, errNoHandshake) {
@@ -147,8 +148,7 @@ func (d *proxy) monitor(ctx context.Context, server string) error {
 	defer l.close()
 	next := time.NewTicker(pingInterval)
 	defer next.Stop()
-	// Questions are counted, and not the time: a machine that was suspended must not take its own
-	// sleep for the server's.
+	// Count pings rather than time, so that a machine that was suspended does not blame the server.
 	for open := 0; ; {
 		select {
 		case <-replies:
@@ -156,7 +156,7 @@ func (d *proxy) monitor(ctx context.Context, server string) error {
 		case err := <-ended:
 			return err
 		case <-next.C:
-			if open == int(responseTimeout/pingInterval)-1 { // the last answer came before the first of these
+			if open == int(responseTimeout/pingInterval)-1 { // the last reply came up to one interval before the first of these
 				return errUnresponsive
 			}
 			l.ping()
@@ -165,8 +165,8 @@ func (d *proxy) monitor(ctx context.Context, server string) error {
 	}
 }
 
-// monitorByHandshake is stay for a server that does not let the door register, as it is full, or has a
-// database of Python 2. A greeting proves as much as a ping.
+// monitorByHandshake is like monitor, for a server that does not let the proxy register because it
+// is full or serves a Python 2 database. A handshake proves as much as a ping.
 func (d *proxy) monitorByHandshake(ctx context.Context, server string) error {
 	for backoff.Sleep(ctx, pingInterval) == nil {
 		l, err := d.connect(ctx, server, time.Now().Add(responseTimeout))

@@ -16,12 +16,12 @@ import (
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
-// Which question proves that a server leads? One that may have a successor greets a client, and
-// answers its pings, only while it knows that it has none (zeoserver.Config.Fresh). It can be
-// pinged by those alone who have registered with a storage, so the door asks which ones there are.
+// A clustered server sends handshakes and answers pings only while it is certain to be the leader
+// (see zeoserver.Config.Fresh). Only registered clients can ping, so the proxy first asks for the
+// name of a storage.
 
 const (
-	// maxReply bounds the answers that are looked at. What is longer tells of others' commits.
+	// maxReply limits the messages that are decoded. Longer ones are invalidations.
 	maxReply  = 4 << 10
 	maxStatus = 1 << 20
 )
@@ -31,18 +31,18 @@ var (
 	errRefused     = errors.New("the server refused the proxy's health check connection")
 )
 
-// probeConn is a connection of the door's own, to a server that has greeted.
+// probeConn is the proxy's own connection to a server that has sent a handshake.
 type probeConn struct {
 	nc       net.Conn
-	release  func() bool // ctx ends it no more
+	release  func() bool // stops the context from closing the connection
 	frames   *zeowire.FrameReader
 	encoding zeowire.Encoding
 	out      zeowire.Writer
-	lastID   int64 // the last call's number
+	lastID   int64 // id of the last call
 }
 
-// connect waits for a server's greeting until the deadline, which then holds for the connection. It
-// ends with ctx.
+// connect dials a server and waits for its handshake. The deadline remains set on the connection,
+// which is closed when ctx is done.
 func (o *Options) connect(ctx context.Context, server string, deadline time.Time) (*probeConn, error) {
 	dialing, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
@@ -51,7 +51,7 @@ func (o *Options) connect(ctx context.Context, server string, deadline time.Time
 		dial = (&tls.Dialer{Config: o.TLS}).DialContext
 	}
 	nc, err := dial(dialing, network(server), server)
-	if err == context.DeadlineExceeded { // TLS; the system's own errors say more
+	if err == context.DeadlineExceeded { // from the TLS handshake; dial errors are more specific
 		err = errNoHandshake
 	}
 	if err != nil {
@@ -86,7 +86,7 @@ func (l *probeConn) close() {
 	l.nc.Close()
 }
 
-// register makes a connection that can be pinged.
+// register returns a connection on which the server can be pinged.
 func (o *Options) register(ctx context.Context, server string) (*probeConn, error) {
 	deadline := time.Now().Add(responseTimeout)
 	first, err := o.connect(ctx, server, deadline)
@@ -109,7 +109,7 @@ func (o *Options) register(ctx context.Context, server string) (*probeConn, erro
 	return l, nil
 }
 
-// storageName asks for the name of a storage. The server closes the connection then.
+// storageName returns the name of one storage. The server then closes the connection.
 func (l *probeConn) storageName() (string, error) {
 	if err := l.send(l.out.Raw(zeowire.RUOK())); err != nil {
 		return "", err
@@ -129,7 +129,7 @@ func (l *probeConn) storageName() (string, error) {
 	return slices.Min(slices.Collect(maps.Keys(storages))), nil
 }
 
-// register registers with a storage, read-only.
+// register registers for a storage, read-only.
 func (l *probeConn) register(storage string) error {
 	l.out.Encoding = l.encoding
 	err := errors.Join(
@@ -153,14 +153,14 @@ func (l *probeConn) nextID() int64 {
 	return l.lastID
 }
 
-// ping asks whether the server still leads. Who cannot be asked gives no answer.
+// ping sends a ping. A failure shows up as a missing reply.
 func (l *probeConn) ping() {
 	if l.nc.SetWriteDeadline(time.Now().Add(pingInterval)) == nil {
 		_ = l.send(l.out.Message(zeowire.Call(zeowire.IntID(l.nextID()), zeowire.Ping)))
 	}
 }
 
-// send writes what is in out, unless it could not be encoded.
+// send writes l.out, unless err reports that encoding it failed.
 func (l *probeConn) send(err error) error {
 	if err != nil {
 		return err
@@ -170,7 +170,7 @@ func (l *probeConn) send(err error) error {
 	return err
 }
 
-// awaitReply waits for an answer, whatever to, and passes over what the server tells unasked.
+// awaitReply waits for any reply, skipping the server's own calls.
 func (l *probeConn) awaitReply() error {
 	decoder := zeowire.Decoder{Encoding: l.encoding}
 	for {

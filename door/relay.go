@@ -11,16 +11,15 @@ import (
 )
 
 const (
-	// halfCloseTimeout is how long one side may go on when the other one has ended.
+	// halfCloseTimeout is how long one side may continue after the other has closed.
 	halfCloseTimeout = 10 * time.Second
-	// maxReadAhead is how much a client may say before there is a server.
+	// maxReadAhead limits what is buffered before both sides are connected.
 	maxReadAhead = 4 << 10
 )
 
-// serve brings a client to the server that leads, waits for that one if need be, and stays until
-// their connection has ended. Until the server has said anything the client knows nothing of it,
-// and is brought to another one if that fails: in ZEO the server speaks first. With TLS the client
-// does, and what it says is for one server alone.
+// serve waits for a leader and relays a client to it until their connection ends. In ZEO the server
+// sends first, so until it has, a failed attempt is invisible to the client and can be repeated
+// with another server. With TLS the client sends first, which ties it to one server.
 func (d *proxy) serve(ctx context.Context, client net.Conn) {
 	defer client.Close()
 	c := startReadAhead(client)
@@ -37,7 +36,7 @@ func (d *proxy) serve(ctx context.Context, client net.Conn) {
 		select {
 		case <-changed:
 		case <-retry:
-		case <-c.done: // it has gone
+		case <-c.done: // the client has disconnected
 			return
 		case <-ctx.Done():
 			return
@@ -45,8 +44,8 @@ func (d *proxy) serve(ctx context.Context, client net.Conn) {
 	}
 }
 
-// relay connects a client with a server until one of them ends, or the server is lost. False means
-// that the client can be brought to another one.
+// relay connects a client to l until either side closes or the leader is lost. It returns false if
+// the client can still be relayed to another server.
 func (d *proxy) relay(c *readAhead, l *leader) bool {
 	dialing, cancel := context.WithTimeout(l.lost, responseTimeout)
 	server, err := d.dial(dialing, network(l.server), l.server)
@@ -75,9 +74,8 @@ func (d *proxy) relay(c *readAhead, l *leader) bool {
 	return true
 }
 
-// pipe copies what one side says to the other one until it ends. On Linux the system does it
-// without this process, and what a slow reader leaves waits in the system's buffers, which are
-// bounded.
+// pipe copies one direction of a connection until EOF. On Linux the kernel splices the data, and
+// the bounded socket buffers hold back a fast sender.
 func pipe(from *readAhead, to net.Conn) {
 	data, err := from.stop()
 	if len(data) > 0 {
@@ -100,12 +98,13 @@ func pipe(from *readAhead, to net.Conn) {
 	}
 }
 
-// readAhead reads what one side says while the other one is not there yet, and whether it goes.
+// readAhead buffers the input of one side, and detects its disconnect, while the other side is not
+// connected yet.
 type readAhead struct {
 	nc      net.Conn
 	reading sync.WaitGroup
-	active  chan struct{} // closed when it has said something, or ended
-	done    chan struct{} // closed when nothing more is read; then the fields below are valid
+	active  chan struct{} // closed at the first data or error
+	done    chan struct{} // closed when reading has stopped; the fields below are then valid
 	data    []byte
 	err     error
 }
@@ -128,7 +127,7 @@ func startReadAhead(nc net.Conn) *readAhead {
 	return e
 }
 
-// stop ends the reading and returns what was said, and why there will be nothing more, if so.
+// stop stops reading. It returns the buffered data and the read error, if any.
 func (e *readAhead) stop() ([]byte, error) {
 	deadlineErr := e.nc.SetReadDeadline(time.Unix(1, 0))
 	e.reading.Wait()

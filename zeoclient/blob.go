@@ -13,47 +13,45 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Blobs are never whole in memory: on their way they are in temporary files, whose
-// names are removed as soon as they are open. For directories that are shared with the
-// server see blob_shared.go.
+// A blob is never held in memory as a whole: in transit it is in a temporary file. See
+// blob_shared.go for a directory that is shared with the server.
 
-// blobChunk is how much of a blob goes into a message, as ZEO does it.
+// blobChunk is the size of a blob message, as in the Python client.
 const blobChunk = 59000
 
-// blobKey names a blob.
 type blobKey struct {
 	oid    storage.OID
 	serial storage.TID
 }
 
-// download is a blob on its way here. All who want the same one share it. The reader
-// writes it.
+// download is a blob transfer from the server, shared by all callers that want the same blob. The
+// reader writes the file.
 type download struct {
-	file     *os.File // its name is there until the last of users is gone
-	users    int      // the connection, until the end, and callers; guarded by conn.mu
-	started  bool     // the reader's
-	stopped  bool     // the reader's
-	writeErr error    // of writing the file; the reader's, until done
+	file     *os.File // removed when users drops to 0
+	users    int      // the callers, plus the connection until done; guarded by conn.mu
+	started  bool     // used only by the reader
+	stopped  bool     // used only by the reader
+	writeErr error    // used only by the reader until done
 
 	done chan struct{} // closed when err is set
 	err  error
 }
 
-// end ends the download; the connection's mu is held.
+// end completes the download. The caller holds conn.mu.
 func (d *download) end(err error) {
 	d.err = err
 	close(d.done)
 	d.release()
 }
 
-// release gives up a share; the connection's mu is held.
+// release drops a reference. The caller holds conn.mu.
 func (d *download) release() {
 	if d.users--; d.users == 0 {
-		_ = removeTemp(d.file) // a temporary file
+		_ = removeTemp(d.file)
 	}
 }
 
-// spool copies a blob to a temporary file without a name.
+// spool copies a blob to an unlinked temporary file.
 func (s *Storage) spool(ctx context.Context, blob io.Reader) (*os.File, error) {
 	file, err := portablefs.CreateTemp(s.opts.TempDir, "zeoclient-*.blob")
 	if err != nil {
@@ -74,17 +72,17 @@ func (s *Storage) spool(ctx context.Context, blob io.Reader) (*os.File, error) {
 	return file, nil
 }
 
-// tempFileError is the error where this machine has no place for a blob on its way. It says nothing
-// against the server: a mirror must not give up its copies for it.
+// tempFileError wraps a failure of the local temporary directory. It is not the server's fault, so
+// a mirror must not degrade the backend for it.
 func tempFileError(err error) error {
 	return &storage.UnavailableError{Err: fmt.Errorf("cannot write blob to a temporary file: %w", err)}
 }
 
-// contextReader stops reading when its context ends.
+// contextReader is a reader that fails once its context is done.
 type contextReader struct {
 	ctx context.Context
 	r   io.Reader
-	err error // of reading, but io.EOF
+	err error // the last error other than io.EOF
 }
 
 func (r *contextReader) Read(p []byte) (n int, err error) {
@@ -106,7 +104,7 @@ func (s *Storage) OpenBlob(ctx context.Context, oid storage.OID, serial storage.
 		return nil, err
 	}
 	defer leave()
-	// What the server has not told of may be voted only: its blob is there, and may go.
+	// The blob of a later transaction may only have been voted, and can still disappear.
 	if s.shared != nil && uint64(serial) <= c.seen.Load() {
 		if file, err := s.shared.open(oid, serial); err != nil || file != nil {
 			return file, err
@@ -136,7 +134,7 @@ func (s *Storage) OpenBlob(ctx context.Context, oid storage.OID, serial storage.
 	return file, nil
 }
 
-// joinDownload takes part in a download, and begins it if nobody did yet.
+// joinDownload returns the download of a blob, and starts it unless it is in progress.
 func (s *Storage) joinDownload(ctx context.Context, c *conn, key blobKey) (*download, error) {
 	file, err := portablefs.CreateTemp(s.opts.TempDir, "zeoclient-*.blob")
 	if err != nil {
@@ -157,7 +155,7 @@ func (s *Storage) joinDownload(ctx context.Context, c *conn, key blobKey) (*down
 	c.downloads[key] = d
 	c.mu.Unlock()
 	k := c.newCall(zeowire.SendBlob, nil)
-	k.persistent = true // what comes must go somewhere
+	k.persistent = true // the chunks will arrive even if every caller leaves
 	k.onReply = func(err error) { c.finishDownload(key, d, err) }
 	if err := c.start(context.WithoutCancel(ctx), k, zeowire.OID(key.oid), zeowire.TID(key.serial)); err != nil {
 		c.finishDownload(key, d, err)
@@ -167,8 +165,7 @@ func (s *Storage) joinDownload(ctx context.Context, c *conn, key blobKey) (*down
 	return d, nil
 }
 
-// watchDownload ends a connection on which nothing comes while a download waits, so
-// that nobody waits for ever.
+// watchDownload fails the connection if the server goes silent during a download.
 func (c *conn) watchDownload(d *download, k *call) {
 	ticker := time.NewTicker(c.timeout)
 	defer ticker.Stop()
@@ -187,12 +184,12 @@ func (c *conn) watchDownload(d *download, k *call) {
 	}
 }
 
-// finishDownload ends a download with what the server answered.
+// finishDownload completes a download with the server's reply.
 func (c *conn) finishDownload(key blobKey, d *download, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.downloads[key] != d {
-		return // the connection has ended
+		return // the connection has closed
 	}
 	delete(c.downloads, key)
 	switch {
@@ -205,19 +202,19 @@ func (c *conn) finishDownload(key blobKey, d *download, err error) {
 	d.end(err)
 }
 
-// leaveDownload gives up a caller's share of a download.
+// leaveDownload drops a caller's reference to d.
 func (c *conn) leaveDownload(d *download) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	d.release()
 }
 
-// removeTemp removes a temporary file.
+// removeTemp closes and removes a temporary file.
 func removeTemp(file *os.File) error {
 	return errors.Join(file.Close(), os.Remove(file.Name()))
 }
 
-// receiveBlob takes a part of a blob, in the reader.
+// receiveBlob handles a message of a blob download. It runs in the reader.
 func (c *conn) receiveBlob(name string, args []zeowire.Value) error {
 	if len(args) < 2 {
 		return violation("blob message has no oid and serial")

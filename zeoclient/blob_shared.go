@@ -16,14 +16,13 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// A blob directory that is shared with the server (ZEO's shared_blob_dir): blobs do not
-// go through the connection. A new one is written beside those of its object, under a
-// name that ends with ".tmp", made durable, and named to the server with storeBlobShared;
-// the server renames it when the transaction votes, and removes it when the transaction
-// aborts. Whoever is killed before leaves such a file; nothing reads it.
+// With a shared blob directory (ZEO's shared_blob_dir), blobs bypass the connection. The client
+// writes a new blob to a ".tmp" file in its object's directory, fsyncs it, and passes its name to
+// storeBlobShared. The server renames the file at the vote, or removes it on abort. A crash before
+// that leaves a file that is never read.
 //
-// What is not in the directory, or of a transaction that the server has not told of, is
-// asked for at the server: only it knows whether there is such a blob.
+// If a blob is not in the directory, or the server has not announced its transaction yet, the
+// client requests it from the server, which alone knows whether it exists.
 
 // BlobDirError reports that the shared blob directory is unusable.
 // [storage.Classify] treats it as a storage failure.
@@ -53,13 +52,13 @@ func (e *BlobDirError) Unwrap() error {
 	return e.Err
 }
 
-// sharedDir is a blob directory of the server.
+// sharedDir is the server's blob directory.
 type sharedDir struct {
 	path   string
 	layout string
 }
 
-// openShared looks at the directory, which the server has made: it has its marker.
+// openShared checks that path is a blob directory, by the marker file that the server creates.
 func openShared(path string) (*sharedDir, error) {
 	path = filepath.Clean(path)
 	layout, marked, err := blobdir.LayoutOf(path)
@@ -72,10 +71,10 @@ func openShared(path string) (*sharedDir, error) {
 	return &sharedDir{path, layout}, nil
 }
 
-// create copies a blob into a new file for oid, durably.
+// create durably copies a blob into a new file for oid.
 func (d *sharedDir) create(ctx context.Context, oid storage.OID, blob io.Reader) (*os.File, error) {
 	if _, err := openShared(d.path); err != nil {
-		return nil, err // it is not there any more, and must not be made again
+		return nil, err // a directory that has vanished must not be recreated
 	}
 	file, err := d.createFile(filepath.Join(d.path, blobdir.Folder(d.layout, oid)))
 	if err != nil {
@@ -92,11 +91,12 @@ func (d *sharedDir) create(ctx context.Context, oid storage.OID, blob io.Reader)
 	return file, nil
 }
 
-// createTries is how often a folder may go, as it is empty, while a file is made in it.
+// createTries limits the attempts to create a file in a directory that may be removed concurrently
+// for being empty.
 const createTries = 10
 
-// createFile makes a file with a name that the server takes. Its permissions are those
-// that the process gives to new files, as the server may be another user.
+// createFile creates a file with a name that the server accepts. Only the umask restricts its
+// permissions, because the server may run as another user.
 func (d *sharedDir) createFile(folder string) (file *os.File, err error) {
 	for range createTries {
 		if err = os.MkdirAll(folder, 0o777); err != nil {
@@ -111,7 +111,7 @@ func (d *sharedDir) createFile(folder string) (file *os.File, err error) {
 	return file, err
 }
 
-// open opens a blob; nil if it is not there.
+// open opens a blob file. It returns nil, nil if the file does not exist.
 func (d *sharedDir) open(oid storage.OID, serial storage.TID) (*os.File, error) {
 	path := filepath.Join(d.path, blobdir.File(d.layout, oid, serial))
 	info, err := os.Lstat(path)
@@ -119,7 +119,7 @@ func (d *sharedDir) open(oid storage.OID, serial storage.TID) (*os.File, error) 
 		_, err := openShared(d.path)
 		return nil, err
 	}
-	if err == nil && !info.Mode().IsRegular() { // a pipe would block
+	if err == nil && !info.Mode().IsRegular() { // opening a named pipe would block
 		return nil, &BlobDirError{Dir: d.path, Reason: path + " is not a regular file"}
 	}
 	var file *os.File
@@ -132,7 +132,7 @@ func (d *sharedDir) open(oid storage.OID, serial storage.TID) (*os.File, error) 
 	return file, nil
 }
 
-// stageBlob copies a blob to where it waits for the vote.
+// stageBlob copies a blob to the file that holds it until the vote.
 func (t *txn) stageBlob(ctx context.Context, oid storage.OID, blob io.Reader) (*os.File, error) {
 	if t.s.shared == nil {
 		return t.s.spool(ctx, blob)
@@ -140,7 +140,7 @@ func (t *txn) stageBlob(ctx context.Context, oid storage.OID, blob io.Reader) (*
 	return t.s.shared.create(ctx, oid, blob)
 }
 
-// storeSharedBlob tells the server where a blob is that it shares.
+// storeSharedBlob sends a record with the name of its file in the shared directory.
 func (t *txn) storeSharedBlob(ctx context.Context, o *op) error {
 	return t.c.send(ctx, func(w *zeowire.Writer) error {
 		return w.Message(zeowire.AsyncCall(zeowire.StoreBlobShared, zeowire.OID(o.oid), zeowire.TID(o.tid),

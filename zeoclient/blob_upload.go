@@ -10,39 +10,38 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// The bytes of a blob need no transaction in ZEO's protocol: only storeBlobEnd, which follows
-// them, names one. So a blob is sent before the vote, in pieces of which few are on their way, and
-// others commit on the same connection meanwhile. A server has room for one blob of each
-// connection. Of a transaction with several it is the first that the vote would send; the
-// others come with the vote.
+// In the ZEO protocol only storeBlobEnd names a transaction; the chunks before it do not. A blob
+// can therefore be uploaded early, before the vote, while other transactions commit on the same
+// connection. The server holds one upload per connection. If a transaction has several blobs, the
+// one that its vote would send first is uploaded early, and the others follow with the vote.
 //
-//	storeBlobStart            and an empty transaction, which shows whether the server keeps a
-//	                          blob over the beginning of one: released versions of ours do not
-//	storeBlobChunk ...        with answers: a piece that is missing must not go unnoticed
-//	tpc_begin, storeBlobEnd   of the transaction that votes
+//	storeBlobStart           followed by an empty transaction, to detect servers that drop
+//	                         an upload at tpc_begin, as earlier versions of zeoserver do
+//	storeBlobChunk ...       with replies, so that a lost chunk is noticed
+//	tpc_begin, storeBlobEnd  sent by the vote
 //
-// Nobody waits for somebody else's blob: while one is ahead others come with their votes, and a vote
-// with blobs has the server drop the one that is ahead.
+// No transaction waits for another's upload. While the slot is taken, further blobs are sent with
+// their votes, and such a vote makes the server drop the early upload.
 
-// errUploadEvicted says that a vote needed the place of the blob.
+// errUploadEvicted means that a vote has taken the upload slot.
 var errUploadEvicted = errors.New("server has no space for the blob")
 
-// maxChunks is how many pieces are on their way: others' calls come behind them.
+// maxChunks limits the unacknowledged chunks, because other calls queue behind them.
 const maxChunks = 4
 
-// uploadSlot is the place for a blob that the server has, and no transaction.
+// uploadSlot represents the one upload that the server holds outside a transaction.
 type uploadSlot struct {
-	mu    sync.Mutex   // guards what follows; never held while something is waited for
-	owner *earlyUpload // nil: it is free
+	mu    sync.Mutex   // guards owner; never held while blocking
+	owner *earlyUpload // nil if the slot is free
 }
 
-// earlyUpload is a blob that was sent before its transaction.
+// earlyUpload is a blob that is sent before its transaction.
 type earlyUpload struct {
 	s        *Storage
 	c        *conn
 	blob     storage.NewBlob
-	begun    bool // the server has something of it; guarded by early.mu
-	complete bool // it has all; likewise
+	begun    bool // the server has part of it; guarded by uploadSlot.mu
+	complete bool // the server has all of it; guarded by uploadSlot.mu
 }
 
 // TakeBlobs implements [storage.BlobTaker].
@@ -79,7 +78,7 @@ func (s *Storage) TakeBlobs(ctx context.Context, blobs []storage.NewBlob) ([]sto
 	return all, nil
 }
 
-// acquire tells whether b has got the place.
+// acquire gives the slot to b if it is free, and reports whether it was.
 func (e *uploadSlot) acquire(b *earlyUpload) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -90,7 +89,7 @@ func (e *uploadSlot) acquire(b *earlyUpload) bool {
 	return true
 }
 
-// release gives the place back, if b has it.
+// release frees the slot if b owns it.
 func (e *uploadSlot) release(b *earlyUpload) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -99,7 +98,7 @@ func (e *uploadSlot) release(b *earlyUpload) {
 	}
 }
 
-// post sends something of b, which must have the place still.
+// post sends messages of the upload, unless b has lost the slot.
 func (b *earlyUpload) post(fill func(*zeowire.Writer) error, calls ...*call) error {
 	e := &b.s.uploadSlot
 	e.mu.Lock()
@@ -111,7 +110,7 @@ func (b *earlyUpload) post(fill func(*zeowire.Writer) error, calls ...*call) err
 	return b.c.post(fill, calls...)
 }
 
-// begin tells the server that a blob comes.
+// begin announces the upload.
 func (b *earlyUpload) begin(ctx context.Context) error {
 	if err := b.s.lock(ctx); err != nil {
 		return err
@@ -123,7 +122,7 @@ func (b *earlyUpload) begin(ctx context.Context) error {
 	})
 }
 
-// send sends the bytes.
+// send uploads the content.
 func (b *earlyUpload) send(ctx context.Context) error {
 	chunk, bytes := make([]byte, blobChunk), b.blob.Reader()
 	var sent []*call
@@ -154,8 +153,8 @@ func (b *earlyUpload) send(ctx context.Context) error {
 	return nil
 }
 
-// readFull is io.ReadFull for a reader whose io.ErrUnexpectedEOF is an error: it returns io.EOF with
-// the last bytes.
+// readFull is like io.ReadFull, but returns io.EOF with the last bytes, so that an
+// io.ErrUnexpectedEOF from r is not mistaken for the end.
 func readFull(r io.Reader, p []byte) (n int, err error) {
 	for n < len(p) && err == nil {
 		var more int
@@ -165,12 +164,13 @@ func readFull(r io.Reader, p []byte) (n int, err error) {
 	return n, err
 }
 
-// Open implements storage.TakenBlob.
+// Open implements [storage.TakenBlob].
 func (b *earlyUpload) Open(context.Context) (io.ReadCloser, error) {
 	return &earlyUploadReader{b.blob.Reader(), b}, nil
 }
 
-// earlyUploadReader reads a blob, unless a transaction of the storage knows it.
+// earlyUploadReader reads the blob. A transaction of the same Storage recognizes the type and uses
+// the upload instead.
 type earlyUploadReader struct {
 	io.Reader
 	upload *earlyUpload
@@ -179,7 +179,7 @@ type earlyUploadReader struct {
 // Close implements io.Closer.
 func (*earlyUploadReader) Close() error { return nil }
 
-// Release implements storage.TakenBlob. If no transaction has got the blob the server drops
+// Release implements [storage.TakenBlob]. The server drops the upload unless a transaction has used
 // it.
 func (b *earlyUpload) Release() {
 	e := &b.s.uploadSlot
@@ -193,19 +193,20 @@ func (b *earlyUpload) Release() {
 		defer e.release(b)
 		select {
 		case b.s.commit <- struct{}{}:
-			_ = b.post(b.c.dropUpload) // else a vote has done it
-			e.release(b)               // first, or the next vote drops it again
+			_ = b.post(b.c.dropUpload) // fails if a vote has dropped it already
+			e.release(b)               // before unlocking, or the next vote drops it again
 			<-b.s.commit
-		case <-b.c.done: // a vote that has the slot may wait for a new connection, which waits for this
+		case <-b.c.done: // a vote that holds the slot may be waiting for a reconnect, which waits for this goroutine
 		}
 	}) {
 		e.release(b)
 	}
 }
 
-// dropUpload has the server drop the blob that it has. The commit slot is held, and no transaction has begun.
-// The end of the blob asks for an answer, for which nobody waits: a released server that has forgotten
-// the blob would close the connection else.
+// dropUpload writes the messages that make the server discard its upload. The caller holds the
+// commit slot and has not begun a transaction. storeBlobEnd is sent as a synchronous call whose
+// reply is ignored, because an older server that has forgotten the upload would close the
+// connection on an asynchronous one.
 func (c *conn) dropUpload(w *zeowire.Writer) error {
 	id := c.ids.Add(1)
 	end := zeowire.Call(zeowire.IntID(c.ids.Add(1)), zeowire.StoreBlobEnd,
@@ -214,14 +215,15 @@ func (c *conn) dropUpload(w *zeowire.Writer) error {
 		asyncCall(zeowire.TPCAbort, zeowire.Int(id)))
 }
 
-// uploadClaim is the place for a blob while a vote has it.
+// uploadClaim is a vote's hold on the upload slot.
 type uploadClaim struct {
-	slot    *uploadSlot // nil: it needs none
+	slot    *uploadSlot // nil if the vote needs none
 	upload  *earlyUpload
-	pending bool // the server has the first blob, and was not told yet whose it is
+	pending bool // the first blob is uploaded, but storeBlobEnd has not been sent
 }
 
-// claimUploadSlot makes room for the blobs of a vote. It is followed by leave.
+// claimUploadSlot takes the upload slot for the blobs of a vote, and evicts any other upload. The
+// caller must release the claim.
 func (t *txn) claimUploadSlot(blobs []*op) (c uploadClaim, err error) {
 	if len(blobs) == 0 || t.s.shared != nil {
 		return c, nil
@@ -246,15 +248,15 @@ func (t *txn) claimUploadSlot(blobs []*op) (c uploadClaim, err error) {
 	return c, nil
 }
 
-// release gives the place back, unless the blob there is still nobody's.
+// release frees the slot, unless the upload is still pending.
 func (c *uploadClaim) release() {
 	if c.slot != nil && !c.pending {
 		c.slot.release(c.upload)
 	}
 }
 
-// upload sends a record with its blob. Once begun it must be ended, whatever happens:
-// the server waits for the end, also of a transaction that is aborted then.
+// upload sends a record with its blob. An upload that has begun is always ended, because the server
+// waits for the end even if the transaction is then aborted.
 func (t *txn) upload(ctx context.Context, o *op) error {
 	if t.s.shared != nil {
 		return t.storeSharedBlob(ctx, o)
@@ -270,7 +272,7 @@ func (t *txn) upload(ctx context.Context, o *op) error {
 	return err
 }
 
-// endBlob gives the transaction the blob that was sent last.
+// endBlob assigns the last upload to the transaction.
 func (t *txn) endBlob(o *op) error {
 	return t.c.post(asyncCall(zeowire.StoreBlobEnd, zeowire.OID(o.oid), zeowire.TID(o.tid), zeowire.Bytes(o.data), zeowire.Int(t.id)))
 }

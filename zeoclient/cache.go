@@ -7,40 +7,39 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// cache keeps revisions in memory, the last used ones, up to a number of bytes. All
-// methods of a nil cache do nothing. The reader calls those that follow the server's
-// messages, in their order: so no revision is taken for current after the message
-// that ends it.
+// cache is an LRU cache of revisions, limited in bytes. The methods of a nil cache do nothing. The
+// reader updates it in the order of the server's messages, so a revision is never considered
+// current after the message that supersedes it.
 //
-// A revision that has ended never changes. A current one is current as of seen, the
-// last transaction that the server told of, and no reply has shown a later one:
-// Python's server sometimes answers lastTransaction before it tells of a transaction.
+// A revision with an end tid never changes. One without is current as of seen, and only while no
+// reply has shown a later tid: the Python server sometimes answers lastTransaction before it sends
+// the invalidation.
 type cache struct {
 	limit int64
 
 	mu      sync.Mutex // guards the fields below
 	bytes   int64
-	lru     *list.List // of *revision; the last used one is in front
+	lru     *list.List // of *revision, most recently used first
 	objects map[storage.OID][]*list.Element
 	loads   map[storage.OID]*pendingLoads
 	seen    storage.TID
-	latest  storage.TID // the greatest tid of any reply
-	epoch   uint64      // counts connections
+	latest  storage.TID // the greatest tid in any reply
+	epoch   uint64      // incremented for each connection
 }
 
-// revision is an object's revision in the cache.
+// revision is a cache entry.
 type revision struct {
 	oid storage.OID
 	storage.Revision
 }
 
-// revisionOverhead is about what a revision takes besides its data.
+// revisionOverhead is the approximate size of an entry without its data.
 const revisionOverhead = 200
 
-// pendingLoads counts the loads of an object that are under way.
+// pendingLoads tracks the loads of one object that are in progress.
 type pendingLoads struct {
 	loads int
-	stale bool // it was changed, or packed, since the first of them began
+	stale bool // the object was changed or packed since the first of them began
 }
 
 func newCache(limit int64) *cache {
@@ -50,7 +49,7 @@ func newCache(limit int64) *cache {
 	}
 }
 
-// get returns the revision that a load would return, if it is known for certain.
+// get returns the revision that a load would return, if the cache is certain of it.
 func (k *cache) get(oid storage.OID, before storage.TID) (storage.Revision, bool) {
 	if k == nil {
 		return storage.Revision{}, false
@@ -63,10 +62,10 @@ func (k *cache) get(oid storage.OID, before storage.TID) (storage.Revision, bool
 			continue
 		}
 		if r.Next == 0 && k.seen < k.latest && before > k.seen+1 {
-			continue // something has happened that we were not told of yet
+			continue // an invalidation is still outstanding
 		}
 		if r.Next == 0 && before != storage.MaxTID && before > k.seen+1 {
-			continue // who asks knows more than we do
+			continue // the caller knows of a later transaction
 		}
 		k.lru.MoveToFront(e)
 		return r.Revision, true
@@ -74,7 +73,7 @@ func (k *cache) get(oid storage.OID, before storage.TID) (storage.Revision, bool
 	return storage.Revision{}, false
 }
 
-// beginLoad notes that a load of oid is under way.
+// beginLoad records that a load of oid has started.
 func (k *cache) beginLoad(oid storage.OID) {
 	if k == nil {
 		return
@@ -89,7 +88,7 @@ func (k *cache) beginLoad(oid storage.OID) {
 	l.loads++
 }
 
-// endLoad notes that a load is over.
+// endLoad records that a load of oid has ended.
 func (k *cache) endLoad(oid storage.OID) {
 	if k == nil {
 		return
@@ -102,9 +101,9 @@ func (k *cache) endLoad(oid storage.OID) {
 	}
 }
 
-// loaded adds what a load returned, unless the object was changed, or the storage
-// packed, while the load was under way. A revision that was current is added only if
-// its connection is still the one that tells of changes.
+// loaded adds the result of a load, unless the object was changed or the storage was packed during
+// the load. A current revision is added only if it came over the connection that now delivers
+// invalidations.
 func (k *cache) loaded(epoch uint64, oid storage.OID, r storage.Revision) {
 	if k == nil {
 		return
@@ -118,8 +117,8 @@ func (k *cache) loaded(epoch uint64, oid storage.OID, r storage.Revision) {
 	k.addLocked(oid, r)
 }
 
-// committed notes a commit of ours: data of the objects that are current now, nil for
-// those that are only known to have changed.
+// committed records a commit of this client. data holds the new record of each changed object, or
+// nil if that is unknown.
 func (k *cache) committed(tid storage.TID, data map[storage.OID][]byte) {
 	if k == nil {
 		return
@@ -135,8 +134,8 @@ func (k *cache) committed(tid storage.TID, data map[storage.OID][]byte) {
 	}
 }
 
-// invalidate ends the current revisions of oids. A transaction that names none may
-// have changed any object.
+// invalidate supersedes the current revisions of oids. A transaction without oids may have changed
+// any object.
 func (k *cache) invalidate(tid storage.TID, oids []storage.OID) {
 	if k == nil {
 		return
@@ -152,7 +151,7 @@ func (k *cache) invalidate(tid storage.TID, oids []storage.OID) {
 	}
 }
 
-// observe notes a tid that a reply has told.
+// observe records a tid from a reply.
 func (k *cache) observe(tid storage.TID) {
 	if k == nil {
 		return
@@ -162,9 +161,8 @@ func (k *cache) observe(tid storage.TID) {
 	k.mu.Unlock()
 }
 
-// reconnect begins with a new connection, whose server is at last. Unless nothing has
-// happened in between, no revision is known to be current any more. It returns the
-// connection's epoch.
+// reconnect starts a new connection whose server is at last, and returns its epoch. Unless same
+// reports that nothing was committed in between, it drops all current revisions.
 func (k *cache) reconnect(last storage.TID, same bool) uint64 {
 	if k == nil {
 		return 0
@@ -179,7 +177,7 @@ func (k *cache) reconnect(last storage.TID, same bool) uint64 {
 	return k.epoch
 }
 
-// clear drops everything: after a pack there are revisions less.
+// clear drops all entries, because a pack may have removed any revision.
 func (k *cache) clear() {
 	if k == nil {
 		return
@@ -207,14 +205,14 @@ func (k *cache) dropCurrentLocked() {
 	}
 }
 
-// supersedeLocked says that tid changed oid.
+// supersedeLocked records that tid changed oid.
 func (k *cache) supersedeLocked(oid storage.OID, tid storage.TID) {
 	if l := k.loads[oid]; l != nil {
 		l.stale = true
 	}
 	for _, e := range k.objects[oid] {
 		if r := e.Value.(*revision); r.Next == 0 && r.Serial < tid {
-			// Others may hold the old value.
+			// Entries are immutable, because callers may still hold the old one.
 			e.Value = &revision{oid: oid, Revision: storage.Revision{Data: r.Data, Serial: r.Serial, Next: tid}}
 		}
 	}

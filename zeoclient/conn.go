@@ -16,101 +16,103 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// A connection has two goroutines. The writer writes what callers cannot write at once
-// themselves, see writer.go. The reader decodes messages and completes calls. What must
-// happen in the order of the server's messages (the cache, the notifications, the
-// last tid seen) happens in the reader: a reply is taken there, not by its caller.
+// A connection has two goroutines. The writer sends what callers cannot write without blocking (see
+// writer.go). The reader decodes messages and completes calls. The cache, the notifications and the
+// last tid must be updated in the order of the server's messages, so the reader, not the caller,
+// processes each reply.
 
 const (
-	// minRetainedFrame is the length from which on a reply's frame is kept, instead of the
-	// data in it being copied.
+	// minRetainedFrame is the size from which a reply's frame is handed to the caller instead of
+	// being copied.
 	minRetainedFrame = 32 << 10
 )
 
-// call is a request that waits for its reply.
+// call is a request that awaits its reply.
 type call struct {
 	id   int64
 	name string
-	// decode reads the reply, in the reader's goroutine: it must not wait. What it is
-	// given is valid during the call only, see conn.own. nil: any reply will do.
+	// decode processes the reply in the reader and must not block. Its argument is valid only
+	// during the call; see conn.retain. If decode is nil, any reply is accepted.
 	decode func(zeowire.Value) error
-	// onReply is called after take, or with the server's exception, likewise. May be nil.
+	// onReply, if not nil, runs in the reader after decode, or with the server's exception. It must
+	// not block.
 	onReply func(error)
-	// persistent calls stay known when their caller gives up: their reply needs an answer.
+	// persistent keeps the call registered after its caller gives up, because the reply has effects
+	// of its own.
 	persistent bool
-	sent       bool // the caller's
-	// mayQueue says that the server may let the call wait for others' transactions.
+	sent       bool // used only by the caller
+	// mayQueue means that the server may hold the call until other transactions end.
 	mayQueue bool
-	// received is how many frames had come when it was made.
+	// received is conn.received when the call was made.
 	received uint64
-	// extraTime is how long the server may need for it beyond the timeout. It answers nobody
-	// meanwhile: a Python server has one thread.
+	// extraTime is how long the server may work on the call in addition to the timeout. The Python
+	// server is single-threaded and answers nothing meanwhile.
 	extraTime time.Duration
 
 	done chan struct{} // closed when err is set; nil for a startedLoad
-	err  error         // an *exceptionError, or the connection's end
-	load *startedLoad  // what this is the call of, if it is one
+	err  error         // an *exceptionError, or why the connection closed
+	load *startedLoad  // set if the call is an asynchronous load
 }
 
-// conn is one connection. It never comes back once it has failed.
+// conn is a connection to a server. Once it has failed, it is never used again.
 type conn struct {
 	server       string
 	nc           net.Conn
-	raw          net.Conn // nc without its TLS: closing that does not wait
+	raw          net.Conn // nc without TLS; closing it does not block
 	encoding     zeowire.Encoding
-	timeout      time.Duration // of calls and writes
+	timeout      time.Duration // for calls and writes
 	closeTimeout time.Duration // how long close waits for the server
 	events       eventSink     // called by the reader
-	readOnly     bool          // registered so; immutable once connected
-	info         serverInfo    // likewise
+	readOnly     bool          // immutable once connected
+	info         serverInfo    // immutable once connected
 
-	reportedLast storage.TID   // what the server answered to register; immutable once connected
-	priorLast    storage.TID   // what earlier connections had told of; likewise
-	phantom      atomic.Uint64 // a last tid of the server that its log does not have, 0: none
-	logEnd       atomic.Uint64 // where the log ends then; set before phantom
+	reportedLast storage.TID   // the reply to register; immutable once connected
+	priorLast    storage.TID   // the last tid seen on earlier connections; immutable once connected
+	phantom      atomic.Uint64 // a reported last tid that is not in the log, or 0; see log_end.go
+	logEnd       atomic.Uint64 // the real end of the log; set before phantom
 
 	ids           atomic.Int64
-	received      atomic.Uint64 // frames, and pieces of long ones, received
-	chunksWritten atomic.Uint64 // pieces of long writes that the system has taken
-	bytesQueued   atomic.Uint64 // bytes that were to be written
-	bytesWritten  atomic.Uint64 // those of them that the system has taken
-	lastChunkAt   atomic.Int64  // when the last piece of a long frame came that has not ended yet, in ns since began; 0: there is none
-	connected     time.Time     // when the connection was made
-	lastContact   atomic.Int64  // when the last one came, in ns since 1970
-	expectedInfos atomic.Int64  // messages with sizes that finishes of ours will cause
-	seen          atomic.Uint64 // the greatest tid of the reader's stream; set by the reader only
-	dropsBlobs    atomic.Bool   // the server has no place for a blob without a transaction, see blob_upload.go
-	frameRetained bool          // the current frame is left to take; the reader's
-	cacheEpoch    uint64        // of the cache, when the connection was made; the reader's
-	// preRegisterTID is the last transaction that the server told of before it answered register;
-	// the reader's, as is registered.
+	received      atomic.Uint64 // counts frames, and chunks of large frames
+	chunksWritten atomic.Uint64 // chunks of large writes that the socket has accepted
+	bytesQueued   atomic.Uint64
+	bytesWritten  atomic.Uint64
+	lastChunkAt   atomic.Int64 // arrival of the last chunk of an incomplete frame, in ns since connected, or 0
+	connected     time.Time
+	lastContact   atomic.Int64  // arrival of the last frame or chunk, in Unix ns
+	expectedInfos atomic.Int64  // info messages that this client's finishes will cause
+	seen          atomic.Uint64 // the greatest tid announced by the server; written only by the reader
+	dropsBlobs    atomic.Bool   // the server does not support early uploads
+	frameRetained bool          // the current frame belongs to decode; used only by the reader
+	cacheEpoch    uint64        // the cache's epoch at connect time; used only by the reader
+	// preRegisterTID is the last invalidation that arrived before the reply to register. Only the
+	// reader uses it and registered.
 	preRegisterTID storage.TID
 	registered     bool
-	in             *bufio.Reader        // what the reader reads
-	unflushed      []storage.LoadAnswer // answered, see load.go; the reader's
+	in             *bufio.Reader        // the reader's input
+	unflushed      []storage.LoadAnswer // completed asynchronous loads; used only by the reader
 
 	mu        sync.Mutex // guards the fields below
 	calls     map[int64]*call
 	downloads map[blobKey]*download
 	output                      // see writer.go
-	watchdog  *pausetimer.Timer // of started loads; nil: there are none
-	idle      chan struct{}     // closed when no call waits any more; nil: nobody wants to know
-	slowCalls int               // calls with work under way, also those that were given up
-	busyUntil time.Time         // until when that may take, if there are any
-	err       error             // why it ended
+	watchdog  *pausetimer.Timer // times out asynchronous loads; nil if there are none
+	idle      chan struct{}     // if not nil, closed when no calls remain
+	slowCalls int               // calls with extraTime in progress, including abandoned ones
+	busyUntil time.Time         // when their extra time ends
+	err       error             // why the connection closed
 
-	wake chan struct{} // one slot: there is something for the writer
+	wake chan struct{} // wakes the writer; capacity 1
 	done chan struct{} // closed when err is set
 	wg   sync.WaitGroup
 }
 
-// eventSink is told what a connection's reader sees, in its order.
+// eventSink receives the events of a connection's reader, in order.
 type eventSink interface {
 	invalidated(c *conn, tid storage.TID, oids []storage.OID)
-	packed() // perhaps
+	packed() // the storage may have been packed
 }
 
-// newCall makes a call; send sends it.
+// newCall creates a call without sending it.
 func (c *conn) newCall(name string, decode func(zeowire.Value) error) *call {
 	return &call{id: c.ids.Add(1), name: name, decode: decode, received: c.received.Load(), done: make(chan struct{})}
 }
@@ -120,13 +122,13 @@ func (k *call) encode(w *zeowire.Writer, args ...zeowire.Value) error {
 	return w.Message(zeowire.Call(zeowire.IntID(k.id), k.name, args...))
 }
 
-// recheckInterval is how often a call that is late looks whether all that was sent before it, or a long
-// message of the server, is on its way still.
+// recheckInterval is how often an overdue call checks whether its request is still being sent, or a
+// large message is still arriving.
 const recheckInterval = time.Second
 
-// wait waits for a call that was sent, at most the connection's timeout. Over a slow line that
-// begins when what was sent is gone, and again when a long message has come, which may be the
-// answer.
+// wait waits for the reply to k, at most for the connection's timeout. To allow for slow links, the
+// timeout restarts once the request has been sent completely, and after a large message has
+// arrived, since that may be the reply.
 func (c *conn) wait(ctx context.Context, k *call) error {
 	sent, slow := c.bytesQueued.Load(), false
 	timer := pausetimer.NewTimer(c.timeout)
@@ -156,12 +158,12 @@ func (c *conn) wait(ctx context.Context, k *call) error {
 	c.forget(k)
 	err := &TimeoutError{Server: c.server, Call: k.name, After: c.timeout}
 	if c.received.Load() == k.received && !k.mayQueue {
-		c.fail(err) // not a word since then: it is dead, and others need not find out again
+		c.fail(err) // the server has been silent throughout, so fail the other calls too
 	}
 	return err
 }
 
-// waitLong is wait without a timeout: the server must only answer pings meanwhile.
+// waitLong is like wait, but has no timeout as long as the server answers pings.
 func (c *conn) waitLong(ctx context.Context, k *call) error {
 	ticker := time.NewTicker(c.timeout)
 	defer ticker.Stop()
@@ -181,7 +183,7 @@ func (c *conn) waitLong(ctx context.Context, k *call) error {
 	}
 }
 
-// forget drops the reply of a call when it comes.
+// forget makes the reader discard the reply to k.
 func (c *conn) forget(k *call) {
 	if k.persistent || k.extraTime > 0 {
 		return
@@ -191,7 +193,7 @@ func (c *conn) forget(k *call) {
 	c.mu.Unlock()
 }
 
-// busyFor is for how much longer the server may be at work on what it was asked for.
+// busyFor returns how much longer the server may be busy with slow calls.
 func (c *conn) busyFor() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -201,13 +203,13 @@ func (c *conn) busyFor() time.Duration {
 	return time.Until(c.busyUntil)
 }
 
-// receivingLarge tells whether a long message of the server is on its way.
+// receivingLarge reports whether a large message is arriving.
 func (c *conn) receivingLarge() bool {
 	last := c.lastChunkAt.Load()
 	return last != 0 && time.Since(c.connected)-time.Duration(last) < c.timeout
 }
 
-// addSlowCallLocked notes that a call with work was sent: the server does one after the other.
+// addSlowCallLocked records a call with extraTime. The server runs such calls sequentially.
 func (c *conn) addSlowCallLocked(k *call) {
 	if now := time.Now(); c.slowCalls == 0 || c.busyUntil.Before(now) {
 		c.busyUntil = now
@@ -227,8 +229,8 @@ func (c *conn) removeLocked(id int64) {
 	}
 }
 
-// drain waits until the calls under way have ended, at most the connection's timeout
-// and until one of the channels is closed.
+// drain waits until no calls are in progress, the connection's timeout expires, or one of the
+// channels is closed.
 func (c *conn) drain(closes, lost <-chan struct{}) {
 	c.mu.Lock()
 	if c.err != nil || len(c.calls) == 0 {
@@ -249,7 +251,7 @@ func (c *conn) drain(closes, lost <-chan struct{}) {
 	}
 }
 
-// request makes a call and returns what take makes of its reply.
+// request makes a call and returns the result of decode.
 func request[T any](ctx context.Context, c *conn, name string, decode func(zeowire.Value) (T, error), args ...zeowire.Value) (T, error) {
 	var reply, none T
 	k := c.newCall(name, func(v zeowire.Value) (err error) {
@@ -274,7 +276,7 @@ func (c *conn) start(ctx context.Context, k *call, args ...zeowire.Value) error 
 	}, k)
 }
 
-// retain returns b for the caller of take to keep.
+// retain returns b, or a copy if needed, so that it stays valid after decode returns.
 func (c *conn) retain(b []byte) []byte {
 	if c.frameRetained {
 		return b
@@ -282,20 +284,19 @@ func (c *conn) retain(b []byte) []byte {
 	return bytes.Clone(b)
 }
 
-// A connection that has failed is closed at once. One that is not needed any more ends
-// gently: its calls end, the server is told that nothing more comes, and what it still
-// sends is read to the end, within a second. If it were closed while the server sends,
-// sizes after a pack for example, the system would reset it, which Python's server logs
-// as an error; and operators look at errors.
+// A failed connection is closed immediately. Any other is closed gracefully: the client fails its
+// calls, closes its write side, and reads until EOF, for at most closeTimeout. Closing while the
+// server is still sending, for example the size after a pack, would reset the connection, which the
+// Python server logs as an error that alarms operators.
 
-// failure returns why the connection ended, nil if it has not.
+// failure returns why the connection closed, or nil if it is open.
 func (c *conn) failure() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.err
 }
 
-// fail ends the connection and all its calls.
+// fail closes the connection immediately and fails all its calls.
 func (c *conn) fail(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -304,11 +305,11 @@ func (c *conn) fail(err error) {
 
 func (c *conn) failLocked(err error) {
 	if c.terminateLocked(err) {
-		_ = c.raw.Close() // it is over anyway, and err says why
+		_ = c.raw.Close() // err already has the reason
 	}
 }
 
-// terminateLocked ends all calls. False means that the connection has ended before.
+// terminateLocked fails all calls. It returns false if the connection was already closed.
 func (c *conn) terminateLocked(err error) bool {
 	if c.err != nil {
 		return false
@@ -343,7 +344,6 @@ func (c *conn) terminateLocked(err error) bool {
 	return true
 }
 
-// isClosed tells whether the connection has ended.
 func (c *conn) isClosed() bool {
 	select {
 	case <-c.done:
@@ -353,7 +353,8 @@ func (c *conn) isClosed() bool {
 	}
 }
 
-// spawn runs f in a goroutine that close waits for, unless the connection has ended.
+// spawn runs f in a goroutine that close waits for. It returns false, without running f, if the
+// connection is closed.
 func (c *conn) spawn(f func()) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -364,7 +365,7 @@ func (c *conn) spawn(f func()) bool {
 	return true
 }
 
-// close ends the connection gently and waits for its goroutines. It may be called again,
+// close closes the connection gracefully and waits for its goroutines. It may be called repeatedly,
 // and after fail.
 func (c *conn) close(err error) {
 	c.mu.Lock()
@@ -373,26 +374,25 @@ func (c *conn) close(err error) {
 	if first {
 		limit := time.AfterFunc(c.closeTimeout, func() { _ = c.raw.Close() })
 		defer limit.Stop()
-		half, ok := c.nc.(interface{ CloseWrite() error }) // of TLS, too: it says goodbye
+		half, ok := c.nc.(interface{ CloseWrite() error }) // for TLS, this sends close_notify
 		if !ok || half.CloseWrite() != nil {
 			_ = c.raw.Close()
 		}
 	}
-	c.wg.Wait() // the reader's end is that of what the server sends
+	c.wg.Wait() // the reader exits at EOF
 	_ = c.raw.Close()
 }
 
-// discardInput reads what the server still sends, for the reader of a connection that ends.
+// discardInput reads until EOF during a graceful close.
 func (c *conn) discardInput() {
-	_, _ = io.Copy(io.Discard, c.nc) // close bounds it
+	_, _ = io.Copy(io.Discard, c.nc) // close limits the time
 }
 
-// heartbeatsPerTimeout is how often, within Options.SilenceTimeout, a connection is looked at and the server
-// asked for a sign.
+// heartbeatsPerTimeout is how many pings are sent within Options.SilenceTimeout.
 const heartbeatsPerTimeout = 3
 
-// heartbeat ends the connection when the server is silent for too long. Only looks count, not time:
-// a process that was stopped for a while finds what came meanwhile.
+// heartbeat pings the server and fails the connection if it stays silent. It counts ticks rather
+// than time, so that a process that was paused first reads what arrived meanwhile.
 func (c *conn) heartbeat(timeout time.Duration) {
 	ticker := time.NewTicker(timeout / heartbeatsPerTimeout)
 	defer ticker.Stop()
@@ -410,7 +410,7 @@ func (c *conn) heartbeat(timeout time.Duration) {
 			return ping.encode(w)
 		}, ping)
 		if err != nil {
-			return // it has ended
+			return // the connection has closed
 		}
 		select {
 		case <-c.done:

@@ -14,20 +14,19 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// unregisteredFrame bounds a server's messages before it has answered register.
+// unregisteredFrame limits the server's messages until it has answered register.
 const unregisteredFrame = 1 << 20
 
-// serverInfo is what get_info tells of a storage.
+// serverInfo is the reply to get_info.
 type serverInfo struct {
 	objects, bytes                        int64
 	undo, records, blobs, iterate, delete bool
-	restore                               bool // it takes given tids
-	python                                bool // it is Python's, see recent, and txn.begin
+	restore                               bool // it accepts explicit tids
+	python                                bool // it is the Python server; see recentTIDs and txn.begin
 }
 
-// connect makes a connection to one server, registered and ready. readOnly is how to
-// register. adopt is called in the reader when the server has answered with its last
-// tid; an error of it is the connection's end.
+// connect returns a registered connection to one server. The reader calls adopt with the last tid
+// from the reply to register; an error from adopt fails the connection.
 func (o *Options) connect(ctx context.Context, address string, readOnly bool, events eventSink, adopt func(*conn, storage.TID) error) (*conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, o.DialTimeout)
 	defer cancel()
@@ -93,7 +92,7 @@ func (o *Options) dial(ctx context.Context, address string) (net.Conn, error) {
 	return secure, nil
 }
 
-// handshake agrees on the encoding, which is the one that the server prefers.
+// handshake accepts the encoding that the server prefers.
 func (o *Options) handshake(ctx context.Context, nc net.Conn, in *bufio.Reader) (*zeowire.FrameReader, zeowire.Encoding, error) {
 	if deadline, ok := ctx.Deadline(); ok {
 		if err := nc.SetDeadline(deadline); err != nil {
@@ -125,7 +124,7 @@ func (o *Options) handshake(ctx context.Context, nc net.Conn, in *bufio.Reader) 
 	return frames, encoding, nc.SetDeadline(time.Time{})
 }
 
-// register selects the storage, and asks what it is like, in one write.
+// register selects the storage and queries its capabilities.
 func (c *conn) register(ctx context.Context, o *Options, frames *zeowire.FrameReader, adopt func(*conn, storage.TID) error) error {
 	register := c.newCall(zeowire.Register, func(v zeowire.Value) error {
 		last := storage.TID(0)
@@ -135,9 +134,9 @@ func (c *conn) register(ctx context.Context, o *Options, frames *zeowire.FrameRe
 				return violation("expected a tid")
 			}
 		}
-		frames.SetLimit(o.MaxFrameBytes) // this runs in the reader, as it must
-		// What was told before the answer is in it; if not, then it is looked up like
-		// everything else that was missed.
+		frames.SetLimit(o.MaxFrameBytes) // safe, because this runs in the reader
+		// The reply normally covers earlier invalidations. If it does not, they are read from the
+		// log like any other missed transaction.
 		last = max(last, c.preRegisterTID)
 		c.registered = true
 		c.advanceSeen(last)
@@ -160,7 +159,7 @@ func (c *conn) register(ctx context.Context, o *Options, frames *zeowire.FrameRe
 	return c.send(ctx, asyncCall(zeowire.SetClientLabel, zeowire.Text(o.Label)))
 }
 
-// registerError says why a server would not let us register.
+// registerError converts the server's refusal of a registration.
 func (o *Options) registerError(server string, err error) error {
 	exc, ok := errors.AsType[*exceptionError](err)
 	switch {

@@ -11,8 +11,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// The errors of this file are failures in the sense of storage.Classify: a mirror
-// degrades the backend that returns one.
+// storage.Classify treats the errors of this file as failures: a mirror degrades the backend that
+// returns one.
 
 // DisconnectedError reports that there is no connection to the server, or that
 // the connection was lost during the call.
@@ -94,20 +94,18 @@ func (e *BehindError) Error() string {
 		e.Server, e.Last, e.Seen)
 }
 
-// exceptionError is an exception of the server that the caller of a call has yet to
-// turn into an error of the contract.
+// exceptionError is a server exception that has yet to be converted into an error of the storage
+// contract.
 type exceptionError struct{ exc *zeowire.Exception }
 
 func (e *exceptionError) Error() string { return e.exc.Error() }
 
-// violation is the error of a reply that is not what its call promises; the
-// connection makes a *ProtocolError of it.
+// violation reports a malformed message. The connection converts it into a *ProtocolError.
 type violation string
 
 func (v violation) Error() string { return string(v) }
 
-// mapError turns the error of a call into one of the contract, unless the caller knows
-// better what an exception means.
+// mapError is the default conversion of a call's error into one of the storage contract.
 func (c *conn) mapError(name string, err error) error {
 	e, ok := errors.AsType[*exceptionError](err)
 	if !ok {
@@ -119,7 +117,7 @@ func (c *conn) mapError(name string, err error) error {
 	return &ServerError{Server: c.server, Call: name, Class: e.exc.Class, State: e.exc.State().String()}
 }
 
-// asException returns the exception that err is, of one of the classes.
+// asException returns the server exception in err if it has one of the given classes.
 func asException(err error, classes ...string) (*zeowire.Exception, bool) {
 	if e, ok := errors.AsType[*exceptionError](err); ok && slices.Contains(classes, e.exc.Class) {
 		return e.exc, true
@@ -133,7 +131,7 @@ func isNotFound(err error) bool {
 	return ok
 }
 
-// connectErrors is what several addresses, or ways to register, came to.
+// connectErrors holds the errors of several connection attempts.
 type connectErrors []error
 
 func (e connectErrors) Error() string {

@@ -9,8 +9,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Finish implements storage.Txn. When ctx ends after the call was sent, the server
-// goes on; the commit slot stays taken until it has answered.
+// Finish implements [storage.Txn]. If ctx is canceled after the call was sent, the server
+// continues, and the commit slot stays taken until it replies.
 func (t *txn) Finish(ctx context.Context) (storage.TID, error) {
 	if err := t.beginFinish(ctx); err != nil {
 		return 0, err
@@ -18,7 +18,7 @@ func (t *txn) Finish(ctx context.Context) (storage.TID, error) {
 	defer t.s.calls.Done()
 	var tid storage.TID
 	k := t.finishCall(&tid)
-	t.s.pending = nil // the next one comes behind this one, and not before its end
+	t.s.pending = nil // the next vote cannot start before this finish has ended
 	err := t.c.start(ctx, k, zeowire.Int(t.id))
 	if err == nil {
 		err = t.c.wait(ctx, k)
@@ -32,7 +32,7 @@ func (t *txn) Finish(ctx context.Context) (storage.TID, error) {
 	return tid, nil
 }
 
-// beginFinish begins a finish, which ends with calls.Done.
+// beginFinish checks that t can finish. If it returns nil, the caller must call calls.Done.
 func (t *txn) beginFinish(ctx context.Context) error {
 	switch t.state {
 	case stateOpen:
@@ -47,7 +47,7 @@ func (t *txn) beginFinish(ctx context.Context) error {
 	return err
 }
 
-// finishCall makes the call of a finish; tid is set before it is done.
+// finishCall creates the tpc_finish call, which sets tid before it completes.
 func (t *txn) finishCall(tid *storage.TID) *call {
 	visible, given, c := t.onCommitted(), t.meta.TID, t.c
 	k := c.newCall(zeowire.TPCFinish, func(v zeowire.Value) error {
@@ -62,21 +62,20 @@ func (t *txn) finishCall(tid *storage.TID) *call {
 		return nil
 	})
 	k.extraTime = t.extraTime()
-	if t.s.opts.Overlap { // several are on their way, and each brings one: one that fails ends the connection
+	if t.s.opts.Overlap { // each finish in flight causes one info, and a failure closes the connection
 		c.expectedInfos.Add(1)
 	} else {
 		k.onReply = func(error) { c.expectedInfos.Store(0) }
 		c.expectedInfos.Store(1)
 	}
-	k.persistent = true // whenever the answer comes, it makes the transaction visible
+	k.persistent = true // even a late reply must publish the commit
 	return k
 }
 
-// SendFinish implements storage.FinishSender. The server takes the calls of a connection
-// in their order, so what the next transaction sends comes behind the finish. An abort
-// goes with it: it has no effect on what has finished, but where the finish failed it
-// ends the transaction, which is in the way of the next one: Python's server would close
-// the connection at the next tpc_begin, and keep the commit lock for ever.
+// SendFinish implements [storage.FinishSender]. The server handles the calls of a connection in
+// order, so the next transaction follows the finish. A tpc_abort is sent along. It has no effect
+// after a successful finish, but ends the transaction after a failed one. Otherwise the Python
+// server would close the connection at the next tpc_begin and never release the commit lock.
 func (t *txn) SendFinish(ctx context.Context) (func(context.Context) error, error) {
 	if err := t.beginFinish(ctx); err != nil {
 		return nil, err
@@ -93,7 +92,7 @@ func (t *txn) SendFinish(ctx context.Context) (func(context.Context) error, erro
 	}, k, abort)
 	t.end()
 	if err != nil {
-		c.fail(err) // only that frees the server's lock
+		c.fail(err) // only a disconnect frees the server's commit lock
 		<-t.s.commit
 		return nil, c.mapError(k.name, err)
 	}
@@ -103,18 +102,18 @@ func (t *txn) SendFinish(ctx context.Context) (func(context.Context) error, erro
 	return b.wait, nil
 }
 
-// pendingFinish is a finish that nobody waited for before the next vote.
+// pendingFinish is a finish whose reply was not awaited before the next vote.
 type pendingFinish struct {
 	c *conn
 	k *call
-	// started says that it is one of StartFinish, and tid the transaction, 0 if the server has
-	// chosen its tid.
+	// started is set if it came from StartFinish. tid is then the transaction's tid, or 0 if the
+	// server chooses that.
 	started bool
 	tid     storage.TID
 }
 
-// awaitPendingFinish waits for the finish before this vote, which fails if that did. Until a vote
-// has waited for it the next one depends on it. The caller holds the commit slot.
+// awaitPendingFinish waits for the preceding finish, whose failure fails the current vote. Every
+// vote depends on that finish until one has waited for it. The caller holds the commit slot.
 func (s *Storage) awaitPendingFinish(ctx context.Context) error {
 	b := s.pending
 	err := b.wait(ctx)
@@ -124,9 +123,10 @@ func (s *Storage) awaitPendingFinish(ctx context.Context) error {
 	return err
 }
 
-// failed tells whether it is known to have failed: a vote that fails then has told of it.
+// failed reports whether the finish is known to have failed. A vote that fails at that point has
+// reported the failure.
 func (b *pendingFinish) failed() bool {
-	b.c.mu.Lock() // a connection that ends has ended all its calls then
+	b.c.mu.Lock() // so that a closing connection has failed all its calls
 	defer b.c.mu.Unlock()
 	select {
 	case <-b.k.done:
@@ -136,27 +136,27 @@ func (b *pendingFinish) failed() bool {
 	}
 }
 
-// wait waits for a finish that was sent. If it fails the connection is given up.
+// wait waits for the finish, and closes the connection if it fails.
 func (b *pendingFinish) wait(ctx context.Context) error {
 	err := b.c.wait(ctx, b.k)
 	if err == nil {
 		return nil
 	}
-	if !b.started || ctx.Err() == nil { // else others may have been started behind it
+	if !b.started || ctx.Err() == nil { // a canceled wait must not fail the finishes started later
 		b.c.fail(err)
 	}
 	return b.c.mapError(b.k.name, err)
 }
 
-// onCommitted returns what must happen in the reader when the transaction has got its
-// tid. It must not look at t any more, which may have ended.
+// onCommitted returns the function that the reader runs when the commit's tid arrives. That
+// function does not use t, which may have ended by then.
 func (t *txn) onCommitted() func(storage.TID) {
 	s, c := t.s, t.c
 	data := make(map[storage.OID][]byte, len(t.changes))
 	oids := make([]storage.OID, 0, len(t.changes))
 	for oid, i := range t.changes {
 		data[oid] = nil
-		if !t.hasUndo { // else who knows which of them is the last
+		if !t.hasUndo { // an undo may have overwritten the stored data
 			data[oid] = t.ops[i].data
 		}
 		oids = append(oids, oid)
@@ -174,9 +174,9 @@ func (t *txn) onCommitted() func(storage.TID) {
 	}
 }
 
-// unlockAfter gives the commit slot back when the server has answered to a Finish of
-// which the caller knows no more than err. Where it refused, or does not answer, only
-// the end of the connection makes sure that the server's lock is free.
+// unlockAfter releases the commit slot after a Finish that failed with err. If the caller only
+// stopped waiting, the slot stays taken until the server replies. If the server refuses or never
+// replies, the connection is closed, since only that is sure to free the server's commit lock.
 func (s *Storage) unlockAfter(c *conn, k *call, err error) {
 	waits := (errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)) && c.spawn(func() {
 		defer func() { <-s.commit }()
@@ -190,8 +190,7 @@ func (s *Storage) unlockAfter(c *conn, k *call, err error) {
 	}
 }
 
-// Abort implements storage.Txn. It does not wait for the server, so that ctx does
-// not matter.
+// Abort implements [storage.Txn]. It does not wait for the server, and ignores its context.
 func (t *txn) Abort(context.Context) error {
 	switch t.state {
 	case stateOpen:
@@ -202,16 +201,16 @@ func (t *txn) Abort(context.Context) error {
 	return nil
 }
 
-// With Options.Overlap a transaction votes while those before it are on their way to the
-// server's disk. The server promises that a vote which it takes follows the finish that came
-// before it on the connection, so neither the finish need be waited for, nor the last
-// transaction be asked for. Answers to finishes come in their order, and one that fails ends the
-// connection, and so all that were started later.
+// With Options.Overlap, a transaction votes while earlier ones are still being written to the
+// server's disk. The server guarantees that an accepted vote follows the preceding finish of the
+// connection, so the client neither waits for that finish nor queries the last tid. Finishes are
+// answered in order. A failed one closes the connection, which fails all later ones.
 
-// starter makes a transaction a storage.FinishStarter.
+// starter adds StartFinish to a transaction.
 type starter struct{ t *txn }
 
-// asFinishStarter returns t with what the server's storage can do, as a storage.FinishStarter.
+// asFinishStarter returns t as a [storage.FinishStarter] that has only the optional methods which
+// the server supports.
 func (t *txn) asFinishStarter(can serverInfo) storage.FinishStarter {
 	switch s := (starter{t}); {
 	case can.undo && can.blobs:
@@ -237,7 +236,7 @@ func (t *txn) asFinishStarter(can serverInfo) storage.FinishStarter {
 	}
 }
 
-// StartFinish implements storage.FinishStarter.
+// StartFinish implements [storage.FinishStarter].
 func (s starter) StartFinish(ctx context.Context) (func(context.Context) error, error) {
 	t := s.t
 	if err := t.beginFinish(ctx); err != nil {
@@ -247,14 +246,14 @@ func (s starter) StartFinish(ctx context.Context) (func(context.Context) error, 
 	c, id := t.c, t.id
 	b := &pendingFinish{c: c, k: t.finishCall(new(storage.TID)), started: true, tid: t.meta.TID}
 	b.k.onReply = func(err error) {
-		if err != nil { // nobody may wait for it, and those behind it must not go on
+		if err != nil { // no caller may be waiting, but later finishes must not proceed
 			c.fail(err)
 		}
 	}
 	err := c.start(ctx, b.k, zeowire.Int(id))
 	t.end()
 	if err != nil {
-		c.fail(err) // only that frees the server's lock
+		c.fail(err) // only a disconnect frees the server's commit lock
 		<-t.s.commit
 		return nil, c.mapError(b.k.name, err)
 	}
@@ -264,11 +263,11 @@ func (s starter) StartFinish(ctx context.Context) (func(context.Context) error, 
 	return b.wait, nil
 }
 
-// knowsTID tells whether a vote behind b need not ask for the last transaction: it is b's.
+// knowsTID reports whether a vote that follows b can take the last tid from b.
 func (b *pendingFinish) knowsTID() bool { return b != nil && b.started && b.tid != 0 }
 
-// checkStartedFinish tells whether a transaction may vote on c: after a finish that was started has failed,
-// or nobody knows, none does until the storage is opened again.
+// checkStartedFinish returns an error unless a transaction may vote on c. Once a started finish has
+// failed or its outcome is unknown, none may until the storage is reopened.
 func (s *Storage) checkStartedFinish(ctx context.Context, c *conn) error {
 	if b := s.started.Load(); b != nil && b.c != c {
 		return b.wait(ctx)
@@ -276,15 +275,15 @@ func (s *Storage) checkStartedFinish(ctx context.Context, c *conn) error {
 	return nil
 }
 
-// awaitStarted waits for the finishes that were started, as far as the server answers.
+// awaitStarted waits until the started finishes have completed or timed out.
 func (s *Storage) awaitStarted() {
 	if b := s.started.Load(); b != nil {
-		_ = b.wait(context.Background()) // who has started it is told
+		_ = b.wait(context.Background()) // the error goes to the caller of StartFinish
 	}
 }
 
-// awaitStartedFinish waits for finishes that were started before this vote: what the server tells of objects
-// does not know of them yet. The caller holds the commit slot.
+// awaitStartedFinish waits for the finishes that were started before this vote, because queries do
+// not reflect them yet. The caller holds the commit slot.
 func (t *txn) awaitStartedFinish(ctx context.Context) error {
 	if b := t.s.pending; b == nil || !b.started {
 		return nil

@@ -8,8 +8,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Where not all entries of the undo log may match, they are asked for in batches, from undoBatch on. A
-// server goes through its log from the end for each: so each is twice as long as the one before.
+// A filtered undo log is fetched in batches. The server scans from the end of its log for every
+// batch, so the size doubles from undoBatch to maxUndoBatch.
 const (
 	undoBatch    = 200
 	maxUndoBatch = 20_000
@@ -59,7 +59,7 @@ func (c *conn) undoLog(ctx context.Context, first, limit int) ([]storage.TxnInfo
 	infos, err := request(ctx, c, zeowire.UndoLog, func(v zeowire.Value) ([]storage.TxnInfo, error) {
 		return decodeTxnInfos(v, "id", decodeUndoID)
 	}, zeowire.Int(int64(first)), zeowire.Int(int64(-limit)))
-	if e, ok := asException(err, zeowire.ClassUndo); ok { // as Python's does during a pack
+	if e, ok := asException(err, zeowire.ClassUndo); ok { // the Python server raises this during a pack
 		return nil, &storage.UndoError{Reason: e.State().String()}
 	}
 	if err != nil {
@@ -68,7 +68,7 @@ func (c *conn) undoLog(ctx context.Context, first, limit int) ([]storage.TxnInfo
 	return infos[:min(len(infos), limit)], nil
 }
 
-// decodeTxnInfos reads the reply to undoLog or history.
+// decodeTxnInfos decodes the reply to undoLog or history.
 func decodeTxnInfos(v zeowire.Value, tidKey string, tid func(zeowire.Value) (storage.TID, bool)) ([]storage.TxnInfo, error) {
 	items, ok := v.Items()
 	if !ok {
@@ -84,8 +84,8 @@ func decodeTxnInfos(v zeowire.Value, tidKey string, tid func(zeowire.Value) (sto
 	return infos, nil
 }
 
-// decodeUndoID reads the base64 of a tid, which may have a line end. It is 0 where an extension has taken its
-// place: nobody can undo that one.
+// decodeUndoID decodes the id of an undo log entry. It returns 0 if an extension has overwritten
+// the id, in which case the transaction cannot be undone.
 func decodeUndoID(v zeowire.Value) (storage.TID, bool) {
 	id, _ := bytesOrText(v)
 	tid, _ := zeowire.ParseUndoID(id)
@@ -116,13 +116,12 @@ func (c *conn) history(ctx context.Context, oid storage.OID, limit int) ([]stora
 	return infos[:min(len(infos), limit)], nil
 }
 
-// The extension is a pickled dict in a storage and a dict on the wire. An empty dict
-// and none cannot be told apart there: none is handed out for both. What is handed out
-// is pickled as zeowire.AppendPickle does, protocol 3 without a memo.
+// An extension is a pickled dict in a storage, but a dict on the wire. There an empty dict and a
+// missing extension look the same, and both are returned as missing. Other dicts are pickled by
+// zeowire.AppendPickle, with protocol 3 and no memo.
 
-// wireExtension returns the dict of a pickled extension, or the pickle itself if it has
-// values that we do not know. *storage.InvalidError if it is
-// something else than a dict.
+// wireExtension returns the dict in a pickled extension, or the pickle itself if it cannot be
+// decoded. It returns a *storage.InvalidError if the extension is not a dict.
 func wireExtension(pickled []byte) (zeowire.Value, error) {
 	if len(pickled) == 0 {
 		return zeowire.Dict(), nil
@@ -137,7 +136,7 @@ func wireExtension(pickled []byte) (zeowire.Value, error) {
 	return v.Clone(), nil
 }
 
-// storedExtension pickles a dict that a server sent.
+// storedExtension pickles an extension that the server sent.
 func storedExtension(v zeowire.Value) ([]byte, error) {
 	if v.IsNone() {
 		return nil, nil
@@ -149,9 +148,9 @@ func storedExtension(v zeowire.Value) ([]byte, error) {
 	if !ok {
 		return nil, violation("extension is not a dict")
 	}
-	whole, _ := v.Get(zeowire.WholeExtension) // of our server, whose Python clients cannot read some values, or as we have sent it
+	whole, _ := v.Get(zeowire.WholeExtension) // the original pickle, added by zeoserver or by this client
 	if pickled, ok := whole.Bytes(); ok {
-		return append([]byte{}, seal.Strip(pickled)...), nil // released servers hand it out as it is in the file
+		return append([]byte{}, seal.Strip(pickled)...), nil // older servers include the checksum
 	}
 	if len(pairs) == 0 {
 		return nil, nil
@@ -163,7 +162,7 @@ func storedExtension(v zeowire.Value) ([]byte, error) {
 	return pickled, nil
 }
 
-// bytesOrText returns what may be bytes or a str, as a copy.
+// bytesOrText returns a copy of a bytes or str value.
 func bytesOrText(v zeowire.Value) ([]byte, bool) {
 	if s, ok := v.Text(); ok {
 		return []byte(s), true
@@ -172,9 +171,9 @@ func bytesOrText(v zeowire.Value) ([]byte, bool) {
 	return append([]byte{}, b...), ok || v.IsNone()
 }
 
-// decodeTxnInfo makes a TxnInfo of an entry of undoLog or history. What it has besides the
-// known keys is the extension. tid says where the tid is. In an undo log of Python's file storage an
-// extension may have taken the place of a known key: what is no such value then is left out.
+// decodeTxnInfo decodes an entry of an undo log or a history. The tid is under tidKey, and unknown
+// keys form the extension. In the undo log of Python's FileStorage an extension can overwrite a
+// known key, so values of the wrong type are ignored.
 func decodeTxnInfo(v zeowire.Value, tidKey string, tid func(zeowire.Value) (storage.TID, bool)) (storage.TxnInfo, error) {
 	var t storage.TxnInfo
 	pairs, ok := v.Pairs()

@@ -9,28 +9,26 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// The protocol iterates with small calls: iterator_next for each transaction,
-// iterator_record_start for its records (only for the transaction that was given
-// last), iterator_record_next for each record. So that this does not take a round
-// trip each, the records of many transactions are asked for side by side.
+// The protocol iterates in small calls: iterator_next for each transaction, iterator_record_start
+// for the records of the latest one, and iterator_record_next for each record. To avoid a round
+// trip per call, the client fetches the records of many transactions concurrently.
 //
-// What may not exist is never asked for twice: a call after the end is answered with a
-// KeyError, which Python's server logs as an error. So each iterator of the server has
-// at most one call under way of which it is not known that there is an answer, and there
-// are two iterators over the transactions. The scout only tells tids, one at a time. The
-// main one follows, never beyond what the scout has found: as the tids are known then,
-// its iterator_next and iterator_record_start leave together. It must not reach the end
-// either, since a FileStorage closes the file there that the records are read from.
+// A call after the end of an iterator raises a KeyError, which the Python server logs as an error.
+// Each server iterator therefore has at most one call in flight that might reach its end, and two
+// iterators cover the transactions. The scout finds tids, one at a time. The main iterator follows
+// but never passes the scout, so its iterator_next and iterator_record_start can be pipelined. It
+// must not reach the end early either, because FileStorage then closes the file from which the
+// records are read.
 
 const (
-	// maxWindow is how many transactions are under way at the same time.
+	// maxWindow limits the transactions that are fetched concurrently.
 	maxWindow = 32
-	// maxBuffered is how many bytes of records may wait to be yielded, but for one that
-	// is larger than any before it.
+	// maxBuffered limits the bytes of buffered records. A record that is larger than all earlier
+	// ones can exceed it.
 	maxBuffered = 8 << 20
 )
 
-// txnHeader is a reply to iterator_next; nil at the end.
+// txnHeader is a reply to iterator_next. It is nil at the end.
 type txnHeader = *storage.Meta
 
 // pendingTxn is a transaction whose records are being fetched.
@@ -38,29 +36,29 @@ type pendingTxn struct {
 	meta    storage.Meta
 	next    *future[txnHeader]
 	start   *future[int64]
-	id      int64 // of the server's iterator over its records, once started is true
+	id      int64 // the server's record iterator; valid if started
 	started bool
-	record  *future[*storage.Record] // nil: none is under way
+	record  *future[*storage.Record] // the request in flight, or nil
 
-	records []storage.Record // from number base on
+	records []storage.Record // records[0] is record number base
 	base    int
-	bytes   int64 // of these records
+	bytes   int64 // total size of records
 	ended   bool
 }
 
-// iteration is one Iterate. It belongs to its caller's goroutine.
+// iteration is the state of one Iterate call. Only the caller's goroutine uses it.
 type iteration struct {
 	s          *Storage
 	c          *conn
 	startScout *future[int64]
 	startMain  *future[int64]
-	scout      *future[txnHeader] // nil: none is under way
+	scout      *future[txnHeader] // the request in flight, or nil
 	scoutEnded bool
 	window     []*pendingTxn // the first one is being yielded
 	buffered   int64         // bytes of records in the window
-	inFlight   int64         // records under way
-	largest    int64         // of the records, in bytes; those that were long ago count less
-	out        []queuedCall  // to be sent by flush
+	inFlight   int64         // record requests in flight
+	largest    int64         // decaying maximum of the record size
+	out        []queuedCall  // calls for the next flush
 }
 
 // queuedCall is a call with its arguments.
@@ -69,10 +67,10 @@ type queuedCall struct {
 	args []zeowire.Value
 }
 
-// future is a call whose reply becomes a T.
+// future is a call whose reply is decoded into a T.
 type future[T any] struct {
 	call  *call
-	value T // valid when the call is done without error
+	value T // valid once the call has succeeded
 }
 
 func newFuture[T any](c *conn, name string, decode func(zeowire.Value) (T, error)) *future[T] {
@@ -84,8 +82,8 @@ func newFuture[T any](c *conn, name string, decode func(zeowire.Value) (T, error
 	return f
 }
 
-// newStart is for a call that makes an iterator at the server. It stays known when its
-// caller gives up, for the iterator must be released.
+// newStart returns a call that creates an iterator on the server. It is persistent, because the
+// iterator must be released even if the caller gives up.
 func newStart(c *conn, name string) *future[int64] {
 	f := newFuture(c, name, decodeIteratorID)
 	f.call.persistent = true
@@ -130,13 +128,13 @@ func (s *Storage) Iterate(ctx context.Context, from, through storage.TID) iter.S
 	}
 }
 
-// maxSeekTime bounds what walk returns: a server that hangs meanwhile is not noticed.
+// maxSeekTime caps seekTime, during which a hung server goes unnoticed.
 const maxSeekTime = 10 * time.Minute
 
-// seekTime is how long a server may need to begin in the middle of its log: a FileStorage reads
-// the headers of all transactions from one of its ends on.
+// seekTime estimates how long the server needs to start in the middle of its log. FileStorage reads
+// every transaction header from one end of the file.
 func (c *conn) seekTime() time.Duration {
-	const bytesPerSecond = 1 << 20 // of small transactions, on a slow machine
+	const bytesPerSecond = 1 << 20 // for small transactions on a slow machine
 	return min(time.Second+time.Duration(float64(c.info.bytes)/bytesPerSecond*float64(time.Second)), maxSeekTime)
 }
 
@@ -184,7 +182,7 @@ func (it *iteration) run(ctx context.Context, yield func(*storage.Transaction, e
 	}
 }
 
-// first returns the next transaction, nil at the end.
+// first returns the next transaction, or nil at the end.
 func (it *iteration) first(ctx context.Context) (*pendingTxn, error) {
 	for {
 		if err := ctx.Err(); err != nil {
@@ -213,11 +211,11 @@ func (it *iteration) first(ctx context.Context) (*pendingTxn, error) {
 	}
 }
 
-// recordsOf yields the records of p, which is the first in the window as long as
-// its Transaction is valid.
+// recordsOf yields the records of p, which stays first in the window for as long as its Transaction
+// is valid.
 func (it *iteration) recordsOf(ctx context.Context, p *pendingTxn) iter.Seq2[storage.Record, error] {
 	return func(yield func(storage.Record, error) bool) {
-		if p.base > 0 { // its beginning was too long to be kept
+		if p.base > 0 { // the first records have been dropped from the buffer
 			it.refetch(ctx, p.meta.TID, yield)
 			return
 		}
@@ -234,7 +232,7 @@ func (it *iteration) recordsOf(ctx context.Context, p *pendingTxn) iter.Seq2[sto
 	}
 }
 
-// refetch yields the records of a transaction by an iteration of its own.
+// refetch yields the records of a transaction from a separate iteration.
 func (it *iteration) refetch(ctx context.Context, tid storage.TID, yield func(storage.Record, error) bool) {
 	for txn, err := range it.s.Iterate(ctx, tid, tid) {
 		if err != nil {
@@ -249,7 +247,7 @@ func (it *iteration) refetch(ctx context.Context, tid storage.TID, yield func(st
 	}
 }
 
-// record returns record i of p, nil at the end. Those before i may be dropped.
+// record returns record i of p, or nil at the end. It may drop earlier records.
 func (it *iteration) record(ctx context.Context, p *pendingTxn, i int) (*storage.Record, error) {
 	for {
 		if i < p.base {
@@ -257,7 +255,7 @@ func (it *iteration) record(ctx context.Context, p *pendingTxn, i int) (*storage
 		}
 		if at := i - p.base; at < len(p.records) {
 			r := p.records[at]
-			if p.bytes > maxBuffered { // too much to be kept for another time
+			if p.bytes > maxBuffered { // too large to keep for a second pass
 				for _, old := range p.records[:at+1] {
 					p.bytes -= int64(len(old.Data))
 					it.buffered -= int64(len(old.Data))
@@ -285,7 +283,7 @@ func (it *iteration) record(ctx context.Context, p *pendingTxn, i int) (*storage
 	}
 }
 
-// pump takes the answers that have come and asks for more, in one write.
+// pump processes the replies that have arrived, and sends further requests in one write.
 func (it *iteration) pump(ctx context.Context) error {
 	if err := it.harvestScout(); err != nil {
 		return err
@@ -303,8 +301,7 @@ func (it *iteration) pump(ctx context.Context) error {
 	return it.flush(ctx)
 }
 
-// harvestScout takes the tid that the scout has found, and sends the main iterator
-// after it.
+// harvestScout takes the tid that the scout has found, and advances the main iterator to it.
 func (it *iteration) harvestScout() error {
 	f := it.scout
 	if f == nil || !f.ready() {
@@ -331,7 +328,7 @@ func (it *iteration) harvestScout() error {
 	return nil
 }
 
-// harvest takes the record of p that has come.
+// harvest processes the replies that have arrived for p.
 func (it *iteration) harvest(p *pendingTxn) error {
 	if !p.started && p.start.ready() {
 		if p.start.call.err != nil {
@@ -365,8 +362,8 @@ func (it *iteration) harvest(p *pendingTxn) error {
 	return nil
 }
 
-// requestRecord asks for one more record of p, if memory allows. The first transaction in
-// the window goes on always.
+// requestRecord requests the next record of p if the buffer has space. The first transaction of the
+// window always proceeds.
 func (it *iteration) requestRecord(p *pendingTxn, first bool) {
 	if !p.started || p.ended || p.record != nil {
 		return
@@ -379,7 +376,7 @@ func (it *iteration) requestRecord(p *pendingTxn, first bool) {
 	it.enqueue(p.record.call, zeowire.Int(p.id))
 }
 
-// enqueue puts a call into the next flush.
+// enqueue adds a call to the next flush.
 func (it *iteration) enqueue(k *call, args ...zeowire.Value) {
 	it.out = append(it.out, queuedCall{k, args})
 }
@@ -405,7 +402,7 @@ func (it *iteration) flush(ctx context.Context) error {
 	return err
 }
 
-// await waits for a call of this iteration, as a call of the storage.
+// await waits for k, and counts as a call in progress for Close.
 func (it *iteration) await(ctx context.Context, k *call) error {
 	select {
 	case <-k.done:
@@ -419,7 +416,6 @@ func (it *iteration) await(ctx context.Context, k *call) error {
 	return it.c.mapError(k.name, it.c.wait(ctx, k))
 }
 
-// decodeIteratorID reads the id of an iterator.
 func decodeIteratorID(v zeowire.Value) (int64, error) {
 	id, ok := v.Int()
 	if !ok {
@@ -428,7 +424,7 @@ func decodeIteratorID(v zeowire.Value) (int64, error) {
 	return id, nil
 }
 
-// decodeTxnHeader reads (tid, status, user, description, extension), or None at the end.
+// decodeTxnHeader decodes (tid, status, user, description, extension), or None at the end.
 func decodeTxnHeader(v zeowire.Value) (txnHeader, error) {
 	if v.IsNone() {
 		return nil, nil
@@ -452,8 +448,8 @@ func decodeTxnHeader(v zeowire.Value) (txnHeader, error) {
 	return m, err
 }
 
-// decodeRecord reads (oid, tid, data or None, tid of the data or None), or None at the
-// end, in the reader.
+// decodeRecord decodes (oid, tid, data or None, data tid or None), or None at the end. It runs in
+// the reader.
 func (it *iteration) decodeRecord(v zeowire.Value) (*storage.Record, error) {
 	if v.IsNone() {
 		return nil, nil
@@ -479,8 +475,7 @@ func (it *iteration) decodeRecord(v zeowire.Value) (*storage.Record, error) {
 	return r, nil
 }
 
-// drop forgets what is under way for p and releases the server's iterator over its
-// records.
+// drop abandons the requests for p and releases its record iterator on the server.
 func (it *iteration) drop(p *pendingTxn) {
 	if p.record != nil {
 		it.c.forget(p.record.call)
@@ -495,7 +490,7 @@ func (it *iteration) drop(p *pendingTxn) {
 	}
 }
 
-// release drops everything when the iteration is over.
+// release frees the server's iterators when the iteration ends.
 func (it *iteration) release() {
 	for _, p := range it.window {
 		it.drop(p)
@@ -514,8 +509,8 @@ func (it *iteration) release() {
 	}
 }
 
-// finish lets the main iterator come to its end too: Python's server keeps the last
-// transaction of an iterator that is only released. What it answers is not waited for.
+// finish advances the main iterator to its end without waiting for the reply. The Python server
+// keeps the last transaction of an iterator that is merely released.
 func (it *iteration) finish() {
 	main := zeowire.Int(it.startMain.value)
 	next := it.c.newCall(zeowire.IteratorNext, nil)

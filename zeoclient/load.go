@@ -25,7 +25,7 @@ func (s *Storage) LoadBefore(ctx context.Context, oid storage.OID, before storag
 	return s.load(ctx, c, oid, before)
 }
 
-// load asks the server.
+// load sends loadBefore, bypassing the cache.
 func (s *Storage) load(ctx context.Context, c *conn, oid storage.OID, before storage.TID) (storage.Revision, error) {
 	var found storage.Revision
 	later := false
@@ -39,14 +39,14 @@ func (s *Storage) load(ctx context.Context, c *conn, oid storage.OID, before sto
 	if err == nil {
 		err = c.wait(ctx, k)
 	}
-	if err != nil { // who has given up must not look at what the reader may be writing
+	if err != nil { // the reader may still be writing found and later
 		return s.loadResult(c, oid, storage.Revision{}, false, err)
 	}
 	return s.loadResult(c, oid, found, later, nil)
 }
 
-// decodeLoad reads the reply to a load, in the reader. Later tells that the object is
-// younger.
+// decodeLoad processes the reply to a load in the reader. later means that the object was created
+// at or after before.
 func (s *Storage) decodeLoad(c *conn, oid storage.OID, before storage.TID, v zeowire.Value) (found storage.Revision, later bool, err error) {
 	if v.IsNone() {
 		return found, true, nil
@@ -63,7 +63,7 @@ func (s *Storage) decodeLoad(c *conn, oid storage.OID, before storage.TID, v zeo
 	return r, false, nil
 }
 
-// loadResult is what a load returns after its reply, or an error.
+// loadResult converts the outcome of a load into the result of LoadBefore.
 func (s *Storage) loadResult(c *conn, oid storage.OID, found storage.Revision, later bool, err error) (storage.Revision, error) {
 	if isNotFound(err) || err == nil && later {
 		return storage.Revision{}, &storage.NotFoundError{OID: oid, Later: later}
@@ -74,7 +74,7 @@ func (s *Storage) loadResult(c *conn, oid storage.OID, found storage.Revision, l
 	return found, nil
 }
 
-// decodeRevision reads (data, serial, end or None), in the reader.
+// decodeRevision decodes (data, serial, end or None). It runs in the reader.
 func (c *conn) decodeRevision(v zeowire.Value) (r storage.Revision, err error) {
 	items, _ := v.Items()
 	if len(items) != 3 {
@@ -91,17 +91,17 @@ func (c *conn) decodeRevision(v zeowire.Value) (r storage.Revision, err error) {
 	return r, nil
 }
 
-// Loads that are begun and answered later, by the reader: nobody waits for them, so that
-// a load wakes no goroutine but those that read. Each is answered once: by the server's
-// reply, by the end of the connection, or by watchLoads, when it has taken too long.
+// Asynchronous loads are completed by the reader, so that a load wakes no other goroutine. Each is
+// completed exactly once: by its reply, by the end of the connection, or by a timeout in
+// watchLoads.
 
-// maxUnflushed is how many answers are given before those who got them may send them.
+// maxUnflushed is how many loads the reader completes before it lets their receivers flush.
 const maxUnflushed = 64
 
-// maxHeld is how many bytes of loads wait for SendLoads.
+// maxHeld is how many bytes of load requests may wait for SendLoads.
 const maxHeld = 16 << 10
 
-// startedLoad is a load that will be answered.
+// startedLoad is an asynchronous load in progress.
 type startedLoad struct {
 	call
 	s      *Storage
@@ -131,7 +131,7 @@ func (s *Storage) StartLoad(oid storage.OID, before storage.TID, to storage.Load
 		return nil, false
 	}
 	if _, ok := s.cache.get(oid, before); ok {
-		return nil, false // LoadBefore finds it, too
+		return nil, false // LoadBefore will hit the cache
 	}
 	l := &startedLoad{s: s, c: c, oid: oid, before: before, to: to, since: time.Now()}
 	l.call = call{id: c.ids.Add(1), name: zeowire.LoadBefore, received: c.received.Load(), load: l}
@@ -143,15 +143,15 @@ func (s *Storage) StartLoad(oid storage.OID, before storage.TID, to storage.Load
 	return c, true
 }
 
-// SendLoads implements storage.LoadSender.
+// SendLoads implements [storage.LoadSender].
 func (c *conn) SendLoads() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.pushLocked()
 }
 
-// startLoad queues the call, if there is room. It is sent by SendLoads, with the next
-// call, or when there are many.
+// startLoad queues the request if there is space. It is sent by SendLoads, with the next call, or
+// once maxHeld bytes are queued.
 func (c *conn) startLoad(l *startedLoad) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -170,24 +170,24 @@ func (c *conn) startLoad(l *startedLoad) bool {
 	return true
 }
 
-// decode reads the reply, in the reader.
+// decode processes the reply in the reader.
 func (l *startedLoad) decode(v zeowire.Value) (err error) {
 	l.found, l.later, err = l.s.decodeLoad(l.c, l.oid, l.before, v)
 	return err
 }
 
-// done answers. It is called once, without locks.
+// done delivers the result. It is called once, with no locks held.
 func (l *startedLoad) done(err error) {
 	l.s.cache.endLoad(l.oid)
 	l.to.Loaded(l.s.loadResult(l.c, l.oid, l.found, l.later, err))
 }
 
-// queueFlush notes an answer of the reader's; they are flushed together.
+// queueFlush adds the receiver of a completed load to the next flushAnswers.
 func (c *conn) queueFlush(to storage.LoadAnswer) {
 	c.unflushed = append(c.unflushed, to)
 }
 
-// flushAnswers has the answers sent which the reader has given.
+// flushAnswers flushes the receivers of the loads that the reader has completed.
 func (c *conn) flushAnswers() {
 	for _, to := range c.unflushed {
 		to.Flush()
@@ -196,7 +196,7 @@ func (c *conn) flushAnswers() {
 	c.unflushed = c.unflushed[:0]
 }
 
-// failLoads answers loads whose connection has ended, or which are too late.
+// failLoads completes loads with a timeout or a connection error.
 func failLoads(loads []*startedLoad, err error) {
 	for _, l := range loads {
 		l.done(err)
@@ -204,8 +204,8 @@ func failLoads(loads []*startedLoad, err error) {
 	}
 }
 
-// watchLoads ends loads that have taken too long, and the connection if not a word was
-// heard meanwhile. It is the watchdog's, who rests when no loads are left.
+// watchLoads times out asynchronous loads, and fails the connection if the server was silent
+// throughout. It runs on the watchdog timer, which stops when no loads remain.
 func (c *conn) watchLoads() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -221,7 +221,7 @@ func (c *conn) watchLoads() {
 			continue
 		}
 		k.load.since = k.load.since.Add(min(paused, time.Since(k.load.since)))
-		if coming { // the message may be one of the answers
+		if coming { // the message may be one of the replies
 			k.load.since = time.Now()
 		}
 		left := c.timeout - time.Since(k.load.since)

@@ -9,21 +9,21 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// A file storage of ZODB's that was killed between a vote and the finish cuts the
-// transaction off when it is opened again, but tells its tid as the last one (its
-// read_index takes the tid before it looks at the status). Its log ends before. A mirror
-// that believed it could not give such a member what it lacks: that begins with this
-// very tid. So a new connection looks whether the log has the tid, and says what is true
-// until the server tells of a transaction.
+// If Python's FileStorage is killed between a vote and its finish, it truncates that transaction
+// when it is reopened, but still reports its tid as the last one, because read_index takes the tid
+// before it checks the status. A mirror that believed this phantom tid could not recover the
+// backend, whose missing transactions begin with that very tid. A new connection therefore checks
+// that the last tid is in the log. If it is not, the client reports the real end of the log until
+// the server announces a transaction.
 
-// firstSpan is how far before a phantom the true end is sought first; spanGrowth is by
-// how much more each time.
+// The search for the end of the log starts firstSpan before a phantom tid, and widens by a factor
+// of spanGrowth.
 const (
-	firstSpan  = storage.TID(1<<32) / 60 // a second
+	firstSpan  = storage.TID(1<<32) / 60 // one second
 	spanGrowth = 8
 )
 
-// checkLastTID finds out whether the server's last tid is in its log.
+// checkLastTID checks that the server's last tid is in its log.
 func (s *Storage) checkLastTID(ctx context.Context, c *conn) error {
 	last := c.reportedLast
 	if last == 0 || !c.info.iterate {
@@ -61,8 +61,9 @@ func (s *Storage) checkLastTID(ctx context.Context, c *conn) error {
 	return nil
 }
 
-// checkSameDatabase refuses a server that was started on another database, if somebody looks after the storage,
-// who opens it anew then. Others keep their connection: a pack may have dropped the transaction.
+// checkSameDatabase rejects a server that has restarted on another database, but only if the owner
+// of the storage calls Check and will reopen it. Other users keep the connection, because a pack
+// may have removed the transaction that is missing.
 func (s *Storage) checkSameDatabase(ctx context.Context, c *conn) error {
 	if !s.checked.Load() || c.priorLast == 0 || c.priorLast == c.reportedLast {
 		return nil
@@ -79,8 +80,7 @@ func (s *Storage) checkSameDatabase(ctx context.Context, c *conn) error {
 	return &DisconnectedError{Server: c.server, Err: fmt.Errorf("the server now has a different database, which lacks transaction %v", c.priorLast)}
 }
 
-// findLogEnd returns the tid of the last transaction in the log of a server that says that
-// it is last.
+// findLogEnd returns the last tid in the log of a server that reports last.
 func (c *conn) findLogEnd(ctx context.Context, last storage.TID) (storage.TID, error) {
 	for span := storage.TID(0); ; span = max(firstSpan, span*spanGrowth) {
 		span = min(span, last-1, storage.MaxTID/spanGrowth)
@@ -91,7 +91,8 @@ func (c *conn) findLogEnd(ctx context.Context, last storage.TID) (storage.TID, e
 	}
 }
 
-// lastFrom returns the last tid in the log from a tid on, through another one or None, 0 if there is none.
+// lastFrom returns the last tid in the log between from and through, which may be None. It returns
+// 0 if there is none.
 func (c *conn) lastFrom(ctx context.Context, from storage.TID, through zeowire.Value) (end storage.TID, err error) {
 	id, err := request(ctx, c, zeowire.IteratorStart, decodeIteratorID, zeowire.TID(from), through)
 	for err == nil {
@@ -104,7 +105,7 @@ func (c *conn) lastFrom(ctx context.Context, from storage.TID, through zeowire.V
 	return end, err
 }
 
-// correctLast is what a last tid of the server means.
+// correctLast replaces a phantom tid with the real end of the log.
 func (c *conn) correctLast(last storage.TID) storage.TID {
 	if last != 0 && uint64(last) == c.phantom.Load() {
 		return storage.TID(c.logEnd.Load())
@@ -112,15 +113,14 @@ func (c *conn) correctLast(last storage.TID) storage.TID {
 	return last
 }
 
-// A file storage of ZODB's whose disk is full when a transaction votes leaves a part of it
-// behind its last one (what it would cut off is still in the buffer that cannot be
-// written). From then on it cannot begin to iterate but at the first transaction, until
-// another one votes, which writes over the rest. A mirror could not bring such a member
-// back: to be opened it must tell the end of its log, and nobody votes there before it is
-// back. So an empty transaction votes, and aborts.
+// If the disk is full during a vote, Python's FileStorage leaves a partial transaction at the end
+// of its file, because its truncation fails on the unwritten buffer. It can then iterate only from
+// the first transaction, until another vote overwrites the tail. A mirror could never recover such
+// a backend: opening it requires the end of its log, and it gets no vote before it is open. The
+// client therefore votes and aborts an empty transaction.
 
-// isTornTail tells whether the server cannot iterate for that reason: in a large file it
-// says so, in a small one it stumbles over a slip of the pen.
+// isTornTail reports whether err is such an iteration failure. With a large file the server reports
+// it properly; with a small one it trips over a misspelled method name.
 func isTornTail(err error) bool {
 	exc, ok := asException(err, "builtins.ValueError", "builtins.AttributeError")
 	if !ok {
@@ -130,9 +130,8 @@ func isTornTail(err error) bool {
 	return strings.Contains(state, "Can't find last transaction") || strings.Contains(state, "_scan_foreward")
 }
 
-// repairTail has the server write over what a transaction left that found the disk full. It
-// waits for the server's commit lock until ctx ends. If the disk is still full the vote
-// fails, too.
+// repairTail makes the server overwrite a torn tail. It waits for the server's commit lock until
+// ctx is done. It fails if the disk is still full.
 func (c *conn) repairTail(ctx context.Context) error {
 	id := c.ids.Add(1)
 	voted := c.newCall(zeowire.Vote, nil)
@@ -146,7 +145,7 @@ func (c *conn) repairTail(ctx context.Context) error {
 	if err == nil {
 		err = c.wait(ctx, voted)
 	}
-	// If ctx has ended the caller closes the connection, which aborts.
+	// If ctx is done, the caller closes the connection, which also aborts.
 	if _, abortErr := request(ctx, c, zeowire.TPCAbort, ignoreReply, zeowire.Int(id)); err == nil {
 		err = abortErr
 	}

@@ -8,37 +8,37 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Transactions of others are told by a goroutine, in tid order. Most are told as the
-// server tells of them. For some it has to look into the log: after a connection was
-// lost, and where the server names no oids, as Python's does for transactions that
-// delete or restore objects.
+// One goroutine reports other clients' transactions to subscribers, in tid order. Most come from
+// invalidations. It reads the server's log after a reconnect, and for invalidations without oids,
+// which the Python server sends for transactions that delete or restore objects.
 
-// maxPendingOIDs bounds what waits to be told; beyond it the oids are looked up later.
+// maxPendingOIDs limits the oids in the queue. Beyond it, oids are dropped and later read from the
+// log.
 const maxPendingOIDs = 100_000
 
-// notification is a transaction that became visible.
+// notification is a committed transaction in the queue.
 type notification struct {
 	tid     storage.TID
 	oids    []storage.OID
-	own     bool // one of ours: not told
-	fromLog bool // whatever the log has up to tid is to be told
+	own     bool // committed by this client, and not reported
+	fromLog bool // report everything in the log up to tid
 }
 
-// notifier hands notes to subscribers.
+// notifier queues notifications for subscribers.
 type notifier struct {
-	wake chan struct{} // one slot: there is something in the queue
+	wake chan struct{} // signals a nonempty queue; capacity 1
 
 	mu          sync.Mutex // guards the fields below
 	subscribers map[*subscriber]struct{}
 	queue       []notification
 	oids        int         // in the queue
 	queued      storage.TID // the last tid that was queued
-	delivered   storage.TID // all up to it is told, or ours
+	delivered   storage.TID // everything up to this tid has been reported or skipped
 }
 
-// subscriber is one Subscribe.
+// subscriber is a registration by Subscribe.
 type subscriber struct {
-	mu     sync.Mutex // held while notify runs, so that cancel can promise its end
+	mu     sync.Mutex // held while notify runs, so that cancel waits for it
 	notify func(storage.Invalidation)
 }
 
@@ -46,15 +46,15 @@ func (n *notifier) init() {
 	n.wake, n.subscribers = make(chan struct{}, 1), map[*subscriber]struct{}{}
 }
 
-// start says that everything up to last is old.
+// start skips all transactions up to last.
 func (n *notifier) start(last storage.TID) {
 	n.mu.Lock()
 	n.delivered, n.queued = last, last
 	n.mu.Unlock()
 }
 
-// push queues a note; it does not wait. A tid that was queued before is left out: it
-// comes from a connection that is being replaced.
+// push queues a notification without blocking. It ignores a tid that is not new, which comes from a
+// connection that is being replaced.
 func (n *notifier) push(next notification) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -101,7 +101,7 @@ func (s *Storage) Subscribe(notify func(storage.Invalidation)) (cancel func()) {
 	}
 }
 
-// deliverLoop is the goroutine that tells. It ends with ctx, which Close ends.
+// deliverLoop delivers notifications until Close cancels ctx.
 func (s *Storage) deliverLoop(ctx context.Context) {
 	for {
 		select {
@@ -174,12 +174,11 @@ func (n *notifier) deliver(inv storage.Invalidation) {
 	}
 }
 
-// deliverFromLog tells all transactions after the last that was told, up to the note's,
-// as the log has them. It tries again until it can, or ctx ends: nothing later can be
-// told before.
+// deliverFromLog reads the log and delivers all undelivered transactions up to next.tid. It retries
+// until ctx is done, because later notifications cannot be delivered first.
 func (s *Storage) deliverFromLog(ctx context.Context, next notification) {
 	if !s.capabilities().iterate {
-		s.notifier.deliver(storage.Invalidation{TID: next.tid}) // nobody can say more
+		s.notifier.deliver(storage.Invalidation{TID: next.tid}) // the oids cannot be determined
 		return
 	}
 	retry := backoff.Backoff{Min: firstBackoff, Max: lastBackoff}
@@ -214,7 +213,7 @@ func (s *Storage) deliverRange(ctx context.Context, through storage.TID) error {
 	return nil
 }
 
-// distinct returns oids without repetitions, in their order.
+// distinct returns oids in order, without duplicates.
 func distinct(oids []storage.OID) []storage.OID {
 	seen := make(map[storage.OID]struct{}, len(oids))
 	kept := make([]storage.OID, 0, len(oids))

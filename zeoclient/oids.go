@@ -9,25 +9,25 @@ import (
 )
 
 const (
-	// oidsPerCall is how many a server gives at once.
+	// oidsPerCall is the server's limit for one new_oids call.
 	oidsPerCall = 100
-	// maxOIDs bounds NewOIDs.
+	// maxOIDs limits the argument of NewOIDs.
 	maxOIDs = 1 << 20
-	// maxUselessBatches is how often in a row a server may give oids that it gave
-	// before: after a restart it knows only of those that were stored.
+	// maxUselessBatches limits the consecutive batches of oids that were handed out before. A
+	// restarted server remembers only the oids that were stored.
 	maxUselessBatches = 1000
 )
 
-// allocator has the oids that the server gave and that were not given on.
+// allocator holds the oids that the server has allocated but no caller has received.
 type allocator struct {
-	slot chan struct{} // one slot: held by the one who asks the server
+	slot chan struct{} // a lock, held while requesting oids
 
 	mu     sync.Mutex // guards the fields below
 	unused []storage.OID
-	last   storage.OID // all later ones must be greater
+	last   storage.OID // new oids must be greater
 }
 
-// stored notes oids that are in use: new ones must be greater.
+// stored records oids that are in use, so that new oids are greater.
 func (a *allocator) stored(oids []storage.OID) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -36,7 +36,7 @@ func (a *allocator) stored(oids []storage.OID) {
 	}
 }
 
-// take moves up to n oids to got.
+// take appends unused oids to got until it has n.
 func (a *allocator) take(got []storage.OID, n int) []storage.OID {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -82,7 +82,7 @@ func (s *Storage) NewOIDs(ctx context.Context, n int) ([]storage.OID, error) {
 	for useless := 0; len(got) < n; {
 		before := len(got)
 		if err := s.requestOIDs(ctx, c, (n-len(got)+oidsPerCall-1)/oidsPerCall); err != nil {
-			return nil, err // those that were taken are lost, which does no harm
+			return nil, err // skipping the oids taken so far is harmless
 		}
 		if got = s.oids.take(got, n); len(got) > before {
 			useless = 0
@@ -93,7 +93,7 @@ func (s *Storage) NewOIDs(ctx context.Context, n int) ([]storage.OID, error) {
 	return got, nil
 }
 
-// requestOIDs asks for a number of batches, in one write.
+// requestOIDs requests several batches in one write.
 func (s *Storage) requestOIDs(ctx context.Context, c *conn, batches int) error {
 	calls := make([]*call, batches)
 	replies := make([][]storage.OID, batches)

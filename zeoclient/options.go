@@ -75,8 +75,8 @@ type Options struct {
 	Logger *slog.Logger
 
 	writableRetry    time.Duration // how often a read-only fallback looks for a writable server
-	closeTimeout     time.Duration // how long a server may take to close its end
-	heartbeatTimeout time.Duration // how long Check waits for a sign of the server
+	closeTimeout     time.Duration // how long the server may take to close its side
+	heartbeatTimeout time.Duration // how long Check waits for any message
 }
 
 const (
@@ -85,7 +85,7 @@ const (
 	defaultMaxFrame      = math.MaxUint32
 	defaultWritableRetry = 30 * time.Second
 	defaultCloseTimeout  = time.Second
-	minHeartbeatTimeout  = 8 * time.Second // or most of a sixth of CallTimeout: a mirror gives its members as long
+	minHeartbeatTimeout  = 8 * time.Second // raised to 80% of CallTimeout/6, to match a mirror's heartbeat timeout
 )
 
 // Validate checks the options and returns a [*storage.InvalidError] for

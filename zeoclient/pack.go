@@ -37,7 +37,7 @@ func (s *Storage) Pack(ctx context.Context, opts storage.PackOptions) error {
 	}
 	k := c.newCall(zeowire.Pack, nil)
 	k.onReply = func(error) { s.cache.clear() }
-	k.persistent = true // it is cleared whenever the answer comes
+	k.persistent = true // even a late reply must clear the cache
 	if err := c.start(ctx, k, zeowire.Float(packTime(opts.Through)), zeowire.Bool(true)); err != nil {
 		return err
 	}
@@ -48,9 +48,8 @@ func (s *Storage) Pack(ctx context.Context, opts storage.PackOptions) error {
 	return err
 }
 
-// packTime returns the smallest time, in seconds since 1970, that every server turns
-// into a tid that is not before through. Servers round it in their own ways, so that it
-// is aimed at the tid after through.
+// packTime returns the earliest Python timestamp that every server converts to a tid not before
+// through. Servers round differently, so it aims at the tid after through.
 func packTime(through storage.TID) float64 {
 	through++
 	at := through.Time()
@@ -64,14 +63,13 @@ func packTime(through storage.TID) float64 {
 	return t
 }
 
-// stamp does what ZODB's storages do with a pack time: the whole minutes, and the
-// seconds of the minute as a float.
+// stamp converts a pack time to a tid as ZODB does: whole minutes, plus the seconds as a float.
 func stamp(t float64) storage.TID {
 	minute := time.Unix(int64(math.Floor(t)), 0).UTC().Truncate(time.Minute)
 	const unit = 60.0 / 65536 / 65536
 	seconds := math.Mod(t, 60)
 	if seconds < 0 {
-		seconds += 60 // as Python does before 1970
+		seconds += 60 // Python's modulo is positive before 1970 too
 	}
 	return storage.TIDFromTime(minute) + storage.TID(seconds/unit)
 }

@@ -10,11 +10,12 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// read is the reader's goroutine; it ends with the connection. A message has most bytes at most.
+// read is the reader goroutine. It exits when the connection closes. limit is the maximum size of a
+// message.
 func (c *conn) read(frames *zeowire.FrameReader, limit int64) {
 	decoder := &zeowire.Decoder{Encoding: c.encoding, MaxItems: maxItems, MaxBytes: limit}
 	defer c.flushAnswers()
-	begun, part := false, false // of a long message, which is a part of a blob
+	begun, part := false, false // a large message has begun; it is a blob chunk
 	frames.OnLarge(func(int64) error {
 		if !begun {
 			head, _ := c.in.Peek(40)
@@ -22,10 +23,10 @@ func (c *conn) read(frames *zeowire.FrameReader, limit int64) {
 		}
 		c.received.Add(1)
 		c.lastContact.Store(time.Now().UnixNano())
-		if part { // nobody's answer
+		if part { // it cannot be a reply
 			return nil
 		}
-		c.lastChunkAt.Store(max(int64(time.Since(c.connected)), 1)) // whatever becomes of the clock
+		c.lastChunkAt.Store(max(int64(time.Since(c.connected)), 1)) // monotonic, unlike lastContact
 		return nil
 	})
 	for {
@@ -66,7 +67,7 @@ func (c *conn) read(frames *zeowire.FrameReader, limit int64) {
 	}
 }
 
-// maxItems bounds the values in a message, such as the oids of an invalidation.
+// maxItems limits the values in a message, such as the oids of an invalidation.
 const maxItems = 4 << 20
 
 // handleReply completes a call.
@@ -80,7 +81,7 @@ func (c *conn) handleReply(m zeowire.Message) error {
 	c.removeLocked(id)
 	c.mu.Unlock()
 	if k == nil {
-		return nil // its caller has given up
+		return nil // the caller has given up
 	}
 	var violated error
 	if m.Flag == zeowire.Error {
@@ -109,12 +110,12 @@ func (c *conn) handleReply(m zeowire.Message) error {
 	if k.onReply != nil {
 		k.onReply(k.err)
 	}
-	k.decode = nil // the last finish that was sent is kept, see SendFinish: not so its data
+	k.decode = nil // a pendingFinish keeps the call alive, but must not keep its data
 	close(k.done)
 	return violated
 }
 
-// handleCall obeys what the server calls.
+// handleCall handles a call from the server.
 func (c *conn) handleCall(m zeowire.Message) error {
 	args, ok := m.Args.Items()
 	if !ok || m.Flag != zeowire.Async {
@@ -124,8 +125,8 @@ func (c *conn) handleCall(m zeowire.Message) error {
 	case zeowire.InvalidateTransaction:
 		return c.invalidate(args)
 	case zeowire.Info:
-		// Sizes are asked for when they are wanted. But who has not finished a
-		// transaction is only told after a pack.
+		// The size is ignored, because Size queries it. But an info message that no finish of this
+		// client caused indicates a pack.
 		if c.expectedInfos.Add(-1) < 0 {
 			c.expectedInfos.Store(0)
 			c.events.packed()
@@ -166,10 +167,10 @@ func (c *conn) invalidate(args []zeowire.Value) error {
 	return nil
 }
 
-// advanceSeen notes that the server has told of tid in its stream. The reader calls it.
+// advanceSeen records that the server has announced tid. Only the reader calls it.
 func (c *conn) advanceSeen(tid storage.TID) {
 	if uint64(tid) > c.seen.Load() {
 		c.seen.Store(uint64(tid))
 	}
-	c.phantom.CompareAndSwap(uint64(tid), 0) // now there is one with this tid
+	c.phantom.CompareAndSwap(uint64(tid), 0) // the tid now really exists
 }

@@ -15,14 +15,15 @@ import (
 const (
 	firstBackoff = 100 * time.Millisecond
 	lastBackoff  = 10 * time.Second
-	// failFast is how long calls do not wait for another attempt after a failed one.
+	// failFast is how long after a failed connection attempt calls fail without waiting for
+	// another.
 	failFast = 100 * time.Millisecond
 )
 
-// supervise keeps the storage connected. It ends with ctx, which Close ends.
+// supervise keeps the storage connected until Close cancels ctx.
 func (s *Storage) supervise(ctx context.Context) {
 	defer func() {
-		if c := s.current(); c != nil { // perhaps one that Close did not see
+		if c := s.current(); c != nil { // Close may have missed it
 			c.close(storage.ErrClosed)
 		}
 	}()
@@ -35,10 +36,10 @@ func (s *Storage) supervise(ctx context.Context) {
 			case ctx.Err() != nil:
 				return
 			case s.current() != nil:
-				continue // watch found a better connection
+				continue // watch switched to a writable server
 			case time.Since(since) >= lastBackoff:
 				retry.Reset()
-			default: // the next one may end as soon
+			default: // back off, because the next connection may be as short-lived
 				s.pause(ctx, retry.Next())
 			}
 		}
@@ -66,7 +67,7 @@ func (s *Storage) pause(ctx context.Context, d time.Duration) {
 	}
 }
 
-// watch returns when the connection has ended, or was replaced by a writable one.
+// watch returns when c has closed or has been replaced by a writable connection.
 func (s *Storage) watch(ctx context.Context, c *conn) {
 	var again <-chan time.Time
 	if c.readOnly && !s.opts.ReadOnly {
@@ -103,14 +104,14 @@ func (s *Storage) current() *conn {
 	return s.conn
 }
 
-// capabilities returns what the last server told of its storage.
+// capabilities returns the server's info from the most recent connection.
 func (s *Storage) capabilities() serverInfo {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.lastInfo
 }
 
-// publish makes c the storage's connection.
+// publish makes c the current connection.
 func (s *Storage) publish(c *conn) {
 	s.opts.Logger.Info("connected to ZEO server", "server", c.server, "read-only", c.readOnly, "encoding", c.encoding.String())
 	s.mu.Lock()
@@ -129,7 +130,7 @@ func (s *Storage) attemptFailed(err error) {
 	s.attempt = make(chan struct{})
 }
 
-// connection returns the connection, or waits for one attempt to make one.
+// connection returns the current connection. If there is none, it waits for one attempt.
 func (s *Storage) connection(ctx context.Context) (*conn, error) {
 	for waited := false; ; waited = true {
 		s.mu.Lock()
@@ -158,8 +159,8 @@ func (s *Storage) connection(ctx context.Context) (*conn, error) {
 	}
 }
 
-// connectAny tries the addresses in turn, at first for writing, unless the storage
-// is read-only.
+// connectAny tries the addresses in order. With ReadOnlyFallback it first tries all of them for
+// writing.
 func (s *Storage) connectAny(ctx context.Context, writableOnly bool) (*conn, error) {
 	modes := []bool{s.opts.ReadOnly}
 	if s.opts.ReadOnlyFallback && !writableOnly {
@@ -187,8 +188,9 @@ func (s *Storage) connectAny(ctx context.Context, writableOnly bool) (*conn, err
 	return nil, connectErrors(errs)
 }
 
-// adopt compares a server's last tid with what was seen before: nothing that a
-// caller has seen may be taken back. The reader calls it, before any invalidation.
+// adopt rejects a server whose last tid is older than one that a caller may have seen, and
+// otherwise brings the cache and the notifier up to date. The reader calls it before any
+// invalidation.
 func (s *Storage) adopt(c *conn, last storage.TID) error {
 	s.mu.Lock()
 	known, seen := s.known, s.seen
@@ -231,7 +233,7 @@ func (s *Storage) Check(ctx context.Context) error {
 	}
 	received := c.received.Load()
 	timeout := s.opts.heartbeatTimeout
-	if deadline, ok := ctx.Deadline(); ok { // who asks must get an answer
+	if deadline, ok := ctx.Deadline(); ok { // leave time to report the result
 		timeout = min(timeout, time.Until(deadline)*4/5)
 	}
 	within, cancel := pausetimer.WithTimeout(ctx, timeout)
@@ -246,7 +248,7 @@ func (s *Storage) Check(ctx context.Context) error {
 	return &TimeoutError{Server: c.server, Call: "heartbeat", After: timeout}
 }
 
-// recordLossLocked keeps why the first connection ended. The caller holds mu.
+// recordLossLocked remembers why the first connection was lost.
 func (s *Storage) recordLossLocked(c *conn) {
 	if s.lost == nil {
 		s.lost = &DisconnectedError{Server: c.server,

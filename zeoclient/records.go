@@ -11,23 +11,22 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// record_iternext returns the first object at or after an oid, and the oid of the one
-// after it. Where there is none it raises a ValueError, which Python's server logs as an
-// error. So it is only asked for from an oid on that is known to be there, which allows
-// one call at a time. But oids mostly follow each other without gaps, and a load of an
-// object that is not there is no error in anybody's log. So the oids after the known one
-// are loaded at the same time, more as long as most of them are there. The last one that
-// was is where the next record_iternext begins; it tells the next oid after the gap.
+// record_iternext returns the first object at or after an oid, and the oid of the next one. If
+// there is none it raises a ValueError, which the Python server logs as an error. The client
+// therefore passes only oids that are known to exist, which allows one call at a time. But oids are
+// mostly consecutive, and loading a missing object is not logged. So the client also prefetches the
+// oids after the known one, in a window that grows while most of them exist. The next
+// record_iternext starts at the last one that existed, and returns the first oid after the gap.
 //
-// After a deleted object nothing tells whether there are others. Then the oids up to the
-// next new one are loaded. So only two calls may be after the end: the first one, unless
-// from is 0, and one after a deleted object where the server does not give new oids, or
-// has given more than 4096 since.
+// After a deleted object the server does not reveal whether others follow, so the client probes the
+// oids up to the next unallocated one. Only two calls can thus be past the end: the first one,
+// unless from is 0, and one after a deleted object if the server allocates no oids or has allocated
+// more than maxProbes since.
 
 const (
-	// maxPrefetch is how many objects are loaded at the same time.
+	// maxPrefetch limits the concurrent loads.
 	maxPrefetch = 32
-	// maxProbes is how many oids are tried after a deleted object.
+	// maxProbes limits the oids that are tried after a deleted object.
 	maxProbes = 4096
 )
 
@@ -38,24 +37,24 @@ type currentRecord struct {
 	more bool
 }
 
-// prefetch is a load of an object that is perhaps there.
+// prefetch is a load of an object that may not exist.
 type prefetch struct {
 	oid storage.OID
 	*future[storage.Revision]
 }
 
-// recordScan is one CurrentRecords.
+// recordScan is the state of one CurrentRecords call.
 type recordScan struct {
 	s *Storage
 	c *conn
-	// known is the oid that record_iternext is asked about.
+	// known is the argument of the next record_iternext.
 	known storage.OID
-	// want is the next oid to yield, or known has one before it.
+	// want is the lowest oid still to be yielded. known may be lower.
 	want       storage.OID
 	step       *future[currentRecord]
-	prefetches []prefetch // of the oids after known
-	width      int        // how many guesses to make
-	largest    int        // record, in bytes
+	prefetches []prefetch // for the oids after known
+	width      int        // number of prefetches in the next step
+	largest    int        // size of the largest record so far
 	found      []storage.Record
 }
 
@@ -74,7 +73,7 @@ func (s *Storage) CurrentRecords(ctx context.Context, from storage.OID) iter.Seq
 			return
 		}
 		if last == 0 {
-			return // it is empty
+			return // the storage is empty
 		}
 		it := &recordScan{s: s, c: c, known: from, want: from, width: 1}
 		defer it.release()
@@ -86,7 +85,7 @@ func (s *Storage) CurrentRecords(ctx context.Context, from storage.OID) iter.Seq
 			found := it.found
 			it.found = nil
 			if err == nil && more {
-				err = it.request(ctx) // so that it is on its way while these are yielded
+				err = it.request(ctx) // overlaps with yielding these records
 			}
 			for _, r := range found {
 				if !yield(r, nil) {
@@ -104,7 +103,7 @@ func (s *Storage) CurrentRecords(ctx context.Context, from storage.OID) iter.Seq
 	}
 }
 
-// request sends the calls of a step.
+// request sends the calls of one step.
 func (it *recordScan) request(ctx context.Context) error {
 	width := min(it.width, maxBuffered/(it.largest+1))
 	it.prefetches = it.prefetchAfter(it.known, width)
@@ -147,8 +146,8 @@ func encodePrefetches(w *zeowire.Writer, prefetches []prefetch) error {
 	return nil
 }
 
-// collect adds to found what a step brought, and says where the next one begins. more is
-// false at the end.
+// collect appends the results of a step to found and positions the next step. more is false at the
+// end.
 func (it *recordScan) collect(ctx context.Context) (more bool, _ error) {
 	err := it.await(ctx, it.step.call)
 	deleted, isDeleted := deletedOID(err)
@@ -188,8 +187,8 @@ func (it *recordScan) collect(ctx context.Context) (more bool, _ error) {
 	return true, nil
 }
 
-// atEnd tells whether record_iternext has found no object. ValueErrors are raised, too, by a file storage
-// that has closed its file, and for an answer that cannot be sent.
+// atEnd reports whether record_iternext found no object. A closed FileStorage and an unencodable
+// reply also raise a ValueError.
 func atEnd(err error) bool {
 	e, ok := asException(err, zeowire.ClassValueError)
 	if !ok {
@@ -199,8 +198,8 @@ func atEnd(err error) bool {
 	return !strings.Contains(text, "closed") && !strings.Contains(text, "pickle response")
 }
 
-// collectPrefetches adds the objects from an oid on that were there. It returns the last oid
-// that was guessed, and the last one that was there, 0 for none.
+// collectPrefetches adds the prefetched objects at or after from. It returns the last oid that was
+// tried, and the last one that was added, or 0.
 func (it *recordScan) collectPrefetches(ctx context.Context, prefetches []prefetch, from storage.OID) (covered, hit storage.OID, _ error) {
 	hits := 0
 	for _, g := range prefetches {
@@ -226,8 +225,7 @@ func (it *recordScan) collectPrefetches(ctx context.Context, prefetches []prefet
 	return covered, hit, nil
 }
 
-// probeAfterDeleted looks for an object after a deleted one, of which nothing tells whether it is
-// the last. more is false if it is.
+// probeAfterDeleted searches for an object after a deleted one. more is false if there is none.
 func (it *recordScan) probeAfterDeleted(ctx context.Context) (more bool, _ error) {
 	there := it.known
 	it.known = it.want
@@ -253,7 +251,7 @@ func (it *recordScan) probeAfterDeleted(ctx context.Context) (more bool, _ error
 			return true, nil
 		}
 	}
-	return false, nil // what is stored from there on is newer
+	return false, nil // any higher oid was allocated after the scan began
 }
 
 func (it *recordScan) probe(ctx context.Context, prefetches []prefetch) (covered, hit storage.OID, _ error) {
@@ -298,7 +296,7 @@ func (it *recordScan) forget(prefetches []prefetch) {
 	}
 }
 
-// deletedOID returns the oid of a deleted object that record_iternext came upon.
+// deletedOID returns the oid of a deleted object on which record_iternext failed.
 func deletedOID(err error) (storage.OID, bool) {
 	e, ok := asException(err, zeowire.ClassPOSKey)
 	if !ok {
@@ -311,7 +309,7 @@ func deletedOID(err error) (storage.OID, bool) {
 	return items[0].OID()
 }
 
-// decodeCurrent reads (oid, tid, data, next oid or None), in the reader.
+// decodeCurrent decodes (oid, tid, data, next oid or None). It runs in the reader.
 func (c *conn) decodeCurrent(v zeowire.Value) (r currentRecord, err error) {
 	items, _ := v.Items()
 	if len(items) != 4 {
@@ -336,7 +334,7 @@ func (s *Storage) RefersTo(data []byte) ([]storage.OID, error) {
 	return pickleref.References(nil, data)
 }
 
-// blobOf returns the function that opens a record's blob, nil if it has none.
+// blobOf returns the function that opens a record's blob, or nil if it has none.
 func (s *Storage) blobOf(r storage.Record) func(context.Context) (io.ReadCloser, error) {
 	if r.Data == nil || !s.capabilities().blobs || !pickleref.IsBlob(r.Data) {
 		return nil

@@ -20,35 +20,35 @@ import (
 // The client keeps reconnecting in the background.
 type Storage struct {
 	opts       Options
-	cache      *cache     // nil: none
-	shared     *sharedDir // nil: none
+	cache      *cache     // nil if disabled
+	shared     *sharedDir // nil without SharedBlobDir
 	notifier   notifier
 	oids       allocator
 	recent     recentTIDs
 	uploadSlot uploadSlot
-	commit     chan struct{}                 // one slot: a connection has one transaction at a time
-	pending    *pendingFinish                // the last finish that was sent and not waited for; commit guards it
-	started    atomic.Pointer[pendingFinish] // the last one of StartFinish
-	phantom    atomic.Uint64                 // the last one that a server told of, see checkLastTID
-	observed   atomic.Uint64                 // the greatest tid in any reply; the server may not have told of it
-	checked    atomic.Bool                   // somebody calls Check, and opens the storage anew if a connection was lost
+	commit     chan struct{}                 // the commit slot: a connection has one transaction at a time
+	pending    *pendingFinish                // the last finish that no vote has waited for; guarded by commit
+	started    atomic.Pointer[pendingFinish] // the last finish from StartFinish
+	phantom    atomic.Uint64                 // the last phantom tid of any connection; see checkLastTID
+	observed   atomic.Uint64                 // the greatest tid in any reply, which may not be announced yet
+	checked    atomic.Bool                   // the owner calls Check, and reopens the storage after a lost connection
 
 	stop         context.CancelFunc
 	closed       <-chan struct{}
-	reconnectNow chan struct{} // one slot: connect now
+	reconnectNow chan struct{} // skips the backoff; capacity 1
 	wg           sync.WaitGroup
-	calls        sync.WaitGroup // calls under way; added to with mu held
+	calls        sync.WaitGroup // calls in progress; Add requires mu
 
 	mu        sync.Mutex // guards the fields below
-	conn      *conn      // nil: there is none
+	conn      *conn      // nil while disconnected
 	isClosed  bool
-	attempt   chan struct{} // closed when the attempt to connect under way, or the next one, has ended
-	lastErr   error         // of the last attempt
+	attempt   chan struct{} // closed when the current or next connection attempt ends
+	lastErr   error         // from the last attempt
 	lastTried time.Time
-	lost      error       // that a connection was lost, since Open
+	lost      error       // the first loss of a connection since Open
 	known     bool        // seen is valid
-	seen      storage.TID // the last tid that any connection has told of
-	lastInfo  serverInfo  // of the last connection
+	seen      storage.TID // the last tid announced on any connection
+	lastInfo  serverInfo  // from the last connection
 }
 
 var (
@@ -85,7 +85,7 @@ func Open(ctx context.Context, opts Options) (*Storage, error) {
 		s.cache = newCache(s.opts.CacheBytes)
 	}
 	c, err := s.connectAny(ctx, false)
-	if err == nil && opts.SharedBlobDir != "" { // the server has made it by now
+	if err == nil && opts.SharedBlobDir != "" { // the server has created it by now
 		if s.shared, err = openShared(opts.SharedBlobDir); err != nil {
 			c.close(err)
 		}
@@ -127,7 +127,7 @@ func (s *Storage) lastTID(ctx context.Context, c *conn) (storage.TID, error) {
 	return c.correctLast(last), nil
 }
 
-// decodeLastTID reads the reply to lastTransaction.
+// decodeLastTID processes the reply to lastTransaction.
 func (s *Storage) decodeLastTID(v zeowire.Value) (storage.TID, error) {
 	if v.IsNone() {
 		return 0, nil
@@ -136,14 +136,14 @@ func (s *Storage) decodeLastTID(v zeowire.Value) (storage.TID, error) {
 	if !ok {
 		return 0, violation("expected a tid")
 	}
-	if uint64(tid) != s.phantom.Load() { // that may be taken back
+	if uint64(tid) != s.phantom.Load() { // a server may retract a phantom tid
 		s.observe(tid)
 	}
 	s.cache.observe(tid)
 	return tid, nil
 }
 
-// observe notes a tid that a reply has: a server that does not know it any more is behind.
+// observe records a tid from a reply. A server that later reports an older last tid is behind.
 func (s *Storage) observe(tid storage.TID) {
 	for {
 		shown := s.observed.Load()
@@ -212,7 +212,7 @@ func (s *Storage) Close() error {
 	return nil
 }
 
-// enter begins a call: it returns a connection, and the function to call at the end.
+// enter begins a call that needs a connection. The caller must call leave at its end.
 func (s *Storage) enter(ctx context.Context) (leave func(), c *conn, err error) {
 	if err := s.begin(ctx); err != nil {
 		return nil, nil, err
@@ -224,7 +224,7 @@ func (s *Storage) enter(ctx context.Context) (leave func(), c *conn, err error) 
 	return s.calls.Done, c, nil
 }
 
-// begin begins a call, which ends with calls.Done.
+// begin begins a call that Close waits for. If it returns nil, the caller must call calls.Done.
 func (s *Storage) begin(ctx context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -238,7 +238,7 @@ func (s *Storage) begin(ctx context.Context) error {
 	return nil
 }
 
-// invalidated implements sink: the reader calls it.
+// invalidated implements eventSink.
 func (s *Storage) invalidated(c *conn, tid storage.TID, oids []storage.OID) {
 	s.advanceSeen(tid)
 	s.cache.invalidate(tid, oids)
@@ -251,10 +251,10 @@ func (s *Storage) invalidated(c *conn, tid storage.TID, oids []storage.OID) {
 // than through [Storage.Pack], because cached revisions may no longer exist.
 func (s *Storage) Packed() { s.cache.clear() }
 
-// packed implements sink.
+// packed implements eventSink.
 func (s *Storage) packed() { s.cache.clear() }
 
-// advanceSeen raises the last tid that the server told of.
+// advanceSeen records that a server has announced tid.
 func (s *Storage) advanceSeen(tid storage.TID) {
 	s.mu.Lock()
 	s.seen = max(s.seen, tid)

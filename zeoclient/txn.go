@@ -10,9 +10,9 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// A transaction is collected here, and the server hears of it when it votes: as a
-// connection has one transaction at a time, and the server checks nothing before,
-// this costs nothing and lets any number be open.
+// A transaction is buffered in the client and sent when it votes. The server validates nothing
+// earlier anyway, and this lets any number of transactions be open although a connection has only
+// one at a time.
 
 type opKind int
 
@@ -28,15 +28,15 @@ const (
 type op struct {
 	kind    opKind
 	oid     storage.OID
-	tid     storage.TID // serial, or the transaction to undo
+	tid     storage.TID // the serial, or the transaction to undo
 	data    []byte
 	dataTID storage.TID
-	blob    *os.File     // read from its beginning; nil: none, or taken
-	upload  *earlyUpload // a blob that was sent before the vote, or was to be; else nil
-	// current says that the serial is the one that the server has when we vote: a
-	// restored record with a blob, for which the protocol has no other form.
+	blob    *os.File     // the staged blob; nil if there is none or upload is set
+	upload  *earlyUpload // the blob's early upload, which may have been evicted
+	// current means that the serial is queried at the vote. The protocol can restore a record with
+	// a blob only as such a store.
 	current bool
-	dropped bool // changed again by a later op
+	dropped bool // superseded by a later op
 }
 
 type txnState int
@@ -47,23 +47,24 @@ const (
 	stateEnded
 )
 
-// txn implements storage.Txn, UndoTxn and BlobTxn, see begin.
+// txn implements [storage.Txn] and its optional interfaces. Begin hides those that the server does
+// not support.
 type txn struct {
 	s         *Storage
 	meta      storage.Meta
 	extension zeowire.Value
 	ops       []op
-	changes   map[storage.OID]int // the last change of each oid, an index of ops
+	changes   map[storage.OID]int // index in ops of each object's last change
 	state     txnState
 
-	// From the vote on:
+	// The vote sets these fields.
 	c       *conn
-	id      int64 // names the transaction on its connection
+	id      int64 // identifies the transaction on its connection
 	hasUndo bool
-	undone  []storage.OID // oids that undone transactions changed
+	undone  []storage.OID // the objects that the undos changed
 }
 
-// The types with fewer methods, for servers that can do less.
+// These types expose fewer methods, for servers without undo or blobs.
 type (
 	plainTxn struct{ storage.FinishSender }
 	undoTxn  struct {
@@ -143,7 +144,7 @@ func checkMeta(meta storage.Meta) error {
 	return &storage.InvalidError{Op: "begin", Reason: fmt.Sprintf("unknown status %q", byte(meta.Status))}
 }
 
-// checkOpen tells whether a change may be staged.
+// checkOpen returns an error unless a change can be staged.
 func (t *txn) checkOpen(ctx context.Context, op string) error {
 	switch {
 	case t.state == stateVoted:
@@ -156,7 +157,7 @@ func (t *txn) checkOpen(ctx context.Context, op string) error {
 	return ctx.Err()
 }
 
-// isStopped tells whether the storage is closed.
+// isStopped reports whether the storage is closed.
 func (s *Storage) isStopped() bool {
 	select {
 	case <-s.closed:
@@ -166,7 +167,7 @@ func (s *Storage) isStopped() bool {
 	}
 }
 
-// change stages a change of an object, in place of an earlier one.
+// change stages a change of an object, replacing any earlier one.
 func (t *txn) change(o op) {
 	if i, twice := t.changes[o.oid]; twice {
 		earlier := &t.ops[i]
@@ -177,7 +178,7 @@ func (t *txn) change(o op) {
 	t.ops = append(t.ops, o)
 }
 
-// Store implements storage.Txn.
+// Store implements [storage.Txn].
 func (t *txn) Store(ctx context.Context, oid storage.OID, serial storage.TID, data []byte) error {
 	return t.store(ctx, "store", oid, serial, data, nil)
 }
@@ -196,7 +197,7 @@ func (t *txn) store(ctx context.Context, name string, oid storage.OID, serial st
 	return nil
 }
 
-// StoreBlob implements storage.BlobTxn: the blob waits in a file for the vote.
+// StoreBlob implements [storage.BlobTxn]. The blob is kept in a file until the vote.
 func (t *txn) StoreBlob(ctx context.Context, oid storage.OID, serial storage.TID, data []byte, blob io.Reader) error {
 	if err := t.checkOpen(ctx, "store blob"); err != nil {
 		return err
@@ -219,7 +220,7 @@ func (t *txn) StoreBlob(ctx context.Context, oid storage.OID, serial storage.TID
 	return nil
 }
 
-// Delete implements storage.Txn.
+// Delete implements [storage.Txn].
 func (t *txn) Delete(ctx context.Context, oid storage.OID, serial storage.TID) error {
 	if err := t.checkOpen(ctx, "delete"); err != nil {
 		return err
@@ -231,7 +232,7 @@ func (t *txn) Delete(ctx context.Context, oid storage.OID, serial storage.TID) e
 	return nil
 }
 
-// CheckCurrent implements storage.Txn.
+// CheckCurrent implements [storage.Txn].
 func (t *txn) CheckCurrent(ctx context.Context, oid storage.OID, serial storage.TID) error {
 	if err := t.checkOpen(ctx, "check current"); err != nil {
 		return err
@@ -240,9 +241,8 @@ func (t *txn) CheckCurrent(ctx context.Context, oid storage.OID, serial storage.
 	return nil
 }
 
-// Restore implements storage.Txn. The protocol cannot restore a blob: such a record
-// is stored over the one that is current, under the tid of the transaction, which
-// comes to the same.
+// Restore implements [storage.Txn]. The protocol cannot restore a blob, so such a record is stored
+// over the current revision, which has the same effect under the transaction's tid.
 func (t *txn) Restore(ctx context.Context, record storage.Record) error {
 	if err := t.checkOpen(ctx, "restore"); err != nil {
 		return err
@@ -274,7 +274,7 @@ func (t *txn) Restore(ctx context.Context, record storage.Record) error {
 	return nil
 }
 
-// Undo implements storage.UndoTxn.
+// Undo implements [storage.UndoTxn].
 func (t *txn) Undo(ctx context.Context, tid storage.TID) error {
 	if err := t.checkOpen(ctx, "undo"); err != nil {
 		return err
@@ -284,10 +284,9 @@ func (t *txn) Undo(ctx context.Context, tid storage.TID) error {
 	return nil
 }
 
-// hasBlob tells whether a blob comes with the record.
 func (o *op) hasBlob() bool { return o.blob != nil || o.upload != nil }
 
-// closeBlob drops an op's blob.
+// closeBlob releases the blob of o.
 func (t *txn) closeBlob(o *op) {
 	o.upload = nil
 	if o.blob != nil {
@@ -296,16 +295,16 @@ func (t *txn) closeBlob(o *op) {
 	}
 }
 
-// dropBlob closes a blob's file. It has no name any more, but in a shared directory, if
-// the server has not taken it.
+// dropBlob closes a staged blob. A temporary file is already unlinked. A file in the shared
+// directory is removed, unless the server has renamed it.
 func (s *Storage) dropBlob(file *os.File) {
 	if s.shared != nil {
-		_ = os.Remove(file.Name()) // the name is of this transaction only
+		_ = os.Remove(file.Name()) // the name is unique to this transaction
 	}
 	_ = file.Close()
 }
 
-// end drops what was staged.
+// end discards the staged changes.
 func (t *txn) end() {
 	t.state = stateEnded
 	for i := range t.ops {

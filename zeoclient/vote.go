@@ -13,30 +13,28 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// A vote takes these steps:
+// A vote has these steps:
 //
-//	take the commit slot: a connection has one transaction at a time
-//	ask what must be known before: the serials of restored records with blobs, whether
-//	    the data that restored records point to is there (Python's server refuses the
-//	    transaction if it is not), the oids of transactions to undo
-//	send tpc_begin, the changes, vote and lastTransaction, in one write if they are few
-//	the vote's answer: the server's commit lock is ours
-//	lastTransaction: the last tid under the lock. If it was answered before the vote, which
-//	    had to wait then, it is asked for again.
-//	a given tid that is not later than it: abort, for Python's server takes any
+//  1. Take the commit slot, because a connection has one transaction at a time.
+//  2. Query the serials of restored records with blobs, and whether the data that restored
+//     records point to exists. The Python server rejects the transaction if it does not.
+//  3. Send tpc_begin, the changes, vote and lastTransaction, in one write if they are small.
+//  4. Wait for the reply to the vote. The client now holds the server's commit lock.
+//  5. Take the last tid under that lock from the reply to lastTransaction. If that reply came
+//     first, the vote had to wait, and the query is repeated.
+//  6. Abort if an explicit tid is not later than the last one. The Python server accepts any.
 //
-// Finish is one call. Abort is sent and not waited for: what is sent later on the
-// connection comes after it. If the connection is lost the server aborts by itself. Nor need
-// a finish be waited for, see SendFinish: then the next vote succeeds only if it did. Nor need
-// the last tid be asked for where commits overlap, see finish.go.
+// Finish is a single call. Abort is not awaited, because later messages follow it on the
+// connection, and the server aborts by itself on a disconnect. After SendFinish the finish is not
+// awaited either, and the next vote succeeds only if it did. Overlapping commits also skip step 5;
+// see finish.go.
 
-// maxBatch is how many bytes of a transaction are encoded at a time. A Writer keeps a buffer
-// for what is a little more.
+// maxBatch is how many bytes of a transaction are encoded at a time. It is a little less than the
+// buffer that a zeowire.Writer retains.
 const maxBatch = 512 << 10
 
-// Vote implements storage.Txn. Where the server resolves conflicts itself, what it
-// resolved is refused as a *storage.ConflictError all the same, as the contract
-// has it.
+// Vote implements [storage.Txn]. As the contract requires, a conflict that the server has resolved
+// is still returned as a [*storage.ConflictError].
 func (t *txn) Vote(ctx context.Context) (storage.Vote, error) {
 	switch t.state {
 	case stateVoted:
@@ -54,7 +52,7 @@ func (t *txn) Vote(ctx context.Context) (storage.Vote, error) {
 		return storage.Vote{}, err
 	}
 	c, err := t.s.connection(ctx)
-	if err == nil && c.readOnly { // since the transaction began
+	if err == nil && c.readOnly { // it changed after Begin
 		err = &storage.ReadOnlyError{Storage: t.s.Name()}
 	}
 	if err != nil {
@@ -87,16 +85,15 @@ func (s *Storage) lock(ctx context.Context) error {
 	}
 }
 
-// rollback aborts at the server, whatever it knows of the transaction, and gives the
-// commit slot back.
+// rollback aborts the transaction on the server, whatever its state there, and releases the commit
+// slot.
 func (t *txn) rollback() {
 	c, id := t.c, t.id
 	k := c.newCall(zeowire.TPCAbort, nil)
 	if c.post(func(w *zeowire.Writer) error {
 		return k.encode(w, zeowire.Int(id))
 	}, k) == nil {
-		// If the abort is not answered the connection is given up, for only that frees
-		// the server's lock then.
+		// If the abort times out, only closing the connection frees the server's commit lock.
 		c.spawn(func() {
 			err := c.wait(context.Background(), k)
 			if _, late := errors.AsType[*TimeoutError](err); late {
@@ -113,7 +110,7 @@ func (t *txn) vote(ctx context.Context) (storage.Vote, error) {
 		return storage.Vote{}, err
 	}
 	previous := t.s.pending
-	// The answers to questions depend on it, and over another connection nothing is behind it.
+	// Queries depend on the previous finish, and a new connection is not ordered after it.
 	if previous != nil && (previous.c != t.c || t.needsQueries()) {
 		if err := t.s.awaitPendingFinish(ctx); err != nil {
 			return storage.Vote{}, err
@@ -167,14 +164,14 @@ func (t *txn) vote(ctx context.Context) (storage.Vote, error) {
 	return storage.Vote{Changed: slices.Clone(changed), Last: last}, nil
 }
 
-// What a Python server may need for a record and for its bytes, on a slow machine.
+// These estimate the speed of a Python server on a slow machine.
 const (
 	perRecord      = time.Millisecond
 	bytesPerSecond = 4 << 20
 )
 
-// extraTime is how much longer than a small transaction the server may need for a step of this
-// one.
+// extraTime estimates how much longer than for a small transaction the server needs to vote or
+// finish this one.
 func (t *txn) extraTime() time.Duration {
 	bytes := int64(0)
 	for i := range t.ops {
@@ -191,8 +188,8 @@ func (t *txn) extraTime() time.Duration {
 	return time.Duration(len(t.ops))*perRecord + time.Duration(float64(bytes)/bytesPerSecond*float64(time.Second))
 }
 
-// decodeVote reads the reply to a vote: the oids that the server changed, or, where the
-// client resolves conflicts, the conflicts.
+// decodeVote decodes the reply to a vote: the oids that the server changed or, with client-side
+// conflict resolution, the conflicts.
 func decodeVote(v zeowire.Value) (changed, conflicts []storage.OID, read []storage.TID, err error) {
 	if v.IsNone() {
 		return nil, nil, nil, nil
@@ -219,8 +216,8 @@ func decodeVote(v zeowire.Value) (changed, conflicts []storage.OID, read []stora
 	return changed, conflicts, read, nil
 }
 
-// conflict makes the error of a conflict that the server resolved, or left to us. The
-// lock is held, or was a moment ago.
+// conflict returns the error for a conflict that the server has resolved or left to the client. The
+// server's commit lock is held, or was a moment ago.
 func (t *txn) conflict(ctx context.Context, oid storage.OID, read storage.TID) error {
 	if err := t.awaitStartedFinish(ctx); err != nil {
 		return err
@@ -236,7 +233,7 @@ func (t *txn) conflict(ctx context.Context, oid storage.OID, read storage.TID) e
 	return &storage.ConflictError{OID: oid, Committed: committed, Read: read}
 }
 
-// sendAll sends the whole transaction, its vote, and a question behind it, if that is not nil.
+// sendAll sends the whole transaction and its vote, followed by last unless that is nil.
 func (t *txn) sendAll(ctx context.Context, voted *call, last *lastTIDQuery) error {
 	calls := []*call{voted}
 	if last != nil {
@@ -290,8 +287,8 @@ func (t *txn) sendAll(ctx context.Context, voted *call, last *lastTIDQuery) erro
 	return t.c.send(ctx, end)
 }
 
-// blobs returns the stores with blobs, the last one first: Python's server takes them
-// from the end of its list.
+// blobs returns the stores that have blobs, in reverse order, because the Python server processes
+// them from the end of its list.
 func (t *txn) blobs() []*op {
 	var blobs []*op
 	for i := range slices.Backward(t.ops) {
@@ -311,7 +308,7 @@ func (t *txn) begin(w *zeowire.Writer) error {
 	known := extension.Kind() == zeowire.KindDict
 	switch {
 	case known && extension.ReadBy(t.c.encoding, true):
-	case t.c.info.python && (!known || t.c.encoding == zeowire.Msgpack): // it would take it, and never be able to tell its log again
+	case t.c.info.python && (!known || t.c.encoding == zeowire.Msgpack): // it would accept the extension, and then fail to iterate over its log
 		extension = zeowire.Dict(zeowire.Entry(zeowire.WholeExtension, pickled))
 	default:
 		extension = pickled
@@ -321,11 +318,12 @@ func (t *txn) begin(w *zeowire.Writer) error {
 	if err != nil || t.meta.TID != 0 {
 		return err
 	}
-	// Our server takes this for the wish that nobody commits between the vote and the finish, which a tid says, too.
+	// This asks zeoserver for the exclusive commit lock instead of an early vote, as an explicit
+	// tid does.
 	return w.Message(zeowire.AsyncCall(zeowire.LastTransaction))
 }
 
-// writeOp encodes a change. Blobs come later.
+// writeOp encodes a change. Stores with blobs are sent later.
 func (t *txn) writeOp(w *zeowire.Writer, o *op) error {
 	if o.dropped || o.hasBlob() {
 		return nil
@@ -351,7 +349,7 @@ func (t *txn) writeOp(w *zeowire.Writer, o *op) error {
 	return w.Message(zeowire.AsyncCall(zeowire.RestoreA, oid, serial, data, from, id))
 }
 
-// voteError turns the exception of a vote into an error of the contract.
+// voteError converts the exception of a vote into an error of the storage contract.
 func (t *txn) voteError(err error) error {
 	e, ok := errors.AsType[*exceptionError](err)
 	if !ok {
@@ -387,8 +385,8 @@ func (t *txn) voteError(err error) error {
 	return t.c.mapError(zeowire.Vote, err)
 }
 
-// firstUndo is the transaction that an undo error is about: the server does not say
-// which one, and there is hardly ever more than one.
+// firstUndo returns the transaction to which an undo error is attributed. The server does not name
+// it, and there is rarely more than one.
 func (t *txn) firstUndo() storage.TID {
 	for _, o := range t.ops {
 		if o.kind == opUndo {
@@ -398,11 +396,11 @@ func (t *txn) firstUndo() storage.TID {
 	return 0
 }
 
-// lastTIDQuery is a call of lastTransaction that is sent behind a vote.
+// lastTIDQuery is a lastTransaction call that is pipelined behind a vote.
 type lastTIDQuery struct {
 	*call
 	early bool        // it was answered before the vote
-	floor storage.TID // what the server had told of by then
+	floor storage.TID // the last tid that the server had announced by then
 	last  storage.TID
 }
 
@@ -421,13 +419,13 @@ func (t *txn) queryLastAfter(voted *call) *lastTIDQuery {
 	return q
 }
 
-// lastUnderLock returns the last tid under the lock of the vote, which was answered.
+// lastUnderLock returns the last tid under the commit lock, after a successful vote.
 func (t *txn) lastUnderLock(ctx context.Context, q *lastTIDQuery) (storage.TID, error) {
 	if err := t.c.wait(ctx, q.call); err != nil {
 		return 0, t.c.mapError(q.name, err)
 	}
 	floor := q.floor
-	if t.s.pending != nil { // our server may answer that after both
+	if t.s.pending != nil { // zeoserver may answer the finish after both calls
 		if err := t.s.awaitPendingFinish(ctx); err != nil {
 			return 0, err
 		}
@@ -439,8 +437,8 @@ func (t *txn) lastUnderLock(ctx context.Context, q *lastTIDQuery) (storage.TID, 
 	return q.last, nil
 }
 
-// outOfOrder finds out whether a server that raised something unknown did so because
-// the given tid is not later than its last one, as no exception says that.
+// outOfOrder converts an unrecognized exception into a *storage.TIDOrderError if the explicit tid
+// is not later than the server's last one. The protocol has no exception for that.
 func (t *txn) outOfOrder(ctx context.Context, err error) error {
 	if _, unknown := errors.AsType[*ServerError](err); !unknown || t.meta.TID == 0 {
 		return err
@@ -457,18 +455,17 @@ func (t *txn) outOfOrder(ctx context.Context, err error) error {
 	return err
 }
 
-// maxPrepareQueries is how many questions of prepare are under way at the same time.
+// maxPrepareQueries limits the concurrent queries of prepare.
 const maxPrepareQueries = 64
 
-// recentTIDs are the last transactions of a storage. Python's server looks for the one whose data a
-// restored record repeats from the end of its log on, for each record anew, and answers nobody
-// meanwhile. An undo of a hundred objects that had been as they were for years would take minutes,
-// and a copy of the log would never get past it. So only these are pointed to there: else the
-// data are stored again.
+// recentTIDs holds the most recent tids of the storage. For each restored record that points to
+// earlier data, the Python server searches its log backwards and answers nothing meanwhile. An undo
+// of a hundred old objects would take minutes, and a copy of the log would never get past it. The
+// client therefore sends pointers only to recent transactions, and otherwise stores the data again.
 type recentTIDs struct {
 	mu   sync.Mutex // guards the fields below
 	tids [256]storage.TID
-	next int // the place of the next one
+	next int // index in the ring of the next tid
 }
 
 func (r *recentTIDs) add(tid storage.TID) {
@@ -484,7 +481,7 @@ func (r *recentTIDs) has(tid storage.TID) bool {
 	return slices.Contains(r.tids[:], tid)
 }
 
-// prepare asks for what must be known before, many questions at a time.
+// prepare runs the queries that must precede the vote, many at a time.
 func (t *txn) prepare(ctx context.Context) error {
 	var waiting []func() error
 	answers := func() error {
@@ -524,13 +521,13 @@ func (t *txn) prepare(ctx context.Context) error {
 	return answers()
 }
 
-// needsQueries tells whether prepare has a question.
+// needsQueries reports whether prepare may query the server.
 func (t *txn) needsQueries() bool {
 	return slices.ContainsFunc(t.ops, func(o op) bool { return !o.dropped && (o.current || o.kind == opRestore && o.dataTID != 0) })
 }
 
-// querySerial asks for an object's current serial, 0 if the server knows no such object.
-// The function it returns waits for the answer.
+// querySerial requests the current serial of an object, which is 0 if it never existed. The
+// returned function waits for the reply.
 func (t *txn) querySerial(ctx context.Context, oid storage.OID, serial *storage.TID) (func() error, error) {
 	var tid storage.TID
 	k := t.c.newCall(zeowire.GetTID, func(v zeowire.Value) error {
@@ -557,8 +554,8 @@ func (t *txn) querySerial(ctx context.Context, oid storage.OID, serial *storage.
 	}, nil
 }
 
-// lastChange returns the serial of an object that the server says is not there: that of
-// its deletion, or of the undoing of its creation; 0 if it never was there.
+// lastChange returns the serial of a missing object: the tid that deleted it or undid its creation,
+// or 0 if it never existed.
 func (t *txn) lastChange(ctx context.Context, oid storage.OID) (storage.TID, error) {
 	infos, err := t.c.history(ctx, oid, 1)
 	if _, none := errors.AsType[*storage.NotFoundError](err); none {
@@ -570,8 +567,8 @@ func (t *txn) lastChange(ctx context.Context, oid storage.OID) (storage.TID, err
 	return infos[0].TID, nil
 }
 
-// queryData drops a restored record's pointer if the data that it points to is not
-// there: Python's server raises an UndoError for an unknown transaction.
+// queryData clears the pointer of a restored record if the server lacks the data that it points to.
+// The Python server would raise an UndoError.
 func (t *txn) queryData(ctx context.Context, o *op) (func() error, error) {
 	same := false
 	k := t.c.newCall(zeowire.LoadBefore, func(v zeowire.Value) error {

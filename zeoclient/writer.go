@@ -10,36 +10,37 @@ import (
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
-// How frames are written. Callers append theirs to out. If nobody writes just now, the
-// caller writes all there is, as far as the system takes it without waiting; else who
-// writes goes on with it. So many calls at the same time share a write, a single one has
-// no other goroutine to wake, and no caller waits for a server that does not read. What
-// the system does not take is left to the writer, a goroutine, with a deadline.
+// Callers append their frames to a queue. If no write is in progress, the caller itself writes as
+// much of the queue as the socket accepts without blocking; otherwise the write in progress picks
+// the frames up. Concurrent calls thus share a write, a single call wakes no goroutine, and no
+// caller blocks on a server that does not read. The writer goroutine sends the remainder, with a
+// deadline.
 
 const (
-	// maxWaiting is how many bytes may wait to be written before callers do.
+	// maxWaiting is how many bytes may be queued before callers block.
 	maxWaiting = 4 << 20
-	// maxDirectWrites is how often a caller writes for others, too, before the writer does.
+	// maxDirectWrites limits the writes that one caller makes for others before it wakes the
+	// writer.
 	maxDirectWrites = 4
-	// writeChunk is how many bytes are written before it counts as a sign that they were taken.
+	// writeChunk is the size of one write, and so the unit in which progress is seen.
 	writeChunk = 256 << 10
-	// keepAlive is how often an idle connection says something, so that firewalls do
-	// not forget it; ZEO's client does the same.
+	// keepAlive is the interval of the messages that keep firewalls from dropping an idle
+	// connection. The Python client sends them too.
 	keepAlive = time.Minute
 )
 
-// output is what conn.mu guards of a connection's writing.
+// output is the send queue of a connection. It is guarded by conn.mu.
 type output struct {
-	out     *zeowire.Writer // what nobody has taken yet
-	spare   *zeowire.Writer // nil while somebody writes
-	partial *zeowire.Writer // what the writer is to go on with; spare is nil then
-	sent    int             // bytes of rest that are written
-	drained chan struct{}   // closed when out was taken; nil: nobody waits
-	direct  *netio.Direct   // of who writes; nil: only the writer can
+	out     *zeowire.Writer // frames that are not being written yet
+	spare   *zeowire.Writer // nil during a write
+	partial *zeowire.Writer // a partly written buffer for the writer; spare is then nil
+	sent    int             // bytes of partial that have been written
+	drained chan struct{}   // if not nil, closed when out is taken
+	direct  *netio.Direct   // for nonblocking writes; nil if the connection has none
 }
 
-// send sends the frames that fill encodes, all at once, and waits for the replies of
-// calls from then on. It waits while too much is queued already.
+// send queues the frames that fill encodes, contiguously, and registers calls for their replies. It
+// blocks while the queue is full.
 func (c *conn) send(ctx context.Context, fill func(*zeowire.Writer) error, calls ...*call) error {
 	for {
 		c.mu.Lock()
@@ -57,7 +58,7 @@ func (c *conn) send(ctx context.Context, fill func(*zeowire.Writer) error, calls
 		c.mu.Unlock()
 		select {
 		case <-room:
-		case <-c.done: // nobody makes room any more
+		case <-c.done:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -66,7 +67,7 @@ func (c *conn) send(ctx context.Context, fill func(*zeowire.Writer) error, calls
 	return c.queueLocked(fill, calls)
 }
 
-// post is send for the reader and others who must not wait: it is for few bytes.
+// post is like send, but never blocks. It is for small messages.
 func (c *conn) post(fill func(*zeowire.Writer) error, calls ...*call) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -79,7 +80,7 @@ func (c *conn) post(fill func(*zeowire.Writer) error, calls ...*call) error {
 func (c *conn) queueLocked(fill func(*zeowire.Writer) error, calls []*call) error {
 	before := c.out.Len()
 	if err := fill(c.out); err != nil {
-		if c.out.Len() != before { // half of it is queued already
+		if c.out.Len() != before { // a partial sequence is already queued
 			c.failLocked(err)
 		}
 		return err
@@ -96,8 +97,8 @@ func (c *conn) queueLocked(fill func(*zeowire.Writer) error, calls []*call) erro
 	return nil
 }
 
-// pushLocked writes what is queued, if nobody else does. It does not wait, and gives mu
-// up while it writes.
+// pushLocked writes the queue without blocking, unless a write is in progress. It releases mu
+// during the write.
 func (c *conn) pushLocked() {
 	for turn := 0; c.err == nil && c.spare != nil && c.out.Len() > 0; turn++ {
 		if c.direct == nil || turn == maxDirectWrites {
@@ -122,7 +123,7 @@ func (c *conn) pushLocked() {
 	}
 }
 
-// takeLocked takes what is queued; who does writes it.
+// takeLocked takes the queue. The caller must write it.
 func (c *conn) takeLocked() *zeowire.Writer {
 	w := c.out
 	c.out, c.spare = c.spare, nil
@@ -133,7 +134,7 @@ func (c *conn) takeLocked() *zeowire.Writer {
 	return w
 }
 
-// writtenLocked gives back what was taken.
+// writtenLocked recycles a buffer that has been written.
 func (c *conn) writtenLocked(w *zeowire.Writer) {
 	w.Reset()
 	c.spare = w
@@ -142,11 +143,11 @@ func (c *conn) writtenLocked(w *zeowire.Writer) {
 func (c *conn) wakeWriter() {
 	select {
 	case c.wake <- struct{}{}:
-	default: // it is going to look anyway
+	default: // a wakeup is already pending
 	}
 }
 
-// write is the writer's goroutine; it ends with the connection.
+// write is the writer goroutine. It exits when the connection closes.
 func (c *conn) write() {
 	ticker := time.NewTicker(keepAlive)
 	defer ticker.Stop()
@@ -165,7 +166,7 @@ func (c *conn) write() {
 	}
 }
 
-// writePending writes until nothing is left, unless somebody else does.
+// writePending writes until the queue is empty or a caller is writing it.
 func (c *conn) writePending() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -188,8 +189,8 @@ func (c *conn) writePending() error {
 	}
 }
 
-// flush writes each piece within the timeout: a server that does not read for so long, and is
-// not at work on what it was asked for, is dead.
+// flush writes frames in chunks, each within the timeout. A server that neither reads for that long
+// nor is busy with a slow call is considered dead.
 func (c *conn) flush(frames []byte) error {
 	for len(frames) > 0 {
 		// A deadline on the socket would also expire while this process is paused.
@@ -202,14 +203,14 @@ func (c *conn) flush(frames []byte) error {
 		if err != nil {
 			return err
 		}
-		if frames = frames[n:]; len(frames) > 0 { // the system takes the last piece from anybody
+		if frames = frames[n:]; len(frames) > 0 { // the last chunk proves nothing, because it fits in the socket buffer
 			c.chunksWritten.Add(1)
 		}
 	}
 	return nil
 }
 
-// asyncCall is a step that writes a call without an answer.
+// asyncCall returns a function that encodes a call without a reply.
 func asyncCall(name string, args ...zeowire.Value) func(*zeowire.Writer) error {
 	return func(w *zeowire.Writer) error { return w.Message(zeowire.AsyncCall(name, args...)) }
 }

@@ -248,7 +248,7 @@ func (l *startedLoad) Loaded(rev storage.Revision, err error) {
 	<-c.slots
 }
 
-// Flush implements storage.LoadAnswer.
+// Flush implements [storage.LoadAnswer].
 func (l *startedLoad) Flush() { l.k.c.flushDirect() }
 
 // latestReply is a reply that describes the latest revision of an object.
