@@ -1,16 +1,14 @@
-// Package btrees merges what two transactions made of one object, for the classes of
-// Python's package BTrees: buckets, sets, trees and tree sets of all key and value types,
-// and Length. Nearly all conflicts of ZODB's applications are over these.
+// Package btrees merges concurrent changes to objects of Python's BTrees package: buckets, sets,
+// trees and tree sets of all key and value types, and Length. These cause nearly all conflicts in
+// ZODB applications.
 //
-// The rules are those of the classes' own _p_resolveConflict (MergeTemplate.c,
-// BTreeTemplate.c and Length.py in BTrees 6): the merged state is the one that they make,
-// or there is none. A wrong merge would destroy data, and nobody would notice. So what
-// is not understood whole is refused, although Python's classes may merge it: other
-// classes, instances as values, keys that do not compare for certain.
+// It follows the classes' own _p_resolveConflict (MergeTemplate.c, BTreeTemplate.c and Length.py in
+// BTrees 6): it produces the same state or fails. A wrong merge would silently destroy data, so it
+// refuses anything that it does not fully understand, even if Python could merge it: other classes,
+// instances as values, and keys whose order is uncertain.
 //
-// Records are pickles, of protocols 1 to 3. They are only read as data: nothing is looked
-// up, called or built but plain values. What is made of compressed ones is not compressed,
-// which their clients can read, too.
+// Records are pickles of protocols 1 to 3. They are read only as data, and nothing is looked up or
+// called. The result is never compressed, which clients that compress can read too.
 package btrees
 
 import (
@@ -19,24 +17,24 @@ import (
 	"math/big"
 )
 
-// Conflict says that BTrees' rules forbid the merge. It is the number that Python's
-// BTreesConflictError has as its reason.
+// Conflict reports that the rules of BTrees forbid a merge. Its value is the reason code of
+// Python's BTreesConflictError.
 type Conflict int
 
 const (
-	conflictNext      Conflict = 0  // one of them split the bucket, or removed its neighbour
+	conflictNext      Conflict = 0  // a transaction split the bucket or removed its neighbor
 	conflictValues    Conflict = 1  // both changed the value of a key
-	conflictDelChange Conflict = 2  // new deleted a key whose value the committed one changed
+	conflictDelChange Conflict = 2  // updated deleted a key whose value committed changed
 	conflictChangeDel Conflict = 3  // the reverse
-	conflictInserts   Conflict = 4  // both inserted a key, or deleted one, among the old ones
+	conflictInserts   Conflict = 4  // both inserted or deleted a key between the old keys
 	conflictDeletes   Conflict = 5  // both deleted a key
-	conflictAppends   Conflict = 6  // both inserted a key behind the old ones
-	conflictNewCut    Conflict = 7  // new deleted the last keys, and the committed one changed them
+	conflictAppends   Conflict = 6  // both inserted a key after the old keys
+	conflictNewCut    Conflict = 7  // updated deleted the last keys, and committed changed them
 	conflictCommitCut Conflict = 8  // the reverse
 	conflictCuts      Conflict = 9  // both deleted the last keys
 	conflictTree      Conflict = 11 // a tree with several buckets
-	conflictEmptied   Conflict = 12 // one of them is empty, and so was taken out of its tree
-	conflictFirstGone Conflict = 13 // the first key was deleted: the parent may depend on it
+	conflictEmptied   Conflict = 12 // a transaction emptied the bucket, which removes it from its tree
+	conflictFirstGone Conflict = 13 // the first key was deleted, on which the parent may depend
 	numberOfConflicts          = 14
 	conflictUnknown            = "unknown"
 )
@@ -58,12 +56,12 @@ func (c Conflict) Error() string {
 	return fmt.Sprintf("cannot merge changes: %s (BTrees reason %d)", name, int(c))
 }
 
-// errIncomparable is for values whose order or equality is not certain, whatever Python makes of them.
+// errIncomparable is returned for values whose order or equality in Python is uncertain.
 var errIncomparable = errors.New("values cannot be compared reliably")
 
-// Merge returns the record of an object that a transaction has read as old and wants to
-// write as updated, while committed was stored by another one. An error says why there is
-// none: a Conflict, or what was not understood. The records are not changed, nor kept.
+// Merge returns the merged record of an object that a transaction read as old and changed to
+// updated, while another transaction stored committed. The error is a [Conflict], or describes what
+// is unsupported. Merge neither modifies nor retains its arguments.
 func Merge(old, committed, updated []byte) ([]byte, error) {
 	var records [3]*record
 	for i, data := range [3][]byte{old, committed, updated} {
@@ -80,7 +78,7 @@ func Merge(old, committed, updated []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	// What Python 2 wrote stays so, and what needs a newer protocol says so.
+	// Keep the protocol of Python 2 records, unless one of them needs a newer one.
 	protocol := max(records[0].protocol, records[1].protocol, records[2].protocol)
 	return write(protocol, records[2].meta, state), nil
 }
@@ -113,7 +111,7 @@ func mergeStates(class class, old, committed, updated *value) (*value, error) {
 	return merged, nil
 }
 
-// mergeLengths adds what both have added.
+// mergeLengths applies both increments.
 func mergeLengths(old, committed, updated *value) (*value, error) {
 	for _, v := range [3]*value{old, committed, updated} {
 		if v.kind != kindInt {
@@ -124,8 +122,8 @@ func mergeLengths(old, committed, updated *value) (*value, error) {
 	return intOf(sum.Sub(sum, old.number())), nil
 }
 
-// onlyBucket returns the state of the only bucket of a tree, which is in the tree's state,
-// or None if the tree is empty.
+// onlyBucket returns the state of a tree's only bucket, which is inlined in the tree's state, or
+// None if the tree is empty.
 func onlyBucket(state *value) (*value, error) {
 	if state.kind == kindNone {
 		return state, nil

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// shape is what a class is, whatever its keys and values are.
+// shape is the kind of container, regardless of key and value types.
 type shape uint8
 
 const (
@@ -17,19 +17,19 @@ const (
 	length
 )
 
-// class is one of BTrees' classes: comparable, so that records can be compared by it.
+// class is a BTrees class. It is comparable.
 type class struct {
 	shape       shape
-	key, value  byte // the letters of the module's name; of sets the value has no meaning
+	key, value  byte // the letters of the module's name; sets ignore value
 	description string
 }
 
-// modules are the prefixes of the modules BTrees.??BTree: key type, value type. O is an
-// object, I a 32-bit and L a 64-bit integer, U and Q are the same without a sign, F is a
-// 32-bit float, and fs maps 2 bytes to 6.
+// modules lists the prefixes of the modules BTrees.??BTree: the key type and the value type. O is
+// an object, I and L are 32-bit and 64-bit integers, U and Q their unsigned forms, and F is a
+// 32-bit float. fs maps 2 bytes to 6.
 const modules = " OO OI OL OU OQ IO II IF IU LO LL LF LQ UO UU UF UI QO QQ QF QL fs "
 
-// classOf returns the class with this name; false for all that are not BTrees' own.
+// classOf returns the named class, or false if it is not part of BTrees.
 func classOf(module, name string) (class, bool) {
 	module, ok := strings.CutPrefix(module, "BTrees.")
 	if !ok {
@@ -38,7 +38,7 @@ func classOf(module, name string) (class, bool) {
 	if module == "Length" && name == "Length" {
 		return class{shape: length, description: name}, true
 	}
-	module = strings.TrimPrefix(module, "_") // where the C code is
+	module = strings.TrimPrefix(module, "_") // the C implementation
 	prefix, ok := strings.CutSuffix(module, "BTree")
 	if !ok || len(prefix) != 2 || !strings.Contains(modules, " "+prefix+" ") {
 		return class{}, false
@@ -63,16 +63,16 @@ func (c class) isSet() bool { return c.shape == set || c.shape == treeSet }
 
 // bucket is the state of a bucket or a set.
 type bucket struct {
-	keys, values []*value // no values in sets
-	next         *value   // the reference to its neighbour, nil if it is the last one
-	at           int      // the next key that is to be merged
+	keys, values []*value // values is nil for a set
+	next         *value   // reference to the next bucket, or nil
+	at           int      // index of the next key to merge
 }
 
 func (b *bucket) done() bool  { return b.at >= len(b.keys) }
 func (b *bucket) key() *value { return b.keys[b.at] }
 
-// bucketOf reads (items,) or (items, next), where a bucket's items are keys and values by
-// turns. None is an empty one.
+// bucketOf decodes the state (items,) or (items, next). The items of a bucket alternate between
+// keys and values. None is an empty tree.
 func (c class) bucketOf(state *value) (*bucket, error) {
 	b := &bucket{}
 	if state.kind == kindNone && (c.shape == tree || c.shape == treeSet) {
@@ -110,8 +110,8 @@ func (c class) bucketOf(state *value) (*bucket, error) {
 	return b, nil
 }
 
-// isOfType tells whether BTrees would write v for a key or value of this type. Else its C
-// code would change it, or refuse it.
+// isOfType reports whether BTrees could have written v as a key or value of the given type. Its C
+// code would convert or reject any other value.
 func isOfType(letter byte, v *value) bool {
 	switch letter {
 	case 'O':
@@ -125,7 +125,7 @@ func isOfType(letter byte, v *value) bool {
 	case 'Q':
 		return v.kind == kindInt && (v.big == nil && v.int >= 0 || v.big != nil && v.big.IsUint64())
 	case 'F':
-		return v.kind == kindFloat && float64(float32(v.float)) == v.float // not so NaN
+		return v.kind == kindFloat && float64(float32(v.float)) == v.float // false for NaN
 	case 'f':
 		return (v.kind == kindBytes || v.kind == kindString) && len(v.text) == 2
 	case 's':

@@ -2,11 +2,11 @@ package btrees
 
 import "errors"
 
-// merger goes through three buckets at a time, in the order of their keys, as
-// bucket_merge in MergeTemplate.c. What it allows, and what not, is explained there.
+// merger walks three buckets in key order, like bucket_merge in MergeTemplate.c, which explains the
+// rules.
 type merger struct {
 	set                     bool
-	old, committed, updated *bucket // up is what the transaction wants to write
+	old, committed, updated *bucket
 	out                     []*value
 }
 
@@ -43,7 +43,7 @@ func mergeBuckets(c class, old, committed, updated *bucket) (*value, error) {
 	return tupleOf(items), nil
 }
 
-// step merges the next key while all three have one.
+// step merges the next key while none of the buckets is exhausted.
 func (m *merger) step() error {
 	old, com, up := m.old, m.committed, m.updated
 	toCommitted, err := compare(old.key(), com.key())
@@ -86,7 +86,8 @@ func (m *merger) step() error {
 	return nil
 }
 
-// inAll merges a key that is in all three: one of them may have changed its value.
+// inAll merges a key that all three buckets have. At most one transaction may have changed its
+// value.
 func (m *merger) inAll() error {
 	from := m.updated
 	same, err := m.sameValue(m.committed)
@@ -112,7 +113,7 @@ func (m *merger) inAll() error {
 	return nil
 }
 
-// deleted leaves out an old key that is in has, and that gone has deleted.
+// deleted skips an old key that is still in the bucket has, but not in the bucket gone.
 func (m *merger) deleted(has, gone *bucket, changed Conflict) error {
 	same, err := m.sameValue(has)
 	switch {
@@ -128,7 +129,7 @@ func (m *merger) deleted(has, gone *bucket, changed Conflict) error {
 	return nil
 }
 
-// sameValue tells whether b has left the value of the old key as it was.
+// sameValue reports whether b has kept the value of the current old key.
 func (m *merger) sameValue(b *bucket) (bool, error) {
 	if m.set {
 		return true, nil
@@ -145,9 +146,9 @@ func (m *merger) take(b *bucket) {
 	b.at++
 }
 
-// rest merges what is left when one of the three has come to its end.
+// rest merges the remaining keys once a bucket is exhausted.
 func (m *merger) rest() error {
-	for !m.committed.done() && !m.updated.done() { // both inserted behind the old ones
+	for !m.committed.done() && !m.updated.done() { // both inserted after the old keys
 		order, err := compare(m.committed.key(), m.updated.key())
 		switch {
 		case err != nil:
@@ -177,7 +178,7 @@ func (m *merger) rest() error {
 	return nil
 }
 
-// cut merges has, while the other one has deleted all old keys that are left.
+// cut merges the bucket has, given that the other transaction deleted all remaining old keys.
 func (m *merger) cut(has *bucket, conflict Conflict) error {
 	for !m.old.done() && !has.done() {
 		order, err := compare(m.old.key(), has.key())
@@ -203,8 +204,8 @@ func (m *merger) cut(has *bucket, conflict Conflict) error {
 	return nil
 }
 
-// check looks whether the keys rise. They do if they did in all three; a bucket that was
-// damaged before is not to be made worse.
+// check verifies that the merged keys ascend, as they do if all three inputs were sorted. A merge
+// must not make a damaged bucket worse.
 func (m *merger) check() error {
 	step := 2
 	if m.set {

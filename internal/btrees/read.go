@@ -14,27 +14,27 @@ import (
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 )
 
-// Buckets have some hundred items. Records beyond these bounds go the slow way.
+// A bucket has a few hundred items. Records beyond these limits are not merged.
 const (
-	maxBytes  = 16 << 20 // of a record, with all that is shared in it as often as it occurs
+	maxBytes  = 16 << 20 // size of a record with shared values expanded
 	maxValues = 1 << 17
 	maxDepth  = 50
-	maxInt    = 1 << 10 // bytes of an int
+	maxInt    = 1 << 10 // size of an int, in bytes
 )
 
-// record is an object's record: two pickles with one memo.
+// record is an object record: two pickles that share a memo.
 type record struct {
-	protocol int // 0 if it does not say: 0 or 1
+	protocol int // 0 for protocols 0 and 1, which have no header
 	class    class
 	meta     *value // the class, or class and arguments
 	state    *value
 }
 
-// reader runs the opcodes of a record.
+// reader executes the pickles of a record.
 type reader struct {
-	data   []byte // what is left
+	data   []byte // the unread input
 	stack  []*value
-	marks  []int // heights of the stack
+	marks  []int // stack heights
 	memo   map[uint32]*value
 	pushed int
 }
@@ -52,7 +52,7 @@ func read(data []byte) (*record, error) {
 	if r.protocol, r.meta, err = m.run(); err != nil {
 		return nil, err
 	}
-	if r.class, err = classOfMeta(r.meta); err != nil { // most conflicts of other classes end here
+	if r.class, err = classOfMeta(r.meta); err != nil { // rejects most other classes before their state is read
 		return nil, err
 	}
 	second, state, err := m.run()
@@ -66,7 +66,7 @@ func read(data []byte) (*record, error) {
 	return r, nil
 }
 
-// classOfMeta reads a class, or (class, None), where a class may be (module, name).
+// classOfMeta decodes a class or (class, None). The class may be given as (module, name).
 func classOfMeta(meta *value) (class, error) {
 	named := meta
 	if meta.kind == kindTuple && len(meta.items) == 2 {
@@ -171,7 +171,7 @@ func (m *reader) pop(n int) ([]*value, error) {
 	return items, nil
 }
 
-// gather makes a tuple, a list or a reference of what is on the stack.
+// gather builds a tuple or a reference from the stack, or appends to a list.
 func (m *reader) gather(op byte) error {
 	n := -1
 	switch op {
@@ -196,7 +196,8 @@ func (m *reader) gather(op byte) error {
 		if err != nil {
 			return err
 		}
-		// One that is part of something would change there, too, or be part of itself.
+		// Appending to a list that is already in a container would change that too, or create a
+		// cycle.
 		if list[0].kind != kindList || list[0].closed {
 			return errors.New("no list to append to")
 		}
@@ -213,7 +214,7 @@ func (m *reader) gather(op byte) error {
 	return m.push(v)
 }
 
-// extend adds items to a value that nothing contains yet.
+// extend adds items to a value that is not in a container yet.
 func (v *value) extend(items []*value) error {
 	for _, item := range items {
 		item.closed = true

@@ -11,7 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// kind is what a value is in Python.
+// kind is the Python type of a value.
 type kind uint8
 
 const (
@@ -21,31 +21,31 @@ const (
 	kindFloat          // float
 	kindText           // unicode: text, in UTF-8
 	kindBytes          // bytes: text
-	kindString         // a str of Python 2: text; Python 3 takes it for unicode if it is ASCII
+	kindString         // a Python 2 str: text; Python 3 reads it as unicode if it is ASCII
 	kindTuple          // items
 	kindList           // items
 	kindGlobal         // a class: text is module and name, with a newline between
-	kindReference      // to a persistent object: items has the persistent id
+	kindReference      // a persistent reference: items holds the id
 )
 
 // value is plain data from a pickle.
 type value struct {
 	kind   kind
-	closed bool  // of a list: it is part of something, and must not change
-	depth  int16 // of the nesting in it
-	size   int   // bytes that it would take if nothing in it were shared
+	closed bool  // a list that is in use and must not change
+	depth  int16 // depth of nesting
+	size   int   // bytes with shared values expanded
 	raw    []byte
 	text   []byte
 	int    int64
-	big    *big.Int // of an int beyond 64 bits, else nil
+	big    *big.Int // an int beyond 64 bits, or nil
 	float  float64
 	items  []*value
 }
 
 func tupleOf(items ...*value) *value { return &value{kind: kindTuple, items: items} }
 
-// intOf writes in decimals what is beyond 32 bits, as Python 2 does: that is an int for
-// both, in all protocols.
+// intOf returns an int value. Like Python 2, it encodes numbers beyond 32 bits in decimal, which
+// both versions read as an int in every protocol.
 func intOf(n *big.Int) *value {
 	v := &value{kind: kindInt}
 	if !n.IsInt64() {
@@ -70,8 +70,8 @@ func (v *value) number() *big.Int {
 	return big.NewInt(v.int)
 }
 
-// compare returns the order of two keys or values as BTrees' C code finds it: None comes
-// before all others. errIncomparable if the order is not certain.
+// compare orders two keys or values as the C code of BTrees does, with None first. It returns
+// errIncomparable if the order is uncertain.
 func compare(a, b *value) (int, error) {
 	if a.kind == kindNone || b.kind == kindNone {
 		return cmp.Compare(notNone(a), notNone(b)), nil
@@ -86,8 +86,8 @@ func notNone(v *value) int {
 	return 1
 }
 
-// order compares as Python's < and == do. What Python 2 and 3 see in different ways is
-// errIncomparable, as is what only one of them can compare.
+// order compares like Python's < and ==. It returns errIncomparable where Python 2 and 3 disagree,
+// or where only one of them can compare the values.
 func order(a, b *value) (int, error) {
 	isNumber := func(v *value) bool { return v.kind == kindInt || v.kind == kindBool }
 	switch {
@@ -112,7 +112,7 @@ func order(a, b *value) (int, error) {
 			return 0, errIncomparable
 		}
 		return cmp.Compare(a.float, b.float), nil
-	case kindText, kindBytes, kindString: // UTF-8 is in the order of the code points
+	case kindText, kindBytes, kindString: // UTF-8 sorts by code point
 		return bytes.Compare(a.text, b.text), nil
 	case kindTuple, kindList:
 		for i := range min(len(a.items), len(b.items)) {
@@ -126,7 +126,7 @@ func order(a, b *value) (int, error) {
 			return 0, nil
 		}
 	}
-	return 0, errIncomparable // two objects may be equal, or have an order: their classes know
+	return 0, errIncomparable // only their classes know how two objects compare
 }
 
 func isASCII(b []byte) bool {
@@ -138,8 +138,8 @@ func isASCII(b []byte) bool {
 	return true
 }
 
-// oid returns the object that a strong reference within the database leads to: its
-// persistent id is an oid, or an oid and a class.
+// oid returns the target of a strong reference within the database, whose persistent id is an oid
+// or a pair of oid and class.
 func (v *value) oid() (storage.OID, bool) {
 	if v.kind != kindReference {
 		return 0, false
@@ -160,8 +160,8 @@ func (v *value) isStrongReference() bool {
 	return ok
 }
 
-// sameReference tells whether two references are to the same object for certain. Weak ones,
-// and those into other databases, must be written alike.
+// sameReference reports whether two references certainly have the same target. Weak and
+// cross-database references must be encoded identically.
 func sameReference(a, b *value) bool {
 	first, strong := a.oid()
 	second, alsoStrong := b.oid()

@@ -6,12 +6,12 @@ import (
 	"github.com/zeoraid/raidstorage/internal/pickle"
 )
 
-// writer makes a record as ZODB does: the class and the state, with one memo.
+// writer encodes a record as ZODB does: the class and the state, sharing one memo.
 type writer struct {
 	protocol int
 	out      []byte
-	texts    map[string]uint32 // memo indexes of texts and classes, by what was written
-	lists    map[*value]uint32 // of lists: where one occurred twice, it still is one list
+	texts    map[string]uint32 // memo indexes of strings and classes, by encoding
+	lists    map[*value]uint32 // memo indexes of lists, which must keep their identity
 	memoized uint32
 }
 
@@ -52,7 +52,7 @@ func (w *writer) value(v *value) {
 			return
 		}
 		w.out = append(w.out, v.raw...)
-		if len(v.text) > 2 { // else another copy is as short as an index
+		if len(v.text) > 2 { // otherwise a copy is as short as a memo reference
 			w.texts[string(v.raw)] = w.put()
 		}
 	default:
@@ -80,7 +80,7 @@ func (w *writer) tuple(items []*value) {
 	}
 }
 
-// put memoizes what was written last.
+// put memoizes the last value written.
 func (w *writer) put() uint32 {
 	index := w.memoized
 	w.memoized++

@@ -16,30 +16,31 @@ import (
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
-// conn is one client's connection, used by one goroutine at a time.
+// conn is the connection of one client. It is not safe for concurrent use.
 type conn struct {
 	net      net.Conn
-	in       []byte // from in[from] to in[to] is what was read and not used yet
+	in       []byte // in[from:to] is unprocessed input
 	from, to int
 	decoder  zeowire.Decoder
 	out      zeowire.Writer
-	calls    int64 // the ids given out
+	calls    int64 // the last call id
 
 	tally
 }
 
 const (
-	// buffer is what is read from the network at once, in bytes.
+	// buffer is the size of one read.
 	buffer = 16 << 10
-	// maxBuffer bounds what a server can have us take.
+	// maxBuffer limits the memory that a server can make the client use.
 	maxBuffer = 64 << 20
-	// frameHeader is the length before each message.
+	// frameHeader is the size of the length prefix.
 	frameHeader = 4
-	// maxConcurrentDials are as many as servers take at a time: others wait in the system's queue.
+	// maxConcurrentDials stays within what servers accept at once. More would wait in the listen
+	// queue.
 	maxConcurrentDials = 16
 )
 
-// connect opens n connections and has each made ready.
+// connect opens n connections and calls ready for each.
 func connect(ctx context.Context, target Target, n int, ready func(i int, c *conn) error) ([]*conn, error) {
 	conns := make([]*conn, n)
 	group, dialing := errgroup.WithContext(ctx)
@@ -72,8 +73,8 @@ func closeAll(conns []*conn) {
 	}
 }
 
-// dial connects and registers. What is asked next has to be answered soon, too, or until says
-// otherwise.
+// dial connects and registers. The deadline stays in effect until the caller replaces it with
+// until.
 func dial(ctx context.Context, target Target) (*conn, error) {
 	network := "tcp"
 	if strings.Contains(target.Address, "/") {
@@ -94,7 +95,7 @@ func dial(ctx context.Context, target Target) (*conn, error) {
 }
 
 func (c *conn) register(target Target, until time.Time) error {
-	if err := c.until(until); err != nil {
+	if err := c.setDeadline(until); err != nil {
 		return err
 	}
 	body, err := c.next()
@@ -118,10 +119,10 @@ func (c *conn) register(target Target, until time.Time) error {
 
 func (c *conn) close() { c.net.Close() }
 
-// until bounds what is asked from now on.
-func (c *conn) until(t time.Time) error { return c.net.SetDeadline(t) }
+// setDeadline sets the deadline for subsequent calls.
+func (c *conn) setDeadline(t time.Time) error { return c.net.SetDeadline(t) }
 
-// at says where an error comes from.
+// at adds the server's address to an error.
 func (c *conn) at(target Target, err error) error {
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		err = &SilentError{For: target.timeout()}
@@ -132,20 +133,20 @@ func (c *conn) at(target Target, err error) error {
 	return err
 }
 
-// SilentError is returned if a server takes a connection, and does not answer.
+// SilentError reports that a server accepted a connection but does not respond.
 type SilentError struct{ For time.Duration }
 
 func (e *SilentError) Error() string { return fmt.Sprintf("no reply within %v", e.For) }
 
-// flush sends what was written.
+// flush sends the buffered requests.
 func (c *conn) flush() error {
 	_, err := c.net.Write(c.out.Bytes())
 	c.out.Reset()
 	return err
 }
 
-// call sends what was written and a call, and waits for its reply. The reply's memory
-// is valid until the next one is read.
+// call sends the buffered requests and a call, and waits for its reply, which is valid until the
+// next one is read.
 func (c *conn) call(name string, args ...zeowire.Value) (zeowire.Value, error) {
 	id, err := c.request(name, args...)
 	if err == nil {
@@ -174,14 +175,14 @@ func wrap(name string, err error) error {
 	return err
 }
 
-// request writes a call with a new id.
+// request buffers a call with a new id.
 func (c *conn) request(name string, args ...zeowire.Value) (zeowire.ID, error) {
 	c.calls++
 	id := zeowire.IntID(c.calls)
 	return id, c.out.Message(zeowire.Call(id, name, args...))
 }
 
-// next returns the body of the next frame and waits for it.
+// next waits for the next frame and returns its body.
 func (c *conn) next() ([]byte, error) {
 	for {
 		if body, ok := c.frame(); ok {
@@ -193,9 +194,9 @@ func (c *conn) next() ([]byte, error) {
 	}
 }
 
-// read waits for bytes.
+// read waits for input.
 func (c *conn) read() error {
-	free, err := c.room()
+	free, err := c.freeSpace()
 	if err != nil {
 		return err
 	}
@@ -204,8 +205,8 @@ func (c *conn) read() error {
 	return err
 }
 
-// room returns where to read to.
-func (c *conn) room() ([]byte, error) {
+// freeSpace returns the free part of the input buffer.
+func (c *conn) freeSpace() ([]byte, error) {
 	c.to = copy(c.in, c.in[c.from:c.to])
 	c.from = 0
 	if c.to == len(c.in) {
@@ -217,7 +218,7 @@ func (c *conn) room() ([]byte, error) {
 	return c.in[c.to:], nil
 }
 
-// frame returns the body of the next frame if all of it was read.
+// frame returns the body of the next frame if it is complete.
 func (c *conn) frame() ([]byte, bool) {
 	in := c.in[c.from:c.to]
 	if len(in) < frameHeader {
@@ -231,14 +232,14 @@ func (c *conn) frame() ([]byte, bool) {
 	return in[frameHeader:end], true
 }
 
-// nameWithin is how far into a message its name reaches at most. Records are longer before they
-// have anything of their own.
+// nameWithin is the prefix of a message that contains its method name. The data of a record starts
+// later.
 const nameWithin = 48
 
-// reply tells whether a message answers a call of ours, and what.
+// reply decodes a message if it is the reply to a call.
 func (c *conn) reply(body []byte) (id zeowire.ID, v zeowire.Value, answers bool, err error) {
 	if bytes.Contains(body[:min(len(body), nameWithin)], []byte(zeowire.InvalidateTransaction)) {
-		return id, v, false, nil // most of what comes, if there are many clients
+		return id, v, false, nil // with many clients, most messages are invalidations
 	}
 	m, err := c.decoder.Message(body)
 	if err != nil {

@@ -14,12 +14,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// lookUp is how often a thread that waits for the network looks whether it shall go on.
-const lookUp = 100 * time.Millisecond
+// pollTimeout is how often a thread that waits for the network checks whether to stop.
+const pollTimeout = 100 * time.Millisecond
 
-// drive has all clients work until end, and wait for answers until the deadline. A few threads
-// that ask the system which connections have something take half the processor time of a
-// goroutine for each, and it is the server's that is to be measured.
+// drive runs all clients until end, and waits for outstanding replies until deadline. A few threads
+// that use epoll need half the CPU time of a goroutine per client, which leaves more for the server
+// under test.
 func drive(ctx context.Context, clients []client, end, deadline time.Time) error {
 	loops := min(len(clients), max(1, runtime.GOMAXPROCS(0)/2))
 	group, ctx := errgroup.WithContext(ctx)
@@ -32,12 +32,12 @@ func drive(ctx context.Context, clients []client, end, deadline time.Time) error
 	return group.Wait()
 }
 
-// loop is one thread's clients.
+// loop drives the clients of one thread.
 type loop struct {
 	clients       []client
 	end, deadline time.Time
 	poll          int   // the epoll instance
-	files         []int // of the clients
+	files         []int // the clients' descriptors
 }
 
 func (l *loop) run(ctx context.Context) (err error) {
@@ -71,11 +71,11 @@ func (l *loop) run(ctx context.Context) (err error) {
 	return l.serve(ctx)
 }
 
-// serve goes on until all clients have done their last operation.
+// serve runs until every client has completed its last operation.
 func (l *loop) serve(ctx context.Context) error {
 	events := make([]unix.EpollEvent, 128)
 	for busy := len(l.clients); busy > 0; {
-		n, err := unix.EpollWait(l.poll, events, int(lookUp.Milliseconds()))
+		n, err := unix.EpollWait(l.poll, events, int(pollTimeout.Milliseconds()))
 		switch {
 		case errors.Is(err, unix.EINTR):
 			continue
@@ -103,17 +103,17 @@ func (l *loop) serve(ctx context.Context) error {
 	return nil
 }
 
-// read reads what client i has got, and sends what it asks then.
+// read processes the input of client i and sends its next requests.
 func (l *loop) read(i int) error {
 	c := l.clients[i]
-	free, err := c.room()
+	free, err := c.freeSpace()
 	if err != nil {
 		return err
 	}
 	n, err := unix.Read(l.files[i], free)
 	switch {
 	case errors.Is(err, unix.EAGAIN), errors.Is(err, unix.EINTR):
-		return nil // it will be told again
+		return nil // epoll will report it again
 	case err != nil:
 		return os.NewSyscallError("read", err)
 	case n == 0:
@@ -126,18 +126,18 @@ func (l *loop) read(i int) error {
 	return l.flush(i)
 }
 
-// flush sends what client i has written.
+// flush sends the buffered requests of client i.
 func (l *loop) flush(i int) error {
 	c := l.clients[i]
 	defer c.out.Reset()
 	for rest := c.out.Bytes(); len(rest) > 0; {
 		n, err := unix.Write(l.files[i], rest)
 		if errors.Is(err, unix.EAGAIN) {
-			// A transaction of many objects, or a server that does not read.
+			// The socket is full: the transaction is large, or the server does not read.
 			if time.Now().After(l.deadline) {
 				return os.ErrDeadlineExceeded
 			}
-			_, err = unix.Poll([]unix.PollFd{{Fd: int32(l.files[i]), Events: unix.POLLOUT}}, int(lookUp.Milliseconds()))
+			_, err = unix.Poll([]unix.PollFd{{Fd: int32(l.files[i]), Events: unix.POLLOUT}}, int(pollTimeout.Milliseconds()))
 			n = 0
 		}
 		if err != nil && !errors.Is(err, unix.EINTR) {
@@ -148,7 +148,8 @@ func (l *loop) flush(i int) error {
 	return nil
 }
 
-// takeFile takes a connection from Go's runtime, which would wake up for it, too.
+// takeFile takes a connection's descriptor away from the Go runtime, which would otherwise wake up
+// for it too.
 func takeFile(nc io.Closer) (int, error) {
 	s, ok := nc.(syscall.Conn)
 	if !ok {

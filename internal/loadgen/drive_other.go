@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// drive has all clients work until end, and wait for answers until the deadline.
+// drive runs all clients until end, and waits for outstanding replies until deadline.
 func drive(ctx context.Context, clients []client, end, deadline time.Time) error {
 	group, ctx := errgroup.WithContext(ctx)
 	defer context.AfterFunc(ctx, func() {

@@ -10,22 +10,22 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// Idle are clients that ask for nothing, as most of a site's do at any moment. They are told
-// of what others commit.
+// Idle is a set of clients that only receive invalidations, as most clients of a site do at any
+// moment.
 type Idle struct {
 	conns []*conn
 	group *errgroup.Group
 }
 
-// atOnce is how many bytes an idle client lets come together before it reads them, where the
-// system can do that: it takes next to no time from what is measured.
-const atOnce = 16 << 10
+// idleReadSize is how much input an idle client lets accumulate before it reads, where the platform
+// supports that, so that it uses almost no CPU time.
+const idleReadSize = 16 << 10
 
-// Listen connects n idle clients. The context that it returns ends when the server drops one of
+// Listen connects n idle clients. The returned context is canceled if the server disconnects one of
 // them.
 func Listen(ctx context.Context, target Target, n int) (*Idle, context.Context, error) {
 	conns, err := connect(ctx, target, n, func(_ int, c *conn) error {
-		return errors.Join(readSeldom(c.net, atOnce), c.until(time.Time{}))
+		return errors.Join(setLowWaterMark(c.net, idleReadSize), c.setDeadline(time.Time{}))
 	})
 	if err != nil {
 		return nil, nil, err
@@ -34,11 +34,11 @@ func Listen(ctx context.Context, target Target, n int) (*Idle, context.Context, 
 	idle := &Idle{conns: conns, group: group}
 	for _, c := range conns {
 		group.Go(func() error {
-			buf := make([]byte, atOnce)
+			buf := make([]byte, idleReadSize)
 			for {
 				if _, err := c.net.Read(buf); err != nil {
 					if errors.Is(err, net.ErrClosed) {
-						return nil // Close
+						return nil // closed by Close
 					}
 					return fmt.Errorf("%s: idle client lost its connection: %w", target.Address, err)
 				}
@@ -48,7 +48,7 @@ func Listen(ctx context.Context, target Target, n int) (*Idle, context.Context, 
 	return idle, connected, nil
 }
 
-// Close disconnects them. It returns an error if the server has dropped one before.
+// Close disconnects the clients. It returns an error if the server had disconnected one.
 func (i *Idle) Close() error {
 	closeAll(i.conns)
 	return i.group.Wait()

@@ -1,9 +1,8 @@
-// Package loadgen loads a ZEO server as its clients do and counts what it gets done: the
-// generator behind `zeoraid bench`. It speaks the protocol itself, without a cache, and
-// spends as little time as it can, so that the figures are the server's and not its own.
-// Any server of protocol 5 can be measured, so the same program compares two of them.
+// Package loadgen is the load generator behind `zeoraid bench`. It speaks the ZEO protocol
+// directly, without a cache, and uses as little CPU time as possible, so that the results measure
+// the server. It works with any server of protocol 5, so it can compare two of them.
 //
-// It writes new objects only, and only those, so that nothing that was there before changes.
+// It writes only objects that it has created, and never changes existing data.
 package loadgen
 
 import (
@@ -18,50 +17,51 @@ import (
 
 // Target is the server to measure.
 type Target struct {
-	// Address is a host and port, or the path of a Unix socket, which has a slash.
+	// Address is "host:port" or the path of a Unix socket, which must contain a slash.
 	Address string
-	Storage string // its name at the server
-	// Encoding of the messages; 0: as the server prefers.
+	Storage string // the name of the storage on the server
+	// Encoding is the message encoding. 0 selects the one that the server prefers.
 	Encoding zeowire.Encoding
-	// PID is the server's process, if its processor time is to be measured, too.
+	// PID is the server's process id. If it is set, the server's CPU time is measured too.
 	PID int
-	// Patience is how long it may be silent; 0: 10 seconds.
+	// Patience is how long the server may be silent. The default is 10 seconds.
 	Patience time.Duration
 }
 
 func (t Target) timeout() time.Duration { return cmp.Or(t.Patience, 10*time.Second) }
 
-// Work is what is measured. With a Writes of 0 each connection loads; otherwise each
-// commits transactions of so many objects, one after the other.
+// Work describes a workload. If Writes is 0, each connection only loads. Otherwise each commits a
+// sequence of transactions.
 type Work struct {
-	Connections int           // at least 1
-	InFlight    int           // loads that a connection waits for at the same time, at least 1
-	Writes      int           // objects of a transaction
-	Loads       int           // before each transaction, one after the other; they are part of the operation
-	RecordBytes int           // length of the records that are written
-	Duration    time.Duration // how long
+	Connections int // at least 1
+	InFlight    int // concurrent loads per connection, at least 1
+	Writes      int // objects per transaction
+	Loads       int // sequential loads before each transaction, included in its latency
+	RecordBytes int // size of each record written
+	Duration    time.Duration
 }
 
-// Result is what was done.
+// Result is the outcome of a run.
 type Result struct {
 	Operations int64         // loads or transactions
 	Elapsed    time.Duration // from the first request to the last reply
-	// How long an operation took, from its request to its reply. Those that had none in the end
-	// count with the time that they have waited.
+	// P50 and P99 are percentiles of the latency. Operations that were still unanswered at the end
+	// count with the time that they had waited.
 	P50, P99 time.Duration
-	// Processor time that the server has used, if its PID was given, and this program.
+	// ServerCPU is the CPU time of the server, if its PID was given. OwnCPU is that of this
+	// process.
 	ServerCPU, OwnCPU time.Duration
 }
 
-// PerSecond returns the operations of a second.
+// PerSecond returns the operations per second.
 func (r Result) PerSecond() float64 { return float64(r.Operations) / r.Elapsed.Seconds() }
 
-// Objects is a set of objects at the server, with the last serials.
+// Objects is a set of objects on the server.
 type Objects struct {
 	oids []storage.OID
 }
 
-// Populate commits n new objects with records of recordBytes bytes, for loads to read.
+// Populate commits n new objects of recordBytes bytes each, for loads to read.
 func Populate(ctx context.Context, target Target, n, recordBytes int) (*Objects, error) {
 	c, err := dial(ctx, target)
 	if err != nil {
@@ -73,7 +73,7 @@ func Populate(ctx context.Context, target Target, n, recordBytes int) (*Objects,
 	objects := &Objects{}
 	for len(objects.oids) < n {
 		w := newWriter(c, recordBytes)
-		if err := c.until(time.Now().Add(target.timeout())); err != nil {
+		if err := c.setDeadline(time.Now().Add(target.timeout())); err != nil {
 			return nil, err
 		}
 		if err := w.own(min(batch, n-len(objects.oids))); err != nil {
@@ -87,8 +87,8 @@ func Populate(ctx context.Context, target Target, n, recordBytes int) (*Objects,
 	return objects, nil
 }
 
-// Run does the work. objects are those that are loaded. It takes little longer than the work's
-// duration, but for a server that needs seconds for an operation.
+// Run runs a workload whose loads read objects. It takes little longer than work.Duration, unless
+// single operations take seconds.
 func Run(ctx context.Context, target Target, objects *Objects, work Work) (Result, error) {
 	if work.Connections < 1 || work.InFlight < 1 || work.Duration <= 0 || work.Writes < 0 || work.Loads < 0 || work.RecordBytes < 0 {
 		return Result{}, &storage.InvalidError{Reason: fmt.Sprintf("invalid workload: %+v", work)}
@@ -118,8 +118,7 @@ func Run(ctx context.Context, target Target, objects *Objects, work Work) (Resul
 	return measure(ctx, target, clients, work.Duration)
 }
 
-// record makes the bytes of a record: a class and a state as ZODB pickles them, the
-// state being so long that all is about n bytes.
+// record returns a valid object record of about n bytes.
 func record(n int) []byte {
 	const class = "\x80\x03cpersistent.mapping\nPersistentMapping\nq\x01."
 	state := make([]byte, max(0, min(n-len(class)-8, 255)))

@@ -9,20 +9,20 @@ import (
 	"time"
 )
 
-// measure has all clients work at the same time.
+// measure runs all clients concurrently for d.
 func measure(ctx context.Context, target Target, clients []client, d time.Duration) (Result, error) {
 	server, err := ProcessorTime(target.PID)
 	if err != nil {
 		return Result{}, err
 	}
-	own, _ := ProcessorTime(os.Getpid()) // where it cannot be had, 0 says so
+	own, _ := ProcessorTime(os.Getpid()) // 0 if unavailable
 	start := time.Now()
 	err = drive(ctx, clients, start.Add(d), start.Add(d+target.timeout()))
 	now := time.Now()
 	switch {
 	case ctx.Err() != nil:
 		return Result{}, ctx.Err()
-	case errors.Is(err, os.ErrDeadlineExceeded): // slow or silent: summary tells
+	case errors.Is(err, os.ErrDeadlineExceeded): // summary decides whether the server is slow or hung
 		for _, c := range clients {
 			c.abandon(now)
 		}
@@ -46,9 +46,9 @@ func measure(ctx context.Context, target Target, clients []client, d time.Durati
 	return r, nil
 }
 
-// summary sums up what was done on all connections from start to now. A server that has
-// answered nobody for as long as we wait is not slow: it hangs. Those who were answered after end
-// have asked for nothing more.
+// summary totals the results of all clients from start to now. A server that has sent no reply for
+// the whole timeout is reported as hung, unless its last reply came after end, when clients stop
+// sending.
 func summary(clients []client, start, end, now time.Time, patience time.Duration) (Result, error) {
 	r := Result{Elapsed: now.Sub(start)}
 	var all []time.Duration

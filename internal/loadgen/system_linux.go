@@ -9,12 +9,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ProcessorTime returns what the process has used until now, 0 for the pid 0.
+// ProcessorTime returns the CPU time that a process has used, or 0 if pid is 0.
 func ProcessorTime(pid int) (time.Duration, error) {
 	if pid == 0 {
 		return 0, nil
 	}
-	// As clock_getcpuclockid makes it: any process's clock may be read.
+	// Build the clock id as clock_getcpuclockid does. The clock of any process can be read.
 	const scheduled, maxPID = 2, 1 << 22
 	var used unix.Timespec
 	if pid < 0 || pid > maxPID || unix.ClockGettime(int32(^pid<<3|scheduled), &used) != nil {
@@ -23,8 +23,8 @@ func ProcessorTime(pid int) (time.Duration, error) {
 	return time.Duration(used.Nano()), nil
 }
 
-// readSeldom has reads wait until so many bytes are there.
-func readSeldom(nc net.Conn, bytes int) error {
+// setLowWaterMark makes reads wait until the given number of bytes is available.
+func setLowWaterMark(nc net.Conn, bytes int) error {
 	s, ok := nc.(syscall.Conn)
 	if !ok {
 		return nil

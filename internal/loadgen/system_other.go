@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// ProcessorTime is known on Linux only.
+// ProcessorTime is supported only on Linux.
 func ProcessorTime(pid int) (time.Duration, error) {
 	if pid == 0 {
 		return 0, nil
@@ -16,5 +16,5 @@ func ProcessorTime(pid int) (time.Duration, error) {
 	return 0, errors.New("measuring the CPU time of a process is supported only on Linux")
 }
 
-// readSeldom saves time, where it can be had.
-func readSeldom(net.Conn, int) error { return nil }
+// setLowWaterMark does nothing: it is an optimization for Linux.
+func setLowWaterMark(net.Conn, int) error { return nil }

@@ -2,38 +2,38 @@ package loadgen
 
 import "time"
 
-// tally counts what a client does, and how long it takes.
+// tally counts the operations of a client and samples their latency.
 type tally struct {
-	begun   []time.Time // operations without an answer; the others are zero
-	waiting int         // how many these are
+	begun   []time.Time // start of the operation in each slot, or zero
+	waiting int         // number of operations in progress
 
 	operations int64
-	last       time.Time       // when the last one ended
+	last       time.Time       // when the last operation ended
 	latencies  []time.Duration // of every step-th operation
 	step       int64
 }
 
-// maxLatencies bounds the memory for the percentiles of a client.
+// maxLatencies limits the samples per client.
 const maxLatencies = 1 << 13
 
-// begin counts an operation that begins now, in a place that has none.
-func (t *tally) begin(place int, now time.Time) {
-	t.begun[place] = now
+// begin records the start of an operation in a free slot.
+func (t *tally) begin(slot int, now time.Time) {
+	t.begun[slot] = now
 	t.waiting++
 }
 
-// end counts the end of the operation in a place.
-func (t *tally) end(place int, now time.Time) {
+// end records the end of the operation in a slot.
+func (t *tally) end(slot int, now time.Time) {
 	if t.step = max(t.step, 1); t.operations%t.step == 0 {
-		t.observe(now.Sub(t.begun[place]))
+		t.observe(now.Sub(t.begun[slot]))
 	}
-	t.begun[place] = time.Time{}
+	t.begun[slot] = time.Time{}
 	t.waiting--
 	t.operations++
 	t.last = now
 }
 
-// abandon has those count that have no answer.
+// abandon records the latency so far of the unanswered operations.
 func (t *tally) abandon(now time.Time) {
 	for _, start := range t.begun {
 		if !start.IsZero() {
@@ -42,7 +42,7 @@ func (t *tally) abandon(now time.Time) {
 	}
 }
 
-// observe takes note of a latency. If there are too many, each second one has to do.
+// observe samples a latency. It halves the sampling rate when there are too many samples.
 func (t *tally) observe(d time.Duration) {
 	if len(t.latencies) == maxLatencies {
 		for i := range maxLatencies / 2 {

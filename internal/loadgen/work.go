@@ -8,23 +8,23 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// client is a connection and what it is for. It never waits by itself, so that few threads can
-// be many clients.
+// client is a connection and its worker. It never blocks by itself, so that a few threads can drive
+// many clients.
 type client struct {
 	*conn
 	worker
 }
 
-// worker does operations on a connection: one after the other in each of its places.
+// worker runs operations on a connection, sequentially in each of its slots.
 type worker interface {
 	// start writes the first requests.
 	start(now time.Time) error
-	// answer takes the answer to a request. It writes the next one, but begins no operation
-	// unless there shall be more.
+	// answer processes a reply and writes the next request. It starts a new operation only if more
+	// is set.
 	answer(id zeowire.ID, v zeowire.Value, now time.Time, more bool) error
 }
 
-// take has the worker take all answers that were read. After until it begins nothing new.
+// take passes all buffered replies to the worker, which starts no operation after until.
 func (c client) take(until time.Time) error {
 	now := time.Now()
 	for {
@@ -42,7 +42,7 @@ func (c client) take(until time.Time) error {
 	}
 }
 
-// work works until the time is up, and makes one operation at least. It waits.
+// work runs at least one operation, and more until the given time. It blocks.
 func (c client) work(until time.Time) error {
 	err := c.start(time.Now())
 	for err == nil && c.waiting > 0 {
@@ -66,11 +66,11 @@ type reads struct {
 // write writes a request for the next object.
 func (r *reads) write(c *conn, id int64) error {
 	oid := r.oids[r.next%len(r.oids)]
-	r.next += 7 // not in the order in which they were stored
+	r.next += 7 // differs from the order in which they were stored
 	return c.out.LoadBefore(zeowire.IntID(id), oid, storage.MaxTID)
 }
 
-// loader loads objects. Each of its requests has the number of its place as id.
+// loader loads objects. The id of each request is the number of its slot.
 type loader struct {
 	*conn
 	reads
@@ -82,17 +82,17 @@ func newLoader(c *conn, r reads, inFlight int) *loader {
 }
 
 func (l *loader) start(now time.Time) error {
-	for place := range l.begun {
-		if err := l.load(place, now); err != nil {
+	for slot := range l.begun {
+		if err := l.load(slot, now); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (l *loader) load(place int, now time.Time) error {
-	l.begin(place, now)
-	return l.write(l.conn, int64(place)+1)
+func (l *loader) load(slot int, now time.Time) error {
+	l.begin(slot, now)
+	return l.write(l.conn, int64(slot)+1)
 }
 
 func (l *loader) answer(id zeowire.ID, _ zeowire.Value, now time.Time, more bool) error {
@@ -100,12 +100,12 @@ func (l *loader) answer(id zeowire.ID, _ zeowire.Value, now time.Time, more bool
 	if !ok || n < 1 || n > int64(len(l.begun)) {
 		return fmt.Errorf("unexpected reply id %v", id)
 	}
-	place := int(n) - 1
-	l.end(place, now)
+	slot := int(n) - 1
+	l.end(slot, now)
 	if !more {
 		return nil
 	}
-	return l.load(place, now)
+	return l.load(slot, now)
 }
 
 // writer commits transactions of its own objects, so that writers never conflict.
@@ -113,10 +113,10 @@ type writer struct {
 	*conn
 	data   []byte
 	oids   []storage.OID
-	serial storage.TID // of all of them
+	serial storage.TID // shared by all its objects
 	txns   int64
 
-	loads  int // before each transaction
+	loads  int // loads before each transaction
 	loaded int
 	reads  reads
 	phase  phase
@@ -136,7 +136,7 @@ func newWriter(c *conn, recordBytes int) *writer {
 	return &writer{conn: c, data: record(recordBytes)}
 }
 
-// own gets n new oids, which are the writer's.
+// own allocates n new oids for the writer.
 func (w *writer) own(n int) error {
 	w.oids, w.serial = nil, 0
 	for len(w.oids) < n {
@@ -199,8 +199,7 @@ func (w *writer) answer(_ zeowire.ID, v zeowire.Value, now time.Time, more bool)
 	return w.start(now)
 }
 
-// store stores all of the objects in one transaction: begin, stores and vote leave
-// together, as a client that does not wait can send them.
+// store writes a transaction with all the objects. Begin, stores and vote are pipelined.
 func (w *writer) store() error {
 	w.txns++
 	txn := zeowire.Int(w.txns)

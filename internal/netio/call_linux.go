@@ -9,13 +9,12 @@ import (
 
 const supported = true
 
-// maxRawCall is the most that a raw call copies. For its time the garbage collector waits.
+// maxRawCall limits the bytes of a raw system call, because it blocks the garbage collector.
 const maxRawCall = 64 << 10
 
-// The calls here do not block, so Go's scheduler is not told of them. If it is, while
-// nothing else runs, it wakes a thread that looks every 20 microseconds whether the call
-// blocks. On a machine with few processors that thread gets in the way of a client, which
-// is on its way to read the answer.
+// These system calls never block, so they bypass the Go scheduler. An ordinary call in an otherwise
+// idle process wakes the runtime's monitor thread, which then polls every 20 microseconds. With few
+// CPUs, that thread delays the client that is about to read the reply.
 
 func write(fd uintptr, b []byte) (int, error) {
 	return raw(syscall.SYS_WRITE, fd, b[:min(len(b), maxRawCall)])
@@ -25,7 +24,7 @@ func read(fd uintptr, b []byte) (int, error) {
 	return raw(syscall.SYS_READ, fd, b[:min(len(b), maxRawCall)])
 }
 
-// raw makes a call with a buffer that is not empty.
+// raw makes a system call on a buffer, which must not be empty.
 func raw(call, fd uintptr, b []byte) (int, error) {
 	n, _, errno := syscall.RawSyscall(call, fd, uintptr(unsafe.Pointer(unsafe.SliceData(b))), uintptr(len(b)))
 	if errno != 0 {

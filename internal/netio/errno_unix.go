@@ -4,8 +4,8 @@ package netio
 
 import "syscall"
 
-// classify tells whether an error says that the system takes or has no more now, or that
-// the call is to be made again.
+// classify reports whether err means that the call would block, or that it was interrupted and must
+// be repeated.
 func classify(err error) (none, again bool) {
 	return err == syscall.EAGAIN, err == syscall.EINTR
 }

@@ -1,7 +1,7 @@
-// Package netio reads from and writes to connections without waiting. Handing bytes to a goroutine that
-// writes costs more than writing them, but who has something else to do, or writes for
-// many, must not wait for a peer that does not read. So they write what the system takes
-// at once, and leave only the rest to a goroutine that may wait.
+// Package netio provides nonblocking socket I/O. Handing data to a writer goroutine costs more than
+// writing it, but a goroutine with other work must not block on a peer that does not read. It can
+// instead write what the socket accepts immediately, and leave only the rest to a goroutine that
+// may block.
 package netio
 
 import (
@@ -11,17 +11,18 @@ import (
 	"syscall"
 )
 
-// Direct writes to a connection what the system takes at once. It is used by one
-// goroutine at a time, and while nobody else writes to the connection.
+// Direct writes to a connection without blocking. It must not be used concurrently with itself or
+// with any other write to the connection.
 type Direct struct {
 	raw  syscall.RawConn
-	call func(fd uintptr) bool // write, once
+	call func(fd uintptr) bool // d.write, bound once to avoid an allocation
 	b    []byte
 	n    int
 	err  error
 }
 
-// New returns a Direct for nc, nil if there is none for its kind: TLS, or a pipe.
+// New returns a Direct for nc, or nil if the platform or the connection does not support it, as for
+// TLS and pipes.
 func New(nc net.Conn) *Direct {
 	raw := rawOf(nc)
 	if raw == nil {
@@ -46,9 +47,8 @@ func rawOf(nc net.Conn) syscall.RawConn {
 	return raw
 }
 
-// TryWrite writes b, or as much of its beginning as the system takes now, and returns
-// how much that was. An error is that of the connection. A write deadline that is over
-// is one, too: who sets one removes it again.
+// TryWrite writes as much of b as the socket accepts immediately, and returns the number of bytes.
+// An expired write deadline is an error, so code that sets one must clear it.
 func (d *Direct) TryWrite(b []byte) (int, error) {
 	d.b, d.n, d.err = b, 0, nil
 	err := d.raw.Write(d.call)
@@ -59,8 +59,7 @@ func (d *Direct) TryWrite(b []byte) (int, error) {
 	return d.n, err
 }
 
-// write is called with the descriptor, which does not block. It never wants to be called
-// again.
+// write is the callback for RawConn.Write. It always returns true, so that it never waits.
 func (d *Direct) write(fd uintptr) bool {
 	for d.n < len(d.b) {
 		n, err := write(fd, d.b[d.n:])
@@ -78,17 +77,16 @@ func (d *Direct) write(fd uintptr) bool {
 	return true
 }
 
-// reader reads from a connection.
 type reader struct {
 	raw  syscall.RawConn
-	call func(fd uintptr) bool // read, once
+	call func(fd uintptr) bool // r.read, bound once to avoid an allocation
 	b    []byte
 	n    int
 	err  error
 }
 
-// Reader returns what reads from nc as its own Read does, and costs less, for one
-// goroutine at a time. For TLS and pipes it is nc.
+// Reader returns a cheaper equivalent of nc.Read, which is not safe for concurrent use. For TLS and
+// pipes it returns nc.
 func Reader(nc net.Conn) io.Reader {
 	raw := rawOf(nc)
 	if raw == nil {
@@ -117,7 +115,7 @@ func (r *reader) Read(b []byte) (int, error) {
 	return r.n, nil
 }
 
-// read is called with the descriptor. False: when there is something to read.
+// read is the callback for RawConn.Read. It returns false to wait for data.
 func (r *reader) read(fd uintptr) bool {
 	for {
 		n, err := read(fd, r.b)

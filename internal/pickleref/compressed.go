@@ -7,16 +7,16 @@ import (
 	"io"
 )
 
-// Python's package zc.zlibstorage has clients compress the records that become shorter by that, and mark
-// them so. No pickle begins with its end.
+// compressed is the prefix of a record that Python's zc.zlibstorage has compressed. No pickle
+// starts with a dot, which is the STOP opcode.
 const compressed = ".z"
 
-// Plain returns a record as it was before a client compressed it. More than a record may have is refused: some bytes
-// can stand for a thousand times as many.
+// Plain decompresses a record if a client has compressed it. It rejects a result above the maximum
+// record size, because zlib can expand its input a thousandfold.
 func Plain(record []byte) ([]byte, error) { return plain(record, false) }
 
-// plain is Plain, also of the beginning of a record if cut is true: what can be read of it. Where a whole one ends early
-// it is damaged: its checksum, which would tell, was not reached.
+// plain is like Plain. If cut is set, record may be a prefix, and plain returns what can be
+// decompressed. Otherwise a truncated stream is an error, because its checksum was not verified.
 func plain(record []byte, cut bool) ([]byte, error) {
 	if !bytes.HasPrefix(record, []byte(compressed)) {
 		return record, nil

@@ -7,9 +7,9 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// runFast runs the opcodes that nearly all of a record consists of, as step does, but
-// in one loop. It stops before the first one that is another, or that needs more
-// room, or with which something is wrong: run lets step do that one.
+// runFast executes the most frequent opcodes in one loop, with the same effects as step. It stops
+// before any instruction that is rare, needs more memory or is invalid, which run then passes to
+// step.
 func (m *machine) runFast() {
 	rec, pos, stack, floor := m.record, m.pos, m.stack, m.floor()
 	defer func() { m.pos, m.stack = pos, stack }()
@@ -72,7 +72,7 @@ func (m *machine) runFast() {
 	}
 }
 
-// fastPut is put for an index that is in use or the next one.
+// fastPut is like put for an existing memo index or the next one. It reports whether it applied.
 func (m *machine) fastPut(index int, v value) bool {
 	v.set = true
 	switch {
@@ -89,7 +89,7 @@ func (m *machine) fastPut(index int, v value) bool {
 	return true
 }
 
-// fastReference notes a reference of one of the usual forms.
+// fastReference records a reference if it has one of the usual forms, and reports whether it does.
 func (m *machine) fastReference(id value) bool {
 	if id.kind == kindTuple {
 		id = m.nodes[id.start].first
@@ -101,8 +101,8 @@ func (m *machine) fastReference(id value) bool {
 	return true
 }
 
-// literal returns the value that the opcode at pos pushes and the length of the
-// opcode with its argument, 0 if it is another opcode or incomplete.
+// literal returns the value that the instruction at pos pushes, and the instruction's length. The
+// length is 0 if the instruction is not a literal or is truncated.
 func literal(rec []byte, pos int) (v value, length int) {
 	left := len(rec) - pos
 	switch op := rec[pos]; op {

@@ -12,7 +12,7 @@ import (
 type kind uint8
 
 const (
-	kindOpaque       kind = iota // anything else; also "nothing" in an unused memo slot
+	kindOpaque       kind = iota // any other value, or an unused memo slot
 	kindBytes                    // record[start:end]; bytes, or a Python 2 string
 	kindText                     // record[start:end]; UTF-8
 	kindScratchBytes             // scratch[start:end], likewise
@@ -22,8 +22,7 @@ const (
 	kindList
 )
 
-// value is a symbolic Python object. It is small, as a hostile record can make one
-// with each byte.
+// value is a symbolic Python object. It is small, because a hostile record can create one per byte.
 type value struct {
 	kind       kind
 	set        bool // in the memo: the slot is in use
@@ -32,39 +31,38 @@ type value struct {
 
 func (v value) isText() bool { return v.kind >= kindBytes && v.kind <= kindScratchText }
 
-// node has the items that matter of a tuple, or a global's module and name.
+// node holds the first two items of a tuple, or the module and name of a global.
 type node struct{ first, second value }
 
 const (
-	// maxRecord bounds a record, so that offsets in it and in scratch fit in 32 bits.
+	// maxRecord limits a record, so that offsets into it and into scratch fit in 32 bits.
 	maxRecord = 1 << 30
-	// maxStack bounds the values, and the marks, on the stack. Picklers write
-	// lists and dictionaries in batches of 1000, so only tuples and deep nesting
-	// make more.
+	// maxStack limits the values and the marks on the stack. Picklers write lists and dicts in
+	// batches of 1000, so only tuples and deep nesting need more.
 	maxStack = 1 << 22
-	// maxScratch is the longest string that is decoded into scratch. Oids and names
-	// of classes are shorter; longer ones are opaque.
+	// maxScratch limits a string that is decoded into scratch. Oids and class names are shorter,
+	// and longer strings are opaque.
 	maxScratch = 1 << 10
 	// maxKept bounds the capacity that a machine keeps from one record to the next, so that one
 	// hostile record does not pin memory forever.
 	maxKept = 1 << 14
 )
 
-// machine runs pickles. It is used for one record.
+// machine executes the pickles of one record at a time.
 type machine struct {
 	record  []byte
-	pos     int // where to read on
+	pos     int // offset of the next instruction
 	op      int // offset of the current opcode
 	stack   []value
-	marks   []uint32 // heights of the stack
+	marks   []uint32 // stack heights
 	memo    []value
 	memoLen uint32 // used slots
 	nodes   []node
 	scratch []byte
 	refs    []storage.OID
-	anyID   bool // persistent ids are not looked at
+	anyID   bool // accept persistent ids of any form
 
-	// First places of the slices above: enough for usual records.
+	// These arrays back the slices above, and suffice for typical records.
 	stack0 [48]value
 	marks0 [16]uint32
 	memo0  [48]value
@@ -91,8 +89,8 @@ func (m *machine) init(record []byte) error {
 
 func (m *machine) fail(reason string) *Error { return &Error{Offset: m.op, Reason: reason} }
 
-// run runs one pickle and returns its value. The memo stays, as ZODB writes both
-// pickles of a record with one memo.
+// run executes one pickle and returns its value. It keeps the memo, which both pickles of a record
+// share.
 func (m *machine) run() (value, error) {
 	m.stack, m.marks = m.stack[:0], m.marks[:0]
 	for {
@@ -121,7 +119,6 @@ func (m *machine) run() (value, error) {
 	}
 }
 
-// push pushes a value.
 func (m *machine) push(v value) error {
 	if len(m.stack) >= maxStack {
 		return m.fail("too many values on the stack")
@@ -131,7 +128,7 @@ func (m *machine) push(v value) error {
 	return nil
 }
 
-// floor is the height below which the innermost mark forbids to pop.
+// floor returns the height of the innermost mark, below which nothing may be popped.
 func (m *machine) floor() int {
 	if n := len(m.marks); n > 0 {
 		return int(m.marks[n-1])
@@ -149,7 +146,7 @@ func (m *machine) pop() (value, bool) {
 	return v, true
 }
 
-// drop pops n values and tells whether there were as many.
+// drop pops n values and reports whether there were that many.
 func (m *machine) drop(n int) bool {
 	if len(m.stack)-n < m.floor() {
 		return false
@@ -178,8 +175,8 @@ func (m *machine) put(index uint64) error {
 	if n <= m.floor() {
 		return m.fail("nothing to memoize")
 	}
-	// Picklers number the memo from 0 or 1, and each entry takes a byte or more, so
-	// greater indexes are not theirs.
+	// Picklers number the memo from 0 or 1, and each entry takes at least one byte, so no pickler
+	// writes a greater index.
 	if index > uint64(len(m.record)) {
 		return m.fail("memo index is out of range")
 	}
@@ -201,8 +198,7 @@ func (m *machine) get(index uint64) error {
 	return m.push(m.memo[index])
 }
 
-// tuple returns the value of a tuple. Only one whose first item is known is worth
-// a node.
+// tuple returns the value of a tuple. It is opaque unless its first item is of interest.
 func (m *machine) tuple(items []value) value {
 	if len(items) == 0 || items[0].kind == kindOpaque || items[0].kind == kindList {
 		return value{}

@@ -1,8 +1,8 @@
-// Package pickleref finds the references in ZODB's object records.
+// Package pickleref finds the references in ZODB object records.
 //
-// A record is two pickles, one after the other and with one memo: the class (or a
-// tuple of class and arguments) and the state. A reference to another persistent
-// object is a persistent id, in one of the forms of ZODB.serialize:
+// A record is two consecutive pickles that share a memo: the class, or a tuple of class and
+// arguments, and the state. A reference to another persistent object is a persistent id in one of
+// the forms of ZODB.serialize:
 //
 //	oid                              strong
 //	(oid, class)                     strong
@@ -10,14 +10,14 @@
 //	['w', (oid, database)]           weak, into another database
 //	['m', (database, oid, class)]    into another database
 //	['n', (database, oid)]           into another database
-//	[oid]                            weak, as old versions wrote it
+//	[oid]                            weak, written by old versions
 //
-// Only the strong ones keep an object alive within its database; they are what
-// ZODB.serialize.referencesf returns and what this package returns. An oid is
-// bytes, or a string where an old or a Python 2 pickler wrote it.
+// Only strong references keep an object alive in its database. Like ZODB.serialize.referencesf,
+// this package returns only those. An oid is bytes, or a string if an old or Python 2 pickler wrote
+// it.
 //
-// No Python object is built: a small machine runs the opcodes of protocols 0 to 5
-// on values of which it knows just what references and class names need.
+// No Python objects are built. A small machine executes protocols 0 to 5 on symbolic values that
+// hold only what references and class names need.
 package pickleref
 
 import (
@@ -30,8 +30,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Error says that a record is not two well-formed pickles, or has a persistent id
-// of unknown form.
+// Error reports that a record is not two well-formed pickles, or has a persistent id of unknown
+// form.
 type Error struct {
 	Offset int // of the opcode in the record, in bytes
 	Reason string
@@ -41,10 +41,10 @@ func (e *Error) Error() string {
 	return fmt.Sprintf("pickle at offset %d: %s", e.Offset, e.Reason)
 }
 
-// References appends to dst the oids that record refers to strongly, in the order
-// of the pickle, an oid as often as it occurs, and returns the extended slice. On
-// an *Error the slice is as far as it came. Memory is bounded by a small multiple
-// of the record's length. What follows the second pickle is ignored, as ZODB does.
+// References appends the strong references of record to dst, in order and with duplicates, and
+// returns the extended slice. With an [*Error] the slice holds the references found so far. Memory
+// use is a small multiple of the record's length. Like ZODB, References ignores data after the
+// second pickle.
 func References(dst []storage.OID, record []byte) ([]storage.OID, error) {
 	var s Scanner
 	return s.References(dst, record)
@@ -70,11 +70,11 @@ func (s *Scanner) References(dst []storage.OID, record []byte) ([]storage.OID, e
 	return m.refs, nil
 }
 
-// Class returns the module and the name of the class of record's object. *Error if
-// the class pickle is malformed, or if it is a reference to a persistent class.
+// Class returns the module and name of the object's class. It returns an [*Error] if the class
+// pickle is malformed or refers to a persistent class.
 func Class(record []byte) (module, name string, err error) {
 	var m machine
-	if record, err = plain(record, true); err != nil { // its beginning may do
+	if record, err = plain(record, true); err != nil { // a prefix may be enough
 		return "", "", err
 	}
 	if err := m.init(record); err != nil {
@@ -98,15 +98,14 @@ func Class(record []byte) (module, name string, err error) {
 
 // Limits of ClassName.
 const (
-	// MaxClassPickle is how many bytes of a record ClassName looks at.
+	// MaxClassPickle is how many bytes of a record ClassName reads.
 	MaxClassPickle = 4 << 10
 	maxClassName   = 256
 )
 
-// ClassName returns the class of record's object for people, as module.name, "" if the
-// record does not tell, or if that is no name: longer than 256 bytes, not UTF-8, or
-// with characters that cannot be shown. The beginning of a record is enough, see
-// MaxClassPickle.
+// ClassName returns the object's class for display, as module.name. It returns "" if the class is
+// unknown, longer than 256 bytes, not UTF-8, or not printable. It needs only the first
+// [MaxClassPickle] bytes of the record.
 func ClassName(record []byte) string {
 	module, name, err := Class(record[:min(len(record), MaxClassPickle)])
 	if err != nil || module == "" || name == "" || len(module)+1+len(name) > maxClassName {
@@ -119,11 +118,10 @@ func ClassName(record []byte) string {
 	return class
 }
 
-// IsBlob tells whether record is that of a blob, by the rule of
-// ZODB.blob.is_blob_record: its class is ZODB.blob.Blob, without arguments. A
-// malformed record is none.
+// IsBlob reports whether record belongs to a blob, by the rule of ZODB.blob.is_blob_record: its
+// class is ZODB.blob.Blob, without arguments. It returns false for a malformed record.
 func IsBlob(record []byte) bool {
-	if !bytes.Contains(record, []byte("ZODB.blob")) { // nearly all: spare them the machine
+	if !bytes.Contains(record, []byte("ZODB.blob")) { // the fast path for nearly all records
 		return false
 	}
 	var m machine
@@ -134,8 +132,8 @@ func IsBlob(record []byte) bool {
 	return err == nil && m.isGlobal(v, "ZODB.blob", "Blob")
 }
 
-// Check looks whether record is two pickles, and returns how many bytes follow them. A
-// persistent id may have any form. An *Error says that it cannot be two pickles.
+// Check returns an [*Error] unless record starts with two valid pickles, and otherwise the number
+// of bytes after them. It accepts persistent ids of any form.
 func Check(record []byte) (rest int, err error) {
 	var m machine
 	if err := m.init(record); err != nil {

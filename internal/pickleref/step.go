@@ -10,10 +10,10 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// maxProtocol is the highest pickle protocol there is.
+// maxProtocol is the highest pickle protocol that exists.
 const maxProtocol = 5
 
-// step does what an opcode other than STOP does.
+// step executes any instruction except STOP.
 func (m *machine) step(in pickle.Instruction) error {
 	switch op := in.Op; op {
 	case pickle.Proto:
@@ -49,7 +49,7 @@ func (m *machine) step(in pickle.Instruction) error {
 		return m.shrink(1)
 	case pickle.SetItem:
 		return m.shrink(2)
-	case pickle.Appends, pickle.SetItems, pickle.AddItems: // onto what is below the mark
+	case pickle.Appends, pickle.SetItems, pickle.AddItems: // into the container below the mark
 		if _, err := m.popMark(); err != nil {
 			return err
 		}
@@ -84,7 +84,7 @@ func (m *machine) step(in pickle.Instruction) error {
 
 func opaque([]value) value { return value{} }
 
-// popOrMark is POP: it removes a mark where that is on top.
+// popOrMark executes POP, which removes a mark if that is on top.
 func (m *machine) popOrMark() error {
 	if n := len(m.marks); n > 0 && int(m.marks[n-1]) == len(m.stack) {
 		m.marks = m.marks[:n-1]
@@ -96,7 +96,7 @@ func (m *machine) popOrMark() error {
 	return nil
 }
 
-// shrink pops n values that go into the one below, which must be there.
+// shrink pops n values into the container below them, which must exist.
 func (m *machine) shrink(n int) error {
 	if len(m.stack)-n <= m.floor() {
 		return m.fail("too few values on the stack")
@@ -105,7 +105,7 @@ func (m *machine) shrink(n int) error {
 	return nil
 }
 
-// replace makes one value of the upper n, which it pops unless they are to be kept.
+// replace pushes result of the top n values. It pops them first unless keep is set.
 func (m *machine) replace(n int, result func([]value) value, keep bool) error {
 	if len(m.stack)-n < m.floor() {
 		return m.fail("too few values on the stack")
@@ -117,7 +117,7 @@ func (m *machine) replace(n int, result func([]value) value, keep bool) error {
 	return m.push(v)
 }
 
-// collect makes one value of those above the mark.
+// collect replaces the values above the mark with one value.
 func (m *machine) collect(op byte) error {
 	items, err := m.popMark()
 	if err != nil {
@@ -155,7 +155,7 @@ func (m *machine) memoStep(in pickle.Instruction) error {
 	return m.put(index)
 }
 
-// global returns the global whose two lines are arg.
+// global returns the global that a GLOBAL instruction names.
 func (m *machine) global(in pickle.Instruction) value {
 	lf := in.Start + bytes.IndexByte(in.Arg(m.record), '\n')
 	return m.node(kindGlobal, node{
@@ -171,8 +171,8 @@ func (m *machine) stackGlobal(names []value) value {
 	return m.node(kindGlobal, node{names[0], names[1]})
 }
 
-// call is REDUCE. One function's result matters: _codecs.encode(text, 'latin1'),
-// which stands for bytes where protocol 2 or lower was written by Python 3.
+// call executes REDUCE. Only _codecs.encode(text, 'latin1') matters, which is how Python 3 writes
+// bytes in protocol 2 and below.
 func (m *machine) call(items []value) value {
 	if items[1].kind != kindTuple || !m.isGlobal(items[0], "_codecs", "encode") {
 		return value{}
@@ -182,7 +182,7 @@ func (m *machine) call(items []value) value {
 		return value{}
 	}
 	text := m.text(args.first)
-	if len(text) > 2*8 { // UTF-8 takes two bytes at most for what could be one of an oid
+	if len(text) > 2*8 { // too long for an oid, at two UTF-8 bytes per character
 		return value{}
 	}
 	latin, ok := appendLatin1(nil, text)
@@ -205,14 +205,14 @@ func (m *machine) decode(k kind, unescape func([]byte) ([]byte, bool), in pickle
 	return m.keep(k, content)
 }
 
-// keep puts a decoded string into scratch.
+// keep copies a decoded string into scratch.
 func (m *machine) keep(k kind, content []byte) value {
 	start := len(m.scratch)
 	m.scratch = append(m.scratch, content...)
 	return value{kind: k, start: uint32(start), end: uint32(len(m.scratch))}
 }
 
-// appendLatin1 appends text, UTF-8, in Latin-1; false if it does not fit in that.
+// appendLatin1 converts UTF-8 text to Latin-1, and reports whether that is possible.
 func appendLatin1(dst, text []byte) ([]byte, bool) {
 	for len(text) > 0 {
 		r, n := utf8.DecodeRune(text)
@@ -224,8 +224,8 @@ func appendLatin1(dst, text []byte) ([]byte, bool) {
 	return dst, true
 }
 
-// persistent takes a persistent id, notes it if it is a strong reference of this
-// database, and pushes the object that it stands for.
+// persistent consumes a persistent id and pushes an opaque object. It records the id if it is a
+// strong reference within this database.
 func (m *machine) persistent(in pickle.Instruction) error {
 	id := value{kind: kindBytes, start: uint32(in.Start), end: uint32(in.End)} // PERSID's line
 	if in.Op == pickle.BinPersID {
@@ -234,7 +234,7 @@ func (m *machine) persistent(in pickle.Instruction) error {
 			return m.fail("too few values on the stack")
 		}
 	}
-	if m.anyID || id.kind == kindList { // weak, or of another database
+	if m.anyID || id.kind == kindList { // weak, or into another database
 		return m.push(value{})
 	}
 	if id.kind == kindTuple {

@@ -1,17 +1,15 @@
-// Package zeowire is the wire layer of ZEO's protocol 5, for clients and for servers:
-// sized frames, the handshake, and messages in both encodings, pickle (Z5) and
-// MessagePack (M5). It reads and writes bytes; it has no goroutines, deadlines or
-// policy.
+// Package zeowire is the wire layer of ZEO protocol 5 for clients and servers: length-prefixed
+// frames, the handshake, and messages in both encodings, pickle (Z5) and MessagePack (M5). It only
+// reads and writes bytes, and has no goroutines, deadlines or policy.
 //
-//	frame   = 4 bytes big-endian length, body
-//	first   = server announces "Z5" or "M5"; client answers "Z5", "M5" or "ruok"
-//	message = the tuple (id, flag, name, args)
+//	frame     = 4-byte big-endian length, body
+//	handshake = the server announces "Z5" or "M5"; the client answers "Z5", "M5" or "ruok"
+//	message   = the tuple (id, flag, name, args)
 //
-// Decoding builds Values only: the few plain types that a message may hold, and
-// exceptions as data. No name in a pickle makes anything else happen. What a peer
-// sends is bounded in size, depth and count before memory is spent on it, and
-// everything that is not understood is a *DecodeError.
+// Decoding produces only a [Value]: one of a few plain types, or an exception as data. A name in a
+// pickle never causes code to run. The size, depth and item count of a message are checked before
+// memory is allocated for it, and anything unsupported is a [*DecodeError].
 //
-// A Writer encodes into one buffer, many frames at a time; for the messages that
-// loads and commits consist of, it allocates nothing else.
+// A [Writer] encodes many frames into one buffer. It allocates nothing else for the messages of
+// loads and commits.
 package zeowire

@@ -2,10 +2,10 @@ package zeowire
 
 import "fmt"
 
-// FrameError says that a frame is longer than the limit. The stream cannot be used
-// any further, unless the frame is skipped.
+// FrameError reports a frame that exceeds the limit. The stream is unusable unless the frame is
+// skipped.
 type FrameError struct {
-	Length int64 // in bytes, as announced, or as it would be
+	Length int64 // in bytes
 	Limit  int64
 }
 
@@ -13,16 +13,16 @@ func (e *FrameError) Error() string {
 	return fmt.Sprintf("zeowire: frame of %d bytes exceeds the limit of %d", e.Length, e.Limit)
 }
 
-// HandshakeError says that the peer's first frame is none of this protocol.
+// HandshakeError reports that the peer's first frame is not a supported handshake.
 type HandshakeError struct {
-	Received []byte // its beginning
+	Received []byte // a prefix of the frame
 }
 
 func (e *HandshakeError) Error() string {
 	return fmt.Sprintf("zeowire: %q is not a protocol 5 handshake", e.Received)
 }
 
-// DecodeError says that a frame holds no message that we understand.
+// DecodeError reports an invalid or unsupported message.
 type DecodeError struct {
 	Encoding Encoding
 	Offset   int // in the frame's body
@@ -33,8 +33,7 @@ func (e *DecodeError) Error() string {
 	return fmt.Sprintf("zeowire: %v message, offset %d: %s", e.Encoding, e.Offset, e.Reason)
 }
 
-// EncodeError says that a Value cannot be sent in an encoding, or is nested deeper
-// than any peer reads.
+// EncodeError reports a Value that the encoding cannot represent, or that is nested too deeply.
 type EncodeError struct {
 	Encoding Encoding
 	Reason   string

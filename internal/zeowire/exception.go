@@ -2,8 +2,7 @@ package zeowire
 
 import "github.com/zeoraid/raidstorage/storage"
 
-// The class paths of exceptions that ZEO's client rebuilds, and others that servers
-// send.
+// Class paths of the exceptions that the Python client re-raises, and of others that servers send.
 const (
 	ClassKeyError         = "builtins.KeyError"
 	ClassTypeError        = "builtins.TypeError"
@@ -24,7 +23,7 @@ const (
 	ClassInvalidObjectRef = "ZODB.POSException.DanglingReferenceError"
 )
 
-// Exception is a Python exception as data. It is an error.
+// Exception is a Python exception as data.
 type Exception struct {
 	Class string // dotted path
 	Args  Value  // a tuple
@@ -35,13 +34,13 @@ func (e *Exception) Error() string {
 	return "server exception " + e.Class + e.State().String()
 }
 
-// NewException makes an exception without attributes.
+// NewException returns an exception without attributes.
 func NewException(class string, args ...Value) *Exception {
 	return &Exception{Class: class, Args: Tuple(args...), Attrs: Dict()}
 }
 
-// State is what an error reply carries besides the class: the attributes, or the
-// args if there are none.
+// State returns what an error reply carries besides the class: the attributes, or the arguments if
+// there are none.
 func (e *Exception) State() Value {
 	if len(e.Attrs.items) > 0 {
 		return e.Attrs
@@ -49,15 +48,15 @@ func (e *Exception) State() Value {
 	return Value{kind: KindTuple, items: e.Args.items}
 }
 
-// Value makes a Value of it, for an exception within a message.
+// Value returns e as a Value, for an exception nested in a message.
 func (e *Exception) Value() Value {
 	return Value{kind: KindException, data: []byte(e.Class), items: []Value{
 		{kind: KindTuple, items: e.Args.items}, {kind: KindDict, items: e.Attrs.items},
 	}}
 }
 
-// Exception returns the exception that v is: a KindException or, as MessagePack has
-// nested ones, the pair of class path and state.
+// Exception returns the exception in v, which is a KindException or, in MessagePack, a pair of
+// class path and state.
 func (v Value) Exception() (*Exception, bool) {
 	if v.kind == KindException {
 		return &Exception{Class: string(v.data), Args: v.items[0], Attrs: v.items[1]}, true
@@ -82,43 +81,43 @@ func exceptionOf(v Value) (*Exception, bool) {
 	return e, true
 }
 
-// POSKeyError says that an object has no such revision.
+// POSKeyError returns the exception for a missing object or revision.
 func POSKeyError(oid storage.OID) *Exception { return NewException(ClassPOSKey, OID(oid)) }
 
-// NoBlobError is the POSKeyError of a blob that is missing.
+// NoBlobError returns the POSKeyError for a missing blob.
 func NoBlobError(oid storage.OID, tid storage.TID) *Exception {
 	return NewException(ClassPOSKey, Text("No blob file"), OID(oid), TID(tid))
 }
 
-// ReadOnlyError refuses a change.
+// ReadOnlyError returns the exception for a write to a read-only storage.
 func ReadOnlyError() *Exception { return NewException(ClassReadOnly) }
 
-// StorageTransactionError says that a call named another transaction than the
+// StorageTransactionError returns the exception for a call that names a transaction other than the
 // connection's current one, which may be None.
 func StorageTransactionError(current, given Value) *Exception {
 	return NewException(ClassStorageTxn, current, given)
 }
 
-// KeyError says that there is no such key.
+// KeyError returns the exception for a missing key.
 func KeyError(key Value) *Exception { return NewException(ClassKeyError, key) }
 
-// ValueError says what is wrong with an argument.
+// ValueError returns the exception for an invalid argument.
 func ValueError(text string) *Exception { return NewException(ClassValueError, Text(text)) }
 
-// Conflict is what the two kinds of conflict errors tell.
+// Conflict holds the details of a ConflictError or ReadConflictError.
 type Conflict struct {
 	OID       storage.OID
-	ClassName string // of the object, empty if unknown
+	ClassName string // the object's class, or empty if unknown
 	Committed storage.TID
 	Read      storage.TID
 }
 
-// ConflictError says that an object was changed since it was read.
+// ConflictError returns the exception for a store of an object that has changed since it was read.
 func ConflictError(c Conflict) *Exception {
 	return c.exception(ClassConflict, "database conflict error")
 }
 
-// ReadConflictError says that an object that should be unchanged was changed.
+// ReadConflictError returns the exception for a checked object that has changed.
 func ReadConflictError(c Conflict) *Exception {
 	return c.exception(ClassReadConflict, "database read conflict error")
 }
@@ -134,7 +133,7 @@ func (c Conflict) exception(class, message string) *Exception {
 	)}
 }
 
-// Conflict returns what a ConflictError or ReadConflictError tells.
+// Conflict returns the details of a ConflictError or ReadConflictError.
 func (e *Exception) Conflict() (c Conflict, ok bool) {
 	if e.Class != ClassConflict && e.Class != ClassReadConflict {
 		return c, false
@@ -154,14 +153,14 @@ func (e *Exception) Conflict() (c Conflict, ok bool) {
 	return c, ok1 && ok2
 }
 
-// UndoFailure is one object that an undo could not undo.
+// UndoFailure describes an object that blocks an undo.
 type UndoFailure struct {
 	OID    storage.OID
 	Reason string
 }
 
-// UndoError says that a transaction cannot be undone. hasOID tells whether f.OID is
-// the object that stands in the way.
+// UndoError returns the exception for a transaction that cannot be undone. hasOID reports whether
+// f.OID names the blocking object.
 func UndoError(f UndoFailure, hasOID bool) *Exception {
 	oid := None()
 	if hasOID {
@@ -174,7 +173,7 @@ func UndoError(f UndoFailure, hasOID bool) *Exception {
 	return &Exception{Class: ClassUndo, Args: args, Attrs: Dict(Entry("_reason", Text(f.Reason)), Entry("_oid", oid))}
 }
 
-// MultipleUndoErrors lists the objects that stand in the way of an undo.
+// MultipleUndoErrors returns the exception that lists the objects which block an undo.
 func MultipleUndoErrors(failures []UndoFailure) *Exception {
 	errs := make([]Value, 0, len(failures))
 	for _, f := range failures {
@@ -182,7 +181,7 @@ func MultipleUndoErrors(failures []UndoFailure) *Exception {
 	}
 	list := List(errs...)
 	e := &Exception{Class: ClassMultipleUndo, Args: Tuple(list)}
-	if len(errs) > 0 { // ZODB passes the first pair on to UndoError, in this order
+	if len(errs) > 0 { // ZODB passes the first pair to UndoError, in this order
 		e.Attrs = Dict(Entry("_reason", errs[0].items[0]), Entry("_oid", errs[0].items[1]), Entry("_errs", list))
 	} else {
 		e.Attrs = Dict(Entry("_errs", list))
@@ -190,8 +189,8 @@ func MultipleUndoErrors(failures []UndoFailure) *Exception {
 	return e
 }
 
-// UndoFailures returns what an UndoError or MultipleUndoErrors tells. Failures that
-// name no object have oid 0.
+// UndoFailures returns the details of an UndoError or MultipleUndoErrors. A failure without an
+// object has oid 0.
 func (e *Exception) UndoFailures() (failures []UndoFailure, ok bool) {
 	switch e.Class {
 	case ClassUndo:
@@ -234,8 +233,8 @@ func (e *Exception) undoFailure() (f UndoFailure, ok bool) {
 	return f, ok
 }
 
-// Raised makes what a reply had for an exception before protocol 5: the class, and an instance
-// that calling it with its arguments makes. Clients take classes that they can import.
+// Raised returns e as replies carried it before protocol 5: the class, and an instance made by
+// calling it with the arguments. Clients accept only classes that they can import.
 func (e *Exception) Raised() Value {
 	class, args := e.Class, e.Args
 	switch e.Class {
@@ -244,7 +243,7 @@ func (e *Exception) Raised() Value {
 			args = Tuple(None(), None(), OID(c.OID), Tuple(TID(c.Committed), TID(c.Read)))
 		}
 	case ClassPOSKey:
-		for _, item := range e.Args.items { // a missing blob has a text before
+		for _, item := range e.Args.items { // for a missing blob, a message precedes the oid
 			if _, ok := item.OID(); ok {
 				args = Tuple(item)
 				break
@@ -262,12 +261,12 @@ func (e *Exception) Raised() Value {
 	return Value{kind: KindRaised, data: []byte(class), items: []Value{args}}
 }
 
-// Instance is Raised without the class before it.
+// Instance is like Raised, but omits the class.
 func (e *Exception) Instance() Value {
 	v := e.Raised()
 	v.num = instanceOnly
 	return v
 }
 
-// instanceOnly marks a KindRaised without its class before it.
+// instanceOnly marks a KindRaised that is encoded without its class.
 const instanceOnly = 1

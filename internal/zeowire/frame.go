@@ -9,20 +9,20 @@ import (
 )
 
 const (
-	// frameHeader is the length before each body.
+	// frameHeader is the size of the length prefix.
 	frameHeader = 4
-	// maxFrameLength is what the header can say.
+	// maxFrameLength is the largest length that the prefix can hold.
 	maxFrameLength = 1<<32 - 1
-	// firstRead is how much is allocated for a frame before any of it has arrived.
+	// firstRead is how much is allocated for a frame before any of its body has arrived.
 	firstRead = 64 << 10
 	// largeStep is how much of a large frame is read at a time.
 	largeStep = 256 << 10
-	// maxRetainedBuffer is the largest buffer that is kept for the next frame: one big blob
-	// chunk or record must not cost memory as long as the connection lives.
+	// maxRetainedBuffer is the largest buffer that is reused for the next frame, so that one large
+	// record does not pin memory for the life of the connection.
 	maxRetainedBuffer = 1 << 20
 )
 
-// FrameReader reads frames. It is used by one goroutine at a time.
+// FrameReader reads frames. It is not safe for concurrent use.
 type FrameReader struct {
 	r      io.Reader
 	limit  int64
@@ -31,17 +31,16 @@ type FrameReader struct {
 	buf    []byte
 }
 
-// NewFrameReader returns a reader of r, which should be buffered, as each frame takes
-// two reads or more. A body longer than limit bytes is a *FrameError; 0 means as long
-// as the header can say.
+// NewFrameReader returns a FrameReader for r, which should be buffered because each frame takes at
+// least two reads. A body longer than limit bytes is a [*FrameError]. A limit of 0 selects the
+// protocol's maximum.
 func NewFrameReader(r io.Reader, limit int64) *FrameReader {
 	f := &FrameReader{r: r}
 	f.SetLimit(limit)
 	return f
 }
 
-// SetLimit changes the limit for the next frames: a handshake is short, a peer that
-// has not registered may be trusted less.
+// SetLimit changes the limit for subsequent frames, for example once a peer has registered.
 func (f *FrameReader) SetLimit(limit int64) {
 	if limit <= 0 || limit > maxFrameLength {
 		limit = maxFrameLength
@@ -49,12 +48,11 @@ func (f *FrameReader) SetLimit(limit int64) {
 	f.limit = min(limit, math.MaxInt) // a longer frame does not fit in a slice on 32-bit platforms
 }
 
-// OnLarge has f called before a buffer of more than 64 KiB is made, with its size, and then
-// again before each 256 KiB of the body. Its error is that of Next.
+// OnLarge sets a function that is called with the memory needed before a buffer of more than 64 KiB
+// is allocated, and again before each 256 KiB of the body. Next returns its error.
 func (f *FrameReader) OnLarge(large func(size int64) error) { f.large = large }
 
-// Trim drops the last frame if its buffer has more than most bytes, and returns how many it
-// has then.
+// Trim drops the buffer if its capacity exceeds most, and returns the remaining capacity.
 func (f *FrameReader) Trim(most int) int {
 	if cap(f.buf) > most {
 		f.buf = nil
@@ -62,10 +60,10 @@ func (f *FrameReader) Trim(most int) int {
 	return cap(f.buf)
 }
 
-// Next returns the body of the next frame, which may be empty. It is valid until the
-// next call, unless Keep is called. io.EOF means that the stream ended between two
-// frames, io.ErrUnexpectedEOF within one. Memory grows with what has arrived, not
-// with what the header promises. After a *FrameError there may be a Skip.
+// Next returns the body of the next frame, which may be empty. The body is valid until the next
+// call, unless Keep is called. Next returns io.EOF if the stream ends between frames, and
+// io.ErrUnexpectedEOF if it ends within one. Memory grows with the data received, not with the
+// announced length. After a [*FrameError] the caller may call Skip.
 func (f *FrameReader) Next() ([]byte, error) {
 	if _, err := io.ReadFull(f.r, f.header[:]); err != nil {
 		return nil, err
@@ -89,7 +87,7 @@ func (f *FrameReader) Next() ([]byte, error) {
 	return f.buf, nil
 }
 
-// Skip reads over the body that Next found too long, as e says.
+// Skip discards the body of the frame for which Next returned e.
 func (f *FrameReader) Skip(e *FrameError) error {
 	_, err := io.CopyN(io.Discard, f.r, e.Length)
 	if errors.Is(err, io.EOF) {
@@ -103,7 +101,7 @@ func (f *FrameReader) fill(length int64) error {
 	buf := f.buf[:0]
 	for int64(len(buf)) < length {
 		if len(buf) == cap(buf) {
-			// At most twice what is there, and never more than the frame needs.
+			// Grow by at most the amount received, and never beyond the frame.
 			size := min(length, max(firstRead, 2*int64(len(buf))))
 			if err := f.notifyLarge(size, int64(len(buf))+size); err != nil {
 				return err
@@ -126,8 +124,7 @@ func (f *FrameReader) fill(length int64) error {
 	return nil
 }
 
-// FrameBuffered tells whether a whole frame is in the buffer of r, which a FrameReader
-// reads: then Next does not wait for the network.
+// FrameBuffered reports whether r has buffered a complete frame, so that Next will not block.
 func FrameBuffered(r *bufio.Reader) bool {
 	if r.Buffered() < frameHeader {
 		return false
@@ -136,7 +133,7 @@ func FrameBuffered(r *bufio.Reader) bool {
 	return err == nil && int64(r.Buffered()-frameHeader) >= int64(binary.BigEndian.Uint32(header))
 }
 
-// notifyLarge tells of a body of length bytes, at least, for which held bytes are needed.
+// notifyLarge calls the OnLarge function with held if length is large.
 func (f *FrameReader) notifyLarge(length, held int64) error {
 	if f.large == nil || length <= firstRead {
 		return nil
@@ -144,15 +141,15 @@ func (f *FrameReader) notifyLarge(length, held int64) error {
 	return f.large(held)
 }
 
-// Keep leaves the last frame to the caller: the reader will not overwrite it.
+// Keep transfers the last frame to the caller. The reader will not overwrite it.
 func (f *FrameReader) Keep() { f.buf = nil }
 
-// BeginFrame appends the place of a frame's length to dst. The caller appends the
-// body, and then calls EndFrame with the length that dst had before.
+// BeginFrame appends a placeholder for the length prefix. The caller appends the body and then
+// calls EndFrame with the previous length of dst.
 func BeginFrame(dst []byte) []byte { return append(dst, 0, 0, 0, 0) }
 
-// EndFrame writes the length of the frame that begins at dst[start] and ends at the
-// end of dst. A *FrameError when it is longer than a header can say.
+// EndFrame fills in the length of the frame that starts at dst[start] and extends to the end of
+// dst. It returns a [*FrameError] if the frame is too long.
 func EndFrame(dst []byte, start int) error {
 	length := int64(len(dst) - start - frameHeader)
 	if length > maxFrameLength {

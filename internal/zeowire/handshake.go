@@ -5,18 +5,18 @@ import (
 	"slices"
 )
 
-// Encoding is how messages are written; its value is the letter in the handshake.
+// Encoding is a message encoding. Its value is the letter in the handshake.
 type Encoding byte
 
 const (
 	Pickle  Encoding = 'Z' // pickle, protocol 3
 	Msgpack Encoding = 'M' // MessagePack
-	// Pickle2 is pickle as Python 2 reads and writes it, whose texts and bytes are both of its
-	// type str. Its clients say Z, too: the first message tells, see Message.Python2.
+	// Pickle2 is pickle as Python 2 uses it, with one str type for text and bytes. Its clients also
+	// send Z, and are recognized by their first message; see [Message.Python2].
 	Pickle2 Encoding = 'z'
 )
 
-// String returns the encoding's name for people.
+// String returns the name of the encoding.
 func (e Encoding) String() string {
 	switch e {
 	case Pickle:
@@ -29,19 +29,17 @@ func (e Encoding) String() string {
 	return "unknown"
 }
 
-// MaxHandshake is a limit for the first frame of a connection, in bytes.
+// MaxHandshake limits the first frame of a connection, in bytes.
 const MaxHandshake = 64
 
 const protocolVersion = "5"
 
-// Handshake returns the body of a first frame: "Z5" or "M5". A server announces
-// with it, a client answers with it.
+// Handshake returns the body of the first frame in either direction: "Z5" or "M5".
 func (e Encoding) Handshake() []byte { return append([]byte{byte(e)}, protocolVersion...) }
 
-// ParseAnnouncement reads the first frame of a server. It returns the encoding that
-// the server prefers; the client may answer with the other one, and the answer
-// decides. Later versions than 5 are taken, as the client's answer says 5: what is
-// compared is the text, as ZEO does. Otherwise *HandshakeError.
+// ParseAnnouncement parses the first frame of a server and returns the encoding that it prefers, or
+// a [*HandshakeError]. The client's answer decides the encoding. Versions after 5 are accepted,
+// because the client answers with 5. Versions are compared as strings, as in ZEO.
 func ParseAnnouncement(body []byte) (Encoding, error) {
 	enc, version, ok := splitHandshake(body)
 	if !ok || version < protocolVersion {
@@ -50,26 +48,25 @@ func ParseAnnouncement(body []byte) (Encoding, error) {
 	return enc, nil
 }
 
-// Answer is what a client says first.
+// Answer is the first frame of a client.
 type Answer struct {
-	Encoding Encoding // of all further frames, in both directions
-	// RUOK asks for the server's status instead: one frame with a JSON object, then
-	// the server closes.
+	Encoding Encoding // for all further frames, in both directions
+	// RUOK requests the server's status. The server sends one frame of JSON and disconnects.
 	RUOK bool
-	// Old is the protocol of a client from before ZEO 5, empty for later ones: one of
-	// OldProtocols, which are compared as texts. Its messages are pickles.
+	// Old is one of [OldProtocols] for a client older than ZEO 5, and otherwise empty. Such clients
+	// use pickle. The versions are compared as strings.
 	Old string
 }
 
-// OldProtocols are those of ZODB3 up to 3.7, 3.8, 3.9, 3.10 and ZEO 4, the earliest first. All take
-// the announcement of protocol 5, and answer with their own.
+// OldProtocols returns the protocol versions of ZODB3 up to 3.7, 3.8, 3.9, 3.10 and ZEO 4, oldest
+// first. All these clients accept an announcement of protocol 5 and answer with their own version.
 func OldProtocols() []string { return []string{"303", "308", "309", "310", "3101", "4"} }
 
-// RUOK returns the body of the first frame of a client that asks for the status.
+// RUOK returns the body of a status request.
 func RUOK() []byte { return []byte("ruok") }
 
-// ParseAnswer reads the first frame of a client: Z5, M5, one of the old protocols, or ruok. Anything else is a
-// *HandshakeError, upon which servers close.
+// ParseAnswer parses the first frame of a client: Z5, M5, an old protocol, or ruok. Anything else
+// is a [*HandshakeError].
 func ParseAnswer(body []byte) (Answer, error) {
 	if bytes.Equal(body, RUOK()) {
 		return Answer{RUOK: true}, nil

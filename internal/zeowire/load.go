@@ -6,12 +6,12 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Most of what a server gets are calls of loadBefore, which ZEO's client writes in one way
-// in each encoding, with four times 8 bytes between always the same ones. To compare these
-// takes a tenth of the time that decoding takes.
+// Most messages to a server are loadBefore calls. The Python client always encodes them the same
+// way: four 8-byte fields between constant bytes. Matching that pattern takes a tenth of the time
+// of general decoding.
 
-// loadPattern is what stands before, between and behind the oid and the tid of the id, and
-// those of the arguments, which are the same.
+// loadPattern holds the constant bytes around the oid and tid, which occur once in the id and once
+// in the arguments.
 type loadPattern struct{ head, next, name, end string }
 
 func loadPatternOf(e Encoding) (loadPattern, bool) {
@@ -24,7 +24,7 @@ func loadPatternOf(e Encoding) (loadPattern, bool) {
 	return loadPattern{}, false
 }
 
-// loadCall decodes body if it is such a call. False: it is to be decoded as all others.
+// loadCall decodes body if it matches the pattern, and reports whether it did.
 func (d *Decoder) loadCall(body []byte) (Message, bool) {
 	f, ok := loadPatternOf(d.Encoding)
 	if !ok || len(body) != len(f.head)+2*len(f.next)+len(f.name)+len(f.end)+4*8 || d.MaxDepth != 0 || d.MaxItems != 0 ||

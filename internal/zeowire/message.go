@@ -8,13 +8,13 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// ID identifies a call, so that its reply finds it. It is opaque to the server, which
-// echoes it: most clients number their calls, and use (oid, tid) for loadBefore. An ID
-// is comparable, for use as a key. The zero ID is the int 0, which async calls have.
+// ID matches a reply to its call. The server echoes it without interpreting it. Most clients number
+// their calls, but use (oid, tid) for loadBefore. IDs are comparable. The zero ID is the int 0,
+// which asynchronous calls use.
 type ID struct {
 	kind idKind
 	n, m uint64
-	rest string // another value, as a pickle
+	rest string // any other value, pickled
 }
 
 type idKind uint8
@@ -25,22 +25,21 @@ const (
 	idRest               // rest
 )
 
-// KeepAliveID is the id of the messages that clients send now and then to keep the
-// connection open. They are ignored and never answered.
+// KeepAliveID is the id of the messages that keep an idle connection open. They are never answered.
 const KeepAliveID = -1
 
-// IntID is the id of a numbered call.
+// IntID returns the id of a numbered call.
 func IntID(n int64) ID { return ID{n: uint64(n)} }
 
-// LoadID is the id that ZEO's client gives to a loadBefore call.
+// LoadID returns the id that the Python client gives to a loadBefore call.
 func LoadID(oid storage.OID, tid storage.TID) ID {
 	return ID{kind: idPair, n: uint64(oid), m: uint64(tid)}
 }
 
-// Int returns the number, if it is one.
+// Int returns the id's number, if it is an int.
 func (id ID) Int() (int64, bool) { return int64(id.n), id.kind == idInt }
 
-// String returns it for people.
+// String formats the id for messages.
 func (id ID) String() string {
 	switch id.kind {
 	case idInt:
@@ -51,10 +50,10 @@ func (id ID) String() string {
 	return id.value().String()
 }
 
-// maxIDBytes bounds ids that are neither ints nor pairs: nobody sends such.
+// maxIDBytes limits ids that are neither ints nor pairs. No known client sends them.
 const maxIDBytes = 1 << 10
 
-// idOf makes an ID of its decoded value.
+// idOf converts a decoded value to an ID.
 func idOf(v Value) (ID, bool) {
 	if v.kind == KindInt {
 		return ID{n: v.num}, true
@@ -76,7 +75,7 @@ func idOf(v Value) (ID, bool) {
 	return ID{kind: idRest, rest: string(rest)}, true
 }
 
-// value is what idOf was given.
+// value is the inverse of idOf.
 func (id ID) value() Value {
 	switch id.kind {
 	case idInt:
@@ -86,7 +85,7 @@ func (id ID) value() Value {
 	}
 	v, err := (&Decoder{Encoding: Pickle}).Value([]byte(id.rest))
 	if err != nil {
-		return None() // cannot be: idOf wrote it
+		return None() // unreachable: idOf wrote the pickle
 	}
 	return v
 }
@@ -95,55 +94,56 @@ func (id ID) value() Value {
 type Flag uint8
 
 const (
-	Sync  Flag = 0 // a call that wants a reply; in a reply: its value
-	Async Flag = 1 // a call without reply
-	Error Flag = 2 // a reply that is an exception
+	Sync  Flag = 0 // a call that expects a reply, or a successful reply
+	Async Flag = 1 // a call without a reply
+	Error Flag = 2 // a reply with an exception
 )
 
 // Message is a call or a reply.
 type Message struct {
 	ID   ID
 	Flag Flag
-	Name string // of the method, or Reply
-	// Args is a call's tuple of arguments, a reply's value, or with Error the pair of
-	// an exception's class path and state.
+	Name string // the method, or Reply
+	// Args is the argument tuple of a call or the value of a reply. With the flag Error it is the
+	// pair of an exception's class path and state.
 	Args Value
 
 	python2 bool
 }
 
-// Reply is the name of replies.
+// Reply is the Name of every reply.
 const Reply = ".reply"
 
-// Call makes a call that wants a reply.
+// Call returns a call that expects a reply.
 func Call(id ID, name string, args ...Value) Message {
 	return Message{ID: id, Name: name, Args: Tuple(args...)}
 }
 
-// AsyncCall makes a call without reply.
+// AsyncCall returns a call without a reply.
 func AsyncCall(name string, args ...Value) Message {
 	return Message{Flag: Async, Name: name, Args: Tuple(args...)}
 }
 
-// ValueReply makes the reply to a call that succeeded.
+// ValueReply returns the reply to a successful call.
 func ValueReply(id ID, v Value) Message { return Message{ID: id, Name: Reply, Args: v} }
 
-// ErrorReply makes the reply to a call that failed.
+// ErrorReply returns the reply to a failed call.
 func ErrorReply(id ID, e *Exception) Message {
 	return Message{ID: id, Flag: Error, Name: Reply, Args: Tuple(Text(e.Class), e.State())}
 }
 
-// KeepAlive makes the message that clients send now and then.
+// KeepAlive returns a keep-alive message.
 func KeepAlive() Message { return Message{ID: IntID(KeepAliveID), Name: Reply} }
 
-// IsReply tells replies from calls.
+// IsReply reports whether m is a reply rather than a call.
 func (m Message) IsReply() bool { return m.Name == Reply }
 
-// Python2 tells whether a client of Python 2 has sent m, which was decoded as Pickle2: the name
-// is a str. Further messages, both ways, are to be so or Pickle.
+// Python2 reports whether m, which must have been decoded as Pickle2, came from Python 2: its name
+// is a Python 2 str. That decides between Pickle2 and Pickle for all further messages in both
+// directions.
 func (m Message) Python2() bool { return m.python2 }
 
-// Exception returns the exception that an error reply carries; it shares m's memory.
+// Exception returns the exception of an error reply. It shares the memory of m.
 func (m Message) Exception() (*Exception, bool) {
 	if m.Flag != Error || !m.IsReply() {
 		return nil, false
@@ -151,7 +151,7 @@ func (m Message) Exception() (*Exception, bool) {
 	return exceptionOf(m.Args)
 }
 
-// messageOf makes a Message of the decoded 4-tuple. The text says what is wrong.
+// messageOf converts a decoded 4-tuple to a Message. The string is the reason if that fails.
 func messageOf(items []Value) (Message, string) {
 	if len(items) != 4 {
 		return Message{}, "message is not a 4-tuple"
@@ -176,16 +176,16 @@ func messageOf(items []Value) (Message, string) {
 	return m, ""
 }
 
-// Decoder decodes messages; Encoding must be set, other fields may. It is used by one
-// goroutine at a time.
+// Decoder decodes messages. Only Encoding must be set. A Decoder is not safe for concurrent use.
 type Decoder struct {
 	Encoding Encoding
-	// Limits of a message: 0 stands for the default.
-	MaxDepth int   // of containers in each other; 64, at most 1000
-	MaxItems int   // values in all, those that a memo repeats counted each time; 1<<20
-	MaxBytes int64 // of texts and bytes in all, likewise; 1<<30
+	// The limits for one message. 0 selects the default. A value that the memo repeats counts each
+	// time.
+	MaxDepth int   // nesting of containers; default 64, at most 1000
+	MaxItems int   // total number of values; default 1<<20
+	MaxBytes int64 // total size of text and bytes; default 1<<30
 
-	arena  []Value // where items of the last message are
+	arena  []Value // holds the items of the last message
 	pickle pickleMachine
 }
 
@@ -194,12 +194,12 @@ const (
 	maximumDepth     = 1000
 	defaultItems     = 1 << 20
 	defaultBytes     = 1 << 30
-	maxRetainedArena = 1 << 10 // items of the last message, above which the memory is not reused
+	maxRetainedArena = 1 << 10 // a larger arena is not reused
 )
 
-// Message decodes the body of a frame. Args share the body's memory and the
-// decoder's: they are valid until the next call of the decoder, unless Keep is
-// called, or each is cloned. *DecodeError if it is no message.
+// Message decodes the body of a frame, or returns a [*DecodeError]. Args shares the memory of body
+// and of the decoder. It is valid until the next call of the decoder, unless Keep is called or the
+// value is cloned.
 func (d *Decoder) Message(body []byte) (Message, error) {
 	if m, ok := d.loadCall(body); ok {
 		return m, nil
@@ -219,8 +219,8 @@ func (d *Decoder) Message(body []byte) (Message, error) {
 	return m, nil
 }
 
-// Value decodes a single value, such as the pickle of a transaction's extension. What
-// follows it is an error. Memory is shared as Message says.
+// Value decodes a single value, such as a pickled transaction extension. Trailing data is an error.
+// Memory is shared as for Message.
 func (d *Decoder) Value(body []byte) (Value, error) {
 	d.clear()
 	switch d.Encoding {
@@ -232,20 +232,20 @@ func (d *Decoder) Value(body []byte) (Value, error) {
 	return Value{}, d.fail(0, "unknown encoding")
 }
 
-// clear makes room for the next message.
+// clear prepares the arena for the next message.
 func (d *Decoder) clear() {
 	d.Trim()
 	d.arena = d.arena[:0]
 }
 
-// Keep leaves the values of the last message to the caller: the decoder will not
-// overwrite them. The frame they share is another matter, see FrameReader.Keep.
+// Keep transfers the values of the last message to the caller. The decoder will not overwrite them,
+// but they still share the frame; see [FrameReader.Keep].
 func (d *Decoder) Keep() { d.arena = nil }
 
-// Size is how many bytes the values of the last message have taken, besides the frame.
+// Size returns the memory used by the values of the last message, not counting the frame.
 func (d *Decoder) Size() int { return cap(d.arena) * int(unsafe.Sizeof(Value{})) }
 
-// Trim forgets the last message, if it had many values.
+// Trim releases the memory of the last message if it had many values.
 func (d *Decoder) Trim() {
 	if cap(d.arena) > maxRetainedArena {
 		d.arena = nil
@@ -256,13 +256,13 @@ func (d *Decoder) fail(offset int, reason string) error {
 	return &DecodeError{Encoding: d.Encoding, Offset: offset, Reason: reason}
 }
 
-// alloc returns n Values of the arena, as a slice that cannot grow into others.
+// alloc returns n Values from the arena. Appending to the slice cannot overwrite others.
 func (d *Decoder) alloc(n int) []Value {
 	if n == 0 {
 		return nil
 	}
 	if cap(d.arena)-len(d.arena) < n {
-		// Slices of the old one stay valid.
+		// Slices of the old arena stay valid.
 		d.arena = make([]Value, 0, max(n, min(2*cap(d.arena), maxRetainedArena), 32))
 	}
 	start := len(d.arena)
@@ -279,5 +279,5 @@ func orDefault[T int | int64](n, def T) T {
 
 func (d *Decoder) depthLimit() int { return min(orDefault(d.MaxDepth, defaultDepth), maximumDepth) }
 
-// oidBytes appends 8 bytes without an allocation.
+// oidBytes appends an oid or tid without allocating.
 func oidBytes(dst []byte, v uint64) []byte { return binary.BigEndian.AppendUint64(dst, v) }

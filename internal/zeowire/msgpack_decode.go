@@ -12,9 +12,9 @@ type unpacker struct {
 	body     []byte
 	pos      int
 	maxDepth int
-	left     int   // values that may still come
-	pending  int   // values that the containers under way still need
-	leftData int64 // bytes of text and bytes that may still come
+	left     int   // values still allowed
+	pending  int   // values that the open containers still need
+	leftData int64 // bytes of text and data still allowed
 }
 
 func (d *Decoder) unpackAll(body []byte) (Value, error) {
@@ -55,9 +55,9 @@ func (u *unpacker) value(depth int) (Value, error) {
 	}
 }
 
-// coded reads the value that follows a code of a whole byte.
+// coded reads a value whose first byte is only a type code.
 func (u *unpacker) coded(code byte, start, depth int) (Value, error) {
-	size := 0 // of the number after the code
+	size := 0 // width of the number after the code
 	switch code {
 	case mpNil:
 		return None(), nil
@@ -71,7 +71,7 @@ func (u *unpacker) coded(code byte, start, depth int) (Value, error) {
 		size = 4
 	case mpUint64, mpInt64, mpFloat64:
 		size = 8
-	default: // extension types among them: ZEO has none
+	default: // including extension types, which ZEO does not use
 		return Value{}, u.d.fail(start, "unsupported type")
 	}
 	b, err := u.take(size)
@@ -106,14 +106,14 @@ func (u *unpacker) coded(code byte, start, depth int) (Value, error) {
 	return Int(int64(n)), nil
 }
 
-// container reads the items of an array or a map, whose count was n.
+// container reads the items of an array or map with the given count.
 func (u *unpacker) container(kind Kind, count uint32, start, depth int) (Value, error) {
 	n := int64(count)
 	if kind == KindDict {
 		n *= 2
 	}
-	// Every value has at least a byte. So what all containers under way promise costs
-	// no more memory than the message is worth, however they are nested.
+	// Every value takes at least one byte, so this check keeps the memory of all open containers
+	// proportional to the message, however they are nested.
 	if n+int64(u.pending) > int64(len(u.body)-u.pos) {
 		return Value{}, u.d.fail(start, "item count exceeds the remaining bytes")
 	}
@@ -175,8 +175,8 @@ func bigEndian(b []byte) uint64 {
 	return binary.BigEndian.Uint64(b)
 }
 
-// validText tells whether b is UTF-8; with surrogates, it may have lone ones in it,
-// three bytes each, as Python's pickles have.
+// validText reports whether b is UTF-8. If surrogates is set, it also allows lone surrogates in
+// three bytes each, as Python's pickles do.
 func validText(b []byte, surrogates bool) bool {
 	if utf8.Valid(b) {
 		return true

@@ -5,10 +5,9 @@ import (
 	"math"
 )
 
-// AppendMsgpack appends v to dst as Python's ZEO writes MessagePack: bin for bytes,
-// str for text, arrays for tuples and lists, and for an exception the pair of class
-// path and state. *EncodeError when v is nested too deep or has what MessagePack has
-// no place for.
+// AppendMsgpack appends v to dst as Python's ZEO encodes it: bin for bytes, str for text, arrays
+// for tuples and lists, and a pair of class path and state for an exception. It returns an
+// [*EncodeError] if v is nested too deeply or cannot be represented.
 func AppendMsgpack(dst []byte, v Value) ([]byte, error) {
 	e := msgpackEncoder{dst: dst}
 	e.value(v, 0)
@@ -37,8 +36,7 @@ func appendMsgpackMessage(dst []byte, m Message) ([]byte, error) {
 	return e.dst, nil
 }
 
-// The first bytes of MessagePack values. Those named Fix have a number in their low
-// bits.
+// The first bytes of MessagePack values. The Fix codes hold a number in their low bits.
 const (
 	mpFixMap   = 0x80
 	mpFixArray = 0x90
@@ -177,7 +175,7 @@ func appendMsgpackUint(dst []byte, n uint64) []byte {
 	return binary.BigEndian.AppendUint64(append(dst, mpUint64), n)
 }
 
-// appendHeader writes a count: in the low 4 bits of fix, or after one of the others.
+// appendHeader appends a count, in the low 4 bits of fix or after code16 or code32.
 func appendHeader(dst []byte, n int, fix, code16, code32 byte) []byte {
 	switch {
 	case n < 16:

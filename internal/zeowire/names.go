@@ -1,6 +1,6 @@
 package zeowire
 
-// maxName bounds the names of methods that are decoded at all.
+// maxName limits the length of a method name.
 const maxName = 255
 
 // The methods that clients call.
@@ -43,7 +43,7 @@ const (
 	Ping                = "ping"
 )
 
-// The methods that servers call, always async.
+// The methods that servers call. All are asynchronous.
 const (
 	InvalidateTransaction = "invalidateTransaction"
 	Info                  = "info"
@@ -52,8 +52,8 @@ const (
 	ReceiveBlobStop       = "receiveBlobStop"
 )
 
-// methodName returns name as a string, the constant if it is a frequent one: so no
-// message of a load or a commit allocates its name.
+// methodName converts name to a string. It returns a constant for frequent names, so that loads and
+// commits do not allocate.
 func methodName(name []byte) string {
 	for _, s := range [...]string{
 		Reply, LoadBefore, StoreA, TPCBegin, Vote, TPCFinish, TPCAbort, InvalidateTransaction, Info, NewOIDs,

@@ -11,20 +11,20 @@ import (
 	"github.com/zeoraid/raidstorage/internal/pickle"
 )
 
-// The metadata of transactions may have in it what Python's server takes besides plain
-// values: ints of any size, and objects of some classes. An object is kept as what its pickle
-// says, the class and the arguments that make it, so that it is written again as it was.
+// Besides plain values, the metadata of a transaction may contain ints of any size and objects of a
+// few classes. An object is kept as its class and constructor arguments, so that it is encoded
+// again as it was.
 //
-// Both ways Python's peers read only some of this. Its server takes the builtins, its client
-// no class at all; a message with another one costs the connection: see ReadBy.
+// Python peers accept only part of this: the server takes builtins, and the client no class at all.
+// Anything else makes them close the connection; see ReadBy.
 
-// WholeExtension is the key under which a server of ours adds the pickled extension to that of
-// a transaction that is iterated over, if it has values which ZEO's client cannot read: those
-// are texts in the dict. So nothing is lost when it is copied. A client of ours sends it alone to a
-// server of Python's that could not tell the values again.
+// WholeExtension is an extension key whose value is the original pickled extension. The server adds
+// it during iteration if it had to replace values that the Python client cannot read, so that a
+// copy loses nothing. The client sends only this key to a Python server that could not return the
+// values.
 const WholeExtension = "raidstorage.extension"
 
-// dataClass returns the name in Python 3 of a class that makes plain data.
+// dataClass returns the Python 3 name of a class whose instances are plain data.
 func dataClass(path string) (string, bool) {
 	path = strings.Replace(path, "__builtin__.", "builtins.", 1)
 	switch path {
@@ -38,12 +38,12 @@ func dataClass(path string) (string, bool) {
 	return "", false
 }
 
-// mutable tells whether an object can be changed, so that it is no key of a dict.
+// mutable reports whether an object is mutable, and so cannot be a dict key.
 func (v Value) mutable() bool {
 	return string(v.data) == "builtins.set" || string(v.data) == "builtins.bytearray"
 }
 
-// pushData pushes an object, to which a state may be added yet.
+// pushData pushes an object that may still receive a state.
 func (m *pickleMachine) pushData(class []byte, args entry, newObj bool) error {
 	if args.v.hasGlobal() {
 		return m.fail("expected a value, found a class")
@@ -96,8 +96,7 @@ func signedInt(b []byte) Value {
 	return Int(int64(pickle.Uint(b)<<shift) >> shift)
 }
 
-// maxDigits bounds an int in decimal, as Python does: what it takes to read one grows with
-// the square of its length.
+// maxDigits limits a decimal int, as Python does, because parsing takes quadratic time.
 const maxDigits = 4300
 
 func bigDecimal(line []byte) (Value, bool) {
@@ -117,7 +116,7 @@ func bigDecimal(line []byte) (Value, bool) {
 	return signedInt(b), true
 }
 
-// uint64 returns a big int that needs no sign, and 64 bits.
+// uint64 returns a big int if it fits in a uint64.
 func (v Value) uint64() (uint64, bool) {
 	if len(v.data) != 9 || v.data[8] != 0 {
 		return 0, false
@@ -132,7 +131,7 @@ func (v Value) bigText() string {
 	return pickle.BigInt(v.data).String()
 }
 
-// writeObject writes dates as people do, sets and others as a call.
+// writeObject formats dates in ISO notation, and other objects as constructor calls.
 func (v Value) writeObject(b *strings.Builder) {
 	args := v.items[0].items
 	if len(args) > 0 {
@@ -156,7 +155,8 @@ func (v Value) writeObject(b *strings.Builder) {
 	}
 }
 
-// ReadBy tells whether a Python peer, a server or else a client, reads v in an encoding.
+// ReadBy reports whether a Python server, or a Python client if server is false, can decode v in
+// the given encoding.
 func (v Value) ReadBy(enc Encoding, server bool) bool {
 	switch v.kind {
 	case KindException, KindPrefix:

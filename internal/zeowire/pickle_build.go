@@ -2,14 +2,14 @@ package zeowire
 
 import "github.com/zeoraid/raidstorage/internal/pickle"
 
-// This file has the opcodes that make values of other values.
+// This file implements the opcodes that build containers.
 
-// maxWork is how many values, or 64 bytes of them, may be put into others, on all
-// levels. A pickle of more than 512 MiB may have more of them: its records are moved, too.
+// maxWork limits the values that are put into containers, summed over all levels. 64 bytes of data
+// count as one value. The limit grows for pickles above 512 MiB, whose records count too.
 const maxWork = 1 << 25
 
-// hasGlobal tells whether v is a class, or a tuple that has one: an argument of the
-// functions that rebuild exceptions, but no value of a message.
+// hasGlobal reports whether v is a class or a tuple that contains one. That is valid as an argument
+// of the functions that rebuild exceptions, but not in a message.
 func (v Value) hasGlobal() bool {
 	if v.kind == KindTuple {
 		for _, item := range v.items {
@@ -21,8 +21,8 @@ func (v Value) hasGlobal() bool {
 	return v.kind == kindGlobal
 }
 
-// use makes a Value of an entry, to be put into something: if it was being built, it
-// is closed.
+// use returns the value of an entry that is about to be put into a container. It closes an object
+// that is under construction.
 func (m *pickleMachine) use(e entry) (entry, error) {
 	if e.object == 0 {
 		return e, nil
@@ -32,8 +32,8 @@ func (m *pickleMachine) use(e entry) (entry, error) {
 	return entry{v: o.v, cost: o.cost}, nil
 }
 
-// add adds the cost of one more item. All that is ever added is bounded too: a pickle
-// may throw away what it has made, and make it again.
+// add adds the cost of an item to c. It also limits the total work, because a pickle can discard a
+// value and build it again.
 func (m *pickleMachine) add(c *cost, item cost) error {
 	c.depth = max(c.depth, item.depth+1)
 	c.items += item.items
@@ -52,8 +52,8 @@ func (m *pickleMachine) add(c *cost, item cost) error {
 	return nil
 }
 
-// collect removes the last n entries from the stack and returns them as Values; their
-// costs are added to c. In tuples, classes are allowed for a while.
+// collect pops n entries, adds their costs to c, and returns their values. If classes is set, as
+// for tuples, the items themselves may be classes.
 func (m *pickleMachine) collect(n int, c *cost, classes bool) ([]Value, error) {
 	if n == 0 {
 		return nil, nil
@@ -82,7 +82,7 @@ func (m *pickleMachine) collect(n int, c *cost, classes bool) ([]Value, error) {
 	return items, nil
 }
 
-// tuple makes a tuple of the last n entries.
+// tuple replaces the top n entries with a tuple.
 func (m *pickleMachine) tuple(n int) error {
 	if n > 0 {
 		floor := 0
@@ -101,7 +101,7 @@ func (m *pickleMachine) tuple(n int) error {
 	return m.pushEntry(entry{v: Value{kind: KindTuple, items: items}, cost: c})
 }
 
-// fromMark makes something of all entries after the mark.
+// fromMark executes an opcode that consumes all entries above the mark.
 func (m *pickleMachine) fromMark(op byte) error {
 	height, err := m.popMark()
 	if err != nil {
@@ -126,7 +126,7 @@ func (m *pickleMachine) fromMark(op byte) error {
 	return m.pushObject(o)
 }
 
-// build pushes something that is empty as yet.
+// build pushes an empty container.
 func (m *pickleMachine) build(v Value) error {
 	return m.pushObject(object{v: v, cost: cost{depth: 1, items: 1}})
 }
@@ -139,7 +139,8 @@ func (m *pickleMachine) pushObject(o object) error {
 	return m.pushEntry(entry{object: int32(len(m.objects))})
 }
 
-// open returns what is being built, of the given kind, at the top of the stack.
+// open returns the object at the top of the stack, which must be of the given kind and still under
+// construction.
 func (m *pickleMachine) open(kind Kind) (*object, error) {
 	e, err := m.top()
 	if err != nil {

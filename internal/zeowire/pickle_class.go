@@ -8,30 +8,30 @@ import (
 	"github.com/zeoraid/raidstorage/internal/pickle"
 )
 
-// This file has the opcodes that name classes. A class is never looked up, nothing is
-// called: exceptions, sets and dates become data, ZopeUndo's Prefix its path, and a dict that a call
-// makes of pairs, as some metadata of transactions have it, a dict.
+// This file implements the opcodes that involve classes. No class is looked up and nothing is
+// called. Exceptions, sets and dates become data, a ZopeUndo Prefix becomes its path, and
+// dict(pairs), which occurs in transaction metadata, becomes a dict.
 
 const (
 	posModule    = "ZODB.POSException"
 	prefixModule = "ZopeUndo.Prefix"
 	prefixName   = "Prefix"
-	// maxClass bounds the names of classes.
+	// maxClass limits the length of a class name.
 	maxClass = 200
 )
 
-// What a class in a pickle is good for; in num of its Value.
+// The roles of a class in a pickle, stored in Value.num.
 const (
 	globalException     = iota
 	globalRecon         // ZODB.POSException._recon(class, state)
 	globalPrefix        // ZopeUndo.Prefix.Prefix
 	globalReconstructor // copyreg._reconstructor(class, object, None)
-	globalObject        // object, as an argument of the latter
+	globalObject        // object, as an argument of _reconstructor
 	globalDict          // dict
-	globalData          // a class of plain data, see object.go
+	globalData          // a class of plain data; see object.go
 )
 
-// classOp does what concerns classes.
+// classOp executes an opcode that names, calls or initializes a class.
 func (m *pickleMachine) classOp(op byte, arg []byte) error {
 	switch op {
 	case pickle.Global:
@@ -67,7 +67,7 @@ func (m *pickleMachine) classOp(op byte, arg []byte) error {
 	return m.construct(class.v, args, op == pickle.NewObj)
 }
 
-// global pushes a class, if it is one that messages may name.
+// global pushes a class if messages may name it.
 func (m *pickleMachine) global(module, name []byte) error {
 	if len(module)+len(name) > maxClass || !isPath(module) || !isPath(name) {
 		return m.fail("invalid class name")
@@ -99,7 +99,7 @@ func globalOf(path string) (what int, ok bool) {
 		posModule + ".Unsupported":
 		return globalException, true
 	}
-	// Which names are exceptions only Python knows, so what is called so counts.
+	// Only Python knows which classes are exceptions, so go by the name.
 	for _, suffix := range []string{"Error", "Errors", "Exception", "Warning", "Conflict", "Disconnected"} {
 		if strings.HasSuffix(path, suffix) {
 			return globalException, true
@@ -108,14 +108,14 @@ func globalOf(path string) (what int, ok bool) {
 	return 0, false
 }
 
-// isPath tells whether b has only what dotted names have.
+// isPath reports whether b consists of the characters of a dotted name.
 func isPath(b []byte) bool {
 	return len(b) > 0 && !slices.ContainsFunc(b, func(c byte) bool {
 		return !(c == '.' || c == '_' || c >= '0' && c <= '9' || c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z')
 	})
 }
 
-// construct does what calling the class would do.
+// construct emulates a call of class.
 func (m *pickleMachine) construct(class Value, args entry, newObj bool) error {
 	items := args.v.items
 	switch what := class.num; {
@@ -144,9 +144,9 @@ func (m *pickleMachine) construct(class Value, args entry, newObj bool) error {
 	return m.fail("class may not be called")
 }
 
-// callDict does what dict() does, and dict(pairs). As the pairs are copied, a pickle
-// that calls it for the same ones again and again is refused: all calls together may
-// have no more pairs than the pickle has bytes.
+// callDict emulates dict() and dict(pairs). It copies the pairs, so a pickle could waste time by
+// passing the same ones repeatedly. All calls together may therefore have no more pairs than the
+// pickle has bytes.
 func (m *pickleMachine) callDict(args entry) error {
 	if len(args.v.items) == 0 {
 		return m.build(Value{kind: KindDict})
@@ -158,7 +158,7 @@ func (m *pickleMachine) callDict(args entry) error {
 	if m.dictPairs += len(pairs.items); m.dictPairs > len(m.body) {
 		return m.fail("decoding work limit exceeded")
 	}
-	// The arguments, the pairs, and what is in a pair: a dict is two levels less.
+	// The dict has two levels fewer than the argument tuple, the list and its pairs.
 	inside := args.cost
 	inside.depth = max(inside.depth-3, 0)
 	o := object{v: Value{kind: KindDict}, cost: cost{depth: 1, items: 1}}
@@ -181,7 +181,7 @@ func (m *pickleMachine) callDict(args entry) error {
 
 func isGlobal(v Value, what uint64) bool { return v.kind == kindGlobal && v.num == what }
 
-// pushException pushes an exception, to which attributes may be added yet.
+// pushException pushes an exception that may still receive attributes.
 func (m *pickleMachine) pushException(class []byte, args, attrs entry) error {
 	c := cost{depth: 1, items: 1, bytes: int64(len(class))}
 	if err := m.add(&c, args.cost); err != nil {
@@ -194,7 +194,7 @@ func (m *pickleMachine) pushException(class []byte, args, attrs entry) error {
 	return m.pushObject(object{v: v, cost: c})
 }
 
-// splitArgs takes the entry "args" out of the state of one of ZODB's exceptions.
+// splitArgs separates the "args" entry from the state of a ZODB exception.
 func splitArgs(state Value) (args, attrs Value) {
 	args, attrs = Tuple(), Value{kind: KindDict}
 	for i := 0; i < len(state.items); i += 2 {
@@ -208,7 +208,7 @@ func splitArgs(state Value) (args, attrs Value) {
 	return args, attrs
 }
 
-// setState adds attributes to an exception, or gives a prefix its path.
+// setState adds attributes to an exception, or sets the path of a prefix.
 func (m *pickleMachine) setState() error {
 	state, err := m.pop()
 	if err != nil {
@@ -254,14 +254,14 @@ func (m *pickleMachine) setState() error {
 		if err := m.add(&o.cost, state.cost); err != nil {
 			return err
 		}
-		// Nobody else has these yet, see splitArgs and construct.
+		// The slice is not shared yet; see splitArgs and construct.
 		o.v.items[1].items = append(o.v.items[1].items, state.v.items...)
 		return nil
 	}
 	return m.fail("value does not accept a state")
 }
 
-// prefixState returns the path of which a Prefix keeps the parts.
+// prefixState joins the path segments in the state of a Prefix.
 func prefixState(state Value) ([]byte, bool) {
 	path, _ := state.Get("path")
 	length, _ := state.Get("length")

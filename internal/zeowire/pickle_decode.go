@@ -12,13 +12,12 @@ import (
 	"github.com/zeoraid/raidstorage/internal/pickle"
 )
 
-// The decoder is a stack machine, as pickles want it. Lists, dicts and exceptions are
-// built step by step, and the memo may refer to them meanwhile; they become Values,
-// and are closed, when they are first put into something. So nothing can contain
-// itself. What a memo repeats is shared, but counted each time: a small pickle that
-// stands for a huge value is refused before anybody walks through it.
+// The decoder is a stack machine. Lists, dicts and exceptions are built incrementally, and the memo
+// may refer to them meanwhile. Such an object is closed when it is first put into a container, so
+// no value can contain itself. A value that the memo repeats is shared but counted each time, so a
+// small pickle that expands to a huge value is rejected before anything traverses it.
 
-// pickleMachine is the state for one pickle; its memory is used again.
+// pickleMachine decodes one pickle at a time and reuses its memory.
 type pickleMachine struct {
 	d         *Decoder
 	body      []byte
@@ -27,10 +26,10 @@ type pickleMachine struct {
 	maxDepth  int
 	maxItems  int
 	maxBytes  int64
-	work      int // what was moved about, see add
-	dictPairs int // pairs of which dicts were made, see callDict
+	work      int // see maxWork
+	dictPairs int // see callDict
 	stack     []entry
-	marks     []int // heights of the stack
+	marks     []int // stack heights
 	memo      map[uint64]entry
 	objects   []object
 }
@@ -38,17 +37,17 @@ type pickleMachine struct {
 // entry is a value on the stack or in the memo.
 type entry struct {
 	v      Value
-	object int32 // 1 + index of what is still being built, which v is not then
+	object int32 // if not 0, 1 + the index in objects, and v is unused
 	cost   cost
 }
 
-// cost is how large a value is, written out in full.
+// cost is the size of a value with all shared parts expanded.
 type cost struct {
 	depth, items int
 	bytes        int64 // sums of two values near the limit overflow 32 bits
 }
 
-// object is a list, dict, exception or prefix that is being built.
+// object is a list, dict, exception or prefix under construction.
 type object struct {
 	v      Value
 	cost   cost
@@ -72,11 +71,11 @@ func (d *Decoder) unpickle(body []byte) (Value, error) {
 	return v, nil
 }
 
-// maxRetainedStack is how many entries are kept for the next pickle. They are cleared, or they
-// would hold on to the frames of old messages.
+// maxRetainedStack limits the entries that are kept for the next pickle. They are cleared, so that
+// they do not pin the frames of old messages.
 const maxRetainedStack = 128
 
-// release forgets the pickle, and memory that only a large one needs.
+// release resets the machine and frees memory that only a large pickle needs.
 func (m *pickleMachine) release() {
 	m.body = nil
 	if cap(m.stack) > maxRetainedStack || cap(m.marks) > maxRetainedStack {
@@ -125,7 +124,7 @@ func (m *pickleMachine) run() (Value, error) {
 	return e.v, err
 }
 
-// step does one opcode; the groups are in the order of how frequent they are.
+// step executes one instruction. The most frequent opcodes come first.
 func (m *pickleMachine) step(op byte, arg []byte) error {
 	switch op {
 	case pickle.ShortBinBytes, pickle.BinBytes, pickle.BinBytes8:
@@ -206,7 +205,7 @@ func (m *pickleMachine) controlOp(op byte, arg []byte) error {
 	return m.pushEntry(*e)
 }
 
-// push puts a value on the stack that contains no other.
+// push pushes a scalar.
 func (m *pickleMachine) push(v Value) error {
 	return m.pushEntry(entry{v: v, cost: cost{items: 1, bytes: int64(len(v.data))}})
 }
@@ -222,7 +221,7 @@ func (m *pickleMachine) pushEntry(e entry) error {
 	return nil
 }
 
-// top returns the last entry of the stack, above the last mark.
+// top returns the top of the stack, which must be above the last mark.
 func (m *pickleMachine) top() (*entry, error) {
 	floor := 0
 	if n := len(m.marks); n > 0 {
@@ -244,7 +243,7 @@ func (m *pickleMachine) pop() (entry, error) {
 	return popped, nil
 }
 
-// popMark returns the height of the last mark and removes the mark, not the entries.
+// popMark removes the last mark, but not the entries above it, and returns its height.
 func (m *pickleMachine) popMark() (int, error) {
 	n := len(m.marks)
 	if n == 0 {
@@ -255,7 +254,7 @@ func (m *pickleMachine) popMark() (int, error) {
 	return height, nil
 }
 
-// memoOp does what concerns the memo.
+// memoOp executes an opcode that reads or writes the memo.
 func (m *pickleMachine) memoOp(op byte, arg []byte) error {
 	var key uint64
 	switch op {
@@ -291,7 +290,7 @@ func (m *pickleMachine) memoOp(op byte, arg []byte) error {
 	return nil
 }
 
-// textOp does the opcodes that newer protocols have others for.
+// textOp executes the opcodes of protocol 0 and for Python 2 strings.
 func (m *pickleMachine) textOp(op byte, arg []byte) error {
 	switch op {
 	case pickle.BinString, pickle.ShortBinString:
@@ -323,8 +322,8 @@ func (m *pickleMachine) textOp(op byte, arg []byte) error {
 	return m.ascii(text)
 }
 
-// ascii pushes a Python 2 string. It may be text or bytes; ZEO takes it for text, and
-// closes the connection if it is not ASCII. For Pickle2 it stays what it is.
+// ascii pushes a Python 2 str, which may be text or bytes. ZEO under Python 3 treats it as text and
+// disconnects unless it is ASCII. With Pickle2 it stays ambiguous.
 func (m *pickleMachine) ascii(b []byte) error {
 	if m.d.Encoding == Pickle2 {
 		return m.push(Value{kind: KindText, num: isStr, data: b})

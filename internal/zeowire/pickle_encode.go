@@ -11,12 +11,12 @@ import (
 // batch is how many items of a list or dict Python writes at a time.
 const batch = 1000
 
-// AppendPickle appends v to dst as Python's ZEO pickles: protocol 3, without a memo.
-// *EncodeError when v is nested too deep.
+// AppendPickle appends v to dst as Python's ZEO pickles it, with protocol 3 and no memo. It returns
+// an [*EncodeError] if v is nested too deeply.
 func AppendPickle(dst []byte, v Value) ([]byte, error) { return AppendPickleAs(Pickle, dst, v) }
 
-// AppendPickleAs is AppendPickle for Pickle, or for Pickle2: protocol 2, which Python 2 reads
-// wherever it pickles.
+// AppendPickleAs is like AppendPickle. For Pickle2 it uses protocol 2, which every Python 2 can
+// read.
 func AppendPickleAs(enc Encoding, dst []byte, v Value) ([]byte, error) {
 	e := beginPickle(enc, dst)
 	e.value(v, 0)
@@ -53,7 +53,7 @@ func appendPickleMessage(enc Encoding, dst []byte, m Message) ([]byte, error) {
 	return append(e.dst, pickle.Tuple, pickle.Stop), nil
 }
 
-// pickleEncoder appends values to dst, until there is a reason to give up.
+// pickleEncoder appends values to dst. It sets reason if one cannot be encoded.
 type pickleEncoder struct {
 	dst     []byte
 	reason  string
@@ -127,7 +127,7 @@ func (e *pickleEncoder) counted(v Value) {
 		e.reason = "string or bytes value is 4 GiB or larger"
 	case e.python2 && len(v.data) > math.MaxInt32:
 		e.reason = "string or bytes value is 2 GiB or larger, which Python 2 cannot read"
-	case e.python2 && !(v.kind == KindText && v.num != isStr && !ascii(v.data)): // else it is its unicode
+	case e.python2 && !(v.kind == KindText && v.num != isStr && !ascii(v.data)): // other text becomes unicode
 		e.dst = append(appendPickleStrHeader(e.dst, len(v.data)), v.data...)
 	case v.kind == KindText && !(v.num == isStr && !validText(v.data, true)):
 		e.dst = append(appendPickleTextHeader(e.dst, len(v.data)), v.data...)
@@ -154,8 +154,8 @@ func (e *pickleEncoder) tuple(items []Value, depth int) {
 	e.dst = append(e.dst, pickle.Tuple1-1+byte(len(items)))
 }
 
-// batches writes the items of a list, or the keys and values of a dict, as Python
-// does: many at a time, but a single one without a mark.
+// batches writes the items of a list or dict as Python does: in batches, but a single item without
+// a mark.
 func (e *pickleEncoder) batches(items []Value, per int, one, many byte, depth int) {
 	if len(items) == per {
 		for _, item := range items {
@@ -175,8 +175,8 @@ func (e *pickleEncoder) batches(items []Value, per int, one, many byte, depth in
 	}
 }
 
-// exception writes what pickling the object gives: ZODB's classes have a function
-// that sets the state, Python's own are called with their args.
+// exception pickles an exception as Python would. ZODB's classes use a function that sets their
+// state, and built-in classes are called with their arguments.
 func (e *pickleEncoder) exception(v Value, depth int) {
 	class, args, attrs := string(v.data), v.items[0], v.items[1]
 	module, name, ok := cutClass(class)
@@ -221,7 +221,7 @@ func (e *pickleEncoder) global(module, name string) {
 	e.dst = append(append(e.dst, name...), '\n')
 }
 
-// nameInPython2 returns where Python 2 has a class.
+// nameInPython2 returns the Python 2 name of a class.
 func nameInPython2(module, name string) (string, string) {
 	if module != "builtins" {
 		return module, name
@@ -253,7 +253,7 @@ func appendPickleInt(dst []byte, n int64) []byte {
 	case n >= math.MinInt32 && n <= math.MaxInt32:
 		return binary.LittleEndian.AppendUint32(append(dst, pickle.BinInt), uint32(n))
 	}
-	size := 8 // as few bytes of two's complement as hold it
+	size := 8 // shrinks to the fewest bytes of two's complement
 	for size > 1 && n == n<<(72-8*size)>>(72-8*size) {
 		size--
 	}
@@ -272,7 +272,7 @@ func appendPickleText(dst []byte, s string) []byte {
 	return append(appendPickleTextHeader(dst, len(s)), s...)
 }
 
-// appendPickleStrHeader begins a str of Python 2.
+// appendPickleStrHeader begins a Python 2 str.
 func appendPickleStrHeader(dst []byte, n int) []byte {
 	if n <= math.MaxUint8 {
 		return append(dst, pickle.ShortBinString, byte(n))

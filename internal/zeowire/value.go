@@ -20,36 +20,35 @@ const (
 	KindBool                  // bool
 	KindInt                   // int, 64 bits
 	KindFloat                 // float
-	KindText                  // str: UTF-8; a pickle may also have lone surrogates in it
+	KindText                  // str, in UTF-8; from a pickle it may contain lone surrogates
 	KindBytes                 // bytes
-	KindTuple                 // tuple; MessagePack makes every list one
+	KindTuple                 // tuple; in MessagePack also a list
 	KindList                  // list
 	KindDict                  // dict
 	KindException             // an exception, as data
-	KindPrefix                // ZopeUndo.Prefix.Prefix, in undoInfo's specification
+	KindPrefix                // ZopeUndo.Prefix.Prefix, in the filter of undoInfo
 	KindBig                   // int of more than 64 bits
-	KindObject                // a set, a date, ..., as data: see object.go
-	KindRaised                // a class and an exception of it, as replies had it before protocol 5; only to be sent
-	kindGlobal                // a name in a pickle; only within the decoder
+	KindObject                // a set, a date and so on, as data; see object.go
+	KindRaised                // an exception as sent before protocol 5; never decoded
+	kindGlobal                // a class name; only inside the decoder
 )
 
-// isStr marks a text that Python 2 wrote as str, which may as well be bytes: who reads it knows.
+// isStr marks a Python 2 str, which the receiver may treat as text or as bytes.
 const isStr = 1
 
-// Value is what messages consist of. The zero Value is None. Values are not changed
-// once made: copies share their memory, and Text and Bytes of a decoded one share
-// the frame.
+// Value is a Python value in a message. The zero Value is None. Values are immutable: copies share
+// memory, and decoded text and bytes share the frame.
 type Value struct {
 	kind  Kind
-	num   uint64  // bool, int or the float's bits; text: isStr if it is a str of Python 2
-	data  []byte  // text, bytes; the class of an exception or object; a prefix's path; a big int, see object.go
-	items []Value // dict: keys and values by turns; exception: args and attributes; object: args, and its state if it has one
+	num   uint64  // a bool, an int or the bits of a float; for text, isStr or 0
+	data  []byte  // text, bytes, a class name, the path of a prefix, or a big int
+	items []Value // dict: alternating keys and values; exception: args, attributes; object: args, optional state
 }
 
-// None is the Value None.
+// None returns None.
 func None() Value { return Value{} }
 
-// Bool makes a bool.
+// Bool returns a bool.
 func Bool(b bool) Value {
 	if b {
 		return Value{kind: KindBool, num: 1}
@@ -57,37 +56,37 @@ func Bool(b bool) Value {
 	return Value{kind: KindBool}
 }
 
-// Int makes an int.
+// Int returns an int.
 func Int(n int64) Value { return Value{kind: KindInt, num: uint64(n)} }
 
-// Float makes a float.
+// Float returns a float.
 func Float(f float64) Value { return Value{kind: KindFloat, num: math.Float64bits(f)} }
 
-// Text makes a str of UTF-8.
+// Text returns a str. s must be UTF-8.
 func Text(s string) Value { return Value{kind: KindText, data: []byte(s)} }
 
-// Bytes makes a bytes object that shares b; nil is the empty one.
+// Bytes returns a bytes object that shares b. A nil b is empty.
 func Bytes(b []byte) Value { return Value{kind: KindBytes, data: b} }
 
-// OID makes the 8 bytes of an oid.
+// OID returns an oid as 8 bytes.
 func OID(oid storage.OID) Value { b := oid.Bytes(); return Bytes(b[:]) }
 
-// TID makes the 8 bytes of a tid.
+// TID returns a tid as 8 bytes.
 func TID(tid storage.TID) Value { b := tid.Bytes(); return Bytes(b[:]) }
 
-// Tuple makes a tuple that shares items.
+// Tuple returns a tuple that shares items.
 func Tuple(items ...Value) Value { return Value{kind: KindTuple, items: items} }
 
-// List makes a list that shares items.
+// List returns a list that shares items.
 func List(items ...Value) Value { return Value{kind: KindList, items: items} }
 
 // Pair is an entry of a dict.
 type Pair struct{ Key, Value Value }
 
-// Entry makes a dict's entry with a text key, as most have.
+// Entry returns a dict entry with a text key.
 func Entry(key string, v Value) Pair { return Pair{Key: Text(key), Value: v} }
 
-// Dict makes a dict of entries, in their order.
+// Dict returns a dict with the entries in the given order.
 func Dict(entries ...Pair) Value {
 	items := make([]Value, 0, 2*len(entries))
 	for _, e := range entries {
@@ -96,26 +95,26 @@ func Dict(entries ...Pair) Value {
 	return Value{kind: KindDict, items: items}
 }
 
-// DictOf makes a dict of keys and values by turns, which it shares.
+// DictOf returns a dict that shares items, which are alternating keys and values.
 func DictOf(items []Value) Value { return Value{kind: KindDict, items: items} }
 
-// Prefix makes a ZopeUndo.Prefix, which equals all paths that begin with path. Only
-// the pickle encoding can carry it.
+// Prefix returns a ZopeUndo.Prefix, which equals every path that begins with path. Only pickle can
+// encode it.
 func Prefix(path string) Value { return Value{kind: KindPrefix, data: []byte(path)} }
 
 // Kind returns the type.
 func (v Value) Kind() Kind { return v.kind }
 
-// IsNone tells whether it is None.
+// IsNone reports whether v is None.
 func (v Value) IsNone() bool { return v.kind == KindNone }
 
-// Bool returns a bool. Like Python it takes the ints 0 and 1 for bools too.
+// Bool returns the value of a bool. Like Python, it also accepts the ints 0 and 1.
 func (v Value) Bool() (b, ok bool) {
 	ok = v.kind == KindBool || v.kind == KindInt && v.num <= 1
 	return ok && v.num == 1, ok
 }
 
-// Int returns an int; a bool is one too, as in Python.
+// Int returns the value of an int. Like Python, it also accepts a bool.
 func (v Value) Int() (int64, bool) {
 	if v.kind != KindInt && v.kind != KindBool {
 		return 0, false
@@ -123,7 +122,7 @@ func (v Value) Int() (int64, bool) {
 	return int64(v.num), true
 }
 
-// Float returns a float or, as Python does, an int as one.
+// Float returns the value of a float. Like Python, it also accepts an int.
 func (v Value) Float() (float64, bool) {
 	if v.kind == KindFloat {
 		return math.Float64frombits(v.num), true
@@ -132,7 +131,7 @@ func (v Value) Float() (float64, bool) {
 	return float64(n), ok
 }
 
-// Text returns a copy of a str. One of Python 2 need not be UTF-8.
+// Text returns a copy of a str. A Python 2 str need not be UTF-8.
 func (v Value) Text() (string, bool) {
 	if v.kind != KindText {
 		return "", false
@@ -140,10 +139,10 @@ func (v Value) Text() (string, bool) {
 	return string(v.data), true
 }
 
-// isBytesLike tells whether v is bytes, or may be.
+// isBytesLike reports whether v is bytes or a Python 2 str.
 func (v Value) isBytesLike() bool { return v.kind == KindBytes || v.kind == KindText && v.num == isStr }
 
-// Bytes returns a bytes object, never nil if ok. It is shared.
+// Bytes returns the content of a bytes object without copying it. b is not nil if ok is true.
 func (v Value) Bytes() (b []byte, ok bool) {
 	if !v.isBytesLike() {
 		return nil, false
@@ -154,7 +153,7 @@ func (v Value) Bytes() (b []byte, ok bool) {
 	return v.data, true
 }
 
-// OID returns the oid that 8 bytes are.
+// OID returns the oid in an 8-byte value.
 func (v Value) OID() (storage.OID, bool) {
 	if !v.isBytesLike() || len(v.data) != 8 {
 		return 0, false
@@ -163,14 +162,14 @@ func (v Value) OID() (storage.OID, bool) {
 	return oid, err == nil
 }
 
-// TID returns the tid that 8 bytes are.
+// TID returns the tid in an 8-byte value.
 func (v Value) TID() (storage.TID, bool) {
 	oid, ok := v.OID()
 	return storage.TID(oid), ok
 }
 
-// Items returns the items of a tuple or list, which are shared: the encodings cannot
-// tell these two apart.
+// Items returns the items of a tuple or list without copying them. It accepts both because
+// MessagePack does not distinguish them.
 func (v Value) Items() ([]Value, bool) {
 	if v.kind != KindTuple && v.kind != KindList {
 		return nil, false
@@ -178,8 +177,8 @@ func (v Value) Items() ([]Value, bool) {
 	return v.items, true
 }
 
-// Pairs returns the keys and values of a dict by turns, in the order that they were
-// written. They are shared. A key may occur twice; then the last one counts.
+// Pairs returns the alternating keys and values of a dict, in their original order and without
+// copying them. If a key occurs twice, the last one counts.
 func (v Value) Pairs() ([]Value, bool) {
 	if v.kind != KindDict {
 		return nil, false
@@ -187,7 +186,7 @@ func (v Value) Pairs() ([]Value, bool) {
 	return v.items, true
 }
 
-// Get returns what a dict has for a text key.
+// Get looks up a text key in a dict.
 func (v Value) Get(key string) (Value, bool) {
 	if v.kind != KindDict {
 		return Value{}, false
@@ -208,7 +207,7 @@ func (v Value) PrefixPath() (string, bool) {
 	return string(v.data), true
 }
 
-// hashable tells whether Python would take it for a key of a dict.
+// hashable reports whether Python would accept v as a dict key.
 func (v Value) hashable() bool {
 	switch v.kind {
 	case KindTuple:
@@ -226,9 +225,8 @@ func (v Value) hashable() bool {
 	return true
 }
 
-// Equal tells whether two Values have the same types and contents. Dicts are
-// compared in the order of their keys, floats by their bits. A str of Python 2 equals the text,
-// and the bytes, that it may be.
+// Equal reports whether two Values have the same type and content. Dicts must have the same order,
+// and floats the same bits. A Python 2 str equals both text and bytes with its content.
 func (v Value) Equal(w Value) bool {
 	if v.kind == KindText && v.num == isStr || w.kind == KindText && w.num == isStr {
 		counted := func(v Value) bool { return v.kind == KindText || v.kind == KindBytes }
@@ -258,7 +256,7 @@ func (v Value) Clone() Value {
 	return v
 }
 
-// String returns it in about Python's notation, for people.
+// String formats v approximately as Python would.
 func (v Value) String() string {
 	var b strings.Builder
 	v.write(&b)

@@ -8,22 +8,21 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Writer builds frames, any number of them one after the other, in a buffer that is
-// used again. Its hot methods allocate nothing once the buffer is large enough. The
-// zero Writer with an Encoding is ready; it is used by one goroutine at a time.
+// Writer appends frames to a reusable buffer. The methods for frequent messages do not allocate
+// once the buffer is large enough. Only Encoding must be set. A Writer is not safe for concurrent
+// use.
 type Writer struct {
 	Encoding Encoding
 	buf      []byte
 }
 
-// Bytes returns the frames since the last Reset, to be written at once. They are valid
-// until the next call.
+// Bytes returns the frames since the last Reset. The slice is valid until the next call.
 func (w *Writer) Bytes() []byte { return w.buf }
 
-// Len returns how many bytes these are.
+// Len returns len(w.Bytes()).
 func (w *Writer) Len() int { return len(w.buf) }
 
-// Reset drops the frames, and the buffer too if one large frame has blown it up.
+// Reset drops the frames, and also the buffer if it has grown large.
 func (w *Writer) Reset() {
 	if cap(w.buf) > maxRetainedBuffer {
 		w.buf = nil
@@ -31,21 +30,20 @@ func (w *Writer) Reset() {
 	w.buf = w.buf[:0]
 }
 
-// Take returns the frames since the last Reset and leaves them to the caller.
+// Take transfers the frames since the last Reset to the caller.
 func (w *Writer) Take() []byte {
 	b := w.buf
 	w.buf = nil
 	return b
 }
 
-// Raw appends a frame with this body, such as a handshake.
+// Raw appends a frame with the given body, such as a handshake.
 func (w *Writer) Raw(body []byte) error {
 	return w.frame(append(BeginFrame(w.buf), body...), nil)
 }
 
-// Message appends a message. *EncodeError if it has a Value that the encoding cannot
-// hold, *FrameError if it is too long; then there is no new frame, and the ones before
-// it are as they were.
+// Message appends a message. It returns an [*EncodeError] if the encoding cannot represent a value,
+// and a [*FrameError] if the message is too long. An error leaves the buffer unchanged.
 func (w *Writer) Message(m Message) error {
 	dst := BeginFrame(w.buf)
 	switch w.Encoding {
@@ -57,7 +55,7 @@ func (w *Writer) Message(m Message) error {
 	return &EncodeError{Encoding: w.Encoding, Reason: "unknown encoding"}
 }
 
-// frame keeps dst, which has a new frame at the end of buf, unless err says otherwise.
+// frame completes the frame that dst adds to w.buf, unless err is set.
 func (w *Writer) frame(dst []byte, err error) error {
 	if err == nil {
 		err = EndFrame(dst, len(w.buf))
@@ -69,7 +67,7 @@ func (w *Writer) frame(dst []byte, err error) error {
 	return nil
 }
 
-// LoadBefore appends the call loadBefore(oid, tid), tid being exclusive.
+// LoadBefore appends the call loadBefore(oid, tid). The tid is exclusive.
 func (w *Writer) LoadBefore(id ID, oid storage.OID, tid storage.TID) error {
 	p := w.begin(4)
 	p.id(id)
@@ -82,8 +80,8 @@ func (w *Writer) LoadBefore(id ID, oid storage.OID, tid storage.TID) error {
 	return w.end(&p)
 }
 
-// LoadReply appends the reply to loadBefore: the record with its serial, and the tid
-// of the next revision, 0 if the record is current.
+// LoadReply appends the reply to loadBefore. end is the tid of the next revision, or 0 if the
+// record is current.
 func (w *Writer) LoadReply(id ID, data []byte, serial, end storage.TID) error {
 	if int64(len(data)) > maxFrameLength {
 		return &FrameError{Length: int64(len(data)), Limit: maxFrameLength}
@@ -104,8 +102,8 @@ func (w *Writer) LoadReply(id ID, data []byte, serial, end storage.TID) error {
 	return w.end(&p)
 }
 
-// StoreA appends the async call storea(oid, serial, data, txn), serial being the
-// revision that was read, 0 for a new object.
+// StoreA appends the asynchronous call storea(oid, serial, data, txn). serial is the revision that
+// was read, or 0 for a new object.
 func (w *Writer) StoreA(oid storage.OID, serial storage.TID, data []byte, txn int64) error {
 	if int64(len(data)) > maxFrameLength {
 		return &FrameError{Length: int64(len(data)), Limit: maxFrameLength}
@@ -139,8 +137,8 @@ func (w *Writer) InvalidateTransaction(tid storage.TID, oids []storage.OID) erro
 	return w.end(&p)
 }
 
-// appender appends the parts of a message whose form is known, in either encoding. It
-// is a value on the stack, so that nothing is allocated.
+// appender encodes a message of fixed shape in either encoding. It lives on the stack, so it does
+// not allocate.
 type appender struct {
 	dst     []byte
 	pickle  bool
@@ -148,7 +146,7 @@ type appender struct {
 	err     error
 }
 
-// begin begins a frame and the tuple of n items that the message is.
+// begin starts a frame with a tuple of n items.
 func (w *Writer) begin(n int) appender {
 	p := appender{dst: BeginFrame(w.buf), pickle: w.Encoding != Msgpack, python2: w.Encoding == Pickle2}
 	switch w.Encoding {
