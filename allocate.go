@@ -48,15 +48,15 @@ type tidSource struct {
 	m    *Mirror
 	last atomic.Uint64 // the last one given; changed with the commit slot held, and read beside that
 	mark atomic.Uint64 // reserved up to and including it; likewise
-	// spared is when a reservation has last failed that was not needed yet.
-	spared time.Time
+	// prefetchFailed is when a reservation has last failed that was not needed yet.
+	prefetchFailed time.Time
 	// failing is why no tid can be reserved, without which there is no commit.
 	failing atomicError
 	// reserved is what was reserved before the start: last is that until one was given.
 	reserved TID
 	// term is there if the register is of one, and ahead reserves instead of mark.
 	term  Termed
-	ahead marker
+	ahead tidReserver
 }
 
 // next returns a tid that is tidGap later than every one given and than last. The
@@ -67,8 +67,8 @@ func (t *tidSource) next(ctx context.Context, last TID) (TID, error) {
 	now := t.now(clock, last)
 	switch {
 	case t.term != nil:
-		tid = signed(tid, t.term.Term())
-		t.ahead.keep(ctx, tid, now)
+		tid = withTerm(tid, t.term.Term())
+		t.ahead.extend(ctx, tid, now)
 	case tid > TID(t.mark.Load()):
 		step := stepAfter(tid, now)
 		from, err := t.reserve(ctx, tid, step)
@@ -77,8 +77,8 @@ func (t *tidSource) next(ctx context.Context, last TID) (TID, error) {
 		}
 		tid = max(tid, from.TID+tidGap)
 		t.mark.Store(uint64(from.TID + step))
-	case runsOut(TID(t.mark.Load()), tid, now) && time.Since(t.spared) > reserveAgain:
-		t.reserveEarly(ctx, tid, stepAfter(tid, now))
+	case runsOut(TID(t.mark.Load()), tid, now) && time.Since(t.prefetchFailed) > reserveRetryInterval:
+		t.prefetch(ctx, tid, stepAfter(tid, now))
 	}
 	t.last.Store(uint64(tid))
 	return tid, nil
@@ -118,20 +118,20 @@ func (t *tidSource) awaitRegister() {
 	}
 }
 
-// reserveEarly reserves what comes after the mark, before a tid is needed from there: so votes can be foretold, see near.
-func (t *tidSource) reserveEarly(ctx context.Context, tid, step TID) {
-	ctx, cancel := context.WithTimeout(ctx, reservePatience)
+// prefetch reserves what comes after the mark, before a tid is needed from there: so votes can be foretold, see near.
+func (t *tidSource) prefetch(ctx context.Context, tid, step TID) {
+	ctx, cancel := context.WithTimeout(ctx, reserveTimeout)
 	defer cancel()
 	from, err := t.m.reserve(ctx, Marks{TID: tid}, Marks{TID: step})
 	if err != nil || uint64(from.TID) != t.mark.Load() {
-		t.spared = time.Now() // who needs it is told, or begins after what somebody else has reserved
+		t.prefetchFailed = time.Now() // who needs it is told, or begins after what somebody else has reserved
 		return
 	}
 	t.mark.Store(uint64(from.TID + step))
 }
 
-// near tells whether a tid can be given for some time to come, though the register may fail.
-func (t *tidSource) near() bool {
+// hasHeadroom tells whether a tid can be given for some time to come, though the register may fail.
+func (t *tidSource) hasHeadroom() bool {
 	return t.term != nil || TIDFromTime(t.m.cfg.Clock())+tidStep/4 < TID(t.mark.Load())
 }
 
@@ -139,7 +139,7 @@ func (t *tidSource) near() bool {
 func (t *tidSource) claim(ctx context.Context, tid TID) error {
 	switch {
 	case t.term != nil:
-		t.ahead.keep(ctx, tid, t.now(t.m.cfg.Clock(), tid))
+		t.ahead.extend(ctx, tid, t.now(t.m.cfg.Clock(), tid))
 	case tid > TID(t.mark.Load()):
 		// Up to the clock's reading too, so that a load of old transactions does not
 		// write the register for each.
@@ -155,7 +155,7 @@ func (t *tidSource) claim(ctx context.Context, tid TID) error {
 }
 
 func (m *Mirror) reserve(ctx context.Context, floor, step Marks) (Marks, error) {
-	ctx, cancel := pausetimer.WithTimeout(ctx, m.tuned().Timeouts.Register)
+	ctx, cancel := pausetimer.WithTimeout(ctx, m.tunables().Timeouts.Register)
 	defer cancel()
 	return m.ledger.register.Reserve(ctx, floor, step)
 }
@@ -210,7 +210,7 @@ func (o *oidSource) take(ctx context.Context, n int) ([]OID, error) {
 			o.next = floor + 1
 		}
 		if o.termed {
-			o.ahead()
+			o.prefetch()
 		}
 		if o.next > o.mark && o.spare.mark != 0 {
 			o.next, o.mark, o.spare = o.spare.next, o.spare.mark, oidRange{}
@@ -281,23 +281,23 @@ func termOf(r Register) (t Termed, ok bool) {
 }
 
 const (
-	// reservePatience is how long a commit waits for a register that has answered before.
-	reservePatience = time.Second
-	// reserveAgain is the pause after a failed reservation.
-	reserveAgain = time.Second
-	// mostOIDs bounds how many oids are reserved at a time, and quickly what makes them more.
-	mostOIDs = 1 << 20
-	quickly  = time.Minute
+	// reserveTimeout is how long a commit waits for a register that has answered before.
+	reserveTimeout = time.Second
+	// reserveRetryInterval is the pause after a failed reservation.
+	reserveRetryInterval = time.Second
+	// maxOIDStep bounds how many oids are reserved at a time, and quickly what makes them more.
+	maxOIDStep          = 1 << 20
+	oidStepGrowthWindow = time.Minute
 )
 
-// signed returns the first tid from tid on that carries the term.
-func signed(tid TID, term uint64) TID {
+// withTerm returns the first tid from tid on that carries the term.
+func withTerm(tid TID, term uint64) TID {
 	const all = 1<<termBits - 1
 	return tid + (TID(term)-tid)&all
 }
 
-// marker keeps the mark of tids ahead of those that are given, in the background.
-type marker struct {
+// tidReserver keeps the mark of tids ahead of those that are given, in the background.
+type tidReserver struct {
 	m *Mirror
 
 	mu     sync.Mutex // guards the fields below
@@ -306,11 +306,11 @@ type marker struct {
 	failed time.Time     // when the last one did, zero if it did not
 }
 
-// keep has tids be reserved beyond tid. It waits only if tid itself is not, and the register
+// extend has tids be reserved beyond tid. It waits only if tid itself is not, and the register
 // answers as a rule.
-func (k *marker) keep(ctx context.Context, tid, now TID) {
+func (k *tidReserver) extend(ctx context.Context, tid, now TID) {
 	k.mu.Lock()
-	if k.ended == nil && runsOut(k.mark, tid, now) && time.Since(k.failed) > reserveAgain {
+	if k.ended == nil && runsOut(k.mark, tid, now) && time.Since(k.failed) > reserveRetryInterval {
 		ended := make(chan struct{})
 		if k.m.run(func() { k.reserve(tid, now, ended) }) {
 			k.ended = ended
@@ -321,23 +321,23 @@ func (k *marker) keep(ctx context.Context, tid, now TID) {
 	if ended == nil || !wait {
 		return
 	}
-	patience := time.NewTimer(reservePatience)
-	defer patience.Stop()
+	timer := time.NewTimer(reserveTimeout)
+	defer timer.Stop()
 	select {
 	case <-ended:
-	case <-patience.C:
-		k.fails(ended, fmt.Errorf("no answer after %v", reservePatience)) // the next commit does not wait
+	case <-timer.C:
+		k.recordFailure(ended, fmt.Errorf("no answer after %v", reserveTimeout)) // the next commit does not wait
 	case <-ctx.Done():
 	}
 }
 
-func (k *marker) reserve(tid, now TID, ended chan struct{}) {
+func (k *tidReserver) reserve(tid, now TID, ended chan struct{}) {
 	defer close(ended)
 	// Up to the clock's reading too, so that a load of old transactions does not wait for each.
 	floor, step := max(tid, now), stepAfter(tid, now)
 	from, err := k.m.reserve(k.m.ctx, Marks{TID: floor}, Marks{TID: step})
 	if err != nil {
-		k.fails(ended, err)
+		k.recordFailure(ended, err)
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -347,17 +347,17 @@ func (k *marker) reserve(tid, now TID, ended chan struct{}) {
 	}
 }
 
-// fails notes that a reservation has failed, or takes long, if it is still the one under way. The
+// recordFailure notes that a reservation has failed, or takes long, if it is still the one under way. The
 // log has the first of several.
-func (k *marker) fails(ended chan struct{}, err error) {
+func (k *tidReserver) recordFailure(ended chan struct{}, err error) {
 	k.mu.Lock()
 	concerns := k.ended == ended
-	news := concerns && k.failed.IsZero()
+	fresh := concerns && k.failed.IsZero()
 	if concerns {
 		k.failed = time.Now()
 	}
 	k.mu.Unlock()
-	if news && !isA[*DeposedError](err) && !k.m.closing() {
+	if fresh && !isA[*DeposedError](err) && !k.m.closing() {
 		k.m.cfg.Logger.Warn("membership store is not responding; commits continue", "err", err)
 	}
 }
@@ -369,13 +369,13 @@ func (o *oidSource) prepare() {
 	}
 }
 
-// ahead reserves the next range of oids while the present one is used. The caller has the slot.
-func (o *oidSource) ahead() {
-	if o.mark == 0 || o.reserving || o.spare.mark != 0 || time.Since(o.failed) < reserveAgain {
+// prefetch reserves the next range of oids while the present one is used. The caller has the slot.
+func (o *oidSource) prefetch() {
+	if o.mark == 0 || o.reserving || o.spare.mark != 0 || time.Since(o.failed) < reserveRetryInterval {
 		return
 	}
-	if o.step = max(o.step, oidStep); time.Since(o.reserved) < quickly {
-		o.step = min(2*o.step, mostOIDs)
+	if o.step = max(o.step, oidStep); time.Since(o.reserved) < oidStepGrowthWindow {
+		o.step = min(2*o.step, maxOIDStep)
 	}
 	floor, step := o.mark, o.step
 	o.reserving = o.m.run(func() {
@@ -422,16 +422,16 @@ func (l *ledger) tails(next *Membership, given TID) map[string]Tail {
 			}
 		}
 		if ok {
-			made(&tails)
+			ensureMap(&tails)
 			tails[name] = known
 		}
 	}
 	return tails
 }
 
-// members returns the live sessions of the backends that the record names, and the
+// inSyncSessions returns the live sessions of the backends that the record names, and the
 // backends that have none.
-func (m *Mirror) members() (live []*session, dead []*backend) {
+func (m *Mirror) inSyncSessions() (live []*session, dead []*backend) {
 	for _, s := range m.snapshots() {
 		switch {
 		case !slices.Contains(s.record.InSync, s.name):
@@ -463,7 +463,7 @@ func (m *Mirror) lockAll(ctx context.Context, sessions []*session) (tails []tail
 			t.digest = compare.Digest{} // it was acknowledged, and may have lost records to a pack
 		}
 		if err == nil && !ok {
-			err = noEnd(s.storage, t.last)
+			err = lastTxnNotFound(s.storage, t.last)
 		}
 		var oids []OID
 		if err == nil {
@@ -480,7 +480,7 @@ func (m *Mirror) lockAll(ctx context.Context, sessions []*session) (tails []tail
 	}
 	late := func(t tail) { t.voter.txn.Abort(context.WithoutCancel(ctx)) }
 	for _, s := range sessions {
-		r := round(ctx, m, "lock", []*session{s}, m.tuned().Timeouts.Vote, lock, late)[0]
+		r := round(ctx, m, "lock", []*session{s}, m.tunables().Timeouts.Vote, lock, late)[0]
 		switch {
 		case r.err == nil:
 			tails = append(tails, r.value)
@@ -492,10 +492,10 @@ func (m *Mirror) lockAll(ctx context.Context, sessions []*session) (tails []tail
 	return tails, failed
 }
 
-// checkStaying makes sure, under their locks, that enough others answer and are
+// checkRemaining makes sure, under their locks, that enough others answer and are
 // equal (C4, M2).
-func (m *Mirror) checkStaying(ctx context.Context, leaving []*backend, quorum int) error {
-	live, _ := m.members()
+func (m *Mirror) checkRemaining(ctx context.Context, leaving []*backend, quorum int) error {
+	live, _ := m.inSyncSessions()
 	live = slices.DeleteFunc(live, func(s *session) bool { return slices.Contains(leaving, s.b) })
 	tails, failed := m.lockAll(ctx, live)
 	voters := make([]voter, 0, len(tails))
@@ -518,7 +518,7 @@ func (m *Mirror) checkStaying(ctx context.Context, leaving []*backend, quorum in
 
 // compareTails returns the backends that lack only trailing transactions of ours,
 // and those that must leave the record. An error says that they cannot be compared.
-func (d *doubts) compareTails(ctx context.Context, tails []tail) (behind, bad []tail, err error) {
+func (d *inDoubt) compareTails(ctx context.Context, tails []tail) (behind, bad []tail, err error) {
 	keep, seen := d.longest(tails), d.m.view.Load().last
 	for _, t := range tails {
 		if t.last == keep.last && t.digest == keep.digest {
@@ -545,14 +545,14 @@ func (d *doubts) compareTails(ctx context.Context, tails []tail) (behind, bad []
 
 // longest returns the tail to keep. A transaction that no front-end of this mirror
 // made counts only if all have it (S5), but at a start, when elect has compared the logs.
-func (d *doubts) longest(tails []tail) tail {
+func (d *inDoubt) longest(tails []tail) tail {
 	var keep *tail
 	for i := range tails {
 		t := &tails[i]
-		if !d.ours(t.last) && !everyTail(tails, *t) {
+		if !d.ours(t.last) && !allTailsEqual(tails, *t) {
 			continue
 		}
-		if keep == nil || t.last > keep.last || t.last == keep.last && count(tails, *t) > count(tails, *keep) {
+		if keep == nil || t.last > keep.last || t.last == keep.last && countTails(tails, *t) > countTails(tails, *keep) {
 			keep = t
 		}
 	}
@@ -564,14 +564,14 @@ func (d *doubts) longest(tails []tail) tail {
 
 // ours tells whether this mirror may have made the trailing transaction tid: while
 // it runs it knows which ones are in doubt.
-func (d *doubts) ours(tid TID) bool {
+func (d *inDoubt) ours(tid TID) bool {
 	return !d.m.started || d.tids[tid] || tid <= d.m.view.Load().last
 }
 
-func everyTail(tails []tail, t tail) bool { return count(tails, t) == len(tails) }
+func allTailsEqual(tails []tail, t tail) bool { return countTails(tails, t) == len(tails) }
 
-// count tells how many of tails are the same as t.
-func count(tails []tail, t tail) (n int) {
+// countTails tells how many of tails are the same as t.
+func countTails(tails []tail, t tail) (n int) {
 	for _, o := range tails {
 		if o.last == t.last && o.digest == t.digest {
 			n++
@@ -583,20 +583,20 @@ func count(tails []tail, t tail) (n int) {
 // missing counts the transactions, up to limits.PipelineDepth+1, that keep has after short's end. A
 // reason says that short's log is not a beginning of keep's, an error that keep
 // cannot be asked.
-func (d *doubts) missing(ctx context.Context, short, keep tail) (n int, reason, err error) {
+func (d *inDoubt) missing(ctx context.Context, short, keep tail) (n int, reason, err error) {
 	if short.last >= keep.last {
 		return 0, fmt.Errorf("last transaction is %v, but %v on the other backends", short.last, keep.last), nil
 	}
 	source, horizon := keep.voter.session, d.m.ledger.current().PackHorizon
 	n, err = onWorker(ctx, d.m, "compare", source, func(ctx context.Context) (n int, err error) {
-		d, ok, err := compare.DigestAt(ctx, source.timely, short.last)
+		d, ok, err := compare.DigestAt(ctx, source.timed, short.last)
 		if short.last <= horizon {
 			d = compare.Digest{}
 		}
 		if err != nil || !ok || d != short.digest {
 			return -1, err
 		}
-		for _, err := range source.timely.Iterate(ctx, short.last+1, keep.last) {
+		for _, err := range source.timed.Iterate(ctx, short.last+1, keep.last) {
 			if n++; err != nil || n > limits.PipelineDepth {
 				return n, err
 			}
@@ -609,8 +609,8 @@ func (d *doubts) missing(ctx context.Context, short, keep tail) (n int, reason, 
 	return n, reason, err
 }
 
-// noEnd returns the error for a storage that cannot find its last transaction by its tid.
-func noEnd(s Storage, last TID) error {
+// lastTxnNotFound returns the error for a storage that cannot find its last transaction by its tid.
+func lastTxnNotFound(s Storage, last TID) error {
 	if _, err := Can[Remote](s); err == nil {
 		return fmt.Errorf("storage %s: last transaction %v cannot be found by its id; %s", s.Name(), last, logcopy.StepsBackHint)
 	}

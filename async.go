@@ -37,9 +37,9 @@ const (
 	batchBytes        = 4 << 20
 )
 
-// slowest is the rate, in bytes a second, below which a backend that follows is given up:
+// minFollowerRate is the rate, in bytes a second, below which a backend that follows is given up:
 // a large transaction has this much longer than the deadline of a vote.
-const slowest = 64 << 10
+const minFollowerRate = 64 << 10
 
 // follower is what a supervisor remembers between two steps of following.
 type follower struct {
@@ -87,7 +87,7 @@ func (f *follower) step() (more bool, err error) {
 	case failed != nil:
 		return false, f.failed(ctx, s, failed)
 	case err != nil: // no fault of this one
-		return false, f.waits(ctx, err)
+		return false, f.postpone(ctx, err)
 	}
 	return true, nil
 }
@@ -113,7 +113,7 @@ func (f *follower) compare(ctx context.Context, s *session, opts RecoverOptions)
 		err = r.compare(ctx)
 	}
 	if err == nil {
-		err = r.putBackBlobs(ctx)
+		err = r.restoreBlobs(ctx)
 	}
 	if err != nil {
 		if m.packedSince(horizon) { // what differs may be what a pack drops at this moment
@@ -122,7 +122,7 @@ func (f *follower) compare(ctx context.Context, s *session, opts RecoverOptions)
 		return err
 	}
 	if fresh {
-		if err := f.noteCompared(ctx); err != nil {
+		if err := f.recordCompared(ctx); err != nil {
 			return err
 		}
 	}
@@ -131,8 +131,8 @@ func (f *follower) compare(ctx context.Context, s *session, opts RecoverOptions)
 	return nil
 }
 
-// again has b follow again that was disabled or refused, as an operator asks.
-func (f *follower) again(ctx context.Context, r *recoverRequest) error {
+// resume has b follow again that was disabled or refused, as an operator asks.
+func (f *follower) resume(ctx context.Context, r *recoverRequest) error {
 	b := f.b
 	opts := r.opts
 	if b.snapshot().state == StateDisabled {
@@ -159,11 +159,11 @@ func (f *follower) again(ctx context.Context, r *recoverRequest) error {
 
 // packedSince tells whether a pack runs, or ran since the horizon was this one.
 func (m *Mirror) packedSince(horizon TID) bool {
-	return m.exclusion.packing() != nil || m.ledger.current().PackHorizon != horizon
+	return m.exclusion.packProgress() != nil || m.ledger.current().PackHorizon != horizon
 }
 
-// noteCompared takes out of the record that b has to be compared as a whole.
-func (f *follower) noteCompared(ctx context.Context) error {
+// recordCompared takes out of the record that b has to be compared as a whole.
+func (f *follower) recordCompared(ctx context.Context) error {
 	return f.amend(ctx, f.b.cfg.Name+" compared", func(next *Membership, is func(string) bool) {
 		next.New = slices.DeleteFunc(next.New, is)
 		next.Damaged = slices.DeleteFunc(next.Damaged, is)
@@ -174,7 +174,7 @@ func (f *follower) noteCompared(ctx context.Context) error {
 // amend changes what the record says of b, which follows. It waits for a commit under way.
 func (f *follower) amend(ctx context.Context, reason string, edit func(next *Membership, is func(name string) bool)) error {
 	m := f.b.m
-	if err := m.pipeline.hold(ctx); err != nil {
+	if err := m.pipeline.lockResolved(ctx); err != nil {
 		return err
 	}
 	defer m.pipeline.unlock()
@@ -188,7 +188,7 @@ func (f *follower) amend(ctx context.Context, reason string, edit func(next *Mem
 
 // through returns up to where b may be given the log: the visible tid, or the cut
 // of a pack that waits for it.
-func (f *follower) through() (TID, *packAt) {
+func (f *follower) through() (TID, *scheduledPack) {
 	snap := f.b.snapshot()
 	if p := snap.pack; p != nil {
 		return min(snap.view.last, p.cut), p
@@ -213,12 +213,12 @@ func (f *follower) read(ctx context.Context, through TID, write func([]*spooled)
 	var batch []*spooled
 	defer func() { releaseAll(batch) }()
 	room, written := int64(batchBytes), false
-	reading := begin()
-	for txn, err := range source.timely.Iterate(ctx, f.last+1, through) {
+	reading := startScan()
+	for txn, err := range source.timed.Iterate(ctx, f.last+1, through) {
 		if err != nil {
 			return f.sourceFailed(ctx, v, source, err)
 		}
-		reading.got()
+		reading.observe()
 		one, err := source.spool(ctx, txn, room)
 		if err != nil {
 			return f.sourceFailed(ctx, v, source, err)
@@ -227,13 +227,13 @@ func (f *follower) read(ctx context.Context, through TID, write func([]*spooled)
 		if room -= one.weight; room > 0 && len(batch) < batchTransactions {
 			continue
 		}
-		if !reading.goesOn() {
+		if !reading.shouldContinue() {
 			break // so that a target that hangs keeps no source waiting
 		}
-		goesOn := write(batch)
+		proceed := write(batch)
 		releaseAll(batch)
 		batch, room, written = nil, batchBytes, true
-		if !goesOn {
+		if !proceed {
 			return nil
 		}
 	}
@@ -254,7 +254,7 @@ func (f *follower) sourceFailed(ctx context.Context, v *view, source *session, e
 	if spool, ok := errors.AsType[*spoolio.Error](err); ok || ctx.Err() != nil {
 		return errors.Join(spool, ctx.Err())
 	}
-	f.from.sources.fails(source)
+	f.from.sources.exclude(source)
 	if failed := f.b.m.iterationFailed(ctx, &v, &iterationError{source, err}); failed != nil {
 		return failed
 	}
@@ -268,8 +268,8 @@ func (f *follower) failed(ctx context.Context, s *session, err error) error {
 	if ctx.Err() != nil {
 		return nil // it is not to follow any more, or the mirror closes
 	}
-	if isA[*UnavailableError](err) || isA[*BusyError](err) || errors.Is(err, errPackedApart) {
-		return f.waits(ctx, err)
+	if isA[*UnavailableError](err) || isA[*BusyError](err) || errors.Is(err, errSourcesPackedDifferently) {
+		return f.postpone(ctx, err)
 	}
 	s.replicationFailed(err)
 	if needsOperator(err) {
@@ -279,8 +279,8 @@ func (f *follower) failed(ctx context.Context, s *session, err error) error {
 	return err
 }
 
-// waits notes why nothing is sent to b, which is as it was.
-func (f *follower) waits(ctx context.Context, err error) error {
+// postpone notes why nothing is sent to b, which is as it was.
+func (f *follower) postpone(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return nil
 	}
@@ -333,7 +333,7 @@ func (one *spooled) add(ctx context.Context, rec Record) error {
 		return err
 	}
 	defer blob.Close()
-	source := &noting{Reader: blob}
+	source := &errorTrackingReader{Reader: blob}
 	if err := one.log.addBlob(ctx, o, source); err != nil {
 		if source.err != nil {
 			return source.err
@@ -344,14 +344,14 @@ func (one *spooled) add(ctx context.Context, rec Record) error {
 	return nil
 }
 
-// noting is a reader that remembers its error.
-type noting struct {
+// errorTrackingReader is a reader that remembers its error.
+type errorTrackingReader struct {
 	io.Reader
 	err error
 }
 
 // Read implements io.Reader.
-func (r *noting) Read(p []byte) (int, error) {
+func (r *errorTrackingReader) Read(p []byte) (int, error) {
 	n, err := r.Reader.Read(p)
 	if err != nil && err != io.EOF {
 		r.err = err
@@ -375,7 +375,7 @@ func (one *spooled) records(ctx context.Context, p *deadline.Limiter) iter.Seq2[
 					if err != nil {
 						return nil, err
 					}
-					return &slowBlob{blob, ctx, p}, nil
+					return &pacedBlob{blob, ctx, p}, nil
 				}
 			}
 			if !yield(rec, err) || err != nil {
@@ -391,15 +391,15 @@ func releaseAll(batch []*spooled) {
 	}
 }
 
-// slowBlob is a blob that is read at a pace.
-type slowBlob struct {
+// pacedBlob is a blob that is read at a pace.
+type pacedBlob struct {
 	io.ReadCloser
 	ctx context.Context // of whoever opened it
 	p   *deadline.Limiter
 }
 
 // Read implements io.Reader.
-func (b *slowBlob) Read(buf []byte) (int, error) {
+func (b *pacedBlob) Read(buf []byte) (int, error) {
 	n, err := b.ReadCloser.Read(buf)
 	if paced := b.p.Wait(b.ctx, int64(n)); paced != nil {
 		return n, paced
@@ -427,7 +427,7 @@ func (f *follower) writeBatch(ctx context.Context, batch []*spooled) error {
 		f.wrote(batch[written:durable])
 		end, written = one.meta.TID, durable
 	}
-	finish := deadline.Policy{Timeout: m.tuned().Timeouts.Finish}
+	finish := deadline.Policy{Timeout: m.tunables().Timeouts.Finish}
 	if err := deadline.Do(ctx, finish, w.Wait); err != nil {
 		return err
 	}
@@ -441,8 +441,8 @@ func (f *follower) writeBatch(ctx context.Context, batch []*spooled) error {
 // write appends one transaction after last, with a deadline that allows for its size and for the
 // bandwidth limit.
 func (f *follower) write(ctx context.Context, w *logcopy.Writer, one *spooled, last TID) error {
-	t := f.b.m.tuned().Timeouts
-	timeout := t.Vote + t.Finish + deadline.TransferTime(one.weight, slowest) + f.pace.Delay(one.weight)
+	t := f.b.m.tunables().Timeouts
+	timeout := t.Vote + t.Finish + deadline.TransferTime(one.weight, minFollowerRate) + f.pace.Delay(one.weight)
 	return deadline.Do(ctx, deadline.Policy{Timeout: timeout}, func(ctx context.Context) error {
 		_, err := w.Append(ctx, &Transaction{Meta: one.meta, Records: one.records(ctx, &f.pace)}, last)
 		return err
@@ -469,17 +469,17 @@ type lag struct {
 	transactions, bytes int64
 }
 
-// weigh counts the bytes of a commit, if somebody follows.
-func (m *Mirror) weigh(t *mirrorTxn) {
+// countBytes counts the bytes of a commit, if somebody follows.
+func (m *Mirror) countBytes(t *mirrorTxn) {
 	if m.hasAsync() {
-		m.weighed.Add(t.weight())
+		m.committedBytes.Add(t.weight())
 	}
 }
 
 // countLag finds out how far b is behind, as far as that is quick.
 func (f *follower) countLag(ctx context.Context, r *recovery) lag {
 	m := f.b.m
-	l := lag{transactions: -m.committed.Load(), bytes: -m.weighed.Load()}
+	l := lag{transactions: -m.committed.Load(), bytes: -m.committedBytes.Load()}
 	if source, err := r.source(); err == nil {
 		size, complete := source.measure(ctx, r.last+1, m.view.Load().last)
 		l = lag{known: complete, transactions: l.transactions + size.transactions, bytes: l.bytes + size.bytes}
@@ -497,7 +497,7 @@ func (s snapshot) backlog() (transactions, bytes int64) {
 		return -1, -1
 	}
 	m := s.backend.m
-	return max(1, s.lag.transactions+m.committed.Load()), max(0, s.lag.bytes+m.weighed.Load())
+	return max(1, s.lag.transactions+m.committed.Load()), max(0, s.lag.bytes+m.committedBytes.Load())
 }
 
 // Packing a backend that follows. It must drop what the others dropped, by a decision
@@ -518,33 +518,33 @@ func (s snapshot) backlog() (transactions, bytes int64) {
 // garbage until the next pack. What it holds is then more than what the others hold,
 // never less, and a promotion compares it.
 
-// packAt is a pack that waits for a backend to reach its cut. It is never changed.
-type packAt struct {
-	opts    PackOptions
-	cut     TID
-	decided bool // opts.Garbage is known
-	behind  bool // it had not got to the pack time, and gets the rest from those that were packed
-	before  bool // an earlier pack was missed
-	earlier bool // and it was to a later time, which this one does not make up for
-	apart   bool // one that decides itself may drop what the others keep (pack_zeo.go)
+// scheduledPack is a pack that waits for a backend to reach its cut. It is never changed.
+type scheduledPack struct {
+	opts        PackOptions
+	cut         TID
+	decided     bool // opts.Garbage is known
+	behind      bool // it had not got to the pack time, and gets the rest from those that were packed
+	before      bool // an earlier pack was missed
+	earlier     bool // and it was to a later time, which this one does not make up for
+	gcMayDiffer bool // one that decides itself may drop what the others keep (pack_zeo.go)
 }
 
 // packFollowers has those that follow packed when they reach the cut. The commit slot is
 // held, so that none is past it.
-func (p *packing) packFollowers() {
-	p.m.schedulePacks(func(name string, last TID) *packAt {
-		before := slices.Contains(p.before, name)
-		return &packAt{
+func (p *packRun) packFollowers() {
+	p.m.schedulePacks(func(name string, last TID) *scheduledPack {
+		before := slices.Contains(p.prevUnpacked, name)
+		return &scheduledPack{
 			opts: PackOptions{Through: p.through, GC: p.opts.GC, Garbage: p.garbage},
 			cut:  p.cut, decided: p.decided, behind: last < p.through, before: before, earlier: before && p.through < p.lastHorizon,
-			apart: p.apart,
+			gcMayDiffer: p.gcMayDiffer,
 		}
 	})
 }
 
 // pack packs b, which has reached the cut. What fails is tried no more: the
 // record goes on to name it.
-func (f *follower) pack(ctx context.Context, s *session, p *packAt) {
+func (f *follower) pack(ctx context.Context, s *session, p *scheduledPack) {
 	b := f.b
 	m := b.m
 	done, err := p.pack(ctx, m, s)
@@ -553,7 +553,7 @@ func (f *follower) pack(ctx context.Context, s *session, p *packAt) {
 	}
 	b.unschedulePack(p)
 	if err == nil && done {
-		err = f.notePacked(ctx)
+		err = f.recordPacked(ctx)
 	}
 	if err != nil {
 		m.cfg.Logger.Warn("async backend was not packed", "backend", b.cfg.Name, "tid", p.opts.Through, "err", err)
@@ -561,14 +561,14 @@ func (f *follower) pack(ctx context.Context, s *session, p *packAt) {
 }
 
 // pack tells whether s holds the same objects as the others then.
-func (p *packAt) pack(ctx context.Context, m *Mirror, s *session) (done bool, err error) {
+func (p *scheduledPack) pack(ctx context.Context, m *Mirror, s *session) (done bool, err error) {
 	opts := p.opts
 	switch exact := native(s); {
 	case exact && (p.before || p.behind):
 		return false, nil // align compares it
 	case exact && p.decided:
 		opts.Decided = true
-	case !exact && p.apart:
+	case !exact && p.gcMayDiffer:
 		return false, &InvalidError{Op: "pack", Reason: "packing would remove objects that the other backends keep because they were " +
 			"referenced again after the pack time"}
 	case !exact: // it must not drop the last transaction
@@ -580,7 +580,7 @@ func (p *packAt) pack(ctx context.Context, m *Mirror, s *session) (done bool, er
 	return opts.Through == p.opts.Through && !p.earlier && !p.behind, s.pack(ctx, opts)
 }
 
-func (f *follower) notePacked(ctx context.Context) error {
+func (f *follower) recordPacked(ctx context.Context) error {
 	return f.amend(ctx, f.b.cfg.Name+" packed to match the other backends", func(next *Membership, is func(string) bool) {
 		next.Unpacked = slices.DeleteFunc(next.Unpacked, is)
 	})
@@ -593,7 +593,7 @@ func (f *follower) align(ctx context.Context, s *session) (more bool, err error)
 	m := b.m
 	record := m.ledger.current()
 	horizon := record.PackHorizon
-	needed := record.Lock == nil && horizon != f.aligned && slices.Contains(record.Unpacked, b.cfg.Name) && m.exclusion.packing() == nil
+	needed := record.Lock == nil && horizon != f.aligned && slices.Contains(record.Unpacked, b.cfg.Name) && m.exclusion.packProgress() == nil
 	packed := func(name string) bool { return !slices.Contains(record.Unpacked, name) }
 	if !needed || !native(s) || f.last < horizon || !slices.ContainsFunc(record.InSync, packed) {
 		return false, nil
@@ -613,7 +613,7 @@ func (f *follower) align(ctx context.Context, s *session) (more bool, err error)
 		return false, f.failed(ctx, s, fmt.Errorf("compare after pack: %w", err))
 	}
 	f.aligned = horizon
-	if err := f.notePacked(ctx); err != nil {
+	if err := f.recordPacked(ctx); err != nil {
 		return false, err
 	}
 	return true, nil
@@ -621,10 +621,10 @@ func (f *follower) align(ctx context.Context, s *session) (more bool, err error)
 
 // alignWith compares r's target with a source that was packed to horizon, and packs it.
 func (f *follower) alignWith(ctx context.Context, r *recovery, source *session, horizon TID) (err error) {
-	if r.found.TargetHorizon, err = compare.PackHorizon(ctx, r.target.timely); err != nil {
+	if r.found.TargetHorizon, err = compare.PackHorizon(ctx, r.target.timed); err != nil {
 		return err
 	}
-	if r.found.SourceHorizon, err = compare.PackHorizon(ctx, source.timely); err != nil {
+	if r.found.SourceHorizon, err = compare.PackHorizon(ctx, source.timed); err != nil {
 		return err
 	}
 	garbage, gone, err := r.onlyTarget(ctx, source, horizon)
@@ -646,8 +646,8 @@ func (f *follower) alignWith(ctx context.Context, r *recovery, source *session, 
 	return err
 }
 
-// followedByOthers tells whether a backend follows that packs by its own decision.
-func (m *Mirror) followedByOthers() bool {
+// hasNonNativeFollower tells whether a backend follows that packs by its own decision.
+func (m *Mirror) hasNonNativeFollower() bool {
 	return slices.ContainsFunc(m.snapshots(), func(s snapshot) bool {
 		return s.role.Actual == RoleAsync && s.session != nil && !native(s.session)
 	})
@@ -723,7 +723,7 @@ func (s *staleStorage) LoadBefore(ctx context.Context, oid OID, before TID) (Rev
 		return Revision{}, err
 	}
 	s.b.loads.Add(1)
-	rev, err := from.timely.LoadBefore(ctx, oid, min(before, last+1))
+	rev, err := from.timed.LoadBefore(ctx, oid, min(before, last+1))
 	if rev.Next > last {
 		rev.Next = 0 // it came meanwhile
 	}
@@ -738,7 +738,7 @@ func (s *staleStorage) Iterate(ctx context.Context, from, through TID) iter.Seq2
 			yield(nil, err)
 			return
 		}
-		for txn, err := range source.timely.Iterate(ctx, from, min(through, last)) {
+		for txn, err := range source.timed.Iterate(ctx, from, min(through, last)) {
 			if !yield(txn, s.failed("stale iterate", err)) {
 				return
 			}

@@ -53,7 +53,7 @@ type session struct {
 	m       *Mirror
 	b       *backend
 	storage Storage
-	timely  Storage     // storage with a deadline per step, for all reads but client loads
+	timed   Storage     // storage with a deadline per step, for all reads but client loads
 	starter LoadStarter // the storage, if it is one; else nil
 	remote  Remote      // likewise
 	blobs   BlobPlace   // where the storage had its blobs when it was opened
@@ -82,7 +82,7 @@ const waitBuffer = 2 * limits.PipelineDepth
 func (b *backend) newSession(storage Storage) *session {
 	m := b.m
 	s := &session{
-		m: m, b: b, storage: storage, timely: deadline.Wrap(storage, m.readTimeout),
+		m: m, b: b, storage: storage, timed: deadline.Wrap(storage, m.readTimeout),
 		calls:  make(chan job, callBuffer),
 		waits:  make(chan job, waitBuffer),
 		quit:   make(chan struct{}),
@@ -99,7 +99,7 @@ func (b *backend) newSession(storage Storage) *session {
 	if !m.run(func() { s.work(s.waits, s.waited) }) {
 		close(s.waited)
 	}
-	m.run(func() { s.lookAfter() })
+	m.run(func() { s.healthCheckLoop() })
 	return s
 }
 
@@ -112,7 +112,7 @@ func (s *session) work(calls chan job, ended chan struct{}) {
 			if s.stalled.Load() != nil {
 				s.stalled.Store(nil)
 			}
-			s.answer(c)
+			s.execute(c)
 		case <-s.quit:
 			s.drain(calls)
 			return
@@ -120,15 +120,15 @@ func (s *session) work(calls chan job, ended chan struct{}) {
 	}
 }
 
-// answer makes a call. A backend that panics has a bug, and must not end the process, in which
+// execute makes a call. A backend that panics has a bug, and must not end the process, in which
 // others are whole.
-func (s *session) answer(c job) {
+func (s *session) execute(c job) {
 	defer func() {
 		if p := recover(); p != nil {
-			c.round.fails(c.index, s.b.panicked(p))
+			c.round.fail(c.index, s.b.panicked(p))
 		}
 	}()
-	c.round.answerFor(c.index)
+	c.round.execute(c.index)
 }
 
 // panicked is the error of a call that has.
@@ -142,7 +142,7 @@ func (s *session) drain(calls chan job) {
 	for {
 		select {
 		case c := <-calls:
-			s.answer(c)
+			s.execute(c)
 		default:
 			return
 		}
@@ -160,7 +160,7 @@ func (b *backend) open(parent context.Context) (*session, error) {
 	if n := b.storages.Load(); n >= maxStorages {
 		return nil, &BackendError{Backend: b.cfg.Name, Op: "open", Err: fmt.Errorf("%d earlier attempts are still hanging: %w", n, context.DeadlineExceeded)}
 	}
-	ctx, cancel := opening.WithIdleTimeout(parent, m.tuned().Timeouts.Open)
+	ctx, cancel := opening.WithIdleTimeout(parent, m.tunables().Timeouts.Open)
 	defer cancel()
 	type opened struct {
 		storage Storage
@@ -251,7 +251,7 @@ func (s *session) close() error {
 	if !s.m.run(end) {
 		end()
 	}
-	timer := time.NewTimer(s.m.tuned().Timeouts.Open)
+	timer := time.NewTimer(s.m.tunables().Timeouts.Open)
 	defer timer.Stop()
 	select {
 	case err := <-done:
@@ -264,11 +264,11 @@ func (s *session) close() error {
 	}
 }
 
-// faultOfRead is fault for a read, which may have begun when there were more: that the
+// faultOnRead is fault for a read, which may have begun when there were more: that the
 // last one that is left fails is its caller's. A Remote that is late may be busy. One that
 // gave no sign for most of that time hangs, and a commit would wait for it once more.
-func (s *session) faultOfRead(reason error) {
-	if s.remote != nil && late(reason) && (time.Since(s.remote.Heard()) < s.m.tuned().Timeouts.Read/2 || !s.othersLive()) {
+func (s *session) faultOnRead(reason error) {
+	if s.remote != nil && isTimeout(reason) && (time.Since(s.remote.Heard()) < s.m.tunables().Timeouts.Read/2 || !s.othersLive()) {
 		return
 	}
 	s.faultUnlessLast(reason)
@@ -496,7 +496,7 @@ func (b *backend) supervise() {
 		case state == StateSuspect:
 			err = b.settleSuspect(attempts.Current() > 0)
 		case snap.recoversAutomatically():
-			if err = b.recover(m.ctx, RecoverOptions{}, entry{}); err != nil && !m.closing() {
+			if err = b.recover(m.ctx, RecoverOptions{}, joinMode{}); err != nil && !m.closing() {
 				m.cfg.Logger.Info("recovery failed", "backend", b.cfg.Name, "err", err)
 			}
 		case state == StateDisabled:
@@ -506,7 +506,7 @@ func (b *backend) supervise() {
 		case state == StateFailed && !snap.connected():
 			err = b.close()
 		case state == StateInSync:
-			err = m.doubts.settle()
+			err = m.inDoubt.resolvePending()
 		}
 		if snap = b.snapshot(); err == nil && snap.role.Actual == RoleFull && (snap.state == StateSuspect || snap.recoversAutomatically()) {
 			attempts.Reset()
@@ -630,7 +630,7 @@ func (b *backend) settleSuspect(reopen bool) error {
 	if b.snapshot().state != StateSuspect {
 		return nil // a commit dropped it meanwhile
 	}
-	return m.doubts.resolve(m.ctx)
+	return m.inDoubt.resolve(m.ctx)
 }
 
 // foreign is told of transactions that others made at a backend. It must not wait.
@@ -638,7 +638,7 @@ func (s *session) foreign(inv Invalidation) {
 	if inv.TID <= s.m.view.Load().last || s.dead.Load() || s.b.snapshot().role.Actual != RoleFull {
 		return
 	}
-	s.m.doubts.foreign.Store(true)
+	s.m.inDoubt.foreign.Store(true)
 	s.b.wake()
 }
 
@@ -656,16 +656,16 @@ func (s *session) foreign(inv Invalidation) {
 // open, and what is at its path now is another one. That is told, and looked at again.
 
 const (
-	// checkEvery is how often a member is looked at.
-	checkEvery = 2 * time.Second
-	// checkWithin is how long a Check may take, which promises to take less. It is longer where
+	// healthCheckInterval is how often a member is looked at.
+	healthCheckInterval = 2 * time.Second
+	// healthCheckTimeout is how long a Check may take, which promises to take less. It is longer where
 	// commits wait longer, or a disk that stalls would be out for the check instead.
-	checkWithin = 10 * time.Second
+	healthCheckTimeout = 10 * time.Second
 )
 
-// lookAfter is the goroutine of a session that looks for signs of life.
-func (s *session) lookAfter() {
-	ticker := time.NewTicker(checkEvery)
+// healthCheckLoop is the goroutine of a session that looks for signs of life.
+func (s *session) healthCheckLoop() {
+	ticker := time.NewTicker(healthCheckInterval)
 	defer ticker.Stop()
 	commits := s.b.commits.Load()
 	for !s.dead.Load() {
@@ -681,11 +681,11 @@ func (s *session) lookAfter() {
 		}
 		before := commits
 		commits = s.b.commits.Load()
-		err := s.checkUp()
+		err := s.checkStorage()
 		if err == nil && commits == before {
 			err = s.checkEnd()
 		}
-		s.found(err)
+		s.handleProbe(err)
 	}
 }
 
@@ -706,7 +706,7 @@ func probe[T any](s *session, op string, timeout time.Duration, patient bool, fn
 		stop := context.AfterFunc(ctx, func() {
 			defer close(reported)
 			if !patient {
-				s.found(wrap(ctx.Err()))
+				s.handleProbe(wrap(ctx.Err()))
 			}
 		})
 		value, err := fn(ctx)
@@ -721,14 +721,14 @@ func probe[T any](s *session, op string, timeout time.Duration, patient bool, fn
 	})
 }
 
-// checkUp asks s whether it still is what was opened, if it can tell.
-func (s *session) checkUp() error {
+// checkStorage asks s whether it still is what was opened, if it can tell.
+func (s *session) checkStorage() error {
 	c, err := Can[Checker](s.storage)
 	if err != nil {
 		return nil
 	}
-	timeouts := s.m.tuned().Timeouts
-	within := max(checkWithin, silenceOf(max(timeouts.Vote, timeouts.Finish)))
+	timeouts := s.m.tunables().Timeouts
+	within := max(healthCheckTimeout, silenceOf(max(timeouts.Vote, timeouts.Finish)))
 	_, err = probe(s, "check", within, false, func(ctx context.Context) (struct{}, error) { return struct{}{}, c.Check(ctx) })
 	return err
 }
@@ -738,32 +738,32 @@ func (s *session) checkEnd() error {
 	m := s.m
 	seen := m.view.Load().last
 	patient := Supports(s.storage, reflect.TypeFor[Checker]()) // it has just said that it lives
-	last, err := probe(s, "last tid", m.tuned().Timeouts.Read, patient, s.storage.LastTID)
+	last, err := probe(s, "last tid", m.tunables().Timeouts.Read, patient, s.storage.LastTID)
 	switch {
-	case patient && late(err):
+	case patient && isTimeout(err):
 		return nil
 	case err != nil || s.dead.Load() || m.closing():
 		return err
 	case last < seen:
 		return &BackendError{Backend: s.b.cfg.Name, Op: "last tid",
 			Err: fmt.Errorf("log ends at %v, before the last acknowledged transaction %v: the backend lost transactions or holds a different database", last, seen)}
-	case len(m.pipeline.slot) > 0 || m.pipeline.youngest() != nil || m.doubts.open.Load():
+	case len(m.pipeline.slot) > 0 || m.pipeline.newest() != nil || m.inDoubt.pending.Load():
 		return nil // one of ours may be under way
 	case last > m.view.Load().last: // read last: now it has all that were under way when s answered
-		m.doubts.foreign.Store(true)
+		m.inDoubt.foreign.Store(true)
 		s.b.wake()
 	}
 	return nil
 }
 
-// found does what follows from a look at s.
-func (s *session) found(err error) {
+// handleProbe does what follows from a look at s.
+func (s *session) handleProbe(err error) {
 	m := s.m
 	if m.closing() || err != nil && (Classify(err) != ClassFailure || errors.Is(err, ErrClosed)) {
 		return
 	}
-	busy := late(err) && !s.othersLive()
-	s.applyProbe(err, busy, s.remote == nil || late(err))
+	busy := isTimeout(err) && !s.othersLive()
+	s.applyProbe(err, busy, s.remote == nil || isTimeout(err))
 }
 
 // othersLive tells whether another member in sync gives signs of life. If none does, that a call
@@ -774,8 +774,8 @@ func (s *session) othersLive() bool {
 	})
 }
 
-// late tells whether err says that something took too long, and no more.
-func late(err error) bool {
+// isTimeout tells whether err says that something took too long, and no more.
+func isTimeout(err error) bool {
 	timeout, ok := errors.AsType[interface {
 		error
 		Timeout() bool
@@ -812,9 +812,9 @@ func (m *Mirror) disable(ctx context.Context, b *backend, reason string) error {
 	if b.hasLeft() {
 		return &InvalidError{Op: "disable", Reason: fmt.Sprintf("backend %q was removed", name)}
 	}
-	stopped := m.doubts.stopped.Load()
-	if m.doubts.unresolved != nil && stopped == nil {
-		if err := m.doubts.resolve(ctx); err != nil {
+	stopped := m.inDoubt.stopped.Load()
+	if m.inDoubt.unresolved != nil && stopped == nil {
+		if err := m.inDoubt.resolve(ctx); err != nil {
 			return err
 		}
 	}
@@ -824,14 +824,14 @@ func (m *Mirror) disable(ctx context.Context, b *backend, reason string) error {
 		next.Disabled = append(next.Disabled, name)
 	}
 	// An operator who settles a contradiction chooses between copies.
-	quorum, settles := m.tuned().WriteQuorum, false
+	quorum, settles := m.tunables().WriteQuorum, false
 	if stopped != nil {
 		if _, settles = stopped.Answers[name]; settles {
 			quorum = 1
 		}
 	}
 	if slices.Contains(m.ledger.current().InSync, name) {
-		if err := m.checkStaying(ctx, []*backend{b}, quorum); err != nil {
+		if err := m.checkRemaining(ctx, []*backend{b}, quorum); err != nil {
 			return err
 		}
 	}
@@ -845,7 +845,7 @@ func (m *Mirror) disable(ctx context.Context, b *backend, reason string) error {
 // awaitClosed waits until the supervisor of b, which was disabled, has closed its storage. One that
 // hangs is disabled all the same, and the supervisor tells of it.
 func (b *backend) awaitClosed(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, b.m.tuned().Timeouts.Open)
+	ctx, cancel := context.WithTimeout(ctx, b.m.tunables().Timeouts.Open)
 	defer cancel()
 	released := b.snapshot().released
 	if released == nil {

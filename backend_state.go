@@ -45,8 +45,8 @@ type backendState struct {
 	released   chan struct{}      // closed when Disable can stop waiting; nil if no call waits
 
 	// For an asynchronous backend:
-	bandwidth int64   // in bytes per second; 0 means no limit
-	pack      *packAt // the pack that is due when it reaches the cut, or nil
+	bandwidth int64          // in bytes per second; 0 means no limit
+	pack      *scheduledPack // the pack that is due when it reaches the cut, or nil
 	lag       lag
 
 	// For activating spares. These times come from package time, not from Config.Clock.
@@ -377,7 +377,7 @@ func (s *session) applyProbe(err error, keep, keepIfLast bool) {
 func (m *Mirror) confirmInSync(sessions []*session, last TID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.doubts.failing.swap(nil)
+	m.inDoubt.failing.swap(nil)
 	for _, s := range sessions {
 		if !s.dead.Load() {
 			s.b.setStateLocked(eventConfirmed, "complete")
@@ -453,7 +453,7 @@ func (b *backend) becomeDisabled(reason string, resume bool) {
 	b.m.mu.Lock()
 	defer b.m.mu.Unlock()
 	if resume {
-		b.m.doubts.stopped.Store(nil)
+		b.m.inDoubt.stopped.Store(nil)
 	}
 	b.disabled++
 	if b.released == nil {
@@ -525,7 +525,7 @@ func (b *backend) cancelTaskLocked() {
 
 // becomeRecovering starts a recovery and returns the resulting state. It fails if b is in the
 // in-sync set, disabled or removed, or if its role no longer fits the way that it is to enter.
-func (b *backend) becomeRecovering(as entry) (snapshot, error) {
+func (b *backend) becomeRecovering(as joinMode) (snapshot, error) {
 	b.m.mu.Lock()
 	defer b.m.mu.Unlock()
 	if role := b.role.Actual; !as.promotes && role != RoleFull || as.instead != nil && role != RoleSpare {
@@ -632,7 +632,7 @@ func (b *backend) replicated(last TID, transactions, bytes int64) {
 // resetLagIfCurrentLocked zeroes the lag if b holds every visible transaction.
 func (b *backend) resetLagIfCurrentLocked() {
 	if m := b.m; b.lastTID >= m.view.Load().last {
-		b.lag = lag{known: true, transactions: -m.committed.Load(), bytes: -m.weighed.Load()}
+		b.lag = lag{known: true, transactions: -m.committed.Load(), bytes: -m.committedBytes.Load()}
 	}
 }
 
@@ -648,7 +648,7 @@ func (s *session) replicationFailed(err error) {
 
 // schedulePacks gives each asynchronous backend the pack that plan returns for it. plan runs with
 // Mirror.mu held. The caller holds the commit slot, so that no backend is past the cut.
-func (m *Mirror) schedulePacks(plan func(name string, last TID) *packAt) {
+func (m *Mirror) schedulePacks(plan func(name string, last TID) *scheduledPack) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, b := range m.backends {
@@ -660,7 +660,7 @@ func (m *Mirror) schedulePacks(plan func(name string, last TID) *packAt) {
 }
 
 // unschedulePack removes p, unless a later pack has replaced it.
-func (b *backend) unschedulePack(p *packAt) {
+func (b *backend) unschedulePack(p *scheduledPack) {
 	b.m.mu.Lock()
 	defer b.m.mu.Unlock()
 	if b.pack == p {

@@ -129,7 +129,7 @@ const allReleases = math.MaxInt64
 // awaitReleases waits, for as long as a read may take, until s has let go of the blobs that were
 // released. Their files lose a second name by that, and so get another stamp.
 func (s *session) awaitReleases(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, s.m.tuned().Timeouts.Read)
+	ctx, cancel := context.WithTimeout(ctx, s.m.tunables().Timeouts.Read)
 	defer cancel()
 	if s.releases.Acquire(ctx, allReleases) == nil {
 		s.releases.Release(allReleases)
@@ -171,15 +171,15 @@ func (m *Mirror) takeBlobs(ctx context.Context, blobs []NewBlob, spools []*blobS
 	if len(takers) == 0 {
 		return
 	}
-	bound := m.tuned().Timeouts.Vote
-	work := deadline.Allowance(len(blobs), m.taking.Add(bytes)) // a server may take one after the other
-	defer m.taking.Add(-bytes)
+	bound := m.tunables().Timeouts.Vote
+	work := deadline.Allowance(len(blobs), m.stagingBytes.Add(bytes)) // a server may take one after the other
+	defer m.stagingBytes.Add(-bytes)
 	r := newRound(ctx, takers, bound+work, func(ctx context.Context, _ int, s *session) ([]TakenBlob, error) {
 		return s.takeBlobs(ctx, blobs, s == takers[0])
-	}, giveBackAll)
+	}, releaseBlobs)
 	r.grace, r.need = silenceOf(bound)+work, 1
 	for i := range takers { // not on their workers, which make others' commits
-		if !m.run(func() { r.answerFor(i) }) {
+		if !m.run(func() { r.execute(i) }) {
 			r.answer(i, nil, ErrClosed)
 		}
 	}
@@ -210,7 +210,7 @@ func (s *session) takeBlobs(ctx context.Context, blobs []NewBlob, files bool) ([
 	return taker.TakeBlobs(ctx, own)
 }
 
-func giveBackAll(blobs []TakenBlob) {
+func releaseBlobs(blobs []TakenBlob) {
 	for _, taken := range blobs {
 		if taken != nil {
 			taken.Release()
@@ -230,7 +230,7 @@ func (m *Mirror) TakeBlobs(ctx context.Context, blobs []NewBlob) ([]TakenBlob, e
 	}
 	m.takeBlobs(ctx, blobs, spools)
 	if err := ctx.Err(); err != nil {
-		giveBackAll(all)
+		releaseBlobs(all)
 		return nil, err
 	}
 	return all, nil
@@ -259,36 +259,36 @@ type takenReader struct {
 // Close implements io.Closer.
 func (r *takenReader) Close() error { return nil }
 
-// sharedBlob is a blob as its reader has it, whichever backend it comes from. Where one cannot read on, as a
+// failoverBlob is a blob as its reader has it, whichever backend it comes from. Where one cannot read on, as a
 // disk has a bad spot, the next one does: who reads may be half through, and a ZEO client cannot begin again.
-type sharedBlob struct {
+type failoverBlob struct {
 	ctx    context.Context
 	from   *session
 	others []*session // not tried yet
 	oid    OID
 	tid    TID
-	passed int64 // bytes that were read
+	offset int64 // bytes that were read
 
 	mu     sync.Mutex // guards the fields below: Close may come while somebody reads
 	blob   io.ReadCloser
 	closed bool
 }
 
-func (b *sharedBlob) now() (blob io.ReadCloser, closed bool) {
+func (b *failoverBlob) current() (blob io.ReadCloser, closed bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.blob, b.closed
 }
 
 // Read implements io.Reader.
-func (b *sharedBlob) Read(p []byte) (int, error) {
-	blob, _ := b.now()
+func (b *failoverBlob) Read(p []byte) (int, error) {
+	blob, _ := b.current()
 	n, err := blob.Read(p)
-	b.passed += int64(n)
+	b.offset += int64(n)
 	if err == nil || errors.Is(err, io.EOF) || b.ctx.Err() != nil {
 		return n, err
 	}
-	if _, closed := b.now(); closed {
+	if _, closed := b.current(); closed {
 		return n, err
 	}
 	b.from.b.loadErrors.Add(1)
@@ -303,7 +303,7 @@ func (b *sharedBlob) Read(p []byte) (int, error) {
 }
 
 // next goes on with another backend.
-func (b *sharedBlob) next() bool {
+func (b *failoverBlob) next() bool {
 	for len(b.others) > 0 {
 		s := b.others[0]
 		b.others = b.others[1:]
@@ -311,17 +311,17 @@ func (b *sharedBlob) next() bool {
 		if err != nil {
 			continue
 		}
-		if _, err := io.CopyN(io.Discard, blob, b.passed); err != nil {
+		if _, err := io.CopyN(io.Discard, blob, b.offset); err != nil {
 			_ = blob.Close() // it was read only
 			continue
 		}
-		return b.goOn(s, blob)
+		return b.switchTo(s, blob)
 	}
 	return false
 }
 
-// goOn has blob, of s, read from now on, unless nobody wants more.
-func (b *sharedBlob) goOn(s *session, blob io.ReadCloser) bool {
+// switchTo has blob, of s, read from now on, unless nobody wants more.
+func (b *failoverBlob) switchTo(s *session, blob io.ReadCloser) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.closed {
@@ -334,7 +334,7 @@ func (b *sharedBlob) goOn(s *session, blob io.ReadCloser) bool {
 }
 
 // Close implements io.Closer.
-func (b *sharedBlob) Close() error {
+func (b *failoverBlob) Close() error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.closed = true

@@ -104,9 +104,9 @@ func (m *Mirror) blobElsewhere(ctx context.Context, v *view, s *session, oid OID
 	return nil, err == nil, err
 }
 
-// putBackBlobs restores the blobs that the target has lost, if its storage is a Mender. Otherwise
+// restoreBlobs restores the blobs that the target has lost, if its storage is a Mender. Otherwise
 // they stay missing there, and are read from the other backends.
-func (r *recovery) putBackBlobs(ctx context.Context) error {
+func (r *recovery) restoreBlobs(ctx context.Context) error {
 	m, lost := r.m, r.found.LostBlobs
 	if len(lost) == 0 {
 		return nil
@@ -161,7 +161,7 @@ func (l *ledger) addLost(lost *verify.BlobList) {
 // commit slot.
 func (l *ledger) setLost(ctx context.Context, edit func(old *verify.BlobList) *verify.BlobList) error {
 	m := l.m
-	if err := m.pipeline.hold(ctx); err != nil {
+	if err := m.pipeline.lockResolved(ctx); err != nil {
 		return err
 	}
 	defer m.pipeline.unlock()
@@ -212,13 +212,13 @@ func placeOf(s Storage) (p BlobPlace) {
 	return p
 }
 
-// otherBlobs is why a backend with a whole log is not whole.
-const otherBlobs = "blob directory is new or was replaced; check that its disk is mounted"
+// blobDirReplaced is why a backend with a whole log is not whole.
+const blobDirReplaced = "blob directory is new or was replaced; check that its disk is mounted"
 
-// partly is the place of a backend that is in sync although it lacks blobs: as an operator, or
+// partialBlobs is the place of a backend that is in sync although it lacks blobs: as an operator, or
 // the lack of a better one, wanted it. No directory has this id, so it gets the blobs back when
 // another backend has them, also if the disk with the old ones returns.
-const partly = "some blobs are elsewhere"
+const partialBlobs = "some blobs are elsewhere"
 
 // lacksBlobs tells whether b, which record tells of, has another place for its blobs than that
 // in which they were whole. Where none is known, a used one is trusted.
@@ -234,7 +234,7 @@ func (s snapshot) lacksBlobs(record *Membership) bool {
 // lacksBlobsOf tells whether b, which was in sync, lacks blobs that one of the others has. Where
 // that was known before, it is no reason to do without it now.
 func (b *backend) lacksBlobsOf(others []tail) bool {
-	return b.m.ledger.current().BlobPlaces[b.cfg.Name] != partly && b.lacksBlobs(b.m.ledger.current()) && slices.ContainsFunc(others, func(t tail) bool {
+	return b.m.ledger.current().BlobPlaces[b.cfg.Name] != partialBlobs && b.lacksBlobs(b.m.ledger.current()) && slices.ContainsFunc(others, func(t tail) bool {
 		return t.voter.session.b != b && !t.voter.session.b.lacksBlobs(b.m.ledger.current())
 	})
 }
@@ -251,8 +251,8 @@ func (b *backend) keepBlobPlace(next *Membership) {
 	next.setBlobPlace(b.cfg.Name, b.snapshot().blobs.ID)
 }
 
-// knowBlobs does so for those in sync that are open, where nobody has said it for next.
-func (l *ledger) knowBlobs(next *Membership) {
+// recordBlobPlaces does so for those in sync that are open, where nobody has said it for next.
+func (l *ledger) recordBlobPlaces(next *Membership) {
 	all := l.m.snapshots()
 	used := slices.ContainsFunc(all, func(s snapshot) bool { return s.blobs.Used })
 	for _, s := range all {
@@ -260,7 +260,7 @@ func (l *ledger) knowBlobs(next *Membership) {
 		switch {
 		case s.session == nil || !slices.Contains(next.InSync, s.name) || next.BlobPlaces[s.name] != known:
 		case s.lacksBlobs(next) && (known != "" || used): // else there may never have been any
-			next.setBlobPlace(s.name, partly)
+			next.setBlobPlace(s.name, partialBlobs)
 		default:
 			next.setBlobPlace(s.name, s.blobs.ID)
 		}
@@ -282,32 +282,32 @@ func (m *Membership) setBlobPlace(name, id string) {
 	m.BlobPlaces = places
 }
 
-// lackBlobsOfOthers tells of those in sync that went on without blobs which another one in sync has now, and
+// backendsMissingBlobs tells of those in sync that went on without blobs which another one in sync has now, and
 // where they have theirs.
-func (m *Mirror) lackBlobsOfOthers() map[string]string {
+func (m *Mirror) backendsMissingBlobs() map[string]string {
 	record := m.ledger.current()
-	if !slices.ContainsFunc(record.InSync, func(name string) bool { place := record.BlobPlaces[name]; return place != "" && place != partly }) {
+	if !slices.ContainsFunc(record.InSync, func(name string) bool { place := record.BlobPlaces[name]; return place != "" && place != partialBlobs }) {
 		return nil
 	}
 	lacking := make(map[string]string)
 	for _, s := range m.snapshots() {
-		if record.BlobPlaces[s.name] == partly && slices.Contains(record.InSync, s.name) {
+		if record.BlobPlaces[s.name] == partialBlobs && slices.Contains(record.InSync, s.name) {
 			lacking[s.name] = s.blobs.ID
 		}
 	}
 	return lacking
 }
 
-// blobsAreBack notes that those have their blobs now that lacked some when a comparison of the whole began, and
+// recordBlobsRestored notes that those have their blobs now that lacked some when a comparison of the whole began, and
 // were in it, with their blobs in the same place.
-func (m *Mirror) blobsAreBack(compared []string, lacked map[string]string) {
-	if len(lacked) == 0 || m.pipeline.hold(m.ctx) != nil {
+func (m *Mirror) recordBlobsRestored(compared []string, lacked map[string]string) {
+	if len(lacked) == 0 || m.pipeline.lockResolved(m.ctx) != nil {
 		return
 	}
 	defer m.pipeline.unlock()
 	next := m.ledger.current().next(m.now(), "missing blobs restored")
 	changes := false
-	for name, place := range m.lackBlobsOfOthers() {
+	for name, place := range m.backendsMissingBlobs() {
 		if lacked[name] == place && slices.Contains(compared, name) {
 			next.setBlobPlace(name, place)
 			next.Reason += " on " + name

@@ -19,15 +19,15 @@ import (
 // goroutine (see read). All other calls go through package deadline, directly or by way of
 // session.timely.
 
-// silence is how long a backend may stay silent after the others have answered; see silenceOf.
-const silence = 5 * time.Second
+// minSilence is how long a backend may stay silent after the others have answered; see silenceOf.
+const minSilence = 5 * time.Second
 
 // silenceOf returns the silence tolerated in a call with this timeout. An operator who configures
 // a longer timeout than the default knows of disks that stall.
-func silenceOf(timeout time.Duration) time.Duration { return max(silence, timeout/6) }
+func silenceOf(timeout time.Duration) time.Duration { return max(minSilence, timeout/6) }
 
 // readTimeout returns the current Timeouts.Read.
-func (m *Mirror) readTimeout() time.Duration { return m.tuned().Timeouts.Read }
+func (m *Mirror) readTimeout() time.Duration { return m.tunables().Timeouts.Read }
 
 // detached returns the policy for a call that may ignore its context. The call runs in a goroutine
 // of the mirror, and is abandoned if it has not returned Timeouts.Read after its cancellation.
@@ -47,13 +47,13 @@ type result[T any] struct {
 
 // job is what a worker is given: its part of a round.
 type job struct {
-	round answerer
+	round task
 	index int
 }
 
-type answerer interface {
-	answerFor(index int)
-	fails(index int, err error) // where answerFor has panicked
+type task interface {
+	execute(index int)
+	fail(index int, err error) // where execute has panicked
 }
 
 // Who took a pending answer first: the first one to give it, or the end of the round.
@@ -105,7 +105,7 @@ func commitRound[T any](ctx context.Context, t *mirrorTxn, op string, sessions [
 	fn func(context.Context, int, *session) (T, error), late func(T)) []result[T] {
 	work := t.work()
 	r := newRound(ctx, sessions, timeout+work, fn, late)
-	r.grace, r.need = t.grace(timeout, work), t.m.tuned().WriteQuorum
+	r.grace, r.need = t.grace(timeout, work), t.m.tunables().WriteQuorum
 	return r.run(ctx, t.m, op)
 }
 
@@ -113,7 +113,7 @@ func commitRound[T any](ctx context.Context, t *mirrorTxn, op string, sessions [
 // one that does not obey its context, costs a deadline and no more. As long as it makes
 // progress it may go on. A failure is a fault of s, unless the caller gave up.
 func onWorker[T any](ctx context.Context, m *Mirror, op string, s *session, fn func(context.Context) (T, error)) (T, error) {
-	timeout := m.tuned().Timeouts.Vote
+	timeout := m.tunables().Timeouts.Vote
 	inside, p := deadline.WithProgress(ctx, timeout)
 	one := newRound(inside, []*session{s}, 0, func(ctx context.Context, _ int, _ *session) (T, error) { return fn(ctx) }, nil)
 	one.progress = p
@@ -153,7 +153,7 @@ func newRound[T any](ctx context.Context, sessions []*session, timeout time.Dura
 func (r *roundOf[T]) send(i int, worker chan job) { r.sendAs(r, i, worker) }
 
 // sendAs is send for another call, which leads to the answer.
-func (r *roundOf[T]) sendAs(call answerer, i int, worker chan job) {
+func (r *roundOf[T]) sendAs(call task, i int, worker chan job) {
 	var none T
 	s := r.sessions[i]
 	select {
@@ -172,16 +172,16 @@ func (r *roundOf[T]) sendAs(call answerer, i int, worker chan job) {
 	}
 }
 
-// answerFor makes one backend's call, on its worker.
-func (r *roundOf[T]) answerFor(i int) {
+// execute makes one backend's call, on its worker.
+func (r *roundOf[T]) execute(i int) {
 	value, err := r.fn(&r.ctx, i, r.sessions[i])
 	if !r.answer(i, value, err) && err == nil && r.late != nil {
 		r.late(value)
 	}
 }
 
-// fails implements answerer.
-func (r *roundOf[T]) fails(i int, err error) {
+// fail implements answerer.
+func (r *roundOf[T]) fail(i int, err error) {
 	var none T
 	r.answer(i, none, err)
 }
@@ -230,7 +230,7 @@ func (r *roundOf[T]) wait(ctx context.Context, m *Mirror, timeout time.Duration)
 			}
 			r.hung = r.waited < timeout && r.hangs()
 			if waits = r.waited < timeout && !r.hung; waits {
-				next = min(lookAgain, timeout-r.waited)
+				next = min(pollInterval, timeout-r.waited)
 				timer.Reset(next)
 			} else {
 				r.ctx.Expire()
@@ -241,8 +241,8 @@ func (r *roundOf[T]) wait(ctx context.Context, m *Mirror, timeout time.Duration)
 	m.timers.Put(timer)
 }
 
-// lookAgain is how often a round looks, after its grace, whether somebody hangs.
-const lookAgain = time.Second
+// pollInterval is how often a round looks, after its grace, whether somebody hangs.
+const pollInterval = time.Second
 
 // hangs tells whether all that have not answered are to be given up: enough others have,
 // and nothing explains the silence. What others do at a Remote may, and a pack; whether a

@@ -82,20 +82,20 @@ func (t *mirrorTxn) end() {
 // vote tries until the backends agree. The commit slot is held.
 func (t *mirrorTxn) vote(ctx context.Context) (Vote, error) {
 	if len(t.log.ops) == 0 { // who does not know how an earlier one has ended looks behind such a vote
-		if err := t.m.pipeline.landed(ctx); err != nil {
+		if err := t.m.pipeline.drain(ctx); err != nil {
 			return Vote{}, err
 		}
 	}
 	var last error
 	for range voteAttempts {
-		before, err := t.m.pipeline.inFrontOf(ctx, t)
+		before, err := t.m.pipeline.predecessor(ctx, t)
 		if err != nil {
 			return Vote{}, err
 		}
 		// A backend of the record that does not take part must leave it first (C4),
 		// whoever found out that it fails.
-		if before == nil && (t.m.doubts.unresolved != nil || !t.m.covers(t.m.view.Load())) {
-			if err := t.m.doubts.resolve(ctx); err != nil {
+		if before == nil && (t.m.inDoubt.unresolved != nil || !t.m.covers(t.m.view.Load())) {
+			if err := t.m.inDoubt.resolve(ctx); err != nil {
 				return Vote{}, err
 			}
 		}
@@ -112,7 +112,7 @@ func (t *mirrorTxn) vote(ctx context.Context) (Vote, error) {
 // whether another one may succeed.
 func (t *mirrorTxn) voteOnce(ctx context.Context, before *flight) (v Vote, again bool, err error) {
 	m := t.m
-	if stopped := m.doubts.stopped.Load(); stopped != nil {
+	if stopped := m.inDoubt.stopped.Load(); stopped != nil {
 		return Vote{}, false, stopped
 	}
 	view := m.view.Load()
@@ -123,11 +123,11 @@ func (t *mirrorTxn) voteOnce(ctx context.Context, before *flight) (v Vote, again
 		}
 		after = before.tid // L7
 	} else if !m.covers(view) { // a read has found out meanwhile that one of them fails
-		m.doubts.unresolved = errors.New("an in-sync backend is not participating in the commit")
-		return Vote{}, true, m.doubts.unresolved
+		m.inDoubt.unresolved = errors.New("an in-sync backend is not participating in the commit")
+		return Vote{}, true, m.inDoubt.unresolved
 	}
-	if len(view.sessions) < m.tuned().WriteQuorum {
-		return Vote{}, false, &UnavailableError{InSync: len(view.sessions), Need: m.tuned().WriteQuorum}
+	if len(view.sessions) < m.tunables().WriteQuorum {
+		return Vote{}, false, &UnavailableError{InSync: len(view.sessions), Need: m.tunables().WriteQuorum}
 	}
 	if err := t.undoable(); err != nil {
 		return Vote{}, false, err
@@ -136,18 +136,18 @@ func (t *mirrorTxn) voteOnce(ctx context.Context, before *flight) (v Vote, again
 	if err := t.chooseTID(ctx, &meta, after); err != nil {
 		return Vote{}, false, err
 	}
-	results := commitRound(ctx, t, "vote", view.sessions, m.tuned().Timeouts.Vote,
+	results := commitRound(ctx, t, "vote", view.sessions, m.tunables().Timeouts.Vote,
 		func(ctx context.Context, _ int, s *session) (voter, error) { return t.voteAt(ctx, s, meta) },
 		func(late voter) { late.txn.Abort(context.WithoutCancel(ctx)) })
 	if before != nil && !unanimous(after, results) {
-		if err := m.pipeline.landBeforeJudging(ctx, view, results); err != nil {
+		if err := m.pipeline.drainBeforeArbitration(ctx, view, results); err != nil {
 			return Vote{}, err == errVoteAgain, err
 		}
 	}
-	voters, err := m.judge(ctx, &t.log, after, results)
+	voters, err := m.arbitrate(ctx, &t.log, after, results)
 	if err != nil {
 		m.abortAll(ctx, voters)
-		return Vote{}, m.doubts.unresolved != nil, err // nothing is in flight
+		return Vote{}, m.inDoubt.unresolved != nil, err // nothing is in flight
 	}
 	if t.explicit {
 		if err := t.m.tids.claim(ctx, meta.TID); err != nil {
@@ -241,7 +241,7 @@ func (m *Mirror) abortAll(ctx context.Context, voters []voter) {
 		sessions[i] = v.session
 	}
 	ctx = context.WithoutCancel(ctx)
-	timeout := m.tuned().Timeouts.Finish
+	timeout := m.tunables().Timeouts.Finish
 	r := newRound(ctx, sessions, timeout, func(ctx context.Context, i int, _ *session) (struct{}, error) {
 		return struct{}{}, voters[i].txn.Abort(ctx)
 	}, nil)
@@ -282,13 +282,13 @@ func (t *mirrorTxn) Finish(ctx context.Context) (TID, error) {
 	if t.log.repeats() { // the commit slot is held
 		t.m.pipeline.repeated.Store(uint64(t.meta.TID))
 	}
-	goesOn := context.WithoutCancel(ctx)
-	f := t.m.pipeline.takeOff(goesOn, t) // now, as the next one waits for the slot
+	proceed := context.WithoutCancel(ctx)
+	f := t.m.pipeline.startFinish(proceed, t) // now, as the next one waits for the slot
 	done := make(chan error, 1)
-	var told atomic.Bool // the caller has its answer, or takes the one in done
+	var reported atomic.Bool // the caller has its answer, or takes the one in done
 	run := func() {
-		err := t.m.finish(goesOn, t, f, func(err error) {
-			if !told.CompareAndSwap(false, true) && err == nil {
+		err := t.m.finish(proceed, t, f, func(err error) {
+			if !reported.CompareAndSwap(false, true) && err == nil {
 				t.m.notify(t.invalidation()) // the caller was told that the outcome is unknown
 			}
 		})
@@ -305,7 +305,7 @@ func (t *mirrorTxn) Finish(ctx context.Context) (TID, error) {
 	select {
 	case err = <-done:
 	case <-ctx.Done():
-		if told.CompareAndSwap(false, true) {
+		if reported.CompareAndSwap(false, true) {
 			return 0, &OutcomeUnknownError{TID: t.meta.TID, Err: ctx.Err()}
 		}
 		err = <-done // it comes at this moment
@@ -332,18 +332,18 @@ func (t *mirrorTxn) invalidation() Invalidation {
 // frees it. ended is called with the outcome before a later transaction ends.
 func (m *Mirror) finish(ctx context.Context, t *mirrorTxn, f *flight, ended func(error)) error {
 	if f == nil {
-		if err := m.pipeline.landToFinish(ctx, t); err != nil {
+		if err := m.pipeline.drainBeforeFinish(ctx, t); err != nil {
 			m.pipeline.unlock()
 			return err
 		}
-		f = m.pipeline.takeOff(ctx, t)
+		f = m.pipeline.startFinish(ctx, t)
 	}
 	if f != nil {
-		return m.pipeline.land(ctx, f, ended)
+		return m.pipeline.awaitFinish(ctx, f, ended)
 	}
 	defer m.pipeline.unlock()
 	sessions := t.sessions()
-	results := commitRound(ctx, t, "finish", sessions, m.tuned().Timeouts.Finish,
+	results := commitRound(ctx, t, "finish", sessions, m.tunables().Timeouts.Finish,
 		func(ctx context.Context, i int, s *session) (TID, error) {
 			got, err := t.voters[i].txn.Finish(ctx)
 			if err == nil && got != t.meta.TID {
@@ -381,23 +381,23 @@ func (m *Mirror) conclude(ctx context.Context, t *mirrorTxn, errs []error) error
 			finished = append(finished, v.session)
 		}
 	}
-	if m.doubts.unresolved != nil { // L3
-		m.doubts.tids[tid] = true
-		return &OutcomeUnknownError{TID: tid, Err: fmt.Errorf("the outcome of an earlier transaction is also unknown: %v", m.doubts.unresolved)}
+	if m.inDoubt.unresolved != nil { // L3
+		m.inDoubt.tids[tid] = true
+		return &OutcomeUnknownError{TID: tid, Err: fmt.Errorf("the outcome of an earlier transaction is also unknown: %v", m.inDoubt.unresolved)}
 	}
 	// C8: fewer than W copies, or a record that does not say who has them, is no
 	// acknowledgement, even though the transaction may turn out to be committed.
-	if len(finished) < m.tuned().WriteQuorum {
+	if len(finished) < m.tunables().WriteQuorum {
 		err := reasons.ErrorOrNil()
 		if err == nil {
 			err = errors.New("too few backends remain in sync")
 		}
-		m.doubts.add(tid, err)
+		m.inDoubt.add(tid, err)
 		return &OutcomeUnknownError{TID: tid, Err: err}
 	}
 	if len(failed) > 0 {
 		if err := m.ledger.dropSessions(ctx, failed, reasons.Error()); err != nil {
-			m.doubts.add(tid, err)
+			m.inDoubt.add(tid, err)
 			return &OutcomeUnknownError{TID: tid, Err: multi.Append(reasons, err)}
 		}
 	}
@@ -406,8 +406,8 @@ func (m *Mirror) conclude(ctx context.Context, t *mirrorTxn, errs []error) error
 	}
 	m.oids.raise(t.log.maxOID)
 	m.committed.Add(1)
-	m.ledger.keepMark(t)
-	m.weigh(t)
+	m.ledger.advanceCheckpoint(t)
+	m.countBytes(t)
 	m.advance(tid)
 	return nil
 }

@@ -37,7 +37,7 @@ type ballot struct {
 	uneven error
 }
 
-func sortOut(m *Mirror, log *opLog, last TID, results []result[voter]) *ballot {
+func newBallot(m *Mirror, log *opLog, last TID, results []result[voter]) *ballot {
 	b := &ballot{m: m, log: log, last: last, voted: make(map[string][]*session)}
 	for _, r := range results {
 		if order, ok := errors.AsType[*TIDOrderError](r.err); ok {
@@ -59,7 +59,7 @@ func sortOut(m *Mirror, log *opLog, last TID, results []result[voter]) *ballot {
 		}
 		if c := Classify(r.err); c == ClassAnswer || c == ClassRefusal && len(b.voters) == 0 {
 			b.refused = append(b.refused, r.session)
-			b.answer = cmp.Or(b.answer, bare(r.err))
+			b.answer = cmp.Or(b.answer, withoutBackend(r.err))
 		} else {
 			b.failed = append(b.failed, r.session)
 			b.errs = multi.Append(b.errs, r.err)
@@ -68,17 +68,17 @@ func sortOut(m *Mirror, log *opLog, last TID, results []result[voter]) *ballot {
 	return b
 }
 
-// bare is the error without the name of the backend that said it.
-func bare(err error) error {
+// withoutBackend is the error without the name of the backend that said it.
+func withoutBackend(err error) error {
 	if b, ok := err.(*BackendError); ok {
 		return b.Err
 	}
 	return err
 }
 
-// blameless returns an error if what went wrong says nothing about the backends:
+// localFailure returns an error if what went wrong says nothing about the backends:
 // the caller gave up, or the mirror's own spool failed.
-func blameless(ctx context.Context, results []result[voter]) error {
+func localFailure(ctx context.Context, results []result[voter]) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -90,10 +90,10 @@ func blameless(ctx context.Context, results []result[voter]) error {
 	return nil
 }
 
-// judge decides what follows from the answers to a vote: it returns those to go on
+// arbitrate decides what follows from the answers to a vote: it returns those to go on
 // with, or an error and those to abort. The record is changed before anything goes
 // on without a backend. With m.unresolved set the vote may be tried again.
-func (m *Mirror) judge(ctx context.Context, log *opLog, last TID, results []result[voter]) ([]voter, error) {
+func (m *Mirror) arbitrate(ctx context.Context, log *opLog, last TID, results []result[voter]) ([]voter, error) {
 	if unanimous(last, results) {
 		voters := make([]voter, len(results))
 		for i, r := range results {
@@ -101,27 +101,27 @@ func (m *Mirror) judge(ctx context.Context, log *opLog, last TID, results []resu
 		}
 		return voters, nil
 	}
-	b := sortOut(m, log, last, results)
-	if err := blameless(ctx, results); err != nil {
+	b := newBallot(m, log, last, results)
+	if err := localFailure(ctx, results); err != nil {
 		return b.voters, err
 	}
 	if b.uneven != nil {
-		m.doubts.unresolved = b.uneven
+		m.inDoubt.unresolved = b.uneven
 		b.faultFailed()
 		return b.voters, b.uneven
 	}
 	switch {
-	case len(b.voters) == 0 && b.answer == nil && b.full():
+	case len(b.voters) == 0 && b.answer == nil && b.allDisksFull():
 		return nil, &UnavailableError{Err: b.errs.ErrorOrNil()}
 	case len(b.voters) == 0 && b.answer == nil:
 		b.faultHanging()
-		return nil, &UnavailableError{InSync: 0, Need: m.tuned().WriteQuorum, Err: b.errs.ErrorOrNil()}
+		return nil, &UnavailableError{InSync: 0, Need: m.tunables().WriteQuorum, Err: b.errs.ErrorOrNil()}
 	case len(b.voters) == 0:
 		b.faultFailed()
 		return nil, b.answer // all that answered refuse, perhaps in different words
 	case len(b.voted) == 1 && len(b.refused) == 0:
 		b.faultFailed()
-		return b.voters, b.goOnWith(ctx)
+		return b.voters, b.dropFailed(ctx)
 	}
 	return b.contradiction(ctx, len(results))
 }
@@ -138,10 +138,10 @@ func (b *ballot) faultHanging() {
 	}
 }
 
-// full tells whether it is for want of room that nobody has voted. They are as they were: a site whose last
+// allDisksFull tells whether it is for want of room that nobody has voted. They are as they were: a site whose last
 // disk is full can still be read, and commit what fits.
-func (b *ballot) full() bool {
-	return !slices.ContainsFunc(b.failed, func(s *session) bool { return !isFull(errorOf(s, b.errs)) })
+func (b *ballot) allDisksFull() bool {
+	return !slices.ContainsFunc(b.failed, func(s *session) bool { return !isDiskFull(errorOf(s, b.errs)) })
 }
 
 // unanimous is the common case: all have voted alike.
@@ -154,32 +154,32 @@ func unanimous(last TID, results []result[voter]) bool {
 	return true
 }
 
-// goOnWith drops the failed from the record, so that the voters can finish without
+// dropFailed drops the failed from the record, so that the voters can finish without
 // them (C4). They hold the locks of all that stays, with equal last tids.
-func (b *ballot) goOnWith(ctx context.Context) error {
+func (b *ballot) dropFailed(ctx context.Context) error {
 	m := b.m
-	if len(b.voters) < m.tuned().WriteQuorum {
-		return &UnavailableError{InSync: len(b.voters), Need: m.tuned().WriteQuorum, Err: b.errs.ErrorOrNil()}
+	if len(b.voters) < m.tunables().WriteQuorum {
+		return &UnavailableError{InSync: len(b.voters), Need: m.tunables().WriteQuorum, Err: b.errs.ErrorOrNil()}
 	}
 	if len(b.failed) == 0 {
 		return nil
 	}
 	// M2: a backend that died since it voted must not become the last one named.
-	if err := b.stillThere(ctx); err != nil {
-		m.doubts.unresolved = err
+	if err := b.recheckVoters(ctx); err != nil {
+		m.inDoubt.unresolved = err
 		return err
 	}
 	return m.ledger.dropSessions(context.WithoutCancel(ctx), b.failed, b.errs.Error())
 }
 
-// stillThere asks each voter once more for its last tid.
-func (b *ballot) stillThere(ctx context.Context) error {
+// recheckVoters asks each voter once more for its last tid.
+func (b *ballot) recheckVoters(ctx context.Context) error {
 	sessions := make([]*session, len(b.voters))
 	for i, v := range b.voters {
 		sessions[i] = v.session
 	}
 	var err error
-	for i, r := range round(ctx, b.m, "last tid", sessions, b.m.tuned().Timeouts.Read,
+	for i, r := range round(ctx, b.m, "last tid", sessions, b.m.tunables().Timeouts.Read,
 		func(ctx context.Context, _ int, s *session) (TID, error) { return s.storage.LastTID(ctx) }, nil) {
 		if r.err == nil && r.value != b.voters[i].vote.Last {
 			r.err = &BackendError{Backend: r.session.b.cfg.Name, Op: "last tid", Err: &TIDOrderError{TID: b.voters[i].vote.Last, Last: r.value}}
@@ -268,7 +268,7 @@ func (b *ballot) contradiction(ctx context.Context, asked int) ([]voter, error) 
 	}
 	m.abortAll(ctx, leave)
 	b.voters = stay
-	return stay, b.goOnWith(ctx)
+	return stay, b.dropFailed(ctx)
 }
 
 // oidsOf returns the objects that the staged calls concern: for an undo, those of
@@ -280,7 +280,7 @@ func (b *ballot) oidsOf(ctx context.Context, sessions []*session) []OID {
 			oids = append(oids, o.oid)
 			continue
 		}
-		for _, r := range round(ctx, b.m, "read", sessions, b.m.tuned().Timeouts.Read,
+		for _, r := range round(ctx, b.m, "read", sessions, b.m.tunables().Timeouts.Read,
 			func(ctx context.Context, _ int, s *session) ([]OID, error) { return oidsAt(ctx, s.storage, o.serial) }, nil) {
 			oids = append(oids, r.value...)
 		}
@@ -319,7 +319,7 @@ func (b *ballot) adjudicate(ctx context.Context, sessions []*session, err *Contr
 		for _, s := range damaged {
 			s.fault(fmt.Errorf("object %v: records are inconsistent with the log: %w", oid, err))
 		}
-		m.doubts.unresolved = err
+		m.inDoubt.unresolved = err
 		return err
 	}
 	if refusal, ok := errors.AsType[*UndoError](b.answer); ok {
@@ -327,7 +327,7 @@ func (b *ballot) adjudicate(ctx context.Context, sessions []*session, err *Contr
 		// one, so that it refuses what others would do: nobody is wrong, nothing is done.
 		return refusal
 	}
-	m.doubts.stopped.Store(err)
+	m.inDoubt.stopped.Store(err)
 	m.cfg.Logger.Error("commits stopped until a backend is disabled", "err", err)
 	return err
 }
@@ -355,7 +355,7 @@ func (e evidence) agrees(from TID) bool {
 // say. A record in a log does not come from nothing: who does not know it is wrong,
 // and so is who finds damage. Who cannot be asked is neither.
 func (m *Mirror) damagedAt(ctx context.Context, oid OID, last TID, sessions []*session) []*session {
-	loaded := round(ctx, m, "load", sessions, m.tuned().Timeouts.Read,
+	loaded := round(ctx, m, "load", sessions, m.tunables().Timeouts.Read,
 		func(ctx context.Context, _ int, s *session) (e evidence, err error) {
 			e.rev, err = s.storage.LoadBefore(ctx, oid, last+1)
 			if e.missing = isA[*NotFoundError](err); e.missing {
@@ -367,7 +367,7 @@ func (m *Mirror) damagedAt(ctx context.Context, oid OID, last TID, sessions []*s
 	for _, r := range loaded {
 		from = max(from, r.value.rev.Serial)
 	}
-	found := round(ctx, m, "read", sessions, m.tuned().Timeouts.Read,
+	found := round(ctx, m, "read", sessions, m.tunables().Timeouts.Read,
 		func(ctx context.Context, i int, s *session) (e evidence, err error) {
 			if err := loaded[i].err; err != nil {
 				return e, err

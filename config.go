@@ -111,7 +111,7 @@ type Config struct {
 
 // expecting is the context for opening b.
 func (m Membership) expecting(ctx context.Context, b *backend) context.Context {
-	if !slices.Contains(m.InSync, b.cfg.Name) || m.exchanged(b) {
+	if !slices.Contains(m.InSync, b.cfg.Name) || m.identityChanged(b) {
 		return ctx
 	}
 	return opening.WithMustExist(ctx, true)
@@ -213,7 +213,7 @@ func (c Config) Validate() error {
 		min(c.SpoolBytes, c.CompareBytesPerSecond, c.Scrub.BytesPerSecond) < 0 {
 		fault("durations and sizes must not be negative")
 	}
-	if f := c.CatchUp.fault(); f != "" {
+	if f := c.CatchUp.problem(); f != "" {
 		fault("%s", f)
 	}
 	if wrong == nil {
@@ -228,7 +228,7 @@ func (c Config) withDefaults() Config {
 	c.Backends = slices.Clone(c.Backends)
 	c.Force = slices.Clone(c.Force)
 	c.TempDirs, c.disks = slices.Clone(c.TempDirs), new(tempdir.Disks)
-	fill(&c.Name, "mirror")
+	setDefault(&c.Name, "mirror")
 	n := 0
 	for _, b := range c.Backends {
 		if b.Role == RoleFull {
@@ -236,24 +236,24 @@ func (c Config) withDefaults() Config {
 		}
 	}
 	if n <= 2 {
-		fill(&c.WriteQuorum, 1)
+		setDefault(&c.WriteQuorum, 1)
 	}
-	fill(&c.WriteQuorum, n/2+1)
-	fill(&c.StartQuorum, c.WriteQuorum)
-	fill(&c.Timeouts.Open, 30*time.Second)
-	fill(&c.Timeouts.Vote, 30*time.Second)
-	fill(&c.Timeouts.Finish, 30*time.Second)
-	fill(&c.Timeouts.Read, 10*time.Second)
-	fill(&c.Timeouts.Register, 10*time.Second)
-	fill(&c.Timeouts.PackSettle, time.Second)
-	fill(&c.Timeouts.Pack, 24*time.Hour)
-	fill(&c.RetryMin, time.Second)
-	fill(&c.RetryMax, max(2*time.Minute, c.RetryMin))
-	fill(&c.SpareAfter, 10*time.Minute)
-	fill(&c.CatchUp.Ratio, defaultCatchUpRatio)
-	fill(&c.CatchUp.MaxDelay, defaultCatchUpMaxDelay)
-	fill(&c.Scrub.BytesPerSecond, defaultScrubRate)
-	fill(&c.SpoolBytes, 32<<20)
+	setDefault(&c.WriteQuorum, n/2+1)
+	setDefault(&c.StartQuorum, c.WriteQuorum)
+	setDefault(&c.Timeouts.Open, 30*time.Second)
+	setDefault(&c.Timeouts.Vote, 30*time.Second)
+	setDefault(&c.Timeouts.Finish, 30*time.Second)
+	setDefault(&c.Timeouts.Read, 10*time.Second)
+	setDefault(&c.Timeouts.Register, 10*time.Second)
+	setDefault(&c.Timeouts.PackSettle, time.Second)
+	setDefault(&c.Timeouts.Pack, 24*time.Hour)
+	setDefault(&c.RetryMin, time.Second)
+	setDefault(&c.RetryMax, max(2*time.Minute, c.RetryMin))
+	setDefault(&c.SpareAfter, 10*time.Minute)
+	setDefault(&c.CatchUp.Ratio, defaultCatchUpRatio)
+	setDefault(&c.CatchUp.MaxDelay, defaultCatchUpMaxDelay)
+	setDefault(&c.Scrub.BytesPerSecond, defaultScrubRate)
+	setDefault(&c.SpoolBytes, 32<<20)
 	if c.Clock == nil {
 		c.Clock = time.Now
 	}
@@ -263,15 +263,15 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-func fill[T comparable](field *T, value T) {
+func setDefault[T comparable](field *T, value T) {
 	var zero T
 	if *field == zero {
 		*field = value
 	}
 }
 
-// made allocates *m if it is nil.
-func made[K comparable, V any](m *map[K]V) {
+// ensureMap allocates *m if it is nil.
+func ensureMap[K comparable, V any](m *map[K]V) {
 	if *m == nil {
 		*m = make(map[K]V)
 	}

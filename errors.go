@@ -71,10 +71,10 @@ type DivergedError struct {
 func (e *DivergedError) Error() string {
 	common := "there is no common transaction before it"
 	if e.Common != 0 {
-		common = fmt.Sprintf("the last common transaction is from %s (%v)", when(e.Common), e.Common)
+		common = fmt.Sprintf("the last common transaction is from %s (%v)", formatTime(e.Common), e.Common)
 	}
 	msg := fmt.Sprintf("backend %s has diverged: the first differing transaction is from %s (%v), and %s",
-		e.Backend, when(e.First), e.First, common)
+		e.Backend, formatTime(e.First), e.First, common)
 	if e.Hint != "" {
 		msg += "; " + e.Hint
 	}

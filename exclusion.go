@@ -15,25 +15,25 @@ type exclusion struct {
 
 	mu      sync.Mutex    // guards the fields below; taken before Mirror.mu
 	pack    *PackProgress // replaced, never changed in place; nil: no pack runs or waits
-	change  *sharer       // nil: no change runs or waits
-	others  map[*sharer]bool
+	change  *operation    // nil: no change runs or waits
+	others  map[*operation]bool
 	changed chan struct{} // closed when one of them ends; nil if nobody waits
 }
 
-// sharer is a recovery or verification that runs. It is never changed.
-type sharer struct {
+// operation is a recovery or verification that runs. It is never changed.
+type operation struct {
 	what  string
 	since time.Time
 	of    *backend // that is recovered, nil for what is no recovery
 	// giveWay, if not nil, ends it within a moment: it goes on later. It holds up nobody. Like
-	// toChange it must not wait.
-	giveWay func()
-	// toChange is the same for changes of the configuration only.
-	toChange func()
+	// yieldToChange it must not wait.
+	yield func()
+	// yieldToChange is the same for changes of the configuration only.
+	yieldToChange func()
 }
 
-// packing returns the progress of the pack that runs or waits, nil if there is none.
-func (x *exclusion) packing() *PackProgress {
+// packProgress returns the progress of the pack that runs or waits, nil if there is none.
+func (x *exclusion) packProgress() *PackProgress {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.pack
@@ -41,21 +41,21 @@ func (x *exclusion) packing() *PackProgress {
 
 // progress replaces what Status shows of the pack that runs, and tells the watchers if update
 // wants that: in the order in which it happened.
-func (x *exclusion) progress(update func(*PackProgress) (tell bool)) {
+func (x *exclusion) progress(update func(*PackProgress) (emit bool)) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	p := *x.pack
-	tell := update(&p)
-	if x.pack = &p; tell {
-		x.tellLocked()
+	emit := update(&p)
+	if x.pack = &p; emit {
+		x.emitLocked()
 	}
 }
 
-func (x *exclusion) tellLocked() { x.m.emit(Event{Kind: EventPack, Pack: x.pack}) }
+func (x *exclusion) emitLocked() { x.m.emit(Event{Kind: EventPack, Pack: x.pack}) }
 
-// exclusive begins a pack: when it returns nil none of the others runs, and none
+// beginPack begins a pack: when it returns nil none of the others runs, and none
 // begins until end is called.
-func (x *exclusion) exclusive(ctx context.Context, progress *PackProgress, noWait bool) error {
+func (x *exclusion) beginPack(ctx context.Context, progress *PackProgress, noWait bool) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for {
@@ -68,7 +68,7 @@ func (x *exclusion) exclusive(ctx context.Context, progress *PackProgress, noWai
 			return nil
 		}
 		free := x.pack == nil && x.change == nil
-		if noWait && !(free && x.onlyEndLocked(nil, false)) {
+		if noWait && !(free && x.allPreemptibleLocked(nil, false)) {
 			return busy
 		}
 		mine := false
@@ -76,8 +76,8 @@ func (x *exclusion) exclusive(ctx context.Context, progress *PackProgress, noWai
 			waiting := *progress
 			waiting.Reason = "a " + busy.Holder
 			x.pack, mine = &waiting, true
-			x.tellLocked()
-			x.giveWayLocked()
+			x.emitLocked()
+			x.preemptLocked()
 		}
 		err := x.awaitLocked(ctx)
 		if mine {
@@ -95,7 +95,7 @@ func (x *exclusion) exclusive(ctx context.Context, progress *PackProgress, noWai
 func (x *exclusion) beginChange(ctx context.Context, noWait bool, gone []*backend) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	me := &sharer{what: "change", since: x.m.now()}
+	me := &operation{what: "change", since: x.m.now()}
 	for {
 		busy := x.busyLocked("change")
 		if busy == nil {
@@ -106,15 +106,15 @@ func (x *exclusion) beginChange(ctx context.Context, noWait bool, gone []*backen
 			return nil
 		}
 		mine := x.pack == nil && x.change == nil
-		if noWait && !(mine && x.onlyEndLocked(gone, true)) {
+		if noWait && !(mine && x.allPreemptibleLocked(gone, true)) {
 			return busy
 		}
 		if mine {
 			x.change = me
-			x.giveWayLocked()
+			x.preemptLocked()
 			for o := range x.others {
-				if o.toChange != nil {
-					o.toChange()
+				if o.yieldToChange != nil {
+					o.yieldToChange()
 				}
 			}
 			for _, b := range gone {
@@ -143,7 +143,7 @@ func (x *exclusion) end() {
 
 // share begins a recovery or verification. If a pack or a change is in the way it waits, or
 // returns *BusyError if noWait is set.
-func (x *exclusion) share(ctx context.Context, op string, s sharer, noWait bool) (*sharer, error) {
+func (x *exclusion) share(ctx context.Context, op string, s operation, noWait bool) (*operation, error) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for {
@@ -162,7 +162,7 @@ func (x *exclusion) share(ctx context.Context, op string, s sharer, noWait bool)
 
 // yielding begins a verification that gives way, when nothing runs for which it does:
 // packs, changes and recoveries. waits is called with what it waits for.
-func (x *exclusion) yielding(ctx context.Context, what string, giveWay func(), waits func(holder string)) (*sharer, error) {
+func (x *exclusion) yielding(ctx context.Context, what string, giveWay func(), waits func(holder string)) (*operation, error) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for {
@@ -173,7 +173,7 @@ func (x *exclusion) yielding(ctx context.Context, what string, giveWay func(), w
 			}
 		}
 		if busy == nil {
-			return x.joinLocked(sharer{what: what, giveWay: giveWay}), nil
+			return x.joinLocked(operation{what: what, yield: giveWay}), nil
 		}
 		waits(busy.Holder)
 		if err := x.awaitLocked(ctx); err != nil {
@@ -182,9 +182,9 @@ func (x *exclusion) yielding(ctx context.Context, what string, giveWay func(), w
 	}
 }
 
-func (x *exclusion) joinLocked(s sharer) *sharer {
+func (x *exclusion) joinLocked(s operation) *operation {
 	if x.others == nil {
-		x.others = make(map[*sharer]bool)
+		x.others = make(map[*operation]bool)
 	}
 	s.since = x.m.now()
 	x.others[&s] = true
@@ -192,7 +192,7 @@ func (x *exclusion) joinLocked(s sharer) *sharer {
 }
 
 // leave ends what share or yielding began.
-func (x *exclusion) leave(s *sharer) {
+func (x *exclusion) leave(s *operation) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	delete(x.others, s)
@@ -243,28 +243,28 @@ func (x *exclusion) othersBusyLocked(op string) *BusyError {
 	return busy
 }
 
-// onlyEndLocked tells whether all that runs are recoveries of backends, which are
+// allPreemptibleLocked tells whether all that runs are recoveries of backends, which are
 // cancelled, and what gives way.
-func (x *exclusion) onlyEndLocked(backends []*backend, change bool) bool {
+func (x *exclusion) allPreemptibleLocked(backends []*backend, change bool) bool {
 	for o := range x.others {
-		if o.giveWay == nil && (o.toChange == nil || !change) && !slices.Contains(backends, o.of) {
+		if o.yield == nil && (o.yieldToChange == nil || !change) && !slices.Contains(backends, o.of) {
 			return false
 		}
 	}
 	return true
 }
 
-// giveWay ends those that give way, for a recovery.
-func (x *exclusion) giveWay() {
+// preempt ends those that give way, for a recovery.
+func (x *exclusion) preempt() {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.giveWayLocked()
+	x.preemptLocked()
 }
 
-func (x *exclusion) giveWayLocked() {
+func (x *exclusion) preemptLocked() {
 	for o := range x.others {
-		if o.giveWay != nil {
-			o.giveWay()
+		if o.yield != nil {
+			o.yield()
 		}
 	}
 }

@@ -55,7 +55,7 @@ func (m *Mirror) iterateOne(ctx context.Context, v *view, from, through TID, yie
 	s := v.sessions[m.nearest(v)]
 	next = from
 	var spare []OID
-	for txn, err := range s.timely.Iterate(ctx, from, through) {
+	for txn, err := range s.timed.Iterate(ctx, from, through) {
 		if err != nil {
 			return next, &iterationError{s, err}
 		}
@@ -74,7 +74,7 @@ func (m *Mirror) nearest(v *view) int {
 	if i := slices.IndexFunc(v.sessions, func(s *session) bool { return s.b.cfg.Near }); i >= 0 {
 		return i
 	}
-	return m.first(v)
+	return m.firstReader(v)
 }
 
 // iterationFailed drops the backend that failed and picks up the present view, or one without
@@ -84,7 +84,7 @@ func (m *Mirror) iterationFailed(ctx context.Context, v **view, err error) error
 	if !ok || Classify(err) == ClassAnswer {
 		return err
 	}
-	told := failed.err
+	reported := failed.err
 	if Classify(err) != ClassRefusal { // by a nested mirror, say: another one may have it
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -92,9 +92,9 @@ func (m *Mirror) iterationFailed(ctx context.Context, v **view, err error) error
 		if m.closing() {
 			return ErrClosed
 		}
-		told = &BackendError{Backend: failed.session.b.cfg.Name, Op: "iterate", Err: failed.err}
+		reported = &BackendError{Backend: failed.session.b.cfg.Name, Op: "iterate", Err: failed.err}
 		if len((*v).sessions) > 1 {
-			failed.session.faultOfRead(told)
+			failed.session.faultOnRead(reported)
 		}
 		if newer := m.view.Load(); !slices.Contains(newer.sessions, failed.session) {
 			*v = &view{last: (*v).last, sessions: newer.sessions, closed: newer.closed} // the snapshot stays
@@ -103,7 +103,7 @@ func (m *Mirror) iterationFailed(ctx context.Context, v **view, err error) error
 	}
 	rest := slices.DeleteFunc(slices.Clone((*v).sessions), func(s *session) bool { return s == failed.session || s.dead.Load() })
 	if len(rest) == 0 {
-		return told
+		return reported
 	}
 	*v = &view{last: (*v).last, sessions: rest, closed: (*v).closed}
 	return nil
@@ -180,7 +180,7 @@ func (m *Mirror) currentFromOne(ctx context.Context, v *view, from OID, yield fu
 	if len(v.sessions) == 0 {
 		return from, &UnavailableError{Need: 1}
 	}
-	s := v.sessions[m.first(v)]
+	s := v.sessions[m.firstReader(v)]
 	ri, err := Can[RecordIterator](s.storage)
 	if err != nil {
 		return from, err
@@ -259,7 +259,7 @@ func recordOf(ctx context.Context, s *session, oid OID, rev Revision) (Record, e
 
 // recordAt returns the record of oid in transaction serial, a zero one if there is none.
 func recordAt(ctx context.Context, s *session, oid OID, serial TID) (Record, error) {
-	r, err := compare.RecordAt(ctx, s.timely, oid, serial)
+	r, err := compare.RecordAt(ctx, s.timed, oid, serial)
 	if err != nil {
 		return r, &iterationError{s, err}
 	}
@@ -276,7 +276,7 @@ type unacknowledged struct {
 // look adds those of new transactions, from an oid on.
 func (u *unacknowledged) look(ctx context.Context, s *session, from OID) error {
 	known := len(u.oids)
-	for txn, err := range s.timely.Iterate(ctx, u.seen+1, MaxTID) {
+	for txn, err := range s.timed.Iterate(ctx, u.seen+1, MaxTID) {
 		if err != nil {
 			return &iterationError{s, err}
 		}

@@ -150,9 +150,9 @@ func withoutNames(list []string, names ...string) []string {
 	return slices.DeleteFunc(list, func(name string) bool { return slices.Contains(names, name) })
 }
 
-// fit makes backends the members, with their roles, or those in changed. What the record
+// setMembers makes backends the members, with their roles, or those in changed. What the record
 // does not know is new, and nothing about it is trusted; what is not full is not in sync.
-func (m *Membership) fit(backends []*backend, changed map[*backend]MemberRole) {
+func (m *Membership) setMembers(backends []*backend, changed map[*backend]MemberRole) {
 	m.Roles = rolesOf(backends, changed)
 	m.InSync = slices.DeleteFunc(m.InSync, func(name string) bool { return !m.isFull(name) })
 	names := make([]string, len(backends))
@@ -188,7 +188,7 @@ func (m *Membership) fit(backends []*backend, changed map[*backend]MemberRole) {
 // the name of another.
 func (m Membership) renamed(backends []*backend) Membership {
 	m.forget(func(name string) bool {
-		return slices.ContainsFunc(backends, func(b *backend) bool { return b.cfg.Name == name && m.exchanged(b) })
+		return slices.ContainsFunc(backends, func(b *backend) bool { return b.cfg.Name == name && m.identityChanged(b) })
 	})
 	names := make(map[string]string)
 	for former, identity := range m.Identities {
@@ -422,16 +422,16 @@ type ledger struct {
 	// doubtful are those that may hold transactions of others, and where they end. A start that finds them says it once.
 	doubtful map[*backend]TID
 
-	mark   mark      // what a whole copy holds, see startup_validate.go
-	served *Landmark // the end of the log that a start has chosen, until it is served
+	checkpoint checkpoint // what a whole copy holds, see startup_validate.go
+	served     *Landmark  // the end of the log that a start has chosen, until it is served
 	// closedAt is where the log ended when the mirror was closed in order before this start;
 	// 0: it was not, or that is not known.
 	closedAt TID
-	// madeByHand is true after a first start with several copies of the same database. They
+	// preseeded is true after a first start with several copies of the same database. They
 	// were compared by their ends only.
-	madeByHand bool
-	// obeyedForce is true after a start that has.
-	obeyedForce bool
+	preseeded bool
+	// forceApplied is true after a start that has.
+	forceApplied bool
 }
 
 func (l *ledger) open(m *Mirror) error {
@@ -451,9 +451,9 @@ func (l *ledger) open(m *Mirror) error {
 // current returns the record, which nobody changes.
 func (l *ledger) current() *Membership { return l.record.Load() }
 
-// moveEpoch reads the record and writes it again with the next epoch, so that a
+// bumpEpoch reads the record and writes it again with the next epoch, so that a
 // change whose answer was lost, or that a dead predecessor sent, cannot come later.
-func (l *ledger) moveEpoch(ctx context.Context, reason string) error {
+func (l *ledger) bumpEpoch(ctx context.Context, reason string) error {
 	m := l.m
 	record, err := l.load(ctx)
 	if err != nil {
@@ -469,7 +469,7 @@ func (l *ledger) moveEpoch(ctx context.Context, reason string) error {
 			next.Disabled = append(next.Disabled, s.name)
 		}
 	}
-	next.fit(m.backends, nil)
+	next.setMembers(m.backends, nil)
 	if err := l.set(ctx, next); err != nil {
 		return err
 	}
@@ -479,7 +479,7 @@ func (l *ledger) moveEpoch(ctx context.Context, reason string) error {
 
 // load reads the record, within the register's deadline.
 func (l *ledger) load(ctx context.Context) (Membership, error) {
-	ctx, cancel := pausetimer.WithTimeout(ctx, l.m.tuned().Timeouts.Register)
+	ctx, cancel := pausetimer.WithTimeout(ctx, l.m.tunables().Timeouts.Register)
 	defer cancel()
 	record, err := l.register.Load(ctx)
 	if err != nil {
@@ -491,15 +491,15 @@ func (l *ledger) load(ctx context.Context) (Membership, error) {
 // set stores next and relies on it only when that is certain.
 func (l *ledger) set(ctx context.Context, next Membership) error {
 	m := l.m
-	ctx, cancel := pausetimer.WithTimeout(ctx, m.tuned().Timeouts.Register)
+	ctx, cancel := pausetimer.WithTimeout(ctx, m.tunables().Timeouts.Register)
 	defer cancel()
 	l.complete(&next) // what a whole copy must hold
-	l.knowBlobs(&next)
+	l.recordBlobPlaces(&next)
 	if err := l.register.CompareAndSet(ctx, next); err != nil {
 		// It may have been stored, or be stored later (M4).
 		l.epochLost = true
-		m.doubts.note(fmt.Errorf("membership record: %w", err))
-		return m.doubts.unresolved
+		m.inDoubt.markUnresolved(fmt.Errorf("membership record: %w", err))
+		return m.inDoubt.unresolved
 	}
 	l.epochLost = false
 	clear(l.doubtful)
@@ -539,14 +539,14 @@ func (l *ledger) drop(ctx context.Context, backends []*backend, reason string) e
 // held.
 func (l *ledger) change(ctx context.Context, next Membership) error {
 	if err := l.set(ctx, next); err != nil {
-		return unavailable(errors.Join(err, l.takeBack(ctx, next)))
+		return unavailable(errors.Join(err, l.revert(ctx, next)))
 	}
 	return nil
 }
 
-// takeBack writes the record as it was before next, which may have been stored or not.
+// revert writes the record as it was before next, which may have been stored or not.
 // The commit slot has been held since, so nothing was committed, and who was in sync is.
-func (l *ledger) takeBack(ctx context.Context, next Membership) error {
+func (l *ledger) revert(ctx context.Context, next Membership) error {
 	m := l.m
 	stored, err := l.load(ctx)
 	if err != nil {
@@ -585,14 +585,14 @@ func (l *ledger) dropDamaged(ctx context.Context, backends []*backend, reason fu
 	return nil
 }
 
-// told notes how the log of a backend ends that was not recovered. If it has diverged, that
+// recordLogEnd notes how the log of a backend ends that was not recovered. If it has diverged, that
 // was told, and the next start need not be refused for it; what only it has stays its own.
-func (s *session) told(ctx context.Context, diverged bool) {
+func (s *session) recordLogEnd(ctx context.Context, diverged bool) {
 	m := s.m
 	if s.dead.Load() {
 		return
 	}
-	end, err := s.timely.LastTID(ctx)
+	end, err := s.timed.LastTID(ctx)
 	if err != nil || m.pipeline.lock(ctx) != nil {
 		return
 	}
@@ -604,11 +604,11 @@ func (s *session) told(ctx context.Context, diverged bool) {
 		}
 		return
 	}
-	if m.doubts.unresolved != nil || m.ledger.current().Told[name] >= end {
+	if m.inDoubt.unresolved != nil || m.ledger.current().Told[name] >= end {
 		return
 	}
 	next := m.ledger.current().next(m.now(), name+" has diverged")
-	made(&next.Told)
+	ensureMap(&next.Told)
 	next.Told[name] = end
 	_ = m.ledger.set(context.WithoutCancel(ctx), next) // resolve sees to a failure
 }

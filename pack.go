@@ -60,7 +60,7 @@ func (m *Mirror) FindGarbage(ctx context.Context, through TID, decide func(conte
 	if err := supports[GarbageFinder](m); err != nil {
 		return nil, err
 	}
-	err = m.findAtOne(ctx, through, decide, func(s *session, through TID, decide func(context.Context) error) error {
+	err = m.findOnOneBackend(ctx, through, decide, func(s *session, through TID, decide func(context.Context) error) error {
 		finder, err := Can[GarbageFinder](s.storage)
 		if err == nil {
 			garbage, err = finder.FindGarbage(ctx, through, decide)
@@ -70,8 +70,8 @@ func (m *Mirror) FindGarbage(ctx context.Context, through TID, decide func(conte
 	return garbage, err
 }
 
-// findAtOne has one backend find the garbage, and decide.
-func (m *Mirror) findAtOne(ctx context.Context, through TID, decide func(context.Context) error,
+// findOnOneBackend has one backend find the garbage, and decide.
+func (m *Mirror) findOnOneBackend(ctx context.Context, through TID, decide func(context.Context) error,
 	find func(s *session, through TID, decide func(context.Context) error) error) error {
 	v := m.view.Load()
 	switch {
@@ -142,7 +142,7 @@ func (m *Mirror) Pack(ctx context.Context, opts PackOptions) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(m.ctx, cancel)()
-	p := &packing{m: m, opts: opts, failed: make(map[*session]error)}
+	p := &packRun{m: m, opts: opts, failed: make(map[*session]error)}
 	err := p.run(ctx)
 	if m.closing() {
 		return ErrClosed
@@ -150,40 +150,40 @@ func (m *Mirror) Pack(ctx context.Context, opts PackOptions) error {
 	return err
 }
 
-// packing is one run of Pack. It belongs to one goroutine.
-type packing struct {
-	m       *Mirror
-	opts    PackOptions
-	through TID
-	cut     TID
-	garbage []OID
-	decided bool       // garbage is known
-	able    []*session // the native ones that know what could be reached at the pack time
-	finder  *session   // who told what is garbage
-	natives bool       // there are native backends
-	mixed   bool       // there are both kinds
-	tells   bool       // who finds the garbage must tell what others would drop besides (pack_zeo.go)
-	apart   bool       // they would, or may
-	// before are the backends that an earlier pack up to lastHorizon has left unpacked.
-	before      []string
-	lastHorizon TID
+// packRun is one run of Pack. It belongs to one goroutine.
+type packRun struct {
+	m           *Mirror
+	opts        PackOptions
+	through     TID
+	cut         TID
+	garbage     []OID
+	decided     bool       // garbage is known
+	eligible    []*session // the native ones that know what could be reached at the pack time
+	finder      *session   // who told what is garbage
+	natives     bool       // there are native backends
+	mixed       bool       // there are both kinds
+	needKept    bool       // who finds the garbage must tell what others would drop besides (pack_zeo.go)
+	gcMayDiffer bool       // they would, or may
+	// prevUnpacked are the backends that an earlier pack up to lastHorizon has left unpacked.
+	prevUnpacked []string
+	lastHorizon  TID
 
-	staged map[*session]*oneCall // what is made ready and not ended
-	order  []*session            // the native ones, of staged packs
-	found  TID                   // the last transaction when the garbage was found, of staged packs
+	staged map[*session]*serialPack // what is made ready and not ended
+	order  []*session               // the native ones, of staged packs
+	found  TID                      // the last transaction when the garbage was found, of staged packs
 
-	sessions []*session // in sync at the cut
-	finders  []*session // the native ones of those, as a mirror may cease to be one
-	others   sync.WaitGroup
-	mu       sync.Mutex // guards failed while others run
-	failed   map[*session]error
-	told     time.Time
+	sessions  []*session // in sync at the cut
+	finders   []*session // the native ones of those, as a mirror may cease to be one
+	nonNative sync.WaitGroup
+	mu        sync.Mutex // guards failed while others run
+	failed    map[*session]error
+	lastEvent time.Time
 }
 
-func (p *packing) run(ctx context.Context) error {
+func (p *packRun) run(ctx context.Context) error {
 	m := p.m
 	progress := &PackProgress{Phase: PackWaiting, Started: m.now(), Through: p.opts.Through, Garbage: -1}
-	if err := m.exclusion.exclusive(ctx, progress, p.opts.NoWait); err != nil {
+	if err := m.exclusion.beginPack(ctx, progress, p.opts.NoWait); err != nil {
 		return err
 	}
 	defer m.exclusion.end()
@@ -194,14 +194,14 @@ func (p *packing) run(ctx context.Context) error {
 		p.packNatives(ctx)
 	}
 	p.endStaged(ctx)
-	p.others.Wait()
+	p.nonNative.Wait()
 	m.packs.end()
 	c := p.compare(ctx)
 	return p.end(ctx, c)
 }
 
 // attempt is decide for the pack time that is chosen now.
-func (p *packing) attempt(ctx context.Context) error {
+func (p *packRun) attempt(ctx context.Context) error {
 	m := p.m
 	// Before anything is read: what is committed while that goes on counts as later.
 	v, through := p.anchor(ctx)
@@ -209,8 +209,8 @@ func (p *packing) attempt(ctx context.Context) error {
 	sessions := v.sessions
 	finders := slices.DeleteFunc(slices.Clone(sessions), func(s *session) bool { return !native(s) })
 	p.natives, p.mixed = len(finders) > 0, len(finders) > 0 && len(finders) < len(sessions)
-	p.tells = p.opts.GC && !p.opts.Decided && p.natives && (p.mixed || m.follows())
-	p.garbage, p.finder, p.found, p.apart, p.staged, p.order = nil, nil, 0, false, nil, nil
+	p.needKept = p.opts.GC && !p.opts.Decided && p.natives && (p.mixed || m.hasFollower())
+	p.garbage, p.finder, p.found, p.gcMayDiffer, p.staged, p.order = nil, nil, 0, false, nil, nil
 	if p.through == 0 {
 		return nil
 	}
@@ -222,7 +222,7 @@ func (p *packing) attempt(ctx context.Context) error {
 		p.garbage = p.opts.Garbage
 	}
 	if len(finders) > 0 && !slices.ContainsFunc(finders, func(s *session) bool { return !canStage(s) }) {
-		return p.inTwoSteps(ctx, finders)
+		return p.packStaged(ctx, finders)
 	}
 	if p.opts.Decided || !p.opts.GC || len(finders) == 0 {
 		p.decided = p.opts.Decided || !p.opts.GC
@@ -232,7 +232,7 @@ func (p *packing) attempt(ctx context.Context) error {
 		defer m.pipeline.unlock()
 		return p.makeCut(ctx)
 	}
-	able, err := p.ableToTell()
+	able, err := p.eligibleFinders()
 	if err != nil {
 		return err
 	}
@@ -246,9 +246,9 @@ func native(s *session) bool {
 
 // decideAt finds the garbage at one backend. The commit slot is taken on the way and
 // freed when the cut is made.
-func (p *packing) decideAt(ctx context.Context, s *session) (err error) {
+func (p *packRun) decideAt(ctx context.Context, s *session) (err error) {
 	m := p.m
-	w := p.watchRest(ctx)
+	w := p.newCutWatchdog(ctx)
 	defer w.close()
 	decide := func() error {
 		if err := w.blockCommits(); err != nil {
@@ -257,17 +257,17 @@ func (p *packing) decideAt(ctx context.Context, s *session) (err error) {
 		w.Arm() // commits wait now
 		return mayDecide(m.view.Load(), s)
 	}
-	found, err := deadline.CallWithCallback(w.ctx, m.detached(m.tuned().Timeouts.Pack), decide,
-		func(ctx context.Context, ask func(context.Context) error) (finding, error) {
+	found, err := deadline.CallWithCallback(w.ctx, m.detached(m.tunables().Timeouts.Pack), decide,
+		func(ctx context.Context, ask func(context.Context) error) (garbageResult, error) {
 			return p.find(ctx, s, ask)
 		})
-	if err = w.because(err); err != nil {
+	if err = w.explain(err); err != nil {
 		return err
 	}
 	if s.dead.Load() {
 		return fmt.Errorf("backend failed during the operation")
 	}
-	if err := p.takes(found); err != nil {
+	if err := p.acceptGarbage(found); err != nil {
 		return err
 	}
 	p.decided, p.finder = true, s
@@ -275,17 +275,17 @@ func (p *packing) decideAt(ctx context.Context, s *session) (err error) {
 }
 
 // settle makes sure that the backends are equal. The commit slot is held.
-func (p *packing) settle(ctx context.Context) error {
+func (p *packRun) settle(ctx context.Context) error {
 	m := p.m
-	if m.doubts.unresolved != nil || !m.covers(m.view.Load()) {
-		return m.doubts.resolve(ctx)
+	if m.inDoubt.unresolved != nil || !m.covers(m.view.Load()) {
+		return m.inDoubt.resolve(ctx)
 	}
 	return nil
 }
 
 // makeCut writes the record and starts those that decide for themselves (K3). The
 // commit slot is held.
-func (p *packing) makeCut(ctx context.Context) error {
+func (p *packRun) makeCut(ctx context.Context) error {
 	if err := p.writeCut(ctx); err != nil {
 		return err
 	}
@@ -294,12 +294,12 @@ func (p *packing) makeCut(ctx context.Context) error {
 			p.finders = append(p.finders, s)
 		}
 	}
-	p.settleOthers(ctx, p.startOthers(ctx))
+	p.awaitNonNativeStart(ctx, p.startNonNative(ctx))
 	return nil
 }
 
 // writeCut writes the record of the cut. The commit slot is held.
-func (p *packing) writeCut(ctx context.Context) error {
+func (p *packRun) writeCut(ctx context.Context) error {
 	m := p.m
 	if err := p.settle(ctx); err != nil {
 		return err
@@ -311,7 +311,7 @@ func (p *packing) writeCut(ctx context.Context) error {
 			return &UnavailableError{Err: fmt.Errorf("backend %s rejoined during the pack; pack again", s.b.cfg.Name)}
 		}
 	}
-	p.before, p.lastHorizon = m.ledger.current().Unpacked, m.ledger.current().PackHorizon
+	p.prevUnpacked, p.lastHorizon = m.ledger.current().Unpacked, m.ledger.current().PackHorizon
 	next := m.ledger.current().next(m.now(), fmt.Sprintf("pack to %v started, decided at %v", p.through, v.last))
 	next.PackHorizon = max(next.PackHorizon, p.through)
 	next.Lock = &RecordLock{Holder: m.cfg.Name, Reason: "pack to " + p.through.String(), Since: next.Time}
@@ -333,17 +333,17 @@ func (p *packing) writeCut(ctx context.Context) error {
 	return nil
 }
 
-// startOthers starts the packs of those that decide for themselves, and tells whether
+// startNonNative starts the packs of those that decide for themselves, and tells whether
 // there are any.
-func (p *packing) startOthers(ctx context.Context) (started bool) {
+func (p *packRun) startNonNative(ctx context.Context) (started bool) {
 	for _, s := range p.sessions {
 		if native(s) {
 			continue
 		}
 		started = true
-		p.others.Add(1)
+		p.nonNative.Add(1)
 		call := func() {
-			defer p.others.Done()
+			defer p.nonNative.Done()
 			p.packAt(ctx, s, PackOptions{Through: p.through, GC: p.opts.GC})
 		}
 		if !p.m.run(call) {
@@ -353,12 +353,12 @@ func (p *packing) startOthers(ctx context.Context) (started bool) {
 	return started
 }
 
-// settleOthers gives those that were started the time to begin (K3).
-func (p *packing) settleOthers(ctx context.Context, started bool) {
+// awaitNonNativeStart gives those that were started the time to begin (K3).
+func (p *packRun) awaitNonNativeStart(ctx context.Context, started bool) {
 	if !started {
 		return
 	}
-	timer := time.NewTimer(p.m.tuned().Timeouts.PackSettle)
+	timer := time.NewTimer(p.m.tunables().Timeouts.PackSettle)
 	defer timer.Stop()
 	select {
 	case <-timer.C:
@@ -368,19 +368,19 @@ func (p *packing) settleOthers(ctx context.Context, started bool) {
 
 // packNatives packs one backend after the other: it is much work for a machine, and
 // reads must go on.
-func (p *packing) packNatives(ctx context.Context) {
+func (p *packRun) packNatives(ctx context.Context) {
 	for _, s := range p.finders {
 		p.packAt(ctx, s, PackOptions{Through: p.through, Decided: true, Garbage: p.garbage})
 	}
 }
 
 // packAt packs one backend. A failure is noted, and is no fault: its data is as it was.
-func (p *packing) packAt(ctx context.Context, s *session, opts PackOptions) {
-	p.packed(s, s.packWhenFree(ctx, opts))
+func (p *packRun) packAt(ctx context.Context, s *session, opts PackOptions) {
+	p.recordResult(s, s.packWhenFree(ctx, opts))
 }
 
-// packed notes how the pack of one backend has ended.
-func (p *packing) packed(s *session, err error) {
+// recordResult notes how the pack of one backend has ended.
+func (p *packRun) recordResult(s *session, err error) {
 	if err == nil && s.dead.Load() {
 		err = fmt.Errorf("backend failed during the operation")
 	}
@@ -400,7 +400,7 @@ func (p *packing) packed(s *session, err error) {
 }
 
 // failure returns how the pack of a backend failed so far.
-func (p *packing) failure(s *session) error {
+func (p *packRun) failure(s *session) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.failed[s]
@@ -416,30 +416,30 @@ func (s *session) pack(ctx context.Context, opts PackOptions) error {
 	if !s.packs.CompareAndSwap(false, true) {
 		return fmt.Errorf("an earlier pack of this backend is still running")
 	}
-	return deadline.Do(ctx, s.m.detached(s.m.tuned().Timeouts.Pack), func(ctx context.Context) error {
+	return deadline.Do(ctx, s.m.detached(s.m.tunables().Timeouts.Pack), func(ctx context.Context) error {
 		defer s.packs.Store(false)
 		return packer.Pack(ctx, opts)
 	})
 }
 
 // end writes the record and degrades those that lack something.
-func (p *packing) end(ctx context.Context, c *packComparison) error {
+func (p *packRun) end(ctx context.Context, c *packComparison) error {
 	m := p.m
 	ctx = context.WithoutCancel(ctx) // the lock must not stay, whoever gave up
 	var errs *multierror.Error
-	whole := make(map[string]bool)
-	alone := p.packedAlone(ctx, c)
+	intact := make(map[string]bool)
+	alone := p.packedExternally(ctx, c)
 	for _, s := range p.sessions {
 		switch err := p.failed[s]; {
 		case err != nil:
 			errs = multi.Append(errs, err)
 		case c.lost[s] != nil:
 			errs = multi.Append(errs, c.lost[s])
-		case p.through < p.lastHorizon && slices.Contains(p.before, s.b.cfg.Name):
+		case p.through < p.lastHorizon && slices.Contains(p.prevUnpacked, s.b.cfg.Name):
 			// This one does not make up for the earlier pack, to a later time.
 		case len(alone) > 0: // all may hold other objects than the rest
 		case c.err == nil && c.lacks[s] == nil && c.keeps[s] == nil && !c.older[s] && !s.dead.Load():
-			whole[s.b.cfg.Name] = true
+			intact[s.b.cfg.Name] = true
 		}
 	}
 	if c.err != nil {
@@ -457,7 +457,7 @@ func (p *packing) end(ctx context.Context, c *packComparison) error {
 	next := m.ledger.current().next(m.now(), fmt.Sprintf("pack to %v ended", p.through))
 	next.Lock, next.Unfinished = nil, nil
 	next.Unpacked = slices.DeleteFunc(next.Unpacked, func(name string) bool {
-		return whole[name] && slices.Contains(next.InSync, name)
+		return intact[name] && slices.Contains(next.InSync, name)
 	})
 	err := m.ledger.set(ctx, next)
 	m.pipeline.unlock()
@@ -474,7 +474,7 @@ func (p *packing) end(ctx context.Context, c *packComparison) error {
 		if alone[s] {
 			continue
 		}
-		if len(p.sessions)-len(c.lacks) >= max(m.tuned().WriteQuorum, m.tuned().StartQuorum) {
+		if len(p.sessions)-len(c.lacks) >= max(m.tunables().WriteQuorum, m.tunables().StartQuorum) {
 			s.fault(lack)
 		}
 	}
@@ -490,8 +490,8 @@ func (p *packing) end(ctx context.Context, c *packComparison) error {
 // packedAlready tells whether there is nothing to pack, as all were packed to a later time,
 // and sets p.able. If those were that must tell what the others would drop, and not all of
 // the others, the pack is refused.
-func (p *packing) packedAlready(ctx context.Context, v *view, natives []*session) (nothing bool, err error) {
-	p.able = natives
+func (p *packRun) packedAlready(ctx context.Context, v *view, natives []*session) (nothing bool, err error) {
+	p.eligible = natives
 	if p.opts.Decided || !p.natives {
 		return false, nil
 	}
@@ -499,9 +499,9 @@ func (p *packing) packedAlready(ctx context.Context, v *view, natives []*session
 	if err := ctx.Err(); err != nil {
 		return false, err
 	}
-	p.able = slices.DeleteFunc(slices.Clone(natives), func(s *session) bool { return later[s] || failed[s] != nil })
+	p.eligible = slices.DeleteFunc(slices.Clone(natives), func(s *session) bool { return later[s] || failed[s] != nil })
 	switch {
-	case len(p.able) > 0:
+	case len(p.eligible) > 0:
 		return false, nil
 	case len(failed) > 0:
 		return false, multi.Values(failed)
@@ -514,17 +514,17 @@ func (p *packing) packedAlready(ctx context.Context, v *view, natives []*session
 			return false, failed[s]
 		case later[s]:
 		case !p.opts.GC: // it tells itself that it cannot
-			p.able = natives
+			p.eligible = natives
 			return false, nil
 		case p.through < min(p.opts.Through, v.last): // for the margin only
 			return false, &UnavailableError{Err: fmt.Errorf("backend %s is not packed as far as the other backends; pack again after the next transaction", s.b.cfg.Name)}
 		default:
-			return false, &apartError{refusal: &InvalidError{Op: "pack", Reason: fmt.Sprintf(
+			return false, &gcMismatchError{refusal: &InvalidError{Op: "pack", Reason: fmt.Sprintf(
 				"cannot determine the garbage of backend %s: all backends that could do so are packed to a time later than %v; pack to a later time", s.b.cfg.Name, p.through)}}
 		}
 	}
 	if len(others) == 0 && (p.m.unfinished() != nil || p.m.ledger.current().uneven()) {
-		p.able = natives // nothing is dropped, but they are compared
+		p.eligible = natives // nothing is dropped, but they are compared
 		return false, nil
 	}
 	p.m.cfg.Logger.Info("nothing to pack: backends are already packed to a later time", "tid", p.through)
@@ -543,7 +543,7 @@ func (p *packing) packedAlready(ctx context.Context, v *view, natives []*session
 // packWhenFree has a backend pack, after a pack that somebody else has begun there.
 func (s *session) packWhenFree(ctx context.Context, opts PackOptions) error {
 	m := s.m
-	attempts, until := m.newBackoff(), time.Now().Add(m.tuned().Timeouts.Pack)
+	attempts, until := m.newBackoff(), time.Now().Add(m.tunables().Timeouts.Pack)
 	for {
 		err := s.pack(ctx, opts)
 		if !isA[*BusyError](err) || s.dead.Load() || time.Now().After(until) {
@@ -556,15 +556,15 @@ func (s *session) packWhenFree(ctx context.Context, opts PackOptions) error {
 	}
 }
 
-// packedAlone returns those that lack objects, and were packed to a later time than the mirror
+// packedExternally returns those that lack objects, and were packed to a later time than the mirror
 // was now, and says so in what they lack.
-func (p *packing) packedAlone(ctx context.Context, c *packComparison) map[*session]bool {
+func (p *packRun) packedExternally(ctx context.Context, c *packComparison) map[*session]bool {
 	alone := make(map[*session]bool)
 	for s, lack := range c.lacks {
 		if native(s) { // nobody else can open it
 			continue
 		}
-		horizon, err := deadline.Call(ctx, p.m.detached(p.m.tuned().Timeouts.Pack), func(ctx context.Context) (TID, error) {
+		horizon, err := deadline.Call(ctx, p.m.detached(p.m.tunables().Timeouts.Pack), func(ctx context.Context) (TID, error) {
 			return compare.PackHorizon(ctx, s.storage)
 		})
 		if err != nil || horizon <= p.through {
@@ -580,10 +580,10 @@ func (p *packing) packedAlone(ctx context.Context, c *packComparison) map[*sessi
 
 // An attempt to make a pack again may remove the old file that the last pack has kept, and fills the
 // disk until it fails. So where that is why it failed, or where it would fail in the same way, the next ones
-// are far apart: the first after longPause, the later ones after up to longestPause.
+// are far apart: the first after minFullDiskBackoff, the later ones after up to maxPackBackoff.
 const (
-	longPause    = 10 * time.Minute
-	longestPause = 6 * time.Hour
+	minFullDiskBackoff = 10 * time.Minute
+	maxPackBackoff     = 6 * time.Hour
 )
 
 // finishPack makes a pack again that the record says was not finished, because the
@@ -604,12 +604,12 @@ func (m *Mirror) finishPack() {
 		case m.unfinished() == nil:
 			m.cfg.Logger.Info("interrupted pack was rerun", "tid", u.Through, "err", err)
 			return
-		case err == nil, isA[*apartError](err), errors.Is(err, errors.ErrUnsupported):
+		case err == nil, isA[*gcMismatchError](err), errors.Is(err, errors.ErrUnsupported):
 			m.cfg.Logger.Warn("cannot rerun interrupted pack; run pack manually", "tid", u.Through, "err", err)
 			return
 		}
-		pause, level := m.packPause(&attempts, err), slog.LevelInfo
-		if !warned && pause >= longPause {
+		pause, level := m.packBackoff(&attempts, err), slog.LevelInfo
+		if !warned && pause >= minFullDiskBackoff {
 			warned, level = true, slog.LevelWarn
 		}
 		m.cfg.Logger.Log(m.ctx, level, "cannot rerun interrupted pack yet; will retry", "tid", u.Through, "next_attempt", pause, "err", err,
@@ -620,20 +620,20 @@ func (m *Mirror) finishPack() {
 	}
 }
 
-// packPause returns how long to wait after a pack that failed with err.
-func (m *Mirror) packPause(attempts *backoff.Backoff, err error) time.Duration {
-	attempts.Min, attempts.Max = m.cfg.RetryMin, max(m.cfg.RetryMax, longestPause)
+// packBackoff returns how long to wait after a pack that failed with err.
+func (m *Mirror) packBackoff(attempts *backoff.Backoff, err error) time.Duration {
+	attempts.Min, attempts.Max = m.cfg.RetryMin, max(m.cfg.RetryMax, maxPackBackoff)
 	switch {
-	case isFull(err), isA[*CorruptError](err):
-		attempts.Min = longPause
+	case isDiskFull(err), isA[*CorruptError](err):
+		attempts.Min = minFullDiskBackoff
 	case isA[*UnavailableError](err), isA[*BusyError](err): // nothing was tried
 		attempts.Max = m.cfg.RetryMax
 	}
 	return attempts.Next()
 }
 
-// isFull tells whether a backend had no room.
-func isFull(err error) bool {
+// isDiskFull tells whether a backend had no room.
+func isDiskFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EFBIG)
 }
 
@@ -688,14 +688,14 @@ func (p *PackProgress) String() string {
 
 // progress updates what Status shows and tells watchers, not more often than they
 // need it.
-func (p *packing) progress(always bool, update func(*PackProgress)) {
+func (p *packRun) progress(always bool, update func(*PackProgress)) {
 	now := p.m.now()
-	p.m.exclusion.progress(func(pp *PackProgress) (tell bool) {
+	p.m.exclusion.progress(func(pp *PackProgress) (emit bool) {
 		update(pp)
-		if tell = always || now.Sub(p.told) >= progressEvery; tell {
-			p.told = now
+		if emit = always || now.Sub(p.lastEvent) >= progressInterval; emit {
+			p.lastEvent = now
 		}
-		return tell
+		return emit
 	})
 }
 
@@ -719,7 +719,7 @@ func (m *Mirror) EstimatePack(ctx context.Context, opts PackOptions) (PackEstima
 	defer cancel()
 	defer context.AfterFunc(m.ctx, cancel)()
 	v := m.view.Load()
-	able := slices.DeleteFunc(slices.Clone(v.sessions), func(s *session) bool { return !estimates(s) })
+	able := slices.DeleteFunc(slices.Clone(v.sessions), func(s *session) bool { return !canEstimate(s) })
 	if len(able) == 0 { // they have just gone
 		return PackEstimate{}, &UnavailableError{Need: 1}
 	}
@@ -732,7 +732,7 @@ func (m *Mirror) EstimatePack(ctx context.Context, opts PackOptions) (PackEstima
 	}
 	var errs *multierror.Error
 	for _, s := range compare.LargestFirst(ctx, m.env(), able) {
-		estimate, err := deadline.Call(ctx, m.detached(m.tuned().Timeouts.Pack), func(ctx context.Context) (PackEstimate, error) {
+		estimate, err := deadline.Call(ctx, m.detached(m.tunables().Timeouts.Pack), func(ctx context.Context) (PackEstimate, error) {
 			return estimateAt(ctx, s.storage, opts)
 		})
 		if m.closing() {
@@ -770,7 +770,7 @@ func estimateAt(ctx context.Context, s Storage, opts PackOptions) (PackEstimate,
 	return estimator.EstimatePack(ctx, opts)
 }
 
-// estimates tells whether a backend can say what a pack by a decision would drop.
-func estimates(s *session) bool {
+// canEstimate tells whether a backend can say what a pack by a decision would drop.
+func canEstimate(s *session) bool {
 	return native(s) && Supports(s.storage, reflect.TypeFor[PackEstimator]())
 }

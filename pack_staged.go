@@ -41,13 +41,13 @@ func canStage(s *session) bool {
 	return err == nil
 }
 
-// inTwoSteps finds the garbage, prepares the native backends and has them switch. Only who
+// packStaged finds the garbage, prepares the native backends and has them switch. Only who
 // found the garbage knows what links it again: another one may have lost some of it in an
 // earlier pack, and with it what it refers to. If it fails the garbage is found anew.
-func (p *packing) inTwoSteps(ctx context.Context, natives []*session) error {
-	p.staged, p.order = make(map[*session]*oneCall), natives
+func (p *packRun) packStaged(ctx context.Context, natives []*session) error {
+	p.staged, p.order = make(map[*session]*serialPack), natives
 	for range maxPrepares {
-		if p.finds() && p.finder == nil {
+		if p.needsGarbage() && p.finder == nil {
 			if err := p.findForAll(ctx); err != nil {
 				return err
 			}
@@ -58,7 +58,7 @@ func (p *packing) inTwoSteps(ctx context.Context, natives []*session) error {
 			return err
 		}
 		linked, err := p.cutAndSwitch(ctx)
-		if p.cut == 0 && p.finds() && p.staged[p.finder] == nil && ctx.Err() == nil {
+		if p.cut == 0 && p.needsGarbage() && p.staged[p.finder] == nil && ctx.Err() == nil {
 			p.endStaged(ctx)
 			p.m.cfg.Logger.Info("backend that detected the garbage failed; repeating garbage detection", "backend", p.finder.b.cfg.Name, "tid", p.through)
 			p.finder = nil
@@ -77,18 +77,18 @@ func (p *packing) inTwoSteps(ctx context.Context, natives []*session) error {
 		}
 		p.m.cfg.Logger.Info("garbage was referenced again; repeating pack preparation", "tid", p.through, "objects", len(linked))
 	}
-	if p.finds() && p.finder == nil {
+	if p.needsGarbage() && p.finder == nil {
 		return p.failures()
 	}
 	return &InvalidError{Op: "pack", Reason: "garbage was repeatedly referenced again during the pack; pack to an earlier time"}
 }
 
-// finds tells whether a backend has to find the garbage.
-func (p *packing) finds() bool { return p.opts.GC && !p.opts.Decided }
+// needsGarbage tells whether a backend has to find the garbage.
+func (p *packRun) needsGarbage() bool { return p.opts.GC && !p.opts.Decided }
 
 // findForAll has a backend find the garbage that has not failed.
-func (p *packing) findForAll(ctx context.Context) error {
-	able, err := p.ableToTell()
+func (p *packRun) findForAll(ctx context.Context) error {
+	able, err := p.eligibleFinders()
 	if err != nil {
 		return err
 	}
@@ -100,7 +100,7 @@ func (p *packing) findForAll(ctx context.Context) error {
 }
 
 // failures are why no backend is left.
-func (p *packing) failures() error {
+func (p *packRun) failures() error {
 	if err := multi.Values(p.failed); err != nil {
 		return err
 	}
@@ -108,49 +108,49 @@ func (p *packing) failures() error {
 }
 
 // findOnly finds the garbage at one backend, and decides nothing yet.
-func (p *packing) findOnly(ctx context.Context, s *session) error {
-	w := p.watchRest(ctx)
+func (p *packRun) findOnly(ctx context.Context, s *session) error {
+	w := p.newCutWatchdog(ctx)
 	defer w.close()
 	last := TID(0)
-	found, err := deadline.CallWithCallback(w.ctx, p.m.detached(p.m.tuned().Timeouts.Pack), func() error {
+	found, err := deadline.CallWithCallback(w.ctx, p.m.detached(p.m.tunables().Timeouts.Pack), func() error {
 		v := p.m.view.Load()
-		last = v.last // the backend has all of that, and may have read more
-		if !p.tells { // what others would drop it works out now, which may be as much as before
+		last = v.last    // the backend has all of that, and may have read more
+		if !p.needKept { // what others would drop it works out now, which may be as much as before
 			w.Arm()
 		}
 		return mayDecide(v, s)
-	}, func(ctx context.Context, ask func(context.Context) error) (finding, error) {
+	}, func(ctx context.Context, ask func(context.Context) error) (garbageResult, error) {
 		return p.find(ctx, s, ask)
 	})
-	err = w.because(err)
+	err = w.explain(err)
 	if err == nil && s.dead.Load() {
 		err = fmt.Errorf("backend failed during the operation")
 	}
 	if err == nil {
 		p.found, p.finder = last, s
-		err = p.takes(found)
+		err = p.acceptGarbage(found)
 	}
 	return err
 }
 
-// restWatch bounds the time in which a backend reads the rest, after it was told to
+// cutWatchdog bounds the time in which a backend reads the rest, after it was told to
 // decide: it is little.
-type restWatch struct {
+type cutWatchdog struct {
 	*deadline.Watchdog
-	p      *packing
+	p      *packRun
 	ctx    context.Context
 	limit  time.Duration
 	locked bool // the commit slot is held
 }
 
-func (p *packing) watchRest(ctx context.Context) *restWatch {
-	w := &restWatch{p: p, limit: p.m.tuned().Timeouts.Vote}
+func (p *packRun) newCutWatchdog(ctx context.Context) *cutWatchdog {
+	w := &cutWatchdog{p: p, limit: p.m.tunables().Timeouts.Vote}
 	w.ctx, w.Watchdog = deadline.NewWatchdog(ctx, w.limit)
 	return w
 }
 
 // blockCommits takes the commit slot until close, and resolves any in-doubt transaction.
-func (w *restWatch) blockCommits() error {
+func (w *cutWatchdog) blockCommits() error {
 	if err := w.p.m.pipeline.lock(w.ctx); err != nil {
 		return err
 	}
@@ -158,15 +158,15 @@ func (w *restWatch) blockCommits() error {
 	return w.p.settle(w.ctx)
 }
 
-func (w *restWatch) close() {
+func (w *cutWatchdog) close() {
 	w.Stop()
 	if w.locked {
 		w.p.m.pipeline.unlock()
 	}
 }
 
-// because returns the error of what was watched.
-func (w *restWatch) because(err error) error {
+// explain returns the error of what was watched.
+func (w *cutWatchdog) explain(err error) error {
 	if w.Expired() {
 		return fmt.Errorf("remaining transactions were not read within %v: %w", w.limit, context.DeadlineExceeded)
 	}
@@ -178,7 +178,7 @@ func (w *restWatch) because(err error) error {
 
 // prepare has each backend make ready its pack. Those that fail are noted; it is an error
 // if all do.
-func (p *packing) prepare(ctx context.Context, natives []*session) error {
+func (p *packRun) prepare(ctx context.Context, natives []*session) error {
 	p.progress(true, func(pp *PackProgress) { pp.Phase, pp.Garbage = PackPreparing, int64(len(p.garbage)) })
 	opts := PackOptions{Through: p.through, Decided: true, Garbage: p.garbage}
 	var errs *multierror.Error
@@ -186,15 +186,15 @@ func (p *packing) prepare(ctx context.Context, natives []*session) error {
 		if s.dead.Load() || p.failed[s] != nil {
 			continue
 		}
-		staged, err := deadline.Call(ctx, p.m.detached(p.m.tuned().Timeouts.Pack), func(ctx context.Context) (StagedPack, error) {
+		staged, err := deadline.Call(ctx, p.m.detached(p.m.tunables().Timeouts.Pack), func(ctx context.Context) (StagedPack, error) {
 			return stage(ctx, s, opts)
 		})
 		if err != nil {
-			p.packed(s, err)
+			p.recordResult(s, err)
 			errs = multi.Append(errs, p.failed[s])
 			continue
 		}
-		p.staged[s] = newOneCall(staged)
+		p.staged[s] = newSerialPack(staged)
 	}
 	if err := ctx.Err(); err != nil {
 		return err
@@ -223,19 +223,19 @@ func stage(ctx context.Context, s *session, opts PackOptions) (StagedPack, error
 }
 
 // drop ends the pack of one backend that failed before it has switched.
-func (p *packing) drop(ctx context.Context, s *session, err error) {
-	p.packed(s, err)
+func (p *packRun) drop(ctx context.Context, s *session, err error) {
+	p.recordResult(s, err)
 	p.endOne(ctx, s)
 }
 
 // endStaged ends what was prepared: it is removed, or what it has replaced is.
-func (p *packing) endStaged(ctx context.Context) {
-	for _, s := range p.preparedOnes() {
+func (p *packRun) endStaged(ctx context.Context) {
+	for _, s := range p.prepared() {
 		p.endOne(ctx, s)
 	}
 }
 
-func (p *packing) endOne(ctx context.Context, s *session) {
+func (p *packRun) endOne(ctx context.Context, s *session) {
 	staged := p.staged[s]
 	delete(p.staged, s)
 	if staged.busy() { // it would keep everything that waits for packs waiting
@@ -247,11 +247,11 @@ func (p *packing) endOne(ctx context.Context, s *session) {
 		})
 		return
 	}
-	err := deadline.Do(context.WithoutCancel(ctx), p.m.detached(p.m.tuned().Timeouts.Pack), func(ctx context.Context) error {
+	err := deadline.Do(context.WithoutCancel(ctx), p.m.detached(p.m.tunables().Timeouts.Pack), func(ctx context.Context) error {
 		return staged.End(ctx)
 	})
 	if err != nil && p.cut != 0 && p.failure(s) == nil {
-		p.packed(s, err)
+		p.recordResult(s, err)
 	} else if err != nil {
 		p.m.cfg.Logger.Warn("cannot discard prepared pack", "backend", s.b.cfg.Name, "err", err)
 	}
@@ -259,18 +259,18 @@ func (p *packing) endOne(ctx context.Context, s *session) {
 
 // cutAndSwitch makes the cut and has all switch, or returns the garbage that was linked
 // again. The commit slot is free again when it returns.
-func (p *packing) cutAndSwitch(ctx context.Context) (linked []OID, err error) {
-	for _, s := range p.preparedOnes() {
+func (p *packRun) cutAndSwitch(ctx context.Context) (linked []OID, err error) {
+	for _, s := range p.prepared() {
 		staged := p.staged[s]
-		err := deadline.Do(ctx, p.m.detached(p.m.tuned().Timeouts.Pack), func(ctx context.Context) error {
+		err := deadline.Do(ctx, p.m.detached(p.m.tunables().Timeouts.Pack), func(ctx context.Context) error {
 			return staged.CatchUp(ctx)
 		})
 		if err != nil {
 			p.drop(ctx, s, err)
 		}
 	}
-	for _, s := range p.preparedOnes() {
-		if p.finds() && s != p.finder {
+	for _, s := range p.prepared() {
+		if p.needsGarbage() && s != p.finder {
 			break
 		}
 		linked, refused, err := p.cutBy(ctx, s)
@@ -282,8 +282,8 @@ func (p *packing) cutAndSwitch(ctx context.Context) (linked []OID, err error) {
 	return nil, p.failures()
 }
 
-// preparedOnes are the backends that are prepared, who found the garbage first.
-func (p *packing) preparedOnes() []*session {
+// prepared are the backends that are prepared, who found the garbage first.
+func (p *packRun) prepared() []*session {
 	all := slices.DeleteFunc(slices.Clone(p.order), func(s *session) bool { return p.staged[s] == nil })
 	if i := slices.Index(all, p.finder); i > 0 {
 		all[0], all[i] = all[i], all[0]
@@ -292,9 +292,9 @@ func (p *packing) preparedOnes() []*session {
 }
 
 // cutBy makes the cut by what s has read. refused: it is not s that is in the way.
-func (p *packing) cutBy(ctx context.Context, s *session) (linked []OID, refused bool, err error) {
+func (p *packRun) cutBy(ctx context.Context, s *session) (linked []OID, refused bool, err error) {
 	m := p.m
-	w := p.watchRest(ctx)
+	w := p.newCutWatchdog(ctx)
 	defer w.close()
 	decide := func() error {
 		err := w.blockCommits()
@@ -311,12 +311,12 @@ func (p *packing) cutBy(ctx context.Context, s *session) (linked []OID, refused 
 		err = decide()
 	} else {
 		staged := p.staged[s]
-		linked, err = deadline.CallWithCallback(w.ctx, m.detached(m.tuned().Timeouts.Pack), decide,
+		linked, err = deadline.CallWithCallback(w.ctx, m.detached(m.tunables().Timeouts.Pack), decide,
 			func(ctx context.Context, ask func(context.Context) error) ([]OID, error) {
 				return staged.Relinked(ctx, p.found, ask)
 			})
 		if !refused {
-			err = w.because(err)
+			err = w.explain(err)
 		}
 	}
 	if err != nil || len(linked) > 0 {
@@ -330,11 +330,11 @@ func (p *packing) cutBy(ctx context.Context, s *session) (linked []OID, refused 
 }
 
 // switchAll writes the record of the cut and has all switch. The commit slot is held.
-func (p *packing) switchAll(ctx context.Context) error {
+func (p *packRun) switchAll(ctx context.Context) error {
 	if err := p.writeCut(ctx); err != nil {
 		return err
 	}
-	started := p.startOthers(ctx)
+	started := p.startNonNative(ctx)
 	defer p.m.packs.end() // nothing is foretold where others pack
 	var wg sync.WaitGroup
 	for _, s := range p.sessions {
@@ -342,26 +342,26 @@ func (p *packing) switchAll(ctx context.Context) error {
 		switch {
 		case !native(s) || p.failure(s) != nil:
 		case staged == nil:
-			p.packed(s, fmt.Errorf("backend rejoined during the pack and was not prepared"))
+			p.recordResult(s, fmt.Errorf("backend rejoined during the pack and was not prepared"))
 		default:
 			wg.Go(func() { p.switchOne(ctx, s, staged) })
 		}
 	}
 	wg.Wait()
-	p.settleOthers(ctx, started)
+	p.awaitNonNativeStart(ctx, started)
 	return nil
 }
 
 // switchOne has one backend switch. One that does not answer is dropped, like one that
 // does not answer to a finish: nobody knows what it is now.
-func (p *packing) switchOne(ctx context.Context, s *session, staged *oneCall) {
-	err := deadline.Do(context.WithoutCancel(ctx), p.m.detached(p.m.tuned().Timeouts.Finish), func(ctx context.Context) error {
+func (p *packRun) switchOne(ctx context.Context, s *session, staged *serialPack) {
+	err := deadline.Do(context.WithoutCancel(ctx), p.m.detached(p.m.tunables().Timeouts.Finish), func(ctx context.Context) error {
 		return staged.Switch(ctx)
 	})
 	if isA[*deadline.AbandonedError](err) {
 		s.fault(fmt.Errorf("switch to the packed storage: %w", err))
 	}
-	p.packed(s, err)
+	p.recordResult(s, err)
 }
 
 // mayDecide returns an error unless s has all that was committed: one that failed, or was
@@ -373,41 +373,41 @@ func mayDecide(v *view, s *session) error {
 	return errors.New("backend is no longer in sync")
 }
 
-// oneCall makes one call of a staged pack at a time: a call that was given up, as a disk
+// serialPack makes one call of a staged pack at a time: a call that was given up, as a disk
 // hangs, may still be at it when the pack is to end.
-type oneCall struct {
+type serialPack struct {
 	slot   chan struct{} // one
 	staged StagedPack
 }
 
-func newOneCall(staged StagedPack) *oneCall { return &oneCall{make(chan struct{}, 1), staged} }
+func newSerialPack(staged StagedPack) *serialPack { return &serialPack{make(chan struct{}, 1), staged} }
 
 // busy tells whether a call that was given up is still at it: others have ended before
 // their caller goes on.
-func (o *oneCall) busy() bool { return len(o.slot) > 0 }
+func (o *serialPack) busy() bool { return len(o.slot) > 0 }
 
 // lock takes the slot until the function that it returns is called.
-func (o *oneCall) lock() (unlock func()) {
+func (o *serialPack) lock() (unlock func()) {
 	o.slot <- struct{}{}
 	return func() { <-o.slot }
 }
 
-func (o *oneCall) Relinked(ctx context.Context, after TID, decide func(context.Context) error) ([]OID, error) {
+func (o *serialPack) Relinked(ctx context.Context, after TID, decide func(context.Context) error) ([]OID, error) {
 	defer o.lock()()
 	return o.staged.Relinked(ctx, after, decide)
 }
 
-func (o *oneCall) CatchUp(ctx context.Context) error {
+func (o *serialPack) CatchUp(ctx context.Context) error {
 	defer o.lock()()
 	return o.staged.CatchUp(ctx)
 }
 
-func (o *oneCall) Switch(ctx context.Context) error {
+func (o *serialPack) Switch(ctx context.Context) error {
 	defer o.lock()()
 	return o.staged.Switch(ctx)
 }
 
-func (o *oneCall) End(ctx context.Context) error {
+func (o *serialPack) End(ctx context.Context) error {
 	defer o.lock()()
 	return o.staged.End(ctx)
 }

@@ -40,25 +40,25 @@ const packMarginTime = 10 * time.Millisecond
 // packTime returns the pack time for a pack that begins with v and writes nothing.
 func (m *Mirror) packTime(v *view, asked TID) TID {
 	through := min(asked, v.last)
-	if m.packsByOthers(v) {
+	if m.hasNonNative(v) {
 		through = min(through, v.last-min(v.last, packMargin))
 	}
 	return through
 }
 
-// packsByOthers tells whether a backend packs by its own decision.
-func (m *Mirror) packsByOthers(v *view) bool {
+// hasNonNative tells whether a backend packs by its own decision.
+func (m *Mirror) hasNonNative(v *view) bool {
 	for _, s := range v.sessions {
 		if !native(s) {
 			return true
 		}
 	}
-	return m.followedByOthers()
+	return m.hasNonNativeFollower()
 }
 
 // anchor returns the pack time and the view to begin with. Where the last transaction cannot
 // be anchored the pack goes on without: it frees less.
-func (p *packing) anchor(ctx context.Context) (*view, TID) {
+func (p *packRun) anchor(ctx context.Context) (*view, TID) {
 	m := p.m
 	v := m.view.Load()
 	through := m.packTime(v, p.opts.Through)
@@ -66,7 +66,7 @@ func (p *packing) anchor(ctx context.Context) (*view, TID) {
 		return v, through
 	}
 	kept, err := writesRoot(ctx, m, v.last)
-	if kept && !m.followedByOthers() { // those are packed to before their last transaction
+	if kept && !m.hasNonNativeFollower() { // those are packed to before their last transaction
 		return v, min(p.opts.Through, v.last)
 	}
 	var anchor TID
@@ -166,7 +166,7 @@ func (m *Mirror) FindKept(ctx context.Context, through TID, decide func(context.
 	if err := supports[KeptFinder](m); err != nil {
 		return nil, nil, err
 	}
-	err = m.findAtOne(ctx, through, decide, func(s *session, through TID, decide func(context.Context) error) error {
+	err = m.findOnOneBackend(ctx, through, decide, func(s *session, through TID, decide func(context.Context) error) error {
 		finder, err := Can[KeptFinder](s.storage)
 		if err == nil {
 			garbage, kept, err = finder.FindKept(ctx, through, decide)
@@ -176,42 +176,42 @@ func (m *Mirror) FindKept(ctx context.Context, through TID, decide func(context.
 	return garbage, kept, err
 }
 
-// apartError refuses a pack that would leave the backends with different objects. It is an
+// gcMismatchError refuses a pack that would leave the backends with different objects. It is an
 // *InvalidError.
-type apartError struct {
+type gcMismatchError struct {
 	refusal *InvalidError
-	anew    bool  // another attempt may find none
+	retry   bool  // another attempt may find none
 	kept    []OID // what is in the way
 }
 
-func (e *apartError) Error() string { return e.refusal.Error() }
+func (e *gcMismatchError) Error() string { return e.refusal.Error() }
 
-func (e *apartError) Unwrap() error { return e.refusal }
+func (e *gcMismatchError) Unwrap() error { return e.refusal }
 
 // Conclusive implements compare.Conclusive.
-func (e *apartError) Conclusive() {}
+func (e *gcMismatchError) Conclusive() {}
 
 // decide finds the garbage and makes the cut, if need be for a later pack time than at
 // first. p.cut stays 0 if there is nothing to pack. If undos were in the way the last
 // attempt refuses them: where the backends need long to prepare somebody undoes something
 // in each.
-func (p *packing) decide(ctx context.Context) error {
+func (p *packRun) decide(ctx context.Context) error {
 	defer p.m.pipeline.noUndo.Store(false) // after the cut the record refuses them
 	undone := false
 	for attempt := 1; ; attempt++ {
 		err := p.attempt(ctx)
-		apart, ok := errors.AsType[*apartError](err)
+		apart, ok := errors.AsType[*gcMismatchError](err)
 		if !ok {
 			return err
 		}
-		if attempt == maxPrepares || !apart.anew && p.m.packTime(p.m.view.Load(), p.opts.Through) <= p.through {
+		if attempt == maxPrepares || !apart.retry && p.m.packTime(p.m.view.Load(), p.opts.Through) <= p.through {
 			if lacks := p.faultLacking(ctx, apart.kept); lacks != nil {
 				return lacks
 			}
 			return apart
 		}
 		p.m.cfg.Logger.Info("restarting pack", "tid", p.through, "err", err)
-		if undone = undone || apart.anew; undone && attempt == maxPrepares-1 {
+		if undone = undone || apart.retry; undone && attempt == maxPrepares-1 {
 			if err := p.m.pipeline.lock(ctx); err != nil { // what votes from here on is refused
 				return err
 			}
@@ -221,15 +221,15 @@ func (p *packing) decide(ctx context.Context) error {
 	}
 }
 
-// finding is what a GarbageFinder tells.
-type finding struct {
+// garbageResult is what a GarbageFinder tells.
+type garbageResult struct {
 	garbage, kept []OID
 	all           bool // kept is known
 }
 
 // find has s find the garbage, and, if somebody must know, what later transactions keep.
-func (p *packing) find(ctx context.Context, s *session, decide func(context.Context) error) (f finding, err error) {
-	if p.tells {
+func (p *packRun) find(ctx context.Context, s *session, decide func(context.Context) error) (f garbageResult, err error) {
+	if p.needKept {
 		if finder, err := Can[KeptFinder](s.storage); err == nil {
 			f.garbage, f.kept, err = finder.FindKept(ctx, p.through, decide)
 			f.all = true
@@ -243,12 +243,12 @@ func (p *packing) find(ctx context.Context, s *session, decide func(context.Cont
 	return f, err
 }
 
-// ableToTell returns the backends that can find the garbage for this pack.
-func (p *packing) ableToTell() ([]*session, error) {
-	if !p.tells || !p.mixed {
-		return p.able, nil
+// eligibleFinders returns the backends that can find the garbage for this pack.
+func (p *packRun) eligibleFinders() ([]*session, error) {
+	if !p.needKept || !p.mixed {
+		return p.eligible, nil
 	}
-	able := slices.DeleteFunc(slices.Clone(p.able), func(s *session) bool {
+	able := slices.DeleteFunc(slices.Clone(p.eligible), func(s *session) bool {
 		_, err := Can[KeptFinder](s.storage)
 		return err != nil
 	})
@@ -258,9 +258,9 @@ func (p *packing) ableToTell() ([]*session, error) {
 	return able, nil
 }
 
-// takes notes what was found, or refuses the pack.
-func (p *packing) takes(f finding) error {
-	p.garbage, p.apart = f.garbage, !f.all || len(f.kept) > 0
+// acceptGarbage notes what was found, or refuses the pack.
+func (p *packRun) acceptGarbage(f garbageResult) error {
+	p.garbage, p.gcMayDiffer = f.garbage, !f.all || len(f.kept) > 0
 	if p.mixed && len(f.kept) > 0 {
 		return p.keptByLater(f.kept)
 	}
@@ -269,12 +269,12 @@ func (p *packing) takes(f finding) error {
 
 // keptByLater refuses the pack for the sake of objects that backends with an own collection
 // would drop.
-func (p *packing) keptByLater(oids []OID) error {
+func (p *packRun) keptByLater(oids []OID) error {
 	objects := fmt.Sprintf("object %v", oids[0])
 	if n := len(oids) - 1; n > 0 {
 		objects += fmt.Sprintf(" and %d more", n)
 	}
-	return &apartError{kept: oids, refusal: &InvalidError{Op: "pack", Reason: fmt.Sprintf(
+	return &gcMismatchError{kept: oids, refusal: &InvalidError{Op: "pack", Reason: fmt.Sprintf(
 		"%s: unreachable at %v, but referenced or rewritten by a later transaction; backends that collect garbage themselves, "+
 			"such as ZEO servers, would remove it; pack to a later time, at which it was reachable again, or to an earlier time",
 		objects, p.through)}}
@@ -287,7 +287,7 @@ const maxLookedUp = 1000
 // faultLacking degrades, after a pack that was interrupted, the backends that lack what is
 // in the way of making it again: they have packed, and those objects were linked again
 // since. It returns nil if there are none, or all are needed. Nothing is packed meanwhile.
-func (p *packing) faultLacking(ctx context.Context, kept []OID) error {
+func (p *packRun) faultLacking(ctx context.Context, kept []OID) error {
 	m := p.m
 	if m.unfinished() == nil {
 		return nil
@@ -301,11 +301,11 @@ func (p *packing) faultLacking(ctx context.Context, kept []OID) error {
 		}
 		for i, s := range v.sessions {
 			if newest := slices.Max(serials); serials[i] != newest {
-				note(lacks, s, oid, serials[i], newest).Hint = packedApart
+				recordDifference(lacks, s, oid, serials[i], newest).Hint = missingObjectsHint
 			}
 		}
 	}
-	if len(v.sessions)-len(lacks) < max(m.tuned().WriteQuorum, m.tuned().StartQuorum) {
+	if len(v.sessions)-len(lacks) < max(m.tunables().WriteQuorum, m.tunables().StartQuorum) {
 		return nil
 	}
 	var errs *multierror.Error
@@ -318,21 +318,21 @@ func (p *packing) faultLacking(ctx context.Context, kept []OID) error {
 
 // undoneSince tells whether an undo may have changed, since the garbage was found, what
 // Python keeps. The commit slot is held.
-func (p *packing) undoneSince() error {
-	if !p.tells || TID(p.m.pipeline.repeated.Load()) <= p.found {
+func (p *packRun) undoneSince() error {
+	if !p.needKept || TID(p.m.pipeline.repeated.Load()) <= p.found {
 		return nil
 	}
-	p.apart = true
+	p.gcMayDiffer = true
 	if !p.mixed {
 		return nil
 	}
-	return &apartError{anew: true, refusal: &InvalidError{Op: "pack", Reason: "transactions were repeatedly undone during the pack; pack again"}}
+	return &gcMismatchError{retry: true, refusal: &InvalidError{Op: "pack", Reason: "transactions were repeatedly undone during the pack; pack again"}}
 }
 
 // linkedAgain takes what was linked since the garbage was found out of it, or refuses the
 // pack.
-func (p *packing) linkedAgain(linked []OID) error {
-	p.apart = true
+func (p *packRun) linkedAgain(linked []OID) error {
+	p.gcMayDiffer = true
 	if p.mixed {
 		return p.keptByLater(linked)
 	}
@@ -343,8 +343,8 @@ func (p *packing) linkedAgain(linked []OID) error {
 	return nil
 }
 
-// follows tells whether a backend follows.
-func (m *Mirror) follows() bool {
+// hasFollower tells whether a backend follows.
+func (m *Mirror) hasFollower() bool {
 	return slices.ContainsFunc(m.snapshots(), func(s snapshot) bool { return s.role.Actual == RoleAsync })
 }
 
@@ -357,12 +357,12 @@ type packComparison struct {
 	err   error                         // why it did not come to an end
 }
 
-// packedApart tells an operator what to do about a backend that lacks objects.
-const packedApart = "backend was packed at a different time or is damaged: replace it with an empty storage and recover it" + verify.KeepOldHint
+// missingObjectsHint tells an operator what to do about a backend that lacks objects.
+const missingObjectsHint = "backend was packed at a different time or is damaged: replace it with an empty storage and recover it" + verify.KeepOldHint
 
 // compare compares what the backends hold as of the cut. Only memory for a few
 // records is needed: they are walked side by side.
-func (p *packing) compare(ctx context.Context) *packComparison {
+func (p *packRun) compare(ctx context.Context) *packComparison {
 	c := &packComparison{lost: make(map[*session]error)}
 	m := p.m
 	var sessions []*session
@@ -392,11 +392,11 @@ func (p *packing) compare(ctx context.Context) *packComparison {
 	}
 }
 
-func (p *packing) compareOnce(ctx context.Context, c *packComparison, sessions []*session) error {
+func (p *packRun) compareOnce(ctx context.Context, c *packComparison, sessions []*session) error {
 	compared, pace := int64(0), deadline.Limiter{Rate: p.compareRate()}
 	defer func() { p.progress(true, func(pp *PackProgress) { pp.Compared = compared }) }()
 	return compare.WalkCurrent(ctx, p.m.env(), sessions, 0, func(oid OID, records []*Record) error {
-		if err := pace.Wait(ctx, mostBytes(records)); err != nil {
+		if err := pace.Wait(ctx, maxRecordBytes(records)); err != nil {
 			return err
 		}
 		if compared++; compared%1024 == 0 {
@@ -408,19 +408,19 @@ func (p *packing) compareOnce(ctx context.Context, c *packComparison, sessions [
 		// Commits go on: only what differs as of the cut counts.
 		serials, err := compare.SerialsAt(ctx, p.m.env(), sessions, oid, p.cut+1)
 		if err == nil {
-			p.judge(c, sessions, oid, serials)
+			p.classify(c, sessions, oid, serials)
 		}
 		return err
 	})
 }
 
 // compareRate is how many bytes of records are compared in a second, 0 for no bound.
-func (p *packing) compareRate() int64 {
+func (p *packRun) compareRate() int64 {
 	return cmp.Or(p.opts.CompareBytesPerSecond, p.m.cfg.CompareBytesPerSecond)
 }
 
-// mostBytes is what records of one object count as: the longest of them.
-func mostBytes(records []*Record) int64 {
+// maxRecordBytes is what records of one object count as: the longest of them.
+func maxRecordBytes(records []*Record) int64 {
 	most := 0
 	for _, r := range records {
 		if r != nil {
@@ -430,8 +430,8 @@ func mostBytes(records []*Record) int64 {
 	return int64(most)
 }
 
-// judge notes who is wrong about oid.
-func (p *packing) judge(c *packComparison, sessions []*session, oid OID, serials []TID) {
+// classify notes who is wrong about oid.
+func (p *packRun) classify(c *packComparison, sessions []*session, oid OID, serials []TID) {
 	if slices.Max(serials) == slices.Min(serials) {
 		return
 	}
@@ -440,7 +440,7 @@ func (p *packing) judge(c *packComparison, sessions []*session, oid OID, serials
 	if garbage || p.onlyUnpackedHave(sessions, serials) {
 		for i, s := range sessions {
 			if serials[i] != 0 && p.failed[s] == nil {
-				note(c.keeps, s, oid, serials[i], 0)
+				recordDifference(c.keeps, s, oid, serials[i], 0)
 			}
 		}
 		return
@@ -450,7 +450,7 @@ func (p *packing) judge(c *packComparison, sessions []*session, oid OID, serials
 			switch {
 			case serials[i] == 0:
 			case p.opts.GC && p.through >= p.lastHorizon: // where those with an own collector know
-				note(c.keeps, s, oid, serials[i], 0).Hint = leftOverHint
+				recordDifference(c.keeps, s, oid, serials[i], 0).Hint = leftOverHint
 			default:
 				c.older[s] = true
 			}
@@ -461,14 +461,14 @@ func (p *packing) judge(c *packComparison, sessions []*session, oid OID, serials
 	newest := slices.Max(serials)
 	for i, s := range sessions {
 		if serials[i] != newest {
-			note(c.lacks, s, oid, serials[i], newest).Hint = packedApart
+			recordDifference(c.lacks, s, oid, serials[i], newest).Hint = missingObjectsHint
 		}
 	}
 }
 
 // onlyUnpackedHave tells whether all that have an object are backends whose pack
 // failed, and nobody knows what they should have dropped.
-func (p *packing) onlyUnpackedHave(sessions []*session, serials []TID) bool {
+func (p *packRun) onlyUnpackedHave(sessions []*session, serials []TID) bool {
 	if p.decided {
 		return false
 	}
@@ -488,9 +488,9 @@ const leftOverHint = "the object was referenced again before an earlier pack rem
 // leftOver tells whether only those have an object, from before an earlier pack time,
 // whose pack failed then. A pack to an earlier time, or without garbage collection,
 // leaves it there.
-func (p *packing) leftOver(sessions []*session, serials []TID) bool {
+func (p *packRun) leftOver(sessions []*session, serials []TID) bool {
 	for i, s := range sessions {
-		if serials[i] != 0 && (serials[i] > p.lastHorizon || !slices.Contains(p.before, s.b.cfg.Name)) {
+		if serials[i] != 0 && (serials[i] > p.lastHorizon || !slices.Contains(p.prevUnpacked, s.b.cfg.Name)) {
 			return false
 		}
 	}
@@ -499,12 +499,12 @@ func (p *packing) leftOver(sessions []*session, serials []TID) bool {
 
 // alive tells whether an object that is no garbage by p.garbage was linked again since
 // the earlier pack: who decided has it, and did not find it to be garbage.
-func (p *packing) alive(sessions []*session, serials []TID) bool {
+func (p *packRun) alive(sessions []*session, serials []TID) bool {
 	i := slices.Index(sessions, p.finder)
 	return i >= 0 && serials[i] != 0 && p.through >= p.lastHorizon
 }
 
-func note(in map[*session]*DifferenceError, s *session, oid OID, serial, others TID) *DifferenceError {
+func recordDifference(in map[*session]*DifferenceError, s *session, oid OID, serial, others TID) *DifferenceError {
 	e := in[s]
 	if e == nil {
 		e = &DifferenceError{Backend: s.b.cfg.Name, OID: oid, Serial: serial, Others: others}

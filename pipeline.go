@@ -130,20 +130,20 @@ func (p *pipeline) lockVote(ctx context.Context) error {
 func (p *pipeline) lock(ctx context.Context) error {
 	err := p.lockVote(ctx)
 	if err == nil {
-		if err = p.landed(ctx); err != nil {
+		if err = p.drain(ctx); err != nil {
 			<-p.slot
 		}
 	}
 	return err
 }
 
-// hold takes the commit slot, with everything settled.
-func (p *pipeline) hold(ctx context.Context) error {
+// lockResolved takes the commit slot, with everything settled.
+func (p *pipeline) lockResolved(ctx context.Context) error {
 	if err := p.lock(ctx); err != nil {
 		return err
 	}
-	if p.m.doubts.unresolved != nil {
-		if err := p.m.doubts.resolve(ctx); err != nil {
+	if p.m.inDoubt.unresolved != nil {
+		if err := p.m.inDoubt.resolve(ctx); err != nil {
 			p.unlock()
 			return err
 		}
@@ -151,8 +151,8 @@ func (p *pipeline) hold(ctx context.Context) error {
 	return nil
 }
 
-// youngest returns the last one in flight, nil if there is none.
-func (p *pipeline) youngest() *flight {
+// newest returns the last one in flight, nil if there is none.
+func (p *pipeline) newest() *flight {
 	m := p.m
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -162,10 +162,10 @@ func (p *pipeline) youngest() *flight {
 	return nil
 }
 
-// landed waits until nothing is in flight, which the deadlines bound. The commit slot
+// drain waits until nothing is in flight, which the deadlines bound. The commit slot
 // is held.
-func (p *pipeline) landed(ctx context.Context) error {
-	if f := p.youngest(); f != nil {
+func (p *pipeline) drain(ctx context.Context) error {
+	if f := p.newest(); f != nil {
 		select {
 		case <-f.done:
 		case <-ctx.Done():
@@ -199,8 +199,8 @@ func (p *pipeline) setVoted(t *mirrorTxn) bool {
 	return true
 }
 
-// endVoted aborts a voted transaction that its owner did not end before Close.
-func (p *pipeline) endVoted() {
+// abortVoted aborts a voted transaction that its owner did not end before Close.
+func (p *pipeline) abortVoted() {
 	p.m.mu.Lock()
 	t := p.voted
 	p.m.mu.Unlock()
@@ -209,16 +209,16 @@ func (p *pipeline) endVoted() {
 	}
 }
 
-// inFrontOf makes ready for a vote of t. It returns the one in flight that it follows,
+// predecessor makes ready for a vote of t. It returns the one in flight that it follows,
 // or nil if nothing is in flight. The commit slot is held.
-func (p *pipeline) inFrontOf(ctx context.Context, t *mirrorTxn) (*flight, error) {
+func (p *pipeline) predecessor(ctx context.Context, t *mirrorTxn) (*flight, error) {
 	m := p.m
-	f := p.youngest()
+	f := p.newest()
 	if f == nil {
 		return nil, nil
 	}
-	if t.log.undos() > 0 || m.doubts.open.Load() || !slices.Equal(f.sessions, m.view.Load().sessions) { // L3, L7
-		return nil, p.landed(ctx)
+	if t.log.undos() > 0 || m.inDoubt.pending.Load() || !slices.Equal(f.sessions, m.view.Load().sessions) { // L3, L7
+		return nil, p.drain(ctx)
 	}
 	m.mu.Lock()
 	var oldest *flight
@@ -231,7 +231,7 @@ func (p *pipeline) inFrontOf(ctx context.Context, t *mirrorTxn) (*flight, error)
 	}
 	select {
 	case <-oldest.done:
-		return p.inFrontOf(ctx, t)
+		return p.predecessor(ctx, t)
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
@@ -241,11 +241,11 @@ func (p *pipeline) inFrontOf(ctx context.Context, t *mirrorTxn) (*flight, error)
 // not end well.
 var errVoteAgain = errors.New("an earlier transaction failed")
 
-// landBeforeJudging waits until what was in flight before a vote that is not unanimous
+// drainBeforeArbitration waits until what was in flight before a vote that is not unanimous
 // has ended (L7). An error frees the votes' locks.
-func (p *pipeline) landBeforeJudging(ctx context.Context, v *view, results []result[voter]) error {
-	err := p.landed(ctx)
-	if err == nil && p.m.doubts.unresolved == nil && p.m.covers(v) {
+func (p *pipeline) drainBeforeArbitration(ctx context.Context, v *view, results []result[voter]) error {
+	err := p.drain(ctx)
+	if err == nil && p.m.inDoubt.unresolved == nil && p.m.covers(v) {
 		return nil
 	}
 	var voters []voter
@@ -261,12 +261,12 @@ func (p *pipeline) landBeforeJudging(ctx context.Context, v *view, results []res
 	return err
 }
 
-// takeOff has the finish of t started on all that voted, and frees the commit slot, if all can do
+// startFinish has the finish of t started on all that voted, and frees the commit slot, if all can do
 // that and no earlier outcome is in doubt; else it returns nil and has done nothing. It does not
 // wait: each backend's worker starts the finish before it makes the next vote, which finds out if
 // that has failed (L7).
-func (p *pipeline) takeOff(ctx context.Context, t *mirrorTxn) *flight {
-	s := &starts{txns: make([]FinishStarter, len(t.voters)), waiting: make([]func(context.Context) error, len(t.voters))}
+func (p *pipeline) startFinish(ctx context.Context, t *mirrorTxn) *flight {
+	s := &finishStarts{txns: make([]FinishStarter, len(t.voters)), waiting: make([]func(context.Context) error, len(t.voters))}
 	for i, v := range t.voters {
 		var ok bool
 		if s.txns[i], ok = v.txn.(FinishStarter); !ok {
@@ -275,13 +275,13 @@ func (p *pipeline) takeOff(ctx context.Context, t *mirrorTxn) *flight {
 	}
 	f := &flight{t: t, tid: t.meta.TID, sessions: t.sessions(), done: make(chan struct{}), work: t.work()}
 	work := f.work + p.workInFlight() // its sync waits for theirs
-	bound := p.m.tuned().Timeouts.Finish
+	bound := p.m.tunables().Timeouts.Finish
 	f.deadline = time.Now().Add(bound + work)
 	f.waits = newRound(ctx, f.sessions, bound+work, func(ctx context.Context, i int, _ *session) (none struct{}, err error) {
 		return none, s.waiting[i](ctx)
 	}, nil)
-	f.waits.grace, f.waits.need = silenceOf(bound)+work, p.m.tuned().WriteQuorum
-	if !p.board(f) {
+	f.waits.grace, f.waits.need = silenceOf(bound)+work, p.m.tunables().WriteQuorum
+	if !p.enqueue(f) {
 		return nil
 	}
 	s.waits = f.waits
@@ -292,15 +292,15 @@ func (p *pipeline) takeOff(ctx context.Context, t *mirrorTxn) *flight {
 	return f
 }
 
-// starts are the first steps of the finishes of one transaction.
-type starts struct {
+// finishStarts are the first steps of the finishes of one transaction.
+type finishStarts struct {
 	txns    []FinishStarter
 	waiting []func(context.Context) error // what waits for them, when they were started
 	waits   *roundOf[struct{}]
 }
 
-// answerFor starts one, on a session's worker, and has the other worker wait for it.
-func (s *starts) answerFor(i int) {
+// execute starts one, on a session's worker, and has the other worker wait for it.
+func (s *finishStarts) execute(i int) {
 	var err error
 	if s.waiting[i], err = s.txns[i].StartFinish(&s.waits.ctx); err != nil {
 		s.waits.answer(i, struct{}{}, err)
@@ -309,8 +309,8 @@ func (s *starts) answerFor(i int) {
 	s.waits.send(i, s.waits.sessions[i].waits)
 }
 
-// fails implements answerer.
-func (s *starts) fails(i int, err error) { s.waits.fails(i, err) }
+// fail implements answerer.
+func (s *finishStarts) fail(i int, err error) { s.waits.fail(i, err) }
 
 // workInFlight is how much work those in flight are.
 func (p *pipeline) workInFlight() (work time.Duration) {
@@ -322,12 +322,12 @@ func (p *pipeline) workInFlight() (work time.Duration) {
 	return work
 }
 
-// board makes f the youngest in flight, unless an earlier outcome is unknown (L3).
-func (p *pipeline) board(f *flight) bool {
+// enqueue makes f the youngest in flight, unless an earlier outcome is unknown (L3).
+func (p *pipeline) enqueue(f *flight) bool {
 	m := p.m
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.doubts.open.Load() {
+	if m.inDoubt.pending.Load() {
 		return false
 	}
 	if n := len(p.flights); n > 0 {
@@ -337,12 +337,12 @@ func (p *pipeline) board(f *flight) bool {
 	return true
 }
 
-// landToFinish waits until nothing is in flight before t, which has voted. If that did
+// drainBeforeFinish waits until nothing is in flight before t, which has voted. If that did
 // not end well it aborts t (L3). The commit slot is held.
-func (p *pipeline) landToFinish(ctx context.Context, t *mirrorTxn) error {
-	err := p.landed(ctx)
-	if err == nil && p.m.doubts.unresolved != nil {
-		err = &UnavailableError{Err: fmt.Errorf("aborted because the outcome of an earlier transaction is unknown: %v", p.m.doubts.unresolved)}
+func (p *pipeline) drainBeforeFinish(ctx context.Context, t *mirrorTxn) error {
+	err := p.drain(ctx)
+	if err == nil && p.m.inDoubt.unresolved != nil {
+		err = &UnavailableError{Err: fmt.Errorf("aborted because the outcome of an earlier transaction is unknown: %v", p.m.inDoubt.unresolved)}
 	}
 	if err != nil {
 		p.m.abortAll(ctx, t.voters)
@@ -350,11 +350,11 @@ func (p *pipeline) landToFinish(ctx context.Context, t *mirrorTxn) error {
 	return err
 }
 
-// land waits for the transaction in flight, and for those before it, and ends it.
-func (p *pipeline) land(ctx context.Context, f *flight, ended func(error)) error {
+// awaitFinish waits for the transaction in flight, and for those before it, and ends it.
+func (p *pipeline) awaitFinish(ctx context.Context, f *flight, ended func(error)) error {
 	m := p.m
 	// The deadline may have passed while the process was paused, before it began to wait.
-	f.waits.wait(ctx, m, max(time.Until(f.deadline), min(lookAgain, m.tuned().Timeouts.Finish)))
+	f.waits.wait(ctx, m, max(time.Until(f.deadline), min(pollInterval, m.tunables().Timeouts.Finish)))
 	errs := make([]error, len(f.sessions))
 	for i, r := range f.waits.results("finish") {
 		errs[i] = r.err

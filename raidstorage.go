@@ -43,22 +43,22 @@ type Mirror struct {
 	// backends are in configured order. The slice is replaced, never changed, with the
 	// commit slot and mu held, so that either is enough to read it.
 	backends []*backend
-	tuning   atomic.Pointer[tuning] // replaced with the commit slot held
+	tuning   atomic.Pointer[tunables] // replaced with the commit slot held
 
 	pipeline pipeline // of commits; has the commit slot
 	ledger   ledger   // guarded by the commit slot
-	doubts   doubts   // likewise
+	inDoubt  inDoubt  // likewise
 	started  bool     // likewise
 
 	tids tidSource
 	oids oidSource
 
-	view      atomic.Pointer[view] // what readers go by
-	committed atomic.Int64         // transactions that became visible here
-	turn      atomic.Uint64        // of round-robin reads
-	weighed   atomic.Int64         // bytes of those, while backends follow
-	taking    atomic.Int64         // bytes of blobs on their way to backends, see blob.go
-	packs     packCount            // changed with the commit slot held, or while none holds it that was foretold
+	view           atomic.Pointer[view] // what readers go by
+	committed      atomic.Int64         // transactions that became visible here
+	readCounter    atomic.Uint64        // of round-robin reads
+	committedBytes atomic.Int64         // bytes of those, while backends follow
+	stagingBytes   atomic.Int64         // bytes of blobs on their way to backends, see blob.go
+	packs          packCount            // changed with the commit slot held, or while none holds it that was foretold
 
 	exclusion exclusion // of packs, changes, recoveries and verifications
 	throttle  throttle  // makes commits wait for a recovery
@@ -121,12 +121,12 @@ func Open(ctx context.Context, cfg Config) (*Mirror, error) {
 	m.healthLink = health.LinkTo(healthMonitor{m})
 	m.ctx, m.stop = context.WithCancel(context.Background())
 	m.view.Store(&view{})
-	m.tuning.Store(m.cfg.tuning())
+	m.tuning.Store(m.cfg.tunables())
 	m.throttle.init(m)
 	m.tids.m, m.oids.m = m, m
 	m.exclusion.m = m
 	m.pipeline.m, m.pipeline.slot = m, make(chan struct{}, 1)
-	m.doubts.m, m.doubts.tids = m, make(map[TID]bool)
+	m.inDoubt.m, m.inDoubt.tids = m, make(map[TID]bool)
 	m.oids.slot = make(chan struct{}, 1)
 	m.events.init(m)
 	m.verifier = newVerifier(m)
@@ -136,7 +136,7 @@ func Open(ctx context.Context, cfg Config) (*Mirror, error) {
 	if err := m.ledger.open(m); err != nil {
 		return nil, err
 	}
-	if err := (&starting{m}).run(ctx); err != nil {
+	if err := (&startup{m}).run(ctx); err != nil {
 		return nil, errors.Join(err, m.Close())
 	}
 	for _, b := range m.backends {
@@ -145,8 +145,8 @@ func Open(ctx context.Context, cfg Config) (*Mirror, error) {
 	m.run(m.scrub)
 	m.updateBlobWarning()
 	m.run(func() { m.verifier.RetryMissingBlobs(m.ctx) })
-	if m.ledger.obeyedForce || m.endsBeforeGivenUp() {
-		m.passGivenUp()
+	if m.ledger.forceApplied || m.needsPostForceCommit() {
+		m.commitAfterForce()
 	}
 	if m.cfg.AutoRecover == AutoRecoverOn {
 		m.run(m.finishPack)
@@ -167,10 +167,10 @@ func (m *Mirror) Close() error {
 	}
 	defer close(m.ended)
 	m.stop() // waiting calls see it
-	m.pipeline.endVoted()
+	m.pipeline.abortVoted()
 	m.pipeline.slot <- struct{}{} // what holds it now ends within the timeouts
-	m.pipeline.landed(context.Background())
-	m.ledger.noteAtLast()
+	m.pipeline.drain(context.Background())
+	m.ledger.saveFinalCheckpoint()
 	var wg sync.WaitGroup
 	closeErrs := make([]error, len(m.backends))
 	for i, b := range m.backends {
@@ -185,7 +185,7 @@ func (m *Mirror) Close() error {
 			errs = multi.Append(errs, err)
 		}
 	}
-	if !m.routines.wait(m.tuned().Timeouts.Open) {
+	if !m.routines.wait(m.tunables().Timeouts.Open) {
 		errs = multi.Append(errs, fmt.Errorf("a backend call is hanging: %w", context.DeadlineExceeded))
 	}
 	m.events.watchers.close()
@@ -241,7 +241,7 @@ func (m *Mirror) Supports(capability reflect.Type) bool {
 	// Without any backend the methods say so themselves: "unavailable" is another
 	// answer than "never".
 	if sessions := m.view.Load().sessions; capability == reflect.TypeFor[PackEstimator]() {
-		return len(sessions) == 0 || slices.ContainsFunc(sessions, estimates) // one is enough
+		return len(sessions) == 0 || slices.ContainsFunc(sessions, canEstimate) // one is enough
 	}
 	return !slices.ContainsFunc(m.view.Load().sessions, func(s *session) bool {
 		return !Supports(s.storage, capability)

@@ -21,18 +21,18 @@ import (
 // latencySample is how often a read is timed where the policy does not need it.
 const latencySample = 64
 
-// first returns the index of the session that a read tries first: the policy's
+// firstReader returns the index of the session that a read tries first: the policy's
 // choice. The others follow in turn.
-func (m *Mirror) first(v *view) int {
+func (m *Mirror) firstReader(v *view) int {
 	n := len(v.sessions)
 	if n == 1 {
 		return 0
 	}
-	switch m.tuned().ReadPolicy {
+	switch m.tunables().ReadPolicy {
 	case PrimaryFirst:
 		return 0
 	case LeastLatency:
-		turn := m.turn.Add(1)
+		turn := m.readCounter.Add(1)
 		if turn%latencySample == 0 {
 			return int(turn / latencySample % uint64(n)) // now and then another, so as to know
 		}
@@ -44,7 +44,7 @@ func (m *Mirror) first(v *view) int {
 		}
 		return best
 	}
-	return int(m.turn.Add(1) % uint64(n))
+	return int(m.readCounter.Add(1) % uint64(n))
 }
 
 // LoadBefore implements [Storage]. It reads from an in-sync backend. If that backend fails,
@@ -120,7 +120,7 @@ func read[T any](ctx context.Context, m *Mirror, v *view, op string, ask func(co
 	}
 	var errs *multierror.Error
 	var refusal error
-	first := m.first(v)
+	first := m.firstReader(v)
 	for i := range n {
 		s := v.sessions[(first+i)%n]
 		if s.dead.Load() && i < n-1 {
@@ -147,7 +147,7 @@ func read[T any](ctx context.Context, m *Mirror, v *view, op string, ask func(co
 			return none, ErrClosed
 		}
 		if i < n-1 {
-			s.faultOfRead(err)
+			s.faultOnRead(err)
 		}
 	}
 	if newer := m.view.Load(); newer != v && !slices.Equal(newer.sessions, v.sessions) {
@@ -164,9 +164,9 @@ func (m *Mirror) closing() bool { return m.ctx.Err() != nil }
 // call makes one call with the read deadline, and counts it. It is timed if the
 // policy wants to know, else now and then.
 func call[T any](ctx context.Context, m *Mirror, s *session, ask func(context.Context, *session) (T, error)) (T, error) {
-	rc := deadline.LazyContext{Context: ctx, Timeout: m.tuned().Timeouts.Read}
+	rc := deadline.LazyContext{Context: ctx, Timeout: m.tunables().Timeouts.Read}
 	n := s.b.loads.Add(1)
-	if m.tuned().ReadPolicy != LeastLatency && n%latencySample != 0 {
+	if m.tunables().ReadPolicy != LeastLatency && n%latencySample != 0 {
 		value, err := ask(&rc, s)
 		rc.Release()
 		return value, err
@@ -175,12 +175,12 @@ func call[T any](ctx context.Context, m *Mirror, s *session, ask func(context.Co
 	value, err := ask(&rc, s)
 	took := time.Since(start)
 	rc.Release()
-	s.b.timed(took)
+	s.b.observeLatency(took)
 	return value, err
 }
 
-// timed notes how long a read took.
-func (b *backend) timed(d time.Duration) {
+// observeLatency notes how long a read took.
+func (b *backend) observeLatency(d time.Duration) {
 	took := int64(d)
 	if old := b.latency.Load(); old != 0 {
 		took = old + (took-old)/8
@@ -214,7 +214,7 @@ func (m *Mirror) OpenBlob(ctx context.Context, oid OID, serial TID) (io.ReadClos
 		return blob, err
 	}
 	others := slices.DeleteFunc(slices.Clone(v.sessions), func(s *session) bool { return s == from })
-	return &sharedBlob{blob: blob, ctx: ctx, from: from, others: others, oid: oid, tid: serial}, nil
+	return &failoverBlob{blob: blob, ctx: ctx, from: from, others: others, oid: oid, tid: serial}, nil
 }
 
 // History implements [Historian].
@@ -340,10 +340,10 @@ func (m *Mirror) StartLoad(oid OID, before TID, to LoadAnswer) (held LoadSender,
 	if len(v.sessions) == 0 {
 		return nil, false
 	}
-	s := v.sessions[m.first(v)]
+	s := v.sessions[m.firstReader(v)]
 	if s.starter != nil && !s.dead.Load() {
 		l := &startedLoad{m: m, s: s, v: v, oid: oid, before: min(before, v.last+1), to: to, since: time.Now()}
-		if m.list(l) {
+		if m.trackLoad(l) {
 			held, begun = s.starter.StartLoad(oid, l.before, l)
 			if begun || !s.started.take(l) { // in the latter case it is answered already: the watchdog's doing
 				s.b.loads.Add(1)
@@ -351,12 +351,12 @@ func (m *Mirror) StartLoad(oid OID, before TID, to LoadAnswer) (held LoadSender,
 			}
 		}
 	}
-	m.turn.Add(^uint64(0)) // LoadBefore has the same choice again
+	m.readCounter.Add(^uint64(0)) // LoadBefore has the same choice again
 	return nil, false
 }
 
-// list puts a load on its session's list. False means that the session is closed.
-func (m *Mirror) list(l *startedLoad) bool {
+// trackLoad puts a load on its session's list. False means that the session is closed.
+func (m *Mirror) trackLoad(l *startedLoad) bool {
 	q := &l.s.started
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -372,7 +372,7 @@ func (m *Mirror) list(l *startedLoad) bool {
 	q.last = l
 	if !q.running {
 		q.running = true
-		if timeout := m.tuned().Timeouts.Read; q.watchdog == nil {
+		if timeout := m.tunables().Timeouts.Read; q.watchdog == nil {
 			q.watchdog = pausetimer.AfterFunc(timeout, func() { l.s.watchLoads() })
 		} else {
 			q.watchdog.Reset(timeout)
@@ -410,7 +410,7 @@ func (q *startedLoads) takeLocked(l *startedLoad) bool {
 // watchLoads is the watchdog of a session: what is not answered in time has failed. It
 // rests when there are no loads.
 func (s *session) watchLoads() {
-	timeout := s.m.tuned().Timeouts.Read
+	timeout := s.m.tunables().Timeouts.Read
 	q := &s.started
 	var late []*startedLoad
 	q.mu.Lock()
@@ -459,7 +459,7 @@ func (l *startedLoad) Loaded(rev Revision, err error) {
 		l.follow(err)
 		return
 	}
-	l.s.b.timed(time.Since(l.since))
+	l.s.b.observeLatency(time.Since(l.since))
 	if rev.Next > l.v.last {
 		rev.Next = 0 // finished on that backend, but not acknowledged yet (R1)
 	}
@@ -503,7 +503,7 @@ func (m *Mirror) followUp(l *startedLoad, err error) (Revision, error) {
 		err = &BackendError{Backend: l.s.b.cfg.Name, Op: "load", Err: err}
 		switch {
 		case len(l.v.sessions) > 1:
-			l.s.faultOfRead(err)
+			l.s.faultOnRead(err)
 		case m.view.Load() == l.v:
 			return Revision{}, multi.Append(nil, err) // of the last one the failure is the caller's
 		}

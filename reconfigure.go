@@ -38,7 +38,7 @@ import (
 // too, and what had left is recovered, unless none of those in sync is what the record says
 // (Backend.Identity): then it is refused. If the answer to the compare-and-set is lost the
 // old configuration stays in force: the old record is written again, which also keeps the
-// lost one from coming later. If that fails as well, moveEpoch makes the record fit when
+// lost one from coming later. If that fails as well, bumpEpoch makes the record fit when
 // the register is back: a backend that it does not call in sync any more is recovered.
 
 // Change is the argument of [Mirror.Change]. It holds the settings that can be changed at
@@ -77,7 +77,7 @@ func (m *Mirror) Settings() Change {
 }
 
 func (m *Mirror) settingsLocked() Change {
-	t := m.tuned()
+	t := m.tunables()
 	c := Change{WriteQuorum: t.WriteQuorum, StartQuorum: t.StartQuorum, CountStale: t.CountStale, ReadPolicy: t.ReadPolicy, Timeouts: t.Timeouts}
 	for _, b := range m.backends {
 		snap := b.snapshotLocked()
@@ -148,7 +148,7 @@ func (m *Mirror) Remove(ctx context.Context, name string) error {
 // distinguishes the two storages, an in-sync old storage stays in sync until b is in sync.
 // See [Mirror.Change] for details and errors.
 func (m *Mirror) Replace(ctx context.Context, name string, b Backend) error {
-	fill(&b.Name, name)
+	setDefault(&b.Name, name)
 	return m.change(ctx, false, func(c Change) (Change, error) {
 		i, err := c.find("replace", name)
 		if err == nil && b.Open == nil {
@@ -204,7 +204,7 @@ func (m *Mirror) change(ctx context.Context, noWait bool, edit func(Change) (Cha
 	if err != nil {
 		return err
 	}
-	gone, err := m.changeAlone(ctx, noWait, first, edit)
+	gone, err := m.changeExclusively(ctx, noWait, first, edit)
 	switch {
 	case m.closing():
 		return ErrClosed
@@ -226,9 +226,9 @@ func (m *Mirror) planEdit(edit func(Change) (Change, error)) (*changePlan, error
 	return m.planLocked(c)
 }
 
-// changeAlone makes the change when nothing runs that it excludes, and returns those
+// changeExclusively makes the change when nothing runs that it excludes, and returns those
 // that have left.
-func (m *Mirror) changeAlone(ctx context.Context, noWait bool, first *changePlan, edit func(Change) (Change, error)) ([]*backend, error) {
+func (m *Mirror) changeExclusively(ctx context.Context, noWait bool, first *changePlan, edit func(Change) (Change, error)) ([]*backend, error) {
 	if err := m.exclusion.beginChange(ctx, noWait, first.gone); err != nil {
 		return nil, err
 	}
@@ -238,7 +238,7 @@ func (m *Mirror) changeAlone(ctx context.Context, noWait bool, first *changePlan
 	}
 	defer m.pipeline.unlock()
 	p, err := m.planEdit(edit)
-	stopped := m.doubts.stopped.Load()
+	stopped := m.inDoubt.stopped.Load()
 	switch {
 	case err != nil:
 		return nil, err
@@ -247,7 +247,7 @@ func (m *Mirror) changeAlone(ctx context.Context, noWait bool, first *changePlan
 	case stopped != nil:
 		return nil, stopped
 	}
-	old := m.tuned()
+	old := m.tunables()
 	if err := p.decide(ctx); err != nil {
 		m.tuning.Store(old)
 		return nil, err
@@ -259,28 +259,28 @@ func (m *Mirror) changeAlone(ctx context.Context, noWait bool, first *changePlan
 // decide goes as far as the record. The commit slot is held.
 func (p *changePlan) decide(ctx context.Context) error {
 	m := p.m
-	old := m.tuned()
+	old := m.tunables()
 	need, _ := p.need(old)
-	if m.doubts.unresolved != nil || !m.covers(m.view.Load()) {
+	if m.inDoubt.unresolved != nil || !m.covers(m.view.Load()) {
 		// A lower StartQuorum is the way out of too few; here it must hold already.
 		if p.tuning.StartQuorum < old.StartQuorum && p.liveStaying() >= need {
 			lower := *old
 			lower.StartQuorum = p.tuning.StartQuorum
 			m.tuning.Store(&lower)
 		}
-		if err := m.doubts.resolve(ctx); err != nil {
+		if err := m.inDoubt.resolve(ctx); err != nil {
 			return err
 		}
 	}
 	m.mu.Lock()
-	p.leaving(*m.ledger.current()) // it may have turned out to name others
+	p.updateLeaving(*m.ledger.current()) // it may have turned out to name others
 	err := p.checkLocked()
 	m.mu.Unlock()
 	if err != nil {
 		return err
 	}
 	if _, look := p.need(old); look {
-		if err := m.checkStaying(ctx, p.ceases(), need); err != nil {
+		if err := m.checkRemaining(ctx, p.losingFullRole(), need); err != nil {
 			if few, ok := err.(*UnavailableError); ok {
 				return tooFew(p, few.InSync, few.Need, few.Err)
 			}
@@ -297,8 +297,8 @@ func (p *changePlan) decide(ctx context.Context) error {
 
 // liveStaying counts the backends of the record that stay and can be asked.
 func (p *changePlan) liveStaying() int {
-	live, _ := p.m.members()
-	ceases := p.ceases()
+	live, _ := p.m.inSyncSessions()
+	ceases := p.losingFullRole()
 	return len(slices.DeleteFunc(live, func(s *session) bool { return slices.Contains(ceases, s.b) }))
 }
 
@@ -312,7 +312,7 @@ func (p *changePlan) record(now Membership, t time.Time) Membership {
 		*list = slices.DeleteFunc(*list, gone)
 	}
 	next.forget(gone)
-	next.fit(p.backends, p.roles)
+	next.setMembers(p.backends, p.roles)
 	return next
 }
 
@@ -321,16 +321,16 @@ func (p *changePlan) apply() {
 	m := p.m
 	m.reconfigure(p)
 	for _, b := range p.gone {
-		m.run(b.closedAtLast(m))
+		m.run(b.closeAfterExit(m))
 	}
 	for _, b := range p.fresh {
 		m.run(b.supervised(m))
 	}
 }
 
-// closedAtLast closes the storage of one that left if its supervisor did not see that,
+// closeAfterExit closes the storage of one that left if its supervisor did not see that,
 // having ended with the mirror while the record was written: Close does not know it.
-func (b *backend) closedAtLast(m *Mirror) func() {
+func (b *backend) closeAfterExit(m *Mirror) func() {
 	return func() {
 		<-b.ended
 		b.close()
@@ -340,7 +340,7 @@ func (b *backend) closedAtLast(m *Mirror) func() {
 // awaitLeft waits until the storages of those that left are closed. The change is in
 // force: one that hangs is told to the log.
 func (m *Mirror) awaitLeft(ctx context.Context, gone []*backend) error {
-	timer := time.NewTimer(2 * m.tuned().Timeouts.Open)
+	timer := time.NewTimer(2 * m.tunables().Timeouts.Open)
 	defer timer.Stop()
 	for _, b := range gone {
 		select {
@@ -355,21 +355,21 @@ func (m *Mirror) awaitLeft(ctx context.Context, gone []*backend) error {
 	return nil
 }
 
-// tuning is the part of a Config, besides the backends, that Change changes.
-type tuning struct {
+// tunables is the part of a Config, besides the backends, that Change changes.
+type tunables struct {
 	WriteQuorum, StartQuorum int
 	CountStale               bool
 	ReadPolicy               ReadPolicy
 	Timeouts                 Timeouts
 }
 
-// tuning returns that part of a configuration with all defaults.
-func (c Config) tuning() *tuning {
-	return &tuning{WriteQuorum: c.WriteQuorum, StartQuorum: c.StartQuorum, CountStale: c.CountStale, ReadPolicy: c.ReadPolicy, Timeouts: c.Timeouts}
+// tunables returns that part of a configuration with all defaults.
+func (c Config) tunables() *tunables {
+	return &tunables{WriteQuorum: c.WriteQuorum, StartQuorum: c.StartQuorum, CountStale: c.CountStale, ReadPolicy: c.ReadPolicy, Timeouts: c.Timeouts}
 }
 
-// tuned returns the tuning in force. It changes only while the commit slot is held.
-func (m *Mirror) tuned() *tuning { return m.tuning.Load() }
+// tunables returns the tuning in force. It changes only while the commit slot is held.
+func (m *Mirror) tunables() *tunables { return m.tuning.Load() }
 
 var readPolicyNames = [...]string{"round robin", "least latency", "primary first"}
 
@@ -419,7 +419,7 @@ func (d Difference) members() bool {
 // Lines describes the difference, one item per line.
 func (d Difference) Lines() []string {
 	var lines []string
-	tell := func(what string, names []string) {
+	emit := func(what string, names []string) {
 		for _, name := range names {
 			line := what + " backend " + name
 			if slices.Contains(d.Leaving, name) {
@@ -431,9 +431,9 @@ func (d Difference) Lines() []string {
 			lines = append(lines, line)
 		}
 	}
-	tell("add", d.Added)
-	tell("remove", d.Removed)
-	tell("replace", d.Replaced)
+	emit("add", d.Added)
+	emit("remove", d.Removed)
+	emit("replace", d.Replaced)
 	if len(d.Order) > 0 {
 		lines = append(lines, "order backends as "+strings.Join(d.Order, ", "))
 	}
@@ -462,7 +462,7 @@ func (d Difference) String() string {
 type changePlan struct {
 	m        *Mirror
 	diff     Difference
-	tuning   *tuning
+	tuning   *tunables
 	backends []*backend              // all members afterwards
 	fresh    []*backend              // those of them that were not there
 	gone     []*backend              // those that leave, the replaced ones too
@@ -490,7 +490,7 @@ func (m *Mirror) planLocked(c Change) (*changePlan, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	p := &changePlan{m: m, tuning: cfg.withDefaults().tuning(), roles: make(map[*backend]MemberRole), rates: make(map[*backend]int64)}
+	p := &changePlan{m: m, tuning: cfg.withDefaults().tunables(), roles: make(map[*backend]MemberRole), rates: make(map[*backend]int64)}
 	for _, b := range c.Backends {
 		old := present[b.Name]
 		if old != nil && b.Open == nil {
@@ -505,7 +505,7 @@ func (m *Mirror) planLocked(c Change) (*changePlan, error) {
 		fresh := newBackend(m, b, reason)
 		if old != nil && canSucceed(old.snapshotLocked(), b, c.InPlace) {
 			p.diff.Replaced, p.diff.Staying = append(p.diff.Replaced, b.Name), append(p.diff.Staying, b.Name)
-			p.successors = append(p.successors, &successor{old: old, fresh: fresh, turn: make(chan struct{}, 1), done: make(chan struct{})})
+			p.successors = append(p.successors, &successor{old: old, fresh: fresh, slot: make(chan struct{}, 1), done: make(chan struct{})})
 			p.backends = append(p.backends, old)
 			continue
 		}
@@ -524,9 +524,9 @@ func (m *Mirror) planLocked(c Change) (*changePlan, error) {
 			p.gone = append(p.gone, b)
 		}
 	}
-	p.leaving(*m.ledger.current())
+	p.updateLeaving(*m.ledger.current())
 	p.diff.Order = m.orderLocked(p.backends)
-	p.diff.Settings = append(p.diff.Settings, differences(*m.tuned(), *p.tuning)...)
+	p.diff.Settings = append(p.diff.Settings, differences(*m.tunables(), *p.tuning)...)
 	return p, nil
 }
 
@@ -544,8 +544,8 @@ func (p *changePlan) stays(old *backend, wanted Backend) {
 	}
 }
 
-// ceases lists those that go, and those that stay and will not be full.
-func (p *changePlan) ceases() []*backend {
+// losingFullRole lists those that go, and those that stay and will not be full.
+func (p *changePlan) losingFullRole() []*backend {
 	all := slices.Clone(p.gone)
 	for b, role := range p.roles {
 		if role.Actual != RoleFull {
@@ -555,10 +555,10 @@ func (p *changePlan) ceases() []*backend {
 	return all
 }
 
-// leaving lists those that go, or cease to be full, and are in sync by the record.
-func (p *changePlan) leaving(record Membership) {
+// updateLeaving lists those that go, or cease to be full, and are in sync by the record.
+func (p *changePlan) updateLeaving(record Membership) {
 	p.diff.Leaving = nil
-	for _, b := range p.ceases() {
+	for _, b := range p.losingFullRole() {
 		if slices.Contains(record.InSync, b.cfg.Name) {
 			p.diff.Leaving = append(p.diff.Leaving, b.cfg.Name)
 		}
@@ -587,7 +587,7 @@ func (m *Mirror) orderLocked(wanted []*backend) []string {
 }
 
 // differences lists the settings that differ.
-func differences(from, to tuning) []SettingChange {
+func differences(from, to tunables) []SettingChange {
 	var all []SettingChange
 	note := func(name string, from, to any) {
 		if from != to {
@@ -618,7 +618,7 @@ func differences(from, to tuning) []SettingChange {
 // need is how many backends in sync must stay, and whether the change is one that must
 // look: one which takes none out, and asks for no more than before, makes nothing worse,
 // and may be the way out of too few.
-func (p *changePlan) need(now *tuning) (n int, look bool) {
+func (p *changePlan) need(now *tunables) (n int, look bool) {
 	t := p.tuning
 	return max(1, t.WriteQuorum, t.StartQuorum),
 		len(p.diff.Leaving) > 0 || t.WriteQuorum > now.WriteQuorum || t.StartQuorum > now.StartQuorum
@@ -626,7 +626,7 @@ func (p *changePlan) need(now *tuning) (n int, look bool) {
 
 // stayingLocked counts the backends in sync that answer and stay. The caller holds m.mu.
 func (p *changePlan) stayingLocked() (n int) {
-	ceases := p.ceases()
+	ceases := p.losingFullRole()
 	for _, b := range p.backends {
 		if !slices.Contains(ceases, b) && b.snapshotLocked().serving() {
 			n++
@@ -637,7 +637,7 @@ func (p *changePlan) stayingLocked() (n int) {
 
 // checkLocked refuses a plan that would leave too few, as far as that is known.
 func (p *changePlan) checkLocked() error {
-	need, look := p.need(p.m.tuned())
+	need, look := p.need(p.m.tunables())
 	if n := p.stayingLocked(); look && n < need {
 		return tooFew(p, n, need, nil)
 	}
@@ -662,7 +662,7 @@ func tooFew(p *changePlan, n, need int, err error) error {
 //
 // That needs two storages that can be open side by side: Backend.Identity tells them apart,
 // and Change.InPlace names those for which it is not so. Where the new one turns out to be the
-// file of the present one, makeWay closes that first. A change of the configuration interrupts the
+// file of the present one, replaceInPlace closes that first. A change of the configuration interrupts the
 // copy, which goes on after it; packs wait, as for a recovery.
 //
 // Crash points. Before the swap the record knows the present storage, by its identity, and the
@@ -672,7 +672,7 @@ func tooFew(p *changePlan, n, need int, err error) error {
 // successor is a new storage on its way to take the place of a backend.
 type successor struct {
 	old, fresh *backend
-	turn       chan struct{} // one slot: taken by who copies
+	slot       chan struct{} // one slot: taken by who copies
 	done       chan struct{} // closed, with Mirror.mu held, when it is in sync or given up
 	err        error         // why it was given up; valid once done is closed
 	compared   bool          // what it holds was compared as a whole; by who has the turn
@@ -704,11 +704,11 @@ func (s *successor) run() {
 			return // Recover goes on
 		}
 		if !old.mayServe() {
-			if err := s.makeWay(m.ctx, false); err == nil {
+			if err := s.replaceInPlace(m.ctx, false); err == nil {
 				return // its supervisor goes on
 			}
 		}
-		err := s.bringIn(m.ctx, RecoverOptions{})
+		err := s.resync(m.ctx, RecoverOptions{})
 		if err == nil || m.closing() {
 			return
 		}
@@ -731,13 +731,13 @@ func (s *successor) run() {
 	}
 }
 
-// bringIn fills the new storage and has it take its place. What interrupts it, such as a pack,
+// resync fills the new storage and has it take its place. What interrupts it, such as a pack,
 // it waits for.
-func (s *successor) bringIn(ctx context.Context, opts RecoverOptions) error {
+func (s *successor) resync(ctx context.Context, opts RecoverOptions) error {
 	m := s.fresh.m
 	select {
-	case s.turn <- struct{}{}:
-		defer func() { <-s.turn }()
+	case s.slot <- struct{}{}:
+		defer func() { <-s.slot }()
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-m.ctx.Done():
@@ -752,9 +752,9 @@ func (s *successor) bringIn(ctx context.Context, opts RecoverOptions) error {
 			return s.err
 		default:
 		}
-		interrupted, err := s.fill(ctx, opts)
+		interrupted, err := s.resyncOnce(ctx, opts)
 		if err != nil && s.lockedByOld(err) {
-			if err := s.makeWay(ctx, opts.NoWait); err != nil {
+			if err := s.replaceInPlace(ctx, opts.NoWait); err != nil {
 				return err
 			}
 			continue
@@ -765,15 +765,15 @@ func (s *successor) bringIn(ctx context.Context, opts RecoverOptions) error {
 	}
 }
 
-// fill is one attempt. interrupted tells that it gave way.
-func (s *successor) fill(ctx context.Context, opts RecoverOptions) (interrupted bool, err error) {
+// resyncOnce is one attempt. interrupted tells that it gave way.
+func (s *successor) resyncOnce(ctx context.Context, opts RecoverOptions) (interrupted bool, err error) {
 	m := s.fresh.m
 	name := s.old.cfg.Name
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(m.ctx, cancel)()
 	var gaveWay atomic.Bool
-	shared, err := m.exclusion.share(ctx, "recover "+name, sharer{what: "recovery of " + name, of: s.fresh, toChange: func() {
+	shared, err := m.exclusion.share(ctx, "recover "+name, operation{what: "recovery of " + name, of: s.fresh, yieldToChange: func() {
 		gaveWay.Store(true)
 		cancel()
 	}}, opts.NoWait)
@@ -832,15 +832,15 @@ func (s *successor) takePlace(ctx context.Context, r *recovery, last TID) error 
 	}
 	next.PackHorizon = max(next.PackHorizon, r.found.TargetHorizon)
 	if r.collected {
-		next.notePackedAlone(r.found.TargetHorizon)
+		next.recordExternalPack(r.found.TargetHorizon)
 	}
-	next.fit(backends, nil)
+	next.setMembers(backends, nil)
 	s.fresh.keepBlobPlace(&next)
 	if err := m.ledger.change(ctx, next); err != nil {
 		return err
 	}
 	s.swap(backends, last)
-	m.run(s.old.closedAtLast(m))
+	m.run(s.old.closeAfterExit(m))
 	m.run(s.fresh.supervised(m))
 	return nil
 }
@@ -868,8 +868,8 @@ func (s *successor) lockedByOld(err error) bool {
 	return err == nil && os.SameFile(file, mine)
 }
 
-// makeWay closes the present storage for the new one, as Change.InPlace does. It ends s.
-func (s *successor) makeWay(ctx context.Context, noWait bool) error {
+// replaceInPlace closes the present storage for the new one, as Change.InPlace does. It ends s.
+func (s *successor) replaceInPlace(ctx context.Context, noWait bool) error {
 	name := s.old.cfg.Name
 	s.fresh.m.cfg.Logger.Info("closing backend storage to replace it in place", "backend", name)
 	return s.fresh.m.change(ctx, noWait, func(c Change) (Change, error) {

@@ -65,11 +65,11 @@ func (m *Mirror) Recover(ctx context.Context, name string) error {
 // RecoverWith is like [Mirror.Recover], but takes options.
 func (m *Mirror) RecoverWith(ctx context.Context, name string, opts RecoverOptions) error {
 	m.ClearWarning(warningOverwritten, name)
-	return m.ask(ctx, recoverRequest{op: "recover", opts: opts}, name)
+	return m.requestRecovery(ctx, recoverRequest{op: "recover", opts: opts}, name)
 }
 
-// ask has the supervisor of a backend carry out a request.
-func (m *Mirror) ask(ctx context.Context, r recoverRequest, name string) error {
+// requestRecovery has the supervisor of a backend carry out a request.
+func (m *Mirror) requestRecovery(ctx context.Context, r recoverRequest, name string) error {
 	b := m.backendNamed(name)
 	if b == nil {
 		return &InvalidError{Op: r.op, Reason: fmt.Sprintf("unknown backend %q", name)}
@@ -78,11 +78,11 @@ func (m *Mirror) ask(ctx context.Context, r recoverRequest, name string) error {
 	r.disabled = snap.disabled
 	if next := snap.successor; next != nil && !r.promote { // what is to be in sync is its new storage
 		if !snap.mayServe() {
-			if err := next.makeWay(ctx, r.opts.NoWait); err != nil {
+			if err := next.replaceInPlace(ctx, r.opts.NoWait); err != nil {
 				return err
 			}
 		}
-		return next.bringIn(ctx, r.opts)
+		return next.resync(ctx, r.opts)
 	}
 	for {
 		err := b.requestRecovery(ctx, r)
@@ -109,7 +109,7 @@ func (m *Mirror) Recoveries() []RecoveryProgress {
 
 // recover runs one recovery of b, on its supervisor. A disabled backend is not recovered:
 // see readmit.
-func (b *backend) recover(ctx context.Context, opts RecoverOptions, as entry) (err error) {
+func (b *backend) recover(ctx context.Context, opts RecoverOptions, as joinMode) (err error) {
 	m := b.m
 	ctx, cancel := b.startTask(ctx, func(s backendState) bool { return s.state != StateDisabled })
 	if ctx == nil {
@@ -120,7 +120,7 @@ func (b *backend) recover(ctx context.Context, opts RecoverOptions, as entry) (e
 	if err != nil {
 		return err
 	}
-	shared, err := m.exclusion.share(ctx, "recover "+b.cfg.Name, sharer{what: "recovery of " + b.cfg.Name, of: b}, true)
+	shared, err := m.exclusion.share(ctx, "recover "+b.cfg.Name, operation{what: "recovery of " + b.cfg.Name, of: b}, true)
 	if err != nil {
 		return err
 	}
@@ -130,13 +130,13 @@ func (b *backend) recover(ctx context.Context, opts RecoverOptions, as entry) (e
 		return err
 	}
 	opts.Full = opts.Full || snap.needsFullComparison()
-	m.exclusion.giveWay()
+	m.exclusion.preempt()
 	r := &recovery{m: m, b: b, target: s, opts: opts, as: as}
 	if err = r.run(ctx); r.confirmed() {
 		err = nil
 	}
 	if diverged := isA[*DivergedError](err); diverged || err != nil && r.compared {
-		s.told(ctx, diverged)
+		s.recordLogEnd(ctx, diverged)
 	}
 	b.endRecovery(err)
 	// What failed may be the target's connection, it may have become read-only, and a
@@ -149,15 +149,15 @@ func (b *backend) recover(ctx context.Context, opts RecoverOptions, as entry) (e
 
 // recovery is one run.
 type recovery struct {
-	m       *Mirror
-	b       *backend
-	target  *session
-	opts    RecoverOptions
-	last    TID // the end of the target's log
-	told    time.Time
-	sources sources
-	as      entry
-	writer  *logcopy.Writer // nil until the first copy
+	m         *Mirror
+	b         *backend
+	target    *session
+	opts      RecoverOptions
+	last      TID // the end of the target's log
+	lastEvent time.Time
+	sources   sources
+	as        joinMode
+	writer    *logcopy.Writer // nil until the first copy
 
 	late bool // a join took too long
 
@@ -182,7 +182,7 @@ func (r *recovery) run(ctx context.Context) error {
 		err := r.runFrom(ctx)
 		r.m.throttle.stops(r.b.cfg.Name)
 		switch {
-		case errors.Is(err, errPackedApart):
+		case errors.Is(err, errSourcesPackedDifferently):
 			r.m.cfg.Logger.Warn("resyncing from a backend that was packed at a different time", "backend", r.b.cfg.Name, "tid", r.last)
 		case isA[*DifferenceError](err) && r.mayResync() && !r.differed && !r.resynced:
 			r.m.cfg.Logger.Warn("backend needs a full resync", "backend", r.b.cfg.Name, "err", err)
@@ -222,7 +222,7 @@ func (r *recovery) runFrom(ctx context.Context) error {
 		if err := r.announce(ctx, through); err != nil {
 			return err
 		}
-		n, err := r.copyThrough(ctx, through, r.m.tuned().Timeouts.Vote)
+		n, err := r.copyThrough(ctx, through, r.m.tunables().Timeouts.Vote)
 		if err != nil {
 			return err
 		}
@@ -249,7 +249,7 @@ func (r *recovery) compare(ctx context.Context) error {
 	if err == nil && c.Extra > 0 {
 		// What the target has more may be a commit that is not acknowledged yet, or
 		// whose outcome is open: that is settled before the target is judged.
-		if err = r.m.settleOpen(ctx); err == nil {
+		if err = r.m.resolveInDoubt(ctx); err == nil {
 			c, err = r.lastCommon(ctx)
 		}
 	}
@@ -276,36 +276,36 @@ func (r *recovery) lastCommon(ctx context.Context) (compare.Fork, error) {
 	last, known := r.m.view.Load().last, r.b.knownLast()
 	var c compare.Fork
 	if known == 0 { // another program may have written to it; only a shared prefix is known to be ours
-		c, err = compare.LastCommon(ctx, r.target.timely, source.timely, last, r.opts.Full)
+		c, err = compare.LastCommon(ctx, r.target.timed, source.timed, last, r.opts.Full)
 		known = c.Shared
 	}
 	if err == nil {
-		c, err = compare.LastCommonKnown(ctx, r.target.timely, source.timely, last, known, r.opts.Full)
+		c, err = compare.LastCommonKnown(ctx, r.target.timed, source.timed, last, known, r.opts.Full)
 	}
 	if err == nil {
 		return c, nil
 	}
-	r.doubtSource(ctx, source)
+	r.probeSource(ctx, source)
 	if isA[*compare.TargetError](err) {
 		return c, &BackendError{Backend: r.b.cfg.Name, Op: "compare", Err: err}
 	}
 	return c, fmt.Errorf("compare with %s: %w", source.b.cfg.Name, err)
 }
 
-// settleOpen waits for a commit under way, and settles what is in doubt.
-func (m *Mirror) settleOpen(ctx context.Context) error {
+// resolveInDoubt waits for a commit under way, and settles what is in doubt.
+func (m *Mirror) resolveInDoubt(ctx context.Context) error {
 	if err := m.pipeline.lock(ctx); err != nil {
 		return err
 	}
 	defer m.pipeline.unlock()
-	if m.doubts.unresolved == nil {
+	if m.inDoubt.unresolved == nil {
 		return nil
 	}
-	return m.doubts.resolve(ctx)
+	return m.inDoubt.resolve(ctx)
 }
 
-// countFor bounds the time spent on finding out how much there is to do.
-const countFor = time.Second
+// measureTimeout bounds the time spent on finding out how much there is to do.
+const measureTimeout = time.Second
 
 // count finds out how much is to be copied, as far as that is quick, and returns how
 // many transactions; -1 if it was not.
@@ -334,11 +334,11 @@ type logSize struct {
 	unsized             bool // bytes is too low, because a ZEO server reports no sizes
 }
 
-// measure returns the size of a part of the log, as far as it can be read within countFor.
+// measure returns the size of a part of the log, as far as it can be read within measureTimeout.
 func (s *session) measure(ctx context.Context, from, through TID) (size logSize, complete bool) {
-	ctx, cancel := context.WithTimeout(ctx, countFor)
+	ctx, cancel := context.WithTimeout(ctx, measureTimeout)
 	defer cancel()
-	for txn, err := range s.timely.Iterate(ctx, from, through) {
+	for txn, err := range s.timed.Iterate(ctx, from, through) {
 		if err != nil || ctx.Err() != nil {
 			return size, false
 		}
@@ -403,7 +403,7 @@ func (b *backend) serve(r *recoverRequest, f *follower) error {
 	case state == StateInSync:
 		return nil
 	case role == RoleAsync && !r.promote:
-		return f.again(ctx, r)
+		return f.resume(ctx, r)
 	case role == RoleSpare && !r.promote:
 		return b.standBy(ctx, r)
 	}
@@ -412,31 +412,31 @@ func (b *backend) serve(r *recoverRequest, f *follower) error {
 			return err
 		}
 	}
-	return b.recover(ctx, r.opts, entry{promotes: role != RoleFull})
+	return b.recover(ctx, r.opts, joinMode{promotes: role != RoleFull})
 }
 
 // confirm makes sure that b, which is in sync, holds the log that it is believed to hold. If
 // not it leaves the record, provided that others do.
 func (b *backend) confirm(ctx context.Context) error {
 	m := b.m
-	if err := m.pipeline.hold(ctx); err != nil {
+	if err := m.pipeline.lockResolved(ctx); err != nil {
 		return err
 	}
 	defer m.pipeline.unlock()
 	snap := b.snapshot()
 	s, last := snap.session, snap.view.last
 	if !snap.connected() {
-		return m.doubts.resolve(ctx)
+		return m.inDoubt.resolve(ctx)
 	}
 	reason, err := onWorker(ctx, m, "inspect", s, func(ctx context.Context) (string, error) {
-		end, err := s.timely.LastTID(ctx)
+		end, err := s.timed.LastTID(ctx)
 		if err == nil && end != last {
 			return fmt.Sprintf("%s ends at %v, expected %v", s.storage.Name(), end, last), nil
 		}
 		if err != nil {
 			return "", err
 		}
-		return m.ledger.current().lacks(ctx, s.timely, m.ledger.current().Last)
+		return m.ledger.current().lacks(ctx, s.timed, m.ledger.current().Last)
 	})
 	if err == nil && reason == "" || ctx.Err() != nil {
 		return ctx.Err()
@@ -444,7 +444,7 @@ func (b *backend) confirm(ctx context.Context) error {
 	if reason != "" {
 		s.fault(errors.New(reason))
 	}
-	return m.doubts.resolve(ctx)
+	return m.inDoubt.resolve(ctx)
 }
 
 // readmit ends that b is disabled, now that an operator wants it back and it answers: a
@@ -456,17 +456,17 @@ func (b *backend) readmit(ctx context.Context, r *recoverRequest) error {
 	}
 	opening, cancel := b.startTask(ctx, func(s backendState) bool { return s.disabled == r.disabled })
 	if opening == nil {
-		return b.overtaken(r)
+		return b.checkSuperseded(r)
 	}
 	defer cancel()
 	if _, err := b.ensureOpen(opening); err != nil {
-		return cmp.Or(b.overtaken(r), err)
+		return cmp.Or(b.checkSuperseded(r), err)
 	}
 	return b.enable(ctx, r, b.becomeEnabled)
 }
 
-// overtaken returns an error if an operator has disabled b since r was made, or taken it out.
-func (b *backend) overtaken(r *recoverRequest) error {
+// checkSuperseded returns an error if an operator has disabled b since r was made, or taken it out.
+func (b *backend) checkSuperseded(r *recoverRequest) error {
 	if b.snapshot().disabled == r.disabled && !b.hasLeft() {
 		return nil
 	}
@@ -478,11 +478,11 @@ func (b *backend) overtaken(r *recoverRequest) error {
 // for wants something else.
 func (b *backend) enable(ctx context.Context, r *recoverRequest, transition func()) error {
 	m := b.m
-	if err := m.pipeline.hold(ctx); err != nil {
+	if err := m.pipeline.lockResolved(ctx); err != nil {
 		return err
 	}
 	defer m.pipeline.unlock()
-	if err := b.overtaken(r); err != nil {
+	if err := b.checkSuperseded(r); err != nil {
 		return err
 	}
 	if err := ctx.Err(); err != nil {
@@ -539,8 +539,8 @@ func (p *RecoveryProgress) String() string {
 	return s
 }
 
-// progressEvery is the shortest time between two progress events of a recovery.
-const progressEvery = 100 * time.Millisecond
+// progressInterval is the shortest time between two progress events of a recovery.
+const progressInterval = 100 * time.Millisecond
 
 // progress updates what Status shows and tells watchers now and then.
 func (r *recovery) progress(always bool, update func(*RecoveryProgress)) {
@@ -553,10 +553,10 @@ func (r *recovery) progress(always bool, update func(*RecoveryProgress)) {
 				p.Left = time.Duration(seconds / float64(p.Transactions) * float64(p.TransactionsToDo) * float64(time.Second))
 			}
 		}
-		if !always && now.Sub(r.told) < progressEvery {
+		if !always && now.Sub(r.lastEvent) < progressInterval {
 			return false
 		}
-		r.told = now
+		r.lastEvent = now
 		return true
 	})
 }
@@ -565,10 +565,10 @@ func (r *recovery) progress(always bool, update func(*RecoveryProgress)) {
 // this front-end is under way. joined is false if too much had to be copied first.
 func (r *recovery) join(ctx context.Context) (joined bool, err error) {
 	m := r.m
-	if err := m.canChange(ctx); err != nil {
+	if err := m.checkStoreWritable(ctx); err != nil {
 		return false, err
 	}
-	if err := m.pipeline.hold(ctx); err != nil {
+	if err := m.pipeline.lockResolved(ctx); err != nil {
 		return false, err
 	}
 	free := sync.OnceFunc(m.pipeline.unlock)
@@ -579,7 +579,7 @@ func (r *recovery) join(ctx context.Context) (joined bool, err error) {
 		return false, err
 	}
 	left, err := onWorker(ctx, m, "count", source, func(ctx context.Context) (left int, err error) {
-		for _, err := range source.timely.Iterate(ctx, r.last+1, last) {
+		for _, err := range source.timed.Iterate(ctx, r.last+1, last) {
 			if left++; err != nil || left > limits.JoinLag {
 				return left, err
 			}
@@ -616,16 +616,16 @@ func (r *recovery) join(ctx context.Context) (joined bool, err error) {
 	return true, nil
 }
 
-// copyWithin is the least time that the last copy has, however short MaxDelay is: a disk must
+// minJoinCopyTime is the least time that the last copy has, however short MaxDelay is: a disk must
 // sync in it.
-const copyWithin = time.Second
+const minJoinCopyTime = time.Second
 
 // copyLast copies up to last. What takes too long for commits to wait, such as a large blob,
 // it copies to its end after it has freed the slot; then it returns false.
 func (r *recovery) copyLast(ctx context.Context, last TID, free func()) (inTime bool, err error) {
-	timer := time.AfterFunc(max(r.m.cfg.CatchUp.MaxDelay, copyWithin), free)
+	timer := time.AfterFunc(max(r.m.cfg.CatchUp.MaxDelay, minJoinCopyTime), free)
 	_, err = onWorker(ctx, r.m, "join", r.target, func(ctx context.Context) (int, error) {
-		return r.copyThrough(ctx, last, r.m.tuned().Timeouts.Vote)
+		return r.copyThrough(ctx, last, r.m.tunables().Timeouts.Vote)
 	})
 	inTime = timer.Stop()
 	r.late = r.late || !inTime
@@ -635,7 +635,7 @@ func (r *recovery) copyLast(ctx context.Context, last TID, free func()) (inTime 
 // sameEnd compares the ends by identity (V8), under the target's lock.
 func (r *recovery) sameEnd(ctx context.Context, source *session, last TID) error {
 	want, err := onWorker(ctx, r.m, "compare", source, func(ctx context.Context) (compare.Digest, error) {
-		d, _, err := compare.DigestAt(ctx, source.timely, last)
+		d, _, err := compare.DigestAt(ctx, source.timed, last)
 		return d, err
 	})
 	if err != nil {
@@ -656,8 +656,8 @@ func (r *recovery) sameEnd(ctx context.Context, source *session, last TID) error
 	return nil
 }
 
-// entry says how a target enters. The zero value is for a full one that comes back.
-type entry struct {
+// joinMode says how a target enters. The zero value is for a full one that comes back.
+type joinMode struct {
 	promotes bool     // it becomes full
 	instead  *backend // and this one, which is out, a spare; nil: none
 	// place, if not nil, takes it in, in another way than as the member that it is.
@@ -699,7 +699,7 @@ func (r *recovery) enter(ctx context.Context, last TID) error {
 		next.InSync = append(next.InSync, name)
 	}
 	if r.collected {
-		next.notePackedAlone(r.found.TargetHorizon)
+		next.recordExternalPack(r.found.TargetHorizon)
 	}
 	if err := r.stillNeeded(); err != nil {
 		return err

@@ -61,7 +61,7 @@ func (r *recovery) align(ctx context.Context) error {
 			"because a later time removes more history"
 	}
 	if err != nil {
-		r.doubtSource(ctx, source)
+		r.probeSource(ctx, source)
 		return err
 	}
 	keeps := len(garbage) > 0
@@ -285,7 +285,7 @@ func (r *recovery) truncate(ctx context.Context, tid, end TID) error {
 		return err
 	}
 	// The storage copies what it removes, which may be as much as a pack writes.
-	err = deadline.Do(ctx, r.m.detached(r.m.tuned().Timeouts.Pack), func(ctx context.Context) error {
+	err = deadline.Do(ctx, r.m.detached(r.m.tunables().Timeouts.Pack), func(ctx context.Context) error {
 		return truncater.TruncateAfter(ctx, tid, end)
 	})
 	return err
@@ -308,14 +308,14 @@ func (r *recovery) checkRollback(ctx context.Context, c compare.Fork, overruled 
 	case !ours && (!overruled || !truncates):
 		diverged.Hint = fmt.Sprintf("backend ends on %s and has no transaction in common with the other backends: "+
 			"it holds a different database, or the common history was packed away; move its files elsewhere and keep them, "+
-			"because they may be the only copy, then recover again", when(c.End))
+			"because they may be the only copy, then recover again", formatTime(c.End))
 	case !truncates && c.Extra > 0:
 		diverged.Hint = fmt.Sprintf("only this backend holds these %d transactions, starting %s, and its storage cannot roll them back: "+
 			"move its files elsewhere, keep them while the transactions may be needed, then recover again",
-			c.Extra, when(first))
+			c.Extra, formatTime(first))
 	case !truncates && c.Shared == 0:
 		diverged.Hint = fmt.Sprintf("all data on this backend, up to %s, came from this mirror and has since been replaced or packed "+
-			"away, so no current data depends on it: move its files elsewhere, then recover again", when(c.End))
+			"away, so no current data depends on it: move its files elsewhere, then recover again", formatTime(c.End))
 	case !truncates && overruled && c.TargetHorizon > c.SourceHorizon:
 		diverged.Hint = "backend was packed further than the forced backend and needs a full resync, " +
 			"but its storage cannot set its log aside: move its files elsewhere, then recover again"
@@ -328,7 +328,7 @@ func (r *recovery) checkRollback(ctx context.Context, c compare.Fork, overruled 
 	default:
 		diverged.Hint = fmt.Sprintf("only this backend holds these %d transactions, starting %s; "+
 			"recover it with rollback to remove them and save them next to its storage",
-			c.Extra, when(first))
+			c.Extra, formatTime(first))
 	}
 	if record.rewound(c.End, c.TargetHorizon, record.Reached[name]) {
 		diverged.Hint += "; if it is a backup that should replace the database, start once with -force " + name + " instead"
@@ -351,7 +351,7 @@ func (r *recovery) isReplica(ctx context.Context, c compare.Fork) (bool, error) 
 	}
 	record := r.record()
 	if held := record.Held[r.b.cfg.Name]; held != nil {
-		own, err := landmarkAt(ctx, r.target.timely, held.TID)
+		own, err := landmarkAt(ctx, r.target.timed, held.TID)
 		if err != nil || own != nil && own.Digest == held.Digest {
 			return err == nil, err
 		}
@@ -359,7 +359,7 @@ func (r *recovery) isReplica(ctx context.Context, c compare.Fork) (bool, error) 
 	// Nothing proves it for an old backup. An operator's word counts if the target lies
 	// entirely in the part of this database's history that was packed away.
 	if r.opts.Rollback && record.First != nil && c.End <= c.SourceHorizon {
-		reason, err := record.another(ctx, r.target.timely, c.End)
+		reason, err := record.checkSameDatabase(ctx, r.target.timed, c.End)
 		return reason == "", err
 	}
 	return false, nil
@@ -384,15 +384,15 @@ func (m Membership) rewound(end, horizon, reached TID) bool {
 // endsEarly returns why c is incomplete if it ends before closedAt, the end of the log at a
 // clean shutdown. Membership.Last alone does not show that, because large transactions, undos
 // and resolved conflicts are not noted there.
-func (m Membership) endsEarly(ctx context.Context, c copyOf, closedAt TID) (reason string, err error) {
+func (m Membership) endsEarly(ctx context.Context, c candidate, closedAt TID) (reason string, err error) {
 	if c.end() >= closedAt || closedAt <= m.PackHorizon { // a later pack may drop what an earlier one emptied
 		return "", nil
 	}
-	horizon, err := compare.PackHorizon(ctx, c.s.timely)
+	horizon, err := compare.PackHorizon(ctx, c.s.timed)
 	if err != nil || !m.rewound(c.end(), horizon, closedAt) {
 		return "", err
 	}
-	return fmt.Sprintf("backend is missing the transaction from %s and ends with the transaction from %s", when(closedAt), when(c.end())), nil
+	return fmt.Sprintf("backend is missing the transaction from %s and ends with the transaction from %s", formatTime(closedAt), formatTime(c.end())), nil
 }
 
 // reached returns Membership.Reached for next, a record that is about to be written.
@@ -405,7 +405,7 @@ func (l *ledger) reached(next *Membership) map[string]TID {
 			tid = l.acknowledged(next)
 		}
 		if tid > 0 && !slices.Contains(next.InSync, name) && next.Overruled[name] == 0 {
-			made(&all)
+			ensureMap(&all)
 			all[name] = tid
 		}
 	}
@@ -435,12 +435,12 @@ func (r *recovery) warnIfRewound(c compare.Fork) {
 	if _, cluster := termOf(r.m.ledger.register); cluster {
 		restore = "stop all hosts, restore the backup again and start its host first, once with -force " + name
 	}
-	if len(r.m.cfg.Force) > 0 && !r.m.ledger.obeyedForce {
+	if len(r.m.cfg.Force) > 0 && !r.m.ledger.forceApplied {
 		restore = "restart the server without -force, which applies only once; then " + restore
 	}
 	r.m.SetWarning(Warning{
 		Kind: warningOverwritten, Backend: name,
-		Message: fmt.Sprintf("found with an older state that ends on %s, as after restoring a backup; it is overwritten with the current database", when(c.End)),
+		Message: fmt.Sprintf("found with an older state that ends on %s, as after restoring a backup; it is overwritten with the current database", formatTime(c.End)),
 		Hint:    fmt.Sprintf("to go back to that backup: %s. To keep the current database and clear this warning: zeoraid recover %s", restore, name),
 	})
 }
@@ -486,11 +486,11 @@ func (r *recovery) refuseSource(source *session, err error) error {
 	if !isA[*DifferenceError](err) {
 		return err
 	}
-	r.sources.fails(source)
+	r.sources.exclude(source)
 	if !slices.ContainsFunc(r.m.view.Load().sessions, r.sources.usable) {
 		return err
 	}
 	r.m.cfg.Logger.Error("resync source is missing a live object; switching source", "backend", source.b.cfg.Name, "err", err,
 		"hint", "run zeoraid verify")
-	return errPackedApart
+	return errSourcesPackedDifferently
 }

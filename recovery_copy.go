@@ -26,7 +26,7 @@ const (
 // returns without an error, what it copied is durable: the record must not name a target
 // that could lose it (V4). Meanwhile a Flusher syncs in its own time.
 func (r *recovery) copyThrough(ctx context.Context, through TID, each time.Duration) (n int, err error) {
-	if err := r.putBackBlobs(ctx); err != nil {
+	if err := r.restoreBlobs(ctx); err != nil {
 		return n, err
 	}
 	if r.writer == nil {
@@ -50,7 +50,7 @@ func (r *recovery) copyThrough(ctx context.Context, through TID, each time.Durat
 			if err := r.m.iterationFailed(ctx, &v, failed); err != nil {
 				return n, err
 			}
-			r.sources.fails(source)
+			r.sources.exclude(source)
 		case err != nil:
 			return n, err
 		case n == before:
@@ -73,10 +73,10 @@ func (r *recovery) announce(ctx context.Context, through TID) error {
 	if last, blobs := r.unannounced(through); !last && !blobs && !r.refills() {
 		return nil
 	}
-	if err := r.m.canChange(ctx); err != nil {
+	if err := r.m.checkStoreWritable(ctx); err != nil {
 		return err
 	}
-	if err := r.m.pipeline.hold(ctx); err != nil {
+	if err := r.m.pipeline.lockResolved(ctx); err != nil {
 		return err
 	}
 	defer r.m.pipeline.unlock()
@@ -100,14 +100,14 @@ func (r *recovery) announceHeld(ctx context.Context, through TID) error {
 		next.Left[name] = through
 	}
 	if blobs {
-		next.setBlobPlace(name, partly)
+		next.setBlobPlace(name, partialBlobs)
 	}
 	return r.m.ledger.set(context.WithoutCancel(ctx), next)
 }
 
-// canChange tells whether the register can be written. After a change of the record that fails no commit is possible before
+// checkStoreWritable tells whether the register can be written. After a change of the record that fails no commit is possible before
 // it answers, and where front-ends take turns they can do without it for long. An oid that nobody gets tells.
-func (m *Mirror) canChange(ctx context.Context) error {
+func (m *Mirror) checkStoreWritable(ctx context.Context) error {
 	if _, err := m.reserve(ctx, Marks{}, Marks{OID: 1}); err != nil {
 		return fmt.Errorf("membership store: %w", err)
 	}
@@ -119,7 +119,7 @@ func (r *recovery) unannounced(through TID) (last, blobs bool) {
 	record, name := r.record(), r.b.cfg.Name
 	left, known := record.Left[name]
 	place := record.BlobPlaces[name]
-	return known && max(left, r.last) < through, place != "" && place != partly && r.b.lacksBlobs(record)
+	return known && max(left, r.last) < through, place != "" && place != partialBlobs && r.b.lacksBlobs(record)
 }
 
 // refills reports whether the record says that the target has held more than it does. That
@@ -140,12 +140,12 @@ func (b *backend) knownLast() TID {
 // copyChunk copies up to a chunk from one source.
 func (r *recovery) copyChunk(ctx context.Context, source *session, through TID, each time.Duration, n *int, lost *verify.BlobList) error {
 	var bytes int64
-	reading := begin()
-	for txn, err := range source.timely.Iterate(ctx, r.last+1, through) {
+	reading := startScan()
+	for txn, err := range source.timed.Iterate(ctx, r.last+1, through) {
 		if err != nil {
 			return &iterationError{source, err}
 		}
-		reading.got()
+		reading.observe()
 		if err := r.copyOne(ctx, source, txn, each, &bytes, lost); err != nil {
 			return err
 		}
@@ -156,7 +156,7 @@ func (r *recovery) copyChunk(ctx context.Context, source *session, through TID, 
 		if err := r.stillNeeded(); err != nil {
 			return err
 		}
-		if !reading.goesOn() && r.sources.takeTurns(r.m.view.Load()) {
+		if !reading.shouldContinue() && r.sources.shouldRotate(r.m.view.Load()) {
 			break
 		}
 		bytes = 0
@@ -213,21 +213,21 @@ func (r *recovery) copyOne(ctx context.Context, source *session, txn *Transactio
 // object from one that has dropped both, which brings the object back. Packs and
 // recoveries exclude each other, so that a backend stays what it was.
 
-// errPackedApart tells that no source is left that was packed as those read so far. The
+// errSourcesPackedDifferently tells that no source is left that was packed as those read so far. The
 // target has a part of their history: it is to be compared with another one.
-var errPackedApart = errors.New("the remaining backends were packed differently from the previous resync source")
+var errSourcesPackedDifferently = errors.New("the remaining backends were packed differently from the previous resync source")
 
-// packedAs is what sources must have in common.
-type packedAs struct {
+// packState is what sources must have in common.
+type packState struct {
 	even    bool // whether the last pack has succeeded
 	horizon TID  // its last packed transaction
 }
 
 // sources are the backends that a recovery may read from. They are for one goroutine.
 type sources struct {
-	known  map[*session]packedAs
+	known  map[*session]packState
 	failed map[*session]bool // they are not asked again
-	chosen *packedAs         // nil before the first was
+	chosen *packState        // nil before the first was
 	turn   int
 }
 
@@ -240,20 +240,20 @@ func (r *recovery) findSources(ctx context.Context) error {
 		if _, known := r.sources.known[s]; known || r.sources.failed[s] {
 			continue
 		}
-		horizon, err := compare.PackHorizon(ctx, s.timely)
+		horizon, err := compare.PackHorizon(ctx, s.timed)
 		if err != nil {
 			if ctx.Err() != nil {
 				return ctx.Err()
 			}
-			r.doubtSource(ctx, s)
+			r.probeSource(ctx, s)
 			last = &BackendError{Backend: s.b.cfg.Name, Op: "iterate", Err: err}
 			continue // it is asked again in the next round
 		}
 		even := !slices.Contains(r.m.ledger.current().Unpacked, s.b.cfg.Name)
 		if r.sources.known == nil {
-			r.sources.known = make(map[*session]packedAs)
+			r.sources.known = make(map[*session]packState)
 		}
-		r.sources.known[s] = packedAs{even, horizon}
+		r.sources.known[s] = packState{even, horizon}
 	}
 	if last != nil && !slices.ContainsFunc(r.m.view.Load().sessions, r.sources.usable) {
 		return last
@@ -266,8 +266,8 @@ func (f *sources) usable(s *session) bool {
 	return known && !f.failed[s]
 }
 
-// takeTurns tells whether there is another source than the one that is read.
-func (f *sources) takeTurns(v *view) bool {
+// shouldRotate tells whether there is another source than the one that is read.
+func (f *sources) shouldRotate(v *view) bool {
 	n := 0
 	for _, s := range v.sessions {
 		if f.usable(s) && *f.chosen == f.known[s] {
@@ -277,24 +277,24 @@ func (f *sources) takeTurns(v *view) bool {
 	return n != 1 // none: the present one has left, and source tells what follows
 }
 
-// begunFor is how much longer a log is read at a stretch than it took to begin. A server of
+// seekAmortization is how much longer a log is read at a stretch than it took to begin. A server of
 // Python's walks through its file to begin in the middle, and answers nobody meanwhile: were
 // each chunk to begin anew, the work would grow with the square of what there is to copy.
-const begunFor = 10
+const seekAmortization = 10
 
-// stretch is what is read of a log without beginning anew.
-type stretch struct{ from, first time.Time }
+// scan is what is read of a log without beginning anew.
+type scan struct{ from, first time.Time }
 
-// begin is called before the log is asked for.
-func begin() stretch { return stretch{from: time.Now()} }
+// startScan is called before the log is asked for.
+func startScan() scan { return scan{from: time.Now()} }
 
-// goesOn tells, at the end of each chunk, whether the same iteration is to be read on.
-func (s *stretch) goesOn() bool {
-	return time.Since(s.first) < begunFor*s.first.Sub(s.from)
+// shouldContinue tells, at the end of each chunk, whether the same iteration is to be read on.
+func (s *scan) shouldContinue() bool {
+	return time.Since(s.first) < seekAmortization*s.first.Sub(s.from)
 }
 
-// got is called with each transaction.
-func (s *stretch) got() {
+// observe is called with each transaction.
+func (s *scan) observe() {
 	if s.first.IsZero() {
 		s.first = time.Now()
 	}
@@ -302,7 +302,7 @@ func (s *stretch) got() {
 
 // source returns a session to read the log from: each of those that were packed alike
 // in turn; at first one that the last pack has not left unpacked, if there is one.
-// errPackedApart if there are only others.
+// errSourcesPackedDifferently if there are only others.
 func (r *recovery) source() (*session, error) {
 	from := &r.sources
 	all := r.m.view.Load().sessions
@@ -327,28 +327,28 @@ func (r *recovery) source() (*session, error) {
 	}
 	switch {
 	case unknown && from.chosen != nil:
-		return nil, errPackedApart
+		return nil, errSourcesPackedDifferently
 	case other == nil:
 		return nil, &UnavailableError{InSync: len(all), Need: 1, Err: errors.New("no in-sync backend could be read")}
 	case from.chosen != nil:
-		return nil, errPackedApart
+		return nil, errSourcesPackedDifferently
 	}
 	packed := from.known[other]
 	from.chosen = &packed
 	return other, nil
 }
 
-// doubtSource makes a call to a source after a failure that may be its own: then it is
+// probeSource makes a call to a source after a failure that may be its own: then it is
 // degraded and opened anew. Else, where nobody reads and too few are in sync to commit,
 // each attempt would fail as this one did. Not to be called with the commit slot held.
-func (r *recovery) doubtSource(ctx context.Context, source *session) {
+func (r *recovery) probeSource(ctx context.Context, source *session) {
 	if ctx.Err() == nil {
 		_, _ = onWorker(ctx, r.m, "read", source, source.storage.LastTID)
 	}
 }
 
-// fails takes a session out.
-func (f *sources) fails(s *session) {
+// exclude takes a session out.
+func (f *sources) exclude(s *session) {
 	if f.failed == nil {
 		f.failed = make(map[*session]bool)
 	}

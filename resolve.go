@@ -40,15 +40,15 @@ import (
 // drops a backend or rolls one forward.
 const resolveAttempts = 16
 
-// doubts are what has to be settled before the next commit.
-type doubts struct {
+// inDoubt are what has to be settled before the next commit.
+type inDoubt struct {
 	m *Mirror
 	// Guarded by the commit slot:
 	unresolved error        // why the tails must be compared (rule C6)
 	tids       map[TID]bool // transactions of ours whose finish was sent and not confirmed
 
 	foreign atomic.Bool // a backend told of a transaction that this mirror did not make
-	open    atomic.Bool // unresolved was set and nobody may come to settle it
+	pending atomic.Bool // unresolved was set and nobody may come to settle it
 
 	// stopped is why commits are stopped until an operator decides (rule C4). failing is why the
 	// last resolve failed; nothing commits until one succeeds. Both change with the commit slot
@@ -59,37 +59,37 @@ type doubts struct {
 
 // resolve settles what is in doubt. On an error m.unresolved stays set and nothing
 // may be committed.
-func (d *doubts) resolve(ctx context.Context) error {
+func (d *inDoubt) resolve(ctx context.Context) error {
 	if d.unresolved == nil {
 		d.unresolved = fmt.Errorf("the backends are being compared")
 	}
 	var err error
 	for range resolveAttempts {
 		var done bool
-		if done, err = d.compare(ctx); done || ctx.Err() != nil {
-			return d.fails(ctx, err)
+		if done, err = d.resolveOnce(ctx); done || ctx.Err() != nil {
+			return d.recordFailure(ctx, err)
 		}
 	}
-	return d.fails(ctx, cmp.Or(err, d.unresolved))
+	return d.recordFailure(ctx, cmp.Or(err, d.unresolved))
 }
 
-// fails has Status tell of err, if it is one, until resolve succeeds.
-func (d *doubts) fails(ctx context.Context, err error) error {
+// recordFailure has Status tell of err, if it is one, until resolve succeeds.
+func (d *inDoubt) recordFailure(ctx context.Context, err error) error {
 	if err != nil && ctx.Err() == nil {
 		d.failing.swap(err)
 	}
 	return err
 }
 
-// compare makes one turn; done is false if another one may get further.
-func (d *doubts) compare(ctx context.Context) (done bool, err error) {
+// resolveOnce makes one turn; done is false if another one may get further.
+func (d *inDoubt) resolveOnce(ctx context.Context) (done bool, err error) {
 	m := d.m
 	if m.ledger.epochLost {
-		if err := m.ledger.moveEpoch(ctx, d.unresolved.Error()); err != nil {
+		if err := m.ledger.bumpEpoch(ctx, d.unresolved.Error()); err != nil {
 			return true, err
 		}
 	}
-	live, dead := m.members()
+	live, dead := m.inSyncSessions()
 	tails, failed := m.lockAll(ctx, live)
 	voters := make([]voter, len(tails))
 	for i, t := range tails {
@@ -99,7 +99,7 @@ func (d *doubts) compare(ctx context.Context) (done bool, err error) {
 	if err := ctx.Err(); err != nil {
 		return true, err
 	}
-	tails, lacking := d.stillWhole(ctx, tails)
+	tails, lacking := d.revalidate(ctx, tails)
 	gone := slices.Concat(dead, failed, lacking)
 	floor := m.floor()
 	if len(tails) < floor {
@@ -108,7 +108,7 @@ func (d *doubts) compare(ctx context.Context) (done bool, err error) {
 	if len(tails) < floor {
 		return true, &UnavailableError{InSync: len(tails), Need: floor, Err: m.reasons(gone)}
 	}
-	if err := d.holdsAll(tails); err != nil {
+	if err := d.checkAcknowledged(tails); err != nil {
 		return true, err
 	}
 	behind, bad, err := d.compareTails(ctx, tails)
@@ -134,31 +134,31 @@ func (d *doubts) compare(ctx context.Context) (done bool, err error) {
 		voters = nil
 		return false, d.rollForward(ctx, tails, behind)
 	}
-	return true, d.settled(ctx, tails)
+	return true, d.publish(ctx, tails)
 }
 
-// stillWhole returns the tails of those that hold what a whole copy must, as far as they
+// revalidate returns the tails of those that hold what a whole copy must, as far as they
 // were opened since the mirror started: a storage that comes back may be another one (S8).
-func (d *doubts) stillWhole(ctx context.Context, tails []tail) (whole []tail, lacking []*backend) {
+func (d *inDoubt) revalidate(ctx context.Context, tails []tail) (intact []tail, lacking []*backend) {
 	m := d.m
-	must := m.ledger.mark.latest()
+	must := m.ledger.checkpoint.latest()
 	if must == nil {
 		must = m.ledger.current().Last
 	}
 	for _, t := range tails {
 		s := t.voter.session
 		if !m.started || s.b.snapshot().state == StateInSync {
-			whole = append(whole, t)
+			intact = append(intact, t)
 			continue
 		}
 		reason, err := onWorker(ctx, m, "inspect", s, func(ctx context.Context) (string, error) {
-			return m.ledger.current().lacks(ctx, s.timely, must)
+			return m.ledger.current().lacks(ctx, s.timed, must)
 		})
 		if err == nil && reason == "" && s.b.lacksBlobsOf(tails) {
-			reason = otherBlobs
+			reason = blobDirReplaced
 		}
 		if err == nil && reason == "" {
-			whole = append(whole, t)
+			intact = append(intact, t)
 			continue
 		}
 		if err == nil {
@@ -168,18 +168,18 @@ func (d *doubts) stillWhole(ctx context.Context, tails []tail) (whole []tail, la
 		s.fault(err)
 		lacking = append(lacking, s.b)
 	}
-	return whole, lacking
+	return intact, lacking
 }
 
 // floor is how many backends must stay in the record (S2). A record that names fewer
 // than StartQuorum, after a first or a forced start, keeps those.
 func (m *Mirror) floor() int {
-	return max(1, min(m.tuned().StartQuorum, len(m.ledger.current().InSync)))
+	return max(1, min(m.tunables().StartQuorum, len(m.ledger.current().InSync)))
 }
 
-// holdsAll makes sure that some backend that answers has all that clients have seen
+// checkAcknowledged makes sure that some backend that answers has all that clients have seen
 // (P2), before any other leaves the record.
-func (d *doubts) holdsAll(tails []tail) error {
+func (d *inDoubt) checkAcknowledged(tails []tail) error {
 	seen := d.m.view.Load().last
 	if slices.ContainsFunc(tails, func(t tail) bool { return t.last >= seen }) {
 		return nil
@@ -188,13 +188,13 @@ func (d *doubts) holdsAll(tails []tail) error {
 }
 
 // rollForward copies the trailing transactions to those that lack them, in order (L5).
-func (d *doubts) rollForward(ctx context.Context, tails, behind []tail) error {
+func (d *inDoubt) rollForward(ctx context.Context, tails, behind []tail) error {
 	keep := d.longest(tails)
 	source := keep.voter.session
 	for _, t := range behind {
 		_, err := onWorker(ctx, d.m, "roll forward", t.voter.session, func(ctx context.Context) (struct{}, error) {
 			last, w := t.last, logcopy.NewWriter(t.voter.session.storage, false)
-			for txn, err := range source.timely.Iterate(ctx, last+1, keep.last) {
+			for txn, err := range source.timed.Iterate(ctx, last+1, keep.last) {
 				if err != nil {
 					return struct{}{}, &iterationError{source, err}
 				}
@@ -218,8 +218,8 @@ func (d *doubts) rollForward(ctx context.Context, tails, behind []tail) error {
 	return nil
 }
 
-// settled makes the equal tails the visible state and tells of what is new.
-func (d *doubts) settled(ctx context.Context, tails []tail) error {
+// publish makes the equal tails the visible state and tells of what is new.
+func (d *inDoubt) publish(ctx context.Context, tails []tail) error {
 	m := d.m
 	last := tails[0].last
 	sessions := make([]*session, len(tails))
@@ -230,29 +230,29 @@ func (d *doubts) settled(ctx context.Context, tails []tail) error {
 	if err := m.tids.claim(ctx, last); err != nil {
 		return err
 	}
-	news, err := tails[0].voter.session.newsSince(ctx, last)
+	fresh, err := tails[0].voter.session.invalidationsThrough(ctx, last)
 	if err != nil {
 		return err
 	}
 	d.unresolved = nil
 	clear(d.tids)
-	d.open.Store(false)
-	m.committed.Add(int64(len(news)))
+	d.pending.Store(false)
+	m.committed.Add(int64(len(fresh)))
 	m.confirmInSync(sessions, last)
-	for _, inv := range news {
+	for _, inv := range fresh {
 		m.notify(inv)
 	}
 	return nil
 }
 
-// newsSince lists the transactions that become visible with last.
-func (s *session) newsSince(ctx context.Context, last TID) ([]Invalidation, error) {
+// invalidationsThrough lists the transactions that become visible with last.
+func (s *session) invalidationsThrough(ctx context.Context, last TID) ([]Invalidation, error) {
 	old := s.m.view.Load().last
 	if !s.m.started || last <= old {
 		return nil, nil // at start-up there is nobody to tell
 	}
-	return onWorker(ctx, s.m, "read", s, func(ctx context.Context) (news []Invalidation, err error) {
-		for txn, err := range s.timely.Iterate(ctx, old+1, last) {
+	return onWorker(ctx, s.m, "read", s, func(ctx context.Context) (fresh []Invalidation, err error) {
+		for txn, err := range s.timed.Iterate(ctx, old+1, last) {
 			if err != nil {
 				return nil, err
 			}
@@ -265,9 +265,9 @@ func (s *session) newsSince(ctx context.Context, last TID) ([]Invalidation, erro
 			}
 			slices.Sort(inv.OIDs)
 			inv.OIDs = slices.Compact(inv.OIDs)
-			news = append(news, inv)
+			fresh = append(fresh, inv)
 		}
-		return news, nil
+		return fresh, nil
 	})
 }
 
@@ -275,27 +275,27 @@ func (s *session) newsSince(ctx context.Context, last TID) ([]Invalidation, erro
 func (m *Mirror) reasons(backends []*backend) error {
 	var errs *multierror.Error
 	for _, b := range backends {
-		errs = multi.Append(errs, fmt.Errorf("backend %s: %s", b.cfg.Name, b.reasonNow()))
+		errs = multi.Append(errs, fmt.Errorf("backend %s: %s", b.cfg.Name, b.bareReason()))
 	}
 	return errs.ErrorOrNil()
 }
 
-// reasonNow says why b is not there, without its name, which most errors of it have.
-func (b *backend) reasonNow() string {
+// bareReason says why b is not there, without its name, which most errors of it have.
+func (b *backend) bareReason() string {
 	return strings.TrimPrefix(b.snapshot().reason, "backend "+b.cfg.Name+": ")
 }
 
 // add notes that tid may be on some backends and not on others: nothing is
 // committed before resolve has looked.
-func (d *doubts) add(tid TID, reason error) {
+func (d *inDoubt) add(tid TID, reason error) {
 	d.tids[tid] = true
-	d.note(&OutcomeUnknownError{TID: tid, Err: reason})
+	d.markUnresolved(&OutcomeUnknownError{TID: tid, Err: reason})
 }
 
-// note notes that resolve has to look before anything is committed.
-func (d *doubts) note(reason error) {
+// markUnresolved notes that resolve has to look before anything is committed.
+func (d *inDoubt) markUnresolved(reason error) {
 	d.unresolved = reason
-	if d.open.Swap(true) {
+	if d.pending.Swap(true) {
 		return // they know, and wait between their attempts
 	}
 	for _, b := range d.m.backends {
@@ -303,11 +303,11 @@ func (d *doubts) note(reason error) {
 	}
 }
 
-// settle resolves an unknown outcome, or a foreign commit, that no commit has
+// resolvePending resolves an unknown outcome, or a foreign commit, that no commit has
 // come to resolve.
-func (d *doubts) settle() error {
+func (d *inDoubt) resolvePending() error {
 	m := d.m
-	if !d.foreign.Load() && !d.open.Load() {
+	if !d.foreign.Load() && !d.pending.Load() {
 		return nil
 	}
 	if err := m.pipeline.lock(m.ctx); err != nil {
@@ -316,7 +316,7 @@ func (d *doubts) settle() error {
 	defer m.pipeline.unlock()
 	if d.foreign.Swap(false) && d.unresolved == nil {
 		d.unresolved = errors.New("a backend has a transaction that was written outside this mirror")
-		d.open.Store(true)
+		d.pending.Store(true)
 	}
 	if d.unresolved == nil {
 		return nil

@@ -65,7 +65,7 @@ func (m Membership) isFull(name string) bool { return m.Roles[name].Actual == Ro
 // sync. After an error, the backend keeps its previous role. Errors are the same as for
 // [Mirror.Recover].
 func (m *Mirror) Promote(ctx context.Context, name string) error {
-	return m.ask(ctx, recoverRequest{op: "promote", promote: true}, name)
+	return m.requestRecovery(ctx, recoverRequest{op: "promote", promote: true}, name)
 }
 
 // Demote turns a full backend into an asynchronous backend, or back into a spare if it is
@@ -85,7 +85,7 @@ func (m *Mirror) Demote(ctx context.Context, name string) error {
 		return err
 	}
 	defer m.pipeline.unlock()
-	role, stopped := b.snapshot().role, m.doubts.stopped.Load()
+	role, stopped := b.snapshot().role, m.inDoubt.stopped.Load()
 	switch {
 	case b.hasLeft():
 		return &InvalidError{Op: "demote", Reason: fmt.Sprintf("backend %q was removed", name)}
@@ -94,16 +94,16 @@ func (m *Mirror) Demote(ctx context.Context, name string) error {
 	case stopped != nil:
 		return stopped
 	}
-	if m.doubts.unresolved != nil {
-		if err := m.doubts.resolve(ctx); err != nil {
+	if m.inDoubt.unresolved != nil {
+		if err := m.inDoubt.resolve(ctx); err != nil {
 			return err
 		}
 	}
-	quorum := max(1, m.tuned().WriteQuorum)
+	quorum := max(1, m.tunables().WriteQuorum)
 	if n := len(m.full()) - 1; n < quorum {
 		return &UnavailableError{InSync: n, Need: quorum, Err: fmt.Errorf("without %s, %d full backends would remain", name, n)}
 	}
-	if err := m.checkStaying(ctx, []*backend{b}, quorum); err != nil {
+	if err := m.checkRemaining(ctx, []*backend{b}, quorum); err != nil {
 		return err
 	}
 	to := RoleAsync
@@ -148,7 +148,7 @@ func (b *backend) spare() (again time.Duration, err error) {
 	}
 	defer func() { b.unclaim(err) }()
 	m.cfg.Logger.Warn("activating spare", "backend", b.cfg.Name, "instead", out.cfg.Name)
-	err = b.recover(m.ctx, RecoverOptions{}, entry{promotes: true, instead: out})
+	err = b.recover(m.ctx, RecoverOptions{}, joinMode{promotes: true, instead: out})
 	if errors.Is(err, errNotNeeded) {
 		m.cfg.Logger.Info("spare is no longer needed", "backend", b.cfg.Name, "instead", out.cfg.Name)
 		b.becomeStandby()

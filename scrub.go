@@ -46,8 +46,8 @@ const (
 	// scrubTries is how often that without Scrub.Interval is made again, as one joins that it has not seen to the end: who
 	// has a bad sector would leave and join for ever.
 	scrubTries = 3
-	// scrubSaves is how often the scrub notes how far it is.
-	scrubSaves = time.Minute
+	// scrubSaveInterval is how often the scrub notes how far it is.
+	scrubSaveInterval = time.Minute
 )
 
 // ScrubStatus describes the state of the background verification.
@@ -106,7 +106,7 @@ func (m *Mirror) scrub() {
 	if m.cfg.Scrub.Interval == 0 && !s.state.Once {
 		s.state.Run = nil // it was switched off
 	}
-	if m.ledger.madeByHand && m.cfg.AutoRecover == AutoRecoverOn {
+	if m.ledger.preseeded && m.cfg.AutoRecover == AutoRecoverOn {
 		m.cfg.Logger.Info("backend logs end identically; scrub will compare them in full")
 		s.state.Run, s.state.Once = nil, true
 		s.save()
@@ -116,7 +116,7 @@ func (m *Mirror) scrub() {
 			if !s.pause() {
 				return
 			}
-			s.state.Run, s.state.Lacking = &VerifyReport{Started: m.now()}, m.lackBlobsOfOthers()
+			s.state.Run, s.state.Lacking = &VerifyReport{Started: m.now()}, m.backendsMissingBlobs()
 		}
 		if err := s.run(); err != nil && !m.closing() {
 			m.cfg.Logger.Info("scrub cannot continue yet", "err", err)
@@ -142,7 +142,7 @@ func (s *scrubber) pause() bool {
 	}
 	for {
 		if m.cfg.AutoRecover == AutoRecoverOn && !s.seen && len(m.view.Load().sessions) > 1 {
-			if s.state.Once = s.state.Once || len(m.lackBlobsOfOthers()) > 0; s.state.Once {
+			if s.state.Once = s.state.Once || len(m.backendsMissingBlobs()) > 0; s.state.Once {
 				return true
 			}
 		}
@@ -186,10 +186,10 @@ func (s *scrubber) run() error {
 	}
 	report.Ended = m.now()
 	if report.Findings == report.Repaired && len(report.Unread) == 0 {
-		m.blobsAreBack(report.Backends, s.state.Lacking)
+		m.recordBlobsRestored(report.Backends, s.state.Lacking)
 	}
 	s.seen = true
-	for name, place := range m.lackBlobsOfOthers() {
+	for name, place := range m.backendsMissingBlobs() {
 		s.seen = s.seen && s.state.Lacking[name] == place // else it was not compared from the beginning
 	}
 	s.state = scrubState{Last: &report, Once: s.state.Once && !s.sawAll(report) && s.state.Tries < scrubTries, Tries: s.state.Tries + 1}
@@ -238,7 +238,7 @@ func (s *scrubber) checkpoint(run VerifyReport) {
 		st.Repaired += p.Repaired - before.Repaired
 		st.Running, st.Started, st.Next = &p, s.state.Run.Started, time.Time{}
 	})
-	if s.m.now().Sub(s.saved) >= scrubSaves {
+	if s.m.now().Sub(s.saved) >= scrubSaveInterval {
 		state := s.state
 		state.Run = &run
 		s.write(state)
@@ -252,7 +252,7 @@ func (s *scrubber) load() {
 	if !ok {
 		return
 	}
-	ctx, cancel := context.WithTimeout(s.m.ctx, s.m.tuned().Timeouts.Register)
+	ctx, cancel := context.WithTimeout(s.m.ctx, s.m.tunables().Timeouts.Register)
 	defer cancel()
 	note, err := book.ReadNote(ctx, scrubNote)
 	if err == nil && note != nil {
@@ -273,7 +273,7 @@ func (s *scrubber) write(state scrubState) {
 	if !ok {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(s.m.ctx), s.m.tuned().Timeouts.Register)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(s.m.ctx), s.m.tunables().Timeouts.Register)
 	defer cancel()
 	note, err := json.Marshal(state)
 	if err == nil {

@@ -15,14 +15,14 @@ import (
 // notOpened is a backend's reason before anybody has looked at it.
 const notOpened = "not opened yet"
 
-// starting is a start of the mirror, which decides what it goes on with: startup.go opens the
+// startup is a start of the mirror, which decides what it goes on with: startup.go opens the
 // backends, startup.go makes the first record, startup_select.go finds who is whole where there is
 // one, startup_force.go obeys an operator, and startup_select.go says why nothing is served.
-type starting struct{ m *Mirror }
+type startup struct{ m *Mirror }
 
 // run opens the backends and decides which are whole (docs/rules.md, S1-S4).
 // Nothing runs beside it but the sessions' workers.
-func (st *starting) run(ctx context.Context) error {
+func (st *startup) run(ctx context.Context) error {
 	m := st.m
 	if err := m.pipeline.lock(ctx); err != nil {
 		return err
@@ -32,7 +32,7 @@ func (st *starting) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if record, err = m.ledger.noted(ctx, record); err != nil {
+	if record, err = m.ledger.loadCheckpoint(ctx, record); err != nil {
 		return err
 	}
 	record = record.renamed(m.backends)
@@ -46,18 +46,18 @@ func (st *starting) run(ctx context.Context) error {
 	m.tids.mark.Store(uint64(from.TID))
 	m.tids.last.Store(uint64(from.TID))
 	m.tids.term, m.oids.termed = termOf(m.ledger.register)
-	m.tids.ahead = marker{m: m, mark: from.TID}
+	m.tids.ahead = tidReserver{m: m, mark: from.TID}
 	m.oids.raise(from.OID)
 	left := st.open(ctx, func() []*backend { return st.awaited(st.floor(record.InSync)) })
 	if record.Epoch == 0 {
-		err = st.first(ctx)
+		err = st.bootstrap(ctx)
 	} else {
-		err = st.again(ctx)
+		err = st.restart(ctx)
 	}
 	if isA[*UnavailableError](err) && slices.ContainsFunc(left, (*backend).namedInSync) {
 		// Who was there is not whole, so that the start needs those that take long after all.
 		st.open(ctx, func() []*backend { return st.awaited(len(m.ledger.current().InSync)) })
-		err = st.again(ctx)
+		err = st.restart(ctx)
 	}
 	if err != nil {
 		return err
@@ -65,12 +65,12 @@ func (st *starting) run(ctx context.Context) error {
 	m.setInitialStates()
 	m.started = true
 	m.oids.prepare()
-	m.ledger.servesLog()
+	m.ledger.initCheckpoint()
 	return nil
 }
 
-// restartFrom writes next, makes its backends equal and serves them.
-func (st *starting) restartFrom(ctx context.Context, next Membership) error {
+// activate writes next, makes its backends equal and serves them.
+func (st *startup) activate(ctx context.Context, next Membership) error {
 	m := st.m
 	names := m.names()
 	if l := next.Lock; l != nil { // this front-end is alone, so its holder is dead
@@ -83,7 +83,7 @@ func (st *starting) restartFrom(ctx context.Context, next Membership) error {
 	// record must not call it in sync.
 	floor, before := m.floor(), len(next.InSync)
 	next.InSync = slices.DeleteFunc(next.InSync, func(name string) bool { return !slices.Contains(names, name) })
-	next.fit(m.backends, nil)
+	next.setMembers(m.backends, nil)
 	if len(next.InSync) == 0 || len(next.InSync) < floor && len(next.InSync) < before {
 		return st.refuse(ctx, &UnavailableError{InSync: len(next.InSync), Need: floor})
 	}
@@ -91,30 +91,30 @@ func (st *starting) restartFrom(ctx context.Context, next Membership) error {
 	if err := m.ledger.set(ctx, next); err != nil {
 		return err
 	}
-	if err := m.doubts.resolve(ctx); err != nil {
+	if err := m.inDoubt.resolve(ctx); err != nil {
 		return st.refuse(ctx, err)
 	}
 	return nil
 }
 
-// distrust takes those out of next.InSync whose storage is another one than the record
+// excludeReplaced takes those out of next.InSync whose storage is another one than the record
 // knows. If none stays, it takes an operator to say that the database has moved (Force):
 // names that were exchanged, or a configuration from before a change, look the same.
-func (st *starting) distrust(ctx context.Context, next *Membership) error {
+func (st *startup) excludeReplaced(ctx context.Context, next *Membership) error {
 	m := st.m
-	var strangers []string
+	var replaced []string
 	for _, b := range m.backends {
-		if name := b.cfg.Name; slices.Contains(next.InSync, name) && b.exchanged() {
-			strangers = append(strangers, name)
+		if name := b.cfg.Name; slices.Contains(next.InSync, name) && b.identityChanged() {
+			replaced = append(replaced, name)
 			next.Reason += fmt.Sprintf("; %s is now %s, previously %s", name, b.cfg.Identity, m.ledger.current().Identities[name])
 		}
 	}
-	if len(strangers) == 0 {
+	if len(replaced) == 0 {
 		return nil
 	}
-	m.cfg.Logger.Warn("backend storages differ from the membership record", "backends", strangers, "reason", next.Reason)
-	next.InSync = withoutNames(next.InSync, strangers...)
-	next.New = append(next.New, strangers...)
+	m.cfg.Logger.Warn("backend storages differ from the membership record", "backends", replaced, "reason", next.Reason)
+	next.InSync = withoutNames(next.InSync, replaced...)
+	next.New = append(next.New, replaced...)
 	if need := st.floor(next.InSync); len(next.InSync) < need {
 		return st.refuse(ctx, &UnavailableError{InSync: len(next.InSync), Need: need,
 			Err: fmt.Errorf("storages differ from the membership record: %s", next.Reason)})
@@ -122,10 +122,10 @@ func (st *starting) distrust(ctx context.Context, next *Membership) error {
 	return nil
 }
 
-// exchanged tells whether b has another storage than the record knows.
-func (b *backend) exchanged() bool { return b.m.ledger.current().exchanged(b) }
+// identityChanged tells whether b has another storage than the record knows.
+func (b *backend) identityChanged() bool { return b.m.ledger.current().identityChanged(b) }
 
-func (m Membership) exchanged(b *backend) bool {
+func (m Membership) identityChanged(b *backend) bool {
 	known := m.Identities[b.cfg.Name]
 	return known != "" && b.cfg.Identity != "" && known != b.cfg.Identity
 }
@@ -146,19 +146,19 @@ func (m *Mirror) names() []string {
 // as long as the others took: after an upgrade all files may be read, and one copy must not have
 // to begin anew, and be recovered, for a few seconds.
 
-// openPause is between two attempts to open backends that a start needs.
-const openPause = 500 * time.Millisecond
+// openRetryInterval is between two attempts to open backends that a start needs.
+const openRetryInterval = 500 * time.Millisecond
 
-// takesLong is the reason of those that the start did not wait for.
-const takesLong = "backend is slow to open; startup did not wait for it"
+// slowOpenReason is the reason of those that the start did not wait for.
+const slowOpenReason = "backend is slow to open; startup did not wait for it"
 
 // openers are the attempts to open backends that are under way.
 type openers struct {
 	m        *Mirror
-	underWay map[*backend]bool
+	pending  map[*backend]bool
 	failed   map[*backend]bool // who has failed at least once
 	ended    chan opened
-	over     bool // those that are under way are cancelled
+	canceled bool // those that are under way are cancelled
 }
 
 // opened is how one attempt ended.
@@ -171,22 +171,22 @@ type opened struct {
 // open opens the full backends, and those that Force names; who cannot be opened keeps
 // the reason. needed tells whom the start would be refused without. It returns those that
 // it has not waited for.
-func (st *starting) open(parent context.Context, needed func() []*backend) (left []*backend) {
+func (st *startup) open(parent context.Context, needed func() []*backend) (left []*backend) {
 	ctx, cancel := context.WithCancel(parent)
 	defer cancel()
-	o := &openers{m: st.m, underWay: make(map[*backend]bool), failed: make(map[*backend]bool), ended: make(chan opened)}
+	o := &openers{m: st.m, pending: make(map[*backend]bool), failed: make(map[*backend]bool), ended: make(chan opened)}
 	o.begin(ctx)
 	o.await(ctx, needed)
 	cancel()
-	o.over = true
-	for b := range o.underWay {
+	o.canceled = true
+	for b := range o.pending {
 		left = append(left, b)
 	}
-	for len(o.underWay) > 0 {
+	for len(o.pending) > 0 {
 		a := <-o.ended
 		o.end(a)
 		if a.err != nil && parent.Err() == nil {
-			st.m.cfg.Logger.Warn(takesLong, "backend", a.b.cfg.Name)
+			st.m.cfg.Logger.Warn(slowOpenReason, "backend", a.b.cfg.Name)
 		}
 	}
 	return left
@@ -194,18 +194,18 @@ func (st *starting) open(parent context.Context, needed func() []*backend) (left
 
 // await waits until all have ended, or only those are left that are not needed any more.
 func (o *openers) await(ctx context.Context, needed func() []*backend) {
-	timeout := o.m.tuned().Timeouts.Open
+	timeout := o.m.tunables().Timeouts.Open
 	long := time.NewTimer(timeout)
 	defer long.Stop()
-	isLong, told := false, false
+	isLong, reported := false, false
 	began, enough := time.Now(), time.Duration(-1) // after which none was away
 	until := time.Now().Add(timeout)               // those that fail are opened again
 	var again <-chan time.Time
 	for {
 		away := needed()
-		coming := slices.ContainsFunc(away, func(b *backend) bool { return o.underWay[b] })
+		coming := slices.ContainsFunc(away, func(b *backend) bool { return o.pending[b] })
 		switch {
-		case len(away) == 0 && len(o.underWay) == 0:
+		case len(away) == 0 && len(o.pending) == 0:
 			return
 		case len(away) == 0:
 			if enough < 0 {
@@ -222,11 +222,11 @@ func (o *openers) await(ctx context.Context, needed func() []*backend) {
 		case len(away) > 0 && !coming && time.Until(until) <= 0:
 			return
 		}
-		if again == nil && slices.ContainsFunc(away, func(b *backend) bool { return !o.underWay[b] }) {
-			if !told {
+		if again == nil && slices.ContainsFunc(away, func(b *backend) bool { return !o.pending[b] }) {
+			if !reported {
 				o.m.cfg.Logger.Warn("waiting for backends required for startup", "for", timeout, "err", o.m.reasons(away))
 			}
-			told, again = true, time.After(openPause)
+			reported, again = true, time.After(openRetryInterval)
 		}
 		select {
 		case a := <-o.ended:
@@ -247,7 +247,7 @@ func (o *openers) await(ctx context.Context, needed func() []*backend) {
 
 // hasInSync tells whether a backend that the record names is being opened.
 func (o *openers) hasInSync() bool {
-	for b := range o.underWay {
+	for b := range o.pending {
 		if b.namedInSync() {
 			return true
 		}
@@ -260,10 +260,10 @@ func (o *openers) begin(ctx context.Context) {
 	m := o.m
 	for _, snap := range m.snapshots() {
 		b := snap.backend
-		if snap.session != nil || o.underWay[b] || snap.role.Actual != RoleFull && !slices.Contains(m.cfg.Force, b.cfg.Name) {
+		if snap.session != nil || o.pending[b] || snap.role.Actual != RoleFull && !slices.Contains(m.cfg.Force, b.cfg.Name) {
 			continue
 		}
-		o.underWay[b] = true
+		o.pending[b] = true
 		expecting := m.ledger.current().expecting(ctx, b)
 		go func() {
 			s, err := b.open(expecting)
@@ -274,14 +274,14 @@ func (o *openers) begin(ctx context.Context) {
 
 // end notes how an attempt ended.
 func (o *openers) end(a opened) {
-	delete(o.underWay, a.b)
+	delete(o.pending, a.b)
 	if a.err == nil {
 		a.b.attach(a.session, notOpened) // the mirror cannot close before Open returns
 		return
 	}
 	o.failed[a.b] = true
-	if o.over {
-		a.b.setReason(takesLong)
+	if o.canceled {
+		a.b.setReason(slowOpenReason)
 		return
 	}
 	a.b.setReason(a.err.Error())
@@ -294,9 +294,9 @@ func (b *backend) namedInSync() bool {
 }
 
 // awaited returns those that are not open yet, if fewer than enough of those in sync are.
-func (st *starting) awaited(enough int) (away []*backend) {
+func (st *startup) awaited(enough int) (away []*backend) {
 	m := st.m
-	there, forced := 0, m.ledger.current().Epoch > 0 && st.obeysForce()
+	there, forced := 0, m.ledger.current().Epoch > 0 && st.appliesForce()
 	for _, snap := range m.snapshots() {
 		b := snap.backend
 		needed := m.ledger.current().Epoch == 0 && snap.role.Actual == RoleFull && !b.notForced() ||
@@ -318,9 +318,9 @@ func (st *starting) awaited(enough int) (away []*backend) {
 	return away
 }
 
-// first makes the first record (S3): all full backends are there, and those that
+// bootstrap makes the first record (S3): all full backends are there, and those that
 // are not equal to the newest are a beginning of it.
-func (st *starting) first(ctx context.Context) error {
+func (st *startup) bootstrap(ctx context.Context) error {
 	m := st.m
 	st.promoteForced()
 	away := slices.ContainsFunc(m.full(), func(b *backend) bool { return b.snapshot().session == nil && !b.notForced() })
@@ -333,7 +333,7 @@ func (st *starting) first(ctx context.Context) error {
 	}
 	next := Membership{Mirror: newMirrorID()}.next(m.now(), "first start")
 	next.Members = m.names() // none of them is new: they are compared here
-	next.fit(m.backends, nil)
+	next.setMembers(m.backends, nil)
 	next.Forced = st.force()
 	equal := make([]bool, len(m.backends))
 	group, groupCtx := errgroup.WithContext(ctx)
@@ -358,10 +358,10 @@ func (st *starting) first(ctx context.Context) error {
 	if err := st.overruleReplicas(ctx, &next, source); err != nil {
 		return err
 	}
-	log := copyOf{s: source}
+	log := candidate{s: source}
 	if log.last, err = lastOf(ctx, source); err == nil {
 		next.Last = log.last // all in sync are equal to it
-		err = st.landmarks(ctx, &next, nil, log)
+		err = st.recordLandmarks(ctx, &next, nil, log)
 	}
 	if err != nil {
 		return err
@@ -369,10 +369,10 @@ func (st *starting) first(ctx context.Context) error {
 	if err := m.ledger.set(ctx, next); err != nil {
 		return err
 	}
-	if err := m.doubts.resolve(ctx); err != nil {
+	if err := m.inDoubt.resolve(ctx); err != nil {
 		return st.refuse(ctx, err)
 	}
-	m.ledger.madeByHand = len(next.InSync) > 1 && log.last != nil
+	m.ledger.preseeded = len(next.InSync) > 1 && log.last != nil
 	return nil
 }
 
@@ -383,7 +383,7 @@ func (b *backend) notForced() bool {
 
 // newest returns the backend to start from: the one with the greatest last tid, of
 // those that Force names if it names any.
-func (st *starting) newest(ctx context.Context) (*session, error) {
+func (st *startup) newest(ctx context.Context) (*session, error) {
 	var source *session
 	var newest TID
 	for _, b := range st.m.full() {
@@ -391,7 +391,7 @@ func (st *starting) newest(ctx context.Context) (*session, error) {
 		if b.notForced() || s == nil {
 			continue
 		}
-		last, err := s.timely.LastTID(ctx)
+		last, err := s.timed.LastTID(ctx)
 		if err != nil {
 			return nil, &BackendError{Backend: b.cfg.Name, Op: "last tid", Err: err}
 		}
@@ -405,15 +405,15 @@ func (st *starting) newest(ctx context.Context) (*session, error) {
 // equalToSource tells whether s holds the same log as source. A shorter one that is
 // a beginning of it is not equal, and no error; with Force anything goes, since a
 // recovery will look again.
-func (st *starting) equalToSource(ctx context.Context, s, source *session) (bool, error) {
+func (st *startup) equalToSource(ctx context.Context, s, source *session) (bool, error) {
 	if s == source {
 		return true, nil
 	}
-	end, err := source.timely.LastTID(ctx)
+	end, err := source.timed.LastTID(ctx)
 	if err != nil {
 		return false, &BackendError{Backend: source.b.cfg.Name, Op: "last tid", Err: err}
 	}
-	c, err := compare.LastCommon(ctx, s.timely, source.timely, end, false)
+	c, err := compare.LastCommon(ctx, s.timed, source.timed, end, false)
 	if err != nil {
 		return false, &BackendError{Backend: s.b.cfg.Name, Op: "compare", Err: err}
 	}
@@ -435,7 +435,7 @@ func (st *starting) equalToSource(ctx context.Context, s, source *session) (bool
 
 // sameSize tells whether two storages have the same number of objects, as far as they
 // know.
-func (st *starting) sameSize(ctx context.Context, sessions ...*session) bool {
+func (st *startup) sameSize(ctx context.Context, sessions ...*session) bool {
 	var counts []int64
 	for _, s := range sessions {
 		if sizer, err := Can[Sizer](s.storage); err == nil {
@@ -459,7 +459,7 @@ func (st *starting) sameSize(ctx context.Context, sessions ...*session) bool {
 
 // floorWith is floor when the given number of stale backends is reachable.
 func (m *Mirror) floorWith(stale int) int {
-	t := m.tuned()
+	t := m.tunables()
 	if !t.CountStale {
 		return m.floor()
 	}
@@ -467,7 +467,7 @@ func (m *Mirror) floorWith(stale int) int {
 }
 
 // floor is how many of the backends in inSync a start needs.
-func (st *starting) floor(inSync []string) int {
+func (st *startup) floor(inSync []string) int {
 	return st.m.floorWith(len(st.m.resyncable(inSync)))
 }
 
@@ -489,7 +489,7 @@ func (m *Mirror) resyncable(inSync []string) (sessions []*session) {
 // respondingStale counts the resyncable backends that respond now. An open session is not
 // enough: the partition that cut off the in-sync backends may have cut it off too.
 func (m *Mirror) respondingStale(ctx context.Context) (n int) {
-	if !m.tuned().CountStale {
+	if !m.tunables().CountStale {
 		return 0
 	}
 	for _, s := range m.resyncable(m.ledger.current().InSync) {
@@ -497,7 +497,7 @@ func (m *Mirror) respondingStale(ctx context.Context) (n int) {
 			n++
 			continue
 		}
-		bounded, cancel := context.WithTimeout(ctx, checkWithin)
+		bounded, cancel := context.WithTimeout(ctx, healthCheckTimeout)
 		if s.remote.Check(bounded) == nil {
 			n++
 		}

@@ -23,22 +23,22 @@ import (
 // another host. There the record never forgets, and each host knows whether it was started without
 // (Config.ForceAgain).
 
-// again goes by what the operator forces, or by the record.
-func (st *starting) again(ctx context.Context) error {
+// restart goes by what the operator forces, or by the record.
+func (st *startup) restart(ctx context.Context) error {
 	m := st.m
 	force := st.force()
-	again := st.wasObeyed(force)
+	again := st.forceWasApplied(force)
 	switch {
 	case again:
 		m.cfg.Logger.Warn("ignoring Force: already applied at an earlier start; remove it", "force", force,
 			"hint", "to apply it again, start once without it, then restore the backup again")
 	case st.forgetsForce(): // also if this start is refused: then it may be needed again
 		next := m.ledger.current().next(m.now(), "start without Force")
-		st.noteForce(&next, nil)
+		st.recordForce(&next, nil)
 		if err := m.ledger.set(ctx, next); err != nil {
 			return err
 		}
-	case st.obeysForce():
+	case st.appliesForce():
 		return st.byForce(ctx, force, nil)
 	}
 	err := st.byRecord(ctx, force)
@@ -53,25 +53,25 @@ func (st *starting) again(ctx context.Context) error {
 }
 
 // force returns the names in Force, sorted, each once.
-func (st *starting) force() []string {
+func (st *startup) force() []string {
 	return slices.Compact(slices.Sorted(slices.Values(st.m.cfg.Force)))
 }
 
-// wasObeyed tells whether force was given at an earlier start, and not asked for anew.
-func (st *starting) wasObeyed(force []string) bool {
+// forceWasApplied tells whether force was given at an earlier start, and not asked for anew.
+func (st *startup) forceWasApplied(force []string) bool {
 	record := st.m.ledger.current()
 	return len(force) > 0 && !st.m.cfg.ForceAgain && (slices.Equal(force, record.Forced) || hasForce(record.Obeyed, force))
 }
 
 // forgetsForce tells whether this start is the one without Force after which the same names count again.
-func (st *starting) forgetsForce() bool {
-	_, byTurns := termOf(st.m.ledger.register)
+func (st *startup) forgetsForce() bool {
+	_, clustered := termOf(st.m.ledger.register)
 	record := st.m.ledger.current()
-	return len(st.m.cfg.Force) == 0 && !byTurns && len(record.Forced)+len(record.Obeyed) > 0
+	return len(st.m.cfg.Force) == 0 && !clustered && len(record.Forced)+len(record.Obeyed) > 0
 }
 
-// noteForce notes in next what a start has in Force.
-func (st *starting) noteForce(next *Membership, force []string) {
+// recordForce notes in next what a start has in Force.
+func (st *startup) recordForce(next *Membership, force []string) {
 	if former := next.Forced; len(former) > 0 && !slices.Equal(former, force) && !hasForce(next.Obeyed, former) {
 		next.Obeyed = append(next.Obeyed, former)
 	}
@@ -84,26 +84,26 @@ func hasForce(all [][]string, force []string) bool {
 	return slices.ContainsFunc(all, func(names []string) bool { return slices.Equal(names, force) })
 }
 
-// obeysForce tells whether Force is obeyed before anything was refused. In a record of an
+// appliesForce tells whether Force is obeyed before anything was refused. In a record of an
 // earlier version, which did not keep Force, it may be left from long ago: then it may not
 // name one that is out.
-func (st *starting) obeysForce() bool {
+func (st *startup) appliesForce() bool {
 	force := st.force()
-	return len(force) > 0 && !st.wasObeyed(force) &&
+	return len(force) > 0 && !st.forceWasApplied(force) &&
 		(st.m.ledger.current().Last != nil || !slices.ContainsFunc(force, func(name string) bool { return !slices.Contains(st.m.ledger.current().InSync, name) }))
 }
 
 // byRecord is a start that nobody forces.
-func (st *starting) byRecord(ctx context.Context, force []string) error {
+func (st *startup) byRecord(ctx context.Context, force []string) error {
 	var err error
 	for range len(st.m.backends) + 1 { // again without those that fail meanwhile
 		next := st.m.ledger.current().next(st.m.now(), "start")
-		st.noteForce(&next, force)
-		if err = st.distrust(ctx, &next); err == nil {
-			err = st.elect(ctx, &next)
+		st.recordForce(&next, force)
+		if err = st.excludeReplaced(ctx, &next); err == nil {
+			err = st.selectLog(ctx, &next)
 		}
 		if err == nil {
-			return st.restartFrom(ctx, next)
+			return st.activate(ctx, next)
 		}
 		if isA[*StartError](err) || ctx.Err() != nil {
 			return err
@@ -114,21 +114,21 @@ func (st *starting) byRecord(ctx context.Context, force []string) error {
 
 // byForce starts with the backends that Force names. cause is why the start was
 // refused without it, nil if it was not.
-func (st *starting) byForce(ctx context.Context, force []string, cause error) error {
-	next, err := st.forced(ctx, force)
+func (st *startup) byForce(ctx context.Context, force []string, cause error) error {
+	next, err := st.forcedRecord(ctx, force)
 	if err != nil {
 		return err
 	}
 	st.m.cfg.Logger.Warn("forced start", "trusted", force, "in_sync", st.m.ledger.current().InSync, "epoch", next.Epoch, "err", cause)
-	err = st.restartFrom(ctx, next)
-	st.m.ledger.obeyedForce = err == nil
+	err = st.activate(ctx, next)
+	st.m.ledger.forceApplied = err == nil
 	return err
 }
 
-// forced returns the record that Force asks for, provided that those backends can be
+// forcedRecord returns the record that Force asks for, provided that those backends can be
 // reached and are of one log: what a forced start overwrites cannot be had back. Those in
 // sync that end with the same transaction, and were packed as far, stay in sync.
-func (st *starting) forced(ctx context.Context, force []string) (Membership, error) {
+func (st *startup) forcedRecord(ctx context.Context, force []string) (Membership, error) {
 	m := st.m
 	next := m.ledger.current().next(m.now(), fmt.Sprintf("start, forced by the operator to trust %s; previously in sync: %s",
 		strings.Join(force, ", "), strings.Join(m.ledger.current().InSync, ", ")))
@@ -138,23 +138,23 @@ func (st *starting) forced(ctx context.Context, force []string) (Membership, err
 		}
 	}
 	st.promoteForced()
-	in, out := st.lookAt(ctx, force)
+	in, out := st.inspect(ctx, force)
 	if len(in) < len(force) {
 		return next, st.refuse(ctx, fmt.Errorf("cannot read all forced backends (%s)", strings.Join(force, ", ")))
 	}
-	keep := slices.MaxFunc(in, func(a, b copyOf) int { return cmp.Compare(a.end(), b.end()) })
+	keep := slices.MaxFunc(in, func(a, b candidate) int { return cmp.Compare(a.end(), b.end()) })
 	for _, c := range in {
-		if own, err := st.holdsMore(ctx, c, keep, st.made()); err != nil {
+		if own, err := st.holdsMore(ctx, c, keep, st.lastOwnTID()); err != nil {
 			return next, err
 		} else if own {
-			return next, st.parted(ctx, in)
+			return next, st.refuseDiverged(ctx, in)
 		}
 	}
 	horizon, err := st.adoptHistory(ctx, &next, in, keep)
 	if err != nil {
 		return next, err
 	}
-	st.noteForce(&next, force)
+	st.recordForce(&next, force)
 	next.First, next.Last = nil, nil
 	next.Disabled = withoutNames(next.Disabled, force...)
 	next.InSync = slices.Clone(force)
@@ -168,7 +168,7 @@ func (st *starting) forced(ctx context.Context, force []string) (Membership, err
 	}
 	for _, c := range out {
 		next.Overruled[c.name()], m.ledger.seen[c.s.b] = c.end(), c.end()
-		if slices.Contains(m.ledger.current().InSync, c.name()) && !c.s.b.exchanged() && !c.s.b.lacksBlobs(m.ledger.current()) && c.last != nil && keep.last != nil &&
+		if slices.Contains(m.ledger.current().InSync, c.name()) && !c.s.b.identityChanged() && !c.s.b.lacksBlobs(m.ledger.current()) && c.last != nil && keep.last != nil &&
 			c.last.TID == keep.last.TID && c.last.Digest == keep.last.Digest && st.sameSize(ctx, c.s, keep.s) {
 			if packed, err := st.packedTo(ctx, c); err != nil || packed != horizon {
 				continue // it is recovered
@@ -178,12 +178,12 @@ func (st *starting) forced(ctx context.Context, force []string) (Membership, err
 			in = append(in, c)
 		}
 	}
-	return next, st.landmarks(ctx, &next, in, keep)
+	return next, st.recordLandmarks(ctx, &next, in, keep)
 }
 
-// givenUp tells a log that Force has given up: s lacks l, with which the chosen one ended, and has
+// checkDiscarded tells a log that Force has given up: s lacks l, with which the chosen one ended, and has
 // transactions from before the choice behind it. That it was packed does not explain this (S13).
-func (m Membership) givenUp(ctx context.Context, s Storage, l *Landmark) (reason string, err error) {
+func (m Membership) checkDiscarded(ctx context.Context, s Storage, l *Landmark) (reason string, err error) {
 	if m.GivenUp == nil || m.GivenUp.After != l.TID {
 		return "", nil
 	}
@@ -191,12 +191,12 @@ func (m Membership) givenUp(ctx context.Context, s Storage, l *Landmark) (reason
 	if tid == 0 || err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("backend is missing the transaction from %s and holds the transaction from %s, which a forced start discarded", when(l.TID), when(tid)), nil
+	return fmt.Sprintf("backend is missing the transaction from %s and holds the transaction from %s, which a forced start discarded", formatTime(l.TID), formatTime(tid)), nil
 }
 
 // promoteForced makes those that Force names full: an asynchronous copy may be all that
 // is left.
-func (st *starting) promoteForced() {
+func (st *startup) promoteForced() {
 	st.m.assumeRoles(func(name string, role MemberRole) Role {
 		if slices.Contains(st.m.cfg.Force, name) {
 			return RoleFull
@@ -210,14 +210,14 @@ func (st *starting) promoteForced() {
 // history, such as a backup from before the last pack.
 
 // packedTo returns the last packed transaction of c.
-func (st *starting) packedTo(ctx context.Context, c copyOf) (TID, error) {
-	return onWorker(ctx, st.m, "inspect", c.s, func(ctx context.Context) (TID, error) { return compare.PackHorizon(ctx, c.s.timely) })
+func (st *startup) packedTo(ctx context.Context, c candidate) (TID, error) {
+	return onWorker(ctx, st.m, "inspect", c.s, func(ctx context.Context) (TID, error) { return compare.PackHorizon(ctx, c.s.timed) })
 }
 
 // adoptHistory makes next describe the forced copies, of which keep is the longest, and
 // returns how far keep was packed. Finishing an interrupted pack, or packing other backends to
 // the old horizon, would destroy the history that the operator has just restored.
-func (st *starting) adoptHistory(ctx context.Context, next *Membership, forced []copyOf, keep copyOf) (TID, error) {
+func (st *startup) adoptHistory(ctx context.Context, next *Membership, forced []candidate, keep candidate) (TID, error) {
 	horizon, err := st.packedTo(ctx, keep)
 	if err != nil {
 		return 0, err
@@ -249,18 +249,18 @@ func (st *starting) adoptHistory(ctx context.Context, next *Membership, forced [
 // overruleReplicas applies Force to a first start, as when the state directory was lost with
 // the database. Without a record, only a transaction in common proves that a backend is a
 // replica of source. Other databases are left alone.
-func (st *starting) overruleReplicas(ctx context.Context, next *Membership, source *session) error {
+func (st *startup) overruleReplicas(ctx context.Context, next *Membership, source *session) error {
 	for _, b := range st.m.full() {
 		s := b.snapshot().session
 		if s == nil || !b.notForced() {
 			continue
 		}
-		c, err := compare.LastCommon(ctx, s.timely, source.timely, MaxTID, false)
+		c, err := compare.LastCommon(ctx, s.timed, source.timed, MaxTID, false)
 		if err != nil {
 			return &BackendError{Backend: b.cfg.Name, Op: "compare", Err: err}
 		}
 		if c.Shared > 0 && (c.Extra > 0 || c.TargetHorizon > c.SourceHorizon) {
-			made(&next.Overruled)
+			ensureMap(&next.Overruled)
 			next.Overruled[b.cfg.Name] = c.End
 		}
 	}
@@ -274,8 +274,8 @@ func (st *starting) overruleReplicas(ctx context.Context, next *Membership, sour
 
 const forcedDescription = "after a forced start: the root object is written again, unchanged"
 
-// endsBeforeGivenUp tells whether an earlier start has obeyed Force, and that transaction is still to be made.
-func (m *Mirror) endsBeforeGivenUp() bool {
+// needsPostForceCommit tells whether an earlier start has obeyed Force, and that transaction is still to be made.
+func (m *Mirror) needsPostForceCommit() bool {
 	for _, given := range m.ledger.current().Overruled {
 		if given >= m.view.Load().last {
 			return true
@@ -284,8 +284,8 @@ func (m *Mirror) endsBeforeGivenUp() bool {
 	return false
 }
 
-// passGivenUp makes that transaction, in the background if it cannot be made now.
-func (m *Mirror) passGivenUp() {
+// commitAfterForce makes that transaction, in the background if it cannot be made now.
+func (m *Mirror) commitAfterForce() {
 	if !m.renewRoot() {
 		m.run(func() {
 			attempts := m.newBackoff()
@@ -299,8 +299,8 @@ func (m *Mirror) passGivenUp() {
 // the mirror closes first. A backoff that grew during a long resync would lock clients out
 // for minutes after it.
 func (m *Mirror) awaitWriteQuorum() bool {
-	for len(m.view.Load().sessions) < m.tuned().WriteQuorum {
-		if backoff.Sleep(m.ctx, lookAgain) != nil {
+	for len(m.view.Load().sessions) < m.tunables().WriteQuorum {
+		if backoff.Sleep(m.ctx, pollInterval) != nil {
 			return false
 		}
 	}

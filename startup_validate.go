@@ -59,12 +59,12 @@ type Noter interface {
 
 const (
 	landmarkOIDs = 16
-	// markBytes and markRecords bound what is kept in memory of the last transaction. A
+	// checkpointMaxBytes and checkpointMaxRecords bound what is kept in memory of the last transaction. A
 	// larger one is no landmark: the one before it stays.
-	markBytes   = 1 << 20
-	markRecords = 1000
-	// noteEvery is the shortest time between two notes.
-	noteEvery = 10 * time.Second
+	checkpointMaxBytes   = 1 << 20
+	checkpointMaxRecords = 1000
+	// checkpointInterval is the shortest time between two notes.
+	checkpointInterval = 10 * time.Second
 )
 
 // landmarkOf returns txn as a landmark.
@@ -116,24 +116,24 @@ func (m Membership) lacks(ctx context.Context, s Storage, l *Landmark) (reason s
 	case own != nil && l.TID <= horizon:
 		return "", nil // it may have lost records
 	case own != nil:
-		return fmt.Sprintf("transaction %v from %s differs from the recorded transaction", l.TID, when(l.TID)), nil
+		return fmt.Sprintf("transaction %v from %s differs from the recorded transaction", l.TID, formatTime(l.TID)), nil
 	case l.TID <= horizon:
-		if reason, err := m.another(ctx, s, end); reason != "" || err != nil {
+		if reason, err := m.checkSameDatabase(ctx, s, end); reason != "" || err != nil {
 			return reason, err
 		}
-		if reason, err := m.givenUp(ctx, s, l); reason != "" || err != nil {
+		if reason, err := m.checkDiscarded(ctx, s, l); reason != "" || err != nil {
 			return reason, err
 		}
 		older, err := holdsOlder(ctx, s, l)
 		if !older || err != nil {
 			return "", err
 		}
-		return fmt.Sprintf("backend was packed and is missing data written by the transaction from %s", when(l.TID)), nil
+		return fmt.Sprintf("backend was packed and is missing data written by the transaction from %s", formatTime(l.TID)), nil
 	}
 	if dropped, err := m.droppedAsGarbage(ctx, s, l, horizon); dropped || err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("backend is missing the transaction from %s and ends with the transaction from %s", when(l.TID), when(end)), nil
+	return fmt.Sprintf("backend is missing the transaction from %s and ends with the transaction from %s", formatTime(l.TID), formatTime(end)), nil
 }
 
 // holdsOlder tells whether an object that l wrote is there as it was before: a pack keeps
@@ -152,11 +152,11 @@ func holdsOlder(ctx context.Context, s Storage, l *Landmark) (bool, error) {
 	return false, nil
 }
 
-// another tells a database that began before ours did: packs only take away.
-func (m Membership) another(ctx context.Context, s Storage, end TID) (reason string, err error) {
+// checkSameDatabase tells a database that began before ours did: packs only take away.
+func (m Membership) checkSameDatabase(ctx context.Context, s Storage, end TID) (reason string, err error) {
 	first, _, err := compare.FirstFrom(ctx, s, 1, end)
 	if err == nil && m.First != nil && first < m.First.TID {
-		return fmt.Sprintf("storage holds a different database, which begins on %s", when(first)), nil
+		return fmt.Sprintf("storage holds a different database, which begins on %s", formatTime(first)), nil
 	}
 	return "", err
 }
@@ -180,84 +180,84 @@ func (m Membership) droppedAsGarbage(ctx context.Context, s Storage, l *Landmark
 	return true, nil
 }
 
-// when is a transaction's moment for people.
-func when(tid TID) string { return tid.Time().Format("2006-01-02 15:04:05 UTC") }
+// formatTime is a transaction's moment for people.
+func formatTime(tid TID) string { return tid.Time().Format("2006-01-02 15:04:05 UTC") }
 
-// mark is the last acknowledged transaction that can be a landmark.
-type mark struct {
-	mu       sync.Mutex // guards the fields below
-	tid      TID
-	before   TID // the transaction before it
-	ops      []op
-	landmark *Landmark // of tid; nil: not made yet
-	first    *Landmark // the first transaction of a log that was empty at the start
-	noted    time.Time
-	noting   bool
+// checkpoint is the last acknowledged transaction that can be a landmark.
+type checkpoint struct {
+	mu        sync.Mutex // guards the fields below
+	tid       TID
+	before    TID // the transaction before it
+	ops       []op
+	landmark  *Landmark // of tid; nil: not made yet
+	first     *Landmark // the first transaction of a log that was empty at the start
+	savedAt   time.Time
+	scheduled bool
 }
 
-// keepMark takes t, which was acknowledged, as the mark of a whole copy. It is called for
+// advanceCheckpoint takes t, which was acknowledged, as the mark of a whole copy. It is called for
 // each commit, in tid order: it reads and writes nothing.
-func (l *ledger) keepMark(t *mirrorTxn) {
+func (l *ledger) advanceCheckpoint(t *mirrorTxn) {
 	log := &t.log
-	if log.file != nil || log.memory > markBytes || len(log.ops) == 0 || len(log.ops) > markRecords ||
+	if log.file != nil || log.memory > checkpointMaxBytes || len(log.ops) == 0 || len(log.ops) > checkpointMaxRecords ||
 		len(t.voters[0].vote.Changed) > 0 || log.undos() > 0 || !slices.ContainsFunc(log.ops, func(o op) bool { return o.kind != opCheck }) {
 		return // the storages made a part of it, it is too large, or nothing was written
 	}
-	k := &l.mark
+	k := &l.checkpoint
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.tid, k.before, k.ops, k.landmark = t.meta.TID, l.m.view.Load().last, log.ops, nil
 	if k.before == 0 {
 		k.first = k.latestLocked()
 	}
-	l.noteSoonLocked()
+	l.scheduleCheckpointLocked()
 }
 
-// noteSoonLocked has the mark noted, noteEvery after the last time: so the last commit before
+// scheduleCheckpointLocked has the mark noted, checkpointInterval after the last time: so the last commit before
 // a silence is noted, too. The caller holds mark.mu.
-func (l *ledger) noteSoonLocked() {
+func (l *ledger) scheduleCheckpointLocked() {
 	m := l.m
 	noter, ok := l.register.(Noter)
-	if !ok || l.mark.noting {
+	if !ok || l.checkpoint.scheduled {
 		return
 	}
-	l.mark.noting = true
-	time.AfterFunc(max(0, noteEvery-time.Since(l.mark.noted)), func() {
-		m.run(func() { l.note(m.ctx, noter, 0) }) // unless the mirror has closed, which notes it
+	l.checkpoint.scheduled = true
+	time.AfterFunc(max(0, checkpointInterval-time.Since(l.checkpoint.savedAt)), func() {
+		m.run(func() { l.saveCheckpoint(m.ctx, noter, 0) }) // unless the mirror has closed, which notes it
 	})
 }
 
-// servesLog takes the end of the log that the start has chosen as the mark, if it is what is
+// initCheckpoint takes the end of the log that the start has chosen as the mark, if it is what is
 // visible now.
-func (l *ledger) servesLog() {
+func (l *ledger) initCheckpoint() {
 	m := l.m
 	served := l.served
 	if l.served = nil; served == nil || served.TID != m.view.Load().last {
 		return
 	}
-	l.mark.mu.Lock()
-	defer l.mark.mu.Unlock()
-	l.mark.tid, l.mark.landmark = served.TID, served
+	l.checkpoint.mu.Lock()
+	defer l.checkpoint.mu.Unlock()
+	l.checkpoint.tid, l.checkpoint.landmark = served.TID, served
 	if l.current().Last == nil || l.current().Last.TID < served.TID {
-		l.noteSoonLocked()
+		l.scheduleCheckpointLocked()
 	}
 }
 
 // latest returns the mark as a landmark, nil if there was no commit yet.
-func (k *mark) latest() *Landmark {
+func (k *checkpoint) latest() *Landmark {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.latestLocked()
 }
 
 // oldest returns the first transaction of the log if this run has committed it, else nil.
-func (k *mark) oldest() *Landmark {
+func (k *checkpoint) oldest() *Landmark {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.first
 }
 
-func (k *mark) latestLocked() *Landmark {
+func (k *checkpoint) latestLocked() *Landmark {
 	if k.landmark != nil || k.tid == 0 {
 		return k.landmark
 	}
@@ -273,34 +273,34 @@ func (k *mark) latestLocked() *Landmark {
 	return k.landmark
 }
 
-// note has the register keep the mark. What fails is tried again after a later commit.
-func (l *ledger) note(ctx context.Context, noter Noter, end TID) {
+// saveCheckpoint has the register keep the mark. What fails is tried again after a later commit.
+func (l *ledger) saveCheckpoint(ctx context.Context, noter Noter, end TID) {
 	m := l.m
 	n := Note{Epoch: l.current().Epoch, End: end}
-	if last := l.mark.latest(); last != nil {
+	if last := l.checkpoint.latest(); last != nil {
 		n.Last = *last
-		err := deadline.Do(ctx, deadline.Policy{Timeout: m.tuned().Timeouts.Register}, func(ctx context.Context) error { return noter.Note(ctx, n) })
+		err := deadline.Do(ctx, deadline.Policy{Timeout: m.tunables().Timeouts.Register}, func(ctx context.Context) error { return noter.Note(ctx, n) })
 		if err != nil && !m.closing() {
 			m.cfg.Logger.Warn("cannot checkpoint the last transaction", "tid", last.TID, "err", err)
 		}
 	}
-	l.mark.mu.Lock()
-	defer l.mark.mu.Unlock()
-	l.mark.noting, l.mark.noted = false, time.Now()
-	if l.mark.tid > n.Last.TID {
-		l.noteSoonLocked()
+	l.checkpoint.mu.Lock()
+	defer l.checkpoint.mu.Unlock()
+	l.checkpoint.scheduled, l.checkpoint.savedAt = false, time.Now()
+	if l.checkpoint.tid > n.Last.TID {
+		l.scheduleCheckpointLocked()
 	}
 }
 
-// noteAtLast notes the mark as the mirror closes. The commit slot is held.
-func (l *ledger) noteAtLast() {
+// saveFinalCheckpoint notes the mark as the mirror closes. The commit slot is held.
+func (l *ledger) saveFinalCheckpoint() {
 	m := l.m
-	last := l.mark.latest()
-	if last == nil || m.doubts.unresolved != nil || l.epochLost || !m.started {
+	last := l.checkpoint.latest()
+	if last == nil || m.inDoubt.unresolved != nil || l.epochLost || !m.started {
 		return
 	}
 	if noter, ok := l.register.(Noter); ok {
-		l.note(context.Background(), noter, m.view.Load().last)
+		l.saveCheckpoint(context.Background(), noter, m.view.Load().last)
 	} else if l.current().Last == nil || l.current().Last.TID < last.TID {
 		next := l.current().next(m.now(), "the mirror was closed")
 		if err := l.set(context.Background(), next); err != nil {
@@ -309,13 +309,13 @@ func (l *ledger) noteAtLast() {
 	}
 }
 
-// noted returns the record with what was noted since it was written.
-func (l *ledger) noted(ctx context.Context, record Membership) (Membership, error) {
+// loadCheckpoint returns the record with what was noted since it was written.
+func (l *ledger) loadCheckpoint(ctx context.Context, record Membership) (Membership, error) {
 	noter, ok := l.register.(Noter)
 	if !ok {
 		return record, nil
 	}
-	n, err := deadline.Call(ctx, deadline.Policy{Timeout: l.m.tuned().Timeouts.Register}, noter.Noted)
+	n, err := deadline.Call(ctx, deadline.Policy{Timeout: l.m.tunables().Timeouts.Register}, noter.Noted)
 	if err != nil {
 		return record, fmt.Errorf("membership record: %w", err)
 	}
@@ -331,11 +331,11 @@ func (l *ledger) noted(ctx context.Context, record Membership) (Membership, erro
 // is known of those that leave. The commit slot is held, or the oldest in flight is concluded.
 func (l *ledger) complete(next *Membership) {
 	m := l.m
-	if last := l.mark.latest(); last != nil && (next.Last == nil || last.TID > next.Last.TID) {
+	if last := l.checkpoint.latest(); last != nil && (next.Last == nil || last.TID > next.Last.TID) {
 		next.Last = last
 	}
 	if next.First == nil {
-		next.First = l.mark.oldest()
+		next.First = l.checkpoint.oldest()
 	}
 	given := TID(m.tids.last.Load()) // it may have been in flight at one that leaves, see voteOnce
 	switch {
@@ -359,7 +359,7 @@ func (l *ledger) complete(next *Membership) {
 		switch {
 		case slices.Contains(next.InSync, name):
 		case doubtful:
-			made(&next.Told)
+			ensureMap(&next.Told)
 			left[name], next.Told[name] = 0, end
 			delete(l.seen, b)
 		case next.Roles[name].Actual == RoleAsync: // it goes on getting the log
@@ -378,7 +378,7 @@ func (l *ledger) complete(next *Membership) {
 	if len(held) > 0 {
 		next.Held = held
 	}
-	whole := func(name string, _ TID) bool { return slices.Contains(next.InSync, name) }
-	maps.DeleteFunc(next.Overruled, whole)
-	maps.DeleteFunc(next.Told, whole)
+	intact := func(name string, _ TID) bool { return slices.Contains(next.InSync, name) }
+	maps.DeleteFunc(next.Overruled, intact)
+	maps.DeleteFunc(next.Told, intact)
 }

@@ -74,7 +74,7 @@ type Counters struct {
 
 // Status returns the state of the mirror and its backends.
 func (m *Mirror) Status() Status {
-	packing, catchUp := m.exclusion.packing(), m.throttle.status()
+	packing, catchUp := m.exclusion.packProgress(), m.throttle.status()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	condition, stopped, blocked := m.conditionLocked()
@@ -82,7 +82,7 @@ func (m *Mirror) Status() Status {
 		Name:        m.cfg.Name,
 		Condition:   condition,
 		LastTID:     m.view.Load().last,
-		WriteQuorum: m.tuned().WriteQuorum,
+		WriteQuorum: m.tunables().WriteQuorum,
 		Membership:  m.ledger.current().next(m.ledger.current().Time, m.ledger.current().Reason), // a copy that shares nothing
 	}
 	s.Membership.Epoch = m.ledger.current().Epoch
@@ -174,11 +174,11 @@ func leftToCopy(p *RecoveryProgress, last TID) (transactions, bytes int64) {
 // conditionLocked returns the mirror's condition, and the reasons other than a missing quorum for
 // which commits fail: they may be stopped until an operator decides, or blocked for now.
 func (m *Mirror) conditionLocked() (c Condition, stopped *ContradictionError, blocked error) {
-	states, quorum := m.fullStatesLocked(), m.tuned().WriteQuorum
+	states, quorum := m.fullStatesLocked(), m.tunables().WriteQuorum
 	if condition(states, quorum, false) != Failed { // the quorum is in sync
-		blocked = cmp.Or(m.doubts.failing.load(), m.tids.failing.load())
+		blocked = cmp.Or(m.inDoubt.failing.load(), m.tids.failing.load())
 	}
-	stopped = m.doubts.stopped.Load()
+	stopped = m.inDoubt.stopped.Load()
 	return condition(states, quorum, stopped != nil || blocked != nil), stopped, blocked
 }
 

@@ -42,8 +42,8 @@ const (
 	defaultCatchUpMaxDelay = 2 * time.Second
 )
 
-// fault says what is wrong, "" if nothing is.
-func (c CatchUp) fault() string {
+// problem says what is wrong, "" if nothing is.
+func (c CatchUp) problem() string {
 	switch {
 	case c.Ratio != 0 && !(c.Ratio > 1 && c.Ratio <= math.MaxFloat32):
 		return fmt.Sprintf("CatchUp.Ratio is %v, but must be greater than 1", c.Ratio)
@@ -84,7 +84,7 @@ type throttle struct {
 
 	mu         sync.Mutex // guards the fields below; taken before Mirror.mu
 	controller catchup.Controller
-	slows      bool // a commit had to wait since then
+	delaying   bool // a commit had to wait since then
 	counts     CatchUpStatus
 }
 
@@ -109,7 +109,7 @@ func (th *throttle) await(ctx context.Context, t *mirrorTxn) error {
 		return nil
 	default:
 	}
-	th.tellSlowsLocked(true)
+	th.setDelayingLocked(true)
 	th.mu.Unlock()
 	began := time.Now()
 	err := th.awaitOpen(ctx, a)
@@ -202,16 +202,16 @@ func (th *throttle) stops(name string) {
 	openAll(th.controller.Stops(name))
 	if !th.controller.Copying() {
 		th.active.Store(false)
-		th.tellSlowsLocked(false)
+		th.setDelayingLocked(false)
 	}
 }
 
-// tellSlowsLocked tells the watchers when commits begin to wait, and when that is over.
-func (th *throttle) tellSlowsLocked(slows bool) {
-	if th.slows == slows {
+// setDelayingLocked tells the watchers when commits begin to wait, and when that is over.
+func (th *throttle) setDelayingLocked(slows bool) {
+	if th.delaying == slows {
 		return
 	}
-	th.slows = slows
+	th.delaying = slows
 	s := th.statusLocked()
 	th.m.emit(Event{Kind: EventCatchUp, Backend: s.Backend, CatchUp: &s})
 }

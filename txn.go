@@ -410,10 +410,10 @@ func (c *Config) tempDir() string {
 // validate the plans.
 func (m *Mirror) Foretell(voter Storage, plans []Plan, size int64) bool {
 	v := m.view.Load()
-	if voter != Storage(m) || len(v.sessions) < m.tuned().WriteQuorum || m.doubts.open.Load() || !m.tids.near() || m.doubts.stopped.Load() != nil {
+	if voter != Storage(m) || len(v.sessions) < m.tunables().WriteQuorum || m.inDoubt.pending.Load() || !m.tids.hasHeadroom() || m.inDoubt.stopped.Load() != nil {
 		return false
 	}
-	if slices.ContainsFunc(plans, func(p Plan) bool { return p.OID == 0 }) && m.packsByOthers(v) {
+	if slices.ContainsFunc(plans, func(p Plan) bool { return p.OID == 0 }) && m.hasNonNative(v) {
 		return false // a pack may write the root object again, see pack_zeo.go
 	}
 	for _, s := range v.sessions {

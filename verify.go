@@ -134,7 +134,7 @@ func (m *Mirror) Verify(ctx context.Context, opts VerifyOptions) (VerifyReport, 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(m.ctx, cancel)()
-	shared, err := m.exclusion.share(ctx, "verify", sharer{what: "verification"}, opts.NoWait)
+	shared, err := m.exclusion.share(ctx, "verify", operation{what: "verification"}, opts.NoWait)
 	if err != nil {
 		return report, err
 	}
@@ -239,7 +239,7 @@ var (
 
 func newVerifier(m *Mirror) *verify.Verifier {
 	return verify.New(m.env(), verify.Config{
-		Clock: m.now, ProgressInterval: progressEvery, RetryDelay: m.cfg.RetryMin, CopyBlobs: m.cfg.AutoRecover == AutoRecoverOn,
+		Clock: m.now, ProgressInterval: progressInterval, RetryDelay: m.cfg.RetryMin, CopyBlobs: m.cfg.AutoRecover == AutoRecoverOn,
 	})
 }
 
@@ -249,7 +249,7 @@ type mirrorEnv struct{ m *Mirror }
 func (m *Mirror) env() mirrorEnv { return mirrorEnv{m} }
 
 func (e mirrorEnv) ReadTimeout() time.Duration               { return e.m.readTimeout() }
-func (e mirrorEnv) PackTimeout() time.Duration               { return e.m.tuned().Timeouts.Pack }
+func (e mirrorEnv) PackTimeout() time.Duration               { return e.m.tunables().Timeouts.Pack }
 func (e mirrorEnv) Detached(d time.Duration) deadline.Policy { return e.m.detached(d) }
 func (e mirrorEnv) LastTID() TID                             { return e.m.view.Load().last }
 func (e mirrorEnv) Logger() *slog.Logger                     { return e.m.cfg.Logger }
@@ -274,7 +274,7 @@ func (e mirrorEnv) Membership() verify.Membership {
 }
 
 func (e mirrorEnv) Lock(ctx context.Context) (verify.Locked, error) {
-	if err := e.m.pipeline.hold(ctx); err != nil {
+	if err := e.m.pipeline.lockResolved(ctx); err != nil {
 		return nil, err
 	}
 	return lockedMirror(e), nil
@@ -328,7 +328,7 @@ type lockedMirror struct{ m *Mirror }
 func (l lockedMirror) Unlock() { l.m.pipeline.unlock() }
 
 func (l lockedMirror) Live() []verify.Replica {
-	live, _ := l.m.members()
+	live, _ := l.m.inSyncSessions()
 	return asReplicas(live)
 }
 
@@ -340,7 +340,7 @@ func (l lockedMirror) Read(ctx context.Context, replicas []verify.Replica, read 
 }
 
 func (l lockedMirror) Write(ctx context.Context, target verify.Replica, write func(context.Context) (string, error)) (string, error) {
-	r := round(context.WithoutCancel(ctx), l.m, "mend", []*session{target.(*session)}, l.m.tuned().Timeouts.Vote,
+	r := round(context.WithoutCancel(ctx), l.m, "mend", []*session{target.(*session)}, l.m.tunables().Timeouts.Vote,
 		func(ctx context.Context, _ int, _ *session) (string, error) { return write(ctx) }, nil)[0]
 	return r.value, r.err
 }
@@ -348,7 +348,7 @@ func (l lockedMirror) Write(ctx context.Context, target verify.Replica, write fu
 func (l lockedMirror) Degrade(ctx context.Context, names []string, reason func(name string) string) (kept string, err error) {
 	m := l.m
 	wrong := slices.DeleteFunc(slices.Clone(m.backends), func(b *backend) bool { return !slices.Contains(names, b.cfg.Name) })
-	if err := m.checkStaying(ctx, wrong, max(1, m.tuned().WriteQuorum, m.tuned().StartQuorum)); err != nil {
+	if err := m.checkRemaining(ctx, wrong, max(1, m.tunables().WriteQuorum, m.tunables().StartQuorum)); err != nil {
 		if ctx.Err() != nil {
 			return "", err
 		}
@@ -382,7 +382,7 @@ func (l lockedMirror) Repaired(name, reason string) {
 
 func (s *session) Name() string                      { return s.b.cfg.Name }
 func (s *session) Storage() Storage                  { return s.storage }
-func (s *session) Timed() Storage                    { return s.timely }
+func (s *session) Timed() Storage                    { return s.timed }
 func (s *session) Failed() bool                      { return s.dead.Load() }
 func (s *session) Fail(reason error)                 { s.fault(reason) }
 func (s *session) AwaitReleases(ctx context.Context) { s.awaitReleases(ctx) }
