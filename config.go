@@ -100,7 +100,7 @@ type Config struct {
 	// used only if no other has more. The last element of a path is created if it is
 	// missing.
 	TempDirs []string
-	disks    *tempdir.Disks // of TempDirs
+	disks    *tempdir.Disks // free space of TempDirs
 
 	// Clock is the source of tids and timestamps. The default is [time.Now]. Deadlines
 	// always use package time.
@@ -109,7 +109,8 @@ type Config struct {
 	Logger *slog.Logger
 }
 
-// expecting is the context for opening b.
+// expecting returns the context for opening b. If b is recorded as in sync, its storage must
+// already exist.
 func (m Membership) expecting(ctx context.Context, b *backend) context.Context {
 	if !slices.Contains(m.InSync, b.cfg.Name) || m.identityChanged(b) {
 		return ctx

@@ -16,7 +16,7 @@ func (m *Mirror) Iterate(ctx context.Context, from, through TID) iter.Seq2[*Tran
 	return func(yield func(*Transaction, error) bool) { m.iterateFrom(ctx, m.view.Load(), from, through)(yield) }
 }
 
-// iterateFrom is Iterate that begins with the backends of v.
+// iterateFrom is like Iterate, but starts with the backends of v.
 func (m *Mirror) iterateFrom(ctx context.Context, v *view, from, through TID) iter.Seq2[*Transaction, error] {
 	return func(yield func(*Transaction, error) bool) {
 		v, from, through := v, from, min(through, v.last)
@@ -43,8 +43,8 @@ type iterationError struct {
 func (e *iterationError) Error() string { return e.err.Error() }
 func (e *iterationError) Unwrap() error { return e.err }
 
-// iterateOne yields from one backend. It returns where another one has to go on, and
-// an error if one has to.
+// iterateOne yields transactions from one backend. After an error, next is where another backend
+// must resume.
 func (m *Mirror) iterateOne(ctx context.Context, v *view, from, through TID, yield func(*Transaction, error) bool) (next TID, err error) {
 	if v.closed {
 		return from, ErrClosed
@@ -69,7 +69,7 @@ func (m *Mirror) iterateOne(ctx context.Context, v *view, from, through TID, yie
 	return next, nil
 }
 
-// nearest chooses the session for many steps.
+// nearest returns the index of the session to use for a long sequence of reads.
 func (m *Mirror) nearest(v *view) int {
 	if i := slices.IndexFunc(v.sessions, func(s *session) bool { return s.b.cfg.Near }); i >= 0 {
 		return i
@@ -77,15 +77,16 @@ func (m *Mirror) nearest(v *view) int {
 	return m.firstReader(v)
 }
 
-// iterationFailed drops the backend that failed and picks up the present view, or one without
-// a backend that has no time, or returns the error for the caller.
+// iterationFailed handles an error from one backend's iteration. It faults the backend if
+// appropriate and replaces *v with a view that excludes it. It returns an error if the iteration
+// cannot continue.
 func (m *Mirror) iterationFailed(ctx context.Context, v **view, err error) error {
 	failed, ok := errors.AsType[*iterationError](err)
 	if !ok || Classify(err) == ClassAnswer {
 		return err
 	}
 	reported := failed.err
-	if Classify(err) != ClassRefusal { // by a nested mirror, say: another one may have it
+	if Classify(err) != ClassRefusal { // after a refusal, as by a nested mirror, just try another backend
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
@@ -97,7 +98,7 @@ func (m *Mirror) iterationFailed(ctx context.Context, v **view, err error) error
 			failed.session.faultOnRead(reported)
 		}
 		if newer := m.view.Load(); !slices.Contains(newer.sessions, failed.session) {
-			*v = &view{last: (*v).last, sessions: newer.sessions, closed: newer.closed} // the snapshot stays
+			*v = &view{last: (*v).last, sessions: newer.sessions, closed: newer.closed} // keep the snapshot's tid
 			return nil
 		}
 	}
@@ -109,12 +110,12 @@ func (m *Mirror) iterationFailed(ctx context.Context, v **view, err error) error
 	return nil
 }
 
-// records yields the records of txn, from another backend if s fails on the way. spare is memory for
-// all transactions of an iteration.
+// records yields the records of txn, and fails over to another backend if s fails. spare is a
+// buffer shared by all transactions of an iteration.
 func (m *Mirror) records(ctx context.Context, v *view, s *session, txn *Transaction, spare *[]OID) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
 		done := (*spare)[:0]
-		*spare = nil // a range within this one takes memory of its own
+		*spare = nil // a nested iteration must allocate its own
 		defer func() { *spare = done }()
 		for r, err := range txn.Records {
 			if err == nil {
@@ -134,8 +135,8 @@ func (m *Mirror) records(ctx context.Context, v *view, s *session, txn *Transact
 	}
 }
 
-// restOfRecords yields the records of transaction tid after those of done, of which a pack may
-// have dropped some since. v has not the backend that has failed.
+// restOfRecords yields the records of transaction tid that follow those in done. A pack may have
+// removed some of done since. v excludes the failed backend.
 func (m *Mirror) restOfRecords(ctx context.Context, v *view, tid TID, done []OID, yield func(Record, error) bool) {
 	for txn, err := range m.iterateFrom(ctx, v, tid, tid) {
 		if err != nil {
@@ -187,8 +188,8 @@ func (m *Mirror) currentFromOne(ctx context.Context, v *view, from OID, yield fu
 	}
 	hidden := unacknowledged{seen: v.last}
 	next = from
-	// show yields what later transactions have deleted, up to oid. What they delete is known
-	// only after it is found missing.
+	// show yields the objects up to through that were deleted after the snapshot. It runs after the
+	// backend has skipped them, because only then is the deletion sure to be in its log.
 	show := func(through OID) (more bool, err error) {
 		if err := hidden.look(ctx, s, next); err != nil {
 			return false, err
@@ -225,7 +226,7 @@ func (m *Mirror) currentFromOne(ctx context.Context, v *view, from OID, yield fu
 			hidden.oids = hidden.oids[1:]
 		}
 		found := true
-		if r.TID > v.last { // not acknowledged, or later than the snapshot
+		if r.TID > v.last { // unacknowledged, or later than the snapshot
 			rev, err := m.LoadBefore(ctx, r.OID, v.last+1)
 			if found = !isA[*NotFoundError](err); found && err != nil {
 				return next, err
@@ -240,15 +241,15 @@ func (m *Mirror) currentFromOne(ctx context.Context, v *view, from OID, yield fu
 			return next, nil
 		}
 		if next = r.OID + 1; next == 0 {
-			return next, nil // it was the greatest
+			return next, nil // that was the highest possible oid
 		}
 	}
 	_, err = show(1<<64 - 1)
 	return next, err
 }
 
-// recordOf returns the record of a revision that was loaded: without its blob, if a pack has
-// dropped it since.
+// recordOf returns the record of a loaded revision. If a pack has removed the record since, the
+// result has no blob.
 func recordOf(ctx context.Context, s *session, oid OID, rev Revision) (Record, error) {
 	r, err := recordAt(ctx, s, oid, rev.Serial)
 	if err == nil && r.TID == 0 {
@@ -257,7 +258,7 @@ func recordOf(ctx context.Context, s *session, oid OID, rev Revision) (Record, e
 	return r, err
 }
 
-// recordAt returns the record of oid in transaction serial, a zero one if there is none.
+// recordAt returns the record of oid in transaction serial, or the zero Record if there is none.
 func recordAt(ctx context.Context, s *session, oid OID, serial TID) (Record, error) {
 	r, err := compare.RecordAt(ctx, s.timed, oid, serial)
 	if err != nil {
@@ -266,14 +267,14 @@ func recordAt(ctx context.Context, s *session, oid OID, serial TID) (Record, err
 	return r, nil
 }
 
-// unacknowledged are the oids, in ascending order, in transactions that a backend holds and
-// that are not visible in a snapshot.
+// unacknowledged holds, in ascending order, the oids that a backend's transactions wrote after a
+// snapshot.
 type unacknowledged struct {
-	seen TID // the last one
+	seen TID // the last transaction examined
 	oids []OID
 }
 
-// look adds those of new transactions, from an oid on.
+// look examines new transactions, and adds their oids that are at least from.
 func (u *unacknowledged) look(ctx context.Context, s *session, from OID) error {
 	known := len(u.oids)
 	for txn, err := range s.timed.Iterate(ctx, u.seen+1, MaxTID) {

@@ -19,38 +19,34 @@ import (
 	"github.com/zeoraid/raidstorage/internal/multi"
 )
 
-// A pack of a mirror (docs/rules.md, K1-K9, V6). Pack does not commute with commits:
-// what is garbage is decided once, at one position of the commit order, the cut.
+// Packing a mirror (rules K1-K9 and V6 in docs/rules.md).
 //
-//	wait      until no recovery runs; from here on none begins (V6)
-//	find      a native backend (GarbageFinder) reads what is garbage at the pack
-//	          time; commits go on until it has read nearly everything. If others would
-//	          drop more the pack ends here, or begins anew (pack_zeo.go)
-//	cut       with the commit slot held: it reads the rest; the record is written,
-//	          with the pack horizon, the lock and its holder, and all backends as
-//	          unpacked; backends with a garbage collection of their own only (ZEO
-//	          servers) are told to pack, and get Timeouts.PackSettle to begin (K3)
-//	pack      commits go on; the native ones pack one after the other, each by the
-//	          same set, the others meanwhile
-//	          (this is for native backends that are not all StagedPackers; those prepare
-//	          first, and switch at the cut, see pack_staged.go)
-//	compare   the objects that all of them hold as of the cut (K4)
-//	end       the record is written without the lock, and with those backends as
-//	          unpacked that failed or were not there; those that lack an object
-//	          which others have are degraded
+// A pack does not commute with commits, so the garbage is determined once, at one position in the
+// commit order: the cut. A native backend is a GarbageFinder, which can pack by a garbage set that
+// another backend has found. A non-native backend, such as a ZEO server, collects its own garbage.
 //
-// Invariants. While the record has the lock, or names a backend as unpacked that is
-// in sync, the backends may hold different garbage and old revisions: then nobody is
-// degraded for such a difference, a vote that they answer differently is refused, and
-// so is every undo. From the cut on an undo at or before the pack horizon is refused,
-// whatever a backend would still do (K5). The last transaction is never dropped: its
-// records may be, but LastTID does not go back.
+//	wait     Wait for running recoveries, and let no new one start (rule V6).
+//	find     A native backend finds the garbage as of the pack time, while commits continue.
+//	         If non-native backends would remove more, stop or restart (pack_zeo.go).
+//	cut      Holding the commit slot, let it read the remaining transactions. Store the pack
+//	         horizon and the lock in the membership record, and mark all backends unpacked.
+//	         Start the non-native packs, and give them Timeouts.PackSettle to begin (rule K3).
+//	pack     Commits continue. Native backends pack one at a time, all by the same set. If
+//	         all are StagedPackers, they prepare first and switch at the cut (pack_staged.go).
+//	compare  Compare the objects that the backends hold as of the cut (rule K4).
+//	end      Remove the lock from the record. Backends that failed or were absent stay marked
+//	         unpacked. Backends that lack an object which the others have are degraded.
 //
-// Crash points. Before the record of the cut nothing has happened. After it each
-// backend is packed or not, and none was compared; the next start takes the lock out of
-// the record, leaves all backends marked as unpacked, and makes the pack again
-// (pack.go). A backend marked so is compared object by object when it is
-// recovered (recovery_align.go).
+// Invariants: while the record holds the lock, or marks an in-sync backend unpacked, the backends
+// may hold different garbage and old revisions. No backend is degraded for such a difference, a
+// vote on which they disagree is rejected, and so is every undo. From the cut on, an undo at or
+// before the pack horizon is rejected even if a backend could perform it (rule K5). A pack may
+// remove the records of the last transaction, but LastTID never decreases.
+//
+// Crash points: before the cut is recorded, nothing has changed. After it, each backend is either
+// packed or not, and none has been compared. The next startup removes the lock, leaves all backends
+// marked unpacked, and repeats the pack (finishPack). A recovery compares an unpacked backend
+// object by object (recovery_align.go).
 
 var _ GarbageFinder = (*Mirror)(nil)
 
@@ -70,7 +66,7 @@ func (m *Mirror) FindGarbage(ctx context.Context, through TID, decide func(conte
 	return garbage, err
 }
 
-// findOnOneBackend has one backend find the garbage, and decide.
+// findOnOneBackend runs find on one eligible backend, trying others until one has called decide.
 func (m *Mirror) findOnOneBackend(ctx context.Context, through TID, decide func(context.Context) error,
 	find func(s *session, through TID, decide func(context.Context) error) error) error {
 	v := m.view.Load()
@@ -97,7 +93,7 @@ func (m *Mirror) findOnOneBackend(ctx context.Context, through TID, decide func(
 			return mayDecide(m.view.Load(), s)
 		})
 		if decided {
-			last() // the caller decides once: if this one has failed nobody else is asked
+			last() // decide may run only once, so try no other backend
 		}
 		return err
 	})
@@ -150,7 +146,7 @@ func (m *Mirror) Pack(ctx context.Context, opts PackOptions) error {
 	return err
 }
 
-// packRun is one run of Pack. It belongs to one goroutine.
+// packRun is the state of one call of Pack. One goroutine owns it.
 type packRun struct {
 	m           *Mirror
 	opts        PackOptions
@@ -158,24 +154,24 @@ type packRun struct {
 	cut         TID
 	garbage     []OID
 	decided     bool       // garbage is known
-	eligible    []*session // the native ones that know what could be reached at the pack time
-	finder      *session   // who told what is garbage
+	eligible    []*session // native backends that know what was reachable at the pack time
+	finder      *session   // the backend that found the garbage
 	natives     bool       // there are native backends
-	mixed       bool       // there are both kinds
-	needKept    bool       // who finds the garbage must tell what others would drop besides (pack_zeo.go)
-	gcMayDiffer bool       // they would, or may
-	// prevUnpacked are the backends that an earlier pack up to lastHorizon has left unpacked.
+	mixed       bool       // there are both native and non-native backends
+	needKept    bool       // the finder must also report what non-native backends would remove
+	gcMayDiffer bool       // non-native backends may remove more than native ones
+	// prevUnpacked names the backends that an earlier pack, to lastHorizon, left unpacked.
 	prevUnpacked []string
 	lastHorizon  TID
 
-	staged map[*session]*serialPack // what is made ready and not ended
-	order  []*session               // the native ones, of staged packs
-	found  TID                      // the last transaction when the garbage was found, of staged packs
+	staged map[*session]*serialPack // prepared packs that have not ended
+	order  []*session               // the native backends of a staged pack
+	found  TID                      // the last tid when a staged pack found the garbage
 
 	sessions  []*session // in sync at the cut
-	finders   []*session // the native ones of those, as a mirror may cease to be one
+	finders   []*session // the native ones; saved because a nested mirror may stop being native
 	nonNative sync.WaitGroup
-	mu        sync.Mutex // guards failed while others run
+	mu        sync.Mutex // guards failed while non-native packs run
 	failed    map[*session]error
 	lastEvent time.Time
 }
@@ -200,10 +196,10 @@ func (p *packRun) run(ctx context.Context) error {
 	return p.end(ctx, c)
 }
 
-// attempt is decide for the pack time that is chosen now.
+// attempt chooses a pack time, finds the garbage and makes the cut.
 func (p *packRun) attempt(ctx context.Context) error {
 	m := p.m
-	// Before anything is read: what is committed while that goes on counts as later.
+	// Choose the time before reading anything, so that concurrent commits count as later.
 	v, through := p.anchor(ctx)
 	p.through = through
 	sessions := v.sessions
@@ -239,13 +235,13 @@ func (p *packRun) attempt(ctx context.Context) error {
 	return compare.TryFinders(ctx, p.m.env(), able, p.decideAt)
 }
 
-// native tells whether a backend packs by what another one has decided.
+// native reports whether s can pack by a garbage set that another backend has found.
 func native(s *session) bool {
 	return Supports(s.storage, reflect.TypeFor[GarbageFinder]())
 }
 
-// decideAt finds the garbage at one backend. The commit slot is taken on the way and
-// freed when the cut is made.
+// decideAt finds the garbage on s and makes the cut. It acquires the commit slot when s has nearly
+// finished reading, and releases it before returning.
 func (p *packRun) decideAt(ctx context.Context, s *session) (err error) {
 	m := p.m
 	w := p.newCutWatchdog(ctx)
@@ -254,7 +250,7 @@ func (p *packRun) decideAt(ctx context.Context, s *session) (err error) {
 		if err := w.blockCommits(); err != nil {
 			return err
 		}
-		w.Arm() // commits wait now
+		w.Arm() // commits are blocked now
 		return mayDecide(m.view.Load(), s)
 	}
 	found, err := deadline.CallWithCallback(w.ctx, m.detached(m.tunables().Timeouts.Pack), decide,
@@ -274,7 +270,7 @@ func (p *packRun) decideAt(ctx context.Context, s *session) (err error) {
 	return p.makeCut(ctx)
 }
 
-// settle makes sure that the backends are equal. The commit slot is held.
+// settle resolves any difference between the backends' tails. The caller holds the commit slot.
 func (p *packRun) settle(ctx context.Context) error {
 	m := p.m
 	if m.inDoubt.unresolved != nil || !m.covers(m.view.Load()) {
@@ -283,8 +279,8 @@ func (p *packRun) settle(ctx context.Context) error {
 	return nil
 }
 
-// makeCut writes the record and starts those that decide for themselves (K3). The
-// commit slot is held.
+// makeCut records the cut and starts the non-native packs (rule K3). The caller holds the commit
+// slot.
 func (p *packRun) makeCut(ctx context.Context) error {
 	if err := p.writeCut(ctx); err != nil {
 		return err
@@ -298,14 +294,14 @@ func (p *packRun) makeCut(ctx context.Context) error {
 	return nil
 }
 
-// writeCut writes the record of the cut. The commit slot is held.
+// writeCut stores the cut in the membership record. The caller holds the commit slot.
 func (p *packRun) writeCut(ctx context.Context) error {
 	m := p.m
 	if err := p.settle(ctx); err != nil {
 		return err
 	}
 	v := m.view.Load()
-	// One may have come back since the pack time and the garbage were decided.
+	// A backend of the other kind may have rejoined since the pack time and garbage were chosen.
 	for _, s := range v.sessions {
 		if native(s) != p.natives && !p.mixed {
 			return &UnavailableError{Err: fmt.Errorf("backend %s rejoined during the pack; pack again", s.b.cfg.Name)}
@@ -333,8 +329,7 @@ func (p *packRun) writeCut(ctx context.Context) error {
 	return nil
 }
 
-// startNonNative starts the packs of those that decide for themselves, and tells whether
-// there are any.
+// startNonNative starts the packs of the non-native backends, and reports whether there are any.
 func (p *packRun) startNonNative(ctx context.Context) (started bool) {
 	for _, s := range p.sessions {
 		if native(s) {
@@ -347,13 +342,13 @@ func (p *packRun) startNonNative(ctx context.Context) (started bool) {
 			p.packAt(ctx, s, PackOptions{Through: p.through, GC: p.opts.GC})
 		}
 		if !p.m.run(call) {
-			call() // the mirror closes, and ctx has ended
+			call() // the mirror is closing, so ctx is done
 		}
 	}
 	return started
 }
 
-// awaitNonNativeStart gives those that were started the time to begin (K3).
+// awaitNonNativeStart gives the non-native packs, if any, time to begin (rule K3).
 func (p *packRun) awaitNonNativeStart(ctx context.Context, started bool) {
 	if !started {
 		return
@@ -362,24 +357,25 @@ func (p *packRun) awaitNonNativeStart(ctx context.Context, started bool) {
 	defer timer.Stop()
 	select {
 	case <-timer.C:
-	case <-ctx.Done(): // compare will tell
+	case <-ctx.Done(): // the comparison detects any resulting difference
 	}
 }
 
-// packNatives packs one backend after the other: it is much work for a machine, and
-// reads must go on.
+// packNatives packs the native backends one at a time, because packing is I/O-heavy and reads must
+// continue.
 func (p *packRun) packNatives(ctx context.Context) {
 	for _, s := range p.finders {
 		p.packAt(ctx, s, PackOptions{Through: p.through, Decided: true, Garbage: p.garbage})
 	}
 }
 
-// packAt packs one backend. A failure is noted, and is no fault: its data is as it was.
+// packAt packs one backend. A failure is recorded but is not a fault, because the data is
+// unchanged.
 func (p *packRun) packAt(ctx context.Context, s *session, opts PackOptions) {
 	p.recordResult(s, s.packWhenFree(ctx, opts))
 }
 
-// recordResult notes how the pack of one backend has ended.
+// recordResult records the outcome of one backend's pack.
 func (p *packRun) recordResult(s *session, err error) {
 	if err == nil && s.dead.Load() {
 		err = fmt.Errorf("backend failed during the operation")
@@ -399,15 +395,15 @@ func (p *packRun) recordResult(s *session, err error) {
 	})
 }
 
-// failure returns how the pack of a backend failed so far.
+// failure returns the error recorded for s, if any.
 func (p *packRun) failure(s *session) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.failed[s]
 }
 
-// pack has a backend pack. A call that is left to itself may still do something one
-// day: until it has ended the backend is asked for no other pack.
+// pack packs the storage of s. An abandoned call may still take effect later, so no other pack
+// starts on s until that call returns.
 func (s *session) pack(ctx context.Context, opts PackOptions) error {
 	packer, err := Can[Packer](s.storage)
 	if err != nil {
@@ -422,10 +418,10 @@ func (s *session) pack(ctx context.Context, opts PackOptions) error {
 	})
 }
 
-// end writes the record and degrades those that lack something.
+// end removes the lock from the membership record and degrades the backends that lack objects.
 func (p *packRun) end(ctx context.Context, c *packComparison) error {
 	m := p.m
-	ctx = context.WithoutCancel(ctx) // the lock must not stay, whoever gave up
+	ctx = context.WithoutCancel(ctx) // the lock must be removed even if the caller has canceled
 	var errs *multierror.Error
 	intact := make(map[string]bool)
 	alone := p.packedExternally(ctx, c)
@@ -436,8 +432,8 @@ func (p *packRun) end(ctx context.Context, c *packComparison) error {
 		case c.lost[s] != nil:
 			errs = multi.Append(errs, c.lost[s])
 		case p.through < p.lastHorizon && slices.Contains(p.prevUnpacked, s.b.cfg.Name):
-			// This one does not make up for the earlier pack, to a later time.
-		case len(alone) > 0: // all may hold other objects than the rest
+			// This pack does not make up for the missed one, which had a later pack time.
+		case len(alone) > 0: // after an external pack, any backend may differ from the rest
 		case c.err == nil && c.lacks[s] == nil && c.keeps[s] == nil && !c.older[s] && !s.dead.Load():
 			intact[s.b.cfg.Name] = true
 		}
@@ -453,7 +449,7 @@ func (p *packRun) end(ctx context.Context, c *packComparison) error {
 	if err := m.pipeline.lock(ctx); err != nil {
 		return multi.Append(errs, err)
 	}
-	m.ledger.packHasCut = false // if this is not confirmed, who moves the epoch takes the lock out
+	m.ledger.packHasCut = false // if the write is not confirmed, bumpEpoch removes the lock
 	next := m.ledger.current().next(m.now(), fmt.Sprintf("pack to %v ended", p.through))
 	next.Lock, next.Unfinished = nil, nil
 	next.Unpacked = slices.DeleteFunc(next.Unpacked, func(name string) bool {
@@ -464,7 +460,7 @@ func (p *packRun) end(ctx context.Context, c *packComparison) error {
 	if err != nil {
 		errs = multi.Append(errs, unavailable(err))
 	}
-	defer m.unparkAfterPack() // those that are degraded here have no recovery behind them yet
+	defer m.unparkAfterPack() // backends degraded below have not attempted a recovery yet
 	for _, s := range p.sessions {
 		lack := c.lacks[s]
 		if lack == nil {
@@ -481,15 +477,13 @@ func (p *packRun) end(ctx context.Context, c *packComparison) error {
 	return errs.ErrorOrNil()
 }
 
-// Packs to a time before an earlier pack. Who was packed to a later time does not know any
-// more what could be reached then: what led to an object may be gone. It finds no garbage,
-// and what a backend with an own collection would drop of its own it cannot tell. That is
-// seen from the logs, as of a recovery (package compare): the membership record does not
-// know who was packed behind the mirror's back, or before it was one.
-
-// packedAlready tells whether there is nothing to pack, as all were packed to a later time,
-// and sets p.able. If those were that must tell what the others would drop, and not all of
-// the others, the pack is refused.
+// packedAlready reports whether all backends were already packed to a later time, so that there is
+// nothing to do. It also sets p.eligible.
+//
+// A backend that was packed to a later time no longer knows what was reachable at the pack time. It
+// can neither find the garbage nor predict what a non-native backend would remove. If this applies
+// to all native backends but not to all others, the pack is rejected. The pack times are read from
+// the logs, because the membership record does not know of packs made outside the mirror.
 func (p *packRun) packedAlready(ctx context.Context, v *view, natives []*session) (nothing bool, err error) {
 	p.eligible = natives
 	if p.opts.Decided || !p.natives {
@@ -513,10 +507,10 @@ func (p *packRun) packedAlready(ctx context.Context, v *view, natives []*session
 		case failed[s] != nil:
 			return false, failed[s]
 		case later[s]:
-		case !p.opts.GC: // it tells itself that it cannot
+		case !p.opts.GC: // the backend reports itself that this is unsupported
 			p.eligible = natives
 			return false, nil
-		case p.through < min(p.opts.Through, v.last): // for the margin only
+		case p.through < min(p.opts.Through, v.last): // only packMargin made the time too early
 			return false, &UnavailableError{Err: fmt.Errorf("backend %s is not packed as far as the other backends; pack again after the next transaction", s.b.cfg.Name)}
 		default:
 			return false, &gcMismatchError{refusal: &InvalidError{Op: "pack", Reason: fmt.Sprintf(
@@ -524,23 +518,15 @@ func (p *packRun) packedAlready(ctx context.Context, v *view, natives []*session
 		}
 	}
 	if len(others) == 0 && (p.m.unfinished() != nil || p.m.ledger.current().uneven()) {
-		p.eligible = natives // nothing is dropped, but they are compared
+		p.eligible = natives // nothing is removed, but the backends are compared
 		return false, nil
 	}
 	p.m.cfg.Logger.Info("nothing to pack: backends are already packed to a later time", "tid", p.through)
 	return true, nil
 }
 
-// Packs that the mirror has not begun: an operator, or a job that was there before the mirror,
-// runs zeopack on the server of one backend.
-//
-// While it goes on the server refuses another one: the mirror's pack of that backend waits.
-// Afterwards the backend may lack objects that the others still have, as it was packed to a
-// later time. That is no damage, and no reason to do without a copy (K7): the record goes on to
-// name all as unpacked, so that reads and comparisons know of it, until a pack of the mirror to
-// that time, or a later one, has made them equal. Who lacks something then is degraded.
-
-// packWhenFree has a backend pack, after a pack that somebody else has begun there.
+// packWhenFree packs s, retrying while the backend is busy with a pack that was started outside the
+// mirror, for example by zeopack.
 func (s *session) packWhenFree(ctx context.Context, opts PackOptions) error {
 	m := s.m
 	attempts, until := m.newBackoff(), time.Now().Add(m.tunables().Timeouts.Pack)
@@ -556,12 +542,16 @@ func (s *session) packWhenFree(ctx context.Context, opts PackOptions) error {
 	}
 }
 
-// packedExternally returns those that lack objects, and were packed to a later time than the mirror
-// was now, and says so in what they lack.
+// packedExternally returns the backends that lack objects because they were packed outside the
+// mirror to a later time, and adds a hint to their errors.
+//
+// Such a backend is not damaged and is not degraded (rule K7). Instead, all backends stay marked
+// unpacked, so that reads and comparisons tolerate the difference, until the mirror is packed to
+// that time or later.
 func (p *packRun) packedExternally(ctx context.Context, c *packComparison) map[*session]bool {
 	alone := make(map[*session]bool)
 	for s, lack := range c.lacks {
-		if native(s) { // nobody else can open it
+		if native(s) { // no other process can open it
 			continue
 		}
 		horizon, err := deadline.Call(ctx, p.m.detached(p.m.tunables().Timeouts.Pack), func(ctx context.Context) (TID, error) {
@@ -578,18 +568,17 @@ func (p *packRun) packedExternally(ctx context.Context, c *packComparison) map[*
 	return alone
 }
 
-// An attempt to make a pack again may remove the old file that the last pack has kept, and fills the
-// disk until it fails. So where that is why it failed, or where it would fail in the same way, the next ones
-// are far apart: the first after minFullDiskBackoff, the later ones after up to maxPackBackoff.
+// Bounds of the backoff for repeating an interrupted pack. Each attempt may delete the old file
+// that the last pack kept, and may fill the disk before it fails. Attempts that would fail in the
+// same way are therefore far apart.
 const (
 	minFullDiskBackoff = 10 * time.Minute
 	maxPackBackoff     = 6 * time.Hour
 )
 
-// finishPack makes a pack again that the record says was not finished, because the
-// process died: only then is it known that the backends hold the same objects, and
-// those that are recovered can be packed as the others. It ends when a pack has come to
-// its end, or the mirror closes.
+// finishPack repeats a pack that a crash interrupted. Only a completed pack establishes that the
+// backends hold the same objects, and lets recoveries pack their targets to match. finishPack
+// returns when a pack has completed, when retrying is pointless, or when the mirror closes.
 func (m *Mirror) finishPack() {
 	attempts, warned := m.newBackoff(), false
 	for m.ctx.Err() == nil {
@@ -626,13 +615,13 @@ func (m *Mirror) packBackoff(attempts *backoff.Backoff, err error) time.Duration
 	switch {
 	case isDiskFull(err), isA[*CorruptError](err):
 		attempts.Min = minFullDiskBackoff
-	case isA[*UnavailableError](err), isA[*BusyError](err): // nothing was tried
+	case isA[*UnavailableError](err), isA[*BusyError](err): // the pack did not start
 		attempts.Max = m.cfg.RetryMax
 	}
 	return attempts.Next()
 }
 
-// isDiskFull tells whether a backend had no room.
+// isDiskFull reports whether err means that a backend ran out of space.
 func isDiskFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EFBIG)
 }
@@ -686,8 +675,8 @@ func (p *PackProgress) String() string {
 	return s
 }
 
-// progress updates what Status shows and tells watchers, not more often than they
-// need it.
+// progress updates the pack's status and emits an event. Unless always is set, events are
+// rate-limited.
 func (p *packRun) progress(always bool, update func(*PackProgress)) {
 	now := p.m.now()
 	p.m.exclusion.progress(func(pp *PackProgress) (emit bool) {
@@ -720,7 +709,7 @@ func (m *Mirror) EstimatePack(ctx context.Context, opts PackOptions) (PackEstima
 	defer context.AfterFunc(m.ctx, cancel)()
 	v := m.view.Load()
 	able := slices.DeleteFunc(slices.Clone(v.sessions), func(s *session) bool { return !canEstimate(s) })
-	if len(able) == 0 { // they have just gone
+	if len(able) == 0 { // they left since the check above
 		return PackEstimate{}, &UnavailableError{Need: 1}
 	}
 	if opts.Through = min(opts.Through, v.last); opts.Through == 0 {
@@ -749,7 +738,7 @@ func (m *Mirror) EstimatePack(ctx context.Context, opts PackOptions) (PackEstima
 	return PackEstimate{}, errs
 }
 
-// estimateAt asks a backend, which decides first, as the mirror's pack has it do.
+// estimateAt estimates a pack of s. Like the mirror's pack, it finds the garbage first.
 func estimateAt(ctx context.Context, s Storage, opts PackOptions) (PackEstimate, error) {
 	if !opts.Decided {
 		opts.Decided, opts.Garbage = true, nil
@@ -770,7 +759,7 @@ func estimateAt(ctx context.Context, s Storage, opts PackOptions) (PackEstimate,
 	return estimator.EstimatePack(ctx, opts)
 }
 
-// canEstimate tells whether a backend can say what a pack by a decision would drop.
+// canEstimate reports whether s can estimate a pack by a given garbage set.
 func canEstimate(s *session) bool {
 	return native(s) && Supports(s.storage, reflect.TypeFor[PackEstimator]())
 }

@@ -15,25 +15,24 @@ import (
 	"github.com/zeoraid/raidstorage/internal/multi"
 )
 
-// A pack of native backends in two steps (rule K2), where all of them are StagedPackers:
+// A staged pack is used when all native backends are StagedPackers (rule K2):
 //
-//	find      one backend reads what is garbage at the pack time; commits go on
-//	prepare   each backend makes ready what it will be, one after the other; commits go on
-//	relink    one of them reads what was committed since the garbage was found. If that
-//	          has linked garbage again it is taken out of the set, and all prepare again
-//	cut       with the commit slot held: the rest is read, which is little; if that has
-//	          linked garbage, the slot is freed and all prepare again. Else the record is
-//	          written, those that decide for themselves are started, and all switch
+//	find     One backend finds the garbage as of the pack time. Commits continue.
+//	prepare  Each backend in turn prepares its packed state. Commits continue.
+//	relink   The finder reads the transactions committed since. Garbage that they reference
+//	         is removed from the set, and all backends prepare again.
+//	cut      Holding the commit slot, it reads the few remaining transactions. If they
+//	         reference garbage, release the slot and prepare again. Otherwise record the
+//	         cut, start the non-native packs, and switch all native backends.
 //
-// So what is dropped is exactly what is garbage at the cut, on all alike: nothing is
-// between the decision and the switch, and what is linked later was there no more. An
-// error before the record of the cut leaves all as it was.
+// No commit falls between the decision and the switch, so every backend removes exactly what is
+// garbage at the cut. An error before the cut is recorded changes nothing.
 //
-// Crash points. Before the record of the cut no backend has changed, and what was prepared
-// is removed when it is opened. Between the first and the last switch some are packed, and
-// no commit was made since the cut.
+// Crash points: before the cut is recorded, no backend has changed, and each discards its prepared
+// state when it is opened. Between the first and the last switch, some backends are packed, and
+// nothing has been committed since the cut.
 
-// maxPrepares bounds how often garbage that is linked again makes all prepare anew.
+// maxPrepares limits how often a pack starts over because garbage was referenced again.
 const maxPrepares = 4
 
 func canStage(s *session) bool {
@@ -41,9 +40,9 @@ func canStage(s *session) bool {
 	return err == nil
 }
 
-// packStaged finds the garbage, prepares the native backends and has them switch. Only who
-// found the garbage knows what links it again: another one may have lost some of it in an
-// earlier pack, and with it what it refers to. If it fails the garbage is found anew.
+// packStaged finds the garbage, prepares the native backends and switches them. Only the finder can
+// check for new references: another backend may have lost some of the garbage, and the references
+// in it, in an earlier pack. If the finder fails, the garbage is found again.
 func (p *packRun) packStaged(ctx context.Context, natives []*session) error {
 	p.staged, p.order = make(map[*session]*serialPack), natives
 	for range maxPrepares {
@@ -83,10 +82,10 @@ func (p *packRun) packStaged(ctx context.Context, natives []*session) error {
 	return &InvalidError{Op: "pack", Reason: "garbage was repeatedly referenced again during the pack; pack to an earlier time"}
 }
 
-// needsGarbage tells whether a backend has to find the garbage.
+// needsGarbage reports whether a backend must find the garbage.
 func (p *packRun) needsGarbage() bool { return p.opts.GC && !p.opts.Decided }
 
-// findForAll has a backend find the garbage that has not failed.
+// findForAll finds the garbage on an eligible backend that has not failed.
 func (p *packRun) findForAll(ctx context.Context) error {
 	able, err := p.eligibleFinders()
 	if err != nil {
@@ -99,7 +98,7 @@ func (p *packRun) findForAll(ctx context.Context) error {
 	return compare.TryFinders(ctx, p.m.env(), able, p.findOnly)
 }
 
-// failures are why no backend is left.
+// failures returns the errors that explain why no backend is left.
 func (p *packRun) failures() error {
 	if err := multi.Values(p.failed); err != nil {
 		return err
@@ -107,15 +106,15 @@ func (p *packRun) failures() error {
 	return &UnavailableError{Need: 1} // their sessions have ended
 }
 
-// findOnly finds the garbage at one backend, and decides nothing yet.
+// findOnly finds the garbage on s without making the cut.
 func (p *packRun) findOnly(ctx context.Context, s *session) error {
 	w := p.newCutWatchdog(ctx)
 	defer w.close()
 	last := TID(0)
 	found, err := deadline.CallWithCallback(w.ctx, p.m.detached(p.m.tunables().Timeouts.Pack), func() error {
 		v := p.m.view.Load()
-		last = v.last    // the backend has all of that, and may have read more
-		if !p.needKept { // what others would drop it works out now, which may be as much as before
+		last = v.last    // the backend has read at least this far
+		if !p.needKept { // finding the kept objects starts now, and may take as long again
 			w.Arm()
 		}
 		return mayDecide(v, s)
@@ -133,8 +132,8 @@ func (p *packRun) findOnly(ctx context.Context, s *session) error {
 	return err
 }
 
-// cutWatchdog bounds the time in which a backend reads the rest, after it was told to
-// decide: it is little.
+// cutWatchdog limits the time in which a backend reads the last few transactions, after it has
+// called decide.
 type cutWatchdog struct {
 	*deadline.Watchdog
 	p      *packRun
@@ -165,7 +164,7 @@ func (w *cutWatchdog) close() {
 	}
 }
 
-// explain returns the error of what was watched.
+// explain returns the error to report for a watched call that returned err.
 func (w *cutWatchdog) explain(err error) error {
 	if w.Expired() {
 		return fmt.Errorf("remaining transactions were not read within %v: %w", w.limit, context.DeadlineExceeded)
@@ -176,8 +175,8 @@ func (w *cutWatchdog) explain(err error) error {
 	return err
 }
 
-// prepare has each backend make ready its pack. Those that fail are noted; it is an error
-// if all do.
+// prepare stages the pack on each native backend and records individual failures. It returns an
+// error if all of them fail.
 func (p *packRun) prepare(ctx context.Context, natives []*session) error {
 	p.progress(true, func(pp *PackProgress) { pp.Phase, pp.Garbage = PackPreparing, int64(len(p.garbage)) })
 	opts := PackOptions{Through: p.through, Decided: true, Garbage: p.garbage}
@@ -208,7 +207,7 @@ func (p *packRun) prepare(ctx context.Context, natives []*session) error {
 	return nil
 }
 
-// stage calls StagePack. What comes too late for its caller is ended.
+// stage calls StagePack, and discards a result that arrives after ctx is done.
 func stage(ctx context.Context, s *session, opts PackOptions) (StagedPack, error) {
 	packer, err := Can[StagedPacker](s.storage)
 	if err != nil {
@@ -216,19 +215,20 @@ func stage(ctx context.Context, s *session, opts PackOptions) (StagedPack, error
 	}
 	staged, err := packer.StagePack(ctx, opts)
 	if err == nil && ctx.Err() != nil {
-		_ = staged.End(context.WithoutCancel(ctx)) // nothing was changed, and nobody waits
+		_ = staged.End(context.WithoutCancel(ctx)) // nothing was changed, and the caller is gone
 		return nil, ctx.Err()
 	}
 	return staged, err
 }
 
-// drop ends the pack of one backend that failed before it has switched.
+// drop records err for a backend that failed before its switch, and discards its prepared pack.
 func (p *packRun) drop(ctx context.Context, s *session, err error) {
 	p.recordResult(s, err)
 	p.endOne(ctx, s)
 }
 
-// endStaged ends what was prepared: it is removed, or what it has replaced is.
+// endStaged ends all prepared packs. Each deletes its prepared state or, after a switch, the state
+// that it replaced.
 func (p *packRun) endStaged(ctx context.Context) {
 	for _, s := range p.prepared() {
 		p.endOne(ctx, s)
@@ -238,7 +238,7 @@ func (p *packRun) endStaged(ctx context.Context) {
 func (p *packRun) endOne(ctx context.Context, s *session) {
 	staged := p.staged[s]
 	delete(p.staged, s)
-	if staged.busy() { // it would keep everything that waits for packs waiting
+	if staged.busy() { // waiting here would block every operation that waits for packs
 		p.m.cfg.Logger.Warn("call from a cancelled pack has not returned yet", "backend", s.b.cfg.Name)
 		p.m.run(func() {
 			if err := staged.End(context.WithoutCancel(ctx)); err != nil {
@@ -257,8 +257,8 @@ func (p *packRun) endOne(ctx context.Context, s *session) {
 	}
 }
 
-// cutAndSwitch makes the cut and has all switch, or returns the garbage that was linked
-// again. The commit slot is free again when it returns.
+// cutAndSwitch makes the cut and switches all backends, or returns the garbage that was referenced
+// again. It releases the commit slot before returning.
 func (p *packRun) cutAndSwitch(ctx context.Context) (linked []OID, err error) {
 	for _, s := range p.prepared() {
 		staged := p.staged[s]
@@ -282,7 +282,7 @@ func (p *packRun) cutAndSwitch(ctx context.Context) (linked []OID, err error) {
 	return nil, p.failures()
 }
 
-// prepared are the backends that are prepared, who found the garbage first.
+// prepared returns the prepared backends, starting with the finder.
 func (p *packRun) prepared() []*session {
 	all := slices.DeleteFunc(slices.Clone(p.order), func(s *session) bool { return p.staged[s] == nil })
 	if i := slices.Index(all, p.finder); i > 0 {
@@ -291,7 +291,8 @@ func (p *packRun) prepared() []*session {
 	return all
 }
 
-// cutBy makes the cut by what s has read. refused: it is not s that is in the way.
+// cutBy makes the cut based on what s has read. refused reports that the error is not a failure of
+// s.
 func (p *packRun) cutBy(ctx context.Context, s *session) (linked []OID, refused bool, err error) {
 	m := p.m
 	w := p.newCutWatchdog(ctx)
@@ -304,7 +305,7 @@ func (p *packRun) cutBy(ctx context.Context, s *session) (linked []OID, refused 
 		if refused = err != nil; !refused {
 			err = mayDecide(m.view.Load(), s)
 		}
-		w.Arm() // commits wait now
+		w.Arm() // commits are blocked now
 		return err
 	}
 	if !p.opts.GC || p.opts.Decided {
@@ -329,13 +330,13 @@ func (p *packRun) cutBy(ctx context.Context, s *session) (linked []OID, refused 
 	return nil, err != nil, err
 }
 
-// switchAll writes the record of the cut and has all switch. The commit slot is held.
+// switchAll records the cut and switches all prepared backends. The caller holds the commit slot.
 func (p *packRun) switchAll(ctx context.Context) error {
 	if err := p.writeCut(ctx); err != nil {
 		return err
 	}
 	started := p.startNonNative(ctx)
-	defer p.m.packs.end() // nothing is foretold where others pack
+	defer p.m.packs.end() // with non-native backends, votes are never pre-validated
 	var wg sync.WaitGroup
 	for _, s := range p.sessions {
 		staged := p.staged[s]
@@ -352,8 +353,8 @@ func (p *packRun) switchAll(ctx context.Context) error {
 	return nil
 }
 
-// switchOne has one backend switch. One that does not answer is dropped, like one that
-// does not answer to a finish: nobody knows what it is now.
+// switchOne switches one backend. As with a finish, a timeout is a fault, because the backend's
+// state is then unknown.
 func (p *packRun) switchOne(ctx context.Context, s *session, staged *serialPack) {
 	err := deadline.Do(context.WithoutCancel(ctx), p.m.detached(p.m.tunables().Timeouts.Finish), func(ctx context.Context) error {
 		return staged.Switch(ctx)
@@ -364,8 +365,8 @@ func (p *packRun) switchOne(ctx context.Context, s *session, staged *serialPack)
 	p.recordResult(s, err)
 }
 
-// mayDecide returns an error unless s has all that was committed: one that failed, or was
-// demoted, since it was asked what is garbage does not know what was linked meanwhile.
+// mayDecide returns an error unless s is still in sync. A backend that failed or was demoted while
+// it searched for garbage has missed commits that may reference it.
 func mayDecide(v *view, s *session) error {
 	if slices.Contains(v.sessions, s) {
 		return nil
@@ -373,20 +374,18 @@ func mayDecide(v *view, s *session) error {
 	return errors.New("backend is no longer in sync")
 }
 
-// serialPack makes one call of a staged pack at a time: a call that was given up, as a disk
-// hangs, may still be at it when the pack is to end.
+// serialPack serializes the calls to a StagedPack. A call that was abandoned on a hung disk may
+// still be running when the pack is ended.
 type serialPack struct {
-	slot   chan struct{} // one
+	slot   chan struct{} // a mutex that busy can inspect
 	staged StagedPack
 }
 
 func newSerialPack(staged StagedPack) *serialPack { return &serialPack{make(chan struct{}, 1), staged} }
 
-// busy tells whether a call that was given up is still at it: others have ended before
-// their caller goes on.
+// busy reports whether an abandoned call is still running.
 func (o *serialPack) busy() bool { return len(o.slot) > 0 }
 
-// lock takes the slot until the function that it returns is called.
 func (o *serialPack) lock() (unlock func()) {
 	o.slot <- struct{}{}
 	return func() { <-o.slot }

@@ -16,28 +16,39 @@ import (
 	"github.com/zeoraid/raidstorage/internal/verify"
 )
 
-// What backends with a garbage collection of their own drop of the last transaction. A ZEO
-// server's FileStorage drops the whole transaction where all of its objects are garbage:
-// after its next start its log would end earlier, and the mirror would take it for one that
-// lacks what was acknowledged. Packs to before the last transaction would be safe, and free
-// nothing of what it dropped: a site that deletes much and packs at once has the same size
-// as before, however often it packs (K6).
+// This file handles non-native backends, such as ZEO servers, which collect their own garbage, and
+// the comparison after a pack. They differ from native backends in two ways.
 //
-// So the pack time of such backends may be the last transaction, or later, if that one has
-// the root object, which is never garbage. If it has not, the root object is written again,
-// unchanged, in a transaction of its own: the one before is not the last one any more.
+// The last transaction (rule K6). Python's FileStorage removes a transaction entirely if all its
+// objects are garbage. If that was the last one, the log ends earlier after a restart, and the
+// backend appears to have lost an acknowledged commit. Packing to an earlier time is safe, but
+// never frees what the last transaction unlinked. The pack time may therefore reach the last
+// transaction only if that contains the root object, which is never garbage. Otherwise the mirror
+// first commits the root object again, unchanged: the anchor.
+//
+// Objects that are referenced again. By rule K1, an object that a later transaction references is
+// not garbage. Python's FileStorage considers only reachability at the pack time, plus later undos,
+// so it could remove a live object that native backends keep. The finder therefore also reports the
+// objects that only later transactions keep (KeptFinder). If there are any, the pack moves to a
+// later time, as far as the caller allows, or is rejected before anything changes. References added
+// between the search and the cut are treated in the same way. An undo changes what Python keeps, so
+// it restarts the search.
+//
+// In that case an asynchronous non-native backend is not packed. It then holds more than the
+// others, never less, and stays marked unpacked. A mirror without native backends cannot detect the
+// case, just as a single ZEO server cannot.
 
-// anchorDescription tells in the undo log what the transaction of anchor is.
+// anchorDescription identifies the anchor transaction in the undo log.
 const anchorDescription = "before a pack: the root object is written again, unchanged"
 
-// packMargin keeps the pack time of storages that round it, such as ZEO servers,
-// before a last transaction that they might drop: 10 ms.
+// packMargin is 10 ms. It keeps the pack time before the last transaction on storages that round
+// the time, such as ZEO servers.
 const packMargin = TID(1<<32) / 6000
 
-// packMarginTime is packMargin as a time.
+// packMarginTime is packMargin as a duration.
 const packMarginTime = 10 * time.Millisecond
 
-// packTime returns the pack time for a pack that begins with v and writes nothing.
+// packTime returns the pack time for a pack that starts at v and writes no anchor.
 func (m *Mirror) packTime(v *view, asked TID) TID {
 	through := min(asked, v.last)
 	if m.hasNonNative(v) {
@@ -46,7 +57,7 @@ func (m *Mirror) packTime(v *view, asked TID) TID {
 	return through
 }
 
-// hasNonNative tells whether a backend packs by its own decision.
+// hasNonNative reports whether an in-sync or asynchronous backend collects its own garbage.
 func (m *Mirror) hasNonNative(v *view) bool {
 	for _, s := range v.sessions {
 		if !native(s) {
@@ -56,8 +67,8 @@ func (m *Mirror) hasNonNative(v *view) bool {
 	return m.hasNonNativeFollower()
 }
 
-// anchor returns the pack time and the view to begin with. Where the last transaction cannot
-// be anchored the pack goes on without: it frees less.
+// anchor returns the view and the pack time to start with, after committing an anchor if one is
+// needed. If that commit fails, the pack proceeds with an earlier time and frees less.
 func (p *packRun) anchor(ctx context.Context) (*view, TID) {
 	m := p.m
 	v := m.view.Load()
@@ -66,12 +77,12 @@ func (p *packRun) anchor(ctx context.Context) (*view, TID) {
 		return v, through
 	}
 	kept, err := writesRoot(ctx, m, v.last)
-	if kept && !m.hasNonNativeFollower() { // those are packed to before their last transaction
+	if kept && !m.hasNonNativeFollower() { // followers are always packed to before their last transaction
 		return v, min(p.opts.Through, v.last)
 	}
 	var anchor TID
 	if err == nil {
-		<-time.After(2 * packMarginTime) // the new transaction is to be later by more than the margin
+		<-time.After(2 * packMarginTime) // the anchor must be later by more than the margin
 		anchor, err = m.writeRootAgain(ctx, anchorDescription)
 	}
 	if err != nil {
@@ -84,7 +95,7 @@ func (p *packRun) anchor(ctx context.Context) (*view, TID) {
 	return m.view.Load(), min(p.opts.Through, v.last)
 }
 
-// writesRoot tells whether a transaction has a revision of the root object.
+// writesRoot reports whether transaction tid contains a revision of the root object.
 func writesRoot(ctx context.Context, s Storage, tid TID) (bool, error) {
 	for txn, err := range s.Iterate(ctx, tid, tid) {
 		if err != nil {
@@ -99,10 +110,10 @@ func writesRoot(ctx context.Context, s Storage, tid TID) (bool, error) {
 	return false, nil
 }
 
-// anchorAttempts is how often a client may change the root object first.
+// anchorAttempts limits the retries after conflicts on the root object.
 const anchorAttempts = 5
 
-// writeRootAgain commits the root object as it is.
+// writeRootAgain commits the root object unchanged.
 func (m *Mirror) writeRootAgain(ctx context.Context, description string) (tid TID, err error) {
 	for range anchorAttempts {
 		var root Revision
@@ -116,8 +127,8 @@ func (m *Mirror) writeRootAgain(ctx context.Context, description string) (tid TI
 	return 0, err
 }
 
-// commitOwn commits a revision in a transaction that no client has made, so that the
-// subscribers are told of it: servers know only what their clients commit.
+// commitOwn commits one revision on the mirror's own behalf. It notifies the subscribers, because a
+// server otherwise learns only of its clients' commits.
 func (m *Mirror) commitOwn(ctx context.Context, meta Meta, oid OID, rev Revision) (TID, error) {
 	txn, err := m.Begin(ctx, meta)
 	if err != nil {
@@ -130,7 +141,7 @@ func (m *Mirror) commitOwn(ctx context.Context, meta Meta, oid OID, rev Revision
 	if err != nil {
 		return 0, errors.Join(err, t.Abort(context.WithoutCancel(ctx)))
 	}
-	if !t.state.CompareAndSwap(txnVoted, txnEnded) { // by Close
+	if !t.state.CompareAndSwap(txnVoted, txnEnded) { // Close has aborted it
 		return 0, ErrClosed
 	}
 	err = m.finish(context.WithoutCancel(ctx), t, nil, func(err error) {
@@ -142,22 +153,6 @@ func (m *Mirror) commitOwn(ctx context.Context, meta Meta, oid OID, rev Revision
 	t.log.release()
 	return t.meta.TID, err
 }
-
-// Backends that do not agree about what is garbage. By K1 what a later transaction links
-// again is none, whenever that was. Python's FileStorage, which is behind a ZEO server,
-// goes by what could be reached at the pack time: of what was written later it sees only
-// what undoes something. Where both kinds are packed at one cut, its backends would lose
-// objects that the others keep and that may be in use.
-//
-// So who finds the garbage tells at the same time what only later transactions keep
-// (KeptFinder). If there is any the pack is refused before anything has changed, or, if the
-// caller's pack time allows that, made to a later one, when those objects were linked. What
-// is linked between that and the cut is known as garbage that is linked again. What Python
-// keeps changes with undos only: after one the garbage is found anew.
-//
-// A backend with its own collection that follows is not packed then: it holds more than
-// the others do, never less, and the record names it. With such backends only nobody can
-// tell, as with one ZEO server alone.
 
 var _ KeptFinder = (*Mirror)(nil)
 
@@ -176,12 +171,12 @@ func (m *Mirror) FindKept(ctx context.Context, through TID, decide func(context.
 	return garbage, kept, err
 }
 
-// gcMismatchError refuses a pack that would leave the backends with different objects. It is an
+// gcMismatchError rejects a pack that would leave the backends with different objects. It wraps an
 // *InvalidError.
 type gcMismatchError struct {
 	refusal *InvalidError
-	retry   bool  // another attempt may find none
-	kept    []OID // what is in the way
+	retry   bool  // another attempt may succeed at the same pack time
+	kept    []OID // the objects that prevent the pack
 }
 
 func (e *gcMismatchError) Error() string { return e.refusal.Error() }
@@ -191,12 +186,11 @@ func (e *gcMismatchError) Unwrap() error { return e.refusal }
 // Conclusive implements compare.Conclusive.
 func (e *gcMismatchError) Conclusive() {}
 
-// decide finds the garbage and makes the cut, if need be for a later pack time than at
-// first. p.cut stays 0 if there is nothing to pack. If undos were in the way the last
-// attempt refuses them: where the backends need long to prepare somebody undoes something
-// in each.
+// decide finds the garbage and makes the cut, moving to a later pack time if necessary. p.cut stays
+// 0 if there is nothing to pack. If undos have forced restarts, they are rejected during the last
+// attempt: with slow preparation, every attempt could otherwise meet one.
 func (p *packRun) decide(ctx context.Context) error {
-	defer p.m.pipeline.noUndo.Store(false) // after the cut the record refuses them
+	defer p.m.pipeline.noUndo.Store(false) // after the cut, the membership record blocks undos
 	undone := false
 	for attempt := 1; ; attempt++ {
 		err := p.attempt(ctx)
@@ -212,7 +206,7 @@ func (p *packRun) decide(ctx context.Context) error {
 		}
 		p.m.cfg.Logger.Info("restarting pack", "tid", p.through, "err", err)
 		if undone = undone || apart.retry; undone && attempt == maxPrepares-1 {
-			if err := p.m.pipeline.lock(ctx); err != nil { // what votes from here on is refused
+			if err := p.m.pipeline.lock(ctx); err != nil { // no undo may be between vote and finish
 				return err
 			}
 			p.m.pipeline.noUndo.Store(true)
@@ -221,13 +215,14 @@ func (p *packRun) decide(ctx context.Context) error {
 	}
 }
 
-// garbageResult is what a GarbageFinder tells.
+// garbageResult is the result of a GarbageFinder or KeptFinder.
 type garbageResult struct {
 	garbage, kept []OID
 	all           bool // kept is known
 }
 
-// find has s find the garbage, and, if somebody must know, what later transactions keep.
+// find finds the garbage on s and, if p.needKept is set, the objects that only later transactions
+// keep.
 func (p *packRun) find(ctx context.Context, s *session, decide func(context.Context) error) (f garbageResult, err error) {
 	if p.needKept {
 		if finder, err := Can[KeptFinder](s.storage); err == nil {
@@ -258,7 +253,7 @@ func (p *packRun) eligibleFinders() ([]*session, error) {
 	return able, nil
 }
 
-// acceptGarbage notes what was found, or refuses the pack.
+// acceptGarbage adopts f, or returns an error if non-native backends would remove more.
 func (p *packRun) acceptGarbage(f garbageResult) error {
 	p.garbage, p.gcMayDiffer = f.garbage, !f.all || len(f.kept) > 0
 	if p.mixed && len(f.kept) > 0 {
@@ -267,8 +262,7 @@ func (p *packRun) acceptGarbage(f garbageResult) error {
 	return nil
 }
 
-// keptByLater refuses the pack for the sake of objects that backends with an own collection
-// would drop.
+// keptByLater returns the error for live objects that non-native backends would remove.
 func (p *packRun) keptByLater(oids []OID) error {
 	objects := fmt.Sprintf("object %v", oids[0])
 	if n := len(oids) - 1; n > 0 {
@@ -280,13 +274,13 @@ func (p *packRun) keptByLater(oids []OID) error {
 		objects, p.through)}}
 }
 
-// maxLookedUp is how many of the objects in the way are looked up: who has packed lacks all
-// of them that were not written again.
+// maxLookedUp limits the lookups in faultLacking. A sample is enough, because a packed backend
+// lacks all such objects that were not rewritten.
 const maxLookedUp = 1000
 
-// faultLacking degrades, after a pack that was interrupted, the backends that lack what is
-// in the way of making it again: they have packed, and those objects were linked again
-// since. It returns nil if there are none, or all are needed. Nothing is packed meanwhile.
+// faultLacking handles kept objects that prevent repeating an interrupted pack. Backends that lack
+// them completed that pack before the objects were referenced again, and are degraded. faultLacking
+// returns nil if there are no such backends, or if the quorums need them. No pack runs meanwhile.
 func (p *packRun) faultLacking(ctx context.Context, kept []OID) error {
 	m := p.m
 	if m.unfinished() == nil {
@@ -316,8 +310,8 @@ func (p *packRun) faultLacking(ctx context.Context, kept []OID) error {
 	return errs.ErrorOrNil()
 }
 
-// undoneSince tells whether an undo may have changed, since the garbage was found, what
-// Python keeps. The commit slot is held.
+// undoneSince returns an error if an undo since the search may have changed what an in-sync
+// non-native backend keeps. The caller holds the commit slot.
 func (p *packRun) undoneSince() error {
 	if !p.needKept || TID(p.m.pipeline.repeated.Load()) <= p.found {
 		return nil
@@ -329,8 +323,8 @@ func (p *packRun) undoneSince() error {
 	return &gcMismatchError{retry: true, refusal: &InvalidError{Op: "pack", Reason: "transactions were repeatedly undone during the pack; pack again"}}
 }
 
-// linkedAgain takes what was linked since the garbage was found out of it, or refuses the
-// pack.
+// linkedAgain removes newly referenced objects from the garbage set, or rejects the pack if an
+// in-sync non-native backend would still remove them.
 func (p *packRun) linkedAgain(linked []OID) error {
 	p.gcMayDiffer = true
 	if p.mixed {
@@ -343,25 +337,25 @@ func (p *packRun) linkedAgain(linked []OID) error {
 	return nil
 }
 
-// hasFollower tells whether a backend follows.
+// hasFollower reports whether any backend is asynchronous.
 func (m *Mirror) hasFollower() bool {
 	return slices.ContainsFunc(m.snapshots(), func(s snapshot) bool { return s.role.Actual == RoleAsync })
 }
 
-// packComparison is what a comparison after a pack found (K4), by backend.
+// packComparison is the result of the comparison after a pack (rule K4).
 type packComparison struct {
-	lacks map[*session]*DifferenceError // those that lack what others have
-	keeps map[*session]*DifferenceError // those that hold what the pack should have dropped
-	older map[*session]bool             // those that hold garbage of an earlier pack, which this one did not collect
-	lost  map[*session]error            // those that failed while they were compared
-	err   error                         // why it did not come to an end
+	lacks map[*session]*DifferenceError // backends that lack objects which others have
+	keeps map[*session]*DifferenceError // backends that kept objects which the pack should have removed
+	older map[*session]bool             // backends that still hold garbage from an earlier pack
+	lost  map[*session]error            // backends that failed during the comparison
+	err   error                         // why the comparison did not complete
 }
 
-// missingObjectsHint tells an operator what to do about a backend that lacks objects.
+// missingObjectsHint advises an operator about a backend that lacks objects.
 const missingObjectsHint = "backend was packed at a different time or is damaged: replace it with an empty storage and recover it" + verify.KeepOldHint
 
-// compare compares what the backends hold as of the cut. Only memory for a few
-// records is needed: they are walked side by side.
+// compare compares the backends' objects as of the cut. It walks them in lockstep, so it holds only
+// a few records in memory.
 func (p *packRun) compare(ctx context.Context) *packComparison {
 	c := &packComparison{lost: make(map[*session]error)}
 	m := p.m
@@ -405,7 +399,7 @@ func (p *packRun) compareOnce(ctx context.Context, c *packComparison, sessions [
 		if compare.SameSerials(records) {
 			return nil
 		}
-		// Commits go on: only what differs as of the cut counts.
+		// Commits continue, so only a difference as of the cut counts.
 		serials, err := compare.SerialsAt(ctx, p.m.env(), sessions, oid, p.cut+1)
 		if err == nil {
 			p.classify(c, sessions, oid, serials)
@@ -414,12 +408,12 @@ func (p *packRun) compareOnce(ctx context.Context, c *packComparison, sessions [
 	})
 }
 
-// compareRate is how many bytes of records are compared in a second, 0 for no bound.
+// compareRate returns the comparison's rate limit in bytes per second, or 0 for none.
 func (p *packRun) compareRate() int64 {
 	return cmp.Or(p.opts.CompareBytesPerSecond, p.m.cfg.CompareBytesPerSecond)
 }
 
-// maxRecordBytes is what records of one object count as: the longest of them.
+// maxRecordBytes returns the size of the largest record.
 func maxRecordBytes(records []*Record) int64 {
 	most := 0
 	for _, r := range records {
@@ -430,13 +424,13 @@ func maxRecordBytes(records []*Record) int64 {
 	return int64(most)
 }
 
-// classify notes who is wrong about oid.
+// classify records in c which backends are wrong about oid.
 func (p *packRun) classify(c *packComparison, sessions []*session, oid OID, serials []TID) {
 	if slices.Max(serials) == slices.Min(serials) {
 		return
 	}
 	_, garbage := slices.BinarySearch(p.garbage, oid)
-	garbage = garbage && slices.Max(serials) <= p.through // else it was written again, and that stays
+	garbage = garbage && slices.Max(serials) <= p.through // an object that was rewritten later must stay
 	if garbage || p.onlyUnpackedHave(sessions, serials) {
 		for i, s := range sessions {
 			if serials[i] != 0 && p.failed[s] == nil {
@@ -449,7 +443,7 @@ func (p *packRun) classify(c *packComparison, sessions []*session, oid OID, seri
 		for i, s := range sessions {
 			switch {
 			case serials[i] == 0:
-			case p.opts.GC && p.through >= p.lastHorizon: // where those with an own collector know
+			case p.opts.GC && p.through >= p.lastHorizon: // non-native backends had the chance to collect it
 				recordDifference(c.keeps, s, oid, serials[i], 0).Hint = leftOverHint
 			default:
 				c.older[s] = true
@@ -457,7 +451,7 @@ func (p *packRun) classify(c *packComparison, sessions []*session, oid OID, seri
 		}
 		return
 	}
-	// An object does not come from nothing: who has the latest revision is right.
+	// A backend cannot invent a revision, so the newest one is correct.
 	newest := slices.Max(serials)
 	for i, s := range sessions {
 		if serials[i] != newest {
@@ -466,8 +460,8 @@ func (p *packRun) classify(c *packComparison, sessions []*session, oid OID, seri
 	}
 }
 
-// onlyUnpackedHave tells whether all that have an object are backends whose pack
-// failed, and nobody knows what they should have dropped.
+// onlyUnpackedHave reports whether the garbage set is unknown and only backends whose pack failed
+// have the object.
 func (p *packRun) onlyUnpackedHave(sessions []*session, serials []TID) bool {
 	if p.decided {
 		return false
@@ -480,14 +474,13 @@ func (p *packRun) onlyUnpackedHave(sessions []*session, serials []TID) bool {
 	return true
 }
 
-// leftOverHint is about an object that an earlier pack has dropped elsewhere and that is
-// no garbage here.
+// leftOverHint describes an object that an earlier pack removed from other backends, but that is
+// not garbage on this one.
 const leftOverHint = "the object was referenced again before an earlier pack removed it from this backend; " +
 	"replace the other backends with empty storages and recover them, one at a time" + verify.KeepOldHint
 
-// leftOver tells whether only those have an object, from before an earlier pack time,
-// whose pack failed then. A pack to an earlier time, or without garbage collection,
-// leaves it there.
+// leftOver reports whether the object predates an earlier pack and exists only on backends that
+// missed that pack. A pack to an earlier time, or without garbage collection, leaves it there.
 func (p *packRun) leftOver(sessions []*session, serials []TID) bool {
 	for i, s := range sessions {
 		if serials[i] != 0 && (serials[i] > p.lastHorizon || !slices.Contains(p.prevUnpacked, s.b.cfg.Name)) {
@@ -497,8 +490,8 @@ func (p *packRun) leftOver(sessions []*session, serials []TID) bool {
 	return true
 }
 
-// alive tells whether an object that is no garbage by p.garbage was linked again since
-// the earlier pack: who decided has it, and did not find it to be garbage.
+// alive reports whether a leftover object was referenced again since the earlier pack: the finder
+// has it, and did not report it as garbage.
 func (p *packRun) alive(sessions []*session, serials []TID) bool {
 	i := slices.Index(sessions, p.finder)
 	return i >= 0 && serials[i] != 0 && p.through >= p.lastHorizon

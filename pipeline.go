@@ -371,3 +371,5 @@ func (p *pipeline) awaitFinish(ctx context.Context, f *flight, ended func(error)
 	close(f.done)
 	return err
 }
+
+func (p *pipeline) unlock() { <-p.slot }

@@ -34,40 +34,40 @@ type Mirror struct {
 
 	healthLink // for package zeoserver
 
-	cfg      Config          // immutable after Open, with all defaults; see tuned for what Change changes
-	ctx      context.Context // ends when the mirror closes
+	cfg      Config          // immutable after Open, with all defaults; see tunables for run-time settings
+	ctx      context.Context // canceled when the mirror closes
 	stop     context.CancelFunc
 	routines routines
 	timers   sync.Pool // of *pausetimer.Timer, for rounds
 	events   eventQueue
-	// backends are in configured order. The slice is replaced, never changed, with the
-	// commit slot and mu held, so that either is enough to read it.
+	// backends is in configured order. The slice is never modified. It is replaced with both the
+	// commit slot and mu held, so either lock is enough to read it.
 	backends []*backend
 	tuning   atomic.Pointer[tunables] // replaced with the commit slot held
 
-	pipeline pipeline // of commits; has the commit slot
+	pipeline pipeline // orders commits; owns the commit slot
 	ledger   ledger   // guarded by the commit slot
-	inDoubt  inDoubt  // likewise
-	started  bool     // likewise
+	inDoubt  inDoubt  // guarded by the commit slot
+	started  bool     // guarded by the commit slot
 
 	tids tidSource
 	oids oidSource
 
-	view           atomic.Pointer[view] // what readers go by
-	committed      atomic.Int64         // transactions that became visible here
-	readCounter    atomic.Uint64        // of round-robin reads
-	committedBytes atomic.Int64         // bytes of those, while backends follow
-	stagingBytes   atomic.Int64         // bytes of blobs on their way to backends, see blob.go
-	packs          packCount            // changed with the commit slot held, or while none holds it that was foretold
+	view           atomic.Pointer[view] // the current read view
+	committed      atomic.Int64         // number of transactions made visible since Open
+	readCounter    atomic.Uint64        // for round-robin reads
+	committedBytes atomic.Int64         // bytes committed while there were asynchronous backends
+	stagingBytes   atomic.Int64         // bytes of blobs being staged on backends (blob.go)
+	packs          packCount            // changes only while no pre-validated vote holds the commit slot
 
-	exclusion exclusion // of packs, changes, recoveries and verifications
-	throttle  throttle  // makes commits wait for a recovery
+	exclusion exclusion // among packs, changes, recoveries and verifications
+	throttle  throttle  // delays commits while a recovery catches up
 
 	verifier      *verify.Verifier
 	blobWarningMu sync.Mutex // orders the updates of WarningBlobsMissing
 
-	joined chan struct{} // gets a value, if it has none, as a backend has joined
-	ended  chan struct{} // closed when Close is through
+	joined chan struct{} // signals that a backend has joined; capacity 1
+	ended  chan struct{} // closed when Close has completed
 
 	subscribers subscribers
 	scrubbing   scrubProgress
@@ -79,8 +79,8 @@ type Mirror struct {
 	warnings []Warning // active, oldest first
 }
 
-// view is what a read goes by: the visible tid and the backends that have applied
-// it. It is replaced as a whole, never changed (rule R1).
+// view is an immutable snapshot for reads: the visible tid and the backends that have applied it
+// (rule R1).
 type view struct {
 	last     TID
 	sessions []*session // in sync and alive, in configured order
@@ -166,9 +166,9 @@ func (m *Mirror) Close() error {
 		return nil
 	}
 	defer close(m.ended)
-	m.stop() // waiting calls see it
+	m.stop() // unblocks waiting calls
 	m.pipeline.abortVoted()
-	m.pipeline.slot <- struct{}{} // what holds it now ends within the timeouts
+	m.pipeline.slot <- struct{}{} // the current holder releases it within the timeouts
 	m.pipeline.drain(context.Background())
 	m.ledger.saveFinalCheckpoint()
 	var wg sync.WaitGroup
@@ -195,11 +195,9 @@ func (m *Mirror) Close() error {
 	return errs.ErrorOrNil()
 }
 
-// run starts a goroutine that Close waits for, and tells whether it did: not after
-// Close. Everything it does is bounded by m.ctx or a timeout.
+// run starts f in a goroutine that Close waits for. After Close it does nothing and returns false.
+// Every wait in f must be bounded by m.ctx or a timeout.
 func (m *Mirror) run(f func()) bool { return m.routines.start(f) }
-
-func (p *pipeline) unlock() { <-p.slot }
 
 // advance makes the acknowledged transaction tid visible, on the same backends as before.
 func (m *Mirror) advance(tid TID) {
@@ -226,20 +224,20 @@ func (m *Mirror) Name() string { return m.cfg.Name }
 // backends do. For [PackEstimator] and [Python2Holder], one in-sync backend is enough.
 func (m *Mirror) Supports(capability reflect.Type) bool {
 	switch capability {
-	case reflect.TypeFor[Notifier](), reflect.TypeFor[Wrapper](), reflect.TypeFor[LoadStarter](): // StartLoad says no for itself
+	case reflect.TypeFor[Notifier](), reflect.TypeFor[Wrapper](), reflect.TypeFor[LoadStarter](): // StartLoad can decline each call
 		return true
-	case reflect.TypeFor[BlobTaker](): // backends that are none get blobs with the vote
+	case reflect.TypeFor[BlobTaker](): // other backends receive blobs with the vote
 		capability = reflect.TypeFor[BlobLoader]()
 	}
-	// A server asks for Sizer at each commit, and Implements compares the names of all methods.
+	// A server asks for Sizer at each commit, and Implements is slow.
 	if capability != reflect.TypeFor[Sizer]() && !reflect.TypeOf(m).Implements(capability) {
 		return false
 	}
-	if capability == reflect.TypeFor[Python2Holder]() { // none in sync cannot tell
+	if capability == reflect.TypeFor[Python2Holder]() { // false if no backend is in sync
 		return slices.ContainsFunc(m.view.Load().sessions, func(s *session) bool { return Supports(s.storage, capability) })
 	}
-	// Without any backend the methods say so themselves: "unavailable" is another
-	// answer than "never".
+	// With no backend in sync, report support, so that the call fails as unavailable rather than as
+	// unsupported.
 	if sessions := m.view.Load().sessions; capability == reflect.TypeFor[PackEstimator]() {
 		return len(sessions) == 0 || slices.ContainsFunc(sessions, canEstimate) // one is enough
 	}
@@ -248,7 +246,7 @@ func (m *Mirror) Supports(capability reflect.Type) bool {
 	})
 }
 
-// supports returns an *UnsupportedError if not all backends have capability C.
+// supports returns an error if the mirror is closed, is unavailable or lacks capability C.
 func supports[C any](m *Mirror) error {
 	capability := reflect.TypeFor[C]()
 	if v := m.view.Load(); v.closed {
@@ -281,7 +279,7 @@ func (m *Mirror) LastTID(ctx context.Context) (TID, error) {
 
 func newMirrorID() string {
 	var b [16]byte
-	rand.Read(b[:]) // never fails, by its documentation
+	rand.Read(b[:]) // documented never to fail
 	return fmt.Sprintf("%x", b)
 }
 
@@ -290,12 +288,11 @@ func (m *Mirror) newBackoff() backoff.Backoff {
 	return backoff.Backoff{Min: m.cfg.RetryMin, Max: m.cfg.RetryMax}
 }
 
-// routines counts goroutines. Unlike a WaitGroup it may be asked to start one while,
-// or after, somebody waits for all.
+// routines tracks goroutines. Unlike with a WaitGroup, start may be called during or after wait.
 type routines struct {
 	mu      sync.Mutex // guards the fields below
 	running int
-	idle    chan struct{} // made by wait: closed when none runs, and none will
+	idle    chan struct{} // created by wait; closed when the last goroutine has exited
 }
 
 func (r *routines) start(f func()) bool {
@@ -320,7 +317,7 @@ func (r *routines) end() {
 	}
 }
 
-// wait tells whether all have ended within the timeout. None is started any more.
+// wait prevents new goroutines, and reports whether all running ones exited within the timeout.
 func (r *routines) wait(timeout time.Duration) bool {
 	r.mu.Lock()
 	if r.idle == nil {
