@@ -190,7 +190,7 @@ func (b *blobFilter) mayHave(oid storage.OID) bool {
 	if b == nil {
 		return true
 	}
-	stretch, known := b.ranges[oid>>8]
+	bitmap, known := b.ranges[oid>>8]
 	if !known {
 		entries, err := os.ReadDir(filepath.Dir(filepath.Join(b.dir.path, b.dir.oidDir(oid))))
 		if ignoreMissing(err) != nil {
@@ -200,20 +200,20 @@ func (b *blobFilter) mayHave(oid storage.OID) bool {
 			return true // not cached, because the directory may return
 		}
 		if len(entries) > 0 {
-			stretch = new([256 / 8]byte)
+			bitmap = new([256 / 8]byte)
 		}
 		for _, e := range entries {
 			if low, ok := parseShortHex(e.Name()); ok && low <= 0xff {
-				stretch[low/8] |= 1 << (low % 8)
+				bitmap[low/8] |= 1 << (low % 8)
 			}
 		}
 		if len(b.ranges) >= maxFilterRanges {
 			clear(b.ranges)
 		}
-		b.ranges[oid>>8] = stretch
+		b.ranges[oid>>8] = bitmap
 	}
 	low := byte(oid)
-	return stretch != nil && stretch[low/8]&(1<<(low%8)) != 0
+	return bitmap != nil && bitmap[low/8]&(1<<(low%8)) != 0
 }
 
 // add records that oid is about to get a directory.
@@ -221,14 +221,14 @@ func (b *blobFilter) add(oid storage.OID) {
 	if b == nil {
 		return
 	}
-	stretch, known := b.ranges[oid>>8]
+	bitmap, known := b.ranges[oid>>8]
 	if !known {
 		return // mayHave will read the directory
 	}
-	if stretch == nil {
-		stretch = new([256 / 8]byte)
-		b.ranges[oid>>8] = stretch
+	if bitmap == nil {
+		bitmap = new([256 / 8]byte)
+		b.ranges[oid>>8] = bitmap
 	}
 	low := byte(oid)
-	stretch[low/8] |= 1 << (low % 8)
+	bitmap[low/8] |= 1 << (low % 8)
 }

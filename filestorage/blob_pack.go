@@ -379,11 +379,11 @@ func (s *Storage) writeSweepMarker() error {
 // empty, as in earlier versions, it returns the last tid of the old file. The two differ only if
 // that whole transaction was garbage.
 func (s *Storage) lastPacked() (storage.TID, error) {
-	note, err := os.ReadFile(s.path + unsweptSuffix)
+	marker, err := os.ReadFile(s.path + unsweptSuffix)
 	if err != nil {
 		return 0, err
 	}
-	if last, err := storage.ParseTID(string(note)); err == nil {
+	if last, err := storage.ParseTID(string(marker)); err == nil {
 		return last, nil
 	}
 	return lastTIDOf(s.realPath + oldSuffix)

@@ -146,11 +146,7 @@ func (d *blobDir) oidDir(oid storage.OID) string { return blobdir.Folder(d.layou
 
 // file returns the path of the blob of the revision of oid that tid wrote.
 func (d *blobDir) file(oid storage.OID, tid storage.TID) string {
-	return filepath.Join(d.path, d.relative(oid, tid))
-}
-
-func (d *blobDir) relative(oid storage.OID, tid storage.TID) string {
-	return blobdir.File(d.layout, oid, tid)
+	return filepath.Join(d.path, blobdir.File(d.layout, oid, tid))
 }
 
 // parseShortHex parses the output of blobdir.ShortHex. It rejects other spellings, which would name

@@ -117,9 +117,9 @@ func (s *Storage) Prove(ctx context.Context, tid storage.TID, with *storage.Reco
 		if err != nil || !hasSum {
 			return nil, err
 		}
-		right, err := r.w.checksumMatchesWith(h, found, with)
+		matches, err := r.w.checksumMatchesWith(h, found, with)
 		switch {
-		case !right:
+		case !matches:
 			proof = storage.ProofWrong
 		case !found.Copied:
 			proof = storage.ProofRight
@@ -146,11 +146,11 @@ func (w *window) footer(h txnHeader) (seal.Seal, bool, error) {
 
 // verifyChecksum returns the footer of the transaction h, whether it applies, and whether the
 // checksum matches.
-func (w *window) verifyChecksum(h txnHeader) (found seal.Seal, hasSum, right bool, err error) {
+func (w *window) verifyChecksum(h txnHeader) (found seal.Seal, hasSum, matches bool, err error) {
 	if found, hasSum, err = w.footer(h); err == nil && hasSum {
-		right, err = w.checksumMatches(h, found)
+		matches, err = w.checksumMatches(h, found)
 	}
-	return found, hasSum, right, err
+	return found, hasSum, matches, err
 }
 
 // checksumMatches reports whether the transaction h matches the checksum in its footer.

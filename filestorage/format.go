@@ -27,7 +27,6 @@ const (
 	trailerLen      = 8
 	pointerLen      = 8
 	minTxnLen       = txnHeaderLen + trailerLen
-	maxTxnHeaderLen = txnHeaderLen + 3*storage.MaxMetaBytes
 	firstRecordPos  = magicLen + txnHeaderLen
 	statusOffset    = 16 // offset of the status byte in a transaction
 )

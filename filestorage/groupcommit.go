@@ -404,15 +404,15 @@ type batchTarget struct {
 // delayRound returns when the next round should start. The caller holds s.syncing.
 func (s *Storage) delayRound() {
 	want, most := s.delay.expect()
-	there := s.setTarget(want)
-	if there == nil {
+	reached := s.setTarget(want)
+	if reached == nil {
 		s.yield()
 		return
 	}
 	timer := time.NewTimer(most)
 	defer timer.Stop()
 	select {
-	case <-there:
+	case <-reached:
 		s.delay.awaited = want
 	case <-timer.C:
 		clear(s.delay.counts[:]) // the committers may have left

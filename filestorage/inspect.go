@@ -183,8 +183,8 @@ func (in *inspection) checksumMismatch(p *segment, findings int64) (bool, error)
 		return false, nil
 	}
 	in.sums.r, in.sums.end = in.w.r, in.w.end
-	_, hasSum, right, err := in.sums.verifyChecksum(p.txnHeader)
-	if !hasSum || right || err != nil {
+	_, hasSum, matches, err := in.sums.verifyChecksum(p.txnHeader)
+	if !hasSum || matches || err != nil {
 		return false, err
 	}
 	in.found(Finding{Kind: kindChecksum, Offset: p.pos, Length: p.next - p.pos, TID: p.tid, Text: "transaction checksum mismatch"})

@@ -109,11 +109,11 @@ func (p *packer) copyHeader(h txnHeader, status storage.TxnStatus) (int64, error
 	if _, ok := seal.Read(b[len(b)-h.extLen:]); ok {
 		p.header = append(p.header, b...)
 		p.header[statusOffset] = byte(status)
-		found, hasSum, right, err := p.checksumWindow().verifyChecksum(h)
+		found, hasSum, matches, err := p.checksumWindow().verifyChecksum(h)
 		if err != nil {
 			return 0, p.s.ioError("read", err)
 		}
-		p.copied, p.damaged = !hasSum || found.Copied, hasSum && !right
+		p.copied, p.damaged = !hasSum || found.Copied, hasSum && !matches
 	}
 	p.out.sum = 0
 	return pos, p.out.failed()

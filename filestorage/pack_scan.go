@@ -167,8 +167,8 @@ func (p *packer) verifyChecksum(h txnHeader) (*defect, error) {
 	} else if _, err := w.at(h.pos, int(length)); err != nil { // buffer the whole transaction
 		return nil, p.s.ioError("read", err)
 	}
-	_, hasSum, right, err := w.verifyChecksum(h)
-	if err != nil || !hasSum || right {
+	_, hasSum, matches, err := w.verifyChecksum(h)
+	if err != nil || !hasSum || matches {
 		return nil, p.s.readError(nil, err)
 	}
 	return &defect{pos: h.pos, tid: h.tid, reason: "transaction checksum mismatch, so garbage cannot be identified safely. " +
@@ -213,9 +213,9 @@ func (p *packer) sourceDamaged(pos int64) (bool, error) {
 	h, bad, err := w.header(pos)
 	changed := bad != nil
 	if !changed && err == nil {
-		var hasSum, right bool
-		_, hasSum, right, err = w.verifyChecksum(h)
-		changed = hasSum && !right
+		var hasSum, matches bool
+		_, hasSum, matches, err = w.verifyChecksum(h)
+		changed = hasSum && !matches
 	}
 	if err != nil {
 		return false, p.s.ioError("read", err)

@@ -190,7 +190,7 @@ func (s *Storage) voidChecksum(n *repairJournal) error {
 	if !hasSum || err != nil {
 		return err
 	}
-	if right, err := w.checksumMatchesWith(h, found, &storage.Record{OID: n.oid, Data: n.good}); right || err != nil {
+	if matches, err := w.checksumMatchesWith(h, found, &storage.Record{OID: n.oid, Data: n.good}); matches || err != nil {
 		return err
 	}
 	s.mu.Lock()

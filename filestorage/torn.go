@@ -86,12 +86,12 @@ func (s *Storage) findTorn(ctx context.Context, from, end int64) (durableEnd int
 		if !hasSum || h.status == storage.StatusPacked {
 			return pos, torn, nil
 		}
-		right, err := data.checksumMatches(h, found)
+		matches, err := data.checksumMatches(h, found)
 		if err != nil {
 			return 0, nil, s.ioError("read", err)
 		}
 		from = max(from, min(found.DurableEnd, h.pos))
-		if !right && !s.isBeingRepaired(h) {
+		if !matches && !s.isBeingRepaired(h) {
 			torn = &defect{pos: h.pos, tid: h.tid, torn: true, reason: "transaction was only partially written"}
 		}
 		pos = h.pos
@@ -177,8 +177,8 @@ func (s *Storage) indexedEnd(size int64) int64 {
 
 // isBeingRepaired reports whether a crash interrupted the repair of a record of h; see repair.go.
 func (s *Storage) isBeingRepaired(h txnHeader) bool {
-	note, err := s.readJournal()
-	return err == nil && note.offset > h.pos && note.offset < h.next()
+	journal, err := s.readJournal()
+	return err == nil && journal.offset > h.pos && journal.offset < h.next()
 }
 
 // rewriteRange writes the bytes between two offsets again. After a failed fsync, the page cache may
@@ -305,11 +305,11 @@ func (s *Storage) classifyMismatches(ctx context.Context, from, durableEnd int64
 			return false, err
 		}
 		pos = h.next()
-		found, hasSum, right, err := w.verifyChecksum(h)
+		found, hasSum, matches, err := w.verifyChecksum(h)
 		if err != nil {
 			return false, s.ioError("read", err)
 		}
-		if !hasSum || right || s.isBeingRepaired(h) {
+		if !hasSum || matches || s.isBeingRepaired(h) {
 			continue
 		}
 		m, err := w.describeMismatch(h, h.pos < durableEnd)

@@ -168,7 +168,10 @@ func (t *txn) stage(ctx context.Context, op string, c change, data []byte) error
 	if t.state != stateOpen {
 		return &storage.TxnStateError{Op: op, State: t.state.String()}
 	}
-	if err := t.s.enterContext(ctx); err != nil {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	if err := t.s.enter(); err != nil {
 		return err
 	}
 	defer t.s.calls.Done()

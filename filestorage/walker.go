@@ -188,7 +188,7 @@ func (w *walker) peek(off int64, n int) ([]byte, error) {
 
 // checkHeader checks the status and tid of a transaction whose extent is known.
 func (w *walker) checkHeader(ctx context.Context, p *segment) error {
-	flaw := func(kind, text string) {
+	report := func(kind, text string) {
 		p.damaged = true
 		w.found(Finding{Kind: kind, Offset: p.pos, Length: p.next - p.pos, TID: p.tid, Text: text})
 	}
@@ -202,20 +202,20 @@ func (w *walker) checkHeader(ctx context.Context, p *segment) error {
 		if next < 0 {
 			p.tail, p.next = true, w.end
 			if p.damaged = true; !w.live {
-				flaw(kindUnfinished, "the transaction was voted but not finished; the next open for writing removes it")
+				report(kindUnfinished, "the transaction was voted but not finished; the next open for writing removes it")
 			}
 			return nil
 		}
-		flaw(kindStatus, "unfinished transaction is followed by other transactions")
+		report(kindStatus, "unfinished transaction is followed by other transactions")
 	default:
-		flaw(kindStatus, fmt.Sprintf("transaction status is %q", byte(p.status)))
+		report(kindStatus, fmt.Sprintf("transaction status is %q", byte(p.status)))
 	}
 	switch {
 	case p.tid == 0 || p.tid > storage.MaxTID:
-		flaw(kindTID, "invalid transaction id")
+		report(kindTID, "invalid transaction id")
 		return nil
 	case p.tid > storage.MaxGivenTID:
-		flaw(kindTID, `transaction id is too large to allow later commits; "zeoraid fs recover" assigns a new id in its copy`)
+		report(kindTID, `transaction id is too large to allow later commits; "zeoraid fs recover" assigns a new id in its copy`)
 		return nil
 	}
 	genuine, err := w.recordsAgree(p)
@@ -231,7 +231,7 @@ func (w *walker) checkHeader(ctx context.Context, p *segment) error {
 		return nil
 	}
 	if p.tid <= w.last {
-		flaw(kindTID, fmt.Sprintf("transaction id is not later than the preceding id %v", w.last))
+		report(kindTID, fmt.Sprintf("transaction id is not later than the preceding id %v", w.last))
 		return nil
 	}
 	outlier, err := w.isOutlier(p.txnHeader)
@@ -239,7 +239,7 @@ func (w *walker) checkHeader(ctx context.Context, p *segment) error {
 		return err
 	}
 	if outlier {
-		flaw(kindTID, "transaction id is later than the ids of the following transactions")
+		report(kindTID, "transaction id is later than the ids of the following transactions")
 		return nil
 	}
 	p.inOrder, w.last = true, p.tid
@@ -462,7 +462,6 @@ type recordSpan struct {
 	recordHeader
 	next    int64 // start of the next span
 	garbage bool  // whether the bytes are not a record
-	resized bool  // whether size was corrected
 	badPrev bool  // whether prev was invalid and is set to 0
 	badBack bool  // whether back was invalid and is set to 0
 }
@@ -598,7 +597,7 @@ func (w *walker) recordExtent(ctx context.Context, it *recordSpan, p *segment, s
 			return nil
 		}
 	}
-	it.resized, it.next, it.size = true, next, next-it.data()
+	it.next, it.size = next, next-it.data()
 	w.reportSpan(it, p, kindLength, "invalid record data length")
 	return nil
 }
