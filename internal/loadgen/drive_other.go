@@ -18,7 +18,7 @@ func drive(ctx context.Context, clients []client, end, deadline time.Time) error
 		}
 	})()
 	for _, c := range clients {
-		if err := c.until(deadline); err != nil {
+		if err := c.setDeadline(deadline); err != nil {
 			return err
 		}
 		group.Go(func() error { return c.work(end) })
