@@ -126,7 +126,7 @@ func (t TID) Time() time.Time {
 	if lo&0xffffffff != 0 {
 		nanos++ // round up, so that TIDFromTime, which rounds down, returns t
 	}
-	return time.Date(year, time.Month(month), day, m/60, m%60, 0, int(nanos), time.UTC)
+	return time.Date(year, time.Month(month), day, m/60, m%60, int(nanos/1e9), int(nanos%1e9), time.UTC)
 }
 
 // NextTID returns a tid for a transaction that starts at now. Like ZODB's newTid, it returns
