@@ -47,7 +47,8 @@ func objects(pkg *types.Package) (lines []string) {
 			}
 		}
 		if len(keys) > 0 {
-			lines = append(lines, short(pkg)+": "+strings.Join(keys, "; "))
+			owner, _, _ := strings.Cut(short(pkg), "/internal/") // a type may move below its package
+			lines = append(lines, owner+": "+strings.Join(keys, "; "))
 		}
 	}
 	return lines
