@@ -326,7 +326,7 @@ func plantedBugs() []plantedBug {
 // The campaign must notice mistakes.
 func TestCrashCampaignNoticesPlantedBugs(t *testing.T) {
 	t.Parallel()
-	sample := sampler(t, 3)
+	sample := sampler(t, 5)
 	for _, bug := range plantedBugs() {
 		if !sample() {
 			continue

@@ -131,7 +131,7 @@ func TestNoPowerFailureLosesOrTearsATransaction(t *testing.T) {
 	states := crashStates(t, order)
 	dir, n := t.TempDir(), 0
 	allowed, now := states[:1], "open"
-	sample := sampler(t, 5)
+	sample := sampler(t, 8)
 	d := &disk{check: func(call string, image []byte) {
 		if !sample() {
 			return

@@ -182,7 +182,7 @@ func TestReadsDuringTruncationsAreRight(t *testing.T) {
 			}
 		})
 	}
-	for i := range 50 {
+	for i := range sized(50, 15) {
 		put(t, s, 1, "goes"+strings.Repeat("!", i*100))
 		put(t, s, 2, "x")
 		last := put(t, s, 1, "goes, too")
