@@ -22,7 +22,7 @@ func mayImport(from, to string) bool {
 		return in(from, "cmd") && in(to, "cmd")
 	case in(to, "internal/mirrortest", "internal/mirrortests", "internal/lineartest", "histories"): // for tests only
 		return false
-	case in(from, "config", "admin", "cmd", "examples"): // these compose the other packages
+	case in(from, "config", "admin", "cmd", "examples", "internal/archiveurl"): // these compose the other packages
 		return true
 	case from == "storage": // every backend links the contract
 		return in(to, "internal/opening", "internal/spoolio", "internal/backoff")
