@@ -1,0 +1,44 @@
+package main
+
+import (
+	"flag"
+	"time"
+
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/pointintime"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// locationHelp describes the forms of a SOURCE or DEST argument.
+const locationHelp = "  a file        the path of a Data.fs, which may be in use while it is read\n" +
+	"  a ZEO server  HOST:PORT, the path of a socket, or zeo://HOST:PORT?storage=NAME\n" +
+	"  an archive    a directory or s3://BUCKET/PREFIX\n"
+
+// locationFlags registers the flags that qualify a SOURCE argument; see [location.Parse].
+func locationFlags(set *flag.FlagSet) *location.Options {
+	o := new(location.Options)
+	set.StringVar(&o.BlobDir, "blob-dir", "", "blob directory `DIR` of a file")
+	set.StringVar(&o.Storage, "storage", "", "`NAME` of the storage on a ZEO server (default 1)")
+	set.StringVar(&o.TLS.Certificate, "ssl-certificate", "", "PEM `FILE` with the client certificate, for a server that uses <ssl>")
+	set.StringVar(&o.TLS.Key, "ssl-key", "", "PEM `FILE` with the private key, if the certificate file does not contain it")
+	set.StringVar(&o.TLS.Authenticate, "ssl-authenticate", "", "PEM `FILE` with the CA of the server's certificate; by default the system's CAs")
+	archiveSourceFlags(set, o)
+	return o
+}
+
+// archiveSourceFlags registers the flags for reading an archive.
+func archiveSourceFlags(set *flag.FlagSet, o *location.Options) {
+	set.StringVar(&o.KeyFile, "key-file", "", "`FILE` with the key of an encrypted archive")
+	set.StringVar(&o.Run, "run", "", "read the history that leads to `RUN`, if an archive holds several")
+}
+
+// timeFlag returns a flag function that stores a past moment as a tid.
+func (e env) timeFlag(into *storage.TID) func(string) error {
+	return func(text string) (err error) {
+		*into, err = pointintime.ParsePast(text, e.now())
+		return err
+	}
+}
+
+// describeTID returns tid with its local time.
+func describeTID(tid storage.TID) string { return pointintime.Describe(tid, time.Local) }
