@@ -88,6 +88,11 @@ type Config struct {
 	// record data, counted once for all backends. A value of 0 means no limit.
 	CompareBytesPerSecond int64
 
+	// PackLimit, if not nil, keeps packs from removing history that a backup has not copied
+	// yet. It returns the last transaction that is safely archived, or an error that explains
+	// why that is unknown. It must not block. See [Mirror.Pack].
+	PackLimit func() (TID, error)
+
 	// SpoolBytes is how much of a transaction's data is buffered in memory until its vote.
 	// The rest is spooled to a temporary file. The default is 32 MiB.
 	SpoolBytes int64

@@ -107,6 +107,11 @@ func (m *Mirror) findOnOneBackend(ctx context.Context, through TID, decide func(
 // The pack time is capped at the last transaction. If all in-sync backends were already
 // packed to a later time, Pack does nothing.
 //
+// With [Config.PackLimit], Pack first waits up to a minute for the backup to reach the pack time,
+// unless opts.IgnoreBackup is set. If the backup is still behind, Pack lowers the pack time to the
+// archived transaction and sets [PackProgress.Limited]. It returns an [*UnavailableError] if that
+// transaction is unknown, or if an earlier pack time would not protect the backup.
+//
 // A backend whose pack fails stays in sync and is named in the returned error, which may
 // combine several errors. A backend that afterwards lacks an object that the others have is
 // degraded.
@@ -139,7 +144,10 @@ func (m *Mirror) Pack(ctx context.Context, opts PackOptions) error {
 	defer cancel()
 	defer context.AfterFunc(m.ctx, cancel)()
 	p := &packRun{m: m, opts: opts, failed: make(map[*session]error)}
-	err := p.run(ctx)
+	err := p.applyLimit(ctx)
+	if err == nil {
+		err = p.run(ctx)
+	}
 	if m.closing() {
 		return ErrClosed
 	}
@@ -153,6 +161,7 @@ type packRun struct {
 	through     TID
 	cut         TID
 	garbage     []OID
+	limited     bool       // opts.Through was lowered to the archived transaction
 	decided     bool       // garbage is known
 	eligible    []*session // native backends that know what was reachable at the pack time
 	finder      *session   // the backend that found the garbage
@@ -178,7 +187,7 @@ type packRun struct {
 
 func (p *packRun) run(ctx context.Context) error {
 	m := p.m
-	progress := &PackProgress{Phase: PackWaiting, Started: m.now(), Through: p.opts.Through, Garbage: -1}
+	progress := &PackProgress{Phase: PackWaiting, Started: m.now(), Through: p.opts.Through, Garbage: -1, Limited: p.limited}
 	if err := m.exclusion.beginPack(ctx, progress, p.opts.NoWait); err != nil {
 		return err
 	}
@@ -633,7 +642,7 @@ type PackPhase string
 
 // The phases of a pack, in order.
 const (
-	PackWaiting   PackPhase = "wait"    // waiting for a resync or another pack
+	PackWaiting   PackPhase = "wait"    // waiting for a resync, another pack or the backup
 	PackFinding   PackPhase = "find"    // determining the garbage
 	PackPreparing PackPhase = "prepare" // preparing the backends; nothing has changed yet
 	PackPacking   PackPhase = "pack"    // packing the backends
@@ -652,6 +661,8 @@ type PackProgress struct {
 	Failed  []string  `json:"failed"`           // the backends whose pack failed
 	// Compared counts the objects that were compared.
 	Compared int64 `json:"compared"`
+	// Limited reports that Through is earlier than requested, because of [Config.PackLimit].
+	Limited bool `json:"limited,omitempty"`
 }
 
 // String describes the progress in one line.

@@ -51,6 +51,8 @@ type Request struct {
 	Host string `json:"host,omitempty"`
 	// Through is the pack time, instead of Days: revisions that were current then or later are kept.
 	Through TID `json:"through,omitempty"`
+	// IgnoreBackup lets a pack remove history that the backup has not copied yet.
+	IgnoreBackup bool `json:"ignore_backup,omitempty"`
 }
 
 // String returns the request as JSON, for logging.
@@ -81,6 +83,8 @@ func (r Request) validate(op Op) string {
 		return "reason applies only to disable"
 	case op != OpPack && (r.Days != 0 || r.NoGC):
 		return "days and no_gc apply only to pack"
+	case op != OpPack && r.IgnoreBackup:
+		return "ignore_backup applies only to pack"
 	case r.Through != 0 && (op != OpPack || r.Days != 0):
 		return "through applies only to pack and cannot be combined with days"
 	case op != OpVerify && (r.Blobs || r.Repair || r.KeepAll):

@@ -18,7 +18,7 @@ func (s *Server) pack(q *request) {
 		return
 	}
 	q.hint = futureHint(through, last, now)
-	opts := storage.PackOptions{Through: through, GC: !q.body.NoGC, CompareBytesPerSecond: q.body.BytesPerSecond}
+	opts := storage.PackOptions{Through: through, GC: !q.body.NoGC, CompareBytesPerSecond: q.body.BytesPerSecond, IgnoreBackup: q.body.IgnoreBackup}
 	if q.body.DryRun {
 		s.estimate(q, opts)
 		return

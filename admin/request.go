@@ -181,6 +181,10 @@ func (q *request) result(j *job, done string) Message {
 	if j.estimate != nil {
 		end.Text = j.estimate.String()
 	}
+	if p := q.packProgress; p != nil && p.Limited {
+		end.Text = "the backup is behind; packed only to " + p.Through.String()
+		q.hint = "check zeoraid backup status, and pack again when the backup has caught up"
+	}
 	if q.op == OpReload && len(j.difference) == 0 {
 		end.Text = "no changes"
 	}

@@ -156,6 +156,7 @@ type Pack struct {
 	Packed   []string  `json:"packed"`
 	Failed   []string  `json:"failed"`
 	Compared int64     `json:"compared"`
+	Limited  bool      `json:"limited,omitempty"` // Through is earlier than requested, because the backup is behind
 }
 
 // Served is the JSON form of [zeoserver.Status].
@@ -336,7 +337,7 @@ func packOf(p *raidstorage.PackProgress) *Pack {
 	}
 	return &Pack{
 		Phase: string(p.Phase), Started: p.Started, Reason: oneLine(p.Reason), Through: TID(p.Through), Cut: TID(p.Cut),
-		Garbage: p.Garbage, Packed: p.Packed, Failed: p.Failed, Compared: p.Compared,
+		Garbage: p.Garbage, Packed: p.Packed, Failed: p.Failed, Compared: p.Compared, Limited: p.Limited,
 	}
 }
 

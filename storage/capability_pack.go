@@ -39,6 +39,10 @@ type PackOptions struct {
 	// NoWait makes a mirror return a [*BusyError] instead of waiting for a resync or
 	// another pack to complete. Other storages ignore it.
 	NoWait bool
+
+	// IgnoreBackup makes a mirror disregard raidstorage.Config.PackLimit, and so remove history
+	// that its backup may lack. Other storages ignore it.
+	IgnoreBackup bool
 }
 
 // GarbageFinder is a [Packer] that can list garbage without removing it, and can pack using

@@ -15,7 +15,7 @@ import (
 // isRisky reports whether a command or flag discards data, reduces redundancy, disconnects clients or skips a
 // confirmation. Such a name is never offered as the correction of a typo.
 func isRisky(name string) bool {
-	return slices.Contains([]string{"pack", "disable", "demote", "switchover", "lead", "force", "rollback", "repair", "adopt", "yes"}, name)
+	return slices.Contains([]string{"pack", "disable", "demote", "switchover", "lead", "force", "rollback", "repair", "adopt", "ignore-backup", "yes"}, name)
 }
 
 // registerYes adds the flag -yes to a command that can discard data.
@@ -65,6 +65,9 @@ func describeLoss(op admin.Op, q admin.Request, mirror string) string {
 		history = "the history up to " + q.Through.Dated()
 	case q.Days != 0:
 		history = "the history older than " + plural(int64(q.Days), "day", "days")
+	}
+	if q.IgnoreBackup {
+		history += ", even if the backup lacks it,"
 	}
 	return fmt.Sprintf("This permanently removes %s from mirror %s; those transactions can no longer be undone. Use -dry-run for a preview.", history, mirror)
 }

@@ -30,6 +30,7 @@ func (e env) pack(ctx context.Context, args []string) int {
 		return err
 	})
 	set.BoolVar(&q.NoGC, "no-gc", false, "keep unreachable objects (no garbage collection)")
+	set.BoolVar(&q.IgnoreBackup, "ignore-backup", false, "do not wait for the backup; history that it has not copied yet is lost")
 	set.Func("rate", "limit the comparison after the pack to `BYTES` per second, or give a unit, as in 20MB;\n0: as configured", rateFlag(&q.BytesPerSecond, 1))
 	set.BoolVar(&q.DryRun, "dry-run", false, "report what would be removed, without packing")
 	set.BoolVar(&f.quiet, "quiet", false, "show no progress")
@@ -50,6 +51,9 @@ func (f *adminFlags) packSummary(ctx context.Context, q admin.Request, end *admi
 	to := end.Time.Add(-end.Took - time.Duration(q.Days)*24*time.Hour)
 	if q.Through != 0 {
 		to = storage.TID(q.Through).Time()
+	}
+	if end.Pack != nil && end.Pack.Limited {
+		to = storage.TID(end.Pack.Through).Time()
 	}
 	text := fmt.Sprintf(" (%s), in %v", formatTime(to), end.Took.Round(time.Millisecond))
 	if end.Freed != nil {
