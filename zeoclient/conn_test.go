@@ -2,9 +2,11 @@ package zeoclient
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"math/rand/v2"
 	"strings"
 	"sync"
@@ -401,7 +403,7 @@ func TestWhatCouldBeStoredCanBeRead(t *testing.T) {
 	s := connectTo(t, f, nil)
 	f.setHook(func(c *fakeConn, m zeowire.Message) bool {
 		if m.Name == zeowire.LoadBefore {
-			c.raw("\xf0\x00\x00\x00") // the length of such a message
+			c.raw(string(binary.BigEndian.AppendUint32(nil, min(0xf0000000, math.MaxInt)))) // only the length
 			_ = c.nc.Close()
 		}
 		return m.Name == zeowire.LoadBefore

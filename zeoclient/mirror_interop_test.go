@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -317,21 +318,27 @@ func TestAServerOfAMappingStorageIsRefusedAtTheStart(t *testing.T) {
 open(sys.argv[-1], "a").write("<mappingstorage mapping>\n</mappingstorage>\n<demostorage demo>\n</demostorage>\n")
 from ZEO.runzeo import main
 main()`)
+	var cases sync.WaitGroup // they only wait, so they share one of the parallel slots
+	defer cases.Wait()
 	for _, section := range []string{"mapping", "demo"} {
-		cfg := raidstorage.Config{StateDir: t.TempDir(), Timeouts: raidstorage.Timeouts{Open: 5 * time.Second}}
-		for _, name := range []string{"1", section} {
-			opts := zeoclient.Options{Addresses: []string{server.address}, Storage: name, TempDir: t.TempDir()}
-			cfg.Backends = append(cfg.Backends, storage.Backend{Name: "member " + name, Open: func(ctx context.Context) (storage.Storage, error) {
-				return zeoclient.Open(ctx, opts)
-			}})
-		}
-		m, err := raidstorage.Open(t.Context(), cfg)
-		if err == nil {
-			t.Errorf("a mirror with a %sstorage has started", section)
-			_ = m.Close()
-		} else if !strings.Contains(err.Error(), "member "+section) || !strings.Contains(err.Error(), "cannot be a mirror backend") {
-			t.Errorf("the error is %v", err)
-		}
+		cases.Go(func() {
+			t.Run(section, func(t *testing.T) {
+				cfg := raidstorage.Config{StateDir: t.TempDir(), Timeouts: raidstorage.Timeouts{Open: 5 * time.Second}}
+				for _, name := range []string{"1", section} {
+					opts := zeoclient.Options{Addresses: []string{server.address}, Storage: name, TempDir: t.TempDir()}
+					cfg.Backends = append(cfg.Backends, storage.Backend{Name: "member " + name, Open: func(ctx context.Context) (storage.Storage, error) {
+						return zeoclient.Open(ctx, opts)
+					}})
+				}
+				m, err := raidstorage.Open(t.Context(), cfg)
+				if err == nil {
+					t.Errorf("a mirror with a %sstorage has started", section)
+					_ = m.Close()
+				} else if !strings.Contains(err.Error(), "member "+section) || !strings.Contains(err.Error(), "cannot be a mirror backend") {
+					t.Errorf("the error is %v", err)
+				}
+			})
+		})
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"os"
 	"runtime"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -71,24 +72,30 @@ func TestOneOfTwoWaits(t *testing.T) {
 func TestSlowAndSilentServers(t *testing.T) {
 	t.Parallel()
 	const patience = 3 * time.Second
+	var cases sync.WaitGroup // they only wait, so they share one of the parallel slots
+	defer cases.Wait()
 	for _, takes := range []time.Duration{patience / 10, time.Hour} {
-		s := &slow{Storage: memstorage.New("1"), takes: takes, released: make(chan struct{})}
-		_, address := serveStorage(t, "tcp", "127.0.0.1:0", s)
-		t.Cleanup(func() { close(s.released) })
-		target := loadgen.Target{Address: address, Storage: "1", Patience: patience}
-		objects, err := loadgen.Populate(t.Context(), target, 1, 10)
-		if err != nil {
-			t.Fatal(err)
-		}
-		r, err := loadgen.Run(t.Context(), target, objects, loadgen.Work{Connections: 2, InFlight: 1, Duration: time.Millisecond})
-		switch {
-		case takes > patience:
-			if err == nil || !strings.Contains(err.Error(), address+": none of 2 clients received a reply for 3s") {
-				t.Errorf("a server that hangs: %+v, %v", r, err)
-			}
-		case err != nil || r.Operations != 1 || r.P99 < patience:
-			t.Errorf("a slow server: %+v, %v", r, err)
-		}
+		cases.Go(func() {
+			t.Run(takes.String(), func(t *testing.T) {
+				s := &slow{Storage: memstorage.New("1"), takes: takes, released: make(chan struct{})}
+				_, address := serveStorage(t, "tcp", "127.0.0.1:0", s)
+				t.Cleanup(func() { close(s.released) })
+				target := loadgen.Target{Address: address, Storage: "1", Patience: patience}
+				objects, err := loadgen.Populate(t.Context(), target, 1, 10)
+				if err != nil {
+					t.Fatal(err)
+				}
+				r, err := loadgen.Run(t.Context(), target, objects, loadgen.Work{Connections: 2, InFlight: 1, Duration: time.Millisecond})
+				switch {
+				case takes > patience:
+					if err == nil || !strings.Contains(err.Error(), address+": none of 2 clients received a reply for 3s") {
+						t.Errorf("a server that hangs: %+v, %v", r, err)
+					}
+				case err != nil || r.Operations != 1 || r.P99 < patience:
+					t.Errorf("a slow server: %+v, %v", r, err)
+				}
+			})
+		})
 	}
 }
 
