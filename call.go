@@ -15,15 +15,16 @@ import (
 )
 
 // Any call to a backend may hang, so every call has a deadline. Commits, and other calls that must
-// be ordered with them, run on the backends' workers (see round). Client loads run in the client's
-// goroutine (see read). All other calls go through package deadline, directly or by way of
-// session.timely.
+// be ordered with them, run in rounds. A round makes one call on several backends concurrently,
+// each on its session's worker, so the mirror can stop waiting for a backend that ignores its
+// context. Client loads run in the client's goroutine (see read). All other calls go through
+// package deadline, directly or by way of session.timed.
 
-// minSilence is how long a backend may stay silent after the others have answered; see silenceOf.
+// minSilence is the least time that a backend may stay silent after the others have answered.
 const minSilence = 5 * time.Second
 
-// silenceOf returns the silence tolerated in a call with this timeout. An operator who configures
-// a longer timeout than the default knows of disks that stall.
+// silenceOf returns the silence tolerated in a call with this timeout. It grows with the timeout,
+// because a long timeout indicates disks that are known to stall.
 func silenceOf(timeout time.Duration) time.Duration { return max(minSilence, timeout/6) }
 
 // readTimeout returns the current Timeouts.Read.
@@ -35,9 +36,6 @@ func (m *Mirror) detached(timeout time.Duration) deadline.Policy {
 	return deadline.Policy{Timeout: timeout, Start: m.run, Grace: m.readTimeout()}
 }
 
-// A round is one call to several backends at the same time, each on its session's
-// worker: the mirror's way to wait for backends that may not obey a context.
-
 // result is one backend's answer in a round.
 type result[T any] struct {
 	session *session
@@ -45,7 +43,7 @@ type result[T any] struct {
 	err     error
 }
 
-// job is what a worker is given: its part of a round.
+// job is one worker's part of a round.
 type job struct {
 	round task
 	index int
@@ -53,18 +51,18 @@ type job struct {
 
 type task interface {
 	execute(index int)
-	fail(index int, err error) // where execute has panicked
+	fail(index int, err error) // called if execute has panicked
 }
 
-// Who took a pending answer first: the first one to give it, or the end of the round.
+// The states of a slot. It leaves pending once: by an answer, or by the end of the round.
 const (
 	pending = iota
 	answered
 	abandoned
 )
 
-// slot is one backend's part of a round. A worker that is late may answer beside whoever did
-// not wait for it: what came first counts.
+// slot holds one backend's answer. A late answer may race with the end of the round, and the first
+// to arrive wins.
 type slot[T any] struct {
 	state int
 	value T
@@ -76,31 +74,31 @@ type roundOf[T any] struct {
 	sessions []*session
 	fn       func(context.Context, int, *session) (T, error)
 	late     func(T)
-	mu       sync.Mutex // guards what is in slots
+	mu       sync.Mutex // guards the elements of slots
 	slots    []slot[T]
-	few      [3]slot[T] // saves an allocation for the usual mirrors
+	few      [3]slot[T] // avoids an allocation for up to three backends
 	left     atomic.Int32
 	done     chan struct{} // closed when all have answered
-	// grace, if it is not 0, is when those are given up that hang, see hangs. need is how
-	// many others must have answered.
+	// grace, if not 0, is the time after which silent backends are abandoned, provided that at
+	// least need others have answered. See hangs.
 	grace  time.Duration
 	need   int
-	waited time.Duration // the deadline that has passed, if one has
-	// progress, if it is not nil, moves the deadline.
+	waited time.Duration // time waited as of the last timer tick
+	// progress, if not nil, extends the deadline.
 	progress *deadline.Progress
-	hung     bool // the others did not wait any longer
+	hung     bool // the round ended early because of grace
 }
 
-// round calls fn for each session at the same time and waits for all answers, for
-// the timeout, or for the end of ctx. An answer that comes too late is given to
-// late, if that is not nil, on the worker.
+// round calls fn concurrently for each session, and waits until all have answered, the timeout
+// expires or ctx is done. If late is not nil, the worker passes it a successful result that arrives
+// after the round has ended.
 func round[T any](ctx context.Context, m *Mirror, op string, sessions []*session, timeout time.Duration,
 	fn func(context.Context, int, *session) (T, error), late func(T)) []result[T] {
 	return newRound(ctx, sessions, timeout, fn, late).run(ctx, m, op)
 }
 
-// commitRound is round for a step of a commit. It may take the longer the larger t is. A
-// backend that gives no sign for a few seconds is out if enough others have answered.
+// commitRound is a round for one step of a commit. The timeout grows with the size of t. A backend
+// that stays silent for a few seconds is abandoned if a write quorum has answered.
 func commitRound[T any](ctx context.Context, t *mirrorTxn, op string, sessions []*session, timeout time.Duration,
 	fn func(context.Context, int, *session) (T, error), late func(T)) []result[T] {
 	work := t.work()
@@ -109,9 +107,9 @@ func commitRound[T any](ctx context.Context, t *mirrorTxn, op string, sessions [
 	return r.run(ctx, t.m, op)
 }
 
-// onWorker makes one call to s on its worker, so that a backend that hangs, even
-// one that does not obey its context, costs a deadline and no more. As long as it makes
-// progress it may go on. A failure is a fault of s, unless the caller gave up.
+// onWorker makes one call on the worker of s, so that a hung backend costs only a timeout even if
+// it ignores its context. Progress extends the timeout. A failure is a fault of s, unless ctx is
+// done.
 func onWorker[T any](ctx context.Context, m *Mirror, op string, s *session, fn func(context.Context) (T, error)) (T, error) {
 	timeout := m.tunables().Timeouts.Vote
 	inside, p := deadline.WithProgress(ctx, timeout)
@@ -126,7 +124,7 @@ func onWorker[T any](ctx context.Context, m *Mirror, op string, s *session, fn f
 	return r.value, r.err
 }
 
-// run gives the calls to the workers, and waits.
+// run sends the calls to the workers and waits for the results.
 func (r *roundOf[T]) run(ctx context.Context, m *Mirror, op string) []result[T] {
 	for i, s := range r.sessions {
 		r.send(i, s.calls)
@@ -135,7 +133,7 @@ func (r *roundOf[T]) run(ctx context.Context, m *Mirror, op string) []result[T] 
 	return r.results(op)
 }
 
-// newRound is a round of which each call is yet to be sent to a worker, or answered.
+// newRound returns a round whose calls have not been sent yet.
 func newRound[T any](ctx context.Context, sessions []*session, timeout time.Duration,
 	fn func(context.Context, int, *session) (T, error), late func(T)) *roundOf[T] {
 	r := &roundOf[T]{sessions: sessions, fn: fn, late: late, done: make(chan struct{})}
@@ -149,10 +147,10 @@ func newRound[T any](ctx context.Context, sessions []*session, timeout time.Dura
 	return r
 }
 
-// send gives one backend's call to a worker of its session.
+// send queues call i on worker.
 func (r *roundOf[T]) send(i int, worker chan job) { r.sendAs(r, i, worker) }
 
-// sendAs is send for another call, which leads to the answer.
+// sendAs is like send, but queues another task, which must eventually answer for i.
 func (r *roundOf[T]) sendAs(call task, i int, worker chan job) {
 	var none T
 	s := r.sessions[i]
@@ -164,7 +162,7 @@ func (r *roundOf[T]) sendAs(call task, i int, worker chan job) {
 	}
 	select {
 	case worker <- job{call, i}:
-	default: // others may have given up soon and left their calls: it hangs if that lasts
+	default: // the queue may be full of canceled calls; if it stays full, the backend hangs
 		now := time.Now()
 		if s.stalled.CompareAndSwap(nil, &now); now.Sub(*cmp.Or(s.stalled.Load(), &now)) >= limits.Silence {
 			r.answer(i, none, fmt.Errorf("%d calls are waiting: %w", cap(worker), context.DeadlineExceeded))
@@ -172,7 +170,7 @@ func (r *roundOf[T]) sendAs(call task, i int, worker chan job) {
 	}
 }
 
-// execute makes one backend's call, on its worker.
+// execute makes call i, on the session's worker.
 func (r *roundOf[T]) execute(i int) {
 	value, err := r.fn(&r.ctx, i, r.sessions[i])
 	if !r.answer(i, value, err) && err == nil && r.late != nil {
@@ -180,13 +178,14 @@ func (r *roundOf[T]) execute(i int) {
 	}
 }
 
-// fail implements answerer.
+// fail implements task.
 func (r *roundOf[T]) fail(i int, err error) {
 	var none T
 	r.answer(i, none, err)
 }
 
-// answer records an answer, unless the round is over.
+// answer records the answer to call i. It returns false if the call was already answered or
+// abandoned.
 func (r *roundOf[T]) answer(i int, value T, err error) bool {
 	r.mu.Lock()
 	s := &r.slots[i]
@@ -204,8 +203,8 @@ func (r *roundOf[T]) answer(i int, value T, err error) bool {
 	return true
 }
 
-// wait ends when all have answered, or at the timeout. It has a timer of its own,
-// used again and again, so that the round's context need not become real.
+// wait blocks until all calls are answered, the timeout expires or ctx is done. It uses a pooled
+// timer, so that the round's lazy context need not allocate one.
 func (r *roundOf[T]) wait(ctx context.Context, m *Mirror, timeout time.Duration) {
 	next := timeout
 	if r.grace != 0 {
@@ -241,12 +240,12 @@ func (r *roundOf[T]) wait(ctx context.Context, m *Mirror, timeout time.Duration)
 	m.timers.Put(timer)
 }
 
-// pollInterval is how often a round looks, after its grace, whether somebody hangs.
+// pollInterval is how often a round checks for hung backends after its grace period.
 const pollInterval = time.Second
 
-// hangs tells whether all that have not answered are to be given up: enough others have,
-// and nothing explains the silence. What others do at a Remote may, and a pack; whether a
-// Remote lives finds out who looks after it.
+// hangs reports whether the unanswered calls should be abandoned: enough backends have answered,
+// and nothing explains the silence. A pack explains it, as do other clients of a Remote. The health
+// check detects a dead Remote.
 func (r *roundOf[T]) hangs() bool {
 	answers := 0
 	r.mu.Lock()
@@ -264,7 +263,7 @@ func (r *roundOf[T]) hangs() bool {
 	return answers >= max(r.need, 1)
 }
 
-// results ends the round.
+// results ends the round and returns its answers.
 func (r *roundOf[T]) results(op string) []result[T] {
 	results := make([]result[T], len(r.slots))
 	r.mu.Lock()
@@ -290,7 +289,7 @@ func (r *roundOf[T]) results(op string) []result[T] {
 	return results
 }
 
-// hintFor says what can be done about a late answer.
+// hintFor returns the hint for a LateError. others is set if the other backends have answered.
 func hintFor(op string, others bool) string {
 	switch {
 	case others:

@@ -12,35 +12,37 @@ import (
 	"github.com/zeoraid/raidstorage/internal/multi"
 )
 
-// A commit (docs/rules.md, C1-C8):
+// The commit protocol (rules C1-C8 in docs/rules.md). I is the in-sync set and W the write quorum.
 //
-//	caller    Begin, Store, ...                 collected in an opLog, no lock held
-//	caller    Vote:   copy blobs to the backends (blob.go)
-//	                  wait while a recovery would not catch up (V5, see throttle.go)
-//	                  take the commit slot
-//	                  resolve, if an earlier outcome is in doubt (C6)
-//	                  choose a tid from a reserved range (C2)
-//	  all of I, in parallel: begin, stores, vote; the answer tells the last tid
-//	                  compare the answers (C3, see commit_agree.go)
-//	                  drop who failed: the rest has voted and has equal last tids;
-//	                  at least W of them; the record first (C4)
-//	caller    Finish: all that voted, in parallel: finish
-//	                  wait until each has finished or failed (C5, C7)
-//	                  drop who failed: at least W have finished; the record first (C8)
-//	                  make it visible, free the slot, return: the acknowledgement
+//	Begin, Store, ...
+//	  Collect the operations in an opLog. No lock is held.
+//	Vote
+//	  1. Stage the blobs on the backends (blob.go).
+//	  2. Wait if a recovery could not otherwise catch up (rule V5, throttle.go).
+//	  3. Acquire the commit slot, and resolve any in-doubt transaction (rule C6).
+//	  4. Choose a tid from a reserved range (rule C2).
+//	  5. On all of I in parallel: begin, store and vote. Each reports its last tid.
+//	  6. Compare the answers (rule C3, commit_agree.go).
+//	  7. Remove failed backends from the membership record. At least W must have voted, all
+//	     with the same last tid (rule C4).
+//	Finish
+//	  8. Finish on all voters in parallel, and wait for every one (rules C5, C7).
+//	  9. Remove failed backends from the record. At least W must have finished (rule C8).
+//	 10. Make the transaction visible, release the slot, and acknowledge by returning.
 //
-// Where all backends can start a finish and wait for it later, the slot is free as
-// soon as it is each one's next call; what is different then is in pipeline.go.
+// If all backends can start a finish and wait for it later, the slot is released as soon as the
+// finish is queued on each of them. pipeline.go describes the differences.
 //
-// Invariant: between Vote and the end of the transaction nothing else changes the
-// record or what is visible, but the end of an earlier one. Crash points: before the
-// first finish nothing happened
-// (backends forget a voted transaction); after it some of I may hold the
-// transaction and others not, which start-up or resolve evens out before anything
-// is served; after the last nothing is missing but the reply.
+// Invariant: between the vote and the end of a transaction, only the completion of an earlier
+// transaction can change the membership record or the visible tid.
+//
+// Crash points: before the first finish, nothing has changed, because backends discard a
+// transaction that has only voted. After it, only part of I may hold the transaction, and startup
+// or resolve makes the backends equal before anything is served. After the last finish, only the
+// reply is missing.
 
-// voteAttempts bounds how often a vote starts over because the backends turned out
-// to be unequal, or the record moved, and were put right.
+// voteAttempts limits how often a vote restarts after unequal backends or a changed membership
+// record have been resolved.
 const voteAttempts = 4
 
 // Vote implements Txn.
@@ -49,7 +51,7 @@ func (t *mirrorTxn) Vote(ctx context.Context) (Vote, error) {
 		return Vote{}, &TxnStateError{Op: "vote", State: txnStateNames[state]}
 	}
 	t.takeBlobs(ctx)
-	if err := t.m.throttle.await(ctx, t); err != nil { // V5
+	if err := t.m.throttle.await(ctx, t); err != nil { // rule V5
 		t.end()
 		return Vote{}, err
 	}
@@ -72,16 +74,16 @@ func (t *mirrorTxn) Vote(ctx context.Context) (Vote, error) {
 	return v, nil
 }
 
-// end forgets the transaction; its locks are free already.
+// end releases the transaction's resources. Its locks have already been released.
 func (t *mirrorTxn) end() {
 	t.state.Store(txnEnded)
 	t.m.throttle.settle(t, false)
 	t.log.release()
 }
 
-// vote tries until the backends agree. The commit slot is held.
+// vote retries until the backends agree. The caller holds the commit slot.
 func (t *mirrorTxn) vote(ctx context.Context) (Vote, error) {
-	if len(t.log.ops) == 0 { // who does not know how an earlier one has ended looks behind such a vote
+	if len(t.log.ops) == 0 { // callers use an empty vote as a barrier to learn an earlier outcome
 		if err := t.m.pipeline.drain(ctx); err != nil {
 			return Vote{}, err
 		}
@@ -92,8 +94,8 @@ func (t *mirrorTxn) vote(ctx context.Context) (Vote, error) {
 		if err != nil {
 			return Vote{}, err
 		}
-		// A backend of the record that does not take part must leave it first (C4),
-		// whoever found out that it fails.
+		// A listed backend that cannot take part must first leave the membership record (rule C4),
+		// regardless of which operation noticed its failure.
 		if before == nil && (t.m.inDoubt.unresolved != nil || !t.m.covers(t.m.view.Load())) {
 			if err := t.m.inDoubt.resolve(ctx); err != nil {
 				return Vote{}, err
@@ -108,8 +110,8 @@ func (t *mirrorTxn) vote(ctx context.Context) (Vote, error) {
 	return Vote{}, last
 }
 
-// voteOnce makes one attempt, behind the flight before, if that is not nil, and tells
-// whether another one may succeed.
+// voteOnce makes one attempt to vote. before is the preceding transaction in flight, or nil. again
+// reports whether another attempt may succeed.
 func (t *mirrorTxn) voteOnce(ctx context.Context, before *flight) (v Vote, again bool, err error) {
 	m := t.m
 	if stopped := m.inDoubt.stopped.Load(); stopped != nil {
@@ -118,11 +120,11 @@ func (t *mirrorTxn) voteOnce(ctx context.Context, before *flight) (v Vote, again
 	view := m.view.Load()
 	after := view.last
 	if before != nil {
-		if !slices.Equal(view.sessions, before.sessions) { // L4: all that before was started on, which is all of I
+		if !slices.Equal(view.sessions, before.sessions) { // rule L4: before was started on all of I
 			return Vote{}, true, errVoteAgain
 		}
-		after = before.tid // L7
-	} else if !m.covers(view) { // a read has found out meanwhile that one of them fails
+		after = before.tid // rule L7
+	} else if !m.covers(view) { // a read has just found a failed backend
 		m.inDoubt.unresolved = errors.New("an in-sync backend is not participating in the commit")
 		return Vote{}, true, m.inDoubt.unresolved
 	}
@@ -156,7 +158,7 @@ func (t *mirrorTxn) voteOnce(ctx context.Context, before *flight) (v Vote, again
 		}
 	}
 	if before != nil && !slices.Equal(m.view.Load().sessions, view.sessions) {
-		// One has just left, perhaps with a record that knows of no tid as late as this one.
+		// A backend has just left, and its entry in the record may not cover this tid.
 		m.abortAll(ctx, voters)
 		return Vote{}, true, errVoteAgain
 	}
@@ -165,8 +167,8 @@ func (t *mirrorTxn) voteOnce(ctx context.Context, before *flight) (v Vote, again
 	return Vote{Changed: voters[0].vote.Changed, Last: after, TID: meta.TID}, false, nil
 }
 
-// undoable refuses what backends that are packed, or not, would answer differently
-// (K5). The commit slot is held, so it holds from the cut of a pack on.
+// undoable rejects undos that packed and unpacked backends would answer differently (rule K5). The
+// caller holds the commit slot, so the check applies from the cut of a pack on.
 func (t *mirrorTxn) undoable() error {
 	for i := range t.log.ops {
 		o := &t.log.ops[i]
@@ -181,8 +183,8 @@ func (t *mirrorTxn) undoable() error {
 	return nil
 }
 
-// covers tells whether v has exactly the backends that the record names: only then
-// a commit over v reaches all of I. The commit slot is held.
+// covers reports whether v has exactly the backends that the record lists as in sync. Only then
+// does a commit on v reach all of I. The caller holds the commit slot.
 func (m *Mirror) covers(v *view) bool {
 	return len(v.sessions) == len(m.ledger.current().InSync) && !slices.ContainsFunc(v.sessions, func(s *session) bool {
 		return !slices.Contains(m.ledger.current().InSync, s.b.cfg.Name)
@@ -194,14 +196,14 @@ func (t *mirrorTxn) chooseTID(ctx context.Context, meta *Meta, last TID) error {
 		if meta.TID <= last {
 			return &TIDOrderError{TID: meta.TID, Last: last}
 		}
-		return nil // claimed when all have accepted it
+		return nil // the tid is claimed after all backends have accepted it
 	}
 	tid, err := t.m.tids.next(ctx, last)
 	meta.TID = tid
 	return unavailable(err)
 }
 
-// unavailable is for a register that fails while nothing has been committed.
+// unavailable wraps an error of the membership store that occurred before anything was committed.
 func unavailable(err error) error {
 	if err == nil {
 		return nil
@@ -209,10 +211,10 @@ func unavailable(err error) error {
 	return &UnavailableError{Err: fmt.Errorf("membership store: %w", err)}
 }
 
-// voteAt runs the whole transaction up to its vote at one backend, on its worker.
+// voteAt replays the transaction on s and votes. It runs on the session's worker.
 func (t *mirrorTxn) voteAt(ctx context.Context, s *session, meta Meta) (voter, error) {
 	if !t.log.acquire() {
-		return voter{}, context.Canceled // the transaction ended while this call waited
+		return voter{}, context.Canceled // the transaction ended while this call was queued
 	}
 	defer t.log.release()
 	txn, err := s.storage.Begin(ctx, meta)
@@ -220,7 +222,7 @@ func (t *mirrorTxn) voteAt(ctx context.Context, s *session, meta Meta) (voter, e
 		return voter{}, err
 	}
 	if err := t.log.replay(ctx, s, meta, txn); err != nil {
-		txn.Abort(context.WithoutCancel(ctx)) // err says more
+		txn.Abort(context.WithoutCancel(ctx)) // err is the more useful error
 		return voter{}, err
 	}
 	vote, err := txn.Vote(ctx)
@@ -230,8 +232,8 @@ func (t *mirrorTxn) voteAt(ctx context.Context, s *session, meta Meta) (voter, e
 	return voter{session: s, txn: txn, vote: vote}, nil
 }
 
-// abortAll frees the locks of voters. Who cannot abort is not to be trusted with
-// its lock; a new session will do.
+// abortAll aborts the voters' transactions to release their commit locks. A failed abort is a
+// fault, because only reopening the storage is then sure to release the lock.
 func (m *Mirror) abortAll(ctx context.Context, voters []voter) {
 	if len(voters) == 0 {
 		return
@@ -267,10 +269,10 @@ func (t *mirrorTxn) Abort(ctx context.Context) error {
 	return nil
 }
 
-// Finish implements Txn. If ctx ends while backends finish, it returns
-// *OutcomeUnknownError at once and the commit goes on without the caller.
+// Finish implements Txn. If ctx is done while the backends finish, it returns an
+// *OutcomeUnknownError at once, and the commit continues in the background.
 func (t *mirrorTxn) Finish(ctx context.Context) (TID, error) {
-	if err := ctx.Err(); err != nil && t.state.Load() == txnVoted { // nothing was sent yet: a plain abort
+	if err := ctx.Err(); err != nil && t.state.Load() == txnVoted { // nothing has been sent, so abort
 		return 0, errors.Join(err, t.Abort(ctx))
 	}
 	if !t.state.CompareAndSwap(txnVoted, txnEnded) {
@@ -283,13 +285,13 @@ func (t *mirrorTxn) Finish(ctx context.Context) (TID, error) {
 		t.m.pipeline.repeated.Store(uint64(t.meta.TID))
 	}
 	proceed := context.WithoutCancel(ctx)
-	f := t.m.pipeline.startFinish(proceed, t) // now, as the next one waits for the slot
+	f := t.m.pipeline.startFinish(proceed, t) // start now: the next transaction is waiting for the slot
 	done := make(chan error, 1)
-	var reported atomic.Bool // the caller has its answer, or takes the one in done
+	var reported atomic.Bool // set by the side that decides the caller's result
 	run := func() {
 		err := t.m.finish(proceed, t, f, func(err error) {
 			if !reported.CompareAndSwap(false, true) && err == nil {
-				t.m.notify(t.invalidation()) // the caller was told that the outcome is unknown
+				t.m.notify(t.invalidation()) // the caller received an unknown outcome
 			}
 		})
 		t.m.throttle.settle(t, true)
@@ -297,7 +299,7 @@ func (t *mirrorTxn) Finish(ctx context.Context) (TID, error) {
 		done <- err
 	}
 	if ctx.Done() == nil {
-		run() // nothing can end the wait but the end
+		run() // the wait cannot be canceled, so no goroutine is needed
 	} else if !t.m.run(run) {
 		run()
 	}
@@ -308,7 +310,7 @@ func (t *mirrorTxn) Finish(ctx context.Context) (TID, error) {
 		if reported.CompareAndSwap(false, true) {
 			return 0, &OutcomeUnknownError{TID: t.meta.TID, Err: ctx.Err()}
 		}
-		err = <-done // it comes at this moment
+		err = <-done // the outcome is about to arrive
 	}
 	if err != nil {
 		return 0, err
@@ -316,7 +318,7 @@ func (t *mirrorTxn) Finish(ctx context.Context) (TID, error) {
 	return t.meta.TID, nil
 }
 
-// invalidation tells what the transaction, which has voted, changes.
+// invalidation returns the objects that the voted transaction changes.
 func (t *mirrorTxn) invalidation() Invalidation {
 	oids := slices.Clone(t.voters[0].vote.Changed)
 	for _, o := range t.log.ops {
@@ -328,8 +330,9 @@ func (t *mirrorTxn) invalidation() Invalidation {
 	return Invalidation{TID: t.meta.TID, OIDs: slices.Compact(oids)}
 }
 
-// finish carries out steps C5 to C8. If t is not in flight yet, as f, it holds the commit slot, and
-// frees it. ended is called with the outcome before a later transaction ends.
+// finish carries out rules C5 to C8. f is the flight of t. If f is nil, t still holds the commit
+// slot, and finish releases it. ended is called with the outcome before any later transaction
+// completes.
 func (m *Mirror) finish(ctx context.Context, t *mirrorTxn, f *flight, ended func(error)) error {
 	if f == nil {
 		if err := m.pipeline.drainBeforeFinish(ctx, t); err != nil {
@@ -360,14 +363,14 @@ func (m *Mirror) finish(ctx context.Context, t *mirrorTxn, f *flight, ended func
 	return err
 }
 
-// conclude is C8: errs are what the voters' finishes said. The commit slot is held and
-// nothing else is in flight, or t is the oldest that is.
+// conclude decides the outcome of t from the voters' finish errors (rule C8). Either the commit
+// slot is held and nothing is in flight, or t is the oldest transaction in flight.
 func (m *Mirror) conclude(ctx context.Context, t *mirrorTxn, errs []error) error {
 	tid := t.meta.TID
 	var finished, failed []*session
 	var reasons *multierror.Error
 	for i, v := range t.voters {
-		inSync := slices.Contains(m.ledger.current().InSync, v.session.b.cfg.Name) // L4: else dropped for an earlier one
+		inSync := slices.Contains(m.ledger.current().InSync, v.session.b.cfg.Name) // rule L4
 		switch {
 		case errs[i] != nil:
 			reasons = multi.Append(reasons, errs[i])
@@ -381,12 +384,12 @@ func (m *Mirror) conclude(ctx context.Context, t *mirrorTxn, errs []error) error
 			finished = append(finished, v.session)
 		}
 	}
-	if m.inDoubt.unresolved != nil { // L3
+	if m.inDoubt.unresolved != nil { // rule L3
 		m.inDoubt.tids[tid] = true
 		return &OutcomeUnknownError{TID: tid, Err: fmt.Errorf("the outcome of an earlier transaction is also unknown: %v", m.inDoubt.unresolved)}
 	}
-	// C8: fewer than W copies, or a record that does not say who has them, is no
-	// acknowledgement, even though the transaction may turn out to be committed.
+	// Rule C8: do not acknowledge with fewer than W replicas, or unless the record lists exactly
+	// the backends that hold them, even though the transaction may turn out to be committed.
 	if len(finished) < m.tunables().WriteQuorum {
 		err := reasons.ErrorOrNil()
 		if err == nil {

@@ -15,25 +15,25 @@ import (
 	"github.com/zeoraid/raidstorage/internal/spoolio"
 )
 
-// The answers to a vote (docs/rules.md, C3 and C4). Valid ones - voted, conflict,
-// undo refused - must agree. Failures concern the backend alone, and so does a
-// refusal to take part (read-only, unavailable) beside others that vote. A backend
-// that contradicts a majority is dropped; where there is no majority, the logs
-// decide; where they do not, commits stop.
+// This file arbitrates between the backends' answers to a vote (rules C3 and C4).
+//
+// Valid answers (a vote, a conflict, a rejected undo) must agree. A failure concerns only its
+// backend, and so does a refusal to take part (read-only, unavailable) while others vote. A backend
+// that contradicts a majority is dropped. Without a majority, the logs decide. If they do not,
+// commits stop.
 
-// ballot is what the backends answered, sorted out.
+// ballot holds the backends' answers to one vote, by category.
 type ballot struct {
 	m       *Mirror
-	log     *opLog // what was voted on
-	last    TID    // the visible one
+	log     *opLog // the transaction's operations
+	last    TID    // the tid that the transaction follows
 	voters  []voter
-	voted   map[string][]*session // those that voted, by what they changed
-	refused []*session            // those with a valid answer that ends the transaction
-	answer  error                 // what the first of them said, nil if none did
+	voted   map[string][]*session // the voters, grouped by the objects that they changed
+	refused []*session            // backends whose valid answer rejects the transaction
+	answer  error                 // the first of those answers, or nil
 	failed  []*session
-	errs    *multierror.Error // of the failed
-	// uneven says that last tids differ from the visible one, so that answers differ
-	// for a good reason.
+	errs    *multierror.Error // the errors of the failed backends
+	// uneven is set if a backend's last tid differs from last, which explains differing answers.
 	uneven error
 }
 
@@ -68,7 +68,7 @@ func newBallot(m *Mirror, log *opLog, last TID, results []result[voter]) *ballot
 	return b
 }
 
-// withoutBackend is the error without the name of the backend that said it.
+// withoutBackend removes the BackendError wrapper from err.
 func withoutBackend(err error) error {
 	if b, ok := err.(*BackendError); ok {
 		return b.Err
@@ -76,8 +76,8 @@ func withoutBackend(err error) error {
 	return err
 }
 
-// localFailure returns an error if what went wrong says nothing about the backends:
-// the caller gave up, or the mirror's own spool failed.
+// localFailure returns an error if the vote failed through no fault of the backends: the caller
+// canceled it, or the mirror's spool failed.
 func localFailure(ctx context.Context, results []result[voter]) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -90,9 +90,9 @@ func localFailure(ctx context.Context, results []result[voter]) error {
 	return nil
 }
 
-// arbitrate decides what follows from the answers to a vote: it returns those to go on
-// with, or an error and those to abort. The record is changed before anything goes
-// on without a backend. With m.unresolved set the vote may be tried again.
+// arbitrate evaluates the answers to a vote. It returns the voters to finish with, or an error and
+// the voters to abort. A backend leaves the membership record before the commit continues without
+// it. If inDoubt.unresolved is set after an error, the vote may be retried.
 func (m *Mirror) arbitrate(ctx context.Context, log *opLog, last TID, results []result[voter]) ([]voter, error) {
 	if unanimous(last, results) {
 		voters := make([]voter, len(results))
@@ -118,7 +118,7 @@ func (m *Mirror) arbitrate(ctx context.Context, log *opLog, last TID, results []
 		return nil, &UnavailableError{InSync: 0, Need: m.tunables().WriteQuorum, Err: b.errs.ErrorOrNil()}
 	case len(b.voters) == 0:
 		b.faultFailed()
-		return nil, b.answer // all that answered refuse, perhaps in different words
+		return nil, b.answer // all that answered reject it, though perhaps with different errors
 	case len(b.voted) == 1 && len(b.refused) == 0:
 		b.faultFailed()
 		return b.voters, b.dropFailed(ctx)
@@ -126,9 +126,9 @@ func (m *Mirror) arbitrate(ctx context.Context, log *opLog, last TID, results []
 	return b.contradiction(ctx, len(results))
 }
 
-// faultHanging is for a vote that nobody answered. If it was too large for the
-// deadline, that is no fault of the backends: who hangs will still hang when the
-// next call waits behind this one.
+// faultHanging handles a vote that failed on every backend. A single timeout is not a fault,
+// because the transaction may just be too large for the deadline. A backend that really hangs is
+// faulted once another call queues behind this one.
 func (b *ballot) faultHanging() {
 	for _, s := range b.failed {
 		err := errorOf(s, b.errs)
@@ -138,13 +138,13 @@ func (b *ballot) faultHanging() {
 	}
 }
 
-// allDisksFull tells whether it is for want of room that nobody has voted. They are as they were: a site whose last
-// disk is full can still be read, and commit what fits.
+// allDisksFull reports whether every failure was a lack of space. The backends then stay in sync,
+// so that the site can still read, and commit what fits.
 func (b *ballot) allDisksFull() bool {
 	return !slices.ContainsFunc(b.failed, func(s *session) bool { return !isDiskFull(errorOf(s, b.errs)) })
 }
 
-// unanimous is the common case: all have voted alike.
+// unanimous reports whether all backends voted identically, which is the common case.
 func unanimous(last TID, results []result[voter]) bool {
 	for _, r := range results {
 		if r.err != nil || r.value.vote.Last != last || !slices.Equal(r.value.vote.Changed, results[0].value.vote.Changed) {
@@ -154,8 +154,8 @@ func unanimous(last TID, results []result[voter]) bool {
 	return true
 }
 
-// dropFailed drops the failed from the record, so that the voters can finish without
-// them (C4). They hold the locks of all that stays, with equal last tids.
+// dropFailed removes the failed backends from the membership record, so that the voters can finish
+// without them (rule C4). The voters hold their commit locks and have equal last tids.
 func (b *ballot) dropFailed(ctx context.Context) error {
 	m := b.m
 	if len(b.voters) < m.tunables().WriteQuorum {
@@ -164,7 +164,7 @@ func (b *ballot) dropFailed(ctx context.Context) error {
 	if len(b.failed) == 0 {
 		return nil
 	}
-	// M2: a backend that died since it voted must not become the last one named.
+	// Rule M2: a backend that has died since its vote must not become the only one listed.
 	if err := b.recheckVoters(ctx); err != nil {
 		m.inDoubt.unresolved = err
 		return err
@@ -172,7 +172,7 @@ func (b *ballot) dropFailed(ctx context.Context) error {
 	return m.ledger.dropSessions(context.WithoutCancel(ctx), b.failed, b.errs.Error())
 }
 
-// recheckVoters asks each voter once more for its last tid.
+// recheckVoters verifies that each voter still responds with the same last tid.
 func (b *ballot) recheckVoters(ctx context.Context) error {
 	sessions := make([]*session, len(b.voters))
 	for i, v := range b.voters {
@@ -198,7 +198,7 @@ func (b *ballot) faultFailed() {
 	}
 }
 
-// errorOf picks the part of a multierror that concerns s.
+// errorOf returns the part of a multierror that concerns s.
 func errorOf(s *session, err error) error {
 	if multi, ok := errors.AsType[*multierror.Error](err); ok {
 		for _, e := range multi.Errors {
@@ -210,11 +210,11 @@ func errorOf(s *session, err error) error {
 	return err
 }
 
-// contradiction handles different valid answers over equal tails.
+// contradiction handles differing valid answers from backends with equal tails.
 func (b *ballot) contradiction(ctx context.Context, asked int) ([]voter, error) {
 	m := b.m
 	if m.ledger.current().uneven() {
-		// It may be about garbage that some have dropped already: nobody is wrong.
+		// The answers may concern garbage that only some backends have removed, so none is wrong.
 		b.faultFailed()
 		if b.answer != nil {
 			return b.voters, b.answer
@@ -271,8 +271,8 @@ func (b *ballot) contradiction(ctx context.Context, asked int) ([]voter, error) 
 	return stay, b.dropFailed(ctx)
 }
 
-// oidsOf returns the objects that the staged calls concern: for an undo, those of
-// the transaction to undo.
+// oidsOf returns the objects that the transaction touches. For an undo, these are the objects of
+// the undone transaction.
 func (b *ballot) oidsOf(ctx context.Context, sessions []*session) []OID {
 	var oids []OID
 	for _, o := range b.log.ops {
@@ -305,10 +305,9 @@ func oidsAt(ctx context.Context, s Storage, tid TID) (oids []OID, err error) {
 	return oids, nil
 }
 
-// adjudicate finds out which sessions contradict their own or the others' logs on
-// one of the objects, and faults them. It returns the error for the caller: with
-// m.unresolved set if the question is settled and the call may be repeated, else
-// err, and commits are stopped.
+// adjudicate faults the sessions that contradict their own log or the others' logs on one of the
+// transaction's objects. If that settles the matter, it sets inDoubt.unresolved, so that the vote
+// is retried. Otherwise it stops commits. It returns the error for the caller.
 func (b *ballot) adjudicate(ctx context.Context, sessions []*session, err *ContradictionError) error {
 	m := b.m
 	for _, oid := range b.oidsOf(ctx, sessions) {
@@ -323,8 +322,8 @@ func (b *ballot) adjudicate(ctx context.Context, sessions []*session, err *Contr
 		return err
 	}
 	if refusal, ok := errors.AsType[*UndoError](b.answer); ok {
-		// A recovered backend may be unable to tell an undone deletion from another
-		// one, so that it refuses what others would do: nobody is wrong, nothing is done.
+		// A recovered backend may be unable to distinguish an undone deletion from another
+		// deletion, and then rejects an undo that others accept. No backend is wrong.
 		return refusal
 	}
 	m.inDoubt.stopped.Store(err)
@@ -332,15 +331,15 @@ func (b *ballot) adjudicate(ctx context.Context, sessions []*session, err *Contr
 	return err
 }
 
-// evidence is what one backend says of an object: by its index and by its log.
+// evidence is what one backend's index and log show for an object.
 type evidence struct {
 	rev     Revision
-	missing bool // by the index
-	tid     TID  // of the latest record in the log, 0 if there is none that late
+	missing bool // according to the index
+	tid     TID  // of the latest record in the searched part of the log, or 0
 	data    []byte
 }
 
-// agrees tells whether the index says the same as the log.
+// agrees reports whether the index is consistent with the log, which was searched starting at from.
 func (e evidence) agrees(from TID) bool {
 	switch {
 	case e.tid == 0:
@@ -351,9 +350,9 @@ func (e evidence) agrees(from TID) bool {
 	return !e.missing && e.rev.Serial == e.tid && bytes.Equal(e.rev.Data, e.data)
 }
 
-// damagedAt compares what sessions load for oid as of last with what their logs
-// say. A record in a log does not come from nothing: who does not know it is wrong,
-// and so is who finds damage. Who cannot be asked is neither.
+// damagedAt compares what each session loads for oid as of last with the logs, and returns the
+// damaged sessions. A log cannot invent a record, so a backend that lacks one is damaged, as is one
+// that reports corruption. A backend that fails to respond is not judged.
 func (m *Mirror) damagedAt(ctx context.Context, oid OID, last TID, sessions []*session) []*session {
 	loaded := round(ctx, m, "load", sessions, m.tunables().Timeouts.Read,
 		func(ctx context.Context, _ int, s *session) (e evidence, err error) {
@@ -363,7 +362,7 @@ func (m *Mirror) damagedAt(ctx context.Context, oid OID, last TID, sessions []*s
 			}
 			return e, err
 		}, nil)
-	var from TID // logs need not be searched before the latest revision that is served
+	var from TID // no need to search before the latest revision that was loaded
 	for _, r := range loaded {
 		from = max(from, r.value.rev.Serial)
 	}

@@ -16,14 +16,24 @@ import (
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
 )
 
-// The membership record says which backends hold every acknowledged transaction.
-// It is the only memory of a mirror besides the backends themselves, and it is
-// written before anything relies on it: a backend leaves the record before a
-// commit goes on without it, and enters it before a read or a quorum counts on it.
+// The membership record lists the backends that hold every acknowledged transaction. Apart from the
+// backends, it is the mirror's only persistent state. It is written before anything relies on it: a
+// backend leaves the record before a commit continues without it, and enters the record before a
+// read or a quorum counts on it.
 //
-// Invariants (docs/rules.md, P1 and M1-M5): InSync is never empty; every change
-// raises Epoch by one, compares the epoch of the view on which the decision was
-// made, and names its reason; a backend enters only through recovery.
+// Only the ledger updates the record:
+//
+//  1. Holding the commit slot, derive the next record from the current one (Membership.next).
+//  2. Store it by compare-and-swap on the epoch (ledger.set).
+//  3. Once the store has confirmed it, publish it and update the backends' states.
+//
+// Invariants (rules P1 and M1-M5): InSync is never empty. Every update increments Epoch, is
+// conditional on the epoch under which it was decided, and states its reason. A backend enters
+// InSync only through a recovery.
+//
+// Crash points: an update that was not confirmed may have been stored, or may still be stored later
+// (rule M4). Before the next commit, resolve or the next startup bumps the epoch, which fences that
+// update off.
 
 // Membership is the membership record, which lists the backends that are in sync. It refers
 // to backends by their names in [Config.Backends].
@@ -122,7 +132,7 @@ type RecordLock struct {
 	Since  time.Time `json:"since"`
 }
 
-// next returns the record that a change of m for reason starts from.
+// next returns a copy of m with the next epoch, as the basis for an update.
 func (m Membership) next(now time.Time, reason string) Membership {
 	m.Epoch++
 	m.Members = slices.Clone(m.Members)
@@ -145,13 +155,14 @@ func (m Membership) next(now time.Time, reason string) Membership {
 	return m
 }
 
-// withoutNames returns the list, which is the caller's, without some names.
+// withoutNames removes names from list, in place.
 func withoutNames(list []string, names ...string) []string {
 	return slices.DeleteFunc(list, func(name string) bool { return slices.Contains(names, name) })
 }
 
-// setMembers makes backends the members, with their roles, or those in changed. What the record
-// does not know is new, and nothing about it is trusted; what is not full is not in sync.
+// setMembers makes backends the members of the record, with their current roles or those in
+// changed. A backend that the record does not know is marked new, so its contents are not trusted.
+// Backends that are not full leave the in-sync set.
 func (m *Membership) setMembers(backends []*backend, changed map[*backend]MemberRole) {
 	m.Roles = rolesOf(backends, changed)
 	m.InSync = slices.DeleteFunc(m.InSync, func(name string) bool { return !m.isFull(name) })
@@ -183,9 +194,9 @@ func (m *Membership) setMembers(backends []*backend, changed map[*backend]Member
 	}
 }
 
-// renamed returns the record with the names that the configuration has for the members now:
-// a storage that is known by its Identity keeps what is known of it, and nothing is known of one that has
-// the name of another.
+// renamed returns the record with the backend names of the current configuration. A storage that is
+// recognized by its Identity keeps its entries under its new name. A different storage under an old
+// name inherits no knowledge of the log.
 func (m Membership) renamed(backends []*backend) Membership {
 	m.forget(func(name string) bool {
 		return slices.ContainsFunc(backends, func(b *backend) bool { return b.cfg.Name == name && m.identityChanged(b) })
@@ -217,7 +228,8 @@ func (m Membership) renamed(backends []*backend) Membership {
 	return m
 }
 
-// forget drops what the record knows of the logs of some members, whose storages are others now.
+// forget deletes what the record knows about the logs of the backends for which others returns
+// true.
 func (m *Membership) forget(others func(name string) bool) {
 	m.Left, m.Told, m.Overruled = exceptFor(m.Left, others), exceptFor(m.Told, others), exceptFor(m.Overruled, others)
 	m.Held, m.Tails, m.Reached = exceptFor(m.Held, others), exceptFor(m.Tails, others), exceptFor(m.Reached, others)
@@ -248,7 +260,7 @@ func renameKeys[V any](of map[string]V, names map[string]string) map[string]V {
 	return out
 }
 
-// uneven tells whether backends in sync may hold different old revisions and garbage.
+// uneven reports whether in-sync backends may hold different old revisions and garbage.
 func (m Membership) uneven() bool {
 	return m.Lock != nil || slices.ContainsFunc(m.InSync, func(name string) bool { return slices.Contains(m.Unpacked, name) })
 }
@@ -306,7 +318,7 @@ func CheckNoteName(name string) error {
 // Reserve does the arithmetic for implementations of [Register.Reserve]. It returns that
 // method's result, and the marks to store in place of m.
 func (m Marks) Reserve(floor, step Marks) (from, raised Marks) {
-	if m.TID > MaxGivenTID { // raised by a tid that is refused today: floor is later than all there are
+	if m.TID > MaxGivenTID { // set by a tid that is now invalid; floor is later than every valid one
 		m.TID = 0
 	}
 	if m.OID > MaxGivenOID {
@@ -404,33 +416,33 @@ func (r *MemoryRegister) Reserve(ctx context.Context, floor, step Marks) (Marks,
 	return from, nil
 }
 
-// ledger is the only owner of the membership record (membership.go): who wants to change it
-// makes the next one, by next or amend, and has it stored by set. The commit slot guards all
-// of it, but for what current returns.
+// ledger is the only writer of the membership record. Callers derive a record with Membership.next
+// and store it with set. The commit slot guards all fields, but current may be called without it.
 type ledger struct {
 	m        *Mirror
 	register Register
 	close    func() error
-	// record is what current returns. It is replaced, never changed, with the commit slot and
-	// Mirror.mu held: who holds one of them sees it stay.
+	// record is never modified. It is replaced with both the commit slot and Mirror.mu held, so
+	// either lock keeps it stable.
 	record atomic.Pointer[Membership]
 
-	epochLost  bool // a change was not confirmed: the epoch must move (rule S1, F3)
-	packHasCut bool // a pack has written its cut, and has not begun to write its end
-	// seen is where logs ended when they were last compared and differed, see complete.
+	epochLost  bool // an update was not confirmed, so the epoch must be bumped (rules S1, F3)
+	packHasCut bool // a pack has recorded its cut and has not started to record its end
+	// seen holds where logs ended when they were last found to differ. See complete.
 	seen map[*backend]TID
-	// doubtful are those that may hold transactions of others, and where they end. A start that finds them says it once.
+	// doubtful holds the backends that may have foreign transactions, and where their logs end. The
+	// startup that finds them reports them once.
 	doubtful map[*backend]TID
 
-	checkpoint checkpoint // what a whole copy holds, see startup_validate.go
-	served     *Landmark  // the end of the log that a start has chosen, until it is served
-	// closedAt is where the log ended when the mirror was closed in order before this start;
-	// 0: it was not, or that is not known.
+	checkpoint checkpoint // what a complete replica holds (startup_validate.go)
+	served     *Landmark  // the end of the log that startup chose, until it is served
+	// closedAt is the end of the log at the preceding clean shutdown, or 0 if there was none or it
+	// is unknown.
 	closedAt TID
-	// preseeded is true after a first start with several copies of the same database. They
-	// were compared by their ends only.
+	// preseeded is set after a first start with several existing copies of the database, of which
+	// only the ends were compared.
 	preseeded bool
-	// forceApplied is true after a start that has.
+	// forceApplied is set if this startup applied Config.Force.
 	forceApplied bool
 }
 
@@ -448,11 +460,11 @@ func (l *ledger) open(m *Mirror) error {
 	return err
 }
 
-// current returns the record, which nobody changes.
+// current returns the current record, which must not be modified.
 func (l *ledger) current() *Membership { return l.record.Load() }
 
-// bumpEpoch reads the record and writes it again with the next epoch, so that a
-// change whose answer was lost, or that a dead predecessor sent, cannot come later.
+// bumpEpoch rereads the record and stores it with the next epoch. This fences off an update whose
+// reply was lost, or that a dead predecessor sent.
 func (l *ledger) bumpEpoch(ctx context.Context, reason string) error {
 	m := l.m
 	record, err := l.load(ctx)
@@ -460,10 +472,10 @@ func (l *ledger) bumpEpoch(ctx context.Context, reason string) error {
 		return err
 	}
 	next := record.next(m.now(), reason)
-	if next.Lock != nil && !l.packHasCut { // the reply to its cut, or to its end, was lost
+	if next.Lock != nil && !l.packHasCut { // the reply to the pack's cut or end was lost
 		next.Lock, next.Unfinished = nil, nil
 	}
-	// If the change was one of the configuration, it has not come into force.
+	// If the lost update was a reconfiguration, it has not taken effect.
 	for _, s := range m.snapshots() {
 		if s.state == StateDisabled && !slices.Contains(next.Disabled, s.name) {
 			next.Disabled = append(next.Disabled, s.name)
@@ -477,7 +489,7 @@ func (l *ledger) bumpEpoch(ctx context.Context, reason string) error {
 	return nil
 }
 
-// load reads the record, within the register's deadline.
+// load reads the record from the membership store, within Timeouts.Register.
 func (l *ledger) load(ctx context.Context) (Membership, error) {
 	ctx, cancel := pausetimer.WithTimeout(ctx, l.m.tunables().Timeouts.Register)
 	defer cancel()
@@ -488,7 +500,7 @@ func (l *ledger) load(ctx context.Context) (Membership, error) {
 	return record, nil
 }
 
-// set stores next and relies on it only when that is certain.
+// set stores next, and publishes it only if the membership store confirms the update.
 func (l *ledger) set(ctx context.Context, next Membership) error {
 	m := l.m
 	ctx, cancel := pausetimer.WithTimeout(ctx, m.tunables().Timeouts.Register)
@@ -496,19 +508,19 @@ func (l *ledger) set(ctx context.Context, next Membership) error {
 	l.complete(&next) // what a whole copy must hold
 	l.recordBlobPlaces(&next)
 	if err := l.register.CompareAndSet(ctx, next); err != nil {
-		// It may have been stored, or be stored later (M4).
+		// The update may have been stored, or may still be stored later (rule M4).
 		l.epochLost = true
 		m.inDoubt.markUnresolved(fmt.Errorf("membership record: %w", err))
 		return m.inDoubt.unresolved
 	}
 	l.epochLost = false
 	clear(l.doubtful)
-	maps.DeleteFunc(l.seen, func(b *backend, _ TID) bool { return slices.Contains(next.InSync, b.cfg.Name) }) // each commit moves their ends
+	maps.DeleteFunc(l.seen, func(b *backend, _ TID) bool { return slices.Contains(next.InSync, b.cfg.Name) }) // commits move their ends
 	m.publishRecord(&next)
 	return nil
 }
 
-// dropSessions drops sessions' backends from the record.
+// dropSessions is like drop, but takes sessions.
 func (l *ledger) dropSessions(ctx context.Context, sessions []*session, reason string) error {
 	backends := make([]*backend, len(sessions))
 	for i, s := range sessions {
@@ -517,15 +529,15 @@ func (l *ledger) dropSessions(ctx context.Context, sessions []*session, reason s
 	return l.drop(ctx, backends, reason)
 }
 
-// drop drops backends from the record, then tells. The caller has made
-// sure that enough stay.
+// drop removes backends from the in-sync set and then marks them as failed. The caller has verified
+// that enough remain.
 func (l *ledger) drop(ctx context.Context, backends []*backend, reason string) error {
 	m := l.m
 	next := l.current().next(m.now(), reason)
 	for _, b := range backends {
 		next.InSync = withoutNames(next.InSync, b.cfg.Name)
 	}
-	if len(next.InSync) == 0 { // M3; the callers' counts exclude it
+	if len(next.InSync) == 0 { // rule M3; the callers' quorum checks prevent this
 		return &UnavailableError{InSync: 0, Need: 1}
 	}
 	if err := l.set(ctx, next); err != nil {
@@ -535,8 +547,8 @@ func (l *ledger) drop(ctx context.Context, backends []*backend, reason string) e
 	return nil
 }
 
-// change writes next, or sees to it that what was before stays. The commit slot is
-// held.
+// change stores next. If that is not confirmed, it tries to restore the previous record. The caller
+// holds the commit slot.
 func (l *ledger) change(ctx context.Context, next Membership) error {
 	if err := l.set(ctx, next); err != nil {
 		return unavailable(errors.Join(err, l.revert(ctx, next)))
@@ -544,8 +556,8 @@ func (l *ledger) change(ctx context.Context, next Membership) error {
 	return nil
 }
 
-// revert writes the record as it was before next, which may have been stored or not.
-// The commit slot has been held since, so nothing was committed, and who was in sync is.
+// revert restores the record that preceded next, whether or not next was stored. The commit slot
+// has been held throughout, so nothing was committed and the old in-sync set is still valid.
 func (l *ledger) revert(ctx context.Context, next Membership) error {
 	m := l.m
 	stored, err := l.load(ctx)
@@ -562,8 +574,8 @@ func (l *ledger) revert(ctx context.Context, next Membership) error {
 	return l.set(ctx, back)
 }
 
-// dropDamaged drops backends from the record, which says that they are damaged. The
-// commit slot is held, and enough others stay.
+// dropDamaged is like drop, but also marks the backends as damaged. The caller holds the commit
+// slot and has verified that enough remain.
 func (l *ledger) dropDamaged(ctx context.Context, backends []*backend, reason func(name string) string) error {
 	m := l.m
 	next := l.current().next(m.now(), "verification found damage")
@@ -585,8 +597,8 @@ func (l *ledger) dropDamaged(ctx context.Context, backends []*backend, reason fu
 	return nil
 }
 
-// recordLogEnd notes how the log of a backend ends that was not recovered. If it has diverged, that
-// was told, and the next start need not be refused for it; what only it has stays its own.
+// recordLogEnd records where the log of s ends after a failed recovery. A divergence is stored as
+// reported, so that it does not prevent the next start. The backend keeps its extra transactions.
 func (s *session) recordLogEnd(ctx context.Context, diverged bool) {
 	m := s.m
 	if s.dead.Load() {
@@ -599,7 +611,7 @@ func (s *session) recordLogEnd(ctx context.Context, diverged bool) {
 	defer m.pipeline.unlock()
 	name := s.b.cfg.Name
 	if !diverged {
-		if m.ledger.current().Told[name] < end { // else a person has to say what becomes of it
+		if m.ledger.current().Told[name] < end { // otherwise an operator must decide about it
 			m.ledger.seen[s.b] = end
 		}
 		return
@@ -610,5 +622,5 @@ func (s *session) recordLogEnd(ctx context.Context, diverged bool) {
 	next := m.ledger.current().next(m.now(), name+" has diverged")
 	ensureMap(&next.Told)
 	next.Told[name] = end
-	_ = m.ledger.set(context.WithoutCancel(ctx), next) // resolve sees to a failure
+	_ = m.ledger.set(context.WithoutCancel(ctx), next) // resolve handles a failure
 }

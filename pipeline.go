@@ -11,82 +11,81 @@ import (
 	"github.com/zeoraid/raidstorage/internal/limits"
 )
 
-// How commits overlap.
+// This file pipelines commits, which enables group commit on the backends.
 //
-// A commit on files spends nearly all of its time waiting for disks. If all backends
-// in sync can start a finish and wait for it later (FinishStarter), the commit slot is
-// free as soon as each of them has been told to start it, before anything else that it is
-// told: the next transaction votes while the one before is on its way to the disks, and
-// several share a sync. Such a transaction is in flight, until it ends as steps C7 and C8
-// of commit.go say:
+// A commit to files spends nearly all its time in fsync. If every in-sync backend is a
+// FinishStarter, the commit slot is released as soon as the finish is queued on each backend's
+// worker. The next transaction then votes while the previous one is being written, and several
+// share one fsync. A transaction is in flight from then until it completes by rules C7 and C8:
 //
-//	slot      vote, behind the youngest in flight
-//	slot      Finish: it is in flight; have it started on all that voted; free the slot
-//	          wait for all of them, each transaction with its own deadline (C7)
-//	its turn  all before it have ended: drop who failed, acknowledge or not (C8)
+//	holding the slot  Vote, behind the newest transaction in flight.
+//	holding the slot  Queue the finish on all voters, and release the slot.
+//	no lock           Wait for all voters, with a deadline per transaction (rule C7).
+//	in tid order      Drop failed backends, and acknowledge or not (rule C8).
 //
-// With any other backend in sync, commits go one at a time. Rules, each with the
-// history that breaks without it (internal/commitmodel finds them):
+// With any other backend in sync, commits run one at a time. Each rule below ends with the history
+// that goes wrong without it, as found by internal/commitmodel. T1 and T2 are transactions, and B1
+// to B3 are backends.
 //
-//   - L1 A member's log has no gap: a transaction that is durable proves that all
-//     which were started before it are. (T1, T2 in flight; B1 keeps T2 only, B2 both:
-//     the logs part.) It is the contract of FinishStarter; and since a vote holds the
-//     member's own lock, T2 can vote there only after T1 was started there.
-//   - L2 Transactions end one by one, in tid order, each when every member of the record
-//     has made it durable or was dropped. So they are acknowledged, become visible and
-//     are told of in that order, and never before. (T2 acknowledged, T1 lost: what T2
-//     was based on never happened. Shown when B1 has it: B1 is lost.)
-//   - L3 When an outcome is unknown, so is that of all in flight behind it, and what has
-//     voted behind it is aborted. Nothing is started before a resolve has looked (C6).
-//     (T1 unknown, T2 started after it: B1 takes T2 behind T1, B2 without it.)
-//   - L4 A member that was dropped for one transaction counts for none that ends later,
-//     whatever it says. (Three members, W=2: B2 dropped for T1, T2 on B1 and B2, B3
-//     fails: T2 acknowledged with one copy in the record.)
-//   - L5 Members of the record differ by at most limits.PipelineDepth trailing transactions;
-//     a resolve rolls all of them forward, in order. (Only the last one: the logs part.)
-//   - L6 Whatever else needs the commit slot - resolve, the last step of a recovery, a
-//     pack's cut, Change, Disable, Close - also waits until nothing is in flight, and
-//     no wait is cut short because the outcome is clear. (B2 joins with what is visible
-//     while T1 is in flight, T2 votes: B2 has T2 without T1. Resolved while B2
-//     still works at T2, which is then shown: B2 crashes without it.)
-//   - L7 A vote is checked against the end of the log, not against what is visible: each
-//     member answers with the youngest in flight as its last transaction. An answer
-//     other than a unanimous yes waits until those have ended, with the votes' locks
-//     held, so that a conflict is never about a revision that the client cannot load,
-//     and failures are judged as if nothing overlapped. What undoes looks into the
-//     log, and waits before it votes.
+//   - L1: A backend's log has no gaps. A durable transaction implies that all which were started
+//     before it are durable. FinishStarter guarantees this, and since a vote holds the backend's
+//     commit lock, T2 can vote only after the finish of T1 has started. (B1 keeps only T2 and B2
+//     keeps both: the logs diverge.)
+//   - L2: Transactions complete one at a time, in tid order, each once every listed backend has
+//     made it durable or has been dropped. Only then, and in that order, are they acknowledged,
+//     made visible and announced. (T2 is acknowledged, but T1, on which it is based, is lost. Or
+//     T1 becomes visible when only B1 has it, and B1 is lost.)
+//   - L3: If an outcome is unknown, so are the outcomes of all later transactions in flight, and
+//     a later one that has only voted is aborted. No finish starts until resolve has run (rule
+//     C6). (T1 is in doubt and T2 starts: B1 appends T2 after T1, and B2 without it.)
+//   - L4: A backend that was dropped for one transaction counts for no later one, whatever it
+//     reports. (W=2. B2 is dropped for T1, T2 reaches B1 and B2, and B3 fails: T2 is acknowledged
+//     with one listed replica.)
+//   - L5: Listed backends differ by at most limits.PipelineDepth trailing transactions, and
+//     resolve rolls all of them forward, in order. (Copying only the last makes the logs diverge.)
+//   - L6: Every other user of the commit slot (resolve, the last step of a recovery, the cut of a
+//     pack, Change, Disable, Close) also waits until nothing is in flight, even if the outcome is
+//     already clear. (B2 joins at the visible tid while T1 is in flight, and gets T2 without T1.
+//     Or resolve makes T2 visible while B2 is still writing it, and B2 crashes without it.)
+//   - L7: A vote is checked against the end of the log, not the visible tid: each backend reports
+//     the newest transaction in flight as its last. Any result but a unanimous vote waits, holding
+//     the backends' locks, until the pipeline has drained. A conflict therefore never names a
+//     revision that the client cannot load, and failures are judged as if nothing overlapped. An
+//     undo reads the log, so it drains the pipeline before it votes.
 //
-// An abort needs no rule: who had voted leaves nothing behind, and the next one votes
-// on the same tail. Reads go by the visible tid (R1), whatever members hold beyond it.
+// An abort needs no rule: it leaves nothing behind, and the next transaction votes on the same
+// tail. Reads use the visible tid (rule R1), regardless of what the backends hold beyond it.
 //
-// Crash points: those of commit.go. After a crash each member has some beginning of what
-// was in flight; by L1 and L2 all that was acknowledged is in it.
+// Crash points are as in commit.go. After a crash, each backend holds a prefix of the transactions
+// in flight, which by rules L1 and L2 includes all that were acknowledged.
 //
-// Explored without a violation (members, W, transactions, depth; crashes of members, of
-// the front-end, faults of members, of the register):
+// The model checker found no violation in these configurations:
 //
-//	2 1 4 3   1 1 2 1   720,402 states
-//	2 2 4 3   1 2 2 1   687,287
-//	2 1 3 3   2 2 2 2   761,238
-//	3 1 3 3   1 1 1 1   252,847
-//	3 2 3 3   1 1 2 1   855,096
+//	                        crashes            faults
+//	backends W txns depth   backend  mirror    backend  store    states
+//	2        1 4    3       1        1         2        1        720,402
+//	2        2 4    3       1        2         2        1        687,287
+//	2        1 3    3       2        2         2        2        761,238
+//	3        1 3    3       1        1         1        1        252,847
+//	3        2 3    3       1        1         2        1        855,096
 
-// pipeline is the order of commits.
+// pipeline orders commits.
 type pipeline struct {
 	m *Mirror
-	// slot is the commit slot: one slot, held from choosing a tid to the acknowledgement, or
-	// the start of the finish (rule C1), and for every other change of the record or of what is
-	// visible. What it guards is that of the oldest in flight, while there is one.
+	// slot is the commit slot, a mutex that can be acquired with a context. A commit holds it from
+	// choosing its tid until it is acknowledged or in flight (rule C1). Every other change of the
+	// membership record or the visible tid holds it too. While transactions are in flight, the
+	// oldest of them owns the state that the slot guards.
 	slot chan struct{}
 
 	// The fields below are guarded by Mirror.mu.
-	voted   *mirrorTxn // the last one that voted
-	flights []*flight  // oldest first; the slice is replaced, never changed
+	voted   *mirrorTxn // the last transaction that voted
+	flights []*flight  // oldest first; the slice is replaced, never modified
 
-	// repeated is the tid of the last transaction that voted and repeats earlier data, by
-	// an undo or a Restore. Written with the commit slot held.
+	// repeated is the tid of the last finishing transaction that repeats earlier data, by an undo
+	// or a Restore. It is written with the commit slot held.
 	repeated atomic.Uint64
-	// noUndo is set while a pack that undos have made begin anew refuses them.
+	// noUndo rejects undos during the last attempt of a pack that undos have forced to restart.
 	noUndo atomic.Bool
 }
 
@@ -94,15 +93,15 @@ type pipeline struct {
 type flight struct {
 	t        *mirrorTxn
 	tid      TID
-	sessions []*session         // those that it was started on
-	waits    *roundOf[struct{}] // ends when each has finished or failed
-	work     time.Duration      // how much longer than a small one it may take
-	deadline time.Time          // of the whole finish
-	before   *flight            // the next older one; nil if there was none
-	done     chan struct{}      // closed when it has ended
+	sessions []*session         // the sessions on which the finish was started
+	waits    *roundOf[struct{}] // completes when each session has finished or failed
+	work     time.Duration      // extra time allowed for its size
+	deadline time.Time          // for the whole finish
+	before   *flight            // the preceding flight, or nil
+	done     chan struct{}      // closed when the transaction has completed
 }
 
-// lockVote takes the commit slot; others may be in flight.
+// lockVote acquires the commit slot. Other transactions may still be in flight.
 func (p *pipeline) lockVote(ctx context.Context) error {
 	m := p.m
 	if err := ctx.Err(); err != nil {
@@ -126,7 +125,7 @@ func (p *pipeline) lockVote(ctx context.Context) error {
 	return nil
 }
 
-// lock takes the commit slot and waits until nothing is in flight (L6).
+// lock acquires the commit slot and drains the pipeline (rule L6).
 func (p *pipeline) lock(ctx context.Context) error {
 	err := p.lockVote(ctx)
 	if err == nil {
@@ -137,7 +136,7 @@ func (p *pipeline) lock(ctx context.Context) error {
 	return err
 }
 
-// lockResolved takes the commit slot, with everything settled.
+// lockResolved is like lock, but also resolves any in-doubt transaction.
 func (p *pipeline) lockResolved(ctx context.Context) error {
 	if err := p.lock(ctx); err != nil {
 		return err
@@ -151,7 +150,7 @@ func (p *pipeline) lockResolved(ctx context.Context) error {
 	return nil
 }
 
-// newest returns the last one in flight, nil if there is none.
+// newest returns the newest transaction in flight, or nil.
 func (p *pipeline) newest() *flight {
 	m := p.m
 	m.mu.Lock()
@@ -162,8 +161,8 @@ func (p *pipeline) newest() *flight {
 	return nil
 }
 
-// drain waits until nothing is in flight, which the deadlines bound. The commit slot
-// is held.
+// drain waits until nothing is in flight. The finish deadlines bound the wait. The caller holds the
+// commit slot.
 func (p *pipeline) drain(ctx context.Context) error {
 	if f := p.newest(); f != nil {
 		select {
@@ -175,7 +174,7 @@ func (p *pipeline) drain(ctx context.Context) error {
 	return nil
 }
 
-// beforeVoted returns the youngest in flight if a later transaction has voted.
+// beforeVoted returns the newest transaction in flight if a later one has voted, and otherwise nil.
 func (p *pipeline) beforeVoted() *flight {
 	m := p.m
 	m.mu.Lock()
@@ -209,20 +208,20 @@ func (p *pipeline) abortVoted() {
 	}
 }
 
-// predecessor makes ready for a vote of t. It returns the one in flight that it follows,
-// or nil if nothing is in flight. The commit slot is held.
+// predecessor waits until t may vote, and returns the flight that t follows, or nil if nothing is
+// in flight. The caller holds the commit slot.
 func (p *pipeline) predecessor(ctx context.Context, t *mirrorTxn) (*flight, error) {
 	m := p.m
 	f := p.newest()
 	if f == nil {
 		return nil, nil
 	}
-	if t.log.undos() > 0 || m.inDoubt.pending.Load() || !slices.Equal(f.sessions, m.view.Load().sessions) { // L3, L7
+	if t.log.undos() > 0 || m.inDoubt.pending.Load() || !slices.Equal(f.sessions, m.view.Load().sessions) { // rules L3, L7
 		return nil, p.drain(ctx)
 	}
 	m.mu.Lock()
 	var oldest *flight
-	if len(p.flights) >= limits.PipelineDepth { // L5
+	if len(p.flights) >= limits.PipelineDepth { // rule L5
 		oldest = p.flights[0]
 	}
 	m.mu.Unlock()
@@ -237,12 +236,12 @@ func (p *pipeline) predecessor(ctx context.Context, t *mirrorTxn) (*flight, erro
 	}
 }
 
-// errVoteAgain says that the vote must be repeated: what was in flight before it does
-// not end well.
+// errVoteAgain means that a vote must be repeated because a preceding transaction in flight had a
+// failure.
 var errVoteAgain = errors.New("an earlier transaction failed")
 
-// drainBeforeArbitration waits until what was in flight before a vote that is not unanimous
-// has ended (L7). An error frees the votes' locks.
+// drainBeforeArbitration drains the pipeline after a vote that was not unanimous (rule L7). If it
+// returns an error, it has aborted the voters.
 func (p *pipeline) drainBeforeArbitration(ctx context.Context, v *view, results []result[voter]) error {
 	err := p.drain(ctx)
 	if err == nil && p.m.inDoubt.unresolved == nil && p.m.covers(v) {
@@ -261,10 +260,10 @@ func (p *pipeline) drainBeforeArbitration(ctx context.Context, v *view, results 
 	return err
 }
 
-// startFinish has the finish of t started on all that voted, and frees the commit slot, if all can do
-// that and no earlier outcome is in doubt; else it returns nil and has done nothing. It does not
-// wait: each backend's worker starts the finish before it makes the next vote, which finds out if
-// that has failed (L7).
+// startFinish queues the finish of t on all voters, releases the commit slot and returns the
+// flight. If a voter is not a FinishStarter, or an earlier outcome is in doubt, it does nothing and
+// returns nil. It does not block: each worker starts the finish before its next vote, which detects
+// a failed start (rule L7).
 func (p *pipeline) startFinish(ctx context.Context, t *mirrorTxn) *flight {
 	s := &finishStarts{txns: make([]FinishStarter, len(t.voters)), waiting: make([]func(context.Context) error, len(t.voters))}
 	for i, v := range t.voters {
@@ -274,7 +273,7 @@ func (p *pipeline) startFinish(ctx context.Context, t *mirrorTxn) *flight {
 		}
 	}
 	f := &flight{t: t, tid: t.meta.TID, sessions: t.sessions(), done: make(chan struct{}), work: t.work()}
-	work := f.work + p.workInFlight() // its sync waits for theirs
+	work := f.work + p.workInFlight() // its fsync waits for theirs
 	bound := p.m.tunables().Timeouts.Finish
 	f.deadline = time.Now().Add(bound + work)
 	f.waits = newRound(ctx, f.sessions, bound+work, func(ctx context.Context, i int, _ *session) (none struct{}, err error) {
@@ -292,14 +291,14 @@ func (p *pipeline) startFinish(ctx context.Context, t *mirrorTxn) *flight {
 	return f
 }
 
-// finishStarts are the first steps of the finishes of one transaction.
+// finishStarts is the task that starts one transaction's finish on each backend.
 type finishStarts struct {
 	txns    []FinishStarter
-	waiting []func(context.Context) error // what waits for them, when they were started
+	waiting []func(context.Context) error // the results of StartFinish
 	waits   *roundOf[struct{}]
 }
 
-// execute starts one, on a session's worker, and has the other worker wait for it.
+// execute starts one finish on the session's call worker, and hands the wait to its wait worker.
 func (s *finishStarts) execute(i int) {
 	var err error
 	if s.waiting[i], err = s.txns[i].StartFinish(&s.waits.ctx); err != nil {
@@ -309,10 +308,10 @@ func (s *finishStarts) execute(i int) {
 	s.waits.send(i, s.waits.sessions[i].waits)
 }
 
-// fail implements answerer.
+// fail implements task.
 func (s *finishStarts) fail(i int, err error) { s.waits.fail(i, err) }
 
-// workInFlight is how much work those in flight are.
+// workInFlight returns the extra time allowed for all transactions in flight.
 func (p *pipeline) workInFlight() (work time.Duration) {
 	p.m.mu.Lock()
 	defer p.m.mu.Unlock()
@@ -322,7 +321,7 @@ func (p *pipeline) workInFlight() (work time.Duration) {
 	return work
 }
 
-// enqueue makes f the youngest in flight, unless an earlier outcome is unknown (L3).
+// enqueue appends f to the pipeline. It returns false if an earlier outcome is in doubt (rule L3).
 func (p *pipeline) enqueue(f *flight) bool {
 	m := p.m
 	m.mu.Lock()
@@ -337,8 +336,8 @@ func (p *pipeline) enqueue(f *flight) bool {
 	return true
 }
 
-// drainBeforeFinish waits until nothing is in flight before t, which has voted. If that did
-// not end well it aborts t (L3). The commit slot is held.
+// drainBeforeFinish drains the pipeline ahead of the voted transaction t. If an outcome is then in
+// doubt, it aborts t (rule L3). The caller holds the commit slot.
 func (p *pipeline) drainBeforeFinish(ctx context.Context, t *mirrorTxn) error {
 	err := p.drain(ctx)
 	if err == nil && p.m.inDoubt.unresolved != nil {
@@ -350,20 +349,20 @@ func (p *pipeline) drainBeforeFinish(ctx context.Context, t *mirrorTxn) error {
 	return err
 }
 
-// awaitFinish waits for the transaction in flight, and for those before it, and ends it.
+// awaitFinish waits for f and its predecessors, and then concludes f.
 func (p *pipeline) awaitFinish(ctx context.Context, f *flight, ended func(error)) error {
 	m := p.m
-	// The deadline may have passed while the process was paused, before it began to wait.
+	// Allow a minimum wait: the deadline may have passed while the process was paused.
 	f.waits.wait(ctx, m, max(time.Until(f.deadline), min(pollInterval, m.tunables().Timeouts.Finish)))
 	errs := make([]error, len(f.sessions))
 	for i, r := range f.waits.results("finish") {
 		errs[i] = r.err
 	}
 	if f.before != nil {
-		<-f.before.done // its deadlines bound this
+		<-f.before.done // bounded by its deadlines
 		f.before = nil
 	}
-	err := m.conclude(ctx, f.t, errs) // L2
+	err := m.conclude(ctx, f.t, errs) // rule L2
 	ended(err)
 	m.mu.Lock()
 	p.flights = slices.Clone(p.flights[1:])

@@ -1,26 +1,5 @@
 package raidstorage
 
-// Resolve makes the backends in sync equal before anything is served: at start-up,
-// after a commit of unknown outcome, and when last tids turn out to differ
-// (docs/rules.md S1-S6, model section "Start-up / RESOLVE"):
-//
-//	move the epoch, if a change of the record may still be under way (S1, F3)
-//	lock all of I by the vote of an empty transaction
-//	those that fail leave the record, but not below StartQuorum (S2)
-//	all tails equal: that is the visible state; free the locks; serve (S4)
-//	a tail that is a beginning of the longest: roll it forward (S5) and start over;
-//	it may lack what was in flight (pipeline.go, L5)
-//	tails that part: keep the longest, drop the rest (S6; tie: what most have, then
-//	the first configured, since neither was acknowledged)
-//
-// The commit slot is held throughout, so that no commit of this front-end runs; the
-// locks wait for, or outlive, what a dead one left behind. A roll-forward cannot run
-// under the lock, being a transaction of its own: it checks under its own lock that
-// the target still ends where the plan says (S7).
-//
-// Crash points: every step leaves either a record that names fewer backends, or one
-// more backend with the trailing transaction; start-up begins again from there.
-
 import (
 	"cmp"
 	"context"
@@ -32,23 +11,45 @@ import (
 
 	"github.com/hashicorp/go-multierror"
 
+	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/logcopy"
 	"github.com/zeoraid/raidstorage/internal/multi"
 )
 
-// resolveAttempts bounds how often resolve starts over. Each turn either ends,
-// drops a backend or rolls one forward.
+// Resolve makes the in-sync backends equal before anything is served. It runs at startup, after a
+// commit with an unknown outcome, and when last tids turn out to differ (rules S1-S6):
+//
+//  1. Bump the epoch if an update of the membership record may still arrive (rules S1, F3).
+//  2. Lock every in-sync backend by voting an empty transaction, and read its tail.
+//  3. Remove failed backends from the record, but never go below StartQuorum (rule S2).
+//  4. If all tails are equal, make them visible, unlock and serve (rule S4).
+//  5. If a log is a prefix of the longest, roll it forward and start over (rule S5). It may lack
+//     every transaction that was in flight (rule L5).
+//  6. If tails diverge, keep the longest and drop the other backends (rule S6). None of these
+//     tails was acknowledged, so a tie goes to the most common, then to the first configured.
+//
+// The commit slot is held throughout, which excludes this mirror's commits. The backends' locks
+// wait for whatever a dead predecessor left running. A roll-forward is itself a transaction and
+// cannot run under those locks, so it checks under its own lock that the target still ends where
+// expected (rule S7).
+//
+// Crash points: each step either shrinks the in-sync set or copies a trailing transaction to one
+// more backend, and startup resumes from there.
+
+// resolveAttempts limits the rounds of resolve. Each round completes, drops a backend or rolls one
+// forward.
 const resolveAttempts = 16
 
-// inDoubt are what has to be settled before the next commit.
+// inDoubt holds what must be resolved before the next commit.
 type inDoubt struct {
 	m *Mirror
 	// Guarded by the commit slot:
 	unresolved error        // why the tails must be compared (rule C6)
-	tids       map[TID]bool // transactions of ours whose finish was sent and not confirmed
+	tids       map[TID]bool // transactions whose finish was sent but not confirmed
 
-	foreign atomic.Bool // a backend told of a transaction that this mirror did not make
-	pending atomic.Bool // unresolved was set and nobody may come to settle it
+	foreign atomic.Bool // a backend reported a transaction that this mirror did not commit
+	pending atomic.Bool // unresolved is set, and the supervisors must resolve it if no commit does
 
 	// stopped is why commits are stopped until an operator decides (rule C4). failing is why the
 	// last resolve failed; nothing commits until one succeeds. Both change with the commit slot
@@ -57,8 +58,8 @@ type inDoubt struct {
 	failing atomicError
 }
 
-// resolve settles what is in doubt. On an error m.unresolved stays set and nothing
-// may be committed.
+// resolve makes the in-sync backends equal. After an error, d.unresolved stays set and nothing may
+// be committed. The caller holds the commit slot.
 func (d *inDoubt) resolve(ctx context.Context) error {
 	if d.unresolved == nil {
 		d.unresolved = fmt.Errorf("the backends are being compared")
@@ -73,7 +74,7 @@ func (d *inDoubt) resolve(ctx context.Context) error {
 	return d.recordFailure(ctx, cmp.Or(err, d.unresolved))
 }
 
-// recordFailure has Status tell of err, if it is one, until resolve succeeds.
+// recordFailure makes Status report err, if not nil, until resolve succeeds. It returns err.
 func (d *inDoubt) recordFailure(ctx context.Context, err error) error {
 	if err != nil && ctx.Err() == nil {
 		d.failing.swap(err)
@@ -81,7 +82,7 @@ func (d *inDoubt) recordFailure(ctx context.Context, err error) error {
 	return err
 }
 
-// resolveOnce makes one turn; done is false if another one may get further.
+// resolveOnce makes one round. done is false if another round may get further.
 func (d *inDoubt) resolveOnce(ctx context.Context) (done bool, err error) {
 	m := d.m
 	if m.ledger.epochLost {
@@ -137,8 +138,8 @@ func (d *inDoubt) resolveOnce(ctx context.Context) (done bool, err error) {
 	return true, d.publish(ctx, tails)
 }
 
-// revalidate returns the tails of those that hold what a whole copy must, as far as they
-// were opened since the mirror started: a storage that comes back may be another one (S8).
+// revalidate separates the tails of complete backends from the backends that fail validation. It
+// checks only those reopened since startup, whose storage may be a different one now (rule S8).
 func (d *inDoubt) revalidate(ctx context.Context, tails []tail) (intact []tail, lacking []*backend) {
 	m := d.m
 	must := m.ledger.checkpoint.latest()
@@ -171,14 +172,14 @@ func (d *inDoubt) revalidate(ctx context.Context, tails []tail) (intact []tail, 
 	return intact, lacking
 }
 
-// floor is how many backends must stay in the record (S2). A record that names fewer
-// than StartQuorum, after a first or a forced start, keeps those.
+// floor returns how many backends must stay in the in-sync set (rule S2). After a first or forced
+// start the set may be smaller than StartQuorum, and then must not shrink.
 func (m *Mirror) floor() int {
 	return max(1, min(m.tunables().StartQuorum, len(m.ledger.current().InSync)))
 }
 
-// checkAcknowledged makes sure that some backend that answers has all that clients have seen
-// (P2), before any other leaves the record.
+// checkAcknowledged verifies that a responding backend holds everything that clients have seen
+// (rule P2). It must succeed before any backend leaves the record.
 func (d *inDoubt) checkAcknowledged(tails []tail) error {
 	seen := d.m.view.Load().last
 	if slices.ContainsFunc(tails, func(t tail) bool { return t.last >= seen }) {
@@ -187,7 +188,7 @@ func (d *inDoubt) checkAcknowledged(tails []tail) error {
 	return fmt.Errorf("all reachable backends end before the last acknowledged transaction %v", seen)
 }
 
-// rollForward copies the trailing transactions to those that lack them, in order (L5).
+// rollForward copies the trailing transactions, in order, to the backends that lack them (rule L5).
 func (d *inDoubt) rollForward(ctx context.Context, tails, behind []tail) error {
 	keep := d.longest(tails)
 	source := keep.voter.session
@@ -218,7 +219,7 @@ func (d *inDoubt) rollForward(ctx context.Context, tails, behind []tail) error {
 	return nil
 }
 
-// publish makes the equal tails the visible state and tells of what is new.
+// publish makes the equal tails visible, and notifies the subscribers of the new transactions.
 func (d *inDoubt) publish(ctx context.Context, tails []tail) error {
 	m := d.m
 	last := tails[0].last
@@ -245,11 +246,12 @@ func (d *inDoubt) publish(ctx context.Context, tails []tail) error {
 	return nil
 }
 
-// invalidationsThrough lists the transactions that become visible with last.
+// invalidationsThrough returns the invalidations for the transactions that become visible with
+// last.
 func (s *session) invalidationsThrough(ctx context.Context, last TID) ([]Invalidation, error) {
 	old := s.m.view.Load().last
 	if !s.m.started || last <= old {
-		return nil, nil // at start-up there is nobody to tell
+		return nil, nil // there are no subscribers during startup
 	}
 	return onWorker(ctx, s.m, "read", s, func(ctx context.Context) (fresh []Invalidation, err error) {
 		for txn, err := range s.timed.Iterate(ctx, old+1, last) {
@@ -271,7 +273,7 @@ func (s *session) invalidationsThrough(ctx context.Context, last TID) ([]Invalid
 	})
 }
 
-// reasons says why backends are not there.
+// reasons returns an error that explains why each of the backends is unavailable.
 func (m *Mirror) reasons(backends []*backend) error {
 	var errs *multierror.Error
 	for _, b := range backends {
@@ -280,31 +282,30 @@ func (m *Mirror) reasons(backends []*backend) error {
 	return errs.ErrorOrNil()
 }
 
-// bareReason says why b is not there, without its name, which most errors of it have.
+// bareReason returns why b is unavailable, without a leading backend name.
 func (b *backend) bareReason() string {
 	return strings.TrimPrefix(b.snapshot().reason, "backend "+b.cfg.Name+": ")
 }
 
-// add notes that tid may be on some backends and not on others: nothing is
-// committed before resolve has looked.
+// add records that tid may exist on only some backends. Nothing commits until resolve has run.
 func (d *inDoubt) add(tid TID, reason error) {
 	d.tids[tid] = true
 	d.markUnresolved(&OutcomeUnknownError{TID: tid, Err: reason})
 }
 
-// markUnresolved notes that resolve has to look before anything is committed.
+// markUnresolved requires a resolve before the next commit.
 func (d *inDoubt) markUnresolved(reason error) {
 	d.unresolved = reason
 	if d.pending.Swap(true) {
-		return // they know, and wait between their attempts
+		return // the supervisors are already retrying, with backoff
 	}
 	for _, b := range d.m.backends {
-		b.wake() // a supervisor resolves it even if nobody commits
+		b.wake() // a supervisor resolves it even if there is no further commit
 	}
 }
 
-// resolvePending resolves an unknown outcome, or a foreign commit, that no commit has
-// come to resolve.
+// resolvePending resolves an unknown outcome or a foreign commit, unless a commit has done so
+// already.
 func (d *inDoubt) resolvePending() error {
 	m := d.m
 	if !d.foreign.Load() && !d.pending.Load() {
@@ -326,4 +327,200 @@ func (d *inDoubt) resolvePending() error {
 		m.cfg.Logger.Warn("cannot compare backends yet", "err", err)
 	}
 	return err
+}
+
+// tail is the end of one backend's log, read under its commit lock.
+type tail struct {
+	voter  voter
+	last   TID
+	digest compare.Digest
+	oid    OID // the backend's next oid, plus OIDGap at startup
+}
+
+// inSyncSessions returns the live sessions of the backends that the record lists as in sync, and
+// the listed backends that have none.
+func (m *Mirror) inSyncSessions() (live []*session, dead []*backend) {
+	for _, s := range m.snapshots() {
+		switch {
+		case !slices.Contains(s.record.InSync, s.name):
+		case s.connected():
+			live = append(live, s.session)
+		default:
+			dead = append(dead, s.backend)
+		}
+	}
+	return live, dead
+}
+
+// lockAll acquires the commit locks of sessions and reads their tails. It locks in configured
+// order, so that two mirrors cannot deadlock (rule M1).
+func (m *Mirror) lockAll(ctx context.Context, sessions []*session) (tails []tail, failed []*backend) {
+	horizon, starting := m.ledger.current().PackHorizon, !m.started // read now: a late worker runs without the commit slot
+	lock := func(ctx context.Context, _ int, s *session) (tail, error) {
+		txn, err := s.storage.Begin(ctx, Meta{})
+		if err != nil {
+			return tail{}, err
+		}
+		vote, err := txn.Vote(ctx)
+		if err != nil {
+			return tail{}, err
+		}
+		t := tail{voter: voter{session: s, txn: txn, vote: vote}, last: vote.Last}
+		var ok bool
+		if t.digest, ok, err = compare.DigestAt(ctx, s.storage, t.last); err == nil && t.last <= horizon {
+			t.digest = compare.Digest{} // it was acknowledged, and may have lost records to a pack
+		}
+		if err == nil && !ok {
+			err = lastTxnNotFound(s.storage, t.last)
+		}
+		var oids []OID
+		if err == nil {
+			oids, err = s.storage.NewOIDs(ctx, 1)
+		}
+		if err != nil {
+			txn.Abort(context.WithoutCancel(ctx))
+			return t, err
+		}
+		if t.oid = oids[0]; starting && t.last != 0 && t.oid < MaxGivenOID-2*OIDGap {
+			t.oid += OIDGap
+		}
+		return t, nil
+	}
+	late := func(t tail) { t.voter.txn.Abort(context.WithoutCancel(ctx)) }
+	for _, s := range sessions {
+		r := round(ctx, m, "lock", []*session{s}, m.tunables().Timeouts.Vote, lock, late)[0]
+		switch {
+		case r.err == nil:
+			tails = append(tails, r.value)
+		case ctx.Err() == nil:
+			s.fault(r.err)
+			failed = append(failed, s.b)
+		}
+	}
+	return tails, failed
+}
+
+// checkRemaining verifies, under their commit locks, that at least quorum in-sync backends other
+// than leaving respond and end at the visible tid (rules C4, M2).
+func (m *Mirror) checkRemaining(ctx context.Context, leaving []*backend, quorum int) error {
+	live, _ := m.inSyncSessions()
+	live = slices.DeleteFunc(live, func(s *session) bool { return slices.Contains(leaving, s.b) })
+	tails, failed := m.lockAll(ctx, live)
+	voters := make([]voter, 0, len(tails))
+	last := m.view.Load().last
+	for _, t := range tails {
+		voters = append(voters, t.voter)
+		if t.last != last {
+			failed = append(failed, t.voter.session.b)
+		}
+	}
+	defer m.abortAll(ctx, voters)
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	if need := max(1, quorum); len(live)-len(failed) < need {
+		return &UnavailableError{InSync: len(live) - len(failed), Need: need, Err: m.reasons(failed)}
+	}
+	return nil
+}
+
+// compareTails returns the backends that lack only trailing transactions of this mirror, and those
+// that must leave the in-sync set. An error means that the comparison failed.
+func (d *inDoubt) compareTails(ctx context.Context, tails []tail) (behind, bad []tail, err error) {
+	keep, seen := d.longest(tails), d.m.view.Load().last
+	for _, t := range tails {
+		if t.last == keep.last && t.digest == keep.digest {
+			continue
+		}
+		missing, reason, err := d.missing(ctx, t, keep)
+		switch {
+		case err != nil:
+			return nil, nil, err
+		case t.last < seen:
+			reason = fmt.Errorf("log ends at %v, before the last acknowledged transaction %v", t.last, seen)
+		case reason == nil && missing > limits.PipelineDepth:
+			reason = fmt.Errorf("log ends at %v, more than %d transactions behind the other backends", t.last, limits.PipelineDepth)
+		case reason == nil:
+			behind = append(behind, t)
+			continue
+		}
+		d.m.ledger.seen[t.voter.session.b] = t.last
+		t.voter.session.fault(reason)
+		bad = append(bad, t)
+	}
+	return behind, bad, nil
+}
+
+// longest returns the tail to keep. A foreign transaction counts only if all backends have it (rule
+// S5), except at startup, when selectLog has already compared the logs.
+func (d *inDoubt) longest(tails []tail) tail {
+	var keep *tail
+	for i := range tails {
+		t := &tails[i]
+		if !d.ours(t.last) && !allTailsEqual(tails, *t) {
+			continue
+		}
+		if keep == nil || t.last > keep.last || t.last == keep.last && countTails(tails, *t) > countTails(tails, *keep) {
+			keep = t
+		}
+	}
+	if keep == nil {
+		return tails[0] // all tails are foreign, so keep the first configured backend
+	}
+	return *keep
+}
+
+// ours reports whether this mirror may have committed the trailing transaction tid. After startup,
+// it knows exactly which transactions are in doubt.
+func (d *inDoubt) ours(tid TID) bool {
+	return !d.m.started || d.tids[tid] || tid <= d.m.view.Load().last
+}
+
+func allTailsEqual(tails []tail, t tail) bool { return countTails(tails, t) == len(tails) }
+
+// countTails returns how many of tails equal t.
+func countTails(tails []tail, t tail) (n int) {
+	for _, o := range tails {
+		if o.last == t.last && o.digest == t.digest {
+			n++
+		}
+	}
+	return n
+}
+
+// missing counts, up to limits.PipelineDepth+1, the transactions that keep has after the end of
+// short. reason is set if the log of short is not a prefix of the log of keep, and err if keep
+// cannot be read.
+func (d *inDoubt) missing(ctx context.Context, short, keep tail) (n int, reason, err error) {
+	if short.last >= keep.last {
+		return 0, fmt.Errorf("last transaction is %v, but %v on the other backends", short.last, keep.last), nil
+	}
+	source, horizon := keep.voter.session, d.m.ledger.current().PackHorizon
+	n, err = onWorker(ctx, d.m, "compare", source, func(ctx context.Context) (n int, err error) {
+		d, ok, err := compare.DigestAt(ctx, source.timed, short.last)
+		if short.last <= horizon {
+			d = compare.Digest{}
+		}
+		if err != nil || !ok || d != short.digest {
+			return -1, err
+		}
+		for _, err := range source.timed.Iterate(ctx, short.last+1, keep.last) {
+			if n++; err != nil || n > limits.PipelineDepth {
+				return n, err
+			}
+		}
+		return n, nil
+	})
+	if n < 0 {
+		reason = fmt.Errorf("last transaction %v differs from the log of the other backends", short.last)
+	}
+	return n, reason, err
+}
+
+// lastTxnNotFound returns the error for a storage that cannot find its last transaction by its tid.
+func lastTxnNotFound(s Storage, last TID) error {
+	if _, err := Can[Remote](s); err == nil {
+		return fmt.Errorf("storage %s: last transaction %v cannot be found by its id; %s", s.Name(), last, logcopy.StepsBackHint)
+	}
+	return &CorruptError{Storage: s.Name(), Offset: -1, TID: last, Reason: "the last transaction is not in the log"}
 }

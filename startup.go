@@ -12,16 +12,27 @@ import (
 	"github.com/zeoraid/raidstorage/internal/deadline"
 )
 
-// notOpened is a backend's reason before anybody has looked at it.
+// Startup decides which log the mirror serves (rules S1-S4), holding the commit slot throughout:
+//
+//  1. Load the membership record, its checkpoint and the high-water marks.
+//  2. Open the full backends concurrently.
+//  3. Without a record, compare the backends and create the first record (bootstrap). Otherwise
+//     validate the in-sync backends (startup_validate.go) and select the authoritative log
+//     (startup_select.go), unless an operator has chosen it (startup_force.go).
+//  4. Store the next record, which fences off updates from a predecessor (rule F3).
+//  5. Make the tails equal (resolve.go), and serve.
+//
+// Invariant: nothing is served until the record is stored and the in-sync backends are equal. If no
+// log can be chosen safely, startup returns a *StartError and changes no backend.
+//
+// Crash points: before step 4, no backend and no in-sync set has changed. After it, the crash
+// points of resolve apply. Either way, the next startup begins again at step 1.
 const notOpened = "not opened yet"
 
-// startup is a start of the mirror, which decides what it goes on with: startup.go opens the
-// backends, startup.go makes the first record, startup_select.go finds who is whole where there is
-// one, startup_force.go obeys an operator, and startup_select.go says why nothing is served.
+// startup groups the steps of one startup.
 type startup struct{ m *Mirror }
 
-// run opens the backends and decides which are whole (docs/rules.md, S1-S4).
-// Nothing runs beside it but the sessions' workers.
+// run performs the startup. Only the sessions' goroutines run concurrently with it.
 func (st *startup) run(ctx context.Context) error {
 	m := st.m
 	if err := m.pipeline.lock(ctx); err != nil {
@@ -55,7 +66,7 @@ func (st *startup) run(ctx context.Context) error {
 		err = st.restart(ctx)
 	}
 	if isA[*UnavailableError](err) && slices.ContainsFunc(left, (*backend).namedInSync) {
-		// Who was there is not whole, so that the start needs those that take long after all.
+		// The backends that opened are incomplete, so the slow ones are needed after all.
 		st.open(ctx, func() []*backend { return st.awaited(len(m.ledger.current().InSync)) })
 		err = st.restart(ctx)
 	}
@@ -69,25 +80,24 @@ func (st *startup) run(ctx context.Context) error {
 	return nil
 }
 
-// activate writes next, makes its backends equal and serves them.
+// activate stores next, makes its in-sync backends equal and serves them.
 func (st *startup) activate(ctx context.Context, next Membership) error {
 	m := st.m
 	names := m.names()
-	if l := next.Lock; l != nil { // this front-end is alone, so its holder is dead
+	if l := next.Lock; l != nil { // this is the only server, so the lock's holder is dead
 		m.cfg.Logger.Warn("a pack was interrupted", "holder", l.Holder, "reason", l.Reason, "since", l.Since,
 			"made_again", m.cfg.AutoRecover == AutoRecoverOn)
 		next.Reason += fmt.Sprintf("; %s by %s since %s was interrupted", l.Reason, l.Holder, l.Since.Format(time.RFC3339))
 		next.Lock = nil
 	}
-	// A backend that is not configured any more takes no part in commits, so the
-	// record must not call it in sync.
+	// A backend that is no longer configured misses commits, so it must leave the in-sync set.
 	floor, before := m.floor(), len(next.InSync)
 	next.InSync = slices.DeleteFunc(next.InSync, func(name string) bool { return !slices.Contains(names, name) })
 	next.setMembers(m.backends, nil)
 	if len(next.InSync) == 0 || len(next.InSync) < floor && len(next.InSync) < before {
 		return st.refuse(ctx, &UnavailableError{InSync: len(next.InSync), Need: floor})
 	}
-	// F3: a change that the predecessor sent must not arrive after this.
+	// Rule F3: fence off any update that the predecessor sent.
 	if err := m.ledger.set(ctx, next); err != nil {
 		return err
 	}
@@ -97,9 +107,9 @@ func (st *startup) activate(ctx context.Context, next Membership) error {
 	return nil
 }
 
-// excludeReplaced takes those out of next.InSync whose storage is another one than the record
-// knows. If none stays, it takes an operator to say that the database has moved (Force):
-// names that were exchanged, or a configuration from before a change, look the same.
+// excludeReplaced removes from next.InSync the backends whose Identity differs from the record. If
+// too few remain, an operator must confirm with Force that the database has moved, because swapped
+// names or an outdated configuration look the same.
 func (st *startup) excludeReplaced(ctx context.Context, next *Membership) error {
 	m := st.m
 	var replaced []string
@@ -122,7 +132,7 @@ func (st *startup) excludeReplaced(ctx context.Context, next *Membership) error 
 	return nil
 }
 
-// identityChanged tells whether b has another storage than the record knows.
+// identityChanged reports whether b has a different storage than the one recorded.
 func (b *backend) identityChanged() bool { return b.m.ledger.current().identityChanged(b) }
 
 func (m Membership) identityChanged(b *backend) bool {
@@ -138,39 +148,40 @@ func (m *Mirror) names() []string {
 	return names
 }
 
-// The backends are opened at a start, all at once. One that makes progress takes as long as
-// it takes. One that fails is opened again and again, for Timeouts.Open, as long as the start
-// needs it: when a machine boots, disks and other servers may come later. After that time
-// nobody is waited for whom the start can do without, such as one that reads a long file as
-// its index is lost: its supervisor opens it later. But those in sync are waited for twice
-// as long as the others took: after an upgrade all files may be read, and one copy must not have
-// to begin anew, and be recovered, for a few seconds.
+// Startup opens all backends concurrently. One that reports progress may take any time. One that
+// fails is retried for Timeouts.Open while startup needs it, because disks and other servers may
+// come up late during a boot.
+//
+// After that time, startup stops waiting for backends that it can do without, such as one that is
+// rebuilding its index, and leaves them to their supervisors. In-sync backends get twice as long as
+// the required ones took: after an upgrade all may need a rebuild, and one that is a few seconds
+// slower should not have to start over and be recovered.
 
-// openRetryInterval is between two attempts to open backends that a start needs.
+// openRetryInterval is the delay between attempts to open a required backend.
 const openRetryInterval = 500 * time.Millisecond
 
-// slowOpenReason is the reason of those that the start did not wait for.
+// slowOpenReason is the reason of a backend that startup did not wait for.
 const slowOpenReason = "backend is slow to open; startup did not wait for it"
 
-// openers are the attempts to open backends that are under way.
+// openers tracks the attempts to open backends during startup.
 type openers struct {
 	m        *Mirror
 	pending  map[*backend]bool
-	failed   map[*backend]bool // who has failed at least once
+	failed   map[*backend]bool // backends that have failed at least once
 	ended    chan opened
-	canceled bool // those that are under way are cancelled
+	canceled bool // the pending attempts have been canceled
 }
 
-// opened is how one attempt ended.
+// opened is the result of one attempt.
 type opened struct {
 	b       *backend
 	session *session
 	err     error
 }
 
-// open opens the full backends, and those that Force names; who cannot be opened keeps
-// the reason. needed tells whom the start would be refused without. It returns those that
-// it has not waited for.
+// open opens the full backends and those named by Force. A failure becomes the backend's reason.
+// needed returns the required backends that are not open yet. open returns the backends that it
+// stopped waiting for.
 func (st *startup) open(parent context.Context, needed func() []*backend) (left []*backend) {
 	ctx, cancel := context.WithCancel(parent)
 	defer cancel()
@@ -192,14 +203,14 @@ func (st *startup) open(parent context.Context, needed func() []*backend) (left 
 	return left
 }
 
-// await waits until all have ended, or only those are left that are not needed any more.
+// await waits until all attempts have ended, or the remaining ones are no longer worth waiting for.
 func (o *openers) await(ctx context.Context, needed func() []*backend) {
 	timeout := o.m.tunables().Timeouts.Open
 	long := time.NewTimer(timeout)
 	defer long.Stop()
 	isLong, reported := false, false
-	began, enough := time.Now(), time.Duration(-1) // after which none was away
-	until := time.Now().Add(timeout)               // those that fail are opened again
+	began, enough := time.Now(), time.Duration(-1) // enough: how long the required backends took
+	until := time.Now().Add(timeout)               // failed backends are retried until then
 	var again <-chan time.Time
 	for {
 		away := needed()
@@ -231,7 +242,7 @@ func (o *openers) await(ctx context.Context, needed func() []*backend) {
 		select {
 		case a := <-o.ended:
 			if a.err != nil && !o.failed[a.b] {
-				until = time.Now().Add(timeout) // it may have waited for what was not there yet
+				until = time.Now().Add(timeout) // its retry period starts with its first failure
 			}
 			o.end(a)
 		case <-again:
@@ -245,7 +256,7 @@ func (o *openers) await(ctx context.Context, needed func() []*backend) {
 	}
 }
 
-// hasInSync tells whether a backend that the record names is being opened.
+// hasInSync reports whether a backend recorded as in sync is still being opened.
 func (o *openers) hasInSync() bool {
 	for b := range o.pending {
 		if b.namedInSync() {
@@ -255,7 +266,7 @@ func (o *openers) hasInSync() bool {
 	return false
 }
 
-// begin opens those that are neither open nor being opened.
+// begin starts to open the backends that are neither open nor being opened.
 func (o *openers) begin(ctx context.Context) {
 	m := o.m
 	for _, snap := range m.snapshots() {
@@ -272,7 +283,7 @@ func (o *openers) begin(ctx context.Context) {
 	}
 }
 
-// end notes how an attempt ended.
+// end records the result of an attempt.
 func (o *openers) end(a opened) {
 	delete(o.pending, a.b)
 	if a.err == nil {
@@ -288,12 +299,13 @@ func (o *openers) end(a opened) {
 	a.b.faults.Add(1)
 }
 
-// namedInSync tells whether the record names b.
+// namedInSync reports whether b is a full backend that the record lists as in sync.
 func (b *backend) namedInSync() bool {
 	return slices.Contains(b.m.ledger.current().InSync, b.cfg.Name) && b.snapshot().role.Actual == RoleFull
 }
 
-// awaited returns those that are not open yet, if fewer than enough of those in sync are.
+// awaited returns the required backends that are not open yet. In a normal restart, it returns nil
+// once enough in-sync backends are open.
 func (st *startup) awaited(enough int) (away []*backend) {
 	m := st.m
 	there, forced := 0, m.ledger.current().Epoch > 0 && st.appliesForce()
@@ -318,8 +330,8 @@ func (st *startup) awaited(enough int) (away []*backend) {
 	return away
 }
 
-// bootstrap makes the first record (S3): all full backends are there, and those that
-// are not equal to the newest are a beginning of it.
+// bootstrap creates the first membership record (rule S3). All full backends must be reachable, and
+// each log must be a prefix of the newest, unless Force chooses one.
 func (st *startup) bootstrap(ctx context.Context) error {
 	m := st.m
 	st.promoteForced()
@@ -332,7 +344,7 @@ func (st *startup) bootstrap(ctx context.Context) error {
 		return st.refuseFirst(ctx, "all backends must be reachable at the first start: check that each disk is mounted and each server is running", nil)
 	}
 	next := Membership{Mirror: newMirrorID()}.next(m.now(), "first start")
-	next.Members = m.names() // none of them is new: they are compared here
+	next.Members = m.names() // none is marked new, because they are compared here
 	next.setMembers(m.backends, nil)
 	next.Forced = st.force()
 	equal := make([]bool, len(m.backends))
@@ -360,7 +372,7 @@ func (st *startup) bootstrap(ctx context.Context) error {
 	}
 	log := candidate{s: source}
 	if log.last, err = lastOf(ctx, source); err == nil {
-		next.Last = log.last // all in sync are equal to it
+		next.Last = log.last // all in-sync backends are equal to the source
 		err = st.recordLandmarks(ctx, &next, nil, log)
 	}
 	if err != nil {
@@ -376,13 +388,12 @@ func (st *startup) bootstrap(ctx context.Context) error {
 	return nil
 }
 
-// notForced tells whether Force names others than b.
+// notForced reports whether Force is set and does not name b.
 func (b *backend) notForced() bool {
 	return len(b.m.cfg.Force) > 0 && !slices.Contains(b.m.cfg.Force, b.cfg.Name)
 }
 
-// newest returns the backend to start from: the one with the greatest last tid, of
-// those that Force names if it names any.
+// newest returns the session with the highest last tid, among the forced backends if there are any.
 func (st *startup) newest(ctx context.Context) (*session, error) {
 	var source *session
 	var newest TID
@@ -402,9 +413,9 @@ func (st *startup) newest(ctx context.Context) (*session, error) {
 	return source, nil
 }
 
-// equalToSource tells whether s holds the same log as source. A shorter one that is
-// a beginning of it is not equal, and no error; with Force anything goes, since a
-// recovery will look again.
+// equalToSource reports whether s holds the same log as source. A proper prefix is unequal but not
+// an error. With Force, a diverged log is not an error either, because its recovery compares it
+// again.
 func (st *startup) equalToSource(ctx context.Context, s, source *session) (bool, error) {
 	if s == source {
 		return true, nil
@@ -426,15 +437,15 @@ func (st *startup) equalToSource(ctx context.Context, s, source *session) (bool,
 	case apart:
 		return false, &DivergedError{Backend: s.b.cfg.Name, First: c.Last}
 	}
-	// Packed apart: a recovery will compare their objects (V1).
+	// If they were packed differently, a recovery must compare their objects (rule V1).
 	if c.TargetHorizon != c.SourceHorizon || !st.sameSize(ctx, s, source) {
 		return false, nil
 	}
 	return c.First == 0 && !s.b.notForced() && (!s.b.lacksBlobs(st.m.ledger.current()) || source.b.lacksBlobs(st.m.ledger.current())), nil
 }
 
-// sameSize tells whether two storages have the same number of objects, as far as they
-// know.
+// sameSize reports whether the storages hold the same number of objects. It returns true if a count
+// is unavailable.
 func (st *startup) sameSize(ctx context.Context, sessions ...*session) bool {
 	var counts []int64
 	for _, s := range sessions {

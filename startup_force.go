@@ -12,18 +12,17 @@ import (
 	"github.com/zeoraid/raidstorage/internal/compare"
 )
 
-// Force: an operator says whose log is the log. It counts also where the start would not
-// have been refused, so that a backup that was restored in one copy can be made the truth.
-// What the others hold beyond it is given up: a recovery cuts it off, and keeps it beside
-// their storages. Where that is not enough they get a full resync (recovery_align.go).
+// Config.Force lets an operator choose the authoritative log. It applies even if startup would
+// otherwise succeed, so that a backup restored to one backend can replace the database.
+// Transactions that only other backends hold are discarded: their recovery truncates them and saves
+// them next to the storage, or performs a full resync if that is not enough (recovery_align.go).
 //
-// It counts once: left in a unit file it must not bring back a copy that has been overtaken
-// since. So the record keeps the names (Membership.Forced and Obeyed), whatever others are forced
-// later, until a start has none. Where hosts lead by turns a start has none, too, when it is that of
-// another host. There the record never forgets, and each host knows whether it was started without
-// (Config.ForceAgain).
+// Force applies only once, so that a flag left in a unit file cannot bring back an outdated
+// replica. The record keeps all names that were forced (Membership.Forced and Obeyed) until a start
+// without Force. In a cluster, every other host starts without Force, so the record keeps them
+// forever, and each host decides whether its request is new (Config.ForceAgain).
 
-// restart goes by what the operator forces, or by the record.
+// restart starts a mirror that has a membership record, by Force if that applies.
 func (st *startup) restart(ctx context.Context) error {
 	m := st.m
 	force := st.force()
@@ -32,7 +31,7 @@ func (st *startup) restart(ctx context.Context) error {
 	case again:
 		m.cfg.Logger.Warn("ignoring Force: already applied at an earlier start; remove it", "force", force,
 			"hint", "to apply it again, start once without it, then restore the backup again")
-	case st.forgetsForce(): // also if this start is refused: then it may be needed again
+	case st.forgetsForce(): // even if this start is refused, because Force may then be needed again
 		next := m.ledger.current().next(m.now(), "start without Force")
 		st.recordForce(&next, nil)
 		if err := m.ledger.set(ctx, next); err != nil {
@@ -52,25 +51,27 @@ func (st *startup) restart(ctx context.Context) error {
 	return st.byForce(ctx, force, err)
 }
 
-// force returns the names in Force, sorted, each once.
+// force returns the names in Force, sorted and without duplicates.
 func (st *startup) force() []string {
 	return slices.Compact(slices.Sorted(slices.Values(st.m.cfg.Force)))
 }
 
-// forceWasApplied tells whether force was given at an earlier start, and not asked for anew.
+// forceWasApplied reports whether force was applied at an earlier start and has not been requested
+// again.
 func (st *startup) forceWasApplied(force []string) bool {
 	record := st.m.ledger.current()
 	return len(force) > 0 && !st.m.cfg.ForceAgain && (slices.Equal(force, record.Forced) || hasForce(record.Obeyed, force))
 }
 
-// forgetsForce tells whether this start is the one without Force after which the same names count again.
+// forgetsForce reports whether this is a start without Force that allows earlier names to apply
+// again.
 func (st *startup) forgetsForce() bool {
 	_, clustered := termOf(st.m.ledger.register)
 	record := st.m.ledger.current()
 	return len(st.m.cfg.Force) == 0 && !clustered && len(record.Forced)+len(record.Obeyed) > 0
 }
 
-// recordForce notes in next what a start has in Force.
+// recordForce stores the Force of this start in next.
 func (st *startup) recordForce(next *Membership, force []string) {
 	if former := next.Forced; len(former) > 0 && !slices.Equal(former, force) && !hasForce(next.Obeyed, former) {
 		next.Obeyed = append(next.Obeyed, former)
@@ -84,19 +85,19 @@ func hasForce(all [][]string, force []string) bool {
 	return slices.ContainsFunc(all, func(names []string) bool { return slices.Equal(names, force) })
 }
 
-// appliesForce tells whether Force is obeyed before anything was refused. In a record of an
-// earlier version, which did not keep Force, it may be left from long ago: then it may not
-// name one that is out.
+// appliesForce reports whether Force applies without first trying a normal start. Records of
+// earlier versions did not track Force, so it may be a leftover. With such a record, it applies at
+// once only if it names in-sync backends alone.
 func (st *startup) appliesForce() bool {
 	force := st.force()
 	return len(force) > 0 && !st.forceWasApplied(force) &&
 		(st.m.ledger.current().Last != nil || !slices.ContainsFunc(force, func(name string) bool { return !slices.Contains(st.m.ledger.current().InSync, name) }))
 }
 
-// byRecord is a start that nobody forces.
+// byRecord performs a normal start, based on the membership record.
 func (st *startup) byRecord(ctx context.Context, force []string) error {
 	var err error
-	for range len(st.m.backends) + 1 { // again without those that fail meanwhile
+	for range len(st.m.backends) + 1 { // retry without backends that fail meanwhile
 		next := st.m.ledger.current().next(st.m.now(), "start")
 		st.recordForce(&next, force)
 		if err = st.excludeReplaced(ctx, &next); err == nil {
@@ -112,8 +113,7 @@ func (st *startup) byRecord(ctx context.Context, force []string) error {
 	return st.refuse(ctx, err)
 }
 
-// byForce starts with the backends that Force names. cause is why the start was
-// refused without it, nil if it was not.
+// byForce starts with the forced backends. cause is why a normal start was refused, or nil.
 func (st *startup) byForce(ctx context.Context, force []string, cause error) error {
 	next, err := st.forcedRecord(ctx, force)
 	if err != nil {
@@ -125,9 +125,9 @@ func (st *startup) byForce(ctx context.Context, force []string, cause error) err
 	return err
 }
 
-// forcedRecord returns the record that Force asks for, provided that those backends can be
-// reached and are of one log: what a forced start overwrites cannot be had back. Those in
-// sync that end with the same transaction, and were packed as far, stay in sync.
+// forcedRecord returns the record for a forced start. The forced backends must be reachable and
+// share one log, because their choice discards data. Other in-sync backends stay in sync if they
+// end with the same transaction and were packed equally far.
 func (st *startup) forcedRecord(ctx context.Context, force []string) (Membership, error) {
 	m := st.m
 	next := m.ledger.current().next(m.now(), fmt.Sprintf("start, forced by the operator to trust %s; previously in sync: %s",
@@ -162,7 +162,7 @@ func (st *startup) forcedRecord(ctx context.Context, force []string) (Membership
 	next.GivenUp = &Tail{After: keep.end(), Through: until}
 	next.Overruled = make(map[string]TID)
 	for _, b := range m.backends {
-		if name := b.cfg.Name; !slices.Contains(force, name) { // what one that is away got until now
+		if name := b.cfg.Name; !slices.Contains(force, name) { // covers all that an unreachable backend may have received
 			next.Overruled[name] = until
 		}
 	}
@@ -171,7 +171,7 @@ func (st *startup) forcedRecord(ctx context.Context, force []string) (Membership
 		if slices.Contains(m.ledger.current().InSync, c.name()) && !c.s.b.identityChanged() && !c.s.b.lacksBlobs(m.ledger.current()) && c.last != nil && keep.last != nil &&
 			c.last.TID == keep.last.TID && c.last.Digest == keep.last.Digest && st.sameSize(ctx, c.s, keep.s) {
 			if packed, err := st.packedTo(ctx, c); err != nil || packed != horizon {
-				continue // it is recovered
+				continue // it needs a recovery
 			}
 			next.Unpacked = withoutNames(next.Unpacked, c.name())
 			next.InSync = append(next.InSync, c.name())
@@ -181,8 +181,9 @@ func (st *startup) forcedRecord(ctx context.Context, force []string) (Membership
 	return next, st.recordLandmarks(ctx, &next, in, keep)
 }
 
-// checkDiscarded tells a log that Force has given up: s lacks l, with which the chosen one ended, and has
-// transactions from before the choice behind it. That it was packed does not explain this (S13).
+// checkDiscarded returns a reason if s holds a log that Force discarded: it lacks l, the end of the
+// chosen log, but has later transactions from before the forced start. A pack cannot explain that
+// (rule S13).
 func (m Membership) checkDiscarded(ctx context.Context, s Storage, l *Landmark) (reason string, err error) {
 	if m.GivenUp == nil || m.GivenUp.After != l.TID {
 		return "", nil
@@ -194,8 +195,8 @@ func (m Membership) checkDiscarded(ctx context.Context, s Storage, l *Landmark) 
 	return fmt.Sprintf("backend is missing the transaction from %s and holds the transaction from %s, which a forced start discarded", formatTime(l.TID), formatTime(tid)), nil
 }
 
-// promoteForced makes those that Force names full: an asynchronous copy may be all that
-// is left.
+// promoteForced makes the forced backends full, because an asynchronous replica may be all that is
+// left.
 func (st *startup) promoteForced() {
 	st.m.assumeRoles(func(name string, role MemberRole) Role {
 		if slices.Contains(st.m.cfg.Force, name) {
@@ -205,18 +206,16 @@ func (st *startup) promoteForced() {
 	})
 }
 
-// The membership record also describes the history of the log: how far it was packed, which
-// pack is to be finished, which blobs are lost. A forced start may choose a log with another
-// history, such as a backup from before the last pack.
-
 // packedTo returns the last packed transaction of c.
 func (st *startup) packedTo(ctx context.Context, c candidate) (TID, error) {
 	return onWorker(ctx, st.m, "inspect", c.s, func(ctx context.Context) (TID, error) { return compare.PackHorizon(ctx, c.s.timed) })
 }
 
-// adoptHistory makes next describe the forced copies, of which keep is the longest, and
-// returns how far keep was packed. Finishing an interrupted pack, or packing other backends to
-// the old horizon, would destroy the history that the operator has just restored.
+// adoptHistory makes next describe the history of the forced backends: how far they were packed,
+// which pack is unfinished, and which blobs are lost. keep is the longest of them, and the result
+// is its pack horizon. It may be a backup from before the last pack. Finishing an interrupted pack,
+// or packing other backends to the old horizon, would destroy the history that the operator has
+// just restored.
 func (st *startup) adoptHistory(ctx context.Context, next *Membership, forced []candidate, keep candidate) (TID, error) {
 	horizon, err := st.packedTo(ctx, keep)
 	if err != nil {
@@ -267,14 +266,17 @@ func (st *startup) overruleReplicas(ctx context.Context, next *Membership, sourc
 	return nil
 }
 
-// Clients keep caches, and some of them know transactions that Force has given up. ZEO's client refuses a
-// server that ends before what it has seen: it would be locked out until somebody else commits, and if all are
-// like that then nobody can. So a start that obeys Force makes a transaction that is later than all there ever
-// were. What changed since is for the server to say (zeoserver/invalidations.go).
+// forcedDescription identifies the transaction that follows a forced start.
+//
+// Clients may have seen transactions that Force discarded. A ZEO client rejects a server whose last
+// tid is earlier than its own, so it is locked out until another client commits, and all clients
+// may be in that state. The mirror therefore commits a transaction that is later than all discarded
+// ones. Package zeoserver then invalidates the clients' caches.
 
 const forcedDescription = "after a forced start: the root object is written again, unchanged"
 
-// needsPostForceCommit tells whether an earlier start has obeyed Force, and that transaction is still to be made.
+// needsPostForceCommit reports whether that transaction is still missing after an earlier forced
+// start.
 func (m *Mirror) needsPostForceCommit() bool {
 	for _, given := range m.ledger.current().Overruled {
 		if given >= m.view.Load().last {
@@ -284,7 +286,7 @@ func (m *Mirror) needsPostForceCommit() bool {
 	return false
 }
 
-// commitAfterForce makes that transaction, in the background if it cannot be made now.
+// commitAfterForce commits that transaction, and retries in the background if it cannot do so now.
 func (m *Mirror) commitAfterForce() {
 	if !m.renewRoot() {
 		m.run(func() {
@@ -307,7 +309,8 @@ func (m *Mirror) awaitWriteQuorum() bool {
 	return true
 }
 
-// renewRoot tells whether a later transaction is there now, or is not needed: an empty database has none.
+// renewRoot rewrites the root object unless something has been committed since startup. It reports
+// whether the work is done. An empty database needs no such commit.
 func (m *Mirror) renewRoot() bool {
 	if m.committed.Load() > 0 {
 		return true

@@ -13,27 +13,25 @@ import (
 	"github.com/zeoraid/raidstorage/internal/limits"
 )
 
-// Whose log is the log. A start goes by the record, but other hands may have been at the
-// storages since it was written: a disk is not mounted, a copy was restored, one was served
-// by its own server for a while. Before anything is written or served (rules S8 to S11):
+// This file selects the authoritative log at startup (rules S8-S11). The storages may have changed
+// since the membership record was written: a disk is not mounted, a backup was restored, or a file
+// was served on its own for a while. Before anything is written or served:
 //
-//	whole    who is in sync by the record and lacks what the record says that a whole
-//	         copy holds leaves it; if too few are left the start is refused
-//	longest  of the whole ones the log that ends last is the log, whoever wrote it,
-//	         provided that each other one is a beginning of it; those that lack more
-//	         than what may have been in flight are recovered
-//	part     where two copies have something of their own each, the start is refused: a
-//	         person chooses, by Force
-//	others   so it is where a copy that is not in sync was written by others since it
-//	         left, and the log that is to be served lacks that
+//  1. In-sync backends that fail validation leave the in-sync set. If too few remain, the start
+//     is refused.
+//  2. The longest of the valid logs is selected, whatever program wrote it, provided that the
+//     others are prefixes of it. Those that lack more than can have been in flight are recovered.
+//  3. If two logs have diverged, the start is refused, and an operator chooses with Force.
+//  4. The same applies if another program has written to a backend since it left the in-sync set,
+//     and the selected log lacks those transactions.
 //
-// Nothing is changed where a start is refused.
+// A refused start changes nothing.
 
-// candidate is what one backend holds at a start.
+// candidate describes one backend's log at startup.
 type candidate struct {
 	s       *session
-	last    *Landmark // its last transaction; nil: it is empty
-	invalid string    // why it is not whole; empty: it is
+	last    *Landmark // its last transaction, or nil if it is empty
+	invalid string    // why it failed validation, or empty
 }
 
 func (c candidate) name() string { return c.s.b.cfg.Name }
@@ -45,7 +43,8 @@ func (c candidate) end() TID {
 	return c.last.TID
 }
 
-// inspect looks at those that can be read, and of those in sync whether they are whole.
+// inspect reads the tails of the open full backends. It returns those named in inSync, which it
+// also validates, and the others.
 func (st *startup) inspect(ctx context.Context, inSync []string) (in, out []candidate) {
 	m, closedAt := st.m, st.m.ledger.closedAt
 	for _, b := range m.full() {
@@ -66,7 +65,7 @@ func (st *startup) inspect(ctx context.Context, inSync []string) (in, out []cand
 			return c, err
 		})
 		switch {
-		case err != nil: // it is a fault, and told as such
+		case err != nil: // onWorker has reported the fault
 		case counts:
 			in = append(in, c)
 		default:
@@ -76,7 +75,7 @@ func (st *startup) inspect(ctx context.Context, inSync []string) (in, out []cand
 	return in, out
 }
 
-// lastOf returns the last transaction of s, nil if there is none.
+// lastOf returns the last transaction of s, or nil if s is empty.
 func lastOf(ctx context.Context, s *session) (*Landmark, error) {
 	end, err := s.timed.LastTID(ctx)
 	if err != nil {
@@ -89,8 +88,8 @@ func lastOf(ctx context.Context, s *session) (*Landmark, error) {
 	return last, err
 }
 
-// selectLog takes those out of next.InSync that are not whole, or that lack what another one
-// holds. A *StartError says that a person must choose.
+// selectLog removes from next.InSync the backends that fail validation or are too far behind. A
+// *StartError means that an operator must choose.
 func (st *startup) selectLog(ctx context.Context, next *Membership) error {
 	m := st.m
 	in, out := st.inspect(ctx, next.InSync)
@@ -131,13 +130,13 @@ func (st *startup) selectLog(ctx context.Context, next *Membership) error {
 			return st.refuseDiverged(ctx, append(intact, out...))
 		}
 		if _, doubtful := m.ledger.doubtful[c.s.b]; !doubtful && c.invalid != blobDirReplaced && c.end() > m.ledger.current().Told[c.name()] {
-			m.ledger.seen[c.s.b] = c.end() // nothing of it is unknown
+			m.ledger.seen[c.s.b] = c.end() // all of its log is accounted for
 		}
 	}
 	return st.adoptLog(ctx, next, intact, keep)
 }
 
-// exclude takes c out of a record that is to be written.
+// exclude removes c from next.InSync.
 func (st *startup) exclude(next *Membership, c candidate, reason string) {
 	next.InSync = withoutNames(next.InSync, c.name())
 	next.Reason += "; " + c.name() + ": " + reason
@@ -147,9 +146,9 @@ func (st *startup) exclude(next *Membership, c candidate, reason string) {
 	c.s.b.setReason(reason)
 }
 
-// holdsMore tells whether the end of c is not in the log of keep. Where keep was packed since,
-// that is no proof; but what others wrote to c, later than made, and keep does not show, a
-// person must judge.
+// holdsMore reports whether the last transaction of c is missing from the log of keep. A pack of
+// keep can explain its absence only if its tid is at most made. A later transaction came from
+// another program, and an operator must decide about it.
 func (st *startup) holdsMore(ctx context.Context, c, keep candidate, made TID) (bool, error) {
 	if c.s == keep.s || c.last == nil {
 		return false, nil
@@ -167,19 +166,19 @@ func (st *startup) holdsMore(ctx context.Context, c, keep candidate, made TID) (
 	})
 }
 
-// lastOwnTID returns the last transaction that this mirror is known to have made, or packed.
+// lastOwnTID returns the highest tid that this mirror may have committed or packed to.
 func (st *startup) lastOwnTID() TID {
 	m := st.m
 	if m.ledger.closedAt > 0 {
 		return max(m.ledger.closedAt, m.ledger.current().PackHorizon)
 	}
-	return max(m.tids.reserved, m.ledger.current().PackHorizon) // it has crashed: what was noted last is some seconds old
+	return max(m.tids.reserved, m.ledger.current().PackHorizon) // after a crash, the checkpoint is seconds old
 }
 
-// writtenByOthers tells whether c, which is not in sync, holds transactions that it got
-// after it had left, and that keep lacks. What it holds from before was never
-// acknowledged, as it would not have left then. keep may have been packed by itself: what
-// another whole copy still has was not written by others.
+// writtenByOthers reports whether c, which is not in sync, received transactions after it left the
+// in-sync set that keep lacks. Extra transactions from before it left were never acknowledged. keep
+// may have been packed on its own, so a transaction that any intact backend still has does not
+// count.
 func (st *startup) writtenByOthers(ctx context.Context, c, keep candidate, intact []candidate) (bool, error) {
 	m := st.m
 	name := c.name()
@@ -187,26 +186,26 @@ func (st *startup) writtenByOthers(ctx context.Context, c, keep candidate, intac
 		return st.continues(ctx, c, keep)
 	}
 	known, ok := m.ledger.current().Left[name]
-	if !ok { // of an earlier version: it left before the record was written
+	if !ok { // a record of an earlier version: c left before it was written
 		known = TIDFromTime(m.ledger.current().Time) + tidStep
 	}
-	another := ok && known == 0 // nobody knows what it had: see the end
+	another := ok && known == 0 // its earlier contents are unknown; see below
 	if held := m.ledger.current().Held[name]; held != nil && c.end() <= known && c.end() > 0 {
 		lacks, err := onWorker(ctx, m, "inspect", c.s, func(ctx context.Context) (string, error) {
 			return m.ledger.current().lacks(ctx, c.s.timed, held)
 		})
 		if err != nil {
-			return false, nil // it is a fault, and not in sync anyway
+			return false, nil // a fault, but c is not in sync anyway
 		}
-		if lacks != "" { // it is not the copy that left, but perhaps an older state of it
+		if lacks != "" { // not the replica that left, though perhaps an older state of it
 			known, another = 0, true
 		}
 	}
 	switch c.invalid {
 	case "":
-	case blobDirReplaced: // its log is that of one in sync, and may end with what was in flight
+	case blobDirReplaced: // its log was in sync, and may end with transactions that were in flight
 		known, another = st.lastOwnTID(), false
-	default: // it has not left yet
+	default: // it is only now leaving the in-sync set
 		known, another = 0, true
 	}
 	if c.end() <= max(known, m.ledger.current().Told[name], m.ledger.current().Overruled[name]) {
@@ -222,8 +221,8 @@ func (st *startup) writtenByOthers(ctx context.Context, c, keep candidate, intac
 	if !own || err != nil || !another {
 		return own, err
 	}
-	// Where the others were packed since they cannot show what they had. Nothing is missing for certain: so they are
-	// served, and this one waits for a person.
+	// If the others were packed since, they cannot show what they held. Nothing is certainly
+	// missing, so serve them, and leave this backend to an operator.
 	if own, err = st.holdsMore(ctx, c, keep, st.lastOwnTID()); !own && err == nil {
 		m.ledger.doubtful[c.s.b] = c.end()
 		reason := fmt.Sprintf("backend ends at %s and is either outdated or diverged, "+
@@ -235,12 +234,13 @@ func (st *startup) writtenByOthers(ctx context.Context, c, keep candidate, intac
 	return own, err
 }
 
-// continues tells whether c, which the record does not know by this name, is a copy of this
-// database that goes on where the log was noted last, and keep lacks that.
+// continues reports whether c, which the record does not know, must not be ignored: it is the
+// intended database, or it extends this one beyond the last checkpoint with transactions that keep
+// lacks.
 func (st *startup) continues(ctx context.Context, c, keep candidate) (bool, error) {
 	m := st.m
 	record, name := m.ledger.current(), c.name()
-	if c.end() > max(record.Told[name], record.Overruled[name]) && !slices.Contains(record.Disabled, name) { // else it was told, or decided
+	if c.end() > max(record.Told[name], record.Overruled[name]) && !slices.Contains(record.Disabled, name) { // not yet reported or overruled
 		if meant, err := st.isIntendedDatabase(ctx, c, keep); meant || err != nil {
 			return meant, err
 		}
@@ -257,9 +257,10 @@ func (st *startup) continues(ctx context.Context, c, keep candidate) (bool, erro
 	return st.holdsMore(ctx, c, keep, st.lastOwnTID())
 }
 
-// isIntendedDatabase tells whether c, which the record does not know, holds another database, while the mirror's
-// is empty, or has one transaction, as a first client makes it: somebody has tried the mirror out, and then named
-// the file that it is for. To go on with the empty one would show a site without its content.
+// isIntendedDatabase reports whether c holds another database while the mirror's is empty or has
+// only the transaction that a first client creates. The operator has then probably tried out the
+// mirror before adding the real file. Serving the empty database would show a site without its
+// content.
 func (st *startup) isIntendedDatabase(ctx context.Context, c, keep candidate) (bool, error) {
 	if c.last == nil || keep.last == nil {
 		return c.last != nil, nil
@@ -277,7 +278,8 @@ func (st *startup) isIntendedDatabase(ctx context.Context, c, keep candidate) (b
 	})
 }
 
-// adoptLog makes the log of keep the log.
+// adoptLog makes the log of keep authoritative, and excludes the backends that are too far behind
+// it.
 func (st *startup) adoptLog(ctx context.Context, next *Membership, intact []candidate, keep candidate) error {
 	var behind []string
 	for _, c := range intact {
@@ -289,7 +291,7 @@ func (st *startup) adoptLog(ctx context.Context, next *Membership, intact []cand
 			return err
 		}
 		if near {
-			continue // it is rolled forward
+			continue // resolve rolls it forward
 		}
 		if same, err := st.differsOnlyByPack(ctx, c, keep); err != nil {
 			return err
@@ -298,7 +300,7 @@ func (st *startup) adoptLog(ctx context.Context, next *Membership, intact []cand
 			continue
 		}
 		behind = append(behind, c.name())
-		if l := st.m.ledger.current().Last; l != nil { // the recovery knows it again, though a pack of keep may have left nothing in common
+		if l := st.m.ledger.current().Last; l != nil { // lets the recovery recognize c even if a pack of keep left nothing in common
 			if next.Held == nil {
 				next.Held = make(map[string]*Landmark)
 			}
@@ -317,11 +319,11 @@ func (st *startup) adoptLog(ctx context.Context, next *Membership, intact []cand
 	return st.recordLandmarks(ctx, next, intact, keep)
 }
 
-// recordLandmarks notes in next what a whole copy holds: of the last transactions only one that
-// all in sync hold, as what some of them lack, or may lack, was perhaps never acknowledged.
+// recordLandmarks sets next.First and next.Last. Last must be a transaction that all in-sync
+// backends hold, because one that any of them may lack was perhaps never acknowledged.
 func (st *startup) recordLandmarks(ctx context.Context, next *Membership, intact []candidate, keep candidate) error {
 	m := st.m
-	if l := m.ledger.current().Last; l != nil { // it knows more
+	if l := m.ledger.current().Last; l != nil { // the recorded landmark also knows its predecessor
 		for _, c := range append(intact, keep) {
 			if c.last != nil && c.last.TID == l.TID {
 				c.last.Before = l.Before
@@ -358,8 +360,8 @@ func (st *startup) recordLandmarks(ctx context.Context, next *Membership, intact
 	return err
 }
 
-// inFlight tells whether c ends with a transaction that keep still has, and lacks no more
-// than what may have been in flight.
+// inFlight reports whether c ends with a transaction that keep still has, and lacks no more
+// transactions than can have been in flight.
 func (st *startup) inFlight(ctx context.Context, c, keep candidate) (bool, error) {
 	return onWorker(ctx, st.m, "compare", keep.s, func(ctx context.Context) (bool, error) {
 		if c.last != nil {
@@ -378,13 +380,10 @@ func (st *startup) inFlight(ctx context.Context, c, keep candidate) (bool, error
 	})
 }
 
-// Copies that end with the same transaction, of which one does not have all records any more.
-// As somebody empties a folder, one transaction may change the folder and, for the last time,
-// what was in it. A pack of one copy alone then drops a part of its last transaction: the copies
-// are as whole as before (K7), though their ends are not equal by content.
-
-// differsOnlyByPack tells whether c and keep end with the same transaction, but for records that one of
-// them has dropped.
+// differsOnlyByPack reports whether c and keep end with the same transaction, except for records
+// that a pack removed from one of them. One transaction can both unlink objects and modify them, as
+// when a folder is emptied. A pack of a single backend then removes part of its last transaction,
+// yet the backend is still complete (rule K7).
 func (st *startup) differsOnlyByPack(ctx context.Context, c, keep candidate) (bool, error) {
 	if c.last == nil || keep.last == nil || c.end() != keep.end() || c.last.Digest == keep.last.Digest {
 		return false, nil
@@ -394,35 +393,33 @@ func (st *startup) differsOnlyByPack(ctx context.Context, c, keep candidate) (bo
 	})
 }
 
-// recordExternalPack notes that copies were packed up to a transaction, not by the mirror. All count
-// as unpacked until its next pack, so that nobody is blamed for what only some have dropped: those that
-// are out as well, which may have been packed like that, too, and are to come back.
+// recordExternalPack records that a backend was packed outside the mirror. All backends count as
+// unpacked until the mirror's next pack, so that none is blamed for the difference. That includes
+// those outside the in-sync set, which may have been packed in the same way.
 func (m *Membership) recordExternalPack(through TID) {
 	m.PackHorizon = max(m.PackHorizon, through)
 	m.Unpacked = slices.Sorted(slices.Values(m.Members))
 }
 
-// A refused start. Who reads it was perhaps woken by it: it names each copy, how it ends, how
-// much it holds and what only it has, then what to type, and what that would cost. Nothing
-// is changed by a start that is refused.
+// A refused start may be read during an outage. Its error describes each backend, where its log
+// ends and what only it holds, and then gives the command to run and what that would discard.
 
 const (
-	// describeTimeout bounds the time spent on finding out what only one copy holds.
+	// describeTimeout limits the time spent on describing the backends.
 	describeTimeout = 10 * time.Second
-	// rollbackHint says what becomes of the transactions that an operator gives up.
+	// rollbackHint explains what happens to the transactions that an operator discards.
 	rollbackHint = "Transactions that only other backends hold are rolled back when those backends are recovered, " +
 		"and saved in a file next to their storage; a backend behind a ZEO server keeps them and stays out of the mirror"
 )
 
-// refuse refuses a start for which too little is there: it says of each backend what it
-// lacks.
+// refuse returns the error for a start with too few usable backends.
 func (st *startup) refuse(ctx context.Context, cause error) error {
 	m := st.m
 	if err := ctx.Err(); err != nil {
 		return err
 	}
 	e := &StartError{Membership: *m.ledger.current(), Backends: make(map[string]string), why: cause.Error(), cause: cause}
-	if few, ok := errors.AsType[*UnavailableError](cause); ok && few.Need > 0 { // the rest is said of each backend
+	if few, ok := errors.AsType[*UnavailableError](cause); ok && few.Need > 0 { // the details are given per backend
 		e.why = (&UnavailableError{InSync: few.InSync, Need: few.Need}).Error()
 	}
 	for _, name := range m.ledger.current().InSync {
@@ -450,8 +447,8 @@ func (st *startup) refuse(ctx context.Context, cause error) error {
 	return e
 }
 
-// rank ranks copies that end alike by what is known of them: one that is damaged comes last,
-// and first one that is in sync by the record and whole.
+// rank orders backends with equal tails for the hint: damaged ones lowest, and valid in-sync ones
+// highest.
 func (st *startup) rank(c candidate) int {
 	b, name := c.s.b, c.name()
 	switch {
@@ -463,7 +460,7 @@ func (st *startup) rank(c candidate) int {
 	return 1
 }
 
-// describeStanding says how the record and the world see b.
+// describeStanding describes the recorded and the actual state of b.
 func (b *backend) describeStanding() string {
 	m := b.m
 	snap, reason := b.snapshot(), b.bareReason()
@@ -488,7 +485,7 @@ func (b *backend) describeStanding() string {
 	return fmt.Sprintf("reachable, but not in sync and possibly missing acknowledged transactions (membership record: %s)", m.ledger.current().Reason)
 }
 
-// refuseDiverged refuses a start because each of several copies has something of its own.
+// refuseDiverged returns the error for a start with diverged logs.
 func (st *startup) refuseDiverged(ctx context.Context, copies []candidate) error {
 	e := &StartError{Membership: *st.m.ledger.current(), Backends: make(map[string]string),
 		why: "each backend holds transactions that another is missing; an operator must choose one"}
@@ -501,7 +498,7 @@ func (st *startup) refuseDiverged(ctx context.Context, copies []candidate) error
 	return e
 }
 
-// refuseFirst refuses a first start: the record knows nothing yet of any copy.
+// refuseFirst returns the error for a refused first start, when there is no record.
 func (st *startup) refuseFirst(ctx context.Context, why string, cause error) error {
 	e := &StartError{Membership: *st.m.ledger.current(), Backends: make(map[string]string), why: why, cause: cause}
 	held, copies := st.describeAll(ctx)
@@ -516,7 +513,7 @@ func (st *startup) refuseFirst(ctx context.Context, why string, cause error) err
 	return e
 }
 
-// forceChoices names copies as one types them.
+// forceChoices lists the -force flags that select each of copies.
 func forceChoices(copies []candidate) string {
 	names := make([]string, len(copies))
 	for i, c := range copies {
@@ -526,8 +523,7 @@ func forceChoices(copies []candidate) string {
 	return strings.Join(names, " or ")
 }
 
-// describeAll describes the copies that can be read, by the names of their backends. It also
-// returns those that are not empty.
+// describeAll describes each readable backend, by name. It also returns those that are not empty.
 func (st *startup) describeAll(ctx context.Context) (texts map[string]string, filled []candidate) {
 	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
 	defer cancel()
@@ -546,7 +542,7 @@ func (st *startup) describeAll(ctx context.Context) (texts map[string]string, fi
 	return texts, slices.DeleteFunc(copies, func(c candidate) bool { return c.last == nil })
 }
 
-// describe says where a copy is, how it ends, and what only it holds.
+// describe returns where c is stored, where its log ends, and what only it holds.
 func (st *startup) describe(ctx context.Context, c candidate, all []candidate) string {
 	text := c.s.storage.Name()
 	if c.last == nil {
@@ -572,7 +568,8 @@ func (st *startup) describe(ctx context.Context, c candidate, all []candidate) s
 	return text
 }
 
-// countQuickly says how many transactions s has, as far as it can be told soon.
+// countQuickly describes how many transactions s has, as far as they can be counted within
+// measureTimeout.
 func countQuickly(ctx context.Context, s *session) string {
 	size, complete := s.measure(ctx, 1, MaxTID)
 	n := size.transactions
@@ -585,7 +582,7 @@ func countQuickly(ctx context.Context, s *session) string {
 	return fmt.Sprintf("%d transactions", n)
 }
 
-// place says for people where a backend's storage is.
+// place returns the location of b's storage, for display.
 func (b *backend) place() string {
 	if s := b.snapshot().session; s != nil {
 		return s.storage.Name()

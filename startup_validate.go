@@ -1,18 +1,5 @@
 package raidstorage
 
-// What a whole copy holds. The record names who is in sync; a name proves nothing about
-// what the storage behind it holds today: its disk may not be mounted, be a new one, or
-// hold an older state. So the record also keeps two transactions of the log, the first and
-// the last acknowledged one as far as it was noted, by content (S8). Who lacks them is not
-// whole, whatever the record says (S8).
-//
-// A pack may drop either, also one that somebody made of this copy alone while the mirror
-// was down. It leaves traces: what it went over has another status, and an object of which
-// it dropped the last revision is gone.
-//
-// The last one is noted with each change of the record, at Close, and, where the register
-// is a Noter, now and then while commits come. No commit waits for it.
-
 import (
 	"context"
 	"encoding/hex"
@@ -25,6 +12,19 @@ import (
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
 )
+
+// This file validates that a backend is a complete replica (rule S8). A name in the membership
+// record proves nothing about the storage behind it, whose disk may be unmounted, new or restored
+// from a backup. The record therefore also keeps fingerprints of two transactions: the first, and
+// the last acknowledged one that was checkpointed. A backend that lacks them is incomplete, even if
+// it is listed as in sync.
+//
+// A pack may remove either transaction, including a pack of a single backend while the mirror was
+// down. It leaves evidence: packed transactions have a different status, and an object whose last
+// revision was removed is gone.
+//
+// The last transaction is checkpointed with each update of the record and at Close. If the
+// membership store is a Noter, it is also checkpointed periodically. No commit waits for that.
 
 // Landmark is the fingerprint of a transaction that every complete replica holds.
 type Landmark struct {
@@ -59,15 +59,15 @@ type Noter interface {
 
 const (
 	landmarkOIDs = 16
-	// checkpointMaxBytes and checkpointMaxRecords bound what is kept in memory of the last transaction. A
-	// larger one is no landmark: the one before it stays.
+	// checkpointMaxBytes and checkpointMaxRecords limit the memory held for the last transaction. A
+	// larger transaction does not advance the checkpoint.
 	checkpointMaxBytes   = 1 << 20
 	checkpointMaxRecords = 1000
-	// checkpointInterval is the shortest time between two notes.
+	// checkpointInterval is the minimum time between two saved checkpoints.
 	checkpointInterval = 10 * time.Second
 )
 
-// landmarkOf returns txn as a landmark.
+// landmarkOf returns the fingerprint of txn.
 func landmarkOf(ctx context.Context, txn *Transaction) (*Landmark, error) {
 	sum, err := compare.Summarize(ctx, compare.WithoutBlobs(&Transaction{Meta: Meta{TID: txn.TID}, Records: txn.Records}))
 	if err != nil {
@@ -77,7 +77,7 @@ func landmarkOf(ctx context.Context, txn *Transaction) (*Landmark, error) {
 	return &Landmark{TID: txn.TID, Digest: hex.EncodeToString(sum.Digest[:]), OIDs: oids[:min(len(oids), landmarkOIDs)]}, nil
 }
 
-// landmarkAt returns transaction tid of s; nil if it has none.
+// landmarkAt returns the fingerprint of transaction tid, or nil if s does not have it.
 func landmarkAt(ctx context.Context, s Storage, tid TID) (*Landmark, error) {
 	if tid == 0 {
 		return nil, nil
@@ -91,8 +91,8 @@ func landmarkAt(ctx context.Context, s Storage, tid TID) (*Landmark, error) {
 	return nil, nil
 }
 
-// lacks says why s cannot be whole if l is a transaction of the log; empty: it holds l, or
-// a pack has dropped it there.
+// lacks returns why s is incomplete, given that l belongs to the log. The reason is empty if s
+// holds l, or if a pack explains its absence.
 func (m Membership) lacks(ctx context.Context, s Storage, l *Landmark) (reason string, err error) {
 	if l == nil {
 		return "", nil
@@ -114,7 +114,7 @@ func (m Membership) lacks(ctx context.Context, s Storage, l *Landmark) (reason s
 	}
 	switch {
 	case own != nil && l.TID <= horizon:
-		return "", nil // it may have lost records
+		return "", nil // the pack may have removed some of its records
 	case own != nil:
 		return fmt.Sprintf("transaction %v from %s differs from the recorded transaction", l.TID, formatTime(l.TID)), nil
 	case l.TID <= horizon:
@@ -136,13 +136,13 @@ func (m Membership) lacks(ctx context.Context, s Storage, l *Landmark) (reason s
 	return fmt.Sprintf("backend is missing the transaction from %s and ends with the transaction from %s", formatTime(l.TID), formatTime(end)), nil
 }
 
-// holdsOlder tells whether an object that l wrote is there as it was before: a pack keeps
-// what is current.
+// holdsOlder reports whether the current revision of an object that l wrote is older than l. A pack
+// cannot cause that, because it keeps current revisions.
 func holdsOlder(ctx context.Context, s Storage, l *Landmark) (bool, error) {
 	for _, oid := range l.OIDs {
 		rev, err := s.LoadBefore(ctx, oid, MaxTID)
 		switch {
-		case isA[*NotFoundError](err): // it was garbage, or is deleted
+		case isA[*NotFoundError](err): // garbage or deleted
 		case err != nil:
 			return false, err
 		case rev.Serial < l.TID:
@@ -152,7 +152,8 @@ func holdsOlder(ctx context.Context, s Storage, l *Landmark) (bool, error) {
 	return false, nil
 }
 
-// checkSameDatabase tells a database that began before ours did: packs only take away.
+// checkSameDatabase returns a reason if s begins before this database did. A pack can only make a
+// log begin later.
 func (m Membership) checkSameDatabase(ctx context.Context, s Storage, end TID) (reason string, err error) {
 	first, _, err := compare.FirstFrom(ctx, s, 1, end)
 	if err == nil && m.First != nil && first < m.First.TID {
@@ -161,10 +162,10 @@ func (m Membership) checkSameDatabase(ctx context.Context, s Storage, end TID) (
 	return "", err
 }
 
-// droppedAsGarbage tells whether l, later than all that is left of the packed transactions
-// of s, may have been dropped all the same, by a pack that somebody made of s alone: those of
-// the mirror go no further than the record says, and keep the last transaction. Then the one
-// before l is the last packed one, and no object has a revision that l replaced.
+// droppedAsGarbage reports whether a pack outside the mirror may have removed all of l, although l
+// is later than the last packed transaction of s. (The mirror's own packs stop at the recorded
+// horizon and keep the last transaction.) The predecessor of l must then be the last packed
+// transaction, and no revision that l replaced may remain.
 func (m Membership) droppedAsGarbage(ctx context.Context, s Storage, l *Landmark, horizon TID) (bool, error) {
 	if horizon <= m.PackHorizon || horizon != l.Before {
 		return false, nil
@@ -180,28 +181,28 @@ func (m Membership) droppedAsGarbage(ctx context.Context, s Storage, l *Landmark
 	return true, nil
 }
 
-// formatTime is a transaction's moment for people.
+// formatTime formats the time of a transaction for display.
 func formatTime(tid TID) string { return tid.Time().Format("2006-01-02 15:04:05 UTC") }
 
-// checkpoint is the last acknowledged transaction that can be a landmark.
+// checkpoint is the last acknowledged transaction that is suitable as a landmark.
 type checkpoint struct {
 	mu        sync.Mutex // guards the fields below
 	tid       TID
-	before    TID // the transaction before it
+	before    TID // the preceding transaction
 	ops       []op
-	landmark  *Landmark // of tid; nil: not made yet
-	first     *Landmark // the first transaction of a log that was empty at the start
+	landmark  *Landmark // computed lazily from ops
+	first     *Landmark // the first transaction, if the log was empty at startup
 	savedAt   time.Time
 	scheduled bool
 }
 
-// advanceCheckpoint takes t, which was acknowledged, as the mark of a whole copy. It is called for
-// each commit, in tid order: it reads and writes nothing.
+// advanceCheckpoint makes the acknowledged transaction t the checkpoint. It is called for each
+// commit, in tid order, and does no I/O.
 func (l *ledger) advanceCheckpoint(t *mirrorTxn) {
 	log := &t.log
 	if log.file != nil || log.memory > checkpointMaxBytes || len(log.ops) == 0 || len(log.ops) > checkpointMaxRecords ||
 		len(t.voters[0].vote.Changed) > 0 || log.undos() > 0 || !slices.ContainsFunc(log.ops, func(o op) bool { return o.kind != opCheck }) {
-		return // the storages made a part of it, it is too large, or nothing was written
+		return // the backends derived some of its records, or it is too large or empty
 	}
 	k := &l.checkpoint
 	k.mu.Lock()
@@ -213,8 +214,8 @@ func (l *ledger) advanceCheckpoint(t *mirrorTxn) {
 	l.scheduleCheckpointLocked()
 }
 
-// scheduleCheckpointLocked has the mark noted, checkpointInterval after the last time: so the last commit before
-// a silence is noted, too. The caller holds mark.mu.
+// scheduleCheckpointLocked saves the checkpoint checkpointInterval after the previous save, so that
+// the last commit before an idle period is saved too. The caller holds checkpoint.mu.
 func (l *ledger) scheduleCheckpointLocked() {
 	m := l.m
 	noter, ok := l.register.(Noter)
@@ -223,12 +224,12 @@ func (l *ledger) scheduleCheckpointLocked() {
 	}
 	l.checkpoint.scheduled = true
 	time.AfterFunc(max(0, checkpointInterval-time.Since(l.checkpoint.savedAt)), func() {
-		m.run(func() { l.saveCheckpoint(m.ctx, noter, 0) }) // unless the mirror has closed, which notes it
+		m.run(func() { l.saveCheckpoint(m.ctx, noter, 0) }) // if the mirror has closed, Close has saved it
 	})
 }
 
-// initCheckpoint takes the end of the log that the start has chosen as the mark, if it is what is
-// visible now.
+// initCheckpoint makes the end of the log that startup chose the checkpoint, if that is still the
+// visible tid.
 func (l *ledger) initCheckpoint() {
 	m := l.m
 	served := l.served
@@ -243,14 +244,14 @@ func (l *ledger) initCheckpoint() {
 	}
 }
 
-// latest returns the mark as a landmark, nil if there was no commit yet.
+// latest returns the checkpoint as a landmark, or nil if there is none yet.
 func (k *checkpoint) latest() *Landmark {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.latestLocked()
 }
 
-// oldest returns the first transaction of the log if this run has committed it, else nil.
+// oldest returns the first transaction of the log if this process committed it, and otherwise nil.
 func (k *checkpoint) oldest() *Landmark {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -268,12 +269,13 @@ func (k *checkpoint) latestLocked() *Landmark {
 			}
 		}
 	}}
-	k.landmark, _ = landmarkOf(context.Background(), &txn) // from memory: it cannot fail
+	k.landmark, _ = landmarkOf(context.Background(), &txn) // reads only memory, so it cannot fail
 	k.landmark.Before, k.ops = k.before, nil
 	return k.landmark
 }
 
-// saveCheckpoint has the register keep the mark. What fails is tried again after a later commit.
+// saveCheckpoint writes the checkpoint to the membership store. A failure is retried after a later
+// commit.
 func (l *ledger) saveCheckpoint(ctx context.Context, noter Noter, end TID) {
 	m := l.m
 	n := Note{Epoch: l.current().Epoch, End: end}
@@ -292,7 +294,7 @@ func (l *ledger) saveCheckpoint(ctx context.Context, noter Noter, end TID) {
 	}
 }
 
-// saveFinalCheckpoint notes the mark as the mirror closes. The commit slot is held.
+// saveFinalCheckpoint saves the checkpoint during Close. The caller holds the commit slot.
 func (l *ledger) saveFinalCheckpoint() {
 	m := l.m
 	last := l.checkpoint.latest()
@@ -309,7 +311,7 @@ func (l *ledger) saveFinalCheckpoint() {
 	}
 }
 
-// loadCheckpoint returns the record with what was noted since it was written.
+// loadCheckpoint returns record, updated with the checkpoint that was saved since it was written.
 func (l *ledger) loadCheckpoint(ctx context.Context, record Membership) (Membership, error) {
 	noter, ok := l.register.(Noter)
 	if !ok {
@@ -319,16 +321,16 @@ func (l *ledger) loadCheckpoint(ctx context.Context, record Membership) (Members
 	if err != nil {
 		return record, fmt.Errorf("membership record: %w", err)
 	}
-	// One of another epoch is older than the record, or an older version, which knows no
-	// notes, has written the record since.
+	// A checkpoint of another epoch is outdated: the record has been written since, possibly by an
+	// older version that does not save checkpoints.
 	if n.Epoch == record.Epoch && n.Last.TID > 0 {
 		record.Last, l.closedAt = &n.Last, n.End
 	}
 	return record, nil
 }
 
-// complete puts into a record that is to be written what a whole copy must hold, and what
-// is known of those that leave. The commit slot is held, or the oldest in flight is concluded.
+// complete fills in the landmarks of next, and what is known about the logs of backends outside its
+// in-sync set. The caller holds the commit slot, or is concluding the oldest transaction in flight.
 func (l *ledger) complete(next *Membership) {
 	m := l.m
 	if last := l.checkpoint.latest(); last != nil && (next.Last == nil || last.TID > next.Last.TID) {
@@ -337,11 +339,11 @@ func (l *ledger) complete(next *Membership) {
 	if next.First == nil {
 		next.First = l.checkpoint.oldest()
 	}
-	given := TID(m.tids.last.Load()) // it may have been in flight at one that leaves, see voteOnce
+	given := TID(m.tids.last.Load()) // may have been in flight on a departing backend; see voteOnce
 	switch {
 	case !m.started && l.closedAt > 0:
 		given = l.closedAt
-	case m.started && given == m.tids.reserved: // none was given since the start
+	case m.started && given == m.tids.reserved: // no tid was allocated since startup
 		given = m.view.Load().last
 	}
 	next.Tails, next.Reached = l.tails(next, given), l.reached(next)
@@ -362,8 +364,8 @@ func (l *ledger) complete(next *Membership) {
 			ensureMap(&next.Told)
 			left[name], next.Told[name] = 0, end
 			delete(l.seen, b)
-		case next.Roles[name].Actual == RoleAsync: // it goes on getting the log
-		case slices.Contains(l.current().InSync, name): // what was seen may be an empty directory, and its disk come back
+		case next.Roles[name].Actual == RoleAsync: // it keeps receiving the log
+		case slices.Contains(l.current().InSync, name): // seen may be of an empty mount point, whose disk can return
 			left[name] = max(given, seen)
 		case compared:
 			left[name] = max(known, seen)
@@ -371,7 +373,7 @@ func (l *ledger) complete(next *Membership) {
 			left[name] = known
 		}
 	}
-	next.Left, next.Held = nil, nil // as JSON leaves out what is empty
+	next.Left, next.Held = nil, nil // match the result of a JSON round trip
 	if len(left) > 0 {
 		next.Left = left
 	}
@@ -381,4 +383,29 @@ func (l *ledger) complete(next *Membership) {
 	intact := func(name string, _ TID) bool { return slices.Contains(next.InSync, name) }
 	maps.DeleteFunc(next.Overruled, intact)
 	maps.DeleteFunc(next.Told, intact)
+}
+
+// tails returns Membership.Tails for next. given is the last allocated tid. A commit up to that tid
+// may have reached only a departing backend, without being acknowledged.
+func (l *ledger) tails(next *Membership, given TID) map[string]Tail {
+	var tails map[string]Tail
+	for _, b := range l.m.backends {
+		name := b.cfg.Name
+		if slices.Contains(next.InSync, name) {
+			continue
+		}
+		known, ok := next.Tails[name]
+		_, compared := l.seen[b] // if so, its extra transactions may be foreign
+		if !compared && slices.Contains(l.current().InSync, name) {
+			known, ok = Tail{After: l.acknowledged(next), Through: given}, true
+			if next.Last != nil {
+				known.After = max(known.After, next.Last.TID)
+			}
+		}
+		if ok {
+			ensureMap(&tails)
+			tails[name] = known
+		}
+	}
+	return tails
 }

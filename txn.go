@@ -16,7 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/spoolio"
 )
 
-// The life of a mirrorTxn.
+// The states of a mirrorTxn.
 const (
 	txnOpen int32 = iota
 	txnVoted
@@ -31,9 +31,9 @@ type mirrorTxn struct {
 	meta     Meta
 	explicit bool // the caller chose the tid
 	log      opLog
-	state    atomic.Int32 // txnOpen, txnVoted or txnEnded; Close may end a voted transaction that its owner forgot
-	voters   []voter      // who voted; the transaction holds their commit locks and the slot
-	// admission is the controller's, nil if no recovery was under way.
+	state    atomic.Int32 // txnOpen, txnVoted or txnEnded; Close may abort a voted transaction
+	voters   []voter      // set by the vote, which holds their commit locks and the commit slot
+	// admission is the throttle's ticket, or nil if no recovery was running.
 	admission *catchup.Admission
 }
 
@@ -44,7 +44,7 @@ type voter struct {
 	vote    Vote
 }
 
-// sessions are the voters'.
+// sessions returns the sessions of the voters.
 func (t *mirrorTxn) sessions() []*session {
 	sessions := make([]*session, len(t.voters))
 	for i, v := range t.voters {
@@ -72,7 +72,7 @@ func (m *Mirror) Begin(ctx context.Context, meta Meta) (Txn, error) {
 	if meta.Status == 0 {
 		meta.Status = StatusNormal
 	}
-	meta.Deferred = false // an acknowledgement is a promise
+	meta.Deferred = false // an acknowledged commit must be durable
 	t := &mirrorTxn{m: m, meta: meta, explicit: meta.TID != 0}
 	t.log.cfg, t.log.limit = &m.cfg, m.cfg.SpoolBytes
 	t.log.users.Store(1)
@@ -90,7 +90,7 @@ func checkMeta(m Meta) error {
 	return CheckGivenTID(m.TID)
 }
 
-// staging checks that a staging method may be called.
+// staging returns an error unless the transaction can accept more operations.
 func (t *mirrorTxn) staging(ctx context.Context, op string) error {
 	if state := t.state.Load(); state != txnOpen {
 		return &TxnStateError{Op: op, State: txnStateNames[state]}
@@ -153,8 +153,7 @@ func (t *mirrorTxn) Restore(ctx context.Context, r Record) error {
 	return errors.Join(t.log.addBlob(ctx, o, blob), blob.Close())
 }
 
-// StoreBlob implements BlobTxn: the blob waits in a temporary file, from which all
-// backends read it.
+// StoreBlob implements BlobTxn. It spools the blob to a temporary file, which all backends read.
 func (t *mirrorTxn) StoreBlob(ctx context.Context, oid OID, serial TID, data []byte, blob io.Reader) error {
 	if err := t.storingBlob(ctx, "store blob", oid, serial, data); err != nil {
 		return err
@@ -175,10 +174,10 @@ func (t *mirrorTxn) storingBlob(ctx context.Context, op string, oid OID, serial 
 	return supports[BlobLoader](t.m)
 }
 
-// MoveBlob is StoreBlob with the file at path, which is not copied: all backends read it,
-// wherever it is. Once MoveBlob has returned nil, the file belongs to the transaction and
-// has no name any more; nobody may write to it. After an error it is where it was.
-// *InvalidError if it is not a regular file. (ZODB: storeBlob.)
+// MoveBlob is like StoreBlob, but takes over the file at path instead of copying it, as ZODB's
+// storeBlob does. After success, the file is unlinked, belongs to the transaction, and must not be
+// written. After an error, it is left in place. MoveBlob returns an *InvalidError if path is not a
+// regular file.
 func (t *mirrorTxn) MoveBlob(ctx context.Context, oid OID, serial TID, data []byte, path string) error {
 	if err := t.storingBlob(ctx, "move blob", oid, serial, data); err != nil {
 		return err
@@ -196,7 +195,7 @@ func (t *mirrorTxn) MoveBlob(ctx context.Context, oid OID, serial TID, data []by
 	return nil
 }
 
-// Undo implements UndoTxn. Each backend works out the same records from the same log.
+// Undo implements UndoTxn. The backends have equal logs, so each derives the same records.
 func (t *mirrorTxn) Undo(ctx context.Context, tid TID) error {
 	if err := t.staging(ctx, "undo"); err != nil {
 		return err
@@ -207,7 +206,7 @@ func (t *mirrorTxn) Undo(ctx context.Context, tid TID) error {
 	return t.log.add(op{kind: opUndo, serial: tid})
 }
 
-// opKind is one of Txn's staging methods.
+// opKind identifies a staging method of Txn.
 type opKind uint8
 
 const (
@@ -224,7 +223,7 @@ type op struct {
 	kind    opKind
 	spilled bool // data is in the spool file, at offset
 	oid     OID
-	serial  TID // of the revision read; of the record to restore; of the transaction to undo
+	serial  TID // the revision read, the record to restore, or the transaction to undo
 	dataTID TID
 	data    []byte
 	offset  int64
@@ -232,25 +231,25 @@ type op struct {
 	blob    *blobSpool
 }
 
-// opLog is the content of a transaction until it votes: rule C1 wants no backend to
-// be held by a slow client. What exceeds the limit waits in a temporary file. It is
-// written by one goroutine, then read by several at once.
+// opLog buffers a transaction's operations until its vote, so that a slow client holds no backend
+// (rule C1). Data beyond the limit is spooled to a temporary file. One goroutine writes the log,
+// and then several read it concurrently.
 type opLog struct {
-	cfg    *Config // says where it may spool
-	limit  int64   // of bytes in memory
+	cfg    *Config // for the spool directories
+	limit  int64   // maximum bytes in memory
 	memory int64
 	ops    []op
 	file   *os.File // nil until needed
 	end    int64
 	maxOID OID
 	blobs  bool
-	// users counts the transaction and the workers that replay it: one that hangs
-	// may come back when the transaction has long ended.
+	// users counts the transaction and the workers that replay it. A hung worker may resume long
+	// after the transaction has ended.
 	users atomic.Int32
 }
 
 func (l *opLog) add(o op) error {
-	if o.oid <= MaxGivenOID { // else none greater is left to give out
+	if o.oid <= MaxGivenOID { // a higher oid would leave none to allocate
 		l.maxOID = max(l.maxOID, o.oid)
 	}
 	if o.data != nil {
@@ -302,7 +301,7 @@ func (l *opLog) addSpool(o op, spool *blobSpool) error {
 	return nil
 }
 
-// replay stages everything in txn, which is one of s.
+// replay stages all operations in txn, a transaction of s.
 func (l *opLog) replay(ctx context.Context, s *session, meta Meta, txn Txn) error {
 	for i := range l.ops {
 		o := &l.ops[i]
@@ -335,7 +334,7 @@ func (l *opLog) replay(ctx context.Context, s *session, meta Meta, txn Txn) erro
 	return nil
 }
 
-// read returns the data of one of l's calls.
+// read returns the data of o.
 func (l *opLog) read(o *op) ([]byte, error) {
 	if !o.spilled {
 		return o.data, nil
@@ -355,7 +354,7 @@ func (o *op) storeBlob(ctx context.Context, s *session, txn Txn, data []byte) er
 	return errors.Join(StoreBlob(ctx, txn, o.oid, o.serial, data, r), r.Close())
 }
 
-// acquire keeps the temporary files for a replay; false: they are gone.
+// acquire takes a reference to the temporary files. It returns false if they are already gone.
 func (l *opLog) acquire() bool {
 	for {
 		n := l.users.Load()
@@ -365,7 +364,7 @@ func (l *opLog) acquire() bool {
 	}
 }
 
-// release removes the temporary files when nobody uses them any more.
+// release drops a reference, and closes the temporary files with the last one.
 func (l *opLog) release() {
 	if l.users.Add(-1) > 0 {
 		return
@@ -382,7 +381,7 @@ func (l *opLog) release() {
 	}
 }
 
-// tempFile makes a file without a name, so that nothing is left of it after a crash.
+// tempFile creates an unlinked file, so that a crash leaves nothing behind.
 func tempFile(dir string) (*os.File, error) {
 	f, err := portablefs.CreateTemp(dir, "raidstorage-*")
 	if err != nil {
@@ -394,8 +393,8 @@ func tempFile(dir string) (*os.File, error) {
 	return f, nil
 }
 
-// tempDir is where a transaction may spool now: the first of TempDirs in which a file can be made,
-// else TempDir. Most transactions need none, so it is asked for late.
+// tempDir returns the first usable directory of TempDirs, or else TempDir. It probes the disks, so
+// callers use it only when they need to spool.
 func (c *Config) tempDir() string {
 	if f, _ := c.disks.Create(c.TempDirs, "raidstorage-*"); f != nil {
 		if err := errors.Join(os.Remove(f.Name()), f.Close()); err == nil {
@@ -414,7 +413,7 @@ func (m *Mirror) Foretell(voter Storage, plans []Plan, size int64) bool {
 		return false
 	}
 	if slices.ContainsFunc(plans, func(p Plan) bool { return p.OID == 0 }) && m.hasNonNative(v) {
-		return false // a pack may write the root object again, see pack_zeo.go
+		return false // a pack may rewrite the root object (pack_zeo.go)
 	}
 	for _, s := range v.sessions {
 		f, ok := s.storage.(Foreteller)
@@ -438,8 +437,8 @@ func (m *Mirror) Packs() uint64 {
 	return 0
 }
 
-// packCount counts the beginnings and the ends of the times in which backends remove objects: it is odd
-// then. Packs come one at a time.
+// packCount is a sequence counter that is odd while a pack removes objects. Packs run one at a
+// time.
 type packCount struct{ atomic.Uint64 }
 
 func (c *packCount) begin() { c.Store(c.Load() | 1) }
