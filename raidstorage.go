@@ -144,6 +144,7 @@ func Open(ctx context.Context, cfg Config) (*Mirror, error) {
 	}
 	m.run(m.scrub)
 	m.updateBlobWarning()
+	m.logLostCapabilities()
 	m.run(func() { m.verifier.RetryMissingBlobs(m.ctx) })
 	if m.ledger.forceApplied || m.needsPostForceCommit() {
 		m.commitAfterForce()
@@ -244,6 +245,30 @@ func (m *Mirror) Supports(capability reflect.Type) bool {
 	return !slices.ContainsFunc(m.view.Load().sessions, func(s *session) bool {
 		return !Supports(s.storage, capability)
 	})
+}
+
+// logLostCapabilities warns about each in-sync backend that lacks a feature of another one, because
+// the mirror then lacks it too. It does not wait for the log, whose disk may hang.
+func (m *Mirror) logLostCapabilities() {
+	features := []reflect.Type{
+		reflect.TypeFor[Undoer](), reflect.TypeFor[Historian](), reflect.TypeFor[BlobLoader](),
+		reflect.TypeFor[Packer](), reflect.TypeFor[RecordIterator](), reflect.TypeFor[Sizer](),
+	}
+	sessions := m.view.Load().sessions
+	for _, s := range sessions {
+		var lost []string
+		for _, feature := range features {
+			has := func(s *session) bool { return Supports(s.storage, feature) }
+			if !has(s) && slices.ContainsFunc(sessions, has) {
+				lost = append(lost, feature.Name())
+			}
+		}
+		if lost != nil {
+			m.run(func() {
+				m.cfg.Logger.Warn("backend takes capabilities away from the mirror", "backend", s.b.cfg.Name, "capabilities", lost)
+			})
+		}
+	}
 }
 
 // supports returns an error if the mirror is closed, is unavailable or lacks capability C.

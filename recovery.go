@@ -235,6 +235,9 @@ func (r *recovery) runFrom(ctx context.Context) error {
 		}
 		if n <= limits.JoinLag {
 			joined, err := r.join(ctx)
+			if joined && err == nil {
+				r.m.logLostCapabilities()
+			}
 			if joined || err != nil {
 				return err
 			}
