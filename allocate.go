@@ -18,6 +18,9 @@ import (
 // reservation then only shows the next leader where to start, and which tids were never
 // acknowledged (rule V12), so it runs in the background. Oids have no spare bits. They are reserved
 // ahead, in ranges that grow with the rate of use.
+
+// tidStep is how far ahead of the clock tids are reserved: ten seconds per write of the membership
+// store. After a restart or failover, the first tids may lie up to 1.5 steps in the future.
 const tidStep = TID(10 * (1 << 32) / 60)
 
 // minTIDStep is the smallest reservation: 100 ms, enough for 50,000 commits while tids are

@@ -15,44 +15,45 @@ import (
 	"github.com/zeoraid/raidstorage/internal/spoolio"
 )
 
-// An asynchronous backend follows the log (its supervisor does, one step after another):
+// Asynchronous replication. The supervisor of an asynchronous backend, a follower, repeats these
+// steps:
 //
-//	open     with the deadline; failures are tried again with growing pauses
-//	compare  as a recovery does: its log must be a beginning of the others' (V1). One
-//	         that has diverged is refused, and waits for an operator
-//	read     from a backend in sync: the transactions after its last one, as many as a
-//	         batch holds, in memory and temporary files (see spooled)
-//	write    each as it is, on condition that the log still ends at its predecessor (V7)
-//	pack     as the others were, at the cut (async.go)
+//	open     Open the storage, retrying with backoff.
+//	compare  As in a recovery, its log must be a prefix of the mirror's (rule V1). A diverged
+//	         follower waits for an operator.
+//	read     Read a batch of transactions from an in-sync backend, and spool it.
+//	write    Append each verbatim, on condition that the log ends at its predecessor (rule V7).
+//	pack     At the cut of a pack, pack it like the others (see scheduledPack).
 //
-// Invariants. Only what is visible is sent: what resolve may still drop never gets there,
-// so the backend always holds a beginning of what clients have seen. Nobody waits for
-// it, and it counts for nothing: a commit only wakes it, and nothing of the backlog is
-// kept, as the log is the backlog. Crash points: it holds a beginning of the log at
-// each moment; whatever was lost, the next comparison tells where to go on.
+// Invariants: only visible transactions are sent, so a follower always holds a prefix of what
+// clients have seen, and never a transaction that resolve may discard. Nothing waits for a
+// follower, and it counts toward no quorum. A commit only wakes it. There is no queue, because the
+// log itself is the backlog.
+//
+// Crash points: the follower holds a prefix of the log at all times, and the next comparison finds
+// where to resume.
 
-// Bounds of a batch. One transaction may be larger; it waits in a temporary file.
+// The limits of a batch. A single larger transaction is spooled to a temporary file.
 const (
 	batchTransactions = 64
 	batchBytes        = 4 << 20
 )
 
-// minFollowerRate is the rate, in bytes a second, below which a backend that follows is given up:
-// a large transaction has this much longer than the deadline of a vote.
+// minFollowerRate is the slowest transfer, in bytes per second, that a follower's write deadline
+// allows for.
 const minFollowerRate = 64 << 10
 
-// follower is what a supervisor remembers between two steps of following.
+// follower is the state that a supervisor keeps between steps of replication.
 type follower struct {
 	b       *backend
-	session *session // that was compared; another one has to be compared anew
+	session *session // the session that was compared; a new one must be compared again
 	last    TID      // the end of its log
-	aligned TID      // the pack time of the others when it was last compared with them
+	aligned TID      // the pack horizon at the last alignment
 	pace    deadline.Limiter
-	from    *recovery // that compared it: what it may be read from
+	from    *recovery // the comparison's state, which selects the sources
 }
 
-// step makes one step for b. If it returns no error, and more, another one follows at
-// once.
+// step performs one step of replication. more reports that another step should follow at once.
 func (f *follower) step() (more bool, err error) {
 	b := f.b
 	ctx, cancel := f.following(b.m.ctx)
@@ -64,7 +65,7 @@ func (f *follower) step() (more bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	// One that is not following lost its role for a moment, while its storage stayed open.
+	// A backend that is open but not following had another role meanwhile, so compare it again.
 	if f.session != s || b.snapshot().state != StateFollowing {
 		if err := f.compare(ctx, s, RecoverOptions{}); err != nil {
 			return false, f.failed(ctx, s, err)
@@ -86,7 +87,7 @@ func (f *follower) step() (more bool, err error) {
 	switch {
 	case failed != nil:
 		return false, f.failed(ctx, s, failed)
-	case err != nil: // no fault of this one
+	case err != nil: // not the follower's fault
 		return false, f.postpone(ctx, err)
 	}
 	return true, nil
@@ -99,7 +100,7 @@ func (f *follower) following(parent context.Context) (context.Context, context.C
 	})
 }
 
-// compare finds the end of b's log in the others', or refuses it.
+// compare finds the end of the follower's log in the mirror's log, or rejects the follower.
 func (f *follower) compare(ctx context.Context, s *session, opts RecoverOptions) error {
 	b := f.b
 	m := b.m
@@ -116,7 +117,7 @@ func (f *follower) compare(ctx context.Context, s *session, opts RecoverOptions)
 		err = r.restoreBlobs(ctx)
 	}
 	if err != nil {
-		if m.packedSince(horizon) { // what differs may be what a pack drops at this moment
+		if m.packedSince(horizon) { // a concurrent pack may explain the difference
 			err = &BusyError{Op: "compare", Holder: "pack", Reason: err.Error(), Since: m.now()}
 		}
 		return err
@@ -131,7 +132,7 @@ func (f *follower) compare(ctx context.Context, s *session, opts RecoverOptions)
 	return nil
 }
 
-// resume has b follow again that was disabled or refused, as an operator asks.
+// resume restarts replication to a disabled or rejected follower, at an operator's request.
 func (f *follower) resume(ctx context.Context, r *recoverRequest) error {
 	b := f.b
 	opts := r.opts
@@ -157,12 +158,12 @@ func (f *follower) resume(ctx context.Context, r *recoverRequest) error {
 	return nil
 }
 
-// packedSince tells whether a pack runs, or ran since the horizon was this one.
+// packedSince reports whether a pack is running, or has moved the pack horizon from horizon.
 func (m *Mirror) packedSince(horizon TID) bool {
 	return m.exclusion.packProgress() != nil || m.ledger.current().PackHorizon != horizon
 }
 
-// recordCompared takes out of the record that b has to be compared as a whole.
+// recordCompared records that the follower no longer needs a full comparison.
 func (f *follower) recordCompared(ctx context.Context) error {
 	return f.amend(ctx, f.b.cfg.Name+" compared", func(next *Membership, is func(string) bool) {
 		next.New = slices.DeleteFunc(next.New, is)
@@ -171,7 +172,7 @@ func (f *follower) recordCompared(ctx context.Context) error {
 	})
 }
 
-// amend changes what the record says of b, which follows. It waits for a commit under way.
+// amend updates the follower's entries in the membership record. It acquires the commit slot.
 func (f *follower) amend(ctx context.Context, reason string, edit func(next *Membership, is func(name string) bool)) error {
 	m := f.b.m
 	if err := m.pipeline.lockResolved(ctx); err != nil {
@@ -186,8 +187,8 @@ func (f *follower) amend(ctx context.Context, reason string, edit func(next *Mem
 	return m.ledger.set(context.WithoutCancel(ctx), next)
 }
 
-// through returns up to where b may be given the log: the visible tid, or the cut
-// of a pack that waits for it.
+// through returns how far the follower may be replicated: to the visible tid, or to the cut of its
+// scheduled pack.
 func (f *follower) through() (TID, *scheduledPack) {
 	snap := f.b.snapshot()
 	if p := snap.pack; p != nil {
@@ -196,9 +197,8 @@ func (f *follower) through() (TID, *scheduledPack) {
 	return snap.view.last, nil
 }
 
-// read reads the next transactions from a backend in sync, from such as were packed
-// alike (recovery_copy.go), and gives them to write, batch by batch: one, or as many as it
-// takes to be worth the beginning.
+// read reads the next transactions from a suitable source (see sources) and passes them to write in
+// batches. It stops after one batch, or after enough to amortize the seek.
 func (f *follower) read(ctx context.Context, through TID, write func([]*spooled) bool) error {
 	v := f.b.m.view.Load()
 	err := f.from.findSources(ctx)
@@ -207,7 +207,7 @@ func (f *follower) read(ctx context.Context, through TID, write func([]*spooled)
 	}
 	source, err := f.from.source()
 	if err != nil {
-		f.session = nil // to be compared anew, with others
+		f.session = nil // compare again, with other sources
 		return err
 	}
 	var batch []*spooled
@@ -228,7 +228,7 @@ func (f *follower) read(ctx context.Context, through TID, write func([]*spooled)
 			continue
 		}
 		if !reading.shouldContinue() {
-			break // so that a target that hangs keeps no source waiting
+			break // end the iteration before writing, so that a hung target blocks no source
 		}
 		proceed := write(batch)
 		releaseAll(batch)
@@ -248,8 +248,8 @@ func (f *follower) read(ctx context.Context, through TID, write func([]*spooled)
 	return nil
 }
 
-// sourceFailed drops a source that failed, as a read does. The follower goes on with
-// another one.
+// sourceFailed handles the failure of a source like that of a read. The next step uses another
+// source.
 func (f *follower) sourceFailed(ctx context.Context, v *view, source *session, err error) error {
 	if spool, ok := errors.AsType[*spoolio.Error](err); ok || ctx.Err() != nil {
 		return errors.Join(spool, ctx.Err())
@@ -258,15 +258,15 @@ func (f *follower) sourceFailed(ctx context.Context, v *view, source *session, e
 	if failed := f.b.m.iterationFailed(ctx, &v, &iterationError{source, err}); failed != nil {
 		return failed
 	}
-	return err // another source has its turn after a pause
+	return err // retried after a backoff
 }
 
-// failed notes why b does not follow now, and lets go of its storage: the next
-// attempt opens it anew.
+// failed records why replication failed and closes the storage, which the next attempt reopens. For
+// a temporary obstacle, it only postpones replication.
 func (f *follower) failed(ctx context.Context, s *session, err error) error {
 	b := f.b
 	if ctx.Err() != nil {
-		return nil // it is not to follow any more, or the mirror closes
+		return nil // the follower's role or state has changed, or the mirror is closing
 	}
 	if isA[*UnavailableError](err) || isA[*BusyError](err) || errors.Is(err, errSourcesPackedDifferently) {
 		return f.postpone(ctx, err)
@@ -279,7 +279,7 @@ func (f *follower) failed(ctx context.Context, s *session, err error) error {
 	return err
 }
 
-// postpone notes why nothing is sent to b, which is as it was.
+// postpone records why nothing can be sent to a healthy follower.
 func (f *follower) postpone(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return nil
@@ -288,16 +288,15 @@ func (f *follower) postpone(ctx context.Context, err error) error {
 	return err
 }
 
-// spooled is a transaction on its way to a backend that follows: it was read as a whole,
-// so that a target that is slow or hangs keeps no source waiting.
+// spooled is a transaction that was read completely before being sent to a follower, so that a slow
+// or hung follower blocks no source.
 type spooled struct {
 	meta   Meta
 	log    opLog
-	weight int64 // as the catch-up counts
+	weight int64 // its size, as measured by package logcopy
 }
 
-// spool reads txn. What does not fit into room bytes of memory waits in a temporary file,
-// and blobs always do.
+// spool reads txn. Blobs, and data beyond room bytes, go to temporary files.
 func (s *session) spool(ctx context.Context, txn *Transaction, room int64) (*spooled, error) {
 	one := &spooled{meta: txn.Meta}
 	one.log.cfg, one.log.limit = &s.m.cfg, min(room, s.m.cfg.SpoolBytes)
@@ -338,13 +337,13 @@ func (one *spooled) add(ctx context.Context, rec Record) error {
 		if source.err != nil {
 			return source.err
 		}
-		return &spoolio.Error{Err: err} // says nothing against the source
+		return &spoolio.Error{Err: err} // not the source's fault
 	}
 	one.weight += one.log.ops[len(one.log.ops)-1].blob.bytes.Size()
 	return nil
 }
 
-// errorTrackingReader is a reader that remembers its error.
+// errorTrackingReader remembers its read error, to distinguish it from a write error in a copy.
 type errorTrackingReader struct {
 	io.Reader
 	err error
@@ -359,7 +358,7 @@ func (r *errorTrackingReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// records yields what was spooled, at a pace. Whoever reads a blob reads it at that pace.
+// records yields the spooled records. p limits the rate, including that of reading their blobs.
 func (one *spooled) records(ctx context.Context, p *deadline.Limiter) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
 		for i := range one.log.ops {
@@ -391,10 +390,10 @@ func releaseAll(batch []*spooled) {
 	}
 }
 
-// pacedBlob is a blob that is read at a pace.
+// pacedBlob is a rate-limited blob reader.
 type pacedBlob struct {
 	io.ReadCloser
-	ctx context.Context // of whoever opened it
+	ctx context.Context // from OpenBlob
 	p   *deadline.Limiter
 }
 
@@ -462,21 +461,21 @@ func (f *follower) wrote(durable []*spooled) {
 	b.replicated(f.last, transactions, weight)
 }
 
-// lag is how far a backend that follows is behind, counted from what was committed since
-// it was known: it lacks transactions + Mirror.committed of them. Mirror.mu guards it.
+// lag is a follower's backlog, as offsets from the mirror's counters, so that commits need not
+// update it. The follower lacks transactions + Mirror.committed transactions. Mirror.mu guards it.
 type lag struct {
 	known               bool
 	transactions, bytes int64
 }
 
-// countBytes counts the bytes of a commit, if somebody follows.
+// countBytes adds the size of t to committedBytes, if there is a follower.
 func (m *Mirror) countBytes(t *mirrorTxn) {
 	if m.hasAsync() {
 		m.committedBytes.Add(t.weight())
 	}
 }
 
-// countLag finds out how far b is behind, as far as that is quick.
+// countLag measures the follower's backlog. The result is unknown if that takes too long.
 func (f *follower) countLag(ctx context.Context, r *recovery) lag {
 	m := f.b.m
 	l := lag{transactions: -m.committed.Load(), bytes: -m.committedBytes.Load()}
@@ -500,37 +499,30 @@ func (s snapshot) backlog() (transactions, bytes int64) {
 	return max(1, s.lag.transactions+m.committed.Load()), max(0, s.lag.bytes+m.committedBytes.Load())
 }
 
-// Packing a backend that follows. It must drop what the others dropped, by a decision
-// made at the same position of the log (K1), and nobody waits for it. So it is given the
-// log up to the cut and no further, and packed there:
+// scheduledPack is an immutable pack that is due when a follower reaches its cut. A follower must
+// remove the same objects as the others, decided at the same position of the log (rule K1), yet
+// nothing waits for it. Replication therefore pauses at the cut until the follower is packed:
 //
-//	one that packs by what others have decided gets the same set (K2); if it had missed
-//	an earlier pack, or had not got to the pack time, so that it gets a part of the log
-//	from those that were packed, its objects are compared with those of another one,
-//	when it has caught up, and it drops what only it has, as in a recovery
-//	(recovery_align.go)
+//   - A native follower gets the same garbage set (rule K2). If it missed an earlier pack, or had
+//     not reached the pack time and so receives packed transactions, it is instead aligned once it
+//     has caught up, as in a recovery (recovery_align.go).
+//   - A non-native follower finds its own garbage, at the same position as the others (rule K3).
 //
-//	one with a garbage collection of its own, such as a ZEO server, decides itself, at
-//	the same position as the others did (K3): nothing else is written to it meanwhile
-//
-// Until that is done the record names it as unpacked. A process that dies in between has
-// forgotten where the cut was: the first kind is compared, the second one keeps its
-// garbage until the next pack. What it holds is then more than what the others hold,
-// never less, and a promotion compares it.
-
-// scheduledPack is a pack that waits for a backend to reach its cut. It is never changed.
+// Until then, the record marks the follower unpacked. A crash loses the position of the cut. A
+// native follower is then aligned, and a non-native one keeps its garbage until the next pack. It
+// holds more than the others, never less, and a promotion compares it.
 type scheduledPack struct {
 	opts        PackOptions
 	cut         TID
 	decided     bool // opts.Garbage is known
-	behind      bool // it had not got to the pack time, and gets the rest from those that were packed
-	before      bool // an earlier pack was missed
-	earlier     bool // and it was to a later time, which this one does not make up for
-	gcMayDiffer bool // one that decides itself may drop what the others keep (pack_zeo.go)
+	behind      bool // the follower had not reached the pack time
+	before      bool // it missed an earlier pack
+	earlier     bool // that pack had a later time, so this one does not make up for it
+	gcMayDiffer bool // a non-native follower may remove objects that the others keep (pack_zeo.go)
 }
 
-// packFollowers has those that follow packed when they reach the cut. The commit slot is
-// held, so that none is past it.
+// packFollowers schedules the pack on all followers. The caller holds the commit slot, so none is
+// past the cut.
 func (p *packRun) packFollowers() {
 	p.m.schedulePacks(func(name string, last TID) *scheduledPack {
 		before := slices.Contains(p.prevUnpacked, name)
@@ -542,14 +534,14 @@ func (p *packRun) packFollowers() {
 	})
 }
 
-// pack packs b, which has reached the cut. What fails is tried no more: the
-// record goes on to name it.
+// pack packs a follower that has reached the cut. A failure is not retried, and the follower stays
+// marked unpacked.
 func (f *follower) pack(ctx context.Context, s *session, p *scheduledPack) {
 	b := f.b
 	m := b.m
 	done, err := p.pack(ctx, m, s)
 	if ctx.Err() != nil && err != nil {
-		return // it is not to follow any more
+		return // the follower's role or state has changed
 	}
 	b.unschedulePack(p)
 	if err == nil && done {
@@ -560,18 +552,18 @@ func (f *follower) pack(ctx context.Context, s *session, p *scheduledPack) {
 	}
 }
 
-// pack tells whether s holds the same objects as the others then.
+// pack packs s, and reports whether it then holds the same objects as the other backends.
 func (p *scheduledPack) pack(ctx context.Context, m *Mirror, s *session) (done bool, err error) {
 	opts := p.opts
 	switch exact := native(s); {
 	case exact && (p.before || p.behind):
-		return false, nil // align compares it
+		return false, nil // align handles it
 	case exact && p.decided:
 		opts.Decided = true
 	case !exact && p.gcMayDiffer:
 		return false, &InvalidError{Op: "pack", Reason: "packing would remove objects that the other backends keep because they were " +
 			"referenced again after the pack time"}
-	case !exact: // it must not drop the last transaction
+	case !exact: // it must not remove the last transaction
 		opts.Through, opts.Garbage = min(opts.Through, p.cut-min(p.cut, packMargin)), nil
 	}
 	if opts.Through == 0 {
@@ -586,8 +578,8 @@ func (f *follower) recordPacked(ctx context.Context) error {
 	})
 }
 
-// align has b, which has the whole log, drop what the others dropped in a pack
-// that it missed. It is tried once for each pack.
+// align makes a follower that has caught up remove what the others removed in a pack that it
+// missed. It does so once per pack.
 func (f *follower) align(ctx context.Context, s *session) (more bool, err error) {
 	b := f.b
 	m := b.m
@@ -604,7 +596,7 @@ func (f *follower) align(ctx context.Context, s *session) (more bool, err error)
 	}
 	source, err := r.source()
 	if err != nil || !r.sources.chosen.even {
-		return false, nil // they are not packed themselves
+		return false, nil // the sources are not packed either
 	}
 	if err := f.alignWith(ctx, r, source, horizon); err != nil {
 		if isA[*BusyError](err) {
@@ -619,7 +611,8 @@ func (f *follower) align(ctx context.Context, s *session) (more bool, err error)
 	return true, nil
 }
 
-// alignWith compares r's target with a source that was packed to horizon, and packs it.
+// alignWith compares the target of r with a source that was packed to horizon, and packs it to
+// match.
 func (f *follower) alignWith(ctx context.Context, r *recovery, source *session, horizon TID) (err error) {
 	if r.found.TargetHorizon, err = compare.PackHorizon(ctx, r.target.timed); err != nil {
 		return err
@@ -628,7 +621,7 @@ func (f *follower) alignWith(ctx context.Context, r *recovery, source *session, 
 		return err
 	}
 	garbage, gone, err := r.onlyTarget(ctx, source, horizon)
-	if f.b.m.packedSince(horizon) { // the source may have dropped what was current here
+	if f.b.m.packedSince(horizon) { // a newer pack may have removed objects from the source
 		return &BusyError{Op: "compare", Holder: "pack", Since: f.b.m.now()}
 	}
 	if err != nil || len(garbage) == 0 && r.found.TargetHorizon >= horizon {
@@ -646,7 +639,7 @@ func (f *follower) alignWith(ctx context.Context, r *recovery, source *session, 
 	return err
 }
 
-// hasNonNativeFollower tells whether a backend follows that packs by its own decision.
+// hasNonNativeFollower reports whether an open asynchronous backend collects its own garbage.
 func (m *Mirror) hasNonNativeFollower() bool {
 	return slices.ContainsFunc(m.snapshots(), func(s snapshot) bool {
 		return s.role.Actual == RoleAsync && s.session != nil && !native(s.session)
@@ -669,7 +662,7 @@ func (m *Mirror) Stale(name string) (Storage, error) {
 	return &staleStorage{m: m, b: b}, nil
 }
 
-// staleStorage is immutable.
+// staleStorage is the result of Mirror.Stale. It is immutable.
 type staleStorage struct {
 	m *Mirror
 	b *backend
@@ -681,7 +674,7 @@ var (
 	_ Wrapper    = (*staleStorage)(nil)
 )
 
-// at returns what to read from, and up to where.
+// at returns the session to read from and its last tid.
 func (s *staleStorage) at(ctx context.Context) (*session, TID, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, 0, err
@@ -698,7 +691,7 @@ func (s *staleStorage) at(ctx context.Context) (*session, TID, error) {
 	return snap.session, snap.lastTID, nil
 }
 
-// failed names the backend in a failure.
+// failed counts a failure and wraps it in a *BackendError. It returns other errors unchanged.
 func (s *staleStorage) failed(op string, err error) error {
 	if err == nil || Classify(err) != ClassFailure {
 		return err
@@ -725,7 +718,7 @@ func (s *staleStorage) LoadBefore(ctx context.Context, oid OID, before TID) (Rev
 	s.b.loads.Add(1)
 	rev, err := from.timed.LoadBefore(ctx, oid, min(before, last+1))
 	if rev.Next > last {
-		rev.Next = 0 // it came meanwhile
+		rev.Next = 0 // replicated after the snapshot
 	}
 	return rev, s.failed("stale load", err)
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"reflect"
 	"runtime/debug"
 	"slices"
 	"sync/atomic"
@@ -17,26 +16,26 @@ import (
 	"github.com/zeoraid/raidstorage/internal/opening"
 )
 
-// backend is one member while the mirror runs. Its supervisor goroutine (see
-// backend.go) opens, recovers and closes its storage.
+// backend is one replica of a running mirror. Its supervisor goroutine (see supervise) opens,
+// recovers and closes its storage.
 type backend struct {
 	m   *Mirror
 	cfg Backend
 
-	kick     chan struct{}        // wakes the supervisor; one slot, so that kicks coalesce
-	requests chan *recoverRequest // what Recover asks for, one at a time
-	left     chan struct{}        // closed, with Mirror.mu held, when it is no member any more
-	ended    chan struct{}        // closed when the supervisor has ended
-	replaces *backend             // whose storage must be closed before this one is opened; may be nil
+	kick     chan struct{}        // wakes the supervisor; capacity 1, so that wakeups coalesce
+	requests chan *recoverRequest // requests to the supervisor, served one at a time
+	left     chan struct{}        // closed, with Mirror.mu held, when the backend is removed
+	ended    chan struct{}        // closed when the supervisor has exited
+	replaces *backend             // must be closed before this backend is opened; may be nil
 
 	loads, loadErrors, commits, faults, repairs, latency atomic.Int64 // latency in ns
 	retryNow                                             atomic.Bool  // set by Mirror.Retry: the supervisor resets its backoff
-	storages                                             atomic.Int32 // that are open, are being opened, or could not be closed yet
+	storages                                             atomic.Int32 // storages that are open, opening or not yet closed
 
 	backendState // guarded by Mirror.mu; accessed only in backend_state.go
 }
 
-// hasLeft tells whether a Change took b out.
+// hasLeft reports whether b has been removed from the mirror.
 func (b *backend) hasLeft() bool {
 	select {
 	case <-b.left:
@@ -46,37 +45,36 @@ func (b *backend) hasLeft() bool {
 	}
 }
 
-// session is one opened storage of a backend. A session that had a fault is dead:
-// nothing is asked of it any more, it is closed and another one opened, so that a
-// late answer of an old call cannot be taken for one to a new call.
+// session is one open storage of a backend. After a fault, a session is dead: it receives no more
+// calls, and a new session replaces it. A late answer to an old call can therefore never be
+// mistaken for the answer to a new one.
 type session struct {
 	m       *Mirror
 	b       *backend
 	storage Storage
 	timed   Storage     // storage with a deadline per step, for all reads but client loads
-	starter LoadStarter // the storage, if it is one; else nil
-	remote  Remote      // likewise
-	blobs   BlobPlace   // where the storage had its blobs when it was opened
+	starter LoadStarter // the storage if it is a LoadStarter, or nil
+	remote  Remote      // the storage if it is a Remote, or nil
+	blobs   BlobPlace   // the blob location when the storage was opened
 	started startedLoads
-	calls   chan job // what the worker goroutine makes, one after the other
-	waits   chan job // what the other one waits for: finishes that were started
+	calls   chan job // queue of the call worker, which runs calls in order
+	waits   chan job // queue of the wait worker, which waits for started finishes
 	quit    chan struct{}
-	stalled atomic.Pointer[time.Time] // since when a worker has too much to do and takes nothing more; nil: it does
-	idle    chan struct{}             // closed when the worker has ended
-	waited  chan struct{}             // closed when the other one has
+	stalled atomic.Pointer[time.Time] // since when a full queue has made no progress, or nil
+	idle    chan struct{}             // closed when the call worker has exited
+	waited  chan struct{}             // closed when the wait worker has exited
 	dead    atomic.Bool
-	packs   atomic.Bool // a call of its Pack has not returned
-	cancel  func()      // ends the subscription, if any
+	packs   atomic.Bool // a Pack call is running
+	cancel  func()      // cancels the subscription, if any
 
-	releases *semaphore.Weighted // each blob that is being released has one, see awaitReleases
+	releases *semaphore.Weighted // one unit per blob release in progress; see awaitReleases
 }
 
-// callBuffer is how many calls may wait for a session's worker. Commits are serial, but callers that gave up
-// leave theirs while a disk stalls, and what is not sent is never made.
+// callBuffer is the capacity of a session's call queue. Commits are serial, but canceled calls pile
+// up while a disk stalls, and a call that does not fit is never made.
 const callBuffer = 1024
 
-// waitBuffer is how many finishes may be waited for: those in flight, and as many that
-// were given up.
+// waitBuffer is the capacity of the wait queue: the finishes in flight, and as many abandoned ones.
 const waitBuffer = 2 * limits.PipelineDepth
 
 func (b *backend) newSession(storage Storage) *session {
@@ -93,7 +91,7 @@ func (b *backend) newSession(storage Storage) *session {
 	s.releases = semaphore.NewWeighted(allReleases)
 	s.starter, _ = Can[LoadStarter](storage)
 	s.remote, _ = Can[Remote](storage)
-	if !m.run(func() { s.work(s.calls, s.idle) }) { // the mirror has closed; so will this session
+	if !m.run(func() { s.work(s.calls, s.idle) }) { // the mirror has closed, and this session will too
 		close(s.idle)
 	}
 	if !m.run(func() { s.work(s.waits, s.waited) }) {
@@ -103,7 +101,7 @@ func (b *backend) newSession(storage Storage) *session {
 	return s
 }
 
-// work is a worker: it makes the calls, until the session is closed.
+// work runs the jobs in calls until the session is closed.
 func (s *session) work(calls chan job, ended chan struct{}) {
 	defer close(ended)
 	for {
@@ -120,8 +118,8 @@ func (s *session) work(calls chan job, ended chan struct{}) {
 	}
 }
 
-// execute makes a call. A backend that panics has a bug, and must not end the process, in which
-// others are whole.
+// execute runs one job. A panic fails the call instead of the process, whose other backends are
+// healthy.
 func (s *session) execute(c job) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -131,13 +129,13 @@ func (s *session) execute(c job) {
 	c.round.execute(c.index)
 }
 
-// panicked is the error of a call that has.
+// panicked logs a panic of b's storage and returns it as an error.
 func (b *backend) panicked(p any) error {
 	b.m.cfg.Logger.Error("bug: a backend panicked", "backend", b.cfg.Name, "reason", fmt.Sprint(p), "stack", string(debug.Stack()))
 	return fmt.Errorf("backend panicked: %v", p)
 }
 
-// drain answers what waits for a worker that ends: the storage is closed.
+// drain runs the jobs that are still queued when the storage has been closed.
 func (s *session) drain(calls chan job) {
 	for {
 		select {
@@ -149,12 +147,12 @@ func (s *session) drain(calls chan job) {
 	}
 }
 
-// maxStorages bounds how many storages b has because they hang as they are opened or closed: each may keep
-// a thread, and a disk may hang for weeks.
+// maxStorages limits how many of a backend's storages may hang in open or close. Each may occupy a
+// thread, and a disk may hang for weeks.
 const maxStorages = 8
 
-// open opens b's storage, bounded by Timeouts.Open since the last StillOpening even if the
-// opener does not obey its context; what such an opener returns later is closed.
+// open opens the storage of b. It gives up Timeouts.Open after the last call of StillOpening, even
+// if the opener ignores its context. A storage that arrives later is closed.
 func (b *backend) open(parent context.Context) (*session, error) {
 	m := b.m
 	if n := b.storages.Load(); n >= maxStorages {
@@ -204,7 +202,7 @@ func (b *backend) open(parent context.Context) (*session, error) {
 	}
 }
 
-// openStorage calls the opener, which may have bugs, too.
+// openStorage calls the configured opener, and turns a panic or a nil result into an error.
 func (b *backend) openStorage(ctx context.Context) (s Storage, err error) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -217,30 +215,29 @@ func (b *backend) openStorage(ctx context.Context) (s Storage, err error) {
 	return s, err
 }
 
-// canMirror refuses a server that could never vote, as all members get the same tids.
+// canMirror rejects a remote storage that cannot accept explicit tids, which every backend must.
 func (m *Mirror) canMirror(ctx context.Context, s Storage) error {
 	if _, err := Can[Remote](s); err != nil {
 		return nil
 	}
-	txn, err := s.Begin(ctx, Meta{TID: TIDFromTime(m.now())}) // nothing is sent, no lock is taken
+	txn, err := s.Begin(ctx, Meta{TID: TIDFromTime(m.now())}) // sends nothing and takes no lock
 	if err == nil {
 		return txn.Abort(ctx)
 	}
 	if !errors.Is(err, errors.ErrUnsupported) {
-		return nil // it says so again when it matters
+		return nil // a later call reports it, if it persists
 	}
 	return fmt.Errorf("storage cannot be a mirror backend because it cannot store transactions with given tids (a file storage can; "+
 		"a mapping or demo storage behind a ZEO server cannot): %w", err)
 }
 
-// close closes the session's storage, bounded by Timeouts.Open: a storage that
-// hangs is left to its goroutine.
+// close closes the session's storage. It abandons a close that takes longer than Timeouts.Open.
 func (s *session) close() error {
 	s.dead.Store(true)
 	done := make(chan error, 1)
 	end := func() {
 		s.cancel()
-		err := s.storage.Close() // first: it ends calls under way
+		err := s.storage.Close() // first, because it interrupts running calls
 		s.started.end()
 		close(s.quit)
 		<-s.idle
@@ -264,9 +261,10 @@ func (s *session) close() error {
 	}
 }
 
-// faultOnRead is fault for a read, which may have begun when there were more: that the
-// last one that is left fails is its caller's. A Remote that is late may be busy. One that
-// gave no sign for most of that time hangs, and a commit would wait for it once more.
+// faultOnRead is like fault, but for a failed read. It spares the last serving backend, whose error
+// goes to the caller. It also spares a Remote that timed out but may only be busy. A Remote that
+// was silent for most of the timeout, while others respond, is hung and would delay the next commit
+// as well.
 func (s *session) faultOnRead(reason error) {
 	if s.remote != nil && isTimeout(reason) && (time.Since(s.remote.Heard()) < s.m.tunables().Timeouts.Read/2 || !s.othersLive()) {
 		return
@@ -274,14 +272,14 @@ func (s *session) faultOnRead(reason error) {
 	s.faultUnlessLast(reason)
 }
 
-// wakeAll has all supervisors look.
+// wakeAll wakes all supervisors.
 func (m *Mirror) wakeAll() {
 	for _, snap := range m.snapshots() {
 		snap.backend.wake()
 	}
 }
 
-// wake makes the supervisor look at b's state.
+// wake makes the supervisor check the state of b.
 func (b *backend) wake() {
 	select {
 	case b.kick <- struct{}{}:
@@ -339,17 +337,17 @@ type healthEvent int
 
 const (
 	eventFault           healthEvent = iota // a call failed, or its answer contradicts the others
-	eventDropped                            // the record does not name it any more, or its role ends
-	eventConfirmed                          // under its commit lock it was found complete, and the record names it
+	eventDropped                            // it left the in-sync set, or its role changed
+	eventConfirmed                          // it was found complete under its commit lock, and the record lists it
 	eventRecoveryStarted                    // a recovery begins
-	eventRecoveryEnded                      // a recovery failed or was cancelled
-	eventDisabled                           // an operator took it out of the record
-	eventFollows                            // it is asynchronous, and its log is a beginning of the others'
+	eventRecoveryEnded                      // a recovery failed or was canceled
+	eventDisabled                           // an operator disabled it
+	eventFollows                            // it is asynchronous, and its log is a prefix of the mirror's
 	eventStandsBy                           // it is a spare
 )
 
-// on returns the state after event, and whether the event means anything in s.
-// It is pure: the mirror carries out what follows from it.
+// on returns the state after event, and whether the event applies in state s. It has no side
+// effects.
 func (s State) on(event healthEvent) (State, bool) {
 	switch event {
 	case eventFault:
@@ -359,7 +357,7 @@ func (s State) on(event healthEvent) (State, bool) {
 		case StateFollowing:
 			return StateFailed, true
 		}
-		// A recovery that meets a fault ends by itself; the others are out already.
+		// A recovery ends by itself after a fault, and the remaining states are not in sync anyway.
 	case eventDropped:
 		switch s {
 		case StateInSync, StateSuspect, StateFollowing, StateStandby:
@@ -420,7 +418,7 @@ func (c Condition) String() string {
 // MarshalText encodes the condition as its name.
 func (c Condition) MarshalText() ([]byte, error) { return []byte(c.String()), nil }
 
-// condition counts the states of the full backends against the quorum.
+// condition derives the mirror's condition from the states of its full backends.
 func condition(states []State, quorum int, stopped bool) Condition {
 	var inSync, recovering int
 	for _, s := range states {
@@ -442,13 +440,13 @@ func condition(states []State, quorum int, stopped bool) Condition {
 	return Degraded
 }
 
-// supervised is the goroutine of one backend. It ends when the mirror closes or the
-// backend leaves it.
+// supervised returns the body of the supervisor goroutine. It exits when the mirror closes or b is
+// removed.
 func (b *backend) supervised(m *Mirror) func() {
 	return func() {
 		defer close(b.ended)
 		if b.replaces != nil {
-			<-b.replaces.ended // its waits have bounds
+			<-b.replaces.ended // all its waits are bounded
 			b.replaces = nil
 		}
 		b.supervise()
@@ -458,22 +456,22 @@ func (b *backend) supervised(m *Mirror) func() {
 	}
 }
 
-// supervise does, whatever the state of b, what leads out of it.
+// supervise is the supervisor's loop. Its action depends on the state and role of b:
 //
-//	suspect     close the storage; take it out of the record, or, where the mirror
-//	            cannot do without it, open it again and see whether it is complete
-//	failed      open it and recover it, with growing pauses (AutoRecover)
-//	disabled    close it
-//	async       one step of following, see async.go
-//	spare       close it, or put it in the place of one that failed, see role.go
-//	in sync     settle what is in doubt, if anything is
+//	suspect   Remove b from the in-sync set. If the mirror cannot do without it, reopen it and
+//	          check that it is complete.
+//	failed    Reopen and recover it, with backoff, if AutoRecover is on.
+//	disabled  Close it.
+//	async     Perform one step of replication (async.go).
+//	spare     Close it, or have it replace a failed backend (role.go).
+//	in sync   Resolve any in-doubt transaction.
 func (b *backend) supervise() {
 	m := b.m
 	attempts := m.newBackoff()
 	f := &follower{b: b}
 	for m.ctx.Err() == nil && !b.hasLeft() {
 		select {
-		case <-b.kick: // what it tells of is looked at now
+		case <-b.kick: // this iteration covers the pending wakeup
 		default:
 		}
 		if b.retryNow.Swap(false) {
@@ -481,7 +479,7 @@ func (b *backend) supervise() {
 		}
 		snap := b.snapshot()
 		if snap.role.Actual != RoleAsync {
-			*f = follower{b: b} // what it knew is not kept: others write there now
+			*f = follower{b: b} // the follower state is stale once others write to b
 		}
 		var err error
 		more := false
@@ -510,7 +508,7 @@ func (b *backend) supervise() {
 		}
 		if snap = b.snapshot(); err == nil && snap.role.Actual == RoleFull && (snap.state == StateSuspect || snap.recoversAutomatically()) {
 			attempts.Reset()
-			continue // it moved on to a state in which there is something to do
+			continue // the new state needs action too
 		}
 		if err == nil {
 			attempts.Reset()
@@ -536,13 +534,13 @@ func (m *Mirror) Retry(name string) {
 	}
 }
 
-// idle waits for something to do: a kick, a request, or the end of the pause. With more
-// it only looks for a request.
+// idle waits for a wakeup, a request or the end of pause. If more is set, it only polls for a
+// request.
 func (b *backend) idle(f *follower, pause time.Duration, more bool) {
 	serve := func(r *recoverRequest) {
 		err := b.serve(r, f)
 		if b.snapshot().role.Actual != RoleAsync {
-			*f = follower{b: b} // before whoever asked can give it that role again
+			*f = follower{b: b} // before the requester can make b asynchronous again
 		}
 		r.done <- err
 	}
@@ -583,7 +581,7 @@ func (b *backend) close() error {
 	return nil
 }
 
-// ensureOpen opens b's storage, a dead session's anew.
+// ensureOpen returns the live session of b, and opens or reopens the storage if there is none.
 func (b *backend) ensureOpen(ctx context.Context) (*session, error) {
 	snap := b.snapshot()
 	if snap.connected() {
@@ -608,9 +606,9 @@ func (b *backend) connect(ctx context.Context) (*session, error) {
 	return s, nil
 }
 
-// settleSuspect brings a backend that failed while the record names it out of the
-// record, or back. reopen is false at the first attempt: first the others go on
-// without it, and a transaction that has voted there may end.
+// settleSuspect either removes a suspect backend from the in-sync set or confirms it. reopen is
+// false for the first attempt, so that the others can continue without it at once, and a
+// transaction that has voted on it can end.
 func (b *backend) settleSuspect(reopen bool) error {
 	m := b.m
 	if reopen {
@@ -633,154 +631,14 @@ func (b *backend) settleSuspect(reopen bool) error {
 	return m.inDoubt.resolve(m.ctx)
 }
 
-// foreign is told of transactions that others made at a backend. It must not wait.
+// foreign receives a backend's invalidations, which announce other clients' commits. It must not
+// block.
 func (s *session) foreign(inv Invalidation) {
 	if inv.TID <= s.m.view.Load().last || s.dead.Load() || s.b.snapshot().role.Actual != RoleFull {
 		return
 	}
 	s.m.inDoubt.foreign.Store(true)
 	s.b.wake()
-}
-
-// Signs of life. A member that is lost while nobody commits or reads would count as a
-// copy until somebody needs it, and one that comes back empty would not be noticed at
-// all. So each session has a goroutine that looks at it every few seconds:
-//
-//	Check      if the storage is a Checker: is it still what was opened?
-//	LastTID    is its last transaction the mirror's? A commit tells that as well
-//
-// It holds no lock, and no worker: a member that is busy answers late, and is not
-// disturbed. Who fails is dropped as by any other fault, with two exceptions. A slow answer
-// drops nobody if the others give no sign either: a slow copy is better than none. And the
-// last copy, unless it is Remote, is kept open: a file that was removed lives as long as it is
-// open, and what is at its path now is another one. That is told, and looked at again.
-
-const (
-	// healthCheckInterval is how often a member is looked at.
-	healthCheckInterval = 2 * time.Second
-	// healthCheckTimeout is how long a Check may take, which promises to take less. It is longer where
-	// commits wait longer, or a disk that stalls would be out for the check instead.
-	healthCheckTimeout = 10 * time.Second
-)
-
-// healthCheckLoop is the goroutine of a session that looks for signs of life.
-func (s *session) healthCheckLoop() {
-	ticker := time.NewTicker(healthCheckInterval)
-	defer ticker.Stop()
-	commits := s.b.commits.Load()
-	for !s.dead.Load() {
-		select {
-		case <-ticker.C:
-		case <-s.quit:
-			return
-		case <-s.m.ctx.Done():
-			return
-		}
-		if !s.serves() {
-			continue
-		}
-		before := commits
-		commits = s.b.commits.Load()
-		err := s.checkStorage()
-		if err == nil && commits == before {
-			err = s.checkEnd()
-		}
-		s.handleProbe(err)
-	}
-}
-
-// serves tells whether s is that of a member in sync.
-func (s *session) serves() bool { return slices.Contains(s.m.view.Load().sessions, s) }
-
-// probe makes a health check call to s, which may ignore its context. Unless patient is set, a
-// timeout is reported to found at once, but nothing more is asked until the call has returned.
-func probe[T any](s *session, op string, timeout time.Duration, patient bool, fn func(context.Context) (T, error)) (T, error) {
-	wrap := func(err error) error {
-		if errors.Is(err, context.DeadlineExceeded) {
-			err = fmt.Errorf("no heartbeat for %v: %w", timeout, err)
-		}
-		return &BackendError{Backend: s.b.cfg.Name, Op: op, Err: err}
-	}
-	return deadline.Call(s.m.ctx, deadline.Policy{Timeout: timeout}, func(ctx context.Context) (T, error) {
-		reported := make(chan struct{})
-		stop := context.AfterFunc(ctx, func() {
-			defer close(reported)
-			if !patient {
-				s.handleProbe(wrap(ctx.Err()))
-			}
-		})
-		value, err := fn(ctx)
-		if !stop() {
-			<-reported
-			err = ctx.Err()
-		}
-		if err != nil {
-			err = wrap(err)
-		}
-		return value, err
-	})
-}
-
-// checkStorage asks s whether it still is what was opened, if it can tell.
-func (s *session) checkStorage() error {
-	c, err := Can[Checker](s.storage)
-	if err != nil {
-		return nil
-	}
-	timeouts := s.m.tunables().Timeouts
-	within := max(healthCheckTimeout, silenceOf(max(timeouts.Vote, timeouts.Finish)))
-	_, err = probe(s, "check", within, false, func(ctx context.Context) (struct{}, error) { return struct{}{}, c.Check(ctx) })
-	return err
-}
-
-// checkEnd compares the last transaction of s with the mirror's.
-func (s *session) checkEnd() error {
-	m := s.m
-	seen := m.view.Load().last
-	patient := Supports(s.storage, reflect.TypeFor[Checker]()) // it has just said that it lives
-	last, err := probe(s, "last tid", m.tunables().Timeouts.Read, patient, s.storage.LastTID)
-	switch {
-	case patient && isTimeout(err):
-		return nil
-	case err != nil || s.dead.Load() || m.closing():
-		return err
-	case last < seen:
-		return &BackendError{Backend: s.b.cfg.Name, Op: "last tid",
-			Err: fmt.Errorf("log ends at %v, before the last acknowledged transaction %v: the backend lost transactions or holds a different database", last, seen)}
-	case len(m.pipeline.slot) > 0 || m.pipeline.newest() != nil || m.inDoubt.pending.Load():
-		return nil // one of ours may be under way
-	case last > m.view.Load().last: // read last: now it has all that were under way when s answered
-		m.inDoubt.foreign.Store(true)
-		s.b.wake()
-	}
-	return nil
-}
-
-// handleProbe does what follows from a look at s.
-func (s *session) handleProbe(err error) {
-	m := s.m
-	if m.closing() || err != nil && (Classify(err) != ClassFailure || errors.Is(err, ErrClosed)) {
-		return
-	}
-	busy := isTimeout(err) && !s.othersLive()
-	s.applyProbe(err, busy, s.remote == nil || isTimeout(err))
-}
-
-// othersLive tells whether another member in sync gives signs of life. If none does, that a call
-// is late is the load of this machine, or the network.
-func (s *session) othersLive() bool {
-	return slices.ContainsFunc(s.m.view.Load().sessions, func(o *session) bool {
-		return o != s && (o.remote == nil || time.Since(o.remote.Heard()) < limits.Silence)
-	})
-}
-
-// isTimeout tells whether err says that something took too long, and no more.
-func isTimeout(err error) bool {
-	timeout, ok := errors.AsType[interface {
-		error
-		Timeout() bool
-	}](err)
-	return ok && timeout.Timeout()
 }
 
 // Disable takes a backend out of service until [Mirror.Recover] is called for it, even
@@ -823,7 +681,7 @@ func (m *Mirror) disable(ctx context.Context, b *backend, reason string) error {
 	if !slices.Contains(next.Disabled, name) {
 		next.Disabled = append(next.Disabled, name)
 	}
-	// An operator who settles a contradiction chooses between copies.
+	// To settle a contradiction, an operator may go below the write quorum.
 	quorum, settles := m.tunables().WriteQuorum, false
 	if stopped != nil {
 		if _, settles = stopped.Answers[name]; settles {
@@ -842,8 +700,8 @@ func (m *Mirror) disable(ctx context.Context, b *backend, reason string) error {
 	return nil
 }
 
-// awaitClosed waits until the supervisor of b, which was disabled, has closed its storage. One that
-// hangs is disabled all the same, and the supervisor tells of it.
+// awaitClosed waits until the supervisor has closed the storage of the disabled backend b. If the
+// close hangs, b is disabled all the same, and the supervisor logs it.
 func (b *backend) awaitClosed(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, b.m.tunables().Timeouts.Open)
 	defer cancel()

@@ -15,15 +15,23 @@ import (
 	"github.com/zeoraid/raidstorage/internal/spoolio"
 )
 
-// blobSpool holds a blob in a temporary file, to be read several times at once.
+// This file stages blobs on the backends before their transaction acquires the commit slot, because
+// copying a large blob would block all other commits (rule C1). A staged blob belongs to no
+// transaction yet. During the vote, each backend only gives it its final name, which for a file
+// takes constant time. A server may still have to fsync it then.
+//
+// Staging is only an optimization. A backend that is not a BlobTaker, joins later, fails or is slow
+// receives the bytes with the vote, and is judged by that.
+
+// blobSpool holds a blob in a temporary file, for several concurrent readers.
 type blobSpool struct {
-	file   *os.File // nil: it belongs to somebody else
+	file   *os.File // nil if the spool does not own the file
 	bytes  *io.SectionReader
-	copies *blobCopies // nil: no backend has one yet
+	copies *blobCopies // nil until the blob is staged
 }
 
-// spoolStep is how much of a blob is copied before its context is asked again. It is more than a
-// buffer, as the system copies between files by itself.
+// spoolStep is how many bytes are copied between checks of the context. It is large because the
+// kernel copies between files directly.
 const spoolStep = 1 << 20
 
 func newBlobSpool(ctx context.Context, dir string, blob io.Reader) (*blobSpool, error) {
@@ -45,13 +53,13 @@ func newBlobSpool(ctx context.Context, dir string, blob io.Reader) (*blobSpool, 
 	return &blobSpool{file: f, bytes: io.NewSectionReader(f, 0, n)}, nil
 }
 
-// openBlobSpool is a spool of the file at path.
+// openBlobSpool returns a spool that reads the file at path.
 func openBlobSpool(path string) (*blobSpool, error) {
 	info, err := os.Lstat(path)
 	if err != nil {
 		return nil, err
 	}
-	if !info.Mode().IsRegular() { // to open another may wait
+	if !info.Mode().IsRegular() { // opening other kinds of file may block
 		return nil, &InvalidError{Op: "move blob", Reason: path + " is not a regular file"}
 	}
 	f, err := portablefs.Open(path)
@@ -64,7 +72,7 @@ func openBlobSpool(path string) (*blobSpool, error) {
 	return &blobSpool{file: f, bytes: io.NewSectionReader(f, 0, info.Size())}, nil
 }
 
-// close gives back what belongs to the spool.
+// close releases the file and its staged copies, if the spool owns them.
 func (b *blobSpool) close() error {
 	if b.file == nil {
 		return nil
@@ -76,30 +84,22 @@ func (b *blobSpool) close() error {
 // openFor returns the blob for a transaction of s.
 func (b *blobSpool) openFor(ctx context.Context, s *session) (io.ReadCloser, error) {
 	if taken := b.copies.at(s); taken != nil {
-		if blob, err := taken.Open(ctx); err == nil { // else it is copied once more
+		if blob, err := taken.Open(ctx); err == nil { // otherwise send the bytes again
 			return blob, nil
 		}
 	}
 	return io.NopCloser(&spoolio.Reader{Bytes: b.bytes}), nil
 }
 
-// Blobs are on the backends before the transaction that stores them takes the commit slot:
-// the copy of a large one would hold up everybody else's commits (C1). What is copied so belongs
-// to no transaction yet. In the vote each backend gives it its name, which takes a file no longer for
-// a large one. A server may still have to sync it then.
-//
-// Nothing depends on that. Who is no BlobTaker, comes into sync meanwhile, fails or is late gets
-// the bytes with the vote, as all others did, and is judged by that.
-
 var _ BlobTaker = (*Mirror)(nil)
 
-// blobCopies are what the backends have taken of one blob.
+// blobCopies holds the staged copies of one blob.
 type blobCopies struct {
 	m  *Mirror
-	of map[*session]TakenBlob // not changed any more
+	of map[*session]TakenBlob // immutable after staging
 }
 
-// at returns what s has taken, nil if that is nothing.
+// at returns the copy on s, or nil.
 func (c *blobCopies) at(s *session) TakenBlob {
 	if c == nil {
 		return nil
@@ -107,14 +107,14 @@ func (c *blobCopies) at(s *session) TakenBlob {
 	return c.of[s]
 }
 
-// release does not wait for the backends.
+// release discards the copies, in the background.
 func (c *blobCopies) release() {
 	if c == nil {
 		return
 	}
 	for s, taken := range c.of {
-		counted := s.releases.TryAcquire(1) // not while somebody waits for earlier ones
-		c.m.run(func() {                    // else the mirror has closed, and so have its backends
+		counted := s.releases.TryAcquire(1) // fails while awaitReleases is waiting
+		c.m.run(func() {                    // if the mirror has closed, so have its backends
 			taken.Release()
 			if counted {
 				s.releases.Release(1)
@@ -123,11 +123,11 @@ func (c *blobCopies) release() {
 	}
 }
 
-// allReleases is the whole of session.releases.
+// allReleases is the capacity of session.releases.
 const allReleases = math.MaxInt64
 
-// awaitReleases waits, for as long as a read may take, until s has let go of the blobs that were
-// released. Their files lose a second name by that, and so get another stamp.
+// awaitReleases waits, for at most Timeouts.Read, until s has discarded the released blobs. That
+// removes a hard link to each file, which changes its stamp.
 func (s *session) awaitReleases(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, s.m.tunables().Timeouts.Read)
 	defer cancel()
@@ -136,7 +136,7 @@ func (s *session) awaitReleases(ctx context.Context) {
 	}
 }
 
-// takeBlobs has the backends copy the blobs of the transaction.
+// takeBlobs stages the transaction's blobs on the backends.
 func (t *mirrorTxn) takeBlobs(ctx context.Context) {
 	if !t.log.blobs {
 		return
@@ -151,8 +151,7 @@ func (t *mirrorTxn) takeBlobs(ctx context.Context) {
 	t.m.takeBlobs(ctx, blobs, spools)
 }
 
-// takeBlobs has all backends in sync copy blobs, at the same time, and notes in their spools what
-// they have taken.
+// takeBlobs stages blobs on all in-sync backends concurrently, and records the copies in spools.
 func (m *Mirror) takeBlobs(ctx context.Context, blobs []NewBlob, spools []*blobSpool) {
 	if len(blobs) == 0 {
 		return
@@ -172,13 +171,13 @@ func (m *Mirror) takeBlobs(ctx context.Context, blobs []NewBlob, spools []*blobS
 		return
 	}
 	bound := m.tunables().Timeouts.Vote
-	work := deadline.Allowance(len(blobs), m.stagingBytes.Add(bytes)) // a server may take one after the other
+	work := deadline.Allowance(len(blobs), m.stagingBytes.Add(bytes)) // a server may stage them sequentially
 	defer m.stagingBytes.Add(-bytes)
 	r := newRound(ctx, takers, bound+work, func(ctx context.Context, _ int, s *session) ([]TakenBlob, error) {
 		return s.takeBlobs(ctx, blobs, s == takers[0])
 	}, releaseBlobs)
 	r.grace, r.need = silenceOf(bound)+work, 1
-	for i := range takers { // not on their workers, which make others' commits
+	for i := range takers { // bypass the workers, which run other commits
 		if !m.run(func() { r.execute(i) }) {
 			r.answer(i, nil, ErrClosed)
 		}
@@ -193,8 +192,8 @@ func (m *Mirror) takeBlobs(ctx context.Context, blobs []NewBlob, spools []*blobS
 	}
 }
 
-// takeBlobs has one backend copy blobs, each of which it reads by itself. Only one may take their
-// files as they are: two names of one file are one copy.
+// takeBlobs stages blobs on s, each with its own reader. files allows s to link the files instead
+// of copying them. Only one backend may do so, because two links to a file are not two replicas.
 func (s *session) takeBlobs(ctx context.Context, blobs []NewBlob, files bool) ([]TakenBlob, error) {
 	taker, err := Can[BlobTaker](s.storage)
 	if err != nil {
@@ -236,9 +235,9 @@ func (m *Mirror) TakeBlobs(ctx context.Context, blobs []NewBlob) ([]TakenBlob, e
 	return all, nil
 }
 
-// takenBlob is a blob that a mirror has taken.
+// takenBlob is a blob that was staged by Mirror.TakeBlobs.
 type takenBlob struct {
-	cfg   *Config // the mirror's
+	cfg   *Config // identifies the mirror
 	spool *blobSpool
 }
 
@@ -250,7 +249,8 @@ func (b *takenBlob) Open(context.Context) (io.ReadCloser, error) {
 // Release implements TakenBlob.
 func (b *takenBlob) Release() { b.spool.copies.release() }
 
-// takenReader reads it, unless a transaction of the mirror takes it as it is.
+// takenReader reads a takenBlob. A transaction of the same mirror recognizes it and uses the staged
+// copies instead.
 type takenReader struct {
 	spoolio.Reader
 	taken *takenBlob
@@ -259,17 +259,17 @@ type takenReader struct {
 // Close implements io.Closer.
 func (r *takenReader) Close() error { return nil }
 
-// failoverBlob is a blob as its reader has it, whichever backend it comes from. Where one cannot read on, as a
-// disk has a bad spot, the next one does: who reads may be half through, and a ZEO client cannot begin again.
+// failoverBlob reads a blob, and continues on another backend after a read error such as a bad
+// sector. The reader may be halfway through, and a ZEO client cannot start over.
 type failoverBlob struct {
 	ctx    context.Context
 	from   *session
 	others []*session // not tried yet
 	oid    OID
 	tid    TID
-	offset int64 // bytes that were read
+	offset int64 // bytes read so far
 
-	mu     sync.Mutex // guards the fields below: Close may come while somebody reads
+	mu     sync.Mutex // guards the fields below, because Close may race with Read
 	blob   io.ReadCloser
 	closed bool
 }
@@ -302,7 +302,7 @@ func (b *failoverBlob) Read(p []byte) (int, error) {
 	return b.Read(p)
 }
 
-// next goes on with another backend.
+// next reopens the blob at the current offset on another backend, and reports whether it succeeded.
 func (b *failoverBlob) next() bool {
 	for len(b.others) > 0 {
 		s := b.others[0]
@@ -312,7 +312,7 @@ func (b *failoverBlob) next() bool {
 			continue
 		}
 		if _, err := io.CopyN(io.Discard, blob, b.offset); err != nil {
-			_ = blob.Close() // it was read only
+			_ = blob.Close() // read-only
 			continue
 		}
 		return b.switchTo(s, blob)
@@ -320,15 +320,15 @@ func (b *failoverBlob) next() bool {
 	return false
 }
 
-// switchTo has blob, of s, read from now on, unless nobody wants more.
+// switchTo continues with blob, from s. It returns false if b has been closed.
 func (b *failoverBlob) switchTo(s *session, blob io.ReadCloser) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.closed {
-		_ = blob.Close() // it was read only
+		_ = blob.Close() // read-only
 		return false
 	}
-	_ = b.blob.Close() // likewise
+	_ = b.blob.Close() // read-only
 	b.blob, b.from = blob, s
 	return true
 }

@@ -200,11 +200,12 @@ func (m *Mirror) updateBlobWarning() {
 	})
 }
 
-// Blobs on a disk of their own (S12). If that is not mounted, or is another one, the log of a
-// backend is whole and blobs are gone. So the record holds in which place the blobs of each
-// backend were whole. Whoever has another one now is not in sync as long as another backend is:
-// it is compared as a whole, and gets back what it lacks.
+// Blobs may be on a separate disk (rule S12). If that is unmounted or replaced, a backend has a
+// complete log but no blobs. The record therefore holds the location in which each backend last had
+// all its blobs. A backend with a different location leaves the in-sync set if another backend can
+// serve. It is then compared in full, and its blobs are restored.
 
+// placeOf returns the blob location of s, or the zero value if s has none.
 func placeOf(s Storage) (p BlobPlace) {
 	if s, err := Can[BlobsBeside](s); err == nil {
 		p = s.BlobPlace()
@@ -212,16 +213,16 @@ func placeOf(s Storage) (p BlobPlace) {
 	return p
 }
 
-// blobDirReplaced is why a backend with a whole log is not whole.
+// blobDirReplaced is the reason for excluding a backend whose log is complete.
 const blobDirReplaced = "blob directory is new or was replaced; check that its disk is mounted"
 
-// partialBlobs is the place of a backend that is in sync although it lacks blobs: as an operator, or
-// the lack of a better one, wanted it. No directory has this id, so it gets the blobs back when
-// another backend has them, also if the disk with the old ones returns.
+// partialBlobs is the recorded location of a backend that is in sync although it lacks blobs,
+// because it was forced or there was no better one. No directory has this id, so its blobs are
+// restored once another backend has them, even if the old disk returns.
 const partialBlobs = "some blobs are elsewhere"
 
-// lacksBlobs tells whether b, which record tells of, has another place for its blobs than that
-// in which they were whole. Where none is known, a used one is trusted.
+// lacksBlobs reports whether the blob location of b differs from the one in record. If none is
+// recorded, a location that is already in use is trusted.
 func (b *backend) lacksBlobs(record *Membership) bool {
 	return b.snapshot().lacksBlobs(record)
 }
@@ -231,8 +232,8 @@ func (s snapshot) lacksBlobs(record *Membership) bool {
 	return s.blobs.ID != "" && (known == "" && s.blobs.Missed || known != "" && known != s.blobs.ID)
 }
 
-// lacksBlobsOf tells whether b, which was in sync, lacks blobs that one of the others has. Where
-// that was known before, it is no reason to do without it now.
+// lacksBlobsOf reports whether the formerly in-sync backend b lacks blobs that one of others has. A
+// lack that was already recorded does not count.
 func (b *backend) lacksBlobsOf(others []tail) bool {
 	return b.m.ledger.current().BlobPlaces[b.cfg.Name] != partialBlobs && b.lacksBlobs(b.m.ledger.current()) && slices.ContainsFunc(others, func(t tail) bool {
 		return t.voter.session.b != b && !t.voter.session.b.lacksBlobs(b.m.ledger.current())
@@ -246,12 +247,13 @@ func (s snapshot) needsFullComparison() bool {
 	return slices.Contains(record.Damaged, s.name) || slices.Contains(record.New, s.name) || unknown || s.lacksBlobs(record)
 }
 
-// keepBlobPlace notes that b has its blobs in the place that it has now.
+// keepBlobPlace records the current blob location of b as complete.
 func (b *backend) keepBlobPlace(next *Membership) {
 	next.setBlobPlace(b.cfg.Name, b.snapshot().blobs.ID)
 }
 
-// recordBlobPlaces does so for those in sync that are open, where nobody has said it for next.
+// recordBlobPlaces records the blob locations of the open in-sync backends, except those already
+// changed in next.
 func (l *ledger) recordBlobPlaces(next *Membership) {
 	all := l.m.snapshots()
 	used := slices.ContainsFunc(all, func(s snapshot) bool { return s.blobs.Used })
@@ -259,7 +261,7 @@ func (l *ledger) recordBlobPlaces(next *Membership) {
 		known := s.record.BlobPlaces[s.name]
 		switch {
 		case s.session == nil || !slices.Contains(next.InSync, s.name) || next.BlobPlaces[s.name] != known:
-		case s.lacksBlobs(next) && (known != "" || used): // else there may never have been any
+		case s.lacksBlobs(next) && (known != "" || used): // otherwise there may never have been blobs
 			next.setBlobPlace(s.name, partialBlobs)
 		default:
 			next.setBlobPlace(s.name, s.blobs.ID)
@@ -267,7 +269,8 @@ func (l *ledger) recordBlobPlaces(next *Membership) {
 	}
 }
 
-// setBlobPlace changes nothing where it is known, as most often: records share the map.
+// setBlobPlace sets or, if id is empty, deletes a location. Records share the map, so it is copied
+// on write.
 func (m *Membership) setBlobPlace(name, id string) {
 	if m.BlobPlaces[name] == id {
 		return
@@ -282,8 +285,8 @@ func (m *Membership) setBlobPlace(name, id string) {
 	m.BlobPlaces = places
 }
 
-// backendsMissingBlobs tells of those in sync that went on without blobs which another one in sync has now, and
-// where they have theirs.
+// backendsMissingBlobs returns the in-sync backends marked partialBlobs, with their current
+// locations, provided that another in-sync backend has all blobs.
 func (m *Mirror) backendsMissingBlobs() map[string]string {
 	record := m.ledger.current()
 	if !slices.ContainsFunc(record.InSync, func(name string) bool { place := record.BlobPlaces[name]; return place != "" && place != partialBlobs }) {
@@ -298,8 +301,9 @@ func (m *Mirror) backendsMissingBlobs() map[string]string {
 	return lacking
 }
 
-// recordBlobsRestored notes that those have their blobs now that lacked some when a comparison of the whole began, and
-// were in it, with their blobs in the same place.
+// recordBlobsRestored records that backends are complete again after a full verification. lacked is
+// the result of backendsMissingBlobs at its start. A backend qualifies if it was compared and its
+// location has not changed.
 func (m *Mirror) recordBlobsRestored(compared []string, lacked map[string]string) {
 	if len(lacked) == 0 || m.pipeline.lockResolved(m.ctx) != nil {
 		return
@@ -315,6 +319,6 @@ func (m *Mirror) recordBlobsRestored(compared []string, lacked map[string]string
 		}
 	}
 	if changes {
-		_ = m.ledger.set(m.ctx, next) // resolve sees to a failure
+		_ = m.ledger.set(m.ctx, next) // resolve handles a failure
 	}
 }

@@ -49,6 +49,7 @@ type job struct {
 	index int
 }
 
+// task is the work that a job refers to. A worker calls execute with the job's index.
 type task interface {
 	execute(index int)
 	fail(index int, err error) // called if execute has panicked
@@ -69,6 +70,7 @@ type slot[T any] struct {
 	err   error
 }
 
+// roundOf is the state of one round.
 type roundOf[T any] struct {
 	ctx      deadline.LazyContext
 	sessions []*session

@@ -91,8 +91,8 @@ func (e Event) String() string {
 	return fmt.Sprintf("backend %s: %v -> %v (%s)", e.Backend, e.From, e.To, e.Reason)
 }
 
-// log writes the event. A backend that leaves is a warning, the rest information;
-// progress is for watchers only.
+// log logs the event. Problems, such as a backend leaving the in-sync set, are warnings. Progress
+// is not logged.
 func (e Event) log(l *slog.Logger) {
 	switch e.Kind {
 	case EventMembership:
@@ -126,7 +126,7 @@ func (e Event) log(l *slog.Logger) {
 // watcherBuffer is how many events a watcher may be behind before it misses some.
 const watcherBuffer = 256
 
-// watchers hands events to those who called Watch. Sending never waits.
+// watchers delivers events to the callers of Watch. Sending never blocks.
 type watchers struct {
 	mu   sync.Mutex // guards the fields below
 	all  map[chan Event]int
@@ -187,13 +187,13 @@ func (w *watchers) close() {
 // behind loses events; [Event.Missed] reports how many.
 func (m *Mirror) Watch(ctx context.Context) <-chan Event { return m.events.watchers.add(ctx) }
 
-// eventQueue gives events to the watchers, and logs them, in order. A log may hang with its disk, which
-// may be what the watchers are to be told of: they do not wait for it.
+// eventQueue delivers events to the watchers and the log, in order. Watchers never wait for the
+// log, which may hang on the very disk that an event is about.
 type eventQueue struct {
 	m        *Mirror
 	watchers watchers
 	mu       sync.Mutex // guards the fields below; taken after Mirror.mu
-	waiting  []Event    // for the log
+	waiting  []Event    // events not yet logged
 	busy     bool
 }
 
@@ -249,18 +249,15 @@ func (m *Mirror) emitLocked(e Event) Event {
 	return e
 }
 
-// Events and invalidations are handed on in the order in which they happened, by
-// whoever comes first: no goroutine is needed, and none waits for another.
-
 // subscribers are the active subscriptions to invalidations.
 type subscribers struct {
 	mu  sync.Mutex
 	all []*subscriber // replaced, never modified
 }
 
-// subscriber is one Subscribe.
+// subscriber is one subscription.
 type subscriber struct {
-	mu     sync.Mutex // held while notify runs, so that cancel can promise its end
+	mu     sync.Mutex // held while notify runs, so that no call is running after cancel returns
 	notify func(Invalidation)
 }
 
@@ -283,7 +280,8 @@ func (m *Mirror) Subscribe(notify func(Invalidation)) (cancel func()) {
 	}
 }
 
-// notify tells the subscribers. The commit slot is held, which keeps tid order.
+// notify calls the subscribers. The caller holds the commit slot or is the oldest transaction in
+// flight, which keeps the calls in tid order.
 func (m *Mirror) notify(inv Invalidation) {
 	m.subscribers.mu.Lock()
 	all := m.subscribers.all

@@ -7,40 +7,40 @@ import (
 	"time"
 )
 
-// exclusion keeps packs and changes of the configuration apart from each other, and from
-// recoveries and verifications (V6): those run beside each other, a pack or a change
-// runs alone. One that waits lets none of them begin, so that it gets its turn.
+// exclusion is a reader-writer lock for maintenance (rule V6). Recoveries and verifications share
+// it, and a pack or a reconfiguration holds it exclusively. A waiting pack or reconfiguration
+// blocks new shared operations, so that it cannot starve.
 type exclusion struct {
 	m *Mirror
 
 	mu      sync.Mutex    // guards the fields below; taken before Mirror.mu
-	pack    *PackProgress // replaced, never changed in place; nil: no pack runs or waits
-	change  *operation    // nil: no change runs or waits
+	pack    *PackProgress // replaced, never modified; nil unless a pack runs or waits
+	change  *operation    // nil unless a reconfiguration runs or waits
 	others  map[*operation]bool
-	changed chan struct{} // closed when one of them ends; nil if nobody waits
+	changed chan struct{} // closed when an operation ends; nil if there are no waiters
 }
 
-// operation is a recovery or verification that runs. It is never changed.
+// operation describes a running recovery, verification or reconfiguration. It is immutable.
 type operation struct {
 	what  string
 	since time.Time
-	of    *backend // that is recovered, nil for what is no recovery
-	// giveWay, if not nil, ends it within a moment: it goes on later. It holds up nobody. Like
-	// yieldToChange it must not wait.
+	of    *backend // the target of a recovery, or nil
+	// yield, if not nil, makes the operation stop promptly and resume later, so that it delays no
+	// other. It must not block.
 	yield func()
-	// yieldToChange is the same for changes of the configuration only.
+	// yieldToChange is like yield, but is called only for a reconfiguration.
 	yieldToChange func()
 }
 
-// packProgress returns the progress of the pack that runs or waits, nil if there is none.
+// packProgress returns the progress of the running or waiting pack, or nil.
 func (x *exclusion) packProgress() *PackProgress {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.pack
 }
 
-// progress replaces what Status shows of the pack that runs, and tells the watchers if update
-// wants that: in the order in which it happened.
+// progress updates the status of the running pack, and emits an event if update returns true. The
+// lock keeps the events in order.
 func (x *exclusion) progress(update func(*PackProgress) (emit bool)) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -53,8 +53,8 @@ func (x *exclusion) progress(update func(*PackProgress) (emit bool)) {
 
 func (x *exclusion) emitLocked() { x.m.emit(Event{Kind: EventPack, Pack: x.pack}) }
 
-// beginPack begins a pack: when it returns nil none of the others runs, and none
-// begins until end is called.
+// beginPack acquires the lock for a pack. After it succeeds, no other operation runs until end is
+// called.
 func (x *exclusion) beginPack(ctx context.Context, progress *PackProgress, noWait bool) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -72,7 +72,7 @@ func (x *exclusion) beginPack(ctx context.Context, progress *PackProgress, noWai
 			return busy
 		}
 		mine := false
-		if free { // announce it
+		if free { // block new operations while waiting
 			waiting := *progress
 			waiting.Reason = "a " + busy.Holder
 			x.pack, mine = &waiting, true
@@ -90,8 +90,8 @@ func (x *exclusion) beginPack(ctx context.Context, progress *PackProgress, noWai
 	}
 }
 
-// beginChange begins a change of the configuration, as exclusive does a pack. It cancels
-// the recoveries of those that leave, and waits for their ends even if noWait is set.
+// beginChange is like beginPack, but for a reconfiguration. It cancels the recoveries of the
+// backends in gone, and waits for them to stop even if noWait is set.
 func (x *exclusion) beginChange(ctx context.Context, noWait bool, gone []*backend) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -132,7 +132,7 @@ func (x *exclusion) beginChange(ctx context.Context, noWait bool, gone []*backen
 	}
 }
 
-// end ends a pack or a change, and lets the others begin.
+// end releases the lock after a pack or a reconfiguration.
 func (x *exclusion) end() {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -141,8 +141,8 @@ func (x *exclusion) end() {
 	x.m.wakeAll()
 }
 
-// share begins a recovery or verification. If a pack or a change is in the way it waits, or
-// returns *BusyError if noWait is set.
+// share starts a recovery or verification. It waits for a pack or a reconfiguration, or returns a
+// *BusyError if noWait is set.
 func (x *exclusion) share(ctx context.Context, op string, s operation, noWait bool) (*operation, error) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -160,8 +160,8 @@ func (x *exclusion) share(ctx context.Context, op string, s operation, noWait bo
 	}
 }
 
-// yielding begins a verification that gives way, when nothing runs for which it does:
-// packs, changes and recoveries. waits is called with what it waits for.
+// yielding starts a background operation that yields to packs, reconfigurations and recoveries. It
+// waits until none of them runs, and calls waits with the name of each one that it waits for.
 func (x *exclusion) yielding(ctx context.Context, what string, giveWay func(), waits func(holder string)) (*operation, error) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -191,7 +191,7 @@ func (x *exclusion) joinLocked(s operation) *operation {
 	return &s
 }
 
-// leave ends what share or yielding began.
+// leave ends an operation that share or yielding started.
 func (x *exclusion) leave(s *operation) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -199,7 +199,7 @@ func (x *exclusion) leave(s *operation) {
 	x.wakeLocked()
 }
 
-// busy says that a pack or a change is in the way of op, nil if none is.
+// busy returns a *BusyError if a pack or a reconfiguration blocks op.
 func (x *exclusion) busy(op string) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -209,7 +209,7 @@ func (x *exclusion) busy(op string) error {
 	return nil
 }
 
-// awaitFree waits until no pack, and no change of the configuration, is in the way.
+// awaitFree waits until no pack or reconfiguration runs or waits.
 func (x *exclusion) awaitFree(ctx context.Context) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -221,7 +221,7 @@ func (x *exclusion) awaitFree(ctx context.Context) error {
 	return nil
 }
 
-// busyLocked says that a pack or a change is in the way, nil if none is.
+// busyLocked is like busy, with x.mu held.
 func (x *exclusion) busyLocked(op string) *BusyError {
 	if x.change != nil {
 		return &BusyError{Op: op, Holder: x.change.what, Since: x.change.since}
@@ -232,7 +232,8 @@ func (x *exclusion) busyLocked(op string) *BusyError {
 	return &BusyError{Op: op, Holder: "pack", Reason: x.pack.String(), Since: x.pack.Started}
 }
 
-// othersBusyLocked names the oldest of the others that is in the way, nil if none is.
+// othersBusyLocked returns a *BusyError that names the oldest shared operation, or nil if there is
+// none.
 func (x *exclusion) othersBusyLocked(op string) *BusyError {
 	var busy *BusyError
 	for o := range x.others {
@@ -243,8 +244,8 @@ func (x *exclusion) othersBusyLocked(op string) *BusyError {
 	return busy
 }
 
-// allPreemptibleLocked tells whether all that runs are recoveries of backends, which are
-// cancelled, and what gives way.
+// allPreemptibleLocked reports whether every shared operation either yields or is the recovery of
+// one of backends, which the caller cancels.
 func (x *exclusion) allPreemptibleLocked(backends []*backend, change bool) bool {
 	for o := range x.others {
 		if o.yield == nil && (o.yieldToChange == nil || !change) && !slices.Contains(backends, o.of) {
@@ -254,7 +255,7 @@ func (x *exclusion) allPreemptibleLocked(backends []*backend, change bool) bool 
 	return true
 }
 
-// preempt ends those that give way, for a recovery.
+// preempt makes the background operations yield to a recovery.
 func (x *exclusion) preempt() {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -269,7 +270,7 @@ func (x *exclusion) preemptLocked() {
 	}
 }
 
-// awaitLocked frees the lock until something ends.
+// awaitLocked releases x.mu until an operation ends.
 func (x *exclusion) awaitLocked(ctx context.Context) error {
 	if x.changed == nil {
 		x.changed = make(chan struct{})

@@ -18,11 +18,11 @@ import (
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
 )
 
-// latencySample is how often a read is timed where the policy does not need it.
+// latencySample is the sampling interval, in reads, for measuring latency.
 const latencySample = 64
 
-// firstReader returns the index of the session that a read tries first: the policy's
-// choice. The others follow in turn.
+// firstReader returns the index of the session that the read policy selects. After a failure, the
+// following sessions are tried in order.
 func (m *Mirror) firstReader(v *view) int {
 	n := len(v.sessions)
 	if n == 1 {
@@ -34,7 +34,7 @@ func (m *Mirror) firstReader(v *view) int {
 	case LeastLatency:
 		turn := m.readCounter.Add(1)
 		if turn%latencySample == 0 {
-			return int(turn / latencySample % uint64(n)) // now and then another, so as to know
+			return int(turn / latencySample % uint64(n)) // occasionally measure another backend
 		}
 		best := 0
 		for i, s := range v.sessions {
@@ -65,8 +65,8 @@ func (m *Mirror) LoadBefore(ctx context.Context, oid OID, before TID) (Revision,
 	return rev, err
 }
 
-// confirmMissing asks all others for an object that one does not have (rule R2):
-// a damaged backend must not make an application believe that data is gone.
+// confirmMissing queries all backends for an object that one of them lacks (rule R2). A damaged
+// backend must not make an application believe that data is gone.
 func (m *Mirror) confirmMissing(ctx context.Context, v *view, oid OID, before TID, missing error) (Revision, error) {
 	var have []*session
 	var rev Revision
@@ -82,7 +82,7 @@ func (m *Mirror) confirmMissing(ctx context.Context, v *view, oid OID, before TI
 		return Revision{}, missing
 	}
 	if m.ledger.current().uneven() || rev.Next != 0 && rev.Next <= m.ledger.current().PackHorizon {
-		// A pack has dropped it on some backends, or a pack that began meanwhile.
+		// An earlier or concurrent pack has removed it from some backends.
 		if rev.Next > v.last {
 			rev.Next = 0
 		}
@@ -105,10 +105,9 @@ func (m *Mirror) confirmMissing(ctx context.Context, v *view, oid OID, before TI
 	return rev, nil
 }
 
-// read asks the backends of v, one after the other, until one gives an answer. A
-// failure drops the backend, except for the last one: then it is the caller's. A
-// refusal, such as that of a nested mirror without enough backends, counts if all
-// refuse.
+// read tries the backends of v in turn until one gives a valid answer. A failure faults the
+// backend, unless it is the last one, whose error is returned. A refusal, such as that of a nested
+// mirror without a quorum, is returned only if all backends refuse.
 func read[T any](ctx context.Context, m *Mirror, v *view, op string, ask func(context.Context, *session) (T, error)) (T, error) {
 	var none T
 	n := len(v.sessions)
@@ -151,7 +150,7 @@ func read[T any](ctx context.Context, m *Mirror, v *view, op string, ask func(co
 		}
 	}
 	if newer := m.view.Load(); newer != v && !slices.Equal(newer.sessions, v.sessions) {
-		return read(ctx, m, newer, op, ask) // the members changed meanwhile; this ends, as they fail one by one
+		return read(ctx, m, newer, op, ask) // the view has changed; the recursion ends as backends drop out
 	}
 	if errs == nil {
 		return none, refusal
@@ -161,8 +160,8 @@ func read[T any](ctx context.Context, m *Mirror, v *view, op string, ask func(co
 
 func (m *Mirror) closing() bool { return m.ctx.Err() != nil }
 
-// call makes one call with the read deadline, and counts it. It is timed if the
-// policy wants to know, else now and then.
+// call makes and counts one read, within Timeouts.Read. It measures every read for LeastLatency,
+// and a sample otherwise.
 func call[T any](ctx context.Context, m *Mirror, s *session, ask func(context.Context, *session) (T, error)) (T, error) {
 	rc := deadline.LazyContext{Context: ctx, Timeout: m.tunables().Timeouts.Read}
 	n := s.b.loads.Add(1)
@@ -179,7 +178,7 @@ func call[T any](ctx context.Context, m *Mirror, s *session, ask func(context.Co
 	return value, err
 }
 
-// observeLatency notes how long a read took.
+// observeLatency adds d to the moving average of the read latency.
 func (b *backend) observeLatency(d time.Duration) {
 	took := int64(d)
 	if old := b.latency.Load(); old != 0 {
@@ -200,9 +199,9 @@ func (m *Mirror) OpenBlob(ctx context.Context, oid OID, serial TID) (io.ReadClos
 	var from *session
 	blob, err := read(ctx, m, v, "open blob", func(_ context.Context, s *session) (io.ReadCloser, error) {
 		from = s
-		return openBlob(ctx, s, oid, serial) // the caller's context: it reads on after this returns
+		return openBlob(ctx, s, oid, serial) // the caller's context, because reading continues after this returns
 	})
-	if isA[*NotFoundError](err) && len(v.sessions) > 1 { // one member may have lost it
+	if isA[*NotFoundError](err) && len(v.sessions) > 1 { // only one backend may have lost it
 		if other, all, failed := m.blobElsewhere(ctx, v, nil, oid, serial); other != nil {
 			m.verifier.SuspectBlob(compare.BlobID{OID: oid, TID: serial})
 			return other, nil
@@ -230,14 +229,14 @@ func (m *Mirror) History(ctx context.Context, oid OID, limit int) ([]TxnInfo, er
 		}
 		return historyThrough(ctx, h, oid, limit, v.last)
 	})
-	if err == nil && len(infos) == 0 && limit > 0 { // it is known from a transaction that is not acknowledged
+	if err == nil && len(infos) == 0 && limit > 0 { // the object exists only in unacknowledged transactions
 		err = &NotFoundError{OID: oid}
 	}
 	return infos[:min(len(infos), max(limit, 0))], err
 }
 
-// historyThrough returns at least limit entries up to last, if there are as many. How many
-// later ones there are nobody knows: some may be in flight.
+// historyThrough returns at least limit entries up to last, if that many exist. An unknown number
+// of later entries may be in flight, so it requests more until it has enough.
 func historyThrough(ctx context.Context, h Historian, oid OID, limit int, last TID) ([]TxnInfo, error) {
 	for later := 1; ; later *= 2 {
 		ask := min(limit, math.MaxInt-later) + later
@@ -264,8 +263,8 @@ func (m *Mirror) UndoLog(ctx context.Context, skip, limit int, match func(TxnInf
 		if err != nil {
 			return nil, err
 		}
-		// A long log is no fault, and match takes the time it takes: the deadline is
-		// for the way from one transaction to the next.
+		// Neither a long log nor a slow match is a fault, so the deadline applies to each step from
+		// one transaction to the next.
 		ctx, watchdog := deadline.NewWatchdog(ctx, m.readTimeout())
 		defer watchdog.Stop()
 		watchdog.Arm()
@@ -298,12 +297,11 @@ func (m *Mirror) Python2() bool {
 	return slices.ContainsFunc(m.view.Load().sessions, func(s *session) bool { return HoldsPython2(s.storage) })
 }
 
-// Loads that a backend answers later: LoadBefore without a goroutine that waits. The
-// rules are the same (R1, R2): the backend is chosen and the snapshot taken when the load
-// begins; an answer other than a revision, or none within the deadline, is followed up in
-// a goroutine as LoadBefore would, on the other backends.
+// StartLoad is LoadBefore without a waiting goroutine. The same rules apply (R1, R2): the backend
+// and the snapshot are chosen when the load starts. After an error or a timeout, a goroutine
+// continues on the other backends as LoadBefore would.
 
-// startedLoad is a load under way at one backend.
+// startedLoad is an asynchronous load in progress on one backend.
 type startedLoad struct {
 	m      *Mirror
 	s      *session
@@ -312,17 +310,17 @@ type startedLoad struct {
 	before TID
 	to     LoadAnswer
 	since  time.Time
-	passed bool // the backend's answer was passed on, so its Flush is, too; the backend's
+	passed bool // the answer was forwarded, so Flush must be too; used only by the backend's callbacks
 
-	// Guarded by s.started.mu: its place in the list of the session, from the oldest on.
+	// The links in the session's list, oldest first, guarded by s.started.mu.
 	next, prev *startedLoad
 	listed     bool
 }
 
-// startedLoads are those of a session. Whoever takes a load off the list answers it, so
-// that each is answered once.
+// startedLoads lists a session's pending loads. The goroutine that removes a load from the list
+// answers it, so each is answered exactly once.
 type startedLoads struct {
-	mu       sync.Mutex // guards the fields below, and the loads' places
+	mu       sync.Mutex // guards the fields below and the loads' links
 	first    *startedLoad
 	last     *startedLoad
 	watchdog *pausetimer.Timer // runs while there are loads
@@ -345,17 +343,17 @@ func (m *Mirror) StartLoad(oid OID, before TID, to LoadAnswer) (held LoadSender,
 		l := &startedLoad{m: m, s: s, v: v, oid: oid, before: min(before, v.last+1), to: to, since: time.Now()}
 		if m.trackLoad(l) {
 			held, begun = s.starter.StartLoad(oid, l.before, l)
-			if begun || !s.started.take(l) { // in the latter case it is answered already: the watchdog's doing
+			if begun || !s.started.take(l) { // if take fails, the watchdog has already answered
 				s.b.loads.Add(1)
 				return held, true
 			}
 		}
 	}
-	m.readCounter.Add(^uint64(0)) // LoadBefore has the same choice again
+	m.readCounter.Add(^uint64(0)) // let LoadBefore select the same backend
 	return nil, false
 }
 
-// trackLoad puts a load on its session's list. False means that the session is closed.
+// trackLoad adds l to its session's list. It returns false if the session is closed.
 func (m *Mirror) trackLoad(l *startedLoad) bool {
 	q := &l.s.started
 	q.mu.Lock()
@@ -381,7 +379,7 @@ func (m *Mirror) trackLoad(l *startedLoad) bool {
 	return true
 }
 
-// take takes a load off the list. False means that somebody else did.
+// take removes l from the list. It returns false if another goroutine already has.
 func (q *startedLoads) take(l *startedLoad) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -407,8 +405,8 @@ func (q *startedLoads) takeLocked(l *startedLoad) bool {
 	return true
 }
 
-// watchLoads is the watchdog of a session: what is not answered in time has failed. It
-// rests when there are no loads.
+// watchLoads is the session's watchdog, which fails overdue loads. It is rearmed only while loads
+// are pending.
 func (s *session) watchLoads() {
 	timeout := s.m.tunables().Timeouts.Read
 	q := &s.started
@@ -432,7 +430,7 @@ func (s *session) watchLoads() {
 	}
 }
 
-// end answers what a closed session has left, and takes no more.
+// end fails the pending loads of a closed session, and rejects new ones.
 func (q *startedLoads) end() {
 	q.mu.Lock()
 	q.ended = true
@@ -453,7 +451,7 @@ func (q *startedLoads) end() {
 // Loaded implements LoadAnswer, for the backend.
 func (l *startedLoad) Loaded(rev Revision, err error) {
 	if !l.s.started.take(l) {
-		return // too late
+		return // already timed out or closed
 	}
 	if err != nil {
 		l.follow(err)
@@ -461,7 +459,7 @@ func (l *startedLoad) Loaded(rev Revision, err error) {
 	}
 	l.s.b.observeLatency(time.Since(l.since))
 	if rev.Next > l.v.last {
-		rev.Next = 0 // finished on that backend, but not acknowledged yet (R1)
+		rev.Next = 0 // finished on that backend, but not acknowledged yet (rule R1)
 	}
 	l.passed = true
 	l.to.Loaded(rev, nil)
@@ -474,8 +472,7 @@ func (l *startedLoad) Flush() {
 	}
 }
 
-// follow does what is to be done about a load without a revision, in a goroutine, as it
-// may wait.
+// follow handles a failed load in a new goroutine, because that may block.
 func (l *startedLoad) follow(err error) {
 	if !l.m.run(func() { l.answer(l.m.followUp(l, err)) }) {
 		l.answer(Revision{}, ErrClosed)
@@ -487,7 +484,7 @@ func (l *startedLoad) answer(rev Revision, err error) {
 	l.to.Flush()
 }
 
-// followUp is what read and LoadBefore do after an error.
+// followUp continues a load after err, as read and LoadBefore would.
 func (m *Mirror) followUp(l *startedLoad, err error) (Revision, error) {
 	if Classify(err) == ClassAnswer {
 		if len(l.v.sessions) > 1 && isA[*NotFoundError](err) {
@@ -505,7 +502,7 @@ func (m *Mirror) followUp(l *startedLoad, err error) (Revision, error) {
 		case len(l.v.sessions) > 1:
 			l.s.faultOnRead(err)
 		case m.view.Load() == l.v:
-			return Revision{}, multi.Append(nil, err) // of the last one the failure is the caller's
+			return Revision{}, multi.Append(nil, err) // the last backend's failure goes to the caller
 		}
 	}
 	return m.LoadBefore(m.ctx, l.oid, l.before)

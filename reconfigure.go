@@ -11,35 +11,33 @@ import (
 	"time"
 )
 
-// A change of the configuration while the mirror runs. It is refused as a whole, or
-// made as a whole, in this order:
+// An online reconfiguration is atomic. It has these steps:
 //
-//	alone    no pack, recovery or verification runs beside it (V6)
-//	slot     the commit slot is held: no transaction is between vote and finish, so
-//	         each one goes by one quorum and one set of backends
-//	settle   what is in doubt is resolved
-//	check    those in sync that stay answer under their commit locks, are equal, and
-//	         are as many as the new quorums ask for (C4, M2)
-//	record   one compare-and-set: who leaves or is replaced leaves the in-sync set, the
-//	         new ones are members, and not in sync (S4)
-//	apply    in memory, where nothing can fail: the quorums, the backends, the readers'
-//	         view; then the storages of those that left are closed
+//	exclude  Wait until no pack, recovery or verification runs (rule V6).
+//	lock     Acquire the commit slot, so that every transaction sees a single quorum and a
+//	         single set of backends.
+//	resolve  Resolve any in-doubt transaction.
+//	check    Verify, under their commit locks, that the remaining in-sync backends respond, are
+//	         equal and satisfy the new quorums (rules C4, M2).
+//	record   In one compare-and-swap, remove departing and replaced backends from the in-sync
+//	         set, and add the new backends as not in sync (rule S4).
+//	apply    Update the quorums, backends and read view in memory, which cannot fail. Then
+//	         close the storages of the departed backends.
 //
-// A healthy backend that is replaced leaves only when the new storage is in sync: see
-// reconfigure.go.
+// Invariants: a new backend starts as failed and joins through a recovery with a full comparison
+// (Membership.New), so its contents are never trusted because of its name. A healthy backend that
+// is replaced leaves only once its new storage is in sync (see successor).
 //
-// A new backend starts as failed and comes in by an ordinary recovery, which compares it
-// as a whole (Membership.New): nothing that it holds is trusted, whatever its name.
+// Crash points: before the record is written, nothing has changed, and a start with the new
+// configuration is like any start with an edited one. After it, the departed backends are not in
+// sync. The new configuration then starts normally. The old one also starts and recovers them,
+// unless Backend.Identity shows that the in-sync storages differ from the record, in which case it
+// is refused.
 //
-// Crash points. Before the record was written nothing has happened: the old
-// configuration opens as ever, and with the new one those not in sync by the record are
-// recovered, as at any start with an edited configuration. After it those that leave are
-// not in sync: with the new configuration the rest opens; with the old one the rest opens
-// too, and what had left is recovered, unless none of those in sync is what the record says
-// (Backend.Identity): then it is refused. If the answer to the compare-and-set is lost the
-// old configuration stays in force: the old record is written again, which also keeps the
-// lost one from coming later. If that fails as well, bumpEpoch makes the record fit when
-// the register is back: a backend that it does not call in sync any more is recovered.
+// If the reply to the compare-and-swap is lost, the old configuration stays in effect. The old
+// record is written again, which also fences off the lost update. If that fails too, bumpEpoch
+// reconciles the record once the store is back, and backends that it no longer lists as in sync are
+// recovered.
 
 // Change is the argument of [Mirror.Change]. It holds the settings that can be changed at
 // run time, with the same meanings and defaults as in [Config]. [Mirror.Settings] returns
@@ -188,8 +186,8 @@ func (c Change) find(op, name string) (int, error) {
 	return i, nil
 }
 
-// change carries out what edit makes of the settings in force. edit is called more than
-// once, with mu held.
+// change applies the result of edit to the current settings. edit is called more than once, with
+// m.mu held.
 func (m *Mirror) change(ctx context.Context, noWait bool, edit func(Change) (Change, error)) error {
 	if m.view.Load().closed {
 		return ErrClosed
@@ -226,8 +224,8 @@ func (m *Mirror) planEdit(edit func(Change) (Change, error)) (*changePlan, error
 	return m.planLocked(c)
 }
 
-// changeExclusively makes the change when nothing runs that it excludes, and returns those
-// that have left.
+// changeExclusively waits for conflicting operations, makes the change and returns the departed
+// backends.
 func (m *Mirror) changeExclusively(ctx context.Context, noWait bool, first *changePlan, edit func(Change) (Change, error)) ([]*backend, error) {
 	if err := m.exclusion.beginChange(ctx, noWait, first.gone); err != nil {
 		return nil, err
@@ -256,13 +254,14 @@ func (m *Mirror) changeExclusively(ctx context.Context, noWait bool, first *chan
 	return p.gone, nil
 }
 
-// decide goes as far as the record. The commit slot is held.
+// decide performs the steps up to and including the update of the record. The caller holds the
+// commit slot.
 func (p *changePlan) decide(ctx context.Context) error {
 	m := p.m
 	old := m.tunables()
 	need, _ := p.need(old)
 	if m.inDoubt.unresolved != nil || !m.covers(m.view.Load()) {
-		// A lower StartQuorum is the way out of too few; here it must hold already.
+		// Lowering StartQuorum is the remedy for too few backends, so resolve must already use it.
 		if p.tuning.StartQuorum < old.StartQuorum && p.liveStaying() >= need {
 			lower := *old
 			lower.StartQuorum = p.tuning.StartQuorum
@@ -273,7 +272,7 @@ func (p *changePlan) decide(ctx context.Context) error {
 		}
 	}
 	m.mu.Lock()
-	p.updateLeaving(*m.ledger.current()) // it may have turned out to name others
+	p.updateLeaving(*m.ledger.current()) // resolve may have changed the in-sync set
 	err := p.checkLocked()
 	m.mu.Unlock()
 	if err != nil {
@@ -295,14 +294,14 @@ func (p *changePlan) decide(ctx context.Context) error {
 	return m.ledger.change(ctx, next)
 }
 
-// liveStaying counts the backends of the record that stay and can be asked.
+// liveStaying counts the connected in-sync backends that remain.
 func (p *changePlan) liveStaying() int {
 	live, _ := p.m.inSyncSessions()
 	ceases := p.losingFullRole()
 	return len(slices.DeleteFunc(live, func(s *session) bool { return slices.Contains(ceases, s.b) }))
 }
 
-// record returns the record that says what p changes.
+// record returns the membership record after the change.
 func (p *changePlan) record(now Membership, t time.Time) Membership {
 	next := now.next(t, "change: "+p.diff.String())
 	gone := func(name string) bool {
@@ -316,7 +315,7 @@ func (p *changePlan) record(now Membership, t time.Time) Membership {
 	return next
 }
 
-// apply puts in force what the record says. The commit slot is held.
+// apply puts the recorded change into effect. The caller holds the commit slot.
 func (p *changePlan) apply() {
 	m := p.m
 	m.reconfigure(p)
@@ -328,8 +327,9 @@ func (p *changePlan) apply() {
 	}
 }
 
-// closeAfterExit closes the storage of one that left if its supervisor did not see that,
-// having ended with the mirror while the record was written: Close does not know it.
+// closeAfterExit returns a function that closes a departed backend once its supervisor has exited.
+// If the mirror closed while the record was being written, neither the supervisor nor Close does
+// that.
 func (b *backend) closeAfterExit(m *Mirror) func() {
 	return func() {
 		<-b.ended
@@ -337,8 +337,8 @@ func (b *backend) closeAfterExit(m *Mirror) func() {
 	}
 }
 
-// awaitLeft waits until the storages of those that left are closed. The change is in
-// force: one that hangs is told to the log.
+// awaitLeft waits until the storages of the departed backends are closed. The change is already in
+// effect, so a hung close is only logged.
 func (m *Mirror) awaitLeft(ctx context.Context, gone []*backend) error {
 	timer := time.NewTimer(2 * m.tunables().Timeouts.Open)
 	defer timer.Stop()
@@ -355,7 +355,7 @@ func (m *Mirror) awaitLeft(ctx context.Context, gone []*backend) error {
 	return nil
 }
 
-// tunables is the part of a Config, besides the backends, that Change changes.
+// tunables holds the settings, other than the backends, that Change can modify.
 type tunables struct {
 	WriteQuorum, StartQuorum int
 	CountStale               bool
@@ -363,12 +363,12 @@ type tunables struct {
 	Timeouts                 Timeouts
 }
 
-// tunables returns that part of a configuration with all defaults.
+// tunables extracts those settings from c, whose defaults must be filled in.
 func (c Config) tunables() *tunables {
 	return &tunables{WriteQuorum: c.WriteQuorum, StartQuorum: c.StartQuorum, CountStale: c.CountStale, ReadPolicy: c.ReadPolicy, Timeouts: c.Timeouts}
 }
 
-// tunables returns the tuning in force. It changes only while the commit slot is held.
+// tunables returns the current settings. They change only while the commit slot is held.
 func (m *Mirror) tunables() *tunables { return m.tuning.Load() }
 
 var readPolicyNames = [...]string{"round robin", "least latency", "primary first"}
@@ -411,7 +411,7 @@ type SettingChange struct {
 // Empty reports whether nothing changes.
 func (d Difference) Empty() bool { return len(d.Lines()) == 0 }
 
-// members tells whether backends come or go.
+// members reports whether the change affects the set of backends or their roles.
 func (d Difference) members() bool {
 	return len(d.Added)+len(d.Removed)+len(d.Replaced)+len(d.Roles) > 0
 }
@@ -458,21 +458,21 @@ func (d Difference) String() string {
 	return strings.Join(d.Lines(), "; ")
 }
 
-// changePlan is what a Change leads to.
+// changePlan is the computed effect of a Change.
 type changePlan struct {
 	m        *Mirror
 	diff     Difference
 	tuning   *tunables
-	backends []*backend              // all members afterwards
-	fresh    []*backend              // those of them that were not there
-	gone     []*backend              // those that leave, the replaced ones too
-	roles    map[*backend]MemberRole // of those that stay and are configured as something else
-	rates    map[*backend]int64      // the new bandwidths of those that stay
-	// successors take the places of backends later.
+	backends []*backend              // all backends after the change
+	fresh    []*backend              // the new backends among them
+	gone     []*backend              // removed and replaced backends
+	roles    map[*backend]MemberRole // new roles of remaining backends
+	rates    map[*backend]int64      // new bandwidths of remaining backends
+	// successors replace backends later, once they are in sync.
 	successors []*successor
 }
 
-// planLocked compares c with what is in force. It begins nothing. The caller holds m.mu.
+// planLocked compares c with the current settings, without side effects. The caller holds m.mu.
 func (m *Mirror) planLocked(c Change) (*changePlan, error) {
 	cfg := m.cfg
 	cfg.Backends = slices.Clone(c.Backends)
@@ -530,7 +530,7 @@ func (m *Mirror) planLocked(c Change) (*changePlan, error) {
 	return p, nil
 }
 
-// stays notes what changes of a backend that stays. mu is held.
+// stays plans the changes to a backend that remains. The caller holds m.mu.
 func (p *changePlan) stays(old *backend, wanted Backend) {
 	snap := old.snapshotLocked()
 	if from := snap.role.Configured; from != wanted.Role {
@@ -544,7 +544,7 @@ func (p *changePlan) stays(old *backend, wanted Backend) {
 	}
 }
 
-// losingFullRole lists those that go, and those that stay and will not be full.
+// losingFullRole returns the backends that depart, or that get a role other than full.
 func (p *changePlan) losingFullRole() []*backend {
 	all := slices.Clone(p.gone)
 	for b, role := range p.roles {
@@ -555,7 +555,7 @@ func (p *changePlan) losingFullRole() []*backend {
 	return all
 }
 
-// updateLeaving lists those that go, or cease to be full, and are in sync by the record.
+// updateLeaving sets diff.Leaving to the backends that leave the in-sync set of record.
 func (p *changePlan) updateLeaving(record Membership) {
 	p.diff.Leaving = nil
 	for _, b := range p.losingFullRole() {
@@ -565,8 +565,8 @@ func (p *changePlan) updateLeaving(record Membership) {
 	}
 }
 
-// orderLocked returns the names of wanted if those that are there now have another
-// order among themselves.
+// orderLocked returns the names in wanted if the relative order of the existing backends changes,
+// and otherwise nil.
 func (m *Mirror) orderLocked(wanted []*backend) []string {
 	index := func(name string) int {
 		return slices.IndexFunc(m.backends, func(b *backend) bool { return b.cfg.Name == name })
@@ -615,16 +615,16 @@ func differences(from, to tunables) []SettingChange {
 	return all
 }
 
-// need is how many backends in sync must stay, and whether the change is one that must
-// look: one which takes none out, and asks for no more than before, makes nothing worse,
-// and may be the way out of too few.
+// need returns how many backends must stay in sync, and whether that must be checked. A change that
+// removes no in-sync backend and raises no quorum is exempt: it makes nothing worse, and may be the
+// remedy for too few backends.
 func (p *changePlan) need(now *tunables) (n int, look bool) {
 	t := p.tuning
 	return max(1, t.WriteQuorum, t.StartQuorum),
 		len(p.diff.Leaving) > 0 || t.WriteQuorum > now.WriteQuorum || t.StartQuorum > now.StartQuorum
 }
 
-// stayingLocked counts the backends in sync that answer and stay. The caller holds m.mu.
+// stayingLocked counts the serving backends that remain. The caller holds m.mu.
 func (p *changePlan) stayingLocked() (n int) {
 	ceases := p.losingFullRole()
 	for _, b := range p.backends {
@@ -635,7 +635,8 @@ func (p *changePlan) stayingLocked() (n int) {
 	return n
 }
 
-// checkLocked refuses a plan that would leave too few, as far as that is known.
+// checkLocked rejects a plan that would leave too few backends in sync, judging by their current
+// states.
 func (p *changePlan) checkLocked() error {
 	need, look := p.need(p.m.tunables())
 	if n := p.stayingLocked(); look && n < need {
@@ -652,31 +653,28 @@ func tooFew(p *changePlan, n, need int, err error) error {
 	return &UnavailableError{InSync: n, Need: need, Err: reason}
 }
 
-// Replacing a healthy backend. The mirror would be one copy short for as long as the new
-// storage is filled, which may be hours. So the present storage stays in sync, and serves,
-// until the new one is (V10):
+// successor is a new storage that is being resynced to replace a healthy backend. That may take
+// hours, so the old storage stays in sync and serves until then (rule V10):
 //
-//	copy    the new storage is compared and filled as in a recovery, but it is no member yet
-//	swap    with the commit slot held and both equal: one change of the record makes the new
-//	        storage the member of that name, in sync; then the present one is closed
+//	copy  Compare and fill the new storage as in a recovery, outside the mirror.
+//	swap  Holding the commit slot, with both equal, make the new storage the in-sync backend of
+//	      that name in one update of the record. Then close the old storage.
 //
-// That needs two storages that can be open side by side: Backend.Identity tells them apart,
-// and Change.InPlace names those for which it is not so. Where the new one turns out to be the
-// file of the present one, replaceInPlace closes that first. A change of the configuration interrupts the
-// copy, which goes on after it; packs wait, as for a recovery.
+// Both storages must be able to be open at once. Backend.Identity distinguishes them, and
+// Change.InPlace names the exceptions. If they turn out to be the same file, replaceInPlace closes
+// the old one first. A reconfiguration interrupts the copy, which resumes afterwards. Packs wait,
+// as for a recovery.
 //
-// Crash points. Before the swap the record knows the present storage, by its identity, and the
-// configuration has the new one already: at the next start that is a member which was replaced
-// while the mirror was down, and it is recovered. After the swap it is what the record says.
-
-// successor is a new storage on its way to take the place of a backend.
+// Crash points: before the swap, the record has the old Identity and the configuration the new one.
+// The next start treats that as a storage replaced while the mirror was down, and recovers it.
+// After the swap, the record matches.
 type successor struct {
 	old, fresh *backend
-	slot       chan struct{} // one slot: taken by who copies
-	done       chan struct{} // closed, with Mirror.mu held, when it is in sync or given up
-	err        error         // why it was given up; valid once done is closed
-	compared   bool          // what it holds was compared as a whole; by who has the turn
-	inPlace    bool          // it was given up, as the old one had to be closed first; valid once done is closed
+	slot       chan struct{} // a mutex, held during a resync
+	done       chan struct{} // closed, with Mirror.mu held, when the replacement completes or is abandoned
+	err        error         // why it was abandoned; valid once done is closed
+	compared   bool          // the full comparison is complete; guarded by slot
+	inPlace    bool          // abandoned for a replacement in place; valid once done is closed
 }
 
 // canSucceed reports whether b can be resynced to replace old while old keeps serving.
@@ -694,18 +692,18 @@ func reconfiguredError(name string) error {
 	return &InvalidError{Op: "replace", Reason: fmt.Sprintf("backend %s was reconfigured during the operation", name)}
 }
 
-// run goes on until s is in sync, or an operator is needed.
+// run retries the resync until it succeeds or needs an operator.
 func (s *successor) run() {
 	m := s.fresh.m
 	attempts := m.newBackoff()
 	for {
 		old := s.suspendIfDisabled()
 		if old.state == StateDisabled {
-			return // Recover goes on
+			return // Recover resumes it
 		}
 		if !old.mayServe() {
 			if err := s.replaceInPlace(m.ctx, false); err == nil {
-				return // its supervisor goes on
+				return // the new backend's supervisor takes over
 			}
 		}
 		err := s.resync(m.ctx, RecoverOptions{})
@@ -719,7 +717,7 @@ func (s *successor) run() {
 		}
 		m.cfg.Logger.Warn("replacement storage is not in sync yet; keeping the current storage", "backend", s.old.cfg.Name, "err", err)
 		if needsOperator(err) {
-			return // Recover tries again
+			return // Recover retries
 		}
 		timer := time.NewTimer(attempts.Next())
 		select {
@@ -731,8 +729,8 @@ func (s *successor) run() {
 	}
 }
 
-// resync fills the new storage and has it take its place. What interrupts it, such as a pack,
-// it waits for.
+// resync fills the new storage and swaps it in. It resumes after an interruption by a
+// reconfiguration.
 func (s *successor) resync(ctx context.Context, opts RecoverOptions) error {
 	m := s.fresh.m
 	select {
@@ -765,7 +763,7 @@ func (s *successor) resync(ctx context.Context, opts RecoverOptions) error {
 	}
 }
 
-// resyncOnce is one attempt. interrupted tells that it gave way.
+// resyncOnce makes one attempt. interrupted reports that it yielded to a reconfiguration.
 func (s *successor) resyncOnce(ctx context.Context, opts RecoverOptions) (interrupted bool, err error) {
 	m := s.fresh.m
 	name := s.old.cfg.Name
@@ -782,7 +780,7 @@ func (s *successor) resyncOnce(ctx context.Context, opts RecoverOptions) (interr
 		return false, err
 	}
 	defer m.exclusion.leave(shared)
-	if !s.startResync(cancel) { // the change that it waited for has ended it
+	if !s.startResync(cancel) { // the change that it waited for has superseded it
 		return true, s.err
 	}
 	defer func() {
@@ -799,7 +797,7 @@ func (s *successor) resyncOnce(ctx context.Context, opts RecoverOptions) (interr
 	r := &recovery{m: m, b: s.fresh, target: target, opts: opts}
 	r.as.place = func(ctx context.Context, last TID) error { return s.takePlace(ctx, r, last) }
 	if err = r.run(ctx); err != nil {
-		// Only this process has written to it since, and it has the blobs that it lacked.
+		// Unless it still lacks blobs, do not compare it again: only this process writes to it.
 		s.compared = s.compared || r.last != 0 && len(r.found.LostBlobs) == 0
 		s.fresh.detach(true)
 		err = errors.Join(err, target.close())
@@ -807,7 +805,7 @@ func (s *successor) resyncOnce(ctx context.Context, opts RecoverOptions) (interr
 	return false, err
 }
 
-// takePlace makes the new storage the member. Both are equal, and the commit slot is held.
+// takePlace swaps in the new storage, which equals the old one. The caller holds the commit slot.
 func (s *successor) takePlace(ctx context.Context, r *recovery, last TID) error {
 	m := s.fresh.m
 	name := s.old.cfg.Name
@@ -845,15 +843,14 @@ func (s *successor) takePlace(ctx context.Context, r *recovery, last TID) error 
 	return nil
 }
 
-// lockedFile is the error of a storage whose file somebody has open.
+// lockedFile is the error of a storage whose file is locked.
 type lockedFile interface {
 	error
-	LockedFile() string // its path
+	LockedFile() string // returns the file's path
 }
 
-// lockedByOld tells whether the new storage could not be opened because it is the file of the
-// present one, which has it locked. If another process has the file, the present storage is
-// not to be given up for it.
+// lockedByOld reports whether the new storage failed to open because the old storage has locked the
+// same file. A lock held by another process is no reason to close the old storage.
 func (s *successor) lockedByOld(err error) bool {
 	old := s.old.snapshot().session
 	locked, ok := errors.AsType[lockedFile](err)
@@ -868,7 +865,7 @@ func (s *successor) lockedByOld(err error) bool {
 	return err == nil && os.SameFile(file, mine)
 }
 
-// replaceInPlace closes the present storage for the new one, as Change.InPlace does. It ends s.
+// replaceInPlace closes the old storage in favor of the new one, as Change.InPlace does. It ends s.
 func (s *successor) replaceInPlace(ctx context.Context, noWait bool) error {
 	name := s.old.cfg.Name
 	s.fresh.m.cfg.Logger.Info("closing backend storage to replace it in place", "backend", name)

@@ -13,34 +13,31 @@ import (
 	"github.com/zeoraid/raidstorage/internal/verify"
 )
 
-// A recovery of a backend that was packed to another time than the others: their logs may
-// differ and still be of one database (package compare).
+// This file reconciles a recovery's target with its sources where copying is not enough: it aligns
+// a target that was packed differently, and rolls back one that has extra transactions.
 //
-// Objects that only the target has, from before the pack time, were garbage to the
-// others: the target drops them by a pack that is told to. One that cannot be told
-// keeps them, and stays marked as unpacked, until the next pack of the mirror: its own
-// collection would go by what is garbage now. An object that the target lacks cannot be
-// given to it, as its revision lies in the past. If it is garbage, which somebody has dropped
-// by a pack of the target alone, that does no harm (K7): all are marked as unpacked. Else the
-// target is refused.
+// Logs that were packed to different times can differ and still belong to one database (see package
+// compare). Alignment handles these cases:
 //
-// The source may be the one that has lost something. So the target is asked whether it is garbage
-// indeed, before it drops it (recovery_align.go).
-//
-// So is one that cannot be told, and holds an object as of the pack time that the others
-// had not any more then, but have again: the deletion was packed away, and what brought
-// the object back was copied. Its current revision is right, and its old ones are not.
+//   - Only the target has an object from before the pack time. It was garbage on the others, and
+//     a native target removes it by a pack. The source may be the one that lost it, so the target
+//     first confirms that it is garbage (mayDrop). A non-native target would collect what is
+//     garbage now, so it keeps the object and stays marked unpacked until the mirror's next pack.
+//   - The target lacks an object, which cannot be copied because its revision lies in the past.
+//     If it is garbage that an external pack removed, all backends are marked unpacked (rule K7).
+//     Otherwise the target is rejected.
+//   - The sources removed an object in a pack and have stored it again since, while the target
+//     still has its old revisions. A non-native target cannot remove them, and is rejected.
 
-// mustAlign tells whether the target may hold other objects than the rest, although
-// its log fits.
+// mustAlign reports whether the target may hold different objects although its log matches.
 func (r *recovery) mustAlign() bool {
 	m := r.m
 	unpacked := slices.Contains(m.ledger.current().Unpacked, r.b.cfg.Name)
 	return !r.aligned && !r.empty && (r.opts.Full || r.uneven || unpacked || r.found.TargetHorizon != r.found.SourceHorizon)
 }
 
-// align makes the target hold the same objects as a source, as of the target's end:
-// it drops by a pack what only it has. *DifferenceError if that does not do.
+// align makes the target hold the same objects as a source, as of the target's last tid, by packing
+// away its extra objects. It returns a *DifferenceError if that is not enough.
 func (r *recovery) align(ctx context.Context) error {
 	source, err := r.source()
 	if err != nil {
@@ -51,7 +48,7 @@ func (r *recovery) align(ctx context.Context) error {
 	horizon := max(r.found.SourceHorizon, m.ledger.current().PackHorizon)
 	horizon = min(horizon, r.last)
 	exact, through := native(r.target), horizon
-	if !exact { // it must not drop the last transaction
+	if !exact { // it must not remove the last transaction
 		through = min(through, r.last-min(r.last, packMargin))
 	}
 	r.progress(true, func(p *RecoveryProgress) { p.Phase = PhaseAlign })
@@ -65,7 +62,7 @@ func (r *recovery) align(ctx context.Context) error {
 		return err
 	}
 	keeps := len(garbage) > 0
-	if exact && even { // else the source may lack what another one still has
+	if exact && even { // otherwise the source may lack what another backend still has
 		if keeps, err = r.mayDrop(ctx, source, gone, horizon); err != nil {
 			return r.refuseSource(source, err)
 		}
@@ -78,7 +75,7 @@ func (r *recovery) align(ctx context.Context) error {
 		case err == nil:
 			r.found.TargetHorizon = through
 		case !exact && errors.Is(err, errors.ErrUnsupported):
-			keeps = true // such as a ZEO server, which would collect garbage by what is garbage now
+			keeps = true // as with a ZEO server, which could only collect what is garbage now
 		default:
 			return err
 		}
@@ -87,7 +84,7 @@ func (r *recovery) align(ctx context.Context) error {
 	return nil
 }
 
-// packTarget packs the target as the others were.
+// packTarget packs the target to match the other backends. exact is set for a native target.
 func (r *recovery) packTarget(ctx context.Context, exact bool, horizon TID, garbage []OID) error {
 	packer, err := Can[Packer](r.target.storage)
 	if err != nil {
@@ -104,9 +101,9 @@ func (r *recovery) packTarget(ctx context.Context, exact bool, horizon TID, garb
 	return nil
 }
 
-// onlyTarget returns the objects that the target has and the source has not, now or as of
-// the horizon, and those of them that are gone now. Any other difference is an error, but for
-// garbage that the target has dropped.
+// onlyTarget returns the objects that only the target has, now or as of horizon. gone is the subset
+// that the source lacks now. Any other difference is an error, except for garbage that the target
+// has removed.
 func (r *recovery) onlyTarget(ctx context.Context, source *session, horizon TID) (garbage, gone []OID, err error) {
 	var lacks []OID
 	sessions := []*session{r.target, source}
@@ -139,7 +136,7 @@ func (r *recovery) onlyTarget(ctx context.Context, source *session, horizon TID)
 	return garbage, gone, err
 }
 
-// differs is the error for an object of which target and source have these revisions.
+// differs returns the error for an object whose serials on the target and the source differ.
 func (r *recovery) differs(oid OID, serials []TID) *DifferenceError {
 	e := &DifferenceError{Backend: r.b.cfg.Name, OID: oid, Count: 1, Serial: serials[0], Others: serials[1], Hint: "backend was packed at a different time or is damaged: " + r.resyncHint()}
 	if serials[0] == 0 && r.found.TargetHorizon > r.found.SourceHorizon {
@@ -148,9 +145,9 @@ func (r *recovery) differs(oid OID, serials []TID) *DifferenceError {
 	return e
 }
 
-// mayLack returns an error if one of these objects, which the source has, is in use, or may be;
-// or if the mirror has dropped them on the target, and its pack has failed on the others: that
-// is to be made again.
+// mayLack checks that the target can do without lacks, which the source has. It returns an error if
+// one of them may be in use, or if the mirror's last pack succeeded on the target but failed on the
+// sources, and so must be repeated.
 func (r *recovery) mayLack(ctx context.Context, source *session, lacks []OID) (err error) {
 	used := lacks
 	if r.sources.chosen.even || slices.Contains(r.m.ledger.current().Unpacked, r.b.cfg.Name) {
@@ -168,9 +165,9 @@ func (r *recovery) mayLack(ctx context.Context, source *session, lacks []OID) (e
 	return e
 }
 
-// cameBack tells whether an object of which target and source have the same current
-// record was not there for the source as of the horizon, and was for the target. It is an
-// error for a target that cannot be told to drop what it had.
+// cameBack reports whether an object with the same current record on both sides existed as of
+// horizon only on the target. That is an error for a non-native target, which cannot remove the old
+// revisions.
 func (r *recovery) cameBack(ctx context.Context, sessions []*session, current *Record, horizon TID) (bool, error) {
 	if current.TID <= horizon {
 		return false, nil
@@ -187,8 +184,8 @@ func (r *recovery) cameBack(ctx context.Context, sessions []*session, current *R
 	return true, nil
 }
 
-// sameCount compares how many objects target and source have, as far as they know: a
-// pack that collected garbage on one side only leaves no other trace.
+// sameCount reports whether target and source hold the same number of objects, or cannot count
+// them. Garbage collection on one side leaves no other trace.
 func (r *recovery) sameCount(ctx context.Context) (bool, error) {
 	source, err := r.source()
 	if err != nil {
@@ -232,8 +229,8 @@ func (r *recovery) record() *Membership {
 	return r.m.ledger.current()
 }
 
-// mayResync reports whether an operator has given up the target's log and its storage can
-// set the log aside.
+// mayResync reports whether an operator has discarded the target's log and its storage can set the
+// log aside.
 func (r *recovery) mayResync() bool {
 	return (r.opts.Rollback || r.overruled) && Supports(r.target.storage, reflect.TypeFor[Truncater]())
 }
@@ -260,7 +257,7 @@ func (r *recovery) rollback(ctx context.Context, c compare.Fork) (compare.Fork, 
 	r.overruled = r.overruled || overruled
 	cut := c.Extra > 0
 	if overruled && r.mayResync() && c.Shared < c.Last {
-		c.Last, cut = c.Shared, true // what the sources lack was given up, not packed away
+		c.Last, cut = c.Shared, true // what the sources lack was discarded, not packed away
 	}
 	// A pack has dropped revisions that the sources still have, or that a cut would make current.
 	// A damaged target holds the same transactions as the sources, and gets them back.
@@ -381,50 +378,6 @@ func (m Membership) rewound(end, horizon, reached TID) bool {
 	return end > 0 && end < reached && (horizon < end || horizon <= m.PackHorizon)
 }
 
-// endsEarly returns why c is incomplete if it ends before closedAt, the end of the log at a
-// clean shutdown. Membership.Last alone does not show that, because large transactions, undos
-// and resolved conflicts are not noted there.
-func (m Membership) endsEarly(ctx context.Context, c candidate, closedAt TID) (reason string, err error) {
-	if c.end() >= closedAt || closedAt <= m.PackHorizon { // a later pack may drop what an earlier one emptied
-		return "", nil
-	}
-	horizon, err := compare.PackHorizon(ctx, c.s.timed)
-	if err != nil || !m.rewound(c.end(), horizon, closedAt) {
-		return "", err
-	}
-	return fmt.Sprintf("backend is missing the transaction from %s and ends with the transaction from %s", formatTime(closedAt), formatTime(c.end())), nil
-}
-
-// reached returns Membership.Reached for next, a record that is about to be written.
-func (l *ledger) reached(next *Membership) map[string]TID {
-	var all map[string]TID
-	for _, b := range l.m.backends {
-		name := b.cfg.Name
-		tid := next.Reached[name]
-		if slices.Contains(l.current().InSync, name) {
-			tid = l.acknowledged(next)
-		}
-		if tid > 0 && !slices.Contains(next.InSync, name) && next.Overruled[name] == 0 {
-			ensureMap(&all)
-			all[name] = tid
-		}
-	}
-	return all
-}
-
-// acknowledged returns the last transaction that is known to have been acknowledged. Every
-// backend that the current record calls in sync has held it.
-func (l *ledger) acknowledged(next *Membership) TID {
-	tid := l.m.view.Load().last
-	if last := l.current().Last; last != nil {
-		tid = max(tid, last.TID)
-	}
-	if !l.m.started && next.GivenUp == nil { // a forced start may have given it up
-		tid = max(tid, l.closedAt)
-	}
-	return tid
-}
-
 // warnIfRewound raises the warning if the recovery is about to overwrite a rewound target.
 func (r *recovery) warnIfRewound(c compare.Fork) {
 	name, record := r.b.cfg.Name, r.record()
@@ -445,13 +398,13 @@ func (r *recovery) warnIfRewound(c compare.Fork) {
 	})
 }
 
-// What a source lacks is not garbage because it lacks it: it may be damaged, or somebody has packed it
-// alone, and its server took too much for garbage. If the target dropped the same, an object in use could
-// be gone from the last copy that has it (K9).
-
-// mayDrop returns a *DifferenceError if one of these objects, which the target has and the source has
-// lost, is in use, or may be. The target tells, as of the horizon, or of its own pack after that. If it cannot, as
-// something has changed on its disk, then it is to keep all.
+// mayDrop checks that gone, the objects that only the target has, are garbage. Their absence on the
+// source does not prove it: the source may be damaged, or an external pack may have removed too
+// much. The target may hold the last copy of a live object (rule K9).
+//
+// The target determines its garbage as of horizon, or of its own later pack. mayDrop returns a
+// *DifferenceError if one of the objects may be in use. If corruption prevents the check, keep is
+// true and nothing may be removed.
 func (r *recovery) mayDrop(ctx context.Context, source *session, gone []OID, horizon TID) (keep bool, err error) {
 	if len(gone) == 0 {
 		return false, nil
@@ -480,8 +433,8 @@ func (r *recovery) mayDrop(ctx context.Context, source *session, gone []OID, hor
 	return false, e
 }
 
-// refuseSource has the recovery go on with another source, if there is one, where this one has lost what
-// is in use.
+// refuseSource switches the recovery to another source, if there is one, when err shows that source
+// has lost a live object.
 func (r *recovery) refuseSource(source *session, err error) error {
 	if !isA[*DifferenceError](err) {
 		return err

@@ -14,17 +14,16 @@ import (
 	"github.com/zeoraid/raidstorage/internal/verify"
 )
 
-// A chunk is how much of the log is read from one source before another one's turn. A
-// source that is alone is read on, so that it need not find where each chunk begins.
+// A chunk is how much of the log is read from one source before rotating to the next. A sole source
+// is read continuously, which saves it a seek per chunk.
 const (
 	chunkTransactions = 256
 	chunkBytes        = 8 << 20
 )
 
-// copyThrough copies the transactions after r.last up to through, and tells how
-// many they were. A source that fails is dropped and another one takes over. When it
-// returns without an error, what it copied is durable: the record must not name a target
-// that could lose it (V4). Meanwhile a Flusher syncs in its own time.
+// copyThrough copies the transactions after r.last up to through, and returns their number. If a
+// source fails, another takes over. A Flusher may defer its fsyncs during the copy, but on success
+// everything is durable, because the record must not list a target that could lose it (rule V4).
 func (r *recovery) copyThrough(ctx context.Context, through TID, each time.Duration) (n int, err error) {
 	if err := r.restoreBlobs(ctx); err != nil {
 		return n, err
@@ -68,7 +67,7 @@ func copyPolicy(timeout time.Duration) deadline.Policy {
 	return deadline.Policy{Timeout: timeout, SinceProgress: true, Hint: "vote-timeout, without progress"}
 }
 
-// announce is announceHeld for who does not hold the commit slot.
+// announce is like announceHeld, but acquires the commit slot if there is anything to record.
 func (r *recovery) announce(ctx context.Context, through TID) error {
 	if last, blobs := r.unannounced(through); !last && !blobs && !r.refills() {
 		return nil
@@ -83,9 +82,10 @@ func (r *recovery) announce(ctx context.Context, through TID) error {
 	return r.announceHeld(ctx, through)
 }
 
-// announceHeld notes in the record, before it happens, that the target gets the log up to through,
-// and blobs where it has them now. If the copying breaks off, and the others are packed, that is not taken
-// for what others wrote (V11), nor that place for the one with all its blobs (S12).
+// announceHeld records in advance that the target receives the log up to through, and blobs in its
+// current blob directory. After an interrupted copy and a pack of the sources, those transactions
+// are then not mistaken for foreign ones (rule V11), nor the directory for a complete one (rule
+// S12). The caller holds the commit slot.
 func (r *recovery) announceHeld(ctx context.Context, through TID) error {
 	last, blobs := r.unannounced(through)
 	if !last && !blobs && !r.refills() {
@@ -105,8 +105,9 @@ func (r *recovery) announceHeld(ctx context.Context, through TID) error {
 	return r.m.ledger.set(context.WithoutCancel(ctx), next)
 }
 
-// checkStoreWritable tells whether the register can be written. After a change of the record that fails no commit is possible before
-// it answers, and where front-ends take turns they can do without it for long. An oid that nobody gets tells.
+// checkStoreWritable tests the membership store by reserving one oid. A failed update of the record
+// blocks commits until the store responds, whereas a cluster can otherwise commit without it for a
+// long time.
 func (m *Mirror) checkStoreWritable(ctx context.Context) error {
 	if _, err := m.reserve(ctx, Marks{}, Marks{OID: 1}); err != nil {
 		return fmt.Errorf("membership store: %w", err)
@@ -114,7 +115,7 @@ func (m *Mirror) checkStoreWritable(ctx context.Context) error {
 	return nil
 }
 
-// unannounced tells what of that the record does not say yet.
+// unannounced reports which parts of the announcement the record still lacks.
 func (r *recovery) unannounced(through TID) (last, blobs bool) {
 	record, name := r.record(), r.b.cfg.Name
 	left, known := record.Left[name]
@@ -122,12 +123,12 @@ func (r *recovery) unannounced(through TID) (last, blobs bool) {
 	return known && max(left, r.last) < through, place != "" && place != partialBlobs && r.b.lacksBlobs(record)
 }
 
-// refills reports whether the record says that the target has held more than it does. That
+// refills reports whether the record shows that the target once held more than it does now. That
 // must be erased before copying, or an interrupted recovery would look like a restored backup.
 func (r *recovery) refills() bool { return r.last < r.record().Reached[r.b.cfg.Name] }
 
-// knownLast returns up to which transaction b may have got the log of the mirror; MaxTID where
-// that is not known.
+// knownLast returns the last tid that b may have received from the mirror, or MaxTID if that is
+// unknown.
 func (b *backend) knownLast() TID {
 	snap := b.snapshot()
 	left, ok := snap.record.Left[snap.name]
@@ -164,8 +165,8 @@ func (r *recovery) copyChunk(ctx context.Context, source *session, through TID, 
 	return nil
 }
 
-// copyOne copies txn with a deadline of its own: a target that hangs ends the recovery. Its
-// finish may be waited for by the next one, whose vote comes behind it.
+// copyOne copies txn with its own deadline, so that a hung target ends the recovery. Its finish may
+// still be in flight on return, and the next transaction then waits for it.
 func (r *recovery) copyOne(ctx context.Context, source *session, txn *Transaction, each time.Duration, bytes *int64, lost *verify.BlobList) error {
 	var size int64
 	var sourceErr error
@@ -199,7 +200,7 @@ func (r *recovery) copyOne(ctx context.Context, source *session, txn *Transactio
 		p.Bytes += size
 		if p.TransactionsToDo > 0 {
 			p.TransactionsToDo--
-			if p.BytesToDo > 0 { // else it is not known
+			if p.BytesToDo > 0 { // otherwise it is unknown
 				p.BytesToDo = max(p.BytesToDo-size, 0)
 			}
 		}
@@ -207,33 +208,31 @@ func (r *recovery) copyOne(ctx context.Context, source *session, txn *Transactio
 	return nil
 }
 
-// Where a recovery reads from. It may read from several backends in turn, but only from
-// such as were packed alike. Else the target would get parts of different histories: a
-// record from one that has not dropped it, and not the later record that deletes the
-// object from one that has dropped both, which brings the object back. Packs and
-// recoveries exclude each other, so that a backend stays what it was.
+// A recovery may rotate among several sources, but only among those that were packed alike.
+// Otherwise it could mix histories: a record from a backend that still has it, followed by the log
+// of one that has removed both the record and the object's later deletion, would resurrect the
+// object. Packs exclude recoveries, so a source's pack state cannot change.
 
-// errSourcesPackedDifferently tells that no source is left that was packed as those read so far. The
-// target has a part of their history: it is to be compared with another one.
+// errSourcesPackedDifferently means that no remaining source was packed like the ones read so far.
+// The target must be compared again with a new source.
 var errSourcesPackedDifferently = errors.New("the remaining backends were packed differently from the previous resync source")
 
-// packState is what sources must have in common.
+// packState is what the sources of one recovery must have in common.
 type packState struct {
-	even    bool // whether the last pack has succeeded
+	even    bool // the mirror's last pack succeeded on it
 	horizon TID  // its last packed transaction
 }
 
-// sources are the backends that a recovery may read from. They are for one goroutine.
+// sources tracks the backends that a recovery may read from. It is not safe for concurrent use.
 type sources struct {
 	known  map[*session]packState
-	failed map[*session]bool // they are not asked again
-	chosen *packState        // nil before the first was
+	failed map[*session]bool // excluded from further reads
+	chosen *packState        // nil until the first source is chosen
 	turn   int
 }
 
-// findSources finds out how the backends in sync were packed that are not known yet,
-// each with the deadlines of reads. One that fails is not a source. Not to be called
-// with the commit slot held.
+// findSources determines the pack state of the in-sync backends that are not known yet, with read
+// deadlines. A backend that fails is not a source. The caller must not hold the commit slot.
 func (r *recovery) findSources(ctx context.Context) error {
 	var last error
 	for _, s := range r.m.view.Load().sessions {
@@ -247,7 +246,7 @@ func (r *recovery) findSources(ctx context.Context) error {
 			}
 			r.probeSource(ctx, s)
 			last = &BackendError{Backend: s.b.cfg.Name, Op: "iterate", Err: err}
-			continue // it is asked again in the next round
+			continue // retried in the next round
 		}
 		even := !slices.Contains(r.m.ledger.current().Unpacked, s.b.cfg.Name)
 		if r.sources.known == nil {
@@ -266,7 +265,7 @@ func (f *sources) usable(s *session) bool {
 	return known && !f.failed[s]
 }
 
-// shouldRotate tells whether there is another source than the one that is read.
+// shouldRotate reports whether to leave the current source at the end of a chunk.
 func (f *sources) shouldRotate(v *view) bool {
 	n := 0
 	for _, s := range v.sessions {
@@ -274,35 +273,35 @@ func (f *sources) shouldRotate(v *view) bool {
 			n++
 		}
 	}
-	return n != 1 // none: the present one has left, and source tells what follows
+	return n != 1 // with none, the current source has left, and source decides what follows
 }
 
-// seekAmortization is how much longer a log is read at a stretch than it took to begin. A server of
-// Python's walks through its file to begin in the middle, and answers nobody meanwhile: were
-// each chunk to begin anew, the work would grow with the square of what there is to copy.
+// seekAmortization is how many times longer a scan runs than its initial seek took. A Python server
+// scans its file to start in the middle, and blocks its clients meanwhile. Seeking for every chunk
+// would make the copy quadratic.
 const seekAmortization = 10
 
-// scan is what is read of a log without beginning anew.
+// scan times one continuous iteration over a log.
 type scan struct{ from, first time.Time }
 
-// startScan is called before the log is asked for.
+// startScan must be called before the iteration starts.
 func startScan() scan { return scan{from: time.Now()} }
 
-// shouldContinue tells, at the end of each chunk, whether the same iteration is to be read on.
+// shouldContinue reports, at the end of a chunk, whether the seek has yet to be amortized.
 func (s *scan) shouldContinue() bool {
 	return time.Since(s.first) < seekAmortization*s.first.Sub(s.from)
 }
 
-// observe is called with each transaction.
+// observe must be called for each transaction.
 func (s *scan) observe() {
 	if s.first.IsZero() {
 		s.first = time.Now()
 	}
 }
 
-// source returns a session to read the log from: each of those that were packed alike
-// in turn; at first one that the last pack has not left unpacked, if there is one.
-// errSourcesPackedDifferently if there are only others.
+// source returns the next session to read from, rotating among those that were packed alike. The
+// first call prefers one that is not marked unpacked. It returns errSourcesPackedDifferently if no
+// matching source is left.
 func (r *recovery) source() (*session, error) {
 	from := &r.sources
 	all := r.m.view.Load().sessions
@@ -311,7 +310,7 @@ func (r *recovery) source() (*session, error) {
 	}
 	from.turn++
 	var other *session
-	unknown := false // whether one has joined meanwhile
+	unknown := false // a backend has joined since findSources
 	for i := range all {
 		s := all[(from.turn+i)%len(all)]
 		packed, known := from.known[s]
@@ -338,16 +337,16 @@ func (r *recovery) source() (*session, error) {
 	return other, nil
 }
 
-// probeSource makes a call to a source after a failure that may be its own: then it is
-// degraded and opened anew. Else, where nobody reads and too few are in sync to commit,
-// each attempt would fail as this one did. Not to be called with the commit slot held.
+// probeSource calls source after a failure that may be its fault, so that a broken source is
+// degraded and reopened. Without reads or commits, nothing else might notice, and every attempt
+// would fail in the same way. The caller must not hold the commit slot.
 func (r *recovery) probeSource(ctx context.Context, source *session) {
 	if ctx.Err() == nil {
 		_, _ = onWorker(ctx, r.m, "read", source, source.storage.LastTID)
 	}
 }
 
-// exclude takes a session out.
+// exclude stops the use of s as a source.
 func (f *sources) exclude(s *session) {
 	if f.failed == nil {
 		f.failed = make(map[*session]bool)

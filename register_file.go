@@ -28,8 +28,8 @@ import (
 type FileRegister struct {
 	dir   string
 	lock  *os.File
-	slot  chan struct{} // one slot, held across file operations
-	notes chan struct{} // another one, for notes: a commit may wait for slot
+	slot  chan struct{} // a mutex, held during file operations
+	notes chan struct{} // a separate mutex for notes, so that they never delay a commit
 	once  sync.Once
 }
 
@@ -57,15 +57,15 @@ func OpenFileRegister(dir string) (*FileRegister, error) {
 		}
 		return nil, fmt.Errorf("lock state directory %s: %w", dir, err)
 	}
-	// Who waits for it wants to know whom to end. A full disk is no reason not to start.
+	// Record the pid for the error of a competing process. A full disk must not prevent a start.
 	if err := lock.Truncate(0); err == nil {
 		_, _ = lock.WriteAt([]byte(strconv.Itoa(os.Getpid())+"\n"), 0)
 	}
 	return &FileRegister{dir: dir, lock: lock, slot: make(chan struct{}, 1), notes: make(chan struct{}, 1)}, nil
 }
 
-// holderOf says which process has locked a state directory, "" if it has not written that: the
-// first versions did not.
+// holderOf describes the process that has locked a state directory. It returns "" if the lock file
+// does not name one, as with early versions.
 func holderOf(lock *os.File) string {
 	text, _ := io.ReadAll(io.LimitReader(lock, 20))
 	pid, err := strconv.Atoi(strings.TrimSpace(string(text)))
@@ -75,8 +75,8 @@ func holderOf(lock *os.File) string {
 	return fmt.Sprintf(": held by process %d; stop that server or give this one its own directories; to identify the process, run: ps -fp %[1]d", pid)
 }
 
-// makeDir makes dir, and those above it that are missing, durably: a state directory that
-// a crash takes away would make the next start a first one.
+// makeDir durably creates dir and its missing parents. If a crash lost the state directory, the
+// next start would be a first start.
 func makeDir(dir string) error {
 	if _, err := os.Stat(dir); err == nil {
 		return nil
@@ -93,7 +93,7 @@ func makeDir(dir string) error {
 	case err != nil:
 		return err
 	}
-	if err := portablefs.SyncDir(parent); err != nil && !errors.Is(err, fs.ErrPermission) { // some may be written to, and not read
+	if err := portablefs.SyncDir(parent); err != nil && !errors.Is(err, fs.ErrPermission) { // a directory may be writable but not readable
 		return err
 	}
 	return nil
@@ -103,10 +103,9 @@ func makeDir(dir string) error {
 func (r *FileRegister) Close() error {
 	var err error
 	r.once.Do(func() {
-		r.slot <- struct{}{} // waits for a write under way; file writes end by themselves
+		r.slot <- struct{}{} // waits for a running write
 		r.notes <- struct{}{}
-		// Closing the file alone would leave it locked while a process that this one is
-		// just starting still has a copy of the descriptor.
+		// Unlock explicitly: a child process that is just starting may still share the descriptor.
 		err = errors.Join(portablefs.Unlock(r.lock), r.lock.Close())
 	})
 	return err
@@ -181,7 +180,7 @@ func (r *FileRegister) ReadNote(ctx context.Context, name string) (note json.Raw
 	return note, err
 }
 
-// notebookFile returns the file of a note, which is none of the others.
+// notebookFile returns the file name for a note. It must not be one of the store's own files.
 func notebookFile(name string) (string, error) {
 	file := name + ".json"
 	if err := CheckNoteName(name); err != nil {
@@ -201,7 +200,7 @@ func locked(ctx context.Context, slot chan struct{}, do func() error) error {
 	select {
 	case slot <- struct{}{}:
 		defer func() { <-slot }()
-		if err := ctx.Err(); err != nil { // both ways were open
+		if err := ctx.Err(); err != nil { // select may have chosen the slot although ctx was done
 			return err
 		}
 		return do()
@@ -210,7 +209,7 @@ func locked(ctx context.Context, slot chan struct{}, do func() error) error {
 	}
 }
 
-// sealed is the form of both files.
+// sealed is the format of every file: a record with its checksum.
 type sealed struct {
 	SHA256 string          `json:"sha256"` // of Record, compacted
 	Record json.RawMessage `json:"record"`
@@ -221,7 +220,7 @@ func seal(record []byte) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// read fills into from the named file; a missing file leaves it as it is.
+// read decodes the named file into into. If the file is missing, into is unchanged.
 func (r *FileRegister) read(name string, into any) error {
 	path := filepath.Join(r.dir, name)
 	data, err := os.ReadFile(path)
@@ -248,9 +247,8 @@ func (r *FileRegister) read(name string, into any) error {
 	return nil
 }
 
-// write replaces the named file. The order is what makes it atomic and durable:
-// the new content is on disk before the name points to it, and the name before
-// write returns.
+// write replaces the named file atomically and durably: it fsyncs the new content before the
+// rename, and the directory after it.
 func (r *FileRegister) write(name string, value any) error {
 	record, err := json.Marshal(value)
 	if err != nil {
@@ -287,7 +285,7 @@ func writeSynced(path string, mode fs.FileMode, data []byte) error {
 	if err != nil {
 		return err
 	}
-	if err = f.Chmod(mode); err == nil { // whatever the umask, and what an earlier attempt left
+	if err = f.Chmod(mode); err == nil { // overrides the umask and the mode of a leftover file
 		_, err = f.Write(data)
 	}
 	if err == nil {

@@ -7,10 +7,14 @@ import (
 	"time"
 )
 
-// What a backend is to its mirror. The role that counts is the one in the membership
-// record, beside the configured one: Promote, Demote and spares change it, and it stays
-// over restarts. A configuration that says another role than when the record was
-// written wins, at a start and in a Change: then the operator has decided anew.
+// This file changes the roles of backends. The membership record holds each backend's actual role
+// next to its configured one. Promote, Demote and spares change the actual role, which persists
+// across restarts. If the configured role changes, at startup or in a Change, that is a newer
+// decision by the operator and takes precedence.
+//
+// A role changes together with the in-sync set, in a single update of the record. For Promote, that
+// update is the last step of a recovery. If it is not confirmed, the previous record is restored,
+// so that a role never changes halfway.
 
 // MemberRole holds a backend's configured role and its actual role.
 type MemberRole struct {
@@ -18,7 +22,7 @@ type MemberRole struct {
 	Actual     Role `json:"actual"`
 }
 
-// plain tells whether the record need not mention it.
+// plain reports whether r is the default, which the record omits.
 func (r MemberRole) plain() bool { return r == MemberRole{} }
 
 // roleOf returns the actual role of a backend at startup: the recorded one, unless the configured
@@ -30,7 +34,7 @@ func (m Membership) roleOf(name string, role MemberRole) Role {
 	return role.Actual
 }
 
-// rolesOf returns the roles as the record has them.
+// rolesOf returns Membership.Roles for backends, with the overrides in changed.
 func rolesOf(backends []*backend, changed map[*backend]MemberRole) map[string]MemberRole {
 	var roles map[string]MemberRole
 	for _, b := range backends {
@@ -49,13 +53,8 @@ func rolesOf(backends []*backend, changed map[*backend]MemberRole) map[string]Me
 	return roles
 }
 
-// isFull tells whether the record has a member take part in commits.
+// isFull reports whether the record gives the named backend the full role.
 func (m Membership) isFull(name string) bool { return m.Roles[name].Actual == RoleFull }
-
-// Promote makes a backend full through a recovery, whose last step changes the record
-// once: the role and the place in the in-sync set together. Demote is one change of the
-// record, too. Where that change is not confirmed the record is written again as it was,
-// so that a role never changes by halves.
 
 // Promote turns an asynchronous or spare backend into a full backend. The backend is
 // resynced, and then takes part in commits and reads. The new role persists across restarts,
@@ -122,23 +121,24 @@ func (m *Mirror) Demote(ctx context.Context, name string) error {
 	return nil
 }
 
-// Spares. A full backend that is out of sync for longer than Config.SpareAfter is
-// replaced by a spare (the spare's supervisor does this):
+// A spare replaces a full backend that has been out of sync for longer than Config.SpareAfter. The
+// spare's supervisor performs these steps:
 //
-//	claim    the full one that is out for longest, and that no other spare has claimed
-//	recover  the spare, as any backend; it is given up when the full one comes back
-//	swap     with the commit slot held, and if the full one is still out: one change of
-//	         the record makes the spare full and in sync, and the other one a spare
+//	claim    Reserve the unclaimed full backend that has been out of sync the longest.
+//	recover  Recover the spare like any backend. Stop if the full backend returns.
+//	swap     Holding the commit slot, and if the full backend is still out, exchange their roles
+//	         and put the spare in sync, in one update of the record.
 //
-// One that an operator has disabled is not replaced, nor one that is being recovered.
-// Crash points: before the change of the record the spare is a spare, with a beginning of
-// the log; after it the roles are exchanged. Either way they stay over a restart.
+// A backend that is disabled or recovering is not claimed.
+//
+// Crash points: before the update, the spare is still a spare and holds a prefix of the log. After
+// it, the roles are exchanged. Both states survive a restart.
 
-// errNotNeeded ends the recovery of a spare whose full one is back.
+// errNotNeeded stops the recovery of a spare whose claimed backend has returned.
 var errNotNeeded = errors.New("spare is no longer needed")
 
-// spare makes one step for b. again is when to look next, 0 if something has to happen
-// first.
+// spare performs one step for the spare b. again is when to check next, or 0 if only a change of
+// state can make a difference.
 func (b *backend) spare() (again time.Duration, err error) {
 	m := b.m
 	out, again := b.claim()
@@ -160,8 +160,8 @@ func (b *backend) spare() (again time.Duration, err error) {
 	return 0, err
 }
 
-// stillNeeded returns errNotNeeded if the recovery is a spare's whose full one is back, or
-// is to stay out.
+// stillNeeded returns errNotNeeded if the target is a spare whose claimed backend has returned or
+// is to stay out of service.
 func (r *recovery) stillNeeded() error {
 	if r.as.instead == nil {
 		return nil
@@ -169,7 +169,7 @@ func (r *recovery) stillNeeded() error {
 	return r.b.checkClaim(r.as.instead)
 }
 
-// standBy makes a spare that was disabled, or that failed, ready again.
+// standBy returns a disabled or failed spare to standby.
 func (b *backend) standBy(ctx context.Context, r *recoverRequest) error {
 	if b.snapshot().state == StateDisabled {
 		return b.enable(ctx, r, func() { b.resetSpare(true) })

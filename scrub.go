@@ -1,16 +1,15 @@
 package raidstorage
 
-// The scrub is a verification in the background, again and again, blobs too, at a
-// limited rate: a record that nobody reads must not rot until it is the last copy. It
-// holds up nobody: it gives way to packs, recoveries and changes of the configuration
-// at once, and goes on afterwards where it was. Where the register is a Notebook, as with
-// Config.StateDir, it also goes on there after a restart; otherwise it begins anew. Whoever
-// is found to be wrong is repaired, where that can be done, or degraded at once, as by Verify.
+// The scrub is a periodic, rate-limited verification that includes blobs. It finds rot in data that
+// is never read while another replica still exists. It yields at once to packs, recoveries and
+// reconfigurations, and resumes afterwards. If the membership store is a Notebook, as with
+// Config.StateDir, it also resumes after a restart. Wrong backends are repaired or degraded, as by
+// Verify.
 //
-// Without Scrub.Interval it runs once, and again as others join that it has not seen, where a backend may lack something
-// that no recovery looks for: after a first start with copies that somebody else has made, whose ends are alike, though
-// files may have been damaged on the way, or blobs left behind; and when one comes back with the blobs that
-// another one had to go on without.
+// Even without Scrub.Interval, it runs once where a backend may have a defect that no recovery
+// looks for: after a first start with existing copies, of which only the ends were compared, and
+// when a backend returns with blobs that another had to do without. That run is repeated when a
+// backend joins that it has not covered.
 
 import (
 	"context"
@@ -43,10 +42,10 @@ const (
 	defaultScrubRate = 10 << 20
 	// scrubFindings is how many findings a run of the scrub lists.
 	scrubFindings = 100
-	// scrubTries is how often that without Scrub.Interval is made again, as one joins that it has not seen to the end: who
-	// has a bad sector would leave and join for ever.
+	// scrubTries limits the repetitions of a one-time run. A backend with a bad sector could
+	// otherwise leave and rejoin forever.
 	scrubTries = 3
-	// scrubSaveInterval is how often the scrub notes how far it is.
+	// scrubSaveInterval is how often the scrub saves its progress.
 	scrubSaveInterval = time.Minute
 )
 
@@ -76,27 +75,27 @@ type scrubProgress struct {
 	status ScrubStatus
 }
 
-// scrubNote is the note in the register that says how far the scrub is.
+// scrubNote is the name under which the Notebook holds the scrub's progress.
 const scrubNote = "scrub"
 
-// scrubState is what that note holds.
+// scrubState is the scrub's persistent state.
 type scrubState struct {
-	Run  *VerifyReport `json:"run,omitempty"`  // under way
-	Last *VerifyReport `json:"last,omitempty"` // ended
-	// Once is set if one is to run, or goes on, without Scrub.Interval, too.
+	Run  *VerifyReport `json:"run,omitempty"`  // the current run
+	Last *VerifyReport `json:"last,omitempty"` // the last completed run
+	// Once is set if a run is due or in progress regardless of Scrub.Interval.
 	Once bool `json:"once,omitempty"`
-	// Lacking are, with the place of their blobs, those that lacked some when Run began.
+	// Lacking is the result of backendsMissingBlobs at the start of Run.
 	Lacking map[string]string `json:"lacking,omitempty"`
-	// Tries counts the runs for Once that have not compared all.
+	// Tries counts the one-time runs that did not cover all backends.
 	Tries int `json:"tries,omitempty"`
 }
 
-// scrubber is the goroutine of the scrub.
+// scrubber is the state of the scrub goroutine.
 type scrubber struct {
 	m     *Mirror
 	state scrubState
 	saved time.Time
-	seen  bool // all that are in sync now were compared, and others are to come
+	seen  bool // the current in-sync set has been compared; wait for a backend to join
 }
 
 // scrub runs until the mirror closes.
@@ -104,7 +103,7 @@ func (m *Mirror) scrub() {
 	s := &scrubber{m: m}
 	s.load()
 	if m.cfg.Scrub.Interval == 0 && !s.state.Once {
-		s.state.Run = nil // it was switched off
+		s.state.Run = nil // the scrub has been disabled since
 	}
 	if m.ledger.preseeded && m.cfg.AutoRecover == AutoRecoverOn {
 		m.cfg.Logger.Info("backend logs end identically; scrub will compare them in full")
@@ -157,7 +156,7 @@ func (s *scrubber) pause() bool {
 	}
 }
 
-// run goes on with the run under way, until it ends or has to give way.
+// run continues the current run until it completes or must yield.
 func (s *scrubber) run() error {
 	m := s.m
 	ctx, cancel := context.WithCancel(m.ctx)
@@ -190,7 +189,7 @@ func (s *scrubber) run() error {
 	}
 	s.seen = true
 	for name, place := range m.backendsMissingBlobs() {
-		s.seen = s.seen && s.state.Lacking[name] == place // else it was not compared from the beginning
+		s.seen = s.seen && s.state.Lacking[name] == place // otherwise the run did not cover it from the start
 	}
 	s.state = scrubState{Last: &report, Once: s.state.Once && !s.sawAll(report) && s.state.Tries < scrubTries, Tries: s.state.Tries + 1}
 	if !s.state.Once {
@@ -208,14 +207,14 @@ func (s *scrubber) run() error {
 	return nil
 }
 
-// sawAll tells whether a run has compared all full backends to their ends.
+// sawAll reports whether a run has compared all full backends completely.
 func (s *scrubber) sawAll(report VerifyReport) bool {
 	return len(report.Unread) == 0 && !slices.ContainsFunc(s.m.snapshots(), func(b snapshot) bool {
 		return b.role.Actual == RoleFull && !slices.Contains(report.Backends, b.name)
 	})
 }
 
-// status changes what Status shows.
+// status updates the scrub's status.
 func (s *scrubber) status(change func(*ScrubStatus)) {
 	s.m.scrubbing.mu.Lock()
 	defer s.m.scrubbing.mu.Unlock()
@@ -245,7 +244,7 @@ func (s *scrubber) checkpoint(run VerifyReport) {
 	}
 }
 
-// load reads how far the last process was.
+// load restores the progress that an earlier process saved.
 func (s *scrubber) load() {
 	s.saved = s.m.now()
 	book, ok := s.m.ledger.register.(Notebook)
@@ -264,7 +263,7 @@ func (s *scrubber) load() {
 	}
 }
 
-// save writes how far the scrub is.
+// save stores the current progress.
 func (s *scrubber) save() { s.write(s.state) }
 
 func (s *scrubber) write(state scrubState) {
@@ -284,8 +283,7 @@ func (s *scrubber) write(state scrubState) {
 	}
 }
 
-// scrubStatus returns what Status shows, nil if there is no scrub, and none has begun without
-// Scrub.Interval.
+// scrubStatus returns the scrub's status, or nil if it is disabled and no run has started.
 func (m *Mirror) scrubStatus() *ScrubStatus {
 	m.scrubbing.mu.Lock()
 	s := m.scrubbing.status
@@ -297,10 +295,10 @@ func (m *Mirror) scrubStatus() *ScrubStatus {
 	return &s
 }
 
-// logScrub writes the end of a run to the log.
+// logScrub logs the result of a run.
 func logScrub(l *slog.Logger, r *VerifyReport) {
 	level := slog.LevelInfo
-	if r.Findings > 0 { // repaired ones too: a disk is not as it was
+	if r.Findings > 0 { // even if repaired, they indicate a failing disk
 		level = slog.LevelWarn
 	}
 	unread := make([]string, 0, len(r.Unread))

@@ -27,6 +27,8 @@ import (
 //
 // Crash points: before step 4, no backend and no in-sync set has changed. After it, the crash
 // points of resolve apply. Either way, the next startup begins again at step 1.
+
+// notOpened is the reason of a backend that has not been examined yet.
 const notOpened = "not opened yet"
 
 // startup groups the steps of one startup.

@@ -409,3 +409,47 @@ func (l *ledger) tails(next *Membership, given TID) map[string]Tail {
 	}
 	return tails
 }
+
+// endsEarly returns why c is incomplete if it ends before closedAt, the end of the log at a
+// clean shutdown. Membership.Last alone does not show that, because large transactions, undos
+// and resolved conflicts are not noted there.
+func (m Membership) endsEarly(ctx context.Context, c candidate, closedAt TID) (reason string, err error) {
+	if c.end() >= closedAt || closedAt <= m.PackHorizon { // a later pack may remove what an earlier one emptied
+		return "", nil
+	}
+	horizon, err := compare.PackHorizon(ctx, c.s.timed)
+	if err != nil || !m.rewound(c.end(), horizon, closedAt) {
+		return "", err
+	}
+	return fmt.Sprintf("backend is missing the transaction from %s and ends with the transaction from %s", formatTime(closedAt), formatTime(c.end())), nil
+}
+
+// reached returns Membership.Reached for next, a record that is about to be written.
+func (l *ledger) reached(next *Membership) map[string]TID {
+	var all map[string]TID
+	for _, b := range l.m.backends {
+		name := b.cfg.Name
+		tid := next.Reached[name]
+		if slices.Contains(l.current().InSync, name) {
+			tid = l.acknowledged(next)
+		}
+		if tid > 0 && !slices.Contains(next.InSync, name) && next.Overruled[name] == 0 {
+			ensureMap(&all)
+			all[name] = tid
+		}
+	}
+	return all
+}
+
+// acknowledged returns the last transaction that is known to have been acknowledged. Every
+// backend that the current record calls in sync has held it.
+func (l *ledger) acknowledged(next *Membership) TID {
+	tid := l.m.view.Load().last
+	if last := l.current().Last; last != nil {
+		tid = max(tid, last.TID)
+	}
+	if !l.m.started && next.GivenUp == nil { // a forced start may have discarded it
+		tid = max(tid, l.closedAt)
+	}
+	return tid
+}

@@ -83,7 +83,7 @@ func (m *Mirror) Status() Status {
 		Condition:   condition,
 		LastTID:     m.view.Load().last,
 		WriteQuorum: m.tunables().WriteQuorum,
-		Membership:  m.ledger.current().next(m.ledger.current().Time, m.ledger.current().Reason), // a copy that shares nothing
+		Membership:  m.ledger.current().next(m.ledger.current().Time, m.ledger.current().Reason), // next makes a copy
 	}
 	s.Membership.Epoch = m.ledger.current().Epoch
 	s.Membership.Joining = m.ledger.current().Joining
@@ -135,7 +135,7 @@ func (b *backend) statusLocked() BackendStatus {
 		s.LastTID = last
 		if snap.successor != nil {
 			if p := snap.successor.fresh.snapshotLocked().recovery; p != nil {
-				s.Recovery = new(*p) // of the storage that is to replace it
+				s.Recovery = new(*p) // the progress of its successor
 			}
 		}
 		return s
@@ -158,9 +158,9 @@ func (b *backend) statusLocked() BackendStatus {
 	return s
 }
 
-// leftToCopy tells what a recovery still has to copy: its storage may have been emptied since it
-// dropped out. -1 while it is not known. What was committed since the recovery has counted is
-// counted in its next round; until then it is one transaction.
+// leftToCopy returns how much a recovery has yet to copy, or -1 while that is unknown. It can
+// exceed the missed commits, because the storage may have been emptied. Commits since the recovery
+// last counted appear as one transaction until its next round.
 func leftToCopy(p *RecoveryProgress, last TID) (transactions, bytes int64) {
 	if p.TransactionsToDo < 0 {
 		return -1, -1

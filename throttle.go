@@ -4,13 +4,11 @@ import (
 	"context"
 	"fmt"
 	"math"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/catchup"
-	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/logcopy"
 )
@@ -42,7 +40,7 @@ const (
 	defaultCatchUpMaxDelay = 2 * time.Second
 )
 
-// problem says what is wrong, "" if nothing is.
+// problem describes what is invalid in c, or returns "".
 func (c CatchUp) problem() string {
 	switch {
 	case c.Ratio != 0 && !(c.Ratio > 1 && c.Ratio <= math.MaxFloat32):
@@ -77,14 +75,14 @@ func (s *CatchUpStatus) String() string {
 	return fmt.Sprintf("commits are throttled for the resync of %s: %d waiting, %d delayed so far, %v in total", s.Backend, s.Waiting, s.Delayed, s.Delay)
 }
 
-// throttle carries out what the controller decides.
+// throttle applies the decisions of a catchup.Controller to commits (rule V5).
 type throttle struct {
 	m      *Mirror
-	active atomic.Bool // a recovery copies: commits must ask
+	active atomic.Bool // a recovery is copying, so commits need admission
 
 	mu         sync.Mutex // guards the fields below; taken before Mirror.mu
 	controller catchup.Controller
-	delaying   bool // a commit had to wait since then
+	delaying   bool // a commit has been delayed since the throttle became active
 	counts     CatchUpStatus
 }
 
@@ -93,8 +91,8 @@ func (th *throttle) init(m *Mirror) {
 	th.controller = catchup.Controller{Ratio: m.cfg.CatchUp.Ratio, Near: limits.JoinLag}
 }
 
-// await waits until t may be committed: before it takes the commit slot, so
-// that it holds nothing. Errors: ctx's, ErrClosed; the end of t then withdraws it.
+// await blocks until t may commit. It runs before t acquires the commit slot, so the wait holds no
+// lock. It returns the error of ctx or ErrClosed, and settle then withdraws t.
 func (th *throttle) await(ctx context.Context, t *mirrorTxn) error {
 	if !th.active.Load() {
 		return nil
@@ -121,7 +119,7 @@ func (th *throttle) await(ctx context.Context, t *mirrorTxn) error {
 	return err
 }
 
-// awaitOpen waits until the controller lets a through, for MaxDelay at most.
+// awaitOpen waits until the controller admits a, for at most MaxDelay.
 func (th *throttle) awaitOpen(ctx context.Context, a *catchup.Admission) error {
 	timer := time.NewTimer(th.m.cfg.CatchUp.MaxDelay)
 	defer timer.Stop()
@@ -147,7 +145,7 @@ func openAll(all []*catchup.Admission) {
 	}
 }
 
-// settle tells the controller how t ended.
+// settle reports the outcome of t to the controller.
 func (th *throttle) settle(t *mirrorTxn, committed bool) {
 	a := t.admission
 	if a == nil {
@@ -163,7 +161,7 @@ func (th *throttle) settle(t *mirrorTxn, committed bool) {
 	}
 }
 
-// undoes tells the controller of the records that undoing makes, known by the vote.
+// undoes adds the records of an undo, which only the vote reveals, to the weight of t.
 func (th *throttle) undoes(t *mirrorTxn, changed []OID) {
 	if t.admission == nil || len(changed) == 0 {
 		return
@@ -173,29 +171,29 @@ func (th *throttle) undoes(t *mirrorTxn, changed []OID) {
 	th.controller.Grows(t.admission, undoneWeight(len(changed)-t.log.undos()))
 }
 
-// copies tells the controller that the recovery of a backend copies, with left transactions
-// to do as of the time when Mirror.committed was before.
+// copies reports that the named backend's recovery is copying. It had left transactions to copy
+// when Mirror.committed equaled before.
 func (th *throttle) copies(name string, left, before int64) {
 	if th.m.cfg.CatchUp.Off {
 		return
 	}
 	th.mu.Lock()
 	defer th.mu.Unlock()
-	if left >= 0 { // one that is visible and still under way counts twice: rather too many
+	if left >= 0 { // a commit that is visible but not settled counts twice, which is safe
 		left += th.m.committed.Load() - before
 	}
 	openAll(th.controller.Copies(name, left))
 	th.active.Store(true)
 }
 
-// copied tells it of a transaction.
+// copied reports that a recovery has copied one transaction.
 func (th *throttle) copied(name string, bytes int64) {
 	th.mu.Lock()
 	defer th.mu.Unlock()
 	openAll(th.controller.Copied(name, bytes))
 }
 
-// stops tells it that the recovery has ended, or does something else.
+// stops reports that a recovery has stopped copying.
 func (th *throttle) stops(name string) {
 	th.mu.Lock()
 	defer th.mu.Unlock()
@@ -206,7 +204,7 @@ func (th *throttle) stops(name string) {
 	}
 }
 
-// setDelayingLocked tells the watchers when commits begin to wait, and when that is over.
+// setDelayingLocked emits an event when commits start or stop being delayed.
 func (th *throttle) setDelayingLocked(slows bool) {
 	if th.delaying == slows {
 		return
@@ -235,8 +233,7 @@ func (th *throttle) statusLocked() CatchUpStatus {
 // undoneWeight returns the weight of n records that an undo writes; they hold no data.
 func undoneWeight(n int) int64 { return int64(n) * logcopy.RecordWeight(0, 0) }
 
-// weight is what the transaction weighs for the controller, as far as it is known
-// before the vote.
+// weight returns the size of t for the controller, as far as it is known before the vote.
 func (t *mirrorTxn) weight() int64 {
 	n := logcopy.MetaWeight(t.meta)
 	for i := range t.log.ops {
@@ -253,31 +250,4 @@ func (t *mirrorTxn) weight() int64 {
 		}
 	}
 	return n
-}
-
-// work is how much longer than a small transaction this one may take.
-func (t *mirrorTxn) work() time.Duration { return deadline.Allowance(len(t.log.ops), t.weight()) }
-
-// grace is how long a backend may give no sign while others have answered; 0: as long as
-// the timeout says, as nobody knows how large an undo is.
-func (t *mirrorTxn) grace(timeout, work time.Duration) time.Duration {
-	if t.log.undos() > 0 {
-		return 0
-	}
-	return silenceOf(timeout) + work
-}
-
-// undos counts the transactions to undo.
-func (l *opLog) undos() (n int) {
-	for i := range l.ops {
-		if l.ops[i].kind == opUndo {
-			n++
-		}
-	}
-	return n
-}
-
-// repeats tells whether a record of the transaction may repeat the data of an earlier one.
-func (l *opLog) repeats() bool {
-	return slices.ContainsFunc(l.ops, func(o op) bool { return o.kind == opUndo || o.dataTID != 0 })
 }

@@ -10,8 +10,10 @@ import (
 	"path/filepath"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/zeoraid/raidstorage/internal/catchup"
+	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/portablefs"
 	"github.com/zeoraid/raidstorage/internal/spoolio"
 )
@@ -447,4 +449,31 @@ func (c *packCount) end() {
 	if n := c.Load(); n%2 == 1 {
 		c.Store(n + 1)
 	}
+}
+
+// work returns the extra time that t is allowed for its size.
+func (t *mirrorTxn) work() time.Duration { return deadline.Allowance(len(t.log.ops), t.weight()) }
+
+// grace returns how long a backend may stay silent after the others have answered. For an undo,
+// whose size is unknown, it returns 0, so that only the timeout applies.
+func (t *mirrorTxn) grace(timeout, work time.Duration) time.Duration {
+	if t.log.undos() > 0 {
+		return 0
+	}
+	return silenceOf(timeout) + work
+}
+
+// undos counts the transactions to undo.
+func (l *opLog) undos() (n int) {
+	for i := range l.ops {
+		if l.ops[i].kind == opUndo {
+			n++
+		}
+	}
+	return n
+}
+
+// repeats reports whether a record of the transaction may repeat the data of an earlier one.
+func (l *opLog) repeats() bool {
+	return slices.ContainsFunc(l.ops, func(o op) bool { return o.kind == opUndo || o.dataTID != 0 })
 }

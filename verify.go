@@ -227,7 +227,7 @@ func convertAll[A, B any](from []A, convert func(A) B) (to []B) {
 	return to
 }
 
-// This file presents the mirror to the packages compare and verify. The adapters are separate,
+// The adapters below present the mirror to the packages compare and verify. They are separate,
 // unexported types, because methods on Mirror would become public API.
 
 var (

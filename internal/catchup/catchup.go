@@ -1,64 +1,62 @@
-// Package catchup decides which commits wait while a recovery copies, and for how long: a pure
-// machine, without clock, lock or I/O.
+// Package catchup decides which commits to delay so that a recovery can catch up (rule V5). It is a
+// pure state machine, without clocks, locks or I/O.
 //
-// Catching up (rule V5). While a backend is recovered, each byte that is committed
-// must be paid for by k bytes, the ratio, that the recovery has copied first. What is
-// not paid for waits, in the order of arrival, until the recovery has copied more.
+// It works like a token bucket. Each byte committed during a recovery costs k bytes (the ratio)
+// that the recovery must have copied first. Commits without enough credit wait in FIFO order.
+// Credit does not expire, so nothing waits while applications write less than r/k, where r is the
+// copy rate in bytes per second.
 //
-// Let L be the bytes that the target lacks when the copying begins (commits under way
-// at that moment included), and r the bytes that are copied per second. At any time
-// the commits let through have at most 1/k of the bytes copied, so all that is ever to
-// be copied is at most L and 1/k of it: the recovery ends within
+// Let L be the bytes that the target lacks when copying starts, including running commits. Admitted
+// commits never exceed 1/k of the bytes copied, so the lag is at most L - (1 - 1/k)·(bytes
+// copied), and the recovery completes within
 //
 //	L / (r·(1 - 1/k))
 //
-// and the time of the end phase: Near transactions, and the join. If those take longer than
-// MaxDelay they are copied without the commit slot, and from then on commits wait for the last
-// few, too. The lag in bytes is never above L - (1 - 1/k)·(bytes copied). Credit does not lapse, so that nothing
-// waits while applications write less than r/k.
+// plus the final phase: Near transactions and the join. If that phase takes longer than MaxDelay,
+// it continues without the commit slot, and from then on commits also wait for the last few
+// transactions.
 //
-// No commit waits longer than MaxDelay, which limits the guarantee: it needs
-// k·n·b ≤ r·MaxDelay, where n commits of b bytes wait at the same time. Where they are
-// more, they go on with n·b/MaxDelay bytes per second; if that is below r the recovery
-// ends within L/(r - n·b/MaxDelay), else it may not end. What was let through unpaid
-// is owed: it is paid for before a later commit is. A recovery that stands still thus
-// costs each commit MaxDelay, until it fails, which one deadline brings about.
+// No commit waits longer than MaxDelay, so the bound holds only if k·n·b ≤ r·MaxDelay, where n
+// commits of b bytes wait at once. Otherwise commits proceed at n·b/MaxDelay bytes per second. If
+// that is below r, the recovery completes within L/(r - n·b/MaxDelay), and if not it may never
+// complete. A commit that is admitted without credit leaves a debt, which is paid before any later
+// commit. A stalled recovery therefore delays each commit by MaxDelay until its timeout ends it.
 //
-// Both sides are measured alike, in the bytes that a FileStorage would need (see
-// weight): where a backend's own count is of other things, such as data without
-// headers, many small commits would look lighter than they are to be copied.
+// Commits and copies are both measured in the bytes that a FileStorage would need (see package
+// logcopy). Counting data without headers would underestimate the cost of copying many small
+// commits.
 package catchup
 
-// Controller is that machine. Each event returns the commits which may go on from then on.
+// Controller is the state machine. Its event methods return the commits that they admit.
 type Controller struct {
 	// Ratio is how many bytes are to be copied for each byte committed.
 	Ratio float64
-	// Near is how many transactions may be left to copy without anybody waiting for them.
+	// Near is the backlog, in transactions, up to which commits are not delayed.
 	Near int64
 
 	copying  []*copyPhase
 	waiting  []*Admission // oldest first
-	underWay int64        // Commits let through while a recovery copied, and not ended
-	phases   uint64       // copy phases that ever began
+	underWay int64        // commits admitted during a recovery that have not ended
+	phases   uint64       // number of copy phases started so far
 }
 
-// copyPhase is a recovery while it copies.
+// copyPhase is the copy phase of one recovery.
 type copyPhase struct {
 	name              string
 	number            uint64
 	copied, committed int64 // bytes since the phase began
-	left              int64 // transactions to copy, those of commits under way included; -1: not known
+	left              int64 // transactions to copy, including running commits; -1 if unknown
 }
 
-// Admission is one commit, from asking to its end.
+// Admission represents one commit, from its request until it ends.
 type Admission struct {
 	Bytes  int64
-	Open   chan struct{} // the owner's, who closes it when the commit may go on
-	phases uint64        // when it was let through: which phases it was charged to
+	Open   chan struct{} // closed by the controller's owner when the commit is admitted
+	phases uint64        // Controller.phases at admission; later phases were not charged
 }
 
-// Copies tells that the recovery of a backend begins to copy, or copies on, and how
-// many transactions it has to; -1 if that is not known.
+// Copies reports that a backend's recovery starts or continues copying. left is the number of
+// transactions to copy, or -1 if unknown.
 func (c *Controller) Copies(name string, left int64) []*Admission {
 	p := c.phase(name)
 	if p == nil {
@@ -73,7 +71,7 @@ func (c *Controller) Copies(name string, left int64) []*Admission {
 	return c.release()
 }
 
-// Copied tells that a recovery has copied one transaction.
+// Copied reports that a recovery has copied one transaction.
 func (c *Controller) Copied(name string, bytes int64) []*Admission {
 	if p := c.phase(name); p != nil {
 		p.copied += bytes
@@ -82,8 +80,7 @@ func (c *Controller) Copied(name string, bytes int64) []*Admission {
 	return c.release()
 }
 
-// Stops tells that a recovery does not copy any more: it has joined, failed, or does
-// something else. What its commits owed is forgotten.
+// Stops reports that a recovery has stopped copying. Any debt to it is canceled.
 func (c *Controller) Stops(name string) []*Admission {
 	for i, p := range c.copying {
 		if p.name == name {
@@ -94,14 +91,14 @@ func (c *Controller) Stops(name string) []*Admission {
 	return c.release()
 }
 
-// Asks lets a commit stand in line; it may be among those that go on at once.
+// Asks queues a commit. The result includes it if it is admitted at once.
 func (c *Controller) Asks(a *Admission) []*Admission {
 	c.waiting = append(c.waiting, a)
 	return c.release()
 }
 
-// Expires lets a commit through that has waited for long enough. It returns false if
-// that one was let through already.
+// Expires admits a commit that has waited for the maximum delay. It returns false if the commit was
+// already admitted.
 func (c *Controller) Expires(a *Admission) bool {
 	if !c.leaves(a) {
 		return false
@@ -110,16 +107,15 @@ func (c *Controller) Expires(a *Admission) bool {
 	return true
 }
 
-// Withdraws tells that a commit is given up: one that waits, or that has gone on and
-// changed nothing.
+// Withdraws reports that a waiting or admitted commit was aborted.
 func (c *Controller) Withdraws(a *Admission) []*Admission {
 	if c.leaves(a) {
-		return c.release() // others may have waited for it
+		return c.release() // it may have blocked later commits
 	}
 	c.underWay--
 	for _, p := range c.copying {
 		if p.number > a.phases {
-			continue // it began later
+			continue // the phase started after the admission
 		}
 		p.committed -= a.Bytes
 		p.left = max(p.left-1, min(p.left, 0))
@@ -127,7 +123,7 @@ func (c *Controller) Withdraws(a *Admission) []*Admission {
 	return c.release()
 }
 
-// Grows tells that a commit which has gone on is larger than it said.
+// Grows reports that an admitted commit is larger than declared.
 func (c *Controller) Grows(a *Admission, bytes int64) {
 	a.Bytes += bytes
 	for _, p := range c.copying {
@@ -137,11 +133,11 @@ func (c *Controller) Grows(a *Admission, bytes int64) {
 	}
 }
 
-// commits tells that a commit which has gone on has ended with success, or may have.
+// Commits reports that an admitted commit has succeeded, or may have.
 func (c *Controller) Commits(*Admission) { c.underWay-- }
 
-// release takes those out of the line that may go on. One that must wait keeps the
-// later ones back, so that a large one gets its turn.
+// release admits commits from the head of the queue. It stops at the first one that must wait, so
+// that a large commit cannot starve.
 func (c *Controller) release() (open []*Admission) {
 	for len(c.waiting) > 0 && c.pays(c.waiting[0].Bytes) {
 		a := c.waiting[0]
@@ -152,8 +148,8 @@ func (c *Controller) release() (open []*Admission) {
 	return open
 }
 
-// pays tells whether every recovery has copied enough for a commit, or is so near its
-// end that a join does the rest whatever is committed now.
+// pays reports whether every recovery either has enough credit for a commit, or is close enough to
+// the end for its join to copy the rest.
 func (c *Controller) pays(bytes int64) bool {
 	for _, p := range c.copying {
 		near := p.left >= 0 && p.left < c.Near
@@ -175,7 +171,7 @@ func (c *Controller) charge(a *Admission) {
 	}
 }
 
-// leaves takes a out of the line, if it is there.
+// leaves removes a from the queue, and reports whether it was there.
 func (c *Controller) leaves(a *Admission) bool {
 	for i, w := range c.waiting {
 		if w == a {
@@ -198,10 +194,10 @@ func (c *Controller) phase(name string) *copyPhase {
 // Waiting returns how many commits wait.
 func (c *Controller) Waiting() int { return len(c.waiting) }
 
-// Copying tells whether a recovery copies, so that commits have to ask.
+// Copying reports whether a recovery is copying, so that commits need admission.
 func (c *Controller) Copying() bool { return len(c.copying) > 0 }
 
-// Slowest returns the backend that commits depend on most, "" if on none.
+// Slowest returns the backend that limits commits most, or "" if none does.
 func (c *Controller) Slowest() (name string) {
 	var least float64
 	for _, p := range c.copying {

@@ -15,7 +15,7 @@ func starters() []string {
 		"raidstorage.go Close",     // waits itself
 		"pack_staged.go switchAll", // waits itself
 		"startup.go begin",         // open waits
-		"startup.go first",         // waits itself
+		"startup.go bootstrap",     // waits itself
 
 		"admin/jobs.go startJob",                                    // Server.Shutdown waits
 		"admin/page_history.go startRecording",                      // Server.Shutdown waits

@@ -1,5 +1,5 @@
-// Package seeded is for tests that choose at random: the same in each run, so that a failure
-// is that of the last change, and something else with RAIDSTORAGE_SEED.
+// Package seeded provides seeds for randomized tests. The default seed is fixed, so that a new
+// failure points to the last change. RAIDSTORAGE_SEED selects another.
 package seeded
 
 import (
@@ -14,7 +14,7 @@ import (
 
 const variable = "RAIDSTORAGE_SEED"
 
-// Env returns the number in an environment variable, if there is one.
+// Env returns the number in an environment variable, and whether it is set.
 func Env(t testing.TB, variable string) (uint64, bool) {
 	t.Helper()
 	text := os.Getenv(variable)
@@ -28,7 +28,7 @@ func Env(t testing.TB, variable string) (uint64, bool) {
 	return n, true
 }
 
-// Number returns the number in an environment variable, or another one.
+// Number returns the number in an environment variable, or otherwise if it is not set.
 func Number(t testing.TB, variable string, otherwise uint64) uint64 {
 	t.Helper()
 	if n, ok := Env(t, variable); ok {
@@ -45,9 +45,9 @@ func Seed(t testing.TB) uint64 {
 	return seed
 }
 
-// Histories returns how many random histories to play, and the seed of the first one. More
-// than usual, by the environment variable, are others each time: that is what such a run is
-// for. RAIDSTORAGE_FIRST says from where on.
+// Histories returns how many random histories to run, and the first seed. If the environment
+// variable requests more than usual, each run uses new seeds. RAIDSTORAGE_FIRST sets the first
+// seed.
 func Histories(t testing.TB, variable string, usual uint64) (count, first uint64) {
 	t.Helper()
 	count, more := Env(t, variable)
@@ -57,7 +57,7 @@ func Histories(t testing.TB, variable string, usual uint64) (count, first uint64
 	return count, Number(t, "RAIDSTORAGE_FIRST", uint64(time.Now().UnixNano())/1e6*1e6)
 }
 
-// Changed yields n copies of b with a few changes in each, as seeds for a fuzz target.
+// Changed yields n slightly mutated copies of b, as seeds for a fuzz target.
 func Changed(t testing.TB, n int, b []byte) iter.Seq[[]byte] {
 	t.Helper()
 	random := rand.New(rand.NewPCG(Number(t, variable, 1), uint64(len(b))))
@@ -70,7 +70,7 @@ func Changed(t testing.TB, n int, b []byte) iter.Seq[[]byte] {
 	}
 }
 
-// Add gives a fuzz target b as a seed, and n changed copies.
+// Add adds b and n mutated copies of it to the seed corpus of f.
 func Add(f *testing.F, n int, b []byte) {
 	f.Helper()
 	f.Add(b)
@@ -95,7 +95,7 @@ func change(random *rand.Rand, b []byte) []byte {
 		case random.IntN(4) == 0:
 			b[from] = []byte{0, 1, 0x7f, 0x80, 0xff}[random.IntN(5)]
 		case random.IntN(3) == 0:
-			b[from] += byte(1 + 254*random.IntN(2)) // one more, or one less
+			b[from] += byte(1 + 254*random.IntN(2)) // increment or decrement
 		default:
 			b[from] ^= 1 << random.IntN(8)
 		}

@@ -1,0 +1,155 @@
+package raidstorage
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/limits"
+)
+
+// Health checks. On an idle mirror, a lost backend would still count as a replica, and one that
+// comes back empty would go unnoticed. Each session therefore has a goroutine that makes these
+// calls every few seconds:
+//
+//	Check    If the storage is a Checker: is it still the one that was opened?
+//	LastTID  Does its log end where the mirror's does? A commit shows that too.
+//
+// The checks use no lock and no worker, so they do not disturb a busy backend. A failure is a
+// fault, with two exceptions. A timeout is tolerated if no other backend is responsive, because a
+// slow replica is better than none. And the last replica stays open unless it is a Remote: a
+// deleted file exists only while it is open, and its path now names a different one. The failure is
+// then reported, and the checks continue.
+
+const (
+	// healthCheckInterval is the time between two health checks of a backend.
+	healthCheckInterval = 2 * time.Second
+	// healthCheckTimeout is the minimum timeout of a Check. It grows with the commit timeouts, or a
+	// stall that commits tolerate would fail the check instead.
+	healthCheckTimeout = 10 * time.Second
+)
+
+// healthCheckLoop checks s periodically until it is dead or closed.
+func (s *session) healthCheckLoop() {
+	ticker := time.NewTicker(healthCheckInterval)
+	defer ticker.Stop()
+	commits := s.b.commits.Load()
+	for !s.dead.Load() {
+		select {
+		case <-ticker.C:
+		case <-s.quit:
+			return
+		case <-s.m.ctx.Done():
+			return
+		}
+		if !s.serves() {
+			continue
+		}
+		before := commits
+		commits = s.b.commits.Load()
+		err := s.checkStorage()
+		if err == nil && commits == before {
+			err = s.checkEnd()
+		}
+		s.handleProbe(err)
+	}
+}
+
+// serves reports whether s is in the current read view.
+func (s *session) serves() bool { return slices.Contains(s.m.view.Load().sessions, s) }
+
+// probe makes a health check call to s, which may ignore its context. Unless patient is set, a
+// timeout is passed to handleProbe at once, but no further check starts until the call has
+// returned.
+func probe[T any](s *session, op string, timeout time.Duration, patient bool, fn func(context.Context) (T, error)) (T, error) {
+	wrap := func(err error) error {
+		if errors.Is(err, context.DeadlineExceeded) {
+			err = fmt.Errorf("no heartbeat for %v: %w", timeout, err)
+		}
+		return &BackendError{Backend: s.b.cfg.Name, Op: op, Err: err}
+	}
+	return deadline.Call(s.m.ctx, deadline.Policy{Timeout: timeout}, func(ctx context.Context) (T, error) {
+		reported := make(chan struct{})
+		stop := context.AfterFunc(ctx, func() {
+			defer close(reported)
+			if !patient {
+				s.handleProbe(wrap(ctx.Err()))
+			}
+		})
+		value, err := fn(ctx)
+		if !stop() {
+			<-reported
+			err = ctx.Err()
+		}
+		if err != nil {
+			err = wrap(err)
+		}
+		return value, err
+	})
+}
+
+// checkStorage calls Check, if the storage is a Checker.
+func (s *session) checkStorage() error {
+	c, err := Can[Checker](s.storage)
+	if err != nil {
+		return nil
+	}
+	timeouts := s.m.tunables().Timeouts
+	within := max(healthCheckTimeout, silenceOf(max(timeouts.Vote, timeouts.Finish)))
+	_, err = probe(s, "check", within, false, func(ctx context.Context) (struct{}, error) { return struct{}{}, c.Check(ctx) })
+	return err
+}
+
+// checkEnd compares the last transaction of s with the mirror's.
+func (s *session) checkEnd() error {
+	m := s.m
+	seen := m.view.Load().last
+	patient := Supports(s.storage, reflect.TypeFor[Checker]()) // Check has just shown that it is alive
+	last, err := probe(s, "last tid", m.tunables().Timeouts.Read, patient, s.storage.LastTID)
+	switch {
+	case patient && isTimeout(err):
+		return nil
+	case err != nil || s.dead.Load() || m.closing():
+		return err
+	case last < seen:
+		return &BackendError{Backend: s.b.cfg.Name, Op: "last tid",
+			Err: fmt.Errorf("log ends at %v, before the last acknowledged transaction %v: the backend lost transactions or holds a different database", last, seen)}
+	case len(m.pipeline.slot) > 0 || m.pipeline.newest() != nil || m.inDoubt.pending.Load():
+		return nil // a commit of this mirror may be running
+	case last > m.view.Load().last: // reload: the view now includes all commits that were running
+		m.inDoubt.foreign.Store(true)
+		s.b.wake()
+	}
+	return nil
+}
+
+// handleProbe applies the result of a health check.
+func (s *session) handleProbe(err error) {
+	m := s.m
+	if m.closing() || err != nil && (Classify(err) != ClassFailure || errors.Is(err, ErrClosed)) {
+		return
+	}
+	busy := isTimeout(err) && !s.othersLive()
+	s.applyProbe(err, busy, s.remote == nil || isTimeout(err))
+}
+
+// othersLive reports whether another in-sync backend is responsive. If none is, a timeout points to
+// the load on this machine, or to the network.
+func (s *session) othersLive() bool {
+	return slices.ContainsFunc(s.m.view.Load().sessions, func(o *session) bool {
+		return o != s && (o.remote == nil || time.Since(o.remote.Heard()) < limits.Silence)
+	})
+}
+
+// isTimeout reports whether err is a timeout.
+func isTimeout(err error) bool {
+	timeout, ok := errors.AsType[interface {
+		error
+		Timeout() bool
+	}](err)
+	return ok && timeout.Timeout()
+}
