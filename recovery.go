@@ -14,24 +14,23 @@ import (
 	"github.com/zeoraid/raidstorage/internal/logcopy"
 )
 
-// A recovery brings one backend, the target, to the end of the log, while commits
-// go on (docs/rules.md, V1 to V8 and F1):
+// A recovery (resync) brings one backend, the target, up to date while commits continue (rules
+// V1-V8 and F1):
 //
-//	compare  find the last transaction that the target has in common with the
-//	         backends in sync, by content; roll back or refuse what it has after that
-//	         (recovery_align.go)
-//	copy     append what is missing, each transaction as it is, on condition that
-//	         the target still ends at its predecessor; round after round, as the
-//	         log grows meanwhile
-//	align    if they were packed apart, pack the target as the others were, or refuse
-//	         it (recovery_align.go)
-//	join     with the commit slot held: copy the last few, unless that takes too long,
-//	         compare the ends by content, write the record, open it for reads and commits
+//	compare  Find the last transaction that the target shares with the in-sync backends, by
+//	         content. Roll back what follows it, or reject the target (recovery_align.go).
+//	copy     Append the missing transactions verbatim, each on condition that the target still
+//	         ends at its predecessor. Repeat as the log grows (recovery_copy.go).
+//	align    If the target was packed differently, pack it to match, or reject it
+//	         (recovery_align.go).
+//	join     Holding the commit slot, copy the last few transactions unless that takes too
+//	         long, compare the tails by content, update the membership record, and serve.
 //
-// Only acknowledged transactions are copied. The record is written before anything
-// counts on the target. Crash points: during the copy the target is a beginning of
-// the log, and the next recovery goes on from there; after the record was written it
-// holds every acknowledged transaction.
+// Invariants: only acknowledged transactions are copied, and the record is written before anything
+// relies on the target.
+//
+// Crash points: during the copy, the target holds a prefix of the log, and the next recovery
+// resumes from there. Once the record is written, the target holds every acknowledged transaction.
 
 // RecoverOptions configures the resync of a backend by [Mirror.RecoverWith].
 type RecoverOptions struct {
@@ -68,7 +67,7 @@ func (m *Mirror) RecoverWith(ctx context.Context, name string, opts RecoverOptio
 	return m.requestRecovery(ctx, recoverRequest{op: "recover", opts: opts}, name)
 }
 
-// requestRecovery has the supervisor of a backend carry out a request.
+// requestRecovery has the named backend's supervisor carry out r, and waits for the result.
 func (m *Mirror) requestRecovery(ctx context.Context, r recoverRequest, name string) error {
 	b := m.backendNamed(name)
 	if b == nil {
@@ -76,7 +75,7 @@ func (m *Mirror) requestRecovery(ctx context.Context, r recoverRequest, name str
 	}
 	snap := b.snapshot()
 	r.disabled = snap.disabled
-	if next := snap.successor; next != nil && !r.promote { // what is to be in sync is its new storage
+	if next := snap.successor; next != nil && !r.promote { // recover the replacement storage instead
 		if !snap.mayServe() {
 			if err := next.replaceInPlace(ctx, r.opts.NoWait); err != nil {
 				return err
@@ -89,7 +88,7 @@ func (m *Mirror) requestRecovery(ctx context.Context, r recoverRequest, name str
 		if !isA[*BusyError](err) || r.opts.NoWait {
 			return err
 		}
-		// Not the supervisor waits, which has other things to do.
+		// Wait here, so that the supervisor stays free for other work.
 		if err := m.exclusion.awaitFree(ctx); err != nil {
 			return err
 		}
@@ -107,8 +106,8 @@ func (m *Mirror) Recoveries() []RecoveryProgress {
 	return all
 }
 
-// recover runs one recovery of b, on its supervisor. A disabled backend is not recovered:
-// see readmit.
+// recover runs one recovery of b, on its supervisor. A disabled backend must go through readmit
+// first.
 func (b *backend) recover(ctx context.Context, opts RecoverOptions, as joinMode) (err error) {
 	m := b.m
 	ctx, cancel := b.startTask(ctx, func(s backendState) bool { return s.state != StateDisabled })
@@ -139,15 +138,15 @@ func (b *backend) recover(ctx context.Context, opts RecoverOptions, as joinMode)
 		s.recordLogEnd(ctx, diverged)
 	}
 	b.endRecovery(err)
-	// What failed may be the target's connection, it may have become read-only, and a
-	// diverged disk may be replaced: the next attempt opens it anew.
+	// Make the next attempt reopen the storage: its connection may have failed, it may have become
+	// read-only, or a diverged disk may be replaced.
 	if err != nil {
 		b.close()
 	}
 	return err
 }
 
-// recovery is one run.
+// recovery is the state of one recovery.
 type recovery struct {
 	m         *Mirror
 	b         *backend
@@ -159,24 +158,25 @@ type recovery struct {
 	as        joinMode
 	writer    *logcopy.Writer // nil until the first copy
 
-	late bool // a join took too long
+	late bool // an attempt to join took too long
 
-	overruled bool // a forced start has given up the log that the target had
+	overruled bool // a forced start has discarded the target's log
 	differed  bool // the target holds other objects than the sources, and copying cannot fix that
 	resynced  bool // the target's whole log was set aside
 
-	compared bool         // what the target holds, and it has not diverged
-	found    compare.Fork // by compare
+	compared bool         // the target was compared and has not diverged
+	found    compare.Fork // the result of that comparison
 	// collected is set if the target has removed garbage that the source still has.
 	collected bool
-	empty     bool // the target had nothing
-	uneven    bool // it has another number of objects than a source
-	aligned   bool // it holds the same objects, see align, but for garbage if unpacked
+	empty     bool // the target had no transactions
+	uneven    bool // the target's object count differs from a source's
+	aligned   bool // align has made its objects match, except for garbage if unpacked is set
 	unpacked  bool
 }
 
-// run goes through the steps, again where the sources have changed: it ends, as each
-// time a source was lost. It starts over once more if a full resync turns out to be needed.
+// run performs the recovery. It starts over when it must switch to differently packed sources,
+// which terminates because each switch loses a source. It starts over once more if a full resync
+// turns out to be needed.
 func (r *recovery) run(ctx context.Context) error {
 	for {
 		err := r.runFrom(ctx)
@@ -200,7 +200,7 @@ func (r *recovery) confirmed() bool {
 	return r.as.place == nil && r.b.snapshot().state == StateInSync
 }
 
-// runFrom goes through the steps with sources that were packed alike.
+// runFrom performs the recovery from sources that were packed alike.
 func (r *recovery) runFrom(ctx context.Context) error {
 	if err := r.findSources(ctx); err != nil {
 		return err
@@ -216,7 +216,7 @@ func (r *recovery) runFrom(ctx context.Context) error {
 		through := r.m.view.Load().last
 		left := r.count(ctx, through)
 		if r.late {
-			left = -1 // also the last few are too many: commits are to wait for them, too
+			left = -1 // even the last few took too long, so throttle commits for them too
 		}
 		r.m.throttle.copies(r.b.cfg.Name, left, committed)
 		if err := r.announce(ctx, through); err != nil {
@@ -227,7 +227,7 @@ func (r *recovery) runFrom(ctx context.Context) error {
 			return err
 		}
 		if n <= limits.JoinLag && r.mustAlign() {
-			r.m.throttle.stops(r.b.cfg.Name) // commits do not wait for a pack
+			r.m.throttle.stops(r.b.cfg.Name) // commits must not wait for a pack
 			if err := r.align(ctx); err != nil {
 				return err
 			}
@@ -245,13 +245,13 @@ func (r *recovery) runFrom(ctx context.Context) error {
 	}
 }
 
-// compare finds where to go on, and refuses a target that holds what the mirror
-// does not.
+// compare finds the position from which to copy. It rolls back or rejects a target that has extra
+// transactions.
 func (r *recovery) compare(ctx context.Context) error {
 	c, err := r.lastCommon(ctx)
 	if err == nil && c.Extra > 0 {
-		// What the target has more may be a commit that is not acknowledged yet, or
-		// whose outcome is open: that is settled before the target is judged.
+		// The extra transactions may be in flight or in doubt. Settle them before judging the
+		// target.
 		if err = r.m.resolveInDoubt(ctx); err == nil {
 			c, err = r.lastCommon(ctx)
 		}
@@ -259,7 +259,7 @@ func (r *recovery) compare(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if r.confirmed() { // it takes commits now, which must not be rolled back
+	if r.confirmed() { // it takes part in commits now, which must not be rolled back
 		return fmt.Errorf("backend %s is in sync", r.b.cfg.Name)
 	}
 	found := c
@@ -295,7 +295,7 @@ func (r *recovery) lastCommon(ctx context.Context) (compare.Fork, error) {
 	return c, fmt.Errorf("compare with %s: %w", source.b.cfg.Name, err)
 }
 
-// resolveInDoubt waits for a commit under way, and settles what is in doubt.
+// resolveInDoubt waits for running commits and resolves any in-doubt transaction.
 func (m *Mirror) resolveInDoubt(ctx context.Context) error {
 	if err := m.pipeline.lock(ctx); err != nil {
 		return err
@@ -307,11 +307,11 @@ func (m *Mirror) resolveInDoubt(ctx context.Context) error {
 	return m.inDoubt.resolve(ctx)
 }
 
-// measureTimeout bounds the time spent on finding out how much there is to do.
+// measureTimeout limits the time spent on measuring the remaining work.
 const measureTimeout = time.Second
 
-// count finds out how much is to be copied, as far as that is quick, and returns how
-// many transactions; -1 if it was not.
+// count measures how much is left to copy, and publishes that as progress. It returns the number of
+// transactions, or -1 if counting took too long.
 func (r *recovery) count(ctx context.Context, through TID) (transactions int64) {
 	source, err := r.source()
 	if err != nil {
@@ -352,7 +352,7 @@ func (s *session) measure(ctx context.Context, from, through TID) (size logSize,
 	return size, true
 }
 
-// requestRecovery asks b's supervisor and waits for its answer.
+// requestRecovery sends r to the supervisor of b and waits for the result.
 func (b *backend) requestRecovery(ctx context.Context, r recoverRequest) error {
 	r.ctx, r.done = ctx, make(chan error, 1)
 	if r.promote {
@@ -378,14 +378,14 @@ func (b *backend) requestRecovery(ctx context.Context, r recoverRequest) error {
 // recoverRequest asks a supervisor for a recovery.
 type recoverRequest struct {
 	op       string
-	promote  bool // to full
-	disabled int  // backend.disabled when it was asked for
+	promote  bool // make the backend full
+	disabled int  // backendState.disabled at the time of the request
 	ctx      context.Context
 	opts     RecoverOptions
 	done     chan error
 }
 
-// serve carries out a request, on the supervisor.
+// serve carries out r, on the supervisor.
 func (b *backend) serve(r *recoverRequest, f *follower) error {
 	ctx, cancel := context.WithCancel(r.ctx)
 	defer cancel()
@@ -418,8 +418,8 @@ func (b *backend) serve(r *recoverRequest, f *follower) error {
 	return b.recover(ctx, r.opts, joinMode{promotes: role != RoleFull})
 }
 
-// confirm makes sure that b, which is in sync, holds the log that it is believed to hold. If
-// not it leaves the record, provided that others do.
+// confirm verifies that the in-sync backend b holds the expected log. If it does not, it leaves the
+// in-sync set, provided that enough others remain.
 func (b *backend) confirm(ctx context.Context) error {
 	m := b.m
 	if err := m.pipeline.lockResolved(ctx); err != nil {
@@ -450,8 +450,8 @@ func (b *backend) confirm(ctx context.Context) error {
 	return m.inDoubt.resolve(ctx)
 }
 
-// readmit ends that b is disabled, now that an operator wants it back and it answers: a
-// restart that comes before it is in sync goes on with the recovery.
+// readmit re-enables b at an operator's request, as soon as b can be opened. This is recorded
+// before the recovery, so that a restart resumes it.
 func (b *backend) readmit(ctx context.Context, r *recoverRequest) error {
 	m := b.m
 	if err := m.exclusion.busy("recover " + b.cfg.Name); err != nil {
@@ -468,7 +468,7 @@ func (b *backend) readmit(ctx context.Context, r *recoverRequest) error {
 	return b.enable(ctx, r, b.becomeEnabled)
 }
 
-// checkSuperseded returns an error if an operator has disabled b since r was made, or taken it out.
+// checkSuperseded returns an error if an operator has disabled or removed b since r was made.
 func (b *backend) checkSuperseded(r *recoverRequest) error {
 	if b.snapshot().disabled == r.disabled && !b.hasLeft() {
 		return nil
@@ -476,9 +476,8 @@ func (b *backend) checkSuperseded(r *recoverRequest) error {
 	return &InvalidError{Op: r.op, Reason: fmt.Sprintf("backend %s was disabled or removed during the operation", b.cfg.Name)}
 }
 
-// enable takes out of the record that b is disabled, and gives it another state before
-// anybody else can change the record. An operator who has disabled it since it was asked
-// for wants something else.
+// enable removes b from the record's disabled list, and runs transition before releasing the commit
+// slot. It fails if b was disabled again since r was made.
 func (b *backend) enable(ctx context.Context, r *recoverRequest, transition func()) error {
 	m := b.m
 	if err := m.pipeline.lockResolved(ctx); err != nil {
@@ -542,10 +541,11 @@ func (p *RecoveryProgress) String() string {
 	return s
 }
 
-// progressInterval is the shortest time between two progress events of a recovery.
+// progressInterval is the minimum time between two progress events.
 const progressInterval = 100 * time.Millisecond
 
-// progress updates what Status shows and tells watchers now and then.
+// progress updates the recovery's status and emits an event. Unless always is set, events are
+// rate-limited.
 func (r *recovery) progress(always bool, update func(*RecoveryProgress)) {
 	now := r.m.now()
 	r.b.updateProgress(now, func(p *RecoveryProgress) bool {
@@ -564,8 +564,8 @@ func (r *recovery) progress(always bool, update func(*RecoveryProgress)) {
 	})
 }
 
-// join takes the target into the mirror, with the commit slot held: no commit of
-// this front-end is under way. joined is false if too much had to be copied first.
+// join adds the target to the in-sync set. It holds the commit slot, so no commit is running.
+// joined is false if the target must catch up or be aligned first.
 func (r *recovery) join(ctx context.Context) (joined bool, err error) {
 	m := r.m
 	if err := m.checkStoreWritable(ctx); err != nil {
@@ -619,12 +619,12 @@ func (r *recovery) join(ctx context.Context) (joined bool, err error) {
 	return true, nil
 }
 
-// minJoinCopyTime is the least time that the last copy has, however short MaxDelay is: a disk must
-// sync in it.
+// minJoinCopyTime is the least time allowed for the final copy, however short MaxDelay is. It must
+// suffice for an fsync.
 const minJoinCopyTime = time.Second
 
-// copyLast copies up to last. What takes too long for commits to wait, such as a large blob,
-// it copies to its end after it has freed the slot; then it returns false.
+// copyLast copies the log through last. If that blocks commits for too long, as a large blob can,
+// it calls free to release the commit slot, completes the copy and returns false.
 func (r *recovery) copyLast(ctx context.Context, last TID, free func()) (inTime bool, err error) {
 	timer := time.AfterFunc(max(r.m.cfg.CatchUp.MaxDelay, minJoinCopyTime), free)
 	_, err = onWorker(ctx, r.m, "join", r.target, func(ctx context.Context) (int, error) {
@@ -635,7 +635,8 @@ func (r *recovery) copyLast(ctx context.Context, last TID, free func()) (inTime 
 	return inTime, err
 }
 
-// sameEnd compares the ends by identity (V8), under the target's lock.
+// sameEnd verifies, under the target's commit lock, that its last transaction equals the source's
+// (rule V8).
 func (r *recovery) sameEnd(ctx context.Context, source *session, last TID) error {
 	want, err := onWorker(ctx, r.m, "compare", source, func(ctx context.Context) (compare.Digest, error) {
 		d, _, err := compare.DigestAt(ctx, source.timed, last)
@@ -650,24 +651,24 @@ func (r *recovery) sameEnd(ctx context.Context, source *session, last TID) error
 	}
 	defer r.m.abortAll(ctx, []voter{tails[0].voter})
 	if last <= max(r.found.TargetHorizon, r.found.SourceHorizon, r.m.ledger.current().PackHorizon) {
-		want = tails[0].digest // a pack may have dropped records of it; it was compared above
+		want = tails[0].digest // a pack may have removed records; it was compared earlier
 	}
 	if tails[0].last != last || tails[0].digest != want {
 		return fmt.Errorf("resync target ends at %v, but the other backends end at %v", tails[0].last, last)
 	}
-	r.m.oids.raise(tails[0].oid) // C9
+	r.m.oids.raise(tails[0].oid) // rule C9
 	return nil
 }
 
-// joinMode says how a target enters. The zero value is for a full one that comes back.
+// joinMode describes how a target joins. The zero value is for a full backend that returns.
 type joinMode struct {
-	promotes bool     // it becomes full
-	instead  *backend // and this one, which is out, a spare; nil: none
-	// place, if not nil, takes it in, in another way than as the member that it is.
+	promotes bool     // the target becomes a full backend
+	instead  *backend // the failed backend that becomes a spare in exchange, or nil
+	// place, if not nil, replaces the normal way of joining. A successor uses it.
 	place func(ctx context.Context, last TID) error
 }
 
-// roles returns the roles that change as the target enters.
+// roles returns the roles that change when the target joins.
 func (r *recovery) roles() map[*backend]MemberRole {
 	if !r.as.promotes {
 		return nil
@@ -679,7 +680,7 @@ func (r *recovery) roles() map[*backend]MemberRole {
 	return roles
 }
 
-// enter writes the record, then counts on the target.
+// enter adds the target to the membership record, and then starts to serve from it.
 func (r *recovery) enter(ctx context.Context, last TID) error {
 	if r.as.place != nil {
 		return r.as.place(ctx, last)
@@ -707,7 +708,7 @@ func (r *recovery) enter(ctx context.Context, last TID) error {
 	if err := r.stillNeeded(); err != nil {
 		return err
 	}
-	if role := r.b.snapshot().role.Actual; !r.as.promotes && role != RoleFull { // it was demoted since: only full ones count
+	if role := r.b.snapshot().role.Actual; !r.as.promotes && role != RoleFull { // it has been demoted meanwhile
 		return fmt.Errorf("%s is now %v: %w", name, role, context.Canceled)
 	}
 	roles := r.roles()
@@ -719,7 +720,7 @@ func (r *recovery) enter(ctx context.Context, last TID) error {
 		return fmt.Errorf("the backend is %v", state) // an operator disabled it meanwhile
 	}
 	if r.target.dead.Load() {
-		return fmt.Errorf("backend failed during the operation") // as it freed its commit lock
+		return fmt.Errorf("backend failed during the operation") // while releasing its commit lock
 	}
 	write := m.ledger.set
 	if len(roles) > 0 {
