@@ -259,7 +259,7 @@ func called(c *ast.CallExpr) string {
 // inBubbles are files that only run in a bubble of testing/synctest, where to sleep is
 // to let simulated time pass. Files that import it need not be listed.
 func inBubbles() []string {
-	return []string{"internal/mirrortests/elect_test.go", "internal/mirrortests/elect_restored_test.go",
+	return []string{"internal/mirrortests/startup_select_test.go", "internal/mirrortests/startup_select_restored_test.go",
 		"internal/mirrortests/recovery_interrupted_test.go", "internal/mirrortest/disk.go",
 		"histories/memory_end_test.go", "histories/memory_faults_test.go",
 		"histories/site_events_test.go", "histories/site_pack_test.go",
