@@ -505,7 +505,7 @@ func (l *ledger) set(ctx context.Context, next Membership) error {
 	m := l.m
 	ctx, cancel := pausetimer.WithTimeout(ctx, m.tunables().Timeouts.Register)
 	defer cancel()
-	l.complete(&next) // what a whole copy must hold
+	l.complete(&next) // landmarks and tails
 	l.recordBlobPlaces(&next)
 	if err := l.register.CompareAndSet(ctx, next); err != nil {
 		// The update may have been stored, or may still be stored later (rule M4).

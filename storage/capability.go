@@ -272,7 +272,7 @@ func Supports(s Storage, capability reflect.Type) bool {
 	if w, ok := s.(Wrapper); ok && !w.Supports(capability) {
 		return false
 	}
-	// A server asks for Sizer at each commit, and Implements compares the names of all methods.
+	// A server asks for Sizer at each commit, and Implements is slow.
 	if capability == reflect.TypeFor[Sizer]() {
 		_, ok := s.(Sizer)
 		return ok
@@ -284,7 +284,7 @@ func Supports(s Storage, capability reflect.Type) bool {
 // support C, Can returns an [*UnsupportedError], which matches [errors.ErrUnsupported].
 func Can[C any](s Storage) (C, error) {
 	capability := reflect.TypeFor[C]()
-	if c, ok := s.(C); ok { // so a wrapper alone can say no
+	if c, ok := s.(C); ok { // only a wrapper can decline
 		if w, wraps := s.(Wrapper); !wraps || w.Supports(capability) {
 			return c, nil
 		}

@@ -52,7 +52,7 @@ func isA[E error](err error) bool {
 	return ok
 }
 
-// Answers: what the data says.
+// Answers: valid results that follow from the stored data.
 
 // NotFoundError reports that an object or revision does not exist. (ZODB: POSKeyError.)
 type NotFoundError struct {
@@ -107,7 +107,7 @@ func (e *UndoError) Error() string {
 	return fmt.Sprintf("transaction %v cannot be undone: %s (object %v)", e.TID, e.Reason, e.OID)
 }
 
-// Refusals: what is not done.
+// Refusals: requests that a storage declines.
 
 // ReadOnlyError reports an attempt to modify a read-only storage.
 type ReadOnlyError struct {
@@ -222,7 +222,7 @@ func (e *DeposedError) Error() string {
 	return fmt.Sprintf("term %d has ended: another host is the leader in term %d", e.Term, e.Newest)
 }
 
-// Failures: what is broken.
+// Failures: faults of a storage or of its connection.
 
 // BackendError reports that an operation failed on one backend of a mirror.
 type BackendError struct {
