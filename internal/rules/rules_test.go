@@ -36,6 +36,8 @@ func mayImport(from, to string) bool {
 		return in(to, "internal") && !in(to, "internal/zeowire", "internal/pickleref", "internal/btrees", "internal/netio")
 	case in(to, "internal"):
 		return true
+	case to == "archive": // stores implement its interface
+		return in(from, "archive")
 	case in(to, "cluster"):
 		return in(from, "cluster", "etcd", "internal/lineartest")
 	case in(to, "zeoclient", "zeoserver"): // hosts reach each other's backends through ZEO
@@ -55,6 +57,9 @@ func mayImportModule(from, path string) bool {
 	}
 	if strings.HasPrefix(path, "github.com/prometheus/") {
 		return from == "admin" // whoever embeds a mirror has metrics of his own
+	}
+	if strings.HasPrefix(path, "github.com/minio/minio-go/") {
+		return from == "archive/s3"
 	}
 	if strings.HasPrefix(path, "github.com/coreos/go-systemd/") {
 		return strings.HasPrefix(from, "cmd/zeoraid")

@@ -1,0 +1,99 @@
+package s3
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/minio/minio-go/v7/pkg/credentials"
+)
+
+const maxCredentialsFile = 1 << 20
+
+// newCredentials selects one source of credentials. There is no chain of fallbacks, which would
+// hide a mistake behind anonymous requests or a metadata lookup.
+func newCredentials(cfg Config, timeout time.Duration) (*credentials.Credentials, error) {
+	static, file := cfg.AccessKeyID != "", cfg.CredentialsFile != "" || cfg.Profile != ""
+	switch {
+	case static != (cfg.SecretAccessKey != ""):
+		return nil, errors.New("an S3 access key id and its secret access key must be set together")
+	case static && file || cfg.InstanceCredentials && (static || file):
+		return nil, errors.New("more than one source of S3 credentials: choose an access key, a credentials file or instance credentials")
+	case static:
+		return credentials.NewStaticV4(cfg.AccessKeyID, cfg.SecretAccessKey, ""), nil
+	case cfg.InstanceCredentials:
+		// This transport has no proxy: a proxy would answer with its own machine's role.
+		client := &http.Client{Timeout: timeout, Transport: &http.Transport{DisableKeepAlives: true}}
+		return credentials.New(&credentials.IAM{Client: client}), nil
+	}
+	id, secret := os.Getenv("AWS_ACCESS_KEY_ID"), os.Getenv("AWS_SECRET_ACCESS_KEY")
+	if !file && id != "" && secret != "" {
+		return credentials.NewStaticV4(id, secret, os.Getenv("AWS_SESSION_TOKEN")), nil
+	}
+	return credentials.New(credentialsFile{
+		path:    cmp.Or(cfg.CredentialsFile, os.Getenv("AWS_SHARED_CREDENTIALS_FILE")),
+		profile: cmp.Or(cfg.Profile, os.Getenv("AWS_PROFILE"), "default"),
+	}), nil
+}
+
+// credentialsFile provides the keys of one profile. The client library's own reader may run a
+// program or contact a login service, and quotes malformed lines in its errors.
+type credentialsFile struct {
+	path    string // empty for ~/.aws/credentials
+	profile string
+}
+
+func (credentialsFile) IsExpired() bool { return true }
+
+func (c credentialsFile) RetrieveWithCredContext(*credentials.CredContext) (credentials.Value, error) {
+	return c.Retrieve()
+}
+
+func (c credentialsFile) Retrieve() (credentials.Value, error) {
+	path := c.path
+	if home, err := os.UserHomeDir(); path == "" && err == nil {
+		path = filepath.Join(home, ".aws", "credentials")
+	}
+	keys, err := readProfile(path, c.profile)
+	if c.path == "" && (errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission)) {
+		return credentials.Value{}, errors.New("no S3 credentials (set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or credentials-file)")
+	} else if err != nil {
+		// Not wrapped: a missing file must not look like a missing object.
+		return credentials.Value{}, fmt.Errorf("read S3 credentials: %v", err)
+	}
+	v := credentials.Value{
+		AccessKeyID: keys["aws_access_key_id"], SecretAccessKey: keys["aws_secret_access_key"],
+		SessionToken: keys["aws_session_token"], SignerType: credentials.SignatureV4,
+	}
+	if v.AccessKeyID == "" || v.SecretAccessKey == "" {
+		return credentials.Value{}, fmt.Errorf("read S3 credentials: %s needs a section [%s] with aws_access_key_id and aws_secret_access_key", path, c.profile)
+	}
+	return v, nil
+}
+
+// readProfile returns the keys in one section of an INI file.
+func readProfile(path, profile string) (map[string]string, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	text, err := io.ReadAll(io.LimitReader(f, maxCredentialsFile))
+	keys, inProfile := map[string]string{}, false
+	for line := range strings.Lines(string(text)) {
+		if section, ok := strings.CutPrefix(strings.TrimSpace(line), "["); ok {
+			section, _, _ = strings.Cut(section, "]")
+			inProfile = strings.TrimSpace(section) == profile
+		} else if key, value, ok := strings.Cut(line, "="); ok && inProfile {
+			keys[strings.ToLower(strings.TrimSpace(key))] = strings.TrimSpace(value)
+		}
+	}
+	return keys, err
+}
