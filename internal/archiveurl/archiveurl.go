@@ -10,13 +10,16 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/archive/s3"
 )
 
 // Options holds the settings of a store that are not part of its URL. A directory has none.
-type Options struct{}
+type Options struct {
+	S3 s3.Config // the URL supplies Bucket and Prefix
+}
 
-// Open returns the store at location: the path of a directory, or a file:// URL. It validates the
-// location but does not access it. Errors do not repeat a URL, which may contain a password.
+// Open returns the store at location: the path of a directory, or a file:// or s3:// URL. It
+// validates the location but does not access it. Errors do not repeat a URL, which may contain a password.
 func Open(location string, opts Options) (archive.Store, error) {
 	switch scheme := Scheme(location); scheme {
 	case "", "file":
@@ -25,8 +28,10 @@ func Open(location string, opts Options) (archive.Store, error) {
 			return nil, err
 		}
 		return archive.Dir(dir), nil
+	case "s3":
+		return openS3(location, opts.S3)
 	default:
-		return nil, fmt.Errorf("unsupported archive URL scheme %q; use a directory or file:///PATH", scheme)
+		return nil, fmt.Errorf("unsupported archive URL scheme %q; use a directory, file:///PATH or s3://BUCKET/PREFIX", scheme)
 	}
 }
 
