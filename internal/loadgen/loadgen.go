@@ -45,7 +45,7 @@ type Work struct {
 type Result struct {
 	Operations int64         // loads or transactions
 	Elapsed    time.Duration // from the first request to the last reply
-	// P50 and P99 are percentiles of the latency. Operations that were still unanswered at the end
+	// The median and 99th percentile of the latency. Operations that were still unanswered at the end
 	// count with the time that they had waited.
 	P50, P99 time.Duration
 	// ServerCPU is the CPU time of the server, if its PID was given. OwnCPU is that of this
