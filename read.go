@@ -69,40 +69,38 @@ func (m *Mirror) LoadBefore(ctx context.Context, oid OID, before TID) (Revision,
 // backend must not make an application believe that data is gone.
 func (m *Mirror) confirmMissing(ctx context.Context, v *view, oid OID, before TID, missing error) (Revision, error) {
 	var have []*session
-	var rev Revision
+	var revs []Revision // by index in have
 	for _, s := range v.sessions {
-		got, err := call(ctx, m, s, func(ctx context.Context, s *session) (Revision, error) {
+		rev, err := call(ctx, m, s, func(ctx context.Context, s *session) (Revision, error) {
 			return s.storage.LoadBefore(ctx, oid, before)
 		})
+		if rev.Next > v.last {
+			rev.Next = 0
+		}
 		if err == nil {
-			rev, have = got, append(have, s)
+			have, revs = append(have, s), append(revs, rev)
 		}
 	}
 	if len(have) == 0 || ctx.Err() != nil {
 		return Revision{}, missing
 	}
-	if m.ledger.current().uneven() || rev.Next != 0 && rev.Next <= m.ledger.current().PackHorizon {
-		// An earlier or concurrent pack has removed it from some backends.
-		if rev.Next > v.last {
-			rev.Next = 0
-		}
-		return rev, nil
+	if rev, record := revs[len(revs)-1], m.ledger.current(); record.uneven() || rev.Next != 0 && rev.Next <= record.PackHorizon {
+		return rev, nil // an earlier or concurrent pack has removed it from some backends
 	}
 	damaged := m.damagedAt(ctx, oid, before-1, v.sessions)
 	if len(damaged) == len(v.sessions) {
 		damaged = nil
 	}
+	intact := slices.IndexFunc(have, func(s *session) bool { return !slices.Contains(damaged, s) })
+	witness := max(intact, 0)
 	for _, s := range damaged {
 		s.fault(&ContradictionError{Op: "load " + oid.String(), Answers: map[string]string{
-			s.b.cfg.Name: missing.Error(), have[0].b.cfg.Name: "found " + rev.Serial.String()}})
+			s.b.cfg.Name: missing.Error(), have[witness].b.cfg.Name: "found " + revs[witness].Serial.String()}})
 	}
-	if slices.Contains(damaged, have[0]) {
+	if intact < 0 {
 		return Revision{}, missing
 	}
-	if rev.Next > v.last {
-		rev.Next = 0
-	}
-	return rev, nil
+	return revs[intact], nil
 }
 
 // read tries the backends of v in turn until one gives a valid answer. A failure faults the

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -120,4 +121,26 @@ func checkRoot(t *testing.T) (*token.FileSet, *types.Package, map[*ast.SelectorE
 		t.Fatal(err)
 	}
 	return fset, checked, info.Selections
+}
+
+// Mirror.cfg is the configuration at Open, so the settings that Change replaces must not be read
+// from it.
+func TestChangeableSettingsAreNotReadFromTheInitialConfig(t *testing.T) {
+	t.Parallel()
+	setting := regexp.MustCompile(`\bm\.cfg\.(WriteQuorum|StartQuorum|ReadPolicy|Timeouts|Backends)\b`)
+	checked := 0
+	for _, s := range sources(t) {
+		if s.test || s.file.Name.Name != "raidstorage" {
+			continue
+		}
+		checked++
+		for i, line := range strings.Split(read(t, s.name), "\n") {
+			if found := setting.FindString(line); found != "" && !strings.Contains(line, "range m.cfg.Backends") {
+				t.Errorf("%s:%d: %s is the value at Open; use tunables or backends", s.name, i+1, found)
+			}
+		}
+	}
+	if checked == 0 {
+		t.Error("found no source file of the mirror")
+	}
 }
