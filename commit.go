@@ -83,6 +83,11 @@ func (t *mirrorTxn) end() {
 
 // vote retries until the backends agree. The caller holds the commit slot.
 func (t *mirrorTxn) vote(ctx context.Context) (Vote, error) {
+	if t.onLocked != nil {
+		if err := t.onLocked(ctx); err != nil {
+			return Vote{}, err
+		}
+	}
 	if len(t.log.ops) == 0 { // callers use an empty vote as a barrier to learn an earlier outcome
 		if err := t.m.pipeline.drain(ctx); err != nil {
 			return Vote{}, err

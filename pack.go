@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/multi"
+	"github.com/zeoraid/raidstorage/internal/past"
 )
 
 // Packing a mirror (rules K1-K9 and V6 in docs/rules.md).
@@ -220,6 +221,11 @@ func (p *packRun) attempt(ctx context.Context) error {
 		return nil
 	}
 	p.progress(true, func(pp *PackProgress) { pp.Phase, pp.Through = PackFinding, p.through })
+	if p.opts.GC && !p.natives { // otherwise a native backend finds what ZEO servers would lose
+		if err := past.CheckPackTime(ctx, m, p.through); err != nil {
+			return err
+		}
+	}
 	if nothing, err := p.packedAlready(ctx, v, finders); nothing || err != nil {
 		return err
 	}
@@ -280,8 +286,7 @@ func (p *packRun) decideAt(ctx context.Context, s *session) (err error) {
 }
 
 // settle resolves any difference between the backends' tails. The caller holds the commit slot.
-func (p *packRun) settle(ctx context.Context) error {
-	m := p.m
+func (m *Mirror) settle(ctx context.Context) error {
 	if m.inDoubt.unresolved != nil || !m.covers(m.view.Load()) {
 		return m.inDoubt.resolve(ctx)
 	}
@@ -306,7 +311,7 @@ func (p *packRun) makeCut(ctx context.Context) error {
 // writeCut stores the cut in the membership record. The caller holds the commit slot.
 func (p *packRun) writeCut(ctx context.Context) error {
 	m := p.m
-	if err := p.settle(ctx); err != nil {
+	if err := m.settle(ctx); err != nil {
 		return err
 	}
 	v := m.view.Load()

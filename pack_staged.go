@@ -154,7 +154,7 @@ func (w *cutWatchdog) blockCommits() error {
 		return err
 	}
 	w.locked = true
-	return w.p.settle(w.ctx)
+	return w.p.m.settle(w.ctx)
 }
 
 func (w *cutWatchdog) close() {

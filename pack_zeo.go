@@ -127,8 +127,7 @@ func (m *Mirror) writeRootAgain(ctx context.Context, description string) (tid TI
 	return 0, err
 }
 
-// commitOwn commits one revision on the mirror's own behalf. It notifies the subscribers, because a
-// server otherwise learns only of its clients' commits.
+// commitOwn commits one revision on the mirror's own behalf.
 func (m *Mirror) commitOwn(ctx context.Context, meta Meta, oid OID, rev Revision) (TID, error) {
 	txn, err := m.Begin(ctx, meta)
 	if err != nil {
@@ -141,10 +140,17 @@ func (m *Mirror) commitOwn(ctx context.Context, meta Meta, oid OID, rev Revision
 	if err != nil {
 		return 0, errors.Join(err, t.Abort(context.WithoutCancel(ctx)))
 	}
+	return t.finishOwn(ctx)
+}
+
+// finishOwn finishes a voted transaction of the mirror itself. It notifies the subscribers, because
+// a server otherwise learns only of its clients' commits.
+func (t *mirrorTxn) finishOwn(ctx context.Context) (TID, error) {
+	m := t.m
 	if !t.state.CompareAndSwap(txnVoted, txnEnded) { // Close has aborted it
 		return 0, ErrClosed
 	}
-	err = m.finish(context.WithoutCancel(ctx), t, nil, func(err error) {
+	err := m.finish(context.WithoutCancel(ctx), t, nil, func(err error) {
 		if err == nil {
 			m.notify(t.invalidation())
 		}

@@ -87,6 +87,8 @@ type pipeline struct {
 	repeated atomic.Uint64
 	// noUndo rejects undos during the last attempt of a pack that undos have forced to restart.
 	noUndo atomic.Bool
+	// lastRewind is the tid of the last rewind that voted. It is written with the commit slot held.
+	lastRewind atomic.Uint64
 }
 
 // flight is a transaction in flight.

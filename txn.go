@@ -37,6 +37,8 @@ type mirrorTxn struct {
 	voters   []voter      // set by the vote, which holds their commit locks and the commit slot
 	// admission is the throttle's ticket, or nil if no recovery was running.
 	admission *catchup.Admission
+	// onLocked, if not nil, runs when the vote has taken the commit slot. It may stage more changes.
+	onLocked func(context.Context) error
 }
 
 // voter is a backend's transaction that has voted.

@@ -7,7 +7,7 @@
 //	GET  /healthz     200 while the process is serving
 //	GET  /readyz      200 while every mirror accepts commits, otherwise 503 with the reason
 //	GET  /metrics     Prometheus metrics
-//	POST /mirrors/NAME/recover, disable, promote, demote, pack, verify
+//	POST /mirrors/NAME/recover, disable, promote, demote, pack, rewind, verify
 //	POST /reload      apply an edited configuration, or preview the changes
 //	POST /lead        transfer the leadership of a cluster
 //	POST /lead/here   force this host to become the leader
@@ -16,8 +16,8 @@
 // progress while the operation runs, then the result. A request that is rejected before the
 // operation starts gets a 4xx or 5xx status and a single Message.
 //
-// Resyncs, promotions and packs belong to the Server, not to the request: they continue if the
-// client disconnects, and [Server.Shutdown] cancels them. A client that requests an operation that
+// Resyncs, promotions, packs and rewinds belong to the Server, not to the request: they continue if
+// the client disconnects, and [Server.Shutdown] cancels them. A client that requests an operation that
 // is already running receives the progress of that operation. A verification is canceled when its
 // request ends.
 //

@@ -32,6 +32,7 @@ type job struct {
 	difference []string
 	estimate   *Estimate // of a pack's dry run
 	freed      *int64    // of a pack
+	rewind     *Rewind
 }
 
 // startJob starts a job that is cancelled by ctx and by Shutdown. If a job with the same key is

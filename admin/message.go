@@ -23,6 +23,7 @@ const (
 	OpPromote Op = "promote" // make a backend a full backend
 	OpDemote  Op = "demote"  // remove a backend from the full backends
 	OpPack    Op = "pack"
+	OpRewind  Op = "rewind" // commit a transaction that restores an earlier state
 	OpVerify  Op = "verify"
 	OpReload  Op = "reload" // reload the configuration; takes no mirror
 	OpLead    Op = "lead"   // transfer leadership; takes no mirror
@@ -46,11 +47,14 @@ type Request struct {
 	// BytesPerSecond limits the rate at which records are compared, by verify or after a pack. Zero
 	// means no limit for verify, and the configured limit for pack.
 	BytesPerSecond int64 `json:"bytes_per_second,omitempty"`
-	DryRun         bool  `json:"dry_run,omitempty"` // reload, pack: only report what would change
+	DryRun         bool  `json:"dry_run,omitempty"` // reload, pack, rewind: only report what would change
 	// Host names the next leader. If it is empty, the best candidate is chosen.
 	Host string `json:"host,omitempty"`
 	// Through is the pack time, instead of Days: revisions that were current then or later are kept.
+	// For a rewind, it is the time to return to.
 	Through TID `json:"through,omitempty"`
+	// AllowMissingBlobs lets a rewind leave an object unchanged if its earlier blob is lost.
+	AllowMissingBlobs bool `json:"allow_missing_blobs,omitempty"`
 	// IgnoreBackup lets a pack remove history that the backup has not copied yet.
 	IgnoreBackup bool `json:"ignore_backup,omitempty"`
 }
@@ -85,14 +89,18 @@ func (r Request) validate(op Op) string {
 		return "days and no_gc apply only to pack"
 	case op != OpPack && r.IgnoreBackup:
 		return "ignore_backup applies only to pack"
-	case r.Through != 0 && (op != OpPack || r.Days != 0):
-		return "through applies only to pack and cannot be combined with days"
+	case r.Through != 0 && (op != OpPack && op != OpRewind || r.Days != 0):
+		return "through applies only to pack and rewind, and cannot be combined with days"
+	case op == OpRewind && r.Through == 0:
+		return "rewind requires through"
+	case op != OpRewind && r.AllowMissingBlobs:
+		return "allow_missing_blobs applies only to rewind"
 	case op != OpVerify && (r.Blobs || r.Repair || r.KeepAll):
 		return "blobs, repair and keep_all apply only to verify"
 	case op != OpVerify && op != OpPack && r.BytesPerSecond != 0:
 		return "bytes_per_second applies only to verify and pack"
-	case op != OpReload && op != OpPack && r.DryRun:
-		return "dry_run applies only to reload and pack"
+	case op != OpReload && op != OpPack && op != OpRewind && r.DryRun:
+		return "dry_run applies only to reload, pack and rewind"
 	case op != OpLead && r.Host != "":
 		return "host applies only to lead"
 	case op == OpPack && r.DryRun && r.BytesPerSecond != 0:
@@ -143,6 +151,7 @@ type Message struct {
 	// message, even if Failure is set too.
 	Difference []string  `json:"difference,omitempty"`
 	Estimate   *Estimate `json:"estimate,omitempty"` // end: the result of a pack's dry run
+	Rewind     *Rewind   `json:"rewind,omitempty"`   // end: the result of a rewind or of its dry run
 	// Hint is advice for the operator at the end of an operation that succeeded, such as why a pack freed nothing.
 	Hint string `json:"hint,omitempty"`
 }

@@ -332,6 +332,8 @@ func (s *Server) recordJob(j *job) {
 		if hint := futureHint(storage.TID(j.request.Through), last, at); hint != "" {
 			r.addEvent(at, toneWarn, capitalize(hint))
 		}
+	case j.rewind != nil:
+		r.addEvent(at, toneWarn, capitalize(j.rewind.summary()))
 	case j.report != nil:
 		r.addVerification(at, "Verified", j.report)
 	}

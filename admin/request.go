@@ -109,8 +109,8 @@ func (s *Server) writeDeadline() time.Time { return time.Now().Add(s.cfg.WriteTi
 // line. If it returns false, the request is finished.
 func (q *request) begin(ctx context.Context, run func(context.Context, *job)) (*job, bool) {
 	op := q.op
-	if op == OpPack && q.body.DryRun {
-		op = "pack dry run" // a separate key, so that it does not block a pack
+	if op != OpReload && q.body.DryRun {
+		op += " dry run" // a separate key, so that it does not block the real operation
 	}
 	j, joined, err := q.s.startJob(ctx, jobKey{op, q.name, q.backend}, q.body, run)
 	if err != nil {
@@ -180,6 +180,11 @@ func (q *request) result(j *job, done string) Message {
 	end := Message{Type: TypeEnd, Text: done, Took: q.s.cfg.Clock().Sub(j.started), Pack: q.packProgress, Freed: j.freed, Failure: failureOf(j.err), Report: j.report, Difference: j.difference, Estimate: j.estimate}
 	if j.estimate != nil {
 		end.Text = j.estimate.String()
+	}
+	if end.Rewind = j.rewind; j.rewind != nil {
+		end.Text = j.rewind.summary()
+	} else if hint := rewindHint(j.err); hint != "" && q.op == OpRewind {
+		end.Failure.Hint = hint
 	}
 	if p := q.packProgress; p != nil && p.Limited {
 		end.Text = "the backup is behind; packed only to " + p.Through.String()

@@ -65,6 +65,9 @@ func (t *txn) resolveConflicts(ctx context.Context, first *storage.ConflictError
 			}
 			conflict = storage.ConflictError{OID: o.oid, Committed: rev.Serial, Read: o.serial}
 		}
+		if t.c.store.spansRewind(&conflict) {
+			return conflictOf(&conflict, o.data)
+		}
 		if rev.Serial == conflict.Committed {
 			if merged, err := t.merge(ctx, o, rev); merged || err != nil {
 				return err

@@ -27,6 +27,12 @@
 // commits, or after three seconds. A notification that arrives later than that
 // closes all connections.
 //
+// # Historical views
+//
+// A read-only client that registers for NAME@TIME sees the storage NAME as it
+// was at that time, such as 1@2026-03-31T10:42Z, or after the transaction with
+// that tid. The view never changes. Reads fail if a pack has passed its time.
+//
 // # Differences from the Python ZEO server
 //
 //   - A tid supplied by a client that copies transactions must be later than

@@ -31,11 +31,9 @@ func (c *conn) register(k call, args *arguments) error {
 		c.closeAfterFlush(c.rejection)
 		return nil
 	}
-	st, ok := c.srv.served[name]
-	if !ok {
-		err := c.srv.unknownStorage(name)
-		c.logger().Warn("client refused", "reason", err)
-		return zeowire.ValueError(err)
+	st, err := c.findStorage(name, readOnly)
+	if err != nil {
+		return err
 	}
 	if !readOnly && (c.readOnly || st.isReadOnly(c.ctx, c.srv.cfg.HandshakeTimeout)) {
 		return zeowire.ReadOnlyError()

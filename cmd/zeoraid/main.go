@@ -9,6 +9,7 @@
 //	zeoraid promote NAME              make an asynchronous or spare backend synchronous
 //	zeoraid demote NAME               make a synchronous backend asynchronous
 //	zeoraid pack                      remove old revisions and unreachable objects
+//	zeoraid rewind -to TIME           return the database to an earlier state
 //	zeoraid verify                    compare the backends of a mirror
 //	zeoraid reload                    apply changes to the configuration file
 //	zeoraid switchover [HOST]         transfer cluster leadership to another host
@@ -88,6 +89,7 @@ func (e env) execute(ctx context.Context, args []string) int {
 		{"promote", "make an asynchronous or spare backend synchronous", e.promote},
 		{"demote", "make a synchronous backend asynchronous", e.demote},
 		{"pack", "remove old revisions and unreachable objects", e.pack},
+		{"rewind", "return the database to an earlier state", e.rewind},
 		{"verify", "compare the backends of a mirror", e.verify},
 		{"reload", "apply changes to the configuration file", e.reload},
 		{"switchover", "transfer cluster leadership to another host", e.switchover},

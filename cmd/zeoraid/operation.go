@@ -33,7 +33,7 @@ func (e env) operate(ctx context.Context, f *adminFlags, op admin.Op, q admin.Re
 	})
 	p.clear()
 	if err != nil {
-		if ctx.Err() != nil && op != admin.OpVerify {
+		if ctx.Err() != nil && op != admin.OpVerify && !q.DryRun {
 			err = fmt.Errorf("interrupted; an operation that has started continues on the server: %w", err)
 		}
 		return e.reportUnknown(f, string(op), err)
@@ -41,6 +41,10 @@ func (e env) operate(ctx context.Context, f *adminFlags, op admin.Op, q admin.Re
 	if !f.json {
 		if op == admin.OpPack && !q.DryRun && end.Failure == nil {
 			end.Text += f.packSummary(ctx, q, end)
+		}
+		if end.Rewind != nil {
+			e.printRewind(end.Rewind)
+			end.Hint = rewindAdvice(end.Rewind, f.repeatFlags(*m, len(st.Mirrors)))
 		}
 		e.printResult(op, end)
 	}

@@ -1,0 +1,109 @@
+package raidstorage
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+
+	"github.com/zeoraid/raidstorage/internal/past"
+)
+
+var _ past.Mirror = healthMonitor{}
+
+func (h healthMonitor) PackHorizon() TID { return h.m.ledger.current().PackHorizon }
+
+func (h healthMonitor) LastRewind() TID { return TID(h.m.pipeline.lastRewind.Load()) }
+
+func (h healthMonitor) Rewind(ctx context.Context, opts past.RewindOptions) (past.Report, error) {
+	m := h.m
+	shared, err := m.exclusion.share(ctx, "rewind", operation{what: "rewind"}, true)
+	if err != nil {
+		return past.Report{}, err
+	}
+	defer m.exclusion.leave(shared)
+	txn, err := m.Begin(ctx, Meta{})
+	if err != nil {
+		return past.Report{}, err
+	}
+	t := &rewindTxn{mirrorTxn: txn.(*mirrorTxn)}
+	defer t.close()
+	report, err := past.Rewind(ctx, m, t, opts, m.now())
+	if report.TID != 0 {
+		m.cfg.Logger.Warn("database was rewound", "tid", report.TID, "to", report.To, "from", report.From,
+			"objects", report.Objects, "missing_blobs", report.MissingBlobs)
+	}
+	return report, err
+}
+
+// rewindTxn implements [past.Txn].
+type rewindTxn struct {
+	*mirrorTxn
+	blobs *os.File // spools all blobs, because a file for each could exhaust the descriptors
+	size  int64    // of blobs
+}
+
+func (t *rewindTxn) close() {
+	t.Abort(context.Background()) // never fails
+	if t.blobs != nil {
+		t.blobs.Close() // the spools may have closed it
+	}
+}
+
+func (t *rewindTxn) Stage(ctx context.Context, oid OID, data []byte, blob io.Reader) (err error) {
+	if blob == nil {
+		return t.log.add(op{kind: opStore, oid: oid, data: data})
+	}
+	if t.blobs == nil {
+		if t.blobs, err = tempFile(t.m.cfg.tempDir()); err != nil {
+			return err
+		}
+	}
+	start := t.size
+	for err == nil {
+		var n int64
+		if n, err = io.CopyN(t.blobs, blob, spoolStep); err == nil {
+			err = ctx.Err()
+		}
+		t.size += n
+	}
+	if err != io.EOF {
+		return fmt.Errorf("spool blob: %w", err)
+	}
+	spool := &blobSpool{file: t.blobs, bytes: io.NewSectionReader(t.blobs, start, t.size-start)}
+	return t.log.addSpool(op{kind: opBlob, oid: oid, data: data}, spool)
+}
+
+func (t *rewindTxn) Commit(ctx context.Context, meta Meta, locked past.Locked) (TID, error) {
+	t.meta.User, t.meta.Description = meta.User, meta.Description
+	var last TID
+	t.onLocked = func(ctx context.Context) error {
+		if err := t.m.pipeline.drain(ctx); err != nil {
+			return err
+		}
+		if err := t.m.settle(ctx); err != nil {
+			return err
+		}
+		ctx, cancel := context.WithTimeout(ctx, t.m.tunables().Timeouts.Vote) // commits are waiting
+		defer cancel()
+		through, serial, err := locked(ctx)
+		if err != nil {
+			return fmt.Errorf("catch up with concurrent commits: %w", err)
+		}
+		for i := range t.log.ops {
+			t.log.ops[i].serial = serial(t.log.ops[i].oid)
+		}
+		last = through
+		return nil
+	}
+	vote, err := t.Vote(ctx)
+	if err != nil {
+		return 0, err
+	}
+	if vote.Last != last { // the vote found a transaction that another program wrote to the backends
+		return 0, &UnavailableError{Err: errors.New("the log changed while the rewind held the commit lock; rewind again")}
+	}
+	t.m.pipeline.lastRewind.Store(uint64(vote.TID))
+	return t.finishOwn(ctx)
+}

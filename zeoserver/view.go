@@ -1,0 +1,69 @@
+package zeoserver
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/zeoraid/raidstorage/internal/past"
+	"github.com/zeoraid/raidstorage/internal/pointintime"
+	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// findStorage returns the storage that a client registers for: a configured one or, for NAME@TIME,
+// a historical view of one. A configured name takes precedence.
+func (c *conn) findStorage(name string, readOnly bool) (*servedStorage, error) {
+	if st, ok := c.srv.served[name]; ok {
+		return st, nil
+	}
+	at := strings.LastIndexByte(name, '@')
+	if at < 0 || c.srv.served[name[:at]] == nil {
+		return nil, c.refuse(zeowire.ClassValueError, c.srv.unknownStorage(name))
+	}
+	st, err := c.openView(printable(name[:min(len(name), at+maxLabel)]), c.srv.served[name[:at]], name[at+1:])
+	if err != nil {
+		return nil, c.refuse(zeowire.ClassValueError, err.Error())
+	}
+	if !readOnly {
+		return nil, c.refuse(zeowire.ClassReadOnly, "storage "+st.name+" is a historical view; open it read-only")
+	}
+	return st, nil
+}
+
+// refuse logs why a client cannot register, and returns the exception for the client.
+func (c *conn) refuse(class, reason string) error {
+	c.logger().Warn("client refused", "reason", reason)
+	return zeowire.NewException(class, zeowire.Text(reason))
+}
+
+// openView prepares a view for one connection. A view has no goroutine or subscription and ends
+// with its connection, so the limits on connections also bound the views.
+func (c *conn) openView(name string, base *servedStorage, when string) (*servedStorage, error) {
+	cfg := &c.srv.cfg
+	now := cfg.Clock()
+	at, err := pointintime.Parse(when, now)
+	if err != nil {
+		return nil, fmt.Errorf("storage %s: %w", name, err)
+	}
+	ctx, cancel := context.WithTimeout(c.ctx, cfg.HandshakeTimeout)
+	defer cancel()
+	view, err := past.Open(ctx, name, base.storage, at, now)
+	if err != nil {
+		return nil, err
+	}
+	last, _ := view.LastTID(ctx) // never fails
+	st := &servedStorage{name: name, storage: view, health: base.health, publisher: newPublisher(0), commits: commitQueue{clock: cfg.Clock}, temp: base.temp}
+	queue := newInvalidationQueue(0)
+	queue.reset(last)
+	st.publisher.started(nil, last, queue)
+	c.logger().Info("historical view opened", "storage", name, "tid", last.String(), "time", last.Time())
+	return st, nil
+}
+
+// spansRewind reports whether a rewind was committed after the revision that a client read, up to
+// the one that it conflicts with. Such a conflict must not be resolved (rule T5).
+func (st *servedStorage) spansRewind(conflict *storage.ConflictError) bool {
+	m := past.MirrorOf(st.storage)
+	return m != nil && conflict.Read < m.LastRewind() && m.LastRewind() <= conflict.Committed
+}
