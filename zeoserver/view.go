@@ -62,7 +62,7 @@ func (c *conn) openView(name string, base *servedStorage, when string) (*servedS
 }
 
 // spansRewind reports whether a rewind was committed after the revision that a client read, up to
-// the one that it conflicts with. Such a conflict must not be resolved (rule T5).
+// the one that it conflicts with. Such a conflict must not be resolved (rule E5).
 func (st *servedStorage) spansRewind(conflict *storage.ConflictError) bool {
 	m := past.MirrorOf(st.storage)
 	return m != nil && conflict.Read < m.LastRewind() && m.LastRewind() <= conflict.Committed

@@ -96,7 +96,7 @@ func TestViewNames(t *testing.T) {
 	c.failsWith(zeowire.ClassReadOnly, "open it read-only", "register", text("1@"+first.String()), zeowire.Bool(false))
 }
 
-func TestT2ViewFailsAfterAPack(t *testing.T) {
+func TestE2ViewFailsAfterAPack(t *testing.T) {
 	t.Parallel()
 	file, err := filestorage.Open(t.Context(), filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
 	if err != nil {
@@ -126,7 +126,7 @@ func TestT2ViewFailsAfterAPack(t *testing.T) {
 	}
 }
 
-func TestT5ConflictsWithARewindAreNotResolved(t *testing.T) {
+func TestE5ConflictsWithARewindAreNotResolved(t *testing.T) {
 	t.Parallel()
 	for _, byClient := range []bool{false, true} {
 		m := mirrortest.NewWorld(t, 2).Start()

@@ -182,16 +182,16 @@ func TestRewindReportsAndNotifies(t *testing.T) {
 		if diff := cmp.Diff([]storage.Invalidation{{TID: got.TID, OIDs: []storage.OID{0, 1}}}, notified); diff != "" {
 			t.Errorf("invalidations (-want +got):\n%s", diff)
 		}
-		mirrortest.WantData(t, m, 2, blobPickle) // rule T4
+		mirrortest.WantData(t, m, 2, blobPickle) // rule E4
 		if again := mustRewind(t, m, got.TID); again.TID != 0 {
 			t.Errorf("a rewind to the present committed %v", again.TID)
 		}
 	})
 }
 
-// TestT3RewindIncludesACommitThatHoldsTheLock lets a transaction finish only when the rewind has
+// TestE3RewindIncludesACommitThatHoldsTheLock lets a transaction finish only when the rewind has
 // staged everything else and waits for the commit lock.
-func TestT3RewindIncludesACommitThatHoldsTheLock(t *testing.T) {
+func TestE3RewindIncludesACommitThatHoldsTheLock(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		ctx := t.Context()
 		m := w.Start()
@@ -300,7 +300,7 @@ func TestRewindSurvivesAFailingBackend(t *testing.T) {
 	})
 }
 
-func TestT6ZEOServersAreNotPackedIntoRewoundHistory(t *testing.T) {
+func TestE6ZEOServersAreNotPackedIntoRewoundHistory(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.MakeZEOLike("b1", "b2")
 		m := w.Start()

@@ -50,7 +50,7 @@ func locate(ctx context.Context, op string, s storage.Storage, at storage.TID, n
 	if at > max(last, storage.TIDFromTime(now)) {
 		return m, m.refuse("%s is in the future; the server's time is %s", describe(at), pointintime.Format(storage.TIDFromTime(now), time.UTC))
 	}
-	// A commit in progress may have a tid before at. It must not appear in the state later.
+	// A commit in progress may have a tid before at, and must not appear later (rule E1).
 	m.tid = min(at, last)
 	next, _, err := compare.FirstFrom(ctx, s, m.tid+1, last)
 	if err != nil {

@@ -4,7 +4,7 @@ package past
 //
 //	catch up  read the log after the target, and stage each changed object once; commits continue.
 //	          Repeat for the commits made meanwhile, until few remain or maxRounds is reached
-//	lock      with the commit lock held, catch up once more, so that no commit is missed (rule T3)
+//	lock      with the commit lock held, catch up once more, so that no commit is missed (rule E3)
 //	commit    base every store on the object's current serial, so that none can conflict
 //
 // An object's earlier revision does not depend on later commits, so nothing is staged twice. A crash
@@ -182,7 +182,7 @@ func (r *rewinder) catchUp(ctx context.Context) (int, error) {
 func (r *rewinder) restore(ctx context.Context, oid storage.OID) (settled bool, err error) {
 	old, err := r.base.LoadBefore(ctx, oid, r.tid+1)
 	if isNotFound(err) {
-		r.report.Created++ // deleting it would break clients that still hold a reference (rule T4)
+		r.report.Created++ // deleting it would break clients that still hold a reference (rule E4)
 		return true, nil
 	}
 	if err != nil {
@@ -233,7 +233,7 @@ const descriptionPrefix = "zeoraid rewind to "
 
 // CheckPackTime returns a [*storage.InvalidError] if a rewind after through returned to a state
 // before through. Python's FileStorage would remove the objects that the rewind made reachable
-// again, because they were garbage at the pack time (rule T6).
+// again, because they were garbage at the pack time (rule E6).
 func CheckPackTime(ctx context.Context, s storage.Storage, through storage.TID) error {
 	for txn, err := range s.Iterate(ctx, through+1, storage.MaxTID) {
 		if err != nil {

@@ -17,7 +17,7 @@ import (
 // nothing and holds no resources.
 //
 // A view does not hold back packs. Each read therefore checks afterwards that no pack can have
-// affected its result, and otherwise returns a [*storage.InvalidError] (rule T2).
+// affected its result, and otherwise returns a [*storage.InvalidError] (rule E2).
 type View struct {
 	moment
 	name string
