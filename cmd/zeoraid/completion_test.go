@@ -35,8 +35,8 @@ func TestCompletion(t *testing.T) {
 		line, want string
 		files      bool
 	}{
-		{"re", "recover reload", false},
-		{"help re", "recover reload", false},
+		{"re", "recover rewind reload", false},
+		{"help re", "recover rewind reload", false},
 		{"nonsense ", "", false},
 		{"fs ", "check dump recover rechecksum", false},
 		{"fs check ", "", true},
