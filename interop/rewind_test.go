@@ -1,0 +1,43 @@
+//go:build interop
+
+package interop_test
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+// TestViewAndRewind runs the examples of docs/restore.md with Python clients behind the proxy.
+func TestViewAndRewind(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	defer cancel()
+	server := serveTwoFiles(ctx, t, t.TempDir())
+	_, address := startDoor(ctx, t, server.program, []string{server.zeo})
+	script, err := filepath.Abs("testdata/rewind.py")
+	if err != nil {
+		t.Fatal(err)
+	}
+	example := func(language, part string) string {
+		blocks := blocksOf(t, "restore.md", language)
+		i := slices.IndexFunc(blocks, func(block string) bool { return strings.Contains(block, part) })
+		if i < 0 {
+			t.Fatalf("docs/restore.md has no example with %q", part)
+		}
+		return blocks[i]
+	}
+	cmd := command(ctx, python(t), script, address, example("python", "1@2026"), example("xml", "1@2026"),
+		example("sh", "rewind -to 10:41"), example("sh", "rewind -to 040c"))
+	cmd.Dir = t.TempDir()
+	cmd.Env = append(cmd.Environ(), "ZEORAID_ADMIN="+server.admin, "PATH="+filepath.Dir(server.program)+":"+os.Getenv("PATH"))
+	if out, err := cmd.CombinedOutput(); err != nil || !strings.HasSuffix(string(out), "done\n") {
+		t.Fatalf("%v:\n%s\nserver: %s", err, out, server.output())
+	}
+	server.expect(ctx, t, 0, "identical", "verify", "-blobs")
+	server.stop(ctx, t)
+}
