@@ -1,11 +1,13 @@
 package raidstorage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"os"
+	"time"
 
 	"github.com/zeoraid/raidstorage/internal/past"
 )
@@ -36,6 +38,12 @@ func (h healthMonitor) Rewind(ctx context.Context, opts past.RewindOptions) (pas
 	}
 	return report, err
 }
+
+// rewindLockWait limits the wait for the commit slot, so that a rewind behind a hung client does not
+// take effect long after the operator has given up.
+const rewindLockWait = 5 * time.Minute
+
+var errRewindLockWait = errors.New("rewind cancelled: another transaction did not release the commit lock")
 
 // rewindTxn implements [past.Txn].
 type rewindTxn struct {
@@ -77,8 +85,14 @@ func (t *rewindTxn) Stage(ctx context.Context, oid OID, data []byte, blob io.Rea
 
 func (t *rewindTxn) Commit(ctx context.Context, meta Meta, locked past.Locked) (TID, error) {
 	t.meta.User, t.meta.Description = meta.User, meta.Description
+	t.takeBlobs(ctx) // before the timer starts, because it can take long
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	timer := time.AfterFunc(rewindLockWait, func() { cancel(errRewindLockWait) })
+	defer timer.Stop()
 	var last TID
 	t.onLocked = func(ctx context.Context) error {
+		timer.Stop()
 		if err := t.m.pipeline.drain(ctx); err != nil {
 			return err
 		}
@@ -99,7 +113,7 @@ func (t *rewindTxn) Commit(ctx context.Context, meta Meta, locked past.Locked) (
 	}
 	vote, err := t.Vote(ctx)
 	if err != nil {
-		return 0, err
+		return 0, cmp.Or(context.Cause(ctx), err)
 	}
 	if vote.Last != last { // the vote found a transaction that another program wrote to the backends
 		return 0, &UnavailableError{Err: errors.New("the log changed while the rewind held the commit lock; rewind again")}

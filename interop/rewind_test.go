@@ -12,13 +12,38 @@ import (
 	"time"
 )
 
-// TestViewAndRewind runs the examples of docs/restore.md with Python clients behind the proxy.
 func TestViewAndRewind(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
 	server := serveTwoFiles(ctx, t, t.TempDir())
-	_, address := startDoor(ctx, t, server.program, []string{server.zeo})
+	viewAndRewind(ctx, t, server, server.zeo)
+	server.stop(ctx, t)
+}
+
+// TestViewAndRewindInACluster sends the commands to the standby.
+func TestViewAndRewindInACluster(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	defer cancel()
+	c := newCluster(ctx, t, "one", "two")
+	for _, h := range c.hosts {
+		h.start(ctx)
+	}
+	c.whole(ctx)
+	standby := c.hosts[0]
+	if standby == c.leader(ctx) {
+		standby = c.hosts[1]
+	}
+	viewAndRewind(ctx, t, &raid{process: standby.raid, program: c.program, admin: standby.admin}, c.hosts[0].zeo, c.hosts[1].zeo)
+	c.stopAll(ctx)
+}
+
+// viewAndRewind runs the examples of docs/restore.md. Commands go to server, and Python clients to
+// a proxy for the ZEO addresses.
+func viewAndRewind(ctx context.Context, t *testing.T, server *raid, addresses ...string) {
+	t.Helper()
+	_, address := startDoor(ctx, t, server.program, addresses)
 	script, err := filepath.Abs("testdata/rewind.py")
 	if err != nil {
 		t.Fatal(err)
@@ -39,5 +64,4 @@ func TestViewAndRewind(t *testing.T) {
 		t.Fatalf("%v:\n%s\nserver: %s", err, out, server.output())
 	}
 	server.expect(ctx, t, 0, "identical", "verify", "-blobs")
-	server.stop(ctx, t)
 }

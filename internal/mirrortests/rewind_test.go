@@ -228,6 +228,28 @@ func TestE3RewindIncludesACommitThatHoldsTheLock(t *testing.T) {
 	})
 }
 
+func TestRewindGivesUpBehindAHungClient(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		tids := w.tree(m)
+		txn, err := m.Begin(t.Context(), storage.Meta{})
+		if err == nil {
+			_, err = txn.Vote(t.Context())
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := rewindTo(t, m, tids[0]); err == nil || !strings.Contains(err.Error(), "commit lock") {
+			t.Errorf("rewind: %v, want an error that names the commit lock", err)
+		}
+		if err := txn.Abort(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		w.MustCommit(m, 2, storagetest.Pickled("commits continue"))
+		mirrortest.WantData(t, m, 1, storagetest.Pickled("child 2"))
+	})
+}
+
 func TestRewindRefusesUnavailableTimes(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()

@@ -15,6 +15,7 @@ import ZEO
 import ZODB
 import ZODB.config
 from persistent.mapping import PersistentMapping
+from persistent.timestamp import TimeStamp
 from ZEO.Exceptions import ServerException
 from ZODB.blob import Blob
 from ZODB.POSException import ReadOnlyError
@@ -63,6 +64,8 @@ root = live.open().root()
 root.update(title="good", folder=PersistentMapping(file=Blob(b"good file")))
 transaction.commit()
 good_tid, good_time = live.lastTransaction(), datetime.now().astimezone().isoformat()
+if TimeStamp(good_tid).timeTime() >= datetime.fromisoformat(good_time).timestamp():
+    good_time = good_tid.hex()  # after a takeover, tids run ahead of the clock for a while
 with root["folder"]["file"].open("w") as blob:
     blob.write(b"bad file")
 transaction.commit()
@@ -118,7 +121,7 @@ assert state(root) == BAD
 assert live.storage._server.client.protocol is protocol
 
 # After a pack, the open view fails and a new one is refused, both with the reason.
-shell("zeoraid pack")
+shell("zeoraid pack -to " + live.lastTransaction().hex())
 try:
     view.history(root._p_oid)
     raise AssertionError("the view was read after a pack")
