@@ -8,6 +8,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/zeoraid/raidstorage/internal/seal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -23,6 +24,7 @@ func (s *Storage) Iterate(ctx context.Context, from, through storage.TID) iter.S
 			return
 		}
 		defer r.close()
+		r.verify = seal.IsVerifying(ctx)
 		pos, err := r.find(from)
 		for err == nil && pos < r.end {
 			var txn *storage.Transaction
@@ -53,6 +55,7 @@ type logReader struct {
 	slab     []byte           // memory for the data of the next small records
 	blobs    *blobFilter
 	unmapped bool // whether to bypass the memory mapping
+	verify   bool // whether to verify checksums
 	seekGen  int  // generation for seekIndex.add
 	noted    [2]int64
 }
@@ -200,6 +203,13 @@ func (r *logReader) transaction(pos int64) (txn *storage.Transaction, next int64
 			return nil, err
 		}
 		meta.Status = h.status
+		if r.verify {
+			if _, hasSum, matches, err := r.w.verifyChecksum(h); err != nil {
+				return nil, err
+			} else if hasSum && !matches {
+				return &defect{pos: pos, tid: h.tid, reason: "the transaction fails its checksum"}, nil
+			}
+		}
 		return r.checkMapped(h)
 	})
 	if err != nil {
