@@ -64,23 +64,23 @@ func (s *Storage) FindKept(ctx context.Context, through storage.TID, decide func
 	return garbage, kept, err
 }
 
-// withoutPythons leaves in kept, of the objects that could not be reached at the pack
-// time, those whose revision of then Python's pack would drop: it follows, of what was
-// written later, what repeats an earlier revision of an object that it has reached already.
+// withoutPythons removes from kept the objects whose revision at the pack time Python's pack would
+// keep too. kept holds objects that were unreachable at that time. Of the later records, Python
+// follows only those that repeat an earlier revision of an object that it has already reached.
 func (p *packer) withoutPythons(ctx context.Context, kept []storage.OID) ([]storage.OID, error) {
 	if len(kept) == 0 {
 		return nil, nil
 	}
-	stay := make(map[storage.OID][]storage.TID) // only these revisions, whatever leads to the object
+	stay := make(map[storage.OID][]storage.TID) // Python keeps only these revisions
 	python := &packer{s: p.s, h: p.h, references: p.references, packed: p.packed, keep: maps.Clone(p.then)}
 	var todo []storage.OID
 	for _, rec := range p.repeats {
 		tids := stay[rec.oid]
 		if slices.Contains(tids, rec.dataTID) {
-			continue // perhaps it repeats one after the pack time, of which Python takes no notice
+			continue // it may repeat a revision after the pack time, which Python ignores
 		}
 		if !p.then[rec.oid] {
-			python.keep[rec.oid] = true // and not followed
+			python.keep[rec.oid] = true // its references are not followed
 			if rec.dataTID == 0 {
 				stay[rec.oid] = tids
 				continue

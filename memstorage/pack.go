@@ -26,7 +26,7 @@ import (
 func (s *Storage) Pack(ctx context.Context, opts storage.PackOptions) error {
 	h := s.handle()
 	db := h.db
-	// No other rewrites the log meanwhile.
+	// The lock keeps other operations from rewriting the log.
 	if err := h.take(ctx, db.packing); err != nil {
 		return err
 	}
@@ -50,7 +50,7 @@ func (s *Storage) Pack(ctx context.Context, opts storage.PackOptions) error {
 	return w.install()
 }
 
-// newPacker returns a packer and the log as it is now. The caller holds packing.
+// newPacker returns a packer and the current log. The caller holds packing.
 func (s *Storage) newPacker(ctx context.Context, h *handle, opts storage.PackOptions) (*packer, []*transaction, error) {
 	if err := h.rlock(ctx); err != nil {
 		return nil, nil, err
@@ -72,8 +72,8 @@ func (s *Storage) newPacker(ctx context.Context, h *handle, opts storage.PackOpt
 	return p, log, nil
 }
 
-// packedLater tells whether the log was packed to a time after through: what led to an
-// object then may be gone.
+// packedLater reports whether the log was packed to a time after through. If so, references that
+// existed at through may be gone.
 func packedLater(log []*transaction, through storage.TID) bool {
 	later, _ := findTxn(log, through+1)
 	if later == len(log) {
@@ -87,7 +87,7 @@ func packedLater(log []*transaction, through storage.TID) bool {
 	return true
 }
 
-// packer is one run of Pack.
+// packer holds the state of one pack.
 type packer struct {
 	s          *Storage
 	h          *handle
@@ -96,17 +96,17 @@ type packer struct {
 	decided    bool // see storage.PackOptions
 	references func([]byte) ([]storage.OID, error)
 
-	packed  map[storage.OID]*record // what was current at through
-	keep    map[storage.OID]bool    // the reachable ones, with gc
-	then    map[storage.OID]bool    // those that could be reached at through
-	repeats []*record               // the later ones that repeat an earlier one, or may, in order
-	// repeated are the objects with a later record that repeats an earlier one's
-	// data, with gc: what was current at through stays.
+	packed  map[storage.OID]*record // the records that were current at through
+	keep    map[storage.OID]bool    // reachable objects, if gc is set
+	then    map[storage.OID]bool    // objects that were reachable at through
+	repeats []*record               // later records that may repeat an earlier one, in order
+	// repeated holds, if gc is set, the objects with a later record that repeats earlier data.
+	// Their revision at through is kept.
 	repeated map[storage.OID]bool
-	garbage  map[storage.OID]bool // what to drop, if that is decided
+	garbage  map[storage.OID]bool // the objects to drop, if decided is set
 }
 
-// read takes in further transactions.
+// read processes further transactions.
 func (p *packer) read(ctx context.Context, log []*transaction) error {
 	later, _ := findTxn(log, p.through)
 	if later < len(log) && log[later].TID == p.through {
@@ -146,7 +146,7 @@ func (p *packer) read(ctx context.Context, log []*transaction) error {
 	return p.reach(ctx, todo)
 }
 
-// reach marks todo, and what can be reached from there, as to be kept.
+// reach marks the objects in todo, and all that are reachable from them, to be kept.
 func (p *packer) reach(ctx context.Context, todo []storage.OID) error {
 	for len(todo) > 0 {
 		oid := todo[len(todo)-1]
@@ -156,7 +156,7 @@ func (p *packer) reach(ctx context.Context, todo []storage.OID) error {
 		}
 		p.keep[oid] = true
 		rec := p.packed[oid]
-		if rec == nil { // dangling, or created later: then it has been read already
+		if rec == nil { // dangling, or created later and therefore already read
 			continue
 		}
 		refs, err := p.follow(ctx, rec)
@@ -188,7 +188,7 @@ func (p *packer) follow(ctx context.Context, rec *record) ([]storage.OID, error)
 	return refs, nil
 }
 
-// stays tells whether the pack leaves rec in the log.
+// stays reports whether the pack leaves rec in the log.
 func (p *packer) stays(rec *record) bool {
 	if rec.tid > p.through {
 		return true
@@ -197,8 +197,8 @@ func (p *packer) stays(rec *record) bool {
 		(!p.gc || p.keep[rec.oid] || p.repeated[rec.oid])
 }
 
-// rewrite is the log and the objects as a pack leaves them. They can be made while reads
-// go on, and are put in place at once.
+// rewrite holds the packed log and objects. It is built concurrently with reads, and installed
+// atomically.
 type rewrite struct {
 	p           *packer
 	log         []*transaction
@@ -206,7 +206,8 @@ type rewrite struct {
 	bytes, live int64
 }
 
-// add takes in further transactions. Those up to the pack time must be in one call.
+// add appends further transactions. All transactions up to the pack time must be passed in one
+// call.
 func (w *rewrite) add(log []*transaction) {
 	p := w.p
 	for n, old := range log {
@@ -221,7 +222,7 @@ func (w *rewrite) add(log []*transaction) {
 		for i := range txn.records {
 			w.addRecord(&txn.records[i])
 		}
-		if txn != old { // else iterations may be reading it
+		if txn != old { // an iteration may be reading old
 			txn.bytes = txn.size()
 		}
 		w.bytes += txn.bytes
@@ -244,7 +245,7 @@ func (w *rewrite) addRecord(rec *record) {
 	obj.revs = append(obj.revs, rec)
 }
 
-// install puts it in place. The caller holds the commit lock.
+// install replaces the database's log and objects. The caller holds the commit lock.
 func (w *rewrite) install() error {
 	db := w.p.h.db
 	db.mu.Lock()
@@ -257,7 +258,7 @@ func (w *rewrite) install() error {
 	return nil
 }
 
-// shrink returns what stays of a transaction that the pack goes over.
+// shrink returns what remains of a transaction at or before the pack time.
 func (p *packer) shrink(old *transaction) *transaction {
 	txn := &transaction{Meta: old.Meta}
 	txn.Status = storage.StatusPacked
@@ -270,8 +271,8 @@ func (p *packer) shrink(old *transaction) *transaction {
 	return txn
 }
 
-// detach returns txn without hints to data that is gone, a copy if there are any.
-// objects has what stays of the earlier transactions.
+// detach returns txn without back pointers to dropped records, copying it if necessary. objects
+// holds what remains of the earlier transactions.
 func (p *packer) detach(txn *transaction, objects map[storage.OID]*object) *transaction {
 	copied := false
 	for i := range txn.records {
@@ -282,7 +283,7 @@ func (p *packer) detach(txn *transaction, objects map[storage.OID]*object) *tran
 		if src, _ := objects[rec.oid].before(rec.dataTID + 1); src != nil && src.tid == rec.dataTID {
 			continue
 		}
-		if !copied { // iterations may go on over the old one
+		if !copied { // an iteration may be reading the original
 			txn = &transaction{Meta: txn.Meta, records: slices.Clone(txn.records)}
 			copied = true
 		}

@@ -6,14 +6,14 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// stagedPack implements storage.StagedPack: a rewrite that waits. It holds nothing: if
-// somebody else rewrites the log meanwhile, Switch refuses.
+// stagedPack is a rewrite that has not been installed yet. It holds no lock, so Switch fails if
+// another operation has rewritten the log in the meantime.
 type stagedPack struct {
 	s        *Storage
 	h        *handle
 	opts     storage.PackOptions
 	w        *rewrite
-	taken    int // how many of the log's transactions it has
+	taken    int // number of the log's transactions that the rewrite includes
 	rewrites int
 	ended    bool
 }
@@ -44,7 +44,7 @@ func (s *Storage) StagePack(ctx context.Context, opts storage.PackOptions) (stor
 	return t, nil
 }
 
-// Relinked implements storage.StagedPack. It finds all garbage anew.
+// Relinked implements storage.StagedPack. It recomputes all garbage.
 func (t *stagedPack) Relinked(ctx context.Context, _ storage.TID, decide func(context.Context) error) ([]storage.OID, error) {
 	if err := t.alive(); err != nil {
 		return nil, err
@@ -56,7 +56,7 @@ func (t *stagedPack) Relinked(ctx context.Context, _ storage.TID, decide func(co
 	if err != nil {
 		return nil, err
 	}
-	p.gc = true // whatever was packed: it is decided what is garbage
+	p.gc = true // the garbage is already decided, so earlier packs do not matter
 	if err := p.read(ctx, log); err != nil {
 		return nil, err
 	}

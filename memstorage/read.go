@@ -46,7 +46,7 @@ func (s *Storage) Iterate(ctx context.Context, from, through storage.TID) iter.S
 	}
 }
 
-// alive returns an error once the handle is closed or ctx has ended.
+// alive returns an error if the handle is closed or ctx is done.
 func (h *handle) alive(ctx context.Context) error {
 	if h.closed.Load() {
 		return storage.ErrClosed
@@ -135,7 +135,7 @@ func (s *Storage) History(ctx context.Context, oid storage.OID, limit int) ([]st
 		}
 		if i, found := h.db.find(rec.tid); found {
 			info := storage.TxnInfo{Meta: h.db.log[i].Meta}
-			if rec.dataTID == 0 { // else a file has a pointer
+			if rec.dataTID == 0 { // otherwise a file would store only a back pointer
 				info.Size = int64(len(rec.data))
 			}
 			infos = append(infos, info)
@@ -224,8 +224,7 @@ func (db *database) unsubscribe(remove func(*subscription) bool) {
 	db.subs = slices.DeleteFunc(db.subs, remove)
 }
 
-// notify tells the subscribers of other handles about t. The caller holds the
-// commit lock.
+// notify reports t to the subscribers of other handles. The caller holds the commit lock.
 func (db *database) notify(t *txn) {
 	db.subsMu.Lock()
 	defer db.subsMu.Unlock()
@@ -233,7 +232,7 @@ func (db *database) notify(t *txn) {
 		if sub.h == t.h {
 			continue
 		}
-		oids := make([]storage.OID, len(t.records)) // its own: a subscriber may keep it
+		oids := make([]storage.OID, len(t.records)) // a copy, because a subscriber may keep it
 		for i := range t.records {
 			oids[i] = t.records[i].oid
 		}

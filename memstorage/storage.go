@@ -41,14 +41,13 @@ type Storage struct {
 type handle struct {
 	db     *database
 	clock  func() time.Time
-	closed atomic.Bool   // set under db.mu, so that a call under the lock sees it settled
+	closed atomic.Bool   // set under db.mu, so it is stable while that lock is held
 	done   chan struct{} // closed by Close, to end waits for the commit lock
 }
 
 // database is the data that handles share. Lock order: packing, commit, mu, subsMu.
 type database struct {
-	// packing is held by whoever rewrites the log, to make one wait for the other
-	// without holding up commits. One slot; sending takes it.
+	// packing is a one-slot lock that serializes rewrites of the log without blocking commits.
 	packing chan struct{}
 	// commit is the commit lock, held from Vote to Finish or Abort. Channel senders
 	// queue in order, so the lock is fair. Its holder may read everything below
@@ -59,19 +58,19 @@ type database struct {
 	objects map[storage.OID]*object
 	log     []*transaction // ascending tids; a published prefix never changes, rewriting replaces it
 	last    storage.TID
-	lastOID storage.OID // the highest one stored or given out, up to MaxGivenOID
+	lastOID storage.OID // the highest oid stored or allocated, up to MaxGivenOID
 	live    int64       // objects that are not deleted
 	bytes   int64
-	voted   *txn // the holder of commit, while it is voted
-	// rewrites counts how often log was replaced, instead of grown.
+	voted   *txn // the voted transaction, which holds commit
+	// rewrites counts how often log was replaced rather than appended to.
 	rewrites int
 
 	subsMu sync.Mutex // held while subscribers are called
 	subs   []*subscription
 }
 
-// object has the revisions of one oid, never none, in ascending order. A record is
-// never changed once it is here.
+// object holds the revisions of one oid in ascending order. There is at least one, and they are
+// immutable.
 type object struct {
 	revs  []*record
 	first [1]*record // saves the allocation of revs for objects that never change
@@ -82,11 +81,11 @@ type object struct {
 type record struct {
 	oid  storage.OID
 	tid  storage.TID
-	data []byte // nil: a deletion or an undone creation
-	// dataTID is the transaction that this one repeats: where data was first
-	// written or, without data, the direct predecessor of an undo, 0 if none.
+	data []byte // nil for a deletion or an undone creation
+	// dataTID is the transaction that this record repeats: the one that first wrote data or, if
+	// there is no data, the direct predecessor of an undo. It is 0 if there is none.
 	dataTID storage.TID
-	blob    *[]byte // nil: none
+	blob    *[]byte // nil if there is no blob
 	kind    kind    // meaningful until the transaction is finished
 }
 
@@ -94,7 +93,7 @@ type record struct {
 type transaction struct {
 	storage.Meta
 	records []record
-	bytes   int64 // what size returned when it was put into the log
+	bytes   int64 // the cached result of size
 }
 
 // New returns an empty database with the given name.
@@ -110,7 +109,7 @@ func (s *Storage) Another(name string) *Storage {
 	return other
 }
 
-// handle returns the opened state, made at the first call.
+// handle returns the opened state, which the first call creates.
 func (s *Storage) handle() *handle {
 	if h := s.opened.Load(); h != nil {
 		return h
@@ -131,7 +130,7 @@ func newHandle(db *database, clock func() time.Time) *handle {
 	return &handle{db: db, clock: clock, done: make(chan struct{})}
 }
 
-// rlock takes mu for reading, unless the handle is closed or ctx has ended.
+// rlock locks mu for reading, unless the handle is closed or ctx is done.
 func (h *handle) rlock(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -144,7 +143,7 @@ func (h *handle) rlock(ctx context.Context) error {
 	return nil
 }
 
-// take takes a one-slot lock, waiting for its turn.
+// take acquires a one-slot lock in FIFO order.
 func (h *handle) take(ctx context.Context, slot chan struct{}) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -193,7 +192,7 @@ func (o *object) before(before storage.TID) (rec *record, next storage.TID) {
 		return nil, 0
 	}
 	n := len(o.revs)
-	if rec = o.revs[n-1]; rec.tid < before { // what nearly every caller wants
+	if rec = o.revs[n-1]; rec.tid < before { // the common case
 		return rec, 0
 	}
 	if n = o.search(before); n == 0 {
@@ -244,7 +243,7 @@ func (s *Storage) NewOIDs(ctx context.Context, n int) ([]storage.OID, error) {
 	return oids, nil
 }
 
-// reserve takes n oids and returns the first.
+// reserve allocates n oids and returns the first.
 func (h *handle) reserve(n int) (storage.OID, error) {
 	h.db.mu.Lock()
 	defer h.db.mu.Unlock()
@@ -271,7 +270,7 @@ func (s *Storage) Close() error {
 	}
 	close(h.done)
 	if db.voted != nil && db.voted.h == h {
-		db.voted = nil // its Finish sees that and refuses
+		db.voted = nil // makes its Finish fail
 		<-db.commit
 	}
 	db.mu.Unlock()

@@ -7,7 +7,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// lockLog takes the locks for rewriting the log; the returned function frees them.
+// lockLog acquires the locks for rewriting the log, and returns a function that releases them.
 func (h *handle) lockLog(ctx context.Context) (unlock func(), err error) {
 	if err := h.take(ctx, h.db.packing); err != nil {
 		return nil, err
@@ -39,7 +39,7 @@ func (s *Storage) TruncateAfter(ctx context.Context, tid, last storage.TID) erro
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	removed := db.log[keep:]
-	db.log = slices.Clone(db.log[:keep]) // iterations may go on over the old one
+	db.log = slices.Clone(db.log[:keep]) // an iteration may be reading the original
 	db.rewrites++
 	for _, txn := range slices.Backward(removed) {
 		for i := range txn.records {
@@ -61,7 +61,7 @@ func (db *database) dropLast(oid storage.OID) {
 	if obj.revs[n].data != nil {
 		db.live--
 	}
-	obj.revs[n] = nil // let it go
+	obj.revs[n] = nil // for the garbage collector
 	obj.revs = obj.revs[:n]
 	if n == 0 {
 		delete(db.objects, oid)

@@ -10,7 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// kind says how a staged record came about.
+// kind is the origin of a staged record.
 type kind byte
 
 const (
@@ -29,18 +29,18 @@ const (
 	stateEnded
 )
 
-// txn is a transaction under way. The log entry and the place of a first record
-// are parts of it, so that a small commit is one allocation.
+// txn is a transaction in progress. It embeds its log entry and space for the first record, so that
+// a small commit needs one allocation.
 type txn struct {
 	transaction // records are the staged ones, in order, until Vote
 	first       [1]record
 
 	h       *handle
 	state   txnState
-	dirty   bool // Vote cannot take the staged records as they are
+	dirty   bool // Vote must merge the staged records
 	checks  []check
 	changed []storage.OID
-	fresh   int // how many records are of objects that were unknown at Vote
+	fresh   int // number of objects that did not exist at Vote
 }
 
 // check is a request that oid's serial be current.
@@ -104,7 +104,7 @@ func validate(meta *storage.Meta) error {
 	return storage.CheckGivenTID(meta.TID)
 }
 
-// usable tells whether changes may still be staged.
+// usable returns an error if changes can no longer be staged.
 func (t *txn) usable(ctx context.Context, op string) error {
 	switch {
 	case t.state == stateVoted && !t.h.closed.Load():
@@ -117,10 +117,11 @@ func (t *txn) usable(ctx context.Context, op string) error {
 	return ctx.Err()
 }
 
-// stage appends a record. The first one is in t itself; then a block of several.
+// stage appends a record. The first is stored in t itself, and the second allocates space for
+// several.
 func (t *txn) stage(rec record) {
 	if n := len(t.records); n > 0 {
-		t.dirty = t.dirty || rec.oid <= t.records[n-1].oid // perhaps the same oid again
+		t.dirty = t.dirty || rec.oid <= t.records[n-1].oid // the oid may be a duplicate
 		if n == 1 {
 			t.records = slices.Grow(t.records, 15)
 		}
@@ -128,13 +129,12 @@ func (t *txn) stage(rec record) {
 	t.records = append(t.records, rec)
 }
 
-// Store implements storage.Txn. It keeps data for ever.
+// Store implements storage.Txn. It retains data.
 func (t *txn) Store(ctx context.Context, oid storage.OID, serial storage.TID, data []byte) error {
 	return t.store(ctx, "store", oid, serial, data, nil)
 }
 
-// StoreBlob implements storage.BlobTxn. It keeps data for ever. The blob is
-// held in memory.
+// StoreBlob implements storage.BlobTxn. It retains data, and holds the blob in memory.
 func (t *txn) StoreBlob(ctx context.Context, oid storage.OID, serial storage.TID, data []byte, blob io.Reader) error {
 	if err := t.usable(ctx, "store blob"); err != nil {
 		return err
@@ -178,7 +178,7 @@ func (t *txn) CheckCurrent(ctx context.Context, oid storage.OID, serial storage.
 	return nil
 }
 
-// Restore implements storage.Txn. It keeps record.Data for ever.
+// Restore implements storage.Txn. It retains rec.Data.
 func (t *txn) Restore(ctx context.Context, rec storage.Record) error {
 	if err := t.usable(ctx, "restore"); err != nil {
 		return err
@@ -218,7 +218,7 @@ func (t *txn) Undo(ctx context.Context, tid storage.TID) error {
 	return nil
 }
 
-// StartFinish implements storage.FinishStarter: there is nothing to wait for.
+// StartFinish implements storage.FinishStarter. The finish completes at once.
 func (t *txn) StartFinish(ctx context.Context) (wait func(context.Context) error, err error) {
 	if _, err := t.Finish(ctx); err != nil {
 		return nil, err
@@ -226,7 +226,7 @@ func (t *txn) StartFinish(ctx context.Context) (wait func(context.Context) error
 	return func(context.Context) error { return nil }, nil
 }
 
-// Finish implements storage.Txn. It does not wait, so ctx is not looked at.
+// Finish implements storage.Txn. It never waits, so it ignores the context.
 func (t *txn) Finish(context.Context) (storage.TID, error) {
 	switch t.state {
 	case stateOpen:
@@ -244,10 +244,10 @@ func (t *txn) Finish(context.Context) (storage.TID, error) {
 	db.voted = nil
 	db.apply(t)
 	db.mu.Unlock()
-	// Still under the commit lock, so that subscribers are told in tid order.
+	// The commit lock is still held, so subscribers are notified in tid order.
 	db.notify(t)
 	<-db.commit
-	t.changed, t.checks = nil, nil // the log keeps t for its transaction
+	t.changed, t.checks = nil, nil // the log retains t, so release what it does not need
 	return t.TID, nil
 }
 
@@ -301,14 +301,14 @@ func (t *txn) Abort(context.Context) error {
 	return nil
 }
 
-// end drops what a transaction without effect holds.
+// end releases the staged changes of a transaction that was not committed.
 func (t *txn) end() {
 	t.state = stateEnded
 	t.records, t.checks, t.changed = nil, nil, nil
 	t.first[0] = record{}
 }
 
-// Sizes as a FileStorage would have them, so that sizes of backends compare.
+// Sizes follow the FileStorage format, so that they are comparable between backends.
 const (
 	txnOverhead    = 23 + trailerBytes
 	trailerBytes   = 8
@@ -328,7 +328,7 @@ func (t *transaction) size() int64 {
 	return int64(n)
 }
 
-// ctxReader ends a read when ctx ends.
+// ctxReader fails reads once ctx is done.
 type ctxReader struct {
 	ctx context.Context
 	r   io.Reader

@@ -21,7 +21,7 @@ func (t *txn) Vote(ctx context.Context) (storage.Vote, error) {
 		t.end()
 		return storage.Vote{}, err
 	}
-	last := db.last // the lock's holder needs no mu to read
+	last := db.last // the holder of the commit lock may read without mu
 	err := t.prepare()
 	if err == nil {
 		err = t.enter()
@@ -35,7 +35,7 @@ func (t *txn) Vote(ctx context.Context) (storage.Vote, error) {
 	return storage.Vote{Changed: t.changed, Last: last, TID: t.TID}, nil
 }
 
-// enter makes Close able to end t, or refuses if it was faster.
+// enter registers t so that Close can abort it. It fails if the handle is already closed.
 func (t *txn) enter() error {
 	db := t.h.db
 	db.mu.Lock()
@@ -47,8 +47,8 @@ func (t *txn) enter() error {
 	return nil
 }
 
-// prepare checks the transaction and turns what is staged into the records of the
-// log. The caller holds the commit lock.
+// prepare validates the transaction and converts its staged changes to log records. The caller
+// holds the commit lock.
 func (t *txn) prepare() error {
 	db := t.h.db
 	if t.TID == 0 {
@@ -71,7 +71,7 @@ func (t *txn) prepare() error {
 	return t.depend(len(t.records))
 }
 
-// depend makes the checks that were staged before record n and are not made yet.
+// depend runs the remaining read checks that were staged before record n.
 func (t *txn) depend(n int) error {
 	for ; len(t.checks) > 0 && t.checks[0].after <= n; t.checks = t.checks[1:] {
 		c := t.checks[0]
@@ -86,7 +86,7 @@ func (t *txn) depend(n int) error {
 	return nil
 }
 
-// admit checks one staged record, which is no undo, and gives it its final form.
+// admit validates a staged record other than an undo, and gives it its final form.
 func (t *txn) admit(rec *record) error {
 	db := t.h.db
 	cur := db.current(rec.oid)
@@ -114,8 +114,8 @@ func (t *txn) admit(rec *record) error {
 	return nil
 }
 
-// merge is the way of transactions with undos, or with oids that are not in
-// ascending order and so may come twice: the last change of an oid counts.
+// merge prepares a transaction that has undos, or whose oids are not ascending and so may repeat.
+// The last change of each oid wins.
 func (t *txn) merge() error {
 	m := merged{records: make([]record, 0, len(t.records)), at: make(map[storage.OID]int, len(t.records))}
 	for i := range t.records {
@@ -163,8 +163,8 @@ func (m *merged) put(rec record) {
 	m.records = append(m.records, rec)
 }
 
-// undo puts into m the state before transaction tid of all objects that it changed,
-// by the rules of ZODB's FileStorage, without conflict resolution.
+// undo adds to m the state that each object changed by transaction tid had before it. It follows
+// the rules of ZODB's FileStorage, without conflict resolution.
 func (t *txn) undo(tid storage.TID, m *merged) error {
 	db := t.h.db
 	i, found := db.find(tid)
@@ -186,7 +186,7 @@ func (t *txn) undo(tid storage.TID, m *merged) error {
 			return &storage.UndoError{TID: tid, OID: rec.oid, Reason: "a later transaction changed the object"}
 		}
 		undone := record{oid: rec.oid, tid: t.TID, kind: kindUndone}
-		if n := obj.search(tid); n > 0 { // else it is the creation that is undone
+		if n := obj.search(tid); n > 0 { // otherwise the creation is undone
 			undone.repeat(obj.revs[n-1])
 		}
 		m.put(undone)
@@ -194,15 +194,14 @@ func (t *txn) undo(tid storage.TID, m *merged) error {
 	return nil
 }
 
-// unchanged tells whether the current record is, or repeats, or has the same data
-// as rec, the one to be undone. Two deletions are the same only if one repeats the
-// other: the object may have lived in between.
+// unchanged reports whether cur is rec, repeats it, or has the same data. Two deletions are equal
+// only if one repeats the other, because the object may have existed in between.
 func unchanged(rec, cur *record) bool {
 	return cur == rec || cur.dataTID == rec.tid ||
 		rec.data != nil && cur.data != nil && bytes.Equal(rec.data, cur.data)
 }
 
-// repeat makes rec say the same as the earlier record of its object.
+// repeat makes rec a copy of an earlier record of its object.
 func (rec *record) repeat(earlier *record) {
 	rec.data, rec.blob, rec.dataTID = earlier.data, earlier.blob, earlier.tid
 	if earlier.data != nil && earlier.dataTID != 0 {
@@ -210,8 +209,8 @@ func (rec *record) repeat(earlier *record) {
 	}
 }
 
-// current returns the last revision of oid, nil for an unknown one. Like the
-// following, it is called under the commit lock or mu.
+// current returns the last revision of oid, or nil if there is none. Callers of current, exact and
+// find hold the commit lock or mu.
 func (db *database) current(oid storage.OID) *record {
 	if obj := db.objects[oid]; obj != nil {
 		return obj.revs[len(obj.revs)-1]

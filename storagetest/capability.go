@@ -91,7 +91,8 @@ func capabilityRules() []rule {
 		}},
 		rule{name: "transactions support undo and blobs exactly if the storage does", run: func(e *env) {
 			txn := e.begin(storage.Meta{})
-			// They may have the methods: what a mirror can do is known when it is asked.
+			// The methods may exist regardless, because a mirror knows its capabilities only at the
+			// time of the call.
 			err := storage.Undo(e.ctx, txn, testTID(1))
 			if got := !errors.Is(err, errors.ErrUnsupported); got != e.f.Capabilities.Has(Undoer) {
 				e.Errorf("Undo returns %v, the storage is declared an Undoer: %v", err, !got)

@@ -69,7 +69,7 @@ const (
 	CallRoom Call = "room"
 )
 
-// asynchronous tells whether the call comes at a time that no test decides.
+// asynchronous reports whether the timing of the call is outside a test's control.
 func (c Call) asynchronous() bool { return c == CallNotify || c == CallCheck || c == CallRoom }
 
 // Kind selects the effect of a [Fault] on the calls that it hits.
@@ -176,13 +176,13 @@ func (f Fault) err(rec CallRecord) error {
 	return fmt.Errorf("%w: %v at call %d, %s", ErrInjected, f.Kind, rec.N, rec.Call)
 }
 
-// activeFault is a Fault at work. Its owner's mutex guards it.
+// activeFault is an injected Fault. The injector's mutex guards it.
 type activeFault struct {
 	Fault
 	seen, fired int
 }
 
-// hit counts a call and tells whether the fault hits it.
+// hit counts a call and reports whether the fault hits it.
 func (i *activeFault) hit(call Call) bool {
 	if i.Call != call && (i.Call != CallAny || call.asynchronous()) {
 		return false
@@ -192,8 +192,8 @@ func (i *activeFault) hit(call Call) bool {
 	if n < 0 || i.Times > 0 && i.fired >= i.Times {
 		return false
 	}
-	// A generator of its own for each call: the decision about call n is the same
-	// however many goroutines call.
+	// Each call has its own generator, so that the decision for call n does not depend on
+	// concurrency.
 	if i.Chance > 0 && rand.New(rand.NewPCG(i.Seed, uint64(n))).Float64() >= i.Chance {
 		return false
 	}

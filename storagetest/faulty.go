@@ -12,7 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// maxCalls bounds what Calls remembers: the older half is forgotten beyond it.
+// maxCalls bounds the history that Calls returns. Beyond it, the older half is discarded.
 const maxCalls = 1 << 16
 
 // FaultyStorage wraps a storage and injects a [Fault] into selected calls.
@@ -31,12 +31,12 @@ type injector struct {
 	mu       sync.Mutex // guards the fields below; never held across a call of inner, a hook or a wait
 	faults   []*activeFault
 	fired    int
-	nextCall int // calls so far but notifications: the next CallRecord.N
+	nextCall int // the next CallRecord.N
 	calls    []*CallRecord
 	entered  map[Call]int
 	changed  chan struct{}   // closed and replaced when a call is entered, or returns
 	release  chan struct{}   // closed and replaced by Release
-	cut      context.Context // ends when the connection is cut
+	cut      context.Context // canceled when the connection is cut
 	cutOff   context.CancelCauseFunc
 	open     map[*faultyTxn]struct{}
 }
@@ -189,18 +189,18 @@ func (f *FaultyStorage) Supports(capability reflect.Type) bool {
 	return storage.Supports(f.inner, capability)
 }
 
-// call is one call under way.
+// call is an intercepted call in progress.
 type call struct {
 	f       *FaultyStorage
 	record  *CallRecord // guarded by f.mu
-	fault   *Fault      // nil if none hit
-	err     error       // the fault's
+	fault   *Fault      // nil if no fault hit the call
+	err     error       // the fault's error
 	release chan struct{}
 	cut     context.Context
 }
 
-// enter counts a call and chooses its fault. cut is the connection of the call's
-// transaction, nil for the storage's present one.
+// enter counts a call and chooses its fault. cut is the connection of the call's transaction, or
+// nil for the storage's current connection.
 func (f *FaultyStorage) enter(what Call, oid storage.OID, tid storage.TID, cut context.Context) *call {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -230,7 +230,7 @@ func (f *FaultyStorage) enter(what Call, oid storage.OID, tid storage.TID, cut c
 	return c
 }
 
-// broadcastLocked wakes those who wait for calls. The caller holds mu.
+// broadcastLocked wakes the goroutines that wait for calls. The caller holds mu.
 func (f *FaultyStorage) broadcastLocked() {
 	close(f.changed)
 	f.changed = make(chan struct{})
@@ -247,7 +247,7 @@ func (c *call) leave(tid storage.TID, err error) {
 	c.f.broadcastLocked()
 }
 
-// kind returns what the fault does, Observe when there is none.
+// kind returns the kind of the fault, or Observe if there is none.
 func (c *call) kind() Kind {
 	if c.fault == nil {
 		return Observe
@@ -255,9 +255,8 @@ func (c *call) kind() Kind {
 	return c.fault.Kind
 }
 
-// before does what the fault does before the call reaches the storage, and returns
-// an error if it must not reach it. canCorrupt tells whether Corrupt has a
-// meaning for this call.
+// before applies the fault before the call reaches the storage. It returns an error if the call
+// must not proceed. canCorrupt is set if Corrupt applies to this call.
 func (c *call) before(ctx context.Context, canCorrupt bool) error {
 	if c.fault != nil {
 		if err := c.wait(ctx); err != nil {
@@ -313,7 +312,7 @@ func (c *call) cutErr() error {
 	return nil
 }
 
-// after does what the fault does once the storage has answered with err.
+// after applies the fault after the storage has returned err.
 func (c *call) after(err error) error {
 	if c.kind() == LoseReply {
 		if c.fault.Hook != nil {
@@ -337,8 +336,8 @@ func (c *call) bounded(ctx context.Context) (context.Context, func()) {
 	}
 }
 
-// do is a whole call of the wrapped storage with a result. corrupt, if not nil,
-// makes the lie that Corrupt tells.
+// do calls the wrapped storage, subject to the fault of c. corrupt, if not nil, falsifies the
+// result for Corrupt.
 func do[T any](ctx context.Context, c *call, inner func(context.Context) (T, error), corrupt func(T) T) (T, error) {
 	result, err := invoke(ctx, c, inner, corrupt)
 	c.leave(0, err)

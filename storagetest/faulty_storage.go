@@ -68,7 +68,7 @@ func (f *FaultyStorage) CurrentRecords(ctx context.Context, from storage.OID) it
 	}
 }
 
-// step is what sequence must know about what it yields.
+// step describes the elements that sequence yields.
 type step[T any] struct {
 	id      func(T) (storage.OID, storage.TID)
 	corrupt func(T) T
@@ -108,7 +108,7 @@ func sequence[T any](ctx context.Context, c *call, inner func(context.Context) i
 			return
 		}
 	}
-	err := c.after(nil) // the reply that LoseReply loses is the last one: the end
+	err := c.after(nil) // LoseReply loses the end of the iteration
 	c.leave(0, err)
 	if err != nil {
 		yield(none, err)
@@ -256,7 +256,7 @@ func (f *FaultyStorage) StageBlob(ctx context.Context, oid storage.OID, tid stor
 	return faultyRepair{staged, f, oid, tid}, nil
 }
 
-// faultyRepair makes Place a CallMend.
+// faultyRepair subjects Place to faults for CallMend.
 type faultyRepair struct {
 	storage.BlobMend
 	f   *FaultyStorage
@@ -278,7 +278,7 @@ func (f *FaultyStorage) TakeBlobs(ctx context.Context, blobs []storage.NewBlob) 
 	})
 }
 
-// doOptional is a call of an optional interface of the wrapped storage.
+// doOptional calls a method of an optional interface of the wrapped storage.
 func doOptional[C, T any](ctx context.Context, f *FaultyStorage, c *call, inner func(context.Context, C) (T, error)) (T, error) {
 	return do(ctx, c, func(ctx context.Context) (T, error) {
 		capability, err := storage.Can[C](f.inner)
@@ -294,7 +294,7 @@ func doOptional[C, T any](ctx context.Context, f *FaultyStorage, c *call, inner 
 // Corrupt flips the first byte of the blob.
 func (f *FaultyStorage) OpenBlob(ctx context.Context, oid storage.OID, serial storage.TID) (io.ReadCloser, error) {
 	c := f.enter(CallOpenBlob, oid, serial, nil)
-	// Not do: the blob is read under the context after the call has returned.
+	// do would cancel the context on return, but the blob is read under it afterwards.
 	blob, err := func() (io.ReadCloser, error) {
 		if err := c.before(ctx, true); err != nil {
 			return nil, err
@@ -318,14 +318,14 @@ func (f *FaultyStorage) OpenBlob(ctx context.Context, oid storage.OID, serial st
 	return blob, err
 }
 
-// faultyBlob frees a call's context when the blob is closed.
+// faultyBlob releases a call's context when the blob is closed.
 type faultyBlob struct {
 	io.ReadCloser
 	end  func()
-	flip bool // the next byte
+	flip bool // whether to corrupt the next byte
 }
 
-// Read reads the blob.
+// Read implements [io.Reader].
 func (b *faultyBlob) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
 	if n > 0 && b.flip {
@@ -335,7 +335,7 @@ func (b *faultyBlob) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Close closes the blob.
+// Close implements [io.Closer].
 func (b *faultyBlob) Close() error {
 	defer b.end()
 	return b.ReadCloser.Close()
@@ -384,7 +384,7 @@ func (f *FaultyStorage) Subscribe(notify func(storage.Invalidation)) (cancel fun
 	})
 }
 
-// flip returns data with one bit flipped, in a copy.
+// flip returns a copy of data with one bit flipped.
 func flip(data []byte) []byte {
 	if len(data) == 0 {
 		return data
@@ -424,7 +424,7 @@ func (f *FaultyStorage) StagePack(ctx context.Context, opts storage.PackOptions)
 	})
 	if err != nil {
 		if staged != nil {
-			_ = staged.End(context.WithoutCancel(ctx)) // the fault is what counts
+			_ = staged.End(context.WithoutCancel(ctx)) // the injected error takes precedence
 		}
 		return nil, err
 	}
@@ -437,19 +437,19 @@ type faultyStaged struct {
 	inner storage.StagedPack
 }
 
-// Relinked is CallRelinked.
+// Relinked is subject to faults for CallRelinked.
 func (s *faultyStaged) Relinked(ctx context.Context, after storage.TID, decide func(context.Context) error) ([]storage.OID, error) {
 	return do(ctx, s.f.enter(CallRelinked, 0, after, nil), func(ctx context.Context) ([]storage.OID, error) {
 		return s.inner.Relinked(ctx, after, decide)
 	}, nil)
 }
 
-// CatchUp is CallCatchUp.
+// CatchUp is subject to faults for CallCatchUp.
 func (s *faultyStaged) CatchUp(ctx context.Context) error {
 	return s.do(ctx, CallCatchUp, s.inner.CatchUp)
 }
 
-// Switch is CallSwitch.
+// Switch is subject to faults for CallSwitch.
 func (s *faultyStaged) Switch(ctx context.Context) error {
 	return s.do(ctx, CallSwitch, s.inner.Switch)
 }
@@ -461,7 +461,7 @@ func (s *faultyStaged) do(ctx context.Context, what Call, call func(context.Cont
 	return err
 }
 
-// End is CallEndPack.
+// End is subject to faults for CallEndPack.
 func (s *faultyStaged) End(ctx context.Context) error {
 	c := s.f.enter(CallEndPack, 0, 0, nil)
 	err := c.before(ctx, false)

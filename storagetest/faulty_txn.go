@@ -8,18 +8,18 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// faultyTxn is a transaction of a FaultyStorage. It must be able to abort the inner
-// one when the connection is cut, from another goroutine than its owner's.
+// faultyTxn is a transaction of a FaultyStorage. When the connection is cut, a goroutine other than
+// its owner may abort the inner transaction.
 type faultyTxn struct {
 	f     *FaultyStorage
 	inner storage.Txn
-	cut   context.Context // of the connection that it was begun on
+	cut   context.Context // the connection on which it began
 	slot  chan struct{}   // one slot, held across calls of inner, which is not safe for concurrent use
 	lost  bool            // guarded by slot: aborted because of the cut
 }
 
-// These have the optional methods that the inner transaction has: storage.Undo and
-// StoreBlob, and mirrors, look at the type.
+// These types add the optional methods of the inner transaction, because storage.Undo,
+// storage.StoreBlob and mirrors detect them by type assertion.
 type (
 	undoTxn          struct{ *faultyTxn }
 	blobTxn          struct{ *faultyTxn }
@@ -57,7 +57,7 @@ func (f *FaultyStorage) Begin(ctx context.Context, meta storage.Meta) (storage.T
 	inner, err := invoke(ctx, c, func(ctx context.Context) (storage.Txn, error) {
 		inner, err := f.inner.Begin(ctx, meta)
 		if err == nil && c.kind() == LoseReply {
-			err = inner.Abort(context.WithoutCancel(ctx)) // nobody will ever know of it
+			err = inner.Abort(context.WithoutCancel(ctx)) // the caller never receives it
 		}
 		return inner, err
 	}, nil)
@@ -101,8 +101,8 @@ func (f *FaultyStorage) Begin(ctx context.Context, meta storage.Meta) (storage.T
 	return t, nil
 }
 
-// abortIfIdle aborts the inner transaction after a cut, unless its owner is in a
-// call of it: then the owner aborts it afterwards.
+// abortIfIdle aborts the inner transaction after a cut. If a call is in progress, the caller aborts
+// it afterwards instead.
 func (t *faultyTxn) abortIfIdle() {
 	select {
 	case t.slot <- struct{}{}:
@@ -119,11 +119,11 @@ func (t *faultyTxn) abortIfCut() {
 	}
 }
 
-// abandonLocked aborts the inner transaction for good. slot must be held.
+// abandonLocked aborts the inner transaction permanently. The caller holds slot.
 func (t *faultyTxn) abandonLocked() {
 	if !t.lost {
 		t.lost = true
-		_ = t.inner.Abort(context.Background()) // what is left to be done about an error?
+		_ = t.inner.Abort(context.Background()) // there is no caller to report an error to
 	}
 	t.forget()
 }
@@ -134,8 +134,8 @@ func (t *faultyTxn) forget() {
 	delete(t.f.open, t)
 }
 
-// exclusively runs a call of the inner transaction with the slot held. The slot is never
-// held for long by others: CutOff only aborts.
+// exclusively calls the inner transaction with slot held. The wait is short, because CutOff holds
+// slot only to abort.
 func (t *faultyTxn) exclusively(c *call, inner func() error) error {
 	t.slot <- struct{}{}
 	err := c.cutErr()
@@ -143,7 +143,7 @@ func (t *faultyTxn) exclusively(c *call, inner func() error) error {
 		err = inner()
 	}
 	<-t.slot
-	t.abortIfCut() // CutOff passed it by if it came while the slot was held
+	t.abortIfCut() // CutOff skips a transaction whose slot is held
 	return err
 }
 
@@ -154,7 +154,7 @@ func (t *faultyTxn) end() {
 	<-t.slot
 }
 
-// stage is a call that stages a change.
+// stage intercepts a call that stages a change.
 func (t *faultyTxn) stage(ctx context.Context, what Call, oid storage.OID, tid storage.TID, inner func(context.Context) error) error {
 	c := t.f.enter(what, oid, tid, t.cut)
 	_, err := do(ctx, c, func(ctx context.Context) (struct{}, error) {
@@ -163,56 +163,55 @@ func (t *faultyTxn) stage(ctx context.Context, what Call, oid storage.OID, tid s
 	return err
 }
 
-// Store is CallStore.
+// Store is subject to faults for CallStore.
 func (t *faultyTxn) Store(ctx context.Context, oid storage.OID, serial storage.TID, data []byte) error {
 	return t.stage(ctx, CallStore, oid, serial, func(ctx context.Context) error {
 		return t.inner.Store(ctx, oid, serial, data)
 	})
 }
 
-// Delete is CallDelete.
+// Delete is subject to faults for CallDelete.
 func (t *faultyTxn) Delete(ctx context.Context, oid storage.OID, serial storage.TID) error {
 	return t.stage(ctx, CallDelete, oid, serial, func(ctx context.Context) error {
 		return t.inner.Delete(ctx, oid, serial)
 	})
 }
 
-// CheckCurrent is CallCheckCurrent.
+// CheckCurrent is subject to faults for CallCheckCurrent.
 func (t *faultyTxn) CheckCurrent(ctx context.Context, oid storage.OID, serial storage.TID) error {
 	return t.stage(ctx, CallCheckCurrent, oid, serial, func(ctx context.Context) error {
 		return t.inner.CheckCurrent(ctx, oid, serial)
 	})
 }
 
-// Restore is CallRestore.
+// Restore is subject to faults for CallRestore.
 func (t *faultyTxn) Restore(ctx context.Context, rec storage.Record) error {
 	return t.stage(ctx, CallRestore, rec.OID, rec.TID, func(ctx context.Context) error {
 		return t.inner.Restore(ctx, rec)
 	})
 }
 
-// Undo is CallUndo.
+// Undo is subject to faults for CallUndo.
 func (t undoTxn) Undo(ctx context.Context, tid storage.TID) error {
 	return t.stage(ctx, CallUndo, 0, tid, func(ctx context.Context) error {
 		return storage.Undo(ctx, t.inner, tid)
 	})
 }
 
-// StoreBlob is CallStoreBlob.
+// StoreBlob is subject to faults for CallStoreBlob.
 func (t blobTxn) StoreBlob(ctx context.Context, oid storage.OID, serial storage.TID, data []byte, blob io.Reader) error {
 	return t.stage(ctx, CallStoreBlob, oid, serial, func(ctx context.Context) error {
 		return storage.StoreBlob(ctx, t.inner, oid, serial, data, blob)
 	})
 }
 
-// StoreBlob is CallStoreBlob.
+// StoreBlob is subject to faults for CallStoreBlob.
 func (t undoBlobTxn) StoreBlob(ctx context.Context, oid storage.OID, serial storage.TID, data []byte, blob io.Reader) error {
 	return blobTxn{t.faultyTxn}.StoreBlob(ctx, oid, serial, data, blob)
 }
 
-// Vote is CallVote. A fault that makes it fail ends the transaction and frees the
-// lock, as the contract wants it of a failed vote, also when only the reply of a
-// successful one is lost.
+// Vote is subject to faults for CallVote. An injected failure, including a lost reply, ends the
+// transaction and releases the lock, as the contract requires of a failed vote.
 func (t *faultyTxn) Vote(ctx context.Context) (storage.Vote, error) {
 	c := t.f.enter(CallVote, 0, 0, t.cut)
 	vote, err := invoke(ctx, c, func(ctx context.Context) (vote storage.Vote, err error) {
@@ -229,9 +228,9 @@ func (t *faultyTxn) Vote(ctx context.Context) (storage.Vote, error) {
 	return vote, err
 }
 
-// Finish is CallFinish. A fault that keeps it from the storage aborts the inner
-// transaction: the outcome, which the caller does not know, is that nothing
-// happened. With LoseReply it is that the transaction is there.
+// Finish is subject to faults for CallFinish. If a fault keeps the call from reaching the storage,
+// the inner transaction is aborted. With LoseReply, it is committed. The caller cannot distinguish
+// the two.
 func (t *faultyTxn) Finish(ctx context.Context) (storage.TID, error) {
 	c := t.f.enter(CallFinish, 0, 0, t.cut)
 	tid, err := invoke(ctx, c, func(ctx context.Context) (tid storage.TID, err error) {
@@ -239,48 +238,48 @@ func (t *faultyTxn) Finish(ctx context.Context) (storage.TID, error) {
 		return tid, err
 	}, nextTID)
 	if !isTxnStateError(err) {
-		t.end() // without effect if the inner one is finished
+		t.end() // no effect if the inner transaction has finished
 	}
 	c.leave(tid, err)
 	return tid, err
 }
 
-// StartFinish is CallFinish, and its wait CallAwait.
+// StartFinish is subject to faults for CallFinish, and its wait to those for CallAwait.
 func (t startTxn) StartFinish(ctx context.Context) (func(context.Context) error, error) {
 	return t.startFinish(ctx)
 }
 
-// StartFinish is CallFinish, and its wait CallAwait.
+// StartFinish is subject to faults for CallFinish, and its wait to those for CallAwait.
 func (t startUndoTxn) StartFinish(ctx context.Context) (func(context.Context) error, error) {
 	return t.startFinish(ctx)
 }
 
-// StartFinish is CallFinish, and its wait CallAwait.
+// StartFinish is subject to faults for CallFinish, and its wait to those for CallAwait.
 func (t startBlobTxn) StartFinish(ctx context.Context) (func(context.Context) error, error) {
 	return t.startFinish(ctx)
 }
 
-// StartFinish is CallFinish, and its wait CallAwait.
+// StartFinish is subject to faults for CallFinish, and its wait to those for CallAwait.
 func (t startUndoBlobTxn) StartFinish(ctx context.Context) (func(context.Context) error, error) {
 	return t.startFinish(ctx)
 }
 
-// SendFinish is CallFinish, and its wait CallAwait.
+// SendFinish is subject to faults for CallFinish, and its wait to those for CallAwait.
 func (t sendTxn) SendFinish(ctx context.Context) (func(context.Context) error, error) {
 	return t.sendFinish(ctx)
 }
 
-// SendFinish is CallFinish, and its wait CallAwait.
+// SendFinish is subject to faults for CallFinish, and its wait to those for CallAwait.
 func (t sendUndoTxn) SendFinish(ctx context.Context) (func(context.Context) error, error) {
 	return t.sendFinish(ctx)
 }
 
-// SendFinish is CallFinish, and its wait CallAwait.
+// SendFinish is subject to faults for CallFinish, and its wait to those for CallAwait.
 func (t sendBlobTxn) SendFinish(ctx context.Context) (func(context.Context) error, error) {
 	return t.sendFinish(ctx)
 }
 
-// SendFinish is CallFinish, and its wait CallAwait.
+// SendFinish is subject to faults for CallFinish, and its wait to those for CallAwait.
 func (t sendUndoBlobTxn) SendFinish(ctx context.Context) (func(context.Context) error, error) {
 	return t.sendFinish(ctx)
 }
@@ -288,7 +287,7 @@ func (t sendUndoBlobTxn) SendFinish(ctx context.Context) (func(context.Context) 
 func (t *faultyTxn) startFinish(ctx context.Context) (func(context.Context) error, error) {
 	starter, ok := t.inner.(storage.FinishStarter)
 	if !ok {
-		return nil, errors.ErrUnsupported // there is no such type of ours
+		return nil, errors.ErrUnsupported // unreachable: Begin chose the type by this assertion
 	}
 	return t.finishLater(ctx, starter.StartFinish)
 }
@@ -301,8 +300,8 @@ func (t *faultyTxn) sendFinish(ctx context.Context) (func(context.Context) error
 	return t.finishLater(ctx, sender.SendFinish)
 }
 
-// finishLater is Finish in two steps. A fault that keeps the wait from the storage
-// leaves the transaction as it was started: it may be committed.
+// finishLater finishes in two steps. A fault in the wait does not abort the started transaction,
+// which may therefore be committed.
 func (t *faultyTxn) finishLater(ctx context.Context, begin func(context.Context) (func(context.Context) error, error)) (func(context.Context) error, error) {
 	c := t.f.enter(CallFinish, 0, 0, t.cut)
 	wait, err := do(ctx, c, func(ctx context.Context) (wait func(context.Context) error, err error) {
@@ -313,7 +312,7 @@ func (t *faultyTxn) finishLater(ctx context.Context, begin func(context.Context)
 		return wait, err
 	}, nil)
 	if !isTxnStateError(err) {
-		t.end() // without effect if the inner one was started
+		t.end() // no effect if the inner finish has started
 	}
 	if err != nil {
 		return nil, err
@@ -326,8 +325,8 @@ func (t *faultyTxn) finishLater(ctx context.Context, begin func(context.Context)
 	}, nil
 }
 
-// Abort is CallAbort. It always aborts the inner transaction, after the fault's
-// delay or hanging, also when the fault makes it return an error.
+// Abort is subject to faults for CallAbort. After any delay or hang, it aborts the inner
+// transaction even if the fault makes it return an error.
 func (t *faultyTxn) Abort(ctx context.Context) error {
 	c := t.f.enter(CallAbort, 0, 0, t.cut)
 	err := c.before(ctx, false)
@@ -342,7 +341,7 @@ func (t *faultyTxn) Abort(ctx context.Context) error {
 	return err
 }
 
-// isTxnStateError tells whether err is a refusal that ends no transaction.
+// isTxnStateError reports whether err rejects a call without ending the transaction.
 func isTxnStateError(err error) bool {
 	_, ok := errors.AsType[*storage.TxnStateError](err)
 	return ok

@@ -77,7 +77,7 @@ func LogRange(ctx context.Context, s storage.Storage, from, through storage.TID)
 
 func logTransaction(ctx context.Context, txn *storage.Transaction) (LogTransaction, error) {
 	status := txn.Status
-	if status == 0 { // Meta says that this is the same
+	if status == 0 { // 0 means the default status
 		status = storage.StatusNormal
 	}
 	lt := LogTransaction{
@@ -156,7 +156,7 @@ func transact(ctx context.Context, s storage.Storage, meta storage.Meta, fill fu
 	if err != nil {
 		return 0, fmt.Errorf("begin: %w", err)
 	}
-	defer func() { _ = txn.Abort(context.WithoutCancel(ctx)) }() // without effect after Finish
+	defer func() { _ = txn.Abort(context.WithoutCancel(ctx)) }() // no effect after Finish
 	if err := fill(txn); err != nil {
 		return 0, fmt.Errorf("stage: %w", err)
 	}

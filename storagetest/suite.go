@@ -36,7 +36,7 @@ type Fixture struct {
 	Timeout time.Duration
 }
 
-// validate tells what is wrong with the fixture itself, all at once.
+// validate reports all problems of the fixture.
 func (f Fixture) validate() error {
 	var errs []error
 	if f.Open == nil {
@@ -103,7 +103,7 @@ func (f Fixture) Cases() []Case {
 	return cases
 }
 
-// needs is what a fixture must offer for a rule to make sense.
+// needs describes the fixtures to which a rule applies.
 type needs struct {
 	has      Capability // all of these capabilities
 	lacks    Capability // none of these
@@ -111,7 +111,7 @@ type needs struct {
 	readOnly bool
 }
 
-// rule is a Case before it knows its fixture.
+// rule is a Case that is not yet bound to a fixture.
 type rule struct {
 	subject string
 	name    string

@@ -46,7 +46,7 @@ func commitRules() []rule {
 			txn := e.begin(storage.Meta{})
 			e.must("Store", txn.Store(e.ctx, 1, first+1, []byte("b")))
 			failedVote[*storage.ConflictError](e, txn)
-			// The lock may be somebody else's by now, who must keep it.
+			// Another transaction may hold the lock by now, and must keep it.
 			other, _ := e.voted(objs(2, "other"))
 			e.abort(txn)
 			e.abort(txn)
@@ -58,7 +58,7 @@ func commitRules() []rule {
 			txn, _ := e.voted(objs(1, "a"))
 			ended, cancel := context.WithCancel(e.ctx)
 			cancel()
-			_ = txn.Abort(ended) // callers do this in a defer, and do not look
+			_ = txn.Abort(ended) // callers defer Abort and ignore its result
 			e.wantUntouched(0, 1)
 		}},
 		rule{name: "a transaction without changes commits", run: func(e *env) {
@@ -100,8 +100,7 @@ func commitRules() []rule {
 	)
 }
 
-// abortAtEveryStep aborts after begin, after each staging call and after the vote,
-// with a voted transaction's worth of each kind of change.
+// abortAtEveryStep aborts after Begin, after each kind of staging call, and after the vote.
 func abortAtEveryStep(e *env) {
 	serial := e.commit(map[storage.OID]string{1: "a", 2: "b", 3: "c"})
 	steps := []func(storage.Txn) error{
@@ -344,8 +343,7 @@ func stagingCalls(e *env, serial storage.TID) map[string]func(storage.Txn) error
 	return calls
 }
 
-// wantEnded checks each method on a new transaction that make has brought to its
-// end.
+// wantEnded checks each method on a separate ended transaction, which make returns.
 func (e *env) wantEnded(make func() storage.Txn) {
 	e.Helper()
 	calls := stagingCalls(e, 0)
@@ -359,8 +357,7 @@ func (e *env) wantEnded(make func() storage.Txn) {
 	}
 }
 
-// startFinishRules are about finishes that are started and waited for later. They concern storages whose
-// transactions can do that; it may be left out.
+// startFinishRules cover the optional [storage.FinishStarter].
 func startFinishRules() []rule {
 	return subject("started finishes", needs{},
 		rule{name: "the next vote is ordered after them, and they are visible once awaited", run: func(e *env) {
@@ -377,7 +374,7 @@ func startFinishRules() []rule {
 				}
 				waits, last = append(waits, wait), tid
 			}
-			for i := len(waits) - 1; i >= 0; i-- { // whoever waits first
+			for i := len(waits) - 1; i >= 0; i-- { // the order of the waits must not matter
 				e.must("wait", waits[i](e.ctx))
 				e.wantLoad(storage.OID(i+1), storage.MaxTID, "x", testTID(i+1), 0)
 			}
@@ -403,7 +400,7 @@ func startFinishRules() []rule {
 			}
 			ctx, cancel := context.WithCancel(e.ctx)
 			cancel()
-			_ = wait(ctx) // it may have ended already
+			_ = wait(ctx) // the finish may have completed already
 			e.commit(objs(2, "behind it"))
 			e.wantLoad(1, storage.MaxTID, "x", testTID(1), 0)
 		}},
@@ -418,8 +415,8 @@ func startFinishRules() []rule {
 	)
 }
 
-// startFinish commits a new object, and returns what waits for that; nil if the storage has no such
-// transactions.
+// startFinish starts the commit of a new object and returns the function that waits for it, or nil
+// if the storage's transactions are not FinishStarters.
 func (e *env) startFinish(tid storage.TID, oid storage.OID) (func(context.Context) error, storage.Vote) {
 	e.Helper()
 	txn := e.begin(storage.Meta{TID: tid})
@@ -441,7 +438,7 @@ func prevalidationRules() []rule {
 	return subject("pre-validated votes", needs{}, rule{name: "a pre-validated vote succeeds", run: func(e *env) {
 		f, ok := e.s.(storage.Foreteller)
 		if !ok {
-			return // it may be left out
+			return // the interface is optional
 		}
 		first := e.commit(map[storage.OID]string{1: "a", 2: "b", 3: "c"})
 		second := e.commit(objs(2, "b2"))
@@ -483,5 +480,5 @@ func prevalidationRules() []rule {
 	}})
 }
 
-// opaqueWrapper is a storage that has one inside.
+// opaqueWrapper wraps a storage and hides its optional interfaces.
 type opaqueWrapper struct{ storage.Storage }

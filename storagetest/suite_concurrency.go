@@ -59,7 +59,7 @@ func lockRules() []rule {
 			waiting := e.staged(objs(2, "b"))
 			fails, votes := e.voteLater(func() context.Context { return e.ctx }, failing), e.voteLater(func() context.Context { return e.ctx }, waiting)
 			last := e.finish(holder)
-			for range 2 { // nobody knows which of them came first
+			for range 2 { // their order is unspecified
 				select {
 				case got := <-fails:
 					wantErr[*storage.ConflictError](e, "Vote", got.err)
@@ -109,9 +109,8 @@ type voteResult struct {
 	err  error
 }
 
-// voteLater votes in a goroutine of its own, which ends when the context does that
-// begin returns there. At the end
-// the storage is closed, so that it ends in a storage that waits for ever too.
+// voteLater votes in a new goroutine, with the context that begin returns in that goroutine. The
+// cleanup closes the storage, so that the goroutine exits even if Vote ignores the context.
 func (e *env) voteLater(begin func() context.Context, txn storage.Txn) <-chan voteResult {
 	result := make(chan voteResult, 1)
 	done := make(chan struct{})
@@ -134,14 +133,14 @@ func (e *env) voteLater(begin func() context.Context, txn storage.Txn) <-chan vo
 	return result
 }
 
-// wantVoteCanceled lets a vote wait for a lock that nobody frees until its context ends.
-// limited makes the context, and a function that returns when it has ended.
+// wantVoteCanceled checks that a vote that waits for the lock returns when its context is done.
+// limited returns the context, and a function that returns once the context is done.
 func (e *env) wantVoteCanceled(want error, limited func() (context.Context, func())) {
 	e.Helper()
 	holder, _ := e.voted(objs(1, "a"))
 	waiting := e.staged(objs(2, "b"))
-	// The context begins right before the vote: a goroutine that is late must not find
-	// it ended already.
+	// The context is created just before the vote, so that a delayed goroutine does not find it
+	// already expired.
 	begun := make(chan func(), 1)
 	votes := e.voteLater(func() context.Context {
 		ctx, end := limited()
@@ -165,19 +164,18 @@ func (e *env) wantVoteCanceled(want error, limited func() (context.Context, func
 	wantErr[*storage.TxnStateError](e, "Finish of the canceled transaction", err)
 }
 
-// starvation wants no vote to wait while others vote again and again. One that is late to
-// queue, as its thread gets no time, looks the same: twice it is not.
+// starvation checks that a vote does not starve while others vote repeatedly. A descheduled
+// goroutine can look starved, so the case fails only if that happens twice.
 func starvation(e *env) {
 	if n := overtaken(e); n > 0 && overtaken(e) > 0 {
 		e.Errorf("a vote had to wait for %d others that came after it", n)
 	}
 }
 
-// overtaken lets two goroutines vote in a loop while a third commits a few times. A
-// lock that is not first come, first served lets the first two go on for ever while
-// the third waits in Vote. Only that wait counts: what a commit does besides, such
-// as making it durable, may take any number of others' turns. It returns how many turns
-// others had during one wait, 0 if not too many.
+// overtaken lets two goroutines vote in a loop while a third commits a few times. With an unfair
+// lock, the first two can keep the third waiting in Vote indefinitely. Only that wait is measured,
+// because other parts of a commit, such as fsync, may overlap any number of other votes. It returns
+// the number of other votes during one wait if that is excessive, and 0 otherwise.
 func overtaken(e *env) (n int64) {
 	const limit = 4000
 	others, cancel := context.WithCancel(e.ctx)
@@ -288,16 +286,16 @@ func concurrentRules() []rule {
 }
 
 const (
-	counters      = 3 // oids 0 to 2: numbers that only grow by 1
+	counters      = 3 // oids 0 to 2, which are only incremented
 	pairA, pairB  = storage.OID(10), storage.OID(11)
 	writers       = 8
 	readers       = 8
 	incrementsPer = 6
 )
 
-// writersAndReaders lets writers count up a few counters, with many conflicts. Each
-// transaction also writes two objects with the same data, so that a reader who
-// sees different ones has seen half a transaction.
+// writersAndReaders lets writers increment a few counters, with many conflicts. Each transaction
+// also writes the same data to a pair of objects, so that a reader can detect a partial
+// transaction.
 func writersAndReaders(e *env) {
 	start := map[storage.OID]string{pairA: "start", pairB: "start"}
 	for c := range counters {
@@ -329,7 +327,7 @@ func writersAndReaders(e *env) {
 	checkCounters(e, writers*incrementsPer)
 }
 
-// increment adds 1 to a counter and marks the pair, until no conflict prevents it.
+// increment adds 1 to a counter and writes mark to the pair, retrying on conflicts.
 func increment(ctx context.Context, s storage.Storage, counter storage.OID, mark string) error {
 	for {
 		_, err := transact(ctx, s, storage.Meta{}, func(txn storage.Txn) error {
@@ -352,8 +350,8 @@ func increment(ctx context.Context, s storage.Storage, counter storage.OID, mark
 	}
 }
 
-// readSnapshots reads the pair as of the last tid until done ends. What it saw of
-// a snapshot must be there again at the end.
+// readSnapshots reads the pair as of the last tid until done is canceled. At the end, it checks
+// that the snapshots are unchanged.
 func readSnapshots(ctx, done context.Context, s storage.Storage) error {
 	seen := map[storage.TID]string{}
 	var last storage.TID

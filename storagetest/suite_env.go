@@ -11,14 +11,13 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// env is what a case works with: its test, a new empty storage, and a context that
-// ends when what must happen did not. Its methods fail the test and must be called
-// from the test's goroutine.
+// env is the environment of a case: its test, a new empty storage, and a context with a timeout.
+// Its methods fail the test and must be called from the test's goroutine.
 type env struct {
 	testing.TB
 	f       Fixture
 	timeout time.Duration
-	ctx     context.Context // ends after timeout
+	ctx     context.Context // expires after timeout
 	s       storage.Storage
 }
 
@@ -76,7 +75,7 @@ func (e *env) voted(objects map[storage.OID]string) (storage.Txn, storage.Vote) 
 	return txn, vote
 }
 
-// wantVotedTID checks that a vote has told what Finish returned, if it told.
+// wantVotedTID checks that the vote's tid, if it has one, is the tid that Finish returned.
 func (e *env) wantVotedTID(vote storage.Vote, tid storage.TID) {
 	e.Helper()
 	if vote.TID != 0 && vote.TID != tid {
@@ -134,7 +133,7 @@ func (e *env) wantLast(want storage.TID) {
 	}
 }
 
-// wantLoad checks a whole revision.
+// wantLoad checks the data and tids of a revision.
 func (e *env) wantLoad(oid storage.OID, before storage.TID, data string, serial, next storage.TID) {
 	e.Helper()
 	rev, err := e.s.LoadBefore(e.ctx, oid, before)
@@ -173,8 +172,8 @@ func (e *env) wantNotFound(oid storage.OID, before storage.TID) *storage.NotFoun
 	return notFound
 }
 
-// wantLockFree proves that nobody holds the commit lock: an empty transaction can
-// vote. It leaves no trace.
+// wantLockFree checks that the commit lock is free, by voting on an empty transaction and aborting
+// it.
 func (e *env) wantLockFree() {
 	e.Helper()
 	txn := e.begin(storage.Meta{})
@@ -184,8 +183,8 @@ func (e *env) wantLockFree() {
 	e.abort(txn)
 }
 
-// wantUntouched checks that storage and lock are as they were when last was the
-// last tid, and that oid was never stored.
+// wantUntouched checks that the last tid is still last, that the lock is free, and that oid was
+// never stored.
 func (e *env) wantUntouched(last storage.TID, oid storage.OID) {
 	e.Helper()
 	e.wantLockFree()
@@ -202,8 +201,8 @@ func failedVote[E error](e *env, txn storage.Txn) E {
 	return got
 }
 
-// wantRejected expects an error of type E from a staging call, which returned stageErr,
-// or else from the vote: the contract leaves it to the storage when to look.
+// wantRejected expects an error of type E either in stageErr, the result of a staging call, or from
+// the vote. The contract allows both.
 func wantRejected[E error](e *env, txn storage.Txn, stageErr error) E {
 	e.Helper()
 	err := stageErr
@@ -226,7 +225,7 @@ func wantErr[E error](t testing.TB, what string, err error) E {
 	return got
 }
 
-// inParallel runs n goroutines and returns all their errors when all have ended.
+// inParallel runs n goroutines, waits for them, and returns all their errors.
 func inParallel(n int, run func(i int) error) error {
 	errs := make([]error, n)
 	var wg sync.WaitGroup
@@ -237,7 +236,7 @@ func inParallel(n int, run func(i int) error) error {
 	return errors.Join(errs...)
 }
 
-// objs is one object, for short calls.
+// objs returns a map with one object.
 func objs(oid storage.OID, data string) map[storage.OID]string {
 	return map[storage.OID]string{oid: data}
 }

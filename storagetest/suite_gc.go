@@ -67,7 +67,7 @@ func garbageRules() []rule {
 		}},
 		rule{name: "a record that cannot be read stops the pack and nothing is dropped", run: func(e *env) {
 			e.commit(map[storage.OID]string{0: Pickled("root", 1), 1: Pickled("child"), 2: Pickled("garbage")})
-			// The second pickle breaks off in the middle of a reference.
+			// The second pickle is truncated in the middle of a reference.
 			broken := Pickled("broken", 2)
 			through := e.commit(objs(1, broken[:len(broken)-50]))
 			want := e.log(e.s)
@@ -126,9 +126,9 @@ func (e *env) wantRecordsOf(want ...storage.OID) {
 	}
 }
 
-// decidedPackRules are about packs whose garbage was found before, perhaps by another
-// storage: all storages with the same log must find the same, and drop exactly what
-// they are told to.
+// decidedPackRules cover packs whose garbage was determined in advance, possibly by another
+// storage. Storages with equal logs must find the same garbage, and must drop exactly the given
+// objects.
 func decidedPackRules() []rule {
 	return subject("decided garbage", needs{has: GarbageFinder},
 		rule{name: "FindGarbage drops nothing and Pack drops the given objects", run: func(e *env) {
@@ -248,13 +248,12 @@ func decidedPackRules() []rule {
 			if _, err := finder.FindGarbage(e.ctx, through, func(context.Context) error { return stop }); !errors.Is(err, stop) {
 				e.Errorf("FindGarbage: got error %v, want %v", err, stop)
 			}
-			e.pack(through, true) // nothing is locked
+			e.pack(through, true) // no lock is left held
 		}},
 	)
 }
 
-// packPastRewrites packs to a time when the objects that led to another one at the times which it
-// returns had been written again.
+// packPastRewrites packs away old revisions that referenced live objects, and returns their tids.
 func (e *env) packPastRewrites() (earlier []storage.TID) {
 	e.Helper()
 	earlier = []storage.TID{
@@ -266,7 +265,7 @@ func (e *env) packPastRewrites() (earlier []storage.TID) {
 	return earlier
 }
 
-// findGarbage finds garbage; meanwhile is called when it is decided.
+// findGarbage calls FindGarbage, and calls meanwhile from its decide callback.
 func (e *env) findGarbage(through storage.TID, meanwhile func()) []storage.OID {
 	e.Helper()
 	finder, err := storage.Can[storage.GarbageFinder](e.s)
@@ -296,8 +295,8 @@ func (e *env) packDecided(through storage.TID, garbage ...storage.OID) {
 	e.wantLockFree()
 }
 
-// keptRules are about what a pack keeps for the sake of later records, and Python's
-// FileStorage would not.
+// keptRules cover the objects that a pack keeps because of later records, and that Python's
+// FileStorage would drop.
 func keptRules() []rule {
 	tree := func(e *env) storage.TID {
 		return e.commit(map[storage.OID]string{
@@ -342,7 +341,7 @@ func keptRules() []rule {
 			e.findKept(through, nil)
 			again := e.commit(objs(10, Pickled("child again", 11)))
 			e.findKept(through, nil)
-			e.undo(again) // Python goes no further there
+			e.undo(again) // Python does not follow this record
 			e.findKept(through, nil, 11)
 		}},
 		rule{name: "objects undone to a revision other than that of the pack time are kept", needs: needs{has: Undoer}, run: func(e *env) {
@@ -373,13 +372,13 @@ func keptRules() []rule {
 			if _, _, err := finder.FindKept(e.ctx, through, func(context.Context) error { return stop }); !errors.Is(err, stop) {
 				e.Errorf("FindKept: got error %v, want %v", err, stop)
 			}
-			e.pack(through, true) // nothing is locked
+			e.pack(through, true) // no lock is left held
 		}},
 	)
 }
 
-// findKept checks what is kept, and that the garbage is what FindGarbage finds; meanwhile
-// is called when it is decided.
+// findKept checks the kept objects, and that the garbage equals that of FindGarbage. It calls
+// meanwhile from the decide callback.
 func (e *env) findKept(through storage.TID, meanwhile func(), want ...storage.OID) {
 	e.Helper()
 	finder, err := storage.Can[storage.KeptFinder](e.s)

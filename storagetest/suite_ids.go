@@ -93,8 +93,8 @@ func concurrentOIDs(e *env) {
 	}
 }
 
-// testTID returns the nth tid of a fixed past: they ascend, and each is earlier
-// than any tid that a storage chooses by its clock.
+// testTID returns the nth of a fixed, ascending series of tids. All are earlier than any tid that a
+// storage derives from its clock.
 func testTID(n int) storage.TID {
 	start := time.Date(2007, time.March, 14, 9, 26, 53, 0, time.UTC)
 	return storage.TIDFromTime(start.Add(time.Duration(n) * time.Hour))
@@ -104,7 +104,7 @@ func tidRules() []rule {
 	return subject("tids", needs{},
 		rule{name: "a tid that was given is used as it is", run: func(e *env) {
 			for n := range 3 {
-				want := testTID(n) + storage.TID(n) // any low bits
+				want := testTID(n) + storage.TID(n) // arbitrary low bits
 				got := e.transact(storage.Meta{TID: want}, func(txn storage.Txn) error {
 					return txn.Store(e.ctx, storage.OID(n+1), 0, []byte("x"))
 				})
@@ -250,7 +250,7 @@ func (e *env) wantInvalidMeta(meta storage.Meta) {
 	wantErr[*storage.InvalidError](e, "Begin", err)
 }
 
-// sampleMetas holds a pickled dictionary as extension, as ZODB writes it.
+// sampleMetas returns metadata whose extensions are pickled dictionaries, as ZODB writes them.
 func sampleMetas() []storage.Meta {
 	return []storage.Meta{
 		{},

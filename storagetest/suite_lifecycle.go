@@ -91,8 +91,8 @@ func contextRules() []rule {
 	)
 }
 
-// storageCalls returns a call of each method of the storage that takes a context,
-// by name. None of them changes anything that a test could see afterwards.
+// storageCalls returns, by name, a call of each method that takes a context. None of the calls has
+// a visible effect.
 func storageCalls(e *env, s storage.Storage) map[string]func(context.Context) error {
 	calls := map[string]func(context.Context) error{
 		"LoadBefore": func(ctx context.Context) error { _, err := s.LoadBefore(ctx, 1, storage.MaxTID); return err },
@@ -201,7 +201,7 @@ func closeRules() []rule {
 			n := 0
 			for _, err := range e.s.Iterate(e.ctx, 0, storage.MaxTID) {
 				if n++; n == 1 {
-					// Close waits for calls under way: it must not be called from one.
+					// Close waits for calls in progress, so it must not be called from one.
 					closing := make(chan error, 1)
 					go func() { closing <- e.s.Close() }()
 					e.Cleanup(func() { <-closing })
@@ -224,7 +224,7 @@ func (e *env) wantClosed(what string, err error) {
 	}
 }
 
-// ignoreClosed returns nil for the errors of a closed storage, others as they are.
+// ignoreClosed returns nil for the errors of a closed storage, and other errors unchanged.
 func ignoreClosed(err error) error {
 	if _, ended := errors.AsType[*storage.TxnStateError](err); ended || errors.Is(err, storage.ErrClosed) {
 		return nil

@@ -183,7 +183,7 @@ func packRevisions(e *env) {
 	}
 }
 
-// packConcurrently commits and reads while the storage is packed again and again.
+// packConcurrently commits and reads while the storage is packed repeatedly.
 func packConcurrently(e *env) {
 	const commits = 30
 	e.commitTree(3)
@@ -227,7 +227,7 @@ func packConcurrently(e *env) {
 	e.wantCurrent(0, Pickled("root", 1))
 }
 
-// stagedRules are about packs in two steps.
+// stagedRules cover [storage.StagedPacker].
 func stagedRules() []rule {
 	tree := func(e *env) storage.TID {
 		return e.commit(map[storage.OID]string{
@@ -332,7 +332,7 @@ func stagedRules() []rule {
 			through := tree(e)
 			want := e.log(e.s)
 			e.must("End", e.stage(through, 10).End(e.ctx))
-			e.stage(through, 20) // the end of the storage is its end
+			e.stage(through, 20) // closing the storage ends the staged pack
 			if diff := cmp.Diff(want, e.log(e.s)); diff != "" {
 				e.Errorf("the log changed (-want +got):\n%s", diff)
 			}
@@ -405,15 +405,15 @@ func (e *env) wantRelinked(staged storage.StagedPack, after storage.TID, decides
 	}
 }
 
-// estimateRules are about dry runs: what is told is what the pack then drops.
+// estimateRules check that a dry run predicts what the pack drops.
 func estimateRules() []rule {
 	return subject("pack estimate", needs{has: PackEstimator},
 		rule{name: "the estimate matches the pack and changes nothing", run: func(e *env) {
 			through := e.commitEstimateHistory()
 			opts := storage.PackOptions{Through: through, GC: true}
 			estimate := e.estimate(opts)
-			// The garbage is 10 and, of a cycle, 20 and 21; what else goes are two revisions
-			// of the root, one of 20, and all of 2, which was deleted.
+			// The garbage is object 10 and the cycle of 20 and 21. The pack also drops two
+			// revisions of the root, one of 20, and all of the deleted object 2.
 			e.wantEstimate(estimate, through, 3, 5)
 			e.wantFreed(estimate, opts)
 			e.wantPresent(true, 0, 1, 30)
@@ -454,8 +454,8 @@ func estimateRules() []rule {
 	)
 }
 
-// commitEstimateHistory commits a history with garbage, old revisions and a deletion, and something
-// after it, and returns its last tid.
+// commitEstimateHistory commits a history with garbage, old revisions and a deletion, and returns
+// its last tid. It also commits beyond that tid.
 func (e *env) commitEstimateHistory() (through storage.TID) {
 	e.Helper()
 	first := e.commit(map[storage.OID]string{
@@ -500,7 +500,7 @@ func (e *env) wantEstimate(got storage.PackEstimate, through storage.TID, object
 	}
 }
 
-// wantFreed packs, and checks that as many records and bytes go as the estimate says.
+// wantFreed packs, and checks that the estimate matches the dropped records and bytes.
 func (e *env) wantFreed(estimate storage.PackEstimate, opts storage.PackOptions) {
 	e.Helper()
 	size := func() int64 {

@@ -471,8 +471,7 @@ func (e *env) second() storage.Storage {
 	return e.closeAtCleanup(e.f.Second(e.TB, e.s))
 }
 
-// subscribe returns a channel with room for all that a case commits: notify must
-// not wait.
+// subscribe returns a channel that can buffer all commits of a case, because notify must not block.
 func (e *env) subscribe(s storage.Storage) (<-chan storage.Invalidation, func()) {
 	e.Helper()
 	n, err := storage.Can[storage.Notifier](s)
@@ -502,7 +501,7 @@ func (e *env) wantInvalidation(told <-chan storage.Invalidation, want storage.In
 	}
 }
 
-// foreignCommits commits a change of each kind and returns what must be told.
+// foreignCommits commits a change of each kind and returns the expected invalidations.
 func (e *env) foreignCommits(s storage.Storage) []storage.Invalidation {
 	e.Helper()
 	first := Commit(e.TB, s, map[storage.OID]string{1: "a", 2: "b"})

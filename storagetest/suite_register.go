@@ -184,7 +184,7 @@ func checkpointRoundTrip(r *registerEnv) {
 	}
 	ended, cancel := context.WithCancel(r.ctx)
 	cancel()
-	for range 50 { // which of two ways is open first is chance
+	for range 50 { // a select between two ready cases chooses at random
 		if err := noter.Note(ended, raidstorage.Note{Epoch: 1, Last: raidstorage.Landmark{TID: 1}}); err == nil {
 			r.Fatal("a note was stored although its context had ended")
 		}

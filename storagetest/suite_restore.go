@@ -65,7 +65,7 @@ func restoreRules() []rule {
 			e.restore(testTID(1), storage.Record{OID: 1, Data: []byte("a")}, storage.Record{OID: 2, Data: []byte("b")})
 			e.restore(testTID(3), storage.Record{OID: 1, Data: []byte("other"), DataTID: testTID(1)}) // other data
 			e.restore(testTID(4), storage.Record{OID: 2, Data: []byte("b"), DataTID: testTID(2)})     // no such transaction
-			e.restore(testTID(5), storage.Record{OID: 3, Data: []byte("b"), DataTID: testTID(1)})     // not of this object
+			e.restore(testTID(5), storage.Record{OID: 3, Data: []byte("b"), DataTID: testTID(1)})     // another object's transaction
 			e.wantLoad(1, storage.MaxTID, "other", testTID(3), 0)
 			for _, txn := range e.logOf(4)[1:] {
 				for _, rec := range txn.Records {
@@ -110,8 +110,8 @@ func (e *env) restore(tid storage.TID, records ...storage.Record) {
 	})
 }
 
-// sampleLog has everything that a log can have but blobs: a packed transaction, an
-// undone change, a deletion, an undone creation, an empty transaction, metadata.
+// sampleLog returns a log with every feature except blobs: a packed transaction, an undone change,
+// a deletion, an undone creation, an empty transaction and metadata.
 func sampleLog() []LogTransaction {
 	one, two, three, four, five := testTID(1), testTID(2), testTID(3), testTID(4), testTID(5)
 	return []LogTransaction{
@@ -150,7 +150,7 @@ func (e *env) restoreSample() {
 	}
 }
 
-// copyLog restores the transactions of src from tid from on to dst.
+// copyLog restores the transactions of src to dst, starting at from.
 func copyLog(ctx context.Context, dst, src storage.Storage, from storage.TID) error {
 	for t, err := range src.Iterate(ctx, from, storage.MaxTID) {
 		if err != nil {

@@ -153,7 +153,7 @@ func undoRules() []rule {
 	)
 }
 
-// undo commits the undoing of the transactions, in the order given.
+// undo undoes the given transactions, in order, in one commit.
 func (e *env) undo(tids ...storage.TID) (storage.TID, storage.Vote) {
 	e.Helper()
 	txn := e.begin(storage.Meta{Description: []byte("undo")})

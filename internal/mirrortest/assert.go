@@ -15,7 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// Record returns what the register holds.
+// Record returns the stored membership record.
 func (w *World) Record() raidstorage.Membership {
 	w.T.Helper()
 	record, err := w.Register.Stored.Load(context.Background())
@@ -25,7 +25,7 @@ func (w *World) Record() raidstorage.Membership {
 	return record
 }
 
-// WantInSync checks the record.
+// WantInSync checks the in-sync set of the membership record.
 func (w *World) WantInSync(names ...string) {
 	w.T.Helper()
 	record := w.Record()
@@ -65,7 +65,7 @@ func (w *World) WantEqual(names ...string) []storagetest.LogTransaction {
 	return first
 }
 
-// WantData checks what a storage serves for an object, "" for nothing.
+// WantData checks the current data of an object. "" means that the object must not exist.
 func WantData(t *testing.T, s raidstorage.Storage, oid raidstorage.OID, want string) {
 	t.Helper()
 	rev, err := s.LoadBefore(context.Background(), oid, raidstorage.MaxTID)

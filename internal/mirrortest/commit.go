@@ -11,7 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// Commit stores data in one object and returns what Finish said, or Vote.
+// Commit stores data in one object. It returns the result of Finish, or an earlier error.
 func Commit(m raidstorage.Storage, oid raidstorage.OID, data string) (raidstorage.TID, error) {
 	ctx := context.Background()
 	serial := raidstorage.TID(0)
@@ -31,7 +31,7 @@ func Commit(m raidstorage.Storage, oid raidstorage.OID, data string) (raidstorag
 	return txn.Finish(ctx)
 }
 
-// MustCommit is [Commit] that must succeed.
+// MustCommit is like [Commit], but fails the test on an error.
 func (w *World) MustCommit(m raidstorage.Storage, oid raidstorage.OID, data string) raidstorage.TID {
 	w.T.Helper()
 	tid, err := Commit(m, oid, data)
@@ -52,8 +52,7 @@ func (w *World) WantUnknown(m raidstorage.Storage, oid raidstorage.OID, data str
 	return unknown.TID
 }
 
-// Fill commits transactions with all that a log can hold: metadata, undo,
-// deletions, blobs.
+// Fill commits transactions that include metadata, undos, deletions and blobs.
 func (w *World) Fill(m *raidstorage.Mirror, n int) {
 	w.T.Helper()
 	for i := range n {
@@ -78,7 +77,7 @@ func (w *World) Fill(m *raidstorage.Mirror, n int) {
 	}
 }
 
-// Serial returns which revision of an object is current, 0 if there is none.
+// Serial returns the tid of an object's current revision, or 0 if there is none.
 func (w *World) Serial(m raidstorage.Storage, oid raidstorage.OID) raidstorage.TID {
 	rev, err := m.LoadBefore(w.T.Context(), oid, raidstorage.MaxTID)
 	if err != nil {

@@ -13,10 +13,10 @@ import (
 
 var errDisk = errors.New("injected disk failure")
 
-// Disk is a disk whose transactions are durable some time after their finish was
-// started: a sync serves all that were started before it. What is not durable may be
-// lost, from some transaction on, whenever it is opened again. Its time is simulated: it is for
-// tests in a bubble of testing/synctest.
+// Disk simulates group commit: a transaction becomes durable some time after its finish starts, and
+// one fsync covers all transactions started before it. Each reopening may lose a suffix of the
+// transactions that are not durable. A Disk sleeps, so it must be used in a testing/synctest
+// bubble.
 type Disk struct {
 	Name string
 
@@ -26,21 +26,21 @@ type Disk struct {
 	handle   *memstorage.Storage
 	open     int // counts the openings
 	down     bool
-	durable  raidstorage.TID // all up to it are
-	syncing  chan struct{}   // closed when the sync under way ends; nil if there is none
+	durable  raidstorage.TID // the end of the durable prefix
+	syncing  chan struct{}   // closed when the running fsync completes; nil if there is none
 	maxBatch int             // the most transactions that one sync made durable
 	faults   DiskFaults
 }
 
-// DiskFaults is what is to happen next to a disk, once each.
+// DiskFaults are the pending faults of a disk. Each occurs once.
 type DiskFaults struct {
 	SlowSync, SlowStart            time.Duration
 	FailSync, FailStart, LoseStart bool
-	KeepNothing                    bool // at the next opening
-	Broken                         bool // nothing works until it is opened again
+	KeepNothing                    bool // the next opening loses all that is not durable
+	Broken                         bool // commits fail until the disk is reopened
 }
 
-// Inject changes what is to happen next.
+// Inject changes the pending faults.
 func (d *Disk) Inject(change func(*DiskFaults)) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -64,14 +64,14 @@ func NewDisk(name string, seed uint64) *Disk {
 func (d *Disk) TIDs() (tids []raidstorage.TID) {
 	for txn, err := range d.store.Another("witness").Iterate(context.Background(), 1, raidstorage.MaxTID) {
 		if err != nil {
-			panic(err) // a memory does not fail
+			panic(err) // an in-memory storage cannot fail
 		}
 		tids = append(tids, txn.TID)
 	}
 	return tids
 }
 
-// Open is a backend's opener: some beginning of what was not durable is still there.
+// Open implements Backend.Open. A random prefix of the non-durable transactions survives.
 func (d *Disk) Open(context.Context) (raidstorage.Storage, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -101,8 +101,8 @@ func (d *Disk) Open(context.Context) (raidstorage.Storage, error) {
 	return diskStorage{d.handle, d, d.open}, nil
 }
 
-// Fail is a power failure: nothing works until it is opened again, which fails too while it is
-// down.
+// Fail simulates a power failure: commits fail until the disk is reopened. If down is set,
+// reopening fails too.
 func (d *Disk) Fail(down bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -112,8 +112,7 @@ func (d *Disk) Fail(down bool) {
 	}
 }
 
-// diskStorage is one opening of a disk. It has no optional interfaces but what
-// recovery wants.
+// diskStorage is one opening of a disk. It has only the optional interfaces that recovery needs.
 type diskStorage struct {
 	raidstorage.Storage
 	d    *Disk
@@ -160,7 +159,7 @@ func (t *diskTxn) start(ctx context.Context) (raidstorage.TID, error) {
 	slow, fail, lose := d.faults.SlowStart, d.faults.FailStart, d.faults.LoseStart
 	d.faults.SlowStart, d.faults.FailStart, d.faults.LoseStart = 0, false, false
 	d.mu.Unlock()
-	time.Sleep(slow) // whatever the context says
+	time.Sleep(slow) // ignores the context
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if fail || d.faults.Broken || d.open != t.s.open {
@@ -173,7 +172,7 @@ func (t *diskTxn) start(ctx context.Context) (raidstorage.TID, error) {
 	return tid, err
 }
 
-// await waits until tid is durable; who finds no sync under way makes one.
+// await waits until tid is durable. It starts an fsync if none is running.
 func (d *Disk) await(ctx context.Context, open int, tid raidstorage.TID) error {
 	for {
 		d.mu.Lock()

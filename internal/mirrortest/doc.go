@@ -1,4 +1,4 @@
-// Package mirrortest is for tests of a mirror, those of the top folder and the histories: a
-// [World] has disks and a register that outlive the mirror, and ways to hurt them, to commit
-// and to compare. Only tests import it.
+// Package mirrortest provides fixtures for tests of a mirror. A [World] has disks and a membership
+// store that outlive the mirror, and methods to inject faults, commit and compare logs. Only tests
+// import this package.
 package mirrortest

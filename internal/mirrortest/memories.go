@@ -50,8 +50,8 @@ func Open(t testing.TB, cfg raidstorage.Config) *raidstorage.Mirror {
 	return m
 }
 
-// Another returns a handle of someone who writes to all databases behind the
-// mirror's back, in lock step: as another front-end does.
+// Another returns a storage that writes to all databases in lockstep and bypasses the mirror, as
+// another server would.
 func (m *Memories) Another() raidstorage.Storage {
 	s := &lockstep{Storage: m.Stores[0].Another("another")}
 	for _, rest := range m.Stores[1:] {
@@ -129,7 +129,7 @@ func (t *lockstepTxn) Abort(ctx context.Context) error {
 	return err
 }
 
-// Plain hides that a storage's transactions can start their finish.
+// Plain hides the FinishStarter interface of a storage's transactions.
 type Plain struct{ raidstorage.Storage }
 
 // Begin returns a transaction without optional interfaces.

@@ -8,46 +8,46 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// Register is a register that a test hurts.
+// Register is a membership store with fault injection.
 type Register struct {
-	Stored raidstorage.MemoryRegister // what is stored, whatever callers are told
+	Stored raidstorage.MemoryRegister // the stored state, regardless of what callers receive
 
 	mu    sync.Mutex // guards the fields below
 	fault func(next raidstorage.Membership) RegisterFault
-	late  []raidstorage.Membership // stored by Deliver
+	late  []raidstorage.Membership // delayed updates, which Deliver stores
 	dead  bool
 }
 
-// RegisterFault is what happens to one CompareAndSet.
+// RegisterFault is a fault of one CompareAndSet call.
 type RegisterFault int
 
-// The faults of a register.
+// The faults of a membership store.
 const (
 	RegisterWorks      RegisterFault = iota
-	RegisterFails                    // nothing is stored, the caller gets an error
-	RegisterLosesReply               // it is stored, the caller gets an error
-	RegisterIsLate                   // the caller gets an error, and Deliver stores it later
-	RegisterDies                     // it is stored, and nothing answers from then on
-	RegisterIsGone                   // nothing is stored, and nothing answers from then on
+	RegisterFails                    // the update is not stored, and the call fails
+	RegisterLosesReply               // the update is stored, but the call fails
+	RegisterIsLate                   // the call fails, and Deliver stores the update later
+	RegisterDies                     // the update is stored, and all later calls fail
+	RegisterIsGone                   // the update is not stored, and all later calls fail
 )
 
-// ErrRegister is what callers get.
+// ErrRegister is the error of an injected fault.
 var ErrRegister = errors.New("the membership store is not responding")
 
-// On sets what happens to each CompareAndSet from now on; nil: nothing.
+// On sets the function that chooses the fault of each CompareAndSet. nil means no faults.
 func (r *Register) On(fault func(next raidstorage.Membership) RegisterFault) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.fault = fault
 }
 
-// Cut lets nothing through any more, as the death of the mirror's process does.
+// Cut makes all further calls fail, to simulate a crash of the mirror's process.
 func (r *Register) Cut() { r.mu.Lock(); r.dead = true; r.mu.Unlock() }
 
 // Renew ends all faults.
 func (r *Register) Renew() { r.mu.Lock(); r.dead, r.fault = false, nil; r.mu.Unlock() }
 
-// Deliver stores what was late, and returns what the register said to it.
+// Deliver applies the delayed updates and returns their results.
 func (r *Register) Deliver() (errs []error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -60,7 +60,7 @@ func (r *Register) Deliver() (errs []error) {
 
 func (r *Register) isDead() bool { r.mu.Lock(); defer r.mu.Unlock(); return r.dead }
 
-// Load is that of [raidstorage.Register].
+// Load implements [raidstorage.Register].
 func (r *Register) Load(ctx context.Context) (raidstorage.Membership, error) {
 	if r.isDead() {
 		return raidstorage.Membership{}, ErrRegister
@@ -68,7 +68,7 @@ func (r *Register) Load(ctx context.Context) (raidstorage.Membership, error) {
 	return r.Stored.Load(ctx)
 }
 
-// Reserve is that of [raidstorage.Register].
+// Reserve implements [raidstorage.Register].
 func (r *Register) Reserve(ctx context.Context, floor, step raidstorage.Marks) (raidstorage.Marks, error) {
 	if r.isDead() {
 		return raidstorage.Marks{}, ErrRegister
@@ -76,7 +76,7 @@ func (r *Register) Reserve(ctx context.Context, floor, step raidstorage.Marks) (
 	return r.Stored.Reserve(ctx, floor, step)
 }
 
-// CompareAndSet is that of [raidstorage.Register], with what On has said.
+// CompareAndSet implements [raidstorage.Register], subject to the faults set with On.
 func (r *Register) CompareAndSet(ctx context.Context, next raidstorage.Membership) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()

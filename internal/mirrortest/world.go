@@ -14,22 +14,22 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// World is what outlives a mirror in a test: the disks, the register, and the means
-// to hurt them.
+// World holds the state that outlives a mirror in a test, which is the disks and the membership
+// store, and injects faults into it.
 type World struct {
 	T        *testing.T
 	Disks    []*memstorage.Storage
 	Register *Register
-	Config   raidstorage.Config    // what every mirror of this world is opened with
-	All      []raidstorage.Backend // in tests of changes: those to choose from
+	Config   raidstorage.Config    // the configuration of every mirror that Start opens
+	All      []raidstorage.Backend // the backends that a reconfiguration can choose from
 
 	mu     sync.Mutex // guards the fields below
 	opened map[string]*storagetest.FaultyStorage
-	down   map[string]bool // who cannot be opened
+	down   map[string]bool // backends that cannot be opened
 	onOpen func(name string, f *storagetest.FaultyStorage)
 }
 
-// ErrDown is what opening a backend returns that is down.
+// ErrDown is the error of opening a backend that is down.
 var ErrDown = errors.New("connection refused")
 
 // Timeouts of all scenarios, in simulated time.
@@ -38,7 +38,7 @@ const (
 	FinishTimeout = 11 * time.Second
 )
 
-// NewWorld returns one of n backends, b1, b2 and so on, whose disks are empty.
+// NewWorld returns a world of n empty backends, named b1, b2 and so on.
 func NewWorld(t *testing.T, n int) *World {
 	w := &World{T: t, Register: &Register{}, down: map[string]bool{},
 		opened: map[string]*storagetest.FaultyStorage{}}
@@ -54,7 +54,7 @@ func NewWorld(t *testing.T, n int) *World {
 	return w
 }
 
-// Opener opens the disk of index i.
+// Opener returns the function that opens disk i.
 func (w *World) Opener(i int) func(context.Context) (raidstorage.Storage, error) {
 	return func(context.Context) (raidstorage.Storage, error) {
 		w.mu.Lock()
@@ -74,7 +74,7 @@ func (w *World) Opener(i int) func(context.Context) (raidstorage.Storage, error)
 	}
 }
 
-// SetDown lets backends refuse to be opened, or not.
+// SetDown sets whether opening the named backends fails.
 func (w *World) SetDown(down bool, names ...string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -83,7 +83,7 @@ func (w *World) SetDown(down bool, names ...string) {
 	}
 }
 
-// Backend returns the present connection to a backend.
+// Backend returns the current connection to a backend.
 func (w *World) Backend(name string) *storagetest.FaultyStorage {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -101,8 +101,8 @@ func (w *World) Start() *raidstorage.Mirror {
 	return m
 }
 
-// Die ends all that the open mirrors still do: nothing of it reaches the disks or the register.
-// The register is first: a process that dies has no time to note that its disks are gone.
+// Die cuts the open mirrors off from the disks and the membership store. The store is cut off
+// first, because a crashing process cannot record the loss of its disks.
 func (w *World) Die() {
 	w.Register.Cut()
 	w.mu.Lock()
@@ -112,7 +112,7 @@ func (w *World) Die() {
 	w.mu.Unlock()
 }
 
-// Crash ends a mirror as the death of its process does.
+// Crash simulates a crash of the mirror's process.
 func (w *World) Crash(m *raidstorage.Mirror) {
 	w.Die()
 	m.Close()
@@ -124,7 +124,7 @@ func (w *World) Crash(m *raidstorage.Mirror) {
 	w.Register.Renew()
 }
 
-// Heal ends the faults of all that is open.
+// Heal clears the faults of all open connections.
 func (w *World) Heal() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -134,24 +134,24 @@ func (w *World) Heal() {
 	}
 }
 
-// Connected tells which connection to a backend is the present one. Openers of tests call it.
+// Connected records the current connection to a backend. Custom openers must call it.
 func (w *World) Connected(name string, f *storagetest.FaultyStorage) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.opened[name] = f
 }
 
-// OnOpen has a hook called with each storage that is opened.
+// OnOpen sets a hook that is called with each storage that is opened.
 func (w *World) OnOpen(hook func(name string, f *storagetest.FaultyStorage)) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.onOpen = hook
 }
 
-// Name names the backend of index i: b1, b2, ...
+// Name returns the name of backend i: b1, b2 and so on.
 func Name(i int) string { return fmt.Sprintf("b%d", i+1) }
 
-// StartOn starts a mirror with data on the first n disks. All has the rest too.
+// StartOn starts a mirror on the first n disks and fills it with data. All still lists every disk.
 func (w *World) StartOn(n int) *raidstorage.Mirror {
 	w.T.Helper()
 	w.All = w.Config.Backends
@@ -161,7 +161,7 @@ func (w *World) StartOn(n int) *raidstorage.Mirror {
 	return m
 }
 
-// Only is the settings of m with these backends, those that are new with their opener.
+// Only returns the settings of m with exactly the named backends. Only new backends get an opener.
 func (w *World) Only(m *raidstorage.Mirror, names ...string) raidstorage.Change {
 	c := m.Settings()
 	present := c.Backends

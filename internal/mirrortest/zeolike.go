@@ -9,17 +9,17 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// ZEOLike is a backend with a garbage collection of its own only, by the rule of Python's
-// FileStorage, as ZEO servers are.
+// ZEOLike is a backend that, like a ZEO server, always determines its own garbage, by the rule of
+// Python's FileStorage.
 type ZEOLike struct{ *storagetest.FaultyStorage }
 
-// Supports hides what ZEO's protocol has no words for.
+// Supports hides the capabilities that the ZEO protocol lacks.
 func (s ZEOLike) Supports(capability reflect.Type) bool {
 	return !hides[raidstorage.GarbageFinder](capability) && s.FaultyStorage.Supports(capability)
 }
 
-// Pack refuses what ZEO's protocol cannot ask for. It drops what only later transactions
-// keep, too.
+// Pack rejects the options that the ZEO protocol lacks. Like Python, it also drops objects that
+// only later transactions keep.
 func (s ZEOLike) Pack(ctx context.Context, opts raidstorage.PackOptions) error {
 	if !opts.GC || opts.Decided {
 		return &raidstorage.UnsupportedError{Storage: s.Name(), Capability: "Packer without garbage collection"}
@@ -48,7 +48,7 @@ func (w *World) MakeZEOLike(names ...string) {
 	}
 }
 
-// hides tells whether a backend that is no C cannot have a capability.
+// hides reports whether capability is C or includes it.
 func hides[C any](capability reflect.Type) bool {
 	return capability == reflect.TypeFor[C]() || capability.Implements(reflect.TypeFor[C]())
 }
