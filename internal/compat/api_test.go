@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// TestAPI: programs that use the packages go on compiling, and mean the same.
+// TestAPI checks that programs written against a release still compile and keep their meaning.
 func TestAPI(t *testing.T) {
 	t.Parallel()
 	var now []string
@@ -22,9 +22,8 @@ func TestAPI(t *testing.T) {
 	keep(t, "api", now)
 }
 
-// exported lists what a package exports, so that a package that has at least the same
-// lines can take its place. The rules are those of Go's own promise: literals of structs
-// name their fields.
+// exported lists a package's API, so that any package with a superset of the lines can replace it.
+// As in Go's compatibility promise, struct literals are assumed to be keyed.
 func exported(pkg *types.Package) (lines []string) {
 	add := func(format string, args ...any) { lines = append(lines, short(pkg)+": "+fmt.Sprintf(format, args...)) }
 	scope := pkg.Scope()
@@ -48,7 +47,7 @@ func exported(pkg *types.Package) (lines []string) {
 	return lines
 }
 
-// short is a package's path in the module; the root has its name.
+// short returns a package's path within the module, or its name for the root.
 func short(pkg *types.Package) string {
 	if pkg.Path() == modulePath {
 		return pkg.Name()
@@ -66,7 +65,7 @@ func describe(o *types.TypeName, add func(format string, args ...any)) {
 	head := o.Name() + parameters(named.TypeParams())
 	switch u := named.Underlying().(type) {
 	case *types.Interface:
-		// Whoever implements it must not need a new method, unless nobody else can.
+		// An interface must not gain methods, unless other packages cannot implement it.
 		if !slices.ContainsFunc(slices.Collect(u.Methods()), func(m *types.Func) bool { return !m.Exported() }) {
 			add("type %s %s", head, word(u))
 			return
@@ -118,7 +117,7 @@ func parameters(list *types.TypeParamList) string {
 	return "[" + strings.Join(all, ", ") + "]"
 }
 
-// word writes a type. Names of parameters may change, so they are left out.
+// word formats a type without parameter names, which are free to change.
 func word(t types.Type) string {
 	return types.TypeString(nameless(t), func(p *types.Package) string {
 		switch {
@@ -168,7 +167,7 @@ func namelessAll(vars *types.Tuple) *types.Tuple {
 	return types.NewTuple(all...)
 }
 
-// TestTheListingSeesWhatBreaksPrograms tries the listing on changes of small packages.
+// TestTheListingSeesWhatBreaksPrograms tests the listing itself, on changes to small packages.
 func TestTheListingSeesWhatBreaksPrograms(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {

@@ -121,7 +121,7 @@ func (c *testCluster) checkAdminAPI(leader string) {
 		return strings.Contains(text, "zeoraid_backend_disk_bytes") && strings.Contains(text, "zeoraid_backend_size_bytes")
 	})
 	keep(t, "cluster-metrics", slices.DeleteFunc(metrics(t, text), func(line string) bool {
-		// TestMetrics lists the rest, some of which come and go.
+		// TestMetrics covers the other metrics, some of which are transient.
 		return regexp.MustCompile(`^zeoraid_(mirror|zeo|recovery|backend)_`).MatchString(line) &&
 			!regexp.MustCompile(`^zeoraid_backend_(size_bytes|free_bytes|disk_bytes|low_room) `).MatchString(line)
 	}))
@@ -162,7 +162,7 @@ func makeCluster(t *testing.T, path, to string) {
 // testCluster is an etcd and three zeoraid processes.
 type testCluster struct {
 	t       *testing.T
-	path    string            // of zeoraid
+	path    string            // the zeoraid binary
 	dir     string            // has a directory for each host
 	address map[string]string // by purpose, such as "etcd" or "admin one"
 	hosts   []*exec.Cmd

@@ -38,7 +38,7 @@ func program(t *testing.T, path string) func(args ...string) (status int, stdout
 	}
 }
 
-// TestFlags: scripts that call the command go on working.
+// TestFlags checks that the released commands and flags still exist.
 func TestFlags(t *testing.T) {
 	t.Parallel()
 	run := program(t, build(t))

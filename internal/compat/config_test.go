@@ -18,7 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 )
 
-// TestConfigurationFiles: the files that sites have load, and say the same.
+// TestConfigurationFiles checks that released configuration files still load with the same meaning.
 func TestConfigurationFiles(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -33,7 +33,7 @@ func TestConfigurationFiles(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", file, err)
 		}
-		c.Warnings = nil // their words are free
+		c.Warnings = nil // their wording may change
 		flatten(filepath.Base(file), reflect.ValueOf(*c), func(line string) { now = append(now, strings.ReplaceAll(line, dir, "DIR")) })
 		if c.Cluster != nil { // a host takes over only from a leader with the same digest
 			now = append(now, filepath.Base(file)+" has the digest "+c.Digest())
@@ -78,7 +78,7 @@ func flatten(path string, v reflect.Value, line func(string)) {
 	}
 }
 
-// certificate makes one that signs itself, and its key, in one file.
+// certificate writes a self-signed certificate and its key to one file.
 func certificate(t *testing.T, dir string) (path string) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)

@@ -21,16 +21,16 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// controlled is a mirror of the full backends a and b and the asynchronous c, and its
-// control.
+// controlled is a mirror of the full backends a and b and the asynchronous backend c, with its
+// admin API.
 type controlled struct {
 	mirror *raidstorage.Mirror
 	server *admin.Server
-	opened func(*storagetest.FaultyStorage) // sees each new connection to backend a; set between two
+	opened func(*storagetest.FaultyStorage) // called for each new connection to backend a
 }
 
-// newControlled opens everything until the test ends; each new connection to a backend
-// is given the faults.
+// newControlled opens the mirror and its admin API until the test ends. It injects the faults into
+// each new connection to a backend.
 func newControlled(t *testing.T, faults ...storagetest.Fault) *controlled {
 	t.Helper()
 	c := &controlled{}
@@ -77,7 +77,7 @@ func newControlled(t *testing.T, faults ...storagetest.Fault) *controlled {
 	return c
 }
 
-// ask does what a program does over HTTP.
+// ask makes an HTTP request to the admin API.
 func (c *controlled) ask(t *testing.T, method, path, body string) *httptest.ResponseRecorder {
 	t.Helper()
 	r := httptest.NewRequestWithContext(t.Context(), method, "http://127.0.0.1:8180"+path, strings.NewReader(body))
@@ -89,7 +89,7 @@ func (c *controlled) ask(t *testing.T, method, path, body string) *httptest.Resp
 	return w
 }
 
-// TestRoutes: each path of the control answers as it did.
+// TestRoutes checks that each released route of the admin API responds as before.
 func TestRoutes(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -124,7 +124,7 @@ func TestRoutes(t *testing.T) {
 	})
 }
 
-// wellEnded returns why lines are not those of something that was done.
+// wellEnded returns an error unless text is the JSON stream of a successful operation.
 func wellEnded(text string) error {
 	var last struct {
 		Type    string
@@ -141,7 +141,7 @@ func wellEnded(text string) error {
 	return nil
 }
 
-// TestMetrics: graphs and alarms go on working.
+// TestMetrics checks that the released metrics still exist.
 func TestMetrics(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -149,7 +149,7 @@ func TestMetrics(t *testing.T) {
 			storagetest.Fault{Call: storagetest.CallLoad, Kind: storagetest.Observe, Delay: time.Millisecond},
 			storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.Observe, Delay: time.Second})
 		storagetest.Commit(t, c.mirror, map[raidstorage.OID]string{0: "one"})
-		time.Sleep(2 * time.Hour) // of the bubble: the scrub has run
+		time.Sleep(2 * time.Hour) // simulated time, until the scrub has run
 		if err := c.mirror.Disable(t.Context(), "a", "so that it recovers"); err != nil {
 			t.Fatal(err)
 		}
@@ -161,7 +161,7 @@ func TestMetrics(t *testing.T) {
 		}
 		recovered := make(chan error, 1)
 		go func() { recovered <- c.mirror.Recover(t.Context(), "a") }()
-		time.Sleep(30 * time.Second) // it takes a second for each transaction
+		time.Sleep(30 * time.Second) // each transaction takes a second
 		now := metrics(t, c.ask(t, "GET", "/metrics", "").Body.String())
 		if err := <-recovered; err != nil {
 			t.Error(err)
@@ -170,8 +170,8 @@ func TestMetrics(t *testing.T) {
 	})
 }
 
-// metrics lists the names, types and labels of what is ours, and the words that labels
-// have for conditions, states and roles.
+// metrics lists the names, types and labels of zeoraid's metrics, and the label values for
+// conditions, states and roles.
 func metrics(t *testing.T, text string) (lines []string) {
 	t.Helper()
 	parser := expfmt.NewTextParser(model.UTF8Validation)

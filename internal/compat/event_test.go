@@ -37,7 +37,7 @@ func TestOnEvent(t *testing.T) {
 	lines := listing(t, script+".a")
 	for i, line := range lines {
 		if name, _, _ := strings.Cut(line, "="); slices.Contains([]string{"ZEORAID_REASON", "ZEORAID_TEXT", "ZEORAID_TIME"}, name) {
-			lines[i] = name // the wording is free
+			lines[i] = name // the wording may change
 		}
 	}
 	keep(t, "event", lines)

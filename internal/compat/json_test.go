@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// TestJSON: the lines that the command writes, and the files that a mirror keeps, have
-// the keys that they had. What exported types have is in the listing of the API.
+// TestJSON checks that the command's output and the mirror's files keep their JSON keys. TestAPI
+// covers the keys of exported types.
 func TestJSON(t *testing.T) {
 	t.Parallel()
 	var now []string
@@ -32,8 +32,8 @@ func TestJSON(t *testing.T) {
 // unexportedType matches type names that are free to change.
 var unexportedType = regexp.MustCompile(`\b\w+\.[a-z]\w*`)
 
-// objects lists the unexported types of a package that have keys. Their names mean
-// nothing to anybody.
+// objects lists the unexported types of a package that have JSON keys. The type names are free to
+// change.
 func objects(pkg *types.Package) (lines []string) {
 	for _, name := range pkg.Scope().Names() {
 		u, ok := pkg.Scope().Lookup(name).Type().Underlying().(*types.Struct)
@@ -54,7 +54,7 @@ func objects(pkg *types.Package) (lines []string) {
 	return lines
 }
 
-// extends tells whether the object line has all the keys of old.
+// extends reports whether the object in line has all the keys of old.
 func extends(line, old string) bool {
 	where, keys, _ := strings.Cut(line, ": ")
 	oldWhere, oldKeys, _ := strings.Cut(old, ": ")

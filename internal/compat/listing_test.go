@@ -80,7 +80,7 @@ func gone(released, now, withdrawn []string) (lines []string) {
 	return lines
 }
 
-// listing reads the lines of a file, but for empty ones and comments.
+// listing reads the lines of a file, skipping empty lines and comments.
 func listing(t *testing.T, path string) (lines []string) {
 	t.Helper()
 	text, err := os.ReadFile(path)
@@ -95,7 +95,7 @@ func listing(t *testing.T, path string) (lines []string) {
 	return lines
 }
 
-// TestWithdrawnLinesWereReleased: an exception that excepts nothing is a mistake.
+// TestWithdrawnLinesWereReleased rejects exceptions that match no released line.
 func TestWithdrawnLinesWereReleased(t *testing.T) {
 	t.Parallel()
 	promised := make(map[string]bool)

@@ -18,13 +18,12 @@ import (
 	"testing"
 )
 
-// root is the module's folder, as seen from here.
+// root is the module's directory, relative to this package.
 const root = "../.."
 
 const modulePath = "github.com/zeoraid/raidstorage"
 
-// checked returns the module's packages but for examples, with their types. Tests are
-// no part of them.
+// checked type-checks the module's packages, excluding examples and tests.
 func checked(t *testing.T) []*types.Package {
 	t.Helper()
 	type listed struct {
@@ -71,7 +70,7 @@ func checked(t *testing.T) []*types.Package {
 	return all
 }
 
-// check finds the types of a package in files, or in the one text that src is.
+// check type-checks a package that consists of files, or of the single source text src.
 func check(fset *token.FileSet, from types.Importer, path string, files []string, src any) (*types.Package, error) {
 	var parsed []*ast.File
 	for _, name := range files {

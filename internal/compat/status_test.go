@@ -14,7 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// TestExitStatuses: monitoring plugins and scripts go on working.
+// TestExitStatuses checks the exit statuses that monitoring plugins and scripts rely on.
 func TestExitStatuses(t *testing.T) {
 	t.Parallel()
 	run := program(t, build(t))
@@ -30,7 +30,7 @@ func TestExitStatuses(t *testing.T) {
 	}
 	b, err := os.ReadFile(whole)
 	if err == nil {
-		b[4+16] = 'x' // a status that there is not
+		b[4+16] = 'x' // an invalid transaction status
 		err = os.WriteFile(damaged, b, 0o600)
 	}
 	if err != nil {
@@ -90,7 +90,7 @@ func TestExitStatuses(t *testing.T) {
 	}
 }
 
-// startRecovery begins a recovery of a that goes on until the test ends.
+// startRecovery starts a recovery of backend a that runs until the test ends.
 func (c *controlled) startRecovery(t *testing.T) {
 	t.Helper()
 	hang := make(chan *storagetest.FaultyStorage, 1)

@@ -15,9 +15,9 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// TestStored: what the release stored opens whole. The mirror of a, b and c had a pack,
-// an undo and blobs; then c was disabled, and more was committed. One copy of its files
-// was made after it had been closed, one while it was open, as a power cut leaves it.
+// TestStored checks that the files of a release open intact. The mirror of a, b and c had a pack,
+// an undo and blobs; then c was disabled, and more was committed. One copy of its files was made
+// after a clean shutdown, and one while it was open, as after a power failure.
 func TestStored(t *testing.T) {
 	t.Parallel()
 	if dir := recording(); dir != "" {
@@ -49,7 +49,7 @@ func TestStored(t *testing.T) {
 			storagetest.Commit(t, m, map[raidstorage.OID]string{100: "new"})
 			closeStored(t, m)
 
-			// Each copy alone is the whole database, and so it stays after a second start.
+			// Each backend alone holds the whole database, also after a second start.
 			m = openStored(t, dir)
 			all := contents(t, m)
 			closeStored(t, m)
@@ -87,7 +87,7 @@ func settings(t *testing.T, dir string) *config.Config {
 	return c
 }
 
-// member is the configuration of a member that is served alone.
+// member returns the configuration that serves one backend alone.
 func member(t *testing.T, dir, name string) *config.Config {
 	t.Helper()
 	c := settings(t, dir)
@@ -139,7 +139,7 @@ func contents(t *testing.T, s raidstorage.Storage) (lines []string) {
 	return lines
 }
 
-// blob tells what the blob of a record holds, if it has one.
+// blob returns the content of a record's blob, if it has one.
 func blob(t *testing.T, r raidstorage.Record) string {
 	t.Helper()
 	if r.OpenBlob == nil {
@@ -157,7 +157,7 @@ func blob(t *testing.T, r raidstorage.Record) string {
 	return fmt.Sprintf(", blob %q", text)
 }
 
-// makeStored has this version store what the next ones must open.
+// makeStored writes the files that later versions must be able to open.
 func makeStored(t *testing.T, to string) {
 	t.Helper()
 	if err := os.RemoveAll(to); err != nil {

@@ -41,7 +41,7 @@ func TestClusterProtocol(t *testing.T) {
 		}
 	}
 
-	// The first transaction is from Python 2, which needs a word of its own.
+	// The first transaction is from Python 2, which the protocol reports separately.
 	txn, err := s.Begin(ctx, raidstorage.Meta{TID: 7, Python2: true})
 	got("Begin")(err)
 	got("Store")(txn.Store(ctx, 500, 0, []byte("\x80\x01cx\nY\n.N.")))

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// TestCitedRules: a rule that a comment cites is in docs/rules.md, once.
+// TestCitedRules checks that each rule cited in a comment appears exactly once in docs/rules.md.
 func TestCitedRules(t *testing.T) {
 	t.Parallel()
 	known := make(map[string]int)
@@ -38,7 +38,7 @@ func TestCitedRules(t *testing.T) {
 	}
 }
 
-// TestNamedFiles: a Go file that a comment or a page refers to is there.
+// TestNamedFiles checks that each Go file mentioned in a comment or a page exists.
 func TestNamedFiles(t *testing.T) {
 	t.Parallel()
 	all := sources(t)

@@ -1,5 +1,4 @@
-// Package rules is a test only: it keeps the architecture as it is meant to be. Who
-// may import whom, how long files and functions get, where goroutines start, what
-// state a package has, which names are documented, and whether what the README tells
-// people to run is run here too.
+// Package rules contains only tests. They enforce the architecture: which packages may import
+// which, how long files and functions may be, where goroutines start, what package state exists,
+// and which names are documented. They also check the manual against the code.
 package rules

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// starters are the functions that start goroutines, but for those of tests, of the
-// test suite and of examples. Whoever adds one says who waits for its end.
+// starters lists the functions that start goroutines, except in tests, the conformance suite and
+// examples. The comment on each entry names the function that waits for the goroutine.
 func starters() []string {
 	return []string{
 		"raidstorage.go start",     // Mirror.run: Close waits
@@ -84,9 +84,9 @@ func starters() []string {
 	}
 }
 
-// bareStarters are the functions that use a go statement and not a WaitGroup: calls that
-// must not hang, but may, and then nobody waits for them: the test suite's, questions to
-// disks, and programs on them.
+// bareStarters lists the functions that use a go statement instead of a WaitGroup. Their goroutines
+// make calls that may hang and are then abandoned: calls to a storage under test, disk queries and
+// external programs.
 func bareStarters() []string {
 	return []string{
 		"cmd/zeoraid/confirm.go confirm", // it reads from the terminal

@@ -18,13 +18,13 @@ import (
 	"testing"
 )
 
-// root is the module's folder, as seen from here.
+// root is the module's directory, relative to this package.
 const root = "../.."
 
 // modulePath is the module's name in go.mod.
 const modulePath = "github.com/zeoraid/raidstorage"
 
-// pkg is what `go list -json` says of a package.
+// pkg is a package as reported by `go list -json`.
 type pkg struct {
 	ImportPath     string
 	Dir            string
@@ -66,8 +66,8 @@ func packages(t *testing.T) []pkg {
 	return all
 }
 
-// touch opens all folders. The go command then knows that this test depends on them,
-// and does not answer from its cache when a file was added.
+// touch opens all directories, so that the go command invalidates the cached test result when a
+// file is added.
 func touch(t *testing.T) {
 	t.Helper()
 	err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
@@ -91,7 +91,7 @@ type source struct {
 	fset  *token.FileSet
 }
 
-// at returns where n is, for messages.
+// at returns the position of n, for messages.
 func (s source) at(n ast.Node) string {
 	p := s.fset.Position(n.Pos())
 	return s.name + ":" + position(p.Line)
@@ -101,8 +101,8 @@ func (s source) imports(path string) bool {
 	return slices.ContainsFunc(s.file.Imports, func(i *ast.ImportSpec) bool { return i.Path.Value == strconv.Quote(path) })
 }
 
-// ownLength is how many lines f has without the function literals inside: a table of
-// small functions is as easy to read as they are.
+// ownLength returns the number of lines of f, excluding function literals, because a table of small
+// functions is as readable as its entries.
 func (s source) ownLength(f *ast.FuncDecl) int {
 	lines := func(n ast.Node) int { return s.fset.Position(n.End()).Line - s.fset.Position(n.Pos()).Line }
 	n := lines(f) + 1

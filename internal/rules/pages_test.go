@@ -13,14 +13,14 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 )
 
-// TestReadmeCommandsAreRun: people type what the README says, so each of its commands
-// is one that .ci/run runs, literally. The exceptions are run too, in another form.
+// TestReadmeCommandsAreRun checks that .ci/run runs each command of the README verbatim. The listed
+// exceptions are run in another form.
 func TestReadmeCommandsAreRun(t *testing.T) {
 	t.Parallel()
 	exceptions := []string{
 		".ci/run", // runs itself
 		"go run ./examples/quickstart -db Data.fs", // .ci/run makes a Data.fs elsewhere
-		"go run ./cmd/zeoraid serve",               // the interop tests do, at other addresses
+		"go run ./cmd/zeoraid serve",               // the interop tests run it at other addresses
 	}
 	ci := read(t, ".ci/run")
 	commands := strings.Split(strings.Join(blocks(read(t, "README.md"), "sh"), "\n"), "\n")
@@ -63,7 +63,7 @@ func TestGoCodeIsQuoted(t *testing.T) {
 	}
 }
 
-// pages lists the manual: what people read.
+// pages lists the pages of the manual.
 func pages(t *testing.T) []string {
 	t.Helper()
 	found, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
@@ -77,7 +77,7 @@ func pages(t *testing.T) []string {
 	return names
 }
 
-// TestLinks: what the pages point to is there, and each page can be reached from the README.
+// TestLinks checks that all link targets exist, and that each page is reachable from the README.
 func TestLinks(t *testing.T) {
 	t.Parallel()
 	reached := make(map[string]bool)
@@ -111,14 +111,15 @@ func anchors(markdown string) (all []string) {
 	return all
 }
 
-// TestConfigurationsOfThePages: an example that serves something is taken as it stands.
+// TestConfigurationsOfThePages checks that each server configuration in the manual is valid as
+// printed.
 func TestConfigurationsOfThePages(t *testing.T) {
 	t.Parallel()
 	n := 0
 	for _, name := range pages(t) {
 		for _, text := range blocks(read(t, name), "xml") {
 			if !strings.Contains(text, "<zeo>") {
-				continue // a client's
+				continue // a client configuration
 			}
 			n++
 			file := filepath.Join(t.TempDir(), "zeo.conf")
@@ -159,7 +160,7 @@ func TestKeysOfThePages(t *testing.T) {
 	}
 }
 
-// TestTestsOfThePages: the tests that the pages tell people to run are there.
+// TestTestsOfThePages checks that the tests named in the manual exist.
 func TestTestsOfThePages(t *testing.T) {
 	t.Parallel()
 	all := make(map[string]bool)
@@ -180,7 +181,7 @@ func TestTestsOfThePages(t *testing.T) {
 	}
 }
 
-// TestVerbsOfThePages: the pages name each verb of the command, and none that it has not.
+// TestVerbsOfThePages checks that the manual names every subcommand, and no others.
 func TestVerbsOfThePages(t *testing.T) {
 	t.Parallel()
 	verbs := make(map[string]bool)

@@ -46,8 +46,8 @@ func mayImport(from, to string) bool {
 	return in(from, "storagetest", "internal/mirrortest") && in(to, "memstorage", "storagetest")
 }
 
-// mayImportModule reports whether the package from, tests apart, may import a package of
-// another module.
+// mayImportModule reports whether the non-test code of package from may import a package of another
+// module.
 func mayImportModule(from, path string) bool {
 	if strings.HasPrefix(path, "github.com/hashicorp/go-multierror") || strings.HasPrefix(path, "golang.org/x/sync/") {
 		return true
@@ -56,7 +56,7 @@ func mayImportModule(from, path string) bool {
 		return from != "" // the root is portable
 	}
 	if strings.HasPrefix(path, "github.com/prometheus/") {
-		return from == "admin" // whoever embeds a mirror has metrics of his own
+		return from == "admin" // programs that embed a mirror have their own metrics
 	}
 	if strings.HasPrefix(path, "github.com/minio/minio-go/") {
 		return from == "archive/s3"
@@ -141,8 +141,8 @@ func TestLengths(t *testing.T) {
 	}
 }
 
-// TestDocumentation: everything that the module exports has a doc comment, but for
-// the methods that say all by their names.
+// TestDocumentation checks that every exported name has a doc comment, except for self-explanatory
+// methods.
 func TestDocumentation(t *testing.T) {
 	t.Parallel()
 	obvious := []string{"Error", "Unwrap"}
@@ -167,7 +167,7 @@ func TestDocumentation(t *testing.T) {
 	}
 }
 
-// exportedReceiver tells whether f is a function, or a method of an exported type.
+// exportedReceiver reports whether f is a function, or a method of an exported type.
 func exportedReceiver(f *ast.FuncDecl) bool {
 	if f.Recv == nil {
 		return true
@@ -183,8 +183,8 @@ func exportedReceiver(f *ast.FuncDecl) bool {
 	return ok && name.IsExported()
 }
 
-// undocumented returns the exported names that spec declares without a comment, its
-// own or that of its group.
+// undocumented returns the exported names in spec that have neither a comment of their own nor one
+// on their group.
 func undocumented(d *ast.GenDecl, spec ast.Spec) (names []string) {
 	switch spec := spec.(type) {
 	case *ast.TypeSpec:
@@ -201,8 +201,8 @@ func undocumented(d *ast.GenDecl, spec ast.Spec) (names []string) {
 	return names
 }
 
-// TestNoPackageState: no init function, and no package variable but assertions,
-// error values, embedded files, and unexported tables of names, which cannot grow.
+// TestNoPackageState forbids init functions and package variables, except for interface assertions,
+// error values, embedded files and fixed unexported tables.
 func TestNoPackageState(t *testing.T) {
 	t.Parallel()
 	for _, s := range sources(t) {
@@ -212,7 +212,7 @@ func TestNoPackageState(t *testing.T) {
 			}
 		})
 		if s.test {
-			continue // a test's flags and error values are its own
+			continue // tests may have flags and error values
 		}
 		for _, d := range s.file.Decls {
 			g, ok := d.(*ast.GenDecl)
@@ -220,7 +220,7 @@ func TestNoPackageState(t *testing.T) {
 				continue
 			}
 			for _, spec := range g.Specs {
-				v := spec.(*ast.ValueSpec) // by the language, in a var declaration
+				v := spec.(*ast.ValueSpec) // always holds in a var declaration
 				for i, name := range v.Names {
 					if name.Name != "_" && !(i < len(v.Values) && harmless(name, v.Values[i])) {
 						t.Errorf("%s: package variable %s", s.at(spec), name.Name)
@@ -231,12 +231,12 @@ func TestNoPackageState(t *testing.T) {
 	}
 }
 
-// embeds tells whether a declaration is that of files which the compiler puts in.
+// embeds reports whether a declaration has a go:embed directive.
 func embeds(g *ast.GenDecl) bool {
 	return g.Doc != nil && strings.HasPrefix(g.Doc.List[len(g.Doc.List)-1].Text, "//go:embed ")
 }
 
-// harmless tells whether a package variable is an error value or a table.
+// harmless reports whether a package variable is an error value or a table.
 func harmless(name *ast.Ident, value ast.Expr) bool {
 	switch v := value.(type) {
 	case *ast.CallExpr:
@@ -250,7 +250,7 @@ func harmless(name *ast.Ident, value ast.Expr) bool {
 	return false
 }
 
-// called returns what a call calls, such as "errors.New", if it is a plain name.
+// called returns the name of the called function, such as "errors.New", if it is a plain name.
 func called(c *ast.CallExpr) string {
 	if sel, ok := c.Fun.(*ast.SelectorExpr); ok {
 		if x, ok := sel.X.(*ast.Ident); ok {
@@ -261,8 +261,8 @@ func called(c *ast.CallExpr) string {
 	return ""
 }
 
-// inBubbles are files that only run in a bubble of testing/synctest, where to sleep is
-// to let simulated time pass. Files that import it need not be listed.
+// inBubbles lists the files that run only in a testing/synctest bubble, where sleeping advances
+// simulated time. Files that import that package need not be listed.
 func inBubbles() []string {
 	return []string{"internal/mirrortests/startup_select_test.go", "internal/mirrortests/startup_select_restored_test.go",
 		"internal/mirrortests/recovery_interrupted_test.go", "internal/mirrortest/disk.go",
@@ -271,7 +271,7 @@ func inBubbles() []string {
 		"zeoclient/reconnect_test.go"}
 }
 
-// TestNoSleep: what waits for time to pass is slow, or fails on a slow machine.
+// TestNoSleep forbids sleeping, which makes code slow, or flaky on a slow machine.
 func TestNoSleep(t *testing.T) {
 	t.Parallel()
 	for _, s := range sources(t) {

@@ -32,7 +32,8 @@ func lockUsers() []string {
 	}
 }
 
-// TestBackendStateHasOneOwner checks who uses Mirror.mu and the backend state that it guards.
+// TestBackendStateHasOneOwner checks which files use Mirror.mu and the backend state that it
+// guards.
 func TestBackendStateHasOneOwner(t *testing.T) {
 	t.Parallel()
 	fset, mirror, selections := checkRoot(t)
