@@ -1,0 +1,138 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"sync"
+	"time"
+)
+
+const formatVersion = 1
+
+// Options configures access to an archive. The zero value suits an unencrypted archive.
+type Options struct {
+	// Key is the contents of an age identity file; see [GenerateKey]. An archive that [Init]
+	// created with a key requires one, and any other archive refuses one.
+	Key []byte
+	// Recipients are the age public keys of further identities that can open the archive, for
+	// escrow. They require Key and are fixed by [Init]. [Open] fails if one is not among them.
+	Recipients []string
+	// TempDir holds very large transactions and the files that verification restores. The
+	// default is [os.TempDir].
+	TempDir string
+}
+
+// Archive is an open archive. It is safe for concurrent use, and needs no closing.
+type Archive struct {
+	store   Store
+	keys    *keyring // nil if the archive is not encrypted
+	tempDir string
+
+	encoders, decoders sync.Pool // of zstd codecs, whose buffers are large
+	documents          sync.Map  // object key → *run or *manifest, which never change
+}
+
+// header is the contents of archive.json.
+type header struct {
+	Format     string    `json:"format"`
+	Version    int       `json:"version"`
+	Created    time.Time `json:"created"`
+	Encryption string    `json:"encryption"`       // "none" or "age"
+	Sealed     []byte    `json:"sealed,omitempty"` // the encrypted secrets
+}
+
+const formatName = "raidstorage-archive"
+
+// Init creates an archive in store, which must be empty. It returns [ErrExists] if store holds an
+// archive already. The first source that is archived becomes the owner.
+func Init(ctx context.Context, store Store, opts Options) (*Archive, error) {
+	keys, err := parseKeys(opts)
+	if err != nil {
+		return nil, err
+	}
+	a := &Archive{store: timedStore{store}}
+	switch err := a.getJSON(ctx, headerKey, new(header)); {
+	case err == nil || errors.Is(err, ErrDamaged):
+		return nil, newError(ErrExists, "", "create archive %s: an archive already exists there", store.Name())
+	case !errors.Is(err, fs.ErrNotExist):
+		return nil, fmt.Errorf("create archive %s: %w", store.Name(), err)
+	}
+	for o, err := range a.store.List(ctx, "") {
+		if err == nil {
+			err = fmt.Errorf("the location is not empty: it holds %q", o.Key)
+		}
+		return nil, fmt.Errorf("create archive %s: %w", store.Name(), err)
+	}
+	h := header{Format: formatName, Version: formatVersion, Created: time.Now().UTC(), Encryption: "none"}
+	if keys != nil {
+		h.Encryption = "age"
+		h.Sealed, err = keys.seal()
+	}
+	if err == nil {
+		err = a.putJSON(ctx, headerKey, h)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("create archive %s: %w", store.Name(), err)
+	}
+	return Open(ctx, store, opts)
+}
+
+// Open opens the archive in store, and writes nothing. It returns [ErrNotArchive], [ErrVersion] or
+// [ErrKey] if it cannot use the archive.
+func Open(ctx context.Context, store Store, opts Options) (*Archive, error) {
+	keys, err := parseKeys(opts)
+	if err != nil {
+		return nil, err
+	}
+	a := &Archive{store: timedStore{store}, keys: keys, tempDir: opts.TempDir}
+	if err := a.readHeader(ctx); err != nil {
+		return nil, fmt.Errorf("open archive %s: %w", store.Name(), err)
+	}
+	return a, nil
+}
+
+func (a *Archive) readHeader(ctx context.Context) error {
+	var h header
+	switch err := a.getJSON(ctx, headerKey, &h); {
+	case errors.Is(err, fs.ErrNotExist):
+		return newError(ErrNotArchive, `check the location and that its disk is mounted; "zeoraid backup init" creates a new archive`,
+			"not an archive: %s is missing", headerKey)
+	case h.Version > formatVersion: // its other fields may have other types
+		return newError(ErrVersion, "upgrade zeoraid", "format version %d is newer than this release supports (%d)", h.Version, formatVersion)
+	case err != nil:
+		return err
+	case h.Format != formatName || h.Version < 1:
+		return newError(ErrNotArchive, "", "not an archive: %s belongs to another program", headerKey)
+	case h.Encryption == "none" && a.keys == nil:
+		return nil
+	case h.Encryption == "none": // or the caller would upload in clear what it wants encrypted
+		return newError(ErrKey, "omit the key file, or create a new archive with it", "a key was given, but the archive is not encrypted")
+	case h.Encryption != "age":
+		return newError(ErrVersion, "upgrade zeoraid", "unknown encryption %q", h.Encryption)
+	case a.keys == nil:
+		return newError(ErrKey, "name the archive's key file with key-file", "the archive is encrypted, and no key was given")
+	}
+	return a.keys.unseal(h.Sealed)
+}
+
+// Name returns the location of the archive.
+func (a *Archive) Name() string { return a.store.Name() }
+
+// Encrypted reports whether the segments and blobs are encrypted.
+func (a *Archive) Encrypted() bool { return a.keys != nil }
+
+// Adopt makes the source with the given [Source.ID] the owner of the archive, or, if id is empty,
+// the next source that starts a run. It also ends a report of clones. Nothing is deleted, but the
+// previous owner's timelines expire like any others.
+func (a *Archive) Adopt(ctx context.Context, id string) error {
+	runs, err := a.loadRuns(ctx)
+	if err == nil {
+		err = a.putRun(ctx, &run{Adopt: true, Source: id}, runs)
+	}
+	if err != nil {
+		return fmt.Errorf("adopt archive %s: %w", a.Name(), err)
+	}
+	return nil
+}

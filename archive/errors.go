@@ -1,0 +1,55 @@
+package archive
+
+import (
+	"errors"
+	"fmt"
+)
+
+// Errors of this package match these values with [errors.Is]. Any other error is a failure of the
+// store, the source or a temporary file, and may be transient.
+var (
+	ErrNotArchive  = errors.New("not an archive")              // the location has no archive.json
+	ErrExists      = errors.New("archive exists")              // Init found an archive
+	ErrVersion     = errors.New("unsupported archive format")  // a newer release wrote the archive
+	ErrKey         = errors.New("wrong key")                   // the key is missing, malformed, wrong or not needed
+	ErrForeign     = errors.New("archive of another database") // see Archive.Adopt
+	ErrOutOfRange  = errors.New("no such restore point")       // the time or run is not in the archive
+	ErrClones      = errors.New("several servers share the archive")
+	ErrDamaged     = errors.New("archive is damaged") // an object is missing or corrupt
+	ErrMissingBlob = errors.New("blob is missing from the archive")
+)
+
+// errDiverged ends a run, because the source's log no longer continues it or the archive has
+// changed owner.
+var errDiverged = errors.New("the run cannot be continued")
+
+// hintedError is an error of one of the kinds above, with advice for the operator.
+type hintedError struct {
+	kind error
+	text string
+	hint string
+}
+
+func (e *hintedError) Error() string { return e.text }
+func (e *hintedError) Unwrap() error { return e.kind }
+
+func newError(kind error, hint, format string, args ...any) error {
+	return &hintedError{kind: kind, text: fmt.Sprintf(format, args...), hint: hint}
+}
+
+func damaged(key string, cause any) error {
+	return newError(ErrDamaged, "", "object %s is damaged: %v", key, cause)
+}
+
+// Hint returns advice for the operator about an error of this package, or "" if there is none.
+func Hint(err error) string {
+	if e, ok := errors.AsType[*hintedError](err); ok {
+		return e.hint
+	}
+	return ""
+}
+
+func isA[E error](err error) bool {
+	_, ok := errors.AsType[E](err)
+	return ok
+}

@@ -1,0 +1,139 @@
+package archive
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"sort"
+
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// piece is the transactions of a segment with after < tid ≤ through. A segment can be used in
+// part, because a retry or a merge overlaps earlier segments, and a run may have continued after
+// its successor started.
+type piece struct {
+	segment        segment
+	after, through storage.TID
+	inBase         bool // used whole and in stored order, in which tids may step back
+}
+
+// history is the log as one run saw it: its ancestors' logs, each up to the transaction from which
+// the next run continued, and its own.
+type history struct {
+	head  *run
+	runs  []*run  // oldest first
+	log   []piece // ascending and disjoint, with gaps where segments are missing
+	bases []*base // complete, oldest first
+}
+
+func (c *catalog) history(head *run) *history {
+	h := &history{head: head}
+	var limits []storage.TID
+	for r, limit := head, storage.MaxTID; r != nil; {
+		h.runs, limits = append(h.runs, r), append(limits, limit)
+		parent := c.byID[r.Parent]
+		if parent != nil && compareRuns(parent, r) >= 0 { // a cycle
+			break
+		}
+		r, limit = parent, min(limit, r.After.tid())
+	}
+	slices.Reverse(h.runs)
+	slices.Reverse(limits)
+	var at storage.TID
+	for i, r := range h.runs {
+		for _, s := range r.segments {
+			if p := (piece{segment: s, after: max(at, s.after), through: min(limits[i], s.through)}); p.after < p.through {
+				h.log, at = append(h.log, p), p.through
+			}
+		}
+		for _, b := range r.bases {
+			if b.manifest != nil && max(b.Through, b.Horizon).tid() <= limits[i] {
+				h.bases = append(h.bases, b)
+			}
+		}
+	}
+	slices.SortFunc(h.bases, func(a, b *base) int {
+		return cmp.Or(cmp.Compare(a.Through, b.Through), a.completed.Compare(b.completed), cmp.Compare(a.prefix, b.prefix))
+	})
+	return h
+}
+
+// logFrom returns the pieces of the log that follow after without a gap.
+func (h *history) logFrom(after storage.TID) (pieces []piece) {
+	for _, p := range h.log[sort.Search(len(h.log), func(i int) bool { return h.log[i].through > after }):] {
+		if p.after > after {
+			break
+		}
+		p.after, after = after, p.through
+		pieces = append(pieces, p)
+	}
+	return pieces
+}
+
+// chain returns the pieces that a restore from b reads, up to the first gap, and the last
+// transaction in them. The error describes the gap.
+func (h *history) chain(b *base) (pieces []piece, reach storage.TID, gap error) {
+	for _, p := range b.Parts {
+		o, ok := b.objects[p.Name]
+		if !ok {
+			return pieces, reach, fmt.Errorf("segment %s%.80s is missing", b.prefix, p.Name)
+		}
+		s := segment{o, reach, p.Through.tid()}
+		pieces, reach = append(pieces, piece{s, s.after, s.through, true}), s.through
+	}
+	if log := h.logFrom(reach); len(log) > 0 {
+		pieces, reach = append(pieces, log...), log[len(log)-1].through
+	}
+	if reach < h.head.last {
+		gap = errors.New("a segment of the log is missing")
+	}
+	return pieces, reach, gap
+}
+
+// ranges returns the restorable ranges.
+func (h *history) ranges() (ranges []Range) {
+	for _, b := range h.bases {
+		if _, reach, _ := h.chain(b); reach >= b.from() {
+			ranges = append(ranges, Range{b.from(), reach})
+		}
+	}
+	slices.SortFunc(ranges, func(a, b Range) int { return cmp.Compare(a.From, b.From) })
+	merged := ranges[:0]
+	for _, r := range ranges {
+		if n := len(merged) - 1; n >= 0 && r.From <= merged[n].Through {
+			merged[n].Through = max(merged[n].Through, r.Through)
+		} else {
+			merged = append(merged, r)
+		}
+	}
+	return merged
+}
+
+// newestBase returns the base from which the end of h is best restored, or nil if there is none
+// that reaches the end and has not failed a verification.
+func (h *history) newestBase() *base {
+	for _, b := range slices.Backward(h.bases) {
+		if _, reach, gap := h.chain(b); gap == nil && reach >= b.from() && !b.failed() {
+			return b
+		}
+	}
+	return nil
+}
+
+// pieceOf returns a piece that spans tid.
+func (h *history) pieceOf(tid storage.TID) (piece, bool) {
+	if log := h.logFrom(tid - 1); len(log) > 0 {
+		return log[0], true
+	}
+	for _, b := range slices.Backward(h.bases) {
+		pieces, _, _ := h.chain(b)
+		for _, p := range slices.Backward(pieces) {
+			if p.after < tid && tid <= p.through || tid == p.through {
+				return p, true
+			}
+		}
+	}
+	return piece{}, false
+}

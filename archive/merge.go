@@ -1,0 +1,121 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+const (
+	mergeBelow = 1 << 20   // the stored size of a small segment
+	mergeGrace = time.Hour // lets readers finish with the segments that a merge has replaced
+)
+
+// merge replaces the small segments of each past hour with large ones, which compress better. It
+// reads them from the archive, not the source, so a pack makes no difference.
+func (s *session) merge(ctx context.Context, h *history) error {
+	hour := func(tid storage.TID) time.Time { return tid.Time().Truncate(time.Hour) }
+	now := hour(storage.TIDFromTime(time.Now()))
+	var damage error
+	for _, r := range h.runs {
+		var group []segment
+		at := s.upkeep.merged
+		flush := func() (err error) {
+			for len(group) > 1 && err == nil {
+				group, err = s.mergeSome(ctx, r.id, group)
+			}
+			if group = nil; errors.Is(err, ErrDamaged) { // the audit and the verification handle it
+				return nil
+			}
+			return err
+		}
+		for _, seg := range r.segments {
+			if seg.through <= at || !hour(seg.through).Before(now) {
+				continue
+			}
+			if n := len(group); n > 0 && (seg.after != at || seg.Size >= mergeBelow || !hour(seg.through).Equal(hour(at))) {
+				if err := flush(); err != nil {
+					return fmt.Errorf("merge segments: %w", err)
+				}
+			}
+			if at = seg.through; seg.Size < mergeBelow {
+				group = append(group, seg)
+			}
+		}
+		if err := flush(); err != nil {
+			return fmt.Errorf("merge segments: %w", err)
+		}
+		damage = errors.Join(damage, s.deleteReplaced(ctx, r))
+	}
+	s.upkeep.merged = min(h.head.last, storage.TIDFromTime(now))
+	return damage
+}
+
+// mergeSome merges the first of consecutive segments until the result is full, and returns the rest.
+func (s *session) mergeSome(ctx context.Context, runID string, group []segment) (rest []segment, err error) {
+	b, err := s.a.newBuilder()
+	if err != nil {
+		return nil, err
+	}
+	defer b.close()
+	pieces := make([]piece, len(group))
+	for i, seg := range group {
+		pieces[i].segment = seg
+	}
+	used := 0
+	_, readErr := s.a.readAhead(ctx, pieces, true, func(_ piece, c *contents) bool {
+		_, err = io.Copy(b, c.records.reader())
+		for i := 0; i < len(c.entries) && err == nil; i++ {
+			err = b.addEntry(&c.entries[i])
+		}
+		used++
+		return err == nil && !b.full()
+	})
+	if err = errors.Join(err, readErr); err != nil || used == 1 {
+		return group[used:], err
+	}
+	merged, err := b.uploadLog(ctx, runID, group[0].after)
+	if err != nil {
+		return nil, err
+	}
+	s.state.uploaded(merged.Size)
+	if err = s.a.checkSegment(ctx, merged); errors.Is(err, ErrDamaged) { // readers would prefer it to the originals
+		err = errors.Join(fmt.Errorf("read back: %v", err), s.a.store.Delete(ctx, merged.Key))
+	}
+	return group[used:], err
+}
+
+// deleteReplaced deletes the segments of r that another segment covers, once that one is old enough
+// and has been read back (rule B7).
+func (s *session) deleteReplaced(ctx context.Context, r *run) error {
+	for i := 0; i < len(r.segments); {
+		cover := r.segments[i]
+		var keys []string
+		for i++; i < len(r.segments) && r.segments[i].through <= cover.through; i++ {
+			keys = append(keys, r.segments[i].Key)
+		}
+		if len(keys) == 0 || time.Since(cover.Modified) < mergeGrace {
+			continue
+		}
+		err := s.a.checkSegment(ctx, cover)
+		if err == nil {
+			err = s.a.deleteAll(ctx, keys)
+		}
+		if err != nil {
+			return fmt.Errorf("delete merged segments: %w", err)
+		}
+	}
+	return nil
+}
+
+func (a *Archive) checkSegment(ctx context.Context, seg segment) error {
+	c, err := a.readSegment(ctx, seg, true)
+	if err == nil {
+		c.close()
+	}
+	return err
+}

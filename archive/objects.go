@@ -1,0 +1,205 @@
+package archive
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"iter"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+const (
+	storeTimeout     = 10 * time.Minute // without progress
+	maxDocumentBytes = 256 << 20        // the manifest of a base of about 40 TB
+	parallelRequests = 8
+)
+
+// timedStore cancels a call to a store that makes no progress.
+type timedStore struct{ Store }
+
+func (s timedStore) Put(ctx context.Context, key string, body io.Reader, size int64) error {
+	ctx, dog := deadline.NewWatchdog(ctx, storeTimeout)
+	defer dog.Stop()
+	dog.Arm()
+	return timedOut(dog, s.Store.Put(ctx, key, readerFunc(func(p []byte) (int, error) {
+		dog.Arm()
+		return body.Read(p)
+	}), size))
+}
+
+func (s timedStore) Get(ctx context.Context, key string) (io.ReadCloser, error) {
+	ctx, dog := deadline.NewWatchdog(ctx, storeTimeout)
+	dog.Arm()
+	body, err := s.Store.Get(ctx, key)
+	if err != nil {
+		defer dog.Stop()
+		return nil, timedOut(dog, err)
+	}
+	dog.Disarm()
+	return readCloser{readerFunc(func(p []byte) (int, error) {
+		dog.Arm()
+		defer dog.Disarm()
+		n, err := body.Read(p)
+		return n, timedOut(dog, err)
+	}), closerFunc(func() error {
+		defer dog.Stop()
+		return body.Close()
+	})}, nil
+}
+
+func (s timedStore) List(ctx context.Context, prefix string) iter.Seq2[Object, error] {
+	return deadline.Iterate(ctx, deadline.Policy{Timeout: storeTimeout}, func(ctx context.Context) iter.Seq2[Object, error] {
+		return s.Store.List(ctx, prefix)
+	})
+}
+
+func (s timedStore) Delete(ctx context.Context, key string) error {
+	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
+	defer cancel()
+	return s.Store.Delete(ctx, key)
+}
+
+func timedOut(dog *deadline.Watchdog, err error) error {
+	if err != nil && dog.Expired() {
+		return fmt.Errorf("the store made no progress for %v: %w", storeTimeout, context.DeadlineExceeded)
+	}
+	return err
+}
+
+type readerFunc func([]byte) (int, error)
+
+func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
+
+type closerFunc func() error
+
+func (f closerFunc) Close() error { return f() }
+
+// put stores an object whose key is random or derived from its contents. An existing object is
+// therefore the result of an earlier attempt.
+func (a *Archive) put(ctx context.Context, key string, body io.Reader, size int64) error {
+	if err := a.store.Put(ctx, key, body, size); err != nil && !errors.Is(err, fs.ErrExist) {
+		return fmt.Errorf("upload %s: %w", key, err)
+	}
+	return nil
+}
+
+func (a *Archive) putJSON(ctx context.Context, key string, v any) error {
+	data, err := json.MarshalIndent(v, "", " ")
+	if err != nil {
+		return err
+	}
+	return a.put(ctx, key, bytes.NewReader(append(data, '\n')), int64(len(data)+1))
+}
+
+func (a *Archive) getJSON(ctx context.Context, key string, v any) error {
+	body, err := a.store.Get(ctx, key)
+	if err != nil {
+		return fmt.Errorf("download %s: %w", key, err)
+	}
+	defer body.Close()
+	data, err := io.ReadAll(io.LimitReader(body, maxDocumentBytes))
+	if err != nil {
+		return fmt.Errorf("download %s: %w", key, err)
+	}
+	if err := json.Unmarshal(data, v); err != nil {
+		return damaged(key, err)
+	}
+	return nil
+}
+
+// download reads an object. It remembers a failure of the store, to tell it from damage when a
+// decoder reports it.
+type download struct {
+	io.ReadCloser
+	key    string
+	failed error
+}
+
+func (a *Archive) download(ctx context.Context, key string) (*download, error) {
+	body, err := a.store.Get(ctx, key)
+	if err != nil {
+		return nil, fmt.Errorf("download %s: %w", key, err)
+	}
+	return &download{ReadCloser: body, key: key}, nil
+}
+
+func (d *download) Read(p []byte) (int, error) {
+	n, err := d.ReadCloser.Read(p)
+	if err != nil && err != io.EOF {
+		d.failed = err
+	}
+	return n, err
+}
+
+// explain converts an error of decoding the object.
+func (d *download) explain(err error) error {
+	switch {
+	case d.failed != nil:
+		return fmt.Errorf("download %s: %w", d.key, d.failed)
+	case isA[*spoolError](err):
+		return err
+	}
+	return damaged(d.key, err)
+}
+
+// parallel calls f for the items, a few at a time, and returns the first error.
+func parallel[T any](ctx context.Context, items []T, f func(context.Context, T) error) error {
+	group, groupCtx := errgroup.WithContext(ctx)
+	group.SetLimit(parallelRequests)
+	for _, item := range items {
+		if groupCtx.Err() != nil {
+			break
+		}
+		group.Go(func() error { return f(groupCtx, item) })
+	}
+	if err := group.Wait(); err != nil {
+		return err
+	}
+	return ctx.Err()
+}
+
+// randomName returns 16 random hex digits.
+func randomName() string {
+	var b [8]byte
+	rand.Read(b[:])
+	return hex.EncodeToString(b[:])
+}
+
+// isHex reports whether s consists of n lowercase hex digits.
+func isHex(s string, n int) bool {
+	for i := range len(s) {
+		if !('0' <= s[i] && s[i] <= '9' || 'a' <= s[i] && s[i] <= 'f') {
+			return false
+		}
+	}
+	return len(s) == n
+}
+
+// hexTID is a tid that JSON holds as 16 hex digits.
+type hexTID storage.TID
+
+func (t hexTID) tid() storage.TID { return storage.TID(t) }
+
+func (t hexTID) MarshalText() ([]byte, error) { return []byte(t.tid().String()), nil }
+
+func (t *hexTID) UnmarshalText(text []byte) error {
+	tid, err := storage.ParseTID(string(text))
+	*t = hexTID(tid)
+	return err
+}
+
+// when formats a tid for messages.
+func when(tid storage.TID) string {
+	return fmt.Sprintf("%s (tid %v)", tid.Time().Format(time.RFC3339), tid)
+}

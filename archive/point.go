@@ -1,0 +1,261 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"iter"
+	"slices"
+	"sync"
+
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Point is a restore point: the history of the database up to one transaction. Its methods are
+// safe for concurrent use.
+type Point struct {
+	TID storage.TID // the last transaction
+	Run string      // the last run of its timeline
+	// Horizon is the last packed transaction of the history, or 0. Earlier states are incomplete.
+	Horizon storage.TID
+
+	a            *Archive
+	history      *history
+	base         *base
+	pieces       []piece
+	allowMissing bool
+}
+
+func (a *Archive) newPoint(h *history, b *base, pieces []piece, tid storage.TID, allowMissing bool) *Point {
+	return &Point{TID: tid, Run: h.head.id, Horizon: b.Horizon.tid(), a: a, history: h, base: b, pieces: pieces, allowMissing: allowMissing}
+}
+
+// Summary describes what a [Point] holds.
+type Summary struct {
+	Transactions int64
+	Bytes        int64 // approximately the size of a Data.fs
+	Blobs        int64 // records with a blob, including lost and missing ones
+	BlobBytes    int64
+	LostBlobs    int64 // the source had lost them when they were archived
+	MissingBlobs int64 // they were archived, but are no longer in the archive
+}
+
+// Check verifies that every segment and blob of the point is present, without reading records or
+// blobs. Call it before writing anything. If blobs are missing and [Target.AllowMissingBlobs] is
+// not set, it returns the summary and an error that matches [ErrMissingBlob].
+func (p *Point) Check(ctx context.Context) (Summary, error) {
+	stored, err := p.a.listBlobs(ctx)
+	if err != nil {
+		return Summary{}, err
+	}
+	var example string
+	sum, err := p.summarize(ctx, func(tid storage.TID, ref blobRef) bool {
+		present := stored.has(ref)
+		if !present && example == "" {
+			example = fmt.Sprintf("%s of object %.16s at %s", ref.Key, ref.OID, when(tid))
+		}
+		return present
+	})
+	if err == nil && sum.MissingBlobs > 0 && !p.allowMissing {
+		err = newError(ErrMissingBlob, missingBlobHint, "read archive %s: %d of %d blobs are missing or truncated, such as %s",
+			p.a.Name(), sum.MissingBlobs, sum.Blobs, example)
+	}
+	return sum, err
+}
+
+// summarize reads the metadata, and calls present for each archived blob.
+func (p *Point) summarize(ctx context.Context, present func(storage.TID, blobRef) bool) (sum Summary, err error) {
+	err = p.walk(ctx, 0, p.TID, false, func(_ *contents, e *entry, _ int64) bool {
+		sum.Transactions++
+		sum.Bytes += fileSize(e)
+		for _, ref := range e.Blobs {
+			sum.Blobs++
+			sum.BlobBytes += ref.Size
+			if ref.Key == "" {
+				sum.LostBlobs++
+			} else if !present(e.TID.tid(), ref) {
+				sum.MissingBlobs++
+			}
+		}
+		return true
+	})
+	return sum, err
+}
+
+// fileSize returns about how many bytes a transaction takes in a Data.fs.
+func fileSize(e *entry) int64 {
+	const txnOverhead, recordOverhead = 31, 42
+	return int64(txnOverhead+len(e.User)+len(e.UserBase64)+len(e.Description)+len(e.DescriptionBase64)+len(e.ExtensionBase64)) +
+		int64(e.Records)*(recordOverhead-recordHeaderLen) + e.Bytes
+}
+
+// Info describes an archived transaction.
+type Info struct {
+	storage.Meta
+	Records int
+	Blobs   int
+	Size    int64 // approximately the size in a Data.fs
+}
+
+// Metadata is like [Point.Iterate], but downloads no records.
+func (p *Point) Metadata(ctx context.Context, from, through storage.TID) iter.Seq2[Info, error] {
+	return func(yield func(Info, error) bool) {
+		err := p.walk(ctx, from, through, false, func(_ *contents, e *entry, _ int64) bool {
+			return yield(Info{Meta: p.meta(e), Records: e.Records, Blobs: len(e.Blobs), Size: fileSize(e)}, nil)
+		})
+		if err != nil {
+			yield(Info{}, err)
+		}
+	}
+}
+
+// meta marks the transactions up to the horizon as packed. A base that was read during a pack has
+// both kinds, and undoing one of them could refer to a revision that the base lacks.
+func (p *Point) meta(e *entry) storage.Meta {
+	m := e.meta()
+	if m.TID <= p.Horizon {
+		m.Status = storage.StatusPacked
+	}
+	return m
+}
+
+// Iterate yields the transactions with from ≤ tid ≤ min(through, p.TID), as
+// [storage.Storage.Iterate] does. It downloads segments and small blobs ahead, with a few hundred
+// megabytes of memory at most, and yields nothing from a segment before its checksum is verified.
+// Reading a blob fails at its end if the hash is wrong.
+//
+// Opening a lost blob returns a [*storage.NotFoundError]. The error for a missing or corrupt
+// segment matches [ErrDamaged] and names the last reachable transaction.
+func (p *Point) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
+	return func(yield func(*storage.Transaction, error) bool) {
+		var current *contents
+		var blobs *blobFetcher
+		var first int // the index in blobs of the transaction's first blob
+		defer func() { blobs.close() }()
+		err := p.walk(ctx, from, through, true, func(c *contents, e *entry, offset int64) bool {
+			if c != current {
+				blobs.close()
+				current, blobs, first = c, p.newBlobFetcher(ctx, c, e), 0
+			}
+			txn := &storage.Transaction{Meta: p.meta(e), Size: fileSize(e), Records: blobs.attach(c.recordsOf(e, offset), e, first)}
+			first += len(e.Blobs)
+			return yield(txn, nil)
+		})
+		if err != nil {
+			yield(nil, err)
+		}
+	}
+}
+
+// walk calls visit for each transaction in a range, with the offset of its records, until visit
+// returns false.
+func (p *Point) walk(ctx context.Context, from, through storage.TID, records bool, visit func(*contents, *entry, int64) bool) error {
+	through = min(through, p.TID)
+	pieces := slices.DeleteFunc(slices.Clone(p.pieces), func(x piece) bool {
+		return x.through < from && from > 1 || x.after >= through && through < p.TID || from > through
+	})
+	for {
+		done, err := p.a.readAhead(ctx, pieces, records, func(x piece, c *contents) bool {
+			var end int64
+			for i := range c.entries {
+				e := &c.entries[i]
+				tid := e.TID.tid()
+				end += e.Bytes
+				switch {
+				case ctx.Err() != nil || tid > through && !e.StepsBack:
+					return false
+				case tid < from || !x.inBase && (tid <= x.after || tid > x.through):
+				case !visit(c, e, end-e.Bytes):
+					through = 0 // the caller has stopped, and must not get an error
+					return false
+				case tid == through:
+					return false
+				}
+			}
+			return true
+		})
+		if err == nil && through != 0 {
+			return ctx.Err()
+		}
+		if err == nil {
+			return nil
+		}
+		if pieces, err = p.relist(ctx, pieces[done], through, err); err != nil {
+			return fmt.Errorf("read archive %s: %w", p.a.Name(), err)
+		}
+	}
+}
+
+// relist handles the error of reading the piece x. If x has been merged into another segment, it
+// returns the remaining pieces.
+func (p *Point) relist(ctx context.Context, x piece, through storage.TID, cause error) ([]piece, error) {
+	if errors.Is(cause, fs.ErrNotExist) {
+		c, err := p.a.loadCatalog(ctx)
+		if err != nil {
+			return nil, err
+		}
+		if r := c.byID[p.Run]; r != nil && !x.inBase {
+			log := slices.DeleteFunc(c.history(r).logFrom(x.after), func(x piece) bool { return x.after >= through })
+			if len(log) > 0 && log[0].segment.Key != x.segment.Key && log[len(log)-1].through >= through {
+				return log, nil
+			}
+		}
+		cause = fmt.Errorf("segment %s is missing", x.segment.Key)
+	} else if !errors.Is(cause, ErrDamaged) {
+		return nil, cause
+	}
+	if x.after < p.base.from() {
+		return nil, unreachable(cause, 0)
+	}
+	return nil, unreachable(cause, x.after)
+}
+
+// readAhead reads pieces in parallel, and calls use for each in order until it returns false. It
+// returns how many pieces were used before an error.
+func (a *Archive) readAhead(ctx context.Context, pieces []piece, records bool, use func(piece, *contents) bool) (int, error) {
+	const budget, largeWeight, smallBytes = 12, 4, 64 << 10 // twelve small segments, or three large ones
+	weight := func(x piece) int {
+		if x.segment.Size > smallBytes {
+			return largeWeight
+		}
+		return 1
+	}
+	type result struct {
+		c   *contents
+		err error
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	var readers sync.WaitGroup
+	var queue []chan result
+	defer func() {
+		cancel()
+		readers.Wait()
+		for _, ready := range queue {
+			if r := <-ready; r.c != nil {
+				r.c.close()
+			}
+		}
+	}()
+	held := 0
+	for i, x := range pieces {
+		for next := i + len(queue); next < len(pieces) && held+weight(pieces[next]) <= budget; next++ {
+			ready := make(chan result, 1)
+			queue, held = append(queue, ready), held+weight(pieces[next])
+			readers.Go(func() {
+				c, err := a.readSegment(ctx, pieces[next].segment, records)
+				ready <- result{c, err}
+			})
+		}
+		r := <-queue[0]
+		queue, held = queue[1:], held-weight(x)
+		if r.err != nil {
+			return i, r.err
+		}
+		more := use(x, r.c)
+		if r.c.close(); !more {
+			break
+		}
+	}
+	return len(pieces), nil
+}

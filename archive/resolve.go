@@ -1,0 +1,175 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"time"
+
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Target selects a restore point. The zero value selects the last archived transaction.
+type Target struct {
+	// At selects the last transaction at or before this tid; see [storage.TIDFromTime]. 0 and
+	// [storage.MaxTID] select the end.
+	At storage.TID
+	// Run selects the history of one run; see [Timeline.Run]. The default is the timeline that
+	// has exactly the transaction At, or else the one that clients saw at that time.
+	Run string
+	// FullHistory starts from the oldest base instead of the newest, and so includes the
+	// revisions that later packs removed. Use it to search, and to resume a copy.
+	FullHistory bool
+	// AllowMissingBlobs treats blobs that are missing from the archive as lost, not as errors.
+	AllowMissingBlobs bool
+}
+
+// clockSkew is how far in the future a time may be.
+const clockSkew = time.Minute
+
+// Resolve returns the restore point for target. A time between the last archived transaction and
+// now resolves to that transaction. The error matches [ErrOutOfRange] if the archive does not cover
+// the target, [ErrClones] if target needs a Run, and [ErrDamaged] if a segment is missing.
+func (a *Archive) Resolve(ctx context.Context, target Target) (p *Point, err error) {
+	for range 3 { // a listing can miss a segment that is being written, or show one that is being merged
+		var s *survey
+		if s, err = a.survey(ctx); err == nil {
+			p, err = a.resolve(ctx, s, target)
+		}
+		if !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, ErrDamaged) {
+			break
+		}
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read archive %s: %w", a.Name(), err)
+	}
+	return p, nil
+}
+
+func (a *Archive) resolve(ctx context.Context, s *survey, target Target) (p *Point, err error) {
+	target.At = cmp.Or(target.At, storage.MaxTID)
+	if target.Run == "" {
+		if err := s.cloned(target.At); err != nil {
+			return nil, err
+		}
+	}
+	switch r := s.byID[target.Run]; {
+	case target.Run != "" && (r == nil || r.Adopt):
+		return nil, newError(ErrOutOfRange, "", "there is no run %q; %s", target.Run, s.describe())
+	case target.Run != "":
+		p, err = a.resolveIn(ctx, s.history(r), target)
+	case len(s.timelines) == 0:
+		return nil, newError(ErrOutOfRange, "", "the archive is empty: nothing has been archived yet")
+	case target.At == storage.MaxTID:
+		p, err = a.resolveIn(ctx, s.timelines[0], target)
+	default:
+		p, err = a.resolveTime(ctx, s, target)
+	}
+	switch {
+	case err != nil:
+		return nil, err
+	case p == nil && target.At == storage.MaxTID:
+		return nil, newError(ErrOutOfRange, "wait for the base to complete, or choose an earlier timeline with -run",
+			"run %s has no complete base; %s", cmp.Or(target.Run, s.timelines[0].head.id), s.describe())
+	case p == nil || target.At != storage.MaxTID && target.At > max(p.history.head.last, storage.TIDFromTime(time.Now().Add(clockSkew))):
+		return nil, newError(ErrOutOfRange, "", "%s is outside the archive; %s", when(target.At), s.describe())
+	}
+	return p, nil
+}
+
+// resolveTime chooses among the timelines, and returns nil if none covers the time. Besides the
+// timeline whose run was active then, later ones count too, because a server may have been serving
+// a timeline before it was archived.
+func (a *Archive) resolveTime(ctx context.Context, s *survey, target Target) (best *Point, damage error) {
+	var active *history
+	var activeSince, bestSince storage.TID
+	later := make(map[*history]bool)
+	for _, r := range slices.Backward(s.runs) {
+		if started := storage.TIDFromTime(r.Started); !r.Adopt && started <= target.At {
+			active, activeSince = s.of[r], started
+			break
+		}
+		later[s.of[r]] = true
+	}
+	var candidates, covering int
+	for _, h := range s.timelines {
+		p, err := a.resolveIn(ctx, h, target)
+		switch {
+		case err != nil && !errors.Is(err, ErrDamaged):
+			return nil, err
+		case p != nil && p.TID == target.At:
+			return p, nil
+		case h != active && !later[h]:
+			continue
+		}
+		candidates, damage = candidates+1, cmp.Or(damage, err)
+		if p == nil {
+			continue
+		}
+		covering++
+		since := p.TID
+		if h == active {
+			since = max(since, activeSince)
+		}
+		if since > bestSince {
+			best, bestSince = p, since
+		}
+	}
+	// Between the end of one timeline and the first restorable transaction of the next, the state
+	// is unknown.
+	if damage != nil || covering == 1 && candidates > 1 && best.history == active && target.At > active.head.last {
+		return nil, damage
+	}
+	return best, nil
+}
+
+// resolveIn returns the restore point in h, or nil if h does not reach back to the target.
+func (a *Archive) resolveIn(ctx context.Context, h *history, target Target) (*Point, error) {
+	want := min(target.At, h.head.last)
+	bases := slices.Clone(h.bases)
+	if !target.FullHistory {
+		slices.Reverse(bases)
+	}
+	// A base that failed a verification is the last resort.
+	bases = append(slices.DeleteFunc(slices.Clone(bases), (*base).failed), slices.DeleteFunc(bases, func(b *base) bool { return !b.failed() })...)
+	var gap error
+	var reached storage.TID
+	for _, b := range bases {
+		if b.from() > want {
+			continue
+		}
+		pieces, reach, err := h.chain(b)
+		if reach < want {
+			if gap = cmp.Or(gap, err); reach >= b.from() && reach > reached {
+				gap, reached = err, reach
+			}
+			continue
+		}
+		if want < h.head.last {
+			pieces = pieces[:slices.IndexFunc(pieces, func(p piece) bool { return p.through >= want })+1]
+		}
+		tid, err := a.lastIn(ctx, pieces[len(pieces)-1], want)
+		if err != nil {
+			return nil, err
+		}
+		if n := len(pieces) - 1; tid == pieces[n].after {
+			pieces = pieces[:n]
+		}
+		return a.newPoint(h, b, pieces, tid, target.AllowMissingBlobs), nil
+	}
+	if gap != nil {
+		return nil, unreachable(gap, reached)
+	}
+	return nil, nil
+}
+
+// unreachable returns the error for a restore that cannot get past the transaction reached.
+func unreachable(cause error, reached storage.TID) error {
+	if reached == 0 {
+		return newError(ErrDamaged, `"zeoraid backup verify -full" lists the damage`, "%v; no transaction is reachable from this base", cause)
+	}
+	return newError(ErrDamaged, fmt.Sprintf("restore up to the damage with -at %v", reached), "%v; the last reachable time is %s", cause, when(reached))
+}

@@ -1,0 +1,159 @@
+package archive
+
+import (
+	"archive/tar"
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+
+	"github.com/klauspost/compress/zstd"
+
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// contents is a decoded segment. The caller must close it.
+type contents struct {
+	key     string
+	entries []entry
+	size    int64 // of the records
+	records spool // empty if only the metadata was read
+}
+
+func (c *contents) close() { c.records.close() }
+
+// readSegment downloads a segment and verifies its checksum. Without records, it reads only the
+// first frame, which has a checksum of its own. The error matches [ErrDamaged] if the segment is
+// corrupt, and fs.ErrNotExist if it is missing.
+func (a *Archive) readSegment(ctx context.Context, s segment, records bool) (*contents, error) {
+	body, err := a.download(ctx, s.Key)
+	if err != nil {
+		return nil, err
+	}
+	defer body.Close()
+	c := &contents{key: s.Key, records: spool{dir: a.tempDir}}
+	sum := sha256.New()
+	stored := io.TeeReader(body, sum)
+	err = a.decode(stored, c, records)
+	if err == nil && records {
+		if _, err = io.Copy(io.Discard, stored); err == nil && hex.EncodeToString(sum.Sum(nil))[:checksumLen] != s.checksum() {
+			err = errors.New("checksum mismatch")
+		}
+	}
+	if err == nil && (len(c.entries) == 0 || c.entries[len(c.entries)-1].TID.tid() != s.through) {
+		err = fmt.Errorf("it does not end with transaction %v", s.through)
+	}
+	if err != nil {
+		c.close()
+		return nil, body.explain(err)
+	}
+	return c, nil
+}
+
+func (a *Archive) decode(stored io.Reader, c *contents, records bool) error {
+	plain, err := a.keys.decrypt(stored)
+	if err != nil {
+		return err
+	}
+	decoder, _ := a.decoders.Get().(*zstd.Decoder)
+	if decoder == nil {
+		// With one thread a decoder has no goroutines, and needs no Close.
+		if decoder, err = zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(zstdWindow), zstd.WithDecoderLowmem(false)); err != nil {
+			return err
+		}
+	}
+	defer a.decoders.Put(decoder)
+	defer decoder.Reset(nil)
+	if err := decoder.Reset(plain); err != nil {
+		return err
+	}
+	return c.parse(decoder, records)
+}
+
+// parse reads the tar file of a segment.
+func (c *contents) parse(file io.Reader, records bool) error {
+	r := tar.NewReader(file)
+	if size, err := nextEntry(r, metadataEntry); err != nil {
+		return err
+	} else if size > maxMetadataBytes {
+		return fmt.Errorf("%s is too large", metadataEntry)
+	}
+	for lines := json.NewDecoder(r); ; {
+		var e entry
+		err := lines.Decode(&e)
+		if err == io.EOF {
+			break
+		}
+		if err == nil {
+			err = e.validate()
+		}
+		if c.size += e.Bytes; err == nil && c.size < 0 {
+			err = errors.New("the transactions are too large")
+		}
+		if err != nil {
+			return err
+		}
+		c.entries = append(c.entries, e)
+	}
+	if size, err := nextEntry(r, recordsEntry); err != nil {
+		return err
+	} else if size != c.size {
+		return fmt.Errorf("the records have %d bytes instead of %d", size, c.size)
+	}
+	if !records {
+		return nil
+	}
+	if c.size <= spoolMemory {
+		c.records.mem, c.records.size = make([]byte, c.size), c.size
+		_, err := io.ReadFull(r, c.records.mem)
+		return err
+	}
+	_, err := io.Copy(&c.records, r)
+	return err
+}
+
+func nextEntry(r *tar.Reader, name string) (size int64, err error) {
+	h, err := r.Next()
+	if err != nil {
+		return 0, fmt.Errorf("read entry %s: %w", name, err)
+	}
+	if h.Name != name || h.Typeflag != tar.TypeReg {
+		return 0, fmt.Errorf("entry %s is missing", name)
+	}
+	return h.Size, nil
+}
+
+// recordsOf yields the records of the transaction e, which start at offset, without their blobs.
+func (c *contents) recordsOf(e *entry, offset int64) iter.Seq2[storage.Record, error] {
+	return func(yield func(storage.Record, error) bool) {
+		at, end := offset, offset+e.Bytes
+		take := func(n uint64) ([]byte, error) {
+			if n > uint64(end-at) {
+				return nil, damaged(c.key, fmt.Sprintf("a record exceeds transaction %v", e.TID.tid()))
+			}
+			at += int64(n)
+			return c.records.slice(at-int64(n), int64(n))
+		}
+		for range e.Records {
+			r := storage.Record{TID: e.TID.tid()}
+			h, err := take(recordHeaderLen)
+			if err == nil {
+				r.OID, r.DataTID = storage.OID(binary.BigEndian.Uint64(h)), storage.TID(binary.BigEndian.Uint64(h[8:]))
+				if n := binary.BigEndian.Uint64(h[16:]); n > 0 {
+					r.Data, err = take(n)
+				}
+			}
+			if !yield(r, err) || err != nil {
+				return
+			}
+		}
+		if at != end {
+			yield(storage.Record{}, damaged(c.key, fmt.Sprintf("transaction %v has bytes after its records", e.TID.tid())))
+		}
+	}
+}

@@ -1,0 +1,225 @@
+package archive
+
+// A session is the writing of one run. It continues the newest timeline whose last transaction is
+// in the source's log, and otherwise starts a timeline. This one rule covers first starts,
+// restarts, failovers, forced starts, restores and packs that overtook the archive.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"sync/atomic"
+
+	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+type session struct {
+	*Archiver
+	a      *Archive
+	source Source
+	run    *run
+	blobs  reusable
+	upkeep upkeep // used by one goroutine at a time
+
+	writing  chan struct{} // one slot, held while the log is written
+	archived atomic.Uint64 // the end of the run's log
+	seen     storage.TID   // the source's last tid at the latest flush, which a pack may have dropped
+}
+
+func (s *session) position() storage.TID { return storage.TID(s.archived.Load()) }
+
+// connect opens the archive and starts a run. It returns nil while the source is empty.
+func (ar *Archiver) connect(ctx context.Context, source Source) (*session, error) {
+	if ar.archive == nil {
+		a, err := Open(ctx, ar.store, ar.cfg.Options)
+		if err != nil {
+			return nil, err
+		}
+		ar.archive = a
+	} else if _, err := Open(ctx, ar.store, ar.cfg.Options); err != nil {
+		return nil, err
+	}
+	s := &session{Archiver: ar, a: ar.archive, source: source, writing: make(chan struct{}, 1)}
+	sv, err := s.a.survey(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.checkOwner(sv.runs); err != nil {
+		return nil, err
+	}
+	last, err := lastInLog(ctx, source.Storage)
+	if err != nil || last == 0 {
+		return nil, err
+	}
+	s.run = &run{Source: source.ID, Host: source.Host, Term: source.Term, After: hexTID(last)}
+	parent, err := s.findParent(ctx, sv)
+	if err != nil {
+		return nil, err
+	}
+	if parent != nil {
+		s.run.Root, s.run.Parent, s.run.After = parent.head.root(), parent.head.id, hexTID(parent.head.last)
+	} else if err := s.checkRelated(ctx, sv); err != nil {
+		return nil, err
+	}
+	if err := s.a.putRun(ctx, s.run, sv.runs); err != nil {
+		return nil, err
+	}
+	s.seen = s.run.After.tid()
+	s.archived.Store(uint64(s.seen))
+	ar.state.started(s.run, parent)
+	ar.log.Info("backup run started", "run", s.run.id, "tid", s.seen, "new_timeline", parent == nil)
+	return s, nil
+}
+
+// lastInLog returns the last transaction that s can iterate over. LastTID may name one that a pack
+// has dropped.
+func lastInLog(ctx context.Context, s storage.Storage) (storage.TID, error) {
+	last, err := s.LastTID(ctx)
+	if err != nil || last == 0 {
+		return 0, err
+	}
+	if found, _, err := compare.FirstFrom(ctx, s, last, last); err != nil || found == last {
+		return last, err
+	}
+	if horizon, err := compare.PackHorizon(ctx, s); err != nil || horizon != 0 {
+		return horizon, err
+	}
+	return 0, fmt.Errorf("the log of %s does not yield its last transaction %v", s.Name(), last)
+}
+
+const adoptHint = `use a separate archive for each database; if this database replaces the archived one, run "zeoraid backup adopt"`
+
+// checkOwner refuses another database's archive, and a leader that has been replaced (rule B4).
+func (s *session) checkOwner(runs []*run) error {
+	for _, r := range slices.Backward(runs) {
+		switch {
+		case r.unknown:
+			continue
+		case r.Adopt && r.Source == "":
+		case r.Source != s.source.ID:
+			return newError(ErrForeign, adoptHint, "archive %s belongs to another database: its owner is %s, and this is %s",
+				s.a.Name(), describeOwner(r.Source, r.Host), describeOwner(s.source.ID, s.source.Host))
+		case s.source.Term != 0 && r.Term > s.source.Term:
+			return newError(ErrForeign, `if the cluster's terms have been reset, run "zeoraid backup adopt"`,
+				"archive %s has been written by host %q in term %d, which is later than term %d", s.a.Name(), r.Host, r.Term, s.source.Term)
+		}
+		break
+	}
+	return nil
+}
+
+func describeOwner(id, host string) string {
+	if id == "" {
+		return "a file or ZEO server"
+	}
+	if host == "" {
+		return fmt.Sprintf("mirror %q", id)
+	}
+	return fmt.Sprintf("mirror %q on host %q", id, host)
+}
+
+// findParent returns the newest timeline that the source continues, or nil.
+func (s *session) findParent(ctx context.Context, sv *survey) (*history, error) {
+	for _, h := range sv.timelines {
+		if len(h.bases) == 0 {
+			continue
+		}
+		if ok, err := s.continues(ctx, h); err != nil || ok {
+			return h, err
+		}
+	}
+	return nil, nil
+}
+
+// continues reports whether the source has the last transaction of h, by content (rule V1), and
+// has packed nothing after it.
+func (s *session) continues(ctx context.Context, h *history) (bool, error) {
+	tid := h.head.last
+	var live compare.Summary
+	var livePacked bool
+	for txn, err := range verifiedLog(ctx, s.source.Storage, tid, tid) {
+		if err == nil {
+			livePacked = txn.Status == storage.StatusPacked
+			live, err = compare.Summarize(ctx, compare.WithoutBlobs(txn))
+		}
+		if err != nil {
+			return false, err
+		}
+	}
+	p, ok := h.pieceOf(tid)
+	if live.TID != tid || !ok {
+		return false, nil
+	}
+	if _, overtaken, err := compare.FirstFrom(ctx, s.source.Storage, tid+1, storage.MaxTID); err != nil || overtaken {
+		return false, err
+	}
+	stored, storedPacked, err := s.a.summarize(ctx, p.segment, tid)
+	if errors.Is(err, ErrDamaged) {
+		s.log.Warn("backup cannot continue a damaged timeline", "run", h.head.id, "err", err)
+		return false, nil
+	}
+	// A base may have been read while its last transaction was being packed.
+	storedPacked = storedPacked || p.inBase && livePacked
+	return err == nil && live.Meta == stored.Meta && (storedPacked || hasRecords(stored, live)) && (livePacked || hasRecords(live, stored)), err
+}
+
+// hasRecords reports whether a has all records of b.
+func hasRecords(a, b compare.Summary) bool {
+	for oid, digest := range b.Records {
+		if a.Records[oid] != digest {
+			return false
+		}
+	}
+	return true
+}
+
+// summarize returns the digests of the transaction tid in a segment, which are zero if it is absent.
+func (a *Archive) summarize(ctx context.Context, seg segment, tid storage.TID) (sum compare.Summary, packed bool, err error) {
+	c, err := a.readSegment(ctx, seg, true)
+	if err != nil {
+		return sum, false, err
+	}
+	defer c.close()
+	var offset int64
+	for i := range c.entries {
+		e := &c.entries[i]
+		if e.TID.tid() == tid {
+			sum, err = compare.Summarize(ctx, &storage.Transaction{Meta: e.meta(), Records: c.recordsOf(e, offset)})
+			return sum, e.meta().Status == storage.StatusPacked, err
+		}
+		offset += e.Bytes
+	}
+	return sum, false, nil
+}
+
+// checkRelated decides whether a source without an ID may start a timeline. Only its log can
+// identify it: it must start with an archived transaction, and have been packed past the end of
+// the archive. Otherwise it is another database or an old copy, and would hide the latest state.
+func (s *session) checkRelated(ctx context.Context, sv *survey) error {
+	i := slices.IndexFunc(sv.timelines, func(h *history) bool { return len(h.bases) > 0 })
+	if s.source.ID != "" || i < 0 {
+		return nil
+	}
+	h := sv.timelines[i]
+	if slices.ContainsFunc(sv.runs, func(r *run) bool { return r.Adopt && compareRuns(r, h.head) > 0 }) {
+		return nil
+	}
+	first, _, err := compare.FirstFrom(ctx, s.source.Storage, 1, storage.MaxTID)
+	if err != nil {
+		return err
+	}
+	horizon, err := compare.PackHorizon(ctx, s.source.Storage)
+	if err != nil {
+		return err
+	}
+	if p, ok := h.pieceOf(first); ok && horizon > h.head.last {
+		if found, err := s.a.lastIn(ctx, p, first); found == first || err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	return newError(ErrForeign, adoptHint, "archive %s holds another database or a later state: %s does not continue its last transaction, %s",
+		s.a.Name(), s.source.Storage.Name(), when(h.head.last))
+}

@@ -1,0 +1,73 @@
+package archive
+
+import (
+	"bytes"
+	"io"
+	"os"
+
+	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/portablefs"
+)
+
+// spoolMemory is the most that a spool keeps in memory. An ordinary segment fits.
+const spoolMemory = 2 * segmentBytes
+
+// spool is a buffer that moves to a temporary file when it grows large.
+type spool struct {
+	dir  string
+	mem  []byte
+	file *os.File
+	size int64
+}
+
+// spoolError is a failure of a temporary file, as opposed to damage in the archive.
+type spoolError struct{ err error }
+
+func (e *spoolError) Error() string { return "temporary file: " + e.err.Error() }
+func (e *spoolError) Unwrap() error { return e.err }
+
+func (s *spool) Write(p []byte) (n int, err error) {
+	if s.file == nil && s.size+int64(len(p)) > spoolMemory {
+		if s.file, err = portablefs.CreateTemp(s.dir, "archive-spool-"); err != nil {
+			return 0, &spoolError{err}
+		}
+		os.Remove(s.file.Name()) // a crash leaves nothing behind
+		_, err = s.file.Write(s.mem)
+		s.mem = nil
+	}
+	if s.file == nil {
+		s.mem = append(s.mem, p...)
+	} else if err == nil {
+		_, err = s.file.Write(p)
+	}
+	if err != nil {
+		return 0, &spoolError{err}
+	}
+	s.size += int64(len(p))
+	return len(p), nil
+}
+
+// slice returns n bytes at offset, which must be within the spool. They stay valid after close.
+func (s *spool) slice(offset, n int64) ([]byte, error) {
+	if s.file == nil {
+		return s.mem[offset : offset+n : offset+n], nil
+	}
+	b := make([]byte, n)
+	if err := osfile.ReadFull(s.file, b, offset); err != nil {
+		return nil, &spoolError{err}
+	}
+	return b, nil
+}
+
+func (s *spool) reader() io.Reader {
+	if s.file == nil {
+		return bytes.NewReader(s.mem)
+	}
+	return io.NewSectionReader(s.file, 0, s.size)
+}
+
+func (s *spool) close() {
+	if s.file != nil {
+		s.file.Close()
+	}
+}

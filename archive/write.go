@@ -1,0 +1,185 @@
+package archive
+
+import (
+	"context"
+	"fmt"
+	"path"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+func (s *session) lockLog(ctx context.Context) (unlock func(), err error) {
+	select {
+	case s.writing <- struct{}{}:
+		return func() { <-s.writing }, nil
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+// flush archives the transactions that the source has committed so far. It returns errDiverged if
+// the source's log no longer continues the run.
+func (s *session) flush(ctx context.Context) error {
+	started := time.Now()
+	last, err := s.source.Storage.LastTID(ctx)
+	if err != nil {
+		return err
+	}
+	if last != s.seen {
+		unlock, err := s.lockLog(ctx)
+		if err != nil {
+			return err
+		}
+		defer unlock()
+		s.state.behind(started)
+		if err := s.writeLog(ctx, last); err != nil {
+			return err
+		}
+		s.seen = last
+	}
+	s.state.caughtUp()
+	return nil
+}
+
+func (s *session) writeLog(ctx context.Context, last storage.TID) error {
+	after := s.position()
+	if found, _, err := compare.FirstFrom(ctx, s.source.Storage, after, after); err != nil {
+		return err
+	} else if found != after || last < after {
+		return fmt.Errorf("%w: transaction %v is no longer in the log", errDiverged, after)
+	}
+	var c *copier
+	defer func() { c.close() }()
+	commit := func() error {
+		seg, err := c.commit(func() (segment, error) { return c.uploadLog(ctx, s.run.id, s.position()) })
+		if err == nil {
+			s.archived.Store(uint64(seg.through))
+			s.state.advanced(seg.through, c.lost)
+			c.close()
+			c = nil
+		}
+		return err
+	}
+	for txn, err := range verifiedLog(ctx, s.source.Storage, after+1, last) {
+		if err != nil {
+			return err
+		}
+		if txn.Status == storage.StatusPacked || txn.TID <= after { // rule B5
+			return fmt.Errorf("%w: transaction %v was packed before it was archived, or is out of order", errDiverged, txn.TID)
+		}
+		if after = txn.TID; c == nil {
+			s.state.waiting(txn.TID)
+			if c, err = s.newCopier(ctx, s.overtaken); err != nil {
+				return err
+			}
+		}
+		if err = c.add(ctx, txn); err == nil && c.full() {
+			err = commit()
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if c == nil {
+		return nil
+	}
+	return commit()
+}
+
+// overtaken fails if a pack may have removed the blob of r. An iterator can keep reading the file
+// that a pack has replaced, so the transaction's status does not show it.
+func (s *session) overtaken(ctx context.Context, r storage.Record) (bool, error) {
+	_, packed, err := compare.FirstFrom(ctx, s.source.Storage, r.TID, storage.MaxTID)
+	if err == nil && packed {
+		err = fmt.Errorf("%w: the blob of object %v was packed before it was archived", errDiverged, r.OID)
+	}
+	return false, err
+}
+
+// packedAway reports whether a pack has removed r since the iterator was opened.
+func (s *session) packedAway(ctx context.Context, r storage.Record) (bool, error) {
+	horizon, err := compare.PackHorizon(ctx, s.source.Storage)
+	if err != nil {
+		return false, err
+	}
+	return compare.Superseded(ctx, s.source.Storage, r.OID, r.TID, horizon)
+}
+
+// writeBase copies the source's log up to the last archived transaction, while the log of the run
+// continues. Packs continue too: the base is valid from the pack horizon at its completion.
+func (s *session) writeBase(ctx context.Context) error {
+	m := &manifest{Through: hexTID(s.position())}
+	prefix := fmt.Sprintf("base/%s-%v-%s/", s.run.id, m.Through.tid(), randomName()[:8])
+	s.log.Info("backup base started", "run", s.run.id, "tid", m.Through.tid())
+	s.state.update(func(st *state) { st.BaseRunning = true })
+	defer s.state.update(func(st *state) { st.BaseRunning = false })
+	if err := s.writeParts(ctx, prefix, m); err != nil {
+		for _, p := range m.Parts {
+			if s.cfg.NoExpire || s.a.store.Delete(ctx, prefix+p.Name) != nil {
+				break // expiry removes the rest
+			}
+		}
+		return fmt.Errorf("write base: %w", err)
+	}
+	err := s.a.putJSON(ctx, prefix+manifestName, m)
+	// Even after an error the manifest may exist. Blobs that only earlier bases name can then
+	// expire, so no segment may start to name them (rule B6).
+	unlock, lockErr := s.lockLog(ctx)
+	if lockErr != nil {
+		return lockErr
+	}
+	s.blobs.replace(nil)
+	unlock()
+	s.upkeep.audited = time.Time{}
+	if err == nil {
+		s.log.Info("backup base complete", "run", s.run.id, "tid", m.Through.tid(), "bytes", m.Bytes)
+	}
+	return err
+}
+
+func (s *session) writeParts(ctx context.Context, prefix string, m *manifest) error {
+	var c *copier
+	defer func() { c.close() }()
+	through := m.Through.tid()
+	// A transaction whose tid steps back can follow later ones, so the end is found here.
+	for txn, err := range verifiedLog(ctx, s.source.Storage, 0, storage.MaxTID) {
+		if err == nil && c == nil {
+			c, err = s.newCopier(ctx, s.packedAway)
+		}
+		if err != nil {
+			return err
+		}
+		if txn.TID > through && !txn.StepsBack {
+			break
+		}
+		if m.First == 0 {
+			m.First = hexTID(txn.TID)
+		}
+		if txn.Status == storage.StatusPacked {
+			m.Horizon = max(m.Horizon, hexTID(txn.TID))
+		}
+		if err := c.add(ctx, txn); err != nil {
+			return err
+		}
+		if !c.full() && txn.TID != through {
+			continue
+		}
+		seg, err := c.commit(func() (segment, error) { return c.upload(ctx, fmt.Sprintf("%s%06d", prefix, len(m.Parts)), 0) })
+		if err != nil {
+			return err
+		}
+		m.Parts, m.Bytes = append(m.Parts, part{path.Base(seg.Key), hexTID(seg.through)}), m.Bytes+c.size
+		c.close()
+		if c = nil; txn.TID == through {
+			horizon, err := compare.PackHorizon(ctx, s.source.Storage)
+			m.Horizon = max(m.Horizon, hexTID(horizon))
+			return err
+		}
+	}
+	if through != s.position() { // a pack has dropped it, and the next attempt has a later end
+		return fmt.Errorf("transaction %v is no longer in the log", through)
+	}
+	return fmt.Errorf("%w: transaction %v is no longer in the log", errDiverged, through)
+}
