@@ -14,8 +14,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// Changes, recoveries, packs, commits, switched-off backends and a Close at any moment:
-// nothing hangs, nothing is lost, every storage that was opened is closed.
+// Reconfigurations, recoveries, packs, commits, disabled backends and Close run concurrently.
+// Nothing may hang or be lost, and every opened storage must be closed.
 func TestChangesAmongEverythingElse(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(4) {
@@ -80,7 +80,7 @@ func changesAmongEverythingElse(t *testing.T, w *mirrortest.World, seed uint64) 
 			case at < 0:
 				c.Backends = slices.Insert(c.Backends, k, spare)
 			case rng.IntN(4) == 0:
-				c.Backends[at] = spare // anew
+				c.Backends[at] = spare // replaces the storage
 			case len(c.Backends) > 1:
 				c.Backends = slices.Delete(c.Backends, at, at+1)
 			}
@@ -110,7 +110,7 @@ func changesAmongEverythingElse(t *testing.T, w *mirrortest.World, seed uint64) 
 	})
 	worker(23, func(rng *rand.Rand) { m.LoadBefore(ctx, raidstorage.OID(1000+rng.IntN(3)), raidstorage.MaxTID) })
 	<-time.After(2 * time.Minute)
-	if seed%2 == 0 { // Close in the middle of it
+	if seed%2 == 0 { // closes the mirror concurrently
 		if err := m.Close(); err != nil {
 			t.Errorf("Close: %v", err)
 		}

@@ -16,8 +16,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// Whatever the register does to the one change of the record, the configuration is the
-// old one after an error, with all that were in sync, and nothing comes later.
+// If the membership store fails during a reconfiguration, the old configuration and in-sync set
+// stay in force, and no delayed update takes effect.
 func TestAfterAnErrorTheOldConfigurationIsInForce(t *testing.T) {
 	t.Parallel()
 	for _, fault := range []mirrortest.RegisterFault{mirrortest.RegisterFails, mirrortest.RegisterLosesReply, mirrortest.RegisterIsLate} {
@@ -44,7 +44,7 @@ func TestAfterAnErrorTheOldConfigurationIsInForce(t *testing.T) {
 					for _, err := range w.Register.Deliver() {
 						mirrortest.WantErr[*raidstorage.EpochError](t, "what is late", err)
 					}
-					if times == 1 { // the register is back at once: nobody has left
+					if times == 1 { // the store recovers at once, so no backend is removed
 						w.WantInSync("b1", "b2", "b3")
 					}
 					for _, name := range []string{"b2", "b3"} {
@@ -58,7 +58,7 @@ func TestAfterAnErrorTheOldConfigurationIsInForce(t *testing.T) {
 					if r := w.Record(); !slices.Equal(r.Members, []string{"b1", "b2", "b3"}) || len(r.New) > 0 {
 						t.Errorf("the record is %+v", r)
 					}
-					if err := m.Change(t.Context(), c); err != nil { // at last
+					if err := m.Change(t.Context(), c); err != nil { // the retry succeeds
 						t.Fatal(err)
 					}
 					w.WantInSync("b1")
@@ -68,8 +68,8 @@ func TestAfterAnErrorTheOldConfigurationIsInForce(t *testing.T) {
 	}
 }
 
-// The process dies before, in the middle of, or after the change of the record; either
-// configuration opens then, and has every acknowledged transaction.
+// The process crashes before, during or after the update of the membership record. Either
+// configuration must then open with every acknowledged transaction.
 func TestAfterACrashEitherConfigurationOpens(t *testing.T) {
 	t.Parallel()
 	changes := map[string][]string{"add": {"b1", "b2", "b3", "b4"}, "remove": {"b1", "b3"}, "replace": {"b1", "b2", "b3"}, "both": {"b4", "b3", "b1"}}
@@ -91,7 +91,7 @@ func TestAfterACrashEitherConfigurationOpens(t *testing.T) {
 						for i, name := range names {
 							all := slices.IndexFunc(w.All, func(a raidstorage.Backend) bool { return a.Name == name })
 							c.Backends[i].Identity = w.All[all].Identity
-							if kind == "replace" && name == "b2" { // by another disk, which is empty
+							if kind == "replace" && name == "b2" { // replaced by an empty disk
 								c.Backends[i].Open, c.Backends[i].Identity = w.Opener(3), "another disk"
 								wanted = append(wanted, c.Backends[i])
 								continue
@@ -151,7 +151,8 @@ func TestAfterACrashEitherConfigurationOpens(t *testing.T) {
 	}
 }
 
-// With the identities in the record, an exchanged storage is not trusted for its name.
+// The record holds each storage's identity, so a replaced storage is not trusted because of its
+// name.
 func TestAnExchangedStorageIsNotTrustedAtAStart(t *testing.T) {
 	t.Parallel()
 	for _, moved := range []int{1, 2} {
@@ -176,7 +177,7 @@ func TestAnExchangedStorageIsNotTrustedAtAStart(t *testing.T) {
 					if err := m.Recover(t.Context(), "b2"); err != nil {
 						t.Fatal(err)
 					}
-				} else { // the database has moved as a whole, which an operator has to say
+				} else { // the whole database has moved, which an operator must confirm
 					for i := range w.Config.Backends {
 						w.Config.Backends[i].Identity = "new place of " + mirrortest.Name(i)
 					}
@@ -192,7 +193,7 @@ func TestAnExchangedStorageIsNotTrustedAtAStart(t *testing.T) {
 	}
 }
 
-// Writers and readers do not notice changes but by waiting.
+// A reconfiguration may delay commits and reads, but must not fail them.
 func TestCommitsAndReadsGoOnDuringChanges(t *testing.T) {
 	t.Parallel()
 	scenarioIn(t, 5, func(t *testing.T, w *mirrortest.World) {
@@ -254,7 +255,7 @@ func TestCommitsAndReadsGoOnDuringChanges(t *testing.T) {
 	})
 }
 
-// Two changes at once: one after the other, each as a whole.
+// Concurrent reconfigurations are serialized, and each is atomic.
 func TestChangesComeOneAfterTheOther(t *testing.T) {
 	t.Parallel()
 	scenarioIn(t, 5, func(t *testing.T, w *mirrortest.World) {

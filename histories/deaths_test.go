@@ -11,14 +11,14 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// The process dies at every call to every backend of a workload; all that it acknowledged
-// is there after the restart.
+// The process crashes at each backend call of a workload in turn. All acknowledged transactions
+// must survive the restart.
 func TestDeathAtEveryStep(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{1, 2, 3} {
 		for at := range n + 1 {
 			if n == 1 && at == n {
-				break // it is never recovered
+				break // a single backend is never recovered
 			}
 			t.Run(fmt.Sprintf("%d of %d backends", at, n), func(t *testing.T) {
 				t.Parallel()
@@ -34,8 +34,8 @@ func TestDeathAtEveryStep(t *testing.T) {
 	}
 }
 
-// dieAtStep lets the process die at call number step of backend number at, or if that is n
-// of the last one as it is recovered. It tells whether the workload came that far.
+// dieAtStep crashes the process at call number step of backend at. If at is n, it crashes during
+// the recovery of the last backend. It reports whether the workload reached that call.
 func dieAtStep(t *testing.T, n, at, step int) bool {
 	w := mirrortest.NewWorld(t, n)
 	m := w.Start()

@@ -22,28 +22,27 @@ var (
 	errPropLost    = errors.New("the register's reply is lost")
 )
 
-// propDisk is a database that outlives the mirrors over it, and what is wrong with
-// it.
+// propDisk is a database that outlives its mirrors, together with its faults.
 type propDisk struct {
 	name    string
-	version int // of the disks with this name
+	version int // distinguishes disks with the same name
 
 	mu        sync.Mutex // guards the fields below
 	store     *memstorage.Storage
 	down      bool
-	failOpens int                 // how many attempts to open it fail
-	hangOpens int                 // how many hang after those
+	failOpens int                 // number of opens that will fail
+	hangOpens int                 // number of opens that will hang after those
 	sticky    []storagetest.Fault // injected into each handle
 	next      []storagetest.Fault // injected into the next handle only
 }
 
 func (d *propDisk) identity() string { return fmt.Sprintf("%s#%d", d.name, d.version) }
 
-// propGen is one life of a mirror: kill ends it, as the death of its process does.
-// Nothing that it still does has any effect then.
+// propGen is one incarnation of a mirror. kill simulates a crash, after which the mirror's calls
+// have no effect.
 type propGen struct {
 	n       int
-	swapped sync.Map // names of spares, and of those whose place they wanted to take
+	swapped sync.Map // names of spares, and of the backends that they tried to replace
 
 	mu      sync.Mutex // guards the fields below
 	dead    bool
@@ -55,7 +54,7 @@ func newPropGen(n int) *propGen {
 	return &propGen{n: n, handles: make(map[*propDisk][]*storagetest.FaultyStorage), done: make(chan struct{})}
 }
 
-// open is what the mirror's configuration calls.
+// open implements Backend.Open.
 func (g *propGen) open(ctx context.Context, d *propDisk) (raidstorage.Storage, error) {
 	d.mu.Lock()
 	fail, hang := d.down || d.failOpens > 0, d.hangOpens > 0
@@ -98,7 +97,7 @@ func (g *propGen) on(d *propDisk) []*storagetest.FaultyStorage {
 	return append([]*storagetest.FaultyStorage(nil), g.handles[d]...)
 }
 
-// inject gives f to the handle on d in use, or to the next one if there is none.
+// inject injects f into the current handle on d, or into the next one if there is none.
 func (g *propGen) inject(d *propDisk, f storagetest.Fault) {
 	if g != nil {
 		if all := g.on(d); len(all) > 0 {
@@ -124,7 +123,7 @@ func (g *propGen) cut(d *propDisk, down bool) {
 	}
 }
 
-// kill ends the mirror's life. It may be called from a fault's hook.
+// kill simulates a crash of the mirror. It may be called from a fault's hook.
 func (g *propGen) kill() {
 	g.mu.Lock()
 	if g.dead {
@@ -143,7 +142,7 @@ func (g *propGen) kill() {
 		f.CutOff()
 	}
 	for _, f := range all {
-		f.Release() // what hangs finds the connection cut
+		f.Release() // hanging calls find the connection cut
 	}
 }
 
@@ -167,7 +166,7 @@ func (g *propGen) heal(d *propDisk) {
 	}
 }
 
-// log reads d's log behind everybody's back.
+// log reads d's log directly, bypassing the mirror and the faults.
 func (d *propDisk) log() ([]propLogged, error) {
 	d.mu.Lock()
 	store := d.store
@@ -196,7 +195,7 @@ func propLogRange(ctx context.Context, s raidstorage.Storage, from, through raid
 			if err != nil {
 				return log, err
 			}
-			if r.OpenBlob != nil { // valid now only
+			if r.OpenBlob != nil { // valid only during the iteration
 				blob, err := mirrortest.ReadBlob(r.OpenBlob(ctx))
 				if err != nil {
 					return log, fmt.Errorf("blob of %v: %w", r.OID, err)
@@ -210,12 +209,12 @@ func propLogRange(ctx context.Context, s raidstorage.Storage, from, through raid
 	return log, nil
 }
 
-// propRegFault is what goes wrong with the register's next calls.
+// propRegFault is a fault of the membership store's next calls.
 type propRegFault struct {
 	call  string // "load", "cas", "reserve", "" for any
 	kind  string // "refuse", "lose", "late", "hang"
 	times int
-	after int // with late: after how many further calls it is stored
+	after int // for "late": the number of further calls before it is stored
 }
 
 func (f propRegFault) String() string {
@@ -229,7 +228,7 @@ func cmpOrAny(call string) string {
 	return call
 }
 
-// propRegister is the register that outlives the mirrors, and its faults.
+// propRegister is a membership store that outlives the mirrors, together with its faults.
 type propRegister struct {
 	inner raidstorage.MemoryRegister
 
@@ -237,12 +236,11 @@ type propRegister struct {
 	faults []*propRegFault
 	late   []propLate
 	down   bool
-	// onChange is called before a change of the configuration is stored, and tells
-	// whether it is.
+	// onChange is called before a reconfiguration is stored, and reports whether to store it.
 	onChange func() bool
 }
 
-// propLate is a change that is still on its way.
+// propLate is a delayed update of the record.
 type propLate struct {
 	next  raidstorage.Membership
 	after int
@@ -250,17 +248,17 @@ type propLate struct {
 
 // record returns the stored record, without faults.
 func (r *propRegister) record() raidstorage.Membership {
-	m, _ := r.inner.Load(context.Background()) // a background context does not end
+	m, _ := r.inner.Load(context.Background()) // a background context is never canceled
 	return m
 }
 
-// heal removes the faults; changes on their way arrive.
+// heal removes the faults and delivers the delayed updates.
 func (r *propRegister) heal() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.faults, r.down = nil, false
 	for _, l := range r.late {
-		_ = r.inner.CompareAndSet(context.Background(), l.next) // may be refused, as it came too late
+		_ = r.inner.CompareAndSet(context.Background(), l.next) // may be rejected as outdated
 	}
 	r.late = nil
 }
@@ -271,7 +269,7 @@ func (r *propRegister) waiting() bool {
 	return len(r.late) > 0
 }
 
-// hit takes the fault for a call, and lets late changes arrive.
+// hit consumes the fault for a call, and delivers the delayed updates that are due.
 func (r *propRegister) hit(call string) *propRegFault {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -296,7 +294,7 @@ func (r *propRegister) hit(call string) *propRegFault {
 	return nil
 }
 
-// propLink is one mirror's connection to the register.
+// propLink is one mirror's connection to the membership store.
 type propLink struct {
 	r *propRegister
 	g *propGen
@@ -307,7 +305,7 @@ var (
 	_ raidstorage.Noter    = propLink{}
 )
 
-// do makes one call. store is what takes effect, late what takes it later.
+// do makes one call. store applies it at once, and late schedules it for later.
 func (l propLink) do(ctx context.Context, call string, store func() error, late func(after int)) error {
 	if l.g.killed() {
 		return errPropDead
@@ -325,7 +323,7 @@ func (l propLink) do(ctx context.Context, call string, store func() error, late 
 			return errPropDead
 		}
 	case "lose":
-		_ = store() // nobody learns of it
+		_ = store() // the reply is lost
 		return errPropLost
 	case "late":
 		if late != nil {
@@ -387,5 +385,5 @@ func (l propLink) Noted(ctx context.Context) (n raidstorage.Note, err error) {
 	return n, err
 }
 
-// settle lets everything run that does not wait for the clock.
+// propSettle waits until all other goroutines are blocked.
 func propSettle() { synctest.Wait() }

@@ -1,20 +1,22 @@
-// Package histories is tests only. What happens to a mirror is chosen at random, or its process
-// is killed; then the mirror is compared with a model, or with what its clients were told.
+// Package histories contains only tests. They subject a mirror to random operations and faults, or
+// kill its process, and then compare it with a model or with the results that its clients received.
 //
-//	memory_*    TestPropertyHistories: commits, crashes, cut connections, recoveries and changes
-//	            of the configuration, over disks in memory
+//	memory_*    TestPropertyHistories: commits, crashes, broken connections, recoveries and
+//	            reconfigurations, over in-memory backends
 //	mixed_*     TestPropertyMixed: the same over files and servers, with packs, undo, blobs,
-//	            other roles, and disks that lose what was not synced
-//	site_*      TestPropertySites: what people do while a mirror is down: storages emptied,
-//	            exchanged, set back, written and packed by others
-//	packs_*     TestPropertyPacks: packs that fail, and processes that die in the midst of them
-//	pipeline_*  TestPipelineHistories: several committers at once, over disks that need time
-//	changes_*   changes of the configuration, with crashes and a register that fails
-//	deaths_*    a process that dies at each of its calls to a storage, simulated
+//	            other roles, and disks that lose unsynced data
+//	site_*      TestPropertySites: changes while the mirror is down, such as storages that are
+//	            emptied, swapped, rolled back, or written and packed by other programs
+//	packs_*     TestPropertyPacks: packs that fail or are interrupted by a crash
+//	pipeline_*  TestPipelineHistories: concurrent committers, over disks with fsync latency
+//	changes_*   reconfigurations, with crashes and a failing membership store
+//	deaths_*    a simulated crash at each call to a storage
 //	kill_*      processes that are killed while they commit or pack
-//	link_*      a copy that follows over a link around the world
+//	link_*      an asynchronous replica behind a slow, lossy link
 //
-// Each run plays the same histories. One that fails prints the variable that plays it again:
+// By default, each test plays a fixed sample of at most a hundred seeds. RAIDSTORAGE_HISTORIES,
+// RAIDSTORAGE_PACK_HISTORIES, RAIDSTORAGE_PIPELINES and RAIDSTORAGE_KILLS lengthen the runs, as in
+// .ci/run. A failing history prints the setting that replays it:
 //
 //	RAIDSTORAGE_SEED=4705 go test -run TestPropertySites ./histories
 package histories

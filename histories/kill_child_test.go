@@ -26,25 +26,25 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
 )
 
-// The process that is killed: this test binary, started with killEnv. It opens a
-// mirror over three files and commits until it dies. What it says goes to standard
-// output, a line at a time, each in one write that a kill cannot split:
+// killEnv makes this test binary run as the process to be killed. That process opens a mirror of
+// three files and commits until it dies. It reports on standard output, with one write per line so
+// that a kill cannot split a line:
 //
 //	start                     the mirror is about to be opened
-//	open TID                  it is open, and ends there
-//	log TID NAME CONTENT      a transaction in its log, from killOrder.From on
-//	ready TID                 the log was listed up to there
-//	oids OID,...              NewOIDs gave these
+//	open TID                  the mirror is open, and TID is its last tid
+//	log TID NAME CONTENT      a transaction in its log, starting at killOrder.From
+//	ready TID                 the log was listed through TID
+//	oids OID,...              the result of NewOIDs
 //	try NAME CONTENT          a transaction has voted and is about to be finished
 //	ack TID NAME              its Finish returned
-//	event TEXT                something happened to the mirror
-//	fail TEXT                 what must not be; the process ends
+//	event TEXT                an event of the mirror
+//	fail TEXT                 a violation, after which the process exits
 //
-// NAME is the transaction's description, CONTENT its OID=DIGEST,... in oid order.
+// NAME is the transaction's description. CONTENT is OID=DIGEST,... in oid order.
 const killEnv = "RAIDSTORAGE_KILLTEST"
 
-// TestMain looks for leaked goroutines after all tests; in a child of the kill test it
-// is the workload, and never ends.
+// TestMain checks for leaked goroutines after all tests. In a child of a kill test, it runs the
+// workload instead and never returns.
 func TestMain(m *testing.M) {
 	if order := os.Getenv(killEnv); order != "" {
 		os.Exit(killChild(order))
@@ -55,8 +55,8 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// TestKillWorkload runs the workload of the kill test for a while and lets it end in
-// peace: what it reports must be right then too.
+// TestKillWorkload runs the workload of the kill test and stops it cleanly. Its reports must be
+// correct in that case too.
 func TestKillWorkload(t *testing.T) {
 	t.Parallel()
 	dir := makeKillDir(t)
@@ -84,21 +84,21 @@ func TestKillWorkload(t *testing.T) {
 	(&killer{t: t, dir: dir, ledger: ledger}).checkEnd()
 }
 
-// killOrder is what the parent wants of a child.
+// killOrder holds the parent's instructions for a child.
 type killOrder struct {
 	Dir       string
 	Seed      uint64
 	Round     int
 	From      raidstorage.TID // where to list the log from
-	Sync      bool            // whether the files are synced, which makes no difference to a kill
+	Sync      bool            // whether to fsync, which must not matter for a kill
 	Away      string          // the backend that cannot be opened the first AwayOpens times
 	AwayOpens int32
 }
 
-// Four objects that all goroutines count up.
+// All goroutines increment these four objects.
 const (
 	killWriters      = 8
-	firstKillCounter = raidstorage.OID(1 << 20) // beyond what NewOIDs gives out at first
+	firstKillCounter = raidstorage.OID(1 << 20) // above the first oids that NewOIDs allocates
 )
 
 func killCounter(i int) raidstorage.OID {
@@ -121,7 +121,7 @@ func killConfig(o killOrder) raidstorage.Config {
 	if o.Sync {
 		opts.Durability = filestorage.Sync
 	}
-	var opens atomic.Int32 // of the one that is away
+	var opens atomic.Int32 // attempts to open the Away backend
 	for i := range 3 {
 		cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: mirrortest.Name(i), Open: func(ctx context.Context) (raidstorage.Storage, error) {
 			if mirrortest.Name(i) == o.Away && opens.Add(1) <= o.AwayOpens {
@@ -137,9 +137,9 @@ func killConfig(o killOrder) raidstorage.Config {
 type child struct {
 	order killOrder
 	m     *raidstorage.Mirror
-	stop  context.CancelCauseFunc // ends it
+	stop  context.CancelCauseFunc // stops the workload
 
-	mu  sync.Mutex // held across out, which keeps lines whole and in order
+	mu  sync.Mutex // held while writing to out, to keep lines intact and in order
 	out func(line string) error
 }
 
@@ -153,7 +153,7 @@ func killChild(order string) int {
 		c.say("fail %v", err)
 		return 1
 	}
-	go func() { // the parent holds the other end: when it dies, so does the child
+	go func() { // the parent holds the other end, so the child exits with it
 		_, _ = io.Copy(io.Discard, os.Stdin)
 		os.Exit(2)
 	}()
@@ -161,7 +161,7 @@ func killChild(order string) int {
 	return 1
 }
 
-// say reports; when nobody takes it, the work ends.
+// say writes a line to the parent, and stops the workload if that fails.
 func (c *child) say(format string, args ...any) {
 	line := strings.ReplaceAll(fmt.Sprintf(format, args...), "\n", " ") + "\n"
 	c.mu.Lock()
@@ -171,7 +171,7 @@ func (c *child) say(format string, args ...any) {
 	}
 }
 
-// run works until ctx ends, and returns why.
+// run works until ctx is done, and returns the cause.
 func (c *child) run(ctx context.Context) (err error) {
 	c.say("start")
 	if c.m, err = raidstorage.Open(ctx, killConfig(c.order)); err != nil {
@@ -219,8 +219,8 @@ func (c *child) run(ctx context.Context) (err error) {
 	return context.Cause(ctx)
 }
 
-// makeCounters stores the counters, all at once, if there are none: stored later they
-// would get in the way of oids that were handed out.
+// makeCounters creates the counters in one transaction, unless they exist. Created later, they
+// could collide with allocated oids.
 func (c *child) makeCounters(ctx context.Context) error {
 	_, err := c.m.LoadBefore(ctx, 0, raidstorage.MaxTID)
 	if _, missing := errors.AsType[*raidstorage.NotFoundError](err); !missing {
@@ -235,7 +235,7 @@ func (c *child) makeCounters(ctx context.Context) error {
 	return err
 }
 
-// list tells the log, and returns some of its objects to go on with.
+// list reports the log, and returns some of its objects for further changes.
 func (c *child) list(ctx context.Context, last raidstorage.TID) ([]raidstorage.OID, error) {
 	const keep = 64
 	var oids []raidstorage.OID
@@ -257,8 +257,8 @@ func (c *child) list(ctx context.Context, last raidstorage.TID) ([]raidstorage.O
 	return oids, nil
 }
 
-// killContent is what a transaction does: the digest of each object's data, or "-"
-// where there is none afterwards.
+// killContent describes a transaction: the digest of each object's data, or "-" for a deleted
+// object.
 type killContent map[raidstorage.OID]string
 
 func (c killContent) String() string {
@@ -288,6 +288,6 @@ func contentOf(txn *raidstorage.Transaction) (killContent, error) {
 	return content, nil
 }
 
-// killHeader begins every object's data: the serial that its writer read, and one
-// more than the count that it read.
+// killHeader starts every object's data. It holds the serial that the writer read, and the count
+// that it read plus one.
 const killHeader = "read %v count %d "

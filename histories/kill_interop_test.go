@@ -20,9 +20,9 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
 )
 
-// pythonDigest has Python's FileStorage check a file as fstest does, read it, and
-// print whether it used the index, how many transactions and records there are, and
-// the digest of digestOf's lines.
+// pythonDigest is a Python program that checks a file as fstest does and reads it with FileStorage.
+// It prints whether it used the index, the numbers of transactions and records, and the same digest
+// as digestOf.
 const pythonDigest = `
 import hashlib, io, pickle, sys
 from ZODB.FileStorage import FileStorage
@@ -101,7 +101,7 @@ func TestMirrorsFilesKilledInPacksOpenInPython(t *testing.T) {
 	}
 }
 
-// digestOf is what pythonDigest prints, made by Go.
+// digestOf computes the expected output of pythonDigest in Go.
 func digestOf(t *testing.T, path string) string {
 	t.Helper()
 	ctx := t.Context()

@@ -8,21 +8,21 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// joined ends the event of a backend that a recovery has brought back.
+// joined is the suffix of the event for a recovered backend.
 const joined = "-> in sync (recovered)"
 
-// killLedger is what the children said, of all rounds. It judges each line: that is
-// the promise of a mirror, told by someone who was not killed.
+// killLedger accumulates the children's reports over all rounds, and checks each line against the
+// mirror's guarantees.
 type killLedger struct {
 	tried map[string]string          // content of the transactions that were about to be finished, by name
-	acked map[raidstorage.TID]string // names of the acknowledged ones
-	seen  map[raidstorage.TID]string // names of those that a log had
+	acked map[raidstorage.TID]string // names of the acknowledged transactions
+	seen  map[raidstorage.TID]string // names of the transactions seen in a log
 	named map[string]raidstorage.TID // the inverse of seen
-	oids  map[raidstorage.OID]bool   // that NewOIDs gave out
+	oids  map[raidstorage.OID]bool   // oids that NewOIDs returned
 	next  raidstorage.TID            // where the next child lists the log from
-	last  raidstorage.TID            // the highest last tid that anybody was told
+	last  raidstorage.TID            // the highest last tid reported so far
 	kinds map[string]int             // acknowledged transactions by kind
-	joins int                        // backends that came back into the mirror
+	joins int                        // number of backends that rejoined the mirror
 }
 
 func newKillLedger() *killLedger {
@@ -32,7 +32,7 @@ func newKillLedger() *killLedger {
 	}
 }
 
-// note takes one line; an error says which promise it breaks.
+// note processes one line, and returns an error if it violates a guarantee.
 func (l *killLedger) note(line string) error {
 	word, rest, _ := strings.Cut(line, " ")
 	fields := strings.Fields(rest)
@@ -108,7 +108,7 @@ func (l *killLedger) noteAck(tid raidstorage.TID, name string) error {
 	return nil
 }
 
-// noteLog takes a transaction of the mirror's log: one of ours, whole.
+// noteLog checks that a transaction in the mirror's log was attempted by a child and is complete.
 func (l *killLedger) noteLog(tid raidstorage.TID, name, content string) error {
 	tried, ok := l.tried[name]
 	switch {
@@ -138,8 +138,8 @@ func (l *killLedger) lost(last raidstorage.TID) error {
 	return nil
 }
 
-// judge compares the whole log with everything that was ever said: a transaction
-// that a child showed is there, and writers lost no update of each other.
+// judge compares the whole log with all reports: every transaction that a child saw is present, and
+// no update was lost.
 func (l *killLedger) judge(log []storagetest.LogTransaction) error {
 	final := newKillLedger()
 	final.tried, final.acked = l.tried, l.acked

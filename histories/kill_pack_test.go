@@ -27,22 +27,22 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// The process that is killed while it packs: this test binary, started with
-// killPackEnv, which names the folder of two files. Each of its writers counts up a
-// child of the root, and gives it a new object to refer to each time; the one before
-// is garbage. One goroutine packs without end. It says, a line at a time:
+// killPackEnv makes this test binary run as the process to be killed during packs. It names a
+// directory with two files. Each writer increments a child of the root and points it at a new
+// object, which makes the previous one garbage. One goroutine packs continuously. The process
+// reports these lines:
 //
-//	have CHILD COUNT   what it found at the start
+//	have CHILD COUNT   the count found at startup
 //	ack CHILD COUNT    a commit was acknowledged
-//	event TEXT         something happened to the mirror
-//	fail TEXT          what must not be
+//	event TEXT         an event of the mirror
+//	fail TEXT          a violation
 const killPackEnv = "RAIDSTORAGE_KILLPACK"
 
 const packWriters = 4
 
-// TestKilledInPacks kills such processes at random moments of packs: nothing
-// acknowledged is lost, no next start fails, and the files end up equal.
-// RAIDSTORAGE_KILLS is how often (default 8), RAIDSTORAGE_SEED repeats the moments.
+// TestKilledInPacks kills processes at random moments during packs. No acknowledged commit may be
+// lost, every restart must succeed, and the files must end up equal. RAIDSTORAGE_KILLS sets the
+// number of kills (default 8), and RAIDSTORAGE_SEED their moments.
 func TestKilledInPacks(t *testing.T) {
 	t.Parallel()
 	killPackRounds(t)
@@ -54,7 +54,7 @@ func killPackConfig(dir string) raidstorage.Config {
 	return cfg
 }
 
-// killPackRounds kills, checks, and returns the folder.
+// killPackRounds runs all rounds, checks the result, and returns the directory.
 func killPackRounds(t *testing.T) string {
 	t.Helper()
 	rounds, seed := seeded.Number(t, "RAIDSTORAGE_KILLS", 8), seeded.Seed(t)
@@ -76,7 +76,7 @@ type packKiller struct {
 	interrupted int
 }
 
-// round lets one child live until some line of its after a pack's, and then a bit.
+// round runs one child, and kills it shortly after a randomly chosen line of its output.
 func (k *packKiller) round() {
 	t := k.t
 	t.Helper()
@@ -89,7 +89,7 @@ func (k *packKiller) round() {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
-	stdin, err := cmd.StdinPipe() // its end is the child's end
+	stdin, err := cmd.StdinPipe() // the child exits when this pipe closes
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -122,7 +122,7 @@ func (k *packKiller) round() {
 	}
 }
 
-// follow reads what a child says and kills it.
+// follow reads a child's output and kills the child.
 func (k *packKiller) follow(stdout io.Reader, kill func()) (killed bool, wrong error) {
 	goal, spin := 1+k.rng.IntN(30), time.Duration(k.rng.IntN(4000))*time.Microsecond
 	lines := bufio.NewReader(stdout)
@@ -211,7 +211,7 @@ func (k *packKiller) check() {
 	}
 }
 
-// countOf reads a child, and what it refers to.
+// countOf reads a child object and the object that it references.
 func countOf(ctx context.Context, s raidstorage.Storage, child int) (count int, serial raidstorage.TID, err error) {
 	rev, err := s.LoadBefore(ctx, raidstorage.OID(child), raidstorage.MaxTID)
 	if err != nil {
@@ -245,14 +245,14 @@ func killPackChild(dir string) int {
 type packChild struct {
 	m    *raidstorage.Mirror
 	fail func(error)
-	mu   sync.Mutex // keeps lines whole
+	mu   sync.Mutex // keeps lines intact
 }
 
 func (c *packChild) say(format string, args ...any) {
 	line := strings.ReplaceAll(fmt.Sprintf(format, args...), "\n", " ") + "\n"
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	_, _ = os.Stdout.WriteString(line) // a parent that is gone ends us otherwise
+	_, _ = os.Stdout.WriteString(line) // if the parent is gone, the closed stdin ends the process
 }
 
 func (c *packChild) run(ctx context.Context, dir string) (err error) {
@@ -302,7 +302,7 @@ func (c *packChild) run(ctx context.Context, dir string) (err error) {
 
 // create makes the root and the children.
 func (c *packChild) create(ctx context.Context) error {
-	oids, err := c.m.NewOIDs(ctx, 64) // those of the children are not handed out again
+	oids, err := c.m.NewOIDs(ctx, 64) // so that the children's oids are not allocated again
 	if err != nil {
 		return err
 	}
@@ -318,7 +318,7 @@ func (c *packChild) create(ctx context.Context) error {
 	return c.commit(ctx, objects, 0)
 }
 
-// count counts a child up.
+// count increments a child object.
 func (c *packChild) count(ctx context.Context, child int) error {
 	count, serial, err := countOf(ctx, c.m, child)
 	if err != nil {
@@ -343,7 +343,7 @@ func (c *packChild) commit(ctx context.Context, objects map[raidstorage.OID]stri
 	if err != nil {
 		return err
 	}
-	defer func() { _ = txn.Abort(ctx) }() // without effect after Finish
+	defer func() { _ = txn.Abort(ctx) }() // no effect after Finish
 	for oid, data := range objects {
 		read := raidstorage.TID(0)
 		if oid <= packWriters {

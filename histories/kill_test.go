@@ -28,12 +28,12 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// TestKilledMirror kills a process that commits through a mirror of three files,
-// again and again at random moments, with SIGKILL. Every acknowledged transaction
-// must be there after each restart, and in the end the files must be equal.
+// TestKilledMirror repeatedly sends SIGKILL, at random moments, to a process that commits through a
+// mirror of three files. Every acknowledged transaction must survive each restart, and the files
+// must end up equal.
 //
-// RAIDSTORAGE_KILLS is how often (default 8), RAIDSTORAGE_SEED repeats a run as
-// far as processes can.
+// RAIDSTORAGE_KILLS sets the number of kills (default 8). RAIDSTORAGE_SEED repeats a run, except
+// for process scheduling.
 func TestKilledMirror(t *testing.T) {
 	t.Parallel()
 	killRounds(t).checkEnd()
@@ -50,7 +50,7 @@ func makeKillDir(t *testing.T) string {
 	return dir
 }
 
-// killRounds kills children, and returns what was said.
+// killRounds runs all rounds, and returns the killer with its ledger.
 func killRounds(t *testing.T) *killer {
 	t.Helper()
 	rounds, seed := int(seeded.Number(t, "RAIDSTORAGE_KILLS", 8)), seeded.Seed(t)
@@ -73,17 +73,17 @@ type killer struct {
 	moments map[string]int
 
 	losses, aways int
-	// hurt is a backend whose disk was lost and that may still be called in sync.
-	// Until it has left the record, and come back, no other one may be hurt: else
-	// fewer than two whole ones stay, and the mirror rightly refuses to start.
+	// hurt is a backend whose disk was lost and that the record may still list as in sync. No other
+	// backend may be disturbed until it has left the record and rejoined. Otherwise fewer than two
+	// intact backends remain, and the mirror correctly refuses to start.
 	hurt     string
 	hurtLeft bool
-	// mayDiverge are those that were in sync at a kill and away at the next start: they
-	// may have a transaction, whose finish was under way, that the others go on without.
+	// mayDiverge holds the backends that were in sync at a kill and unavailable at the next start.
+	// They may hold an in-flight transaction that the others lack.
 	mayDiverge map[string]bool
 }
 
-// round lets one child live and die.
+// round starts and kills one child.
 func (k *killer) round(n int) {
 	k.t.Helper()
 	order := killOrder{Dir: k.dir, Seed: k.rng.Uint64(), Round: n, From: k.ledger.next, Sync: k.rng.IntN(4) == 0}
@@ -91,12 +91,13 @@ func (k *killer) round(n int) {
 	k.live(order, k.moment())
 }
 
-// disturb takes a disk away, or a backend for a while, if two whole ones stay.
+// disturb destroys a disk or makes a backend temporarily unavailable, provided that two intact
+// backends remain.
 func (k *killer) disturb(o *killOrder) {
 	k.t.Helper()
 	record := k.record()
 	if record.Epoch == 0 {
-		return // at the first start all must be there
+		return // the first start needs all backends
 	}
 	if !slices.Contains(record.InSync, k.hurt) {
 		k.hurtLeft = true
@@ -156,16 +157,16 @@ func (k *killer) loseDisk(backend string) {
 	k.losses++
 }
 
-// killMoment says when a child dies: spin after the count-th thing that counts.
+// killMoment specifies when a child is killed: spin after its lines have reached a count.
 type killMoment struct {
 	what  string
-	count func(line string) int // how far a line leads
+	count func(line string) int // how much a line adds to the count
 	goal  int
 	spin  time.Duration
 }
 
-// moment chooses one. Most are among commits; some hit the start, or what follows a
-// change of the record.
+// moment chooses when to kill. Most kills hit commits; some hit the startup, or follow an update of
+// the record.
 func (k *killer) moment() killMoment {
 	micros := func(limit int) time.Duration { return time.Duration(k.rng.IntN(limit)) * time.Microsecond }
 	begins := func(words ...string) func(string) int {
@@ -202,7 +203,7 @@ func (k *killer) moment() killMoment {
 // killDeadline is how long a child may take to reach its moment.
 const killDeadline = time.Minute
 
-// live starts a child, kills it at its moment, and notes all that it said.
+// live starts a child, kills it at the given moment, and records its reports.
 func (k *killer) live(order killOrder, moment killMoment) {
 	t := k.t
 	t.Helper()
@@ -219,7 +220,7 @@ func (k *killer) live(order killOrder, moment killMoment) {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
-	stdin, err := cmd.StdinPipe() // its end is the child's end
+	stdin, err := cmd.StdinPipe() // the child exits when this pipe closes
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -239,7 +240,7 @@ func (k *killer) live(order killOrder, moment killMoment) {
 	})
 	killed, wrong := k.follow(stdout, moment, kill)
 	watchdog.Stop()
-	kill() // whatever happened: nobody is left
+	kill() // never leave a child behind
 	err = cmd.Wait()
 	what := fmt.Sprintf("round %d, %s, %+v", order.Round, moment.what, order)
 	switch {
@@ -253,7 +254,7 @@ func (k *killer) live(order killOrder, moment killMoment) {
 	k.moments[moment.what]++
 }
 
-// follow reads what a child says, to the end, and kills it at its moment.
+// follow reads all of a child's output, and kills the child at the given moment.
 func (k *killer) follow(stdout io.Reader, moment killMoment, kill func()) (killed bool, wrong error) {
 	lines := bufio.NewReader(stdout)
 	progress := 0
@@ -280,8 +281,8 @@ func (k *killer) follow(stdout io.Reader, moment killMoment, kill func()) (kille
 	}
 }
 
-// judge looks at what happened to a backend: one that has diverged may have, and one that
-// was recovered holds what the others hold.
+// judge checks a backend event. Only a backend in mayDiverge may diverge, and a recovery removes it
+// from that set.
 func (k *killer) judge(line string) error {
 	text, ok := strings.CutPrefix(line, "event backend ")
 	backend, change, _ := strings.Cut(text, ": ")
@@ -295,8 +296,8 @@ func (k *killer) judge(line string) error {
 	return nil
 }
 
-// rollBack recovers those that have diverged, as an operator does (rule V2). Nobody was
-// told that what is cut off is in: the ledger is judged.
+// rollBack recovers the diverged backends, as an operator would (rule V2). The ledger later
+// verifies that no truncated transaction was acknowledged.
 func (k *killer) rollBack(ctx context.Context, m *raidstorage.Mirror) {
 	t := k.t
 	t.Helper()
@@ -309,13 +310,13 @@ func (k *killer) rollBack(ctx context.Context, m *raidstorage.Mirror) {
 			t.Fatalf("%s was in sync at no kill after which it was away", b.Name)
 		}
 		if err := m.RecoverWith(ctx, b.Name, raidstorage.RecoverOptions{Rollback: true}); err != nil {
-			t.Logf("roll back %s: %v", b.Name, err) // one that goes on by itself may be in the way: again
+			t.Logf("roll back %s: %v", b.Name, err) // an automatic recovery may interfere; the caller retries
 		}
 	}
 }
 
-// checkEnd opens the mirror, waits until all backends are in sync, and compares
-// what it holds, and what each file holds, with what was promised.
+// checkEnd opens the mirror, waits until all backends are in sync, and compares the mirror and each
+// file with the ledger.
 func (k *killer) checkEnd() {
 	t := k.t
 	t.Helper()

@@ -12,9 +12,9 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// What the process does that is killed: several writers, who tell each step before it.
+// This file holds the writers of the killed process. They report each step before they take it.
 
-// killWriter commits. Its objects are its own; the counters it shares.
+// killWriter commits to its own objects and to the shared counters.
 type killWriter struct {
 	*child
 	g    int
@@ -22,11 +22,11 @@ type killWriter struct {
 	oids []raidstorage.OID
 	n    int // transactions so far
 
-	last   raidstorage.TID            // a transaction of its own objects only, which can be undone; 0 for none
-	before map[raidstorage.OID][]byte // what it changed; nil for what it created
+	last   raidstorage.TID            // a transaction that can be undone, as it changed only own objects; or 0
+	before map[raidstorage.OID][]byte // the data before last; nil for objects that it created
 }
 
-// step makes one transaction, again and again until there is no conflict.
+// step commits one transaction, retrying on conflicts.
 func (w *killWriter) step(ctx context.Context) error {
 	kind := "change"
 	switch p := w.rng.IntN(100); {
@@ -57,13 +57,13 @@ func (w *killWriter) step(ctx context.Context) error {
 	}
 }
 
-// attempt commits one transaction and looks at what became of it.
+// attempt commits one transaction and checks the result.
 func (w *killWriter) attempt(ctx context.Context, kind, name string, created []raidstorage.OID) error {
 	txn, err := w.m.Begin(ctx, raidstorage.Meta{User: fmt.Appendf(nil, "writer %d", w.g), Description: []byte(name)})
 	if err != nil {
 		return err
 	}
-	defer func() { _ = txn.Abort(ctx) }() // without effect after Finish
+	defer func() { _ = txn.Abort(ctx) }() // no effect after Finish
 	s := &killStaging{w: w, txn: txn, content: killContent{}, before: map[raidstorage.OID][]byte{}}
 	switch kind {
 	case "undo":
@@ -94,7 +94,7 @@ func (w *killWriter) attempt(ctx context.Context, kind, name string, created []r
 		w.last, w.before = tid, s.before
 	}
 	w.oids = slices.DeleteFunc(append(w.oids, created...), func(oid raidstorage.OID) bool { return s.content[oid] == "-" })
-	if kind == "undo" { // brings back what was deleted
+	if kind == "undo" { // an undo restores deleted objects
 		for oid, digest := range s.content {
 			if digest != "-" && !slices.Contains(w.oids, oid) {
 				w.oids = append(w.oids, oid)
@@ -104,7 +104,7 @@ func (w *killWriter) attempt(ctx context.Context, kind, name string, created []r
 	return w.look(ctx, tid, s.content)
 }
 
-// look reads what was just acknowledged, from whichever backend has its turn.
+// look reads back an acknowledged transaction, from whichever backend the mirror chooses.
 func (w *killWriter) look(ctx context.Context, tid raidstorage.TID, content killContent) error {
 	if last, err := w.m.LastTID(ctx); err != nil || last < tid {
 		return fmt.Errorf("after commit %v the last tid is %v (%w)", tid, last, err)
@@ -117,21 +117,21 @@ func (w *killWriter) look(ctx context.Context, tid raidstorage.TID, content kill
 		if err != nil || rev.Serial != tid || killDigest(rev.Data) != digest {
 			return fmt.Errorf("object %v, committed as %s by %v, reads as %s of %v (%w)", oid, digest, tid, killDigest(rev.Data), rev.Serial, err)
 		}
-		break // one will do
+		break // one object suffices
 	}
 	return nil
 }
 
-// killStaging is one transaction that is being put together.
+// killStaging is a transaction that is being staged.
 type killStaging struct {
 	w       *killWriter
 	txn     raidstorage.Txn
 	content killContent
 	before  map[raidstorage.OID][]byte
-	shared  bool // it changes a counter
+	shared  bool // whether it changes a counter
 }
 
-// store writes the next revision of oid. One that somebody deleted is left alone.
+// store writes the next revision of oid, unless the object was deleted.
 func (s *killStaging) store(ctx context.Context, oid raidstorage.OID, isNew bool) error {
 	rev, err := s.w.m.LoadBefore(ctx, oid, raidstorage.MaxTID)
 	if _, missing := errors.AsType[*raidstorage.NotFoundError](err); missing {

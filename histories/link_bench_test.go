@@ -6,9 +6,8 @@ import (
 	"time"
 )
 
-// BenchmarkFollowingOverALink measures how fast a ZEO server follows over a link with a
-// round trip of 200 ms that loses 1 % of the segments: from the moment when the link
-// comes back until it has the transactions that it missed. -benchtime 100x is enough.
+// BenchmarkFollowingOverALink measures how fast a ZEO server catches up after an outage, over a
+// link with a 200 ms round trip and 1% packet loss. -benchtime 100x is enough.
 func BenchmarkFollowingOverALink(b *testing.B) {
 	for _, kind := range mixedKinds() {
 		if kind.server == nil {

@@ -9,19 +9,18 @@ import (
 	"time"
 )
 
-// What a link over the world is to an application on top of TCP: every byte arrives, in
-// order, half a round trip later. A segment that was lost arrives when it was sent again,
-// and what was sent after it waits for that. Bandwidth and the windows of TCP are not
-// modelled.
+// The model of a long-distance TCP link: every byte arrives in order, half a round trip later. A
+// lost segment arrives after its retransmission, and delays all later segments. Bandwidth and TCP
+// windows are not modelled.
 const (
 	farRoundTrip = 200 * time.Millisecond
-	farResend    = farRoundTrip + 200*time.Millisecond // doubled each time in a row
+	farResend    = farRoundTrip + 200*time.Millisecond // doubles with each consecutive loss
 	farSegment   = 1460
 	farLoss      = 0.01
-	farWindow    = 4096 // segments on their way, then the sender waits
+	farWindow    = 4096 // segments in flight before the sender blocks
 )
 
-// farLink passes bytes between clients and a server that is far away.
+// farLink is a proxy that simulates such a link between clients and a server.
 type farLink struct {
 	listener  net.Listener
 	roundTrip time.Duration
@@ -31,8 +30,8 @@ type farLink struct {
 	mu       sync.Mutex // guards the fields below
 	rng      *rand.Rand
 	target   string
-	left     int           // bytes to the server until all connections are cut; -1: never
-	frozen   chan struct{} // closed when bytes go on; nil: they do
+	left     int           // bytes to the server until all connections are cut, or -1
+	frozen   chan struct{} // closed when traffic resumes; nil unless frozen
 	conns    map[net.Conn]bool
 	segments int
 	lost     int
@@ -65,7 +64,7 @@ func (p *farLink) accept() {
 }
 
 func (p *farLink) serve(client net.Conn) {
-	if !p.add(client) || !p.sleep(p.roundTrip) { // a connection takes one
+	if !p.add(client) || !p.sleep(p.roundTrip) { // connecting takes a round trip
 		client.Close()
 		return
 	}
@@ -99,14 +98,14 @@ func (p *farLink) add(c net.Conn) bool {
 	return true
 }
 
-// segment is a piece of what was sent, and when it is there.
+// segment is a chunk of data and its arrival time.
 type segment struct {
 	data []byte
 	due  time.Time
 }
 
-// carry is one direction of a connection, until either side ends. What is on its way when
-// a connection is cut is lost; where one side ends properly it arrives.
+// carry relays one direction of a connection until either side closes. Data in flight is lost if
+// the connection is cut, and delivered after an orderly close.
 func (p *farLink) carry(from, to net.Conn, toServer bool) {
 	way := make(chan segment, farWindow)
 	p.group.Go(func() {
@@ -116,7 +115,7 @@ func (p *farLink) carry(from, to net.Conn, toServer bool) {
 			p.mu.Unlock()
 			to.Close()
 			from.Close()
-			for range way { // the sender may wait for room
+			for range way { // the sender may be blocked on the channel
 			}
 		}()
 		for s := range way {
@@ -168,7 +167,7 @@ func (p *farLink) sleep(d time.Duration) bool {
 	}
 }
 
-// thawed waits while nothing passes; false at the end.
+// thawed waits while the link is frozen. It returns false if the link is closed.
 func (p *farLink) thawed() bool {
 	p.mu.Lock()
 	frozen := p.frozen
@@ -184,7 +183,7 @@ func (p *farLink) thawed() bool {
 	}
 }
 
-// passes tells whether n bytes arrive.
+// passes reports whether n bytes arrive.
 func (p *farLink) passes(n int, toServer bool) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -207,14 +206,14 @@ func (p *farLink) cutLocked() {
 	clear(p.conns)
 }
 
-// cutAfter ends all connections when so many more bytes have come to the server.
+// cutAfter cuts all connections after the given number of further bytes have reached the server.
 func (p *farLink) cutAfter(bytes int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.left = bytes
 }
 
-// freeze keeps everything where it is, or lets it go on.
+// freeze suspends or resumes all traffic.
 func (p *farLink) freeze(on bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

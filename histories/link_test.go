@@ -17,11 +17,11 @@ import (
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
-// linkSeed makes the link lose segments early on: among the first hundred.
+// linkSeed makes the link lose some of the first hundred segments.
 const linkSeed = 3
 
-// linkWorld is a mirror of two files, and of a ZEO server behind a link over the world,
-// which follows.
+// linkWorld is a mirror of two files, with a ZEO server behind a farLink as an asynchronous
+// replica.
 type linkWorld struct {
 	t     testing.TB
 	link  *farLink
@@ -65,8 +65,8 @@ func (w *linkWorld) open() {
 	w.t.Cleanup(func() { m.Close() })
 }
 
-// commit makes one transaction of about size bytes: it changes an object that others
-// change, too, and makes one. Every seventh has a blob, every ninth undoes the one before.
+// commit commits about size bytes: it changes a shared object and creates a new one. Every seventh
+// transaction has a blob, and every ninth undoes its predecessor.
 func (w *linkWorld) commit(size int) {
 	w.t.Helper()
 	w.n++
@@ -97,7 +97,7 @@ func (w *linkWorld) commit(size int) {
 	})
 }
 
-// far is the server, asked without the link.
+// far reads the replica's log, bypassing the link.
 func (w *linkWorld) far() []propLogged {
 	w.t.Helper()
 	s, err := zeoclient.Open(w.t.Context(), zeoclient.Options{Addresses: []string{w.there}})
@@ -121,8 +121,7 @@ func (w *linkWorld) logOf(s raidstorage.Storage, closes bool) []propLogged {
 	return log
 }
 
-// sameLogged tells whether two logs say the same: the ids and tids of transactions, and
-// of their records the objects and data, and the blobs.
+// sameLogged reports whether two transactions have the same id, tid, records and blobs.
 func sameLogged(t testing.TB, a, b propLogged) bool {
 	t.Helper()
 	return a.tid == b.tid && a.id == b.id && slices.EqualFunc(a.records, b.records, func(a, b raidstorage.Record) bool {
@@ -138,11 +137,11 @@ func sameLogged(t testing.TB, a, b propLogged) bool {
 	})
 }
 
-// wantBeginning checks that the far log is a beginning of the mirror's, in order and
-// without anything twice, and returns how many transactions it lacks.
+// wantBeginning checks that the replica's log is a prefix of the mirror's, and returns how many
+// transactions it lacks.
 func (w *linkWorld) wantBeginning() (missing int) {
 	w.t.Helper()
-	far := w.far() // first: the mirror's may grow
+	far := w.far() // read first, because the mirror's log may grow
 	near := w.logOf(w.m, false)
 	if len(far) > len(near) || !slices.EqualFunc(far, near[:len(far)], func(a, b propLogged) bool { return sameLogged(w.t, a, b) }) {
 		w.t.Fatalf("the far log, of %d transactions, is no beginning of the mirror's, of %d:\n%s\n%s", len(far), len(near), ids(far), ids(near))
@@ -168,7 +167,7 @@ func (w *linkWorld) status() raidstorage.BackendStatus {
 	return raidstorage.BackendStatus{}
 }
 
-// await looks at the status until done holds; look is called now and then.
+// await polls the status until done returns true, and calls look periodically.
 func (w *linkWorld) await(what string, done func(raidstorage.BackendStatus) bool, look func()) {
 	w.t.Helper()
 	ticker := time.NewTicker(50 * time.Millisecond)
@@ -187,8 +186,8 @@ func caughtUp(b raidstorage.BackendStatus) bool {
 	return b.State == raidstorage.StateFollowing && b.LagTransactions == 0 && b.LagBytes == 0 && b.Lag == 0
 }
 
-// TestFollowingOverALinkAroundTheWorld has a ZEO server follow over a link with a round
-// trip of 200 ms that loses 1 % of the segments and is cut now and then.
+// TestFollowingOverALinkAroundTheWorld replicates to a ZEO server over a link with a 200 ms round
+// trip, 1% packet loss and occasional disconnects.
 func TestFollowingOverALinkAroundTheWorld(t *testing.T) {
 	t.Parallel()
 	for _, kind := range mixedKinds() {
@@ -203,7 +202,7 @@ func TestFollowingOverALinkAroundTheWorld(t *testing.T) {
 			w.commit(size)
 			w.await("following at first", caughtUp, nil)
 
-			// Nothing passes, and commits go on as if there was nobody.
+			// A frozen link does not affect commits.
 			w.link.freeze(true)
 			for range 9 {
 				w.commit(size)
@@ -215,8 +214,8 @@ func TestFollowingOverALinkAroundTheWorld(t *testing.T) {
 				t.Errorf("it lacks %d transactions while nothing passes", missing)
 			}
 
-			// It gets them in order, while more are committed, and over a cut in the midst
-			// of a transaction.
+			// The replica catches up in order, despite further commits and a disconnect in the
+			// middle of a transaction.
 			w.link.cutAfter(2*size + size/2)
 			w.link.freeze(false)
 			for range 4 {
@@ -237,12 +236,12 @@ func TestFollowingOverALinkAroundTheWorld(t *testing.T) {
 				t.Errorf("the link was cut %d times", cuts)
 			}
 
-			// It goes on from where it was over a restart of the mirror, too.
+			// Replication also resumes after a restart of the mirror.
 			w.link.freeze(true)
 			for range 3 {
 				w.commit(size)
 			}
-			_ = w.m.Close() // the far one does not answer
+			_ = w.m.Close() // the replica does not respond
 			w.open()
 			w.commit(size)
 			if s := w.m.Status(); s.Condition != raidstorage.Optimal {
@@ -254,7 +253,7 @@ func TestFollowingOverALinkAroundTheWorld(t *testing.T) {
 				t.Errorf("it lacks %d transactions after a restart", missing)
 			}
 
-			// Promoted, it is waited for: what is acknowledged is there.
+			// After its promotion, the replica has every acknowledged commit.
 			w.commit(size)
 			if err := w.m.Promote(t.Context(), "far"); err != nil {
 				t.Fatalf("Promote: %v", err)
@@ -278,7 +277,7 @@ func TestFollowingOverALinkAroundTheWorld(t *testing.T) {
 	}
 }
 
-// wantEqualFiles closes the mirror and compares all three.
+// wantEqualFiles closes the mirror and compares all three files.
 func (w *linkWorld) wantEqualFiles() {
 	w.t.Helper()
 	if err := w.m.Close(); err != nil {

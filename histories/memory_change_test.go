@@ -15,11 +15,11 @@ import (
 	"github.com/zeoraid/raidstorage/memstorage"
 )
 
-// Random histories with changes of the configuration among their steps. The disks are
-// those of the configuration in force, or of the one that the next start takes: after a
-// crash in the middle of a change that is the old or the new one.
+// These histories include reconfigurations. A run's disks are those of the current configuration,
+// or of the one for the next start. After a crash during a reconfiguration, that may be the old or
+// the new one.
 
-// propChangeSteps are done now and then instead of another step.
+// propChangeSteps occasionally replace another step.
 var propChangeSteps = []func(*propRun, *rand.Rand){(*propRun).reconfigure, (*propRun).reconfigure, (*propRun).restartElsewhere}
 
 // propSetup is a configuration.
@@ -41,7 +41,7 @@ func (r *propRun) take(s propSetup) {
 	r.cfg.WriteQuorum, r.cfg.StartQuorum, r.cfg.ReadPolicy = s.write, s.start, s.policy
 }
 
-// names tells a setup in a line.
+// String describes the configuration in one line.
 func (s propSetup) String() string {
 	var names []string
 	for _, d := range s.disks {
@@ -50,7 +50,7 @@ func (s propSetup) String() string {
 	return fmt.Sprintf("%v, quorums %d and %d, policy %v", names, s.write, s.start, s.policy)
 }
 
-// vary makes another configuration of the present one.
+// vary returns a random variation of the current configuration.
 func (r *propRun) vary(rng *rand.Rand) propSetup {
 	s := r.setup()
 	for range 1 + rng.IntN(2) {
@@ -62,7 +62,7 @@ func (r *propRun) vary(rng *rand.Rand) propSetup {
 		case rng.IntN(3) == 0 && len(s.disks) > 1:
 			s.spares = append(s.spares, s.disks[i])
 			s.disks = slices.Delete(s.disks, i, i+1)
-		case rng.IntN(2) == 0: // by a disk of the same name, empty or a copy
+		case rng.IntN(2) == 0: // replaces it with an empty disk or a copy, under the same name
 			old := s.disks[i]
 			old.mu.Lock()
 			d := &propDisk{name: old.name, version: r.newVersion(), store: memstorage.New(old.name)}
@@ -91,7 +91,7 @@ func (r *propRun) every() []*propDisk {
 
 func (r *propRun) newVersion() int { r.versions++; return r.versions }
 
-// reconfigure changes the configuration of the mirror that runs.
+// reconfigure changes the configuration of the running mirror.
 func (r *propRun) reconfigure(rng *rand.Rand) {
 	if !r.running() {
 		return
@@ -104,12 +104,12 @@ func (r *propRun) reconfigure(rng *rand.Rand) {
 		b := raidstorage.Backend{Name: d.name, Identity: d.identity()}
 		if !slices.Contains(old.disks, d) {
 			b = r.backendOn(r.gen, d)
-			c.InPlace = append(c.InPlace, d.name) // the model has one disk for a name
+			c.InPlace = append(c.InPlace, d.name) // the model has one disk per name
 		}
 		c.Backends = append(c.Backends, b)
 	}
 	c.WriteQuorum, c.StartQuorum, c.ReadPolicy, c.NoWait = s.write, s.start, s.policy, rng.IntN(2) == 0
-	if rng.IntN(4) == 0 { // the register fails, perhaps in the middle of it
+	if rng.IntN(4) == 0 { // the membership store fails, possibly during the change
 		r.registerFault(rng)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
@@ -144,7 +144,7 @@ func (r *propRun) reconfigure(rng *rand.Rand) {
 	}
 }
 
-// restartElsewhere kills the mirror in the middle of a change, or before it.
+// restartElsewhere kills the mirror before or during a reconfiguration.
 func (r *propRun) restartElsewhere(rng *rand.Rand) {
 	if !r.running() {
 		return
@@ -171,7 +171,7 @@ func (r *propRun) restartElsewhere(rng *rand.Rand) {
 	r.other = nil
 }
 
-// isChange tells whether a record is written by a change.
+// isChange reports whether a reconfiguration wrote the record.
 func isChange(next raidstorage.Membership) bool { return strings.HasPrefix(next.Reason, "change: ") }
 
 func TestPropertyChanges(t *testing.T) {

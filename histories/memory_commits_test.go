@@ -11,7 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// Commits, in histories of disks in memory.
+// This file holds the commit steps of the in-memory histories.
 
 // pickOID returns an oid that was written, if there is one.
 func (r *propRun) pickOID(rng *rand.Rand) raidstorage.OID {
@@ -61,7 +61,7 @@ func (r *propRun) changes(rng *rand.Rand, id string) []propChange {
 	return all
 }
 
-// newOID takes an oid, 0 if none is given.
+// newOID allocates an oid, or returns 0 on failure.
 func (r *propRun) newOID(rng *rand.Rand) raidstorage.OID {
 	n := 1 + rng.IntN(3)
 	oids, err := r.m.NewOIDs(context.Background(), n)
@@ -79,7 +79,7 @@ func (r *propRun) newOID(rng *rand.Rand) raidstorage.OID {
 	return oids[rng.IntN(n)]
 }
 
-// bounded is a context that now and then ends soon.
+// bounded returns a context that sometimes has a short timeout.
 func (r *propRun) bounded(rng *rand.Rand) (context.Context, context.CancelFunc) {
 	if !r.calm && rng.IntN(6) == 0 {
 		return context.WithTimeout(context.Background(), time.Duration(rng.IntN(2500))*time.Millisecond)
@@ -87,7 +87,7 @@ func (r *propRun) bounded(rng *rand.Rand) (context.Context, context.CancelFunc) 
 	return context.WithCancel(context.Background())
 }
 
-// vote begins a transaction and votes; nil if it did not get that far.
+// vote begins a transaction and votes. It returns nil if either fails.
 func (r *propRun) vote(rng *rand.Rand, changes []propChange, id string) (raidstorage.Txn, *propTxn) {
 	t := &propTxn{id: id, gen: r.gen.n, fate: propOut}
 	r.model.all[id] = t
@@ -111,7 +111,7 @@ func (r *propRun) vote(rng *rand.Rand, changes []propChange, id string) (raidsto
 		}
 		if err != nil {
 			r.allowed(c.kind, err)
-			_ = txn.Abort(ctx) // the contract: always safe, nothing to learn
+			_ = txn.Abort(ctx) // Abort is always safe, and its result is irrelevant
 			return nil, nil
 		}
 	}
@@ -128,7 +128,7 @@ func (r *propRun) vote(rng *rand.Rand, changes []propChange, id string) (raidsto
 	if err != nil || len(r.model.unsettled()) > 0 || rng.IntN(2) == 0 {
 		r.look()
 	} else {
-		r.hasty(rng) // and finish at once, whatever goes on in the background
+		r.hasty(rng) // then finishes without waiting for background work
 	}
 	if r.gen.killed() && err != nil || r.err != nil {
 		return nil, nil
@@ -153,8 +153,7 @@ func (r *propRun) vote(rng *rand.Rand, changes []propChange, id string) (raidsto
 	return txn, t
 }
 
-// hasty reads without looking at the answer, so that faults are found while a commit
-// goes on.
+// hasty reads and ignores the result, so that faults are detected during a commit.
 func (r *propRun) hasty(rng *rand.Rand) {
 	for range max(rng.IntN(8)-4, 0) {
 		_, err := r.m.LoadBefore(context.Background(), r.pickOID(rng), raidstorage.MaxTID)
@@ -164,7 +163,7 @@ func (r *propRun) hasty(rng *rand.Rand) {
 	}
 }
 
-// refused checks that the model, too, refuses.
+// refused checks that the model also rejects the transaction.
 func (r *propRun) refused(before raidstorage.TID, changes []propChange, err error) {
 	r.note("      vote: %s", propShort(err))
 	if raidstorage.Classify(err) != raidstorage.ClassAnswer {
@@ -179,7 +178,7 @@ func (r *propRun) refused(before raidstorage.TID, changes []propChange, err erro
 	r.failf("the vote was refused without reason: %w", err)
 }
 
-// finished notes how a commit ended.
+// finished records the outcome of a commit.
 func (r *propRun) finished(t *propTxn, tid raidstorage.TID, err error) {
 	unknown, isUnknown := errors.AsType[*raidstorage.OutcomeUnknownError](err)
 	switch {
@@ -212,8 +211,8 @@ func (r *propRun) finished(t *propTxn, tid raidstorage.TID, err error) {
 	}
 }
 
-// landed notes that a transaction was acknowledged that followed tid: if that was in
-// flight, of unknown outcome, it is in, as are those before it (L2).
+// landed records that a successor of tid was acknowledged. If tid was in flight with an unknown
+// outcome, it is therefore committed, and so are its predecessors (rule L2).
 func (r *propRun) landed(tid raidstorage.TID) {
 	t := r.model.inFlight(tid, r.gen.n)
 	if t == nil {
@@ -228,7 +227,7 @@ func (r *propRun) landed(tid raidstorage.TID) {
 	r.wantNews(t)
 }
 
-// commit makes one transaction and ends it in one of many ways.
+// commit runs one transaction and ends it in a random way.
 func (r *propRun) commit(rng *rand.Rand) {
 	if !r.running() {
 		return
@@ -263,17 +262,17 @@ func (r *propRun) commit(rng *rand.Rand) {
 		cancel()
 		r.finished(t, tid, err)
 	}
-	_ = txn.Abort(context.Background()) // no effect on one that has ended
+	_ = txn.Abort(context.Background()) // no effect on an ended transaction
 }
 
-// propHeld is a backend whose next finish is held up.
+// propHeld is a backend whose next finish blocks.
 type propHeld struct {
 	d *propDisk
 	f *storagetest.FaultyStorage
 }
 
-// finishSlowly holds finish up at some backends, looks whether the mirror waits for
-// them (C7), and goes on from there.
+// finishSlowly blocks the finish on some backends, checks that the mirror waits for them (rule C7),
+// and then continues.
 func (r *propRun) finishSlowly(rng *rand.Rand, txn raidstorage.Txn, t *propTxn) {
 	kind := []storagetest.Kind{storagetest.Hang, storagetest.HangHard}[rng.IntN(2)]
 	var held []propHeld
@@ -297,7 +296,7 @@ func (r *propRun) finishSlowly(rng *rand.Rand, txn raidstorage.Txn, t *propTxn) 
 		done <- result{tid, err}
 	}()
 	waiting := true
-	r.poll = func() { // before anything is judged by the model
+	r.poll = func() { // called before each comparison with the model
 		select {
 		case res := <-done:
 			waiting, r.poll = false, nil
@@ -316,7 +315,7 @@ func (r *propRun) finishSlowly(rng *rand.Rand, txn raidstorage.Txn, t *propTxn) 
 	case gen.killed():
 	case way == 0:
 		r.note("      crash in the middle of finish")
-		r.crash() // t's outcome is what Finish says, or unknown
+		r.crash() // t's outcome is the result of Finish, or unknown
 	case way == 1:
 		r.note("      the held up go on")
 		for _, h := range held {

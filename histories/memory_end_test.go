@@ -13,7 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// Quiet times and the end of a history: everything is made well, and all disks must agree.
+// In quiet periods and at the end of a history, all faults are removed and all disks must agree.
 
 func (r *propRun) healAll() {
 	for _, d := range r.every() {
@@ -22,15 +22,15 @@ func (r *propRun) healAll() {
 	r.reg.heal()
 }
 
-// quiet takes all faults away and waits: everything must come back by itself, as far
-// as the configuration says so, and commits must go on.
+// quiet removes all faults and waits. Backends must recover automatically where the configuration
+// allows it, and commits must resume.
 func (r *propRun) quiet(rng *rand.Rand) {
 	r.note("quiet")
 	r.healAll()
 	time.Sleep(20 * time.Second)
 	if !r.running() {
 		r.crash()
-		r.healAll() // it may have died of a fault
+		r.healAll() // a fault may have crashed the mirror
 		if !r.start() {
 			r.failf("the mirror does not start although nothing is wrong")
 			return
@@ -38,7 +38,7 @@ func (r *propRun) quiet(rng *rand.Rand) {
 	}
 	time.Sleep(time.Minute)
 	propSettle()
-	if r.gen.killed() { // a crash that had been waiting for its call
+	if r.gen.killed() { // a pending crash fault has fired
 		return
 	}
 	for _, b := range r.m.Status().Backends {
@@ -69,7 +69,7 @@ func (r *propRun) disabled() (n int) {
 	return n
 }
 
-// diverged tells whether a disk has what the mirror does not have.
+// diverged reports whether a disk holds transactions that the mirror lacks.
 func (r *propRun) diverged(name string) bool {
 	for _, d := range r.disks {
 		if d.name != name {
@@ -88,7 +88,7 @@ func (r *propRun) diverged(name string) bool {
 	return false
 }
 
-// bringBack recovers a backend, with all that an operator may do.
+// bringBack recovers a backend, using any means that an operator has.
 func (r *propRun) bringBack(name string, diverged bool) {
 	err := r.m.RecoverWith(context.Background(), name, raidstorage.RecoverOptions{Rollback: true})
 	r.note("bring back %s: %v", name, propShort(err))
@@ -97,7 +97,7 @@ func (r *propRun) bringBack(name string, diverged bool) {
 	case err == nil:
 	case ok && !diverged:
 		r.failf("%s is said to have diverged and has not: %w", name, err)
-	case ok && different.Common == 0: // another database: it is emptied, as the hint says
+	case ok && different.Common == 0: // a different database: empty it, as the hint advises
 		for _, d := range r.disks {
 			if d.name == name {
 				r.gen.cut(d, false)
@@ -107,7 +107,7 @@ func (r *propRun) bringBack(name string, diverged bool) {
 			}
 		}
 		time.Sleep(20 * time.Second)
-		_ = r.m.RecoverWith(context.Background(), name, raidstorage.RecoverOptions{}) // notices that the old disk is gone
+		_ = r.m.RecoverWith(context.Background(), name, raidstorage.RecoverOptions{}) // detects that the old disk is gone
 		if err := r.m.RecoverWith(context.Background(), name, raidstorage.RecoverOptions{}); err != nil {
 			r.failf("%s, now empty, cannot be recovered: %w", name, err)
 		}
@@ -116,7 +116,7 @@ func (r *propRun) bringBack(name string, diverged bool) {
 	}
 }
 
-// finale brings everything back and compares everything.
+// finale recovers all backends and compares them with the model.
 func (r *propRun) finale() {
 	r.note("finale")
 	r.quiet(rand.New(rand.NewPCG(1, 1)))
@@ -164,7 +164,7 @@ func (r *propRun) finale() {
 	}
 }
 
-// endAll waits for everything that was left behind.
+// endAll waits for all background work.
 func (r *propRun) endAll() {
 	if r.m != nil {
 		r.crash()

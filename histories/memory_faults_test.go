@@ -11,10 +11,10 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// The steps of a history: faults, crashes and operators.
+// This file holds the steps for faults, crashes and operator commands.
 
-// propStep is one step of a history. What it does depends on its seed and on what
-// the steps before it have led to, so that a shorter history can leave some out.
+// propStep is one step of a history. Its effect depends only on its seed and the current state, so
+// steps can be removed to shrink a history.
 type propStep struct {
 	seed uint64
 	n    int
@@ -41,7 +41,7 @@ var propSteps = []struct {
 	{1, (*propRun).replace},
 }
 
-// play carries out the steps and the end.
+// play runs the steps and the final checks.
 func (r *propRun) play(steps []propStep) {
 	total := 0
 	for _, s := range propSteps {
@@ -81,7 +81,7 @@ func (r *propRun) play(steps []propStep) {
 	r.endAll()
 }
 
-// running tells whether a step that needs a mirror makes sense.
+// running reports whether a mirror is running.
 func (r *propRun) running() bool { return r.m != nil && !r.gen.killed() }
 
 func (r *propRun) pickDisk(rng *rand.Rand) *propDisk { return r.disks[rng.IntN(len(r.disks))] }
@@ -109,13 +109,13 @@ func (r *propRun) fault(rng *rand.Rand) {
 	switch {
 	case f.Kind == storagetest.Corrupt && !slices.Contains([]storagetest.Call{storagetest.CallVote, storagetest.CallFinish,
 		storagetest.CallLastTID, storagetest.CallLoad}, f.Call):
-		// Nothing protects against a log that is read wrongly while it is copied.
+		// The mirror cannot detect corrupt data in a log that it is copying.
 		f.Kind = storagetest.Fail
 	case f.Kind == storagetest.HangHard && !slices.Contains([]storagetest.Call{storagetest.CallClose, storagetest.CallVote,
 		storagetest.CallFinish, storagetest.CallAbort, storagetest.CallBegin, storagetest.CallStore, storagetest.CallRestore,
 		storagetest.CallUndo}, f.Call):
-		// Where a transaction waits the mirror does not even rely on contexts; reads
-		// that do not obey theirs are against the contract.
+		// The mirror does not rely on contexts in calls of a transaction, but a read that ignores
+		// its context violates the contract.
 		f.Kind = storagetest.Hang
 	case f.Kind == storagetest.Observe:
 		f.Delay = time.Duration(rng.IntN(2500)) * time.Millisecond
@@ -147,7 +147,7 @@ func (r *propRun) reconnect(rng *rand.Rand) {
 	r.gen.heal(d)
 }
 
-// registerFault makes the register fail.
+// registerFault makes the membership store fail.
 func (r *propRun) registerFault(rng *rand.Rand) {
 	r.calm = false
 	r.reg.mu.Lock()
@@ -207,7 +207,7 @@ func (r *propRun) crashSoon(rng *rand.Rand) {
 	g.inject(d, f)
 }
 
-// disable is the operator's.
+// disable disables a backend, as an operator would.
 func (r *propRun) disable(rng *rand.Rand) {
 	if !r.running() {
 		return
@@ -224,7 +224,7 @@ func (r *propRun) disable(rng *rand.Rand) {
 	}
 }
 
-// recover asks for a recovery and waits, or lets it run beside what follows.
+// recover starts a recovery, and either waits for it or lets it run concurrently with later steps.
 func (r *propRun) recover(rng *rand.Rand) {
 	if !r.running() {
 		return
@@ -237,7 +237,7 @@ func (r *propRun) recover(rng *rand.Rand) {
 		r.note("recover %s %+v, in the background", d.name, opts)
 		r.later.Go(func() {
 			defer cancel()
-			_ = m.RecoverWith(ctx, d.name, opts) // what it did is seen in the logs
+			_ = m.RecoverWith(ctx, d.name, opts) // the logs show the result
 		})
 		return
 	}
@@ -246,15 +246,15 @@ func (r *propRun) recover(rng *rand.Rand) {
 	r.note("recover %s %+v: %v", d.name, opts, propShort(err))
 }
 
-// sleep lets time go by.
+// sleep advances simulated time.
 func (r *propRun) sleep(rng *rand.Rand) {
 	d := time.Duration(1+rng.IntN(200)) * 100 * time.Millisecond
 	r.note("%v go by", d)
-	time.Sleep(d) // of the bubble's time
+	time.Sleep(d) // simulated
 }
 
-// replace gives a backend an empty disk while no mirror runs. Not one that the
-// record names: that would lose what only it has.
+// replace gives a backend an empty disk while no mirror runs. It skips in-sync backends, which may
+// hold the only copy of some transactions.
 func (r *propRun) replace(rng *rand.Rand) {
 	d := r.pickDisk(rng)
 	record := r.reg.record()

@@ -9,10 +9,10 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// A test that cannot fail proves nothing: each of these worlds breaks one promise,
-// now and then and quietly, and the histories must notice.
+// These tests check the checker. Each faulty component occasionally and silently violates one
+// guarantee, and the histories must detect it.
 
-// propLiar is a mirror that lies in one way.
+// propLiar is a mirror that violates one guarantee.
 type propLiar struct {
 	propMirror
 	lie string
@@ -24,7 +24,7 @@ type propLiar struct {
 	last   raidstorage.TID
 }
 
-// turn tells whether it is time to lie: every third time.
+// turn reports whether this call misbehaves, which every third one does.
 func (l *propLiar) turn() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -154,7 +154,7 @@ func (t *propLiarTxn) Abort(ctx context.Context) error {
 	return t.UndoTxn.Abort(ctx)
 }
 
-// propLyingRegister breaks what the Register promises.
+// propLyingRegister violates the contract of a membership store.
 type propLyingRegister struct {
 	raidstorage.Register
 	lie string
@@ -174,7 +174,7 @@ func (r propLyingRegister) CompareAndSet(ctx context.Context, next raidstorage.M
 	return r.Register.CompareAndSet(ctx, next)
 }
 
-// propLyingBackend loses every transaction that it has finished fifth, or so.
+// propLyingBackend loses about every fifth finished transaction.
 type propLyingBackend struct {
 	raidstorage.Storage
 	n int
@@ -199,8 +199,8 @@ func (t *propLyingBackendTxn) Finish(ctx context.Context) (raidstorage.TID, erro
 	return t.Txn.Finish(ctx)
 }
 
-// TestPropertyNoticesLies plays histories with mirrors, registers and backends that
-// break a promise: each lie must be found within some hundred of them.
+// TestPropertyNoticesLies plays histories with mirrors, membership stores and backends that violate
+// a guarantee. Each violation must be found within a few hundred histories.
 func TestPropertyNoticesLies(t *testing.T) {
 	t.Parallel()
 	worlds := map[string]propLies{

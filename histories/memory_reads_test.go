@@ -10,9 +10,9 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// Reads and lists, compared with the model.
+// This file compares reads and listings with the model.
 
-// read loads an object and compares.
+// read loads an object and compares it with the model.
 func (r *propRun) read(rng *rand.Rand) {
 	if r.m == nil || r.gen.killed() || r.err != nil {
 		return
@@ -65,7 +65,7 @@ func (r *propRun) compareRevision(got raidstorage.Revision, err error, want raid
 	return nil
 }
 
-// lists compares one of the listings.
+// lists compares a random listing with the model.
 func (r *propRun) lists(rng *rand.Rand) {
 	if r.m == nil || r.gen.killed() || r.err != nil {
 		return
@@ -102,7 +102,7 @@ func (r *propRun) lists(rng *rand.Rand) {
 	r.failf("%s: got %v, %v instead of %v", what, got, err, wanted)
 }
 
-// propListing is what a listing told, and what it must tell when last is visible.
+// propListing is the result of a listing, and its expected result for a given last tid.
 type propListing struct {
 	what string
 	got  []string
@@ -130,7 +130,7 @@ func (r *propRun) listLog(ctx context.Context, rng *rand.Rand) (l propListing) {
 			}
 			lines = append(lines, line(txn.TID, string(txn.Description), rec.OID, rec.Data))
 		}
-		slices.Sort(lines) // an interrupted transaction is cut short below
+		slices.Sort(lines) // an interrupted transaction is truncated below
 		if l.err != nil {
 			break
 		}
@@ -156,7 +156,7 @@ func (r *propRun) listLog(ctx context.Context, rng *rand.Rand) (l propListing) {
 
 func (r *propRun) listHistory(ctx context.Context, rng *rand.Rand) (l propListing) {
 	oid, limit := r.pickOID(rng), 1+rng.IntN(4)
-	if rng.IntN(4) == 0 && len(r.model.handed) > 0 { // perhaps one that only a pending transaction has
+	if rng.IntN(4) == 0 && len(r.model.handed) > 0 { // possibly an object that only a pending transaction has
 		oid = r.model.handed[rng.IntN(len(r.model.handed))]
 	}
 	var infos []raidstorage.TxnInfo

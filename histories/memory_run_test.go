@@ -14,8 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/memstorage"
 )
 
-// propMirror is what the histories need of a mirror, so that a test of the test can
-// put a lying one in its place.
+// propMirror is the part of a mirror that histories use, so that propLiar can stand in for it.
 type propMirror interface {
 	NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error)
 	Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error)
@@ -32,25 +31,25 @@ type propMirror interface {
 	Close() error
 }
 
-// propLies are the seams at which a test of the test makes the world lie.
+// propLies holds the hooks that inject violations, and the options of a run.
 type propLies struct {
 	mirror   func(propMirror) propMirror
 	register func(raidstorage.Register) raidstorage.Register
 	backend  func(raidstorage.Storage) raidstorage.Storage
-	logs     bool // no lie: the mirror's log goes into the trace
-	changes  bool // no lie: the configuration is changed as well
-	alone    bool // no lie: no other history is played, so that stacks are of this one
+	logs     bool // option: add the mirror's log to the trace
+	changes  bool // option: include reconfigurations
+	alone    bool // option: no other history runs, so all stacks belong to this one
 }
 
-// propRun carries out one history. It belongs to one goroutine.
+// propRun plays one history. It belongs to one goroutine.
 type propRun struct {
 	seed     uint64
 	cfg      raidstorage.Config // without Backends and Membership
 	disks    []*propDisk        // configured
 	spares   []*propDisk        // not configured
 	other    *propSetup         // the configuration that a crash has interrupted
-	past     []*propDisk        // that were configured under a name which another disk has now
-	versions int                // of disks
+	past     []*propDisk        // replaced by another disk of the same name
+	versions int                // the number of disk versions so far
 	reg      *propRegister
 	model    *propModel
 	lies     propLies
@@ -58,21 +57,21 @@ type propRun struct {
 	gen  *propGen
 	gens []*propGen
 	m    propMirror // nil while no mirror runs
-	calm bool       // nothing was made to fail since all was well
-	// tainted says that a load may have been answered with flipped bits, which
-	// nobody but the application can notice.
+	calm bool       // no fault was injected since the last quiet period
+	// tainted is set if a load may have returned flipped bits, which only an application can
+	// detect.
 	tainted bool
-	shown   raidstorage.TID // the greatest visible tid that any mirror told
+	shown   raidstorage.TID // the highest last tid that any mirror has reported
 	ids     int
-	started int // generations
+	started int // the number of incarnations so far
 	later   sync.WaitGroup
-	poll    func() // takes the answer of a Finish under way, if it is there
+	poll    func() // collects the result of a running Finish, if it is available
 	news    propNews
 
 	propTrace
 }
 
-// propNews collects what subscribers are told, of one mirror.
+// propNews collects the invalidations of one mirror.
 type propNews struct {
 	mu   sync.Mutex // guards told
 	told []raidstorage.Invalidation
@@ -123,7 +122,7 @@ func newPropRun(seed uint64, lies propLies) *propRun {
 	return r
 }
 
-// start opens a mirror on what there is. It tells whether one runs now.
+// start opens a mirror on the current disks, and reports whether one is running.
 func (r *propRun) start() bool {
 	r.started++
 	r.other = nil
@@ -152,7 +151,7 @@ func (r *propRun) start() bool {
 	}
 	if record.Epoch == 0 {
 		need = len(r.disks)
-	} else if r.lies.changes || cfg.CountStale { // a lower one was in force, or one is not trusted
+	} else if r.lies.changes || cfg.CountStale { // the quorum was lower, or a backend is not trusted
 		need = max(1, min(need, len(record.InSync)))
 	}
 	r.gen, r.gens = g, append(r.gens, g)
@@ -182,7 +181,7 @@ func (r *propRun) start() bool {
 	return true
 }
 
-// backendOn is the configuration of a backend.
+// backendOn returns the configuration of a backend on d.
 func (r *propRun) backendOn(g *propGen, d *propDisk) raidstorage.Backend {
 	b := raidstorage.Backend{Name: d.name, Open: func(ctx context.Context) (raidstorage.Storage, error) {
 		s, err := g.open(ctx, d)
@@ -197,7 +196,7 @@ func (r *propRun) backendOn(g *propGen, d *propDisk) raidstorage.Backend {
 	return b
 }
 
-// clock is that of the mirror's machine, which may have been set between its lives.
+// clock returns the mirror's clock, which may jump between incarnations.
 func (r *propRun) clock() func() time.Time {
 	rng := rand.New(rand.NewPCG(r.seed, uint64(r.started)))
 	if rng.IntN(3) > 0 {
@@ -208,12 +207,12 @@ func (r *propRun) clock() func() time.Time {
 	return func() time.Time { return time.Now().Add(offset) }
 }
 
-// known tells whether the record means this disk, and not another one of its name.
+// known reports whether the record refers to this disk, rather than to another of the same name.
 func (r *propRun) known(record raidstorage.Membership, d *propDisk) bool {
 	return !r.lies.changes || record.Identities[d.name] == d.identity()
 }
 
-// clean tells whether nothing is wrong but that disks are down.
+// clean reports whether there are no faults, except for disks that are down.
 func (r *propRun) clean() bool {
 	for _, d := range r.disks {
 		d.mu.Lock()
@@ -228,7 +227,7 @@ func (r *propRun) clean() bool {
 	return !r.reg.down && len(r.reg.late) == 0 && !slices.ContainsFunc(r.reg.faults, func(f *propRegFault) bool { return f.times > 0 })
 }
 
-// crash kills the mirror; what is left of it is closed in the background.
+// crash kills the mirror and closes it in the background.
 func (r *propRun) crash() {
 	if r.m == nil {
 		return
@@ -241,10 +240,10 @@ func (r *propRun) crash() {
 			t.fate = propUnknown
 		}
 	}
-	r.later.Go(func() { _ = m.Close() }) // its backends fail, so it may well return an error
+	r.later.Go(func() { _ = m.Close() }) // its backends fail, so an error is expected
 }
 
-// look waits until nothing moves and checks what must hold at every moment.
+// look waits until all goroutines are blocked, and checks the invariants.
 func (r *propRun) look() {
 	propSettle()
 	if r.poll != nil {
@@ -290,8 +289,8 @@ func (r *propRun) look() {
 	}
 }
 
-// settle finds out what became of transactions of unknown outcome: everybody may
-// see now those that are at or before last.
+// settle resolves the transactions of unknown outcome. Those in the log at or before last are now
+// visible.
 func (r *propRun) settle(last raidstorage.TID, log []propLogged) {
 	for _, l := range log {
 		t := r.model.all[l.id]
@@ -319,7 +318,7 @@ func (r *propRun) settle(last raidstorage.TID, log []propLogged) {
 	}
 }
 
-// wantNews checks that the subscriber was told of t, which nobody acknowledged.
+// wantNews checks that the subscriber was notified of t, which was not acknowledged.
 func (r *propRun) wantNews(t *propTxn) {
 	r.news.mu.Lock()
 	defer r.news.mu.Unlock()
@@ -340,14 +339,14 @@ func (r *propRun) wantNews(t *propTxn) {
 	r.news.told = slices.Delete(r.news.told, i, i+1)
 }
 
-// checkNews: whatever is left was told without reason.
+// checkNews checks that no unexpected invalidation remains.
 func (r *propRun) checkNews() {
 	if told := r.news.take(); len(told) > 0 && r.err == nil {
 		r.failf("a subscriber was told of %v, which was acknowledged, told before, or is not visible", told[0].TID)
 	}
 }
 
-// checkLog compares the log of a backend that the record names with the model.
+// checkLog compares the log of an in-sync backend with the model.
 func (r *propRun) checkLog(disk string, log []propLogged) {
 	want := r.model.log
 	for i, t := range want {
@@ -373,7 +372,7 @@ func (r *propRun) checkLog(disk string, log []propLogged) {
 		switch {
 		case t == nil:
 			r.failf("%s has %q, which nobody made", disk, l.id)
-		case i > 0 && t.after != trailing[i-1].tid: // L5: but for one that voted behind it
+		case i > 0 && t.after != trailing[i-1].tid: // rule L5: unless it voted behind its predecessor
 			r.failf("%s has more than one trailing transaction: %s", disk, l.id)
 		case t.fate != propUnknown && t.fate != propPending:
 			r.failf("%s has %s, which is %v", disk, l.id, t.fate)
@@ -381,8 +380,8 @@ func (r *propRun) checkLog(disk string, log []propLogged) {
 	}
 }
 
-// between returns the visible tids that a call may have gone by that began when
-// from was visible.
+// between returns the last tids that a call may have observed, if from was the last tid when it
+// began.
 func (r *propRun) between(from raidstorage.TID) []raidstorage.TID {
 	tids := []raidstorage.TID{from}
 	for _, t := range r.model.log {
@@ -393,7 +392,7 @@ func (r *propRun) between(from raidstorage.TID) []raidstorage.TID {
 	return tids
 }
 
-// allowed tells whether a failure is no surprise; it is one when all is well.
+// allowed fails the history if no injected fault can explain err.
 func (r *propRun) allowed(what string, err error) {
 	if r.calm && !r.gen.killed() {
 		r.failf("%s, while all is well: %w", what, err)

@@ -15,25 +15,24 @@ import (
 	"github.com/zeoraid/raidstorage/internal/seeded"
 )
 
-// Random histories of a mirror - commits, conflicts, undo, reads of all kinds, faults
-// of backends and of the register, crashes and restarts, operators - are compared,
-// answer by answer, with a simple model. The environment says how many:
+// Random histories of a mirror are compared, result by result, with a simple model. They include
+// commits, conflicts, undo, all kinds of reads, faults of backends and of the membership store,
+// crashes, restarts and operator commands. To play more histories, or to replay one:
 //
 //	RAIDSTORAGE_HISTORIES=10000 go test -run TestPropertyHistories ./histories
-//	RAIDSTORAGE_SEED=N          go test -run TestPropertyHistories ./histories   that one again
+//	RAIDSTORAGE_SEED=N          go test -run TestPropertyHistories ./histories
 //
-// Each history runs in a bubble with a clock of its own, so that deadlines cost
-// nothing. What a step does follows from its seed and from where the history is; the
-// goroutines of a mirror are still scheduled as they are, so that now and then a
-// failure needs several runs of its seed to come again.
+// Each history runs in a synctest bubble, so timeouts take no real time. A step depends only on its
+// seed and the current state, but goroutine scheduling is not deterministic, so a failure may need
+// several runs of its seed to reproduce.
 
-// propDefault is how many histories a plain run plays, from seed 1 on.
+// propDefault is the default number of histories, starting at seed 1.
 const propDefault = 100
 
-// propPatience is how long a history, of some milliseconds, may take.
+// propPatience is the time limit for a history, which normally takes milliseconds.
 const propPatience = 30 * time.Second
 
-// propHead is the beginning of a trace that may be very long.
+// propHead truncates a long trace.
 func propHead(trace []string) []string { return trace[:min(len(trace), 300)] }
 
 // propPlan returns the steps of the history of a seed.
@@ -46,18 +45,18 @@ func propPlan(seed uint64) []propStep {
 	return steps
 }
 
-// propPlay plays a history and returns what was wrong, with its trace.
+// propPlay plays a history and returns its trace and the first violation.
 func propPlay(t *testing.T, seed uint64, steps []propStep, lies propLies) (trace []string, err error) {
 	r := newPropRun(seed, lies)
 	defer func() {
-		if p := recover(); p != nil { // the bubble found goroutines that wait for ever
+		if p := recover(); p != nil { // synctest detected a deadlock
 			trace, err = r.soFar(), fmt.Errorf("%v", p)
 			if lies.alone {
 				trace = append(trace, propStacks())
 			}
 		}
 	}()
-	// Fake time stands still in a history that loops or waits for a mutex.
+	// Simulated time stands still while a history loops or waits for a mutex.
 	dog := time.AfterFunc(propPatience, func() {
 		panic(fmt.Sprintf("RAIDSTORAGE_SEED=%d hangs after\n%s", seed, strings.Join(propHead(r.soFar()), "\n")))
 	})
@@ -66,7 +65,7 @@ func propPlay(t *testing.T, seed uint64, steps []propStep, lies propLies) (trace
 	return r.soFar(), r.err
 }
 
-// propStacks returns the stacks of the youngest bubble.
+// propStacks returns the goroutine stacks of the newest bubble.
 func propStacks() string {
 	buf := make([]byte, 1<<22)
 	all := strings.Split(string(buf[:runtime.Stack(buf, true)]), "\n\n")
@@ -89,7 +88,7 @@ func propStacks() string {
 	return strings.Join(kept, "\n\n")
 }
 
-// propShrink leaves out steps of a failing history as long as it still fails.
+// propShrink removes steps from a failing history as long as it still fails.
 func propShrink(steps []propStep, tries int, fails func([]propStep) bool) []propStep {
 	for size := len(steps) / 2; size > 0; size /= 2 {
 		for from := 0; from+size <= len(steps) && tries > 0; tries-- {
@@ -104,7 +103,7 @@ func propShrink(steps []propStep, tries int, fails func([]propStep) bool) []prop
 	return steps
 }
 
-// propReport fails the test with a history as short as possible.
+// propReport fails the test with the shortest failing history that it finds.
 func propReport(t *testing.T, seed uint64, trace []string, err error) {
 	t.Helper()
 	steps := propShrink(propPlan(seed), 400, func(fewer []propStep) bool {

@@ -6,21 +6,21 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// A pack that reaches the last transaction may write the root object again, unchanged, and so does a forced start: a
-// transaction that no client has made, and that the model learns of from the log.
+// A pack that reaches the last transaction may rewrite the root object unchanged, and so does a
+// forced start. No client made such an anchor transaction, so the model learns of it from the log.
 
-// mixedAnchors are the descriptions of such transactions.
+// mixedAnchors returns the descriptions of anchor transactions.
 func mixedAnchors() []string {
 	const again = ": the root object is written again, unchanged"
 	return []string{"before a pack" + again, "after a forced start" + again}
 }
 
-// mayAnchor tells whether a pack through a tid may write to the root.
+// mayAnchor reports whether a pack to through may rewrite the root.
 func (r *mixedRun) mayAnchor(through raidstorage.TID) bool {
 	return through.Time().Add(100 * time.Millisecond).After(r.model.last().Time())
 }
 
-// anchor is what the model knows of l from then on.
+// anchor returns the model's transaction for the anchor l.
 func (r *mixedRun) anchor(l propLogged) *propTxn {
 	t := &propTxn{id: l.id, gen: r.gens, fate: propUnknown, tid: l.tid}
 	for _, rec := range l.records {
@@ -29,7 +29,7 @@ func (r *mixedRun) anchor(l propLogged) *propTxn {
 	return t
 }
 
-// adopt learns of such a transaction at the end of the log.
+// adopt adds an anchor at the end of the log to the model.
 func (r *mixedRun) adopt() {
 	if r.m == nil || r.gen.killed() || r.failed() || len(r.model.unsettled()) > 0 {
 		return

@@ -9,9 +9,9 @@ import (
 	"slices"
 )
 
-// blobDisk restarts the mirror without the disk that the blobs of a member in sync are on, or
-// has that one come back over the folder that was used meanwhile. Another member in sync has
-// all blobs, and enough are left to start.
+// blobDisk restarts the mirror without the blob disk of an in-sync backend, or mounts that disk
+// again over the directory that was used in the meantime. Another in-sync backend has all blobs,
+// and enough backends remain to start.
 func (r *mixedRun) blobDisk(rng *rand.Rand) {
 	r.restart(rng)
 	r.healAll()

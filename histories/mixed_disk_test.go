@@ -19,34 +19,33 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// mixedServer is a ZEO server with a database of its own.
+// mixedServer is a ZEO server with its own database.
 type mixedServer interface {
 	start() (address string, err error)
-	kill() // nothing is served any more when it returns
+	kill() // returns when the server has stopped
 }
 
-// mixedDisk is a database that outlives the mirrors over it, of one of several kinds,
-// and the way to it.
+// mixedDisk is a database of any kind that outlives its mirrors, with its server and proxy.
 type mixedDisk struct {
 	name    string
-	version int // of the disks with this name
+	version int // distinguishes disks with the same name
 	kind    string
 	dir     string
 	server  mixedServer // nil unless it is behind a server
 	proxy   *badProxy
 	mem     *memstorage.Storage
 	role    raidstorage.Role // as configured
-	written bool             // by someone else than the mirror
+	written bool             // whether a program other than the mirror wrote to it
 
-	life sync.Mutex // held while the disk dies or comes back, taken before mu
+	life sync.Mutex // held while the disk fails or revives; acquired before mu
 
 	mu      sync.Mutex // guards the fields below
 	down    bool
-	address string // of the server, without the proxy
+	address string // the server's address, bypassing the proxy
 	handle  *storagetest.FaultyStorage
 }
 
-// mixedKind makes a disk's server; nil for a disk that is none.
+// mixedKind is a kind of disk. Its function that starts a server is nil for local disks.
 type mixedKind struct {
 	name   string
 	server func(t testing.TB, dir string) mixedServer
@@ -86,7 +85,7 @@ func openMixedFile(ctx context.Context, dir string) (*filestorage.Storage, error
 	return filestorage.Open(ctx, filepath.Join(dir, "Data.fs"), filestorage.Options{Durability: filestorage.NoSync, BlobDir: filepath.Join(dir, "blobs")})
 }
 
-// open is what a mirror's configuration calls.
+// open implements Backend.Open.
 func (d *mixedDisk) open(ctx context.Context, g *propGen) (raidstorage.Storage, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -111,13 +110,13 @@ func (d *mixedDisk) open(ctx context.Context, g *propGen) (raidstorage.Storage, 
 		return nil, err
 	}
 	d.handle = storagetest.Faulty(s)
-	if g.killed() { // meanwhile
+	if g.killed() { // killed during the open
 		d.handle.CutOff()
 	}
 	return d.handle, nil
 }
 
-// direct opens the database behind the mirror's back, which must have closed a file.
+// direct opens the database, bypassing the mirror. If it is a file, the mirror must have closed it.
 func (d *mixedDisk) direct(ctx context.Context) (raidstorage.Storage, error) {
 	switch {
 	case d.server != nil:
@@ -131,7 +130,7 @@ func (d *mixedDisk) direct(ctx context.Context) (raidstorage.Storage, error) {
 	return openMixedFile(ctx, d.dir)
 }
 
-// cutOff breaks what a mirror has open. What hangs there goes on and finds out.
+// cutOff breaks the mirror's connections, and releases hanging calls so that they fail.
 func (d *mixedDisk) cutOff() {
 	d.mu.Lock()
 	h := d.handle
@@ -147,7 +146,7 @@ func (d *mixedDisk) cutOff() {
 	}
 }
 
-// die takes the disk away, with its server.
+// die makes the disk unavailable and stops its server.
 func (d *mixedDisk) die() {
 	d.life.Lock()
 	defer d.life.Unlock()
@@ -171,7 +170,7 @@ func (d *mixedDisk) isDown() bool {
 	return d.down
 }
 
-// revive is the contrary of die.
+// revive reverses die.
 func (d *mixedDisk) revive() error {
 	d.life.Lock()
 	defer d.life.Unlock()
@@ -207,7 +206,7 @@ func (d *mixedDisk) heal() error {
 	return nil
 }
 
-// inject gives a fault to what a mirror has open.
+// inject injects a fault into the mirror's connection.
 func (d *mixedDisk) inject(f storagetest.Fault) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -216,7 +215,7 @@ func (d *mixedDisk) inject(f storagetest.Fault) {
 	}
 }
 
-// end stops the server for good.
+// end stops the server permanently.
 func (d *mixedDisk) end() {
 	if d.server == nil {
 		return
@@ -230,7 +229,7 @@ func (d *mixedDisk) end() {
 	}
 }
 
-// ourServer is ours, over a file.
+// ourServer is a zeoserver over a file.
 type ourServer struct {
 	dir     string
 	storage *filestorage.Storage
@@ -252,12 +251,12 @@ func (s *ourServer) start() (string, error) {
 		return "", errors.Join(err, s.server.Close(), s.storage.Close())
 	}
 	server := s.server
-	s.group.Go(func() { _ = server.Serve(l) }) // until kill
+	s.group.Go(func() { _ = server.Serve(l) }) // runs until kill
 	return l.Addr().String(), nil
 }
 
 func (s *ourServer) kill() {
-	_ = s.server.Close() // what it does for clients ends in errors, for them
+	_ = s.server.Close() // requests in progress fail
 	_ = s.storage.Close()
 	s.group.Wait()
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// Quiet times and the end of a history: everything is made well, and all disks must agree.
+// In quiet periods and at the end of a history, all faults are removed and all disks must agree.
 
 func (r *mixedRun) healAll() {
 	r.reg.heal()
@@ -36,16 +36,16 @@ func (r *mixedRun) awaitStates(done func(raidstorage.BackendStatus) bool) bool {
 	}
 }
 
-// stuck fails the history because something does not come back, unless a fault that had
-// been waiting has killed the mirror meanwhile.
+// stuck fails the history because a backend does not recover, unless a pending fault has killed the
+// mirror.
 func (r *mixedRun) stuck(format string, args ...any) {
 	if !r.gen.killed() {
 		r.failf(format, args...)
 	}
 }
 
-// quiet takes all faults away and waits: everything must come back by itself, as far as
-// the configuration says so, and commits must go on.
+// quiet removes all faults and waits. Backends must recover automatically where the configuration
+// allows it, and commits must resume.
 func (r *mixedRun) quiet(rng *rand.Rand) {
 	if r.m == nil {
 		return
@@ -53,13 +53,13 @@ func (r *mixedRun) quiet(rng *rand.Rand) {
 	r.note("quiet")
 	r.healAll()
 	r.later.Wait()
-	<-time.After(2 * mixedDelay) // a fault that has begun still does what it is to do
+	<-time.After(2 * mixedDelay) // lets faults in progress complete
 	r.healAll()
 	if r.gen.killed() {
 		return
 	}
 	for range 8 {
-		r.touch() // what died before has not been noticed yet
+		r.touch() // earlier failures may not have been detected yet
 		if !r.awaitStates(func(b raidstorage.BackendStatus) bool { return b.State != raidstorage.StateSuspect }) {
 			r.stuck("a suspect backend stays one although nothing is wrong: %+v", r.m.Status())
 			return
@@ -75,7 +75,7 @@ func (r *mixedRun) quiet(rng *rand.Rand) {
 		s := r.m.Status()
 		all := !slices.ContainsFunc(s.Backends, func(b raidstorage.BackendStatus) bool { return !well(b) })
 		if rng != nil && len(s.Membership.InSync) < r.m.Settings().WriteQuorum {
-			return // others are disabled
+			return // too many backends are disabled
 		}
 		if r.touch() && (all || rng != nil) {
 			if rng != nil {
@@ -89,7 +89,7 @@ func (r *mixedRun) quiet(rng *rand.Rand) {
 	r.stuck("the mirror does not recover: %+v", r.m.Status())
 }
 
-// touch makes an empty transaction, which finds out whether all backends answer.
+// touch runs an empty transaction, to detect failed backends.
 func (r *mixedRun) touch() bool {
 	ctx, cancel := r.bounded()
 	defer cancel()
@@ -104,14 +104,14 @@ func (r *mixedRun) touch() bool {
 	})
 }
 
-// bringBack recovers a backend, with all that an operator may do.
+// bringBack recovers a backend, using any means that an operator has.
 func (r *mixedRun) bringBack(name string) {
 	d := r.disks[slices.IndexFunc(r.disks, func(d *mixedDisk) bool { return d.name == name })]
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	var err error
 	for try := range 6 {
-		if try > 0 { // the way to it may have been cut since the last attempt
+		if try > 0 { // its connection may have been cut since the last attempt
 			err = r.m.RecoverWith(ctx, name, raidstorage.RecoverOptions{Rollback: true})
 		} else {
 			err = r.m.RecoverWith(ctx, name, raidstorage.RecoverOptions{Rollback: true, Full: true})
@@ -130,12 +130,12 @@ func (r *mixedRun) bringBack(name string) {
 			return
 		}
 		r.awaitStates(func(b raidstorage.BackendStatus) bool { return b.State != raidstorage.StateSuspect })
-		<-time.After(50 * time.Millisecond << try) // what was being opened when it was disabled is closed by then
+		<-time.After(50 * time.Millisecond << try) // lets an open that was running when it was disabled finish
 	}
 	r.stuck("%s cannot be recovered although nothing is wrong: %w", name, err)
 }
 
-// renew gives a backend an empty disk, as the hints of the errors say.
+// renew gives a backend an empty disk, as the errors' hints advise.
 func (r *mixedRun) renew(ctx context.Context, d *mixedDisk) {
 	i := slices.Index(r.disks, d)
 	fresh := r.newDisk(rand.New(rand.NewPCG(r.seed, uint64(r.versions))), d.name)
@@ -152,7 +152,7 @@ func (r *mixedRun) renew(ctx context.Context, d *mixedDisk) {
 	}
 }
 
-// endAll stops everything that was left behind.
+// endAll stops all servers and background work.
 func (r *mixedRun) endAll() {
 	r.crash()
 	r.later.Wait()
@@ -161,14 +161,14 @@ func (r *mixedRun) endAll() {
 	}
 }
 
-// finale brings everything back and compares everything.
+// finale recovers all backends and compares them with the model.
 func (r *mixedRun) finale() {
 	r.note("finale")
 	if r.m == nil {
 		r.start()
 	}
 	r.quiet(nil)
-	if !r.failed() && r.gen.killed() { // by a fault that had been waiting
+	if !r.failed() && r.gen.killed() { // killed by a pending fault
 		r.crash()
 		r.start()
 		r.quiet(nil)
@@ -184,7 +184,7 @@ func (r *mixedRun) finale() {
 	defer cancel()
 	for i := range 3 {
 		if i > 0 {
-			<-time.After(20 * time.Millisecond) // a pack time is that much before the last transaction
+			<-time.After(20 * time.Millisecond) // the pack time lies that far before the last transaction
 		}
 		r.commit(rand.New(rand.NewPCG(r.seed, uint64(i))))
 	}

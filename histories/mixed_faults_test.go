@@ -12,9 +12,9 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// What operators do, and what goes wrong.
+// This file holds the steps for operator commands and faults.
 
-// beside makes a call, now and then beside what follows.
+// beside runs call, either synchronously or concurrently with later steps.
 func (r *mixedRun) beside(rng *rand.Rand, call func()) {
 	if rng.IntN(2) == 0 {
 		call()
@@ -45,7 +45,7 @@ func (r *mixedRun) pack(rng *rand.Rand) {
 		defer cancel()
 		r.note("      %s: %v", what, propShort(m.Pack(ctx, opts)))
 	}
-	if r.mayAnchor(opts.Through) { // which changes what the next steps must see
+	if r.mayAnchor(opts.Through) { // an anchor changes what later steps must see
 		pack()
 		return
 	}
@@ -76,7 +76,7 @@ func (r *mixedRun) disable(rng *rand.Rand) {
 	r.note("disable %s: %v", d.name, propShort(r.m.Disable(ctx, d.name, "as the test wants it")))
 }
 
-// verify compares all: there must be nothing to find.
+// verify runs a full verification, which must find nothing.
 func (r *mixedRun) verify(rng *rand.Rand) {
 	if r.m == nil {
 		return
@@ -107,8 +107,7 @@ func (r *mixedRun) away(rng *rand.Rand) *mixedDisk {
 	return d
 }
 
-// diverge has someone else commit to a disk that is not in sync: a transaction that the
-// mirror never made.
+// diverge commits directly to a disk that is not in sync, as another program would.
 func (r *mixedRun) diverge(rng *rand.Rand) {
 	d := r.away(rng)
 	if d == nil {
@@ -118,16 +117,16 @@ func (r *mixedRun) diverge(rng *rand.Rand) {
 		return
 	}
 	if d.server == nil && d.mem == nil {
-		r.crash() // a file can be opened once
+		r.crash() // only one process can open a file
 	}
 	ctx, cancel := r.bounded()
 	defer cancel()
 	if slices.Contains(r.reg.record().InSync, d.name) {
-		return // it came back meanwhile
+		return // it has rejoined in the meantime
 	}
 	s, err := d.direct(ctx)
 	if err != nil && d.isDown() {
-		r.note("%v goes down", d) // by a fault that acts as a follower writes
+		r.note("%v goes down", d) // a fault fired during asynchronous replication
 		return
 	}
 	if err != nil {
@@ -145,8 +144,8 @@ func (r *mixedRun) diverge(rng *rand.Rand) {
 	r.note("%v diverges: %v", d, propShort(errors.Join(err, s.Close())))
 }
 
-// foreignCommit commits to s, unless the mirror counts on d when nobody can take it back any
-// more: the lock is held then.
+// foreignCommit commits to s, unless d is in sync. It checks that after the vote, when the commit
+// lock keeps d from rejoining.
 func (r *mixedRun) foreignCommit(ctx context.Context, d *mixedDisk, s raidstorage.Storage, oid raidstorage.OID, data string) error {
 	serial := raidstorage.TID(0)
 	if rev, err := s.LoadBefore(ctx, oid, raidstorage.MaxTID); err == nil {
@@ -206,7 +205,7 @@ func (r *mixedRun) change(rng *rand.Rand) {
 	}
 	for _, d := range disks {
 		if _, known := roles[d]; !known {
-			roles[d] = d.role // it replaces one
+			roles[d] = d.role // a replacement disk
 		}
 	}
 	c.WriteQuorum = 1 + min(rng.IntN(len(disks)), rng.IntN(len(disks)))
@@ -236,12 +235,12 @@ func (r *mixedRun) change(rng *rand.Rand) {
 	}
 	for _, d := range added {
 		if !slices.Contains(r.spares, d) {
-			r.past = append(r.past, d) // so that it is ended
+			r.past = append(r.past, d) // so that endAll stops it
 		}
 	}
 }
 
-// restart ends the mirror's process, or closes the mirror.
+// restart crashes or closes the mirror.
 func (r *mixedRun) restart(rng *rand.Rand) {
 	switch {
 	case r.m == nil:
@@ -260,7 +259,7 @@ func (r *mixedRun) restart(rng *rand.Rand) {
 	}
 }
 
-// die takes a disk away, with its server.
+// die makes a disk unavailable and stops its server.
 func (r *mixedRun) die(rng *rand.Rand) {
 	d := r.pickDisk(rng)
 	r.note("%v dies", d)
@@ -275,7 +274,7 @@ func (r *mixedRun) revive(rng *rand.Rand) {
 	}
 }
 
-// badLine makes the bytes between mirror and server come late, in part, or not at all.
+// badLine delays, cuts or stalls the traffic between the mirror and a server.
 func (r *mixedRun) badLine(rng *rand.Rand) {
 	d := r.pickDisk(rng)
 	if d.proxy == nil {
@@ -321,5 +320,5 @@ func (r *mixedRun) fault(rng *rand.Rand) {
 	d.inject(f)
 }
 
-// mixedDelay is more than a fault delays a call.
+// mixedDelay exceeds the longest delay of a fault.
 const mixedDelay = 50 * time.Millisecond

@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// foreignKinds are Python's ZEO servers.
+// foreignKinds returns the kinds for Python's ZEO servers.
 func foreignKinds() []mixedKind {
 	return []mixedKind{{name: "runzeo", server: func(t testing.TB, dir string) mixedServer {
 		return &pythonServer{python: python(t), dir: dir}
@@ -30,7 +30,7 @@ type pythonServer struct {
 
 func (s *pythonServer) start() (string, error) {
 	socket, conf := filepath.Join(s.dir, "zeo"), filepath.Join(s.dir, "zeo.conf")
-	// No transaction-timeout: after one, Python never frees its commit lock (README).
+	// There is no transaction-timeout, because Python never releases its commit lock after one.
 	text := fmt.Sprintf("<zeo>\n address %s\n</zeo>\n<filestorage 1>\n path %s/Data.fs\n blob-dir %[2]s/blobs\n</filestorage>\n", socket, s.dir)
 	if err := os.WriteFile(conf, []byte(text), 0o666); err != nil {
 		return "", err
@@ -45,7 +45,7 @@ func (s *pythonServer) start() (string, error) {
 	defer log.Close()
 	s.cmd = exec.Command(s.python, "-m", "ZEO.runzeo", "-C", conf)
 	s.cmd.Stdout, s.cmd.Stderr = log, log
-	s.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} // a test that panics leaves nothing
+	s.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} // leaves no process behind if the test panics
 	if err := s.cmd.Start(); err != nil {
 		return "", err
 	}
@@ -65,5 +65,5 @@ func (s *pythonServer) start() (string, error) {
 
 func (s *pythonServer) kill() {
 	_ = s.cmd.Process.Kill()
-	_ = s.cmd.Wait() // its status says that it was killed
+	_ = s.cmd.Wait() // reports only that it was killed
 }

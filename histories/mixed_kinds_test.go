@@ -2,5 +2,5 @@
 
 package histories_test
 
-// foreignKinds are servers of others: Python's, with the interop tag on Linux.
+// foreignKinds returns nothing, because Python's servers need the interop tag and Linux.
 func foreignKinds() []mixedKind { return nil }

@@ -15,10 +15,10 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// Commits, and what packs may have taken away.
+// This file holds the commit steps, and models what packs may have dropped.
 
-// reach returns the objects that can be reached from the root as of a tid, or from any
-// record that was written later: what a pack to it with garbage collection keeps.
+// reach returns the objects that a garbage-collecting pack to through keeps: those reachable from
+// the root at that tid, or from any later record.
 func (r *mixedRun) reach(through raidstorage.TID) map[raidstorage.OID]bool {
 	seen := map[raidstorage.OID]bool{}
 	todo := []raidstorage.OID{0}
@@ -43,13 +43,13 @@ func (r *mixedRun) reach(through raidstorage.TID) map[raidstorage.OID]bool {
 	return seen
 }
 
-// reachable returns what can be reached now, in order.
+// reachable returns the currently reachable objects, in order.
 func (r *mixedRun) reachable() []raidstorage.OID {
 	seen := r.reach(raidstorage.MaxTID - 1)
 	return slices.DeleteFunc(slices.Clone(r.model.oids), func(oid raidstorage.OID) bool { return !seen[oid] })
 }
 
-// loose returns the objects that cannot be reached now and that no pack can have taken.
+// loose returns the unreachable objects that no pack can have dropped.
 func (r *mixedRun) loose() []raidstorage.OID {
 	now, kept := r.reach(raidstorage.MaxTID-1), r.reach(r.horizon())
 	return slices.DeleteFunc(slices.Clone(r.model.oids), func(oid raidstorage.OID) bool {
@@ -58,16 +58,15 @@ func (r *mixedRun) loose() []raidstorage.OID {
 	})
 }
 
-// mayBeGone tells whether a pack to horizon may have taken a revision; next is the tid
-// of the one after it.
+// mayBeGone reports whether a pack to horizon may have dropped a revision. next is the tid of the
+// following revision.
 func mayBeGone(rev *propRev, next, horizon raidstorage.TID, kept map[raidstorage.OID]bool) bool {
 	return rev != nil && rev.tid <= horizon && (rev.data == nil || next != 0 && next <= horizon || !kept[rev.oid])
 }
 
-// stale tells whether got is an older revision of an object that a pack may have taken,
-// or what someone else wrote: a member that the record marks as unpacked may still have
-// it, without the revisions that were written and dropped while it was away. Nothing
-// refers to it.
+// stale reports whether got is an old or foreign revision of an unreachable object that a pack may
+// have dropped. A backend that the record marks as unpacked may still have it, without the later
+// revisions that were written and dropped during its absence.
 func (r *mixedRun) stale(oid raidstorage.OID, got raidstorage.TID, data []byte) bool {
 	horizon := r.horizon()
 	if !r.uneven() && !r.unpacked || got > horizon || r.reach(horizon)[oid] {
@@ -81,12 +80,12 @@ func (r *mixedRun) stale(oid raidstorage.OID, got raidstorage.TID, data []byte) 
 	return r.foreign[string(data)] || old != nil && old.tid == got && bytes.Equal(old.data, data)
 }
 
-// hasBlob tells whether an object is a blob: every third one. While it cannot be reached it is
-// not stored: a later pack to a time before drops the blobs of all its revisions in Python
-// (fspack, blob_removed), and what nobody can reach nobody misses.
+// hasBlob reports whether an object is a blob, which every third one is. A blob is not stored while
+// it is unreachable, because Python's pack to an earlier time would drop the files of all its
+// revisions (fspack, blob_removed).
 func hasBlob(oid raidstorage.OID) bool { return oid%3 == 2 }
 
-// write makes the data of an object, with references.
+// write returns the data of an object with the given references.
 func (r *mixedRun) write(rng *rand.Rand, id string, oid raidstorage.OID, refs []raidstorage.OID) []byte {
 	text := fmt.Sprintf("%s of %x", id, uint64(oid))
 	data := storagetest.Pickled(text, refs...)
@@ -175,7 +174,7 @@ func (r *mixedRun) changes(rng *rand.Rand, id string) (all []propChange) {
 	return all
 }
 
-// chooseUndo chooses a transaction to undo: one whose undoing the model can tell.
+// chooseUndo chooses a transaction whose undo the model can predict.
 func (r *mixedRun) chooseUndo(rng *rand.Rand) (propChange, bool) {
 	log := r.model.log
 	t := log[len(log)-1-rng.IntN(min(len(log), 6))]
@@ -194,7 +193,7 @@ func (r *mixedRun) chooseUndo(rng *rand.Rand) (propChange, bool) {
 		if hasBlob(rec.oid) && rec.data != nil && !reached[rec.oid] {
 			return propChange{}, false
 		}
-		for _, ref := range r.refs[string(undone[i].data)] { // else a reference to what was deleted comes back
+		for _, ref := range r.refs[string(undone[i].data)] { // the undo must not restore a reference to a deleted object
 			if cur, _ := r.model.at(ref, raidstorage.MaxTID, raidstorage.MaxTID); cur == nil || cur.data == nil {
 				return propChange{}, false
 			}
@@ -221,7 +220,7 @@ func (r *mixedRun) newOID(rng *rand.Rand) raidstorage.OID {
 	return oids[rng.IntN(n)]
 }
 
-// commit makes one transaction and ends it in one of many ways.
+// commit runs one transaction and ends it in a random way.
 func (r *mixedRun) commit(rng *rand.Rand) {
 	if r.m == nil || !r.settle() || r.failed() {
 		return
@@ -263,7 +262,7 @@ func (r *mixedRun) commit(rng *rand.Rand) {
 	r.finished(t, tid, err)
 }
 
-// vote begins a transaction and votes; nil if it did not get that far.
+// vote begins a transaction and votes. It returns nil if either fails.
 func (r *mixedRun) vote(ctx context.Context, changes []propChange, id string) (raidstorage.Txn, *propTxn) {
 	t := &propTxn{id: id, gen: r.gens, fate: propOut}
 	r.model.all[id] = t
@@ -287,7 +286,7 @@ func (r *mixedRun) vote(ctx context.Context, changes []propChange, id string) (r
 		}
 		if err != nil {
 			r.allowed(c.kind, err)
-			_ = txn.Abort(ctx) // the contract: always safe, nothing to learn
+			_ = txn.Abort(ctx) // Abort is always safe, and its result is irrelevant
 			return nil, nil
 		}
 	}
@@ -311,11 +310,11 @@ func (r *mixedRun) vote(ctx context.Context, changes []propChange, id string) (r
 	return txn, t
 }
 
-// noUndo tells whether undos may be refused now.
+// noUndo reports whether the mirror may currently refuse undos.
 func (r *mixedRun) noUndo() bool { return r.uneven() || r.packing.Load() > 0 }
 
-// refused checks that the model, too, refuses. busy tells whether undos might be refused
-// before the vote: what refused it may have ended since.
+// refused checks that the model also rejects the transaction. busy is the result of noUndo before
+// the vote, because the cause may have ended since.
 func (r *mixedRun) refused(changes []propChange, refusals []error, err error, busy bool) {
 	r.note("      vote: %s", propShort(err))
 	if raidstorage.Classify(err) != raidstorage.ClassAnswer {
@@ -332,7 +331,7 @@ func (r *mixedRun) refused(changes []propChange, refusals []error, err error, bu
 	if isUndo && (undo.TID <= r.horizon() || busy || r.noUndo()) || rightAnswer(err, refusals) {
 		return
 	}
-	if isUndo && len(refusals) > 0 { // of several objects that were changed it may name any
+	if isUndo && len(refusals) > 0 { // the error may name any of the changed objects
 		if other, ok := errors.AsType[*raidstorage.UndoError](refusals[0]); ok && other.TID == undo.TID {
 			return
 		}
@@ -340,7 +339,7 @@ func (r *mixedRun) refused(changes []propChange, refusals []error, err error, bu
 	r.failf("the vote on %v was refused without reason: %w", changes, err)
 }
 
-// finished notes how a commit ended.
+// finished records the outcome of a commit.
 func (r *mixedRun) finished(t *propTxn, tid raidstorage.TID, err error) {
 	unknown, isUnknown := errors.AsType[*raidstorage.OutcomeUnknownError](err)
 	switch {

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// badProxy passes bytes between a client and a server, in pieces of any size, as badly
-// as it is told to: late, not at all, or only up to somewhere in a frame.
+// badProxy relays bytes between a client and a server in chunks of random size. On request, it
+// delays them, stalls, or disconnects in the middle of a frame.
 type badProxy struct {
 	listener net.Listener
 	group    sync.WaitGroup
@@ -18,10 +18,10 @@ type badProxy struct {
 
 	mu     sync.Mutex // guards the fields below
 	rng    *rand.Rand
-	target string // "": the server is away
+	target string // "" while the server is down
 	delay  time.Duration
-	left   int           // bytes until all connections are cut; -1: never
-	stuck  chan struct{} // closed when bytes go on; nil: they do
+	left   int           // bytes until all connections are cut, or -1
+	stuck  chan struct{} // closed when traffic resumes; nil unless stalled
 	conns  map[net.Conn]bool
 }
 
@@ -70,7 +70,7 @@ func (p *badProxy) accept() {
 	}
 }
 
-// pump passes on what comes from one side until either side ends.
+// pump relays one direction until either side closes.
 func (p *badProxy) pump(from, to net.Conn) {
 	defer func() {
 		p.mu.Lock()
@@ -98,7 +98,7 @@ func (p *badProxy) pump(from, to net.Conn) {
 	}
 }
 
-// piece waits as long as it is to be and tells how many of n bytes are passed on now.
+// piece waits for any delay or stall, and returns how many of n bytes to relay now.
 func (p *badProxy) piece(n int) (piece int, pass bool) {
 	p.mu.Lock()
 	delay, stuck := p.delay, p.stuck
@@ -162,7 +162,7 @@ func (p *badProxy) slow(delay time.Duration) {
 	p.delay = delay
 }
 
-// stick makes bytes stay where they are, or go on.
+// stick suspends or resumes all traffic.
 func (p *badProxy) stick(on bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -175,7 +175,7 @@ func (p *badProxy) stick(on bool) {
 	}
 }
 
-// to says where connections go from now on; "": nowhere, and those that are there end.
+// to sets the target of new connections. "" rejects them and cuts the existing ones.
 func (p *badProxy) to(target string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -185,7 +185,7 @@ func (p *badProxy) to(target string) {
 	}
 }
 
-// heal ends all that is bad.
+// heal removes all faults.
 func (p *badProxy) heal() {
 	p.stick(false)
 	p.slow(0)

@@ -12,7 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// Reads, of what packs have left.
+// This file compares reads with the model, allowing for packs.
 
 // read loads an object at a snapshot, and its blob.
 func (r *mixedRun) read(rng *rand.Rand) {
@@ -51,7 +51,7 @@ func (r *mixedRun) read(rng *rand.Rand) {
 	_, none := errors.AsType[*raidstorage.NotFoundError](err)
 	at, next := r.model.at(oid, rev.Serial+1, last)
 	switch horizon := r.horizon(); {
-	case none && mayBeGone(at, next, horizon, r.reach(horizon)): // a pack goes on
+	case none && mayBeGone(at, next, horizon, r.reach(horizon)): // a pack is running
 	case !none && raidstorage.Classify(errors.Unwrap(err)) == raidstorage.ClassFailure && errors.Unwrap(err) != nil:
 		r.allowed("blob", err)
 	default:
@@ -59,7 +59,7 @@ func (r *mixedRun) read(rng *rand.Rand) {
 	}
 }
 
-// rightRevision compares what a load says with the model, after a pack to horizon.
+// rightRevision compares the result of a load with the model, after a pack to horizon.
 func (r *mixedRun) rightRevision(oid raidstorage.OID, before raidstorage.TID, got raidstorage.Revision, err error, horizon raidstorage.TID, kept map[raidstorage.OID]bool) error {
 	last := r.model.last()
 	want, wantErr := r.model.load(oid, before, last)
@@ -67,7 +67,7 @@ func (r *mixedRun) rightRevision(oid raidstorage.OID, before raidstorage.TID, go
 	case err != nil && wantErr != nil, err == nil && r.stale(oid, got.Serial, got.Data):
 		return nil
 	case err == nil && before <= horizon && got.Serial <= horizon && r.foreign[string(got.Data)]:
-		return nil // nobody can tell that no pack took this from the others
+		return nil // indistinguishable from a revision that a pack dropped elsewhere
 	case err != nil:
 		if rev, next := r.model.at(oid, before, last); mayBeGone(rev, next, horizon, kept) {
 			return nil
@@ -79,7 +79,7 @@ func (r *mixedRun) rightRevision(oid raidstorage.OID, before raidstorage.TID, go
 	return nil
 }
 
-// lists compares one of the listings.
+// lists compares a random listing with the model.
 func (r *mixedRun) lists(rng *rand.Rand) {
 	if r.m == nil || len(r.model.oids) == 0 || !r.settle() || r.failed() {
 		return
@@ -96,14 +96,14 @@ func (r *mixedRun) lists(rng *rand.Rand) {
 	}
 }
 
-// wrongError says that an answer is wrong, not that there is none.
+// wrongError reports a wrong result, as opposed to a failed call.
 type wrongError struct{ what string }
 
 func (e *wrongError) Error() string { return e.what }
 
 func wrongf(format string, args ...any) error { return &wrongError{fmt.Sprintf(format, args...)} }
 
-// listLog compares the whole log, down to what packs have left.
+// listLog compares the whole log with the model.
 func (r *mixedRun) listLog(ctx context.Context, s raidstorage.Storage, _ *rand.Rand) error {
 	log, err := propLogRange(ctx, s, 1, r.model.last())
 	r.note("log: %d transactions", len(log))
@@ -113,13 +113,13 @@ func (r *mixedRun) listLog(ctx context.Context, s raidstorage.Storage, _ *rand.R
 	return r.rightLog(log)
 }
 
-// rightLog compares a log with the model's: what is later than the pack horizon must be
-// there, and all that is there must be right.
+// rightLog compares a log with the model. Every transaction after the pack horizon must be present,
+// and everything present must be correct.
 func (r *mixedRun) rightLog(log []propLogged) error {
 	return r.rightLogThrough(log, r.model.last())
 }
 
-// rightLogThrough compares a beginning of the log.
+// rightLogThrough is like rightLog for a prefix of the log.
 func (r *mixedRun) rightLogThrough(log []propLogged, through raidstorage.TID) error {
 	horizon := r.horizon()
 	kept := r.reach(horizon)
@@ -161,7 +161,7 @@ func (r *mixedRun) rightLogThrough(log []propLogged, through raidstorage.TID) er
 	return nil
 }
 
-// mayAllBeGone tells whether a pack may have taken those records of t that are not in left.
+// mayAllBeGone reports whether a pack may have dropped all records of t that are not in left.
 func (r *mixedRun) mayAllBeGone(t *propTxn, left []raidstorage.Record, horizon raidstorage.TID, kept map[raidstorage.OID]bool) bool {
 	for _, rec := range t.recs {
 		rev, next := r.model.at(rec.oid, t.tid+1, r.model.last())

@@ -13,21 +13,20 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// Roles: asynchronous members and spares, that change them and are read from. What must
-// hold of them at any time:
+// This file holds the steps for asynchronous backends and spares: role changes and stale reads. The
+// invariants are:
 //
-//	only full members are in the record's set of those in sync
-//	an asynchronous one holds a beginning of the log, as clients have seen it, and shows
-//	    that and nothing else to who asks for stale reads
-//	who is promoted is full in the record, who is demoted is not in sync any more, and a
-//	    restart changes no role
-//	in the end, when nothing is wrong, the full ones are in sync, the asynchronous ones
-//	    have everything, and the spares stand by
+//   - Only full backends are in the in-sync set.
+//   - An asynchronous backend holds a prefix of the visible log, and stale reads see exactly that.
+//   - A promoted backend is full in the record, and a demoted one is no longer in sync. A restart
+//     changes no role.
+//   - Once all faults are removed, full backends are in sync, asynchronous ones have caught up, and
+//     spares are on standby.
 
-// giveRoles makes some of the disks asynchronous or spares; at least one is full.
+// giveRoles makes some disks asynchronous or spares. At least one stays full.
 func (r *mixedRun) giveRoles(rng *rand.Rand) {
 	for i, d := range r.disks[1:] {
-		switch rng.IntN(10 - 4*min(i, 1)) { // the second one is full more often
+		switch rng.IntN(10 - 4*min(i, 1)) { // the second disk is full more often
 		case 0, 1:
 			d.role = raidstorage.RoleAsync
 		case 2, 3:
@@ -39,7 +38,7 @@ func (r *mixedRun) giveRoles(rng *rand.Rand) {
 	}
 }
 
-// configured returns how many of the disks are configured as full.
+// configuredFull returns how many of the disks are configured as full.
 func configuredFull(disks []*mixedDisk) (n int) {
 	for _, d := range disks {
 		if d.role == raidstorage.RoleFull {
@@ -49,10 +48,10 @@ func configuredFull(disks []*mixedDisk) (n int) {
 	return n
 }
 
-// roleOf returns the role that the record has for a member.
+// roleOf returns a backend's role in the record.
 func (r *mixedRun) roleOf(name string) raidstorage.Role { return r.reg.record().Roles[name].Actual }
 
-// ofRole picks a disk that the record has in that role, or not in it.
+// ofRole picks a disk that has the role in the record or, if is is false, one that does not.
 func (r *mixedRun) ofRole(rng *rand.Rand, role raidstorage.Role, is bool) *mixedDisk {
 	fit := slices.DeleteFunc(slices.Clone(r.disks), func(d *mixedDisk) bool { return (r.roleOf(d.name) == role) != is })
 	if len(fit) == 0 {
@@ -61,7 +60,7 @@ func (r *mixedRun) ofRole(rng *rand.Rand, role raidstorage.Role, is bool) *mixed
 	return fit[rng.IntN(len(fit))]
 }
 
-// well tells whether a backend is as it is when nothing is wrong.
+// well reports whether a backend is in the healthy state for its role.
 func well(b raidstorage.BackendStatus) bool {
 	if b.Successor != "" {
 		return false
@@ -128,7 +127,7 @@ func fullIn(record raidstorage.Membership, name string) bool {
 	return record.Roles[name].Actual == raidstorage.RoleFull
 }
 
-// replaceBySpare takes a full disk away until a spare has its place, if one comes in.
+// replaceBySpare fails a full backend until a spare, if there is one, has replaced it.
 func (r *mixedRun) replaceBySpare(rng *rand.Rand) {
 	record := r.reg.record()
 	d := r.ofRole(rng, raidstorage.RoleFull, true)
@@ -148,7 +147,7 @@ func (r *mixedRun) replaceBySpare(rng *rand.Rand) {
 	r.note("      %s is %v now", d.name, r.roleOf(d.name))
 }
 
-// readStale reads what an asynchronous member holds.
+// readStale reads from an asynchronous backend.
 func (r *mixedRun) readStale(rng *rand.Rand) {
 	if r.m == nil || len(r.model.oids) == 0 || !r.settle() || r.failed() {
 		return
@@ -174,7 +173,7 @@ func (r *mixedRun) readStale(rng *rand.Rand) {
 	}
 }
 
-// staleLog compares a beginning of the log.
+// staleLog checks that the log of s is a prefix of the model's.
 func (r *mixedRun) staleLog(ctx context.Context, s raidstorage.Storage) (last raidstorage.TID, err error) {
 	if last, err = s.LastTID(ctx); err != nil {
 		return last, err
@@ -202,14 +201,14 @@ func (r *mixedRun) staleLoad(ctx context.Context, s raidstorage.Storage, last ra
 	case err != nil && (wantErr != nil || mayBeGone(rev, next, horizon, r.reach(horizon))):
 	case err != nil:
 		return wrongf("object %v is not there: %v", oid, err)
-	case mayBeGone(rev, next, horizon, r.reach(horizon)): // an older one may be left
+	case mayBeGone(rev, next, horizon, r.reach(horizon)): // an older revision may remain
 	case wantErr != nil || got.Serial != want.Serial || !bytes.Equal(got.Data, want.Data):
 		return wrongf("object %v is %q %v instead of %q %v, %v", oid, got.Data, got.Serial, want.Data, want.Serial, wantErr)
 	}
 	return nil
 }
 
-// lookAtRoles checks what holds of roles at any time; last is what is visible.
+// lookAtRoles checks the invariants of roles.
 func (r *mixedRun) lookAtRoles() {
 	record := r.reg.record()
 	for _, n := range record.InSync {
@@ -240,8 +239,8 @@ func (r *mixedRun) lookAtRoles() {
 	}
 }
 
-// keptRoles checks, at a start, that the roles are those of the record before. A spare may
-// be quicker than the test, and change two of them first.
+// keptRoles checks that a start has preserved the roles in before. A spare may already have swapped
+// two of them.
 func (r *mixedRun) keptRoles(before raidstorage.Membership) {
 	for _, b := range r.m.Status().Backends {
 		known, ok := before.Roles[b.Name]
@@ -254,9 +253,8 @@ func (r *mixedRun) keptRoles(before raidstorage.Membership) {
 	}
 }
 
-// awaitFollowers waits until those that follow have everything. One that someone else has
-// written to is refused then, at the latest, and one that a pack of the others has left
-// behind: they are replaced.
+// awaitFollowers waits until the asynchronous backends have caught up. It replaces those that the
+// mirror refuses, because another program wrote to them or a pack left them behind.
 func (r *mixedRun) awaitFollowers() bool {
 	ctx, cancel := r.bounded()
 	defer cancel()
@@ -285,8 +283,8 @@ func (r *mixedRun) awaitFollowers() bool {
 	}
 }
 
-// settledRoles checks, when nothing is wrong and all are back, that each is what its role
-// says, and returns the disks of those that must hold everything.
+// settledRoles checks, after all backends have recovered, that each is in the state for its role.
+// It returns the disks that must hold everything.
 func (r *mixedRun) settledRoles() (whole []*mixedDisk) {
 	if !r.awaitFollowers() {
 		r.stuck("who follows does not catch up although nothing is wrong: %+v", r.m.Status())
@@ -297,7 +295,7 @@ func (r *mixedRun) settledRoles() (whole []*mixedDisk) {
 		switch role := record.Roles[d.name].Actual; {
 		case role == raidstorage.RoleFull && !slices.Contains(record.InSync, d.name):
 			r.failf("only %v are in the record after all was recovered, %s is full", record.InSync, d.name)
-		case role != raidstorage.RoleSpare: // what a spare holds does not count
+		case role != raidstorage.RoleSpare: // a spare's content is irrelevant
 			whole = append(whole, d)
 		}
 	}
@@ -307,8 +305,8 @@ func (r *mixedRun) settledRoles() (whole []*mixedDisk) {
 	return whole
 }
 
-// rightWhole compares one disk, which must hold everything. One that follows, and that
-// the record says is not packed yet, may have what was dropped elsewhere.
+// rightWhole compares a disk that must hold everything with the model. An asynchronous backend that
+// the record marks as unpacked may also hold records that were dropped elsewhere.
 func (r *mixedRun) rightWhole(ctx context.Context, d *mixedDisk) error {
 	record := r.reg.record()
 	r.unpacked = !fullIn(record, d.name) && slices.Contains(record.Unpacked, d.name)

@@ -15,8 +15,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
 )
 
-// mixedRun carries out one history. Its goroutine commits and reads; packs, recoveries
-// and the like may go on beside it.
+// mixedRun plays one history. Its goroutine commits and reads, while packs, recoveries and other
+// operations may run concurrently.
 type mixedRun struct {
 	propTrace
 	t        *testing.T
@@ -26,13 +26,13 @@ type mixedRun struct {
 	cfg      raidstorage.Config // without Backends and Membership
 	disks    []*mixedDisk       // configured
 	spares   []*mixedDisk
-	past     []*mixedDisk // that another disk has replaced
+	past     []*mixedDisk // replaced by another disk
 	versions int
 	reg      *propRegister
 	model    *propModel
-	refs     map[string][]raidstorage.OID // what data refers to
-	blobs    map[string]string            // the blob that comes with data
-	foreign  map[string]bool              // data that someone else wrote
+	refs     map[string][]raidstorage.OID // references, by data
+	blobs    map[string]string            // blob content, by data
+	foreign  map[string]bool              // data that another program wrote
 
 	gen     *propGen
 	gens    int
@@ -40,9 +40,9 @@ type mixedRun struct {
 	shown   raidstorage.TID
 	ids     int
 	later   sync.WaitGroup
-	packing atomic.Int32 // packs under way
-	calm    bool         // all is well, and nobody disturbs
-	// unpacked: the disk that is compared may hold what packs have dropped elsewhere
+	packing atomic.Int32 // number of running packs
+	calm    bool         // no fault was injected since the last quiet period
+	// unpacked is set if the disk being compared may hold records that packs dropped elsewhere.
 	unpacked bool
 }
 
@@ -84,7 +84,7 @@ func newMixedRun(t *testing.T, seed uint64, logs bool) *mixedRun {
 	return r
 }
 
-// newDisk makes an empty disk of any kind.
+// newDisk creates an empty disk of a random kind.
 func (r *mixedRun) newDisk(rng *rand.Rand, name string) *mixedDisk {
 	r.versions++
 	d, err := newMixedDisk(r.t, r.kinds[rng.IntN(len(r.kinds))], name, r.versions, r.dir)
@@ -104,14 +104,14 @@ func (r *mixedRun) backendOn(d *mixedDisk) raidstorage.Backend {
 		Open: func(ctx context.Context) (raidstorage.Storage, error) { return d.open(ctx, g) }}
 }
 
-// start opens a mirror on what there is. If it does not start everything is made well
-// first: then it must, unless others wrote to a disk that is not in sync. Then an operator
-// decides for those that are.
+// start opens a mirror on the current disks. If that fails, it removes all faults and retries. The
+// retry must succeed, unless another program wrote to a disk that is not in sync; then it forces a
+// start from the in-sync disks.
 func (r *mixedRun) start() {
 	err := r.startOnce()
 	if err != nil {
 		r.healAll()
-		// What died may still be there: its locks, its late changes of the record.
+		// The crashed mirror may still hold locks, or have delayed updates of the record.
 		for deadline := time.Now().Add(20 * time.Second); err != nil && time.Now().Before(deadline); {
 			if err = r.startOnce(); err != nil && r.unreplaced() {
 				err = r.startOnce()
@@ -126,8 +126,8 @@ func (r *mixedRun) start() {
 	}
 }
 
-// unreplaced configures the disks again that the record knows, as an operator does whose mirror
-// died before the new ones were filled. It tells whether there were any.
+// unreplaced reverts to the disks that the record knows, as an operator would if the mirror crashed
+// before their replacements were filled. It reports whether there were any.
 func (r *mixedRun) unreplaced() (any bool) {
 	for name, identity := range r.reg.record().Identities {
 		i := slices.IndexFunc(r.disks, func(d *mixedDisk) bool { return d.name == name && d.identity() != identity })
@@ -165,8 +165,7 @@ func (r *mixedRun) startOnce(force ...string) error {
 	return nil
 }
 
-// crash ends the mirror as the death of its process does: nothing that it does from now
-// on reaches a disk or the register.
+// crash simulates a crash: no further call of the mirror reaches a disk or the membership store.
 func (r *mixedRun) crash() {
 	if r.m == nil {
 		return
@@ -179,11 +178,11 @@ func (r *mixedRun) crash() {
 			t.fate = propUnknown
 		}
 	}
-	_ = m.Close() // its backends fail, so it may well return an error
+	_ = m.Close() // its backends fail, so an error is expected
 	r.later.Wait()
 }
 
-// kill ends the mirror that runs now.
+// kill cuts off the running mirror.
 func (r *mixedRun) kill() {
 	r.gen.kill()
 	for _, d := range r.every() {
@@ -191,8 +190,8 @@ func (r *mixedRun) kill() {
 	}
 }
 
-// killer returns kill for a fault's hook: it may be called at any time, beside what changes
-// r, and does nothing if that mirror has ended.
+// killer returns a kill function for a fault's hook. It is safe to call concurrently with changes
+// to r, and does nothing once this mirror has stopped.
 func (r *mixedRun) killer() func() {
 	gen, disks := r.gen, r.every()
 	return func() {
@@ -206,8 +205,8 @@ func (r *mixedRun) killer() func() {
 	}
 }
 
-// settle learns what became of transactions whose outcome is unknown. It returns false
-// if it cannot be known yet.
+// settle resolves the transactions of unknown outcome. It returns false if that is not possible
+// yet.
 func (r *mixedRun) settle() bool {
 	r.adopt()
 	if len(r.model.unsettled()) == 0 {
@@ -222,7 +221,7 @@ func (r *mixedRun) settle() bool {
 	if err == nil {
 		defer txn.Abort(context.WithoutCancel(ctx))
 		var v raidstorage.Vote
-		if v, err = txn.Vote(ctx); err == nil { // which settles what is in doubt
+		if v, err = txn.Vote(ctx); err == nil { // a vote resolves in-doubt transactions
 			err = r.learn(ctx, v.Last)
 		}
 	}
@@ -233,7 +232,7 @@ func (r *mixedRun) settle() bool {
 	return err == nil
 }
 
-// learn reads what is in the log up to last, the end of it, after what is known.
+// learn reads the log from the end of the model through last.
 func (r *mixedRun) learn(ctx context.Context, last raidstorage.TID) error {
 	if last < r.model.last() {
 		r.failf("the log ends at %v, and %v was acknowledged", last, r.model.last())
@@ -272,7 +271,7 @@ func (r *mixedRun) learn(ctx context.Context, last raidstorage.TID) error {
 	return nil
 }
 
-// allowed tells whether a failure is no surprise; it is one when all is well.
+// allowed fails the history if no injected fault can explain err.
 func (r *mixedRun) allowed(what string, err error) {
 	if r.calm {
 		r.failf("%s, while all is well: %w", what, err)
@@ -284,7 +283,7 @@ func (r *mixedRun) allowed(what string, err error) {
 
 func (r *mixedRun) horizon() raidstorage.TID { return r.reg.record().PackHorizon }
 
-// uneven tells whether undo may be refused whatever it is of.
+// uneven reports whether the mirror may refuse every undo.
 func (r *mixedRun) uneven() bool {
 	record := r.reg.record()
 	return record.Lock != nil || slices.ContainsFunc(record.InSync, func(n string) bool { return slices.Contains(record.Unpacked, n) })

@@ -12,31 +12,30 @@ import (
 	"github.com/zeoraid/raidstorage/internal/seeded"
 )
 
-// Random histories of mirrors over backends of all kinds, with real files, sockets and
-// clocks: in memory, files with blobs, ZEO servers of ours behind a proxy that is bad at
-// passing bytes on - and ZEO servers of Python's, with the interop tag. Beside what the
-// other histories do, backends are packed, recovered, changed, changed behind the
-// mirror's back, verified, promoted and demoted (mixed_roles_test.go), and die
-// between vote and finish, while commits go on and a scrub runs. The
-// environment says how many:
+// These histories use real files, sockets and clocks, and all kinds of backends: memory, files with
+// blobs, zeoserver behind an unreliable proxy and, with the interop tag, Python's ZEO server. In
+// addition to the steps of the other histories, backends are packed, recovered, reconfigured,
+// modified by other programs, verified, promoted and demoted (mixed_roles_test.go), and fail
+// between vote and finish, while commits continue and a scrub runs. To play more histories, or to
+// replay one:
 //
 //	RAIDSTORAGE_HISTORIES=1000 go test -run TestPropertyMixed ./histories
-//	RAIDSTORAGE_SEED=N         go test -run TestPropertyMixed ./histories   that one again
+//	RAIDSTORAGE_SEED=N         go test -run TestPropertyMixed ./histories
 //
-// What a step does follows from its seed and from where the history is, but the time that
-// everything takes does not: a failure may need several runs of its seed to come again.
+// A step depends only on its seed and the current state, but timing is not deterministic, so a
+// failure may need several runs of its seed to reproduce.
 
-// mixedDefault is how many histories a plain run plays, from seed 1 on; mixedWorkers at a
-// time, as most of their time they wait.
+// mixedDefault is the default number of histories, starting at seed 1. mixedWorkers of them run
+// concurrently, because they mostly wait.
 const (
 	mixedDefault = 6
 	mixedWorkers = 6
 )
 
-// mixedTimeout is that of all calls to backends.
+// mixedTimeout is the timeout of all backend calls.
 const mixedTimeout = 2 * time.Second
 
-// mixedPatience is how long a history, of some seconds, may take.
+// mixedPatience is the time limit for a history, which normally takes seconds.
 const mixedPatience = 3 * time.Minute
 
 func TestPropertyMixed(t *testing.T) {
@@ -69,7 +68,7 @@ func TestPropertyMixed(t *testing.T) {
 	}
 }
 
-// mixedPlay plays a history and returns what was wrong, with its trace.
+// mixedPlay plays a history and returns its trace and the first violation.
 func mixedPlay(t *testing.T, seed uint64, steps []propStep, logs bool) (trace []string, err error) {
 	r := newMixedRun(t, seed, logs)
 	dog := time.AfterFunc(mixedPatience, func() {
@@ -80,7 +79,7 @@ func mixedPlay(t *testing.T, seed uint64, steps []propStep, logs bool) (trace []
 	return r.soFar(), r.err
 }
 
-// mixedReport fails the test with a history as short as possible.
+// mixedReport fails the test with the shortest failing history that it finds.
 func mixedReport(t *testing.T, seed uint64, trace []string, err error) {
 	t.Helper()
 	steps := propShrink(propPlan(seed), 60, func(fewer []propStep) bool {
@@ -120,7 +119,7 @@ var mixedSteps = []struct {
 	{4, (*mixedRun).blobDisk},
 }
 
-// play carries out the steps and the end.
+// play runs the steps and the final checks.
 func (r *mixedRun) play(steps []propStep) {
 	defer r.endAll()
 	total := 0
@@ -156,7 +155,7 @@ func (r *mixedRun) play(steps []propStep) {
 	}
 }
 
-// look checks that what was shown is not taken back.
+// look checks that no visible transaction was rolled back.
 func (r *mixedRun) look() {
 	if r.m == nil || r.failed() {
 		return
@@ -174,7 +173,7 @@ func (r *mixedRun) look() {
 	r.lookAtRoles()
 }
 
-// bounded is a context for one call.
+// bounded returns a context for one call.
 func (r *mixedRun) bounded() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), 30*time.Second)
 }

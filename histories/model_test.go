@@ -10,17 +10,17 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// The model that the histories of the property test are compared with: a list of
-// transactions, and what each has become of.
+// This file holds the model with which histories are compared: a list of transactions and their
+// outcomes.
 
-// propFate is what became of a transaction, as far as anybody can know.
+// propFate is the known outcome of a transaction.
 type propFate int
 
 const (
-	propPending propFate = iota // neither acknowledged nor given up yet
-	propUnknown                 // OutcomeUnknownError, or the mirror died in between
-	propIn                      // acknowledged, or shown: for ever there
-	propOut                     // aborted, refused, or settled as not there: never seen
+	propPending propFate = iota // neither acknowledged nor aborted yet
+	propUnknown                 // OutcomeUnknownError, or the mirror crashed during the commit
+	propIn                      // acknowledged or seen, and therefore permanent
+	propOut                     // aborted, rejected or resolved as absent; must never be seen
 )
 
 func (f propFate) String() string { return [...]string{"pending", "unknown", "in", "out"}[f] }
@@ -33,16 +33,16 @@ type propRec struct {
 	dataTID raidstorage.TID // see raidstorage.Record
 }
 
-// propTxn is a transaction. Its id is its description in the logs, which tells
-// transactions apart whatever tids they got.
+// propTxn is a transaction. Its id is its description in the logs, which identifies it regardless
+// of its tid.
 type propTxn struct {
 	id   string
 	fate propFate
-	tid  raidstorage.TID // 0 while nobody has told
-	gen  int             // which mirror made it
+	tid  raidstorage.TID // 0 while unknown
+	gen  int             // the incarnation of the mirror that committed it
 	recs []propRec
-	// after is what its vote told to be the last transaction: perhaps one that is in
-	// flight, whose caller has left (L7).
+	// after is the last tid according to its vote. That transaction may still be in flight,
+	// abandoned by its caller (rule L7).
 	after raidstorage.TID
 }
 
@@ -52,14 +52,13 @@ type propRev struct {
 	tid raidstorage.TID
 }
 
-// propModel holds what a correct mirror must say.
+// propModel holds the state that a correct mirror must show.
 type propModel struct {
 	all  map[string]*propTxn
-	log  []*propTxn // those that are in, by tid
+	log  []*propTxn // committed transactions, in tid order
 	revs map[raidstorage.OID][]propRev
-	oids []raidstorage.OID // with revisions, in the order of the first
-	// greatest is the greatest tid that any transaction got, given is every oid
-	// handed out.
+	oids []raidstorage.OID // objects with revisions, in order of creation
+	// greatest is the highest tid of any transaction, and given holds every allocated oid.
 	greatest raidstorage.TID
 	given    map[raidstorage.OID]bool
 	handed   []raidstorage.OID
@@ -70,7 +69,7 @@ func newPropModel() *propModel {
 		given: make(map[raidstorage.OID]bool)}
 }
 
-// last is the visible tid that the model requires at least.
+// last returns the lower bound for the mirror's last tid.
 func (m *propModel) last() raidstorage.TID {
 	if len(m.log) == 0 {
 		return 0
@@ -78,7 +77,7 @@ func (m *propModel) last() raidstorage.TID {
 	return m.log[len(m.log)-1].tid
 }
 
-// settleIn makes t part of what everybody sees.
+// settleIn records t as committed and visible.
 func (m *propModel) settleIn(t *propTxn) error {
 	switch {
 	case t.fate == propIn:
@@ -111,8 +110,8 @@ func (m *propModel) unsettled() []*propTxn {
 	return all
 }
 
-// inFlight returns the transaction of mirror gen with this tid whose caller was told that
-// its outcome is unknown, nil if there is none.
+// inFlight returns the transaction of incarnation gen with this tid whose outcome was reported as
+// unknown, or nil.
 func (m *propModel) inFlight(tid raidstorage.TID, gen int) *propTxn {
 	for _, t := range m.all {
 		if t.fate == propUnknown && t.tid == tid && t.gen == gen {
@@ -122,7 +121,7 @@ func (m *propModel) inFlight(tid raidstorage.TID, gen int) *propTxn {
 	return nil
 }
 
-// overlap tells whether the transaction changes what changes are about.
+// overlap reports whether the transaction modifies any object in changes.
 func (t *propTxn) overlap(changes []propChange) bool {
 	return slices.ContainsFunc(t.recs, func(r propRec) bool {
 		return slices.ContainsFunc(changes, func(c propChange) bool { return c.kind == "undo" || c.oid == r.oid })
@@ -144,7 +143,7 @@ func (m *propModel) at(oid raidstorage.OID, before, last raidstorage.TID) (rev *
 	return rev, 0
 }
 
-// load is what LoadBefore must answer when last is the visible tid.
+// load returns the expected result of LoadBefore when last is the last tid.
 func (m *propModel) load(oid raidstorage.OID, before, last raidstorage.TID) (raidstorage.Revision, error) {
 	rev, next := m.at(oid, before, last)
 	if rev == nil || rev.data == nil {
@@ -157,7 +156,7 @@ func (m *propModel) load(oid raidstorage.OID, before, last raidstorage.TID) (rai
 type propChange struct {
 	kind   string // "store", "delete", "check", "undo"
 	oid    raidstorage.OID
-	serial raidstorage.TID // for an undo the transaction
+	serial raidstorage.TID // for an undo, the tid to undo
 	data   []byte
 }
 
@@ -176,8 +175,8 @@ func shortTID(t raidstorage.TID) string {
 	return fmt.Sprintf("%010x", uint64(t)&0xffffffffff)
 }
 
-// vote returns what a vote on changes must lead to when last is the visible tid:
-// the records, or all refusals that are right.
+// vote returns the expected result of a vote on changes when last is the last tid: either the
+// records, or all acceptable errors.
 func (m *propModel) vote(changes []propChange, last raidstorage.TID) (recs []propRec, refusals []error) {
 	for _, c := range changes {
 		cur, _ := m.at(c.oid, last+1, last)
@@ -188,7 +187,7 @@ func (m *propModel) vote(changes []propChange, last raidstorage.TID) (recs []pro
 			}
 			recs = append(recs, propRec{oid: c.oid, data: c.data})
 		case "delete":
-			switch { // what is deleted may be deleted again
+			switch { // a deleted object may be deleted again
 			case cur == nil:
 				refusals = append(refusals, &raidstorage.NotFoundError{OID: c.oid})
 			case cur.tid != c.serial:
@@ -238,9 +237,9 @@ func (m *propModel) undo(tid, last raidstorage.TID) ([]propRec, error) {
 	return recs, nil
 }
 
-// repeatsDeletion tells whether tid deleted an object that an undo has deleted
-// again. Whether that deletion can be undone is a matter of a pointer that Restore
-// has no place for, so that a recovered backend may refuse what others accept.
+// repeatsDeletion reports whether tid deleted an object that an undo has deleted again. Whether
+// that deletion can be undone depends on a back pointer that Restore cannot carry, so a recovered
+// backend may refuse an undo that others accept.
 func (m *propModel) repeatsDeletion(tid raidstorage.TID) bool {
 	for _, t := range m.log {
 		for _, r := range t.recs {
@@ -252,7 +251,7 @@ func (m *propModel) repeatsDeletion(tid raidstorage.TID) bool {
 	return false
 }
 
-// propRefusal is an answer without what only people read.
+// propRefusal describes an error without its free-form text.
 func propRefusal(err error) string {
 	if undo, ok := errors.AsType[*raidstorage.UndoError](err); ok {
 		return fmt.Sprintf("undo of %v refused for %v", undo.TID, undo.OID)
@@ -260,12 +259,12 @@ func propRefusal(err error) string {
 	return err.Error()
 }
 
-// rightAnswer tells whether got is one of the refusals that are right.
+// rightAnswer reports whether got is one of the acceptable errors.
 func rightAnswer(got error, refusals []error) bool {
 	return slices.ContainsFunc(refusals, func(want error) bool { return propRefusal(want) == propRefusal(got) })
 }
 
-// sameRecords compares a transaction's records with what a log says, in any order.
+// sameRecords compares a transaction's records with those of a log, in any order.
 func (t *propTxn) sameRecords(records []raidstorage.Record) error {
 	if len(records) != len(t.recs) {
 		return fmt.Errorf("%s has %d records instead of %d", t.id, len(records), len(t.recs))

@@ -10,9 +10,9 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// TestPackTimesTellTransactionsApart: a ZEO server learns the pack time as a float. It
-// must pack the transaction at that time and not the next one, even if the clock stands
-// still, or the mirror has started again, whose first tids lie in the future.
+// A ZEO server receives the pack time as a float. It must pack the transaction at that time and not
+// the next one, even if the clock stands still, or if tids lie in the future after a restart of the
+// mirror.
 func TestPackTimesTellTransactionsApart(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
@@ -37,7 +37,7 @@ func TestPackTimesTellTransactionsApart(t *testing.T) {
 		m := start()
 		var tids []raidstorage.TID
 		for i := range 4 {
-			if i == 2 { // again
+			if i == 2 { // restarts the mirror
 				if err := m.Close(); err != nil {
 					t.Fatal(err)
 				}
@@ -61,7 +61,7 @@ func TestPackTimesTellTransactionsApart(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			// A pack that frees nothing leaves the status.
+			// A pack that frees nothing does not change the status.
 			if packed := txn.Status == raidstorage.StatusPacked; packed && txn.TID > through || !packed && txn.TID <= through && through > tids[0] {
 				t.Errorf("try %d, the clock at %v: after a pack to %v transaction %v is packed: %v; all are %v", try, now, through, txn.TID, packed, tids)
 			}

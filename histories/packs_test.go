@@ -22,14 +22,13 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// Random histories with packs: commits that link and unlink objects, packs to random
-// times with backends that fail and a process that dies in the midst of them, backends
-// that are taken out, recovered, and packed behind the mirror's back. Whatever happens,
-// what can be reached from the root is served, and once all is well again all backends
-// hold the same. RAIDSTORAGE_PACK_HISTORIES and RAIDSTORAGE_PACK_SEED say how many and
-// which.
+// These histories link and unlink objects, and pack to random times while backends fail and the
+// process crashes. Backends are also disabled, recovered, and packed outside the mirror. Every
+// object reachable from the root must always be served, and all backends must be equal once the
+// faults are removed. RAIDSTORAGE_PACK_HISTORIES sets the number of histories, and
+// RAIDSTORAGE_PACK_SEED replays one.
 
-// packHistories is how many a plain run plays.
+// packHistories is the default number of histories.
 const packHistories = 15
 
 func TestPropertyPacks(t *testing.T) {
@@ -56,17 +55,17 @@ type packRun struct {
 	seed  uint64
 	rng   *rand.Rand
 	dir   string
-	file  int // which one is on a file, -1 for none
+	file  int // index of the file backend, or -1
 	files int
-	own   string // who collects its garbage itself
+	own   string // the backend that determines its own garbage
 	m     *raidstorage.Mirror
 	trace []string
 
-	refs  map[raidstorage.OID][]raidstorage.OID // of what was acknowledged
+	refs  map[raidstorage.OID][]raidstorage.OID // the references as acknowledged
 	data  map[raidstorage.OID]string
 	next  raidstorage.OID
 	tids  []raidstorage.TID
-	aside map[string]bool // packed behind the mirror's back
+	aside map[string]bool // backends that were packed outside the mirror
 }
 
 func (p *packRun) note(format string, args ...any) {
@@ -111,7 +110,7 @@ func (p *packRun) play() {
 		default:
 			report, err := p.m.Verify(context.Background(), raidstorage.VerifyOptions{})
 			p.note("verify: %v", err)
-			for _, f := range report.Listed { // one that a pack has found cut off may be cut off still
+			for _, f := range report.Listed { // a backend that was cut off during a pack may still be
 				if f.Kind != raidstorage.FindingUnreadable || !strings.Contains(f.Detail, storagetest.ErrInjected.Error()) {
 					p.T.Errorf("a verification found %v", f)
 				}
@@ -140,7 +139,7 @@ func (p *packRun) openFile(ctx context.Context) (raidstorage.Storage, error) {
 
 func (p *packRun) path() string { return filepath.Join(p.dir, fmt.Sprintf("Data%d.fs", p.files)) }
 
-// reachable returns what can be reached from the root, in order.
+// reachable returns the objects that are reachable from the root, in order.
 func (p *packRun) reachable() []raidstorage.OID {
 	seen := map[raidstorage.OID]bool{}
 	todo := []raidstorage.OID{0}
@@ -156,7 +155,7 @@ func (p *packRun) reachable() []raidstorage.OID {
 	return slices.Sorted(maps.Keys(seen))
 }
 
-// commit rewrites some objects that can be reached, with links to such and to new ones.
+// commit rewrites some reachable objects, with references to reachable and new objects.
 func (p *packRun) commit() {
 	<-time.After(time.Duration(p.rng.IntN(100)) * time.Millisecond) // simulated
 	ctx := context.Background()
@@ -203,7 +202,7 @@ func (p *packRun) commit() {
 	maps.Copy(p.data, data)
 }
 
-// pack packs, perhaps with something going wrong on the way.
+// pack packs, possibly with an injected fault.
 func (p *packRun) pack() {
 	opts := raidstorage.PackOptions{Through: raidstorage.MaxTID, GC: p.rng.IntN(3) > 0}
 	if p.rng.IntN(3) > 0 {
@@ -224,7 +223,7 @@ func (p *packRun) pack() {
 		}
 	case 3, 4:
 		what, fault.Kind, fault.Call, fault.After = "commit", storagetest.Observe, storagetest.CallStagePack, 0
-		// Where the commit slot is held when its pack begins, no commit can go on.
+		// The pack of p.own starts under the commit slot, where a commit would block.
 		if b != p.own {
 			fault.Hook = p.commit
 		}
@@ -242,8 +241,8 @@ func (p *packRun) pack() {
 	if what != "nothing" && what != "register" && p.Backend(b) != nil {
 		p.Backend(b).Inject(fault)
 	}
-	// One that was not packed with the others, and decides itself, may still know what
-	// refers to garbage of theirs.
+	// A backend that missed a pack and determines its own garbage may still hold references to
+	// objects that the others have dropped.
 	apart := p.own != "" && len(p.Record().Unpacked) > 0
 	err := p.m.Pack(context.Background(), opts)
 	if _, differs := errors.AsType[*raidstorage.DifferenceError](err); differs && apart && what == "nothing" {
@@ -265,7 +264,7 @@ func (p *packRun) pack() {
 	}
 }
 
-// packBehind packs a backend that is out, as an operator might.
+// packBehind packs a backend that is not in sync, as an operator might.
 func (p *packRun) packBehind() {
 	i := p.rng.IntN(3)
 	if s, _ := mirrortest.State(p.m, mirrortest.Name(i)); s != raidstorage.StateDisabled || i == p.file {
@@ -277,7 +276,7 @@ func (p *packRun) packBehind() {
 	p.aside[mirrortest.Name(i)] = true
 }
 
-// check reads all that can be reached.
+// check reads all reachable objects.
 func (p *packRun) check() {
 	for _, oid := range p.reachable() {
 		rev, err := p.m.LoadBefore(context.Background(), oid, raidstorage.MaxTID)
@@ -285,7 +284,7 @@ func (p *packRun) check() {
 			return
 		}
 		if errors.Is(err, storagetest.ErrInjected) && p.alone() {
-			return // the only one left was cut off
+			return // the only remaining backend was cut off
 		}
 		if err != nil || string(rev.Data) != p.data[oid] {
 			p.T.Errorf("object %v is %q, %v, want %q", oid, rev.Data, err, p.data[oid])
@@ -293,7 +292,7 @@ func (p *packRun) check() {
 	}
 }
 
-// alone tells whether fewer than two backends are in sync.
+// alone reports whether fewer than two backends are in sync.
 func (p *packRun) alone() bool {
 	n := 0
 	for i := range 3 {
@@ -304,11 +303,11 @@ func (p *packRun) alone() bool {
 	return n < 2
 }
 
-// end brings all back, packs, and compares the disks.
+// end recovers all backends, packs, and compares the disks.
 func (p *packRun) end() {
 	ctx := context.Background()
 	p.note("the end: all is made well")
-	<-time.After(10 * time.Minute) // simulated: those that failed come back, if the mirror cannot do without them
+	<-time.After(10 * time.Minute) // simulated; failed backends rejoin if the mirror needs them
 	for i := range 3 {
 		err := p.m.Recover(ctx, mirrortest.Name(i))
 		p.note("recover %s: %v", mirrortest.Name(i), err)
@@ -319,7 +318,7 @@ func (p *packRun) end() {
 			_, differs = errors.AsType[*raidstorage.DifferenceError](err)
 		}
 		diverged, nothing := errors.AsType[*raidstorage.DivergedError](err)
-		// Packs of the others may have left nothing in common with one that was away.
+		// After packs, a backend that was absent may share no transaction with the others.
 		if differs && p.aside[mirrortest.Name(i)] || nothing && diverged.Common == 0 {
 			if err = p.m.Disable(ctx, mirrortest.Name(i), "new disk"); err == nil {
 				if i == p.file {
@@ -335,7 +334,7 @@ func (p *packRun) end() {
 		}
 	}
 	p.commit()
-	<-time.After(time.Minute) // simulated, so that what comes now is clearly later
+	<-time.After(time.Minute) // simulated, so that the next tids are clearly later
 	p.commit()
 	through := p.tids[max(len(p.tids)-2, 0)]
 	if err := p.m.Pack(ctx, raidstorage.PackOptions{Through: through, GC: true}); err != nil {

@@ -8,10 +8,10 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// What must hold at the end: what everybody was told, and what the logs say.
+// This file holds the final checks, which compare the clients' results with the logs.
 
-// judgeNews checks that subscribers were told of what became visible without an
-// acknowledgement, and of nothing else (R3).
+// judgeNews checks that subscribers were notified of exactly the transactions that became visible
+// without an acknowledgement (rule R3).
 func (r *pipeRun) judgeNews(told []pipeTxn, news []raidstorage.TID) {
 	last, err := r.m.LastTID(context.Background())
 	if err != nil {
@@ -21,7 +21,7 @@ func (r *pipeRun) judgeNews(told []pipeTxn, news []raidstorage.TID) {
 	visible := make(map[string]raidstorage.TID)
 	for txn, err := range r.m.Iterate(context.Background(), 1, last) {
 		if err != nil {
-			return // no backend is left that could be asked
+			return // no backend is left to query
 		}
 		visible[string(txn.Description)] = txn.TID
 	}
@@ -33,7 +33,7 @@ func (r *pipeRun) judgeNews(told []pipeTxn, news []raidstorage.TID) {
 	}
 }
 
-// judge compares what was told with the logs.
+// judge compares the committers' results with the logs.
 func (r *pipeRun) judge() {
 	type entry struct {
 		tid  raidstorage.TID

@@ -18,18 +18,18 @@ import (
 	"github.com/zeoraid/raidstorage/internal/seeded"
 )
 
-// Histories of several committers at once over disks that need time (platter), with
-// disks and a register that fail, crashes and restarts. They are not replayed step by
-// step: what everybody was told is compared with the logs at the end.
+// These histories have concurrent committers, disks with fsync latency (mirrortest.Disk), failing
+// disks and membership stores, crashes and restarts. They are not checked step by step; the
+// clients' results are compared with the logs at the end. To play more histories, or to replay one:
 //
 //	RAIDSTORAGE_PIPELINES=5000 go test -run TestPipelineHistories ./histories
-//	RAIDSTORAGE_SEED=N         go test -run TestPipelineHistories ./histories   that one again
+//	RAIDSTORAGE_SEED=N         go test -run TestPipelineHistories ./histories
 
 const pipelineObjects = 6
 
 // pipeRun is one history.
 type pipeRun struct {
-	rng   *rand.Rand // of the goroutine that runs it
+	rng   *rand.Rand // used only by the history's own goroutine
 	cfg   raidstorage.Config
 	disks []*mirrortest.Disk
 	reg   *mirrortest.Register
@@ -37,14 +37,14 @@ type pipeRun struct {
 
 	mu    sync.Mutex // guards the fields below
 	told  []pipeTxn
-	seen  map[raidstorage.TID][]byte // what reads showed, by serial
-	last  raidstorage.TID            // the greatest visible tid that was told
+	seen  map[raidstorage.TID][]byte // the data that reads returned, by serial
+	last  raidstorage.TID            // the highest last tid reported so far
 	ids   int
 	trace []string
 	err   error
 }
 
-// pipeTxn is what became of a transaction by what its committer was told.
+// pipeTxn is the outcome of a transaction, as reported to its committer.
 type pipeTxn struct {
 	id   string
 	tid  raidstorage.TID // 0 if it is not known
@@ -84,7 +84,7 @@ func newPipeRun(seed uint64) *pipeRun {
 	return r
 }
 
-// open starts a mirror, and waits until one can.
+// open starts a mirror, retrying until it succeeds.
 func (r *pipeRun) open() {
 	for try := 0; ; try++ {
 		m, err := raidstorage.Open(context.Background(), r.cfg)
@@ -104,7 +104,7 @@ func (r *pipeRun) open() {
 	}
 }
 
-// crash ends the mirror as a power failure of its machine, or only its process, does.
+// crash simulates a power failure or a crash of the mirror's process.
 func (r *pipeRun) crash() {
 	r.note("crash")
 	r.reg.Cut()
@@ -115,7 +115,7 @@ func (r *pipeRun) crash() {
 	r.reg.Renew()
 }
 
-// commits makes n transactions, one after the other.
+// commits commits n transactions sequentially.
 func (r *pipeRun) commits(m *raidstorage.Mirror, rng *rand.Rand, n int) {
 	for range n {
 		r.mu.Lock()
@@ -131,7 +131,7 @@ func (r *pipeRun) commits(m *raidstorage.Mirror, rng *rand.Rand, n int) {
 	}
 }
 
-// commitOne makes a transaction; t is what is known of it in the end.
+// commitOne commits a transaction and records its outcome in t.
 func (r *pipeRun) commitOne(m *raidstorage.Mirror, rng *rand.Rand, t *pipeTxn) {
 	ctx := context.Background()
 	t.fate = propOut
@@ -157,7 +157,7 @@ func (r *pipeRun) commitOne(m *raidstorage.Mirror, rng *rand.Rand, t *pipeTxn) {
 	}
 	if _, err := txn.Vote(ctx); err != nil {
 		if conflict, ok := errors.AsType[*raidstorage.ConflictError](err); ok {
-			// L7: whoever is told of a revision can load it.
+			// Rule L7: the revision that a conflict names must be loadable.
 			rev, err := m.LoadBefore(ctx, conflict.OID, raidstorage.MaxTID)
 			if err == nil && rev.Serial < conflict.Committed {
 				r.failf("%s: conflict with %v, which is not visible: %v is", t.id, conflict.Committed, rev.Serial)
@@ -165,7 +165,7 @@ func (r *pipeRun) commitOne(m *raidstorage.Mirror, rng *rand.Rand, t *pipeTxn) {
 		}
 		return
 	}
-	time.Sleep(time.Duration(rng.IntN(2000)) * time.Microsecond) // the reply goes to a client
+	time.Sleep(time.Duration(rng.IntN(2000)) * time.Microsecond) // simulates the round trip to a client
 	if rng.IntN(8) == 0 {
 		_ = txn.Abort(ctx)
 		return
@@ -186,7 +186,7 @@ func (r *pipeRun) commitOne(m *raidstorage.Mirror, rng *rand.Rand, t *pipeTxn) {
 	}
 }
 
-// load reads what is current, and remembers that it was shown.
+// load reads the current revision and records it as seen.
 func (r *pipeRun) load(m *raidstorage.Mirror, oid raidstorage.OID) (raidstorage.Revision, error) {
 	rev, err := m.LoadBefore(context.Background(), oid, raidstorage.MaxTID)
 	if _, missing := errors.AsType[*raidstorage.NotFoundError](err); missing {
@@ -218,7 +218,7 @@ func (r *pipeRun) sawLast(m *raidstorage.Mirror, tid raidstorage.TID) {
 	r.last = max(r.last, last)
 }
 
-// harm lets something fail.
+// harm injects a random fault.
 func (r *pipeRun) harm() {
 	d := r.disks[r.rng.IntN(len(r.disks))]
 	what := r.rng.IntN(10)
@@ -240,7 +240,7 @@ func (r *pipeRun) harm() {
 		case 8:
 			next.SlowSync = time.Second
 		case 9:
-			next.FailSync = true // so that there is something to write
+			next.FailSync = true // forces an update of the record
 		}
 	})
 	if what == 9 {
@@ -255,7 +255,7 @@ func (r *pipeRun) harm() {
 	}
 }
 
-// play runs the history: lives of a mirror, each with several committers.
+// play runs the history: several incarnations of a mirror, each with several committers.
 func (r *pipeRun) play() {
 	for life := range 2 + r.rng.IntN(2) {
 		r.open()
@@ -288,7 +288,7 @@ func (r *pipeRun) play() {
 			wg.Wait()
 		} else {
 			wg.Wait()
-			time.Sleep(10 * time.Second) // what is in doubt is resolved
+			time.Sleep(10 * time.Second) // lets in-doubt transactions resolve
 			newsMu.Lock()
 			told := slices.Clone(news)
 			newsMu.Unlock()
@@ -297,7 +297,7 @@ func (r *pipeRun) play() {
 				r.note("close: %v", err)
 			}
 		}
-		r.reg.Deliver() // what was late comes after all, before or after the restart's own change
+		r.reg.Deliver() // delayed updates arrive before or after the restart's own update
 	}
 	for _, d := range r.disks {
 		d.Fail(false)
@@ -308,7 +308,7 @@ func (r *pipeRun) play() {
 		r.judge()
 		r.m.Close()
 	}
-	time.Sleep(time.Minute) // calls that hang, and were given up, end
+	time.Sleep(time.Minute) // lets abandoned calls return
 }
 
 // TestPipelineHistories plays random histories of commits that overlap.

@@ -12,9 +12,9 @@ import (
 	"github.com/zeoraid/raidstorage/memstorage"
 )
 
-// What happens to a site, see site_test.go.
+// This file holds the steps of site histories; see site_test.go.
 
-// siteLife are the steps while the mirror runs, siteWorld those between two lives.
+// siteLife holds the steps while the mirror runs, and siteWorld those while it is down.
 var (
 	siteLife = []struct {
 		weight int
@@ -78,7 +78,7 @@ func (r *siteRun) play(steps []propStep) {
 
 func (r *siteRun) pick(rng *rand.Rand) *siteDisk { return r.disks[rng.IntN(len(r.disks))] }
 
-// write commits to a storage what people were told is committed.
+// write commits a transaction to s and records it as acknowledged.
 func (r *siteRun) write(s raidstorage.Storage, rng *rand.Rand) error {
 	r.ids++
 	id := fmt.Sprintf("t%d", r.ids)
@@ -114,20 +114,20 @@ func (r *siteRun) commit(rng *rand.Rand) {
 func (r *siteRun) sleep(rng *rand.Rand) {
 	d := time.Duration(1+rng.IntN(60)) * time.Second
 	r.note("%v go by", d)
-	time.Sleep(d) // of the bubble's time
+	time.Sleep(d) // simulated
 }
 
-// cut takes a disk away from a mirror that runs, or only breaks the connection.
+// cut makes a disk unavailable to the running mirror, or only breaks the connection.
 func (r *siteRun) cut(rng *rand.Rand) {
 	d, down := r.pick(rng), rng.IntN(2) == 0
 	r.note("%s is cut off, down: %v", d.name, down)
 	r.gen.cut(&d.propDisk, down)
 }
 
-// exchangeIdle has a member die while nobody works, and come back with nothing, or with
-// an older state.
+// exchangeIdle fails a backend while the mirror is idle, and brings it back empty or with an older
+// state.
 func (r *siteRun) exchangeIdle(rng *rand.Rand) {
-	if r.packedAlone { // see there
+	if r.packedAlone { // see packAlone
 		return
 	}
 	d := r.pick(rng)
@@ -163,7 +163,7 @@ func (r *siteRun) stop(rng *rand.Rand) {
 	r.end(crash)
 }
 
-// unmount takes a disk away. An empty directory may be where it was.
+// unmount removes a disk, possibly leaving an empty mount point.
 func (r *siteRun) unmount(rng *rand.Rand) {
 	d := r.pick(rng)
 	if d.down || d.aside != nil {
@@ -183,7 +183,7 @@ func (r *siteRun) mountAll(*rand.Rand) {
 	for _, d := range r.disks {
 		d.setDown(false)
 		if d.aside != nil {
-			d.store, d.aside = d.aside, nil // what was written below the mount point is hidden by it
+			d.store, d.aside = d.aside, nil // the mount hides whatever was written to the mount point
 		}
 	}
 	r.note("all disks are mounted")
@@ -197,8 +197,9 @@ func (r *siteRun) empty(rng *rand.Rand) {
 	r.lose("the disk was emptied")
 }
 
-// allNoted tells whether the record knows of all transactions. After a crash the last ones
-// may not be noted: then an older disk cannot be told from one that lacks what was in flight.
+// allNoted reports whether the record covers all transactions. After a crash, the last ones may not
+// be checkpointed, so an outdated disk is indistinguishable from one that lacks in-flight
+// transactions.
 func (r *siteRun) allNoted() bool {
 	for _, t := range r.txns {
 		if !t.noted && !t.gone {
@@ -227,7 +228,7 @@ func (r *siteRun) restore(rng *rand.Rand) {
 	r.lose("a backup was restored")
 }
 
-// older replaces a disk's store by an older state of it, perhaps of before its beginning.
+// older replaces a disk's store with an older state, which may be empty.
 func (r *siteRun) older(d *siteDisk, rng *rand.Rand) {
 	log, err := propLog(d.store.Another("witness"))
 	keep := rng.IntN(len(log) + 1)
@@ -270,7 +271,7 @@ func siteCopy(from, to raidstorage.Storage, through raidstorage.TID) error {
 	return nil
 }
 
-// alone has somebody serve one copy by itself for a while.
+// alone serves one backend without the mirror for a while.
 func (r *siteRun) alone(rng *rand.Rand) {
 	d := r.pick(rng)
 	if d.down || len(r.on(d)) == 0 {
@@ -278,7 +279,7 @@ func (r *siteRun) alone(rng *rand.Rand) {
 	}
 	time.Sleep(time.Duration(1+rng.IntN(20)) * time.Second) // a server takes a while to start
 	if !r.allNoted() || r.lives > 1 {
-		// After each crash or quick restart tids of some seconds more may be the mirror's.
+		// Each crash or quick restart reserves a few more seconds of tids for the mirror.
 		time.Sleep(time.Duration(r.lives) * 20 * time.Second)
 	}
 	for range 1 + rng.IntN(4) {
@@ -287,10 +288,10 @@ func (r *siteRun) alone(rng *rand.Rand) {
 		}
 		r.note("%s alone gets t%d", d.name, r.ids)
 	}
-	time.Sleep(time.Second) // or the next one elsewhere gets the same tid, to the nanosecond
+	time.Sleep(time.Second) // otherwise the next commit elsewhere gets the same tid
 }
 
-// newName gives a member another name in the configuration.
+// newName renames a backend in the configuration.
 func (r *siteRun) newName(rng *rand.Rand) {
 	d := r.pick(rng)
 	old := d.name
@@ -299,8 +300,8 @@ func (r *siteRun) newName(rng *rand.Rand) {
 	r.note("%s is called %s now", old, d.name)
 }
 
-// finale mounts everything, has an operator decide what only a person can, and wants all
-// copies whole and equal.
+// finale mounts all disks, makes the decisions that need an operator, and checks that all backends
+// are complete and equal.
 func (r *siteRun) finale() {
 	r.note("finale")
 	rng := rand.New(rand.NewPCG(1, 1))
@@ -344,19 +345,19 @@ func (r *siteRun) finale() {
 	}
 }
 
-// bringBack recovers a backend with all that an operator may do.
+// bringBack recovers a backend, using any means that an operator has.
 func (r *siteRun) bringBack(name string) {
 	err := r.m.RecoverWith(context.Background(), name, raidstorage.RecoverOptions{Rollback: true})
 	r.note("bring back %s: %v", name, propShort(err))
 	diverged, ok := errors.AsType[*raidstorage.DivergedError](err)
-	if ok && diverged.Common == 0 { // a rollback fixes everything but another database
+	if ok && diverged.Common == 0 { // a rollback cannot fix a different database
 		d := r.disk(name)
 		r.gen.cut(&d.propDisk, true)
 		d.mu.Lock()
 		d.store, d.down = memstorage.New(d.path), false
 		d.mu.Unlock()
 		time.Sleep(20 * time.Second)
-		_ = r.m.RecoverWith(context.Background(), name, raidstorage.RecoverOptions{}) // notices that the old disk is gone
+		_ = r.m.RecoverWith(context.Background(), name, raidstorage.RecoverOptions{}) // detects that the old disk is gone
 		err = r.m.RecoverWith(context.Background(), name, raidstorage.RecoverOptions{})
 	}
 	if err != nil {

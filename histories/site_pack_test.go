@@ -9,7 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// Packs in the histories of sites.
+// This file holds the pack steps of site histories.
 
 // pack has the mirror drop old revisions.
 func (r *siteRun) pack(*rand.Rand) {
@@ -18,9 +18,8 @@ func (r *siteRun) pack(*rand.Rand) {
 	r.note("pack: %v", propShort(r.m.Pack(context.Background(), raidstorage.PackOptions{Through: raidstorage.MaxTID})))
 }
 
-// packAlone has somebody do it who serves one copy. It is not for an older state: where a
-// pack has gone over a log, a transaction that it lacks may have been garbage, and nothing
-// proves the contrary.
+// packAlone packs one backend outside the mirror. It is not combined with older states, because a
+// transaction that a packed log lacks may have been garbage, so the mirror cannot detect its loss.
 func (r *siteRun) packAlone(rng *rand.Rand) {
 	d := r.pick(rng)
 	log := r.on(d)
@@ -43,15 +42,16 @@ func (r *siteRun) packAlone(rng *rand.Rand) {
 	r.note("%s is packed alone: %v", d.name, propShort(err))
 }
 
-// outdated notes the transactions that a pack may drop, or a recovery that packs a backend as
-// the others were.
+// outdated marks the transactions that may be dropped by a pack, or by a recovery that packs its
+// target like the others.
 func (r *siteRun) outdated() {
 	for _, d := range r.disks {
 		log, err := propLog(d.store.Another("witness"))
 		if !r.packs || err != nil {
 			return
 		}
-		// Objects that were written again, and those of them by what no operator has given up.
+		// seen holds the objects that were overwritten later. counts holds those overwritten by a
+		// transaction that no operator has discarded.
 		seen, counts := make(map[raidstorage.OID]bool), make(map[raidstorage.OID]bool)
 		for _, l := range slices.Backward(log) {
 			t := r.txns[l.id]

@@ -9,10 +9,9 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// What a start may do with the storages that it finds.
+// This file checks how a start treats the storages that it finds.
 
-// begin starts the mirror after whatever has happened, and checks what it serves, or
-// that it refuses with reason.
+// begin starts the mirror, and checks either what it serves or that its refusal is justified.
 func (r *siteRun) begin(rng *rand.Rand) {
 	r.outdated()
 	record := r.reg.record()
@@ -25,7 +24,7 @@ func (r *siteRun) begin(rng *rand.Rand) {
 	err := r.start()
 	r.note("start: %v", propShort(err))
 	if err == nil {
-		r.look() // who has diverged is told
+		r.look() // records which backends were reported as diverged
 		r.complete(logs)
 		return
 	}
@@ -43,10 +42,10 @@ func (r *siteRun) begin(rng *rand.Rand) {
 	r.decide(rng, logs)
 }
 
-// complete checks that a mirror that nobody has forced serves everything.
+// complete checks that a start without force serves every transaction.
 func (r *siteRun) complete(logs map[*siteDisk][]string) {
 	served, _ := r.served()
-	for _, id := range served { // also what was given up, if its disk is back
+	for _, id := range served { // includes discarded transactions whose disk is back
 		r.txns[id].gone, r.txns[id].lost = false, false
 	}
 	for id, t := range r.txns {
@@ -66,8 +65,8 @@ func (r *siteRun) complete(logs map[*siteDisk][]string) {
 	}
 }
 
-// covers tells whether a disk has everything that the others in reach hold, and that was
-// acknowledged, but for what an operator has given up.
+// covers reports whether a disk has every acknowledged transaction that the other reachable disks
+// hold, except for those that an operator has discarded.
 func (r *siteRun) covers(d *siteDisk, logs map[*siteDisk][]string) bool {
 	log, err := propLog(d.store.Another("witness"))
 	has := func(id string) bool { return slices.ContainsFunc(log, func(l propLogged) bool { return l.id == id }) }
@@ -86,15 +85,15 @@ func (r *siteRun) covers(d *siteDisk, logs map[*siteDisk][]string) bool {
 	return err == nil && (len(log) > 0 || len(r.txns) == 0)
 }
 
-// decide is an operator's answer to a start that was refused: the disks are mounted
-// again, or one of the copies is trusted.
+// decide responds to a refused start as an operator would: it mounts the disks again, or forces one
+// backend.
 func (r *siteRun) decide(rng *rand.Rand, logs map[*siteDisk][]string) {
 	if rng.IntN(2) == 0 {
-		return // first somebody looks at the disks
+		return // an operator checks the disks first
 	}
 	d := r.pick(rng)
 	for other, log := range logs {
-		if len(logs[d]) == 0 && len(log) > 0 { // nobody trusts an empty one if there is another
+		if len(logs[d]) == 0 && len(log) > 0 { // an operator would not choose an empty disk over a filled one
 			d = other
 		}
 	}

@@ -18,46 +18,47 @@ import (
 	"github.com/zeoraid/raidstorage/memstorage"
 )
 
-// Random histories of a site. The mirror itself works well; what changes is the world
-// between two of its lives, and while nobody works: disks are not mounted, are new, hold
-// an older state or each other's, are served alone for a while, have another name in the
-// configuration. What must hold, whatever comes:
+// In these histories the mirror has no faults, but its environment changes while it is down or
+// idle. Disks are unmounted, replaced, rolled back, swapped, served alone or renamed. The
+// invariants are:
 //
-//	kept     no transaction that was acknowledged, and that some disk has, is gone from
-//	         all disks without an operator's word
-//	shown    a start serves all of them that the disks in reach hold, and all that the
-//	         record knows of; or it is refused, and the error names the copies
-//	in sync  who is said to be in sync holds what is served, also after an idle time
-//	back     when the disks are mounted again, everything is as before
+//   - No acknowledged transaction that some disk holds disappears from all disks without an
+//     operator's decision.
+//   - A start serves all acknowledged transactions that reachable disks hold or that the record
+//     covers. Otherwise it is refused, and the error names the backends.
+//   - A backend that is reported as in sync holds what is served, also after an idle period.
+//   - Mounting the disks again restores the previous state.
+//
+// To play more histories, or to replay one:
 //
 //	RAIDSTORAGE_HISTORIES=10000 go test -run TestPropertySites ./histories
-//	RAIDSTORAGE_SEED=N          go test -run TestPropertySites ./histories   that one again
+//	RAIDSTORAGE_SEED=N          go test -run TestPropertySites ./histories
 
-// siteDisk is what is found under a member's path.
+// siteDisk is the content of a backend's path.
 type siteDisk struct {
 	propDisk
 	path  string              // its identity; its name may change
-	aside *memstorage.Storage // the disk that is not mounted: an empty directory is there instead
-	// renamed is set while the record does not know the name: to the mirror it may be a new
-	// member, whose own transactions a recovery finds.
+	aside *memstorage.Storage // the unmounted disk, while an empty directory takes its place
+	// renamed is set until the record knows the new name. The mirror may treat the disk as a new
+	// backend, whose extra transactions only a recovery finds.
 	renamed bool
 }
 
-// siteTxn is a transaction that somebody was told is committed.
+// siteTxn is an acknowledged transaction.
 type siteTxn struct {
-	noted bool // a mirror that served it was closed in order
-	gone  bool // lost with the disks that had it, or given up by an operator
-	lost  bool // the former, and no operator has started without it
-	told  bool // of a backend that was told to have diverged
-	old   bool // a pack may have dropped it: what it wrote was written again since
-	was   bool // it was old in a log that an operator has given up since
+	noted bool // a mirror that served it shut down cleanly
+	gone  bool // lost with its disks, or discarded by an operator
+	lost  bool // lost with its disks, and no start was forced without it
+	told  bool // on a backend that was reported as diverged
+	old   bool // overwritten since, so a pack may have dropped it
+	was   bool // was old in a log that an operator has since discarded
 }
 
-// mayBeDropped tells whether a pack may have dropped it from the log that is served, or from
-// one that comes back.
+// mayBeDropped reports whether a pack may have dropped the transaction from the served log, or from
+// one that returns.
 func (t *siteTxn) mayBeDropped() bool { return t.old || t.was }
 
-// siteRun carries out one history.
+// siteRun plays one history.
 type siteRun struct {
 	propTrace
 	cfg   raidstorage.Config
@@ -65,15 +66,15 @@ type siteRun struct {
 	reg   *propRegister
 	gen   *propGen
 	lives int
-	m     *raidstorage.Mirror // nil between two lives
+	m     *raidstorage.Mirror // nil while the mirror is down
 	txns  map[string]*siteTxn
 	ids   int
 	names int
-	packs bool // there was one: what is outdated may be gone
-	// packedAlone tells that a copy was packed by itself, see packAlone.
+	packs bool // a pack has run, so old transactions may be gone
+	// packedAlone is set once a backend was packed outside the mirror; see packAlone.
 	packedAlone bool
-	// unclear tells that two disks were exchanged, or one was trusted by force. What the one had got looks like the work
-	// of others under the name of another, or beside what was forced, once a pack of the rest has dropped it.
+	// unclear is set once two disks were swapped or a start was forced. After a pack has dropped a
+	// transaction elsewhere, the copy on such a disk looks like the work of another program.
 	unclear bool
 }
 
@@ -105,7 +106,7 @@ func (r *siteRun) rename(d *siteDisk) {
 	}
 }
 
-// start opens a mirror, which trusts those of force if there are any.
+// start opens a mirror, and forces it to trust the backends in force, if any.
 func (r *siteRun) start(force ...string) error {
 	r.lives++
 	r.gen = newPropGen(r.lives)
@@ -146,7 +147,7 @@ func (r *siteRun) end(crash bool) {
 	r.m = nil
 }
 
-// ids lists the transactions of a store.
+// log lists the ids of the transactions in a store.
 func (r *siteRun) log(s raidstorage.Storage) (ids []string) {
 	log, err := propLog(s)
 	if err != nil {
@@ -165,7 +166,7 @@ func (r *siteRun) needed(log []propLogged) (ids []string) {
 	return ids
 }
 
-// served lists what the mirror serves; nothing where it has no backend left.
+// served lists the transactions that the mirror serves. It fails if no backend is left.
 func (r *siteRun) served() (ids []string, ok bool) {
 	log, err := propLog(r.m)
 	if err != nil && r.m.Status().Condition == raidstorage.Optimal {
@@ -192,8 +193,8 @@ func (r *siteRun) held() map[string]bool {
 	return all
 }
 
-// lose notes that transactions are gone that no disk has any more. by tells who did it;
-// it is a fault if nobody may have.
+// lose marks the transactions that no disk holds any more as gone. by names the cause; if it is
+// empty, any loss fails the history.
 func (r *siteRun) lose(by string) {
 	held := r.held()
 	for _, id := range slices.Sorted(maps.Keys(r.txns)) {
@@ -208,7 +209,7 @@ func (r *siteRun) lose(by string) {
 	}
 }
 
-// look checks what must hold at every moment.
+// look checks the invariants.
 func (r *siteRun) look() {
 	propSettle()
 	r.outdated()
@@ -237,7 +238,7 @@ func (r *siteRun) disk(name string) *siteDisk {
 	return r.disks[slices.IndexFunc(r.disks, func(d *siteDisk) bool { return d.name == name })]
 }
 
-// trueSync checks that those that are in sync are: after a time in which nobody worked.
+// trueSync checks, after an idle period, that the backends reported as in sync really are.
 func (r *siteRun) trueSync() {
 	if r.m == nil || r.err != nil {
 		return
@@ -250,11 +251,11 @@ func (r *siteRun) trueSync() {
 	}
 }
 
-// sitePlay plays a history and returns what was wrong, with its trace.
+// sitePlay plays a history and returns its trace and the first violation.
 func sitePlay(t *testing.T, seed uint64, steps []propStep, logs bool) (trace []string, err error) {
 	r := newSiteRun(seed, logs)
 	defer func() {
-		if p := recover(); p != nil { // the bubble found goroutines that wait for ever
+		if p := recover(); p != nil { // synctest detected a deadlock
 			trace, err = r.soFar(), fmt.Errorf("%v", p)
 		}
 	}()
@@ -279,8 +280,8 @@ func siteReport(t *testing.T, seed uint64, err error) {
 	t.Errorf("RAIDSTORAGE_SEED=%d: %v\nthe history, without what is not needed:\n%s", seed, err, strings.Join(trace, "\n"))
 }
 
-// TestRareSites plays histories of which there is one in tens of thousands: each has a forced start, and a
-// pack beside a disk that is away.
+// TestRareSites plays histories of a kind that occurs once in tens of thousands: a forced start,
+// and a pack while a disk is unavailable.
 func TestRareSites(t *testing.T) {
 	t.Parallel()
 	for _, seed := range []uint64{23237, 35281, 37432} {

@@ -8,7 +8,7 @@ import (
 	"sync"
 )
 
-// propTrace tells what happened in a history, and the first thing that was wrong.
+// propTrace records the events of a history and its first violation.
 type propTrace struct {
 	err error // set with traceMu held; read by the history's own goroutine
 
@@ -16,13 +16,13 @@ type propTrace struct {
 	trace   []string
 }
 
-// Write makes the mirror's log a part of the trace.
+// Write adds a line of the mirror's log to the trace.
 func (r *propTrace) Write(line []byte) (int, error) {
 	r.note("      | %s", strings.TrimSpace(string(line)))
 	return len(line), nil
 }
 
-// logger is a mirror's, for the trace.
+// logger returns a logger that writes to the trace.
 func (r *propTrace) logger() *slog.Logger {
 	return slog.New(slog.NewTextHandler(r, &slog.HandlerOptions{Level: slog.LevelDebug,
 		ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
@@ -49,7 +49,7 @@ func (r *propTrace) soFar() []string {
 	return slices.Clone(r.trace)
 }
 
-// failf records the first thing that is wrong.
+// failf records a violation, unless there is one already.
 func (r *propTrace) failf(format string, args ...any) {
 	r.traceMu.Lock()
 	defer r.traceMu.Unlock()
@@ -59,7 +59,7 @@ func (r *propTrace) failf(format string, args ...any) {
 	}
 }
 
-// failed tells whether anything was wrong, also beside other goroutines.
+// failed reports whether there was a violation. It is safe for concurrent use.
 func (r *propTrace) failed() bool {
 	r.traceMu.Lock()
 	defer r.traceMu.Unlock()
