@@ -15,6 +15,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -53,17 +54,32 @@ func forEachServer(t *testing.T, test func(*testing.T, *server)) {
 	}
 }
 
+// installing keeps parallel tests from building a server twice.
+var installing sync.Mutex
+
+// program returns RAIDSTORAGE_VERSITYGW or RAIDSTORAGE_RCLONE, or else has .ci/s3 provide the server.
+func program(t *testing.T, name string) string {
+	if path := os.Getenv("RAIDSTORAGE_" + strings.ToUpper(name)); path != "" {
+		return path
+	}
+	installing.Lock()
+	defer installing.Unlock()
+	cmd := exec.CommandContext(t.Context(), "../../.ci/s3", name)
+	cmd.Stderr = t.Output()
+	path, err := cmd.Output()
+	if err != nil {
+		t.Fatalf(".ci/s3 %s: %v", name, err)
+	}
+	return strings.TrimSpace(string(path))
+}
+
 func (s *server) start() {
 	s.t.Helper()
-	variable := "RAIDSTORAGE_" + strings.ToUpper(s.name)
-	if os.Getenv(variable) == "" {
-		s.t.Fatalf("%s is not set; `.ci/s3 %s` prints its value", variable, s.name)
-	}
 	args := []string{"--quiet", "--port", s.address, "--access", accessKey, "--secret", secretKey, "posix", s.dir}
 	if s.name == "rclone" {
 		args = []string{"serve", "s3", "--config", os.DevNull, "--addr", s.address, "--auth-key", accessKey + "," + secretKey, s.dir}
 	}
-	s.cmd = exec.Command(os.Getenv(variable), args...)
+	s.cmd = exec.Command(program(s.t, s.name), args...)
 	s.cmd.Env = []string{"HOME=" + s.t.TempDir()}
 	s.cmd.Stderr = s.t.Output()
 	if err := s.cmd.Start(); err != nil {

@@ -1,0 +1,134 @@
+//go:build interop
+
+package s3_test
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+func check(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func newDatabase(t *testing.T) storage.Storage {
+	dir := t.TempDir()
+	db, err := filestorage.Open(t.Context(), filepath.Join(dir, "Data.fs"), filestorage.Options{BlobDir: filepath.Join(dir, "blobs")})
+	check(t, err)
+	t.Cleanup(func() { db.Close() })
+	return db
+}
+
+func commitBlob(t *testing.T, db storage.Storage, oid storage.OID, text string) storage.TID {
+	const blobRecord = "\x80\x03cZODB.blob\nBlob\nq\x00.\x80\x03N."
+	tid, err := storage.Update(t.Context(), db, storage.Meta{}, func(txn storage.Txn) error {
+		return storage.StoreBlob(t.Context(), txn, oid, 0, []byte(blobRecord), strings.NewReader(text))
+	})
+	check(t, err)
+	return tid
+}
+
+// expectRestore checks that the archive's latest state has the records and blobs of db.
+func expectRestore(t *testing.T, a *archive.Archive, db storage.Storage) {
+	t.Helper()
+	point, err := a.Resolve(t.Context(), archive.Target{})
+	check(t, err)
+	var logs [2][]string
+	for i, log := range []func(func(*storage.Transaction, error) bool){point.Iterate(t.Context(), 0, storage.MaxTID), db.Iterate(t.Context(), 0, storage.MaxTID)} {
+		for txn, err := range log {
+			check(t, err)
+			for record, err := range txn.Records {
+				check(t, err)
+				blob, err := record.OpenBlob(t.Context())
+				check(t, err)
+				data, err := io.ReadAll(blob)
+				check(t, err)
+				blob.Close()
+				logs[i] = append(logs[i], fmt.Sprintf("%v %v %q %q", record.TID, record.OID, record.Data, data))
+			}
+		}
+	}
+	if !slices.Equal(logs[0], logs[1]) {
+		t.Errorf("restored %q, want %q", logs[0], logs[1])
+	}
+}
+
+func TestEncryptedBackupToS3(t *testing.T) {
+	forEachServer(t, func(t *testing.T, s *server) {
+		ctx, store, db := t.Context(), open(t, s.config()), newDatabase(t)
+		key, _, err := archive.GenerateKey()
+		check(t, err)
+		opts := archive.Options{Key: key, TempDir: t.TempDir()}
+		a, err := archive.Init(ctx, store, opts)
+		check(t, err)
+		archiver, err := archive.NewArchiver(store, archive.Config{Options: opts, Interval: 10 * time.Millisecond})
+		check(t, err)
+		commitBlob(t, db, 0, "confidential 1")
+
+		running, cancel := context.WithCancel(ctx)
+		var group sync.WaitGroup
+		stop := func() { cancel(); group.Wait() }
+		defer stop()
+		group.Go(func() { archiver.Run(running, archive.Source{Storage: db, ID: "old"}) })
+		eventually(t, "the base is verified", func() bool { return !archiver.Status().Verified.IsZero() })
+
+		s.kill()
+		commitBlob(t, db, 1, "confidential 2")
+		eventually(t, "the outage is reported", func() bool { return strings.Contains(archiver.Status().LastError, s.address) })
+		tid := commitBlob(t, db, 2, "confidential 3")
+		s.start()
+		eventually(t, "the backlog is archived", func() bool { return archiver.Status().Archived == tid })
+		stop()
+		expectRestore(t, a, db)
+		check(t, fs.WalkDir(os.DirFS(s.dir), "bucket/site", func(name string, _ fs.DirEntry, err error) error {
+			if data, _ := os.ReadFile(filepath.Join(s.dir, name)); bytes.Contains(data, []byte("confidential")) {
+				t.Errorf("%s is not encrypted", name)
+			}
+			return err
+		}))
+
+		// Another database takes the archive over, so that the first one's timeline can expire. The
+		// store's timestamps may have whole seconds, which must separate the two.
+		var newest time.Time
+		for o, err := range store.List(ctx, "") {
+			check(t, err)
+			if o.Modified.After(newest) {
+				newest = o.Modified
+			}
+		}
+		eventually(t, "the clock has advanced", func() bool { return time.Since(newest) > 1100*time.Millisecond })
+		db = newDatabase(t)
+		commitBlob(t, db, 0, "confidential 4")
+		check(t, a.Adopt(ctx, "new"))
+		archiver, err = archive.NewArchiver(store, archive.Config{Options: opts})
+		check(t, err)
+		check(t, archiver.Sync(ctx, archive.Source{Storage: db, ID: "new"}))
+		eventually(t, "the old blobs have expired", func() bool {
+			_, err := a.Verify(ctx, archive.VerifyOptions{Full: true, Source: db})
+			check(t, err)
+			_, err = a.Expire(ctx, archive.ExpireOptions{Retention: time.Millisecond})
+			check(t, err)
+			blobs, err := list(ctx, store, "blobs/")
+			check(t, err)
+			return len(blobs) == 1
+		})
+		expectRestore(t, a, db)
+	})
+}
