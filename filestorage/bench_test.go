@@ -12,7 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// fill commits n objects of size bytes each, perTxn in a transaction.
+// fill commits n objects of size bytes each, perTxn per transaction.
 func fill(tb testing.TB, s *filestorage.Storage, n, perTxn, size int) {
 	tb.Helper()
 	data := bytes.Repeat([]byte{'x'}, size)
@@ -101,7 +101,7 @@ func BenchmarkCommit(b *testing.B) {
 	for name, durability := range map[string]filestorage.Durability{"sync": filestorage.Sync, "nosync": filestorage.NoSync} {
 		for _, n := range []int{1, 100} {
 			b.Run(fmt.Sprintf("%s/records=%d", name, n), func(b *testing.B) {
-				// As a mirror's backends are: with a blob directory, and tids that it chooses.
+				// As in a mirror, the storage has a blob directory and the caller chooses the tids.
 				path := filepath.Join(b.TempDir(), "Data.fs")
 				s := openFor(b, path, filestorage.Options{Durability: durability, BlobDir: path + ".blobs"})
 				var serial storage.TID

@@ -21,16 +21,15 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// blobDisk is what of a blob directory survives a power failure for certain: the
-// contents of files that were synced, under the names that a directory had when it
-// was synced last.
+// blobDisk tracks what in a blob directory is certain to survive a power failure: the contents of
+// synced files, under the names that each directory had at its last fsync.
 type blobDisk struct {
 	mu     sync.Mutex
 	dir    string
 	whole  []os.FileInfo                     // files whose content is durable
 	names  map[string]map[string]os.FileInfo // durable names, by directory
 	syncs  int
-	failAt int // the sync that fails, counted from 1
+	failAt int // the fsync that fails, counted from 1
 	err    error
 }
 
@@ -51,7 +50,7 @@ func (d *blobDisk) sync(f *os.File) error {
 
 func namesIn(dir string) map[string]os.FileInfo {
 	names := make(map[string]os.FileInfo)
-	entries, _ := os.ReadDir(dir) // none, if it is gone
+	entries, _ := os.ReadDir(dir) // empty if the directory is gone
 	for _, e := range entries {
 		if info, err := e.Info(); err == nil {
 			names[e.Name()] = info
@@ -60,7 +59,8 @@ func namesIn(dir string) map[string]os.FileInfo {
 	return names
 }
 
-// survive makes at to what is left of the directory: of what is not durable any part.
+// survive writes the directory's state after a power failure to to. It includes a random part of
+// what is not durable.
 func (d *blobDisk) survive(to string, random *rand.Rand) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -73,7 +73,7 @@ func (d *blobDisk) surviveIn(dir, to string, random *rand.Rand) error {
 	}
 	durable := d.names[dir]
 	now := namesIn(dir)
-	for _, name := range slices.Sorted(maps.Keys(now)) { // so that the seed decides
+	for _, name := range slices.Sorted(maps.Keys(now)) { // sorted, so that the result depends only on the seed
 		info := now[name]
 		at, known := durable[name]
 		if (!known || !os.SameFile(at, info)) && random.IntN(2) == 0 {
@@ -109,7 +109,7 @@ func (d *blobDisk) isWhole(info os.FileInfo) bool {
 	return false
 }
 
-// openOn opens a storage whose blobs are on d, and whose file is what wrap makes.
+// openOn opens a storage whose blobs are on d, and whose file is wrapped by wrap.
 func (d *blobDisk) openOn(t *testing.T, path string, wrap func(filestorage.File) filestorage.File) *filestorage.Storage {
 	t.Helper()
 	d.dir, d.names = path+".blobs", make(map[string]map[string]os.FileInfo)
@@ -125,13 +125,13 @@ func (d *blobDisk) openOn(t *testing.T, path string, wrap func(filestorage.File)
 	return s
 }
 
-// blobContent is what the tests store: it can be told whether it is whole.
+// blobContent returns random content whose completeness can be checked.
 func blobContent(random *rand.Rand) string {
 	body := strings.Repeat("x", random.IntN(10_000))
 	return fmt.Sprintf("%d:%s", len(body), body)
 }
 
-// checkBlobs opens a storage after a crash: each record of a blob must have it, whole.
+// checkBlobs opens a storage after a crash, and checks that each blob record has its complete blob.
 func checkBlobs(path string) (blobs int, err error) {
 	ctx := context.Background()
 	s, err := filestorage.Open(ctx, path, filestorage.Options{Durability: filestorage.NoSync, BlobDir: path + ".blobs"})
@@ -161,7 +161,7 @@ func checkBlobs(path string) (blobs int, err error) {
 	return blobs, nil
 }
 
-// Whatever the disk holds when the power fails, no transaction in it lacks a blob.
+// After a power failure at any moment, no transaction on the disk lacks a blob.
 func TestNoPowerFailureLosesABlobOfATransaction(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(seeded.Seed(t), 0))
@@ -170,7 +170,7 @@ func TestNoPowerFailureLosesABlobOfATransaction(t *testing.T) {
 	file := &powerDisk{random: random, acked: make(map[storage.TID]bool), images: 1}
 	file.check = func(image []byte, _ map[storage.TID]bool) {
 		if disk.dir == "" {
-			return // it is being created
+			return // the file is still being created
 		}
 		images++
 		path := filepath.Join(dir, "crash", "Data.fs")
@@ -188,7 +188,7 @@ func TestNoPowerFailureLosesABlobOfATransaction(t *testing.T) {
 		}
 	}
 	path := filepath.Join(dir, "Data.fs")
-	s := openBlobs(t, path, filestorage.Options{}) // creates it
+	s := openBlobs(t, path, filestorage.Options{}) // creates the file
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -225,8 +225,8 @@ func TestNoPowerFailureLosesABlobOfATransaction(t *testing.T) {
 	}
 }
 
-// Each sync of a blob or a directory fails in turn: the transaction is not committed,
-// those before it stay. For want of space the next one may be fine.
+// Each fsync of a blob or directory fails in turn. The transaction must not commit, and earlier
+// ones must remain. If the cause was lack of space, the next transaction may succeed.
 func TestNoFailedSyncCommitsABlob(t *testing.T) {
 	t.Parallel()
 	for _, cause := range []error{syscall.EIO, syscall.ENOSPC} {

@@ -30,7 +30,7 @@ func blobScript(t testing.TB, command, path string) string {
 	return string(out)
 }
 
-// goBlobs is the part of Python's dump that needs no application.
+// goBlobs returns the part of Python's dump that needs no application classes.
 func goBlobs(t testing.TB, s *filestorage.Storage) string {
 	t.Helper()
 	var b strings.Builder
@@ -67,7 +67,7 @@ func wantSameBlobs(t testing.TB, path, when string) {
 	}
 }
 
-// changeBlobs has Go change all blobs that are current, and undo one of the changes.
+// changeBlobs changes all current blobs, and undoes one of the changes.
 func changeBlobs(t testing.TB, path string) {
 	t.Helper()
 	s := openBlobs(t, path, filestorage.Options{})
@@ -147,7 +147,7 @@ func TestPythonAndGoTakeTurnsAtBlobs(t *testing.T) {
 	}
 }
 
-// finals returns the files in a blob directory without temporary ones.
+// finals returns the files in a blob directory, excluding temporary ones.
 func finals(t testing.TB, dir string) []string {
 	t.Helper()
 	return slices.DeleteFunc(filesIn(t, dir), func(name string) bool { return strings.HasPrefix(name, "tmp/") })

@@ -29,7 +29,7 @@ func TestOpenRemovesOnlyOurTemporaryBlobs(t *testing.T) {
 	}
 }
 
-// However a transaction ends without being committed, no file stays.
+// A transaction that ends in any way other than a commit leaves no file behind.
 func TestWhatIsNotCommittedLeavesNoBlob(t *testing.T) {
 	t.Parallel()
 	vote := func(t *testing.T, txn storage.Txn) {
@@ -104,7 +104,7 @@ func TestTheLastBlobOfAnObjectCounts(t *testing.T) {
 	}
 }
 
-// openers returns for each record of the log what opening its blob gives.
+// openers returns, for each record of the log, the result of opening its blob.
 func openers(t testing.TB, s *filestorage.Storage) (all []string) {
 	t.Helper()
 	for txn, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {
@@ -147,7 +147,7 @@ func TestIterationOpensBlobsAndTellsOfMissingOnes(t *testing.T) {
 			putBlob(t, s, 1, "one")
 			put(t, s, 2, "plain")
 			put(t, s, 1<<40, "far")
-			commit(t, s, storage.Meta{}, func(txn storage.Txn) error { // not the class of a blob
+			commit(t, s, storage.Meta{}, func(txn storage.Txn) error { // not a blob class
 				return storage.StoreBlob(t.Context(), txn, 3, 0, []byte("any"), strings.NewReader("three"))
 			})
 			lost := putBlob(t, s, 4, "four")
@@ -184,8 +184,7 @@ func TestIterationOpensBlobsAndTellsOfMissingOnes(t *testing.T) {
 	}
 }
 
-// A file of a transaction that was never committed is not seen, and does not become
-// part of one that has its tid.
+// A blob file of an uncommitted transaction is invisible, even to a later transaction with its tid.
 func TestBlobsThatACrashLeftAreNotSeen(t *testing.T) {
 	t.Parallel()
 	s, dir := tempBlobs(t, filestorage.Options{})
@@ -209,8 +208,8 @@ func TestBlobsThatACrashLeftAreNotSeen(t *testing.T) {
 	wantNoBlob(t, s, 3, later)
 }
 
-// What is remembered of the directory, so as not to ask for each record's file, knows of
-// the blobs that came since, and survives neither a new open nor hides a lawn's.
+// The storage caches which objects have blob directories. The cache must include new blobs, must
+// not survive a reopen, and must not hide the blobs of a lawn.
 func TestOrphansOfObjectsThatGotABlobMeanwhileAreNotSeen(t *testing.T) {
 	t.Parallel()
 	for name, prepare := range map[string]func(testing.TB, string){"bushy": func(testing.TB, string) {}, "lawn": lawn} {
@@ -234,7 +233,7 @@ func TestOrphansOfObjectsThatGotABlobMeanwhileAreNotSeen(t *testing.T) {
 				write(t, filepath.Join(folder, filepath.Base(bushyPath(byte(oid), tid))), []byte("orphan"))
 			}
 			first := put(t, s, 9, "plain")
-			restore(1, first+1<<20) // no object of this stretch has a directory
+			restore(1, first+1<<20) // no object in this range has a directory
 			first = putBlob(t, s, 2, "two")
 			putBlob(t, s, 3, "three")
 			for i, oid := range []storage.OID{2, 3} {
@@ -255,8 +254,7 @@ func TestOrphansOfObjectsThatGotABlobMeanwhileAreNotSeen(t *testing.T) {
 	}
 }
 
-// A directory that is not there for a moment, as a mount is gone, is not taken for one
-// without blobs from then on.
+// A blob directory that is briefly unmounted must not be cached as empty.
 func TestOrphansUnderAMountThatWasGoneAreNotSeen(t *testing.T) {
 	t.Parallel()
 	s, dir := tempBlobs(t, filestorage.Options{})
@@ -284,12 +282,12 @@ func TestOrphansUnderAMountThatWasGoneAreNotSeen(t *testing.T) {
 	wantNoBlob(t, s, 1, later)
 }
 
-// A listing of the objects remembers which of them have a directory, and sees the blobs that
-// come while it goes on.
+// CurrentRecords caches which objects have a directory, but sees blobs that are committed during
+// the iteration.
 func TestCurrentRecordsSeeBlobsThatComeMeanwhile(t *testing.T) {
 	t.Parallel()
 	s, _ := tempBlobs(t, filestorage.Options{})
-	const objects, at = 20, 15 // so many that the directory is looked at
+	const objects, at = 20, 15 // enough objects to make it scan the directory
 	want := slices.Repeat([]string{"-"}, objects)
 	for oid := range storage.OID(objects) {
 		put(t, s, oid, "plain")
@@ -302,7 +300,7 @@ func TestCurrentRecordsSeeBlobsThatComeMeanwhile(t *testing.T) {
 		if got = append(got, opened(t, rec)); rec.OID != at-1 {
 			continue
 		}
-		serial := serialOf(t, s, at) // of a class that does not tell
+		serial := serialOf(t, s, at) // its class does not reveal that it is a blob
 		commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
 			return storage.StoreBlob(t.Context(), txn, at, serial, []byte("plain"), strings.NewReader("later"))
 		})
@@ -312,7 +310,7 @@ func TestCurrentRecordsSeeBlobsThatComeMeanwhile(t *testing.T) {
 	}
 }
 
-// So does it see one that is mended meanwhile, where there was not even a directory.
+// CurrentRecords also sees a blob that is repaired during the iteration, even in a new directory.
 func TestCurrentRecordsSeeBlobsThatAreMendedMeanwhile(t *testing.T) {
 	t.Parallel()
 	s, dir := tempBlobs(t, filestorage.Options{})
@@ -371,7 +369,7 @@ func TestTruncationKeepsTheBlobsBesideWhatItCuts(t *testing.T) {
 	if diff := cmp.Diff(openers(t, kept), []string{"two", "other", "-"}); diff != "" {
 		t.Error(diff)
 	}
-	for txn, err := range kept.Iterate(t.Context(), 0, storage.MaxTID) { // and back again
+	for txn, err := range kept.Iterate(t.Context(), 0, storage.MaxTID) { // copies the transactions back
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -49,7 +49,7 @@ func rewriteBlobs(t testing.TB, s *filestorage.Storage) (last storage.TID) {
 	return last
 }
 
-// killedAfterSwitch ends a context when the packed file has its name.
+// killedAfterSwitch cancels a context once the packed file has been renamed into place.
 type killedAfterSwitch struct {
 	filestorage.DirOps
 	kill func()
@@ -62,7 +62,7 @@ func (d killedAfterSwitch) Rename(old, new string) error {
 	return d.DirOps.Rename(old, new)
 }
 
-// interruptPack packs s up to a transaction, and is killed when the packed file has its name.
+// interruptPack packs s to through, and interrupts the pack just after the rename.
 func interruptPack(t testing.TB, s *filestorage.Storage, through storage.TID) {
 	t.Helper()
 	ctx, kill := context.WithCancel(t.Context())
@@ -75,7 +75,8 @@ func interruptPack(t testing.TB, s *filestorage.Storage, through storage.TID) {
 	}
 }
 
-// sweep waits for what Open does in the background, and has a pack do it that has nothing else to do.
+// sweep completes the blob sweep that Open starts in the background, by running a pack that has
+// nothing else to do.
 func sweep(t testing.TB, s *filestorage.Storage) {
 	t.Helper()
 	if err := s.Pack(t.Context(), storage.PackOptions{Through: 1}); err != nil {
@@ -118,8 +119,8 @@ func TestAPackThatWasInterruptedLeavesNoBlobs(t *testing.T) {
 	}
 }
 
-// A pack was interrupted, and then the data file became another one. The blobs that this does not know, and
-// the file that was packed, may be all that is left. When the log is whole again they go.
+// If the data file was replaced after an interrupted pack, the blobs that it does not reference and
+// the old file may be the only copies. They are removed only when the log is complete again.
 func TestAnInterruptedPackRemovesNothingBesideAnotherFile(t *testing.T) {
 	t.Parallel()
 	for _, other := range []string{"a new one", "a backup"} {
@@ -173,12 +174,12 @@ func TestAnInterruptedPackRemovesNothingBesideAnotherFile(t *testing.T) {
 	}
 }
 
-// TestPackWithBlobsOnAnotherVolume: every container has it so.
+// This layout is typical of containers.
 func TestPackWithBlobsOnAnotherVolume(t *testing.T) {
 	t.Parallel()
 	volume, err := os.MkdirTemp("/dev/shm", "blobs-")
 	if err != nil {
-		volume = t.TempDir() // no other one here: then the old blobs are kept
+		volume = t.TempDir() // with only one volume, the old blobs are kept
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(volume) })
 	dir := t.TempDir()
@@ -201,7 +202,7 @@ func TestPackWithBlobsOnAnotherVolume(t *testing.T) {
 	}
 }
 
-// TestASymbolicLinkStaysOne: a Data.fs often lies on another disk.
+// A Data.fs is often a link to another disk.
 func TestASymbolicLinkStaysOne(t *testing.T) {
 	t.Parallel()
 	real, path := filepath.Join(t.TempDir(), "zodb.fs"), filepath.Join(t.TempDir(), "Data.fs")
@@ -248,7 +249,7 @@ func TestWhatIsNewBelongsToItsOwnerAlone(t *testing.T) {
 	if got := []fs.FileMode{perm(path), perm(path + ".lock"), perm(blobs), perm(filepath.Dir(blobs))}; got[0] != 0o600 || got[1] != 0o600 || got[2] != 0o700 || got[3] != 0o700 {
 		t.Errorf("data, lock, blobs and their parent have %v", got)
 	}
-	// A site that lets another user read it keeps it so.
+	// The pack preserves permissions that let another user read the file.
 	if err := os.Chmod(path, 0o640); err != nil {
 		t.Fatal(err)
 	}
@@ -269,7 +270,7 @@ func TestWhatIsNewBelongsToItsOwnerAlone(t *testing.T) {
 	}
 }
 
-// interruptedFile calls hook after one of its reads: the one after as many as left says.
+// interruptedFile lets left reads pass, and calls hook after the next one.
 type interruptedFile struct {
 	filestorage.File
 	left int
@@ -287,8 +288,9 @@ func (f *interruptedFile) ReadAt(b []byte, off int64) (int, error) {
 	return n, err
 }
 
-// A recovery brings a transaction back that the pack had dropped, at each moment of the sweep. Its
-// finish has begun, and nobody waits for it yet; or it has only voted when the sweep comes to its blob.
+// A recovery restores a transaction that the pack dropped, at each step of the sweep. When the
+// sweep reaches its blob, the transaction has either only voted, or has started a finish that is
+// not awaited yet.
 func TestASweepLeavesWhatARecoveryBringsBack(t *testing.T) {
 	t.Parallel()
 	for _, durability := range []filestorage.Durability{filestorage.Sync, filestorage.NoSync} {
@@ -310,7 +312,7 @@ func sweepBesideARecovery(t *testing.T, durability filestorage.Durability, reads
 	dropped := putBlob(t, s, 2, "garbage, to this storage")
 	interruptPack(t, s, dropped)
 
-	// Open is not to sweep before the test can look.
+	// This keeps Open from sweeping before the test is ready.
 	rename(t, path+".unswept", path+".later")
 	f := &interruptedFile{left: reads}
 	s, err := filestorage.OpenWith(t.Context(), path, opts, func(file filestorage.File) filestorage.File {
@@ -332,7 +334,7 @@ func sweepBesideARecovery(t *testing.T, durability filestorage.Durability, reads
 			defer close(started)
 			wait, failed = bringBack(t.Context(), s, dropped, pause)
 		}()
-		synctest.Wait() // it is through, or pauses, or waits for the sweep
+		synctest.Wait() // until the recovery has finished, is pausing, or waits for the sweep
 	}
 	sweep(t, s)
 	f.hook = nil

@@ -22,8 +22,8 @@ import (
 // bytesOf returns n pseudo-random bytes.
 func bytesOf(n int64) io.Reader { return io.LimitReader(rand.NewChaCha8([32]byte{1}), n) }
 
-// A blob passes through a small buffer, in whatever way it goes in or out. Not parallel:
-// it counts the memory of the process.
+// Every way of storing or reading a blob streams it through a small buffer. The test is not
+// parallel, because it measures the memory of the process.
 func TestALargeBlobIsNeverInMemory(t *testing.T) {
 	const size, allowed = 50 << 20, 2 << 20
 	s, _ := tempBlobs(t, filestorage.Options{Durability: filestorage.NoSync})
@@ -105,12 +105,12 @@ func TestAReaderThatFailsLeavesTheTransactionUsable(t *testing.T) {
 	}
 }
 
-// endless returns nothing, again and again.
+// endless is a reader that never returns data or an error.
 type endless struct{}
 
 func (endless) Read([]byte) (int, error) { return 0, nil }
 
-// waitingReader says on waits that it was asked for more, and waits for goOn.
+// waitingReader signals each Read on waits, and then blocks on goOn.
 type waitingReader struct{ waits, goOn chan struct{} }
 
 func (r waitingReader) Read(b []byte) (int, error) {
@@ -119,7 +119,7 @@ func (r waitingReader) Read(b []byte) (int, error) {
 	return copy(b, "more"), nil
 }
 
-// Close does not wait for a reader that waits, and the transaction ends.
+// Close does not wait for a blocked reader, and aborts the transaction.
 func TestCloseDoesNotWaitForAReader(t *testing.T) {
 	t.Parallel()
 	s, dir := tempBlobs(t, filestorage.Options{})
@@ -220,7 +220,7 @@ func take(t *testing.T, s *filestorage.Storage, oid storage.OID, content string)
 	return all[0]
 }
 
-// A blob that was taken is stored without being copied, by this storage; any other reads it.
+// The storage that took a blob stores it without copying. Any other storage reads it.
 func TestATakenBlobIsStored(t *testing.T) {
 	t.Parallel()
 	s, dir := tempBlobs(t, filestorage.Options{})
@@ -267,7 +267,7 @@ func stat(t *testing.T, path string) os.FileInfo {
 	return info
 }
 
-// What nobody has stored goes when it is released, or else at the next start.
+// A taken blob that is never stored is removed on release, or at the next start.
 func TestATakenBlobThatNobodyStores(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
@@ -291,7 +291,7 @@ func TestATakenBlobThatNobodyStores(t *testing.T) {
 	}
 }
 
-// otherFileSystem returns a directory on another file system than t.TempDir, where the system has one.
+// otherFileSystem returns a directory on a different file system from t.TempDir, if there is one.
 func otherFileSystem(t *testing.T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("/dev/shm", "blobs-")
@@ -373,7 +373,8 @@ func TestTheTemporaryBlobDirectoryIsRecreated(t *testing.T) {
 	remove(t, temp)
 	pack(t, s, last, false)
 
-	// An unmounted disk looks alike, and nothing may be written beneath its mount point.
+	// A missing directory looks like an unmounted disk, and nothing may be written to a mount
+	// point.
 	rename(t, dir, dir+".away")
 	mkdir(t, dir)
 	err := storage.StoreBlob(t.Context(), begin(t, s, storage.Meta{}), 3, 0, []byte(blobRecord), strings.NewReader("three"))

@@ -19,8 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// blobFixture is a fixture of storages with blobs, whose blob directory is made by
-// prepare.
+// blobFixture returns a fixture of storages whose blob directory is set up by prepare.
 func blobFixture(prepare func(t testing.TB, dir string)) storagetest.Fixture {
 	again := func(t testing.TB, s storage.Storage, opts filestorage.Options) storage.Storage {
 		t.Helper()
@@ -108,7 +107,7 @@ func wantNoBlob(t testing.TB, s *filestorage.Storage, oid storage.OID, tid stora
 	wantErr[*storage.NotFoundError](t, err)
 }
 
-// filesIn returns the files under dir, relative to it, but for the one with its id.
+// filesIn returns the relative paths of the files under dir, except for .raidstorage-id.
 func filesIn(t testing.TB, dir string) (names []string) {
 	t.Helper()
 	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
@@ -124,7 +123,7 @@ func filesIn(t testing.TB, dir string) (names []string) {
 	return names
 }
 
-// bushyPath is where a bushy directory has a blob, by the documentation of ZODB.
+// bushyPath returns a blob's path in a bushy directory, as ZODB documents it.
 func bushyPath(oid byte, tid storage.TID) string {
 	digits := strings.TrimLeft(tid.String(), "0")
 	if len(digits)%2 == 1 {
@@ -150,7 +149,7 @@ func blobOf(content string) func(context.Context) (io.ReadCloser, error) {
 func TestTheLayoutIsChosenAsPythonDoes(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
-		files map[string]string // there before; one without content is a directory
+		files map[string]string // existing files; an entry without content is a directory
 		want  string
 	}{
 		"missing":             {nil, "bushy"},
@@ -247,9 +246,8 @@ func TestReadOnlyNeedsTheBlobDirAndChangesNothing(t *testing.T) {
 // blobPickle is the record of a blob: its class and no state.
 const blobPickle = "\x80\x03cZODB.blob\nBlob\n.\x80\x03N."
 
-// TestBlobOfARepeatedRevision: a revision that a pack keeps only because a later undo
-// repeats it is in the log, with its blob, which who asks by oid and tid must get: a
-// recovery from a server does.
+// A pack keeps a revision that a later undo repeats. Its blob must stay loadable by oid and tid,
+// because a recovery from a server loads it that way.
 func TestBlobOfARepeatedRevision(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
@@ -300,8 +298,9 @@ func TestBlobOfARepeatedRevision(t *testing.T) {
 	}
 }
 
-// A recovery that fills a new data file brings a record without its blob, as the others have lost that.
-// The directory still has it. The same goes for a record that repeats an earlier one.
+// A recovery into a new data file restores a record without its blob, because the other backends
+// have lost it. The copy in the blob directory must be kept. The same holds for a record that
+// repeats an earlier one.
 func TestTheLastCopyOfABlobStays(t *testing.T) {
 	t.Parallel()
 	s, dir := tempBlobs(t, filestorage.Options{})
@@ -360,7 +359,7 @@ func TestBlobsAreServedDespiteAWrongLayoutMarker(t *testing.T) {
 	}
 }
 
-// moveBehindLink moves what is at path elsewhere, and leaves a link to it, which is relative, as people make them.
+// moveBehindLink moves path elsewhere and leaves a relative symbolic link in its place.
 func moveBehindLink(t testing.TB, path string) {
 	t.Helper()
 	elsewhere := filepath.Join(t.TempDir(), "moved")
@@ -376,7 +375,7 @@ func moveBehindLink(t testing.TB, path string) {
 	}
 }
 
-// A part of the blobs was moved to another disk. Cutting off a transaction must not take the link away that leads there.
+// Some blobs were moved to another disk. Truncating a transaction must not remove the link to them.
 func TestBlobsBehindALinkStayWhenOneIsCutOff(t *testing.T) {
 	t.Parallel()
 	for name, prepare := range map[string]func(testing.TB, string){"bushy": func(testing.TB, string) {}, "lawn": lawn} {
@@ -403,7 +402,7 @@ func TestBlobsBehindALinkStayWhenOneIsCutOff(t *testing.T) {
 	}
 }
 
-// A blob that was moved to another disk is copied, not the link: that leads nowhere from the new directory.
+// Recover copies a linked blob's content, because the link would dangle in the new directory.
 func TestRecoverCopiesBlobsBehindLinks(t *testing.T) {
 	t.Parallel()
 	s, dir := tempBlobs(t, filestorage.Options{})
@@ -435,7 +434,8 @@ func TestRecoverCopiesBlobsBehindLinks(t *testing.T) {
 	wantBlob(t, openFor(t, fresh, filestorage.Options{BlobDir: blobs}), 1, tid, "content")
 }
 
-// A site has moved a blob to another disk, and left a link. While that disk is not mounted the link is all there is of it.
+// A blob was moved to another disk and replaced by a link. While that disk is unmounted, the link
+// is the only trace of it.
 func TestWhatIsCutOffKeepsALinkToADiskThatIsAway(t *testing.T) {
 	t.Parallel()
 	s, _ := tempBlobs(t, filestorage.Options{})

@@ -14,13 +14,13 @@ import (
 //
 //	python testdata/check.py make testdata/tree.fs
 //
-// and damage is done to it here. Of its transactions, counted from 1, number 4 undoes
-// 3 with a back pointer, 6 is empty, 7 creates an object and 8 undoes that.
+// This file damages it. Of its transactions, counted from 1, number 4 undoes 3 with a back pointer,
+// 6 is empty, 7 creates an object and 8 undoes that.
 
-// places are where the parts of a FileStorage begin.
+// places holds the offsets of the parts of a FileStorage.
 type places struct {
-	txn     []int   // of each transaction, [0] unused; at last the end of the file
-	records [][]int // of each transaction
+	txn     []int   // by transaction, from 1; the last entry is the end of the file
+	records [][]int // by transaction
 }
 
 func placesOf(b []byte) (p places) {
@@ -61,7 +61,7 @@ const (
 	inRecData   = 42
 )
 
-// damage is a way to damage tree.fs and what is to be said of it.
+// damage is a way to damage tree.fs, with the expected findings.
 type damage struct {
 	name  string
 	kinds []string // all of these must be found
@@ -91,7 +91,7 @@ func put64(b []byte, at int, v uint64) []byte {
 	return b
 }
 
-// in changes the bytes at some offset of transaction n, or of a record of it.
+// inTxn changes the bytes at an offset within transaction n.
 func inTxn(n, at int, change func(field []byte)) func([]byte, places) []byte {
 	return func(b []byte, p places) []byte { change(b[p.txn[n]+at:]); return b }
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// small returns a small file with a bit of everything: the fuzzer is slow on large ones.
+// small returns a file with every feature. It is small because the fuzzer is slow on large inputs.
 func small(f *testing.F) []byte {
 	f.Helper()
 	record := func(state string) string { return "\x80\x03cx\nY\nq\x00.\x80\x03" + state + "." }
@@ -27,7 +27,7 @@ func small(f *testing.F) []byte {
 	return read(f, s.Name())
 }
 
-// seeds are small files with damage in each field.
+// seeds adds small files with damage in each field.
 func seeds(f *testing.F) {
 	f.Helper()
 	b := small(f)
@@ -58,8 +58,8 @@ func seeds(f *testing.F) {
 	}
 }
 
-// FuzzCheck reads any bytes as a file. Check and Dump must come to an end, agree on
-// what there is, and find something where Open does.
+// FuzzCheck reads arbitrary bytes as a file. Check and Dump must terminate and agree on the
+// contents, and Check must find a problem whenever Open does.
 func FuzzCheck(f *testing.F) {
 	seeds(f)
 	f.Fuzz(func(t *testing.T, content []byte) {
@@ -87,11 +87,12 @@ func FuzzCheck(f *testing.F) {
 	})
 }
 
-// FuzzRecover recovers any bytes. The result must be clean, and its copy the same.
+// FuzzRecover recovers arbitrary bytes. The result must be clean, and recovering it again must not
+// change it.
 func FuzzRecover(f *testing.F) {
 	seeds(f)
-	// The id of a transaction without records is wrong, and damage hides that from who looks
-	// at the next one only.
+	// An empty transaction has a wrong tid. The next transaction is damaged, so comparing with it
+	// alone would not detect that.
 	b := golden(f, "tree.fs")
 	empty := placesOf(b).txn[6]
 	b[empty+1] ^= 4
@@ -122,7 +123,8 @@ func recoverAny(t *testing.T, content []byte) {
 			t.Errorf("%d transactions, and Check counts %d", n, report.Transactions)
 		}
 		again, more, _, err := salvage(t, fresh, opts)
-		// Ids that were written so, in order or not, are copied as they are, and told each time.
+		// Out-of-order tids that were written that way are copied unchanged, and reported each
+		// time.
 		more = slices.DeleteFunc(more, func(f filestorage.Finding) bool { return f.Warning && f.Kind == "tid" })
 		if err != nil || len(more) > 0 || !bytes.Equal(read(t, again), read(t, fresh)) {
 			t.Errorf("%+v: recovering the new file: %v, %v; the first time: %v", opts, more, err, all)
@@ -130,7 +132,7 @@ func recoverAny(t *testing.T, content []byte) {
 	}
 }
 
-// TestRandomDamage damages a file in random places, and ids more often than chance would.
+// TestRandomDamage damages a file at random offsets, with a bias toward ids.
 func TestRandomDamage(t *testing.T) {
 	t.Parallel()
 	r := rand.New(rand.NewPCG(seeded.Seed(t), 0))

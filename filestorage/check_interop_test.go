@@ -12,13 +12,13 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 )
 
-// verdict is what testdata/check.py says of a file.
+// verdict is the result of testdata/check.py for a file.
 type verdict struct {
 	FSTest, FSRefs, Read string // complaints
 	Records              int
 }
 
-// judge lets Python judge the files.
+// judge checks the files with Python's tools.
 func judge(t testing.TB, paths []string) []verdict {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), python(t), filepath.Join("testdata", "check.py"), "judge")
@@ -63,7 +63,7 @@ func TestWhateverPythonComplainsAboutCheckFindsToo(t *testing.T) {
 			t.Errorf("%s: Python complains, Check does not: %+v", all[i].name, v)
 		}
 		kinds := kindsOf(found)
-		// Where fsrefs gets as far as to tell which references dangle, so do we.
+		// If fsrefs gets far enough to report dangling references, Check must report as many.
 		if n := strings.Count(v.FSRefs, "\toid "); v.FSTest == "" && n > 0 && kinds["dangling"] != n && all[i].index == nil {
 			t.Errorf("%s: fsrefs tells %d references, Check %v:\n%s", all[i].name, n, found, v.FSRefs)
 		}
@@ -89,7 +89,7 @@ func TestPythonOpensWhatWasRecovered(t *testing.T) {
 	}
 	for i, v := range judge(t, paths) {
 		found, report := check(t, paths[i], filestorage.InspectOptions{})
-		dangling := len(found) > 0 // which is all that there can be
+		dangling := len(found) > 0 // no other kind of finding is possible
 		if v.FSTest != "" || v.Read != "" || (v.FSRefs != "") != dangling || v.Records != int(report.Records) {
 			t.Errorf("%s: Python says %+v, Check %v", names[i], v, found)
 		}

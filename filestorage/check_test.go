@@ -24,7 +24,7 @@ func check(t testing.TB, path string, opts filestorage.InspectOptions) ([]filest
 	return slices.DeleteFunc(all, func(f filestorage.Finding) bool { return f.Warning }), report
 }
 
-// checkAll is check with the warnings.
+// checkAll is like check, but includes warnings.
 func checkAll(t testing.TB, path string, opts filestorage.InspectOptions) (all []filestorage.Finding, report *filestorage.Report) {
 	t.Helper()
 	opts.Found = func(f filestorage.Finding) { all = append(all, f) }
@@ -57,7 +57,7 @@ func TestCheckFindsNothingInWhatPythonAndGoWrote(t *testing.T) {
 	if diff := cmp.Diff(report, want); diff != "" {
 		t.Errorf("(-got +want):\n%s", diff)
 	}
-	for _, name := range []string{"packed.fs", "undone.fs", "python2.fs"} { // their data are no pickles
+	for _, name := range []string{"packed.fs", "undone.fs", "python2.fs"} { // their records are not pickles
 		index := name + ".index"
 		if name == "python2.fs" {
 			index = ""
@@ -70,7 +70,7 @@ func TestCheckFindsNothingInWhatPythonAndGoWrote(t *testing.T) {
 	undone := put(t, ours, 1, "one")
 	put(t, ours, 2, "two")
 	undoTxn(t, ours, undoTxn(t, ours, undone))
-	// The storage is open: there is no index, and a lock that Check need not have.
+	// The storage is open, so it has no index and holds a lock, which Check must not need.
 	if all, _ := check(t, ours.Name(), filestorage.InspectOptions{Opaque: true}); len(all) > 0 {
 		t.Errorf("what Go wrote: %v", all)
 	}
@@ -128,11 +128,11 @@ func TestCheckFindsEachDamage(t *testing.T) {
 	}
 }
 
-// One damaged byte must not hide another place, nor make findings all over the file.
+// One damaged byte must neither hide other damage nor cause findings throughout the file.
 func TestCheckSaysWhatIsWrongAndNoMore(t *testing.T) {
 	t.Parallel()
 	for name, want := range map[string]map[string]int{
-		"tid much later, of one record":  {"tid": 2}, // of the transaction, and that its record differs
+		"tid much later, of one record":  {"tid": 2}, // the transaction's tid, and its mismatch with the record
 		"length too long":                {"length": 1},
 		"trailing length":                {"length": 1},
 		"unknown status":                 {"status": 1},
@@ -268,7 +268,7 @@ func TestDumpShowsTransactionsRecordsAndDamage(t *testing.T) {
 			t.Errorf("%d lines", n)
 		}
 	}
-	for _, d := range damages() { // anything can be dumped
+	for _, d := range damages() { // Dump must accept any damage
 		if _, err := filestorage.Dump(t.Context(), d.place(t), new(strings.Builder), filestorage.InspectOptions{}); err != nil {
 			t.Errorf("%s: %v", d.name, err)
 		}

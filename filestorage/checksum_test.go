@@ -14,7 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// sealedFile returns a file as a dead process leaves it, with the data of three transactions.
+// sealedFile returns a file of three transactions, as a crashed process leaves it.
 func sealedFile(t *testing.T) (path string, content []byte) {
 	t.Helper()
 	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{SaveIndexAfter: -1})
@@ -25,8 +25,8 @@ func sealedFile(t *testing.T) (path string, content []byte) {
 	return path, read(t, s.Name())
 }
 
-// What has changed in the data of the last transaction may never have been written. An
-// earlier one was acknowledged, and is there to be mended.
+// A checksum mismatch in the last transaction may be a torn write. An earlier transaction was
+// acknowledged, and must be kept for repair.
 func TestOnlyWhatMayBeTornIsCutOff(t *testing.T) {
 	t.Parallel()
 	for damaged, want := range map[string]int{"": 3, "the last": 2, "in the middle": 3, "the first": 3} {
@@ -55,7 +55,7 @@ func TestOnlyWhatMayBeTornIsCutOff(t *testing.T) {
 	}
 }
 
-// A transaction that was copied with the status of a packed one was durable before it got that.
+// A copied transaction with the packed status was durable before it got that status.
 func TestPackedTransactionsAreNotTorn(t *testing.T) {
 	t.Parallel()
 	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{SaveIndexAfter: -1})
@@ -75,7 +75,7 @@ func TestPackedTransactionsAreNotTorn(t *testing.T) {
 	}
 }
 
-// What a client gave as extension comes back as it was, however often it is copied with its checksum.
+// A client's extension is returned unchanged, however often it is copied with its checksum.
 func TestExtensionsComeBackAsTheyWere(t *testing.T) {
 	t.Parallel()
 	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
@@ -102,8 +102,9 @@ func TestExtensionsComeBackAsTheyWere(t *testing.T) {
 	}
 }
 
-// A voted transaction that was cut off may come back when the power fails, and behind one without a
-// checksum Open cannot tell what is torn. So what follows is synced before its status is written.
+// A truncated voted transaction may reappear after a power failure, and after a transaction without
+// a checksum Open cannot detect torn writes. In both cases, the next transaction is synced before
+// its status is written.
 func TestWhenTheDataIsSyncedFirst(t *testing.T) {
 	t.Parallel()
 	s, g, _ := gated(t)
@@ -133,7 +134,7 @@ func TestWhenTheDataIsSyncedFirst(t *testing.T) {
 	}
 }
 
-// What stays of a packed file has checksums as before.
+// Transactions that survive a pack keep their checksums.
 func TestPackedTransactionsHaveChecksums(t *testing.T) {
 	t.Parallel()
 	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
@@ -160,7 +161,7 @@ func TestPackedTransactionsHaveChecksums(t *testing.T) {
 	}
 	for _, data := range []string{"object 1", "object 2", "the first one", "object 4", "object 5"} {
 		changed := bytes.Clone(content)
-		changed[bytes.Index(content, []byte(data))] ^= 1 // a pickle still
+		changed[bytes.Index(content, []byte(data))] ^= 1 // still a valid pickle
 		path := filepath.Join(t.TempDir(), "Data.fs")
 		write(t, path, changed)
 		var kinds []string
@@ -171,7 +172,7 @@ func TestPackedTransactionsHaveChecksums(t *testing.T) {
 	}
 }
 
-// Where others have decided that a record is to hold something else, its checksum is void.
+// A repair that replaces data with a correct checksum voids that checksum.
 func TestAMendedRecordThatWasRightHasNoChecksum(t *testing.T) {
 	t.Parallel()
 	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})

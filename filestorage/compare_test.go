@@ -23,24 +23,22 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// This measures Python's FileStorage and ours on the same file, in turn, and prints a
-// table of ratios:
+// This file measures Python's FileStorage and ours on the same file, in turn, and prints a table of
+// ratios:
 //
 //	go test -tags compare -run TestComparison -v -timeout 10m ./filestorage
 //
-// With -run Comparison it does so for packing as well, time and memory, see
-// TestPackComparison.
+// -run Comparison also compares the time and memory of packs; see TestPackComparison.
 //
-// RAIDSTORAGE_PYTHON names an interpreter with ZODB. The file, 460 MB, is made in a
-// temporary directory, or kept in the directory that RAIDSTORAGE_COMPARE names and
-// used again.
+// RAIDSTORAGE_PYTHON names an interpreter with ZODB. The 460 MB file is created in a temporary
+// directory, or kept for reuse in the directory that RAIDSTORAGE_COMPARE names.
 
 const (
 	compareObjects = 1_000_000
 	compareRounds  = 3
 )
 
-// peer is Python, which answers questions with numbers.
+// peer is a Python process that runs measurements on request.
 type peer struct {
 	in  io.Writer
 	out *bufio.Reader
@@ -48,7 +46,8 @@ type peer struct {
 
 func startPeer(t *testing.T, path string) *peer {
 	t.Helper()
-	// Without the test's context, which ends before the clean-up: it ends with its input.
+	// The test's context is canceled before the cleanup, so it is not used. The process exits when
+	// its input is closed.
 	cmd := exec.Command(python(t), filepath.Join("testdata", "compare.py"), "serve", path)
 	cmd.Stderr = os.Stderr
 	in, err := cmd.StdinPipe()
@@ -90,7 +89,7 @@ func (p *peer) ask(t *testing.T, question string) float64 {
 // comparison is a row of the table.
 type comparison struct {
 	name    string
-	seconds bool // whether less is better; else it is a rate
+	seconds bool // a duration, where less is better; otherwise a rate
 	goal    float64
 	python  func() float64
 	ours    func() float64
@@ -213,7 +212,7 @@ func loadRate(t *testing.T, s *filestorage.Storage, readers int) float64 {
 	return loads / time.Since(start).Seconds()
 }
 
-// commitRate has each committer change an object of its own.
+// commitRate measures commits per second, with a separate object for each committer.
 func commitRate(t *testing.T, path string, committers int) float64 {
 	s, err := filestorage.Open(t.Context(), path, filestorage.Options{})
 	if err != nil {

@@ -20,25 +20,25 @@ import (
 )
 
 const (
-	envReplay = "RAIDSTORAGE_CRASH_REPLAY" // a record that a failure kept; with the workload and the seed
-	// statesPerRecord is after how many states another run of the workload is recorded.
+	envReplay = "RAIDSTORAGE_CRASH_REPLAY" // a trace saved by a failure; set the workload and seed too
+	// statesPerRecord is the number of states after which the workload is traced again.
 	statesPerRecord = 500
 	maxPasses       = 60
 )
 
-// crashTrial is a record of a workload, and what follows from it.
+// crashTrial is a trace of a workload, and the crash states derived from it.
 type crashTrial struct {
 	workload string
 	seed     uint64
 	ops      []fsOp
 	logs     [][]loggedTxn
-	dir      string // in memory, for the states
+	dir      string // in-memory directory for the crash states
 	seen     map[[sha256.Size]byte][]loggedTxn
 	states   int
 	sample   func() bool // selects the states that play examines; nil selects all
 }
 
-// memoryDir returns a directory in memory where the system has one.
+// memoryDir returns a directory on an in-memory file system, if there is one.
 func memoryDir(t testing.TB) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("/dev/shm", "crash")
@@ -49,7 +49,7 @@ func memoryDir(t testing.TB) string {
 	return dir
 }
 
-// record runs a workload and returns what it did.
+// record runs a workload and returns its trace.
 func record(t testing.TB, workload string, seed uint64) *crashTrial {
 	t.Helper()
 	base := memoryDir(t)
@@ -82,7 +82,7 @@ func record(t testing.TB, workload string, seed uint64) *crashTrial {
 	return tr
 }
 
-// newTrial finds out what the log became.
+// newTrial derives the expected logs from a trace.
 func newTrial(t testing.TB, workload string, seed uint64, ops []fsOp, dir string) *crashTrial {
 	t.Helper()
 	tr := &crashTrial{workload: workload, seed: seed, ops: ops, dir: dir, seen: make(map[[sha256.Size]byte][]loggedTxn)}
@@ -97,7 +97,7 @@ func newTrial(t testing.TB, workload string, seed uint64, ops []fsOp, dir string
 	return tr
 }
 
-// switches tells whether the operation is the one by which a pack takes effect.
+// switches reports whether op is the rename that makes a pack take effect.
 func (tr *crashTrial) switches(op fsOp) bool { return op.Kind == "rename" && op.To == crashData }
 
 func (tr *crashTrial) addLog(t testing.TB, p *powerFS) {
@@ -116,8 +116,8 @@ func (tr *crashTrial) store() crashStore {
 	return crashStore{dir: tr.dir, opts: crashWorkloads()[tr.workload].options(tr.dir, tr.seed)}
 }
 
-// play generates crash states, until there are as many different ones as wanted, and
-// returns the first errors. A pass has one state for each beginning of the record.
+// play generates the given number of distinct crash states, and returns the first errors. Each pass
+// has one state for each prefix of the trace.
 func (tr *crashTrial) play(states int) error {
 	for pass := range maxPasses {
 		p, told := newPowerFS(tr.ops), &promises{logs: tr.logs, finishing: make(map[string]bool)}
@@ -169,7 +169,7 @@ func (tr *crashTrial) examine(im image, told *promises, more bool) error {
 	return told.kept(log)
 }
 
-// explain adds the operations before the crash.
+// explain adds the operations before the crash to err.
 func (tr *crashTrial) explain(i int, err error) error {
 	const published = 60
 	var b strings.Builder
@@ -179,8 +179,8 @@ func (tr *crashTrial) explain(i int, err error) error {
 	return fmt.Errorf("%w\nthe operations before:\n%s", err, b.String())
 }
 
-// TestCrashCampaign generates crash states of each workload: whatever the disk holds
-// when the power fails, the database opens, holds what was acknowledged, and is whole.
+// TestCrashCampaign generates crash states of each workload. After any power failure, the database
+// must open, hold every acknowledged transaction, and be intact.
 func TestCrashCampaign(t *testing.T) {
 	t.Parallel()
 	if kept := os.Getenv(envReplay); kept != "" {
@@ -196,7 +196,7 @@ func TestCrashCampaign(t *testing.T) {
 			t.Parallel()
 			var total, records atomic.Int64
 			t.Cleanup(func() { t.Logf("%d different states of %d runs, seeds from %d on", total.Load(), records.Load(), seed) })
-			const parts = 2 // half of the states from even seeds, half from odd ones: they do different things
+			const parts = 2 // even and odd seeds run different variants, so each gets half of the states
 			for part := range parts {
 				t.Run(fmt.Sprint(part), func(t *testing.T) {
 					t.Parallel()
@@ -210,7 +210,7 @@ func TestCrashCampaign(t *testing.T) {
 						own += tr.states
 						total.Add(int64(tr.states))
 						records.Add(1)
-						_ = os.RemoveAll(filepath.Dir(tr.dir)) // not only in the end: it is memory
+						_ = os.RemoveAll(filepath.Dir(tr.dir)) // frees the memory early
 					}
 				})
 			}
@@ -218,7 +218,7 @@ func TestCrashCampaign(t *testing.T) {
 	}
 }
 
-// fail keeps the record of a run that failed, whose order cannot be had again.
+// fail saves the trace of a failed run, because its interleaving cannot be reproduced.
 func (tr *crashTrial) fail(t *testing.T, err error) {
 	t.Helper()
 	kept := filepath.Join(os.TempDir(), fmt.Sprintf("crash-%s-%d.record", tr.workload, tr.seed))
@@ -229,7 +229,7 @@ func (tr *crashTrial) fail(t *testing.T, err error) {
 		tr.workload, tr.seed, err, envReplay, kept, envWorkload, tr.workload, envSeed, tr.seed)
 }
 
-// replay plays a record that was kept.
+// replay plays a saved trace.
 func replay(t *testing.T, kept string) {
 	ops, err := loadRecord(kept)
 	if err != nil {
@@ -241,7 +241,7 @@ func replay(t *testing.T, kept string) {
 	}
 }
 
-// without returns the record as it would be without the operations that bug tells.
+// without returns the trace without the operations that bug selects.
 func (tr *crashTrial) without(bug func(i int, op fsOp) bool) []fsOp {
 	ops := slices.Clone(tr.ops)
 	for i, op := range ops {
@@ -252,15 +252,14 @@ func (tr *crashTrial) without(bug func(i int, op fsOp) bool) []fsOp {
 	return ops
 }
 
-// plantedBug is a mistake that the storage could make: a sync or a removal left out. It
-// is planted in the record, where the file system never hears of the call.
+// plantedBug is an omitted fsync or removal. It is simulated by deleting the call from the trace.
 type plantedBug struct {
 	name, workload string
 	missing        func(tr *crashTrial, i int, op fsOp) bool
 }
 
-// followed tells whether the next operation of a kind that what accepts comes before
-// any that until accepts.
+// followed reports whether, after operation i, one that matches what occurs before any that matches
+// until.
 func (tr *crashTrial) followed(i int, what, until func(fsOp) bool) bool {
 	for _, op := range tr.ops[i+1:] {
 		if what(op) {
@@ -276,7 +275,7 @@ func (tr *crashTrial) followed(i int, what, until func(fsOp) bool) bool {
 func isSync(op fsOp) bool   { return op.Kind == "synced" }
 func isSwitch(op fsOp) bool { return op.Kind == "rename" && op.To == crashData }
 
-// isStatus tells whether the operation overwrites the status of a transaction.
+// isStatus reports whether the operation overwrites the status of a transaction.
 func isStatus(op fsOp) bool {
 	return op.Kind == "write" && op.Path == crashData && len(op.Data) == 1
 }
@@ -323,7 +322,6 @@ func plantedBugs() []plantedBug {
 	}
 }
 
-// The campaign must notice mistakes.
 func TestCrashCampaignNoticesPlantedBugs(t *testing.T) {
 	t.Parallel()
 	sample := sampler(t, 5)

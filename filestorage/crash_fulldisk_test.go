@@ -19,8 +19,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// fullDisk fails calls that write or sync, of the data file and of the files and names
-// that a pack makes: call number at, and if it stays full those after it too.
+// fullDisk fails writes and fsyncs of the data file, and of the files and directories that a pack
+// uses. It fails call number at and, if the disk stays full, all later calls.
 type fullDisk struct {
 	filestorage.DirOps
 	cause error
@@ -29,7 +29,7 @@ type fullDisk struct {
 	mu      sync.Mutex
 	calls   int
 	at      int    // no call fails while it is negative
-	failed  string // the first call that did
+	failed  string // the first call that failed
 	allOver bool
 }
 
@@ -47,14 +47,14 @@ func (d *fullDisk) fails(call string) error {
 	return d.cause
 }
 
-// start makes call n from now on fail.
+// start makes the nth call from now fail.
 func (d *fullDisk) start(n int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.calls, d.at = 0, n
 }
 
-// end has space return, and says which call failed.
+// end stops the failures, and returns the call that failed.
 func (d *fullDisk) end() string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -70,14 +70,14 @@ func (d *fullDisk) Create(path string) (filestorage.File, error) {
 	return &fullFile{f, d, filepath.Base(path)}, err
 }
 
-// fullFile is a file on the disk.
+// fullFile is a file on a fullDisk.
 type fullFile struct {
 	filestorage.File
 	d    *fullDisk
 	name string
 }
 
-// WriteAt may fail, and writes half then.
+// WriteAt writes only half of b if it fails.
 func (f *fullFile) WriteAt(b []byte, off int64) (int, error) {
 	if err := f.d.fails("write " + f.name); err != nil {
 		n, _ := f.File.WriteAt(b[:len(b)/2], off)
@@ -86,7 +86,6 @@ func (f *fullFile) WriteAt(b []byte, off int64) (int, error) {
 	return f.File.WriteAt(b, off)
 }
 
-// Sync may fail.
 func (f *fullFile) Sync() error {
 	if err := f.d.fails("sync " + f.name); err != nil {
 		return err
@@ -94,7 +93,7 @@ func (f *fullFile) Sync() error {
 	return f.File.Sync()
 }
 
-// fullRun is a storage on such a disk, and what was acknowledged.
+// fullRun is a storage on a fullDisk, with its acknowledged transactions.
 type fullRun struct {
 	s  *filestorage.Storage
 	mu sync.Mutex
@@ -102,7 +101,7 @@ type fullRun struct {
 	errs []error
 }
 
-// commit makes n transactions, one after the other, until one fails.
+// commit commits up to n transactions, stopping at the first failure.
 func (r *fullRun) commit(name string, oid storage.OID, n int) {
 	for i := range n {
 		if err := r.one(fmt.Sprintf("%s-%d", name, i), oid+storage.OID(i)); err != nil {
@@ -139,7 +138,7 @@ func (r *fullRun) one(name string, oid storage.OID) error {
 	return nil
 }
 
-// intact returns an error unless all that was acknowledged is in the log.
+// intact returns an error unless every acknowledged transaction is in the log.
 func (r *fullRun) intact(log []loggedTxn) error {
 	for _, name := range r.acked {
 		if !slices.ContainsFunc(log, func(txn loggedTxn) bool { return txn.name == name }) {
@@ -154,9 +153,9 @@ func (r *fullRun) intact(log []loggedTxn) error {
 	return nil
 }
 
-// Each write and sync fails in turn, by a full disk and by an error of it, once and
-// until space returns: the error is reported, what was acknowledged is there, and the
-// storage works on, if need be after it was opened again.
+// Each write and fsync fails in turn, with a full disk or an I/O error, once or until space
+// returns. The error must be reported, acknowledged transactions must survive, and the storage must
+// work again, if necessary after a reopen.
 func TestAFullOrBrokenDiskLosesNothing(t *testing.T) {
 	t.Parallel()
 	loads := map[string]func(r *fullRun, through storage.TID){
@@ -200,7 +199,7 @@ func (r *fullRun) four() {
 	wg.Wait()
 }
 
-// failCall fails call n of the load. It returns false if there are fewer.
+// failCall fails call n of the workload. It returns false if the workload has fewer calls.
 func failCall(t *testing.T, d *fullDisk, n int, load func(*fullRun, storage.TID)) bool {
 	dir := memoryDir(t)
 	defer os.RemoveAll(dir)
@@ -234,7 +233,7 @@ func failCall(t *testing.T, d *fullDisk, n int, load func(*fullRun, storage.TID)
 	}
 	if err := r.one("works on", 500); err != nil {
 		wantErr[*storage.ReadOnlyError](t, err)
-		_ = s.Close() // it repeats why
+		_ = s.Close() // repeats the earlier error
 	} else if err := s.Close(); err != nil {
 		t.Errorf("%s: close: %v", name, err)
 	}

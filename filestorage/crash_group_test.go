@@ -17,17 +17,17 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// powerDisk is a disk for several goroutines. When the power fails, any part of what
-// was not synced is on it: of each write any of its sectors.
+// powerDisk simulates power failures under concurrent commits. Any subset of the sectors of
+// unsynced writes may survive.
 type powerDisk struct {
 	filestorage.File
 	mu       sync.Mutex
 	random   *rand.Rand
 	durable  []byte
 	unsynced []diskWrite
-	images   int // at most this many for each call
+	images   int // maximum number of images per call
 	check    func(image []byte, acked map[storage.TID]bool)
-	acked    map[storage.TID]bool // what was acknowledged, in time order with the calls
+	acked    map[storage.TID]bool // acknowledged transactions, ordered consistently with the calls
 }
 
 const sectorSize = 512
@@ -50,7 +50,7 @@ func (d *powerDisk) Truncate(size int64) error {
 	return err
 }
 
-// Sync makes durable what was written before it began, not what comes meanwhile.
+// Sync makes only the writes durable that preceded its start.
 func (d *powerDisk) Sync() error {
 	d.mu.Lock()
 	n := len(d.unsynced)
@@ -93,17 +93,17 @@ func (d *powerDisk) losePower() {
 	}
 }
 
-// crashed is what an image held.
+// crashed is the content of an image.
 type crashed struct {
 	tids  []storage.TID
 	acked map[storage.TID]bool
 }
 
-// Several commit and abort at the same time. Whatever the disk holds when the power
-// fails is a beginning of the log, whole, with all that was acknowledged.
+// Several goroutines commit and abort concurrently. After a power failure, the disk must hold an
+// intact prefix of the log that includes every acknowledged transaction.
 func TestNoPowerFailureLosesOrTearsSharedCommits(t *testing.T) {
 	t.Parallel()
-	seed := seeded.Seed(t) // the goroutines' order is not in it
+	seed := seeded.Seed(t) // does not determine goroutine scheduling
 	dir, n := t.TempDir(), 0
 	var states []crashed
 	d := &powerDisk{random: rand.New(rand.NewPCG(seed, 0)), acked: make(map[storage.TID]bool)}
@@ -119,7 +119,7 @@ func TestNoPowerFailureLosesOrTearsSharedCommits(t *testing.T) {
 		}
 		states = append(states, crashed{tids, acked})
 		for _, name := range []string{path, path + ".index", path + ".lock"} {
-			_ = os.Remove(name) // not all are there
+			_ = os.Remove(name) // it may not exist
 		}
 	}
 	s, err := filestorage.OpenWith(t.Context(), filepath.Join(dir, "Data.fs"), filestorage.Options{}, func(f filestorage.File) filestorage.File {
@@ -186,14 +186,13 @@ func commitAndAbort(t *testing.T, s *filestorage.Storage, d *powerDisk, committe
 			t.Error(err)
 			return
 		}
-		if !deferred { // a deferred one may be lost, but not torn
+		if !deferred { // a deferred transaction may be lost, but not torn
 			d.ack(serial)
 		}
 	}
 }
 
-// wholeTIDs opens a file after a crash and returns its transactions, all of whose
-// records must be whole.
+// wholeTIDs opens a file after a crash, checks that all records are intact, and returns the tids.
 func wholeTIDs(path string) ([]storage.TID, error) {
 	ctx := context.Background()
 	s, err := filestorage.Open(ctx, path, filestorage.Options{Durability: filestorage.NoSync})

@@ -13,33 +13,33 @@ import (
 	"slices"
 )
 
-// powerFS is a file system after some of the recorded operations. It knows what the
-// disk may hold when the power fails now:
+// powerFS models a file system after a prefix of the traced operations. After a power failure, the
+// disk may hold:
 //
-//   - Of each sector of a file, any of its contents since the file was synced; what lies
-//     between the old end and a new one reads as zeros where it never was written.
-//   - For the size of a file, any of those since then.
-//   - Of the changes of names, any since their directory was synced, in order. A rename
-//     is one change; syncing either directory makes it durable.
+//   - For each sector of a file, any content that it had since the last fsync. Unwritten bytes
+//     beyond the old end read as zeros.
+//   - For the size of a file, any size that it had since then.
+//   - Any subset, in order, of the directory changes since the directory's last fsync. A rename is
+//     one change, and syncing either directory makes it durable.
 //
-// A sync covers what was done before it began, and not before it has ended.
+// An fsync covers the operations that preceded its start, and takes effect only when it completes.
 type powerFS struct {
-	ops     []fsOp // all, for synced
+	ops     []fsOp // the whole trace, for synced
 	files   map[int]*powerFile
-	names   map[string]int // durable ones
+	names   map[string]int // durable names
 	changes []nameChange   // not durable yet
-	covered map[int]int    // by the index of a sync: how many of its file's operations it covers
+	covered map[int]int    // by the index of an fsync, how many of its file's operations it covers
 	dirs    map[int]string
 }
 
-// powerFile is the part of a file that is durable, and what was done to it since.
+// powerFile is a file's durable content and its pending operations.
 type powerFile struct {
 	durable []byte
 	pending []diskWrite
 	first   int // how many operations came before pending
 }
 
-// nameChange gives a name to a node, or takes one away, or both at once.
+// nameChange adds a name of a node, removes one, or does both atomically.
 type nameChange struct {
 	at         int // index of the operation
 	give, take string
@@ -51,7 +51,7 @@ func newPowerFS(ops []fsOp) *powerFS {
 		dirs: map[int]string{0: "."}}
 }
 
-// apply does operation i.
+// apply applies operation i.
 func (p *powerFS) apply(i int) {
 	op := p.ops[i]
 	switch op.Kind {
@@ -79,7 +79,7 @@ func (p *powerFS) apply(i int) {
 	}
 }
 
-// synced makes durable what the sync that began with operation i covers.
+// synced completes the fsync that started with operation i.
 func (p *powerFS) synced(i int) {
 	node := p.ops[i].Node
 	if f := p.files[node]; f != nil {
@@ -98,7 +98,7 @@ func (p *powerFS) synced(i int) {
 			continue
 		}
 		durable[n] = true
-		if c.give != "" && c.take != "" { // a rename from another directory: what made the name there comes with it
+		if c.give != "" && c.take != "" { // a rename from another directory makes its source's creation durable too
 			for earlier := range n {
 				if e := p.changes[earlier]; e.give == c.take || e.take == c.take {
 					durable[earlier] = true
@@ -126,16 +126,15 @@ func (c nameChange) apply(names map[string]int) {
 	}
 }
 
-// image is what is on a disk: the content of each file, nil for a directory.
+// image is the content of a disk: the bytes of each file, or nil for a directory.
 type image map[string][]byte
 
-// whole returns all that was done.
+// whole returns the image with all operations applied.
 func (p *powerFS) whole() image {
 	return p.image(func(n int) bool { return true }, func(f *powerFile) []byte { return f.version(len(f.pending)) })
 }
 
-// image returns an image with those changes of names that chosen tells, and those
-// contents.
+// image returns an image with the chosen directory changes and the given file contents.
 func (p *powerFS) image(chosen func(n int) bool, content func(*powerFile) []byte) image {
 	names := maps.Clone(p.names)
 	for n, c := range p.changes {
@@ -163,19 +162,19 @@ func (p *powerFS) image(chosen func(n int) bool, content func(*powerFile) []byte
 	return im
 }
 
-// Ways in which a part of what is pending reaches the disk.
+// Ways in which part of the pending writes can reach the disk.
 const (
 	partNone = iota
 	partAll
-	partFirst  // what came first
-	partSome   // some sectors in their last state, the others in their first
+	partFirst  // a prefix of the operations
+	partSome   // each sector in either its oldest or its newest state
 	partMixed  // each sector in any state
-	partsCount // how many there are
+	partsCount // the number of ways
 )
 
 // sample returns one of the images that the disk may hold.
 func (p *powerFS) sample(r *rand.Rand) image {
-	each, names := r.IntN(partsCount+2), r.IntN(partsCount) // beyond partsCount: each file by itself
+	each, names := r.IntN(partsCount+2), r.IntN(partsCount) // from partsCount up, each file chooses separately
 	first, chance := r.IntN(len(p.changes)+1), r.Float64()
 	if names >= partSome && r.IntN(2) == 0 {
 		chance = 0.9 // nearly all
@@ -221,7 +220,7 @@ func (f *powerFile) sample(part int, r *rand.Rand) []byte {
 		return f.version(n)
 	case partFirst:
 		k := 1 + r.IntN(n)
-		return f.mix(func(int) int { return k - r.IntN(2) }, k-r.IntN(2)) // the last one torn
+		return f.mix(func(int) int { return k - r.IntN(2) }, k-r.IntN(2)) // the last write is torn
 	case partSome:
 		chance := r.Float64()
 		return f.mix(func(int) int {
@@ -234,8 +233,8 @@ func (f *powerFile) sample(part int, r *rand.Rand) []byte {
 	return f.mix(func(int) int { return r.IntN(n + 1) }, r.IntN(n+1))
 }
 
-// mix returns the file with each sector as it was after as many of the pending
-// operations as choose says, and the size after size of them.
+// mix returns the file with each sector as it was after choose(sector) pending operations, and with
+// the length that it had after size operations.
 func (f *powerFile) mix(choose func(sector int) int, size int) []byte {
 	longest, length, end := len(f.durable), len(f.durable), len(f.durable)
 	for i, w := range f.pending {
@@ -271,7 +270,7 @@ func (f *powerFile) mix(choose func(sector int) int, size int) []byte {
 	return out[:end]
 }
 
-// sum identifies the image.
+// sum returns a hash of the image.
 func (im image) sum() [sha256.Size]byte {
 	h := sha256.New()
 	for _, path := range slices.Sorted(maps.Keys(im)) {
@@ -281,8 +280,8 @@ func (im image) sum() [sha256.Size]byte {
 	return [sha256.Size]byte(h.Sum(nil))
 }
 
-// place makes dir hold the image and nothing else. Two names of a file stay that only
-// where their contents are one slice.
+// place replaces the contents of dir with the image. Two names become hard links only if they share
+// one content slice.
 func (im image) place(dir string) error {
 	if err := os.RemoveAll(dir); err != nil {
 		return err
@@ -312,11 +311,11 @@ func (im image) place(dir string) error {
 	return nil
 }
 
-// imageOf reads the image back.
+// imageOf reads the image of dir.
 func imageOf(dir string) (image, error) {
 	im := make(image)
 	err := filepath.WalkDir(dir, func(path string, e os.DirEntry, err error) error {
-		rel, _ := filepath.Rel(dir, path) // it is below dir
+		rel, _ := filepath.Rel(dir, path) // path is below dir
 		if err != nil || rel == "." {
 			return err
 		}
@@ -331,7 +330,7 @@ func imageOf(dir string) (image, error) {
 	return im, err
 }
 
-// differs names the first difference, empty if there is none.
+// differs describes the first difference, or returns "" if there is none.
 func (im image) differs(other image) string {
 	all := maps.Clone(im)
 	maps.Copy(all, other)

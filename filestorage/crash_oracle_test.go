@@ -21,7 +21,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// loggedTxn is a transaction of a log: its name in the workload, and all of it.
+// loggedTxn is a transaction of a log: its name in the workload, and its full content.
 type loggedTxn struct {
 	name string
 	sum  [sha256.Size]byte
@@ -31,13 +31,13 @@ type loggedTxn struct {
 type crashStore struct {
 	dir    string
 	opts   filestorage.Options
-	rotten bool // a record may have changed, which its transaction's checksum tells
+	rotten bool // a record may be damaged, so checksum findings are expected
 }
 
 func (c crashStore) path() string { return filepath.Join(c.dir, crashData) }
 
-// open opens the storage as the next process would, and returns what is in it. Every
-// object must be found as the log has it, and nothing may be left to find for Check.
+// open opens the storage as the next process would, and returns its log. Loads must agree with the
+// log, and Check must find nothing.
 func (c crashStore) open() (log []loggedTxn, err error) {
 	if err := c.indexFits(); err != nil {
 		return nil, err
@@ -53,8 +53,8 @@ func (c crashStore) open() (log []loggedTxn, err error) {
 	return log, c.clean()
 }
 
-// openUnlocked opens the storage. Who starts a process at the same time has given it a
-// copy of the lock's descriptor, which it has until it runs its program.
+// openUnlocked opens the storage, retrying while it is locked. A concurrently forked child holds a
+// copy of the lock's descriptor until it calls exec.
 func (c crashStore) openUnlocked() (*filestorage.Storage, error) {
 	for start := time.Now(); ; runtime.Gosched() {
 		s, err := filestorage.Open(context.Background(), c.path(), c.opts)
@@ -64,8 +64,8 @@ func (c crashStore) openUnlocked() (*filestorage.Storage, error) {
 	}
 }
 
-// indexFits tells whether the index file, if there is one, is that of a beginning of
-// the data. It is never more than the data: not even before Open looks at it.
+// indexFits checks that the index file, if any, covers a prefix of the data. It must never be ahead
+// of the data, even before Open validates it.
 func (c crashStore) indexFits() error {
 	if _, err := os.Stat(c.path()); err != nil {
 		if !errors.Is(err, os.ErrNotExist) {
@@ -190,16 +190,16 @@ func loadsAgree(ctx context.Context, s *filestorage.Storage, current map[storage
 	return nil
 }
 
-// promises are what the workload was told before the power failed.
+// promises holds the acknowledgements that the workload received before the power failure.
 type promises struct {
-	logs      [][]loggedTxn // what the log became: up to each pack, and to the end
+	logs      [][]loggedTxn // the log before each pack, and the final log
 	epoch     int           // how many packs have switched
 	finishing map[string]bool
 	acked     []string
 }
 
-// kept returns an error unless the log is the beginning of one that it may be, and has
-// all that was acknowledged and nothing that nobody wanted to finish.
+// kept returns an error unless the log is a prefix of an expected log, has every acknowledged
+// transaction, and has none whose finish was not requested.
 func (p *promises) kept(log []loggedTxn) error {
 	for _, txn := range log {
 		if !p.finishing[txn.name] {
@@ -218,8 +218,7 @@ func (p *promises) kept(log []loggedTxn) error {
 	return err
 }
 
-// lacks returns an error if something that was acknowledged is not in the log, unless
-// a pack has removed it.
+// lacks returns an error if an acknowledged transaction is missing and no pack removed it.
 func (p *promises) lacks(log []loggedTxn, epoch int) error {
 	in := func(log []loggedTxn, name string) bool {
 		return slices.ContainsFunc(log, func(txn loggedTxn) bool { return txn.name == name })

@@ -12,9 +12,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// disk is a file on a disk that loses power: what was not synced may be there or
-// not, each write by itself and in part. After each call it shows all the files
-// that could be left to check.
+// disk is a file that simulates power failures: each unsynced write may be lost, kept or torn.
+// After each call, it passes the possible file contents to check.
 type disk struct {
 	filestorage.File
 	durable  []byte
@@ -123,8 +122,8 @@ func crashSteps(ctx context.Context) []step {
 	}
 }
 
-// At every moment that the power can fail, the file holds the transactions that
-// were acknowledged, and the one under way as a whole or not at all.
+// After a power failure at any moment, the file holds all acknowledged transactions, and the one in
+// progress either completely or not at all.
 func TestNoPowerFailureLosesOrTearsATransaction(t *testing.T) {
 	t.Parallel()
 	order := crashSteps(t.Context())

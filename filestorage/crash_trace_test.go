@@ -15,18 +15,17 @@ import (
 	"unsafe"
 )
 
-// The seam of the crash campaign is the system call: a process that does the work is
-// traced, and whatever it does to files below one directory is recorded, in an order
-// in which it may have happened. So nothing the storage does can bypass the seam, and
-// the storage needs no code for it.
+// The crash campaign intercepts system calls. It traces a worker process and records all its file
+// operations below one directory, in a possible order. The storage therefore cannot bypass the
+// tracer, and needs no test hooks.
 
 // fsOp is one recorded operation. Paths are relative to the directory.
 type fsOp struct {
-	Kind     string // write, truncate, sync (it begins), synced (it ends), create, mkdir, link, rename, remove, mark
-	Node     int    // the file or directory, whatever its names; for synced, the index of the sync
+	Kind     string // write, truncate, sync (starts), synced (completes), create, mkdir, link, rename, remove, mark
+	Node     int    // the inode; for synced, the index of the sync
 	Path, To string
-	Off      int64  // of a write; the size of a truncate
-	Data     []byte // of a write; a mark's words
+	Off      int64  // the offset of a write, or the size of a truncate
+	Data     []byte // the data of a write, or the text of a mark
 }
 
 func (op fsOp) String() string {
@@ -41,7 +40,7 @@ func (op fsOp) String() string {
 	return strings.TrimSpace(op.Kind + " " + op.Path + " " + op.To)
 }
 
-// marksPath is the file to which a traced process writes words for the record.
+// marksPath is the file to which a traced process writes marks for the trace.
 const marksPath = os.DevNull
 
 // tracer records what the threads of one process do.
@@ -49,17 +48,17 @@ type tracer struct {
 	root  string
 	mem   *os.File
 	ops   []fsOp
-	names map[string]int // every path that is there
+	names map[string]int // all existing paths
 	nodes int
 	open  map[int]*openFile
-	calls map[int]sysCall // of the threads that are in one
-	syncs map[uint64]int  // by thread or queue, see syncer, the op that the sync under way began with
-	bad   error           // what it does not understand
+	calls map[int]sysCall // system calls in progress, by thread
+	syncs map[uint64]int  // the op that started each running fsync, by thread or AIO context
+	bad   error           // an operation that the tracer does not support
 }
 
 type openFile struct {
 	path string
-	node int // -1: not below the directory
+	node int // -1 if outside the directory
 	pos  int64
 	mark bool
 }
@@ -69,7 +68,7 @@ type sysCall struct {
 	args [6]uint64
 }
 
-// Of ptrace(2); the package syscall lacks them.
+// These constants of ptrace(2) are missing from package syscall.
 const (
 	ptraceGetSyscallInfo = 0x420e
 	ptraceOExitKill      = 1 << 20
@@ -79,8 +78,8 @@ const (
 	atRemoveDir          = 0x200
 )
 
-// traceProcess runs argv with env to its end and returns what it did below root, which
-// is empty. The calling process must not have other children.
+// traceProcess runs argv with env to completion, and returns its operations below root, which must
+// be empty. The calling process must have no other children.
 func traceProcess(root string, argv, env []string) ([]fsOp, error) {
 	runtime.LockOSThread() // ptrace's requests must come from one thread
 	defer runtime.UnlockOSThread()
@@ -139,8 +138,8 @@ func (tr *tracer) run(pid int) error {
 			if err := tr.stop(tid); err != nil && !errors.Is(err, syscall.ESRCH) {
 				return err
 			}
-		case sig == syscall.SIGTRAP: // a new thread was made
-		case sig == syscall.SIGSTOP && !known[tid]: // it begins
+		case sig == syscall.SIGTRAP: // a new thread was created
+		case sig == syscall.SIGSTOP && !known[tid]: // a new thread starts
 		default:
 			signal = int(sig)
 		}
@@ -151,7 +150,7 @@ func (tr *tracer) run(pid int) error {
 	}
 }
 
-// stop looks at a thread that enters or leaves a system call.
+// stop handles a thread that enters or leaves a system call.
 func (tr *tracer) stop(tid int) error {
 	var info [88]byte
 	_, _, errno := syscall.RawSyscall6(syscall.SYS_PTRACE, ptraceGetSyscallInfo, uintptr(tid), uintptr(len(info)), uintptr(unsafe.Pointer(&info)), 0, 0)
@@ -178,7 +177,7 @@ func (tr *tracer) stop(tid int) error {
 
 func (tr *tracer) add(op fsOp) { tr.ops = append(tr.ops, op) }
 
-// fd returns the file with the descriptor, nil if it is not of interest.
+// fd returns the file for a descriptor, or nil if it is not traced.
 func (tr *tracer) fd(arg uint64) *openFile {
 	if f := tr.open[int(int32(arg))]; f != nil && (f.node >= 0 || f.mark) {
 		return f
@@ -201,7 +200,7 @@ func (tr *tracer) enter(tid int, c sysCall) {
 	}
 }
 
-// submitted records the beginning of a sync that no thread waits in, see syncer.
+// submitted records the start of an asynchronous fsync; see osfile.Syncer.
 func (tr *tracer) submitted(c sysCall) {
 	call := tr.read(binary.NativeEndian.Uint64(tr.read(c.args[2], 8)), 64)
 	if f := tr.fd(uint64(binary.NativeEndian.Uint32(call[20:]))); f != nil {
@@ -210,7 +209,7 @@ func (tr *tracer) submitted(c sysCall) {
 	}
 }
 
-// leave records what a system call has done that returned ret.
+// leave records the effect of a system call that returned ret.
 func (tr *tracer) leave(tid int, c sysCall, ret int64, failed bool) {
 	if failed {
 		delete(tr.syncs, uint64(tid))
@@ -240,7 +239,7 @@ func (tr *tracer) leave(tid int, c sysCall, ret int64, failed bool) {
 	}
 }
 
-// done records what a call on an open file has done.
+// done records the effect of a call on an open file.
 func (tr *tracer) done(tid int, c sysCall, f *openFile, ret int64) {
 	switch c.nr {
 	case syscall.SYS_WRITE:
@@ -292,7 +291,7 @@ func (tr *tracer) newNode(path string) int {
 	return tr.nodes - 1
 }
 
-// named records a change of names.
+// named records a directory change.
 func (tr *tracer) named(kind, path, to string) {
 	if filepath.IsAbs(path) {
 		return
@@ -314,7 +313,8 @@ func (tr *tracer) named(kind, path, to string) {
 	tr.add(op)
 }
 
-// path reads a path: relative to the directory if it is below that, else absolute.
+// path reads a path argument. The result is relative if it is below the directory, and absolute
+// otherwise.
 func (tr *tracer) path(dirfd, addr uint64) string {
 	var b []byte
 	const page = 4096

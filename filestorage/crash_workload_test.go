@@ -23,20 +23,20 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// What tells the processes of the campaign what they are to do.
+// Environment variables that instruct the campaign's child processes.
 const (
 	envRole     = "RAIDSTORAGE_CRASH_ROLE" // "trace" or "work"
 	envWorkload = "RAIDSTORAGE_CRASH_WORKLOAD"
 	envDir      = "RAIDSTORAGE_CRASH_DIR"
-	envRecord   = "RAIDSTORAGE_CRASH_RECORD" // where the record goes
+	envRecord   = "RAIDSTORAGE_CRASH_RECORD" // the file for the trace
 	envSeed     = "RAIDSTORAGE_CRASH_SEED"
 )
 
-// TestCrashProcess is not a test but the processes that the campaign starts.
+// TestCrashProcess is not a test. It is the entry point of the campaign's child processes.
 func TestCrashProcess(t *testing.T) {
 	switch os.Getenv(envRole) {
 	case "trace":
-		if err := os.Setenv(envRole, "work"); err != nil { // t.Setenv would set it back only at the end, too
+		if err := os.Setenv(envRole, "work"); err != nil { // the process exits afterwards, so nothing needs restoring
 			t.Fatal(err)
 		}
 		env := append(os.Environ(), "GODEBUG=asyncpreemptoff=1")
@@ -86,12 +86,12 @@ const (
 	crashBlobs = "blobs"
 )
 
-// crashWorkload is work for which crash states are generated.
+// crashWorkload is a workload for which crash states are generated.
 type crashWorkload struct {
 	run       func(w *crashWork)
 	blobs     bool
 	saveAfter int64 // see Options.SaveIndexAfter
-	own       bool  // another test than TestCrashCampaign judges it
+	own       bool  // checked by a test other than TestCrashCampaign
 }
 
 func (l crashWorkload) options(dir string, seed uint64) filestorage.Options {
@@ -114,15 +114,15 @@ func crashWorkloads() map[string]crashWorkload {
 	}
 }
 
-// crashWork is what the traced process has.
+// crashWork is the state of the traced process.
 type crashWork struct {
 	t     *testing.T
 	path  string
 	seed  uint64
 	opts  filestorage.Options
 	marks *os.File
-	// packing is the time of the last pack that was begun: who commits beside it cannot undo
-	// what is not later.
+	// packing is the time of the last pack that started. Concurrent committers can undo only later
+	// transactions.
 	packing atomic.Uint64
 }
 
@@ -145,12 +145,12 @@ func (w *crashWork) open() *filestorage.Storage {
 	return s
 }
 
-// committer is one of those who commit at the same time, each to objects of its own.
+// committer is one of several concurrent writers, each with its own objects.
 type committer struct {
 	w        *crashWork
 	s        *filestorage.Storage
 	name     string
-	first    storage.OID // of its objects
+	first    storage.OID // its first oid
 	blobs    bool
 	r        *rand.Rand
 	serials  map[storage.OID]storage.TID
@@ -166,12 +166,12 @@ func (w *crashWork) committer(s *filestorage.Storage, number int) *committer {
 		r: rand.New(rand.NewPCG(w.seed, uint64(number))), serials: make(map[storage.OID]storage.TID), deleted: make(map[storage.OID]bool)}
 }
 
-// transaction makes a transaction of what stage stages, and tells the record of it.
+// transaction commits or aborts the changes that stage makes, and adds marks to the trace.
 func (c *committer) transaction(deferred, abort bool, stage func(txn storage.Txn)) storage.TID {
 	ctx := context.Background()
 	c.n++
 	name := fmt.Sprintf("%s-%d", c.name, c.n)
-	user := strings.Repeat("campaign ", 1+c.r.IntN(1+c.r.IntN(120))) // now and then it fills sectors of its own
+	user := strings.Repeat("campaign ", 1+c.r.IntN(1+c.r.IntN(120))) // sometimes long enough to fill whole sectors
 	txn, err := c.s.Begin(ctx, storage.Meta{Description: []byte(name), User: []byte(user), Deferred: deferred})
 	c.w.must(err)
 	stage(txn)
@@ -194,7 +194,7 @@ func (c *committer) transaction(deferred, abort bool, stage func(txn storage.Txn
 	return tid
 }
 
-// acknowledge tells the record that everything so far is durable.
+// acknowledge marks all transactions so far as durable in the trace.
 func (c *committer) acknowledge() {
 	for _, name := range c.deferred {
 		c.w.mark("ack", name)
@@ -202,7 +202,7 @@ func (c *committer) acknowledge() {
 	c.deferred = nil
 }
 
-// work makes n transactions of all sorts.
+// work runs n transactions of random kinds.
 func (c *committer) work(n int) {
 	for range n {
 		switch kind := c.r.IntN(10); {
@@ -269,7 +269,7 @@ func (w *crashWork) together(s *filestorage.Storage, committers, n int, blobs bo
 	wg.Wait()
 }
 
-// commits commits, with even seeds by one goroutine, with others by six.
+// commits uses one committer for even seeds, and six for odd ones.
 func (w *crashWork) commits() {
 	s := w.open()
 	if w.seed%2 == 0 {
@@ -280,8 +280,8 @@ func (w *crashWork) commits() {
 	w.must(s.Close())
 }
 
-// indexes closes and opens the file several times; twice without an index. Meanwhile the
-// index is saved in the background.
+// indexes closes and reopens the file several times, twice without an index, while the index is
+// saved in the background.
 func (w *crashWork) indexes() {
 	one := w.committer(nil, 9)
 	for i := range 8 {
@@ -322,8 +322,7 @@ func (w *crashWork) packs() {
 	w.must(s.Close())
 }
 
-// packable stores what a pack has something to do with: a root, what it refers to,
-// garbage, and revisions that are not current.
+// packable stores a root, objects that it references, garbage and old revisions.
 func (w *crashWork) packable(c *committer) {
 	ctx := context.Background()
 	serials := make(map[storage.OID]storage.TID)
@@ -358,8 +357,8 @@ func (w *crashWork) blobs() {
 	w.must(s.Close())
 }
 
-// settles makes many deferred transactions in a row, as a recovery does, which are worked
-// off in the background meanwhile, and flushes now and then.
+// settles commits many deferred transactions in a row, as a recovery does, and flushes
+// occasionally. They are synced in the background meanwhile.
 func (w *crashWork) settles() {
 	s := w.open()
 	filestorage.SetSettleAfter(s, 2+int(w.seed%5))
@@ -384,9 +383,8 @@ type startedTxn struct {
 	wait func(context.Context) error
 }
 
-// starts votes on one transaction after the other, as a mirror does, and starts their
-// finishes; up to a few are waited for at the same time. With odd seeds the last ones
-// are not waited for before Close.
+// starts votes on transactions sequentially, as a mirror does, and starts their finishes, with a
+// few in flight at a time. With odd seeds, it calls Close without waiting for the last ones.
 func (w *crashWork) starts() {
 	ctx := context.Background()
 	s := w.open()

@@ -59,7 +59,7 @@ func TestRoom(t *testing.T) {
 	}
 }
 
-// TestRoomIsThatOfTheFullestDisk: the blobs may be on another disk than the file.
+// The blobs may be on a different disk from the data file.
 func TestRoomIsThatOfTheFullestDisk(t *testing.T) {
 	t.Parallel()
 	disks := map[string][2]int64{"data": {50, 100}, "blobs": {20, 1000}}

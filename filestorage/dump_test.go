@@ -83,7 +83,7 @@ func dumpFile(t testing.TB, path string) string {
 	return mustDump(t, openFor(t, path, filestorage.Options{ReadOnly: true}))
 }
 
-// begin begins a transaction that is aborted in the end.
+// begin begins a transaction that is aborted when the test ends.
 func begin(t testing.TB, s storage.Storage, meta storage.Meta) storage.Txn {
 	t.Helper()
 	txn, err := s.Begin(t.Context(), meta)
@@ -128,7 +128,7 @@ func undoTxn(t testing.TB, s storage.Storage, tid storage.TID) storage.TID {
 	})
 }
 
-// TestAClassNameForgesNoLine: whoever may store objects chooses the names of their classes.
+// Class names are chosen by clients, and therefore untrusted.
 func TestAClassNameForgesNoLine(t *testing.T) {
 	t.Parallel()
 	s := temp(t)

@@ -12,14 +12,15 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// stingyDisk has room for nothing but what the storage gives back, which others take if it is not used.
+// stingyDisk is a full disk. Its only free space is what the storage releases from its reserve, and
+// other programs take that unless it is used at once.
 type stingyDisk struct {
 	filestorage.File
-	s     *filestorage.Storage // nil: the disk is not full yet
-	left  int64                // of the kept room when somebody has last written
-	given int64                // of it, and not used yet
-	cuts  int                  // how often the file was cut since
-	syncs int                  // this many syncs
+	s     *filestorage.Storage // nil while the disk is not full
+	left  int64                // the size of the reserve at the last write
+	given int64                // released from the reserve and not used yet
+	cuts  int                  // number of truncations
+	syncs int                  // number of fsyncs since the last truncation
 }
 
 func (d *stingyDisk) Truncate(size int64) error {
@@ -45,7 +46,7 @@ func (d *stingyDisk) WriteAt(b []byte, off int64) (int, error) {
 	return d.File.WriteAt(b, off)
 }
 
-// TestWhatWasForetoldFitsOnAFullDisk, and nothing else does. The file is a link to that disk.
+// Only pre-validated transactions fit on a full disk. The data file is a link to that disk.
 func TestWhatWasForetoldFitsOnAFullDisk(t *testing.T) {
 	t.Parallel()
 	data, path := t.TempDir(), filepath.Join(t.TempDir(), "Data.fs")
@@ -85,7 +86,7 @@ func TestWhatWasForetoldFitsOnAFullDisk(t *testing.T) {
 		if _, err := txn.Vote(t.Context()); err != nil {
 			return err
 		}
-		disk.s = nil // what is written now has its place already
+		disk.s = nil // the finish overwrites allocated space
 		_, err = txn.Finish(t.Context())
 		disk.s, disk.given = s, 0
 		return err
@@ -112,7 +113,7 @@ func TestWhatWasForetoldFitsOnAFullDisk(t *testing.T) {
 	}
 }
 
-// roomsOf lists the files of this process that keep room in a directory.
+// roomsOf lists this process's reserve files in a directory.
 func roomsOf(t *testing.T, dir string) (names []string) {
 	t.Helper()
 	open, err := os.ReadDir("/proc/self/fd")

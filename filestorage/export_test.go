@@ -19,7 +19,7 @@ func OpenWith(ctx context.Context, path string, opts Options, wrap func(File) Fi
 	return openWith(ctx, path, opts, wrap)
 }
 
-// LeastRoom has room tell of the disk that has least left.
+// LeastRoom sets room to the disk with the least free space.
 func LeastRoom(room *storage.Room, paths []string, ask func(path string) (free, disk int64, err error)) error {
 	return leastFreeSpace(room, paths, ask)
 }
@@ -50,8 +50,8 @@ func WriteIndex(w io.Writer, entries map[uint64]int64, end int64) error {
 	return oidindex.Write(w, x.From(0), end, false)
 }
 
-// FailingFile fails all writes, truncations and syncs from call number At on,
-// counted from 0; reads go on.
+// FailingFile fails all writes, truncations and fsyncs, starting at call number At, counted from 0.
+// Reads still work.
 type FailingFile struct {
 	File
 	At    int64
@@ -69,7 +69,7 @@ func (f *FailingFile) fails() bool {
 // FailNext makes the next call fail.
 func (f *FailingFile) FailNext() { f.At = f.calls.Load() }
 
-// Fired tells whether a call has failed.
+// Fired reports whether a call has failed.
 func (f *FailingFile) Fired() bool { return f.calls.Load() > f.At }
 
 // WriteAt may fail.
@@ -100,10 +100,10 @@ func (f *FailingFile) Sync() error {
 	return f.File.Sync()
 }
 
-// SaveIndexNow is what the saver does when it is asked to.
+// SaveIndexNow saves the index as the background saver would.
 func SaveIndexNow(s *Storage) (int64, error) { return s.saveSnapshot() }
 
-// Mapped tells whether the storage reads through a mapping.
+// Mapped reports whether the storage reads through a mapping.
 func Mapped(s *Storage) bool { return s.f.mapped.Load() != nil }
 
 // ShortenMapping makes the mapping end at size.
@@ -122,23 +122,23 @@ func Queued(s *Storage) int {
 	return len(s.queue)
 }
 
-// SetSettleAfter sets after how many deferred transactions a round begins.
+// SetSettleAfter sets the number of deferred transactions that starts a round.
 func SetSettleAfter(s *Storage, n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.flushAfter = n
 }
 
-// What bounds the rounds.
+// Limits of a group commit.
 const (
 	MaxBatch    = maxBatch
 	MaxDeferred = maxDeferred
 )
 
-// Landmarks are the landmarks of a file.
+// Landmarks exposes a file's seek index.
 type Landmarks struct{ l seekIndex }
 
-// What bounds them.
+// Limits of the seek index.
 const (
 	MaxLandmarks   = maxSeekPoints
 	LandmarksApart = seekSpacing
@@ -154,37 +154,37 @@ func (l *Landmarks) Around(from storage.TID, start, end int64) (front, back int6
 	return l.l.around(from, start, end)
 }
 
-// KeepsRoom tells whether there is room for foretold transactions, after the attempt to get it has ended.
+// KeepsRoom waits for any attempt to reserve space for pre-validated transactions, and reports
+// whether the reserve exists.
 func KeepsRoom(s *Storage) bool {
 	s.reserve.ready(s)
 	s.calls.Wait()
 	return s.reserve.ready(s)
 }
 
-// RoomLeft is how much of it there is now.
+// RoomLeft returns the current size of the reserve.
 func RoomLeft(s *Storage) int64 {
 	s.reserve.mu.Lock()
 	defer s.reserve.mu.Unlock()
 	return s.reserve.size
 }
 
-// ExplainNoSpace is what I/O errors pass through, on a file system with so many free inodes.
+// ExplainNoSpace annotates an I/O error as on a file system with the given number of free inodes.
 func ExplainNoSpace(err error, free int64) error {
 	return explainNoSpace(err, func(string) (int64, int64) { return free, 1000 })
 }
 
-// SetBlobSync replaces what makes files and directories of blobs durable. The storage
-// must not be in use.
+// SetBlobSync replaces the fsync of blob files and directories. The storage must not be in use.
 func SetBlobSync(s *Storage, sync func(*os.File) error) { s.blobs.syncFile = sync }
 
-// CopyBlob is what gives a blob another name where the file system has no links.
+// CopyBlob copies a blob file, as on a file system without hard links.
 func CopyBlob(s *Storage, from, to string) error { return s.blobs.copyFile(from, to) }
 
-// DirOps is what Pack does with names.
+// DirOps is the set of directory operations that Pack uses.
 type DirOps = dirOps
 
-// OSDir is the file system.
+// OSDir returns the real file system.
 func OSDir() DirOps { return osDir{} }
 
-// SetDir puts a file system in the place of the real one.
+// SetDir replaces the storage's file system.
 func (s *Storage) SetDir(dir DirOps) { s.dir = dir }

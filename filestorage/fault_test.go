@@ -13,13 +13,13 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// outcome is what may be in the file after a fault.
+// outcome describes the acceptable file contents after a fault.
 type outcome struct {
-	acknowledged string                // what the last call that succeeded left
-	or           func(got string) bool // what the call that failed may have done
+	acknowledged string                // the state after the last successful call
+	or           func(got string) bool // accepts the states that the failed call may have left
 }
 
-// workload commits, aborts and cuts off, until something fails.
+// workload commits, aborts and truncates until a call fails.
 func workload(t *testing.T, s *filestorage.Storage) (outcome, error) {
 	t.Helper()
 	ctx := context.Background()
@@ -109,7 +109,7 @@ func TestNoFaultLosesAnAcknowledgedTransaction(t *testing.T) {
 	}
 }
 
-// wantBroken checks that after a fault nothing is written any more.
+// wantBroken checks that the storage refuses writes after a fault.
 func wantBroken(t *testing.T, name string, s *filestorage.Storage, err error) {
 	t.Helper()
 	if err == nil {
@@ -144,7 +144,7 @@ func TestAFailedFinishHasAnUnknownOutcome(t *testing.T) {
 	if _, err := txn.Vote(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	plan.At = 0 // from here on
+	plan.At = 0 // all further calls fail
 	_, err = txn.Finish(t.Context())
 	unknown := wantErr[*storage.OutcomeUnknownError](t, err)
 	if !errors.Is(unknown, syscall.ENOSPC) {

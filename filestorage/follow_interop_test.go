@@ -15,7 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Python commits in another process, all the time that Go follows, and packs.
+// Python commits and packs in another process while Go follows the file.
 func TestFollowBesidePython(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
@@ -86,7 +86,7 @@ func TestFollowBesidePython(t *testing.T) {
 	}
 }
 
-// wantFollowed compares what the storage shows with the file opened now.
+// wantFollowed compares the storage with a fresh open of its file.
 func wantFollowed(t *testing.T, s *filestorage.Storage, last storage.TID) {
 	t.Helper()
 	if tid, err := s.LastTID(t.Context()); err != nil || tid != last {

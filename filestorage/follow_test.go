@@ -13,7 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// followed returns a storage, and one that follows it.
+// followed returns a writer and a storage that follows its file.
 func followed(t *testing.T) (w, r *filestorage.Storage) {
 	t.Helper()
 	w = openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{Durability: filestorage.NoSync})
@@ -77,7 +77,7 @@ func TestFollowShowsWhatAWriterAppends(t *testing.T) {
 	}
 }
 
-// TestFollowLearnsWhichPythonWasFirst: the first transaction of an empty file decides it.
+// The first transaction of an empty file determines its Python version.
 func TestFollowLearnsWhichPythonWasFirst(t *testing.T) {
 	t.Parallel()
 	for _, python2 := range []bool{false, true} {
@@ -100,7 +100,7 @@ func TestOnlyAReadOnlyStorageFollows(t *testing.T) {
 	wantErr[*storage.UnsupportedError](t, err)
 }
 
-// The writer cuts transactions off and commits others, shorter or longer ones.
+// The writer truncates transactions and commits shorter or longer ones.
 func TestFollowNoticesACut(t *testing.T) {
 	t.Parallel()
 	for _, after := range []string{"", "x", "something much longer than what was there before"} {
@@ -119,7 +119,7 @@ func TestFollowNoticesACut(t *testing.T) {
 	}
 }
 
-// A pack renames another file to the path. Iterators stay at the old one.
+// A pack renames another file to the path. Iterators keep reading the old one.
 func TestFollowNoticesAnotherFile(t *testing.T) {
 	t.Parallel()
 	w, r := followed(t)
@@ -149,7 +149,7 @@ func TestFollowNoticesAnotherFile(t *testing.T) {
 	}
 }
 
-// Readers, an iterator and the writer all go on while one follows.
+// Readers, an iterator and the writer all run while the storage follows.
 func TestFollowWhileOthersReadAndWrite(t *testing.T) {
 	t.Parallel()
 	w := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})

@@ -13,8 +13,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// FuzzOpen opens any bytes as a file: it must open or say why not, and what it
-// yields must be the same with and without repair, with and without index.
+// FuzzOpen opens arbitrary bytes as a file. Open must succeed or return an error, and the contents
+// must not depend on repair or on the index.
 func FuzzOpen(f *testing.F) {
 	for _, name := range []string{"undone.fs", "packed.fs", "python2.fs"} {
 		whole := golden(f, name)

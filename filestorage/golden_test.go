@@ -14,11 +14,11 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// The golden files are what Python's FileStorage wrote:
+// Python's FileStorage wrote the golden files:
 //
 //	python testdata/fs.py make testdata
 //
-// *.dump are what Python reads from them.
+// The *.dump files hold what Python reads from them.
 
 func golden(t testing.TB, name string) []byte {
 	t.Helper()
@@ -91,27 +91,27 @@ func TestWritesTheIndexThatPythonWrites(t *testing.T) {
 	for _, name := range []string{"undone.fs", "packed.fs"} {
 		path := place(t, name, "")
 		openFor(t, path, filestorage.Options{})
-		got, _, _ := bytes.Cut(read(t, path+".index"), []byte("sum:")) // Python does not read on there
+		got, _, _ := bytes.Cut(read(t, path+".index"), []byte("sum:")) // Python ignores the checksum and what follows
 		if want := golden(t, name+".index"); !bytes.Equal(got, want) {
 			t.Errorf("index of %s is\n%q, Python's is\n%q", name, got, want)
 		}
 	}
 }
 
-// A restored copy of a file is the file, byte by byte, unless Python had packed it
-// or written an object twice in one transaction.
+// A restored copy equals the original byte for byte, unless Python packed the original or wrote an
+// object twice in one transaction.
 func TestRestoringEverythingGivesTheSameBytes(t *testing.T) {
 	t.Parallel()
 	from := openFor(t, place(t, "undone.fs", ""), filestorage.Options{})
-	to := openFor(t, filepath.Join(t.TempDir(), "Copy.fs"), filestorage.Options{Durability: filestorage.NoSync}) // else it has checksums
+	to := openFor(t, filepath.Join(t.TempDir(), "Copy.fs"), filestorage.Options{Durability: filestorage.NoSync}) // omits checksums
 	copyAll(t, from, to)
 	if !bytes.Equal(read(t, to.Name()), read(t, from.Name())) {
 		t.Errorf("copy differs:\n%s", cmp.Diff(mustDump(t, to), mustDump(t, from)))
 	}
 }
 
-// In a packed file an object's revisions are not a chain; the transaction that a
-// record repeats must be found all the same.
+// In a packed file, an object's revisions do not form a chain. The transaction that a record
+// repeats must still be found.
 func TestRestoringAPackedFileKeepsWhatRecordsRepeat(t *testing.T) {
 	t.Parallel()
 	from := openFor(t, place(t, "packed.fs", ""), filestorage.Options{})
@@ -198,7 +198,7 @@ func current(t testing.TB, s storage.Storage, oid storage.OID) string {
 	return string(rev.Data)
 }
 
-// commitErr is commit for what may fail.
+// commitErr is like commit, but returns the error.
 func commitErr(t testing.TB, s storage.Storage, stage func(txn storage.Txn) error) (storage.TID, error) {
 	t.Helper()
 	txn, err := s.Begin(t.Context(), storage.Meta{})

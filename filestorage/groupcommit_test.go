@@ -24,12 +24,12 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// gate is a file whose syncs wait, and may fail.
+// gate is a file whose fsyncs block, and may fail.
 type gate struct {
 	filestorage.File
 	open    atomic.Bool
-	reached chan struct{} // gets one for each sync that waits
-	pass    chan error    // what it returns
+	reached chan struct{} // receives a value for each blocked fsync
+	pass    chan error    // delivers the result of an fsync
 	syncs   atomic.Int64
 }
 
@@ -45,7 +45,7 @@ func (g *gate) Sync() error {
 	return g.File.Sync()
 }
 
-// gated returns a storage with object 1 in it; after that, syncs wait.
+// gated returns a storage that holds object 1, and whose further fsyncs block.
 func gated(t *testing.T) (*filestorage.Storage, *gate, storage.TID) {
 	t.Helper()
 	return gatedWith(t, filestorage.Options{})
@@ -84,7 +84,7 @@ func voted(t *testing.T, s storage.Storage, oid storage.OID, serial storage.TID,
 	return txn, vote
 }
 
-// finished is what Finish returned.
+// finished is the result of Finish.
 type finished struct {
 	tid storage.TID
 	err error
@@ -110,7 +110,7 @@ func TestAVoteOverlapsTheSyncBefore(t *testing.T) {
 	if got := current(t, s, 1); got != "one" {
 		t.Errorf("object 1 is %q before it is durable", got)
 	}
-	// LastTID must be the same all the time that b has the lock, so it waits for a.
+	// LastTID must not change while b holds the lock, so it waits for a.
 	last := make(chan storage.TID, 1)
 	go func() {
 		tid, err := s.LastTID(context.Background())
@@ -186,14 +186,14 @@ func TestAQueuedTransactionIsCurrentForTheNextVote(t *testing.T) {
 	}
 }
 
-// All transactions of the queue fail with the sync, whether for their data or their
-// status, and the one that has voted. The file ends with what was durable.
+// A failed fsync of data or status fails all queued transactions and the voted one. The file is
+// left with only the durable transactions.
 func TestAFailedSyncFailsAllThatWait(t *testing.T) {
 	t.Parallel()
 	for rounds := range 2 {
 		s, g, first := gated(t)
 		want, size := mustDump(t, s), len(read(t, s.Name()))
-		if rounds > 0 { // then the data is synced before the status
+		if rounds > 0 { // makes the data be synced before the status
 			abortVoted(t, s)
 		}
 		a, _ := voted(t, s, 1, first, "a")
@@ -238,7 +238,7 @@ func TestAFailedSyncFailsAllThatWait(t *testing.T) {
 	}
 }
 
-// abortVoted has a voted transaction cut off.
+// abortVoted votes and aborts, which truncates the transaction.
 func abortVoted(t *testing.T, s storage.Storage) {
 	t.Helper()
 	txn, _ := voted(t, s, 99, 0, "aborted")
@@ -306,7 +306,7 @@ func TestManyCommittersShareSyncs(t *testing.T) {
 	}
 }
 
-// Deferred transactions are read before they are durable, with their own status.
+// Deferred transactions are readable before they are durable, with their own status.
 func TestDeferredTransactionsAreDurableAfterFlush(t *testing.T) {
 	t.Parallel()
 	s, g, _ := gated(t)
@@ -317,7 +317,7 @@ func TestDeferredTransactionsAreDurableAfterFlush(t *testing.T) {
 			status = storage.StatusNormal
 		}
 		meta := storage.Meta{TID: tid + i, Status: status, Deferred: true}
-		commit(t, s, meta, func(txn storage.Txn) error { // no sync waits
+		commit(t, s, meta, func(txn storage.Txn) error { // does not wait for an fsync
 			return txn.Restore(t.Context(), storage.Record{OID: 5, TID: tid + i, Data: fmt.Append(nil, i)})
 		})
 	}
@@ -341,7 +341,7 @@ func TestDeferredTransactionsAreDurableAfterFlush(t *testing.T) {
 	}
 }
 
-// deferOne makes a deferred transaction of one object.
+// deferOne commits a deferred transaction with one object.
 func deferOne(t testing.TB, s storage.Storage, n int) {
 	t.Helper()
 	tid := storage.TID(1)<<62 + storage.TID(n)
@@ -350,8 +350,8 @@ func deferOne(t testing.TB, s storage.Storage, n int) {
 	})
 }
 
-// What an earlier deferred transaction holds can be repeated before it is synced: else each
-// undo that a recovery copies would wait for the disk.
+// A record can repeat data of an unsynced deferred transaction. Otherwise each undo that a recovery
+// copies would wait for the disk.
 func TestDeferredTransactionsAreRepeatedWithoutASync(t *testing.T) {
 	t.Parallel()
 	s, _, first := gated(t)
@@ -382,14 +382,13 @@ func TestDeferredTransactionsAreRepeatedWithoutASync(t *testing.T) {
 	}
 }
 
-// Deferred transactions are synced while later ones come, and nobody waits for that
-// until there are too many.
+// Deferred transactions are synced in the background. Commits wait only if too many are queued.
 func TestDeferredTransactionsAreSettledInTheBackground(t *testing.T) {
 	t.Parallel()
 	s, g, _ := gated(t)
 	n := 0
 	for ; n < filestorage.MaxDeferred-1; n++ {
-		deferOne(t, s, n) // does not wait for the sync that is under way
+		deferOne(t, s, n) // does not wait for the running fsync
 	}
 	<-g.reached // without Flush
 	waited := make(chan struct{})
@@ -419,7 +418,7 @@ func TestDeferredTransactionsAreSettledInTheBackground(t *testing.T) {
 	}
 }
 
-// A sync that fails in the background fails the next that waits, and all that follow.
+// A failed background fsync fails the next caller that waits, and all later ones.
 func TestASyncThatFailsInTheBackgroundIsTold(t *testing.T) {
 	t.Parallel()
 	s, g, _ := gated(t)
@@ -433,8 +432,8 @@ func TestASyncThatFailsInTheBackgroundIsTold(t *testing.T) {
 	wantErr[*storage.ReadOnlyError](t, err)
 }
 
-// A status byte that rots to 'c' looks like one that was not written yet among those of
-// the last round, and is made good; before that it is damage and not passed over.
+// In the last round, a status byte that has decayed to 'c' looks unwritten and is repaired. In an
+// earlier round, it is reported as damage.
 func TestARottenStatusIsPartOfTheLastRoundOnly(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
@@ -502,7 +501,7 @@ func started(t *testing.T, s storage.Storage, oid storage.OID, data string) (wai
 
 func second[T any](_ T, err error) error { return err }
 
-// Whoever waits for the last of those that were started makes all of them durable.
+// Waiting for the last started finish makes all earlier ones durable.
 func TestStartedFinishesShareTheirSyncs(t *testing.T) {
 	t.Parallel()
 	s, g, _ := gated(t)
@@ -518,7 +517,7 @@ func TestStartedFinishesShareTheirSyncs(t *testing.T) {
 	go func() { done <- three(context.Background()) }()
 	<-g.reached
 	go func() { done <- one(ctx) }()
-	cancel() // ends only that wait
+	cancel() // cancels only that wait
 	if err := <-done; !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v, want Canceled", err)
 	}
@@ -542,7 +541,7 @@ func TestStartedFinishesShareTheirSyncs(t *testing.T) {
 	}
 }
 
-// A sync that fails fails all that were started, and no later vote builds on them.
+// A failed fsync fails all started finishes, and no later vote builds on them.
 func TestAFailedSyncFailsAllThatWereStarted(t *testing.T) {
 	t.Parallel()
 	s, g, first := gated(t)
@@ -571,7 +570,7 @@ func TestAFailedSyncFailsAllThatWereStarted(t *testing.T) {
 	}
 }
 
-// Close makes durable what was started and nobody waits for.
+// Close makes started finishes durable, even if they are not awaited.
 func TestCloseEndsStartedFinishes(t *testing.T) {
 	t.Parallel()
 	s, g, _ := gated(t)
@@ -592,8 +591,8 @@ func TestCloseEndsStartedFinishes(t *testing.T) {
 	}
 }
 
-// One that was started before another one found the disk failing is ended by Close, too:
-// whoever waits for it is not left alone.
+// Close also completes a finish that started before another transaction hit a disk failure, so that
+// its waiter does not hang.
 func TestCloseEndsStartedFinishesOfAFailedStorage(t *testing.T) {
 	t.Parallel()
 	failing := &filestorage.FailingFile{At: math.MaxInt64, Err: syscall.EIO, Once: true}
@@ -627,10 +626,10 @@ func TestCloseEndsStartedFinishesOfAFailedStorage(t *testing.T) {
 	}
 }
 
-// syncTime is simulated, as all time here.
+// syncTime is the simulated duration of an fsync.
 const syncTime = 2 * time.Millisecond
 
-// pacedDisk is a file whose syncs take syncTime, with the storage that has it.
+// pacedDisk is a storage on a file whose fsyncs take syncTime.
 type pacedDisk struct {
 	filestorage.File
 	store *filestorage.Storage
@@ -656,7 +655,7 @@ func onPacedDisk(t *testing.T, test func(*testing.T, *pacedDisk)) {
 			t.Fatal(err)
 		}
 		defer d.store.Close()
-		d.commit(t) // the first one of a file takes two syncs
+		d.commit(t) // a file's first commit takes two fsyncs
 		test(t, d)
 	})
 }
@@ -680,7 +679,7 @@ func (d *pacedDisk) commit(t *testing.T) time.Duration {
 	return time.Since(began)
 }
 
-// crowd has eight commit n times each, with a short pause in between, and returns how long that took.
+// crowd has eight goroutines commit n times each, with short pauses, and returns the elapsed time.
 func (d *pacedDisk) crowd(t *testing.T, n int) time.Duration {
 	began := time.Now()
 	var all sync.WaitGroup
@@ -696,7 +695,7 @@ func (d *pacedDisk) crowd(t *testing.T, n int) time.Duration {
 	return time.Since(began)
 }
 
-// If the first one to come back began a sync, each commit would take two.
+// If the first committer to return started an fsync at once, each commit would take two.
 func TestThoseWhoComeBackTogetherShareOneSync(t *testing.T) {
 	onPacedDisk(t, func(t *testing.T, d *pacedDisk) {
 		if each := d.crowd(t, 300) / 300; each > syncTime*5/4 {
@@ -718,7 +717,8 @@ func TestWhoIsLeftAloneWaitsForOthersOnce(t *testing.T) {
 	})
 }
 
-// Such a one waits for half of the sync that is under way, on average, and for its own.
+// On average, a commit that arrives at a random time waits for half of the running fsync, and for
+// its own.
 func TestCommitsThatComeByChanceAreNotHeldUp(t *testing.T) {
 	onPacedDisk(t, func(t *testing.T, d *pacedDisk) {
 		const commits = 3000

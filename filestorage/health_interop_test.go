@@ -12,7 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// TestPythonsToolsWorkBesideALockedFile: the lock of the data file is none of Python's.
+// The lock on the data file does not conflict with Python's locks.
 func TestPythonsToolsWorkBesideALockedFile(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
@@ -28,7 +28,7 @@ func TestPythonsToolsWorkBesideALockedFile(t *testing.T) {
 	tools := func() {
 		run("-c", "import sys; from ZODB.FileStorage import FileStorage as F; assert len(F(sys.argv[1], read_only=True)) == 1", path)
 		run("-m", "ZODB.scripts.fstest", path)
-		run("-m", "ZODB.scripts.repozo", "-B", "-F", "-r", t.TempDir(), "-f", path) // it names backups by the second
+		run("-m", "ZODB.scripts.repozo", "-B", "-F", "-r", t.TempDir(), "-f", path) // repozo names backups by the second
 	}
 	tools()
 	if err := s.Pack(t.Context(), storage.PackOptions{Through: last, GC: true}); err != nil {

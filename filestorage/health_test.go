@@ -51,8 +51,8 @@ func TestCheckTellsThatTheFileLostItsName(t *testing.T) {
 	}
 }
 
-// Somebody empties the open file, or copies something over it: nothing is committed behind the hole, and what is
-// there is left as it is.
+// Another program empties or overwrites the open file. The storage must not commit after that, and
+// must leave the new content unchanged.
 func TestNothingIsWrittenToAFileThatWasOverwritten(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"nothing", "an older state", "another database"} {
@@ -121,7 +121,7 @@ func TestCheckTellsThatTheBlobDirectoryIsGone(t *testing.T) {
 	}
 }
 
-// TestAPackIsNoLoss: the path names another file from one moment to the next.
+// A pack replaces the file at the path, which must not be mistaken for a loss.
 func TestAPackIsNoLoss(t *testing.T) {
 	t.Parallel()
 	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
@@ -155,7 +155,7 @@ func TestAPackIsNoLoss(t *testing.T) {
 	put(t, s, 0, storagetest.Pickled("goes on"))
 }
 
-// TestAPackThatDropsTheLastTransactionIsNoLoss, as nothing refers to what it wrote.
+// The last transaction is dropped because it wrote only garbage.
 func TestAPackThatDropsTheLastTransactionIsNoLoss(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
@@ -169,7 +169,7 @@ func TestAPackThatDropsTheLastTransactionIsNoLoss(t *testing.T) {
 		t.Error(err)
 	}
 	after := put(t, s, 6, "goes on")
-	// So it is where that end is cut off, and other transactions make the file as long again.
+	// The same holds if the end is truncated, and new transactions restore the file's length.
 	if err := s.TruncateAfter(t.Context(), 0, after); err != nil {
 		t.Fatal(err)
 	}
@@ -179,7 +179,7 @@ func TestAPackThatDropsTheLastTransactionIsNoLoss(t *testing.T) {
 	}
 }
 
-// TestOneWriterWithoutALockFile: somebody removed it while the storage was open.
+// The lock file is removed while the storage is open.
 func TestOneWriterWithoutALockFile(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")

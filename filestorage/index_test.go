@@ -19,8 +19,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// onSave is a log handler that calls a function, from the saver's goroutine, each time
-// that it has saved the index or given up.
+// onSave is a log handler that calls a function, in the saver's goroutine, after each attempt to
+// save the index.
 type onSave struct {
 	slog.Handler
 	call func(message string, attrs map[string]slog.Value)
@@ -35,8 +35,8 @@ func (h onSave) Handle(_ context.Context, r slog.Record) error {
 	return nil
 }
 
-// savingStorage opens a storage that saves its index after each few bytes, and calls
-// saved with the end of each index while that is the one in the file.
+// savingStorage opens a storage that saves its index every few bytes. It calls saved with each
+// index's end position before the next save.
 func savingStorage(t *testing.T, after int64, saved func(path string, end int64)) *filestorage.Storage {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "Data.fs")
@@ -51,7 +51,7 @@ func savingStorage(t *testing.T, after int64, saved func(path string, end int64)
 	return openFor(t, path, filestorage.Options{SaveIndexAfter: after, Logger: log})
 }
 
-// readCounter counts what is read of a file.
+// readCounter counts the bytes read from a file.
 type readCounter struct {
 	filestorage.File
 	bytes atomic.Int64
@@ -72,8 +72,7 @@ func abandon(t *testing.T, path string) string {
 	return left
 }
 
-// A storage whose process is killed opens with the index that was saved last, and
-// reads the transactions after it only.
+// After a kill, Open uses the last saved index and reads only the later transactions.
 func TestAfterAKillOnlyTheTailIsScanned(t *testing.T) {
 	t.Parallel()
 	ends := make(chan int64, 100)
@@ -115,7 +114,7 @@ func TestAfterAKillOnlyTheTailIsScanned(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Logf("index to %d of %d bytes: %d were read, %d without it", end, info.Size(), opened, counted.bytes.Load())
-	// A long transaction is read up to twice: its end comes first.
+	// A long transaction may be read twice, because its end is read first.
 	if opened > 2*(info.Size()-end)+1<<20 || opened >= counted.bytes.Load()*2/3 {
 		t.Errorf("%d bytes were read at open, %d without an index", opened, counted.bytes.Load())
 	}
@@ -124,8 +123,8 @@ func TestAfterAKillOnlyTheTailIsScanned(t *testing.T) {
 	}
 }
 
-// Whatever is committed while it is saved, by whom and how: an index file is, byte for
-// byte, the one that reading the log up to its end makes.
+// Regardless of concurrent commits, a saved index equals the one rebuilt from the log up to its
+// end, byte for byte.
 func TestSavedIndexesAreThoseOfOneMoment(t *testing.T) {
 	t.Parallel()
 	const seed, committers, each, wanted = 5, 4, 150, 5
@@ -167,7 +166,7 @@ func TestSavedIndexesAreThoseOfOneMoment(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	for serial := storage.TID(0); ; { // until the saver has been there often enough
+	for serial := storage.TID(0); ; { // until enough indexes were saved
 		select {
 		case <-enough:
 			return
@@ -183,8 +182,7 @@ func TestSavedIndexesAreThoseOfOneMoment(t *testing.T) {
 	}
 }
 
-// wantIndexOf compares the index file at path with one that is made anew from the log
-// before end.
+// wantIndexOf compares the index file at path with one rebuilt from the log before end.
 func wantIndexOf(t *testing.T, path string, end int64) {
 	got, err := os.ReadFile(path + ".index")
 	if err != nil {
@@ -218,7 +216,7 @@ func wantIndexOf(t *testing.T, path string, end int64) {
 	}
 }
 
-// Deferred transactions are on the disk before an index has them.
+// Deferred transactions are synced before an index covers them.
 func TestAnIndexHasNoTransactionThatIsNotOnTheDisk(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
@@ -241,7 +239,7 @@ func TestAnIndexHasNoTransactionThatIsNotOnTheDisk(t *testing.T) {
 	wantIndexOf(t, s.Name(), end)
 }
 
-// meanwhileDir does something when the index is being written.
+// meanwhileDir runs a function while the index is being written.
 type meanwhileDir struct {
 	filestorage.DirOps
 	once sync.Once
@@ -292,7 +290,7 @@ func TestAnIndexOfWhatWasReplacedMeanwhileIsNotKept(t *testing.T) {
 			want := mustDump(t, s)
 			left := filepath.Join(t.TempDir(), "Data.fs")
 			copyFile(t, s.Name(), left)
-			if name == "packed" { // has saved one of its own
+			if name == "packed" { // the pack has saved its own index
 				copyFile(t, s.Name()+".index", left+".index")
 			} else if _, err := os.Stat(s.Name() + ".index"); !errors.Is(err, fs.ErrNotExist) {
 				t.Errorf("there is an index: %v", err)
@@ -309,7 +307,7 @@ func TestAnIndexOfWhatWasReplacedMeanwhileIsNotKept(t *testing.T) {
 	}
 }
 
-// Each call of a save fails in turn: the index before stays, and commits go on.
+// Each call of a save fails in turn. The previous index must remain, and commits must continue.
 func TestAFailedSaveHurtsNobody(t *testing.T) {
 	t.Parallel()
 	for n := int64(0); ; n++ {
@@ -349,8 +347,8 @@ func TestAFailedSaveHurtsNobody(t *testing.T) {
 	}
 }
 
-// An index that has an object of one of the last transactions, or of few, where
-// something else is, or an earlier revision, is not believed.
+// An index is rejected if it maps an object to a wrong record or an earlier revision. Open checks
+// the objects of the last transactions, or all if there are few.
 func TestAnIndexWithAWrongPositionIsRebuilt(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
@@ -403,8 +401,8 @@ func TestAnIndexWithAWrongPositionIsRebuilt(t *testing.T) {
 	}
 }
 
-// TestAnIndexInWhichAByteHasChangedIsIgnored, also if it is too long to be compared with the file: an object would be gone, or
-// the next transaction be one of a far future.
+// A damaged index is detected even if it is too large to compare with the file. Trusting it could
+// lose an object, or move the next tid far into the future.
 func TestAnIndexInWhichAByteHasChangedIsIgnored(t *testing.T) {
 	t.Parallel()
 	const objects = 5000

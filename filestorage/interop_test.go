@@ -38,7 +38,7 @@ func pythonDump(t testing.TB, path string) (indexUsed bool, d string) {
 	return first == "index used", d
 }
 
-// writeAllSorts makes a file with everything that we can write.
+// writeAllSorts writes a file with every kind of transaction and record.
 func writeAllSorts(t testing.TB, path string) {
 	t.Helper()
 	s := openFor(t, path, filestorage.Options{})
@@ -76,7 +76,7 @@ func writeAllSorts(t testing.TB, path string) {
 		}
 		return nil
 	})
-	b := begin(t, s, storage.Meta{}) // an aborted one leaves nothing
+	b := begin(t, s, storage.Meta{}) // an aborted transaction leaves no trace
 	if err := b.Store(t.Context(), 5000, 0, []byte("aborted")); err != nil {
 		t.Fatal(err)
 	}
@@ -154,7 +154,7 @@ func TestIndexFilesAreReadInBothDirections(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	writeAllSorts(t, path)
 	ours := script(t, "index", path)
-	goIndex, _, _ := bytes.Cut(read(t, path+".index"), []byte("sum:")) // Python does not read on there
+	goIndex, _, _ := bytes.Cut(read(t, path+".index"), []byte("sum:")) // Python ignores the checksum and what follows
 	if err := os.Remove(path + ".index"); err != nil {
 		t.Fatal(err)
 	}
@@ -167,7 +167,6 @@ func TestIndexFilesAreReadInBothDirections(t *testing.T) {
 	}
 }
 
-// Python believes the index that a storage saved before its process was killed.
 func TestPythonUsesTheIndexSavedBeforeAKill(t *testing.T) {
 	t.Parallel()
 	s := temp(t)

@@ -19,8 +19,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// TestMemoryAnswersAsAFileDoes: a program that was tested with package memstorage meets the same
-// answers in production. Both get the same random transactions.
+// A program that was tested with package memstorage must get the same results in production. Both
+// storages get the same random transactions.
 func TestMemoryAnswersAsAFileDoes(t *testing.T) {
 	t.Parallel()
 	const transactions = 20
@@ -48,14 +48,14 @@ type twins struct {
 	t        *testing.T
 	rng      *rand.Rand
 	storages []storage.Storage
-	tids     []storage.TID // some that are in the log, and others
+	tids     []storage.TID // tids, not all of which are in the log
 	history  []string
 }
 
-// objects is how many there are.
+// objects is the number of distinct oids.
 const objects = 4
 
-// transaction makes one on both.
+// transaction runs a random transaction on both storages.
 func (p *twins) transaction() {
 	ctx := context.Background()
 	tid := p.tids[len(p.tids)-1] + 10
@@ -119,7 +119,7 @@ func (p *twins) transaction() {
 	p.tids = append(p.tids, tid)
 }
 
-// compare compares all that both tell.
+// compare compares the results of all read calls.
 func (p *twins) compare() {
 	ctx := context.Background()
 	p.same("the log", func(s storage.Storage) (any, error) {
@@ -155,7 +155,7 @@ func (p *twins) compare() {
 	}
 }
 
-// same asks both.
+// same makes a call on both storages and compares the results.
 func (p *twins) same(what string, ask func(storage.Storage) (any, error)) {
 	p.t.Helper()
 	var answers []any
@@ -171,7 +171,7 @@ func (p *twins) same(what string, ask func(storage.Storage) (any, error)) {
 	}
 }
 
-// answerOf is what a program can tell of an error: not its words.
+// answerOf describes an error without its free-form text.
 func answerOf(err error) string {
 	if e, ok := errors.AsType[*storage.UndoError](err); ok {
 		return fmt.Sprint("undo refused ", e.TID, e.OID)

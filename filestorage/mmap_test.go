@@ -11,9 +11,9 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Somebody cuts the file while it is mapped: reading a page behind its end is a
-// SIGBUS, which must be an error of one load and not the end of the process; and the
-// rest of the last page, which reads as zeros, must not be taken for data.
+// Another program truncates the mapped file. Reading a page beyond the end raises SIGBUS, which
+// must fail only that load. The rest of the last page reads as zeros, which must not be taken for
+// data.
 func TestAFileCutByOthersGivesErrors(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
@@ -77,7 +77,7 @@ func TestALoadAllocatesOnce(t *testing.T) {
 	}
 }
 
-// Data that ends with a 0, or is all 0, is no pickle, but must be right too.
+// Data that ends with zero bytes is not a pickle, but must still be read correctly.
 func TestDataMayEndWithZero(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
@@ -89,7 +89,7 @@ func TestDataMayEndWithZero(t *testing.T) {
 	}
 }
 
-// The file outgrows its mapping, which is short here.
+// The file outgrows its mapping, which the test shortens.
 func TestAMappingGrowsWithTheFile(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
@@ -103,9 +103,8 @@ func TestAMappingGrowsWithTheFile(t *testing.T) {
 	}
 }
 
-// Somebody cuts the file during an iteration, which reads the mapping: it ends with an
-// error, and what it yielded before is right. Without the check for that, the rest of
-// the page with the cut would be yielded as zeros.
+// Another program truncates the file during an iteration over the mapping. The iteration must yield
+// only correct data and then fail, rather than yield the rest of the page as zeros.
 func TestAFileCutDuringAnIterationGivesAnError(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
@@ -147,7 +146,7 @@ func TestAFileCutDuringAnIterationGivesAnError(t *testing.T) {
 	}
 }
 
-// What is committed after the file was mapped, beyond the mapping too, is iterated.
+// An iteration includes transactions committed after the file was mapped, even beyond the mapping.
 func TestIterationBeyondTheMapping(t *testing.T) {
 	t.Parallel()
 	s := temp(t)

@@ -231,8 +231,8 @@ func TestOpenWarnsOfTransactionsInTheFuture(t *testing.T) {
 	}
 }
 
-// Python gives a packed file its name in two steps. If it is killed in between there is no Data.fs, and a new one
-// would be an empty database, whose first pack removes the real one.
+// Python renames a packed file in two steps. If it is killed between them, there is no Data.fs. A
+// new one would be an empty database, whose first pack would remove the real one.
 func TestWhatPythonLeavesOfAPackIsNoNewDatabase(t *testing.T) {
 	t.Parallel()
 	path := place(t, "packed.fs", "")
@@ -257,7 +257,7 @@ func TestWhatPythonLeavesOfAPackIsNoNewDatabase(t *testing.T) {
 	}
 }
 
-// slowFile takes a second for each piece that is read further on.
+// slowFile takes a second for each read that advances through the file.
 type slowFile struct {
 	filestorage.File
 	farthest int64
@@ -271,8 +271,8 @@ func (f *slowFile) ReadAt(b []byte, off int64) (int, error) {
 	return f.File.ReadAt(b, off)
 }
 
-// TestALongFileIsOpenedHoweverLongItTakes: the mirror waits for 20 seconds, but not for a
-// file that is being read. That is all of it if its index is lost, or was written by Python.
+// The mirror's 20-second timeout does not apply while a file is being read. The whole file is read
+// if its index is lost or was written by Python.
 func TestALongFileIsOpenedHoweverLongItTakes(t *testing.T) {
 	t.Parallel()
 	for _, index := range []bool{false, true} {
@@ -312,7 +312,8 @@ func TestALongFileIsOpenedHoweverLongItTakes(t *testing.T) {
 				if took := time.Since(began); took < 40*time.Second {
 					t.Errorf("it took no more than %v", took)
 				}
-				// What was learned is kept at once: the next start is quick, also after a crash.
+				// The new index is saved at once, so that the next start is fast even after a
+				// crash.
 				kept := read(t, path+".index")
 				if err := m.Close(); err != nil {
 					t.Error(err)
@@ -354,7 +355,7 @@ func TestACopyOfADatabaseOfPython2IsOne(t *testing.T) {
 	}
 }
 
-// TestTheIndexOfPython2IsRead: as ZODB 3.10 and 4 wrote it, with pickles of protocol 1.
+// ZODB 3.10 and 4 wrote the index with pickle protocol 1.
 func TestTheIndexOfPython2IsRead(t *testing.T) {
 	t.Parallel()
 	saved := golden(t, "undone.fs.index")
@@ -382,7 +383,7 @@ func TestTheIndexOfPython2IsRead(t *testing.T) {
 		}
 		b = put(put(append(b, places...), 2), 3)
 		at := len(b)
-		if memo { // the tuple is remembered after it is made
+		if memo { // the tuple is memoized after it is built
 			at -= 2
 		}
 		b = append(b[:at:at], append([]byte{'t'}, b[at:]...)...)
@@ -394,8 +395,8 @@ func TestTheIndexOfPython2IsRead(t *testing.T) {
 	}
 }
 
-// TestTheIndexOfPython2OfALargeFileIsRead: cPickle writes a number of more than 31 bits as text, as an
-// int on systems with 64 bits, and as a long on others.
+// cPickle writes a number of more than 31 bits as text: as an int on 64-bit systems, and as a long
+// on others.
 func TestTheIndexOfPython2OfALargeFileIsRead(t *testing.T) {
 	t.Parallel()
 	for _, number := range []string{"I3221225472\n", "L3221225472L\n"} {
@@ -407,8 +408,8 @@ func TestTheIndexOfPython2OfALargeFileIsRead(t *testing.T) {
 	}
 }
 
-// TestThePythonOfAFileKnowsTheStringsOfItsIndex: ZODB 4 and 5.1 on Python 2 write the bytes of Python 3 back as calls, and the
-// whole file had to be read after that.
+// On Python 2, ZODB 4 and 5.1 write Python 3 bytes back as calls, after which the whole file would
+// have to be scanned.
 func TestThePythonOfAFileKnowsTheStringsOfItsIndex(t *testing.T) {
 	t.Parallel()
 	for name, want := range map[string]string{"python2.fs": "U\x06\x00\x00\x00\x00\x00\x00U", "undone.fs": "C\x06\x00\x00\x00\x00\x00\x00C"} {
@@ -425,7 +426,7 @@ func TestThePythonOfAFileKnowsTheStringsOfItsIndex(t *testing.T) {
 	}
 }
 
-// TestAnIndexOfZODB39IsNoDamage, nor one of 3.8: a file of Zope 2.11 or Plone 4.0 is whole.
+// An index of ZODB 3.8 or 3.9, as in Zope 2.11 or Plone 4.0, is not reported as damage.
 func TestAnIndexOfZODB39IsNoDamage(t *testing.T) {
 	t.Parallel()
 	for _, begin := range []string{"}q\x01(U\x05index", "ccopy_reg\n__newobj__\nq\x01("} {

@@ -12,19 +12,20 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 )
 
-// asUserOf runs f as a user who belongs to a group besides his own. Where root does not run the tests it is whoever does.
+// asUserOf runs f as a user with group as a supplementary group. Unless the tests run as root, it
+// runs f as the current user.
 func asUserOf(group int, f func() error) error {
 	done := make(chan error)
 	go func() {
 		if os.Geteuid() == 0 {
-			runtime.LockOSThread() // for good: the thread ends with the goroutine
+			runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
 			const nobody = 65534
 			groups := []uint32{uint32(group)}
 			for _, call := range [][4]uintptr{
 				{syscall.SYS_SETGROUPS, 1, uintptr(unsafe.Pointer(&groups[0]))},
 				{syscall.SYS_SETRESGID, nobody, nobody, nobody}, {syscall.SYS_SETRESUID, nobody, nobody, nobody},
 			} {
-				if _, _, err := syscall.RawSyscall(call[0], call[1], call[2], call[3]); err != 0 { // of this thread only
+				if _, _, err := syscall.RawSyscall(call[0], call[1], call[2], call[3]); err != 0 { // affects only this thread
 					done <- err
 					return
 				}
@@ -35,8 +36,8 @@ func asUserOf(group int, f func() error) error {
 	return <-done
 }
 
-// TestWhatIsMadeHasTheGroupOfTheFile: it may be by the group that a backup reads the database. Else others of the
-// server's own group could read the packed file, and the backup could not.
+// A backup may read the database through its group. With the server's group instead, other users
+// could read the packed file and the backup could not.
 func TestWhatIsMadeHasTheGroupOfTheFile(t *testing.T) {
 	t.Parallel()
 	path, group := place(t, "tree.fs", ""), 4321

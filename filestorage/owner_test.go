@@ -11,9 +11,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// TestWhatRootMakesIsTheOwners: a server or a pack that root ran must leave nothing that keeps
-// runzeo, which is the owner of the database, from writing and packing it. Where others than
-// root run the test all is theirs.
+// A server or pack that ran as root must leave no file that keeps the database's owner from writing
+// and packing it with runzeo. The test is trivial unless it runs as root.
 func TestWhatRootMakesIsTheOwners(t *testing.T) {
 	t.Parallel()
 	owner := os.Geteuid()

@@ -12,8 +12,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// fillTree makes the file of n objects that the comparisons with Python pack: each
-// record refers to ten others, and three objects in ten are stored again.
+// fillTree writes the file of n objects that the comparisons with Python pack. Each record
+// references ten others, and three objects in ten have a second revision.
 func fillTree(tb testing.TB, path string, n int) {
 	tb.Helper()
 	const perTxn = 100
@@ -47,7 +47,7 @@ func fillTree(tb testing.TB, path string, n int) {
 	}
 	for range n * 3 / 10 / perTxn {
 		for i := range oids {
-			oids[i] = random.IntN(n/perTxn)*perTxn + i // each once
+			oids[i] = random.IntN(n/perTxn)*perTxn + i // no duplicates
 		}
 		store(oids)
 	}

@@ -16,13 +16,14 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// packed is what a pack took, in a process of its own.
+// packed holds the time and memory that a pack took in a separate process.
 type packed struct {
 	seconds      float64
 	before, peak int64 // KiB of memory
 }
 
-// This packs the same file with Python and with ours and compares time and memory:
+// TestPackComparison packs the same file with Python and with this package, and compares time and
+// memory:
 //
 //	go test -tags compare -run TestPackComparison -v ./filestorage
 func TestPackComparison(t *testing.T) {
@@ -71,7 +72,7 @@ func timePack(t *testing.T, original, path string, cmd *exec.Cmd) packed {
 
 const packEnv = "RAIDSTORAGE_PACK_FILE"
 
-// TestPackForComparison is TestPackComparison's own process.
+// TestPackForComparison is the child process of TestPackComparison.
 func TestPackForComparison(t *testing.T) {
 	path := os.Getenv(packEnv)
 	if path == "" {
@@ -91,8 +92,8 @@ func TestPackForComparison(t *testing.T) {
 	}
 }
 
-// peakMemory returns the most memory that the process has had, in KiB, as Linux
-// tells it; getrusage counts what it had before it became this program.
+// peakMemory returns the peak memory of the process in KiB, as Linux reports it. getrusage would
+// include the memory from before exec.
 func peakMemory(t *testing.T) (kib int64) {
 	for line := range strings.Lines(string(read(t, "/proc/self/status"))) {
 		if n, _ := fmt.Sscanf(line, "VmHWM: %d kB", &kib); n == 1 {

@@ -18,14 +18,14 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// powerDir is a directory on a disk that loses power. What was not synced may be
-// there or not: of the files' contents any part, of the changes of names any set.
-// After each call it shows the directories that could be left to check.
+// powerDir is a directory that simulates power failures. Any part of the unsynced file contents and
+// any subset of the unsynced directory changes may survive. After each call, it passes the possible
+// directory states to check.
 type powerDir struct {
 	filestorage.DirOps
 	t     *testing.T
 	check func(call string, names map[string][]byte)
-	after func(call string) // what else happens after a call, without the lock
+	after func(call string) // runs after each call, without the lock
 
 	mu       sync.Mutex
 	durable  map[string]*inode
@@ -36,7 +36,7 @@ type powerDir struct {
 	images   int
 }
 
-// inode is a file, whatever its names.
+// inode is a file, independent of its names.
 type inode struct {
 	filestorage.File
 	dir  *powerDir
@@ -44,7 +44,7 @@ type inode struct {
 	name string
 }
 
-// nameOp gives a name to a file, or takes one away, or both at once.
+// nameOp adds a name of a file, removes one, or does both atomically.
 type nameOp struct {
 	give string
 	to   *inode
@@ -125,20 +125,17 @@ func (n *inode) record(call string, w diskWrite) {
 	}
 }
 
-// WriteAt is recorded.
 func (n *inode) WriteAt(b []byte, off int64) (int, error) {
 	written, err := n.File.WriteAt(b, off)
 	n.record("write", diskWrite{off, bytes.Clone(b)})
 	return written, err
 }
 
-// Truncate is recorded.
 func (n *inode) Truncate(size int64) error {
 	n.record("truncate", diskWrite{off: size})
 	return n.File.Truncate(size)
 }
 
-// Sync is recorded.
 func (n *inode) Sync() error {
 	n.dir.mu.Lock()
 	for _, w := range n.disk.unsynced {
@@ -150,8 +147,8 @@ func (n *inode) Sync() error {
 	return n.File.Sync()
 }
 
-// contents are some of what can be on the disk of the file: nothing that is not
-// synced, all, all but the last write, the last one only, and half of it.
+// contents returns one of the file's possible contents. The kinds keep none of the unsynced writes,
+// all, all but the last, only the last, or half of it.
 func (n *inode) contents(kind int) []byte {
 	unsynced := n.disk.unsynced
 	if len(unsynced) == 0 || kind == 0 {
@@ -176,8 +173,7 @@ func (n *inode) contents(kind int) []byte {
 
 const contentKinds = 5
 
-// losePower checks all sets of the pending changes of names, each with several
-// contents of the files.
+// losePower checks every subset of the pending directory changes, each with several file contents.
 func (d *powerDir) losePower(call string) {
 	if d.check == nil {
 		return
@@ -215,12 +211,11 @@ func (d *powerDir) losePower(call string) {
 	}
 }
 
-// packable makes a database in which a pack has something of everything to do, and
-// returns the pack time.
+// packable fills a database with everything that a pack must handle, and returns the pack time.
 func packable(t *testing.T, s *filestorage.Storage) storage.TID {
 	t.Helper()
 	put(t, s, 0, storagetest.Pickled("root", 1, 2, 10, 11, 12, 13, 14, 15))
-	for oid := range storage.OID(6) { // more than one buffer full
+	for oid := range storage.OID(6) { // more than one buffer
 		put(t, s, 10+oid, storagetest.Pickled(string(bytes.Repeat([]byte("long "), 12_000))))
 	}
 	put(t, s, 1, storagetest.Pickled("one"))
@@ -234,8 +229,8 @@ func packable(t *testing.T, s *filestorage.Storage) storage.TID {
 	return through
 }
 
-// At every moment of a pack that the power can fail, the database is what it was or
-// packed, with all that was committed meanwhile.
+// After a power failure at any moment of a pack, the database is either unpacked or packed, and
+// includes all concurrent commits.
 func TestNoPowerFailureDuringAPackHarmsTheDatabase(t *testing.T) {
 	t.Parallel()
 	for _, drop := range []bool{false, true} {
@@ -248,7 +243,7 @@ func TestNoPowerFailureDuringAPackHarmsTheDatabase(t *testing.T) {
 	}
 }
 
-// So it is at every moment of a staged pack, and between its steps.
+// The same holds at any moment of a staged pack, and between its steps.
 func TestNoPowerFailureDuringAStagedPackHarmsTheDatabase(t *testing.T) {
 	t.Parallel()
 	for _, drop := range []bool{false, true} {
@@ -277,8 +272,8 @@ func TestNoPowerFailureDuringAStagedPackHarmsTheDatabase(t *testing.T) {
 	}
 }
 
-// A staged pack that ends without a switch, at any moment of its end too, leaves the
-// database as it was.
+// A staged pack that ends without a switch leaves the database unchanged, even if the power fails
+// while it ends.
 func TestNoPowerFailureAtTheEndOfAStagedPackHarmsTheDatabase(t *testing.T) {
 	t.Parallel()
 	losePowerWhilePacking(t, filestorage.Options{}, func(s *filestorage.Storage, through storage.TID, _ func(string)) error {
@@ -293,7 +288,8 @@ func TestNoPowerFailureAtTheEndOfAStagedPackHarmsTheDatabase(t *testing.T) {
 	})
 }
 
-// losePowerWhilePacking loses power at every call of pack, and where it calls between.
+// losePowerWhilePacking simulates a power failure at every file operation of pack, and whenever it
+// calls between.
 func losePowerWhilePacking(t *testing.T, opts filestorage.Options, pack func(s *filestorage.Storage, through storage.TID, between func(string)) error) {
 	dir := t.TempDir()
 	path, scratch := filepath.Join(dir, "Data.fs"), filepath.Join(dir, "crashed")
@@ -367,8 +363,8 @@ func losePowerWhilePacking(t *testing.T, opts filestorage.Options, pack func(s *
 	t.Logf("%d images", d.images)
 }
 
-// packedAndNot returns what the database holds with the first commits of texts, for
-// each number of them, and last with all of them and packed.
+// packedAndNot returns the database's contents after each prefix of the commits in texts, and
+// finally after all of them and a pack.
 func packedAndNot(t *testing.T, data []byte, through storage.TID, texts ...string) []string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "Data.fs")
@@ -385,8 +381,7 @@ func packedAndNot(t *testing.T, data []byte, through storage.TID, texts ...strin
 	return append(states, liveOf(t, s))
 }
 
-// liveOf returns what is in the log, but for the tids, which differ between runs, and
-// of long data the beginning only.
+// liveOf describes the log. It omits tids, which differ between runs, and truncates long data.
 func liveOf(t *testing.T, s *filestorage.Storage) string {
 	t.Helper()
 	var b bytes.Buffer

@@ -18,7 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// estimated is what the tests of estimates need of a storage.
+// estimated is the interface that these tests need.
 type estimated interface {
 	storage.Storage
 	storage.PackEstimator
@@ -29,7 +29,7 @@ type estimated interface {
 // measured is what a storage holds, for comparing before and after a pack.
 type measured struct {
 	objects, records, size int64
-	early                  map[storage.OID]bool // objects with a record up to the pack time that is data
+	early                  map[storage.OID]bool // objects that have data at or before the pack time
 }
 
 func measure(t *testing.T, s estimated, through storage.TID) measured {
@@ -63,7 +63,7 @@ func measure(t *testing.T, s estimated, through storage.TID) measured {
 	return m
 }
 
-// randomHistory commits the same to all, and returns the tids.
+// randomHistory commits the same transactions to all storages, and returns the tids.
 func randomHistory(t *testing.T, r *rand.Rand, all []estimated) (tids []storage.TID) {
 	t.Helper()
 	try := func(s estimated, tid storage.TID, stage func(storage.Txn) error) bool {
@@ -130,7 +130,7 @@ func randomHistory(t *testing.T, r *rand.Rand, all []estimated) (tids []storage.
 	return tids
 }
 
-// What the estimate tells is what the next pack drops, record for record and byte for byte.
+// The estimate matches the next pack exactly, in records and bytes.
 func TestEstimateIsWhatThePackDrops(t *testing.T) {
 	t.Parallel()
 	var objects, revisions, grown int64
@@ -196,7 +196,7 @@ func TestEstimateIsWhatThePackDrops(t *testing.T) {
 	}
 }
 
-// Classes are told of records as ZODB writes them, and nothing is believed of others.
+// The estimate reports the classes of ZODB records, and does not trust other data.
 func TestEstimateTellsTheClasses(t *testing.T) {
 	t.Parallel()
 	const blob = "\x80\x03cZODB.blob\nBlob\n.\x80\x03N."
@@ -210,10 +210,10 @@ func TestEstimateTellsTheClasses(t *testing.T) {
 		put(0, storagetest.Pickled("root"))
 		put(1, blob)
 		put(2, blob)
-		put(3, "\x80\x03cm\n\x1b[2J\n.N.")                              // would clear a terminal
-		put(4, "\x80\x03X\xff\xff\xff\xff no such length")              // ends too early
-		put(5, "no pickle")                                             //
-		put(6, "\x80\x03c"+strings.Repeat("long", 1<<20)+"\nName\n.N.") // no name of a class
+		put(3, "\x80\x03cm\n\x1b[2J\n.N.")                 // would clear a terminal
+		put(4, "\x80\x03X\xff\xff\xff\xff no such length") // truncated
+		put(5, "no pickle")
+		put(6, "\x80\x03c"+strings.Repeat("long", 1<<20)+"\nName\n.N.") // too long for a class name
 		removed := put(7, storagetest.Pickled("removed"))
 		commit(t, s, storage.Meta{}, func(txn storage.Txn) error { return txn.Delete(t.Context(), 7, removed) })
 		through := put(8, storagetest.Pickled("garbage, but kept as the last one"))
@@ -240,7 +240,6 @@ func TestEstimateTellsTheClasses(t *testing.T) {
 	}
 }
 
-// A file of Python's.
 func TestEstimateOfAFileOfPython(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")

@@ -13,7 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// failingDir fails one call of a pack, with names or with the files that it makes.
+// failingDir fails one directory or file operation of a pack.
 type failingDir struct {
 	filestorage.DirOps
 	at    int64
@@ -66,13 +66,13 @@ func (d *failingDir) SyncDir(path string) error {
 	return d.DirOps.SyncDir(path)
 }
 
-// failingPart is a file that the pack makes.
+// failingPart is a file that the pack creates.
 type failingPart struct {
 	filestorage.File
 	dir *failingDir
 }
 
-// WriteAt may fail, and writes half then.
+// WriteAt writes only half of b if it fails.
 func (f *failingPart) WriteAt(b []byte, off int64) (int, error) {
 	if err := f.dir.fails("write"); err != nil {
 		n, _ := f.File.WriteAt(b[:len(b)/2], off)
@@ -81,7 +81,6 @@ func (f *failingPart) WriteAt(b []byte, off int64) (int, error) {
 	return f.File.WriteAt(b, off)
 }
 
-// Sync may fail.
 func (f *failingPart) Sync() error {
 	if err := f.dir.fails("sync"); err != nil {
 		return err
@@ -89,9 +88,8 @@ func (f *failingPart) Sync() error {
 	return f.File.Sync()
 }
 
-// Each call of a pack fails in turn. The database is what it was, goes on, and can be
-// packed when the cause is gone. Only if the rename is done but cannot be made durable
-// is nothing written any more.
+// Each call of a pack fails in turn. The database must stay unchanged and writable, and a later
+// pack must succeed. It refuses writes only if the rename succeeded but could not be made durable.
 func TestNoFaultDuringAPackHarmsTheDatabase(t *testing.T) {
 	t.Parallel()
 	step := int64(sized(1, 2)) // by default, the two faults take turns
@@ -105,7 +103,7 @@ func TestNoFaultDuringAPackHarmsTheDatabase(t *testing.T) {
 			s.SetDir(d)
 			opts := storage.PackOptions{Through: through, GC: true}
 			err := s.Pack(t.Context(), opts)
-			d.calls.Store(n + 1) // no more
+			d.calls.Store(n + 1) // no further faults
 			call, fired := d.what.Load().(string)
 			if !fired {
 				if err != nil || n < 12 {
@@ -118,12 +116,12 @@ func TestNoFaultDuringAPackHarmsTheDatabase(t *testing.T) {
 	}
 }
 
-// faultDuringPack checks what is left of s after its pack returned err.
+// faultDuringPack checks the state of s after its pack returned err.
 func faultDuringPack(t *testing.T, name string, s *filestorage.Storage, before string, opts storage.PackOptions, err, fault error) {
 	t.Helper()
 	after := mustDump(t, s)
 	switch {
-	case err == nil && after != before: // only the index is missing, or something to remove is there still
+	case err == nil && after != before: // packed, although the index or a cleanup failed
 	case err != nil && !errors.Is(err, fault):
 		t.Errorf("%s: the pack returns %v", name, err)
 	case err == nil:

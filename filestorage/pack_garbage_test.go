@@ -17,7 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// A transaction whose records are all gone is a sound part of the file.
+// A transaction that has lost all its records is still valid.
 func TestTheFileIsSoundWhenItsLastTransactionIsEmpty(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
@@ -41,8 +41,8 @@ func TestTheFileIsSoundWhenItsLastTransactionIsEmpty(t *testing.T) {
 	put(t, s, 1, storagetest.Pickled("goes on"))
 }
 
-// What another storage decided is dropped, though a transaction that was committed
-// meanwhile, or repeats it, would spare it.
+// Garbage that another storage determined is dropped, even if a concurrent transaction references
+// or repeats it.
 func TestDecidedGarbageIsNotSparedByALaterLink(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
@@ -60,7 +60,7 @@ func TestDecidedGarbageIsNotSparedByALaterLink(t *testing.T) {
 	wantErr[*storage.NotFoundError](t, err)
 }
 
-// Memory and file decide alike, and make the same log of the decision.
+// memstorage and filestorage find the same garbage, and produce the same log from it.
 func TestMemoryAndFileDecideAlike(t *testing.T) {
 	t.Parallel()
 	mem, file := memstorage.New("memory"), temp(t)
@@ -113,8 +113,8 @@ func TestMemoryAndFileDecideAlike(t *testing.T) {
 	}
 }
 
-// rottenFile returns a storage whose root refers to object 7, or did so before one bit at a place has changed. The root
-// was written after early, and is longer than what is read at a time if long.
+// rottenFile returns a storage whose root references object 7, with one bit flipped at the offset
+// that rot returns. The root was written after early. If long is set, it exceeds the read buffer.
 func rottenFile(t *testing.T, long bool, rot func(content []byte) int) (s *filestorage.Storage, early storage.TID) {
 	t.Helper()
 	s = openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
@@ -131,7 +131,7 @@ func rottenFile(t *testing.T, long bool, rot func(content []byte) int) (s *files
 	return s, early
 }
 
-// rotAt changes one bit of a file, at a place in its content.
+// rotAt flips one bit of a file, at the offset that place returns.
 func rotAt(t *testing.T, path string, place func(content []byte) int) {
 	t.Helper()
 	content := read(t, path)
@@ -146,7 +146,8 @@ func rotAt(t *testing.T, path string, place func(content []byte) int) {
 	}
 }
 
-// aReference is where the last byte of the last root's reference is, and anOID that of its own object id.
+// aReference returns the offset of the last byte of the last root's reference, and anOID that of
+// its own oid.
 func aReference(content []byte) int {
 	return bytes.LastIndex(content, []byte("\x00\x00\x00\x00\x00\x00\x00\x07")) + 7
 }
@@ -155,7 +156,7 @@ func anOID(content []byte) int {
 	return bytes.LastIndex(content, []byte(storagetest.Pickled("root", 7))) - 42 + 7
 }
 
-// A reference, or the object id of a record, that has changed on the disk is no proof that an object is garbage.
+// A corrupted reference or oid must not make an object count as garbage.
 func TestWhatHasChangedDoesNotDecideWhatIsGarbage(t *testing.T) {
 	t.Parallel()
 	for what, rot := range map[string]func([]byte) int{"a reference": aReference, "an object id": anOID} {
@@ -183,7 +184,7 @@ func TestWhatHasChangedDoesNotDecideWhatIsGarbage(t *testing.T) {
 	}
 }
 
-// What is committed while a pack is prepared may link garbage again: that has to be whole, too.
+// A commit during a staged pack may reference garbage again, so its checksum must be verified too.
 func TestRelinkedDoesNotGoByWhatHasChanged(t *testing.T) {
 	t.Parallel()
 	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
@@ -206,8 +207,9 @@ func TestRelinkedDoesNotGoByWhatHasChanged(t *testing.T) {
 	}
 }
 
-// A pack that does not have to find garbage goes on, and what it copies is as doubtful as before: also where
-// an undo repeats it, and the transaction that had it is gone.
+// A pack that does not determine garbage continues despite a wrong checksum, and must keep it
+// wrong. That also holds if an undo repeats the damaged record and its original transaction is
+// dropped.
 func TestAPackDoesNotMakeChecksumsRight(t *testing.T) {
 	t.Parallel()
 	for _, undone := range []bool{false, true} {

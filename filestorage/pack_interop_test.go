@@ -22,17 +22,17 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Random histories: cycles, undone and deleted objects, weak references and ones to
-// other databases, objects that are linked again, packs before the pack. What we
-// make of them is what Python makes of them, byte for byte; where Python would lose
-// an object that a later record refers to, what it makes with that mended.
+// The random histories include cycles, undone and deleted objects, weak and cross-database
+// references, relinked objects and earlier packs. The packed file must equal Python's, byte for
+// byte. Where Python would lose an object that a later record references, the comparison uses a
+// Python with that bug fixed.
 func TestPackMakesTheFileThatPythonMakes(t *testing.T) {
 	t.Parallel()
 	const histories = 60
 	first := seeded.Seed(t)
 	dir := t.TempDir()
 	var tally packTally
-	// The second one once went wrong: an undone creation of the root, repeated later.
+	// The second seed is a regression case: an undone creation of the root, repeated later.
 	for _, r := range []struct{ first, n uint64 }{{first, histories}, {979583045, 1}} {
 		cmd := exec.CommandContext(t.Context(), python(t), filepath.Join("testdata", "pack.py"), dir,
 			fmt.Sprint(r.first), fmt.Sprint(r.n))
@@ -51,18 +51,18 @@ func TestPackMakesTheFileThatPythonMakes(t *testing.T) {
 
 // packTally counts the packs that were compared.
 type packTally struct {
-	plain   int // equal to what Python makes
-	mended  int // equal to what Python makes with its loss of objects mended
+	plain   int // equal to Python's result
+	mended  int // equal to the result of the fixed Python
 	failed  int // Python fails; compared with the log before the pack only
 	changed int // the pack changed the file
 }
 
-// packAsPython packs the database in dir by its plan and compares each step.
+// packAsPython packs the database in dir according to its plan, and compares each step.
 func packAsPython(t *testing.T, dir string, tally *packTally) {
 	t.Helper()
 	path := filepath.Join(dir, "Data.fs")
 	order := strings.Split(strings.TrimSpace(string(read(t, filepath.Join(dir, "plan")))), "\n")
-	asPlain := true // whether Python's own packs have made the same file so far
+	asPlain := true // whether the unmodified Python has produced the same file so far
 	for i, line := range order {
 		published, gc, _ := strings.Cut(line, " ")
 		through, err := storage.ParseTID(published)
@@ -114,8 +114,8 @@ func packAsPython(t *testing.T, dir string, tally *packTally) {
 	}
 }
 
-// Random histories, with undos: what a pack by FindKept's garbage leaves of the pack time
-// and Python's pack of the same file drops, FindKept names, and nothing else.
+// In random histories with undos, FindKept must name exactly the objects whose revision at the pack
+// time survives our pack but not Python's.
 func TestKeptIsWhatPythonDropsBesides(t *testing.T) {
 	t.Parallel()
 	histories, first := seeded.Number(t, "RAIDSTORAGE_KEPT_HISTORIES", 60), seeded.Seed(t)
@@ -136,13 +136,13 @@ func TestKeptIsWhatPythonDropsBesides(t *testing.T) {
 
 // keptTally counts packs.
 type keptTally struct {
-	packs  int // that were compared
-	kept   int // where Python drops what we keep
-	later  int // of those, where such an object was written later
-	memory int // where a memory storage with the same log names more
+	packs  int // packs compared
+	kept   int // packs in which Python drops an object that we keep
+	later  int // of those, packs in which that object was written later
+	memory int // packs for which memstorage names more objects
 }
 
-// keptAsPython compares the steps of the plan in dir, each with Python's file of before.
+// keptAsPython compares each step of the plan in dir, starting from Python's file before that step.
 func keptAsPython(t *testing.T, dir string, tally *keptTally) {
 	t.Helper()
 	before := filepath.Join(dir, "Data.fs")
@@ -218,7 +218,7 @@ func keptInStep(t *testing.T, name, before, after string, through storage.TID, t
 		t.Errorf("%s: FindKept names %v, Python drops %v", name, kept, want)
 	}
 	for _, oid := range want {
-		// A deletion that was brought back is a record in a file, and none in memory.
+		// A restored deletion is a record in a file, but not in memstorage.
 		if !empty[oid] && !slices.Contains(keptInMemory, oid) && !slices.Contains(garbageInMemory, oid) {
 			t.Errorf("%s: in memory FindKept does not name %v", name, oid)
 		}
@@ -235,7 +235,7 @@ func keptInStep(t *testing.T, name, before, after string, through storage.TID, t
 	}
 }
 
-// fileLog reads a file that is not changed.
+// fileLog reads a file's log without changing it.
 func fileLog(t *testing.T, path string) []logTxn {
 	t.Helper()
 	s := openFor(t, path, filestorage.Options{ReadOnly: true})
@@ -258,8 +258,7 @@ func memoryWith(t *testing.T, log []logTxn) *memstorage.Storage {
 	return s
 }
 
-// checkPacked checks a packed log against the one before by the words of the
-// contract, without knowing how Pack works.
+// checkPacked compares a packed log with the original, using only the storage contract.
 func checkPacked(t *testing.T, name string, before, after []logTxn, opts storage.PackOptions) {
 	t.Helper()
 	if reflect.DeepEqual(stripPointers(before), stripPointers(after)) {
@@ -305,8 +304,8 @@ type revisionID struct {
 	tid storage.TID
 }
 
-// packModel returns the revisions that must stay, and those that may, for the sake
-// of later records that repeat them.
+// packModel returns the revisions that must stay, and those that may stay because later records
+// repeat them.
 func packModel(early, later []logTxn, gc bool) (must, may map[revisionID]string) {
 	current := map[storage.OID]storage.Record{}
 	all := map[revisionID]storage.Record{}
@@ -329,7 +328,7 @@ func packModel(early, later []logTxn, gc bool) (must, may map[revisionID]string)
 			refs, _ := pickleref.References(nil, rec.Data)
 			todo = append(todo, refs...)
 			if gc {
-				// Whatever revision it points to; Python's undo records point to any.
+				// Python's undo records may point to any revision.
 				for at, old := range all {
 					if at.oid == rec.OID {
 						may[at] = string(old.Data)
@@ -360,7 +359,7 @@ func packModel(early, later []logTxn, gc bool) (must, may map[revisionID]string)
 	return must, may
 }
 
-// stripPointers returns the log without what tells where data was repeated.
+// stripPointers returns the log without back pointers.
 func stripPointers(log []logTxn) []logTxn {
 	var out []logTxn
 	for _, txn := range log {

@@ -40,8 +40,7 @@ func pack(t *testing.T, s *filestorage.Storage, through storage.TID, gc bool) {
 	}
 }
 
-// The undo brings back a reference to what the pack takes for garbage, when that is
-// decided already.
+// An undo restores a reference to an object after the pack has determined that it is garbage.
 func TestGarbageLinkedAgainDuringAPackStays(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
@@ -61,7 +60,7 @@ func TestGarbageLinkedAgainDuringAPackStays(t *testing.T) {
 	wantErr[*storage.NotFoundError](t, err)
 }
 
-// What the undo repeats was current at the pack time: the pointer stays one.
+// The revision that the undo repeats was current at the pack time, so the back pointer is kept.
 func TestPointersCommittedDuringAPackStay(t *testing.T) {
 	t.Parallel()
 	for _, gc := range []bool{false, true} {
@@ -93,7 +92,7 @@ func TestADroppedRevisionThatALaterRecordRepeatsIsCopied(t *testing.T) {
 	if err != nil || string(data) != storagetest.Pickled("original") {
 		t.Errorf("the record that undoes has %q, %v", data, err)
 	}
-	// The records after the longer one have moved by another distance.
+	// The records after the longer one have moved by a different offset.
 	data, err = storage.LoadSerial(t.Context(), s, 1, again)
 	if err != nil || string(data) != storagetest.Pickled("changed") {
 		t.Errorf("the record that undoes the undo has %q, %v", data, err)
@@ -266,7 +265,7 @@ func TestPackSavesTheIndex(t *testing.T) {
 	}
 }
 
-// Readers, an iteration and committers go on while the storage is packed.
+// Readers, an iteration and committers all run during the pack.
 func TestPackUnderLoad(t *testing.T) {
 	t.Parallel()
 	s := temp(t)

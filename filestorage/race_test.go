@@ -2,5 +2,5 @@
 
 package filestorage_test
 
-// raceEnabled tells that sync.Pool forgets things on purpose.
+// raceEnabled is set under the race detector, which makes sync.Pool drop items at random.
 const raceEnabled = true

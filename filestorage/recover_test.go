@@ -61,7 +61,7 @@ func TestRecoverOfAWholeFileIsACopy(t *testing.T) {
 			t.Errorf("%s: the copy differs", name)
 		}
 	}
-	// Python's two records of an object in one transaction point to the same one.
+	// Python's two records of an object in one transaction point to the same predecessor.
 	from := place(t, "packed.fs", "")
 	fresh, all, _, err := salvage(t, from, filestorage.InspectOptions{Opaque: true})
 	if err != nil || len(all) > 0 {
@@ -104,7 +104,7 @@ func TestRecoverKeepsAllTransactionsOutsideTheDamage(t *testing.T) {
 					if !hit && got[tid] != want[tid] {
 						t.Errorf("transaction %d (-got +want):\n%s\n%v", i+1, cmp.Diff(got[tid], want[tid]), all)
 					}
-					// What only references tell is for Check to find.
+					// Damage that shows only in references is left to Check.
 					if hit && got[tid] != want[tid] && len(all) == 0 && d.kinds[0] != "dangling" {
 						t.Errorf("transaction %d is not what it was, and nothing was said", i+1)
 					}
@@ -169,8 +169,7 @@ func TestRecoverNamesWhatIsLost(t *testing.T) {
 	}
 }
 
-// Back pointers follow records that have moved, and what they repeat is copied if the
-// record itself is not.
+// Back pointers follow records that have moved. If their target is not copied, its data is.
 func TestRecoverMovesPointers(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
@@ -225,7 +224,8 @@ func TestRecoverRefuses(t *testing.T) {
 	}
 }
 
-// A byte that has changed within a text leaves a pickle, and the copy has no checksums: whoever is not told now will never be.
+// A changed byte in a string leaves a valid pickle, and the copy has no checksums, so Recover is
+// the last chance to report it.
 func TestRecoverTellsOfDamageThatOnlyAChecksumShows(t *testing.T) {
 	t.Parallel()
 	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
@@ -246,9 +246,9 @@ func TestRecoverTellsOfDamageThatOnlyAChecksumShows(t *testing.T) {
 	}
 }
 
-// blobDatabase makes a database with blobs, closed, of the layout that prepare makes:
-// object 1 has two revisions, the second of which was undone, object 2 is no blob, and
-// the blob of object 3 is missing.
+// blobDatabase creates and closes a database with blobs, in the layout that prepare sets up. Object
+// 1 has two revisions, the second of which was undone. Object 2 is not a blob, and the blob of
+// object 3 is missing.
 func blobDatabase(t testing.TB, prepare func(t testing.TB, dir string)) (path string, tids []storage.TID) {
 	t.Helper()
 	path = filepath.Join(t.TempDir(), "Data.fs")
@@ -304,8 +304,7 @@ func TestRecoverTakesBlobsOver(t *testing.T) {
 	}
 }
 
-// The blobs of transactions that are not copied are not either, and those of copied
-// ones are.
+// Recover copies exactly the blobs of the transactions that it copies.
 func TestRecoverLeavesBlobsOfLostTransactions(t *testing.T) {
 	t.Parallel()
 	path, tids := blobDatabase(t, nil)
@@ -347,7 +346,7 @@ func TestRecoverNeedsBothBlobDirectories(t *testing.T) {
 			t.Errorf("%s: there is a new file", name)
 		}
 	}
-	// What is no FileStorage leaves no directory.
+	// A source that is not a FileStorage leaves no blob directory behind.
 	none := filepath.Join(t.TempDir(), "none")
 	write(t, none, []byte("none"))
 	blobs := filepath.Join(t.TempDir(), "fresh")
@@ -376,7 +375,7 @@ func TestCheckWarnsOfBlobsThatBelongToNothing(t *testing.T) {
 				got = append(got, f.Kind+" "+name)
 			}
 		}
-		if report.Findings != 1 || report.Warnings != int64(len(got)) { // the one is the missing blob
+		if report.Findings != 1 || report.Warnings != int64(len(got)) { // the finding is the missing blob
 			t.Errorf("%+v", report)
 		}
 		return got

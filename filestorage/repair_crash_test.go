@@ -18,7 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// mends has a record of several sectors and a blob change on the disk, and mends them.
+// mends damages a record of several sectors and a blob, and repairs them.
 func (w *crashWork) mends() {
 	ctx := context.Background()
 	s := w.open()
@@ -73,8 +73,8 @@ func (w *crashWork) overwrite(path, from, to string) {
 	w.must(f.Close())
 }
 
-// TestCrashWhileMending: whenever the power fails, the next open finds the record and the
-// blob as they were or as they are to be, and afterwards nothing else than the latter.
+// After a power failure during a repair, Open must find the record and the blob either unchanged or
+// repaired. Once the repair has completed, they must be repaired.
 func TestCrashWhileMending(t *testing.T) {
 	t.Parallel()
 	states, seed := int(seeded.Number(t, envStates, 150)), seeded.Number(t, envSeed, 1)
@@ -84,12 +84,12 @@ func TestCrashWhileMending(t *testing.T) {
 		tr.fail(t, err)
 	}
 	t.Logf("%d different states, %d of them with a part of the record written, seed %d", tr.states, mixed, seed)
-	if tr.states < min(states/4, 100) || mixed == 0 { // there are no more than some 350
+	if tr.states < min(states/4, 100) || mixed == 0 { // only about 350 states exist
 		t.Error("too few states")
 	}
 }
 
-// The campaign must see what it is for: a patch without its note.
+// The campaign must detect a patch that is written without its journal entry.
 func TestCrashWhileMendingSeesAMissingNote(t *testing.T) {
 	t.Parallel()
 	tr := record(t, "mend", 1)
@@ -104,8 +104,8 @@ func TestCrashWhileMendingSeesAMissingNote(t *testing.T) {
 	}
 }
 
-// playMending examines crash states, and counts those in which the record was neither
-// as it was nor as it is to be before the file was opened.
+// playMending examines crash states, and counts those in which the record was partly patched before
+// Open.
 func (tr *crashTrial) playMending(states int) (mixed int, err error) {
 	logs := make(map[string][]loggedTxn) // by mark
 	p := newPowerFS(tr.ops)

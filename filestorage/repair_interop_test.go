@@ -9,8 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 )
 
-// Python finds nothing wrong with a file in which a record was mended, of which it found
-// something before.
+// Python reports the damaged record, and finds nothing after the repair.
 func TestPythonAcceptsWhatWasMended(t *testing.T) {
 	t.Parallel()
 	r := rot(t, func(b []byte) { clear(b[len(b)/2:]) })

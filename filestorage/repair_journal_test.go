@@ -15,11 +15,11 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// badSector is a file of which some bytes cannot be read, or written.
+// badSector is a file with a range that cannot be read, or cannot be written.
 type badSector struct {
 	filestorage.File
 	from, to int64
-	writes   bool // they can be read, and not written
+	writes   bool // only writes fail
 }
 
 var errSector = errors.New("bad sector")
@@ -38,14 +38,14 @@ func (f *badSector) WriteAt(b []byte, off int64) (int, error) {
 	return f.File.WriteAt(b, off)
 }
 
-// No note keeps a file from being opened: not one whose record cannot be read or written,
-// nor one that cannot be read itself.
+// A repair journal never prevents Open, even if it is unreadable, or its record cannot be read or
+// written.
 func TestNoNoteKeepsAFileFromBeingOpened(t *testing.T) {
 	t.Parallel()
 	for what, c := range map[string]struct {
 		f    func(r *rotten) *badSector
 		note func(t *testing.T, path string)
-		kept string // where the note is then
+		kept string // where the journal ends up
 	}{
 		"the record cannot be read": {f: func(r *rotten) *badSector {
 			return &badSector{from: int64(r.at + 1000), to: int64(r.at + 1512)}
@@ -71,7 +71,7 @@ func TestNoNoteKeepsAFileFromBeingOpened(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			for i := range 400 { // so that nothing else reads the place
+			for i := range 400 { // so that Open's other reads avoid the bad sector
 				put(t, s, storage.OID(10+i), storagetest.Pickled(strings.Repeat("later ", 100)))
 			}
 			if err := s.Close(); err != nil {
@@ -95,7 +95,7 @@ func TestNoNoteKeepsAFileFromBeingOpened(t *testing.T) {
 				t.Fatalf("it cannot be opened: %v", err)
 			}
 			put(t, s, 4, storagetest.Pickled("it goes on"))
-			if _, err := os.Lstat(r.path + ".mending"); err == nil && c.note == nil { // one at a time
+			if _, err := os.Lstat(r.path + ".mending"); err == nil && c.note == nil { // only one repair may be pending
 				other, err := s.LoadBefore(t.Context(), 10, storage.MaxTID)
 				if err != nil {
 					t.Fatal(err)
@@ -114,7 +114,7 @@ func TestNoNoteKeepsAFileFromBeingOpened(t *testing.T) {
 	}
 }
 
-// What was there is kept, a bounded number of times: then nothing is mended.
+// A repair saves the damaged data. When the limit of saved copies is reached, repairs are refused.
 func TestMendingEndsWhenTooMuchIsKept(t *testing.T) {
 	t.Parallel()
 	r := rot(t, rotBit(7))
@@ -162,7 +162,7 @@ func TestMendingEndsWhenTooMuchIsKept(t *testing.T) {
 	}
 }
 
-// A pack, from its staging to its end, and a repair keep each other out.
+// A repair and a pack, from its staging to its end, exclude each other.
 func TestMendRecordRefusesWhileThereIsAPack(t *testing.T) {
 	t.Parallel()
 	r := rot(t, rotBit(7))
@@ -183,7 +183,6 @@ func TestMendRecordRefusesWhileThereIsAPack(t *testing.T) {
 	}
 }
 
-// What a record's data may be, by themselves.
 func TestCheckRecord(t *testing.T) {
 	t.Parallel()
 	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})

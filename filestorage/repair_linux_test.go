@@ -7,7 +7,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 )
 
-// Whatever has the name of a note keeps nobody from opening the file.
+// No kind of file at the journal's path may block Open.
 func TestANoteThatIsAPipeDoesNotHoldUpOpen(t *testing.T) {
 	t.Parallel()
 	r := rot(t, rotBit(5))

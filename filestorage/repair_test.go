@@ -17,18 +17,18 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// rotten is a database of which one record has changed on the disk.
+// rotten is a database with one damaged record.
 type rotten struct {
 	t             *testing.T
 	path          string
-	sound         []byte // the file as it was
+	sound         []byte // the undamaged file
 	oid           storage.OID
 	tid           storage.TID
-	at            int // of the record's data in the file
+	at            int // the offset of the record's data
 	damaged, good []byte
 }
 
-// rot makes a database and changes bytes of the data of a record in the middle.
+// rot creates a database, and damages the data of a record in its middle.
 func rot(t *testing.T, change func(data []byte)) *rotten {
 	t.Helper()
 	r := &rotten{t: t, path: filepath.Join(t.TempDir(), "Data.fs"), oid: 2}
@@ -57,7 +57,7 @@ func (r *rotten) mend(s *filestorage.Storage) (string, error) {
 	return s.MendRecord(r.t.Context(), r.oid, r.tid, r.damaged, r.good)
 }
 
-// wantFile checks all bytes of Data.fs, and that no note is left.
+// wantFile checks all bytes of Data.fs, and that no journal is left.
 func (r *rotten) wantFile(want []byte) {
 	r.t.Helper()
 	if !bytes.Equal(read(r.t, r.path), want) {
@@ -114,7 +114,7 @@ func TestMendRecordPutsTheBytesBackAndNoOthers(t *testing.T) {
 	}
 }
 
-// Whatever is not exactly the damage that the caller saw stays as it is.
+// A repair is refused unless the record holds exactly the damage that the caller saw.
 func TestMendRecordRefusesWhatIsNotAsItWas(t *testing.T) {
 	t.Parallel()
 	r := rot(t, rotBit(7))
@@ -164,8 +164,7 @@ func TestMendRecordRefusesWhatIsNotAsItWas(t *testing.T) {
 	r.wantFile(before)
 }
 
-// mendStates are the states in which a crash can leave the file and the note: any sector
-// of either as it was or as it is to be.
+// After a crash, each sector of the file and of the journal may be in its old or its new state.
 func TestOpenEndsWhatACrashInterrupted(t *testing.T) {
 	t.Parallel()
 	r := rot(t, func(b []byte) { clear(b) })
@@ -232,8 +231,8 @@ func TestOpenEndsWhatACrashInterrupted(t *testing.T) {
 	}
 }
 
-// A disk that fails in between: the storage is read-only, and the next open makes it
-// whole.
+// If the disk fails during a repair, the storage becomes read-only, and the next Open completes the
+// repair.
 func TestMendRecordOnAFailingDisk(t *testing.T) {
 	t.Parallel()
 	for n := 0; ; n++ {
@@ -291,7 +290,7 @@ func TestMendBlob(t *testing.T) {
 	changed := func(t *testing.T, path string) { rewriteBlob(t, path, "bxob") }
 	for name, c := range map[string]struct {
 		hurt      func(t *testing.T, path string)
-		meanwhile func(t *testing.T, path, dir string) // after the file was looked at; then it must stay
+		meanwhile func(t *testing.T, path, dir string) // runs after the file was examined; its change must survive
 	}{
 		"changed": {hurt: changed},
 		"shorter": {hurt: func(t *testing.T, path string) { rewriteBlob(t, path, "b") }},
@@ -373,7 +372,7 @@ func TestMendBlob(t *testing.T) {
 	}
 }
 
-// A blob directory that is not mounted lacks every blob: nothing may be put there.
+// An unmounted blob directory lacks every blob, and nothing may be written to it.
 func TestMendBlobNeedsItsDirectory(t *testing.T) {
 	t.Parallel()
 	path, dir := filepath.Join(t.TempDir(), "Data.fs"), filepath.Join(t.TempDir(), "blobs")
@@ -414,8 +413,7 @@ func remove(t *testing.T, path string) {
 	}
 }
 
-// Whoever closes the storage, to open it again say, waits for a repair under way; until
-// then nobody else gets the file.
+// Close waits for a running repair, and the file stays locked until then.
 func TestCloseWaitsForMending(t *testing.T) {
 	t.Parallel()
 	r := rot(t, rotBit(100))
@@ -450,7 +448,7 @@ func TestCloseWaitsForMending(t *testing.T) {
 	r.wantFile(r.sound)
 }
 
-// slowSync is a file whose Sync waits once it is armed.
+// slowSync is a file whose Sync blocks once it is armed.
 type slowSync struct {
 	filestorage.File
 	armed          atomic.Bool

@@ -16,8 +16,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// history makes a file of three transactions. ends are where they end, dumps what
-// the file holds then.
+// history writes a file of three transactions. It returns their end offsets, and a dump of the file
+// after each.
 func history(t *testing.T) (content []byte, ends []int, dumps []string) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "Data.fs")
@@ -44,8 +44,7 @@ func history(t *testing.T) (content []byte, ends []int, dumps []string) {
 	return read(t, path), ends, dumps
 }
 
-// reopen opens content as a file, and checks what Open makes of its end: cut at
-// wantEnd, the rest kept.
+// reopen opens content as a file, and checks that Open truncates it at wantEnd and saves the rest.
 func reopen(t *testing.T, content []byte, wantEnd int, wantDump string) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "Data.fs")
@@ -203,14 +202,14 @@ func TestKeptEndsAreNeverOverwritten(t *testing.T) {
 	}
 }
 
-// Transactions of ancient ZODBs that were undone in place are passed over.
+// Very old ZODB versions undid transactions in place. Such transactions are skipped.
 func TestTransactionsWithStatusUArePassedOver(t *testing.T) {
 	t.Parallel()
 	content, ends, dumps := history(t)
 	content[ends[2]+16] = 'u'
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	write(t, path, content)
-	for range 2 { // without index and with
+	for range 2 { // without and with an index
 		s, err := filestorage.Open(t.Context(), path, filestorage.Options{})
 		if err != nil {
 			t.Fatal(err)
@@ -224,14 +223,14 @@ func TestTransactionsWithStatusUArePassedOver(t *testing.T) {
 	}
 }
 
-// The power failed while the statuses of several transactions were written that share
-// a sync: the disk has some of them, and no one was acknowledged. See rules G1 to G3.
+// The power failed while the statuses of a group commit were being written. The disk has some of
+// them, and no transaction was acknowledged. See rules G1 to G3.
 func TestOpenFinishesWhatSharedASync(t *testing.T) {
 	t.Parallel()
 	content, ends, dumps := history(t)
 	for name, c := range map[string]struct {
 		voted []int // transactions, with status 'c'
-		whole int   // how many the file holds after open
+		whole int   // number of transactions after Open
 	}{
 		"the first of three":          {[]int{0}, 3},
 		"the second of three":         {[]int{1}, 3},
@@ -267,7 +266,7 @@ func TestOpenFinishesWhatSharedASync(t *testing.T) {
 	}
 }
 
-// More transactions follow than share a sync: this is damage.
+// More transactions follow than a group commit can hold, so this is damage.
 func TestAStatusThatChangedIsNotCut(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")

@@ -25,7 +25,7 @@ func (f *countedReads) ReadAt(b []byte, off int64) (int, error) {
 
 const markedBase = storage.TID(1) << 62
 
-// restoreSized appends a transaction with one object of a size.
+// restoreSized appends a transaction with one object of the given size.
 func restoreSized(t testing.TB, s storage.Storage, tid storage.TID, size int) {
 	t.Helper()
 	commit(t, s, storage.Meta{TID: tid}, func(txn storage.Txn) error {
@@ -33,7 +33,7 @@ func restoreSized(t testing.TB, s storage.Storage, tid storage.TID, size int) {
 	})
 }
 
-// firstFrom returns the first transaction from a tid on, 0 if there is none.
+// firstFrom returns the first tid at or after from, or 0 if there is none.
 func firstFrom(t testing.TB, s storage.Storage, from storage.TID) storage.TID {
 	t.Helper()
 	for txn, err := range s.Iterate(t.Context(), from, storage.MaxTID) {
@@ -45,7 +45,7 @@ func firstFrom(t testing.TB, s storage.Storage, from storage.TID) storage.TID {
 	return 0
 }
 
-// Who reads a log in parts does not walk over all of it for each of them.
+// Reading a log in parts must not scan the whole log for each part.
 func TestATransactionIsFoundFromOneThatWasPassedNearby(t *testing.T) {
 	t.Parallel()
 	f := &countedReads{}
@@ -76,7 +76,7 @@ func TestATransactionIsFoundFromOneThatWasPassedNearby(t *testing.T) {
 	}
 }
 
-// Where a file was cut and has grown again, other transactions are in other places.
+// After a truncation and further commits, transactions are at different positions.
 func TestTransactionsAreFoundInAFileThatWasCut(t *testing.T) {
 	t.Parallel()
 	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{Durability: filestorage.NoSync})
@@ -88,7 +88,7 @@ func TestTransactionsAreFoundInAFileThatWasCut(t *testing.T) {
 			restoreSized(t, s, next, 1+random.IntN(30_000))
 			tids = append(tids, next)
 		}
-		for range 50 { // places are noted meanwhile
+		for range 50 { // fills the seek index
 			n := random.IntN(len(tids))
 			if got := firstFrom(t, s, tids[n]); got != tids[n] {
 				t.Fatalf("found %v, not %v", got, tids[n])
@@ -111,7 +111,7 @@ func TestTransactionsAreFoundInAFileThatWasCut(t *testing.T) {
 	}
 }
 
-// Landmarks are bounded, and never wrong.
+// The seek index is bounded, and never wrong.
 func TestLandmarksAreBounded(t *testing.T) {
 	t.Parallel()
 	var l filestorage.Landmarks
@@ -137,7 +137,7 @@ func TestLandmarksAreBounded(t *testing.T) {
 	}
 	before := l.Reader()
 	l.Cut(n / 2 * apart)
-	l.Note(storage.TID(2*n+2), int64(n)*apart, before) // by one who has read what is gone
+	l.Note(storage.TID(2*n+2), int64(n)*apart, before) // from a reader that started before the truncation
 	if _, back := l.Around(2*n, 0, 1<<50); back != 1<<50 {
 		t.Errorf("there is a landmark at %d, in a file that was cut", back)
 	}

@@ -23,7 +23,7 @@ func stepsInPython(t *testing.T, command, path string) []string {
 	return strings.Split(strings.TrimSpace(string(out)), "\n")
 }
 
-// TestAWayOutOfACopyThatPythonMadeOfStepsBack: Python serves what Recover makes of it, too.
+// Python can also serve the file that Recover produces.
 func TestAWayOutOfACopyThatPythonMadeOfStepsBack(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
@@ -42,7 +42,7 @@ func TestAWayOutOfACopyThatPythonMadeOfStepsBack(t *testing.T) {
 	}
 }
 
-// TestPythonAndWeServeTheSameFileWhoseTIDsStepBack: there, here, and there again.
+// The file passes from Python to this package and back.
 func TestPythonAndWeServeTheSameFileWhoseTIDsStepBack(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")

@@ -30,13 +30,13 @@ func steppingFile(t testing.TB) (string, []storage.TID) {
 		t.Fatal(err)
 	}
 	path := filepath.Join(t.TempDir(), "Data.fs")
-	write(t, path, read(t, s.Name())) // without the marks of a copy
+	write(t, path, read(t, s.Name())) // leaves out the index of the copy
 	return path, tids
 }
 
-// steppingCopy returns a copy of a log with a transaction a minute, at each of which the clock was
-// ahead by so much, and the tids. Each transaction changes object 0 and makes one of its own, 1 for
-// the first transaction.
+// steppingCopy returns a copied log with one transaction per minute, and its tids. ahead gives the
+// clock's offset at each transaction. Each changes object 0 and creates a new object, numbered from
+// 1.
 func steppingCopy(t testing.TB, ahead ...time.Duration) (*filestorage.Storage, []storage.TID) {
 	t.Helper()
 	now := time.Now().Add(-time.Hour)
@@ -58,7 +58,7 @@ func steppingCopy(t testing.TB, ahead ...time.Duration) (*filestorage.Storage, [
 	return s, tids
 }
 
-// wantSteps checks that s has all of it, and returns the last tid.
+// wantSteps checks that s has all the transactions, and returns the last tid.
 func wantSteps(t testing.TB, s storage.Storage, tids []storage.TID) storage.TID {
 	t.Helper()
 	last, err := s.LastTID(t.Context())
@@ -98,7 +98,7 @@ func TestAFileWhoseTIDsStepBackIsServedAsItIs(t *testing.T) {
 			t.Parallel()
 			path, tids := steppingFile(t)
 			before := read(t, path)
-			if index { // as Python writes it: nothing in it says that the tids step back
+			if index { // Python's index does not record that tids step back
 				s := openFor(t, path, filestorage.Options{})
 				if err := s.Close(); err != nil {
 					t.Fatal(err)
@@ -142,8 +142,7 @@ func TestAReadOnlyFileWhoseTIDsStepBackShowsAll(t *testing.T) {
 	wantSteps(t, openFor(t, path, filestorage.Options{ReadOnly: true}), tids)
 }
 
-// TestACopyOfALogThatStepsBackGoesOnWhereItStopped: a recovery knows no more than the last
-// tid of the target. The copy becomes the same file.
+// A recovery knows only the target's last tid. The resumed copy must equal the original.
 func TestACopyOfALogThatStepsBackGoesOnWhereItStopped(t *testing.T) {
 	t.Parallel()
 	path, tids := steppingFile(t)
@@ -196,7 +195,7 @@ func TestACopyOfALogThatStepsBackGoesOnWhereItStopped(t *testing.T) {
 	}
 }
 
-// TestACopyKnowsEachPeakOfItsLog: whoever copies from it asks for what comes after a transaction.
+// A recovery from the copy requests the transactions after a given one.
 func TestACopyKnowsEachPeakOfItsLog(t *testing.T) {
 	t.Parallel()
 	s, tids := steppingCopy(t, 0, 365*day, 0, 0, 400*day, 0, 0)
@@ -220,10 +219,10 @@ func TestACopyKnowsEachPeakOfItsLog(t *testing.T) {
 	}
 }
 
-// withOldMark returns the index with what earlier versions wrote at its end.
+// withOldMark returns the index with the trailer that earlier versions wrote.
 func withOldMark(t testing.TB, index []byte, least, peak, greatest storage.TID) []byte {
 	t.Helper()
-	at := bytes.Index(index, []byte("sum:")) // they wrote none
+	at := bytes.Index(index, []byte("sum:")) // earlier versions wrote no checksum
 	if at < 0 || !bytes.Contains(index[at:], []byte("tids that step back")) {
 		t.Fatal("the index does not tell of steps back")
 	}
@@ -234,7 +233,7 @@ func withOldMark(t testing.TB, index []byte, least, peak, greatest storage.TID) 
 	return b
 }
 
-// TestAPeakThatAnEarlierVersionMissedIsFound: its index of such a copy has the first one only.
+// An earlier version's index of such a copy records only the first peak.
 func TestAPeakThatAnEarlierVersionMissedIsFound(t *testing.T) {
 	t.Parallel()
 	made, tids := steppingCopy(t, 0, 365*day, 0, 0, 400*day, 0, 0)
@@ -261,7 +260,7 @@ func TestTheIndexOfAnEarlierVersionIsUsedWhereTIDsRise(t *testing.T) {
 	index := withOldMark(t, read(t, s.Name()+".index"), 0, 0, 0)
 	write(t, s.Name()+".index", index)
 	s = openFor(t, s.Name(), filestorage.Options{})
-	if !bytes.Equal(read(t, s.Name()+".index"), index) { // as it is after all transactions were read
+	if !bytes.Equal(read(t, s.Name()+".index"), index) { // a full scan would produce the same trailer
 		t.Error("the index was written anew")
 	}
 }
@@ -298,8 +297,7 @@ func TestStepsBackAreNoDamage(t *testing.T) {
 	put(t, s, 100, "goes on")
 }
 
-// TestATIDThatLeavesNoLaterOnesHasAWayBack: a mistaken script may have committed it in
-// Python, or in an earlier version.
+// A faulty script may have committed such a tid with Python, or with an earlier version.
 func TestATIDThatLeavesNoLaterOnesHasAWayBack(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
@@ -329,8 +327,9 @@ func TestATIDThatLeavesNoLaterOnesHasAWayBack(t *testing.T) {
 	}
 }
 
-// copiedByZODB writes a file as ZODB's copyTransactionsFrom makes it of one whose clock was ahead once:
-// the transaction that stepped back has a new tid, and its records keep theirs. Its index looks right.
+// copiedByZODB writes the file that ZODB's copyTransactionsFrom produces from a log whose clock was
+// once ahead. The transaction that stepped back has a new tid, but its records keep the old one.
+// The index looks valid.
 func copiedByZODB(t testing.TB) (path string, objects int) {
 	t.Helper()
 	s, tids := steppingCopy(t, 0, day, 0, 2*day)
@@ -354,7 +353,7 @@ func copiedByZODB(t testing.TB) (path string, objects int) {
 	return path, len(tids) + 1 + objects
 }
 
-// TestAFileThatZODBHasRenumberedIsRefusedAtOnce: not when a second copy is made, or the index is lost.
+// The file must be refused now, rather than when it is copied or its index is lost.
 func TestAFileThatZODBHasRenumberedIsRefusedAtOnce(t *testing.T) {
 	t.Parallel()
 	path, objects := copiedByZODB(t)
@@ -379,7 +378,7 @@ func TestAFileThatZODBHasRenumberedIsRefusedAtOnce(t *testing.T) {
 	put(t, openFor(t, fresh, filestorage.Options{}), 1000, "goes on")
 }
 
-// TestStepsBackInALongFileAreFound: the index that Python wrote says nothing of them.
+// Python's index does not record that tids step back.
 func TestStepsBackInALongFileAreFound(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
@@ -431,7 +430,7 @@ func TestStepsBackInALongFileAreFound(t *testing.T) {
 	}
 }
 
-// TestACopyWhoseTIDsStepBackCanBeRolledBack: what was cut off must not forbid what comes in its place.
+// Truncated transactions must not constrain the tids of their replacements.
 func TestACopyWhoseTIDsStepBackCanBeRolledBack(t *testing.T) {
 	t.Parallel()
 	path, tids := steppingFile(t)

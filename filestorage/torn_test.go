@@ -25,7 +25,7 @@ func unindexed(t *testing.T) *filestorage.Storage {
 	return openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{SaveIndexAfter: -1})
 }
 
-// repairedAs opens a file with this content, and returns what was cut off.
+// repairedAs opens a file with this content, and returns what Open truncated.
 func repairedAs(t *testing.T, content []byte) *filestorage.Repair {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "Data.fs")
@@ -33,8 +33,8 @@ func repairedAs(t *testing.T, content []byte) *filestorage.Repair {
 	return openFor(t, path, filestorage.Options{}).Repaired()
 }
 
-// A copy is read up to the end of the file while a transaction has voted. When there is more to read
-// that one is finished, and the next one has voted.
+// A copy reaches the end of the file while a transaction has voted. By its next read, that
+// transaction has finished and another has voted.
 func TestAFileThatWasCopiedMeanwhileOpens(t *testing.T) {
 	t.Parallel()
 	s := unindexed(t)
@@ -56,7 +56,8 @@ func TestAFileThatWasCopiedMeanwhileOpens(t *testing.T) {
 	}
 }
 
-// While one sync is under way, others wait for the next: nothing is wrong with such a file.
+// Transactions wait for the next fsync while one is running. Check must accept a file in that
+// state.
 func TestALiveCheckBetweenSyncs(t *testing.T) {
 	t.Parallel()
 	s, g, first := gated(t)
@@ -79,7 +80,7 @@ func TestALiveCheckBetweenSyncs(t *testing.T) {
 	}
 }
 
-// A record is mended with what most members have, which is not what its checksum covers.
+// A record is repaired with the majority's data, which does not match its checksum.
 func TestATransactionThatWasMendedIsNotTorn(t *testing.T) {
 	t.Parallel()
 	s := unindexed(t)
@@ -106,7 +107,7 @@ func TestATransactionThatWasMendedIsNotTorn(t *testing.T) {
 	}
 }
 
-// What a file ends with after a cut, or a pack, is durable: if it changes later that is damage.
+// The end of a file is durable after a truncation or a pack, so a later change to it is damage.
 func TestWhatWasCutOrPackedIsNotTorn(t *testing.T) {
 	t.Parallel()
 	for name, change := range map[string]func(context.Context, *filestorage.Storage, []storage.TID) error{
@@ -131,21 +132,21 @@ func TestWhatWasCutOrPackedIsNotTorn(t *testing.T) {
 	}
 }
 
-// noRoomForCopies has no room for a copy of what is cut off.
+// noRoomForCopies simulates a disk without space for a copy of the truncated bytes.
 type noRoomForCopies struct {
 	filestorage.File
 	path string
 }
 
 func (f noRoomForCopies) ReadAt(b []byte, off int64) (int, error) {
-	if _, err := os.Lstat(f.path + ".torn0"); err == nil { // it is being made
+	if _, err := os.Lstat(f.path + ".torn0"); err == nil { // the copy is being written
 		return 0, syscall.ENOSPC
 	}
 	return f.File.ReadAt(b, off)
 }
 
-// A server that was killed as its disk was full must start again: it is by a pack that there is room. What was committed
-// is kept, whatever that takes.
+// A server that was killed on a full disk must start again, because only a pack can free space.
+// Committed data is kept in any case.
 func TestAFullDiskStartsWithoutACopyOfWhatNeverEnded(t *testing.T) {
 	t.Parallel()
 	s := unindexed(t)
@@ -400,7 +401,7 @@ func TestAZeroedEndThatWasDurableIsRefused(t *testing.T) {
 			}
 			write(t, path, append(content[:at:at], make([]byte, len(content)-at)...))
 			wantRefused(t, path, "zeoraid fs recover")
-			write(t, path, content[:at]) // a backup that was taken during a commit, beside a newer index
+			write(t, path, content[:at]) // a backup taken during a commit, with a newer index
 			if n := len(transactionsIn(t, openFor(t, path, filestorage.Options{}))); n != 2 {
 				t.Errorf("the backup has %d transactions, want 2", n)
 			}

@@ -132,8 +132,8 @@ func TestTransactionsCutOffAreKeptAsAStorage(t *testing.T) {
 	}
 }
 
-// A pack cuts the chain of an object's revisions: what the object was before a
-// packed transaction must be looked for.
+// A pack breaks the chain of an object's revisions, so the state before a packed transaction must
+// be found by a scan.
 func TestCuttingIntoPackedTransactionsRebuildsTheIndex(t *testing.T) {
 	t.Parallel()
 	path := place(t, "packed.fs", "packed.fs.index")
@@ -153,7 +153,7 @@ func TestCuttingIntoPackedTransactionsRebuildsTheIndex(t *testing.T) {
 	}
 }
 
-// Readers and iterators go on while transactions are cut off and others written.
+// Readers and iterators run while transactions are truncated and others are written.
 func TestReadsDuringTruncationsAreRight(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
@@ -194,8 +194,7 @@ func TestReadsDuringTruncationsAreRight(t *testing.T) {
 	wg.Wait()
 }
 
-// One transaction undoes two, newest first: each is judged by what the one before
-// made of the object.
+// One transaction undoes two, newest first. Each undo sees the result of the previous one.
 func TestOneTransactionUndoesSeveral(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
@@ -216,7 +215,7 @@ func TestOneTransactionUndoesSeveral(t *testing.T) {
 	if refused := wantErr[*storage.UndoError](t, err); refused.OID != 1 || refused.TID != a {
 		t.Errorf("%v, want object 1 and %v", refused, a)
 	}
-	// The same data again, though not the same record: Python undoes that too.
+	// Python also allows the undo if a different record has the same data.
 	put(t, s, 1, "a")
 	undoTxn(t, s, a)
 	if got := current(t, s, 1); got != "one" {
@@ -248,8 +247,8 @@ func TestCloseAbortsWhatIsVoted(t *testing.T) {
 	}
 }
 
-// A process that stops between vote and finish leaves status 'c'; the next open
-// cuts it off.
+// A process that stops between vote and finish leaves status 'c', and the next Open truncates the
+// transaction.
 func TestAVotedTransactionDoesNotSurviveACrash(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
@@ -271,7 +270,7 @@ func TestAVotedTransactionDoesNotSurviveACrash(t *testing.T) {
 	}
 }
 
-// TestGreatestOIDIsNoEnd: files that have an object at the end of the range work on.
+// A file with an object at the end of the oid range stays usable.
 func TestGreatestOIDIsNoEnd(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
@@ -334,8 +333,8 @@ func TestOIDsInAnyOrderAreListedInOrder(t *testing.T) {
 	}
 }
 
-// Python packed the file, so that the revisions of object 4 are no chain: the one
-// that a restored record repeats must be looked for in the log.
+// Python packed the file, so the revisions of object 4 do not form a chain. The revision that a
+// restored record repeats must be found by a scan.
 func TestRestoreIntoAPackedFileFindsWhatTheRecordRepeats(t *testing.T) {
 	t.Parallel()
 	s := openFor(t, place(t, "packed.fs", "packed.fs.index"), filestorage.Options{})
@@ -356,8 +355,7 @@ func TestRestoreIntoAPackedFileFindsWhatTheRecordRepeats(t *testing.T) {
 	}
 }
 
-// Without this, transactions that come after a truncation could make an index of
-// those before it look right.
+// Otherwise, transactions written after the truncation could make the old index look valid.
 func TestTruncationRemovesTheIndex(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
@@ -379,8 +377,8 @@ func TestTruncationRemovesTheIndex(t *testing.T) {
 	}
 }
 
-// The sync of the last Finish may have failed: Open must make its status durable
-// before anything is written behind it.
+// The fsync of the last Finish may have failed, so Open must make its status durable before
+// anything is appended.
 func TestOpenMakesTheLastStatusDurable(t *testing.T) {
 	t.Parallel()
 	path := place(t, "undone.fs", "undone.fs.index")
@@ -401,7 +399,7 @@ func TestOpenMakesTheLastStatusDurable(t *testing.T) {
 	}
 }
 
-// The disk is full: the transaction fails, and the storage goes on.
+// On a full disk, the transaction fails and the storage stays usable.
 func TestAFailedVoteLeavesTheFileAsItWas(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")

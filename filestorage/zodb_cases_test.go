@@ -15,8 +15,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// Here are the cases of ZODB's own storage tests that no rule and no other test covers;
-// testdata/zodb-tests.txt names for each of its cases what does.
+// This file holds the cases of ZODB's storage tests that no conformance rule or other test covers.
+// testdata/zodb-tests.txt maps each of ZODB's cases to the test that covers it.
 
 // wantGone checks that oid cannot be loaded.
 func wantGone(t testing.TB, s storage.Storage, oid storage.OID) {
@@ -32,8 +32,8 @@ func wantCurrent(t testing.TB, s storage.Storage, oid storage.OID, want string) 
 	}
 }
 
-// After an undone change the object has the data that it was created with, so that its
-// creation can be undone too, as can the undo.
+// Undoing a change restores the object's initial data, so its creation can be undone too, and so
+// can that undo.
 func TestACreationCanBeUndoneAfterItsChanges(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
@@ -89,7 +89,7 @@ func TestUndoingTheLastUndoAgainAndAgainAndPackingToEachTime(t *testing.T) {
 	}
 }
 
-// What the root does not refer to at the pack time, but does again after an undo, stays.
+// An object that is unreachable at the pack time is kept if an undo links it again.
 func TestPackingToTimesAroundAnUndoneDeletion(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
@@ -149,8 +149,8 @@ func TestACopyIsPackedLikeTheOriginal(t *testing.T) {
 	}
 }
 
-// Two transactions undone at once, a change, and its undo, which repeats what an undo
-// repeats: all of it can be copied.
+// The log has an undo of two transactions, a change, and an undo of that change, which repeats the
+// first undo's data. All of it can be copied.
 func TestAnUndoOfAChangeAfterAnUndoOfSeveralIsCopied(t *testing.T) {
 	t.Parallel()
 	s, to := temp(t), temp(t)
@@ -179,7 +179,6 @@ func TestAnUndoOfAChangeAfterAnUndoOfSeveralIsCopied(t *testing.T) {
 	wantCurrent(t, to, 2, "zero")
 }
 
-// The second of two tids that follow each other directly replaces the first.
 func TestTIDsThatFollowEachOtherDirectly(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
@@ -201,7 +200,7 @@ func TestTIDsThatFollowEachOtherDirectly(t *testing.T) {
 	}
 }
 
-// What an aborted transaction wrote where the next one is now must not be read.
+// The next transaction overwrites the aborted one, whose stale bytes must not be read.
 func TestAnAbortedTransactionIsNotReadInPlaceOfTheNext(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
@@ -219,8 +218,8 @@ func TestAnAbortedTransactionIsNotReadInPlaceOfTheNext(t *testing.T) {
 	wantCurrent(t, s, 0, "bar")
 }
 
-// The two lengths of a transaction differ, which opening does not notice, since the
-// index covers it: the pack does, and nothing is lost.
+// The two lengths of a transaction differ. Open does not notice, because the index covers it. The
+// pack does, and loses nothing.
 func TestAPackOfADamagedFileFailsAndChangesNothing(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
@@ -269,7 +268,7 @@ func TestPackKeepsABlobWithTwoRecordsInOneTransaction(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	// The record of object 2 becomes another one of object 1.
+	// This turns the record of object 2 into a second record of object 1.
 	two := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, 2), uint64(tid))
 	one := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, 1), uint64(tid))
 	b := read(t, path)
@@ -314,7 +313,7 @@ func TestABlobCanBeReadWhileAPackRemovesIt(t *testing.T) {
 	}
 }
 
-// An undone creation leaves no blob, and undoing that brings the blob back; so with
+// Undoing a creation removes the blob, and undoing that undo restores it. The same holds for
 // changes.
 func TestUndoAndRedoOfABlob(t *testing.T) {
 	t.Parallel()
@@ -331,14 +330,14 @@ func TestUndoAndRedoOfABlob(t *testing.T) {
 	wantBlob(t, s, 1, undoTxn(t, s, undo), "changed")
 }
 
-// Of the future nothing is known, so all that is current stays, and can be changed.
+// A pack to a future time keeps all current revisions, and they can still be changed.
 func TestPackToATimeInTheFuture(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
 	put(t, s, 0, storagetest.Pickled("root", 1))
 	old := put(t, s, 1, storagetest.Pickled("first"))
 	last := put(t, s, 1, storagetest.Pickled("second"))
-	pack(t, s, last+1<<44, true) // some days
+	pack(t, s, last+1<<44, true) // a few days ahead
 	wantCurrent(t, s, 1, storagetest.Pickled("second"))
 	if _, err := storage.LoadSerial(t.Context(), s, 1, old); err == nil {
 		t.Error("the old revision is there")

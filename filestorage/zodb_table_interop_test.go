@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// A case that a new release of ZODB brings, or takes away, shows here.
+// This test fails if a new release of ZODB adds or removes a case.
 func TestTheInstalledZODBHasTheseCases(t *testing.T) {
 	t.Parallel()
 	out, err := exec.CommandContext(t.Context(), python(t), filepath.Join("testdata", "zodbtests.py")).Output()

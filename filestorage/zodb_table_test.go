@@ -79,7 +79,7 @@ func testsIn(t testing.TB, dir string) map[string]bool {
 	return names
 }
 
-// rulesIn returns the names of the rules of storagetest: of values rule{name: "..."}.
+// rulesIn returns the names of storagetest's rules, from literals of the form rule{name: "..."}.
 func rulesIn(t testing.TB, dir string) map[string]bool {
 	t.Helper()
 	names := map[string]bool{}
