@@ -1,6 +1,8 @@
 package main
 
 import (
+	"cmp"
+	"errors"
 	"flag"
 	"time"
 
@@ -42,3 +44,11 @@ func (e env) timeFlag(into *storage.TID) func(string) error {
 
 // describeTID returns tid with its local time.
 func describeTID(tid storage.TID) string { return pointintime.Describe(tid, time.Local) }
+
+// sourceHint returns advice for the operator about an error of a SOURCE or DEST, or "".
+func sourceHint(err error) string {
+	if _, corrupt := errors.AsType[*storage.CorruptError](err); corrupt {
+		return `"zeoraid fs check" lists the damage in a file, and "zeoraid fs recover" copies what is readable`
+	}
+	return cmp.Or(location.Hint(err), hintFor(err))
+}

@@ -9,8 +9,11 @@
 //	zeoraid promote NAME              make an asynchronous or spare backend synchronous
 //	zeoraid demote NAME               make a synchronous backend asynchronous
 //	zeoraid pack                      remove old revisions and unreachable objects
+//	zeoraid log SOURCE                list and search transactions
 //	zeoraid rewind -to TIME           return the database to an earlier state
 //	zeoraid verify                    compare the backends of a mirror
+//	zeoraid restore ARCHIVE FILE      restore a database from an archive
+//	zeoraid copy SOURCE DEST          copy a database between files, servers and archives
 //	zeoraid reload                    apply changes to the configuration file
 //	zeoraid switchover [HOST]         transfer cluster leadership to another host
 //	zeoraid proxy LISTEN SERVER...    run a local failover proxy for ZEO clients
@@ -89,8 +92,11 @@ func (e env) execute(ctx context.Context, args []string) int {
 		{"promote", "make an asynchronous or spare backend synchronous", e.promote},
 		{"demote", "make a synchronous backend asynchronous", e.demote},
 		{"pack", "remove old revisions and unreachable objects", e.pack},
+		{"log", "list and search transactions", e.log},
 		{"rewind", "return the database to an earlier state", e.rewind},
 		{"verify", "compare the backends of a mirror", e.verify},
+		{"restore", "restore a database from an archive", e.restore},
+		{"copy", "copy a database between files, servers and archives", e.copy},
 		{"reload", "apply changes to the configuration file", e.reload},
 		{"switchover", "transfer cluster leadership to another host", e.switchover},
 		{"proxy", "run a local failover proxy for ZEO clients", e.proxy},
@@ -150,7 +156,7 @@ func (e env) dispatch(ctx context.Context, command string, args []string, comman
 			suggestion = "; did you mean " + name + "?"
 		}
 		printLine(e.stderr, "%s: unknown command %q%s", command, args[0], suggestion)
-		if args[0] == "backup" || args[0] == "restore" {
+		if args[0] == "backup" {
 			e.printHint("use ZODB's repozo to make and restore backups, as with runzeo; see \"Back up and restore\" in docs/moving.md")
 		}
 		printLine(e.stderr, "usage: %s COMMAND ...", command)

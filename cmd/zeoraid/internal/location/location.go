@@ -15,6 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/archiveurl"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -52,25 +53,32 @@ type Location struct {
 //	file     the path of a regular file, or of nothing yet
 //	server   HOST:PORT, a local PORT, the path of a socket, or a URI such as
 //	         zeo://HOST:PORT?storage=NAME or zeo:///PATH
-//	archive  the path of a directory, a path that ends with a slash, or s3://BUCKET/PREFIX
+//	archive  the path of a directory, a path that ends with a slash, file:///PATH or s3://BUCKET/PREFIX
 //
 // An existing path takes precedence over an address. Errors do not repeat a URL, which may contain
 // a password.
 func Parse(text string, opts Options) (Location, error) {
 	l := Location{Target: text, Options: opts}
-	scheme, _, isURL := strings.Cut(text, "://")
+	scheme := archiveurl.Scheme(text)
 	switch {
 	case text == "":
 		return l, errors.New("the location is empty")
-	case !isURL:
+	case scheme == "":
 		return l.parsePath()
 	case scheme == "s3":
 		l.Kind = Archive
 		return l, nil
+	case scheme == "file":
+		dir, err := archiveurl.Dir(text)
+		l.Kind, l.Target = Archive, dir
+		if info, statErr := os.Stat(dir); statErr == nil && info.Mode().IsRegular() {
+			l.Kind = File
+		}
+		return l, err
 	case scheme == "zeo":
 		return l.parseURI()
 	}
-	return l, fmt.Errorf("unknown URL scheme %q: expected a path, HOST:PORT, zeo:// or s3://", scheme)
+	return l, fmt.Errorf("unknown URL scheme %q: expected a path, HOST:PORT, zeo://, file:// or s3://", scheme)
 }
 
 func (l Location) parsePath() (Location, error) {
@@ -135,7 +143,7 @@ func (l Location) String() string {
 	switch {
 	case l.Kind == Server && l.Storage != "":
 		return l.Target + " (storage " + l.Storage + ")"
-	case l.Kind == Archive && strings.HasPrefix(l.Target, "s3://"):
+	case l.Kind == Archive && archiveurl.Scheme(l.Target) == "s3":
 		rest := l.Target[max(len("s3://"), strings.LastIndex(l.Target, "@")+1):]
 		rest, _, _ = strings.Cut(rest, "?")
 		return "s3://" + rest

@@ -1,0 +1,193 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"time"
+
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
+	"github.com/zeoraid/raidstorage/internal/pointintime"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+const copyExitHelp = "Exit status: 0 complete, 1 complete except for missing blobs, 2 the copy differs from the\n" +
+	"source, 3 refused, failed or interrupted."
+
+// copyFlags are the flags that copy and restore share.
+type copyFlags struct {
+	job         transfer.Job
+	json, quiet bool
+}
+
+func (e env) newCopyFlags(set *flag.FlagSet) *copyFlags {
+	f := new(copyFlags)
+	set.Func("at", "omit the transactions after `TIME`, such as\n"+pointintime.Syntax, e.timeFlag(&f.job.At))
+	set.BoolVar(&f.job.AllowMissingBlobs, "allow-missing-blobs", false, "report missing blobs and continue without them, instead of failing")
+	set.BoolVar(&f.json, "json", false, "print one JSON object per line")
+	set.BoolVar(&f.quiet, "quiet", false, "show no progress")
+	return f
+}
+
+func (e env) copy(ctx context.Context, args []string) int {
+	set := e.newFlagSet("zeoraid copy", "SOURCE DEST", "Copies a database with its history, transaction ids and blobs, and then compares the copy\n"+
+		"with what was read. SOURCE and DEST are each one of:\n\n"+locationHelp+"\n"+
+		"DEST must be new, empty or an earlier copy of SOURCE, which is then continued. A new file\n"+
+		"is named DEST.partial until it is complete. Create an archive with \"zeoraid backup init\".\n"+
+		"A flag applies to each side that it fits. Between two files, -blob-dir applies to SOURCE.\n"+copyExitHelp)
+	f, opts := e.newCopyFlags(set), locationFlags(set)
+	set.BoolVar(&f.job.Follow, "follow", false, "keep copying new transactions until SIGINT or SIGTERM")
+	destBlobs := set.String("dest-blob-dir", "", "blob directory `DIR` of DEST, if both sides are files")
+	destKey := set.String("dest-key-file", "", "`FILE` with the key of DEST, if both sides are archives")
+	places, status, ok := e.parseMixed(set, args, 2, 2)
+	if !ok {
+		return status
+	}
+	var errSource, errDest error
+	job := &f.job
+	job.Source, errSource = location.Parse(places[0], *opts)
+	job.Dest, errDest = location.Parse(places[1], *opts)
+	if job.Source.Kind == job.Dest.Kind || *destBlobs != "" {
+		job.Dest.BlobDir = *destBlobs
+	}
+	if job.Source.Kind == job.Dest.Kind || *destKey != "" {
+		job.Dest.KeyFile = *destKey
+	}
+	err := errors.Join(errSource, errDest)
+	switch {
+	case err != nil:
+	case job.Follow && job.At != 0:
+		err = errors.New("-at and -follow exclude each other")
+	case opts.BlobDir != "" && job.Source.Kind != location.File && job.Dest.Kind != location.File,
+		*destBlobs != "" && job.Dest.Kind != location.File:
+		err = errors.New("only a file has a blob directory; servers and archives manage their own blobs")
+	}
+	if err != nil {
+		usageError(set, "%v", err)
+		return exitUnknown
+	}
+	return e.runCopy(ctx, set.Name(), f)
+}
+
+func (e env) restore(ctx context.Context, args []string) int {
+	set := e.newFlagSet("zeoraid restore", "ARCHIVE FILE", "Restores the last archived state, or the one that -at selects, to the new FileStorage\n"+
+		"FILE, with its index and blobs. ARCHIVE is a directory or s3://BUCKET/PREFIX.\n\n"+
+		"Nothing is overwritten, and nothing is written unless all segments and blobs are present.\n"+
+		"The file is named FILE.partial until it is complete; the same command resumes it.\n"+copyExitHelp)
+	f := e.newCopyFlags(set)
+	var opts location.Options
+	set.StringVar(&opts.BlobDir, "blob-dir", "", "new or empty directory `DIR` for the blobs; required if there are any")
+	archiveSourceFlags(set, &opts)
+	places, status, ok := e.parseMixed(set, args, 2, 2)
+	if !ok {
+		return status
+	}
+	f.job.Source = location.Location{Kind: location.Archive, Target: places[0], Options: opts}
+	dest, err := location.Parse(places[1], opts)
+	if info, statErr := os.Stat(places[0]); err == nil && (dest.Kind != location.File || statErr == nil && !info.IsDir()) {
+		err = errors.New(`expected an archive and the path of a new file, such as var/Data.fs; "zeoraid copy" accepts other kinds`)
+	}
+	if err != nil {
+		usageError(set, "%v", err)
+		return exitUnknown
+	}
+	f.job.Dest, f.job.NewFile = dest, true
+	return e.runCopy(ctx, set.Name(), f)
+}
+
+// jsonCopy is a line of the JSON output of copy and restore. Its type is "missing-blob",
+// "following" or "report".
+type jsonCopy struct {
+	Type string `json:"type"`
+	OID  string `json:"oid,omitempty"`
+	TID  string `json:"tid,omitempty"`
+	*jsonCopyTotals
+	Error string `json:"error,omitempty"`
+	Hint  string `json:"hint,omitempty"`
+}
+
+type jsonCopyTotals struct {
+	Transactions int64 `json:"transactions"`
+	Blobs        int64 `json:"blobs"`
+	MissingBlobs int64 `json:"missing_blobs"`
+	Bytes        int64 `json:"bytes"`
+}
+
+func newJSONCopy(kind string, r transfer.Result) jsonCopy {
+	return jsonCopy{Type: kind, TID: r.Last.String(), jsonCopyTotals: &jsonCopyTotals{r.Transactions, r.Blobs, r.MissingBlobs, r.Bytes}}
+}
+
+// runCopy runs the job, reports on it and returns the exit status.
+func (e env) runCopy(ctx context.Context, command string, f *copyFlags) int {
+	p, job := e.newProgress(command, f.quiet), f.job
+	report := func(line jsonCopy, format string, args ...any) {
+		if p.clear(); f.json {
+			e.printJSON(line)
+		} else if format != "" {
+			printLine(e.stdout, format, args...)
+		}
+	}
+	job.Progress = func(r transfer.Result) {
+		p.show(func() string { return describeCopyProgress(r, e.now().Sub(p.start)) })
+	}
+	job.CaughtUp = func(r transfer.Result) {
+		p.quiet = p.quiet || !e.terminal // a log would grow forever
+		report(newJSONCopy("following", r), "%s; following %v", describeCopy(job, r), job.Source)
+	}
+	job.MissingBlob = func(oid storage.OID, tid storage.TID) {
+		report(jsonCopy{Type: "missing-blob", OID: oid.String(), TID: tid.String()}, "missing blob: oid %v, tid %v", oid, tid)
+	}
+	job.Warn = func(message string) {
+		p.clear()
+		printLine(e.stderr, "%s: warning: %s", command, message)
+	}
+	r, err := transfer.Run(ctx, job)
+	line := newJSONCopy("report", r)
+	if err == nil {
+		if report(line, "%s", describeCopy(job, r)); r.MissingBlobs > 0 {
+			return exitRecovering
+		}
+		return exitClean
+	}
+	if line.Error, line.Hint = err.Error(), sourceHint(err); ctx.Err() != nil {
+		line.Error, line.Hint = "interrupted", "run the same command again to resume"
+	}
+	report(line, "")
+	printLine(e.stderr, "%s: %s", command, line.Error)
+	if r.Partial != "" {
+		printLine(e.stderr, "%s: the incomplete copy is %s", command, r.Partial)
+	}
+	if e.printHint(line.Hint); errors.Is(err, transfer.ErrDiffers) {
+		return exitFindings
+	}
+	return exitUnknown
+}
+
+func describeCopy(job transfer.Job, r transfer.Result) string {
+	end := "it is empty"
+	if r.Last != 0 {
+		end = "it ends at " + describeTID(r.Last)
+	}
+	if r.Transactions == 0 {
+		return fmt.Sprintf("%v is up to date; %s", job.Dest, end)
+	}
+	if r.MissingBlobs > 0 {
+		end += "; " + plural(r.MissingBlobs, "blob is", "blobs are") + " missing"
+	}
+	return fmt.Sprintf("copied and compared %s and %s (%s) to %v; %s", plural(r.Transactions, "transaction", "transactions"),
+		plural(r.Blobs, "blob", "blobs"), formatBytes(r.Bytes), job.Dest, end)
+}
+
+func describeCopyProgress(r transfer.Result, elapsed time.Duration) string {
+	if r.Comparing {
+		return fmt.Sprintf("comparing: %.0f%%", r.Done*100)
+	}
+	percent := ""
+	if r.Done > 0 {
+		percent = fmt.Sprintf("%.0f%%, ", r.Done*100)
+	}
+	return fmt.Sprintf("copying: %s%s, %.0f MiB/s, at %s", percent, formatBytes(r.Bytes), mib(r.Bytes)/elapsed.Seconds(), pointintime.Format(r.Last, time.Local))
+}

@@ -1,0 +1,171 @@
+package transfer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"hash/maphash"
+	"io"
+
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/logcopy"
+	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/internal/seal"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// appendRange appends the source's transactions in (after, through] to the destination, which ends
+// at after. It then makes them durable and compares them with what it has read.
+func (c *copier) appendRange(ctx context.Context, after, through storage.TID) error {
+	if after >= through {
+		return nil
+	}
+	if c.Source.Kind == location.File && c.At == 0 {
+		through = storage.MaxTID // the view is fixed, and its greatest tid need not be its last
+	}
+	var size, done int64
+	if sizer, err := storage.Can[storage.Sizer](c.source); err == nil && after == 0 {
+		_, size, _ = sizer.Size(ctx) // only for the progress
+	} else if after == 0 {
+		size = c.size
+	}
+	w := logcopy.NewWriter(c.dest, true)
+	read := &digest{seed: maphash.MakeSeed()}
+	for txn, err := range c.source.Iterate(seal.Verifying(ctx), after+1, through) {
+		if err != nil {
+			return fmt.Errorf("read %v: %w", c.Source, err)
+		}
+		if after != 0 && read.transactions == 0 && txn.Status == storage.StatusPacked && c.unfinished == nil {
+			c.Warn(fmt.Sprintf("%v was packed beyond the end of %v, which will lack part of the history after %s", c.Source, c.Dest, describe(after)))
+		}
+		done += logcopy.MetaWeight(txn.Meta)
+		weight, err := w.Append(ctx, read.observe(c.guardBlobs(txn, &done)), c.result.Last)
+		if err != nil {
+			return c.explain(ctx, err)
+		}
+		read.commit(txn.Meta)
+		fraction := 0.0
+		if size > 0 {
+			fraction = min(1, float64(done)/float64(size))
+		}
+		c.count(txn.TID, weight, fraction)
+	}
+	if err := w.Flush(ctx); err != nil || read.transactions == 0 {
+		return err
+	}
+	return c.readBack(ctx, c.dest, after, read)
+}
+
+// count records that a transaction has been copied.
+func (c *copier) count(tid storage.TID, bytes int64, done float64) {
+	c.result.Last, c.result.Done = tid, done
+	c.result.Transactions++
+	c.result.Bytes += bytes
+	c.Progress(c.result)
+}
+
+// missingBlobError reports that the source lacks a blob. It does not wrap the
+// [*storage.NotFoundError], for which a [logcopy.Writer] would drop the blob.
+type missingBlobError struct {
+	oid storage.OID
+	tid storage.TID
+}
+
+func (e *missingBlobError) Error() string {
+	return fmt.Sprintf("the blob of object %v in transaction %v is missing", e.oid, e.tid)
+}
+
+// guardBlobs returns txn with records whose blobs cannot get lost unnoticed. It adds the size of the
+// records to done.
+func (c *copier) guardBlobs(txn *storage.Transaction, done *int64) *storage.Transaction {
+	out := *txn
+	out.Records = func(yield func(storage.Record, error) bool) {
+		for rec, err := range txn.Records {
+			*done += logcopy.RecordWeight(len(rec.Data), rec.DataTID)
+			switch {
+			case err != nil:
+			case rec.OpenBlob != nil && c.Dest.Kind != location.Archive && !hasBlobs(c.dest):
+				err = c.errDestWithoutBlobs()
+			case rec.OpenBlob != nil:
+				rec.OpenBlob = c.guardBlob(rec)
+			case !pickleref.IsBlob(rec.Data):
+			case c.Source.Kind == location.Archive: // it was already lost when it was archived
+				c.reportMissing(rec)
+			default:
+				err = c.errSourceWithoutBlobs(rec)
+			}
+			if !yield(rec, err) {
+				return
+			}
+		}
+	}
+	return &out
+}
+
+func (c *copier) guardBlob(rec storage.Record) func(context.Context) (io.ReadCloser, error) {
+	counted := false
+	return func(ctx context.Context) (io.ReadCloser, error) {
+		blob, err := rec.OpenBlob(ctx)
+		switch {
+		case err == nil && !counted:
+			counted = true
+			c.result.Blobs++
+		case !is[*storage.NotFoundError](err):
+		case c.AllowMissingBlobs || c.Source.Kind == location.Archive: // which knows that the blob was lost
+			c.reportMissing(rec)
+		default:
+			err = &missingBlobError{rec.OID, rec.TID}
+		}
+		return blob, err
+	}
+}
+
+func (c *copier) reportMissing(rec storage.Record) {
+	c.result.MissingBlobs++
+	c.MissingBlob(rec.OID, rec.TID)
+}
+
+// explain distinguishes a lost blob from one that a pack has removed, together with its revision,
+// since the source was opened.
+func (c *copier) explain(ctx context.Context, err error) error {
+	missing, ok := errors.AsType[*missingBlobError](err)
+	if !ok {
+		return err
+	}
+	if c.refreshSource(ctx) == nil {
+		if _, err := storage.LoadSerial(ctx, c.source, missing.oid, missing.tid); is[*storage.NotFoundError](err) {
+			return errPacked
+		}
+	}
+	return location.Refuse(missingBlobHint, "%v: %w", c.Source, missing)
+}
+
+const missingBlobHint = "if the blob directory is right and the blob is lost, -allow-missing-blobs copies everything else"
+
+// readBack compares the destination's transactions that follow after with the digest of what was
+// read from the source.
+func (c *copier) readBack(ctx context.Context, dest storage.Storage, after storage.TID, want *digest) error {
+	got := &digest{seed: want.seed}
+	progress := c.result
+	progress.Comparing = true
+	for txn, err := range dest.Iterate(ctx, after+1, storage.MaxTID) {
+		if err == nil {
+			err = got.add(ctx, txn)
+		}
+		if err != nil {
+			return fmt.Errorf("read back %v: %w", c.Dest, err)
+		}
+		progress.Done = float64(got.transactions) / float64(want.transactions)
+		if c.Progress(progress); got.transactions == want.transactions {
+			break
+		}
+	}
+	if got.sum != want.sum {
+		return location.Refuse("do not use it; "+newDestHint, "%w: %s does not return the %d transactions through %v as they were written",
+			ErrDiffers, dest.Name(), want.transactions, c.result.Last)
+	}
+	return nil
+}
+
+// ErrDiffers reports that the comparison after a copy has found a difference.
+var ErrDiffers = errors.New("the copy differs from the source")

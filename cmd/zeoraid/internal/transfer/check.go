@@ -1,0 +1,271 @@
+package transfer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"time"
+
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/pointintime"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+const newDestHint = "copy to a new file or an empty storage instead"
+
+func describe(tid storage.TID) string { return pointintime.Describe(tid, time.Local) }
+
+// checkDistinct refuses a job whose sides overlap, or whose new file exists.
+func checkDistinct(job Job) error {
+	source, dest := job.Source, job.Dest
+	switch {
+	case job.NewFile && exists(dest.Target):
+		return errExists(dest.Target)
+	case source.Kind != dest.Kind:
+	case source == dest || source.Kind != location.Server && sameFile(source.Target, dest.Target):
+		return location.Refuse("", "the source and the destination are the same: %v", source)
+	case source.Kind == location.File && sameFile(source.BlobDir, dest.BlobDir):
+		return location.Refuse("two databases cannot share one", "the blob directories of both sides are the same: %s", source.BlobDir)
+	}
+	return nil
+}
+
+// end returns the tid through which to copy. It refuses a time whose state the source lacks.
+func (c *copier) end(ctx context.Context) (storage.TID, error) {
+	last, err := c.source.LastTID(ctx)
+	if err != nil || c.At == 0 || c.Source.Kind == location.Archive { // an archive was opened at that time
+		return last, err
+	}
+	packed, err := packedAfter(ctx, c.source, c.At)
+	if err != nil {
+		return 0, err
+	}
+	if packed {
+		horizon, err := compare.PackHorizon(ctx, c.source)
+		return 0, cmp.Or(err, location.Refuse("restore an earlier state from an archive",
+			"%v does not have the state at %s: it was packed to %s", c.Source, describe(c.At), describe(horizon)))
+	}
+	first, _, err := compare.FirstFrom(ctx, c.source, 1, c.At)
+	if err == nil && first == 0 {
+		err = location.Refuse(`"zeoraid log" lists the transactions`, "%v has no transaction at or before %s", c.Source, describe(c.At))
+	}
+	return min(c.At, last), err
+}
+
+// packedAfter reports whether s has been packed to a later transaction than tid.
+func packedAfter(ctx context.Context, s storage.Storage, tid storage.TID) (bool, error) {
+	_, packed, err := compare.FirstFrom(ctx, s, tid+1, storage.MaxTID)
+	return packed, err
+}
+
+// openDest opens the destination for writing, after every check that needs no write access.
+func (c *copier) openDest(ctx context.Context, through storage.TID) (err error) {
+	if c.Dest.Kind == location.File && !exists(c.Dest.Target) && !c.related {
+		return c.createFile(ctx, through)
+	}
+	if c.NewFile {
+		return errExists(c.Dest.Target)
+	}
+	if !c.related {
+		if err := c.checkExisting(ctx, through); err != nil {
+			return err
+		}
+	}
+	c.dest, err = c.Dest.Open(ctx, true)
+	return err
+}
+
+func errExists(path string) error {
+	return location.Refuse("existing files are never overwritten: specify a new path, or move the file away", "%s already exists", path)
+}
+
+func (c *copier) createFile(ctx context.Context, through storage.TID) (err error) {
+	f := &newFile{path: c.Dest.Target}
+	if c.Dest.BlobDir != "" {
+		if f.blobDir, err = filepath.Abs(c.Dest.BlobDir); err != nil {
+			return err
+		}
+	}
+	if err := f.check(); err != nil {
+		return err
+	}
+	if err := c.checkBlobs(ctx, 0, through, f.blobDir != ""); err != nil {
+		return err
+	}
+	s, err := f.open(ctx)
+	if err == nil {
+		c.dest, c.unfinished = s, f
+	}
+	return err
+}
+
+// checkExisting checks an existing destination through a read-only handle, because opening a file
+// for writing can already change it.
+func (c *copier) checkExisting(ctx context.Context, through storage.TID) error {
+	probe := c.Dest
+	probe.BlobDir = "" // it need not exist yet
+	dest, err := probe.Open(ctx, false)
+	if err != nil {
+		return err
+	}
+	defer dest.Close()
+	after, err := c.checkPrefix(ctx, dest, through)
+	if err != nil {
+		return err
+	}
+	if c.Dest.Kind != location.File || c.Dest.BlobDir == "" {
+		return c.checkBlobs(ctx, after, through, hasBlobs(dest))
+	}
+	const hint = "specify the blob directory that belongs to the destination"
+	switch used, err := holdsBlobs(c.Dest.BlobDir); {
+	case err != nil:
+		return err
+	case used && after == 0:
+		return location.Refuse(hint, "%v is empty, but blob directory %s is not", c.Dest, c.Dest.BlobDir)
+	case !used && !c.AllowMissingBlobs:
+		if _, found, err := firstBlobRecord(ctx, dest, 0, after); found || err != nil {
+			return cmp.Or(err, location.Refuse(hint, "%v has blobs, but blob directory %s is empty", c.Dest, c.Dest.BlobDir))
+		}
+	}
+	return c.checkBlobs(ctx, after, through, true)
+}
+
+// checkPrefix returns the last transaction of dest, provided that dest is a prefix of the source's
+// log up to through. As in a resync, logs that share a transaction count as equal before it.
+func (c *copier) checkPrefix(ctx context.Context, dest storage.Storage, through storage.TID) (storage.TID, error) {
+	last, err := dest.LastTID(ctx)
+	if err != nil || last == 0 {
+		c.related = c.related || err == nil
+		return 0, err
+	}
+	// The newest base lacks the history that a pack has removed, but an older one may have it.
+	if a, ok := c.source.(*location.Archived); ok && last < a.Point.Horizon && !a.Target.FullHistory && c.unfinished == nil {
+		a.Target.FullHistory = true
+		if err := a.Refresh(ctx); err != nil {
+			return 0, err
+		}
+	}
+	own, _, err := compare.DigestAt(ctx, dest, last)
+	if err != nil {
+		return 0, err
+	}
+	other, shared, err := compare.DigestAt(ctx, c.source, last)
+	if err != nil {
+		return 0, err
+	}
+	name, hint := dest.Name(), newDestHint
+	if c.unfinished != nil {
+		hint = "it is left from an interrupted copy: remove it and its blobs to start again"
+	}
+	if !shared || own != other { // a pack may explain that
+		fork, err := compare.LastCommon(ctx, dest, lenient{c.source}, storage.MaxTID, false)
+		switch {
+		case err != nil:
+			return 0, err
+		case fork.Shared == 0 && (fork.Extra > 0 || !c.related):
+			return 0, location.Refuse(hint, "%s is not a copy of %v: they have no transaction in common", name, c.Source)
+		case fork.Extra > 0:
+			return 0, location.Refuse(hint, "%s has diverged from %v, or is ahead of it: its transactions after %s are not in the source",
+				name, c.Source, describe(fork.Last))
+		}
+	}
+	if last > through && c.At != 0 {
+		return 0, location.Refuse(hint, "%s already ends at %s, after the requested time", name, describe(last))
+	}
+	c.related = true
+	return last, nil
+}
+
+// lenient lets a comparison assume that a pack removed whatever an archive's packed transactions
+// lack. An archive cannot load revisions to confirm that.
+type lenient struct{ storage.Storage }
+
+func (s lenient) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
+	rev, err := s.Storage.LoadBefore(ctx, oid, before)
+	if errors.Is(err, errors.ErrUnsupported) {
+		err = &storage.NotFoundError{OID: oid}
+	}
+	return rev, err
+}
+
+func hasBlobs(s storage.Storage) bool {
+	_, err := storage.Can[storage.BlobLoader](s)
+	return err == nil
+}
+
+// checkBlobs refuses to copy a range with blobs that cannot be read or stored. A server's log is too
+// expensive to read twice, so its blobs are checked only during the copy.
+func (c *copier) checkBlobs(ctx context.Context, after, through storage.TID, destHasBlobs bool) error {
+	if archived, ok := c.source.(*location.Archived); ok {
+		return c.checkArchive(ctx, archived, destHasBlobs)
+	}
+	if c.Source.Kind != location.File || hasBlobs(c.source) && destHasBlobs {
+		return nil
+	}
+	rec, found, err := firstBlobRecord(ctx, c.source, after, through)
+	switch {
+	case !found:
+		return err
+	case rec.OpenBlob == nil:
+		return c.errSourceWithoutBlobs(rec)
+	}
+	return c.errDestWithoutBlobs()
+}
+
+// checkArchive verifies that the archive has every segment and blob that the copy needs.
+func (c *copier) checkArchive(ctx context.Context, source *location.Archived, destHasBlobs bool) error {
+	sum, err := source.Point.Check(ctx)
+	if err != nil {
+		return err
+	}
+	if sum.Blobs > 0 && !destHasBlobs {
+		return c.errDestWithoutBlobs()
+	}
+	c.size = sum.Bytes
+	if c.Dest.Kind == location.File && !exists(c.Dest.Target) {
+		// Only a warning, because a file system may compress.
+		if free, total, err := osfile.DiskSpace(filepath.Dir(c.Dest.Target)); err == nil && total > 0 && free < sum.Bytes {
+			c.Warn(fmt.Sprintf("%v needs about %s, but only %s are free", c.Dest, plaintext.Size(sum.Bytes), plaintext.Size(free)))
+		}
+	}
+	return nil
+}
+
+// firstBlobRecord returns the first record in a range of the log that has or needs a blob.
+func firstBlobRecord(ctx context.Context, s storage.Storage, after, through storage.TID) (_ storage.Record, found bool, _ error) {
+	for txn, err := range s.Iterate(ctx, after+1, through) {
+		if err != nil {
+			return storage.Record{}, false, err
+		}
+		for rec, err := range txn.Records {
+			if err != nil || rec.OpenBlob != nil || pickleref.IsBlob(rec.Data) {
+				return rec, err == nil, err
+			}
+		}
+	}
+	return storage.Record{}, false, nil
+}
+
+func (c *copier) errSourceWithoutBlobs(rec storage.Record) error {
+	hint := "specify it with -blob-dir"
+	if c.Source.Kind == location.Server {
+		hint = "set blob-dir in the server's configuration"
+	}
+	return location.Refuse(hint, "%v has blobs, such as object %v, but no blob directory", c.Source, rec.OID)
+}
+
+func (c *copier) errDestWithoutBlobs() error {
+	hint := "specify one with -blob-dir"
+	if c.Dest.Kind == location.Server {
+		hint = "set blob-dir in the server's configuration"
+	} else if c.Source.Kind == location.File {
+		hint = "specify one with -dest-blob-dir"
+	}
+	return location.Refuse(hint, "%v has blobs, but %v has no blob directory", c.Source, c.Dest)
+}

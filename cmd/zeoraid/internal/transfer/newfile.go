@@ -1,0 +1,146 @@
+package transfer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/osfile"
+)
+
+// newFile is a FileStorage under construction. It has a temporary name until it is complete, so that
+// no server mistakes a part of a database for the whole. Its blobs go directly to their directory,
+// which may be a mount point and therefore cannot be renamed.
+type newFile struct {
+	path    string
+	blobDir string // absolute, or empty
+}
+
+func (f newFile) partial() string { return f.path + ".partial" }
+
+// blobNote is the file that records the blob directory of the partial file. It distinguishes the
+// blobs of an interrupted copy from those of another database.
+func (f newFile) blobNote() string { return f.partial() + ".blob-dir" }
+
+// check returns an error if the file cannot be created or resumed without harm to existing data.
+func (f newFile) check() error {
+	if _, err := os.Stat(filepath.Dir(f.path)); err != nil {
+		return err
+	}
+	if exists(f.partial()) {
+		switch noted, err := os.ReadFile(f.blobNote()); {
+		case errors.Is(err, fs.ErrNotExist):
+		case err != nil:
+			return err
+		case string(noted) == f.blobDir:
+			return nil
+		default:
+			return location.Refuse("use the same directory to resume, or remove "+f.partial()+" to start again",
+				"the interrupted copy %s has its blobs in %s", f.partial(), noted)
+		}
+	}
+	if used, err := holdsBlobs(f.blobDir); used || err != nil {
+		return cmp.Or(err, location.Refuse("existing blobs are never overwritten: specify a new directory, or move this one away",
+			"blob directory %s is not empty", f.blobDir))
+	}
+	return nil
+}
+
+// open creates or reopens the partial file.
+func (f newFile) open(ctx context.Context) (*filestorage.Storage, error) {
+	fresh := !exists(f.partial())
+	s, err := filestorage.Open(ctx, f.partial(), filestorage.Options{BlobDir: f.blobDir})
+	if err != nil {
+		return nil, err
+	}
+	switch {
+	case f.blobDir != "" && (fresh || !exists(f.blobNote())):
+		err = writeDurably(f.blobNote(), f.blobDir)
+	case fresh:
+		err = remove(f.blobNote())
+	}
+	if err != nil {
+		return nil, errors.Join(err, s.Close())
+	}
+	return s, nil
+}
+
+// publish gives the closed partial file its final name, unless that name has been taken meanwhile.
+func (f newFile) publish() error {
+	if exists(f.path) {
+		return location.Refuse("the complete copy is "+f.partial(), "%s was created by another process during the copy", f.path)
+	}
+	// The index goes first, so that an index left by an earlier file never describes this one.
+	if err := remove(f.path + ".index"); err != nil {
+		return err
+	}
+	if err := os.Rename(f.partial()+".index", f.path+".index"); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	err := os.Link(f.partial(), f.path) // unlike a rename, it cannot replace a file
+	if err != nil && !errors.Is(err, fs.ErrExist) {
+		err = os.Rename(f.partial(), f.path) // the file system has no hard links
+	}
+	if err == nil {
+		err = osfile.SyncParent(f.path)
+	}
+	if err != nil {
+		return err
+	}
+	return f.discard()
+}
+
+// discard removes the closed partial file and the files that accompany it.
+func (f newFile) discard() (err error) {
+	for _, suffix := range []string{"", ".index", ".blob-dir", ".lock"} {
+		err = errors.Join(err, remove(f.partial()+suffix))
+	}
+	return errors.Join(err, osfile.SyncParent(f.path))
+}
+
+// holdsBlobs reports whether dir has other contents than a blob directory without blobs.
+func holdsBlobs(dir string) (bool, error) {
+	entries, err := os.ReadDir(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	}
+	return slices.ContainsFunc(entries, func(e fs.DirEntry) bool {
+		return !strings.HasPrefix(e.Name(), ".") && e.Name() != "tmp" && e.Name() != "lost+found"
+	}), err
+}
+
+func writeDurably(path, text string) error {
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = f.WriteString(text)
+	return errors.Join(err, f.Sync(), f.Close(), osfile.SyncParent(path))
+}
+
+// exists reports whether anything is at path, even a dangling symbolic link.
+func exists(path string) bool {
+	_, err := os.Lstat(path)
+	return err == nil
+}
+
+func remove(path string) error {
+	if err := os.Remove(path); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+// sameFile reports whether both paths exist and lead to one file or directory.
+func sameFile(a, b string) bool {
+	infoA, errA := os.Stat(a)
+	infoB, errB := os.Stat(b)
+	return errA == nil && errB == nil && os.SameFile(infoA, infoB)
+}

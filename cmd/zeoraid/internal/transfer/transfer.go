@@ -1,0 +1,235 @@
+// Package transfer copies a database between files, ZEO servers and archives, with its tids and
+// blobs.
+//
+// A copy proceeds in rounds. Each checks that the destination is a prefix of the source, appends
+// what it lacks, makes that durable and reads it back. The destination is therefore a prefix of the
+// source at all times, and is the only state that a later copy needs to resume.
+package transfer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"runtime"
+	"time"
+
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Job describes a copy. Its callbacks must not be nil, and are called one at a time.
+type Job struct {
+	Source, Dest location.Location
+	At           storage.TID // omit later transactions; 0 means no limit
+	Follow       bool        // keep copying new transactions until the context is done
+	NewFile      bool        // refuse a destination that exists
+	// AllowMissingBlobs copies a record whose blob is missing without the blob, instead of failing.
+	AllowMissingBlobs bool
+
+	Progress    func(Result)
+	CaughtUp    func(Result) // with Follow: called after the first round, and after an outage
+	MissingBlob func(storage.OID, storage.TID)
+	Warn        func(message string)
+}
+
+// Result describes what a copy has done so far.
+type Result struct {
+	Last         storage.TID // the destination's last transaction
+	Transactions int64
+	Blobs        int64
+	MissingBlobs int64
+	Bytes        int64   // records and blobs
+	Done         float64 // the estimated fraction of the work, or 0 if it is unknown
+	Comparing    bool
+	Partial      string // the incomplete file that a failed copy has left, if any
+}
+
+// Intervals at which a followed source is queried. Requests to an object store cost money.
+const (
+	pollInterval        = 200 * time.Millisecond
+	archivePollInterval = archive.DefaultInterval
+	maxRetryDelay       = 5 * time.Second
+)
+
+// maxPacks bounds how often a copy starts another round because the source was packed.
+const maxPacks = 3
+
+const ballastBytes = 32 << 20
+
+// errPacked reports that a pack has removed data that the round needed.
+var errPacked = errors.New("the source was packed during the copy")
+
+// copier holds the state of one copy.
+type copier struct {
+	Job
+	result       Result
+	source, dest storage.Storage   // nil while closed
+	archiver     *archive.Archiver // instead of dest
+	unfinished   *newFile          // set while dest is a partial file
+	verified     bool              // the last round succeeded, on the same connections
+	size         int64             // of the records in an archive
+	related      bool              // the destination has been shown to be a copy of the source
+}
+
+// Run performs a copy. With Follow, it returns nil when ctx is done, provided that it has caught up
+// once. A [*location.Refusal] from the first round means that nothing was written, unless the result
+// counts transactions.
+func Run(ctx context.Context, job Job) (Result, error) {
+	c := &copier{Job: job}
+	if err := checkDistinct(job); err != nil {
+		return c.result, err
+	}
+	// A copy allocates all the data that it moves but retains little. Untouched memory raises the
+	// heap's target size, which saves a quarter of the CPU time in garbage collections.
+	defer runtime.KeepAlive(make([]byte, ballastBytes))
+	err := c.catchUp(ctx)
+	if err == nil && c.unfinished != nil {
+		err = c.publish()
+	}
+	if err == nil && job.Follow {
+		err = c.follow(ctx)
+	}
+	err = errors.Join(err, c.close())
+	return c.result, err
+}
+
+// catchUp runs a round, and another if a pack of the source interferes.
+func (c *copier) catchUp(ctx context.Context) (err error) {
+	for range maxPacks {
+		if err = c.round(ctx); !errors.Is(err, errPacked) {
+			break
+		}
+	}
+	return err
+}
+
+// follow runs rounds until ctx is done or an error occurs that reconnecting cannot cure.
+func (c *copier) follow(ctx context.Context) error {
+	interval := pollInterval
+	if c.Source.Kind == location.Archive || c.Dest.Kind == location.Archive {
+		interval = archivePollInterval
+	}
+	c.CaughtUp(c.result)
+	retry := backoff.Backoff{Min: interval, Max: maxRetryDelay}
+	failure := ""
+	for backoff.Sleep(ctx, max(interval, retry.Current())) == nil {
+		switch err := c.catchUp(ctx); {
+		case ctx.Err() != nil:
+		case err == nil && failure != "":
+			failure = ""
+			retry.Reset()
+			c.CaughtUp(c.result)
+		case isPermanent(err):
+			return err
+		case err != nil:
+			if err.Error() != failure {
+				failure = err.Error()
+				c.Warn(failure + "; retrying")
+			}
+			retry.Next()
+			_ = c.close() // the next round finds out what the destination holds
+		}
+	}
+	return nil
+}
+
+func isPermanent(err error) bool {
+	return is[*location.Refusal](err) || is[*storage.CorruptError](err)
+}
+
+// round brings the destination up to the source's current end, or to At.
+func (c *copier) round(ctx context.Context) error {
+	verified := c.verified
+	c.verified = false
+	if err := c.refreshSource(ctx); err != nil {
+		return err
+	}
+	through, err := c.end(ctx)
+	if err != nil {
+		return err
+	}
+	if c.verified = verified && through == c.result.Last; c.verified {
+		return nil
+	}
+	if c.Dest.Kind == location.Archive {
+		err = c.archiveRange(ctx, through)
+	} else {
+		err = c.extend(ctx, through)
+	}
+	if err != nil {
+		return err
+	}
+	// Only a server can be packed under an iteration. A pack beyond the range removes revisions that
+	// are current at its end.
+	if c.Source.Kind == location.Server {
+		if packed, err := packedAfter(ctx, c.source, max(through, c.result.Last)); packed || err != nil {
+			return cmp.Or(err, errPacked)
+		}
+	}
+	c.verified = true
+	return nil
+}
+
+// extend brings a destination file or server up to through.
+func (c *copier) extend(ctx context.Context, through storage.TID) error {
+	if c.dest == nil {
+		if err := c.openDest(ctx, through); err != nil {
+			return err
+		}
+	}
+	after, err := c.checkPrefix(ctx, c.dest, through)
+	if err != nil {
+		return err
+	}
+	c.result.Last = after
+	return c.appendRange(ctx, after, through)
+}
+
+// refreshSource opens the source, or makes its latest transactions visible.
+func (c *copier) refreshSource(ctx context.Context) (err error) {
+	switch s := c.source.(type) {
+	case nil:
+		c.source, err = c.Source.Read(ctx, archive.Target{At: c.At, AllowMissingBlobs: c.AllowMissingBlobs})
+	case *filestorage.Storage:
+		err = s.Follow(ctx)
+	case *location.Archived:
+		err = s.Refresh(ctx)
+	}
+	return err
+}
+
+// publish gives a new file its final name.
+func (c *copier) publish() error {
+	f, dest := c.unfinished, c.dest
+	c.unfinished, c.dest = nil, nil
+	if err := dest.Close(); err != nil {
+		return err
+	}
+	c.verified = false // so that the next round opens and locks the file
+	return f.publish()
+}
+
+// close closes both sides. It keeps a partial file only if there is something to resume.
+func (c *copier) close() (err error) {
+	if c.source != nil {
+		_ = c.source.Close() // it was only read
+	}
+	if c.dest != nil {
+		empty := false
+		if c.unfinished != nil {
+			last, err := c.dest.LastTID(context.Background())
+			empty = last == 0 && err == nil
+		}
+		err = c.dest.Close()
+		if f := c.unfinished; empty {
+			err = errors.Join(err, f.discard())
+		} else if f != nil {
+			c.result.Partial = f.partial()
+		}
+	}
+	c.source, c.dest, c.unfinished, c.verified = nil, nil, nil, false
+	return err
+}

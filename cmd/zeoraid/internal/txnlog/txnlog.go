@@ -1,0 +1,85 @@
+// Package txnlog searches the transactions of a file, a ZEO server or an archive.
+package txnlog
+
+import (
+	"context"
+	"iter"
+	"strings"
+
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Filter selects transactions. Both bounds are inclusive, and an empty text matches everything.
+type Filter struct {
+	Since, Until storage.TID
+	// User is the whole user field or its last words. Zope writes the path of the user folder, a
+	// space and the user's id.
+	User string
+	Grep string // part of the description, in any case
+}
+
+func (f Filter) matches(m storage.Meta) bool {
+	return (f.User == "" || strings.HasSuffix(" "+string(m.User), " "+f.User)) &&
+		(f.Grep == "" || strings.Contains(strings.ToLower(string(m.Description)), strings.ToLower(f.Grep)))
+}
+
+// Entry describes a transaction.
+type Entry struct {
+	TID               storage.TID
+	User, Description string
+	Packed            bool
+	Records           int
+}
+
+func newEntry(m storage.Meta, records int) Entry {
+	return Entry{TID: m.TID, User: string(m.User), Description: string(m.Description), Packed: m.Status == storage.StatusPacked, Records: records}
+}
+
+// Search yields the transactions of s that match f, oldest first. It stops after an error.
+func Search(ctx context.Context, s storage.Storage, f Filter) iter.Seq2[Entry, error] {
+	return func(yield func(Entry, error) bool) {
+		if archived, ok := s.(*location.Archived); ok { // its records need not be downloaded
+			for info, err := range archived.Point.Metadata(ctx, f.Since, f.Until) {
+				if (err != nil || f.matches(info.Meta)) && !yield(newEntry(info.Meta, info.Records), err) {
+					return
+				}
+			}
+			return
+		}
+		for txn, err := range s.Iterate(ctx, f.Since, f.Until) {
+			if err != nil {
+				yield(Entry{}, err)
+				return
+			}
+			if !f.matches(txn.Meta) {
+				continue
+			}
+			entry := newEntry(txn.Meta, 0)
+			for _, err = range txn.Records {
+				entry.Records++
+			}
+			if !yield(entry, err) || err != nil {
+				return
+			}
+		}
+	}
+}
+
+// One returns the only transaction of s that matches f.
+func One(ctx context.Context, s storage.Storage, f Filter) (Entry, error) {
+	const hint = "list the transactions without -unlinked, and then give the id of one: -unlinked TID"
+	var found []Entry
+	for entry, err := range Search(ctx, s, f) {
+		if err != nil {
+			return Entry{}, err
+		}
+		if found = append(found, entry); len(found) > 1 {
+			return Entry{}, location.Refuse(hint, "several transactions match, such as %v and %v", found[0].TID, found[1].TID)
+		}
+	}
+	if len(found) == 0 {
+		return Entry{}, location.Refuse(hint, "no such transaction in %s", s.Name())
+	}
+	return found[0], nil
+}

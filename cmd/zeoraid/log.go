@@ -1,0 +1,173 @@
+package main
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/txnlog"
+	"github.com/zeoraid/raidstorage/internal/pointintime"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// logQuery is what the log command was asked for.
+type logQuery struct {
+	source         location.Location
+	filter         txnlog.Filter
+	unlinked, json bool
+}
+
+func (e env) log(ctx context.Context, args []string) int {
+	set := e.newFlagSet("zeoraid log", "SOURCE [TID]", "Lists transactions, oldest first, with their id, local time, user, number of records and\n"+
+		"description. Zope puts the path of the request in the description. SOURCE is one of:\n\n"+locationHelp+"\n"+
+		"TID selects one transaction. To see what it deleted, run:\n\n"+
+		"  zeoraid log SOURCE -unlinked TID\n\n"+
+		"Exit status: 0 success, even if nothing matches, 3 failure.")
+	q, opts := logQuery{filter: txnlog.Filter{Until: storage.MaxTID}}, locationFlags(set)
+	var tid string
+	set.Func("since", "list the transactions from `TIME` on, such as\n"+pointintime.Syntax, e.timeFlag(&q.filter.Since))
+	set.Func("until", "list the transactions up to `TIME`", func(text string) (err error) {
+		q.filter.Until, err = pointintime.Parse(text, e.now())
+		return err
+	})
+	set.StringVar(&q.filter.User, "user", "", "list the transactions of `USER`; the path of a Zope user folder may be left out")
+	set.StringVar(&q.filter.Grep, "grep", "", "list the transactions whose description contains `TEXT`, ignoring case")
+	set.BoolFunc("unlinked", "show the references that the one selected transaction removed, with oids and classes", func(text string) error {
+		if q.unlinked = text != "false"; q.unlinked && text != "true" {
+			tid = text // -unlinked=TID
+		}
+		return nil
+	})
+	set.BoolVar(&q.json, "json", false, "print one JSON object per line")
+	rest, status, ok := e.parseMixed(set, args, 1, 2)
+	if !ok {
+		return status
+	}
+	if len(rest) == 2 {
+		if _, err := parseFullTID(rest[0]); err == nil { // log -unlinked TID SOURCE
+			rest[0], rest[1] = rest[1], rest[0]
+		}
+		tid = rest[1]
+	}
+	var err error
+	q.source, err = location.Parse(rest[0], *opts)
+	if err == nil && tid != "" {
+		q.filter.Since, err = parseFullTID(tid)
+		q.filter.Until = q.filter.Since
+	}
+	if err == nil && q.filter.Since > q.filter.Until {
+		err = errors.New("-since is later than -until")
+	}
+	if err != nil {
+		usageError(set, "%v", err)
+		return exitUnknown
+	}
+	out := bufio.NewWriter(e.stdout)
+	if err := errors.Join(e.printLog(ctx, out, q), out.Flush()); err != nil {
+		printLine(e.stderr, "zeoraid log: %v", err)
+		e.printHint(sourceHint(err))
+		return exitUnknown
+	}
+	return exitClean
+}
+
+// parseFullTID parses a tid as commands print it. A shorter number could be a port or a time.
+func parseFullTID(text string) (storage.TID, error) {
+	digits := strings.TrimPrefix(text, "0x")
+	if tid, err := storage.ParseTID(digits); err == nil && tid != 0 && len(digits) >= 15 {
+		return tid, nil
+	}
+	return 0, errors.New("TID must be a transaction id of 16 hex digits, as in the first column of the list")
+}
+
+func (e env) printLog(ctx context.Context, out *bufio.Writer, q logQuery) error {
+	// In an archive, the end of the range selects the timeline.
+	target := archive.Target{FullHistory: true}
+	if q.filter.Until <= storage.TIDFromTime(e.now()) {
+		target.At = q.filter.Until
+	}
+	s, err := q.source.Read(ctx, target)
+	if err != nil {
+		return err
+	}
+	defer s.Close()
+	if q.unlinked {
+		return printUnlinked(ctx, out, s, q)
+	}
+	found := false
+	for entry, err := range txnlog.Search(ctx, s, q.filter) {
+		if err != nil {
+			return err
+		}
+		found = true
+		printLogEntry(out, entry, q.json)
+		if _, err := out.Write(nil); err != nil { // the reader has gone
+			return nil
+		}
+	}
+	if !found {
+		since := ""
+		if q.filter.Since != 0 {
+			since = " since " + describeTID(q.filter.Since)
+		}
+		printLine(e.stderr, "zeoraid log: no transaction matches%s", since)
+	}
+	return nil
+}
+
+type jsonLogEntry struct {
+	Type        string    `json:"type"`
+	TID         string    `json:"tid"`
+	Time        time.Time `json:"time"`
+	User        string    `json:"user"`
+	Description string    `json:"description"`
+	Records     int       `json:"records"`
+	Packed      bool      `json:"packed,omitempty"`
+}
+
+func printLogEntry(out io.Writer, t txnlog.Entry, json bool) {
+	if json {
+		writeJSON(out, jsonLogEntry{"transaction", t.TID.String(), t.TID.Time(), t.User, t.Description, t.Records, t.Packed})
+		return
+	}
+	printLine(out, "%v  %s  %-16s  %-11s  %s", t.TID, pointintime.Format(t.TID, time.Local), cmp.Or(strings.TrimSpace(t.User), "-"),
+		plural(int64(t.Records), "record", "records"), cmp.Or(t.Description, "-"))
+}
+
+type jsonUnlinked struct {
+	Type      string `json:"type"`
+	TID       string `json:"tid"`
+	OID       string `json:"oid"`
+	Class     string `json:"class"`
+	From      string `json:"from"`
+	FromClass string `json:"from_class"`
+}
+
+func printUnlinked(ctx context.Context, out io.Writer, s storage.Storage, q logQuery) error {
+	entry, err := txnlog.One(ctx, s, q.filter)
+	if err != nil {
+		return err
+	}
+	links, err := txnlog.Unlinked(ctx, s, entry.TID)
+	if err != nil {
+		return err
+	}
+	printLogEntry(out, entry, q.json)
+	for _, l := range links {
+		if q.json {
+			writeJSON(out, jsonUnlinked{"unlinked", entry.TID.String(), l.OID.String(), l.Class, l.From.String(), l.FromClass})
+		} else {
+			printLine(out, "  unlinked %v %s from %v %s", l.OID, cmp.Or(l.Class, "(unknown)"), l.From, cmp.Or(l.FromClass, "(unknown)"))
+		}
+	}
+	if len(links) == 0 && !q.json {
+		printLine(out, "  no reference was removed")
+	}
+	return nil
+}

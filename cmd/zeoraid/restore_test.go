@@ -1,0 +1,153 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+func TestRestoreAtEveryTransaction(t *testing.T) {
+	t.Parallel()
+	d := t.TempDir()
+	key, _, err := archive.GenerateKey()
+	if err := errors.Join(err, os.WriteFile(d+"/key", key, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	site, backup := newsSite(t, d+"/a.fs", d+"/a"), emptyArchive(t, d+"/archive", key)
+	runExpecting(t, 0, "4 transactions and 3 blobs", "copy", d+"/a.fs", backup, "-blob-dir", d+"/a", "-key-file", d+"/key")
+	restore := func(name string, flags ...string) []string {
+		return append([]string{"restore", backup, d + "/" + name + ".fs", "-blob-dir", d + "/" + name, "-key-file", d + "/key"}, flags...)
+	}
+	for _, minute := range []int{0, 35, 42, 50} {
+		name := fmt.Sprint(minute)
+		runExpecting(t, 0, minuteTID(minute).String(), restore(name, "-at", fmt.Sprintf("2025-03-31T10:%02d:30Z", minute))...)
+		wantCopyOf(t, site, minute, d+"/"+name+".fs", d+"/"+name)
+	}
+
+	wantRefusal(t, d, "already exists", restore("35")...)
+	wantRefusal(t, d, "is not empty", restore("new", "-blob-dir", d+"/a")...)
+	wantRefusal(t, d, "hint: specify one with -blob-dir", restore("new", "-blob-dir", "")...)
+	wantRefusal(t, d, "key", restore("new", "-key-file", "")...)
+	wantRefusal(t, d, "outside the archive", restore("new", "-at", "2024-01-01")...)
+	wantRefusal(t, d, "in the future", restore("new", "-at", "2399-01-01")...)
+	wantRefusal(t, d, "expected an archive", "restore", d+"/a.fs", d+"/new.fs")
+	stored, _ := filepath.Glob(backup + "/blobs/*/*")
+	if err := os.Remove(stored[0]); err != nil {
+		t.Fatal(err)
+	}
+	wantRefusal(t, d, "-allow-missing-blobs", restore("new")...)
+	runExpecting(t, 1, `"missing_blobs":1`, restore("new", "-allow-missing-blobs", "-json")...)
+}
+
+func TestLogOfEveryKindOfSource(t *testing.T) {
+	t.Parallel()
+	d := t.TempDir()
+	site, backup := newsSite(t, d+"/a.fs", d+"/a"), emptyArchive(t, d+"/archive", nil)
+	server, _ := startServer(t, serveArgs(d+"/server")...)
+	for _, dest := range []string{backup, server.zeo} {
+		runExpecting(t, 0, "", "copy", "-blob-dir", d+"/a", d+"/a.fs", dest)
+	}
+	deletion := minuteTID(42).String()
+	for _, source := range []string{d + "/a.fs", server.zeo, backup} {
+		for flags, minutes := range map[string][]int{
+			"": {0, 35, 42, 50}, "-user editor": {42, 50}, "-grep /NEWS": {35, 42}, "-user editor -grep /news": {42}, "-user nobody": {},
+			"-since 2025-03-31T10:35Z -until " + deletion: {35, 42}, "-since 1h": {}, "-until 2399-01-01": {0, 35, 42, 50}, deletion: {42},
+		} {
+			status, out, errs := runCommand(t, append([]string{"log", source}, strings.Fields(flags)...)...)
+			lines := slices.Collect(strings.Lines(out))
+			if status != 0 || strings.Contains(out, "\x1b") ||
+				!slices.EqualFunc(lines, minutes, func(line string, m int) bool { return strings.HasPrefix(line, minuteTID(m).String()) }) {
+				t.Errorf("log %s %s: status %d, want the minutes %v:\n%s%s", source, flags, status, minutes, out, errs)
+			}
+		}
+		// The page 3 has only moved to another bucket.
+		status, out, errs := runCommand(t, "log", source, "-unlinked", deletion, "-json")
+		want(t, status, out, errs, deletion, 0, `{"type":"transaction","tid":"FILE","time":"2025-03-31T10:42:00Z","user":"/plone editor",`+
+			`"description":"/plone/news/delete_confirmation","records":2}`+"\n"+
+			`{"type":"unlinked","tid":"FILE","oid":"0000000000000001","class":"app.Folder","from":"0000000000000000","from_class":"app.Site"}`+"\n", "")
+		runExpecting(t, 0, "unlinked 0000000000000001 app.Folder", "log", "-unlinked", "-grep", "delete", source)
+		runExpecting(t, 3, "several transactions match", "log", "-unlinked", source)
+		runExpecting(t, 3, "no such transaction", "log", "-unlinked", minuteTID(43).String(), source)
+	}
+	if err := site.Pack(t.Context(), storage.PackOptions{Through: minuteTID(50), GC: true}); err != nil {
+		t.Fatal(err)
+	}
+	runExpecting(t, 3, "has been packed", "log", d+"/a.fs", "-unlinked="+deletion)
+	runExpecting(t, 3, "-since is later than -until", "log", d+"/a.fs", "-since", "1h", "-until", "2h")
+}
+
+// restorePageCommands returns the commands in one section of docs/restore.md.
+func restorePageCommands(t *testing.T, heading string) (commands []string) {
+	t.Helper()
+	page, err := os.ReadFile("../../docs/restore.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, section, _ := strings.Cut(string(page), "\n## "+heading+"\n")
+	section, _, _ = strings.Cut(section, "\n## ")
+	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)\n```").FindAllStringSubmatch(section, -1) {
+		commands = append(commands, strings.Split(block[1], "\n")...)
+	}
+	if len(commands) == 0 {
+		t.Fatalf("docs/restore.md has no commands under %q", heading)
+	}
+	return commands
+}
+
+// TestManualFindsCopiesAndRestores runs the commands of docs/restore.md on a mirror that was packed
+// after the mistake.
+func TestManualFindsCopiesAndRestores(t *testing.T) {
+	d := t.TempDir()
+	sections := [][]string{restorePageCommands(t, "Find the change"), restorePageCommands(t, "Copy"), restorePageCommands(t, "Restore")}
+	t.Chdir(d)
+	conf := fmt.Sprintf("<zeo>\naddress 127.0.0.1:0\n</zeo>\n<raidstorage 1>\n<filestorage first>\npath %s/var/filestorage/Data.fs\nblob-dir %[1]s/var/blobstorage\n"+
+		"</filestorage>\n<filestorage second>\npath %[1]s/second.fs\nblob-dir %[1]s/second\n</filestorage>\n</raidstorage>\n", d)
+	err := errors.Join(os.MkdirAll("var/filestorage", 0o700), os.Mkdir("etc", 0o700), os.WriteFile("etc/zeoraid.conf", []byte(conf), 0o600))
+	if err := errors.Join(err, newsSite(t, "var/filestorage/Data.fs", "var/blobstorage").Close()); err != nil {
+		t.Fatal(err)
+	}
+	emptyArchive(t, "archive", nil)
+	mirror, stop := startServer(t, "serve", "-config", "etc/zeoraid.conf", "-admin", "127.0.0.1:0")
+	standby, _ := startServer(t, serveArgs("standby")...)
+	runExpecting(t, 0, "", "recover", "second", "-wait", "-admin", mirror.admin)
+	local := strings.NewReplacer("db1:8100", mirror.zeo, "db2:8100", standby.zeo, "/mnt/backup/plone", "archive", "10:30", "2025-03-31T10:30Z",
+		"10:41", "2025-03-31T10:41Z", "040c5ea0b1d2e3f4", minuteTID(42).String(), " -follow", "")
+	typeAll := func(commands []string) (out string) {
+		for _, command := range commands {
+			switch words := strings.Fields(local.Replace(command)); {
+			case words[0] == "mv":
+				stop()
+				<-mirror.exit
+				mirror.exit <- 0 // for the next mv
+				if err := os.Rename(words[1], words[2]); err != nil {
+					t.Fatal(err)
+				}
+			case words[1] == "serve":
+				mirror, stop = startServer(t, append(words[1:], "-admin", "127.0.0.1:0")...)
+			default:
+				out += runExpecting(t, 0, "", words[1:]...)
+			}
+		}
+		return out
+	}
+	if out := typeAll(sections[0]); !strings.Contains(out, "unlinked 0000000000000001 app.Folder") {
+		t.Errorf("the deleted folder is not found:\n%s", out)
+	}
+	typeAll(sections[1])
+	runExpecting(t, 0, "", "pack", "-to", minuteTID(50).String(), "-admin", mirror.admin)
+	typeAll(sections[2])
+	runExpecting(t, 0, "", "recover", "second", "-wait", "-admin", mirror.admin)
+	stop()
+	mirror.exitStatus(t)
+	original := newsSite(t, "original.fs", "original")
+	wantCopyOf(t, original, 35, "var/filestorage/Data.fs", "var/blobstorage")
+	wantCopyOf(t, original, 35, "second.fs", "second")
+}
