@@ -15,8 +15,8 @@ import (
 
 const benchObjects = 1000
 
-// BenchmarkLoad loads records of 400 bytes from a file, by some connections with some
-// requests in flight each.
+// BenchmarkLoad loads 400-byte records from a file, varying the number of connections and of
+// requests in flight.
 func BenchmarkLoad(b *testing.B) {
 	for _, enc := range []zeowire.Encoding{zeowire.Pickle, zeowire.Msgpack} {
 		for _, shape := range [][2]int{{1, 1}, {8, 1}, {8, 16}} {
@@ -47,7 +47,7 @@ func BenchmarkLoad(b *testing.B) {
 	}
 }
 
-// loadMany loads n objects, with so many requests in flight.
+// loadMany loads n objects, with inflight requests at a time.
 func (c *client) loadMany(seed, n, inflight int) {
 	sent, got := 0, 0
 	ask := func() {

@@ -21,8 +21,8 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// TestSeveralLargeBlobsOfOneTransaction: the clients of Plone 5.1 and 5.2 say that a blob begins while most of
-// the one before it is still to come.
+// The clients of Plone 5.1 and 5.2 announce a blob while most of the previous one is still to be
+// sent.
 func TestSeveralLargeBlobsOfOneTransaction(t *testing.T) {
 	t.Parallel()
 	srv := serve(t, zeoserver.Config{})
@@ -48,8 +48,7 @@ func TestSeveralLargeBlobsOfOneTransaction(t *testing.T) {
 	}
 }
 
-// TestABlobOnItsWayIsSentBeforeTheServerEnds: ZEO's client keeps what it has got of one that breaks off, and
-// puts all of it behind that when it asks again.
+// ZEO's client keeps a partial download, and appends the whole blob to it when it retries.
 func TestABlobOnItsWayIsSentBeforeTheServerEnds(t *testing.T) {
 	inBubble(t, 0, func(b *bubble) {
 		const size = 4 << 20
@@ -80,7 +79,7 @@ func TestABlobOnItsWayIsSentBeforeTheServerEnds(t *testing.T) {
 	})
 }
 
-// brokenBlobs is a storage whose blobs come over a connection that breaks off.
+// brokenBlobs is a storage whose blob reads fail partway.
 type brokenBlobs struct{ *memstorage.Storage }
 
 func (brokenBlobs) OpenBlob(context.Context, storage.OID, storage.TID) (io.ReadCloser, error) {
@@ -92,11 +91,12 @@ func TestHalfABlobIsNotTakenForAllOfIt(t *testing.T) {
 	c := serve(t, serving(brokenBlobs{memstorage.New("mem")})).connect(t)
 	c.fails(zeowire.ClassStorage, "sendBlob", oid(1), tid(1))
 	if len(c.async) > 0 {
-		t.Errorf("the client was sent %v", c.async) // it would keep it, and put what comes next behind it
+		t.Errorf("the client was sent %v", c.async) // the client would keep the part, and append the retry to it
 	}
 }
 
-// TestABlobOfAMegabyteComesAsAWhole, or not at all: what is left of one in the client's cache stays there.
+// A partial blob would stay in the client's cache, so a blob of this size is sent completely or not
+// at all.
 func TestABlobOfAMegabyteComesAsAWhole(t *testing.T) {
 	t.Parallel()
 	c := serve(t, zeoserver.Config{}).connect(t)
@@ -115,8 +115,8 @@ func TestABlobOfAMegabyteComesAsAWhole(t *testing.T) {
 	}
 }
 
-// A client that cannot read on in its file begins the next blob without ending this one. What there is of
-// it must not get into the next one.
+// A client that fails to read its file starts the next blob without ending the current one. The
+// partial data must not end up in the next blob.
 func TestABlobThatBreaksOffIsNotPutBeforeTheNext(t *testing.T) {
 	t.Parallel()
 	srv := serve(t, zeoserver.Config{})
@@ -132,8 +132,8 @@ func TestABlobThatBreaksOffIsNotPutBeforeTheNext(t *testing.T) {
 	}
 }
 
-// While the storage copies an upload others commit. What its client sends behind it is
-// committed behind it.
+// Other clients commit while the storage copies an upload. The uploading client's later
+// transactions stay in order.
 func TestAnUploadHoldsUpNobody(t *testing.T) {
 	t.Parallel()
 	for name, resolve := range map[string]bool{"clients resolve conflicts": true, "they do not": false} {
@@ -179,8 +179,8 @@ func TestAnUploadHoldsUpNobody(t *testing.T) {
 	}
 }
 
-// A client sends many transactions with blobs behind each other, more than a storage takes before their
-// turn. None waits for one behind it.
+// A client pipelines more transactions with blobs than a storage accepts in advance. None may wait
+// for a later one.
 func TestTransactionsWithBlobsInARow(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -214,8 +214,8 @@ func TestTransactionsWithBlobsInARow(t *testing.T) {
 	}
 }
 
-// A client that shares the blob directory of a file puts its blob there itself: it
-// becomes the revision's blob, or is removed with the transaction.
+// A client that shares the blob directory writes its blob there directly. The file becomes the
+// revision's blob, or is removed with the transaction.
 func TestBlobsOfASharedDirectory(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -273,8 +273,7 @@ func TestBlobsOfASharedDirectory(t *testing.T) {
 	}
 }
 
-// TestUploadsUseTheFirstDirectoryThatThereIs, and make no folder on a disk that is not
-// mounted.
+// An upload must not create a directory on an unmounted disk.
 func TestUploadsUseTheFirstDirectoryThatThereIs(t *testing.T) {
 	t.Parallel()
 	root := t.TempDir()

@@ -68,7 +68,7 @@ func TestConflictsNameTheSerials(t *testing.T) {
 	if want := (zeowire.Conflict{OID: 1, Committed: second, Read: first}); !ok || got != want {
 		t.Errorf("got %+v", got)
 	}
-	// The transaction is over: aborting it again has no effect, and another may begin.
+	// The transaction has ended, so a second abort has no effect and another may begin.
 	if v := c.must("tpc_abort", number(1)); !v.IsNone() {
 		t.Errorf("tpc_abort: %v", v)
 	}
@@ -99,7 +99,7 @@ func TestTransactionsOutOfOrder(t *testing.T) {
 		}
 	}
 	c.stage(1, write{1, 0, "x"})
-	c.tpcBegin(1) // again: no effect
+	c.tpcBegin(1) // repeating it has no effect
 	c.fails(zeowire.ClassStorageTxn, "tpc_begin", number(2), data("u"), data("d"), zeowire.Dict())
 	c.fails(zeowire.ClassStorageTxn, "vote", number(2))
 	c.fails(zeowire.ClassAssertionError, "tpc_finish", number(1))
@@ -108,7 +108,7 @@ func TestTransactionsOutOfOrder(t *testing.T) {
 	c.must("tpc_finish", number(1))
 	c.fails(zeowire.ClassStorageTxn, "storea", oid(1), tid(0), data("x"), number(1))
 
-	// Everything in one write, finish included.
+	// The whole transaction, including the finish, is sent in one write.
 	c.stage(3, write{2, 0, "x"})
 	c.w.Message(zeowire.Call(zeowire.IntID(100), "vote", number(3)))
 	c.w.Message(zeowire.Call(zeowire.IntID(101), "tpc_finish", number(3)))
@@ -116,7 +116,7 @@ func TestTransactionsOutOfOrder(t *testing.T) {
 	c.w.Message(zeowire.Call(zeowire.IntID(102), "vote", number(4)))
 	c.w.Message(zeowire.Call(zeowire.IntID(103), "tpc_finish", number(4)))
 	c.flush()
-	for replies := 0; replies < 4; { // the vote behind a finish may be answered first
+	for replies := 0; replies < 4; { // the vote after a finish may be answered first
 		m := c.message()
 		if e, failed := m.Exception(); failed {
 			t.Fatal(e)
@@ -151,7 +151,7 @@ func TestVotesQueueFairlyAndDoNotBlockTheConnection(t *testing.T) {
 		srv.until(t, "another waiter", func(st zeoserver.Status) bool { return st.Waiting == i+1 })
 		waiting = append(waiting, c)
 	}
-	// A waiting connection serves other calls, and one may give up.
+	// A connection whose vote waits still serves other calls, and may abort.
 	pong := waiting[1].begin("ping")
 	if _, e := waiting[1].wait(pong); e != nil {
 		t.Fatal(e)
@@ -163,7 +163,7 @@ func TestVotesQueueFairlyAndDoNotBlockTheConnection(t *testing.T) {
 	if _, e := waiting[2].wait(abort); e != nil {
 		t.Error(e)
 	}
-	waiting[3].nc.Close() // a disconnect gives up, too
+	waiting[3].nc.Close() // a disconnect aborts too
 	srv.until(t, "three waiters", func(st zeoserver.Status) bool { return st.Waiting == n-2 })
 	last, _ := holder.must("tpc_finish", number(1)).TID()
 	for i, c := range waiting {
@@ -218,7 +218,7 @@ func TestATransactionThatHoldsTheLockTooLongIsDropped(t *testing.T) {
 			}
 		}
 		srv.until(t, "one connection", func(st zeoserver.Status) bool { return st.Connections == 1 })
-		srv.logged(t, "transaction timeout") // it comes when all of the connection has ended
+		srv.logged(t, "transaction timeout") // logged once the connection has shut down
 		if !srv.Status()["1"].Timeout {
 			t.Error("the status tells of no timeout")
 		}
@@ -250,7 +250,7 @@ func TestClientsResolveConflicts(t *testing.T) {
 	if diff := cmp.Diff(conflicts, map[uint64]string{1: "mine1", 2: "mine2"}); diff != "" {
 		t.Fatal(diff)
 	}
-	// The turn is kept: another one waits until the conflicts are resolved.
+	// The client keeps the commit lock, so others wait until its conflicts are resolved.
 	other.stage(1, write{1, second, "a3"})
 	id := other.begin("vote", number(1))
 	srv.until(t, "a waiter", func(st zeoserver.Status) bool { return st.Waiting == 1 })
@@ -275,7 +275,7 @@ func TestClientsResolveConflicts(t *testing.T) {
 	c.tpcBegin(2)
 	c.queue("deleteObject", oid(1), tid(first), number(2))
 	c.fails(zeowire.ClassConflict, "vote", number(2))
-	// A client that finishes without a resolution gets what ZEO gives.
+	// A client that finishes without resolving gets the same reply as from ZEO.
 	c.stage(3, write{1, first, "x"})
 	c.must("vote", number(3))
 	c.fails(zeowire.ClassAssertionError, "tpc_finish", number(3))
@@ -368,7 +368,7 @@ func TestCopyingKeepsTidsAndStatus(t *testing.T) {
 	if v := c.must("iterator_next", it); !v.Equal(want) {
 		t.Errorf("got %v, want %v", v, want)
 	}
-	// Explicit tids must rise.
+	// Explicit tids must increase.
 	c.queue("tpc_begin", number(3), data("u"), data("d"), zeowire.Dict(), tid(first), text(" "))
 	c.queue("storea", oid(7), tid(noTID), data("x"), number(3))
 	c.fails(zeowire.ClassStorage, "vote", number(3))
@@ -454,7 +454,7 @@ func TestShutdownEndsWithItsContext(t *testing.T) {
 	holder.closed()
 }
 
-// TestNothingIsLeftBehindByADisconnect ends connections after each of their messages.
+// TestNothingIsLeftBehindByADisconnect disconnects after each message of a transaction in turn.
 func TestNothingIsLeftBehindByADisconnect(t *testing.T) {
 	t.Parallel()
 	temp := t.TempDir()
@@ -492,7 +492,8 @@ func TestNothingIsLeftBehindByADisconnect(t *testing.T) {
 	}
 }
 
-// TestIDsThatLeaveNoRoom fail their transaction, with a reason, and the next ones succeed.
+// Ids at the end of their range fail their transaction with an explanation, and later transactions
+// succeed.
 func TestIDsThatLeaveNoRoom(t *testing.T) {
 	t.Parallel()
 	c := serve(t, zeoserver.Config{}).connect(t)
@@ -520,8 +521,8 @@ func (c *client) send(name string, args ...zeowire.Value) zeowire.ID {
 	return id
 }
 
-// A transaction whose vote failed must not come to life again by a second vote that
-// was sent without waiting: its finish would acknowledge what was never stored.
+// A pipelined second vote must not revive a transaction whose vote failed, or its finish would
+// acknowledge data that was never stored.
 func TestASecondVoteDoesNotReviveAFailedTransaction(t *testing.T) {
 	t.Parallel()
 	srv := serve(t, zeoserver.Config{})
@@ -549,13 +550,13 @@ func TestASecondVoteDoesNotReviveAFailedTransaction(t *testing.T) {
 	}
 }
 
-// The last tid that is asked for behind a vote is the one under its lock, and comes after
-// it; a vote that has to wait keeps it back for a moment only.
+// A lastTransaction after a vote is answered after it, with the last tid under its lock. A vote
+// that has to wait delays that answer only briefly.
 func TestTheLastTransactionBehindAVote(t *testing.T) {
 	t.Parallel()
 	srv := serve(t, zeoserver.Config{})
 	holder, c := srv.connect(t), srv.connect(t)
-	const moment = 100 * time.Millisecond // a busy machine may hold up the server for longer
+	const moment = 100 * time.Millisecond // a busy machine may delay the server for longer
 	last := holder.commit(write{1, 0, "x"})
 	for txn := int64(10); txn < 60; txn++ {
 		c.stage(txn, write{uint64(txn), 0, "y"})
@@ -575,11 +576,11 @@ func TestTheLastTransactionBehindAVote(t *testing.T) {
 		last, _ = c.must("tpc_finish", number(txn)).TID()
 	}
 	holder.stage(1, write{2, 0, "x"})
-	holder.queue("lastTransaction") // it wants to be alone
+	holder.queue("lastTransaction") // requests the exclusive lock
 	holder.must("vote", number(1))
 	c.stage(2, write{100, 0, "y"})
 	vote := c.send("vote", number(2))
-	for attempt := 1; ; attempt++ { // one in time is enough
+	for attempt := 1; ; attempt++ { // one timely answer suffices
 		asked, again, sent := c.send("lastTransaction"), c.send("lastTransaction"), time.Now()
 		c.flush()
 		first := c.reply(vote, asked, again)
@@ -598,7 +599,7 @@ func TestTheLastTransactionBehindAVote(t *testing.T) {
 	c.reply(vote)
 }
 
-// slowHistory is a storage whose history takes its time.
+// slowHistory is a storage whose History blocks.
 type slowHistory struct {
 	*memstorage.Storage
 	gate *gate
@@ -609,8 +610,8 @@ func (s slowHistory) History(ctx context.Context, oid storage.OID, limit int) ([
 	return s.Storage.History(ctx, oid, limit)
 }
 
-// A committer holds the lock until it knows the last tid: a history, a log or another
-// slow answer that its connection waits for must not keep that back.
+// A committer holds the lock until it gets the last tid, so that reply must not queue behind a slow
+// call such as history.
 func TestTheLastTransactionBehindAVoteDoesNotWaitForSlowAnswers(t *testing.T) {
 	t.Parallel()
 	g := newGate(t)
@@ -637,7 +638,7 @@ func TestTheLastTransactionBehindAVoteDoesNotWaitForSlowAnswers(t *testing.T) {
 	c.reply(slow)
 }
 
-// reply returns the next reply that is one of these.
+// reply returns the next reply that has one of the ids.
 func (c *client) reply(ids ...zeowire.ID) zeowire.Message {
 	c.t.Helper()
 	for {

@@ -130,7 +130,7 @@ func TestAnUndoOfMergeableChangesIsMerged(t *testing.T) {
 		t.Errorf("history has changed to %q", got)
 	}
 
-	// One object that cannot be merged, and nothing is undone.
+	// If one object cannot be merged, nothing is undone.
 	_, latest, _ := c.load(1, storage.MaxTID)
 	fourth := c.commit(write{1, latest, setOf(5, 7, 8)}, write{3, latest, "z"})
 	c.commit(write{1, fourth, setOf(5, 7, 8, 9)}, write{3, fourth, "other"})
@@ -203,8 +203,8 @@ func TestUndosThatCannotAllBeMergedChangeNothing(t *testing.T) {
 	}
 }
 
-// TestMembersGetTheSameMergedRecord serves a mirror of which one member is a server that
-// would merge conflicts itself.
+// TestMembersGetTheSameMergedRecord serves a mirror with one backend that would merge conflicts
+// itself.
 func TestMembersGetTheSameMergedRecord(t *testing.T) {
 	t.Parallel()
 	world := mirrortest.NewWorld(t, 2)

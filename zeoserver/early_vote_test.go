@@ -40,14 +40,14 @@ func inMemory(t *testing.T) *raidstorage.Mirror {
 	return m
 }
 
-// servingEarly is serving with early votes.
+// servingEarly is like serving, but enables early votes.
 func servingEarly(s storage.Storage) zeoserver.Config {
 	cfg := serving(s)
 	cfg.EarlyVotes = true
 	return cfg
 }
 
-// waits fails if a call was answered before the ping behind it.
+// waits fails the test if call is answered before a later ping.
 func (c *client) waits(call zeowire.ID) {
 	c.t.Helper()
 	ping := c.send("ping")
@@ -57,8 +57,8 @@ func (c *client) waits(call zeowire.ID) {
 	}
 }
 
-// TestCommitsPassAClientThatTakesItsTime between its vote and its finish. Who changes what that one has
-// stored or checked waits, and so does everybody behind him.
+// Other commits overtake a client between its vote and its finish. A transaction that changes an
+// object that the client stored or checked waits, and so do all later ones.
 func TestCommitsPassAClientThatTakesItsTime(t *testing.T) {
 	t.Parallel()
 	srv := serve(t, servingEarly(inMemory(t)))
@@ -101,8 +101,8 @@ func TestCommitsPassAClientThatTakesItsTime(t *testing.T) {
 	}
 }
 
-// TestPromisesAreKept has clients count up a few objects, some of them checked only, while others
-// abort, or die. No increment is lost, none is made twice, and no vote fails that was foretold.
+// TestPromisesAreKept has clients increment and read-check a few objects, while others abort or
+// disconnect. No increment may be lost or duplicated, and no early vote may fail later.
 func TestPromisesAreKept(t *testing.T) {
 	t.Parallel()
 	const objects, clients, rounds = 12, 8, 150
@@ -169,8 +169,8 @@ func TestPromisesAreKept(t *testing.T) {
 	}
 }
 
-// TestCommitsToTwoStoragesDoNotWaitForEachOther has clients write to two storages in one transaction, as
-// applications with several databases do: they vote in all, always in the same order, and then finish in all.
+// Clients write to two storages in one transaction, as multi-database applications do. They vote in
+// both, always in the same order, and then finish in both.
 func TestCommitsToTwoStoragesDoNotWaitForEachOther(t *testing.T) {
 	t.Parallel()
 	const objects, clients, rounds = 6, 6, 150
@@ -195,7 +195,7 @@ func TestCommitsToTwoStoragesDoNotWaitForEachOther(t *testing.T) {
 		work.Go(func() {
 			random := rand.New(rand.NewPCG(seed, uint64(n)))
 			both := connect()
-			alone := n%3 == 0 // it wants the turn each time
+			alone := n%3 == 0 // always takes the exclusive lock
 			for i := range rounds {
 				txn := int64(1000*n + i + 1)
 				for _, c := range both {
@@ -224,13 +224,13 @@ func TestCommitsToTwoStoragesDoNotWaitForEachOther(t *testing.T) {
 			}
 		})
 	}
-	work.Wait() // a client that waits for ever fails after its patience
+	work.Wait() // a deadlocked client fails after its timeout
 	if committed.Load() < clients*rounds/10 {
 		t.Errorf("only %d commits", committed.Load())
 	}
 }
 
-// TestAPackBetweenAVoteAndItsFinish removes an object that was checked.
+// The pack removes an object that the transaction has checked.
 func TestAPackBetweenAVoteAndItsFinish(t *testing.T) {
 	t.Parallel()
 	db := memstorage.New("db")
@@ -253,8 +253,8 @@ func TestAPackBetweenAVoteAndItsFinish(t *testing.T) {
 	}
 }
 
-// TestNothingIsLinkedThatAPackHasRemoved: a client links again what nothing refers to any more, as by cut and
-// paste. A pack comes between its vote and its finish.
+// A client references an unreachable object again, as in cut and paste, and a pack runs between its
+// vote and its finish.
 func TestNothingIsLinkedThatAPackHasRemoved(t *testing.T) {
 	t.Parallel()
 	for name, open := range map[string]func(*testing.T) storage.Storage{
@@ -267,7 +267,7 @@ func TestNothingIsLinkedThatAPackHasRemoved(t *testing.T) {
 					s := open(t)
 					srv := serve(t, servingEarly(s))
 					c, other := srv.connect(t), srv.connect(t)
-					const missing = 99 // for years
+					const missing = 99 // a reference that has long been dangling
 					first := c.commit(write{0, 0, storagetest.Pickled("root", 1, 2, missing)}, write{1, 0, storagetest.Pickled("x")}, write{2, 0, storagetest.Pickled("y")})
 					cut := c.commit(write{0, first, storagetest.Pickled("root", 2, missing)})
 					paste := storagetest.Pickled("root again", 2, missing)
@@ -304,7 +304,7 @@ func TestNothingIsLinkedThatAPackHasRemoved(t *testing.T) {
 	}
 }
 
-// audited refuses what the storage inside it accepts, as a program's own storage may.
+// audited is a wrapper that rejects transactions that its inner storage accepts.
 type audited struct {
 	*memstorage.Storage
 	foretells bool
@@ -323,8 +323,9 @@ func (a audited) Foretell(voter storage.Storage, plans []storage.Plan, size int6
 	return a.foretells || a.Storage.Foretell(voter, plans, size)
 }
 
-// TestAStorageAroundAnotherKeepsItsSay: what the one inside would accept is not foretold. If one foretells what it
-// refuses then the client is told that the outcome is not known. The next ones are told why, and others go on.
+// The inner storage must not pre-validate for its wrapper. If a wrapper pre-validates a transaction
+// and then rejects it, the client is disconnected with an unknown outcome. Later clients get the
+// error at their vote, and other commits continue.
 func TestAStorageAroundAnotherKeepsItsSay(t *testing.T) {
 	t.Parallel()
 	for _, foretells := range []bool{false, true} {
@@ -352,7 +353,7 @@ func TestAStorageAroundAnotherKeepsItsSay(t *testing.T) {
 	}
 }
 
-// TestAPromiseHasTheTimeoutOfATransaction, as others may wait for it.
+// An early vote is subject to the transaction timeout, because others may wait for it.
 func TestAPromiseHasTheTimeoutOfATransaction(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -377,7 +378,7 @@ func TestAPromiseHasTheTimeoutOfATransaction(t *testing.T) {
 	})
 }
 
-// TestTransactionsThatWereSentAhead of the answers commit in their order, and others get their turn beside them.
+// Pipelined transactions commit in order, and do not starve other clients.
 func TestTransactionsThatWereSentAhead(t *testing.T) {
 	t.Parallel()
 	srv := serve(t, servingEarly(inMemory(t)))
@@ -407,7 +408,7 @@ func TestTransactionsThatWereSentAhead(t *testing.T) {
 	}
 }
 
-// TestAPromiseIsGivenOnce: a second vote, which no client needs, must not get the storage's lock past others.
+// A second vote, which no client needs, must not acquire the storage's lock ahead of others.
 func TestAPromiseIsGivenOnce(t *testing.T) {
 	t.Parallel()
 	srv := serve(t, servingEarly(inMemory(t)))
@@ -420,7 +421,7 @@ func TestAPromiseIsGivenOnce(t *testing.T) {
 	c.must("tpc_finish", number(1))
 }
 
-// TestShutdownDoesNotWaitForAPromise when its time is over, though the storage lets nobody vote.
+// Shutdown returns at its deadline, even if the storage blocks all votes.
 func TestShutdownDoesNotWaitForAPromise(t *testing.T) {
 	t.Parallel()
 	db := memstorage.New("db")
@@ -450,7 +451,7 @@ func TestShutdownDoesNotWaitForAPromise(t *testing.T) {
 	}
 }
 
-// mad panics when it is to foretell.
+// mad is a storage whose Foretell panics.
 type mad struct{ *memstorage.Storage }
 
 func (mad) Foretell(storage.Storage, []storage.Plan, int64) bool { panic("no foresight") }

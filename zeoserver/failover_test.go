@@ -19,13 +19,13 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// lead is whether a server is still the right one.
+// lead simulates the check of whether a server is still the leader.
 type lead struct {
 	mu      sync.Mutex // guards the fields below
 	err     error
-	answers chan struct{} // if there, nobody knows until it is closed
-	asked   int           // by those who may wait, since set
-	looked  int           // by others
+	answers chan struct{} // if not nil, checks block until it is closed
+	asked   int           // checks that may block, since set
+	looked  int           // checks that must not block, since set
 }
 
 func (l *lead) fresh(ctx context.Context) error {
@@ -55,7 +55,7 @@ func (l *lead) set(err error, answers chan struct{}) {
 	l.err, l.answers, l.asked, l.looked = err, answers, 0, 0
 }
 
-// waits returns when n questions were asked since set.
+// waits returns after n blocking checks since set.
 func (l *lead) waits(t *testing.T, srv *server, n int) {
 	t.Helper()
 	srv.until(t, "a question whether it is the right server", func(zeoserver.Status) bool {
@@ -67,7 +67,7 @@ func (l *lead) waits(t *testing.T, srv *server, n int) {
 
 var errDeposed = errors.New("two leads")
 
-// newestQuestions are those whose answer is about the newest state.
+// newestQuestions are the calls that return the latest state.
 var newestQuestions = map[string][]zeowire.Value{"ping": nil, "lastTransaction": nil, "getInvalidations": {tid(0)}}
 
 func TestNothingNewIsToldByAServerThatMayHaveASuccessor(t *testing.T) {
@@ -135,7 +135,7 @@ func TestAnswersAreAsNewAsTheProof(t *testing.T) {
 	}
 }
 
-// A client of ZEO that was accepted and is then refused does not come back.
+// A ZEO client that is accepted and then refused does not reconnect.
 func TestNewClientsWaitForTheirGreeting(t *testing.T) {
 	t.Parallel()
 	l := lead{err: errDeposed}
@@ -143,7 +143,7 @@ func TestNewClientsWaitForTheirGreeting(t *testing.T) {
 	nc := rawDial(t, srv)
 	l.waits(t, srv, 3)
 
-	// Who only wants to know how the server is gets it.
+	// A status probe is still answered.
 	probe := rawDial(t, srv)
 	writeFrame(t, probe, zeowire.RUOK())
 	frames := zeowire.NewFrameReader(bufio.NewReader(probe), 0)
@@ -201,13 +201,13 @@ func (s failing) LoadBefore(context.Context, storage.OID, storage.TID) (storage.
 
 func (s failing) Begin(context.Context, storage.Meta) (storage.Txn, error) { return nil, s.err }
 
-// ZEO's client takes the end of its connection for something to try again, and an error for the answer.
+// ZEO's client retries after a disconnect, but treats an error as final.
 func TestClientsOfADeposedServerAreToFindTheNextOne(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		for name, c := range map[string]struct {
 			err, fresh error
-			again      bool // it turns out that it still leads
+			again      bool // the server turns out to be still the leader
 			answers    bool
 		}{
 			"its member says so":           {err: &storage.BackendError{Backend: "a", Op: "load", Err: &storage.DeposedError{Term: 1, Newest: 2}}},
@@ -248,7 +248,7 @@ func TestClientsOfADeposedServerAreToFindTheNextOne(t *testing.T) {
 	})
 }
 
-// deposable is a storage whose members go with the next leader.
+// deposable is a storage that loses its backends to the next leader.
 type deposable struct {
 	*memstorage.Storage
 	gone atomic.Bool
@@ -265,7 +265,7 @@ func (d *deposable) Foretell(_ storage.Storage, plans []storage.Plan, size int64
 	return d.Storage.Foretell(d.Storage, plans, size)
 }
 
-// TestAFinishThatFailsUnderTheNextLeaderEndsWithTheServer: a client that was dropped now would come back too early.
+// A client that was disconnected at once would reconnect too early.
 func TestAFinishThatFailsUnderTheNextLeaderEndsWithTheServer(t *testing.T) {
 	t.Parallel()
 	foretold, voted := &deposable{Storage: memstorage.New("mem")}, storagetest.Faulty(memstorage.New("mem"))
@@ -285,7 +285,7 @@ func TestAFinishThatFailsUnderTheNextLeaderEndsWithTheServer(t *testing.T) {
 		l.set(errDeposed, nil)
 		c.begin("tpc_finish", number(5))
 		srv.logged(t, says)
-		if got, _, _ := c.load(1, storage.MaxTID); got != "x" { // the connection is there
+		if got, _, _ := c.load(1, storage.MaxTID); got != "x" { // the connection is still open
 			t.Errorf("loaded %q", got)
 		}
 		if err := srv.Close(); err != nil {

@@ -21,7 +21,7 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// patience is how long tests wait for what must come.
+// patience is the timeout for expected events.
 const patience = time.Minute
 
 // server is a server under test.
@@ -50,7 +50,7 @@ func (l *logBuffer) String() string {
 	return l.buf.String()
 }
 
-// serve starts a server on cfg; without storages there is one in memory, "1".
+// serve starts a server with cfg. If cfg has no storages, it serves an in-memory storage named "1".
 func serve(t testing.TB, cfg zeoserver.Config) *server {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -115,7 +115,7 @@ func serveOn(t testing.TB, cfg zeoserver.Config, l net.Listener, open func() (ne
 	return &server{srv, l.Addr().String(), log, open}
 }
 
-// client speaks the protocol, and nothing more.
+// client is a minimal ZEO client.
 type client struct {
 	t      testing.TB
 	nc     net.Conn
@@ -124,10 +124,10 @@ type client struct {
 	frames *zeowire.FrameReader
 	dec    zeowire.Decoder
 	lastID int64
-	async  []zeowire.Message // received and not yet looked at
+	async  []zeowire.Message // received and not yet consumed
 }
 
-// dial connects and shakes hands.
+// dial connects and completes the handshake.
 func (s *server) dial(t testing.TB, enc zeowire.Encoding) *client {
 	t.Helper()
 	nc, err := s.open()
@@ -155,7 +155,7 @@ func shakeHands(t testing.TB, nc net.Conn, enc zeowire.Encoding) *client {
 	return c
 }
 
-// connect is dial and register for storage "1".
+// connect dials and registers for storage "1".
 func (s *server) connect(t testing.TB) *client {
 	t.Helper()
 	c := s.dial(t, zeowire.Pickle)
@@ -179,7 +179,7 @@ func (c *client) queue(name string, args ...zeowire.Value) {
 	}
 }
 
-// begin sends a call, of which wait or waitError get the answer.
+// begin sends a call without waiting for its reply.
 func (c *client) begin(name string, args ...zeowire.Value) zeowire.ID {
 	c.t.Helper()
 	c.lastID++
@@ -212,7 +212,7 @@ func (c *client) message() zeowire.Message {
 	return m
 }
 
-// wait returns the answer of a call; async calls before it are kept.
+// wait returns the reply to a call, and saves the async calls that precede it.
 func (c *client) wait(id zeowire.ID) (zeowire.Value, *zeowire.Exception) {
 	c.t.Helper()
 	for {
@@ -236,7 +236,7 @@ func (c *client) call(name string, args ...zeowire.Value) (zeowire.Value, *zeowi
 	return c.wait(c.begin(name, args...))
 }
 
-// must is call for what must succeed.
+// must makes a call that must succeed.
 func (c *client) must(name string, args ...zeowire.Value) zeowire.Value {
 	c.t.Helper()
 	v, e := c.call(name, args...)
@@ -246,7 +246,7 @@ func (c *client) must(name string, args ...zeowire.Value) zeowire.Value {
 	return v
 }
 
-// fails is call for what must fail with an exception of a class.
+// fails makes a call that must raise an exception of the given class.
 func (c *client) fails(class, name string, args ...zeowire.Value) *zeowire.Exception {
 	c.t.Helper()
 	v, e := c.call(name, args...)
@@ -275,7 +275,7 @@ func (c *client) closed() {
 	}
 }
 
-// nextAsync returns the next async call of the server, of those named.
+// nextAsync returns the server's next async call with the given name.
 func (c *client) nextAsync(name string) zeowire.Message {
 	c.t.Helper()
 	for {
@@ -338,7 +338,7 @@ func (c *client) commit(writes ...write) storage.TID {
 	return got
 }
 
-// load returns a revision, as data, serial and end.
+// load returns a revision's data, serial and end tid.
 func (c *client) load(o uint64, before storage.TID) (string, storage.TID, storage.TID) {
 	c.t.Helper()
 	return revision(c.t, c.must("loadBefore", oid(o), tid(before)))
@@ -388,7 +388,7 @@ func oidsOf(t testing.TB, v zeowire.Value) (oids []uint64) {
 	return oids
 }
 
-// status waits until a fact of the status is so.
+// until waits until the status satisfies is.
 func (s *server) until(t testing.TB, what string, is func(zeoserver.Status) bool) {
 	t.Helper()
 	deadline := time.After(patience)
@@ -403,13 +403,13 @@ func (s *server) until(t testing.TB, what string, is func(zeoserver.Status) bool
 	}
 }
 
-// logged waits until the log has a text.
+// logged waits until the log contains text.
 func (s *server) logged(t testing.TB, text string) {
 	t.Helper()
 	s.until(t, "a log line", func(zeoserver.Status) bool { return strings.Contains(s.log.String(), text) })
 }
 
-// fill commits n objects of size bytes, from oid 1 on, directly.
+// fill commits n objects of size bytes directly to s, starting at oid 1.
 func fill(t testing.TB, s storage.Storage, n, size int) storage.TID {
 	t.Helper()
 	ctx := context.Background()
@@ -434,7 +434,6 @@ func fill(t testing.TB, s storage.Storage, n, size int) storage.TID {
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// noDeadline is for connections that have no need of one.
 var noDeadline = time.Time{}
 
 func contextWithTimeout(t *testing.T, d time.Duration) (context.Context, context.CancelFunc) {
@@ -442,15 +441,15 @@ func contextWithTimeout(t *testing.T, d time.Duration) (context.Context, context
 	return context.WithTimeout(t.Context(), d)
 }
 
-// stallStorage is a storage in memory whose calls a test can hold up. Functions are
-// set before the server starts, but for those that are atomic.
+// stallStorage is an in-memory storage whose calls a test can block. Hooks that are not atomic must
+// be set before the server starts.
 type stallStorage struct {
 	*memstorage.Storage
 	// loaded runs after a load has its result and before it returns.
 	loaded atomic.Pointer[func(oid storage.OID)]
-	// finished runs after a finish is done, before it returns, with the tid.
+	// finished runs with the tid after a finish has completed and before it returns.
 	finished atomic.Pointer[func(tid storage.TID)]
-	// finishErr replaces the result of a finish that has been done.
+	// finishErr replaces the result of a completed finish.
 	finishErr atomic.Pointer[error]
 }
 
@@ -488,7 +487,7 @@ func (t *stallTxn) Finish(ctx context.Context) (storage.TID, error) {
 	return tid, err
 }
 
-// gate holds up the first one who comes to it, and tells that they are there.
+// gate blocks the first goroutine that reaches it, and signals its arrival.
 type gate struct {
 	taken   atomic.Bool
 	arrived chan struct{}
@@ -496,7 +495,7 @@ type gate struct {
 	once    sync.Once
 }
 
-// newGate returns a gate that is open at the latest when the test ends.
+// newGate returns a gate that opens when the test ends, if not before.
 func newGate(t testing.TB) *gate {
 	g := &gate{arrived: make(chan struct{}), open: make(chan struct{})}
 	t.Cleanup(g.release)

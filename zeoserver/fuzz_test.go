@@ -17,8 +17,8 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// FuzzConnection sends a registered client's bytes, whatever they are: no method may
-// panic, nothing may hang, and others are served.
+// FuzzConnection sends arbitrary bytes as a registered client. The server must not panic or hang,
+// and must keep serving others.
 func FuzzConnection(f *testing.F) {
 	srv := serve(f, zeoserver.Config{MaxFrameBytes: 1 << 20, ClientConflictResolution: true, TransactionTimeout: time.Second})
 	l, err := net.Listen("unix", filepath.Join(f.TempDir(), "s")) // TCP would run out of ports
@@ -83,7 +83,7 @@ func closedEarly(err error) bool {
 		strings.Contains(err.Error(), "not connected")
 }
 
-// conversations are what clients may say.
+// conversations returns valid message sequences.
 func conversations() [][]zeowire.Message {
 	call := func(name string, args ...zeowire.Value) zeowire.Message {
 		return zeowire.Call(zeowire.IntID(1), name, args...)
@@ -110,7 +110,7 @@ func conversations() [][]zeowire.Message {
 	}
 }
 
-// randomValue is any value, more often one that some method takes.
+// randomValue returns a random value, biased toward valid arguments.
 func randomValue(random *rand.Rand, depth int) zeowire.Value {
 	switch n := random.IntN(18); {
 	case n < 3:
@@ -139,7 +139,7 @@ func randomValue(random *rand.Rand, depth int) zeowire.Value {
 	return zeowire.None()
 }
 
-// someMethods are those that clients call, with how many arguments they take.
+// someMethods returns the methods that clients call, with their numbers of arguments.
 func someMethods() map[string]int {
 	return map[string]int{
 		"loadBefore": 2, "storea": 4, "tpc_begin": 6, "vote": 1, "tpc_finish": 1, "tpc_abort": 1,
@@ -152,9 +152,9 @@ func someMethods() map[string]int {
 	}
 }
 
-// TestRandomCalls calls all methods with arguments of all types, and cuts connections
-// at random: nothing panics, each call that wants an answer gets one, and in the end
-// no transaction, lock, file or goroutine is left.
+// TestRandomCalls calls all methods with arguments of all types, and disconnects at random. The
+// server must not panic, must answer each synchronous call, and must leak no transaction, lock,
+// file or goroutine.
 func TestRandomCalls(t *testing.T) {
 	t.Parallel()
 	const rounds, calls = 60, 60
@@ -185,7 +185,7 @@ func TestRandomCalls(t *testing.T) {
 			if name == "tpc_begin" && random.IntN(2) == 0 {
 				args = []zeowire.Value{number(1), data("u"), data("d"), zeowire.Dict(), zeowire.None(), text(" ")}
 			} else if name == "tpc_begin" {
-				args[4] = zeowire.None() // a far tid would end all commits
+				args[4] = zeowire.None() // a tid far in the future would block all later commits
 			} else if name == "pack" {
 				args[1] = zeowire.Bool(false) // it may wait for the client's own vote
 			} else if len(args) > 0 && random.IntN(2) == 0 {
@@ -199,7 +199,7 @@ func TestRandomCalls(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.w.Reset()
-		if random.IntN(3) == 0 { // the client dies
+		if random.IntN(3) == 0 { // the client disconnects
 			c.nc.Close()
 			continue
 		}

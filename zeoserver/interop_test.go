@@ -21,7 +21,7 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// scenario runs one of testdata/client.py against srv, with the Python that
+// scenario runs a scenario of testdata/client.py against srv, with the interpreter that
 // RAIDSTORAGE_PYTHON names.
 func scenario(t *testing.T, srv *server, name, dir string) {
 	t.Helper()
@@ -120,8 +120,8 @@ func TestPythonClientOfAReadOnlyServer(t *testing.T) {
 	scenario(t, serve(t, cfg), "read_only", t.TempDir())
 }
 
-// TestPythonClientVerifiesItsCache restarts the server between two runs of a client
-// whose cache is on the disk.
+// TestPythonClientVerifiesItsCache restarts the server between two runs of a client with a
+// persistent cache.
 func TestPythonClientVerifiesItsCache(t *testing.T) {
 	t.Parallel()
 	data, dir := t.TempDir(), t.TempDir()
@@ -137,13 +137,13 @@ func TestPythonClientVerifiesItsCache(t *testing.T) {
 	scenario(t, serve(t, serving(openFile(t, data))), "cache_verify", dir)
 }
 
-// A Python client lists two servers, of which one does not know whether it still leads. It takes
-// the other one; and when that has ended, and the first one knows, it comes back.
+// A Python client lists two servers, one of which cannot confirm that it leads. The client uses the
+// other. After that one stops and the first has confirmed, the client connects to the first.
 func TestPythonClientWaitsForAServerThatDoesNotKnow(t *testing.T) {
 	t.Parallel()
 	cfg := serving(memstorage.New("mem"))
 	sure := serve(t, cfg)
-	scenario(t, sure, "cache_fill", t.TempDir()) // or the client would begin with a commit
+	scenario(t, sure, "cache_fill", t.TempDir()) // otherwise the client would start with a commit
 	l := lead{err: errDeposed}
 	cfg.Fresh = l.fresh
 	unsure := serve(t, cfg)
@@ -193,7 +193,7 @@ db.close()
 	if err := sure.Close(); err != nil {
 		t.Fatal(err)
 	}
-	l.waits(t, unsure, 3) // it is there again, and waits
+	l.waits(t, unsure, 3) // the client has reconnected, and waits
 	l.set(nil, nil)
 	unsure.until(t, "the client", func(s zeoserver.Status) bool { return s.Connections == 1 })
 	in.Write([]byte("\n"))

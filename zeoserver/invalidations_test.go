@@ -34,7 +34,7 @@ func TestTheInvalidationQueueIsBoundedInObjects(t *testing.T) {
 	if _, ok := q.since(5); ok {
 		t.Error("it claims to know what was forgotten")
 	}
-	add(10, 11) // more than all: clients that miss it start anew
+	add(10, 11) // exceeds the capacity, so clients that miss it drop their caches
 	if _, ok := q.since(9); ok || len(q.entries) != 0 {
 		t.Error("a transaction of too many objects was kept")
 	}
@@ -43,8 +43,8 @@ func TestTheInvalidationQueueIsBoundedInObjects(t *testing.T) {
 	}
 }
 
-// TestNothingIsKnownSinceWhatTheLogHasNot: such a client has seen what was given up since. Where a pack has dropped
-// transactions theirs may be one of those.
+// A client whose last tid is not in the log has seen a discarded transaction, unless a pack may
+// have dropped that tid.
 func TestNothingIsKnownSinceWhatTheLogHasNot(t *testing.T) {
 	t.Parallel()
 	q := newInvalidationQueue(100)
@@ -80,8 +80,8 @@ func (c *countedLog) Iterate(ctx context.Context, from, through storage.TID) ite
 	}
 }
 
-// A server over a busy log starts without reading much more of it than it remembers, and
-// over a quiet one it finds what is there, however old.
+// A starting server reads little more of a busy log than its queue holds, but finds the
+// transactions of a quiet log however old they are.
 func TestRefillReadsLittleOfABusyLog(t *testing.T) {
 	t.Parallel()
 	const size, n = 100, 5000
@@ -139,7 +139,7 @@ func (s farLog) Iterate(ctx context.Context, from, through storage.TID) iter.Seq
 	}
 }
 
-// Clients wait for a server that takes over from another one, so it does not read its log for long.
+// Clients wait during a failover, so the new server limits the time that it spends reading the log.
 func TestTakingOverDoesNotWaitForALongLog(t *testing.T) {
 	t.Parallel()
 	for _, takesOver := range []bool{false, true} {

@@ -10,7 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// commitMany commits so many transactions, each with the objects from 1 on.
+// commitMany commits txns transactions, each with the objects from 1 on.
 func (c *client) commitMany(txns, objects int) {
 	c.t.Helper()
 	last := storage.TID(0)
@@ -23,8 +23,8 @@ func (c *client) commitMany(txns, objects int) {
 	}
 }
 
-// TestTheFirstRecordOfEachTransaction leaves an iterator behind for each, as Python's client
-// does.
+// TestTheFirstRecordOfEachTransaction abandons a record iterator for each transaction, as Python's
+// client does.
 func TestTheFirstRecordOfEachTransaction(t *testing.T) {
 	t.Parallel()
 	const txns = 3000
@@ -43,7 +43,7 @@ func TestTheFirstRecordOfEachTransaction(t *testing.T) {
 	}
 }
 
-// TestIteratorsThatTakeTurns go on where they were, however many there are.
+// Any number of interleaved iterators keep their positions.
 func TestIteratorsThatTakeTurns(t *testing.T) {
 	t.Parallel()
 	const iterators, objects = 50, 7

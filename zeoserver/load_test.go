@@ -16,18 +16,18 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// startingStorage answers loads later, and holds them back until it is told to send them.
+// startingStorage answers loads asynchronously, and buffers them until SendLoads.
 type startingStorage struct {
 	*stallStorage
 	started sync.WaitGroup
 	mu      sync.Mutex // guards the fields below
 	held    []func()
-	sent    []int // how many loads left together
+	sent    []int // the size of each batch
 }
 
 var _ storage.LoadStarter = (*startingStorage)(nil)
 
-// Objects whose load is never answered, not begun, and answered with an error.
+// Objects whose load is never answered, cannot be started, or fails.
 const (
 	never   storage.OID = 1000
 	refused storage.OID = 1001
@@ -68,9 +68,8 @@ func (s *startingStorage) SendLoads() {
 	s.held = nil
 }
 
-// TestLoadsThatComeTogetherLeaveTogether: those in one packet of a client are sent at once;
-// what may wait behind them, another call, one that has to be waited for, the end of the
-// slots, sends them first.
+// The loads of one client packet are sent as a batch. The batch is sent early before anything that
+// may wait for it: another call, a synchronous load, or the last free slot.
 func TestLoadsThatComeTogetherLeaveTogether(t *testing.T) {
 	t.Parallel()
 	s := &startingStorage{stallStorage: newStall()}
@@ -114,8 +113,8 @@ func TestLoadsThatComeTogetherLeaveTogether(t *testing.T) {
 	}
 }
 
-// A client that is gone leaves no load behind that is never sent: its storage would take
-// the server for one that does not answer.
+// A disconnected client must leave no unsent load, which the storage would take for an unresponsive
+// server.
 func TestLoadsOfAClientThatLeavesAreSent(t *testing.T) {
 	t.Parallel()
 	s, srv := starting(t)
@@ -151,7 +150,7 @@ func TestSendLoadsThatPanicsEndsOneConnection(t *testing.T) {
 	c.flush()
 	c.closed()
 	other.must("lastTransaction")
-	other.send("loadBefore", oid(1), tid(storage.MaxTID)) // sent when the connection ends, by then
+	other.send("loadBefore", oid(1), tid(storage.MaxTID)) // is sent at the latest when the connection closes
 	if err := other.w.Raw([]byte("no message")); err != nil {
 		t.Fatal(err)
 	}
@@ -160,8 +159,7 @@ func TestSendLoadsThatPanicsEndsOneConnection(t *testing.T) {
 	srv.connect(t).must("lastTransaction")
 }
 
-// eachWay runs a test with a storage that is asked and waited for, and with one that
-// answers later.
+// eachWay runs a test with a synchronous and with an asynchronous storage.
 func eachWay(t *testing.T, test func(t *testing.T, s *stallStorage, srv *server)) {
 	t.Run("waiting", func(t *testing.T) {
 		t.Parallel()
@@ -178,7 +176,7 @@ func eachWay(t *testing.T, test func(t *testing.T, s *stallStorage, srv *server)
 func starting(t *testing.T) (*startingStorage, *server) {
 	t.Helper()
 	s := &startingStorage{stallStorage: newStall()}
-	t.Cleanup(s.started.Wait) // when the server has ended, and gates are open
+	t.Cleanup(s.started.Wait) // runs after the server has stopped and the gates have opened
 	return s, serve(t, serving(s))
 }
 
@@ -211,7 +209,7 @@ func TestLoadsThatAreStarted(t *testing.T) {
 	}
 }
 
-// TestStartedLoadsThatAreNeverAnswered hold up nothing but their slots, not even the end.
+// Unanswered loads occupy their slots but block nothing else, including shutdown.
 func TestStartedLoadsThatAreNeverAnswered(t *testing.T) {
 	t.Parallel()
 	_, srv := starting(t)
@@ -225,8 +223,8 @@ func TestStartedLoadsThatAreNeverAnswered(t *testing.T) {
 	}
 }
 
-// TestStartedLoadsOfAClientThatDoesNotRead stop when there is no room, and what they
-// bring is neither lost nor mixed up when it reads again; others are not held up.
+// Loads pause while the client's output buffer is full. No reply is lost or mixed up when the
+// client reads again, and other clients are unaffected.
 func TestStartedLoadsOfAClientThatDoesNotRead(t *testing.T) {
 	t.Parallel()
 	s := &startingStorage{stallStorage: newStall()}
@@ -274,7 +272,7 @@ func TestStartedLoadsOfAClientThatDoesNotRead(t *testing.T) {
 	}
 }
 
-// BenchmarkStartedLoads compares both ways with one request on the way.
+// BenchmarkStartedLoads compares synchronous and asynchronous loads, with one request in flight.
 func BenchmarkStartedLoads(b *testing.B) {
 	for _, way := range []string{"waiting", "started"} {
 		b.Run(way, func(b *testing.B) {

@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 )
 
-// TestOneReaderAtATimeExceedsTheMemory: others wait for it, or until there is room.
+// Other readers wait until that reader is done or memory is available.
 func TestOneReaderAtATimeExceedsTheMemory(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -28,12 +28,12 @@ func TestOneReaderAtATimeExceedsTheMemory(t *testing.T) {
 			}
 		}
 		grow(&a, 8)
-		grow(&b, 8) // exceeds
+		grow(&b, 8) // exceeds the budget
 		go grow(&c, 8)
 		is(&c, "c", false)
 		go grow(&d, 1)
 		is(&d, "d", false)
-		grow(&b, 100) // goes on
+		grow(&b, 100) // may keep growing
 		if m.tryCharge(1) || !m.exhausted() {
 			t.Error("there is memory left")
 		}
@@ -43,7 +43,7 @@ func TestOneReaderAtATimeExceedsTheMemory(t *testing.T) {
 			t.Errorf("who is gone gets memory: %v", err)
 		}
 		m.shrink(&b, 0)
-		is(&c, "c", true) // exceeds now
+		is(&c, "c", true) // now c exceeds the budget
 		is(&d, "d", false)
 		m.shrink(&a, 0)
 		is(&d, "d", true)

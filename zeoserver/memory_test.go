@@ -14,7 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// TestMessagesAboveTheMemoryGetThrough one after the other, and a small one does not wait.
+// Messages above the memory budget are read one at a time, and do not delay small ones.
 func TestMessagesAboveTheMemoryGetThrough(t *testing.T) {
 	t.Parallel()
 	const clients, size = 8, 4 << 20
@@ -34,8 +34,8 @@ func TestMessagesAboveTheMemoryGetThrough(t *testing.T) {
 	}
 }
 
-// TestHalfAMessageKeepsNobodyOut: one client exceeds the memory and says no more; the
-// message of the next one waits until the first one is dropped.
+// One client exceeds the memory budget and stalls. The next client's message waits only until the
+// first client is dropped.
 func TestHalfAMessageKeepsNobodyOut(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -48,8 +48,8 @@ func TestHalfAMessageKeepsNobodyOut(t *testing.T) {
 	})
 }
 
-// TestManyCallsThatWaitTakeLittleMemory is not parallel: it counts the memory of all. The
-// first history holds up the others, each with as large an argument as is taken.
+// The first history call blocks the others, each of which has the largest accepted argument. The
+// test is not parallel, because it measures the memory of the process.
 func TestManyCallsThatWaitTakeLittleMemory(t *testing.T) {
 	g := newGate(t)
 	srv := serve(t, serving(slowHistory{memstorage.New("slow"), g}))
@@ -78,7 +78,7 @@ func TestManyCallsThatWaitTakeLittleMemory(t *testing.T) {
 	}
 }
 
-// TestALongLabelIsNotKept is not parallel, either.
+// The test is not parallel, because it measures the memory of the process.
 func TestALongLabelIsNotKept(t *testing.T) {
 	c := serve(t, zeoserver.Config{}).connect(t)
 	const size = 32 << 20

@@ -11,8 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// connectUnix is connect by a Unix socket: the system's buffers of one are small, and
-// soon full.
+// connectUnix is like connect, but uses a Unix socket, whose small kernel buffers fill quickly.
 func (s *server) connectUnix(t *testing.T) *client {
 	t.Helper()
 	l, err := net.Listen("unix", filepath.Join(t.TempDir(), "s"))
@@ -59,7 +58,7 @@ func TestARecordLargerThanTheSendBufferIsSentBesideCommitsAndPings(t *testing.T)
 	}
 }
 
-// TestShortAnswersThatAreNotReadHoldUpTheirReader, and nobody is dropped for them.
+// Unread replies apply backpressure to their client, which is not disconnected for them.
 func TestShortAnswersThatAreNotReadHoldUpTheirReader(t *testing.T) {
 	t.Parallel()
 	srv := serve(t, zeoserver.Config{SendBufferBytes: 4 << 10})
@@ -87,7 +86,7 @@ func TestShortAnswersThatAreNotReadHoldUpTheirReader(t *testing.T) {
 	}
 }
 
-// TestALargeTransactionIsNoReasonToDropItsReaders: others that were finishing beside it are told at the same moment.
+// Transactions that finish concurrently with the large one are published at the same moment.
 func TestALargeTransactionIsNoReasonToDropItsReaders(t *testing.T) {
 	t.Parallel()
 	const objects = 20_000

@@ -16,10 +16,10 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// soonEnough is how late one of a hundred clients may hear of what others commit.
+// soonEnough is the maximum delay of an invalidation, with a hundred clients.
 const soonEnough = 5 * time.Millisecond
 
-// bubble is a server whose connections are pipes, in a bubble of simulated time.
+// bubble is a server on pipes, in a synctest bubble.
 type bubble struct {
 	t   *testing.T
 	srv *zeoserver.Server
@@ -64,7 +64,7 @@ func (b *bubble) connect(enc zeowire.Encoding, hello string) (*client, *countedR
 	return c, nc
 }
 
-// countedReads counts the times that something comes: a pipe passes on one write at a time.
+// countedReads counts the server's writes: a pipe delivers one write per read.
 type countedReads struct {
 	net.Conn
 	left  []byte
@@ -86,14 +86,14 @@ func (c *countedReads) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// heard is what a client was told of, and when.
+// heard is an invalidation and its arrival time.
 type heard struct {
 	tid  storage.TID
 	oids []uint64
 	at   time.Time
 }
 
-// listen returns what a client that asks for nothing is told until its connection ends.
+// listen returns the invalidations that an idle client receives until its connection closes.
 func (c *client) listen() (all []heard) {
 	for {
 		m, err := c.receive()
@@ -112,7 +112,7 @@ func (c *client) listen() (all []heard) {
 		h.tid, _ = args[0].TID()
 		items, _ := args[1].Items()
 		for _, i := range items {
-			if pair, ok := i.Items(); ok { // as those with versions get it
+			if pair, ok := i.Items(); ok { // the format of protocols with versions
 				i = pair[0]
 			}
 			oid, _ := i.OID()
@@ -122,9 +122,8 @@ func (c *client) listen() (all []heard) {
 	}
 }
 
-// TestManyClientsHearOfEachCommitOnceAndSoon: whatever protocol they speak. What comes thick
-// comes together, a commit after a pause at once, and the last one as soon as the others,
-// although nothing follows it.
+// In every protocol version, invalidations of a burst are batched, a commit after a pause is sent
+// at once, and the last commit of a burst is not delayed further.
 func TestManyClientsHearOfEachCommitOnceAndSoon(t *testing.T) {
 	inBubble(t, 0, func(b *bubble) {
 		const clients, thick = 100, 200
@@ -181,8 +180,7 @@ func TestManyClientsHearOfEachCommitOnceAndSoon(t *testing.T) {
 	})
 }
 
-// TestAnAnswerBringsWhatWaitsBeforeIt: a client that asks is not behind what others have
-// committed, and does not wait for it.
+// A reply flushes the pending invalidations before it, without waiting for the batch timer.
 func TestAnAnswerBringsWhatWaitsBeforeIt(t *testing.T) {
 	inBubble(t, 0, func(b *bubble) {
 		writer, _ := b.connect(zeowire.Pickle, "Z5")
@@ -224,12 +222,12 @@ func TestAnAnswerBringsWhatWaitsBeforeIt(t *testing.T) {
 	})
 }
 
-// TestMuchNewsIsNotGathered until a client that reads is taken for one that does not.
+// A batch must not grow so large that a reading client is dropped as unresponsive.
 func TestMuchNewsIsNotGathered(t *testing.T) {
 	const limit, objects, commits = 64 << 10, 1000, 20 // 10 KB each
 	inBubble(t, limit, func(b *bubble) {
 		writer, _ := b.connect(zeowire.Pickle, "Z5")
-		var all [40][]heard // fewer would not be made to wait
+		var all [40][]heard // with fewer clients, invalidations would not be delayed
 		for i := range all {
 			c, _ := b.connect(zeowire.Pickle, "Z5")
 			b.all.Go(func() { all[i] = c.listen() })
@@ -253,7 +251,7 @@ func TestMuchNewsIsNotGathered(t *testing.T) {
 	})
 }
 
-// TestFewClientsHearOfThickCommitsTogether, too: to write to each of them costs more than a commit.
+// Bursts are batched for few clients too, because writing to each costs more than a commit.
 func TestFewClientsHearOfThickCommitsTogether(t *testing.T) {
 	inBubble(t, 0, func(b *bubble) {
 		const commits = 100

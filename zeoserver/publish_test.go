@@ -125,8 +125,8 @@ func TestAnObjectCreatedWhileItIsLoadedIsFound(t *testing.T) {
 	})
 }
 
-// Who asks for the last tid while it has the lock is told of a transaction whose finish
-// is under way: not before it is published, nor is an older one the last.
+// A lastTransaction under the commit lock must return a transaction whose finish is in progress,
+// and only after it is published.
 func TestTheLastTransactionUnderTheLockCountsFinishesUnderWay(t *testing.T) {
 	t.Parallel()
 	s := newStall()
@@ -171,8 +171,8 @@ func TestOverlappingFinishesArePublishedInOrder(t *testing.T) {
 	one.must("vote", number(1))
 	id := one.begin("tpc_finish", number(1))
 	<-g.arrived
-	// The first one is in the storage, and its finish has not returned. The second
-	// one may commit, but neither the others nor its client hear of it yet.
+	// The first transaction is in the storage, but its finish has not returned. The second may
+	// commit, but no client hears of it yet, including its own.
 	two.stage(1, write{2, 0, "two"})
 	two.must("vote", number(1))
 	id2 := two.begin("tpc_finish", number(1))
@@ -225,9 +225,8 @@ func TestForeignTransactionsAreInvalidatedInOrder(t *testing.T) {
 	}
 }
 
-// TestRandomOrder has writers and readers work at random, and checks what each
-// connection receives: tids that rise, and no revision called current after the
-// invalidation that ends it.
+// TestRandomOrder runs random writers and readers. On each connection, tids must increase, and no
+// revision may be reported as current after its invalidation.
 func TestRandomOrder(t *testing.T) {
 	t.Parallel()
 	const seed, objects, writers, commits = 20261125, 5, 3, 60
@@ -277,7 +276,7 @@ func (c *client) changeOne(random *rand.Rand, objects int, text string) {
 	c.must("tpc_finish", number(txn))
 }
 
-// watch loads all the time and checks what it is told.
+// watch loads continuously and checks the replies and invalidations.
 func (c *client) watch(n, objects int, last storage.TID, done chan struct{}) {
 	random := rand.New(rand.NewPCG(7, uint64(n)))
 	ended := make(map[uint64]storage.TID)
@@ -385,9 +384,8 @@ func TestInvalidationAgeLooksIntoTheLog(t *testing.T) {
 	}
 }
 
-// TestLoadsShowNothingThatTheClientWasNotTold: a commit is in the storage already, and its
-// invalidation is still to come. Two loads that both have a current revision of an object,
-// and not the same one, are an error to the cache of ZEO's client.
+// A commit is already in the storage, but its invalidation has not been sent. ZEO's client cache
+// fails if two loads report different revisions of an object as current.
 func TestLoadsShowNothingThatTheClientWasNotTold(t *testing.T) {
 	t.Parallel()
 	eachWay(t, func(t *testing.T, s *stallStorage, srv *server) {
@@ -422,8 +420,7 @@ func TestLoadsShowNothingThatTheClientWasNotTold(t *testing.T) {
 	})
 }
 
-// Storages behind a network tell of foreign transactions a little later than those
-// can be seen: after a commit that came later.
+// A remote storage may report another client's transaction late, after a later commit has finished.
 func TestACommitWaitsForTheNotificationOfAnEarlierOne(t *testing.T) {
 	t.Parallel()
 	s := &lateNotifier{Storage: memstorage.New("mem")}
@@ -437,7 +434,7 @@ func TestACommitWaitsForTheNotificationOfAnEarlierOne(t *testing.T) {
 	c.must("vote", number(1))
 	id := c.begin("tpc_finish", number(1))
 	srv.until(t, "two commits", func(st zeoserver.Status) bool { return st.Commits == 2 })
-	reader.must("ping") // time for what must not come
+	reader.must("ping") // gives a premature invalidation time to arrive
 	s.notify(storage.Invalidation{TID: foreign, OIDs: []storage.OID{1}})
 	if _, e := c.wait(id); e != nil {
 		t.Fatal(e)
@@ -450,12 +447,12 @@ func TestACommitWaitsForTheNotificationOfAnEarlierOne(t *testing.T) {
 	if got[0] != first || got[1] != foreign || got[2] <= foreign {
 		t.Errorf("invalidated %v", got)
 	}
-	s.notify(storage.Invalidation{TID: got[2], OIDs: []storage.OID{9}}) // once more: no harm
+	s.notify(storage.Invalidation{TID: got[2], OIDs: []storage.OID{9}}) // a duplicate is harmless
 	reader.must("ping")
 }
 
-// A client whose cache is as new as the storage has nothing to verify when it comes
-// back, so it is told what it missed.
+// A client whose last tid equals the storage's skips cache verification when it reconnects, so it
+// must get the missed invalidation first.
 func TestALateNotificationIsToldBeforeTheConnectionEnds(t *testing.T) {
 	t.Parallel()
 	for _, queueSize := range []int{1, 100} {
@@ -485,7 +482,7 @@ func TestALateNotificationIsToldBeforeTheConnectionEnds(t *testing.T) {
 	}
 }
 
-// busyNotifier tells of transactions while the server looks where the log ends.
+// busyNotifier reports transactions while the server reads the last tid.
 type busyNotifier struct {
 	*memstorage.Storage
 	notify func(storage.Invalidation)
@@ -534,7 +531,7 @@ func TestNotificationsWhileTheServerStarts(t *testing.T) {
 	}
 }
 
-// hangingSizer is a storage whose size is known at once, but for a time.
+// hangingSizer is a storage whose Size hangs while hangs is set.
 type hangingSizer struct {
 	*memstorage.Storage
 	hangs atomic.Bool
@@ -559,7 +556,7 @@ func TestInvalidationsDoNotWaitForASize(t *testing.T) {
 	start := time.Now()
 	c.commit(write{2, 0, "x"})
 	reader.invalidated()
-	if took := time.Since(start); took >= 5*time.Second { // what a question may take
+	if took := time.Since(start); took >= 5*time.Second { // the timeout of a Size call
 		t.Errorf("a commit took %v", took)
 	}
 }

@@ -37,7 +37,7 @@ func TestIteration(t *testing.T) {
 		got, _ := items[0].TID()
 		return got, true
 	}
-	// Both ends are inclusive; ids are small ints that rise.
+	// Both bounds are inclusive. Iterator ids are small, increasing integers.
 	it := c.must("iterator_start", tid(tids[1]), tid(tids[2]))
 	if !it.Equal(number(0)) {
 		t.Errorf("the first id is %v", it)
@@ -46,7 +46,7 @@ func TestIteration(t *testing.T) {
 	recs := c.must("iterator_record_start", it, tid(first))
 	c.fails(zeowire.ClassException, "iterator_record_start", it, tid(tids[2]))
 	second, _ := next(it)
-	// The records of the first one are there still, though the iterator went on.
+	// The first transaction's records stay available after the iterator has advanced.
 	var oids []uint64
 	for {
 		v := c.must("iterator_record_next", recs)
@@ -74,7 +74,7 @@ func TestIteration(t *testing.T) {
 	c.queue("iterator_gc", zeowire.List(it, number(99)))
 	c.flush()
 	c.fails(zeowire.ClassKeyError, "iterator_next", it)
-	open := c.must("iterator_start", zeowire.None(), zeowire.None()) // the end of the connection ends it
+	open := c.must("iterator_start", zeowire.None(), zeowire.None()) // closed with the connection
 	next(open)
 }
 
@@ -87,7 +87,7 @@ func TestRecordIternext(t *testing.T) {
 	if want := zeowire.Tuple(oid(0), tid(first), data("r"), oid(5)); !v.Equal(want) {
 		t.Errorf("got %v, want %v", v, want)
 	}
-	second := other.commit(write{5, first, "five2"}) // what comes next is not what was
+	second := other.commit(write{5, first, "five2"}) // changes the next record
 	v = c.must("record_iternext", oid(5))
 	if want := zeowire.Tuple(oid(5), tid(second), data("five2"), oid(7)); !v.Equal(want) {
 		t.Errorf("got %v, want %v", v, want)
@@ -103,8 +103,7 @@ func TestRecordIternext(t *testing.T) {
 	}
 }
 
-// What was told to be next may be deleted before it is asked for, and objects come
-// meanwhile.
+// The announced next object may be deleted before it is requested, and objects may be added.
 func TestRecordIternextBesideCommits(t *testing.T) {
 	t.Parallel()
 	var elapsed atomic.Int64
@@ -302,7 +301,7 @@ func TestBlobs(t *testing.T) {
 	if items, _ := e.Args.Items(); len(items) != 3 {
 		t.Errorf("a missing blob: %v", e)
 	}
-	// An aborted one, one that was not completed, and one without a transaction.
+	// The uploads are aborted, incomplete, and without a transaction.
 	c.tpcBegin(2)
 	c.storeBlob(2, 3, 0, "record", big)
 	c.must("tpc_abort", number(2))

@@ -46,7 +46,7 @@ func TestLoadsRunBesideTheReaderOnlyIfThereAreOthers(t *testing.T) {
 	if n := beside(&r, 10*minConcurrentRun, false); n != minConcurrentRun {
 		t.Errorf("%d of several at a time, want %d", n, minConcurrentRun)
 	}
-	r.observeLoad(2 * slowLoad) // the try after them
+	r.observeLoad(2 * slowLoad) // the probe after the concurrent run
 	if n := beside(&r, 10*minConcurrentRun, false); n != 2*minConcurrentRun {
 		t.Errorf("%d of several at a time after a second slow one, want %d", n, 2*minConcurrentRun)
 	}
@@ -60,7 +60,8 @@ func TestLoadsRunBesideTheReaderOnlyIfThereAreOthers(t *testing.T) {
 	}
 }
 
-// watched returns a watch whose watchdog tells when it has found it late.
+// watched returns a watch, and a channel that receives the times at which the watchdog finds it
+// stalled.
 func watched(d *watchdog) (w *readerWatch, late chan time.Time) {
 	w, late = new(readerWatch), make(chan time.Time, 10)
 	w.timer = time.AfterFunc(time.Hour, func() {
@@ -73,7 +74,7 @@ func watched(d *watchdog) (w *readerWatch, late chan time.Time) {
 	return w, late
 }
 
-// quick makes short turns for a time, in which nobody must be found late.
+// quick runs short calls for a while, during which the watchdog must not fire.
 func quick(t *testing.T, d *watchdog, w *readerWatch, length time.Duration) {
 	t.Helper()
 	for begun := time.Now(); time.Since(begun) < length; {
@@ -103,7 +104,7 @@ func TestWhoIsLateIsFoundSoon(t *testing.T) {
 				t.Error("it goes on reading")
 			}
 		}
-		// Who hangs is looked for more often.
+		// After a stall, the watchdog checks more often.
 		seq, begun := d.enter(w), time.Now()
 		if took := (<-late).Sub(begun); took > 3*minStallTick || w.leave(seq) {
 			t.Errorf("the next one after %v", took)

@@ -7,8 +7,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// holdLoads holds up all loads of an object until the test releases them, and tells of
-// each.
+// holdLoads blocks all loads of an object until release is called, and signals each on arrived.
 func (s *stallStorage) holdLoads(t *testing.T, o storage.OID) (arrived chan struct{}, release func()) {
 	g := newGate(t)
 	arrived = make(chan struct{}, 100)

@@ -109,7 +109,7 @@ func TestASilentClientOfATLSListenerIsDropped(t *testing.T) {
 	}
 }
 
-// TestAThousandIdleConnections is not parallel: it counts the memory of all.
+// The test is not parallel, because it measures the memory of the process.
 func TestAThousandIdleConnections(t *testing.T) {
 	srv := serve(t, zeoserver.Config{})
 	var before, after runtime.MemStats
@@ -131,7 +131,7 @@ func TestAThousandIdleConnections(t *testing.T) {
 	}
 }
 
-// lateNotifier is a storage that tells of transactions when a test wants it.
+// lateNotifier is a storage that reports transactions only when the test tells it to.
 type lateNotifier struct {
 	*memstorage.Storage
 	notify func(storage.Invalidation)
@@ -181,8 +181,8 @@ func TestConfigurationFaultsAreToldAtOnce(t *testing.T) {
 	}
 }
 
-// The answer to a finish that waits for its client to read, as all do with TLS for a
-// moment, is sent before Shutdown closes the connection.
+// Shutdown delivers the reply to a finish before it closes the connection, even if the write blocks
+// briefly, as it always does with TLS.
 func TestShutdownSendsTheAnswerOfACommitBefore(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -204,7 +204,7 @@ func TestShutdownSendsTheAnswerOfACommitBefore(t *testing.T) {
 		c.stage(1, write{1, 0, "x"})
 		c.must("vote", number(1))
 		id := c.begin("tpc_finish", number(1))
-		synctest.Wait() // it has committed, and is about to send the answer
+		synctest.Wait() // the server has committed, and is about to reply
 		done := make(chan error, 1)
 		go func() { done <- srv.Shutdown(t.Context()) }()
 		synctest.Wait()

@@ -159,7 +159,7 @@ func TestInfoAndStatusOverTheWire(t *testing.T) {
 	if got := oidsOf(t, c.must("new_oids", number(-1))); len(got) != 1 {
 		t.Errorf("oids %v", got)
 	}
-	// What ends it names it.
+	// The log names the call that closed the connection.
 	c.begin("no_such_method")
 	c.closed()
 	srv.until(t, "no connection", func(st zeoserver.Status) bool { return st.Connections == 0 })
@@ -236,9 +236,9 @@ func TestRegisteredClientsMayBeSilent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		srv := serveOnPipes(t, zeoserver.Config{HandshakeTimeout: 3 * time.Second})
 		c := srv.connect(t)
-		c.nc.Write([]byte{0, 0, 0, 9, 'x'}) // half a frame harms nobody
+		c.nc.Write([]byte{0, 0, 0, 9, 'x'}) // a partial frame is harmless
 		nc := rawDial(t, srv)
-		io.ReadAll(nc) // until the handshake timeout has passed for another one
+		io.ReadAll(nc) // waits for the handshake timeout of another connection
 		if n := srv.Status()["1"].Connections; n != 1 {
 			t.Errorf("%d connections", n)
 		}
@@ -338,8 +338,7 @@ func (r readOnly) Begin(context.Context, storage.Meta) (storage.Txn, error) {
 	return nil, &storage.ReadOnlyError{Storage: r.Name()}
 }
 
-// TestProbesAreNotWorthALogLine: they connect, and reset or close, before or after they have
-// heard something.
+// Probes connect and then reset or close, before or after the greeting.
 func TestProbesAreNotWorthALogLine(t *testing.T) {
 	t.Parallel()
 	srv := serve(t, zeoserver.Config{})
@@ -383,7 +382,7 @@ func TestAnUnknownStorageIsToldWithTheKnownOnes(t *testing.T) {
 	srv.logged(t, "unknown storage: tmp")
 }
 
-// python2 is a storage whose records are of Python 2.
+// python2 is a storage whose records were written by Python 2.
 type python2 struct{ *memstorage.Storage }
 
 func (python2) Python2() bool { return true }

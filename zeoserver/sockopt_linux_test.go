@@ -11,7 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// seenConns is a listener that hands out what it has accepted.
+// seenConns is a listener that exposes its accepted connections.
 type seenConns struct {
 	net.Listener
 	conns chan *net.TCPConn
@@ -25,8 +25,8 @@ func (l seenConns) Accept() (net.Conn, error) {
 	return nc, err
 }
 
-// TestAClientWhoseMachineIsLostIsDroppedInTime, and gives back its lock. While something is on its way to it the
-// system asks nothing, and goes on sending for a quarter of an hour, unless it is told not to.
+// The client's lock must be released in time. While data is unacknowledged, the kernel sends no
+// keepalives, and by default retransmits for 15 minutes.
 func TestAClientWhoseMachineIsLostIsDroppedInTime(t *testing.T) {
 	t.Parallel()
 	const limit = 70 * time.Second

@@ -16,8 +16,8 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// refused votes on a transaction that cannot succeed, and then commits on the same
-// connection. It returns what the client is told.
+// refused votes on a transaction that must fail, and then commits on the same connection. It
+// returns the error message.
 func (c *client) refused(class string, txn int64) string {
 	c.t.Helper()
 	e := c.fails(class, "vote", number(txn))
@@ -54,7 +54,7 @@ func TestARecordAboveTheLimitFailsOneTransaction(t *testing.T) {
 		t.Errorf("the client is told %s", got)
 	}
 	c.w.Message(zeowire.Call(zeowire.IntID(1), "ping", zeowire.Bytes(make([]byte, 2<<20))))
-	c.nc.Write(c.w.Bytes()) // an error is right too: the server need not read all of it
+	c.nc.Write(c.w.Bytes()) // may fail, because the server need not read all of it
 	c.closed()
 	srv.logged(t, "max-message-size")
 }
@@ -120,7 +120,7 @@ func TestASharedBlobIsARegularFile(t *testing.T) {
 	}
 }
 
-// TestMetadataThatPythonTakes is kept byte for byte, and clients get what they can read.
+// Metadata is stored byte for byte, and clients get it in a form that they can read.
 func TestMetadataThatPythonTakes(t *testing.T) {
 	t.Parallel()
 	// {"n": 2**70, "s": {1}} and {"n": datetime.date(2026, 12, 18)}, by zodbpickle
