@@ -16,7 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// client is one of the door, which notes when it is greeted and when its connection ends.
+// client is a client of the proxy. It records when it is greeted and when its connection closes.
 type client struct {
 	net.Conn
 	greeted, ended chan struct{}
@@ -43,8 +43,8 @@ func (w *town) client() *client {
 	return c
 }
 
-// limit is within which clients are off a silent server. A connection in memory, which has no buffer
-// of the system, takes a little longer than others to be noticed.
+// limit is the time within which clients must be disconnected from a silent server. It allows extra
+// time for in-memory connections, which have no kernel buffer.
 const limit = responseTimeout + 3*pingInterval
 
 func within(t *testing.T, what string, happened <-chan struct{}, limit time.Duration) {
@@ -97,7 +97,8 @@ func TestClientsLeaveAServerThatIsSilent(t *testing.T) {
 	})
 }
 
-// TestAServerThatAcceptsAndSaysNothing may wait until it is sure to lead, while another does.
+// A server may withhold its greeting until it has confirmed that it leads, while another one is the
+// leader.
 func TestAServerThatAcceptsAndSaysNothing(t *testing.T) {
 	bubble(t, func(w *town) {
 		var leads atomic.Bool
@@ -128,7 +129,7 @@ func TestAServerThatAcceptsAndSaysNothing(t *testing.T) {
 	})
 }
 
-// greeter is a server that greets and does not let anybody register. Who says nothing stays.
+// greeter is a server that greets but rejects every registration. Idle connections stay open.
 func (w *town) greeter(address string) *house {
 	h := w.listen(address)
 	var running sync.WaitGroup
@@ -153,8 +154,8 @@ func (w *town) greeter(address string) *house {
 	return h
 }
 
-// TestCommitsMayEndWithTheirServer: one that ends does not listen any more, and closes its clients'
-// connections when their commits have ended. Nobody cuts them off before another server leads.
+// A server that shuts down stops listening, and closes each connection once its commit has ended.
+// The proxy must not cut these connections before another server leads.
 func TestCommitsMayEndWithTheirServer(t *testing.T) {
 	bubble(t, func(w *town) {
 		one := w.greeter("one")
@@ -169,7 +170,7 @@ func TestCommitsMayEndWithTheirServer(t *testing.T) {
 	})
 }
 
-// TestAServerThatDoesNotRegisterTheDoor is watched all the same.
+// The proxy monitors the server even so.
 func TestAServerThatDoesNotRegisterTheDoor(t *testing.T) {
 	bubble(t, func(w *town) {
 		one := w.greeter("one")
@@ -213,7 +214,7 @@ func TestClientsThatGoWhileNobodyLeadsAreForgotten(t *testing.T) {
 	})
 }
 
-// TestOneSideMayEndFirst: what the other one still says arrives.
+// After one side half-closes, the other side's data still arrives.
 func TestOneSideMayEndFirst(t *testing.T) {
 	t.Parallel()
 	server, err := net.Listen("tcp", "127.0.0.1:0")
@@ -234,7 +235,7 @@ func TestOneSideMayEndFirst(t *testing.T) {
 				nc.Write([]byte("\x00\x00\x00\x02Z5"))
 				first := make([]byte, 8)
 				if _, err := io.ReadFull(nc, first); err != nil || string(first[4:]) == "ruok" {
-					return // the door's own
+					return // the proxy's own connection
 				}
 				if rest, err := io.ReadAll(nc); err == nil {
 					nc.Write(bytes.ToUpper(rest))

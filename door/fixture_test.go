@@ -15,7 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// town is a network in memory, for tests in a bubble of synctest.
+// town is an in-memory network for tests in a synctest bubble.
 type town struct {
 	t  *testing.T
 	mu sync.Mutex
@@ -24,15 +24,15 @@ type town struct {
 
 func newTown(t *testing.T) *town { return &town{t: t, at: make(map[string]*house)} }
 
-// house is a listener in it. While it is asleep its connections are made, but nothing comes from
-// its side and nothing is taken there, as of a process that was stopped, or of a host that is cut off.
+// house is a listener in a town. While it is asleep, it accepts connections but neither reads nor
+// writes, like a stopped process or a partitioned host.
 type house struct {
 	queue  chan net.Conn
 	closed chan struct{}
 	close  func()
 
 	mu    sync.Mutex
-	awake chan struct{} // closed while it is
+	awake chan struct{} // closed while the house is awake
 }
 
 func (w *town) listen(address string) *house {
@@ -116,7 +116,7 @@ func (s *sleeper) Write(b []byte) (int, error) {
 	return s.Conn.Write(b)
 }
 
-// serve has a server at address until the test ends, or close is called.
+// serve runs a server at address until the test ends or end is called.
 func (w *town) serve(address string, cfg zeoserver.Config) (h *house, end func()) {
 	w.t.Helper()
 	if cfg.Storages == nil {
@@ -140,7 +140,7 @@ func (w *town) serve(address string, cfg zeoserver.Config) (h *house, end func()
 	return h, end
 }
 
-// open has a door at the address "door" until the test ends.
+// open runs a proxy at the address "door" until the test ends.
 func (w *town) open(o Options) {
 	w.t.Helper()
 	l := w.listen("door")

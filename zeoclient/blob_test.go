@@ -20,8 +20,8 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// sharingServer serves a file storage with blobs, and returns how to open it over the
-// shared directory.
+// sharingServer serves a file storage with blobs, and returns the options for sharing its blob
+// directory.
 func sharingServer(t testing.TB, layout string) (zeoclient.Options, string) {
 	t.Helper()
 	dir := t.TempDir()
@@ -53,7 +53,7 @@ func sharingServer(t testing.TB, layout string) (zeoclient.Options, string) {
 	return zeoclient.Options{Addresses: []string{l.Addr().String()}, TempDir: t.TempDir(), SharedBlobDir: blobs}, blobs
 }
 
-// openClosing opens a storage that the test's end closes.
+// openClosing opens a storage that is closed when the test ends.
 func openClosing(t testing.TB, opts zeoclient.Options) *zeoclient.Storage {
 	t.Helper()
 	s, err := zeoclient.Open(t.Context(), opts)
@@ -87,8 +87,8 @@ func storeBlob(ctx context.Context, txn storage.Txn, oid storage.OID, content st
 	return storage.StoreBlob(ctx, txn, oid, 0, []byte("\x80\x03cZODB.blob\nBlob\n.\x80\x03N."), strings.NewReader(content))
 }
 
-// TestBlobsOfASharedDirectory: they come to be where the server looks for them, are read
-// from there, and transactions that do not commit leave nothing.
+// Blobs are written to and read from the server's directory, and uncommitted transactions leave no
+// files.
 func TestBlobsOfASharedDirectory(t *testing.T) {
 	t.Parallel()
 	for _, layout := range []string{"", blobdir.Bushy, blobdir.Lawn} {
@@ -133,7 +133,7 @@ func TestBlobsOfASharedDirectory(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		// Nobody waits for the server's abort but the next one who votes.
+		// An abort is asynchronous, so only the next vote waits for it.
 		txn, err := s.Begin(ctx, storage.Meta{})
 		if err == nil {
 			_, err = txn.Vote(ctx)
@@ -150,7 +150,6 @@ func TestBlobsOfASharedDirectory(t *testing.T) {
 	}
 }
 
-// TestABlobThatCannotBeReadLeavesNothing: its reader fails.
 func TestABlobThatCannotBeReadLeavesNothing(t *testing.T) {
 	t.Parallel()
 	opts, dir := sharingServer(t, "")
@@ -176,8 +175,8 @@ type failingReader struct{ err error }
 
 func (r failingReader) Read([]byte) (int, error) { return 0, r.err }
 
-// TestDirectoriesThatCannotBeShared: they are refused with the reason, as a failure, so
-// that a mirror goes on without the backend and tries again.
+// The error states the reason and counts as a backend failure, so that a mirror continues without
+// the backend and retries.
 func TestDirectoriesThatCannotBeShared(t *testing.T) {
 	t.Parallel()
 	opts, dir := sharingServer(t, "")
@@ -209,18 +208,18 @@ func TestDirectoriesThatCannotBeShared(t *testing.T) {
 	s := openClosing(t, opts)
 	ctx := t.Context()
 	tid := storagetest.Transact(t, s, storage.Meta{}, func(txn storage.Txn) error { return storeBlob(ctx, txn, 7, "content") })
-	// What is no file in the place of a blob.
+	// The blob's path is not a regular file.
 	path := filepath.Join(dir, blobdir.File(blobdir.Bushy, 7, tid))
 	if err := errors.Join(os.Remove(path), os.Mkdir(path, 0o700)); err != nil {
 		t.Fatal(err)
 	}
 	_, err := s.OpenBlob(ctx, 7, tid)
 	refused("a directory in the place of a blob", err)
-	// The disk with the directory goes.
+	// The directory's disk disappears.
 	if err := os.Rename(dir, dir+"-gone"); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { // the server looks for it, too
+	t.Cleanup(func() { // the server needs the directory too
 		if err := os.Rename(dir+"-gone", dir); err != nil {
 			t.Error(err)
 		}
@@ -240,8 +239,8 @@ func TestDirectoriesThatCannotBeShared(t *testing.T) {
 	}
 }
 
-// TestNoRoomHereForABlobCostsNoCopy: blobs of ZEO servers wait in a temporary directory of this
-// machine. If that is full, or gone, the servers are as good as before.
+// Blobs for ZEO servers are spooled in a local temporary directory. If that is full or missing, the
+// servers must not be degraded.
 func TestNoRoomHereForABlobCostsNoCopy(t *testing.T) {
 	t.Parallel()
 	temp := filepath.Join(t.TempDir(), "temp")
@@ -268,7 +267,7 @@ func TestNoRoomHereForABlobCostsNoCopy(t *testing.T) {
 			return 0, err
 		}
 		defer txn.Abort(t.Context())
-		for n := range storage.OID(2) { // servers take the last one before the vote
+		for n := range storage.OID(2) { // servers receive the last blob before the vote
 			if err := storage.StoreBlob(t.Context(), txn, oid+n, 0, []byte(record), strings.NewReader("content")); err != nil {
 				return 0, err
 			}

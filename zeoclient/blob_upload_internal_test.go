@@ -11,8 +11,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// forgetsBlobs is how the server of the first released version takes blobs: it forgets one when a
-// transaction begins, and ends the connection upon a call without an answer that fails.
+// forgetsBlobs imitates the server of the first release. It discards an uploaded blob when a
+// transaction begins, and disconnects when an async call fails.
 func forgetsBlobs(c *fakeConn, m zeowire.Message) bool {
 	switch m.Name {
 	case zeowire.TPCBegin:
@@ -29,7 +29,7 @@ func forgetsBlobs(c *fakeConn, m zeowire.Message) bool {
 	return false
 }
 
-// Such a server gets blobs with their votes, as ever.
+// Such a server still gets each blob with its vote.
 func TestAServerThatDropsBlobsWithoutATransaction(t *testing.T) {
 	t.Parallel()
 	f := startFake(t)
@@ -57,8 +57,8 @@ type readerAt func(p []byte, off int64) (int, error)
 
 func (f readerAt) ReadAt(p []byte, off int64) (int, error) { return f(p, off) }
 
-// Others use the connection while nobody knows yet that the server forgets blobs. It stays, also if
-// whoever sends the blob gives up.
+// Other goroutines use the connection before the client has learned that the server discards blobs.
+// The connection must survive, even if the upload is abandoned.
 func TestOthersBesideTheFirstBlobToAnOldServer(t *testing.T) {
 	t.Parallel()
 	for _, givesUp := range []bool{false, true} {
@@ -85,7 +85,7 @@ func TestOthersBesideTheFirstBlobToAnOldServer(t *testing.T) {
 		if len(taken) > 0 && taken[0] != nil || givesUp && err == nil {
 			t.Errorf("the server has taken the blob, or nobody noticed that it ends early: %v, %v", taken, err)
 		}
-		for range 2 { // what was left to do for the blob is done by then
+		for range 2 { // by then, the upload's cleanup has run
 			if err := workload(t.Context(), s); err != nil {
 				t.Errorf("gives up %v: a later commit: %v", givesUp, err)
 			}

@@ -12,10 +12,10 @@ import (
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
-// heldBack is a blob of which the second half comes when go on is closed.
+// heldBack is a blob whose second half blocks until a channel is closed.
 type heldBack struct {
 	content string
-	reached func() // called when somebody wants it
+	reached func() // called when the second half is requested
 	goOn    chan struct{}
 }
 
@@ -46,7 +46,7 @@ func (c blobClient) take(blobs ...string) []storage.TakenBlob {
 	return taken
 }
 
-// commit stores blobs, those that were taken, or else of this content, and looks at them.
+// commit stores the taken blobs, or else the given contents, and reads them back.
 func (c blobClient) commit(from storage.OID, contents []string, taken []storage.TakenBlob) {
 	c.Helper()
 	const record = "\x80\x03cZODB.blob\nBlob\n.\x80\x03N."
@@ -80,14 +80,14 @@ func (c blobClient) commit(from storage.OID, contents []string, taken []storage.
 	}
 }
 
-// testBlobsBeforeVotes is for each server that keeps a blob which no transaction has.
+// testBlobsBeforeVotes applies to every server that keeps a blob uploaded outside a transaction.
 func testBlobsBeforeVotes(t *testing.T, s *zeoclient.Storage) {
 	t.Helper()
 	c := blobClient{t, s}
 	large := strings.Repeat("0123456789", 50_000)
 	none := make([]storage.TakenBlob, 2)
 
-	// Others commit while it is on its way.
+	// Other transactions commit during the upload.
 	reached := make(chan struct{})
 	held := &heldBack{content: large, reached: sync.OnceFunc(func() { close(reached) }), goOn: make(chan struct{})}
 	answer := make(chan []storage.TakenBlob)
@@ -106,19 +106,19 @@ func testBlobsBeforeVotes(t *testing.T, s *zeoclient.Storage) {
 		t.Fatalf("the server has not taken the blob: %v", taken)
 	}
 	c.commit(1, []string{large}, taken)
-	c.commit(2, []string{large}, taken) // as after a conflict: it is sent again
+	c.commit(2, []string{large}, taken) // as after a conflict, the blob is sent again
 	taken[0].Release()
 
-	// Of several the server takes one; others come with the vote.
+	// The server takes one of several blobs in advance; the others are sent with the vote.
 	taken = c.take("first", large)
 	c.commit(10, []string{"first", large}, taken)
 
-	// What nobody stores is in nobody's way.
+	// A blob that is never stored blocks nothing.
 	c.take(large)[0].Release()
 	c.commit(20, []string{"one", "two"}, none)
 	c.commit(30, []string{"three"}, none)
 
-	// A vote does not wait for a blob that is on its way.
+	// A vote does not wait for an upload in progress.
 	reached = make(chan struct{})
 	held = &heldBack{content: large, reached: sync.OnceFunc(func() { close(reached) }), goOn: make(chan struct{})}
 	refused := make(chan error)

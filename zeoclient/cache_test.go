@@ -47,7 +47,7 @@ func TestCacheSparesTheServer(t *testing.T) {
 	if n := f.count(zeowire.LoadBefore); n != 2 {
 		t.Errorf("the server was asked %d times", n)
 	}
-	f.commit(30, fakeRecord{2, nil}) // names no oid: any may have changed
+	f.commit(30, fakeRecord{2, nil}) // lists no oid, so any object may have changed
 	<-reported
 	wantData(t, s, 1, storage.MaxTID, "new", 0)
 	if n := f.count(zeowire.LoadBefore); n != 3 {
@@ -81,8 +81,8 @@ func TestCacheKnowsOwnCommits(t *testing.T) {
 	}
 }
 
-// TestInvalidationDuringALoad lets an invalidation overtake the reply of a load: what
-// the reply calls current must not be kept.
+// An invalidation overtakes the reply to a load. The reply's revision must not be cached as
+// current.
 func TestInvalidationDuringALoad(t *testing.T) {
 	t.Parallel()
 	f, s := cached(t)
@@ -97,7 +97,7 @@ func TestInvalidationDuringALoad(t *testing.T) {
 		c.f.mu.Unlock()
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		_ = c.w.LoadReply(m.ID, []byte("one"), 10, 0) // a server that is late
+		_ = c.w.LoadReply(m.ID, []byte("one"), 10, 0) // a late reply
 		c.flushLocked()
 		return true
 	})
@@ -105,21 +105,21 @@ func TestInvalidationDuringALoad(t *testing.T) {
 	wantData(t, s, 1, storage.MaxTID, "new", 0)
 }
 
-// TestReplyThatKnowsMore: Python's server may show a transaction in a reply before it
-// tells of it. Until then the cache must not answer for what is current.
+// Python's server may reveal a transaction in a reply before its invalidation. Until that arrives,
+// the cache must not answer loads of current revisions.
 func TestReplyThatKnowsMore(t *testing.T) {
 	t.Parallel()
 	f, s := cached(t)
 	wantData(t, s, 1, storage.MaxTID, "one", 0)
 	f.mu.Lock()
-	f.log = append(f.log, fakeTxn{20, []fakeRecord{{1, []byte("new")}}}) // not told
+	f.log = append(f.log, fakeTxn{20, []fakeRecord{{1, []byte("new")}}}) // without an invalidation
 	f.mu.Unlock()
 	if last, err := s.LastTID(bounded(t)); err != nil || last != 20 {
 		t.Fatalf("LastTID = %v, %v", last, err)
 	}
 	wantData(t, s, 1, 21, "new", 0)
 	wantData(t, s, 1, storage.MaxTID, "new", 0)
-	wantData(t, s, 1, 11, "one", 0) // it was so at 10
+	wantData(t, s, 1, 11, "one", 0) // correct as of tid 10
 }
 
 func TestCacheIsDroppedWhenTransactionsWereMissed(t *testing.T) {
@@ -161,8 +161,7 @@ func TestCacheIsDroppedByPacks(t *testing.T) {
 	}
 	wantLoads(1)
 	wantLoads(0)
-	// Another client's pack is told by a message with the new sizes, our own finish
-	// by one too.
+	// The server sends the new sizes after another client's pack, and also after our own finish.
 	f.setHook(func(c *fakeConn, m zeowire.Message) bool {
 		if m.Name == zeowire.TPCFinish || m.Name == zeowire.LastTransaction {
 			c.async(zeowire.Info, zeowire.Dict())

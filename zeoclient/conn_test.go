@@ -19,7 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// bounded ends when what must happen did not.
+// bounded returns a context with the timeout for expected events.
 func bounded(t testing.TB) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
@@ -27,7 +27,7 @@ func bounded(t testing.TB) context.Context {
 	return ctx
 }
 
-// connectTo opens a client, which the test's end closes.
+// connectTo opens a client that is closed when the test ends.
 func connectTo(t testing.TB, f *fake, change func(*Options)) *Storage {
 	t.Helper()
 	opts := Options{Addresses: []string{f.address}, TempDir: t.TempDir()}
@@ -46,7 +46,7 @@ func connectTo(t testing.TB, f *fake, change func(*Options)) *Storage {
 	return s
 }
 
-// until tries again until ok; every try may wait for an attempt to connect.
+// until polls until ok returns true. Each call may wait for a connection attempt.
 func until(t testing.TB, what string, ok func() bool) {
 	t.Helper()
 	ctx := bounded(t)
@@ -70,7 +70,7 @@ func wantError[E error](t testing.TB, what string, err error) E {
 	return got
 }
 
-// workload uses a storage in every way, until an error.
+// workload makes every kind of call, and stops at the first error.
 func workload(ctx context.Context, s *Storage) error {
 	oids, err := s.NewOIDs(ctx, 2)
 	if err != nil {
@@ -144,9 +144,8 @@ func TestWorkload(t *testing.T) {
 	}
 }
 
-// TestConnectionLostAtEveryMessage cuts the connection instead of serving message n,
-// for each n: all that is under way fails as a failure, nothing hangs, and the storage
-// works again afterwards.
+// TestConnectionLostAtEveryMessage cuts the connection at each message in turn. Calls in progress
+// must fail with ClassFailure and not hang, and the storage must work again afterwards.
 func TestConnectionLostAtEveryMessage(t *testing.T) {
 	t.Parallel()
 	for _, kill := range []struct {
@@ -222,14 +221,14 @@ func TestHostileReplies(t *testing.T) {
 				if name == zeowire.Register || name == zeowire.GetInfo {
 					f.cut()
 				}
-				// What is right for some call is no error; nothing may hang or panic.
+				// The reply may be valid for some calls, but nothing may hang or panic.
 				err := workload(bounded(t), s)
 				if _, answer := errors.AsType[*storage.NotFoundError](err); err != nil && !answer &&
 					storage.Classify(err) != storage.ClassFailure && storage.Classify(err) != storage.ClassRefusal {
 					t.Errorf("%v: %v", v, err)
 				}
 				f.setHook(nil)
-				f.cut() // an empty dict is a right answer to get_info, of a server that can do nothing
+				f.cut() // an empty dict is a valid get_info reply, from a server without features
 				until(t, "a good connection", func() bool { return workload(bounded(t), s) == nil })
 			}
 		})
@@ -319,7 +318,7 @@ func TestTimeouts(t *testing.T) {
 			t.Errorf("the error is about %s", got.Call)
 		}
 		f.setHook(nil)
-		// A server that said nothing at all meanwhile was given up.
+		// The client has disconnected if the server was completely silent.
 		until(t, "reconnection", func() bool { return workload(bounded(t), s) == nil })
 		if n := f.count(zeowire.Register); n < 2 {
 			t.Errorf("registered %d times, want a second connection", n)
@@ -396,7 +395,7 @@ func TestWholeTransactionIsOneWrite(t *testing.T) {
 	}
 }
 
-// TestWhatCouldBeStoredCanBeRead: a server takes records of up to 4 GiB.
+// A server accepts records of up to 4 GiB.
 func TestWhatCouldBeStoredCanBeRead(t *testing.T) {
 	t.Parallel()
 	f := startFake(t)
@@ -414,9 +413,9 @@ func TestWhatCouldBeStoredCanBeRead(t *testing.T) {
 	}
 }
 
-// TestCloseHearsTheServerOut closes a storage while the server has much to send: the
-// server sees the end of what the client sends, none of its writes fails, and Close has
-// waited for the end. The transaction that is voting, and the call under way, end at once.
+// TestCloseHearsTheServerOut closes a storage while the server has much to send. The server must
+// see EOF, none of its writes may fail, and Close must wait for it to finish. A voting transaction
+// and a call in progress fail at once.
 func TestCloseHearsTheServerOut(t *testing.T) {
 	t.Parallel()
 	f := startFake(t)
@@ -430,7 +429,7 @@ func TestCloseHearsTheServerOut(t *testing.T) {
 		if errors.Is(p.write, storage.ErrClosed) {
 			p.write = nil
 		}
-		for range 100 { // more than the system takes without somebody who reads
+		for range 100 { // more than the socket buffers hold
 			if p.write == nil {
 				c.w.Reset()
 				_ = c.w.Message(zeowire.AsyncCall(zeowire.Info, zeowire.Text(chunk)))
@@ -497,9 +496,8 @@ func TestCloseDoesNotWaitForEver(t *testing.T) {
 	}
 }
 
-// TestCutsAndCancelsAtRandom uses one storage in all ways at the same time, while calls
-// are cancelled and connections cut at any moment. Nothing may hang, panic or leak,
-// and in the end the storage works.
+// TestCutsAndCancelsAtRandom makes all kinds of calls concurrently, while it cancels calls and cuts
+// connections at random. Nothing may hang, panic or leak, and the storage must work afterwards.
 func TestCutsAndCancelsAtRandom(t *testing.T) {
 	t.Parallel()
 	seed := seeded.Seed(t)

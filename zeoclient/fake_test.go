@@ -15,8 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// fake is a ZEO server that does what a test tells it: a small storage, and a hook
-// that sees each message first.
+// fake is a scriptable ZEO server: a small storage, and a hook that sees each message first.
 type fake struct {
 	address  string
 	encoding zeowire.Encoding
@@ -28,17 +27,18 @@ type fake struct {
 	nextOID  storage.OID
 	readOnly bool
 	blobs    map[blobKey]string
-	// hook sees a message first; true: it is done with. It is called by the
+	// hook sees each message first, and returns true if it has handled it. It runs in the
 	// connection's goroutine.
 	hook func(*fakeConn, zeowire.Message) bool
-	// atEnd is called when a client sends no more, by the connection's goroutine, and
-	// with the error of reading. The connection is closed then. May be nil.
+	// atEnd, if not nil, is called with the read error when a client stops sending. It runs in the
+	// connection's goroutine, which then closes the connection.
 	atEnd func(*fakeConn, error)
 	calls map[string]int
-	turns int // how often a server had to wait for a client
-	// beyond counts what was asked for after the end: Python's server logs a traceback.
+	turns int // how often the server had to wait for a client
+	// beyond counts requests past the end of an iterator, for which Python's server logs a
+	// traceback.
 	beyond  int
-	hostile bool // what it asks for is the server's own fault
+	hostile bool // the server misbehaves, so such requests are excused
 
 	wg sync.WaitGroup
 }
@@ -70,14 +70,14 @@ type fakeConn struct {
 type fakeIterator struct {
 	txns    []fakeTxn
 	records []fakeRecord
-	tid     storage.TID // the transaction given last, or that of the records
+	tid     storage.TID // the last transaction returned, or that of the records
 	isTxn   bool
-	// Records are read from the file of the iterator over the transactions, which a
-	// FileStorage closes at the end.
+	// A record iterator reads from the file of its transaction iterator, which FileStorage closes
+	// at the end.
 	over *bool
 }
 
-// startFake starts a server until the test's end.
+// startFake starts a server that runs until the test ends.
 func startFake(t testing.TB) *fake {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "zeo")
@@ -101,7 +101,7 @@ func startFake(t testing.TB) *fake {
 	return f
 }
 
-// listen begins to serve, again after a stop.
+// listen starts serving, also after a stop.
 func (f *fake) listen(t testing.TB) {
 	t.Helper()
 	listener, err := net.Listen("unix", f.address)
@@ -135,7 +135,7 @@ func (f *fake) stop() {
 	f.wg.Wait()
 }
 
-// cut ends the connections that there are.
+// cut closes the current connections.
 func (f *fake) cut() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -162,7 +162,7 @@ func (f *fake) count(name string) int {
 	return f.calls[name]
 }
 
-// commit adds a transaction, as another client would, and tells all connections.
+// commit adds a transaction, as another client would, and notifies all connections.
 func (f *fake) commit(tid storage.TID, records ...fakeRecord) {
 	f.mu.Lock()
 	f.log = append(f.log, fakeTxn{tid, records})
@@ -224,7 +224,7 @@ func (f *fake) lastLocked() storage.TID {
 	return f.log[len(f.log)-1].tid
 }
 
-// turnReader counts how often nothing is left to read.
+// turnReader counts how often a read has to wait.
 type turnReader struct {
 	c *fakeConn
 }
@@ -501,7 +501,7 @@ func (c *fakeConn) newIterator(m zeowire.Message, it *fakeIterator) {
 	c.reply(m, zeowire.Int(id))
 }
 
-// iterators counts those that are open at the server.
+// iterators counts the server's open iterators.
 func (f *fake) iterators() int {
 	f.mu.Lock()
 	defer f.mu.Unlock()

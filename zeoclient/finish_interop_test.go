@@ -38,8 +38,8 @@ func tids(t *testing.T, s storage.Storage) (all []storage.TID) {
 	return all
 }
 
-// refusing is a runzeo whose storages raise an exception at the end of transactions with
-// the description "refused", as one does whose disk breaks.
+// refusing is a runzeo whose storages raise an exception when they finish a transaction with the
+// description "refused", as with a failing disk.
 const refusing = `
 import sys
 from ZODB.FileStorage import FileStorage
@@ -53,9 +53,9 @@ from ZEO.runzeo import main
 main(sys.argv[1:])
 `
 
-// TestFinishesThatAreSentToPython sends finishes without waiting. One that Python's server
-// refuses, or does not get, never has the one behind it applied, and the server's commit
-// lock is free for others afterwards.
+// TestFinishesThatAreSentToPython sends finishes without waiting. If Python's server rejects a
+// finish or never receives it, the next transaction must not be applied, and the commit lock must
+// be released.
 func TestFinishesThatAreSentToPython(t *testing.T) {
 	t.Parallel()
 	for _, encoding := range []string{"msgpack false", "msgpack true"} {

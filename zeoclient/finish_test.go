@@ -25,8 +25,8 @@ func restoring(t *testing.T, s *Storage, tid storage.TID) (storage.FinishSender,
 	return txn.(storage.FinishSender), vote, err
 }
 
-// TestTheNextVoteGoesBehindAFinish has a server answer a finish only when the next
-// transaction has asked it to vote: that must not wait for the answer, but end after it.
+// The server answers a finish only after the next vote has arrived. That vote must be sent without
+// waiting for the reply, but must return after it.
 func TestTheNextVoteGoesBehindAFinish(t *testing.T) {
 	t.Parallel()
 	f := startFake(t)
@@ -97,8 +97,8 @@ func TestTheNextVoteGoesBehindAFinish(t *testing.T) {
 	}
 }
 
-// TestNothingFinishesBehindAFinishThatFailed has a server refuse a finish that was sent:
-// the vote behind it fails, whatever the server says to it, and the connection ends.
+// The server rejects a finish that was sent. The next vote must fail regardless of its reply, and
+// the connection must close.
 func TestNothingFinishesBehindAFinishThatFailed(t *testing.T) {
 	t.Parallel()
 	for name, answer := range map[string]func(*fakeConn, zeowire.Message){
@@ -140,8 +140,8 @@ func TestNothingFinishesBehindAFinishThatFailed(t *testing.T) {
 	}
 }
 
-// TestTheVoteAfterALostFinishFails loses the connection before the next vote, which goes
-// over another one: it must not succeed where the finish may not have.
+// The connection is lost before the next vote, which uses a new one. That vote must fail, because
+// the finish may have failed.
 func TestTheVoteAfterALostFinishFails(t *testing.T) {
 	t.Parallel()
 	f := startFake(t)
@@ -167,8 +167,7 @@ func TestTheVoteAfterALostFinishFails(t *testing.T) {
 	}
 }
 
-// TestAVoteThatFailsLeavesTheFinishBeforeItToTheNext: a vote that fails for a reason of its
-// own has not waited for the finish before it. The next one does.
+// A vote that fails by itself has not waited for the previous finish, so the next vote must.
 func TestAVoteThatFailsLeavesTheFinishBeforeItToTheNext(t *testing.T) {
 	t.Parallel()
 	f := startFake(t)
@@ -227,11 +226,11 @@ func startOn(t *testing.T, s *Storage, tid storage.TID) (func(context.Context) e
 	return wait, vote
 }
 
-// overlapping opens a storage whose commits overlap.
+// overlapping enables overlapping commits.
 func overlapping(o *Options) { o.Overlap = true }
 
-// TestVotesDoNotWaitForStartedFinishes: the server answers no finish before all have voted. Nobody
-// asks for the last transaction but the first.
+// The server answers no finish until all transactions have voted. Only the first one requests the
+// last tid.
 func TestVotesDoNotWaitForStartedFinishes(t *testing.T) {
 	t.Parallel()
 	f := startFake(t)
@@ -293,8 +292,8 @@ func isOrder(err error) bool {
 	return ok
 }
 
-// TestNothingIsCommittedAfterAStartedFinishThatFailed, over whatever connection, until the storage
-// is opened again. One that was answered before the connection ended has not failed.
+// After a failed finish, no connection commits until the storage is reopened. A finish that was
+// answered before the disconnect has not failed.
 func TestNothingIsCommittedAfterAStartedFinishThatFailed(t *testing.T) {
 	t.Parallel()
 	for name, answer := range map[string]func(*fakeConn, zeowire.Message){
@@ -311,7 +310,7 @@ func TestNothingIsCommittedAfterAStartedFinishThatFailed(t *testing.T) {
 				t.Fatal(err)
 			}
 			f.cut()
-			for { // it notices
+			for { // until the client notices
 				if _, err := s.LastTID(bounded(t)); err == nil {
 					break
 				}

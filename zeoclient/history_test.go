@@ -9,8 +9,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// TestMetadataMayHaveTheNamesOfTheUndoLog: Python's file storage puts what an application has said of a
-// transaction over its own entries, whatever it is.
+// Python's FileStorage lets a transaction's extension override the undo log's own keys, with values
+// of any type.
 func TestMetadataMayHaveTheNamesOfTheUndoLog(t *testing.T) {
 	t.Parallel()
 	f := startFake(t)
@@ -45,14 +45,14 @@ func TestMetadataMayHaveTheNamesOfTheUndoLog(t *testing.T) {
 	}
 }
 
-// TestASearchInALongUndoLogEnds: the server goes through the log from its end each time, so that it must
-// not be asked for equal parts.
+// The server scans the log from its end for each request, so the client must not request batches of
+// constant size.
 func TestASearchInALongUndoLogEnds(t *testing.T) {
 	t.Parallel()
 	const all = 100_000
 	f := startFake(t)
 	s := connectTo(t, f, nil)
-	seen := int64(0) // by the server
+	seen := int64(0) // entries that the server has scanned
 	f.setHook(func(c *fakeConn, m zeowire.Message) bool {
 		if m.Name != zeowire.UndoLog {
 			return false
@@ -85,9 +85,8 @@ func TestASearchInALongUndoLogEnds(t *testing.T) {
 	}
 }
 
-// TestACopyOfAnUndoDoesNotSendTheServerThroughItsLog: Python's server looks for the transaction whose
-// data an undo repeats from the end of its file on, for each object anew, and answers nobody
-// meanwhile. What is long ago is sent as data instead.
+// For each object of a copied undo, Python's server scans its file backward for the original data,
+// and serves no client meanwhile. Old data is therefore sent in full.
 func TestACopyOfAnUndoDoesNotSendTheServerThroughItsLog(t *testing.T) {
 	t.Parallel()
 	f := startFake(t)

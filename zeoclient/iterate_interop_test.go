@@ -43,8 +43,8 @@ func countRecords(t testing.TB, s *zeoclient.Storage) (transactions, records int
 	return transactions, records
 }
 
-// TestPythonsLogHasNoErrors reads in all ways, completely and not, up to the end and
-// beyond: nothing of it is an error for the server.
+// TestPythonsLogHasNoErrors iterates in every way: partly, completely and past the end. The server
+// must log no error.
 func TestPythonsLogHasNoErrors(t *testing.T) {
 	t.Parallel()
 	dir := shortDir(t)
@@ -114,7 +114,7 @@ func readSome(t testing.TB, s *zeoclient.Storage, from, through storage.TID, sto
 			t.Fatal(err)
 		}
 		if stop%7 == 6 {
-			continue // the records are not looked at
+			continue // skips the records
 		}
 		for _, err := range txn.Records {
 			if err != nil {

@@ -9,7 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// logOf fills a server with transactions of some records each.
+// logOf fills a server with the given numbers of transactions and records.
 func logOf(f *fake, transactions, records, size int) {
 	for n := range transactions {
 		txn := fakeTxn{tid: storage.TID(10 * (n + 1))}
@@ -50,11 +50,11 @@ func iterateAll(t testing.TB, s *Storage) (transactions, records int) {
 func TestIterationReadsAhead(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ transactions, records, size, mostTurns int }{
-		{300, 3, 10, 1000},  // 2100 calls and more
+		{300, 3, 10, 1000},  // at least 2100 calls
 		{20, 100, 10, 1000}, // 2000
 		{2, 1000, 10, 0},
 		{40, 10, 50000, 0}, // 20 MB
-		{3, 300, 50000, 0}, // 15 MB in each: more than is kept
+		{3, 300, 50000, 0}, // 15 MB each, more than is buffered
 		{1000, 0, 0, 0},
 		{0, 0, 0, 20},
 	} {

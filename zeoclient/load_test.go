@@ -12,7 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// taken takes the answer of a load.
+// taken receives the result of a started load.
 type taken struct {
 	t       testing.TB
 	rev     storage.Revision
@@ -39,7 +39,7 @@ func (a *taken) Flush() {
 	}
 }
 
-// startLoad begins a load, which is possible.
+// startLoad starts a load, which must be accepted.
 func startLoad(t testing.TB, s *Storage, oid storage.OID, before storage.TID) *taken {
 	t.Helper()
 	a, held := holdLoad(t, s, oid, before)
@@ -47,7 +47,7 @@ func startLoad(t testing.TB, s *Storage, oid storage.OID, before storage.TID) *t
 	return a
 }
 
-// holdLoad begins a load, and does not send it.
+// holdLoad starts a load without sending it.
 func holdLoad(t testing.TB, s *Storage, oid storage.OID, before storage.TID) (*taken, storage.LoadSender) {
 	t.Helper()
 	a := &taken{t: t, flushed: make(chan struct{})}
@@ -58,7 +58,7 @@ func holdLoad(t testing.TB, s *Storage, oid storage.OID, before storage.TID) (*t
 	return a, held
 }
 
-// wait waits until the answer is to be passed on.
+// wait waits until the result is flushed.
 func (a *taken) wait() (storage.Revision, error) {
 	a.t.Helper()
 	select {
@@ -69,7 +69,7 @@ func (a *taken) wait() (storage.Revision, error) {
 	return a.rev, a.err
 }
 
-// someLoads is a server with revisions of object 1, and a storage over it.
+// someLoads returns a server with revisions of object 1, and its client.
 func someLoads(t testing.TB, change func(*Options)) (*fake, *Storage) {
 	f := startFake(t)
 	f.log = []fakeTxn{{10, []fakeRecord{{1, []byte("one")}}}, {20, []fakeRecord{{1, []byte("two")}}}}
@@ -90,8 +90,7 @@ func TestStartedLoadsAnswerAsOthersDo(t *testing.T) {
 	}
 }
 
-// TestHeldLoads: loads that begin together leave together, with what is sent after them, or
-// when they are many.
+// Held loads are sent together: with the next message, or when there are many.
 func TestHeldLoads(t *testing.T) {
 	t.Parallel()
 	f, s := someLoads(t, nil)
@@ -146,7 +145,7 @@ func TestHeldLoads(t *testing.T) {
 	if _, err := one.wait(); storage.Classify(err) != storage.ClassFailure {
 		t.Errorf("cut: %v", err)
 	}
-	held.SendLoads() // of a connection that has ended: nothing to do
+	held.SendLoads() // no effect on a closed connection
 }
 
 func TestLoadsThatAreNotStarted(t *testing.T) {
@@ -204,8 +203,8 @@ func TestStartedLoadsEndWithTheConnection(t *testing.T) {
 	}
 }
 
-// TestStartedLoadsThatTakeTooLong: others are answered meanwhile, so the connection stays,
-// and the answer that comes too late is dropped. Then the server falls silent.
+// Other loads are answered meanwhile, so the connection stays open and the late reply is dropped.
+// Then the server goes silent.
 func TestStartedLoadsThatTakeTooLong(t *testing.T) {
 	t.Parallel()
 	inBubble(t, fastLine, func(o *Options) { o.CallTimeout = 2 * time.Second }, func(t *testing.T, f *fake, s *Storage) {
@@ -244,8 +243,8 @@ func TestStartedLoadsThatTakeTooLong(t *testing.T) {
 	})
 }
 
-// TestAnswersAreFlushedTogether: of many answers that come at once, each is flushed, and
-// a reply that is none ends the connection with all of them.
+// Each of many simultaneous replies is flushed. An invalid reply closes the connection and fails
+// all pending loads.
 func TestAnswersAreFlushedTogether(t *testing.T) {
 	t.Parallel()
 	f, s := someLoads(t, nil)

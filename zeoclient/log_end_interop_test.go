@@ -16,11 +16,11 @@ import (
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
-// A server of Python's whose disk was full when a transaction voted can be opened again
-// when there is room, and its log is right. Python itself could not tell its end.
+// After a vote on a full disk, Python's server cannot report the end of its log. The client must
+// still open it once there is space, and read the correct log.
 func TestServerWhoseDiskWasFullCanBeOpened(t *testing.T) {
 	t.Parallel()
-	for _, size := range []int{1000, 2 << 20} { // Python's server says another thing of a file of more than 1 MiB
+	for _, size := range []int{1000, 2 << 20} { // Python's server behaves differently for files above 1 MiB
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
 			t.Parallel()
 			server := startRunzeo(t, t.TempDir(), 1, "")
@@ -91,8 +91,8 @@ func TestServerWhoseDiskWasFullCanBeOpened(t *testing.T) {
 	}
 }
 
-// limitFiles has the server's files grow no further than so many bytes, less than 0 for
-// no limit: that is a full disk.
+// limitFiles simulates a full disk by limiting the size of the server's files. A negative size
+// removes the limit.
 func (r *runzeo) limitFiles(t testing.TB, bytes int64) {
 	t.Helper()
 	const script = "import resource, sys; resource.prlimit(int(sys.argv[1]), resource.RLIMIT_FSIZE, (int(sys.argv[2]), -1))"

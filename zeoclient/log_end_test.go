@@ -7,8 +7,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// A server that tells of a transaction that its log does not have, as ZODB's file storage
-// does after it was killed between a vote and the finish, takes that very transaction.
+// After a kill between vote and finish, ZODB's FileStorage reports a last tid that its log lacks.
+// The server must still accept a transaction with that tid.
 func TestServerThatTellsOfACutTransaction(t *testing.T) {
 	t.Parallel()
 	const phantom = storage.TID(30)
@@ -31,7 +31,7 @@ func TestServerThatTellsOfACutTransaction(t *testing.T) {
 	}
 	wantLast(20)
 
-	// Started once more, it tells the truth: nothing was lost by that.
+	// After another restart, the server reports the true last tid, which is not a loss.
 	f.stop()
 	f.setHook(nil)
 	f.listen(t)

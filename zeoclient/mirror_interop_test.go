@@ -24,9 +24,8 @@ import (
 // blobRecord is what ZODB stores for a blob.
 const blobRecord = "\x80\x03cZODB.blob\nBlob\n.\x80\x03N."
 
-// TestMirrorOverPythonServers is the talk's demonstration: a mirror of two servers
-// loses one, goes on, gets it back empty, and then the same with the other one. It has
-// the blobs sent to both, or shares the blob directory of one.
+// A mirror of two servers loses one, continues, and resyncs it from empty; then the same happens to
+// the other. Blobs are either sent to both servers, or shared with one through its directory.
 func TestMirrorOverPythonServers(t *testing.T) {
 	t.Parallel()
 	t.Run("blobs are sent", func(t *testing.T) {
@@ -77,7 +76,7 @@ func mirrorPythonServers(t *testing.T, shared bool) {
 	work()
 	for _, name := range []string{"1", "2"} {
 		servers[name].kill()
-		work() // the first of these commits finds out
+		work() // the first of these commits detects the failure
 		if status := mirror.Status(); status.Condition == raidstorage.Optimal || len(status.Membership.InSync) != 1 {
 			t.Fatalf("without server %s the mirror is %v", name, status.Condition)
 		}
@@ -101,7 +100,7 @@ func mirrorPythonServers(t *testing.T, shared bool) {
 	}
 }
 
-// wantNoTemps looks for files that wait for a vote.
+// wantNoTemps checks that no staged blob files remain.
 func wantNoTemps(t testing.TB, dir string) {
 	t.Helper()
 	if err := filepath.WalkDir(dir, func(path string, _ os.DirEntry, err error) error {
@@ -120,7 +119,7 @@ func commitSome(t testing.TB, s storage.Storage, n int) {
 	ctx := t.Context()
 	meta := storage.Meta{User: []byte("u"), Description: fmt.Append(nil, "commit ", n), Extension: []byte("\x80\x03}X\x01\x00\x00\x00nK\x05s.")}
 	switch n % 4 {
-	case 3: // undo what the one before did
+	case 3: // undoes the previous transaction
 		undoer, err := storage.Can[storage.Undoer](s)
 		if err != nil {
 			t.Fatal(err)
@@ -189,7 +188,7 @@ func compareServers(t testing.TB, servers map[string]*runzeo, atLeast int) {
 	}
 }
 
-// mirrorOf opens a mirror of servers, which the test's end closes.
+// mirrorOf opens a mirror of servers that is closed when the test ends.
 func mirrorOf(t testing.TB, servers map[string]*runzeo, change func(*raidstorage.Config)) *raidstorage.Mirror {
 	t.Helper()
 	cfg := raidstorage.Config{StateDir: t.TempDir(), TempDir: t.TempDir()}
@@ -214,7 +213,7 @@ func mirrorOf(t testing.TB, servers map[string]*runzeo, change func(*raidstorage
 	return m
 }
 
-// waitState waits, without asking the members for anything, until one is in a state.
+// waitState waits until a backend is in a state, without making calls to the backends.
 func waitState(t testing.TB, m *raidstorage.Mirror, name string, want raidstorage.State) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -232,7 +231,7 @@ func waitState(t testing.TB, m *raidstorage.Mirror, name string, want raidstorag
 	}
 }
 
-// TestAServerThatComesBackEmptyInIdleTime: it is away for so short a time that no call fails.
+// The outage is so short that no call fails.
 func TestAServerThatComesBackEmptyInIdleTime(t *testing.T) {
 	t.Parallel()
 	dirs := map[string]string{"1": shortDir(t), "2": shortDir(t)}
@@ -251,8 +250,7 @@ func TestAServerThatComesBackEmptyInIdleTime(t *testing.T) {
 	compareServers(t, servers, 20)
 }
 
-// TestAnOldClientWritesToOneServerInIdleTime: as in a migration in which some clients still
-// have the address of the old server.
+// This happens in a migration, if some clients still have the old server's address.
 func TestAnOldClientWritesToOneServerInIdleTime(t *testing.T) {
 	t.Parallel()
 	servers := map[string]*runzeo{"1": startRunzeo(t, shortDir(t), 1, ""), "2": startRunzeo(t, shortDir(t), 1, "")}
@@ -266,8 +264,7 @@ func TestAnOldClientWritesToOneServerInIdleTime(t *testing.T) {
 	waitState(t, m, "2", raidstorage.StateFailed)
 }
 
-// TestALargeCommitMayTakeLongerThanTheTimeouts: a Python server answers nothing while it
-// stores the objects of a transaction.
+// A Python server answers nothing while it stores the objects of a transaction.
 func TestALargeCommitMayTakeLongerThanTheTimeouts(t *testing.T) {
 	t.Parallel()
 	servers := map[string]*runzeo{"1": startRunzeo(t, shortDir(t), 1, ""), "2": startRunzeo(t, shortDir(t), 1, "")}
@@ -292,7 +289,7 @@ func TestALargeCommitMayTakeLongerThanTheTimeouts(t *testing.T) {
 	}
 }
 
-// TestAServerThatHangsIsOutAfterAFewSeconds: the connection stays, and nobody answers.
+// The connection stays open, but the server does not respond.
 func TestAServerThatHangsIsOutAfterAFewSeconds(t *testing.T) {
 	t.Parallel()
 	servers := map[string]*runzeo{"1": startRunzeo(t, shortDir(t), 1, ""), "2": startRunzeo(t, shortDir(t), 1, "")}
@@ -303,7 +300,7 @@ func TestAServerThatHangsIsOutAfterAFewSeconds(t *testing.T) {
 	}
 	start := time.Now()
 	storagetest.Commit(t, m, map[storage.OID]string{2: storagetest.Pickled("after")})
-	if took := time.Since(start); took > 20*time.Second { // 30 s are the default deadline
+	if took := time.Since(start); took > 20*time.Second { // the default timeout is 30 s
 		t.Errorf("the commit took %v", took)
 	}
 	if in := m.Status().Membership.InSync; len(in) != 1 {
@@ -311,7 +308,7 @@ func TestAServerThatHangsIsOutAfterAFewSeconds(t *testing.T) {
 	}
 }
 
-// TestAServerOfAMappingStorageIsRefusedAtTheStart: it would join, and fail every vote.
+// Otherwise it would join, and fail every vote.
 func TestAServerOfAMappingStorageIsRefusedAtTheStart(t *testing.T) {
 	t.Parallel()
 	server := startRunzeoAs(t, shortDir(t), 1, "", "-c", `import sys
@@ -342,7 +339,7 @@ main()`)
 	}
 }
 
-// TestServersThatAreAllSilentAreKept: that is the load of this machine, or the network.
+// If all servers are silent, the likely cause is local load or the network.
 func TestServersThatAreAllSilentAreKept(t *testing.T) {
 	t.Parallel()
 	servers := map[string]*runzeo{"1": startRunzeo(t, shortDir(t), 1, ""), "2": startRunzeo(t, shortDir(t), 1, "")}

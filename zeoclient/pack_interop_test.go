@@ -28,11 +28,11 @@ import (
 // packRounds is how often the mirror is packed.
 const packRounds = 8
 
-// TestPackOfMirrorOverPythonServersAndAFile packs a mirror of two of Python's servers
-// and a file while commits go on, with what is linked again at each phase of the pack:
-// afterwards all three hold the same objects. In every second round that is garbage at the
-// pack time, which Python drops whatever is linked later: the pack finds a time when it was
-// linked, or is refused with nothing changed. One server misses a pack.
+// This test packs a mirror of two Python servers and a file during commits that relink objects in
+// each phase of the pack. All three must then hold the same objects. In every second round, the
+// relinked objects are garbage at the pack time, which Python drops regardless of later references.
+// The pack must then choose a time at which they were linked, or be refused without changes. One
+// server misses a pack.
 func TestPackOfMirrorOverPythonServersAndAFile(t *testing.T) {
 	t.Parallel()
 	dirs := map[string]string{"1": shortDir(t), "2": shortDir(t)}
@@ -59,7 +59,7 @@ func TestPackOfMirrorOverPythonServersAndAFile(t *testing.T) {
 	g.grow(ctx)
 	var work sync.WaitGroup
 	watching, unwatch := context.WithCancel(ctx)
-	work.Go(func() { // links garbage again, whenever a pack tells of something
+	work.Go(func() { // relinks garbage at each progress report of a pack
 		for e := range mirror.Watch(watching) {
 			if e.Kind == raidstorage.EventPack {
 				g.relink(ctx, string(e.Pack.Phase))
@@ -84,10 +84,10 @@ func TestPackOfMirrorOverPythonServersAndAFile(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		// Until then the root may refer to what an earlier pack has dropped: what is linked
-		// after the cut is gone. Python packs nothing to such a time.
+		// Before this commit, the root may reference objects that an earlier pack dropped, because
+		// they were linked after its cut. Python refuses to pack to such a time.
 		g.goOn(ctx)
-		through := g.linked // when what is linked again was still linked
+		through := g.linked // the relinked objects were still linked then
 		if n%2 == 1 {
 			through = storage.MaxTID
 		}
@@ -135,22 +135,22 @@ func TestPackOfMirrorOverPythonServersAndAFile(t *testing.T) {
 	}
 }
 
-// packGraph is what the mirror holds: a root with children, and garbage.
+// packGraph models the mirror's content: a root with children, and garbage.
 type packGraph struct {
 	t testing.TB
 	m *raidstorage.Mirror
 
-	mu       sync.Mutex // held across commits, which have no conflicts therefore
+	mu       sync.Mutex // held across commits, so they cannot conflict
 	next     storage.OID
 	children []storage.OID
-	garbage  []storage.OID // unlinked lately
+	garbage  []storage.OID // recently unlinked
 	n        int
 	relinked int
 	linked   storage.TID // the last transaction in which all of garbage was linked
 }
 
-// commit is tried again, as an application does it, where a pack has written the root object
-// again since it was read (rule K6).
+// commit retries, as an application would, if a pack has rewritten the root object since it was
+// read (rule K6).
 func (g *packGraph) commit(ctx context.Context, objects map[storage.OID]string) (tid storage.TID) {
 	var err error
 	for range 10 {
@@ -209,7 +209,7 @@ func (g *packGraph) grow(ctx context.Context) {
 	g.commit(ctx, map[storage.OID]string{0: g.root()})
 }
 
-// relink links one object that is garbage, as a client does that had it cached.
+// relink references a garbage object again, as a client that had cached it might.
 func (g *packGraph) relink(ctx context.Context, phase string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -223,14 +223,14 @@ func (g *packGraph) relink(ctx context.Context, phase string) {
 	g.relinked++
 }
 
-// linkNoMore leaves the garbage alone.
+// linkNoMore stops relinking the current garbage.
 func (g *packGraph) linkNoMore() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.garbage = nil
 }
 
-// goOn commits until a pack time that is chosen now is later than all before.
+// goOn commits until a pack time chosen now is later than all earlier transactions.
 func (g *packGraph) goOn(ctx context.Context) {
 	const margin = 20 * time.Millisecond
 	before := g.touch(ctx)
@@ -246,7 +246,7 @@ func (g *packGraph) touch(ctx context.Context) storage.TID {
 	return g.commit(ctx, map[storage.OID]string{child: storagetest.Pickled(fmt.Sprint("child again ", g.n), child+1)})
 }
 
-// compare compares the current records of all, and looks for what must be there.
+// compare compares the current records of all backends, and checks that no live object is missing.
 func (g *packGraph) compare(servers map[string]*runzeo, path string) {
 	t := g.t
 	t.Helper()
@@ -291,10 +291,9 @@ func (g *packGraph) compare(servers map[string]*runzeo, path string) {
 	t.Logf("%d commits, %d objects left, %d linked again", g.n, len(first), g.relinked)
 }
 
-// TestPacksOfABusyMirrorOfAFileAndAPythonServer: work in which nothing that was unlinked
-// is linked again but by an undo never stops a pack, whatever its time, and both hold the
-// same objects afterwards. (If a change of such an object is undone, too, Python drops what
-// it refers to.)
+// If only undos relink objects, a pack to any time succeeds, and both backends hold the same
+// objects afterwards. The workload never undoes a change of a relinked object, because Python would
+// then drop the objects that it references.
 func TestPacksOfABusyMirrorOfAFileAndAPythonServer(t *testing.T) {
 	t.Parallel()
 	const packs = 15
@@ -360,8 +359,8 @@ func TestPacksOfABusyMirrorOfAFileAndAPythonServer(t *testing.T) {
 	server.wantQuiet(t)
 }
 
-// ordinaryWork is a root with buckets with leaves: they are added, removed, moved and split
-// as an application does, each change in one transaction, and undone.
+// ordinaryWork models a tree of buckets and leaves. As in an application, each transaction adds,
+// removes, moves or splits them, or undoes a change.
 type ordinaryWork struct {
 	t      testing.TB
 	m      *raidstorage.Mirror
@@ -465,7 +464,7 @@ func (w *ordinaryWork) step(ctx context.Context) {
 	}
 }
 
-// reached are the buckets and their leaves.
+// reached returns the buckets and their leaves.
 func reached(buckets map[storage.OID][]storage.OID) map[storage.OID]bool {
 	all := make(map[storage.OID]bool)
 	for b, leaves := range buckets {

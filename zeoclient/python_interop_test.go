@@ -17,7 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
-// runzeo is a real server of ZEO's, with many file storages, named from 1 on.
+// runzeo is a real ZEO server with several file storages, numbered from 1.
 type runzeo struct {
 	address string
 	dir     string
@@ -38,17 +38,16 @@ func python(t testing.TB) string {
 	return python
 }
 
-// startRunzeo starts a server in dir, on what is there already, and stops it at the
-// test's end.
+// startRunzeo starts a server on the existing files in dir, and stops it when the test ends.
 func startRunzeo(t testing.TB, dir string, storages int, options string) *runzeo {
 	t.Helper()
 	return startRunzeoAs(t, dir, storages, options, "-m", "ZEO.runzeo")
 }
 
-// startRunzeoAs starts one with other arguments for Python than those of ZEO's script.
+// startRunzeoAs is like startRunzeo, but runs a custom Python script.
 func startRunzeoAs(t testing.TB, dir string, storages int, options string, script ...string) *runzeo {
 	t.Helper()
-	socket := filepath.Join(dir, "zeo.sock") // short enough: the directory's name is ours
+	socket := filepath.Join(dir, "zeo.sock") // short enough, because the test chooses dir
 	var conf strings.Builder
 	fmt.Fprintf(&conf, "<zeo>\naddress %s\n%s\n</zeo>\n", socket, options)
 	for n := range storages {
@@ -93,7 +92,7 @@ func startRunzeoAs(t testing.TB, dir string, storages int, options string, scrip
 	return r
 }
 
-// kill ends the server at once. It may be called again.
+// kill stops the server at once. It is idempotent.
 func (r *runzeo) kill() {
 	_ = r.cmd.Process.Kill()
 	<-r.ended
@@ -114,7 +113,7 @@ func (r *runzeo) wantQuiet(t testing.TB) {
 	}
 }
 
-// options returns those for a storage that was not used before.
+// options returns the options for an unused storage.
 func (r *runzeo) options(t testing.TB) zeoclient.Options {
 	t.Helper()
 	n := r.used.Add(1)

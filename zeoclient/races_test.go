@@ -12,8 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// TestSendersDoNotOutliveTheConnection loses a connection while a transaction waits
-// for room in front of a server that does not read.
+// The connection is lost while a transaction is blocked sending to a server that does not read.
 func TestSendersDoNotOutliveTheConnection(t *testing.T) {
 	t.Parallel()
 	f := startFake(t)
@@ -50,8 +49,8 @@ func TestSendersDoNotOutliveTheConnection(t *testing.T) {
 	wantError[*DisconnectedError](t, "Vote", <-voted)
 }
 
-// TestInvalidationBeforeTheAnswerToRegister: a server may tell of a transaction
-// already then. What was missed before it must not be forgotten for that.
+// A server may send an invalidation before its reply to register. That must not hide the
+// transactions that the client missed earlier.
 func TestInvalidationBeforeTheAnswerToRegister(t *testing.T) {
 	t.Parallel()
 	f, s := cached(t)
@@ -88,8 +87,7 @@ func TestInvalidationBeforeTheAnswerToRegister(t *testing.T) {
 	}
 }
 
-// TestWhatRepliesShowIsNotTakenBack: a reply may show a transaction before the server
-// tells of it, and then the connection is lost.
+// A reply reveals a transaction before its invalidation, and then the connection is lost.
 func TestWhatRepliesShowIsNotTakenBack(t *testing.T) {
 	t.Parallel()
 	for name, look := range map[string]func(context.Context, *Storage) error{
@@ -136,8 +134,7 @@ func TestOwnTransactionsDoNotPileUpBehindASlowSubscriber(t *testing.T) {
 	}
 }
 
-// TestAbortThatIsNotAnsweredEndsTheConnection: the server's lock is not free, however
-// much the server says otherwise.
+// The server still holds the commit lock, even if it answers other calls.
 func TestAbortThatIsNotAnsweredEndsTheConnection(t *testing.T) {
 	t.Parallel()
 	inBubble(t, fastLine, func(o *Options) { o.CallTimeout = 2 * time.Second }, func(t *testing.T, f *fake, s *Storage) {
@@ -159,8 +156,7 @@ func TestAbortThatIsNotAnsweredEndsTheConnection(t *testing.T) {
 	})
 }
 
-// TestFallbackEndsWithoutFailures: what is asked of the read-only server is answered
-// by it, also when a writable one has been found meanwhile.
+// The read-only server still answers its pending calls after a writable one has been found.
 func TestFallbackEndsWithoutFailures(t *testing.T) {
 	t.Parallel()
 	readOnly, writable := startFake(t), startFake(t)

@@ -108,7 +108,7 @@ func TestNotificationsAcrossConnections(t *testing.T) {
 	defer cancel()
 	data := []byte("x")
 	f.commit(10, fakeRecord{1, data}, fakeRecord{2, data}, fakeRecord{1, data})
-	f.commit(20, fakeRecord{3, nil}) // the server does not name what was deleted
+	f.commit(20, fakeRecord{3, nil}) // the server does not list deleted objects
 	f.stop()
 	f.mu.Lock()
 	f.log = append(f.log, fakeTxn{30, []fakeRecord{{4, data}, {5, nil}}}, fakeTxn{40, []fakeRecord{{6, data}}})
@@ -147,7 +147,7 @@ func TestNewOIDsAfterARestart(t *testing.T) {
 	}
 	f.stop()
 	f.mu.Lock()
-	f.nextOID = 0 // none of them was stored
+	f.nextOID = 0 // none of the allocated oids was stored
 	f.mu.Unlock()
 	f.listen(t)
 	var second []storage.OID
@@ -170,7 +170,7 @@ func TestCancelledVoteFreesTheLock(t *testing.T) {
 	f.setHook(func(c *fakeConn, m zeowire.Message) bool {
 		args, _ := m.Args.Items()
 		switch m.Name {
-		case zeowire.Vote: // the lock is somebody else's
+		case zeowire.Vote: // another client holds the lock
 			waiting, _ = args[0].Int()
 			voting <- struct{}{}
 			return true
@@ -241,8 +241,8 @@ func TestPackTimeIsNotBeforeTheTID(t *testing.T) {
 	}
 }
 
-// TestAnotherDatabaseBehindTheAddressIsNotRead: a mirror looks at its members every few seconds, and
-// until then a server that was started on another file must not answer for the old one.
+// A mirror checks its backends only every few seconds. Until then, a server that was restarted on
+// another file must not be read.
 func TestAnotherDatabaseBehindTheAddressIsNotRead(t *testing.T) {
 	t.Parallel()
 	f := startFake(t)
@@ -271,7 +271,7 @@ func TestAnotherDatabaseBehindTheAddressIsNotRead(t *testing.T) {
 	})
 }
 
-// TestAServerThatDropsEachConnectionIsNotStormed: it is tried again with pauses.
+// Reconnection uses backoff.
 func TestAServerThatDropsEachConnectionIsNotStormed(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(nc net.Conn) net.Conn { return nc }, nil, func(t *testing.T, f *fake, s *Storage) {
@@ -292,8 +292,8 @@ func TestAServerThatDropsEachConnectionIsNotStormed(t *testing.T) {
 	})
 }
 
-// TestCheckTellsOfALostConnection: a new one does not make up for it, as the server may have
-// been emptied meanwhile.
+// Check reports a disconnect even after a reconnection, because the server may have been emptied in
+// between.
 func TestCheckTellsOfALostConnection(t *testing.T) {
 	t.Parallel()
 	f := startFake(t)
@@ -306,7 +306,7 @@ func TestCheckTellsOfALostConnection(t *testing.T) {
 	wantError[*DisconnectedError](t, "check after a reconnection", s.Check(bounded(t)))
 }
 
-// TestCheckOfASilentServer: it has a connection, and says nothing.
+// The server accepts the connection, but does not respond.
 func TestCheckOfASilentServer(t *testing.T) {
 	t.Parallel()
 	f := startFake(t)
@@ -315,8 +315,7 @@ func TestCheckOfASilentServer(t *testing.T) {
 	wantError[*TimeoutError](t, "check of a silent server", s.Check(bounded(t)))
 }
 
-// TestASilentServerLosesItsConnection: calls that wait end long before their own timeout, and one
-// that answers keeps its connection.
+// Pending calls fail long before their own timeout. A responsive server keeps its connection.
 func TestASilentServerLosesItsConnection(t *testing.T) {
 	t.Parallel()
 	inBubble(t, fastLine, func(o *Options) { o.CallTimeout, o.SilenceTimeout = time.Hour, 1500*time.Millisecond }, func(t *testing.T, f *fake, s *Storage) {
@@ -343,7 +342,7 @@ func TestASilentServerLosesItsConnection(t *testing.T) {
 	})
 }
 
-// TestDial: whoever dials decides where the connection leads.
+// A custom dial function chooses the connection's destination.
 func TestDial(t *testing.T) {
 	t.Parallel()
 	f := startFake(t)
@@ -361,7 +360,7 @@ func TestDial(t *testing.T) {
 	}
 }
 
-// TestCheckIsAsPatientAsCalls: who lets commits wait for longer knows of a disk that stalls.
+// An operator who raises the commit timeout expects disk stalls, so Check must wait as long.
 func TestCheckIsAsPatientAsCalls(t *testing.T) {
 	t.Parallel()
 	patient := func(o *Options) { o.CallTimeout = 2 * time.Minute }

@@ -11,8 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// TestCurrentRecordsWithGaps compares with what is there, for oids with gaps of all
-// sizes and deleted objects.
+// TestCurrentRecordsWithGaps lists objects with oid gaps of all sizes, and deleted objects.
 func TestCurrentRecordsWithGaps(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(20) {
@@ -73,8 +72,8 @@ func TestCurrentRecordsReadAhead(t *testing.T) {
 	t.Logf("%d turns", turns)
 }
 
-// TestAClosedStorageDoesNotPassForAnEmptyOne: Python's file storage closes its file when its disk is
-// full, and then raises the error that tells of the end, too. So does an answer that cannot be sent.
+// Python's FileStorage closes its file when the disk is full, and then raises the same error as at
+// the end of an iteration. So does a reply that cannot be encoded.
 func TestAClosedStorageDoesNotPassForAnEmptyOne(t *testing.T) {
 	t.Parallel()
 	for _, text := range []string{"closed", "seek of closed file", "I/O operation on closed file", "Couldn't pickle response"} {

@@ -12,10 +12,10 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// slowLine is a server's end of a line that takes 64 KiB a second, both ways.
+// slowLine is the server's end of a link that carries 64 KiB per second in each direction.
 type slowLine struct{ net.Conn }
 
-const slowPiece = 16 << 10 // which takes 250 ms
+const slowPiece = 16 << 10 // takes 250 ms
 
 func (l slowLine) Read(p []byte) (int, error) {
 	n, err := l.Conn.Read(p[:min(len(p), slowPiece)])
@@ -35,7 +35,7 @@ func (l slowLine) Write(p []byte) (n int, err error) {
 
 func fastLine(nc net.Conn) net.Conn { return nc }
 
-// inBubble runs a test whose time passes by itself, with a server and a client of it.
+// inBubble runs a test with a server and its client, in simulated time.
 func inBubble(t *testing.T, line func(net.Conn) net.Conn, change func(*Options), test func(*testing.T, *fake, *Storage)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -66,8 +66,8 @@ func inBubble(t *testing.T, line func(net.Conn) net.Conn, change func(*Options),
 	})
 }
 
-// TestALargeTransactionArrivesOverASlowLine: as an asynchronous member far away gets it. It takes
-// more than two minutes, in which the server takes all the time.
+// This is the situation of a distant asynchronous replica. The transfer takes more than two
+// minutes, but makes steady progress.
 func TestALargeTransactionArrivesOverASlowLine(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(nc net.Conn) net.Conn { return slowLine{nc} }, nil, func(t *testing.T, f *fake, s *Storage) {
@@ -92,7 +92,7 @@ func TestALargeTransactionArrivesOverASlowLine(t *testing.T) {
 	})
 }
 
-// TestALargeRecordComesOverASlowLine: it takes 48 seconds, in which something comes all the time.
+// The transfer takes 48 seconds, but makes steady progress.
 func TestALargeRecordComesOverASlowLine(t *testing.T) {
 	t.Parallel()
 	const size = 3 << 20
@@ -140,7 +140,7 @@ func TestALargeRecordComesOverASlowLine(t *testing.T) {
 	}
 }
 
-// answerTo gets the answer of one started load.
+// answerTo receives the result of one started load.
 type answerTo chan answered
 
 type answered struct {
@@ -151,13 +151,13 @@ type answered struct {
 func (a answerTo) Loaded(rev storage.Revision, err error) { a <- answered{rev, err} }
 func (a answerTo) Flush()                                 {}
 
-// TestPartsOfABlobAreNoAnswerToALoad: a server that sends blobs all day may hang at a load all the same.
+// A server that keeps sending blob data may still hang on a load.
 func TestPartsOfABlobAreNoAnswerToALoad(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(nc net.Conn) net.Conn { return slowLine{nc} }, nil, func(t *testing.T, f *fake, s *Storage) {
 		f.setHook(func(c *fakeConn, m zeowire.Message) bool {
 			if m.Name != zeowire.LoadBefore {
-				return m.Name == zeowire.SendBlob // it comes when the load was asked for, too
+				return m.Name == zeowire.SendBlob // the blob is sent once the load has arrived
 			}
 			c.async(zeowire.ReceiveBlobStart, zeowire.OID(2), zeowire.TID(10))
 			for range 20 { // for five minutes

@@ -10,7 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
-// beyondPython are the rules that no client of Python's server can keep, and why.
+// beyondPython returns the rules that no client of Python's server can satisfy, with the reasons.
 func beyondPython() map[string]string {
 	return map[string]string{
 		"metadata/metadata of 65535 bytes is kept": "the server pickles the extension again, in more bytes: FileStorageError, too much extension data",
@@ -35,7 +35,7 @@ func TestPythonServerConforms(t *testing.T) {
 			server := startRunzeo(t, shortDir(t), 300, options)
 			fresh := func(t testing.TB) zeoclient.Options {
 				opts := server.options(t)
-				switch name { // nobody must notice
+				switch name { // none of these options may change the results
 				case "msgpack":
 					opts.CacheBytes = 1 << 20
 				case "shared blobs":

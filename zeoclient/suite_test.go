@@ -19,7 +19,7 @@ import (
 // TestMain fails if a test leaves a goroutine behind.
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// open opens a client and closes nothing.
+// open opens a client, which the caller must close.
 func open(t testing.TB, opts zeoclient.Options) *zeoclient.Storage {
 	t.Helper()
 	s, err := zeoclient.Open(t.Context(), opts)
@@ -29,7 +29,7 @@ func open(t testing.TB, opts zeoclient.Options) *zeoclient.Storage {
 	return s
 }
 
-// shortDir is a temporary directory with a name that leaves room for a socket's.
+// shortDir returns a temporary directory whose path is short enough for a Unix socket.
 func shortDir(t testing.TB) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "zeo")
@@ -110,7 +110,7 @@ func startZeoserver(t testing.TB, msgpack bool) zeoclient.Options {
 	return zeoclient.Options{Addresses: []string{address}, TempDir: t.TempDir()}
 }
 
-// beyondProtocol are the rules that ZEO's protocol has no way to keep.
+// beyondProtocol returns the rules that the ZEO protocol cannot satisfy.
 func beyondProtocol() map[string]string {
 	return map[string]string{
 		"restore/a copied log is identical": "the wire has a dict for an extension: an empty one and none are the same",
@@ -123,7 +123,7 @@ func beyondProtocol() map[string]string {
 	}
 }
 
-// conform runs the suite but for some rules.
+// conform runs the conformance suite, except for the rules in beyond.
 func conform(t *testing.T, f storagetest.Fixture, beyond map[string]string) {
 	t.Helper()
 	for _, c := range f.Cases() {
@@ -150,7 +150,7 @@ func TestOwnServerConforms(t *testing.T) {
 			fresh := func(t testing.TB) zeoclient.Options {
 				opts := startZeoserver(t, msgpack)
 				if msgpack {
-					opts.CacheBytes = 1 << 20 // nobody must notice
+					opts.CacheBytes = 1 << 20 // the cache must not change the results
 				}
 				return opts
 			}

@@ -19,7 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// certificate makes a self-signed one for 127.0.0.1, and the pool that trusts it.
+// certificate returns a self-signed certificate for 127.0.0.1, and a pool that trusts it.
 func certificate(t testing.TB) (tls.Certificate, *x509.CertPool) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -69,7 +69,7 @@ func TestTLSOverTCP(t *testing.T) {
 		}
 		<-served
 	}()
-	// The first address is a port that nobody listens at.
+	// The first address is a closed port.
 	closed, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

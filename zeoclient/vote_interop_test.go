@@ -16,9 +16,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// TestCancelledVotesLeaveTheConnectionUsable cancels votes at all moments, in the middle
-// of a blob's upload too. Python's server closes the connection upon any message that
-// does not fit, and then the next commit would fail.
+// This test cancels votes at all moments, including during a blob upload. Python's server
+// disconnects on any unexpected message, which would fail the next commit.
 func TestCancelledVotesLeaveTheConnectionUsable(t *testing.T) {
 	t.Parallel()
 	server := startRunzeo(t, shortDir(t), 1, "msgpack true")
@@ -60,8 +59,8 @@ func length(n byte) string {
 	return "\x80\x03cBTrees.Length\nLength\n.\x80\x03K" + string(rune(n)) + "."
 }
 
-// TestConflictsThatTheServerWouldResolve: a store over a revision that is not current
-// conflicts, whoever would like to resolve that; and after it the lock is free.
+// A store over an outdated revision conflicts even if the server could resolve it, and releases the
+// lock.
 func TestConflictsThatTheServerWouldResolve(t *testing.T) {
 	t.Parallel()
 	for name, options := range map[string]string{
@@ -96,9 +95,8 @@ func TestConflictsThatTheServerWouldResolve(t *testing.T) {
 	}
 }
 
-// TestMetadataOfOtherTypesReachesAPythonServer: what a file takes a server must take, too,
-// else they contradict each other as members of a mirror. And it must be able to give them back, or its
-// log could not be read any more.
+// A server must accept the same metadata as a file, or they would contradict each other in a
+// mirror. It must also be able to return it, or its log would become unreadable.
 func TestMetadataOfOtherTypesReachesAPythonServer(t *testing.T) {
 	t.Parallel()
 	for _, encoding := range []string{"msgpack false", "msgpack true"} {
@@ -151,8 +149,7 @@ func serialOf(t testing.TB, s storage.Storage, oid storage.OID) storage.TID {
 	return rev.Serial
 }
 
-// TestAnUndoCanBeCopiedToAPythonServerWithALongLog: the server must not look for what the undo repeats,
-// from the end of its log on, for each object anew.
+// The server must not scan its log backward for the original data of each object.
 func TestAnUndoCanBeCopiedToAPythonServerWithALongLog(t *testing.T) {
 	t.Parallel()
 	const transactions, objects, step = 30_000, 400, storage.TID(1 << 32)

@@ -14,7 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
-// writingTo returns a connection that is only written to, and its peer.
+// writingTo returns a write-only connection and its peer.
 func writingTo(t *testing.T, timeout time.Duration) (*conn, net.Conn) {
 	t.Helper()
 	l, err := net.Listen("unix", filepath.Join(t.TempDir(), "s"))
@@ -42,8 +42,8 @@ func writingTo(t *testing.T, timeout time.Duration) (*conn, net.Conn) {
 	return c, peer
 }
 
-// TestFramesOfManyCallersArriveWhole has callers send frames of all sizes, more than the
-// system takes, to a peer that reads by fits and starts.
+// Callers send frames of all sizes, more than the socket buffers hold, to a peer that reads
+// intermittently.
 func TestFramesOfManyCallersArriveWhole(t *testing.T) {
 	t.Parallel()
 	c, peer := writingTo(t, time.Minute)
@@ -79,13 +79,13 @@ func TestFramesOfManyCallersArriveWhole(t *testing.T) {
 	work.Wait()
 }
 
-// TestAPeerThatDoesNotReadHoldsUpNobodyForEver: callers that must not wait do not, others
-// wait until there is room or the deadline ends the connection.
+// Non-blocking senders never wait. Others wait until there is space, or until the deadline closes
+// the connection.
 func TestAPeerThatDoesNotReadHoldsUpNobodyForEver(t *testing.T) {
 	t.Parallel()
 	c, _ := writingTo(t, 100*time.Millisecond)
 	body := make([]byte, 1<<20)
-	for range 8 { // does not wait, however much there is
+	for range 8 { // never blocks, regardless of the backlog
 		if err := c.post(func(w *zeowire.Writer) error { return w.Raw(body) }); err != nil {
 			t.Fatal(err)
 		}
