@@ -129,7 +129,7 @@ func TestVoteWaitsItsTurnAndItsContextEndsTheWait(t *testing.T) {
 	if _, err := second.Vote(ctx); !errors.Is(err, context.DeadlineExceeded) {
 		t.Fatalf("vote beside a voted transaction: %v", err)
 	}
-	// Closing the handle ends its voted transaction, and gives others the lock.
+	// Closing the handle aborts its voted transaction and releases the lock.
 	other := s.Another("b")
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
@@ -208,8 +208,7 @@ func TestBlobsAreUndoneWithTheirRecords(t *testing.T) {
 	}
 }
 
-// byteRefs makes each byte of a record but the first a reference, to the oid of
-// that number.
+// byteRefs treats each byte of a record, except the first, as a reference to that oid.
 func byteRefs(record []byte) ([]storage.OID, error) {
 	if record[0] == '!' {
 		return nil, errors.New("unreadable")
@@ -241,7 +240,7 @@ func TestPackKeepsWhatIsReachableThenOrLater(t *testing.T) {
 	}
 	write("0root\x01", "1old", "2garbage\x03", "3x", "4garbage", "5only later", "6dropped")
 	write("1r\x02")
-	write("0root", "6!") // at the pack time 1 and all behind it is garbage, and 6 is unreadable
+	write("0root", "6!") // at the pack time, 1 and its descendants are garbage, and 6 is unreadable
 	write("7n\x05")
 	write("1back\x02")
 	t6, err := undo(t, s, tids[3])
@@ -340,7 +339,7 @@ func TestPackDisturbsNeitherCommitsNorReads(t *testing.T) {
 	}
 }
 
-// Of several things that are wrong with a transaction, the first one that was staged is told.
+// If a transaction has several errors, the first one in staging order is reported.
 func TestTheFirstConflictIsTold(t *testing.T) {
 	t.Parallel()
 	s := New("")
@@ -361,8 +360,7 @@ func TestTheFirstConflictIsTold(t *testing.T) {
 	}
 }
 
-// How a transaction was to be written is not part of the log: whoever copies the log to a file
-// gets a durable copy.
+// The Deferred flag is not part of the log, so copying the log to a file yields a durable copy.
 func TestTheLogDoesNotAskForDeferredCopies(t *testing.T) {
 	t.Parallel()
 	s := New("")

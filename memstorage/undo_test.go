@@ -10,8 +10,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// TestUndoDecidesAsFileStorageDoes replays what testdata/undo.py let ZODB's
-// FileStorage do.
+// TestUndoDecidesAsFileStorageDoes replays the scripts that testdata/undo.py ran on ZODB's
+// FileStorage.
 func TestUndoDecidesAsFileStorageDoes(t *testing.T) {
 	t.Parallel()
 	script, err := os.ReadFile("testdata/undo.txt")
@@ -50,11 +50,11 @@ func TestUndoDecidesAsFileStorageDoes(t *testing.T) {
 	}
 }
 
-// perform stages what the words of a script's line say.
+// perform stages the operation of one script line.
 func perform(t *testing.T, s *Storage, txn *txn, words []string, tids []storage.TID) error {
 	numbers := make([]int, len(words))
 	for i, word := range words {
-		numbers[i], _ = strconv.Atoi(word) // 0 for a word that is no number
+		numbers[i], _ = strconv.Atoi(word) // 0 if the word is not a number
 	}
 	if words[0] == "undo" {
 		for _, n := range numbers[1:] {

@@ -21,7 +21,7 @@ type fullTxn interface {
 	storage.FinishStarter
 }
 
-// broken is a memory storage with one method replaced; nil fields are whole.
+// broken is a memory storage with one method replaced. A nil field keeps the original method.
 type broken struct {
 	*memstorage.Storage
 	load     func(s *broken, ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error)
@@ -200,8 +200,8 @@ func (t *brokenTxn) Abort(ctx context.Context) error {
 	return t.fullTxn.Abort(ctx)
 }
 
-// brokenFixture opens storages with a defect. They need not outlive a close, but
-// for the cases about it.
+// brokenFixture opens storages with a defect. Only the cases about reopening need them to survive a
+// Close.
 func brokenFixture(defect func() *broken, timeout time.Duration) storagetest.Fixture {
 	wrap := func(s *memstorage.Storage) *broken {
 		b := defect()

@@ -194,7 +194,7 @@ func TestEachCallOfAWorkloadCanFail(t *testing.T) {
 		if f.Fired() == 0 {
 			break
 		}
-		// Call 4 is the abort after finish, whose error nobody looks at.
+		// Call 4 is the abort after the finish, whose error is ignored.
 		if n < 4 && !errors.Is(err, storagetest.ErrInjected) || n == 4 && err != nil {
 			t.Errorf("with call %d failing the workload returns %v", n, err)
 		}

@@ -70,7 +70,7 @@ func readDefects() []defect {
 		{"LoadBefore uses its buffer again", func() *broken {
 			return &broken{load: func(s *broken, ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
 				rev, err := s.Storage.LoadBefore(ctx, oid, before)
-				if strings.HasPrefix(string(rev.Data), "object ") { // others are loaded by several goroutines at once
+				if strings.HasPrefix(string(rev.Data), "object ") { // other objects are loaded concurrently
 					s.buffer = append(s.buffer[:0], rev.Data...)
 					rev.Data = s.buffer
 				}

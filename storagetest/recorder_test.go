@@ -11,10 +11,10 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// recorder is a testing.TB that keeps failures to itself, so that a test can see a
-// case fail.
+// recorder is a testing.TB that records failures instead of reporting them, so that a test can
+// expect a case to fail.
 type recorder struct {
-	testing.TB // the test that looks on
+	testing.TB // the enclosing test
 	ctx        context.Context
 
 	mu       sync.Mutex // guards the fields below

@@ -9,7 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// brokenRegister is a register in memory that breaks a rule.
+// brokenRegister is an in-memory membership store that violates a rule.
 type brokenRegister struct {
 	raidstorage.MemoryRegister
 	set     func(r *raidstorage.MemoryRegister, ctx context.Context, next raidstorage.Membership) error
@@ -38,7 +38,7 @@ func (b *brokenRegister) WriteNote(ctx context.Context, name string, note json.R
 	return b.MemoryRegister.WriteNote(ctx, name, note)
 }
 
-// TestBrokenRegistersFail: the suite notices a register that must not be relied on.
+// TestBrokenRegistersFail checks that the suite rejects each broken membership store.
 func TestBrokenRegistersFail(t *testing.T) {
 	t.Parallel()
 	type memory = raidstorage.MemoryRegister

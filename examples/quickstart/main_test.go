@@ -12,7 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 )
 
-// seconds keeps the demonstration short: the clients' pauses need at least this.
+// seconds keeps the demonstration short. The clients' think time needs at least this long.
 const seconds = "0.5"
 
 func TestNothingIsLost(t *testing.T) {
@@ -53,7 +53,7 @@ func TestAnExistingFileIsLoaded(t *testing.T) {
 	}
 }
 
-// TestLossIsSeen shows that the verdict can be bad: somebody cuts a commit off.
+// TestLossIsSeen truncates a commit, to show that the final check can fail.
 func TestLossIsSeen(t *testing.T) {
 	t.Parallel()
 	tests := map[string]struct {
@@ -101,7 +101,7 @@ func TestCompareFindsTheFirstDifference(t *testing.T) {
 	tests := map[string]struct {
 		a, b   string
 		prefix bool
-		tid    raidstorage.TID // of the difference, 0 for none
+		tid    raidstorage.TID // the tid of the difference, or 0
 	}{
 		"equal":          {same, also, false, 0},
 		"longer":         {same, shorter, false, 1004},

@@ -18,12 +18,11 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// passedOn are the optional interfaces that a Compressed has if the storage below
-// it has them.
+// passedOn is the set of optional interfaces that a Compressed forwards from its inner storage.
 const passedOn = storagetest.Undoer | storagetest.Historian | storagetest.BlobLoader | storagetest.Notifier | storagetest.Truncater
 
-// TestCompressedConforms runs the whole contract over the wrapper: this is all that
-// a storage of your own needs, too.
+// TestCompressedConforms runs the conformance suite on the wrapper. Your own storage needs only the
+// same few lines.
 func TestCompressedConforms(t *testing.T) {
 	t.Parallel()
 	type pair struct {
@@ -48,7 +47,7 @@ func TestCompressedConforms(t *testing.T) {
 
 func TestCompressedOffersWhatIsBelow(t *testing.T) {
 	t.Parallel()
-	// A mirror cannot pack nor truncate, and it undoes only if its backends do.
+	// A mirror can neither pack nor truncate here, and supports undo only if its backends do.
 	mirror := open(t, memstorage.New("a"), memstorage.New("b"))
 	if got, want := storagetest.CapabilitiesOf(wrap.Compress(mirror)), passedOn&^storagetest.Truncater; got != want {
 		t.Errorf("over a mirror: %v, want %v", got, want)
@@ -58,8 +57,8 @@ func TestCompressedOffersWhatIsBelow(t *testing.T) {
 	}
 }
 
-// TestCompressedBackendMirrorsAPlainOne shows why the wrapper stands between mirror
-// and backend: the mirror compares records, not what is stored.
+// TestCompressedBackendMirrorsAPlainOne shows why the wrapper goes between the mirror and a
+// backend: the mirror compares records, not stored bytes.
 func TestCompressedBackendMirrorsAPlainOne(t *testing.T) {
 	t.Parallel()
 	plain, packed := memstorage.New("plain"), memstorage.New("packed")
@@ -84,7 +83,7 @@ func TestDamagedRecordsAreSeen(t *testing.T) {
 	inner := storagetest.Faulty(memstorage.New("mem"))
 	s := wrap.Compress(inner)
 	store(t, s, 1, strings.Repeat("text ", 100))
-	store(t, inner, 2, "\x05") // a length, and nothing behind it
+	store(t, inner, 2, "\x05") // a length without data
 	store(t, inner, 3, strings.Repeat("\xff", 20))
 	for _, oid := range []raidstorage.OID{2, 3} {
 		_, err := s.LoadBefore(t.Context(), oid, raidstorage.MaxTID)
@@ -97,7 +96,7 @@ func TestDamagedRecordsAreSeen(t *testing.T) {
 	}
 }
 
-// open opens a mirror over storages that stay open by themselves.
+// open opens a mirror over storages that outlive it.
 func open(t *testing.T, storages ...raidstorage.Storage) *raidstorage.Mirror {
 	t.Helper()
 	cfg := raidstorage.Config{Membership: &raidstorage.MemoryRegister{}}
@@ -119,7 +118,7 @@ func open(t *testing.T, storages ...raidstorage.Storage) *raidstorage.Mirror {
 	return m
 }
 
-// store sets an object, whatever it was before.
+// store overwrites an object.
 func store(t *testing.T, s raidstorage.Storage, oid raidstorage.OID, data string) {
 	t.Helper()
 	storagetest.Commit(t, s, map[raidstorage.OID]string{oid: data})
@@ -143,7 +142,7 @@ func size(t *testing.T, s raidstorage.Sizer) int64 {
 	return bytes
 }
 
-// TestALostDiskIsNoticedThroughTheWrapper: nobody commits, and nobody reads.
+// The mirror is idle, so only its health check can detect the loss.
 func TestALostDiskIsNoticedThroughTheWrapper(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")

@@ -8,8 +8,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/blobdir"
 )
 
-// TestFilesAreWherePythonPutsThem: the paths are those of FilesystemHelper(dir, layout)
-// .getBlobFilename(p64(oid), p64(tid)).
+// The expected paths are from Python's FilesystemHelper(dir, layout).getBlobFilename(p64(oid),
+// p64(tid)).
 func TestFilesAreWherePythonPutsThem(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ layout, want string }{

@@ -13,7 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/seeded"
 )
 
-// head is a record up to its state.
+// head returns the part of a record that precedes its state.
 func head(class string) string { return "\x80\x03cBTrees." + class + "\nq\x00.\x80\x03" }
 
 func TestMerges(t *testing.T) {
@@ -81,7 +81,7 @@ func TestOtherClassesAreLeftAlone(t *testing.T) {
 	}
 }
 
-// golden are cases of testdata/merge.py.
+// golden returns the cases that testdata/merge.py generated.
 func golden(t testing.TB) (all [][3][]byte) {
 	t.Helper()
 	content, err := os.ReadFile("testdata/cases.txt")
@@ -101,8 +101,8 @@ func golden(t testing.TB) (all [][3][]byte) {
 	return all
 }
 
-// FuzzMerge: whatever records hold, the merge ends, and what it makes can be merged again:
-// with itself it stays as it is.
+// FuzzMerge checks that a merge of arbitrary records terminates, and that merging its result with
+// itself changes nothing.
 func FuzzMerge(f *testing.F) {
 	for _, c := range golden(f) {
 		f.Add(c[0], c[1], c[2])

@@ -17,8 +17,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/seeded"
 )
 
-// TestMergesAreThoseOfPython has Python's BTrees judge random merges of all classes.
-// RAIDSTORAGE_MERGES says how many.
+// TestMergesAreThoseOfPython compares random merges of all classes with Python's BTrees.
+// RAIDSTORAGE_MERGES sets their number.
 func TestMergesAreThoseOfPython(t *testing.T) {
 	t.Parallel()
 	python := os.Getenv("RAIDSTORAGE_PYTHON")

@@ -11,7 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/catchup"
 )
 
-// The controller in scripts: one event a line, and who goes on because of it.
+// Each line of a script has an event and the commits that it admits.
 func TestController(t *testing.T) {
 	t.Parallel()
 	for name, script := range map[string]string{
@@ -209,8 +209,8 @@ func play(t *testing.T, c *numbered, event string) string {
 	return strings.Trim(fmt.Sprint(open), "[]")
 }
 
-// Whatever happens: what was let through is paid for by every recovery, as far as it
-// did not expire; nothing waits that is paid for; the order is kept; no one is lost.
+// For any sequence of events, each admitted commit has expired or has credit from every recovery,
+// no commit with credit waits, the order is preserved, and no commit is lost.
 func TestControllerNeverLetsThroughWhatIsNotPaid(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
@@ -229,15 +229,15 @@ func TestControllerNeverLetsThroughWhatIsNotPaid(t *testing.T) {
 	})
 }
 
-// controllerModel says the same in another way: recoveries with an unknown amount to
-// do, in a map, and everything counted anew.
+// controllerModel is a naive second implementation. Its recoveries have an unknown backlog, and it
+// recomputes everything at each step.
 type controllerModel struct {
 	t                 *rapid.T
 	c                 *numbered
 	ratio             float64
 	copied, committed map[string]float64
 	size              map[int]int64
-	through           map[int][]string // whom each one under way was charged to
+	through           map[int][]string // the recoveries that each running commit was charged to
 	waiting           []int
 	next              int
 }
@@ -313,7 +313,7 @@ func (m *controllerModel) charge(n int) {
 	m.waiting = slices.DeleteFunc(m.waiting, func(other int) bool { return other == n })
 }
 
-// check compares who goes on with who is to.
+// check compares the admitted commits with the model's.
 func (m *controllerModel) check(open []int) {
 	for _, n := range open {
 		if len(m.waiting) == 0 || m.waiting[0] != n || !m.pays(n) {
@@ -326,7 +326,7 @@ func (m *controllerModel) check(open []int) {
 	}
 }
 
-// numbered is a controller whose commits are known by numbers.
+// numbered is a controller whose commits are identified by numbers.
 type numbered struct {
 	c   catchup.Controller
 	all map[int]*catchup.Admission

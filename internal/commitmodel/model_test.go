@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// sound are explored in a second or two. Those of RAIDSTORAGE_MODEL=large take minutes.
+// sound is explored in a second or two. The configurations of RAIDSTORAGE_MODEL=large take minutes.
 var sound = []Config{
 	{Members: 2, Quorum: 1, Txns: 3, Depth: 2, MemberCrashes: 1, FrontCrashes: 1, Faults: 1, RegisterFaults: 1},
 	{Members: 2, Quorum: 2, Txns: 3, Depth: 2, MemberCrashes: 1, FrontCrashes: 1, Faults: 1, RegisterFaults: 1},
@@ -43,7 +43,7 @@ func TestRulesKeepPromises(t *testing.T) {
 	}
 }
 
-// TestEachRuleIsNeeded leaves one rule out: the model finds what it is for.
+// TestEachRuleIsNeeded omits each rule in turn, and expects a violation.
 func TestEachRuleIsNeeded(t *testing.T) {
 	t.Parallel()
 	two := Config{Members: 2, Quorum: 1, Txns: 3, Depth: 2, MemberCrashes: 1, FrontCrashes: 1, Faults: 1, RegisterFaults: 1}

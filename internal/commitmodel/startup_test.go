@@ -15,7 +15,7 @@ func TestStartHidesNothing(t *testing.T) {
 	}
 }
 
-// TestEachRuleOfAStartIsNeeded leaves one out: the model finds what it is for.
+// TestEachRuleOfAStartIsNeeded omits each startup rule in turn, and expects a violation.
 func TestEachRuleOfAStartIsNeeded(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {

@@ -26,7 +26,7 @@ var full = []Config{
 	twoOfThree,
 }
 
-// twoOfThree is the default cluster: three members, of which a commit needs two.
+// twoOfThree is the default cluster: three backends, of which a commit needs two.
 var twoOfThree = Config{Members: 3, Hosts: 2, Quorum: 2, Txns: 1, Depth: 1, Lapses: 1, CountStale: true}
 
 var large = []Config{
@@ -40,7 +40,7 @@ var large = []Config{
 	{Members: 3, Hosts: 2, Quorum: 2, Txns: 1, Depth: 1, Lapses: 1, Lost: 1, CountStale: true},
 }
 
-// TestNothingIsLost also looks whether service comes back when the faults end.
+// TestNothingIsLost also checks that service resumes when the faults end.
 func TestNothingIsLost(t *testing.T) {
 	t.Parallel()
 	configs := quick
@@ -69,10 +69,10 @@ func TestNothingIsLost(t *testing.T) {
 	}
 }
 
-// common is what most rules are needed for.
+// common is a configuration that needs most rules.
 var common = Config{Members: 2, Hosts: 2, Quorum: 1, Txns: 2, Depth: 1, Lapses: 1, Restarts: 1}
 
-// TestEachRuleIsNeeded leaves one rule out: the model finds what it is for.
+// TestEachRuleIsNeeded omits each rule in turn, and expects a violation.
 func TestEachRuleIsNeeded(t *testing.T) {
 	t.Parallel()
 	const (
@@ -112,7 +112,7 @@ func TestEachRuleIsNeeded(t *testing.T) {
 	}
 }
 
-// TestWithoutTheseNobodyCommits leaves out rules that no data depend on, but service does.
+// TestWithoutTheseNobodyCommits omits the rules that are needed for liveness but not for safety.
 func TestWithoutTheseNobodyCommits(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -140,9 +140,9 @@ func TestWithoutTheseNobodyCommits(t *testing.T) {
 	}
 }
 
-// TestTermsAreEnough: two things are done that no data depend on. That a start writes the record
-// is for registers without terms. That members refuse lower terms keeps a host that was deposed,
-// and does not know it, from ending the sessions of its successor again and again.
+// TestTermsAreEnough shows that safety does not depend on two rules. A start writes the record only
+// for membership stores without terms. Backends reject lower terms only so that a fenced leader
+// cannot keep closing its successor's sessions.
 func TestTermsAreEnough(t *testing.T) {
 	t.Parallel()
 	for _, broken := range []Rules{{KeepEpoch: true}, {Obey: true}} {

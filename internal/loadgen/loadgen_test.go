@@ -46,7 +46,6 @@ func serveStorage(t *testing.T, network, address string, s storage.Storage) (*ze
 	return server, l.Addr().String()
 }
 
-// What is counted is what the server has done.
 func TestTheServerHasDoneWhatIsCounted(t *testing.T) {
 	t.Parallel()
 	for _, encoding := range []zeowire.Encoding{0, zeowire.Pickle, zeowire.Msgpack} {
@@ -84,7 +83,7 @@ func TestTheServerHasDoneWhatIsCounted(t *testing.T) {
 	}
 }
 
-// One operation is made even if the time is over before it begins.
+// One operation runs even if the time is up before it starts.
 func TestNoTimeAtAll(t *testing.T) {
 	t.Parallel()
 	_, _, address := serve(t, "tcp", "127.0.0.1:0")

@@ -16,7 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// slow is a storage in which one load takes a while, and the others do not return.
+// slow is a storage in which one load is slow, and the others hang.
 type slow struct {
 	storage.Storage
 	loads    atomic.Int64
@@ -36,7 +36,7 @@ func (s *slow) LoadBefore(ctx context.Context, oid storage.OID, before storage.T
 	return s.Storage.LoadBefore(ctx, oid, before)
 }
 
-// one is a storage in which one load does not return.
+// one is a storage in which one load hangs.
 type one struct {
 	storage.Storage
 	loads    atomic.Int64
@@ -50,7 +50,7 @@ func (s *one) LoadBefore(ctx context.Context, oid storage.OID, before storage.TI
 	return s.Storage.LoadBefore(ctx, oid, before)
 }
 
-// One client that waits too long takes nothing from the figures of the others.
+// A client that times out does not affect the results of the others.
 func TestOneOfTwoWaits(t *testing.T) {
 	t.Parallel()
 	s := &one{Storage: memstorage.New("1"), released: make(chan struct{})}
@@ -67,8 +67,8 @@ func TestOneOfTwoWaits(t *testing.T) {
 	}
 }
 
-// A server that answers some within our patience is slow, and measured as such. One that
-// answers nobody hangs.
+// A server that answers some clients within the timeout is measured as slow. One that answers none
+// is reported as hanging.
 func TestSlowAndSilentServers(t *testing.T) {
 	t.Parallel()
 	const patience = 3 * time.Second
@@ -114,7 +114,7 @@ func TestAnInterruptionEndsIt(t *testing.T) {
 	}
 }
 
-// Idle clients are told of what others commit, and it is an error if the server drops them.
+// Idle clients receive invalidations, and it is an error if the server drops them.
 func TestIdleClients(t *testing.T) {
 	t.Parallel()
 	server, _, address := serve(t, "tcp", "127.0.0.1:0")
@@ -142,14 +142,14 @@ func TestIdleClients(t *testing.T) {
 	}
 }
 
-// The processor time is that of the process, here of this one.
+// The test measures the processor time of its own process.
 func TestProcessorTime(t *testing.T) {
 	t.Parallel()
 	if _, err := loadgen.ProcessorTime(-1); err == nil {
 		t.Error("a process that cannot be has a processor time")
 	}
 	if runtime.GOOS != "linux" {
-		return // it cannot be told there
+		return // not available on this platform
 	}
 	_, _, address := serve(t, "tcp", "127.0.0.1:0")
 	target := loadgen.Target{Address: address, Storage: "1", PID: os.Getpid()}

@@ -45,8 +45,8 @@ func pair(t *testing.T, network string) (net.Conn, net.Conn) {
 	return a, b
 }
 
-// TestAPeerThatDoesNotRead: nobody waits for it, what was taken arrives in order, and the
-// rest can be written by other means, and then directly again.
+// Writes never block, and accepted bytes arrive in order. The rest can be written through the
+// connection, after which direct writes work again.
 func TestAPeerThatDoesNotRead(t *testing.T) {
 	t.Parallel()
 	for _, network := range []string{"tcp", "unix"} {
@@ -120,7 +120,8 @@ func TestAPeerThatIsGone(t *testing.T) {
 	}
 }
 
-// TestReader: it waits for what comes, takes what is there, and ends as the connection does.
+// TestReader checks that a read waits for data, returns what is available, and reports the end of
+// the connection.
 func TestReader(t *testing.T) {
 	t.Parallel()
 	for _, network := range []string{"tcp", "unix"} {

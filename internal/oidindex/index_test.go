@@ -54,7 +54,7 @@ func readMap(r io.Reader, size int64) (entries map[uint64]int64, end int64, err 
 	return mapOf(x), end, nil
 }
 
-// genEntries makes index entries that are dense in places, as oids are.
+// genEntries generates index entries with dense runs, like real oids.
 func genEntries(t *rapid.T) map[uint64]int64 {
 	entries := map[uint64]int64{}
 	for range rapid.IntRange(0, 20).Draw(t, "runs") {
@@ -99,12 +99,11 @@ func TestIndexEndsOfAllWidths(t *testing.T) {
 	}
 }
 
-// The index in memory against a map.
 func TestIndexAgreesWithAMap(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		x, model := New(), map[storage.OID]int64{}
-		shift := rapid.SampledFrom([]int{0, 4, 6, 40}).Draw(t, "shift") // few or many of a page
+		shift := rapid.SampledFrom([]int{0, 4, 6, 40}).Draw(t, "shift") // varies the number of oids per page
 		for range rapid.IntRange(0, 3000).Draw(t, "steps") {
 			oid := storage.OID(rapid.Uint64Range(0, 5000).Draw(t, "oid")) << shift
 			if rapid.IntRange(0, 3).Draw(t, "what") == 0 {
@@ -146,7 +145,8 @@ func TestIndexAgreesWithAMap(t *testing.T) {
 func FuzzIndex(f *testing.F) {
 	seeded.Add(f, 500, golden(f, "packed.fs.index"))
 	seeded.Add(f, 500, golden(f, "undone.fs.index"))
-	// Protocol 1, as Python 2 wrote it, and a bucket that claims more than there is.
+	// These seeds are protocol 1, as Python 2 wrote it, and a bucket whose length exceeds the
+	// input.
 	f.Add([]byte("M\xff\x01.(U\x06\x00\x00\x00\x00\x00\x00U\x08\x00\x01\x00\x00\x00\x00\x00\x1bt.N."))
 	f.Add([]byte("\x80\x03K\x7f.\x80\x03C\x06\x00\x00\x00\x00\x00\x00B\x00\x00\x08\x00"))
 	f.Fuzz(func(t *testing.T, b []byte) {

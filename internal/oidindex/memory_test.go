@@ -1,6 +1,7 @@
 //go:build !race
 
-// One goroutine fills millions of entries here: the race detector would need a minute, and has nothing to find.
+// These tests fill millions of entries in one goroutine, so the race detector would take a minute
+// and find nothing.
 
 package oidindex
 
@@ -14,15 +15,14 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// indexShape is a way in which oids come, and how many bytes of memory the index may
-// take for each.
+// indexShape is a distribution of oids, and the bytes per oid that the index may use for it.
 type indexShape struct {
 	name  string
 	bound float64
 	oid   func(i uint64) storage.OID
 }
 
-// scatter is a bijection, so that no oid comes twice.
+// scatter is a bijection, so it produces no duplicate oids.
 func scatter(i uint64) uint64 {
 	i ^= i >> 31
 	i *= 0x7fb5d329728ea185
@@ -53,7 +53,7 @@ func heap() uint64 {
 	return m.HeapAlloc
 }
 
-// fillIndex returns an index of n oids, and the bytes that it holds for each.
+// fillIndex returns an index of n oids, and its bytes per oid.
 func fillIndex(n uint64, shape indexShape) (x *Index, each float64) {
 	before := heap()
 	x = New()
@@ -106,8 +106,7 @@ func TestTheIndexIsSmall(t *testing.T) {
 	}
 }
 
-// BenchmarkIndexMemory reports the memory of an index of 10 million objects for each
-// of them.
+// BenchmarkIndexMemory reports the bytes per object of an index of 10 million objects.
 func BenchmarkIndexMemory(b *testing.B) {
 	const objects = 10_000_000
 	for _, shape := range indexShapes(objects) {

@@ -28,7 +28,7 @@ func TestSyncWithoutAThread(t *testing.T) {
 	if s.queue == 0 {
 		t.Error("a thread waits for the disk, although Linux can do it without")
 	}
-	r, w, err := os.Pipe() // has nothing to sync, as a file system may that knows no such call
+	r, w, err := os.Pipe() // a pipe rejects fsync, like a file system without support for it
 	if err != nil {
 		t.Fatal(err)
 	}

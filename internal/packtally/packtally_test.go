@@ -7,8 +7,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// However many classes hostile records name, the answer is bounded, names the largest
-// that were told apart, and adds up.
+// However many classes hostile records name, the estimate is bounded, lists the largest tracked
+// classes, and adds up.
 func TestManyClassesAreBounded(t *testing.T) {
 	t.Parallel()
 	var tally Tally

@@ -7,7 +7,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/seeded"
 )
 
-// FuzzClassName: whatever a record holds, the name can be shown and is bounded.
+// FuzzClassName checks that the name is printable and bounded for any record.
 func FuzzClassName(f *testing.F) {
 	for _, g := range readGolden(f) {
 		seeded.Add(f, 100, g.record)
@@ -23,7 +23,7 @@ func FuzzClassName(f *testing.F) {
 func TestClassNames(t *testing.T) {
 	t.Parallel()
 	for _, g := range readGolden(t) {
-		// With a state that is longer than what is looked at.
+		// This seed has a state that is longer than the parsed prefix.
 		record := append(append([]byte(nil), g.record...), make([]byte, 2*MaxClassPickle)...)
 		if got, want := ClassName(record), strings.Replace(g.class, " ", ".", 1); got != want {
 			t.Errorf("%s: %q, want %q", g.name, got, want)

@@ -114,7 +114,7 @@ func TestMalformedRecordsAreErrorsThatSayWhere(t *testing.T) {
 		"N.a.":                  2, // too few values
 		"N.(a.":                 3, // a mark is in the way
 		"N.t.":                  2, // no mark
-		"N.h\x07.":              2, // nothing there
+		"N.h\x07.":              2, // an undefined memo entry
 		"N.Nr\xff\xff\xff\xff.": 3, // far too high
 		"N.B\xff\xff\xff\x7fN.": 2, // longer than the record
 		"N.\x8e" + "\xff\xff\xff\xff\xff\xff\xff\xffN.": 2,
@@ -123,7 +123,7 @@ func TestMalformedRecordsAreErrorsThatSayWhere(t *testing.T) {
 		"N.K\x01Q.":                         4,  // a number as persistent id
 		"N.)Q.":                             3,  // an empty tuple as persistent id
 		"N.U\x07sevenbyQ.":                  11, // an oid of 7 bytes
-		"N.X\x03\x00\x00\x00\xe2\x82\xacQ.": 10, // a euro sign is no byte
+		"N.X\x03\x00\x00\x00\xe2\x82\xacQ.": 10, // a euro sign is not a byte
 		"N.Sno quotes\nQ.":                  13,
 		"N.\x97.":                           2,
 	} {
@@ -143,8 +143,8 @@ func TestReferencesAppends(t *testing.T) {
 	}
 }
 
-// FuzzReferences checks that no input makes the machine panic, run away or return
-// anything but references or an *Error.
+// FuzzReferences checks that any input yields references or an *Error, without a panic or an
+// endless loop.
 func FuzzReferences(f *testing.F) {
 	for _, g := range readGolden(f) {
 		seeded.Add(f, 100, g.record)
@@ -227,7 +227,7 @@ func TestCompressedRecords(t *testing.T) {
 		if _, err := Check(packed.Bytes()[:packed.Len()/2]); err == nil {
 			t.Errorf("%s: nothing is wrong with a part of it", g.name)
 		}
-		for bit := 0; bit < 8*packed.Len(); bit += 1 + packed.Len()/100 { // a pack must not drop what it refers to
+		for bit := 0; bit < 8*packed.Len(); bit += 1 + packed.Len()/100 { // damage must not hide a reference from a pack
 			damaged := bytes.Clone(packed.Bytes())
 			damaged[bit/8] ^= 1 << (bit % 8)
 			if oids, err := References(nil, damaged); err == nil && !slices.Equal(oids, want) {

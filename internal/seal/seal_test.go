@@ -7,7 +7,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/seal"
 )
 
-// Whatever the client gave comes back, and the seal is in one sector with what follows it.
+// Any extension is returned unchanged, and the footer shares a sector with the data that follows
+// it.
 func TestSealedExtensions(t *testing.T) {
 	t.Parallel()
 	given := [][]byte{nil, []byte("}."), []byte("}q\x00U\x01aK\x01s."), bytes.Repeat([]byte("x"), 700), {0, 0, 0}, {0x80}}

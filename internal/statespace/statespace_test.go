@@ -7,7 +7,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/statespace"
 )
 
-// TestTheShortestHistoryIsTold looks for the way to 11 from 1, by doubling and adding.
+// TestTheShortestHistoryIsTold searches for the path from 1 to 11, by doubling and adding.
 func TestTheShortestHistoryIsTold(t *testing.T) {
 	t.Parallel()
 	steps := func(x *statespace.Space[uint8], s uint8) {

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// Only the first ones wait for a disk that hangs. When it answers it is used again, and has nothing left of what it was
-// asked for meanwhile.
+// Only the first calls wait for a hung disk. Once it responds, it is used again, and the files of
+// the abandoned calls are removed.
 func TestADiskThatHangsIsWaitedForOnce(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "tmp")
 	synctest.Test(t, func(t *testing.T) {
@@ -41,7 +41,7 @@ func TestADiskThatHangsIsWaitedForOnce(t *testing.T) {
 	})
 }
 
-// A disk that is nearly full is used when no other one has more.
+// A nearly full disk is used only if no other has more space.
 func TestADiskThatIsFullIsPassedOver(t *testing.T) {
 	t.Parallel()
 	root := t.TempDir()

@@ -7,14 +7,14 @@ import (
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
-// TestDictsThatACallMakes reads what Python's pickle makes of a class
+// TestDictsThatACallMakes decodes Python's pickles of the class
 //
 //	class ext(dict):
 //	    def __reduce__(self): return dict, (tuple(self.items()),)
 //
-// and of those with a list instead, with no argument, and with more items beside; ZODB's
-// own tests have such an extension. The first line of each is how ZEO's encoder('Z5')
-// writes it, the others are of pickle.dumps with protocols 0, 2 and 4.
+// and of variants with a list, without an argument, and with additional items. ZODB's own tests use
+// such an extension. The first pickle of each case is from ZEO's encoder('Z5'), and the others are
+// from pickle.dumps with protocols 0, 2 and 4.
 func TestDictsThatACallMakes(t *testing.T) {
 	t.Parallel()
 	foo := zeowire.Entry("foo", zeowire.Int(1))
@@ -37,15 +37,15 @@ func TestDictsThatACallMakes(t *testing.T) {
 			t.Errorf("%q is %v, %v, want %v", body, got, err, want)
 		}
 	}
-	// It counts as no deeper than the same dict written out.
+	// Its depth is that of the equivalent literal dict.
 	d := zeowire.Decoder{Encoding: zeowire.Pickle, MaxDepth: 4}
 	if _, err := d.Value([]byte("cbuiltins\ndict\nVa\nN\x86\x85\x85R\x85\x85\x85.")); err != nil {
 		t.Error(err)
 	}
 }
 
-// TestCallsOfDictThatAreRefused has what only dict itself could say, and what would
-// cost more than its pickle has bytes.
+// TestCallsOfDictThatAreRefused covers calls that only Python could evaluate, and calls whose cost
+// exceeds the size of their pickle.
 func TestCallsOfDictThatAreRefused(t *testing.T) {
 	t.Parallel()
 	dict := "cbuiltins\ndict\n"

@@ -81,7 +81,7 @@ func TestALongFrameIsRefusedBeforeItCostsAnything(t *testing.T) {
 	}
 }
 
-// TestMemoryGrowsWithWhatArrives is not parallel: it counts the memory of all.
+// The test is not parallel, because it measures the memory of the process.
 func TestMemoryGrowsWithWhatArrives(t *testing.T) {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
@@ -100,8 +100,8 @@ func TestHandshakes(t *testing.T) {
 	const refused = zeowire.Encoding(0)
 	tests := []struct {
 		body         string
-		announcement zeowire.Encoding // as a client takes it
-		answer       zeowire.Encoding // as a server takes it
+		announcement zeowire.Encoding // as a client interprets it
+		answer       zeowire.Encoding // as a server interprets it
 	}{
 		{"Z5", zeowire.Pickle, zeowire.Pickle},
 		{"M5", zeowire.Msgpack, zeowire.Msgpack},
@@ -147,7 +147,7 @@ func TestABufferedFrameIsAWholeOne(t *testing.T) {
 	stream := w.Take()
 	for n := range len(stream) + 1 {
 		in := bufio.NewReaderSize(bytes.NewReader(stream[:n]), 16)
-		in.Peek(1) // has it read what there is
+		in.Peek(1) // fills the buffer
 		if got, want := zeowire.FrameBuffered(in), n >= 7; got != want {
 			t.Errorf("of %d bytes: %v, want %v", n, got, want)
 		}

@@ -8,7 +8,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
-// fuzzDecode: whatever decodes can be written, and read again as the same.
+// fuzzDecode checks that every decodable input survives a round trip.
 func fuzzDecode(f *testing.F, enc zeowire.Encoding) {
 	for _, g := range goldens(f) {
 		if g.encoding == enc && len(g.body) < 2000 {

@@ -18,7 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
-// golden is a message that ZEO's own code has made; testdata/make.py says how.
+// golden is a message that ZEO's own code encoded; see testdata/make.py.
 type golden struct {
 	name     string
 	encoding zeowire.Encoding
@@ -149,7 +149,7 @@ func TestGoldenMessagesMeanWhatZEOMeant(t *testing.T) {
 	}
 }
 
-// checkSame: a value is written byte for byte as ZEO writes it.
+// checkSame checks that v is encoded byte for byte as ZEO encodes it.
 func checkSame(t *testing.T, g golden, encode func([]byte, zeowire.Value) ([]byte, error), v zeowire.Value) {
 	t.Helper()
 	got, err := encode(nil, v)

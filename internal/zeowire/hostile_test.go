@@ -15,7 +15,7 @@ func TestEveryGoldenMessageCutOffIsAnError(t *testing.T) {
 	t.Parallel()
 	for _, g := range goldens(t) {
 		d := zeowire.Decoder{Encoding: g.encoding}
-		step := 1 + len(g.body)/200 // each byte of the short ones
+		step := 1 + len(g.body)/200 // every byte of short messages
 		for n := 0; n < len(g.body); n += step {
 			_, err := d.Value(g.body[:n])
 			wantError[*zeowire.DecodeError](t, err)
@@ -25,7 +25,7 @@ func TestEveryGoldenMessageCutOffIsAnError(t *testing.T) {
 	}
 }
 
-// bomb is a message that wants to cost more than it may.
+// bomb is a message that is designed to exhaust resources.
 type bomb struct {
 	name     string
 	encoding zeowire.Encoding
@@ -34,13 +34,13 @@ type bomb struct {
 
 func bombs() []bomb {
 	z, m := zeowire.Pickle, zeowire.Msgpack
-	laughs := ")q\x00" // each tuple has the one before three times
+	laughs := ")q\x00" // each tuple contains the previous one three times
 	for range 40 {
 		laughs += "h\x00h\x00h\x00\x87q\x00"
 	}
 	bigLaughs := "B\x00\x00\x10\x00" + strings.Repeat("x", 1<<20) + "q\x00" // 1 MiB, 3000 times
 	bigLaughs += "(" + strings.Repeat("h\x00", 3000) + "t"
-	again := "(" + strings.Repeat("N", 100000) + "tq\x000" // put into something and thrown away, over and over
+	again := "(" + strings.Repeat("N", 100000) + "tq\x000" // repeatedly nested and discarded
 	again += strings.Repeat("h\x00\x850", 100000) + "N"
 	dicts := "NN\x86q\x000(" + strings.Repeat("h\x00", 10000) + "tq\x010" + strings.Repeat("cbuiltins\ndict\nh\x01\x85R0", 3000) + "N"
 	return []bomb{
@@ -77,7 +77,7 @@ func bombs() []bomb {
 	}
 }
 
-// TestBombsAreRefusedCheaply is not parallel: it counts the memory of all.
+// The test is not parallel, because it measures the memory of the process.
 func TestBombsAreRefusedCheaply(t *testing.T) {
 	for _, b := range bombs() {
 		body := b.body
@@ -96,7 +96,8 @@ func TestBombsAreRefusedCheaply(t *testing.T) {
 			continue
 		}
 		wantError[*zeowire.DecodeError](t, err)
-		// A list being built has 200 bytes; what slices left behind as they grew counts too.
+		// A list under construction takes 200 bytes, and the total includes the garbage of growing
+		// slices.
 		if n := after.TotalAlloc - before.TotalAlloc; n > 1<<20+1300*uint64(min(len(body), 1<<20)) {
 			t.Errorf("%s: %d bytes for a message of %d", b.name, n, len(body))
 		}
@@ -142,7 +143,7 @@ func encode(t testing.TB, enc zeowire.Encoding, v zeowire.Value) []byte {
 	return body
 }
 
-// TestPicklesThatAreNoData: nothing but exceptions and prefixes may be named.
+// A pickle may name no classes other than exceptions and prefixes.
 func TestPicklesThatAreNoData(t *testing.T) {
 	t.Parallel()
 	for _, body := range []string{
@@ -154,9 +155,9 @@ func TestPicklesThatAreNoData(t *testing.T) {
 		"]cbuiltins\nValueError\na.",                         // in a list
 		"cbuiltins\nValueError\n\x85\x85.",                   // deeper
 		"cbuiltins\nValueError\ncbuiltins\nKeyError\n\x85R.", // among the args
-		"cbuiltins\nValueError\n]R.",                         // args that are no tuple
+		"cbuiltins\nValueError\n]R.",                         // args that are not a tuple
 		"cbuiltins\nValueError\n(R.",
-		"cbuiltins\nValueError\n)RNb.", // a state that is no dict
+		"cbuiltins\nValueError\n)RNb.", // a state that is not a dict
 		"cbuiltins\nValueError\n)R\x85}b.",
 		"NN\x86R.", "N)R.", ")}b.", "]}b.",
 		"cZODB.POSException\n_recon\n)R.",
@@ -223,7 +224,7 @@ func TestValuesThatAreNoMessages(t *testing.T) {
 	}
 }
 
-// TestAGigabyteHeaderWithinAMessage: counts do not allocate.
+// A declared count must not cause an allocation.
 func TestAGigabyteHeaderWithinAMessage(t *testing.T) {
 	t.Parallel()
 	for _, code := range []byte{0xc6, 0xdb, 0xdd, 0xdf} {

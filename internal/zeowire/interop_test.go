@@ -13,9 +13,9 @@ import (
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
-// TestZEOReadsWhatWeWrite has ZEO's own decoders read every golden message as we write
-// it. The interpreter is the one that RAIDSTORAGE_PYTHON names, or that .ci/run makes;
-// it needs ZEO, msgpack and ZopeUndo.
+// TestZEOReadsWhatWeWrite has ZEO's decoders read our encoding of every golden message. The
+// interpreter is the one that RAIDSTORAGE_PYTHON names or .ci/run installs. It needs ZEO, msgpack
+// and ZopeUndo.
 func TestZEOReadsWhatWeWrite(t *testing.T) {
 	t.Parallel()
 	python := os.Getenv("RAIDSTORAGE_PYTHON")

@@ -7,8 +7,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
-// TestLoadsAreDecodedAsAllOthers: the short way and the long one agree about each call that
-// differs from a usual one in one byte, and in its length.
+// The fast path and the general decoder must agree on every call that differs from a usual one in
+// one byte or in its length.
 func TestLoadsAreDecodedAsAllOthers(t *testing.T) {
 	t.Parallel()
 	for _, enc := range []zeowire.Encoding{zeowire.Pickle, zeowire.Msgpack} {
@@ -17,7 +17,7 @@ func TestLoadsAreDecodedAsAllOthers(t *testing.T) {
 			t.Fatal(err)
 		}
 		usual := w.Bytes()[4:]
-		short, long := zeowire.Decoder{Encoding: enc}, zeowire.Decoder{Encoding: enc, MaxDepth: 64} // the default; a limit has each value looked at
+		short, long := zeowire.Decoder{Encoding: enc}, zeowire.Decoder{Encoding: enc, MaxDepth: 64} // an explicit limit disables the fast path
 		agree := func(body []byte) {
 			t.Helper()
 			got, err := short.Message(body)

@@ -8,8 +8,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
-// TestValuesOfMetadataAreWrittenAsTheyWere has pickles that zodbpickle made of the Python
-// expressions, protocol 3 with fast set, as ZEO's client does.
+// The pickles are zodbpickle's output for the Python expressions, with protocol 3 and fast set, as
+// in ZEO's client.
 func TestValuesOfMetadataAreWrittenAsTheyWere(t *testing.T) {
 	t.Parallel()
 	const none, server, both = 0, 1, 2 // which of Python's peers read it as a pickle

@@ -8,8 +8,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
-// values generates Values nested at most depth deep. In what both encodings carry
-// there are no lists, as MessagePack makes them tuples.
+// values generates Values nested at most depth deep. Values for both encodings exclude lists, which
+// MessagePack turns into tuples.
 func values(depth int, lists bool) *rapid.Generator[zeowire.Value] {
 	return rapid.Custom(func(t *rapid.T) zeowire.Value {
 		kinds := 6

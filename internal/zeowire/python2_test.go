@@ -7,7 +7,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
-// What ZEO 5.1.2 and 5.2.3 write on Python 2.7 (ZEO.asyncio.marshal.encoder).
+// The messages are the output of ZEO 5.1.2 and 5.2.3 on Python 2.7 (ZEO.asyncio.marshal.encoder).
 func TestMessagesOfPython2(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
@@ -60,7 +60,7 @@ func TestMessagesOfPython2(t *testing.T) {
 	}
 }
 
-// A client of Python 3 may be decoded as one of Python 2, until its first message has told.
+// A Python 3 client may be decoded as Python 2 until its first message identifies it.
 func TestMessagesOfPython3AreTold(t *testing.T) {
 	t.Parallel()
 	for _, g := range goldens(t) {

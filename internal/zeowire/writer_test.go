@@ -17,8 +17,8 @@ const (
 
 func encodings() []zeowire.Encoding { return []zeowire.Encoding{zeowire.Pickle, zeowire.Msgpack} }
 
-// hot is a message that has a method of its own: it must be written as the general
-// form is.
+// hot is a message with a specialized Writer method, which must produce the same bytes as the
+// general one.
 type hot struct {
 	name  string
 	write func(w *zeowire.Writer) error
@@ -68,7 +68,7 @@ func TestHotMessagesAreWrittenAsAllOthers(t *testing.T) {
 }
 
 func TestHotMessagesAllocateNothing(t *testing.T) {
-	for _, enc := range encodings() { // not parallel: AllocsPerRun counts those of all goroutines
+	for _, enc := range encodings() { // not parallel, because AllocsPerRun counts all goroutines
 		w := zeowire.Writer{Encoding: enc}
 		for _, h := range hots(make([]byte, 1500), make([]storage.OID, 1500)) {
 			if n := testing.AllocsPerRun(100, func() {
@@ -130,7 +130,7 @@ func BenchmarkWrite(b *testing.B) {
 	}
 }
 
-// BenchmarkDecode shows what the same messages cost the one who gets them.
+// BenchmarkDecode measures decoding of the same messages.
 func BenchmarkDecode(b *testing.B) {
 	for _, enc := range encodings() {
 		d := zeowire.Decoder{Encoding: enc}
